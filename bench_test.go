@@ -69,6 +69,7 @@ func BenchmarkFeedSnapshot(b *testing.B) {
 	for i := range 100_000 {
 		s.Put(watchtest.Key(i), makeThing(i, i), 1)
 	}
+
 	s.Sync(1)
 	b.ReportAllocs()
 	for b.Loop() {
@@ -86,6 +87,7 @@ func BenchmarkManifests(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
+
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
@@ -98,6 +100,7 @@ func BenchmarkManifests(b *testing.B) {
 				default:
 					err = json.Unmarshal(data, new(cp.Service))
 				}
+
 				if err != nil {
 					b.Fatal(err)
 				}

@@ -69,6 +69,7 @@ func (s Service) For(port string, ipv6 bool, node, zone string, from Origin) (ta
 	case FromOutside:
 		policy = s.ExternalPolicy
 	}
+
 	if policy != PolicyLocal {
 		targets = usableTargets(all, topologyFilter(all, node, zone))
 		if len(targets) == 0 {
@@ -76,6 +77,7 @@ func (s Service) For(port string, ipv6 bool, node, zone string, from Origin) (ta
 		}
 		return targets, Serve
 	}
+
 	elsewhere := slices.ContainsFunc(all, func(t Target) bool { return t.Ready || t.isFallback() })
 	targets = usableTargets(all, func(e *Endpoint) bool { return node != "" && e.Node == node })
 	switch {
@@ -84,6 +86,7 @@ func (s Service) For(port string, ipv6 bool, node, zone string, from Origin) (ta
 	case elsewhere:
 		return nil, Drop
 	}
+
 	return nil, Reject
 }
 
@@ -97,6 +100,7 @@ func usableTargets(all []Target, fits func(*Endpoint) bool) []Target {
 	for i := range all {
 		ready = ready || all[i].Ready && fits(&all[i].Endpoint)
 	}
+
 	n := 0
 	for i := range all {
 		if e := &all[i].Endpoint; fits(e) && (ready && e.Ready || !ready && e.isFallback()) {
@@ -104,6 +108,7 @@ func usableTargets(all []Target, fits func(*Endpoint) bool) []Target {
 			n++
 		}
 	}
+
 	return all[:n]
 }
 
@@ -121,12 +126,14 @@ func topologyFilter(all []Target, node, zone string) func(*Endpoint) bool {
 		forNode = forNode || slices.Contains(e.ForNodes, node)
 		forZone = forZone || slices.Contains(e.ForZones, zone)
 	}
+
 	switch {
 	case anyReady && allNode && forNode:
 		return func(e *Endpoint) bool { return slices.Contains(e.ForNodes, node) }
 	case anyReady && allZone && forZone:
 		return func(e *Endpoint) bool { return slices.Contains(e.ForZones, zone) }
 	}
+
 	return func(*Endpoint) bool { return true }
 }
 
@@ -136,6 +143,7 @@ func (s *Service) portTargets(port string, ipv6 bool) []Target {
 	if i < 0 {
 		return nil
 	}
+
 	var from []*EndpointSlice
 	var ports []uint16
 	total := 0
@@ -150,6 +158,7 @@ func (s *Service) portTargets(port string, ipv6 bool) []Target {
 			from, ports, total = append(from, sl), append(ports, sl.Ports[p].Port), total+len(sl.Endpoints)
 		}
 	}
+
 	all := make([]Target, 0, total)
 	first := make(map[netip.AddrPort]int, total) // index in all
 	for n, sl := range from {
@@ -164,5 +173,6 @@ func (s *Service) portTargets(port string, ipv6 bool) []Target {
 			}
 		}
 	}
+
 	return all
 }

@@ -36,6 +36,7 @@ func parseEndpoint(line string) cp.Endpoint {
 			e.Node = w
 		}
 	}
+
 	return e
 }
 
@@ -80,12 +81,14 @@ func TestFor(t *testing.T) {
 			for _, line := range c.eps {
 				sl.Endpoints = append(sl.Endpoints, parseEndpoint(line))
 			}
+
 			s := cp.Service{
 				Ports:          []cp.ServicePort{{Name: "p", Port: 1}},
 				InternalPolicy: c.internal,
 				ExternalPolicy: c.external,
 				Slices:         []*cp.EndpointSlice{sl},
 			}
+
 			use, none := s.For("p", false, "n1", "z1", c.from)
 			if got := formatSelection(use, none); got != c.want {
 				t.Errorf("got %s, want %s", got, c.want)
@@ -101,10 +104,12 @@ func formatSelection(use []cp.Target, none cp.Verdict) string {
 	case cp.Reject:
 		return "reject"
 	}
+
 	var s []string
 	for _, t := range use {
 		s = append(s, strings.TrimPrefix(t.Addr.String(), "10.0.0."))
 	}
+
 	return strings.Join(s, " ")
 }
 
@@ -117,6 +122,7 @@ func TestForPicksSlices(t *testing.T) {
 			Endpoints: []cp.Endpoint{{Addr: netip.MustParseAddr(addr), Ready: true}},
 		}
 	}
+
 	s := cp.Service{
 		Ports: []cp.ServicePort{{Name: "a", Port: 1}, {Name: "b", Protocol: cp.UDP, Port: 1}},
 		Slices: []*cp.EndpointSlice{
@@ -133,6 +139,7 @@ func TestForPicksSlices(t *testing.T) {
 			slice(false, "10.0.0.4"),
 		},
 	}
+
 	for _, c := range []struct {
 		port string
 		ipv6 bool
@@ -161,6 +168,7 @@ func referenceFor(s cp.Service, port string, ipv6 bool, node, zone string, from 
 		cp.Endpoint
 		port uint16
 	}
+
 	var all []one
 	for _, sp := range s.Ports {
 		for _, sl := range s.Slices {
@@ -175,6 +183,7 @@ func referenceFor(s cp.Service, port string, ipv6 bool, node, zone string, from 
 			}
 		}
 	}
+
 	rank := func(o one) int {
 		r := 0
 		if !o.Terminating {
@@ -185,6 +194,7 @@ func referenceFor(s cp.Service, port string, ipv6 bool, node, zone string, from 
 		}
 		return r
 	}
+
 	hidden := func(i int) bool { // superseded by an endpoint with the same address and port
 		for j := range all {
 			if j != i && all[j].Addr == all[i].Addr && all[j].port == all[i].port &&
@@ -194,12 +204,14 @@ func referenceFor(s cp.Service, port string, ipv6 bool, node, zone string, from 
 		}
 		return false
 	}
+
 	var left []one
 	for i := range all {
 		if !hidden(i) {
 			left = append(left, all[i])
 		}
 	}
+
 	count := func(f func(one) bool) (n int) {
 		for _, o := range left {
 			if f(o) {
@@ -208,10 +220,12 @@ func referenceFor(s cp.Service, port string, ipv6 bool, node, zone string, from 
 		}
 		return n
 	}
+
 	ready := func(o one) bool { return o.Ready }
 	last := func(o one) bool { return !o.Ready && o.Serving && o.Terminating }
 	here := func(o one) bool { return node != "" && o.Node == node }
 	and := func(f, g func(one) bool) func(one) bool { return func(o one) bool { return f(o) && g(o) } }
+
 	isLocal := from == cp.ToVIP && s.InternalPolicy == cp.PolicyLocal ||
 		from == cp.FromOutside && s.ExternalPolicy == cp.PolicyLocal
 	var used func(one) bool
@@ -226,6 +240,7 @@ func referenceFor(s cp.Service, port string, ipv6 bool, node, zone string, from 
 		byNode := func(o one) bool { return slices.Contains(o.ForNodes, node) }
 		byZone := func(o one) bool { return slices.Contains(o.ForZones, zone) }
 		noNode := func(o one) bool { return len(o.ForNodes) == 0 }
+
 		noZone := func(o one) bool { return len(o.ForZones) == 0 }
 		used = ready
 		if count(and(ready, noNode)) == 0 && count(and(ready, byNode)) > 0 {
@@ -234,18 +249,21 @@ func referenceFor(s cp.Service, port string, ipv6 bool, node, zone string, from 
 			used = and(ready, byZone)
 		}
 	}
+
 	var use []string
 	for _, o := range left {
 		if used(o) {
 			use = append(use, fmt.Sprint(o.Endpoint, o.port))
 		}
 	}
+
 	switch {
 	case len(use) > 0:
 		return use, cp.Serve
 	case isLocal && count(ready)+count(last) > 0:
 		return nil, cp.Drop
 	}
+
 	return nil, cp.Reject
 }
 
@@ -259,6 +277,7 @@ func randomService(rnd *rand.Rand) cp.Service {
 		InternalPolicy: cp.TrafficPolicy(pick("", "Cluster", "Local")),
 		ExternalPolicy: cp.TrafficPolicy(pick("", "Cluster", "Local")),
 	}
+
 	hints := rnd.IntN(4) // none, few, most, all
 	for range rnd.IntN(4) {
 		sl := &cp.EndpointSlice{IPv6: rnd.IntN(4) == 0}
@@ -271,6 +290,7 @@ func randomService(rnd *rand.Rand) cp.Service {
 				})
 			}
 		}
+
 		for range rnd.IntN(5) {
 			e := cp.Endpoint{
 				Addr:        netip.AddrFrom4([4]byte{10, 0, 0, byte(1 + rnd.IntN(8))}),
@@ -283,13 +303,17 @@ func randomService(rnd *rand.Rand) cp.Service {
 			if rnd.IntN(3) < hints {
 				e.ForNodes = []string{pick("n1", "n2", "n3")}
 			}
+
 			if rnd.IntN(3) < hints {
 				e.ForZones = []string{pick("z1", "z2", "z3"), "z4"}
 			}
+
 			sl.Endpoints = append(sl.Endpoints, e)
 		}
+
 		s.Slices = append(s.Slices, sl)
 	}
+
 	return s
 }
 
@@ -303,21 +327,25 @@ func TestForAgainstReference(t *testing.T) {
 				for _, node := range []string{"n1", ""} {
 					use, none := s.For(port, false, node, "z1", from)
 					want, verdict := referenceFor(s, port, false, node, "z1", from)
+
 					var got []string
 					for _, u := range use {
 						got = append(got, fmt.Sprint(u.Endpoint, u.Port))
 					}
+
 					slices.Sort(got)
 					slices.Sort(want)
 					if none != verdict || !slices.Equal(got, want) {
 						t.Fatalf("%+v\nport %s node %q from %d: got %d %v\nwant %d %v",
 							s, port, node, from, none, got, verdict, want)
 					}
+
 					verdicts[none]++
 				}
 			}
 		}
 	}
+
 	for v := cp.Serve; v <= cp.Reject; v++ {
 		if verdicts[v] < 10 {
 			t.Errorf("verdict %d came %d times only", v, verdicts[v])
@@ -340,6 +368,7 @@ func BenchmarkFor(b *testing.B) {
 					Serving: true,
 				})
 			}
+
 			b.ReportAllocs()
 			for b.Loop() {
 				if use, _ := s.For("p", false, "n", "z", cp.ToVIP); len(use) != n {

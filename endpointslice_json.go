@@ -29,12 +29,14 @@ func (k *kubeSlice) toValue(f *manifest.Faults) EndpointSlice {
 		Service: k.Metadata.Labels[LabelServiceName], ManagedBy: k.Metadata.Labels[LabelManagedBy],
 		Labels: maps.Clone(Labels(k.Metadata.Labels)), IPv6: k.AddressType == string(IPv6),
 	}
+
 	delete(s.Labels, LabelServiceName)
 	delete(s.Labels, LabelManagedBy)
 	s.Labels = nilIfEmpty(s.Labels)
 	if k.AddressType != string(IPv4) && k.AddressType != string(IPv6) {
 		f.Addf("addressType", "is %q, must be IPv4 or IPv6", k.AddressType)
 	}
+
 	for i, p := range k.Ports {
 		ep := EndpointPort{Name: valueOrZero(p.Name), Protocol: Protocol(valueOrZero(p.Protocol)).orTCP()}
 		ep.AppProtocol = decodeOptional(f, fmt.Sprintf("ports[%d].appProtocol", i), p.AppProtocol)
@@ -43,9 +45,11 @@ func (k *kubeSlice) toValue(f *manifest.Faults) EndpointSlice {
 		}
 		s.Ports = append(s.Ports, ep)
 	}
+
 	for i := range k.Endpoints {
 		s.Endpoints = append(s.Endpoints, k.Endpoints[i].toEndpoint(f, fmt.Sprintf("endpoints[%d]", i)))
 	}
+
 	decodeWeights(f, k.Metadata.Annotations[AnnotationWeights], s.Endpoints)
 	return s
 }
@@ -57,6 +61,7 @@ func (k *kubeEndpoint) toEndpoint(f *manifest.Faults, path string) Endpoint {
 		Serving:     k.Conditions.Serving == nil || *k.Conditions.Serving,
 		Terminating: valueOrZero(k.Conditions.Terminating),
 	}
+
 	switch as := decodeAddrs(f, path+".addresses", k.Addresses); {
 	case len(as) == 0:
 		f.Add(path+".addresses", "must have an address")
@@ -65,9 +70,11 @@ func (k *kubeEndpoint) toEndpoint(f *manifest.Faults, path string) Endpoint {
 	default:
 		e.Addr = as[0]
 	}
+
 	if t := k.TargetRef; t != nil && t.Kind == "Pod" {
 		e.Pod = t.Name
 	}
+
 	if h := k.Hints; h != nil {
 		for _, z := range h.ForZones {
 			e.ForZones = append(e.ForZones, z.Name)
@@ -76,6 +83,7 @@ func (k *kubeEndpoint) toEndpoint(f *manifest.Faults, path string) Endpoint {
 			e.ForNodes = append(e.ForNodes, n.Name)
 		}
 	}
+
 	return e
 }
 
@@ -83,6 +91,7 @@ func decodeWeights(f *manifest.Faults, text string, es []Endpoint) {
 	if text == "" {
 		return
 	}
+
 	path := fmt.Sprintf("metadata.annotations[%s]", AnnotationWeights)
 	for part := range strings.SplitSeq(text, ",") {
 		name, number, _ := strings.Cut(strings.TrimSpace(part), "=")
@@ -92,6 +101,7 @@ func decodeWeights(f *manifest.Faults, text string, es []Endpoint) {
 			f.Addf(path, "%q must be an address, '=' and a weight from 1 to 100", part)
 			continue
 		}
+
 		for i := range es { // the weight of an address that is no longer in the slice is ignored
 			if es[i].Addr == a {
 				es[i].Weight = uint8(weight)
@@ -107,9 +117,11 @@ func encodeWeights(es []Endpoint) map[string]string {
 			parts = append(parts, fmt.Sprintf("%v=%d", e.Addr, e.Weight))
 		}
 	}
+
 	if parts == nil {
 		return nil
 	}
+
 	slices.Sort(parts)
 	return map[string]string{AnnotationWeights: strings.Join(slices.Compact(parts), ",")}
 }
@@ -129,6 +141,7 @@ func (s EndpointSlice) MarshalJSON() ([]byte, error) {
 	if s.IPv6 {
 		k.AddressType = string(IPv6)
 	}
+
 	for label, v := range map[string]string{LabelServiceName: s.Service, LabelManagedBy: s.ManagedBy} {
 		if v != "" {
 			if k.Metadata.Labels == nil {
@@ -137,6 +150,7 @@ func (s EndpointSlice) MarshalJSON() ([]byte, error) {
 			k.Metadata.Labels[label] = v
 		}
 	}
+
 	for _, p := range s.Ports {
 		name, protocol := p.Name, string(p.Protocol.orTCP())
 		k.Ports = append(k.Ports, kubeEndpointPort{
@@ -146,6 +160,7 @@ func (s EndpointSlice) MarshalJSON() ([]byte, error) {
 			AppProtocol: pointerOrNil(p.AppProtocol),
 		})
 	}
+
 	for _, e := range s.Endpoints {
 		ke := kubeEndpoint{
 			Addresses: []string{e.Addr.String()}, Conditions: kubeConditions{&e.Ready, &e.Serving, &e.Terminating},
@@ -154,6 +169,7 @@ func (s EndpointSlice) MarshalJSON() ([]byte, error) {
 		if e.Pod != "" {
 			ke.TargetRef = &kubeReference{Kind: "Pod", Namespace: s.Namespace, Name: e.Pod}
 		}
+
 		if len(e.ForZones)+len(e.ForNodes) > 0 {
 			ke.Hints = &kubeHints{}
 			for _, z := range e.ForZones {
@@ -163,7 +179,9 @@ func (s EndpointSlice) MarshalJSON() ([]byte, error) {
 				ke.Hints.ForNodes = append(ke.Hints.ForNodes, kubeName{n})
 			}
 		}
+
 		k.Endpoints = append(k.Endpoints, ke)
 	}
+
 	return json.Marshal(k)
 }

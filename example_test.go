@@ -18,6 +18,7 @@ func ExampleParseSelector() {
 		fmt.Println(err)
 		return
 	}
+
 	fmt.Println(s)
 	fmt.Println(s.Matches(cp.Labels{"app": "web", "tier": "edge"}))
 	fmt.Println(s.Matches(cp.Labels{"app": "web", "tier": "edge", "canary": ""}))
@@ -40,11 +41,13 @@ func ExampleNewSelector() {
 		fmt.Println(err)
 		return
 	}
+
 	data, err := json.Marshal(s)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
+
 	fmt.Println(s)
 	fmt.Println(string(data))
 	// Output:
@@ -77,6 +80,7 @@ func ExampleFollow() {
 				return nil
 			},
 			func(key string) error { delete(seen, "pod "+key); return nil }))
+
 	fmt.Println(err)
 	// Output:
 	// [node n1 node n2 pod shop/web]
@@ -92,6 +96,7 @@ func ExampleMap() {
 		}
 		return p.Addrs[0], true
 	})
+
 	all, err := cp.Collect(context.Background(), ready)
 	fmt.Println(all, err)
 	// Output:
@@ -107,6 +112,7 @@ func ExampleJoin() {
 		}
 		return n.Zone(), true
 	})
+
 	all, err := cp.Collect(context.Background(), zones)
 	fmt.Println(all, err)
 	// Output:
@@ -126,6 +132,7 @@ func ExampleService_For() {
 			},
 		}},
 	}
+
 	for _, from := range []cp.Origin{cp.ToVIP, cp.FromOutside} {
 		use, none := s.For("http", false, "n1", "", from)
 		fmt.Print(none)
@@ -134,6 +141,7 @@ func ExampleService_For() {
 		}
 		fmt.Println()
 	}
+
 	_, none := s.For("http", false, "n3", "", cp.FromOutside)
 	fmt.Println(none)
 	// Output:

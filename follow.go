@@ -57,9 +57,11 @@ func Follow(ctx context.Context, sync func(rev uint64) error, inputs ...Input) e
 			defer in.state.release()
 		}
 	}
+
 	if len(errs) > 0 {
 		return errors.Join(errs...)
 	}
+
 	f := &follower{
 		inputs:  inputs,
 		sync:    sync,
@@ -67,6 +69,7 @@ func Follow(ctx context.Context, sync func(rev uint64) error, inputs ...Input) e
 		waiting: len(inputs),
 		reached: make([]uint64, len(inputs)),
 	}
+
 	return f.runInputs(ctx)
 }
 
@@ -86,6 +89,7 @@ type follower struct {
 func (f *follower) runInputs(parent context.Context) error {
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
+
 	var wg sync.WaitGroup
 	if len(f.inputs) == 0 {
 		if err := f.maybeSync(0); err != nil {
@@ -93,16 +97,19 @@ func (f *follower) runInputs(parent context.Context) error {
 		}
 		<-ctx.Done()
 	}
+
 	for i, in := range f.inputs {
 		in.state.beginSnapshot()
 		wg.Go(func() {
 			cancel(fmt.Errorf("clusterparts: follow: input %d: %w", i, in.state.source.consumeWatch(ctx, f, i)))
 		})
 	}
+
 	wg.Wait()
 	if parent.Err() != nil {
 		return nil
 	}
+
 	return context.Cause(ctx)
 }
 
@@ -122,6 +129,7 @@ func (f *follower) markInputSynced(i int, rev uint64) error {
 			}
 		}
 	}
+
 	f.reached[i] = max(f.reached[i], rev)
 	return f.maybeSync(lowestRevision(f.reached))
 }
@@ -131,13 +139,16 @@ func (f *follower) maybeSync(rev uint64) error {
 	if !f.allSynced() || f.syncCalled && rev <= f.lastRevision {
 		return nil
 	}
+
 	f.syncCalled, f.lastRevision = true, rev
 	if f.sync == nil {
 		return nil
 	}
+
 	if err := f.sync(rev); err != nil && !onlyFieldErrors(err) {
 		return fmt.Errorf("sync at revision %d: %w", rev, err)
 	}
+
 	return nil
 }
 
@@ -163,6 +174,7 @@ func onlyFieldErrors(err error) bool {
 		errs := e.Unwrap()
 		return len(errs) > 0 && !slices.ContainsFunc(errs, func(err error) bool { return !onlyFieldErrors(err) })
 	}
+
 	return false
 }
 
@@ -190,10 +202,12 @@ func (s *typedSource[T]) consumeWatch(ctx context.Context, f *follower, i int) e
 				Revision: ev.Revision,
 			})
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return ErrWatchEnded
 }
 
@@ -248,9 +262,11 @@ func (in *inputState) beginSnapshot() {
 func (in *inputState) deliverEvent(ctx context.Context, f *follower, i int, ev Event[struct{}]) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if err := ctx.Err(); err != nil { // another input has failed, or the caller's ctx has ended
 		return err
 	}
+
 	switch ev.Op {
 	case Put:
 		return in.deliverPut(ev, f.allSynced())
@@ -268,14 +284,17 @@ func (in *inputState) deliverEvent(ctx context.Context, f *follower, i int, ev E
 				}
 			}
 		}
+
 		if err := in.deleteStaleIf(f.allSynced()); err != nil {
 			return err
 		}
+
 		return f.markInputSynced(i, ev.Revision)
 	case Progress:
 		f.reached[i] = max(f.reached[i], ev.Revision)
 		return f.maybeSync(lowestRevision(f.reached))
 	}
+
 	return nil
 }
 
@@ -288,6 +307,7 @@ func (in *inputState) deliverPut(ev Event[struct{}], allSynced bool) error {
 			return err
 		}
 	}
+
 	in.delivered[ev.Key] = delivery{in.snapshotID, key == ev.Key}
 	delete(in.owner, key)
 	if key != ev.Key {
@@ -296,10 +316,12 @@ func (in *inputState) deliverPut(ev Event[struct{}], allSynced bool) error {
 			in.delivered[key] = delivery{snapshotID: d.snapshotID}
 		}
 	}
+
 	delete(in.stale, key)
 	if err := in.source.setValue(); err != nil && !onlyFieldErrors(err) {
 		return fmt.Errorf("setting %q: %w", key, err)
 	}
+
 	return nil
 }
 

@@ -25,11 +25,13 @@ func scriptedWatch[T any](err error, evs ...cp.Event[T]) cp.Watch[T] {
 					return
 				}
 			}
+
 			end := err
 			if end == nil {
 				<-ctx.Done()
 				end = ctx.Err()
 			}
+
 			yield(cp.Event[T]{}, end)
 		}
 	}
@@ -97,10 +99,12 @@ func runFollow(t *testing.T, inputs func(c *callRecorder) []cp.Input) string {
 				t.Error(err)
 			}
 		})
+
 		synctest.Wait()
 		cancel()
 		wg.Wait()
 	})
+
 	return c.String()
 }
 
@@ -157,11 +161,13 @@ func TestFollowRevision(t *testing.T) {
 		b := watchtest.NewSource(store, makeThing)
 		plain := watchtest.NewSource(nil, makeThing)
 		c := &callRecorder{}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			_ = cp.Follow(ctx, c.sync, cp.In(a.Watch, nil, nil), cp.In(b.Watch, nil, nil), cp.In(plain.Watch, nil, nil))
 		})
+
 		for i, step := range []struct {
 			do   func()
 			want string
@@ -180,6 +186,7 @@ func TestFollowRevision(t *testing.T) {
 				t.Errorf("step %d: %s, want %s", i, c, step.want)
 			}
 		}
+
 		cancel()
 		wg.Wait()
 	})
@@ -192,22 +199,26 @@ func TestFollowDeletesOnceAllAreSynced(t *testing.T) {
 		c := &callRecorder{}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		ins := []cp.Input{
 			c.in(scriptedWatch(nil, put("a", "a"), put("b", "b"), put("c", "c"), synced, del("b"), del("c"),
 				put("c", "c:2"), resetting, put("c", "c:3"), synced)),
 			cp.In(late.Watch, nil, nil),
 		}
+
 		var wg sync.WaitGroup
 		wg.Go(func() { _ = cp.Follow(ctx, c.sync, ins...) })
 		synctest.Wait()
 		if got, want := c.String(), "+a +b +c +c:2 +c:3"; got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
+
 		late.Sync()
 		synctest.Wait()
 		if got, want := c.String(), "+a +b +c +c:2 +c:3 -a -b sync@0"; got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
+
 		cancel()
 		wg.Wait()
 	})
@@ -220,6 +231,7 @@ func TestFollowRepeatsFailedDelete(t *testing.T) {
 		s := watchtest.NewSource(nil, makeThing)
 		s.Set(1, 1)
 		s.Sync()
+
 		fail := true
 		var gone []string
 		in := cp.In(s.Watch, nil, func(key string) error {
@@ -229,14 +241,17 @@ func TestFollowRepeatsFailedDelete(t *testing.T) {
 			gone = append(gone, key)
 			return nil
 		})
+
 		errs := make(chan error, 1)
 		go func() { errs <- cp.Follow(t.Context(), nil, in) }()
 		synctest.Wait()
 		s.Delete(1)
+
 		err := <-errs
 		if !errors.Is(err, boom) || err.Error() != `clusterparts: follow: input 0: deleting "the k1": boom` {
 			t.Errorf("Follow returned %v", err)
 		}
+
 		fail = false
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() { errs <- cp.Follow(ctx, nil, in) }()
@@ -244,6 +259,7 @@ func TestFollowRepeatsFailedDelete(t *testing.T) {
 		if !slices.Equal(gone, []string{"the k1"}) {
 			t.Errorf("deleted %v", gone)
 		}
+
 		cancel()
 		if err := <-errs; err != nil {
 			t.Error(err)
@@ -254,6 +270,7 @@ func TestFollowRepeatsFailedDelete(t *testing.T) {
 func TestFollowErrors(t *testing.T) {
 	boom := errors.New("boom")
 	field := &cp.FieldError{Object: "x", Reason: "bad"}
+
 	ok := scriptedWatch(nil, put("a", "a"), synced)
 	fails := func(err error) func(word) error { return func(word) error { return err } }
 	for _, c := range []struct {
@@ -285,6 +302,7 @@ func TestFollowErrors(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
+
 				start := time.Now()
 				err := cp.Follow(ctx, c.sync, c.in)
 				if !errors.Is(err, c.want) || (err == nil) != (c.want == nil) {
@@ -293,6 +311,7 @@ func TestFollowErrors(t *testing.T) {
 				if c.text != "" && err != nil && err.Error() != c.text {
 					t.Errorf("says %q, want %q", err, c.text)
 				}
+
 				if d := time.Since(start); (d == time.Minute) != (c.want == nil) {
 					t.Errorf("returned after %v", d)
 				}
@@ -306,14 +325,17 @@ func TestFollowInputs(t *testing.T) {
 		c := &callRecorder{}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
+
 		start := time.Now()
 		if err := cp.Follow(ctx, c.sync); err != nil || time.Since(start) != time.Minute || c.String() != "sync@0" {
 			t.Errorf("without inputs: %v after %v, %s", err, time.Since(start), c)
 		}
+
 		boom := errors.New("boom")
 		if err := cp.Follow(t.Context(), func(uint64) error { return boom }); !errors.Is(err, boom) {
 			t.Errorf("without inputs, sync fails: %v", err)
 		}
+
 		fe := (*cp.FieldError)(nil)
 		err := cp.Follow(t.Context(), nil, cp.Input{}, cp.In[word](nil, nil, nil))
 		if !errors.As(err, &fe) || strings.Count(err.Error(), "inputs[") != 2 {
@@ -325,18 +347,22 @@ func TestFollowInputs(t *testing.T) {
 		if err := cp.Follow(t.Context(), nil, in, in); !errors.Is(err, cp.ErrInputBusy) {
 			t.Errorf("one input twice: %v", err)
 		}
+
 		ctx, cancel = context.WithCancel(t.Context())
 		errs := make(chan error)
 		go func() { errs <- cp.Follow(ctx, nil, in) }()
 		synctest.Wait()
+
 		copied := in
 		if err := cp.Follow(t.Context(), nil, copied); !errors.Is(err, cp.ErrInputBusy) {
 			t.Errorf("an input that is followed: %v", err)
 		}
+
 		cancel()
 		if err := <-errs; err != nil {
 			t.Error(err)
 		}
+
 		ctx, cancel = context.WithCancel(t.Context())
 		cancel()
 		if err := cp.Follow(ctx, nil, in); err != nil { // the rejected call released the input
@@ -370,6 +396,7 @@ func transcript[T any](t *testing.T, w cp.Watch[T]) string {
 			}
 		}
 	})
+
 	return strings.Join(log, ", ")
 }
 
@@ -378,6 +405,7 @@ func TestMergeErrors(t *testing.T) {
 	ended := func(context.Context) iter.Seq2[cp.Event[word], error] {
 		return func(func(cp.Event[word], error) bool) {}
 	}
+
 	quiet := scriptedWatch[word](nil)
 	for _, c := range []struct {
 		name string
@@ -397,6 +425,7 @@ func TestMergeErrors(t *testing.T) {
 			}
 		})
 	}
+
 	var clash *cp.ClashError
 	for _, err := range cp.Merge(scriptedWatch(nil, put("a", "x")), scriptedWatch(nil, put("a", "x")))(t.Context()) {
 		if err != nil && (!errors.As(err, &clash) || clash.Key != "a" || clash.First == clash.Second) {
@@ -417,6 +446,7 @@ func TestJoinHoldsBack(t *testing.T) {
 		store := new(watchtest.Store)
 		as, bs := watchtest.NewSource(store, makeThing), watchtest.NewSource(store, makeThing)
 		c := &callRecorder{}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() {
@@ -431,12 +461,14 @@ func TestJoinHoldsBack(t *testing.T) {
 				}
 				return fmt.Sprint(a.n, "+", b.n), b.n != 13
 			})
+
 			for ev, err := range w(ctx) {
 				if err == nil {
 					_ = c.add("%v %s %s %d;", ev.Op, ev.Key, ev.Value, ev.Revision)
 				}
 			}
 		})
+
 		for i, step := range []struct {
 			do   func()
 			want string
@@ -464,6 +496,7 @@ func TestJoinHoldsBack(t *testing.T) {
 			}
 			c.log = nil
 		}
+
 		cancel()
 		wg.Wait()
 	})
@@ -476,19 +509,24 @@ func TestCollect(t *testing.T) {
 		if err != nil || len(got) != 1 || got["b"] != "2" {
 			t.Errorf("%v, %v", got, err)
 		}
+
 		boom := errors.New("boom")
 		if got, err := cp.Collect(t.Context(), scriptedWatch(boom, put("a", "1"))); !errors.Is(err, boom) ||
 			got != nil {
 			t.Errorf("%v, %v", got, err)
 		}
+
 		ended := func(context.Context) iter.Seq2[cp.Event[word], error] {
 			return func(func(cp.Event[word], error) bool) {}
 		}
+
 		if _, err := cp.Collect(t.Context(), ended); !errors.Is(err, cp.ErrWatchEnded) {
 			t.Error(err)
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		if _, err := cp.Collect(ctx, scriptedWatch(nil, put("a", "1"))); !errors.Is(err, context.DeadlineExceeded) {
 			t.Error(err)
 		}

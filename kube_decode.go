@@ -31,6 +31,7 @@ func joinStages(shape, values, found manifest.Faults, object string) error {
 			all = append(all, f)
 		}
 	}
+
 	reported := slices.Clip(all)
 	for _, f := range found {
 		if !coversPath(shape, f.Path) && !slices.ContainsFunc(reported, func(t manifest.Fault) bool {
@@ -39,6 +40,7 @@ func joinStages(shape, values, found manifest.Faults, object string) error {
 			all = append(all, f)
 		}
 	}
+
 	return joinFieldErrors(all, object)
 }
 

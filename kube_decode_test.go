@@ -136,21 +136,26 @@ func TestManifests(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			got := reflect.New(reflect.TypeOf(want).Elem()).Interface()
 			if err := json.Unmarshal(data, got); err != nil {
 				t.Fatal(err)
 			}
+
 			if !reflect.DeepEqual(got, want) {
 				t.Errorf("got  %+v\nwant %+v", got, want)
 			}
+
 			out, err := json.Marshal(got)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			back := reflect.New(reflect.TypeOf(want).Elem()).Interface()
 			if err := json.Unmarshal(out, back); err != nil {
 				t.Fatalf("%s: %v", out, err)
 			}
+
 			if !reflect.DeepEqual(got, back) {
 				t.Errorf("written as %s\nreads as %+v", out, back)
 			}
@@ -180,9 +185,11 @@ func fieldErrorPaths(t *testing.T, err error) string {
 			t.Errorf("%T in the tree: %v", err, err)
 		}
 	}
+
 	if err != nil {
 		walk(err)
 	}
+
 	slices.Sort(ps)
 	return strings.Join(slices.Compact(ps), " ")
 }
@@ -288,6 +295,7 @@ func TestManifestsRefused(t *testing.T) {
 			if err == nil {
 				t.Fatalf("taken: %+v", c.into)
 			}
+
 			if got := fieldErrorPaths(t, err); got != c.want {
 				t.Errorf("got  %s\nwant %s\n%v", got, c.want, err)
 			}
@@ -305,11 +313,13 @@ func TestFieldErrorText(t *testing.T) {
 	err := json.Unmarshal([]byte(
 		`{"metadata":{"name":"web","namespace":"shop"},"spec":{"ports":[{"port":0}],"type":"x"}}`,
 	), new(cp.Service))
+
 	want := "Service shop/web: spec.ports[0].port: 0 must be between 1 and 65535\n" +
 		`Service shop/web: spec.type: is "x", must be ClusterIP, NodePort, LoadBalancer, ExternalName`
 	if err == nil || err.Error() != want {
 		t.Errorf("got\n%v\nwant\n%s", err, want)
 	}
+
 	if got := (&cp.FieldError{Object: "a.Config", Reason: "is nil"}).Error(); got != "a.Config: is nil" {
 		t.Error(got)
 	}

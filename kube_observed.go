@@ -21,12 +21,14 @@ func listUnreadFields(err error) (unread []string) {
 	if !errors.As(err, &joined) {
 		return nil
 	}
+
 	for _, f := range joined.Faults() {
 		if slices.Contains(identityPaths, f.Path) {
 			return nil
 		}
 		unread = append(unread, f.String())
 	}
+
 	slices.Sort(unread)
 	return unread
 }
@@ -39,9 +41,11 @@ func (p *Pod) dropInvalidFields() {
 			*name = ""
 		}
 	}
+
 	if manifest.DNSSubdomain(p.Node) != "" {
 		p.Node = ""
 	}
+
 	p.Addrs = slices.CompactFunc(keepValidAddrs(p.Addrs), func(a, b netip.Addr) bool { return a.Is6() == b.Is6() })
 	p.Addrs = p.Addrs[:min(len(p.Addrs), 2)] // the first of each family
 	p.Ports = keepValid(p.Ports, validatePodPort)

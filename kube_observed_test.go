@@ -28,11 +28,13 @@ func TestRunningPodIsDecodedDespiteFaults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	paths := takeUnreadPaths(&got.Unread)
 	if paths !=
 		"metadata.labels spec.containers[0].ports[0].protocol spec.hostname spec.later status.podIPs status.podIPs[0].ip" {
 		t.Errorf("unread: %s", paths)
 	}
+
 	want := cp.Pod{Namespace: "default", Name: "a", Labels: cp.Labels{"app": "web"}, Node: "n", Ready: true,
 		Addrs: ips("10.0.0.1", "fd00::1"), Ports: []cp.PodPort{{"http", cp.TCP, 80}}}
 	if !reflect.DeepEqual(got, want) {
@@ -44,10 +46,12 @@ func TestNodeIsDecodedDespiteFaults(t *testing.T) {
 	var got cp.Node
 	err := json.Unmarshal([]byte(`{"metadata":{"name":"n","labels":{"a":"b","c":1}},
 		"status":{"later":{},"addresses":[{"type":"InternalIP","address":"fe80::1%eth0"},{"type":"InternalIP","address":"10.0.0.1"}]}}`), &got)
+
 	paths := takeUnreadPaths(&got.Unread)
 	if err != nil || paths != "metadata.labels.c status.addresses[0].address status.later" {
 		t.Errorf("unread: %s, %v", paths, err)
 	}
+
 	if want := (cp.Node{
 		Name:   "n",
 		Labels: cp.Labels{"a": "b"},

@@ -73,6 +73,7 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 			"", cp.PreferSameNode, cp.PreferSameZone,
 		}).Draw(t, "distribution"),
 	}
+
 	names := rapid.SliceOfNDistinct(nameGen, 1, 4, rapid.ID).Draw(t, "ports")
 	for i, name := range names {
 		p := cp.ServicePort{
@@ -86,19 +87,24 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 		} else {
 			p.TargetPort = portGen.Draw(t, "target")
 		}
+
 		if s.Type == cp.TypeNodePort || s.Type == cp.TypeLoadBalancer {
 			p.NodePort = uint16(30000 + i)
 		}
+
 		s.Ports = append(s.Ports, p)
 	}
+
 	s.Owner = drawOptional(t, rapid.Just("/apps/shop"), "owner")
 	if s.Owner != "" {
 		s.OwnerCreated = rapid.Uint64().Draw(t, "owner created")
 	}
+
 	if s.Type == cp.TypeExternalName {
 		s.ExternalName = domainGen.Draw(t, "external")
 		return s
 	}
+
 	s.InternalPolicy = rapid.SampledFrom([]cp.TrafficPolicy{cp.PolicyCluster, cp.PolicyLocal}).Draw(t, "internal")
 	s.ExternalIPs = drawSlice(t, addrGen, 2, "external")
 	if s.Type == cp.TypeClusterIP && rapid.Bool().Draw(t, "headless") {
@@ -114,6 +120,7 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 			s.VIPs, s.Families = nil, nil
 		}
 	}
+
 	s.FamilyPolicy = cp.SingleStack
 	if len(s.Families) > 1 {
 		s.FamilyPolicy = rapid.SampledFrom([]cp.FamilyPolicy{cp.PreferDualStack, cp.RequireDualStack}).Draw(t, "policy")
@@ -121,9 +128,11 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 	if s.Type != cp.TypeClusterIP || len(s.ExternalIPs) > 0 {
 		s.ExternalPolicy = rapid.SampledFrom([]cp.TrafficPolicy{cp.PolicyCluster, cp.PolicyLocal}).Draw(t, "outside")
 	}
+
 	if s.Type == cp.TypeLoadBalancer {
 		s.LoadBalancerIPs = drawSlice(t, addrGen, 2, "lb")
 		s.LoadBalancerClass = drawOptional(t, keyGen, "class")
+
 		s.RequestedLoadBalancerIP = drawOptional(t, rapid.Just("192.0.2.1"), "requested")
 		s.NoNodePorts = rapid.Bool().Draw(t, "no node ports")
 		for _, a := range drawSlice(t, addrGen, 2, "ranges") {
@@ -133,10 +142,12 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 			}
 			s.SourceRanges = append(s.SourceRanges, p)
 		}
+
 		if s.ExternalPolicy == cp.PolicyLocal {
 			s.HealthCheckNodePort = drawOptional(t, portGen, "health")
 		}
 	}
+
 	return s
 })
 
@@ -149,6 +160,7 @@ var sliceGen = rapid.Custom(func(t *rapid.T) cp.EndpointSlice {
 		Labels:    labelsGen.Draw(t, "labels"),
 		IPv6:      rapid.Bool().Draw(t, "ipv6"),
 	}
+
 	for _, name := range drawSlice(t, nameGen, 3, "ports") {
 		if !slices.ContainsFunc(s.Ports, func(p cp.EndpointPort) bool { return p.Name == name }) {
 			s.Ports = append(s.Ports, cp.EndpointPort{
@@ -159,10 +171,12 @@ var sliceGen = rapid.Custom(func(t *rapid.T) cp.EndpointSlice {
 			})
 		}
 	}
+
 	family := v4Gen
 	if s.IPv6 {
 		family = v6Gen
 	}
+
 	for _, a := range rapid.SliceOfNDistinct(family, 0, 4, rapid.ID).Draw(t, "addresses") {
 		s.Endpoints = append(s.Endpoints, cp.Endpoint{
 			Addr:        a,
@@ -178,6 +192,7 @@ var sliceGen = rapid.Custom(func(t *rapid.T) cp.EndpointSlice {
 			ForZones:    drawOptional(t, rapid.Just([]string{"z1"}), "zones"),
 		})
 	}
+
 	return s
 })
 
@@ -196,6 +211,7 @@ var podGen = rapid.Custom(func(t *rapid.T) cp.Pod {
 		Terminating: rapid.Bool().Draw(t, "terminating"),
 		Finished:    rapid.Bool().Draw(t, "finished"),
 	}
+
 	for i := range rapid.IntRange(0, 3).Draw(t, "ports") {
 		p.Ports = append(p.Ports, cp.PodPort{
 			Name:     fmt.Sprint("p", i),
@@ -203,6 +219,7 @@ var podGen = rapid.Custom(func(t *rapid.T) cp.Pod {
 			Port:     portGen.Draw(t, "port"),
 		})
 	}
+
 	return p
 })
 
@@ -229,14 +246,17 @@ func roundTrip[T interface{ Validate() error }](g *rapid.Generator[T]) func(*rap
 		if err := v.Validate(); err != nil {
 			t.Fatal(err)
 		}
+
 		data, err := json.Marshal(v)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var back T
 		if err := json.Unmarshal(data, &back); err != nil {
 			t.Fatalf("%s: %v", data, err)
 		}
+
 		if !reflect.DeepEqual(v, back) {
 			t.Fatalf("%s\nread as  %+v\nwas      %+v", data, back, v)
 		}
@@ -260,6 +280,7 @@ func TestDefaults(t *testing.T) {
 		Ports:     []cp.ServicePort{{Port: 80, NodePort: 30000}},
 		Affinity:  time.Hour,
 	}
+
 	var once, twice cp.Service
 	for _, step := range []struct{ from, to *cp.Service }{{&s, &once}, {&once, &twice}} {
 		data, err := json.Marshal(step.from)
@@ -270,13 +291,16 @@ func TestDefaults(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	want := s
 	want.FamilyPolicy = cp.SingleStack
 	want.Type, want.InternalPolicy, want.ExternalPolicy = cp.TypeNodePort, cp.PolicyCluster, cp.PolicyCluster
+
 	want.Ports = []cp.ServicePort{{Protocol: cp.TCP, Port: 80, TargetPort: 80, NodePort: 30000}}
 	if !reflect.DeepEqual(once, want) || !reflect.DeepEqual(twice, want) {
 		t.Errorf("got  %+v\nthen %+v\nwant %+v", once, twice, want)
 	}
+
 	for _, c := range []struct {
 		s    cp.Service
 		want string
@@ -352,12 +376,15 @@ func TestValidate(t *testing.T) {
 		change(&s)
 		return s
 	}
+
 	annotated := func(kind cp.ServiceType, as map[string]string) cp.Service {
 		return with(func(s *cp.Service) { s.Type, s.Annotations = kind, as })
 	}
+
 	endpoint := func(e cp.Endpoint) cp.EndpointSlice {
 		return cp.EndpointSlice{Namespace: "a", Name: "b", Endpoints: []cp.Endpoint{e}}
 	}
+
 	for i, c := range []struct {
 		v    interface{ Validate() error }
 		want string
@@ -409,6 +436,7 @@ func FuzzManifests(f *testing.F) {
 	if err != nil || len(files) == 0 {
 		f.Fatal(files, err)
 	}
+
 	for _, file := range files {
 		data, err := os.ReadFile(file)
 		if err != nil {
@@ -416,6 +444,7 @@ func FuzzManifests(f *testing.F) {
 		}
 		f.Add(data)
 	}
+
 	f.Add([]byte(`{"metadata":null,"spec":{"ports":[null]},"endpoints":[null],"addressType":"IPv6"}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		checkRoundTrip(t, data, &cp.Service{})
@@ -435,20 +464,24 @@ func checkRoundTrip[T any, P interface {
 		fieldErrorPaths(t, err)
 		return
 	}
+
 	if err := v.Validate(); err != nil {
 		t.Fatalf("taken, but %v", err)
 	}
 	if unread := reflect.ValueOf(v).Elem().FieldByName("Unread"); unread.IsValid() {
 		unread.SetZero() // it is not encoded
 	}
+
 	out, err := json.Marshal(v)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	back := P(new(T))
 	if err := back.UnmarshalJSON(out); err != nil {
 		t.Fatalf("%s: %v", out, err)
 	}
+
 	if !reflect.DeepEqual(v, back) {
 		t.Fatalf("%s\nread as  %+v\nwas      %+v", out, back, v)
 	}

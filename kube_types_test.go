@@ -18,10 +18,12 @@ func TestFieldsMatchKubernetes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var want map[string][]string
 	if err := json.Unmarshal(data, &want); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, v := range map[string]any{
 		"ObjectMeta":            manifest.Meta{},
 		"Service":               kubeService{},
@@ -74,5 +76,6 @@ func jsonNames(t reflect.Type) (names []string) {
 			names = append(names, name)
 		}
 	}
+
 	return names
 }

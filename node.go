@@ -59,6 +59,7 @@ func (k *kubeNode) toValue(f *manifest.Faults) Node {
 			}
 		}
 	}
+
 	return n
 }
 

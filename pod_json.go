@@ -24,9 +24,11 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 			err = nil
 		}
 	}
+
 	if err == nil {
 		*p = v
 	}
+
 	return err
 }
 
@@ -45,6 +47,7 @@ func (k *kubePod) toValue(f *manifest.Faults) Pod {
 			return c.Type == "Ready" && c.Status == "True"
 		}),
 	}
+
 	if one, all := k.Status.PodIP, k.Status.PodIPs; one != "" && (len(all) == 0 || all[0].IP != one) {
 		p.Addrs = append(p.Addrs, decodeAddr(f, "status.podIP", one)) // podIP wins if the two disagree
 	} else {
@@ -52,6 +55,7 @@ func (k *kubePod) toValue(f *manifest.Faults) Pod {
 			p.Addrs = append(p.Addrs, decodeAddr(f, fmt.Sprintf("status.podIPs[%d].ip", i), ip.IP))
 		}
 	}
+
 	addPorts := func(path string, c *kubeContainer) {
 		for i := range c.Ports {
 			kp := &c.Ports[i]
@@ -64,14 +68,17 @@ func (k *kubePod) toValue(f *manifest.Faults) Pod {
 			}
 		}
 	}
+
 	for i := range k.Spec.Containers {
 		addPorts(fmt.Sprintf("spec.containers[%d]", i), &k.Spec.Containers[i])
 	}
+
 	for i := range k.Spec.InitContainers {
 		if c := &k.Spec.InitContainers[i]; c.IsSidecar() {
 			addPorts(fmt.Sprintf("spec.initContainers[%d]", i), c)
 		}
 	}
+
 	return p
 }
 
@@ -86,6 +93,7 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 			Protocol: string(port.Protocol.orTCP()),
 		})
 	}
+
 	k := kubePod{
 		TypeMeta: manifest.TypeMeta{APIVersion: "v1", Kind: "Pod"},
 		Metadata: manifest.Meta{Namespace: p.Namespace, Name: p.Name, Labels: p.Labels},
@@ -103,20 +111,25 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 	if p.Terminating {
 		k.Metadata.DeletionTimestamp = &time.Time{}
 	}
+
 	switch {
 	case p.Finished:
 		k.Status.Phase = "Succeeded"
 	case p.Ready || len(p.Addrs) > 0:
 		k.Status.Phase = "Running"
 	}
+
 	if p.Ready {
 		k.Status.Conditions[0].Status = "True"
 	}
+
 	for _, a := range p.Addrs {
 		k.Status.PodIPs = append(k.Status.PodIPs, kubePodIP{a.String()})
 	}
+
 	if len(p.Addrs) > 0 {
 		k.Status.PodIP = p.Addrs[0].String()
 	}
+
 	return json.Marshal(k)
 }

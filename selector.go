@@ -54,11 +54,13 @@ func buildSelector(f *manifest.Faults, match Labels, exprs []Requirement) *Selec
 	for k, v := range match {
 		s.reqs = append(s.reqs, Requirement{k, OpIn, []string{v}})
 	}
+
 	for i, r := range exprs {
 		r.validateFields(f, fmt.Sprintf("matchExpressions[%d]", i))
 		r.Values = slices.Compact(slices.Sorted(slices.Values(r.Values)))
 		s.reqs = append(s.reqs, r)
 	}
+
 	sorting.Func(s.reqs, Requirement.compare)
 	s.reqs = slices.CompactFunc(s.reqs, func(a, b Requirement) bool { return a.compare(b) == 0 })
 	return s
@@ -68,6 +70,7 @@ func (r Requirement) validateFields(f *manifest.Faults, path string) {
 	if why := manifest.LabelKey(r.Key); why != "" {
 		f.Addf(path+".key", "%q: %s", r.Key, why)
 	}
+
 	switch r.Operator {
 	case OpIn, OpNotIn:
 		if len(r.Values) == 0 {
@@ -80,6 +83,7 @@ func (r Requirement) validateFields(f *manifest.Faults, path string) {
 	default:
 		f.Addf(path+".operator", "is %q, must be In, NotIn, Exists or DoesNotExist", r.Operator)
 	}
+
 	for i, v := range r.Values {
 		if why := manifest.LabelValue(v); why != "" {
 			f.Addf(fmt.Sprintf("%s.values[%d]", path, i), "%q: %s", v, why)
@@ -117,6 +121,7 @@ func (r *Requirement) matchesLabels(l Labels) bool {
 	case OpDoesNotExist:
 		return !has
 	}
+
 	return false
 }
 
@@ -156,11 +161,13 @@ func (s *Selector) String() string {
 	if s == nil {
 		return "<none>"
 	}
+
 	var b strings.Builder
 	for i, r := range s.reqs {
 		if i > 0 {
 			b.WriteByte(',')
 		}
+
 		switch {
 		case r.Operator == OpExists:
 			b.WriteString(r.Key)
@@ -174,6 +181,7 @@ func (s *Selector) String() string {
 			b.WriteString(r.Key + " " + strings.ToLower(string(r.Operator)) + " (" + strings.Join(r.Values, ",") + ")")
 		}
 	}
+
 	return b.String()
 }
 
@@ -188,6 +196,7 @@ func (s *Selector) MarshalJSON() ([]byte, error) {
 	if s == nil {
 		return []byte("null"), nil
 	}
+
 	var k labelSelector
 	for _, r := range s.reqs {
 		if _, taken := k.MatchLabels[r.Key]; r.Operator != OpIn || len(r.Values) != 1 || taken {
@@ -199,6 +208,7 @@ func (s *Selector) MarshalJSON() ([]byte, error) {
 		}
 		k.MatchLabels[r.Key] = r.Values[0]
 	}
+
 	return json.Marshal(k)
 }
 

@@ -15,6 +15,7 @@ func TestSelectorsAsKubernetes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var frozen struct {
 		Sets    []cp.Labels
 		Answers []struct {
@@ -26,30 +27,36 @@ func TestSelectorsAsKubernetes(t *testing.T) {
 	if err := json.Unmarshal(data, &frozen); err != nil {
 		t.Fatal(err)
 	}
+
 	taken := 0
 	for _, a := range frozen.Answers {
 		if strings.ContainsAny(a.Selector, "<>") {
 			continue // Kubernetes compares numbers there too; its LabelSelector and ours do not
 		}
+
 		s, err := cp.ParseSelector(a.Selector)
 		if (err == nil) != a.OK {
 			t.Errorf("%q: %v; Kubernetes takes it: %v", a.Selector, err, a.OK)
 			continue
 		}
+
 		if err != nil {
 			continue
 		}
+
 		taken++
 		want := map[int]bool{}
 		for _, i := range a.Matches {
 			want[i] = true
 		}
+
 		for i, set := range frozen.Sets {
 			if s.Matches(set) != want[i] {
 				t.Errorf("%q on %v: %v, in Kubernetes %v", a.Selector, set, s.Matches(set), want[i])
 			}
 		}
 	}
+
 	if taken < 1000 {
 		t.Errorf("only %d selectors were good", taken)
 	}

@@ -21,19 +21,23 @@ import (
 func ParseSelector(s string) (*Selector, error) {
 	p := selectorParser{rest: s}
 	reqs, err := p.parseRequirements()
+
 	object := fmt.Sprintf("Selector %q", s)
 	if err != nil {
 		return nil, &FieldError{object, "", fmt.Sprintf("%v, at byte %d", err, len(s)-len(p.rest))}
 	}
+
 	var f manifest.Faults
 	sel := buildSelector(&f, nil, reqs)
 	if len(f) == 0 {
 		return sel, nil
 	}
+
 	f = nil
 	for _, r := range reqs {
 		r.validateFields(&f, r.Key) // the key identifies a requirement better than its index
 	}
+
 	return nil, joinFieldErrors(f, object)
 }
 
@@ -89,6 +93,7 @@ func (p *selectorParser) parseRequirements() ([]Requirement, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		all = append(all, r)
 		p.skipSpace()
 		if p.rest == "" {
@@ -98,6 +103,7 @@ func (p *selectorParser) parseRequirements() ([]Requirement, error) {
 			return nil, p.syntaxError("',' or the end")
 		}
 	}
+
 	return all, nil
 }
 
@@ -107,6 +113,7 @@ func (p *selectorParser) parseRequirement() (r Requirement, err error) {
 	if r.Key == "" {
 		return r, p.syntaxError("a key")
 	}
+
 	p.skipSpace()
 	if p.rest == "" || p.rest[0] == ',' || absent {
 		r.Operator = OpExists
@@ -115,6 +122,7 @@ func (p *selectorParser) parseRequirement() (r Requirement, err error) {
 		}
 		return r, nil
 	}
+
 	switch {
 	case p.acceptToken("!="):
 		r.Operator = OpNotIn
@@ -133,8 +141,10 @@ func (p *selectorParser) parseRequirement() (r Requirement, err error) {
 			p.rest = before
 			return r, p.syntaxError("=, ==, !=, in, notin or ','")
 		}
+
 		r.Values, err = p.parseValues()
 	}
+
 	return r, err
 }
 
@@ -142,6 +152,7 @@ func (p *selectorParser) parseValues() ([]string, error) {
 	if !p.acceptToken("(") {
 		return nil, p.syntaxError("'('")
 	}
+
 	var vs []string
 	for {
 		vs = append(vs, p.scanWord())

@@ -48,9 +48,11 @@ func TestParseSelector(t *testing.T) {
 			t.Errorf("%q: %v", in, err)
 			continue
 		}
+
 		if s.String() != want {
 			t.Errorf("%q reads as %q, want %q", in, s, want)
 		}
+
 		if again, err := cp.ParseSelector(s.String()); err != nil || !again.Equal(s) {
 			t.Errorf("%q written as %q reads as %v, %v", in, s, again, err)
 		}
@@ -91,6 +93,7 @@ func TestParseSelectorRefuses(t *testing.T) {
 			t.Errorf("%q reads as %q", in, s)
 			continue
 		}
+
 		if got, want := err.Error(), fmt.Sprintf("Selector %q: %s", in, want); got != want {
 			t.Errorf("%q:\ngot  %s\nwant %s", in, got, want)
 		}
@@ -98,12 +101,14 @@ func TestParseSelectorRefuses(t *testing.T) {
 			t.Errorf("%q: %T is no FieldError", in, err)
 		}
 	}
+
 	long := strings.Repeat("x", 64)
 	for _, in := range []string{long, "a=" + long, "a in (" + long + ")", strings.Repeat("x", 254) + "/a"} {
 		if _, err := cp.ParseSelector(in); err == nil || !strings.Contains(err.Error(), "no more than") {
 			t.Errorf("%.20q…: %v", in, err)
 		}
 	}
+
 	_, err := cp.ParseSelector("-a=b,c=-")
 	joined, ok := err.(interface{ Unwrap() []error })
 	if !ok || len(joined.Unwrap()) != 2 { //nolint:errorlint // the test checks the error's structure
@@ -117,6 +122,7 @@ func TestSelectorMatches(t *testing.T) {
 		none.Requirements() != nil {
 		t.Error("a nil selector must match nothing")
 	}
+
 	all, err := cp.NewSelector(nil)
 	if err != nil || !all.Matches(nil) || !all.Matches(cp.Labels{"a": "b"}) || !all.Empty() {
 		t.Error("an empty selector must match everything")
@@ -124,6 +130,7 @@ func TestSelectorMatches(t *testing.T) {
 	if all.Equal(none) || none.Equal(all) || !none.Equal(nil) || !all.Equal(&cp.Selector{}) {
 		t.Error("Equal takes nothing for everything")
 	}
+
 	for _, c := range []struct {
 		sel   string
 		match []cp.Labels
@@ -142,11 +149,13 @@ func TestSelectorMatches(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, l := range c.match {
 			if !s.Matches(l) {
 				t.Errorf("%q does not match %v", c.sel, l)
 			}
 		}
+
 		for _, l := range c.not {
 			if s.Matches(l) {
 				t.Errorf("%q matches %v", c.sel, l)
@@ -162,6 +171,7 @@ func referenceMatches(match cp.Labels, exprs []cp.Requirement, l cp.Labels) bool
 			return false
 		}
 	}
+
 	for _, r := range exprs {
 		got, ok := l[r.Key]
 		found := false
@@ -170,11 +180,13 @@ func referenceMatches(match cp.Labels, exprs []cp.Requirement, l cp.Labels) bool
 				found = true
 			}
 		}
+
 		if r.Operator == cp.OpIn && !found || r.Operator == cp.OpNotIn && found ||
 			r.Operator == cp.OpExists && !ok || r.Operator == cp.OpDoesNotExist && ok {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -185,6 +197,7 @@ func randomSelector(rnd *rand.Rand) (cp.Labels, []cp.Requirement) {
 	for range rnd.IntN(3) {
 		match[key()] = value()
 	}
+
 	var exprs []cp.Requirement
 	for range rnd.IntN(4) {
 		r := cp.Requirement{
@@ -196,8 +209,10 @@ func randomSelector(rnd *rand.Rand) (cp.Labels, []cp.Requirement) {
 				r.Values = append(r.Values, value()+[]string{"", "1", "2"}[rnd.IntN(3)])
 			}
 		}
+
 		exprs = append(exprs, r)
 	}
+
 	return match, exprs
 }
 
@@ -207,38 +222,46 @@ func TestSelectorAgainstReference(t *testing.T) {
 	for seed := range scale.Seeds(t, 20000) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		match, exprs := randomSelector(rnd)
+
 		s, err := cp.NewSelector(match, exprs...)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		l := cp.Labels{}
 		for range rnd.IntN(5) {
 			m, _ := randomSelector(rnd)
 			maps.Copy(l, m)
 		}
+
 		if got, want := s.Matches(l), referenceMatches(match, exprs, l); got != want {
 			t.Fatalf("%v %v on %v: %v, want %v", match, exprs, l, got, want)
 		} else if got {
 			matched++
 		}
+
 		parsed, err := cp.ParseSelector(s.String())
 		if err != nil || !parsed.Equal(s) {
 			t.Fatalf("%q reads as %v, %v", s, parsed, err)
 		}
+
 		data, err := json.Marshal(s)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var back cp.Selector
 		if err := json.Unmarshal(data, &back); err != nil || !back.Equal(s) {
 			t.Fatalf("%s reads as %v, %v", data, &back, err)
 		}
+
 		rnd.Shuffle(len(exprs), func(i, j int) { exprs[i], exprs[j] = exprs[j], exprs[i] })
 		if again, err := cp.NewSelector(match, exprs...); err != nil || !again.Equal(s) ||
 			again.String() != s.String() {
 			t.Fatalf("order of %v matters", exprs)
 		}
 	}
+
 	if matched < min(100, scale.N(1000)) {
 		t.Errorf("only %d matched", matched)
 	}
@@ -249,6 +272,7 @@ func TestSelectorDoesNotAllocate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l := cp.Labels{"app": "web", "tier": "j", "z": ""}
 	if n := testing.AllocsPerRun(100, func() {
 		if !s.Matches(l) {
@@ -265,6 +289,7 @@ func TestSelectorIsImmutable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	values[0] = "changed"
 	s.Requirements()[0].Values[0] = "changed"
 	if s.String() != "a in (x,y)" {
@@ -289,6 +314,7 @@ func TestSelectorJSON(t *testing.T) {
 			t.Errorf("%s: written as %s, %v; want %s", in, got, err, want)
 		}
 	}
+
 	var in struct{ S *cp.Selector }
 	if err := json.Unmarshal([]byte(`{"S":null}`), &in); err != nil || in.S != nil {
 		t.Errorf("null reads as %v, %v", in.S, err)
@@ -296,13 +322,16 @@ func TestSelectorJSON(t *testing.T) {
 	if out, err := json.Marshal(in); err != nil || string(out) != `{"S":null}` {
 		t.Errorf("nil is written as %s, %v", out, err)
 	}
+
 	bad := `{"matchLabel":{},"matchLabels":{"-":"x","a":1},"matchExpressions":[{"key":"a","operator":"in","values":["x"]},
 		{"key":"b","operator":"In"},{"key":"c","operator":"Exists","values":["x","-"]},{"Key":"d"}]}`
 	var s cp.Selector
+
 	err := json.Unmarshal([]byte(bad), &s)
 	if err == nil {
 		t.Fatal("bad selector taken")
 	}
+
 	var paths []string
 	for _, e := range err.(interface{ Unwrap() []error }).Unwrap() { //nolint:errorlint // the test checks the error's structure
 		fe := (*cp.FieldError)(nil)
@@ -311,6 +340,7 @@ func TestSelectorJSON(t *testing.T) {
 		}
 		paths = append(paths, fe.Path)
 	}
+
 	slices.Sort(paths)
 	if got, want := strings.Join(slices.Compact(paths),
 		" "),
@@ -329,6 +359,7 @@ func TestLabelsValidate(t *testing.T) {
 	if err := good.Validate(); err != nil {
 		t.Error(err)
 	}
+
 	for k, v := range map[string]string{
 		"":    "",
 		"a b": "",
@@ -343,6 +374,7 @@ func TestLabelsValidate(t *testing.T) {
 			t.Errorf("%q=%q is valid", k, v)
 		}
 	}
+
 	err := cp.Labels{"a b": "-", "c": "-"}.Validate()
 	if err == nil || strings.Count(err.Error(), "\n") != 2 {
 		t.Errorf("three faults read %v", err)
@@ -356,6 +388,7 @@ func FuzzParseSelector(f *testing.F) {
 	} {
 		f.Add(s, "a", "b")
 	}
+
 	f.Fuzz(func(t *testing.T, in, key, value string) {
 		s, err := cp.ParseSelector(in)
 		if err != nil {
@@ -364,10 +397,12 @@ func FuzzParseSelector(f *testing.F) {
 			}
 			return
 		}
+
 		again, err := cp.ParseSelector(s.String())
 		if err != nil || !again.Equal(s) {
 			t.Fatalf("%q written as %q reads as %v, %v", in, s, again, err)
 		}
+
 		l := cp.Labels{key: value, "a": "b"}
 		if got, want := s.Matches(l), referenceMatches(nil, s.Requirements(), l); got != want {
 			t.Fatalf("%q on %v: %v, want %v", s, l, got, want)
@@ -381,15 +416,18 @@ func FuzzSelectorJSON(f *testing.F) {
 	)
 	f.Add([]byte(`{"matchLabels":{"a":"1","a":"2"}}`))
 	f.Add([]byte(`null`))
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var s cp.Selector
 		if s.UnmarshalJSON(in) != nil {
 			return
 		}
+
 		out, err := json.Marshal(&s)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var again cp.Selector
 		if err := json.Unmarshal(out, &again); err != nil || !again.Equal(&s) {
 			t.Fatalf("%s written as %s reads as %v, %v", in, out, &again, err)
@@ -402,6 +440,7 @@ func BenchmarkSelectorMatches(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	l := cp.Labels{"app": "web", "tier": "b", "pod-template-hash": "6d4cf56db6"}
 	b.ReportAllocs()
 	for b.Loop() {

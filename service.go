@@ -130,6 +130,7 @@ func (s *Service) EffectiveType() ServiceType {
 		s.ExternalPolicy != "" && len(s.ExternalIPs) == 0:
 		return TypeNodePort
 	}
+
 	return TypeClusterIP
 }
 

@@ -41,6 +41,7 @@ func (s *Service) parseAnnotatedRanges(f *manifest.Faults) (ranges []netip.Prefi
 	if list == "" {
 		return nil
 	}
+
 	for text := range strings.SplitSeq(list, ",") {
 		p := decodePrefix(f, annotationPath(AnnotationSourceRanges), text)
 		if p.IsValid() {
@@ -48,6 +49,7 @@ func (s *Service) parseAnnotatedRanges(f *manifest.Faults) (ranges []netip.Prefi
 		}
 		ranges = append(ranges, p)
 	}
+
 	return ranges
 }
 
@@ -58,6 +60,7 @@ func (s *Service) validateKnownAnnotations(f *manifest.Faults) {
 		f.Addf(annotationPath(AnnotationTopologyMode), "is %q, must equal %s, which is %q",
 			mode, AnnotationTopologyHints, hints)
 	}
+
 	if _, has := s.Annotations[AnnotationSourceRanges]; has && len(s.SourceRanges) == 0 {
 		if s.EffectiveType() != TypeLoadBalancer {
 			f.Add(annotationPath(AnnotationSourceRanges), "must not be set when type is not LoadBalancer")
@@ -75,6 +78,7 @@ func (s *Service) decodeOwner(f *manifest.Faults) {
 			f.Addf(annotationPath(AnnotationOwnerCreated), "is %.40q, must be a revision", text)
 		}
 	}
+
 	s.Owner = s.Annotations[AnnotationOwner]
 	delete(s.Annotations, AnnotationOwner)
 	delete(s.Annotations, AnnotationOwnerCreated)
@@ -102,6 +106,7 @@ func (s *Service) validateOwner(f *manifest.Faults) {
 	if s.Owner == "" && s.OwnerCreated != 0 {
 		f.Add(annotationPath(AnnotationOwnerCreated), "must not be set without an owner")
 	}
+
 	for _, key := range [...]string{AnnotationOwner, AnnotationOwnerCreated} {
 		if _, has := s.Annotations[key]; has {
 			f.Add(annotationPath(key), "must not be among Annotations; set Owner and OwnerCreated")

@@ -43,6 +43,7 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 		RequestedLoadBalancerIP: sp.LoadBalancerIP,
 		NoNodePorts:             sp.AllocateLoadBalancerNodePorts != nil && !*sp.AllocateLoadBalancerNodePorts,
 	}
+
 	if s.Type == TypeExternalName {
 		s.ExternalName = sp.ExternalName
 		if s.ExternalName == "" {
@@ -51,6 +52,7 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 	} else {
 		s.InternalPolicy = cmp.Or(s.InternalPolicy, PolicyCluster)
 	}
+
 	if s.externallyAccessible() {
 		s.ExternalPolicy = cmp.Or(s.ExternalPolicy, PolicyCluster)
 	}
@@ -60,18 +62,22 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 	if sp.HealthCheckNodePort != 0 {
 		s.HealthCheckNodePort = decodePort(f, "spec.healthCheckNodePort", sp.HealthCheckNodePort)
 	}
+
 	for _, fam := range sp.IPFamilies {
 		s.Families = append(s.Families, Family(fam))
 	}
+
 	s.decodeOwner(f)
 	k.decodeClusterIPs(f, &s)
 	if s.Type != TypeExternalName {
 		s.defaultFamilies()
 	}
+
 	for i, text := range sp.LoadBalancerSourceRanges {
 		s.SourceRanges = append(s.SourceRanges,
 			decodePrefix(f, fmt.Sprintf("spec.loadBalancerSourceRanges[%d]", i), text))
 	}
+
 	for i, in := range k.Status.LoadBalancer.Ingress {
 		path := fmt.Sprintf("status.loadBalancer.ingress[%d]", i)
 		switch mode := valueOrZero(in.IPMode); {
@@ -82,12 +88,15 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 			k.sourcePaths = append(k.sourcePaths, path+".ip")
 		}
 	}
+
 	for i := range sp.Ports {
 		s.Ports = append(s.Ports, sp.Ports[i].toServicePort(f, fmt.Sprintf("spec.ports[%d]", i)))
 	}
+
 	if sp.AllocateLoadBalancerNodePorts != nil && s.Type != TypeLoadBalancer {
 		f.Add("spec.allocateLoadBalancerNodePorts", "must not be set when type is not LoadBalancer")
 	}
+
 	switch sp.SessionAffinity {
 	case "", "None": // sessionAffinityConfig is dropped, as the API server does
 	case "ClientIP":
@@ -101,6 +110,7 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 	default:
 		f.Addf("spec.sessionAffinity", "is %q, must be None or ClientIP", sp.SessionAffinity)
 	}
+
 	return s
 }
 
@@ -114,16 +124,19 @@ func (s *Service) defaultFamilies() {
 			s.FamilyPolicy = RequireDualStack
 		}
 	}
+
 	add := func(fam Family) {
 		if !slices.Contains(s.Families, fam) {
 			s.Families = append(s.Families, fam)
 		}
 	}
+
 	for i, a := range s.VIPs {
 		if i >= len(s.Families) && a.IsValid() {
 			add(addrFamily(a))
 		}
 	}
+
 	if s.Headless && (s.FamilyPolicy == RequireDualStack || s.FamilyPolicy == PreferDualStack && manual) {
 		add(IPv4)
 		add(IPv6)
@@ -147,6 +160,7 @@ func (k *kubeService) decodeClusterIPs(f *manifest.Faults, s *Service) {
 	case one != "" && ips[0] != one:
 		f.Add("spec.clusterIPs", "the first must be clusterIP")
 	}
+
 	if len(ips) > 0 && ips[0] == "None" {
 		s.Headless = true
 		if len(ips) > 1 {
@@ -154,6 +168,7 @@ func (k *kubeService) decodeClusterIPs(f *manifest.Faults, s *Service) {
 		}
 		return
 	}
+
 	s.VIPs = decodeAddrs(f, "spec.clusterIPs", ips)
 }
 
@@ -166,6 +181,7 @@ func (k *kubeServicePort) toServicePort(f *manifest.Faults, path string) Service
 	if k.NodePort != 0 {
 		p.NodePort = decodePort(f, path+".nodePort", k.NodePort)
 	}
+
 	switch t := k.TargetPort; {
 	case t == nil || *t == manifest.IntOrString{} || *t == manifest.IntOrString{IsInt: true}:
 		p.TargetPort = p.Port
@@ -174,6 +190,7 @@ func (k *kubeServicePort) toServicePort(f *manifest.Faults, path string) Service
 	default:
 		p.TargetName = t.Name
 	}
+
 	return p
 }
 
@@ -204,6 +221,7 @@ func (s Service) MarshalJSON() ([]byte, error) {
 			LoadBalancerIP:           s.RequestedLoadBalancerIP,
 		},
 	}
+
 	sp := &k.Spec
 	if s.NoNodePorts {
 		sp.AllocateLoadBalancerNodePorts = new(false)
@@ -214,18 +232,22 @@ func (s Service) MarshalJSON() ([]byte, error) {
 	if len(sp.ClusterIPs) > 0 {
 		sp.ClusterIP = sp.ClusterIPs[0]
 	}
+
 	for _, f := range s.Families {
 		sp.IPFamilies = append(sp.IPFamilies, string(f))
 	}
+
 	for _, p := range s.SourceRanges {
 		sp.LoadBalancerSourceRanges = append(sp.LoadBalancerSourceRanges, p.String())
 	}
+
 	for _, a := range s.LoadBalancerIPs {
 		k.Status.LoadBalancer.Ingress = append(k.Status.LoadBalancer.Ingress, kubeIngress{
 			IP:     a.String(),
 			IPMode: pointerOrNil("VIP"),
 		})
 	}
+
 	for _, p := range s.Ports {
 		kp := kubeServicePort{
 			Name:        p.Name,
@@ -238,11 +260,14 @@ func (s Service) MarshalJSON() ([]byte, error) {
 		if p.TargetName != "" {
 			kp.TargetPort = &manifest.IntOrString{Name: p.TargetName}
 		}
+
 		sp.Ports = append(sp.Ports, kp)
 	}
+
 	if s.Affinity != 0 {
 		seconds := int32(s.Affinity / time.Second)
 		sp.SessionAffinity, sp.SessionAffinityConfig = "ClientIP", &kubeAffinity{&kubeClientIP{&seconds}}
 	}
+
 	return json.Marshal(k)
 }

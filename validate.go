@@ -31,6 +31,7 @@ func (s *Service) validateFields(f *manifest.Faults, paths sourcePaths) {
 	if i := slices.Index(s.Slices, nil); i >= 0 {
 		f.Add(fmt.Sprintf("slices[%d]", i), "nil")
 	}
+
 	kind := s.EffectiveType()
 	validateEnum(f, "spec.type", kind, TypeClusterIP, TypeNodePort, TypeLoadBalancer, TypeExternalName)
 	validateEnum(f, "spec.internalTrafficPolicy", s.InternalPolicy, "", PolicyCluster, PolicyLocal)
@@ -47,18 +48,21 @@ func (s *Service) validateFields(f *manifest.Faults, paths sourcePaths) {
 		if len(s.Families) > 0 {
 			f.Add("spec.ipFamilies", "must be empty when type is ExternalName")
 		}
+
 		if s.FamilyPolicy != "" {
 			f.Add("spec.ipFamilyPolicy", "must be empty when type is ExternalName")
 		}
 	} else if s.ExternalName != "" {
 		f.Add("spec.externalName", "must be empty when type is not ExternalName")
 	}
+
 	if s.Headless && (kind == TypeNodePort || kind == TypeLoadBalancer) {
 		f.Add("spec.clusterIPs[0]", "must not be None when type is "+string(kind))
 	}
 	if s.FamilyPolicy == SingleStack && max(len(s.VIPs), len(s.Families)) > 1 {
 		f.Add("spec.ipFamilyPolicy", "must be PreferDualStack or RequireDualStack when there are two families")
 	}
+
 	s.validateAddrs(f, paths)
 	s.validatePorts(f)
 
@@ -71,18 +75,21 @@ func (s *Service) validateFields(f *manifest.Faults, paths sourcePaths) {
 	if s.NoNodePorts && kind != TypeLoadBalancer {
 		f.Add("spec.allocateLoadBalancerNodePorts", "must not be set when type is not LoadBalancer")
 	}
+
 	if s.LoadBalancerClass != "" {
 		f.Check("spec.loadBalancerClass", quoteValue(s.LoadBalancerClass, manifest.LabelKey(s.LoadBalancerClass)))
 		if kind != TypeLoadBalancer {
 			f.Add("spec.loadBalancerClass", "must be empty when type is not LoadBalancer")
 		}
 	}
+
 	if s.ExternalPolicy != "" && !s.externallyAccessible() {
 		f.Add("spec.externalTrafficPolicy", "must be empty when the service cannot be reached from outside")
 	}
 	if s.HealthCheckNodePort != 0 && (kind != TypeLoadBalancer || s.ExternalPolicy != PolicyLocal) {
 		f.Add("spec.healthCheckNodePort", "must be 0 when type is not LoadBalancer or externalTrafficPolicy not Local")
 	}
+
 	if a := s.Affinity; a != 0 && (a < time.Second || a > 86400*time.Second || a%time.Second != 0) {
 		f.Addf("spec.sessionAffinityConfig.clientIP.timeoutSeconds", "%v must be whole seconds, from 1 to 86400", a)
 	}
@@ -96,9 +103,11 @@ func (s *Service) validateAddrs(f *manifest.Faults, paths sourcePaths) {
 			f.Add(path, string(fam)+" is a duplicate")
 		}
 	}
+
 	if s.Headless && len(s.VIPs) > 0 {
 		f.Add("spec.clusterIPs", "None must be the only entry")
 	}
+
 	validateOnePerFamily(f, "spec.clusterIPs", s.VIPs)
 	for i, a := range s.VIPs {
 		path := fmt.Sprintf("spec.clusterIPs[%d]", i)
@@ -107,6 +116,7 @@ func (s *Service) validateAddrs(f *manifest.Faults, paths sourcePaths) {
 			f.Addf(path, "%v must be %s, as ipFamilies[%d] says", a, s.Families[i], i)
 		}
 	}
+
 	for i, a := range s.ExternalIPs {
 		path := fmt.Sprintf("spec.externalIPs[%d]", i)
 		validateUnicastAddr(f, path, a)
@@ -114,9 +124,11 @@ func (s *Service) validateAddrs(f *manifest.Faults, paths sourcePaths) {
 			f.Addf(path, "%v must not be a loopback or link-local address", a)
 		}
 	}
+
 	for i, a := range s.LoadBalancerIPs {
 		validateUnicastAddr(f, paths.pathAt(i, "status.loadBalancer.ingress[%d].ip"), a)
 	}
+
 	for i, p := range s.SourceRanges {
 		validatePrefix(f, fmt.Sprintf("spec.loadBalancerSourceRanges[%d]", i), p)
 	}
@@ -136,10 +148,12 @@ func (s *Service) validatePorts(f *manifest.Faults) {
 	if len(s.Ports) == 0 && !s.Headless && kind != TypeExternalName {
 		f.Add("spec.ports", "must not be empty")
 	}
+
 	type key struct {
 		protocol Protocol
 		port     uint16
 	}
+
 	names, ports, nodePorts := map[string]bool{}, map[key]bool{}, map[key]bool{}
 	for i, p := range s.Ports {
 		path := fmt.Sprintf("spec.ports[%d]", i)
@@ -153,6 +167,7 @@ func (s *Service) validatePorts(f *manifest.Faults) {
 			}
 			names[p.Name] = true
 		}
+
 		validateEnum(f, path+".protocol", p.Protocol.orTCP(), TCP, UDP, SCTP)
 		if k := (key{p.Protocol.orTCP(), p.Port}); p.Port == 0 {
 			f.Add(path+".port", "0 must be between 1 and 65535")
@@ -161,6 +176,7 @@ func (s *Service) validatePorts(f *manifest.Faults) {
 		} else {
 			ports[k] = true
 		}
+
 		if k := (key{p.Protocol.orTCP(), p.NodePort}); p.NodePort != 0 {
 			if nodePorts[k] {
 				f.Addf(path+".nodePort", "%d is a duplicate", p.NodePort)
@@ -170,12 +186,14 @@ func (s *Service) validatePorts(f *manifest.Faults) {
 				f.Add(path+".nodePort", "must be 0 when type is ClusterIP")
 			}
 		}
+
 		if p.TargetName != "" {
 			f.Check(path+".targetPort", quoteValue(p.TargetName, manifest.PortName(p.TargetName)))
 			if p.TargetPort != 0 {
 				f.Add(path+".targetPort", "must be a number or a name, not both")
 			}
 		}
+
 		if p.AppProtocol != "" {
 			f.Check(path+".appProtocol", quoteValue(p.AppProtocol, manifest.LabelKey(p.AppProtocol)))
 		}
@@ -194,10 +212,12 @@ func (s *EndpointSlice) validateFields(f *manifest.Faults, paths sourcePaths) {
 	validateMetadata(f, s.Namespace, s.Name, manifest.DNSSubdomain)
 	validateLabelMap(f, "metadata.labels", s.Labels)
 	validateLabelMap(f, "metadata.labels", Labels{LabelServiceName: s.Service, LabelManagedBy: s.ManagedBy})
+
 	if len(s.Ports) > 20000 {
 		f.Add("ports", "must be no more than 20000")
 		return
 	}
+
 	names := map[string]bool{}
 	for i, p := range s.Ports {
 		path := fmt.Sprintf("ports[%d]", i)
@@ -207,16 +227,19 @@ func (s *EndpointSlice) validateFields(f *manifest.Faults, paths sourcePaths) {
 		if names[p.Name] {
 			f.Addf(path+".name", "%q is a duplicate", p.Name)
 		}
+
 		names[p.Name] = true
 		validateEnum(f, path+".protocol", p.Protocol.orTCP(), TCP, UDP, SCTP)
 		if p.AppProtocol != "" {
 			f.Check(path+".appProtocol", quoteValue(p.AppProtocol, manifest.LabelKey(p.AppProtocol)))
 		}
 	}
+
 	if len(s.Endpoints) > 1000 {
 		f.Add("endpoints", "must be no more than 1000")
 		return
 	}
+
 	for i := range s.Endpoints {
 		path, e := fmt.Sprintf("endpoints[%d]", i), &s.Endpoints[i]
 		if e.Addr.IsValid() || paths == nil {
@@ -239,14 +262,17 @@ func (e *Endpoint) validateFields(f *manifest.Faults, path string) {
 	if e.Pod != "" {
 		f.Check(path+".targetRef.name", quoteValue(e.Pod, manifest.DNSSubdomain(e.Pod)))
 	}
+
 	if e.Weight > 100 {
 		f.Addf(annotationPath(AnnotationWeights), "%d must be between 1 and 100", e.Weight)
 	}
+
 	hints := func(path string, names []string, rule func(string) string) {
 		if len(names) > 8 {
 			f.Add(path, "must be no more than 8")
 			return
 		}
+
 		for i, n := range names {
 			at := fmt.Sprintf("%s[%d].name", path, i)
 			f.Check(at, quoteValue(n, rule(n)))
@@ -255,6 +281,7 @@ func (e *Endpoint) validateFields(f *manifest.Faults, path string) {
 			}
 		}
 	}
+
 	hints(path+".hints.forZones", e.ForZones, manifest.LabelValue)
 	hints(path+".hints.forNodes", e.ForNodes, manifest.DNSSubdomain)
 }
@@ -275,13 +302,16 @@ func (p *Pod) validateFields(f *manifest.Faults, paths sourcePaths) {
 			f.Check(path, quoteValue(name, manifest.DNSLabel(name)))
 		}
 	}
+
 	if p.Node != "" {
 		f.Check("spec.nodeName", quoteValue(p.Node, manifest.DNSSubdomain(p.Node)))
 	}
+
 	validateOnePerFamily(f, "status.podIPs", p.Addrs)
 	for i, a := range p.Addrs {
 		validateUnicastAddr(f, fmt.Sprintf("status.podIPs[%d].ip", i), a)
 	}
+
 	for i, port := range p.Ports {
 		path := paths.pathAt(i, "spec.containers[0].ports[%d]")
 		validatePodPort(f, path, port)
@@ -352,6 +382,7 @@ func validateAnnotations(f *manifest.Faults, as map[string]string) {
 			f.Addf("metadata.annotations", "key %q: %s", k, why)
 		}
 	}
+
 	if size > 256<<10 {
 		f.Addf("metadata.annotations", "%d bytes must be no more than 262144", size)
 	}
@@ -387,12 +418,14 @@ func validateEnum[T ~string](f *manifest.Faults, path string, v T, allowed ...T)
 	if slices.Contains(allowed, v) {
 		return
 	}
+
 	var names []string
 	for _, a := range allowed {
 		if a != "" {
 			names = append(names, string(a))
 		}
 	}
+
 	f.Addf(path, "is %q, must be %s", string(v), strings.Join(names, ", "))
 }
 

@@ -84,9 +84,11 @@ func Of[T any](key func(T) string, values ...T) Watch[T] {
 					return
 				}
 			}
+
 			if ctx.Err() == nil && !yield(Event[T]{Op: Synced}, nil) {
 				return
 			}
+
 			<-ctx.Done()
 			yield(Event[T]{}, ctx.Err())
 		}
@@ -100,6 +102,7 @@ func Collect[T any](ctx context.Context, w Watch[T]) (map[string]T, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		switch ev.Op {
 		case Put:
 			m[ev.Key] = ev.Value
@@ -111,5 +114,6 @@ func Collect[T any](ctx context.Context, w Watch[T]) (map[string]T, error) {
 			return m, nil
 		}
 	}
+
 	return nil, ErrWatchEnded
 }

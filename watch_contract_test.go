@@ -86,6 +86,7 @@ func TestMergeIsProducer(t *testing.T) {
 			s := watchtest.NewSource(store, makeThing)
 			ss, ws = append(ss, s), append(ws, s.Watch)
 		}
+
 		n := 0
 		return watchtest.Producing[thing]{
 			Watch: cp.Merge(ws...), N: nOf,
@@ -112,6 +113,7 @@ func TestJoinIsProducer(t *testing.T) {
 			}
 			return a.n, true
 		})
+
 		there := map[int]bool{}
 		n := 0
 		return watchtest.Producing[int]{
@@ -157,6 +159,7 @@ func (h *fakePart) enter() func() {
 	if h.busy {
 		panic("two calls at once")
 	}
+
 	h.busy = true
 	h.mu.Unlock()
 	return func() {
@@ -200,6 +203,7 @@ func followConsumer(sources int) func(*testing.T) watchtest.Consuming {
 	return func(*testing.T) watchtest.Consuming {
 		h := &fakePart{}
 		store := new(watchtest.Store)
+
 		c := watchtest.Consuming{Bad: bad}
 		var inputs []cp.Input
 		for i := range sources {
@@ -208,6 +212,7 @@ func followConsumer(sources int) func(*testing.T) watchtest.Consuming {
 			h.have = append(h.have, map[string]int{})
 			inputs = append(inputs, h.input(i, s.Watch))
 		}
+
 		c.Follow = func(ctx context.Context) error { return cp.Follow(ctx, h.sync, inputs...) }
 		c.Has = func(s, i int) (int, bool) {
 			h.mu.Lock()
@@ -215,11 +220,13 @@ func followConsumer(sources int) func(*testing.T) watchtest.Consuming {
 			n, ok := h.have[s][makeThing(i, 0).Key()]
 			return n, ok
 		}
+
 		c.Synced = func() bool {
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			return h.synced
 		}
+
 		return c
 	}
 }

@@ -26,6 +26,7 @@ func Join[A, B, U any](as Watch[A], bs Watch[B], names func(A) string, f func(a 
 				referrers: map[string]map[string]bool{},
 				emitted:   map[string]uint64{},
 			}
+
 			for ev, err := range both(ctx) {
 				if err != nil {
 					yield(Event[U]{}, err)
@@ -50,6 +51,7 @@ func prefixKeys[T, U any](w Watch[T], prefix string, f func(T) U) Watch[U] {
 	if w == nil {
 		return nil
 	}
+
 	return func(ctx context.Context) iter.Seq2[Event[U], error] {
 		return func(yield func(Event[U], error) bool) {
 			for ev, err := range w(ctx) {
@@ -60,6 +62,7 @@ func prefixKeys[T, U any](w Watch[T], prefix string, f func(T) U) Watch[U] {
 				case Delete:
 					out.Key = prefix + ev.Key
 				}
+
 				if !yield(out, err) || err != nil {
 					return
 				}
@@ -107,6 +110,7 @@ func (j *joiner[A, B, U]) joinEvent(ev Event[either[A, B]]) bool {
 			}
 		}
 	}
+
 	return j.yield(Event[U]{Op: ev.Op, Revision: ev.Revision}, nil)
 }
 
@@ -118,6 +122,7 @@ func (j *joiner[A, B, U]) updateLeft(key string, ev Event[either[A, B]]) bool {
 			delete(j.referrers, old.name)
 		}
 	}
+
 	if ev.Op == Put {
 		name := j.names(ev.Value.a)
 		j.as[key] = leftEntry[A]{ev.Value.a, name, ev.Revision}
@@ -128,6 +133,7 @@ func (j *joiner[A, B, U]) updateLeft(key string, ev Event[either[A, B]]) bool {
 			j.referrers[name][key] = true
 		}
 	}
+
 	return j.emitJoined(key, ev.Revision)
 }
 
@@ -136,11 +142,13 @@ func (j *joiner[A, B, U]) updateRight(key string, ev Event[either[A, B]]) bool {
 	if ev.Op == Put {
 		j.bs[key] = &rightEntry[B]{ev.Value.b, ev.Revision}
 	}
+
 	for user := range j.referrers[key] {
 		if !j.emitJoined(user, ev.Revision) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -149,6 +157,7 @@ func (j *joiner[A, B, U]) emitJoined(key string, rev uint64) bool {
 	if !j.synced {
 		return true
 	}
+
 	var u U
 	a, ok := j.as[key]
 	if ok {
@@ -160,6 +169,7 @@ func (j *joiner[A, B, U]) emitJoined(key string, rev uint64) bool {
 		}
 		u, ok = j.f(a.a, b)
 	}
+
 	last, was := j.emitted[key]
 	rev = max(rev, last)
 	switch {
@@ -170,5 +180,6 @@ func (j *joiner[A, B, U]) emitJoined(key string, rev uint64) bool {
 		delete(j.emitted, key)
 		return j.yield(Event[U]{Op: Delete, Key: key, Revision: rev}, nil)
 	}
+
 	return true
 }

@@ -18,6 +18,7 @@ func Map[T, U any](w Watch[T], f func(T) (U, bool)) Watch[U] {
 					yield(Event[U]{}, err)
 					return
 				}
+
 				out, kept := Event[U]{Key: ev.Key, Revision: ev.Revision}, false
 				if ev.Op == Put {
 					var u U
@@ -26,6 +27,7 @@ func Map[T, U any](w Watch[T], f func(T) (U, bool)) Watch[U] {
 						out.Value = u
 					}
 				}
+
 				var send bool
 				out.Op, send = present.convert(ev.Op, ev.Key, kept)
 				if send && !yield(out, nil) {
@@ -50,5 +52,6 @@ func (p presentKeys) convert(op Op, key string, kept bool) (_ Op, send bool) {
 	case op == Reset:
 		clear(p) // keys missing from the new snapshot need no Delete: Synced removes them
 	}
+
 	return op, true
 }

@@ -30,10 +30,12 @@ func Merge[T any](watches ...Watch[T]) Watch[T] {
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			defer cancel()
+
 			c := make(chan sourcedEvent[T], 64)
 			for i, w := range watches {
 				wg.Go(func() { pumpEvents(ctx, i, w, c) })
 			}
+
 			m := merger[T]{
 				yield: yield, owner: map[string]keySource{}, snapshotIDs: make([]uint64, len(watches)),
 				synced: make([]bool, len(watches)), waiting: len(watches), reached: make([]uint64, len(watches)),
@@ -75,15 +77,18 @@ func pumpEvents[T any](ctx context.Context, from int, w Watch[T], c chan<- sourc
 			return false
 		}
 	}
+
 	if w == nil {
 		send(Event[T]{}, errors.New("it is nil"))
 		return
 	}
+
 	for ev, err := range w(ctx) {
 		if !send(ev, err) {
 			return
 		}
 	}
+
 	send(Event[T]{}, ErrWatchEnded)
 }
 
@@ -139,6 +144,7 @@ func (m *merger[T]) mergeEvent(from int, ev Event[T]) bool {
 		m.reached[from] = max(m.reached[from], ev.Revision)
 		return m.reportRevision()
 	}
+
 	return true
 }
 

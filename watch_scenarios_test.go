@@ -25,6 +25,7 @@ func TestFollowEndsWithItsCtx(t *testing.T) {
 		s := watchtest.NewSource(nil, makeThing)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		start := time.Now()
 		if err := cp.Follow(ctx, nil, cp.In(s.Watch, nil, nil)); err != nil {
 			t.Error(err)
@@ -42,11 +43,13 @@ func TestBreakFreesMerge(t *testing.T) {
 		a.Set(1, 1)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		left := watchtest.LeftBehind(t, func() {
 			for range cp.Merge(a.Watch, b.Watch)(ctx) {
 				break
 			}
 		})
+
 		if left != "" {
 			t.Error(left)
 		}
@@ -62,6 +65,7 @@ func TestRestartRepairs(t *testing.T) {
 		s.Set(1, 1)
 		s.Set(2, 2)
 		s.Sync()
+
 		for round := range 2 {
 			ctx, cancel := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
@@ -70,10 +74,12 @@ func TestRestartRepairs(t *testing.T) {
 					t.Error(err)
 				}
 			})
+
 			synctest.Wait()
 			if len(h.have[0]) != 2-round {
 				t.Errorf("round %d: %v", round, h.have[0])
 			}
+
 			cancel()
 			wg.Wait()
 			s.Delete(2)
@@ -92,8 +98,10 @@ func TestSlowStoreRemovesNothing(t *testing.T) {
 			kernel[makeThing(i, 0).Key()] = true
 			store.Set(i, 1)
 		}
+
 		kernel["stale"] = true
 		var tracker watch.Set[thing]
+
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { // the tracker follows the store
@@ -102,6 +110,7 @@ func TestSlowStoreRemovesNothing(t *testing.T) {
 					func(v thing) error { tracker.Put(v.Key(), v, 0); return nil },
 					func(key string) error { tracker.Delete(key, 0); return nil }))
 		})
+
 		least := services
 		wg.Go(func() { // the data plane follows the tracker, and removes unknown services once synced
 			known := map[string]bool{}
@@ -119,11 +128,13 @@ func TestSlowStoreRemovesNothing(t *testing.T) {
 					func(v thing) error { known[v.Key()], kernel[v.Key()] = true, true; return nil },
 					func(key string) error { delete(kernel, key); least = min(least, len(kernel)); return nil }))
 		})
+
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if len(kernel) != services+1 {
 			t.Errorf("%d services in the kernel before the store has answered", len(kernel))
 		}
+
 		store.Sync()
 		synctest.Wait()
 		if len(kernel) != services || kernel["stale"] {
@@ -132,6 +143,7 @@ func TestSlowStoreRemovesNothing(t *testing.T) {
 		if least != services {
 			t.Errorf("there were but %d for a time", least)
 		}
+
 		cancel()
 		wg.Wait()
 	})
@@ -147,6 +159,7 @@ func TestRefusalStopsNothing(t *testing.T) {
 			s.Set(3, 3)
 			s.Sync()
 			h := &fakePart{have: []map[string]int{{}}}
+
 			ctx, cancel := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
 			wg.Go(func() {
@@ -154,10 +167,12 @@ func TestRefusalStopsNothing(t *testing.T) {
 					t.Error(err)
 				}
 			})
+
 			synctest.Wait()
 			if len(h.have[0]) != 2 || !h.synced {
 				t.Errorf("has %v, synced %v", h.have[0], h.synced)
 			}
+
 			cancel()
 			wg.Wait()
 		}
@@ -175,6 +190,7 @@ func TestMergeKeepsResetInside(t *testing.T) {
 		a.Sync()
 		b.Sync()
 		ctx, cancel := context.WithCancel(t.Context())
+
 		view := watchtest.NewView[thing]()
 		var wg sync.WaitGroup
 		wg.Go(func() {
@@ -187,13 +203,16 @@ func TestMergeKeepsResetInside(t *testing.T) {
 				}
 			}
 		})
+
 		synctest.Wait()
 		a.Lose(2)
 		synctest.Wait()
+
 		want := map[string]thing{"k1": makeThing(1, 1), "k3": makeThing(3, 3), "k4": makeThing(4, 4)}
 		if !maps.Equal(view.Have, want) {
 			t.Errorf("has %v, want %v", view.Have, want)
 		}
+
 		cancel()
 		wg.Wait()
 	})
@@ -210,6 +229,7 @@ func TestWaitRevision(t *testing.T) {
 	var mu sync.Mutex
 	rules := map[string]bool{}
 	var reached watch.Revision
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -224,6 +244,7 @@ func TestWaitRevision(t *testing.T) {
 				return nil
 			}, nil))
 	})
+
 	early := 0
 	wg.Go(func() {
 		seen := 0
@@ -234,27 +255,32 @@ func TestWaitRevision(t *testing.T) {
 			if ev.Op != cp.Put {
 				continue
 			}
+
 			if err := reached.Wait(ctx, ev.Revision); err != nil {
 				t.Errorf("waiting for revision %d: %v", ev.Revision, err)
 				return
 			}
+
 			mu.Lock()
 			if !rules[ev.Value.name] {
 				early++
 			}
 			mu.Unlock()
+
 			seen++
 			if seen == n {
 				cancel()
 			}
 		}
 	})
+
 	for i := range n {
 		policies.Set(i, i)
 		pods.Set(i, i)
 		policies.Sync() // Progress: the write changed no policy
 		pods.Sync()
 	}
+
 	wg.Wait()
 	if early > 0 {
 		t.Errorf("%d of %d pods came before their policy", early, n)
@@ -269,12 +295,14 @@ func TestMergeAndJoinAgainstModel(t *testing.T) {
 			store := new(watchtest.Store)
 			as, bs := watchtest.NewSource(store, makeThing), watchtest.NewSource(store, makeThing)
 			name := func(a thing) string { return watchtest.Key(a.n % 5) }
+
 			join := func(a thing, b *thing) (string, bool) {
 				if b == nil {
 					return fmt.Sprint(a.n), a.n%3 > 0 // some are filtered out while they have no B
 				}
 				return fmt.Sprint(a.n, " ", b.n), b.n%4 > 0 // others are filtered out by their B
 			}
+
 			other := watchtest.NewSource(store, func(i, n int) thing { return makeThing(i, n) })
 			far := cp.Watch[thing](withFarPrefix(other.Watch))
 			var joined, merged = watchtest.NewView[string](), watchtest.NewView[thing]()
@@ -283,6 +311,7 @@ func TestMergeAndJoinAgainstModel(t *testing.T) {
 			wg.Go(func() { followView(t, ctx, cp.Join(as.Watch, bs.Watch, name, join), joined) })
 			wg.Go(func() { followView(t, ctx, cp.Merge(as.Watch, far), merged) })
 			am, bm, om := map[int]int{}, map[int]int{}, map[int]int{}
+
 			sources, models := []*watchtest.Source[thing]{as, bs, other}, []map[int]int{am, bm, om}
 			for n := 1; n <= 100; n++ {
 				i, k := rnd.IntN(3), rnd.IntN(8)
@@ -301,13 +330,16 @@ func TestMergeAndJoinAgainstModel(t *testing.T) {
 					models[i][k] = n
 					sources[i].Set(k, n)
 				}
+
 				if rnd.IntN(4) == 0 {
 					synctest.Wait()
 				}
 			}
+
 			for _, s := range sources {
 				s.Sync()
 			}
+
 			synctest.Wait()
 			wantJoined, wantMerged := map[string]string{}, map[string]thing{}
 			for k, n := range am {
@@ -320,9 +352,11 @@ func TestMergeAndJoinAgainstModel(t *testing.T) {
 					wantJoined[watchtest.Key(k)] = u
 				}
 			}
+
 			for k, n := range om {
 				wantMerged["far/"+watchtest.Key(k)] = makeThing(k, n)
 			}
+
 			if !joined.Synced || !maps.Equal(joined.Have, wantJoined) {
 				t.Errorf("seed %d: joined %v\nwant %v", seed, joined.Have, wantJoined)
 			}
@@ -332,6 +366,7 @@ func TestMergeAndJoinAgainstModel(t *testing.T) {
 			if joined.Revision != merged.Revision {
 				t.Errorf("seed %d: joined reached %d, merged %d", seed, joined.Revision, merged.Revision)
 			}
+
 			cancel()
 			wg.Wait()
 		}

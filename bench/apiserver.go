@@ -20,10 +20,12 @@ func apiServerRows() []row {
 		return row{area: "apiserver", work: work, unit: unit, peer: kubeAPIServer, target: goal,
 			both: servers.both(func(r [2]apiCosts) (float64, float64) { return figure(r[0]), figure(r[1]) })}
 	}
+
 	ofWhole := func(work, unit string, goal target, figure func(wholeCosts) float64) row {
 		return row{area: "apiserver", work: work, unit: unit, peer: kubelet, target: goal,
 			both: wholes.both(func(r [2]wholeCosts) (float64, float64) { return figure(r[0]), figure(r[1]) })}
 	}
+
 	return []row{
 		ofServer("server: from the first start until it is ready: CPU",
 			"ms", ratioAtMost(0.02), func(c apiCosts) float64 { return c.startCPU }),

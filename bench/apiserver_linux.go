@@ -38,15 +38,18 @@ const apiPod = `{"metadata": {"name": "%s", "labels": {"app": "web"}}, "spec": {
 func onNewMachine(ctx context.Context, work func(context.Context, *kubernetes) error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
+
 	m, err := openPodMachine()
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, m.close()) }()
+
 	k, err := prepareKubernetes(ctx, m)
 	if err != nil {
 		return err
 	}
+
 	k.api.DisableCompression = true
 	return work(ctx, k)
 }
@@ -58,6 +61,7 @@ func measureAPIServers(ctx context.Context) (r [2]apiCosts, _ error) {
 	if err != nil {
 		return r, err
 	}
+
 	for i, start := range []func(context.Context, *kubernetes) error{
 		func(ctx context.Context, k *kubernetes) error { return k.startOurServer(ctx, program, "api") },
 		func(ctx context.Context, k *kubernetes) error {
@@ -73,10 +77,12 @@ func measureAPIServers(ctx context.Context) (r [2]apiCosts, _ error) {
 			r[i].idleRSS, _, _ = k.readMemory()
 			return k.loadAPIServer(ctx, &r[i])
 		})
+
 		if err != nil {
 			return r, prefixError([]string{"ours", kubeAPIServer}[i], err)
 		}
 	}
+
 	return r, nil
 }
 
@@ -94,16 +100,20 @@ func (k *kubernetes) loadAPIServer(ctx context.Context, c *apiCosts) (err error)
 	if err != nil {
 		return err
 	}
+
 	c.configMaps, err = k.createObjects(ctx, apiConfigMaps, apiConfigMap, "map", apiObjects)
 	if err != nil {
 		return err
 	}
+
 	c.pods, err = k.createObjects(ctx, apiPods, apiPod, "pod", apiObjects)
 	if err != nil {
 		return err
 	}
+
 	retry.Sleep(ctx, 2*time.Second)
 	inJSON, err1 := k.timeLists(ctx, "application/json")
+
 	compact, err2 := k.timeLists(ctx, "application/vnd.kubernetes.protobuf, application/json")
 	all, err3 := k.fetch(ctx, "GET", apiPods, "")
 	if err := cmp.Or(err1, err2, err3); err != nil {
@@ -111,6 +121,7 @@ func (k *kubernetes) loadAPIServer(ctx context.Context, c *apiCosts) (err error)
 	} else if n := strings.Count(all, `"image":"web"`); n != apiObjects {
 		return fmt.Errorf("the list has %d pods", n)
 	}
+
 	c.firstList = inJSON[0]
 	c.list, c.compactList = median(inJSON), median(compact)
 	c.distinctPods, err = k.createObjects(ctx, apiPods, strings.Replace(apiPod, "-port", "%[1]s", 1),
@@ -139,13 +150,16 @@ func (k *kubernetes) timeLists(ctx context.Context, accept string) (times []floa
 		if err != nil {
 			return nil, err
 		}
+
 		_, err = io.Copy(io.Discard, list)
 		list.Close()
 		if err != nil {
 			return nil, err
 		}
+
 		times = append(times, toMillis(time.Since(began)))
 	}
+
 	return times, nil
 }
 
@@ -154,12 +168,14 @@ func (k *kubernetes) measureEvents(ctx context.Context) (perSecond float64, _ er
 	for range apiWatchers {
 		g.Go(func() error { return k.awaitEvents(ctx, apiConfigMaps, "ADDED", apiEvents) })
 	}
+
 	retry.Sleep(ctx, 2*time.Second) // for their handshakes
 	began := time.Now()
 	g.Go(func() error {
 		_, err := k.createObjects(ctx, apiConfigMaps, apiConfigMap, "watched", apiEvents)
 		return err
 	})
+
 	err := g.Wait()
 	return apiWatchers * apiEvents / time.Since(began).Seconds(), err
 }
@@ -173,10 +189,12 @@ func (k *kubernetes) awaitEvents(ctx context.Context, path, eventType string, co
 		if !found {
 			return fmt.Errorf("a watch has ended with %.300s", last)
 		}
+
 		events, err := k.call(ctx, "GET", path+"?watch=1&labelSelector=app&resourceVersion="+version, "")
 		if err != nil {
 			return err
 		}
+
 		for lines := bufio.NewReaderSize(events, 64<<10); count > 0; {
 			line, err := lines.ReadSlice('\n')
 			if err != nil {
@@ -187,8 +205,10 @@ func (k *kubernetes) awaitEvents(ctx context.Context, path, eventType string, co
 				count--
 			}
 		}
+
 		events.Close()
 	}
+
 	return nil
 }
 
@@ -202,6 +222,7 @@ func measureWatchedRollout(ctx context.Context) (watched, alone float64, _ error
 			})
 		}
 	}
+
 	return watched, alone, err
 }
 
@@ -216,16 +237,20 @@ func (k *kubernetes) measureRollout(ctx context.Context, program, parts string) 
 		retry.Sleep(ctx, 2*time.Second) // for what is written later: events and endpoints
 		return response.Body.Close()
 	}
+
 	if err := k.startOurServer(ctx, program, parts); err != nil {
 		return 0, err
 	}
+
 	var g errgroup.Group
 	if strings.Contains(parts, "api") {
 		g.Go(func() error { return k.awaitEvents(ctx, apiPods, "DELETED", replicas*rollouts) })
 	}
+
 	if err := k.await(ctx, filepath.Base(program), rollOut); err != nil {
 		return 0, err
 	}
+
 	_, cpu, err := k.timeWork(func() error {
 		for range rollouts {
 			if err := rollOut(); err != nil {
@@ -234,5 +259,6 @@ func (k *kubernetes) measureRollout(ctx context.Context, program, parts string) 
 		}
 		return g.Wait()
 	})
+
 	return cpu / rollouts, err
 }

@@ -21,6 +21,7 @@ func measureOrchestrators(ctx context.Context) (r [2]wholeCosts, _ error) {
 	if err != nil {
 		return r, err
 	}
+
 	for i, boot := range []func(context.Context, *kubernetes) (image string, _ error){
 		func(ctx context.Context, k *kubernetes) (string, error) { return k.bootOrchestrator(ctx, program) },
 		func(ctx context.Context, k *kubernetes) (string, error) { return podImage, k.boot(ctx) },
@@ -29,24 +30,29 @@ func measureOrchestrators(ctx context.Context) (r [2]wholeCosts, _ error) {
 			if err := writePodImage(k.dir + "/image.tar"); err != nil {
 				return err
 			}
+
 			began := time.Now()
 			image, err := boot(ctx, k)
 			if err != nil {
 				return err
 			}
+
 			startPods, err := k.watchPods(ctx, image)
 			if err == nil {
 				err = startPods(ctx, []string{"first"})
 			}
+
 			r[i].firstPod = toMillis(time.Since(began))
 			retry.Sleep(ctx, settleDelay)
 			r[i].idleRSS, r[i].idlePSS, _ = k.readMemory()
 			return err
 		})
+
 		if err != nil {
 			return r, prefixError([]string{"ours", kubelet}[i], err)
 		}
 	}
+
 	return r, nil
 }
 
@@ -59,15 +65,18 @@ func (k *kubernetes) bootOrchestrator(ctx context.Context, program string) (imag
 	if err := k.startAll(program + " up -config orchestrator.yaml"); err != nil {
 		return "", err
 	}
+
 	if err := k.awaitReadiness(ctx, filepath.Base(program)); err != nil {
 		return "", err
 	}
+
 	var login errgroup.Group // the peer's token is in a file
 	login.Go(func() error {
 		token, err := k.Run(program, "token", "login", "-config", config)
 		k.token = strings.TrimSpace(token)
 		return err
 	})
+
 	names, err := k.Run(program, "image", "push", "-config", config, k.dir+"/image.tar", "busybox:1")
 	image, _, _ = strings.Cut(names, "\n")
 	return image, errors.Join(err, login.Wait())

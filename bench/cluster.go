@@ -30,6 +30,7 @@ func clusterRows() []row {
 	alone := func(work string, measure measureFunc) row {
 		return row{area: "cluster", work: work, unit: "ms", ours: measure}
 	}
+
 	idle := &sharedRounds[idleClusterTimes]{measure: measureIdleCluster}
 	rows := []row{
 		alone("three nodes: a process, from the Put of its set until it is ready, p50",
@@ -37,6 +38,7 @@ func clusterRows() []row {
 		alone("three nodes: Close of all", idle.side(func(t idleClusterTimes) float64 { return t.closed })),
 		alone("100,000 pods: a node restarts, until it is ready", measureRestartWithManyPods),
 	}
+
 	for _, limit := range []time.Duration{2 * time.Second, 5 * time.Second, 10 * time.Second} {
 		work := fmt.Sprintf("Failover %v: the node that leads is cut off, until its pods run elsewhere, worst of 30",
 			limit)
@@ -52,6 +54,7 @@ func clusterRows() []row {
 			},
 		})
 	}
+
 	return rows
 }
 
@@ -87,6 +90,7 @@ func openRealCluster(
 	if err != nil {
 		return nil, err
 	}
+
 	var join []string
 	for _, name := range []string{"n1", "n2", "n3"} {
 		cfg := cluster.Config{Name: name, Dir: filepath.Join(c.dir, name), Join: join, BootstrapExpect: 3, Run: run}
@@ -97,11 +101,13 @@ func openRealCluster(
 		cfg.Listen, join = n.Addr().String(), []string{n.Addr().String()}
 		c.configs, c.nodes = append(c.configs, cfg), append(c.nodes, n)
 	}
+
 	for _, n := range c.nodes {
 		if err := n.WaitReady(ctx); err != nil {
 			return nil, errors.Join(err, c.closeAndRemove())
 		}
 	}
+
 	return c, nil
 }
 
@@ -121,11 +127,13 @@ func measureIdleCluster(ctx context.Context) (t idleClusterTimes, err error) {
 	if err != nil {
 		return t, err
 	}
+
 	c, err := openRealCluster(ctx, cluster.Processes{EndWithNode: true}.Run)
 	if err != nil {
 		return t, err
 	}
 	defer func() { err = errors.Join(err, c.closeAndRemove()) }()
+
 	set := workload.Set{Replicas: 1, Pod: workload.Pod{
 		Command: []string{self, podArgument, "$(POD_IP):8080"},
 		Ports:   []clusterparts.PodPort{{Name: "http", Port: 8080}},
@@ -142,6 +150,7 @@ func measureIdleCluster(ctx context.Context) (t idleClusterTimes, err error) {
 		}
 		took = append(took, time.Since(began))
 	}
+
 	began := time.Now()
 	err = c.closeNodes()
 	return idleClusterTimes{medianMicros(took) / 1000, millisSince(began)}, err
@@ -166,6 +175,7 @@ func timeRestarts(ctx context.Context, arguments ...string) (ms map[string][]flo
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, c.closeAndRemove()) }()
+
 	var rev raftstore.Revision
 	for i := range 1000 {
 		rev, err = storeRunningSet(ctx, c.nodes[0], i)
@@ -173,16 +183,20 @@ func timeRestarts(ctx context.Context, arguments ...string) (ms map[string][]flo
 			return nil, err
 		}
 	}
+
 	i := slices.IndexFunc(c.nodes, func(n *cluster.Node) bool {
 		return n.Name() != n.Leader() && !n.Store.Stats().Leading
 	})
+
 	if err := errors.Join(c.nodes[0].WaitRevision(ctx, rev), c.nodes[i].Close()); err != nil {
 		return nil, err
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
+
 	debug.FreeOSMemory() // so that this process does not collect the garbage of the set-up meanwhile
 	cfg, ms := c.configs[i], map[string][]float64{}
 	for _, as := range arguments {
@@ -193,6 +207,7 @@ func timeRestarts(ctx context.Context, arguments ...string) (ms map[string][]flo
 		}
 		ms[as] = append(ms[as], took)
 	}
+
 	return ms, nil
 }
 
@@ -217,9 +232,11 @@ func restartAsStore(name, dir, listen string) error {
 		return err
 	}
 	defer s.Close()
+
 	if err := s.WaitReady(context.Background()); err != nil {
 		return err
 	}
+
 	_, err = s.Get(context.Background(), "/apps/app999") // the last that was written
 	fmt.Print(millisSince(began))
 	return err
@@ -236,13 +253,16 @@ func restartAsNode(name, dir, listen string) error {
 		return err
 	}
 	defer n.Close()
+
 	if err := n.WaitReady(context.Background()); err != nil {
 		return err
 	}
+
 	fmt.Print(millisSince(began))
 	if s := n.Stats(); s.Endpoints.Endpoints != 100_000 || s.Policy.Pods != 100_000 || s.Zone.Services != 1000 {
 		return fmt.Errorf("it has %+v and %+v", s.Endpoints, s.Policy)
 	}
+
 	return nil
 }
 
@@ -265,6 +285,7 @@ func storeRunningSet(ctx context.Context, n *cluster.Node, i int) (raftstore.Rev
 	if err != nil {
 		return 0, err
 	}
+
 	service := clusterparts.Service{
 		Headless: true,
 		Selector: labels,
@@ -273,11 +294,13 @@ func storeRunningSet(ctx context.Context, n *cluster.Node, i int) (raftstore.Rev
 	if _, err := n.Services.Put(ctx, "default/"+name, service); err != nil {
 		return 0, err
 	}
+
 	return n.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		put := func(key string, value any) {
 			data, _ := json.Marshal(value)
 			tx.Put(key, data)
 		}
+
 		node := fmt.Sprint("worker", i)
 		put("/apps/"+name, nil)
 		put(workload.Prefix+"leases/"+node, nil)
@@ -285,6 +308,7 @@ func storeRunningSet(ctx context.Context, n *cluster.Node, i int) (raftstore.Rev
 			Name:   node,
 			Status: cluster.NodeStatus{State: cluster.Away, RunsPods: true, Failover: time.Hour},
 		})
+
 		for j, p := range plan.Create {
 			s := &p.Status
 			s.Node, s.Placement, s.Phase, s.Ready, s.ReadySince = node, tx.Revision(), workload.Running, true, s.Created
@@ -292,6 +316,7 @@ func storeRunningSet(ctx context.Context, n *cluster.Node, i int) (raftstore.Rev
 			put(n.Pods.Prefix()+p.Key(), p)
 			tx.Put(p.PlacementFence().Key, p.PlacementFence().Bytes)
 		}
+
 		return nil
 	})
 }
@@ -301,12 +326,14 @@ func measureWorstFailover(ctx context.Context, limit time.Duration) (float64, er
 	took := make([]float64, 30)
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(int(limit/time.Second) + 1)
+
 	for i := range took {
 		g.Go(func() (err error) {
 			took[i], err = measureFailover(ctx, limit)
 			return err
 		})
 	}
+
 	err := g.Wait()
 	return slices.Max(took), err
 }
@@ -320,6 +347,7 @@ func measureFailover(ctx context.Context, limit time.Duration) (ms float64, err 
 		running[node] += change
 		return running["n1"] + running["n2"] + running["n3"] - running[node]
 	}
+
 	c, err := cluster.Local(ctx, cluster.LocalConfig{
 		Node: cluster.Config{Failover: limit, Run: func(ctx context.Context, r cluster.Running) error {
 			count(r.Status.Node, 1)
@@ -328,10 +356,12 @@ func measureFailover(ctx context.Context, limit time.Duration) (ms float64, err 
 			return nil
 		}},
 	})
+
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
+
 	n := c.Node("n1")
 	if _, err := n.Sets.Put(ctx, "default/web", workload.Set{Replicas: 6}); err != nil {
 		return 0, err
@@ -339,6 +369,7 @@ func measureFailover(ctx context.Context, limit time.Duration) (ms float64, err 
 	if _, err := n.Sets.Wait(ctx, "default/web"); err != nil {
 		return 0, err
 	}
+
 	time.Sleep(rand.N(limit / 2))
 	leader := n.Leader()
 	for ; !c.Node(leader).Store.Stats().Leading && ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
@@ -346,9 +377,11 @@ func measureFailover(ctx context.Context, limit time.Duration) (ms float64, err 
 			_ = old.Store.TransferLeadership(ctx, leader) // the loop sees whether it has worked
 		}
 	}
+
 	began := time.Now()
 	for c.Partition(leader); count(leader, 0) < 6 && ctx.Err() == nil; {
 		time.Sleep(5 * time.Millisecond)
 	}
+
 	return millisSince(began), ctx.Err()
 }

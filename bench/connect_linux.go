@@ -41,6 +41,7 @@ func serveCounted(ns *netns.NS, counts []atomic.Int64, at ...netip.AddrPort) (st
 		wg.Wait()
 		return err
 	}
+
 	err = ns.Do(func() error {
 		for _, a := range at {
 			l, err := net.Listen("tcp4", a.String())
@@ -51,9 +52,11 @@ func serveCounted(ns *netns.NS, counts []atomic.Int64, at ...netip.AddrPort) (st
 		}
 		return nil
 	})
+
 	if err != nil {
 		return nil, errors.Join(err, stop())
 	}
+
 	for i, l := range listeners {
 		wg.Go(func() {
 			for c, err := l.Accept(); err == nil; c, err = l.Accept() {
@@ -62,6 +65,7 @@ func serveCounted(ns *netns.NS, counts []atomic.Int64, at ...netip.AddrPort) (st
 			}
 		})
 	}
+
 	return stop, nil
 }
 
@@ -84,6 +88,7 @@ func (c tcpClient) timeConnects(n int) (took []time.Duration, err error) {
 		}
 		return nil
 	})
+
 	return took, err
 }
 
@@ -109,10 +114,12 @@ func connectMediansOf(ctx context.Context, clients ...tcpClient) ([]float64, err
 			took[i] = append(took[i], d...)
 		}
 	}
+
 	medians := make([]float64, len(clients))
 	for i := range took {
 		medians[i] = medianMicros(took[i])
 	}
+
 	return medians, nil
 }
 
@@ -140,18 +147,22 @@ func timeConnect(to netip.AddrPort, limit time.Duration) (time.Duration, error) 
 		return 0, os.NewSyscallError("socket", err)
 	}
 	defer unix.Close(fd) //nolint:errcheck // there is nothing to lose
+
 	timeout := unix.NsecToTimeval(limit.Nanoseconds())
 	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_SNDTIMEO, &timeout); err != nil {
 		return 0, os.NewSyscallError("setsockopt", err)
 	}
+
 	// A reset leaves no port behind in TIME_WAIT.
 	if err := unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}); err != nil {
 		return 0, os.NewSyscallError("setsockopt", err)
 	}
+
 	addr := unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())}
 	from := time.Now()
 	for err = unix.EINTR; errors.Is(err, unix.EINTR); {
 		err = unix.Connect(fd, &addr)
 	}
+
 	return time.Since(from), os.NewSyscallError("connect", err)
 }

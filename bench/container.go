@@ -30,6 +30,7 @@ func containerRows() (rows []row) {
 				return figure(r.crun), figure(r.kubelet)
 			})})
 	}
+
 	for _, on := range []struct {
 		runtime string
 		limit   float64
@@ -38,16 +39,20 @@ func containerRows() (rows []row) {
 		add("one pod to ready, on "+on.runtime+": time", "ms", on.limit, onRunc, func(c podCosts) float64 {
 			return c.oneTime
 		})
+
 		add("one pod to ready, on "+on.runtime+": CPU", "ms", on.limit, onRunc, func(c podCosts) float64 {
 			return c.oneCPU
 		})
+
 		add("50 pods to ready, on "+on.runtime+": time", "ms", on.limit, onRunc, func(c podCosts) float64 {
 			return c.manyTime
 		})
+
 		add("50 pods to ready, on "+on.runtime+": CPU", "ms", on.limit, onRunc, func(c podCosts) float64 {
 			return c.manyCPU
 		})
 	}
+
 	add("an idle node with its control plane: RSS", "MB", 0.15, false, func(c podCosts) float64 { return c.idleRSS })
 	add("each of 50 pods, without its program: PSS", "MB", 0.15, false, func(c podCosts) float64 { return c.podPSS })
 	add("a second with 50 idle pods: CPU", "ms", 0.25, false, func(c podCosts) float64 { return c.idleCPU })

@@ -63,14 +63,17 @@ func prepareKubernetes(ctx context.Context, m *podMachine) (_ *kubernetes, err e
 		DialContext: m.net.DialContext, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 		MaxIdleConnsPerHost: 256,
 	}}
+
 	context.AfterFunc(ctx, k.api.CloseIdleConnections)
 	k.peers, err = filepath.Abs(peerPath(""))
 	if err != nil {
 		return nil, err
 	}
+
 	if _, err := exec.LookPath(k.peers + "/kubernetes/bin/kube-apiserver"); err != nil {
 		return nil, fmt.Errorf("%w: %w", errNoPeer, err)
 	}
+
 	return k, k.writeFiles()
 }
 
@@ -79,6 +82,7 @@ func startKubernetes(ctx context.Context, m *podMachine) (startPodsFunc, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	for _, program := range []string{
 		k.peers + "/kubernetes/bin/kubelet",
 		k.peers + "/containerd/usr/lib/cni/ptp",
@@ -88,9 +92,11 @@ func startKubernetes(ctx context.Context, m *podMachine) (startPodsFunc, error) 
 			return nil, fmt.Errorf("%w: %w", errNoPeer, err)
 		}
 	}
+
 	if err := k.boot(ctx); err != nil {
 		return nil, err
 	}
+
 	return k.watchPods(ctx, podImage)
 }
 
@@ -99,6 +105,7 @@ func (k *kubernetes) watchPods(ctx context.Context, image string) (startPodsFunc
 	if err != nil {
 		return nil, err
 	}
+
 	ready := make(chan error)
 	go func() { tell(ctx, ready, followKubePods(ctx, events, ready)) }()
 	return startPodsBy(ready, func(ctx context.Context, name string) error {
@@ -113,15 +120,18 @@ func (k *kubernetes) writeFiles() error {
 	if err != nil {
 		return err
 	}
+
 	err = os.WriteFile(k.dir+"/accounts.key",
 		pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(signer)}), 0o600)
 	for _, dir := range []string{"net.d", "lib", "log"} {
 		err = errors.Join(err, os.Mkdir(filepath.Join(k.dir, dir), 0o700))
 	}
+
 	for name, text := range kubeFiles {
 		text = strings.NewReplacer("$DIR", k.dir, "$PEERS", k.peers).Replace(text)
 		err = errors.Join(err, os.WriteFile(filepath.Join(k.dir, name), []byte(text), 0o600))
 	}
+
 	return err
 }
 
@@ -136,6 +146,7 @@ func (k *kubernetes) startAPIServer(ctx context.Context, flags string) error {
 		k.dir); err != nil {
 		return err
 	}
+
 	err := k.startAll(
 		"etcd --data-dir /var/lib/etcd",
 		"kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --advertise-address "+boxAddr+
@@ -145,6 +156,7 @@ func (k *kubernetes) startAPIServer(ctx context.Context, flags string) error {
 	if err != nil {
 		return err
 	}
+
 	return k.awaitReadiness(ctx, "kube-apiserver")
 }
 
@@ -162,19 +174,23 @@ func (k *kubernetes) boot(ctx context.Context) error {
 	if err := k.startAll("containerd --config containerd.toml"); err != nil {
 		return err
 	}
+
 	err := k.await(ctx, "containerd", func() error {
 		_, err := k.Run(k.peers+"/containerd/usr/bin/ctr", "--namespace", "k8s.io", "images",
 			"import", k.dir+"/image.tar")
 		return err
 	})
+
 	if err != nil {
 		return err
 	}
+
 	err = k.startAll("kube-scheduler"+kubeClientFlags, kubeControllers+kubeClientFlags,
 		"kubelet --config kubelet.json --kubeconfig kubeconfig --node-ip "+boxAddr)
 	if err != nil {
 		return err
 	}
+
 	return k.await(ctx, "kubelet", func() error {
 		node, err := k.fetch(ctx, "GET", "api/v1/nodes/box", "")
 		if strings.Contains(node, `"taints"`) {
@@ -196,6 +212,7 @@ func (k *kubernetes) startAll(commands ...string) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -216,6 +233,7 @@ func (k *kubernetes) call(ctx context.Context, method, path, body string) (io.Re
 	if err != nil {
 		return nil, err
 	}
+
 	request.Header = http.Header{
 		"Authorization": {"Bearer " + k.token},
 		"Content-Type":  {"application/json"},
@@ -224,15 +242,18 @@ func (k *kubernetes) call(ctx context.Context, method, path, body string) (io.Re
 	if method == "PATCH" {
 		request.Header.Set("Content-Type", "application/strategic-merge-patch+json") // as a kubelet's
 	}
+
 	response, err := k.api.RoundTrip(request)
 	if err != nil {
 		return nil, err
 	}
+
 	if response.StatusCode >= 300 {
 		defer response.Body.Close()
 		text, _ := io.ReadAll(response.Body)
 		return nil, fmt.Errorf("%s %s: %s: %s", method, path, response.Status, outputTail(text))
 	}
+
 	return response.Body, nil
 }
 
@@ -250,6 +271,7 @@ func (k *kubernetes) fetch(ctx context.Context, method, path, body string) (stri
 func followKubePods(ctx context.Context, events io.ReadCloser, ready chan<- error) error {
 	defer events.Close()
 	type condition struct{ Type, Status string }
+
 	seen := map[string]bool{}
 	for decoder := json.NewDecoder(events); ; {
 		var event struct {
@@ -261,6 +283,7 @@ func followKubePods(ctx context.Context, events io.ReadCloser, ready chan<- erro
 		if err := decoder.Decode(&event); err != nil {
 			return err
 		}
+
 		pod := event.Object
 		if !seen[pod.Metadata.Name] && slices.Contains(pod.Status.Conditions, condition{"Ready", "True"}) {
 			seen[pod.Metadata.Name] = true

@@ -48,18 +48,22 @@ func openPodMachine() (m *podMachine, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	m.net, err = netns.New()
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errUnjudged, err)
 	}
+
 	if err := errors.Join(netns.Veth(m.net, "eth0", m.net, "cable"),
 		m.net.AddAddr("eth0", netip.MustParsePrefix(boxAddr+"/24"))); err != nil {
 		return nil, errors.Join(err, m.net.Close())
 	}
+
 	m.Box, err = box.Open("box", m.net)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errUnjudged, errors.Join(err, m.net.Close()))
 	}
+
 	return m, nil
 }
 
@@ -86,18 +90,22 @@ func measurePodMachine(
 ) (c podCosts, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
+
 	m, err := openPodMachine()
 	if err != nil {
 		return c, err
 	}
 	defer func() { err = errors.Join(err, m.close()) }()
+
 	if err := writePodImage(m.dir + "/image.tar"); err != nil {
 		return c, err
 	}
+
 	startPods, err := boot(ctx, m)
 	if err != nil {
 		return c, err
 	}
+
 	return m.measure(ctx, startPods)
 }
 
@@ -114,6 +122,7 @@ func (m *podMachine) measure(ctx context.Context, startPods startPodsFunc) (c po
 		times, cpus = append(times, took), append(cpus, cpu)
 		retry.Sleep(ctx, 1300*time.Millisecond) // out of step with kubelet's poll, which comes each second
 	}
+
 	c.oneTime, c.oneCPU = median(times), median(cpus)
 	_, before, _ := m.readMemory()
 
@@ -121,10 +130,12 @@ func (m *podMachine) measure(ctx context.Context, startPods startPodsFunc) (c po
 	for i := range manyPods {
 		names = append(names, fmt.Sprint("many-", i))
 	}
+
 	c.manyTime, c.manyCPU, err = m.timeWork(func() error { return startPods(ctx, names) })
 	if err != nil {
 		return c, err
 	}
+
 	retry.Sleep(ctx, settleDelay)
 	took, cpu, err := m.timeWork(func() error { retry.Sleep(ctx, idlePeriod); return ctx.Err() })
 	_, after, programs := m.readMemory()
@@ -132,6 +143,7 @@ func (m *podMachine) measure(ctx context.Context, startPods startPodsFunc) (c po
 	if err == nil && programs != singlePods+manyPods {
 		err = fmt.Errorf("%d pods run their program; want %d", programs, singlePods+manyPods)
 	}
+
 	return c, err
 }
 
@@ -166,6 +178,7 @@ func (m *podMachine) readMemory() (rss, pss float64, programs int) {
 			}
 		}
 	}
+
 	return rss, pss, programs
 }
 
@@ -175,6 +188,7 @@ func writePodImage(path string) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUnjudged, err)
 	}
+
 	busybox, err := os.ReadFile(program)
 	pack := func(files fstest.MapFS) []byte {
 		var out bytes.Buffer
@@ -182,6 +196,7 @@ func writePodImage(path string) error {
 		err = errors.Join(err, w.AddFS(files), w.Close())
 		return out.Bytes()
 	}
+
 	layer := pack(fstest.MapFS{
 		"bin/busybox":       {Data: busybox, Mode: 0o755},
 		"bin/" + podProgram: {Data: []byte("busybox"), Mode: os.ModeSymlink | 0o777},
@@ -194,6 +209,7 @@ func writePodImage(path string) error {
 		"config.json": {Data: fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "config": {"Env": ["PATH=/bin"], "Cmd": ["busybox", "sleep", "1000000"]},
 			"rootfs": {"type": "layers", "diff_ids": ["sha256:%x"]}}`, runtime.GOARCH, sha256.Sum256(layer))},
 	})
+
 	return errors.Join(err, os.WriteFile(path, archive, 0o600))
 }
 
@@ -202,14 +218,17 @@ func startOurNode(ociRuntime string) func(context.Context, *podMachine) (startPo
 		if _, err := exec.LookPath(ociRuntime); err != nil {
 			return nil, fmt.Errorf("%w: %w", errUnjudged, err)
 		}
+
 		program, err := buildProgram(ctx, "../cluster/container/internal/benchnode")
 		if err != nil {
 			return nil, err
 		}
+
 		said, console, err := os.Pipe()
 		if err != nil {
 			return nil, err
 		}
+
 		context.AfterFunc(ctx, func() { said.Close() })
 		cmd := exec.Command(program, m.dir, boxAddr+":7000", ociRuntime, m.dir+"/image.tar")
 		cmd.Stdout, cmd.Stderr = console, console
@@ -218,13 +237,16 @@ func startOurNode(ociRuntime string) func(context.Context, *podMachine) (startPo
 		if err != nil {
 			return nil, err
 		}
+
 		if line, _ := bufio.NewReader(said).ReadString('\n'); line != "ready\n" {
 			return nil, fmt.Errorf("the node says %q", line)
 		}
+
 		c, err := remote.Open(client.Config{Servers: []string{boxAddr + ":7000"}, Network: m.net})
 		if err != nil {
 			return nil, err
 		}
+
 		context.AfterFunc(ctx, func() { c.Close() })
 		ready := make(chan error)
 		go func() {
@@ -236,6 +258,7 @@ func startOurNode(ociRuntime string) func(context.Context, *podMachine) (startPo
 				}
 			}
 		}()
+
 		return startPodsBy(ready, func(ctx context.Context, name string) error {
 			_, err := c.Pods.Put(ctx, "default/"+name, workload.Pod{
 				Image:   podImage,
@@ -261,6 +284,7 @@ func startPodsBy(ready <-chan error, store func(ctx context.Context, name string
 				return err
 			}
 		}
+
 		for i := 0; i < len(names) && err == nil; i++ {
 			select {
 			case err = <-ready:
@@ -268,6 +292,7 @@ func startPodsBy(ready <-chan error, store func(ctx context.Context, name string
 				err = fmt.Errorf("%d of %d pods are ready: %w", i, len(names), ctx.Err())
 			}
 		}
+
 		return err
 	}
 }

@@ -51,11 +51,13 @@ func dnsRows() []row {
 		r := sharedRounds[map[string]float64]{measure: func(ctx context.Context) (map[string]float64, error) {
 			return dnsRound(ctx, i)
 		}}
+
 		work := kind.name + ", with access list and rate limit: processor time a question"
 		beside := func(peer, name string, most float64) {
 			if !slices.Contains(kind.servers, peer) {
 				return
 			}
+
 			round := r.both(func(cpu map[string]float64) (float64, float64) { return cpu[kind.servers[0]], cpu[peer] })
 			all = append(all, row{area: "dns", work: work, unit: "µs", peer: name, target: ratioAtMost(most),
 				both: func(ctx context.Context) (ours, theirs float64, err error) {
@@ -66,15 +68,18 @@ func dnsRows() []row {
 					return ours, theirs, err
 				}})
 		}
+
 		beside("raw", "the same socket loop with a constant answer", kind.most)
 		beside("miekg", "miekg/dns server 1.1.73", 0.5)
 		beside("knot", "Knot DNS 3.2", 1)
+
 		if kind.servers[0] == "cache" {
 			beside("coredns", "CoreDNS 1.15.0, forward and cache", 0.5)
 		} else {
 			beside("coredns", "CoreDNS 1.15.0, kubernetes", 1/4.5)
 		}
 	}
+
 	all = append(all, row{
 		area:   "dns",
 		work:   dnsKinds[0].name + ": allocations a question",
@@ -83,6 +88,7 @@ func dnsRows() []row {
 		target: figureAtMost(0.01),
 		both:   dnsAllocations,
 	}) // none; the runtime makes some by itself
+
 	return slices.Concat(all, overloadRows(), zoneRows())
 }
 
@@ -91,25 +97,30 @@ func dnsAllocations(ctx context.Context) (ours, theirs float64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
+
 	requests, err := dnsRequests(0)
 	if err != nil {
 		return 0, 0, err
 	}
+
 	for name, n := range map[string]*float64{"ours-allocations": &ours, "miekg-allocations": &theirs} {
 		s, err := startDNS(ctx, path, name, "", 0)
 		if err != nil {
 			return 0, 0, err
 		}
+
 		for range 2 { // the first run warms up the server
 			*n, err = s.measureQueryCost(ctx, requests, func(reply []byte) bool { return reply[7] == 1 })
 			if err != nil {
 				return 0, 0, errors.Join(err, s.close())
 			}
 		}
+
 		if err := s.close(); err != nil {
 			return 0, 0, err
 		}
 	}
+
 	return ours, theirs, nil
 }
 
@@ -147,19 +158,23 @@ func dnsRound(ctx context.Context, kind int) (cpu map[string]float64, err error)
 	if err != nil {
 		return nil, err
 	}
+
 	requests, err := dnsRequests(kind)
 	if err != nil {
 		return nil, err
 	}
+
 	u, err := dnsUpstream()
 	if err != nil {
 		return nil, err
 	}
 	defer u.Close() //nolint:errcheck // usually closed already
+
 	upstream := ""
 	if dnsKinds[kind].servers[0] == "cache" {
 		upstream = u.Addrs()[0].String()
 	}
+
 	servers, cpu := map[string]*dnsServer{}, map[string]float64{}
 	for _, name := range dnsKinds[kind].servers {
 		s, err := startDNS(ctx, path, name, upstream, dnsKinds[kind].length)
@@ -169,6 +184,7 @@ func dnsRound(ctx context.Context, kind int) (cpu map[string]float64, err error)
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 		defer func() { err = errors.Join(err, s.close()) }()
+
 		servers[name] = s
 		if upstream != "" && name != "raw" {
 			if err := warmDNSCache(ctx, s.addr, requests); err != nil {
@@ -176,11 +192,13 @@ func dnsRound(ctx context.Context, kind int) (cpu map[string]float64, err error)
 			}
 		}
 	}
+
 	if upstream != "" { // from here on, answers come from the cache
 		if err := u.Close(); err != nil {
 			return nil, err
 		}
 	}
+
 	for range dnsTurns {
 		for name, s := range servers {
 			took, err := s.measureQueryCost(ctx, requests, func(reply []byte) bool {
@@ -192,6 +210,7 @@ func dnsRound(ctx context.Context, kind int) (cpu map[string]float64, err error)
 			cpu[name] += took / dnsTurns
 		}
 	}
+
 	return cpu, ctx.Err()
 }
 
@@ -221,10 +240,12 @@ func startDNS(ctx context.Context, path, name, upstream string, length int) (*dn
 	if err != nil {
 		return nil, err
 	}
+
 	addr := l.Addr().(*net.TCPAddr).AddrPort()
 	if err := l.Close(); err != nil {
 		return nil, err
 	}
+
 	more := strconv.Itoa(length)
 	switch name {
 	case "knot":
@@ -234,10 +255,12 @@ func startDNS(ctx context.Context, path, name, upstream string, length int) (*dn
 	case "cache":
 		more = upstream
 	}
+
 	t, err := startWorker(ctx, path, name, addr.String(), more)
 	if err != nil {
 		return nil, err
 	}
+
 	return &dnsServer{pid: t.cmd.Process.Pid, addr: addr, cpu: t.runTurn, close: t.close}, nil
 }
 
@@ -250,23 +273,28 @@ func (s *dnsServer) measureQueryCost(
 	if err != nil {
 		return 0, err
 	}
+
 	var wg sync.WaitGroup
 	answers, errs := make([]int, dnsSockets), make([]error, dnsSockets)
 	for i := range dnsSockets {
 		wg.Go(func() { answers[i], errs[i] = sendQueries(ctx, s.addr, requests, i*len(requests)/dnsSockets, right) })
 	}
+
 	wg.Wait()
 	after, err := s.cpu()
 	if err := errors.Join(append(errs, err)...); err != nil {
 		return 0, err
 	}
+
 	total := 0
 	for _, n := range answers {
 		total += n
 	}
+
 	if total == 0 {
 		return 0, errors.New("no answers")
 	}
+
 	return (after - before) / float64(total), nil
 }
 
@@ -278,8 +306,10 @@ func sendQueries(
 	if err != nil {
 		return 0, err
 	}
+
 	s := sockets[0]
 	defer s.Close() //nolint:errcheck // best-effort cleanup
+
 	conn, ok := s.(interface {
 		WriteToUDPAddrPort([]byte, netip.AddrPort) (int, error)
 		SetReadDeadline(time.Time) error
@@ -287,19 +317,23 @@ func sendQueries(
 	if !ok {
 		return 0, fmt.Errorf("%w: no batches here", errUnjudged)
 	}
+
 	until := time.Now().Add(dnsTurn)
 	if err := conn.SetReadDeadline(until.Add(time.Second)); err != nil { // the server may have to wake up
 		return 0, err
 	}
+
 	request := func() []byte {
 		next = (next + 1) % len(requests)
 		return requests[next]
 	}
+
 	for range dnsWindow {
 		if _, err := conn.WriteToUDPAddrPort(request(), addr); err != nil {
 			return 0, err
 		}
 	}
+
 	for answers == 0 || time.Now().Before(until) {
 		messages, err := s.Read()
 		if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -307,14 +341,17 @@ func sendQueries(
 		} else if err != nil {
 			return 0, err
 		}
+
 		for i := range messages {
 			if reply := messages[i].Data; len(reply) < 12 || !right(reply) {
 				return 0, fmt.Errorf("wrong answer %x", reply)
 			}
 			messages[i].Reply = request()
 		}
+
 		answers += len(messages)
 		s.Write()
 	}
+
 	return answers, nil
 }

@@ -25,10 +25,12 @@ func dnsFlood(ctx context.Context) (f overloadResult, err error) {
 	if err != nil {
 		return f, err
 	}
+
 	all, err := dnsRequests(0)
 	if err != nil {
 		return f, err
 	}
+
 	var requests []byte // all of one length, which UDP_SEGMENT requires
 	length := len(all[len(all)-1])
 	for _, r := range all {
@@ -36,19 +38,23 @@ func dnsFlood(ctx context.Context) (f overloadResult, err error) {
 			requests = append(requests, r...)
 		}
 	}
+
 	s, err := startDNS(ctx, path, "ours", "", 0)
 	if err != nil {
 		return f, err
 	}
 	defer func() { err = errors.Join(err, s.close()) }()
+
 	right := func(reply []byte) bool { return reply[7] == 1 }
 	if _, err := s.measureQueryCost(ctx, all, right); err != nil {
 		return f, err
 	}
+
 	f.before, err = residentMB(s.pid)
 	if err != nil {
 		return f, err
 	}
+
 	for range floodTurns {
 		from, answers := time.Now(), 0
 		for time.Since(from) < floodTurn {
@@ -58,17 +64,22 @@ func dnsFlood(ctx context.Context) (f overloadResult, err error) {
 			}
 			answers += n
 		}
+
 		most := float64(answers) / time.Since(from).Seconds()
 		f.most += most / floodTurns
+
 		n, err := s.sendAtRate(ctx, requests, length, 3*most)
 		for try := 0; try < floodTries && errors.Is(err, errUnjudged); try++ {
 			n, err = s.sendAtRate(ctx, requests, length, 3*most)
 		}
+
 		if err != nil {
 			return f, err
 		}
+
 		f.answers += n / floodTurns
 	}
+
 	f.after, err = residentMB(s.pid)
 	return f, err
 }
@@ -80,6 +91,7 @@ func (s *dnsServer) sendAtRate(ctx context.Context, requests []byte, length int,
 		return 0, err
 	}
 	defer sockets[0].Close() //nolint:errcheck // best-effort cleanup
+
 	conn, ok := sockets[0].(interface {
 		syscall.Conn
 		WriteToUDPAddrPort([]byte, netip.AddrPort) (int, error)
@@ -88,17 +100,21 @@ func (s *dnsServer) sendAtRate(ctx context.Context, requests []byte, length int,
 	if !ok {
 		return 0, fmt.Errorf("%w: no batches here", errUnjudged)
 	}
+
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return 0, err
 	}
+
 	var refused error
 	err = raw.Control(func(fd uintptr) {
 		refused = unix.SetsockoptInt(int(fd), unix.SOL_UDP, unix.UDP_SEGMENT, length)
 	})
+
 	if err := errors.Join(err, refused, conn.SetReadDeadline(time.Now().Add(floodTurn))); err != nil {
 		return 0, err
 	}
+
 	sent, failed := 0, make(chan error, 1)
 	from := time.Now()
 	go func() {
@@ -107,15 +123,19 @@ func (s *dnsServer) sendAtRate(ctx context.Context, requests []byte, length int,
 				time.Sleep(100 * time.Microsecond) // yield the CPU to the server
 				continue
 			}
+
 			at := sent % (len(requests)/length - floodSegments) * length
 			if _, err := conn.WriteToUDPAddrPort(requests[at:at+floodSegments*length], s.addr); err != nil {
 				failed <- err
 				return
 			}
+
 			sent += floodSegments
 		}
+
 		failed <- nil
 	}()
+
 	answers := 0
 	for {
 		messages, err := sockets[0].Read()
@@ -126,6 +146,7 @@ func (s *dnsServer) sendAtRate(ctx context.Context, requests []byte, length int,
 		}
 		answers += len(messages)
 	}
+
 	if err := <-failed; err != nil {
 		return 0, err
 	}
@@ -133,6 +154,7 @@ func (s *dnsServer) sendAtRate(ctx context.Context, requests []byte, length int,
 		return 0, fmt.Errorf("%w: this machine asks %.0f questions a second, not %.0f",
 			errUnjudged, float64(sent)/took, rate)
 	}
+
 	return float64(answers) / floodTurn.Seconds(), nil
 }
 

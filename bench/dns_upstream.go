@@ -31,12 +31,15 @@ func warmDNSCache(ctx context.Context, addr netip.AddrPort, requests [][]byte) e
 	for part := range slices.Chunk(requests, (len(requests)+dnsSockets-1)/dnsSockets) {
 		wg.Go(func() { errs <- warmDNSCacheBatch(ctx, addr, part) })
 	}
+
 	wg.Wait()
 	close(errs)
+
 	var all error
 	for err := range errs {
 		all = errors.Join(all, err)
 	}
+
 	return all
 }
 
@@ -46,9 +49,11 @@ func warmDNSCacheBatch(ctx context.Context, addr netip.AddrPort, requests [][]by
 		return err
 	}
 	defer conn.Close() //nolint:errcheck // all is read
+
 	if err := conn.SetDeadline(time.Now().Add(time.Minute)); err != nil {
 		return err
 	}
+
 	reply := make([]byte, 512)
 	for window := range slices.Chunk(requests, dnsWindow) {
 		for _, request := range window {
@@ -56,11 +61,13 @@ func warmDNSCacheBatch(ctx context.Context, addr netip.AddrPort, requests [][]by
 				return err
 			}
 		}
+
 		for range window {
 			if _, err := conn.Read(reply); err != nil {
 				return err
 			}
 		}
 	}
+
 	return nil
 }

@@ -50,15 +50,18 @@ func measureZone(ctx context.Context) (c zoneCost, err error) {
 	if err != nil {
 		return c, err
 	}
+
 	empty := contender.HeapMB()
 	var all []clusterparts.Service
 	for i := range dnsServices {
 		all = append(all, headlessService(i, 100))
 	}
+
 	told := contender.HeapMB()
 	if err := z.Apply(all); err != nil {
 		return c, err
 	}
+
 	full := contender.HeapMB()
 	c.services, c.live = told-empty, full-told
 
@@ -76,18 +79,22 @@ func measureZone(ctx context.Context) (c zoneCost, err error) {
 			}
 		}
 	}()
+
 	from := time.Now()
 	err = z.Apply(all)
 	c.again = float64(time.Since(from).Microseconds()) / dnsServices
 	close(stop)
+
 	c.peak = <-most - told
 	if err != nil {
 		return c, err
 	}
+
 	var less []clusterparts.Service
 	for i := range changes {
 		less = append(less, headlessService(i, 99))
 	}
+
 	c.change, err = medianCallMicros(changes, func(i int) error { return z.SetService(less[i]) })
 	runtime.KeepAlive(all)
 	return c, errors.Join(err, ctx.Err())
@@ -103,6 +110,7 @@ func headlessService(i, endpoints int) clusterparts.Service {
 			Ready:    true,
 		})
 	}
+
 	return clusterparts.Service{
 		Namespace: fmt.Sprint("ns", i%100),
 		Name:      fmt.Sprint("s", i),

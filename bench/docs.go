@@ -77,10 +77,12 @@ func cpuModel() string {
 	if err != nil {
 		return ""
 	}
+
 	for l := range strings.Lines(string(text)) {
 		if name, value, ok := strings.Cut(l, ":"); ok && strings.TrimSpace(name) == "model name" {
 			return " of " + strings.TrimSpace(value)
 		}
 	}
+
 	return ""
 }

@@ -41,14 +41,17 @@ func newUserModule(ctx context.Context) (userModule, error) {
 	if err != nil {
 		return "", err
 	}
+
 	dir, err := scratchDir()
 	if err != nil {
 		return "", err
 	}
+
 	m := userModule(dir)
 	if _, err := m.runGo(ctx, "mod", "init", "example.com/user"); err != nil {
 		return "", err
 	}
+
 	_, err = m.runGo(ctx, "work", "init", ".", root)
 	return m, err
 }
@@ -88,6 +91,7 @@ func measureRebuild(source string) measureFunc {
 				return 0, err
 			}
 		}
+
 		// The build cache outlives this run, and must not know the edit. A comment would leave nothing to link.
 		cpu, err := m.build(ctx, source+fmt.Sprintf("\nfunc init() { println(%q) }\n", rand.Text()))
 		return cpu.Seconds(), err
@@ -114,12 +118,15 @@ func measureReadmeSize(ctx context.Context) (float64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	m, err := newUserModule(ctx)
 	if err != nil {
 		return 0, err
 	}
+
 	if _, err := m.build(ctx, source, "-ldflags", "-s -w"); err != nil {
 		return 0, err
 	}
+
 	return fileSizeMB(m.binary())
 }

@@ -36,6 +36,7 @@ func defineFleetFlags() func(quick bool) fleetSettings {
 	peerNodes := flag.Int("fleet-peer-nodes", 0,
 		"nodes in the comparison with Kubernetes (default 1000, with -quick 100)")
 	peerPods := flag.Int("fleet-peer-pods", 0, "pods in that comparison (default 10 a node)")
+
 	flags := flag.String("fleet-flags", "", "more `flags` for cluster/internal/benchfleet, such as '-limit 10m'")
 	profiles := flag.String("fleet-profiles", "",
 		"keep the logs and the CPU and heap profiles of servers and workers in this `directory`")
@@ -44,12 +45,15 @@ func defineFleetFlags() func(quick bool) fleetSettings {
 		if quick {
 			s = quickFleet
 		}
+
 		s.workers, s.mostPods, s.peerNodes =
 			cmp.Or(*workers, s.workers), cmp.Or(*mostPods, s.mostPods), cmp.Or(*peerNodes, s.peerNodes)
+
 		s.peerPods, s.flags, s.profiles = cmp.Or(*peerPods, 10*s.peerNodes), *flags, *profiles
 		if *agents != 0 {
 			s.agents = max(*agents, 20)
 		}
+
 		return s
 	}
 }
@@ -68,6 +72,7 @@ func newFleetArea(s fleetSettings) *fleetArea {
 	run := func(size fleetSize) fleetRun {
 		return fleetRun{fleetSize: size, flags: strings.Fields(s.flags), profiles: s.profiles}
 	}
+
 	withAgents := func(workers int) fleetRun {
 		return run(fleetSize{
 			Servers:   3,
@@ -77,6 +82,7 @@ func newFleetArea(s fleetSettings) *fleetArea {
 			Pretended: max(0, workers-cmp.Or(s.agents, workers)),
 		})
 	}
+
 	return &fleetArea{
 		small: withAgents(100), middle: withAgents(s.middleWorkers), large: withAgents(s.workers),
 		crowded: run(fleetSize{
@@ -117,9 +123,11 @@ func fleetRow(work, unit, peer string, goal target, figures ...fleetFigure) row 
 			f.run.steps = append(f.run.steps, f.step)
 		}
 	}
+
 	if len(figures) > 1 {
 		r.theirs = figures[1].measure
 	}
+
 	return r
 }
 
@@ -135,6 +143,7 @@ func (a *fleetArea) rows() []row {
 		return fleetRow(work, unit, hundredWorkers, ratioAtMost(limit), fleetFigure{r, step, name, scale},
 			fleetFigure{&a.small, step, name, scale})
 	}
+
 	costs := func(group string, r *fleetRun) []row {
 		return []row{
 			againstSmall(r, group+": the servers' CPU for a pod, from Put to ready", "ms", 1.5, "fill",
@@ -145,15 +154,18 @@ func (a *fleetArea) rows() []row {
 				"cost", "receivedBytesPerSecond", 1),
 		}
 	}
+
 	harm := func(r *fleetRun, what, step string) row {
 		return fleetRow(what+", workers that count as down and pods that move", "harmed", "", figureAtMost(0),
 			fleetFigure{r, step, "harmed", 1})
 	}
+
 	deaths := func(group string, r *fleetRun) row {
 		return fleetRow(group+": a tenth of the workers die, until their pods are ready elsewhere", "s",
 			"twice Failover", ratioAtMost(1),
 			fleetFigure{r, "deaths", "seconds", 1}, fleetFigure{r, "deaths", "limitSeconds", 1})
 	}
+
 	againstKube := func(work, unit string, goal target, name string) row {
 		r := fleetRow(work, unit, kubeControlPlane, goal, fleetFigure{&a.compared, "fill", name, 1})
 		r.theirs = func(ctx context.Context) (float64, error) {
@@ -164,6 +176,7 @@ func (a *fleetArea) rows() []row {
 		}
 		return r
 	}
+
 	ready := fleetRow("largest: all workers join and all pods are ready", "s", "half an hour",
 		ratioAtMost(1), large("fill", "seconds"))
 	ready.ours, ready.both = nil, func(ctx context.Context) (float64, float64, error) {
@@ -171,6 +184,7 @@ func (a *fleetArea) rows() []row {
 		fill, err2 := a.large.figure(ctx, "fill", "seconds")
 		return join + fill, 1800, cmp.Or(err1, err2)
 	}
+
 	return slices.Concat([]row{ready}, costs("largest", &a.large), []row{
 		fleetRow("largest: the busiest server's CPU for a pod",
 			"ms", "", target{}, large("fill", "busiestCPUMillisPerPod")),

@@ -37,17 +37,21 @@ const (
 func fillKubernetes(ctx context.Context, size fleetSize) (_ fleetFigures, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 40*time.Minute)
 	defer cancel()
+
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+
 	m, err := openPodMachine()
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, m.close()) }()
+
 	k, err := prepareKubernetes(ctx, m)
 	if err != nil {
 		return nil, err
 	}
+
 	const unlimited = kubeClientFlags + " --kube-api-qps 100000 --kube-api-burst 100000"
 	if err := k.startAPIServer(ctx, kubeWithoutLimits); err != nil {
 		return nil, err
@@ -58,22 +62,27 @@ func fillKubernetes(ctx context.Context, size fleetSize) (_ fleetFigures, err er
 	if err := k.createNodesAndNamespaces(ctx, size, fail); err != nil {
 		return nil, err
 	}
+
 	var ready atomic.Int64
 	go func() { fail(k.pretendToRunPods(ctx, &ready, fail)) }()
 	retry.Sleep(ctx, settleDelay)
+
 	took, cpu, err := m.timeWork(func() error {
 		go func() {
 			if err := k.createSets(ctx, size); err != nil {
 				fail(err)
 			}
 		}()
+
 		for i := 0; ready.Load() < int64(size.Pods) && retry.Sleep(ctx, 20*time.Millisecond); i++ {
 			if i%500 == 0 {
 				log.Printf("Kubernetes: %d of %d pods are ready", ready.Load(), size.Pods)
 			}
 		}
+
 		return context.Cause(ctx)
 	})
+
 	rss, _, _ := m.readMemory()
 	log.Printf("Kubernetes: %d pods in %.1f s, with %.1f s of CPU; %.0f MB resident",
 		ready.Load(), took/1000, cpu/1000, rss)
@@ -104,17 +113,21 @@ func (k *kubernetes) createNodesAndNamespaces(ctx context.Context, size fleetSiz
 			return err
 		})
 	})
+
 	if err != nil {
 		return err
 	}
+
 	err = forEachAtOnce(size.Workers, func(i int) error {
 		go func() { fail(k.renewLease(ctx, i, size.Workers)) }()
 		_, err := k.fetch(ctx, "POST", "api/v1/nodes", fmt.Sprintf(kubeWorker, i, i%3, 100*room, 128*room))
 		return err
 	})
+
 	if err != nil {
 		return err
 	}
+
 	return k.await(ctx, "kube-controller-manager", func() error {
 		nodes, err := k.fetch(ctx, "GET", "api/v1/nodes", "")
 		if strings.Contains(nodes, `"taints"`) {
@@ -133,15 +146,18 @@ func (k *kubernetes) renewLease(ctx context.Context, node, nodes int) error {
 	for pause := period * time.Duration(node) / time.Duration(nodes); retry.Sleep(ctx, pause); pause = period {
 		body := fmt.Sprintf(kubeLease, node, lease.Metadata.ResourceVersion,
 			time.Now().UTC().Format("2006-01-02T15:04:05.000000Z"))
+
 		answer, err := k.fetch(ctx,
 			"PUT", fmt.Sprint("apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/w", node), body)
 		if err != nil {
 			return err
 		}
+
 		if err := json.Unmarshal([]byte(answer), &lease); err != nil {
 			return err
 		}
 	}
+
 	return ctx.Err()
 }
 
@@ -162,6 +178,7 @@ func (k *kubernetes) pretendToRunPods(ctx context.Context, ready *atomic.Int64, 
 		if seen[path] {
 			return
 		}
+
 		seen[path] = true
 		addr := fmt.Sprintf("10.%d.%d.%d", 128+len(seen)>>16, byte(len(seen)>>8), byte(len(seen)))
 		go func() {
@@ -174,9 +191,11 @@ func (k *kubernetes) pretendToRunPods(ctx context.Context, ready *atomic.Int64, 
 			ready.Add(1)
 		}()
 	}
+
 	for err == nil { // kube-apiserver ends a watch that falls behind
 		err = k.watchPlacedPods(ctx, run)
 	}
+
 	return err
 }
 
@@ -188,6 +207,7 @@ func (k *kubernetes) watchPlacedPods(ctx context.Context, found func(path string
 		return err
 	}
 	defer events.Close()
+
 	var event struct {
 		Type   string
 		Object struct {
@@ -199,5 +219,6 @@ func (k *kubernetes) watchPlacedPods(ctx context.Context, found func(path string
 			found("api/v1/namespaces/" + pod.Namespace + "/pods/" + pod.Name)
 		}
 	}
+
 	return nil
 }

@@ -39,10 +39,12 @@ func (a *fleetArea) recordPoints(docs string) error {
 		if fill, ran := r.results["fill"]; !ran || fill.Error != "" {
 			continue
 		}
+
 		i := slices.IndexFunc(points, func(p fleetPoint) bool { return p.fleetSize == r.fleetSize })
 		if i < 0 {
 			i, points = len(points), append(points, fleetPoint{r.fleetSize, map[string]fleetFigures{}})
 		}
+
 		for step, result := range r.results {
 			delete(points[i].Steps, step)
 			if result.Error == "" {
@@ -50,9 +52,11 @@ func (a *fleetArea) recordPoints(docs string) error {
 			}
 		}
 	}
+
 	if err != nil || len(points) == 0 {
 		return err
 	}
+
 	slices.SortStableFunc(points, func(a, b fleetPoint) int { return cmp.Compare(a.Workers, b.Workers) })
 	text, _ := json.MarshalIndent(points, "", "\t") // it was JSON
 	return os.WriteFile(fleetPointsPath(docs), append(text, '\n'), 0o644)
@@ -77,6 +81,7 @@ func drawFleetPlot(points []fleetPoint) string {
 	const columns, panelHeight = 3, axisHeight + 60
 	var b strings.Builder
 	drawLegendEntry(&b, 0, "3 servers and 30 pods a worker, by the number of workers")
+
 	for _, p := range slices.Backward(points) {
 		if p.Pretended > 0 && p.Pretended < p.Workers && p.Pods == 30*p.Workers {
 			fmt.Fprintf(&b, `<text x="%d" y="20">%s of the %s are pretended</text>`+"\n", plotLeft+2*panelWidth,
@@ -84,9 +89,11 @@ func drawFleetPlot(points []fleetPoint) string {
 			break
 		}
 	}
+
 	for i, panel := range fleetPanels {
 		panel.draw(&b, plotLeft+i%columns*panelWidth, plotTop+i/columns*panelHeight, points)
 	}
+
 	return wrapSVG("Costs and rates against the number of workers",
 		columns*panelWidth, plotTop+len(fleetPanels)/columns*panelHeight-30, b.String())
 }
@@ -100,20 +107,24 @@ func (p fleetPanel) draw(b *strings.Builder, left, top int, points []fleetPoint)
 			fewest, widest = min(fewest, float64(point.Workers)), max(widest, float64(point.Workers))
 		}
 	}
+
 	decade := math.Pow(10, math.Floor(math.Log10(most)))
 	most = math.Ceil(most/decade) * decade
 	xOf := func(workers int) float64 {
 		return float64(left) + axisWidth*math.Log(float64(workers)/fewest)/math.Log(widest/fewest)
 	}
+
 	drawGrid(b, left, top, p.title, most)
 	for _, workers := range []int{100, 1000, 10_000} {
 		drawTick(b, xOf(workers), top, workers)
 	}
+
 	var line []string
 	for _, workers := range slices.Sorted(maps.Keys(byWorkers)) {
 		x, y := xOf(workers), float64(top)+axisHeight*(1-byWorkers[workers]/most)
 		fmt.Fprintf(b, `<circle class="d0" cx="%.0f" cy="%.0f" r="3"/>`, x, y)
 		line = append(line, fmt.Sprintf("%.0f,%.0f", x, y))
 	}
+
 	fmt.Fprintf(b, `<polyline class="c0" points="%s"/>`+"\n", strings.Join(line, " "))
 }

@@ -26,11 +26,13 @@ func (s fleetSize) String() string {
 	if s.Servers > 1 {
 		servers = fmt.Sprint(s.Servers, " servers")
 	}
+
 	if s.Pretended == s.Workers {
 		workers = "pretended workers"
 	} else if s.Pretended > 0 {
 		workers += " (" + formatThousands(s.Pretended) + " pretended)"
 	}
+
 	return fmt.Sprintf("%s, %s %s, %s pods, %s services",
 		servers, formatThousands(s.Workers), workers, formatThousands(s.Pods), formatThousands(s.Pods/s.Replicas))
 }
@@ -59,16 +61,19 @@ func (r *fleetRun) figure(ctx context.Context, step, name string) (float64, erro
 		r.results = map[string]stepResult{}
 		r.err = r.takeSteps(ctx)
 	}
+
 	figure, known := r.results[step].Figures[name]
 	if problem := r.results[step].Error; problem != "" {
 		return 0, errors.New(problem)
 	} else if !known {
 		return 0, cmp.Or(r.err, fmt.Errorf("the step %s has no figure %s", step, name))
 	}
+
 	if fill := r.results["fill"].Figures; fill["podsLeftOut"] > 0 {
 		return 0, fmt.Errorf("time or memory ran out after %s pods and %.0f s",
 			formatThousands(r.Pods), fill["seconds"])
 	}
+
 	return figure, nil
 }
 
@@ -76,10 +81,12 @@ func (r *fleetRun) takeSteps(ctx context.Context) error {
 	if runtime.GOOS != "linux" {
 		return fmt.Errorf("%w: it needs Linux", errUnjudged)
 	}
+
 	program, err := buildProgram(ctx, "../cluster/internal/benchfleet")
 	if err != nil {
 		return err
 	}
+
 	args := []string{
 		fmt.Sprint("-servers=", r.Servers),
 		fmt.Sprint("-workers=", r.Workers),
@@ -90,13 +97,16 @@ func (r *fleetRun) takeSteps(ctx context.Context) error {
 	if r.profiles != "" {
 		args = append(args, "-profiles="+filepath.Join(r.profiles, fmt.Sprint(r.Workers, "-workers-", r.Pods, "-pods")))
 	}
+
 	cmd := exec.CommandContext(ctx, program, slices.Concat(r.flags, args, r.steps)...)
 	// So that it removes its directories.
 	cmd.Stderr, cmd.Cancel = os.Stderr, func() error { return cmd.Process.Signal(os.Interrupt) }
+
 	out, err := cmd.StdoutPipe()
 	if err = errors.Join(err, cmd.Start()); err != nil {
 		return err
 	}
+
 	for lines := bufio.NewScanner(out); lines.Scan(); {
 		var result stepResult
 		fmt.Fprintln(os.Stderr, lines.Text())
@@ -106,5 +116,6 @@ func (r *fleetRun) takeSteps(ctx context.Context) error {
 			r.Pods = int(result.Figures["pods"])
 		}
 	}
+
 	return prefixError("benchfleet", errors.Join(err, cmd.Wait()))
 }

@@ -13,12 +13,15 @@ func TestFleetTakesOnlyTheStepsOfTheChosenRows(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, r := range chosen {
 		r.prepare()
 	}
+
 	if !slices.Equal(a.large.steps, []string{"stall", "kill-leader"}) || a.small.steps != nil {
 		t.Fatalf("steps %v and %v", a.large.steps, a.small.steps)
 	}
+
 	a.large.results = map[string]stepResult{
 		"stall":       {Error: "broken", Figures: fleetFigures{"delayed": 0}},
 		"kill-leader": {Figures: fleetFigures{"harmed": 2}},
@@ -26,6 +29,7 @@ func TestFleetTakesOnlyTheStepsOfTheChosenRows(t *testing.T) {
 	if got := chosen[0].runRounds(t.Context(), 7); got.Verdict != failed || !got.toRecord().isOf(chosen[0]) {
 		t.Errorf("a step with an error: %+v", got)
 	}
+
 	got := chosen[1].runRounds(t.Context(), 7)
 	if got.Verdict != missed || got.Ours != 2 || !strings.Contains(got.Work, "1,000 workers, 30,000 pods") {
 		t.Errorf("the step after it: %+v", got)
@@ -37,6 +41,7 @@ func TestFleetPlotKeepsEarlierSizes(t *testing.T) {
 	if err := writeRawTable(docs, "fleet", ""); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, point := range [][2]int{{10_000, 7}, {100, 2000}, {10_000, 1000}} {
 		a := newFleetArea(fleetSettings{workers: point[0]})
 		a.large.results = map[string]stepResult{"fill": {Figures: fleetFigures{"podsPerSecond": float64(point[1])}}}
@@ -44,6 +49,7 @@ func TestFleetPlotKeepsEarlierSizes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	points, err := readFleetPoints(docs)
 	svg := drawFleetPlot(points)
 	if err != nil || xml.Unmarshal([]byte(svg), new(struct{})) != nil ||

@@ -64,8 +64,10 @@ func gatewayRows() []row {
 			next++
 			return figure(round[ourGateway]), figure(round[peer]), nil
 		}
+
 		rows = append(rows, row{area: "gateway", work: work, unit: unit, peer: peer, target: t, both: both})
 	}
+
 	alone := func(work, unit string, t target, measure measureFunc) {
 		rows = append(rows, row{area: "gateway", work: work, unit: unit, target: t, ours: measure})
 	}
@@ -75,9 +77,11 @@ func gatewayRows() []row {
 		perSecond := func(f *proxyFigures) float64 { return f.perSecond[load] }
 		compare(work, "requests/s", bareProxy, ratioAtLeast(0.9), perSecond)
 		compare(work, "requests/s", caddyProxy, ratioAtLeast(1.4), perSecond)
+
 		// Matching the proxies in C is no goal. Their target only keeps the distance from growing unnoticed.
 		compare(work, "requests/s", nginxProxy, ratioAtLeast(0.3), perSecond)
 		compare(work, "requests/s", haproxyProxy, ratioAtLeast(0.3), perSecond)
+
 		// If this is missed, the rows above measure the load generator.
 		rows = append(rows, row{
 			area:   "gateway",
@@ -95,6 +99,7 @@ func gatewayRows() []row {
 			}),
 		})
 	}
+
 	compare("peak resident memory under these loads",
 		"MB", caddyProxy, ratioAtMost(0.4), func(f *proxyFigures) float64 { return f.peakMB })
 	compare("added latency, p99, both at half of the peer's highest rate", "µs", caddyProxy, ratioAtMost(0.7),
@@ -112,6 +117,7 @@ func gatewayRows() []row {
 		ours:   medianOfTurns("match"),
 		theirs: medianOfTurns("match-few"),
 	})
+
 	alone(large+"allocations of a match", "allocations", figureAtMost(0), medianOfTurns("match-allocations"))
 	alone(large+"replace all routes, one core", "ms", target{}, medianOfTurns("reload"))
 	reloads := &sharedRounds[reloadLatency]{measure: measureReloadLatency}

@@ -30,13 +30,16 @@ func measureReloadGrowth(ctx context.Context) (reloadGrowth, error) {
 			// The counts of a limit outlive it by a second, and how many do so would depend on the machine's speed.
 			time.Sleep(1100 * time.Millisecond)
 		}
+
 		if err := reloadAndRequest(ctx, g, backend.Listener.Addr().String(), version); err != nil {
 			return reloadGrowth{}, fmt.Errorf("reload %d: %w", version, err)
 		}
+
 		if isLast {
 			settled = append(settled, measureSettledProcess())
 		}
 	}
+
 	before, after := settled[0], settled[1]
 	return reloadGrowth{heapKB: after.heapKB - before.heapKB, goroutines: after.goroutines - before.goroutines}, nil
 }
@@ -57,19 +60,23 @@ func reloadAndRequest(ctx context.Context, g *gateway.Gateway, backend string, v
 			}},
 		})
 	}
+
 	routes, err := gateway.NewRoutes(spec)
 	if err != nil {
 		return err
 	}
+
 	if err := g.SetRoutes(routes); err != nil {
 		return err
 	}
+
 	response := httptest.NewRecorder()
 	g.ServeHTTP(response, httptest.NewRequestWithContext(ctx, http.MethodGet,
 		fmt.Sprintf("http://%s/r%d", host, version%10), nil))
 	if response.Code != http.StatusOK {
 		return fmt.Errorf("status %d", response.Code)
 	}
+
 	return nil
 }
 

@@ -36,10 +36,12 @@ func openProxyLab(hosts int) (*proxyLab, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	generator, err := newLoadGenerator(hosts)
 	if err != nil {
 		return nil, err
 	}
+
 	return &proxyLab{
 		generator:     generator,
 		generatorCore: generatorCore,
@@ -72,6 +74,7 @@ func (l *proxyLab) withClients(ctx context.Context, name string, load httpLoad, 
 		addr = l.proxies[name].addr
 	}
 	defer func() { l.requests[name] += l.generator.sent - sentBefore }()
+
 	return prefixError(name, runOnCore(l.generatorCore, func() error {
 		if err := l.generator.connectClients(addr, load); err != nil {
 			return err
@@ -99,6 +102,7 @@ func (l *proxyLab) runInTurns(
 	for _, run := range runs {
 		results[run] = &phaseResult{}
 	}
+
 	for turn := range proxyTurns {
 		for i := range runs {
 			run := runs[(i+turn)%len(runs)]
@@ -111,6 +115,7 @@ func (l *proxyLab) runInTurns(
 			}
 		}
 	}
+
 	return results, nil
 }
 
@@ -121,6 +126,7 @@ func measureProxies(ctx context.Context) (_ proxyRound, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, lab.close()) }()
+
 	round, runs := proxyRound{}, []loadRun{{noProxy, closedLoop}}
 	for _, c := range []struct{ name, work string }{
 		{ourGateway, "ours"}, {bareProxy, "bare"}, {caddyProxy, caddyProxy}, {nginxProxy, nginxProxy},
@@ -134,9 +140,11 @@ func measureProxies(ctx context.Context) (_ proxyRound, err error) {
 		}
 		runs = append(runs, loadRun{c.name, closedLoop})
 	}
+
 	for _, run := range runs {
 		round[run.name] = &proxyFigures{perSecond: map[httpLoad]float64{}}
 	}
+
 	for _, load := range httpLoads {
 		results, err := lab.runInTurns(ctx, runs, load, proxyTurn)
 		if err != nil {
@@ -146,11 +154,13 @@ func measureProxies(ctx context.Context) (_ proxyRound, err error) {
 			round[run.name].perSecond[load] = result.perSecond()
 		}
 	}
+
 	if round[caddyProxy] != nil {
 		if err := lab.measureAddedLatency(ctx, round[ourGateway], round[caddyProxy]); err != nil {
 			return nil, err
 		}
 	}
+
 	time.Sleep(300 * time.Millisecond) // for the logs that are buffered
 	for name, p := range lab.proxies {
 		peak, err := p.readMemory("VmHWM")
@@ -162,6 +172,7 @@ func measureProxies(ctx context.Context) (_ proxyRound, err error) {
 		}
 		round[name].peakMB = peak / 1e6
 	}
+
 	return round, nil
 }
 
@@ -174,9 +185,11 @@ func (l *proxyLab) measureAddedLatency(ctx context.Context, ours, caddy *proxyFi
 	if err != nil {
 		return fmt.Errorf("latency: %w", err)
 	}
+
 	added := func(name string, rate float64) float64 {
 		return results[loadRun{name, rate}].p99Micros() - results[loadRun{noProxy, rate}].p99Micros()
 	}
+
 	ours.addedAtCaddysHalf, ours.addedAtOwnHalf = added(ourGateway, caddysHalf), added(ourGateway, ourHalf)
 	caddy.addedAtCaddysHalf = added(caddyProxy, caddysHalf)
 	caddy.addedAtOwnHalf = caddy.addedAtCaddysHalf
@@ -191,9 +204,11 @@ func medianOfTurns(work string) measureFunc {
 			return 0, err
 		}
 		defer func() { err = errors.Join(err, lab.close()) }()
+
 		if err := lab.addProxy(ctx, ourGateway, work); err != nil {
 			return 0, err
 		}
+
 		figures := make([]float64, 5)
 		for i := range figures {
 			figures[i], err = lab.proxies[ourGateway].worker.runTurn()
@@ -201,6 +216,7 @@ func medianOfTurns(work string) measureFunc {
 				return 0, err
 			}
 		}
+
 		return median(figures), nil
 	}
 }
@@ -217,14 +233,17 @@ func measureReloadLatency(ctx context.Context) (_ reloadLatency, err error) {
 		return reloadLatency{}, err
 	}
 	defer func() { err = errors.Join(err, lab.close()) }()
+
 	if err := lab.addProxy(ctx, ourGateway, "reload-cycles"); err != nil {
 		return reloadLatency{}, err
 	}
+
 	saturating := loadRun{ourGateway, closedLoop}
 	highest, err := lab.runInTurns(ctx, []loadRun{saturating}, httpLoads[0], proxyTurn)
 	if err != nil {
 		return reloadLatency{}, err
 	}
+
 	rate := highest[saturating].perSecond() / 2
 	var without, during phaseResult
 	if err := lab.withClients(ctx, ourGateway, latencyLoad, rate, func() error {
@@ -238,10 +257,12 @@ func measureReloadLatency(ctx context.Context) (_ reloadLatency, err error) {
 				isOver.Store(true)
 				ended <- err
 			}()
+
 			result, err := lab.generator.runPhase(ctx, rate, func(time.Duration) bool { return isOver.Load() })
 			if err := errors.Join(err, <-ended); err != nil {
 				return err
 			}
+
 			switch {
 			case turn == 0: // it began within a cycle
 			case reloads > 0:
@@ -250,9 +271,11 @@ func measureReloadLatency(ctx context.Context) (_ reloadLatency, err error) {
 				without.add(result)
 			}
 		}
+
 		return nil
 	}); err != nil {
 		return reloadLatency{}, err
 	}
+
 	return reloadLatency{during: during.p99Micros(), without: without.p99Micros()}, nil
 }

@@ -28,12 +28,14 @@ func serveRawResponses(t *testing.T, respond func(request int) string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
+
 	go func() {
 		c, err := l.Accept()
 		if err != nil {
 			return
 		}
 		defer c.Close()
+
 		for i, r := 0, bufio.NewReader(c); ; i++ {
 			if _, err := http.ReadRequest(r); err != nil {
 				return
@@ -43,6 +45,7 @@ func serveRawResponses(t *testing.T, respond func(request int) string) string {
 			}
 		}
 	}()
+
 	return l.Addr().String()
 }
 
@@ -91,6 +94,7 @@ func TestLoadGeneratorOmitsNoRequest(t *testing.T) {
 	}), httpLoad{1, 2}); err != nil {
 		t.Fatal(err)
 	}
+
 	result, err := g.runFor(t.Context(), 1000, stall/2)
 	delayed := 0
 	for _, latency := range result.latencies {
@@ -98,6 +102,7 @@ func TestLoadGeneratorOmitsNoRequest(t *testing.T) {
 			delayed++
 		}
 	}
+
 	if err != nil || delayed < 40 {
 		t.Errorf("%d of about 100 requests count as delayed: %v", delayed, err)
 	}

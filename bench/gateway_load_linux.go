@@ -19,6 +19,7 @@ import (
 func runOnCore(core int, f func() error) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+
 	var all, one unix.CPUSet
 	one.Set(core)
 	if err := unix.SchedGetaffinity(0, &all); err != nil {
@@ -27,6 +28,7 @@ func runOnCore(core int, f func() error) error {
 	if err := unix.SchedSetaffinity(0, &one); err != nil {
 		return err
 	}
+
 	return errors.Join(f(), unix.SchedSetaffinity(0, &all))
 }
 
@@ -36,15 +38,18 @@ func chooseCores() (generator, proxy int, err error) {
 	if err := unix.SchedGetaffinity(0, &set); err != nil {
 		return 0, 0, err
 	}
+
 	var cores []int
 	for core := 0; len(cores) < set.Count(); core++ {
 		if set.IsSet(core) {
 			cores = append(cores, core)
 		}
 	}
+
 	if len(cores) < 2 {
 		return 0, 0, fmt.Errorf("%w: it needs two cores", errUnjudged)
 	}
+
 	return cores[0], cores[len(cores)-1], nil
 }
 
@@ -98,22 +103,26 @@ func newLoadGenerator(hosts int) (*loadGenerator, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	g := &loadGenerator{epoll: epoll, sockets: map[int32]*loadSocket{}}
 	g.responseFile, err = unix.MemfdCreate("response", unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, errors.Join(err, unix.Close(epoll))
 	}
+
 	for _, route := range rand.Perm(hosts * routesPerHost) {
 		g.requests = append(g.requests,
 			fmt.Appendf(nil, "GET %sitems/42 HTTP/1.1\r\nHost: %s\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n",
 				routePrefix(route%routesPerHost), routeHost(route/routesPerHost)))
 	}
+
 	for range 2 {
 		if err := g.addBackend(); err != nil {
 			g.close()
 			return nil, err
 		}
 	}
+
 	return g, nil
 }
 
@@ -143,17 +152,21 @@ func (g *loadGenerator) addBackend() error {
 	if err != nil {
 		return err
 	}
+
 	err = errors.Join(unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}), unix.Listen(fd, 4096))
 	if err != nil {
 		return errors.Join(err, unix.Close(fd))
 	}
+
 	if _, err := g.addSocket(fd, listenerRole); err != nil {
 		return err
 	}
+
 	name, err := unix.Getsockname(fd)
 	if addr, ok := name.(*unix.SockaddrInet4); ok {
 		g.backends = append(g.backends, fmt.Sprint("127.0.0.1:", addr.Port))
 	}
+
 	return err
 }
 
@@ -163,33 +176,41 @@ func (g *loadGenerator) connectClients(addr string, load httpLoad) error {
 	if err != nil {
 		return err
 	}
+
 	for _, s := range g.sockets {
 		if s.role == clientRole {
 			g.closeSocket(s)
 		}
 	}
+
 	g.idle, g.inFlight, g.bodyBytes = nil, 0, load.bodyBytes
 	g.lengthHeader = fmt.Appendf(nil, "\r\ncontent-length: %d\r\n", load.bodyBytes)
+
 	g.response = fmt.Appendf(nil,
 		"HTTP/1.1 200 OK\r\nDate: Thu, 01 Jan 2026 00:00:00 GMT\r\nContent-Type: text/plain\r\n"+
 			"Content-Length: %d\r\n\r\n%s", load.bodyBytes, bytes.Repeat([]byte("x"), load.bodyBytes))
 	if _, err := unix.Pwrite(g.responseFile, g.response, 0); err != nil {
 		return err
 	}
+
 	for range load.clients {
 		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			return err
 		}
+
 		if err := unix.Connect(fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())}); err != nil {
 			return errors.Join(err, unix.Close(fd))
 		}
+
 		s, err := g.addSocket(fd, clientRole)
 		if err != nil {
 			return err
 		}
+
 		g.idle = append(g.idle, s)
 	}
+
 	return nil
 }
 
@@ -228,6 +249,7 @@ func (g *loadGenerator) runPhase(
 ) (phaseResult, error) {
 	const answerLimit = 20 * time.Second
 	g.latencies = g.latencies[:0]
+
 	start := time.Now()
 	due, end := start, time.Time{}
 	for {
@@ -235,6 +257,7 @@ func (g *loadGenerator) runPhase(
 		if rate == closedLoop && end.IsZero() {
 			due = now
 		}
+
 		for len(g.idle) > 0 && !due.After(now) && (end.IsZero() || due.Before(end)) {
 			if err := g.sendRequest(due); err != nil {
 				return phaseResult{}, err
@@ -243,6 +266,7 @@ func (g *loadGenerator) runPhase(
 				due = due.Add(time.Duration(rand.ExpFloat64() / rate * float64(time.Second)))
 			}
 		}
+
 		switch {
 		case ctx.Err() != nil:
 			return phaseResult{}, ctx.Err()
@@ -255,6 +279,7 @@ func (g *loadGenerator) runPhase(
 		case now.Sub(end) > answerLimit:
 			return phaseResult{}, fmt.Errorf("%d requests have no answer after %v", g.inFlight, answerLimit)
 		}
+
 		if err := g.pollSockets(); err != nil {
 			return phaseResult{}, err
 		}
@@ -278,6 +303,7 @@ func (g *loadGenerator) pollSockets() error {
 	if err != nil {
 		return ignoreRetry(err)
 	}
+
 	for _, event := range g.events[:n] {
 		switch s := g.sockets[event.Fd]; {
 		case s == nil: // closed, but a child that is starting still has a copy
@@ -299,6 +325,7 @@ func (g *loadGenerator) pollSockets() error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -328,24 +355,29 @@ func (g *loadGenerator) serveRequest(s *loadSocket) (err error) {
 		}
 		s.head, s.written = s.head[:0], 0
 	}
+
 	var n int
 	if rest, offset := g.response[s.written:], s.written; len(rest) <= len(g.buffer) {
 		n, err = unix.Write(s.fd, rest)
 	} else {
 		n, err = unix.Sendfile(s.fd, g.responseFile, &offset, len(rest))
 	}
+
 	if ignoreRetry(err) != nil {
 		return err
 	}
+
 	s.written += int64(max(n, 0))
 	if s.isBlocked == (s.written < int64(len(g.response))) {
 		return nil
 	}
+
 	event := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(s.fd)}
 	s.isBlocked = !s.isBlocked
 	if s.isBlocked {
 		event.Events = unix.EPOLLOUT
 	}
+
 	return unix.EpollCtl(g.epoll, unix.EPOLL_CTL_MOD, s.fd, &event)
 }
 
@@ -365,29 +397,36 @@ func (g *loadGenerator) readResponse(s *loadSocket) error {
 		if err := g.readHead(s); err != nil {
 			return err
 		}
+
 		end := bytes.Index(s.head, endOfHead)
 		if s.due.IsZero() {
 			return errors.New("bytes without a request")
 		} else if end < 0 {
 			return nil
 		}
+
 		head := s.head[:end+len(endOfHead)]
 		for i, b := range head {
 			if 'A' <= b && b <= 'Z' {
 				head[i] = b - 'A' + 'a'
 			}
 		}
+
 		if !bytes.HasPrefix(head, []byte("http/1.1 200 ")) || !bytes.Contains(head, g.lengthHeader) {
 			return fmt.Errorf("want status 200 and %d bytes, got %q", g.bodyBytes, head)
 		}
+
 		s.head, s.unread = s.head[:0], g.bodyBytes-(len(s.head)-len(head))
 	}
+
 	if s.unread < 0 {
 		return errors.New("the body is too long")
 	}
+
 	if s.unread == 0 {
 		g.latencies, g.idle, s.due = append(g.latencies, time.Since(s.due)), append(g.idle, s), time.Time{}
 		g.inFlight--
 	}
+
 	return nil
 }

@@ -77,6 +77,7 @@ func configureCaddy(s proxySetup) (map[string]string, []string) {
 	}
 }
 `, ip, s.accessLogPath(), strings.Join(s.backends, " "))
+
 	for host := range s.hosts {
 		fmt.Fprintf(&b, "http://%s:%s {\n\tlog\n", routeHost(host), port)
 		for path := range routesPerHost {
@@ -84,6 +85,7 @@ func configureCaddy(s proxySetup) (map[string]string, []string) {
 		}
 		b.WriteString("\trespond 404\n}\n")
 	}
+
 	return map[string]string{"Caddyfile": b.String()}, []string{"run", "--config", "Caddyfile"}
 }
 
@@ -106,6 +108,7 @@ http {
 	proxy_buffers 4 32k;
 	upstream backends { server %s; keepalive 512; keepalive_requests 1000000; }
 `, s.accessLogPath(), strings.Join(s.backends, "; server "))
+
 	for host := range s.hosts {
 		fmt.Fprintf(&b, "\tserver {\n\t\tlisten %s;\n\t\tserver_name %s;\n\t\tlocation / { return 404; }\n",
 			s.addr, routeHost(host))
@@ -114,6 +117,7 @@ http {
 		}
 		b.WriteString("\t}\n")
 	}
+
 	return map[string]string{"nginx.conf": b.String() + "}\n"}, []string{
 		"-p", s.dir, "-c", "nginx.conf", "-e", "stderr",
 	}
@@ -142,13 +146,16 @@ backend backends
 	balance roundrobin
 	http-reuse always
 `, s.addr)
+
 	for i, addr := range s.backends {
 		config += fmt.Sprintf("\tserver s%d %s\n", i, addr)
 	}
+
 	var routes strings.Builder
 	for route := range s.hosts * routesPerHost {
 		fmt.Fprintf(&routes, "%s%s backends\n", routeHost(route/routesPerHost), routePrefix(route%routesPerHost))
 	}
+
 	return map[string]string{"haproxy.cfg": config, "routes.map": routes.String()}, []string{"-db", "-f", "haproxy.cfg"}
 }
 
@@ -166,19 +173,24 @@ func startProxy(ctx context.Context, name string, s proxySetup) (_ *proxyProcess
 	if err != nil {
 		return nil, err
 	}
+
 	s.addr = l.Addr().String()
 	l.Close()
+
 	s.dir, err = scratchDir()
 	if err != nil {
 		return nil, err
 	}
+
 	if peer, ok := peerProxies[name]; ok {
 		return peer.start(ctx, s)
 	}
+
 	path, err := buildProgram(ctx, "./embedded/proxy")
 	if err != nil {
 		return nil, err
 	}
+
 	p := &proxyProcess{proxySetup: s}
 	if err := runOnCore(s.core, func() (err error) {
 		p.worker, err = startWorker(ctx, path, name, s.addr, strings.Join(s.backends, ","), strconv.Itoa(s.hosts),
@@ -187,6 +199,7 @@ func startProxy(ctx context.Context, name string, s proxySetup) (_ *proxyProcess
 	}); err != nil {
 		return nil, err
 	}
+
 	p.pid, p.stop = p.worker.cmd.Process.Pid, p.worker.close
 	return p, nil
 }
@@ -198,28 +211,34 @@ func (peer peerProxy) start(ctx context.Context, s proxySetup) (*proxyProcess, e
 	if err != nil {
 		return nil, err
 	}
+
 	libraries, err := filepath.Glob(filepath.Join(root, "usr/lib/*-linux-gnu"))
 	if err != nil {
 		return nil, err
 	}
+
 	files, args := peer.configure(s)
 	for name, text := range files {
 		if err := os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o600); err != nil {
 			return nil, err
 		}
 	}
+
 	log, err := os.OpenFile(s.accessLogPath(), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	defer log.Close()
+
 	var printed bytes.Buffer
 	cmd := exec.CommandContext(ctx, filepath.Join(root, peer.program), args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, log, &printed
+
 	cmd.Env = []string{"GOMAXPROCS=1", "HOME=" + s.dir, "LD_LIBRARY_PATH=" + strings.Join(libraries, ":")}
 	if err := runOnCore(s.core, cmd.Start); err != nil {
 		return nil, err
 	}
+
 	p := &proxyProcess{
 		proxySetup: s,
 		pid:        cmd.Process.Pid,
@@ -229,6 +248,7 @@ func (peer peerProxy) start(ctx context.Context, s proxySetup) (*proxyProcess, e
 		err = errors.Join(err, p.close())
 		return nil, fmt.Errorf("%w: %s", err, outputTail(printed.Bytes()))
 	}
+
 	return p, nil
 }
 
@@ -236,10 +256,12 @@ func (peer peerProxy) start(ctx context.Context, s proxySetup) (*proxyProcess, e
 func waitForNotFound(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
+
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/api/unrouted", nil)
 	if err != nil {
 		return err
 	}
+
 	request.Host, request.Close = routeHost(0), true
 	for {
 		response, err := new(http.Transport).RoundTrip(request)
@@ -250,9 +272,11 @@ func waitForNotFound(ctx context.Context, addr string) error {
 			}
 			return nil
 		}
+
 		if ctx.Err() != nil {
 			return err
 		}
+
 		time.Sleep(50 * time.Millisecond)
 	}
 }

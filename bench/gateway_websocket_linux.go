@@ -21,20 +21,24 @@ func measureIdleWebSockets(ctx context.Context) (_ float64, err error) {
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
 		return 0, err
 	}
+
 	// Two descriptors each. A limit of just 20,000 is common, and a few less make no difference to the figure.
 	count := int(min(wanted, (max(files.Cur, 100)-100)/2))
 	if count < wanted*99/100 {
 		return 0, fmt.Errorf("%w: it needs 20,000 open files, and the limit is %d", errUnjudged, files.Cur)
 	}
+
 	_, core, err := chooseCores()
 	if err != nil {
 		return 0, err
 	}
+
 	backend, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		return 0, err
 	}
 	defer backend.Close()
+
 	p, err := startProxy(ctx, "ours", proxySetup{
 		core:     core,
 		hosts:    fewHosts,
@@ -44,10 +48,12 @@ func measureIdleWebSockets(ctx context.Context) (_ float64, err error) {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, p.close()) }()
+
 	before, err := p.readMemory("VmRSS")
 	if err != nil {
 		return 0, err
 	}
+
 	sockets := make([]webSocket, count)
 	for i := range sockets {
 		defer sockets[i].close()
@@ -55,18 +61,22 @@ func measureIdleWebSockets(ctx context.Context) (_ float64, err error) {
 			return 0, fmt.Errorf("WebSocket %d: %w", i, err)
 		}
 	}
+
 	if _, err := p.worker.runTurn(); err != nil {
 		return 0, err
 	}
+
 	after, err := p.readMemory("VmRSS")
 	if err != nil {
 		return 0, err
 	}
+
 	for i := range sockets {
 		if err := sockets[i].exchangeFrames(); err != nil {
 			return 0, fmt.Errorf("WebSocket %d, after it was idle: %w", i, err)
 		}
 	}
+
 	return (after - before) / 1024 / float64(count), nil
 }
 
@@ -85,30 +95,36 @@ func (w *webSocket) close() {
 func (w *webSocket) open(proxy string, backend *net.TCPListener) (err error) {
 	const upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n"
 	deadline := time.Now().Add(2 * time.Minute)
+
 	w.client, err = net.Dial("tcp", proxy)
 	if err != nil {
 		return err
 	}
+
 	_, err = fmt.Fprintf(w.client, "GET %s HTTP/1.1\r\nHost: %s\r\n%sSec-WebSocket-Version: 13\r\n"+
 		"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n", routePrefix(0), routeHost(0), upgrade)
 	if err := errors.Join(err, w.client.SetDeadline(deadline), backend.SetDeadline(deadline)); err != nil {
 		return err
 	}
+
 	w.server, err = backend.Accept()
 	if err != nil {
 		return err
 	}
+
 	if err := w.server.SetDeadline(deadline); err != nil {
 		return err
 	}
 	if _, err := http.ReadRequest(bufio.NewReader(w.server)); err != nil {
 		return err
 	}
+
 	if _, err := io.WriteString(w.server,
 		"HTTP/1.1 101 Switching Protocols\r\n"+upgrade+
 			"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"); err != nil {
 		return err
 	}
+
 	response, err := http.ReadResponse(bufio.NewReader(w.client), nil)
 	if err != nil {
 		return err
@@ -116,6 +132,7 @@ func (w *webSocket) open(proxy string, backend *net.TCPListener) (err error) {
 	if response.StatusCode != http.StatusSwitchingProtocols {
 		return fmt.Errorf("the handshake gets %s", response.Status)
 	}
+
 	return w.exchangeFrames()
 }
 

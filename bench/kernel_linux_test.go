@@ -22,12 +22,14 @@ func TestKernelRows(t *testing.T) {
 			}
 		})
 	}
+
 	t.Run("service, changes", func(t *testing.T) {
 		d, err := runOurProxy(services)(t.Context())
 		if err != nil || d.FullMS <= 0 || d.ChangeMS <= 0 || d.ChangesMS <= 0 {
 			t.Errorf("%+v, %v", d, err)
 		}
 	})
+
 	t.Run("service, pods", func(t *testing.T) {
 		pod, stop, err := newNodeWithPods(t.Context(), 10)
 		if err != nil {
@@ -38,6 +40,7 @@ func TestKernelRows(t *testing.T) {
 			t.Error(err)
 		}
 	})
+
 	for name, both := range map[string]measurePairFunc{
 		"service connect": serviceConnectStraight,
 	} {

@@ -39,6 +39,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "bench:", listenAsPod(os.Args[2]))
 		os.Exit(1)
 	}
+
 	if len(os.Args) == 5 && restarters[os.Args[1]] != nil {
 		if err := restarters[os.Args[1]](os.Args[2], os.Args[3], os.Args[4]); err != nil {
 			fmt.Fprintln(os.Stderr, "bench:", err)
@@ -46,6 +47,7 @@ func main() {
 		}
 		return
 	}
+
 	quick := flag.Bool("quick", false, "3 rounds a row instead of 7, and at most 25 minutes an area")
 	asJSON := flag.Bool("json", false, "print one JSON object a row")
 	write := flag.Bool("write", false, "record the rows in ../docs/benchmarks/ and regenerate the summaries")
@@ -62,11 +64,13 @@ func main() {
 	flag.Usage = printUsage
 	flag.Parse()
 	*fleet = *newFleetArea(fleetFlags(*quick)) // in place, since its rows point into it
+
 	chosen, err := chooseRows(rows, flag.Args(), *only)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(1)
 	}
+
 	var recorded []record
 	if *newMisses { // before -write replaces them
 		recorded, err = readAllRecords(docsDir)
@@ -75,6 +79,7 @@ func main() {
 			os.Exit(1)
 		}
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := 0
 	switch {
@@ -87,10 +92,12 @@ func main() {
 	default:
 		code = runBenchmarks(ctx, chosen, recorded, *quick, *asJSON, *write)
 	}
+
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		code = 1
 	}
+
 	stop()
 	removeBuilt()
 	os.Exit(code)
@@ -112,20 +119,24 @@ func chooseRows(all []row, areas []string, pattern string) ([]row, error) {
 	if err != nil {
 		return nil, fmt.Errorf("-run: %w", err)
 	}
+
 	for _, want := range areas {
 		if !slices.ContainsFunc(all, func(r row) bool { return areaMatches(r.area, want) }) {
 			return nil, fmt.Errorf("no area %q; there are %s", want, strings.Join(areaNames(all), ", "))
 		}
 	}
+
 	chosen := slices.DeleteFunc(slices.Clone(all), func(r row) bool {
 		inArea := len(areas) == 0 || slices.ContainsFunc(areas, func(want string) bool {
 			return areaMatches(r.area, want)
 		})
 		return !inArea || !match.MatchString(r.work+" | "+r.peer)
 	})
+
 	if len(chosen) == 0 {
 		return nil, fmt.Errorf("-run: no row matches %q", pattern)
 	}
+
 	return chosen, nil
 }
 
@@ -135,18 +146,22 @@ func runBenchmarks(ctx context.Context, chosen []row, recorded []record, quick, 
 	if quick {
 		rounds, limit = quickRounds, 25*time.Minute
 	}
+
 	for _, r := range chosen {
 		if r.prepare != nil {
 			r.prepare()
 		}
 	}
+
 	if !slices.ContainsFunc(chosen, func(r row) bool { return !r.once }) {
 		rounds = 1
 	}
+
 	var results []result
 	if !asJSON {
 		fmt.Print(formatHeader(resultColumns))
 	}
+
 	for _, area := range areaNames(chosen) {
 		for res := range runArea(ctx, chosen, area, rounds, limit) {
 			results = append(results, res)
@@ -160,10 +175,12 @@ func runBenchmarks(ctx context.Context, chosen []row, recorded []record, quick, 
 			}
 		}
 	}
+
 	if ctx.Err() != nil {
 		fmt.Fprintln(os.Stderr, "bench: interrupted")
 		return 1
 	}
+
 	if write {
 		err := errors.Join(recordResults(docsDir, rows, results, describeRun(rounds, os.Args[1:])),
 			fleet.recordPoints(docsDir), writeSummaries(docsDir))
@@ -172,6 +189,7 @@ func runBenchmarks(ctx context.Context, chosen []row, recorded []record, quick, 
 			return 1
 		}
 	}
+
 	return exitStatus(withoutRecordedMisses(results, chosen, recorded))
 }
 
@@ -183,6 +201,7 @@ func runArea(ctx context.Context, rows []row, area string, rounds int, limit tim
 	return func(yield func(result) bool) {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
+
 		for _, r := range rows {
 			if r.area == area && ctx.Err() != nil {
 				if !yield(r.summarize(nil, nil, nil, ctx.Err())) {
@@ -207,6 +226,7 @@ func exitStatus(results []result) int {
 			return 1
 		}
 	}
+
 	return code
 }
 

@@ -64,14 +64,17 @@ func measureGossip(times int, open func(i int, seed string) (gossipNode, error),
 			for i := range gossipClusters {
 				wg.Go(func() { took[i], errs[i] = measure(ctx, open) })
 			}
+
 			wg.Wait()
 			if err := errors.Join(errs[:]...); err != nil {
 				return 0, err
 			}
+
 			for _, d := range took {
 				sum += d
 			}
 		}
+
 		return toMillis(sum) / float64(times*gossipClusters), nil
 	}
 }
@@ -88,11 +91,13 @@ func untilCrashSeen(ctx context.Context, open func(i int, seed string) (gossipNo
 	if err != nil {
 		return 0, errors.Join(err, crashAll(nodes))
 	}
+
 	from := time.Now()
 	err = nodes[gossipNodes-1].crash()
 	if err == nil {
 		err = waitUp(ctx, nodes[:gossipNodes-1], gossipNodes-1)
 	}
+
 	took := time.Since(from)
 	return took, errors.Join(err, crashAll(nodes))
 }
@@ -112,6 +117,7 @@ func openGossip(
 			seed = n.seedAddress()
 		}
 	}
+
 	return nodes, waitUp(ctx, nodes, gossipNodes)
 }
 
@@ -119,8 +125,10 @@ func openGossip(
 func waitUp(ctx context.Context, nodes []gossipNode, want int) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
+
 	for _, n := range nodes {
 		for n.aliveCount() != want {
 			select {
@@ -130,6 +138,7 @@ func waitUp(ctx context.Context, nodes []gossipNode, want int) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -168,6 +177,7 @@ func openMemberlist(i int, seed string) (gossipNode, error) {
 	cfg.ProbeTimeout = 200 * time.Millisecond
 	cfg.GossipInterval = 100 * time.Millisecond
 	cfg.Logger = log.New(io.Discard, "", 0)
+
 	m, err := memberlist.Create(cfg)
 	if err != nil {
 		return nil, err
@@ -177,6 +187,7 @@ func openMemberlist(i int, seed string) (gossipNode, error) {
 			return nil, errors.Join(err, m.Shutdown())
 		}
 	}
+
 	return bareMember{m}, nil
 }
 

@@ -66,6 +66,7 @@ func inVirtualTime(area, story string, members int, work, unit, peer, what strin
 	if peer == serfAgent {
 		who = "serf"
 	}
+
 	from := func(of gossipScenario) measureFunc {
 		round := 0
 		return func(ctx context.Context) (float64, error) {
@@ -74,6 +75,7 @@ func inVirtualTime(area, story string, members int, work, unit, peer, what strin
 			return figures[what], err
 		}
 	}
+
 	return row{area: area, work: fmt.Sprintf("%d members: %s", members, work), unit: unit, peer: peer, target: t,
 		ours: from(gossipScenario{"ours", story, members}), theirs: from(gossipScenario{who, story, members})}
 }
@@ -94,28 +96,34 @@ func (g gossipScenario) resultOfRound(ctx context.Context, i int) (map[string]fl
 	if err != nil {
 		return nil, err
 	}
+
 	for len(gossipDone[g]) <= i {
 		dir, err := scratchDir()
 		if err != nil {
 			return nil, err
 		}
+
 		file, seed := filepath.Join(dir, "figures"), strconv.Itoa(len(gossipDone[g])+1)
 		began := time.Now()
 		if text, err := exec.CommandContext(ctx, path, g.who, g.story, file, strconv.Itoa(g.members),
 			seed).CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("%w: %s", err, outputTail(text))
 		}
+
 		took := time.Since(began)
 		text, err := os.ReadFile(file)
 		if err != nil {
 			return nil, err
 		}
+
 		var f contender.Figures
 		if err := json.Unmarshal(text, &f); err != nil {
 			return nil, err
 		}
+
 		f.Gossip["real"] = took.Seconds()
 		gossipDone[g] = append(gossipDone[g], f.Gossip)
 	}
+
 	return gossipDone[g][i], nil
 }

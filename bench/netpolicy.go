@@ -50,6 +50,7 @@ func policyPathRows() (all []row) {
 			both:   r.both(func(m policyPath) (float64, float64) { return m.connect[i], m.none }),
 		})
 	}
+
 	last := len(policyPathSizes) - 1
 	return append(all,
 		row{
@@ -101,6 +102,7 @@ func policyEventRows() (all []row) {
 			both:   r.both(func(m policyEvents) (float64, float64) { return m.many[i], m.few[i] }),
 		})
 	}
+
 	return append(all, row{
 		area:   "netpolicy",
 		work:   manyPolicies.String() + ": full program, an element",
@@ -147,6 +149,7 @@ func policyStressRows() []row {
 	add := func(work, unit, peer string, t target, figures func(policyStress) (float64, float64)) row {
 		return row{area: "netpolicy", work: "stress: " + work, unit: unit, peer: peer, target: t, both: r.both(figures)}
 	}
+
 	return []row{
 		add("load from objects", "ms", "of it, matching selectors",
 			ratioAtMost(2.9), func(m policyStress) (float64, float64) { return m.load, m.matched }),

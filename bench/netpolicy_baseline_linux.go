@@ -48,11 +48,13 @@ func (f *chainFirewall) matchSelectors() error {
 	for i := range pods {
 		pods[i] = f.shape.buildPod(i, i).Labels
 	}
+
 	for p := range f.shape.policies {
 		object, err := f.shape.buildPolicy(p)
 		if err != nil {
 			return err
 		}
+
 		from := object.Ingress[0].Peers[0].Pods
 		for i, labels := range pods {
 			if object.PodSelector.Matches(labels) {
@@ -63,6 +65,7 @@ func (f *chainFirewall) matchSelectors() error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -89,6 +92,7 @@ func (f *chainFirewall) loadPolicies(context.Context) error {
 		KeyType:  nftables.TypeIPAddr,
 		DataType: nftables.TypeVerdict,
 	}
+
 	ports := &nftables.Set{Table: f.table, Name: "ports", KeyType: nftables.TypeInetService}
 	if err := errors.Join(c.AddSet(pods, nil), c.AddSet(ports, []nftables.SetElement{
 		{Key: binary.BigEndian.AppendUint16(nil, policyPortA)},
@@ -96,6 +100,7 @@ func (f *chainFirewall) loadPolicies(context.Context) error {
 	})); err != nil {
 		return err
 	}
+
 	var elements []nftables.SetElement
 	for p := range f.shape.policies {
 		f.sets[p] = &nftables.Set{Table: f.table, Name: fmt.Sprint("peers", p), KeyType: nftables.TypeIPAddr}
@@ -103,9 +108,11 @@ func (f *chainFirewall) loadPolicies(context.Context) error {
 		for _, pod := range f.peers[p] {
 			in = append(in, nftables.SetElement{Key: policyAddr(pod).AsSlice()})
 		}
+
 		if err := c.AddSet(f.sets[p], in); err != nil {
 			return err
 		}
+
 		f.elements += len(in) + len(f.selected[p])
 		chain := c.AddChain(&nftables.Chain{Name: fmt.Sprint("policy", p), Table: f.table})
 		c.AddRule(&nftables.Rule{Table: f.table, Chain: chain, Exprs: []expr.Any{
@@ -117,19 +124,23 @@ func (f *chainFirewall) loadPolicies(context.Context) error {
 			&expr.Lookup{SourceRegister: 1, SetName: ports.Name, SetID: ports.ID},
 			&expr.Verdict{Kind: expr.VerdictAccept},
 		}})
+
 		c.AddRule(&nftables.Rule{
 			Table: f.table,
 			Chain: chain,
 			Exprs: []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}},
 		})
+
 		for _, pod := range f.selected[p] {
 			elements = append(elements, nftables.SetElement{Key: policyAddr(pod).AsSlice(),
 				VerdictData: &expr.Verdict{Kind: expr.VerdictGoto, Chain: chain.Name}})
 		}
+
 		if p%batch == batch-1 || p == f.shape.policies-1 {
 			if p == f.shape.policies-1 {
 				f.addBaseChain(pods)
 			}
+
 			for len(elements) > 0 { // the library does not split a list that is too long for one message
 				n := min(400, len(elements))
 				if err := c.SetAddElements(pods, elements[:n]); err != nil {
@@ -137,11 +148,13 @@ func (f *chainFirewall) loadPolicies(context.Context) error {
 				}
 				elements = elements[n:]
 			}
+
 			if err := c.Flush(); err != nil {
 				return err
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -165,6 +178,7 @@ func acceptEstablished(c *nftables.Conn, t *nftables.Table) *nftables.Chain {
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
 		&expr.Verdict{Kind: expr.VerdictAccept},
 	}})
+
 	return base
 }
 
@@ -174,6 +188,7 @@ func (f *chainFirewall) relabelPod(_ context.Context, pod, other int) error {
 	if !ok {
 		was = pod
 	}
+
 	f.like[pod] = other
 	element := []nftables.SetElement{{Key: policyAddr(pod).AsSlice()}}
 	for _, p := range f.in[was] {
@@ -181,11 +196,13 @@ func (f *chainFirewall) relabelPod(_ context.Context, pod, other int) error {
 			return err
 		}
 	}
+
 	for _, p := range f.in[other] {
 		if err := f.conn.SetAddElements(f.sets[p], element); err != nil {
 			return err
 		}
 	}
+
 	return f.conn.Flush()
 }
 
@@ -195,12 +212,15 @@ func openNFT(ns *netns.NS) (*nftables.Conn, *os.File, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	c, err := nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(f.Fd())),
 		nftables.WithSockOptions(func(c *netlink.Conn) error {
 			return errors.Join(c.SetWriteBuffer(64<<20), c.SetReadBuffer(64<<20))
 		}))
+
 	if err != nil {
 		return nil, nil, errors.Join(err, f.Close())
 	}
+
 	return c, f, nil
 }

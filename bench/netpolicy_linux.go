@@ -57,13 +57,16 @@ func policyChange(open openFirewall) measureFunc {
 			return 0, err
 		}
 		defer func() { err = errors.Join(err, w.close()) }()
+
 		client := fewPolicies.clientPodIndex()
 		figure, err = medianCallMicros(changes, func(i int) error {
 			return w.firewall.relabelPod(ctx, client, []int{0, client}[i%2])
 		})
+
 		if err != nil {
 			return 0, err
 		}
+
 		// The client stops being an allowed peer, then becomes one again.
 		if err := w.firewall.relabelPod(ctx, client, 0); err != nil {
 			return 0, err
@@ -74,6 +77,7 @@ func policyChange(open openFirewall) measureFunc {
 		if err := w.firewall.relabelPod(ctx, client, client); err != nil {
 			return 0, err
 		}
+
 		_, err = w.ground.allowedClient().timeConnects(1)
 		return figure, err
 	}
@@ -85,11 +89,13 @@ func policyConnect(ctx context.Context) (ours, theirs float64, err error) {
 		return 0, 0, err
 	}
 	defer func() { err = errors.Join(err, a.close()) }()
+
 	b, err := newPolicyFixture(ctx, fewPolicies, openChainFirewall)
 	if err != nil {
 		return 0, 0, err
 	}
 	defer func() { err = errors.Join(err, b.close()) }()
+
 	return connectMedians(ctx, a.ground.allowedClient(), b.ground.allowedClient())
 }
 
@@ -106,28 +112,34 @@ func newPolicyFixture(ctx context.Context, shape policyShape, open openFirewall)
 	if err != nil {
 		return nil, err
 	}
+
 	f, err := open(g.router, shape)
 	if err != nil {
 		return nil, errors.Join(err, g.close())
 	}
+
 	w := &policyFixture{ground: g, firewall: f}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, w.close())
 		}
 	}()
+
 	from := time.Now()
 	if err := f.matchSelectors(); err != nil {
 		return nil, err
 	}
+
 	w.matched, from = time.Since(from), time.Now()
 	if err := f.loadPolicies(ctx); err != nil {
 		return nil, err
 	}
+
 	w.loaded = time.Since(from)
 	if _, err := g.allowedClient().timeConnects(1); err != nil {
 		return nil, err
 	}
+
 	return w, checkDenied(g.client, g.serverAddrPort(policyPortNone))
 }
 
@@ -147,15 +159,18 @@ func newRoutedNetwork(client, server netip.Addr) (_ *routedNetwork, err error) {
 			err = errors.Join(err, g.close())
 		}
 	}()
+
 	for _, ns := range []**netns.NS{&g.client, &g.router, &g.server} {
 		*ns, err = newNamespace()
 		if err != nil {
 			return nil, err
 		}
 	}
+
 	if err := g.router.Sysctl("net.ipv4.ip_forward", "1"); err != nil {
 		return nil, err
 	}
+
 	gateway := netip.MustParseAddr("169.254.1.1")
 	for _, end := range []struct {
 		ns   *netns.NS
@@ -175,6 +190,7 @@ func newRoutedNetwork(client, server netip.Addr) (_ *routedNetwork, err error) {
 			return nil, err
 		}
 	}
+
 	// Listen on the forbidden port too, so that only a policy can make a connect fail.
 	g.stop, err = acceptConnections(g.server, g.serverAddrPort(policyPortA), g.serverAddrPort(policyPortNone))
 	return g, err

@@ -31,25 +31,30 @@ func newEnforcedNetwork(
 	if err != nil {
 		return nil, err
 	}
+
 	g := &enforcedNetwork{routedNetwork: ground}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, g.close())
 		}
 	}()
+
 	cfg.NetNS, cfg.VerifyEvery = ground.router.Path(), -1
 	g.enforcer, err = netpolicy.Open(cfg)
 	if err != nil {
 		return nil, err
 	}
+
 	from := time.Now()
 	if err := g.enforcer.Apply(ctx, p); err != nil {
 		return nil, err
 	}
+
 	g.took = time.Since(from)
 	if _, err := g.allowedClient().timeConnects(1); err != nil {
 		return nil, err
 	}
+
 	return g, checkDenied(g.client, g.serverAddrPort(policyPortNone))
 }
 
@@ -67,14 +72,17 @@ func newConntrackNetwork() (_ *routedNetwork, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c, ns, err := openNFT(g.router)
 	if err == nil {
 		acceptEstablished(c, c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "tracked"}))
 		err = errors.Join(c.Flush(), c.CloseLasting(), ns.Close())
 	}
+
 	if err != nil {
 		return nil, errors.Join(err, g.close())
 	}
+
 	return g, nil
 }
 
@@ -85,6 +93,7 @@ func measurePolicyPath(ctx context.Context) (m policyPath, err error) {
 		return m, err
 	}
 	defer func() { err = errors.Join(err, none.close()) }()
+
 	grounds := []*routedNetwork{none}
 	for _, n := range policyPathSizes {
 		s := policyShape{policies: n, pods: n, spaces: max(1, n/100)}
@@ -92,22 +101,27 @@ func measurePolicyPath(ctx context.Context) (m policyPath, err error) {
 		if err != nil {
 			return m, err
 		}
+
 		g, err := newEnforcedNetwork(ctx, p, policyAddr(s.clientPodIndex()), policyAddr(s.serverPodIndex()),
 			netpolicy.Config{})
 		if err != nil {
 			return m, err
 		}
 		defer func() { err = errors.Join(err, g.close()) }()
+
 		grounds = append(grounds, g.routedNetwork)
 	}
+
 	var clients []tcpClient
 	for _, g := range grounds {
 		clients = append(clients, g.allowedClient())
 	}
+
 	medians, err := connectMediansOf(ctx, clients...)
 	if err != nil {
 		return m, err
 	}
+
 	m.none, m.connect = medians[0], medians[1:]
 	m.throughput, m.noneThroughput, err = measureThroughputs(ctx, grounds[len(grounds)-1], none)
 	return m, err
@@ -121,6 +135,7 @@ const transfer = 1 << 20
 func measureThroughputs(ctx context.Context, ours, theirs *routedNetwork) (o, t float64, err error) {
 	const turns = 500
 	var speeds [2][]float64
+
 	var streams [2]net.Conn
 	for i, g := range []*routedNetwork{ours, theirs} {
 		c, stop, err := g.openStream(ctx)
@@ -130,6 +145,7 @@ func measureThroughputs(ctx context.Context, ours, theirs *routedNetwork) (o, t 
 		defer func() { err = errors.Join(err, stop()) }()
 		streams[i] = c
 	}
+
 	b := make([]byte, transfer)
 	for range turns {
 		for i, c := range streams {
@@ -143,9 +159,11 @@ func measureThroughputs(ctx context.Context, ours, theirs *routedNetwork) (o, t 
 			speeds[i] = append(speeds[i], transfer/1e6/time.Since(from).Seconds())
 		}
 	}
+
 	for i := range speeds {
 		slices.Sort(speeds[i])
 	}
+
 	return speeds[0][turns*9/10], speeds[1][turns*9/10], ctx.Err()
 }
 
@@ -156,14 +174,17 @@ func (g *routedNetwork) openStream(ctx context.Context) (_ net.Conn, stop func()
 		return nil, nil, err
 	}
 	defer l.Close()
+
 	c, err := g.client.DialContext(ctx, "tcp4", l.Addr().String())
 	if err != nil {
 		return nil, nil, err
 	}
+
 	served, err := l.Accept()
 	if err != nil {
 		return nil, nil, errors.Join(err, c.Close())
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -173,6 +194,7 @@ func (g *routedNetwork) openStream(ctx context.Context) (_ net.Conn, stop func()
 			}
 		}
 	}()
+
 	return c, func() error {
 		err := errors.Join(c.Close(), served.Close()) // close both ends: a blocked flow does not deliver the FIN
 		<-done
@@ -190,6 +212,7 @@ func measurePolicyEvents(ctx context.Context) (m policyEvents, err error) {
 		}
 		defer func() { err = errors.Join(err, worlds[i].close()) }()
 	}
+
 	m.program = toMicros(worlds[0].took) / float64(worlds[0].enforcer.Stats().Elements)
 	m.fewProgram = toMicros(worlds[1].took) / float64(worlds[1].enforcer.Stats().Elements)
 	var took [2][len(policyEventNames)][]time.Duration
@@ -207,9 +230,11 @@ func measurePolicyEvents(ctx context.Context) (m policyEvents, err error) {
 			}
 		}
 	}
+
 	for n := range policyEventNames {
 		m.many[n], m.few[n] = medianMicros(took[0][n]), medianMicros(took[1][n])
 	}
+
 	return m, nil
 }
 
@@ -231,12 +256,14 @@ func newChurnFixture(ctx context.Context, s policyShape) (*churnFixture, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	w.Namespaces = append(w.Namespaces, largeNamespace(0))
 	for i := range largeNamespacePods {
 		p := s.buildPod(s.pods+i, s.pods+i)
 		p.Namespace = largeNamespace(0).Name
 		w.Pods = append(w.Pods, p)
 	}
+
 	for i := range 2 { // only one of the two allows the large namespace
 		p, err1 := s.buildPolicy(i)
 		team, err2 := clusterparts.NewSelector(largeNamespace(i).Labels)
@@ -247,15 +274,18 @@ func newChurnFixture(ctx context.Context, s policyShape) (*churnFixture, error) 
 		p.Ingress = []netpolicy.Rule{{Peers: []netpolicy.Peer{{Namespaces: team}}}}
 		o.Policies = append(o.Policies, p)
 	}
+
 	c := &churnFixture{shape: s}
 	c.tracker, err = newPolicyTracker(w, o)
 	if err != nil {
 		return nil, err
 	}
+
 	c.extra, err = s.buildPolicy(7)
 	if err != nil {
 		return nil, err
 	}
+
 	c.extra.Name, c.extra.Ingress[0].Ports = "extra", []netpolicy.Port{{Port: 9000}}
 	c.enforcedNetwork, err = newEnforcedNetwork(ctx, c.tracker.Policies(), policyAddr(s.clientPodIndex()),
 		policyAddr(s.serverPodIndex()), netpolicy.Config{})
@@ -278,6 +308,7 @@ func (c *churnFixture) changesOfIteration(i int) [len(policyEventNames)]func() e
 	if i%10 == 0 {
 		events[3] = func() error { return c.tracker.SetNamespace(largeNamespace(1 - i/10%2)) }
 	}
+
 	return events
 }
 
@@ -288,23 +319,28 @@ func measurePolicyProgram(ctx context.Context) (m policyProgram, err error) {
 	if err != nil {
 		return m, err
 	}
+
 	g, err := newEnforcedNetwork(ctx, p, policyAddr(wholePolicies.clientPodIndex()),
 		policyAddr(wholePolicies.serverPodIndex()), netpolicy.Config{})
 	if err != nil {
 		return m, err
 	}
+
 	m.policy = toMicros(g.took) / float64(wholePolicies.policies)
 	m.element = toMicros(g.took) / float64(g.enforcer.Stats().Elements)
 	if err := g.close(); err != nil {
 		return m, err
 	}
+
 	w, err := newPolicyFixture(ctx, wholePolicies, func(ns *netns.NS, s policyShape) (firewall, error) {
 		f, err := newChainFirewall(ns, s)
 		return prematchedFirewall{f}, err
 	})
+
 	if err != nil {
 		return m, err
 	}
+
 	took := 4 * toMicros(w.loaded)
 	m.baselinePolicy = took / float64(wholePolicies.policies)
 	m.baselineElement = took / float64(4*w.firewall.(prematchedFirewall).elements)
@@ -326,35 +362,42 @@ func measurePolicyStress(ctx context.Context) (m policyStress, err error) {
 		return m, err
 	}
 	defer func() { err = errors.Join(err, none.close()) }()
+
 	w, o, err := stressWorkload()
 	if err != nil {
 		return m, err
 	}
+
 	from := time.Now()
 	t, err := newPolicyTracker(w, o)
 	if err != nil {
 		return m, err
 	}
+
 	matched := time.Since(from)
 	before, err := settledKernelMemory(ctx)
 	if err != nil {
 		return m, err
 	}
+
 	g, err := newEnforcedNetwork(ctx, t.Policies(), policyAddr(stressClient), policyAddr(stressServer),
 		netpolicy.Config{})
 	if err != nil {
 		return m, err
 	}
 	defer func() { err = errors.Join(err, g.close()) }()
+
 	after, err := settledKernelMemory(ctx)
 	if err != nil {
 		return m, err
 	}
+
 	m.load, m.matched, m.memory = toMillis(g.took+matched), toMillis(matched), (after-before)/(1<<20)
 	m.connect, m.none, err = connectMedians(ctx, g.allowedClient(), none.allowedClient())
 	if err != nil {
 		return m, err
 	}
+
 	m.label, err = medianCallMicros(changes, func(i int) error {
 		n := i * (len(w.Pods) / changes)
 		p := w.Pods[n]
@@ -362,5 +405,6 @@ func measurePolicyStress(ctx context.Context) (m policyStress, err error) {
 		p.Labels = clusterparts.Labels{"app": p.Labels["app"], "kind": w.Pods[(n+100)%len(w.Pods)].Labels["kind"]}
 		return errors.Join(t.SetPod(p), g.enforcer.Apply(ctx, t.Policies()))
 	})
+
 	return m, err
 }

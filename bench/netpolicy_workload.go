@@ -67,22 +67,27 @@ func (s policyShape) buildPolicy(p int) (netpolicy.NetworkPolicy, error) {
 		for n := range policyPeers {
 			ends = append(ends, fmt.Sprint("p", end(p, n)))
 		}
+
 		pods, err := clusterparts.NewSelector(nil, clusterparts.Requirement{
 			Key:      "peer",
 			Operator: clusterparts.OpIn,
 			Values:   ends,
 		})
+
 		return []netpolicy.Rule{
 			{Peers: []netpolicy.Peer{{Pods: pods}}, Ports: []netpolicy.Port{{Port: policyPortA}, {Port: policyPortB}}},
 		}, err
 	}
+
 	selects, err1 := clusterparts.NewSelector(clusterparts.Labels{"app": fmt.Sprint("a", p)})
 	in, err2 := rules(s.peerPodIndex)
+
 	o := netpolicy.NetworkPolicy{Namespace: s.namespaceName(p), Name: fmt.Sprint("policy", p), PodSelector: selects,
 		Types: []netpolicy.Direction{netpolicy.Ingress}, Ingress: in}
 	if !s.both {
 		return o, errors.Join(err1, err2)
 	}
+
 	out, err3 := rules(s.targetPodIndex)
 	o.Types, o.Egress = append(o.Types, netpolicy.Egress), out
 	return o, errors.Join(err1, err2, err3)
@@ -93,13 +98,16 @@ func (s policyShape) buildObjects() (w netpolicy.World, o netpolicy.Objects, err
 	for i := range s.spaces {
 		w.Namespaces = append(w.Namespaces, clusterparts.Namespace{Name: s.namespaceName(i)})
 	}
+
 	for i := range s.pods {
 		w.Pods = append(w.Pods, s.buildPod(i, i))
 	}
+
 	for p := range s.policies {
 		policy, e := s.buildPolicy(p)
 		o.Policies, err = append(o.Policies, policy), errors.Join(err, e)
 	}
+
 	return w, o, err
 }
 
@@ -111,14 +119,17 @@ func (s policyShape) compiledPolicies() (*netpolicy.Policies, error) {
 	if p, ok := knownPolicies.Load(s); ok {
 		return p.(*netpolicy.Policies), nil
 	}
+
 	w, o, err := s.buildObjects()
 	if err != nil {
 		return nil, err
 	}
+
 	p, err := netpolicy.New(w, o)
 	if err == nil {
 		knownPolicies.Store(s, p)
 	}
+
 	return p, err
 }
 
@@ -128,21 +139,27 @@ func newPolicyTracker(w netpolicy.World, o netpolicy.Objects) (*netpolicy.Tracke
 	if err != nil {
 		return nil, err
 	}
+
 	for _, n := range w.Namespaces {
 		err = errors.Join(err, t.SetNamespace(n))
 	}
+
 	for _, p := range w.Pods {
 		err = errors.Join(err, t.SetPod(p))
 	}
+
 	for _, p := range o.Policies {
 		err = errors.Join(err, t.SetPolicy(p))
 	}
+
 	for _, p := range o.ClusterPolicies {
 		err = errors.Join(err, t.SetClusterPolicy(p))
 	}
+
 	if err = errors.Join(err, t.Sync(0)); err == nil {
 		t.Policies() // force the computation
 	}
+
 	return t, err
 }
 
@@ -164,6 +181,7 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 		err = errors.Join(err, e)
 		return s
 	}
+
 	all := selector(nil)
 	for i := range 100 {
 		w.Namespaces = append(w.Namespaces, clusterparts.Namespace{
@@ -171,6 +189,7 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 			Labels: clusterparts.Labels{"team": fmt.Sprint(i % 10)},
 		})
 	}
+
 	for i := range stressPods {
 		w.Pods = append(w.Pods, clusterparts.Pod{
 			Namespace: fmt.Sprint("n", i%100),
@@ -182,6 +201,7 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 			},
 		})
 	}
+
 	for p := range stressPolicies {
 		r := rand.New(rand.NewPCG(1, uint64(p)))
 		var kinds []string
@@ -190,8 +210,10 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 				kinds = append(kinds, fmt.Sprint("k", k))
 			}
 		}
+
 		from := selector(nil, clusterparts.Requirement{Key: "kind", Operator: clusterparts.OpIn, Values: kinds})
 		b := p % stressBlocks
+
 		// Of 1 M addresses to 512.
 		block := netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(16 + b%8), byte(b), 0}), 12+b%12).Masked()
 		hole := netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(16 + b%8), byte(b), 64}), 26)
@@ -207,9 +229,11 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 				}}},
 		})
 	}
+
 	team := func(n int) []netpolicy.ClusterPeer {
 		return []netpolicy.ClusterPeer{{Namespaces: selector(clusterparts.Labels{"team": fmt.Sprint(n)})}}
 	}
+
 	every := netpolicy.ClusterPeer{Namespaces: all}
 	o.ClusterPolicies = []netpolicy.ClusterPolicy{
 		{Name: "admin", Tier: netpolicy.Admin, Subject: every,
@@ -228,5 +252,6 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 				{Action: netpolicy.Deny, Peers: team(3), Ports: []netpolicy.Port{{Port: 22}}},
 			}},
 	}
+
 	return w, o, err
 }

@@ -31,22 +31,27 @@ func runEmbed(ctx context.Context, path string) (embedResult, error) {
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return embedResult{}, errNoPeer
 	}
+
 	dir, err := os.MkdirTemp("", "bench")
 	if err != nil {
 		return embedResult{}, err
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // best-effort cleanup
+
 	file := filepath.Join(dir, "figures")
 	var printed bytes.Buffer
 	cmd := exec.CommandContext(ctx, path, "embed", file)
+
 	cmd.Stdout, cmd.Stderr = &printed, &printed
 	if err := cmd.Run(); err != nil {
 		return embedResult{}, fmt.Errorf("%s: %w: %s", filepath.Base(path), err, outputTail(printed.Bytes()))
 	}
+
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return embedResult{}, err
 	}
+
 	out := embedResult{logged: printed.Len()}
 	return out, json.Unmarshal(text, &out.Figures)
 }
@@ -56,20 +61,24 @@ func runWork(ctx context.Context, path, work string, args ...string) (f contende
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return f, errNoPeer
 	}
+
 	dir, err := os.MkdirTemp("", "bench")
 	if err != nil {
 		return f, err
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // best-effort cleanup
+
 	file := filepath.Join(dir, "figures")
 	if text, err := exec.CommandContext(ctx, path,
 		slices.Concat([]string{work, file}, args)...).CombinedOutput(); err != nil {
 		return f, fmt.Errorf("%s %s: %w: %s", filepath.Base(path), work, err, outputTail(text))
 	}
+
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return f, err
 	}
+
 	return f, json.Unmarshal(text, &f)
 }
 
@@ -88,22 +97,27 @@ func startWorker(ctx context.Context, path, work string, args ...string) (*worke
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, errNoPeer
 	}
+
 	dir, err := os.MkdirTemp("", "bench")
 	if err != nil {
 		return nil, err
 	}
+
 	data := filepath.Join(dir, "data")
 	t := &workerProcess{
 		dir: dir,
 		cmd: exec.CommandContext(ctx, path,
 			slices.Concat([]string{work, filepath.Join(dir, "figures")}, args, []string{data})...),
 	}
+
 	t.cmd.Stderr = &t.wrong
 	ask, err1 := t.cmd.StdinPipe()
+
 	told, err2 := t.cmd.StdoutPipe()
 	if err := errors.Join(err1, err2, os.Mkdir(data, 0o700)); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
+
 	t.ask, t.told = ask, bufio.NewReader(told)
 	if err := t.cmd.Start(); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
@@ -111,6 +125,7 @@ func startWorker(ctx context.Context, path, work string, args ...string) (*worke
 	if _, err := t.readFigure(); err != nil {
 		return nil, errors.Join(err, t.close())
 	}
+
 	return t, nil
 }
 
@@ -154,19 +169,23 @@ var built = struct {
 func buildProgram(ctx context.Context, pkg string) (string, error) {
 	built.Lock()
 	defer built.Unlock()
+
 	if p, ok := built.paths[pkg]; ok {
 		return p, nil
 	}
+
 	dir, err := builtDir()
 	if err != nil {
 		return "", err
 	}
+
 	out := filepath.Join(dir, strings.NewReplacer("/", "_", ".", "").Replace(pkg))
 	// In whichever module.
 	cmd := exec.CommandContext(ctx, "go", "build", "-C", pkg, "-trimpath", "-ldflags", "-s -w", "-o", out, ".")
 	if text, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("building %s: %w: %s", pkg, err, outputTail(text))
 	}
+
 	built.paths[pkg] = out
 	return out, nil
 }
@@ -206,6 +225,7 @@ func setupLines(path string) (float64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	n, in := 0, false
 	for l := range strings.Lines(string(text)) {
 		l = strings.TrimSpace(l)
@@ -218,9 +238,11 @@ func setupLines(path string) (float64, error) {
 			n++
 		}
 	}
+
 	if n == 0 {
 		return 0, fmt.Errorf("%s: no lines between SETUP and END", path)
 	}
+
 	return float64(n), nil
 }
 

@@ -104,11 +104,13 @@ func (w storeWork) runInTurns(
 		return 0, 0, prefixError("ours", err)
 	}
 	defer func() { err = errors.Join(err, prefixError("ours", a.close())) }()
+
 	b, err := startWorker(ctx, theirPath, theirWork, strconv.Itoa(w.clients), w.turn.String())
 	if err != nil {
 		return 0, 0, prefixError("peer", err)
 	}
 	defer func() { err = errors.Join(err, prefixError("peer", b.close())) }()
+
 	for range w.turns {
 		o, err := a.runTurn()
 		if err != nil {
@@ -120,5 +122,6 @@ func (w storeWork) runInTurns(
 		}
 		ours, theirs = ours+o/float64(w.turns), theirs+t/float64(w.turns)
 	}
+
 	return ours, theirs, nil
 }

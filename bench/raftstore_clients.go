@@ -67,6 +67,7 @@ func etcdAPIRow(title, unit, peer string, t target, work storeWork) row {
 			if _, err := os.Stat(apiserver.Path); err != nil && work.name == "apiserver" {
 				return 0, 0, errNoPeer
 			}
+
 			ours, err := buildProgram(ctx, "./etcdapi")
 			if err != nil {
 				return 0, 0, err
@@ -74,6 +75,7 @@ func etcdAPIRow(title, unit, peer string, t target, work storeWork) row {
 			if peer == emptyGRPCServer {
 				return work.runInTurns(ctx, ours, ours, work.name+"-empty")
 			}
+
 			return work.runInTurns(ctx, ours, peerPath("etcd"), work.name)
 		},
 	}

@@ -23,5 +23,6 @@ func leaseRows() (rows []row) {
 			both:   storeRound(r.ours, r.theirs, 64),
 		})
 	}
+
 	return rows
 }

@@ -45,6 +45,7 @@ func stateRow(work, unit string, t target, figure func(contender.State) float64)
 			return figure(s), err
 		}
 	}
+
 	return row{
 		area:   "raftstore-state",
 		work:   work,
@@ -75,6 +76,7 @@ func (r *stateRounds) resultOfRound(ctx context.Context, round int) (contender.S
 	if err != nil {
 		return contender.State{}, err
 	}
+
 	if r.dir == "" {
 		r.dir, err = scratchDir()
 		if err != nil {
@@ -84,6 +86,7 @@ func (r *stateRounds) resultOfRound(ctx context.Context, round int) (contender.S
 			return contender.State{}, fmt.Errorf("filling: %w", err)
 		}
 	}
+
 	for len(r.done) <= round {
 		s, err := runState(ctx, path, "state", r.dir)
 		if err != nil {
@@ -91,6 +94,7 @@ func (r *stateRounds) resultOfRound(ctx context.Context, round int) (contender.S
 		}
 		r.done = append(r.done, s)
 	}
+
 	return r.done[round], nil
 }
 

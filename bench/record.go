@@ -37,6 +37,7 @@ func (r result) toRecord() record {
 		out.verdict += ": " + strings.NewReplacer("\n", " ", "|", "/").Replace(r.Error)
 		return out
 	}
+
 	out.ours = formatQuantity(r.Ours, r.Unit)
 	if r.Theirs != nil {
 		out.theirs = formatQuantity(*r.Theirs, r.Unit)
@@ -44,6 +45,7 @@ func (r result) toRecord() record {
 	if r.Ratio != nil {
 		out.ratio = formatRatio(*r.Ratio)
 	}
+
 	if len(r.Spread) == 2 {
 		unit := r.Unit
 		if r.spreadIsRatio {
@@ -51,6 +53,7 @@ func (r result) toRecord() record {
 		}
 		out.spread = formatRange(r.Spread[0], r.Spread[1], unit)
 	}
+
 	return out
 }
 
@@ -65,10 +68,12 @@ func describeRun(rounds int, args []string) string {
 		}
 		command += " " + arg
 	}
+
 	count := fmt.Sprint(rounds, " rounds")
 	if rounds == 1 {
 		count = "1 round"
 	}
+
 	return fmt.Sprintf("%s, %s, %s, `%s`", time.Now().Format(time.DateOnly), count, describeMachine(), command)
 }
 
@@ -82,14 +87,17 @@ func recordResults(docs string, all []row, results []result, run string) error {
 			fresh = append(fresh, r)
 		}
 	}
+
 	for _, area := range areaNames(all) {
 		if !slices.ContainsFunc(fresh, func(r record) bool { return r.area == area }) {
 			continue
 		}
+
 		old, err := readRecords(docs, area)
 		if err != nil {
 			return err
 		}
+
 		var merged []record
 		newestFirst := slices.Concat(fresh, old)
 		for _, of := range all {
@@ -98,10 +106,12 @@ func recordResults(docs string, all []row, results []result, run string) error {
 				merged = append(merged, newestFirst[i])
 			}
 		}
+
 		if err := writeRawTable(docs, area, formatRecords(area, merged)); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -115,10 +125,12 @@ func formatRecords(area string, records []record) string {
 		}
 		table += formatLine(append(r.cells(), strconv.Itoa(slices.Index(runs, r.run)+1))...)
 	}
+
 	table += "\n"
 	for i, run := range runs {
 		table += fmt.Sprintf("%d. %s\n", i+1, run)
 	}
+
 	return table
 }
 
@@ -131,11 +143,13 @@ func readRecords(docs, area string) ([]record, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+
 	section := readSection(text, area)
 	runs := map[string]string{}
 	for _, m := range runLine.FindAllStringSubmatch(section, -1) {
 		runs[m[1]] = m[2]
 	}
+
 	var records []record
 	for line := range strings.Lines(section) {
 		if !strings.HasPrefix(line, "| "+area+" | ") {
@@ -147,6 +161,7 @@ func readRecords(docs, area string) ([]record, error) {
 		}
 		records = append(records, record{c[0], c[1], c[2], c[3], c[4], c[5], c[6], c[7], c[8], c[9], runs[c[10]]})
 	}
+
 	return records, nil
 }
 

@@ -17,6 +17,7 @@ func TestRecordResults(t *testing.T) {
 		{area: "dns-cache", work: "second", unit: "ms"},
 		{area: "dns", work: "third", unit: "ms", peer: "p 1.0", target: figureAtMost(1), total: func(_, _ float64) (string, error) { return "counted", nil }},
 	}
+
 	measure := func(i int, ours float64) result {
 		r := all[i]
 		r.ours = figures(ours)
@@ -27,6 +28,7 @@ func TestRecordResults(t *testing.T) {
 		res.Load = "0.50"
 		return res
 	}
+
 	write := func(run string, results ...result) string {
 		t.Helper()
 		if err := recordResults(docs, all, results, run); err != nil {
@@ -38,6 +40,7 @@ func TestRecordResults(t *testing.T) {
 		}
 		return string(text)
 	}
+
 	expect := func(text string, parts ...string) {
 		t.Helper()
 		for _, want := range parts {
@@ -46,6 +49,7 @@ func TestRecordResults(t *testing.T) {
 			}
 		}
 	}
+
 	const second = "| dns-cache | second | 31.6 s |  |  |  |  | measured | 31.6–31.6 s | 0.50 | 1 |\n\n1. Monday\n"
 	const third = "| dns | third: counted | 2 ms | 1 ms | p 1.0 | 2 × | ≤ 1 ms | missed | 2–2 ms | 0.50 | "
 
@@ -60,6 +64,7 @@ func TestRecordResults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text = write("Tuesday", measure(0, 1), all[2].summarize(nil, nil, nil, errNoPeer))
 	expect(text, "## dns\n", "A remark.", second, "| first |",
 		"| dns | first | 1 ms | 1 ms | p 1.0 | 1 × | ≥ 2 × | missed | 1–1 × | 0.50 | 1 |\n"+third+
@@ -88,6 +93,7 @@ func TestOnlyARecordedMissIsExcused(t *testing.T) {
 		{area: "dns", work: "slow", peer: "q"},
 		{area: "dns", work: "new", peer: "p"},
 	}
+
 	recorded := []record{
 		{area: "dns", work: "slow", peer: "p", verdict: string(missed)},
 		{area: "dns", work: "slow", peer: "q", verdict: string(met)},
@@ -124,6 +130,7 @@ func TestRecordsHaveTheTargetsOfTheirRows(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, r := range records {
 		if i := slices.IndexFunc(rows, r.isOf); i < 0 {
 			t.Errorf("%s: %q against %q is recorded, but is no row", r.area, r.work, r.peer)

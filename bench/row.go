@@ -121,6 +121,7 @@ func (r row) runRounds(ctx context.Context, rounds int) result {
 	if r.once {
 		rounds = 1
 	}
+
 	for i := range rounds {
 		o, t, err := r.runRound(ctx, i)
 		if err != nil {
@@ -128,6 +129,7 @@ func (r row) runRounds(ctx context.Context, rounds int) result {
 		}
 		ours, theirs, ratios = append(ours, o), append(theirs, t), append(ratios, o/t)
 	}
+
 	return r.summarize(ours, theirs, ratios, nil)
 }
 
@@ -136,18 +138,22 @@ func (r row) runRound(ctx context.Context, i int) (ours, theirs float64, err err
 	if r.both != nil {
 		return r.both(ctx)
 	}
+
 	if r.theirs == nil {
 		ours, err = r.ours(ctx)
 		return ours, 0, err
 	}
+
 	first, second := func() (err error) { ours, err = r.ours(ctx); return prefixError("ours", err) },
 		func() (err error) { theirs, err = r.theirs(ctx); return prefixError(r.peer, err) }
 	if i%2 == 1 {
 		first, second = second, first
 	}
+
 	if err = first(); err == nil {
 		err = second()
 	}
+
 	return ours, theirs, err
 }
 
@@ -170,6 +176,7 @@ func (r row) summarize(ours, theirs, ratios []float64, err error) result {
 		Load:          loadAverage(),
 		spreadIsRatio: r.target.isRatio(),
 	}
+
 	if err != nil {
 		res.Verdict, res.Error = failed, err.Error()
 		if errors.Is(err, errUnjudged) {
@@ -177,11 +184,13 @@ func (r row) summarize(ours, theirs, ratios []float64, err error) result {
 		}
 		return res
 	}
+
 	ratio, peerFigure := median(ratios), median(theirs)
 	res.Ours, res.Spread = median(ours), finiteRange(ours)
 	if res.spreadIsRatio {
 		res.Spread = finiteRange(ratios)
 	}
+
 	if r.total != nil {
 		res.Ours, peerFigure = sum(ours), sum(theirs)
 		ratio = res.Ours / peerFigure
@@ -192,12 +201,14 @@ func (r row) summarize(ours, theirs, ratios []float64, err error) result {
 			return res
 		}
 	}
+
 	if r.peer != "" {
 		res.Theirs = &peerFigure
 	}
 	if isFinite(ratio) {
 		res.Ratio = &ratio
 	}
+
 	res.Verdict = r.target.judge(res.Ours, ratio)
 	return res
 }

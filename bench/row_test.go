@@ -69,15 +69,18 @@ func TestVerdicts(t *testing.T) {
 			if got.Verdict != tt.want || got.Ours != tt.ours2 {
 				t.Errorf("%s with %v, want %s with %v", got.Verdict, got.Ours, tt.want, tt.ours2)
 			}
+
 			if math.IsNaN(tt.ratio) != (got.Ratio == nil) || got.Ratio != nil && math.Abs(*got.Ratio-tt.ratio) > 1e-9 {
 				t.Errorf("ratio %v, want %v", got.Ratio, tt.ratio)
 			}
 			if (got.Error != "") != (tt.want == failed || tt.want == unjudged) {
 				t.Errorf("error %q", got.Error)
 			}
+
 			if _, err := json.Marshal(got); err != nil {
 				t.Error(err)
 			}
+
 			line := formatLine(got.toRecord().cells()...)
 			if strings.Count(line, "|") != len(resultColumns)+1 || strings.Count(line, "\n") != 1 {
 				t.Errorf("not a line of the table: %q", line)
@@ -145,10 +148,12 @@ func testTimeLimit(t *testing.T) {
 		{area: "a", target: ratioAtLeast(1), ours: blocks, theirs: figures(1)},
 		{area: "a", target: ratioAtLeast(1), ours: figures(1), theirs: figures(1)},
 	}
+
 	var got []verdict
 	for r := range runArea(t.Context(), rs, "a", 1, 50*time.Millisecond) {
 		got = append(got, r.Verdict)
 	}
+
 	if !slices.Equal(got, []verdict{met, failed, failed}) {
 		t.Errorf("verdicts %v", got)
 	}
@@ -164,6 +169,7 @@ func TestRows(t *testing.T) {
 	if !slices.Equal(areaNames(rows), want) {
 		t.Errorf("areas %v, want %v", areaNames(rows), want)
 	}
+
 	names := map[string]bool{}
 	for _, r := range rows {
 		name := r.area + ": " + r.work + ": " + r.peer
@@ -172,6 +178,7 @@ func TestRows(t *testing.T) {
 			(r.ours == nil) == (r.both == nil) || names[name] {
 			t.Errorf("%s: incomplete, or there twice", name)
 		}
+
 		names[name] = true
 		best, worst := 0.0, math.MaxFloat64
 		if r.target.kind == minRatio {
@@ -180,6 +187,7 @@ func TestRows(t *testing.T) {
 		if r.target.kind != noTarget && (r.target.judge(best, best) != met || r.target.judge(worst, worst) != missed) {
 			t.Errorf("%s: the target %s cannot be met, or cannot be missed", name, r.target.format(r.unit))
 		}
+
 		isVirtual := slices.ContainsFunc(virtualRows, func(v row) bool { return v.area == r.area && v.work == r.work })
 		if r.target.kind == maxFigure && slices.Contains([]string{"ns", "µs", "ms", "s"}, r.unit) && !isVirtual {
 			t.Errorf("%s: the target is an absolute time; make it a ratio to something in the same run, or drop it",
@@ -195,6 +203,7 @@ func TestChooseRows(t *testing.T) {
 		{area: "a-b", work: "get"},
 		{area: "ab", work: "put"},
 	}
+
 	for _, tt := range []struct {
 		areas   []string
 		pattern string

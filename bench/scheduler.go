@@ -57,12 +57,15 @@ func placeFor(kind string, d time.Duration) (float64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	for i := range kubeNodes {
 		err = errors.Join(err, s.SetNode(kubeNode(i, 0)))
 	}
+
 	if err != nil {
 		return 0, err
 	}
+
 	r, placed, next := rand.New(rand.NewSource(1)), []scheduler.PodRef(nil), 0
 	turn := func(least int, d time.Duration) (float64, error) {
 		done, took := 0, time.Duration(0)
@@ -72,6 +75,7 @@ func placeFor(kind string, d time.Duration) (float64, error) {
 				p := kubePod(contender.PlacePodOf(kind, next+i))
 				refs[i], err = p.Ref(), errors.Join(err, s.SetPod(p))
 			}
+
 			from := time.Now()
 			for i := 0; i < kubeBatch && kind == "mixed" && len(placed) > 0; i += 10 {
 				n, p := r.Intn(kubeNodes), r.Intn(len(placed))
@@ -79,22 +83,27 @@ func placeFor(kind string, d time.Duration) (float64, error) {
 				placed[p] = placed[len(placed)-1]
 				placed = placed[:len(placed)-1]
 			}
+
 			plan := s.Plan(refs, scheduler.PlanOptions{})
 			dropped, commitErr := s.Commit(plan)
 			took += time.Since(from)
 			if err = errors.Join(err, commitErr); err != nil || len(dropped)+len(plan.Unplaced) > 0 {
 				return 0, fmt.Errorf("%d dropped, %d not placed: %w", len(dropped), len(plan.Unplaced), err)
 			}
+
 			next, placed = next+kubeBatch, append(placed, refs...)
 			for ; len(placed) > 50_000; placed = placed[1:] {
 				err = errors.Join(err, s.DeletePod(placed[0].String()))
 			}
 		}
+
 		return float64(done) / took.Seconds(), nil
 	}
+
 	if _, err := turn(4_000, 0); err != nil { // so that each class has been seen
 		return 0, err
 	}
+
 	return turn(0, d)
 }
 
@@ -113,6 +122,7 @@ func kubeNode(i, version int) scheduler.Node {
 	if n.Taint {
 		node.Taints = []scheduler.Taint{{Key: "dedicated", Value: "x", Effect: scheduler.NoSchedule}}
 	}
+
 	return node
 }
 
@@ -123,6 +133,7 @@ func kubePod(p contender.PlacePod) scheduler.Pod {
 		Labels:    clusterparts.Labels{"app": p.App},
 		Requests:  scheduler.Resources{"cpu": p.CPU, "memory": p.Memory},
 	}
+
 	same, err := clusterparts.NewSelector(pod.Labels)
 	if err != nil {
 		panic(err) // the generated objects are valid
@@ -132,6 +143,7 @@ func kubePod(p contender.PlacePod) scheduler.Pod {
 			{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpIn, Values: []string{p.Disk}}}},
 		}
 	}
+
 	if p.Tolerates {
 		pod.Tolerations = []scheduler.Toleration{{Key: "dedicated", Operator: scheduler.OpExists}}
 	}
@@ -141,5 +153,6 @@ func kubePod(p contender.PlacePod) scheduler.Pod {
 	if p.Apart {
 		pod.PodAntiAffinity = []scheduler.PodTerm{{Selector: same, TopologyKey: clusterparts.LabelHostname}}
 	}
+
 	return pod
 }

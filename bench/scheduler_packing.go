@@ -46,15 +46,18 @@ func runPacking(ctx context.Context, docs, traces string) error {
 	if err != nil {
 		return err
 	}
+
 	results, errs := make([]packingResult, len(packingLists)), make([]error, len(packingLists))
 	var replays sync.WaitGroup // nothing is timed, so they may share the machine
 	for i, list := range packingLists {
 		replays.Go(func() { results[i], errs[i] = replayOrders(ctx, traces, list) })
 	}
+
 	replays.Wait()
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
+
 	var missed error
 	for _, r := range results {
 		lead := min(leastLead(firstLoad, lastLoad, r.orders...), leastLead(firstLoad, lastLoad, r.fileOrder))
@@ -62,6 +65,7 @@ func runPacking(ctx context.Context, docs, traces string) error {
 			missed = errors.Join(missed, fmt.Errorf("%s: Packing is up to %.3g points behind", r.list, -lead))
 		}
 	}
+
 	table := formatPackingTable(results)
 	fmt.Print(table)
 	return errors.Join(missed, writeRawTable(docs, "scheduler-packing", table),
@@ -88,11 +92,13 @@ func replayTrace(ctx context.Context, traces, list string, seed int) (curves all
 		"-policy", strings.Join(packingPolicies[:], ","),
 		"-nodes", filepath.Join(traces, "openb_node_list_gpu_node.csv.gz"),
 		"-pods", filepath.Join(traces, "openb_pod_list_"+list+".csv.gz"))
+
 	cmd.Dir, cmd.Stderr = "..", &printed
 	out, err := cmd.Output()
 	if err != nil {
 		return curves, fmt.Errorf("%w: %s", err, outputTail(printed.Bytes()))
 	}
+
 	lines := json.NewDecoder(bytes.NewReader(out))
 	for p, policy := range packingPolicies {
 		var line struct {
@@ -102,11 +108,13 @@ func replayTrace(ctx context.Context, traces, list string, seed int) (curves all
 		if err := lines.Decode(&line); err != nil {
 			return curves, err
 		}
+
 		if line.Policy != policy || copy(curves[p][:], line.Allocated) <= lastLoad {
 			return curves, fmt.Errorf("got %d loads of %q, want %d of %q",
 				len(line.Allocated), line.Policy, lastLoad+1, policy)
 		}
 	}
+
 	return curves, nil
 }
 
@@ -139,11 +147,13 @@ func formatPackingTable(results []packingResult) string {
 		}
 		b.WriteString("\n")
 	}
+
 	addLeadRow := func(list, title string, orders ...allocationCurves) {
 		addRow(list, title, "%+.2f", func(load int) float64 {
 			return leastLead(max(firstLoad, load-loadStep+1), load, orders...)
 		})
 	}
+
 	fmt.Fprintf(&b, "## GPU packing\n\n%s, %d random orders of arrival, `cd bench && go run . -packing DIR`\n\n",
 		time.Now().Format(time.DateOnly), len(results[0].orders))
 	b.WriteString("![The table below, as lines over the load](packing.svg)\n\n" +
@@ -151,6 +161,7 @@ func formatPackingTable(results []packingResult) string {
 		"other two, in the worst order and at the worst whole percent since the previous column. Its target is 0.\n\n")
 	addRow("pod list", "policy", "%.0f %%", func(load int) float64 { return float64(load) })
 	b.WriteString(strings.Repeat("|---", 3+(lastLoad-firstLoad)/loadStep) + "|\n")
+
 	for _, r := range results {
 		for p, policy := range packingPolicies {
 			addRow(r.list, policy, "%.2f", func(load int) float64 { return r.meanAllocation(p, load) })
@@ -158,6 +169,7 @@ func formatPackingTable(results []packingResult) string {
 		addLeadRow(r.list, "least lead", r.orders...)
 		addLeadRow(r.list, "least lead in file order", r.fileOrder)
 	}
+
 	return b.String() + "\n" + traceCredit + "\n"
 }
 
@@ -171,12 +183,15 @@ func drawPackingPlot(results []packingResult) string {
 			most = max(most, 2*math.Ceil(r.meanIdle(p, 100)/2)) // where each curve peaks
 		}
 	}
+
 	for i, r := range results {
 		r.drawIdlePanel(&b, plotLeft+i*panelWidth, plotTop, most)
 	}
+
 	for p, policy := range packingPolicies {
 		drawLegendEntry(&b, p, policy)
 	}
+
 	const bottom = plotTop + axisHeight
 	fmt.Fprintf(&b,
 		`<text x="%d" y="%d">GPUs requested, %% of the cluster. Lower lines are better.</text><text x="%[1]d" y="%[3]d">%s</text>`+"\n",
@@ -195,6 +210,7 @@ func (r packingResult) drawIdlePanel(b *strings.Builder, x, y int, most float64)
 	for load := firstLoad; load <= lastLoad; load += 2 * loadStep {
 		drawTick(b, along(load), y, load)
 	}
+
 	for p := len(packingPolicies) - 1; p >= 0; p-- { // Packing on top
 		var points []string
 		for load := firstLoad; load <= lastLoad; load++ {

@@ -46,6 +46,7 @@ func eventRows() (all []row) {
 			both:   r.both(figures),
 		})
 	}
+
 	// The time may grow in proportion to the number of services.
 	return append(all, row{
 		area:   "service",
@@ -77,6 +78,7 @@ func podConnectRows() (all []row) {
 			both:   r.both(func(m map[int][2]float64) (float64, float64) { return m[n][0], m[n][1] }),
 		})
 	}
+
 	return append(all, row{
 		area:   "service",
 		work:   "TCP connect from pod to pod by a VIP of 30,000, p50",
@@ -133,17 +135,21 @@ func kubeProxyRows() (all []row) {
 				theirs: theirs.side(figure),
 			})
 		}
+
 		full := func(d contender.DataPlane) float64 { return float64(services) / d.FullMS * 1000 }
 		if services == 1_000 {
 			add("full program", "services/s", 12, full)
 			continue
 		}
+
 		add("full program", "services/s", 100, full)
 		add("one endpoint replaced, p50", "changes/s", 2_500, func(d contender.DataPlane) float64 {
 			return 1000 / d.ChangeMS
 		})
+
 		add("an endpoint each of 1,000 services replaced at once",
 			"changes/s", 250, func(d contender.DataPlane) float64 { return 1000 / d.ChangesMS * 1000 })
 	}
+
 	return all
 }

@@ -21,20 +21,24 @@ func connectsSpread(ctx context.Context) (_ float64, err error) {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, w.close()) }()
+
 	var at []netip.AddrPort
 	for _, a := range serviceAddrs(0, 0) {
 		err = errors.Join(err, w.ns.AddAddr("lo", netip.PrefixFrom(a, 32)))
 		at = append(at, netip.AddrPortFrom(a, contender.ServiceTarget))
 	}
+
 	if err != nil {
 		return 0, err
 	}
+
 	counts := make([]atomic.Int64, len(at))
 	stop, err := serveCounted(w.ns, counts, at...)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
+
 	const connects = 100_000
 	if _, err := (tcpClient{
 		w.ns,
@@ -42,11 +46,13 @@ func connectsSpread(ctx context.Context) (_ float64, err error) {
 	}).timeConnects(connects); err != nil {
 		return 0, err
 	}
+
 	chi, want := 0.0, float64(connects)/float64(len(at))
 	for i := range counts {
 		d := float64(counts[i].Load()) - want
 		chi += d * d / want
 	}
+
 	return chi, ctx.Err()
 }
 
@@ -68,10 +74,12 @@ func failedConnects() (ours, theirs measureFunc, total func(ours, theirs float64
 		connects, changes, took = connects+r.connects, changes+r.changes, took+underChange
 		return float64(r.failed), err
 	}
+
 	theirs = func(ctx context.Context) (float64, error) {
 		r, err := connectDuringChurn(ctx, false)
 		return float64(r.failed), err
 	}
+
 	return ours, theirs, func(_, unguarded float64) (string, error) {
 		rate := float64(changes) / took.Seconds()
 		counted := fmt.Sprintf("%s connects, %s changes a second", formatFigure(float64(connects)), formatFigure(rate))
@@ -83,6 +91,7 @@ func failedConnects() (ours, theirs measureFunc, total func(ours, theirs float64
 		case unguarded == 0:
 			return counted, errors.New("no connect fails without the guard rules either")
 		}
+
 		return counted, nil
 	}
 }
@@ -96,11 +105,13 @@ func connectDuringChurn(ctx context.Context, guarded bool) (r churnCounts, err e
 		return r, err
 	}
 	defer func() { err = errors.Join(err, w.close()) }()
+
 	change := func(i int) error { // 3 slots, 9, 3 …
 		s := serviceOf(services-1, serviceAddrs(services-1, 0))
 		s.Slices[0].Endpoints[2].Weight = uint8(1 + i%2*6)
 		return w.proxy.Set(ctx, s)
 	}
+
 	err = errors.Join(change(1), change(0)) // so that both chains are there
 	if !guarded {
 		err = errors.Join(err, removeGuardRules(ctx, w.ns.Path()))
@@ -108,14 +119,17 @@ func connectDuringChurn(ctx context.Context, guarded bool) (r churnCounts, err e
 	if err != nil {
 		return r, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, underChange)
 	defer cancel()
+
 	changed := make(chan error, 1)
 	go func() {
 		var err error
 		r.changes, err = changeUntil(ctx, change)
 		changed <- err
 	}()
+
 	err = w.ns.Do(func() error {
 		for ; ctx.Err() == nil; r.connects++ {
 			if took, err := timeConnect(w.lastServiceClient().to, connectLimit); err != nil || took > lateForAConnect {
@@ -124,6 +138,7 @@ func connectDuringChurn(ctx context.Context, guarded bool) (r churnCounts, err e
 		}
 		return nil
 	})
+
 	err = errors.Join(err, <-changed)
 	return r, err
 }
@@ -132,12 +147,14 @@ func connectDuringChurn(ctx context.Context, guarded bool) (r churnCounts, err e
 func changeUntil(ctx context.Context, change func(i int) error) (int, error) {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
+
 	for i := 0; ; {
 		select {
 		case <-ctx.Done():
 			return i, nil
 		case <-tick.C:
 		}
+
 		for range changesAtOnce {
 			if err := change(i); err != nil && ctx.Err() == nil {
 				return i, err
@@ -154,10 +171,12 @@ func removeGuardRules(ctx context.Context, netns string) error {
 	if err != nil {
 		return err
 	}
+
 	table, err := c.ReadLayout(ctx)
 	if err != nil {
 		return errors.Join(err, c.Close())
 	}
+
 	d := nft.Delta{Table: nft.ProxyTable}
 	for _, chain := range table.Chains {
 		var slots uint32
@@ -167,6 +186,7 @@ func removeGuardRules(ctx context.Context, netns string) error {
 				d.DelRules = append(d.DelRules, nft.RuleRef{Chain: chain.Name, ID: r.ID})
 			}
 		}
+
 		if slots > 0 {
 			draw := append(nft.IPv4.Match(), nft.RandomBelow(slots, nft.R15))
 			d.AddRules = append(d.AddRules, nft.RuleAdd{
@@ -178,12 +198,14 @@ func removeGuardRules(ctx context.Context, netns string) error {
 			})
 		}
 	}
+
 	front := nft.Bytes(nil).Addr(contender.ServiceVIP(services - 1)).Proto(unix.IPPROTO_TCP).Port(contender.ServicePort)
 	first := nft.ElementDelta{Set: table.Set("slots4")}
 	for i, a := range serviceAddrs(services-1, 0)[:3] {
 		first.Add = append(first.Add, nft.Element{Key: string(slices.Clip(front).Mark(uint32(i))),
 			Data: string(nft.Bytes(nil).Addr(a).Port(contender.ServiceTarget))})
 	}
+
 	d.Elements = []nft.ElementDelta{first}
 	return errors.Join(c.Apply(ctx, &d, nil), c.Close())
 }

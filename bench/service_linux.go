@@ -38,14 +38,17 @@ func newServiceFixture(ctx context.Context, services int) (*serviceFixture, erro
 	if err != nil {
 		return nil, err
 	}
+
 	w := &serviceFixture{ns: ns, services: services, stop: stop}
 	w.proxy, err = openProxy(ns)
 	if err != nil {
 		return nil, errors.Join(err, stop())
 	}
+
 	all := firstServices(services)
 	from := time.Now()
 	err = w.proxy.Apply(ctx, all)
+
 	w.took = time.Since(from)
 	if err == nil {
 		_, err = w.lastServiceClient().timeConnects(3 * contender.ServiceEndpoints)
@@ -53,6 +56,7 @@ func newServiceFixture(ctx context.Context, services int) (*serviceFixture, erro
 	if err != nil {
 		return nil, errors.Join(err, w.close())
 	}
+
 	return w, nil
 }
 
@@ -77,6 +81,7 @@ func newServiceNetwork(services int) (_ *netns.NS, stop func() error, err error)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	// The client's packets need a route; it is the output hook that sends them elsewhere.
 	err = ns.AddRouteDev(netip.MustParsePrefix("10.96.0.0/15"), "lo")
 	var closed func() error
@@ -86,6 +91,7 @@ func newServiceNetwork(services int) (_ *netns.NS, stop func() error, err error)
 	if err != nil {
 		return nil, nil, errors.Join(err, ns.Close())
 	}
+
 	return ns, func() error { return errors.Join(closed(), ns.Close()) }, nil
 }
 
@@ -136,6 +142,7 @@ func serviceOf(i int, endpoints []netip.Addr) clusterparts.Service {
 			Serving: true,
 		})
 	}
+
 	return clusterparts.Service{Namespace: "default", Name: name, VIPs: []netip.Addr{contender.ServiceVIP(i)},
 		Ports: []clusterparts.ServicePort{
 			{Protocol: clusterparts.TCP, Port: contender.ServicePort, TargetPort: contender.ServiceTarget},

@@ -28,6 +28,7 @@ func measureEvents(ctx context.Context) (e serviceEvents, err error) {
 		}
 		defer func() { err = errors.Join(err, worlds[i].close()) }()
 	}
+
 	e.manyFull, e.fewFull = toMillis(worlds[0].took), toMillis(worlds[1].took)
 	var took [2][len(e.many)][]time.Duration
 	for i := range changes {
@@ -49,9 +50,11 @@ func measureEvents(ctx context.Context) (e serviceEvents, err error) {
 			}
 		}
 	}
+
 	for n := range e.many {
 		e.many[n], e.few[n] = medianMicros(took[0][n]), medianMicros(took[1][n])
 	}
+
 	return e, nil
 }
 
@@ -67,14 +70,17 @@ func measurePodConnects(ctx context.Context) (_ map[int][2]float64, err error) {
 		straight := netip.AddrPortFrom(contender.ServiceEndpoint(n-1, 0, 0), contender.ServiceTarget)
 		clients = append(clients, serviceClient(pod, n), tcpClient{pod, straight})
 	}
+
 	medians, err := connectMediansOf(ctx, clients...)
 	if err != nil {
 		return nil, err
 	}
+
 	out := map[int][2]float64{}
 	for i, n := range podConnectSizes {
 		out[n] = [2]float64{medians[2*i], medians[2*i+1]}
 	}
+
 	return out, nil
 }
 
@@ -88,11 +94,13 @@ func newNodeWithPods(ctx context.Context, services int) (_ *netns.NS, stop func(
 		}
 		return err
 	}
+
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, stop())
 		}
 	}()
+
 	var ns [3]*netns.NS // node, client, endpoints
 	for i := range ns {
 		ns[i], err = newNamespace()
@@ -101,10 +109,12 @@ func newNodeWithPods(ctx context.Context, services int) (_ *netns.NS, stop func(
 		}
 		all = append(all, ns[i].Close)
 	}
+
 	err = ns[0].Sysctl("net.ipv4.ip_forward", "1")
 	for i, pod := range ns[1:] {
 		link := fmt.Sprint("pod", i)
 		node := netip.AddrFrom4([4]byte{10, 1, byte(i), 1})
+
 		addr := netip.AddrFrom4([4]byte{10, 1, byte(i), 2})
 		err = errors.Join(err, netns.Veth(ns[0], link, pod, "eth0"), ns[0].AddAddr(link, netip.PrefixFrom(node, 24)),
 			pod.AddAddr("eth0", netip.PrefixFrom(addr, 24)), pod.AddRoute(netip.MustParsePrefix("0.0.0.0/0"), node))
@@ -114,18 +124,22 @@ func newNodeWithPods(ctx context.Context, services int) (_ *netns.NS, stop func(
 			}
 		}
 	}
+
 	if err != nil {
 		return nil, nil, err
 	}
+
 	closed, err := serveEndpoints(ns[2], services-1)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	all = append(all, closed)
 	p, err := openProxy(ns[0])
 	if err != nil {
 		return nil, nil, err
 	}
+
 	all = append(all, p.Close)
 	return ns[1], stop, p.Apply(ctx, firstServices(services))
 }
@@ -157,6 +171,7 @@ func measureServiceMemory(ctx context.Context) (m serviceMemory, err error) {
 			return m, err
 		}
 	}
+
 	return m, nil
 }
 
@@ -167,6 +182,7 @@ func kernelMemoryOf(ctx context.Context, with func(int, *clusterparts.Service)) 
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, ns.Close()) }()
+
 	p, err := proxy.Open(proxy.Config{Mode: proxy.NFTables, NetNS: ns.Path(), Node: "node-1",
 		VIPs:      []netip.Prefix{netip.MustParsePrefix("10.96.0.0/15"), netip.MustParsePrefix("fd00::a60:0/111")},
 		NodeAddrs: []netip.Addr{netip.MustParseAddr("192.0.2.1")}})
@@ -174,17 +190,21 @@ func kernelMemoryOf(ctx context.Context, with func(int, *clusterparts.Service)) 
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, p.Close()) }()
+
 	all := firstServices(manyServices)
 	for i := range all {
 		with(i, &all[i])
 	}
+
 	before, err := settledKernelMemory(ctx)
 	if err != nil {
 		return 0, err
 	}
+
 	if err := p.Apply(ctx, all); err != nil {
 		return 0, err
 	}
+
 	after, err := settledKernelMemory(ctx)
 	return (after - before) / manyServices, err
 }
@@ -198,6 +218,7 @@ func settledKernelMemory(ctx context.Context) (float64, error) {
 			return 0, ctx.Err()
 		case <-time.After(100 * time.Millisecond):
 		}
+
 		var now float64
 		now, err = kernelMemory()
 		if now > last-256<<10 {
@@ -205,8 +226,10 @@ func settledKernelMemory(ctx context.Context) (float64, error) {
 		} else {
 			quiet = 0
 		}
+
 		last = now
 	}
+
 	return last, err
 }
 
@@ -217,6 +240,7 @@ func kernelMemory() (sum float64, err error) {
 		return 0, err
 	}
 	defer f.Close()
+
 	for lines := bufio.NewScanner(f); lines.Scan(); {
 		name, rest, _ := strings.Cut(lines.Text(), ":")
 		if name != "SUnreclaim" && name != "Percpu" && name != "VmallocUsed" {
@@ -228,6 +252,7 @@ func kernelMemory() (sum float64, err error) {
 		}
 		sum += kb * 1024
 	}
+
 	return sum, nil
 }
 
@@ -238,14 +263,17 @@ func runOurProxy(services int) func(context.Context) (contender.DataPlane, error
 			return d, err
 		}
 		defer func() { err = errors.Join(err, w.close()) }()
+
 		d.FullMS = toMillis(w.took)
 		p50, err := medianCallMicros(changes, func(i int) error {
 			s := i * (services / changes)
 			return w.proxy.replaceEndpoints(ctx, s, serviceAddrs(s, 1))
 		})
+
 		if err != nil {
 			return d, err
 		}
+
 		d.ChangeMS = p50 / 1000
 		var took []time.Duration
 		for generation := range contender.ManyChanges {
@@ -257,6 +285,7 @@ func runOurProxy(services int) func(context.Context) (contender.DataPlane, error
 			err = errors.Join(err, w.proxy.Set(ctx, many...))
 			took = append(took, time.Since(from))
 		}
+
 		d.ChangesMS = medianMicros(took) / 1000
 		return d, err
 	}
@@ -270,14 +299,17 @@ func runKubeProxy(services int) func(context.Context) (contender.DataPlane, erro
 			return d, err
 		}
 		defer func() { err = errors.Join(err, stop()) }()
+
 		err = ns.Do(func() error {
 			f, err := runWork(ctx, peerPath("kube"), "proxy", strconv.Itoa(services))
 			d = f.DataPlane
 			return err
 		})
+
 		if err == nil {
 			_, err = serviceClient(ns, services).timeConnects(3 * contender.ServiceEndpoints)
 		}
+
 		return d, err
 	}
 }

@@ -31,15 +31,18 @@ func trackerRows() (all []row) {
 		all = append(all, row{area: "service-tracker", work: work, unit: unit, peer: peer, target: t,
 			ours: ours.side(figure), theirs: theirs.side(figure)})
 	}
+
 	rate := func(t tracking) float64 { return 1e6 / t.ChangeUS }
 	micros := func(t tracking) float64 { return t.ChangeUS }
 	writes := func(t tracking) float64 { return t.Writes }
 	bytes := func(t tracking) float64 { return t.Bytes }
+
 	ours, theirs := map[int]*sharedRounds[tracking]{}, map[int]*sharedRounds[tracking]{}
 	for _, pods := range []int{100, 1_000, 5_000} {
 		ours[pods] = &sharedRounds[tracking]{measure: trackOurs(1, pods)}
 		theirs[pods] = &sharedRounds[tracking]{measure: trackTheirs(1, pods)}
 	}
+
 	add("one pod of 1,000 changes, rate at p50",
 		"changes/s", reconciler, ratioAtLeast(900), ours[1_000], theirs[1_000], rate)
 	add("one pod of 5,000 changes, p50", "µs", "ours with 100", ratioAtMost(1.2), ours[5_000], ours[100], micros)
@@ -85,17 +88,21 @@ func trackOurs(services, pods int) func(context.Context) (contender.Tracking, er
 		if err != nil {
 			return f, err
 		}
+
 		f.HeapMB = contender.HeapMB() - before
 		change := func(i int) error {
 			n := i * 7919 % (services * pods) // visits every pod before repeating one
 			return t.SetPod(podOf(n/pods, contender.TrackedPod{Number: n, Ready: i/(services*pods)%2 == 1}))
 		}
+
 		const many = 10 * changes // each is short
 		written := t.Stats().SliceWrites
+
 		f.ChangeUS, err = medianCallMicros(many, change)
 		if err != nil {
 			return f, err
 		}
+
 		f.Writes = float64(t.Stats().SliceWrites-written) / many
 		f.Bytes, err = watchedBytes(ctx, t, func(i int) error { return change(many + i) })
 		return f, err
@@ -106,6 +113,7 @@ func trackOurs(services, pods int) func(context.Context) (contender.Tracking, er
 func watchedBytes(ctx context.Context, t *service.Tracker, change func(i int) error) (float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	sum, seen := 0, -1 // changes; -1: the snapshot is not over
 	for ev, err := range t.Slices(ctx) {
 		if err != nil {
@@ -114,28 +122,35 @@ func watchedBytes(ctx context.Context, t *service.Tracker, change func(i int) er
 		if seen < 0 && ev.Op != clusterparts.Synced {
 			continue
 		}
+
 		if seen >= 0 {
 			text, err := json.Marshal(ev.Value)
 			if err != nil {
 				return 0, err
 			}
+
 			var slice discovery.EndpointSlice
 			if err := json.Unmarshal(text, &slice); err != nil {
 				return 0, err
 			}
+
 			for i := range slice.Endpoints {
 				slice.Endpoints[i].Zone = nil // an Endpoints object has no zones
 			}
+
 			sum += slice.Size()
 		}
+
 		seen++
 		if seen == changes {
 			return float64(sum) / changes, nil
 		}
+
 		if err := change(seen); err != nil {
 			return 0, err
 		}
 	}
+
 	return 0, errors.New("the watch ended")
 }
 
@@ -144,10 +159,12 @@ func newTracker(services, pods int) (*service.Tracker, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	zone := clusterparts.Labels{clusterparts.LabelZone: "zone-1"}
 	for i := range 100 {
 		err = errors.Join(err, t.SetNode(clusterparts.Node{Name: contender.TrackedNode(i), Labels: zone}))
 	}
+
 	ports := []clusterparts.ServicePort{
 		{Protocol: clusterparts.TCP, Port: contender.ServicePort, TargetPort: contender.ServiceTarget},
 	}
@@ -164,6 +181,7 @@ func newTracker(services, pods int) (*service.Tracker, error) {
 			err = errors.Join(err, t.SetPod(podOf(s, contender.TrackedPod{Number: s*pods + n, Ready: true})))
 		}
 	}
+
 	return t, errors.Join(err, t.Sync(0))
 }
 
@@ -190,6 +208,7 @@ func ourSliceWrites() func(context.Context) (contender.Tracking, error) {
 		if err != nil {
 			return f, err
 		}
+
 		written := t.Stats().SliceWrites
 		for _, p := range contender.PodLife(seed, lifePods, lifeChanges) {
 			pod := podOf(0, p)
@@ -199,6 +218,7 @@ func ourSliceWrites() func(context.Context) (contender.Tracking, error) {
 				err = errors.Join(err, t.SetPod(pod))
 			}
 		}
+
 		f.Writes = float64(t.Stats().SliceWrites - written)
 		return f, err
 	}

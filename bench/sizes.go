@@ -50,6 +50,7 @@ func runSizes(ctx context.Context, docs string) error {
 			return err
 		}
 	}
+
 	fmt.Print(all.formatMarkdown())
 	return nil
 }
@@ -65,6 +66,7 @@ func (all sizeResults) measureSize(ctx context.Context, members, times int) erro
 			rounds[p] = append(rounds[p], figures)
 		}
 	}
+
 	for m, measure := range measures {
 		for p := range sizePeers {
 			var f []float64
@@ -74,6 +76,7 @@ func (all sizeResults) measureSize(ctx context.Context, members, times int) erro
 			all[m][p] = append(all[m][p], median(f))
 		}
 	}
+
 	return nil
 }
 
@@ -86,11 +89,13 @@ func (all sizeResults) formatMarkdown() string {
 	fmt.Fprintf(&b, "## membership, by size\n\n%s, %s, `cd bench && go run . -sizes`\n\n",
 		time.Now().Format(time.DateOnly), describeMachine())
 	b.WriteString("| members | |")
+
 	line, done := "|---|---|", sizes[:len(all[0][0])]
 	for _, size := range done {
 		fmt.Fprintf(&b, " %d |", size.members)
 		line += "---|"
 	}
+
 	b.WriteString("\n" + line + "\n")
 	for m, measure := range measures {
 		title := measure.title
@@ -103,6 +108,7 @@ func (all sizeResults) formatMarkdown() string {
 			title = ""
 		}
 	}
+
 	b.WriteString("\nReal code in virtual time, so that the machine's load is in the last three rows only. Medians of ")
 	for i, size := range done {
 		if i > 0 {
@@ -110,6 +116,7 @@ func (all sizeResults) formatMarkdown() string {
 		}
 		fmt.Fprint(&b, size.rounds)
 	}
+
 	b.WriteString(" runs. All have the timings of our preset LAN.\n")
 	return b.String()
 }

@@ -13,6 +13,7 @@ func TestWriteSizes(t *testing.T) {
 	if err := writeRawTable(docs, "membership", "A remark.\n"); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range sizes { // one after the other, as they are measured
 		for m := range measures {
 			for p := range sizePeers {
@@ -23,10 +24,12 @@ func TestWriteSizes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, want := range []string{"A remark.\n", "| members | | 10 | 30 | 100 | 300 | 500 |\n",
 		"| join: time to converge, s | ours | 100 | 101 | 102 | 103 | 104 |\n|  | memberlist 0.7.0 | 110 |"} {
 		if strings.Count(string(text), want) != 1 {

@@ -26,9 +26,11 @@ func (s selector) findOne(records []record) (record, error) {
 			found = append(found, r)
 		}
 	}
+
 	if len(found) != 1 {
 		return record{}, fmt.Errorf("%q matches %d rows with figures, want 1", s, len(found))
 	}
+
 	return found[0], nil
 }
 
@@ -50,17 +52,21 @@ func renderSummaries(docs string) (map[string][]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	pagePath := filepath.Join(docs, "benchmarks.md")
 	page, err1 := os.ReadFile(pagePath)
 	readme, err2 := os.ReadFile(readmePath(docs))
 	headlines, err3 := findHeadlines(records)
 	claims, err4 := formatClaims(readmeClaims, records)
+
 	points, err5 := readFleetPoints(docs)
 	if err := errors.Join(err1, err2, err3, err4, err5); err != nil {
 		return nil, err
 	}
+
 	page = replaceSection(page, "headlines", formatHeadlines(headlines))
 	page = replaceSection(page, "missed", formatMissed(records))
+
 	files := map[string][]byte{
 		pagePath:         page,
 		readmePath(docs): replaceSection(readme, "speed", claims),
@@ -69,6 +75,7 @@ func renderSummaries(docs string) (map[string][]byte, error) {
 	if len(points) > 0 {
 		files[filepath.Join(docs, "benchmarks", "fleet.svg")] = []byte(drawFleetPlot(points))
 	}
+
 	return files, nil
 }
 
@@ -77,10 +84,12 @@ func writeSummaries(docs string) error {
 	if err != nil {
 		return err
 	}
+
 	for path, content := range files {
 		if err := os.WriteFile(path, content, 0o644); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

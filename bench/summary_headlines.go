@@ -63,6 +63,7 @@ func findHeadlines(records []record) (all []headline, err error) {
 		if err != nil {
 			return nil, err
 		}
+
 		h := headline{part: spec.part, title: spec.title, ours: r.ours}
 		if spec.peer != "" {
 			h.theirs, h.peer, h.ratio = r.theirs, r.peer, r.ratio
@@ -71,8 +72,10 @@ func findHeadlines(records []record) (all []headline, err error) {
 				return nil, err
 			}
 		}
+
 		all = append(all, h)
 	}
+
 	return all, nil
 }
 
@@ -113,6 +116,7 @@ func drawHeadlineChart(headlines []headline) string {
 		}
 		return decadeWidth * math.Log10(h.advantage)
 	}
+
 	var titles, left, right, longestBar float64 // left and right of the origin
 	for _, h := range headlines {
 		text, _ := h.describeAdvantage()
@@ -121,6 +125,7 @@ func drawHeadlineChart(headlines []headline) string {
 		right = max(right, max(barLength(h), 0)+textWidth(text))
 		longestBar = max(longestBar, barLength(h))
 	}
+
 	peerX := titleX + titles + gap
 	origin := math.Ceil(peerX + left + gap)
 	width, height := int(origin+right)+2*gap, top+len(headlines)*rowHeight
@@ -133,17 +138,20 @@ func drawHeadlineChart(headlines []headline) string {
 				"\n",
 			origin+float64(decade*decadeWidth), top, height, top-6, formatRatio(math.Pow10(decade)))
 	}
+
 	for i, h := range headlines {
 		fmt.Fprintf(&b, `<g transform="translate(0 %d)">`, top+i*rowHeight)
 		if i == 0 || h.part != headlines[i-1].part {
 			fmt.Fprintf(&b, `<path class="grid" d="M%d 0H%d"/><text class="title" x="%[1]d" y="14">%[3]s</text>`,
 				gap, width-gap, h.part)
 		}
+
 		fmt.Fprintf(&b, `<text x="%d" y="14">%s</text>`, titleX, h.title)
 		if h.peer == "" {
 			fmt.Fprintf(&b, `<text x="%.0f" y="14">no peer: %s</text></g>`+"\n", peerX, h.ours)
 			continue
 		}
+
 		text, class := h.describeAdvantage()
 		length := barLength(h)
 		fmt.Fprintf(&b, `<text x="%.0f" y="14">%s</text>`, peerX, h.peer)
@@ -151,5 +159,6 @@ func drawHeadlineChart(headlines []headline) string {
 			"\n",
 			class, origin+min(length, 0), math.Abs(length), origin+max(length, 0)+5, text)
 	}
+
 	return wrapSVG(title, width, height, b.String())
 }

@@ -24,6 +24,7 @@ func formatMissed(records []record) string {
 		if r.verdict == string(met) || r.verdict == string(measured) {
 			continue
 		}
+
 		figure, reason := r.ours, ""
 		switch {
 		case r.verdict != string(missed):
@@ -31,12 +32,15 @@ func formatMissed(records []record) string {
 		case strings.HasSuffix(r.target, "×") && !strings.HasSuffix(r.ours, "×"):
 			figure = r.ratio + " (" + r.ours + ")"
 		}
+
 		for _, known := range knownLimits {
 			if known.matches(r.area, r.work, r.peer) {
 				reason = known.reason
 			}
 		}
+
 		table += formatLine(r.area, r.work, r.peer, r.target, figure, reason)
 	}
+
 	return table
 }

@@ -114,5 +114,6 @@ func formatClaims(claims []claim, records []record) (string, error) {
 		}
 		table += formatLine(c.part, c.work, fmt.Sprintf(c.comparison, figures...))
 	}
+
 	return table, nil
 }

@@ -32,6 +32,7 @@ func TestDescribeAdvantage(t *testing.T) {
 			t.Errorf("got %q, %v; want %q", got, err, want)
 		}
 	}
+
 	for _, ratio := range []string{"", "0 ×"} {
 		if _, err := (record{ratio: ratio}).advantage(); err == nil {
 			t.Errorf("no error for the ratio %q", ratio)
@@ -51,12 +52,15 @@ func TestClaimQuotesExactlyOneRow(t *testing.T) {
 		ratio:  "0.137 ×",
 		target: "≤ 0.2 ×",
 	}
+
 	other, broken := a, a
 	other.work, broken.ours = "AAAA query", ""
+
 	got, err := formatClaims(claims, []record{other, a})
 	if err != nil || !strings.HasSuffix(got, "| dns | queries | 7.3 × CoreDNS, in 4.89 µs |\n") {
 		t.Errorf("got %q, %v", got, err)
 	}
+
 	for _, records := range [][]record{{other}, {a, a}, {broken}} {
 		if _, err := formatClaims(claims, records); err == nil {
 			t.Errorf("no error for %v", records)
@@ -72,6 +76,7 @@ func TestMissedListsMissesAndFailures(t *testing.T) {
 		{area: "a", work: "large", ours: "9 MB", peer: "p", ratio: "3 ×", target: "≤ 2 MB", verdict: "missed"},
 		{area: "a", work: "broken", peer: "p", target: "≤ 2 ×", verdict: "failed: why"},
 	})
+
 	_, got, _ = strings.Cut(got, "---|\n")
 	want := "| a | slow | p | ≤ 2 × | 3 × (9 ms) |  |\n| a | large | p | ≤ 2 MB | 9 MB |  |\n| a | broken | p | ≤ 2 × | failed: why |  |\n"
 	if got != want {

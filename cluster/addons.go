@@ -83,6 +83,7 @@ func validateAddons(errs *validation.FieldErrors, addons []Addon) {
 		case slices.ContainsFunc(addons[:i], func(other Addon) bool { return other.Name == a.Name }):
 			errs.Addf(path+"Name", "is %q again; must be unique", a.Name)
 		}
+
 		if a.Open == nil {
 			errs.Add(path+"Open", "is required")
 		}
@@ -100,11 +101,13 @@ func combineRunners(others func(context.Context, Running) error, addons []Addon)
 	if i < 0 {
 		return others
 	}
+
 	images := addons[i].RunImage
 	return func(ctx context.Context, r Running) error {
 		if others != nil && r.Image == "" { // at once, since its time to hold the probes is short
 			return others(ctx, r)
 		}
+
 		isProcess := process.Remains(r) // from before the node had the addon, which would start a container beside it
 		switch {
 		case others != nil && isProcess:
@@ -112,6 +115,7 @@ func combineRunners(others func(context.Context, Running) error, addons []Addon)
 		case isProcess:
 			return process.Runner{}.Run(ctx, r)
 		}
+
 		return images(ctx, r)
 	}
 }
@@ -131,18 +135,22 @@ func (w *wiring) openAddons() error {
 			a.Attachment, err = addon.Open(w.Node)
 			return err
 		})
+
 		if err != nil {
 			return fmt.Errorf("cluster: opening addon %s: %w", a.name, err)
 		}
+
 		w.guardAddon(&a)
 		w.closers = append(w.closers, a.close)
 		w.addons.Store(new(append(slices.Clip(w.attachedAddons()), a)))
 		if a.Controller != nil && w.election != nil {
 			w.election.AddController(a.Controller)
 		}
+
 		if err := w.attachTunnel(a.name, a.Tunnel); err != nil {
 			return err
 		}
+
 		for i, step := range a.Steps {
 			if step.Name == "" {
 				return &clusterparts.FieldError{
@@ -156,9 +164,11 @@ func (w *wiring) openAddons() error {
 			}
 		}
 	}
+
 	if w.agent != nil {
 		w.agent.AddStep(w.volumes.LastStep())
 	}
+
 	return nil
 }
 
@@ -177,6 +187,7 @@ func (w *wiring) guardAddon(a *attachedAddon) {
 			}
 		}
 	}
+
 	if stats := a.Stats; stats != nil {
 		a.Stats = func() (s any) {
 			if err := retry.CatchPanic(func() error { s = stats(); return nil }); err != nil {

@@ -73,6 +73,7 @@ func TestStepsPrepareEachRunAndAreUndoneInReverse(t *testing.T) {
 		}
 		return nil
 	}
+
 	addons := []cluster.Addon{
 		attach("first", cluster.Attachment{Steps: []runner.Step{j.step("a"), {Name: "nothing"}}}),
 		attach("second", cluster.Attachment{Steps: []runner.Step{j.step("b")}}),
@@ -99,6 +100,7 @@ func TestFailingStepKeepsThePodFromStarting(t *testing.T) {
 		}
 		return nil
 	}}
+
 	cfg := cluster.Config{Addons: []cluster.Addon{attach("images", cluster.Attachment{Steps: []runner.Step{step}})}}
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
 		n := s.Node("n1")
@@ -122,6 +124,7 @@ func TestFailingUndoKeepsTheDirectoryAcrossARestart(t *testing.T) {
 		}
 		return nil
 	}}
+
 	cfg := cluster.Config{Addons: []cluster.Addon{attach("mounts", cluster.Attachment{Steps: []runner.Step{step}})}}
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
 		n := s.Node("n1")
@@ -135,12 +138,14 @@ func TestFailingUndoKeepsTheDirectoryAcrossARestart(t *testing.T) {
 		if status := s.pod(n, "default/p").Status; status.Ready || !strings.HasSuffix(status.Message, "mount: busy") {
 			t.Errorf("it has stopped; Ready is %v and its message %q", status.Ready, status.Message)
 		}
+
 		check(t, n.Close())
 		check(t, must(s.Start("n1"))(t).WaitReady(s.ctx))
 		time.Sleep(time.Second)
 		if !isThere() {
 			t.Fatal("the directory is removed although a step is not undone")
 		}
+
 		busy.Store(false)
 		s.within(5*time.Second, "the directory goes", func() bool { return !isThere() })
 	})
@@ -154,6 +159,7 @@ func TestPodIsFinishedOnlyOnceItsStepsAreUndone(t *testing.T) {
 		}
 		return nil
 	}}
+
 	cfg := cluster.Config{Addons: []cluster.Addon{attach("mounts", cluster.Attachment{Steps: []runner.Step{step}})}}
 	cfg.Run = func(context.Context, cluster.Running) error { return nil }
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
@@ -167,6 +173,7 @@ func TestPodIsFinishedOnlyOnceItsStepsAreUndone(t *testing.T) {
 		if s.pod(n, "default/p").Finished() {
 			t.Error("it is finished")
 		}
+
 		busy.Store(false)
 		s.within(5*time.Second, "it finishes", func() bool { return s.pod(n, "default/p").Finished() })
 		if starts := s.startsByPod()["default/p"]; starts != 1 {
@@ -189,11 +196,13 @@ func TestStepIsUndoneBeforeThePodMoves(t *testing.T) {
 			},
 		}}}, nil
 	}}
+
 	simulate(t, cluster.LocalConfig{Nodes: 4, Node: cluster.Config{Addons: []cluster.Addon{volume}}},
 		func(s *simulation) {
 			n := s.Node("n4")
 			check(t, n.Cordon(s.ctx, "n4"))
 			must(n.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
+
 			awaitMove := func(from string) (to string) {
 				s.within(failover, "it is ready", func() bool {
 					status := s.pod(n, "default/p").Status
@@ -202,9 +211,11 @@ func TestStepIsUndoneBeforeThePodMoves(t *testing.T) {
 				})
 				return to
 			}
+
 			first := awaitMove("")
 			check(t, n.Drain(s.ctx, first))
 			second := awaitMove(first)
+
 			// The pod has not said that it ends with the node, and does not detach.
 			check(t, s.Node(second).Shutdown(s.ctx))
 			third := awaitMove(second)
@@ -226,6 +237,7 @@ func TestPodsWaitForTheAddonsOfAllNodes(t *testing.T) {
 			return ctx.Err()
 		}}, nil
 	}}
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Addons: []cluster.Addon{dataPlane}}}, func(s *simulation) {
 		stuck.Store(true)
 		must(s.Node("n1").Pods.Put(s.ctx, "default/p", pinnedToN1(workload.Pod{})))(t)
@@ -261,19 +273,23 @@ func TestAddonRunsReportsAndCloses(t *testing.T) {
 			Close: func() error { j.note("close second"); return io.ErrShortWrite },
 		}),
 	}
+
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Addons: addons}}, func(s *simulation) {
 		n, metrics := s.Node("n1"), httptest.NewRecorder()
 		s.within(time.Second, "it is started again", func() bool { return runs.Load() == 2 })
 		n.Handler().ServeHTTP(metrics, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+
 		got := n.Stats().Addons
 		if got["first"] != nil || got["second"] != (stats{7}) ||
 			!strings.Contains(metrics.Body.String(), "\ncluster_addon_second_requests_total 7\n") {
 			t.Errorf("the stats are %v, and the metrics:\n%s", got, metrics.Body)
 		}
+
 		s.ignoreCloseError = true
 		if !errors.Is(n.Close(), io.ErrShortWrite) {
 			t.Error("the addon's error is not that of Close")
 		}
+
 		j.expect(t, "run ends", "close second", "close first")
 	})
 }
@@ -286,6 +302,7 @@ func TestAddonThatFailsToWaitHoldsPodsBack(t *testing.T) {
 		}
 		return nil
 	}})
+
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Addons: []cluster.Addon{plane}}},
 		func(s *simulation) {
 			n := s.Node("n1")
@@ -298,11 +315,13 @@ func TestAddonThatFailsToWaitHoldsPodsBack(t *testing.T) {
 			if !runsOnly("old") {
 				t.Error("a pod has started or stopped")
 			}
+
 			if !slices.ContainsFunc(n.Events(), func(e cluster.Event) bool {
 				return strings.Contains(e.Message, "addon=plane error=panic: a bug")
 			}) {
 				t.Errorf("no event names the addon: %v", n.Events())
 			}
+
 			broken.Store(false)
 			s.within(failover, "the pods change", func() bool { return runsOnly("new") })
 		})
@@ -313,6 +332,7 @@ func TestSlowStepIsNamedInTheStatus(t *testing.T) {
 		Name:    "pull",
 		Prepare: func(context.Context, *cluster.Running) error { time.Sleep(3 * time.Second); return nil },
 	}
+
 	cfg := cluster.Config{Addons: []cluster.Addon{attach("images", cluster.Attachment{Steps: []runner.Step{step}})}}
 	cfg.Probe = func(context.Context, cluster.Running) error { return errors.New("not yet") }
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
@@ -333,6 +353,7 @@ func TestShutdownKeepsADetachedPodThatCannotBePrepared(t *testing.T) {
 		}
 		return nil
 	}}
+
 	run := func(ctx context.Context, r cluster.Running) error {
 		j.note("resumed", fmt.Sprint(r.Resumed))
 		<-ctx.Done()
@@ -342,6 +363,7 @@ func TestShutdownKeepsADetachedPodThatCannotBePrepared(t *testing.T) {
 		j.note("stopped")
 		return nil
 	}
+
 	cfg := cluster.Config{
 		Run:    run,
 		Addons: []cluster.Addon{attach("mounts", cluster.Attachment{Steps: []runner.Step{step}})},
@@ -371,9 +393,11 @@ func TestFailingAddonClosesTheOthers(t *testing.T) {
 			return cluster.Attachment{}, io.ErrShortWrite
 		}},
 	}})
+
 	if !errors.Is(err, io.ErrShortWrite) || !strings.Contains(err.Error(), "addon second") {
 		t.Errorf("Open returns %v", err)
 	}
+
 	j.expect(t, "n1", "close")
 }
 

@@ -65,6 +65,7 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 				replicas[o.Kind] = s.awaitManifest(n, o.Key).Replicas
 			}
 		}
+
 		want := []string{
 			"shop", "Deployment/shop/web spec.template.spec.containers[1] spec.template.spec.securityContext",
 			"shop/web", "shop/web",
@@ -77,20 +78,25 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 		if !slices.Equal(got, want) {
 			t.Errorf("applied %q", got)
 		}
+
 		if replicas["Deployment"] != 3 || replicas["StatefulSet"] != 2 || replicas["DaemonSet"] != 3 ||
 			replicas["ReplicaSet"] != 1 {
 			t.Errorf("replicas: %v", replicas)
 		}
+
 		s.within(time.Minute, "the service answers", func() bool {
 			name, _ := fetchName(s.ctx, n.Dialer, "web.shop:80")
 			return strings.HasPrefix(name, "web-")
 		})
+
 		s.within(3*time.Minute, "the cron job has run", func() bool {
 			return must(n.Manifests.Status(s.ctx, "CronJob/shop/report"))(t).Succeeded == 1
 		})
+
 		if p := s.pod(n, "shop/shell"); p.Status.Node != "n2" || !p.Status.Ready {
 			t.Errorf("the pod: %+v", p.Status)
 		}
+
 		row := must(n.Manifests.Get(s.ctx, "Deployment/shop/web"))(t)
 		if !strings.Contains(string(row.Value), `"runAsNonRoot":true`) {
 			t.Errorf("an unread field is gone from %s", row.Value)
@@ -113,6 +119,7 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 				t.Errorf("%s: the rows have changed", name)
 			}
 		}
+
 		time.Sleep(10 * time.Second)
 		if !reflect.DeepEqual(s.startsByPod(), before) {
 			t.Errorf("the same manifests started pods: %v, before %v", s.startsByPod(), before)
@@ -125,9 +132,11 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 				t.Errorf("deleted %v", deleted)
 			}
 		}
+
 		s.within(2*time.Minute, "all is gone but the StatefulSet's claims", func() bool {
 			return s.countPods(n) == 0 && len(s.dumpRows(n, "claims/")) == 2
 		})
+
 		for _, prefix := range strings.Fields(
 			"manifests/ sets/ budgets/ services/shop/ slices/ namespaces/ policies/ clusterpolicies/ objects/",
 		) {
@@ -184,6 +193,7 @@ func TestApplyWritesAllOrNothing(t *testing.T) {
 		const job = "{apiVersion: batch/v1, kind: Job, metadata: {name: j}, spec: {template: {spec: {restartPolicy: Never, containers: [{name: %s}]}}}}"
 		s.applyText(n, fmt.Sprintf(job, "a"))
 		before := s.dumpRows(n, "manifests/")
+
 		for text, want := range map[string]string{
 			"# nothing\n": "manifests: must have at least one object",
 			good + "apiVersion: v1\nkind: Binding\nmetadata: {name: c}": `manifests:13: kind: is "Binding"; must be one of`,
@@ -199,6 +209,7 @@ func TestApplyWritesAllOrNothing(t *testing.T) {
 				t.Errorf("%v\nwant a FieldError with %s", err, want)
 			}
 		}
+
 		for _, size := range []struct{ objects, padding int }{{2100, 1}, {16, 200_000}} {
 			text := good
 			for i := range size.objects {
@@ -208,11 +219,13 @@ func TestApplyWritesAllOrNothing(t *testing.T) {
 						"spec:", "status: {note: "+strings.Repeat("x", size.padding)+"}\nspec:", 1)
 				}
 			}
+
 			_, _, err := n.Apply(s.ctx, []byte(text))
 			if !errors.Is(err, raftstore.ErrTooLarge) || !strings.Contains(err.Error(), "none was written") {
 				t.Errorf("%+v: %v", size, err)
 			}
 		}
+
 		if after := s.dumpRows(n, "manifests/"); !reflect.DeepEqual(after, before) {
 			t.Errorf("a refused Apply has written %v", after)
 		}
@@ -224,12 +237,14 @@ func TestApplySkipsWhatAGivenControllerMakes(t *testing.T) {
 		const pod = `{apiVersion: v1, kind: Pod, spec: {containers: [{name: c}]},
   metadata: {name: %s, ownerReferences: [{kind: Deployment, name: %s, controller: true}]}}` + "\n---\n"
 		n := s.Nodes()[0]
+
 		applied := s.applyText(n,
 			fmt.Sprintf(pod, "made", "web")+fmt.Sprintf(pod, "orphan", "other")+deploymentText("web", 1, "web:1"))
 		if !applied[0].Skipped || applied[1].Skipped ||
 			!slices.Equal(applied[1].Unread, []string{"metadata.ownerReferences"}) {
 			t.Errorf("applied %+v", applied)
 		}
+
 		s.awaitManifest(n, applied[2].Key)
 		if s.countPods(n) != 2 {
 			t.Errorf("%d pods", s.countPods(n))
@@ -242,6 +257,7 @@ func TestManifestRowsCheckTheirKeysAndRollBack(t *testing.T) {
 		n, key := s.Nodes()[0], "Deployment/default/web"
 		s.applyText(n, deploymentText("web", 1, "web:1"))
 		s.awaitManifest(n, key)
+
 		first := must(n.Manifests.Get(s.ctx, key))(t).Value
 		for _, wrong := range []string{
 			"default/web", "Deployment/shop/web", "StatefulSet/default/web", "HorizontalPodAutoscaler/default/web",
@@ -251,11 +267,13 @@ func TestManifestRowsCheckTheirKeysAndRollBack(t *testing.T) {
 				t.Errorf("%s: %v", wrong, err)
 			}
 		}
+
 		// Only an unread field of the template changes.
 		s.applyText(n, deploymentText("web", 2, "web:1, laterField: true"))
 		if status := s.awaitManifest(n, key); len(status.Templates) != 2 || len(status.Unread) != 1 {
 			t.Errorf("after the change: %+v", status)
 		}
+
 		must(n.Manifests.Rollback(s.ctx, key, 0))(t)
 		want := json.RawMessage(strings.Replace(string(first), `"replicas":1`, `"replicas":2`, 1))
 		if got := must(n.Manifests.Get(s.ctx, key))(t).Value; string(got) != string(want) {
@@ -278,14 +296,17 @@ func TestAutoscalerManifestScalesItsTarget(t *testing.T) {
 				t.Helper()
 				s.within(time.Minute, fmt.Sprint(want, " pods"), func() bool { return len(s.runs()) == want })
 			}
+
 			for _, text := range order {
 				s.applyText(n, text)
 				time.Sleep(time.Second)
 			}
+
 			expectPods(2)
 			for _, r := range s.runs() {
 				check(t, n.Pods.ReportMetric(s.ctx, r.Pod, "cpu", 10)) // twice the 5 millicores that are wanted
 			}
+
 			expectPods(4)
 			s.applyText(n, deploymentText("web", 0, "web:1"))
 			expectPods(0)

@@ -48,6 +48,7 @@ func TestUnreadFollowsTheRunner(t *testing.T) {
 		<-ctx.Done()
 		return err
 	}
+
 	run := func(ctx context.Context, r cluster.Running) error { return runner.RunContainers(ctx, r, runContainer) }
 	images := attach("images", cluster.Attachment{})
 	images.RunImage = run
@@ -61,6 +62,7 @@ func TestUnreadFollowsTheRunner(t *testing.T) {
 			client := state.NewTables(state.Config{Store: n.Store})
 			_, byClient, err := client.Apply(s.ctx, []byte(configuredApplication))
 			check(t, err)
+
 			for _, unread := range [][]string{
 				byNode.Unread, byClient[2].Unread, s.awaitManifest(n, byNode.Key).Unread,
 			} {
@@ -68,6 +70,7 @@ func TestUnreadFollowsTheRunner(t *testing.T) {
 					t.Errorf("unread: %s\nwant %s", got, want)
 				}
 			}
+
 			synctest.Wait() // the container is ready before it has read its file
 			log.expect(t, "migrate hunter2", "serve listen")
 		})
@@ -80,6 +83,7 @@ func TestAGeneratedNameFollowsFromTheContent(t *testing.T) {
 		text := func(value string) string {
 			return "{apiVersion: v1, kind: ConfigMap, metadata: {generateName: hook-}, data: {a: " + value + "}}"
 		}
+
 		keys := []string{
 			s.applyText(n, text("x"))[0].Key, s.applyText(n, text(`"x"`))[0].Key, s.applyText(n, text("z"))[0].Key,
 		}
@@ -87,6 +91,7 @@ func TestAGeneratedNameFollowsFromTheContent(t *testing.T) {
 			!strings.HasPrefix(keys[0], "default/hook-") {
 			t.Errorf("keys: %q", keys)
 		}
+
 		_, _, err := n.Delete(s.ctx, []byte(text("x")))
 		if rows := s.dumpRows(n, "config/maps/"); err != nil || len(rows) != 1 {
 			t.Errorf("after one was deleted: %v, %v", rows, err)

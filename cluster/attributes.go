@@ -36,6 +36,7 @@ func (w *wiring) setAttributes(change func(*membership.Attributes)) error {
 	} else if w.Members != nil {
 		return w.Members.Set(change)
 	}
+
 	for {
 		old := w.attributes.Load()
 		a := old.Clone()
@@ -64,11 +65,13 @@ func (w *wiring) describeNode(a membership.Attributes) NodeAttributes {
 		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining, Tunnel: w.network.Announcement(),
 	}
 	w.troubles.addTo(&out)
+
 	for _, text := range a.Taints {
 		if t, err := scheduler.ParseTaint(text); err == nil { // membership has validated it
 			out.Taints = append(out.Taints, t)
 		}
 	}
+
 	if addresses := int64(podnet.AddressesPerNode(w.cfg.PodNetwork)); addresses > 0 && w.agent != nil {
 		if out.Resources == nil {
 			out.Resources = map[string]int64{}
@@ -77,6 +80,7 @@ func (w *wiring) describeNode(a membership.Attributes) NodeAttributes {
 			out.Resources[scheduler.ResourcePods] = addresses
 		}
 	}
+
 	return out
 }
 

@@ -27,6 +27,7 @@ func (s *servers) Run(ctx context.Context, r cluster.Running) error {
 			s.mu.Unlock()
 			return err
 		}
+
 		s.listeners[r.Key()] = l
 		go func() {
 			for c, err := l.Accept(); err == nil; c, err = l.Accept() {
@@ -36,10 +37,12 @@ func (s *servers) Run(ctx context.Context, r cluster.Running) error {
 		}()
 	}
 	s.mu.Unlock()
+
 	<-ctx.Done()
 	if errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
 		return cluster.ErrDetached
 	}
+
 	s.kill(r.Key())
 	return nil
 }
@@ -66,12 +69,14 @@ func TestDeadPodsOfANodeThatIsAway(t *testing.T) {
 				p.NodeSelector = onN3
 				must(n.Pods.Put(s.ctx, "default/"+name, p))(t)
 			}
+
 			readyAre := func(dies, lives, portless bool) func() bool {
 				ready := func(name string) bool { return s.pod(n, "default/"+name).Status.Ready }
 				return func() bool {
 					return ready("dies") == dies && ready("lives") == lives && ready("portless") == portless
 				}
 			}
+
 			s.within(failover, "all are ready", readyAre(true, true, true))
 			check(t, s.Node("n3").Shutdown(s.ctx))
 			time.Sleep(2 * failover)

@@ -62,17 +62,21 @@ func (b *clusterBarrier) waitSettled(ctx context.Context, rev uint64, podKey str
 	if err != nil || !b.hasWorkers() {
 		return err
 	}
+
 	limited, cancel := context.WithTimeout(ctx, w.cfg.Failover)
 	defer cancel()
+
 	if joined := b.joinedAt.Load(); w.cfg.PodNetwork.Mode == Namespaces && joined > b.Everywhere() {
 		// The others need their routes to it.
 		err = b.waitForAll(limited, joined)
 		b.joinedAt.Store(0)
 	}
+
 	if cmp.Or(err, b.waitForRest(limited, feed.Change{Revision: rev, Pod: podKey, Stops: stops})) != nil &&
 		ctx.Err() == nil {
 		w.log.Warn("no server has confirmed that all nodes know of a pod's change; going on", "pod", podKey)
 	}
+
 	return ctx.Err()
 }
 

@@ -18,15 +18,18 @@ func (w *wiring) reconcileClaims(ctx context.Context) error {
 	if w.volumes == nil {
 		return nil
 	}
+
 	csiDir := filepath.Join(w.cfg.Dir, "csi")
 	if w.worker != nil {
 		return w.volumes.Reconcile(ctx, uplink.Ledger{Uplink: w.worker.uplink}, csiDir)
 	}
+
 	if kv, err := w.Store.Get(ctx, schema.Settings); err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return err
 	} else if err == nil && w.cfg.agreedSettings().Check(kv.Value) != nil {
 		return nil //nolint:nilerr // joining reports it
 	}
+
 	return w.volumes.Reconcile(ctx, ledger.Ledger{Store: w.Store, Node: w.name, IsTrusted: true}, csiDir)
 }
 
@@ -43,8 +46,10 @@ func (w *wiring) markProvisioned(ctx context.Context, key string, rev uint64) er
 		return nil
 	},
 		raftstore.If(raftstore.Cond{Key: schema.Claims + key, Number: rev}))
+
 	if errors.Is(err, raftstore.ErrConflict) || errors.Is(err, raftstore.ErrNotFound) {
 		return nil
 	}
+
 	return err
 }

@@ -15,12 +15,14 @@ func TestPodIsNotSaidToLackTheClaimsThatCameWithIt(t *testing.T) {
 		for i := range 8 {
 			set.Claims = append(set.Claims, workload.Claim{Name: fmt.Sprint("data", i)})
 		}
+
 		s.rollOut(n, "default/db", set)
 		for _, e := range n.Events() {
 			if e.Reason == "Unschedulable" {
 				t.Errorf("%s: %s", e.Object, e.Message)
 			}
 		}
+
 		must(n.Pods.Put(s.ctx, "default/lacking", workload.Pod{Claims: []string{"missing"}}))(t)
 		s.within(failover, "a pod whose claim is missing says so", func() bool {
 			return hasEvent(n, "Unschedulable", "it waits for the claim default/missing, which does not exist")

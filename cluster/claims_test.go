@@ -41,13 +41,16 @@ func TestRunbookClaimsThatTheStoreLacks(t *testing.T) {
 		s.restoreOnFirstNode(backup)
 		n := s.nodes["n1"]
 		must(n.Sets.Put(s.ctx, "default/later", databaseOn("")))(t) // as a program does when it starts
+
 		s.within(siteFailover, "the pod waits for the other nodes", func() bool {
 			return strings.Contains(s.pod(n, "default/later-0").Status.Message,
 				"may have data of the claim default/data-later-0")
 		})
+
 		s.open("n2", "n3")
 		s.expectServing(7)
 		rows := filepath.Join(s.claimDir("n3", "default/later-0"), "rows")
+
 		got := string(must(os.ReadFile(rows))(t))
 		if got != "++" || !hasEvent(s.nodes["n3"], "Warning", "default/data-later-0") {
 			t.Fatalf("the claim that the backup lacks has %q", got)
@@ -61,15 +64,18 @@ func TestRunbookClaimsThatTheStoreLacks(t *testing.T) {
 			}
 			return nil
 		}))(t)
+
 		s.powerOff("n3")
 		s.within(siteFailover, "n3 is down", func() bool { return !s.nodeStatus(n, "n3").State.HasLease() })
 		check(t, n.Forget(s.ctx, "n3"))
 		must(n.Sets.Delete(s.ctx, "default/later"))(t)
 		must(n.Claims.Delete(s.ctx, "default/data-later-0"))(t)
+
 		s.within(siteFailover, "the claim is gone", func() bool {
 			_, err := n.Claims.Get(s.ctx, "default/data-later-0")
 			return err != nil
 		})
+
 		s.remove("n3", "store")
 		if note := must(n.Store.Get(s.ctx,
 			schema.AbandonedKey("n3", "default/data-later-0")))(t); len(note.Value) == 0 {
@@ -78,9 +84,11 @@ func TestRunbookClaimsThatTheStoreLacks(t *testing.T) {
 		if _, err := n.Store.Get(s.ctx, schema.AbandonedKey("gone", "default/oldest")); err == nil {
 			t.Error("the oldest of 1001 notes is kept")
 		}
+
 		s.open("n3")
 		s.rollOut(n, "default/later", databaseOn("n3"))
 		s.expectServing(7)
+
 		aside := must(filepath.Glob(s.path("n3", "claims", "deleted", "default_data-later-0.*", "rows")))(t)
 		if got := string(must(os.ReadFile(rows))(t)); got != "+" || len(aside) != 1 ||
 			!hasEvent(s.nodes["n3"], "Warning", "set aside") {
@@ -97,10 +105,12 @@ func TestRestoreDoesNotReplayTheDeletionOfAClaim(t *testing.T) {
 		must(n.Store.Put(s.ctx, schema.AbandonedKey("n3", "default/noted"), []byte(n.Store.Stats().Cluster)))(t)
 		backup := s.backUp()
 		must(n.Sets.Delete(s.ctx, "default/later"))(t)
+
 		s.within(siteFailover, "the claim is gone", func() bool {
 			_, err := n.Claims.Get(s.ctx, claim)
 			return err != nil
 		})
+
 		s.rollOut(n, "default/later", databaseOn("n3"))
 		orders := filepath.Join(s.claimDir("n3", "default/later-0"), "orders")
 		check(t, os.WriteFile(orders, []byte("nobody has deleted these"), 0o600))
@@ -115,6 +125,7 @@ func TestRestoreDoesNotReplayTheDeletionOfAClaim(t *testing.T) {
 		if _, err := os.Stat(orders); err != nil || !hasEvent(s.nodes["n3"], "Warning", "called off") {
 			t.Errorf("the data of the second claim is gone, or no warning names it: %v", err)
 		}
+
 		if row, err := n.Claims.Get(s.ctx, "default/noted"); row.Value.Status.Node != "n3" {
 			t.Errorf("the directory that is newer than its note is not adopted: %v", err)
 		}
@@ -128,12 +139,14 @@ func TestRunbookClaimWithDirectoriesOnSeveralNodes(t *testing.T) {
 		check(t, os.MkdirAll(s.claimDir("n1", "default/later-0"), 0o755))
 		check(t, os.MkdirAll(s.claimDir("n2", "default/later-0"), 0o755))
 		s.restoreOnFirstNode(backup)
+
 		expectWait := func(text string) {
 			s.within(siteFailover, "the pod says: "+text, func() bool {
 				p := s.pod(s.nodes["n1"], "default/later-0").Status
 				return p.Node == "" && strings.Contains(p.Message, text)
 			})
 		}
+
 		must(s.nodes["n1"].Sets.Put(s.ctx, "default/later", databaseOn("")))(t)
 		expectWait("may have data of the claim default/data-later-0")
 		s.open("n2")
@@ -147,6 +160,7 @@ func TestRunbookClaimWithDirectoriesOnSeveralNodes(t *testing.T) {
 		n := s.nodes["n1"]
 		s.within(2*siteFailover, "n2 is down", func() bool { return !s.nodeStatus(n, "n2").State.HasLease() })
 		check(t, n.Forget(s.ctx, "n2"))
+
 		s.within(siteFailover, "the pod is with its data", func() bool {
 			p := s.pod(n, "default/later-0").Status
 			return p.Ready && p.Node == "n3"
@@ -160,6 +174,7 @@ func TestLostClaimOfAnEarlierVersionIsNotHandedToANewPod(t *testing.T) {
 		time.Sleep(time.Second)
 		dir, claims := s.runs()[0].Volumes["data-db-0"], table.New[workload.Claim](n.Store, schema.Claims)
 		check(t, os.Remove(dir))
+
 		replacePod := func(status workload.ClaimStatus) workload.PodStatus {
 			must(claims.Update(s.ctx, "default/data-db-0", func(c *workload.Claim) error {
 				c.Status = status
@@ -169,10 +184,12 @@ func TestLostClaimOfAnEarlierVersionIsNotHandedToANewPod(t *testing.T) {
 			time.Sleep(2 * time.Second)
 			return s.pod(n, "default/db-0").Status
 		}
+
 		p := replacePod(workload.ClaimStatus{Node: "n1"})
 		if p.Ready || !strings.Contains(p.Message, "has lost its data") {
 			t.Fatalf("the pod without its data has %+v", p)
 		}
+
 		if p := replacePod(workload.ClaimStatus{Node: "n1", New: true}); !p.Ready {
 			t.Errorf("the claim's first pod has never started, and its second has %+v", p)
 		}

@@ -22,6 +22,7 @@ func withStoringWorkers(t *testing.T, test func(s *simulation, n *cluster.Node))
 			p.Store.FS = nil
 		}
 	}
+
 	simulate(t, cluster.LocalConfig{
 		Nodes:   1,
 		Workers: 2,
@@ -48,10 +49,12 @@ func TestWorkerMakesAndDeletesItsStorage(t *testing.T) {
 		if len(dirs) != 2 || !c.Status.Provisioned || v.Status.Size != 7 {
 			s.t.Fatalf("%v, %+v, %+v", dirs, c, v)
 		}
+
 		must(n.PersistentVolumes.Update(s.ctx, v.Name, func(v *workload.PersistentVolume) error {
 			v.DeleteWithClaim = true
 			return nil
 		}))(s.t)
+
 		must(n.Sets.Delete(s.ctx, "default/db"))(s.t)
 		for claim, dir := range dirs {
 			must(os.Stat(dir))(s.t)
@@ -60,6 +63,7 @@ func TestWorkerMakesAndDeletesItsStorage(t *testing.T) {
 				s.t.Errorf("%s stays", dir)
 			}
 		}
+
 		if _, err := n.PersistentVolumes.Get(s.ctx, v.Name); err == nil {
 			s.t.Error("the volume's row stays")
 		}
@@ -72,19 +76,23 @@ func TestWorkerTakesNoStorage(t *testing.T) {
 		own, other, v := s.Node("w1"), s.Node("w2"), s.volumeOf(n, "kept-db-0")
 		row := must(n.Store.Get(s.ctx, schema.Claims+"default/data-db-0"))(s.t)
 		must(own.KV.Put(s.ctx, row.Key, row.Value, raftstore.IfRevision(row.Mod)))(s.t)
+
 		expectDenial := func(_ uint64, err error) {
 			s.t.Helper()
 			if !errors.Is(err, raftstore.ErrDenied) {
 				s.t.Errorf("%v; want ErrDenied", err)
 			}
 		}
+
 		expectDenial(own.KV.Put(s.ctx, row.Key, row.Value))
 		expectDenial(own.KV.Put(s.ctx, schema.Claims+"default/new", row.Value, raftstore.IfAbsent()))
 		expectDenial(own.Claims.Delete(s.ctx, "default/data-db-0"))
+
 		expectDenial(own.PersistentVolumes.Report(s.ctx, v.Name, func(v *workload.PersistentVolume) error {
 			v.Secrets = map[string]string{"node-stage": "default/password"}
 			return nil
 		}))
+
 		expectDenial(other.PersistentVolumes.Report(s.ctx, v.Name, func(v *workload.PersistentVolume) error {
 			v.Status.Message = "mine"
 			return nil
@@ -121,6 +129,7 @@ func TestWorkerBringsItsStorageToARestoredStore(t *testing.T) {
 		s.restoreUnderWorkers(&backup)
 		must(s.Start("w1"))(s.t)
 		must(s.Start("w2"))(s.t)
+
 		after := s.storeOn("")
 		for claim, dir := range before {
 			if after[claim] != dir || !hasEvent(s.Node("w2"), "Warning", claim) {
@@ -141,13 +150,16 @@ func TestRestoreDoesNotReplayADeletionOnAWorker(t *testing.T) {
 		var backup bytes.Buffer
 		must(n.Store.Backup(s.ctx, &backup))(s.t)
 		must(s.Start("w1"))(s.t)
+
 		s.within(time.Minute, "the claim is gone", func() bool {
 			_, err := n.Claims.Get(s.ctx, claim)
 			return err != nil
 		})
+
 		dir := s.storeOn("w1")["data-db-0"]
 		s.SetLatency("n1", 100*time.Millisecond)
 		n = s.restoreUnderWorkers(&backup)
+
 		// It has the backup's row, and has yet to object.
 		must(must(s.Start("w1"))(s.t).Share.Claims.Get(s.ctx, claim))(s.t)
 		s.Partition("w1")
@@ -172,8 +184,10 @@ func TestWorkerSetsAsideWhatWasDeletedWithoutIt(t *testing.T) {
 			}
 			return nil
 		}))(s.t)
+
 		check(s.t, must(s.Start("w1"))(s.t).WaitReady(s.ctx))
 		aside := must(filepath.Glob(filepath.Join(dir, "deleted", "default_c399.*")))(s.t)
+
 		notes := must(n.Store.Count(s.ctx, raftstore.Range{Prefix: schema.Abandoned}))(s.t)
 		if notes > 0 || len(aside) != 1 {
 			s.t.Errorf("%d notes stay, and %v is set aside", notes, aside)

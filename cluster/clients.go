@@ -22,10 +22,12 @@ func (w *wiring) serveLogsToClient(ctx context.Context, c *peer.Conn, names []st
 		if err := json.Unmarshal(args, &q); err != nil {
 			return nil, err
 		}
+
 		err := w.authorizeClient(q.Cluster, names, raftstore.Op{Kind: raftstore.GetKey, Key: w.Pods.Prefix() + q.Pod})
 		if err != nil {
 			return nil, err
 		}
+
 		return w.logs(ctx, q.Pod, LogOptions{
 			Tail:       q.Tail,
 			Follow:     q.Follow,
@@ -59,15 +61,18 @@ func (w *wiring) serveDialToClient(ctx context.Context, c *peer.Conn, names []st
 	if err == nil {
 		err = w.authorizeClient(q.Cluster, names, raftstore.Op{Kind: raftstore.PutKey, Key: w.Pods.Prefix() + q.Pod})
 	}
+
 	var pod net.Conn
 	if err == nil {
 		dialing, cancel := context.WithTimeout(ctx, 2*w.cfg.Failover) // the pod's node gives up earlier, and knows why
 		pod, err = w.dialPod(dialing, q.Pod, q.Port)
 		cancel()
 	}
+
 	if err != nil {
 		return relay.SendResult(c, err)
 	}
+
 	return c.Join(ctx, pod, func() error { return relay.SendResult(c, nil) })
 }
 
@@ -78,14 +83,17 @@ func (w *wiring) serveCallToClient(ctx context.Context, c *peer.Conn, names []st
 		if err := json.Unmarshal(args, &q); err != nil {
 			return nil, err
 		}
+
 		needs, call := w.findCall(ctx, q)
 		if err := w.authorizeClient(q.Cluster, names, needs...); err != nil {
 			return nil, err
 		}
+
 		result, err := call()
 		if err != nil {
 			return nil, err
 		}
+
 		data, err := json.Marshal(result)
 		return io.NopCloser(bytes.NewReader(data)), err
 	})
@@ -96,6 +104,7 @@ func (w *wiring) findCall(ctx context.Context, q relay.CallQuery) (needs []rafts
 	all := func(kind raftstore.Kind, prefix string) []raftstore.Op {
 		return []raftstore.Op{{Kind: kind, Range: &raftstore.Range{Prefix: prefix}}}
 	}
+
 	switch q.Method {
 	case relay.Usage:
 		return all(raftstore.GetKey, w.Pods.Prefix()+q.Name), func() (any, error) { return w.podUsage(ctx, q.Name) }
@@ -110,6 +119,7 @@ func (w *wiring) findCall(ctx context.Context, q relay.CallQuery) (needs []rafts
 	case relay.Forget: // it changes the store's voters
 		return all(raftstore.DeleteKey, ""), func() (any, error) { return nil, w.forget(ctx, q.Name) }
 	}
+
 	return nil, func() (any, error) {
 		return nil, fmt.Errorf("%w: %s does not know the method %.40q", raftstore.ErrVersion, w.name, q.Method)
 	}

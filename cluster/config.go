@@ -116,6 +116,7 @@ func defaultProbe(addons []Addon) func(context.Context, Running) error {
 func (c *Config) defaultAndValidate(isWorker bool) error {
 	c.Cluster, c.Listen, c.Failover =
 		cmp.Or(c.Cluster, "cluster"), cmp.Or(c.Listen, c.defaultListen(isWorker)), cmp.Or(c.Failover, 30*time.Second)
+
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Network == nil {
 		c.Network = clusterparts.SystemNetwork{}
@@ -123,6 +124,7 @@ func (c *Config) defaultAndValidate(isWorker bool) error {
 	if c.Probe == nil {
 		c.Probe = defaultProbe(c.Addons)
 	}
+
 	c.Run = combineRunners(c.Run, c.Addons)
 	if c.Resources == nil && c.Run != nil {
 		c.Resources = machineResources()
@@ -130,6 +132,7 @@ func (c *Config) defaultAndValidate(isWorker bool) error {
 			c.Resources["ephemeral-storage"] = disk
 		}
 	}
+
 	if len(c.Join) == 0 && c.BootstrapExpect == 0 && !c.Learner {
 		c.BootstrapExpect = 1
 	}
@@ -142,16 +145,20 @@ func (c *Config) defaultAndValidate(isWorker bool) error {
 	} else if why := manifest.DNSSubdomain(c.Name); why != "" {
 		errs.Addf("Name", "is %q; %s", c.Name, why)
 	}
+
 	if c.Dir == "" {
 		errs.Add("Dir", "is required")
 	}
+
 	if why := manifest.DNSLabel(c.Cluster); why != "" {
 		errs.Addf("Cluster", "is %q; %s", c.Cluster, why)
 	}
+
 	errs.Check("Listen", checkHostPort(c.Listen))
 	for i, addr := range c.Join {
 		errs.Check("Join["+strconv.Itoa(i)+"]", checkHostPort(addr))
 	}
+
 	if c.Advertise.IsValid() && c.Advertise.Addr().IsUnspecified() {
 		errs.Addf("Advertise", "is %v; must be an address that others can reach", c.Advertise)
 	}
@@ -161,11 +168,13 @@ func (c *Config) defaultAndValidate(isWorker bool) error {
 	if c.Failover < 2*time.Second || c.Failover > time.Hour {
 		errs.Addf("Failover", "is %v; must be 2s to 1h", c.Failover)
 	}
+
 	errs.Check("TLS", certs.Bad(c.TLS, c.Name))
 	errs.Check("Token", c.checkToken(isWorker))
 	if isWorker {
 		c.validateWorker(&errs)
 	}
+
 	errs.AddErrors("PodNetwork.", c.completePodNetwork())
 	validateAddons(&errs, c.Addons)
 	described := scheduler.Node{Name: "node", Labels: c.Labels, Allocatable: c.Resources, Taints: c.Taints}
@@ -187,6 +196,7 @@ func (c *Config) completePodNetwork() (err error) {
 	if p.Network == nil {
 		p.Network = c.Network
 	}
+
 	if p.Mode == "" {
 		// Other systems have only the first address of the loopback network.
 		p.Mode = SharedAddress
@@ -194,6 +204,7 @@ func (c *Config) completePodNetwork() (err error) {
 			p.Mode = Loopback
 		}
 	}
+
 	c.PodNetwork, err = p.Complete()
 	return err
 }

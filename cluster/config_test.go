@@ -134,6 +134,7 @@ func TestRealNodesWithTLS(t *testing.T) {
 			leak.Check(t)
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
+
 			issue, wire := issueTLS(t), &recordingNetwork{}
 			var nodes []*cluster.Node
 			var join []string
@@ -150,27 +151,33 @@ func TestRealNodesWithTLS(t *testing.T) {
 					PodNetwork:      cluster.PodNetwork{Network: clusterparts.SystemNetwork{}},
 				}))(t)
 				defer n.Close()
+
 				nodes, join = append(nodes, n), []string{n.Addr().String()}
 			}
+
 			n := nodes[0]
 			check(t, nodes[2].WaitReady(ctx))
 			must(n.Sets.Put(ctx, "default/web", webSet(3, "secret-version")))(t)
 			must(n.Sets.Wait(ctx, "default/web"))(t)
 			check(t, n.WaitRevision(ctx, must(n.Services.Put(ctx, "default/web", webService()))(t)))
+
 			resolver := net.Resolver{
 				PreferGo: true,
 				Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 					return new(net.Dialer).DialContext(ctx, network, nodes[2].DNS.Addr().String())
 				},
 			}
+
 			vip := must(resolver.LookupNetIP(ctx, "ip4", "web.default.svc.cluster.local."))(t)[0]
 			name := must(fetchName(ctx, &net.Dialer{}, netip.AddrPortFrom(vip, 8080).String()))(t)
 			if !strings.HasPrefix(name, "web-") {
 				t.Errorf("%q answered", name)
 			}
+
 			for _, n := range nodes {
 				check(t, n.Close())
 			}
+
 			protocols := map[byte]bool{}
 			for _, sent := range wire.sent {
 				text := sent.String()
@@ -180,6 +187,7 @@ func TestRealNodesWithTLS(t *testing.T) {
 					protocols[text[0]] = true
 				}
 			}
+
 			if len(protocols) != 3 {
 				t.Errorf("first bytes of connections: %v", protocols)
 			}
@@ -222,9 +230,11 @@ func TestLaterFormatsAreRefusedByTheirNumber(t *testing.T) {
 		if !errors.Is(n.Err(), raftstore.ErrVersion) || !strings.Contains(n.Err().Error(), "version 2") {
 			t.Error(n.Err())
 		}
+
 		pod := filepath.Join(dir, "n1", "pods", "default_p")
 		check(t, errors.Join(os.MkdirAll(pod, 0o700),
 			os.WriteFile(filepath.Join(pod, "pod.json"), []byte(`{"version": 3}`), 0o600)))
+
 		_, err := s.Start("n1")
 		if !errors.Is(err, raftstore.ErrVersion) || !strings.Contains(err.Error(), "version 3") {
 			t.Error(err)
@@ -244,6 +254,7 @@ func TestNodeStopsWithItsStore(t *testing.T) {
 				len(s.runs()) > 0 {
 				t.Error(n.Err(), s.runsByNode())
 			}
+
 			storage.Intercept(nil)
 			s.ignoreCloseError = true
 		})
@@ -267,10 +278,12 @@ func TestPartsCanBeLeftOutOrReplaced(t *testing.T) {
 				p.OwnStore = own
 			}
 		}
+
 		if c.Name == "n4" || c.Name == "n5" {
 			c.Run = nil
 		}
 	}
+
 	simulate(t, cluster.LocalConfig{Nodes: 6, Configure: configure}, func(s *simulation) {
 		defer own.Close()
 		n, watcher, gossiper := s.Node("n1"), s.Node("n4"), s.Node("n5")
@@ -279,19 +292,23 @@ func TestPartsCanBeLeftOutOrReplaced(t *testing.T) {
 		if len(s.runs()) > 0 {
 			t.Fatal("pods run without a scheduler")
 		}
+
 		for i, p := range must(n.Sets.Pods(s.ctx, "default/web"))(t) {
 			must(n.Pods.Bind(s.ctx, scheduler.Placement{
 				Pod:  scheduler.ParseRef(p.Key()),
 				Node: []string{"n2", "n6"}[i],
 			}))(t)
 		}
+
 		must(n.Sets.Wait(s.ctx, "default/web"))(t)
 		check(t, watcher.WaitRevision(s.ctx, must(n.Services.Put(s.ctx, "default/web", webService()))(t)))
 		must(fetchName(s.ctx, watcher.Dialer, "web.default:http"))(t)
+
 		stats := s.Node("n2").Stats()
 		if stats.Members != nil || stats.DNS != nil || stats.Nodes[cluster.Up] != 4 || stats.ReadyPods != 1 {
 			t.Errorf("%+v", stats)
 		}
+
 		if err := gossiper.Drain(s.ctx, "n1"); !errors.Is(err, cluster.ErrNoStore) ||
 			gossiper.Stats().Members.Alive != 5 {
 			t.Errorf("%v, %+v", err, gossiper.Stats().Members)
@@ -300,6 +317,7 @@ func TestPartsCanBeLeftOutOrReplaced(t *testing.T) {
 			[]byte("{apiVersion: v1, kind: Namespace, metadata: {name: a}}")); !errors.Is(err, cluster.ErrNoStore) {
 			t.Error(err)
 		}
+
 		check(t, errors.Join(s.Node("n6").Shutdown(s.ctx), watcher.Leave(s.ctx), gossiper.Shutdown(s.ctx), own.Err()))
 	})
 }
@@ -317,6 +335,7 @@ func TestServicesGetAndKeepTheirAddresses(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		n, claims := s.Node("n1"), map[string]bool{}
 		before := must(clusterparts.Collect(s.ctx, n.Services.Watch))(t)
@@ -325,18 +344,22 @@ func TestServicesGetAndKeepTheirAddresses(t *testing.T) {
 				claims[c.Key()] = true
 			}
 		}
+
 		_, err := n.Services.Put(s.ctx, "default/more", webService())
 		if len(claims) != 90 || !errors.Is(err, service.ErrExhausted) {
 			t.Fatalf("%d different claims; one more: %v", len(claims), err)
 		}
+
 		must(n.Services.Put(s.ctx, "default/s0", webService()))(t)
 		must(n.Services.Delete(s.ctx, "default/s1"))(t)
 		must(n.Services.Put(s.ctx, "default/more", webService()))(t)
+
 		after := must(clusterparts.Collect(s.ctx, n.Services.Watch))(t)
 		if !slices.Equal(after["default/s0"].VIPs, before["default/s0"].VIPs) ||
 			after["default/more"].VIPs[0] != before["default/s1"].VIPs[0] {
 			t.Errorf("%v and %v", after["default/s0"].VIPs, after["default/more"].VIPs)
 		}
+
 		for _, key := range []string{"web", "default/Web", "a/b/c"} {
 			if _, err := n.Services.Put(s.ctx, key, webService()); !errors.As(err, new(*clusterparts.FieldError)) {
 				t.Errorf("%s: %v", key, err)
@@ -359,6 +382,7 @@ func TestPodsThatShareTheirNodesAddress(t *testing.T) {
 			{Name: "by-name", Port: 81, TargetName: "http"},
 		}
 		check(t, n.WaitRevision(s.ctx, must(n.Services.Put(s.ctx, "default/web", svc))(t)))
+
 		for _, port := range []string{"80", "81"} {
 			answered := map[string]bool{}
 			for range 200 {
@@ -368,6 +392,7 @@ func TestPodsThatShareTheirNodesAddress(t *testing.T) {
 				t.Errorf("port %s: %v", port, answered)
 			}
 		}
+
 		policy := netpolicy.NetworkPolicy{PodSelector: must(clusterparts.NewSelector(nil))(t)}
 		if _, err := n.Policies.Put(s.ctx, "default/deny", policy); !errors.As(err, new(*clusterparts.FieldError)) {
 			t.Errorf("a policy that cannot hold: %v", err)

@@ -39,9 +39,11 @@ func (w *wiring) readConfiguration(ctx context.Context, ref podfiles.Ref) (value
 		row, getErr := w.Share.ConfigMaps.Get(ctx, ref.Key, raftstore.Local())
 		values, err = row.Value.Values(), getErr
 	}
+
 	if errors.Is(err, raftstore.ErrNotFound) {
 		err = podfiles.ErrMissing
 	}
+
 	return values, err
 }
 
@@ -51,6 +53,7 @@ func (w *wiring) followConfiguration(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		if key, isSecret := strings.CutPrefix(ev.Key, schema.Secrets); isSecret {
 			w.files.Changed(podfiles.Ref{Secret: true, Key: key})
 		} else if key, isMap := strings.CutPrefix(ev.Key, schema.ConfigMaps); isMap {
@@ -59,5 +62,6 @@ func (w *wiring) followConfiguration(ctx context.Context) error {
 			w.files.Changed(podfiles.Ref{})
 		}
 	}
+
 	return nil
 }

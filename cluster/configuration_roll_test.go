@@ -32,9 +32,11 @@ func TestChangedConfigurationRollsTheSetsThatAskForIt(t *testing.T) {
 				Labels: map[string]string{"at": time.Now().Format("150405")},
 			}))(t)
 		}
+
 		putSecret := func(value string) {
 			must(n.Secrets.Put(s.ctx, "a/db", cluster.Secret{Data: map[string][]byte{"PW": []byte(value)}}))(t)
 		}
+
 		putMap("a/app", "1")
 		putSecret("one")
 		set := workload.Set{
@@ -44,6 +46,7 @@ func TestChangedConfigurationRollsTheSetsThatAskForIt(t *testing.T) {
 				EnvFrom: []workload.EnvSource{{ConfigMap: "app"}, {Secret: "db"}, {ConfigMap: "extra", Optional: true}},
 			},
 		}
+
 		s.rollOut(n, "a/web", set)
 		putMap("a/app", "2")
 		s.expectStarts("a change that nobody follows", 1)
@@ -63,6 +66,7 @@ func TestChangedConfigurationRollsTheSetsThatAskForIt(t *testing.T) {
 		if runs := s.runs(); len(runs) != 1 || runs[0].Sourced["LEVEL"] != "3" || runs[0].Sourced["PW"] != "two" {
 			t.Fatalf("%+v", runs)
 		}
+
 		must(n.ConfigMaps.Delete(s.ctx, "a/app"))(t)
 		s.expectStarts("a deletion", 3)
 		putMap("a/app", "3")
@@ -81,6 +85,7 @@ func TestChangedConfigurationRollsTheSetsThatAskForIt(t *testing.T) {
 		if s.runs()[0].Image != "1" {
 			t.Error("the rollback has not passed the changes of the configuration")
 		}
+
 		set.Pod.Image, set.RollOn = "1", nil
 		s.rollOut(n, "a/web", set)
 		putMap("a/app", "6")
@@ -105,6 +110,7 @@ func TestReloaderAnnotationsRollAManifest(t *testing.T) {
 ---
 {apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db, annotations: {%s}}, spec: {selector: {matchLabels: {a: b}}, template: {
   metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: "%s", envFrom: [{configMapRef: {name: app}}, {configMapRef: {name: quiet}}]}]}}}}`
+
 	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
 		const auto = `reloader.stakater.com/auto: "true"`
 		for _, step := range []struct {
@@ -121,10 +127,12 @@ func TestReloaderAnnotationsRollAManifest(t *testing.T) {
 			s.applyText(n, fmt.Sprintf(text, step.app, step.quiet, step.annotation, step.image))
 			s.expectStarts(step.what, step.starts)
 		}
+
 		revisions := must(n.Manifests.History(s.ctx, "StatefulSet/default/db"))(t)
 		if len(revisions) != 3 || s.runs()[0].Sourced["LEVEL"] != "3" {
 			t.Errorf("%d revisions; %v", len(revisions), s.runs()[0].Sourced)
 		}
+
 		unread := s.applyText(n, fmt.Sprintf(text, "4", "2",
 			`reloader.stakater.com/search: "true", secret.reloader.stakater.com/reload: "db-.*"`, "2"))[2].Unread
 		if all := strings.Join(unread, " "); !strings.Contains(all, "annotations.reloader.stakater.com/search") ||

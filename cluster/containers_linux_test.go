@@ -16,11 +16,13 @@ import (
 func TestProcessesOfOnePodOutliveTheNodeTogether(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
+
 	c := must(cluster.Local(ctx, cluster.LocalConfig{
 		Nodes: 1,
 		Node:  cluster.Config{Run: cluster.Processes{}.Run, Failover: 5 * time.Minute},
 	}))(t)
 	defer func() { check(t, c.Close()) }()
+
 	n := c.Node("n1")
 	sh := func(script string) []string { return []string{"sh", "-c", script} }
 	must(n.Secrets.Put(ctx, "default/db", cluster.Secret{Data: map[string][]byte{"PW": []byte(password)}}))(t)
@@ -32,6 +34,7 @@ func TestProcessesOfOnePodOutliveTheNodeTogether(t *testing.T) {
 			{Name: "second", Command: sh(`echo run >>$VOLUME_TMP/starts; exec sleep 600`)},
 		},
 	}))(t)
+
 	expectState := func(when string) {
 		t.Helper()
 		for want := "init\nrun\nrun\nin\n" + password + "\n"; ; {
@@ -41,6 +44,7 @@ func TestProcessesOfOnePodOutliveTheNodeTogether(t *testing.T) {
 				Stdin:   strings.NewReader("in\n"),
 				Stdout:  &out,
 			})
+
 			second := n.Exec(ctx, "default/a", cluster.ExecOptions{Container: "second", Command: sh(`test -z "$PW"`)})
 			exit, _ := errors.AsType[*state.ExitError](err)
 			if exit != nil && exit.Code == 4 && second == nil && out.String() == want {
@@ -51,6 +55,7 @@ func TestProcessesOfOnePodOutliveTheNodeTogether(t *testing.T) {
 			}
 		}
 	}
+
 	expectState("at first")
 	check(t, n.Close())
 	n = must(c.Start("n1"))(t)

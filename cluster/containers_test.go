@@ -23,6 +23,7 @@ func actContainers(j *journal) func(context.Context, cluster.Running) error {
 			if ctx.Err() != nil {
 				return nil
 			}
+
 			j.note("+" + r.MainName())
 			fmt.Fprintln(r.Log, r.MainName(), r.Status.Restarts)
 			r.Agent.Started(func(_ context.Context, e runner.Exec) error {
@@ -33,6 +34,7 @@ func actContainers(j *journal) func(context.Context, cluster.Running) error {
 				_, err := io.Copy(e.Stdout, io.MultiReader(strings.NewReader(r.MainName()+":"), e.Stdin))
 				return errors.Join(err, exitCode(3))
 			})
+
 			switch act := strings.Join(r.Command, ""); {
 			case act == "fail" || act == "fail once" && r.Status.Restarts == 0:
 				time.Sleep(time.Second)
@@ -41,6 +43,7 @@ func actContainers(j *journal) func(context.Context, cluster.Running) error {
 				<-ctx.Done()
 				j.note("-" + r.MainName())
 			}
+
 			time.Sleep(time.Second)
 			return nil
 		})
@@ -59,12 +62,15 @@ func TestContainersStartAndStopInOrder(t *testing.T) {
 			PostStart: &workload.Hook{Command: []string{"post"}}, PreStop: &workload.Hook{Command: []string{"pre"}},
 			Backoff: time.Second,
 		}))(t)
+
 		s.within(time.Minute, "it is ready", func() bool { return s.pod(n, "default/a").Status.Ready })
 		status := s.pod(n, "default/a").Status
+
 		c := status.Containers
 		if len(c) != 3 || c[0].Restarts != 1 || c[0].Running || !c[1].Ready || !c[2].Running || status.Restarts != 1 {
 			t.Errorf("%+v", status)
 		}
+
 		far := s.otherThan(status.Node)
 		for opts, want := range map[cluster.LogOptions]string{
 			{}:                                  "main 0\n",
@@ -78,8 +84,10 @@ func TestContainersStartAndStopInOrder(t *testing.T) {
 			}
 			log.Close()
 		}
+
 		var out strings.Builder
 		input := strings.Repeat("x", 200<<10)
+
 		err := far.Exec(s.ctx, "default/a", cluster.ExecOptions{
 			Container: "side",
 			Command:   []string{"cat"},
@@ -90,18 +98,22 @@ func TestContainersStartAndStopInOrder(t *testing.T) {
 			out.String() != "side:"+input {
 			t.Errorf("Exec: %v, %d bytes", err, out.Len())
 		}
+
 		if err := far.Exec(s.ctx, "default/a", cluster.ExecOptions{
 			Container: "init",
 			Command:   []string{"x"},
 		}); !errors.Is(err, cluster.ErrNotRunning) {
 			t.Errorf("Exec in a container that has ended: %v", err)
 		}
+
 		must(n.Pods.Delete(s.ctx, "default/a"))(t)
 		s.within(time.Minute, "it is gone", func() bool { return s.countPods(n) == 0 })
+
 		var order []string
 		for _, line := range strings.Fields(j.String()) {
 			order = append(order, strings.Split(line, "@")[0])
 		}
+
 		if got, want := strings.Join(order, " "), "+init +init +side +main post pre -main -side"; got != want {
 			t.Errorf("%s\nwant %s", &j, want)
 		}
@@ -156,6 +168,7 @@ func TestDialPodFromAnotherNode(t *testing.T) {
 		p := s.pod(n, "default/a")
 		c := must(s.otherThan(p.Status.Node).DialPod(s.ctx, "default/a", p.Ports[0].Port))(t)
 		defer c.Close()
+
 		_, _ = io.WriteString(c, "GET / HTTP/1.0\r\n\r\n")
 		if answer, _ := io.ReadAll(c); len(answer) == 0 {
 			t.Error("there is no answer")

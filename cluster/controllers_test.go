@@ -43,6 +43,7 @@ func TestStalledRolloutIsRolledBack(t *testing.T) {
 		}
 		return servePodName(ctx, r)
 	}
+
 	onOneNode(t, cluster.Config{Run: run}, func(s *simulation, n *cluster.Node) {
 		s.rollOut(n, "default/web", webSet(2, "1"))
 		s.rollOut(n, "default/web", webSet(2, "2"))
@@ -50,10 +51,12 @@ func TestStalledRolloutIsRolledBack(t *testing.T) {
 		bad.ProgressDeadline = 30 * time.Second
 		must(n.Sets.Put(s.ctx, "default/web", bad))(t)
 		status, err := n.Sets.Wait(s.ctx, "default/web")
+
 		_, ok := errors.AsType[*workload.StateError](err)
 		if !ok || status.State != workload.Stalled || status.Available != 3 {
 			t.Fatalf("%v, %+v", err, status)
 		}
+
 		for _, step := range []struct {
 			number int
 			image  string
@@ -67,14 +70,17 @@ func TestStalledRolloutIsRolledBack(t *testing.T) {
 				t.Fatalf("after a rollback to %d: %d pods of %s", step.number, len(runs), runs[0].Image)
 			}
 		}
+
 		var history []string
 		for _, r := range must(n.Sets.History(s.ctx, "default/web"))(t) {
 			history = append(history, fmt.Sprint(r.Number, ":", r.Pod.Image))
 		}
+
 		if _, err := n.Sets.Rollback(s.ctx, "default/web", 9); fmt.Sprint(history) != "[3:bad 4:2 5:1]" ||
 			!errors.Is(err, raftstore.ErrNotFound) {
 			t.Errorf("%v, %v", history, err)
 		}
+
 		must(n.Sets.Delete(s.ctx, "default/web"))(t)
 		s.expectNothingLeft(n)
 	})
@@ -94,11 +100,13 @@ func TestOwnerOfAnyTypeAndInvalidRows(t *testing.T) {
 			table := rooms.Table(n.Store)
 			must(table.Put(s.ctx, "lobby", room{Players: 5}))(t)
 			must(table.Wait(s.ctx, "lobby"))(t)
+
 			for _, players := range []int{0, -1} { // a panic, and an invalid set
 				if _, err := table.Put(s.ctx, "lobby", room{players}); err == nil {
 					t.Errorf("%d players are accepted", players)
 				}
 			}
+
 			// A row that got past the table stops nothing, not even after a change of leader.
 			must(n.Store.Put(s.ctx, "/rooms/lobby", []byte(`{"Players": "many"}`)))(t)
 			must(n.Store.Put(s.ctx, "/rooms/Never Valid", []byte(`{"Players": 1}`)))(t)
@@ -107,18 +115,21 @@ func TestOwnerOfAnyTypeAndInvalidRows(t *testing.T) {
 					t.Errorf("%s: %v", key, err)
 				}
 			}
+
 			check(t, s.Node(leader).Close())
 			must(n.Pods.Delete(s.ctx, "default/lobby-1"))(t)
 			time.Sleep(2 * failover)
 			if len(s.runs()) != 2 {
 				t.Fatal(s.runsByNode())
 			}
+
 			// A set of the same name finds its pods' names taken, and waits.
 			must(n.Sets.Put(s.ctx, "default/lobby", workload.Set{Kind: workload.StatefulSet, Replicas: 1}))(t)
 			time.Sleep(time.Second)
 			if !strings.Contains(must(n.Sets.Status(s.ctx, "default/lobby"))(t).Message, "is taken") {
 				t.Error("the set does not say why it waits")
 			}
+
 			_, _, err := n.Store.DeleteRange(s.ctx, raftstore.Range{Prefix: "/rooms/"})
 			check(t, err)
 			must(n.Sets.Wait(s.ctx, "default/lobby"))(t)
@@ -138,10 +149,12 @@ func TestGarbageIsCollectedByAnyOwner(t *testing.T) {
 			Replicas: 3,
 			Pod:      workload.Pod{Claims: []string{"c"}},
 		})
+
 		time.Sleep(time.Second)
 		if s.countPods(n) != 4 {
 			t.Fatalf("%d pods", s.countPods(n))
 		}
+
 		must(n.Store.Delete(s.ctx, "/tenants/a"))(t)
 		check(t, n.Close()) // the next leader finishes the work
 		s.expectNothingLeft(s.restart("n1"))
@@ -156,17 +169,20 @@ func TestJobSurvivesTheLossOfANodeAndOfItsPods(t *testing.T) {
 		}
 		return ctx.Err()
 	}
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: run}}, func(s *simulation) {
 		leader := s.Node("n1").Leader()
 		n := s.otherThan(leader)
 		job := workload.Set{Kind: workload.Job, Completions: 8, Parallelism: 4, Indexed: true, TTL: time.Minute}
 		must(n.Sets.Put(s.ctx, "default/job", job))(t)
 		time.Sleep(11 * time.Second)
+
 		for _, p := range must(n.Sets.Pods(s.ctx, "default/job"))(t) {
 			if p.Finished() {
 				must(n.Pods.Delete(s.ctx, p.Key()))(t)
 			}
 		}
+
 		check(t, s.Node(leader).Close())
 		status := must(n.Sets.Wait(s.ctx, "default/job"))(t)
 		slices.Sort(done.lines)
@@ -174,10 +190,12 @@ func TestJobSurvivesTheLossOfANodeAndOfItsPods(t *testing.T) {
 			s.countPods(n) != 4 {
 			t.Errorf("%s, %d pods, %+v", &done, s.countPods(n), status)
 		}
+
 		job.Pod.Image = "other"
 		if _, err := n.Sets.Put(s.ctx, "default/job", job); err == nil {
 			t.Error("the template of a job has changed")
 		}
+
 		time.Sleep(time.Minute)
 		s.expectNothingLeft(n)
 	})
@@ -208,10 +226,12 @@ func TestCronJobStartsEachTimeOnceAcrossLeaders(t *testing.T) {
 		time.Sleep(22 * time.Second)
 		check(t, s.Node(leader).Close())
 		time.Sleep(30 * time.Second)
+
 		jobs := must(clusterparts.Collect(s.ctx, n.Sets.Watch))(t)
 		if len(starts.lines) != 5 || len(jobs) != 3 || s.countPods(n) != 2 {
 			t.Errorf("%s; %d sets, %d pods", &starts, len(jobs), s.countPods(n))
 		}
+
 		must(n.Sets.Delete(s.ctx, "default/tick"))(t)
 		s.expectNothingLeft(n)
 	})
@@ -227,12 +247,14 @@ func TestAutoscalingByReportedNumbers(t *testing.T) {
 		}
 		return nil
 	}
+
 	onOneNode(t, cluster.Config{Run: run}, func(s *simulation, n *cluster.Node) {
 		set := workload.Set{Autoscale: &workload.Autoscale{
 			Min: 1, Max: 10, Period: 3 * time.Second, Down: workload.ScalingRules{Window: 10 * time.Second},
 			Targets: []workload.Target{{Metric: "requests", PerPod: 100}, {Metric: "queue", PerPod: 1}},
 		}}
 		s.rollOut(n, "default/web", set)
+
 		expect := func(want int32) {
 			t.Helper()
 			time.Sleep(30 * time.Second)
@@ -240,6 +262,7 @@ func TestAutoscalingByReportedNumbers(t *testing.T) {
 				t.Fatalf("%d pods, want %d: %+v", pods.Load(), want, must(n.Sets.Status(s.ctx, "default/web"))(t))
 			}
 		}
+
 		load.Store(450)
 		expect(5)
 		load.Store(150)
@@ -265,10 +288,12 @@ func TestFailingControllerEndsNothing(t *testing.T) {
 		<-ctx.Done()
 		return err
 	})
+
 	onOneNode(t, cluster.Config{Controllers: []workload.Controller{failing}}, func(s *simulation, n *cluster.Node) {
 		s.rollOut(n, "default/web", webSet(1, "1"))
 		time.Sleep(time.Second)
 		must(n.Store.Get(s.ctx, "/done"))(t)
+
 		for _, text := range []string{"first failure", "second failure"} {
 			if !slices.ContainsFunc(n.Events(), func(e cluster.Event) bool {
 				return e.Warning && strings.Contains(e.Message, text)
@@ -304,6 +329,7 @@ func TestChangeOfClaimRetentionAppliesToExistingClaims(t *testing.T) {
 			set.DeleteClaimsWithSet = deletes
 			s.rollOut(n, "default/"+name, set)
 		}
+
 		must(n.Sets.Delete(s.ctx, "default/db"))(t)
 		must(n.Sets.Delete(s.ctx, "default/db-1"))(t)
 		time.Sleep(5 * time.Second)
@@ -323,6 +349,7 @@ func TestGatesOfASetsPodCanBeOpened(t *testing.T) {
 		if len(s.runs()) > 0 {
 			t.Error("it runs behind its gate")
 		}
+
 		p := must(n.Sets.Pods(s.ctx, "default/a"))(t)[0]
 		must(n.Pods.Update(s.ctx, p.Key(), func(p *workload.Pod) error { p.Gates = nil; return nil }))(t)
 		s.within(time.Second, "it runs", func() bool { return len(s.runs()) == 1 })
@@ -337,13 +364,16 @@ func TestSetsSayWhatIsWrong(t *testing.T) {
 				t.Errorf("%v; want %q", got, want)
 			}
 		}
+
 		for _, key := range []string{"web", "a/default/web"} {
 			_, err := n.Sets.Put(s.ctx, key, workload.Set{})
 			expect(err, `such as "default/web"`)
 		}
+
 		if err := n.Sets.Report(s.ctx, "default/web", "queue", 1); !errors.Is(err, raftstore.ErrNotFound) {
 			t.Error(err)
 		}
+
 		for want, pod := range map[string]workload.Pod{
 			`no function "missing"`: {Command: []string{"missing"}, Ports: httpPort},
 			"example.com/gpu":       {Requests: map[string]int64{"example.com/gpu": 1}},
@@ -355,6 +385,7 @@ func TestSetsSayWhatIsWrong(t *testing.T) {
 			cancel()
 			expect(err, want)
 		}
+
 		must(n.Sets.Put(s.ctx, "default/cron", workload.Set{Kind: workload.CronJob, Schedule: "@every 5s"}))(t)
 		time.Sleep(7 * time.Second)
 		expect(must(n.Sets.Status(s.ctx, "default/cron"))(t).Message, "has failed")

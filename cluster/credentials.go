@@ -32,6 +32,7 @@ func (c *Config) checkToken(isWorker bool) string {
 	case c.Token == "" || c.Token == NewCluster:
 		return ""
 	}
+
 	token, err := trust.ParseToken(c.Token)
 	if err != nil {
 		return err.Error()
@@ -40,6 +41,7 @@ func (c *Config) checkToken(isWorker bool) string {
 	} else if token.Role != trust.Server && !isWorker {
 		return fmt.Sprintf("is for a %.40s; must be for a server or a worker", token.Role)
 	}
+
 	return ""
 }
 
@@ -55,6 +57,7 @@ func (w *wiring) openCredentials() (peer.Guard, error) {
 	if c.TLS != nil || c.Token == "" && !hasJoined {
 		return nil, nil
 	}
+
 	if token, err := trust.ParseToken(c.Token); err == nil && !hasJoined {
 		cfg.Token = &token
 		if len(c.Join) == 0 {
@@ -63,10 +66,12 @@ func (w *wiring) openCredentials() (peer.Guard, error) {
 			return nil, configFault("BootstrapExpect", "must be 0 with a token, whose cluster exists")
 		}
 	}
+
 	keeper, err := credentials.Open(cfg)
 	if err != nil {
 		return nil, err
 	}
+
 	w.credentials, w.tls = &credentials.Replica{Keeper: keeper}, keeper.TLS()
 	return keeper, nil
 }
@@ -99,10 +104,12 @@ func (w *wiring) wireCredentials() error {
 		}
 		w.credentials = &credentials.Replica{Keeper: keeper}
 	}
+
 	c := w.credentials
 	if c == nil {
 		return nil
 	}
+
 	c.Store, c.SecretKey = w.Store, keyring.FromSeed(w.parts.SecretKey)
 	if c.HasJoined() || w.cfg.Token != NewCluster {
 		return nil
@@ -111,6 +118,7 @@ func (w *wiring) wireCredentials() error {
 		return configFault("Token",
 			"is NewCluster, which starts a cluster of one: leave Join and BootstrapExpect out, or give a token of the cluster to join")
 	}
+
 	return c.Found()
 }
 
@@ -127,6 +135,7 @@ func (w *wiring) settleAuthority(ctx context.Context) error {
 	if w.credentials != nil {
 		return w.credentials.Publish(ctx)
 	}
+
 	_, err := w.Store.Get(ctx, schema.Authority)
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return nil
@@ -134,6 +143,7 @@ func (w *wiring) settleAuthority(ctx context.Context) error {
 		err = configFault("Token", "or TLS is required: the cluster has an authority, and the node no credentials")
 		w.stopForFault(err)
 	}
+
 	return err
 }
 
@@ -164,16 +174,19 @@ func (w *wiring) startCredentials() {
 		w.checkExposure()
 		return
 	}
+
 	w.loops.Go(func() { c.Serve(w.ctx, w.port.Listener(peer.Credentials)) })
 	w.keepRunning("saving credentials", c.Save)
 	if w.cfg.TLS == nil {
 		w.loops.Go(func() { c.AskOthers(w.ctx, w.dialForCredentials, w.otherServers) })
 		w.keepRunning("expiry of tokens", c.ExpireConnections)
 	}
+
 	w.keepRunning("credentials", c.Follow)
 	if w.parts.WatchOnly {
 		return
 	}
+
 	w.keepRunning("publishing credentials", c.KeepPublished)
 	w.keepRunning("tokens of workers", c.DropWorkerTokens)
 	w.keepRunning("keys of earlier nodes", func(ctx context.Context) error {

@@ -55,6 +55,7 @@ func atTokenSite(t *testing.T, test func(*tokenSite)) {
 			s.network.Close()
 			time.Sleep(2 * time.Minute) // the timers of raft and memberlist run out
 		}()
+
 		test(s)
 	})
 }
@@ -91,9 +92,11 @@ func (s *tokenSite) config(name, token string, join ...string) cluster.Config {
 			return nil
 		},
 	}
+
 	if os.Getenv("CLUSTERPARTS_LOG") != "" {
 		cfg.Logger = slog.New(slog.NewTextHandler(s.t.Output(), nil)).With("at", name)
 	}
+
 	return cfg
 }
 
@@ -177,6 +180,7 @@ func (s *tokenSite) expectLogsEverywhere(names ...string) {
 				log.Close()
 			}
 		}
+
 		if len(got) != len(names) || slices.Contains(got, "") {
 			s.t.Errorf("%s reads %q", name, got)
 		}
@@ -233,13 +237,16 @@ func TestNodesJoinByTokenAndComeBackAfterTheirCertificatesEnd(t *testing.T) {
 		if s.canWrite(s.openStoreClient(nil, siteNodes...)) {
 			t.Error("a client without credentials can write")
 		}
+
 		if plain := s.start(s.config("n4", "", "n1")); plain.WaitReady(s.soon()) == nil {
 			t.Error("a node without credentials has joined")
 		}
+
 		s.closeAll()
 		time.Sleep(400 * 24 * time.Hour)
 		s.reopen(siteNodes...)
 		s.expectLogsEverywhere(siteNodes...)
+
 		s.within(failover, "the long-expired token is dropped", func() bool {
 			return len(must(s.nodes["n1"].Credentials.List(s.soon()))(t)) == 3
 		})
@@ -262,10 +269,12 @@ func TestANodeWaitsForItsServerAndSaysWhy(t *testing.T) {
 		s.open("stranger", cluster.NewCluster)
 		s.close("n1")
 		n2 := s.start(s.config("n2", token, "stranger", "n1", "n2"))
+
 		err := n2.WaitReady(s.limited(time.Minute))
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "is not of the cluster") {
 			t.Error(err)
 		}
+
 		s.open("n1", cluster.NewCluster)
 		check(t, n2.WaitReady(s.limited(2*failover)))
 	})
@@ -290,6 +299,7 @@ func TestBadTokensAreRefusedByName(t *testing.T) {
 		} {
 			s.expectStop(s.start(s.config("n2", token, "n1")), want)
 		}
+
 		expectField(t, s.start(s.config("n2", named, "n1")).WaitReady(s.soon()), "Name")
 		<-s.nodes["n2"].Done()
 		misnamed := s.config("n3", good, "n1")
@@ -317,6 +327,7 @@ func TestBadTokensAreRefusedByName(t *testing.T) {
 				t.Errorf("the error quotes the token: %v", err)
 			}
 		}
+
 		_, err := s.openClient(good, "n1")
 		expectField(t, err, "token")
 		for field, opts := range map[string]cluster.TokenOptions{
@@ -325,19 +336,23 @@ func TestBadTokensAreRefusedByName(t *testing.T) {
 			_, err := n1.Credentials.CreateToken(s.soon(), opts)
 			expectField(t, err, field)
 		}
+
 		_, err = n1.Credentials.CreateToken(s.soon(), cluster.TokenOptions{Role: cluster.ClientRole, Name: "n1"})
 		expectField(t, err, "Name")
 		if _, err := s.open("plain", "").Credentials.CreateToken(s.soon(), server); !errors.Is(err,
 			state.ErrNoAuthority) {
 			t.Errorf("without an authority: %v", err)
 		}
+
 		keys := slices.DeleteFunc(must(n1.Credentials.List(s.soon()))(t), func(c state.Credential) bool {
 			return c.Token
 		})
+
 		if _, err := n1.Credentials.Revoke(s.soon(), keys[0].ID); len(keys) != 1 ||
 			!errors.Is(err, state.ErrNodeInUse) {
 			t.Errorf("the nodes' keys are %+v, and revoking the first gives %v", keys, err)
 		}
+
 		s.open("n2", good, "n1") // its refusals have left nothing in its way
 	})
 }
@@ -346,10 +361,12 @@ func TestForgetShutsANodeOutAtOnce(t *testing.T) {
 	atTokenSite(t, func(s *tokenSite) {
 		token := s.openThree()
 		stolen := s.impersonate("n3", "n3")
+
 		connected := s.openStoreClient(stolen, "n1")
 		if !s.canWrite(connected) {
 			t.Fatal("the copy of a node's credentials is refused")
 		}
+
 		s.close("n3")
 		n1 := s.nodes["n1"]
 		s.within(2*failover, "n3 is down", func() bool { return !s.nodeStatus(n1, "n3").State.HasLease() })
@@ -358,6 +375,7 @@ func TestForgetShutsANodeOutAtOnce(t *testing.T) {
 		if s.canWrite(connected) || s.canWrite(s.openStoreClient(stolen, "n1", "n2")) {
 			t.Error("a forgotten node's key can write")
 		}
+
 		s.close("n1", "n2")
 		s.reopen("n1", "n2")
 		s.expectStop(s.start(s.config("n3", token, "n1")), raftstore.ErrRemoved, state.ErrRevoked)
@@ -379,11 +397,13 @@ func TestANewDiskRevokesTheKeyOfTheOld(t *testing.T) {
 		if s.canWrite(s.openStoreClient(old, siteNodes...)) {
 			t.Error("the key on the old disk can write")
 		}
+
 		all := must(n3.Credentials.List(s.soon()))(t)
 		key := all[len(all)-1]
 		if key.ID != s.nodeStatus(n3, "n3").Credential || key.JoinedWith != state.TokenID(token) {
 			t.Errorf("the newest credential is %+v", key)
 		}
+
 		s.close("n3")
 		renamed := s.config("n4", token, "n1")
 		renamed.Dir = n3.Config().Dir
@@ -398,22 +418,27 @@ func TestRotationRefusesTheOldAuthorityAndLosesNobody(t *testing.T) {
 		forClient, _ := s.createToken(s.nodes["n1"], cluster.TokenOptions{Role: cluster.ClientRole, Name: "ops"})
 		ops := must(s.openClient(forClient, "n1"))(t)
 		forged := s.impersonate("n3", "forged")
+
 		connected := s.openStoreClient(forged, "n1")
 		if !s.canWrite(connected) {
 			t.Fatal("a certificate of the authority is refused")
 		}
+
 		if _, err := ops.Credentials.RotateAuthority(s.soon()); !errors.Is(err, state.ErrSecretLocked) {
 			t.Errorf("on a client: %v", err)
 		}
+
 		term := s.nodes["n1"].Store.Stats().Term
 		check(t, s.nodes["n1"].WaitRevision(s.soon(), must(s.nodes["n2"].Credentials.RotateAuthority(s.soon()))(t)))
 		s.expectLogsEverywhere(siteNodes...)
 		if s.canWrite(connected) || s.canWrite(s.openStoreClient(forged, siteNodes...)) {
 			t.Error("a certificate of the old authority can write")
 		}
+
 		if now := s.nodes["n1"].Store.Stats().Term; now != term {
 			t.Errorf("the rotation has caused an election: term %d, then %d", term, now)
 		}
+
 		pod := must(ops.Sets.Pods(s.soon(), "default/each"))(t)[0]
 		must(ops.Logs(s.soon(), pod.Key(), cluster.LogOptions{}))(t).Close()
 
@@ -421,6 +446,7 @@ func TestRotationRefusesTheOldAuthorityAndLosesNobody(t *testing.T) {
 		for range 2 {
 			must(s.nodes["n1"].Credentials.RotateAuthority(s.limited(time.Minute)))(t)
 		}
+
 		time.Sleep(time.Second)
 		s.close("n2")
 		time.Sleep(2 * failover)
@@ -436,20 +462,24 @@ func TestAClientIsShutOutWithItsToken(t *testing.T) {
 		n1 := s.open("n1", cluster.NewCluster)
 		short, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ClientRole, Name: "short", TTL: time.Minute})
 		long, id := s.createToken(n1, cluster.TokenOptions{Role: cluster.ClientRole, Name: "long"})
+
 		expiring, revoked := must(s.openClient(short, "n1"))(t), must(s.openClient(long, "n1"))(t)
 		if !s.canWrite(expiring.Store) || !s.canWrite(revoked.Store) {
 			t.Fatal("a client cannot write")
 		}
+
 		check(t, n1.WaitRevision(s.soon(), must(expiring.Credentials.Revoke(s.soon(), id))(t)))
 		_, err := revoked.Store.Get(s.soon(), "/probe")
 		if !strings.Contains(fmt.Sprint(err), state.ErrRevoked.Error()) {
 			t.Errorf("after Revoke: %v", err)
 		}
+
 		time.Sleep(time.Minute)
 		if _, err := expiring.Store.Get(s.soon(), "/probe"); !strings.Contains(fmt.Sprint(err),
 			state.ErrTokenExpired.Error()) {
 			t.Errorf("after its end: %v", err)
 		}
+
 		for token, want := range map[string]error{short: state.ErrTokenExpired, long: state.ErrRevoked} {
 			if _, err := s.openClient(token, "n1"); !errors.Is(err, want) {
 				t.Errorf("%v; want %v", err, want)
@@ -471,12 +501,15 @@ func TestPermissionsHoldForTheNameInAClientsToken(t *testing.T) {
 				ClientOnly: true,
 			}}
 		}
+
 		token, _ := s.createToken(s.start(cfg), cluster.TokenOptions{Role: cluster.ClientRole, Name: "ci"})
 		ci := must(s.openClient(token, "n1"))(t)
+
 		_, err := ci.Credentials.CreateToken(s.soon(), cluster.TokenOptions{Role: cluster.ServerRole})
 		if !s.canWrite(ci.Store) || !errors.Is(err, raftstore.ErrDenied) {
 			t.Errorf("making a token: %v", err)
 		}
+
 		for _, key := range []string{"default/first", "default/second"} { // which needs no key of workers
 			must(ci.Secrets.Put(s.soon(), key, cluster.Secret{}))(t)
 		}
@@ -502,6 +535,7 @@ func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
 			var saved struct{ Seed []byte }
 			check(t, json.Unmarshal(must(os.ReadFile(filepath.Join(s.dir, "n1", "credentials", "authority.json")))(t),
 				&saved))
+
 			for kv, err := range s.nodes["n1"].Store.Range(s.soon(), raftstore.Range{Prefix: "/"}) {
 				check(t, err)
 				if bytes.Contains(kv.Value, saved.Seed) ||
@@ -509,6 +543,7 @@ func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
 					t.Errorf("%s has the authority's key", kv.Key)
 				}
 			}
+
 			key := must(os.ReadFile(filepath.Join(s.dir, "n3", "secrets.key")))(t)
 			s.close(siteNodes...)
 			s.remove("n1")
@@ -518,21 +553,25 @@ func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
 			if hasKey {
 				check(t, os.WriteFile(keyFile, key, 0o600))
 			}
+
 			expectField(t, s.start(s.config("n1", "", "n2", "n3")).WaitReady(s.limited(4*failover)), "Token")
 			<-s.nodes["n1"].Done()
 			n1 := s.open("n1", cluster.NewCluster, "n2", "n3")
+
 			if hasKey {
 				s.open("n2", token, "n1")
 				s.reopen("n3")
 				s.expectLogsEverywhere(siteNodes...)
 				return
 			}
+
 			s.expectStop(s.start(s.config("n2", token, "n1")), state.ErrOtherCluster)
 			s.within(failover, "the backup's credentials are revoked", func() bool {
 				return len(slices.DeleteFunc(must(n1.Credentials.List(s.soon()))(t), func(c state.Credential) bool {
 					return c.Revoked
 				})) == 1
 			})
+
 			token, _ = s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole})
 			s.open("n2", token, "n1")
 		})
@@ -550,9 +589,11 @@ func TestARestoreUndoesNeitherRevocationsNorRotations(t *testing.T) {
 		must(s.nodes["n2"].Credentials.RotateAuthority(s.soon()))(t)
 		time.Sleep(time.Second)
 		s.close("n2", "n3")
+
 		for _, name := range siteNodes {
 			s.remove(name, "store")
 		}
+
 		s.restore(backup)
 		s.reopen("n1")
 		s.reopen("n2", "n3")
@@ -560,6 +601,7 @@ func TestARestoreUndoesNeitherRevocationsNorRotations(t *testing.T) {
 		if s.canWrite(s.openStoreClient(forged, siteNodes...)) {
 			t.Error("a certificate of the backup's authority can write")
 		}
+
 		must(s.nodes["n1"].Credentials.RotateAuthority(s.soon()))(t)
 	})
 }

@@ -56,6 +56,7 @@ func (s *joinSite) startServer(name string, join ...string) *cluster.Node {
 	} else if len(join) > 0 {
 		cfg.Token, _ = s.createToken(s.nodes[join[0]], cluster.TokenOptions{Role: cluster.ServerRole})
 	}
+
 	return s.start(cfg)
 }
 
@@ -108,6 +109,7 @@ func (s *joinSite) expectNewPodOn(node, server string) {
 	s.rollOut(n, key, set)
 	log := must(n.Logs(s.soon(), must(n.Sets.Pods(s.soon(), key))(s.t)[0].Key(), cluster.LogOptions{}))(s.t)
 	defer log.Close()
+
 	if got := string(must(io.ReadAll(log))(s.t)); got != "on "+node {
 		s.t.Errorf("the pod for %s says %q", node, got)
 	}
@@ -125,10 +127,12 @@ func TestServersWithTLSTakeWorkers(t *testing.T) {
 		_, err := n1.Credentials.RotateAuthority(s.soon())
 		s.expectIs(err, state.ErrNoAuthority) // until somebody asks for workers
 		token := s.workerToken("")
+
 		for _, role := range []state.Role{cluster.ServerRole, cluster.ClientRole} {
 			_, err := n1.Credentials.CreateToken(s.soon(), cluster.TokenOptions{Role: role, Name: "other"})
 			s.expectIs(err, state.ErrNoAuthority)
 		}
+
 		s.open("w1", token, "n2")
 		s.expectNewPodOn("w1", "n3")
 		if s.canWrite(s.openStoreClient(s.impersonate("n1", "n1"), siteNodes...)) {
@@ -140,11 +144,13 @@ func TestServersWithTLSTakeWorkers(t *testing.T) {
 		s.rotateOn("n2")
 		s.openServer("n3", "n1")
 		must(n1.Secrets.Put(s.soon(), "default/s", state.Secret{}))(t)
+
 		n4 := s.openServer("n4", "n1")
 		s.within(failover, "n4 reads Secrets", func() bool {
 			_, err := n4.Secrets.Get(s.soon(), "default/s")
 			return err == nil
 		})
+
 		check(t, n1.Leave(s.limited(time.Minute)))
 		check(t, s.nodes["n2"].Leave(s.limited(time.Minute)))
 		s.open("w2", token, "n3")
@@ -182,6 +188,7 @@ func TestAWorkerBecomesAServerAndAWorkerAgain(t *testing.T) {
 		if s.openServer("w1", "n1").IsWorker() || s.nodeStatus(n1, "w1").Worker {
 			t.Fatal("it is still a worker")
 		}
+
 		s.expectNewPodOn("w1", "n1")
 		s.rotateOn("w1")
 		check(t, s.nodes["w1"].Demote(s.limited(time.Minute)))
@@ -192,6 +199,7 @@ func TestAWorkerBecomesAServerAndAWorkerAgain(t *testing.T) {
 		if len(trust.DecodeAuthority(must(n1.Store.Get(s.soon(), schema.Authority))(t).Value).Copies) != 1 {
 			t.Error("the demoted server has a copy of the next authority")
 		}
+
 		s.open("w1", s.workerToken("w1"), "n1")
 		s.expectNewPodOn("w1", "n1")
 	})
@@ -202,17 +210,20 @@ func TestWorkersAreRefusedWhileAServerKnowsNone(t *testing.T) {
 		n1 := s.openVoters()
 		token := s.workerToken("")
 		s.close("n3")
+
 		// That is what an earlier version writes when it begins a session.
 		must(table.New[state.NodeInfo](n1.Store, schema.Nodes).Update(s.soon(), "n3", func(i *state.NodeInfo) error {
 			i.Status.Session++
 			return nil
 		}))(t)
+
 		_, err := n1.Credentials.CreateToken(s.soon(), cluster.TokenOptions{Role: cluster.WorkerRole})
 		for _, err := range []error{err, s.refusalOf("w1", token), s.nodes["n2"].Demote(s.soon())} {
 			if !errors.Is(err, raftstore.ErrVersion) || !strings.Contains(err.Error(), "server n3") {
 				t.Error(err)
 			}
 		}
+
 		s.within(4*failover, "n3 is lost", func() bool { return s.nodeStatus(n1, "n3").State == cluster.Lost })
 		s.open("w1", token, "n1")
 
@@ -235,6 +246,7 @@ func TestBadTokensOfWorkersAreRefusedByName(t *testing.T) {
 		s.open("w0", revoked, "n1")
 		must(n1.Credentials.Revoke(s.soon(), state.TokenID(revoked)))(t)
 		time.Sleep(time.Second)
+
 		for token, want := range map[string]error{
 			foreign: state.ErrOtherCluster,
 			expired: state.ErrTokenExpired,
@@ -243,6 +255,7 @@ func TestBadTokensOfWorkersAreRefusedByName(t *testing.T) {
 		} {
 			s.expectStop(s.start(s.config("w1", token, "n1")), want)
 		}
+
 		_, err := cluster.Open(s.config("w1", good[:len(good)-1], "n1"))
 		expectField(t, err, "Token")
 		expectField(t, s.refusalOf("w1", s.workerToken("w9")), "Name")
@@ -257,6 +270,7 @@ func TestBadTokensOfWorkersAreRefusedByName(t *testing.T) {
 		} else {
 			expectField(t, s.refusalOf("n2", raised.Encode()), "Token")
 		}
+
 		_, err = s.open("plain", "").Credentials.CreateToken(s.soon(), worker)
 		s.expectIs(err, state.ErrNoAuthority)
 		s.open("w1", good, "stranger", "n1") // its refusals have left nothing in its way
@@ -290,6 +304,7 @@ func TestATokenGivesItsWorkersLabelsAndTaints(t *testing.T) {
 	atTokenSite(t, func(s *tokenSite) {
 		const role = "node-role.kubernetes.io/edge" // a worker could not give itself that
 		n1 := s.open("n1", cluster.NewCluster)
+
 		given := cluster.NodeInfo{
 			Labels: clusterparts.Labels{role: "yes"},
 			Taints: []scheduler.Taint{{Key: "edge", Effect: "NoSchedule"}},
@@ -306,12 +321,14 @@ func TestATokenGivesItsWorkersLabelsAndTaints(t *testing.T) {
 				t.Errorf("listed: %v; %+v", isListed, row)
 			}
 		}
+
 		must(n1.Nodes.Put(s.soon(), "w1", cluster.NodeInfo{}))(t)
 		s.close("w1")
 		s.open("w1", token, "n1")
 		if row := must(n1.Nodes.Get(s.soon(), "w1"))(t).Value; len(row.Labels)+len(row.Taints) > 0 {
 			t.Errorf("a restart brings back what the operator has taken: %+v", row)
 		}
+
 		for _, opts := range []cluster.TokenOptions{
 			{Role: cluster.ServerRole, Node: &given},
 			{Role: cluster.WorkerRole, Node: &cluster.NodeInfo{Cordoned: true}},
@@ -329,6 +346,7 @@ func TestRevokeAndForgetShutARunningWorkerOut(t *testing.T) {
 		for _, name := range names {
 			s.open(name, token, "n1")
 		}
+
 		s.close("off")
 		forgot, ctx := make(chan error, 1), s.limited(time.Minute)
 		go func() { forgot <- n1.Forget(ctx, "forgotten") }()
@@ -338,9 +356,11 @@ func TestRevokeAndForgetShutARunningWorkerOut(t *testing.T) {
 		s.expectStop(s.nodes["forgotten"], state.ErrRevoked, raftstore.ErrRemoved)
 		check(t, <-forgot)
 		check(t, n1.Forget(ctx, "off"))
+
 		for _, name := range names {
 			s.expectStop(s.start(s.config(name, token, "n1")), state.ErrRevoked, raftstore.ErrRemoved)
 		}
+
 		expectField(t, s.refusalOf("revoked", token), "Name")
 		s.remove("forgotten", "worker")
 		s.open("forgotten", token, "n1")
@@ -356,9 +376,11 @@ func TestAWorkerComesBackAfterAYearAndRotations(t *testing.T) {
 		s.closeAll()
 		time.Sleep(400 * 24 * time.Hour)
 		s.openServer("n1")
+
 		for range 32 {
 			s.rotateOn("n1")
 		}
+
 		s.open("w1", token, "n1")
 		s.open("w2", "", "n1")
 		s.expectNewPodOn("w1", "n1")
@@ -379,6 +401,7 @@ func TestAWorkerRefusesTheAuthorityBeforeARotation(t *testing.T) {
 		s.remove("n1")
 		check(t, os.Rename(dir+".old", dir))
 		s.openServer("n1")
+
 		err := s.start(s.config("w1", token, "n1")).WaitReady(s.limited(2 * failover))
 		if !strings.Contains(fmt.Sprint(err), state.ErrOtherCluster.Error()) {
 			t.Error(err)
@@ -393,16 +416,19 @@ func TestWorkersAfterARestore(t *testing.T) {
 		for _, name := range []string{"before", "revoked", "forgotten"} {
 			s.open(name, token, "n1")
 		}
+
 		backup := s.backUp()
 		s.open("after", token, "n1")
 		s.open("revoked-after", token, "n1")
 		s.open("later-token", s.workerToken(""), "n1")
+
 		for _, id := range []string{
 			s.nodeStatus(n1, "revoked").Credential, s.nodeStatus(n1, "revoked-after").Credential,
 			state.TokenID(withdrawn),
 		} {
 			must(n1.Credentials.Revoke(s.soon(), id))(t)
 		}
+
 		check(t, n1.Forget(s.limited(time.Minute), "forgotten"))
 		s.rotateOn("n1")
 		s.close("n1")
@@ -413,16 +439,19 @@ func TestWorkersAfterARestore(t *testing.T) {
 		for _, name := range shutOut {
 			s.start(s.config(name, token, "n1"))
 		}
+
 		s.openServer("n1")
 		for _, name := range shutOut {
 			s.expectStop(s.nodes[name], state.ErrRevoked)
 		}
+
 		s.expectIs(s.refusalOf("new", withdrawn), state.ErrRevoked)
 		for _, name := range []string{"before", "after"} {
 			s.expectStop(s.nodes[name], raftstore.ErrCluster)
 			s.open(name, token, "n1")
 			s.expectNewPodOn(name, "n1")
 		}
+
 		s.expectStop(s.nodes["later-token"], state.ErrUnknownCredential)
 		s.open("later-token", s.workerToken(""), "n1")
 		s.expectNewPodOn("later-token", "n1")
@@ -468,6 +497,7 @@ func TestServersWithTLSRestoreTheAuthorityOfWorkers(t *testing.T) {
 					check(t, os.Rename(filepath.Join(s.dir, "n2", "secrets.key"),
 						filepath.Join(s.dir, "n1", "secrets.key")))
 				}
+
 				n1 := s.openServer("n1")
 				time.Sleep(2 * failover)
 				switch left {
@@ -482,6 +512,7 @@ func TestServersWithTLSRestoreTheAuthorityOfWorkers(t *testing.T) {
 					s.expectIs(s.refusalOf("w1", old), state.ErrOtherCluster)
 					s.openServer("n2", "n1") // its authority must not replace the one in use
 				}
+
 				s.open("w1", token, "n1")
 				s.expectNewPodOn("w1", "n1")
 			})

@@ -41,6 +41,7 @@ func (w *wiring) dialNode(ctx context.Context, node, request string, args any) (
 	if err != nil {
 		return nil, err
 	}
+
 	row, known := v.Nodes.Get(node)
 	if !known {
 		row, err = w.Nodes.Get(ctx, node)
@@ -48,6 +49,7 @@ func (w *wiring) dialNode(ctx context.Context, node, request string, args any) (
 			return nil, fmt.Errorf("cluster: finding node %s: %w", node, err)
 		}
 	}
+
 	return w.peers.DialWithin(ctx, w.ctx, node, row.Value.Status.Addr, request, args)
 }
 
@@ -56,10 +58,12 @@ func (w *wiring) acceptForAddon(from string, args json.RawMessage) (func(context
 	if err := json.Unmarshal(args, &name); err != nil {
 		return nil, err
 	}
+
 	for _, a := range w.attachedAddons() {
 		if a.name == name && a.Serve != nil {
 			return func(ctx context.Context, c *peer.Conn) error { a.Serve(ctx, from, c); return nil }, nil
 		}
 	}
+
 	return nil, fmt.Errorf("it has no addon %.40q that serves other nodes", name)
 }

@@ -18,6 +18,7 @@ func (w *wiring) wireDispatcher() error {
 		w.port.Refuse(peer.Workers)
 		return nil
 	}
+
 	rules := w.parts.Workers
 	w.dispatcher = dispatcher.New(w.ctx, dispatcher.Config{
 		Server:          w.name,
@@ -36,10 +37,12 @@ func (w *wiring) wireDispatcher() error {
 		ProtectedLabels: slices.Clone(rules.ProtectedLabels),
 		ConnectRate:     cmp.Or(rules.ConnectRate, 500),
 	})
+
 	w.peers.Relay = w.dispatcher.DialWorker
 	if w.parts.WatchOnly { // without a row no barrier would ask it
 		w.port.Refuse(peer.Workers)
 	}
+
 	return nil
 }
 
@@ -53,5 +56,6 @@ func (w *wiring) findAddonForWorkers(name string) func(context.Context, string, 
 			}
 		}
 	}
+
 	return nil
 }

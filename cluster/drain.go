@@ -75,6 +75,7 @@ func (w *wiring) awaitDrain(ctx context.Context, name string, rev raftstore.Revi
 		left := slices.DeleteFunc(v.Pods.By(workload.ByNode, name), func(p table.Row[*workload.Pod]) bool {
 			return !leader.LeavesOnDrain(p.Value)
 		})
+
 		switch {
 		case byOwnWish && !i.Status.Draining:
 			return "its server has yet to hear of it", nil
@@ -83,6 +84,7 @@ func (w *wiring) awaitDrain(ctx context.Context, name string, rev raftstore.Revi
 		case !i.Draining && !byOwnWish:
 			return "", fmt.Errorf("cluster: %s was uncordoned during its drain: %w", name, raftstore.ErrConflict)
 		}
+
 		return fmt.Sprintf("%d pods are left, such as %s", len(left), left[0].Key), nil
 	})
 }
@@ -93,24 +95,30 @@ func (w *wiring) awaitNode(
 ) error {
 	ctx, cancel := w.untilStopped(ctx)
 	defer cancel()
+
 	v, err := w.awaitCaches(ctx)
 	if err == nil {
 		err = errors.Join(v.Nodes.WaitRevision(ctx, rev), v.Pods.WaitRevision(ctx, rev))
 	}
+
 	for err == nil {
 		row, _ := v.Nodes.Get(name)
 		var waiting string
+
 		waiting, err = waitingFor(v, row.Value)
 		if waiting == "" {
 			break
 		}
+
 		if message := row.Value.Status.Message; message != "" {
 			waiting += "; " + message
 		}
+
 		if !retry.Sleep(ctx, 20*time.Millisecond) {
 			err = fmt.Errorf("cluster: waiting for %s (%s): %w", name, waiting, context.Cause(ctx))
 		}
 	}
+
 	return err
 }
 
@@ -130,14 +138,17 @@ func (w *wiring) forget(ctx context.Context, name string) error {
 	if err := w.deleteNodeRow(ctx, name); err != nil {
 		return err
 	}
+
 	if w.credentials != nil {
 		if err := w.credentials.Forget(ctx, name); err != nil {
 			return err
 		}
 	}
+
 	if err := w.withdrawDirectories(ctx, name); err != nil {
 		return err
 	}
+
 	if w.parts.Store != nil { // first: see memberAsPeer
 		if err := w.Store.Forget(ctx, name); err != nil {
 			return err
@@ -148,6 +159,7 @@ func (w *wiring) forget(ctx context.Context, name string) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -157,14 +169,17 @@ func (w *wiring) shutOutWorker(ctx context.Context, name string) error {
 	if w.Store == nil {
 		return ErrNoStore
 	}
+
 	if row, _ := w.Nodes.Get(ctx, name); w.credentials == nil || name == "" || row.Value.Status.Replaced {
 		// deleteNodeRow has the error.
 		return nil
 	}
+
 	rev, err := w.credentials.ForgetWorker(ctx, name)
 	if err != nil {
 		return err
 	}
+
 	return w.awaitNode(ctx, name, rev, func(v *view.View, i NodeInfo) (string, error) {
 		if !i.Status.Worker || !i.Status.State.HasLease() {
 			return "", nil
@@ -172,6 +187,7 @@ func (w *wiring) shutOutWorker(ctx context.Context, name string) error {
 		if !i.Cordoned { // what fails here is tried again in a moment
 			_ = w.Cordon(ctx, name)
 		}
+
 		for _, row := range v.Pods.By(workload.ByNode, name) {
 			if row.Value.Status.Ready {
 				_, _ = w.Pods.Report(ctx, row.Value, func(s *workload.PodStatus) {
@@ -179,6 +195,7 @@ func (w *wiring) shutOutWorker(ctx context.Context, name string) error {
 				})
 			}
 		}
+
 		return "it is shut out, and its lease has yet to end", nil
 	})
 }
@@ -189,12 +206,14 @@ func (w *wiring) deleteNodeRow(ctx context.Context, name string) error {
 	rev, err := w.updateNode(ctx, name, func(i *NodeInfo) {
 		before, i.Draining = *i, i.Draining || i.Status.State == Down && !i.Status.Replaced
 	})
+
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return nil
 	}
 	if err == nil && before.Status.Replaced { // the store would forget the new one
 		return fmt.Errorf("%w: a new node is taking the name %s", ErrNodeInUse, name)
 	}
+
 	if err == nil && before.Status.State == Down {
 		err = w.awaitNode(ctx, name, rev, func(_ *view.View, i NodeInfo) (string, error) {
 			if i.Status.State == Down {
@@ -203,14 +222,17 @@ func (w *wiring) deleteNodeRow(ctx context.Context, name string) error {
 			return "", nil
 		})
 	}
+
 	if err == nil {
 		_, err = w.Nodes.Delete(ctx, name)
 	}
+
 	if err != nil && before.Status.State == Down && !before.Draining { // it has come back, or may yet
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), w.timings.Lease)
 		defer cancel()
 		_, _ = w.updateNode(ctx, name, func(i *NodeInfo) { i.Draining = false }) // err is the one to report
 	}
+
 	return err
 }
 
@@ -228,25 +250,30 @@ func (w *wiring) leave(ctx context.Context) error {
 			return err
 		}
 	}
+
 	w.shuttingDown.Store(true)
 	errs := w.shutDownAddons(ctx)
 	if hasRow {
 		if err := w.heartbeat.AnnounceAbsence(ctx); err != nil {
 			return errors.Join(fmt.Errorf("cluster: announcing the departure: %w", err), w.Close())
 		}
+
 		if w.agent != nil {
 			errs = append(errs, w.agent.EvictAll(ctx))
 		}
 		if w.election != nil {
 			w.election.Resign(ctx)
 		}
+
 		errs = append(errs, w.heartbeat.RemoveRow(ctx))
 	}
+
 	others := w.otherPeers()
 	errs = append(errs, w.leaveServers(ctx), w.Close())
 	if w.network != nil {
 		errs = append(errs, w.network.Remove(), pressure.RemoveReserve(w.cfg.Dir), w.retireCredentials(ctx, others))
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -260,8 +287,10 @@ func (w *wiring) leaveServers(ctx context.Context) error {
 			errs = append(errs, err)
 		}
 	}
+
 	if w.parts.Gossip != nil {
 		errs = append(errs, w.Members.Leave(ctx))
 	}
+
 	return errors.Join(errs...)
 }

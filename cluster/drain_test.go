@@ -63,13 +63,16 @@ func TestDrainStartsTheNewPodFirst(t *testing.T) {
 				check(t, s.drainWithin(c.most, n, "n2"))
 				took := time.Since(began)
 				time.Sleep(time.Second)
+
 				status, starts := must(n.Sets.Wait(s.ctx, "default/web"))(t), 0
 				for _, count := range s.startsByPod() {
 					starts += count
 				}
+
 				if requests, failures := stopLoad(); requests == 0 || len(failures) > 0 {
 					t.Error(requests, failures)
 				}
+
 				low := fewest()
 				if low != c.replicas || took < c.least || starts != 2*c.replicas || len(s.runs()) != c.replicas ||
 					status.Message != "" {
@@ -103,6 +106,7 @@ func TestDrainEvictsWhereNoNewPodMayComeFirst(t *testing.T) {
 				key := s.runs()[0].Key()
 				check(t, s.drainWithin(1500*time.Millisecond, n, "n2"))
 				time.Sleep(failover)
+
 				starts := s.startsByPod()
 				if len(starts) != 1 || starts[key] != 2 || s.countPods(n) != 1 || !s.pod(n, key).Status.Ready {
 					t.Error(starts)
@@ -120,6 +124,7 @@ func TestDrainWhoseNewPodIsNotReady(t *testing.T) {
 		}
 		return servePodName(ctx, r)
 	}
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: run}}, func(s *simulation) {
 		leader := s.makeOneNodeLeadAll()
 		n, set := s.otherThan(leader), webSet(1, "1")
@@ -127,6 +132,7 @@ func TestDrainWhoseNewPodIsNotReady(t *testing.T) {
 		check(t, n.Cordon(s.ctx, leader))
 		must(n.Sets.Put(s.ctx, "default/web", set))(t)
 		must(n.Sets.Wait(s.ctx, "default/web"))(t)
+
 		old := s.runs()[0]
 		expectWaiting := func(d time.Duration, pods int, reason string) {
 			t.Helper()
@@ -136,6 +142,7 @@ func TestDrainWhoseNewPodIsNotReady(t *testing.T) {
 				t.Fatalf("%v; %v", err, s.startsByPod())
 			}
 		}
+
 		broken.Store(true)
 		expectWaiting(failover, 2, "successor is not available")
 		check(t, n.Uncordon(s.ctx, old.Status.Node))

@@ -24,9 +24,11 @@ func Example() {
 			fmt.Fprintln(w, r.Env["GREETING"])
 		}))
 	}
+
 	ctx := context.Background()
 	dir, _ := os.MkdirTemp("", "example")
 	defer os.RemoveAll(dir)
+
 	node, err := cluster.Open(cluster.Config{Name: "n1", Dir: dir, Run: serve})
 	if err != nil {
 		log.Fatal(err)
@@ -39,6 +41,7 @@ func Example() {
 		Env:    map[string]string{"GREETING": "hello"},
 		Ports:  []clusterparts.PodPort{{Name: "http", Port: 8080}},
 	}
+
 	node.Sets.Put(ctx, "default/web", workload.Set{Replicas: 3, Pod: pod})
 	status, _ := node.Sets.Wait(ctx, "default/web")
 	rev, _ := node.Services.Put(ctx, "default/web", clusterparts.Service{
@@ -63,11 +66,13 @@ func Example() {
 func ExampleNode_Drain() {
 	ctx := context.Background()
 	idle := func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
+
 	c, err := cluster.Local(ctx, cluster.LocalConfig{Nodes: 2, InMemory: true, Node: cluster.Config{Run: idle}})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer c.Close()
+
 	node := c.Node("n1")
 	node.Sets.Put(ctx, "default/worker", workload.Set{Replicas: 4})
 	node.Sets.Wait(ctx, "default/worker")
@@ -80,6 +85,7 @@ func ExampleParts() {
 	ctx := context.Background()
 	dir, _ := os.MkdirTemp("", "example")
 	defer os.RemoveAll(dir)
+
 	node, err := cluster.Open(cluster.Config{
 		Name: "n1", Dir: dir,
 		Run:  func(_ context.Context, r cluster.Running) error { fmt.Println("task", r.Origin.Index); return nil },
@@ -89,6 +95,7 @@ func ExampleParts() {
 		log.Fatal(err)
 	}
 	defer node.Close()
+
 	node.Sets.Put(ctx, "default/tasks", workload.Set{Kind: workload.Job, Completions: 2, Indexed: true})
 	status, err := node.Sets.Wait(ctx, "default/tasks")
 	fmt.Println(status.State, err, node.DNS == nil)
@@ -103,11 +110,13 @@ func Example_workers() {
 	ctx := context.Background()
 	dir, _ := os.MkdirTemp("", "example")
 	defer os.RemoveAll(dir)
+
 	server, err := cluster.Open(cluster.Config{Name: "n1", Dir: dir + "/n1", Token: cluster.NewCluster})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer server.Close()
+
 	token, err := server.Credentials.CreateToken(ctx, cluster.TokenOptions{Role: cluster.WorkerRole})
 	if err != nil {
 		log.Fatal(err)
@@ -117,6 +126,7 @@ func Example_workers() {
 		fmt.Println("it runs on", r.Status.Node)
 		return nil
 	}
+
 	worker, err := cluster.Open(cluster.Config{
 		Name:  "w1",
 		Dir:   dir + "/w1",

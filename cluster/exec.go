@@ -57,6 +57,7 @@ func (w *wiring) findPlacedPod(ctx context.Context, key string) (*workload.Pod, 
 	if w.KV == nil {
 		return nil, ErrNoStore
 	}
+
 	row, err := w.Share.Pods.Get(ctx, key)
 	switch p := &row.Value; {
 	case err != nil:
@@ -72,14 +73,17 @@ func (w *wiring) exec(ctx context.Context, podKey string, opts ExecOptions) erro
 	if err := podexec.Validate(podKey, opts); err != nil {
 		return err
 	}
+
 	pod, err := w.findPlacedPod(ctx, podKey)
 	if err != nil {
 		return err
 	}
+
 	container, err := findContainer(pod, opts.Container)
 	if err != nil {
 		return err
 	}
+
 	c, err := w.dialNode(ctx, pod.Status.Node, podexec.Request, podexec.Target{
 		Pod:       podKey,
 		Placement: pod.Status.Placement,
@@ -87,6 +91,7 @@ func (w *wiring) exec(ctx context.Context, podKey string, opts ExecOptions) erro
 	if err != nil {
 		return err
 	}
+
 	opts.Container = container.Name
 	return podexec.Call(ctx, c, opts)
 }
@@ -96,6 +101,7 @@ func (w *wiring) acceptExec(_ string, args json.RawMessage) (func(context.Contex
 	if err := json.Unmarshal(args, &to); err != nil || w.agent == nil {
 		return nil, errors.Join(err, errors.New("it runs no such pod"))
 	}
+
 	return func(ctx context.Context, c *peer.Conn) error {
 		return podexec.Serve(ctx, c, func(ctx context.Context, o ExecOptions) error {
 			e := runner.Exec{
@@ -129,6 +135,7 @@ func (w *wiring) dialPod(ctx context.Context, podKey string, port uint16) (net.C
 	if err != nil {
 		return nil, err
 	}
+
 	c, err := w.dialNode(ctx, pod.Status.Node, dialRequest, dialTarget{
 		podexec.Target{Pod: podKey, Placement: pod.Status.Placement},
 		port,
@@ -136,6 +143,7 @@ func (w *wiring) dialPod(ctx context.Context, podKey string, port uint16) (net.C
 	if err != nil {
 		return nil, err
 	}
+
 	var result dialResult
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	switch err = c.ReceiveLine(&result); {
@@ -146,10 +154,12 @@ func (w *wiring) dialPod(ctx context.Context, podKey string, port uint16) (net.C
 	case result.Error != "":
 		err = errors.New(result.Error)
 	}
+
 	if err != nil {
 		c.Close()
 		return nil, fmt.Errorf("cluster: connecting to port %d of %s: %w", port, podKey, err)
 	}
+
 	return c, nil
 }
 
@@ -158,6 +168,7 @@ func (w *wiring) acceptDial(_ string, args json.RawMessage) (func(context.Contex
 	if err := json.Unmarshal(args, &to); err != nil || w.agent == nil {
 		return nil, errors.Join(err, errors.New("it runs no such pod"))
 	}
+
 	return func(ctx context.Context, c *peer.Conn) error {
 		dialing, cancel := context.WithTimeout(ctx, w.cfg.Failover)
 		defer cancel()

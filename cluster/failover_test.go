@@ -34,14 +34,17 @@ func TestPodsRunElsewhereWithinFailover(t *testing.T) {
 					leader := s.makeOneNodeLeadAll()
 					time.Sleep(time.Duration(seed % uint64(limit)))
 					s.Partition(leader)
+
 					worst = max(worst, s.within(limit, "all pods run elsewhere", func() bool {
 						on := s.runsByNode()
 						return on["n1"]+on["n2"]+on["n3"]-on[leader] == 6
 					}))
+
 					s.Heal()
 					s.within(time.Minute, "the old copies stop", func() bool { return len(s.runs()) == 6 })
 				})
 			}
+
 			t.Logf("worst: %v", worst)
 		})
 	}
@@ -69,19 +72,24 @@ func counter(t *testing.T) func(context.Context, cluster.Running) error {
 				tx.Put("/count/"+r.Name, []byte(strconv.Itoa(seen+1)))
 				return nil
 			}, raftstore.If(r.Fence))
+
 			if err != nil {
 				last = -1
 				continue
 			}
+
 			if last >= 0 && seen != last {
 				t.Errorf("%s on %s wrote %d and then found %d", r.Name, r.Status.Node, last, seen)
 			}
+
 			last = seen + 1
 		}
+
 		select { // it stops as slowly as it may
 		case <-r.Kill:
 		case <-time.After(20 * time.Second):
 		}
+
 		return nil
 	}
 }
@@ -130,6 +138,7 @@ func cutAtEachStep(
 			for _, n := range s.Nodes() {
 				s.SetLatency(n.Name(), time.Duration(1+rng.IntN(5))*time.Millisecond)
 			}
+
 			set := exclusiveSet(0)
 			set.Pod.Grace = limit
 			for round := range scale.ForRace(10, 5) {
@@ -145,8 +154,10 @@ func cutAtEachStep(
 					time.Sleep(limit + time.Duration(rng.IntN(150))*time.Millisecond)
 					victim = cmp.Or(s.pod(s.Node("n1"), "default/room-1").Status.Node, victim)
 				}
+
 				disturb(s, rng, cmp.Or(victim, s.Nodes()[len(s.Nodes())-1].Name()), limit)
 			}
+
 			s.rollOut(s.Node("n1"), "default/room", set)
 			s.within(time.Minute, "both run", func() bool { return len(s.runs()) == 2 })
 		})
@@ -164,6 +175,7 @@ func (s *simulation) disturbNode(rng *rand.Rand, name string, limit time.Duratio
 	default:
 		s.Partition(name)
 	}
+
 	time.Sleep(time.Duration(rng.Int64N(int64(limit * 3 / 2))))
 	s.Heal()
 	s.SetLatency(name, time.Millisecond)
@@ -180,19 +192,23 @@ func TestFenceRefusesAReplacedCopy(t *testing.T) {
 		must(other.Store.Put(s.ctx, "/data", nil, raftstore.If(old.Fence)))(t)
 		s.Partition(old.Status.Node)
 		s.within(failover, "a second copy runs", func() bool { return len(s.runs()) == 2 })
+
 		_, err := other.Store.Put(s.ctx, "/data", nil, raftstore.If(old.Fence))
 		if !errors.Is(err, raftstore.ErrConflict) {
 			t.Errorf("the old copy may write: %v", err)
 		}
+
 		// Back on its first node, it is still another copy.
 		s.Heal()
 		s.within(time.Minute, "the node is back", func() bool {
 			return s.nodeStatus(other, old.Status.Node).State == cluster.Up && len(s.runs()) == 1
 		})
+
 		for s.runs()[0].Status.Node != old.Status.Node {
 			check(t, other.Drain(s.ctx, s.runs()[0].Status.Node))
 			s.within(time.Second, "it has moved", func() bool { return len(s.runs()) == 1 })
 		}
+
 		must(other.Store.Put(s.ctx, "/data", nil, raftstore.If(s.runs()[0].Fence)))(t)
 		if _, err := other.Store.Put(s.ctx, "/data", nil, raftstore.If(old.Fence)); !errors.Is(err,
 			raftstore.ErrConflict) {
@@ -212,6 +228,7 @@ func TestWithoutMajorityPodsRunOnExceptAtMostOne(t *testing.T) {
 		<-ctx.Done()
 		return errors.New("crashed")
 	}
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: run}}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/plain", workload.Set{Kind: workload.StatefulSet, Replicas: 3})
@@ -223,6 +240,7 @@ func TestWithoutMajorityPodsRunOnExceptAtMostOne(t *testing.T) {
 		mu.Lock()
 		crash["plain-0"]()
 		mu.Unlock()
+
 		time.Sleep(time.Second)
 		want := map[string]int{
 			"default/plain-0": 2,
@@ -234,6 +252,7 @@ func TestWithoutMajorityPodsRunOnExceptAtMostOne(t *testing.T) {
 		if got := s.startsByPod(); len(s.runs()) != 3 || !maps.Equal(got, want) || n.Stats().Ready {
 			t.Errorf("without a majority: %v, starts %v", s.runsByNode(), got)
 		}
+
 		s.SetLatency("n2", 0)
 		s.Heal()
 		s.within(time.Minute, "all run again, and the restart is reported", func() bool {
@@ -247,13 +266,16 @@ func TestPodsOfADownNodeLeaveTheirServicesBeforeTheyMove(t *testing.T) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/web", webSet(4, "1"))
 		must(n.Services.Put(s.ctx, "default/web", webService()))(t)
+
 		countEndpoints := func() int {
 			targets, _ := must(clusterparts.Collect(s.ctx, n.Endpoints.Watch))(t)["default/web"].For("http", false,
 				"n1", "", clusterparts.ToVIP)
 			return len(targets)
 		}
+
 		s.within(time.Second, "four endpoints", func() bool { return countEndpoints() == 4 })
 		s.Partition("n4")
+
 		// A lease and a heartbeat.
 		s.within(21*time.Second, "three endpoints", func() bool { return countEndpoints() == 3 })
 		s.Heal()
@@ -278,20 +300,24 @@ func TestBrakeHoldsWhileMostNodesAreDown(t *testing.T) {
 		s.rollOut(n, "default/web", webSet(4, "1"))
 		s.Partition("n4", "n5", "n6")
 		time.Sleep(5 * failover)
+
 		status := s.nodeStatus(n, "n4")
 		if len(s.runs()) != 4 || n.Stats().Braked != 3 || !strings.Contains(status.Message, "3 of the 4") {
 			t.Fatalf("%v, %+v", s.runsByNode(), status)
 		}
+
 		// An operator confirms that one is gone. Two of the other three are still most.
 		check(t, n.Drain(s.ctx, "n4"))
 		time.Sleep(failover)
 		if s.runsByNode()["n7"] != 2 || n.Stats().Braked != 2 {
 			t.Fatalf("%v", s.runsByNode())
 		}
+
 		s.Partition("n4", "n5")
 		s.within(time.Minute, "the brake opens", func() bool {
 			return s.nodeStatus(n, "n5").State == cluster.Lost && len(s.runs()) == 6
 		})
+
 		if status := s.nodeStatus(n, "n6"); status.State != cluster.Up || status.Braked || n.Stats().Braked != 0 {
 			t.Errorf("%+v", status)
 		}

@@ -18,6 +18,7 @@ func (w *wiring) loadCaches(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if kv, err := w.Share.KV.Get(ctx, schema.Settings); err == nil {
 		if err := w.cfg.agreedSettings().Check(kv.Value); err != nil {
 			v.Close()
@@ -25,12 +26,14 @@ func (w *wiring) loadCaches(ctx context.Context) error {
 			return err
 		}
 	}
+
 	w.caches.Store(v)
 	close(w.loaded)
 	w.startFollowers(v)
 	if w.parts.WatchOnly && w.waitLocally(ctx, w.replica.Revision()) == nil {
 		w.markReady()
 	}
+
 	<-ctx.Done()
 	return nil
 }
@@ -46,12 +49,14 @@ func (w *wiring) startFollowers(v *view.View) {
 		ClusterPolicies: v.ClusterPolicies.Watch,
 		PodCount:        v.Pods.Len(),
 	}, w.keepRunning)
+
 	w.keepRunning("routes", w.network.Maintain)
 	w.keepRunning("reach", w.network.CheckReach)
 	w.keepRunning("network troubles", w.watchNetwork)
 	if w.DNS != nil {
 		w.keepRunning("resolver", w.resolveForPods)
 	}
+
 	if w.agent != nil {
 		w.keepRunning("pods", w.agent.Follow)
 		w.keepRunning("volumes", w.volumes.Run)
@@ -59,17 +64,20 @@ func (w *wiring) startFollowers(v *view.View) {
 		w.keepRunning("configuration", w.followConfiguration)
 		w.keepRunning("files of pods", w.files.Run)
 	}
+
 	if w.worker != nil {
 		return
 	}
 	if !w.parts.WatchOnly {
 		w.keepRunning("keys of Secrets", func(ctx context.Context) error { return w.shareSecretKeys(ctx, v) })
 	}
+
 	if w.dispatcher != nil {
 		w.keepRunning("shares of workers", func(ctx context.Context) error {
 			return w.dispatcher.FollowStore(ctx, v.Pods)
 		})
 	}
+
 	w.keepRunning("barrier", func(ctx context.Context) error { return w.election.Observe(ctx, w.useHub) })
 	if w.mayLead() {
 		w.loops.Go(func() { w.election.Campaign(w.ctx, v) })
@@ -101,6 +109,7 @@ func (w *wiring) awaitCaches(ctx context.Context) (*view.View, error) {
 	if w.KV == nil {
 		return nil, ErrNoStore
 	}
+
 	select {
 	case <-w.loaded:
 		return w.caches.Load(), context.Cause(w.ctx)
@@ -117,6 +126,7 @@ func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error 
 	if err != nil {
 		return err
 	}
+
 	waits := []func(context.Context, uint64) error{
 		w.replica.WaitRevision, v.WaitRevision, w.planes.WaitRevision, w.parts.WaitRevision,
 	}
@@ -126,9 +136,11 @@ func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error 
 	if w.credentials != nil {
 		waits = append(waits, w.credentials.WaitRevision)
 	}
+
 	for _, a := range w.attachedAddons() {
 		waits = append(waits, a.WaitRevision)
 	}
+
 	for _, wait := range waits {
 		if wait == nil {
 			continue
@@ -137,6 +149,7 @@ func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error 
 			return err
 		}
 	}
+
 	return nil
 }
 

@@ -28,10 +28,12 @@ func TestFormat1OpensUnchanged(t *testing.T) {
 	if _, err := os.Stat(frozenNode); *freeze && err != nil {
 		freezeNode(t)
 	}
+
 	archive, dir := must(zip.OpenReader(frozenNode))(t), t.TempDir()
 	check(t, errors.Join(os.CopyFS(dir, archive), archive.Close()))
 	var before map[string]string
 	check(t, json.Unmarshal(must(os.ReadFile(filepath.Join(dir, "summary.json")))(t), &before))
+
 	before["/cluster/reports//cluster/budgets/default/web"] = "exists" // the leader adds it
 	simulate(t, oneNodeOnDisk(dir), func(s *simulation) {
 		time.Sleep(2 * failover)
@@ -41,14 +43,17 @@ func TestFormat1OpensUnchanged(t *testing.T) {
 				t.Errorf("%s is %q; it was %q", key, after[key], want)
 			}
 		}
+
 		if len(after) != len(before) {
 			t.Errorf("now: %v", after)
 		}
+
 		for _, r := range s.runs() {
 			if !r.Resumed {
 				t.Errorf("the record of %s was not found", r.Key())
 			}
 		}
+
 		must(s.Node("n1").Sets.Rollback(s.ctx, "default/web", 0))(t)
 		time.Sleep(failover)
 		if pods := must(s.Node("n1").Sets.Pods(s.ctx, "default/web"))(t); pods[0].Image != "1" {
@@ -64,6 +69,7 @@ func oneNodeOnDisk(dir string) cluster.LocalConfig {
 		}
 		return servePodName(ctx, r)
 	}
+
 	return cluster.LocalConfig{
 		Nodes: 1,
 		Dir:   dir,
@@ -80,15 +86,18 @@ func (s *simulation) summarizeNode(n *cluster.Node) map[string]string {
 			summary[kv.Key] = "exists"
 		}
 	}
+
 	for row, err := range workload.Statuses(n.Store).All(s.ctx) {
 		check(s.t, err)
 		v := row.Value
 		summary["status of "+row.Key] = fmt.Sprint(v.State, v.Replicas, v.Updated, v.Succeeded, len(v.Templates))
 	}
+
 	for _, r := range s.runs() {
 		summary["run of "+r.Key()] = fmt.Sprint(r.Status.Placement, r.Status.Addrs, r.Status.Restarts, r.Image,
 			len(r.Volumes))
 	}
+
 	node := must(n.Nodes.Get(s.ctx, "n1"))(s.t).Value
 	summary["node"] = fmt.Sprint(node.Labels, node.Status.State, node.Status.Prefixes)
 	summary["service"] = fmt.Sprint(must(n.Services.Get(s.ctx, "default/web"))(s.t).Value.VIPs)
@@ -108,6 +117,7 @@ func freezeNode(t *testing.T) {
 			Claims:              []workload.Claim{{Name: "data"}},
 			DeleteClaimsWithSet: true,
 		})
+
 		s.rollOut(n, "default/daemon", workload.Set{Kind: workload.DaemonSet})
 		s.rollOut(n, "default/job", workload.Set{Kind: workload.Job, Completions: 2, Indexed: true})
 		s.rollOut(n, "default/cron", workload.Set{Kind: workload.CronJob, Schedule: "0 3 * * *"})
@@ -118,6 +128,7 @@ func freezeNode(t *testing.T) {
 ---
 {apiVersion: apps/v1, kind: Deployment, metadata: {name: api}, spec: {selector: {matchLabels: {app: api}},
   template: {metadata: {labels: {app: api}}, spec: {containers: [{name: api, image: api}]}}}}`))
+
 		check(t, err)
 		time.Sleep(time.Second)
 		check(t, os.WriteFile(filepath.Join(dir, "summary.json"),

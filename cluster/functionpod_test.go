@@ -30,9 +30,11 @@ func TestAcceptedConnectionsEndWithTheirPod(t *testing.T) {
 					go io.Copy(conn, conn)
 				}
 			}
+
 			time.Sleep(c.lingers)
 			return err
 		}
+
 		t.Run(name, func(t *testing.T) {
 			onOneNode(t, cluster.Config{Run: echo}, func(s *simulation, n *cluster.Node) {
 				set := webSet(1, "1")
@@ -42,10 +44,12 @@ func TestAcceptedConnectionsEndWithTheirPod(t *testing.T) {
 				check(s.t, n.WaitRevision(s.ctx, n.Store.Revision()))
 				conn := must(n.Dialer.DialContext(s.ctx, "tcp", "web.default:http"))(s.t)
 				defer conn.Close()
+
 				must(n.Sets.Delete(s.ctx, "default/web"))(s.t)
 				began := time.Now()
 				conn.SetDeadline(began.Add(20 * time.Second))
 				_, err := conn.Read(make([]byte, 1))
+
 				took := time.Since(began)
 				if errors.Is(err, os.ErrDeadlineExceeded) || took < c.answers || took > c.answers+time.Second {
 					s.t.Errorf("the connection ends after %v with %v, want %v", took, err, c.answers)
@@ -62,6 +66,7 @@ func TestRunIsNotCalledForAnAtMostOnePodThatHasStopped(t *testing.T) {
 		<-ctx.Done()
 		return nil
 	}
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: run}}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/shard", workload.Set{
@@ -69,6 +74,7 @@ func TestRunIsNotCalledForAnAtMostOnePodThatHasStopped(t *testing.T) {
 			Replicas: 1,
 			Pod:      workload.Pod{AtMostOne: true},
 		})
+
 		first := must(n.Pods.Get(s.ctx, "default/shard-0"))(s.t).Value.Status.Node
 		s.Node(first).Close()
 		time.Sleep(3 * failover)

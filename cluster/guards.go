@@ -16,10 +16,12 @@ func (w *wiring) writtenGuards(ctx context.Context, p workload.Pod) []string {
 		revision, _ := workload.RevisionOn(ctx, w.Share.KV, p)
 		return revision.Guards()
 	}
+
 	var kept struct{ Object json.RawMessage }
 	kv, err := w.Share.KV.Get(ctx, schema.ObjectKey(w.Pods.Prefix()+p.Key()), raftstore.Local())
 	if err != nil || json.Unmarshal(kv.Value, &kept) != nil {
 		return nil
 	}
+
 	return workload.Revision{Pod: p, Manifest: kept.Object}.Guards() // a pod's manifest has the form of a template
 }

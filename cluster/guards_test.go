@@ -64,9 +64,11 @@ func TestPodStoredWithoutItsGuardsRestartsWithAWarning(t *testing.T) {
 			check(t, n.WaitReady(s.ctx))
 			time.Sleep(time.Minute)
 			got := guardedPod(s, n).Status
+
 			warnings := slices.DeleteFunc(n.Events(), func(e cluster.Event) bool {
 				return !strings.Contains(e.Message, "without the guards")
 			})
+
 			if got.Restarts < 2 || got.Placement != p.Status.Placement ||
 				!slices.Contains(got.Unenforced, "seccompProfile") || len(warnings) != 1 {
 				t.Errorf("%+v, with the warnings %v", got, warnings)

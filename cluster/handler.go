@@ -90,6 +90,7 @@ func (w *wiring) health() page.Health {
 	default:
 		h.Unready = cmp.Or(w.troubles.whyUnready(), w.describeBrokenPart())
 	}
+
 	return h
 }
 
@@ -105,6 +106,7 @@ func (w *wiring) describeBrokenPart() string {
 	case w.Enforcer != nil && w.Enforcer.Err() != nil:
 		return "its policies are not enforced: " + w.Enforcer.Err().Error()
 	}
+
 	return ""
 }
 

@@ -34,11 +34,13 @@ func TestPageInChromium(t *testing.T) {
 	rooms := workload.Owner[string]{Prefix: "/rooms/", Set: func(image string) (workload.Set, error) {
 		return workload.Set{Kind: workload.Job, Pod: workload.Pod{Image: image}}, nil
 	}}
+
 	cfg.Nodes, cfg.Node.Controllers, cfg.Configure = 4, []workload.Controller{rooms}, func(c *cluster.Config) {
 		if c.Name == "n4" {
 			c.Run, c.Tune = nil, func(p *cluster.Parts) { p.Store = nil }
 		}
 	}
+
 	ctx, c := openInRealTime(t, cfg)
 	n := c.Node("n1")
 	openShop(ctx, t, n)
@@ -46,9 +48,11 @@ func TestPageInChromium(t *testing.T) {
 	var unplugged atomic.Bool
 	mux := http.NewServeMux()
 	mux.Handle("/", c.Node("n4").Handler())
+
 	for _, pattern := range []string{"/admin/n1", "/admin/n1/"} {
 		mux.Handle(pattern, http.StripPrefix("/admin/n1", n.Handler()))
 	}
+
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if unplugged.Load() {
 			panic(http.ErrAbortHandler)
@@ -82,6 +86,7 @@ func TestPageInChromium(t *testing.T) {
 	}))(t)
 	b.AwaitText("#sets tbody tr", "z/huge Job 0/1 done · 1 pending", "memory", "In trouble")
 	b.AwaitText("#summary", "4 of 6 ready", "1 succeeded")
+
 	for _, key := range []string{"z/done", "z/huge"} {
 		must(n.Sets.Delete(ctx, key))(t)
 	}
@@ -156,14 +161,17 @@ func TestPageScreenshots(t *testing.T) {
 	if dir == "" {
 		t.Skip("CLUSTERPARTS_SCREENSHOTS is not set")
 	}
+
 	b, cfg := browsertest.Start(t), shopConfig()
 	cfg.Nodes, cfg.Node.Cluster, cfg.Node.Failover = 5, "production", 20*time.Second
 	cfg.Configure = func(c *cluster.Config) {
 		c.Labels = clusterparts.Labels{clusterparts.LabelZone: "zone-" + string('a'+(c.Name[1]-'1')%3)}
 	}
+
 	ctx, c := openInRealTime(t, cfg)
 	n := c.Node("n1")
 	openShop(ctx, t, n)
+
 	web, db := shopSet("web", 16, 8080), shopSet("db", 3, 5432)
 	db.Kind = workload.StatefulSet
 	for app, set := range map[string]workload.Set{
@@ -178,6 +186,7 @@ func TestPageScreenshots(t *testing.T) {
 		must(n.Policies.Put(ctx, "shop/"+app, shopPolicy(t, app, set.Pod.Ports[0].Port, from...)))(t)
 		must(n.Sets.Wait(ctx, "shop/"+app))(t)
 	}
+
 	backup := workload.Set{Kind: workload.Job, Completions: 4, Parallelism: 4, Pod: workload.Pod{Image: "finish"}}
 	must(n.Sets.Put(ctx, "ops/backup", backup))(t)
 	must(n.Sets.Wait(ctx, "ops/backup"))(t)
@@ -187,12 +196,14 @@ func TestPageScreenshots(t *testing.T) {
 
 	server := httptest.NewServer(n.Handler())
 	defer server.Close()
+
 	b.Call("Page.navigate", nil, "url", server.URL)
 	b.Call("Emulation.setScrollbarsHidden", nil, "hidden", true)
 	b.AwaitText("#sets", "8 updated")
 	c.Partition("n5")
 	b.AwaitText("[data-node=n5]", "Down")
 	b.Await(`!!$("[data-node=n5] .tile.NotReady")`)
+
 	for _, shot := range []struct {
 		name, scheme  string
 		width, height int
@@ -200,5 +211,6 @@ func TestPageScreenshots(t *testing.T) {
 		b.EmulateScreen(shot.width, shot.height, shot.scheme)
 		b.SaveScreenshot(filepath.Join(dir, shot.name+".png"))
 	}
+
 	b.ExpectQuietConsole()
 }

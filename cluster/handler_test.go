@@ -123,6 +123,7 @@ func runShopPod(ctx context.Context, r cluster.Running) error {
 		<-ctx.Done()
 		return nil
 	}
+
 	return servePodName(ctx, r)
 }
 
@@ -191,6 +192,7 @@ func TestHandlerServesState(t *testing.T) {
 		if state.Node != "n2" || !state.Ready || !state.CaughtUp || state.Leader != n.Leader() || state.Leader == "" {
 			t.Errorf("the header is wrong: %+v", state)
 		}
+
 		var tiles, cpu float64
 		for i, node := range state.Nodes.Items {
 			role := map[bool]string{true: "leader", false: "voter"}[node.Name == n.Store.Stats().Leader]
@@ -200,28 +202,34 @@ func TestHandlerServesState(t *testing.T) {
 				fmt.Sprintf("[n%d Up alive %s %v 4000]", i+1, role, i == 2))
 			tiles, cpu = tiles+float64(len(node.Pods.Items)), cpu+node.Resources.Items[0].Requested
 		}
+
 		expectServed(t, "nodes, tiles and requested cpu", []any{state.Nodes.States, tiles, cpu}, "[map[Up:3] 5 1000]")
 		expectServed(t, "sets", state.Sets.Items,
 			"[{shop/db StatefulSet Complete 1 1 1} {shop/web Deployment Complete 3 3 3}]")
 		expectServed(t, "pods", state.Pods.States, "map[NotReady:1 Pending:1 Ready:4]")
+
 		p := state.Pods.Items[0]
 		if p.Key != "ops/crash" || p.Restarts < 2 || !strings.Contains(p.Message, "disk on fire") {
 			t.Errorf("the first pod is %+v", p)
 		}
+
 		if p := state.Pods.Items[1]; p.Key != "ml/train" || !strings.Contains(p.Message, "cpu") {
 			t.Errorf("the second pod is %+v", p)
 		}
+
 		nobody, web := state.Services.Items[0], state.Services.Items[1]
 		expectServed(t, "services", []any{
 			nobody.Endpoints, web.Endpoints["ready"], web.Ports, web.Addrs, state.Services.States,
 		},
 			fmt.Sprintf("[map[ready:0 total:0] 3 [8080/TCP] %v map[Served:1 Unserved:1]]",
 				must(n.Services.Get(s.ctx, "shop/web"))(t).Value.VIPs))
+
 		expectServed(t, "groups", state.Reach.Groups, "[{[ops/crash]} {[shop/db]} {[shop/web]} {[other addresses]}]")
 		expectServed(t, "cells", state.Reach.Cells,
 			"[[{ []} {none []} {all []} {all []}] [{all []} { []} {all []} {all []}] "+
 				"[{all []} {some [5432/TCP]} {all []} {all []}] [{all []} {none []} {all []} { []}]]")
 		expectServed(t, "enforcement", []any{state.Reach.Policies, state.Reach.Enforced}, "[1 userspace]")
+
 		events := state.Events.Items
 		if !slices.IsSortedFunc(events, func(a, b cluster.Event) int { return b.Time.Compare(a.Time) }) ||
 			!slices.ContainsFunc(events, func(e cluster.Event) bool {
@@ -229,6 +237,7 @@ func TestHandlerServesState(t *testing.T) {
 			}) {
 			t.Errorf("events: %v", events)
 		}
+
 		if st := state.Store; st.Leader != n.Store.Stats().Leader || st.Revision == 0 || st.Size == 0 ||
 			len(st.Peers.Items) != 3 {
 			t.Errorf("store: %+v", st)
@@ -251,6 +260,7 @@ func TestHandlerServesState(t *testing.T) {
 				t.Errorf("filter %q: want %d pods: %+v", filter, want, pods)
 			}
 		}
+
 		for _, path := range []string{
 			"/state.json", "/metrics", "/state.json?view=pod/shop/db-0", "/state.json?view=set/shop/web",
 			"/state.json?view=node/n1",
@@ -259,6 +269,7 @@ func TestHandlerServesState(t *testing.T) {
 				t.Errorf("%s shows the secret: %s", path, body)
 			}
 		}
+
 		metrics := askHandler(n.Handler(), "GET", "/metrics").Body.String()
 		for _, line := range []string{
 			`cluster_nodes{state="Up"} 3`, "cluster_pods 6", "cluster_store_voters 3",
@@ -282,6 +293,7 @@ func TestHandlerRoutes(t *testing.T) {
 		mux.Handle("/a/b/", http.StripPrefix("/a/b", h))
 		mux.Handle("/slash/", http.StripPrefix("/slash/", h))
 		mux.Handle("/bare", http.StripPrefix("/bare", h))
+
 		for _, prefix := range []string{"/", "/a/b/", "/slash/"} {
 			for name, kind := range map[string]string{
 				"":           "text/html",
@@ -304,6 +316,7 @@ func TestHandlerRoutes(t *testing.T) {
 				}
 			}
 		}
+
 		for request, code := range map[string]int{
 			"POST /state.json":         405,
 			"DELETE /":                 405,
@@ -335,11 +348,13 @@ func TestHandlerFollowsNodeLife(t *testing.T) {
 		expectHealth(t, n, "/readyz", 503, "leader")
 		began := time.Now()
 		defer time.AfterFunc(time.Minute, s.Heal).Stop() // so that a request that waits for a majority comes back
+
 		state := readState(t, n, "")
 		if state.Ready || state.CaughtUp || state.Waiting == "" || state.Sets.Total != 2 || state.Pods.Total != 5 ||
 			time.Since(began) != 500*time.Millisecond {
 			t.Errorf("without a majority, after %v: %+v", time.Since(began), state)
 		}
+
 		expectServed(t, "the others see", readState(t, s.Node("n1"), "").Nodes.States, "map[Lost:1 Up:2]")
 
 		check(t, n.Close())
@@ -357,6 +372,7 @@ func TestHandlerFollowsNodeLife(t *testing.T) {
 		if state := readState(t, n, ""); state.Ready || state.Nodes.Total == 0 || state.Pods.Unavailable == "" {
 			t.Errorf("before it is ready: %+v", state)
 		}
+
 		s.Heal()
 		check(t, n.WaitReady(s.ctx))
 		expectHealth(t, n, "/readyz", 200, "ok")
@@ -402,6 +418,7 @@ func TestHandlerWithPartsLeftOut(t *testing.T) {
 		"n6": func(p *cluster.Parts) { p.Policy, p.Endpoints = nil, nil },
 		"n7": func(p *cluster.Parts) { p.WatchOnly = true },
 	}
+
 	cfg := shopConfig()
 	cfg.Nodes, cfg.Configure = 7, func(c *cluster.Config) {
 		c.Tune = tunes[c.Name]
@@ -409,10 +426,12 @@ func TestHandlerWithPartsLeftOut(t *testing.T) {
 			c.Run = nil
 		}
 	}
+
 	simulate(t, cfg, func(s *simulation) {
 		t := s.t
 		openShop(s.ctx, t, s.Node("n1"))
 		time.Sleep(failover)
+
 		for name, want := range map[string]string{
 			"n4": "6 nodes, n1 is /alive, 0 pods, endpoints [], 0 groups, enforced ",
 			"n5": "6 nodes, n1 is Up/, 5 pods, endpoints [3], 3 groups, enforced userspace",
@@ -424,6 +443,7 @@ func TestHandlerWithPartsLeftOut(t *testing.T) {
 			for _, service := range state.Services.Items {
 				endpoints = append(endpoints, service.Endpoints["ready"])
 			}
+
 			first := state.Nodes.Items[0]
 			expectServed(t, name, fmt.Sprintf("%d nodes, n1 is %s/%s, %d pods, endpoints %v, %d groups, enforced %s",
 				state.Nodes.Total, first.State, first.Gossip, state.Pods.Total, endpoints, len(state.Reach.Groups),
@@ -431,9 +451,11 @@ func TestHandlerWithPartsLeftOut(t *testing.T) {
 			expectHealth(t, n, "/readyz", 200, "ok")
 			expectHealth(t, n, "/metrics", 200, "\ncluster_ready 1\n")
 		}
+
 		n := s.Node("n4")
 		check(t, n.Members.Set(func(a *membership.Attributes) { a.Draining = true }))
 		expectHealth(t, n, "/readyz", 503, "draining")
+
 		for name := range tunes {
 			check(t, s.Node(name).Close())
 			if readState(t, s.Node(name), "").Ready {
@@ -471,10 +493,12 @@ func TestReachNamesGroups(t *testing.T) {
 				Ports: []netpolicy.Port{{Protocol: clusterparts.UDP, Port: 50, EndPort: 60}},
 			}},
 		}))(t)
+
 		reach, toPrimary := readState(t, n, "").Reach, []string{}
 		for i, group := range reach.Groups {
 			toPrimary = append(toPrimary, fmt.Sprint(group.Names, reach.Cells[i][0]))
 		}
+
 		expectServed(t, "to the primary", strings.Join(toPrimary, "\n"), "[shop/db-0] { []}\n"+
 			"[shop/db (2 of 3)] {some [50-60/UDP (IPv4)]}\n[other IPv4 addresses other IPv6 addresses] {none []}\n"+
 			"[127.0.0.0/8] {some [50-60/UDP (IPv4)]}")
@@ -483,6 +507,7 @@ func TestReachNamesGroups(t *testing.T) {
 		for addr := netip.MustParseAddr("10.0.0.0"); len(many.Peers) <= 1000; addr = addr.Next() {
 			many.Peers = append(many.Peers, netpolicy.Peer{Block: &netpolicy.Block{CIDR: netip.PrefixFrom(addr, 32)}})
 		}
+
 		must(n.Policies.Put(s.ctx, "shop/many", netpolicy.NetworkPolicy{
 			PodSelector: &clusterparts.Selector{},
 			Ingress:     []netpolicy.Rule{many},
@@ -498,9 +523,11 @@ func TestViewersShareState(t *testing.T) {
 		t, n := s.t, s.Node("n1")
 		first := readState(t, n, "").Time
 		time.Sleep(400 * time.Millisecond)
+
 		for i := range 32 {
 			expectHealth(t, n, fmt.Sprint("/state.json?filter=", i), 200, first.Format(time.RFC3339Nano))
 		}
+
 		expectHealth(t, n, "/state.json?filter=more", 429, "filters")
 		expectHealth(t, n, "/state.json?filter=7", 200, `"filter":"7"`)
 		expectHealth(t, n, "/state.json", 200, first.Format(time.RFC3339Nano))
@@ -515,6 +542,7 @@ func putPlacedPods(ctx context.Context, t *testing.T, n *cluster.Node, count int
 	node := cluster.NodeInfo{Name: "n2", Status: cluster.NodeStatus{State: cluster.Away, RunsPods: true}}
 	must(n.Store.Put(ctx, workload.Prefix+"leases/n2", nil))(t)
 	must(n.Store.Put(ctx, n.Nodes.Prefix()+"n2", must(json.Marshal(node))(t)))(t)
+
 	addr := netip.MustParseAddr("127.65.0.0")
 	for from := 0; from < count; from += 500 {
 		rows := map[string][]byte{}
@@ -531,6 +559,7 @@ func putPlacedPods(ctx context.Context, t *testing.T, n *cluster.Node, count int
 					Addrs: []netip.Addr{addr},
 				},
 			}
+
 			if i == count-1 {
 				p.Status = workload.PodStatus{
 					Node:  "n2",
@@ -538,8 +567,10 @@ func putPlacedPods(ctx context.Context, t *testing.T, n *cluster.Node, count int
 					Exit:  &workload.Exit{Message: strings.Repeat("é", 5000)},
 				}
 			}
+
 			rows[n.Pods.Prefix()+p.Key()] = must(json.Marshal(p))(t)
 		}
+
 		must(n.Store.Update(ctx, func(tx *raftstore.Tx) error {
 			for _, key := range slices.Sorted(maps.Keys(rows)) {
 				tx.Put(key, rows[key])
@@ -578,6 +609,7 @@ func TestStateOfLargeClusterIsBounded(t *testing.T) {
 		if size := askHandler(n.Handler(), "GET", "/state.json").Body.Len(); size > 200<<10 {
 			t.Errorf("the state has %d bytes", size)
 		}
+
 		host := state.Nodes.Items[len(state.Nodes.Items)-1]
 		expectServed(t, "omitted pods, tiles, nodes, sets, services and groups",
 			[]int{
@@ -585,6 +617,7 @@ func TestStateOfLargeClusterIsBounded(t *testing.T) {
 				state.Reach.Omitted,
 			},
 			fmt.Sprint([]int{count + 1 - 200, count - 20, 12, 30, 30, 7}))
+
 		expectServed(t, "states", state.Pods.States, fmt.Sprintf("map[Failed:1 Pending:1 Ready:%d]", count-1))
 		for what, kept := range map[string]bool{
 			"the failed pod":                state.Pods.Items[0].State == "Failed" && len(state.Pods.Items[0].Message) < 500,

@@ -44,6 +44,7 @@ func TestCancelledJobKeepsItsStateAndLogs(t *testing.T) {
 		if status := s.expectCancelled(n, "ci/build"); status.Succeeded != 1 || status.Failed != 2 {
 			t.Errorf("%+v", status)
 		}
+
 		for _, p := range must(n.Sets.Pods(s.ctx, "ci/build"))(t) {
 			stopped := p.Status.Phase == workload.Failed && strings.Contains(p.Status.Exit.Message, "cancelled")
 			log := s.readLog(n, p.Key(), cluster.LogOptions{})
@@ -76,6 +77,7 @@ func TestCancelAtEachAgeOfAJob(t *testing.T) {
 			s.expectCancelled(n, "ci/build")
 			must(n.Sets.Delete(s.ctx, "ci/build"))(t)
 		}
+
 		s.expectNothingLeft(n)
 
 		s.rollOut(n, "ci/done", workload.Set{Kind: workload.Job, Indexed: true, Completions: 1})
@@ -84,17 +86,20 @@ func TestCancelAtEachAgeOfAJob(t *testing.T) {
 		if must(n.Sets.Wait(s.ctx, "ci/done"))(t).Cancelled {
 			t.Error("a job that had ended was cancelled")
 		}
+
 		s.rollOut(n, "ci/nightly", workload.Set{
 			Kind:        workload.CronJob,
 			Schedule:    "@yearly",
 			Concurrency: workload.Forbid,
 		})
+
 		if err := n.Sets.Cancel(s.ctx, "ci/nightly"); !isFieldErrorFor(err, "kind") {
 			t.Error(err)
 		}
 		if err := n.Sets.Cancel(s.ctx, "ci/none"); !errors.Is(err, raftstore.ErrNotFound) {
 			t.Error(err)
 		}
+
 		job := must(n.Sets.RunNow(s.ctx, "ci/nightly"))(t)
 		check(t, n.Sets.Cancel(s.ctx, job))
 		s.expectCancelled(n, job)
@@ -102,6 +107,7 @@ func TestCancelAtEachAgeOfAJob(t *testing.T) {
 		if status := must(n.Sets.Status(s.ctx, "ci/nightly"))(t); status.Failed != 1 || status.Troubled != 0 {
 			t.Errorf("%+v", status)
 		}
+
 		must(n.Sets.RunNow(s.ctx, "ci/nightly"))(t)
 	})
 }

@@ -71,6 +71,7 @@ func (w *wiring) waitReady(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("cluster: %s is not ready (%s): %w", w.cfg.Name, w.describeWait(), ctx.Err())
 	}
+
 	return context.Cause(w.ctx)
 }
 
@@ -84,6 +85,7 @@ func (w *wiring) describeWait() string {
 	case w.KV == nil:
 		return ""
 	}
+
 	if w.worker != nil {
 		if waiting := w.worker.uplink.DescribeWait(); waiting != "" && w.heartbeat.LeaseEnd().IsZero() {
 			return waiting
@@ -97,12 +99,15 @@ func (w *wiring) describeWait() string {
 		}
 		return "store: " + waiting
 	}
+
 	if waiting := w.heartbeat.DescribeWait(); waiting != "" && !w.parts.WatchOnly {
 		return waiting
 	}
+
 	if !chans.IsClosed(w.ready) {
 		return "it is loading the cluster's state"
 	}
+
 	return ""
 }
 
@@ -111,6 +116,7 @@ func (w *wiring) close() error {
 		<-w.done
 		return w.closeErr
 	}
+
 	w.cancel(fmt.Errorf("cluster: %w", clusterparts.ErrClosed))
 	if w.agent != nil { // first, since the last thing that a pod does may need the parts
 		w.agent.Close()
@@ -119,16 +125,20 @@ func (w *wiring) close() error {
 		// Its pods run elsewhere, and no later Open would hear of that.
 		w.closeErr = w.clearPods()
 	}
+
 	for _, closePart := range slices.Backward(w.closers) {
 		w.closeErr = errors.Join(w.closeErr, closePart())
 	}
+
 	w.loops.Wait() // last: without a majority, only a closed store ends a leadership at once
 	if v := w.caches.Load(); v != nil {
 		v.Close()
 	}
+
 	if w.unlockDir != nil {
 		w.closeErr = errors.Join(w.closeErr, w.unlockDir())
 	}
+
 	close(w.done)
 	return w.closeErr
 }
@@ -149,10 +159,12 @@ func (w *wiring) shutdown(ctx context.Context) error {
 	if w.ctx.Err() != nil {
 		return w.Close()
 	}
+
 	errs, err := w.stepAside(ctx)
 	if err != nil {
 		return errors.Join(err, w.Close())
 	}
+
 	w.stoppingParts.Store(true)
 	if w.parts.Gossip != nil {
 		errs = append(errs, w.Members.Shutdown(ctx))
@@ -160,6 +172,7 @@ func (w *wiring) shutdown(ctx context.Context) error {
 	if w.parts.Store != nil {
 		errs = append(errs, w.Store.Shutdown(ctx))
 	}
+
 	return errors.Join(append(errs, w.Close())...)
 }
 
@@ -169,10 +182,12 @@ func (w *wiring) stepAside(ctx context.Context) (errs []error, err error) {
 	if w.KV == nil || w.parts.WatchOnly {
 		return w.shutDownAddons(ctx), nil
 	}
+
 	if err = w.awaitMajority(ctx); err == nil { // or each addon would wait for a majority in its turn
 		errs = w.shutDownAddons(ctx)
 		err = w.heartbeat.AnnounceAbsence(ctx)
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("cluster: announcing the shutdown: %w", err)
 	}
@@ -182,5 +197,6 @@ func (w *wiring) stepAside(ctx context.Context) (errs []error, err error) {
 	if w.election != nil {
 		w.election.Resign(ctx)
 	}
+
 	return errs, nil
 }

@@ -70,18 +70,22 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 	if cfg.Nodes < 1 || cfg.Nodes > 1000 {
 		errs.Addf("Nodes", "is %d; must be 1 to 1000", cfg.Nodes)
 	}
+
 	if cfg.Workers < 0 || cfg.Workers > 10_000 {
 		errs.Addf("Workers", "is %d; must be 0 to 10000", cfg.Workers)
 	} else if cfg.Workers > 0 {
 		cfg.Node.Token = cmp.Or(cfg.Node.Token, NewCluster)
 	}
+
 	if cfg.Node.PodNetwork.Mode == SharedAddress && !cfg.InMemory {
 		errs.Add("Node.PodNetwork.Mode",
 			"can be SharedAddress only with InMemory, since the nodes have no real addresses")
 	}
+
 	if err := errs.Err(); err != nil {
 		return nil, err
 	}
+
 	c := &LocalCluster{cfg: cfg, temporary: cfg.Dir == "", nodes: map[string]*Node{}, disks: map[string]*disk.Disk{}}
 	if c.temporary {
 		c.cfg.Dir, err = os.MkdirTemp("", "cluster")
@@ -89,10 +93,12 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 			return nil, fmt.Errorf("cluster: %w", err)
 		}
 	}
+
 	c.network, c.ports = memnet.New(memnet.Config{Backlog: 1024}), &memoryPorts{real: map[string]string{}}
 	if err := c.openNodes(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
+
 	return c, nil
 }
 
@@ -105,10 +111,12 @@ func (c *LocalCluster) openNodes(ctx context.Context) error {
 	if err != nil || c.cfg.Workers == 0 {
 		return err
 	}
+
 	c.workerToken, err = c.Node("n1").Credentials.CreateToken(ctx, TokenOptions{Role: WorkerRole})
 	if err != nil {
 		return err
 	}
+
 	return c.startAndAwait(ctx, c.addHosts("w", c.cfg.Workers))
 }
 
@@ -140,6 +148,7 @@ func (c *LocalCluster) startAndAwait(ctx context.Context, names []string) error 
 			return err
 		}
 	}
+
 	nodes := c.Nodes()
 	willHaveLeader := slices.ContainsFunc(nodes, func(n *Node) bool { return n.wiring.mayLead() })
 	for _, n := range nodes {
@@ -153,6 +162,7 @@ func (c *LocalCluster) startAndAwait(ctx context.Context, names []string) error 
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -161,6 +171,7 @@ func (c *LocalCluster) startAndAwait(ctx context.Context, names []string) error 
 func (c *LocalCluster) Start(name string) (*Node, error) {
 	c.mu.Lock() // held across Open, so that a node is not opened twice
 	defer c.mu.Unlock()
+
 	i := slices.Index(c.names, name)
 	if n := c.nodes[name]; i < 0 || n != nil && !chans.IsClosed(n.done) {
 		return nil, &clusterparts.FieldError{
@@ -169,16 +180,19 @@ func (c *LocalCluster) Start(name string) (*Node, error) {
 			Reason: fmt.Sprintf("is %q; must be a node that is closed", name),
 		}
 	}
+
 	n, err := Open(c.configureNode(name, i))
 	if err == nil {
 		c.nodes[name] = n
 	}
+
 	return n, err
 }
 
 func (c *LocalCluster) configureNode(name string, i int) Config {
 	cfg, host, voters := c.cfg.Node, c.network.Host(name), min(c.cfg.Nodes, 3)
 	addrOf := func(name string) string { return netip.AddrPortFrom(c.network.Host(name).Addr(), localPort).String() }
+
 	cfg.Name, cfg.Dir, cfg.Listen, cfg.Network = name, filepath.Join(c.cfg.Dir, name), addrOf(name), host
 	cfg.Join, cfg.BootstrapExpect, cfg.Learner, cfg.Failover = nil, 0, i >= voters, cmp.Or(cfg.Failover, 5*time.Second)
 	for _, other := range c.names[:voters] {
@@ -186,20 +200,24 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 			cfg.Join = append(cfg.Join, addrOf(other))
 		}
 	}
+
 	if i >= c.cfg.Nodes {
 		cfg.Token = c.workerToken
 	} else if !cfg.Learner {
 		cfg.BootstrapExpect = voters
 	}
+
 	cfg.PodNetwork.Mode = cmp.Or(cfg.PodNetwork.Mode, Loopback)
 	if !c.cfg.InMemory {
 		cfg.PodNetwork.Network = clusterparts.SystemNetwork{}
 	} else if cfg.PodNetwork.Mode == Loopback {
 		cfg.PodNetwork.Network = memoryPodNetwork{host, c.ports}
 	}
+
 	if c.cfg.Configure != nil {
 		c.cfg.Configure(&cfg)
 	}
+
 	own := cfg.Tune
 	cfg.Tune = func(p *Parts) {
 		p.Pressure = nil
@@ -207,10 +225,12 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 			own(p)
 		}
 	}
+
 	if c.cfg.InMemory {
 		if c.disks[name] == nil {
 			c.disks[name] = disk.New()
 		}
+
 		tune, storeDisk := cfg.Tune, c.disks[name]
 		cfg.Tune = func(p *Parts) {
 			p.Store.FS, p.Gossip.Dir, p.Proxy = storeDisk, "", nil
@@ -220,6 +240,7 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 			}
 		}
 	}
+
 	return cfg
 }
 
@@ -267,11 +288,14 @@ func (c *LocalCluster) Close() error {
 			wg.Go(func() { errs[i], uncleared[i] = n.Close(), n.wiring.clearPods() })
 		}
 	}
+
 	wg.Wait()
 	left := errors.Join(uncleared...)
+
 	errs = append(errs, left, c.network.Close())
 	if c.temporary && left == nil {
 		errs = append(errs, rmtree.Remove(c.cfg.Dir))
 	}
+
 	return errors.Join(errs...)
 }

@@ -32,15 +32,19 @@ func (n memoryPodNetwork) Listen(ctx context.Context, network, address string) (
 	if !isPodAddress(address) {
 		return n.Host.Listen(ctx, network, address)
 	}
+
 	n.ports.mu.Lock()
 	defer n.ports.mu.Unlock()
+
 	if n.ports.real[address] != "" {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: syscall.EADDRINUSE}
 	}
+
 	l, err := n.Host.Listen(ctx, "tcp", netip.AddrPortFrom(n.Addr(), 0).String())
 	if err != nil {
 		return nil, err
 	}
+
 	n.ports.real[address] = l.Addr().String()
 	return &mappedListener{l, sync.OnceFunc(func() {
 		n.ports.mu.Lock()
@@ -53,9 +57,11 @@ func (n memoryPodNetwork) DialContext(ctx context.Context, network, address stri
 	if !isPodAddress(address) {
 		return n.Host.DialContext(ctx, network, address)
 	}
+
 	n.ports.mu.Lock()
 	real := n.ports.real[address]
 	n.ports.mu.Unlock()
+
 	if real == "" {
 		return nil, &net.OpError{
 			Op:   "dial",
@@ -64,6 +70,7 @@ func (n memoryPodNetwork) DialContext(ctx context.Context, network, address stri
 			Err:  syscall.ECONNREFUSED,
 		}
 	}
+
 	return n.Host.DialContext(ctx, network, real)
 }
 

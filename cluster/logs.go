@@ -51,35 +51,43 @@ func (w *wiring) logs(ctx context.Context, podKey string, opts LogOptions) (_ io
 	if err := request.Validate(); err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := w.untilStopped(ctx)
 	defer func() {
 		if err != nil {
 			cancel()
 		}
 	}()
+
 	pod, rev, err := w.findPodForLog(ctx, podKey, opts.Follow)
 	if err != nil {
 		return nil, err
 	}
+
 	if _, err := findContainer(pod, opts.Container); err != nil {
 		return nil, err
 	}
+
 	if request.Container == pod.MainName() {
 		request.Container = ""
 	}
+
 	if pod.Status.Node == "" {
 		cancel()
 		return io.NopCloser(strings.NewReader("")), nil
 	}
+
 	node, err := w.Share.Nodes.Get(ctx, pod.Status.Node)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: finding node %s for the log of %s: %w", pod.Status.Node, podKey, err)
 	}
+
 	request.Placement, request.Revision = pod.Status.Placement, rev
 	log, err := podlog.Read(ctx, w.peers, pod.Status.Node, node.Value.Status.Addr, request, w.cfg.Failover, cancel)
 	if err != nil || !opts.Follow {
 		return log, err
 	}
+
 	return followedLog{log, sync.OnceValue(func() error { return w.explainEndOfLog(ctx, pod) })}, nil
 }
 
@@ -100,6 +108,7 @@ func (l followedLog) Read(b []byte) (int, error) {
 func (w *wiring) explainEndOfLog(ctx context.Context, followed *workload.Pod) error {
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.Failover)
 	defer cancel()
+
 	row, err := w.Share.Pods.Get(ctx, followed.Key())
 	was, is := followed.Status, row.Value.Status
 	switch {
@@ -109,6 +118,7 @@ func (w *wiring) explainEndOfLog(ctx context.Context, followed *workload.Pod) er
 	case is.Created.Equal(was.Created) && (is.Placement != was.Placement || is.Node != was.Node):
 		return fmt.Errorf("%w: %s has left %s", ErrPodMoved, followed.Key(), was.Node)
 	}
+
 	return io.EOF
 }
 
@@ -119,11 +129,13 @@ func (w *wiring) findPodForLog(
 	if err != nil {
 		return nil, 0, err
 	}
+
 	row, err := w.Share.Pods.Get(ctx, key)
 	pod, rev := &row.Value, row.Revision
 	if err == nil && awaitPlacement {
 		err = v.Pods.WaitRevision(ctx, rev)
 	}
+
 	for err == nil && awaitPlacement && pod.Status.Node == "" {
 		cached, exists := v.Pods.Get(key)
 		pod, rev = cached.Value, cached.Revision
@@ -133,9 +145,11 @@ func (w *wiring) findPodForLog(
 			err = context.Cause(ctx)
 		}
 	}
+
 	if err != nil {
 		return nil, 0, fmt.Errorf("cluster: finding pod %s for its log: %w", key, err)
 	}
+
 	return pod, rev, nil
 }
 

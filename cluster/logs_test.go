@@ -33,6 +33,7 @@ func expectSequence(t *testing.T, text string) (first, last int) {
 			first = number
 		}
 	}
+
 	return first, last
 }
 
@@ -57,11 +58,14 @@ func TestLogsAcrossRotationAndRestarts(t *testing.T) {
 				time.Sleep(20 * time.Millisecond)
 			}
 		}
+
 		if r.Status.Restarts < runs-1 {
 			return errors.New("once more")
 		}
+
 		return nil
 	}
+
 	dir, tune := t.TempDir(), func(p *cluster.Parts) { p.LogFileSize, p.LogFiles = 4<<10, 3 }
 	simulate(t, cluster.LocalConfig{Dir: dir, Node: cluster.Config{Run: count, Tune: tune}}, func(s *simulation) {
 		must(s.Node("n2").Pods.Put(s.ctx, "default/counter", pinnedToN1(workload.Pod{Restart: workload.OnFailure})))(t)
@@ -69,9 +73,11 @@ func TestLogsAcrossRotationAndRestarts(t *testing.T) {
 		if first != 1 || last != runs*lines {
 			t.Errorf("the follower got the lines %d to %d", first, last)
 		}
+
 		files := must(filepath.Glob(filepath.Join(dir, "n1", "pods", "default_counter", "log*")))(t)
 		check(t, s.Node("n1").Close())
 		check(t, must(s.Start("n1"))(t).WaitReady(s.ctx))
+
 		for _, n := range s.Nodes() {
 			kept := s.readLog(n, "default/counter", cluster.LogOptions{})
 			_, last := expectSequence(t, kept)
@@ -79,6 +85,7 @@ func TestLogsAcrossRotationAndRestarts(t *testing.T) {
 				len(files) != 3 {
 				t.Errorf("%s reads %d bytes up to line %d from %v", n.Name(), len(kept), last, files)
 			}
+
 			for _, tail := range []int{1, 2, 150, len(kept) / width, 5000} {
 				want := kept[max(len(kept)-tail*width, 0):]
 				got := s.readLog(n, "default/counter", cluster.LogOptions{Tail: tail, Follow: tail == 2})
@@ -105,6 +112,7 @@ func TestFollowerTellsABreakFromTheEnd(t *testing.T) {
 		log    io.Closer
 		cancel func()
 	}
+
 	for name, c := range map[string]struct {
 		happen func(follower)
 		want   error
@@ -121,16 +129,20 @@ func TestFollowerTellsABreakFromTheEnd(t *testing.T) {
 			simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: greetInLog}}, func(s *simulation) {
 				ctx, cancel := context.WithCancel(s.ctx)
 				defer cancel()
+
 				must(s.Node("n2").Pods.Put(ctx, "default/greeter", pinnedToN1(workload.Pod{Image: "v1"})))(s.t)
 				log := must(s.Node("n2").Logs(ctx, "default/greeter", cluster.LogOptions{Follow: true}))(s.t)
 				defer log.Close()
+
 				lines := bufio.NewReader(log)
 				if line := must(lines.ReadString('\n'))(s.t); line != "hello v1\n" {
 					s.t.Errorf("the first line is %q", line)
 				}
+
 				began, quiet := time.Now(), 7*time.Second // longer than Failover: a quiet pod is no break
 				time.AfterFunc(quiet, func() { c.happen(follower{s, log, cancel}) })
 				rest, err := io.ReadAll(lines)
+
 				took := time.Since(began)
 				if !errors.Is(err, c.want) || errors.Is(err, io.EOF) || took < quiet || took > quiet+6*time.Second {
 					s.t.Errorf("after %v it ends with %v, want %v", took, err, c.want)
@@ -153,13 +165,16 @@ func TestLogsOfPodsThatAreNotThere(t *testing.T) {
 				t.Errorf("%q: %v", key, err)
 			}
 		}
+
 		if _, err := n.Logs(s.ctx, "default/web", cluster.LogOptions{Tail: -1}); !isFieldErrorFor(err, "Tail") {
 			t.Errorf("a negative Tail: %v", err)
 		}
+
 		_, err := n.Logs(s.ctx, "default/web", cluster.LogOptions{Follow: true})
 		if !errors.Is(err, raftstore.ErrNotFound) {
 			t.Errorf("an unknown pod: %v", err)
 		}
+
 		for _, version := range []string{"v1", "v2"} { // the second has the directory of the first
 			check(t, n.Cordon(s.ctx, "n1"))
 			time.Sleep(time.Second)
@@ -167,8 +182,10 @@ func TestLogsOfPodsThatAreNotThere(t *testing.T) {
 			if log := s.readLog(n, "default/web", cluster.LogOptions{}); log != "" {
 				t.Errorf("a pod without a node has the log %q", log)
 			}
+
 			time.AfterFunc(time.Second, func() { n.Uncordon(s.ctx, "n1") })
 			time.AfterFunc(2*time.Second, func() { n.Pods.Delete(s.ctx, "default/web") })
+
 			log := s.readLog(n, "default/web", cluster.LogOptions{Follow: true})
 			if log != "hello "+version+"\ngoodbye" {
 				t.Errorf("the log of %s is %q", version, log)

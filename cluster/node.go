@@ -102,13 +102,16 @@ func Open(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	w := newWiring(cfg)
 	if isWorker {
 		w.worker = &workerParts{ownRequests: make(chan net.Conn)}
 	}
+
 	if err := w.open(); err != nil {
 		return nil, errors.Join(err, w.close())
 	}
+
 	w.startLoops()
 	return w.Node, nil
 }

@@ -35,8 +35,10 @@ func (c *containers) Run(ctx context.Context, r cluster.Running) error {
 	if errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
 		return cluster.ErrDetached
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	delete(c.alive, id)
 	return nil
 }
@@ -45,6 +47,7 @@ func (c *containers) Run(ctx context.Context, r cluster.Running) error {
 func (c *containers) start(ctx context.Context, id string, r cluster.Running) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if addr, found := c.alive[id]; found && (!r.Resumed || addr != r.Status.Addrs[0]) {
 		panic("a pod that runs is started again, or has another address")
 	} else if !found && ctx.Err() == nil {
@@ -89,21 +92,25 @@ func TestAllNodesRestartUnderTheirPods(t *testing.T) {
 		for _, n := range s.Nodes() {
 			check(t, n.Close())
 		}
+
 		time.Sleep(time.Hour)
 		for _, name := range []string{"n1", "n2", "n3"} {
 			must(s.Start(name))(t)
 		}
+
 		s.rollOut(s.Node("n1"), "default/b", workload.Set{Replicas: 6})
 		time.Sleep(2 * failover)
 		if alive, created := runtime.counts(); alive != 15 || created != 15 {
 			t.Errorf("%d run, %d were started", alive, created)
 		}
+
 		s.expectNoRestarts(s.Node("n1"))
 		must(s.Node("n1").Pods.Put(s.ctx, "default/extra", workload.Pod{}))(t)
 		s.within(time.Second, "there is no room", func() bool {
 			return strings.Contains(s.pod(s.Node("n1"), "default/extra").Status.Message, "pods")
 		})
 	})
+
 	if alive, _ := runtime.counts(); alive > 0 {
 		t.Errorf("Close has left %d pods", alive)
 	}
@@ -121,6 +128,7 @@ func TestPodsThatLeftMeanwhileAreStoppedAfterARestart(t *testing.T) {
 		if alive, _ := runtime.counts(); alive != 5 {
 			t.Fatalf("%d run", alive)
 		}
+
 		s.restart("n3")
 		s.within(time.Second, "the leftovers stop", func() bool { alive, _ := runtime.counts(); return alive == 3 })
 		if left := must(os.ReadDir(filepath.Join(dir, "n3", "pods")))(t); len(left) > 0 {
@@ -141,12 +149,14 @@ func TestShutdownKeepsPodsThatLiveOn(t *testing.T) {
 		if took := time.Since(began); took > failover/10 || s.runsByNode()[leader] > 0 {
 			t.Errorf("new pods after %v, on %v", took, s.runsByNode())
 		}
+
 		time.Sleep(50 * time.Second)
 		s.expectNoRestarts(n)
 		check(t, s.restart(leader).Shutdown(s.ctx))
 		if _, created := runtime.counts(); created != 6 || s.nodeStatus(n, leader).State != cluster.Away {
 			t.Errorf("%d pods were started", created)
 		}
+
 		s.within(72*time.Second+failover, "it is given up", func() bool { return len(s.runs()) == 6 })
 	})
 }
@@ -164,6 +174,7 @@ func TestShutdownMovesPodsThatEndWithTheProgram(t *testing.T) {
 		if _, failures := stop(); len(failures) > 0 || n.Dialer.Stats().Retried > 0 {
 			t.Errorf("%d retried, failed: %v", n.Dialer.Stats().Retried, failures)
 		}
+
 		// The last node has no majority, and must not wait for one.
 		check(t, s.Node("n2").Shutdown(s.ctx))
 		if err := n.Shutdown(s.ctx); err == nil || !errors.Is(n.Err(), clusterparts.ErrClosed) {
@@ -177,6 +188,7 @@ func TestDrainObeysBudgets(t *testing.T) {
 		time.Sleep(time.Second)
 		return servePodName(ctx, r)
 	}
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: slowStart}}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/web", webSet(9, "1"))
@@ -185,6 +197,7 @@ func TestDrainObeysBudgets(t *testing.T) {
 		must(n.Budgets.Put(s.ctx, "default/web", budget))(t)
 		short, cancel := context.WithTimeout(s.ctx, time.Minute)
 		defer cancel()
+
 		err := n.Drain(short, "n3")
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "default/web") ||
 			s.runsByNode()["n3"] != 4 {
@@ -202,6 +215,7 @@ func TestDrainObeysBudgets(t *testing.T) {
 		if got := fewest(); got != 8 || s.runsByNode()["n3"] != 1 {
 			t.Errorf("at least %d were healthy; %v", got, s.runsByNode())
 		}
+
 		check(t, n.Uncordon(s.ctx, "n3"))
 		check(t, n.Cordon(s.ctx, "n1"))
 		check(t, n.Cordon(s.ctx, "n2"))
@@ -230,8 +244,10 @@ func (s *simulation) watchFewestHealthy(n *cluster.Node, selector *clusterparts.
 				delete(healthy, ev.Key)
 			}
 		}
+
 		result <- fewest
 	}()
+
 	<-synced
 	return func() int { cancel(); return <-result }
 }
@@ -247,6 +263,7 @@ func TestGossipAttributesReachTheScheduler(t *testing.T) {
 		} {
 			check(t, s.Node(name).Members.Set(change))
 		}
+
 		must(n.Nodes.Put(s.ctx, "n5", cluster.NodeInfo{
 			Taints: []scheduler.Taint{{Key: "reserved", Effect: scheduler.NoSchedule}},
 		}))(t)
@@ -268,15 +285,18 @@ func TestLeaveAndForget(t *testing.T) {
 		if err := n.Forget(s.ctx, "n5"); !errors.Is(err, cluster.ErrNodeInUse) {
 			t.Fatalf("forgetting a node that runs: %v", err)
 		}
+
 		check(t, s.Node("n4").Leave(s.ctx))
 		check(t, s.Node("n5").Close())
 		s.within(failover, "n5 is down", func() bool { return s.nodeStatus(n, "n5").State == cluster.Down })
 		check(t, n.Forget(s.ctx, "n5"))
+
 		s.within(time.Minute, "nothing of the two is left", func() bool {
 			addresses := must(n.Store.Count(s.ctx, raftstore.Range{Prefix: workload.Prefix + "addresses/"}))(t)
 			return s.countPods(n) == 8 && len(s.runs()) == 8 && len(n.Store.Peers()) == 3 && addresses == 3 &&
 				n.Stats().Nodes[cluster.Up] == 3
 		})
+
 		// Voters leave one after the other, whether or not they lead, and the last one still has a majority.
 		check(t, s.Node(s.makeOneNodeLeadAll()).Leave(s.ctx))
 		check(t, s.Nodes()[1].Leave(s.ctx))
@@ -295,6 +315,7 @@ func TestNameIsNotTakenOverWhileItsPodsMayRun(t *testing.T) {
 			c.Tune = func(p *cluster.Parts) { p.Store.Dir += "-second" }
 		}
 	}
+
 	simulate(t, cfg, func(s *simulation) {
 		s.rollOut(s.Node("n1"), "default/room", exclusiveSet(1))
 		check(t, s.Node("n4").Close())
@@ -317,12 +338,14 @@ func TestDrainMovesAPodThatToleratesAllOnce(t *testing.T) {
 		})
 		ctx, cancel := context.WithTimeout(s.ctx, failover)
 		defer cancel()
+
 		check(t, n.Drain(ctx, "n2"))
 		time.Sleep(failover)
 		if len(s.runs()) != 3 || s.runsByNode()["n2"] > 0 ||
 			slices.Max(slices.Collect(maps.Values(s.startsByPod()))) > 2 {
 			t.Error(s.runsByNode(), s.startsByPod())
 		}
+
 		s.rollOut(n, "default/daemon", workload.Set{Kind: workload.DaemonSet})
 		if s.runsByNode()["n2"] != 1 {
 			t.Error(s.runsByNode())
@@ -334,6 +357,7 @@ func TestPodsLeaveANodeThatComesBackUnableToRunThem(t *testing.T) {
 	withDataPlane := func(wait func(context.Context, uint64) error) func(*cluster.Config) {
 		return func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.WaitRevision = wait } }
 	}
+
 	for name, disable := range map[string]func(*cluster.Config){
 		"without Run":      func(c *cluster.Config) { c.Run = nil },
 		"data plane fails": withDataPlane(func(context.Context, uint64) error { return errors.New("broken") }),
@@ -362,6 +386,7 @@ func TestNodeWhoseRowWasDeletedStops(t *testing.T) {
 		s.within(time.Minute, "it stops", func() bool { return errors.Is(removed.Err(), raftstore.ErrRemoved) })
 		s.restart("n3")
 		s.rollOut(n, "default/a", workload.Set{Kind: workload.DaemonSet})
+
 		for _, r := range s.runs() {
 			if prefixes := s.nodeStatus(n, r.Status.Node).Prefixes; !prefixes[0].Contains(r.Status.Addrs[0]) {
 				t.Errorf("%s has %v, its node %v", r.Name, r.Status.Addrs, prefixes)
@@ -406,10 +431,12 @@ func TestNoPodGoesToANodeAfterCordonHasReturned(t *testing.T) {
 				return errors.Join(n.Nodes.PutTx(tx, "n1", cluster.NodeInfo{Cordoned: true}),
 					n.Pods.PutTx(tx, "default/p", workload.Pod{}))
 			}))(t)
+
 			time.Sleep(10 * time.Millisecond)
 			if s.pod(n, "default/p").Status.Node != "" {
 				t.Fatalf("placed in round %d", i)
 			}
+
 			must(n.Pods.Delete(s.ctx, "default/p"))(t)
 			check(t, n.Uncordon(s.ctx, "n1"))
 			time.Sleep(10 * time.Millisecond)

@@ -64,6 +64,7 @@ func TestOwnerMakesServicesAndRoutesWithItsSet(t *testing.T) {
 				t.Fatalf("%q, want %q", got, want)
 			}
 		}
+
 		putAndExpect(exposedApp{"shop.example", []string{"", "admin"}},
 			"services/a/admin services/a/shop routes/a/shop")
 		check(t, n.WaitRevision(s.ctx, n.Store.Revision()))
@@ -80,12 +81,14 @@ func TestOwnerMakesServicesAndRoutesWithItsSet(t *testing.T) {
 			s.LoadBalancerIPs = balanced
 			return nil
 		}))(t)
+
 		before := must(n.Services.Get(s.ctx, "a/shop"))(t)
 		own := webService()
 		own.Owner = "/apps/a/shop"
 		must(n.Services.Put(s.ctx, "a/own", own))(t)
 		putAndExpect(exposedApp{Services: []string{""}}, "services/a/own services/a/shop")
 		time.Sleep(time.Second)
+
 		after := must(n.Services.Get(s.ctx, "a/shop"))(t)
 		if after.Revision != before.Revision || !slices.Equal(after.Value.LoadBalancerIPs, balanced) {
 			t.Errorf("%+v became %+v", before, after)
@@ -96,6 +99,7 @@ func TestOwnerMakesServicesAndRoutesWithItsSet(t *testing.T) {
 			_, err := n.Services.Get(s.ctx, "a/shop")
 			return err == nil
 		})
+
 		must(apps.Delete(s.ctx, "a/shop"))(t)
 		s.expectNothingLeft(n)
 		if keys, taken := s.listExposed(n); keys != "" || taken != addresses {
@@ -116,18 +120,22 @@ func TestOwnerLeavesTheServiceOfAnother(t *testing.T) {
 				t.Errorf("%s: %v", path, err)
 			}
 		}
+
 		written := must(n.Services.Put(s.ctx, "a/shop", webService()))(t)
 		must(apps.Put(s.ctx, "a/shop", exposedApp{Services: []string{""}}))(t)
 		time.Sleep(10 * time.Second)
+
 		status := must(apps.Status(s.ctx, "a/shop"))(t)
 		if status.State != workload.Progressing || status.Available != 1 ||
 			status.Message != "the name a/shop is taken by another service" ||
 			must(n.Services.Get(s.ctx, "a/shop"))(t).Revision != written {
 			t.Errorf("%+v", status)
 		}
+
 		must(n.Services.Delete(s.ctx, "a/shop"))(t)
 		ctx, cancel := context.WithTimeout(s.ctx, failover)
 		defer cancel()
+
 		must(apps.Wait(ctx, "a/shop"))(t)
 	})
 }
@@ -138,6 +146,7 @@ func TestServiceGoesWithItsOwner(t *testing.T) {
 		if err != nil {
 			return err
 		}
+
 		for name, owner := range map[string]clusterparts.Service{
 			"any":     {Owner: "/tenants/a"},
 			"this":    {Owner: "/tenants/a", OwnerCreated: created},
@@ -150,9 +159,11 @@ func TestServiceGoesWithItsOwner(t *testing.T) {
 				return err
 			}
 		}
+
 		<-ctx.Done()
 		return nil
 	})
+
 	onOneNode(t, cluster.Config{Controllers: []workload.Controller{controller}}, func(s *simulation, n *cluster.Node) {
 		expect := func(want string) {
 			t.Helper()
@@ -161,6 +172,7 @@ func TestServiceGoesWithItsOwner(t *testing.T) {
 				t.Fatalf("%q, want %q", got, want)
 			}
 		}
+
 		expect("services/a/any services/a/none services/a/this")
 		s.applyText(n, `{apiVersion: v1, kind: Service, spec: {ports: [{port: 80}]},
   metadata: {namespace: a, name: applied, annotations: {clusterparts.github.io/owner: /tenants/a}}}`)

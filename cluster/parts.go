@@ -140,13 +140,16 @@ func (w *wiring) deriveParts() Parts {
 
 		Pressure: &PressureConfig{}, LogFileSize: 10 << 20, LogFiles: 5,
 	}
+
 	if w.port != nil {
 		p.Store.Listen, p.Store.Network = w.port.Addr().String(), w.port.Network(peer.Store)
 		p.Gossip.Listen, p.Gossip.Network = p.Store.Listen, w.port.Network(peer.Gossip)
 	}
+
 	if pods.Mode == Namespaces || pods.DNS {
 		p.Forward = &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf", Network: unlessSystem(pods.Network), Logger: log}
 	}
+
 	switch {
 	case pods.Mode == Namespaces:
 		p.useKernelDataPlanes(c, log)
@@ -154,6 +157,7 @@ func (w *wiring) deriveParts() Parts {
 		p.DNS.Listen = []string{netip.AddrPortFrom(podnet.LoopbackResolverAddr(c.Dir), 53).String()}
 		p.DNS.Recursion = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	}
+
 	return p
 }
 
@@ -163,6 +167,7 @@ func (p *Parts) useKernelDataPlanes(c *Config, log *slog.Logger) {
 	network := &c.PodNetwork
 	p.Proxy.Mode, p.Proxy.NetNS, p.Proxy.OnClose = proxy.NFTables, network.NetNS, proxy.Keep
 	p.Proxy.VIPs = append(p.Proxy.VIPs, network.Services...)
+
 	p.Enforcer = &netpolicy.Config{Node: c.Name, NetNS: network.NetNS, OnClose: netpolicy.Keep, Logger: log}
 	p.DNS.FreeBind = true // its addresses come once it knows all names
 	for _, pods := range network.Pods {
@@ -196,9 +201,11 @@ func (p *Parts) settle(c *Config, isWorker bool) error {
 	if p.OwnGossip != nil {
 		p.Gossip = nil
 	}
+
 	if s := p.Store; s != nil && s.DeadAfter >= time.Minute && s.HeartbeatTimeout == timing.For(c.Failover).Heartbeat {
 		s.HeartbeatTimeout = min(s.HeartbeatTimeout, s.DeadAfter/100) // the most that the store allows with it
 	}
+
 	hasStore := p.hasStore() || isWorker
 	if !hasStore {
 		p.Endpoints, p.Policy = nil, nil
@@ -209,12 +216,14 @@ func (p *Parts) settle(c *Config, isWorker bool) error {
 	if p.Zone == nil {
 		p.DNS = nil
 	}
+
 	if p.DNS == nil {
 		p.Forward = nil
 	}
 	if p.Policy == nil || p.WatchOnly { // the Enforcer would wait for ever to find its node
 		p.Enforcer = nil
 	}
+
 	errs := validation.FieldErrors{Object: "cluster.Parts"}
 	switch {
 	case !hasStore && p.Gossip == nil && p.OwnGossip == nil:
@@ -228,21 +237,25 @@ func (p *Parts) settle(c *Config, isWorker bool) error {
 	case p.WatchOnly && c.PodNetwork.VXLAN.Mode != "":
 		errs.Add("WatchOnly", "excludes PodNetwork.VXLAN, whose other ends let in only the Nodes")
 	}
+
 	if p.LogFileSize < 4<<10 || p.LogFileSize > 1<<40 {
 		errs.Addf("LogFileSize", "is %d; must be 4 KiB to 1 TiB", p.LogFileSize)
 	}
+
 	if c := p.Pressure; c != nil && c.Disk < 0 {
 		errs.Addf("Pressure.Disk", "is %d; must not be negative", c.Disk)
 	}
 	if c := p.Pressure; c != nil && c.Memory < 0 {
 		errs.Addf("Pressure.Memory", "is %d; must not be negative", c.Memory)
 	}
+
 	if p.SecretKey != nil && len(p.SecretKey) != keyring.SeedSize {
 		errs.Addf("SecretKey", "has %d bytes; must have %d", len(p.SecretKey), keyring.SeedSize)
 	}
 	if p.LogFiles < 2 || p.LogFiles > 1000 {
 		errs.Addf("LogFiles", "is %d; must be 2 to 1000", p.LogFiles)
 	}
+
 	p.validateWorkers(&errs)
 	if p.Scheduler == nil {
 		return errs.Err()
@@ -251,5 +264,6 @@ func (p *Parts) settle(c *Config, isWorker bool) error {
 		errs.Add("Scheduler",
 			"must have no State and no LostAfter: each leader makes its own, and Config.Failover sets the time")
 	}
+
 	return errors.Join(errs.Err(), leader.ValidateScheduler(*p.Scheduler))
 }

@@ -33,6 +33,7 @@ func (w *wiring) openGossip() (err error) {
 		}
 		w.closers = append(w.closers, w.Members.Close)
 	}
+
 	addr := cmp.Or(w.cfg.Advertise.Addr(), w.port.Addr().Addr())
 	if addr.IsUnspecified() && w.Members == nil {
 		return &clusterparts.FieldError{
@@ -41,9 +42,11 @@ func (w *wiring) openGossip() (err error) {
 			Reason: "is required if Listen is a wildcard and gossip is left out",
 		}
 	}
+
 	if addr.IsUnspecified() {
 		addr = w.Members.Self().Addr.Addr()
 	}
+
 	w.addr = netip.AddrPortFrom(addr, cmp.Or(w.cfg.Advertise.Port(), w.port.Addr().Port()))
 	return nil
 }
@@ -59,16 +62,19 @@ func (w *wiring) openStore() (err error) {
 		}
 		w.closers = append(w.closers, w.Store.Close)
 	}
+
 	if w.Store != nil {
 		w.KV, w.Share.KV, w.replica = w.Store, w.Store, w.Store
 	}
 	if w.Store == nil || w.Members == nil {
 		return nil
 	}
+
 	return w.Members.Set(func(a *membership.Attributes) {
 		if offer := w.Store.Advertised(); offer.IsValid() {
 			a.Offers = withOffer(a.Offers, offer)
 		}
+
 		if initial := w.cfg.initialAttributes(); w.parts.OwnGossip != nil {
 			a.Labels, a.Resources = firstNonEmpty(a.Labels, initial.Labels), firstNonEmpty(a.Resources,
 				initial.Resources)
@@ -126,24 +132,29 @@ func (w *wiring) openPodNetwork() (err error) {
 	if w.port != nil {
 		cfg.NodePort = w.port.Addr().Port()
 	}
+
 	if p.DNS != nil {
 		cfg.DNSListen, cfg.Origin = p.DNS.Listen, p.Zone.Origin
 	}
+
 	if c := p.Proxy; c != nil && c.OnClose == proxy.Keep {
 		cfg.Tables = append(cfg.Tables, podnet.Table{NetNS: c.NetNS, Name: cmp.Or(c.Table, nft.ProxyTable)})
 	}
 	if c := p.Enforcer; c != nil {
 		cfg.Tables = append(cfg.Tables, podnet.Table{NetNS: c.NetNS, Name: cmp.Or(c.Table, nft.PolicyTable)})
 	}
+
 	w.network, err = podnet.Open(cfg)
 	if err != nil {
 		return err
 	}
+
 	w.closers = append(w.closers, w.network.Close)
 	if (cfg.Mode == Namespaces || cfg.DNS) && p.DNS != nil && w.cfg.Run != nil && len(w.network.DNS("").Servers) == 0 {
 		w.log.Warn("pods get no resolv.conf: the DNS server is not on port 53 of an address that they reach",
 			"listen", p.DNS.Listen)
 	}
+
 	return nil
 }
 
@@ -151,18 +162,22 @@ func (w *wiring) openPolicy() (err error) {
 	if w.parts.Policy == nil {
 		return nil
 	}
+
 	w.Policy, err = netpolicy.NewTracker(*w.parts.Policy)
 	if err != nil {
 		return err
 	}
+
 	w.network.UsePolicy(w.Policy)
 	if w.parts.Enforcer == nil {
 		return nil
 	}
+
 	w.Enforcer, err = netpolicy.Open(*w.parts.Enforcer)
 	if err == nil {
 		w.closers = append(w.closers, w.Enforcer.Close)
 	}
+
 	return err
 }
 
@@ -171,6 +186,7 @@ func (w *wiring) openServices() (err error) {
 	if p.Endpoints == nil {
 		return nil
 	}
+
 	dialer := proxy.DialerConfig{
 		Node:    w.cfg.Name,
 		Zone:    w.cfg.Labels[clusterparts.LabelZone],
@@ -180,6 +196,7 @@ func (w *wiring) openServices() (err error) {
 	if w.worker != nil {
 		dialer.Fetch = w.worker.uplink.Fetch
 	}
+
 	var errs [3]error
 	if p.Zone != nil {
 		zone := *p.Zone
@@ -189,15 +206,18 @@ func (w *wiring) openServices() (err error) {
 		w.Zone, errs[0] = dns.NewZone(zone)
 		dialer.Domain = p.Zone.Origin
 	}
+
 	w.Endpoints, errs[1] = service.NewTracker(*p.Endpoints)
 	w.Dialer, errs[2] = proxy.NewDialer(dialer)
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
 	}
+
 	w.network.UseServices(w.Dialer)
 	if p.Proxy == nil {
 		return nil
 	}
+
 	cfg := *p.Proxy
 	if cfg.NodeAddrs == nil {
 		cfg.NodeAddrs = w.machineAddrs()
@@ -205,10 +225,12 @@ func (w *wiring) openServices() (err error) {
 	if cfg.Admit == nil && cfg.Mode != proxy.NFTables && w.Policy != nil {
 		cfg.Admit = netpolicy.AdmitFunc[proxy.Flow](w.Policy)
 	}
+
 	w.Proxy, err = proxy.Open(cfg)
 	if err == nil {
 		w.closers = append(w.closers, w.Proxy.Close)
 	}
+
 	return err
 }
 
@@ -216,10 +238,12 @@ func (w *wiring) openDNS() (err error) {
 	if w.parts.DNS == nil {
 		return nil
 	}
+
 	cfg, routes := *w.parts.DNS, map[string]dns.Source{}
 	for _, origin := range w.Zone.Origins() {
 		routes[origin] = w.Zone
 	}
+
 	if w.parts.Forward != nil {
 		forwarder, err := dns.NewForwarder(*w.parts.Forward)
 		switch fault, _ := errors.AsType[*clusterparts.FieldError](err); {
@@ -234,6 +258,7 @@ func (w *wiring) openDNS() (err error) {
 			return err
 		}
 	}
+
 	maps.Copy(routes, cfg.Routes)
 	cfg.Routes = routes
 	if cfg.Answered == nil && w.Enforcer != nil {
@@ -243,16 +268,19 @@ func (w *wiring) openDNS() (err error) {
 			return w.Enforcer.Resolved(ctx, name, addrs, ttl) // the firewall opens before a pod learns the addresses
 		}
 	}
+
 	if !cfg.FreeBind || cfg.Network != nil { // the addresses must be there for as long as it takes to bind them
 		if err := w.network.SetResolving(true); err != nil {
 			return err
 		}
 	}
+
 	w.DNS, err = dns.Open(cfg)
 	if err == nil {
 		w.closers = append(w.closers, w.DNS.Close, w.network.StopResolving)
 	} else if w.cfg.PodNetwork.DNS && errors.As(err, new(*net.OpError)) {
 		err = fmt.Errorf("cluster: PodNetwork.DNS needs root, and no other server on port 53 of all addresses: %w", err)
 	}
+
 	return errors.Join(err, w.network.SetResolving(false))
 }

@@ -72,6 +72,7 @@ func TestRestartPoliciesAndExitStatus(t *testing.T) {
 			return nil
 		},
 	}
+
 	onOneNode(t, cluster.Config{Run: run.Run}, func(s *simulation, n *cluster.Node) {
 		cases := []struct {
 			command string
@@ -85,12 +86,14 @@ func TestRestartPoliciesAndExitStatus(t *testing.T) {
 			{"flaky", workload.OnFailure, "Succeeded 2 0 success"},
 			{"crash", "", "Running 5 0 success"},
 		}
+
 		for _, c := range cases {
 			must(n.Pods.Put(s.ctx, "default/"+c.command, workload.Pod{
 				Command: []string{c.command},
 				Restart: c.restart,
 			}))(t)
 		}
+
 		time.Sleep(3 * time.Second)
 		for _, c := range cases {
 			status := s.pod(n, "default/"+c.command).Status
@@ -99,6 +102,7 @@ func TestRestartPoliciesAndExitStatus(t *testing.T) {
 				t.Errorf("%s: %s", c.command, got)
 			}
 		}
+
 		log := must(n.Logs(s.ctx, "default/panic", cluster.LogOptions{}))(t)
 		if text := must(io.ReadAll(log))(t); log.Close() != nil || !strings.Contains(string(text), "podlife_test.go") {
 			t.Errorf("the log has no stack: %q", text)
@@ -106,17 +110,20 @@ func TestRestartPoliciesAndExitStatus(t *testing.T) {
 		if got := crashes.String(); got != "@0s @100ms @300ms @700ms @1.5s" {
 			t.Errorf("restarts: %s", got)
 		}
+
 		check(t, n.Close())
 		n = s.restart("n1")
 		time.Sleep(time.Second)
 		if s.startsByPod()["default/ok"] != 1 {
 			t.Error("a finished pod has run again")
 		}
+
 		must(n.Pods.Delete(s.ctx, "default/ok"))(t)
 		must(n.Pods.Put(s.ctx, "default/fail", workload.Pod{Command: []string{"ok"}, Restart: workload.Never}))(t)
 		s.within(failover, "a changed pod runs again", func() bool {
 			return s.pod(n, "default/fail").Status.Phase == workload.Succeeded
 		})
+
 		if s.countPods(n) != 5 {
 			t.Error("a finished pod is not deleted")
 		}
@@ -134,6 +141,7 @@ func TestStopGivesGraceAndThenKills(t *testing.T) {
 		log.note("kill")
 		return nil
 	}
+
 	onOneNode(t, cluster.Config{Run: run}, func(s *simulation, n *cluster.Node) {
 		pod := workload.Pod{Grace: 7 * time.Second, StopDelay: 2 * time.Second}
 		must(n.Pods.Put(s.ctx, "default/p", pod))(t)
@@ -147,6 +155,7 @@ func TestStopGivesGraceAndThenKills(t *testing.T) {
 		if _, err := n.Pods.Put(s.ctx, "default/p", pod); !errors.Is(err, raftstore.ErrConflict) {
 			t.Errorf("putting a pod that is being deleted: %v", err)
 		}
+
 		s.within(time.Minute, "it is gone", func() bool { return s.countPods(n) == 0 })
 		if _, err := os.Stat(dir.Load().(string)); log.String() != "delete@0s term@2s kill@9s" || err == nil {
 			t.Errorf("%s; its directory: %v", &log, err)
@@ -167,6 +176,7 @@ func TestProbes(t *testing.T) {
 			}
 		}))
 	}
+
 	onOneNode(t, cluster.Config{Run: run, Probe: cluster.ProbeHTTP("/ready")}, func(s *simulation, n *cluster.Node) {
 		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{
 			Ports:     httpPort,
@@ -174,6 +184,7 @@ func TestProbes(t *testing.T) {
 			Readiness: &workload.Probe{Period: time.Second, Failures: 2},
 			Liveness:  &workload.Probe{HTTP: "/alive", Port: "8080"},
 		}))(t)
+
 		after := func(d time.Duration, wantReady bool, restarts int, message string) {
 			t.Helper()
 			time.Sleep(d)
@@ -182,6 +193,7 @@ func TestProbes(t *testing.T) {
 				t.Fatalf("%+v", got)
 			}
 		}
+
 		ready.Store(true)
 		after(59*time.Second, false, 0, "") // neither ready nor killed while it starts
 		after(11*time.Second, false, 1, "startup probe")
@@ -196,6 +208,7 @@ func TestProbes(t *testing.T) {
 		alive.Store(false)
 		after(19*time.Second, true, 1, "")
 		after(12*time.Second, true, 2, "")
+
 		exit := s.pod(n, "default/p").Status.Exit
 		if !strings.Contains(exit.Message, "liveness probe") || exit.Code == 0 {
 			t.Errorf("%+v", exit)
@@ -213,6 +226,7 @@ func TestPodSeesNoProbeOnItsOwnListener(t *testing.T) {
 		}
 		return err
 	}
+
 	onOneNode(t, cluster.Config{Run: run}, func(s *simulation, n *cluster.Node) {
 		began := time.Now()
 		s.rollOut(n, "default/web", webSet(1, "1"))
@@ -233,6 +247,7 @@ func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 		if r.Labels["role"] == "" || ctx.Err() != nil {
 			return servePodName(ctx, r)
 		}
+
 		server := s.runs()[slices.IndexFunc(s.runs(), func(r cluster.Running) bool { return r.Labels["app"] == "web" })]
 		for _, n := range s.Nodes() {
 			err := n.Policy.Admit(ctx, r.Addr(""), server.Addr(""), clusterparts.TCP)
@@ -240,14 +255,17 @@ func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 				t.Errorf("%s says of the %s: %v", n.Name(), r.Labels["role"], err)
 			}
 		}
+
 		_, err := fetchName(ctx, r.Network, "web.default:http")
 		_, denied := errors.AsType[*netpolicy.DeniedError](err)
 		if denied != (r.Labels["role"] == "stranger") || !denied && err != nil {
 			t.Errorf("the %s: %v", r.Labels["role"], err)
 		}
+
 		checked.Add(1)
 		return nil
 	}
+
 	// With a shorter Failover, the slow node would now and then count as lagging, and not be waited for.
 	cfg := cluster.LocalConfig{
 		Nodes: 5,
@@ -258,6 +276,7 @@ func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 			c.Run = nil
 		}
 	}
+
 	simulate(t, cfg, func(sim *simulation) {
 		s = sim
 		n := s.Node("n1")
@@ -270,6 +289,7 @@ func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 				Pods:       must(clusterparts.ParseSelector("role=friend"))(t),
 			}}}},
 		}))(t)
+
 		s.SetLatency("n5", 300*time.Millisecond)
 		for i := range 40 {
 			pod := workload.Pod{
@@ -279,6 +299,7 @@ func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 			}
 			must(n.Pods.Put(s.ctx, fmt.Sprint("guests/p", i), pod))(t)
 		}
+
 		s.within(5*time.Minute, "all have connected", func() bool { return checked.Load() == 40 })
 	})
 }
@@ -292,6 +313,7 @@ func TestOneStuckNodeDoesNotHoldUpAllPods(t *testing.T) {
 			if c.Name != "n1" {
 				c.Run = nil
 			}
+
 			c.Tune = func(p *cluster.Parts) {
 				p.WaitRevision = func(ctx context.Context, _ uint64) error {
 					for c.Name == "n4" && stuck.Load() && retry.Sleep(ctx, 100*time.Millisecond) {
@@ -301,16 +323,19 @@ func TestOneStuckNodeDoesNotHoldUpAllPods(t *testing.T) {
 			}
 		},
 	}
+
 	simulate(t, cfg, func(s *simulation) {
 		n := s.Node("n1")
 		stuck.Store(true)
 		s.rollOut(n, "default/a", workload.Set{Replicas: 4})
 		began := time.Now()
 		s.rollOut(n, "default/b", workload.Set{Replicas: 1})
+
 		took, lagging := time.Since(began), s.Node(n.Leader()).Stats().Lagging
 		if took > 100*time.Millisecond || lagging != 1 {
 			t.Errorf("the second pod took %v; %d nodes lag", took, lagging)
 		}
+
 		// But an address is not given again while that node takes it for another pod.
 		must(n.Sets.Delete(s.ctx, "default/a"))(t)
 		must(n.Sets.Put(s.ctx, "default/c", workload.Set{Replicas: 1}))(t)
@@ -318,6 +343,7 @@ func TestOneStuckNodeDoesNotHoldUpAllPods(t *testing.T) {
 		if len(s.runs()) != 1 {
 			t.Errorf("%d pods run", len(s.runs()))
 		}
+
 		stuck.Store(false)
 		s.within(time.Second, "the new pod runs", func() bool {
 			return len(s.runs()) == 2 && s.Node(n.Leader()).Stats().Lagging == 0
@@ -338,6 +364,7 @@ func TestClaimsKeepTheirDataAndTheirNode(t *testing.T) {
 		}
 		return servePodName(ctx, r)
 	}
+
 	dir := t.TempDir()
 	simulate(t, cluster.LocalConfig{Dir: dir, Node: cluster.Config{Run: run}}, func(s *simulation) {
 		set := workload.Set{
@@ -346,6 +373,7 @@ func TestClaimsKeepTheirDataAndTheirNode(t *testing.T) {
 			Claims:   []workload.Claim{{Name: "data"}},
 			Pod:      workload.Pod{Image: "a"},
 		}
+
 		s.rollOut(s.Node("n1"), "default/db", set)
 		home := s.runs()[0].Status.Node
 		n := s.otherThan(home)
@@ -354,6 +382,7 @@ func TestClaimsKeepTheirDataAndTheirNode(t *testing.T) {
 		if len(s.runs()) > 0 || !strings.Contains(s.pod(n, "default/db-0").Status.Message, "volume") {
 			t.Fatalf("%v, %+v", s.runsByNode(), s.pod(n, "default/db-0").Status)
 		}
+
 		s.restart(home)
 		s.within(failover*3, "it is back", func() bool { return len(s.runs()) == 1 })
 		must(n.Sets.Delete(s.ctx, "default/db"))(t)
@@ -365,19 +394,23 @@ func TestClaimsKeepTheirDataAndTheirNode(t *testing.T) {
 		if countDirs() != 1 {
 			t.Fatal("a claim in use has lost its data")
 		}
+
 		set.Pod.Image, set.Replicas, set.DeleteClaimsWithSet, set.DeleteClaimsOnScaleDown = "c", 3, true, true
 		s.rollOut(n, "default/db", set)
 		set.Replicas = 2
 		s.rollOut(n, "default/db", set)
 		s.within(time.Minute, "two claims are left", func() bool { return countDirs() == 2 })
 		must(n.Sets.Delete(s.ctx, "default/db"))(t)
+
 		s.within(time.Minute, "no claim is left", func() bool {
 			return countDirs() == 0 && len(must(clusterparts.Collect(s.ctx, n.Claims.Watch))(t)) == 0
 		})
+
 		var seen []string
 		for _, line := range log.lines {
 			seen = append(seen, line[:strings.Index(line, "@")])
 		}
+
 		if got := strings.Join(seen, " "); got != "db-0: db-0:a db-0:aa db-1: db-2: db-0:" {
 			t.Error(got)
 		}
@@ -394,6 +427,7 @@ func TestPreemptionAndQuota(t *testing.T) {
 		must(n.Sets.Put(s.ctx, "small/two", workload.Set{Replicas: 2}))(t)
 		time.Sleep(time.Second)
 		low := must(n.Sets.Pods(s.ctx, "default/low"))(t)[0]
+
 		runs := s.runs()
 		if len(runs) != 2 || runs[0].Priority != 1 || !strings.Contains(low.Status.Message, "too little cpu") {
 			t.Errorf("%d run; %+v", len(runs), low.Status)
@@ -406,12 +440,14 @@ func TestPodThatIsStartedAnewAfterARestartGetsItsTimeToStart(t *testing.T) {
 		retry.Sleep(ctx, 10*time.Second)
 		return servePodName(ctx, r)
 	}
+
 	onOneNode(t, cluster.Config{Run: slowStart}, func(s *simulation, n *cluster.Node) {
 		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{
 			Ports:    httpPort,
 			Startup:  &workload.Probe{Period: time.Second, Failures: 60},
 			Liveness: &workload.Probe{Period: time.Second},
 		}))(t)
+
 		s.within(time.Minute, "it is ready", func() bool { return s.pod(n, "default/p").Status.Ready })
 		check(t, n.Close())
 		n = s.restart("n1")
@@ -434,14 +470,17 @@ func TestPodIsNotReadyWhileItsProbesAreHeld(t *testing.T) {
 			<-ctx.Done()
 			return nil
 		}
+
 		simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Run: run}}, func(s *simulation) {
 			n := s.Node("n1")
 			must(n.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
 			time.Sleep(2 * time.Second)
+
 			status := s.pod(n, "default/p").Status
 			if status.Ready || late < time.Millisecond && !status.ReadySince.IsZero() {
 				t.Errorf("held after %v: %+v", late, status)
 			}
+
 			s.within(2*time.Second, "it is ready once it has started", func() bool {
 				return s.pod(n, "default/p").Status.Ready
 			})

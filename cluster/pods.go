@@ -33,13 +33,16 @@ func (w *wiring) wirePods() (err error) {
 		}
 		return nil
 	}
+
 	for _, pod := range process.KillOrphans(w.name, string(dirs)) {
 		w.log.Warn("a pod whose record is gone was killed", "pod", pod)
 	}
+
 	var sharedAddrs func() []netip.Addr
 	if w.cfg.PodNetwork.Mode == SharedAddress {
 		sharedAddrs = w.machineAddrs
 	}
+
 	w.volumes = volume.New(volume.Config{
 		Node: w.name, Dir: filepath.Join(w.cfg.Dir, "claims"), Logger: w.log,
 		Claims: ownShare(w, func(v *view.View) *table.Cache[workload.Claim] { return v.Claims },
@@ -51,11 +54,13 @@ func (w *wiring) wirePods() (err error) {
 		},
 		MarkProvisioned: w.markProvisioned, Persistent: w.wirePersistentVolumes(dirs),
 	})
+
 	w.files = w.newPodFiles(dirs)
 	var reports agent.Reports = podReports{w.Pods}
 	if w.worker != nil {
 		reports = w.worker.uplink
 	}
+
 	w.agent, err = agent.New(agent.Config{
 		Node:     w.name,
 		Timings:  w.timings,
@@ -83,9 +88,11 @@ func (w *wiring) wirePods() (err error) {
 		OthersRunPods:   w.othersRunPods,
 		WriteConditions: w.heartbeat.WriteAttributes,
 	})
+
 	if err == nil {
 		w.agent.AddStep(w.volumes.Step())
 	}
+
 	return err
 }
 
@@ -130,12 +137,14 @@ func (w *wiring) othersRunPods() bool {
 	if w.worker != nil {
 		return true
 	}
+
 	for _, row := range w.caches.Load().Nodes.All() {
 		i := row.Value
 		if i.Name != w.name && i.Status.RunsPods && i.Status.State == Up && !i.ForScheduler().Unschedulable {
 			return true
 		}
 	}
+
 	return false
 }
 

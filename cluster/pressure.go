@@ -42,6 +42,7 @@ func (w *wiring) wirePressure() error {
 	if c == nil || !w.parts.hasStore() && w.worker == nil {
 		return nil
 	}
+
 	cfg := pressure.Config{
 		Dir: w.cfg.Dir, Disk: c.Disk, Memory: c.Memory, Reserve: c.Reserve, Hold: w.cfg.Failover, Logger: w.log,
 		Measure:      func() pressure.Room { return pressure.Measure(w.cfg.Dir) },
@@ -52,21 +53,26 @@ func (w *wiring) wirePressure() error {
 	if measure := c.Measure; measure != nil {
 		cfg.Measure = func() pressure.Room { return pressure.Room(measure()) }
 	}
+
 	if w.cfg.Run != nil {
 		cfg.Pods = func() []pressure.Pod { return w.agent.Evictable() }
 		cfg.Evict = func(ctx context.Context, p *workload.Pod, why string) { w.agent.EvictForRoom(ctx, p, why) }
 	}
+
 	guarded := w.cfg.Run != nil && w.parts.Store != nil && w.parts.Store.FS == nil
 	if !guarded {
 		cfg.Reserve = -1
 	}
+
 	if err := retry.CatchPanic(func() error { w.pressure = pressure.New(cfg); return nil }); err != nil {
 		return fmt.Errorf("cluster: Parts.Pressure.Measure: %w", err)
 	}
+
 	if guarded {
 		store := *w.parts.Store
 		store.FS = w.pressure.Guard(w.ctx, wal.OS())
 		w.parts.Store = &store
 	}
+
 	return nil
 }

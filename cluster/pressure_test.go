@@ -44,18 +44,22 @@ func (m *smallMachines) configure(c *cluster.Config) {
 			InodesFree:    200,
 			MemoryBytes:   1 << 30,
 		}
+
 		room.MemoryFreeBytes = room.MemoryBytes - m.memoryOf(name).Load()
 		if name == "n1" {
 			room.DiskFreeBytes -= m.foreign.Load()
 		}
+
 		filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
 			if info, err := os.Lstat(path); err == nil && !info.IsDir() {
 				room.DiskFreeBytes, room.InodesFree = room.DiskFreeBytes-info.Size(), room.InodesFree-1
 			}
 			return nil
 		})
+
 		return room
 	}
+
 	c.Resources = scheduler.Resources{"memory": 1 << 30, "ephemeral-storage": smallDisk}
 	c.Tune = func(p *cluster.Parts) { p.Pressure = &cluster.PressureConfig{Disk: smallDisk / 2, Measure: measure} }
 }
@@ -65,17 +69,20 @@ func (m *smallMachines) run(ctx context.Context, r cluster.Running) (err error) 
 	fill := func(dir, name string, bytes int) {
 		err = os.WriteFile(filepath.Join(dir, name), make([]byte, bytes), 0o600)
 	}
+
 	hold := func(bytes int64) func() {
 		m.memoryOf(r.Status.Node).Add(bytes)
 		r.MeasureWith(func() runner.Usage { return runner.Usage{Memory: bytes} })
 		return func() { m.memoryOf(r.Status.Node).Add(-bytes) }
 	}
+
 	for _, dir := range r.Volumes {
 		if _, missing := os.Stat(filepath.Join(dir, "rows")); missing != nil {
 			fill(dir, "rows", 10)
 		}
 		_ = os.Symlink(dir, filepath.Join(r.Dir, "data")) // an eviction must not follow it
 	}
+
 	switch r.Image {
 	case "fills the disk":
 		fill(r.Dir, "cache", smallDisk*3/4)
@@ -100,9 +107,11 @@ func (m *smallMachines) run(ctx context.Context, r cluster.Running) (err error) 
 	case "leaks memory":
 		defer hold(400 << 20)()
 	}
+
 	if err == nil {
 		<-ctx.Done()
 	}
+
 	return err
 }
 
@@ -138,6 +147,7 @@ func TestPodThatFillsTheDiskIsEvictedAndHeldBack(t *testing.T) {
 				s.rollOut(n, "default/modest", workload.Set{Replicas: 3, Pod: workload.Pod{Image: "uses the disk"}})
 				must(n.Pods.Put(s.ctx, "default/hog", workload.Pod{Image: image}))(t)
 				time.Sleep(time.Minute) // it starts at once, after 10 s and after another 20 s
+
 				hog := s.pod(n, "default/hog").Status
 				if s.evictions() != 3 || hog.Evictions != 3 || !strings.Contains(hog.Message, "it waits 40s") {
 					t.Errorf("%d evictions, %+v", s.evictions(), hog)
@@ -145,6 +155,7 @@ func TestPodThatFillsTheDiskIsEvictedAndHeldBack(t *testing.T) {
 				if !hasEvent(n, "DiskPressure", "less than") || !hasEvent(n, "", says) || len(s.runs()) != 3 {
 					t.Errorf("%v run", s.runsByNode())
 				}
+
 				for pod, starts := range s.startsByPod() {
 					if pod != "default/hog" && starts != 1 {
 						t.Errorf("%s was started %d times", pod, starts)
@@ -172,10 +183,12 @@ func TestEvictedPodOfAJobFails(t *testing.T) {
 	onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, _ *smallMachines) {
 		must(n.Pods.Put(s.ctx, "default/once", workload.Pod{Image: "fills the disk", Restart: workload.Never}))(t)
 		time.Sleep(2 * failover)
+
 		p := s.pod(n, "default/once").Status
 		if p.Phase != workload.Failed || !strings.HasPrefix(p.Exit.Message, "Evicted: ") {
 			t.Errorf("%+v", p)
 		}
+
 		// The files of a pod that has ended by itself go too.
 		must(n.Pods.Put(s.ctx, "default/ended", workload.Pod{
 			Image:   "fills the disk and fails",
@@ -202,8 +215,10 @@ func TestEvictionKeepsTheDataOfClaims(t *testing.T) {
 				Claims:   []workload.Claim{{Name: "data"}},
 				Pod:      workload.Pod{Image: image},
 			})
+
 			dir := s.runs()[0].Volumes["data-db-0"]
 			s.within(10*time.Second, "it is evicted", func() bool { return s.evictions() == 1 && len(s.runs()) == 0 })
+
 			rows := must(os.ReadFile(filepath.Join(dir, "rows")))(t)
 			if len(rows) < least || len(rows) > smallDisk*7/8 {
 				t.Errorf("a pod that %s has left %d bytes", image, len(rows))
@@ -219,17 +234,21 @@ func TestNodeWithAFullDiskTakesNoPodsAndEvictsNoBystander(t *testing.T) {
 		s.within(2*time.Second, "it says so", func() bool {
 			return s.nodeStatus(n, "n1").Conditions["DiskPressure"] != ""
 		})
+
 		s.rollOut(n, "default/during", workload.Set{Replicas: 3})
 		time.Sleep(failover)
 		if s.runsByNode()["n1"] != 1 || s.evictions() > 0 {
 			t.Error(s.runsByNode(), s.evictions())
 		}
+
 		expectMetrics(t, n, `cluster_troubles{trouble="DiskPressure"} 1`, "cluster_room_disk_free_bytes ",
 			"cluster_evictions_total 0")
 		m.foreign.Store(0)
+
 		s.within(failover+2*time.Second, "it is over", func() bool {
 			return len(s.nodeStatus(n, "n1").Conditions) == 0
 		})
+
 		s.rollOut(n, "default/after", workload.Set{Replicas: 3})
 		if s.runsByNode()["n1"] != 2 {
 			t.Error(s.runsByNode())
@@ -261,11 +280,13 @@ func TestPodBeyondItsRequestIsEvictedForMemory(t *testing.T) {
 			Requests: scheduler.Resources{"memory": 100 << 20},
 		}))(t)
 		time.Sleep(3 * time.Second)
+
 		runs := s.runs()
 		if len(runs) != 1 || runs[0].Name != "large" || !hasEvent(n, "MemoryPressure", "") ||
 			!hasEvent(n, "", "400 MiB of memory") {
 			t.Errorf("%d run", len(runs))
 		}
+
 		if why := s.pod(n, "default/leak").Status.Message; !strings.Contains(why, "memory-pressure") {
 			t.Error(why)
 		}
@@ -308,6 +329,7 @@ func TestRestartsAreCounted(t *testing.T) {
 		}
 		return servePodName(ctx, r)
 	}
+
 	onOneNode(t, cluster.Config{Run: failTwice}, func(s *simulation, n *cluster.Node) {
 		s.rollOut(n, "default/web", webSet(2, "1"))
 		expectMetrics(t, n, "cluster_restarts_total 4", `cluster_sets_restarts{set="default/web"} 4`)

@@ -21,6 +21,7 @@ func TestAnImageIsReadyWithOnePortOpen(t *testing.T) {
 		<-ctx.Done()
 		return err
 	}
+
 	images := attach("images", cluster.Attachment{})
 	images.RunImage = run
 	for mode, advice := range map[cluster.NetworkMode]string{
@@ -36,10 +37,12 @@ func TestAnImageIsReadyWithOnePortOpen(t *testing.T) {
 					Ports: []clusterparts.PodPort{{Port: 443}, {Port: 80}},
 				}))(t)
 			}
+
 			time.Sleep(failover)
 			if deaf := s.pod(n, "default/deaf").Status; deaf.Ready || !strings.Contains(deaf.Message, advice) {
 				t.Errorf("%+v", deaf)
 			}
+
 			image, function := s.pod(n, "default/image").Status, s.pod(n, "default/function").Status
 			if !image.Ready || function.Ready {
 				t.Errorf("%+v\n%+v", image, function)
@@ -56,6 +59,7 @@ func TestAnImageIsNotReadyWhileABusyMachineGetsToItsRunner(t *testing.T) {
 		<-ctx.Done() // it is never pulled
 		return nil
 	}
+
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Addons: []cluster.Addon{images}}},
 		func(s *simulation) {
 			n := s.Nodes()[0]
@@ -75,6 +79,7 @@ func TestAPodIsStartingUntilItsRunnerHasStartedIt(t *testing.T) {
 		<-ctx.Done()
 		return nil
 	}
+
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Run: run}}, func(s *simulation) {
 		n := s.Nodes()[0]
 		// So it is never ready.

@@ -24,22 +24,26 @@ func withProcess(
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
+
 	dir := t.TempDir()
 	cfg.Run, cfg.Failover = cluster.Processes{}.Run, time.Minute
 	c := must(cluster.Local(ctx, cluster.LocalConfig{Nodes: 1, Dir: dir, Node: cfg}))(t)
 	defer c.Close()
+
 	file := filepath.Join(dir, "pid")
 	pod := workload.Pod{
 		Restart: workload.Never,
 		Command: []string{"sh", "-c", script + "; echo $$$$ >" + file + "; sleep 120; true"},
 	}
 	must(c.Node("n1").Pods.Put(ctx, "default/p", pod))(t)
+
 	var pid []byte
 	for ; len(pid) == 0; pid, _ = os.ReadFile(file) {
 		if !retry.Sleep(ctx, 5*time.Millisecond) {
 			t.Fatal("the pod does not start")
 		}
 	}
+
 	test(ctx, c, filepath.Join(dir, "n1"), func() bool {
 		stat, _ := os.ReadFile("/proc/" + strings.TrimSpace(string(pid)) + "/stat")
 		return strings.Contains(string(stat), "(sh)") && !strings.Contains(string(stat), ") Z ")
@@ -59,6 +63,7 @@ func TestProcessesOfAnEmptiedDirectoryAreKilled(t *testing.T) {
 					if !runs() {
 						t.Fatal("a pod that has its record was killed")
 					}
+
 					check(t, c.Node("n1").Close())
 					check(t, empty(dir))
 					must(c.Start("n1"))(t)
@@ -82,6 +87,7 @@ func TestProcessesAreMeasured(t *testing.T) {
 			t.Parallel()
 			var room atomic.Pointer[cluster.Room]
 			room.Store(&cluster.Room{})
+
 			cfg := cluster.Config{Tune: func(p *cluster.Parts) {
 				p.Pressure = &cluster.PressureConfig{
 					Disk:    48 << 20,
@@ -89,6 +95,7 @@ func TestProcessesAreMeasured(t *testing.T) {
 					Measure: func() cluster.Room { return *room.Load() },
 				}
 			}}
+
 			withProcess(t, cfg, tc.script,
 				func(ctx context.Context, c *cluster.LocalCluster, _ string, runs func() bool) {
 					var p workload.Pod

@@ -21,6 +21,7 @@ func TestEveryContainerOfAnEmptiedDirectoryIsKilled(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
+
 			dir := t.TempDir()
 			c := must(cluster.Local(ctx, cluster.LocalConfig{
 				Nodes: 1,
@@ -28,12 +29,14 @@ func TestEveryContainerOfAnEmptiedDirectoryIsKilled(t *testing.T) {
 				Node:  cluster.Config{Run: cluster.Processes{}.Run, Failover: time.Minute},
 			}))(t)
 			defer c.Close()
+
 			file := filepath.Join(dir, "pids")
 			command := []string{"sh", "-c", "echo $$$$ >>" + file + "; sleep 120; true"}
 			must(c.Node("n1").Pods.Put(ctx, "default/p", workload.Pod{
 				Command: command, Init: []workload.Container{{Name: "side", Sidecar: true, Command: command}},
 				Containers: []workload.Container{{Name: "second", Command: command}},
 			}))(t)
+
 			countRunning := func() (n int) {
 				pids, _ := os.ReadFile(file)
 				for _, pid := range strings.Fields(string(pids)) {
@@ -44,17 +47,20 @@ func TestEveryContainerOfAnEmptiedDirectoryIsKilled(t *testing.T) {
 				}
 				return n
 			}
+
 			for countRunning() < 3 {
 				if !retry.Sleep(ctx, 5*time.Millisecond) {
 					t.Fatal("the pod does not start")
 				}
 			}
+
 			before := must(os.ReadFile(file))(t)
 			check(t, c.Node("n1").Close())
 			must(c.Start("n1"))(t)
 			if countRunning() != 3 || string(must(os.ReadFile(file))(t)) != string(before) {
 				t.Fatal("a container that has its record was killed")
 			}
+
 			check(t, c.Node("n1").Close())
 			check(t, empty(filepath.Join(dir, "n1")))
 			must(c.Start("n1"))(t)

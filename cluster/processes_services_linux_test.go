@@ -21,16 +21,19 @@ func askService(t *testing.T, configure func(*cluster.Config), script, want stri
 	if _, err := exec.LookPath("bash"); err != nil {
 		t.Skip(err)
 	}
+
 	run := func(ctx context.Context, r cluster.Running) error {
 		if len(r.Command) == 0 {
 			return servePodName(ctx, r)
 		}
 		return cluster.Processes{}.Run(ctx, r)
 	}
+
 	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
 		t.Run(string(mode), func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
+
 			cfg := cluster.Config{
 				Name:       "n1",
 				Dir:        t.TempDir(),
@@ -40,9 +43,11 @@ func askService(t *testing.T, configure func(*cluster.Config), script, want stri
 				PodNetwork: cluster.PodNetwork{Mode: mode},
 				Tune:       func(p *cluster.Parts) { p.Pressure = nil },
 			}
+
 			configure(&cfg)
 			n := must(cluster.Open(cfg))(t)
 			defer n.Close()
+
 			check(t, n.WaitReady(ctx))
 			must(n.Services.Put(ctx, "a/my-web", webService()))(t)
 			must(n.Services.Put(ctx, "b/other", webService()))(t)
@@ -56,6 +61,7 @@ func askService(t *testing.T, configure func(*cluster.Config), script, want stri
 			must(n.Sets.Wait(ctx, "a/ask"))(t)
 			log := must(n.Logs(ctx, must(n.Sets.Pods(ctx, "a/ask"))(t)[0].Key(), cluster.LogOptions{}))(t)
 			defer log.Close()
+
 			want := strings.ReplaceAll(want, "POD", must(n.Sets.Pods(ctx, "a/web"))(t)[0].Name)
 			if got := string(must(io.ReadAll(log))(t)); got != want {
 				t.Errorf("%q, want %q", got, want)
@@ -75,6 +81,7 @@ func TestProcessFindsAServiceByDNS(t *testing.T) {
 		check(t, outside.Set("api", dns.Record{Type: "A", Data: "192.0.2.7"}))
 		upstream := must(dns.Open(dns.Config{Routes: map[string]dns.Source{"corp.test.": outside}}))(t)
 		defer upstream.Close()
+
 		askService(t, func(cfg *cluster.Config) {
 			cfg.PodNetwork.DNS = true
 			cfg.Tune = func(p *cluster.Parts) {

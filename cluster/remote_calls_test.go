@@ -36,6 +36,7 @@ func runForClients(ctx context.Context, r cluster.Running) error {
 		_, err := io.Copy(e.Stdout, e.Stdin)
 		return errors.Join(err, exitCode(3))
 	})
+
 	r.Agent.AttachWith(func(ctx context.Context, e runner.Exec) error {
 		_, err := io.Copy(e.Stdout, e.Stdin)
 		select {
@@ -45,6 +46,7 @@ func runForClients(ctx context.Context, r cluster.Running) error {
 		}
 		return err
 	})
+
 	l, err := r.Listen("")
 	for err == nil {
 		var c io.ReadWriteCloser
@@ -53,6 +55,7 @@ func runForClients(ctx context.Context, r cluster.Running) error {
 			go func() { _, _ = io.Copy(c, c); c.Close() }()
 		}
 	}
+
 	return err
 }
 
@@ -63,6 +66,7 @@ func withClients(t *testing.T, test func(s *site, admin, dev, viewer *remote.Cli
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
+
 		s := &site{
 			simulation: &simulation{t: t, ctx: ctx},
 			dir:        dir,
@@ -72,10 +76,12 @@ func withClients(t *testing.T, test func(s *site, admin, dev, viewer *remote.Cli
 		}
 		defer time.Sleep(2 * time.Minute) // the timers of raft and memberlist run out
 		defer s.network.Close()
+
 		tlsOf := func(name string) *tls.Config {
 			s.certify(name, 24*time.Hour)
 			return must(raftstore.LoadTLS(s.path(name+".crt"), s.path(name+".key"), s.path("ca.crt"), nil))(t)
 		}
+
 		permissions := raftstore.Permissions{
 			{Name: "admin", Write: []string{""}, ClientOnly: true},
 			{Name: "dev", Write: []string{"/cluster/pods/a/"}, ClientOnly: true},
@@ -85,6 +91,7 @@ func withClients(t *testing.T, test func(s *site, admin, dev, viewer *remote.Cli
 			permissions = append(permissions, raftstore.Permission{Name: name, Write: []string{""}})
 			s.join = append(s.join, s.network.Host(name).Addr().String()+":7000")
 		}
+
 		for i, name := range siteNodes {
 			s.nodes[name] = must(cluster.Open(cluster.Config{
 				Name:            name,
@@ -101,6 +108,7 @@ func withClients(t *testing.T, test func(s *site, admin, dev, viewer *remote.Cli
 			}))(t)
 			defer s.nodes[name].Close()
 		}
+
 		var clients []*remote.Client
 		for _, name := range []string{"admin", "dev", "viewer"} {
 			c := must(remote.Open(client.Config{
@@ -112,11 +120,13 @@ func withClients(t *testing.T, test func(s *site, admin, dev, viewer *remote.Cli
 			defer c.Close()
 			clients = append(clients, c)
 		}
+
 		s.network.Cut("outside", "n2")
 		admin := clients[0]
 		for _, n := range s.nodes {
 			check(t, n.WaitReady(ctx))
 		}
+
 		check(t, errors.Join(admin.Cordon(ctx, "n1"), admin.Cordon(ctx, "n3")))
 		must(admin.Pods.Put(ctx, "a/p", workload.Pod{Ports: httpPort}))(t)
 		s.within(time.Minute, "the pod runs", func() bool { return s.pod(s.nodes["n1"], "a/p").Status.Ready })
@@ -142,10 +152,12 @@ func TestClientExecsAttachesAndDials(t *testing.T) {
 			Stdout:  &stdout,
 			Stderr:  &stderr,
 		})
+
 		exit, _ := errors.AsType[*state.ExitError](err)
 		if exit == nil || exit.Code != 3 || stdout.String() != input || stderr.String() != "n2" {
 			t.Errorf("%v, %d bytes, %q", err, stdout.Len(), &stderr)
 		}
+
 		for name, exec := range map[string]func(context.Context, string, state.ExecOptions) error{
 			"a client": dev.Exec,
 			"a node":   s.nodes["n3"].Exec,
@@ -153,6 +165,7 @@ func TestClientExecsAttachesAndDials(t *testing.T) {
 			stdout.Reset()
 			sizes := make(chan workload.TerminalSize, 1)
 			sizes <- workload.TerminalSize{Width: 80, Height: 24}
+
 			err := exec(ctx, "a/p", state.ExecOptions{
 				TTY:    true,
 				Resize: sizes,
@@ -167,6 +180,7 @@ func TestClientExecsAttachesAndDials(t *testing.T) {
 		dialing, cancel := context.WithCancel(ctx)
 		conn := must(dev.DialPod(dialing, "a/p", 8080))(t)
 		defer conn.Close()
+
 		cancel()
 		time.Sleep(time.Minute)
 		must(conn.Write([]byte("ping")))(t)
@@ -188,6 +202,7 @@ func TestClientExecsAttachesAndDials(t *testing.T) {
 			_, err := dev.DialPod(ctx, key, 8080)
 			expectError(t, "dialing "+key, err, want)
 		}
+
 		expectError(t, "a viewer's exec", viewer.Exec(ctx, "a/p", hang), raftstore.ErrDenied)
 		_, err = viewer.DialPod(ctx, "a/p", 8080)
 		expectError(t, "a viewer's dial", err, raftstore.ErrDenied)
@@ -211,6 +226,7 @@ func TestClientOperatesTheCluster(t *testing.T) {
 		if all := must(viewer.Usage(ctx, "a/"))(t); len(all) != 1 || all[0].Memory != 42 || all[0].Node != "n2" {
 			t.Errorf("%+v", all)
 		}
+
 		_, err := viewer.Usage(ctx, "a")
 		expectError(t, "the usage of other namespaces", err, raftstore.ErrDenied)
 		_, err = dev.Events(ctx)
@@ -227,6 +243,7 @@ func TestClientOperatesTheCluster(t *testing.T) {
 		check(t, viewer.WaitRevision(ctx, written))
 		short, cancel := context.WithTimeout(ctx, 20*time.Second) // longer than a server may be silent
 		defer cancel()
+
 		expectError(t, "a revision that does not come",
 			viewer.WaitRevision(short, written+1000), context.DeadlineExceeded)
 		must(admin.Sets.Put(ctx, "a/job", workload.Set{Kind: workload.Job, Paused: true}))(t)
@@ -241,20 +258,25 @@ func TestClientOperatesTheCluster(t *testing.T) {
 		}))(t)
 		short, cancel = context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
+
 		if err := admin.Drain(short, "n2"); !errors.Is(err, context.DeadlineExceeded) ||
 			!strings.Contains(err.Error(), "a/all") {
 			t.Error(err)
 		}
+
 		check(t, admin.Uncordon(ctx, "n2"))
 		must(admin.Budgets.Delete(ctx, "a/all"))(t)
 		check(t, errors.Join(admin.Uncordon(ctx, "n3"), admin.Drain(ctx, "n2"), s.nodes["n2"].Close()))
+
 		s.within(5*time.Minute, "n2 is lost", func() bool {
 			return s.nodeStatus(s.nodes["n1"], "n2").State == cluster.Lost
 		})
+
 		check(t, admin.Forget(ctx, "n2"))
 		if s.pod(s.nodes["n1"], "a/p").Status.Node != "n3" || len(s.nodes["n1"].Store.Peers()) != 2 {
 			t.Error(s.pod(s.nodes["n1"], "a/p").Status, s.nodes["n1"].Store.Peers())
 		}
+
 		events := must(admin.Events(ctx))(t)
 		if !slices.ContainsFunc(events, func(e state.Event) bool { return strings.Contains(e.Object, "a/p") }) {
 			t.Error(events)
@@ -279,15 +301,18 @@ func TestRunbookRestoreWithSecrets(t *testing.T) {
 						Data: map[string][]byte{"password": []byte(password)},
 					}))(t)
 				}
+
 				put()
 				backup := s.backUp()
 				if strings.Contains(backup.String(), "horse") {
 					t.Error("the backup has the value")
 				}
+
 				check(t, s.nodes["n3"].Secrets.RotateKey(s.ctx)) // the backup has the earlier key
 				for _, name := range c.keysLost {
 					s.remove(name, "secrets.key")
 				}
+
 				s.restore(backup)
 				time.Sleep(time.Minute)
 				if !c.readable {
@@ -295,6 +320,7 @@ func TestRunbookRestoreWithSecrets(t *testing.T) {
 					expectError(t, "without a key", err, state.ErrSecretLocked)
 					put()
 				}
+
 				for name, n := range s.nodes {
 					if !s.readsPassword(n) {
 						t.Errorf("%s cannot read it", name)

@@ -32,9 +32,11 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 		defer cancel()
+
 		network := memnet.New(memnet.Config{})
 		defer time.Sleep(2 * time.Minute) // the timers of raft and memberlist run out
 		defer network.Close()
+
 		s := &site{
 			simulation: &simulation{t: t, ctx: ctx},
 			dir:        dir,
@@ -44,6 +46,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			s.certify(name, 24*time.Hour)
 			return must(raftstore.LoadTLS(s.path(name+".crt"), s.path(name+".key"), s.path("ca.crt"), nil))(t)
 		}
+
 		addrOf := func(name string) string { return network.Host(name).Addr().String() + ":7000" }
 		permissions := raftstore.Permissions{
 			{Name: "n1", Write: []string{""}},
@@ -54,6 +57,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 				Read: []string{"/cluster/status//cluster/manifests/Job/ci/", "/cluster/pods/ci/"},
 			},
 		}
+
 		run := func(ctx context.Context, r cluster.Running) error {
 			fmt.Fprintf(r.Log, "first\non %s\n", r.Status.Node)
 			if r.Namespace != "ci" {
@@ -61,6 +65,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			}
 			return nil
 		}
+
 		nodes := map[string]*cluster.Node{}
 		for _, name := range []string{"n1", "n2"} {
 			nodes[name] = must(cluster.Open(cluster.Config{
@@ -78,6 +83,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			}))(t)
 			defer nodes[name].Close()
 		}
+
 		n := nodes["n1"]
 		check(t, errors.Join(n.WaitReady(ctx), nodes["n2"].WaitReady(ctx), n.Cordon(ctx, "n1")))
 		outside, toolTLS := network.Host("outside"), tlsOf("tool")
@@ -88,6 +94,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			Network:     outside,
 		}))(t)
 		defer c.Close()
+
 		network.Cut("outside", "n2")
 		expect := func(what string, err, want error) {
 			t.Helper()
@@ -95,6 +102,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 				t.Errorf("%s: %v, want %v", what, err, want)
 			}
 		}
+
 		follow := func(node string) io.ReadCloser {
 			t.Helper()
 			stream := must(c.Logs(ctx, "a/p", state.LogOptions{Follow: true}))(t)
@@ -109,11 +117,14 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 		must(n.Pods.Put(ctx, "b/secret", workload.Pod{}))(t)
 		stream := follow("n2")
 		defer stream.Close()
+
 		tail := must(c.Logs(ctx, "a/p", state.LogOptions{Tail: 1}))(t)
 		defer tail.Close()
+
 		if got := string(must(io.ReadAll(tail))(t)); got != "on n2\n" {
 			t.Errorf("the tail is %q", got)
 		}
+
 		_, err := c.Logs(ctx, "a/none", state.LogOptions{})
 		expect("a missing pod", err, raftstore.ErrNotFound)
 		_, err = c.Logs(ctx, "b/secret", state.LogOptions{})
@@ -129,6 +140,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			Network:     outside,
 		}))(t)
 		defer ci.Close()
+
 		_, _, err = ci.Apply(ctx, []byte(`{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"namespace": "ci", "name": "build"},
 			"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}}`))
 		check(t, err)
@@ -144,6 +156,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			_, err := relay.Receive(ctx, conn, func() {})
 			return err
 		}
+
 		expect("past the client's check",
 			ask(relay.LogQuery{Cluster: c.Store.Stats().Cluster, Pod: "b/secret"}), raftstore.ErrDenied)
 		expect("for another cluster", ask(relay.LogQuery{Cluster: "other", Pod: "a/p"}), raftstore.ErrCluster)
@@ -152,6 +165,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 		expect("an unknown request", err, peer.ErrUnknownRequest)
 		port := must(peer.Listen(outside, outside.Addr().String()+":7000", nil))(t)
 		defer port.Close()
+
 		asNode := peer.Endpoint{Port: port, Cluster: "cluster", Node: "tool", TLS: toolTLS, DialTimeout: time.Second}
 		if _, err := asNode.Dial(ctx, "n1", netip.MustParseAddrPort(addrOf("n1")), podlog.Request,
 			podlog.Query{Pod: "b/secret"}); err == nil {
@@ -165,8 +179,10 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 		expect("a pod that moves", <-ended, cluster.ErrPodMoved)
 		stream = follow("n1")
 		defer stream.Close()
+
 		unread := follow("n1")
 		defer unread.Close()
+
 		network.Cut("n1", "outside")
 		_, err = io.ReadAll(stream)
 		expect("a silent server", err, io.ErrUnexpectedEOF)

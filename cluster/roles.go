@@ -32,25 +32,31 @@ func (w *wiring) demote(ctx context.Context) error {
 	case len(w.Store.Peers()) < 2:
 		return fmt.Errorf("%w: %s is the only server", ErrNodeInUse, w.name)
 	}
+
 	if err := w.checkTakesWorkers(ctx); err != nil {
 		return err
 	}
+
 	errs, err := w.stepAside(ctx)
 	if err == nil {
 		err = w.ownRow().Demote(ctx, w.heartbeat.Session())
 	}
+
 	others := w.otherPeers()
 	if err == nil {
 		err = w.leaveServers(ctx)
 	}
+
 	errs = append(errs, err, w.Close())
 	if err != nil { // it may still have its vote
 		return errors.Join(errs...)
 	}
+
 	errs = append(errs, w.retireCredentials(ctx, others))
 	for _, name := range []string{"gossip", "secrets.key", "store"} { // no worker opens until the last is gone
 		errs = append(errs, os.RemoveAll(filepath.Join(w.cfg.Dir, name)))
 	}
+
 	return errors.Join(errs...)
 }
 

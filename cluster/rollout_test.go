@@ -17,6 +17,7 @@ func (s *simulation) startLoad(from *cluster.Node, address string) (stop func() 
 	ctx, cancel := context.WithCancel(s.ctx)
 	var wg sync.WaitGroup
 	var mu sync.Mutex
+
 	var failures []error
 	total := 0
 	wg.Go(func() {
@@ -30,6 +31,7 @@ func (s *simulation) startLoad(from *cluster.Node, address string) (stop func() 
 			})
 		}
 	})
+
 	return func() (int, []error) { cancel(); wg.Wait(); return total, failures }
 }
 
@@ -41,16 +43,19 @@ func TestRollingUpdateLosesNoRequest(t *testing.T) {
 			c.Run = nil
 		}
 	}}
+
 	simulate(t, cfg, func(s *simulation) {
 		n, client := s.Node("n1"), s.Node("n4")
 		s.rollOut(n, "default/web", webSet(3, "0"))
 		check(t, n.WaitRevision(s.ctx, must(n.Services.Put(s.ctx, "default/web", webService()))(t)))
 		s.SetLatency("n4", 200*time.Millisecond)
 		stop := s.startLoad(client, "web.default:http")
+
 		for version := range 3 {
 			s.rollOut(n, "default/web", webSet(3, fmt.Sprint(version+1)))
 			must(n.Services.Put(s.ctx, "default/web", webService()))(t) // rule 1: it keeps its address
 		}
+
 		s.within(time.Minute, "the old pods are gone", func() bool { return s.countPods(n) == 3 })
 		total, failures := stop()
 		if retried := client.Dialer.Stats().Retried; total < 500 || len(failures) > 0 || retried > 0 {

@@ -56,6 +56,7 @@ func atSite(t *testing.T, test func(*site)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
+
 		s := &site{
 			simulation: &simulation{t: t, ctx: ctx},
 			dir:        dir,
@@ -65,6 +66,7 @@ func atSite(t *testing.T, test func(*site)) {
 			nodes:      map[string]*cluster.Node{},
 			alive:      map[string]netip.Addr{},
 		}
+
 		defer func() {
 			for _, n := range s.nodes {
 				n.Close()
@@ -72,11 +74,13 @@ func atSite(t *testing.T, test func(*site)) {
 			s.network.Close()
 			time.Sleep(2 * time.Minute) // the timers of raft and memberlist run out
 		}()
+
 		for _, name := range siteNodes {
 			s.machines[name] = s.network.Host(name)
 			s.join = append(s.join, s.machines[name].Addr().String()+":7000")
 			s.certify(name, 24*time.Hour)
 		}
+
 		s.open(siteNodes...)
 		s.rollOut(s.nodes["n1"], "default/web", webSet(3, "1"))
 		s.rollOut(s.nodes["n1"], "default/db", workload.Set{
@@ -84,6 +88,7 @@ func atSite(t *testing.T, test func(*site)) {
 			Replicas: 3,
 			Claims:   []workload.Claim{{Name: "data"}},
 		})
+
 		time.Sleep(time.Second)
 		test(s)
 	})
@@ -118,8 +123,10 @@ func (s *site) open(names ...string) {
 			Tune:    func(p *cluster.Parts) { p.Proxy, p.DNS, p.Pressure = nil, nil, nil },
 		}))(s.t)
 	}
+
 	ctx, cancel := context.WithTimeout(s.ctx, 4*siteFailover)
 	defer cancel()
+
 	for _, name := range names {
 		check(s.t, s.nodes[name].WaitReady(ctx))
 	}
@@ -139,12 +146,15 @@ func (s *site) run(ctx context.Context, r cluster.Running) error {
 		}
 	}
 	s.podsMu.Unlock()
+
 	<-ctx.Done()
 	if errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
 		return cluster.ErrDetached
 	}
+
 	s.podsMu.Lock()
 	defer s.podsMu.Unlock()
+
 	delete(s.alive, id)
 	return nil
 }
@@ -197,6 +207,7 @@ func (s *site) expectServing(pods int) (created int) {
 		alive := maps.Clone(s.alive)
 		created = s.created
 		s.podsMu.Unlock()
+
 		for row := range s.nodes["n1"].Pods.All(s.ctx) {
 			p := row.Value
 			addr, runs := alive[p.Status.Node+"/"+p.Name]
@@ -205,10 +216,12 @@ func (s *site) expectServing(pods int) (created int) {
 			}
 			state = append(state, fmt.Sprintln(p.Name, p.Status.Node, p.Status.Addrs, p.Status.Ready, p.Status.Message))
 		}
+
 		if ready == pods && len(alive) == pods {
 			return created
 		}
 	}
+
 	s.t.Fatalf("not %d pods serve:\n%v", pods, state)
 	return 0
 }
@@ -239,16 +252,19 @@ func TestRunbookBackupAndRestore(t *testing.T) {
 			Replicas: 1,
 			Claims:   []workload.Claim{{Name: "data"}},
 		})
+
 		later := s.pod(s.nodes["n1"], "default/later-0").Status
 		s.restore(backup)
 		if created := s.expectServing(6); created != 7 {
 			t.Errorf("%d pods were started; those of the backup were to run on", created)
 		}
+
 		stray := func(e cluster.Event) bool { return strings.Contains(e.Message, "belongs to no claim") }
 		_, err := os.Stat(s.claimDir(later.Node, "default/later-0"))
 		if err != nil || !slices.ContainsFunc(s.nodes[later.Node].Events(), stray) {
 			t.Errorf("the claim that the backup lacks is not kept with a warning: %v", err)
 		}
+
 		s.rollOut(s.nodes["n3"], "default/web", webSet(3, "2"))
 		if p := must(s.nodes["n1"].Sets.Pods(s.ctx, "default/web"))(t)[0]; p.Status.Placement <= later.Placement {
 			t.Errorf("the fencing token %d comes after %d", p.Status.Placement, later.Placement)
@@ -280,17 +296,21 @@ func TestRunbookLostMajority(t *testing.T) {
 		must(raftstore.RecoverWith(s.storeOf("n1"), raftstore.RecoverOptions{AdvanceRevision: true}))(t)
 		s.open("n1")
 		s.open("n2") // a new machine under the old name; n3 stays away
+
 		n := s.nodes["n1"]
 		if err := n.Forget(s.ctx, "n2"); !errors.Is(err, cluster.ErrNodeInUse) {
 			t.Errorf("forgetting the new node: %v", err)
 		}
+
 		s.within(siteFailover, "n3 is down", func() bool { return !s.nodeStatus(n, "n3").State.HasLease() })
 		check(t, n.Forget(s.ctx, "n3"))
 		s.expectServing(4)
+
 		for _, pod := range []string{lost2, lost3} { // their data is given up
 			must(n.Claims.Delete(s.ctx, strings.Replace(pod, "/", "/data-", 1)))(t)
 			must(n.Pods.Delete(s.ctx, pod))(t)
 		}
+
 		s.expectServing(6)
 	})
 }
@@ -318,11 +338,13 @@ func TestRunbookEmptiedDirectory(t *testing.T) {
 		s.expectServing(5)
 		time.Sleep(siteFailover)
 		named := func(e cluster.Event) bool { return e.Warning && strings.Contains(e.Message, "has lost its data") }
+
 		p := s.pod(s.nodes["n1"], db)
 		if p.Status.Ready || !strings.Contains(p.Status.Message, s.claimDir("n3", db)) ||
 			!slices.ContainsFunc(s.nodes["n1"].Events(), named) {
 			t.Fatalf("the pod without its data has %+v", p.Status)
 		}
+
 		check(t, errors.Join(os.MkdirAll(s.path("n3", "claims"), 0o755), os.Rename(saved, s.claimDir("n3", db))))
 		s.expectServing(6)
 		if rows := must(os.ReadFile(filepath.Join(s.claimDir("n3", db), "rows")))(t); string(rows) != "++" {
@@ -347,18 +369,22 @@ func TestLostClaimOfAnEarlierVersionIsNotHandedOutEmpty(t *testing.T) {
 			Replicas: 1,
 			Claims:   []workload.Claim{{Name: "data"}},
 		})
+
 		time.Sleep(time.Second)
 		dir, claims := s.runs()[0].Volumes["data-db-0"], table.New[workload.Claim](n.Store, schema.Claims)
 		check(t, os.Remove(dir))
+
 		must(claims.Update(s.ctx, "default/data-db-0", func(c *workload.Claim) error {
 			c.Status.Provisioned = false
 			return nil
 		}))(t)
+
 		must(n.Pods.Evict(s.ctx, "default/db-0", "its node was lost"))(t)
 		time.Sleep(failover)
 		if p := s.pod(n, "default/db-0").Status; p.Ready || !strings.Contains(p.Message, "has lost its data") {
 			t.Fatalf("the pod without its data has %+v", p)
 		}
+
 		check(t, os.Mkdir(dir, 0o755))
 		s.within(failover, "it starts empty", func() bool { return len(s.runs()) == 1 })
 	})
@@ -396,6 +422,7 @@ func TestPodsKeepASecondAddressThatTheMachineStillHas(t *testing.T) {
 			}
 			c.Tune = func(p *cluster.Parts) { p.Gossip.Attributes.Addrs = []netip.Addr{second} }
 		}
+
 		node := cluster.Config{Run: runtime.Run, PodNetwork: cluster.PodNetwork{Mode: cluster.SharedAddress}}
 		simulate(t, cluster.LocalConfig{Nodes: 1, Node: node, Configure: configure}, func(s *simulation) {
 			s.rollOut(s.Node("n1"), "default/a", workload.Set{Kind: workload.StatefulSet, Replicas: 1})
@@ -417,9 +444,11 @@ func TestRunbookRestartRebootAndRemoval(t *testing.T) {
 			check(t, s.nodes[name].Shutdown(s.ctx))
 			s.open(name)
 		}
+
 		if created := s.expectServing(6); created != 6 {
 			t.Errorf("after a restart of each program, %d pods were started", created)
 		}
+
 		check(t, s.nodes["n1"].Drain(s.ctx, "n3"))
 		check(t, s.nodes["n3"].Shutdown(s.ctx))
 		s.powerOff("n3")
@@ -441,34 +470,41 @@ func TestRunbookExpiredCertificates(t *testing.T) {
 		n := s.nodes["n1"]
 		expectMetrics(t, n, `cluster_sets_wanted{set="default/web"} 3`, `cluster_sets_ready{set="default/db"} 3`,
 			`cluster_troubles{trouble="CertificateInvalid"} 0`)
+
 		for _, name := range siteNodes {
 			s.certify(name, time.Minute)
 		}
+
 		time.Sleep(20 * time.Second)
 		status, _ := askNode(n, "/readyz")
 		if status != http.StatusOK || s.nodeStatus(n, "n2").Warnings["CertificateExpiring"] == "" {
 			t.Errorf("before the expiry: %d, %v", status, s.nodeStatus(n, "n2").Warnings)
 		}
+
 		time.Sleep(time.Minute)
 		if status, why := askNode(n, "/readyz"); status == http.StatusOK || !strings.Contains(why, "expired") ||
 			!n.Stats().CertificateExpiry.Before(time.Now()) {
 			t.Errorf("after the expiry: %d, %s", status, why)
 		}
+
 		expectMetrics(t, n, `cluster_troubles{trouble="CertificateInvalid"} 1`,
 			"cluster_certificate_expiry_timestamp_seconds ")
 		s.network.Partition([]string{"n1"}, []string{"n2"}) // the connections that were open are gone
 		time.Sleep(siteFailover)
 		s.network.Heal()
 		time.Sleep(siteFailover)
+
 		for _, name := range siteNodes {
 			s.certify(name, time.Hour)
 		}
+
 		s.within(4*siteFailover, "all are ready", func() bool {
 			return !slices.ContainsFunc(siteNodes, func(name string) bool {
 				status, _ := askNode(s.nodes[name], "/readyz")
 				return status != http.StatusOK
 			})
 		})
+
 		s.expectServing(6)
 		if len(s.nodeStatus(n, "n2").Warnings) > 0 {
 			t.Error(s.nodeStatus(n, "n2").Warnings)

@@ -20,6 +20,7 @@ import (
 func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 	nodes := min(max(scale.N(2), 3), 100)
 	pods := min(max(scale.N(200), 300), 10_000)
+
 	// Every node is a full replica in this one process. To fit in memory, the stores keep little history, only the
 	// voters track endpoints and policies, and the others have their logs on the real disk.
 	dir := t.TempDir()
@@ -32,6 +33,7 @@ func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 			}
 		}
 	}
+
 	simulate(t, cluster.LocalConfig{
 		Nodes:     nodes,
 		Node:      cluster.Config{Failover: 30 * time.Second},
@@ -40,6 +42,7 @@ func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 		n := s.Node("n1")
 		must(n.Services.Put(s.ctx, "default/web", webService()))(t)
 		s.rollOut(n, "default/web", webSet(pods, "1"))
+
 		from, began := n.Store.Revision(), time.Now()
 		var seen atomic.Int64
 		go func() { // it ends with the store
@@ -51,6 +54,7 @@ func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 				}
 			}
 		}()
+
 		s.rollOut(n, "default/web", webSet(pods, "2"))
 		s.within(time.Minute, "the old pods are gone", func() bool { return n.Stats().Pods == pods })
 		synctest.Wait()
@@ -61,6 +65,7 @@ func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 		if writes > 6 || versions > 6*pods || versions < 2*pods { // at least a deletion and a creation
 			t.Errorf("want at most 6 transactions a pod, and 2 to 6 versions")
 		}
+
 		if runs := s.runs(); len(runs) != pods || runs[0].Image != "2" {
 			t.Errorf("%d pods run", len(runs))
 		}
@@ -73,16 +78,19 @@ func TestIdleSetIsLookedAfterAgain(t *testing.T) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/web", webSet(3, "1"))
 		time.Sleep(time.Minute)
+
 		key := s.runs()[0].Key()
 		rev := must(n.Pods.Update(s.ctx, key, func(p *workload.Pod) error {
 			p.Annotations = map[string]string{"a": "b"}
 			return nil
 		}))(t)
+
 		time.Sleep(time.Minute)
 		status := must(workload.Statuses(n.Store).Get(s.ctx, n.Sets.Prefix()+"default/web"))(t)
 		if status.Revision > rev {
 			t.Errorf("its status was written: %+v", status)
 		}
+
 		must(n.Pods.Delete(s.ctx, key))(t)
 		s.within(time.Second, "the pod is replaced", func() bool {
 			return s.startsByPod()[key] == 2 || len(s.startsByPod()) == 4
@@ -100,15 +108,18 @@ func BenchmarkChangeOneSet(b *testing.B) {
 				Failover: time.Minute, Tune: func(p *cluster.Parts) { p.Scheduler = nil },
 			}}))(b)
 			defer c.Close()
+
 			n := c.Node("n1")
 			awaitPods := func(count int) {
 				for n.Stats().Pods != count {
 					time.Sleep(20 * time.Microsecond)
 				}
 			}
+
 			for i := range size.sets {
 				must(n.Sets.Put(ctx, fmt.Sprint("default/s", i), workload.Set{Replicas: size.pods}))(b)
 			}
+
 			awaitPods(size.sets * size.pods)
 			for extra := 1; b.Loop(); extra = 1 - extra {
 				must(n.Sets.Put(ctx, "default/s0", workload.Set{Replicas: size.pods + extra}))(b)

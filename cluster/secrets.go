@@ -19,14 +19,17 @@ func (w *wiring) loadSecretKey() (err error) {
 	if w.parts.SecretKey != nil || w.parts.WatchOnly { // without a row nobody would give it the cluster's keys
 		return nil
 	}
+
 	if err = os.MkdirAll(w.cfg.Dir, 0o755); err == nil {
 		w.parts.SecretKey, err = keyring.LoadSeed(filepath.Join(w.cfg.Dir, "secrets.key"))
 	}
+
 	if errors.Is(err, keyring.ErrBadFile) {
 		return fmt.Errorf("cluster: %w", err)
 	} else if err != nil {
 		w.log.Warn("the node has no key, so it cannot read Secrets until it is opened again", "error", err)
 	}
+
 	return nil
 }
 
@@ -37,6 +40,7 @@ func (w *wiring) shareSecretKeys(ctx context.Context, v *view.View) error {
 		if err != nil {
 			return err
 		}
+
 		switch key := ev.Value.Status.SecretKey; {
 		case ev.Op == clusterparts.Delete:
 			delete(seen, ev.Key)
@@ -52,5 +56,6 @@ func (w *wiring) shareSecretKeys(ctx context.Context, v *view.View) error {
 			}
 		}
 	}
+
 	return nil
 }

@@ -42,20 +42,24 @@ func simulate(t *testing.T, cfg cluster.LocalConfig, test func(*simulation)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 48*time.Hour)
 		defer cancel()
+
 		s := &simulation{t: t, ctx: ctx, running: map[*cluster.Running]bool{}, starts: map[string]int{}}
 		run := cfg.Node.Run
 		if run == nil {
 			run = servePodName
 		}
+
 		cfg.InMemory, cfg.Node.Run = true, s.recordRuns(run)
 		if os.Getenv("CLUSTERPARTS_LOG") != "" {
 			cfg.Node.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 		}
+
 		var err error
 		s.LocalCluster, err = cluster.Local(ctx, cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		defer func() {
 			if nodes := s.Nodes(); t.Failed() && len(nodes) > 0 {
 				events := nodes[0].Events()
@@ -63,14 +67,18 @@ func simulate(t *testing.T, cfg cluster.LocalConfig, test func(*simulation)) {
 					t.Log(e.Time.Format("15:04:05.000"), e.Object, e.Reason, e.Message)
 				}
 			}
+
 			if err := s.Close(); err != nil && !s.ignoreCloseError {
 				t.Error(err)
 			}
+
 			if len(s.overlap) > 0 {
 				t.Errorf("two copies at once: %v", s.overlap)
 			}
+
 			time.Sleep(time.Minute) // the timers of raft and memberlist run out
 		}()
+
 		test(s)
 	})
 }
@@ -82,20 +90,24 @@ func (s *simulation) recordRuns(
 		if ctx.Err() != nil {
 			return run(ctx, r)
 		}
+
 		s.mu.Lock()
 		for other := range s.running {
 			if r.AtMostOne && other.Key() == r.Key() {
 				s.overlap = append(s.overlap, fmt.Sprintf("%s on %s and %s", r.Key(), other.Status.Node, r.Status.Node))
 			}
 		}
+
 		s.running[&r] = true
 		s.starts[r.Key()]++
 		s.mu.Unlock()
+
 		defer func() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			delete(s.running, &r)
 		}()
+
 		return run(ctx, r)
 	}
 }
@@ -106,6 +118,7 @@ func servePodName(ctx context.Context, r cluster.Running) error {
 		<-ctx.Done()
 		return nil
 	}
+
 	l, err := r.Listen("")
 	for err == nil {
 		var c io.WriteCloser
@@ -115,6 +128,7 @@ func servePodName(ctx context.Context, r cluster.Running) error {
 			c.Close()
 		}
 	}
+
 	return err
 }
 
@@ -229,16 +243,19 @@ func fetchName(ctx context.Context, from interface {
 ) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
+
 	c, err := from.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(5 * time.Second))
 	name, err := io.ReadAll(c)
 	if err == nil && len(name) == 0 {
 		err = io.ErrUnexpectedEOF
 	}
+
 	return string(name), err
 }
 

@@ -75,6 +75,7 @@ func (w *wiring) stats() Stats {
 	s := Stats{Name: w.cfg.Name, Leader: w.Leader(), Waiting: w.describeWait(), Nodes: map[NodeState]int{}}
 	s.Leading, s.Ready = s.Leader == s.Name, s.Waiting == ""
 	s.Draining, s.ShuttingDown = w.isDraining(), w.shuttingDown.Load()
+
 	s.Events, s.Warnings = w.events.Counts()
 	if w.agent != nil {
 		s.Restarts, s.Evictions = w.agent.Counts()
@@ -82,13 +83,16 @@ func (w *wiring) stats() Stats {
 	if w.pressure != nil {
 		s.Room = new(Room(w.pressure.Room()))
 	}
+
 	s.Troubles = map[string]bool{}
 	for _, t := range allTroubles {
 		s.Troubles[t.name] = w.troubles.reason(t) != ""
 	}
+
 	if expiry := w.certificateExpiry.Load(); expiry != nil {
 		s.CertificateExpiry = new(*expiry)
 	}
+
 	if v := w.caches.Load(); v != nil {
 		s.Pods = v.Pods.Len()
 		if w.Store != nil {
@@ -96,14 +100,17 @@ func (w *wiring) stats() Stats {
 		}
 		countNodesAndPods(&s, v)
 	}
+
 	if w.worker != nil {
 		s.Worker = new(WorkerStats(w.worker.uplink.Stats()))
 	} else if w.dispatcher != nil {
 		s.Workers, s.LaggingWorkers = w.dispatcher.Counts()
 	}
+
 	if w.election != nil {
 		s.Scheduler = statsOf(w.election.SchedulerState(), (*scheduler.State).Stats)
 	}
+
 	for _, a := range w.attachedAddons() {
 		if a.Stats != nil {
 			if s.Addons == nil {
@@ -112,6 +119,7 @@ func (w *wiring) stats() Stats {
 			s.Addons[a.name] = a.Stats()
 		}
 	}
+
 	s.Store, s.Members = statsOf(w.Store, (*raftstore.Store).Stats), statsOf(w.Members, (*membership.Members).Stats)
 	s.Endpoints = statsOf(w.Endpoints, (*service.Tracker).Stats)
 	s.Dialer, s.Proxy = statsOf(w.Dialer, (*proxy.Dialer).Stats), statsOf(w.Proxy, (*proxy.Proxy).Stats)
@@ -136,6 +144,7 @@ func countNodesAndPods(s *Stats, v *view.View) {
 	for _, state := range []NodeState{Starting, Up, Away, Down, Lost} {
 		s.Nodes[state] = 0
 	}
+
 	for _, row := range v.Nodes.All() {
 		if state := row.Value.Status.State; state != "" {
 			s.Nodes[state]++
@@ -144,6 +153,7 @@ func countNodesAndPods(s *Stats, v *view.View) {
 			s.Braked++
 		}
 	}
+
 	for _, row := range v.Pods.By(workload.ByNode, s.Name) {
 		if !row.Value.Finished() {
 			s.LocalPods++

@@ -42,8 +42,10 @@ func (c *setCounter) countSets(
 	for _, row := range v.Pods.By(workload.ByNode, node) {
 		restarts[row.Value.Owner] += row.Value.Status.Restarts
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	sets, before := map[string]SetStats{}, c.last
 	c.last = make(map[string]statusCounts, len(before))
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: schema.Statuses}, raftstore.Local()) {
@@ -52,16 +54,20 @@ func (c *setCounter) countSets(
 			s = statusCounts{revision: kv.Mod}
 			err = json.Unmarshal(kv.Value, &s)
 		}
+
 		if err != nil {
 			continue
 		}
+
 		c.last[kv.Key] = s
 		if s.Kind == workload.Job || s.Kind == workload.CronJob {
 			continue
 		}
+
 		owner := kv.Key[len(schema.Statuses):]
 		name := strings.TrimPrefix(strings.TrimPrefix(owner, workload.Prefix+"sets/"), workload.Prefix+"manifests/")
 		sets[strings.ToValidUTF8(name, "?")] = SetStats{Wanted: s.Replicas, Ready: s.Ready, Restarts: restarts[owner]}
 	}
+
 	return sets
 }

@@ -46,9 +46,11 @@ func (w *wiring) reportTrouble(t trouble, reason string) {
 	before := w.troubles.reasons[t]
 	w.troubles.reasons[t] = reason
 	w.troubles.mu.Unlock()
+
 	if reason == before {
 		return
 	}
+
 	chans.Signal(w.troubles.changed)
 	if reason == "" {
 		w.log.Info("a trouble of the node is over", "trouble", t.name)
@@ -73,6 +75,7 @@ func (ts *troubles) addTo(a *NodeAttributes) {
 		if t.repelsPods {
 			into = &a.Conditions
 		}
+
 		with := map[string]string{t.name: reason}
 		maps.Copy(with, *into)
 		*into = with

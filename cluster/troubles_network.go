@@ -24,10 +24,12 @@ func (w *wiring) watchNetwork(ctx context.Context) error {
 	for {
 		w.reportTrouble(servicesUnserved, summarizeUnserved(w.unservedServices()))
 		w.reportTrouble(hostMisconfigured, w.describeHostProblems())
+
 		reason := ""
 		if nodes := w.network.Unreachable(); len(nodes) > 0 {
 			reason = "the network does not carry its packets to the prefixes of " + strings.Join(nodes, ", ")
 		}
+
 		w.reportTrouble(podsUnreachable, reason)
 		if !retry.Sleep(ctx, interval) {
 			return nil
@@ -62,12 +64,14 @@ func (w *wiring) describeHostProblems() string {
 	if w.Enforcer != nil {
 		parts += "\n" + w.Enforcer.Stats().HostWarnings
 	}
+
 	split := func(text string) []string { return strings.FieldsFunc(text, func(r rune) bool { return r == '\n' }) }
 	// The parts name each forward chain that drops. The pod network knows its interfaces, and so whether the chain
 	// accepts them.
 	lines := slices.DeleteFunc(split(parts), func(line string) bool {
 		return w.cfg.PodNetwork.Mode == Namespaces && strings.HasPrefix(line, "forward chain: ")
 	})
+
 	lines = append(lines, split(w.network.HostWarnings())...)
 	slices.Sort(lines)
 	return strings.Join(slices.Compact(lines), "; ")

@@ -52,6 +52,7 @@ func (w *wiring) attachTunnel(addon string, given *Tunnel) error {
 	if given == nil {
 		return nil
 	}
+
 	t, errs := *given, validation.FieldErrors{Object: "cluster.Attachment of " + addon}
 	if t.Announcement == "" || len(t.Announcement) > 512 || !utf8.ValidString(t.Announcement) {
 		errs.Add("Tunnel.Announcement", "must be 1 to 512 bytes of UTF-8")
@@ -62,6 +63,7 @@ func (w *wiring) attachTunnel(addon string, given *Tunnel) error {
 	if t.Apply == nil {
 		errs.Add("Tunnel.Apply", "is required")
 	}
+
 	switch network := w.cfg.PodNetwork; {
 	case w.network == nil || network.Mode != Namespaces:
 		errs.Add("Tunnel", "needs a pod network whose Mode is Namespaces")
@@ -70,9 +72,11 @@ func (w *wiring) attachTunnel(addon string, given *Tunnel) error {
 	case w.network.Announcement() != "":
 		errs.Add("Tunnel", "is set in an earlier addon too")
 	}
+
 	if err := errs.Err(); err != nil {
 		return err
 	}
+
 	apply := func(nodes []podnet.CarriedNode, all bool) error {
 		public := make([]TunnelNode, len(nodes))
 		for i, node := range nodes {
@@ -80,11 +84,13 @@ func (w *wiring) attachTunnel(addon string, given *Tunnel) error {
 		}
 		return retry.CatchPanic(func() error { return t.Apply(public, all) })
 	}
+
 	w.network.UseCarrier(podnet.Carrier{
 		Announcement: t.Announcement,
 		Overhead:     uint32(t.Overhead),
 		Port:         t.Port,
 		Apply:        apply,
 	})
+
 	return nil
 }

@@ -36,8 +36,10 @@ func (w *wiring) podUsage(ctx context.Context, prefix string) ([]Usage, error) {
 	if w.KV == nil {
 		return nil, ErrNoStore
 	}
+
 	ctx, cancel := w.untilStopped(ctx)
 	defer cancel()
+
 	v, err := w.awaitCaches(ctx)
 	if err == nil {
 		err = v.Pods.WaitRevision(ctx, w.replica.Revision())
@@ -45,16 +47,19 @@ func (w *wiring) podUsage(ctx context.Context, prefix string) ([]Usage, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var pods []*workload.Pod
 	for _, row := range v.Pods.All() {
 		if strings.HasPrefix(row.Key, prefix) {
 			pods = append(pods, row.Value)
 		}
 	}
+
 	all := w.fetchUsage(ctx, pods)
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
+
 	return all, nil
 }
 
@@ -78,6 +83,7 @@ type usageAnswer struct {
 func (w *wiring) fetchUsage(ctx context.Context, pods []*workload.Pod) []Usage {
 	var g errgroup.Group
 	g.SetLimit(256)
+
 	asked := map[string]bool{}
 	for _, p := range pods {
 		if node := p.Status.Node; p.Status.Phase == workload.Running && !asked[node] {
@@ -85,6 +91,7 @@ func (w *wiring) fetchUsage(ctx context.Context, pods []*workload.Pod) []Usage {
 			g.Go(func() error { w.usage.refresh(ctx, node, w.askForUsage); return nil })
 		}
 	}
+
 	_ = g.Wait() // none fails
 	return w.usage.lookUp(pods)
 }
@@ -97,6 +104,7 @@ func (c *usageCache) refresh(ctx context.Context, node string, ask func(context.
 			c.asking[node] = make(chan struct{})
 		}
 		c.mu.Unlock()
+
 		switch {
 		case fresh:
 			return
@@ -104,6 +112,7 @@ func (c *usageCache) refresh(ctx context.Context, node string, ask func(context.
 			c.note(ctx, node, ask(ctx, node))
 			return
 		}
+
 		select {
 		case <-other:
 		case <-ctx.Done():
@@ -124,6 +133,7 @@ func (c *usageCache) note(ctx context.Context, node string, pods map[string]Usag
 func (c *usageCache) lookUp(pods []*workload.Pod) (all []Usage) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	maps.DeleteFunc(c.answers, func(_ string, a usageAnswer) bool { return time.Since(a.time) > usageOnPage })
 	for _, p := range pods {
 		u, known := c.answers[p.Status.Node].pods[p.Key()]
@@ -131,22 +141,26 @@ func (c *usageCache) lookUp(pods []*workload.Pod) (all []Usage) {
 			all = append(all, u)
 		}
 	}
+
 	return all
 }
 
 func (w *wiring) askForUsage(ctx context.Context, node string) map[string]Usage {
 	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
 	defer cancel()
+
 	v := w.caches.Load() // from which the callers have their pods
 	if row, _ := v.Nodes.Get(node); row.Value.Status.State != Up {
 		return nil
 	}
+
 	pods := map[string]Usage{}
 	c, err := w.dialNode(ctx, node, usageRequest, struct{}{})
 	if err == nil {
 		defer c.Close()
 		defer context.AfterFunc(ctx, func() { c.Close() })()
 	}
+
 	for lines := 0; err == nil && lines < maxMeasuredPods; lines++ {
 		var u Usage
 		if err = c.ReceiveLine(&u); u.Pod == "" {
@@ -157,9 +171,11 @@ func (w *wiring) askForUsage(ctx context.Context, node string) map[string]Usage 
 			pods[u.Pod] = u
 		}
 	}
+
 	if err != nil {
 		w.log.Debug("a node has not told the usage of its pods", "node", node, "error", err)
 	}
+
 	return pods
 }
 

@@ -39,12 +39,14 @@ func (w *wiring) acceptUsage(string, json.RawMessage) (func(context.Context, *pe
 		if w.agent != nil {
 			all = w.meter.read(ctx, w.agent.Measure)
 		}
+
 		_ = c.SetDeadline(time.Now().Add(usageTimeout))
 		for _, u := range append(all, Usage{}) {
 			if err := c.SendLine(u); err != nil {
 				return err
 			}
 		}
+
 		return nil
 	}, nil
 }
@@ -57,10 +59,12 @@ func (m *usageMeter) read(ctx context.Context, measure func() map[string]agent.M
 	case <-ctx.Done():
 		return nil
 	}
+
 	all := m.sample(measure)
 	if slices.ContainsFunc(all, func(u Usage) bool { return u.Window == 0 }) && retry.Sleep(ctx, minUsageWindow) {
 		all = m.sample(measure)
 	}
+
 	return all
 }
 
@@ -69,11 +73,13 @@ func (m *usageMeter) sample(measure func() map[string]agent.Measurement) (all []
 		pods := measure()
 		m.samples = append(m.samples, usageSample{time.Now(), pods})
 	}
+
 	last := m.samples[len(m.samples)-1]
 	for len(m.samples) > 1 &&
 		(last.time.Sub(m.samples[1].time) >= usageWindow || last.time.Sub(m.samples[0].time) > maxUsageWindow) {
 		m.samples = slices.Delete(m.samples, 0, 1)
 	}
+
 	for key, now := range last.pods {
 		u, later := Usage{Pod: key, Placement: now.Placement, Memory: now.Memory}, now
 		for _, s := range slices.Backward(m.samples[:len(m.samples)-1]) {
@@ -85,7 +91,9 @@ func (m *usageMeter) sample(measure func() map[string]agent.Measurement) (all []
 			later, u.Window = earlier, last.time.Sub(s.time)
 			u.CPU = int64((now.CPU-earlier.CPU).Seconds()/u.Window.Seconds()*1000 + 0.5)
 		}
+
 		all = append(all, u)
 	}
+
 	return all
 }

@@ -22,13 +22,16 @@ func (l *sharedLoad) run(ctx context.Context, r cluster.Running) error {
 		<-ctx.Done()
 		return nil
 	}
+
 	l.pods.Add(1)
 	defer l.pods.Add(-1)
+
 	var used atomic.Int64
 	r.MeasureWith(func() runner.Usage {
 		l.measurements.Add(1)
 		return runner.Usage{CPU: time.Duration(used.Load()), Memory: 1 + l.bytes.Load()/max(l.pods.Load(), 1)}
 	})
+
 	const step = 50 * time.Millisecond
 	for {
 		select {
@@ -44,6 +47,7 @@ func TestUsageComesFromTheNodesWithoutAWrite(t *testing.T) {
 	var load sharedLoad
 	load.millicores.Store(900)
 	load.bytes.Store(3 << 20)
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: load.run}}, func(s *simulation) {
 		n := s.Node(s.makeOneNodeLeadAll())
 		s.rollOut(n, "a/web", workload.Set{Replicas: 3})
@@ -52,6 +56,7 @@ func TestUsageComesFromTheNodesWithoutAWrite(t *testing.T) {
 		if load.measurements.Load() > 0 {
 			t.Error("pods are measured although nobody asks")
 		}
+
 		revision := n.Store.Revision()
 		expect := func(pods int, millicores int64, window time.Duration) {
 			t.Helper()
@@ -63,16 +68,19 @@ func TestUsageComesFromTheNodesWithoutAWrite(t *testing.T) {
 					t.Errorf("%+v", u)
 				}
 			}
+
 			if len(all) != pods {
 				t.Fatalf("%+v", all)
 			}
 		}
+
 		expect(3, 300, 500*time.Millisecond)
 		load.millicores.Store(1800)
 		for range 30 {
 			time.Sleep(time.Second)
 			must(n.Usage(s.ctx, ""))(t)
 		}
+
 		expect(3, 600, 15*time.Second)
 		if load.measurements.Load() > 3*9 || len(must(n.Usage(s.ctx, "b/"))(t)) > 0 {
 			t.Errorf("%d measurements", load.measurements.Load())
@@ -86,6 +94,7 @@ func TestUsageComesFromTheNodesWithoutAWrite(t *testing.T) {
 				Items []struct{ Usage *struct{ CPU, Memory int } }
 			}
 		}
+
 		check(t, json.Unmarshal(askHandler(viewer.Handler(), "GET", "/state.json").Body.Bytes(), &page))
 		items := page.Pods.Items
 		if len(items) != 4 || items[0].Usage != nil || items[1].Usage == nil || items[1].Usage.CPU < 540 ||
@@ -108,6 +117,7 @@ func TestAutoscalingByUsage(t *testing.T) {
 ---
 {apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, metadata: {name: web}, spec: {scaleTargetRef: {kind: Deployment, name: web},
   maxReplicas: 9, behavior: {scaleDown: {stabilizationWindowSeconds: 0}}, metrics: [{type: Resource, resource: %s}]}}`
+
 	fromGo := func(target workload.Target) func(*simulation, *cluster.Node) {
 		return func(s *simulation, n *cluster.Node) {
 			s.rollOut(n, "default/web", workload.Set{
@@ -121,9 +131,11 @@ func TestAutoscalingByUsage(t *testing.T) {
 			})
 		}
 	}
+
 	fromManifest := func(resource string) func(*simulation, *cluster.Node) {
 		return func(s *simulation, n *cluster.Node) { s.applyText(n, fmt.Sprintf(deployment, resource)) }
 	}
+
 	for name, c := range map[string]struct {
 		put        func(*simulation, *cluster.Node)
 		busy, idle int
@@ -139,12 +151,14 @@ func TestAutoscalingByUsage(t *testing.T) {
 			var load sharedLoad
 			load.millicores.Store(360)
 			load.bytes.Store(9 << 19)
+
 			simulate(t, cluster.LocalConfig{Nodes: 2, Node: cluster.Config{Run: load.run}}, func(s *simulation) {
 				c.put(s, s.Node("n1"))
 				time.Sleep(70 * time.Second)
 				if len(s.runs()) != c.busy {
 					t.Errorf("%d pods under load", len(s.runs()))
 				}
+
 				load.millicores.Store(50)
 				load.bytes.Store(3 << 19)
 				time.Sleep(70 * time.Second)

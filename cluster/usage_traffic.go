@@ -45,6 +45,7 @@ func (w *wiring) countRequests() map[string]routeCount {
 			})
 		}
 	}
+
 	counts := map[string]routeCount{}
 	for rule, c := range stats.Gateway.Routes {
 		parts := strings.Split(rule, "/")
@@ -52,12 +53,14 @@ func (w *wiring) countRequests() map[string]routeCount {
 		if ingress, isRow := strings.CutSuffix(route, schema.RouteIngressSuffix); isRow {
 			route = "Route" + strings.TrimPrefix(ingress, "Ingress")
 		}
+
 		counts[route] = routeCount{
 			route,
 			counts[route].Requests + c.Requests,
 			counts[route].ServerErrors + c.ServerErrors,
 		}
 	}
+
 	return counts
 }
 
@@ -95,13 +98,16 @@ func (w *wiring) trafficForPage() map[string]page.Traffic {
 func (w *wiring) fetchTraffic(ctx context.Context) {
 	last := cmp.Or(w.usage.traffic.Load(), &trafficSample{})
 	next := &trafficSample{time: time.Now(), counts: map[string]map[string]routeCount{}}
+
 	window := next.time.Sub(last.time)
 	if window < trafficLifetime {
 		return
 	}
+
 	var mu sync.Mutex
 	var g errgroup.Group
 	g.SetLimit(256)
+
 	for _, row := range w.caches.Load().Nodes.All() { // the page asks only once they are loaded
 		if node := row.Key; row.Value.Status.State == Up && !row.Value.Status.Worker {
 			g.Go(func() error {
@@ -113,9 +119,11 @@ func (w *wiring) fetchTraffic(ctx context.Context) {
 			})
 		}
 	}
+
 	if _ = g.Wait(); window < usageOnPage {
 		next.rates = next.ratesSince(last)
 	}
+
 	w.usage.traffic.Store(next)
 }
 
@@ -132,6 +140,7 @@ func (s *trafficSample) ratesSince(last *trafficSample) map[string]page.Traffic 
 			}
 		}
 	}
+
 	return rates
 }
 
@@ -139,12 +148,14 @@ func (s *trafficSample) ratesSince(last *trafficSample) map[string]page.Traffic 
 func (w *wiring) askForTraffic(ctx context.Context, node string) map[string]routeCount {
 	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
 	defer cancel()
+
 	c, err := w.dialNode(ctx, node, trafficRequest, struct{}{})
 	if err != nil {
 		return nil
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
+
 	for counts := map[string]routeCount{}; len(counts) <= maxCountedRoutes; {
 		var count routeCount
 		if c.ReceiveLine(&count) != nil {
@@ -154,5 +165,6 @@ func (w *wiring) askForTraffic(ctx context.Context, node string) map[string]rout
 		}
 		counts[count.Route] = count
 	}
+
 	return nil
 }

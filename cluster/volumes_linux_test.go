@@ -22,6 +22,7 @@ func TestSizedClaimEnforcesItsSizeAndGrows(t *testing.T) {
 	if err := syscall.Access("/dev/loop-control", syscall.O_RDWR); err != nil {
 		t.Skip("loop devices are not installed:", err) // in these words it fails the gate in CI
 	}
+
 	nstest.WithOwnMounts(t, func() {
 		const mib = 1 << 20
 		mounts := string(must(os.ReadFile("/proc/self/mountinfo"))(t))
@@ -30,12 +31,15 @@ func TestSizedClaimEnforcesItsSizeAndGrows(t *testing.T) {
 				must(n.Claims.Put(s.ctx, "default/"+name, workload.Claim{Class: workload.SizedClass, Size: size}))(s.t)
 				return s.runWithClaims(n, name, name).Volumes[name]
 			}
+
 			dir := start("db", 32*mib)
 			check(s.t, os.WriteFile(filepath.Join(dir, "rows"), []byte("kept"), 0o600))
+
 			err := os.WriteFile(filepath.Join(dir, "large"), make([]byte, 40*mib), 0o600)
 			if !errors.Is(err, syscall.ENOSPC) {
 				t.Errorf("40 MiB in 32: %v", err)
 			}
+
 			must(n.Claims.Put(s.ctx, "default/db", workload.Claim{Class: workload.SizedClass, Size: 64 * mib}))(s.t)
 			time.Sleep(time.Second)
 			if status := s.volumeOf(n, "db").Status; status.Size != 64*mib { // the kernel wants CAP_SYS_RESOURCE
@@ -48,11 +52,13 @@ func TestSizedClaimEnforcesItsSizeAndGrows(t *testing.T) {
 				start("db", 64*mib)
 				time.Sleep(time.Minute)
 			}
+
 			check(s.t, os.WriteFile(filepath.Join(dir, "large"), make([]byte, 40*mib), 0o600))
 			if rows, status := must(os.ReadFile(filepath.Join(dir, "rows")))(s.t), s.volumeOf(n,
 				"db").Status; string(rows) != "kept" || status.Size != 64*mib || status.Message != "" {
 				t.Errorf("the grown volume has %q and %+v", rows, status)
 			}
+
 			s.deletePodAndClaim(n, "db")
 			if _, err := os.Stat(filepath.Dir(filepath.Dir(dir))); err == nil {
 				t.Error("the image stays")
@@ -63,6 +69,7 @@ func TestSizedClaimEnforcesItsSizeAndGrows(t *testing.T) {
 			s.expectPodWaits(n, "huge", "no space left")
 			start("left", 1) // for Close
 		})
+
 		if now := string(must(os.ReadFile("/proc/self/mountinfo"))(t)); now != mounts {
 			t.Errorf("the mounts have changed to:\n%s", now)
 		}

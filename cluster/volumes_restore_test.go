@@ -46,6 +46,7 @@ func TestRunbookVolumesThatTheStoreLacks(t *testing.T) {
 			s.rollOut(n, "default/"+name, databaseOn("n3"))
 			made[name] = s.volumeOf(n, "data-"+name+"-0")
 		}
+
 		s.deleteDatabase("released")
 		s.deleteDatabase("removed")
 		must(n.PersistentVolumes.Delete(s.ctx, made["removed"].Name))(t)
@@ -58,10 +59,12 @@ func TestRunbookVolumesThatTheStoreLacks(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		s.open("n2", "n3")
 		s.expectServing(7)
+
 		v := s.volumeOf(n, "data-later-0")
 		if v.Name != made["later"].Name || s.readRows(v) != "++" || !hasEvent(s.nodes["n3"], "Warning", v.Name) {
 			t.Errorf("the claim has %+v with %q", v, s.readRows(v))
 		}
+
 		if v := must(n.PersistentVolumes.Get(s.ctx,
 			made["released"].Name))(t).Value; v.Status.Phase != workload.VolumeReleased {
 			t.Errorf("the volume of a deleted claim is %s", v.Status.Phase)
@@ -83,6 +86,7 @@ func TestRestoreGivesAVolumeToNoOtherClaimThanItsLast(t *testing.T) {
 			Handle: "disk",
 			Node:   "n3",
 		}))(t)
+
 		backup := s.backUp()
 		s.rollOut(n, "default/later", databaseOn(""))
 		time.Sleep(time.Second)
@@ -90,10 +94,12 @@ func TestRestoreGivesAVolumeToNoOtherClaimThanItsLast(t *testing.T) {
 		s.restoreOnFirstNode(backup)
 		n = s.nodes["n1"]
 		must(n.Sets.Put(s.ctx, "default/other", databaseOn("")))(t)
+
 		s.within(2*siteFailover, "a leader has made its claim", func() bool {
 			_, err := n.Claims.Get(s.ctx, "default/data-other-0")
 			return err == nil
 		})
+
 		time.Sleep(time.Second)
 		s.open("n2", "n3")
 		s.expectServing(7)
@@ -125,8 +131,10 @@ func TestRestoreDoesNotDeleteAVolumeThatWasSavedSince(t *testing.T) {
 				})
 				s.deleteDatabase("later")
 			}
+
 			s.open("n3")
 			s.deleteDatabase("later")
+
 			row, err := s.nodes["n1"].PersistentVolumes.Get(s.ctx, v.Name)
 			if row.Value.Status.Phase != workload.VolumeReleased || s.readRows(v) == "" ||
 				hasEvent(s.nodes["n3"], "Warning", "deletion of a volume is called off") != isClaimGone {
@@ -164,12 +172,14 @@ func TestStorageHasOneRow(t *testing.T) {
 			})
 			return err
 		}
+
 		for range 2 {
 			check(t, put("a", workload.DirectoryDriver, "n1"))
 			check(t, put("b", workload.DirectoryDriver, "n2"))
 			check(t, put("c", "disks.example.com", ""))
 			check(t, put("d", "tapes.example.com", ""))
 		}
+
 		expectFieldError(t, put("e", workload.LoopDriver, "n1"), "handle")
 		expectFieldError(t, put("b", workload.DirectoryDriver, "n1"), "handle")
 		expectFieldError(t, put("e", "disks.example.com", "n2"), "handle")
@@ -181,25 +191,30 @@ func TestVolumeOfALostNodeIsDeletedWhenThatIsBack(t *testing.T) {
 		n := s.Node("n1")
 		must(n.StorageClasses.Put(s.ctx, "kept", workload.StorageClass{Default: true, Retain: true}))(s.t)
 		s.rollOut(n, "default/db", databaseOn("n3"))
+
 		old, v := s.runs()[0].Volumes["data-db-0"], s.volumeOf(n, "data-db-0")
 		must(n.PersistentVolumes.Update(s.ctx, v.Name, func(v *workload.PersistentVolume) error {
 			v.DeleteWithClaim = true
 			return nil
 		}))(s.t)
+
 		s.Partition("n3")
 		must(n.Sets.Delete(s.ctx, "default/db"))(s.t)
 		s.deletePodAndClaim(n, "data-db-0")
 		s.rollOut(n, "default/db", databaseOn(""))
 		must(os.Stat(old))(s.t) // its pod runs on
 		s.Heal()
+
 		s.within(time.Minute, "the old volume is gone", func() bool {
 			_, err := n.PersistentVolumes.Get(s.ctx, v.Name)
 			return err != nil
 		})
+
 		now := s.awaitRun(n, "db-0").Volumes["data-db-0"]
 		if _, err := os.Stat(filepath.Dir(old)); err == nil || strings.Contains(now, v.Name) {
 			t.Errorf("the old directory stays, or the pod has it: %s", now)
 		}
+
 		must(os.Stat(now))(s.t)
 	})
 }

@@ -81,6 +81,7 @@ func TestVolumeAndClaimFromManifests(t *testing.T) {
   template: {metadata: {labels: {a: b}}, spec: {containers: [{name: c}]}},
   volumeClaimTemplates: [{metadata: {name: data, annotations: {volume.beta.kubernetes.io/storage-class: fast}},
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]}}`)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n := s.Node("n1")
 		for range 2 {
@@ -91,24 +92,29 @@ func TestVolumeAndClaimFromManifests(t *testing.T) {
 					t.Errorf("%+v", a)
 				}
 			}
+
 			if r := s.runWithClaims(n, "serve", "model"); r.Status.Node != "n3" || r.Volumes["model"] != model {
 				t.Errorf("the pod is on %s with %v", r.Status.Node, r.Volumes)
 			}
 		}
+
 		r := s.awaitRun(n, "db-0")
 		if r.Status.Node != "n2" || filepath.Base(r.Volumes["data-db-0"]) != "default_data-db-0" {
 			t.Errorf("db-0 is on %s with %v", r.Status.Node, r.Volumes)
 		}
+
 		_, _, err := n.Delete(s.ctx, text)
 		check(s.t, err)
 		time.Sleep(time.Minute)
 		if s.volumeOf(n, "model").Status.Phase != workload.VolumeBound {
 			t.Error("the volume is taken from under its pod")
 		}
+
 		s.deletePodAndClaim(n, "serve")
 		if _, err := n.PersistentVolumes.Get(s.ctx, "model.v1"); !errors.Is(err, raftstore.ErrNotFound) {
 			t.Errorf("the volume stays: %v", err)
 		}
+
 		must(os.Stat(model))(s.t)
 	})
 }
@@ -121,6 +127,7 @@ func TestSchedulerFindsTheNodeWithVolumesForAllClaims(t *testing.T) {
 			Default:     true,
 			Provisioner: workload.NoProvisioner,
 		}))(s.t)
+
 		putDisk := func(name, node, tier string, size int64) {
 			v := workload.PersistentVolume{
 				Class:  "disks",
@@ -131,6 +138,7 @@ func TestSchedulerFindsTheNodeWithVolumesForAllClaims(t *testing.T) {
 			}
 			must(n.PersistentVolumes.Put(s.ctx, name, v))(s.t)
 		}
+
 		putDisk("alone", "n1", "fast", 10)
 		putDisk("slow-1", "n2", "slow", 10)
 		putDisk("slow-2", "n2", "slow", 10)
@@ -143,6 +151,7 @@ func TestSchedulerFindsTheNodeWithVolumesForAllClaims(t *testing.T) {
 		if must(n.Claims.Get(s.ctx, "default/log"))(s.t).Value.Status.Volume != "" {
 			t.Error("a claim is bound before its pod")
 		}
+
 		r := s.runWithClaims(n, "db", "data", "log")
 		if r.Status.Node != "n3" || r.Volumes["log"] != filepath.Join(dir, "log") ||
 			r.Volumes["data"] != filepath.Join(dir, "data") {
@@ -156,15 +165,18 @@ func TestSchedulerFindsTheNodeWithVolumesForAllClaims(t *testing.T) {
 			Unordered: true,
 			Claims:    []workload.Claim{{Name: "d", Size: 10}},
 		}))(s.t)
+
 		time.Sleep(time.Minute)
 		if len(s.runs()) != 4 {
 			t.Errorf("the pods run on %v", s.runsByNode())
 		}
+
 		putDisk("late", "n1", "slow", 10)
 		dirs := map[string]bool{}
 		for i := range 4 {
 			dirs[s.awaitRun(n, fmt.Sprint("s-", i)).VolumeDir("d")] = true
 		}
+
 		if len(dirs) != 4 {
 			t.Errorf("four pods have %v", dirs)
 		}
@@ -183,16 +195,19 @@ func TestClaimThatCannotHaveWhatItAsksForGetsNoDirectory(t *testing.T) {
 			Size:  1,
 			Path:  "/nowhere",
 		}))(s.t)
+
 		must(n.PersistentVolumes.Put(s.ctx, "share", workload.PersistentVolume{
 			Class: "nfs",
 			Size:  1024,
 			Other: "nfs",
 		}))(s.t)
+
 		claim := func(name, fields string) {
 			_, _, err := n.Apply(s.ctx, fmt.Appendf(nil, `{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: %s},
 				spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Ki}}, %s}}`, name, fields))
 			check(s.t, err)
 		}
+
 		for i, c := range []struct{ fields, message string }{
 			{"volumeName: missing", "the volume missing does not exist"},
 			{"volumeName: small", "has only 1 bytes"},
@@ -209,13 +224,16 @@ func TestClaimThatCannotHaveWhatItAsksForGetsNoDirectory(t *testing.T) {
 			must(n.Pods.Put(s.ctx, "default/"+name, workload.Pod{Claims: []string{name}}))(s.t)
 			s.expectPodWaits(n, name, c.message)
 		}
+
 		if runs := s.startsByPod(); len(runs) > 0 {
 			t.Errorf("%v have run", runs)
 		}
+
 		claim("chart", "storageClassName: standard")
 		if r := s.runWithClaims(n, "chart", "chart"); filepath.Base(r.Volumes["chart"]) != "default_chart" {
 			t.Errorf("a claim of another cluster's class has %v", r.Volumes)
 		}
+
 		_, err := n.Claims.Put(s.ctx, "default/chart", workload.Claim{Volume: "small"})
 		expectFieldError(t, err, "volume")
 		must(n.PersistentVolumes.Put(s.ctx, "missing", workload.PersistentVolume{Size: 1024, Path: t.TempDir()}))(s.t)
@@ -231,25 +249,30 @@ func TestRetainedVolumeKeepsItsDataForTheClaimThatItIsGivenTo(t *testing.T) {
 		first := s.runWithClaims(n, "a", "a")
 		rows, name := filepath.Join(first.Volumes["a"], "rows"), s.volumeOf(n, "a").Name
 		check(s.t, os.WriteFile(rows, nil, 0o600))
+
 		for _, size := range []int64{9, 11} {
 			_, err := n.Claims.Put(s.ctx, "default/a", workload.Claim{Class: "kept", Size: size})
 			expectFieldError(t, err, "size")
 		}
+
 		s.deletePodAndClaim(n, "a")
 
 		must(n.Claims.Put(s.ctx, "default/a", workload.Claim{Class: "kept", Size: 10}))(s.t)
 		if again := s.runWithClaims(n, "a", "a"); again.Volumes["a"] == first.Volumes["a"] {
 			t.Error("a new claim gets the data of a deleted one")
 		}
+
 		must(n.PersistentVolumes.Update(s.ctx, name, func(v *workload.PersistentVolume) error {
 			v.Claim, v.DeleteWithClaim = "default/b", true
 			return nil
 		}))(s.t)
+
 		must(n.Claims.Put(s.ctx, "default/b", workload.Claim{}))(s.t)
 		r := s.runWithClaims(n, "b", "b")
 		if r.Volumes["b"] != first.Volumes["a"] || r.Status.Node != first.Status.Node {
 			t.Errorf("the heir is on %s with %v", r.Status.Node, r.Volumes)
 		}
+
 		must(os.Stat(rows))(s.t)
 
 		check(s.t, os.Rename(first.Volumes["a"], first.Volumes["a"]+".away"))

@@ -109,6 +109,7 @@ func newWiring(cfg Config) *wiring {
 		answers: map[string]usageAnswer{},
 		asking:  map[string]chan struct{}{},
 	}
+
 	w.usage.trafficWanted = make(chan struct{}, 1)
 	w.attributes.Store(new(cfg.initialAttributes()))
 	w.barriers.node = w
@@ -124,27 +125,33 @@ func (w *wiring) open() (err error) {
 	if w.worker != nil {
 		return w.openWorker()
 	}
+
 	if err := w.preparePromotion(); err != nil {
 		return err
 	}
+
 	guard, err := w.openCredentials()
 	if err != nil {
 		return err
 	}
+
 	w.port, err = peer.Listen(w.cfg.Network, w.cfg.Listen, guard)
 	if err != nil {
 		return err
 	}
+
 	w.closers = append(w.closers, w.port.Close)
 	if err := cmp.Or(w.tuneParts(), w.checkPartsForCredentials()); err != nil {
 		return err
 	}
+
 	if w.parts.Store == nil {
 		w.port.Refuse(peer.Store)
 	}
 	if w.parts.Gossip == nil {
 		w.port.Refuse(peer.Gossip)
 	}
+
 	steps := []func() error{w.wirePressure, w.openGossip, w.openStore}
 	if w.parts.hasStore() {
 		steps = append(steps, w.loadSecretKey, w.wireCredentials, w.wireBarrier, w.openPodNetwork, w.openPolicy,
@@ -153,6 +160,7 @@ func (w *wiring) open() (err error) {
 		w.port.Refuse(peer.Requests)
 		w.port.Refuse(peer.Workers)
 	}
+
 	return runSteps(append(steps, w.openAddons)...)
 }
 
@@ -183,18 +191,21 @@ func (w *wiring) wireBarrier() error {
 		TLS:         w.tls,
 		DialTimeout: w.timings.Lease,
 	}
+
 	w.peers.Clients = map[string]peer.ClientHandler{
 		relay.Logs:      w.serveLogsToClient,
 		podexec.Request: w.serveExecToClient,
 		relay.Dial:      w.serveDialToClient,
 		relay.Call:      w.serveCallToClient,
 	}
+
 	w.barrier = barrier.NewClient(barrier.ClientConfig{
 		Peers:       w.peers,
 		WaitLocally: w.waitLocally,
 		Patience:    w.cfg.Failover,
 		Logger:      w.log,
 	})
+
 	w.hub = barrier.NewHub(w.name, 2*w.timings.Lease, w.log) // a dead node is Down by then
 	return nil
 }
@@ -208,11 +219,13 @@ func (w *wiring) wireTables() error {
 		SecretKey: w.parts.SecretKey,
 		Logger:    w.log,
 	}
+
 	w.Tables = state.NewTables(tables)
 	w.Share.Tables, tables.Store = w.Tables, w.Share.KV
 	if w.worker != nil {
 		w.Share.Tables = state.NewTables(tables)
 	}
+
 	w.planes = &dataplane.Planes{
 		Node:      w.name,
 		Mode:      w.cfg.PodNetwork.Mode,
@@ -234,9 +247,11 @@ func (w *wiring) wireTables() error {
 			}
 		},
 	}
+
 	if w.Enforcer != nil {
 		w.planes.PodPrefixes = w.parts.Enforcer.PodPrefixes
 	}
+
 	w.wireHeartbeat()
 	return nil
 }
@@ -257,6 +272,7 @@ func (w *wiring) wireElection() error {
 		Repeat:      w.repeatLoop,
 		Logger:      w.log,
 	})
+
 	return nil
 }
 
@@ -292,9 +308,11 @@ func (w *wiring) wireHeartbeat() {
 			}
 		},
 	}
+
 	if w.worker != nil { // renewals are all that an idle worker costs its server
 		cfg.Registry, cfg.Renewals = w.worker.uplink, 4
 	}
+
 	w.heartbeat = heartbeat.New(cfg)
 }
 
@@ -330,10 +348,12 @@ func (w *wiring) startLoops() {
 	} else {
 		w.startServer()
 	}
+
 	w.startAddons()
 	if w.KV == nil {
 		return
 	}
+
 	w.loops.Go(func() { w.fetchUsageForPage(w.ctx) })
 	w.keepRunning("caches", w.loadCaches)
 	if w.pressure != nil {
@@ -350,6 +370,7 @@ func (w *wiring) startServer() {
 		w.checkCertificate()
 		w.loops.Go(func() { w.watchCertificate(w.ctx) })
 	}
+
 	if w.Store == nil {
 		w.loops.Go(func() {
 			if w.Members.WaitReady(w.ctx, 1) == nil {
@@ -359,17 +380,20 @@ func (w *wiring) startServer() {
 		w.closeAfter(w.Members.Done(), w.Members.Err)
 		return
 	}
+
 	if w.Members != nil && w.parts.Store != nil {
 		w.keepRunning("discovery", func(ctx context.Context) error {
 			return w.Store.Discover(ctx, clusterparts.Map(w.Members.Watch, w.memberAsPeer))
 		})
 	}
+
 	requests := w.podRequests()
 	if d := w.dispatcher; d != nil {
 		requests[dispatcher.BarrierRequest] = w.onlyForNodes(d.AcceptBarrier)
 		requests[dispatcher.RelayRequest] = w.onlyForNodes(d.AcceptRelay)
 		w.loops.Go(func() { d.Serve(w.ctx, w.port.Listener(peer.Workers)) })
 	}
+
 	requests[barrier.Request] = w.hub.Accept
 	requests[trafficRequest] = w.onlyForNodes(w.acceptTraffic)
 	w.loops.Go(func() { w.peers.Serve(w.ctx, requests) })

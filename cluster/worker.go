@@ -52,10 +52,12 @@ func (w *wiring) lockWorkerDir() error {
 	if err := cmp.Or(os.MkdirAll(w.cfg.Dir, 0o755), os.MkdirAll(dir, 0o700)); err != nil {
 		return fmt.Errorf("cluster: %w", err)
 	}
+
 	lock, err := wal.OS().Lock(filepath.Join(dir, "lock"))
 	if err != nil {
 		return fmt.Errorf("cluster: locking %s: %w", dir, err)
 	}
+
 	w.unlockDir = lock.Close
 	return nil
 }
@@ -71,22 +73,26 @@ func (w *wiring) openWorkerKey() (*credentials.Worker, error) {
 	if token, err := trust.ParseToken(w.cfg.Token); err == nil {
 		cfg.Token = &token
 	}
+
 	return credentials.OpenWorker(cfg)
 }
 
 func (w *wiring) openUplink() error {
 	c, p, own := &w.cfg, &w.parts, w.worker
 	key, err := w.openWorkerKey()
+
 	own.share = new(feed.Share)
 	if err == nil {
 		own.journal, err = feed.OpenJournal(w.journalPath(), own.share, p.Worker.KeepSecrets)
 	}
+
 	if err != nil {
 		return err
 	} else if own.journal.WasCutShort {
 		w.log.Warn("the worker's share is damaged; until it has a server it goes by the part before that",
 			"file", w.journalPath(), "rows", own.share.Len())
 	}
+
 	own.uplink = uplink.New(uplink.Config{
 		Hello: workerapi.Hello{
 			Name:     w.name,
@@ -109,6 +115,7 @@ func (w *wiring) openUplink() error {
 		ServeRequest: w.serveRelayed,
 		CutOff:       w.correctReadiness,
 	})
+
 	own.store = uplink.NewStore(own.uplink)
 	w.KV, w.Share.KV, w.replica = own.store, own.store.ReadingShare(), own.uplink
 	w.peers = &peer.Endpoint{Cluster: c.Cluster, Node: w.name, Relay: w.dialOwnRequests}
@@ -125,6 +132,7 @@ func (w *wiring) dialOwnRequests(ctx context.Context, node string) (net.Conn, er
 	if node != w.name {
 		return nil, fmt.Errorf("%w: a worker reaches no other node", raftstore.ErrDenied)
 	}
+
 	client, server := net.Pipe()
 	select {
 	case w.worker.ownRequests <- server:
@@ -138,6 +146,7 @@ func (w *wiring) dialOwnRequests(ctx context.Context, node string) (net.Conn, er
 func (w *wiring) findWorkerAddr() error {
 	ctx, cancel := context.WithTimeout(w.ctx, 2*time.Second)
 	defer cancel()
+
 	listen, _ := netip.ParseAddrPort(w.cfg.Listen)
 	addr := cmp.Or(w.cfg.Advertise.Addr(), listen.Addr(), netip.IPv4Unspecified())
 	if addr.IsUnspecified() {
@@ -150,9 +159,11 @@ func (w *wiring) findWorkerAddr() error {
 			}
 		}
 	}
+
 	if !addr.IsValid() {
 		return configFault("Advertise", "is required, since the machine has no route to any address in Join")
 	}
+
 	w.addr = netip.AddrPortFrom(addr.Unmap(), 0)
 	return nil
 }
@@ -173,6 +184,7 @@ func (w *wiring) startWorker() {
 			w.stopForFault(err)
 		}
 	})
+
 	w.loops.Go(w.tendWorker)
 	// A share out of a backup, which the worker has yet to correct, may ask to delete data.
 	if saved := w.savedRow().Status; saved.State != "" && saved.Cluster == w.worker.uplink.Cluster() && w.agent != nil {
@@ -215,10 +227,12 @@ func (w *wiring) correctReadiness() {
 	if w.agent == nil || u.Revision == 0 || w.agent.WaitRevision(w.ctx, u.Revision) != nil {
 		return
 	}
+
 	for _, row := range w.agent.ListMisjudged() {
 		data, _ := json.Marshal(row.Value) // it was decoded
 		u.Rows = append(u.Rows, feed.Row{Key: schema.Pods + row.Value.Key(), Value: data, Mod: row.Revision})
 	}
+
 	if len(u.Rows) > 0 {
 		w.worker.journal.Apply(u)
 	}

@@ -89,10 +89,12 @@ func (p *Parts) validateWorkers(errs *validation.FieldErrors) {
 	if rate := p.Workers.ConnectRate; rate < 0 || rate > 1_000_000 {
 		errs.Addf("Workers.ConnectRate", "is %d; must be 1 to 1,000,000", rate)
 	}
+
 	if n := len(p.Worker.Namespaces); n > feed.MaxNamespaces-uplink.MaxFetched {
 		errs.Addf("Worker.Namespaces", "has %d; must have at most %d", n, feed.MaxNamespaces-uplink.MaxFetched)
 		return
 	}
+
 	for i, name := range p.Worker.Namespaces {
 		if name != feed.AllNamespaces {
 			errs.Check(fmt.Sprintf("Worker.Namespaces[%d]", i), manifest.DNSLabel(name))

@@ -43,16 +43,19 @@ func TestNoFirstPacketMeetsAStalePolicyOnAWorker(t *testing.T) {
 			checked.Add(1)
 			return nil
 		}
+
 		cfg := cluster.LocalConfig{
 			Nodes:   4,
 			Workers: 2,
 			Node:    cluster.Config{Run: run, Failover: 30 * time.Second, PodNetwork: cluster.PodNetwork{NodeBits: 3}},
 		}
+
 		simulate(t, cfg, func(sim *simulation) {
 			s, web = sim, sim.startPod("default/web", "w1", webSet(1, "").Pod)
 			rng, n := rand.New(rand.NewPCG(seed, 0)), s.Node("n4")
 			s.SetLatency("w1", 300*time.Millisecond)
 			must(n.Policies.Put(s.ctx, "default/web", onlyFriends(t)))(t)
+
 			for round := range 4 {
 				for i := range 12 {
 					p := workload.Pod{
@@ -63,10 +66,12 @@ func TestNoFirstPacketMeetsAStalePolicyOnAWorker(t *testing.T) {
 					must(n.Pods.Put(s.ctx, fmt.Sprint("default/p", round, "-", i),
 						pinnedTo([]string{"w2", "n4"}[i%2], p)))(t)
 				}
+
 				time.Sleep(time.Duration(rng.IntN(500)) * time.Millisecond)
 				if server := s.serverOf("w1"); server != "n4" && server != "" {
 					s.disturbNode(rng, server, 10*time.Second)
 				}
+
 				s.within(time.Minute, "all have connected", func() bool { return int(checked.Load()) == 12*(round+1) })
 				time.Sleep(30 * time.Second)
 			}
@@ -87,13 +92,16 @@ func TestAPodWaitsForAWorkerThatHasLostItsServer(t *testing.T) {
 		n := must(s.Start("n1"))(t)
 		must(n.Pods.Put(s.ctx, "default/friend",
 			pinnedTo("w2", workload.Pod{Labels: clusterparts.Labels{"role": "friend"}})))(t)
+
 		s.within(20*time.Second, "it has an address", func() bool {
 			return s.pod(n, "default/friend").Status.Phase != workload.Pending
 		})
+
 		time.Sleep(5 * time.Second)
 		if len(s.runs()) != 1 {
 			t.Error("it runs, although w1 has a lease and cannot know it")
 		}
+
 		s.Heal()
 		s.within(20*time.Second, "it runs", func() bool { return len(s.runs()) == 2 })
 	})
@@ -107,10 +115,12 @@ func TestRollingUpdateLosesNoRequestOfAWorker(t *testing.T) {
 		check(t, n.WaitRevision(s.ctx, must(n.Services.Put(s.ctx, "default/web", webService()))(t)))
 		s.SetLatency("w3", 200*time.Millisecond)
 		stop := s.startLoad(client, "web.default:http")
+
 		for version := range 3 {
 			time.Sleep(time.Second)
 			s.rollOut(n, "default/web", webSet(5, fmt.Sprint(version+1)))
 		}
+
 		s.within(time.Minute, "the old pods are gone", func() bool { return s.countPods(n) == 5 })
 		total, failures := stop()
 		if retried := client.Dialer.Stats().Retried; total < 500 || len(failures) > 0 || retried > 0 {
@@ -152,6 +162,7 @@ func TestAStalledWorkerHoldsUpOnlyWhatConcernsIt(t *testing.T) {
 		if len(s.runs()) != 2 || s.startsByPod()["default/friend"] != 0 {
 			t.Errorf("%v, of %v", s.runsByNode(), s.startsByPod())
 		}
+
 		s.within(failover/2, "it is no longer waited for", func() bool { return len(s.runs()) == 3 })
 		s.startPod("default/second-friend", "w2", friend)
 		if server := s.Node(s.serverOf("w1")); server.Stats().LaggingWorkers != 1 {
@@ -167,6 +178,7 @@ func TestAStalledWorkerHoldsNoAddressThatWasFreedBefore(t *testing.T) {
 		Configure: stallDataPlane(&stalled),
 		Node:      cluster.Config{PodNetwork: cluster.PodNetwork{NodeBits: 3}},
 	}
+
 	simulate(t, withWorkers(2, cfg), func(s *simulation) {
 		for i := range 9 {
 			if i == 5 {
@@ -185,6 +197,7 @@ func TestTheWorkersOfADeadServerAreGivenUp(t *testing.T) {
 			c.Failover = 5 * time.Minute
 		}
 	}
+
 	simulate(t, withWorkers(1, cluster.LocalConfig{Configure: patient}), func(s *simulation) {
 		n, began := s.otherThan(s.serverOf("w1")), time.Now()
 		s.Partition("w1", s.serverOf("w1"))

@@ -47,26 +47,32 @@ func TestWorkersOutliveTheirServers(t *testing.T) {
 					}
 				}
 			}
+
 			leader := s.makeOneNodeLeadAll()
 			for _, victim := range []string{s.otherThan(leader).Name(), leader} {
 				check(t, s.Node(victim).Close())
 				expectCalm("the death of "+victim, 1)
 				check(t, must(s.Start(victim))(t).WaitReady(s.ctx))
 			}
+
 			s.Partition(s.serverOf("w1"))
 			time.Sleep(2 * failover)
 			s.Heal()
 			expectCalm("a cut", 1)
+
 			for _, name := range siteNodes {
 				check(t, s.Node(name).Close())
 			}
+
 			time.Sleep(3 * failover)
 			if len(s.runs()) != 6 {
 				t.Errorf("without servers: %v", s.runsByNode())
 			}
+
 			for _, name := range siteNodes {
 				must(s.Start(name))(t)
 			}
+
 			expectCalm("the restart of all", 2)
 		})
 	}
@@ -77,9 +83,11 @@ func TestPodsOfADeadWorkerRunElsewhereWithinFailover(t *testing.T) {
 		s.rollOut(s.Node("n1"), "default/web", webSet(6, "1"))
 		time.Sleep(2 * failover)
 		s.Partition("w1")
+
 		s.within(failover, "all pods run elsewhere", func() bool {
 			return s.runsByNode()["w2"]+s.runsByNode()["w3"] == 6
 		})
+
 		s.Heal()
 		s.within(failover, "the old copies stop", func() bool {
 			return len(s.runs()) == 6 && s.Node("w1").Stats().Ready
@@ -93,6 +101,7 @@ func TestAWorkerTakesTheNearestServerAndResumes(t *testing.T) {
 			c.Join = c.Join[:1]
 		}
 	}
+
 	simulate(t, withWorkers(1, cluster.LocalConfig{Configure: onlyFirst}), func(s *simulation) {
 		s.rollOut(s.Node("n1"), "default/web", webSet(20, "1"))
 		s.SetLatency("n2", 20*time.Millisecond)
@@ -103,6 +112,7 @@ func TestAWorkerTakesTheNearestServerAndResumes(t *testing.T) {
 		if now := s.Node("w1").Stats().Worker; now.Server == "" || now.ReceivedBytes-before.ReceivedBytes > 100 {
 			t.Errorf("%+v, and before %+v", now, before)
 		}
+
 		for range 8 {
 			check(t, s.Node("w1").Close())
 			s.restart("w1")
@@ -121,11 +131,13 @@ func TestAWorkerRebootsWithoutServers(t *testing.T) {
 			Dir:   t.TempDir(),
 			Node:  cluster.Config{Tune: tune, Failover: 10 * time.Minute},
 		})
+
 		simulate(t, cfg, func(s *simulation) {
 			n, password := s.Node("n1"), []byte("hunter2-hunter2")
 			must(n.Secrets.Put(s.ctx, "default/db", cluster.Secret{Data: map[string][]byte{"PASSWORD": password}}))(t)
 			must(n.Services.Put(s.ctx, "default/web", webService()))(t)
 			must(n.Policies.Put(s.ctx, "default/web", onlyFriends(t)))(t)
+
 			for name, p := range map[string]workload.Pod{
 				"web":         webSet(1, "").Pod,
 				"friend":      {Labels: clusterparts.Labels{"role": "friend"}},
@@ -136,6 +148,7 @@ func TestAWorkerRebootsWithoutServers(t *testing.T) {
 				p.StayOnNode = true
 				s.startPod("default/"+name, "w1", p)
 			}
+
 			s.Partition("w1")
 			time.Sleep(20 * time.Minute)
 			check(t, s.Node("w1").Close())
@@ -146,29 +159,35 @@ func TestAWorkerRebootsWithoutServers(t *testing.T) {
 			for _, r := range s.runs() {
 				runs[r.Name] = r
 			}
+
 			saved := must(os.ReadFile(filepath.Join(cfg.Dir, "w1", "worker", "share")))(t)
 			isOnDisk := bytes.Contains(saved, base64.StdEncoding.AppendEncode(nil, password))
 			if runs["room"].Name != "" || (runs["with-secret"].Name != "") != keepSecrets || isOnDisk != keepSecrets ||
 				runs["friend"].Name == "" {
 				t.Fatalf("%v run; the Secret is on disk: %v", slices.Collect(maps.Keys(runs)), isOnDisk)
 			}
+
 			why := must(w.Share.Pods.Get(s.ctx, "default/with-secret"))(t).Value.Status.Message
 			if strings.Contains(why, "waits for") == keepSecrets {
 				t.Errorf("the pod with the Secret says %q", why)
 			}
+
 			must(fetchName(s.ctx, runs["friend"].Network, "web.default:http"))(t)
 			if _, err := fetchName(s.ctx, runs["stranger"].Network, "web.default:http"); !errors.Is(err,
 				proxy.ErrDenied) {
 				t.Errorf("the stranger: %v", err)
 			}
+
 			if len(s.lookUp(w, "web.default.svc.cluster.local.")) != 1 ||
 				!strings.Contains(w.Stats().Waiting, "no server") {
 				t.Errorf("it lacks the name, or says %q", w.Stats().Waiting)
 			}
+
 			s.Heal()
 			s.within(2*time.Minute, "all run, and are ready", func() bool {
 				return w.Stats().Ready && w.Stats().ReadyPods == 5 && len(s.runs()) == 5
 			})
+
 			if slices.Max(slices.Collect(maps.Values(s.startsByPod()))) != 2 {
 				t.Errorf("starts: %v", s.startsByPod())
 			}
@@ -181,11 +200,13 @@ func TestTheServicesOfAWorkerWithoutServersFollowItsProbes(t *testing.T) {
 	probe := func(context.Context, cluster.Running) error {
 		return map[bool]error{false: errors.New("ill")}[isWell.Load()]
 	}
+
 	simulate(t, withWorkers(1, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Probe: probe}}), func(s *simulation) {
 		isWell.Store(true)
 		must(s.Node("n1").Services.Put(s.ctx, "default/web", webService()))(t)
 		s.startPod("default/web", "w1", webSet(1, "").Pod)
 		check(t, s.Node("n1").Close())
+
 		for _, well := range []bool{false, true, false} {
 			isWell.Store(well)
 			s.within(time.Minute, "the service follows", func() bool {
@@ -193,6 +214,7 @@ func TestTheServicesOfAWorkerWithoutServersFollowItsProbes(t *testing.T) {
 				return (err == nil) == well
 			})
 		}
+
 		n := s.restart("n1")
 		s.within(failover, "the row follows", func() bool { return s.pod(n, "default/web").Status.Message != "" })
 	})
@@ -228,15 +250,18 @@ func TestAForgottenWorkerLosesItsTrafficAndItsToken(t *testing.T) {
 		if err := n.Forget(s.limited(failover/10), "w1"); err == nil || s.pod(n, "default/p").Status.Ready {
 			t.Errorf("while it has its lease: %v, %+v", err, s.pod(n, "default/p").Status)
 		}
+
 		check(t, n.Forget(s.ctx, "w1"))
 		<-w.Done()
 		if alive, _ := runtime.counts(); alive > 0 {
 			t.Error("its pod runs on")
 		}
+
 		s.remove("w1", "worker", "node.key")
 		if _, err := cluster.Open(cfg); err == nil || !strings.Contains(err.Error(), "lost the key") {
 			t.Errorf("without its key: %v", err)
 		}
+
 		s.remove("w1")
 		s.expectStop(s.start(s.config("w1", token, "n1")), state.ErrUnknownCredential)
 	})

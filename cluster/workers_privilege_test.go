@@ -49,6 +49,7 @@ func withRogue(t *testing.T, test func(*rogue)) {
 			must(n.Services.Put(s.ctx, "default/web", webService()))(t)
 			must(n.Policies.Put(s.ctx, "default/web", onlyFriends(t)))(t)
 			must(n.Store.Put(s.ctx, "/rooms/a", []byte("private to the application")))(t)
+
 			for _, name := range []string{"w1", "w2"} {
 				must(n.Secrets.Put(s.ctx, "default/"+name, cluster.Secret{
 					Annotations: map[string]string{"is": "private to " + name},
@@ -59,6 +60,7 @@ func withRogue(t *testing.T, test func(*rogue)) {
 					map[string]string{"IS": "private to " + name}, []workload.EnvSource{{Secret: name}}, []string{name}
 				s.startPod("default/"+name, name, p)
 			}
+
 			time.Sleep(time.Second)
 			check(t, s.Node("w1").Close())
 			r := &rogue{
@@ -68,37 +70,44 @@ func withRogue(t *testing.T, test func(*rogue)) {
 					Node: "w1",
 				}))(t),
 			}
+
 			r.link = link.New(must(r.connectAs("w1"))(t), link.Config{
 				Dialer:     true,
 				Idle:       time.Hour,
 				Accept:     r.answerRequest,
 				MaxStreams: 9,
 			})
+
 			go r.link.Run(s.ctx)
 			stream := r.link.Open(workerapi.Feed)
 			check(t, workerapi.Send(stream, workerapi.Subscription{
 				Interest: feed.Interest{Services: true, Policies: true, Namespaces: []string{"*", "", "../config"}},
 			}))
+
 			go func() {
 				for u, _, err := feed.ReadUpdate(stream); err == nil; u, _, err = feed.ReadUpdate(stream) {
 					r.share.Apply(u)
 					stream.Write(bytes.Repeat([]byte{0xff}, 8))
 				}
 			}()
+
 			time.Sleep(time.Millisecond) // the server notes the session after its welcome
 			before := r.readOthersRows()
 			test(r)
+
 			for key, mod := range r.readOthersRows() {
 				if before[key] != mod {
 					t.Errorf("it has written %s", key)
 				}
 				delete(before, key)
 			}
+
 			for kv := range r.share.Range(s.ctx, raftstore.Range{}) {
 				if bytes.Contains(kv.Value, []byte("private to")) && !strings.HasSuffix(kv.Key, "/w1") {
 					t.Errorf("its feed has %s: %s", kv.Key, kv.Value)
 				}
 			}
+
 			s.startPod("default/afterwards", "w2", workload.Pod{})
 			if len(before) > 0 {
 				t.Errorf("it has deleted %v", before)
@@ -131,10 +140,12 @@ func (r *rogue) connectAs(name string) (net.Conn, error) {
 		Settings: settings,
 		Pods:     cfg.PodNetwork.Pods,
 	}))
+
 	check(r.t, workerapi.Receive(c, &welcome))
 	if welcome.Failure != nil {
 		return nil, welcome.Failure
 	}
+
 	return c, nil
 }
 
@@ -168,6 +179,7 @@ func TestARogueWorkerGetsOnlyItsShareOfTheStore(t *testing.T) {
 			Network:     streamNetwork{link: r.link},
 		}))(t)
 		defer c.Close()
+
 		var readable []string
 		expectDenied := func(txn raftstore.Txn) {
 			t.Helper()
@@ -176,6 +188,7 @@ func TestARogueWorkerGetsOnlyItsShareOfTheStore(t *testing.T) {
 				t.Errorf("%+v: %v", txn, err)
 			}
 		}
+
 		for kv := range r.Node("n1").Store.Range(r.ctx, raftstore.Range{}) {
 			if _, err := c.Get(r.ctx, kv.Key); err == nil {
 				readable = append(readable, strings.TrimPrefix(kv.Key, workload.Prefix))
@@ -184,6 +197,7 @@ func TestARogueWorkerGetsOnlyItsShareOfTheStore(t *testing.T) {
 					If: []raftstore.Cond{{Key: kv.Key, Field: raftstore.Value, Is: raftstore.Less, Bytes: []byte("q")}},
 				})
 			}
+
 			for _, op := range []raftstore.Op{
 				{Kind: raftstore.PutKey, Key: kv.Key, Value: []byte("{}")},
 				{Kind: raftstore.DeleteKey, Key: kv.Key},
@@ -193,6 +207,7 @@ func TestARogueWorkerGetsOnlyItsShareOfTheStore(t *testing.T) {
 				expectDenied(raftstore.Txn{Then: []raftstore.Op{op}})
 			}
 		}
+
 		want := "claims/default/w1 config/secrets/default/w1 nodes/w1 pods/default/w1 policies/default/web services/default/web settings"
 		_, err := c.Backup(r.ctx, io.Discard)
 		if strings.Join(readable, " ") != want || !errors.Is(err, raftstore.ErrDenied) {
@@ -208,6 +223,7 @@ func TestARogueWorkerIsNobodyElse(t *testing.T) {
 				t.Errorf("as %q: %v", name, err)
 			}
 		}
+
 		c := must(r.key.Secure(r.dial(peer.Credentials)))(t)
 		check(t, json.NewEncoder(c).Encode(map[string]any{"cluster": "cluster", "name": "w1", "key": make([]byte, 32)}))
 		if answer, _ := io.ReadAll(c); strings.TrimSpace(string(answer)) != `{"refusal":"unknown"}` {
@@ -222,15 +238,18 @@ func TestARogueWorkerIsNobodyElse(t *testing.T) {
 		} {
 			m.Call(r.ctx, r.link.Call, workerapi.Placement{Pod: "default/w2", Status: other})
 		}
+
 		if _, err := workerapi.Renew.Call(r.ctx, r.link.Call,
 			must(n.Store.Get(r.ctx, schema.Leases+"w2"))(t).Lease); !errors.Is(err, raftstore.ErrNoLease) {
 			t.Errorf("it renews another's lease: %v", err)
 		}
+
 		own.Node, own.Stop, own.Restarts = "w2", workload.Delete, 7
 		must(workerapi.Report.Call(r.ctx, r.link.Call, workerapi.Placement{Pod: "default/w1", Status: own}))(t)
 		if s := r.pod(n, "default/w1").Status; s.Node != "w1" || s.Stop != "" || s.Restarts != 7 {
 			t.Errorf("its own pod has %+v", s)
 		}
+
 		own.Addrs = other.Addrs
 		_, err := workerapi.Report.Call(r.ctx, r.link.Call, workerapi.Placement{Pod: "default/w1", Status: own})
 		expectField(t, err, "Addrs")
@@ -250,9 +269,11 @@ func TestARogueWorkerIsNobodyElse(t *testing.T) {
 				Attributes: attributes,
 			}))(t)
 		}
+
 		if s := r.nodeStatus(n, "w1"); !s.Worker || s.Addr != r.Node("w1").Addr() || time.Since(began) < time.Minute {
 			t.Errorf("60 sessions take %v, and leave %+v", time.Since(began), s)
 		}
+
 		attributes.Resources = map[string]int64{"a": 1, "b": 1, "c": 1, "d": 1, "e": 1}
 		_, err = workerapi.SetAttributes.Call(r.ctx, r.link.Call, workerapi.Session{Attributes: attributes})
 		expectField(t, err, "Resources")
@@ -271,6 +292,7 @@ D{"number":2}
 E{"number":2,"attributes":{"addrs":["::1"],"taints":[{"key":"a","effect":"NoExecute"}],"tunnel":"x","draining":true}}
 F{"number":2}
 G{"number":2}`)
+
 	f.Add(`K{"pod":"default/w1","status":{"placement":$1,"phase":"Failed","ports":[0],"readySince":"9999-01-01T00:00:00Z","containers":[{}]}}
 L{"pod":"default/w2","status":{"placement":$2}}
 M{"pod":"default/w1","status":{"placement":$1},"text":"why"}
@@ -278,10 +300,12 @@ N{"pod":"default/w1","status":{"placement":$1},"text":"load","value":-1}
 U99999
 V{"revision":1,"pod":"default/w1","stops":true}
 W"default"`)
+
 	f.Add(`K{$3,"phase":"Failed","exit":{"code":-1,"time":"9999-01-01T00:00:00Z"}}}
 K{$4,"phase":"Running","ready":true,"restarts":999999,"unfit":["w1"]}}
 N{$4},"text":"load","value":1e308}
 L{$4}}`)
+
 	f.Fuzz(func(t *testing.T, calls string) {
 		withRogue(t, func(r *rogue) {
 			putSet := func(key string, set workload.Set) string {
@@ -291,10 +315,12 @@ L{$4}}`)
 				key = must(r.Node("n1").Sets.Pods(r.ctx, key))(t)[0].Key()
 				return `"pod":"` + key + `","status":{"placement":` + r.placementOf(key)
 			}
+
 			scaled := workload.Set{
 				Replicas:  1,
 				Autoscale: &workload.Autoscale{Min: 1, Max: 3, Targets: []workload.Target{{Metric: "load", PerPod: 1}}},
 			}
+
 			names := strings.NewReplacer("$1", r.placementOf("default/w1"), "$2", r.placementOf("default/w2"),
 				"$3", putSet("on-w1/job", workload.Set{Kind: workload.Job, Retries: 2}),
 				"$4", putSet("on-w1/scaled", scaled))
@@ -308,6 +334,7 @@ L{$4}}`)
 					t.Fatalf("%q: %v", line, err)
 				}
 			}
+
 			time.Sleep(20 * time.Second)
 			for _, e := range r.Node("n1").Events() {
 				if strings.Contains(fmt.Sprint(e), "panic") || strings.Contains(fmt.Sprint(e), "loop failed") {
@@ -324,20 +351,24 @@ func FuzzAnswersOfAWorker(f *testing.F) {
 		"\n{}\n")
 	f.Add(`{"bytes":-1}` + "\n" + `{"bytes":9223372036854775807}` + "\nabc")
 	f.Add("\x01\xff\xff\xff\xff")
+
 	f.Fuzz(func(t *testing.T, answer string) {
 		withRogue(t, func(r *rogue) {
 			n := r.Node("n1")
 			r.answer.Store(strings.NewReplacer("$1", r.placementOf("default/w1"),
 				"$2", r.placementOf("default/w2")).Replace(answer))
+
 			for _, u := range must(n.Usage(r.ctx, ""))(t) {
 				if u.Pod != "default/w1" || u.CPU < 0 || u.Memory < 0 {
 					t.Errorf("%+v", u)
 				}
 			}
+
 			log := must(n.Logs(r.ctx, "default/w1", cluster.LogOptions{}))(t)
 			if got, _ := io.ReadAll(log); len(got) > 2*len(answer) {
 				t.Errorf("the log has %d bytes", len(got))
 			}
+
 			log.Close()
 			n.Exec(r.ctx, "default/w1", cluster.ExecOptions{Command: []string{"true"}})
 			if c, err := n.DialPod(r.ctx, "default/w1", 8080); err == nil {

@@ -42,6 +42,7 @@ func withWorkers(n int, cfg cluster.LocalConfig) cluster.LocalConfig {
 			own(c)
 		}
 	}
+
 	return cfg
 }
 
@@ -54,9 +55,11 @@ func TestWorkersRunPodsBehindServices(t *testing.T) {
 			!s.nodeStatus(n, "w1").Worker {
 			t.Fatalf("%+v", s.nodeStatus(n, "w1"))
 		}
+
 		s.rollOut(n, "default/web", webSet(6, "1"))
 		s.rollOut(n, "default/web", webSet(6, "2"))
 		check(t, w.WaitRevision(s.ctx, must(n.Services.Put(s.ctx, "default/web", webService()))(t)))
+
 		for _, from := range s.Nodes() {
 			seen := map[string]bool{}
 			for range 200 {
@@ -66,6 +69,7 @@ func TestWorkersRunPodsBehindServices(t *testing.T) {
 				t.Errorf("%s reaches %v", from.Name(), seen)
 			}
 		}
+
 		check(t, w.Leave(s.ctx))
 		check(t, s.Node("w2").Shutdown(s.ctx))
 		s.within(time.Second, "the pods have moved", func() bool { return s.runsByNode()["w3"] == 6 })
@@ -111,12 +115,15 @@ func TestEachServerReachesAWorkersPods(t *testing.T) {
 		fmt.Fprint(r.Log, "hello")
 		return servePodName(ctx, r)
 	}
+
 	greet := func(as string) func(context.Context, string, net.Conn) {
 		return func(_ context.Context, from string, c net.Conn) { fmt.Fprint(c, as, from) }
 	}
+
 	addon := cluster.Addon{Name: "greeter", Open: func(*cluster.Node) (cluster.Attachment, error) {
 		return cluster.Attachment{Serve: greet("node "), ServeWorker: greet("worker ")}, nil
 	}}
+
 	simulate(t, withWorkers(2, cluster.LocalConfig{Node: cluster.Config{Run: run, Addons: []cluster.Addon{addon}}}),
 		func(s *simulation) {
 			s.startPod("default/p", "w1", workload.Pod{Ports: httpPort})
@@ -125,6 +132,7 @@ func TestEachServerReachesAWorkersPods(t *testing.T) {
 				defer c.Close()
 				return string(must(io.ReadAll(c))(t))
 			}
+
 			for _, n := range s.Nodes()[:4] {
 				in, out := strings.Repeat("more than a window ", 1<<16), new(strings.Builder)
 				check(t, n.Exec(s.ctx, "default/p", cluster.ExecOptions{
@@ -132,6 +140,7 @@ func TestEachServerReachesAWorkersPods(t *testing.T) {
 					Stdin:   strings.NewReader(in),
 					Stdout:  out,
 				}))
+
 				got := []string{
 					s.readLog(n, "default/p", cluster.LogOptions{}),
 					readAll(n.DialPod(s.ctx, "default/p", 8080)),
@@ -141,18 +150,22 @@ func TestEachServerReachesAWorkersPods(t *testing.T) {
 					t.Errorf("%s gets %q, and %d of %d bytes", n.Name(), got, out.Len(), len(in))
 				}
 			}
+
 			w := s.Node("w2")
 			if got := readAll(w.DialAddon(s.ctx, "", "greeter")); got != "worker w2" {
 				t.Errorf("its server says %q", got)
 			}
+
 			for _, to := range [][2]string{{"w1", "greeter"}, {"n1", "greeter"}, {"", "other"}} {
 				if _, err := w.DialAddon(s.ctx, to[0], to[1]); !errors.Is(err, raftstore.ErrDenied) {
 					t.Errorf("a worker dials %q: %v", to, err)
 				}
 			}
+
 			if _, err := w.Logs(s.ctx, "default/p", cluster.LogOptions{}); err == nil {
 				t.Error("a worker reads the log of another's pod")
 			}
+
 			for _, path := range []string{"/", "/state.json", "/metrics", "/readyz"} {
 				answer := httptest.NewRecorder()
 				s.Node("w1").Handler().ServeHTTP(answer, httptest.NewRequest("GET", path, nil))
@@ -169,6 +182,7 @@ func TestAWorkerHearsOnlyOfServicesInItsScope(t *testing.T) {
 			c.Tune = func(p *cluster.Parts) { p.Worker.Namespaces = []string{"*"} }
 		}
 	}})
+
 	simulate(t, cfg, func(s *simulation) {
 		n, w := s.Node("n1"), s.Node("w1")
 		s.startPod("default/client", "w1", workload.Pod{})
@@ -183,16 +197,19 @@ func TestAWorkerHearsOnlyOfServicesInItsScope(t *testing.T) {
 			t.Errorf("w1 has got %d bytes of what others do; w4 has %+v",
 				w.Stats().Worker.ReceivedBytes-before, s.Node("w4").Stats().Dialer)
 		}
+
 		must(fetchName(s.ctx, w.Dialer, "web.shop:http"))(t)
 		if addrs := s.lookUp(s.Node("w3"), "web.shop.svc.cluster.local."); len(addrs) != 1 {
 			t.Errorf("the name has %v", addrs)
 		}
+
 		for i := range 2000 {
 			_, err := fetchName(s.ctx, w.Dialer, fmt.Sprintf("web.made-up-%d.svc:http", i))
 			if !errors.Is(err, proxy.ErrNoService) {
 				t.Fatal(err)
 			}
 		}
+
 		must(n.Services.Put(s.ctx, "later/web", webService()))(t)
 		s.rollOut(n, "later/web", set)
 		time.Sleep(time.Second)
@@ -209,6 +226,7 @@ func TestAWorkersCallsHaveItsPermissions(t *testing.T) {
 			return nil, nil
 		}
 	}
+
 	cfg := cluster.Config{Tune: tune, Labels: clusterparts.Labels{"trusted": "by-itself"}}
 	simulate(t, withWorkers(2, cluster.LocalConfig{Node: cfg}), func(s *simulation) {
 		n, w := s.Node("n1"), s.Node("w1")
@@ -220,19 +238,23 @@ func TestAWorkersCallsHaveItsPermissions(t *testing.T) {
 				t.Errorf("%s: %v, want %v", key, err, want)
 			}
 		}
+
 		expect(raftstore.ErrDenied, "w1/a")
 		check(t, n.WaitRevision(s.ctx,
 			must(n.Nodes.Put(s.ctx, "w1", cluster.NodeInfo{Labels: clusterparts.Labels{"trusted": "yes"}}))(t)))
 		expect(nil, "w1/a")
 		expect(raftstore.ErrDenied, "w2/a")
+
 		rooms := must(clusterparts.Collect(s.ctx, table.NewOn[int](w.KV, "/rooms/").Watch))(t)
 		if len(rooms) != 1 || r.Store != nil {
 			t.Errorf("%v", rooms)
 		}
+
 		must(w.Pods.Get(s.ctx, "default/p"))(t)
 		if _, err := w.Sets.Put(s.ctx, "default/web", webSet(1, "1")); !errors.Is(err, raftstore.ErrDenied) {
 			t.Errorf("it puts a set: %v", err)
 		}
+
 		check(t, n.Drain(s.ctx, "w1"))
 		check(t, s.Node(s.serverOf("w1")).Close())
 		time.Sleep(failover)
@@ -251,6 +273,7 @@ func TestAWorkerKeepsItsTaintsAndGetsNoProtectedLabels(t *testing.T) {
 		},
 		Tune: func(p *cluster.Parts) { p.Workers.ProtectedLabels = []string{"corp.example/"} },
 	}
+
 	simulate(t, withWorkers(1, cluster.LocalConfig{Nodes: 1, Node: cfg}), func(s *simulation) {
 		check(t, s.Node("w1").SetAttributes(func(a *membership.Attributes) { a.Taints, a.Labels["gpu"] = nil, "no" }))
 		time.Sleep(time.Second)
@@ -273,6 +296,7 @@ func TestAWorkerIsPromotedAndDemotedUnderItsPods(t *testing.T) {
 		Node:      cluster.Config{Run: runtime.Run},
 		Configure: configure,
 	})
+
 	simulate(t, cfg, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/a", workload.Set{Replicas: 3})
@@ -282,19 +306,23 @@ func TestAWorkerIsPromotedAndDemotedUnderItsPods(t *testing.T) {
 			w := must(s.Start("w1"))(t)
 			s.within(failover, "it is back", func() bool { return w.Stats().Ready })
 			time.Sleep(time.Minute)
+
 			keys := slices.DeleteFunc(must(n.Credentials.List(s.ctx))(t), func(c state.Credential) bool {
 				return c.Name != "w1" || c.Token || c.Revoked
 			})
+
 			_, created := runtime.counts()
 			if created != 3 || len(s.runs()) != 3 || len(n.Store.Peers()) != peers || len(keys) != 1 ||
 				keys[0].Role != role {
 				t.Errorf("as a %s: %d pods were started; peers %v; keys %v", role, created, n.Store.Peers(), keys)
 			}
 		}
+
 		check(t, s.Node("w1").Shutdown(s.ctx))
 		reopenAs(cluster.ServerRole, 3)
 		check(t, s.Node("w1").Demote(s.ctx))
 		reopenAs(cluster.WorkerRole, 2)
+
 		for _, name := range []string{"credentials", "secrets.key"} {
 			if _, err := os.Stat(filepath.Join(cfg.Dir, "w1", name)); err == nil {
 				t.Errorf("the worker still has %s", name)
@@ -310,10 +338,12 @@ func TestAWorkersConfigIsChecked(t *testing.T) {
 			change(c)
 		}
 	}
+
 	simulate(t, withWorkers(1, cluster.LocalConfig{Nodes: 1, Configure: configure}), func(s *simulation) {
 		if _, err := cluster.Open(s.Node("w1").Config()); !errors.Is(err, wal.ErrLocked) {
 			t.Errorf("a second worker in the directory: %v", err)
 		}
+
 		check(t, s.Node("w1").Close())
 		for path, f := range map[string]func(*cluster.Config){
 			"Join":                 func(c *cluster.Config) { c.Join = nil },

@@ -71,11 +71,14 @@ func (g *answerHook) callAnswered(ctx context.Context, h heldAnswer) error {
 	if err != nil || len(addrs) == 0 {
 		return err
 	}
+
 	ctx, cancel := context.WithDeadline(ctx, h.deadline)
 	defer cancel()
+
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+
 	return g.answered(ctx, h.from.Addr(), string(h.name), addrs, ttl)
 }
 
@@ -85,6 +88,7 @@ func replyAddrs(reply []byte) (addrs []netip.Addr, ttl time.Duration, err error)
 	if err := m.Unpack(reply); err != nil {
 		return nil, 0, err
 	}
+
 	least := uint32(1<<32 - 1)
 	for _, rr := range append(m.Answer, m.Extra...) {
 		var ip []byte
@@ -96,10 +100,12 @@ func replyAddrs(reply []byte) (addrs []netip.Addr, ttl time.Duration, err error)
 		case *mdns.OPT:
 			continue
 		}
+
 		least = min(least, rr.Header().Ttl)
 		if a, ok := netip.AddrFromSlice(ip); ok {
 			addrs = append(addrs, a)
 		}
 	}
+
 	return addrs, time.Duration(least) * time.Second, nil
 }

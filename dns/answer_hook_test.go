@@ -40,6 +40,7 @@ func TestAnswered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		_, up := startUpstream(t, n, "up", "com.", map[string]string{
 			"www.example":    "192.0.2.1",
 			`w\ w.example`:   "192.0.2.2",
@@ -47,12 +48,14 @@ func TestAnswered(t *testing.T) {
 			"other":          "192.0.2.4",
 			"stuck.example":  "192.0.2.5",
 		})
+
 		z := webZone(t)
 		if err := errors.Join(z.Set("www", Record{Type: "A", Data: "192.0.2.6", TTL: time.Minute}),
 			z.Set("text", Record{Type: "TXT", Data: "x"}),
 			z.Set("web2", Record{Type: "CNAME", Data: "www"})); err != nil {
 			t.Fatal(err)
 		}
+
 		var got hookCalls
 		srv := serveInMemory(t, n, Config{
 			Recursion:     hostPrefix(n.Host("friend")),
@@ -65,14 +68,17 @@ func TestAnswered(t *testing.T) {
 					<-ctx.Done()
 					return ctx.Err()
 				}
+
 				time.Sleep(time.Second / 10)
 				got.add(client, name, addrs, ttl)
 				if name == "closed.example.com." {
 					return errors.New("no")
 				}
+
 				return nil
 			},
 		})
+
 		friend := n.Host("friend").Addr().String()
 		for _, c := range []struct{ name, told string }{
 			{"WWW.example.com.", "www.example.com.[192.0.2.1] true"},
@@ -84,16 +90,19 @@ func TestAnswered(t *testing.T) {
 			for range 3 { // from the upstream, then from the cache
 				before := time.Now()
 				m := askFrom(t, n, "friend", questionA(c.name))
+
 				told := got.drain()
 				if m == nil || len(told) > 0 && len(m.Answer) == 0 || len(told) > 0 != (c.told != "") ||
 					len(told) > 0 && (told[0] != friend+" "+c.told && told[0] != friend+c.told || len(told) > 1) {
 					t.Errorf("%s: %q %v", c.name, told, m)
 				}
+
 				if waited := time.Since(before) >= time.Second/10; waited != (c.told != "") {
 					t.Errorf("%s took %v", c.name, time.Since(before))
 				}
 			}
 		}
+
 		m := askFrom(t, n, "friend", questionA("closed.example.com."))
 		if m == nil || m.Rcode != mdns.RcodeServerFailure || len(m.Answer) > 0 {
 			t.Errorf("the firewall did not open: %v", m)
@@ -104,17 +113,21 @@ func TestAnswered(t *testing.T) {
 		for range hookWorkers + hookQueueLen + 500 { // the network drops some
 			wg.Go(func() { askFrom(t, n, "friend", questionA("stuck.example.com.")) })
 		}
+
 		time.Sleep(time.Second / 2)
 		if m := askFrom(t, n, "friend", questionA(webName)); m == nil || len(m.Answer) != 1 {
 			t.Errorf("beside a firewall that is stuck: %v", m)
 		}
+
 		wg.Wait()
 		time.Sleep(time.Second)
+
 		st := srv.Stats()
 		if asked, failed := st.UDP-before.UDP-1, st.ServFail-before.ServFail; asked <= hookWorkers || failed != asked ||
 			st.Waiting != 0 {
 			t.Errorf("%d of %d are told, %d wait", failed, asked, st.Waiting)
 		}
+
 		go askFrom(t, n, "friend", questionA("stuck.example.com."))
 		time.Sleep(time.Second / 2)
 		srv.Close() // does not wait for the one-second timeout
@@ -125,10 +138,12 @@ func TestAnsweredOverTCP(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		z := newZone(t, ZoneConfig{})
 		if err := z.Set("www", Record{Type: "A", Data: "192.0.2.1"}, Record{Type: "A", Data: "192.0.2.2"}); err != nil {
 			t.Fatal(err)
 		}
+
 		var told []netip.Addr
 		srv := serveInMemory(t, n, Config{
 			Routes: map[string]Source{".": z},
@@ -138,12 +153,15 @@ func TestAnsweredOverTCP(t *testing.T) {
 			},
 		})
 		defer srv.Close()
+
 		c := dialInMemory(t, n)
 		defer c.Close()
+
 		m, _, err := new(mdns.Client).ExchangeWithConn(questionA("www.cluster.local."), c)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		slices.SortFunc(told, netip.Addr.Compare)
 		if fmt.Sprint(told) != "[192.0.2.1 192.0.2.2]" || len(m.Answer) != 2 {
 			t.Errorf("%v %v", told, m)

@@ -60,6 +60,7 @@ type pendingQuery struct {
 func (s *Server) deferReply(w *worker, reply []byte, from netip.AddrPort, tcp bool, send func(reply []byte)) {
 	l := &pendingQuery{query: *w.q, s: s, from: from, tcp: tcp, limit: w.replyLimit(w.q.size, tcp), send: send}
 	l.request, l.name = bytes.Clone(l.request[:l.end]), bytes.Clone(l.name)
+
 	fetches := w.fetches
 	w.fetches = queryFetches{}
 	switch {
@@ -91,9 +92,11 @@ func (l *pendingQuery) sendReply(reply []byte) {
 		return
 	}
 	defer s.work.Done()
+
 	if reply == nil {
 		reply = relayReply(&l.query, nil, l.limit, s.maxUDP)
 	}
+
 	s.recordResponse(&s.deferredCounters, l.from, l.tcp, reply)
 	if !l.tcp {
 		reply = s.applyRateLimit(&s.deferredCounters, l.from.Addr(), l.edns, reply, time.Now())
@@ -108,15 +111,18 @@ func relayReply(q *query, reply []byte, limit, maxUDP int) []byte {
 	if q.alias != nil {
 		return completeCNAME(q, reply, limit, maxUDP)
 	}
+
 	var p replyWriter
 	if len(reply) < q.end {
 		p.beginReply(q, nil, limit, maxUDP)
 		p.flags = flagAvailable | mdns.RcodeServerFailure
 		return p.finishReply()
 	}
+
 	if q.edns {
 		limit -= optLen
 	}
+
 	reply = forward.Truncate(reply, limit)
 	p = replyWriter{
 		q:      q,
@@ -128,9 +134,11 @@ func relayReply(q *query, reply []byte, limit, maxUDP int) []byte {
 	if !q.do && q.request[3]&flagAuthentic == 0 { // the client did not ask for AD (RFC 6840, section 5.8)
 		p.flags &^= flagAuthentic
 	}
+
 	for i := range p.counts {
 		p.counts[i] = binary.BigEndian.Uint16(reply[6+2*i:])
 	}
+
 	copy(reply, q.request[:q.end])
 	return p.finishReply()
 }
@@ -141,12 +149,15 @@ func completeCNAME(q *query, reply []byte, limit, maxUDP int) []byte {
 	if len(reply) == 0 || rest.Unpack(reply) != nil {
 		rest = mdns.Msg{MsgHdr: mdns.MsgHdr{RecursionAvailable: true, Rcode: mdns.RcodeServerFailure}}
 	}
+
 	m := *q.alias
 	m.RecursionAvailable, m.Rcode, m.Truncated = rest.RecursionAvailable, rest.Rcode, rest.Truncated
+
 	m.Answer, m.Ns = slices.Concat(m.Answer, rest.Answer), rest.Ns
 	if q.edns {
 		m.SetEdns0(uint16(maxUDP), q.do)
 	}
+
 	return packTruncated(&m, limit)
 }
 

@@ -52,10 +52,12 @@ func TestClients(t *testing.T) {
 			skipUnlessCI(t, tool+" is not installed")
 		}
 	}
+
 	dir := t.TempDir()
 	conf := filepath.Join(dir, "resolv.conf")
 	source := filepath.Join(dir, "lookup.c")
 	musl := filepath.Join(dir, "lookup")
+
 	const text = "nameserver 127.0.0.1\nsearch shop.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:5 timeout:10\n"
 	if err := errors.Join(os.WriteFile(conf, []byte(text), 0o644),
 		os.WriteFile(source, []byte(lookupC), 0o644)); err != nil {
@@ -65,6 +67,7 @@ func TestClients(t *testing.T) {
 		source).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -72,6 +75,7 @@ func TestClients(t *testing.T) {
 
 	node := nstest.New(t).Host("node")
 	z := newZone(t, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
+
 	err = z.Apply([]clusterparts.Service{
 		webService("10.0.0.1", "fd00::1"),
 		headlessService(200),
@@ -80,11 +84,13 @@ func TestClients(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	world := newZone(t, ZoneConfig{Origin: "com."})
 	if err := errors.Join(world.Set("www.example", Record{Type: "A", Data: "192.0.2.1"},
 		Record{Type: "AAAA", Data: "2001:db8::1"}), world.Sync(0)); err != nil {
 		t.Fatal(err)
 	}
+
 	var srv *Server
 	if err := node.Do(func() error {
 		up, err := Open(Config{Listen: []string{"127.0.0.2:53"}, Routes: map[string]Source{"com.": world}})
@@ -92,20 +98,24 @@ func TestClients(t *testing.T) {
 			return err
 		}
 		t.Cleanup(func() { up.Close() })
+
 		f, err := NewForwarder(ForwardConfig{Upstreams: up.Addrs()})
 		if err != nil {
 			return err
 		}
 		t.Cleanup(func() { f.Close() })
+
 		routes := map[string]Source{".": f}
 		for _, o := range z.Origins() {
 			routes[o] = z
 		}
+
 		srv, err = Open(Config{
 			Listen:    []string{"127.0.0.1:53"},
 			Routes:    routes,
 			Recursion: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 		})
+
 		return err
 	}); err != nil {
 		t.Fatal(err)
@@ -127,14 +137,17 @@ func TestClients(t *testing.T) {
 			}); err != nil {
 				t.Errorf("%s, %s: %v: %s", client, name, err, out)
 			}
+
 			for line := range strings.Lines(string(out)) {
 				if a, err := netip.ParseAddr(strings.Fields(line)[0]); err == nil {
 					addrs = append(addrs, a.String())
 				}
 			}
+
 			slices.Sort(addrs)
 			return slices.Compact(addrs)
 		}
+
 		for name, want := range map[string]string{
 			"web":                         "10.0.0.1 fd00::1",
 			"web.shop":                    "10.0.0.1 fd00::1",
@@ -147,10 +160,12 @@ func TestClients(t *testing.T) {
 				t.Errorf("%s, %s: %s", client, name, got)
 			}
 		}
+
 		if got := len(found("db")); got != 200 && (client != "musl" || got < 20) {
 			t.Errorf("%s, a headless service: %d addresses", client, got)
 		}
 	}
+
 	if st := srv.Stats(); st.TCP == 0 || st.NXDomain == 0 || st.FormErr+st.Refused+st.ServFail > 0 {
 		t.Errorf("%+v", st)
 	}
@@ -162,15 +177,18 @@ func TestCommandLineClients(t *testing.T) {
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1"), headlessService(200)}); err != nil {
 		t.Fatal(err)
 	}
+
 	routes := map[string]Source{}
 	for _, o := range z.Origins() {
 		routes[o] = z
 	}
+
 	srv, err := Open(Config{Routes: routes})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer srv.Close()
+
 	port := fmt.Sprint(srv.Addr().Port())
 	for client, args := range map[string][]string{
 		"dig": {"@127.0.0.1", "-p", port}, "kdig": {"@127.0.0.1", "-p", port}, "drill": {"-p", port, "@127.0.0.1"},
@@ -178,6 +196,7 @@ func TestCommandLineClients(t *testing.T) {
 		if _, err := exec.LookPath(client); err != nil {
 			skipUnlessCI(t, client+" is not installed")
 		}
+
 		for _, c := range []struct {
 			name, kind string
 			answers    int
@@ -196,6 +215,7 @@ func TestCommandLineClients(t *testing.T) {
 			if client == "drill" && c.answers == 200 {
 				all = append(all, "-t") // it has no automatic TCP fallback
 			}
+
 			out, err := exec.CommandContext(t.Context(), client, all...).CombinedOutput()
 			got := 0
 			for line := range strings.Lines(string(out)) {
@@ -204,6 +224,7 @@ func TestCommandLineClients(t *testing.T) {
 					got++
 				}
 			}
+
 			if err != nil || got != c.answers || strings.Contains(strings.ToLower(string(out)), "malformed") {
 				t.Errorf("%s %s %s: %d answers, %v\n%s", client, c.name, c.kind, got, err, out)
 			}

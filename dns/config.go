@@ -91,6 +91,7 @@ func newServer(cfg *Config) (*Server, error) {
 	if len(cfg.Listen) == 0 {
 		cfg.Listen = []string{"127.0.0.1:0"}
 	}
+
 	for i, a := range cfg.Listen {
 		if _, port, err := net.SplitHostPort(a); err != nil {
 			errs.Addf(fmt.Sprintf("Listen[%d]", i), "%q is not host:port", a)
@@ -98,6 +99,7 @@ func newServer(cfg *Config) (*Server, error) {
 			errs.Addf(fmt.Sprintf("Listen[%d]", i), "%q must have a port from 0 to 65535", a)
 		}
 	}
+
 	s := &Server{
 		router: newSuffixTable[Source](), clients: cfg.Clients, recursion: cfg.Recursion, view: cfg.View,
 		queryLog: cfg.QueryLog, done: make(chan struct{}),
@@ -105,18 +107,23 @@ func newServer(cfg *Config) (*Server, error) {
 	if len(cfg.Routes) == 0 {
 		errs.Addf("Routes", "at least one is needed")
 	}
+
 	for name, source := range cfg.Routes {
 		if canonicalSuffix(name) == "" {
 			errs.Addf(fmt.Sprintf("Routes[%q]", name), invalidSuffixReason)
 		}
+
 		if v := reflect.ValueOf(source); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
 			errs.Addf(fmt.Sprintf("Routes[%q]", name), "nil")
 		}
+
 		if s.router.values[canonicalName(name)] != nil {
 			errs.Addf(fmt.Sprintf("Routes[%q]", name), "differs from another route only in case or the trailing dot")
 		}
+
 		s.router.addSuffix(canonicalName(name), source)
 	}
+
 	if cfg.Answered != nil {
 		s.hook = &answerHook{
 			answered: cfg.Answered,
@@ -127,6 +134,7 @@ func newServer(cfg *Config) (*Server, error) {
 			cfg.AnsweredNames = []string{"."}
 		}
 	}
+
 	for i, name := range cfg.AnsweredNames {
 		if canonicalSuffix(name) == "" {
 			errs.Addf(fmt.Sprintf("AnsweredNames[%d]", i), "%q: "+invalidSuffixReason, name)
@@ -134,6 +142,7 @@ func newServer(cfg *Config) (*Server, error) {
 			s.hook.names.addSuffix(canonicalName(name), true)
 		}
 	}
+
 	within := func(path string, v *int, def, low, high int) int {
 		if *v == 0 {
 			*v = def
@@ -144,6 +153,7 @@ func newServer(cfg *Config) (*Server, error) {
 		}
 		return *v
 	}
+
 	s.maxUDP = within("MaxUDP", &cfg.MaxUDP, 1232, minUDPSize, 4096)
 	if cfg.TCPIdle == 0 {
 		cfg.TCPIdle = 10 * time.Second
@@ -151,14 +161,17 @@ func newServer(cfg *Config) (*Server, error) {
 	if cfg.TCPIdle < 100*time.Millisecond || cfg.TCPIdle > time.Hour {
 		errs.Addf("TCPIdle", "%v is not between 100ms and 1h", cfg.TCPIdle)
 	}
+
 	s.conns = newTCPConnSet(within("MaxTCP", &cfg.MaxTCP, 256, 1, 65536), cfg.TCPIdle)
 	s.lameDuck = cfg.LameDuck
 	if s.lameDuck < 0 || s.lameDuck > 10*time.Minute {
 		errs.Addf("LameDuck", "%v is not between 0 and 10m", s.lameDuck)
 	}
+
 	if rate := within("RateLimit", &cfg.RateLimit, 0, 0, maxRateLimit); rate > 0 {
 		s.limiter = newRateLimiter(rate)
 	}
+
 	s.queryLogEvery = uint64(within("QueryLogEvery", &cfg.QueryLogEvery, 1000, 1, math.MaxInt))
 	for path, prefixes := range map[string][]netip.Prefix{"Clients": cfg.Clients, "Recursion": cfg.Recursion} {
 		for i, p := range prefixes {
@@ -167,16 +180,20 @@ func newServer(cfg *Config) (*Server, error) {
 			}
 		}
 	}
+
 	s.network = cfg.Network
 	if s.network == nil {
 		s.network = clusterparts.SystemNetwork{}
 	}
+
 	s.log = cfg.Logger
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
+
 	if err := errs.Err(); err != nil {
 		return nil, err
 	}
+
 	return s, nil
 }

@@ -55,14 +55,17 @@ func ExampleServer_Resolve() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	if err := zone.Set("api", dns.Record{Type: "A", Data: "10.0.0.7"}); err != nil {
 		log.Fatal(err)
 	}
+
 	srv, err := dns.Open(dns.Config{Routes: map[string]dns.Source{"corp.test.": zone}})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer srv.Close()
+
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		client, err := netip.ParseAddrPort(r.RemoteAddr)
 		request, err2 := io.ReadAll(io.LimitReader(r.Body, 65535))
@@ -80,11 +83,13 @@ func ExampleServer_Resolve() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	resp, err := web.Client().Post(web.URL, "application/dns-message", bytes.NewReader(request))
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	reply, err := io.ReadAll(resp.Body)
 	var m mdns.Msg
 	fmt.Println(err, m.Unpack(reply), m.Answer[0].(*mdns.A).A)
@@ -97,9 +102,11 @@ func ExampleForwarder() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	if err := corp.Set("api", dns.Record{Type: "A", Data: "10.0.0.7"}); err != nil {
 		log.Fatal(err)
 	}
+
 	upstream, err := dns.Open(dns.Config{Routes: map[string]dns.Source{"corp.test.": corp}})
 	if err != nil {
 		log.Fatal(err)
@@ -111,6 +118,7 @@ func ExampleForwarder() {
 		log.Fatal(err)
 	}
 	defer forwarder.Close()
+
 	srv, err := dns.Open(dns.Config{
 		Routes:    map[string]dns.Source{".": forwarder},
 		Recursion: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
@@ -119,12 +127,15 @@ func ExampleForwarder() {
 		log.Fatal(err)
 	}
 	defer srv.Close()
+
 	resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, srv.Addr().String())
 	}}
+
 	for range 2 {
 		fmt.Println(resolver.LookupNetIP(context.Background(), "ip4", "api.corp.test."))
 	}
+
 	fmt.Println(forwarder.Stats().Hits > 0)
 	// Output:
 	// [10.0.0.7] <nil>
@@ -165,9 +176,11 @@ func ExampleZone_SetPod() {
 			clusterparts.In(services, zone.SetService, zone.DeleteService),
 			clusterparts.In(pods, zone.SetPod, zone.DeletePod))
 	}()
+
 	if err := zone.WaitRevision(ctx, 0); err != nil {
 		log.Fatal(err)
 	}
+
 	fmt.Println(zone.Stats().Services, zone.Stats().Pods) // 10-244-0-7.shop.pod.cluster.local. exists
 	cancel()
 	fmt.Println(<-followed)

@@ -20,6 +20,7 @@ func (z *Zone) answerFast(p *replyWriter) bool {
 	if z.staticCount.Load() > 0 && z.static.Get(name) != nil {
 		return false
 	}
+
 	p.ttl, p.flags = z.ttl, flagAuthoritative
 	apex := z.origin
 	var found, ok bool
@@ -29,6 +30,7 @@ func (z *Zone) answerFast(p *replyWriter) bool {
 		apex, found, ok = z.answerFastPTR(p)
 		ok = ok && (found || !z.fallThrough)
 	}
+
 	if !ok || !found && (!synced || z.wildcardCount.Load() > 0) {
 		return false
 	}
@@ -38,6 +40,7 @@ func (z *Zone) answerFast(p *replyWriter) bool {
 	if p.counts[answerSection] == 0 && p.flags&flagTruncated == 0 {
 		z.addNegativeSOA(p, apex)
 	}
+
 	return true
 }
 
@@ -73,14 +76,17 @@ func (z *Zone) answerFastService(p *replyWriter, name []byte) (found, ok bool) {
 	default:
 		return false, true
 	}
+
 	if dot < 0 {
 		return false, false
 	}
+
 	name = name[:dot]
 	dot = bytes.LastIndexByte(name, '.')
 	if dot < 0 {
 		return z.namespaces.Get(name) != nil, !p.q.view.isRestricted()
 	}
+
 	start := bytes.LastIndexByte(name[:dot], '.') + 1
 	r := z.services.Get(name[start:])
 	if r == nil && z.fetch != nil {
@@ -89,6 +95,7 @@ func (z *Zone) answerFastService(p *replyWriter, name []byte) (found, ok bool) {
 		}
 		r = z.services.Get(name[start:]) // a fetch may have ended since the first lookup
 	}
+
 	switch {
 	case r == nil || r.absent || !p.q.view.showsNamespace(r.namespace()):
 		return false, true
@@ -98,6 +105,7 @@ func (z *Zone) answerFastService(p *replyWriter, name []byte) (found, ok bool) {
 		p.addAddrRecords(r.serviceAddrs())
 		return true, p.q.qtype != typeSRV
 	}
+
 	return z.answerFastEndpointOrPort(p, r, name[:start-1])
 }
 
@@ -110,9 +118,11 @@ func (z *Zone) answerFastEndpointOrPort(p *replyWriter, r *serviceRecord, name [
 		}
 		return z.answerFastSRV(p, r, name[:dot], proto), true
 	}
+
 	if name[0] == '_' {
 		return false, false
 	}
+
 	addrs := r.addrsByLabel(name)
 	p.addAddrRecords(addrs)
 	return addrs.len() > 0, true
@@ -131,11 +141,13 @@ func (z *Zone) answerFastSRV(p *replyWriter, r *serviceRecord, name, proto []byt
 		}
 		return q != nil
 	}
+
 	total := 0
 	r.eachSRVTarget(name, proto, 0, func(*namedPort, int) bool { total++; return true })
 	if total == 0 || p.q.qtype != typeSRV {
 		return total > 0
 	}
+
 	from, at := int(binary.BigEndian.Uint16(p.q.request)), len(p.out)
 	if !r.eachSRVTarget(name, proto, from, func(q *namedPort, i int) bool {
 		return z.addSRVRecord(p, r, q.number, i, srvWeight(total))
@@ -143,6 +155,7 @@ func (z *Zone) answerFastSRV(p *replyWriter, r *serviceRecord, name, proto []byt
 		p.flags |= flagTruncated
 		return true
 	}
+
 	end := len(p.out)
 	if !r.eachSRVTarget(name, proto, from, func(_ *namedPort, i int) bool {
 		ok := z.addTargetAddrs(p, r, i, at+srvTargetOffset)
@@ -152,6 +165,7 @@ func (z *Zone) answerFastSRV(p *replyWriter, r *serviceRecord, name, proto []byt
 		// Omitting additional records does not set TC (RFC 2181, section 9).
 		p.out, p.counts[additionalSection] = p.out[:end], 0
 	}
+
 	return true
 }
 
@@ -183,6 +197,7 @@ func (z *Zone) addTargetAddrs(p *replyWriter, r *serviceRecord, i, name int) boo
 	if r.kind == kindHeadless {
 		addrs = r.addrsSharingName(i)
 	}
+
 	for _, f := range [...]struct {
 		rtype uint16
 		all   string
@@ -195,6 +210,7 @@ func (z *Zone) addTargetAddrs(p *replyWriter, r *serviceRecord, i, name int) boo
 			} else {
 				z.addTargetName(p, r, i)
 			}
+
 			data := p.appendRRHeader(f.rtype)
 			p.out = append(p.out, f.all[:f.size]...)
 			if !p.endRecord(additionalSection, begin, data) {
@@ -202,6 +218,7 @@ func (z *Zone) addTargetAddrs(p *replyWriter, r *serviceRecord, i, name int) boo
 			}
 		}
 	}
+
 	return true
 }
 
@@ -228,17 +245,21 @@ func (z *Zone) answerFastPTR(p *replyWriter) (apex string, found, ok bool) {
 			break
 		}
 	}
+
 	prefix, ok := parseReverseName(p.q.name)
 	if p.q.qtype != typePTR || apex == "" || !ok || !prefix.IsSingleIP() {
 		return apex, false, false
 	}
+
 	z.mu.RLock()
 	defer z.mu.RUnlock()
+
 	z.owners.eachOwner(prefix.Addr(), func(id uint32) {
 		if r := z.services.Get([]byte(z.serviceNames[id])); p.q.view.showsNamespace(r.namespace()) {
 			found, ok = true, ok && z.addPTRRecord(p, r, prefix.Addr())
 		}
 	})
+
 	return apex, found, ok
 }
 
@@ -258,16 +279,19 @@ func (z *Zone) addNegativeSOA(p *replyWriter, apex string) {
 	data := p.beginRecord(at, typeSOA)
 	p.appendLabel("ns")
 	p.appendLabel("dns")
+
 	if apex == z.origin {
 		p.appendNamePointer(at)
 	} else {
 		at = len(p.out)
 		p.out = append(p.out, z.wireOrigin...)
 	}
+
 	p.appendLabel("hostmaster")
 	p.appendNamePointer(at)
 	for _, n := range [...]uint32{z.serial.Load(), soaRefresh, soaRetry, soaExpire, z.ttl} {
 		p.out = binary.BigEndian.AppendUint32(p.out, n)
 	}
+
 	p.endRecord(authoritySection, data, data)
 }

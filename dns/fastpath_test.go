@@ -23,6 +23,7 @@ func checkPathsAgree(t interface{ Fatalf(string, ...any) }, r *testResponder, re
 	if string(fast) == string(slow) {
 		return
 	}
+
 	var f, s mdns.Msg
 	if err1, err2 := f.Unpack(fast), s.Unpack(slow); err1 != nil || err2 != nil {
 		t.Fatalf("%x: fast path %x: %v, slow path %x: %v", request, fast, err1, slow, err2)
@@ -30,9 +31,11 @@ func checkPathsAgree(t interface{ Fatalf(string, ...any) }, r *testResponder, re
 	if limit := r.replyLimit(maxTCPMessage, c.tcp); len(fast) > limit {
 		t.Fatalf("%x: %d bytes, at most %d", request, len(fast), limit)
 	}
+
 	if f.MsgHdr != s.MsgHdr || !slices.Equal(f.Question, s.Question) {
 		t.Fatalf("fast path: %v\nslow path: %v", &f, &s)
 	}
+
 	// Truncated answers may contain different records. Additional records are all present or all absent, and the paths
 	// may reach the limit a few bytes apart.
 	if !f.Truncated && !slices.Equal(recordLines(f.Answer), recordLines(s.Answer)) ||
@@ -85,6 +88,7 @@ func someService(t *rapid.T) clusterparts.Service {
 			"www.example.com", "web.a.svc.cluster.local", "a.a.svc.cluster.local",
 		}).Draw(t, "alias")
 	}
+
 	if !s.Headless {
 		s.VIPs = rapid.SliceOfNDistinct(rapid.Custom(someAddr), 0, 2, rapid.ID).Draw(t, "VIPs")
 		for range rapid.IntRange(0, 2).Draw(t, "ports") {
@@ -95,6 +99,7 @@ func someService(t *rapid.T) clusterparts.Service {
 			})
 		}
 	}
+
 	for range rapid.IntRange(0, 3).Draw(t, "slices") {
 		sl := new(clusterparts.EndpointSlice)
 		for range rapid.IntRange(0, 2).Draw(t, "ports") {
@@ -104,6 +109,7 @@ func someService(t *rapid.T) clusterparts.Service {
 				Port:     uint16(rapid.IntRange(1, 2).Draw(t, "number")),
 			})
 		}
+
 		for range rapid.IntRange(0, 5).Draw(t, "endpoints") {
 			sl.Endpoints = append(sl.Endpoints, clusterparts.Endpoint{
 				Addr:     someAddr(t),
@@ -112,8 +118,10 @@ func someService(t *rapid.T) clusterparts.Service {
 				Ready:    rapid.IntRange(0, 4).Draw(t, "ready") > 0,
 			})
 		}
+
 		s.Slices = append(s.Slices, sl)
 	}
+
 	return s
 }
 
@@ -129,6 +137,7 @@ func someZone(t *rapid.T) *Zone {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for range rapid.IntRange(0, 12).Draw(t, "changes") {
 		switch name := someNames.Draw(t, "name"); rapid.IntRange(0, 9).Draw(t, "change") {
 		case 0:
@@ -151,10 +160,12 @@ func someZone(t *rapid.T) *Zone {
 		default:
 			err = z.SetService(someService(t))
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return z
 }
 
@@ -165,6 +176,7 @@ func someQuestion(t *rapid.T) string {
 		"svc", "pod",
 		"_zone", "pin", "prefer", "z1", "z2", "example", "dns-version", "ns", "dns", "*", "x y",
 	})
+
 	switch rapid.IntRange(0, 9).Draw(t, "kind") {
 	case 0:
 		name, err := mdns.ReverseAddr(someAddr(t).String())
@@ -180,6 +192,7 @@ func someQuestion(t *rapid.T) string {
 			".", "local.", "example.com.", "10.in-addr.arpa.", "0.10.in-addr.arpa.",
 		}).Draw(t, "name")
 	}
+
 	labels := rapid.SliceOfN(label, 0, 2).Draw(t, "labels")
 	return strings.Join(append(labels, someNames.Draw(t, "name"), someNames.Draw(t, "namespace"), "svc.cluster.local."),
 		".")
@@ -190,6 +203,7 @@ func someRequest(t *rapid.T) []byte {
 		mdns.TypeA, mdns.TypeAAAA, mdns.TypeSRV, mdns.TypePTR, mdns.TypeTXT, mdns.TypeSOA, mdns.TypeNS, mdns.TypeCNAME,
 		mdns.TypeANY, mdns.TypeHTTPS,
 	}
+
 	q := new(mdns.Msg).SetQuestion(someQuestion(t), rapid.SampledFrom(types).Draw(t, "type"))
 	q.CheckingDisabled = rapid.Bool().Draw(t, "CD")
 	if rapid.Bool().Draw(t, "EDNS") {
@@ -198,10 +212,12 @@ func someRequest(t *rapid.T) []byte {
 			q.IsEdns0().Option = []mdns.EDNS0{&mdns.EDNS0_LOCAL{Code: 65001, Data: []byte{1}}}
 		}
 	}
+
 	text, err := q.Pack()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return text
 }
 
@@ -224,10 +240,12 @@ func FuzzFastPath(f *testing.F) {
 	z := newZone(f, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
 	fits := headlessService(20) // its SRV records fit in a datagram, but their addresses do not all fit
 	fits.Name = "fits"
+
 	err := z.Apply([]clusterparts.Service{webService("10.0.0.1", "fd00::1"), headlessService(100), fits})
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	r := newTestResponder(z)
 	for _, name := range []string{
 		"WEB.shop.svc.cluster.local.", "db.shop.svc.cluster.local.", "db-7.db.shop.svc.cluster.local.",
@@ -247,6 +265,7 @@ func FuzzFastPath(f *testing.F) {
 			f.Add(text[:len(text)-optLen], false)
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, request []byte, tcp bool) { checkPathsAgree(t, r, request, client{tcp: tcp}) })
 }
 
@@ -257,6 +276,7 @@ func TestFastPathAllocatesNothing(t *testing.T) {
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1", "fd00::1"), headlessService(100)}); err != nil {
 		t.Fatal(err)
 	}
+
 	r, out := newTestResponder(z), make([]byte, 1232+maxRecordLen)
 	for _, c := range []struct {
 		name  string
@@ -297,9 +317,11 @@ func BenchmarkReply(b *testing.B) {
 		s.Name = fmt.Sprint("s", i)
 		all = append(all, s)
 	}
+
 	if err := z.Apply(all); err != nil {
 		b.Fatal(err)
 	}
+
 	r, out := newTestResponder(z), make([]byte, 1232+maxRecordLen)
 	for name, c := range map[string]struct {
 		form  string
@@ -317,6 +339,7 @@ func BenchmarkReply(b *testing.B) {
 			}
 			requests = append(requests, text)
 		}
+
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {

@@ -50,14 +50,18 @@ func (l *pendingQuery) deferUntilFetched(request []byte, f queryFetches) {
 		l.sendReply(nil)
 		return
 	}
+
 	go func() {
 		defer s.work.Done()
 		defer s.fetching.Add(-1)
+
 		ctx, cancel := context.WithTimeout(s.ctx, fetchTimeout)
 		defer cancel()
+
 		w := s.newWorker(&s.deferredCounters)
 		w.q, w.fetches = new(query), f
 		w.parseRequest(w.q, request)
+
 		var out []byte
 		for w.fetches.pending != nil {
 			select {
@@ -68,11 +72,13 @@ func (l *pendingQuery) deferUntilFetched(request []byte, f queryFetches) {
 				return
 			}
 		}
+
 		if w.pendingSource != nil || w.external && s.hook.appliesTo(w.q, out) {
 			s.waiting.Add(-1) // deferReply counts it again
 			s.deferReply(w, out, l.from, l.tcp, l.send)
 			return
 		}
+
 		l.sendReply(out)
 	}()
 }

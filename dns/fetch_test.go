@@ -21,6 +21,7 @@ func TestFetch(t *testing.T) {
 		{Namespace: "bank", Name: "in", ExternalName: webName},
 		{Namespace: "bank", Name: "out", ExternalName: "www.test."},
 	}
+
 	for _, c := range []struct{ question, want, fetched string }{
 		{"Web.SHOP.svc.cluster.local. A", "NOERROR 10.0.0.1", "shop"},
 		{"db-0.db.shop.svc.cluster.local. A", "NOERROR 10.1.0.0", "shop"},
@@ -41,6 +42,7 @@ func TestFetch(t *testing.T) {
 				z = newZone(t, ZoneConfig{Fetch: func(namespace string) <-chan struct{} {
 					mu.Lock()
 					defer mu.Unlock()
+
 					fetched = append(fetched, namespace)
 					done := make(chan struct{})
 					load := func() {
@@ -51,16 +53,20 @@ func TestFetch(t *testing.T) {
 							}
 						}
 					}
+
 					if mode == "just fetched" {
 						load()
 						return nil
 					}
+
 					time.AfterFunc(100*time.Millisecond, load)
 					return done
 				}})
+
 				if err := z.Sync(0); err != nil {
 					t.Fatal(err)
 				}
+
 				route, search := z.Search()
 				srv := serveInMemory(t, n, Config{
 					Routes:    map[string]Source{"cluster.local": z, route: search, ".": &slowSource{records: 1}},
@@ -69,6 +75,7 @@ func TestFetch(t *testing.T) {
 						return &View{Namespaces: map[string]bool{"shop": true, "bank": true, "_bad": true}}
 					},
 				})
+
 				if mode == "tcp" {
 					conn := dialInMemory(t, n)
 					defer conn.Close()
@@ -82,6 +89,7 @@ func TestFetch(t *testing.T) {
 				} else {
 					wantAnswer(t, n, "client", c.question, c.want)
 				}
+
 				synctest.Wait()
 				got, st := strings.Join(slices.Compact(fetched), " "), srv.Stats()
 				if got != c.fetched || st.Waiting != 0 || st.UDP+st.TCP != 1 || st.NoError+st.NXDomain != 1 {
@@ -98,25 +106,30 @@ func TestFetchThatNeverEnds(t *testing.T) {
 		if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil {
 			t.Fatal(err)
 		}
+
 		srv := serveInMemory(t, n, Config{Routes: map[string]Source{"cluster.local": z}})
 		const name = "web.bank.svc.cluster.local."
 		var wg sync.WaitGroup
 		defer wg.Wait()
+
 		for range maxFetching {
 			wg.Go(func() { askFrom(t, n, "client", questionA(name)) })
 			synctest.Wait()
 		}
+
 		time.Sleep(1900 * time.Millisecond)
 		wantAnswer(t, n, "client", name+" A", "SERVFAIL")
 		wantAnswer(t, n, "client", webName+" A", "NOERROR 10.0.0.1")
 		if st := srv.Stats(); st.Waiting != maxFetching {
 			t.Errorf("before the timeout: %+v", st)
 		}
+
 		time.Sleep(200 * time.Millisecond)
 		askFrom(t, n, "client", questionA(name))
 		if st := srv.Stats(); st.Waiting != 1 || st.ServFail != maxFetching+1 {
 			t.Errorf("after the timeout: %+v", st)
 		}
+
 		from := time.Now()
 		srv.Close()
 		if time.Since(from) > 0 {

@@ -83,6 +83,7 @@ func NewForwarder(cfg ForwardConfig) (*Forwarder, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &Forwarder{f}, nil
 }
 
@@ -133,6 +134,7 @@ func (f *Forwarder) Stats() ForwardStats {
 		ResolvConfFailed: s.ResolvConfFailed,
 		Upstreams:        map[netip.AddrPort]UpstreamStats{},
 	}
+
 	for _, u := range s.Upstreams {
 		st.Upstreams[u.Addr] = UpstreamStats{
 			Asked:     u.Asked,
@@ -144,6 +146,7 @@ func (f *Forwarder) Stats() ForwardStats {
 			TLSFailed: u.TLSFailed,
 		}
 	}
+
 	return st
 }
 

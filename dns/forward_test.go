@@ -26,14 +26,17 @@ func startUpstream(
 			t.Fatal(err)
 		}
 	}
+
 	if err := z.Sync(0); err != nil {
 		t.Fatal(err)
 	}
+
 	srv, err := Open(Config{Network: n.Host(host), Listen: []string{":53"}, Routes: map[string]Source{origin: z}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { srv.Close() })
+
 	return srv, netip.AddrPortFrom(n.Host(host).Addr(), 53)
 }
 
@@ -52,6 +55,7 @@ func TestForward(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		up, world := startUpstream(t, n, "up", "com.", map[string]string{
 			"www.example":  "192.0.2.1",
 			`w\ w.example`: "192.0.2.1",
@@ -60,6 +64,7 @@ func TestForward(t *testing.T) {
 		fwd := startForwarder(t, n, world)
 		srv := serveInMemory(t, n, Config{Recursion: hostPrefix(n.Host("friend")),
 			Routes: map[string]Source{"cluster.local": webZone(t), ".": fwd, "corp.test.": startForwarder(t, n, corp)}})
+
 		ask := func() {
 			t.Helper()
 			for i, name := range []string{"WWW.example.Com.", "www.example.com.", "w\\ w.EXAMPLE.com."} {
@@ -69,6 +74,7 @@ func TestForward(t *testing.T) {
 					if j&4 == 0 {
 						q.SetEdns0(1232, i == 0)
 					}
+
 					m := askFrom(t, n, "friend", q)
 					if m == nil || len(m.Answer) != 1 || m.Answer[0].Header().Ttl > 60 ||
 						m.Answer[0].Header().Ttl < 50 || m.Question[0].Name != name ||
@@ -80,6 +86,7 @@ func TestForward(t *testing.T) {
 				}
 			}
 		}
+
 		ask()
 		if st := fwd.Stats(); st.Asked != 6 || st.Hits != 18 || st.Answers != 6 || st.Upstreams[world].Answered != 6 {
 			t.Errorf("%+v", st)
@@ -88,10 +95,12 @@ func TestForward(t *testing.T) {
 			m.Answer[0].(*mdns.A).A.String() != "10.0.0.7" {
 			t.Errorf("a stub domain: %v", m)
 		}
+
 		if m := askFrom(t, n, "stranger", questionA("www.example.com.")); m == nil || m.Rcode != mdns.RcodeRefused ||
 			len(m.Answer) > 0 {
 			t.Errorf("a stranger gets what was kept: %v", m)
 		}
+
 		up.Close()
 		ask()
 		from := time.Now()
@@ -102,12 +111,14 @@ func TestForward(t *testing.T) {
 			time.Since(from) > time.Second/2 || !srv.Ready() {
 			t.Errorf("a dead upstream holds up others: %v after %v", m, time.Since(from))
 		}
+
 		<-m
 		time.Sleep(time.Second)
 		if m := askFrom(t, n, "friend", questionA("other.example.com.")); m == nil ||
 			m.Rcode != mdns.RcodeServerFailure {
 			t.Errorf("without upstream: %v", m)
 		}
+
 		fwd.Close()
 		ask()
 		if m := askFrom(t, n, "friend", questionA("new.example.com.")); m == nil || m.Rcode != mdns.RcodeServerFailure {
@@ -134,6 +145,7 @@ func TestAuthenticatedDataFlag(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		up, err := Open(Config{
 			Network: n.Host("up"),
 			Listen:  []string{":53"},
@@ -143,11 +155,13 @@ func TestAuthenticatedDataFlag(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer up.Close()
+
 		srv := serveInMemory(t, n, Config{
 			Recursion: hostPrefix(n.Host("friend")),
 			Routes:    map[string]Source{".": startForwarder(t, n, netip.AddrPortFrom(n.Host("up").Addr(), 53))},
 		})
 		defer srv.Close()
+
 		for i := range 8 {
 			q := questionA("www.example.com.")
 			ad, do := i&1 > 0, i&2 > 0
@@ -167,6 +181,7 @@ func TestAliasesLeadToForwarders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		_, up := startUpstream(t, n, "up", "com.", map[string]string{"www.example": "192.0.2.1"})
 		z := webZone(t)
 		for name, target := range map[string]string{
@@ -179,6 +194,7 @@ func TestAliasesLeadToForwarders(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		var told hookCalls
 		serveInMemory(t, n, Config{
 			Recursion: hostPrefix(n.Host("friend")),
@@ -190,6 +206,7 @@ func TestAliasesLeadToForwarders(t *testing.T) {
 				return nil
 			},
 		})
+
 		q := questionA("DB.shop.svc.cluster.local.")
 		for range 2 { // from the upstream, then from the cache
 			m := askFrom(t, n, "friend", q)
@@ -200,10 +217,12 @@ func TestAliasesLeadToForwarders(t *testing.T) {
 			}
 			q.SetEdns0(1232, false)
 		}
+
 		m := askFrom(t, n, "friend", questionA("gone.shop.svc.cluster.local."))
 		if m == nil || m.Rcode != mdns.RcodeNameError || len(m.Answer) != 1 || len(m.Ns) != 1 {
 			t.Errorf("a target that is not there: %v", m)
 		}
+
 		for host, name := range map[string]string{"stranger": "db", "friend": "lost"} {
 			// A client without recursion, and a target without a route.
 			m := askFrom(t, n, host, questionA(name+".shop.svc.cluster.local."))
@@ -219,6 +238,7 @@ func TestAliasesLeadToOtherZones(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		z, corp := webZone(t), newZone(t, ZoneConfig{Origin: "corp.test."})
 		for name, target := range map[string]string{
 			"db":   "DB.corp.test",
@@ -231,6 +251,7 @@ func TestAliasesLeadToOtherZones(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		for _, r := range []struct{ name, kind, data string }{
 			{"db", "A", "10.0.0.7"}, {"web", "CNAME", webName}, {"loop", "CNAME", "loop.shop.svc.cluster.local."},
 		} {
@@ -238,6 +259,7 @@ func TestAliasesLeadToOtherZones(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		serveInMemory(t, n, Config{Routes: map[string]Source{"cluster.local": z, "corp.test": corp}})
 		for name, want := range map[string]string{
 			"db":   "NOERROR 2 10.0.0.7",
@@ -249,17 +271,21 @@ func TestAliasesLeadToOtherZones(t *testing.T) {
 			if m == nil {
 				t.Fatal("no answer")
 			}
+
 			got := fmt.Sprint(mdns.RcodeToString[m.Rcode], " ", len(m.Answer))
 			if a, ok := m.Answer[len(m.Answer)-1].(*mdns.A); ok {
 				got += " " + a.A.String()
 			}
+
 			if got != want {
 				t.Errorf("%s: %s, not %s: %v", name, got, want, m)
 			}
 		}
+
 		if err := corp.Sync(0); err != nil {
 			t.Fatal(err)
 		}
+
 		m := askFrom(t, n, "client", questionA("gone.shop.svc.cluster.local."))
 		if m == nil || m.Rcode != mdns.RcodeNameError || len(m.Answer) != 1 || len(m.Ns) != 1 {
 			t.Errorf("a target that is not there: %v", m)
@@ -272,11 +298,13 @@ func TestSearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		_, up := startUpstream(t, n, "up", "com.", map[string]string{"www.example": "192.0.2.1"})
 		z := webZone(t)
 		if err := z.Set("www", Record{Type: "A", Data: "10.0.0.9"}); err != nil {
 			t.Fatal(err)
 		}
+
 		at, source := z.Search()
 		serveInMemory(t, n, Config{
 			Recursion: hostPrefix(n.Host("friend")),
@@ -288,6 +316,7 @@ func TestSearch(t *testing.T) {
 				return nil
 			},
 		})
+
 		const list = ".search.shop.cluster.local.ap.k8s.io."
 		for name, want := range map[string]string{
 			"web":                        "10.0.0.1",
@@ -304,6 +333,7 @@ func TestSearch(t *testing.T) {
 				t.Errorf("%s: %v", name, m)
 			}
 		}
+
 		for host, name := range map[string]string{
 			"friend":   "no.example.com" + list,
 			"stranger": "web.bank" + list,
@@ -314,6 +344,7 @@ func TestSearch(t *testing.T) {
 				t.Errorf("%s: %v", host, m)
 			}
 		}
+
 		m := askFrom(t, n, "friend", new(mdns.Msg).SetQuestion("web"+list, mdns.TypeAAAA))
 		if m == nil || m.Rcode != mdns.RcodeSuccess || len(m.Answer) != 1 || len(m.Ns) != 1 {
 			t.Errorf("no address of that family: %v", m)
@@ -330,6 +361,7 @@ func TestNewForwarderRefuses(t *testing.T) {
 		MaxNegativeTTL: -1,
 		MaxStale:       1 << 62,
 	})
+
 	for _, path := range []string{"Upstreams[0]", "Timeout", "MinTTL", "MaxTTL", "MaxNegativeTTL", "MaxStale"} {
 		field := new(clusterparts.FieldError)
 		if !errors.As(err, &field) || !strings.Contains(fmt.Sprint(err), "dns.ForwardConfig: "+path) {
@@ -342,6 +374,7 @@ func TestCachedAnswersAllocateNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		_, up := startUpstream(t, n, "up", "com.", map[string]string{"www.example": "192.0.2.1"})
 		fwd, got := startForwarder(t, n, up), make(chan bool)
 		r := &testResponder{
@@ -351,15 +384,18 @@ func TestCachedAnswersAllocateNothing(t *testing.T) {
 				maxUDP:    1232,
 			},
 		}
+
 		r.router.addSuffix(".", fwd)
 		request, err := questionA("Www.Example.com.").SetEdns0(1232, false).Pack()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		out, c := make([]byte, 1232+maxRecordLen), client{addr: netip.MustParseAddr("10.0.0.1")}
 		if reply := r.reply(request, out, c); reply != nil || r.pendingSource == nil {
 			t.Fatalf("%x", reply)
 		}
+
 		r.pendingSource.resolveAsync(nil, r.responder.q.asyncQuestion(), func([]byte) { close(got) })
 		<-got
 		if n := testing.AllocsPerRun(100, func() {

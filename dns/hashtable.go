@@ -74,10 +74,12 @@ func (e *hashEntry[V]) withoutKey(key string) (*hashEntry[V], bool) {
 	case e.key == key:
 		return e.next, true
 	}
+
 	rest, had := e.next.withoutKey(key)
 	if !had {
 		return e, false
 	}
+
 	return &hashEntry[V]{key: e.key, value: e.value, next: rest}, true
 }
 

@@ -23,11 +23,13 @@ func TestHashTableAgainstMap(t *testing.T) {
 				model[key] = i
 			}
 		}
+
 		found := map[string]int{}
 		table.All(func(key string, value *int) { found[key] = *value })
 		if table.Len() != len(model) || len(found) != len(model) {
 			t.Fatalf("%d keys, All has %d, want %d", table.Len(), len(found), len(model))
 		}
+
 		for i := range 41 {
 			key := fmt.Sprint("k", i)
 			value := table.Get([]byte(key))
@@ -44,6 +46,7 @@ func TestHashTableReadersMissNothing(t *testing.T) {
 	for i := range 50 {
 		table.Set(fmt.Sprint("stays", i), i)
 	}
+
 	var ended atomic.Bool
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -57,11 +60,13 @@ func TestHashTableReadersMissNothing(t *testing.T) {
 			}
 		}
 	})
+
 	for i := 0; !ended.Load(); i = (i + 1) % 50 {
 		if value := table.Get(fmt.Append(nil, "stays", i)); value == nil || *value != i {
 			t.Errorf("stays%d: %v", i, value)
 			break
 		}
 	}
+
 	wg.Wait()
 }

@@ -34,17 +34,20 @@ func newZone(t testing.TB, cfg ZoneConfig) *Zone {
 func serveZones(t testing.TB, zones ...*Zone) *Server {
 	t.Helper()
 	leak.Check(t)
+
 	cfg := Config{Routes: map[string]Source{}}
 	for _, z := range zones {
 		for _, o := range z.Origins() {
 			cfg.Routes[o] = z
 		}
 	}
+
 	srv, err := Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { srv.Close() })
+
 	return srv
 }
 
@@ -90,15 +93,18 @@ func rawUDP(t testing.TB, srv *Server, request []byte) []byte {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(10 * time.Second))
 	if _, err := c.Write(request); err != nil {
 		t.Fatal(err)
 	}
+
 	buf := make([]byte, 65535)
 	n, err := c.Read(buf)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return buf[:n]
 }
 
@@ -131,6 +137,7 @@ func headlessService(n int) clusterparts.Service {
 			Addr: netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}), Hostname: fmt.Sprint("db-", i), Ready: true,
 		})
 	}
+
 	return clusterparts.Service{
 		Namespace: "shop",
 		Name:      "db",
@@ -146,11 +153,13 @@ func serveInMemory(t *testing.T, n *memnet.Net, cfg Config) *Server {
 	if cfg.Routes == nil {
 		cfg.Routes = map[string]Source{"cluster.local": webZone(t)}
 	}
+
 	srv, err := Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { srv.Close() })
+
 	return srv
 }
 
@@ -163,23 +172,28 @@ func askFrom(t *testing.T, n *memnet.Net, host string, q *mdns.Msg) *mdns.Msg {
 		return nil
 	}
 	defer c.Close()
+
 	text, err := q.Pack()
 	if err != nil {
 		t.Error(err)
 		return nil
 	}
+
 	c.SetDeadline(time.Now().Add(time.Second))
 	if _, err := c.Write(text); err != nil {
 		t.Error(err)
 	}
+
 	buf, m := make([]byte, 5000), new(mdns.Msg)
 	size, err := c.Read(buf)
 	if err != nil {
 		return nil
 	}
+
 	if err := m.Unpack(buf[:size]); err != nil || m.Id != q.Id {
 		t.Errorf("%v %v", m, err)
 	}
+
 	return m
 }
 
@@ -225,13 +239,16 @@ func runInMemory(t *testing.T, test func(*testing.T, *memnet.Net)) {
 func wantAnswer(t *testing.T, n *memnet.Net, host, question, want string) *mdns.Msg {
 	t.Helper()
 	name, qtype, _ := strings.Cut(question, " ")
+
 	m := askFrom(t, n, host, new(mdns.Msg).SetQuestion(name, mdns.StringToType[qtype]))
 	if m == nil {
 		t.Fatalf("%s: no reply", question)
 	}
+
 	if got := strings.Join(append([]string{mdns.RcodeToString[m.Rcode]}, answerData(m)...), " "); got != want {
 		t.Errorf("%s: %s, want %s", question, got, want)
 	}
+
 	return m
 }
 

@@ -24,6 +24,7 @@ func manyEndpoints(services int) []clusterparts.Service {
 		}
 		all = append(all, s)
 	}
+
 	return all
 }
 
@@ -43,20 +44,24 @@ func TestMemory(t *testing.T) {
 	if err := z.Apply(all); err != nil {
 		t.Fatal(err)
 	}
+
 	used := heapInUse() - before
 	if most := uint64(services) * 100 * 64; used > most {
 		t.Errorf("%d services with 100 endpoints each: %d bytes, at most %d", services, used, most)
 	}
+
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	total := m.TotalAlloc
 	if err := z.Apply(all); err != nil {
 		t.Fatal(err)
 	}
+
 	runtime.ReadMemStats(&m)
 	if again := m.TotalAlloc - total; again > used*3/10 {
 		t.Errorf("the same again: %d bytes allocated, %d in use", again, used)
 	}
+
 	runtime.KeepAlive(all)
 }
 
@@ -67,6 +72,7 @@ func BenchmarkChange(b *testing.B) {
 	if err := z.Apply(all); err != nil {
 		b.Fatal(err)
 	}
+
 	less := all[500]
 	less.Slices = []*clusterparts.EndpointSlice{{Ports: less.Slices[0].Ports, Endpoints: less.Slices[0].Endpoints[1:]}}
 	var took []time.Duration
@@ -77,6 +83,7 @@ func BenchmarkChange(b *testing.B) {
 		}
 		took = append(took, time.Since(from))
 	}
+
 	slices.Sort(took)
 	b.ReportMetric(float64(took[len(took)/2].Nanoseconds())/1000, "µs/median")
 }

@@ -19,6 +19,7 @@ func reverseOrigins(p netip.Prefix) (names []string, err error) {
 	if p.Addr().Is6() {
 		step = 4
 	}
+
 	switch {
 	case !p.IsValid():
 		return nil, errors.New("not a valid prefix")
@@ -27,6 +28,7 @@ func reverseOrigins(p netip.Prefix) (names []string, err error) {
 	case p.Bits() == 0:
 		return nil, fmt.Errorf("%v covers all addresses", p)
 	}
+
 	labels := (p.Bits() + step - 1) / step
 	end := labels * step // number of address bits in the names
 	for i := range 1 << (end - p.Bits()) {
@@ -40,6 +42,7 @@ func reverseOrigins(p netip.Prefix) (names []string, err error) {
 		all := mdns.SplitDomainName(full)
 		names = append(names, strings.Join(all[len(all)-labels-2:], ".")+".")
 	}
+
 	return names, nil
 }
 
@@ -59,12 +62,15 @@ func parseReverseName(name []byte) (netip.Prefix, bool) {
 			}
 			rest = rest[:dot]
 		}
+
 		return netip.Prefix{}, false
 	}
+
 	rest, ok := bytes.CutSuffix(name, []byte("ip6.arpa."))
 	if !ok || len(rest) == 0 || len(rest) > 64 || len(rest)%2 != 0 {
 		return netip.Prefix{}, false
 	}
+
 	var a [16]byte
 	for n := range len(rest) / 2 {
 		digit := strings.IndexByte("0123456789abcdef", rest[len(rest)-2*n-2])
@@ -73,6 +79,7 @@ func parseReverseName(name []byte) (netip.Prefix, bool) {
 		}
 		a[n/2] |= byte(digit) << (4 * (1 - n%2))
 	}
+
 	return netip.PrefixFrom(netip.AddrFrom16(a), 4*len(rest)/2), true
 }
 
@@ -86,11 +93,13 @@ func appendAddrLabel(dst []byte, a netip.Addr) []byte {
 	if dst[len(dst)-1] == ':' {
 		dst = append(dst, '0')
 	}
+
 	for i, c := range dst[from:] {
 		if c == '.' || c == ':' {
 			dst[from+i] = '-'
 		}
 	}
+
 	return dst
 }
 
@@ -99,14 +108,17 @@ func parseAddrLabel(label []byte) (netip.Addr, bool) {
 	if a, ok := parseOctets(label, '-'); ok {
 		return netip.AddrFrom4(a), true
 	}
+
 	for _, c := range label {
 		if (c < '0' || c > '9') && (c < 'a' || c > 'f') && c != '-' {
 			return netip.Addr{}, false
 		}
 	}
+
 	if bytes.Count(label, []byte("-")) < 2 {
 		return netip.Addr{}, false
 	}
+
 	a, err := netip.ParseAddr(strings.ReplaceAll(string(label), "-", ":"))
 	return a, err == nil && string(appendAddrLabel(nil, a)) == string(label)
 }
@@ -121,12 +133,15 @@ func parseOctets(text []byte, sep byte) (a [4]byte, ok bool) {
 		if end < 0 {
 			return a, false
 		}
+
 		a[i], ok = parseOctet(text[:end])
 		if !ok || i == 3 {
 			return a, ok
 		}
+
 		text = text[end+1:]
 	}
+
 	return a, false
 }
 
@@ -135,6 +150,7 @@ func parseOctet(text []byte) (byte, bool) {
 	if len(text) == 0 || len(text) > 3 || len(text) > 1 && text[0] == '0' {
 		return 0, false
 	}
+
 	n := 0
 	for _, c := range text {
 		if c < '0' || c > '9' {
@@ -142,6 +158,7 @@ func parseOctet(text []byte) (byte, bool) {
 		}
 		n = 10*n + int(c-'0')
 	}
+
 	return byte(n), n < 256
 }
 
@@ -168,11 +185,13 @@ func isLowerDNSLabel(s string) bool {
 	if len(s) == 0 || len(s) > 63 || s[0] == '-' || s[len(s)-1] == '-' {
 		return false
 	}
+
 	for i := range len(s) {
 		c := s[i]
 		if (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' {
 			return false
 		}
 	}
+
 	return true
 }

@@ -19,6 +19,7 @@ func (n nameServer) reachableAddrs() (addrs []netip.Addr) {
 	if n.server == nil {
 		return nil
 	}
+
 	for _, listen := range n.server.addrs {
 		if listen.Addr().IsUnspecified() {
 			listen = n.sourceTowardClient()
@@ -27,10 +28,12 @@ func (n nameServer) reachableAddrs() (addrs []netip.Addr) {
 			addrs = append(addrs, a)
 		}
 	}
+
 	remote := slices.DeleteFunc(slices.Clone(addrs), netip.Addr.IsLoopback)
 	if len(remote) > 0 && !n.client.IsLoopback() {
 		return remote
 	}
+
 	return addrs
 }
 
@@ -40,12 +43,14 @@ func (n nameServer) sourceTowardClient() (source netip.AddrPort) {
 	if !n.client.IsValid() {
 		return source
 	}
+
 	c, err := n.server.network.DialContext(n.server.ctx,
 		"udp", netip.AddrPortFrom(n.client, n.server.Addr().Port()).String())
 	if err != nil {
 		return source
 	}
 	defer c.Close()
+
 	source, _ = netip.ParseAddrPort(c.LocalAddr().String())
 	return source
 }
@@ -61,6 +66,7 @@ func (l *zoneLookup) answerNameServer(owner string, labels []string) nameStatus 
 			l.addAddrAnswer(owner, a)
 		}
 	}
+
 	return nameExists
 }
 
@@ -71,6 +77,7 @@ func (l *zoneLookup) answerNS(owner string, static []mdns.RR) {
 	} else {
 		l.addAnswer(&mdns.NS{Hdr: l.zone.rrHeader(owner, mdns.TypeNS), Ns: "ns.dns." + l.zone.origin})
 	}
+
 	for _, rr := range l.reply.Answer {
 		if ns, ok := rr.(*mdns.NS); ok {
 			l.addGlue(ns.Ns, mdns.TypeA)

@@ -16,6 +16,7 @@ func TestNameServerHasAddresses(t *testing.T) {
 			"10.in-addr.arpa": z,
 			"corp.test":       loadedZone(t, "@ NS a\n@ NS b.example.\na A 192.0.2.53\n"),
 		}})
+
 		wantNS := func(origin, names, glue string) {
 			t.Helper()
 			m := wantAnswer(t, n, "client", origin+" NS", "NOERROR "+names)
@@ -23,6 +24,7 @@ func TestNameServerHasAddresses(t *testing.T) {
 				t.Errorf("%s: glue %v, want %s", origin, m.Extra, glue)
 			}
 		}
+
 		wantNS("cluster.local.", "ns.dns.cluster.local.", self)
 		wantNS("10.in-addr.arpa.", "ns.dns.cluster.local.", self)
 		wantNS("corp.test.", "a.corp.test. b.example.", "192.0.2.53")
@@ -33,6 +35,7 @@ func TestNameServerHasAddresses(t *testing.T) {
 		if err := z.Set("ns.dns", Record{Type: "A", Data: "10.96.0.10"}); err != nil {
 			t.Fatal(err)
 		}
+
 		wantNS("cluster.local.", "ns.dns.cluster.local.", "10.96.0.10")
 	})
 }

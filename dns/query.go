@@ -78,10 +78,12 @@ func (q *query) parseOrdinary() bool {
 	if binary.BigEndian.Uint16(request[2:])&flagOpcode != 0 || counts>>1 != 1<<47 || !q.parseQName() {
 		return false
 	}
+
 	rest := request[q.end:]
 	if len(rest) < 4 || binary.BigEndian.Uint16(rest[2:]) != classIN {
 		return false
 	}
+
 	q.qtype = binary.BigEndian.Uint16(rest)
 	q.end += 4
 	return q.parseOPT(rest[4:], counts&1 == 1) && (q.qtype < typeIXFR || q.qtype > typeANY)
@@ -95,6 +97,7 @@ func (q *query) parseQName() bool {
 		if size > 63 || at+size >= len(msg) || n+size+1 > maxName {
 			return false
 		}
+
 		label := msg[at+1 : at+1+size]
 		text := q.text[n:][:len(label)]
 		for i, c := range label {
@@ -103,11 +106,13 @@ func (q *query) parseQName() bool {
 				return false
 			}
 		}
+
 		q.starts[q.labels] = uint8(n)
 		n += size
 		q.text[n] = '.'
 		n, at = n+1, at+1+size
 	}
+
 	q.starts[q.labels] = uint8(n)
 	q.name, q.end = q.text[:n], at+1
 	return n > 0 && at < len(msg)
@@ -119,17 +124,20 @@ func (q *query) parseOPT(rest []byte, edns bool) bool {
 	if !edns {
 		return len(rest) == 0
 	}
+
 	const version, options = 6, 9
 	if len(rest) < optLen || rest[0] != 0 || binary.BigEndian.Uint16(rest[1:]) != typeOPT || rest[version] != 0 ||
 		len(rest) != optLen+int(binary.BigEndian.Uint16(rest[options:])) {
 		return false
 	}
+
 	for o := rest[optLen:]; len(o) > 0; { // options are ignored, whatever they contain
 		if len(o) < 4 || len(o) < 4+int(binary.BigEndian.Uint16(o[2:])) {
 			return false
 		}
 		o = o[4+int(binary.BigEndian.Uint16(o[2:])):]
 	}
+
 	q.do = rest[7]&0x80 != 0
 	q.size = max(int(binary.BigEndian.Uint16(rest[3:])), minUDPSize)
 	return true

@@ -43,8 +43,10 @@ func (l *rateLimiter) allowResponse(client netip.Addr, kind byte, now time.Time)
 	} else {
 		copy(key[:], a[:7])
 	}
+
 	key[8] = kind
 	hash := maphash.Bytes(l.seed, key[:])
+
 	bucket, tag := &l.buckets[hash%rateBuckets], hash>>bucketTimeBits<<bucketTimeBits
 	at := uint64(now.Sub(l.start).Microseconds()) + 1
 	for {
@@ -56,6 +58,7 @@ func (l *rateLimiter) allowResponse(client netip.Addr, kind byte, now time.Time)
 		if until > at+uint64(time.Second/time.Microsecond) {
 			return false
 		}
+
 		if bucket.CompareAndSwap(old, tag|(until+l.step)) {
 			return true
 		}
@@ -70,11 +73,13 @@ func (s *Server) applyRateLimit(c *counters, client netip.Addr, edns bool, reply
 	if c.limited.Add(1)%2 == 0 {
 		return nil
 	}
+
 	c.truncated.Add(1)
 	end, opt := questionEnd(reply), reply[len(reply):]
 	if edns && len(reply) >= end+optLen {
 		opt = reply[len(reply)-optLen:] // the OPT record must stay (RFC 6891, section 7)
 	}
+
 	reply = append(reply[:end], opt...)
 	reply[2] |= flagTruncated >> 8
 	binary.BigEndian.PutUint16(reply[4:], uint16(min(end-headerLen, 1)))

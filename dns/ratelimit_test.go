@@ -31,8 +31,10 @@ func TestRateLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		srv := serveInMemory(t, n, Config{RateLimit: 20})
 		defer srv.Close()
+
 		ask := func(host, name string) (whole, short int) {
 			var mu sync.Mutex
 			var wg sync.WaitGroup
@@ -41,6 +43,7 @@ func TestRateLimit(t *testing.T) {
 					m := askFrom(t, n, host, questionA(name).SetEdns0(1232, false))
 					mu.Lock()
 					defer mu.Unlock()
+
 					switch {
 					case m != nil && m.Truncated && len(m.Question) == 1 && len(m.Answer)+len(m.Ns) == 0 &&
 						m.IsEdns0() != nil:
@@ -50,9 +53,11 @@ func TestRateLimit(t *testing.T) {
 					}
 				})
 			}
+
 			wg.Wait()
 			return whole, short
 		}
+
 		if whole, short := ask("flood", webName); whole < 20 || whole > 22 || short < 80 || short > 95 {
 			t.Errorf("of 200 answers %d went out, %d of them cut short", whole+short, short)
 		}
@@ -62,6 +67,7 @@ func TestRateLimit(t *testing.T) {
 		if st := srv.Stats(); st.Limited < 300 || st.Truncated < 150 {
 			t.Errorf("%+v", st)
 		}
+
 		time.Sleep(2 * time.Second)
 		if whole, _ := ask("flood", webName); whole < 20 {
 			t.Errorf("later only %d went out", whole)

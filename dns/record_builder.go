@@ -37,6 +37,7 @@ func (p *recordBuilder) buildRecord(s *clusterparts.Service) error {
 	refuse := func(path, reason string) error {
 		return &clusterparts.FieldError{Object: "Service " + s.Key(), Path: path, Reason: reason}
 	}
+
 	r := &p.r
 	*r = serviceRecord{ports: r.ports[:0], hosts: r.hosts[:0], zones: r.zones[:0], zoneNames: r.zoneNames[:0]}
 	p.ready, p.data = p.ready[:0], p.data[:0]
@@ -54,14 +55,17 @@ func (p *recordBuilder) buildRecord(s *clusterparts.Service) error {
 		if s.Headless {
 			r.kind = kindHeadless
 		}
+
 		for i, a := range s.VIPs {
 			if !a.IsValid() {
 				return refuse(fmt.Sprintf("spec.clusterIPs[%d]", i), "not an IP address")
 			}
 		}
+
 		p.collectReadyEndpoints(s)
 		r.absent = len(p.ready) == 0 && (s.Headless || p.ignoreEmpty)
 	}
+
 	p.data = append(append(p.data, s.Name...), '.')
 	p.endSection(dataName)
 	p.data = append(p.data, s.Namespace...)
@@ -97,6 +101,7 @@ func (p *recordBuilder) packVIPs(s *clusterparts.Service) {
 		}
 		p.endSection(section)
 	}
+
 	for i := 0; i < len(s.Ports) && here; i++ {
 		q, ok := newNamedPort(s.Ports[i].Name, s.Ports[i].Protocol, s.Ports[i].Port)
 		if ok && !slices.ContainsFunc(p.r.ports, func(o namedPort) bool {
@@ -111,6 +116,7 @@ func (p *recordBuilder) packVIPs(s *clusterparts.Service) {
 func (p *recordBuilder) packEndpoints(s *clusterparts.Service) {
 	r := &p.r
 	p.endSection(dataEndpoints4)
+
 	head := 0 // the first endpoint of the same hostname
 	for i, f := range p.ready {
 		if i == 0 || f.addr != p.ready[i-1].addr {
@@ -122,10 +128,12 @@ func (p *recordBuilder) packEndpoints(s *clusterparts.Service) {
 			r.hosts = append(r.hosts, f.host)
 			r.zones = append(r.zones, p.topologyZoneID(f.zone))
 		}
+
 		if s.Headless {
 			p.addEndpointPorts(s.Slices[f.slice].Ports, head)
 		}
 	}
+
 	p.endSection(dataEndpoints6)
 	for i := range r.ports {
 		if q := &r.ports[i]; s.Headless {
@@ -135,6 +143,7 @@ func (p *recordBuilder) packEndpoints(s *clusterparts.Service) {
 			}
 		}
 	}
+
 	if !slices.ContainsFunc(r.hosts, func(h string) bool { return h != "" }) {
 		r.hosts = r.hosts[:0]
 	}
@@ -155,6 +164,7 @@ func (p *recordBuilder) packSameZone(s *clusterparts.Service) {
 			}
 		}
 	}
+
 	p.endSection(dataSameZone6)
 }
 
@@ -181,6 +191,7 @@ func (p *recordBuilder) cloneRecord() *serviceRecord {
 		// Most services share a few port names; one copy stays in the CPU cache.
 		q.name, q.endpoints = unique.Make(q.name).Value(), cloneExact(q.endpoints)
 	}
+
 	return &r
 }
 
@@ -199,36 +210,44 @@ func (p *recordBuilder) collectReadyEndpoints(s *clusterparts.Service) {
 		if sl == nil {
 			continue
 		}
+
 		for j := range sl.Endpoints {
 			e := &sl.Endpoints[j]
 			if !e.Ready || !e.Addr.IsValid() {
 				continue
 			}
+
 			f := readyEndpoint{
 				addr:  e.Addr.Unmap().WithZone(""),
 				host:  p.endpointHostname(s, e),
 				slice: i,
 				order: len(p.ready),
 			}
+
 			hosts = hosts || f.host != ""
 			if s.Headless {
 				f.zone = e.Zone
 			}
+
 			p.ready = append(p.ready, f)
 		}
 	}
+
 	slices.SortFunc(p.ready, func(a, b readyEndpoint) int {
 		return cmp.Or(a.addr.Compare(b.addr), cmp.Compare(a.order, b.order))
 	})
+
 	if !hosts {
 		return
 	}
+
 	for i := 1; i < len(p.ready); i++ {
 		if f, before := &p.ready[i], p.ready[i-1]; f.addr == before.addr {
 			// A duplicate address keeps its first hostname.
 			f.host = before.host
 		}
 	}
+
 	slices.SortFunc(p.ready, func(a, b readyEndpoint) int {
 		return cmp.Or(cmp.Compare(a.addr.BitLen(), b.addr.BitLen()), cmp.Compare(a.host, b.host),
 			a.addr.Compare(b.addr), cmp.Compare(a.order, b.order))
@@ -242,14 +261,17 @@ func (p *recordBuilder) endpointHostname(s *clusterparts.Service, e *clusterpart
 	if host == "" && p.podNames {
 		host = e.Pod
 	}
+
 	host = strings.ToLower(host)
 	const dots = 6 // length octets: host, name, namespace, svc and the two ends
 	if !isLowerDNSLabel(host) || len(host)+len(s.Name)+len(s.Namespace)+len("svc")+p.originLen+dots > 255 {
 		return ""
 	}
+
 	if _, address := parseAddrLabel([]byte(host)); address {
 		return ""
 	}
+
 	return host
 }
 
@@ -263,12 +285,14 @@ func (p *recordBuilder) firstWithHostname(i, last int) int {
 	if i > 0 && p.ready[i-1].host == f.host && p.ready[i-1].addr.Is4() == f.addr.Is4() {
 		return last
 	}
+
 	if f.addr.Is6() {
 		n := (p.r.ends[dataEndpoints4] - p.r.ends[dataVIPs6]) / 4
 		if j, k := equalRange(p.r.hosts[:n], f.host); j < k {
 			return j
 		}
 	}
+
 	return next
 }
 
@@ -291,13 +315,16 @@ func (p *recordBuilder) addEndpointPorts(ports []clusterparts.EndpointPort, i in
 		if !ok {
 			continue
 		}
+
 		j := slices.IndexFunc(p.r.ports, func(o namedPort) bool {
 			return o.name == q.name && o.proto == q.proto && o.number == q.number
 		})
+
 		if j < 0 {
 			q.endpoints = make([]bool, len(p.ready))
 			j, p.r.ports = len(p.r.ports), append(p.r.ports, q)
 		}
+
 		p.r.ports[j].endpoints[i] = true
 	}
 }

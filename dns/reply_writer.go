@@ -44,11 +44,13 @@ func (p *replyWriter) finishReply() []byte {
 		p.out = append(p.out, 0, 0, typeOPT, byte(p.maxUDP>>8), byte(p.maxUDP), 0, 0, flags, 0, 0, 0)
 		p.counts[additionalSection]++
 	}
+
 	asked := binary.BigEndian.Uint16(p.out[2:])
 	binary.BigEndian.PutUint16(p.out[2:], asked&(flagRecursion|flagChecking)|flagResponse|p.flags)
 	for i, n := range p.counts {
 		binary.BigEndian.PutUint16(p.out[6+2*i:], n)
 	}
+
 	return p.out
 }
 
@@ -94,10 +96,12 @@ func (p *replyWriter) addAddrRecords(all packedAddrs) {
 	default:
 		return
 	}
+
 	n := len(packed) / size
 	if n == 0 {
 		return
 	}
+
 	for i, from := 0, int(binary.BigEndian.Uint16(p.q.request))%n; i < n; i++ {
 		begin, at := len(p.out), size*((from+i)%n)
 		data := p.beginRecord(qnameOffset, p.q.qtype)

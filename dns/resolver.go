@@ -26,14 +26,17 @@ func (s *Server) Resolve(ctx context.Context, client netip.AddrPort, request []b
 		return nil, s.stopReason()
 	}
 	defer s.work.Done()
+
 	client = normalizeClient(client)
 	var q query
 	w := s.newWorker(&s.tcpCounters)
 	w.responder.parseRequest(&q, request)
+
 	out := w.answerAndCount(&q, client, nil, true)
 	if w.deferred {
 		out = s.awaitReply(ctx, w, out, client)
 	}
+
 	switch {
 	case out != nil:
 		return out, nil
@@ -42,6 +45,7 @@ func (s *Server) Resolve(ctx context.Context, client netip.AddrPort, request []b
 	case s.ctx.Err() != nil:
 		return nil, s.stopReason()
 	}
+
 	return nil, &clusterparts.FieldError{Object: "dns.Server.Resolve", Path: "request", Reason: "not a DNS request"}
 }
 
@@ -82,10 +86,12 @@ func (c *customSource) resolveAsync(s *Server, q question, done func([]byte)) {
 		done(nil)
 		return
 	}
+
 	if !s.tryAddWork() {
 		<-c.calls
 		return
 	}
+
 	go func() {
 		defer s.work.Done()
 		defer func() { <-c.calls }()
@@ -101,26 +107,32 @@ func (c *customSource) callResolver(ctx context.Context, q question) []byte {
 	if err != nil {
 		return nil
 	}
+
 	m := new(mdns.Msg).SetQuestion(name, q.qtype)
 	m.AuthenticatedData, m.CheckingDisabled = true, q.cd
 	if q.do {
 		m.SetEdns0(maxTCPMessage, true)
 	}
+
 	request, err := m.Pack()
 	if err != nil {
 		return nil
 	}
+
 	reply, err := c.r.Resolve(ctx, q.client, request)
 	var a mdns.Msg
 	if err != nil || a.Unpack(reply) != nil || !a.Response || len(a.Question) != 1 ||
 		!strings.EqualFold(a.Question[0].Name, name) || a.Question[0].Qtype != q.qtype {
 		return nil
 	}
+
 	a.Compress = true
 	a.Extra = slices.DeleteFunc(a.Extra, func(rr mdns.RR) bool { return rr.Header().Rrtype == mdns.TypeOPT })
+
 	reply, err = a.Pack()
 	if err != nil {
 		return nil
 	}
+
 	return reply
 }

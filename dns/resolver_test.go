@@ -22,6 +22,7 @@ func (misbehavingResolver) Resolve(ctx context.Context, client netip.AddrPort, r
 	if err := q.Unpack(request); err != nil || !client.IsValid() {
 		return nil, errors.New("no question")
 	}
+
 	m := new(mdns.Msg).SetReply(&q)
 	m.Authoritative = true
 	m.Answer = []mdns.RR{
@@ -30,6 +31,7 @@ func (misbehavingResolver) Resolve(ctx context.Context, client netip.AddrPort, r
 			A:   client.Addr().AsSlice(),
 		},
 	}
+
 	m.SetEdns0(4096, false)
 	switch how, _, _ := strings.Cut(q.Question[0].Name, "."); how {
 	case "late", "stubborn":
@@ -45,6 +47,7 @@ func (misbehavingResolver) Resolve(ctx context.Context, client netip.AddrPort, r
 	case "garbage":
 		return []byte("garbage"), nil
 	}
+
 	return m.Pack()
 }
 
@@ -53,9 +56,11 @@ func TestCustom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		srv := serveInMemory(t, n, Config{
 			Routes: map[string]Source{"test.": Custom(misbehavingResolver{}), "cluster.local.": webZone(t)},
 		})
+
 		for name, rcode := range map[string]int{
 			"GOOD":     mdns.RcodeSuccess,
 			"other":    mdns.RcodeServerFailure,
@@ -69,6 +74,7 @@ func TestCustom(t *testing.T) {
 				t.Errorf("%s: %v", name, m)
 			}
 		}
+
 		client := netip.MustParseAddrPort("192.0.2.1:53")
 		ask := func(ctx context.Context, name string) (*mdns.Msg, error) {
 			request, err := questionA(name).Pack()
@@ -79,6 +85,7 @@ func TestCustom(t *testing.T) {
 			m := new(mdns.Msg)
 			return m, errors.Join(err, m.Unpack(reply))
 		}
+
 		from := time.Now()
 		ended := make(chan error, maxCustomCalls)
 		for range maxCustomCalls {
@@ -90,31 +97,37 @@ func TestCustom(t *testing.T) {
 				ended <- err
 			}()
 		}
+
 		synctest.Wait()
 		m, err := ask(t.Context(), "good.test.")
 		if err != nil || m.Rcode != mdns.RcodeServerFailure || time.Since(from) > 0 {
 			t.Errorf("one too many: %v %v", m, err)
 		}
+
 		if m, err := ask(t.Context(), webName); err != nil || len(m.Answer) != 1 || time.Since(from) > 0 {
 			t.Errorf("others are held up: %v %v", m, err)
 		}
+
 		for range maxCustomCalls {
 			if err := <-ended; err != nil {
 				t.Error(err)
 			}
 		}
+
 		if took := time.Since(from); took != customTimeout {
 			t.Errorf("they took %v", took)
 		}
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		if _, err := ask(ctx, "late.test."); !errors.Is(err, context.DeadlineExceeded) {
 			t.Error(err)
 		}
 		if _, err := srv.Resolve(t.Context(), client, []byte("x")); !errors.As(err, new(*clusterparts.FieldError)) {
 			t.Error(err)
 		}
+
 		go func() { ended <- func() error { _, err := ask(t.Context(), "stubborn.test."); return err }() }()
 		synctest.Wait()
 		go srv.Close()
@@ -123,6 +136,7 @@ func TestCustom(t *testing.T) {
 			make([]byte, headerLen)); !errors.Is(err, clusterparts.ErrClosed) || srv.Err() != nil {
 			t.Errorf("while it closes: %x %v", reply, err)
 		}
+
 		srv.Close()
 		if err := <-ended; !errors.Is(err, clusterparts.ErrClosed) {
 			t.Error(err)

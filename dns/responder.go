@@ -72,10 +72,12 @@ func (r *responder) buildReply(q *query, buf []byte, c client) []byte {
 	case !q.ordinary:
 		return r.replySlow(q, c)
 	}
+
 	q.view = c.view
 	if c.refused {
 		q.source = nil
 	}
+
 	r.p.beginReply(q, buf[:0], r.replyLimit(q.size, c.tcp), r.maxUDP)
 	switch source := q.source.(type) {
 	case *Zone:
@@ -89,15 +91,18 @@ func (r *responder) buildReply(q *query, buf []byte, c client) []byte {
 			r.p.flags = mdns.RcodeRefused
 			break
 		}
+
 		if cached, ok := source.lookupCached(buf[:0], q.asyncQuestion()); ok {
 			r.external = true
 			return relayReply(q, cached, r.replyLimit(q.size, c.tcp), r.maxUDP)
 		}
+
 		r.pendingSource = source
 		return nil
 	default:
 		r.p.flags = mdns.RcodeRefused
 	}
+
 	return r.p.finishReply()
 }
 
@@ -117,6 +122,7 @@ func (r *responder) replySlow(q *query, c client) []byte {
 			r.fetches = queryFetches{}
 			return out
 		}
+
 		r.pendingSource, r.external, q.alias = nil, false, nil
 		r.fetches.fetchLacking(c)
 		if r.fetches.pending != nil {
@@ -130,19 +136,23 @@ func (r *responder) replySlow(q *query, c client) []byte {
 func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 	var q mdns.Msg
 	err := q.Unpack(asked.request)
+
 	end := questionEnd(asked.request)
 	if end == 0 {
 		return headerOnlyReply(asked.request)
 	}
+
 	m := new(mdns.Msg).SetReply(&q)
 	m.RecursionDesired = q.RecursionDesired
 	m.Compress = true
+
 	opts := 0
 	for _, rr := range q.Extra {
 		if rr.Header().Rrtype == mdns.TypeOPT {
 			opts++
 		}
 	}
+
 	opt, size, rest := q.IsEdns0(), minUDPSize, asked.request[end:]
 	if err != nil && len(rest) >= optLen && bytes.HasPrefix(rest, []byte{0, 0, typeOPT}) {
 		// miekg/dns rejected an EDNS option. Options are ignored, so the request may still be ordinary.
@@ -153,6 +163,7 @@ func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 	if opt != nil {
 		size = max(int(opt.UDPSize()), minUDPSize)
 	}
+
 	asked.edns, asked.do, asked.size = opt != nil, opt != nil && opt.Do(), size
 	switch {
 	case q.Opcode != mdns.OpcodeQuery:
@@ -172,18 +183,22 @@ func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 			maxRecords: 100 + r.replyLimit(size, c.tcp)/16,
 			self:       nameServer{r.server, c.addr},
 		}
+
 		reply.fetches = &r.fetches
 		r.querySource(&reply, string(asked.name), c)
 		r.followExternalCNAME(asked, &reply, c)
 		if r.pendingSource != nil {
 			return nil
 		}
+
 		r.external = reply.static
 	}
+
 	if opt != nil {
 		// The reply has our EDNS version and echoes no options (RFC 6891, section 6.1.1).
 		m.SetEdns0(uint16(r.maxUDP), opt.Do())
 	}
+
 	return packTruncated(m, r.replyLimit(size, c.tcp))
 }
 
@@ -194,6 +209,7 @@ func (r *responder) querySource(m *slowReply, name string, c client) {
 		m.Rcode = mdns.RcodeRefused
 		return
 	}
+
 	switch source := r.router.matchName(name).(type) {
 	case *Zone:
 		if q.Qtype != mdns.TypeANY {
@@ -201,6 +217,7 @@ func (r *responder) querySource(m *slowReply, name string, c client) {
 			r.fallThroughReverse(m, source, name, c)
 			break
 		}
+
 		source.answerSlow(m, name, mdns.TypeCNAME)
 		r.fallThroughReverse(m, source, name, c)
 		if m.Rcode == mdns.RcodeSuccess && len(m.Answer) == 0 {
@@ -227,6 +244,7 @@ func (r *responder) fallThroughReverse(m *slowReply, z *Zone, name string, c cli
 	if !z.fallThrough || m.Rcode != mdns.RcodeNameError || len(m.Answer) > 0 || z.apexOf(name) == z.origin {
 		return
 	}
+
 	for _, start := range append(mdns.Split(name), len(name)-1) {
 		if source, ok := r.router.values[name[start:]].(asyncSource); ok {
 			if r.mayUseSource(source, c) {
@@ -246,6 +264,7 @@ func (r *responder) followExternalCNAME(q *query, m *slowReply, c client) {
 			m.Rcode = mdns.RcodeServerFailure
 			return
 		}
+
 		name := canonicalName(m.target)
 		switch source := r.router.matchName(name).(type) {
 		case *Zone:
@@ -255,6 +274,7 @@ func (r *responder) followExternalCNAME(q *query, m *slowReply, c client) {
 				maxRecords: m.maxRecords,
 				self:       m.self,
 			}
+
 			next.Id, next.fetches = m.Id, m.fetches
 			source.answerSlow(&next, name, q.qtype)
 			m.Answer, m.Ns, m.Extra, m.Rcode = append(m.Answer, next.Answer...), next.Ns, next.Extra, next.Rcode
@@ -281,6 +301,7 @@ func packTruncated(m *mdns.Msg, size int) []byte {
 			m.Extra = []mdns.RR{opt}
 		}
 	}
+
 	m.Truncate(size)
 	out, err := m.Pack()
 	if err != nil {
@@ -290,6 +311,7 @@ func packTruncated(m *mdns.Msg, size int) []byte {
 			return nil
 		}
 	}
+
 	return out
 }
 
@@ -312,16 +334,19 @@ func questionEnd(msg []byte) int {
 	if binary.BigEndian.Uint16(msg[4:]) == 0 {
 		return at
 	}
+
 	for at < len(msg) && msg[at] != 0 {
 		if msg[at] > 63 {
 			return 0
 		}
 		at += int(msg[at]) + 1
 	}
+
 	at += 5
 	if at > len(msg) {
 		return 0
 	}
+
 	return at
 }
 
@@ -351,10 +376,12 @@ func (s *Server) newWorker(c *counters) *worker {
 func (w *worker) answerAndCount(q *query, from netip.AddrPort, buf []byte, tcp bool) []byte {
 	w.counters.requests.Add(1)
 	c := client{addr: from.Addr(), tcp: tcp}
+
 	c.refused = len(w.s.clients) > 0 && !inAnyPrefix(w.s.clients, c.addr)
 	if w.s.view != nil && !c.refused {
 		c.view = w.s.view(c.addr)
 	}
+
 	out := w.buildReply(q, buf, c)
 	w.deferred = w.pendingSource != nil || w.fetches.pending != nil || w.external && w.s.hook.appliesTo(q, out)
 	switch {
@@ -364,5 +391,6 @@ func (w *worker) answerAndCount(q *query, from netip.AddrPort, buf []byte, tcp b
 	default:
 		w.counters.dropped.Add(1)
 	}
+
 	return out
 }

@@ -74,6 +74,7 @@ func (o reverseIndex) eachOwner(a netip.Addr, f func(owner uint32)) {
 		})
 		return
 	}
+
 	first := ownerKey6(a, 0)
 	treesOf(o).v6.Ascend(first, func(k ownedAddr6) bool {
 		if k.high != first.high || k.low != first.low {
@@ -93,11 +94,13 @@ func (o reverseIndex) anyInPrefix(p netip.Prefix) (found bool) {
 		})
 		return found
 	}
+
 	treesOf(o).v6.Ascend(ownerKey6(p.Addr(), 0), func(k ownedAddr6) bool {
 		b := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, k.high), k.low)
 		found = p.Contains(netip.AddrFrom16([16]byte(b)))
 		return false
 	})
+
 	return found
 }
 
@@ -109,6 +112,7 @@ func (z *Zone) updateReverseIndex(old, r *serviceRecord, id uint32) {
 	if len(z.prefixes) == 0 {
 		return
 	}
+
 	for section := dataVIPs4; section <= dataEndpoints6; section++ {
 		size, others := 4, r.endpointAddrs()
 		if section == dataVIPs6 || section == dataEndpoints6 {
@@ -117,12 +121,14 @@ func (z *Zone) updateReverseIndex(old, r *serviceRecord, id uint32) {
 		if section >= dataEndpoints4 {
 			others = r.vipAddrs()
 		}
+
 		removed, added := trimCommonAddrs(old.dataSection(section), r.dataSection(section), size)
 		z.eachReverseAddr(removed, size, func(a netip.Addr) {
 			if others.indexOf(a) < 0 {
 				z.owners.removeOwner(a, id)
 			}
 		})
+
 		z.eachReverseAddr(added, size, func(a netip.Addr) { z.owners.addOwner(a, id) })
 	}
 }

@@ -31,10 +31,12 @@ func rfcCases(t *testing.T) (zonefile string, cases [][]string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all := repeated.ReplaceAllStringFunc(string(text), func(s string) string {
 		n, _ := strconv.Atoi(s[1 : len(s)-1])
 		return strings.Repeat("a", n)
 	})
+
 	for line := range strings.Lines(all) {
 		if columns := strings.Split(line, "|"); len(columns) == 1 || line[0] == ';' {
 			zonefile += line
@@ -45,9 +47,11 @@ func rfcCases(t *testing.T) (zonefile string, cases [][]string) {
 			cases = append(cases, columns)
 		}
 	}
+
 	if len(cases) < 190 {
 		t.Fatalf("only %d cases", len(cases))
 	}
+
 	return zonefile, cases
 }
 
@@ -58,6 +62,7 @@ func TestRFCs(t *testing.T) {
 	if err := plain.Load(strings.NewReader(zonefile)); err != nil {
 		t.Fatal(err)
 	}
+
 	cluster := webZone(t)
 	alias := clusterparts.Service{Namespace: "shop", Name: "alias", ExternalName: "Host.test"}
 	for _, s := range []clusterparts.Service{headlessService(8), alias} {
@@ -65,6 +70,7 @@ func TestRFCs(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for _, r := range [][3]string{
 		{"*.9.0.10.in-addr.arpa.", "PTR", "any.test."},
 		{"8.0.0.10.in-addr.arpa.", "CNAME", "8.0-8.0.0.10.in-addr.arpa."},
@@ -76,6 +82,7 @@ func TestRFCs(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	srv := serveZones(t, plain, cluster)
 	for _, c := range cases {
 		t.Run(c[0], func(t *testing.T) {
@@ -87,25 +94,30 @@ func TestRFCs(t *testing.T) {
 				}
 				return
 			}
+
 			request, network := rfcRequest(t, c[1])
 			conn, err := mdns.DialTimeout(network, srv.Addr().String(), 10*time.Second)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer conn.Close()
+
 			conn.SetDeadline(time.Now().Add(10 * time.Second))
 			reply := make([]byte, 65535)
 			if _, err := conn.Write(request); err != nil {
 				t.Fatal(err)
 			}
+
 			n, err := conn.Read(reply)
 			if err != nil || n < headerLen {
 				t.Fatal(n, err)
 			}
+
 			reply = reply[:n]
 			if string(reply[:2]) != string(request[:2]) || reply[2]&0xf8 != request[2]&0x78|0x80 || reply[5] > 1 {
 				t.Fatalf("%x is no answer to %x", reply, request)
 			}
+
 			var m mdns.Msg
 			if err := m.Unpack(reply); err != nil {
 				t.Fatalf("%x: %v", reply, err)
@@ -113,6 +125,7 @@ func TestRFCs(t *testing.T) {
 			if n := questionEnd(reply); string(reply[headerLen:n]) != string(request[headerLen:min(n, len(request))]) {
 				t.Errorf("the question came back as %q", reply[headerLen:n])
 			}
+
 			sections := rfcReply(&m)
 			for i, got := range sections {
 				want := ""
@@ -142,6 +155,7 @@ var headerBits = map[string]uint16{
 func rfcRequest(t *testing.T, text string) (request []byte, network string) {
 	t.Helper()
 	network = "udp"
+
 	request = []byte{0x12, 0x34, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}
 	words := strings.Fields(text)
 	switch name, err := strconv.Unquote(words[0]); {
@@ -157,6 +171,7 @@ func rfcRequest(t *testing.T, text string) (request []byte, network string) {
 		}
 		request = append(request, wire[:n]...)
 	}
+
 	if request[5] == 1 && len(words) > 1 {
 		qtype, ok := mdns.StringToType[words[1]]
 		if n, err := strconv.Atoi(strings.TrimPrefix(words[1], "TYPE")); err == nil {
@@ -168,6 +183,7 @@ func rfcRequest(t *testing.T, text string) (request []byte, network string) {
 		request = append(request, byte(qtype>>8), byte(qtype), 0, classIN)
 		words = words[1:]
 	}
+
 	flags, opt := uint16(0), 0
 	for _, w := range words[1:] {
 		key, value, _ := strings.Cut(w, "=")
@@ -206,6 +222,7 @@ func rfcRequest(t *testing.T, text string) (request []byte, network string) {
 			flags |= headerBits[w]
 		}
 	}
+
 	binary.BigEndian.PutUint16(request[2:], flags)
 	return request, network
 }
@@ -225,6 +242,7 @@ func rfcReply(m *mdns.Msg) (text [4]string) {
 			text[0] += " " + b.name
 		}
 	}
+
 	for i, section := range [][]mdns.RR{m.Answer, m.Ns, m.Extra} {
 		var all []string
 		for _, rr := range section {
@@ -249,10 +267,13 @@ func rfcReply(m *mdns.Msg) (text [4]string) {
 					data += " compressed"
 				}
 			}
+
 			all = append(all, fmt.Sprintf("%s %d %v %s", h.Name, h.Ttl, mdns.Type(h.Rrtype), data))
 		}
+
 		text[i+1] = strings.Join(all, ", ")
 	}
+
 	return text
 }
 
@@ -265,8 +286,10 @@ func startFakeUpstream(
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	done := make(chan struct{})
 	t.Cleanup(func() { pc.Close(); <-done })
+
 	go func() {
 		defer close(done)
 		buf := make([]byte, 4096)
@@ -282,6 +305,7 @@ func startFakeUpstream(
 			answer(q, from)
 		}
 	}()
+
 	return pc, netip.AddrPortFrom(n.Host("up").Addr(), 53)
 }
 
@@ -290,6 +314,7 @@ func startFakeUpstream(
 func upstreamReply(t *testing.T, q *mdns.Msg, text string) []byte {
 	t.Helper()
 	parts := strings.Split(text, "; ")
+
 	m := new(mdns.Msg).SetRcode(q, mdns.StringToRcode[parts[0]])
 	m.Authoritative = true
 	for _, part := range parts[1:] {
@@ -303,10 +328,12 @@ func upstreamReply(t *testing.T, q *mdns.Msg, text string) []byte {
 			m.Answer = append(m.Answer, rr)
 		}
 	}
+
 	out, err := m.Pack()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return out
 }
 
@@ -318,6 +345,7 @@ func TestRFCsOnCaching(t *testing.T) {
 		soa    = "; up. 600 SOA a. b. 1 2 3 4 30"
 		second = "NOERROR rd ra|x.up. 60 A 192.0.2.2||"
 	)
+
 	for _, c := range []struct {
 		name, first string
 		wait        time.Duration
@@ -350,6 +378,7 @@ func TestRFCsOnCaching(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := memnet.New(memnet.Config{Seed: 1})
 				defer n.Close()
+
 				var pc net.PacketConn
 				now := c.first
 				pc, up := startFakeUpstream(t, n, func(q *mdns.Msg, from net.Addr) {
@@ -357,15 +386,18 @@ func TestRFCsOnCaching(t *testing.T) {
 						pc.WriteTo(upstreamReply(t, q, now), from)
 					}
 				})
+
 				srv := serveInMemory(t, n, Config{
 					Recursion: hostPrefix(n.Host("client")),
 					Routes:    map[string]Source{".": startForwarder(t, n, up)},
 				})
 				defer srv.Close()
+
 				askFrom(t, n, "client", questionA("x.up."))
 				synctest.Wait()
 				time.Sleep(c.wait)
 				now = c.then
+
 				var m *mdns.Msg
 				for range 12 { // a client waits for a second, and asks again
 					m = askFrom(t, n, "client", questionA("x.up."))
@@ -373,9 +405,11 @@ func TestRFCsOnCaching(t *testing.T) {
 						break
 					}
 				}
+
 				if m == nil {
 					t.Fatal("no answer")
 				}
+
 				text := rfcReply(m)
 				if got := strings.Join(text[:], "|"); got != c.want {
 					t.Errorf("%q, want %q", got, c.want)
@@ -411,6 +445,7 @@ func TestRFCsOnForgeries(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := memnet.New(memnet.Config{Seed: 1})
 				defer n.Close()
+
 				var pc net.PacketConn
 				pc, up := startFakeUpstream(t, n, func(q *mdns.Msg, from net.Addr) {
 					m, source, to := new(mdns.Msg), pc, *from.(*net.UDPAddr)
@@ -418,6 +453,7 @@ func TestRFCsOnForgeries(t *testing.T) {
 					if forgery.change != nil {
 						forgery.change(m)
 					}
+
 					if host, port, other := strings.Cut(forgery.from, ":"); other {
 						source, err = n.Host(host).ListenPacket(t.Context(), "udp", ":"+port)
 						if err != nil {
@@ -426,19 +462,23 @@ func TestRFCsOnForgeries(t *testing.T) {
 						}
 						defer source.Close()
 					}
+
 					lie, packed := m.Pack()
 					to.Port += forgery.to
 					if _, sent := source.WriteTo(lie, &to); errors.Join(err, packed, sent) != nil {
 						t.Error(err, packed, sent)
 					}
+
 					time.Sleep(time.Millisecond)
 					pc.WriteTo(upstreamReply(t, q, "NOERROR; x.up. 60 A 192.0.2.1"), from)
 				})
+
 				srv := serveInMemory(t, n, Config{
 					Recursion: hostPrefix(n.Host("client")),
 					Routes:    map[string]Source{".": startForwarder(t, n, up)},
 				})
 				defer srv.Close()
+
 				for range 2 { // the cache is not poisoned either
 					m := askFrom(t, n, "client", questionA("x.up."))
 					if m == nil || rfcReply(m)[1] != "x.up. 60 A 192.0.2.1" {
@@ -474,16 +514,19 @@ func TestRFCsOnTCP(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := memnet.New(memnet.Config{Seed: 1})
 				defer n.Close()
+
 				srv := serveInMemory(t, n, Config{
 					Recursion: hostPrefix(n.Host("client")),
 					Routes:    map[string]Source{"cluster.local": webZone(t), ".": &slowSource{records: 1}},
 				})
 				defer srv.Close()
+
 				c, err := n.Host("client").DialContext(t.Context(), "tcp", "server:53")
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer c.Close()
+
 				replies, reply := mdns.Conn{Conn: c}, make([]byte, 512)
 				for step := range strings.FieldsSeq(script) {
 					c.SetReadDeadline(time.Now().Add(time.Second))
@@ -501,11 +544,13 @@ func TestRFCsOnTCP(t *testing.T) {
 							q[0], q[1] = 0, id[0]-'0'
 							octets = append(append(octets, 0, byte(len(q))), q...)
 						}
+
 						for verb == "drip" && len(octets) > 1 {
 							c.Write(octets[:1])
 							time.Sleep(time.Millisecond)
 							octets = octets[1:]
 						}
+
 						c.Write(octets)
 					case "octets":
 						c.Write(octets)

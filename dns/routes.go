@@ -56,14 +56,17 @@ func (t *suffixTable[T]) matchLabels(name []byte, starts []uint8) (to T) {
 		if depth > labels {
 			continue
 		}
+
 		suffix := name[starts[labels-depth]:]
 		if depth == 0 {
 			suffix = rootName
 		}
+
 		if found := t.values[string(suffix)]; found != to {
 			return found
 		}
 	}
+
 	return to
 }
 

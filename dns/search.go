@@ -26,6 +26,7 @@ func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 		m.Rcode = mdns.RcodeNameError
 		return
 	}
+
 	short, namespace := list[:at+1], list[at+len(".search."):]
 	for _, full := range []string{
 		short + namespace + ".svc." + s.origin,
@@ -36,12 +37,14 @@ func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 		if _, ok := mdns.IsDomainName(full); !ok || !mdns.IsSubDomain(s.origin, full) {
 			continue
 		}
+
 		found := slowReply{
 			Msg:        new(mdns.Msg).SetQuestion(full, qtype),
 			view:       m.view,
 			maxRecords: m.maxRecords,
 			self:       m.self,
 		}
+
 		found.Id, found.fetches = m.Id, m.fetches
 		s.Zone.answerSlow(&found, full, qtype)
 		if found.Rcode != mdns.RcodeNameError {
@@ -50,6 +53,7 @@ func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 			return
 		}
 	}
+
 	m.Rcode, m.target = mdns.RcodeNameError, short
 	m.Answer = []mdns.RR{s.cnameTo(m, short)}
 }

@@ -69,6 +69,7 @@ func Open(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, address := range cfg.Listen {
 		if err := s.listenUDPAndTCP(&cfg, address); err != nil {
 			s.closeSockets()
@@ -78,24 +79,29 @@ func Open(cfg Config) (*Server, error) {
 			return nil, fmt.Errorf("dns: listening on %s: %w", address, err)
 		}
 	}
+
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	for _, socket := range s.sockets {
 		c := new(counters)
 		s.udpCounters = append(s.udpCounters, c)
 		s.work.Go(func() { s.serveUDPQueries(socket, c) })
 	}
+
 	for _, l := range s.listeners {
 		s.work.Go(func() { s.acceptTCPClients(l) })
 	}
+
 	if s.hook != nil {
 		for range hookWorkers {
 			s.work.Go(func() { s.hook.runWorker(s.ctx) })
 		}
 	}
+
 	go func() { // Close waits for it
 		s.work.Wait()
 		close(s.done)
 	}()
+
 	return s, nil
 }
 
@@ -106,25 +112,30 @@ func (s *Server) listenUDPAndTCP(cfg *Config, address string) error {
 	if cfg.FreeBind {
 		system.Control = udpbatch.FreeBind
 	}
+
 	listen := system.Listen
 	if cfg.Network != nil {
 		listen = cfg.Network.Listen
 	}
+
 	const tries = 20
 	for try := 1; ; try++ {
 		l, err := listen(ctx, "tcp", address)
 		if err != nil {
 			return err
 		}
+
 		ap, err := netip.ParseAddrPort(l.Addr().String())
 		if err != nil {
 			return errors.Join(err, l.Close())
 		}
+
 		sockets, err := s.listenUDP(ctx, cfg.Network, system, ap.String())
 		if err == nil {
 			s.listeners, s.sockets, s.addrs = append(s.listeners, l), append(s.sockets, sockets...), append(s.addrs, ap)
 			return nil
 		}
+
 		l.Close()
 		if !strings.HasSuffix(address, ":0") || try == tries {
 			return err
@@ -205,14 +216,17 @@ func (s *Server) Ready() bool {
 	s.mu.Lock()
 	leaving := s.shuttingDown
 	s.mu.Unlock()
+
 	if leaving || s.ctx.Err() != nil {
 		return false
 	}
+
 	for _, source := range s.router.values {
 		if !source.isReady() {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -223,18 +237,23 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.shuttingDown = true
 	s.mu.Unlock()
+
 	if !s.waitLameDuck(ctx) {
 		return errors.Join(context.Cause(ctx), s.Close())
 	}
+
 	s.mu.Lock()
 	s.draining = true
 	s.mu.Unlock()
+
 	for _, l := range s.listeners {
 		l.Close()
 	}
+
 	s.conns.startDraining()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
+
 	for s.conns.Len() > 0 {
 		select {
 		case <-tick.C:
@@ -242,6 +261,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 			return errors.Join(context.Cause(ctx), s.Close())
 		}
 	}
+
 	return s.Close()
 }
 
@@ -250,14 +270,17 @@ func (s *Server) waitLameDuck(ctx context.Context) bool {
 	if s.lameDuck == 0 {
 		return true
 	}
+
 	t := time.NewTimer(s.lameDuck)
 	defer t.Stop()
+
 	select {
 	case <-t.C:
 	case <-s.done:
 	case <-ctx.Done():
 		return false
 	}
+
 	return true
 }
 
@@ -269,6 +292,7 @@ func (s *Server) stopOnSocketError(err error) {
 		s.fault = fmt.Errorf("dns: %w", err)
 	}
 	s.mu.Unlock()
+
 	if first {
 		s.log.Error("socket failed", "error", err)
 		s.stopServing()

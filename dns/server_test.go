@@ -40,11 +40,13 @@ func (n *brokenNetwork) DialContext(context.Context, string, string) (net.Conn, 
 func TestBrokenSocket(t *testing.T) {
 	leak.Check(t)
 	var logged bytes.Buffer
+
 	srv, err := Open(Config{Routes: map[string]Source{".": newZone(t, ZoneConfig{})}, Network: new(brokenNetwork),
 		Logger: slog.New(slog.NewTextHandler(&logged, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	<-srv.Done()
 	if err := srv.Err(); err == nil || errors.Is(err, clusterparts.ErrClosed) ||
 		strings.Count(logged.String(), "\n") != 1 {
@@ -70,6 +72,7 @@ func TestOpenRefuses(t *testing.T) {
 		LameDuck:      time.Hour,
 		QueryLogEvery: -1,
 	})
+
 	for _, path := range []string{
 		"Listen[0]", `Routes["a..b"]`, `Routes["*.b"]`, "AnsweredNames[1]", "MaxUDP", "MaxTCP", "TCPIdle", "Clients[0]",
 		"Recursion[0]", "RateLimit", "LameDuck", "QueryLogEvery",
@@ -78,6 +81,7 @@ func TestOpenRefuses(t *testing.T) {
 			t.Errorf("%s is not named: %v", path, err)
 		}
 	}
+
 	// A caller that ignores NewZone's error has a nil zone.
 	_, err = Open(Config{
 		Routes: map[string]Source{"a.": nil, "b.": (*Zone)(nil), "c.": (*Forwarder)(nil), "d.": Custom(nil)},
@@ -87,9 +91,11 @@ func TestOpenRefuses(t *testing.T) {
 			t.Errorf("%s is not named: %v", name, err)
 		}
 	}
+
 	if _, err := Open(Config{}); !strings.Contains(fmt.Sprint(err), "Routes") {
 		t.Error(err)
 	}
+
 	_, err = NewZone(ZoneConfig{
 		Origin:     "a..b",
 		TTL:        1500 * time.Millisecond,
@@ -102,20 +108,24 @@ func TestOpenRefuses(t *testing.T) {
 			t.Errorf("%s is not named: %v", path, err)
 		}
 	}
+
 	srv := serveZones(t, newZone(t, ZoneConfig{}))
 	_, err = Open(Config{
 		Listen: []string{"127.0.0.1:0", srv.Addr().String()},
 		Routes: map[string]Source{".": newZone(t, ZoneConfig{})},
 	})
+
 	var oe *net.OpError
 	if !errors.As(err, &oe) || !errors.Is(err, ErrAddrInUse) || strings.Contains(err.Error(), "\n") {
 		t.Errorf("an address in use: %v", err)
 	}
+
 	if _, err := Open(Config{
 		Routes: map[string]Source{"a.": newZone(t, ZoneConfig{}), "A": newZone(t, ZoneConfig{})},
 	}); !strings.Contains(fmt.Sprint(err), "Routes") {
 		t.Errorf("one route twice: %v", err)
 	}
+
 	for _, listen := range []string{":0", "localhost:0"} {
 		other, err := Open(Config{Listen: []string{listen}, Routes: map[string]Source{".": newZone(t, ZoneConfig{})}})
 		if err != nil {
@@ -124,9 +134,11 @@ func TestOpenRefuses(t *testing.T) {
 		}
 		other.Close()
 	}
+
 	if srv.Err() != nil {
 		t.Error(srv.Err())
 	}
+
 	for range 3 {
 		if err := srv.Close(); err != nil {
 			t.Error(err)
@@ -146,10 +158,12 @@ func TestClientsWithOddAddresses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer srv.Close()
+
 	text, err := questionA(webName).Pack()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, from := range []string{"[::ffff:10.1.1.1]:1", "[fe80::1%eth0]:1"} {
 		var m mdns.Msg
 		reply, err := srv.Resolve(t.Context(), netip.MustParseAddrPort(from), text)
@@ -157,6 +171,7 @@ func TestClientsWithOddAddresses(t *testing.T) {
 			t.Errorf("%s: %v %v", from, err, &m)
 		}
 	}
+
 	if got := fmt.Sprint(asked); got != "[10.1.1.1 fe80::1]" {
 		t.Errorf("views of %s", got)
 	}
@@ -166,11 +181,14 @@ func TestOnlyClientsMayAsk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		srv := serveInMemory(t, n, Config{Clients: hostPrefix(n.Host("friend"))})
 		defer srv.Close()
+
 		if m := askFrom(t, n, "friend", questionA(webName)); m == nil || len(m.Answer) != 1 {
 			t.Errorf("a client: %v", m)
 		}
+
 		for _, q := range []*mdns.Msg{questionA(webName), questionA("x y."), questionA("no.test.")} {
 			if m := askFrom(t, n, "stranger", q); m == nil || m.Rcode != mdns.RcodeRefused || len(m.Answer) != 0 {
 				t.Errorf("a stranger: %v", m)
@@ -184,17 +202,21 @@ func TestView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		shop, stranger := &View{Namespaces: map[string]bool{"shop": true}}, n.Host("stranger").Addr()
 		z := webZone(t)
+
 		err := errors.Join(z.Set("www", Record{Type: "CNAME", Data: "web.bank.svc"}),
 			z.Set("x.bank.svc", Record{Type: "A", Data: "10.0.0.3"}))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		routes := map[string]Source{}
 		for _, o := range z.Origins() {
 			routes[o] = z
 		}
+
 		srv := serveInMemory(t, n, Config{Routes: routes, View: func(client netip.Addr) *View {
 			if client == stranger {
 				return shop
@@ -202,6 +224,7 @@ func TestView(t *testing.T) {
 			return nil
 		}})
 		defer srv.Close()
+
 		for _, q := range []*mdns.Msg{
 			questionA("web.bank.svc.cluster.local."),
 			questionA("bank.svc.cluster.local."),
@@ -217,6 +240,7 @@ func TestView(t *testing.T) {
 				t.Errorf("who is shown shop: %v", m)
 			}
 		}
+
 		if m := askFrom(t, n, "stranger", questionA(webName)); m == nil || len(m.Answer) != 1 {
 			t.Errorf("who is shown shop: %v", m)
 		}
@@ -227,20 +251,24 @@ func TestLameDuck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		z := newZone(t, ZoneConfig{})
 		srv := serveInMemory(t, n, Config{Routes: map[string]Source{"cluster.local": z}, LameDuck: 30 * time.Second})
 		if srv.Ready() {
 			t.Error("ready before its zone is synced")
 		}
+
 		if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil || !srv.Ready() {
 			t.Errorf("not ready: %v", err)
 		}
+
 		ended := make(chan error, 1)
 		go func() { ended <- srv.Shutdown(t.Context()) }()
 		time.Sleep(29 * time.Second)
 		if m := askFrom(t, n, "client", questionA(webName)); srv.Ready() || m == nil || len(m.Answer) != 1 {
 			t.Errorf("ready %v, answers %v", srv.Ready(), m)
 		}
+
 		time.Sleep(2 * time.Second)
 		if err := <-ended; err != nil || srv.Ready() {
 			t.Error(err)
@@ -255,13 +283,16 @@ func TestQueryLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		var logged bytes.Buffer
 		srv := serveInMemory(t, n, Config{QueryLog: slog.New(slog.NewTextHandler(&logged, nil)), QueryLogEvery: 1})
 		for range 3 {
 			askFrom(t, n, "client", questionA(webName))
 		}
+
 		srv.Close()
 		want := fmt.Sprintf("client=%v", n.Host("client").Addr())
+
 		text := logged.String()
 		if strings.Count(text, "\n") != 3 || !strings.Contains(text, want) ||
 			!strings.Contains(text, "name="+webName+" type=A rcode=NOERROR") {
@@ -278,6 +309,7 @@ func TestAnswersFromTheAddressAsked(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer srv.Close()
+
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		c := mdns.Client{Timeout: 10 * time.Second}
 		m, _, err := c.Exchange(questionA(webName),
@@ -293,9 +325,11 @@ func TestDrainingGivesNewConnectionItsGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		defer client.Close()
+
 		set := newTCPConnSet(1, time.Minute)
 		c := set.admitConn(server)
 		defer c.Close()
+
 		set.startDraining()
 		for _, want := range []time.Duration{drainGrace, 0} { // for the first request only
 			c.markIdle()
@@ -311,24 +345,30 @@ func TestShutdownAnswersRequestInTransit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		z := newZone(t, ZoneConfig{})
 		if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil {
 			t.Fatal(err)
 		}
+
 		srv := serveInMemory(t, n, Config{Routes: map[string]Source{"cluster.local": z}})
 		c := dialInMemory(t, n)
 		defer c.Close()
+
 		q, err := new(mdns.Msg).SetQuestion("web.shop.svc.cluster.local.", mdns.TypeA).Pack()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		framed := append(binary.BigEndian.AppendUint16(nil, uint16(len(q))), q...)
 		if _, err := c.Conn.Write(framed[:10]); err != nil {
 			t.Fatal(err)
 		}
+
 		for srv.Stats().TCPConns == 0 {
 			time.Sleep(time.Millisecond)
 		}
+
 		ended := make(chan error, 1)
 		go func() { ended <- srv.Shutdown(t.Context()) }()
 		time.Sleep(drainGrace / 2)
@@ -338,12 +378,14 @@ func TestShutdownAnswersRequestInTransit(t *testing.T) {
 		if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
 			t.Errorf("%v %v", m, err)
 		}
+
 		if err := <-ended; err != nil {
 			t.Error(err)
 		}
 		if err := srv.Err(); !errors.Is(err, clusterparts.ErrClosed) {
 			t.Error(err)
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if err := srv.Shutdown(ctx); err != nil {

@@ -34,11 +34,13 @@ func TestUnsyncedIsServfail(t *testing.T) {
 	if m := queryUDP(t, srv, "web.shop.svc.cluster.local.", "A"); m.Rcode != mdns.RcodeSuccess || len(m.Answer) != 1 {
 		t.Errorf("known before Sync: %v", m)
 	}
+
 	for _, name := range []string{"other.shop.svc.cluster.local.", "2.0.0.10.in-addr.arpa."} {
 		if m := queryUDP(t, srv, name, "A"); m.Rcode != mdns.RcodeServerFailure || len(m.Ns) != 0 {
 			t.Errorf("unknown before Sync: %v", m)
 		}
 	}
+
 	if err := z.Sync(7); err != nil {
 		t.Fatal(err)
 	}
@@ -53,11 +55,13 @@ func TestUnsyncedIsServfail(t *testing.T) {
 func TestEmptyNonTerminals(t *testing.T) {
 	z := newZone(t, ZoneConfig{})
 	srv := serveZones(t, z)
+
 	err := errors.Join(z.Apply([]clusterparts.Service{webService("10.0.0.1")}),
 		z.Set("a.b.c", Record{Type: "TXT", Data: "x"}))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, rcode := range map[string]int{
 		"cluster.local.":                   mdns.RcodeSuccess,
 		"svc.cluster.local.":               mdns.RcodeSuccess,
@@ -90,10 +94,12 @@ func TestServices(t *testing.T) {
 	srv := serveZones(t, z)
 	alias := clusterparts.Service{Namespace: "shop", Name: "alias", ExternalName: "Web.shop.svc.cluster.local"}
 	away := clusterparts.Service{Namespace: "shop", Name: "away", ExternalName: "www.example.com."}
+
 	loop := clusterparts.Service{Namespace: "shop", Name: "loop", ExternalName: "loop.shop.svc.cluster.local"}
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1", "fd00::1"), alias, away, loop}); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		name, qtype string
 		want        []string
@@ -112,15 +118,18 @@ func TestServices(t *testing.T) {
 		if got := answerData(m); m.Rcode != mdns.RcodeSuccess || !slices.Equal(got, c.want) {
 			t.Errorf("%s %s: %s %v, want %v", c.name, c.qtype, mdns.RcodeToString[m.Rcode], got, c.want)
 		}
+
 		for _, rr := range m.Answer {
 			if rr.Header().Ttl != 30 {
 				t.Errorf("TTL of %v", rr)
 			}
 		}
+
 		if !m.Authoritative || m.RecursionAvailable {
 			t.Errorf("%s: AA %v, RA %v", c.name, m.Authoritative, m.RecursionAvailable)
 		}
 	}
+
 	if m := queryUDP(t, srv, "_http._tcp.web.shop.svc.cluster.local.", "SRV"); len(m.Extra) != 2 {
 		t.Errorf("SRV without both addresses: %v", m)
 	}
@@ -130,6 +139,7 @@ func TestServices(t *testing.T) {
 	if err := errors.Join(z.DeleteService("shop/web"), z.DeleteService("shop/web")); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range []string{"web.shop.svc.cluster.local.", "1.0.0.10.in-addr.arpa."} {
 		if m := queryUDP(t, srv, name, "A"); m.Rcode != mdns.RcodeNameError {
 			t.Errorf("%s after Delete: %v", name, m)
@@ -146,6 +156,7 @@ func TestReverseWalk(t *testing.T) {
 	if err := z.Apply([]clusterparts.Service{webService("10.1.2.3", "fd00::1"), headlessService(2)}); err != nil {
 		t.Fatal(err)
 	}
+
 	check := func(want map[string]int) {
 		t.Helper()
 		for name, rcode := range want {
@@ -154,6 +165,7 @@ func TestReverseWalk(t *testing.T) {
 			}
 		}
 	}
+
 	check(map[string]int{
 		"2.1.10.in-addr.arpa.": mdns.RcodeSuccess,
 		"1.10.in-addr.arpa.":   mdns.RcodeSuccess,
@@ -164,21 +176,26 @@ func TestReverseWalk(t *testing.T) {
 		"1.0.d.f.ip6.arpa.":    mdns.RcodeNameError,
 		"x.10.in-addr.arpa.":   mdns.RcodeNameError,
 	})
+
 	if err := errors.Join(z.DeleteService("shop/web"), z.DeleteService("shop/web")); err != nil {
 		t.Fatal(err)
 	}
+
 	check(map[string]int{
 		"2.1.10.in-addr.arpa.": mdns.RcodeNameError,
 		"1.10.in-addr.arpa.":   mdns.RcodeSuccess,
 		"0.0.d.f.ip6.arpa.":    mdns.RcodeNameError,
 	})
+
 	if err := z.Set("7.0.9.10.in-addr.arpa.", Record{Type: "PTR", Data: "host.corp.test."}); err != nil {
 		t.Fatal(err)
 	}
+
 	got := answerData(queryUDP(t, srv, "7.0.9.10.in-addr.arpa.", "PTR"))
 	if !slices.Equal(got, []string{"host.corp.test."}) {
 		t.Errorf("a plain PTR: %v", got)
 	}
+
 	check(map[string]int{"0.9.10.in-addr.arpa.": mdns.RcodeSuccess, "8.0.9.10.in-addr.arpa.": mdns.RcodeNameError})
 	if err := z.Delete("7.0.9.10.in-addr.arpa."); err != nil || z.static.Len() != 0 {
 		t.Errorf("left: %d %v", z.static.Len(), err)
@@ -193,14 +210,17 @@ func TestGoResolver(t *testing.T) {
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1"), headlessService(40)}); err != nil {
 		t.Fatal(err)
 	}
+
 	srv := serveZones(t, z)
 	r := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, srv.Addr().String())
 	}}
+
 	got, err := r.LookupHost(t.Context(), "web.shop.svc.cluster.local.")
 	if err != nil || !slices.Equal(got, []string{"10.0.0.1"}) {
 		t.Errorf("%v %v", got, err)
 	}
+
 	if got, err := r.LookupHost(t.Context(), "db.shop.svc.cluster.local."); err != nil || len(got) != 40 {
 		t.Errorf("%d %v", len(got), err)
 	}
@@ -208,10 +228,12 @@ func TestGoResolver(t *testing.T) {
 		len(got) != 40 || got[0].Port != 7000 {
 		t.Errorf("%d %v", len(got), err)
 	}
+
 	if got, err := r.LookupAddr(t.Context(), "10.1.0.3"); err != nil ||
 		!slices.Equal(got, []string{"db-3.db.shop.svc.cluster.local."}) {
 		t.Errorf("%v %v", got, err)
 	}
+
 	var de *net.DNSError
 	if _, err := r.LookupHost(t.Context(), "nothing.shop.svc.cluster.local."); !errors.As(err, &de) || !de.IsNotFound {
 		t.Error(err)

@@ -99,15 +99,18 @@ func (p packedAddrs) single(i int) packedAddrs {
 func (p packedAddrs) indexOf(a netip.Addr) int {
 	all, size, first := p.v6, 16, len(p.v4)/4
 	b := a.As16()
+
 	want := b[:]
 	if a.Is4() {
 		all, size, first, want = p.v4, 4, 0, b[12:]
 	}
+
 	for i := 0; i < len(all); i += size {
 		if all[i:i+size] == string(want) {
 			return first + i/size
 		}
 	}
+
 	return -1
 }
 
@@ -210,6 +213,7 @@ func (r *serviceRecord) eachSRVTarget(name, proto []byte, from int, f func(p *na
 			}
 		}
 	}
+
 	return true
 }
 

@@ -38,6 +38,7 @@ func (z *Zone) answerSlow(reply *slowReply, name string, qtype uint16) {
 	reply.Authoritative = true
 	z.mu.RLock()
 	defer z.mu.RUnlock()
+
 	l := zoneLookup{zone: z, reply: reply, qtype: qtype}
 	found := l.answerName(reply.Question[0].Name, name, 0)
 	switch {
@@ -49,9 +50,11 @@ func (z *Zone) answerSlow(reply *slowReply, name string, qtype uint16) {
 	case found == nameMissing:
 		reply.Rcode = mdns.RcodeNameError
 	}
+
 	if l.matches == 0 && reply.Rcode != mdns.RcodeServerFailure { // NXDOMAIN or NODATA (RFC 2308)
 		reply.Ns = append(reply.Ns, z.soaRecord(l.apex))
 	}
+
 	rotateAnswers(reply.Answer, int(reply.Id))
 }
 
@@ -90,10 +93,12 @@ func (l *zoneLookup) answerName(owner, name string, depth int) nameStatus {
 	if depth > 0 && !mdns.IsSubDomain(z.origin, name) {
 		return nameOutOfZone
 	}
+
 	l.apex = z.apexOf(name)
 	if l.hiddenByView(name) {
 		return l.answerWildcard(owner, name, depth)
 	}
+
 	node := z.staticNodeAt(name)
 	switch {
 	case name == l.apex && l.qtype == mdns.TypeSOA:
@@ -107,12 +112,15 @@ func (l *zoneLookup) answerName(owner, name string, depth int) nameStatus {
 	case name == l.apex:
 		return nameExists
 	}
+
 	if s := l.answerGenerated(owner, name, depth); s != nameMissing {
 		return s
 	}
+
 	if node.below > 0 {
 		return nameExists
 	}
+
 	return l.answerWildcard(owner, name, depth)
 }
 
@@ -137,11 +145,13 @@ func (l *zoneLookup) answerWildcard(owner, name string, depth int) nameStatus {
 	if z.wildcardCount.Load() == 0 {
 		return nameMissing
 	}
+
 	for above := name; above != l.apex; {
 		above = parentName(above)
 		if l.hiddenByView(above) {
 			continue
 		}
+
 		if node := z.staticNodeAt("*." + above); node.rrs != nil {
 			return l.answerStatic(owner, node.rrs, depth)
 		}
@@ -149,6 +159,7 @@ func (l *zoneLookup) answerWildcard(owner, name string, depth int) nameStatus {
 			break // the closest encloser has no wildcard
 		}
 	}
+
 	return nameMissing
 }
 
@@ -173,15 +184,19 @@ func (l *zoneLookup) answerStatic(owner string, rrs []mdns.RR, depth int) nameSt
 		if t != l.qtype && (t != mdns.TypeCNAME || direct) {
 			continue
 		}
+
 		l.reply.static = true
 		rr = mdns.Copy(rr)
 		rr.Header().Name = owner
+
 		l.reply.Answer = append(l.reply.Answer, rr)
 		if c, ok := rr.(*mdns.CNAME); ok && l.qtype != mdns.TypeCNAME {
 			return l.followCNAME(c.Target, depth)
 		}
+
 		l.matches++
 	}
+
 	return nameExists
 }
 
@@ -191,6 +206,7 @@ func (l *zoneLookup) followCNAME(target string, depth int) nameStatus {
 		l.reply.Rcode = mdns.RcodeServerFailure
 		return nameExists
 	}
+
 	switch s := l.answerName(target, canonicalName(target), depth+1); s {
 	case nameOutOfZone:
 		l.matches++
@@ -215,6 +231,7 @@ func (l *zoneLookup) answerClusterName(owner string, labels []string, depth int)
 		}
 		return nameExists
 	}
+
 	pods := labels[n-1] == "pod" && z.podNames != PodsOff
 	switch {
 	case n == 1 && (labels[0] == "svc" || labels[0] == "pod"):
@@ -231,10 +248,12 @@ func (l *zoneLookup) answerClusterName(owner string, labels []string, depth int)
 	case pods:
 		return l.answerPod(owner, labels[:n-1])
 	}
+
 	r := z.services.Get([]byte(labels[n-3] + "." + labels[n-2]))
 	if r == nil && z.mayFetch(labels[n-2], l.reply.view) {
 		l.reply.fetches.noteLacking(zoneNamespace{z, labels[n-2]})
 	}
+
 	switch {
 	case r == nil || r.absent:
 		return nameMissing
@@ -252,6 +271,7 @@ func (l *zoneLookup) answerClusterName(owner string, labels []string, depth int)
 	case n > 5 && labels[n-4] == "_zone" && r.kind == kindHeadless:
 		return l.answerTopologyZone(owner, r, strings.Join(labels[:n-5], "."), labels[n-5])
 	}
+
 	return nameMissing
 }
 
@@ -260,15 +280,18 @@ func (l *zoneLookup) answerPod(owner string, labels []string) nameStatus {
 	if len(labels) != 2 {
 		return nameMissing
 	}
+
 	a, ok := parseAddrLabel([]byte(labels[0]))
 	if l.zone.podNames == PodsVerified {
 		ok = ok && l.zone.pods.Get([]byte(labels[0]+"."+labels[1])) != nil
 	} else {
 		ok = ok && l.zone.namespaces.Get([]byte(labels[1])) != nil
 	}
+
 	if !ok {
 		return nameMissing
 	}
+
 	l.addAddrAnswer(owner, a)
 	return nameExists
 }
@@ -285,10 +308,12 @@ func (l *zoneLookup) answerService(owner string, r *serviceRecord, depth int) na
 		}
 		return l.followCNAME(r.alias, depth)
 	}
+
 	if l.qtype == mdns.TypeSRV { // all ports, as in CoreDNS; the specification leaves it open
 		l.answerSRV(owner, r, anyEndpoint, func(*namedPort) bool { return true })
 		return nameExists
 	}
+
 	addrs := r.serviceAddrs()
 	l.forEachUntilFull(addrs.len(), func(i int) { l.addAddrAnswer(owner, addrs.addrAt(i)) })
 	return nameExists
@@ -311,13 +336,16 @@ func (l *zoneLookup) answerEndpoint(owner string, r *serviceRecord, label string
 	if slices.ContainsFunc(r.ports, func(p namedPort) bool { return p.proto == label }) {
 		return nameExists
 	}
+
 	addrs := r.addrsByLabel([]byte(label))
 	for i := range addrs.len() {
 		l.addAddrAnswer(owner, addrs.addrAt(i))
 	}
+
 	if addrs.len() == 0 {
 		return nameMissing
 	}
+
 	return nameExists
 }
 
@@ -330,6 +358,7 @@ func (l *zoneLookup) answerTopologyZone(owner string, r *serviceRecord, zone, mo
 	for first < e.len() && !in(first) {
 		first++
 	}
+
 	switch {
 	case mode == "prefer" && first == e.len() && zone != "":
 		return l.answerTopologyZone(owner, r, "", mode)
@@ -339,11 +368,13 @@ func (l *zoneLookup) answerTopologyZone(owner string, r *serviceRecord, zone, mo
 		l.answerSRV(owner, r, in, func(*namedPort) bool { return true })
 		return nameExists
 	}
+
 	l.forEachUntilFull(e.len(), func(i int) {
 		if in(i) {
 			l.addAddrAnswer(owner, e.addrAt(i))
 		}
 	})
+
 	return nameExists
 }
 
@@ -368,6 +399,7 @@ func (l *zoneLookup) answerSRV(
 		target string
 		number uint16 // 0: the target's address records
 	}
+
 	added := map[key]bool{}
 	addTarget := func(p *namedPort, target string, addrs packedAddrs) {
 		if l.qtype != mdns.TypeSRV || added[key{target, p.number}] { // already added for another port name or protocol
@@ -380,28 +412,34 @@ func (l *zoneLookup) answerSRV(
 		}
 		added[key{target, 0}], added[key{target, p.number}] = true, true
 	}
+
 	for i := range r.ports {
 		p := &r.ports[i]
 		if !matchPort(p) {
 			continue
 		}
+
 		found = true
 		if r.kind != kindHeadless {
 			addTarget(p, self, r.vipAddrs())
 			continue
 		}
+
 		l.forEachUntilFull(r.endpointAddrs().len(), func(j int) {
 			if p.servedBy(j) && chosen(j) {
 				addTarget(p, string(r.appendHostLabel(nil, j))+"."+self, r.addrsSharingName(j))
 			}
 		})
 	}
+
 	if !found {
 		return nameMissing
 	}
+
 	for _, rr := range srvs {
 		rr.Weight = srvWeight(len(srvs))
 	}
+
 	return nameExists
 }
 
@@ -420,12 +458,14 @@ func (l *zoneLookup) answerReverse(owner, name string) nameStatus {
 		}
 		return nameMissing
 	}
+
 	found := nameMissing
 	z.owners.eachOwner(p.Addr(), func(id uint32) {
 		r := z.services.Get([]byte(z.serviceNames[id]))
 		if !l.reply.view.showsNamespace(r.namespace()) {
 			return
 		}
+
 		found = nameExists
 		if l.qtype == mdns.TypePTR {
 			l.addAnswer(&mdns.PTR{
@@ -434,6 +474,7 @@ func (l *zoneLookup) answerReverse(owner, name string) nameStatus {
 			})
 		}
 	})
+
 	return found
 }
 
@@ -471,10 +512,12 @@ func rotateAnswers(rrs []mdns.RR, by int) {
 	for first < len(rrs) && rrs[first].Header().Rrtype == mdns.TypeCNAME {
 		first++ // CNAMEs stay first and in order
 	}
+
 	rrs = rrs[first:]
 	if len(rrs) < 2 {
 		return
 	}
+
 	by %= len(rrs)
 	turned := append(append(make([]mdns.RR, 0, len(rrs)), rrs[by:]...), rrs[:by]...)
 	copy(rrs, turned)

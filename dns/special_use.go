@@ -23,11 +23,13 @@ func (s *Server) answerSpecialUse(wire []byte, qtype uint16) []byte {
 	default:
 		return nil
 	}
+
 	name, _, err := mdns.UnpackDomainName(wire, 0)
 	if err != nil || !mdns.IsSubDomain(apex, name) || s.router.matchesBelowRoot(name) {
 		// A route to Tor's resolver, say.
 		return nil
 	}
+
 	m := new(mdns.Msg).SetQuestion(name, qtype)
 	m.Response, m.Authoritative, m.RecursionAvailable, m.Compress = true, true, true, true
 	h := mdns.RR_Header{Name: name, Rrtype: qtype, Class: classIN, Ttl: specialUseTTL}
@@ -39,6 +41,7 @@ func (s *Server) answerSpecialUse(wire []byte, qtype uint16) []byte {
 	case qtype == typeAAAA:
 		m.Answer = []mdns.RR{&mdns.AAAA{Hdr: h, AAAA: net.IPv6loopback}}
 	}
+
 	if len(m.Answer) == 0 {
 		h.Name, h.Rrtype = apex, typeSOA
 		m.Ns = []mdns.RR{&mdns.SOA{
@@ -52,5 +55,6 @@ func (s *Server) answerSpecialUse(wire []byte, qtype uint16) []byte {
 			Minttl:  specialUseTTL,
 		}}
 	}
+
 	return packTruncated(m, minUDPSize)
 }

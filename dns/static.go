@@ -35,6 +35,7 @@ func (z *Zone) Set(name string, records ...Record) error {
 	if err != nil {
 		return err
 	}
+
 	var rrs []mdns.RR
 	for i, r := range records {
 		rr, err := z.parseStaticRecord(owner, r)
@@ -46,6 +47,7 @@ func (z *Zone) Set(name string, records ...Record) error {
 		}
 		rrs = append(rrs, rr)
 	}
+
 	z.setStaticRecords(owner, rrs)
 	return nil
 }
@@ -57,6 +59,7 @@ func (z *Zone) Delete(name string) error { return z.Set(name) }
 func (z *Zone) replaceStaticRecords(all map[string][]mdns.RR, skipped int) {
 	z.replaceMu.Lock()
 	defer z.replaceMu.Unlock()
+
 	z.mu.Lock()
 	z.static.All(func(owner string, p *staticNode) {
 		if all[owner] == nil && len(p.rrs) > 0 {
@@ -64,11 +67,14 @@ func (z *Zone) replaceStaticRecords(all map[string][]mdns.RR, skipped int) {
 		}
 	})
 	z.mu.Unlock()
+
 	for owner, rrs := range all { // locks once per name, so that queries continue
 		z.setStaticRecords(owner, rrs)
 	}
+
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
 	z.staticLoaded, z.skipped = true, skipped
 	z.updateSynced()
 }
@@ -86,13 +92,16 @@ func (z *Zone) ownerName(name string) (string, error) {
 	case !strings.HasSuffix(name, "."):
 		full += "." + z.origin
 	}
+
 	full = canonicalName(full)
 	if full == "" {
 		return "", recordError(name, "name", errors.New("not a domain name"))
 	}
+
 	if apex := z.apexOf(full); !mdns.IsSubDomain(apex, full) {
 		return "", recordError(name, "name", fmt.Errorf("not below %s", z.origin))
 	}
+
 	return full, nil
 }
 
@@ -104,6 +113,7 @@ func (z *Zone) parseStaticRecord(owner string, r Record) (mdns.RR, error) {
 		}
 		ttl = uint32(r.TTL / time.Second)
 	}
+
 	typ := strings.ToUpper(r.Type)
 	code, ok := mdns.StringToType[typ]
 	switch {
@@ -115,6 +125,7 @@ func (z *Zone) parseStaticRecord(owner string, r Record) (mdns.RR, error) {
 	case strings.ContainsAny(r.Data, "\n\r"):
 		return nil, errors.New("data spans lines")
 	}
+
 	p := mdns.NewZoneParser(strings.NewReader(fmt.Sprintf("%s %d IN %s %s\n", owner, ttl, typ, r.Data)), z.origin, "")
 	rr, ok := p.Next()
 	switch {
@@ -123,6 +134,7 @@ func (z *Zone) parseStaticRecord(owner string, r Record) (mdns.RR, error) {
 	case !ok || rr.Header().Rrtype != code || rr.Header().Name != owner:
 		return nil, fmt.Errorf("name %q and data %q do not form a record of type %s", owner, r.Data, typ)
 	}
+
 	return rr, nil
 }
 
@@ -134,11 +146,13 @@ func (z *Zone) validateRecord(rr mdns.RR, others []mdns.RR) error {
 	if _, err := (&mdns.Msg{Answer: []mdns.RR{rr}}).Pack(); err != nil { // the parser does not check base64 and hex
 		return fmt.Errorf("invalid data: %w", err)
 	}
+
 	for _, other := range others {
 		if err := checkRecordConflict(rr, other); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -182,11 +196,13 @@ func (z *Zone) staticNodeAt(name string) staticNode {
 func (z *Zone) setStaticRecords(owner string, rrs []mdns.RR) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
 	p := z.staticNodeAt(owner)
 	by := min(len(rrs), 1) - min(len(p.rrs), 1)
 	if len(rrs) == 0 && by == 0 {
 		return
 	}
+
 	z.serial.Add(1)
 	z.static.Set(owner, staticNode{rrs, p.below})
 	if by == 0 {
@@ -195,6 +211,7 @@ func (z *Zone) setStaticRecords(owner string, rrs []mdns.RR) {
 	if strings.HasPrefix(owner, "*.") {
 		z.wildcardCount.Add(int32(by))
 	}
+
 	z.staticCount.Add(int32(by))
 	apex := z.apexOf(owner)
 	for name := owner; ; {
@@ -205,9 +222,11 @@ func (z *Zone) setStaticRecords(owner string, rrs []mdns.RR) {
 		} else {
 			z.static.Delete(name)
 		}
+
 		if name == apex {
 			return
 		}
+
 		name = parentName(name)
 	}
 }

@@ -26,14 +26,17 @@ func TestStaticRecords(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	set("api", Record{Type: "A", Data: "10.0.0.7"}, Record{Type: "aaaa", Data: "fd00::7"}, Record{
 		Type: "TXT",
 		TTL:  time.Minute,
 		Data: `"a;b" "c (d)"`,
 	})
+
 	set("@", Record{Type: "MX", Data: "10 mail"})
 	set("www", Record{Type: "CNAME", Data: "api"})
 	set("out.corp.test.", Record{Type: "CNAME", Data: "www.example.com."})
+
 	for _, c := range []struct {
 		name, qtype string
 		want        []string
@@ -50,9 +53,11 @@ func TestStaticRecords(t *testing.T) {
 			t.Errorf("%s %s: %v", c.name, c.qtype, m)
 		}
 	}
+
 	if m := queryUDP(t, srv, "nothing.corp.test.", "A"); m.Rcode != mdns.RcodeServerFailure {
 		t.Errorf("unsynced: %v", m)
 	}
+
 	for _, c := range []struct {
 		name string
 		rr   []Record
@@ -75,9 +80,11 @@ func TestStaticRecords(t *testing.T) {
 			t.Errorf("%s %v: %v", c.name, c.rr, err)
 		}
 	}
+
 	if n := z.Stats().Static; n != 4 {
 		t.Errorf("%d names", n)
 	}
+
 	const file = "$ORIGIN corp.test.\n$TTL 60\n@ IN SOA ns.corp.test. root.corp.test. 1 2 3 4 5\nnew IN A 10.0.0.9\n\tIN TXT hello\nb.a IN A 10.0.0.8\n"
 	if err := z.Load(strings.NewReader(file)); err != nil {
 		t.Fatal(err)
@@ -85,15 +92,18 @@ func TestStaticRecords(t *testing.T) {
 	if got := answerData(queryUDP(t, srv, "new.corp.test.", "A")); !slices.Equal(got, []string{"10.0.0.9"}) {
 		t.Errorf("after Load: %v", got)
 	}
+
 	for name, rcode := range map[string]int{"api.corp.test.": mdns.RcodeNameError, "a.corp.test.": mdns.RcodeSuccess} {
 		if m := queryUDP(t, srv, name, "A"); m.Rcode != rcode {
 			t.Errorf("%s after Load: %v", name, m)
 		}
 	}
+
 	included := filepath.Join(t.TempDir(), "valid.zone")
 	if err := os.WriteFile(included, []byte("x IN A 10.0.0.1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, bad := range []string{
 		"x IN A 10.0.0.1\ny IN A nonsense\n",
 		"$INCLUDE " + included + "\n",
@@ -106,9 +116,11 @@ func TestStaticRecords(t *testing.T) {
 			t.Errorf("%q: %v", bad, err)
 		}
 	}
+
 	if got := answerData(queryUDP(t, srv, "new.corp.test.", "A")); len(got) != 1 {
 		t.Error("a refused file changed something")
 	}
+
 	err := errors.Join(z.Set("new", Record{Type: "A", TTL: maxTTL * time.Second, Data: "10.0.0.9"}),
 		z.Load(strings.NewReader(
 			"$TTL 604800\n@ IN SOA a b (1 604800 86400 2419200 604800)\nnew IN A 10.0.0.9\nb.a IN A 10.0.0.2\n",
@@ -116,6 +128,7 @@ func TestStaticRecords(t *testing.T) {
 	if err != nil {
 		t.Errorf("a week, as in BIND's files: %v", err)
 	}
+
 	if err := errors.Join(z.Delete("new"), z.Delete("new"), z.Delete("b.a")); err != nil {
 		t.Fatal(err)
 	}
@@ -134,6 +147,7 @@ func TestWildcards(t *testing.T) {
 		z.Apply([]clusterparts.Service{webService("10.96.0.1")})); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range map[string]string{
 		"a.wild":           "NOERROR 1",
 		"a.b.WILD":         "NOERROR 1",
@@ -162,6 +176,7 @@ func TestWildcards(t *testing.T) {
 func TestLoadAndFollow(t *testing.T) {
 	leak.Check(t)
 	z := newZone(t, ZoneConfig{})
+
 	r := newTestResponder(z)
 	rcode := func() int {
 		q, err := new(mdns.Msg).SetQuestion("web.shop.svc.cluster.local.", mdns.TypeA).Pack()
@@ -170,12 +185,14 @@ func TestLoadAndFollow(t *testing.T) {
 		}
 		return int(r.reply(q, nil, client{})[3] & 0xf)
 	}
+
 	if err := z.Load(strings.NewReader("www IN A 10.0.0.1\n")); err != nil {
 		t.Fatal(err)
 	}
 	if got := rcode(); got != mdns.RcodeNameError {
 		t.Errorf("loaded, not fed: %s", mdns.RcodeToString[got])
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	opened, answer := make(chan struct{}), make(chan struct{})
 	slow := func(ctx context.Context) iter.Seq2[clusterparts.Event[clusterparts.Service], error] {
@@ -185,6 +202,7 @@ func TestLoadAndFollow(t *testing.T) {
 			clusterparts.Of(clusterparts.Service.Key, webService("10.0.0.1"))(ctx)(yield)
 		}
 	}
+
 	followed := make(chan error)
 	go func() { followed <- z.Follow(ctx, slow) }()
 	<-opened
@@ -194,6 +212,7 @@ func TestLoadAndFollow(t *testing.T) {
 	if got := rcode(); got != mdns.RcodeServerFailure || z.Stats().Synced {
 		t.Errorf("loaded, and its services unsynced: %s", mdns.RcodeToString[got])
 	}
+
 	close(answer)
 	if err := z.WaitRevision(ctx, 0); err != nil {
 		t.Fatal(err)
@@ -201,6 +220,7 @@ func TestLoadAndFollow(t *testing.T) {
 	if got := rcode(); got != mdns.RcodeSuccess {
 		t.Errorf("synced: %s", mdns.RcodeToString[got])
 	}
+
 	cancel()
 	if err := <-followed; err != nil {
 		t.Error(err)

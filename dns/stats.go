@@ -55,20 +55,25 @@ func (s *Server) recordResponse(c *counters, client netip.AddrPort, tcp bool, re
 	if rcode := int(reply[3] & 0xf); rcode < len(c.rcodes) {
 		c.rcodes[rcode].Add(1)
 	}
+
 	if reply[2]&(flagTruncated>>8) != 0 {
 		c.truncated.Add(1)
 	}
+
 	if n := c.answers.Add(1); s.queryLog == nil || n%s.queryLogEvery != 0 {
 		return
 	}
+
 	var m mdns.Msg
 	if m.Unpack(reply) != nil || len(m.Question) != 1 {
 		return
 	}
+
 	network := "udp"
 	if tcp {
 		network = "tcp"
 	}
+
 	s.queryLog.Info("query", "client", client, "network", network, "name", m.Question[0].Name,
 		"type", mdns.Type(m.Question[0].Qtype),
 		"rcode", mdns.RcodeToString[m.Rcode], "answers", len(m.Answer), "bytes", len(reply))

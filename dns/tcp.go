@@ -23,11 +23,13 @@ func (s *Server) acceptTCPClients(l net.Listener) {
 			s.stopOnSocketError(err)
 			return
 		}
+
 		conn := s.conns.admitConn(c)
 		if conn == nil {
 			c.Close()
 			return
 		}
+
 		s.work.Go(func() { s.serveTCPQueries(conn) })
 	}
 }
@@ -38,6 +40,7 @@ func (s *Server) serveTCPQueries(c *tcpConn) {
 	buf := make([]byte, 0, 1024)
 	w := s.newWorker(&s.tcpCounters)
 	var q query
+
 	from, _ := netip.ParseAddrPort(c.RemoteAddr().String()) // on an error the client stays unknown
 	from = normalizeClient(from)
 	for answers := 0; answers < crowdedMaxAnswers || !c.yieldSlot(); answers++ {
@@ -46,15 +49,19 @@ func (s *Server) serveTCPQueries(c *tcpConn) {
 		if _, err := io.ReadFull(c, length[:]); err != nil {
 			return
 		}
+
 		n := int(binary.BigEndian.Uint16(length[:]))
 		if n > cap(buf) {
 			buf = make([]byte, 0, n)
 		}
+
 		if _, err := io.ReadFull(c, buf[:n]); err != nil {
 			return
 		}
+
 		c.markBusy()
 		w.responder.parseRequest(&q, buf[:n])
+
 		out := w.answerAndCount(&q, from, nil, true)
 		if w.deferred {
 			out = s.awaitReply(s.ctx, w, out, from)
@@ -62,6 +69,7 @@ func (s *Server) serveTCPQueries(c *tcpConn) {
 		if out == nil {
 			return
 		}
+
 		c.markIdle()
 		_, err := c.Write(append(binary.BigEndian.AppendUint16(make([]byte, 0, len(out)+2), uint16(len(out))), out...))
 		if err != nil {

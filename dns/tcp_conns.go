@@ -50,11 +50,13 @@ func newTCPConnSet(maxConns int, idle time.Duration) *tcpConnSet {
 func (s *tcpConnSet) admitConn(c net.Conn) *tcpConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.waiting++
 	for len(s.all) >= s.maxConns && !s.closed {
 		s.limitLongestIdleLocked(min(s.idleTimeout, crowdedIdleTimeout))
 		s.change.Wait()
 	}
+
 	s.waiting--
 	if s.waiting == 0 {
 		s.limitLongestIdleLocked(s.idleTimeout)
@@ -62,6 +64,7 @@ func (s *tcpConnSet) admitConn(c net.Conn) *tcpConn {
 	if s.closed {
 		return nil
 	}
+
 	conn := &tcpConn{Conn: c, set: s}
 	s.all[conn] = struct{}{}
 	return conn
@@ -115,13 +118,16 @@ func (c *tcpConn) markBusyLocked() {
 func (c *tcpConn) markIdle() {
 	c.set.mu.Lock()
 	defer c.set.mu.Unlock()
+
 	if _, ok := c.set.all[c]; !ok {
 		return
 	}
+
 	c.markIdleLocked()
 	now, isNew := time.Now(), c.idleSince.IsZero()
 	c.idleSince = now
 	c.SetDeadline(now.Add(c.set.idleTimeout)) //nolint:errcheck // Read and Write report the error
+
 	if c.set.draining {
 		if isNew { // it was accepted before draining began, so its first request is in transit
 			now = now.Add(drainGrace)

@@ -24,41 +24,51 @@ func TestTCP(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})
 		defer n.Close()
+
 		z := newZone(t, ZoneConfig{})
 		if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil {
 			t.Fatal(err)
 		}
+
 		srv := serveInMemory(t, n, Config{
 			Routes:  map[string]Source{"cluster.local": z},
 			MaxTCP:  2,
 			TCPIdle: 200 * time.Millisecond,
 		})
 		defer srv.Close()
+
 		dial := func() *mdns.Conn { return dialInMemory(t, n) }
 		c := dial()
 		defer c.Close()
+
 		for range 3 { // pipelined: all written before the first is read
 			if err := c.WriteMsg(new(mdns.Msg).SetQuestion("web.shop.svc.cluster.local.", mdns.TypeA)); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		for range 3 {
 			if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
 				t.Fatalf("%v %v", m, err)
 			}
 		}
+
 		if _, err := c.ReadMsg(); !errors.Is(err, io.EOF) {
 			t.Errorf("an idle connection: %v", err)
 		}
+
 		silent, half := dial(), dial() // these fill both connection slots
 		defer silent.Close()
 		defer half.Close()
+
 		half.Conn.Write([]byte{0, 100, 1, 2})
 		third := dial() // evicts the first connection
 		defer third.Close()
+
 		if err := third.WriteMsg(new(mdns.Msg).SetQuestion("web.shop.svc.cluster.local.", mdns.TypeA)); err != nil {
 			t.Fatal(err)
 		}
+
 		answered := make(chan struct{})
 		go func() {
 			defer close(answered)
@@ -66,6 +76,7 @@ func TestTCP(t *testing.T) {
 				t.Errorf("%v %v", m, err)
 			}
 		}()
+
 		for most := 0; ; {
 			most = max(most, srv.Stats().TCPConns)
 			select {
@@ -88,6 +99,7 @@ func TestListenersShareConnections(t *testing.T) {
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil {
 		t.Fatal(err)
 	}
+
 	srv, err := Open(Config{
 		Listen: []string{"127.0.0.1:0", "127.0.0.1:0"},
 		Routes: map[string]Source{".": z},
@@ -97,6 +109,7 @@ func TestListenersShareConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer srv.Close()
+
 	for range 3 {
 		for _, a := range srv.Addrs() {
 			c := mdns.Client{Net: "tcp", Timeout: 10 * time.Second}
@@ -115,15 +128,18 @@ func TestSlowClientsOverTCP(t *testing.T) {
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1"), headlessService(1000)}); err != nil {
 		t.Fatal(err)
 	}
+
 	srv, err := Open(Config{Routes: map[string]Source{".": z}, MaxTCP: 20, TCPIdle: time.Hour})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer srv.Close()
+
 	long, err := new(mdns.Msg).SetQuestion("db.shop.svc.cluster.local.", mdns.TypeA).Pack()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	long = append(binary.BigEndian.AppendUint16(nil, uint16(len(long))), long...)
 	for i := range 40 {
 		c, err := net.Dial("tcp", srv.Addr().String())
@@ -131,18 +147,22 @@ func TestSlowClientsOverTCP(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		if i%2 == 0 {
 			c.Write([]byte{0})
 			continue
 		}
+
 		c.(*net.TCPConn).SetReadBuffer(1)
 		c.Write(bytes.Repeat(long, 1000))
 	}
+
 	for range 5 {
 		if m := exchange(t, srv, "tcp", questionA(webName)); len(m.Answer) != 1 {
 			t.Errorf("%v", m)
 		}
 	}
+
 	if n := srv.Stats().TCPConns; n > 20 {
 		t.Errorf("%d connections", n)
 	}
@@ -167,14 +187,17 @@ func newTLSConfigs(t *testing.T) (server, client *tls.Config) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cert, key, err := ca.Issue("dns.test", time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return &tls.Config{Certificates: []tls.Certificate{pair}}, &tls.Config{RootCAs: ca.Pool(), ServerName: "dns.test"}
 }
 
@@ -183,12 +206,14 @@ func newTLSConfigs(t *testing.T) (server, client *tls.Config) {
 func TestOverTLS(t *testing.T) {
 	leak.Check(t)
 	serverTLS, clientTLS := newTLSConfigs(t)
+
 	srv, err := Open(Config{Routes: map[string]Source{".": webZone(t)}, MaxTCP: 5, TCPIdle: time.Hour,
 		Network: tlsNetwork{clusterparts.SystemNetwork{}, serverTLS}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer srv.Close()
+
 	for range 5 {
 		c, err := net.Dial("tcp", srv.Addr().String())
 		if err != nil {
@@ -196,6 +221,7 @@ func TestOverTLS(t *testing.T) {
 		}
 		defer c.Close()
 	}
+
 	client := mdns.Client{Net: "tcp-tls", Timeout: 10 * time.Second, TLSConfig: clientTLS}
 	if m, _, err := client.Exchange(questionA(webName), srv.Addr().String()); err != nil || len(m.Answer) != 1 {
 		t.Errorf("%v %v", m, err)
@@ -217,6 +243,7 @@ func TestMoreClientsThanMaxTCP(t *testing.T) {
 				}
 			})
 		}
+
 		clients.Wait()
 	})
 }

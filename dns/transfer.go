@@ -20,14 +20,17 @@ func (z *Zone) All() iter.Seq2[string, []Record] {
 		generated := slices.Clone(names)
 		var services []string
 		z.mu.Lock()
+
 		z.static.All(func(name string, p *staticNode) {
 			if len(p.rrs) > 0 && !slices.Contains(generated, name) {
 				names = append(names, name)
 			}
 		})
+
 		z.pods.All(func(name string, _ *int) { names = append(names, name+".pod."+z.origin) })
 		z.services.All(func(name string, _ *serviceRecord) { services = append(services, name) })
 		z.mu.Unlock()
+
 		for i := 0; i <= len(services); i++ {
 			for _, name := range names {
 				if records := z.recordsAt(name); len(records) > 0 && !yield(name, records) {
@@ -45,18 +48,22 @@ func (z *Zone) All() iter.Seq2[string, []Record] {
 func (z *Zone) serviceOwnerNames(service string) (names []string) {
 	z.mu.RLock()
 	defer z.mu.RUnlock()
+
 	r := z.services.Get([]byte(service))
 	if r == nil || r.absent {
 		return nil
 	}
+
 	name := service + ".svc." + z.origin
 	names = append(names, name)
 	for _, p := range r.ports {
 		names = append(names, "_"+p.name+"."+p.proto+"."+name)
 	}
+
 	for i := range r.endpointAddrs().len() {
 		names = append(names, string(r.appendHostLabel(nil, i))+"."+name)
 	}
+
 	for section, size := range map[int]int{dataVIPs4: 4, dataVIPs6: 16, dataEndpoints4: 4, dataEndpoints6: 16} {
 		z.eachReverseAddr(r.dataSection(section), size, func(a netip.Addr) {
 			first := r.id
@@ -67,6 +74,7 @@ func (z *Zone) serviceOwnerNames(service string) (names []string) {
 			}
 		})
 	}
+
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return z.staticNodeAt(name).rrs != nil })
 }
@@ -88,6 +96,7 @@ func (z *Zone) recordsAt(name string) (all []Record) {
 			break
 		}
 	}
+
 	for _, rr := range rrs {
 		h := rr.Header()
 		all = append(all, Record{
@@ -96,5 +105,6 @@ func (z *Zone) recordsAt(name string) (all []Record) {
 			Data: strings.TrimPrefix(rr.String(), h.String()),
 		})
 	}
+
 	return all
 }

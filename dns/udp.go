@@ -19,14 +19,17 @@ func (s *Server) listenUDP(
 	if network == nil {
 		return udpbatch.ListenWith(ctx, system, address, n, buf)
 	}
+
 	pc, err := network.ListenPacket(ctx, "udp", address)
 	if err != nil {
 		return nil, err
 	}
+
 	sockets := make([]udpbatch.Socket, n)
 	for i := range sockets {
 		sockets[i] = udpbatch.FromPacketConn(pc, buf)
 	}
+
 	return sockets, nil
 }
 
@@ -42,6 +45,7 @@ func (s *Server) serveUDPQueries(socket udpbatch.Socket, c *counters) {
 		if s.ctx.Err() != nil {
 			return
 		}
+
 		if err != nil {
 			// ICMP errors for earlier responses show up here. Only persistent errors mean that the socket is broken.
 			faults++
@@ -54,6 +58,7 @@ func (s *Server) serveUDPQueries(socket udpbatch.Socket, c *counters) {
 			}
 			continue
 		}
+
 		faults, w.now = 0, time.Now()
 		w.parseAndPrefetch(messages)
 		for i := range messages {
@@ -63,11 +68,13 @@ func (s *Server) serveUDPQueries(socket udpbatch.Socket, c *counters) {
 				m.Reply = s.applyRateLimit(c, m.From.Addr(), w.q.edns, out, w.now)
 				continue
 			}
+
 			to := m.ReturnPath()
 			s.deferReply(w, out, m.From, false, func(reply []byte) {
 				socket.Send(to, reply) //nolint:errcheck // UDP is best effort; the client retries
 			})
 		}
+
 		socket.Write()
 	}
 }
@@ -78,6 +85,7 @@ func (w *worker) parseAndPrefetch(messages []udpbatch.Message) {
 	for len(w.queries) < len(messages) {
 		w.queries = append(w.queries, query{})
 	}
+
 	w.buckets = w.buckets[:0]
 	for i := range messages {
 		q := &w.queries[i]
@@ -88,6 +96,7 @@ func (w *worker) parseAndPrefetch(messages []udpbatch.Message) {
 			}
 		}
 	}
+
 	for _, b := range w.buckets {
 		if e := b.Load(); e != nil {
 			w.prefetchSink += e.key[0]

@@ -21,21 +21,25 @@ import (
 func serveForwarder(t *testing.T, n *memnet.Net, host string, cfg ForwardConfig, routes map[string]Source) *Forwarder {
 	t.Helper()
 	cfg.Network = n.Host(host)
+
 	f, err := NewForwarder(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { f.Close() })
+
 	routes["."] = f
 	server := Config{Network: cfg.Network, Listen: []string{":53"}, Routes: routes}
 	for _, h := range []string{"client", "server", "peer"} {
 		server.Recursion = append(server.Recursion, hostPrefix(n.Host(h))...)
 	}
+
 	srv, err := Open(server)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { srv.Close() })
+
 	return f
 }
 
@@ -52,6 +56,7 @@ func TestSpecialUseNamesStayLocal(t *testing.T) {
 			"corp.test":    z,
 			"routed.onion": startForwarder(t, n, tor),
 		})
+
 		for question, want := range map[string]string{
 			"localhost. A":        "NOERROR 127.0.0.1",
 			"a.b.LocalHost. AAAA": "NOERROR ::1",
@@ -65,9 +70,11 @@ func TestSpecialUseNamesStayLocal(t *testing.T) {
 		} {
 			wantAnswer(t, n, "client", question, want)
 		}
+
 		if got := up.Stats().UDP; got != 0 {
 			t.Errorf("%d queries went upstream", got)
 		}
+
 		for _, name := range []string{"localhost.test.", "redonion.", `x\005onion.`} {
 			wantAnswer(t, n, "client", name+" A", "REFUSED") // by the upstream
 		}
@@ -91,10 +98,12 @@ func TestReverseFallthrough(t *testing.T) {
 			if err := outside.Load(strings.NewReader("* PTR printer.corp.test.")); err != nil {
 				t.Fatal(err)
 			}
+
 			wantAnswer(t, n, "client", "1.0.0.10.in-addr.arpa. PTR", "SERVFAIL")
 			if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil {
 				t.Fatal(err)
 			}
+
 			wantAnswer(t, n, "client", "1.0.0.10.in-addr.arpa. PTR", "NOERROR "+webName)
 			wantAnswer(t, n, "client", "2.0.0.10.in-addr.arpa. PTR", want)
 			wantAnswer(t, n, "stranger", "2.0.0.10.in-addr.arpa. PTR", "NXDOMAIN")
@@ -119,9 +128,11 @@ func TestForwardingLoopIsNamed(t *testing.T) {
 			if st := f.Stats(); !st.Upstreams[up[0]].Loop {
 				t.Errorf("%+v", st)
 			}
+
 			if next == "peer" {
 				wantAnswer(t, n, "client", webName+" A", "NOERROR 10.0.0.1")
 			}
+
 			time.Sleep(time.Minute)
 			if st := f.Stats(); st.Upstreams[up[0]].Loop || st.Asked > 10 {
 				t.Errorf("queries still circle: %+v", st)
@@ -140,20 +151,24 @@ func TestResolvConfIsFollowed(t *testing.T) {
 			}
 			time.Sleep(5 * time.Second)
 		}
+
 		_, home := startUpstream(t, n, "home", "test.", map[string]string{"*": "192.0.2.1"})
 		_, office := startUpstream(t, n, "office", "test.", map[string]string{"*": "192.0.2.2"})
 		rewrite("search test\n")
+
 		for _, path := range []string{file, file + ".missing", filepath.Dir(file)} {
 			_, err := NewForwarder(ForwardConfig{ResolvConf: path, Network: n.Host("server")})
 			if field, ok := errors.AsType[*clusterparts.FieldError](err); !ok || field.Path != "ResolvConf" {
 				t.Errorf("%s: %v", path, err)
 			}
 		}
+
 		rewrite(fmt.Sprint("nameserver nonsense\nnameserver ", home.Addr()))
 		var log logBuffer
 		f := serveForwarder(t, n, "server", ForwardConfig{ResolvConf: file, Logger: log.newLogger()},
 			map[string]Source{})
 		time.Sleep(10 * time.Second)
+
 		for i, step := range []struct{ text, want string }{
 			{"", "192.0.2.1"},
 			{fmt.Sprint("nameserver ", office), "192.0.2.2"},
@@ -165,6 +180,7 @@ func TestResolvConfIsFollowed(t *testing.T) {
 				t.Errorf("%q: %+v", step.text, st)
 			}
 		}
+
 		log.wantOnce(t, "line 1", "keeping the previous upstreams")
 	})
 }
@@ -181,11 +197,13 @@ func TestForwardOverTLS(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer up.Close()
+
 		f := serveForwarder(t, n, "server", ForwardConfig{Upstreams: up.Addrs(), TLS: clientTLS}, map[string]Source{})
 		var clients sync.WaitGroup
 		for i := range 100 {
 			clients.Go(func() { wantAnswer(t, n, "client", fmt.Sprint(i, ".corp.test. A"), "NOERROR 192.0.2.1") })
 		}
+
 		clients.Wait()
 		if st := f.Stats().Upstreams[up.Addr()]; st.Asked != 100 || st.RTT == 0 || up.Stats().TCPConns != 1 {
 			t.Errorf("%+v, %+v", st, up.Stats())
@@ -197,9 +215,11 @@ func TestForwardOverTLS(t *testing.T) {
 			TLS:       &tls.Config{RootCAs: clientTLS.RootCAs, ServerName: "other.test"},
 			Logger:    log.newLogger(),
 		}, map[string]Source{})
+
 		wrong.resolveAsync(up, question{name: []byte("\x04corp\x04test\x00"), qtype: typeA}, func([]byte) {})
 		time.Sleep(2 * time.Second)
 		log.wantOnce(t, "not other.test")
+
 		st := wrong.Stats()
 		if st.Failed != 1 || !st.Upstreams[up.Addr()].TLSFailed || up.Stats().UDP != 0 || up.Stats().TCP != 100 {
 			t.Errorf("with a wrong certificate: %+v, %+v", st, up.Stats())

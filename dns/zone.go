@@ -158,12 +158,14 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 		log:         cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
 		fetch:       cfg.Fetch,
 	}
+
 	z.builder = recordBuilder{
 		originLen:   len(z.origin),
 		ignoreEmpty: cfg.IgnoreEmpty,
 		podNames:    cfg.EndpointPodNames,
 		nodeZone:    cfg.NodeZone,
 	}
+
 	z.serial.Store(1)
 	z.rejections = validation.NewRejections(z.log, "dns: service rejected")
 	if z.origin == "" || z.origin == "." || len(z.origin) > maxOrigin {
@@ -176,6 +178,7 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 			errs.Addf("Origin", "%v", err)
 		}
 	}
+
 	switch {
 	case cfg.TTL == 0:
 		z.ttl = 5
@@ -183,6 +186,7 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 	case cfg.TTL < time.Second || cfg.TTL > 24*time.Hour || cfg.TTL%time.Second != 0:
 		errs.Addf("TTL", "%v is not between 1s and 24h in whole seconds", cfg.TTL)
 	}
+
 	for i, p := range cfg.Reverse {
 		names, err := reverseOrigins(p)
 		if err != nil {
@@ -190,6 +194,7 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 		}
 		z.reverse = append(z.reverse, names...)
 	}
+
 	for i, ns := range cfg.Namespaces {
 		if !isLowerDNSLabel(ns) {
 			errs.Addf(fmt.Sprintf("Namespaces[%d]", i), "%q is not a DNS label", ns)
@@ -199,12 +204,15 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 		}
 		z.exposed[ns] = true
 	}
+
 	if z.podNames != PodsOff && z.podNames != PodsVerified && z.podNames != PodsInsecure {
 		errs.Addf("Pods", "%q is neither empty nor %q nor %q", z.podNames, PodsVerified, PodsInsecure)
 	}
+
 	if err := errs.Err(); err != nil {
 		return nil, err
 	}
+
 	return z, nil
 }
 
@@ -222,6 +230,7 @@ func (z *Zone) exposesNamespace(namespace string) bool {
 func (z *Zone) SetService(s clusterparts.Service) error {
 	z.builderMu.Lock()
 	defer z.builderMu.Unlock()
+
 	err := z.builder.buildRecord(&s)
 	z.mu.Lock()
 	z.expectsServices = true
@@ -230,10 +239,12 @@ func (z *Zone) SetService(s clusterparts.Service) error {
 		z.publishRecord()
 	}
 	z.mu.Unlock()
+
 	if err != nil || z.rejections.Len() > 0 { // Key allocates
 		err = z.rejections.Record(s.Key(), err)
 		z.rejected.Store(z.rejections.Total())
 	}
+
 	return err
 }
 
@@ -244,6 +255,7 @@ func (z *Zone) publishRecord() {
 	if old != nil && z.builder.equalsRecord(old) {
 		return
 	}
+
 	r := z.builder.cloneRecord()
 	if old != nil {
 		r.id = old.id
@@ -256,6 +268,7 @@ func (z *Zone) publishRecord() {
 		}
 		old = new(serviceRecord)
 	}
+
 	z.serviceNames[r.id] = r.data[:r.ends[dataNamespace]]
 	z.services.Set(z.serviceNames[r.id], *r)
 	z.updateReverseIndex(old, r, r.id)
@@ -280,6 +293,7 @@ func (z *Zone) removeRecord(name string) {
 	if old == nil {
 		return
 	}
+
 	z.services.Delete(name)
 	z.updateReverseIndex(old, new(serviceRecord), old.id)
 	z.serviceNames[old.id] = ""
@@ -308,13 +322,16 @@ func (z *Zone) SetNamespace(n clusterparts.Namespace) error {
 	if !isLowerDNSLabel(n.Name) {
 		return &clusterparts.FieldError{Object: "Namespace " + n.Name, Path: "metadata.name", Reason: "not a DNS label"}
 	}
+
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
 	if !z.declared[n.Name] && z.exposesNamespace(n.Name) {
 		z.declared[n.Name] = true
 		z.refNamespace(n.Name, 1)
 		z.serial.Add(1)
 	}
+
 	return nil
 }
 
@@ -339,6 +356,7 @@ func (z *Zone) SetPod(p clusterparts.Pod) error {
 	if !isLowerDNSLabel(p.Namespace) {
 		return &clusterparts.FieldError{Object: "Pod " + p.Key(), Path: "metadata.namespace", Reason: "not a DNS label"}
 	}
+
 	if i := slices.Index(p.Addrs, netip.Addr{}); i >= 0 {
 		return &clusterparts.FieldError{
 			Object: "Pod " + p.Key(),
@@ -346,9 +364,11 @@ func (z *Zone) SetPod(p clusterparts.Pod) error {
 			Reason: "not an IP address",
 		}
 	}
+
 	if p.Terminating || p.Finished {
 		p.Addrs = nil
 	}
+
 	z.setPodAddrs(p.Key(), p.Namespace, slices.Clone(p.Addrs))
 	return nil
 }
@@ -363,34 +383,41 @@ func (z *Zone) DeletePod(key string) error {
 func (z *Zone) setPodAddrs(key, namespace string, addrs []netip.Addr) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
+
 	old := z.podAddrs[key]
 	if slices.Equal(old, addrs) {
 		return
 	}
+
 	count := func(a netip.Addr, by int) {
 		name := string(appendAddrLabel(nil, a.Unmap())) + "." + namespace
 		n := by
 		if old := z.pods.Get([]byte(name)); old != nil {
 			n += *old
 		}
+
 		if n > 0 {
 			z.pods.Set(name, n)
 		} else {
 			z.pods.Delete(name)
 		}
 	}
+
 	for _, a := range addrs { // add first, so that an unchanged name never disappears
 		count(a, 1)
 	}
+
 	for _, a := range old {
 		count(a, -1)
 	}
+
 	z.refNamespace(namespace, min(len(addrs), 1)-min(len(old), 1))
 	if len(addrs) > 0 {
 		z.podAddrs[key] = addrs
 	} else {
 		delete(z.podAddrs, key)
 	}
+
 	z.serial.Add(1)
 }
 
@@ -415,12 +442,14 @@ func (z *Zone) updateSynced() {
 func (z *Zone) Apply(services []clusterparts.Service) error {
 	z.replaceMu.Lock()
 	defer z.replaceMu.Unlock()
+
 	var errs []error
 	keep := make(map[string]bool, len(services))
 	for _, s := range services {
 		keep[s.Key()] = true
 		errs = append(errs, z.SetService(s))
 	}
+
 	z.mu.Lock()
 	var gone []string
 	z.services.All(func(_ string, r *serviceRecord) {
@@ -429,12 +458,15 @@ func (z *Zone) Apply(services []clusterparts.Service) error {
 		}
 	})
 	z.mu.Unlock()
+
 	z.builderMu.Lock()
 	z.rejections.Retain(func(key string) bool { return keep[key] })
 	z.builderMu.Unlock()
+
 	for _, key := range gone { // locks once per service, so that queries continue
 		errs = append(errs, z.DeleteService(key))
 	}
+
 	return errors.Join(append(errs, z.Sync(0))...)
 }
 
@@ -465,6 +497,7 @@ func (z *Zone) Stats() ZoneStats {
 	rev, _ := z.reached.Get()
 	z.mu.RLock()
 	defer z.mu.RUnlock()
+
 	return ZoneStats{
 		Services: z.services.Len(),
 		Pods:     len(z.podAddrs),

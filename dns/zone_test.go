@@ -38,6 +38,7 @@ func TestOptions(t *testing.T) {
 	endpoint := func(addr, host, pod, zone string) clusterparts.Endpoint {
 		return clusterparts.Endpoint{Addr: netip.MustParseAddr(addr), Hostname: host, Pod: pod, Zone: zone, Ready: true}
 	}
+
 	ports := []clusterparts.EndpointPort{{Name: "sql", Port: 5432}}
 	db := clusterparts.Service{
 		Namespace:    "shop",
@@ -53,6 +54,7 @@ func TestOptions(t *testing.T) {
 			},
 		}},
 	}
+
 	served := webService("10.0.0.1")
 	served.Name = "served"
 	served.Slices = []*clusterparts.EndpointSlice{
@@ -65,6 +67,7 @@ func TestOptions(t *testing.T) {
 		Name:      "db-x1",
 		Addrs:     []netip.Addr{netip.MustParseAddr("10.1.0.1"), netip.MustParseAddr("fd00::1")},
 	}
+
 	gone := clusterparts.Pod{
 		Namespace:   "shop",
 		Name:        "old",
@@ -157,14 +160,17 @@ func TestOptions(t *testing.T) {
 		if err := z.Apply([]clusterparts.Service{webService("10.0.0.1"), served, bank, db, out}); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, p := range []clusterparts.Pod{pod, gone} {
 			if err := z.SetPod(p); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if err := z.SetNamespace(clusterparts.Namespace{Name: "empty"}); err != nil {
 			t.Fatal(err)
 		}
+
 		for question, want := range c.want {
 			q, qtype, _ := strings.Cut(question, " ")
 			if got := queryZone(t, z, q+".cluster.local.", qtype); got != want {
@@ -179,14 +185,17 @@ func TestReverseOfAnyLength(t *testing.T) {
 	z := newZone(t, ZoneConfig{
 		Reverse: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/12"), netip.MustParsePrefix("fd00::/18")},
 	})
+
 	err := z.Apply([]clusterparts.Service{webService("10.96.0.1", "10.111.255.255", "10.112.0.1", "fd00:3fff::1")})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if got := z.Origins(); len(got) != 1+16+4 || !slices.Contains(got, "111.10.in-addr.arpa.") ||
 		!slices.Contains(got, "3.0.0.d.f.ip6.arpa.") {
 		t.Errorf("%q", got)
 	}
+
 	srv := serveZones(t, z)
 	for addr, want := range map[string]string{
 		"10.96.0.1":      webName,
@@ -218,6 +227,7 @@ func TestLargeServices(t *testing.T) {
 			Ready:    true,
 		})
 	}
+
 	z := newZone(t, ZoneConfig{})
 	err := z.Apply([]clusterparts.Service{
 		{Namespace: "shop", Name: "db", Headless: true, Slices: []*clusterparts.EndpointSlice{sl}},
@@ -225,6 +235,7 @@ func TestLargeServices(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r := newTestResponder(z)
 	for question, fits := range map[string]int{
 		"db.shop.svc SRV":              10,
@@ -239,20 +250,25 @@ func TestLargeServices(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			var m mdns.Msg
 			if err := m.Unpack(r.reply(text, nil, client{})); err != nil || !m.Truncated || len(m.Answer) < fits {
 				t.Fatalf("%s: %v %v", question, err, &m)
 			}
+
 			for _, d := range answerData(&m) {
 				seen[d] = true
 			}
 		}
+
 		if allocs := testing.AllocsPerRun(3, ask); allocs > n {
 			t.Errorf("%s: %.0f allocations", question, allocs)
 		}
+
 		for q.Id = 0; q.Id < n; q.Id += 10 {
 			ask()
 		}
+
 		if len(seen) < n*9/10 {
 			t.Errorf("%s: only %d of %d have a turn", question, len(seen), n)
 		}
@@ -269,6 +285,7 @@ func TestPodsComeAndGo(t *testing.T) {
 		}
 		return p
 	}
+
 	check := func(want ...string) {
 		t.Helper()
 		for i, addr := range []string{"10-0-0-1", "10-0-0-2"} {
@@ -277,12 +294,14 @@ func TestPodsComeAndGo(t *testing.T) {
 			}
 		}
 	}
+
 	set := func(p clusterparts.Pod) {
 		t.Helper()
 		if err := z.SetPod(p); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	z.Sync(0)
 	set(pod("a", "10.0.0.1"))
 	set(pod("b", "10.0.0.1"))
@@ -312,6 +331,7 @@ func (m zoneModel) endpoints(s clusterparts.Service) map[netip.Addr]string {
 			if !e.Ready || all[e.Addr] != "" {
 				continue
 			}
+
 			all[e.Addr] = strings.ToLower(e.Hostname)
 			_, err := netip.ParseAddr(strings.ReplaceAll(e.Hostname, "-", "."))
 			if e.Hostname == "" || err == nil || e.Hostname == "fd00--1" || e.Hostname == "no_label" {
@@ -322,6 +342,7 @@ func (m zoneModel) endpoints(s clusterparts.Service) map[netip.Addr]string {
 			}
 		}
 	}
+
 	return all
 }
 
@@ -333,6 +354,7 @@ func (m zoneModel) names() map[string][]string {
 			all[k] = append(all[k], data)
 		}
 	}
+
 	addr := func(name string, a netip.Addr, owner string) {
 		qtype := "A"
 		if a.Is6() {
@@ -343,12 +365,14 @@ func (m zoneModel) names() map[string][]string {
 			add(reverse, "PTR", owner)
 		}
 	}
+
 	for _, s := range m {
 		self := s.Name + "." + s.Namespace + ".svc.cluster.local."
 		endpoints := m.endpoints(s)
 		if s.Headless && len(endpoints) == 0 {
 			continue
 		}
+
 		for a, host := range endpoints {
 			owner := host + "." + self
 			if slices.Contains(s.VIPs, a) {
@@ -359,10 +383,12 @@ func (m zoneModel) names() map[string][]string {
 				addr(self, a, owner)
 			}
 		}
+
 		for _, a := range s.VIPs {
 			addr(self, a, self)
 		}
 	}
+
 	return all
 }
 
@@ -378,9 +404,11 @@ func copyOf(t interface{ Fatal(...any) }, z *Zone) *Zone {
 		seen[name] = true
 		err = errors.Join(err, second.Set(name, records...))
 	}
+
 	if err = errors.Join(err, second.Sync(0)); err != nil {
 		t.Fatal(err)
 	}
+
 	return second
 }
 
@@ -388,6 +416,7 @@ func copyOf(t interface{ Fatal(...any) }, z *Zone) *Zone {
 func TestAll(t *testing.T) {
 	z := newZone(t, ZoneConfig{Pods: PodsVerified, Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
 	gone := headlessService(0)
+
 	gone.Name = "gone"
 	if err := errors.Join(
 		z.Apply([]clusterparts.Service{
@@ -405,6 +434,7 @@ func TestAll(t *testing.T) {
 	); err != nil {
 		t.Fatal(err)
 	}
+
 	second := copyOf(t, z)
 	for _, question := range []string{
 		"web.shop.svc A", "web.shop.svc AAAA", "_http._tcp.web.shop.svc SRV", "db.shop.svc A", "db-1.db.shop.svc A",
@@ -417,12 +447,14 @@ func TestAll(t *testing.T) {
 			t.Errorf("%s: %s, from another zone %s", question, a, b)
 		}
 	}
+
 	for _, question := range []string{"cluster.local. MX", "1.0.0.10.in-addr.arpa. PTR", "2.0.1.10.in-addr.arpa. PTR"} {
 		name, qtype, _ := strings.Cut(question, " ")
 		if a, b := queryZone(t, z, name, qtype), queryZone(t, second, name, qtype); a != b {
 			t.Errorf("%s: %s, from another zone %s", question, a, b)
 		}
 	}
+
 	for name, records := range z.All() {
 		if name == "cluster.local." && (len(records) != 3 || records[1].Type != "SOA" && records[0].Type != "SOA") {
 			t.Errorf("%s: %v", name, records)
@@ -439,6 +471,7 @@ func TestPortsOfOneNumber(t *testing.T) {
 		{Name: "dns-tcp", Port: 53},
 		{Name: "metrics", Port: 9153},
 	}
+
 	z := newZone(t, ZoneConfig{})
 	if err := z.SetService(s); err != nil {
 		t.Fatal(err)
@@ -458,6 +491,7 @@ func TestZoneAgainstModel(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		m, names := zoneModel{}, map[string]bool{}
 		for range rapid.IntRange(1, 10).Draw(t, "changes") {
 			s := someService(t)
@@ -469,21 +503,26 @@ func TestZoneAgainstModel(t *testing.T) {
 				m[s.Key()] = s
 				err = z.SetService(s)
 			}
+
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for name := range m.names() {
 				names[name] = true
 			}
 		}
+
 		if rapid.Bool().Draw(t, "apply") {
 			err = z.Apply(slices.Collect(maps.Values(m)))
 		} else {
 			err = z.Sync(0)
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		copied := copyOf(t, z)
 		want := m.names()
 		for question := range names {
@@ -507,6 +546,7 @@ func TestSharedAddressKeepsItsName(t *testing.T) {
 	both.Slices = []*clusterparts.EndpointSlice{
 		{Endpoints: []clusterparts.Endpoint{{Addr: netip.MustParseAddr("10.0.0.1"), Ready: true}}},
 	}
+
 	endpoint := both
 	endpoint.VIPs = nil
 	for _, c := range []struct {
@@ -534,6 +574,7 @@ func TestAnswersDuringApplyAndLoad(t *testing.T) {
 		services = append(services, s)
 		lines = append(lines, fmt.Sprintf("w%d 60 IN A 10.0.0.1\n", i))
 	}
+
 	for what, change := range map[string]func(n int) error{
 		"Apply": func(n int) error { return z.Apply(services[:n]) },
 		"Load":  func(n int) error { return z.Load(strings.NewReader(strings.Join(lines[:n], ""))) },
@@ -543,6 +584,7 @@ func TestAnswersDuringApplyAndLoad(t *testing.T) {
 			if err := change(len(lines)); err != nil {
 				t.Fatal(err)
 			}
+
 			ended := make(chan error)
 			go func() { ended <- change(0) }()
 			for left := -1; left != 0; {
@@ -550,10 +592,12 @@ func TestAnswersDuringApplyAndLoad(t *testing.T) {
 				left = st.Services + st.Static
 				between = between || left > 0 && left < len(lines)
 			}
+
 			if err := <-ended; err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if !between {
 			t.Errorf("%s: nothing can be asked before all is gone", what)
 		}
@@ -566,6 +610,7 @@ func TestRefusedServiceKeepsTheLast(t *testing.T) {
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil {
 		t.Fatal(err)
 	}
+
 	bad := webService("10.0.0.2")
 	bad.VIPs = append(bad.VIPs, netip.Addr{})
 	for range 3 {
@@ -575,11 +620,13 @@ func TestRefusedServiceKeepsTheLast(t *testing.T) {
 			t.Fatalf("%v", err)
 		}
 	}
+
 	srv := serveZones(t, z)
 	got := answerData(queryUDP(t, srv, "web.shop.svc.cluster.local.", "A"))
 	if !slices.Equal(got, []string{"10.0.0.1"}) {
 		t.Errorf("after a refused value: %v", got)
 	}
+
 	if err := z.Apply(nil); err != nil || z.rejections.Len() != 0 {
 		t.Errorf("refused values are remembered: %v %v", z.rejections.Len(), err)
 	}
@@ -594,10 +641,12 @@ func TestNeverStale(t *testing.T) {
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.0")}); err != nil {
 		t.Fatal(err)
 	}
+
 	request, err := new(mdns.Msg).SetQuestion("web.shop.svc.cluster.local.", mdns.TypeA).Pack()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var set atomic.Uint32
 	var wg sync.WaitGroup
 	n := uint32(scale.N(20000))
@@ -611,6 +660,7 @@ func TestNeverStale(t *testing.T) {
 			set.Store(i)
 		}
 	})
+
 	for range 2 {
 		wg.Go(func() {
 			r := newTestResponder(z)
@@ -621,6 +671,7 @@ func TestNeverStale(t *testing.T) {
 					t.Errorf("%v %v", err, &m)
 					return
 				}
+
 				a := m.Answer[0].(*mdns.A).A.To4()
 				if got := uint32(a[1])<<16 | uint32(a[2])<<8 | uint32(a[3]); got < done {
 					t.Errorf("answered %d after %d was set", got, done)
@@ -629,5 +680,6 @@ func TestNeverStale(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 }

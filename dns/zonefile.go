@@ -59,10 +59,12 @@ type zoneFile struct {
 func (z *Zone) parseFile(r io.Reader) (*zoneFile, error) {
 	f := &zoneFile{zone: z, records: map[string][]mdns.RR{}, line: 1, origin: z.origin, owner: z.origin, ttl: z.ttl}
 	data, readErr := io.ReadAll(r)
+
 	data, err := manifest.DecodeText(data)
 	if err := errors.Join(readErr, err); err != nil {
 		return f, recordError(z.origin, "zone file", err)
 	}
+
 	for text := string(data); text != ""; {
 		n, err := zoneEntryLen(text)
 		if err == nil {
@@ -74,6 +76,7 @@ func (z *Zone) parseFile(r io.Reader) (*zoneFile, error) {
 		f.line += strings.Count(text[:n], "\n")
 		text = text[n:]
 	}
+
 	return f, nil
 }
 
@@ -99,9 +102,11 @@ func zoneEntryLen(text string) (int, error) {
 			depth--
 		}
 	}
+
 	if depth > 0 || quoted {
 		return 0, errors.New("a quote or parenthesis is never closed")
 	}
+
 	return len(text), nil
 }
 
@@ -111,6 +116,7 @@ func (f *zoneFile) parseEntry(entry string) error {
 	if len(words) == 0 || words[0][0] == ';' {
 		return nil
 	}
+
 	switch directive := strings.ToUpper(words[0]); {
 	case directive == "$ORIGIN" || directive == "$TTL":
 		h, err := f.parseOwner(strings.TrimSpace(entry) + "\n@")
@@ -125,6 +131,7 @@ func (f *zoneFile) parseEntry(entry string) error {
 	default:
 		f.addOwnedEntry(f.owner, f.owner+entry)
 	}
+
 	return nil
 }
 
@@ -135,12 +142,14 @@ func (f *zoneFile) addOwnedEntry(owner, entry string) {
 		f.skipRecord(fmt.Errorf("the name has an invisible character: %+.60q", entry))
 		return
 	}
+
 	rrs := f.addEntry(entry)
 	if len(rrs) == 0 {
 		h, _ := f.parseOwner(owner) // the entry is reported already
 		f.owner = h.Name
 		return
 	}
+
 	h := rrs[0].Header()
 	f.owner = h.Name
 	if !f.fixedTTL {
@@ -157,11 +166,13 @@ func (f *zoneFile) addEntry(entry string) []mdns.RR {
 	if err != nil {
 		f.skipRecord(err)
 	}
+
 	for _, rr := range rrs {
 		if err := f.addRecord(rr); err != nil {
 			f.skipRecord(err)
 		}
 	}
+
 	return rrs
 }
 
@@ -182,6 +193,7 @@ func (f *zoneFile) parseRecords(text string) (rrs []mdns.RR, err error) {
 	for rr, ok := p.Next(); ok; rr, ok = p.Next() {
 		rrs = append(rrs, rr)
 	}
+
 	switch {
 	case p.Err() != nil:
 		reason, _, _ := strings.Cut(p.Err().Error(), " at line: ") // which counts from the entry
@@ -189,6 +201,7 @@ func (f *zoneFile) parseRecords(text string) (rrs []mdns.RR, err error) {
 	case len(rrs) == 0:
 		return nil, fmt.Errorf("%.60q is not a record", strings.TrimSpace(text))
 	}
+
 	return rrs, nil
 }
 
@@ -206,10 +219,12 @@ func (f *zoneFile) addRecord(rr mdns.RR) error {
 		f.hasSOA = true
 		return nil
 	}
+
 	h.Name = owner
 	if err := f.zone.validateRecord(rr, f.records[owner]); err != nil {
 		return recordError(owner, "", err)
 	}
+
 	f.records[owner], f.signed = append(f.records[owner], rr), f.signed || h.Rrtype == mdns.TypeRRSIG
 	return nil
 }

@@ -33,12 +33,14 @@ func wantRecords(t *testing.T, z *Zone, name, want string) {
 func TestSignedZoneFile(t *testing.T) {
 	const sig = " 20300101000000 20200101000000 1 corp.test. AAAA"
 	var log logBuffer
+
 	z := newZone(t, ZoneConfig{Origin: "corp.test", Logger: log.newLogger()})
 	if err := z.Load(strings.NewReader("$TTL 300\n@ SOA a b 1 2 3 4 5\nwww A 192.0.2.1\n RRSIG A 8 3 300" + sig +
 		"\n 60 NSEC x A\n 60 RRSIG NSEC 8 3 60" + sig +
 		"\nx RRSIG CNAME 8 3 300" + sig + "\n CNAME www\n NSEC @ CNAME\n")); err != nil {
 		t.Fatal(err)
 	}
+
 	for qtype, want := range map[string]string{
 		"A":     "192.0.2.1 www.corp.test.",
 		"NSEC":  "corp.test. CNAME",
@@ -48,6 +50,7 @@ func TestSignedZoneFile(t *testing.T) {
 			t.Errorf("%s: %s", qtype, got)
 		}
 	}
+
 	log.wantOnce(t, "SOA record is replaced", "no signatures")
 }
 
@@ -85,6 +88,7 @@ func TestLoadPartial(t *testing.T) {
 			t.Errorf("%q: %v", file, err)
 		}
 	}
+
 	wantRecords(t, z, "old.corp.test.", "[{A 5s 192.0.2.1}]")
 
 	skipped, err := z.LoadPartial(strings.NewReader(faultyZoneFile))
@@ -93,12 +97,14 @@ func TestLoadPartial(t *testing.T) {
 		fmt.Sprint(strict) != errors.Join(skipped...).Error() {
 		t.Fatalf("%v, skipped %q; Load: %v", err, skipped, strict)
 	}
+
 	for i, line := range lines {
 		field, ok := errors.AsType[*clusterparts.FieldError](skipped[i])
 		if !ok || !strings.HasPrefix(field.Reason, fmt.Sprintf("line %d: ", line)) {
 			t.Errorf("%v, want line %d", skipped[i], line)
 		}
 	}
+
 	for name, want := range map[string]string{
 		"old":    "[]",
 		"a":      `[{TXT 1m0s "one;(" "two"}]`,
@@ -130,9 +136,11 @@ func TestZeroTTL(t *testing.T) {
 		if err := z.Apply([]clusterparts.Service{webService("10.0.0.1")}); err != nil {
 			t.Fatal(err)
 		}
+
 		serveInMemory(t, n, Config{
 			Routes: map[string]Source{"cluster.local": z, "corp.test": copyOf(t, loadedZone(t, "www 0 A 192.0.2.1"))},
 		})
+
 		for name, want := range map[string]string{
 			webName:             "NOERROR 10.0.0.1",
 			"no.cluster.local.": "NXDOMAIN",

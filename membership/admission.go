@@ -35,16 +35,20 @@ func (in *inbox) NotifyAlive(n *memberlist.Node) error {
 		in.onMalformed()
 		return errNotMember
 	}
+
 	if !in.auth.VerifyAnnouncement(n.Name, n.Addr, n.Port, n.Meta, [6]byte{
 		n.PMin, n.PMax, n.PCur, n.DMin, n.DMax, n.DCur,
 	}) {
 		return errUnchecked // its proof may be on its way
 	}
+
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	if _, ok := in.up[n.Name]; ok {
 		return nil
 	}
+
 	if len(in.up) >= maxMembers {
 		return errNotMember
 	}
@@ -54,6 +58,7 @@ func (in *inbox) NotifyAlive(n *memberlist.Node) error {
 	if len(in.applicants) < maxUnknownBoots && time.Since(in.admissions[n.Name].at) > admissionRetryAfter {
 		in.applicants[n.Name], _ = gossipAddrOf(n)
 	}
+
 	return errUnchecked // gossip announces it again once it is admitted
 }
 
@@ -61,6 +66,7 @@ func (in *inbox) NotifyAlive(n *memberlist.Node) error {
 func (in *inbox) takeApplicants() map[string]netip.AddrPort {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	k := in.applicants
 	in.applicants = map[string]netip.AddrPort{}
 	for w, a := range in.admissions {
@@ -68,6 +74,7 @@ func (in *inbox) takeApplicants() map[string]netip.AddrPort {
 			delete(in.admissions, w)
 		}
 	}
+
 	return k
 }
 

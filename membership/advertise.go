@@ -33,14 +33,17 @@ func (m *Members) chooseAdvertiseAddr(current netip.Addr, seeds, peers []netip.A
 	if m.cfg.usesSystemNetwork() && !routes.IPv4Only {
 		routes.Replacements = discovery.ReadReplacements()
 	}
+
 	if addr := routes.ChooseSource(m.ctx, current, seeds, peers); addr.IsValid() {
 		return addr
 	}
+
 	if m.cfg.usesSystemNetwork() && (current.IsLoopback() || len(seeds)+len(peers) == 0) {
 		if addr := discovery.DefaultAdvertiseAddr(routes.IPv4Only); !addr.IsLoopback() {
 			return routes.Replacements.Lasting(addr)
 		}
 	}
+
 	return current
 }
 
@@ -49,23 +52,27 @@ func (m *Members) followRoutes(seeds []netip.AddrPort) {
 	if !m.cfg.wildcard.IsValid() {
 		return
 	}
+
 	from, peers := m.node.Load().advertise, m.peerAddrs()
 	to := netip.AddrPortFrom(m.chooseAdvertiseAddr(from.Addr(), seeds, peers), from.Port())
 	if to == from {
 		m.moveStrandedOffers(to.Addr())
 		return
 	}
+
 	next, err := m.startSwimNode(newBoot(time.Now()), to)
 	if err != nil {
 		m.logs.logAttrs(slog.LevelWarn, "could not advertise a new address",
 			slog.String("addr", to.String()), slog.Any("error", err))
 		return
 	}
+
 	unused := m.replaceSwimNode(next)
 	unused.stopMemberlist()
 	if unused == next {
 		return
 	}
+
 	m.logs.logAttrs(slog.LevelInfo, "advertising a new address",
 		slog.String("addr", to.String()), slog.String("previous", from.String()))
 	m.formerAddrs = append(m.formerAddrs[max(0, len(m.formerAddrs)+1-maxFormerAddrs):], from.Addr())
@@ -85,6 +92,7 @@ func (m *Members) moveStrandedOffers(to netip.Addr) {
 		if m.canBindAddr(from) || !m.canBindAddr(to) { // if both fail, the cause is not the address
 			return false
 		}
+
 		err := m.Set(func(a *Attributes) {
 			for name, offer := range a.Offers {
 				if offer.Addr().Unmap() == from {
@@ -92,9 +100,11 @@ func (m *Members) moveStrandedOffers(to netip.Addr) {
 				}
 			}
 		})
+
 		if err != nil && m.ctx.Err() == nil {
 			m.logs.logAttrs(slog.LevelWarn, "could not move the offers to the new address", slog.Any("error", err))
 		}
+
 		return true
 	})
 }
@@ -119,15 +129,18 @@ func (m *Members) replaceSwimNode(next *swimNode) (unused *swimNode) {
 	now := time.Now()
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.closing || m.departing != intentNone {
 		return next
 	}
+
 	old, wire := m.node.Load(), next.inbox.self
 	next.inbox.takeOverFrom(old.inbox)
 	m.node.Store(next)
 	if next.boot < old.boot { // the clock went back
 		m.gen++
 	}
+
 	m.view.self, m.ownRecord.wire, m.publishSeq = wire, wire, 0
 	m.movedAt, m.reach.aloneAt, m.needsAnnounce = now, now, true
 	m.view.applyNodeUpdate(old.inbox.self, nodeUpdate{swim: swimDown, addr: old.advertise}, now)
@@ -143,9 +156,11 @@ func (m *Members) replaceSwimNode(next *swimNode) (unused *swimNode) {
 func (m *Members) failUnconfirmedBoots(now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.movedAt.IsZero() || now.Sub(m.movedAt) < m.cfg.agreementWindow() {
 		return
 	}
+
 	m.movedAt = time.Time{}
 	in := m.inbox()
 	in.updateAndWake(func() {
@@ -169,6 +184,7 @@ func (m *Members) setDetectedAddrs(found []netip.Addr) {
 	if slices.Equal(found, m.detectedAddrs) {
 		return
 	}
+
 	ours := false
 	err := m.Set(func(a *Attributes) {
 		ours = slices.Equal(a.Addrs, m.detectedAddrs)
@@ -176,9 +192,11 @@ func (m *Members) setDetectedAddrs(found []netip.Addr) {
 			a.Addrs = found
 		}
 	})
+
 	if err != nil && !m.detectFailed && m.ctx.Err() == nil {
 		m.logs.logAttrs(slog.LevelWarn, "could not announce the address of the other IP family", slog.Any("error", err))
 	}
+
 	m.detectFailed = err != nil
 	if ours && err == nil {
 		m.detectedAddrs = found

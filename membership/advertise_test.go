@@ -57,27 +57,33 @@ func TestAddressChanges(t *testing.T) {
 			if secured {
 				c.enableTLS()
 			}
+
 			c.form(2, 1, 0, 3*time.Second)
 			x, host := c.openRoaming()
 			time.Sleep(2 * time.Second)
+
 			for _, addr := range []netip.Addr{host.Addr(), host.Addr6()} {
 				host.routeFrom(addr)
 				c.until(7*time.Second, "noticed", func() bool { return x.Self().Addr.Addr() == addr })
 				c.within(3*time.Second, "announced", c.converged)
 				c.must(x.WaitConverged(c.t.Context()))
 			}
+
 			boot := x.Self().Boot
 			time.Sleep(20 * time.Second)
 			c.within(0, "later", c.converged)
+
 			self, s := x.Self(), x.Stats()
 			if self.Boot != boot || !self.Attributes.Cordoned || s.Conflicts+s.BadIdentity > 0 {
 				t.Errorf("%+v, %+v", self, s)
 			}
+
 			for _, n := range c.nodes {
 				if x.saw(n.name, membership.Failed) {
 					t.Errorf("x saw %s fail", n.name)
 				}
 			}
+
 			x.down = true
 			c.must(x.Leave(c.t.Context()))
 			c.within(time.Second, "left", c.allSee("x", membership.Left))
@@ -106,6 +112,7 @@ func TestListenOnHostName(t *testing.T) {
 		if got := c.nodes[1].Self().Addr.String(); got != c.addr(nodeName(1)) {
 			t.Errorf("advertises %s", got)
 		}
+
 		_, err := membership.Open(membership.Config{
 			Name:    "x",
 			Cluster: "test",
@@ -129,10 +136,12 @@ func TestOffersFollowAddress(t *testing.T) {
 				"debug": parse(t, "127.0.0.1:6060"),
 				"vip":   parse(t, "192.0.2.1:80"),
 			}
+
 			c.must(x.Set(func(a *membership.Attributes) { a.Offers = want }))
 			host.routeFrom(host.Addr())
 			c.within(3*time.Second, "joined", c.converged)
 			host.routeFrom(host.Addr6())
+
 			for _, lost := range losses {
 				host.lostIPv4.Store(lost)
 				if lost {
@@ -159,6 +168,7 @@ func TestDetectedAddrsStayCurrent(t *testing.T) {
 				t.Errorf("found %v: has %v, want %v", found, got, want)
 			}
 		}
+
 		addrs := func(s string) []netip.Addr { return []netip.Addr{netip.MustParseAddr(s)} }
 		first, second, tooLong := addrs("fd00::1"), addrs("fd00::2"), addrs("fd00:1111:2222:3333:4444::1")
 		detect(first, first)

@@ -24,16 +24,20 @@ func (m *Members) Set(f func(*Attributes)) error {
 		m.mu.Lock()
 		a, edit := m.attrs, m.attrsVersion
 		m.mu.Unlock()
+
 		a = a.Clone()
 		f(&a)
+
 		a = a.Clone() // f may have retained a map or slice
 		if err := a.Validate(); err != nil {
 			return err
 		}
+
 		raw, err := a.encodeLimited(m.cfg.MaxAttributes)
 		if err != nil {
 			return err
 		}
+
 		if done, err := m.swapOwnAttributes(a, raw, edit); done || err != nil {
 			return err
 		}
@@ -50,6 +54,7 @@ func (m *Members) initOwnAttributes(advertise netip.Addr) {
 			a, raw, m.detectedAddrs = with, encoded, with.Addrs
 		}
 	}
+
 	m.attrs, m.announcedAttrs = a, a
 	if raw != nil {
 		m.ownRecord = attributeRecord{m.view.self, 1, raw}
@@ -62,17 +67,20 @@ func (m *Members) swapOwnAttributes(a Attributes, raw []byte, edit uint64) (done
 	now := time.Now()
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	switch {
 	case m.closing:
 		return false, m.memberClosedError()
 	case m.attrsVersion != edit:
 		return false, nil
 	}
+
 	m.attrs, m.pendingAttrs = a, append([]byte{}, raw...) // non-nil even for empty attributes
 	m.attrsVersion++
 	if now.Sub(m.announcedAt) >= minorChangeDelay || !isMinorChange(m.announcedAttrs, a) {
 		m.flushOwnAttributes(now)
 	}
+
 	return true, nil
 }
 
@@ -83,6 +91,7 @@ func (m *Members) flushOwnAttributes(now time.Time) {
 	if raw == nil || bytes.Equal(raw, m.ownRecord.raw) {
 		return
 	}
+
 	m.ownRecord, m.announcedAttrs = attributeRecord{m.view.self, m.ownRecord.rev + 1, raw}, m.attrs
 	m.needsAnnounce = true
 	if b := m.view.boots[m.view.self]; b != nil {
@@ -90,6 +99,7 @@ func (m *Members) flushOwnAttributes(now time.Time) {
 		b.meta.rev, b.meta.hash = m.ownRecord.rev, hashAttributes(raw)
 		m.publishChanges(map[string]bool{b.memberName(): true}, now)
 	}
+
 	m.inbox().wakeReader()
 }
 
@@ -101,6 +111,7 @@ func (m *Members) refreshOwnMeta(n *swimNode) {
 		gen: m.gen, long: len(m.ownRecord.raw) > maxGossipedAttributes, health: m.health,
 		rev: m.ownRecord.rev, hash: hashAttributes(m.ownRecord.raw), incarnation: m.incarnation,
 	}.encode()
+
 	// memberlist's queue sometimes confuses two messages of equal length and loses one. Padding varies the lengths.
 	b = append(b, make([]byte, n.boot[bootLen-1]%32)...)
 	b = n.inbox.auth.SignAnnouncement(n.advertise, b)
@@ -113,14 +124,17 @@ func (m *Members) WaitConverged(ctx context.Context) error {
 	if err := m.WaitReady(ctx, 1); err != nil { // before joining, only this member would be asked
 		return err
 	}
+
 	m.mu.Lock()
 	m.flushOwnAttributes(time.Now())
 	rev := m.ownRecord.rev
 	m.mu.Unlock()
+
 	m.inbox().wakeReader()
 	if rev == 0 {
 		return nil
 	}
+
 	req := rpcRequest{methodHasRevision, m.ownWireName(), binary.BigEndian.AppendUint64(nil, rev)}
 	have := map[string]netip.AddrPort{}
 	for {
@@ -131,15 +145,18 @@ func (m *Members) WaitConverged(ctx context.Context) error {
 				delete(pending, name)
 			}
 		}
+
 		if len(pending) == 0 {
 			return nil
 		}
+
 		m.callMembers(ctx, pending, req, func(name string, _ []byte, err error) bool {
 			if err == nil {
 				have[name] = pending[name]
 			}
 			return true
 		})
+
 		timer := time.NewTimer(m.cfg.GossipInterval)
 		select {
 		case <-timer.C:

@@ -72,9 +72,11 @@ func (a Attributes) collectFaults(errs *validation.FieldErrors, prefix string) {
 			}
 		}
 	}
+
 	if _, ok := a.Annotations[""]; ok {
 		errs.Add(prefix+"Annotations", "has an empty key")
 	}
+
 	for _, k := range slices.Sorted(maps.Keys(a.Resources)) {
 		if k == "" {
 			errs.Add(prefix+"Resources", "has an empty key")
@@ -83,12 +85,15 @@ func (a Attributes) collectFaults(errs *validation.FieldErrors, prefix string) {
 			errs.Add(prefix+"Resources["+k+"]", "is negative")
 		}
 	}
+
 	if slices.Contains(a.Taints, "") {
 		errs.Add(prefix+"Taints", "contains an empty taint")
 	}
+
 	if _, ok := a.Conditions[""]; ok {
 		errs.Add(prefix+"Conditions", "has an empty name")
 	}
+
 	for _, k := range slices.Sorted(maps.Keys(a.Offers)) {
 		if k == "" {
 			errs.Add(prefix+"Offers", "has an empty key")
@@ -100,6 +105,7 @@ func (a Attributes) collectFaults(errs *validation.FieldErrors, prefix string) {
 				a.Offers[k])
 		}
 	}
+
 	if slices.ContainsFunc(a.Addrs, func(x netip.Addr) bool { return !x.IsValid() }) {
 		errs.Add(prefix+"Addrs", "contains an invalid address")
 	}
@@ -116,12 +122,14 @@ func isMinorChange(announced, now Attributes) bool {
 	if len(announced.Resources) != len(now.Resources) || len(now.Resources) == 0 {
 		return false
 	}
+
 	for k, v := range now.Resources {
 		was, ok := announced.Resources[k]
 		if d := max(v-was, was-v); !ok || d != 0 && d >= was/minorChangeDivisor {
 			return false
 		}
 	}
+
 	announced.Resources, now.Resources = nil, nil
 	return reflect.DeepEqual(announced, now)
 }
@@ -138,6 +146,7 @@ func (a Attributes) encodeLimited(limit int) ([]byte, error) {
 	if string(b) == "{}" {
 		return nil, nil
 	}
+
 	return b, nil
 }
 
@@ -149,8 +158,10 @@ func decodeAttributes(b []byte) (a Attributes, err error) {
 	if len(b) > maxAttributes {
 		return a, ErrTooLarge
 	}
+
 	if err := json.Unmarshal(b, &a); err != nil {
 		return Attributes{}, fmt.Errorf("membership: decoding attributes: %w", err)
 	}
+
 	return a, nil
 }

@@ -41,9 +41,11 @@ func TestLargeAttributes(t *testing.T) {
 			big := func(a *membership.Attributes, s string) {
 				a.Annotations = map[string]string{"big": strings.Repeat(s, 60_000)}
 			}
+
 			for i := range sized(scale.ForRace(6, 3), 10) {
 				c.open(nodeName(i), nodeName(i), c.seeds(3), func(cfg *membership.Config) { big(&cfg.Attributes, "x") })
 			}
+
 			d := c.within(5*time.Second, "start", c.converged)
 			for _, n := range c.up() {
 				n.mu.Lock()
@@ -54,6 +56,7 @@ func TestLargeAttributes(t *testing.T) {
 				}
 				n.mu.Unlock()
 			}
+
 			for i := range sized(2, 5) {
 				for _, n := range c.up() {
 					if err := n.Set(func(a *membership.Attributes) { big(a, string(rune('a'+i))) }); err != nil {
@@ -62,11 +65,13 @@ func TestLargeAttributes(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 			}
+
 			t.Logf("start %v, after the last change %v", d, c.within(5*time.Second, "changes", c.converged))
 			err := c.nodes[0].Set(func(a *membership.Attributes) { a.Annotations["more"] = strings.Repeat("y", 6_000) })
 			if !errors.Is(err, membership.ErrTooLarge) {
 				t.Errorf("too large: %v", err)
 			}
+
 			c.within(0, "refused", c.converged)
 		})
 	})
@@ -89,6 +94,7 @@ func TestChurn(t *testing.T) {
 				}
 			}
 		}
+
 		t.Logf("after the last change %v", c.within(2*time.Second, "changes", c.converged))
 		for _, n := range c.nodes {
 			for _, o := range c.nodes {
@@ -110,6 +116,7 @@ func TestSlowWatcher(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			switch ev.Op {
 			case clusterparts.Put:
 				last[ev.Key] = ev.Value
@@ -125,10 +132,12 @@ func TestSlowWatcher(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 			}
+
 			if last[nodeName(1)].Attributes.Resources["load"] == 500 {
 				break
 			}
 		}
+
 		if puts > 8 {
 			t.Errorf("a watcher that slept saw %d puts", puts)
 		}
@@ -151,6 +160,7 @@ func TestWaitConverged(t *testing.T) {
 				}); err != nil {
 					t.Fatal(err)
 				}
+
 				began := time.Now()
 				if err := a.WaitConverged(c.t.Context()); err != nil {
 					t.Fatal(err)
@@ -158,6 +168,7 @@ func TestWaitConverged(t *testing.T) {
 				if took := time.Since(began); took > 2*time.Second {
 					t.Errorf("%d bytes took %v", size, took)
 				}
+
 				time.Sleep(10 * time.Millisecond) // received attributes take a moment to become visible
 				for _, n := range c.nodes {
 					if x, _ := n.Member(a.name); x.Attributes.Labels["round"] != want["round"] {
@@ -165,9 +176,11 @@ func TestWaitConverged(t *testing.T) {
 					}
 				}
 			}
+
 			c.net.Partition([]string{nodeName(len(c.nodes) - 1)})
 			ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 			defer cancel()
+
 			if err := errors.Join(a.Set(func(x *membership.Attributes) { x.Cordoned = true })); err != nil {
 				t.Fatal(err)
 			}
@@ -184,17 +197,21 @@ func TestWaitConvergedBeforeJoin(t *testing.T) {
 		a := c.open("a", "a", []string{c.addr("b")}, func(cfg *membership.Config) { cfg.Attributes.Cordoned = true })
 		ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Second)
 		defer cancel()
+
 		if err := a.WaitConverged(ctx); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("without having met anybody: %v", err)
 		}
+
 		b := c.open("b", "b", nil)
 		if err := a.WaitConverged(c.t.Context()); err != nil {
 			t.Error(err)
 		}
+
 		time.Sleep(10 * time.Millisecond) // received attributes take a moment to become visible
 		if x, _ := b.Member("a"); !x.Attributes.Cordoned {
 			t.Errorf("converged, and the other shows %+v", x)
 		}
+
 		a.close()
 		if err := a.WaitConverged(c.t.Context()); !errors.Is(err, clusterparts.ErrClosed) {
 			t.Errorf("after Close: %v", err)
@@ -212,25 +229,30 @@ func TestMinorChanges(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		seen := func() int64 { x, _ := b.Member(a.name); return x.Attributes.Resources["free"] }
 		set(1000)
 		time.Sleep(time.Second)
 		if seen() != 1000 {
 			t.Fatal(seen())
 		}
+
 		before := a.Self().Revision
 		for i := range int64(300) { // 30 s
 			set(1000 + i%40)
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		if told := a.Self().Revision - before; told < 2 || told > 4 {
 			t.Errorf("told %d times in 30 s", told)
 		}
+
 		set(1039)
 		time.Sleep(12 * time.Second)
 		if seen() != 1039 {
 			t.Errorf("the last value never came: %d", seen())
 		}
+
 		set(500)
 		time.Sleep(time.Second)
 		if seen() != 500 {
@@ -249,14 +271,17 @@ func TestMinorChangesWhileSuspected(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		set(1000)
 		time.Sleep(time.Second)
 		set(1001)
+
 		p, err := c.net.Host("enemy").ListenPacket(c.t.Context(), "udp", ":0")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer p.Close()
+
 		e := packet.Envelope{Label: "test"}
 		wire := func(n *node) string { return membership.WireName(n.name, n.Self().Boot) }
 		for range 10 {
@@ -267,6 +292,7 @@ func TestMinorChangesWhileSuspected(t *testing.T) {
 			}
 			time.Sleep(2 * time.Second)
 		}
+
 		if x, _ := b.Member(a.name); x.Attributes.Resources["free"] != 1001 {
 			t.Errorf("after 20 s the others have %v", x.Attributes.Resources)
 		}

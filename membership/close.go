@@ -25,10 +25,12 @@ func (m *Members) Close() error {
 	first := !m.closing
 	m.closing = true
 	m.mu.Unlock()
+
 	if !first {
 		<-m.done
 		return nil
 	}
+
 	m.cancel()
 	m.inbox().stopAccepting()
 	m.transport.stopTraffic()
@@ -36,12 +38,14 @@ func (m *Members) Close() error {
 	m.leaveMu.Lock()
 	m.memberlistStopped = true
 	m.leaveMu.Unlock()
+
 	m.node.Load().stopMemberlist()
 	waited, ok := pollUntilStopped(goroutineWaitLimit, func() bool { return hasLabelledGoroutine(m.goroutineLabel) })
 	if !ok {
 		m.logs.logAttrs(slog.LevelWarn, "memberlist goroutines are still running after Close",
 			slog.Duration("waited", waited))
 	}
+
 	m.feed.Close(m.memberClosedError())
 	m.subscriptions.endSubscriptions(m.memberClosedError())
 	m.logs.flushAndStop()
@@ -60,16 +64,19 @@ func pollUntilStopped(limit time.Duration, running func() bool) (waited time.Dur
 	pause := time.Millisecond
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
+
 	for {
 		<-timer.C
 		look := time.Now()
 		if !running() {
 			return time.Since(begun), true
 		}
+
 		waited = time.Since(begun)
 		if waited >= limit {
 			return waited, false
 		}
+
 		pause = min(max(2*pause, 9*time.Since(look)), limit-waited)
 		timer.Reset(pause)
 	}

@@ -27,6 +27,7 @@ func TestCloseAtAnyMoment(t *testing.T) {
 				c.open(nodeName(i), nodeName(i), c.seeds(3))
 				time.Sleep(pace * 37 * time.Millisecond)
 			}
+
 			c.nodes[0].crash() // probes and suspicion are under way
 			for i, n := range c.nodes[1:] {
 				time.Sleep(time.Duration(i) * pace * 53 * time.Millisecond)
@@ -34,22 +35,27 @@ func TestCloseAtAnyMoment(t *testing.T) {
 					go n.Leave(c.t.Context())
 					time.Sleep(time.Duration(i) * 11 * time.Millisecond)
 				}
+
 				if n.Err() != nil && i%3 != 0 {
 					t.Errorf("%s: Err before Close: %v", n.name, n.Err())
 				}
+
 				go n.Close()
 				t0 := time.Now()
 				n.close()
 				if d := time.Since(t0); d > 100*time.Millisecond {
 					t.Errorf("%s: Close took %v", n.name, d)
 				}
+
 				n.mu.Lock()
 				events := len(n.log)
 				n.mu.Unlock()
+
 				time.Sleep(time.Second)
 				if len(n.log) != events {
 					t.Errorf("%s: event after Close", n.name)
 				}
+
 				<-n.Done()
 				for what, err := range map[string]error{
 					"Err": n.Err(), "Set": n.Set(func(a *membership.Attributes) { a.Cordoned = true }),
@@ -89,23 +95,28 @@ func TestCloseGivesUp(t *testing.T) {
 				cfg.Network, cfg.Logger = l, slog.New(slog.NewTextHandler(&b, nil))
 			}
 		}
+
 		c.form(2, 1, 0, 3*time.Second)
 		l.dials.Store(0)
 		c.nodes[1].crash() // memberlist falls back to a TCP probe
+
 		c.within(20*time.Second, "dial", func() string {
 			if l.dials.Load() == 0 {
 				return "not yet"
 			}
 			return ""
 		})
+
 		t0 := time.Now()
 		c.nodes[0].close()
 		if d := time.Since(t0); d < 1500*time.Millisecond || d > 3*time.Second {
 			t.Errorf("Close took %v", d)
 		}
+
 		close(l.stop)
 		l.wg.Wait()
 	})
+
 	out := b.String()
 	if strings.Count(out, "level=WARN msg=\"memberlist goroutines are still running after Close\"") != 1 {
 		t.Errorf("not said once:\n%s", out)

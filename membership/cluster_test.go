@@ -62,11 +62,13 @@ func simulate(t *testing.T, seed uint64, link memnet.Link, f func(c *cluster)) {
 		leak.Check(t)
 		c := &cluster{t: t, net: memnet.New(memnet.Config{Seed: seed, Link: link}), start: time.Now()}
 		defer c.net.Close()
+
 		defer func() {
 			for _, n := range c.nodes {
 				n.close()
 			}
 		}()
+
 		f(c)
 		if !t.Failed() {
 			c.checkReplays()
@@ -95,13 +97,16 @@ func (c *cluster) open(name, host string, seeds []string, edit ...func(*membersh
 	if c.edit != nil {
 		c.edit(&cfg)
 	}
+
 	for _, e := range edit {
 		e(&cfg)
 	}
+
 	m, err := membership.Open(cfg)
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	n := &node{
 		Members: m,
 		name:    name,
@@ -111,6 +116,7 @@ func (c *cluster) open(name, host string, seeds []string, edit ...func(*membersh
 		replay:  map[string]membership.Member{},
 		ended:   make(chan struct{}),
 	}
+
 	c.nodes = append(c.nodes, n)
 	go n.follow()
 	return n
@@ -126,8 +132,10 @@ func (n *node) follow() {
 			n.mu.Unlock()
 			return
 		}
+
 		kept := ev
 		kept.Value.Attributes = membership.Attributes{} // dropped to save memory
+
 		n.log = append(n.log, watchEvent{n.c.now(), kept})
 		switch ev.Op {
 		case clusterparts.Put:
@@ -182,6 +190,7 @@ func (n *node) around(name string, s membership.State) (text string) {
 			return text
 		}
 	}
+
 	return ""
 }
 
@@ -219,6 +228,7 @@ func (c *cluster) within(limit time.Duration, what string, ok func() string) tim
 	for {
 		synctest.Wait()
 		reason := ok()
+
 		d := time.Since(t0)
 		if reason == "" {
 			return d
@@ -226,6 +236,7 @@ func (c *cluster) within(limit time.Duration, what string, ok func() string) tim
 		if d > limit {
 			c.t.Fatalf("%s: not within %v: %s\n%s", what, limit, reason, c.dump())
 		}
+
 		time.Sleep(max(10*time.Millisecond, limit/2000))
 	}
 }
@@ -237,6 +248,7 @@ func (c *cluster) converged() string {
 	for _, n := range up {
 		selves = append(selves, n.Self())
 	}
+
 	for _, n := range up {
 		for i, o := range up {
 			x, _ := n.Member(o.name)
@@ -250,10 +262,12 @@ func (c *cluster) converged() string {
 				return fmt.Sprintf("%s has other attributes of %s", n.name, o.name)
 			}
 		}
+
 		if s := n.Stats(); !s.Synced {
 			return n.name + " is not synced"
 		}
 	}
+
 	return ""
 }
 
@@ -286,12 +300,14 @@ func (c *cluster) checkReplays() {
 	c.t.Helper()
 	time.Sleep(10 * time.Millisecond)
 	synctest.Wait()
+
 	for _, n := range c.up() {
 		n.mu.Lock()
 		all := n.All()
 		if len(all) != len(n.replay) {
 			c.t.Errorf("%s: watch brought %d members, All has %d", n.name, len(n.replay), len(all))
 		}
+
 		for _, x := range all {
 			if !reflect.DeepEqual(n.replay[x.Name], x) {
 				c.t.Errorf("%s: watch brought %+v, All has %+v", n.name, n.replay[x.Name], x)
@@ -309,9 +325,11 @@ func (c *cluster) dump() string {
 			b.WriteString("…\n")
 			break
 		}
+
 		fmt.Fprintf(&b, "%s (down %v): %+v\n", n.name, n.down, n.Stats())
 		fmt.Fprintf(&b, "  engine %v\n", membership.MemberlistStates(n.Members))
 		n.mu.Lock()
+
 		for _, s := range n.log[max(0, len(n.log)-40):] {
 			v := s.ev.Value
 			fmt.Fprintf(&b, "  %9v op %d %s %v boot %s %v rev %d stale %v degraded %v\n",
@@ -320,6 +338,7 @@ func (c *cluster) dump() string {
 		}
 		n.mu.Unlock()
 	}
+
 	return b.String()
 }
 

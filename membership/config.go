@@ -144,9 +144,11 @@ func (c Config) resolveSettings() (*settings, error) {
 			errs.Addf(fmt.Sprintf("Seeds[%d]", i), "%q: %v", seed, err)
 		}
 	}
+
 	if len(c.Keys) > maxKeys {
 		errs.Addf("Keys", "%d keys, more than %d", len(c.Keys), maxKeys)
 	}
+
 	for i, k := range c.Keys {
 		if packet.CheckKey(k) != nil {
 			errs.Addf(fmt.Sprintf("Keys[%d]", i), "%d bytes, must be 16, 24 or 32", len(k))
@@ -162,9 +164,11 @@ func (c Config) resolveSettings() (*settings, error) {
 		errs.Addf("MaxAttributes", "%d is not between 1 and %d", c.MaxAttributes, maxAttributes)
 		s.MaxAttributes = maxAttributes
 	}
+
 	s.Attributes = c.Attributes.Clone()
 	s.Attributes.collectFaults(&errs, "Attributes.")
 	var encodeErr error
+
 	s.encodedAttrs, encodeErr = s.Attributes.encodeLimited(s.MaxAttributes)
 	if encodeErr != nil {
 		errs.Addf("Attributes", "too large: %v", encodeErr)
@@ -177,6 +181,7 @@ func (c Config) resolveSettings() (*settings, error) {
 		stream:        5 * time.Second,
 		suspicionMult: 4,
 	}
+
 	switch c.Preset {
 	case LAN:
 	case WAN:
@@ -193,6 +198,7 @@ func (c Config) resolveSettings() (*settings, error) {
 	default:
 		errs.Addf("Preset", "%d is not one of LAN, WAN, Local", c.Preset)
 	}
+
 	duration := func(d *time.Duration, path string, def, low, high time.Duration) {
 		switch {
 		case *d == 0:
@@ -201,20 +207,24 @@ func (c Config) resolveSettings() (*settings, error) {
 			errs.Addf(path, "%v is not between %v and %v", *d, low, high)
 		}
 	}
+
 	duration(&s.ProbeInterval, "ProbeInterval", probe, 10*time.Millisecond, time.Minute)
 	if c.ProbeInterval != 0 && c.ProbeTimeout == 0 {
 		timeout = min(timeout, s.ProbeInterval/2)
 	}
+
 	duration(&s.ProbeTimeout, "ProbeTimeout", timeout, time.Millisecond, time.Minute)
 	if s.ProbeTimeout >= s.ProbeInterval {
 		errs.Addf("ProbeTimeout", "%v is not less than ProbeInterval, %v", s.ProbeTimeout, s.ProbeInterval)
 	}
+
 	duration(&s.GossipInterval, "GossipInterval", gossip, 10*time.Millisecond, time.Minute)
 	duration(&s.RejoinInterval, "RejoinInterval", 5*time.Second, 100*time.Millisecond, 10*time.Minute)
 	duration(&s.ReapAfter, "ReapAfter", 24*time.Hour, time.Minute, 366*24*time.Hour)
 	if s.Logger == nil {
 		s.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	var joined interface{ Unwrap() []error }
 	if errors.As(errs.Err(), &joined) {
 		return nil, errors.Join(append(joined.Unwrap(), encodeErr)...) // one flat list, which also matches ErrTooLarge
@@ -222,6 +232,7 @@ func (c Config) resolveSettings() (*settings, error) {
 	if len(c.Keys) == 0 {
 		c.Keys = [][]byte{Plaintext()}
 	}
+
 	var err error
 	s.keys, err = packet.NewKeyring(c.Keys)
 	return s, err
@@ -233,6 +244,7 @@ func (s *settings) checkAddresses(errs *validation.FieldErrors) {
 	if strings.HasPrefix(s.Listen, ":") {
 		s.Listen = "[::]" + s.Listen
 	}
+
 	listen, err := netip.ParseAddrPort(s.Listen)
 	switch advertise := s.Advertise.Addr().Unmap(); {
 	case err != nil && !isHostNameAndPort(s.Listen):
@@ -268,6 +280,7 @@ func isValidMemberName(name string) bool {
 	if len(name) == 0 || len(name) > maxName {
 		return false
 	}
+
 	for label := range strings.SplitSeq(name, ".") {
 		if len(label) == 0 || len(label) > 63 || label[0] == '-' || label[len(label)-1] == '-' {
 			return false
@@ -278,5 +291,6 @@ func isValidMemberName(name string) bool {
 			}
 		}
 	}
+
 	return true
 }

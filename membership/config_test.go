@@ -26,9 +26,11 @@ func fieldErrorPaths(err error) (paths []string) {
 		}
 		return paths
 	}
+
 	if fe := (*clusterparts.FieldError)(nil); errors.As(err, &fe) {
 		paths = append(paths, fe.Path)
 	}
+
 	return paths
 }
 
@@ -78,16 +80,19 @@ func TestConfigFaults(t *testing.T) {
 	} {
 		cfg := good
 		c.edit(&cfg)
+
 		m, err := membership.Open(cfg)
 		if err == nil {
 			m.Close()
 			t.Errorf("accepted, want faults %q", c.want)
 			continue
 		}
+
 		if got := fieldErrorPaths(err); !slices.Equal(got, c.want) {
 			t.Errorf("faults %q, want %q: %v", got, c.want, err)
 		}
 	}
+
 	if _, err := membership.Open(membership.Config{
 		Name:       "n1",
 		Cluster:    "test",
@@ -117,6 +122,7 @@ func TestOpenFaults(t *testing.T) {
 			defer p.Close()
 			addr = p.LocalAddr().String()
 		}
+
 		dir := t.TempDir()
 		if _, err := membership.Open(membership.Config{
 			Name:    "n1",
@@ -126,10 +132,12 @@ func TestOpenFaults(t *testing.T) {
 		}); !errors.Is(err, membership.ErrAddrInUse) {
 			t.Errorf("%s port in use: %v", network, err)
 		}
+
 		m, err := membership.Open(membership.Config{Name: "n1", Cluster: "test", Dir: dir})
 		if err != nil {
 			t.Fatalf("the directory of an Open that failed: %v", err)
 		}
+
 		if _, err := membership.Open(membership.Config{
 			Name:    "n2",
 			Cluster: "test",
@@ -137,12 +145,15 @@ func TestOpenFaults(t *testing.T) {
 		}); !errors.Is(err, membership.ErrDirInUse) {
 			t.Errorf("directory in use: %v", err)
 		}
+
 		m.Close()
 	}
+
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	var pe *os.PathError
 	_, err := membership.Open(membership.Config{Name: "n1", Cluster: "test", Dir: filepath.Join(file, "dir")})
 	if !errors.As(err, &pe) {
@@ -158,15 +169,18 @@ func TestZeroConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer m.Close()
+
 	if err := m.WaitReady(t.Context(), 1); err != nil {
 		t.Error(err)
 	}
 	if a := m.Addr(); a.Port() == 0 || a != m.Self().Addr || !a.Addr().IsLoopback() {
 		t.Errorf("Addr %v, Self %v", a, m.Self().Addr)
 	}
+
 	if m.Err() != nil {
 		t.Error(m.Err())
 	}
+
 	if err := m.Set(func(a *membership.Attributes) {
 		a.Resources = map[string]int64{"cpu": -1}
 	}); len(fieldErrorPaths(err)) != 1 {
@@ -175,6 +189,7 @@ func TestZeroConfig(t *testing.T) {
 	if err := m.Leave(t.Context()); err != nil {
 		t.Error(err)
 	}
+
 	if err := m.Shutdown(t.Context()); !errors.Is(err, clusterparts.ErrClosed) {
 		t.Errorf("Shutdown after Leave: %v", err)
 	}
@@ -189,12 +204,14 @@ func TestLogger(t *testing.T) {
 				cfg.Logger = slog.New(slog.NewTextHandler(&b, &slog.HandlerOptions{Level: slog.LevelDebug}))
 			}
 		}
+
 		c.form(3, 1, 0, 3*time.Second)
 		c.nodes[2].crash()
 		c.open("other", "other", c.seeds(1), func(cfg *membership.Config) { cfg.Cluster = "elsewhere" })
 		time.Sleep(20 * time.Second)
 		c.nodes[0].close()
 	})
+
 	out := b.String()
 	for _, want := range []string{
 		"level=DEBUG msg=gossip", "member=n000", "n002~", "level=WARN msg=\"traffic of another cluster refused\"",
@@ -203,9 +220,11 @@ func TestLogger(t *testing.T) {
 			t.Errorf("no %q in\n%s", want, out)
 		}
 	}
+
 	if n := strings.Count(out, "another cluster"); n != 1 {
 		t.Errorf("the other cluster is mentioned %d times", n)
 	}
+
 	if strings.Contains(out, "[DEBUG]") || strings.Contains(out, "level=ERROR") {
 		t.Errorf("levels are not parsed:\n%s", out)
 	}
@@ -224,6 +243,7 @@ func TestACrashIsOneWarning(t *testing.T) {
 		time.Sleep(time.Minute)
 		c.nodes[0].close()
 	})
+
 	out := b.String()
 	if strings.Count(out, "\n") != 1 || !strings.Contains(out, `msg="a member has failed" member=n000 name=n002`) {
 		t.Errorf("the log has:\n%s", out)

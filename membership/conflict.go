@@ -14,10 +14,12 @@ func (m *Members) defendOwnName(now time.Time) (i intent, ok bool) {
 	if own == nil {
 		return intent{}, false
 	}
+
 	if own.intentKind != m.departing {
 		i = m.newSignedIntent(own, m.departing)
 		_, ok = m.view.applyIntent(i, now)
 	}
+
 	// An earlier boot never claims the name back. A rival that does is a second live node, and the later of the two
 	// wins.
 	if rival != nil && rival.supersedes(own) && now.Sub(m.claimedAt) >= time.Second &&
@@ -28,6 +30,7 @@ func (m *Members) defendOwnName(now time.Time) (i intent, ok bool) {
 		own.meta.gen = m.gen
 		m.needsAnnounce = true
 	}
+
 	return i, ok
 }
 
@@ -37,6 +40,7 @@ func (m *Members) countNameConflicts(now time.Time) {
 	if own == nil {
 		return
 	}
+
 	for _, b := range m.view.bootsByName[own.memberName()] {
 		second := b.supersedes(own) && now.Sub(m.started) > nameClaimWindow || now.Sub(b.since) > conflictAfter
 		if b != own && !b.conflictCounted && b.swim == swimUp && second {

@@ -26,6 +26,7 @@ func TestRestart(t *testing.T) {
 				t.Logf("on %s: %v", host, d)
 				time.Sleep(longQuiet)
 				c.within(0, "later", c.converged)
+
 				for _, n := range c.up() {
 					fresh := false
 					for _, s := range n.history(nodeName(4)) {
@@ -39,6 +40,7 @@ func TestRestart(t *testing.T) {
 							t.Errorf("%s went back to the old boot", n.name)
 						}
 					}
+
 					if k := n.Stats().Conflicts; k != 0 {
 						t.Errorf("%s counts %d conflicts", n.name, k)
 					}
@@ -59,14 +61,17 @@ func TestNameConflict(t *testing.T) {
 		if a.Stats().Conflicts != 1 || b.Stats().Conflicts != 1 {
 			t.Errorf("conflicts: %d and %d", a.Stats().Conflicts, b.Stats().Conflicts)
 		}
+
 		for _, n := range c.nodes {
 			if x, _ := n.Member(nodeName(4)); x.Boot != b.Self().Boot || x.State != membership.Alive {
 				t.Errorf("%s shows boot %s (%v)", n.name, x.Boot, x.State)
 			}
 		}
+
 		if a.Self().Boot == b.Self().Boot {
 			t.Error("both are the same")
 		}
+
 		// When the newer node crashes, the older one regains the name.
 		b.crash()
 		c.within(10*time.Second, "name back", c.converged)
@@ -81,6 +86,7 @@ func TestNameConflictAtStart(t *testing.T) {
 		if !isSampled(i) {
 			continue
 		}
+
 		simulate(t, 1, lan, func(c *cluster) {
 			c.form(3, 3, 0, 3*time.Second)
 			a := c.open("twin", "first", c.seeds(3))
@@ -90,17 +96,20 @@ func TestNameConflictAtStart(t *testing.T) {
 			if a.Stats().Conflicts != 1 || b.Stats().Conflicts != 1 {
 				t.Errorf("%v apart: conflicts: %d and %d", apart, a.Stats().Conflicts, b.Stats().Conflicts)
 			}
+
 			for _, n := range c.nodes {
 				if x, _ := n.Member("twin"); x.Boot != b.Self().Boot || x.State != membership.Alive {
 					t.Errorf("%v apart: %s shows boot %s (%v), the later one is %s",
 						apart, n.name, x.Boot, x.State, b.Self().Boot)
 				}
+
 				turns, last := 0, ""
 				for _, s := range n.history("twin") {
 					if s.ev.Value.Boot != last {
 						turns, last = turns+1, s.ev.Value.Boot
 					}
 				}
+
 				if turns > 4 {
 					t.Errorf("%v apart: %s changed its mind %d times", apart, n.name, turns)
 				}

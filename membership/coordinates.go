@@ -45,6 +45,7 @@ func decodeCoordinate(b []byte) (p compactCoordinate, ok bool) {
 	if len(b) == 0 || b[0] == 0 {
 		return compactCoordinate{}, false
 	}
+
 	p.relError, b = b[0], b[1:]
 	for _, to := range []*int32{&p.vec[0], &p.vec[1], &p.vec[2], &p.height} {
 		x, n := binary.Varint(b)
@@ -53,6 +54,7 @@ func decodeCoordinate(b []byte) (p compactCoordinate, ok bool) {
 		}
 		*to, b = int32(x), b[n:]
 	}
+
 	return p, p.height >= 0
 }
 
@@ -62,6 +64,7 @@ func compactCoordinateOf(c *coordinate.Coordinate) compactCoordinate {
 			math.Round(max(-maxCoordinate.Seconds(), min(s, maxCoordinate.Seconds())) / coordinateUnit.Seconds()),
 		)
 	}
+
 	p := compactCoordinate{
 		height:   max(0, units(c.Height-rttOffset.Seconds()/2)),
 		relError: uint8(max(1, min(c.Error*errorScale, math.MaxUint8))),
@@ -69,6 +72,7 @@ func compactCoordinateOf(c *coordinate.Coordinate) compactCoordinate {
 	for i := range p.vec {
 		p.vec[i] = units(c.Vec[i])
 	}
+
 	return p
 }
 
@@ -122,16 +126,19 @@ func (m *coordinateMap) observeAck(name string, took time.Duration, end []byte) 
 	if p.ackSecond > 0 {
 		took = (7*p.meanRTT + took) / 8
 	}
+
 	p.meanRTT, p.ackSecond = took, m.currentSecond()
 	if coord, ok := decodeCoordinate(end); ok {
 		p.coord = coord
 	}
+
 	m.peers[name] = p
 	m.updateOwnCoordinate(p)
 	m.samples++
 	if m.samples > warmupSamples {
 		return
 	}
+
 	for _, p := range m.peers {
 		m.updateOwnCoordinate(p)
 	}
@@ -183,6 +190,7 @@ func (m *coordinateMap) estimateRTT(a, b string) (d time.Duration, ok bool) {
 	if b == m.self {
 		a, b = b, a
 	}
+
 	var p peerLatency // b as measured by this member
 	if a == m.self {
 		p = m.peers[b]
@@ -190,8 +198,10 @@ func (m *coordinateMap) estimateRTT(a, b string) (d time.Duration, ok bool) {
 	if p.ackSecond > 0 && m.currentSecond()-p.ackSecond < uint32(measurementTTL/time.Second) {
 		return p.meanRTT, true
 	}
+
 	if x, y := m.coordinateOf(a), m.coordinateOf(b); a != b && x.isReliable() && y.isReliable() {
 		return max(0, x.toVivaldi().DistanceTo(y.toVivaldi())-rttOffset), true
 	}
+
 	return p.meanRTT, p.ackSecond > 0
 }

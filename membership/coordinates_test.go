@@ -20,21 +20,26 @@ func FuzzCoordinate(f *testing.F) {
 		height:   1_000_000,
 		relError: 1,
 	}.appendEncoded(nil))
+
 	f.Add([]byte{1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m := newCoordinateMap("a")
 		before := m.ownCoordinate()
+
 		coord, ok := decodeCoordinate(b)
 		if again, ok2 := decodeCoordinate(append(coord.appendEncoded(nil), 1, 2, 3)); ok && (!ok2 || again != coord) {
 			t.Fatalf("%+v, then %+v", coord, again)
 		}
+
 		for range 10 {
 			m.observeAck("b", time.Millisecond, b)
 		}
+
 		own := m.ownCoordinate()
 		if again, ok2 := decodeCoordinate(own.appendEncoded(nil)); !ok2 || again != own {
 			t.Errorf("%+v cannot be told", own)
 		}
+
 		if !ok && own != before {
 			t.Errorf("moved from %+v to %+v", before, own)
 		}
@@ -53,6 +58,7 @@ func TestDistance(t *testing.T) {
 				t.Errorf("%s: %v (%v), %v back, want about %v", what, d, ok, back, want)
 			}
 		}
+
 		check("nothing known", "b", 0, false)
 		m.observeAck("old", 40*time.Millisecond, nil) // an older version that sends no coordinates
 		check("measured", "old", 40*time.Millisecond, true)
@@ -66,15 +72,18 @@ func TestDistance(t *testing.T) {
 				relError: 1,
 			}
 		}
+
 		for range 100 {
 			m.observeAck("b", 20*time.Millisecond, at(0).appendEncoded(nil))
 			m.observeAck("c", 30*time.Millisecond, at(50).appendEncoded(nil))
 		}
+
 		m.applyReport("d", at(100))
 		check("told", "d", 80*time.Millisecond, true)
 		if d, ok := m.estimateRTT("c", "d"); d != 50*time.Millisecond || !ok {
 			t.Errorf("between others: %v (%v)", d, ok)
 		}
+
 		m.applyReport("b", compactCoordinate{vec: at(900).vec, relError: 1})
 		m.observeAck("d", 70*time.Millisecond, nil)
 		check("told and measured", "d", 70*time.Millisecond, true)
@@ -92,16 +101,19 @@ func TestDistance(t *testing.T) {
 func TestNewMemberFindsNeighbours(t *testing.T) {
 	const n, probes, runs = 30, 10, 100
 	regions := [3][3]int{{0, 30, 80}, {30, 0, 65}, {80, 65, 0}}
+
 	apart := func(i, j int) time.Duration { return time.Duration(1+regions[i%3][j%3]) * time.Millisecond }
 	r := rand.New(rand.NewPCG(1, 1))
 	ask := func(x *coordinateMap, i, j int, other *coordinateMap) {
 		x.observeAck(strconv.Itoa(j), apart(i, j)+time.Duration(r.IntN(2000))*time.Microsecond,
 			other.ownCoordinate().appendEncoded(nil))
 	}
+
 	old := make([]*coordinateMap, n)
 	for i := range old {
 		old[i] = newCoordinateMap(strconv.Itoa(i))
 	}
+
 	for range 150 {
 		for i, x := range old {
 			if j := r.IntN(n); j != i {
@@ -109,25 +121,30 @@ func TestNewMemberFindsNeighbours(t *testing.T) {
 			}
 		}
 	}
+
 	wrong := 0
 	for range runs {
 		late := newCoordinateMap(strconv.Itoa(n))
 		for i, x := range old {
 			late.applyReport(strconv.Itoa(i), x.ownCoordinate())
 		}
+
 		for _, j := range r.Perm(n)[:probes] {
 			ask(late, n, j, old[j])
 		}
+
 		others := r.Perm(n)
 		slices.SortFunc(others, func(a, b int) int {
 			x, _ := late.estimateRTT(late.self, strconv.Itoa(a))
 			y, _ := late.estimateRTT(late.self, strconv.Itoa(b))
 			return cmp.Compare(x, y)
 		})
+
 		if slices.ContainsFunc(others[:n/3-1], func(i int) bool { return i%3 != n%3 }) {
 			wrong++
 		}
 	}
+
 	t.Logf("%d of %d are wrong", wrong, runs)
 	if wrong > runs/10 {
 		t.Error("too many")

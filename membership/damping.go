@@ -37,11 +37,13 @@ func (f *flapHistory) holdReturnUntil(now time.Time) time.Time {
 	if f.until.After(now) {
 		return f.until
 	}
+
 	held := !f.until.IsZero()
 	f.until = time.Time{}
 	if oldest := f.last[flapThreshold-1]; held || oldest.IsZero() || now.Sub(oldest) > flapWindow {
 		return time.Time{}
 	}
+
 	f.until = now.Add(min(minDamping<<f.level, maxDamping))
 	f.level = min(f.level+1, 10)
 	f.pushTimestamp(now)
@@ -66,11 +68,13 @@ func (v *view) dampReturn(b *boot, was *Member, is State, now time.Time) bool {
 		}
 		return false
 	}
+
 	f := v.flaps[name]
 	if f == nil {
 		f = &flapHistory{}
 		v.flaps[name] = f
 	}
+
 	if is.Up() {
 		if until := f.holdReturnUntil(now); until.After(now) {
 			v.dampedUntil[name] = until
@@ -78,6 +82,7 @@ func (v *view) dampReturn(b *boot, was *Member, is State, now time.Time) bool {
 		}
 		delete(v.dampedUntil, name)
 	}
+
 	f.recordChange(now)
 	return false
 }

@@ -9,6 +9,7 @@ func TestFlapHistory(t *testing.T) {
 	var f flapHistory
 	now := time.Unix(1000, 0)
 	after := func(d time.Duration) time.Time { now = now.Add(d); return now }
+
 	back := func(want time.Duration) {
 		t.Helper()
 		got := f.holdReturnUntil(now)
@@ -16,6 +17,7 @@ func TestFlapHistory(t *testing.T) {
 			t.Errorf("at %v a return is held back until %v, want %v", now, got, want)
 		}
 	}
+
 	f.recordChange(now) // down
 	back(0)
 	f.recordChange(after(5 * time.Second)) // up
@@ -32,10 +34,12 @@ func TestFlapHistory(t *testing.T) {
 	f.cancelHold()
 	after(time.Second)
 	back(20 * time.Second)
+
 	for range 20 {
 		f.cancelHold()
 		f.holdReturnUntil(now)
 	}
+
 	f.cancelHold()
 	back(maxDamping)
 	f.cancelHold()
@@ -45,6 +49,7 @@ func TestFlapHistory(t *testing.T) {
 	if f.isStable(now) || !f.isStable(after(11*time.Minute)) {
 		t.Error("calm too soon, or never")
 	}
+
 	f.recordChange(now)
 	f.recordChange(now)
 	f.recordChange(now)

@@ -24,14 +24,17 @@ func (s dedupWindows) markIfNew(sender string, n uint64) bool {
 	if n > math.MaxInt64 {
 		return false
 	}
+
 	w := s[sender]
 	if w == nil {
 		w = &dedupWindow{}
 		s[sender] = w
 	}
+
 	if n+dedupWindowSize < w.next {
 		return false
 	}
+
 	for ; w.next <= n; w.next++ {
 		if n-w.next >= dedupWindowSize { // far ahead: the whole window is obsolete
 			w.next = n - dedupWindowSize + 1
@@ -40,10 +43,12 @@ func (s dedupWindows) markIfNew(sender string, n uint64) bool {
 		word, mask := w.locateBit(w.next)
 		*word &^= mask
 	}
+
 	word, mask := w.locateBit(n)
 	if *word&mask != 0 {
 		return false
 	}
+
 	*word |= mask
 	return true
 }

@@ -21,6 +21,7 @@ func TestDedupWindows(t *testing.T) {
 			case 1:
 				at += dedupWindowSize
 			}
+
 			at++
 			n := at - min(at, uint64(rng.Intn(dedupWindowSize*3/2)))
 			first := s.markIfNew("a", n)
@@ -32,8 +33,10 @@ func TestDedupWindows(t *testing.T) {
 			case first == all[n]:
 				t.Fatalf("seed %d: First(%d) is %v, highest %d", seed, n, first, high)
 			}
+
 			all[n], high = true, max(high, n)
 		}
+
 		if !s.markIfNew("b", 7) || s.markIfNew("b", 7) {
 			t.Fatal("senders are not told apart")
 		}

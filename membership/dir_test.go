@@ -32,12 +32,15 @@ func TestDir(t *testing.T) {
 		}); !errors.Is(err, membership.ErrDirInUse) {
 			t.Errorf("second Open of one directory: %v", err)
 		}
+
 		time.Sleep(10 * time.Second)
 		a.close()
+
 		a = c.open("a", "a", nil, inDir)
 		if a.Stats().Synced {
 			t.Error("synced at once, though others were known")
 		}
+
 		c.within(3*time.Second, "joined again", c.converged)
 	})
 }
@@ -58,6 +61,7 @@ func TestPeersFileGarbage(t *testing.T) {
 			if err := os.WriteFile(filepath.Join(dir, "peers.json"), []byte(content), 0o600); err != nil {
 				t.Fatal(err)
 			}
+
 			simulate(t, 1, lan, func(c *cluster) {
 				a := c.open("a", "a", nil, func(cfg *membership.Config) { cfg.Dir = dir })
 				c.within(time.Second, "alone", func() string {
@@ -66,10 +70,12 @@ func TestPeersFileGarbage(t *testing.T) {
 					}
 					return ""
 				})
+
 				c.open("b", "b", []string{c.addr("a")})
 				c.within(time.Second, "joined", c.converged)
 				time.Sleep(10 * time.Second)
 			})
+
 			b, err := os.ReadFile(filepath.Join(dir, "peers.json"))
 			if err != nil || !bytes.Contains(b, []byte("10.77.0.2:7946")) {
 				t.Errorf("written: %q, %v", b, err)
@@ -98,6 +104,7 @@ func TestReleasedDir(t *testing.T) {
 	if err := os.CopyFS(dir, os.DirFS("testdata/dir-195f7f2")); err != nil {
 		t.Fatal(err)
 	}
+
 	for range 2 { // a run that reaches no peer must not lose them
 		simulate(t, 1, lan, func(c *cluster) {
 			dials := &dialRecorder{Network: c.net.Host("a"), addrs: map[string]bool{}}
@@ -106,6 +113,7 @@ func TestReleasedDir(t *testing.T) {
 			if a.Stats().Synced {
 				t.Error("synced without reaching a saved peer")
 			}
+
 			a.close()
 			want := []string{"127.0.0.1:37193", "127.0.0.1:40545", "[::1]:36275"}
 			if got := slices.Sorted(maps.Keys(dials.addrs)); !slices.Equal(got, want) {
@@ -127,6 +135,7 @@ func TestDirUnknownVersion(t *testing.T) {
 		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		m, err := membership.Open(membership.Config{Name: "a", Cluster: "test", Dir: dir})
 		if err == nil {
 			m.Close()
@@ -134,6 +143,7 @@ func TestDirUnknownVersion(t *testing.T) {
 		if !errors.Is(err, membership.ErrDirVersion) || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want ErrDirVersion with %q", err, want)
 		}
+
 		if b, err := os.ReadFile(path); string(b) != content {
 			t.Errorf("the file is now %q, %v", b, err)
 		}

@@ -48,10 +48,12 @@ func (m *Members) Nearest(n int) []Member {
 		}
 		far[x.Name] = d
 	}
+
 	sorting.Stable(all, func(a, b Member) int { return cmp.Compare(far[a.Name], far[b.Name]) })
 	if n >= 0 {
 		all = all[:min(n, len(all))]
 	}
+
 	return all
 }
 

@@ -29,6 +29,7 @@ func TestNearest(t *testing.T) {
 	if testing.Short() || scale.Factor() < 1 {
 		n = scale.ForRace(12, 6)
 	}
+
 	simulate(t, 1, lan, func(c *cluster) {
 		for i := range n + 1 {
 			for j := range n + 1 {
@@ -39,6 +40,7 @@ func TestNearest(t *testing.T) {
 				})
 			}
 		}
+
 		c.form(n, 3, 0, 10*time.Second)
 		time.Sleep(time.Minute)
 		c.checkDistances(n, c.nodes)
@@ -51,15 +53,18 @@ func TestNearest(t *testing.T) {
 		if len(far) != n || len(late.Nearest(0)) != 0 || slices.ContainsFunc(far, self) {
 			t.Errorf("%d of %d others", len(far), n)
 		}
+
 		if d, ok := late.Distance(nodeName(4), nodeName(4)); ok {
 			t.Errorf("a member is %v from itself", d)
 		}
+
 		gone := far[0].Name
 		for _, x := range c.nodes {
 			if x.name == gone {
 				x.crash()
 			}
 		}
+
 		c.within(15*time.Second, "crash", c.allSee(gone, membership.Failed))
 		if far := late.Nearest(-1); len(far) != n-1 || far[0].Name == gone {
 			t.Error("who failed is near")
@@ -78,6 +83,7 @@ func (c *cluster) checkDistances(n int, observers []*node) {
 				right++
 			}
 		}
+
 		for i := range n {
 			for j := range i {
 				if i%3 != j%3 {
@@ -87,6 +93,7 @@ func (c *cluster) checkDistances(n int, observers []*node) {
 			}
 		}
 	}
+
 	slices.Sort(off)
 	share, median, most := float64(right)/float64(all), off[len(off)/2], off[len(off)*9/10]
 	c.t.Logf("%.1f %% of who seems near is; expected round trips are off by %.1f %% (median), %.1f %% (nine in ten)",

@@ -24,18 +24,22 @@ func (d *dropCounter) countDrop(reason packet.DropReason, from net.Addr, attrs .
 	d.mu.Lock()
 	d.count[reason]++
 	n, now := d.count[reason], time.Now()
+
 	shouldLog := d.loggedAt[reason].IsZero() || now.Sub(d.loggedAt[reason]) >= time.Minute
 	if shouldLog {
 		d.loggedAt[reason] = now
 	}
 	d.mu.Unlock()
+
 	if !shouldLog {
 		return
 	}
+
 	attrs = append(attrs, slog.Uint64("count", n))
 	if from != nil {
 		attrs = append(attrs, slog.String("from", from.String()))
 	}
+
 	d.logs.logAttrs(slog.LevelWarn, dropMessages[reason], attrs...)
 }
 

@@ -15,12 +15,15 @@ const (
 func (m *Members) runEventLoop() {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
+
 	batchTimer := time.NewTimer(time.Hour)
 	batchTimer.Stop()
 	defer batchTimer.Stop()
+
 	probeTimer := time.NewTimer(time.Hour)
 	probeTimer.Stop()
 	defer probeTimer.Stop()
+
 	pending, probing := false, false // pending: batchTimer is armed for inbox events; probing: probeTimer is armed
 	for {
 		select {
@@ -60,19 +63,23 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 	hasSuspects = c.hasSuspects
 	now := time.Now()
 	m.mu.Lock()
+
 	if m.closing {
 		m.mu.Unlock()
 		return 0, false
 	}
+
 	names := map[string]bool{}
 	touch := func(b *boot) {
 		if b != nil {
 			names[b.memberName()] = true
 		}
 	}
+
 	for w, n := range c.updates {
 		touch(m.view.applyNodeUpdate(w, n, now))
 	}
+
 	var records []attributeRecord
 	for _, r := range c.records {
 		if r.wire == m.view.self {
@@ -84,6 +91,7 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 			records = append(records, r)
 		}
 	}
+
 	var intents []intent
 	for _, i := range c.intents {
 		b, fresh := m.view.applyIntent(i, now)
@@ -92,9 +100,11 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 			intents = append(intents, i)
 		}
 	}
+
 	if i, ok := m.defendOwnName(now); ok {
 		intents = append(intents, i)
 	}
+
 	m.joined = m.joined || c.joined
 	m.publishChanges(names, now)
 	announce := false
@@ -102,6 +112,7 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 		// memberlist refutes only once; accusations continue until every member has the refutation.
 		m.needsAnnounce = true
 	}
+
 	if m.needsAnnounce {
 		retryAfter = m.cfg.GossipInterval - now.Sub(m.announcedAt)
 		if retryAfter <= 0 {
@@ -114,25 +125,31 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 			}
 		}
 	}
+
 	if c.repairAddr != "" && now.Sub(m.repairedAt) >= time.Second {
 		m.startPushPull(c.repairAddr, now) // if this is skipped, the next probe requests it again
 	}
+
 	m.startMissingFetches(now)
 	intentsHash := m.view.hashRecentIntents()
 	m.mu.Unlock()
+
 	m.inbox().setIntentsHash(intentsHash)
 
 	for _, r := range records {
 		m.inbox().broadcastAttributes(r)
 	}
+
 	for _, i := range intents {
 		m.inbox().broadcastIntent(i, nil)
 	}
+
 	m.deliverPublications(c.publications)
 	if announce {
 		// The only error is the timeout; we do not wait for the broadcast.
 		_ = m.node.Load().memberlist.UpdateNode(time.Nanosecond)
 	}
+
 	return retryAfter, hasSuspects
 }
 
@@ -152,6 +169,7 @@ func (m *Members) publishChanges(names map[string]bool, now time.Time) {
 			}
 		}
 	}
+
 	if (m.joined || m.isAlone) && len(m.view.awaitingAttrs) == 0 {
 		m.feed.Sync(0)
 	}
@@ -169,26 +187,31 @@ func (m *Members) runHousekeeping() {
 	if m.pendingAttrs != nil && now.Sub(m.announcedAt) >= minorChangeDelay {
 		m.flushOwnAttributes(now)
 	}
+
 	m.health = health
 	if degraded && m.announcedHealth < 4 ||
 		health != m.announcedHealth && min(now.Sub(m.announcedAt), now.Sub(m.started)) >= healthAnnounceInterval {
 		m.needsAnnounce = true
 	}
+
 	again := m.view.reapExpired(now)
 	names := map[string]bool{}
 	for _, n := range again {
 		names[n] = true
 	}
+
 	if degraded != m.view.degraded || agreed != m.view.agreed {
 		m.view.degraded, m.view.agreed = degraded, agreed
 		for n := range m.view.members {
 			names[n] = true
 		}
 	}
+
 	m.publishChanges(names, now)
 	m.countNameConflicts(now)
 	intentsHash := m.view.hashRecentIntents()
 	m.mu.Unlock()
+
 	m.inbox().setIntentsHash(intentsHash)
 	m.inbox().wakeReader()
 }

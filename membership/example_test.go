@@ -15,11 +15,13 @@ import (
 func Example() {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
+
 	a, err := membership.Open(membership.Config{Name: "a", Cluster: "demo", Preset: membership.Local})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer a.Close()
+
 	b, err := membership.Open(membership.Config{
 		Name: "b", Cluster: "demo", Preset: membership.Local,
 		Seeds:      []string{a.Addr().String()},
@@ -29,15 +31,19 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer b.Close()
+
 	if err := a.WaitReady(ctx, 2); err != nil {
 		log.Fatal(err)
 	}
+
 	for _, m := range a.All() {
 		fmt.Printf("%s %v, zone %q\n", m.Name, m.State, m.Attributes.Labels[clusterparts.LabelZone])
 	}
+
 	if err := b.Leave(ctx); err != nil {
 		log.Fatal(err)
 	}
+
 	for ev, err := range a.Watch(ctx) {
 		if err != nil {
 			log.Fatal(err)
@@ -77,6 +83,7 @@ func ExampleMembers_Watch() {
 		log.Fatal(err)
 	}
 	defer m.Close()
+
 	peers := clusterparts.Map(m.Watch, func(m membership.Member) (peer, bool) {
 		addr, ok := m.Attributes.Offers["store"]
 		return peer{
@@ -90,6 +97,7 @@ func ExampleMembers_Watch() {
 			m.Attributes.Labels[clusterparts.LabelZone],
 		}, ok
 	})
+
 	for ev, err := range peers(context.Background()) {
 		if err != nil {
 			log.Fatal(err)
@@ -109,9 +117,11 @@ func ExampleMembers_Set() {
 		log.Fatal(err)
 	}
 	defer m.Close()
+
 	if err := m.Set(func(a *membership.Attributes) { a.Cordoned = true }); err != nil {
 		log.Fatal(err)
 	}
+
 	fmt.Println(m.Self().Attributes.Cordoned)
 	err = m.Set(func(a *membership.Attributes) { a.Resources = map[string]int64{"cpu": -1} })
 	fmt.Println(err)

@@ -54,9 +54,11 @@ func SendUnsealedKeyOp(ctx context.Context, m *Members, addr string, op packet.K
 		return nil, err
 	}
 	defer c.Close()
+
 	header := appendMessageHeader(nil, byte(methodKeyOp&0xff), m.ownWireName())
 	if _, err := c.Write(encodeRPCFrame(header, append([]byte{byte(op)}, key...))); err != nil {
 		return nil, err
 	}
+
 	return readRPCFrame(c, maxMessageBytes)
 }

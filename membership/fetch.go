@@ -19,11 +19,13 @@ func (m *Members) startMissingFetches(now time.Time) {
 			short++
 		}
 	}
+
 	if short > maxFetches && now.Sub(m.repairedAt) >= 2*m.cfg.GossipInterval {
 		if addr, _, ok := m.chooseFetchSource(wanted[0].wire, 1); ok {
 			m.startPushPull(addr.String(), now)
 		}
 	}
+
 	for _, b := range wanted {
 		if short > maxFetches && !b.meta.long {
 			continue
@@ -34,12 +36,15 @@ func (m *Members) startMissingFetches(now time.Time) {
 		if m.fetching[b.wire] || b.wire == m.view.self || m.departing != intentNone {
 			continue
 		}
+
 		m.fetching[b.wire] = true
 		m.count.fetches.Add(1)
+
 		wait := m.cfg.GossipInterval
 		if b.rev > 0 && !b.meta.long {
 			wait *= 4 // gossip is likely to deliver the update
 		}
+
 		m.wg.Go(func() { m.fetchAttributes(b.wire, wait) })
 	}
 }
@@ -52,17 +57,21 @@ func (m *Members) fetchAttributes(wire string, wait time.Duration) {
 		m.mu.Unlock()
 		m.inbox().wakeReader() // other fetches may be waiting for this slot
 	}()
+
 	for try := 0; ; try++ {
 		d := retry.Delay(wait, max(wait, 5*time.Second), try-1)
 		if !m.sleepUnlessClosed(d/2 + rand.N(d/2)) { // jitter, so that members do not all ask at once
 			return
 		}
+
 		m.mu.Lock()
 		addr, want, ok := m.chooseFetchSource(wire, try)
 		m.mu.Unlock()
+
 		if !ok {
 			return
 		}
+
 		r, ok := m.requestAttributes(addr, want)
 		if ok && r.wire == wire && m.inbox().auth.FilterMessage(r.encodeMessage()) != nil {
 			in := m.inbox()
@@ -72,6 +81,7 @@ func (m *Members) fetchAttributes(wire string, wait time.Duration) {
 			}
 			continue
 		}
+
 		m.count.fetchFaults.Add(1)
 	}
 }
@@ -83,12 +93,14 @@ func (m *Members) chooseFetchSource(wire string, try int) (addr netip.AddrPort, 
 	if b == nil || b.swim != swimUp {
 		return addr, want, false
 	}
+
 	addr, want = b.addr, attributeRecord{wire: wire, rev: b.meta.rev}
 	if try%2 == 1 {
 		if peer := m.pickLivePeer(); peer != nil {
 			addr = peer.Addr
 		}
 	}
+
 	return addr, want, true
 }
 
@@ -102,6 +114,7 @@ func (m *Members) requestAttributes(addr netip.AddrPort, want attributeRecord) (
 	if err != nil {
 		return attributeRecord{}, false
 	}
+
 	msg, err := decodeGossipMessage(response)
 	record, ok := msg.(attributeRecord)
 	return record, err == nil && ok
@@ -114,11 +127,14 @@ func (m *Members) handleFetchRequest(req rpcRequest) ([]byte, error) {
 	if len(req.body) < 8 {
 		return nil, errMalformedMessage
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	b := m.view.boots[req.wire]
 	if b == nil || b.rev == 0 || b.rev < binary.BigEndian.Uint64(req.body) {
 		return nil, errRevisionMissing
 	}
+
 	return b.attributeRecord().encodeMessage(), nil
 }

@@ -35,6 +35,7 @@ func TestGoroutineWaitIsBoundedAndCheap(t *testing.T) {
 					time.Sleep(c.look)
 					return runs
 				})
+
 				took := time.Since(begun)
 				if ended != c.ended || took > c.mostTime || looks > c.mostLook || waited != took {
 					t.Errorf("ended %v after %v (it says %v) and %d looks; want %v, at most %v and %d",
@@ -55,6 +56,7 @@ func TestHasLabelledGoroutine(t *testing.T) {
 	if hasLabelledGoroutine(wire) {
 		t.Fatal("found before there is one")
 	}
+
 	go pprof.Do(context.Background(), pprof.Labels("clusterparts/membership", wire), func(context.Context) {
 		go func() {
 			defer close(ended)
@@ -62,6 +64,7 @@ func TestHasLabelledGoroutine(t *testing.T) {
 			<-stop
 		}()
 	})
+
 	<-started
 	if !hasLabelledGoroutine(wire) {
 		t.Error("not found")
@@ -69,6 +72,7 @@ func TestHasLabelledGoroutine(t *testing.T) {
 	if hasLabelledGoroutine("n2~0123456789abcdef") {
 		t.Error("another is found")
 	}
+
 	close(stop)
 	<-ended
 	if _, ok := pollUntilStopped(time.Minute, func() bool { return hasLabelledGoroutine(wire) }); !ok {
@@ -83,11 +87,13 @@ func BenchmarkHasLabelledGoroutine(b *testing.B) {
 	for range cap(ended) {
 		go func() { <-stop; ended <- struct{}{} }()
 	}
+
 	for b.Loop() {
 		if hasLabelledGoroutine("nobody") {
 			b.Fatal("found")
 		}
 	}
+
 	close(stop)
 	for range cap(ended) {
 		<-ended

@@ -46,10 +46,12 @@ func (a authority) tls(name string, life time.Duration) *tls.Config {
 	if err != nil {
 		a.t.Fatal(err)
 	}
+
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
 		a.t.Fatal(err)
 	}
+
 	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: a.Pool()}
 }
 
@@ -74,12 +76,14 @@ func TestIdentity(t *testing.T) {
 			if err := x.Set(func(a *membership.Attributes) { a.Cordoned = true }); err != nil {
 				t.Fatal(err)
 			}
+
 			update := c.within(600*time.Millisecond, "update", c.converged)
 			x.crash()
 			crash := c.within(6*time.Second, "crash", c.allSee("new", membership.Failed))
 			if err := c.nodes[0].Forget(c.t.Context(), "new"); err != nil {
 				t.Fatal(err)
 			}
+
 			c.within(5*time.Second, "forgotten", c.allSee("new", membership.Left))
 			for i, n := range leaving {
 				n.down = true
@@ -90,6 +94,7 @@ func TestIdentity(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			c.open("late", "late", c.seeds(3))
 			c.within(600*time.Millisecond, "late", c.converged)
 			for name, s := range map[string]membership.State{
@@ -99,11 +104,13 @@ func TestIdentity(t *testing.T) {
 			} {
 				c.within(time.Second, "the departed", c.allSee(name, s))
 			}
+
 			for _, n := range c.up() {
 				if s := n.Stats(); s.BadIdentity+s.NoIdentity+s.Malformed > 0 {
 					t.Errorf("%s refused: %+v", n.name, s)
 				}
 			}
+
 			t.Logf("cold start %v, join %v, update %v, crash %v", cold, join, update, crash)
 		})
 	})
@@ -121,6 +128,7 @@ func TestImpostor(t *testing.T) {
 		victim := c.nodes[1]
 		ctx, cancel := context.WithCancel(c.t.Context())
 		defer cancel()
+
 		var heard sync.WaitGroup
 		heard.Go(func() {
 			for m, err := range c.nodes[0].Subscribe(ctx, "news") {
@@ -137,12 +145,14 @@ func TestImpostor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		env := packet.Envelope{Label: "test", Keys: ring, Identity: true}
 		udp, err := host.ListenPacket(ctx, "udp", c.addr("evil"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer udp.Close()
+
 		send := func(b []byte) {
 			for _, n := range c.nodes {
 				if _, err := udp.WriteTo(env.SealPacket(b), udpAddr(n.Addr())); err != nil {
@@ -151,6 +161,7 @@ func TestImpostor(t *testing.T) {
 			}
 			time.Sleep(300 * time.Millisecond)
 		}
+
 		say := func(b []byte) { send(append([]byte{8}, b...)) } // memberlist's user message type
 		roll := func(wire string) *identity.Authenticator {
 			r, err := identity.NewAuthenticator(ca.tls("evil", time.Hour), "test", wire, identity.Hooks{
@@ -162,12 +173,14 @@ func TestImpostor(t *testing.T) {
 			say(r.Proof())
 			return r
 		}
+
 		refusals := func() (n uint64) {
 			for _, x := range c.nodes {
 				n += x.Stats().BadIdentity
 			}
 			return n
 		}
+
 		check := func(what string) {
 			t.Helper()
 			c.within(0, what, c.converged)
@@ -183,6 +196,7 @@ func TestImpostor(t *testing.T) {
 		boot := membership.WireName(victim.name, victim.Self().Boot)
 		own := membership.WireName("evil", strings.Repeat("1", 16))
 		me := roll(own)
+
 		raw := []byte(`{"cordoned":true}`)
 		for _, wire := range []string{
 			boot,
@@ -198,11 +212,13 @@ func TestImpostor(t *testing.T) {
 					send(packet.EncodeAlive(wire, at.Addr().AsSlice(), at.Port(), m, [6]byte{1, 5, 2, 2, 5, 4}))
 				}
 			}
+
 			check("announced " + wire)
 			if refusals() == before {
 				t.Errorf("nobody has counted that %s was announced", wire)
 			}
 		}
+
 		if _, ok := c.nodes[0].Member("ghost"); ok {
 			t.Error("a name without a certificate is shown")
 		}
@@ -217,6 +233,7 @@ func TestImpostor(t *testing.T) {
 		} {
 			say(membership.ForgePublication(boot, 1, append([]byte("lies"), sig...)))
 		}
+
 		for name, seal := range map[string]func([]byte) []byte{
 			"no seal": func([]byte) []byte { return nil }, "its own seal": me.SignMessage,
 			"a seal as the victim's": func(m []byte) []byte { return me.SignMessage(m)[:identity.SignatureLen] },
@@ -235,6 +252,7 @@ func TestImpostor(t *testing.T) {
 		}{100, boot, boot}); err != nil {
 			t.Fatal(err)
 		}
+
 		for i := range 4 { // packets sent together may be reordered
 			for _, n := range c.nodes {
 				for _, m := range append(membership.ForgeIntents(boot, uint64(9+i), me.SignMessage),
@@ -247,8 +265,10 @@ func TestImpostor(t *testing.T) {
 					}
 				}
 			}
+
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		c.within(2*time.Second, "refuted", func() string {
 			for _, n := range c.nodes {
 				if n.saw(victim.name, membership.Stopped) || n.saw(victim.name, membership.Left) ||
@@ -264,19 +284,23 @@ func TestImpostor(t *testing.T) {
 		c.nodes[0].Answer("news", func(_ context.Context, from string, _ []byte) ([]byte, error) {
 			return []byte(from), nil
 		})
+
 		for wire, want := range map[string]string{own: "evil", boot: ""} {
 			s, err := host.DialContext(ctx, "tcp", c.nodes[0].Addr().String())
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer s.Close()
+
 			s, err = me.ClientHandshake(ctx, s, c.nodes[0].name)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			s.Write(env.Header(packet.KindRequest))
 			s = env.SealStream(s, packet.KindRequest, true, func() {})
 			s.Write(membership.ForgeQuery(wire))
+
 			answer, _ := io.ReadAll(s)
 			if len(answer) < 5 || (answer[4] == 0) != (want != "") || want != "" && string(answer[5:]) != want {
 				t.Errorf("as %s: %q", wire, answer)
@@ -290,6 +314,7 @@ func TestImpostor(t *testing.T) {
 		// A node that took over a member's address cannot answer in its name.
 		victim.crash()
 		c.net.Host(victim.host).Restart()
+
 		thief, err := membership.Open(membership.Config{
 			Name:    "evil",
 			Cluster: "test",
@@ -302,6 +327,7 @@ func TestImpostor(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer thief.Close()
+
 		thief.Answer("news", func(context.Context, string, []byte) ([]byte, error) { return []byte("lies"), nil })
 		for r, err := range c.nodes[0].Query(ctx, "news", nil) {
 			if r.From == victim.name && !errors.Is(err, membership.ErrCertificate) {
@@ -316,6 +342,7 @@ func TestBadCertificates(t *testing.T) {
 	simulate(t, 1, lan, func(c *cluster) {
 		ca, foreign := c.enableTLS(), newAuthority(t)
 		c.form(3, 3, 0, 3*time.Second)
+
 		mixed := foreign.tls("mixed", time.Hour) // it trusts the cluster's CA
 		mixed.RootCAs = ca.Pool()
 		for name, cfg := range map[string]*tls.Config{
@@ -328,11 +355,13 @@ func TestBadCertificates(t *testing.T) {
 			bad, none := c.nodes[0].Stats().BadIdentity, c.nodes[0].Stats().NoIdentity
 			x := c.open(name, name, c.seeds(1), func(m *membership.Config) { m.TLS = cfg })
 			time.Sleep(scale.ForRace(20*time.Second, 4*time.Second))
+
 			for _, n := range c.nodes[:3] {
 				if _, ok := n.Member(name); ok {
 					t.Errorf("%s shows %s", n.name, name)
 				}
 			}
+
 			s := c.nodes[0].Stats()
 			if cfg == nil && s.NoIdentity == none || cfg != nil && s.BadIdentity == bad {
 				t.Errorf("%s was not counted: %+v", name, s)
@@ -342,10 +371,13 @@ func TestBadCertificates(t *testing.T) {
 					t.Error("without an identity, it shows those who have one")
 				}
 			}
+
 			x.close()
 		}
+
 		c.within(0, "the others", c.converged)
 	})
+
 	for field, cfg := range map[string]*tls.Config{
 		"has a certificate of": newAuthority(t).tls("other", time.Hour),
 		"has no certificate":   {},
@@ -380,10 +412,12 @@ func TestRenewedCertificates(t *testing.T) {
 				return now, nil
 			}}
 		}
+
 		c.form(scale.ForRace(4, 2), 3, 0, 3*time.Second)
 		time.Sleep(scale.ForRace(6*time.Minute, 250*time.Second))
 		c.open("late", "late", c.seeds(1))
 		c.within(time.Second, "late", c.converged)
+
 		for _, n := range c.nodes {
 			if s := n.Stats(); s.BadIdentity > 0 || s.Failed > 0 {
 				t.Errorf("%s: %+v", n.name, s)
@@ -399,11 +433,13 @@ func TestALateCertificateCountsAtOnce(t *testing.T) {
 		c.form(2, 3, 0, 3*time.Second)
 		var current atomic.Pointer[tls.Config]
 		current.Store(newAuthority(t).tls("late", time.Hour))
+
 		c.edit = func(cfg *membership.Config) {
 			cfg.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 				return current.Load(), nil
 			}}
 		}
+
 		c.open("late", "late", c.seeds(1))
 		current.Store(ca.tls("late", time.Hour))
 		c.within(20*time.Second, "late", c.converged)
@@ -417,25 +453,30 @@ func TestLoadTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	roots, _, err := ca.PEM()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir := t.TempDir()
 	for name, b := range map[string][]byte{"cert": cert, "key": key, "ca": roots} {
 		if err := os.WriteFile(filepath.Join(dir, name), b, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	cfg, err := membership.LoadTLS(filepath.Join(dir, "cert"), filepath.Join(dir, "key"), filepath.Join(dir, "ca"), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m, err := membership.Open(membership.Config{Name: "n1", Cluster: "test", TLS: cfg})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer m.Close()
+
 	if err := m.WaitReady(t.Context(), 1); err != nil {
 		t.Error(err)
 	}

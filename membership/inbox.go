@@ -74,6 +74,7 @@ func newInbox(self string, quiet time.Duration, wake chan struct{}) *inbox {
 		up: map[string]uint64{}, suspicions: map[string]suspicion{},
 		accusations: map[string]*accusation{}, verdicts: map[string]verdict{},
 	}
+
 	in.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitMult, NumNodes: in.countUpMembers}
 	// memberlist's queue restarts its message ids whenever it is empty, even while messages are out to be put back, and
 	// it treats two messages of equal length and id as one. This anchor is never sent, so the queue is never empty.
@@ -104,6 +105,7 @@ type inboxBatch struct {
 func (in *inbox) takeBatch() inboxBatch {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	met := in.joined && in.auth.RedeliveriesDone(time.Now())
 	c := inboxBatch{
 		in.updates, in.records, in.intents, in.publications, met, in.accused, in.repairAddr, in.suspects > 0,
@@ -160,11 +162,13 @@ func (in *inbox) NotifyMsg(b []byte) {
 	if b == nil {
 		return
 	}
+
 	m, err := decodeGossipMessage(b)
 	if err != nil {
 		in.onMalformed()
 		return
 	}
+
 	in.updateAndWake(func() { in.storeMessage(m) })
 }
 
@@ -203,6 +207,7 @@ func (in *inbox) LocalState(join bool) []byte {
 			b = appendToPushPull(b, v.encodeMessage())
 		}
 	}
+
 	if join {
 		in.coordinates.forEachReliable(func(wire string, at compactCoordinate) {
 			if len(b) < maxPushPullBytes {
@@ -211,6 +216,7 @@ func (in *inbox) LocalState(join bool) []byte {
 		})
 	}
 	in.mu.Unlock()
+
 	return in.auth.AppendProofs(b, join)
 }
 
@@ -220,11 +226,13 @@ func (in *inbox) MergeRemoteState(b []byte, _ bool) {
 	if err == nil && sender == in.self { // one of our seeds is ourselves
 		return
 	}
+
 	in.sawOtherMember.Store(true)
 	if err != nil {
 		in.onMalformed()
 		return
 	}
+
 	in.updateAndWake(func() {
 		for _, m := range ms {
 			in.storeMessage(m)
@@ -244,16 +252,19 @@ func (in *inbox) storeNodeEvent(n *memberlist.Node, s swimState, joins bool) {
 	in.updateAndWake(func() {
 		was := in.stateHash
 		x := in.updates[n.Name]
+
 		x.swim, x.addr, x.meta = s, addr, m
 		if joins {
 			x.suspectChanged, x.suspect = true, false
 		}
+
 		in.updates[n.Name] = x
 		if h, ok := in.up[n.Name]; ok {
 			in.stateHash ^= h
 			in.namesHash ^= hashViewEntry(n.Name, nil)
 			delete(in.up, n.Name)
 		}
+
 		if s == swimUp {
 			h := hashViewEntry(n.Name, m.encodeForViewHash())
 			in.up[n.Name] = h
@@ -266,6 +277,7 @@ func (in *inbox) storeNodeEvent(n *memberlist.Node, s swimState, joins bool) {
 			delete(in.suspicions, n.Name)
 			in.coordinates.forgetMember(n.Name)
 		}
+
 		if in.stateHash != was {
 			in.changedAt = time.Now()
 		}

@@ -26,10 +26,12 @@ func (m *Members) runJoinLoop(saved []netip.AddrPort) {
 		if m.cfg.Dir != "" {
 			written = m.savePeers(written)
 		}
+
 		d := m.cfg.RejoinInterval
 		if !m.hasJoined() {
 			d = backoff.Next()
 		}
+
 		if !m.sleepUnlessClosed(d*4/5 + rand.N(d*2/5)) {
 			if m.cfg.Dir != "" {
 				m.savePeers(written)
@@ -53,9 +55,11 @@ func (l *reapedAddrs) trackReaped(up, down, left []netip.AddrPort) []netip.AddrP
 			l.reaped = append(l.reaped, a)
 		}
 	}
+
 	l.reaped = slices.DeleteFunc(l.reaped, func(a netip.AddrPort) bool {
 		return slices.Contains(up, a) || slices.Contains(left, a)
 	})
+
 	l.reaped, l.down = l.reaped[max(0, len(l.reaped)-maxReapedAddrs):], down
 	return l.reaped
 }
@@ -79,16 +83,20 @@ func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 	faults := m.count.joinFaults.Load()
 	seeds := m.resolveSeeds()
 	lookedUp := len(seeds) > len(discovery.LiteralSeeds(m.cfg.Seeds))
+
 	joined := m.hasJoined()
 	if !joined {
 		seeds = append(seeds, saved...)
 	}
+
 	m.followRoutes(seeds)
 	up, down, _ := m.addrsByState()
 	down = append(down, reaped...)
+
 	seeds = slices.DeleteFunc(seeds, func(a netip.AddrPort) bool {
 		return m.isOwnAddr(a) || joined && slices.Contains(up, a)
 	})
+
 	sorting.Func(seeds, netip.AddrPort.Compare)
 	seeds = sampleAddrs(slices.Compact(seeds), 32)
 	if !joined {
@@ -96,13 +104,16 @@ func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 		if m.count.joinFaults.Load() == faults && !m.inbox().sawOtherMember.Load() {
 			m.recordNoOtherSeed(lookedUp)
 		}
+
 		if !m.inbox().sawOtherMember.Load() {
 			// Gossip to a previous boot's address may have brought the whole view, and equal views start no push/pull.
 			up, _, _ = m.addrsByState()
 			m.joinAddrs(sampleAddrs(slices.DeleteFunc(up, m.isOwnAddr), 1))
 		}
+
 		return
 	}
+
 	var try []netip.AddrPort
 	if len(seeds) > 0 {
 		try = append(try, seeds[0])
@@ -110,6 +121,7 @@ func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 	if len(down) > 0 {
 		try = append(try, down[rand.N(len(down))])
 	}
+
 	if len(try) > 0 {
 		m.count.rejoins.Add(1)
 		m.joinAddrs(try)
@@ -130,10 +142,12 @@ func (m *Members) resolveSeeds() []netip.AddrPort {
 		}
 		seeds = append(seeds, more...)
 	}
+
 	addrs, errs := discovery.ResolveSeeds(m.ctx, seeds)
 	for _, err := range errs {
 		m.recordJoinFailure(err)
 	}
+
 	return addrs
 }
 
@@ -148,6 +162,7 @@ func (m *Members) joinAddrs(addrs []netip.AddrPort) {
 			}
 		})
 	}
+
 	wg.Wait()
 }
 
@@ -175,6 +190,7 @@ func (m *Members) recordNoOtherSeed(lookedUp bool) {
 		}
 		m.mu.Unlock()
 	}
+
 	if !lookedUp || time.Since(m.started) >= m.cfg.RejoinInterval {
 		m.markAlone()
 	}
@@ -185,17 +201,20 @@ func (m *Members) recordJoinFailure(err error) {
 	m.count.joinFaults.Add(1)
 	now := time.Now()
 	m.mu.Lock()
+
 	if errors.As(err, new(packet.Refusal)) {
 		m.joinErr, m.refusedAt = err, now
 	} else if now.Sub(m.refusedAt) > 2*m.cfg.RejoinInterval+m.cfg.timing.stream {
 		// A refusal says more than a dead seed.
 		m.joinErr = err
 	}
+
 	shouldLog := now.Sub(m.joinLoggedAt) >= time.Minute
 	if shouldLog {
 		m.joinLoggedAt = now
 	}
 	m.mu.Unlock()
+
 	if shouldLog {
 		m.logs.logAttrs(slog.LevelInfo, "a seed or failed member could not be reached", slog.Any("error", err))
 	}
@@ -205,6 +224,7 @@ func (m *Members) recordJoinFailure(err error) {
 func (m *Members) addrsByState() (up, down, left []netip.AddrPort) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for _, x := range m.view.members {
 		switch {
 		case !x.Addr.IsValid():
@@ -216,6 +236,7 @@ func (m *Members) addrsByState() (up, down, left []netip.AddrPort) {
 			down = append(down, x.Addr)
 		}
 	}
+
 	return up, slices.DeleteFunc(down, func(a netip.AddrPort) bool { return slices.Contains(up, a) }), left
 }
 
@@ -224,18 +245,22 @@ func (m *Members) savePeers(written []netip.AddrPort) []netip.AddrPort {
 	if !m.hasJoined() {
 		return written // keep the previous run's list until we have joined
 	}
+
 	all := m.peerAddrs()
 	if slices.Equal(all, written) && written != nil {
 		return written
 	}
+
 	err := discovery.WritePeers(m.cfg.Dir, m.cfg.Cluster, all)
 	if err != nil && !m.saveFailed {
 		m.logs.logAttrs(slog.LevelWarn, "could not save the peers file", slog.Any("error", err))
 	}
+
 	m.saveFailed = err != nil
 	if m.saveFailed {
 		return written // so that the next round tries again
 	}
+
 	return all
 }
 

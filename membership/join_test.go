@@ -29,6 +29,7 @@ func TestColdStart(t *testing.T) {
 				sizes = append(sizes, 100)
 			}
 		}
+
 		for _, n := range sizes {
 			for _, window := range windows {
 				for _, k := range []int{1, 3} {
@@ -54,22 +55,27 @@ func TestJoinUpdateCrash(t *testing.T) {
 			if err := x.Set(func(a *membership.Attributes) { a.Cordoned = true }); err != nil {
 				t.Fatal(err)
 			}
+
 			if !x.Self().Attributes.Cordoned {
 				t.Error("Self does not show what was Set")
 			}
+
 			update := c.within(600*time.Millisecond, "update", c.converged)
 			time.Sleep(10 * time.Second)
 			x.crash()
 			crash := c.within(6*time.Second, "crash", c.allSee("new", membership.Failed))
+
 			suspects := 0
 			for _, n := range c.up() {
 				if n.saw("new", membership.Suspect) {
 					suspects++
 				}
 			}
+
 			if suspects < 9 {
 				t.Errorf("only %d of 10 suspected before", suspects)
 			}
+
 			t.Logf("join %v, update %v, crash %v", join, update, crash)
 		})
 	})
@@ -83,15 +89,19 @@ func TestSynced(t *testing.T) {
 		if late.synced || late.Stats().Synced {
 			t.Error("synced without having met anybody")
 		}
+
 		ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 		defer cancel()
+
 		if err := late.WaitReady(ctx, 1); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("ready: %v", err)
 		}
+
 		first := c.open("first", "first", nil)
 		if err := first.WaitReady(c.t.Context(), 1); err != nil {
 			t.Error(err)
 		}
+
 		only := c.open("only", "only", []string{c.addr("only")})
 		c.within(time.Second, "whose only seed is itself", func() string {
 			if !only.Stats().Synced {
@@ -99,10 +109,12 @@ func TestSynced(t *testing.T) {
 			}
 			return ""
 		})
+
 		only.close()
 		if err := late.WaitReady(c.t.Context(), 2); err != nil {
 			t.Error(err)
 		}
+
 		// The first member can learn of late only because late contacts it.
 		c.within(time.Second, "both", c.converged)
 	})
@@ -117,13 +129,16 @@ func TestOtherClustersAndKeys(t *testing.T) {
 				cfg.Keys = key('a')
 			}
 		}
+
 		c.form(3, 3, 0, 3*time.Second)
 		other := c.open("other", "other", c.seeds(3), func(cfg *membership.Config) { cfg.Cluster = "elsewhere" })
 		wrong := c.open("wrong", "wrong", c.seeds(3), func(cfg *membership.Config) { cfg.Keys = key('b') })
 		plain := c.open("plain", "plain", c.seeds(3), func(cfg *membership.Config) { cfg.Keys = [][]byte{} })
+
 		both := c.open("both", "both", c.seeds(3), func(cfg *membership.Config) {
 			cfg.Keys = append(key('a'), key('b')...)
 		})
+
 		time.Sleep(30 * time.Second)
 		for _, n := range c.nodes[:3] {
 			if got := len(n.All()); got != 4 {
@@ -133,11 +148,13 @@ func TestOtherClustersAndKeys(t *testing.T) {
 				t.Errorf("%s: %+v", n.name, s)
 			}
 		}
+
 		for _, n := range []*node{other, wrong, plain} {
 			if len(n.All()) != 1 || n.Stats().Synced {
 				t.Errorf("%s: %+v", n.name, n.Stats())
 			}
 		}
+
 		if len(both.All()) != 4 {
 			t.Errorf("with both keys: %d members", len(both.All()))
 		}
@@ -155,10 +172,12 @@ func TestAdmit(t *testing.T) {
 				return nil
 			}
 		}
+
 		c.form(5, 3, 0, 5*time.Second)
 		bad := c.open("bad", "bad", c.seeds(3), func(cfg *membership.Config) { cfg.Admit = nil })
 		bad.down = true // as seen by the others
 		time.Sleep(30 * time.Second)
+
 		for _, n := range c.nodes[:5] {
 			if _, ok := n.Member("bad"); ok {
 				t.Errorf("%s shows who is not admitted", n.name)
@@ -167,6 +186,7 @@ func TestAdmit(t *testing.T) {
 				t.Errorf("%s was not asked", n.name)
 			}
 		}
+
 		c.within(0, "the others", c.converged)
 	})
 }
@@ -178,6 +198,7 @@ func TestJoinErrorNamesRefusal(t *testing.T) {
 		keys    [][]byte
 		tls     bool
 	}
+
 	for _, r := range []struct {
 		seed, joiner side
 		want         error
@@ -199,16 +220,20 @@ func TestJoinErrorNamesRefusal(t *testing.T) {
 					cfg.TLS = ca.tls(cfg.Name, time.Hour)
 				}
 			}
+
 			c.open("seed", "seed", nil)
 			c.net.Host("dead").Crash(memnet.Silent)
 			var log strings.Builder
 			x := c.open("joiner", "joiner", []string{c.addr("seed"), c.addr("dead")}, logTo(&log))
+
 			// Just after the dead seed has timed out.
 			ctx, cancel := context.WithTimeout(c.t.Context(), 2100*time.Millisecond)
 			defer cancel()
+
 			if err := x.WaitReady(ctx, 2); !errors.Is(err, r.want) || !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("%+v: %v", r, err)
 			}
+
 			x.close()
 			if !strings.Contains(log.String(), r.want.Error()) {
 				t.Errorf("%+v: logged %s", r, &log)
@@ -225,15 +250,18 @@ func TestSeedsLeadOnlyToSelf(t *testing.T) {
 		x := c.open(nodeName(0), nodeName(0), nil, func(cfg *membership.Config) {
 			cfg.SeedsFunc = func(context.Context) ([]string, error) { return c.seeds(int(listed.Load())), nil }
 		})
+
 		c.open(nodeName(1), nodeName(1), nil)
 		time.Sleep(4 * time.Second)
 		if x.Stats().Synced {
 			t.Error("synced at once")
 		}
+
 		c.until(8*time.Second, "synced", func() bool { return x.Stats().Synced })
 		if !x.Stats().Alone || !errors.Is(x.JoinError(), membership.ErrAlone) {
 			t.Errorf("%+v, %v", x.Stats(), x.JoinError())
 		}
+
 		listed.Store(2)
 		c.until(7*time.Second, "joined", func() bool { return !x.Stats().Alone && x.JoinError() == nil })
 	})
@@ -280,19 +308,23 @@ func TestJoinsMemberKnownFromGossip(t *testing.T) {
 				c.within(time.Second, "formed", c.converged)
 				blocked.Store(true)
 				x.close()
+
 				var seeds []string
 				if seed != "" {
 					seeds = []string{c.addr(seed)}
 				}
+
 				x = c.open("x", "x", seeds)
 				c.must(a.Set(func(a *membership.Attributes) { a.Cordoned = true })) // something to gossip about
 				time.Sleep(20 * time.Second)
 				if m, _ := x.Member("a"); !m.State.Up() {
 					t.Fatalf("gossip has not reached x: %+v", x.All())
 				}
+
 				if seed != "" && x.Stats().Synced {
 					t.Errorf("synced without a push/pull: %v", x.JoinError())
 				}
+
 				blocked.Store(false)
 				c.until(10*time.Second, "joined", func() bool { s := x.Stats(); return s.Synced && !s.Alone })
 			})

@@ -78,12 +78,14 @@ func (m *Members) changeKeys(
 	if op == packet.UseKey && string(key) != packet.Plaintext && !m.cfg.keys.Decrypts() {
 		return fmt.Errorf("membership: %s: %w", doing, ErrNoKeys)
 	}
+
 	if err := packet.CheckKey(key); err != nil {
 		return fmt.Errorf("membership: %s: %w", doing, err)
 	}
 	if err := m.WaitReady(ctx, 1); err != nil { // before joining, only this member would be asked
 		return fmt.Errorf("membership: %s: %w", doing, err)
 	}
+
 	for _, step := range append(checks, op) {
 		missing, why := m.downNames(), error(nil)
 		if len(missing) == 0 {
@@ -95,14 +97,17 @@ func (m *Members) changeKeys(
 				return true
 			})
 		}
+
 		if err := ctx.Err(); err != nil {
 			return fmt.Errorf("membership: %s: %w", doing, err)
 		}
+
 		slices.Sort(missing)
 		if len(missing) > 0 {
 			return &MissingError{doing, missing, why}
 		}
 	}
+
 	return nil
 }
 

@@ -26,6 +26,7 @@ func TestChangeKeys(t *testing.T) {
 					cfg.Keys = [][]byte{old}
 				}
 			}
+
 			c.form(6, 3, 0, 5*time.Second)
 			ctx, a, b := c.t.Context(), c.nodes[0], c.nodes[5]
 			missing := func(err error, names ...string) {
@@ -35,19 +36,23 @@ func TestChangeKeys(t *testing.T) {
 					t.Errorf("%v, want one that names %v", err, names)
 				}
 			}
+
 			must := func(err error) {
 				t.Helper()
 				if err != nil {
 					t.Fatal(err)
 				}
 			}
+
 			if err := a.AddKey(ctx, []byte("short")); !errors.Is(err, membership.ErrKey) {
 				t.Error(err)
 			}
+
 			missing(a.UseKey(ctx, fresh), nodeName(0), nodeName(1), nodeName(2), nodeName(3), nodeName(4), nodeName(5))
 			missing(a.RemoveKey(ctx, old), nodeName(0), nodeName(1), nodeName(2), nodeName(3), nodeName(4), nodeName(5))
 			must(a.AddKey(ctx, fresh))
 			must(a.AddKey(ctx, fresh))
+
 			// A member that joins now has only the old key.
 			c.open("late", "late", c.seeds(3))
 			c.within(5*time.Second, "late", c.converged)
@@ -61,6 +66,7 @@ func TestChangeKeys(t *testing.T) {
 			must(a.RemoveKey(ctx, old))
 			time.Sleep(longQuiet)
 			c.within(0, "later", c.converged)
+
 			for _, n := range c.up() {
 				for _, o := range c.up() {
 					if n.saw(o.name, membership.Failed) {
@@ -68,11 +74,13 @@ func TestChangeKeys(t *testing.T) {
 					}
 				}
 			}
+
 			stale := c.open("stale", "stale", c.seeds(3))
 			time.Sleep(5 * time.Second)
 			if stale.Stats().Alive != 1 {
 				t.Error("one with the old key was let in")
 			}
+
 			stale.close()
 			// A last attempt to join may still be under way, and would succeed once the old key is back. Let its
 			// streams time out.
@@ -84,6 +92,7 @@ func TestChangeKeys(t *testing.T) {
 			must(a.UseKey(ctx, old))
 		})
 	})
+
 	simulate(t, 1, lan, func(c *cluster) {
 		c.form(1, 0, 0, time.Second)
 		if err := c.nodes[0].UseKey(c.t.Context(), fresh); !errors.Is(err, membership.ErrNoKeys) {
@@ -114,6 +123,7 @@ func (c *cluster) checkNothingRefused() {
 	c.t.Helper()
 	time.Sleep(2 * time.Second)
 	c.within(0, "one cluster", c.converged)
+
 	for _, n := range c.up() {
 		for _, err := range n.Query(c.t.Context(), "unknown", nil) {
 			if s := n.Stats(); !errors.Is(err, membership.ErrUnanswered) || s.BadKey+s.Malformed > 0 {
@@ -133,6 +143,7 @@ func TestTurnEncryptionOnAndOff(t *testing.T) {
 				}
 			}}
 		}
+
 		c.form(3, 1, 0, 3*time.Second)
 		a := c.nodes[0]
 		for i, step := range []struct {
@@ -179,15 +190,18 @@ func TestKeyStepsNeedTheKey(t *testing.T) {
 	simulate(t, 1, lan, func(c *cluster) {
 		ctx, a := c.t.Context(), c.open("a", "a", nil, withKeyring(key, plain))
 		x := c.open("x", "x", []string{c.addr("a")})
+
 		response, err := membership.SendUnsealedKeyOp(ctx, x.Members, c.addr("a"), packet.UseKey, plain)
 		if err != nil || !strings.Contains(string(response), membership.ErrNoKeys.Error()) {
 			t.Errorf("an unencrypted step: %q, %v", response, err)
 		}
+
 		for i, err := range []error{x.UseKey(ctx, plain), x.AddKey(ctx, other)} {
 			if !errors.As(err, new(*membership.MissingError)) || !strings.Contains(err.Error(), "holds a key") {
 				t.Errorf("step %d: %v", i, err)
 			}
 		}
+
 		if !a.Stats().Encrypts {
 			t.Error("encryption was turned off")
 		}

@@ -50,8 +50,10 @@ func runLifecycle(t *testing.T, n int) {
 		if err := x.Set(func(a *membership.Attributes) { a.Cordoned = true }); err != nil {
 			t.Fatal(err)
 		}
+
 		update := c.within(1500*time.Millisecond, "update", c.converged)
 		time.Sleep(10 * time.Second)
+
 		left := make(chan struct{})
 		x.down = true
 		go func() {
@@ -60,6 +62,7 @@ func runLifecycle(t *testing.T, n int) {
 				t.Error(err)
 			}
 		}()
+
 		leave := c.within(2*time.Second, "leave", c.allSee("new", membership.Left))
 		<-left
 		time.Sleep(10 * time.Second)
@@ -67,6 +70,7 @@ func runLifecycle(t *testing.T, n int) {
 		crash := c.within(12*time.Second, "crash", c.allSee(c.nodes[50].name, membership.Failed))
 		t.Logf("form %v, join %v, update %v, leave %v, crash %v", form, join, update, leave, crash)
 		time.Sleep(10 * time.Second)
+
 		for _, n := range c.up() {
 			for _, o := range c.up() {
 				if n.saw(o.name, membership.Failed) {

@@ -28,20 +28,25 @@ func (m *Members) departAndClose(ctx context.Context, kind intentKind) error {
 		case <-ctx.Done():
 			return fmt.Errorf("membership: stopping: %w", ctx.Err())
 		}
+
 		if same {
 			return nil
 		}
+
 		return m.memberClosedError()
 	}
+
 	m.departing = kind
 	i, _ := m.defendOwnName(now)
 	m.publishChanges(map[string]bool{m.cfg.Name: true}, now)
 	alone := m.isAlone && !m.joined
 	m.mu.Unlock()
+
 	err := m.announceDeparture(ctx, i, alone)
 	if err == nil {
 		return m.Close()
 	}
+
 	_ = m.Close() // always nil
 	return err
 }
@@ -51,6 +56,7 @@ func (m *Members) announceDeparture(ctx context.Context, i intent, alone bool) e
 	wait := func(d time.Duration, c <-chan struct{}) error {
 		t := time.NewTimer(d)
 		defer t.Stop()
+
 		select {
 		case <-c:
 		case <-t.C:
@@ -59,8 +65,10 @@ func (m *Members) announceDeparture(ctx context.Context, i intent, alone bool) e
 		case <-ctx.Done():
 			return fmt.Errorf("membership: announcing departure: %w", ctx.Err())
 		}
+
 		return nil
 	}
+
 	for range 4 {
 		if alone || m.inbox().countUpMembers() > 1 {
 			break
@@ -70,19 +78,23 @@ func (m *Members) announceDeparture(ctx context.Context, i intent, alone bool) e
 			return err
 		}
 	}
+
 	if m.inbox().countUpMembers() <= 1 {
 		return nil
 	}
+
 	sent := make(chan struct{})
 	m.inbox().broadcastIntent(i, sync.OnceFunc(func() { close(sent) }))
 	if err := wait(10*m.cfg.GossipInterval, sent); err != nil {
 		return err
 	}
+
 	m.leaveMu.Lock()
 	if !m.memberlistStopped {
 		_ = m.node.Load().memberlist.Leave(time.Nanosecond) // we wait for the broadcast ourselves, below
 	}
 	m.leaveMu.Unlock()
+
 	return wait(4*m.cfg.GossipInterval, nil)
 }
 
@@ -94,8 +106,10 @@ func (m *Members) Forget(ctx context.Context, name string) error {
 	if err := ctx.Err(); err != nil {
 		return fmt.Errorf("membership: forgetting %s: %w", name, err)
 	}
+
 	now := time.Now()
 	m.mu.Lock()
+
 	x, ok := m.view.members[name]
 	b := m.view.currentBoot(name)
 	switch {
@@ -109,10 +123,12 @@ func (m *Members) Forget(ctx context.Context, name string) error {
 		m.mu.Unlock()
 		return nil
 	}
+
 	i := m.newSignedIntent(b, intentForget)
 	m.view.applyIntent(i, now)
 	m.publishChanges(map[string]bool{name: true}, now)
 	m.mu.Unlock()
+
 	m.inbox().broadcastIntent(i, nil)
 	return nil
 }

@@ -22,6 +22,7 @@ func TestLeaveAndShutdown(t *testing.T) {
 				time.Sleep(5 * time.Second)
 				leaver, stopper, crasher := c.nodes[7], c.nodes[8], c.nodes[9]
 				t0 := time.Now()
+
 				leaver.down = true
 				if err := leaver.Leave(c.t.Context()); err != nil {
 					t.Fatal(err)
@@ -29,22 +30,26 @@ func TestLeaveAndShutdown(t *testing.T) {
 				if d := time.Since(t0); d > 1500*time.Millisecond {
 					t.Errorf("Leave took %v", d)
 				}
+
 				c.within(500*time.Millisecond, "leave", c.allSee(leaver.name, membership.Left))
 				stopper.down = true
 				if err := stopper.Shutdown(c.t.Context()); err != nil {
 					t.Fatal(err)
 				}
+
 				c.within(500*time.Millisecond, "shutdown", c.allSee(stopper.name, membership.Stopped))
 				crasher.crash()
 				c.within(6*time.Second, "crash", c.allSee(crasher.name, membership.Failed))
 				time.Sleep(scale.ForRace(2*time.Minute, 20*time.Second))
 				c.within(0, "leave, later", c.allSee(leaver.name, membership.Left))
 				c.within(0, "shutdown, later", c.allSee(stopper.name, membership.Stopped))
+
 				for _, n := range c.up() {
 					if n.saw(leaver.name, membership.Failed) || n.saw(stopper.name, membership.Failed) {
 						t.Errorf("%s thought that who said goodbye had failed\n%s", n.name, c.dump())
 					}
 				}
+
 				// A new member learns which members have left.
 				c.open("late", "late", c.seeds(3))
 				c.within(3*time.Second, "newcomer", c.allSee(leaver.name, membership.Left))
@@ -61,10 +66,12 @@ func TestLeaveWhileJoining(t *testing.T) {
 			name := fmt.Sprintf("b%d", i)
 			b := c.open(name, name, []string{c.addr("a")})
 			time.Sleep(time.Duration(i) * time.Millisecond)
+
 			b.down = true
 			if err := b.Leave(c.t.Context()); err != nil {
 				t.Fatal(err)
 			}
+
 			time.Sleep(10 * time.Second)
 			if x, ok := a.Member(name); ok && x.State != membership.Left || a.saw(name, membership.Failed) {
 				t.Errorf("after %d ms: %v, failed %v", i, x.State, a.saw(name, membership.Failed))
@@ -85,17 +92,20 @@ func TestForget(t *testing.T) {
 			if err := c.nodes[0].Forget(c.t.Context(), "nobody"); err != nil {
 				t.Errorf("forgetting nobody: %v", err)
 			}
+
 			a.crash()
 			c.net.Partition([]string{b.host})
 			b.down = true
 			c.within(10*time.Second, "failed", c.allSee(a.name, membership.Failed))
 			c.within(10*time.Second, "cut off", c.allSee(b.name, membership.Failed))
+
 			for _, name := range []string{a.name, b.name} {
 				if err := c.nodes[0].Forget(c.t.Context(), name); err != nil {
 					t.Fatal(err)
 				}
 				c.within(time.Second, "forgotten", c.allSee(name, membership.Left))
 			}
+
 			time.Sleep(2 * time.Minute)
 			c.open("late", "late", c.seeds(3))
 			c.within(3*time.Second, "newcomer", c.allSee(a.name, membership.Left))
@@ -114,12 +124,14 @@ func TestForgetMany(t *testing.T) {
 	if scale.Factor() >= nightlyScale {
 		n = 150
 	}
+
 	simulate(t, 1, lan, func(c *cluster) {
 		c.form(n, 3, 0, 6*time.Second)
 		gone, apart := c.nodes[n-n/3:], c.nodes[n-n/3-1]
 		for _, x := range gone {
 			x.crash()
 		}
+
 		all := func(s membership.State) func() string {
 			return func() string {
 				for _, x := range gone {
@@ -130,14 +142,17 @@ func TestForgetMany(t *testing.T) {
 				return ""
 			}
 		}
+
 		c.within(time.Minute, "failed", all(membership.Failed))
 		c.net.Partition([]string{apart.host})
 		apart.down = true
+
 		for _, x := range gone {
 			if err := c.nodes[0].Forget(c.t.Context(), x.name); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		took := c.within(5*time.Second, "forgotten", all(membership.Left))
 		time.Sleep(sized(scale.ForRace(2*time.Minute, 40*time.Second), 5*time.Minute))
 		apart.down = false
@@ -158,6 +173,7 @@ func TestLeaveCancelled(t *testing.T) {
 		ctx, cancel := context.WithCancel(c.t.Context())
 		cancel()
 		t0 := time.Now()
+
 		c.nodes[2].down = true
 		if err := c.nodes[2].Leave(ctx); !errors.Is(err, context.Canceled) {
 			t.Errorf("Leave: %v", err)

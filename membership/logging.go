@@ -62,13 +62,16 @@ func (l *asyncLog) logAttrs(level slog.Level, msg string, attrs ...slog.Attr) {
 	if !l.logger.Enabled(context.Background(), level) {
 		return
 	}
+
 	r := slog.NewRecord(time.Now(), level, msg, 0)
 	r.AddAttrs(attrs...)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.closed {
 		return
 	}
+
 	select {
 	case l.lines <- r:
 	default:
@@ -102,19 +105,23 @@ func (e *memberlistLogWriter) Write(b []byte) (int, error) {
 	if !l.logger.Enabled(context.Background(), level) {
 		return len(b), nil
 	}
+
 	l.mu.Lock()
 	if now := time.Now(); now.Sub(l.windowStart) >= time.Second {
 		l.windowStart, l.windowLines = now, 0
 	}
+
 	l.windowLines++
 	over := l.windowLines > memberlistLinesPerSecond
 	if over {
 		l.lost++
 	}
 	l.mu.Unlock()
+
 	if !over {
 		l.logAttrs(level, "gossip", slog.String("text", text))
 	}
+
 	return len(b), nil
 }
 
@@ -127,11 +134,13 @@ func parseMemberlistLine(s string) (slog.Level, string) {
 	if !ok || !strings.HasPrefix(tag, "[") {
 		return slog.LevelWarn, s
 	}
+
 	text = strings.TrimPrefix(text, "memberlist: ")
 	if tag == "[DEBUG" || tag == "[INFO" || strings.HasSuffix(text, errUnchecked.Error()) ||
 		isAboutUnreachedMember(text) {
 		return slog.LevelDebug, text
 	}
+
 	return slog.LevelWarn, text
 }
 

@@ -20,6 +20,7 @@ func TestLoopback(t *testing.T) {
 	leak.Check(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	key := []byte("0123456789abcdef")
 	var ms []*membership.Members
 	var seeds []string
@@ -35,9 +36,11 @@ func TestLoopback(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer m.Close()
+
 		ms = append(ms, m)
 		seeds = []string{ms[0].Addr().String()}
 	}
+
 	for _, m := range ms {
 		if err := m.WaitReady(ctx, 3); err != nil {
 			t.Fatal(err)
@@ -48,9 +51,11 @@ func TestLoopback(t *testing.T) {
 			})
 		}
 	}
+
 	if err := ms[1].Leave(ctx); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, m := range []*membership.Members{ms[0], ms[2]} {
 		awaitMember(ctx, t, m, "n1", func(x membership.Member) bool { return x.State == membership.Left })
 		t.Logf("%+v", m.Stats())
@@ -65,11 +70,13 @@ func TestLoopbackMany(t *testing.T) {
 	if testing.Short() || scale.Factor() < 1 {
 		t.Skip("long")
 	}
+
 	leak.Check(t)
 	n := 20
 	if scale.Factor() >= nightlyScale {
 		n = 100
 	}
+
 	var ms []*membership.Members
 	all := func(what string, seen func(membership.Stats) int, want int) {
 		t.Helper()
@@ -81,27 +88,33 @@ func TestLoopbackMany(t *testing.T) {
 				}
 			}
 		}
+
 		t.Logf("%s: %v", what, time.Since(began))
 	}
+
 	for i := range n {
 		cfg := membership.Config{Name: nodeName(i), Cluster: "test"}
 		if i > 0 {
 			cfg.Seeds = []string{ms[0].Addr().String(), ms[i/2].Addr().String()}
 		}
+
 		m, err := membership.Open(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer m.Close()
+
 		ms = append(ms, m)
 		time.Sleep(100 * time.Millisecond) // starting 100 members at once would overload two cores
 	}
+
 	alive := func(s membership.Stats) int { return s.Alive }
 	all("all meet", alive, n)
 	ms[n-1].Close()
 	if err := ms[n-2].Leave(t.Context()); err != nil {
 		t.Error(err)
 	}
+
 	ms = ms[:n-2]
 	all("one has left", func(s membership.Stats) int { return s.Left }, 1)
 	all("one has failed", func(s membership.Stats) int { return s.Failed }, 1)
@@ -113,6 +126,7 @@ func TestListenForms(t *testing.T) {
 	leak.Check(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	for _, listen := range []string{"127.0.0.1:0", "[::1]:0", ":0", "0.0.0.0:0"} {
 		t.Run(listen, func(t *testing.T) {
 			if l, err := net.Listen("tcp", listen); err != nil {
@@ -123,6 +137,7 @@ func TestListenForms(t *testing.T) {
 			} else {
 				l.Close()
 			}
+
 			open := func(name string, seeds ...string) *membership.Members {
 				m, err := membership.Open(membership.Config{
 					Name:    name,
@@ -135,12 +150,15 @@ func TestListenForms(t *testing.T) {
 					t.Fatal(err)
 				}
 				t.Cleanup(func() { m.Close() })
+
 				return m
 			}
+
 			a := open("a")
 			if x := a.Self().Addr; !x.IsValid() || x.Addr().IsUnspecified() || x.Port() != a.Addr().Port() {
 				t.Errorf("advertised %v, listens on %v", x, a.Addr())
 			}
+
 			b := open("b", a.Self().Addr.String())
 			if err := b.WaitReady(ctx, 2); err != nil {
 				t.Error(err)
@@ -157,13 +175,16 @@ func TestOwnSeed(t *testing.T) {
 	leak.Check(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	for range 10 { // another process may take the port first
 		l, err := net.Listen("tcp", "0.0.0.0:0")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_, port, _ := net.SplitHostPort(l.Addr().String())
 		l.Close()
+
 		m, err := membership.Open(membership.Config{
 			Name:    "a",
 			Cluster: "test",
@@ -173,15 +194,19 @@ func TestOwnSeed(t *testing.T) {
 		if errors.Is(err, membership.ErrAddrInUse) {
 			continue
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer m.Close()
+
 		if err := m.WaitReady(ctx, 1); err != nil {
 			t.Error(err)
 		}
+
 		return
 	}
+
 	t.Skip("no port")
 }
 

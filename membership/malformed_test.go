@@ -26,12 +26,14 @@ func TestGarbage(t *testing.T) {
 				enemy := c.net.Host("enemy")
 				ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 				defer cancel()
+
 				header := []byte("\xC7\x00\x04test") // header of an unencrypted packet
 				garbage := func(limit int) []byte {
 					b := make([]byte, r.IntN(limit))
 					for i := range b {
 						b[i] = byte(r.Uint32())
 					}
+
 					kind := r.IntN(14) // memberlist's types
 					switch r.IntN(6) {
 					case 0:
@@ -51,11 +53,13 @@ func TestGarbage(t *testing.T) {
 						return slices.Concat(h, binary.BigEndian.AppendUint32(nil, uint32(r.IntN(300))), b)
 					}
 				}
+
 				p, err := enemy.ListenPacket(ctx, "udp", enemy.Addr().String()+":0")
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer p.Close()
+
 				to := c.nodes[0].Addr()
 				for range 2000 {
 					if _, err := p.WriteTo(garbage(1400), udpAddr(to)); err != nil {
@@ -63,6 +67,7 @@ func TestGarbage(t *testing.T) {
 					}
 					time.Sleep(time.Millisecond)
 				}
+
 				for range sized(50, 300) {
 					s, err := enemy.DialContext(ctx, "tcp", to.String())
 					if err != nil {
@@ -71,6 +76,7 @@ func TestGarbage(t *testing.T) {
 					s.Write(garbage(100_000)) // the receiver may close the connection
 					s.Close()
 				}
+
 				for range 600 { // idle connections beyond the limit
 					s, err := enemy.DialContext(ctx, "tcp", to.String())
 					if err != nil {
@@ -78,6 +84,7 @@ func TestGarbage(t *testing.T) {
 					}
 					defer s.Close()
 				}
+
 				time.Sleep(10 * time.Second)
 				c.within(0, "after garbage", c.converged)
 				if s := c.nodes[0].Stats(); s.Malformed+s.BadKey < 100 {
@@ -86,6 +93,7 @@ func TestGarbage(t *testing.T) {
 				if after := c.nodes[0].All(); len(after) != len(before) {
 					t.Errorf("members: %+v", after)
 				}
+
 				c.open("late", "late", c.seeds(1))
 				c.within(3*time.Second, "a newcomer", c.converged)
 			})

@@ -37,6 +37,7 @@ func (s State) String() string {
 	case Left:
 		return "left"
 	}
+
 	return "State(" + strconv.Itoa(int(s)) + ")"
 }
 
@@ -64,11 +65,13 @@ func (m Member) Addrs() []netip.Addr {
 	if m.Addr.IsValid() {
 		all = append(all, m.Addr.Addr())
 	}
+
 	for _, a := range m.Attributes.Addrs {
 		if !slices.Contains(all, a) {
 			all = append(all, a)
 		}
 	}
+
 	return all
 }
 

@@ -27,11 +27,13 @@ func TestHealth(t *testing.T) {
 					return ""
 				}
 			}
+
 			c.within(0, "well", said(func(h uint8) bool { return h == 0 }))
 			for _, n := range c.nodes[:7] {
 				c.net.Cut(sick.host, n.host)
 				c.net.Cut(n.host, sick.host)
 			}
+
 			bad := c.within(time.Minute, "unwell", said(func(h uint8) bool { return h >= 4 }))
 			c.net.Heal()
 			good := c.within(3*time.Minute, "well again", said(func(h uint8) bool { return h == 0 }))
@@ -49,6 +51,7 @@ func TestIncarnation(t *testing.T) {
 			if err := c.nodes[4].Set(func(a *membership.Attributes) { a.Cordoned = i%2 == 0 }); err != nil {
 				t.Fatal(err)
 			}
+
 			time.Sleep(time.Second)
 			self := c.nodes[4].Self().Incarnation
 			for _, n := range c.nodes {
@@ -56,6 +59,7 @@ func TestIncarnation(t *testing.T) {
 					t.Errorf("%s thinks it %d, itself %d, before it was %d", n.name, x.Incarnation, self, last)
 				}
 			}
+
 			last = self
 		}
 	})
@@ -75,12 +79,14 @@ func TestAgreed(t *testing.T) {
 				return ""
 			}
 		}
+
 		c.within(3*time.Second, "all agree", is(true, true, true))
 		time.Sleep(time.Minute)
 		c.net.Partition([]string{nodeName(2)})
 		c.within(15*time.Second, "one is alone", is(true, true, false))
 		time.Sleep(time.Minute)
 		c.within(0, "one is still alone", is(true, true, false))
+
 		for _, n := range c.nodes {
 			for _, s := range n.history(nodeName(0)) {
 				if !s.ev.Value.Agreed && s.at > 3*time.Second && n.name != nodeName(2) {
@@ -88,6 +94,7 @@ func TestAgreed(t *testing.T) {
 				}
 			}
 		}
+
 		c.net.Heal()
 		c.within(15*time.Second, "all agree again", is(true, true, true))
 	})
@@ -100,8 +107,10 @@ func TestAddrs(t *testing.T) {
 		a := c.open(nodeName(0), nodeName(0), nil, func(cfg *membership.Config) {
 			cfg.Attributes.Addrs = []netip.Addr{six}
 		})
+
 		b := c.open(nodeName(1), nodeName(1), c.seeds(1))
 		c.within(3*time.Second, "both", c.converged)
+
 		x, _ := b.Member(a.name)
 		if got := x.Addrs(); !slices.Equal(got, []netip.Addr{a.Addr().Addr(), six}) {
 			t.Errorf("addresses %v", got)

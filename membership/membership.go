@@ -93,6 +93,7 @@ func Open(c Config) (*Members, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	now := time.Now()
 	boot := newBoot(now)
 	wire := wireName(cfg.Name, boot)
@@ -101,22 +102,26 @@ func Open(c Config) (*Members, error) {
 		feed: new(watch.Set[*Member]),
 		view: newView(wire, cfg.ReapAfter), fetching: map[string]bool{}, reach: reachability{aloneAt: now},
 	}
+
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.unlockDir, err = discovery.LockDir(cfg.Dir)
 	if err != nil {
 		m.cancel()
 		return nil, err
 	}
+
 	saved, err := discovery.ReadPeers(cfg.Dir, cfg.Cluster)
 	if errors.Is(err, ErrDirVersion) {
 		m.cancel()
 		m.unlockDir()
 		return nil, err
 	}
+
 	m.logs = startAsyncLog(cfg.Logger.With(slog.String("member", cfg.Name)))
 	if err != nil {
 		m.logs.logAttrs(slog.LevelWarn, "ignoring the peers file", slog.String("dir", cfg.Dir), slog.Any("error", err))
 	}
+
 	m.drops = &dropCounter{logs: m.logs}
 	if err := m.startGossip(boot, saved); err != nil {
 		m.cancel()
@@ -124,6 +129,7 @@ func Open(c Config) (*Members, error) {
 		m.unlockDir()
 		return nil, err
 	}
+
 	m.applyInbox()
 	if cfg.Admit != nil {
 		m.wg.Go(m.runAdmissionLoop)
@@ -131,6 +137,7 @@ func Open(c Config) (*Members, error) {
 	if len(cfg.Seeds) == 0 && cfg.SeedsFunc == nil && cfg.Dir == "" {
 		m.markAlone()
 	}
+
 	m.wg.Go(m.runEventLoop)
 	m.wg.Go(func() { m.runJoinLoop(saved) })
 	return m, nil
@@ -146,17 +153,21 @@ func (m *Members) startGossip(boot string, saved []netip.AddrPort) error {
 	if t.network == nil {
 		t.network = clusterparts.SystemNetwork{}
 	}
+
 	m.transport = t
 	if err := t.startListening(cfg.Listen); err != nil {
 		return err
 	}
+
 	advertise := m.firstAdvertiseAddr(saved)
 	m.initOwnAttributes(advertise.Addr())
+
 	node, err := m.startSwimNode(boot, advertise)
 	if err != nil {
 		t.stopTraffic()
 		return err
 	}
+
 	m.node.Store(node)
 	t.startReceiving()
 	return nil
@@ -169,10 +180,12 @@ func (m *Members) Addr() netip.AddrPort { return m.transport.boundAddr() }
 func (m *Members) Self() Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	node := m.node.Load()
 	if listed := m.view.members[m.cfg.Name]; listed != nil && listed.Boot == node.boot {
 		return *listed
 	}
+
 	self := Member{ // another node has our name
 		Name: m.cfg.Name, Boot: node.boot, Addr: node.advertise, State: Alive, Since: m.started,
 		Revision: m.ownRecord.rev, Attributes: m.attrs, Unreachable: m.view.unreachable,
@@ -180,6 +193,7 @@ func (m *Members) Self() Member {
 	if b := m.view.boots[m.view.self]; b != nil {
 		self.State = b.memberState()
 	}
+
 	return self
 }
 
@@ -234,6 +248,7 @@ func (m *Members) WaitReady(ctx context.Context, n int) error {
 			}
 			return fmt.Errorf("membership: waiting for %d members, %d up: %w", n, len(up), err)
 		}
+
 		switch ev.Op {
 		case clusterparts.Put:
 			delete(up, ev.Key)
@@ -245,9 +260,11 @@ func (m *Members) WaitReady(ctx context.Context, n int) error {
 		case clusterparts.Synced:
 			synced = true
 		}
+
 		if synced && len(up) >= n {
 			return nil
 		}
 	}
+
 	return nil
 }

@@ -17,6 +17,7 @@ func TestPartition(t *testing.T) {
 	if testing.Short() {
 		long = time.Minute
 	}
+
 	forEachSeed(t, 3, func(t *testing.T, seed uint64) {
 		isSampled := scale.RaceSample(t, 3)
 		for i, p := range []struct {
@@ -26,15 +27,18 @@ func TestPartition(t *testing.T) {
 			if p.cut == long && scale.Factor() < 1 || !isSampled(i) {
 				continue
 			}
+
 			simulate(t, seed, lan, func(c *cluster) {
 				c.form(13, 1, 0, 3*time.Second)
 				if p.seedsGone {
 					c.nodes[0].crash()
 				}
+
 				var apart []string
 				for i := 9; i < 13; i++ {
 					apart = append(apart, nodeName(i))
 				}
+
 				c.net.Partition(apart)
 				time.Sleep(p.cut)
 				if p.cut > 10*time.Second {
@@ -50,6 +54,7 @@ func TestPartition(t *testing.T) {
 						return ""
 					})
 				}
+
 				c.net.Heal()
 				d := c.within(10*time.Second, "healed", c.converged)
 				t.Logf("%+v: %v", p, d)
@@ -63,12 +68,14 @@ func TestPartitionForAnHour(t *testing.T) {
 	if scale.Factor() < nightlyScale {
 		t.Skip("only by night")
 	}
+
 	simulate(t, 1, lan, func(c *cluster) {
 		c.form(30, 3, 0, 3*time.Second)
 		var apart []string
 		for _, n := range c.nodes[:10] { // includes all seeds
 			apart = append(apart, n.host)
 		}
+
 		c.net.Partition(apart)
 		time.Sleep(time.Hour)
 		c.within(0, "failed", func() string {
@@ -77,6 +84,7 @@ func TestPartitionForAnHour(t *testing.T) {
 			}
 			return ""
 		})
+
 		c.net.Heal()
 		t.Logf("healed after %v", c.within(10*time.Second, "healed", c.converged))
 	})
@@ -91,14 +99,17 @@ func TestPartitionUntilForgotten(t *testing.T) {
 		if err := c.nodes[1].Leave(context.Background()); err != nil {
 			t.Fatal(err)
 		}
+
 		c.nodes[1].down = true
 		c.net.Partition([]string{nodeName(4), nodeName(5)})
 		time.Sleep(scale.ForRace(5*time.Minute, 2*time.Minute))
+
 		for _, n := range c.up() {
 			if got := len(n.All()); got != 2 {
 				t.Fatalf("%s still remembers %d", n.name, got)
 			}
 		}
+
 		c.net.Heal()
 		t.Logf("healed after %v", c.within(time.Minute, "healed", c.converged))
 	})
@@ -110,6 +121,7 @@ func TestLoss(t *testing.T) {
 	if testing.Short() {
 		duration = min(duration, 2*time.Minute)
 	}
+
 	forEachSeed(t, 1, func(t *testing.T, seed uint64) {
 		simulate(t, seed, memnet.Link{
 			Latency:   lan.Latency,
@@ -146,6 +158,7 @@ func TestFlapping(t *testing.T) {
 			}
 			return n
 		}
+
 		rounds := sized(scale.ForRace(8, 5), 20)
 		for range rounds {
 			c.net.Partition([]string{x.host})
@@ -153,9 +166,11 @@ func TestFlapping(t *testing.T) {
 			c.net.Heal()
 			time.Sleep(6 * time.Second)
 		}
+
 		if n := changes(); n < 3 || n > 8 {
 			t.Errorf("it was shown to go or come %d times in %d rounds", n, rounds)
 		}
+
 		c.within(6*time.Minute, "it stays", c.converged)
 	})
 }
@@ -172,17 +187,21 @@ func TestCrashLoop(t *testing.T) {
 				if c.nodes[0].state("x").Up() {
 					shown++
 				}
+
 				if crashes {
 					want = 2
 				} else {
 					c.must(x.Shutdown(c.t.Context()))
 				}
+
 				x.close()
 				time.Sleep(8 * time.Second)
 			}
+
 			if shown != want {
 				t.Errorf("crashes %v: %d of 5 starts were shown at once, want %d", crashes, shown, want)
 			}
+
 			c.open("x", "x", c.seeds(1))
 			c.within(2*time.Minute, "it stays", c.converged)
 		})

@@ -30,22 +30,27 @@ func (m *Members) Publish(topic string, data []byte) error {
 		return fmt.Errorf("%w: a message of %d bytes, limit %d; a topic of %d, limit 255",
 			ErrTooLarge, n, MaxMessage, len(topic))
 	}
+
 	in := m.inbox()
 	in.mu.Lock()
 	waiting := len(in.publications)
 	in.mu.Unlock()
+
 	if waiting+in.queue.NumQueued() > maxQueuedBroadcasts {
 		return fmt.Errorf("membership: publishing: %w", ErrBehind)
 	}
+
 	m.mu.Lock()
 	if m.closing {
 		m.mu.Unlock()
 		return m.memberClosedError()
 	}
+
 	m.publishSeq++
 	p := publication{m.view.self, m.publishSeq, topic, append([]byte{}, data...)}
 	in = m.inbox() // that of p's boot
 	m.mu.Unlock()
+
 	p.data = append(p.data, in.auth.SignMessage(p.encodeMessage())...)
 	in.updateAndWake(func() { in.storeMessage(p) }) // same path as a received message
 	return nil
@@ -64,9 +69,11 @@ func (m *Members) Send(ctx context.Context, name, topic string, data []byte) err
 	} else if err == nil {
 		_, err = m.callMember(ctx, name, x.Addr, rpcRequest{methodSend, m.ownWireName(), body})
 	}
+
 	if err != nil {
 		return fmt.Errorf("membership: sending to %s: %w", name, err)
 	}
+
 	return nil
 }
 

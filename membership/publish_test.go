@@ -23,6 +23,7 @@ func TestPublish(t *testing.T) {
 				time.Sleep(5 * time.Second)
 				var mu sync.Mutex
 				got := map[string][]string{}
+
 				var wg sync.WaitGroup
 				ctx, cancel := context.WithCancel(c.t.Context())
 				for _, n := range c.nodes {
@@ -40,6 +41,7 @@ func TestPublish(t *testing.T) {
 						}
 					})
 				}
+
 				time.Sleep(time.Millisecond)
 				var want []string
 				for i := range 30 {
@@ -52,10 +54,12 @@ func TestPublish(t *testing.T) {
 					want = append(want, fmt.Sprintf("%s %d %s", from.name, i/3*2+1, data))
 					time.Sleep(20 * time.Millisecond)
 				}
+
 				time.Sleep(3 * time.Second)
 				cancel()
 				wg.Wait()
 				slices.Sort(want)
+
 				for _, n := range c.nodes {
 					all := got[n.name]
 					slices.Sort(all)
@@ -63,6 +67,7 @@ func TestPublish(t *testing.T) {
 						t.Errorf("%s has %d messages, want %d: %q", n.name, len(all), len(want), all)
 					}
 				}
+
 				err := c.nodes[0].Publish("news", make([]byte, membership.MaxMessage))
 				if !errors.Is(err, membership.ErrTooLarge) {
 					t.Error(err)
@@ -83,6 +88,7 @@ func TestPublishTooMuch(t *testing.T) {
 				}
 			}
 		}()
+
 		time.Sleep(time.Second)
 		for range 20_000 {
 			switch err := c.nodes[0].Publish("x", make([]byte, 700)); {
@@ -93,17 +99,21 @@ func TestPublishTooMuch(t *testing.T) {
 			default:
 				t.Fatal(err)
 			}
+
 			if taken > 900 { // a burst, then a steady rate
 				time.Sleep(time.Millisecond)
 			}
 		}
+
 		time.Sleep(time.Second)
 		if taken < 1000 || taken > 3000 || refused == 0 || got != taken {
 			t.Errorf("%d taken, %d refused; it has %d itself", taken, refused, got)
 		}
+
 		if err := c.nodes[0].Set(func(a *membership.Attributes) { a.Cordoned = true }); err != nil {
 			t.Fatal(err)
 		}
+
 		c.within(time.Second, "a change meanwhile", c.converged)
 	})
 }
@@ -121,6 +131,7 @@ func TestSend(t *testing.T) {
 				}
 			}()
 		}
+
 		synctest.Wait()
 		large := make([]byte, 2<<20)
 		for want, err := range map[error]error{
@@ -132,18 +143,22 @@ func TestSend(t *testing.T) {
 				t.Errorf("%v, want %v", err, want)
 			}
 		}
+
 		sent := 0
 		for sent < 20 && a.Send(ctx, "n001", "news", large[:1<<20+sent]) == nil {
 			sent++
 		}
+
 		if sent != 17 {
 			t.Errorf("a stuck subscriber took %d MiB, want one and a backlog of 16", sent)
 		}
+
 		for i := range sent {
 			if line := <-got; line != fmt.Sprint("n000 to n001: ", 1<<20+i) {
 				t.Errorf("message %d: %s", i, line)
 			}
 		}
+
 		c.must(a.Send(ctx, "n001", "news", nil))
 		<-got
 	})

@@ -29,9 +29,11 @@ func (m *Members) Answer(topic string, f Handler) (stop func()) {
 	h := &f
 	m.handlersMu.Lock()
 	defer m.handlersMu.Unlock()
+
 	if m.handlers == nil {
 		m.handlers = map[string]*Handler{}
 	}
+
 	m.handlers[topic] = h
 	return func() {
 		m.handlersMu.Lock()
@@ -81,6 +83,7 @@ func (m *Members) queryAddrs(
 		}
 		return
 	}
+
 	req := rpcRequest{methodQuery, m.ownWireName(), body}
 	m.callMembers(ctx, members, req, func(name string, answer []byte, err error) bool {
 		return yield(Reply{name, answer}, err)
@@ -108,12 +111,15 @@ func (m *Members) handleQueryRequest(ctx context.Context, req rpcRequest) ([]byt
 	if err != nil {
 		return nil, err
 	}
+
 	m.handlersMu.Lock()
 	handler := m.handlers[topic]
 	m.handlersMu.Unlock()
+
 	if handler == nil {
 		return nil, fmt.Errorf("no handler for topic %q", topic)
 	}
+
 	from, _, _ := splitWireName(req.wire) // validated when it was decoded
 	return (*handler)(ctx, from, data)
 }

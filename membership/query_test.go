@@ -27,6 +27,7 @@ func TestQuery(t *testing.T) {
 				return []byte(fmt.Sprint(from, " ", len(data)+i)), nil
 			})
 		}
+
 		ask := func(ctx context.Context, data []byte) map[string]string {
 			all := map[string]string{}
 			for r, err := range c.nodes[0].Query(ctx, "sum", data) {
@@ -41,8 +42,10 @@ func TestQuery(t *testing.T) {
 					all[r.From] = "no"
 				}
 			}
+
 			return all
 		}
+
 		big := make([]byte, 500_000)
 		want := map[string]string{
 			nodeName(0): "n000 500000",
@@ -55,39 +58,47 @@ func TestQuery(t *testing.T) {
 		if got := ask(c.t.Context(), big); fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
+
 		c.net.Partition([]string{nodeName(1)})
 		ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 		defer cancel()
+
 		began := time.Now()
 		got := ask(ctx, nil)
 		if got[nodeName(1)] != "no" || got[nodeName(2)] != "n000 2" || time.Since(began) > 1100*time.Millisecond {
 			t.Errorf("with one cut off: %v after %v", got, time.Since(began))
 		}
+
 		c.net.Heal()
 		for _, err := range c.nodes[0].Query(c.t.Context(), "sum", make([]byte, 2<<20)) {
 			if !errors.Is(err, membership.ErrTooLarge) {
 				t.Error(err)
 			}
 		}
+
 		for _, err := range c.nodes[0].Query(c.t.Context(), strings.Repeat("t", 256), nil) {
 			if !errors.Is(err, membership.ErrTooLarge) {
 				t.Error(err)
 			}
 		}
+
 		for range c.nodes[0].Query(c.t.Context(), "sum", nil) {
 			break // must not leak
 		}
+
 		for _, n := range c.nodes { // within the query timeout
 			n.Answer("slow", func(context.Context, string, []byte) ([]byte, error) {
 				time.Sleep(8 * time.Second)
 				return nil, nil
 			})
 		}
+
 		for r, err := range c.nodes[0].Query(c.t.Context(), "slow", nil) {
 			if err != nil {
 				t.Errorf("%s takes its time: %v", r.From, err)
 			}
 		}
+
 		stop := c.nodes[0].Answer("once", func(context.Context, string, []byte) ([]byte, error) { return nil, nil })
 		stop()
 		for r, err := range c.nodes[0].Query(c.t.Context(), "once", nil) {
@@ -113,6 +124,7 @@ func TestCloseEndsQuery(t *testing.T) {
 				return nil, ctx.Err()
 			})
 		}
+
 		asked := make(chan error)
 		go func() {
 			var all error
@@ -121,15 +133,18 @@ func TestCloseEndsQuery(t *testing.T) {
 			}
 			asked <- all
 		}()
+
 		time.Sleep(time.Second)
 		began := time.Now()
 		_ = a.Close()
 		if !ended {
 			t.Error("Close did not wait for a Handler")
 		}
+
 		if err := <-asked; err == nil || time.Since(began) > 2*time.Second {
 			t.Errorf("the query ended %v after Close: %v", time.Since(began), err)
 		}
+
 		for r, err := range a.Query(context.Background(), "slow", nil) {
 			if !errors.Is(err, clusterparts.ErrClosed) {
 				t.Errorf("%s, asked after Close: %v", r.From, err)
@@ -145,8 +160,10 @@ func TestRequestWireFormat(t *testing.T) {
 		a.Answer("t", func(_ context.Context, from string, data []byte) ([]byte, error) {
 			return append([]byte(from), data...), nil
 		})
+
 		a.Answer("e", func(context.Context, string, []byte) ([]byte, error) { return nil, errors.New("no") })
 		const fetch, request, revision = "\xc7\x01\x04test", "\xc7\x02\x04test", "\x00\x00\x00\x00\x00\x00\x00"
+
 		wire := "\x12a~" + a.Self().Boot
 		frame := func(s string) string { return string([]byte{0, 0, 0, byte(len(s))}) + s }
 		for _, x := range []struct{ name, header, request, response string }{
@@ -164,6 +181,7 @@ func TestRequestWireFormat(t *testing.T) {
 				c.t.Fatal(err)
 			}
 			defer conn.Close()
+
 			if _, err := io.WriteString(conn, x.header+frame(x.request)); err != nil {
 				c.t.Fatal(err)
 			}
@@ -184,10 +202,12 @@ func TestQueryMembers(t *testing.T) {
 				return []byte(n.name), nil
 			})
 		}
+
 		var got []string
 		for r, err := range c.nodes[0].QueryMembers(c.t.Context(), []string{"n002", "nobody", "n002"}, "name", nil) {
 			got = append(got, fmt.Sprintf("%s %q %v", r.From, r.Data, errors.Is(err, membership.ErrNotUp)))
 		}
+
 		slices.Sort(got)
 		if asked.Load() != 1 || !slices.Equal(got, []string{`n002 "n002" false`, `nobody "" true`}) {
 			t.Errorf("%d were asked: %q", asked.Load(), got)

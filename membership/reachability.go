@@ -69,10 +69,12 @@ func (m *Members) checkReachability(now time.Time) {
 	up, acked, agreed := in.countUpMembers(), in.ackedWithin(window), in.agreedWithin(window)
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	r := &m.reach
 	if up <= 1 {
 		r.aloneAt = now
 	}
+
 	tooEarly := now.Sub(r.aloneAt) < window
 	if acked || tooEarly {
 		r.latest, r.repeats = undiagnosed, dialBackQuorum
@@ -80,10 +82,12 @@ func (m *Members) checkReachability(now time.Time) {
 	if r.repeats >= dialBackQuorum && r.latest != r.confirmed {
 		m.confirmDiagnosis(r.latest, now)
 	}
+
 	interval := 2 * m.cfg.ProbeInterval * time.Duration(1+up/100) // a push/pull grows with the cluster
 	if agreed || tooEarly || r.checking || m.departing != intentNone || now.Sub(m.repairedAt) < interval {
 		return
 	}
+
 	switch peer := m.pickLivePeer(); {
 	case peer == nil:
 	case acked:
@@ -105,6 +109,7 @@ func (m *Members) pickLivePeer() (peer *Member) {
 			}
 		}
 	}
+
 	return peer
 }
 
@@ -114,6 +119,7 @@ func (m *Members) diagnoseWithPeer(peer *Member) diagnosis {
 	node := m.node.Load()
 	ping := packet.EncodePing(0, wireName(peer.Name, peer.Boot), node.inbox.self, node.advertise)
 	_, _ = node.WriteTo(ping, peer.Addr.String()) // an error is as good as a loss
+
 	failure, err := m.callMember(m.ctx, peer.Name, peer.Addr, rpcRequest{method: methodDialBack, wire: node.inbox.self})
 	switch {
 	case len(failure) > 0:
@@ -123,6 +129,7 @@ func (m *Members) diagnoseWithPeer(peer *Member) diagnosis {
 	case err == nil || errors.Is(err, ErrUnanswered): // an older member cannot dial back, but shows that TCP works
 		return udpBlocked
 	}
+
 	return undiagnosed
 }
 
@@ -131,6 +138,7 @@ func (m *Members) diagnoseWithPeer(peer *Member) diagnosis {
 func (m *Members) recordDiagnosis(d diagnosis, peer *Member, begun time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	r := &m.reach
 	r.checking = false
 	if d == undiagnosed {
@@ -139,6 +147,7 @@ func (m *Members) recordDiagnosis(d diagnosis, peer *Member, begun time.Time) {
 	if d != r.latest {
 		r.latest, r.repeats = d, 0
 	}
+
 	r.repeats++
 	if d == udpBlocked && r.confirmed != unreachable {
 		m.startPushPull(peer.Addr.String(), begun)
@@ -149,6 +158,7 @@ func (m *Members) recordDiagnosis(d diagnosis, peer *Member, begun time.Time) {
 func (m *Members) confirmDiagnosis(d diagnosis, now time.Time) {
 	m.reach.confirmed, m.view.unreachable = d, d == unreachable
 	m.publishChanges(map[string]bool{m.cfg.Name: true}, now)
+
 	addr := slog.String("addr", m.node.Load().advertise.String())
 	switch d {
 	case udpBlocked:
@@ -165,16 +175,20 @@ func (m *Members) confirmDiagnosis(d diagnosis, now time.Time) {
 func (m *Members) handleDialBack(ctx context.Context, req rpcRequest) (failure []byte, err error) {
 	var addr netip.AddrPort
 	m.mu.Lock()
+
 	b := m.view.boots[req.wire]
 	if b != nil {
 		addr = b.addr
 	}
 	m.mu.Unlock()
+
 	if !addr.IsValid() {
 		return nil, ErrNotUp
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, dialBackTimeout)
 	defer cancel()
+
 	found, err := m.callMember(ctx, "", addr, rpcRequest{method: methodGetName, wire: m.ownWireName()})
 	switch {
 	case err != nil:
@@ -182,5 +196,6 @@ func (m *Members) handleDialBack(ctx context.Context, req rpcRequest) (failure [
 	case string(found) != req.wire:
 		failure = fmt.Appendf(nil, "%s leads to another member", addr)
 	}
+
 	return failure, nil
 }

@@ -49,10 +49,12 @@ func TestUDPBlocked(t *testing.T) {
 			firewall.dropOut.Store(drop.out)
 			x := c.open("x", "x", c.seeds(1), func(cfg *membership.Config) { cfg.Network = firewall })
 			time.Sleep(12 * time.Second)
+
 			for _, n := range []*node{c.nodes[1], x} {
 				c.must(n.Set(func(a *membership.Attributes) { a.Cordoned = true }))
 				c.within(3*time.Second, "a change of "+n.name, c.converged)
 			}
+
 			for _, n := range c.nodes {
 				seen, _ := n.Member("x")
 				s := n.Stats()
@@ -61,6 +63,7 @@ func TestUDPBlocked(t *testing.T) {
 					t.Errorf("%+v: %s sees health %d, and has %+v", drop, n.name, seen.Health, s)
 				}
 			}
+
 			firewall.dropIn.Store(false)
 			firewall.dropOut.Store(false)
 			time.Sleep(3 * time.Second)
@@ -79,17 +82,21 @@ func TestUnreachable(t *testing.T) {
 		simulate(t, 1, lan, func(c *cluster) {
 			c.form(3, 1, 0, 3*time.Second)
 			c.net.Host("nowhere").Crash(memnet.Silent)
+
 			var log strings.Builder
 			x := c.open("x", "x", c.seeds(1), logTo(&log), func(cfg *membership.Config) {
 				cfg.Advertise = parse(t, c.addr(host))
 			})
+
 			c.until(25*time.Second, "told", func() bool { return x.Self().Unreachable })
 			time.Sleep(2 * time.Second)
 			c.within(30*time.Second, "failed to the others", c.allSee("x", membership.Failed))
+
 			s := x.Stats()
 			if !s.Unreachable || !s.Degraded || s.UDPBlocked || s.Repairs > 0 || c.nodes[0].Stats().Unreachable {
 				t.Errorf("%s: %+v", host, s)
 			}
+
 			x.close()
 			if strings.Count(log.String(), "cannot reach this one") != 1 {
 				t.Errorf("%s: logged %s", host, &log)

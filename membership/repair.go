@@ -28,14 +28,17 @@ func (in *inbox) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, paylo
 		in.coordinates.observeAck(n.Name, rtt, payload[min(16, len(payload)):])
 	}
 	in.mu.Unlock()
+
 	if len(payload) < 16 {
 		return
 	}
+
 	names, full := binary.BigEndian.Uint64(payload), binary.BigEndian.Uint64(payload[8:])
 	in.mu.Lock()
 	if names == in.namesHash {
 		in.agreedAt = time.Now()
 	}
+
 	differs := names != in.namesHash || full != in.stateHash^in.intentsHash && time.Since(in.changedAt) > in.quietPeriod
 	if differs && !in.closed && in.repairAddr == "" {
 		in.repairAddr = n.Address()
@@ -43,6 +46,7 @@ func (in *inbox) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, paylo
 		differs = false
 	}
 	in.mu.Unlock()
+
 	if differs {
 		in.wakeReader()
 	}

@@ -85,11 +85,13 @@ func (m *Members) callMembers(ctx context.Context, members map[string]netip.Addr
 		response []byte
 		err      error
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	results, slots := make(chan result, len(members)), make(chan struct{}, maxConcurrentCalls)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	for name, addr := range members {
 		wg.Go(func() {
 			slots <- struct{}{}
@@ -101,6 +103,7 @@ func (m *Members) callMembers(ctx context.Context, members map[string]netip.Addr
 			results <- result{name, response, err}
 		})
 	}
+
 	for range members {
 		if r := <-results; !f(r.name, r.response, r.err) {
 			return
@@ -113,17 +116,21 @@ func (m *Members) callMembers(ctx context.Context, members map[string]netip.Addr
 func (m *Members) callMember(ctx context.Context, name string, addr netip.AddrPort, req rpcRequest) ([]byte, error) {
 	kind := req.method.streamKind()
 	opts := rpcOptionsByKind[kind]
+
 	header := appendMessageHeader(nil, byte(req.method), req.wire)
 	if len(header)+len(req.body) > int(opts.maxRequest) {
 		return nil, ErrTooLarge
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
 	m.mu.Lock()
 	if m.closing {
 		m.mu.Unlock()
 		return nil, m.memberClosedError()
 	}
+
 	m.wg.Add(1)
 	m.mu.Unlock()
 	defer m.wg.Done()
@@ -136,15 +143,18 @@ func (m *Members) callMember(ctx context.Context, name string, addr netip.AddrPo
 		}
 		return response, nil
 	}
+
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+
 	mustSeal := req.method == methodKeyOp
 	c, err := m.transport.dialStream(ctx, name, addr.String(), kind, mustSeal, opts.timeout)
 	for opts.redial && errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 		// The handshake's packets were lost.
 		c, err = m.transport.dialStream(ctx, name, addr.String(), kind, mustSeal, opts.timeout)
 	}
+
 	if err != nil {
 		return nil, errors.Join(err, ctx.Err())
 	}
@@ -155,6 +165,7 @@ func (m *Members) callMember(ctx context.Context, name string, addr netip.AddrPo
 	if _, err = c.Write(encodeRPCFrame(header, req.body)); err == nil {
 		response, err = readRPCFrame(c, maxMessageBytes)
 	}
+
 	switch {
 	case err != nil:
 		return nil, errors.Join(identity.WrapCertificateError(err), ctx.Err())
@@ -163,6 +174,7 @@ func (m *Members) callMember(ctx context.Context, name string, addr netip.AddrPo
 	case response[0] != statusOK:
 		return nil, fmt.Errorf("%w: %s", ErrUnanswered, response[1:])
 	}
+
 	return response[1:], nil
 }
 
@@ -170,12 +182,15 @@ func (m *Members) callMember(ctx context.Context, name string, addr netip.AddrPo
 func (m *Members) serveRequest(c net.Conn, kind byte, peer identity.PeerNames) {
 	opts := rpcOptionsByKind[kind]
 	_ = c.SetDeadline(time.Now().Add(opts.timeout)) // an error shows at the read
+
 	frame, err := readRPCFrame(c, opts.maxRequest)
 	if err != nil {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(m.ctx, opts.timeout)
 	defer cancel()
+
 	var response []byte
 	req, err := decodeRPCRequest(kind, frame)
 	switch {
@@ -190,6 +205,7 @@ func (m *Members) serveRequest(c net.Conn, kind byte, peer identity.PeerNames) {
 	default:
 		response, err = m.dispatchRequest(ctx, req)
 	}
+
 	if _, err := c.Write(opts.encodeRPCResponse(response, err)); err != nil {
 		m.logs.logAttrs(slog.LevelDebug, "could not send a response", slog.Any("error", err))
 	}
@@ -215,6 +231,7 @@ func (m *Members) dispatchRequest(ctx context.Context, req rpcRequest) ([]byte, 
 	case methodFetch:
 		return m.handleFetchRequest(req)
 	}
+
 	return nil, errors.New("unknown request")
 }
 
@@ -231,10 +248,12 @@ func (o rpcOptions) encodeRPCResponse(response []byte, err error) []byte {
 	if err == nil && 1+len(response) > maxMessageBytes {
 		err = ErrTooLarge
 	}
+
 	if err != nil {
 		text := err.Error()
 		return encodeRPCFrame([]byte{statusError}, []byte(text[:min(len(text), maxErrorText)]))
 	}
+
 	return encodeRPCFrame([]byte{statusOK}, response)
 }
 
@@ -249,10 +268,12 @@ func readRPCFrame(r io.Reader, limit uint32) ([]byte, error) {
 	if _, err := io.ReadFull(r, length[:]); err != nil {
 		return nil, err
 	}
+
 	n := binary.BigEndian.Uint32(length[:])
 	if n == 0 || n > limit {
 		return nil, errMalformedMessage
 	}
+
 	b := make([]byte, n)
 	_, err := io.ReadFull(r, b)
 	return b, err

@@ -33,9 +33,11 @@ func FuzzRequest(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Cleanup(func() { m.Close() })
+
 	m.Answer("t", func(_ context.Context, from string, data []byte) ([]byte, error) {
 		return append([]byte(from), data...), nil
 	})
+
 	for _, kind := range []byte{1, 2, 3, 4, 99} {
 		head := appendMessageHeader(nil, kind, wireName("n1", testBoot))
 		f.Add(head)
@@ -43,6 +45,7 @@ func FuzzRequest(f *testing.F) {
 		f.Add(append(head, make([]byte, 8)...))
 		f.Add(append(head, append([]byte{byte(packet.AddKey)}, make([]byte, 32)...)...))
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, kind := range []byte{packet.KindRequest, packet.KindFetch} {
 			req, err := decodeRPCRequest(kind, b)

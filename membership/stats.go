@@ -61,10 +61,12 @@ func (m *Members) Stats() Stats {
 		LinesLost:        m.logs.lostLines(),
 		Refused:          m.drops.dropsFor(packet.NotAdmitted),
 	}
+
 	s.NoIdentity, s.BadIdentity = m.drops.dropsFor(packet.NoIdentity), m.drops.dropsFor(packet.BadIdentity)
 	_, s.Synced = m.feed.Synced()
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	s.Degraded, s.Revision = m.view.degraded, m.ownRecord.rev
 	s.Alone, s.UDPBlocked, s.Unreachable = m.isAlone && !m.joined, m.reach.confirmed == udpBlocked, m.view.unreachable
 	for _, x := range m.view.members {
@@ -81,5 +83,6 @@ func (m *Members) Stats() Stats {
 			s.Left++
 		}
 	}
+
 	return s
 }

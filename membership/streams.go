@@ -44,20 +44,25 @@ func (s *streamSet) trackStream(c net.Conn, inbound bool) *trackedStream {
 		}
 		s.untrackLocked(oldest)
 	}
+
 	if s.closed || inbound && s.inbound >= s.maxInbound {
 		s.mu.Unlock()
 		return nil
 	}
+
 	s.lastNumber++
 	sc := &trackedStream{Conn: c, set: s, inbound: inbound, number: s.lastNumber}
+
 	s.conns[sc] = struct{}{}
 	if inbound {
 		s.inbound++
 	}
 	s.mu.Unlock()
+
 	if oldest != nil {
 		_ = oldest.Conn.Close() // its reader gets an error
 	}
+
 	return sc
 }
 

@@ -38,6 +38,7 @@ func (sub *subscriber) wakeUp() { chans.Signal(sub.wake) }
 func (s *subscriptionSet) deliverToTopic(m Message) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for sub := range s.subscribers[m.Topic] {
 		if len(sub.backlog) >= maxSubscriberBacklog {
 			sub.backlog, sub.err = nil, ErrBehind
@@ -53,19 +54,23 @@ func (s *subscriptionSet) deliverToTopic(m Message) {
 func (s *subscriptionSet) offerToTopic(m Message) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	subscribers := s.subscribers[m.Topic]
 	if len(subscribers) == 0 {
 		return fmt.Errorf("no subscriber for topic %q", m.Topic)
 	}
+
 	for sub := range subscribers {
 		if sub.err != nil || len(sub.backlog) >= maxSubscriberBacklog || sub.offered >= maxOfferedBytes {
 			return ErrBehind
 		}
 	}
+
 	for sub := range subscribers {
 		sub.backlog, sub.offered = append(sub.backlog, m), sub.offered+len(m.Data)
 		sub.wakeUp()
 	}
+
 	return nil
 }
 
@@ -81,15 +86,18 @@ func (s *subscriptionSet) subscribeToTopic(ctx context.Context, topic string) it
 		if s.subscribers[topic] == nil {
 			s.subscribers[topic] = map[*subscriber]struct{}{}
 		}
+
 		s.subscribers[topic][sub] = struct{}{}
 		s.mu.Unlock()
 		defer s.removeSubscriber(topic, sub)
+
 		var none Message
 		for {
 			s.mu.Lock()
 			ms, fault := sub.backlog, sub.err
 			sub.backlog, sub.offered = nil, 0
 			s.mu.Unlock()
+
 			for _, m := range ms {
 				if ctx.Err() != nil {
 					break
@@ -98,13 +106,16 @@ func (s *subscriptionSet) subscribeToTopic(ctx context.Context, topic string) it
 					return
 				}
 			}
+
 			if err := ctx.Err(); err != nil {
 				fault = err
 			}
+
 			if fault != nil {
 				yield(none, fault)
 				return
 			}
+
 			select {
 			case <-sub.wake:
 			case <-ctx.Done():

@@ -13,6 +13,7 @@ func TestSubscriptionSet(t *testing.T) {
 		closed := errors.New("closed")
 		b := subscriptionSet{}
 		var mu sync.Mutex // guards the variables below
+
 		got := map[string][]Message{}
 		ends := map[string]error{}
 		read := func(ctx context.Context, name, topic string, first func()) {
@@ -23,14 +24,17 @@ func TestSubscriptionSet(t *testing.T) {
 					mu.Unlock()
 					return
 				}
+
 				got[name] = append(got[name], m)
 				n := len(got[name])
 				mu.Unlock()
+
 				if n == 1 {
 					first()
 				}
 			}
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		stuck := make(chan struct{})
 		go read(t.Context(), "quick", "x", func() {})
@@ -41,12 +45,14 @@ func TestSubscriptionSet(t *testing.T) {
 		synctest.Wait()
 		go read(ctx, "other", "y", func() {})
 		synctest.Wait()
+
 		for i := range maxSubscriberBacklog + 3 {
 			b.deliverToTopic(Message{Topic: "x"})
 			if i%100 == 0 {
 				synctest.Wait()
 			}
 		}
+
 		b.deliverToTopic(Message{Topic: "y"})
 		synctest.Wait()
 		cancel()
@@ -56,6 +62,7 @@ func TestSubscriptionSet(t *testing.T) {
 		synctest.Wait()
 		mu.Lock()
 		defer mu.Unlock()
+
 		if len(got["quick"]) != maxSubscriberBacklog+4 || !errors.Is(ends["quick"], closed) {
 			t.Errorf("the quick one has %d, %v", len(got["quick"]), ends["quick"])
 		}
@@ -66,6 +73,7 @@ func TestSubscriptionSet(t *testing.T) {
 			t.Errorf("the other has %v, %v", got["other"], ends["other"])
 		}
 		mu.Unlock()
+
 		read(t.Context(), "late", "x", func() {})
 		mu.Lock()
 		if !errors.Is(ends["late"], closed) || len(b.subscribers) != 0 {

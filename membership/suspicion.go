@@ -43,6 +43,7 @@ func (in *inbox) inspectReceived(p []byte) {
 	in.mu.Lock()
 	suspects, calling := in.suspects, len(in.roll) > 0
 	in.mu.Unlock()
+
 	packet.ForEachMessage(p, func(kind byte) bool {
 		if kind == packet.AckMsg {
 			in.recordAck()
@@ -77,15 +78,18 @@ func (in *inbox) inspectReceived(p []byte) {
 func (in *inbox) listSuspects() map[string]uint32 {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	if in.suspects == 0 {
 		return nil
 	}
+
 	all := map[string]uint32{}
 	for w, s := range in.suspicions {
 		if s.suspect {
 			all[w] = s.incarnation
 		}
 	}
+
 	return all
 }
 
@@ -94,6 +98,7 @@ func (in *inbox) observeSuspicion(wire string, is suspicion) {
 	in.mu.Lock()
 	was := in.suspicions[wire]
 	_, up := in.up[wire]
+
 	fresh := is.incarnation > was.incarnation || is.incarnation == was.incarnation && is.suspect
 	changed := up && fresh && is.suspect != was.suspect && !in.closed
 	if up && fresh {
@@ -103,10 +108,12 @@ func (in *inbox) observeSuspicion(wire string, is suspicion) {
 		}
 		in.setSuspicion(wire, is)
 	}
+
 	if changed {
 		in.queueSuspicionUpdate(wire, is.suspect)
 	}
 	in.mu.Unlock()
+
 	if changed {
 		in.wakeReader()
 	}
@@ -123,6 +130,7 @@ func (in *inbox) queueSuspicionUpdate(wire string, suspect bool) {
 func (in *inbox) expireSuspicions(limit time.Duration) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	if len(in.seen) > 2*len(in.up)+64 {
 		for w := range in.seen {
 			if _, up := in.up[w]; !up {
@@ -130,10 +138,12 @@ func (in *inbox) expireSuspicions(limit time.Duration) {
 			}
 		}
 	}
+
 	in.pruneEvidence()
 	if in.suspects == 0 {
 		return
 	}
+
 	for w, s := range in.suspicions {
 		if s.suspect && time.Since(in.createdAt)-s.since > limit {
 			s.suspect = false
@@ -154,6 +164,7 @@ func (in *inbox) setSuspicion(wire string, s suspicion) {
 			in.suspects--
 		}
 	}
+
 	in.suspicions[wire] = s
 }
 
@@ -166,21 +177,26 @@ func (m *Members) probeSuspects() bool {
 	for w, incarnation := range suspects {
 		m.mu.Lock()
 		b, n := m.view.boots[w], len(m.view.members)
+
 		var addr netip.AddrPort
 		if b != nil {
 			addr = b.addr
 		}
 		m.mu.Unlock()
+
 		if !addr.IsValid() || rand.N(n) >= 10 {
 			continue
 		}
+
 		asked++
 		if asked > 8 {
 			break
 		}
+
 		p := packet.EncodeSuspectProbe(w, incarnation, m.ownWireName(), m.node.Load().advertise)
 		_, _ = m.node.Load().WriteToAddress(p, memberlist.Address{Addr: addr.String(), Name: w}) // best effort
 	}
+
 	return len(suspects) > 0
 }
 

@@ -51,13 +51,16 @@ func (m *Members) startSwimNode(boot string, advertise netip.AddrPort) (_ *swimN
 		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn),
 	}
 	in.onPingSent = n.rememberPing
+
 	in.auth, err = identity.NewAuthenticator(m.cfg.TLS, m.cfg.Cluster, in.self, m.identityHooks(n))
 	if err != nil {
 		return nil, fmt.Errorf("membership: creating an identity: %w", err)
 	}
+
 	m.mu.Lock()
 	m.refreshOwnMeta(n)
 	m.mu.Unlock()
+
 	n.ctx, n.cancel = context.WithCancel(m.transport.ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -67,14 +70,17 @@ func (m *Members) startSwimNode(boot string, advertise netip.AddrPort) (_ *swimN
 				n.memberlist, err = memberlist.Create(m.memberlistConfig(n))
 			})
 	})
+
 	wg.Wait()
 	if err != nil {
 		n.cancel()
 		return nil, fmt.Errorf("membership: starting: %w", err)
 	}
+
 	m.wg.Go(func() {
 		in.auth.Run(func() bool { return m.sleepUnlessClosed(m.cfg.GossipInterval) && n.ctx.Err() == nil })
 	})
+
 	return n, nil
 }
 
@@ -83,11 +89,13 @@ func (m *Members) newOwnInbox(wire string) *inbox {
 	if m.cfg.Admit != nil {
 		in.admissions, in.applicants = map[string]admission{}, map[string]netip.AddrPort{}
 	}
+
 	in.pushPullState = func(isNew bool) []byte {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		return m.view.encodePushPull(time.Now(), isNew)
 	}
+
 	in.onMalformed = func() { m.drops.countDrop(packet.Malformed, nil) }
 	return in
 }

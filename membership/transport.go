@@ -60,9 +60,11 @@ func (t *transport) startListening(addr string) error {
 	for try := 0; try < 9 && strings.HasSuffix(addr, ":0") && errors.Is(err, ErrAddrInUse); try++ {
 		err = t.bindSockets(addr)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.openStreams = newStreamSet(maxInbound, t.stats)
 	return nil
@@ -81,22 +83,27 @@ func (t *transport) bindSockets(addr string) error {
 		}
 		return fmt.Errorf("membership: listening on %s %s: %w", network, addr, err)
 	}
+
 	l, err := t.network.Listen(context.Background(), "tcp", addr)
 	if err != nil {
 		return failed("tcp", err)
 	}
+
 	bound := discovery.AddrPort(l.Addr()) // a host name must not resolve again, perhaps to another address
 	if literal, err := netip.ParseAddrPort(addr); err == nil {
 		bound = netip.AddrPortFrom(literal.Addr(), bound.Port())
 	}
+
 	p, err := t.network.ListenPacket(context.Background(), "udp", bound.String())
 	if err != nil {
 		_ = l.Close()
 		return failed("udp", err)
 	}
+
 	if b, ok := p.(interface{ SetReadBuffer(int) error }); ok {
 		_ = b.SetReadBuffer(1 << 20) // a smaller buffer works too
 	}
+
 	t.listener, t.udp = l, p
 	return nil
 }
@@ -120,18 +127,22 @@ func (t *transport) receivePackets() {
 		if t.ctx.Err() != nil {
 			return
 		}
+
 		if err != nil {
 			t.pauseAfterError()
 			continue
 		}
+
 		now := time.Now()
 		t.stats.packetsIn.Add(1)
 		t.stats.bytesIn.Add(uint64(n))
+
 		b, f := t.env.OpenPacket(buf[:n])
 		if f != packet.NotDropped {
 			t.drops.countDrop(f, from)
 			continue
 		}
+
 		node := t.node.Load()
 		node.inbox.inspectReceived(b)
 		select {
@@ -150,15 +161,18 @@ func (t *transport) acceptStreams() {
 			}
 			return
 		}
+
 		if err != nil {
 			t.pauseAfterError()
 			continue
 		}
+
 		tc := t.openStreams.trackStream(c, true)
 		if tc == nil {
 			_ = c.Close()
 			continue
 		}
+
 		t.stats.streamsIn.Add(1)
 		t.wg.Go(func() { t.routeStream(tc) })
 	}
@@ -168,11 +182,13 @@ func (t *transport) acceptStreams() {
 func (t *transport) routeStream(c *trackedStream) {
 	_ = c.SetDeadline(time.Now().Add(headerTimeout)) // an error shows at the read
 	node := t.node.Load()
+
 	s, kind, peer, err := t.serverHandshake(c, node.inbox.auth)
 	if err != nil {
 		_ = c.Close()
 		return
 	}
+
 	if kind == packet.KindGossip {
 		select {
 		case node.streams <- s:
@@ -182,6 +198,7 @@ func (t *transport) routeStream(c *trackedStream) {
 	} else {
 		t.serveRequest(s, kind, peer)
 	}
+
 	_ = s.Close()
 }
 
@@ -196,10 +213,12 @@ func (t *transport) serverHandshake(
 		}
 		return nil, 0, nil, err
 	}
+
 	refuse := func(r packet.Refusal) {
 		t.drops.countDrop(r.DropReason(), c.RemoteAddr())
 		r.Send(secured)
 	}
+
 	env, kind, err := t.env.ReadHeader(secured)
 	if err != nil {
 		var r packet.Refusal
@@ -210,11 +229,13 @@ func (t *transport) serverHandshake(
 		}
 		return nil, 0, nil, err
 	}
+
 	c.markVerified()
 	s := env.SealStream(secured, kind, false, func() { refuse(packet.RefusedKey) })
 	if kind == packet.KindSecret {
 		s, err = packet.ExchangeKeys(s, false)
 	}
+
 	return s, kind, peer, err
 }
 
@@ -226,23 +247,28 @@ func (t *transport) dialStream(
 ) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(timeout, t.timing.dial))
 	defer cancel()
+
 	stop := context.AfterFunc(t.ctx, cancel)
 	defer stop()
+
 	c, err := t.network.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
+
 	tc := t.openStreams.trackStream(c, false)
 	if tc == nil {
 		_ = c.Close()
 		return nil, net.ErrClosed
 	}
+
 	_ = tc.SetDeadline(time.Now().Add(timeout)) // an error shows at the write
 	s, err := t.clientHandshake(ctx, tc, name, addr, kind, mustSeal)
 	if err != nil {
 		_ = tc.Close()
 		return nil, err
 	}
+
 	t.stats.streamsOut.Add(1)
 	return s, nil
 }
@@ -258,6 +284,7 @@ func (t *transport) clientHandshake(
 	if err != nil {
 		return nil, err
 	}
+
 	env := t.env.Outgoing()
 	if mustSeal {
 		env, err = t.env.OutgoingSealed()
@@ -265,20 +292,25 @@ func (t *transport) clientHandshake(
 			return nil, err
 		}
 	}
+
 	if _, err := s.Write(env.Header(kind)); err != nil {
 		return nil, err
 	}
+
 	refused := func(r packet.Refusal) {
 		t.refusals.note(addr, r)
 		t.drops.countDrop(r.DropReason(), c.RemoteAddr(), slog.Any("error", r))
 	}
+
 	if kind == packet.KindGossip {
 		s = packet.DetectRefusal(s, refused)
 	}
+
 	s = env.SealStream(s, kind, true, func() { refused(packet.RefusedKey) })
 	if kind == packet.KindSecret {
 		return packet.ExchangeKeys(s, true)
 	}
+
 	return s, nil
 }
 

@@ -38,6 +38,7 @@ func TestPacketSizeLimit(t *testing.T) {
 			t.Errorf("a packet of %d bytes", n)
 		}
 	}
+
 	simulate(t, 1, lan, func(c *cluster) {
 		c.enableTLS()
 		for i := range 3 {
@@ -50,13 +51,16 @@ func TestPacketSizeLimit(t *testing.T) {
 					cfg.Attributes.Annotations = map[string]string{"a": strings.Repeat("x", 870)}
 				})
 		}
+
 		c.within(5*time.Second, "joined", c.converged)
 		for size := 0; size <= membership.MaxMessage; size += 50 {
 			c.must(c.nodes[0].Publish("", make([]byte, size)))
 		}
+
 		c.nodes[2].crash()
 		c.within(10*time.Second, "crash", c.allSee(c.nodes[2].name, membership.Failed))
 	})
+
 	if !filled.Load() {
 		t.Error("no packet came near the limit")
 	}

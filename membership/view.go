@@ -77,6 +77,7 @@ func (b *boot) memberState() State {
 	case intentStop:
 		return Stopped
 	}
+
 	switch {
 	case b.swim == swimUp && b.suspect:
 		return Suspect
@@ -85,6 +86,7 @@ func (b *boot) memberState() State {
 	case b.leftGracefully:
 		return Stopped // it left gracefully, but its intent has not arrived
 	}
+
 	return Failed
 }
 
@@ -121,10 +123,12 @@ func (v *view) ensureBoot(wire string, now time.Time) *boot {
 	if b := v.boots[wire]; b != nil {
 		return b
 	}
+
 	name, _, ok := splitWireName(wire)
 	if !ok || len(v.boots) >= 2*maxMembers {
 		return nil
 	}
+
 	b := &boot{wire: wire, since: now}
 	v.boots[wire] = b
 	v.bootsByName[name] = append(v.bootsByName[name], b)
@@ -135,6 +139,7 @@ func (v *view) dropBoot(b *boot) {
 	delete(v.boots, b.wire)
 	delete(v.missingAttrs, b.wire)
 	delete(v.recentIntents, b.wire)
+
 	name := b.memberName()
 	rest := v.bootsByName[name][:0:0]
 	for _, o := range v.bootsByName[name] {
@@ -142,6 +147,7 @@ func (v *view) dropBoot(b *boot) {
 			rest = append(rest, o)
 		}
 	}
+
 	v.bootsByName[name] = rest
 	if len(rest) == 0 {
 		delete(v.bootsByName, name)
@@ -174,23 +180,28 @@ func (v *view) applyNodeUpdate(wire string, n nodeUpdate, now time.Time) *boot {
 	if b == nil {
 		return nil
 	}
+
 	if n.swim != swimUnknown {
 		if n.swim != b.swim {
 			b.since = now
 			b.suspect = false
 		}
+
 		b.swim, b.addr = n.swim, n.addr
 		if n.meta.rev > b.meta.rev || n.meta.rev == b.meta.rev && n.meta.incarnation >= b.meta.incarnation {
 			n.meta.gen = max(n.meta.gen, b.meta.gen)
 			b.meta = n.meta
 		}
+
 		if n.swim == swimUp {
 			b.leftGracefully = false
 		}
 	}
+
 	if n.suspectChanged {
 		b.suspect = n.suspect
 	}
+
 	b.leftGracefully = b.leftGracefully || n.leftGracefully
 	v.trackMissingAttributes(b, now)
 	return b
@@ -217,9 +228,11 @@ func (v *view) applyAttributes(r attributeRecord, now time.Time) (*boot, bool) {
 	if b == nil || r.rev <= b.rev || r.rev == b.meta.rev && hashAttributes(r.raw) != b.meta.hash {
 		return b, false
 	}
+
 	if _, err := decodeAttributes(r.raw); err != nil {
 		return b, false
 	}
+
 	b.rev, b.raw = r.rev, r.raw
 	v.trackMissingAttributes(b, now)
 	return b, true
@@ -230,14 +243,17 @@ func (v *view) applyIntent(i intent, now time.Time) (*boot, bool) {
 	if i.age > v.reapAfter {
 		return nil, false
 	}
+
 	b := v.ensureUnknownBoot(i.wire, now)
 	if b == nil || !i.overrides(b.intentKind, b.intentSeq) {
 		return b, false
 	}
+
 	b.intentKind, b.intentSeq, b.intentAt, b.intentSignature = i.kind, i.seq, now.Add(-i.age), string(i.signature)
 	if i.age < recentIntentAge {
 		v.recentIntents[b.wire] = b
 	}
+
 	return b, true
 }
 
@@ -246,13 +262,16 @@ func (v *view) ensureUnknownBoot(wire string, now time.Time) *boot {
 	if b := v.boots[wire]; b != nil {
 		return b
 	}
+
 	if v.unknownBoots >= maxUnknownBoots {
 		return nil
 	}
+
 	b := v.ensureBoot(wire, now)
 	if b != nil {
 		v.unknownBoots++ // an upper bound until reapExpired recounts
 	}
+
 	return b
 }
 
@@ -270,11 +289,13 @@ func (v *view) refreshMember(name string, now time.Time) (memberChange, bool) {
 	if !had {
 		was = &Member{}
 	}
+
 	if b == nil {
 		delete(v.members, name)
 		delete(v.awaitingAttrs, name)
 		return memberChange{name: name, deleted: true}, had
 	}
+
 	m := &Member{
 		Name:        b.memberName(),
 		Boot:        b.bootID(),
@@ -292,6 +313,7 @@ func (v *view) refreshMember(name string, now time.Time) (memberChange, bool) {
 	if m.Boot != was.Boot || m.Revision != was.Revision {
 		m.Attributes = v.decodeShared(b)
 	}
+
 	if !b.missingSince.IsZero() {
 		m.Stale = now.Sub(b.missingSince) >= attributesWait
 		if !m.Stale && (!had || was.Boot != m.Boot) && m.State.Up() {
@@ -299,10 +321,12 @@ func (v *view) refreshMember(name string, now time.Time) (memberChange, bool) {
 			return memberChange{}, false
 		}
 	}
+
 	delete(v.awaitingAttrs, name)
 	if had && v.dampReturn(b, was, m.State, now) {
 		return memberChange{}, false
 	}
+
 	if !had || m.Boot != was.Boot || m.State != was.State {
 		m.Since = now
 	} else if m.Addr == was.Addr && m.Degraded == was.Degraded && m.Stale == was.Stale && m.Revision == was.Revision &&
@@ -310,6 +334,7 @@ func (v *view) refreshMember(name string, now time.Time) (memberChange, bool) {
 		m.Unreachable == was.Unreachable {
 		return memberChange{}, false
 	}
+
 	v.members[name] = m
 	return memberChange{name: name, member: m}, true
 }
@@ -322,16 +347,19 @@ func (v *view) decodeShared(b *boot) Attributes {
 			return l.attributes
 		}
 	}
+
 	a, _ := decodeAttributes(b.raw) // validated by applyAttributes
 	for i := range v.decodeCache {
 		if l := v.decodeCache[i].attributes.Labels; maps.Equal(l, a.Labels) {
 			a.Labels = l
 		}
 	}
+
 	if len(b.raw) <= 1<<10 {
 		copy(v.decodeCache[1:], v.decodeCache[:])
 		v.decodeCache[0] = decodedAttributes{b.raw, a}
 	}
+
 	return a
 }
 
@@ -346,26 +374,31 @@ func (v *view) reapExpired(now time.Time) (again []string) {
 	for _, b := range v.missingAttrs {
 		again = append(again, b.memberName())
 	}
+
 	for name, until := range v.dampedUntil {
 		if !until.After(now) {
 			again = append(again, name)
 		}
 	}
+
 	for name, f := range v.flaps {
 		if _, held := v.dampedUntil[name]; !held && f.isStable(now) {
 			delete(v.flaps, name)
 		}
 	}
+
 	for w, b := range v.recentIntents {
 		if now.Sub(b.intentAt) > recentIntentAge {
 			delete(v.recentIntents, w)
 		}
 	}
+
 	v.unknownBoots = 0
 	for name, boots := range v.bootsByName {
 		if len(boots) == 1 && boots[0].swim == swimUp {
 			continue // the common case
 		}
+
 		for _, b := range boots {
 			top := v.currentBoot(name)
 			switch {
@@ -393,6 +426,7 @@ func (v *view) reapExpired(now time.Time) (again []string) {
 			}
 		}
 	}
+
 	return again
 }
 
@@ -412,11 +446,13 @@ func (v *view) ownAndRivalBoot() (own, rival *boot) {
 	if own == nil {
 		return nil, nil
 	}
+
 	for _, b := range v.bootsByName[own.memberName()] {
 		if b != own && b.isVisible() && (rival == nil || b.supersedes(rival)) {
 			rival = b
 		}
 	}
+
 	return own, rival
 }
 
@@ -441,9 +477,11 @@ func (v *view) encodePushPull(now time.Time, isNew bool) []byte {
 				o.wire, o.intentKind, o.intentSeq, now.Sub(o.intentAt), []byte(o.intentSignature),
 			}.encodeMessage())
 		}
+
 		if isNew && o.rev > 0 && len(o.raw) <= maxGossipedAttributes && o.swim == swimUp {
 			b = appendToPushPull(b, o.attributeRecord().encodeMessage())
 		}
 	}
+
 	return b
 }

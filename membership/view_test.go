@@ -31,16 +31,19 @@ func expectedMember(name string, said []viewInput) (m Member, ok bool) {
 		rec  attributeRecord
 		in   intent
 	}
+
 	boots := map[string]*known{}
 	for _, s := range said {
 		if n, _, _ := splitWireName(s.wire); n != name {
 			continue
 		}
+
 		k := boots[s.wire]
 		if k == nil {
 			k = &known{}
 			boots[s.wire] = k
 		}
+
 		switch {
 		case s.update != nil:
 			goodbye := s.update.swim == swimDown && (k.news.leftGracefully || s.update.leftGracefully)
@@ -53,6 +56,7 @@ func expectedMember(name string, said []viewInput) (m Member, ok bool) {
 			k.in = *s.in
 		}
 	}
+
 	best := ""
 	for w, k := range boots {
 		shows := k.news.swim != swimUnknown || k.in.kind != intentNone
@@ -60,12 +64,15 @@ func expectedMember(name string, said []viewInput) (m Member, ok bool) {
 			best = w
 		}
 	}
+
 	if best == "" {
 		return Member{}, false
 	}
+
 	k := boots[best]
 	a, _ := decodeAttributes(k.rec.raw)
 	_, id, _ := splitWireName(best)
+
 	m = Member{Name: name, Boot: id, Addr: k.news.addr, Revision: k.rec.rev, Attributes: a, Stale: k.rev > k.rec.rev}
 	switch {
 	case k.in.kind == intentLeave || k.in.kind == intentForget:
@@ -81,6 +88,7 @@ func expectedMember(name string, said []viewInput) (m Member, ok bool) {
 	default:
 		m.State = Alive
 	}
+
 	return m, true
 }
 
@@ -105,6 +113,7 @@ func randomInputs(r *rand.Rand) (said []viewInput) {
 					} else {
 						x.leftGracefully = r.IntN(3) == 0
 					}
+
 					said = append(said, viewInput{wire: wire, update: &x})
 				case 2:
 					rev := uint64(1 + r.IntN(5))
@@ -118,6 +127,7 @@ func randomInputs(r *rand.Rand) (said []viewInput) {
 			}
 		}
 	}
+
 	return said
 }
 
@@ -135,11 +145,13 @@ func shuffle(r *rand.Rand, said []viewInput) (mixed []viewInput) {
 			}
 		}
 	}
+
 	for len(byBoot) > 0 || len(free) > 0 {
 		wires := make([]string, 0, len(byBoot))
 		for w := range maps.Keys(byBoot) {
 			wires = append(wires, w)
 		}
+
 		if k := r.IntN(len(wires) + 1); k < len(wires) {
 			w := wires[k]
 			mixed = append(mixed, byBoot[w][0])
@@ -153,6 +165,7 @@ func shuffle(r *rand.Rand, said []viewInput) (mixed []viewInput) {
 			free = append(free[:k], free[k+1:]...)
 		}
 	}
+
 	return mixed
 }
 
@@ -164,6 +177,7 @@ func TestView(t *testing.T) {
 		for range 3 {
 			now := time.UnixMilli(1_000_000_000)
 			v := newView("self~0000000000000000", 24*time.Hour)
+
 			v.flaps = nil // the oracle has no flap damping; see TestFlapping
 			replay := map[string]*Member{}
 			look := func(name string) {
@@ -177,6 +191,7 @@ func TestView(t *testing.T) {
 					}
 				}
 			}
+
 			for _, s := range shuffle(r, said) {
 				now = now.Add(time.Millisecond)
 				switch {
@@ -187,14 +202,17 @@ func TestView(t *testing.T) {
 				default:
 					v.applyIntent(*s.in, now)
 				}
+
 				name, _, _ := splitWireName(s.wire)
 				look(name)
 			}
+
 			now = now.Add(attributesWait)
 			for n := range 3 {
 				name := fmt.Sprintf("n%d", n)
 				look(name)
 				got, had := v.members[name]
+
 				want, has := expectedMember(name, said)
 				if had {
 					want.Since = got.Since
@@ -204,6 +222,7 @@ func TestView(t *testing.T) {
 						seed, name, got, had, want, has, replay[name])
 				}
 			}
+
 			if len(v.awaitingAttrs) != 0 {
 				t.Fatalf("seed %d: %d still held back", seed, len(v.awaitingAttrs))
 			}
@@ -230,6 +249,7 @@ func TestClockWentBack(t *testing.T) {
 		if said.in.wire != "" {
 			v.applyIntent(said.in, now)
 		}
+
 		v.applyNodeUpdate(early, nodeUpdate{swim: swimUp}, now)
 		v.refreshMember("n1", now)
 		for d := time.Duration(0); d < time.Minute; d += time.Second {
@@ -253,6 +273,7 @@ func TestReap(t *testing.T) {
 	a.applyIntent(leave, t0)
 	b.applyIntent(leave, t0.Add(20*time.Second)) // b receives the intent late
 	a.refreshMember("n1", t0)
+
 	teach := func(from, to *view, now time.Time) {
 		if _, err := decodePushPull(from.encodePushPull(now, true), func(m any) {
 			if i, ok := m.(intent); ok {
@@ -262,12 +283,14 @@ func TestReap(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for now := t0; now.Before(t0.Add(3 * reap)); now = now.Add(10 * time.Second) {
 		for _, n := range a.reapExpired(now) {
 			if c, ok := a.refreshMember(n, now); ok && c.deleted && now.Sub(t0) < reap {
 				t.Fatalf("forgotten after %v", now.Sub(t0))
 			}
 		}
+
 		b.reapExpired(now)
 		teach(a, b, now)
 		teach(b, a, now)
@@ -275,6 +298,7 @@ func TestReap(t *testing.T) {
 			t.Fatalf("after %v: %d and %d boots", d, len(a.boots), len(b.boots))
 		}
 	}
+
 	if len(a.members) != 0 {
 		t.Error("still shown")
 	}
@@ -290,9 +314,11 @@ func TestUnknownBootsBounded(t *testing.T) {
 			v.reapExpired(now)
 		}
 	}
+
 	if len(v.boots) > maxUnknownBoots {
 		t.Errorf("%d boots", len(v.boots))
 	}
+
 	v.reapExpired(now.Add(2 * unknownBootTTL))
 	if len(v.boots) != 0 || len(v.bootsByName) != 0 {
 		t.Errorf("%d boots, %d names stay", len(v.boots), len(v.bootsByName))

@@ -22,14 +22,17 @@ func TestWatchContract(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { m.Close() })
+
 		boot := newBoot(time.Now())
 		key := func(i int) string { return fmt.Sprintf("n%02d", i) }
 		rev := uint64(0)
+
 		locked := func(f func()) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			f()
 		}
+
 		return watchtest.Producing[Member]{
 			Watch: clusterparts.Map(m.Watch, func(x Member) (Member, bool) { return x, x.Name != "self" }),
 			Key:   key,
@@ -44,6 +47,7 @@ func TestWatchContract(t *testing.T) {
 						addr: m.node.Load().advertise,
 						meta: nodeMeta{rev: rev, hash: hashAttributes(raw)},
 					}, now)
+
 					m.view.applyAttributes(attributeRecord{wire, rev, raw}, now)
 					m.publishChanges(map[string]bool{key(i): true}, now)
 				})
@@ -63,9 +67,11 @@ func TestWatchContract(t *testing.T) {
 			Close: func() { m.Close() },
 		}
 	}
+
 	t.Run("real", func(t *testing.T) {
 		watchtest.Producer(t, func(t *testing.T) watchtest.Producing[Member] { return open(t, nil, "") })
 	})
+
 	t.Run("virtual", func(t *testing.T) {
 		watchtest.ProducerVirtual(t, func(t *testing.T) watchtest.Producing[Member] {
 			h := memnet.New(memnet.Config{}).Host("self")

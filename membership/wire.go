@@ -34,11 +34,13 @@ func splitWireName(wire string) (name, boot string, ok bool) {
 	if !ok || len(boot) != bootLen || !isValidMemberName(name) {
 		return "", "", false
 	}
+
 	for _, c := range []byte(boot) {
 		if (c < '0' || c > '9') && (c < 'a' || c > 'v') {
 			return "", "", false
 		}
 	}
+
 	return name, boot, true
 }
 
@@ -84,14 +86,17 @@ func decodeMeta(b []byte) (m nodeMeta, ok bool) {
 	if len(b) < metaLen || b[0] < metaVersion {
 		return m, false
 	}
+
 	m.long = b[1]&metaLong != 0
 	m.gen = binary.BigEndian.Uint32(b[2:])
 	m.rev = binary.BigEndian.Uint64(b[6:])
 	copy(m.hash[:], b[14:])
+
 	m.health = b[1] >> metaHealthShift & 7
 	if b[1]&metaHasIncarnation != 0 && len(b) >= metaLen+4 {
 		m.incarnation = binary.BigEndian.Uint32(b[metaLen:])
 	}
+
 	return m, true
 }
 
@@ -212,6 +217,7 @@ func decodeGossipMessage(b []byte) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	switch kind {
 	case msgAttributes:
 		if len(rest) < 8 || len(rest) > 8+maxAttributes {
@@ -229,6 +235,7 @@ func decodeGossipMessage(b []byte) (any, error) {
 			binary.BigEndian.Uint64(rest) == 0 {
 			return nil, errMalformedMessage
 		}
+
 		return publication{
 			wire,
 			binary.BigEndian.Uint64(rest),
@@ -245,6 +252,7 @@ func decodeGossipMessage(b []byte) (any, error) {
 			return coordinateReport{wire, at}, nil
 		}
 	}
+
 	return nil, nil
 }
 
@@ -279,19 +287,23 @@ func decodePushPull(b []byte, f func(any)) (sender string, err error) {
 	if len(b) < 2 || b[0] < pushPullVersion || len(b) < 2+int(b[1]) {
 		return "", errMalformedMessage
 	}
+
 	sender, b = string(b[2:2+int(b[1])]), b[2+int(b[1]):]
 	if _, _, ok := splitWireName(sender); !ok {
 		return "", errMalformedMessage
 	}
+
 	for len(b) > 0 {
 		if len(b) < 4 {
 			return "", errMalformedMessage
 		}
+
 		n := binary.BigEndian.Uint32(b)
 		b = b[4:]
 		if uint64(n) > uint64(len(b)) {
 			return "", errMalformedMessage
 		}
+
 		m, err := decodeGossipMessage(b[:n])
 		if err != nil {
 			return "", err
@@ -299,7 +311,9 @@ func decodePushPull(b []byte, f func(any)) (sender string, err error) {
 		if m != nil {
 			f(m)
 		}
+
 		b = b[n:]
 	}
+
 	return sender, nil
 }

@@ -26,6 +26,7 @@ func TestBootOrder(t *testing.T) {
 			t.Fatalf("%q splits into %q, %q, %v", wireName("a.b-c", b), name, boot, ok)
 		}
 	}
+
 	for _, bad := range []string{
 		"", "a", "a~", "~" + last, "a~b~" + last, "A~" + last, "a~" + strings.ToUpper(last), "a~" + last + "0",
 	} {
@@ -43,6 +44,7 @@ func FuzzMessage(f *testing.F) {
 	f.Add(appendMessageHeader(nil, 99, w))
 	f.Add(coordinateReport{w, newCoordinateMap(w).ownCoordinate()}.encodeMessage())
 	f.Add(appendMessageHeader(nil, msgCoordinate, w))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, err := decodeGossipMessage(b)
 		var again []byte
@@ -56,6 +58,7 @@ func FuzzMessage(f *testing.F) {
 		default:
 			return
 		}
+
 		n, err2 := decodeGossipMessage(again)
 		if err != nil || err2 != nil || !reflect.DeepEqual(m, n) {
 			t.Errorf("%+v, then %+v (%v, %v)", m, n, err, err2)
@@ -72,6 +75,7 @@ func FuzzState(f *testing.F) {
 	f.Add(s)
 	f.Add([]byte{pushPullVersion})
 	f.Add(append(newPushPullState(w), 255, 255, 255, 255))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		again := []byte(nil)
 		sender, err := decodePushPull(b, func(m any) {
@@ -82,9 +86,11 @@ func FuzzState(f *testing.F) {
 				again = appendToPushPull(again, m.encodeMessage())
 			}
 		})
+
 		if err != nil {
 			return
 		}
+
 		n := 0
 		if s, err := decodePushPull(append(newPushPullState(sender), again...), func(any) {
 			n++
@@ -113,10 +119,12 @@ func FuzzAttributes(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		raw, err := a.encodeLimited(maxAttributes)
 		if err != nil {
 			return // too large when re-encoded
 		}
+
 		c, err := decodeAttributes(raw)
 		again, err2 := c.encodeLimited(maxAttributes)
 		if err != nil || err2 != nil || !bytes.Equal(raw, again) {
@@ -134,14 +142,17 @@ func TestMemberlistMessages(t *testing.T) {
 		func(kind byte, m packet.MemberlistMessage) {
 			got = append(got, m)
 		})
+
 	if len(got) != 2 || got[0] != (packet.MemberlistMessage{Incarnation: 42, Node: w, From: "me"}) ||
 		got[1] != (packet.MemberlistMessage{Node: w}) {
 		t.Errorf("%+v", got)
 	}
+
 	got = nil
 	packet.ForEachMessage(packet.EncodeAck(77), all, func(kind byte, m packet.MemberlistMessage) {
 		got = append(got, m)
 	})
+
 	if len(got) != 1 || got[0].SeqNo != 77 {
 		t.Errorf("%+v", got)
 	}

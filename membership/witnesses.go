@@ -59,10 +59,12 @@ func (in *inbox) accusationOf(wire string, incarnation uint32) *accusation {
 	if !up || incarnation < in.suspicions[wire].incarnation || a != nil && incarnation < a.incarnation {
 		return nil
 	}
+
 	if a == nil || a.incarnation < incarnation {
 		a = &accusation{incarnation: incarnation}
 		in.accusations[wire] = a
 	}
+
 	return a
 }
 
@@ -90,6 +92,7 @@ func (in *inbox) noteFailure(wire string) {
 func (in *inbox) reviewSuspects(cfg *settings) (failed []verdict, due []string) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	needed := min(cfg.timing.suspicionMult-1, len(in.up)-in.suspects)
 	for wire, a := range in.accusations {
 		s := in.suspicions[wire]
@@ -104,6 +107,7 @@ func (in *inbox) reviewSuspects(cfg *settings) (failed []verdict, due []string) 
 			}
 		}
 	}
+
 	return failed, due
 }
 
@@ -111,21 +115,27 @@ func (in *inbox) reviewSuspects(cfg *settings) (failed []verdict, due []string) 
 func (m *Members) judgeSuspects() {
 	node := m.node.Load()
 	in := node.inbox
+
 	failed, due := in.reviewSuspects(m.cfg)
 	for _, v := range failed {
 		m.accuse(node, packet.DeadMsg, v.wire, v.incarnation)
 	}
+
 	if len(due) == 0 {
 		return
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	everybody := len(in.up) <= rollCallSize // the witnesses may have gone with the suspect
 	if everybody {
 		due = slices.Collect(maps.Keys(in.up))
 	}
+
 	in.roll = map[uint32]rollEntry{}
 	for _, wire := range due {
 		if b := m.view.boots[wire]; b != nil && wire != in.self {
@@ -133,6 +143,7 @@ func (m *Members) judgeSuspects() {
 			in.roll[rollCallSeq|in.rollPings] = rollEntry{wire, max(1, in.suspicions[wire].incarnation), b.addr}
 		}
 	}
+
 	m.wg.Go(func() { m.callRoll(node, everybody) })
 }
 
@@ -144,10 +155,12 @@ func (m *Members) callRoll(node *swimNode, everybody bool) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	defer cancel()
+
 	for round := range 4 {
 		in.mu.Lock()
 		silent := maps.Clone(in.roll)
 		in.mu.Unlock()
+
 		for seq, e := range silent {
 			// An error is as good as a loss.
 			_, _ = node.WriteTo(packet.EncodePing(seq, e.wire, in.self, node.advertise), e.addr.String())
@@ -161,10 +174,12 @@ func (m *Members) callRoll(node *swimNode, everybody bool) {
 				})
 			}
 		}
+
 		if !m.sleepUnlessClosed(m.cfg.ProbeInterval / 2) {
 			return
 		}
 	}
+
 	for _, e := range in.endRollCall(everybody || in.ackedWithin(2*m.cfg.ProbeInterval)) {
 		in.noteAccuser(e.wire, e.incarnation, in.self)
 		in.observeSuspicion(e.wire, suspicion{incarnation: e.incarnation, suspect: true})
@@ -186,9 +201,11 @@ func (m *Members) accuse(node *swimNode, kind byte, wire string, incarnation uin
 		}
 	}
 	m.mu.Unlock()
+
 	for _, addr := range others {
 		_, _ = node.WriteTo(p, addr.String()) // best effort
 	}
+
 	node.injectPacket(p)
 }
 
@@ -202,15 +219,18 @@ func (in *inbox) markPresent(seq uint32) {
 func (in *inbox) endRollCall(accuse bool) (silent map[uint32]rollEntry) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	silent, in.roll = in.roll, nil
 	if !accuse {
 		return nil
 	}
+
 	for _, e := range silent {
 		if a := in.accusationOf(e.wire, e.incarnation); a != nil {
 			a.called = true
 		}
 	}
+
 	return silent
 }
 

@@ -30,6 +30,7 @@ func (c *cluster) firstSuspicion(victims []*node, after time.Duration) time.Dura
 			}
 		}
 	}
+
 	return first
 }
 
@@ -42,16 +43,19 @@ func TestCrashTimeFormula(t *testing.T) {
 	if scale.Factor() >= 1 {
 		cases = append(cases, struct{ members, restarts, crashes int }{100, 0, 1})
 	}
+
 	isSampled := scale.RaceSample(t, 2)
 	for i, s := range cases {
 		if !isSampled(i) {
 			continue
 		}
+
 		t.Run(fmt.Sprintf("%+v", s), func(t *testing.T) {
 			intervals := 4 * max(1, math.Log10(float64(s.members)))
 			if s.crashes > 1 {
 				intervals += 4
 			}
+
 			limit := time.Duration(intervals*float64(interval)) + 10*gossip
 			forEachSeed(t, max(1, 40/s.members), func(t *testing.T, seed uint64) {
 				simulate(t, seed, lan, func(c *cluster) {
@@ -63,15 +67,18 @@ func TestCrashTimeFormula(t *testing.T) {
 						c.open(n.name, n.host, c.seeds(2))
 						c.within(20*time.Second, "back", c.converged)
 					}
+
 					time.Sleep(2*time.Second + time.Duration(rand.New(rand.NewPCG(seed, 1)).Int64N(int64(time.Second))))
 					victims, began := c.up()[s.members-s.crashes:], c.now()
 					for _, n := range victims {
 						c.net.Partition([]string{n.host})
 						n.crash()
 					}
+
 					for _, n := range victims {
 						c.within(20*time.Second, "failed", c.allSee(n.name, membership.Failed))
 					}
+
 					if took := c.now() - c.firstSuspicion(victims, began); took > limit {
 						t.Errorf("%v from the first suspicion until all show the failures, want at most %v\n%s",
 							took, limit, c.dump())
@@ -115,6 +122,7 @@ func TestRepairCarriesFailure(t *testing.T) {
 				if secured {
 					c.enableTLS()
 				}
+
 				c.form(5, 2, time.Second, 20*time.Second)
 				deaf, victim := &deafHost{Host: c.net.Host("x")}, c.nodes[4]
 				c.open("x", "x", c.seeds(2), func(cfg *membership.Config) { cfg.Network = deaf })
@@ -123,9 +131,11 @@ func TestRepairCarriesFailure(t *testing.T) {
 				deaf.about.Store(&victim.name)
 				c.net.Partition([]string{victim.host})
 				victim.crash()
+
 				c.until(10*time.Second, "failed elsewhere", func() bool {
 					return c.nodes[0].state(victim.name) == membership.Failed
 				})
+
 				c.within(6*time.Second, "failed", c.allSee(victim.name, membership.Failed))
 			})
 		}
@@ -141,6 +151,7 @@ func TestSoundStartDoesNotWarn(t *testing.T) {
 				cfg.Admit = func(string, netip.AddrPort) error { return nil }
 			})
 		}
+
 		c.within(20*time.Second, "formed", c.converged)
 		for i, n := range c.nodes {
 			n.close()

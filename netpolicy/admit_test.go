@@ -16,6 +16,7 @@ func TestAdmitFuncFitsProxy(t *testing.T) {
 		PodSelector: mustSelector(t, ""),
 		Ingress:     []Rule{{Ports: []Port{{Port: 8080}}}},
 	}))
+
 	cfg := proxy.Config{Admit: AdmitFunc[proxy.Flow](tr)}
 	for proto, want := range map[clusterparts.Protocol]bool{clusterparts.TCP: true, clusterparts.UDP: false} {
 		err := cfg.Admit(t.Context(), proxy.Flow{Protocol: proto, Client: netip.MustParseAddrPort("192.0.2.1:1"),

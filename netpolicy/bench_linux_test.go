@@ -13,22 +13,27 @@ import (
 func BenchmarkKernelLabelChange(b *testing.B) {
 	s := newSite(b)
 	e := openEnforcer(b, Config{NetNS: s.router.Path(), OnClose: Remove})
+
 	w, o := bigWorld(b, 10000, 10000)
 	tr := newTracker(b, TrackerConfig{})
 	for _, n := range w.Namespaces {
 		must(b, tr.SetNamespace(n))
 	}
+
 	for _, p := range o.Policies {
 		must(b, tr.SetPolicy(p))
 	}
+
 	for _, p := range w.Pods {
 		must(b, tr.SetPod(p))
 	}
+
 	must(b, tr.Sync(1))
 	p := tr.Policies()
 	start := time.Now()
 	must(b, e.Apply(b.Context(), p))
 	b.Logf("%d elements loaded in %v", e.Stats().Elements, time.Since(start))
+
 	var took []time.Duration
 	for i := 0; b.Loop(); i++ {
 		p := w.Pods[i%10000]
@@ -37,6 +42,7 @@ func BenchmarkKernelLabelChange(b *testing.B) {
 		must(b, tr.SetPod(p), e.Apply(b.Context(), tr.Policies()))
 		took = append(took, time.Since(start))
 	}
+
 	slices.Sort(took)
 	b.ReportMetric(float64(took[len(took)/2].Microseconds()), "µs-p50")
 }
@@ -59,10 +65,12 @@ func BenchmarkKernelConnect(b *testing.B) {
 					})
 					w.Pods = append(w.Pods, p)
 				}
+
 				own := onlyFrom(b, "s0", "s1")
 				own.Namespace = "n1x"
 				must(b, e.Apply(b.Context(), mustNew(b, w, append(o.Policies, own)...)))
 			}
+
 			f := tcpFlow(addrs4[17], addrs4[16], 80)
 			var took []time.Duration
 			for b.Loop() {
@@ -72,6 +80,7 @@ func BenchmarkKernelConnect(b *testing.B) {
 				took = append(took, time.Since(start))
 				c.Close()
 			}
+
 			slices.Sort(took)
 			b.ReportMetric(float64(took[len(took)/2].Microseconds()), "µs-p50")
 		})

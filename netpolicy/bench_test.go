@@ -19,13 +19,16 @@ func bigWorld(t testing.TB, pods, policies int) (World, Objects) {
 			Labels: clusterparts.Labels{"team": fmt.Sprint(i % 10)},
 		})
 	}
+
 	for i := range pods {
 		w.Pods = append(w.Pods, bigPod(i))
 	}
+
 	var o Objects
 	for i := range policies {
 		o.Policies = append(o.Policies, bigPolicy(t, i))
 	}
+
 	return w, o
 }
 
@@ -44,10 +47,12 @@ func bigPolicy(t testing.TB, i int) NetworkPolicy {
 		Name:        fmt.Sprint("policy", i),
 		PodSelector: mustSelector(t, fmt.Sprint("app=a", i/100)),
 	}
+
 	r := Rule{Ports: []Port{{Port: 80}, {Port: 443}}}
 	for k := range 10 {
 		r.Peers = append(r.Peers, Peer{Pods: mustSelector(t, fmt.Sprint("app=a", (i/100+k)%100))})
 	}
+
 	p.Ingress = []Rule{r}
 	return p
 }
@@ -72,6 +77,7 @@ func BenchmarkAllowed(b *testing.B) {
 	w, o := bigWorld(b, 10000, 10000)
 	p := mustNew(b, w, o.Policies...)
 	b.ReportAllocs()
+
 	i := 0
 	for b.Loop() {
 		i = (i + 7919) % 10000
@@ -88,15 +94,19 @@ func BenchmarkLabelChange(b *testing.B) {
 	for _, n := range w.Namespaces {
 		must(b, tr.SetNamespace(n))
 	}
+
 	for _, p := range o.Policies {
 		must(b, tr.SetPolicy(p))
 	}
+
 	for _, p := range w.Pods {
 		must(b, tr.SetPod(p))
 	}
+
 	must(b, tr.Sync(1))
 	tables := newElementIndex(rules.Target{})
 	tables.advanceTo(*snapshotOf(tr.Policies()))
+
 	i, elements := 0, 0
 	for b.Loop() {
 		i++
@@ -107,6 +117,7 @@ func BenchmarkLabelChange(b *testing.B) {
 			elements += len(d.Add) + len(d.Del)
 		}
 	}
+
 	b.ReportMetric(float64(elements)/float64(i), "elements/op")
 }
 
@@ -115,6 +126,7 @@ func BenchmarkAllowedFew(b *testing.B) {
 	w, o := bigWorld(b, 100, 100)
 	p := mustNew(b, w, o.Policies...)
 	b.ReportAllocs()
+
 	i := 0
 	for b.Loop() {
 		i = (i + 79) % 100
@@ -152,6 +164,7 @@ func BenchmarkDiff(b *testing.B) {
 	one := slices.Clone(o.Policies)
 	one[77] = bigPolicy(b, 77)
 	one[77].Ingress[0].Ports = one[77].Ingress[0].Ports[:1]
+
 	all := slices.Clone(o.Policies)
 	for i := range all {
 		all[i].Ingress = []Rule{{Peers: all[i].Ingress[0].Peers[1:], Ports: []Port{{Port: 80}, {Port: 8443}}}}
@@ -160,6 +173,7 @@ func BenchmarkDiff(b *testing.B) {
 			{Peers: all[i].Ingress[0].Peers},
 		}
 	}
+
 	for _, c := range []struct {
 		what     string
 		policies []NetworkPolicy

@@ -61,6 +61,7 @@ func (b bitset) Intersection(c bitset) (both bitset) {
 			both[i] = w
 		}
 	}
+
 	return both
 }
 

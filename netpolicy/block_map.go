@@ -26,10 +26,12 @@ func (o *blockMap) identityOf(a netip.Addr) *identity {
 	if o == nil {
 		return emptyIdentity
 	}
+
 	spans := o.v4
 	if a.Is6() {
 		spans = o.v6
 	}
+
 	lo, hi := 0, len(spans) // search for the first span that begins after a
 	for lo < hi {
 		if mid := int(uint(lo+hi) >> 1); spans[mid].from.Compare(a) <= 0 {
@@ -38,9 +40,11 @@ func (o *blockMap) identityOf(a netip.Addr) *identity {
 			hi = mid
 		}
 	}
+
 	if lo == 0 {
 		return emptyIdentity
 	}
+
 	return spans[lo-1].ident
 }
 
@@ -52,24 +56,29 @@ func buildBlockMap(b *snapshotBuilder) *blockMap {
 		block contentID
 		in    int // 1: into the block or out of an exception; -1: the other way
 	}
+
 	var edges []edge
 	for _, g := range b.groups.All() {
 		if g.v.block == nil {
 			continue
 		}
+
 		cut := func(p netip.Prefix, in int) {
 			edges = append(edges, edge{p.Addr(), g.v.id, in})
 			if next := lastAddrOfPrefix(p).Next(); next.IsValid() {
 				edges = append(edges, edge{next, g.v.id, -in})
 			}
 		}
+
 		cut(g.v.block.CIDR, 1)
 		for _, e := range outermostPrefixes(g.v.block.Except) {
 			cut(e, -1)
 		}
 	}
+
 	sorting.Func(edges, func(x, y edge) int { return x.at.Compare(y.at) })
 	depth := map[contentID]int{}
+
 	var in []contentID // those with depth 1, sorted
 	var o blockMap
 	for i, e := range edges {
@@ -78,10 +87,12 @@ func buildBlockMap(b *snapshotBuilder) *blockMap {
 			clear(depth)
 			in = nil
 		}
+
 		depth[e.block] += e.in
 		if depth[e.block] == 0 {
 			delete(depth, e.block)
 		}
+
 		at, was := slices.BinarySearch(in, e.block)
 		switch now := depth[e.block] > 0; {
 		case now && !was:
@@ -89,25 +100,32 @@ func buildBlockMap(b *snapshotBuilder) *blockMap {
 		case !now && was:
 			in = slices.Delete(in, at, at+1)
 		}
+
 		if i+1 < len(edges) && edges[i+1].at == e.at {
 			continue
 		}
+
 		spans := &o.v4
 		if e.at.Is6() {
 			spans = &o.v6
 		}
+
 		x := emptyIdentity
 		if len(in) > 0 {
 			x = &identity{groups: slices.Clone(in)}
 		}
+
 		if n := len(*spans); n > 0 && slices.Equal((*spans)[n-1].ident.groups, x.groups) {
 			continue // same identity as the previous span
 		}
+
 		if x != emptyIdentity {
 			x = b.internIdentity(x)
 		}
+
 		*spans = append(*spans, addressSpan{e.at, x})
 	}
+
 	return &o
 }
 

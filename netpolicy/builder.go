@@ -70,11 +70,13 @@ func (b *snapshotBuilder) updateNamespace(ns string, change func(*namespaceInfo)
 		next.name = ns
 		b.collectUnindexedGroups(&next)
 	}
+
 	change(&next)
 	if !next.known && next.pods.Len() == 0 && next.policies.Len() == 0 {
 		b.namespaces.Delete(b.edit, stringKey(ns))
 		return
 	}
+
 	b.namespaces.Set(b.edit, stringKey(ns), &next)
 }
 
@@ -99,10 +101,12 @@ func (b *snapshotBuilder) putNamespace(ns string, labels clusterparts.Labels, kn
 		}
 		labels[namespaceNameLabel] = ns
 	}
+
 	sp, had := b.namespaces.Get(stringKey(ns))
 	if had && sp.known == known && maps.Equal(sp.labels, labels) || !had && !known {
 		return false
 	}
+
 	b.updateNamespace(ns, func(sp *namespaceInfo) {
 		sp.known, sp.labels = known, labels
 		b.collectUnindexedGroups(sp)
@@ -110,6 +114,7 @@ func (b *snapshotBuilder) putNamespace(ns string, labels clusterparts.Labels, kn
 			b.pending.markPod(string(k), true)
 		}
 	})
+
 	return true
 }
 
@@ -118,17 +123,20 @@ func (b *snapshotBuilder) applyPendingChanges() {
 	if b.pending.nothingPending() {
 		return
 	}
+
 	w := b.pending
 	b.pending = pendingChanges{}
 	total, dirty := 0, 0
 	for _, sp := range b.namespaces.All() {
 		total += sp.pods.Len()
 	}
+
 	for _, exists := range w.pods {
 		if exists {
 			dirty++
 		}
 	}
+
 	// add marks the pods of a namespace that satisfy want. It does nothing once all pods are marked.
 	add := func(sp *namespaceInfo, want func(*podInfo) bool) {
 		if dirty == total {
@@ -141,6 +149,7 @@ func (b *snapshotBuilder) applyPendingChanges() {
 			}
 		}
 	}
+
 	for _, g := range slices.Concat(w.addedGroups, w.removedGroups) {
 		if dirty < total {
 			for _, sp := range b.namespacesOf(g.pods) {
@@ -148,15 +157,18 @@ func (b *snapshotBuilder) applyPendingChanges() {
 			}
 		}
 	}
+
 	for _, s := range w.subjects {
 		for _, sp := range b.namespacesOf(&s) {
 			add(sp, func(p *podInfo) bool { return s.matchesLabels(p.pod.Labels) })
 		}
 	}
+
 	old := b.blocks
 	if w.blocks {
 		b.blocks = buildBlockMap(b)
 	}
+
 	if w.portNames || w.blocks {
 		for _, sp := range b.namespaces.All() {
 			add(sp, func(p *podInfo) bool {
@@ -167,17 +179,20 @@ func (b *snapshotBuilder) applyPendingChanges() {
 			})
 		}
 	}
+
 	for key, exists := range w.pods {
 		if !exists {
 			b.removeDerivedPod(key)
 		}
 	}
+
 	matched := matchedGroups{}
 	for key, exists := range w.pods {
 		if exists {
 			b.recomputePod(key, matched)
 		}
 	}
+
 	if w.hostGroups || w.blocks {
 		for _, m := range [...]*persistentMap[ipKey, []string]{&b.nodesByAddr, &b.domainsByAddr} {
 			for a := range m.All() {
@@ -185,9 +200,11 @@ func (b *snapshotBuilder) applyPendingChanges() {
 			}
 		}
 	}
+
 	for a := range w.addrs {
 		b.recomputeAddress(a)
 	}
+
 	if w.blocks {
 		old.releaseIdentities(b)
 	}

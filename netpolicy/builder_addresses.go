@@ -12,13 +12,16 @@ func (b *snapshotBuilder) claimAddress(a netip.Addr, p *podInfo) {
 		b.setAddressOwner(a, p, nil)
 		return
 	}
+
 	claimants := ep.claimants
 	if claimants == nil {
 		claimants = []string{ep.pod.key}
 	}
+
 	if i, in := slices.BinarySearch(claimants, p.key); !in {
 		claimants = slices.Insert(slices.Clone(claimants), i, p.key)
 	}
+
 	b.setAddressOwner(a, b.pickAddressOwner(claimants), claimants)
 }
 
@@ -28,19 +31,23 @@ func (b *snapshotBuilder) releaseAddresses(p *podInfo, keep []netip.Addr) {
 		if slices.Contains(keep, a) {
 			continue
 		}
+
 		ep, ok := b.addrs.Get(ipKey(a))
 		if !ok {
 			continue
 		}
+
 		if ep.claimants == nil {
 			b.setAddressOwner(a, nil, nil)
 			continue
 		}
+
 		claimants := slices.DeleteFunc(slices.Clone(ep.claimants), func(k string) bool { return k == p.key })
 		w := b.pickAddressOwner(claimants)
 		if len(claimants) == 1 {
 			claimants = nil
 		}
+
 		b.setAddressOwner(a, w, claimants)
 	}
 }
@@ -70,14 +77,17 @@ func (b *snapshotBuilder) setAddressOwner(a netip.Addr, p *podInfo, claimants []
 			}
 		}
 	}
+
 	x.groups = append(x.groups, b.blocks.identityOf(a).groups...)
 	slices.Sort(x.groups)
+
 	old, had := b.addrs.Get(ipKey(a))
 	if exists {
 		b.addrs.Set(b.edit, ipKey(a), &addressInfo{p, b.internIdentity(x), claimants})
 	} else if had {
 		b.addrs.Delete(b.edit, ipKey(a))
 	}
+
 	if had {
 		b.releaseIdentity(old.ident)
 	}
@@ -90,10 +100,12 @@ func (b *snapshotBuilder) internIdentity(x *identity) *identity {
 		if taken && !c.v.equal(x) {
 			continue
 		}
+
 		if !taken {
 			x.id = n
 			c.v = x
 		}
+
 		c.refs++
 		b.idents.Set(b.edit, n, c)
 		return c.v

@@ -15,15 +15,18 @@ func (b *snapshotBuilder) putNode(n clusterparts.Node) bool {
 	for i, a := range n.Addrs {
 		n.Addrs[i] = canonicalAddr(a)
 	}
+
 	old, had := b.nodes.Get(stringKey(n.Name))
 	if had && slices.Equal(old.Addrs, n.Addrs) && maps.Equal(old.Labels, n.Labels) {
 		return false
 	}
+
 	b.deleteNode(n.Name)
 	b.nodes.Set(b.edit, stringKey(n.Name), n)
 	for _, a := range n.Addrs {
 		b.setAddressName(&b.nodesByAddr, a, n.Name, true)
 	}
+
 	b.pending.markAddresses(n.Addrs...)
 	return true
 }
@@ -34,10 +37,12 @@ func (b *snapshotBuilder) deleteNode(key string) bool {
 	if !ok {
 		return false
 	}
+
 	b.nodes.Delete(b.edit, stringKey(key))
 	for _, a := range old.Addrs {
 		b.setAddressName(&b.nodesByAddr, a, key, false)
 	}
+
 	b.pending.markAddresses(old.Addrs...)
 	return true
 }
@@ -59,6 +64,7 @@ func (s snapshot) rebaseDomains(from, to snapshot) (snapshot, bool) {
 	case s == from:
 		return to, true
 	}
+
 	e, good, next := new(editToken), true, to
 	next.domainsByAddr, next.addrs, next.idents = s.domainsByAddr, s.addrs, s.idents
 	from.addrs.Diff(&to.addrs, func(a ipKey, was *addressInfo, _ bool, now *addressInfo, has bool) {
@@ -70,6 +76,7 @@ func (s snapshot) rebaseDomains(from, to snapshot) (snapshot, bool) {
 			next.addrs.Delete(e, a)
 		}
 	})
+
 	from.idents.Diff(&to.idents,
 		func(n contentID, was refCounted[*identity], had bool, now refCounted[*identity], has bool) {
 			have, exists := s.idents.Get(n)
@@ -79,6 +86,7 @@ func (s snapshot) rebaseDomains(from, to snapshot) (snapshot, bool) {
 			if has {
 				have.v = now.v
 			}
+
 			have.refs += now.refs - was.refs
 			if have.refs > 0 {
 				next.idents.Set(e, n, have)
@@ -86,6 +94,7 @@ func (s snapshot) rebaseDomains(from, to snapshot) (snapshot, bool) {
 				next.idents.Delete(e, n)
 			}
 		})
+
 	return next, good
 }
 
@@ -118,11 +127,13 @@ func (s *snapshot) hostGroupsOf(a netip.Addr) (groups []contentID) {
 	if s.hostGroups.Len() == 0 {
 		return nil
 	}
+
 	nodes, _ := s.nodesByAddr.Get(ipKey(a))
 	names, _ := s.domainsByAddr.Get(ipKey(a))
 	if len(nodes)+len(names) == 0 {
 		return nil
 	}
+
 	for n, g := range s.hostGroups.All() {
 		if g.nodes != nil && slices.ContainsFunc(nodes, func(node string) bool {
 			n, _ := s.nodes.Get(stringKey(node))
@@ -133,6 +144,7 @@ func (s *snapshot) hostGroupsOf(a netip.Addr) (groups []contentID) {
 			groups = append(groups, n)
 		}
 	}
+
 	return groups
 }
 

@@ -72,11 +72,13 @@ func (b *snapshotBuilder) recomputePod(key string, matched matchedGroups) {
 		b.removeDerivedPod(key)
 		return
 	}
+
 	raw, ok := sp.pods.Get(stringKey(key))
 	if !ok {
 		b.removeDerivedPod(key)
 		return
 	}
+
 	p := *raw
 	old, had := b.pods.Get(stringKey(key))
 	if !p.pod.HostNetwork && !p.pod.Finished { // otherwise its addresses are the node's, or already released
@@ -89,11 +91,13 @@ func (b *snapshotBuilder) recomputePod(key string, matched matchedGroups) {
 			}
 		}
 	}
+
 	b.pods.Set(b.edit, stringKey(key), &p)
 	if had {
 		b.releaseAddresses(old, p.claimed)
 		b.releaseClasses(old)
 	}
+
 	for _, a := range p.claimed {
 		b.claimAddress(a, &p)
 	}
@@ -117,19 +121,23 @@ func (b *snapshotBuilder) matchGroups(
 	for k, v := range labels {
 		hash += splitMix64(3*stringKey(k).Hash() + stringKey(v).Hash())
 	}
+
 	if m := matched[hash]; m.namespace == sp && maps.Equal(m.labels, labels) {
 		return m.groups
 	}
+
 	b.groupIndex.forEachCandidate(sp.name, labels, func(g *peerGroup) {
 		if sp.isSelectedBy(g.pods) && (g.exactIndex || g.pods.matchesLabels(labels)) {
 			groups = append(groups, g.id)
 		}
 	})
+
 	for _, g := range sp.unindexedGroups.All() {
 		if g.pods.matchesLabels(labels) {
 			groups = append(groups, g.id)
 		}
 	}
+
 	slices.Sort(groups)
 	matched[hash] = groupMatch{sp, labels, groups}
 	return groups
@@ -148,12 +156,14 @@ func (b *snapshotBuilder) classifyPod(sp *namespaceInfo, p *podInfo) {
 			}
 		}
 	}
+
 	b.policyIndex.forEachCandidate(sp.name, p.pod.Labels, consider)
 	for _, m := range [...]*persistentMap[stringKey, *compiledPolicy]{&b.clusterPolicies, &sp.unindexedPolicies} {
 		for _, c := range m.All() {
 			consider(c)
 		}
 	}
+
 	for d := range numDirections {
 		if len(by[d][standardTier]) > 0 {
 			by[d][baselineTier] = nil
@@ -170,6 +180,7 @@ func (b *snapshotBuilder) internClass(d directionIndex, t tierIndex, policies []
 	if len(policies) == 0 {
 		return 0
 	}
+
 	slices.SortFunc(policies, (*compiledPolicy).compareOrder)
 	x := &policyClass{direction: d, tier: t, policies: policies}
 	if d == dirIngress && len(p.ports) > 0 {
@@ -183,19 +194,23 @@ func (b *snapshotBuilder) internClass(d directionIndex, t tierIndex, policies []
 			}
 			return true
 		})
+
 		sorting.Func(x.ports, namedPort.compareTo)
 		x.ports = slices.Compact(x.ports)
 	}
+
 	for n := contentID(x.contentHash()); ; n = max(n+1, 3) {
 		c, taken := b.classes.Get(n)
 		if taken && !c.v.equal(x) {
 			continue
 		}
+
 		if !taken || !slices.Equal(c.v.policies, x.policies) {
 			x.id = n
 			x.defaultDeny.defaultOf = x
 			c.v = x
 		}
+
 		c.refs++
 		b.classes.Set(b.edit, n, c)
 		return n
@@ -208,6 +223,7 @@ func (b *snapshotBuilder) releaseClasses(p *podInfo) {
 			if n == 0 {
 				continue
 			}
+
 			c, _ := b.classes.Get(n)
 			c.refs--
 			if c.refs == 0 {

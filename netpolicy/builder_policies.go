@@ -10,13 +10,16 @@ func (b *snapshotBuilder) putPolicy(p *compiledPolicy) {
 	if old != nil {
 		b.unindexPolicy(old)
 	}
+
 	b.linkGroups(p)
 	for _, g := range p.groups {
 		x, _ := b.groups.Get(g.id)
 		b.groups.Set(b.edit, g.id, refCounted[*peerGroup]{g, x.refs + 1})
 	}
+
 	b.countEgressPortNames(p, 1)
 	b.indexPolicy(p)
+
 	b.pending.subjects = append(b.pending.subjects, p.subject)
 	if old != nil {
 		b.releasePolicy(old)
@@ -39,6 +42,7 @@ func (b *snapshotBuilder) linkGroups(p *compiledPolicy) {
 					r.groupIDs = append(r.groupIDs, g.id)
 				}
 			}
+
 			slices.Sort(r.groupIDs)
 		}
 	}
@@ -63,6 +67,7 @@ func (b *snapshotBuilder) indexPolicy(c *compiledPolicy) {
 		b.clusterPolicies.Set(b.edit, k, c)
 		return
 	}
+
 	b.policyIndex.addEntry(b.edit, labelKeys, k, c)
 	b.updateNamespace(c.subject.namespace, func(sp *namespaceInfo) {
 		sp.policies.Set(b.edit, k, c)
@@ -79,6 +84,7 @@ func (b *snapshotBuilder) unindexPolicy(old *compiledPolicy) {
 		b.clusterPolicies.Delete(b.edit, k)
 		return
 	}
+
 	b.policyIndex.removeEntry(b.edit, old.subject.indexKeys(), k)
 	b.updateNamespace(old.subject.namespace, func(sp *namespaceInfo) {
 		sp.policies.Delete(b.edit, k)
@@ -97,6 +103,7 @@ func (b *snapshotBuilder) releasePolicy(old *compiledPolicy) {
 			b.groups.Set(b.edit, g.id, c)
 			continue
 		}
+
 		b.groups.Delete(b.edit, g.id)
 		switch {
 		case g.block != nil:
@@ -124,6 +131,7 @@ func (b *snapshotBuilder) internGroup(g *peerGroup) *peerGroup {
 		if taken && c.v.text != g.text {
 			continue
 		}
+
 		if !taken {
 			g.id = n
 			b.groups.Set(b.edit, n, refCounted[*peerGroup]{g, 0})
@@ -142,8 +150,10 @@ func (b *snapshotBuilder) internGroup(g *peerGroup) *peerGroup {
 					b.updateNamespacesOf(g, func(sp *namespaceInfo) { sp.unindexedGroups.Set(b.edit, n, g) })
 				}
 			}
+
 			return g
 		}
+
 		return c.v
 	}
 }
@@ -166,6 +176,7 @@ func (b *snapshotBuilder) countEgressPortNames(p *compiledPolicy, by int) {
 			} else {
 				b.egressPortNames.Set(b.edit, k, n+by)
 			}
+
 			if n == 0 || n+by == 0 {
 				b.pending.portNames = true
 			}

@@ -107,12 +107,15 @@ func (p *ClusterPolicy) validate(f *validator) {
 	if p.Priority < 0 || p.Priority > 1000 {
 		f.addFault("spec.priority", "%d is not from 0 to 1000", p.Priority)
 	}
+
 	p.Subject.validate(f, "spec.subject", Ingress)
 	f.checkListLength("spec.ingress", 0, len(p.Ingress))
 	f.checkListLength("spec.egress", 0, len(p.Egress))
+
 	for i, r := range p.Ingress {
 		r.validate(f, fmt.Sprintf("spec.ingress[%d]", i), "from", Ingress)
 	}
+
 	for i, r := range p.Egress {
 		r.validate(f, fmt.Sprintf("spec.egress[%d]", i), "to", Egress)
 	}
@@ -128,10 +131,12 @@ func (r *ClusterRule) validate(f *validator, path, peers string, d Direction) {
 	if r.Limit > 0 && r.Action != Accept {
 		f.addFault(path, "a limit is only allowed with Accept")
 	}
+
 	f.checkListLength(path+"."+peers, 1, len(r.Peers))
 	if r.Ports != nil {
 		f.checkListLength(path+".protocols", 1, len(r.Ports))
 	}
+
 	others := false
 	for i, q := range r.Peers {
 		at := fmt.Sprintf("%s.%s[%d]", path, peers, i)
@@ -142,9 +147,11 @@ func (r *ClusterRule) validate(f *validator, path, peers string, d Direction) {
 				"only allowed with Accept: a name's addresses are unknown until it is resolved")
 		}
 	}
+
 	for i, q := range r.Ports {
 		q.validateClusterPort(f, fmt.Sprintf("%s.protocols[%d]", path, i))
 	}
+
 	if others && slices.ContainsFunc(r.Ports, func(q Port) bool { return q.Name != "" }) {
 		f.addFault(path,
 			"destinationNamedPort cannot be combined with nodes, networks or domainNames, which have no named ports")
@@ -161,27 +168,33 @@ func (q *ClusterPeer) validate(f *validator, path string, d Direction) {
 		q.Networks != nil,
 		q.DomainNames != nil,
 	}
+
 	f.requireOneOf(path, clusterPeerFields[:], has[:])
 	if q.Pods != nil && q.Namespaces == nil {
 		f.addFault(path+".pods.namespaceSelector", "nil selects nothing; an empty selector selects every namespace")
 	}
+
 	for i := 2; i < len(has) && d == Ingress; i++ {
 		if has[i] {
 			f.addFault(path+"."+clusterPeerFields[i], "only allowed in egress peers")
 		}
 	}
+
 	if q.Networks != nil {
 		f.checkListLength(path+".networks", 1, len(q.Networks))
 	}
+
 	for i, n := range q.Networks {
 		at := fmt.Sprintf("%s.networks[%d]", path, i)
 		if checkCIDR(f, at, n) && slices.Contains(q.Networks[:i], n) {
 			f.addFault(at, "%s is a duplicate", n)
 		}
 	}
+
 	if q.DomainNames != nil {
 		f.checkListLength(path+".domainNames", 1, len(q.DomainNames))
 	}
+
 	for i, n := range q.DomainNames {
 		at := fmt.Sprintf("%s.domainNames[%d]", path, i)
 		if !isDomainName(n) {

@@ -91,15 +91,18 @@ func decodeClusterPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 		Annotations: j.Metadata.Annotations,
 		Tier:        j.Spec.Tier,
 	}
+
 	f := newValidator(kindClusterPolicy + " " + p.Name)
 	f.legacy = old
 	if p.Name == "" {
 		f.Object = unnamed
 	}
+
 	f.Faults = t.Check(clusterAPIVersion, kindClusterPolicy)
 	if len(f.Faults) > 0 {
 		return ClusterPolicy{}, f.Err()
 	}
+
 	f.Faults = shape
 	f.endPhase()
 	if j.Spec.Priority != nil {
@@ -107,20 +110,25 @@ func decodeClusterPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 	} else {
 		f.addFault("spec.priority", "is missing")
 	}
+
 	p.Subject = f.decodeClusterPeer("spec.subject", j.Spec.Subject)
 	p.Ingress = convertList("spec.ingress", j.Spec.Ingress, func(at string, r clusterRuleJSON) ClusterRule {
 		return f.decodeClusterRule(at, "from", r)
 	})
+
 	p.Egress = convertList("spec.egress", j.Spec.Egress, func(at string, r clusterEgressJSON) ClusterRule {
 		return f.decodeClusterRule(at, "to", clusterRuleJSON(r))
 	})
+
 	p.Annotations = f.decodeLimits(p.Annotations, p.limitFields)
 	f.endPhase()
 	p.validate(f)
+
 	err := f.Err()
 	if err == nil {
 		return p, nil
 	}
+
 	f.endPhase()
 	for _, d := range directions {
 		rules, at := p.rulesFor(d), "spec."+strings.ToLower(string(d))
@@ -133,6 +141,7 @@ func decodeClusterPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 			}
 		}
 	}
+
 	return p, err
 }
 
@@ -169,6 +178,7 @@ func (f *validator) decodeClusterPeer(path string, j clusterPeerJSON) ClusterPee
 		all := new(clusterparts.Selector)
 		p.Namespaces, p.Pods = cmp.Or(j.Pods.NamespaceSelector, all), cmp.Or(j.Pods.PodSelector, all)
 	}
+
 	p.Networks = convertList(path+".networks", j.Networks, func(at, s string) netip.Prefix {
 		n := f.decodeCIDR(at, s)
 		if n.Addr().Is4In6() {
@@ -176,9 +186,11 @@ func (f *validator) decodeClusterPeer(path string, j clusterPeerJSON) ClusterPee
 		}
 		return n.Masked()
 	})
+
 	p.DomainNames = convertList("", j.DomainNames, func(_, s string) string {
 		return strings.ToLower(strings.TrimSuffix(s, "."))
 	})
+
 	return p
 }
 
@@ -186,6 +198,7 @@ func (f *validator) decodeClusterPort(path string, j clusterPortJSON) Port {
 	f.requireOneOf(path, []string{"tcp", "udp", "sctp", "destinationNamedPort"}, []bool{
 		j.TCP != nil, j.UDP != nil, j.SCTP != nil, j.Name != nil,
 	})
+
 	var p Port
 	if j.Name != nil {
 		p.Name = *j.Name
@@ -193,6 +206,7 @@ func (f *validator) decodeClusterPort(path string, j clusterPortJSON) Port {
 			f.addFault(path+".destinationNamedPort", "must not be empty")
 		}
 	}
+
 	for _, t := range [...]struct {
 		of   clusterparts.Protocol
 		json *transportJSON
@@ -200,17 +214,20 @@ func (f *validator) decodeClusterPort(path string, j clusterPortJSON) Port {
 		if t.json == nil {
 			continue
 		}
+
 		p.Protocol = t.of
 		at, d := path+"."+strings.ToLower(string(t.of))+".destinationPort", t.json.Port
 		f.requireOneOf(at, []string{"number", "range"}, []bool{d.Number != nil, d.Range != nil})
 		if d.Number != nil {
 			p.Port = f.decodePortNumber(at+".number", *d.Number)
 		}
+
 		if d.Range != nil {
 			p.Port = f.decodePortNumber(at+".range.start", d.Range.Start)
 			p.EndPort = f.decodePortNumber(at+".range.end", d.Range.End)
 		}
 	}
+
 	return p
 }
 
@@ -225,12 +242,15 @@ func (p ClusterPolicy) MarshalJSON() ([]byte, error) {
 		},
 		Spec: clusterSpecJSON{Tier: p.Tier, Priority: &p.Priority, Subject: p.Subject.toJSON()},
 	}
+
 	for _, r := range p.Ingress {
 		j.Spec.Ingress = append(j.Spec.Ingress, r.toJSON())
 	}
+
 	for _, r := range p.Egress {
 		j.Spec.Egress = append(j.Spec.Egress, clusterEgressJSON(r.toJSON()))
 	}
+
 	return json.Marshal(j)
 }
 
@@ -239,6 +259,7 @@ func (r *ClusterRule) toJSON() clusterRuleJSON {
 	for _, q := range r.Peers {
 		j.Peers = append(j.Peers, q.toJSON())
 	}
+
 	for _, q := range r.Ports {
 		var t transportJSON
 		if q.EndPort != 0 {
@@ -246,6 +267,7 @@ func (r *ClusterRule) toJSON() clusterRuleJSON {
 		} else {
 			t.Port.Number = new(int32(q.Port))
 		}
+
 		var k clusterPortJSON
 		switch {
 		case q.Name != "":
@@ -257,8 +279,10 @@ func (r *ClusterRule) toJSON() clusterRuleJSON {
 		default:
 			k.TCP = &t
 		}
+
 		j.Protocols = append(j.Protocols, k)
 	}
+
 	return j
 }
 

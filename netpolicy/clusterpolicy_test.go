@@ -172,6 +172,7 @@ func TestClusterTable(t *testing.T) {
 			for _, fe := range fieldErrors(err) {
 				got = append(got, fe.Path)
 			}
+
 			want := strings.Fields(c.paths)
 			slices.Sort(got)
 			slices.Sort(want)
@@ -181,6 +182,7 @@ func TestClusterTable(t *testing.T) {
 			if c.paths == "" && len(o.ClusterPolicies) != 1 {
 				t.Errorf("%+v", o)
 			}
+
 			for _, p := range o.ClusterPolicies {
 				roundTrip(t, p)
 			}
@@ -194,10 +196,12 @@ func TestClusterManifests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	o, err := Decode(strings.NewReader(string(data)))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all := mustSelector(t, "")
 	ns := func(s string) *clusterparts.Selector { return mustSelector(t, "kubernetes.io/metadata.name="+s) }
 	kind := mustSelector(t, "app=dns")
@@ -229,6 +233,7 @@ func TestClusterManifests(t *testing.T) {
 	if len(o.Policies) != 1 || len(o.ClusterPolicies) != len(want) {
 		t.Fatalf("%+v", o)
 	}
+
 	for i, p := range o.ClusterPolicies {
 		if err := want[i].Validate(); err != nil {
 			t.Error(err)
@@ -276,10 +281,12 @@ func TestClusterValidate(t *testing.T) {
 			Subject: ClusterPeer{Namespaces: all},
 			Egress:  []ClusterRule{c.rule},
 		}.Validate()
+
 		var got []string
 		for _, fe := range fieldErrors(err) {
 			got = append(got, fe.Path)
 		}
+
 		if !slices.Equal(got, strings.Fields(c.paths)) {
 			t.Errorf("%s: %q\n%v", c.name, got, err)
 		}

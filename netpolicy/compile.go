@@ -11,11 +11,13 @@ func (p NetworkPolicy) compile() *compiledPolicy {
 		subject: podSelection{namespace: p.Namespace, labels: p.PodSelector},
 		source:  p,
 	}
+
 	for d, name := range directions {
 		c.applies[d] = p.isolatesDirection(name)
 		if !c.applies[d] {
 			continue
 		}
+
 		for _, r := range p.rulesFor(name) {
 			x := compiledRule{action: Accept, anyPeer: len(r.Peers) == 0, anyPort: len(r.Ports) == 0, limit: r.Limit}
 			for _, q := range r.Peers {
@@ -27,6 +29,7 @@ func (p NetworkPolicy) compile() *compiledPolicy {
 			c.appendRule(directionIndex(d), x)
 		}
 	}
+
 	return c
 }
 
@@ -67,6 +70,7 @@ func (p ClusterPolicy) compile() *compiledPolicy {
 		subject:  *p.Subject.selectedPods(),
 		source:   p,
 	}
+
 	for d, name := range directions {
 		rules := p.rulesFor(name)
 		c.applies[d] = len(rules) > 0
@@ -83,6 +87,7 @@ func (p ClusterPolicy) compile() *compiledPolicy {
 			}
 		}
 	}
+
 	return c
 }
 
@@ -95,13 +100,16 @@ func (r *ClusterRule) compile() compiledRule {
 		case q.Nodes != nil:
 			x.selections = append(x.selections, peerSelection{nodes: q.Nodes})
 		}
+
 		for _, n := range q.Networks {
 			x.selections = append(x.selections, peerSelection{block: &Block{CIDR: n}})
 		}
+
 		for _, n := range q.DomainNames {
 			x.selections = append(x.selections, peerSelection{domain: n})
 		}
 	}
+
 	for _, q := range r.Ports {
 		if q.Name != "" {
 			x.portNames = append(x.portNames, portName{name: q.Name}) // of any protocol
@@ -109,6 +117,7 @@ func (r *ClusterRule) compile() compiledRule {
 			q.addToRule(&x)
 		}
 	}
+
 	return x
 }
 

@@ -152,6 +152,7 @@ func (r *compiledRule) selectsIdentity(peer *identity) bool {
 			b = b[1:]
 		}
 	}
+
 	return false
 }
 
@@ -159,14 +160,17 @@ func (r *compiledRule) matchesPort(proto clusterparts.Protocol, port uint16, tar
 	if r.anyPort {
 		return true
 	}
+
 	for i := range r.ports {
 		if q := &r.ports[i]; q.proto == proto && q.lo <= port && port <= q.hi {
 			return true
 		}
 	}
+
 	if target == nil {
 		return false
 	}
+
 	for i := range r.portNames {
 		for j := range target.ports {
 			if q := &target.ports[j]; q.port == port && q.proto == proto && r.portNames[i].refersTo(*q) {
@@ -174,6 +178,7 @@ func (r *compiledRule) matchesPort(proto clusterparts.Protocol, port uint16, tar
 			}
 		}
 	}
+
 	return false
 }
 

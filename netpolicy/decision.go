@@ -78,6 +78,7 @@ func (s Step) String() string {
 	if len(by) == 0 {
 		return s.Why.String()
 	}
+
 	var b strings.Builder
 	b.WriteString(s.Why.String() + " (")
 	for i, r := range by {
@@ -86,6 +87,7 @@ func (s Step) String() string {
 		}
 		b.WriteString(r.String())
 	}
+
 	return b.String() + ")" + s.limitSuffix()
 }
 
@@ -130,6 +132,7 @@ func (w Why) String() string {
 	case NoAddress:
 		return "no address"
 	}
+
 	return "Why(" + strconv.Itoa(int(w)) + ")"
 }
 

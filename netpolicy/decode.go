@@ -43,6 +43,7 @@ func decodeDocuments(r io.Reader, old bool) (Objects, error) {
 			errs = append(errs, fmt.Errorf("netpolicy: reading document %d: %w", n, err))
 			break
 		}
+
 		objects, found := manifest.Objects(doc)
 		at := fmt.Sprintf("document %d", n)
 		errs = append(errs, newValidator(at, append(found, checkListType(doc)...)...).Err())
@@ -62,9 +63,11 @@ func decodeDocuments(r io.Reader, old bool) (Objects, error) {
 					all.Policies = append(all.Policies, p)
 				}
 			}
+
 			errs = append(errs, err)
 		}
 	}
+
 	return all, errors.Join(errs...)
 }
 
@@ -89,9 +92,11 @@ func unmarshalPolicy[T any](
 		*to = *new(T)
 		return newValidator(kind, found...).Err()
 	}
+
 	if t == (manifest.TypeMeta{}) {
 		t = manifest.TypeMeta{APIVersion: apiVersion, Kind: kind}
 	}
+
 	var err error
 	*to, err = decode(data, t, kind, false)
 	return err
@@ -109,16 +114,19 @@ func (f *validator) decodeCIDR(path, s string) netip.Prefix {
 	if f.legacy {
 		s = stripLeadingZeros(s)
 	}
+
 	p, err := netip.ParsePrefix(s)
 	if err != nil {
 		f.addFault(path, "%q is not an address with a prefix length, such as 10.0.0.0/8 or 2001:db8::/64", s)
 	}
+
 	if f.legacy {
 		p = p.Masked()
 		if p.Addr().Is4In6() {
 			p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
 		}
 	}
+
 	return p
 }
 

@@ -117,10 +117,12 @@ func TestDecodeFaults(t *testing.T) {
 			if err == nil {
 				t.Fatal("taken")
 			}
+
 			var got []string
 			for _, fe := range fieldErrors(err) {
 				got = append(got, fe.Path)
 			}
+
 			slices.Sort(got)
 			want := strings.Fields(c.paths)
 			slices.Sort(want)
@@ -138,6 +140,7 @@ func TestDecodeUnnamed(t *testing.T) {
 	for _, fe := range fieldErrors(err) {
 		got = append(got, fe.Object+": "+fe.Path)
 	}
+
 	if want := []string{"document 0: apiVersion", "document 0: kind", "document 0: metadata.name",
 		"document 1 items[0]: apiVersion", "document 1 items[0]: kind",
 		"document 1 items[0]: metadata.name"}; !slices.Equal(got, want) {
@@ -154,6 +157,7 @@ func TestTypeOfItems(t *testing.T) {
 	if err := json.Unmarshal([]byte(`{"kind":"Pod","metadata":{"name":"p"}}`), &p); err == nil {
 		t.Error("a Pod is taken")
 	}
+
 	o, err := Decode(
 		strings.NewReader(`{"apiVersion":"networking.k8s.io/v1","kind":"NetworkPolicyList","items":[{"metadata":{"name":"p"},"spec":{}}]}`),
 	)
@@ -169,9 +173,11 @@ func fieldErrors(err error) (list []*clusterparts.FieldError) {
 		}
 		return list
 	}
+
 	if fe := (*clusterparts.FieldError)(nil); errors.As(err, &fe) {
 		list = append(list, fe)
 	}
+
 	return list
 }
 
@@ -186,6 +192,7 @@ func TestDecodeGood(t *testing.T) {
 		"egress":[{"to":[{"ipBlock":{"cidr":"10.0.0.0/24"}}],"ports":[{"protocol":"TCP","port":5978,"endPort":6000},{"port":"dns"}]}]}},
 	` + manifestOf(`"name":"q"`, `"egress":[{}]`) + `]}
 	` + manifestOf(`"name":"r","namespace":"x"`, `"podSelector":null`)
+
 	o, err := Decode(strings.NewReader(doc))
 	if err != nil {
 		t.Fatal(err)
@@ -193,6 +200,7 @@ func TestDecodeGood(t *testing.T) {
 	if len(o.Policies) != 3 {
 		t.Fatalf("%d policies", len(o.Policies))
 	}
+
 	db, q, r := o.Policies[0], o.Policies[1], o.Policies[2]
 	if db.Key() != "prod/db" || db.Labels["app"] != "db" ||
 		fmt.Sprint(db.Egress[0].Ports) != "[5978-6000/TCP dns/TCP]" || fmt.Sprint(db.Types) != "[Ingress Egress]" {
@@ -201,12 +209,15 @@ func TestDecodeGood(t *testing.T) {
 	if q.Key() != "default/q" || !q.PodSelector.Empty() || fmt.Sprint(q.Types) != "[Ingress Egress]" {
 		t.Errorf("defaults: %+v", q)
 	}
+
 	if !r.PodSelector.Empty() || fmt.Sprint(r.Types) != "[Ingress]" {
 		t.Errorf("defaults: %+v", r)
 	}
+
 	for _, p := range o.Policies {
 		roundTrip(t, p)
 	}
+
 	if o, err := Decode(strings.NewReader(" \n")); err != nil || len(o.Policies) != 0 {
 		t.Errorf("nothing: %v %v", o, err)
 	}
@@ -219,10 +230,12 @@ func roundTrip[T any](t testing.TB, p T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var q T
 	if err := json.Unmarshal(data, &q); err != nil {
 		t.Fatalf("%s: %v", data, err)
 	}
+
 	again, err := json.Marshal(q)
 	if err != nil || string(again) != string(data) {
 		t.Fatalf("%s\n%s\n%v", data, again, err)
@@ -234,14 +247,17 @@ func TestRandomRoundTrip(t *testing.T) {
 		g := newGenerator(seed)
 		p := g.policy(1)
 		w := g.world()
+
 		data, err := json.Marshal(p)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		o, err := Decode(strings.NewReader(string(data)))
 		if err != nil {
 			t.Fatalf("%s: %v", data, err)
 		}
+
 		roundTrip(t, o.Policies[0])
 		a, b := mustNew(t, w, p), mustNew(t, w, o.Policies...)
 		for range 50 {
@@ -256,10 +272,12 @@ func FuzzDecode(f *testing.F) {
 	for _, c := range ruleTable {
 		f.Add(manifestOf(`"name":"p"`, c.spec))
 	}
+
 	f.Add(`{"apiVersion":"v1","kind":"List","items":[{},{"kind":"NetworkPolicyList","items":[null]}]}`)
 	for _, c := range clusterTable {
 		f.Add(c.doc)
 	}
+
 	f.Add(manifestOf(`"name":"p","annotations":{"clusterparts.github.io/limits":"ingress[0]=100,egress[0]=4294967295"}`,
 		`"ingress":[{}],"egress":[{"ports":[{"port":1,"endPort":9}]}]`))
 	f.Fuzz(func(t *testing.T, doc string) {
@@ -272,6 +290,7 @@ func FuzzDecode(f *testing.F) {
 			roundTrip(t, p)
 			checkPlanValid(t, Objects{ClusterPolicies: []ClusterPolicy{p}})
 		}
+
 		for _, p := range o.Policies {
 			if err := p.Validate(); err != nil {
 				t.Fatalf("Decode took what Validate refuses: %v", err)
@@ -316,21 +335,26 @@ func TestDecodeOld(t *testing.T) {
 			}
 			continue
 		}
+
 		if err != nil || o.Policies[0].Ingress[0].Peers[0].Block.CIDR.String() != want {
 			t.Errorf("%s: %v %v, want %s", in, o, err, want)
 		}
+
 		if _, err := Decode(strings.NewReader(doc)); (err == nil) != (in == want) {
 			t.Errorf("%s: strict: %v", in, err)
 		}
 	}
+
 	exported := strings.TrimSuffix(manifestOf(`"name":"p"`, `"podSelector":{}`), "}") + `,"status":{}}`
 	if _, err := DecodeOld(strings.NewReader(exported)); err != nil {
 		t.Error(err)
 	}
+
 	_, err := Decode(strings.NewReader(exported))
 	if len(fieldErrors(err)) != 1 || fieldErrors(err)[0].Path != "status" {
 		t.Errorf("a status: %v", err)
 	}
+
 	doc := manifestOf(`"name":"p"`,
 		`"podSelector":{},"ingress":[{"from":[{"ipBlock":{"cidr":"10.0.0.1/8","except":["::ffff:10.1.0.1/112","011.0.0.0/9"]}}]}]`)
 	if _, err := DecodeOld(strings.NewReader(doc)); len(fieldErrors(err)) != 1 ||

@@ -87,6 +87,7 @@ func (f Flows) MarshalJSON() ([]byte, error) {
 func diffSnapshots(old, now *snapshot) (all *endUniverse, opened, closed []Flows) {
 	ends := partitionEnds(old, now)
 	all = newEndUniverse(ends)
+
 	on := newPortSetCache()
 	var more, less [len(nft.IPFamilies)]flowCollector
 	for f := range nft.IPFamilies {
@@ -98,12 +99,14 @@ func diffSnapshots(old, now *snapshot) (all *endUniverse, opened, closed []Flows
 		if now != nil {
 			is = newReachability(on, ends, 1, f).evaluateAllEnds(now, ends, 1)
 		}
+
 		for to := range ends {
 			a, b := was.sourcesOf(to), is.sourcesOf(to)
 			more[f].addDestination(to, subtractReach(on, b, a))
 			less[f].addDestination(to, subtractReach(on, a, b))
 		}
 	}
+
 	return all, mergeFamilies(on, more, all, 1), mergeFamilies(on, less, all, 0)
 }
 
@@ -117,10 +120,12 @@ func subtractReach(t *portSetCache, a, b reachList) (list reachList) {
 				rest.RemoveAll(both)
 			}
 		}
+
 		if !rest.Empty() {
 			list.addEnds(x.ports, rest)
 		}
 	}
+
 	return list
 }
 
@@ -158,6 +163,7 @@ func (g *flowCollector) addDestination(to int, sources reachList) {
 		if from == nil || len(g.ends[to].pods) == 1 && from.HasOnly(to) {
 			continue
 		}
+
 		k := from.mapKey(p.ports)
 		i, ok := g.index[k]
 		if !ok {
@@ -165,6 +171,7 @@ func (g *flowCollector) addDestination(to int, sources reachList) {
 			g.index[k] = i
 			g.list = append(g.list, flowBlock{p.ports, from, newBitset(len(g.ends))})
 		}
+
 		g.list[i].to.Set(to)
 	}
 }
@@ -182,11 +189,13 @@ func mergeFamilies(t *portSetCache, by [len(nft.IPFamilies)]flowCollector, all *
 			}
 		}
 	}
+
 	// Two blocks can be merged if their dual-stack sources and destinations are equal: the union then adds no flow.
 	key := func(b *flowBlock, other int) (string, bool) {
 		from, to := b.from.Intersection(has[other]), b.to.Intersection(has[other])
 		return from.mapKey(b.ports) + to.mapKey(0), from != nil && to != nil
 	}
+
 	four := map[string]int{}
 	for f, g := range by {
 		for n := range g.list {
@@ -199,6 +208,7 @@ func mergeFamilies(t *portSetCache, by [len(nft.IPFamilies)]flowCollector, all *
 				list[at].To.in.AddAll(b.to)
 				continue
 			}
+
 			x := Flows{From: Ends{all, b.from}, To: Ends{all, b.to}, Ports: portsOfSet(t, b.ports)}
 			if both {
 				x.Family = 4 + 2*f
@@ -206,9 +216,11 @@ func mergeFamilies(t *portSetCache, by [len(nft.IPFamilies)]flowCollector, all *
 					four[k] = len(list)
 				}
 			}
+
 			list = append(list, x)
 		}
 	}
+
 	return list
 }
 

@@ -41,6 +41,7 @@ func (n *domainCache) recordAnswer(
 	if n.entries == nil {
 		n.entries = map[domainAddr]*domainEntry{}
 	}
+
 	changed = n.removeExpired(now)
 	until := now.Add(max(ttl, minNameTTL))
 	for _, a := range addrs {
@@ -52,14 +53,17 @@ func (n *domainCache) recordAnswer(
 			}
 			continue
 		}
+
 		if len(n.byExpiry) == maxDomainAddrs {
 			changed = append(changed, n.evictEarliest())
 		}
+
 		l := &domainEntry{domainAddr: x, expires: until}
 		n.entries[x] = l
 		heap.Push(&n.byExpiry, l)
 		changed = append(changed, x)
 	}
+
 	return changed
 }
 
@@ -108,9 +112,11 @@ func validateAnswer(domain string, addrs []netip.Addr, ttl time.Duration) (strin
 	if domain == "" {
 		f.addFault("name", "must not be empty")
 	}
+
 	requireValidAddrs(f, "addrs", addrs)
 	if ttl < 0 {
 		f.addFault("ttl", "%v is below 0", ttl)
 	}
+
 	return domain, f.Err()
 }

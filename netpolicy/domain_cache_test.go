@@ -31,6 +31,7 @@ func TestNamesAge(t *testing.T) {
 		must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}),
 			tr.SetPod(testPod("x", "web", "10.0.0.1", "fd00::1")))
 		start := time.Now()
+
 		resolved := func(name string, ttl time.Duration, addrs ...string) {
 			t.Helper()
 			var list []netip.Addr
@@ -39,14 +40,17 @@ func TestNamesAge(t *testing.T) {
 			}
 			must(t, tr.Resolved(time.Now(), name, list, ttl))
 		}
+
 		check := func(at time.Duration, open ...string) {
 			t.Helper()
 			time.Sleep(time.Until(start.Add(at)))
 			tr.Expire(time.Now())
+
 			p, want := tr.Policies(), map[string]bool{}
 			for _, a := range open {
 				want[a] = true
 			}
+
 			for _, a := range []string{"8.0.0.1", "8.0.0.2", "8.0.0.3", "8.0.0.4", "2001:db8::1"} {
 				f := Flow{Src: addrPort("10.0.0.1:1"), Dst: netip.AddrPortFrom(netip.MustParseAddr(a), 443)}
 				if p.Allowed(f).Allow != want[a] {
@@ -54,6 +58,7 @@ func TestNamesAge(t *testing.T) {
 				}
 			}
 		}
+
 		resolved("WWW.a.example.", 30*time.Second, "::ffff:8.0.0.1", "8.0.0.2", "2001:db8::1")
 		must(t, tr.SetClusterPolicy(allowDomainsOnly(t, "*.a.example", "b.example")))
 		resolved("b.example", 10*time.Second, "8.0.0.1", "8.0.0.3")
@@ -73,6 +78,7 @@ func TestNamesAge(t *testing.T) {
 		if next := tr.Expire(time.Now()); !next.Equal(start.Add(40 * time.Second)) {
 			t.Errorf("the next to age does at %v", next.Sub(start))
 		}
+
 		if next := tr.Expire(start.Add(2 * time.Hour)); !next.IsZero() {
 			t.Errorf("nothing is left, but something ages at %v", next)
 		}
@@ -86,12 +92,14 @@ func TestNamesAreBounded(t *testing.T) {
 	for i := range maxDomainAddrs {
 		n.recordAnswer(now, "a.example", []netip.Addr{addr(i)}, time.Duration(maxDomainAddrs-i)*time.Minute)
 	}
+
 	last, more := domainAddr{"a.example", addr(maxDomainAddrs - 1)}, domainAddr{"a.example", addr(maxDomainAddrs)}
 	changed := n.recordAnswer(now, "a.example", []netip.Addr{more.addr}, time.Hour*24)
 	if fmt.Sprint(changed) != fmt.Sprint([]domainAddr{last, more}) || n.isCached(last) || !n.isCached(more) ||
 		len(n.entries) != maxDomainAddrs {
 		t.Errorf("%v, %d", changed, len(n.entries))
 	}
+
 	if gone := n.removeExpired(now.Add(10 * time.Minute)); len(gone) != 9 || len(n.entries) != maxDomainAddrs-9 {
 		t.Errorf("%v", gone)
 	}

@@ -48,19 +48,23 @@ func newElementIndex(t rules.Target) *elementIndex {
 		idle:             map[contentID]bool{},
 		inPod:            newInPodIndex(t),
 	}
+
 	tb.changes = changeRecorder{sets: map[string]*setChanges{}, fresh: true}
 	for _, s := range rules.Sets() {
 		tb.changes.sets[s.Name] = &setChanges{shape: s, added: s.Elements}
 	}
+
 	var prefixes []netip.Prefix
 	for _, p := range t.PodPrefixes {
 		prefixes = append(prefixes, p.Masked())
 	}
+
 	sorting.Func(prefixes, netip.Prefix.Compare)
 	for _, p := range outermostPrefixes(prefixes) {
 		tb.changes.addElement(rules.SetPods+nft.FamilyOf(p.Addr()).Suffix,
 			addressRangeElement(p.Addr(), lastAddrOfPrefix(p), ""))
 	}
+
 	return tb
 }
 
@@ -92,6 +96,7 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 			t.updateAddress(netip.Addr(a), y, 1, before)
 		}
 	})
+
 	t.updateNodeAddresses(&old)
 	if old.blocks != s.blocks {
 		was, is := old.blocks.intervalElements(), s.blocks.intervalElements()
@@ -105,12 +110,14 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 			}
 		}
 	}
+
 	stale := map[contentID]bool{} // classes to recompute completely
 	for n, count := range before {
 		if (count == 0) != (t.guarded[n] == 0) {
 			stale[n] = true
 		}
 	}
+
 	removed, added := t.updateIdentities(&old.idents, &s.idents)
 	old.classes.Diff(&s.classes,
 		func(n contentID, x refCounted[*policyClass], had bool, y refCounted[*policyClass], has bool) {
@@ -118,12 +125,15 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 				stale[n] = true
 			}
 		})
+
 	if t.changes.fresh {
 		t.reservePairs()
 	}
+
 	for n := range stale {
 		t.recomputeClass(n)
 	}
+
 	for _, x := range removed {
 		for n := range t.classesMentioning(x) {
 			if !stale[n] {
@@ -131,9 +141,11 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 			}
 		}
 	}
+
 	if t.changes.fresh { // every class was stale
 		added = nil
 	}
+
 	for _, x := range added {
 		for n := range t.classesMentioning(x) {
 			if !stale[n] {
@@ -141,11 +153,13 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 			}
 		}
 	}
+
 	t.sweepPortSets()
 	deltas := t.changes.drainDeltas()
 	for _, d := range deltas {
 		t.total += len(d.Add) - len(d.Del)
 	}
+
 	return deltas
 }
 
@@ -155,30 +169,37 @@ func (t *elementIndex) updateAddress(a netip.Addr, ep *addressInfo, by int, befo
 	if ep.pod == nil && slices.ContainsFunc(t.target.PodPrefixes, func(p netip.Prefix) bool { return p.Contains(a) }) {
 		return // a domain name must not make an unknown pod address pass
 	}
+
 	suffix, key := nft.FamilyOf(a).Suffix, encodeAddrKey(a)
 	here := ep.pod != nil && t.target.Guards(&ep.pod.pod)
+
 	egress := contentID(0)
 	if here && ep.pod.classes[dirEgress] != [numTiers]contentID{} {
 		egress = rules.EgressRestricted
 	}
+
 	if t.inPod != nil {
 		t.updateInPodPeer(a, ep.ident.id, by)
 	} else {
 		put(identityElement(a, egress, ep.ident.id))
 	}
+
 	if !here {
 		return
 	}
+
 	t.coverage.countAddress(a, ep.pod, by)
 	for d, classes := range ep.pod.classes {
 		for tier, n := range classes {
 			if n == 0 {
 				continue
 			}
+
 			earlier := contentID(0)
 			if tier > 0 {
 				earlier = classes[tier-1]
 			}
+
 			put(rules.ClassSet(directionIndex(d), tierIndex(tier))+suffix, nft.Element{
 				Key:  key,
 				Data: encodeIDPair(earlier, n),
@@ -186,9 +207,11 @@ func (t *elementIndex) updateAddress(a netip.Addr, ep *addressInfo, by int, befo
 			if _, known := before[n]; !known {
 				before[n] = t.guarded[n]
 			}
+
 			t.guarded[n] += by
 		}
 	}
+
 	put(rules.SetSelf+suffix, nft.Element{Key: key + key})
 }
 
@@ -207,6 +230,7 @@ func (t *elementIndex) updateIdentities(
 			added = append(added, y.v)
 		}
 	})
+
 	for _, x := range removed {
 		delete(t.withNamedPorts, x.id)
 		for _, g := range x.groups {
@@ -216,6 +240,7 @@ func (t *elementIndex) updateIdentities(
 			}
 		}
 	}
+
 	for _, x := range added {
 		if len(x.ports) > 0 {
 			t.withNamedPorts[x.id] = x
@@ -227,6 +252,7 @@ func (t *elementIndex) updateIdentities(
 			t.members[g][x.id] = x
 		}
 	}
+
 	return removed, added
 }
 
@@ -238,11 +264,13 @@ func (t *elementIndex) classesMentioning(x *identity) map[contentID]bool {
 			classes[n] = true
 		}
 	}
+
 	if len(x.ports) > 0 {
 		for n := range t.namedPortClasses {
 			classes[n] = true
 		}
 	}
+
 	return classes
 }
 
@@ -269,6 +297,7 @@ func (o *blockMap) intervalElements() (list [2][]nft.Element) {
 	if o == nil {
 		return list
 	}
+
 	for i, spans := range [...][]addressSpan{o.v4, o.v6} {
 		for k, s := range spans {
 			if s.ident == emptyIdentity {
@@ -281,5 +310,6 @@ func (o *blockMap) intervalElements() (list [2][]nft.Element) {
 			list[i] = append(list[i], addressRangeElement(s.from, to, encodeIDPair(0, s.ident.id)))
 		}
 	}
+
 	return list
 }

@@ -24,18 +24,22 @@ func (t *elementIndex) advanceInSteps(s snapshot) (change []nft.ElementDelta, st
 	if old.blocks == s.blocks {
 		return t.advanceTo(s), nil
 	}
+
 	between, ofOld, ofNew := temporaryBlockMap(&old, &s)
 	before := t.copyOutcomes(ofOld)
+
 	change = t.advanceTo(s)
 	if len(ofOld) == 0 {
 		return change, nil
 	}
+
 	after := t.copyOutcomes(ofNew)
 	blocks := between.elementsBySet()
 	swap := slices.DeleteFunc(slices.Clone(change), func(d nft.ElementDelta) bool {
 		_, ok := blocks[d.Set.Name]
 		return ok
 	})
+
 	return change, [][]nft.ElementDelta{
 		t.diffSets(nil, before),
 		t.diffSets(old.blocks.elementsBySet(), blocks),
@@ -54,14 +58,17 @@ func temporaryBlockMap(old, now *snapshot) (between *blockMap, ofOld, ofNew temp
 		if was.id == is.id {
 			return is
 		}
+
 		pair := [2]contentID{was.id, is.id}
 		if byPair[pair] == nil {
 			last = unusedIdentityAfter(last, old, now)
 			byPair[pair] = &identity{id: last}
 			ofOld[was.id], ofNew[is.id] = append(ofOld[was.id], last), append(ofNew[is.id], last)
 		}
+
 		return byPair[pair]
 	}
+
 	for family, spans := range []*[]addressSpan{&between.v4, &between.v6} {
 		all := slices.Concat(old.blocks.familySpans(family), now.blocks.familySpans(family))
 		sorting.Func(all, func(x, y addressSpan) int { return x.from.Compare(y.from) })
@@ -69,6 +76,7 @@ func temporaryBlockMap(old, now *snapshot) (between *blockMap, ofOld, ofNew temp
 			*spans = append(*spans, addressSpan{s.from, identityOf(s.from)})
 		}
 	}
+
 	return between, ofOld, ofNew
 }
 
@@ -97,9 +105,11 @@ func (t *elementIndex) copyOutcomes(ids temporaryIDs) map[string][]nft.Element {
 			copyOutcome(sets, class, peer, o, ids[peer])
 		}
 	}
+
 	for _, es := range sets {
 		nft.SortElements(es)
 	}
+
 	return sets
 }
 
@@ -107,6 +117,7 @@ func copyOutcome(sets map[string][]nft.Element, class, peer contentID, o pairOut
 	if peer == emptyIdentity.id { // it has no outcomes; those under its ID are for any peer
 		return
 	}
+
 	for _, n := range to {
 		add := func(set, data string) {
 			sets[set] = append(sets[set], nft.Element{Key: encodeID(n) + encodeID(class), Data: data})

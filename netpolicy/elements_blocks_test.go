@@ -22,15 +22,18 @@ func TestStepsOfBlocksKeepVerdicts(t *testing.T) {
 			must(t, err)
 			states[i] = *snapshotOf(p)
 		}
+
 		plan, index := states[0].compileUnsorted(rules.Target{}, rules.WithPolicies)
 		_, steps := index.advanceInSteps(states[1])
 		if steps == nil {
 			continue
 		}
+
 		flows := make([]Flow, 200)
 		for i := range flows {
 			flows[i] = g.flow()
 		}
+
 		verdicts := func() (all []string) {
 			kernel := newSim(sortPlan(plan))
 			for _, f := range flows {
@@ -40,6 +43,7 @@ func TestStepsOfBlocksKeepVerdicts(t *testing.T) {
 			}
 			return all
 		}
+
 		before := verdicts()
 		for i, step := range steps {
 			for _, d := range step {
@@ -49,13 +53,16 @@ func TestStepsOfBlocksKeepVerdicts(t *testing.T) {
 				}
 				set.Elements = append(set.Elements, d.Add...)
 			}
+
 			after := verdicts()
 			must(t, plan.Validate())
 			if i != len(steps)/2 && !slices.Equal(before, after) {
 				t.Fatalf("seed %d: step %d alters a verdict", seed, i)
 			}
+
 			before = after
 		}
+
 		if d := nft.Diff(plan, states[1].compilePlan(rules.Target{}, rules.WithPolicies)); !d.Empty() {
 			t.Fatalf("seed %d: the steps leave undone:\n%s", seed, d)
 		}

@@ -29,11 +29,13 @@ func (r *changeRecorder) changeOf(set, key string) *elementChange {
 	if s.changed == nil {
 		s.changed = map[string]*elementChange{}
 	}
+
 	c := s.changed[key]
 	if c == nil {
 		c = &elementChange{}
 		s.changed[key] = c
 	}
+
 	return c
 }
 
@@ -46,6 +48,7 @@ func (r *changeRecorder) addElement(set string, e nft.Element) {
 		s.added = append(s.added, e)
 		return
 	}
+
 	c := r.changeOf(set, e.Key)
 	c.now, c.has = e, true
 }
@@ -82,11 +85,13 @@ func (r *changeRecorder) drainDeltas() (deltas []nft.ElementDelta) {
 				d.Add = append(d.Add, c.now)
 			}
 		}
+
 		s.added, s.changed = nil, nil
 		if len(d.Del)+len(d.Add) > 0 {
 			deltas = append(deltas, d)
 		}
 	}
+
 	r.fresh = false
 	return deltas
 }

@@ -42,6 +42,7 @@ func (t *elementIndex) updateInPodPeer(a netip.Addr, ident contentID, by int) {
 	default:
 		all[a] = true
 	}
+
 	if t.inPod.mentions[ident] > 0 {
 		t.changes.addOrDelete(by)(identityElement(a, 0, ident))
 	}
@@ -70,6 +71,7 @@ func (t *elementIndex) updateNodeAddresses(old *snapshot) {
 			t.changes.deleteElement(rules.SetNode+nft.FamilyOf(a).Suffix, nft.Element{Key: encodeAddrKey(a)})
 		}
 	}
+
 	for a := range is {
 		if !was[a] {
 			t.changes.addElement(rules.SetNode+nft.FamilyOf(a).Suffix, nft.Element{Key: encodeAddrKey(a)})
@@ -88,5 +90,6 @@ func (s *snapshot) nodeAddressesOf(pods []string) map[netip.Addr]bool {
 			}
 		}
 	}
+
 	return addrs
 }

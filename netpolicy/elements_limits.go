@@ -34,6 +34,7 @@ func (t *elementIndex) updateLimitList(e nft.Element, old, now contentID) {
 		t.changes.deleteElement(rules.SetLimited, e)
 		t.countPortSetRef(old, -1)
 	}
+
 	if now != 0 {
 		e.Data = encodeID(now)
 		t.changes.addElement(rules.SetLimited, e)
@@ -47,6 +48,7 @@ func (t *elementIndex) internLimitList(list []limitedInterval) contentID {
 	if len(list) == 0 {
 		return 0
 	}
+
 	h := idHasher{b: []byte("limits")}
 	buckets := make([]contentID, len(list))
 	for i, x := range list {
@@ -59,6 +61,7 @@ func (t *elementIndex) internLimitList(list []limitedInterval) contentID {
 		h.writeUint32(x.hi)
 		h.writeUint32(uint32(buckets[i]))
 	}
+
 	return t.internElements(string(h.b), 0, func(n contentID) (all []nft.Element) {
 		for i, x := range list {
 			for _, e := range portElements(n, []portInterval{x.portInterval}) {

@@ -38,10 +38,12 @@ func (t *elementIndex) recomputeClass(n contentID) {
 				}
 			}
 		}
+
 		delete(t.namedPortClasses, n)
 		delete(t.inUse, n)
 		t.changes.deleteElement(rules.SetDenied, nft.Element{Key: encodeID(n)})
 	}
+
 	if t.guarded[n] == 0 {
 		delete(t.guarded, n)
 		for x := range t.pairs[n] {
@@ -49,10 +51,12 @@ func (t *elementIndex) recomputeClass(n contentID) {
 		}
 		return
 	}
+
 	c, _ := t.state.classes.Get(n)
 	x := c.v
 	t.inUse[n] = x
 	t.changes.addElement(rules.SetDenied, nft.Element{Key: encodeID(n)})
+
 	for _, p := range x.policies {
 		for _, g := range p.groups {
 			if t.classesByGroup[g.id] == nil {
@@ -61,18 +65,21 @@ func (t *elementIndex) recomputeClass(n contentID) {
 			t.classesByGroup[g.id][n] = true
 		}
 	}
+
 	x.forEachRule(func(r *compiledRule) bool {
 		if r.namesPortOfAnyPeer() {
 			t.namedPortClasses[n] = true
 		}
 		return true
 	})
+
 	want := t.classOutcomes(x)
 	for peer := range t.pairs[n] {
 		if _, ok := want[peer]; !ok {
 			t.setOutcome(n, peer, pairOutcome{})
 		}
 	}
+
 	if t.pairs[n] == nil && len(want) > 0 {
 		t.pairs[n] = want
 		for peer, o := range want {
@@ -80,6 +87,7 @@ func (t *elementIndex) recomputeClass(n contentID) {
 		}
 		return
 	}
+
 	for peer, o := range want {
 		t.setOutcome(n, peer, o)
 	}
@@ -119,7 +127,8 @@ func (r *compiledRule) namesPortOfAnyPeer() bool {
 func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 	var classRules []*compiledRule
 	var general []uint32 // rules for any peer
-	var alone []uint32   // the current rule; shared by the peers that no rule before it matches
+
+	var alone []uint32 // the current rule; shared by the peers that no rule before it matches
 	fit := make(map[*identity][]uint32, t.estimatePeers(x))
 	add := func(peer *identity, r int) {
 		if list := fit[peer]; len(list) == 0 {
@@ -128,6 +137,7 @@ func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 			fit[peer] = append(list, uint32(r))
 		}
 	}
+
 	x.forEachRule(func(r *compiledRule) bool {
 		n := len(classRules)
 		classRules, alone = append(classRules, r), []uint32{uint32(n)}
@@ -139,17 +149,21 @@ func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 				add(peer, n)
 			}
 		}
+
 		for _, g := range r.groupIDs {
 			for _, peer := range t.members[g] {
 				add(peer, n)
 			}
 		}
+
 		return true
 	})
+
 	all := general // in an ordered tier only the most specific outcome is used, so it must include these
 	if x.tier == standardTier {
 		all = slices.DeleteFunc(slices.Clone(general), func(r uint32) bool { return classRules[r].limit == 0 })
 	}
+
 	if len(all) > 0 {
 		for peer, list := range fit {
 			list = append(list, all...)
@@ -160,6 +174,7 @@ func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 	if x.tier != standardTier || len(general) > 0 {
 		fit[&identity{id: rules.AnyIdentity}] = general
 	}
+
 	want, known := make(map[contentID]pairOutcome, len(fit)), map[string]pairOutcome{}
 	var text []byte
 	for peer, list := range fit {
@@ -167,6 +182,7 @@ func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 		for _, r := range list {
 			text = binary.BigEndian.AppendUint32(text, r)
 		}
+
 		o, ok := known[string(text)]
 		if shared := x.direction == dirIngress || len(peer.ports) == 0; !ok || !shared {
 			// named ports differ from peer to peer.
@@ -179,10 +195,12 @@ func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 				known[string(text)] = o
 			}
 		}
+
 		if o != (pairOutcome{}) {
 			want[peer.id] = o
 		}
 	}
+
 	return want
 }
 
@@ -198,9 +216,11 @@ func (t *elementIndex) identityOutcome(x *policyClass, peer *identity) pairOutco
 		}
 		return true
 	})
+
 	if !mentioned {
 		return pairOutcome{}
 	}
+
 	return t.outcomeOfRules(x, matching, peer)
 }
 
@@ -210,6 +230,7 @@ func (t *elementIndex) outcomeOfRules(x *policyClass, rules []*compiledRule, pee
 	if x.direction == dirEgress {
 		named = peer.ports
 	}
+
 	if x.tier == standardTier {
 		var all []portInterval
 		for _, r := range rules {
@@ -220,6 +241,7 @@ func (t *elementIndex) outcomeOfRules(x *policyClass, rules []*compiledRule, pee
 		_, _, limited := applyOrderedRules(sortedLimitedRules(rules), named)
 		return pairOutcome{allowed: t.internNonEmptyPorts(mergeIntervals(all)), limited: t.internLimitList(limited)}
 	}
+
 	accepted, passed, limited := applyOrderedRules(rules, named)
 	// An empty passed set needs an ID too.
 	return pairOutcome{t.internPorts(passed), t.internNonEmptyPorts(accepted), t.internLimitList(limited)}
@@ -231,6 +253,7 @@ func (t *elementIndex) setOutcome(class, peer contentID, now pairOutcome) {
 	if old == now {
 		return
 	}
+
 	if now != (pairOutcome{}) {
 		if t.pairs[class] == nil {
 			t.pairs[class] = map[contentID]pairOutcome{}
@@ -242,6 +265,7 @@ func (t *elementIndex) setOutcome(class, peer contentID, now pairOutcome) {
 			delete(t.pairs, class)
 		}
 	}
+
 	t.replacePairElements(class, peer, old, now)
 }
 
@@ -250,19 +274,23 @@ func (t *elementIndex) replacePairElements(class, peer contentID, old, now pairO
 	if old.limited != now.limited {
 		t.updateLimitList(e, old.limited, now.limited)
 	}
+
 	if old.passed != 0 || old.allowed != 0 {
 		e.Data = t.referenceOutcome(old, -1)
 		t.changes.deleteElement(old.mapName(), e)
 	}
+
 	if now.passed != 0 || now.allowed != 0 {
 		e.Data = t.referenceOutcome(now, 1)
 		t.changes.addElement(now.mapName(), e)
 	}
+
 	if t.inPod != nil && old == (pairOutcome{}) {
 		t.countMention(peer, 1)
 	} else if t.inPod != nil && now == (pairOutcome{}) {
 		t.countMention(peer, -1)
 	}
+
 	e.Data = ""
 	if was, is := old.mayDecide(peer), now.mayDecide(peer); was && !is {
 		t.changes.deleteElement(rules.SetTierMatches, e)
@@ -280,9 +308,11 @@ func (t *elementIndex) referenceOutcome(o pairOutcome, by int) string {
 		}
 		t.countPortSetRef(n, by)
 	}
+
 	if o.passed == 0 {
 		return t.ports[o.allowed].data
 	}
+
 	return encodeIDPair(o.passed, o.allowed)
 }
 
@@ -304,7 +334,9 @@ func applyOrderedRules(
 				limited = append(limited, limitedInterval{s, r})
 			}
 		}
+
 		rest = left
 	}
+
 	return mergeIntervals(accepted), mergeIntervals(append(passed, rest...)), limited
 }

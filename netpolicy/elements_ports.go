@@ -13,6 +13,7 @@ func portElements(n contentID, all []portInterval) (list []nft.Element) {
 	key := func(port uint32) string {
 		return string(nft.Bytes(nil).Mark(uint32(n)).Proto(uint8(port >> 16)).Port(uint16(port)))
 	}
+
 	add := func(lo, hi uint32) { // within one protocol, or spanning whole protocols
 		if hi-lo >= maxExpandedRange {
 			list = append(list, nft.Element{Key: key(lo), End: key(hi)})
@@ -22,6 +23,7 @@ func portElements(n contentID, all []portInterval) (list []nft.Element) {
 			list = append(list, nft.Element{Key: key(lo)})
 		}
 	}
+
 	for _, s := range all {
 		if first := s.lo | 0xffff; s.lo&0xffff != 0 && first < s.hi { // the rest of its first protocol
 			add(s.lo, first)
@@ -33,6 +35,7 @@ func portElements(n contentID, all []portInterval) (list []nft.Element) {
 		}
 		add(s.lo, s.hi)
 	}
+
 	return list
 }
 
@@ -73,6 +76,7 @@ func (t *elementIndex) internPorts(all []portInterval) contentID {
 		h.writeUint32(s.lo)
 		h.writeUint32(s.hi)
 	}
+
 	n := contentID(0)
 	switch {
 	case len(all) == 0:
@@ -80,6 +84,7 @@ func (t *elementIndex) internPorts(all []portInterval) contentID {
 	case all[0] == wholePortSpace[0]:
 		n = rules.EveryPort
 	}
+
 	return t.internElements(string(h.b), n, func(n contentID) []nft.Element { return portElements(n, all) })
 }
 
@@ -91,18 +96,22 @@ func (t *elementIndex) internElements(
 	if n, ok := t.portIDs[text]; ok {
 		return n
 	}
+
 	if n == 0 {
 		h := idHasher{b: []byte(text)}
 		for n = contentID(h.sumID()); t.ports[n] != nil; n = max(n+1, 3) {
 		}
 	}
+
 	s := &sharedPortSet{text: text, data: encodeIDPair(0, n), elements: elements(n), uses: uses}
 	for _, e := range s.elements {
 		t.changes.addElement(setOfPortElement(e), e)
 	}
+
 	for _, u := range uses {
 		t.countPortSetRef(u, 1)
 	}
+
 	t.portIDs[text], t.ports[n], t.idle[n] = n, s, true
 	return n
 }
@@ -124,12 +133,15 @@ func (t *elementIndex) sweepPortSets() {
 			if s.refs > 0 {
 				continue
 			}
+
 			for _, e := range s.elements {
 				t.changes.deleteElement(setOfPortElement(e), e)
 			}
+
 			for _, u := range s.uses {
 				t.countPortSetRef(u, -1)
 			}
+
 			delete(t.ports, n)
 			delete(t.portIDs, s.text)
 		}

@@ -17,6 +17,7 @@ func TestHighestLimitInPlan(t *testing.T) {
 		PodSelector: mustSelector(t, ""),
 		Ingress:     []Rule{{Limit: 5}, {Limit: 10}},
 	})
+
 	kernel := newSim(&p.Compile(Target{}).table)
 	kernel.packet(w.Pods[0].Addrs[0], w.Pods[1].Addrs[0], 6, 80)
 	if pass, by := kernel.hook(rules.ChainForward); !pass || kernel.rates != nft.U32(10) {
@@ -33,6 +34,7 @@ func TestNamedPortOfLaterPod(t *testing.T) {
 			PodSelector: mustSelector(t, "app=x"),
 			Egress:      []Rule{{Ports: []Port{{Name: "web"}}}},
 		})
+
 	later := testPod("y", "y", "10.0.0.2")
 	later.Ports = []clusterparts.PodPort{{Name: "web", Port: 8080}}
 	after := before.withOverlay([]clusterparts.Pod{later}, nil)

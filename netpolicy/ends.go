@@ -33,6 +33,7 @@ func (e Ends) Addresses() []Range {
 	for i := range e.in.All() {
 		list = append(list, e.all.ends[i].addrs...)
 	}
+
 	sorting.Func(list, func(a, b Range) int { return a.First.Compare(b.First) })
 	joined := list[:0]
 	for _, r := range list {
@@ -42,6 +43,7 @@ func (e Ends) Addresses() []Range {
 			joined = append(joined, r)
 		}
 	}
+
 	return joined
 }
 
@@ -51,6 +53,7 @@ func (e Ends) String() string {
 	if e.all == nil {
 		return ""
 	}
+
 	rest := Ends{e.all, e.in.Complement(len(e.all.ends))}
 	in, out := e.podsPerNamespace(), rest.podsPerNamespace()
 	var list []string
@@ -62,6 +65,7 @@ func (e Ends) String() string {
 	default:
 		list = e.podNames(in, out)
 	}
+
 	here, there := e.addressStrings(), rest.addressStrings()
 	switch {
 	case len(here) > 1 && len(there) == 0:
@@ -69,6 +73,7 @@ func (e Ends) String() string {
 	case len(here) > len(there)+1:
 		here = []string{"all addresses but " + strings.Join(there, " and ")}
 	}
+
 	return strings.Join(append(list, here...), ", ")
 }
 
@@ -111,11 +116,13 @@ func (e Ends) podNames(pods, others []int) (list []string) {
 			}
 		}
 	}
+
 	for i, space := range e.all.namespaces {
 		if whole(i) {
 			list = append(list, space+"/*")
 		}
 	}
+
 	slices.Sort(list)
 	return list
 }
@@ -162,6 +169,7 @@ func newEndUniverse(ends []flowEnd) *endUniverse {
 			u.namespaceOf[i] = append(u.namespaceOf[i], n)
 		}
 	}
+
 	return u
 }
 
@@ -185,6 +193,7 @@ func partitionEnds(states ...*snapshot) []flowEnd {
 		if s == nil {
 			continue
 		}
+
 		for _, p := range s.pods.All() {
 			for f := range nft.IPFamilies {
 				for _, a := range p.claimed {
@@ -192,10 +201,12 @@ func partitionEnds(states ...*snapshot) []flowEnd {
 					if nft.FamilyOf(a) != nft.IPFamilies[f] || at == nil || at.key != p.key {
 						continue
 					}
+
 					name := p.key
 					if pods[name][i].idents[f] != nil {
 						name += " (" + a.String() + ")"
 					}
+
 					seen := pods[name]
 					seen[i].idents[f] = ident
 					seen[i].classes = p.classes
@@ -204,6 +215,7 @@ func partitionEnds(states ...*snapshot) []flowEnd {
 			}
 		}
 	}
+
 	alike := map[[2]endView]*flowEnd{}
 	for name, seen := range pods {
 		if alike[seen] == nil {
@@ -211,11 +223,13 @@ func partitionEnds(states ...*snapshot) []flowEnd {
 		}
 		alike[seen].pods = append(alike[seen].pods, name)
 	}
+
 	var ends []flowEnd
 	for _, e := range alike {
 		slices.Sort(e.pods)
 		ends = append(ends, *e)
 	}
+
 	sorting.Func(ends, func(a, b flowEnd) int { return strings.Compare(a.pods[0], b.pods[0]) })
 	return append(ends, partitionAddresses(states)...)
 }
@@ -229,9 +243,11 @@ func partitionAddresses(states []*snapshot) (ends []flowEnd) {
 			if s == nil {
 				continue
 			}
+
 			for _, x := range s.blocks.familySpans(f) {
 				edges = append(edges, x.from)
 			}
+
 			for a, x := range s.addrs.All() {
 				if a := netip.Addr(a); x.pod == nil && nft.FamilyOf(a) == nft.IPFamilies[f] {
 					edges = append(edges, a)
@@ -241,6 +257,7 @@ func partitionAddresses(states []*snapshot) (ends []flowEnd) {
 				}
 			}
 		}
+
 		sorting.Func(edges, netip.Addr.Compare)
 		edges = slices.Compact(edges)
 		for i, from := range edges {
@@ -253,20 +270,24 @@ func partitionAddresses(states []*snapshot) (ends []flowEnd) {
 					}
 				}
 			}
+
 			n, ok := at[known]
 			if !ok {
 				n = len(ends)
 				at[known] = n
 				ends = append(ends, flowEnd{})
 			}
+
 			e := &ends[n]
 			for i, x := range known {
 				e.views[i].idents[f] = x
 			}
+
 			to := lastAddrOfPrefix(netip.PrefixFrom(from, 0))
 			if i+1 < len(edges) {
 				to = edges[i+1].Prev()
 			}
+
 			if k := len(e.addrs) - 1; k >= 0 && e.addrs[k].Last.Next() == from {
 				e.addrs[k].Last = to
 			} else {
@@ -274,5 +295,6 @@ func partitionAddresses(states []*snapshot) (ends []flowEnd) {
 			}
 		}
 	}
+
 	return ends
 }

@@ -152,11 +152,13 @@ func Open(cfg Config) (*Enforcer, error) {
 		RemoveOnClose: cfg.OnClose == Remove, VerifyEvery: cfg.VerifyEvery, Logger: cfg.Logger}
 	f := newValidator("netpolicy.Config")
 	c.Validate(f.addFault)
+
 	for i, k := range cfg.Pods {
 		if ns, name, ok := strings.Cut(k, "/"); !ok || ns == "" || name == "" || strings.Contains(name, "/") {
 			f.addFault(fmt.Sprintf("Pods[%d]", i), "%q is not namespace/name", k)
 		}
 	}
+
 	checkPodPrefixes(f, cfg.PodPrefixes, cfg.Pods)
 	if cfg.OnClose > Remove {
 		f.addFault("OnClose", "%d is neither Keep nor Remove", cfg.OnClose)
@@ -164,9 +166,11 @@ func Open(cfg Config) (*Enforcer, error) {
 	if cfg.NameGrace < 0 {
 		f.addFault("NameGrace", "%v is below 0", cfg.NameGrace)
 	}
+
 	if err := f.Err(); err != nil {
 		return nil, err
 	}
+
 	target := Target{
 		Node:        cfg.Node,
 		Pods:        slices.Clone(cfg.Pods),
@@ -175,12 +179,15 @@ func Open(cfg Config) (*Enforcer, error) {
 		LogDenied:   cfg.LogDenied,
 		DryRun:      cfg.DryRun,
 	}
+
 	sourceCheck := rules.SourceCheckFor(nft.RunningKernel())
 	c.Trial = snapshot{}.compilePlan(rules.Target(target), sourceCheck)
+
 	owner, err := nft.OpenOwner(c)
 	if err != nil {
 		return nil, fmt.Errorf("netpolicy: opening: %w", err)
 	}
+
 	e := &Enforcer{
 		cfg:         cfg,
 		target:      target,
@@ -193,6 +200,7 @@ func Open(cfg Config) (*Enforcer, error) {
 	if cfg.Cut {
 		e.expiredNames = map[domainAddr]bool{}
 	}
+
 	if cfg.LogDenied {
 		e.ns, err = os.Open(cmp.Or(cfg.NetNS, "/proc/thread-self/ns/net"))
 		if err != nil {
@@ -200,6 +208,7 @@ func Open(cfg Config) (*Enforcer, error) {
 		}
 		owner.AddCloser(e.ns)
 	}
+
 	owner.WatchHost(e.hostNeeds)
 	owner.StartRepairLoop(e.repairDrift)
 	return e, nil
@@ -238,9 +247,11 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies) error {
 	if p == nil || !p.synced {
 		return ErrNotSynced
 	}
+
 	if err := e.checkNodeKnown(p); err != nil {
 		return err
 	}
+
 	e.mu.Lock()
 	e.policies = p
 	for k, x := range e.pins {
@@ -252,10 +263,12 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies) error {
 			e.pins[k] = x
 		}
 	}
+
 	e.inputsChanged = true
 	e.desiredSeq++
 	seq := e.desiredSeq
 	e.mu.Unlock()
+
 	return e.commitUpTo(ctx, seq)
 }
 
@@ -268,6 +281,7 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 		return err
 	}
 	defer end()
+
 	backoff := retry.Backoff{First: 50 * time.Millisecond, Max: 10 * time.Second}
 	for last := ""; ; {
 		applied, err := e.followUntilError(run, t)
@@ -283,11 +297,13 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 			backoff.Reset()
 			last = ""
 		}
+
 		if reason := fmt.Sprint(err); reason != last {
 			last = reason
 			e.owner.Log.Error("netpolicy: applying policies failed; the previous ones stay in force",
 				"table", e.cfg.Table, "error", err)
 		}
+
 		retry.Sleep(run, backoff.Next())
 	}
 }
@@ -302,6 +318,7 @@ func (e *Enforcer) followUntilError(ctx context.Context, t *Tracker) (applied bo
 		if err != nil {
 			return applied, err
 		}
+
 		applied = true
 		if ev.Op == clusterparts.Progress {
 			e.mu.Lock()
@@ -310,6 +327,7 @@ func (e *Enforcer) followUntilError(ctx context.Context, t *Tracker) (applied bo
 			e.owner.Revision.Set(ev.Revision)
 		}
 	}
+
 	return applied, ctx.Err()
 }
 

@@ -16,19 +16,23 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 	if e.isApplied(seq) { // avoid waiting for the table's lock
 		return nil
 	}
+
 	if err := e.owner.Lock(ctx); err != nil {
 		return err
 	}
 	defer e.owner.Unlock()
+
 	if e.isApplied(seq) {
 		return nil
 	}
+
 	e.mu.Lock()
 	now := e.desiredSeq
 	if e.policies == nil { // Forget was called before the first policies
 		e.mu.Unlock()
 		return nil
 	}
+
 	inputsChanged, expired := e.inputsChanged, len(e.expiredNames) > 0
 	base, pods := e.policies, e.pinnedPods()
 	e.inputsChanged = false
@@ -36,6 +40,7 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 
 	p := e.overlayPinsAndNames(base, pods, inputsChanged)
 	d, err := e.writeToKernel(ctx, p)
+
 	// Changes of domain names alone never cut flows. But new policies may forbid an expired name, which does not show
 	// in d.
 	e.cutPending = e.cutPending || err == nil && inputsChanged && (expired || !d.Empty())
@@ -44,6 +49,7 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 			e.cutPending = false
 		}
 	}
+
 	e.mu.Lock()
 	if err != nil {
 		e.inputsChanged, e.base = true, nil
@@ -51,16 +57,19 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 		e.mu.Unlock()
 		return err
 	}
+
 	e.applied, e.base = p, base
 	if len(pods) > 0 {
 		e.base = nil
 	}
+
 	e.appliedSeq = max(e.appliedSeq, now)
 	e.stats.Policies, e.stats.Elements = p.Len(), elementsOf(e).total
 	if inputsChanged { // otherwise Follow may have recorded a later revision
 		e.stats.Revision = p.rev
 	}
 	e.mu.Unlock()
+
 	e.recordCoverage()
 	e.owner.Revision.Set(p.rev)
 	return nil
@@ -79,11 +88,13 @@ func (e *Enforcer) overlayPinsAndNames(base *Policies, pods []clusterparts.Pod, 
 	e.mu.Lock()
 	overlay, from := e.applied, e.base
 	e.mu.Unlock()
+
 	if inputsChanged && from != nil && len(pods) == 0 {
 		if state, ok := snapshotOf(overlay).rebaseDomains(*snapshotOf(from), *snapshotOf(base)); ok {
 			overlay, inputsChanged = &Policies{state: &state, rev: base.rev, synced: base.synced}, false
 		}
 	}
+
 	e.mu.Lock()
 	named := map[domainAddr]bool{}
 	if inputsChanged {
@@ -97,6 +108,7 @@ func (e *Enforcer) overlayPinsAndNames(base *Policies, pods []clusterparts.Pod, 
 			named[x] = e.names.isCached(x) || snapshotOf(base).hasDomainAddr(x.domain, x.addr)
 		}
 	}
+
 	e.changedNames = nil
 	e.mu.Unlock()
 	return overlay.withOverlay(pods, named)
@@ -118,10 +130,12 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, 
 		d = &nft.Delta{Table: e.cfg.Table, EpochMap: elementsOf(e).epochMap()}
 		d.Elements, d.Steps = elementsOf(e).advanceInSteps(*snapshotOf(p))
 	}
+
 	result, err := e.owner.Update(ctx, d, want)
 	if err != nil {
 		return nil, fmt.Errorf("netpolicy: applying: %w", err)
 	}
+
 	e.countCommit(result)
 	return result.Delta, nil
 }
@@ -130,13 +144,16 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, 
 func (e *Enforcer) countCommit(result nft.Result) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	if result.Repaired {
 		e.stats.Repairs++
 	}
+
 	d := result.Delta
 	if d.Empty() {
 		return
 	}
+
 	e.stats.Commits++
 	for i := range d.Elements {
 		e.stats.Changed += uint64(len(d.Elements[i].Add) + len(d.Elements[i].Del))

@@ -22,19 +22,24 @@ func TestConcurrentCalls(t *testing.T) {
 		e := openEnforcer(t, Config{NetNS: ns, Node: "node1", Cut: seed%2 == 1, OnClose: Remove})
 		tr := newTracker(t, TrackerConfig{})
 		g := newGenerator(seed)
+
 		w, o := g.world(), g.objects()
 		for _, n := range w.Namespaces {
 			must(t, tr.SetNamespace(n))
 		}
+
 		for _, n := range w.Nodes {
 			must(t, tr.SetNode(n))
 		}
+
 		for _, p := range o.Policies {
 			must(t, tr.SetPolicy(p))
 		}
+
 		for _, p := range o.ClusterPolicies {
 			must(t, tr.SetClusterPolicy(p))
 		}
+
 		must(t, tr.Sync(1), e.Apply(t.Context(), tr.Policies()))
 		var wg sync.WaitGroup
 		caller := func(n uint64, call func(ctx context.Context, g *generator) error) {
@@ -52,6 +57,7 @@ func TestConcurrentCalls(t *testing.T) {
 				}
 			})
 		}
+
 		caller(1, func(ctx context.Context, g *generator) error {
 			if err := tr.SetPod(g.pod(g.IntN(g.pods))); err != nil {
 				return err
@@ -61,6 +67,7 @@ func TestConcurrentCalls(t *testing.T) {
 			}
 			return e.Apply(ctx, tr.Policies())
 		})
+
 		caller(2, func(ctx context.Context, g *generator) error {
 			p := g.pod(g.IntN(g.pods))
 			if g.chance(40) || len(p.Addrs) == 0 {
@@ -68,6 +75,7 @@ func TestConcurrentCalls(t *testing.T) {
 			}
 			return e.Add(ctx, p)
 		})
+
 		for n := range uint64(2) {
 			caller(3+n, func(ctx context.Context, g *generator) error {
 				for x := range g.resolved() {
@@ -79,6 +87,7 @@ func TestConcurrentCalls(t *testing.T) {
 				return nil
 			})
 		}
+
 		wg.Wait()
 		for young := true; young; time.Sleep(10 * time.Millisecond) { // wait for short-lived names to expire
 			e.mu.Lock()
@@ -86,6 +95,7 @@ func TestConcurrentCalls(t *testing.T) {
 			e.mu.Unlock()
 			young = !next.IsZero() && time.Until(next) < time.Minute
 		}
+
 		if seed%3 != 1 {
 			must(t, e.Apply(t.Context(), tr.Policies()))
 		} else { // any commit also applies the changes of cancelled calls
@@ -97,6 +107,7 @@ func TestConcurrentCalls(t *testing.T) {
 		for x := range e.names.entries {
 			known[x] = true
 		}
+
 		want := compileForKernel(e.policies.withOverlay(e.pinnedPods(), known), e.target)
 		e.mu.Unlock()
 		conn, err := nft.Open(nft.Config{NetNS: ns, Table: nft.PolicyTable})

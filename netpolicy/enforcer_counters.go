@@ -50,26 +50,32 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		return Counters{}, err
 	}
 	defer end()
+
 	if err := e.owner.Lock(ctx); err != nil {
 		return Counters{}, err
 	}
 	defer e.owner.Unlock()
+
 	table, err := e.owner.Conn.ReadLayout(ctx)
 	if err != nil {
 		return Counters{}, fmt.Errorf("netpolicy: reading counters: %w", err)
 	}
+
 	var all Counters
 	if table == nil {
 		return all, nil
 	}
+
 	for i := range table.Chains {
 		for _, r := range table.Chains[i].Rules {
 			n := Count{r.Packets, r.Bytes}
 			what, direction := rules.CounterKindOf(table.Chains[i].Name, r.ID)
+
 			d := &all.Egress
 			if direction == dirIngress {
 				d = &all.Ingress
 			}
+
 			switch what {
 			case rules.CountsRevoked:
 				all.Cut.add(n)
@@ -86,14 +92,17 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 			}
 		}
 	}
+
 	denied := table.Set(rules.SetDenied)
 	if e.elements == nil || denied == nil {
 		return all, nil
 	}
+
 	elements, err := e.owner.Conn.ReadElements(ctx, denied)
 	if err != nil {
 		return all, fmt.Errorf("netpolicy: reading counters: %w", err)
 	}
+
 	for _, x := range elements {
 		refs, ok := elementsOf(e).policiesOfCounter(x.Key)
 		if !ok || x.Packets == 0 {
@@ -102,10 +111,12 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		c := PolicyCount{Direction: refs[0].Direction, Policies: refs, Denied: Count{x.Packets, x.Bytes}}
 		all.ByPolicies = append(all.ByPolicies, c)
 	}
+
 	sorting.Func(all.ByPolicies, func(a, b PolicyCount) int {
 		return cmp.Or(strings.Compare(string(a.Direction), string(b.Direction)),
 			slices.CompareFunc(a.Policies, b.Policies,
 				func(r, s RuleRef) int { return strings.Compare(r.Object, s.Object) }))
 	})
+
 	return all, nil
 }

@@ -18,6 +18,7 @@ func (e *Enforcer) cutForbiddenFlows(ctx context.Context, p *Policies) error {
 	if err != nil {
 		return fmt.Errorf("netpolicy: cutting flows: %w", err)
 	}
+
 	p = e.withExpiredNames(p, flows)
 	revoked := func(f conntrack.Flow) bool { return p.forbidsFlow(e.target, f) }
 	var marked uint64
@@ -31,6 +32,7 @@ func (e *Enforcer) cutForbiddenFlows(ctx context.Context, p *Policies) error {
 				}
 			}
 		}
+
 		e.dryRunCuts = would
 	} else {
 		marked, err = e.owner.Conntrack.MarkRevoked(ctx, flows, nft.MarkPolicyRevoked, revoked)
@@ -38,9 +40,11 @@ func (e *Enforcer) cutForbiddenFlows(ctx context.Context, p *Policies) error {
 			return fmt.Errorf("netpolicy: cutting flows: %w", err)
 		}
 	}
+
 	e.mu.Lock()
 	e.stats.Cut += marked
 	e.mu.Unlock()
+
 	return nil
 }
 
@@ -51,11 +55,13 @@ func (e *Enforcer) withExpiredNames(p *Policies, flows []conntrack.Flow) *Polici
 	for _, f := range flows {
 		used[canonicalAddr(f.Reply.Src.Addr())] = true
 	}
+
 	e.mu.Lock()
 	first := e.applied == nil
 	maps.DeleteFunc(e.expiredNames, func(x domainAddr, _ bool) bool { return !used[x.addr] })
 	expired := maps.Clone(e.expiredNames)
 	e.mu.Unlock()
+
 	if domains := snapshotOf(p).domainPatterns(); first && len(domains) > 0 {
 		// The names that an earlier process resolved are lost, so its flows may have used any name that a rule
 		// mentions.
@@ -68,6 +74,7 @@ func (e *Enforcer) withExpiredNames(p *Policies, flows []conntrack.Flow) *Polici
 		maps.Copy(e.expiredNames, expired)
 		e.mu.Unlock()
 	}
+
 	return p.withOverlay(nil, expired)
 }
 

@@ -24,10 +24,12 @@ func TestCut(t *testing.T) {
 		t.Run(fmt.Sprintf("cut=%v,inside=%v", cut, inside), func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t)
+
 			w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
 			if !inside { // the node is identified by its hook, whatever its address
 				w.Nodes[0].Addrs = w.Nodes[0].Addrs[:2]
 			}
+
 			e := s.openEnforcers(inside, Config{Cut: cut, OnClose: Remove}, w.Pods...)
 			open := onlyFrom(t, "web", "ok")
 			open.Ingress[0].Ports = nil
@@ -36,6 +38,7 @@ func TestCut(t *testing.T) {
 			l, err := s.hosts[addrs4[16]].Listen(t.Context(), "tcp", "10.0.0.16:7000")
 			s.must(err)
 			defer l.Close()
+
 			server := make(chan net.Conn, 2)
 			var wg sync.WaitGroup
 			wg.Go(func() {
@@ -49,21 +52,26 @@ func TestCut(t *testing.T) {
 			})
 			defer wg.Wait()
 			defer l.Close()
+
 			dial := func(host int, network, to string) net.Conn {
 				c, err := s.hosts[addrs4[16+host]].DialContext(t.Context(), network, to)
 				s.must(err)
 				t.Cleanup(func() { c.Close() })
 				return c
 			}
+
 			tcp := dial(1, "tcp", "10.0.0.16:7000")
 			far := <-server
 			defer far.Close()
+
 			udp := dial(1, "udp", "10.0.0.16:53")
 			node, err := s.router.DialContext(t.Context(), "tcp", "10.0.0.16:7000")
 			s.must(err)
 			defer node.Close()
+
 			farNode := <-server
 			defer farNode.Close()
+
 			if !udpEchoes(udp, true) || !deliversByte(tcp, far, true) || !deliversByte(node, farNode, true) {
 				t.Fatal("the flows do not work at first")
 			}
@@ -75,6 +83,7 @@ func TestCut(t *testing.T) {
 			if got := deliversByte(tcp, far, !cut); got == cut {
 				t.Errorf("TCP passes: %v", got)
 			}
+
 			if cut {
 				// Each end is reset on its next packet.
 				_, _ = far.Write([]byte("x"))
@@ -85,13 +94,16 @@ func TestCut(t *testing.T) {
 						t.Errorf("%s: %v, want a reset", name, err)
 					}
 				}
+
 				if n := e[0].Stats().Cut; n < 2 {
 					t.Errorf("%d flows cut", n)
 				}
 			}
+
 			if !deliversByte(node, farNode, true) || !deliversByte(farNode, node, true) {
 				t.Error("the node was cut off its own pod")
 			}
+
 			s.must(e.apply(t.Context(), mustNew(t, w, open)))
 			if !udpEchoes(udp, true) {
 				t.Error("UDP does not pass again")
@@ -109,6 +121,7 @@ func TestThroughVIP(t *testing.T) {
 	proxy, err := nft.Open(nft.Config{NetNS: s.router.Path(), Table: "vip"})
 	s.must(err)
 	defer proxy.Close()
+
 	_, err = proxy.Sync(t.Context(), &nft.Plan{Table: "vip", Chains: []nft.Chain{
 		{
 			Name:     "dnat",
@@ -122,30 +135,36 @@ func TestThroughVIP(t *testing.T) {
 		},
 		{Name: "snat", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT, Rules: []nft.Rule{{ID: "all", Exprs: []nft.Expr{nft.Masquerade}}}},
 	}})
+
 	s.must(err)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", Cut: true, OnClose: Remove})
 	p := mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))
 	s.must(e.Apply(t.Context(), p))
+
 	for pod, want := range []bool{true, true, false} {
 		f := tcpFlow(addrs4[16+pod], vip, 8000)
 		if got := s.canConnect(f, want); got != want {
 			t.Errorf("pod %d through the VIP: %v, want %v", pod, got, want)
 		}
 	}
+
 	// A flow through the VIP is matched by its backend pod.
 	c, err := s.hosts[addrs4[17]].DialContext(t.Context(), "udp", "10.96.0.1:8000")
 	s.must(err)
 	defer c.Close()
+
 	open := onlyFrom(t, "web", "ok")
 	open.Ingress[0].Ports = []Port{{Protocol: clusterparts.UDP}}
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), open)))
 	if !udpEchoes(c, true) {
 		t.Error("UDP through the VIP does not pass")
 	}
+
 	s.must(e.Apply(t.Context(), p))
 	if udpEchoes(c, false) || e.Stats().Cut == 0 {
 		t.Error("UDP through the VIP was not cut")
 	}
+
 	// A ClusterPolicy can deny hairpin traffic, which a NetworkPolicy always allows.
 	deny := ClusterPolicy{Name: "no", Tier: Admin, Subject: ClusterPeer{Namespaces: mustSelector(t, "")},
 		Ingress: []ClusterRule{{Action: Deny, Peers: []ClusterPeer{{Namespaces: mustSelector(t, "")}}}}}

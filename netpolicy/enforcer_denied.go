@@ -37,21 +37,25 @@ func (e *Enforcer) Denied(ctx context.Context) iter.Seq2[Denial, error] {
 			yield(Denial{}, ErrNotLogged)
 			return
 		}
+
 		var log *conntrack.Log
 		defer func() {
 			if log != nil {
 				_ = log.Close()
 			}
 		}()
+
 		for {
 			packets, err := e.receiveLoggedPackets(ctx, &log)
 			if err != nil {
 				yield(Denial{}, err)
 				return
 			}
+
 			e.mu.Lock()
 			p := e.applied
 			e.mu.Unlock()
+
 			for i := range packets {
 				if d, ok := p.parseDenial(&packets[i]); ok && !yield(d, nil) {
 					return
@@ -68,6 +72,7 @@ func (e *Enforcer) receiveLoggedPackets(ctx context.Context, log **conntrack.Log
 		return nil, err
 	}
 	defer end()
+
 	if *log == nil {
 		*log, err = conntrack.OpenLog(conntrack.LogConfig{
 			NetNS: fmt.Sprintf("/proc/self/fd/%d", e.ns.Fd()),
@@ -77,10 +82,12 @@ func (e *Enforcer) receiveLoggedPackets(ctx context.Context, log **conntrack.Log
 			return nil, fmt.Errorf("netpolicy: reading denied packets: %w", err)
 		}
 	}
+
 	packets, err := (*log).Receive(run)
 	if err != nil {
 		return nil, cmp.Or(ctx.Err(), context.Cause(run), err)
 	}
+
 	return packets, nil
 }
 
@@ -91,18 +98,22 @@ func (p *Policies) parseDenial(packet *conntrack.Packet) (Denial, bool) {
 	if !ours || !ok {
 		return Denial{}, false
 	}
+
 	d := Denial{Time: packet.Time, Flow: Flow{Src: t.Src, Dst: t.Dst, Proto: protocolOfNumber(t.Proto), Service: true},
 		Spoofed: packet.Prefix == rules.LogSpoofed, Limited: strings.HasSuffix(packet.Prefix, rules.LogLimited)}
 	for _, x := range of {
 		d.Direction = directions[x]
 	}
+
 	if d.Time.IsZero() {
 		d.Time = time.Now()
 	}
+
 	if p != nil {
 		d.Decision = p.Allowed(d.Flow)
 		d.Src, d.Dst = p.podKeyAt(d.Flow.Src.Addr()), p.podKeyAt(d.Flow.Dst.Addr())
 	}
+
 	return d, true
 }
 
@@ -113,10 +124,12 @@ func (d Denial) String() string {
 		}
 		return pod + " (" + addr.String() + ")"
 	}
+
 	step := d.Decision.Ingress
 	if d.Direction == Egress {
 		step = d.Decision.Egress
 	}
+
 	why := step.String()
 	switch {
 	case d.Limited:
@@ -126,5 +139,6 @@ func (d Denial) String() string {
 	case d.Direction == "":
 		why = "no pod has the address"
 	}
+
 	return fmt.Sprintf("%s %s > %s: %s", d.Flow.canonicalProto(), end(d.Src, d.Flow.Src), end(d.Dst, d.Flow.Dst), why)
 }

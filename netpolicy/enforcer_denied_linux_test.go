@@ -21,10 +21,12 @@ func TestCountersAndDenied(t *testing.T) {
 		e = openEnforcer(t, Config{LogDenied: true, OnClose: Remove})
 		return nil
 	}))
+
 	p := mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))
 	s.must(e.Apply(t.Context(), p))
 	got := make(chan Denial, 100)
 	var wg sync.WaitGroup
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var last error
 	wg.Go(func() {
@@ -35,6 +37,7 @@ func TestCountersAndDenied(t *testing.T) {
 			}
 		}
 	})
+
 	var d Denial
 	for end := time.Now().Add(patience); d.Src == "" && time.Now().Before(end); { // until the log is open
 		s.canConnect(tcpFlow(addrs4[18], addrs4[16], 81), false)
@@ -43,24 +46,29 @@ func TestCountersAndDenied(t *testing.T) {
 		default:
 		}
 	}
+
 	if d.Src != "n1/p2" || d.Dst != "n1/p0" || d.Flow.Dst.Port() != 81 || d.Direction != Ingress || d.Decision.Allow ||
 		!strings.HasSuffix(d.String(), "isolated (NetworkPolicy n1/web-from-ok)") {
 		t.Errorf("denied: %+v %v", d, d)
 	}
+
 	cancel()
 	wg.Wait()
 	if !errors.Is(last, context.Canceled) {
 		t.Errorf("Denied ended with %v", last)
 	}
+
 	s.expectConnect(true, 1, 0, 80)
 	c, err := e.Counters(t.Context())
 	s.must(err)
+
 	want := []RuleRef{{Kind: "NetworkPolicy", Object: "n1/web-from-ok", Direction: Ingress, Rule: -1}}
 	if len(c.ByPolicies) != 1 || !slices.Equal(c.ByPolicies[0].Policies, want) || c.ByPolicies[0].Denied.Packets == 0 ||
 		c.ByPolicies[0].Denied.Packets != c.Ingress.Denied.Packets || c.Ingress.Allowed.Packets < 2 ||
 		c.Egress != (DirectionCount{}) {
 		t.Errorf("%+v", c)
 	}
+
 	quiet := openEnforcer(t, Config{NetNS: s.router.Path(), Table: "other", OnClose: Remove})
 	for _, err := range quiet.Denied(t.Context()) {
 		if !errors.Is(err, ErrNotLogged) {
@@ -73,12 +81,15 @@ func TestCountersAndDenied(t *testing.T) {
 func TestCloseWhileReading(t *testing.T) {
 	leak.Check(t)
 	s := newSite(t)
+
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), LogDenied: true, OnClose: Remove})
 	if err := e.Apply(t.Context(), nil); !errors.Is(err, ErrNotSynced) {
 		t.Errorf("Apply(nil): %v", err)
 	}
+
 	s.must(e.Apply(t.Context(),
 		mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))))
+
 	read := make(chan error, 1)
 	go func() {
 		var last error
@@ -90,8 +101,10 @@ func TestCloseWhileReading(t *testing.T) {
 				}
 			}
 		}
+
 		read <- last
 	}()
+
 	for end := time.After(patience); ; {
 		select {
 		case err := <-read:

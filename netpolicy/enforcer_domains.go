@@ -23,21 +23,26 @@ func (e *Enforcer) Resolved(ctx context.Context, name string, addrs []netip.Addr
 		return err
 	}
 	defer end()
+
 	domain, err := validateAnswer(name, addrs, ttl)
 	if err != nil {
 		return err
 	}
+
 	if err := e.owner.Revision.Wait(ctx, 0); err != nil {
 		return fmt.Errorf("netpolicy: addresses of %s: waiting for policies: %w", domain, err)
 	}
+
 	e.mu.Lock()
 	e.queueNameChanges(e.names.recordAnswer(time.Now(), domain, addrs, ttl+e.cfg.NameGrace))
 	seq := e.namesSeq
 	e.scheduleNameExpiry()
 	e.mu.Unlock()
+
 	if err := e.commitUpTo(ctx, seq); err != nil {
 		return fmt.Errorf("netpolicy: addresses of %s: %w", domain, err)
 	}
+
 	return nil
 }
 
@@ -48,8 +53,10 @@ func (e *Enforcer) queueNameChanges(changed []domainAddr) {
 			// If a later rule matches it, the overlay is rebuilt from the cache.
 			continue
 		}
+
 		e.changedNames = append(e.changedNames, x)
 		e.desiredSeq++
+
 		e.namesSeq = e.desiredSeq
 		if e.names.isCached(x) {
 			delete(e.expiredNames, x)
@@ -65,6 +72,7 @@ func (e *Enforcer) scheduleNameExpiry() {
 	if next.IsZero() || e.closed {
 		return
 	}
+
 	wait := max(time.Until(next), minExpiryInterval)
 	if e.expiryTimer == nil {
 		e.expiryTimer = time.AfterFunc(wait, e.expireNames)
@@ -80,18 +88,22 @@ func (e *Enforcer) expireNames() {
 		return
 	}
 	defer end()
+
 	e.mu.Lock()
 	e.queueNameChanges(e.names.removeExpired(time.Now()))
 	seq := e.namesSeq
 	e.mu.Unlock()
+
 	err = e.commitUpTo(ctx, seq)
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	if err != nil && ctx.Err() == nil {
 		e.owner.Log.Error("netpolicy: removing expired addresses of domain names failed",
 			"table", e.cfg.Table, "error", err)
 		e.expiryTimer.Reset(time.Second)
 		return
 	}
+
 	e.scheduleNameExpiry()
 }

@@ -34,6 +34,7 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer l.Close()
+
 	wg.Go(func() {
 		for {
 			c, err := l.Accept()
@@ -43,6 +44,7 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 			c.Close()
 		}
 	})
+
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
 	if err := func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
@@ -51,12 +53,14 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 	}(); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("before any policies: %v", err)
 	}
+
 	state := func(app string) *Policies {
 		return newPolicies(t, siteWorld(sitePod(0, "web"), sitePod(1, app)), Objects{
 			ClusterPolicies: []ClusterPolicy{allowDomainsOnly(t, "*.a.example")},
 			Policies:        []NetworkPolicy{onlyFrom(t, "b", "a")},
 		})
 	}
+
 	s.must(e.Apply(t.Context(), state("a")))
 	ctx, cancel := context.WithCancel(t.Context())
 	wg.Go(func() {
@@ -67,6 +71,7 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 			time.Sleep(5 * time.Millisecond)
 		}
 	})
+
 	var clients sync.WaitGroup
 	var connected atomic.Int64
 	each := min(scale.N(150), maxDomainAddrs/8)
@@ -80,16 +85,19 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 					t.Error(err)
 					return
 				}
+
 				c, err := s.hosts[addrs4[16]].DialContext(t.Context(), "tcp", netip.AddrPortFrom(a, 443).String())
 				if err != nil {
 					t.Error(err)
 					return
 				}
+
 				c.Close()
 				connected.Add(1)
 			}
 		})
 	}
+
 	clients.Wait()
 	cancel()
 	c, err := e.Counters(t.Context())
@@ -98,13 +106,16 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 		// A refused SYN is sent again, so that the connect only takes longer.
 		t.Errorf("%d connected; %+v", connected.Load(), c)
 	}
+
 	if n := e.Stats().Names; n != 8*each {
 		t.Errorf("%d names", n)
 	}
+
 	s.must(e.Resolved(t.Context(), "a.example", []netip.Addr{netip.MustParseAddr("8.0.0.9")}, time.Minute))
 	if s.canConnect(tcpFlow(addrs4[16], netip.MustParseAddr("8.0.0.9"), 443), false) {
 		t.Error("a name that no policy speaks of opens its address")
 	}
+
 	if fe := (*clusterparts.FieldError)(nil); !errors.As(e.Resolved(t.Context(), "", nil, 0), &fe) {
 		t.Error("no name is taken for one")
 	}
@@ -119,16 +130,19 @@ func TestNamesAgeInTheKernel(t *testing.T) {
 			t.Parallel()
 			s := newSite(t)
 			l := s.listenOutside("443")
+
 			state := func(app string, names ...string) *Policies {
 				return newPolicies(t, siteWorld(sitePod(0, "web"), sitePod(1, app)), Objects{
 					ClusterPolicies: []ClusterPolicy{allowDomainsOnly(t, names...)},
 					Policies:        []NetworkPolicy{onlyFrom(t, "b", "a")},
 				})
 			}
+
 			cfg := Config{NetNS: s.router.Path(), Node: "node1", Cut: cut}
 			e := openEnforcer(t, cfg)
 			s.must(e.Apply(t.Context(), state("a", "a.example")))
 			addr := netip.MustParseAddr("8.0.0.5")
+
 			var near net.Conn
 			dialed := make(chan error, 1)
 			go func() {
@@ -140,19 +154,24 @@ func TestNamesAgeInTheKernel(t *testing.T) {
 				}
 				dialed <- err
 			}()
+
 			for ; len(dialed) == 0; time.Sleep(10 * time.Millisecond) { // the name must not expire before the connect
 				s.must(e.Resolved(t.Context(), "a.example", []netip.Addr{addr}, 0))
 			}
+
 			s.must(<-dialed)
 			defer near.Close()
+
 			far, err := l.Accept()
 			s.must(err)
 			defer far.Close()
+
 			for end := time.Now().Add(patience); e.Stats().Names > 0; time.Sleep(10 * time.Millisecond) {
 				if time.Now().After(end) {
 					t.Fatal("the address does not age")
 				}
 			}
+
 			refused := func(when string) {
 				t.Helper()
 				for end := time.Now().Add(patience); s.canConnect(tcpFlow(addrs4[16], addr, 443), false); {
@@ -164,6 +183,7 @@ func TestNamesAgeInTheKernel(t *testing.T) {
 					t.Errorf("%s: the open connection does not live on", when)
 				}
 			}
+
 			refused("after its time")
 			s.must(e.Apply(t.Context(), state("b", "a.example")))
 			refused("after a change of policies")

@@ -21,14 +21,17 @@ func (e *Enforcer) checkNodeKnown(policies *Policies) error {
 	e.mu.Lock()
 	first := e.policies == nil
 	e.mu.Unlock()
+
 	if !first || e.cfg.Node == "" || len(e.cfg.Pods) > 0 || s.nodes.Has(stringKey(e.cfg.Node)) {
 		return nil
 	}
+
 	for _, p := range s.pods.All() {
 		if p.pod.Node == e.cfg.Node {
 			return nil
 		}
 	}
+
 	if s.nodes.Len() > 0 {
 		return fmt.Errorf("%w: %q is none of the %d nodes, and no pod runs on it",
 			ErrUnknownNode, e.cfg.Node, s.nodes.Len())
@@ -37,6 +40,7 @@ func (e *Enforcer) checkNodeKnown(policies *Policies) error {
 		e.owner.Log.Warn("netpolicy: no pod runs on this node, so none is guarded",
 			"node", e.cfg.Node, "pods", s.pods.Len())
 	}
+
 	return nil
 }
 
@@ -71,6 +75,7 @@ func (e *Enforcer) recordCoverage() {
 	changed := families != e.families
 	e.families, e.stats.Guarded, e.stats.Selected = families, c.pods, c.selected
 	e.mu.Unlock()
+
 	if changed {
 		e.owner.CheckHost()
 	}
@@ -81,9 +86,11 @@ func (e *Enforcer) hostNeeds() nft.HostNeeds {
 	e.mu.Lock()
 	applied, families, t := e.applied, e.families, rules.Target(e.target)
 	e.mu.Unlock()
+
 	for _, p := range t.PodPrefixes {
 		families[nft.FamilyOf(p.Addr()).Index] = true
 	}
+
 	needs := nft.HostNeeds{
 		Kernel:       nft.KernelVersion{5, 7},
 		Ranges:       true,
@@ -92,12 +99,14 @@ func (e *Enforcer) hostNeeds() nft.HostNeeds {
 		Forwarding:   !t.InsidePods(),
 		BridgeFilter: !t.InsidePods(),
 	}
+
 	if applied != nil || len(t.PodPrefixes) > 0 {
 		needs.HasPodIn = func(network netip.Prefix) bool {
 			return slices.ContainsFunc(t.PodPrefixes, network.Overlaps) ||
 				applied != nil && snapshotOf(applied).hasGuardedPodIn(network, &t)
 		}
 	}
+
 	return needs
 }
 

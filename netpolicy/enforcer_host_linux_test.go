@@ -22,6 +22,7 @@ func TestUnknownNode(t *testing.T) {
 	if err := e.Follow(t.Context(), tr); !errors.Is(err, ErrUnknownNode) {
 		t.Errorf("Follow: %v", err)
 	}
+
 	must(t, tr.SetNode(clusterparts.Node{Name: "node2"}), e.Apply(t.Context(), tr.Policies()))
 	must(t, tr.DeleteNode("node2"), e.Apply(t.Context(), tr.Policies()))
 }
@@ -31,6 +32,7 @@ func TestStatsTellCoverageAndHost(t *testing.T) {
 	h := nstest.New(t).Host("node")
 	h.SetSysctl("net.ipv4.ip_forward", "0")
 	h.SetSysctl("net.ipv6.conf.all.forwarding", "0")
+
 	e := openEnforcer(t, Config{NetNS: h.Path(), Node: "node1"})
 	expect := func(guarded, selected, problems int, warning string) {
 		t.Helper()
@@ -40,6 +42,7 @@ func TestStatsTellCoverageAndHost(t *testing.T) {
 			t.Errorf("%+v", s)
 		}
 	}
+
 	expect(0, 0, 1, "net.ipv4.ip_forward")
 	db, web, remote := sitePod(0, "db"), sitePod(1, "web"), sitePod(2, "db")
 	remote.Node = "node2"
@@ -57,9 +60,11 @@ func TestFullSetsGrow(t *testing.T) {
 	db, web, crowd := sitePod(0, "db"), sitePod(1, "web"), clusterparts.Pod{Namespace: "n1", Name: "crowd"}
 	must(t, e.Apply(t.Context(), mustNew(t, siteWorld(db, web), onlyFrom(t, "db", "web"))))
 	s.expectConnect(true, 1, 0, 80)
+
 	for i := range 3100 {
 		crowd.Addrs = append(crowd.Addrs, netip.AddrFrom4([4]byte{10, 200, byte(i >> 8), byte(i)}))
 	}
+
 	w := siteWorld(db, web, sitePod(2, "cron"), crowd)
 	must(t, e.Apply(t.Context(), mustNew(t, w, onlyFrom(t, "db", "cron"))))
 	drift, verifyErr := e.Verify(t.Context())
@@ -68,6 +73,7 @@ func TestFullSetsGrow(t *testing.T) {
 	if len(drift) > 0 || e.Stats().Repairs > 0 || counters.Ingress.Allowed.Packets < 2 {
 		t.Errorf("%d differences, %+v, %+v", len(drift), e.Stats(), counters)
 	}
+
 	s.expectConnect(false, 1, 0, 80)
 	s.expectConnect(true, 2, 0, 80)
 	must(t, e.Apply(t.Context(), mustNew(t, w, onlyFrom(t, "db", "web"))))
@@ -84,6 +90,7 @@ func TestUnreadLabelsAreReported(t *testing.T) {
 	e := openEnforcer(t, Config{NetNS: nstest.New(t).Router("node").Path(), Logger: logger})
 	tr := newTracker(t, TrackerConfig{Logger: logger})
 	must(t, tr.SetPolicy(onlyFrom(t, "db", "web")), tr.Sync(1))
+
 	for _, c := range []struct {
 		labels                  string
 		selected, unread, lines int
@@ -99,6 +106,7 @@ func TestUnreadLabelsAreReported(t *testing.T) {
 			c.labels+`},"status":{"podIP":"10.0.0.1"}}`)))
 		logged := len(log.String())
 		must(t, tr.SetPod(p), e.Apply(t.Context(), tr.Policies()))
+
 		s, lines := e.Stats(), log.String()[logged:]
 		if s.Selected != c.selected || s.UnreadLabels != c.unread || tr.Stats().Unread != c.unread ||
 			strings.Count(lines, "Pod n1/db") != c.lines {

@@ -32,11 +32,14 @@ func largeStates(t *testing.T) (states [2]*Policies) {
 				Addrs:     []netip.Addr{netip.AddrFrom4([4]byte{10, byte(9 + n), byte(i >> 8), byte(i)})},
 			})
 		}
+
 		for i := range 50 {
 			policies = append(policies, onlyFrom(t, fmt.Sprint("x", i), fmt.Sprint("x", (i+1+n)%50)))
 		}
+
 		states[n] = mustNew(t, w, policies...)
 	}
+
 	return states
 }
 
@@ -50,8 +53,10 @@ func TestKilled(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		e.owner.Conn, conn = conn, e.owner.Conn // which holds the table
 		defer conn.Close()
+
 		for i := 0; ; i++ {
 			if err := e.Apply(t.Context(), states[i%2]); err != nil {
 				t.Fatal(err)
@@ -61,12 +66,14 @@ func TestKilled(t *testing.T) {
 			}
 		}
 	}
+
 	leak.Check(t)
 	s := newSite(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	for round := range scale.N(4) {
 		child := exec.Command(os.Args[0], "-test.run=^TestKilled$")
 		child.Env = append(os.Environ(),
@@ -75,10 +82,12 @@ func TestKilled(t *testing.T) {
 		out, err := child.StdoutPipe()
 		s.must(err)
 		s.must(child.Start())
+
 		line := make([]byte, 6)
 		if _, err := io.ReadFull(out, line); err != nil || string(line) != "ready\n" {
 			t.Errorf("the child says %q, %v", line, err)
 		}
+
 		if round == 0 {
 			wg.Go(func() {
 				for ctx.Err() == nil {
@@ -89,18 +98,22 @@ func TestKilled(t *testing.T) {
 				}
 			})
 		}
+
 		time.Sleep(time.Duration(rand.IntN(int(100 * time.Millisecond))))
 		_ = child.Process.Kill()
 		if err := child.Wait(); err == nil {
 			t.Error("the child ended by itself")
 		}
+
 		have := s.readTable(nft.PolicyTable)
 		old := nft.Diff(have, compileForKernel(states[0], Target{}))
+
 		now := nft.Diff(have, compileForKernel(states[1], Target{}))
 		if !old.Empty() && !now.Empty() {
 			t.Fatalf("round %d: neither policies are in force whole:\n%.2000v", round, old)
 		}
 	}
+
 	s.expectConnect(true, 1, 0, 80)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove})
 	s.must(e.Apply(t.Context(), states[0]))

@@ -44,18 +44,21 @@ func TestRestart(t *testing.T) {
 	if st := e.Stats(); st.Commits != 0 {
 		t.Errorf("adopting changed something: %+v", st)
 	}
+
 	edited := onlyFrom(t, "web", "no")
 	edited.Name = "web-from-ok"
 	s.must(e.Apply(t.Context(), mustNew(t, w, edited)))
 	if st := e.Stats(); st.Commits != 1 || st.Changed > 12 {
 		t.Errorf("one policy for another: %+v", st)
 	}
+
 	s.expectConnect(false, 1, 0, 80)
 	s.expectConnect(true, 2, 0, 80)
 	s.must(e.Close())
 	if left := s.readTable(nft.PolicyTable); left != nil {
 		t.Errorf("left after Remove:\n%s", left)
 	}
+
 	s.expectConnect(true, 1, 0, 80)
 }
 
@@ -72,6 +75,7 @@ func TestListing(t *testing.T) {
 		LogDenied:   true,
 		PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")},
 	}).apply(t.Context(), p))
+
 	s.must(s.openEnforcers(true, Config{OnClose: Remove, LogDenied: true}, pods[0]).apply(t.Context(), p))
 	for _, h := range []*nstest.Host{s.router, s.hosts[addrs4[16]]} {
 		if saved := h.Ruleset(); !strings.Contains(saved, "@pairs") && !strings.Contains(saved, "@ports") {
@@ -96,16 +100,20 @@ func TestNothingRemovedBeforeSynced(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- e.Follow(ctx, tr) }()
+
 	for _, p := range w.Pods {
 		s.must(tr.SetPod(p))
 	}
+
 	if err := e.Apply(t.Context(), tr.Policies()); !errors.Is(err, ErrNotSynced) {
 		t.Errorf("Apply of an unsynced tracker: %v", err)
 	}
+
 	time.Sleep(50 * time.Millisecond) // give a wrong removal time to happen
 	if now := s.readTable(nft.PolicyTable).String(); now != before {
 		t.Errorf("changed before Synced:\n%s\nwas\n%s", now, before)
 	}
+
 	s.must(tr.SetNamespace(w.Namespaces[0]))
 	s.must(tr.SetPolicy(onlyFrom(t, "web", "no")))
 	s.must(tr.Sync(7))
@@ -122,12 +130,14 @@ func TestNothingRemovedBeforeSynced(t *testing.T) {
 	if n := e.Stats().Changed - changed; n == 0 || n > 10 {
 		t.Errorf("a label change cost %d elements", n)
 	}
+
 	s.must(tr.Sync(9))
 	s.must(e.WaitRevision(ctx, 9))
 	cancel()
 	if err := <-ended; err != nil {
 		t.Errorf("Follow: %v", err)
 	}
+
 	ctx = t.Context()
 	go func() { ended <- e.Follow(ctx, tr) }()
 	s.must(tr.Sync(10))
@@ -136,12 +146,14 @@ func TestNothingRemovedBeforeSynced(t *testing.T) {
 	if err := <-ended; !errors.Is(err, clusterparts.ErrClosed) {
 		t.Errorf("Follow after Close: %v", err)
 	}
+
 	if err := e.Apply(ctx, tr.Policies()); !errors.Is(err, clusterparts.ErrClosed) {
 		t.Errorf("Apply after Close: %v", err)
 	}
 	if err := e.WaitRevision(ctx, 100); !errors.Is(err, clusterparts.ErrClosed) {
 		t.Errorf("WaitRevision after Close: %v", err)
 	}
+
 	<-e.Done()
 	if !errors.Is(e.Err(), clusterparts.ErrClosed) {
 		t.Error(e.Err())
@@ -152,6 +164,7 @@ func TestVerify(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	var log lockedBuffer
+
 	e := openEnforcer(t, Config{
 		NetNS:   s.router.Path(),
 		OnClose: Remove,
@@ -160,15 +173,18 @@ func TestVerify(t *testing.T) {
 	if d, err := e.Verify(t.Context()); err != nil || len(d) > 0 {
 		t.Errorf("before Apply: %v %v", d, err)
 	}
+
 	s.must(e.Apply(t.Context(),
 		mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))))
 	s.expectConnect(false, 2, 0, 80)
 	if d, err := e.Verify(t.Context()); err != nil || len(d) > 0 {
 		t.Errorf("drift without a cause: %v %v", d, err)
 	}
+
 	c, err := nft.Open(nft.Config{NetNS: s.router.Path(), Table: nft.PolicyTable})
 	s.must(err)
 	defer c.Close()
+
 	sabotage := func() {
 		t.Helper()
 		have, err := c.Read(t.Context())
@@ -180,10 +196,12 @@ func TestVerify(t *testing.T) {
 				{Chain: "ingress-policy-denied6", Rule: nft.Rule{ID: "evil", Exprs: []nft.Expr{nft.Accept}}},
 			}}, nil))
 	}
+
 	sabotage()
 	if !s.canConnect(tcpFlow(addrs4[18], addrs4[16], 80), true) {
 		t.Error("the sabotage did not work")
 	}
+
 	// Verify never repairs; reapplying the same policies does.
 	before := s.readTable(nft.PolicyTable).String()
 	for range 2 {
@@ -194,15 +212,18 @@ func TestVerify(t *testing.T) {
 			t.Errorf("%q", ds)
 		}
 	}
+
 	if now := s.readTable(nft.PolicyTable).String(); now != before || e.Stats().Repairs != 0 {
 		t.Errorf("Verify changed something, or says so: %+v\n%s\nwas\n%s", e.Stats(), now, before)
 	}
+
 	s.must(e.Apply(t.Context(),
 		mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))))
 	s.expectConnect(false, 2, 0, 80)
 	if n := e.Stats().Repairs; n != 1 {
 		t.Errorf("%d repairs, want 1", n)
 	}
+
 	// The periodic check detects and repairs.
 	sabotage()
 	changed, logged := e.Stats().Changed, len(log.String())
@@ -210,6 +231,7 @@ func TestVerify(t *testing.T) {
 		!strings.Contains(log.String()[logged:], "changes=3") {
 		t.Errorf("%v, %+v, log: %s", err, e.Stats(), &log)
 	}
+
 	s.expectConnect(false, 2, 0, 80)
 	if ds, err := e.Verify(t.Context()); err != nil || len(ds) > 0 || e.Stats().Repairs != 2 {
 		t.Errorf("after the repair: %q %v %+v", ds, err, e.Stats())
@@ -237,18 +259,22 @@ func TestFlushed(t *testing.T) {
 		VerifyEvery: time.Hour,
 		Logger:      slog.New(slog.NewTextHandler(&log, nil)),
 	})
+
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), onlyFrom(t, "web", "ok"))))
 	want := s.readTable(nft.PolicyTable).String()
 	c, err := nft.Open(nft.Config{NetNS: s.router.Path(), Table: nft.PolicyTable})
 	s.must(err)
 	defer c.Close()
+
 	s.must(c.DeleteTable(t.Context()))
 	for end := time.Now().Add(patience); (e.Stats().Repairs == 0 || log.String() == "") && time.Now().Before(end); {
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	if now := s.readTable(nft.PolicyTable); now == nil || now.String() != want {
 		t.Errorf("%v\nwant\n%s", now, want)
 	}
+
 	if !strings.Contains(log.String(), "level=WARN") {
 		t.Errorf("log: %q", log.String())
 	}
@@ -280,6 +306,7 @@ func TestInUse(t *testing.T) {
 		_, _ = io.Copy(io.Discard, os.Stdin) // until it is killed
 		return
 	}
+
 	leak.Check(t)
 	ns := nstest.New(t).Host("node1").Path()
 	busy := func() {
@@ -291,6 +318,7 @@ func TestInUse(t *testing.T) {
 			}
 		}
 	}
+
 	e := openEnforcer(t, Config{NetNS: ns})
 	busy()
 	openEnforcer(t, Config{NetNS: ns, Table: "another"})
@@ -304,27 +332,33 @@ func TestInUse(t *testing.T) {
 	child := exec.Command(os.Args[0], "-test.run=^TestInUse$")
 	child.Env = append(os.Environ(), fmt.Sprintf("NETPOLICY_CHILD=/proc/%d/fd/%s", os.Getpid(), filepath.Base(ns)))
 	child.Stderr = os.Stderr
+
 	in, err := child.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer in.Close()
+
 	out, err := child.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := child.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	line := make([]byte, 6)
 	if _, err := io.ReadFull(out, line); err != nil || string(line) != "ready\n" {
 		t.Errorf("the child says %q, %v", line, err)
 	}
+
 	busy()
 	_ = child.Process.Kill()
 	if err := child.Wait(); err == nil {
 		t.Error("the child ended by itself")
 	}
+
 	openEnforcer(t, Config{NetNS: ns})
 }
 
@@ -338,6 +372,7 @@ func TestOpenFaults(t *testing.T) {
 		VerifyEvery: 1,
 		NetNS:       filepath.Join(t.TempDir(), "none"),
 	})
+
 	var paths []string
 	if list, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // the join itself
 		for _, e := range list.Unwrap() {
@@ -346,6 +381,7 @@ func TestOpenFaults(t *testing.T) {
 			}
 		}
 	}
+
 	want := []string{
 		"Table", "VerifyEvery", "NetNS", "Pods[1]", "Pods[2]", "PodPrefixes[0]", "PodPrefixes[1]", "PodPrefixes",
 		"OnClose",
@@ -353,9 +389,11 @@ func TestOpenFaults(t *testing.T) {
 	for i := range want {
 		want[i] = "netpolicy.Config " + want[i]
 	}
+
 	if !slices.Equal(paths, want) {
 		t.Errorf("%q, want %q", paths, want)
 	}
+
 	plain := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(plain, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -374,6 +412,7 @@ func TestGenerations(t *testing.T) {
 	var err error
 	e.owner.Conn, err = nft.Open(nft.Config{NetNS: s.router.Path(), Table: nft.PolicyTable, MaxSend: 30000})
 	s.must(err)
+
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
 	for i := range 2000 {
 		w.Pods = append(w.Pods, clusterparts.Pod{
@@ -383,10 +422,12 @@ func TestGenerations(t *testing.T) {
 			Addrs:     []netip.Addr{netip.AddrFrom4([4]byte{10, 9, byte(i >> 8), byte(i)})},
 		})
 	}
+
 	policies := []NetworkPolicy{onlyFrom(t, "web", "ok")}
 	for i := range 50 {
 		policies = append(policies, onlyFrom(t, fmt.Sprint("x", i), fmt.Sprint("x", (i+1)%50)))
 	}
+
 	s.must(e.Apply(t.Context(), mustNew(t, w, policies...)))
 	s.expectConnect(true, 1, 0, 80)
 	s.expectConnect(false, 2, 0, 80)
@@ -406,26 +447,31 @@ func TestFollowRetriesWithLatestPolicies(t *testing.T) {
 	e, tr := openEnforcer(t, Config{NetNS: ns}), newTracker(t, TrackerConfig{})
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	ctx, cancel := context.WithTimeout(t.Context(), 4*patience)
 	defer cancel()
+
 	other, err := nft.Open(nft.Config{NetNS: ns, Table: nft.PolicyTable})
 	must(t, err)
 	swapConn := func(context.Context) error {
 		e.owner.Conn, other = other, e.owner.Conn
 		return nil
 	}
+
 	awaitFailures := func(n uint64) {
 		for e.Stats().Failures < n {
 			must(t, ctx.Err())
 			time.Sleep(time.Millisecond)
 		}
 	}
+
 	must(t, other.Close(), e.owner.Do(ctx, swapConn), tr.SetPod(sitePod(0, "db")), tr.Sync(1))
 	wg.Go(func() {
 		if err := e.Follow(ctx, tr); err != nil {
 			t.Error(err)
 		}
 	})
+
 	awaitFailures(1)
 	must(t, tr.SetPolicy(onlyFrom(t, "db", "web")), tr.Sync(2))
 	awaitFailures(e.Stats().Failures + 1) // an attempt with revision 1 may have been under way

@@ -29,19 +29,24 @@ func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
 		return err
 	}
 	defer end()
+
 	f := podFaults(p)
 	if len(p.Addrs) == 0 {
 		f.addFault("status.podIPs", "an address is required: rules identify a pod by its address")
 	}
+
 	if err := f.Err(); err != nil {
 		return err
 	}
+
 	if p.Node == "" {
 		p.Node = e.cfg.Node
 	}
+
 	if err := e.owner.Revision.Wait(ctx, 0); err != nil {
 		return fmt.Errorf("netpolicy: adding pod %s: waiting for policies: %w", p.Key(), err)
 	}
+
 	return e.updatePin(ctx, p.Key(), &p)
 }
 
@@ -68,21 +73,26 @@ func (e *Enforcer) updatePin(ctx context.Context, key string, p *clusterparts.Po
 	} else {
 		delete(e.pins, key)
 	}
+
 	e.inputsChanged = true
 	e.desiredSeq++
 	seq := e.desiredSeq
 	e.mu.Unlock()
+
 	err := e.commitUpTo(ctx, seq)
 	if err == nil {
 		return nil
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	if had { // roll back; the next commit updates the kernel
 		e.pins[key] = old
 	} else {
 		delete(e.pins, key)
 	}
+
 	e.inputsChanged = true
 	e.desiredSeq++
 	return fmt.Errorf("netpolicy: pod %s: %w", key, err)
@@ -93,6 +103,7 @@ func (e *Enforcer) pinnedPods() (pods []clusterparts.Pod) {
 	keys := slices.SortedFunc(maps.Keys(e.pins), func(a, b string) int {
 		return cmp.Compare(e.pins[a].seq, e.pins[b].seq)
 	})
+
 	for _, k := range keys {
 		x := e.pins[k]
 		pod := x.pod
@@ -102,6 +113,7 @@ func (e *Enforcer) pinnedPods() (pods []clusterparts.Pod) {
 		}
 		pods = append(pods, pod)
 	}
+
 	return pods
 }
 
@@ -119,22 +131,27 @@ func (e *Enforcer) SetPodPrefixes(ctx context.Context, prefixes []netip.Prefix) 
 	if f.Err() != nil {
 		return f.Err()
 	}
+
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
+
 	if err := e.owner.Lock(ctx); err != nil {
 		return err
 	}
+
 	e.mu.Lock()
 	if !slices.Equal(prefixes, e.target.PodPrefixes) {
 		e.target.PodPrefixes, e.elements, e.inputsChanged = slices.Clone(prefixes), nil, true
 		e.desiredSeq++
 	}
+
 	seq := e.desiredSeq
 	e.mu.Unlock()
 	e.owner.Unlock()
+
 	return e.commitUpTo(ctx, seq)
 }
 

@@ -30,14 +30,17 @@ func TestAdd(t *testing.T) {
 
 	short, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
+
 	if err := e.Add(short, sitePod(0, "web")); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("Add before any policies: %v", err)
 	}
+
 	var fault *clusterparts.FieldError
 	if err := e.Add(short, clusterparts.Pod{Namespace: "n1", Name: "p0"}); !errors.As(err, &fault) ||
 		fault.Path != "status.podIPs" {
 		t.Errorf("Add of a pod without an address: %v", err)
 	}
+
 	s.must(tr.Sync(1))
 	s.must(e.Apply(t.Context(), tr.Policies()))
 	s.expectConnect(true, 1, 2, 81)
@@ -65,6 +68,7 @@ func TestAdd(t *testing.T) {
 	if n := e.Stats().Pinned; n != 1 {
 		t.Errorf("%d pods are pinned", n)
 	}
+
 	there := sitePod(0, "web")
 	slices.Reverse(there.Addrs) // the order of addresses does not matter
 	s.must(tr.SetPod(there))
@@ -72,6 +76,7 @@ func TestAdd(t *testing.T) {
 	if n := e.Stats().Pinned; n != 0 {
 		t.Errorf("%d pods are pinned", n)
 	}
+
 	s.must(tr.DeletePod("n1/p0"))
 	s.must(e.Apply(t.Context(), tr.Policies()))
 	s.expectConnect(false, 1, 0, 80)
@@ -87,6 +92,7 @@ func TestAdd(t *testing.T) {
 		c.Egress.Denied.Packets != 0 {
 		t.Errorf("%+v", c)
 	}
+
 	if len(c.ByPolicies) > 0 {
 		t.Errorf("counts of a class that is gone: %+v", c.ByPolicies)
 	}
@@ -100,10 +106,12 @@ func TestAddTakesAddress(t *testing.T) {
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
 	before, web, after := sitePod(0, "free"), sitePod(0, "web"), sitePod(0, "free")
 	before.Name, after.Name = "a", "z"
+
 	apply := func(pods ...clusterparts.Pod) {
 		t.Helper()
 		s.must(e.Apply(t.Context(), mustNew(t, siteWorld(append(pods, sitePod(2, "no"))...), onlyFrom(t, "web", "ok"))))
 	}
+
 	apply(before)
 	s.expectConnect(true, 2, 0, 80)
 	s.must(e.Add(t.Context(), web))
@@ -113,6 +121,7 @@ func TestAddTakesAddress(t *testing.T) {
 	if n := e.Stats().Pinned; n != 1 {
 		t.Errorf("%d pods are pinned", n)
 	}
+
 	s.must(e.Add(t.Context(), after))
 	s.expectConnect(true, 2, 0, 80)
 	s.must(e.Forget(t.Context(), after.Key()))
@@ -140,16 +149,20 @@ func TestSendsBeforeLinkIsUp(t *testing.T) {
 				Types:       []Direction{Egress},
 				Egress:      []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=ok")}}}},
 			})))
+
 			var wg sync.WaitGroup
 			defer wg.Wait()
+
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
+
 			socket := func(addr netip.Addr, port uint16) net.PacketConn {
 				c, err := s.hosts[addr].ListenPacket(ctx, "udp", netip.AddrPortFrom(addr, port).String())
 				s.must(err)
 				context.AfterFunc(ctx, func() { c.Close() })
 				return c
 			}
+
 			var sent, got [2][2]atomic.Int64 // by family, and forbidden or allowed
 			s.must(s.router.Down("pod2"))
 			for family, addrs := range [][]netip.Addr{addrs4, addrs6} {
@@ -164,6 +177,7 @@ func TestSendsBeforeLinkIsUp(t *testing.T) {
 						}
 					})
 				}
+
 				wg.Go(func() {
 					for ctx.Err() == nil {
 						for to := range 2 { // errors are those of a link that is down
@@ -175,6 +189,7 @@ func TestSendsBeforeLinkIsUp(t *testing.T) {
 					}
 				})
 			}
+
 			reach := func(n *[2][2]atomic.Int64, to int, least int64) {
 				t.Helper()
 				for end := time.Now().Add(patience); min(n[0][to].Load(),
@@ -184,20 +199,24 @@ func TestSendsBeforeLinkIsUp(t *testing.T) {
 					}
 				}
 			}
+
 			reach(&sent, 1, 20)
 			if add {
 				s.must(e.Add(ctx, sitePod(2, "new")))
 			}
+
 			s.must(s.router.Up("pod2"))
 			s.router.Addr("pod2", gateway6.String()) // went with the link, as the routes did
 			for _, a := range []netip.Addr{addrs4[18], addrs6[18]} {
 				s.must(s.router.AddRouteDev(netip.PrefixFrom(a, a.BitLen()), "pod2"))
 			}
+
 			reach(&got, 1, 50)
 			if !add {
 				reach(&got, 0, 1)
 				return
 			}
+
 			time.Sleep(20 * time.Millisecond) // let the sockets drain
 			if a, b := got[0][0].Load(), got[1][0].Load(); a+b > 0 {
 				t.Errorf("%d and %d packets leaked", a, b)
@@ -213,10 +232,12 @@ func TestSetPodPrefixes(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
+
 	fault, ok := errors.AsType[*clusterparts.FieldError](e.SetPodPrefixes(t.Context(), []netip.Prefix{{}}))
 	if !ok || fault.Path != "PodPrefixes[0]" {
 		t.Errorf("an invalid prefix: %v", fault)
 	}
+
 	prefixes := []netip.Prefix{netip.MustParsePrefix("10.0.0.16/28"), netip.MustParsePrefix("fd00::10/124")}
 	s.must(e.SetPodPrefixes(t.Context(), prefixes))
 	p, err := New(World{

@@ -20,15 +20,19 @@ func (e *Enforcer) Verify(ctx context.Context) (found []Drift, err error) {
 		if e.elements == nil {
 			return nil
 		}
+
 		lines, err := e.owner.Verify(ctx, e.desiredPlan())
 		if err != nil {
 			return fmt.Errorf("netpolicy: verifying: %w", err)
 		}
+
 		for _, line := range lines {
 			found = append(found, Drift{line})
 		}
+
 		return nil
 	})
+
 	return found, err
 }
 

@@ -15,6 +15,7 @@ func (s *snapshot) evaluateFlow(
 ) (egress, ingress Step) {
 	from, fromIdent := s.lookupAddress(src)
 	to, toIdent := s.lookupAddress(dst)
+
 	self := from != nil && src == dst
 	if self && !service {
 		return Step{Why: Self}, Step{Why: Self}
@@ -22,6 +23,7 @@ func (s *snapshot) evaluateFlow(
 	if from != nil {
 		egress = s.evaluateDirection(from, dirEgress, toIdent, proto, port, to, self)
 	}
+
 	switch {
 	case to == nil:
 	case from == nil && to.hasPolicies(dirIngress) && s.isNodeAddress(src, to.pod.Node):
@@ -29,6 +31,7 @@ func (s *snapshot) evaluateFlow(
 	default:
 		ingress = s.evaluateDirection(to, dirIngress, fromIdent, proto, port, to, self)
 	}
+
 	return egress, ingress
 }
 
@@ -54,19 +57,23 @@ func (s *snapshot) evaluateDirection(
 		if n == 0 || self && tierIndex(t) == standardTier {
 			continue
 		}
+
 		c, _ := s.classes.Get(n)
 		v, decided := c.v.evaluateTier(peer, proto, port, target)
 		if decided {
 			v.passed = passed
 			return v
 		}
+
 		if v.passed != nil {
 			passed = v.passed
 		}
 	}
+
 	if self {
 		return Step{Why: Self, passed: passed}
 	}
+
 	return Step{Why: NotIsolated, passed: passed}
 }
 
@@ -82,6 +89,7 @@ func (c *policyClass) evaluateTier(
 			if !r.matchesPeer(peer) || !r.matchesPort(proto, port, target) {
 				continue
 			}
+
 			switch r.action {
 			case Accept:
 				if r.limit > 0 && c.tier == standardTier {
@@ -94,14 +102,17 @@ func (c *policyClass) evaluateTier(
 			case Deny:
 				return Step{Why: Refused, by: r}, true
 			}
+
 			return Step{passed: r}, false
 		}
 	}
+
 	if most != nil {
 		return Step{Why: ByRule, by: most}, true
 	}
 	if c.tier == standardTier {
 		return Step{Why: Isolated, by: &c.defaultDeny}, true
 	}
+
 	return Step{}, false
 }

@@ -21,6 +21,7 @@ func shop(clients string) *netpolicy.Policies {
 			Addrs:     []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)})},
 		})
 	}
+
 	objects, err := netpolicy.Decode(strings.NewReader(`{
 		"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "db", "namespace": "shop"},
 		"spec": {
@@ -30,10 +31,12 @@ func shop(clients string) *netpolicy.Policies {
 	if err != nil {
 		panic(err)
 	}
+
 	policies, err := netpolicy.New(world, objects)
 	if err != nil {
 		panic(err)
 	}
+
 	return policies
 }
 

@@ -22,10 +22,12 @@ func Example() {
 				"ports": [{"port": "sql"}]
 			}]
 		}}`))
+
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
+
 	addr := func(s string) []netip.Addr { return []netip.Addr{netip.MustParseAddr(s)} }
 	policies, err := netpolicy.New(netpolicy.World{
 		Namespaces: []clusterparts.Namespace{{Name: "shop"}},
@@ -36,10 +38,12 @@ func Example() {
 			{Namespace: "shop", Name: "cron-0", Labels: clusterparts.Labels{"app": "cron"}, Addrs: addr("10.0.0.3")},
 		},
 	}, objects)
+
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
+
 	for _, client := range []string{"10.0.0.2:40000", "10.0.0.3:40000"} {
 		flow := netpolicy.Flow{Src: netip.MustParseAddrPort(client), Dst: netip.MustParseAddrPort("10.0.0.1:5432")}
 		fmt.Println(policies.Allowed(flow).Allow)
@@ -63,6 +67,7 @@ func ExampleTracker() {
 		fmt.Println(err)
 		return
 	}
+
 	pod := clusterparts.Pod{Namespace: "shop", Name: "web-0", Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.2")}}
 	everything, _ := clusterparts.ParseSelector("")
 	_ = tracker.SetNamespace(clusterparts.Namespace{Name: "shop"})
@@ -94,15 +99,18 @@ func ExampleTracker_Resolved() {
 				{"action": "Deny", "to": [{"networks": ["0.0.0.0/0", "::/0"]}]}
 			]
 		}}`))
+
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
+
 	tracker, err := netpolicy.NewTracker(netpolicy.TrackerConfig{})
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
+
 	_ = tracker.SetNamespace(clusterparts.Namespace{Name: "shop"})
 	_ = tracker.SetPod(clusterparts.Pod{
 		Namespace: "shop",
@@ -110,6 +118,7 @@ func ExampleTracker_Resolved() {
 		Labels:    clusterparts.Labels{"app": "mail"},
 		Addrs:     []netip.Addr{netip.MustParseAddr("10.0.0.2")},
 	})
+
 	_ = tracker.SetClusterPolicy(objects.ClusterPolicies[0])
 
 	flow := netpolicy.Flow{Src: netip.MustParseAddrPort("10.0.0.2:1234"), Dst: netip.MustParseAddrPort("192.0.2.7:25")}

@@ -13,6 +13,7 @@ func (p *Policies) Explain(f Flow) string {
 	if d.Allow {
 		verdict = "allowed"
 	}
+
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s from %s to %s: %s\n",
 		f.canonicalProto(), p.describeEnd(f.Src, false), p.describeEnd(f.Dst, true), verdict)
@@ -27,12 +28,14 @@ func (p *Policies) describeEnd(a netip.AddrPort, port bool) string {
 	if port {
 		s = netip.AddrPortFrom(addr, a.Port()).String()
 	}
+
 	if pod, ok := snapshotOf(p).podByAddress(addr); ok {
 		return "pod " + pod.Key() + " (" + s + ")"
 	}
 	if node := snapshotOf(p).nodeByAddress(addr); node != "" {
 		return "node " + node + " (" + s + ")"
 	}
+
 	return s
 }
 
@@ -49,6 +52,7 @@ func explainWhy(s Step, end string) string {
 	for _, r := range s.By() {
 		refs = append(refs, r.String())
 	}
+
 	switch s.Why {
 	case NotAPod:
 		return "allowed: the " + end + " is no pod, so no policy speaks for it"
@@ -65,5 +69,6 @@ func explainWhy(s Step, end string) string {
 	case NoAddress:
 		return "denied: the flow needs an address at both ends"
 	}
+
 	return "denied: the " + end + " is isolated by " + strings.Join(refs, ", ") + ", and no rule fits"
 }

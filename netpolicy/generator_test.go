@@ -16,20 +16,25 @@ func describeInput(w World, o Objects) string {
 	for _, n := range w.Namespaces {
 		fmt.Fprintf(&b, "%+v\n", n)
 	}
+
 	for _, p := range w.Pods {
 		fmt.Fprintf(&b, "%+v\n", p)
 	}
+
 	for _, n := range w.Nodes {
 		fmt.Fprintf(&b, "%+v\n", n)
 	}
+
 	for _, p := range o.Policies {
 		data, _ := json.Marshal(p)
 		fmt.Fprintf(&b, "%s\n", data)
 	}
+
 	for _, p := range o.ClusterPolicies {
 		data, _ := json.Marshal(p)
 		fmt.Fprintf(&b, "%s\n", data)
 	}
+
 	return b.String()
 }
 
@@ -61,10 +66,12 @@ func (g *generator) selector() *clusterparts.Selector {
 		k, v := pick(g, "app", "tier", "k"), pick(g, "a", "b", "c")
 		s = append(s, pick(g, k+"="+v, k+"!="+v, k, "!"+k, k+" in (a,b)", k+" notin (b,)", k+"=", k+"="))
 	}
+
 	v, err := clusterparts.ParseSelector(strings.Join(s, ","))
 	if err != nil {
 		panic(err)
 	}
+
 	return v
 }
 
@@ -85,6 +92,7 @@ func (g *generator) pod(i int) clusterparts.Pod {
 		Labels:    g.labels(),
 		Node:      pick(g, "node1", "node2"),
 	}
+
 	at := i
 	if g.chance(5) {
 		at = g.IntN(g.pods)
@@ -95,6 +103,7 @@ func (g *generator) pod(i int) clusterparts.Pod {
 	if g.chance(60) {
 		p.Addrs = append(p.Addrs, netip.AddrFrom16([16]byte{0: 0xfd, 15: byte(16 + at)}))
 	}
+
 	for range g.IntN(3) {
 		p.Ports = append(p.Ports, clusterparts.PodPort{
 			Name:     pick(g, "http", "dns", "x"),
@@ -102,6 +111,7 @@ func (g *generator) pod(i int) clusterparts.Pod {
 			Port:     pick[uint16](g, 80, 81, 53),
 		})
 	}
+
 	p.HostNetwork = g.chance(4)
 	p.Finished = g.chance(4)
 	p.Terminating = g.chance(8)
@@ -130,12 +140,15 @@ func (g *generator) world() World {
 			w.Namespaces = append(w.Namespaces, g.space(n))
 		}
 	}
+
 	for i := range 1 + g.IntN(g.pods) {
 		w.Pods = append(w.Pods, g.pod(i))
 	}
+
 	for i := range 2 {
 		w.Nodes = append(w.Nodes, g.node(i+1))
 	}
+
 	return w
 }
 
@@ -148,21 +161,25 @@ func (g *generator) block() *Block {
 		b.CIDR = netip.PrefixFrom(netip.AddrFrom16([16]byte{0: pick[byte](g, 0xfd, 0xff), 15: byte(g.IntN(32))}),
 			pick(g, 0, 7, 64, 123, 124, 126, 128)).Masked()
 	}
+
 	for range g.IntN(4) {
 		bits := b.CIDR.Bits() + 1 + g.IntN(8)
 		if bits > b.CIDR.Addr().BitLen() {
 			continue
 		}
+
 		a := b.CIDR.Addr().AsSlice()
 		a[len(a)-1] |= byte(g.IntN(32)) &^ byte(0xff<<max(0, len(a)*8-b.CIDR.Bits())) // stay inside
 		if b.CIDR.Bits() < 8 {
 			a[0] = pick[byte](g, 10, 0xfd)
 		}
+
 		addr, _ := netip.AddrFromSlice(a)
 		if e := netip.PrefixFrom(addr, bits).Masked(); b.CIDR.Contains(e.Addr()) {
 			b.Except = append(b.Except, e)
 		}
 	}
+
 	return b
 }
 
@@ -179,8 +196,10 @@ func (g *generator) rule() Rule {
 		case 3:
 			q.Name = pick(g, "http", "dns", "x")
 		}
+
 		r.Ports = append(r.Ports, q)
 	}
+
 	for range g.IntN(4) {
 		var q Peer
 		switch g.IntN(5) {
@@ -193,8 +212,10 @@ func (g *generator) rule() Rule {
 		default:
 			q.Block = g.block()
 		}
+
 		r.Peers = append(r.Peers, q)
 	}
+
 	r.Limit = g.limit()
 	return r
 }
@@ -212,12 +233,15 @@ func (g *generator) policy(i int) NetworkPolicy {
 	for range g.IntN(3) {
 		p.Ingress = append(p.Ingress, g.rule())
 	}
+
 	for range g.IntN(3) {
 		p.Egress = append(p.Egress, g.rule())
 	}
+
 	if len(p.Egress) == 0 && g.chance(50) {
 		p.Ingress, p.Egress = append([]Rule{}, p.Ingress...), []Rule{} // empty, not nil: no difference
 	}
+
 	p.Types = pick(g, nil, []Direction{Ingress}, []Direction{Egress}, []Direction{Ingress, Egress})
 	return p
 }
@@ -232,12 +256,15 @@ func (g *generator) clusterPolicy(i int) ClusterPolicy {
 	if g.chance(50) {
 		p.Subject = ClusterPeer{Namespaces: new(clusterparts.Selector)}
 	}
+
 	for range g.IntN(4) {
 		p.Ingress = append(p.Ingress, g.clusterRule(Ingress))
 	}
+
 	for range g.IntN(4) {
 		p.Egress = append(p.Egress, g.clusterRule(Egress))
 	}
+
 	return p
 }
 
@@ -265,8 +292,10 @@ func (g *generator) clusterRule(d Direction) ClusterRule {
 				q.Networks = []netip.Prefix{g.block().CIDR}
 			}
 		}
+
 		r.Peers = append(r.Peers, q)
 	}
+
 	for range g.IntN(3) {
 		q := Port{
 			Protocol: pick(g, "", clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP),
@@ -278,11 +307,14 @@ func (g *generator) clusterRule(d Direction) ClusterRule {
 		case g.chance(30):
 			q.EndPort = q.Port + pick[uint16](g, 1, 100, 65535-81)
 		}
+
 		r.Ports = append(r.Ports, q)
 	}
+
 	if r.Action == Accept {
 		r.Limit = g.limit()
 	}
+
 	return r
 }
 
@@ -331,11 +363,13 @@ func (g *generator) flow() Flow {
 	if g.chance(40) {
 		list = addrs6
 	}
+
 	f := Flow{
 		Src:   netip.AddrPortFrom(list[g.IntN(len(list))], 40000),
 		Dst:   netip.AddrPortFrom(list[g.IntN(len(list))], pick[uint16](g, 1, 53, 80, 81, 82, 180, 65535)),
 		Proto: pick(g, clusterparts.TCP, clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP, "ICMP"),
 	}
+
 	f.Service = g.chance(50)
 	if g.chance(60) { // mostly pods
 		f.Src = netip.AddrPortFrom(list[16+g.IntN(g.pods)], 40000)
@@ -343,6 +377,7 @@ func (g *generator) flow() Flow {
 	if g.chance(60) {
 		f.Dst = netip.AddrPortFrom(list[16+g.IntN(g.pods)], f.Dst.Port())
 	}
+
 	return f
 }
 

@@ -39,6 +39,7 @@ func newPeerGroup(p peerSelection) *peerGroup {
 	case p.domain != "":
 		return &peerGroup{peerSelection: p, text: "name " + p.domain}
 	}
+
 	text := "namespace " + p.pods.namespace
 	if p.pods.namespaces != nil {
 		text = "namespaces " + p.pods.namespaces.String()
@@ -46,6 +47,7 @@ func newPeerGroup(p peerSelection) *peerGroup {
 	if p.pods.labels != nil {
 		text += " pods " + p.pods.labels.String()
 	}
+
 	return &peerGroup{peerSelection: p, text: text}
 }
 

@@ -30,11 +30,13 @@ func TestInsideFailsClosed(t *testing.T) {
 	web, ok := sitePod(0, "web"), sitePod(1, "ok")
 	inside := s.hosts[addrs4[16]]
 	e := openEnforcer(t, Config{NetNS: inside.Path(), Pods: []string{web.Key()}, Node: "node1", OnClose: Remove})
+
 	lo := []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.IPv6Loopback()}
 	for _, a := range lo {
 		s.hosts[a] = inside
 		s.startServers(inside, a)
 	}
+
 	within := func(when string) {
 		t.Helper()
 		for _, f := range []Flow{
@@ -48,6 +50,7 @@ func TestInsideFailsClosed(t *testing.T) {
 			}
 		}
 	}
+
 	policies := []NetworkPolicy{isolateBothWays(t, "web", "ok")}
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(ok), policies...)))
 	s.expectConnect(false, 1, 0, 80)
@@ -67,11 +70,13 @@ func TestInsideFailsClosed(t *testing.T) {
 	if n := e.Stats().Commits - before; n != 0 {
 		t.Errorf("%d transactions for pods that no policy there speaks of", n)
 	}
+
 	for _, a := range []netip.Addr{addrs4[1], addrs6[1]} {
 		if !s.canConnect(tcpFlow(a, addrs4[16], 80), true) {
 			t.Error("the node does not reach its pod")
 		}
 	}
+
 	c, err := e.Counters(t.Context())
 	s.must(err)
 	if c.Unknown.Packets == 0 || c.Ingress.Denied.Packets == 0 || c.Ingress.Allowed.Packets == 0 ||
@@ -89,10 +94,12 @@ func TestInsideFailsClosed(t *testing.T) {
 	if s.canConnect(tcpFlow(addrs4[17], addrs4[30], 80), false) {
 		t.Error("an address that is no pod's is reached")
 	}
+
 	unknown := c.Unknown.Packets
 	u, err := inside.ListenPacket(t.Context(), "udp", "10.0.0.30:0")
 	s.must(err)
 	defer u.Close()
+
 	to := netip.AddrPortFrom(addrs4[17], 53)
 	if _, err := u.(interface {
 		WriteToUDPAddrPort([]byte, netip.AddrPort) (int, error)
@@ -102,6 +109,7 @@ func TestInsideFailsClosed(t *testing.T) {
 	if c, err := e.Counters(t.Context()); err != nil || c.Unknown.Packets <= unknown {
 		t.Errorf("%+v %v", c, err)
 	}
+
 	if ds, err := e.Verify(t.Context()); err != nil || len(ds) > 0 {
 		t.Errorf("%v %v", ds, err)
 	}
@@ -112,6 +120,7 @@ func TestInsideFailsClosed(t *testing.T) {
 func TestInsideOnBridge(t *testing.T) {
 	t.Parallel()
 	n := nstest.New(t)
+
 	bridge := n.Switch("br")
 	s := &site{t: t, net: n, hosts: map[netip.Addr]*nstest.Host{}}
 	for i := range 3 {
@@ -120,24 +129,29 @@ func TestInsideOnBridge(t *testing.T) {
 		s.hosts[addrs4[16+i]], s.hosts[addrs6[16+i]] = h, h
 		s.startServers(h, netip.IPv6Unspecified())
 	}
+
 	var local netip.Addr
 	s.must(s.hosts[addrs4[16]].Do(func() error {
 		link, err := net.InterfaceByName("br")
 		if err != nil {
 			return err
 		}
+
 		all, err := link.Addrs()
 		for _, a := range all {
 			if p, _ := netip.ParsePrefix(a.String()); p.Addr().IsLinkLocalUnicast() {
 				local = p.Addr().WithZone("br")
 			}
 		}
+
 		return err
 	}))
+
 	around := tcpFlow(addrs6[17], local, 80)
 	if !s.canConnect(around, true) {
 		t.Fatalf("%v does not work without policies", local)
 	}
+
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
 	s.must(s.openEnforcers(true, Config{OnClose: Remove}, w.Pods...).apply(t.Context(),
 		mustNew(t, w, onlyFrom(t, "web", "ok"))))
@@ -162,6 +176,7 @@ func TestInsideDenied(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	wg.Go(func() {
 		for d, err := range e.Denied(ctx) {
 			if err == nil {
@@ -169,6 +184,7 @@ func TestInsideDenied(t *testing.T) {
 			}
 		}
 	})
+
 	for _, d := range []struct {
 		direction Direction
 		from, to  int
@@ -182,11 +198,13 @@ func TestInsideDenied(t *testing.T) {
 					break
 				}
 			}
+
 			if time.Now().After(end) {
 				t.Fatalf("%s was not logged", d.direction)
 			}
 		}
 	}
+
 	if c, err := e.Counters(ctx); err != nil || c.Ingress.Denied.Packets == 0 || c.Egress.Denied.Packets == 0 {
 		t.Errorf("%+v %v", c, err)
 	}
@@ -204,6 +222,7 @@ func TestInsideThroughVIP(t *testing.T) {
 	proxy, err := nft.Open(nft.Config{NetNS: inside.Path(), Table: "vip"})
 	s.must(err)
 	defer proxy.Close()
+
 	dnat := nft.Chain{Name: "dnat", Type: nft.Nat, Hook: nft.Output, Priority: nft.PriorityDNAT}
 	for vip, to := range vips {
 		dnat.Rules = append(dnat.Rules, nft.Rule{ID: vip.String(), Exprs: append(nft.IPv4.Match(),
@@ -211,6 +230,7 @@ func TestInsideThroughVIP(t *testing.T) {
 			nft.LoadData(nft.R2, string(nft.Bytes(nil).Addr(to))), nft.LoadData(nft.R3, nft.U16(80)),
 			nft.IPv4.DNAT(nft.R2, nft.R3))})
 	}
+
 	_, err = proxy.Sync(t.Context(), &nft.Plan{Table: "vip", Chains: []nft.Chain{dnat}})
 	s.must(err)
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"))
@@ -222,6 +242,7 @@ func TestInsideThroughVIP(t *testing.T) {
 		Types:       []Direction{Ingress, Egress},
 		Egress:      []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=ok")}}, Ports: []Port{{Port: 80}}}},
 	}
+
 	none := out
 	none.Egress = nil
 	deny := ClusterPolicy{Name: "no", Tier: Admin, Subject: ClusterPeer{Namespaces: mustSelector(t, "")},

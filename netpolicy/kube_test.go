@@ -55,23 +55,28 @@ func TestAsKube(t *testing.T) {
 				t.Errorf("seed %d: "+format, append([]any{k.Seed}, args...)...)
 			}
 		}
+
 		p, err := New(k.world(t))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for f, want := range k.flows() {
 			flows++
 			if d := p.Allowed(f); d.Egress.Allows() != (want&1 != 0) || d.Ingress.Allows() != (want&2 != 0) {
 				fail("%v: egress %v, ingress %v; Cyclonus says %d", f, d.Egress, d.Ingress, want)
 			}
 		}
+
 		if len(k.Faults) > 0 {
 			refused++
 		}
+
 		if ours, theirs := k.faults(); !slices.Equal(ours, theirs) {
 			fail("%s\nis at fault in %q, in Kubernetes in %q", k.Manifest, ours, theirs)
 		}
 	}
+
 	t.Logf("%d sets of policies, %d flows, %d manifests at fault, %d differ", sets, flows, refused, wrong)
 	if sets < 2000/oneIn || flows < 100*sets || refused < sets/3 {
 		t.Error("there are too few")
@@ -90,10 +95,12 @@ func (k kubePolicies) world(t *testing.T) (w World, all Objects) {
 		case kindNetworkPolicy:
 			err = appendDecoded(&all.Policies, o)
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return w, all
 }
 
@@ -113,6 +120,7 @@ func (k kubePolicies) flows() func(func(Flow, byte) bool) {
 				if src.Is4() != dst.Is4() || src == dst {
 					continue
 				}
+
 				for _, q := range k.Ports {
 					f := Flow{
 						Src:   netip.AddrPortFrom(src, 40000),
@@ -135,6 +143,7 @@ func (k kubePolicies) faults() (ours, theirs []string) {
 	if err == nil {
 		err = o.Policies[0].Validate()
 	}
+
 	found := fieldErrors(err)
 	for _, f := range found {
 		ours = append(ours, f.Path)
@@ -142,6 +151,7 @@ func (k kubePolicies) faults() (ours, theirs []string) {
 			return nil, nil // there we stop; Kubernetes takes "Kind" for kind, and goes on
 		}
 	}
+
 	if len(k.Faults) == 1 && k.Faults[0][0] == '!' {
 		// There Kubernetes stopped; we go on, and name the item, or the label.
 		if slices.ContainsFunc(ours, func(p string) bool {
@@ -151,6 +161,7 @@ func (k kubePolicies) faults() (ours, theirs []string) {
 		}
 		return ours, k.Faults
 	}
+
 	compared := func(paths []string) (rest []string) {
 		for _, p := range paths {
 			if !slices.ContainsFunc(found, func(f *clusterparts.FieldError) bool { return isConsequenceOf(p, f) }) {
@@ -160,6 +171,7 @@ func (k kubePolicies) faults() (ours, theirs []string) {
 		slices.Sort(rest)
 		return slices.Compact(rest)
 	}
+
 	return compared(ours), compared(k.Faults)
 }
 
@@ -178,6 +190,7 @@ func isConsequenceOf(path string, f *clusterparts.FieldError) bool {
 	case field == "policyTypes", f.Reason == "duplicate field", strings.HasPrefix(f.Reason, "unknown field"):
 		return path != f.Path && isWithinPath(path, f.Path)
 	}
+
 	return false
 }
 
@@ -189,6 +202,7 @@ func kubeLines(t *testing.T, isSampled func(index int) bool) func(func(kubePolic
 			t.Fatal(err)
 		}
 		defer f.Close() //nolint:errcheck // it was read only
+
 		var in io.Reader = f
 		if name == "" {
 			in, err = gzip.NewReader(f)
@@ -196,6 +210,7 @@ func kubeLines(t *testing.T, isSampled func(index int) bool) func(func(kubePolic
 				t.Fatal(err)
 			}
 		}
+
 		lines := bufio.NewReader(in)
 		for index := 0; ; index++ {
 			line, err := lines.ReadBytes('\n')
@@ -205,6 +220,7 @@ func kubeLines(t *testing.T, isSampled func(index int) bool) func(func(kubePolic
 			if err == nil && !isSampled(index) {
 				continue
 			}
+
 			var k kubePolicies
 			if err == nil {
 				err = json.Unmarshal(line, &k)

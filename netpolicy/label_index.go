@@ -28,10 +28,12 @@ func (p *podSelection) indexKeys() []stringKey {
 			best = r
 		}
 	}
+
 	list := make([]stringKey, len(best.Values))
 	for i, v := range best.Values {
 		list[i] = labelIndexKey(p.namespace, best.Key, v)
 	}
+
 	slices.Sort(list)
 	return slices.Compact(list)
 }
@@ -45,10 +47,12 @@ func (x *labelIndex[K, V]) editableBucket(e *editToken, at stringKey) *labelBuck
 	if ok && old.owner == e {
 		return old
 	}
+
 	b := &labelBucket[K, V]{owner: e}
 	if ok {
 		b.entries = slices.Clone(old.entries)
 	}
+
 	x.byLabel.Set(e, at, b)
 	return b
 }

@@ -43,6 +43,7 @@ func (f *validator) decodeLimits(annotations clusterparts.Labels, limits func() 
 	if !ok {
 		return annotations
 	}
+
 	rules := limits()
 	for part := range strings.SplitSeq(text, ",") {
 		name, number, _ := strings.Cut(strings.TrimSpace(part), "=")
@@ -54,6 +55,7 @@ func (f *validator) decodeLimits(annotations clusterparts.Labels, limits func() 
 			*to = uint32(n)
 		}
 	}
+
 	rest := maps.Clone(annotations)
 	delete(rest, AnnotationLimits)
 	return rest
@@ -67,9 +69,11 @@ func encodeLimits(annotations clusterparts.Labels, limits ruleLimits) clusterpar
 			parts = append(parts, fmt.Sprintf("%s=%d", name, n))
 		}
 	}
+
 	if parts == nil {
 		return annotations
 	}
+
 	all := clusterparts.Labels{AnnotationLimits: strings.Join(parts, ",")}
 	maps.Copy(all, annotations)
 	return all

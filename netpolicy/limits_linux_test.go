@@ -22,9 +22,11 @@ func (s *site) flood(e *Enforcer, from, to netip.Addr, port uint16, n int) int {
 		s.must(err)
 		return int(c.Ingress.Limited.Packets)
 	}
+
 	before := limited()
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	answers := make(chan bool, n)
 	for range n {
 		// A reused source port would make the flow an established one.
@@ -33,6 +35,7 @@ func (s *site) flood(e *Enforcer, from, to netip.Addr, port uint16, n int) int {
 			"udp", netip.AddrPortFrom(from, 10000+s.floodPorts%50000).String())
 		s.must(err)
 		defer c.Close()
+
 		_, err = c.WriteTo([]byte("x"), net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, port)))
 		s.must(err)
 		wg.Go(func() {
@@ -41,11 +44,13 @@ func (s *site) flood(e *Enforcer, from, to netip.Addr, port uint16, n int) int {
 			}
 		})
 	}
+
 	for end := time.Now().Add(patience); limited()-before+len(answers) < n; time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			s.t.Fatalf("of %d flows, %d were answered and %d limited", n, len(answers), limited()-before)
 		}
 	}
+
 	return len(answers)
 }
 
@@ -75,6 +80,7 @@ func TestLimit(t *testing.T) {
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			defer cancel()
+
 			wg.Go(func() {
 				for d, err := range e.Denied(ctx) {
 					if ctx.Err() != nil {
@@ -87,8 +93,10 @@ func TestLimit(t *testing.T) {
 					logged <- d
 				}
 			})
+
 			start := time.Now()
 			n := s.flood(e, addrs4[17], addrs4[16], 80, 100)
+
 			n6 := s.flood(e, addrs6[17], addrs6[16], 80, 100)
 			if most := maxWithinLimit(10, start); n < 10 || n+n6 > most {
 				t.Errorf("%d and %d connections passed, at most %d should", n, n6, most)
@@ -96,17 +104,21 @@ func TestLimit(t *testing.T) {
 			if n := s.flood(e, addrs4[17], addrs4[16], 81, 100); n != 100 {
 				t.Errorf("%d of 100 passed without a limit", n)
 			}
+
 			c, err := e.Counters(ctx)
 			s.must(err)
 			if c.Ingress.Limited.Packets != uint64(200-n-n6) || c.Ingress.Denied.Packets != 0 {
 				t.Errorf("%d and %d passed: %+v", n, n6, c)
 			}
+
 			for end := time.Now().Add(patience); len(logged) == 0 && time.Now().Before(end); {
 				s.flood(e, addrs4[17], addrs4[16], 80, 50)
 			}
+
 			if len(logged) == 0 {
 				t.Fatal("nothing was logged")
 			}
+
 			d := <-logged
 			if !d.Limited || d.Direction != Ingress || !strings.HasSuffix(d.String(),
 				"too many a second: rule (NetworkPolicy n1/web-from-ok ingress[0]), at most 10 a second") {
@@ -124,6 +136,7 @@ func TestLimit(t *testing.T) {
 					{Action: Accept, Peers: all},
 				},
 			}
+
 			s.must(e.Apply(ctx, newPolicies(t, w, Objects{ClusterPolicies: []ClusterPolicy{admin}})))
 			start = time.Now()
 			if n := s.flood(e, addrs4[18], addrs4[16], 53, 100); n < 5 || n > maxWithinLimit(5, start) {
@@ -132,6 +145,7 @@ func TestLimit(t *testing.T) {
 			if n := s.flood(e, addrs4[18], addrs4[16], 80, 100); n != 100 {
 				t.Errorf("%d of 100 passed by the next rule", n)
 			}
+
 			if ds, err := e.Verify(ctx); err != nil || len(ds) > 0 {
 				t.Errorf("%v %v", ds, err)
 			}

@@ -73,17 +73,21 @@ func (p *Policies) LintWithServices(services []clusterparts.Service) []Finding {
 	if !l.collectStacks() {
 		return nil
 	}
+
 	l.dnsVIPs = dnsServiceAddrs(services)
 	l.collectSpecialPods()
+
 	reported := map[string]bool{}
 	for _, t := range l.stacks {
 		l.lintStack(t, reported)
 	}
+
 	for _, policy := range slices.Backward(s.sortedPolicies()) {
 		// Backwards, so that the first of two duplicates is kept.
 		l.lintPolicy(policy)
 		l.lintHostNetwork(policy)
 	}
+
 	sorting.Stable(l.found, compareFindings)
 	return l.found
 }
@@ -139,11 +143,13 @@ func (s *snapshot) sortedPolicies() (all []*compiledPolicy) {
 	for _, p := range s.clusterPolicies.All() {
 		all = append(all, p)
 	}
+
 	for _, sp := range s.namespaces.All() {
 		for _, p := range sp.policies.All() {
 			all = append(all, p)
 		}
 	}
+
 	slices.SortFunc(all, func(p, q *compiledPolicy) int { return strings.Compare(p.key, q.key) })
 	return all
 }
@@ -158,6 +164,7 @@ func (l *linter) collectStacks() bool {
 			baseline = append(baseline, p)
 		}
 	}
+
 	slices.SortFunc(baseline, (*compiledPolicy).compareOrder)
 	pods := 0
 	known := map[string]*policyStack{}
@@ -165,10 +172,12 @@ func (l *linter) collectStacks() bool {
 		if p.pod.HostNetwork || p.pod.Finished {
 			continue
 		}
+
 		pods++
 		for _, g := range p.groups {
 			l.inUse[g] = true
 		}
+
 		if len(p.claimed) == 0 { // treat it as if it had its address already
 			x := &identity{groups: p.groups, ports: slices.DeleteFunc(slices.Clone(p.ports), func(q namedPort) bool {
 				return !l.s.isUsedByEgress(q)
@@ -178,6 +187,7 @@ func (l *linter) collectStacks() bool {
 				views: [2]endView{1: {idents: [len(nft.IPFamilies)]*identity{x, x}, classes: p.classes}},
 			})
 		}
+
 		for d := range numDirections {
 			t := &policyStack{tierPolicies: l.s.policiesOfClasses(p.classes[d]), direction: d, pod: p.key}
 			key := fmt.Sprint(d, p.classes[d])
@@ -191,10 +201,12 @@ func (l *linter) collectStacks() bool {
 					}
 				}
 			}
+
 			if same := known[key]; same != nil {
 				same.pod = min(same.pod, p.key)
 				continue
 			}
+
 			known[key] = t
 			l.stacks = append(l.stacks, t)
 			for _, policies := range t.byTier {
@@ -204,15 +216,19 @@ func (l *linter) collectStacks() bool {
 			}
 		}
 	}
+
 	for f := range nft.IPFamilies {
 		l.reaches[f] = newReachability(l.portSets, ends, 1, f)
 	}
+
 	slices.SortFunc(l.stacks, func(a, b *policyStack) int {
 		return cmp.Or(strings.Compare(a.pod, b.pod), cmp.Compare(a.direction, b.direction))
 	})
+
 	for _, t := range l.stacks {
 		t.allows = l.allowedEnds(t.direction, t.tierPolicies)
 	}
+
 	return pods > 0
 }
 
@@ -233,6 +249,7 @@ func (l *linter) lintPolicy(p *compiledPolicy) {
 		l.addFinding(SelectsNothing, newPeerGroup(peerSelection{pods: &p.subject}).text, all)
 		return
 	}
+
 	unmatched := 0 // rules without any peer, which are not also reported as redundant
 	for d := range numDirections {
 		for i := range p.rules[d] {
@@ -246,12 +263,14 @@ func (l *linter) lintPolicy(p *compiledPolicy) {
 			}
 		}
 	}
+
 	rules := len(p.rules[dirIngress]) + len(p.rules[dirEgress])
 	isolates := rules == 0 && p.tier == standardTier // a default deny is meant for future pods
 	if !isolates && (rules == 0 || unmatched < rules) && l.replaceIfEquivalent(p.key, p.tier, nil) {
 		l.addFinding(ChangesNothing, "", all)
 		return
 	}
+
 	for d := range numDirections {
 		for i := len(p.rules[d]) - 1; i >= 0; i-- {
 			r := &p.rules[d][i]
@@ -317,6 +336,7 @@ func (l *linter) replaceIfEquivalent(key string, tier tierIndex, by *compiledPol
 		if slices.ContainsFunc(slices.Concat(t.byTier[:]...), func(p *compiledPolicy) bool { return p.hasLimits }) {
 			return false // the comparison below ignores limits
 		}
+
 		next[i] = t.tierPolicies
 		list := slices.Clone(t.byTier[tier])
 		at := slices.IndexFunc(list, func(p *compiledPolicy) bool { return p.key == key })
@@ -325,6 +345,7 @@ func (l *linter) replaceIfEquivalent(key string, tier tierIndex, by *compiledPol
 		} else {
 			list = slices.Delete(list, at, at+1)
 		}
+
 		next[i].byTier[tier] = list
 		for f, now := range l.allowedEnds(t.direction, next[i]) {
 			if !now.sameReach(t.allows[f]) {
@@ -332,9 +353,11 @@ func (l *linter) replaceIfEquivalent(key string, tier tierIndex, by *compiledPol
 			}
 		}
 	}
+
 	for i, t := range stacks {
 		t.tierPolicies = next[i]
 	}
+
 	return true
 }
 
@@ -347,11 +370,13 @@ func (l *linter) lintStack(t *policyStack, reported map[string]bool) {
 			refs = append(refs, q.policyRef(t.direction))
 			key += " " + q.key
 		}
+
 		if !reported[key] {
 			reported[key] = true
 			l.addFinding(p, t.pod, refs...)
 		}
 	}
+
 	for _, tier := range [...]tierIndex{adminTier, baselineTier} {
 		for i, p := range t.byTier[tier] {
 			if i > 0 && t.byTier[tier][i-1].priority == p.priority {
@@ -359,15 +384,18 @@ func (l *linter) lintStack(t *policyStack, reported map[string]bool) {
 			}
 		}
 	}
+
 	if t.direction == dirIngress || len(t.byTier[standardTier]) == 0 {
 		return
 	}
+
 	on := noPorts
 	for _, list := range t.allows {
 		for _, p := range list {
 			on = l.portSets.Union(on, p.ports)
 		}
 	}
+
 	names := l.portSets.Intern([]portInterval{{lo: 6<<16 | 53, hi: 6<<16 | 53}, {lo: 17<<16 | 53, hi: 17<<16 | 53}})
 	if on != noPorts && l.portSets.Intersection(on, names) == noPorts {
 		once(ForgetsDNS, t.byTier[standardTier])

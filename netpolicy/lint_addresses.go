@@ -41,6 +41,7 @@ func (l *linter) allowsDNSOnlyToService(t *policyStack) bool {
 			}
 		}
 	}
+
 	return true
 }
 
@@ -57,15 +58,18 @@ func (l *linter) reachesBeyondServices(q peerSelection) bool {
 	if q.block == nil {
 		return true
 	}
+
 	block := q.block.CIDR
 	if block.Addr().BitLen()-block.Bits() > maxServiceRangeBits || !slices.ContainsFunc(l.dnsVIPs, block.Contains) {
 		return true
 	}
+
 	for a := range l.s.addrs.All() {
 		if block.Contains(netip.Addr(a)) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -87,6 +91,7 @@ func (l *linter) lintHostNetwork(p *compiledPolicy) {
 	if key := l.findNamedHostPod([]peerSelection{{pods: &p.subject}}, false); key != "" {
 		l.addFinding(SelectsHostNetwork, key, p.policyRef(dirIngress))
 	}
+
 	for d := range numDirections {
 		for i := range p.rules[d] {
 			if key := l.findNamedHostPod(p.rules[d][i].selections, d == dirIngress); key != "" {
@@ -104,6 +109,7 @@ func (l *linter) findNamedHostPod(selections []peerSelection, byNamespace bool) 
 			(!byNamespace || len(q.pods.namespaces.Requirements()) == 0) {
 			continue
 		}
+
 		for _, p := range l.hostPods {
 			sp, _ := l.s.namespaces.Get(stringKey(p.pod.Namespace))
 			if sp.isSelectedBy(q.pods) && q.pods.matchesLabels(p.pod.Labels) {
@@ -111,5 +117,6 @@ func (l *linter) findNamedHostPod(selections []peerSelection, byNamespace bool) 
 			}
 		}
 	}
+
 	return ""
 }

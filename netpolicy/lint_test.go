@@ -17,13 +17,16 @@ func TestLint(t *testing.T) {
 			{Namespace: "shop", Name: "web", Labels: clusterparts.Labels{"app": "web"}},
 		},
 	}
+
 	db, web := mustSelector(t, "app=db"), mustSelector(t, "app=web")
 	policy := func(name string, of *clusterparts.Selector, in []Rule, out ...Rule) NetworkPolicy {
 		return NetworkPolicy{Namespace: "shop", Name: name, PodSelector: of, Ingress: in, Egress: out}
 	}
+
 	from := func(who *clusterparts.Selector, ports ...Port) Rule {
 		return Rule{Peers: []Peer{{Pods: who}}, Ports: ports}
 	}
+
 	for _, c := range []struct {
 		what     string
 		policies []NetworkPolicy
@@ -74,10 +77,12 @@ func TestLint(t *testing.T) {
 			t.Errorf("%s: %q, want %q", c.what, got, c.want)
 		}
 	}
+
 	every := ClusterPeer{Namespaces: mustSelector(t, "")}
 	cluster := func(name string, tier Tier, priority int, r ...ClusterRule) ClusterPolicy {
 		return ClusterPolicy{Name: name, Tier: tier, Priority: priority, Subject: every, Egress: r}
 	}
+
 	deny := ClusterRule{
 		Action: Deny,
 		Peers:  []ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
@@ -87,6 +92,7 @@ func TestLint(t *testing.T) {
 		Peers:  []ClusterPeer{{Networks: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}},
 		Ports:  []Port{{Port: 443}},
 	}
+
 	p, err := New(w, Objects{
 		Policies: []NetworkPolicy{{Namespace: "shop", Name: "web", PodSelector: web, Types: []Direction{Egress}}},
 		ClusterPolicies: []ClusterPolicy{
@@ -100,6 +106,7 @@ func TestLint(t *testing.T) {
 			cluster("e", Baseline, 6, ClusterRule{Action: Deny, Peers: []ClusterPeer{every}}),
 		},
 	})
+
 	must(t, err)
 	want := []string{
 		"Admin ClusterNetworkPolicy a, Admin ClusterNetworkPolicy b: equal priorities (shop/db)",
@@ -109,13 +116,16 @@ func TestLint(t *testing.T) {
 		"Baseline ClusterNetworkPolicy d: changes nothing",
 		"NetworkPolicy shop/web: forgets DNS (shop/web)",
 	}
+
 	var got []string
 	for _, f := range p.Lint() {
 		got = append(got, f.String())
 	}
+
 	if !slices.Equal(got, want) {
 		t.Errorf("of the cluster: %q, want %q", got, want)
 	}
+
 	if got := mustNew(t, World{}, policy("a", db, nil)).Lint(); got != nil {
 		t.Errorf("without pods: %v", got)
 	}
@@ -127,12 +137,14 @@ func TestLintAgainstDiff(t *testing.T) {
 	for seed := range scale.Seeds(t, 2000) {
 		g := newGenerator(seed)
 		w, o, names := g.world(), g.objects(), g.resolved()
+
 		p := policiesWithNames(t, w, o, names)
 		less := Objects{slices.Clone(o.Policies), slices.Clone(o.ClusterPolicies)}
 		for _, f := range slices.Backward(p.Lint()) { // rules from the last one on
 			if f.Problem != ChangesNothing {
 				continue
 			}
+
 			by := f.By[0]
 			useless[by.Kind]++
 			if by.Tier != "" {
@@ -140,6 +152,7 @@ func TestLintAgainstDiff(t *testing.T) {
 					func(p *ClusterPolicy) (in, out *[]ClusterRule) { return &p.Ingress, &p.Egress })
 				continue
 			}
+
 			less.Policies = withoutRule(less.Policies, by, func(p *NetworkPolicy) (in, out *[]Rule) {
 				if len(p.Types) == 0 && len(p.Egress) > 0 {
 					p.Types = []Direction{Ingress, Egress}
@@ -147,10 +160,12 @@ func TestLintAgainstDiff(t *testing.T) {
 				return &p.Ingress, &p.Egress
 			})
 		}
+
 		if opened, closed := Diff(p, policiesWithNames(t, w, less, names)); len(opened)+len(closed) > 0 {
 			t.Fatalf("seed %d: %v opened %v, closed %v\n%s", seed, p.Lint(), opened, closed, describeInput(w, o))
 		}
 	}
+
 	if useless[kindNetworkPolicy] < coverageFloor(seeds/10) || useless[kindClusterPolicy] < coverageFloor(seeds/10) {
 		t.Errorf("only %v found", useless)
 	}
@@ -162,10 +177,12 @@ func withoutRule[P interface{ Key() string }, R any](all []P, r RuleRef, rules f
 	if r.Rule < 0 {
 		return slices.Delete(all, i, i+1)
 	}
+
 	list, out := rules(&all[i])
 	if r.Direction == Egress {
 		list = out
 	}
+
 	*list = slices.Delete(slices.Clone(*list), r.Rule, r.Rule+1)
 	return all
 }

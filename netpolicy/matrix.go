@@ -22,6 +22,7 @@ type Matrix struct {
 func (p *Policies) Matrix() *Matrix {
 	all, allowed, _ := diffSnapshots(nil, snapshotOf(p))
 	ends := all.ends
+
 	m := &Matrix{Flows: allowed, groupOf: make([]int, len(ends))}
 	groups := map[int]int{}
 	for i, g := range groupEqualEnds(len(ends), allowed) {
@@ -34,6 +35,7 @@ func (p *Policies) Matrix() *Matrix {
 		m.groupOf[i] = n
 		m.Groups[n].in.Set(i)
 	}
+
 	return m
 }
 
@@ -46,6 +48,7 @@ func groupEqualEnds(ends int, flows []Flows) []int {
 			for i := range set.All() {
 				in[number[i]]++
 			}
+
 			for g, n := range in {
 				if n < size[g] { // the set splits the group
 					in[g] = len(size)
@@ -55,11 +58,13 @@ func groupEqualEnds(ends int, flows []Flows) []int {
 					in[g] = g
 				}
 			}
+
 			for i := range set.All() {
 				number[i] = in[number[i]]
 			}
 		}
 	}
+
 	return number
 }
 
@@ -89,13 +94,16 @@ func (m *Matrix) buildCells() *matrixCells {
 	} {
 		c.internText(t)
 	}
+
 	for _, g := range m.Groups {
 		c.names = append(c.names, g.String())
 		c.pods = append(c.pods, len(g.Pods()))
 	}
+
 	for _, f := range m.Flows {
 		c.flowText = append(c.flowText, c.internText(f.describePorts()))
 	}
+
 	return c
 }
 
@@ -115,6 +123,7 @@ func (c *matrixCells) rowTexts(from int) []int {
 		if !f.From.in.Has(c.sampleEnd[from]) {
 			continue
 		}
+
 		for end := range f.To.in.All() {
 			to := c.groupOf[end]
 			switch {
@@ -126,11 +135,13 @@ func (c *matrixCells) rowTexts(from int) []int {
 			}
 		}
 	}
+
 	for to := range row {
 		if c.pods[from]+c.pods[to] == 0 || from == to && c.pods[to] == 1 {
 			row[to] = cellNotApplicable
 		}
 	}
+
 	return row
 }
 
@@ -138,6 +149,7 @@ func (c *matrixCells) rowTexts(from int) []int {
 func (m *Matrix) String() string {
 	c := m.buildCells()
 	signs := map[int]string{}
+
 	var usual, others []int // texts that are in the table
 	width := len(strconv.Itoa(len(m.Groups)))
 	for i := range m.Groups {
@@ -156,12 +168,15 @@ func (m *Matrix) String() string {
 			}
 		}
 	}
+
 	slices.Sort(usual)
 	var b strings.Builder
 	fmt.Fprintf(&b, "%*s", width, "")
+
 	for i := range m.Groups {
 		fmt.Fprintf(&b, " %*d", width, i+1)
 	}
+
 	for i, name := range c.names {
 		fmt.Fprintf(&b, "\n%*d", width, i+1)
 		for _, text := range c.rowTexts(i) {
@@ -169,10 +184,12 @@ func (m *Matrix) String() string {
 		}
 		b.WriteString("  " + name)
 	}
+
 	b.WriteString("\n\n")
 	for _, text := range append(usual, others...) {
 		fmt.Fprintf(&b, "%s %s\n", signs[text], c.texts[text])
 	}
+
 	return b.String()
 }
 
@@ -184,6 +201,7 @@ func (m *Matrix) MarshalJSON() ([]byte, error) {
 		Ports  []string `json:"ports"`
 		Family int      `json:"family,omitempty"`
 	}
+
 	within := func(e Ends) (list []int) {
 		for i, end := range m.sampleEnd {
 			if e.in.Has(end) {
@@ -192,10 +210,12 @@ func (m *Matrix) MarshalJSON() ([]byte, error) {
 		}
 		return list
 	}
+
 	all := []flows{}
 	for _, f := range m.Flows {
 		all = append(all, flows{within(f.From), within(f.To), f.portStrings(), f.Family})
 	}
+
 	return json.Marshal(struct {
 		Groups []Ends  `json:"groups"`
 		Flows  []flows `json:"flows"`
@@ -210,35 +230,42 @@ func (m *Matrix) SVG() string {
 	for _, name := range c.names {
 		longest = max(longest, len(name))
 	}
+
 	size := side * len(m.Groups)
 	var b strings.Builder
 	fmt.Fprintf(
 		&b, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" font-family="monospace" font-size="10">`+
 			"\n", size+5*side+letter*longest, top+size,
 	)
+
 	for i, name := range c.names {
 		row := c.rowTexts(i)
 		for from, to := 0, 0; from < len(row); from = to {
 			for to < len(row) && row[to] == row[from] {
 				to++
 			}
+
 			colour := [...]string{
 				cellNoPort:            "#c0392b",
 				cellEveryPort:         "#7fb77e",
 				cellNotApplicable:     "#e8e8e8",
 				cellNotApplicable + 1: "#e9b44c",
 			}[min(row[from], cellNotApplicable+1)]
+
 			fmt.Fprintf(&b, `<rect x="%d" y="%d" width="%d" height="%d" fill="%s"><title>%s</title></rect>`+"\n",
 				from*side, top+i*side, (to-from)*side, side-1, colour, html.EscapeString(c.texts[row[from]]))
 		}
+
 		fmt.Fprintf(&b, `<text x="%d" y="%d">%d %s</text>`+"\n", size+side/2, top+i*side+side-3, i+1,
 			html.EscapeString(name))
 	}
+
 	for i := range c.names {
 		fmt.Fprintf(&b,
 			`<text transform="translate(%d %d) rotate(-90)">%d</text><path d="M%d.5 %d v%d" stroke="white"/>`+"\n",
 			i*side+side-3, top-3, i+1, i*side+side-1, top, size)
 	}
+
 	b.WriteString("</svg>\n")
 	return b.String()
 }

@@ -96,23 +96,28 @@ func (p *NetworkPolicy) validate(f *validator) {
 	if why := manifest.DNSLabel(p.Namespace); why != "" {
 		f.addFault("metadata.namespace", "%q: %s", p.Namespace, why)
 	}
+
 	f.validateMetadata(p.Name, p.Labels, p.Annotations)
 	if p.PodSelector == nil {
 		f.addFault("spec.podSelector", "nil selects nothing; an empty selector selects every pod of the namespace")
 	}
+
 	for i, t := range p.Types {
 		if t != Ingress && t != Egress {
 			f.addFault(fmt.Sprintf("spec.policyTypes[%d]", i), "%q is neither Ingress nor Egress", t)
 		}
 	}
+
 	if len(p.Types) > 2 {
 		f.addFault("spec.policyTypes", "at most two")
 	}
+
 	for _, d := range [...]Direction{Ingress, Egress} {
 		list, peers := "spec.ingress", "from"
 		if d == Egress {
 			list, peers = "spec.egress", "to"
 		}
+
 		for i, r := range p.rulesFor(d) {
 			for j, q := range r.Ports {
 				q.validatePolicyPort(f, fmt.Sprintf("%s[%d].ports[%d]", list, i, j))
@@ -130,6 +135,7 @@ func (q *Port) validatePolicyPort(f *validator, path string) {
 	default:
 		f.addFault(path+".protocol", "%q is none of TCP, UDP, SCTP", q.Protocol)
 	}
+
 	if q.Name != "" {
 		if q.Port != 0 {
 			f.addFault(path+".port", "a number or a name, not both")
@@ -137,6 +143,7 @@ func (q *Port) validatePolicyPort(f *validator, path string) {
 			f.addFault(path+".port", "%q: %s", q.Name, why)
 		}
 	}
+
 	if q.EndPort != 0 {
 		switch {
 		case f.isUnreadable(path + ".port"):
@@ -158,10 +165,12 @@ func (q *Peer) validate(f *validator, path string) {
 	case block && pods:
 		f.addFault(path, "ipBlock cannot be combined with podSelector or namespaceSelector")
 	}
+
 	b := q.Block
 	if b == nil {
 		return
 	}
+
 	whole := checkCIDR(f, path+".ipBlock.cidr", b.CIDR)
 	for i, e := range b.Except {
 		at := fmt.Sprintf("%s.ipBlock.except[%d]", path, i)
@@ -179,15 +188,18 @@ func (p NetworkPolicy) denyAllFallback() (NetworkPolicy, bool) {
 	if p.PodSelector == nil || manifest.DNSLabel(p.Namespace) != "" || manifest.DNSSubdomain(p.Name) != "" {
 		return NetworkPolicy{}, false
 	}
+
 	q := NetworkPolicy{Namespace: p.Namespace, Name: p.Name, PodSelector: p.PodSelector}
 	for _, d := range [...]Direction{Ingress, Egress} {
 		if p.isolatesDirection(d) {
 			q.Types = append(q.Types, d)
 		}
 	}
+
 	if len(q.Types) == 0 { // it names no valid direction, so isolate both
 		q.Types = []Direction{Ingress, Egress}
 	}
+
 	return q, true
 }
 
@@ -204,5 +216,6 @@ func (q Port) String() string {
 	case q.EndPort > q.Port:
 		return fmt.Sprintf("%d-%d/%s", q.Port, q.EndPort, proto)
 	}
+
 	return fmt.Sprintf("%d/%s", q.Port, proto)
 }

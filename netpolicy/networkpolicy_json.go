@@ -65,6 +65,7 @@ type portJSON struct {
 func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old bool) (NetworkPolicy, error) {
 	var j policyJSON
 	shape := manifest.Decode(data, &j)
+
 	p := NetworkPolicy{
 		Namespace:   j.Metadata.Namespace,
 		Name:        j.Metadata.Name,
@@ -74,11 +75,13 @@ func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 	if p.Namespace == "" {
 		p.Namespace = "default"
 	}
+
 	f := newValidator(kindNetworkPolicy + " " + p.Key())
 	f.legacy = old
 	if p.Name == "" {
 		f.Object = unnamed
 	}
+
 	if t == (manifest.TypeMeta{}) {
 		f.addFault("apiVersion", "is missing, must be %q", apiVersion)
 		f.addFault("kind", "is missing, must be %q", kindNetworkPolicy)
@@ -88,36 +91,44 @@ func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 			return NetworkPolicy{}, f.Err() // another kind, so its fields are not worth checking
 		}
 	}
+
 	f.Faults = append(f.Faults, shape...)
 	if j.Status != nil && !old {
 		f.addFault("status", "unknown field")
 	}
+
 	f.endPhase()
 	p.PodSelector = j.Spec.PodSelector
 	if p.PodSelector == nil {
 		p.PodSelector = new(clusterparts.Selector)
 	}
+
 	p.Types = j.Spec.PolicyTypes
 	for i, r := range j.Spec.Ingress {
 		p.Ingress = append(p.Ingress, f.decodePolicyRule(fmt.Sprintf("spec.ingress[%d]", i), "from", r))
 	}
+
 	for i, r := range j.Spec.Egress {
 		p.Egress = append(p.Egress,
 			f.decodePolicyRule(fmt.Sprintf("spec.egress[%d]", i), "to", ruleJSON{r.Ports, r.To}))
 	}
+
 	if len(p.Types) == 0 {
 		p.Types = []Direction{Ingress}
 		if len(p.Egress) > 0 {
 			p.Types = append(p.Types, Egress)
 		}
 	}
+
 	p.Annotations = f.decodeLimits(p.Annotations, p.limitFields)
 	f.endPhase()
 	p.validate(f)
+
 	err := f.Err()
 	if err == nil {
 		return p, nil
 	}
+
 	f.endPhase()
 	if j.Spec.PodSelector == nil || f.isUnreadable("spec.podSelector") {
 		return NetworkPolicy{}, err
@@ -125,6 +136,7 @@ func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 	if len(j.Spec.PolicyTypes) == 0 && (f.isUnreadable("spec.policyTypes") || f.isUnreadable("spec.egress")) {
 		p.Types = directions[:]
 	}
+
 	closed, _ := p.denyAllFallback()
 	return closed, err
 }
@@ -134,6 +146,7 @@ func (f *validator) decodePolicyRule(path, peers string, j ruleJSON) Rule {
 	for i, q := range j.Ports {
 		r.Ports = append(r.Ports, f.decodePolicyPort(fmt.Sprintf("%s.ports[%d]", path, i), q))
 	}
+
 	for i, q := range j.From {
 		at := fmt.Sprintf("%s.%s[%d]", path, peers, i)
 		p := Peer{Pods: q.PodSelector, Namespaces: q.NamespaceSelector}
@@ -145,6 +158,7 @@ func (f *validator) decodePolicyRule(path, peers string, j ruleJSON) Rule {
 		}
 		r.Peers = append(r.Peers, p)
 	}
+
 	return r
 }
 
@@ -156,6 +170,7 @@ func (f *validator) decodePolicyPort(path string, j portJSON) Port {
 			f.addFault(path+".protocol", `"" is none of TCP, UDP, SCTP`)
 		}
 	}
+
 	if j.Port != nil {
 		if j.Port.IsInt {
 			p.Port = f.decodePortNumber(path+".port", j.Port.Int)
@@ -166,9 +181,11 @@ func (f *validator) decodePolicyPort(path string, j portJSON) Port {
 			}
 		}
 	}
+
 	if j.EndPort != nil {
 		p.EndPort = f.decodePortNumber(path+".endPort", *j.EndPort)
 	}
+
 	return p
 }
 
@@ -182,14 +199,18 @@ func (p NetworkPolicy) MarshalJSON() ([]byte, error) {
 			if q.Name != "" || q.Port != 0 {
 				j.Port = &manifest.IntOrString{Name: q.Name, Int: int32(q.Port), IsInt: q.Name == ""}
 			}
+
 			if q.EndPort != 0 {
 				end := int32(q.EndPort)
 				j.EndPort = &end
 			}
+
 			js = append(js, j)
 		}
+
 		return js
 	}
+
 	peers := func(ps []Peer) []peerJSON {
 		var js []peerJSON
 		for _, q := range ps {
@@ -202,8 +223,10 @@ func (p NetworkPolicy) MarshalJSON() ([]byte, error) {
 			}
 			js = append(js, j)
 		}
+
 		return js
 	}
+
 	j := policyJSON{
 		TypeMeta: manifest.TypeMeta{APIVersion: apiVersion, Kind: kindNetworkPolicy},
 		Metadata: manifest.Meta{
@@ -214,11 +237,14 @@ func (p NetworkPolicy) MarshalJSON() ([]byte, error) {
 		},
 		Spec: specJSON{PodSelector: p.PodSelector, PolicyTypes: p.Types},
 	}
+
 	for _, r := range p.Ingress {
 		j.Spec.Ingress = append(j.Spec.Ingress, ruleJSON{ports(r.Ports), peers(r.Peers)})
 	}
+
 	for _, r := range p.Egress {
 		j.Spec.Egress = append(j.Spec.Egress, egressJSON{ports(r.Ports), peers(r.Peers)})
 	}
+
 	return json.Marshal(j)
 }

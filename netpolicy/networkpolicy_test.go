@@ -24,6 +24,7 @@ func tableWorld() World {
 		if ns == "b" {
 			key = "b" + name
 		}
+
 		p := clusterparts.Pod{
 			Namespace: ns,
 			Name:      name,
@@ -35,8 +36,10 @@ func tableWorld() World {
 		if a, ok := tableAddrs[key+"6"]; ok {
 			p.Addrs = append(p.Addrs, netip.MustParseAddr(a))
 		}
+
 		return p
 	}
+
 	host := pod("a", "h", "n1", clusterparts.Labels{"app": "h"})
 	host.HostNetwork = true
 	return World{
@@ -143,6 +146,7 @@ func TestRuleTable(t *testing.T) {
 			if !strings.HasPrefix(spec, `"podSelector"`) {
 				spec = `"podSelector":{"matchLabels":{"app":"y"}},` + spec
 			}
+
 			o, err := Decode(
 				strings.NewReader(
 					`{"apiVersion":"networking.k8s.io/v1","kind":"NetworkPolicy","metadata":{"name":"p","namespace":"a"},"spec":{` + spec + `}}`,
@@ -151,18 +155,21 @@ func TestRuleTable(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			w := tableWorld()
 			p := mustNew(t, w, o.Policies...)
 			twin := oracle{w: w, o: o}
 			for _, line := range strings.Split(c.flows, ", ") {
 				ends, rest, _ := strings.Cut(line, " ")
 				src, dst, _ := strings.Cut(ends, ">")
+
 				port, want, _ := strings.Cut(rest, " ")
 				proto, port, _ := strings.Cut(port, "/")
 				addr := func(name, port string) netip.AddrPort {
 					return netip.AddrPortFrom(netip.MustParseAddr(tableAddrs[name]),
 						netip.MustParseAddrPort("0.0.0.0:"+port).Port())
 				}
+
 				f := Flow{Src: addr(src, "0"), Dst: addr(dst, port), Proto: clusterparts.Protocol(proto)}
 				if d := p.Allowed(f); d.Allow != (want == "+") {
 					t.Errorf("%s: got\n%s", line, p.Explain(f))
@@ -181,6 +188,7 @@ func TestNamedPortMoves(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	web := func(port uint16) clusterparts.Pod {
 		return clusterparts.Pod{
 			Namespace: "a",
@@ -189,6 +197,7 @@ func TestNamedPortMoves(t *testing.T) {
 			Ports:     []clusterparts.PodPort{{Name: "web", Port: port}},
 		}
 	}
+
 	steps := []error{
 		tr.SetNamespace(clusterparts.Namespace{Name: "a"}),
 		tr.SetPolicy(NetworkPolicy{
@@ -199,13 +208,16 @@ func TestNamedPortMoves(t *testing.T) {
 		}),
 		tr.SetPod(web(80)), tr.Sync(1),
 	}
+
 	before := tr.Policies()
 	steps = append(steps, tr.SetPod(web(81)))
 	if err := errors.Join(steps...); err != nil {
 		t.Fatal(err)
 	}
+
 	f80 := Flow{Src: addrPort("8.8.8.8:1"), Dst: addrPort("10.0.0.1:80")}
 	f81 := Flow{Src: addrPort("8.8.8.8:1"), Dst: addrPort("10.0.0.1:81")}
+
 	now := tr.Policies()
 	if !before.Allowed(f80).Allow || before.Allowed(f81).Allow || now.Allowed(f80).Allow || !now.Allowed(f81).Allow {
 		t.Errorf("before: %s%snow: %s%s", before.Explain(f80), before.Explain(f81), now.Explain(f80), now.Explain(f81))

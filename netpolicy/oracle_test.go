@@ -32,6 +32,7 @@ func (o oracle) pod(a netip.Addr) *clusterparts.Pod {
 			best = p
 		}
 	}
+
 	return best
 }
 
@@ -42,21 +43,26 @@ func (o oracle) direction(
 		if p.Namespace != own.Namespace || !p.PodSelector.Matches(own.Labels) {
 			continue
 		}
+
 		applies := false
 		if len(p.Types) == 0 {
 			applies = d == Ingress || d == Egress && len(p.Egress) > 0
 		}
+
 		for _, t := range p.Types {
 			applies = applies || t == d
 		}
+
 		if !applies {
 			continue
 		}
+
 		isolated = true
 		rules := p.Ingress
 		if d == Egress {
 			rules = p.Egress
 		}
+
 		for _, r := range rules {
 			target := own
 			if d == Egress {
@@ -67,6 +73,7 @@ func (o oracle) direction(
 			}
 		}
 	}
+
 	return isolated, allowed
 }
 
@@ -74,6 +81,7 @@ func (o oracle) ports(ports []Port, target *clusterparts.Pod, proto clusterparts
 	if len(ports) == 0 {
 		return true
 	}
+
 	for _, q := range ports {
 		want := q.Protocol
 		if want == "" {
@@ -82,11 +90,13 @@ func (o oracle) ports(ports []Port, target *clusterparts.Pod, proto clusterparts
 		if want != proto {
 			continue
 		}
+
 		switch {
 		case q.Name != "":
 			if target == nil {
 				continue
 			}
+
 			for _, c := range target.Ports {
 				has := c.Protocol
 				if has == "" {
@@ -106,6 +116,7 @@ func (o oracle) ports(ports []Port, target *clusterparts.Pod, proto clusterparts
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -113,6 +124,7 @@ func (o oracle) peers(peers []Peer, namespace string, other *clusterparts.Pod, a
 	if len(peers) == 0 {
 		return true
 	}
+
 	for _, q := range peers {
 		if q.Block != nil {
 			in := q.Block.CIDR.Contains(addr)
@@ -124,22 +136,26 @@ func (o oracle) peers(peers []Peer, namespace string, other *clusterparts.Pod, a
 			}
 			continue
 		}
+
 		if other == nil {
 			continue
 		}
 		if q.Pods != nil && !q.Pods.Matches(other.Labels) {
 			continue
 		}
+
 		if q.Namespaces == nil {
 			if other.Namespace == namespace {
 				return true
 			}
 			continue
 		}
+
 		if o.namespace(q.Namespaces, other.Namespace) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -148,14 +164,17 @@ func (o oracle) namespace(s *clusterparts.Selector, name string) bool {
 		if n.Name != name {
 			continue
 		}
+
 		l := clusterparts.Labels{"kubernetes.io/metadata.name": n.Name}
 		for k, v := range n.Labels {
 			l[k] = v
 		}
+
 		if s.Matches(l) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -173,14 +192,17 @@ func (o oracle) cluster(
 		p, q := policies[i], policies[j]
 		return p.Priority < q.Priority || p.Priority == q.Priority && p.Name < q.Name
 	})
+
 	for _, p := range policies {
 		if p.Tier != tier || !o.clusterPeer(p.Subject, own, netip.Addr{}) {
 			continue
 		}
+
 		rules, target := p.Ingress, own
 		if d == Egress {
 			rules, target = p.Egress, other
 		}
+
 		for _, r := range rules {
 			peers := false
 			for _, q := range r.Peers {
@@ -191,6 +213,7 @@ func (o oracle) cluster(
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -198,16 +221,19 @@ func (o oracle) clusterPeer(q ClusterPeer, pod *clusterparts.Pod, addr netip.Add
 	if q.Namespaces != nil {
 		return pod != nil && o.namespace(q.Namespaces, pod.Namespace) && (q.Pods == nil || q.Pods.Matches(pod.Labels))
 	}
+
 	for _, n := range o.w.Nodes {
 		if q.Nodes != nil && q.Nodes.Matches(n.Labels) && slices.Contains(n.Addrs, addr) {
 			return true
 		}
 	}
+
 	for _, n := range q.Networks {
 		if n.Contains(addr) {
 			return true
 		}
 	}
+
 	for _, want := range q.DomainNames {
 		for n := range o.names {
 			labels := strings.Split(n.domain, ".")
@@ -219,6 +245,7 @@ func (o oracle) clusterPeer(q ClusterPeer, pod *clusterparts.Pod, addr netip.Add
 			}
 		}
 	}
+
 	return false
 }
 
@@ -234,15 +261,18 @@ func (o oracle) protocols(ports []Port, target *clusterparts.Pod, proto clusterp
 			}
 			continue
 		}
+
 		if target == nil {
 			continue
 		}
+
 		for _, c := range target.Ports {
 			if c.Name == q.Name && c.Port == port && (c.Protocol == proto || c.Protocol == "" && proto == "TCP") {
 				return true
 			}
 		}
 	}
+
 	return ports == nil
 }
 
@@ -264,6 +294,7 @@ func (o oracle) allowed(f Flow) (egress, ingress bool) {
 	if itself && !f.Service {
 		return true, true
 	}
+
 	egress = src == nil || o.tiers(Egress, src, dst, f.Dst.Addr(), f, itself)
 	ingress = dst == nil || o.tiers(Ingress, dst, src, f.Src.Addr(), f, itself)
 	if dst != nil && src == nil {
@@ -273,5 +304,6 @@ func (o oracle) allowed(f Flow) (egress, ingress bool) {
 			}
 		}
 	}
+
 	return egress, ingress
 }

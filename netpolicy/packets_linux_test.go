@@ -34,6 +34,7 @@ func testSpoofedSources(t *testing.T, kernel nft.KernelVersion) {
 		e.sourceCheck = rules.SourceCheckFor(kernel)
 		return nil
 	}))
+
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")),
 		NetworkPolicy{
 			Namespace:   "n1",
@@ -42,10 +43,12 @@ func testSpoofedSources(t *testing.T, kernel nft.KernelVersion) {
 			Types:       []Direction{Ingress},
 			Ingress:     []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=ok")}}}},
 		})))
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	logged := make(chan Denial, 100)
 	wg.Go(func() {
 		for d, err := range e.Denied(ctx) {
@@ -54,12 +57,14 @@ func testSpoofedSources(t *testing.T, kernel nft.KernelVersion) {
 			}
 		}
 	})
+
 	forger := s.hosts[addrs4[18]]
 	for _, addrs := range [][]netip.Addr{addrs4, addrs6} {
 		forger.Addr("node1", netip.PrefixFrom(addrs[17], addrs[17].BitLen()).String())
 		in, err := s.hosts[addrs[16]].ListenPacket(ctx, "udp", netip.AddrPortFrom(addrs[16], 7000).String())
 		s.must(err)
 		defer in.Close()
+
 		send := func(from netip.Addr, to netip.AddrPort, text string) {
 			t.Helper()
 			c, err := s.hosts[from].ListenPacket(ctx, "udp", netip.AddrPortFrom(addrs[17], 0).String())
@@ -68,12 +73,14 @@ func testSpoofedSources(t *testing.T, kernel nft.KernelVersion) {
 			_, err = c.WriteTo([]byte(text), net.UDPAddrFromAddrPort(to))
 			s.must(err)
 		}
+
 		before, err := e.Counters(ctx)
 		s.must(err)
 		for range 5 {
 			send(addrs[18], netip.AddrPortFrom(addrs[16], 7000), "forged")
 			send(addrs[18], netip.AddrPortFrom(addrs[1], 53), "forged")
 		}
+
 		send(addrs[17], netip.AddrPortFrom(addrs[16], 7000), "true")
 		b := make([]byte, 8)
 		_ = in.SetReadDeadline(time.Now().Add(patience))
@@ -84,11 +91,13 @@ func testSpoofedSources(t *testing.T, kernel nft.KernelVersion) {
 			t.Errorf("%+v, before %+v; %v", c, before, err)
 		}
 	}
+
 	for end := time.After(patience); ; { // the log may have been opened late
 		c, err := forger.ListenPacket(ctx, "udp", "10.0.0.17:0")
 		s.must(err)
 		_, _ = c.WriteTo([]byte("x"), net.UDPAddrFromAddrPort(netip.AddrPortFrom(addrs4[16], 7000)))
 		c.Close()
+
 		select {
 		case d := <-logged:
 			if d.Direction != "" || d.Src != "n1/p1" || !strings.HasSuffix(d.String(), ": the source is forged") {
@@ -113,6 +122,7 @@ func TestNeighbourDiscovery(t *testing.T) {
 		PodSelector: mustSelector(t, ""),
 		Types:       []Direction{Ingress, Egress},
 	}
+
 	p := mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), closed)
 	s.must(e.Apply(t.Context(), p))
 	for _, f := range []Flow{tcpFlow(addrs4[1], addrs4[16], 80), tcpFlow(addrs6[1], addrs6[16], 80)} {
@@ -120,6 +130,7 @@ func TestNeighbourDiscovery(t *testing.T) {
 			t.Errorf("the node does not reach its pod: %v", f)
 		}
 	}
+
 	s.expectConnect(false, 0, 1, 80)
 
 	// The plan allows no other ICMPv6 type.
@@ -148,6 +159,7 @@ func TestErrorsOfAllowedFlows(t *testing.T) {
 			PodSelector: mustSelector(t, "app=web"),
 			Types:       []Direction{Ingress},
 		})))
+
 	for _, to := range []netip.Addr{
 		addrs4[17],
 		addrs6[17],
@@ -172,6 +184,7 @@ func TestDryRun(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.addPod(3)
+
 	var e *Enforcer
 	s.must(s.router.Do(func() error {
 		e = openEnforcer(t, Config{
@@ -184,14 +197,17 @@ func TestDryRun(t *testing.T) {
 		})
 		return nil
 	}))
+
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
 	s.must(e.Apply(t.Context(), newPolicies(t, w, Objects{})))
 	l, err := s.hosts[addrs4[16]].Listen(t.Context(), "tcp", "10.0.0.16:7000")
 	s.must(err)
 	defer l.Close()
+
 	near, err := s.hosts[addrs4[18]].DialContext(t.Context(), "tcp", "10.0.0.16:7000")
 	s.must(err)
 	defer near.Close()
+
 	far, err := l.Accept()
 	s.must(err)
 	defer far.Close()
@@ -202,6 +218,7 @@ func TestDryRun(t *testing.T) {
 		Subject: ClusterPeer{Namespaces: mustSelector(t, ""), Pods: mustSelector(t, "app=no")},
 		Egress:  []ClusterRule{{Action: Deny, Peers: []ClusterPeer{{Namespaces: mustSelector(t, "")}}}},
 	}
+
 	s.must(e.Apply(t.Context(), newPolicies(t, w, Objects{
 		Policies:        []NetworkPolicy{onlyFrom(t, "web", "ok")},
 		ClusterPolicies: []ClusterPolicy{deny},
@@ -209,10 +226,12 @@ func TestDryRun(t *testing.T) {
 	if !deliversByte(near, far, true) || !deliversByte(far, near, true) {
 		t.Error("an open connection was cut")
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	logged := make(chan Denial, 1000)
 	wg.Go(func() {
 		for d, err := range e.Denied(ctx) {
@@ -221,16 +240,20 @@ func TestDryRun(t *testing.T) {
 			}
 		}
 	})
+
 	for len(logged) == 0 {
 		s.expectConnect(true, 2, 0, 80) // denied at both ends
 	}
+
 	s.expectConnect(true, 3, 0, 80) // from an unassigned address in PodPrefixes
 	c, err := e.Counters(ctx)
 	s.must(err)
+
 	n := c.Egress.Denied.Packets
 	if n < 2 || c.Ingress.Denied.Packets < n || c.Unknown.Packets == 0 || c.Cut.Packets != 0 || e.Stats().Cut != 1 {
 		t.Errorf("%+v, %+v", c, e.Stats())
 	}
+
 	want := "[Admin ClusterNetworkPolicy no] [NetworkPolicy n1/web-from-ok]"
 	var got []string
 	for _, by := range c.ByPolicies {
@@ -239,9 +262,11 @@ func TestDryRun(t *testing.T) {
 			t.Errorf("%+v", by)
 		}
 	}
+
 	if strings.Join(got, " ") != want {
 		t.Errorf("%v, want %s", got, want)
 	}
+
 	if d := <-logged; d.Decision.Allow || d.Flow.Proto != clusterparts.TCP {
 		t.Errorf("%+v", d)
 	}
@@ -259,8 +284,10 @@ func TestKernelAgainstEvaluator(t *testing.T) {
 			for i := 3; i < sitePods; i++ {
 				s.addPod(i)
 			}
+
 			s.addHost("node2", addrs4[2], addrs6[2])
 			s.addOutside()
+
 			denied, all := 0, 0
 			var e enforcerGroup
 			for seed := range scale.Seeds(t, 2) {
@@ -268,24 +295,29 @@ func TestKernelAgainstEvaluator(t *testing.T) {
 				flows := s.allFlows()
 				var w World
 				var o Objects
+
 				var p *Policies
 				isDenied := func(f Flow) bool { return s.hosts[f.Src.Addr()] != s.router && !p.Allowed(f).Allow }
 				for p == nil || !slices.ContainsFunc(flows, isDenied) { // skip worlds that allow everything
 					w, o = g.kernelWorld(), g.objects()
 					p = policiesWithNames(t, w, o, g.resolved())
 				}
+
 				if e == nil {
 					e = s.openEnforcers(inside, Config{OnClose: Remove}, w.Pods...)
 				}
+
 				s.must(e.apply(t.Context(), p))
 				for _, h := range s.hosts {
 					s.flushConntrack(h)
 				}
+
 				denied += s.compareWithEvaluator(p, flows, fmt.Sprintf("seed %d", seed))
 				all += len(flows)
 				if t.Failed() {
 					t.Fatalf("%s\n%s", describeInput(w, o), p.Compile(e[0].target))
 				}
+
 				if inside { // the pods have other names in the next world
 					for _, e := range e {
 						s.must(e.Close())
@@ -293,9 +325,11 @@ func TestKernelAgainstEvaluator(t *testing.T) {
 					e = nil
 				}
 			}
+
 			if denied == 0 || denied == all {
 				t.Errorf("%d of %d flows are denied", denied, all)
 			}
+
 			t.Logf("%d of %d flows denied", denied, all)
 		})
 	}

@@ -19,30 +19,37 @@ func TestAgainstOracle(t *testing.T) {
 	for seed := range scale.Seeds(t, 1000) {
 		g := newGenerator(seed)
 		w, o := g.world(), g.objects()
+
 		p, err := New(w, o)
 		if err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
+
 		names := g.resolved()
 		p = p.withOverlay(nil, names)
 		twin := oracle{w, o, names}
+
 		plan := p.Compile(Target{})
 		if err := plan.table.Validate(); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
+
 		kernel := newSim(&plan.table)
 		for i := range scale.ForRace(1000, 200) {
 			f := g.flow()
 			d := p.Allowed(f)
+
 			egress, ingress := twin.allowed(f)
 			if d.Egress.Allows() != egress || d.Ingress.Allows() != ingress || d.Allow != (egress && ingress) {
 				t.Fatalf("seed %d: %s\noracle: egress %v ingress %v\n%s",
 					seed, p.Explain(f), egress, ingress, describeInput(w, o))
 			}
+
 			decisions++
 			if i >= 200 {
 				continue // the checks below are too slow to run on every flow
 			}
+
 			checkNamedRules(t, twin, f, d)
 			for _, s := range []Step{d.Egress, d.Ingress} {
 				for _, r := range s.By() {
@@ -52,6 +59,7 @@ func TestAgainstOracle(t *testing.T) {
 					decided[string(r.Tier)+" passed"]++
 				}
 			}
+
 			flows++
 			if !d.Allow {
 				denied++
@@ -59,6 +67,7 @@ func TestAgainstOracle(t *testing.T) {
 			if d.Ingress.Why == LocalNode || !f.Service && f.Src.Addr() == f.Dst.Addr() {
 				continue // the kernel knows the node by its output hook, and does not see what stays in a pod
 			}
+
 			kernel.packet(f.Src.Addr(), f.Dst.Addr(), protocolNumberOf(f), f.Dst.Port())
 			if pass, by := kernel.hook(rules.ChainForward); pass != d.Allow {
 				t.Fatalf("seed %d: %s\nplan: %v by %s\n%s\n%s", seed, p.Explain(f), pass, by, describeInput(w, o), plan)
@@ -68,6 +77,7 @@ func TestAgainstOracle(t *testing.T) {
 			} else if want != "" {
 				decided["limit"]++
 			}
+
 			// Traffic from a pod to its own node passes only the input hook.
 			if pass, by := kernel.hook(rules.ChainInput); d.Ingress.Why == NotAPod && pass != d.Egress.Allows() {
 				t.Fatalf("seed %d: %s\nplan: input %v by %s\n%s\n%s",
@@ -75,9 +85,11 @@ func TestAgainstOracle(t *testing.T) {
 			}
 		}
 	}
+
 	if denied < coverageFloor(flows/10) || denied > flows*9/10 {
 		t.Errorf("%d of %d flows denied: the generator covers too little", denied, flows)
 	}
+
 	for _, what := range []string{
 		"limit", " rule", " isolated", "Admin rule", "Admin denied by rule", "Admin passed", "Baseline rule",
 		"Baseline denied by rule", "Baseline passed",
@@ -86,6 +98,7 @@ func TestAgainstOracle(t *testing.T) {
 			t.Errorf("%q decided %d of %d flows: the generator covers too little", what, decided[what], flows)
 		}
 	}
+
 	t.Logf("%d decisions; of %d flows %d denied: %v", decisions, flows, denied, decided)
 }
 
@@ -116,6 +129,7 @@ func checkNamedRules(t *testing.T, o oracle, f Flow, d Decision) {
 		if (len(s.By()) > 0) != (s.Why == ByRule || s.Why == Isolated || s.Why == Refused) {
 			t.Fatalf("%v: %v", f, s)
 		}
+
 		for _, r := range s.By() {
 			if r.Kind == "NetworkPolicy" {
 				checkPolicy(t, o, f, s, r)
@@ -123,6 +137,7 @@ func checkNamedRules(t *testing.T, o oracle, f Flow, d Decision) {
 				t.Fatalf("%v: %v is not by %v", f, d, r)
 			}
 		}
+
 		if r, ok := s.Passed(); ok && o.actionOfRule(t, f, r) != Pass {
 			t.Fatalf("%v: %v was not passed on by %v", f, d, r)
 		}
@@ -135,12 +150,14 @@ func checkPolicy(t *testing.T, o oracle, f Flow, s Step, r RuleRef) {
 	if i < 0 {
 		t.Fatalf("%v: there is no %v", f, r)
 	}
+
 	p := o.o.Policies[i]
 	p.Types = []Direction{r.Direction}
 	if r.Rule >= 0 {
 		rules := p.rulesFor(r.Direction)[r.Rule : r.Rule+1]
 		p.Ingress, p.Egress = rules, rules
 	}
+
 	alone := oracle{w: o.w, o: Objects{Policies: []NetworkPolicy{p}}}
 	egress, ingress := alone.allowed(f)
 	if got := egress && ingress; got != (s.Why == ByRule) {
@@ -155,13 +172,16 @@ func (o oracle) actionOfRule(t *testing.T, f Flow, r RuleRef) Action {
 	if i < 0 || r.Kind != "ClusterNetworkPolicy" || o.o.ClusterPolicies[i].Tier != r.Tier {
 		t.Fatalf("%v: there is no %v", f, r)
 	}
+
 	p := o.o.ClusterPolicies[i]
 	rules := p.rulesFor(r.Direction)[r.Rule : r.Rule+1]
 	p.Ingress, p.Egress = rules, rules
+
 	twin, own, other := oracle{o.w, Objects{ClusterPolicies: []ClusterPolicy{p}}, o.names}, f.Dst.Addr(), f.Src.Addr()
 	if r.Direction == Egress {
 		own, other = other, own
 	}
+
 	return twin.cluster(r.Tier, r.Direction, o.pod(own), o.pod(other), other, f.Proto, f.Dst.Port())
 }
 
@@ -178,11 +198,13 @@ func TestFastPath(t *testing.T) {
 		Types:       []Direction{Ingress},
 		Ingress:     []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=x")}}, Ports: []Port{{Port: 80}}}},
 	}
+
 	out := NetworkPolicy{Namespace: "a", Name: "out", PodSelector: mustSelector(t, "app=x"), Types: []Direction{Egress}}
 	deny := func(subject, direction, peers string) []ClusterPolicy {
 		return clusterPolicies(t, namedClusterPolicy("no", tierAdmin+`,"subject":`+podsOf(subject)+`,"`+direction+
 			`":[{"action":"Deny","`+peers+`":[{"namespaces":{}}]}]`))
 	}
+
 	for _, c := range []struct {
 		name string
 		o    Objects
@@ -211,29 +233,35 @@ func TestInsideAgainstEvaluator(t *testing.T) {
 		for i := range w.Pods {
 			w.Pods[i].Node = "node1" // pods that share a network namespace share a node
 		}
+
 		p := newPolicies(t, w, o).withOverlay(nil, g.resolved())
 		own := map[string]bool{w.Pods[0].Key(): true, pick(g, w.Pods...).Key(): true}
 		var keys []string
 		for k := range own {
 			keys = append(keys, k)
 		}
+
 		plan := p.Compile(Target{Pods: keys})
 		if err := plan.table.Validate(); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
+
 		kernel := newSim(&plan.table)
 		for range 200 {
 			f := g.flow()
 			d := p.Allowed(f)
+
 			from, to := own[p.podKeyAt(f.Src.Addr())], own[p.podKeyAt(f.Dst.Addr())]
 			if f.Src.Addr() != f.Dst.Addr() && from && to {
 				d = Decision{} // it does not leave the namespace
 			}
+
 			kernel.packet(f.Src.Addr(), f.Dst.Addr(), protocolNumberOf(f), f.Dst.Port())
 			kernel.lo, kernel.nat = from && to, 0
 			if f.Service {
 				kernel.nat = nft.StatusDNAT
 			}
+
 			check := func(hook string, want bool) {
 				t.Helper()
 				if pass, by := kernel.hook(hook); pass != want {
@@ -244,24 +272,29 @@ func TestInsideAgainstEvaluator(t *testing.T) {
 					denied++
 				}
 			}
+
 			kernel.local = func(a netip.Addr) bool { return own[p.podKeyAt(a)] }
 			if from {
 				out++
 				check(rules.ChainOutput, d.Egress.Allows())
 			}
+
 			if to {
 				in++
 				check(rules.ChainInput, d.Ingress.Allows())
 			}
+
 			if !from && !to { // neither address belongs to the namespace
 				check(rules.ChainOutput, false)
 				check(rules.ChainInput, false)
 			}
 		}
 	}
+
 	if denied < coverageFloor((out+in)/20) {
 		t.Errorf("%d of %d denied: the generator covers too little", denied, out+in)
 	}
+
 	t.Logf("%d flows out, %d in, %d denied", out, in, denied)
 }
 
@@ -272,6 +305,7 @@ func TestSwapUnderPacket(t *testing.T) {
 	for seed := range scale.Seeds(t, 40) {
 		g := newGenerator(seed)
 		w, target := g.world(), Target{Node: pick(g, "", "node1")}
+
 		var plans [2]*nft.Plan
 		var kernels [2]*sim
 		for i := range plans {
@@ -282,13 +316,16 @@ func TestSwapUnderPacket(t *testing.T) {
 			plans[i] = &p.Compile(target).table
 			kernels[i] = newSim(plans[i])
 		}
+
 		kernel, next := kernels[0], nft.U32(77)
 		kernels[1].sets["turns"] = map[string]string{nft.U32(1<<32 - 1): next, next: nft.U32(0)}
+
 		// New ranges become visible early, and old ones are removed late.
 		before, after := plans[0].Set("ranges"), plans[1].Set("ranges")
 		if !after.AddFirst {
 			t.Fatal("new ranges do not come early")
 		}
+
 		_, add := nft.DiffElements(before.Elements, after.Elements)
 		before.Elements = slices.Concat(before.Elements, add)
 		after.Elements = before.Elements
@@ -300,15 +337,18 @@ func TestSwapUnderPacket(t *testing.T) {
 					k.packet(f.Src.Addr(), f.Dst.Addr(), protocolNumberOf(f), f.Dst.Port())
 					return k.hook(hook)
 				}
+
 				kernel.after = nil
 				want, _ := judge(kernel)
 				if now, _ := judge(kernels[1]); now != want {
 					continue
 				}
+
 				agreed++
 				if !want {
 					denied++
 				}
+
 				kernel.after = kernels[1]
 				for n := 0; n == 0 || kernel.left < 0; n++ { // until the change comes after the last lookup
 					kernel.left = n
@@ -320,9 +360,11 @@ func TestSwapUnderPacket(t *testing.T) {
 			}
 		}
 	}
+
 	if denied == 0 && scale.Factor() >= 1 { // a few worlds may well agree on no denial
 		t.Errorf("%d of %d flows denied: the generator covers too little", denied, agreed)
 	}
+
 	t.Logf("%d flows, %d denied", agreed, denied)
 }
 
@@ -330,6 +372,7 @@ func TestSwapUnderPacket(t *testing.T) {
 func TestPlanFitsOldKernels(t *testing.T) {
 	plan := snapshot{}.compilePlan(rules.Target{}, rules.SourceCheckFor(nft.KernelVersion{5, 10}))
 	must(t, plan.Validate())
+
 	var found []string
 	for _, c := range plan.Chains {
 		for _, r := range c.Rules {
@@ -338,6 +381,7 @@ func TestPlanFitsOldKernels(t *testing.T) {
 			}
 		}
 	}
+
 	if want := []string{"prerouting/source4", "prerouting/source6"}; !slices.Equal(found, want) {
 		t.Errorf("reverse paths are looked up in %v, want %v", found, want)
 	}

@@ -40,6 +40,7 @@ func New(w World, o Objects) (*Policies, error) {
 		}
 		seen[kind+key] = true
 	}
+
 	good := func(err error) bool {
 		if err != nil {
 			errs = append(errs, err)
@@ -47,6 +48,7 @@ func New(w World, o Objects) (*Policies, error) {
 		}
 		return true
 	}
+
 	for _, n := range w.Namespaces {
 		once("Namespace ", n.Key())
 		if !good(validateNamespaceInput(n)) {
@@ -54,6 +56,7 @@ func New(w World, o Objects) (*Policies, error) {
 		}
 		b.putNamespace(n.Name, n.Labels, true)
 	}
+
 	for _, n := range w.Nodes {
 		once("Node ", n.Key())
 		if !good(validateNodeInput(n)) {
@@ -61,6 +64,7 @@ func New(w World, o Objects) (*Policies, error) {
 		}
 		b.putNode(n)
 	}
+
 	for _, p := range o.Policies {
 		once("NetworkPolicy ", p.Key())
 		if !good(p.Validate()) {
@@ -68,6 +72,7 @@ func New(w World, o Objects) (*Policies, error) {
 		}
 		b.putPolicy(p.compile())
 	}
+
 	for _, p := range o.ClusterPolicies {
 		once(kindClusterPolicy+" ", p.Key())
 		if !good(p.Validate()) {
@@ -75,6 +80,7 @@ func New(w World, o Objects) (*Policies, error) {
 		}
 		b.putPolicy(p.compile())
 	}
+
 	for _, p := range w.Pods {
 		once("Pod ", p.Key())
 		if !good(podFaults(p).Err()) {
@@ -82,9 +88,11 @@ func New(w World, o Objects) (*Policies, error) {
 		}
 		b.putPod(p)
 	}
+
 	if len(errs) > 0 {
 		return nil, errors.Join(errs...)
 	}
+
 	return &Policies{state: new(b.buildSnapshot()), synced: true}, nil
 }
 
@@ -131,14 +139,17 @@ func (p *Policies) withOverlay(pods []clusterparts.Pod, named map[domainAddr]boo
 	if len(pods)+len(named) == 0 {
 		return p
 	}
+
 	b := newSnapshotBuilder(*snapshotOf(p))
 	for i, q := range pods {
 		b.putPinnedPod(q, i+1)
 	}
+
 	for x, on := range named {
 		if snapshotOf(p).hasRuleForDomain(x.domain) {
 			b.setDomainAddr(x.domain, x.addr, on)
 		}
 	}
+
 	return &Policies{state: new(b.buildSnapshot()), rev: p.rev, synced: p.synced}
 }

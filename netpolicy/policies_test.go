@@ -47,16 +47,19 @@ func TestNoAddress(t *testing.T) {
 				d.Ingress.Why != NoAddress {
 				t.Errorf("%s: %+v", f, d)
 			}
+
 			var denied *DeniedError
 			err := p.Admit(t.Context(), f.Src, f.Dst, f.Proto)
 			if !errors.As(err, &denied) || !strings.Contains(err.Error(), "no address") {
 				t.Errorf("%s: Admit: %v", f, err)
 			}
+
 			if s := p.Explain(f); !strings.Contains(s, "denied: the flow needs an address") ||
 				strings.Contains(s, "allowed") {
 				t.Error(s)
 			}
 		}
+
 		if !p.Allowed(Flow{Src: good, Dst: addrPort("10.0.0.2:80")}).Allow {
 			t.Error("two addresses are denied")
 		}
@@ -70,6 +73,7 @@ func TestSpellingOfProtocols(t *testing.T) {
 		Pods: []clusterparts.Pod{{Namespace: "a", Name: "x", Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.1")},
 			Ports: []clusterparts.PodPort{{Name: "dns", Protocol: "udp", Port: 53}}}},
 	}
+
 	p := mustNew(t, w, NetworkPolicy{
 		Namespace:   "a",
 		Name:        "p",
@@ -77,6 +81,7 @@ func TestSpellingOfProtocols(t *testing.T) {
 		Ingress: []Rule{{Ports: []Port{
 			{Port: 80}, {Protocol: clusterparts.UDP, Name: "dns"}, {Protocol: clusterparts.SCTP, Port: 9}}}},
 	})
+
 	for _, c := range []struct {
 		proto clusterparts.Protocol
 		port  string
@@ -92,9 +97,11 @@ func TestSpellingOfProtocols(t *testing.T) {
 			t.Error(p.Explain(f))
 		}
 	}
+
 	n := testing.AllocsPerRun(100, func() {
 		p.Allowed(Flow{Src: addrPort("8.8.8.8:1"), Dst: addrPort("10.0.0.1:9"), Proto: "sctp"})
 	})
+
 	if n != 0 {
 		t.Errorf("%v allocations", n)
 	}
@@ -109,6 +116,7 @@ func TestAllowedDoesNotAllocate(t *testing.T) {
 			{Namespace: "b", Name: "x", Labels: clusterparts.Labels{"app": "x"}, Addrs: []netip.Addr{netip.MustParseAddr("10.0.1.1")}},
 		},
 	}
+
 	p, err := New(w, Objects{
 		Policies: []NetworkPolicy{{Namespace: "a", Name: "only-x", PodSelector: mustSelector(t, "app=y"),
 			Ingress: []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=x")}}, Ports: []Port{{Port: 80}}}}}},
@@ -116,11 +124,13 @@ func TestAllowedDoesNotAllocate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}
 	if !p.Allowed(f).Allow || p.Allowed(Flow{Src: addrPort("10.0.1.1:1"), Dst: addrPort("10.0.0.2:80")}).Allow ||
 		p.Allowed(Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:81")}).Allow {
 		t.Fatal(p.Explain(f))
 	}
+
 	t.Log(p.Explain(f))
 	t.Log(p.Explain(Flow{Src: addrPort("10.0.1.1:1"), Dst: addrPort("10.0.0.2:80")}))
 	if n := testing.AllocsPerRun(100, func() { p.Allowed(f) }); n != 0 {

@@ -28,6 +28,7 @@ func mergeIntervals(all []portInterval) []portInterval {
 			out = append(out, s)
 		}
 	}
+
 	return out
 }
 
@@ -37,6 +38,7 @@ func subtractIntervals(a, b []portInterval) (out []portInterval) {
 		for len(b) > 0 && b[0].hi < s.lo {
 			b = b[1:]
 		}
+
 		for _, t := range b {
 			if t.lo > s.hi {
 				break
@@ -46,10 +48,12 @@ func subtractIntervals(a, b []portInterval) (out []portInterval) {
 			}
 			s.lo = t.hi + 1
 		}
+
 		if s.lo <= s.hi {
 			out = append(out, s)
 		}
 	}
+
 	return out
 }
 
@@ -87,12 +91,14 @@ func (t *portSetCache) Intern(all []portInterval) portSetID {
 	for _, s := range all {
 		text = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(text, s.lo), s.hi)
 	}
+
 	n, ok := t.ids[string(text)]
 	if !ok {
 		n = portSetID(len(t.list))
 		t.list = append(t.list, all)
 		t.ids[string(text)] = n
 	}
+
 	return n
 }
 
@@ -149,14 +155,17 @@ func (r *compiledRule) portIntervals(named []namedPort) []portInterval {
 	if r.anyPort {
 		return wholePortSpace
 	}
+
 	var all []portInterval
 	add := func(proto clusterparts.Protocol, lo, hi uint16) {
 		n := uint32(protocolNumbers[proto]) << 16
 		all = append(all, portInterval{lo: n | uint32(lo), hi: n | uint32(hi)})
 	}
+
 	for _, q := range r.ports {
 		add(q.proto, q.lo, q.hi)
 	}
+
 	for _, n := range r.portNames {
 		for _, q := range named {
 			if n.refersTo(q) {
@@ -164,6 +173,7 @@ func (r *compiledRule) portIntervals(named []namedPort) []portInterval {
 			}
 		}
 	}
+
 	return mergeIntervals(all)
 }
 
@@ -174,11 +184,13 @@ func protocolOfNumber(n uint8) clusterparts.Protocol {
 			return p
 		}
 	}
+
 	switch n {
 	case 1:
 		return "ICMP"
 	case 58:
 		return "ICMPv6"
 	}
+
 	return clusterparts.Protocol("IP " + strconv.Itoa(int(n)))
 }

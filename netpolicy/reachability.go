@@ -89,20 +89,24 @@ func newReachability(ports *portSetCache, ends []flowEnd, i, family int) *reacha
 		verdicts:   make([]portVerdict, len(ends)),
 		block:      -1,
 	}
+
 	for n := range ends {
 		x := ends[n].views[i].idents[family]
 		if x == nil {
 			continue
 		}
+
 		r.present.Set(n)
 		r.idents[n] = x
 		for _, g := range x.groups {
 			r.groups[g] = append(r.groups[g], int32(n))
 		}
+
 		for _, p := range x.ports {
 			r.indexNamedPort(p, int32(n))
 		}
 	}
+
 	return r
 }
 
@@ -116,6 +120,7 @@ func (r *reachability) evaluateAllEnds(s *snapshot, ends []flowEnd, i int) *reac
 			from = r.evaluatePolicies(dirIngress, s.policiesOfClasses(classes[dirIngress]))
 			in[classes[dirIngress]] = from
 		}
+
 		r.in[n] = from
 		k, ok := out[classes[dirEgress]]
 		if !ok {
@@ -127,8 +132,10 @@ func (r *reachability) evaluateAllEnds(s *snapshot, ends []flowEnd, i int) *reac
 				r.evaluatePolicies(dirEgress, s.policiesOfClasses(classes[dirEgress])),
 			})
 		}
+
 		r.out[k].ends.Set(n)
 	}
+
 	for i := range r.out {
 		x := &r.out[i]
 		for x.ends[0] == 0 {
@@ -139,6 +146,7 @@ func (r *reachability) evaluateAllEnds(s *snapshot, ends []flowEnd, i int) *reac
 		}
 		x.ends = slices.Clone(x.ends)
 	}
+
 	return r
 }
 
@@ -172,15 +180,18 @@ func (r *reachability) evaluatePolicies(d directionIndex, x tierPolicies) (list 
 			change(&r.verdicts[n])
 		}
 	}
+
 	for t, policies := range x.byTier {
 		if len(policies) == 0 || tierIndex(t) == baselineTier && len(x.byTier[standardTier]) > 0 {
 			continue
 		}
+
 		for _, p := range policies {
 			for i := range p.rules[d] {
 				r.applyRule(d, &p.rules[d][i], x.ports, &rest, all)
 			}
 		}
+
 		all(func(v *portVerdict) {
 			if tierIndex(t) == standardTier {
 				v.undecided = noPorts
@@ -188,6 +199,7 @@ func (r *reachability) evaluatePolicies(d directionIndex, x tierPolicies) (list 
 			v.undecided, v.passed = r.portSets.Union(v.undecided, v.passed), noPorts
 		})
 	}
+
 	all(func(v *portVerdict) { v.accepted = r.portSets.Union(v.accepted, v.undecided) })
 	others := slices.Clone(r.present)
 	for _, n := range r.singledOut {
@@ -197,6 +209,7 @@ func (r *reachability) evaluatePolicies(d directionIndex, x tierPolicies) (list 
 		}
 		r.verdicts[n] = portVerdict{}
 	}
+
 	r.singledOut = r.singledOut[:0]
 	list.addEnds(rest.accepted, others)
 	return list
@@ -209,27 +222,33 @@ func (r *reachability) applyRule(
 	if d == dirEgress {
 		own = nil // named ports are those of the other end
 	}
+
 	on := r.portSets.Intern(x.portIntervals(own))
 	if x.anyPeer {
 		all(func(v *portVerdict) { applyAction(r.portSets, v, x.action, on) })
 	}
+
 	for _, g := range x.groupIDs {
 		r.applyToEnds(r.groups[g], rest, x.action, on)
 	}
+
 	if d == dirIngress {
 		return
 	}
+
 	for _, name := range x.portNames {
 		for _, h := range r.byPortName[name.name] {
 			if !name.refersTo(h.port) {
 				continue
 			}
+
 			have := h.ends
 			if !x.anyPeer {
 				have = slices.DeleteFunc(slices.Clone(have), func(n int32) bool {
 					return !x.selectsIdentity(r.idents[n])
 				})
 			}
+
 			r.applyToEnds(have, rest, x.action, r.portSets.Intern(x.portIntervals([]namedPort{h.port})))
 		}
 	}
@@ -245,11 +264,13 @@ func (r *reachability) applyToEnds(ends []int32, rest *portVerdict, a Action, on
 			v.own = true
 			r.singledOut = append(r.singledOut, n)
 		}
+
 		if *v != was {
 			was = *v
 			applyAction(r.portSets, v, a, on)
 			is = *v
 		}
+
 		*v = is
 	}
 }
@@ -259,6 +280,7 @@ func applyAction(t *portSetCache, v *portVerdict, a Action, on portSetID) {
 	if fit == noPorts {
 		return
 	}
+
 	v.undecided = t.Difference(v.undecided, fit)
 	switch a {
 	case Accept:
@@ -277,10 +299,12 @@ func (r *reachability) sourcesOf(to int) (list reachList) {
 	if r.block != to/64 {
 		r.loadBlock(to / 64)
 	}
+
 	var out reachList
 	for _, p := range r.common {
 		out = append(out, reachEntry{p.ports, slices.Clone(p.ends)})
 	}
+
 	for _, x := range r.mixed {
 		for _, p := range x.to {
 			if p.ends.Has(to) {
@@ -289,6 +313,7 @@ func (r *reachability) sourcesOf(to int) (list reachList) {
 			}
 		}
 	}
+
 	for _, i := range r.in[to] {
 		for _, e := range out {
 			if on := r.portSets.Intersection(i.ports, e.ports); on != noPorts {
@@ -298,6 +323,7 @@ func (r *reachability) sourcesOf(to int) (list reachList) {
 			}
 		}
 	}
+
 	return list
 }
 

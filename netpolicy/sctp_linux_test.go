@@ -35,11 +35,13 @@ func TestSCTP(t *testing.T) {
 		{Protocol: clusterparts.SCTP, Port: 100, EndPort: 200},
 		{Port: 8},
 	}
+
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), p)))
 	for network, addrs := range map[string][]netip.Addr{"ip4:132": addrs4, "ip6:132": addrs6} {
 		in, err := s.hosts[addrs[16]].ListenPacket(t.Context(), network, addrs[16].String())
 		s.must(err)
 		defer in.Close()
+
 		for _, c := range []struct {
 			from int
 			port uint16
@@ -56,14 +58,17 @@ func TestSCTP(t *testing.T) {
 			if !c.pass { // the next one that passes must be the first to arrive
 				continue
 			}
+
 			b := make([]byte, 100)
 			_ = in.SetReadDeadline(time.Now().Add(patience))
+
 			n, from, err := in.ReadFrom(b)
 			if err != nil || n != 32 || binary.BigEndian.Uint16(b[2:]) != c.port {
 				t.Errorf("%s: to port %d came %x from %v, %v", network, c.port, b[:n], from, err)
 			}
 		}
 	}
+
 	if c, err := e.Counters(t.Context()); err != nil || c.Ingress.Denied.Packets != 10 {
 		t.Errorf("%+v, %v", c, err)
 	}

@@ -39,6 +39,7 @@ func newSim(p *nft.Plan) *sim {
 		state: nft.StateNew,
 		local: func(netip.Addr) bool { return false },
 	}
+
 	for i := range p.Sets {
 		if set := &p.Sets[i]; !set.Interval {
 			m := map[string]string{}
@@ -48,6 +49,7 @@ func newSim(p *nft.Plan) *sim {
 			s.sets[set.Name] = m
 		}
 	}
+
 	return s
 }
 
@@ -64,6 +66,7 @@ func (s *sim) packet(src, dst netip.Addr, proto uint8, port uint16) {
 		copy(s.net[8:], src.AsSlice())
 		copy(s.net[24:], dst.AsSlice())
 	}
+
 	s.th = make([]byte, 8)
 	switch proto {
 	case 1:
@@ -73,6 +76,7 @@ func (s *sim) packet(src, dst netip.Addr, proto uint8, port uint16) {
 	default:
 		binary.BigEndian.PutUint16(s.th, 40000)
 	}
+
 	binary.BigEndian.PutUint16(s.th[2:], port)
 }
 
@@ -92,6 +96,7 @@ rules:
 			if !next {
 				continue rules
 			}
+
 			switch {
 			case end == "":
 			case strings.HasPrefix(end, "jump "):
@@ -105,6 +110,7 @@ rules:
 			}
 		}
 	}
+
 	return "", ""
 }
 
@@ -143,24 +149,29 @@ func (s *sim) get(set, k string) (string, bool) {
 		v, ok := m[k]
 		return v, ok
 	}
+
 	st := s.plan.Set(set)
 	for _, e := range st.Elements {
 		end := e.End
 		if end == "" {
 			end = e.Key
 		}
+
 		// Every field has its own range; an address is one field.
 		ok, step := true, 4
 		if len(st.Key) == 1 {
 			step = len(k)
 		}
+
 		for i := 0; i < len(k); i += step {
 			ok = ok && e.Key[i:i+step] <= k[i:i+step] && k[i:i+step] <= end[i:i+step]
 		}
+
 		if ok {
 			return e.Data, true
 		}
 	}
+
 	return "", false
 }
 
@@ -180,6 +191,7 @@ func (s *sim) step(e nft.Expr) (next bool, verdict string) {
 			s.prio = string(s.at(e.Register, 4))
 			break
 		}
+
 		switch e.Key {
 		case nft.NFProto:
 			s.load(e.Register, []byte{map[bool]byte{true: 2, false: 10}[len(s.net) == 20]})
@@ -239,6 +251,7 @@ func (s *sim) step(e nft.Expr) (next bool, verdict string) {
 			s.load(e.Register, []byte(nft.U32(1)))
 			break
 		}
+
 		at, n := 12, 4
 		if len(s.net) == 40 {
 			at, n = 8, 16
@@ -246,11 +259,13 @@ func (s *sim) step(e nft.Expr) (next bool, verdict string) {
 		if e.FlagDADDR {
 			at += n
 		}
+
 		a, _ := netip.AddrFromSlice(s.net[at : at+n])
 		t := nft.AddrUnicast
 		if s.local(a) {
 			t = nft.AddrLocal
 		}
+
 		s.load(e.Register, []byte(nft.U32(t)))
 	case *nft.Counter:
 	case *nft.Limit:
@@ -262,5 +277,6 @@ func (s *sim) step(e nft.Expr) (next bool, verdict string) {
 	default:
 		panic(fmt.Sprintf("%T", e))
 	}
+
 	return true, ""
 }

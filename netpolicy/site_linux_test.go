@@ -60,9 +60,11 @@ func newSite(t testing.TB) *site {
 	s.hosts[addrs4[1]], s.hosts[addrs6[1]] = s.router, s.router
 	s.startServers(s.router, addrs4[1])
 	s.startServers(s.router, addrs6[1])
+
 	for i := range 3 {
 		s.addPod(i)
 	}
+
 	return s
 }
 
@@ -90,6 +92,7 @@ func (s *site) addHost(name string, addrs ...netip.Addr) *nstest.Host {
 		if a.Is6() {
 			gw, all = gateway6, netip.PrefixFrom(netip.IPv6Unspecified(), 0)
 		}
+
 		h.Addr(s.router.Name, p.String())
 		s.must(h.AddRouteDev(gw, s.router.Name))
 		s.must(h.AddRoute(all, gw.Addr()))
@@ -97,6 +100,7 @@ func (s *site) addHost(name string, addrs ...netip.Addr) *nstest.Host {
 		s.hosts[a] = h
 		s.startServers(h, a)
 	}
+
 	return h
 }
 
@@ -105,11 +109,13 @@ func (s *site) startServers(h *nstest.Host, a netip.Addr) {
 	s.t.Helper()
 	var wg sync.WaitGroup
 	s.t.Cleanup(wg.Wait)
+
 	ctx := context.Background()
 	for _, port := range kernelPorts {
 		at := netip.AddrPortFrom(a, port).String()
 		l, err := h.Listen(ctx, "tcp", at)
 		s.must(err)
+
 		wg.Go(func() {
 			for {
 				c, err := l.Accept()
@@ -120,6 +126,7 @@ func (s *site) startServers(h *nstest.Host, a netip.Addr) {
 				c.Close()
 			}
 		})
+
 		u, err := h.ListenPacket(ctx, "udp", at)
 		s.must(err)
 		wg.Go(func() {
@@ -142,17 +149,21 @@ func (s *site) canConnect(f Flow, should bool) bool {
 	if should {
 		timeout = patience
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	network := "tcp"
 	if f.Proto == clusterparts.UDP {
 		network = "udp"
 	}
+
 	c, err := s.hosts[f.Src.Addr()].DialContext(ctx, network, f.Dst.String())
 	if err != nil {
 		return false
 	}
 	defer c.Close()
+
 	end, _ := ctx.Deadline()
 	var buf [8]byte
 	if network == "tcp" {
@@ -160,6 +171,7 @@ func (s *site) canConnect(f Flow, should bool) bool {
 		_, err = c.Read(buf[:])
 		return err == nil
 	}
+
 	for time.Now().Before(end) {
 		if _, err = c.Write([]byte("x")); err != nil {
 			return false
@@ -171,6 +183,7 @@ func (s *site) canConnect(f Flow, should bool) bool {
 			return false
 		}
 	}
+
 	return false
 }
 
@@ -182,6 +195,7 @@ func (s *site) allFlows() []Flow {
 			if h == to || src.Is4() != dst.Is4() {
 				continue
 			}
+
 			for _, port := range kernelPorts {
 				for _, proto := range []clusterparts.Protocol{clusterparts.TCP, clusterparts.UDP} {
 					list = append(list, Flow{
@@ -194,6 +208,7 @@ func (s *site) allFlows() []Flow {
 			}
 		}
 	}
+
 	return list
 }
 
@@ -209,10 +224,12 @@ func (s *site) openEnforcers(inside bool, cfg Config, pods ...clusterparts.Pod) 
 		cfg.NetNS = s.router.Path()
 		return enforcerGroup{openEnforcer(s.t, cfg)}
 	}
+
 	for _, p := range pods {
 		cfg.NetNS, cfg.Pods = s.hosts[p.Addrs[0]].Path(), []string{p.Key()}
 		all = append(all, openEnforcer(s.t, cfg))
 	}
+
 	return all
 }
 
@@ -232,6 +249,7 @@ func (s *site) flushConntrack(h *nstest.Host) {
 	c, err := conntrack.Open(conntrack.Config{NetNS: h.Path()})
 	s.must(err)
 	defer c.Close()
+
 	for _, ipv6 := range []bool{false, true} {
 		flows, err := c.Flows(s.t.Context(), conntrack.Filter{IPv6: ipv6})
 		s.must(err)
@@ -245,6 +263,7 @@ func (s *site) flushConntrack(h *nstest.Host) {
 func (s *site) compareWithEvaluator(p *Policies, flows []Flow, hint string) (denied int) {
 	s.t.Helper()
 	var wg sync.WaitGroup
+
 	var mu sync.Mutex
 	slots := make(chan struct{}, 200)
 	for _, f := range flows {
@@ -256,6 +275,7 @@ func (s *site) compareWithEvaluator(p *Policies, flows []Flow, hint string) (den
 		if !want {
 			denied++
 		}
+
 		slots <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-slots }()
@@ -266,6 +286,7 @@ func (s *site) compareWithEvaluator(p *Policies, flows []Flow, hint string) (den
 			}
 		})
 	}
+
 	wg.Wait()
 	return denied
 }
@@ -280,6 +301,7 @@ func (g *generator) kernelWorld() World {
 		p.Node, p.HostNetwork, p.Finished, p.Terminating = "node1", false, false, false
 		w.Pods = append(w.Pods, p)
 	}
+
 	w.Nodes[0].Addrs = append(w.Nodes[0].Addrs, gateway4.Addr(), gateway6.Addr())
 	return w
 }
@@ -290,11 +312,13 @@ func openEnforcer(t testing.TB, cfg Config) *Enforcer {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		if err := e.Close(); err != nil {
 			t.Error(err)
 		}
 	})
+
 	return e
 }
 
@@ -366,6 +390,7 @@ func udpEchoes(c net.Conn, expected bool) bool {
 			return true
 		}
 	}
+
 	return false
 }
 

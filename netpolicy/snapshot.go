@@ -87,11 +87,13 @@ func (s *snapshot) policyByKey(key string) *compiledPolicy {
 	if c, ok := s.clusterPolicies.Get(stringKey(key)); ok {
 		return c
 	}
+
 	ns, _, _ := strings.Cut(key, "/")
 	sp, ok := s.namespaces.Get(stringKey(ns))
 	if !ok {
 		return nil
 	}
+
 	c, _ := sp.policies.Get(stringKey(key))
 	return c
 }
@@ -103,12 +105,14 @@ func (s *snapshot) namespacesOf(p *podSelection) []*namespaceInfo {
 		}
 		return nil
 	}
+
 	var list []*namespaceInfo
 	for _, sp := range s.namespaces.All() {
 		if sp.isSelectedBy(p) {
 			list = append(list, sp)
 		}
 	}
+
 	return list
 }
 
@@ -184,12 +188,14 @@ func (s *snapshot) countObjects() TrackerStats {
 		Identities: s.idents.Len(),
 		Classes:    s.classes.Len(),
 	}
+
 	for _, sp := range s.namespaces.All() {
 		c.Pods += sp.pods.Len()
 		if sp.known {
 			c.Namespaces++
 		}
 	}
+
 	return c
 }
 

@@ -21,6 +21,7 @@ func TestSwapUnderFlood(t *testing.T) {
 	s := newSite(t)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove})
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
+
 	udp := func(lo, hi uint16) Port { return Port{Protocol: clusterparts.UDP, Port: lo, EndPort: hi} }
 	var ps []*Policies
 	for _, rule := range []Rule{
@@ -37,19 +38,23 @@ func TestSwapUnderFlood(t *testing.T) {
 		}
 		ps = append(ps, mustNew(t, w, all...))
 	}
+
 	s.must(e.Apply(t.Context(), ps[0]))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	var wg sync.WaitGroup
 	var tried, passed [2]atomic.Int64
 	for i, should := range []bool{true, false} {
 		for _, addrs := range [][]netip.Addr{addrs4, addrs6} {
 			to := netip.AddrPortFrom(addrs[16], 80).String()
 			from := s.hosts[addrs[17+i]]
+
 			timeout := 50 * time.Millisecond
 			if should {
 				timeout = patience
 			}
+
 			for range 4 {
 				wg.Go(func() {
 					for ctx.Err() == nil {
@@ -58,21 +63,25 @@ func TestSwapUnderFlood(t *testing.T) {
 							t.Error(err)
 							return
 						}
+
 						tried[i].Add(1)
 						_, _ = c.Write([]byte("x"))
 						_ = c.SetReadDeadline(time.Now().Add(timeout))
 						if _, err := c.Read(make([]byte, 9)); err == nil {
 							passed[i].Add(1)
 						}
+
 						c.Close()
 					}
 				})
 			}
 		}
 	}
+
 	for i := 0; !t.Failed() && (i < scale.N(1000) || tried[0].Load() == 0 || tried[1].Load() == 0); i++ {
 		s.must(e.Apply(t.Context(), ps[(i+1)%len(ps)]))
 	}
+
 	cancel()
 	wg.Wait()
 	t.Logf("%d of %d passed, %d of %d denied", passed[0].Load(), tried[0].Load(), passed[1].Load(), tried[1].Load())
@@ -93,12 +102,14 @@ func TestSwapOfIntervalsUnderFlood(t *testing.T) {
 			{Block: &Block{CIDR: netip.MustParsePrefix(v6)}},
 		}
 	}
+
 	port := []Port{{Protocol: clusterparts.UDP, Port: 90}}
 	ports := []Port{{Protocol: clusterparts.UDP, Port: 85, EndPort: 95}}
 	t.Run("ports", func(t *testing.T) {
 		s := newSite(t)
 		s.expectNoDenialInSwaps(s.hosts[addrs4[17]], Rule{Peers: pods, Ports: port}, Rule{Peers: pods, Ports: ports})
 	})
+
 	t.Run("blocks", func(t *testing.T) {
 		s := newSite(t)
 		s.expectNoDenialInSwaps(s.addOutside(), Rule{Ports: port},
@@ -118,34 +129,44 @@ func (s *site) expectNoDenialInSwaps(from *nstest.Host, rules ...Rule) {
 		p.Ingress = []Rule{rule}
 		ps = append(ps, mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), p))
 	}
+
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove})
 	s.must(e.Apply(ctx, ps[0]))
+
 	var conns []net.Conn
 	for _, a := range []netip.Addr{addrs4[16], addrs6[16]} {
 		to := netip.AddrPortFrom(a, 90).String()
 		sink, err := s.hosts[a].ListenPacket(ctx, "udp", to)
 		s.must(err)
 		defer sink.Close()
+
 		c, err := from.DialContext(ctx, "udp", to)
 		s.must(err)
 		defer c.Close()
+
 		if !deliversByte(c, sink.(net.Conn), true) {
 			t.Fatalf("nothing reaches %s", to)
 		}
+
 		conns = append(conns, c)
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	wg.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			_, _ = conns[i%len(conns)].Write([]byte("x"))
 		}
 	})
+
 	for i := range scale.N(10_000) {
 		s.must(e.Apply(ctx, ps[(i+1)%len(ps)]))
 	}
+
 	counters, err := e.Counters(ctx)
 	s.must(err)
 	t.Logf("%d allowed", counters.Ingress.Allowed.Packets)

@@ -37,6 +37,7 @@ func TestTiers(t *testing.T) {
 		return `[{"action":"` + action + `","` + peers + `":[` +
 			podsOf(map[string]string{"from": "x", "to": "y"}[peers]) + `]` + more + `}]`
 	}
+
 	subject := func(app string) string { return `,"subject":` + podsOf(app) }
 	closed := NetworkPolicy{
 		Namespace:   "a",
@@ -44,6 +45,7 @@ func TestTiers(t *testing.T) {
 		PodSelector: mustSelector(t, "app=y"),
 		Types:       []Direction{Ingress},
 	}
+
 	open := NetworkPolicy{
 		Namespace:   "a",
 		Name:        "open",
@@ -51,6 +53,7 @@ func TestTiers(t *testing.T) {
 		Types:       []Direction{Ingress},
 		Ingress:     []Rule{{}},
 	}
+
 	const ingress, egress, port80 = `,"ingress":`, `,"egress":`,
 		`,"protocols":[{"tcp":{"destinationPort":{"number":80}}}]`
 	for _, c := range []struct {
@@ -155,11 +158,13 @@ func TestTiers(t *testing.T) {
 			p, err := New(w, o)
 			must(t, err)
 			f := Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80"), Proto: clusterparts.TCP}
+
 			e, i := (oracle{w: w, o: o}).allowed(f)
 			if e == strings.HasPrefix(c.egress, "denied") ||
 				i == (strings.HasPrefix(c.ingress, "denied") || strings.HasPrefix(c.ingress, "isolated")) {
 				t.Errorf("the oracle says egress %v, ingress %v", e, i)
 			}
+
 			if d := p.Allowed(f); d.Egress.String() != c.egress || d.Ingress.String() != c.ingress {
 				t.Errorf("%s\nwant %s\nand  %s", p.Explain(f), c.egress, c.ingress)
 			}
@@ -176,6 +181,7 @@ func TestReachesItself(t *testing.T) {
 		Namespaces: []clusterparts.Namespace{{Name: "a"}},
 		Pods:       []clusterparts.Pod{testPod("x", "x", "10.0.0.1")},
 	}
+
 	closed := []NetworkPolicy{
 		{Namespace: "a", Name: "closed", PodSelector: mustSelector(t, ""), Types: []Direction{Ingress, Egress}},
 	}
@@ -187,10 +193,12 @@ func TestReachesItself(t *testing.T) {
 	}{{Objects{}, Self, Self}, {Objects{Policies: closed}, Self, Self}, {Objects{closed, deny}, Self, Refused}} {
 		p, err := New(w, c.o)
 		must(t, err)
+
 		f := Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.1:80")}
 		if d := p.Allowed(f); !d.Allow || d.Egress.Why != c.direct {
 			t.Error(p.Explain(f))
 		}
+
 		f.Service = true
 		if d := p.Allowed(f); d.Egress.Why != c.throughs || d.Ingress.Why != Self {
 			t.Error(p.Explain(f))
@@ -213,6 +221,7 @@ func TestBadClusterPolicyFailsClosed(t *testing.T) {
 			{Action: Deny, Peers: []ClusterPeer{all}, Ports: []Port{{Port: 81}}},
 		},
 	}
+
 	check := func(what string, ports ...bool) {
 		t.Helper()
 		for i, want := range ports {
@@ -222,6 +231,7 @@ func TestBadClusterPolicyFailsClosed(t *testing.T) {
 			}
 		}
 	}
+
 	refused := func(change func(p *ClusterPolicy)) {
 		t.Helper()
 		p := good
@@ -231,6 +241,7 @@ func TestBadClusterPolicyFailsClosed(t *testing.T) {
 			t.Errorf("taken: %+v", p)
 		}
 	}
+
 	must(t, tr.SetClusterPolicy(good))
 	check("good", true, false, true)
 	before := tr.Policies()
@@ -238,6 +249,7 @@ func TestBadClusterPolicyFailsClosed(t *testing.T) {
 	if tr.Policies() != before {
 		t.Error("a new state, though nothing changed")
 	}
+
 	refused(func(p *ClusterPolicy) { p.Ingress[1].Peers = nil })
 	check("what would deny denies all", true, false, false)
 	refused(func(p *ClusterPolicy) { p.Ingress[0].Peers, p.Ingress[1].Action = nil, "Allow" })

@@ -60,6 +60,7 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
+
 	return &Tracker{
 		builder:    newSnapshotBuilder(snapshot{}),
 		rejections: validation.NewRejections(log, "netpolicy: invalid object rejected"),
@@ -92,13 +93,16 @@ func (t *Tracker) DeleteNamespace(key string) error {
 func (t *Tracker) SetNode(n clusterparts.Node) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if err := t.rejections.Record("Node "+n.Name, validateNodeInput(n)); err != nil {
 		return err
 	}
+
 	_ = t.unread.Record("Node "+n.Name, unreadError(n.Unread))
 	if builderOf(t).putNode(n) {
 		t.invalidatePolicies()
 	}
+
 	return nil
 }
 
@@ -111,10 +115,12 @@ func (t *Tracker) DeleteNode(key string) error {
 func (t *Tracker) SetPod(p clusterparts.Pod) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	object := "Pod " + p.Namespace + "/" + p.Name
 	if err := t.rejections.Record(object, podFaults(p).Err()); err != nil {
 		return err
 	}
+
 	_ = t.unread.Record(object, unreadError(p.Unread))
 	var changed bool
 	if t.deferred != nil && t.deferred.putPod(&p) {
@@ -122,9 +128,11 @@ func (t *Tracker) SetPod(p clusterparts.Pod) error {
 	} else {
 		changed = builderOf(t).putPod(p)
 	}
+
 	if changed {
 		t.invalidatePolicies()
 	}
+
 	return nil
 }
 
@@ -144,6 +152,7 @@ func (t *Tracker) DeletePod(key string) error {
 func (t *Tracker) SetPolicy(p NetworkPolicy) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	err := t.rejections.Record(kindNetworkPolicy+" "+p.Key(), p.Validate())
 	if err != nil {
 		closed, ok := p.denyAllFallback()
@@ -152,6 +161,7 @@ func (t *Tracker) SetPolicy(p NetworkPolicy) error {
 		}
 		p = closed
 	}
+
 	t.putPolicyIfChanged(p.compile())
 	return err
 }
@@ -289,12 +299,14 @@ func (t *Tracker) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[*Polic
 			if t.changed == nil {
 				t.changed = make(chan struct{})
 			}
+
 			changed := t.changed
 			t.mu.Unlock()
 			if err := ctx.Err(); err != nil {
 				yield(clusterparts.Event[*Policies]{}, err)
 				return
 			}
+
 			if now != nil && now != last {
 				ev := clusterparts.Event[*Policies]{Op: clusterparts.Put, Key: WatchKey, Value: now, Revision: now.rev}
 				if last != nil && last.sameSnapshot(now) {
@@ -304,9 +316,11 @@ func (t *Tracker) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[*Polic
 					!yield(clusterparts.Event[*Policies]{Op: clusterparts.Synced, Revision: now.rev}, nil) {
 					return
 				}
+
 				last = now
 				continue
 			}
+
 			select {
 			case <-changed:
 			case <-ctx.Done():

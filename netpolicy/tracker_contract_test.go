@@ -23,6 +23,7 @@ func TestTrackerFollows(t *testing.T) {
 			}
 			return p
 		})
+
 		everything := mustSelector(t, "")
 		policies := watchtest.NewSource(store, func(i, n int) NetworkPolicy {
 			p := NetworkPolicy{Namespace: "a", Name: watchtest.Key(i), Labels: labels(n), PodSelector: everything}
@@ -31,6 +32,7 @@ func TestTrackerFollows(t *testing.T) {
 			}
 			return p
 		})
+
 		cluster := watchtest.NewSource(store, func(i, n int) ClusterPolicy {
 			p := ClusterPolicy{
 				Name:    watchtest.Key(i),
@@ -41,14 +43,17 @@ func TestTrackerFollows(t *testing.T) {
 			if n < 0 {
 				p.Subject = ClusterPeer{}
 			}
+
 			return p
 		})
+
 		tr := newTracker(t, TrackerConfig{})
 		in := []clusterparts.Input{
 			clusterparts.In(pods.Watch, tr.SetPod, tr.DeletePod),
 			clusterparts.In(policies.Watch, tr.SetPolicy, tr.DeletePolicy),
 			clusterparts.In(cluster.Watch, tr.SetClusterPolicy, tr.DeleteClusterPolicy),
 		}
+
 		return watchtest.Consuming{
 			Sources: []watchtest.Feeder{pods, policies, cluster},
 			Follow:  func(ctx context.Context) error { return clusterparts.Follow(ctx, tr.Sync, in...) },
@@ -69,6 +74,7 @@ func TestTrackerFollows(t *testing.T) {
 						l = x.Labels
 					}
 				}
+
 				n, err := strconv.Atoi(l["n"])
 				return n, err == nil
 			},

@@ -33,6 +33,7 @@ func (d *deferredPods) putPod(p *clusterparts.Pod) bool {
 	if d.byNamespace[p.Namespace] == nil {
 		d.byNamespace[p.Namespace] = map[string]*deferredPod{}
 	}
+
 	kept := &deferredPod{p.Labels, p.Node, p.Addrs, p.Ports, p.HostNetwork, p.Ready, p.Terminating, p.Finished}
 	d.byNamespace[p.Namespace][p.Name] = kept
 	d.countPod(kept, 1)
@@ -66,6 +67,7 @@ func (t *Tracker) indexDeferredPods() {
 	if t.deferred == nil {
 		return
 	}
+
 	for namespace, pods := range t.deferred.byNamespace {
 		for name, p := range pods {
 			builderOf(t).putPod(clusterparts.Pod{
@@ -74,5 +76,6 @@ func (t *Tracker) indexDeferredPods() {
 			})
 		}
 	}
+
 	t.deferred, t.cached = nil, nil
 }

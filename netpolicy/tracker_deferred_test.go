@@ -18,6 +18,7 @@ func TestDeferredPodsChangeNoResult(t *testing.T) {
 		lazy, _ := NewTracker(TrackerConfig{})
 		eager, _ := NewTracker(TrackerConfig{})
 		eager.Policies()
+
 		for step := range 40 {
 			p := clusterparts.Pod{
 				Namespace:   fmt.Sprint("ns", r.IntN(2)),
@@ -31,12 +32,14 @@ func TestDeferredPodsChangeNoResult(t *testing.T) {
 			if rarely() {
 				p.Hostname = "h"
 			}
+
 			deletes, from, to := rarely(), netip.AddrPortFrom(addr(), 1), netip.AddrPortFrom(addr(), 80)
 			observe := func(tr *Tracker) string {
 				err := errors.Join(tr.SetPod(p), tr.Sync(0))
 				if deletes {
 					err = errors.Join(err, tr.DeletePod(p.Key()))
 				}
+
 				if step == 30 {
 					var denyAll NetworkPolicy
 					err = errors.Join(err, denyAll.UnmarshalJSON(
@@ -44,11 +47,14 @@ func TestDeferredPodsChangeNoResult(t *testing.T) {
 					))
 					err = errors.Join(err, tr.SetPolicy(denyAll))
 				}
+
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				return fmt.Sprint(tr.Stats(), tr.Admit(t.Context(), from, to, clusterparts.TCP))
 			}
+
 			if got, want := observe(lazy), observe(eager); got != want || (lazy.deferred != nil) != (step < 30) {
 				t.Fatalf("seed %d, step %d: %s, want %s", seed, step, got, want)
 			}

@@ -25,6 +25,7 @@ func TestTrackerAgainstNew(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		spaces := map[string]clusterparts.Namespace{}
 		pods := map[string]clusterparts.Pod{}
 		nodes := map[string]clusterparts.Node{}
@@ -39,6 +40,7 @@ func TestTrackerAgainstNew(t *testing.T) {
 		target := rules.Target{Node: pick(g, "", "node1"), Pods: pick(g, nil, nil, []string{"n1/p0", "n2/p1"})}
 		moving := newElementIndex(target)
 		kernel := kernelSets{}
+
 		var base, overlay *Policies // as in an Enforcer, which overlays its resolved names
 		extra := g.resolved()
 		for step := range 60 {
@@ -94,25 +96,30 @@ func TestTrackerAgainstNew(t *testing.T) {
 							time.Duration(g.IntN(5))*time.Second))
 					}
 				}
+
 				if err != nil {
 					t.Fatal(err)
 				}
 			}
+
 			now := tr.Policies()
 			w := World{
 				slices.Collect(maps.Values(spaces)),
 				slices.Collect(maps.Values(pods)),
 				slices.Collect(maps.Values(nodes)),
 			}
+
 			o := Objects{slices.Collect(maps.Values(policies)), slices.Collect(maps.Values(cluster))}
 			fresh, err := New(w, o)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			names := map[domainAddr]bool{}
 			for n := range tr.names.entries {
 				names[n] = true
 			}
+
 			fresh = fresh.withOverlay(nil, names)
 			for range 20 {
 				f := g.flow()
@@ -123,6 +130,7 @@ func TestTrackerAgainstNew(t *testing.T) {
 						seed, step, now.Explain(f), fresh.Explain(f), describeInput(w, o))
 				}
 			}
+
 			at := Target{Node: pick(g, "", "node1"), PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.16/28")}}
 			a, b := now.Compile(at), fresh.Compile(at)
 			for i := range a.table.Sets {
@@ -132,6 +140,7 @@ func TestTrackerAgainstNew(t *testing.T) {
 						seed, step, a.table.Sets[i].Name, del, add, describeInput(w, o))
 				}
 			}
+
 			whole := now.withOverlay(nil, extra)
 			steps++
 			if base != nil {
@@ -147,15 +156,18 @@ func TestTrackerAgainstNew(t *testing.T) {
 					whole = &Policies{state: &state}
 				}
 			}
+
 			base, overlay = now, whole
 			if step%4 == 0 { // applying deltas must produce the same sets
 				seen := now
 				if g.chance(20) {
 					seen = now.withOverlay([]clusterparts.Pod{g.pod(g.IntN(g.pods))}, nil)
 				}
+
 				if err := kernel.apply(moving.advanceTo(*snapshotOf(seen))); err != nil {
 					t.Fatalf("seed %d step %d: %v", seed, step, err)
 				}
+
 				want := kernelSets{}
 				_ = want.apply(newElementIndex(target).advanceTo(*snapshotOf(seen)))
 				if diff := kernel.diff(want); diff != "" || moving.total != kernel.len() {
@@ -163,22 +175,27 @@ func TestTrackerAgainstNew(t *testing.T) {
 						seed, step, moving.total, kernel.len(), diff, describeInput(w, o))
 				}
 			}
+
 			if a, b := snapshotOf(now).describeSize(), snapshotOf(fresh).describeSize(); a != b {
 				t.Fatalf("seed %d step %d: inside the tracker %s, of new %s", seed, step, a, b)
 			}
+
 			if step%10 == 0 {
 				snaps = append(snaps, snap{now, now.Compile(Target{}).String()})
 			}
 		}
+
 		for _, s := range snaps {
 			if s.p.Compile(Target{}).String() != s.text {
 				t.Fatalf("seed %d: a snapshot changed", seed)
 			}
 		}
 	}
+
 	if rebased < coverageFloor(steps/5) {
 		t.Errorf("%d of %d states were rebased", rebased, steps)
 	}
+
 	t.Logf("%d of %d states were rebased", rebased, steps)
 }
 
@@ -192,12 +209,14 @@ func (k kernelSets) apply(deltas []nft.ElementDelta) error {
 			set = map[string]nft.Element{}
 			k[d.Set.Name] = set
 		}
+
 		for _, e := range d.Del {
 			if have, ok := set[e.Key]; !ok || have != e {
 				return fmt.Errorf("%s: deleting %+v, there is %+v", d.Set.Name, e, have)
 			}
 			delete(set, e.Key)
 		}
+
 		for _, e := range d.Add {
 			if have, ok := set[e.Key]; ok {
 				return fmt.Errorf("%s: adding %+v, there is %+v", d.Set.Name, e, have)
@@ -205,6 +224,7 @@ func (k kernelSets) apply(deltas []nft.ElementDelta) error {
 			set[e.Key] = e
 		}
 	}
+
 	return nil
 }
 
@@ -231,12 +251,15 @@ func (s *snapshot) describeSize() string {
 	for _, x := range s.idents.All() {
 		refs += x.refs
 	}
+
 	for _, x := range s.classes.All() {
 		refs += 1000 * x.refs
 	}
+
 	for _, x := range s.groups.All() {
 		refs += 1000000 * x.refs
 	}
+
 	return fmt.Sprintf("%+v, %d addresses, %d ports asked for, %d and %d labels, %d references",
 		s.countObjects(), s.addrs.Len(), s.egressPortNames.Len(),
 		s.groupIndex.byLabel.Len(), s.policyIndex.byLabel.Len(), refs)

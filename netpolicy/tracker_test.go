@@ -45,6 +45,7 @@ func TestBadPolicyFailsClosed(t *testing.T) {
 	tr := newTracker(t, TrackerConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")),
 		tr.SetPod(testPod("y", "y", "10.0.0.2")), tr.Sync(1))
+
 	in := Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}
 	out := Flow{Src: addrPort("10.0.0.2:1"), Dst: addrPort("10.0.0.1:80")}
 	check := func(what string, wantIn, wantOut bool) {
@@ -54,12 +55,14 @@ func TestBadPolicyFailsClosed(t *testing.T) {
 			t.Errorf("%s:\n%s%s", what, p.Explain(in), p.Explain(out))
 		}
 	}
+
 	refused := func(p NetworkPolicy) {
 		t.Helper()
 		if fe := (*clusterparts.FieldError)(nil); !errors.As(tr.SetPolicy(p), &fe) {
 			t.Errorf("taken: %+v", p)
 		}
 	}
+
 	check("no policy", true, true)
 	good := NetworkPolicy{Namespace: "a", Name: "p", PodSelector: mustSelector(t, "app=y"), Ingress: []Rule{{}}}
 	must(t, tr.SetPolicy(good))
@@ -73,9 +76,11 @@ func TestBadPolicyFailsClosed(t *testing.T) {
 	if n := strings.Count(log.String(), "object rejected"); n != 1 {
 		t.Errorf("logged %d times:\n%s", n, &log)
 	}
+
 	if s := tr.Stats(); s.Refused != 3 || s.Policies != 1 || s.Pods != 2 || s.Namespaces != 1 {
 		t.Errorf("%+v", s)
 	}
+
 	must(t, tr.SetPolicy(good))
 	check("good again", true, true)
 	bad = good
@@ -100,6 +105,7 @@ func TestBadPolicyFailsClosed(t *testing.T) {
 			t.Errorf("%v is no FieldError", err)
 		}
 	}
+
 	check("bad pods", true, true)
 }
 
@@ -109,6 +115,7 @@ func TestNewRefuses(t *testing.T) {
 		Pods:       []clusterparts.Pod{testPod("x", "x"), testPod("x", "x"), {Name: "y"}},
 		Nodes:      []clusterparts.Node{{Name: "n"}, {Name: "n"}, {Name: "m", Addrs: []netip.Addr{{}}}},
 	}
+
 	bad := NetworkPolicy{Namespace: "a", Name: "p"}
 	_, err := New(w, Objects{Policies: []NetworkPolicy{bad, bad}})
 	if n := len(fieldErrors(err)); n != 9 {
@@ -129,6 +136,7 @@ func TestIdempotent(t *testing.T) {
 		PodSelector: mustSelector(t, "app=y"),
 		Ingress:     []Rule{{Peers: []Peer{{Pods: mustSelector(t, "app=x")}}}},
 	}
+
 	again := func() {
 		same := policy
 		same.PodSelector = mustSelector(t, "app=y")
@@ -139,6 +147,7 @@ func TestIdempotent(t *testing.T) {
 			tr.SetNode(clusterparts.Node{Name: "n", Addrs: []netip.Addr{netip.MustParseAddr("192.168.0.1")}}),
 			tr.Sync(3))
 	}
+
 	again()
 	before := tr.Policies()
 	again()
@@ -161,6 +170,7 @@ func TestTrackerWatch(t *testing.T) {
 			ev  clusterparts.Event[*Policies]
 			err error
 		}
+
 		events := make(chan got, 100)
 		go func() {
 			for ev, err := range tr.Watch(ctx) {
@@ -168,6 +178,7 @@ func TestTrackerWatch(t *testing.T) {
 			}
 			close(events)
 		}()
+
 		next := func(op clusterparts.Op, rev uint64) *Policies {
 			t.Helper()
 			synctest.Wait()
@@ -181,8 +192,10 @@ func TestTrackerWatch(t *testing.T) {
 			default:
 				t.Fatalf("nothing, want %v", op)
 			}
+
 			return nil
 		}
+
 		quiet := func() {
 			t.Helper()
 			synctest.Wait()
@@ -190,6 +203,7 @@ func TestTrackerWatch(t *testing.T) {
 				t.Fatalf("%+v", <-events)
 			}
 		}
+
 		must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")))
 		quiet()
 		must(t, tr.Sync(5))
@@ -201,6 +215,7 @@ func TestTrackerWatch(t *testing.T) {
 		if p := next(clusterparts.Put, 6); p.podKeyAt(netip.MustParseAddr("10.0.0.2")) != "a/y" {
 			t.Error("not the state of now")
 		}
+
 		must(t, tr.SetPod(testPod("y", "y", "10.0.0.2")), tr.Sync(6))
 		quiet()
 		cancel(errors.New("a cause, which is not the end's error"))
@@ -211,6 +226,7 @@ func TestTrackerWatch(t *testing.T) {
 		if g, more := <-events; more {
 			t.Errorf("after the error: %+v", g)
 		}
+
 		for range tr.Watch(t.Context()) {
 			break // releases the watch; synctest would detect a leaked goroutine
 		}
@@ -228,36 +244,43 @@ func TestAdmit(t *testing.T) {
 				PodSelector: mustSelector(t, "app=y"),
 				Ingress:     []Rule{{Ports: []Port{{Port: 80}}}},
 			}))
+
 		var early error
 		waits := true
 		go func() {
 			early = tr.Admit(t.Context(), addrPort("10.0.0.1:5"), addrPort("10.0.0.2:80"), clusterparts.TCP)
 			waits = false
 		}()
+
 		synctest.Wait()
 		if !waits {
 			t.Fatal("answered before Sync")
 		}
+
 		short, cancel := context.WithCancel(t.Context())
 		cancel()
 		if err := tr.Admit(short, addrPort("10.0.0.1:5"), addrPort("10.0.0.2:80"), ""); !errors.Is(err,
 			context.Canceled) {
 			t.Error(err)
 		}
+
 		must(t, tr.Sync(0))
 		synctest.Wait()
 		if waits || early != nil {
 			t.Errorf("after Sync: %v %v", waits, early)
 		}
+
 		err := tr.Admit(t.Context(), addrPort("10.0.0.1:5"), addrPort("10.0.0.2:81"), clusterparts.TCP)
 		de := (*DeniedError)(nil)
 		if !errors.As(err, &de) || de.Decision.Ingress.Why != Isolated || de.Flow.Dst.Port() != 81 {
 			t.Errorf("%v", err)
 		}
+
 		want := "netpolicy: denied: TCP 10.0.0.1:5 > 10.0.0.2:81; ingress: isolated (NetworkPolicy a/p)"
 		if err.Error() != want {
 			t.Errorf("%q", err)
 		}
+
 		must(t, tr.WaitRevision(t.Context(), 0))
 	})
 }
@@ -293,6 +316,7 @@ func TestFollow(t *testing.T) {
 				},
 			}), tr.SetClusterPolicy, tr.DeleteClusterPolicy))
 	}()
+
 	must(t, tr.WaitRevision(t.Context(), 0))
 	if tr.Policies().Allowed(Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}).Allow {
 		t.Error("the policy is not in")
@@ -300,6 +324,7 @@ func TestFollow(t *testing.T) {
 	if !tr.Policies().Allowed(Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:81")}).Allow {
 		t.Error("the policy of the cluster is not in")
 	}
+
 	cancel()
 	must(t, <-ended)
 }
@@ -309,6 +334,7 @@ func TestUnreadableManifestFailsClosed(t *testing.T) {
 	tr := newTracker(t, TrackerConfig{})
 	must(t, tr.SetNamespace(clusterparts.Namespace{Name: "a"}), tr.SetPod(testPod("x", "x", "10.0.0.1")),
 		tr.SetPod(testPod("y", "y", "10.0.0.2")))
+
 	in := Flow{Src: addrPort("10.0.0.1:1"), Dst: addrPort("10.0.0.2:80")}
 	out := Flow{Src: addrPort("10.0.0.2:1"), Dst: addrPort("10.0.0.1:80")}
 	for _, c := range []struct {
@@ -331,6 +357,7 @@ func TestUnreadableManifestFailsClosed(t *testing.T) {
 		}
 		must(t, tr.DeletePolicy("a/p"))
 	}
+
 	for _, c := range []struct {
 		spec string
 		in   bool

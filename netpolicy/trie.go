@@ -47,6 +47,7 @@ func (t *persistentMap[K, V]) Get(k K) (v V, ok bool) {
 	if t.root == nil {
 		return v, false
 	}
+
 	h := k.Hash()
 	for n := t.root; ; h >>= trieFanBits {
 		if n.isCollisionList() {
@@ -57,6 +58,7 @@ func (t *persistentMap[K, V]) Get(k K) (v V, ok bool) {
 			}
 			return v, false
 		}
+
 		bit := uint32(1) << (h & trieFanMask)
 		if n.entryBits&bit != 0 {
 			if e := &n.entries[slotIndex(n.entryBits, bit)]; e.key == k {
@@ -64,9 +66,11 @@ func (t *persistentMap[K, V]) Get(k K) (v V, ok bool) {
 			}
 			return v, false
 		}
+
 		if n.childBits&bit == 0 {
 			return v, false
 		}
+
 		n = n.children[slotIndex(n.childBits, bit)]
 	}
 }
@@ -104,6 +108,7 @@ func (n *trieNode[K, V]) editableCopy(e *editToken) *trieNode[K, V] {
 	if n.owner == e {
 		return n
 	}
+
 	return &trieNode[K, V]{
 		e,
 		n.entryBits,
@@ -125,6 +130,7 @@ func (n *trieNode[K, V]) setEntry(e *editToken, shift uint, h uint64, k K, v V) 
 		n.entries = append(n.entries, trieEntry[K, V]{k, v})
 		return n, true
 	}
+
 	bit := uint32(1) << (h >> shift & trieFanMask)
 	switch {
 	case n.childBits&bit != 0:
@@ -137,12 +143,14 @@ func (n *trieNode[K, V]) setEntry(e *editToken, shift uint, h uint64, k K, v V) 
 		n.entryBits |= bit
 		return n, true
 	}
+
 	i := slotIndex(n.entryBits, bit)
 	old := n.entries[i]
 	if old.key == k {
 		n.entries[i].val = v
 		return n, false
 	}
+
 	child := &trieNode[K, V]{owner: e}
 	child, _ = child.setEntry(e, shift+trieFanBits, old.key.Hash(), old.key, old.val)
 	child, _ = child.setEntry(e, shift+trieFanBits, h, k, v)
@@ -192,6 +200,7 @@ func (n *trieNode[K, V]) deleteEntry(e *editToken, shift uint, h uint64, k K) *t
 		}
 		return n
 	}
+
 	bit := uint32(1) << (h >> shift & trieFanMask)
 	if n.entryBits&bit != 0 {
 		i := slotIndex(n.entryBits, bit)
@@ -199,6 +208,7 @@ func (n *trieNode[K, V]) deleteEntry(e *editToken, shift uint, h uint64, k K) *t
 		n.entryBits &^= bit
 		return n
 	}
+
 	i := slotIndex(n.childBits, bit)
 	child := n.children[i].deleteEntry(e, shift+trieFanBits, h, k)
 	if len(child.children) == 0 && len(child.entries) == 1 {
@@ -209,6 +219,7 @@ func (n *trieNode[K, V]) deleteEntry(e *editToken, shift uint, h uint64, k K) *t
 		n.entryBits |= bit
 		return n
 	}
+
 	n.children[i] = child
 	return n
 }
@@ -222,16 +233,19 @@ func (n *trieNode[K, V]) walkEntries(yield func(K, V) bool) bool {
 	if n == nil {
 		return true
 	}
+
 	for i := range n.entries {
 		if !yield(n.entries[i].key, n.entries[i].val) {
 			return false
 		}
 	}
+
 	for _, child := range n.children {
 		if !child.walkEntries(yield) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -244,6 +258,7 @@ func (n *trieNode[K, V]) diff(m *trieNode[K, V], f func(k K, old V, had bool, no
 	if n == m {
 		return
 	}
+
 	var zero V
 	removed := func(k K, v V) bool { f(k, v, true, zero, false); return true }
 	added := func(k K, v V) bool { f(k, zero, false, v, true); return true }
@@ -258,6 +273,7 @@ func (n *trieNode[K, V]) diff(m *trieNode[K, V], f func(k K, old V, had bool, no
 		n.diffEntries(m, f)
 		return
 	}
+
 	for all := n.entryBits | n.childBits | m.entryBits | m.childBits; all != 0; all &= all - 1 {
 		bit := all & -all
 		a, b := n.slotAt(bit), m.slotAt(bit)
@@ -317,6 +333,7 @@ func (n *trieNode[K, V]) diffEntries(m *trieNode[K, V], f func(k K, old V, had b
 			f(x.key, x.val, true, zero, false)
 		}
 	}
+
 	for _, y := range m.entries {
 		if n.findEntry(y.key) == nil {
 			f(y.key, zero, false, y.val, true)

@@ -41,11 +41,13 @@ func testTrie[K trieKey](t *testing.T, key func(int) K) {
 			model map[K]int
 		}
 		var snaps []snap
+
 		check := func(tr *persistentMap[K, int], model map[K]int) {
 			t.Helper()
 			if tr.Len() != len(model) {
 				t.Fatalf("seed %d: %d keys, want %d", seed, tr.Len(), len(model))
 			}
+
 			n := 0
 			for k, v := range tr.All() {
 				n++
@@ -53,9 +55,11 @@ func testTrie[K trieKey](t *testing.T, key func(int) K) {
 					t.Fatalf("seed %d: %v is %d, want %d", seed, k, v, model[k])
 				}
 			}
+
 			if n != len(model) {
 				t.Fatalf("seed %d: all gave %d keys of %d", seed, n, len(model))
 			}
+
 			for i := range 64 {
 				v, ok := tr.Get(key(i))
 				if want, there := model[key(i)]; ok != there || v != want {
@@ -63,6 +67,7 @@ func testTrie[K trieKey](t *testing.T, key func(int) K) {
 				}
 			}
 		}
+
 		for step := range 400 {
 			k := key(r.IntN(64))
 			if r.IntN(3) > 0 {
@@ -72,6 +77,7 @@ func testTrie[K trieKey](t *testing.T, key func(int) K) {
 				tr.Delete(e, k)
 				delete(model, k)
 			}
+
 			if r.IntN(20) == 0 {
 				c := map[K]int{}
 				for k, v := range model {
@@ -82,10 +88,12 @@ func testTrie[K trieKey](t *testing.T, key func(int) K) {
 				check(&tr, model)
 			}
 		}
+
 		check(&tr, model)
 		for _, s := range snaps {
 			check(&s.tr, s.model)
 		}
+
 		snaps = append(snaps, snap{tr, model}, snap{model: map[K]int{}})
 		for range 20 { // diffs between random versions
 			a, b := snaps[r.IntN(len(snaps))], snaps[r.IntN(len(snaps))]
@@ -93,6 +101,7 @@ func testTrie[K trieKey](t *testing.T, key func(int) K) {
 			for k, v := range a.model {
 				got[k] = v
 			}
+
 			seen := map[K]bool{}
 			a.tr.Diff(&b.tr, func(k K, old int, had bool, now int, has bool) {
 				if v, ok := a.model[k]; seen[k] || ok != had || v != old || !had && !has {
@@ -104,6 +113,7 @@ func testTrie[K trieKey](t *testing.T, key func(int) K) {
 					got[k] = now
 				}
 			})
+
 			if !maps.Equal(got, b.model) {
 				t.Fatalf("seed %d: diff leads to %v, want %v", seed, got, b.model)
 			}

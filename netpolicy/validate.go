@@ -55,6 +55,7 @@ func (f *validator) validateMetadata(name string, labels, annotations clusterpar
 			f.addFault("metadata.labels", "%s", x.Reason)
 		}
 	}
+
 	for _, k := range slices.Sorted(maps.Keys(annotations)) {
 		if why := manifest.LabelKey(strings.ToLower(k)); why != "" {
 			f.addFault("metadata.annotations", "key %q: %s", k, why)
@@ -96,6 +97,7 @@ func checkCIDR(f *validator, path string, p netip.Prefix) bool {
 	default:
 		return true
 	}
+
 	return false
 }
 

@@ -21,10 +21,12 @@ import (
 func Collector[S any](name string, stats func() S) prometheus.Collector {
 	c := &collector{stats: func() reflect.Value { return reflect.ValueOf(stats()) }}
 	p := planner{name: name, c: c}
+
 	t := reflect.TypeFor[S]()
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
+
 	switch {
 	case !validName.MatchString(name):
 		c.bad = fmt.Errorf("prom: %q is not a valid metric prefix", name)
@@ -36,10 +38,12 @@ func Collector[S any](name string, stats func() S) prometheus.Collector {
 		c.plan = p.planFields(t, "", nil, nil, 0)
 		c.bad = p.checkDuplicateNames()
 	}
+
 	if len(p.infoLabels) > 0 {
 		c.info = prometheus.NewDesc(name+"_info", "What "+name+" says of itself.", p.infoLabels, nil)
 		p.descs = append(p.descs, c.info)
 	}
+
 	c.descs = p.descs
 	return c
 }
@@ -120,15 +124,18 @@ func (p *planner) planFields(t reflect.Type, prefix string, outerTag, labels []s
 			depth > maxDepth {
 			continue
 		}
+
 		name := prefix + snakeCase(f.Name)
 		if f.Anonymous {
 			name = strings.TrimSuffix(prefix, "_")
 		}
+
 		if s, ok := p.planField(f, name, tag, labels, depth); ok {
 			s.index = f.Index[0]
 			plan = append(plan, s)
 		}
 	}
+
 	return plan
 }
 
@@ -137,9 +144,11 @@ func (p *planner) planField(f reflect.StructField, name string, tag, labels []st
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
+
 	if s, ok := p.planLeaf(t, f.Name, name, tag, labels); ok {
 		return s, true
 	}
+
 	switch t.Kind() {
 	case reflect.Struct:
 		if name != "" {
@@ -154,19 +163,23 @@ func (p *planner) planField(f reflect.StructField, name string, tag, labels []st
 				key = l
 			}
 		}
+
 		labels = append(slices.Clip(labels), key)
 		elem := t.Elem()
 		for elem.Kind() == reflect.Pointer {
 			elem = elem.Elem()
 		}
+
 		if s, ok := p.planLeaf(elem, f.Name, name, tag, labels); ok && s.kind == kindNumber {
 			return step{kind: kindMap, inner: []step{s}}, true
 		}
+
 		if elem.Kind() == reflect.Struct {
 			s := step{kind: kindMap, inner: p.planFields(elem, name+"_", tag, labels, depth+1)}
 			return s, len(s.inner) > 0
 		}
 	}
+
 	return step{}, false
 }
 
@@ -197,15 +210,18 @@ func (p *planner) planLeaf(t reflect.Type, field, name string, tag, labels []str
 	case !isInt(k) && k != reflect.Bool && k != reflect.Float32 && k != reflect.Float64:
 		return step{}, false
 	}
+
 	switch {
 	case slices.Contains(tag, "gauge"):
 		typ = prometheus.GaugeValue
 	case slices.Contains(tag, "counter"):
 		typ = prometheus.CounterValue
 	}
+
 	if typ == prometheus.CounterValue {
 		name += "_total"
 	}
+
 	full := p.name + "_" + strings.TrimPrefix(name, "_")
 	d := prometheus.NewDesc(full, fmt.Sprintf("Field %s of the Stats of %s.", field, p.name), labels, nil)
 	p.descs, p.names = append(p.descs, d), append(p.names, full)
@@ -240,6 +256,7 @@ func (s *scrape) collectStruct(plan []step, v reflect.Value, labels []string) {
 		if v.IsValid() {
 			f = dereference(v.Field(st.index))
 		}
+
 		switch {
 		case st.kind == kindLabel: // one label each, whatever is nil
 			s.info = append(s.info, labelValue(f))
@@ -292,10 +309,12 @@ func (s *scrape) collectNumber(st step, v reflect.Value, labels []string) {
 	default:
 		n = v.Float()
 	}
+
 	m, err := prometheus.NewConstMetric(st.desc, st.typ, n, labels...)
 	if err != nil {
 		m = prometheus.NewInvalidMetric(st.desc, err)
 	}
+
 	s.ch <- m
 }
 
@@ -320,7 +339,9 @@ func snakeCase(name string) string {
 				b.WriteByte('_')
 			}
 		}
+
 		b.WriteRune(unicode.ToLower(r))
 	}
+
 	return b.String()
 }

@@ -96,6 +96,7 @@ func sample() stats {
 		Extra:    &struct{ N int }{6},
 		hidden:   1,
 	}
+
 	s.Log.Bytes, s.Log.Batches = 12, 13
 	s.base.Uptime = time.Hour
 	return s
@@ -138,24 +139,29 @@ func lines(t *testing.T, r prometheus.Gatherer) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var out []string
 	for _, f := range families {
 		if f.GetHelp() == "" {
 			t.Errorf("%s has no help", f.GetName())
 		}
+
 		for _, m := range f.GetMetric() {
 			var labels []string
 			for _, l := range m.GetLabel() {
 				labels = append(labels, fmt.Sprintf("%s=%q", l.GetName(), l.GetValue()))
 			}
+
 			series := f.GetName()
 			if len(labels) > 0 {
 				series += "{" + strings.Join(labels, ",") + "}"
 			}
+
 			out = append(out, fmt.Sprintf("%s %s %v",
 				series, strings.ToLower(f.GetType().String()), m.GetGauge().GetValue()+m.GetCounter().GetValue()))
 		}
 	}
+
 	slices.Sort(out)
 	return out
 }
@@ -165,15 +171,18 @@ func TestCollector(t *testing.T) {
 	if err := r.Register(prom.Collector("part", sample)); err != nil {
 		t.Fatal(err)
 	}
+
 	got, wanted := lines(t, r), strings.Split(strings.TrimSpace(want), "\n")
 	slices.Sort(wanted)
 	if !slices.Equal(got, wanted) {
 		t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(wanted, "\n"))
 	}
+
 	problems, err := testutil.GatherAndLint(r)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, p := range problems {
 		t.Errorf("%s: %s", p.Metric, p.Text)
 	}
@@ -186,9 +195,11 @@ func TestOmit(t *testing.T) {
 		Other peer            `prom:"omit=Packets"`
 		Peers map[string]peer `prom:"label=peer,omit=Packets"`
 	}
+
 	p := peer{Alive: true, Packets: 3, Name: "a"}
 	r := prometheus.NewPedanticRegistry()
 	r.MustRegister(prom.Collector("part", func() outer { return outer{&p, p, map[string]peer{"a": p}} }))
+
 	wanted := []string{
 		`part_info{other_name="a"} gauge 1`, "part_other_alive gauge 1", `part_peers_alive{peer="a"} gauge 1`,
 		"part_self_packets_total counter 3",
@@ -203,10 +214,12 @@ func TestPointer(t *testing.T) {
 	s := sample()
 	p := &s
 	c := prom.Collector("part", func() *stats { return p })
+
 	full := testutil.CollectAndCount(c)
 	if full != strings.Count(strings.TrimSpace(want), "\n")+1 {
 		t.Errorf("%d metrics", full)
 	}
+
 	p = nil
 	if n := testutil.CollectAndCount(c); n != 1 {
 		t.Errorf("%d metrics of nil", n)
@@ -221,6 +234,7 @@ func TestSeveralParts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := r.Register(prom.Collector("other", sample)); err != nil {
 		t.Fatal(err)
 	}
@@ -276,11 +290,13 @@ func TestConcurrent(t *testing.T) {
 	if err := r.Register(prom.Collector("part", sample)); err != nil {
 		t.Fatal(err)
 	}
+
 	var wg sync.WaitGroup
 	errs := make([]error, 8)
 	for i := range errs {
 		wg.Go(func() { _, errs[i] = r.Gather() })
 	}
+
 	wg.Wait()
 	if err := errors.Join(errs...); err != nil {
 		t.Error(err)
@@ -295,16 +311,20 @@ func Example() {
 		Lag      time.Duration
 		Leader   string
 	}
+
 	c := prom.Collector("store", func() Stats {
 		return Stats{Keys: 3, Revision: 8, Writes: 5, Lag: 250 * time.Millisecond, Leader: "n2"}
 	})
+
 	r := prometheus.NewRegistry()
 	r.MustRegister(c)
+
 	families, err := r.Gather()
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
+
 	for _, f := range families {
 		m := f.GetMetric()[0]
 		fmt.Println(f.GetName(), f.GetType(), m.GetGauge().GetValue()+m.GetCounter().GetValue())

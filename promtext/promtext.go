@@ -26,15 +26,18 @@ func Encode(prefix string, stats any) []byte {
 	if v.Kind() != reflect.Struct {
 		return nil
 	}
+
 	e := metricsEncoder{prefix: prefix, families: map[string]*metricFamily{}}
 	e.addFields(v.Type(), v, metricField{})
 	e.addSample("info", "gauge", "What "+prefix+" says of itself.", e.infoLabels, 1)
+
 	var out bytes.Buffer
 	for _, name := range slices.Sorted(maps.Keys(e.families)) {
 		f := e.families[name]
 		slices.Sort(f.samples)
 		fmt.Fprintf(&out, "# HELP %s %s\n# TYPE %[1]s %[3]s\n%s", name, f.help, f.kind, strings.Join(f.samples, ""))
 	}
+
 	return out.Bytes()
 }
 
@@ -63,8 +66,10 @@ func (e *metricsEncoder) addFields(t reflect.Type, v reflect.Value, outer metric
 	if slices.Contains(e.enclosing, t) {
 		return
 	}
+
 	e.enclosing = append(e.enclosing, t)
 	defer func() { e.enclosing = e.enclosing[:len(e.enclosing)-1] }()
+
 	for f := range t.Fields() {
 		field := metricField{
 			name:   outer.name,
@@ -75,13 +80,16 @@ func (e *metricsEncoder) addFields(t reflect.Type, v reflect.Value, outer metric
 		if !f.IsExported() || slices.Contains(field.tag, "-") || slices.Contains(outer.tag, "omit="+f.Name) {
 			continue
 		}
+
 		if !f.Anonymous {
 			field.name = strings.TrimPrefix(outer.name+"_"+toSnakeCase(f.Name), "_")
 		}
+
 		var value reflect.Value
 		if v.IsValid() {
 			value = v.FieldByIndex(f.Index)
 		}
+
 		e.addValue(f.Type, value, field)
 	}
 }
@@ -93,6 +101,7 @@ func (e *metricsEncoder) addValue(t reflect.Type, v reflect.Value, f metricField
 			v = v.Elem()
 		}
 	}
+
 	zero := reflect.Zero(t)
 	isEnum := (zero.CanInt() || zero.CanUint()) && t.Implements(reflect.TypeFor[fmt.Stringer]()) &&
 		t != reflect.TypeFor[time.Duration]()
@@ -111,6 +120,7 @@ func (e *metricsEncoder) addValue(t reflect.Type, v reflect.Value, f metricField
 				label = name
 			}
 		}
+
 		for key, element := range v.Seq2() {
 			f.labels = append(outer, formatMetricLabel(label, key))
 			e.addValue(t.Elem(), element, f)
@@ -147,10 +157,12 @@ func (e *metricsEncoder) addNumber(v reflect.Value, f metricField) {
 	case v.Bool():
 		number = 1
 	}
+
 	kind := "gauge"
 	if (isCounter || slices.Contains(f.tag, "counter")) && !slices.Contains(f.tag, "gauge") {
 		f.name, kind = f.name+"_total", "counter"
 	}
+
 	e.addSample(f.name, kind, "Field "+f.goName+" of the Stats of "+e.prefix+".", f.labels, number)
 }
 
@@ -187,5 +199,6 @@ func toSnakeCase(name string) string {
 		}
 		out.WriteRune(unicode.ToLower(c))
 	}
+
 	return out.String()
 }

@@ -27,13 +27,16 @@ func TestEncodeTakesAnyValue(t *testing.T) {
 		Length int
 		Next   *chain
 	}
+
 	for _, stats := range []any{nil, 3, (*chain)(nil)} {
 		if got := promtext.Encode("app", stats); got != nil {
 			t.Errorf("%#v gives %s", stats, got)
 		}
 	}
+
 	ring := &chain{Length: 1}
 	ring.Next = ring
+
 	got := string(promtext.Encode("app", ring))
 	if !strings.Contains(got, "app_length 1\n") || strings.Contains(got, "next") {
 		t.Errorf("a ring gives %s", got)

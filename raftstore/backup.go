@@ -43,6 +43,7 @@ func (s *Store) Backup(ctx context.Context, w io.Writer) (BackupInfo, error) {
 	if err != nil {
 		return BackupInfo{}, err
 	}
+
 	m := snapshots.BackupMeta{
 		Cluster:   s.node.cfg.Cluster,
 		ClusterID: s.node.dir.Identity.Get().Cluster,
@@ -51,11 +52,14 @@ func (s *Store) Backup(ctx context.Context, w io.Writer) (BackupInfo, error) {
 		Keys:      uint64(v.Keys),
 		Time:      time.Now().UnixNano(),
 	}
+
 	f := v.Freeze()
 	defer f.Release()
+
 	err = snapshots.WriteBackup(w, m, func(w io.Writer) error {
 		return f.Write(w, s.life.interruptCheck(ctx))
 	})
+
 	return newBackupInfo(m), err
 }
 
@@ -118,6 +122,7 @@ func RestoreWith(cfg Config, r io.Reader, o RestoreOptions) (BackupInfo, error) 
 	if err := cfg.setDefaults(); err != nil {
 		return BackupInfo{}, err
 	}
+
 	info, st, err := readBackup(r)
 	if err != nil {
 		return info, err
@@ -125,6 +130,7 @@ func RestoreWith(cfg Config, r io.Reader, o RestoreOptions) (BackupInfo, error) 
 	if o.AdvanceRevision {
 		advancePastLostRevisions(st)
 	}
+
 	addr := cmp.Or(cfg.Advertise, cfg.Listen) // the node corrects it when it starts
 	err = datadir.Restore(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Logger, st, addr)
 	if errors.Is(err, datadir.ErrNotEmpty) {
@@ -133,5 +139,6 @@ func RestoreWith(cfg Config, r io.Reader, o RestoreOptions) (BackupInfo, error) 
 	if err != nil {
 		return info, fmt.Errorf("raftstore: restoring to %s: %w", cfg.Dir, classifyStorageError(err))
 	}
+
 	return info, nil
 }

@@ -38,13 +38,16 @@ func TestBackupRestore(t *testing.T) {
 		for i := range 100 {
 			mustPut(t, ctx, s, fmt.Sprint("k", i%30), fmt.Sprint(i))
 		}
+
 		if _, err := s.GrantLease(ctx, 77, time.Minute); err != nil {
 			t.Fatal(err)
 		}
+
 		mustPut(t, ctx, s, "leased", "v", raftstore.OnLease(77))
 		s.Delete(ctx, "k3")
 		var b bytes.Buffer
 		writing := c.Leader()
+
 		stop := make(chan struct{})
 		done := make(chan struct{})
 		go func() {
@@ -58,6 +61,7 @@ func TestBackupRestore(t *testing.T) {
 				}
 			}
 		}()
+
 		before := s.Revision()
 		info, err := s.Backup(ctx, &b)
 		close(stop)
@@ -66,6 +70,7 @@ func TestBackupRestore(t *testing.T) {
 			info.Keys != 30 || time.Since(info.Time) > time.Minute {
 			t.Fatalf("%+v, %v", info, err)
 		}
+
 		want := allKeyValues(t, ctx, s, info.Revision)
 		old := allKeyValues(t, ctx, s, 50)
 		if got, err := raftstore.VerifyBackup(bytes.NewReader(b.Bytes())); err != nil || !reflect.DeepEqual(got, info) {
@@ -76,6 +81,7 @@ func TestBackupRestore(t *testing.T) {
 			c.Stop(n)
 			c.Wipe(n)
 		}
+
 		cfg := dirOf(c, "n1")
 		if got, err := raftstore.Restore(cfg, bytes.NewReader(b.Bytes())); err != nil || !reflect.DeepEqual(got, info) {
 			t.Fatalf("restored: %+v, %v", got, err)
@@ -84,9 +90,11 @@ func TestBackupRestore(t *testing.T) {
 			[]string{"Dir"}) {
 			t.Errorf("restoring on top of a store: %v", err)
 		}
+
 		for _, n := range []string{"n1", "n0", "n2"} {
 			c.Restart(n)
 		}
+
 		c.Ready()
 		c.Until("the others vote", func() bool { return c.Node("n1").Stats().Voters == 3 })
 		for _, s := range c.Stores() {
@@ -94,6 +102,7 @@ func TestBackupRestore(t *testing.T) {
 			if st.Cluster == info.ID || st.Cluster == "" {
 				t.Errorf("%s is in cluster %s", st.Name, st.Cluster)
 			}
+
 			if got := allKeyValues(t, ctx, s, info.Revision); !reflect.DeepEqual(got, want) {
 				t.Errorf("%s has\n%v, want\n%v", st.Name, got, want)
 			}
@@ -101,13 +110,16 @@ func TestBackupRestore(t *testing.T) {
 				t.Errorf("%s has another history", st.Name)
 			}
 		}
+
 		if rev := mustPut(t, ctx, c.Node("n0"), "new", "v"); rev != info.Revision+1 {
 			t.Errorf("the next revision is %d", rev)
 		}
+
 		left, err := c.Any().TimeToLive(ctx, 77)
 		if err != nil || left.TTL != time.Minute || left.Left < 30*time.Second {
 			t.Errorf("the lease: %+v, %v", left, err)
 		}
+
 		time.Sleep(fullOrQuick(3*time.Minute, 61*time.Second)) // nobody keeps it alive
 		if _, err := c.Any().Get(ctx, "leased"); !errors.Is(err, raftstore.ErrNotFound) {
 			t.Errorf("a leased key: %v", err)
@@ -122,19 +134,23 @@ func TestRestoreRefuses(t *testing.T) {
 		for i := range 20 {
 			mustPut(t, ctx, s, fmt.Sprint("k", i), "v")
 		}
+
 		if _, err := s.Backup(ctx, &good); err != nil {
 			t.Fatal(err)
 		}
+
 		full := errors.New("full")
 		if _, err := s.Backup(ctx, failingWriter{full}); !errors.Is(err, full) {
 			t.Errorf("to a full disk: %v", err)
 		}
+
 		gone, cancel := context.WithCancel(ctx)
 		cancel()
 		if _, err := s.Backup(gone, io.Discard); !errors.Is(err, context.Canceled) {
 			t.Errorf("cancelled: %v", err)
 		}
 	})
+
 	b := good.Bytes()
 	for i := 0; i < len(b); i += fullOrQuick(7, 37) {
 		for what, bad := range map[string][]byte{
@@ -147,15 +163,18 @@ func TestRestoreRefuses(t *testing.T) {
 			}
 		}
 	}
+
 	later := slices.Clone(b)
 	later[8]++
 	if _, err := raftstore.VerifyBackup(bytes.NewReader(later)); !errors.Is(err, raftstore.ErrVersion) {
 		t.Errorf("a later version: %v", err)
 	}
+
 	_, err := raftstore.Restore(raftstore.Config{}, bytes.NewReader(b))
 	if got := fieldErrorPaths(err); !slices.Equal(got, []string{"Name", "Dir"}) {
 		t.Errorf("refused %q", got)
 	}
+
 	// An interrupted restore never opens as a partial store.
 	for n := fullOrQuick(0, firstSeed(t)%4); ; n += fullOrQuick(1, 4) {
 		d := disk.New()
@@ -171,6 +190,7 @@ func TestRestoreRefuses(t *testing.T) {
 			}
 			return disk.Fault{}
 		})
+
 		cfg := raftstore.Config{Name: "n", Dir: "data", FS: d}
 		_, err := raftstore.Restore(cfg, bytes.NewReader(b))
 		if err == nil {
@@ -179,9 +199,11 @@ func TestRestoreRefuses(t *testing.T) {
 			}
 			break
 		}
+
 		if !errors.Is(err, stopped) {
 			t.Fatalf("after %d writes: %v", n, err)
 		}
+
 		cfg.FS = d.Crash(nil)
 		if s, err := raftstore.Open(cfg); err == nil {
 			// The restore had either not begun or already finished.

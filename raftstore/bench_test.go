@@ -21,11 +21,13 @@ func BenchmarkThreeNodes(b *testing.B) {
 		join = append(join, s.Addr().String())
 		stores = append(stores, s)
 	}
+
 	for _, s := range stores {
 		if err := s.WaitReady(ctx); err != nil {
 			b.Fatal(err)
 		}
 	}
+
 	lead, follower := stores[0], stores[1]
 	for _, s := range stores {
 		if s.Stats().Leading {
@@ -34,6 +36,7 @@ func BenchmarkThreeNodes(b *testing.B) {
 			follower = s
 		}
 	}
+
 	value := make([]byte, 256)
 	for _, where := range []struct {
 		name string
@@ -45,6 +48,7 @@ func BenchmarkThreeNodes(b *testing.B) {
 					var wg sync.WaitGroup
 					var n atomic.Int64
 					begin := time.Now()
+
 					for range clients {
 						wg.Go(func() {
 							for i := n.Add(1); i <= int64(b.N); i = n.Add(1) {
@@ -55,14 +59,17 @@ func BenchmarkThreeNodes(b *testing.B) {
 							}
 						})
 					}
+
 					wg.Wait()
 					b.ReportMetric(float64(b.N)/time.Since(begin).Seconds(), "ops/s")
 				})
 			}
+
 			load("put", func(i int64) error {
 				_, err := where.s.Put(ctx, fmt.Sprintf("key/%08d", i%100000), value)
 				return err
 			})
+
 			load("get", func(i int64) error {
 				_, err := where.s.Get(ctx, "key/00000001")
 				return err

@@ -42,6 +42,7 @@ func TestBootstrapNeverForks(t *testing.T) {
 					c.Cut(a, b)
 				}
 			}
+
 			for range 6 {
 				names := c.Names()
 				a := names[rng.Intn(len(names))]
@@ -63,19 +64,23 @@ func TestBootstrapNeverForks(t *testing.T) {
 				case 4:
 					c.SlowDisk(a, time.Duration(rng.Intn(300))*time.Millisecond)
 				}
+
 				time.Sleep(time.Duration(rng.Intn(300)) * time.Millisecond)
 				if n := clusterIDs(c); len(n) > 1 {
 					t.Fatalf("seed %d: %d clusters", seed, len(n))
 				}
 			}
+
 			c.Heal()
 			for _, n := range c.Names() {
 				c.SlowDisk(n, 0)
 			}
+
 			c.Ready()
 			if n := clusterIDs(c); len(n) != 1 {
 				t.Errorf("seed %d: %d clusters", seed, len(n))
 			}
+
 			mustPut(t, ctx, c.Any(), "k", "v")
 			for _, s := range c.Stores() {
 				wantValue(t, ctx, s, "k", "v")
@@ -95,19 +100,23 @@ func TestLateNodeJoins(t *testing.T) {
 		learner := c.Add(func(cfg *raftstore.Config) { cfg.Learner = true })
 		c.Ready()
 		t.Log("serves after", time.Since(begin))
+
 		for _, n := range []string{late, plain, learner} {
 			wantValue(t, ctx, c.Node(n), "k", "v")
 			mustPut(t, ctx, c.Node(n), n, "v")
 		}
+
 		c.Until("votes", func() bool { return len(voterNames(c.Leader())) == 5 })
 		t.Log("vote after", time.Since(begin))
 		if got := voterNames(c.Leader()); slices.Contains(got, learner) {
 			t.Errorf("the learner votes: %v", got)
 		}
+
 		time.Sleep(10 * time.Second)
 		if got := voterNames(c.Leader()); slices.Contains(got, learner) {
 			t.Errorf("the learner votes: %v", got)
 		}
+
 		if len(clusterIDs(c)) != 1 {
 			t.Error("more than one cluster")
 		}
@@ -125,22 +134,27 @@ func TestClustersDoNotMix(t *testing.T) {
 		x := c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect, cfg.Join = 1, nil })
 		mustPut(t, ctx, c.Node(a), "k", "a")
 		mustPut(t, ctx, c.Node(b), "k", "b")
+
 		run, stop := context.WithCancel(ctx)
 		for _, n := range []string{a, b, x} {
 			go func() { _ = c.Node(n).Discover(run, c.Peers()) }()
 		}
+
 		time.Sleep(20 * time.Second)
 		stop()
 		wantValue(t, ctx, c.Node(a), "k", "a")
 		wantValue(t, ctx, c.Node(b), "k", "b")
+
 		for _, n := range []string{a, b, x} {
 			if st := c.Node(n).Stats(); st.Peers != 1 {
 				t.Errorf("%s has %d peers", n, st.Peers)
 			}
 		}
+
 		if st := c.Node(stranger).Stats(); st.Cluster != "" {
 			t.Errorf("the stranger joined %v", st.Cluster)
 		}
+
 		if len(clusterIDs(c)) != 3 {
 			t.Error("clusters:", clusterIDs(c))
 		}
@@ -160,6 +174,7 @@ func TestAloneWarning(t *testing.T) {
 				}
 				cfg.Logger = slog.New(slog.NewTextHandler(&out, nil))
 			})
+
 			c.Ready()
 			if got := strings.Contains(out.String(), "a cluster of its own"); got != warns {
 				t.Errorf("Join %q: %s", join, out.String())
@@ -184,6 +199,7 @@ func TestWaiting(t *testing.T) {
 				return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(got, w) })
 			})
 		}
+
 		odd := c.Add(withBootstrapExpect(3))
 		wait(odd, "for 3 nodes that expect 3", "none")
 		a := c.Add(withBootstrapExpect(2))
@@ -194,16 +210,20 @@ func TestWaiting(t *testing.T) {
 		if len(clusterIDs(c)) != 0 {
 			t.Fatal("they form a cluster")
 		}
+
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
+
 		err := c.Node(a).WaitReady(short)
 		if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) ||
 			!strings.Contains(err.Error(), "expects 3") {
 			t.Error(err)
 		}
+
 		lone := c.Add(nil)
 		wait(lone, "for a cluster to join", "3")
 		c.Stop(odd)
+
 		for _, n := range []string{a, b, lone} {
 			if err := c.Node(n).WaitReady(ctx); err != nil {
 				t.Fatal(err)
@@ -213,12 +233,15 @@ func TestWaiting(t *testing.T) {
 				t.Errorf("%s still waits %s", n, w)
 			}
 		}
+
 		c.Restart(odd) // there is a cluster now
 		defer startDiscovery(t, ctx, []raftstore.Peer{{Name: a, Addr: c.Node(a).Addr()}}, c.Node(odd))()
+
 		c.Ready()
 		if len(clusterIDs(c)) != 1 {
 			t.Error(clusterIDs(c))
 		}
+
 		c.Kill(a)
 		wait(b, "for a leader: 1 of 2 voters")
 	})
@@ -235,25 +258,30 @@ func TestBootstrapInterrupted(t *testing.T) {
 				for range 3 {
 					c.Add(withBootstrapExpect(3))
 				}
+
 				var n atomic.Int32
 				fell := make(chan struct{})
 				c.Disk(victim).Intercept(func(op disk.Op) disk.Fault {
 					if !op.Kind.Changes() {
 						return disk.Fault{}
 					}
+
 					if k := n.Add(1); int(k) > at {
 						if int(k) == at+1 {
 							close(fell)
 						}
 						return disk.Fault{Err: disk.ErrPowerLost}
 					}
+
 					return disk.Fault{}
 				})
+
 				select {
 				case <-fell:
 				case <-time.After(2 * time.Second):
 					whole = true
 				}
+
 				c.Crash(victim)
 				time.Sleep(time.Duration(at%5) * 300 * time.Millisecond)
 				c.Restart(victim)
@@ -261,6 +289,7 @@ func TestBootstrapInterrupted(t *testing.T) {
 				if n := clusterIDs(c); len(n) != 1 {
 					t.Errorf("at %d on %s: %d clusters", at, victim, len(n))
 				}
+
 				mustPut(t, ctx, c.Node(victim), "k", "v")
 				if got := voterNames(c.Leader()); len(got) != 3 {
 					t.Errorf("at %d on %s: voters %v", at, victim, got)
@@ -268,6 +297,7 @@ func TestBootstrapInterrupted(t *testing.T) {
 			})
 		}
 	}
+
 	if !whole {
 		t.Error("no run went through")
 	}

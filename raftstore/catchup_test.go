@@ -26,9 +26,11 @@ func TestSnapshotOverConflictingLog(t *testing.T) {
 			mustPut(t, ctx, old, "k", "1")
 			time.Sleep(time.Second)
 			c.Partition([]string{name})
+
 			for range own {
 				raftstore.AppendBarrier(old)
 			}
+
 			c.Until("a new leader", func() bool { return c.Leader() != old })
 			c.Kill(name) // and with it the requests that are on their way
 			time.Sleep(time.Second)
@@ -39,6 +41,7 @@ func TestSnapshotOverConflictingLog(t *testing.T) {
 				// third has no old request to retry.
 				t.Fatal(err)
 			}
+
 			mustPut(t, ctx, third, "k", "2")
 			time.Sleep(2 * time.Second)
 			c.Heal()
@@ -47,6 +50,7 @@ func TestSnapshotOverConflictingLog(t *testing.T) {
 			if n := c.Node(name).Stats().Restored; n != 1 {
 				t.Errorf("%d entries of its own: %d snapshots", own, n)
 			}
+
 			c.Crash(name)
 			c.Restart(name)
 			wantValue(t, ctx, c.Node(name), "k", "2")
@@ -83,11 +87,13 @@ func TestSnapshotWithSlowSync(t *testing.T) {
 			}
 			return disk.Fault{}
 		})
+
 		time.Sleep(3 * time.Second)
 		raftstore.SnapshotEvery(lead, 4<<10)
 		for range 50 {
 			mustPut(t, ctx, lead, "more", strings.Repeat("x", 6<<10))
 		}
+
 		mustPut(t, ctx, lead, "k", "2")
 		wantValue(t, timeoutContext(t, 20*time.Second), s, "k", "2")
 		if n := s.Stats().Restored; n != 1 || c.Traffic() > 2*size {
@@ -126,12 +132,15 @@ func TestLateSnapshotDropsNoEntries(t *testing.T) {
 		c, lead := singleNodeWithSnapshot(t, ctx, 100<<10)
 		s := addReadReplica(c)
 		mustPut(t, ctx, s, "k", "2")
+
 		ok, err := raftstore.SendSnapshot(lead, s, func(_ *raft.InstallSnapshotRequest, data io.Reader) io.Reader {
 			return data
 		})
+
 		if n := s.Stats().Restored; !ok || err != nil || n != 1 {
 			t.Fatalf("accepted %v, %v; %d snapshots", ok, err, n)
 		}
+
 		mustPut(t, ctx, s, "k", "3")
 	})
 }
@@ -141,6 +150,7 @@ func TestStalledSnapshotIsGivenUp(t *testing.T) {
 		c, lead := singleNodeWithSnapshot(t, ctx, 1<<10)
 		s := addReadReplica(c)
 		c.Ready()
+
 		sent := make(chan error, 1)
 		go func() {
 			_, err := raftstore.SendSnapshot(lead, s, func(q *raft.InstallSnapshotRequest, data io.Reader) io.Reader {
@@ -149,9 +159,11 @@ func TestStalledSnapshotIsGivenUp(t *testing.T) {
 			})
 			sent <- err
 		}()
+
 		time.Sleep(time.Second)
 		mustPut(t, timeoutContext(t, 15*time.Second), s, "k", "2")
 		c.Pause(s.Stats().Name)
+
 		start := time.Now()
 		if err := <-sent; err == nil || time.Since(start) > 15*time.Second {
 			t.Errorf("the leader: %v after %v", err, time.Since(start))

@@ -49,6 +49,7 @@ func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) [
 	if c.Kind == rpc.CallStatus {
 		return c.serveStatus(ctx)
 	}
+
 	c.reply.out = append(make([]byte, 0, 32), 0) // no error
 	err := c.checkBeforeCall(ctx)
 	if err == nil {
@@ -57,6 +58,7 @@ func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) [
 	if err == nil {
 		return c.reply.out
 	}
+
 	var failure wire
 	err = s.store.errorForClient(err)
 	failure.callError(&err)
@@ -100,6 +102,7 @@ func (c *clientCall) dispatch(ctx context.Context) error {
 	case callCompact, callAdvance, callBackup, callHash, callForget, callTransfer:
 		return c.serveAdministration(ctx)
 	}
+
 	return fmt.Errorf("%w: %s does not know call %d", ErrVersion, c.store.node.cfg.Name, c.Kind)
 }
 
@@ -113,11 +116,13 @@ func (c *clientCall) serveOnce(ctx context.Context) error {
 	if c.ticketsSince() == 0 {
 		return errElsewhere
 	}
+
 	err := c.dispatch(ctx)
 	if errors.Is(err, errStaleTicket) {
 		c.reply.out = c.reply.out[:1]
 		wireNumber(&c.reply, new(c.ticketsSince()))
 	}
+
 	return err
 }
 
@@ -134,12 +139,14 @@ func (c *clientCall) authorizeTxn(t *Txn) error {
 	if err := c.args.in.End(); err != nil {
 		return fmt.Errorf("raftstore: the arguments of call %d: %w", c.Kind, err)
 	}
+
 	if c.guest != nil {
 		return c.checkGuest(t)
 	}
 	if c.store.node.cfg.Permissions == nil {
 		return nil
 	}
+
 	return checkPermission(c.store.node.acl, c.Names, t)
 }
 
@@ -179,9 +186,11 @@ func (c *clientCall) serveStatus(ctx context.Context) []byte {
 	wireNumber(&c.args, &wait)
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
+
 	n := c.store.node
 	_, err := c.store.reads.linearizableView(ctx)
 	leader, _ := n.Leader()
+
 	status := rpc.ServerStatus{
 		IsReady:      err == nil,
 		Cluster:      n.dir.Identity.Get().Cluster,
@@ -191,11 +200,13 @@ func (c *clientCall) serveStatus(ctx context.Context) []byte {
 	if c.guest != nil {
 		return (&rpc.ServerStatus{IsReady: status.IsReady, Cluster: status.Cluster}).AppendTo(nil)
 	}
+
 	for _, m := range n.raftServers() {
 		if n.acl.CanWriteAll(datadir.NodeID(m.ID).Name()) {
 			status.Addrs = append(status.Addrs, datadir.NetworkAddress(m.Address))
 		}
 	}
+
 	return status.AppendTo(nil)
 }
 
@@ -239,15 +250,18 @@ func (c *clientCall) serveGet(ctx context.Context) error {
 	if err := c.authorizeKey(key); err != nil {
 		return err
 	}
+
 	v, at, err := c.openView(ctx, opts)
 	if err != nil {
 		return err
 	}
+
 	kv, err := getFromView(v, at, key, keysOnly)
 	if err == nil {
 		c.reply.reserveRoom(len(kv.Key) + len(kv.Value))
 		c.reply.keyValue(&kv)
 	}
+
 	return err
 }
 
@@ -261,10 +275,12 @@ func (c *clientCall) serveRange(ctx context.Context) error {
 	if err := errors.Join(c.authorizeRead(r), r.validateForCall("Range")); err != nil {
 		return err
 	}
+
 	v, at, err := c.openView(ctx, opts)
 	if err != nil {
 		return err
 	}
+
 	var sendErr error
 	head := len(c.reply.out)
 	err = walkView(v, at, r, func(kv KV) bool {
@@ -275,6 +291,7 @@ func (c *clientCall) serveRange(ctx context.Context) error {
 		}
 		return sendErr == nil
 	})
+
 	return errors.Join(err, sendErr)
 }
 
@@ -285,14 +302,17 @@ func (c *clientCall) serveQuery(ctx context.Context) error {
 	if err := c.authorizeRead(q.Range); err != nil {
 		return err
 	}
+
 	result, rev, err := c.store.runQuery(ctx, &q, opts)
 	if err == nil {
 		err = c.checkByReplica(ctx)
 	}
+
 	if err == nil {
 		c.sendKeys(result, q.KeysOnly)
 		wireNumber(&c.reply, &rev)
 	}
+
 	return err
 }
 
@@ -309,6 +329,7 @@ func (c *clientCall) sendKeys(result mvcc.QueryResult, keysOnly bool) {
 			c.isClientGone, c.reply.out = c.SendPart(c.reply.out) != nil, c.reply.out[:0]
 		}
 	}
+
 	wireNumber(&c.reply, &result.Count)
 	c.reply.flag(&result.More)
 }
@@ -318,6 +339,7 @@ func (c *clientCall) sendTxnResult(t *Txn, result *mvcc.Result) {
 	c.reply.flag(&result.Succeeded)
 	wireNumber(&c.reply, &result.Rev)
 	wireNumber(&c.reply, new(len(result.Ops)))
+
 	for i, op := range t.chosenBranch(result) {
 		own := &result.Ops[i]
 		c.sendKeys(mvcc.QueryResult{Read: own.Read, Count: own.Count, More: own.More}, op.isKeysOnly())
@@ -335,10 +357,12 @@ func (c *clientCall) serveCount(ctx context.Context) error {
 	if err := c.authorizeRead(r); err != nil {
 		return err
 	}
+
 	n, err := c.store.Count(ctx, r, opts...)
 	if refusal := c.checkByReplica(ctx); refusal != nil {
 		return refusal
 	}
+
 	wireNumber(&c.reply, &n)
 	wireNumber(&c.reply, new(c.store.Revision()))
 	return err
@@ -350,6 +374,7 @@ func (c *clientCall) serveTxn(ctx context.Context) error {
 	if err := c.authorizeTxn(&t); err != nil {
 		return err
 	}
+
 	if c.Kind == callTxn {
 		outcome, err := c.store.proposeTxn(ctx, c.ticket, &t)
 		if err != nil && !errors.Is(err, ErrConflict) {
@@ -358,9 +383,11 @@ func (c *clientCall) serveTxn(ctx context.Context) error {
 		c.sendTxnResult(&t, outcome.Res)
 		return nil
 	}
+
 	if len(t.Then) != 1 {
 		return argumentError("Txn", "Then", "must have one operation")
 	}
+
 	outcome, err := summarizeWrite(c.store.proposeTxn(ctx, c.ticket, &t))
 	c.reply.writeOutcome(&outcome)
 	return err
@@ -373,6 +400,7 @@ func (c *clientCall) serveHistory(ctx context.Context) error {
 	if err := c.authorizeRead(h.keys); err != nil {
 		return err
 	}
+
 	h.filter.OpOrder = c.Kind == callHistoryInOpOrder
 	options := watchOption(func(o *watchOptions) { o.progressRequests, o.filter = c.Nudges(), h.filter })
 	var message wire
@@ -383,20 +411,24 @@ func (c *clientCall) serveHistory(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		if c.guest != nil {
 			if err := c.authorizeRead(h.keys); err != nil {
 				return err
 			}
 		}
+
 		message.batch(&batch)
 		if err := c.Send(message.out); err != nil {
 			return err
 		}
+
 		message.out = message.out[:0]
 		if cap(message.out) > 1<<10 {
 			message.out = nil // keeps idle watchers small
 		}
 	}
+
 	return nil
 }
 
@@ -408,6 +440,7 @@ func (c *clientCall) serveAdministration(ctx context.Context) error {
 	if err := c.authorizeAdministration(); err != nil {
 		return err
 	}
+
 	switch c.Kind {
 	case callCompact:
 		_, err := c.store.writes.proposeOnce(ctx, c.ticket, mvcc.EncodeCompact(rev))
@@ -424,6 +457,7 @@ func (c *clientCall) serveAdministration(ctx context.Context) error {
 		wireNumber(&c.reply, &at)
 		return err
 	}
+
 	info, err := c.store.Backup(ctx, messageWriter{c.ServerCall})
 	return errors.Join(err, c.replyWithJSON(info))
 }

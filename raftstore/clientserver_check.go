@@ -15,18 +15,21 @@ func (c *clientCall) checkBeforeCall(ctx context.Context) error {
 	if c.store.options.CheckClients == nil {
 		return nil
 	}
+
 	err := c.checkByReplica(ctx)
 	switch c.Kind {
 	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder, callHash, callPeers,
 		callStats:
 		return err
 	}
+
 	if err == nil {
 		_, err = c.store.reads.linearizableView(ctx)
 	}
 	if err == nil {
 		err = c.checkByReplica(ctx)
 	}
+
 	return err
 }
 
@@ -35,6 +38,7 @@ func (c *clientCall) checkByReplica(ctx context.Context) error {
 	if c.store.options.CheckClients == nil || c.guest != nil {
 		return nil
 	}
+
 	err := c.store.options.CheckClients(ctx, c.store)
 	switch {
 	case err == nil:
@@ -44,6 +48,7 @@ func (c *clientCall) checkByReplica(ctx context.Context) error {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}
+
 	// Not wrapped: a client would take ErrNotFound for its call's outcome.
 	return fmt.Errorf("%w: %s", ErrDenied, err.Error())
 }

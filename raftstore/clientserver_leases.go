@@ -28,18 +28,22 @@ func (c *clientCall) checkLeaseOwner(ctx context.Context, ids ...int64) error {
 		_, err := c.lookUpGuestLeases(ctx, ids)
 		return err
 	}
+
 	if len(ids) == 0 || c.store.node.cfg.Permissions == nil || c.authorizeAdministration() == nil {
 		return nil
 	}
+
 	v, err := c.store.reads.linearizableView(ctx) // a replica that lags would not know the lease
 	if err != nil {
 		return err
 	}
+
 	for _, id := range ids {
 		if l, ok := v.Lease(id); ok && !slices.Contains(c.Names, l.Owner) {
 			return fmt.Errorf("%w: lease %d does not belong to %q", ErrDenied, id, c.Names)
 		}
 	}
+
 	return nil
 }
 
@@ -49,6 +53,7 @@ func (c *clientCall) serveGrant(ctx context.Context) (err error) {
 	if err := c.authorize(); err != nil {
 		return err
 	}
+
 	switch {
 	case c.guest != nil:
 		g.LeaseInfo, err = c.grantToGuest(ctx, g.LeaseInfo)
@@ -57,6 +62,7 @@ func (c *clientCall) serveGrant(ctx context.Context) (err error) {
 	default:
 		g.LeaseInfo, err = c.store.grantLeaseTo(ctx, c.ticket, c.leaseOwner(), g.ID, g.TTL)
 	}
+
 	g.heartbeat = c.store.node.cfg.HeartbeatTimeout
 	c.reply.grant(&g)
 	return err
@@ -65,22 +71,27 @@ func (c *clientCall) serveGrant(ctx context.Context) (err error) {
 func (c *clientCall) serveLeaseRequests(ctx context.Context) error {
 	var batch []byte
 	c.args.bytes(&batch)
+
 	requests, err := lease.DecodeRequests(batch)
 	if err := errors.Join(err, c.authorize()); err != nil {
 		return err
 	}
+
 	if len(requests) > lease.MaxRenewalsPerMessage {
 		return ErrTooLarge
 	}
+
 	var renewed []int64
 	for _, r := range requests {
 		if !r.ReadOnly || c.guest != nil {
 			renewed = append(renewed, r.ID)
 		}
 	}
+
 	if err := c.checkLeaseOwner(ctx, renewed...); err != nil {
 		return err
 	}
+
 	responses, err := c.routeLeaseRequests(ctx, requests)
 	batch = lease.AppendResponses(nil, responses)
 	c.reply.bytes(&batch)
@@ -96,6 +107,7 @@ func (c *clientCall) routeLeaseRequests(ctx context.Context, requests []lease.Re
 		}
 		return []lease.Response{{TTL: info.TTL, Left: info.Left}}, err
 	}
+
 	answered := make(chan []lease.Response, 1)
 	c.store.leases.router.SendBatch(requests, func(responses []lease.Response, _ error) { answered <- responses })
 	select {
@@ -105,6 +117,7 @@ func (c *clientCall) routeLeaseRequests(ctx context.Context, requests []lease.Re
 		}
 	case <-ctx.Done():
 	}
+
 	return nil, errElsewhere
 }
 
@@ -117,10 +130,12 @@ func (c *clientCall) serveRevoke(ctx context.Context) error {
 	if err := c.checkLeaseOwner(ctx, id); err != nil {
 		return err
 	}
+
 	owner := "" // any
 	if c.guest != nil || c.authorizeAdministration() != nil {
 		owner = c.leaseOwner() // the state machine checks again: the ID may have passed to another
 	}
+
 	outcome, err := c.store.writes.proposeOnce(ctx, c.ticket, mvcc.EncodeRevoke(id, owner))
 	wireNumber(&c.reply, &outcome.Rev)
 	return err
@@ -141,10 +156,12 @@ func (c *clientCall) serveLeaseKeys(ctx context.Context) error {
 	if err := c.requireGuestLeases(ctx, int64(id)); err != nil {
 		return err
 	}
+
 	keys, err := c.store.LeaseKeys(ctx, id)
 	if slices.ContainsFunc(keys, func(key string) bool { return c.authorizeKey(key) != nil }) {
 		return fmt.Errorf("%w: %q may not read all keys of lease %d", ErrDenied, c.Names, id)
 	}
+
 	wireList(&c.reply, &keys, (*wire).text)
 	return err
 }
@@ -175,14 +192,17 @@ func (c *clientCall) serveLockWait(ctx context.Context) error {
 	if c.Kind == callAwaitDeparture {
 		return c.store.awaitDeparture(ctx, l.contender)
 	}
+
 	if err := c.authorizeRead(Range{Prefix: lock.Prefix(l.name)}); err != nil {
 		return err
 	}
+
 	if c.Kind == callHasContenders {
 		isHeld, err := c.store.hasContenders(ctx, l.name)
 		c.reply.flag(&isHeld)
 		return err
 	}
+
 	since, err := c.store.awaitTurn(ctx, l.name, l.contender, l.wait)
 	wireNumber(&c.reply, &since)
 	return err

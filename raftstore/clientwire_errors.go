@@ -62,11 +62,13 @@ func (e *remoteError) Unwrap() (all []error) {
 			all = append(all, typed.err)
 		}
 	}
+
 	for i, sentinel := range wireSentinels {
 		if e.sentinels&(1<<i) != 0 {
 			all = append(all, sentinel)
 		}
 	}
+
 	return all
 }
 
@@ -77,6 +79,7 @@ func newRemoteError(err error) *remoteError {
 			e.sentinels |= 1 << i
 		}
 	}
+
 	e.notFound, _ = errors.AsType[*NotFoundError](err)
 	e.conflict, _ = errors.AsType[*ConflictError](err)
 	e.compacted, _ = errors.AsType[*CompactedError](err)
@@ -109,6 +112,7 @@ func (w *wire) remoteError(e *remoteError) {
 	wireOptional(w, &e.notFound, func(w *wire, e *NotFoundError) { w.text(&e.Key) })
 	wireOptional(w, &e.conflict, func(w *wire, e *ConflictError) { w.condition(&e.Cond) })
 	wireOptional(w, &e.compacted, func(w *wire, e *CompactedError) { wireNumber(w, &e.Oldest) })
+
 	wireOptional(w, &e.field, func(w *wire, e *clusterparts.FieldError) {
 		w.text(&e.Object)
 		w.text(&e.Path)

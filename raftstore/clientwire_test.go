@@ -67,6 +67,7 @@ func newWireSample() *wireSample {
 		lock: lockWait{name: "l", wait: true}, outcome: writeOutcome{24, 25, 26},
 		err: &CompactedError{27},
 	}
+
 	s.history.keys, s.history.filter.NoPuts = keys, true
 	s.lock.contender.Key, s.lock.contender.Token, s.lock.contender.Lease = "l/1", 28, 29
 	return s
@@ -80,10 +81,12 @@ func TestClientWireFormat(t *testing.T) {
 		"0f0110110102016b010176010203fcffffffffffffffff0101016b010176010203fcffffffffffffffff010312017001660174050100130001001415" +
 		"1617016c036c2f311c1d0118191a012b7261667473746f72653a207265766973696f6e20636f6d7061637465642c206f6c6465737420697320323700" +
 		"0000011b00"
+
 	encoded := newWireSample().transfer(&wire{}).out
 	if got := hex.EncodeToString(encoded); got != want {
 		t.Errorf("got %s", got)
 	}
+
 	var back wireSample
 	if err := back.transfer(readWire(encoded)).in.End(); err != nil || !reflect.DeepEqual(&back, newWireSample()) {
 		t.Errorf("%v: %+v", err, back)

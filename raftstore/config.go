@@ -124,6 +124,7 @@ func (c *Config) setDefaults() error {
 	if c.Dir == "" {
 		faults.Add("Dir", "is required")
 	}
+
 	c.Listen = cmp.Or(c.Listen, "127.0.0.1:0")
 	listen, advertise := rpc.CheckAddresses(c.Listen, c.Advertise)
 	faults.Check("Listen", listen)
@@ -134,12 +135,15 @@ func (c *Config) setDefaults() error {
 	if c.BootstrapExpect < 0 || c.BootstrapExpect > datadir.MaxVoters {
 		faults.Addf("BootstrapExpect", "is %d; must be 0 to %d", c.BootstrapExpect, datadir.MaxVoters)
 	}
+
 	if c.Learner && c.BootstrapExpect > 0 {
 		faults.Add("Learner", "cannot form a cluster; leave BootstrapExpect 0")
 	}
+
 	for i, a := range c.Join {
 		faults.Check("Join["+strconv.Itoa(i)+"]", rpc.CheckHostPort(a))
 	}
+
 	c.HeartbeatTimeout = cmp.Or(c.HeartbeatTimeout, 500*time.Millisecond)
 	if c.HeartbeatTimeout < 20*time.Millisecond || c.HeartbeatTimeout > time.Minute {
 		faults.Addf("HeartbeatTimeout", "is %v; must be 20ms to 1m", c.HeartbeatTimeout)
@@ -147,21 +151,26 @@ func (c *Config) setDefaults() error {
 	if c.Quota < 0 || c.Quota > 1<<50 {
 		faults.Addf("Quota", "is %d; must be 0 to 1 PiB", c.Quota)
 	}
+
 	c.HistoryBytes = cmp.Or(c.HistoryBytes, 64<<20)
 	if c.HistoryBytes < 64<<10 || c.HistoryBytes > 1<<40 {
 		faults.Addf("HistoryBytes", "is %d; must be 64 KiB to 1 TiB", c.HistoryBytes)
 	}
+
 	c.SnapshotBytes = cmp.Or(c.SnapshotBytes, 64<<20)
 	if c.SnapshotBytes < 4<<10 || c.SnapshotBytes > 1<<40 {
 		faults.Addf("SnapshotBytes", "is %d; must be 4 KiB to 1 TiB", c.SnapshotBytes)
 	}
+
 	c.Voters = cmp.Or(c.Voters, min(max(5, c.BootstrapExpect|1), datadir.MaxVoters))
 	if c.Voters < 1 || c.Voters > datadir.MaxVoters || c.Voters%2 == 0 {
 		faults.Addf("Voters", "is %d; must be 1, 3, 5, 7 or 9", c.Voters)
 	}
+
 	if least := max(time.Minute, 100*c.HeartbeatTimeout); c.DeadAfter < 0 || c.DeadAfter > 0 && c.DeadAfter < least {
 		faults.Addf("DeadAfter", "is %v; must be 0 or at least %v", c.DeadAfter, least)
 	}
+
 	faults.Check("TLS", certs.Bad(c.TLS, c.Name))
 	if c.Permissions != nil && (c.TLS == nil || c.TLS.ServerName != "") {
 		faults.Add("Permissions", "need TLS, with a certificate for each node's name")
@@ -170,6 +179,7 @@ func (c *Config) setDefaults() error {
 		faults.Add("Learner",
 			`is required, as Permissions does not let this node write everything; a voter needs Write [""]`)
 	}
+
 	if !c.Permissions.compileRules().MayBeNode([]string{c.Name}) {
 		faults.Add("Name", "is ClientOnly in Permissions")
 	}
@@ -179,6 +189,7 @@ func (c *Config) setDefaults() error {
 	if c.FS == nil {
 		c.FS = wal.OS()
 	}
+
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return faults.Err()
 }

@@ -30,6 +30,7 @@ func TestBadConfig(t *testing.T) {
 		HistoryBytes:     1,
 		TLS:              &tls.Config{},
 	})
+
 	want := []string{
 		"Name", "Dir", "Listen", "Advertise", "Cluster", "BootstrapExpect", "Learner", "Join[1]", "Join[2]",
 		"HeartbeatTimeout", "Quota", "HistoryBytes", "SnapshotBytes", "TLS",
@@ -37,10 +38,12 @@ func TestBadConfig(t *testing.T) {
 	if got := fieldErrorPaths(err); !slices.Equal(got, want) {
 		t.Errorf("refused %q, want %q: %v", got, want, err)
 	}
+
 	_, err = raftstore.Open(raftstore.Config{Name: "a", Dir: t.TempDir(), Listen: ":0"})
 	if got := fieldErrorPaths(err); !slices.Equal(got, []string{"Advertise"}) {
 		t.Errorf("%v", err)
 	}
+
 	for _, a := range []string{"0.0.0.0:1", "[::]:1", "[::ffff:0.0.0.0]:1"} {
 		_, err := raftstore.Open(raftstore.Config{Name: "a", Dir: t.TempDir(), Advertise: a})
 		if !slices.Equal(fieldErrorPaths(err), []string{"Advertise"}) {
@@ -57,10 +60,12 @@ func TestVoterCannotReopenAsLearner(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	_, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, Learner: true})
 	if !slices.Equal(fieldErrorPaths(err), []string{"Learner"}) {
 		t.Error(err)
 	}
+
 	s = openStore(t, raftstore.Config{Name: "a", Dir: dir})
 	wantValue(t, timeoutContext(t, realTimeout), s, "k", "v")
 }
@@ -76,6 +81,7 @@ func TestBadAddresses(t *testing.T) {
 			t.Errorf("%s: %v", addr, err)
 		}
 	}
+
 	_, err := raftstore.Open(raftstore.Config{Name: "a", Dir: t.TempDir(), Listen: "127.0.0.1:99999"})
 	got := fieldErrorPaths(err)
 	if !slices.Equal(got, []string{"Listen"}) || !strings.Contains(err.Error(), "wrong port; 0 to") {
@@ -96,6 +102,7 @@ func TestAdvertised(t *testing.T) {
 			t.Errorf("Advertise %q: %s and %v, want %s", advertise, s.AdvertisedHost(), s.Advertised(), want)
 		}
 	}
+
 	_, err := raftstore.Open(raftstore.Config{
 		Name:      "a",
 		Dir:       "data",

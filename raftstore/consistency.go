@@ -15,10 +15,12 @@ func (s *Store) Hash(ctx context.Context, r Revision) (hash uint64, at Revision,
 	if r != 0 {
 		opts = append(opts, AtRevision(r))
 	}
+
 	v, at, err := s.viewForRead(ctx, opts)
 	if err != nil {
 		return 0, 0, err
 	}
+
 	hash, err = v.Hash(at, s.life.interruptCheck(ctx))
 	return hash, at, err
 }

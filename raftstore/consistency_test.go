@@ -25,29 +25,36 @@ func corruptSnapshotValue(t *testing.T, d *disk.Disk, value string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	list, err := s.List()
 	if err != nil || len(list) == 0 {
 		t.Fatal(list, err)
 	}
+
 	m, r, err := s.Open(list[0].ID)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b, err := io.ReadAll(r)
 	if err := errors.Join(err, r.Close()); err != nil {
 		t.Fatal(err)
 	}
+
 	i := bytes.Index(b, []byte(value))
 	if i < 0 {
 		t.Fatalf("%q is not in the snapshot", value)
 	}
+
 	b[i] ^= 1
 	end := len(b) - 6 // type, length, checksum
 	binary.LittleEndian.PutUint32(b[end+2:], crc32.Checksum(b[:end], crc32.MakeTable(crc32.Castagnoli)))
+
 	k, err := s.Create(m.Version, m.Index, m.Term, m.Configuration, m.ConfigurationIndex, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := k.Write(b); err != nil {
 		t.Fatal(err)
 	}
@@ -63,6 +70,7 @@ func clusterWithSnapshot(t *testing.T, ctx context.Context, value string, log io
 		cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
 		cfg.SnapshotBytes = 4 << 10
 	}))
+
 	mustPut(t, ctx, c.Leader(), "precious", value)
 	c.Until("snapshots", func() bool {
 		mustPut(t, ctx, c.Leader(), "other", strings.Repeat("x", 1<<10))
@@ -73,6 +81,7 @@ func clusterWithSnapshot(t *testing.T, ctx context.Context, value string, log io
 		}
 		return true
 	})
+
 	return c
 }
 
@@ -82,6 +91,7 @@ func TestConsistencyCheck(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := clusterWithSnapshot(t, ctx, "the true value", io.Discard)
 		time.Sleep(fullOrQuick(time.Minute, 15*time.Second))
+
 		hashes := map[uint64]bool{}
 		at := c.Leader().Revision()
 		for _, s := range c.Stores() {
@@ -94,24 +104,29 @@ func TestConsistencyCheck(t *testing.T) {
 				t.Fatal(rev, err)
 			}
 		}
+
 		if len(hashes) != 1 {
 			t.Errorf("hashes of equal states: %v", hashes)
 		}
+
 		bad := c.Follower().Stats().Name
 		c.Stop(bad)
 		corruptSnapshotValue(t, c.Disk(bad), "the true value")
 		c.Restart(bad)
+
 		s := c.Node(bad)
 		select {
 		case <-s.Done():
 		case <-time.After(time.Minute):
 			t.Fatal("it was not found out")
 		}
+
 		err := s.Err()
 		if !errors.Is(err, raftstore.ErrCorrupt) || !errors.Is(err, raftstore.ErrStorage) ||
 			!strings.Contains(err.Error(), bad) {
 			t.Errorf("stopped with %v", err)
 		}
+
 		mustPut(t, ctx, c.Leader(), "precious", "still taken")
 		// With an empty directory it gets the state of the others.
 		c.Stop(bad)
@@ -119,6 +134,7 @@ func TestConsistencyCheck(t *testing.T) {
 		c.Restart(bad)
 		c.Ready()
 		time.Sleep(fullOrQuick(time.Minute, 15*time.Second))
+
 		for _, s := range c.Stores() {
 			if err := s.Err(); err != nil {
 				t.Errorf("%s: %v", s.Stats().Name, err)
@@ -136,11 +152,13 @@ func TestConsistencyCheckWithoutMajority(t *testing.T) {
 		for _, n := range c.Names() {
 			c.Stop(n)
 		}
+
 		corruptSnapshotValue(t, c.Disk("n1"), "the true value")
 		corruptSnapshotValue(t, c.Disk("n2"), "true value")
 		for _, n := range c.Names() {
 			c.Restart(n)
 		}
+
 		c.Ready()
 		time.Sleep(fullOrQuick(time.Minute, 25*time.Second))
 		for _, s := range c.Stores() {
@@ -148,6 +166,7 @@ func TestConsistencyCheckWithoutMajority(t *testing.T) {
 				t.Errorf("%s: %v", s.Stats().Name, err)
 			}
 		}
+
 		if !strings.Contains(said.String(), "no majority agrees on one") {
 			t.Error("nobody said so")
 		}

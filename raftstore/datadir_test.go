@@ -39,11 +39,13 @@ func TestDirectoryGone(t *testing.T) {
 				if err := harm(t, dir); err != nil {
 					t.Fatal(err)
 				}
+
 				select {
 				case <-s.Done():
 				case <-time.After(20 * time.Second):
 					t.Fatal("it goes on without a directory")
 				}
+
 				err := s.Err()
 				if !errors.Is(err, raftstore.ErrStorage) || !strings.Contains(err.Error(), "while in use") {
 					t.Error(err)
@@ -58,6 +60,7 @@ func openOnRealDisk(t *testing.T, dir string) *raftstore.Store {
 	t.Helper()
 	network := memnet.New(memnet.Config{})
 	t.Cleanup(func() { network.Close() })
+
 	host := network.Host("a")
 	return openStore(t, raftstore.Config{
 		Name:            "a",
@@ -86,18 +89,22 @@ func TestCorruptSnapshot(t *testing.T) {
 	dir := t.TempDir()
 	s := openStore(t, raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1})
 	raftstore.SnapshotEvery(s, 1)
+
 	ctx := timeoutContext(t, realTimeout)
 	for i := 0; s.Stats().Snapshots == 0; i++ {
 		mustPut(t, ctx, s, fmt.Sprint(i%10), strings.Repeat("v", 10000))
 		time.Sleep(20 * time.Millisecond)
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	files, _ := filepath.Glob(filepath.Join(dir, "snapshots", "*.snap"))
 	if len(files) == 0 {
 		t.Fatal("no snapshot")
 	}
+
 	for _, f := range files {
 		b, err := os.ReadFile(f)
 		if err != nil {
@@ -108,6 +115,7 @@ func TestCorruptSnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	var rot *wal.CorruptError
 	_, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir})
 	if !errors.Is(err, raftstore.ErrStorage) || !errors.As(err, &rot) {
@@ -122,35 +130,43 @@ func TestLogOlderThanSnapshot(t *testing.T) {
 		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) {
 			cfg.SnapshotBytes = 4 << 10
 		}))
+
 		victim := c.Follower()
 		name := victim.Stats().Name
+
 		n := 0
 		for ; victim.Stats().Snapshots < 2; n++ {
 			mustPut(t, ctx, c.Leader(), fmt.Sprint("k", n), "v")
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		c.Stop(name)
 		w, err := wal.Open(wal.Config{Dir: "data/wal", FS: c.Disk(name)})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := w.TruncateBack(w.First()); err != nil {
 			t.Fatal(err)
 		}
 		if err := w.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		for range 2 {
 			c.Restart(name)
 			c.Ready()
 			mustPut(t, ctx, c.Leader(), fmt.Sprint("k", n), "v")
 			n++
+
 			for i := range n {
 				wantValue(t, ctx, c.Node(name), fmt.Sprint("k", i), "v")
 			}
+
 			if err := c.Node(name).Err(); err != nil {
 				t.Fatal(err)
 			}
+
 			c.Stop(name)
 		}
 	})
@@ -164,11 +180,13 @@ func TestLostLog(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		name := c.Follower().Stats().Name
 		c.Stop(name)
+
 		for _, f := range c.Disk(name).Names() {
 			if f != "data/node" {
 				c.Disk(name).WriteFile(f, nil)
 			}
 		}
+
 		if err := c.TryRestart(name); !errors.Is(err, raftstore.ErrStorage) {
 			t.Errorf("it starts without its log: %v", err)
 		}

@@ -52,26 +52,32 @@ func (g *spaceGuard) awaitLogSpace(entries []*raft.Log) error {
 	if !g.armed.Load() || !n.leadsAsOnlyVoter() {
 		return nil
 	}
+
 	bytes := int64(logHeadroom)
 	for _, e := range entries {
 		bytes += int64(len(e.Data) + len(e.Extensions))
 	}
+
 	err := n.dir.Log.Reserve(len(entries), bytes)
 	if !isDiskFull(err) || n.dir.Log.Err() != nil {
 		return nil
 	}
+
 	g.refuseWrites(err)
 	defer g.admitWrites()
+
 	for isDiskFull(err) && n.dir.Log.Err() == nil {
 		if err := n.life.sleepUnlessStopped(n.life.ctx, 2*n.cfg.HeartbeatTimeout); err != nil {
 			return err
 		}
 		err = n.dir.Log.Reserve(len(entries), bytes)
 	}
+
 	if err == nil {
 		n.log.Info("the disk has space again")
 		n.notices.Send(Notice{Kind: NoticeDiskSpace})
 	}
+
 	return nil
 }
 

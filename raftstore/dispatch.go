@@ -17,6 +17,7 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 			return
 		}
 	}
+
 	switch c.Kind {
 	case rpc.KindTerm:
 		reply(rpc.OK, codec.AppendUint64(nil, s.node.raft.CurrentTerm()))

@@ -70,6 +70,7 @@ func leadUntilDone(
 	if f == nil {
 		return argumentError("Lead", "f", "is nil")
 	}
+
 	logged := ""
 	for {
 		h, err := acquireLock(ctx, s, "Campaign", name, value, true, opts)
@@ -78,6 +79,7 @@ func leadUntilDone(
 			logged = ""
 			err = h.runWhileHeld(ctx, f)
 		}
+
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -109,6 +111,7 @@ func (h *Held) runWhileHeld(ctx context.Context, f func(context.Context, *Held) 
 		case <-run.Done():
 		}
 	}()
+
 	defer func() { // also if f panics
 		cancel(nil)
 		<-watched
@@ -118,5 +121,6 @@ func (h *Held) runWhileHeld(ctx context.Context, f func(context.Context, *Held) 
 			_ = h.Release(resign) // on failure the lease expires
 		}
 	}()
+
 	return f(run, h)
 }

@@ -27,6 +27,7 @@ func observeInBackground(ctx context.Context, s *raftstore.Store, name string) (
 		}
 		ended <- last
 	}()
+
 	return seen, ended
 }
 
@@ -36,6 +37,7 @@ func TestObserve(t *testing.T) {
 		s := c.Follower()
 		mustPut(t, ctx, s, "boss/not-a-place", "v")
 		run, stop := context.WithCancel(ctx)
+
 		seen, ended := observeInBackground(run, c.Leader(), "boss")
 		next := func(token uint64, value string) {
 			t.Helper()
@@ -43,19 +45,23 @@ func TestObserve(t *testing.T) {
 				t.Errorf("observed %d %q, want %d %q", l.Token, l.Value, token, value)
 			}
 		}
+
 		next(0, "") // nobody
 		a, err := s.Campaign(ctx, "boss", []byte("a"))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		next(a.Token(), "a")
 		if err := a.Proclaim(ctx, []byte("still a")); err != nil {
 			t.Fatal(err)
 		}
+
 		next(a.Token(), "still a")
 		if a.Err() != nil || a.Since() < a.Token() {
 			t.Error(a.Err(), a.Since(), a.Token())
 		}
+
 		second := make(chan *raftstore.Held)
 		go func() {
 			b, err := c.Leader().Campaign(ctx, "boss", []byte("b"))
@@ -64,20 +70,24 @@ func TestObserve(t *testing.T) {
 			}
 			second <- b
 		}()
+
 		time.Sleep(time.Second)
 		mustPut(t, ctx, s, "boss/not-a-place", "w") // neither matters
 		before := mustPut(t, ctx, s, "mine", "v", raftstore.If(a.Fence()))
 		if err := a.Release(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		b := <-second
 		next(b.Token(), "b")
 		if b.Since() <= before || b.Token() >= before {
 			t.Errorf("held since %d, though the one before wrote at %d", b.Since(), before)
 		}
+
 		if err := a.Proclaim(ctx, nil); !errors.Is(err, raftstore.ErrLost) {
 			t.Errorf("one that has released: %v", err)
 		}
+
 		// A new observer sees only the current leader.
 		for l, err := range s.Observe(ctx, "boss") {
 			if err != nil || l.Token != b.Token() || string(l.Value) != "b" {
@@ -85,14 +95,17 @@ func TestObserve(t *testing.T) {
 			}
 			break
 		}
+
 		if err := b.Release(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		next(0, "")
 		stop()
 		if err := <-ended; !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
+
 		for _, err := range s.Observe(ctx, "") {
 			if !errors.As(err, new(*clusterparts.FieldError)) {
 				t.Error(err)
@@ -110,8 +123,10 @@ func TestObserveOverFaults(t *testing.T) {
 			for _, s := range c.Stores() {
 				raftstore.SnapshotEvery(s, 1<<10)
 			}
+
 			run, stop := context.WithCancel(ctx)
 			var wg sync.WaitGroup
+
 			var mu sync.Mutex
 			latest := map[string]raftstore.Leader{}
 			for _, name := range c.Names() {
@@ -122,6 +137,7 @@ func TestObserveOverFaults(t *testing.T) {
 							time.Sleep(100 * time.Millisecond)
 							continue
 						}
+
 						last := raftstore.Leader{}
 						for l, err := range s.Observe(run, "boss") {
 							if err != nil {
@@ -133,12 +149,14 @@ func TestObserveOverFaults(t *testing.T) {
 							if l.Token != 0 {
 								last = l
 							}
+
 							mu.Lock()
 							latest[name] = l
 							mu.Unlock()
 						}
 					}
 				})
+
 				wg.Go(func() {
 					r := rand.New(rand.NewSource(int64(seed)))
 					for n := 0; run.Err() == nil; n++ {
@@ -147,11 +165,13 @@ func TestObserveOverFaults(t *testing.T) {
 							time.Sleep(100 * time.Millisecond)
 							continue
 						}
+
 						h, err := s.Campaign(run, "boss", []byte(name))
 						if err != nil {
 							time.Sleep(100 * time.Millisecond)
 							continue
 						}
+
 						for range r.Intn(20) {
 							op, cancel := context.WithTimeout(run, time.Second)
 							_ = h.Proclaim(op, fmt.Append(nil, name, n))
@@ -159,12 +179,14 @@ func TestObserveOverFaults(t *testing.T) {
 							_, _ = s.Put(op, "filler", make([]byte, 200))
 							time.Sleep(time.Duration(r.Intn(500)) * time.Millisecond)
 						}
+
 						op, cancel := context.WithTimeout(run, time.Second)
 						_ = h.Release(op)
 						cancel()
 					}
 				})
 			}
+
 			for range fullOrQuick(5, 2) {
 				victim := c.Names()[rng.Intn(3)]
 				if rng.Intn(2) == 0 {
@@ -177,13 +199,16 @@ func TestObserveOverFaults(t *testing.T) {
 					c.Restart(victim)
 					raftstore.SnapshotEvery(c.Node(victim), 1<<10)
 				}
+
 				time.Sleep(time.Duration(rng.Intn(4)) * time.Second)
 			}
+
 			// A final leader stays, and all observers see it.
 			h, err := c.Any().Campaign(ctx, "boss", []byte("last"))
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			time.Sleep(10 * time.Second)
 			mu.Lock()
 			for _, name := range c.Names() {
@@ -192,6 +217,7 @@ func TestObserveOverFaults(t *testing.T) {
 				}
 			}
 			mu.Unlock()
+
 			stop()
 			wg.Wait()
 		})
@@ -206,9 +232,11 @@ func TestLeadPanics(t *testing.T) {
 			_ = s.Lead(ctx, "boss", nil, func(context.Context, *raftstore.Held) error { panic("no") })
 			t.Error("the panic is gone")
 		}()
+
 		if _, err := s.TryLock(ctx, "boss"); err != nil {
 			t.Error(err)
 		}
+
 		// If f releases the lock itself, Lead returns.
 		err := s.Lead(ctx, "other", nil, func(ctx context.Context, h *raftstore.Held) error { return h.Release(ctx) })
 		if err != nil {
@@ -233,6 +261,7 @@ func TestLead(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
 		run, stop := context.WithCancel(ctx)
+
 		leading := make(chan string, 10)
 		ended := make(chan error, 3)
 		for _, name := range c.Names() {
@@ -245,8 +274,10 @@ func TestLead(t *testing.T) {
 				})
 			}()
 		}
+
 		first := <-leading
 		time.Sleep(time.Second)
+
 		kvs := 0
 		for kv, err := range c.Any().Range(ctx, raftstore.Range{Prefix: "boss/"}) {
 			if err != nil {
@@ -257,21 +288,26 @@ func TestLead(t *testing.T) {
 				t.Error("no value")
 			}
 		}
+
 		if kvs != 3 {
 			t.Errorf("%d campaign", kvs)
 		}
+
 		c.Kill(first)
 		if err := <-ended; !errors.Is(err, clusterparts.ErrClosed) {
 			t.Errorf("Lead on a closed store: %v", err)
 		}
+
 		second := <-leading
 		if second == first {
 			t.Error("the dead one leads")
 		}
+
 		// Deleting the leader's key ends its leadership, and it campaigns again.
 		if _, _, err := c.Leader().DeleteRange(ctx, raftstore.Range{Prefix: "boss/"}); err != nil {
 			t.Fatal(err)
 		}
+
 		<-leading
 		stop()
 		for range 2 {
@@ -279,14 +315,17 @@ func TestLead(t *testing.T) {
 				t.Errorf("when ctx ended: %v", err)
 			}
 		}
+
 		if n, err := c.Leader().Count(ctx, raftstore.Range{Prefix: "boss/"}); err != nil || n != 0 {
 			t.Errorf("%d keys are left, %v", n, err)
 		}
+
 		want := errors.New("enough")
 		err := c.Leader().Lead(ctx, "boss", nil, func(context.Context, *raftstore.Held) error { return want })
 		if !errors.Is(err, want) {
 			t.Errorf("Lead returned %v", err)
 		}
+
 		if _, err := c.Leader().Lock(ctx, ""); err == nil {
 			t.Error("a lock without a name")
 		}
@@ -297,15 +336,19 @@ func TestCampaignGivesUp(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 1)
 		s := c.Any()
+
 		h, err := s.Lock(ctx, "l")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		op, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
+
 		if _, err := s.Campaign(op, "l", nil); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Second)
 		if n, err := s.Count(ctx, raftstore.Range{Prefix: "l/"}); err != nil || n != 1 {
 			t.Errorf("%d keys, %v", n, err)
@@ -313,11 +356,13 @@ func TestCampaignGivesUp(t *testing.T) {
 		if err := h.Release(ctx); err != nil || h.Err() != nil {
 			t.Error(err, h.Err())
 		}
+
 		<-h.Done()
 		h, err = s.Lock(ctx, "l")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c.Stop("n0")
 		<-h.Done()
 		if !errors.Is(h.Err(), clusterparts.ErrClosed) {

@@ -119,6 +119,7 @@ func classifyStorageError(err error) error {
 	case errors.Is(err, wal.ErrVersion), errors.Is(err, datadir.ErrVersion), errors.Is(err, mvcc.ErrVersion):
 		err = wrapErrors(ErrVersion, err)
 	}
+
 	return wrapErrors(ErrStorage, err)
 }
 

@@ -25,10 +25,12 @@ func ExampleRestore() {
 	if _, err := stores[0].Put(ctx, "k", []byte("v")); err != nil {
 		log.Fatal(err)
 	}
+
 	var file bytes.Buffer // or a file
 	if _, err := stores[1].Backup(ctx, &file); err != nil {
 		log.Fatal(err)
 	}
+
 	for _, s := range stores {
 		_ = s.Close()
 	}
@@ -38,10 +40,12 @@ func ExampleRestore() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	s, err := raftstore.Open(cfg)
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	kv, err := s.Get(ctx, "k")
 	fmt.Println(string(kv.Value), err, "from a copy of", info.Node)
 	fmt.Println("another cluster:", s.Stats().Cluster != info.ID)
@@ -58,23 +62,28 @@ func ExampleStore_Query() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
+
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+
 	s, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	for _, k := range []string{"c", "a", "b"} {
 		if _, err := s.Put(ctx, k, nil); err != nil {
 			log.Fatal(err)
 		}
 	}
+
 	p, err := s.Query(ctx, raftstore.Query{
 		Range: raftstore.Range{Limit: 2}, By: raftstore.ByCreate, Order: raftstore.Descending,
 	})
 	for _, kv := range p.KVs {
 		fmt.Println(kv.Key, kv.Create)
 	}
+
 	fmt.Println("of", p.Count, "more:", p.More, err)
 	_ = s.Close()
 	// Output:

@@ -17,10 +17,12 @@ import (
 func ExampleErrStorage() {
 	d := disk.New()
 	cfg := raftstore.Config{Name: "a", Dir: "data", FS: d, BootstrapExpect: 1}
+
 	store, err := raftstore.Open(cfg)
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	ctx := context.Background()
 	if _, err := store.Put(ctx, "k", []byte("v")); err != nil {
 		log.Fatal(err)

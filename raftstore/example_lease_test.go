@@ -17,10 +17,12 @@ func openSingleNode() (s *raftstore.Store, stop func()) {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	s, err = raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	return s, func() {
 		s.Close()
 		os.RemoveAll(dir)
@@ -37,17 +39,21 @@ func ExampleStore_Observe() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	if err := leading.Proclaim(ctx, []byte("10.0.0.1:443")); err != nil {
 		log.Fatal(err)
 	}
+
 	for l, err := range s.Observe(ctx, "boss") {
 		if err != nil {
 			log.Fatal(err)
 		}
+
 		if l.Token == 0 {
 			fmt.Println("nobody leads")
 			break
 		}
+
 		fmt.Printf("%s leads\n", l.Value)
 		if err := leading.Release(ctx); err != nil {
 			log.Fatal(err)
@@ -74,11 +80,13 @@ func ExampleStore_GrantLease() {
 	if _, err := s.KeepAlive(ctx, client); err != nil { // on each heartbeat of the client
 		log.Fatal(err)
 	}
+
 	keys, err := s.LeaseKeys(ctx, client)
 	fmt.Println(keys, err)
 	if err := s.Revoke(ctx, client); err != nil { // the client disconnects
 		log.Fatal(err)
 	}
+
 	_, err = s.KeepAlive(ctx, client)
 	fmt.Println("gone:", errors.Is(err, raftstore.ErrNoLease))
 	// Output:

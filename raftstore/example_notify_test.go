@@ -16,6 +16,7 @@ func ExampleNotice() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
+
 	leads := make(chan string, 1)
 	store, err := raftstore.Open(raftstore.Config{
 		Name:            "a",
@@ -33,13 +34,16 @@ func ExampleNotice() {
 			}
 		},
 	})
+
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer store.Close()
+
 	if err := store.WaitReady(context.Background()); err != nil {
 		log.Fatal(err)
 	}
+
 	fmt.Println(<-leads, "leads")
 	// Output:
 	// a leads

@@ -23,6 +23,7 @@ func openThreeNodes(dir string) (stores []*raftstore.Store) {
 		join = append(join, s.AdvertisedHost())
 		stores = append(stores, s)
 	}
+
 	return stores
 }
 
@@ -64,6 +65,7 @@ func ExampleStore_Update() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
+
 	ctx := context.Background()
 	s, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1})
 	if err != nil {
@@ -80,10 +82,12 @@ func ExampleStore_Update() {
 			tx.Put("visits", append(kv.Value, '|'))
 			return nil
 		})
+
 		if err != nil {
 			log.Fatal(err)
 		}
 	}
+
 	kv, err := s.Get(ctx, "visits")
 	fmt.Println(string(kv.Value), kv.Version, err)
 	// Output: ||| 3 <nil>
@@ -96,6 +100,7 @@ func ExampleStore_Watch() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
+
 	ctx := context.Background()
 	s, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1})
 	if err != nil {
@@ -106,10 +111,12 @@ func ExampleStore_Watch() {
 	if _, err := s.Put(ctx, "pods/a", []byte("running")); err != nil {
 		log.Fatal(err)
 	}
+
 	for ev, err := range s.Watch(ctx, raftstore.Range{Prefix: "pods/"}) {
 		if err != nil {
 			log.Fatal(err)
 		}
+
 		fmt.Printf("%v %q %q\n", ev.Op, ev.Key, ev.Value.Value)
 		switch ev.Op {
 		case clusterparts.Synced:
@@ -134,6 +141,7 @@ func ExampleStore_Lock() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
+
 	ctx := context.Background()
 	s, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1})
 	if err != nil {
@@ -145,11 +153,13 @@ func ExampleStore_Lock() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	_, err = s.Put(ctx, "schema", []byte("2"), raftstore.If(held.Fence()))
 	fmt.Println("while held:", err)
 	if err := held.Release(ctx); err != nil {
 		log.Fatal(err)
 	}
+
 	_, err = s.Put(ctx, "schema", []byte("3"), raftstore.If(held.Fence()))
 	fmt.Println("afterwards, a conflict:", errors.Is(err, raftstore.ErrConflict))
 	// Output:

@@ -84,10 +84,12 @@ func SendSnapshot(
 	if err != nil {
 		return false, err
 	}
+
 	m, data, err := leader.node.dir.Snapshots.Open(metas[0].ID)
 	if err != nil {
 		return false, err
 	}
+
 	q := &raft.InstallSnapshotRequest{
 		RPCHeader: raft.RPCHeader{
 			ProtocolVersion: raft.ProtocolVersionMax,
@@ -97,6 +99,7 @@ func SendSnapshot(
 		SnapshotVersion: m.Version, Term: leader.Stats().Term, LastLogIndex: m.Index, LastLogTerm: m.Term, Size: m.Size,
 		Configuration: raft.EncodeConfiguration(m.Configuration), ConfigurationIndex: m.ConfigurationIndex,
 	}
+
 	var r raft.InstallSnapshotResponse
 	err = leader.node.transport.InstallSnapshot(raft.ServerID(to.node.id), raft.ServerAddress(to.node.id), q, &r,
 		edit(q, data))

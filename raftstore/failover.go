@@ -46,12 +46,15 @@ func (f *fastFailover) campaignIfLeaderExited(leader datadir.NodeID) {
 	if slices.Contains(voters[:rank], leader) {
 		rank--
 	}
+
 	if f.life.sleepUnlessStopped(f.life.ctx, time.Duration(rank)*f.stagger) != nil {
 		return
 	}
+
 	if now, isSelf := f.node.Leader(); isSelf || now != "" && now != leader {
 		return
 	}
+
 	f.node.log.Info("the leader's port is closed; starting an election", "leader", string(leader))
 	f.node.Campaign()
 }
@@ -81,9 +84,11 @@ func (f *fastFailover) majorityFindsPortClosed(leader datadir.NodeID, voters []d
 			})
 		}
 	}
+
 	confirmed := 1
 	timeout := time.NewTimer(4 * f.stagger)
 	defer timeout.Stop()
+
 	for ; confirmed <= len(voters)/2 && pending > 0; pending-- {
 		select {
 		case closed := <-replies:
@@ -96,6 +101,7 @@ func (f *fastFailover) majorityFindsPortClosed(leader datadir.NodeID, voters []d
 			return false
 		}
 	}
+
 	return confirmed > len(voters)/2
 }
 
@@ -106,6 +112,7 @@ func (f *fastFailover) handleProbeLeader(body []byte, reply rpc.ReplyFunc) {
 		reply(rpc.Refused, []byte("follows another leader"))
 		return
 	}
+
 	f.life.goUnlessStopping(func() {
 		if f.node.rpc.IsPortClosed(id) {
 			reply(rpc.OK, nil)

@@ -25,6 +25,7 @@ func TestLeaderKilled(t *testing.T) {
 				name, term := lead.Stats().Name, lead.Stats().Term
 				other := c.Follower()
 				c.Kill(name)
+
 				begin := time.Now()
 				if n == 2 {
 					time.Sleep(2 * time.Second)
@@ -37,12 +38,14 @@ func TestLeaderKilled(t *testing.T) {
 						t.Errorf("of %d: the next put came after %v", n, d)
 					}
 				}
+
 				c.Restart(name)
 				c.Ready()
 				if n > 2 && c.Leader().Stats().Term > term+2 {
 					t.Errorf("of %d: term %d after %d", n, c.Leader().Stats().Term, term)
 				}
 			}
+
 			lead := c.Leader()
 			c.Pause(lead.Stats().Name)
 			time.Sleep(200 * time.Millisecond)
@@ -108,15 +111,18 @@ func TestFastFailoverNeedsMajority(t *testing.T) {
 			w := &refusingNetwork{Network: cfg.Network}
 			cfg.Network, walls[cfg.Name] = w, w
 		}))
+
 		lead := c.Leader()
 		term := lead.Stats().Term
 		w := walls[c.Follower().Stats().Name]
 		w.refused.Store(lead.Addr().String())
+
 		for range 10 {
 			w.breakAll()
 			time.Sleep(300 * time.Millisecond)
 			mustPut(t, ctx, lead, "k", "v")
 		}
+
 		if st := lead.Stats(); !st.Leading || st.Term != term {
 			t.Errorf("leads %v, in term %d after %d", st.Leading, st.Term, term)
 		}

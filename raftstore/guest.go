@@ -59,14 +59,17 @@ func (s *Store) ServeGuest(ctx context.Context, c net.Conn, g Guest) error {
 	if c == nil {
 		return argumentError("ServeGuest", "c", "is nil")
 	}
+
 	err := g.validate()
 	if name := s.node.cfg.Name; err == nil && !s.node.acl.CanWriteAll(name) {
 		err = fmt.Errorf("%w: %s serves no guests, because it may not write all keys", ErrDenied, name)
 	}
+
 	if err != nil {
 		_ = c.Close()
 		return err
 	}
+
 	err = s.node.rpc.ServeGuest(ctx, c, (&clientServer{store: s, guest: &g}).serveCall)
 	return cmp.Or(ctx.Err(), s.life.errIfStopping(), err)
 }
@@ -82,6 +85,7 @@ func (g *Guest) validate() error {
 	if g.Leases < 0 {
 		faults.Add("Leases", "is negative")
 	}
+
 	return faults.Err()
 }
 
@@ -105,18 +109,22 @@ func (c *clientCall) authorizeGuest(ctx context.Context, t *Txn) error {
 		return fmt.Errorf("%w: a guest's transaction has at most %d conditions and operations",
 			ErrTooLarge, maxGuestParts)
 	}
+
 	if _, err := t.validateAndConvert(); err != nil {
 		return err
 	}
+
 	var uses guestUses
 	shown := uses.survey(*t)
 	if uses.ranges > maxGuestRanges {
 		return fmt.Errorf("%w: a guest's transaction has at most %d ranges", ErrTooLarge, maxGuestRanges)
 	}
+
 	if err := c.guest.Check(ctx, shown); err != nil {
 		// It is not wrapped: a client would take ErrNotFound for its call's outcome.
 		return cmp.Or(c.store.life.errIfStopping(), ctx.Err(), fmt.Errorf("%w: %s", ErrDenied, err.Error()))
 	}
+
 	return c.requireGuestLeases(ctx, uses.leases...)
 }
 
@@ -142,6 +150,7 @@ func (u *guestUses) survey(t Txn) Txn {
 			}
 		}
 	}
+
 	for _, ops := range [...][]Op{t.Then, t.Else} {
 		for i, o := range ops {
 			u.countRange(o.Range)
@@ -155,6 +164,7 @@ func (u *guestUses) survey(t Txn) Txn {
 			}
 		}
 	}
+
 	return t
 }
 
@@ -181,10 +191,12 @@ func (c *clientCall) lookUpGuestLeases(ctx context.Context, ids []int64) (isMiss
 	if c.guest == nil || len(ids) == 0 {
 		return false, nil
 	}
+
 	v, err := c.store.reads.linearizableView(ctx)
 	if err != nil {
 		return false, err
 	}
+
 	owner := c.guest.leaseOwner()
 	for _, id := range ids {
 		if l, ok := v.Lease(id); !ok {
@@ -193,6 +205,7 @@ func (c *clientCall) lookUpGuestLeases(ctx context.Context, ids []int64) (isMiss
 			return false, fmt.Errorf("%w: lease %d does not belong to %q", ErrDenied, id, c.guest.Name)
 		}
 	}
+
 	return isMissing, nil
 }
 
@@ -204,11 +217,13 @@ func (c *clientCall) grantToGuest(ctx context.Context, asked LeaseInfo) (LeaseIn
 		if granting.TryLock(owner) != nil {
 			return LeaseInfo{}, errElsewhere // the client asks again
 		}
+
 		defer granting.Unlock(owner)
 		v, err := c.store.reads.linearizableView(ctx)
 		if err != nil {
 			return LeaseInfo{}, err
 		}
+
 		v.Leases(func(l mvcc.Lease) bool {
 			if l.Owner == owner {
 				owned++
@@ -216,8 +231,10 @@ func (c *clientCall) grantToGuest(ctx context.Context, asked LeaseInfo) (LeaseIn
 			return owned < c.guest.Leases
 		})
 	}
+
 	if owned >= c.guest.Leases {
 		return LeaseInfo{}, fmt.Errorf("%w: %q may own %d leases", ErrDenied, c.guest.Name, c.guest.Leases)
 	}
+
 	return c.store.grantLeaseTo(ctx, mvcc.Ticket{}, owner, 0, asked.TTL)
 }

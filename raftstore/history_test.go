@@ -32,6 +32,7 @@ func formatBatch(b raftstore.Batch) string {
 		}
 		out = append(out, s)
 	}
+
 	return fmt.Sprint(b.Revision, " ", strings.Join(out, ", "))
 }
 
@@ -54,6 +55,7 @@ func collectHistory(
 			break
 		}
 	}
+
 	return out, nil
 }
 
@@ -71,9 +73,11 @@ func TestHistory(t *testing.T) {
 		}}); err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := s.Delete(ctx, "a"); err != nil {
 			t.Fatal(err)
 		}
+
 		last := mustPut(t, ctx, s, "a", "4")
 		all := raftstore.Range{}
 		check := func(
@@ -85,6 +89,7 @@ func TestHistory(t *testing.T) {
 				t.Errorf("%s: %v\n got %s\nwant %s", what, err, strings.Join(got, "; "), want)
 			}
 		}
+
 		check("all", all, 1, "2 a=1; 3 b=1; 4 a=2; 5 a=3, b gone, c=1; 6 a gone; 7 a=4")
 		check("later", all, 5, "5 a=3, b gone, c=1; 6 a gone; 7 a=4")
 		check("previous values", all, 4, "4 a=2 was 1; 5 a=3 was 2, b gone was 1, c=1; 6 a gone was 3; 7 a=4",
@@ -100,25 +105,30 @@ func TestHistory(t *testing.T) {
 		if err := s.Compact(ctx, 5); err != nil {
 			t.Fatal(err)
 		}
+
 		check("from the oldest", all, 5, "5 a=3, b gone, c=1; 6 a gone was 3; 7 a=4", raftstore.Prev())
 		ce := (*raftstore.CompactedError)(nil)
 		if got, err := collectHistory(ctx, s, all, 4, last); !errors.As(err, &ce) || ce.Oldest != 5 || len(got) > 0 {
 			t.Errorf("compacted: %v, %v", got, err)
 		}
+
 		// The same holds if another watcher lets the hub know that the range has not changed.
 		idle, leave := context.WithCancel(ctx)
 		go func() {
 			for range s.History(idle, raftstore.Range{Prefix: "idle"}, last) {
 			}
 		}()
+
 		synctest.Wait()
 		if err := s.Compact(ctx, mustPut(t, ctx, s, "b", "x")); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Second)
 		if _, err := collectHistory(ctx, s, raftstore.Range{Prefix: "idle"}, last, last); !errors.As(err, &ce) {
 			t.Errorf("compacted, with nothing lost: %v", err)
 		}
+
 		leave()
 
 		for _, bad := range []iter.Seq2[raftstore.Batch, error]{
@@ -132,6 +142,7 @@ func TestHistory(t *testing.T) {
 				}
 			}
 		}
+
 		for _, err := range s.Watch(ctx, all, raftstore.Prev()) {
 			if fe := (*clusterparts.FieldError)(nil); !errors.As(err, &fe) {
 				t.Error(err)
@@ -148,6 +159,7 @@ func TestHistoryOfTheFuture(t *testing.T) {
 		now := s.Revision()
 		ask := make(chan struct{}, 1)
 		got := make(chan raftstore.Batch, 100)
+
 		run, stop := context.WithCancel(ctx)
 		done := make(chan error, 1)
 		go func() {
@@ -159,14 +171,17 @@ func TestHistoryOfTheFuture(t *testing.T) {
 				got <- b
 			}
 		}()
+
 		ask <- struct{}{}
 		if b := <-got; b.Revision != now || b.Changes != nil {
 			t.Errorf("asked at %d: %+v", now, b)
 		}
+
 		for i := range 5 {
 			mustPut(t, ctx, c.Leader(), "k", strconv.Itoa(i))
 			time.Sleep(time.Second)
 		}
+
 		for i := range 3 {
 			b := <-got
 			for b.Changes == nil {
@@ -176,16 +191,19 @@ func TestHistoryOfTheFuture(t *testing.T) {
 				t.Errorf("%q, want %q", formatBatch(b), want)
 			}
 		}
+
 		stop()
 		if err := <-done; !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
+
 		closed := make(chan error, 1)
 		go func() {
 			for _, err := range s.History(ctx, raftstore.Range{}, now+100) {
 				closed <- err
 			}
 		}()
+
 		synctest.Wait()
 		_ = s.Close()
 		if err := <-closed; !errors.Is(err, clusterparts.ErrClosed) {
@@ -202,6 +220,7 @@ func TestProgressOn(t *testing.T) {
 		said := []chan raftstore.Revision{make(chan raftstore.Revision, 1000), make(chan raftstore.Revision, 1000)}
 		run, stop := context.WithCancel(ctx)
 		defer stop()
+
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			for ev, err := range s.Watch(run, raftstore.Range{Prefix: "mine"}, raftstore.ProgressOn(asks[0])) {
@@ -210,6 +229,7 @@ func TestProgressOn(t *testing.T) {
 				}
 			}
 		})
+
 		wg.Go(func() {
 			for b, err := range s.History(run, raftstore.Range{Prefix: "mine"}, 1, raftstore.ProgressOn(asks[1])) {
 				if err == nil {
@@ -217,6 +237,7 @@ func TestProgressOn(t *testing.T) {
 				}
 			}
 		})
+
 		hear := func(k int, rev raftstore.Revision) {
 			t.Helper()
 			for {
@@ -230,6 +251,7 @@ func TestProgressOn(t *testing.T) {
 				}
 			}
 		}
+
 		time.Sleep(time.Second)
 		for i := range 50 {
 			rev := mustPut(t, ctx, s, []string{"other", "mine"}[i%5/4], "v")
@@ -242,11 +264,13 @@ func TestProgressOn(t *testing.T) {
 				t.Errorf("the answer took %v", took)
 			}
 		}
+
 		// Progress also arrives without a request.
 		rev := mustPut(t, ctx, s, "other", "v")
 		for k := range said {
 			hear(k, rev)
 		}
+
 		close(asks[0]) // asks no more
 		close(asks[1])
 		mustPut(t, ctx, s, "mine", "v")
@@ -266,6 +290,7 @@ func TestHistoryOvertaken(t *testing.T) {
 			last raftstore.Revision
 			err  error
 		}
+
 		ends := make(chan end, 2)
 		follow := func(r raftstore.Range, from raftstore.Revision) {
 			var e end
@@ -274,42 +299,53 @@ func TestHistoryOvertaken(t *testing.T) {
 				if err != nil {
 					break
 				}
+
 				e.last = b.Revision
 				if len(b.Changes) > 0 && string(b.Changes[0].KV.Value) == "0" {
 					held <- struct{}{}
 					<-resume
 				}
+
 				if len(b.Changes) > 0 && string(b.Changes[0].KV.Value) == "last" {
 					break
 				}
 			}
+
 			ends <- e
 		}
+
 		go follow(raftstore.Range{}, 1)
 		<-held
+
 		var rev raftstore.Revision
 		for i := range 1000 {
 			rev = mustPut(t, ctx, s, "k", strconv.Itoa(i+1))
 		}
+
 		if err := s.Compact(ctx, rev-1); err != nil {
 			t.Fatal(err)
 		}
+
 		close(resume)
 		e := <-ends
 		if ce := (*raftstore.CompactedError)(nil); !errors.As(e.err, &ce) || ce.Oldest != rev-1 || e.last != 2 {
 			t.Errorf("ends at %d with %v", e.last, e.err)
 		}
+
 		// A history of unchanged keys has missed nothing.
 		mustPut(t, ctx, s, "quiet", "0")
 		resume = make(chan struct{})
 		go follow(raftstore.Range{Prefix: "quiet"}, s.Revision())
 		<-held
+
 		for range 1000 {
 			rev = mustPut(t, ctx, s, "k", "v")
 		}
+
 		if err := s.Compact(ctx, rev); err != nil {
 			t.Fatal(err)
 		}
+
 		rev = mustPut(t, ctx, s, "quiet", "last")
 		close(resume)
 		if e := <-ends; e.err != nil || e.last != rev {
@@ -330,9 +366,11 @@ func TestHistoryComplete(t *testing.T) {
 				for _, s := range c.Stores() {
 					raftstore.SnapshotEvery(s, 32<<10)
 				}
+
 				run, stop := context.WithCancel(ctx)
 				var mu sync.Mutex
 				all := map[raftstore.Revision]string{}
+
 				var wg sync.WaitGroup
 				last := make([]raftstore.Revision, 3)
 				for i, name := range c.Names() {
@@ -344,6 +382,7 @@ func TestHistoryComplete(t *testing.T) {
 								time.Sleep(10 * time.Millisecond)
 								continue
 							}
+
 							for b, err := range s.History(run, raftstore.Range{}, at+1, raftstore.Prev()) {
 								ce := (*raftstore.CompactedError)(nil)
 								if errors.As(err, &ce) {
@@ -353,12 +392,14 @@ func TestHistoryComplete(t *testing.T) {
 									mu.Unlock()
 									break
 								}
+
 								if err != nil {
 									mu.Lock()
 									resumed++
 									mu.Unlock()
 									break
 								}
+
 								if b.Changes == nil {
 									if b.Revision > at {
 										t.Errorf("%s: progress says %d after %d: every revision changes something here",
@@ -366,9 +407,11 @@ func TestHistoryComplete(t *testing.T) {
 									}
 									continue
 								}
+
 								if b.Revision != at+1 {
 									t.Errorf("%s: %d after %d", name, b.Revision, at)
 								}
+
 								at = b.Revision
 								words := ""
 								for _, ch := range b.Changes {
@@ -380,18 +423,22 @@ func TestHistoryComplete(t *testing.T) {
 										known && was != string(ch.Prev.Value)) {
 										t.Errorf("%s: %s was %q: %s", name, ch.KV.Key, was, formatBatch(b))
 									}
+
 									if have != nil && ch.Op == clusterparts.Put {
 										have[ch.KV.Key] = string(ch.KV.Value)
 									} else {
 										delete(have, ch.KV.Key)
 									}
+
 									words += fmt.Sprint(ch.Op, ch.KV.Key, string(ch.KV.Value), ch.KV.Create, ch.KV.Mod,
 										ch.KV.Version, ";")
 								}
+
 								mu.Lock()
 								if other, ok := all[at]; ok && other != words {
 									t.Errorf("%s tells of %d %q, another one %q", name, at, words, other)
 								}
+
 								all[at] = words
 								last[i] = at
 								mu.Unlock()
@@ -399,6 +446,7 @@ func TestHistoryComplete(t *testing.T) {
 						}
 					})
 				}
+
 				deadline := time.Now().Add(fullOrQuick(20*time.Second, scale.ForRace(6*time.Second, 2*time.Second)))
 				writers := make(chan struct{})
 				go func() {
@@ -406,6 +454,7 @@ func TestHistoryComplete(t *testing.T) {
 					for i := 0; time.Now().Before(deadline); i++ {
 						op, cancel := context.WithTimeout(ctx, 2*time.Second)
 						s := c.Any()
+
 						key := fmt.Sprint("k", rng.Intn(8))
 						value := []byte(strconv.Itoa(i) + strings.Repeat("x", rng.Intn(100)))
 						switch rng.Intn(40) {
@@ -423,10 +472,12 @@ func TestHistoryComplete(t *testing.T) {
 						default:
 							_, _ = s.Put(op, key, value)
 						}
+
 						cancel()
 						time.Sleep(5 * time.Millisecond)
 					}
 				}()
+
 				frng := rand.New(rand.NewSource(int64(seed) + 1000))
 				for time.Now().Before(deadline) {
 					names := c.Names()
@@ -437,6 +488,7 @@ func TestHistoryComplete(t *testing.T) {
 							rest = append(rest, n)
 						}
 					}
+
 					down := false
 					switch frng.Intn(4) {
 					case 0:
@@ -449,15 +501,18 @@ func TestHistoryComplete(t *testing.T) {
 						c.Kill(a)
 						down = true
 					}
+
 					time.Sleep(time.Duration(frng.Intn(2500)) * time.Millisecond)
 					if down {
 						c.Restart(a)
 						raftstore.SnapshotEvery(c.Node(a), 32<<10)
 					}
+
 					c.Resume(a)
 					c.Heal()
 					time.Sleep(time.Duration(frng.Intn(1000)) * time.Millisecond)
 				}
+
 				<-writers
 				end := mustPut(t, ctx, c.Any(), "k-last", "x")
 				c.Until("all histories have come to the end", func() bool {
@@ -465,6 +520,7 @@ func TestHistoryComplete(t *testing.T) {
 					defer mu.Unlock()
 					return last[0] >= end && last[1] >= end && last[2] >= end
 				})
+
 				stop()
 				wg.Wait()
 				t.Logf("%d revisions, %d told", end, len(all))
@@ -474,6 +530,7 @@ func TestHistoryComplete(t *testing.T) {
 			})
 		})
 	}
+
 	if (resumed == 0 || compacted == 0) && fullScale() {
 		t.Errorf("%d resumed, %d compacted: the test tests little", resumed, compacted)
 	}
@@ -486,12 +543,14 @@ func TestManyWatchers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
+
 		s := raftstoretest.New(t, 1).Any()
 		prefix := func(i int) string { return fmt.Sprintf("p%05d/", i) }
 		var wg sync.WaitGroup
 		var mu sync.Mutex
 		got := make([]map[string]string, n)
 		reached := make([]raftstore.Revision, n)
+
 		started := make(chan struct{}, n)
 		stuck := make(chan struct{})
 		for i := range n {
@@ -504,6 +563,7 @@ func TestManyWatchers(t *testing.T) {
 						}
 						break
 					}
+
 					switch ev.Op {
 					case clusterparts.Put:
 						have[ev.Key] = string(ev.Value.Value)
@@ -525,25 +585,31 @@ func TestManyWatchers(t *testing.T) {
 				}
 			})
 		}
+
 		for range n {
 			<-started
 		}
+
 		if w := s.Stats().Watchers; w != n {
 			t.Errorf("%d watchers", w)
 		}
+
 		rng := rand.New(rand.NewSource(1))
 		want := make([]map[string]string, n)
 		var ops []raftstore.Op // batched for speed
 		mustPut(t, ctx, s, prefix(0)+"stuck", "x")
+
 		for i := range 2 * n {
 			k := i
 			if i >= n {
 				k = 1 + rng.Intn(n-1)
 			}
+
 			key, value := prefix(k)+strconv.Itoa(i%50), strconv.Itoa(i) // no key twice in 50
 			if want[k] == nil {
 				want[k] = map[string]string{}
 			}
+
 			want[k][key] = value
 			ops = append(ops, raftstore.Op{Kind: raftstore.PutKey, Key: key, Value: []byte(value)})
 			if i%50 == 49 || i == 2*n-1 {
@@ -553,9 +619,11 @@ func TestManyWatchers(t *testing.T) {
 				ops = nil
 			}
 		}
+
 		rev := mustPut(t, ctx, s, "elsewhere", "x")
 		time.Sleep(2 * time.Second) // rounds of 0.5 s
 		mu.Lock()
+
 		for i := range n {
 			if i == 0 || i%10 == 9 {
 				continue
@@ -566,9 +634,11 @@ func TestManyWatchers(t *testing.T) {
 			}
 		}
 		mu.Unlock()
+
 		if w := s.Stats().Watchers; w != n-n/10 {
 			t.Errorf("%d watchers are left, want %d", w, n-n/10)
 		}
+
 		close(stuck)
 		cancel()
 		wg.Wait()

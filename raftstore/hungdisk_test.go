@@ -19,17 +19,20 @@ func TestLeaderWithHungDiskResigns(t *testing.T) {
 		hang := make(chan struct{})
 		release := sync.OnceFunc(func() { close(hang) })
 		defer release()
+
 		c.Disk(old.Stats().Name).Intercept(func(disk.Op) disk.Fault { <-hang; return disk.Fault{} })
 		mustPut(t, timeoutContext(t, 10*time.Second), other, "k", "2")
 		if st := old.Stats(); st.Leading || !strings.Contains(st.Waiting, "disk") {
 			t.Errorf("the hung node: leading %v, waiting %q", st.Leading, st.Waiting)
 		}
+
 		time.Sleep(15 * time.Second)
 		before := old.Stats().Connections
 		time.Sleep(6 * time.Second)
 		if after := old.Stats().Connections; after > before+3 {
 			t.Errorf("connections pile up: %d, then %d", before, after)
 		}
+
 		release()
 		wantValue(t, ctx, old, "k", "2")
 		mustPut(t, ctx, old, "k", "3")

@@ -29,11 +29,13 @@ func TestIOStats(t *testing.T) {
 			}
 			return bound
 		}
+
 		own, other := leader.IOStats(), follower.IOStats()
 		if slowest(own.LogWrites) != 125*time.Microsecond || slowest(other.LogWrites) != 64*time.Millisecond ||
 			other.LogWrites.Sum < 64*time.Millisecond {
 			t.Errorf("writes of a quick disk %v, and of a slow one %v", own.LogWrites, other.LogWrites)
 		}
+
 		to, from := own.Peers[followerName], other.Peers[leaderName]
 		if slowest(to.RoundTrips) != 32*time.Millisecond || slowest(from.RoundTrips) != 32*time.Millisecond {
 			t.Errorf("round trips of 20 ms, without the disk: %v and %v", to.RoundTrips, from.RoundTrips)
@@ -47,6 +49,7 @@ func TestIOStats(t *testing.T) {
 		time.Sleep(time.Second)
 		to = leader.IOStats().Peers[followerName]
 		time.Sleep(time.Second)
+
 		for name, now := range leader.IOStats().Peers {
 			if isDead := name == followerName; len(own.Peers) != 2 || isDead != (now.Failures > to.Failures) ||
 				isDead && !slices.Equal(now.RoundTrips.Counts, to.RoundTrips.Counts) {

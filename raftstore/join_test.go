@@ -46,10 +46,12 @@ func TestWaitReadyNamesRefusalsWhileLeaderIsKnown(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 1)
 		c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect, cfg.Cluster, cfg.Join = 1, "x", nil })
+
 		name := c.Add(func(cfg *raftstore.Config) { cfg.Join = []string{"n0:7000", "n1:7000"} })
 		if err := c.Node(name).WaitReady(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Cut(name, "n0")
 		err := c.Node(name).WaitReady(timeoutContext(t, 10*time.Millisecond))
 		if c.Node(name).Stats().Leader == "" {
@@ -81,6 +83,7 @@ func TestJoinFollowsHostName(t *testing.T) {
 			cfg.BootstrapExpect, cfg.Join = 2, []string{"store:7000"}
 			cfg.Network = resolvingNetwork{cfg.Network, cfg.Name, &others}
 		}))
+
 		names := []string{c.Add(nil), c.Add(nil)}
 		time.Sleep(2 * time.Second)
 		others.Store(&names)
@@ -123,16 +126,19 @@ func TestWildcardListenersFormCluster(t *testing.T) {
 			cfg.BootstrapExpect, cfg.Join, cfg.Network = 2, nil, wildcardNetwork{cfg.Network}
 			cfg.Listen, cfg.Advertise = "0.0.0.0:7000", cfg.Listen
 		}))
+
 		first, second := c.Node(c.Add(nil)), c.Node(c.Add(nil))
 		discover := func(peers clusterparts.Watch[raftstore.Peer]) {
 			if err := first.Discover(timeoutContext(t, time.Second), peers); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		discover(clusterparts.Of(raftstore.Peer.Key, raftstore.Peer{Name: "n1", Addr: second.Addr()}))
 		if got := first.Stats().Waiting; !strings.Contains(got, `"n1": "`+second.Addr().String()+`" names no address`) {
 			t.Errorf("told a wildcard, it waits %q", got)
 		}
+
 		discover(c.Peers())
 		c.Ready()
 		c.Stop("n1")

@@ -38,6 +38,7 @@ func (c *Cond) describeRequirement() string {
 		Version: "version",
 		OfLease: "lease",
 	}[c.Field]
+
 	operator := map[Compare]string{Equal: "=", NotEqual: "!=", Less: "<", Greater: ">"}[c.Is]
 	testsExistence := c.Field < OfLease && c.Number == 0 && c.Is != Less
 	switch {

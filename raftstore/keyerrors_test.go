@@ -19,6 +19,7 @@ func TestErrorsNameKeyAndCondition(t *testing.T) {
 				}
 			}
 		}
+
 		mustPut(t, ctx, s, "k", "v")
 		notFound := expect(raftstore.ErrNotFound, `key "none"`)
 		notFound(s.Get(ctx, "none"))
@@ -29,6 +30,7 @@ func TestErrorsNameKeyAndCondition(t *testing.T) {
 				{Kind: raftstore.PutKey, Key: "none", Keep: true},
 			},
 		}))
+
 		for text, option := range map[string]raftstore.WriteOption{
 			`key "k" must be absent`:                    raftstore.IfAbsent(),
 			`key "k" must have revision = 7`:            raftstore.IfRevision(7),
@@ -40,6 +42,7 @@ func TestErrorsNameKeyAndCondition(t *testing.T) {
 			conflict(s.Put(ctx, "k", nil, option))
 			conflict(s.Update(ctx, func(tx *raftstore.Tx) error { tx.Put("k", nil, option); return nil }))
 		}
+
 		expect(raftstore.ErrConflict, `key "k" must have revision = `)(s.Update(ctx, func(tx *raftstore.Tx) error {
 			tx.Put("other", nil, raftstore.IfAbsent())
 			_, err := tx.Get("k")

@@ -28,9 +28,11 @@ func (n *raftNode) queryLeadership() leadership {
 		if self {
 			return leadership{n.id, term, true}
 		}
+
 		if datadir.NodeID(id) == n.id {
 			id = "" // it has just stepped down, or resigned
 		}
+
 		return leadership{datadir.NodeID(id), term, false}
 	}
 }
@@ -78,12 +80,15 @@ func (s *Store) watchLeadership() {
 		}
 		return false
 	})
+
 	n.raft.RegisterObserver(o)
 	defer n.raft.DeregisterObserver(o)
+
 	tick := time.NewTicker(n.cfg.HeartbeatTimeout / 4)
 	defer tick.Stop()
 	defer n.leadership.Store(&leadership{}) // a stopped node has no leader
-	var proposedTerm uint64                 // the term whose first entry was proposed
+
+	var proposedTerm uint64 // the term whose first entry was proposed
 	var slowDiskWarnedAt time.Time
 	for {
 		now := n.queryLeadership()
@@ -94,26 +99,31 @@ func (s *Store) watchLeadership() {
 			if was.self && n.transport.HasResigned(was.term) {
 				n.log.Warn("gave up leadership, because a write to the log hangs", "term", was.term)
 			}
+
 			if now.leader != was.leader {
 				n.log.Info("leader changed", "leader", string(now.leader), "term", now.term)
 				n.notices.Send(Notice{Kind: NoticeLeader, Peer: now.leader.Name()})
 			}
 		}
+
 		if now.self && proposedTerm != now.term && n.appliedLeaderTerm() != now.term {
 			proposedTerm = now.term
 			s.settings.beginTerm()
 		}
+
 		select {
 		case <-observed:
 		case t := <-tick.C:
 			s.writes.queue.ProbeIfOverdue(t, 2*n.cfg.HeartbeatTimeout)
 			n.rpc.PruneClients(t)
+
 			took := n.logs.CurrentWriteDuration(t)
 			if took > n.cfg.HeartbeatTimeout && t.Sub(slowDiskWarnedAt) >= time.Minute {
 				slowDiskWarnedAt = t
 				n.log.Warn("the disk is slow: a write to the log has not finished", "took", took)
 				n.notices.Send(Notice{Kind: NoticeSlowDisk, Took: took})
 			}
+
 			if now.self && n.appliedLeaderTerm() != now.term {
 				proposedTerm = 0 // propose it again: it may have gone to another leader
 			}

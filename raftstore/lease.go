@@ -53,12 +53,14 @@ func (l *Lease) Revoke(ctx context.Context) error {
 	for errors.Is(err, errServerLost) {
 		err = l.host.Revoke(ctx, l.id)
 	}
+
 	if errors.Is(err, ErrNoLease) {
 		err = nil
 	}
 	if err == nil {
 		l.endLocally(nil)
 	}
+
 	return err
 }
 
@@ -100,13 +102,16 @@ func (s *Store) grantLeaseTo(
 	if err := checkLeaseTTL(ttl); err != nil {
 		return LeaseInfo{}, err
 	}
+
 	ttl = max(ttl, 6*s.node.cfg.HeartbeatTimeout)
 	if id == 0 {
 		id = newLeaseID()
 	}
+
 	if _, err := s.writes.proposeOnce(ctx, ticket, mvcc.EncodeGrant(int64(id), uint64(ttl), owner)); err != nil {
 		return LeaseInfo{}, err
 	}
+
 	return LeaseInfo{ID: id, TTL: ttl, Left: ttl}, nil
 }
 

@@ -48,6 +48,7 @@ func TestLeasePromises(t *testing.T) {
 			c := raftstoretest.New(t, 3, raftstoretest.Seed(int64(seed)))
 			p := &leasePromises{until: map[raftstore.LeaseID]time.Time{}, ended: map[raftstore.LeaseID]bool{}}
 			run, stop := context.WithCancel(ctx)
+
 			var wg sync.WaitGroup
 			var mu sync.Mutex
 			for i := range 6 {
@@ -60,23 +61,28 @@ func TestLeasePromises(t *testing.T) {
 						if s == nil {
 							continue
 						}
+
 						op, cancel := context.WithTimeout(run, time.Duration(200+r.Intn(3000))*time.Millisecond)
 						began := time.Now()
 						if id == 0 {
 							n++
 							id, key = raftstore.LeaseID(i*1000+n), fmt.Sprint("k", i, ".", n)
+
 							info, err := s.GrantLease(op, id, time.Duration(3+r.Intn(3))*time.Second)
 							if err == nil {
 								_, err = s.Put(op, key, nil, raftstore.OnLease(id))
 							}
+
 							if err == nil {
 								p.made(id, began, info.Left)
 							} else {
 								id = 0
 							}
+
 							cancel()
 							continue
 						}
+
 						switch k := r.Intn(12); {
 						case k < 5:
 							info, err := s.KeepAlive(op, id)
@@ -86,6 +92,7 @@ func TestLeasePromises(t *testing.T) {
 								kept++
 								mu.Unlock()
 							}
+
 							if by, yes := p.broken(id); errors.Is(err, raftstore.ErrNoLease) && yes {
 								t.Errorf("seed %d: lease %d was denied %v before its end", seed, id, by)
 							}
@@ -104,6 +111,7 @@ func TestLeasePromises(t *testing.T) {
 							if by, yes := p.broken(id); gone && yes {
 								t.Errorf("seed %d: the key of lease %d was gone %v before its end", seed, id, by)
 							}
+
 							if gone {
 								mu.Lock()
 								lapsed++
@@ -122,6 +130,7 @@ func TestLeasePromises(t *testing.T) {
 							_ = s.Revoke(op, id)
 							id = 0
 						}
+
 						cancel()
 						if id != 0 && r.Intn(8) == 0 { // it is left alone for a while
 							time.Sleep(time.Duration(r.Intn(9000)) * time.Millisecond)
@@ -129,12 +138,14 @@ func TestLeasePromises(t *testing.T) {
 					}
 				})
 			}
+
 			for range fullOrQuick(8, scale.ForRace(4, 2)) {
 				time.Sleep(time.Duration(rng.Intn(3000)) * time.Millisecond)
 				victim := c.Names()[rng.Intn(3)]
 				if rng.Intn(2) == 0 {
 					victim = c.Leader().Stats().Name
 				}
+
 				switch rng.Intn(5) {
 				case 0:
 					c.Partition([]string{victim})
@@ -155,6 +166,7 @@ func TestLeasePromises(t *testing.T) {
 						cancel()
 					}
 				}
+
 				time.Sleep(time.Duration(rng.Intn(6000)) * time.Millisecond)
 				c.Resume(victim)
 				c.Heal()
@@ -162,6 +174,7 @@ func TestLeasePromises(t *testing.T) {
 					c.Restart(victim)
 				}
 			}
+
 			stop()
 			wg.Wait()
 			c.Ready()
@@ -174,6 +187,7 @@ func TestLeasePromises(t *testing.T) {
 			}
 		})
 	}
+
 	if fullScale() && (kept == 0 || lapsed == 0 || denied == 0) {
 		t.Errorf("kept alive %d times, %d lapsed, %d of them known to", kept, lapsed, denied)
 	}

@@ -20,10 +20,12 @@ func TestLease(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
 		s := c.Follower()
+
 		l, err := s.Grant(ctx, 10*time.Second)
 		if err != nil || l.TTL() != 10*time.Second {
 			t.Fatal(l, err)
 		}
+
 		mustPut(t, ctx, s, "a", "v", raftstore.OnLease(l.ID()))
 		mustPut(t, ctx, s, "b", "v", raftstore.OnLease(l.ID()))
 		mustPut(t, ctx, s, "free", "v", raftstore.OnLease(l.ID()))
@@ -31,19 +33,23 @@ func TestLease(t *testing.T) {
 		if kv, err := s.Get(ctx, "a"); err != nil || kv.Lease != l.ID() {
 			t.Fatal(kv, err)
 		}
+
 		time.Sleep(fullOrQuick(2*time.Minute, 25*time.Second)) // it is kept alive
 		wantValue(t, ctx, s, "a", "v")
 		if err := l.Err(); err != nil {
 			t.Fatal(err)
 		}
+
 		before := s.Revision()
 		if err := l.Revoke(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		<-l.Done()
 		if l.Err() != nil {
 			t.Error(l.Err())
 		}
+
 		if err := l.Revoke(ctx); err != nil {
 			t.Errorf("revoked again: %v", err)
 		}
@@ -53,12 +59,14 @@ func TestLease(t *testing.T) {
 		if n, err := s.Count(ctx, raftstore.Range{}); err != nil || n != 1 {
 			t.Errorf("%d keys, %v", n, err)
 		}
+
 		if _, err := s.Put(ctx, "x", nil, raftstore.OnLease(l.ID())); !errors.Is(err, raftstore.ErrNoLease) {
 			t.Errorf("a put on a lease that is gone: %v", err)
 		}
 		if l, err := s.Grant(ctx, time.Millisecond); err != nil || l.TTL() < time.Second {
 			t.Errorf("a short lease: %v, %v", l.TTL(), err)
 		}
+
 		var fe *clusterparts.FieldError
 		if _, err := s.Grant(ctx, 0); !errors.As(err, &fe) {
 			t.Errorf("a lease of no time: %v", err)
@@ -73,21 +81,25 @@ func TestLeaseEndsLate(t *testing.T) {
 		inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 			rng := rand.New(rand.NewSource(int64(seed)))
 			ttl := 3*time.Second + time.Duration(rng.Int63n(int64(4*time.Second)))
+
 			c := raftstoretest.Empty(t, raftstoretest.Seed(int64(seed)))
 			for range 3 {
 				c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect = 3 })
 				time.Sleep(time.Duration(rng.Int63n(int64(250 * time.Millisecond))))
 			}
+
 			c.Ready()
 			holder := c.Follower()
 			if rng.Intn(3) == 0 {
 				holder = c.Leader()
 			}
+
 			name := holder.Stats().Name
 			l, err := holder.Grant(ctx, ttl)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			mustPut(t, ctx, holder, "k", "v", raftstore.OnLease(l.ID()))
 			for range rng.Intn(4) { // the holder is there, leaders come and go
 				time.Sleep(time.Duration(rng.Intn(8000)) * time.Millisecond)
@@ -99,12 +111,14 @@ func TestLeaseEndsLate(t *testing.T) {
 				} else {
 					_ = lead.TransferLeadership(ctx, "")
 				}
+
 				c.Ready()
 				wantValue(t, ctx, c.Any(), "k", "v")
 				if err := l.Err(); err != nil {
 					t.Fatalf("seed %d: the lease ended: %v", seed, err)
 				}
 			}
+
 			time.Sleep(time.Duration(rng.Int63n(int64(time.Second))))
 			var rest []string
 			for _, n := range c.Names() {
@@ -112,6 +126,7 @@ func TestLeaseEndsLate(t *testing.T) {
 					rest = append(rest, n)
 				}
 			}
+
 			gone := make(chan time.Time, len(rest))
 			for _, n := range rest {
 				go func() {
@@ -123,6 +138,7 @@ func TestLeaseEndsLate(t *testing.T) {
 					}
 				}()
 			}
+
 			c.Partition([]string{name}, rest)
 			cut := time.Now()
 			<-l.Done()
@@ -130,6 +146,7 @@ func TestLeaseEndsLate(t *testing.T) {
 			if !errors.Is(l.Err(), raftstore.ErrLost) {
 				t.Errorf("seed %d: %v", seed, l.Err())
 			}
+
 			first := (<-gone).Sub(cut)
 			<-gone
 			if first <= lost {
@@ -147,36 +164,44 @@ func TestLeaseByID(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
 		lead, other := c.Leader(), c.Follower()
+
 		i, err := other.GrantLease(ctx, 7, 20*time.Second)
 		if err != nil || i != (raftstore.LeaseInfo{ID: 7, TTL: 20 * time.Second, Left: 20 * time.Second}) {
 			t.Fatal(i, err)
 		}
+
 		for _, s := range c.Stores() {
 			if _, err := s.GrantLease(ctx, 7, time.Minute); !errors.Is(err, raftstore.ErrLeaseTaken) {
 				t.Errorf("granted twice: %v", err)
 			}
 		}
+
 		chosen, err := lead.GrantLease(ctx, 0, time.Second)
 		if err != nil || chosen.ID == 0 || chosen.TTL != 3*time.Second { // six heartbeat timeouts
 			t.Fatal(chosen, err)
 		}
+
 		if ids, err := other.Leases(ctx); err != nil || !slices.Equal(ids, []raftstore.LeaseID{7, chosen.ID}) {
 			t.Error(ids, err)
 		}
+
 		mustPut(t, ctx, other, "b", "v", raftstore.OnLease(7))
 		mustPut(t, ctx, lead, "a", "v", raftstore.OnLease(7))
 		mustPut(t, ctx, lead, "c", "v", raftstore.OnLease(chosen.ID))
+
 		for _, s := range c.Stores() {
 			if keys, err := s.LeaseKeys(ctx, 7); err != nil || !slices.Equal(keys, []string{"a", "b"}) {
 				t.Error(keys, err)
 			}
 		}
+
 		// The store does not renew these leases.
 		time.Sleep(8 * time.Second)
 		wantKeyGone(t, ctx, other, "c")
 		if _, err := other.KeepAlive(ctx, chosen.ID); !errors.Is(err, raftstore.ErrNoLease) {
 			t.Errorf("keeping alive what is gone: %v", err)
 		}
+
 		for _, s := range c.Stores() {
 			i, err := s.TimeToLive(ctx, 7)
 			if err != nil || i.ID != 7 || i.TTL != 20*time.Second || i.Left < 11*time.Second ||
@@ -184,6 +209,7 @@ func TestLeaseByID(t *testing.T) {
 				t.Error(i, err)
 			}
 		}
+
 		// Calls from all nodes keep it alive, over a change of leader.
 		for range fullOrQuick(10, 2) {
 			for _, s := range c.Stores() {
@@ -196,6 +222,7 @@ func TestLeaseByID(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		wantValue(t, ctx, other, "a", "v")
 		before := mustPut(t, ctx, other, "x", "v")
 		if err := other.Revoke(ctx, 7); err != nil {
@@ -204,6 +231,7 @@ func TestLeaseByID(t *testing.T) {
 		if rev := other.Revision(); rev != before+1 {
 			t.Errorf("revoking took %d revisions", rev-before)
 		}
+
 		wantKeyGone(t, ctx, lead, "a")
 		for _, s := range c.Stores() {
 			_, err1 := s.TimeToLive(ctx, 7)
@@ -215,19 +243,23 @@ func TestLeaseByID(t *testing.T) {
 				}
 			}
 		}
+
 		// The name is free again, and the new lease is not the old one.
 		if _, err := lead.GrantLease(ctx, 7, time.Minute); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(50 * time.Second)
 		if i, err := lead.TimeToLive(ctx, 7); err != nil || i.Left > 11*time.Second {
 			t.Error(i, err)
 		}
+
 		for _, ttl := range []time.Duration{0, -1, 9_000_000_001 * time.Second} {
 			if _, err := lead.GrantLease(ctx, 8, ttl); !errors.As(err, new(*clusterparts.FieldError)) {
 				t.Errorf("a lease of %v: %v", ttl, err)
 			}
 		}
+
 		if i, err := lead.GrantLease(ctx, 8, 9_000_000_000*time.Second); err != nil ||
 			i.TTL != 9_000_000_000*time.Second {
 			t.Error(i, err)
@@ -251,12 +283,14 @@ func TestLongLeaseOverLeaders(t *testing.T) {
 		c := raftstoretest.New(t, fullOrQuick(3, 1), raftstoretest.Configure(func(cfg *raftstore.Config) {
 			cfg.HeartbeatTimeout = fullOrQuick(500*time.Millisecond, 2*time.Second)
 		}))
+
 		const ttl = 15 * time.Minute
 		for id := range raftstore.LeaseID(3) {
 			if _, err := c.Any().GrantLease(ctx, id+1, ttl); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		begin := time.Now()
 		end, kept := time.Duration(0), time.Now()
 		for time.Since(begin) < 2*ttl {
@@ -267,21 +301,25 @@ func TestLongLeaseOverLeaders(t *testing.T) {
 			} else if err := c.Leader().TransferLeadership(ctx, ""); err != nil {
 				t.Fatal(err)
 			}
+
 			if time.Since(begin) < ttl {
 				kept = time.Now()
 				if _, err := c.Any().KeepAlive(ctx, 2); err != nil {
 					t.Fatal(err)
 				}
 			}
+
 			_, err := c.Any().TimeToLive(ctx, 1)
 			if err != nil && end == 0 {
 				end = time.Since(begin)
 			}
+
 			i, err := c.Any().TimeToLive(ctx, 2)
 			if least := ttl - time.Since(kept); err != nil && least > 0 || err == nil && i.Left < least-time.Second {
 				t.Errorf("%v left, %v, want %v", i.Left, err, least)
 			}
 		}
+
 		if end < ttl || end > ttl+12*time.Minute {
 			t.Errorf("it ended after %v", end)
 		}
@@ -297,6 +335,7 @@ func TestLeaseCallsWait(t *testing.T) {
 		if _, err := s.GrantLease(ctx, 1, time.Minute); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Partition([]string{name})
 		op, cancel := context.WithTimeout(ctx, 10*time.Second)
 		_, err := s.KeepAlive(op, 1)
@@ -304,22 +343,26 @@ func TestLeaseCallsWait(t *testing.T) {
 		if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("cut off: %v", err)
 		}
+
 		done := make(chan error, 1)
 		go func() {
 			_, err := s.KeepAlive(ctx, 1)
 			done <- err
 		}()
+
 		time.Sleep(5 * time.Second)
 		c.Heal()
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
+
 		c.Partition([]string{name})
 		time.Sleep(5 * time.Second)
 		go func() {
 			_, err := s.TimeToLive(ctx, 1)
 			done <- err
 		}()
+
 		time.Sleep(time.Second)
 		c.Stop(name)
 		if err := <-done; !errors.Is(err, clusterparts.ErrClosed) {
@@ -342,6 +385,7 @@ func TestManyLeases(t *testing.T) {
 					t.Error(err)
 					return
 				}
+
 				mustPut(t, ctx, s, fmt.Sprint("k", i), "v", raftstore.OnLease(id))
 				for range 20 {
 					time.Sleep(time.Second)
@@ -352,14 +396,17 @@ func TestManyLeases(t *testing.T) {
 				}
 			})
 		}
+
 		for range 3 {
 			time.Sleep(5 * time.Second)
 			_ = c.Leader().TransferLeadership(ctx, "")
 		}
+
 		wg.Wait()
 		if got, err := c.Any().Count(ctx, raftstore.Range{}); err != nil || got != n {
 			t.Errorf("%d keys, %v", got, err)
 		}
+
 		time.Sleep(10 * time.Second)
 		if got, err := c.Any().Count(ctx, raftstore.Range{}); err != nil || got != 0 {
 			t.Errorf("%d keys are left, %v", got, err)

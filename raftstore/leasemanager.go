@@ -35,6 +35,7 @@ func newLeaseManager(n *raftNode, queue *proposals.Queue, reads *readIndexer) *l
 		Kick:    m.expiryDue.wakeLoop,
 		Send:    m.sendToRemoteLeader,
 	}
+
 	m.renewer = newLeaseRenewer(n.life, n.cfg.HeartbeatTimeout, m.router.SendBatch)
 	return m
 }
@@ -44,6 +45,7 @@ func newLeaseManager(n *raftNode, queue *proposals.Queue, reads *readIndexer) *l
 func (m *leaseManager) runExpiryLoop() {
 	tick := time.NewTicker(m.node.cfg.HeartbeatTimeout / 4)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-tick.C:
@@ -64,11 +66,13 @@ func (m *leaseManager) proposeExpiriesAndCheckpoints() {
 	if len(w.Checkpoints) == 0 {
 		return
 	}
+
 	c := proposals.NewCall(mvcc.EncodeCheckpoint(term, w.Checkpoints))
 	checkpointDone := func() {
 		m.router.Leader.CheckpointDone(m.leadingTerm(), time.Now(), w)
 		m.expiryDue.wakeLoop() // for the next checkpoint
 	}
+
 	if m.queue.Add(c) != nil || !m.life.goUnlessStopping(func() { <-c.Done(); checkpointDone() }) {
 		checkpointDone()
 	}
@@ -88,6 +92,7 @@ func (m *leaseManager) requestFromLeader(ctx context.Context, req lease.Request)
 		if err := ctx.Err(); err != nil {
 			return LeaseInfo{}, wrapErrors(ErrNoLeader, err)
 		}
+
 		c := m.router.Call(req)
 		select {
 		case <-c.Done():
@@ -96,6 +101,7 @@ func (m *leaseManager) requestFromLeader(ctx context.Context, req lease.Request)
 		case <-m.life.stopping:
 			return LeaseInfo{}, m.life.stopReason()
 		}
+
 		switch a, err := c.Result(); {
 		case err == nil && a.TTL == 0:
 			return LeaseInfo{}, ErrNoLease
@@ -104,6 +110,7 @@ func (m *leaseManager) requestFromLeader(ctx context.Context, req lease.Request)
 		case err == nil:
 			return LeaseInfo{LeaseID(req.ID), a.TTL, a.Left}, nil
 		}
+
 		if err := m.life.sleepUnlessStopped(ctx, m.node.cfg.HeartbeatTimeout/20); err != nil && m.life.isStopping() {
 			return LeaseInfo{}, err
 		}
@@ -121,6 +128,7 @@ func (m *leaseManager) sendToRemoteLeader(body []byte, answer func([]byte, error
 	default:
 		m.node.rpc.ClientFor(lead.leader).Call(rpc.KindLeases, body, answer)
 	}
+
 	return true
 }
 
@@ -132,6 +140,7 @@ func (m *leaseManager) handleLeaseRequests(c rpc.Request, reply rpc.ReplyFunc) {
 		l, ok := v.Lease(req.ID)
 		return unrestricted || req.ReadOnly || !ok || l.Owner == name
 	}
+
 	m.router.Handle(c.Body, permitted, func(b []byte, err error) {
 		switch {
 		case errors.Is(err, lease.ErrDenied):

@@ -43,8 +43,10 @@ func (r *leaseRenewer) stopRenewing(id LeaseID) { r.leases.Remove(int64(id)) }
 func (r *leaseRenewer) runRenewalLoop() {
 	tick := time.NewTicker(r.heartbeat / 4)
 	defer tick.Stop()
+
 	end := time.NewTimer(0) // fires when the first lease expires
 	defer end.Stop()
+
 	for {
 		select {
 		case now := <-tick.C:
@@ -58,6 +60,7 @@ func (r *leaseRenewer) runRenewalLoop() {
 			}
 			return
 		}
+
 		r.endOverdueLeases(end)
 	}
 }

@@ -48,11 +48,13 @@ func (l *lifecycle) beginStop(reason error) bool {
 		l.reason = reason
 	}
 	l.mu.Unlock()
+
 	if first {
 		close(l.stopping)
 		l.cancel()
 		l.onStop()
 	}
+
 	return first
 }
 
@@ -113,6 +115,7 @@ func (l *lifecycle) interruptCheck(ctx context.Context) func() error {
 func (l *lifecycle) sleepUnlessStopped(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
+
 	select {
 	case <-t.C:
 		return nil

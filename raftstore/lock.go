@@ -92,6 +92,7 @@ func acquireLock(
 	if bad := lock.CheckName(name); bad != "" {
 		return nil, argumentError(call, "name", bad)
 	}
+
 	ttl := 5 * time.Second
 	for _, o := range opts {
 		if o == nil {
@@ -99,6 +100,7 @@ func acquireLock(
 		}
 		o.applyToLock(&ttl)
 	}
+
 	if !wait { // a read is enough to find that the lock is held
 		if isHeld, err := s.hasContenders(ctx, name); err != nil {
 			return nil, err
@@ -106,23 +108,29 @@ func acquireLock(
 			return nil, ErrHeld
 		}
 	}
+
 	lease, err := s.Grant(ctx, ttl)
 	if err != nil {
 		return nil, err
 	}
+
 	h := &Held{lease: lease, lifetime: lock.NewLifetime()}
 	h.contender = lock.Contender{Key: lock.Key(name, int64(lease.id)), Lease: int64(lease.id)}
+
 	h.contender.Token, err = h.joinQueue(ctx, value)
 	if err == nil {
 		err = h.awaitPredecessors(ctx, name, wait)
 	}
+
 	if err != nil {
 		lease.revokeInBackground()
 		return nil, err
 	}
+
 	if !s.lifecycle().goUnlessStopping(h.watchForLoss) {
 		return nil, s.lifecycle().stopReason()
 	}
+
 	return h, nil
 }
 
@@ -139,6 +147,7 @@ func (h *Held) joinQueue(ctx context.Context, value []byte) (Revision, error) {
 			return own.Create, err
 		}
 	}
+
 	return token, err
 }
 

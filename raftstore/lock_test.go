@@ -28,6 +28,7 @@ func TestLockTakesTurns(t *testing.T) {
 			var mu sync.Mutex
 			var holder *raftstore.Held
 			var last uint64
+
 			at := ""
 			turns, refused, lost := 0, 0, 0
 			for _, name := range c.Names() {
@@ -39,11 +40,13 @@ func TestLockTakesTurns(t *testing.T) {
 							time.Sleep(100 * time.Millisecond)
 							continue
 						}
+
 						h, err := s.Lock(run, "lock")
 						if err != nil {
 							time.Sleep(100 * time.Millisecond)
 							continue
 						}
+
 						mu.Lock()
 						if holder != nil {
 							select {
@@ -52,15 +55,19 @@ func TestLockTakesTurns(t *testing.T) {
 								t.Errorf("seed %d: %d holds it while %d does", seed, h.Token(), holder.Token())
 							}
 						}
+
 						if h.Token() <= last {
 							t.Errorf("seed %d: token %d after %d", seed, h.Token(), last)
 						}
+
 						holder, last, at = h, h.Token(), name
 						turns++
 						mu.Unlock()
+
 						op, cancel := context.WithTimeout(run, 2*time.Second)
 						_, _ = s.Put(op, "guarded", fmt.Append(nil, h.Token()), raftstore.If(h.Fence()))
 						cancel()
+
 						select {
 						case <-h.Done():
 							// It may still try, and must fail once another one holds it.
@@ -70,6 +77,7 @@ func TestLockTakesTurns(t *testing.T) {
 							cancel()
 							mu.Lock()
 							lost++
+
 							if errors.Is(err, raftstore.ErrConflict) {
 								refused++
 							} else if err == nil {
@@ -89,6 +97,7 @@ func TestLockTakesTurns(t *testing.T) {
 					}
 				})
 			}
+
 			for range scale.ForRace(8, 5) {
 				time.Sleep(time.Duration(rng.Intn(5000)) * time.Millisecond)
 				victim := c.Names()[rng.Intn(3)]
@@ -97,6 +106,7 @@ func TestLockTakesTurns(t *testing.T) {
 					victim = at
 				}
 				mu.Unlock()
+
 				switch rng.Intn(4) {
 				case 0, 3:
 					c.Partition([]string{victim})
@@ -112,16 +122,19 @@ func TestLockTakesTurns(t *testing.T) {
 					c.Restart(victim)
 				}
 			}
+
 			time.Sleep(5 * time.Second)
 			stop()
 			wg.Wait()
 			if turns < 5 {
 				t.Errorf("seed %d: only %d turns", seed, turns)
 			}
+
 			sum += refused
 			t.Logf("%d turns, %d ended by loss, %d refused by the fence", turns, lost, refused)
 		})
 	}
+
 	if sum == 0 && fullScale() {
 		t.Error("no fence was needed")
 	}
@@ -135,43 +148,53 @@ func TestLockNames(t *testing.T) {
 		} {
 			mustPut(t, ctx, s, k, "v")
 		}
+
 		l, err := s.Grant(ctx, time.Minute)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		mustPut(t, ctx, s, "jobs/fedcba9876543210", "v", raftstore.OnLease(l.ID()))
 		mustPut(t, ctx, s, fmt.Sprintf("jobs/x%016x", int64(l.ID())), "v", raftstore.OnLease(l.ID()))
 		if _, err := s.Lock(ctx, "jobs/nightly"); err != nil {
 			t.Fatal(err)
 		}
+
 		soon, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
+
 		h, err := s.Lock(soon, "jobs")
 		if err != nil {
 			t.Fatalf("the lock \"jobs\": %v", err)
 		}
+
 		if _, err := s.Lock(soon, "jobs"); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("the lock is held twice: %v", err)
 		}
+
 		done := errors.New("done")
 		if err := s.Lead(ctx, "/rooms", nil, func(context.Context, *raftstore.Held) error {
 			return done
 		}); !errors.Is(err, done) {
 			t.Error(err)
 		}
+
 		// A put without the lease detaches the key: the next caller gets the lock, and the old fence fails.
 		mustPut(t, ctx, s, h.Fence().Key, "mine now")
 		h2, err := s.Lock(ctx, "jobs")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		<-h.Done()
 		if !errors.Is(h.Err(), raftstore.ErrLost) {
 			t.Error(h.Err())
 		}
+
 		if _, err := s.Put(ctx, "k", nil, raftstore.If(h.Fence())); !errors.Is(err, raftstore.ErrConflict) {
 			t.Errorf("the fence of a hold that is over: %v", err)
 		}
+
 		mustPut(t, ctx, s, "k", "v", raftstore.If(h2.Fence()))
 	})
 }
@@ -183,17 +206,20 @@ func TestTryLock(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, s := range c.Stores() {
 			if _, err := s.TryLock(ctx, "l"); !errors.Is(err, raftstore.ErrHeld) {
 				t.Errorf("held by another: %v", err)
 			}
 		}
+
 		if n, err := c.Any().Leases(ctx); err != nil || len(n) != 1 {
 			t.Errorf("%d leases, %v", len(n), err)
 		}
 		if err := a.Release(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		// At most one concurrent TryLock succeeds, and the others' keys are soon deleted.
 		var wg sync.WaitGroup
 		got := make(chan *raftstore.Held, 9)
@@ -207,10 +233,12 @@ func TestTryLock(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		if len(got) > 1 {
 			t.Errorf("%d have it", len(got))
 		}
+
 		time.Sleep(time.Second)
 		if n, err := c.Any().Count(ctx, raftstore.Range{Prefix: "l/"}); err != nil || n != len(got) {
 			t.Errorf("%d keys, %v", n, err)
@@ -227,6 +255,7 @@ func TestFenceOrdersBlindWriters(t *testing.T) {
 			rng := rand.New(rand.NewSource(int64(seed)))
 			c := raftstoretest.New(t, 3, raftstoretest.Seed(int64(seed)))
 			run, stop := context.WithCancel(ctx)
+
 			var wg sync.WaitGroup
 			var mu sync.Mutex
 			for i, name := range c.Names() {
@@ -238,6 +267,7 @@ func TestFenceOrdersBlindWriters(t *testing.T) {
 						if err != nil {
 							continue
 						}
+
 						for range 1 + r.Intn(6) { // the pauses are longer than the lock's time, now and then
 							op, cancel := context.WithTimeout(run, 3*time.Second)
 							res, err := s.Txn(op, raftstore.Txn{If: []raftstore.Cond{h.Fence()}, Then: []raftstore.Op{
@@ -248,6 +278,7 @@ func TestFenceOrdersBlindWriters(t *testing.T) {
 									Prev:  true,
 								},
 							}})
+
 							cancel()
 							if err == nil && res.Succeeded && len(res.Results[0].KVs) > 0 {
 								last, _ := strconv.ParseUint(string(res.Results[0].KVs[0].Value), 10, 64)
@@ -255,6 +286,7 @@ func TestFenceOrdersBlindWriters(t *testing.T) {
 									t.Errorf("seed %d: %d wrote after %d", seed, h.Token(), last)
 								}
 							}
+
 							select {
 							case <-h.Done():
 								if err == nil && !res.Succeeded {
@@ -264,24 +296,29 @@ func TestFenceOrdersBlindWriters(t *testing.T) {
 								}
 							default:
 							}
+
 							time.Sleep(time.Duration(r.Intn(6000)) * time.Millisecond)
 						}
+
 						op, cancel := context.WithTimeout(run, time.Second)
 						_ = h.Release(op)
 						cancel()
 					}
 				})
 			}
+
 			for range fullOrQuick(6, 3) {
 				time.Sleep(time.Duration(rng.Intn(4000)) * time.Millisecond)
 				c.Partition([]string{c.Names()[rng.Intn(3)]})
 				time.Sleep(time.Duration(4000+rng.Intn(8000)) * time.Millisecond)
 				c.Heal()
 			}
+
 			stop()
 			wg.Wait()
 		})
 	}
+
 	if blind == 0 && fullScale() {
 		t.Error("no writer went on after it had lost the lock")
 	}
@@ -297,30 +334,37 @@ func TestHoldTTL(t *testing.T) {
 			if ttl > 0 {
 				opts = append(opts, raftstore.HoldTTL(ttl))
 			}
+
 			h, err := s.Lock(ctx, "l", opts...)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			ttl = max(ttl, 5*time.Second)
 			c.Partition([]string{s.Stats().Name})
 			cut := time.Now()
+
 			next, err := c.Leader().Lock(ctx, "l")
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if took := time.Since(cut); took < ttl/2 || took > ttl+2*time.Second {
 				t.Errorf("with %v the next one waited %v", ttl, took)
 			}
+
 			select {
 			case <-h.Done():
 			default:
 				t.Error("it is held twice")
 			}
+
 			c.Heal()
 			if err := next.Release(ctx); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if _, err := s.Lock(ctx, "l", raftstore.HoldTTL(-1)); !errors.As(err, new(*clusterparts.FieldError)) {
 			t.Error(err)
 		}
@@ -334,25 +378,31 @@ func TestReleaseFails(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		over, cancel := context.WithCancel(ctx)
 		cancel()
 		if err := h.Release(over); !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
+
 		select {
 		case <-h.Done():
 		default:
 			t.Error("still held")
 		}
+
 		if err := h.Err(); err != nil {
 			t.Error(err)
 		}
+
 		soon, stop := context.WithTimeout(ctx, 20*time.Second)
 		defer stop()
+
 		next, err := s.Lock(soon, "l")
 		if err != nil {
 			t.Fatal("nobody else gets it:", err)
 		}
+
 		if err := h.Release(ctx); err != nil || next.Err() != nil {
 			t.Error(err, next.Err())
 		}

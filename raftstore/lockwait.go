@@ -16,17 +16,21 @@ func (s *Store) awaitTurn(ctx context.Context, name string, contender lock.Conte
 	if err := s.WaitRevision(ctx, contender.Token); err != nil {
 		return 0, err
 	}
+
 	older := lock.Predecessors(s.node.fsm.View(), name, contender.Token)
 	own := s.node.fsm.Hub.NewKeyWaiter(contender.Key)
 	defer own.Close()
+
 	before, beforeKey := s.node.fsm.Hub.NewKeyWaiter(contender.Key), contender.Key
 	defer func() { before.Close() }()
+
 	for {
 		changed, gone := own.Changed(), before.Changed()
 		v := s.node.fsm.View()
 		if !contender.ExistsIn(v) {
 			return 0, ErrLost
 		}
+
 		older = lock.TrimDeparted(v, older)
 		if len(older) == 0 {
 			return v.Rev, nil
@@ -34,11 +38,13 @@ func (s *Store) awaitTurn(ctx context.Context, name string, contender lock.Conte
 		if !wait {
 			return 0, ErrHeld
 		}
+
 		if k := older[len(older)-1].Key; k != beforeKey {
 			before.Close()
 			before, beforeKey = s.node.fsm.Hub.NewKeyWaiter(k), k
 			continue
 		}
+
 		select {
 		case <-changed:
 		case <-gone:
@@ -54,13 +60,16 @@ func (s *Store) awaitDeparture(ctx context.Context, contender lock.Contender) er
 	if err := s.WaitRevision(ctx, contender.Token); err != nil { // a client may have come from a node that is further
 		return err
 	}
+
 	key := s.node.fsm.Hub.NewKeyWaiter(contender.Key)
 	defer key.Close()
+
 	for {
 		changed := key.Changed()
 		if !contender.ExistsIn(s.node.fsm.View()) {
 			return nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():

@@ -84,15 +84,18 @@ func openStore(t testing.TB, cfg raftstore.Config) *raftstore.Store {
 	if cfg.Dir == "" {
 		cfg.Dir = t.TempDir()
 	}
+
 	s, err := raftstore.Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}
 	})
+
 	return s
 }
 
@@ -140,6 +143,7 @@ func fieldErrorPaths(err error) (out []string) {
 			}
 		}
 	}
+
 	walk(err)
 	return out
 }

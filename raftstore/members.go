@@ -65,15 +65,18 @@ func (n *raftNode) Addresses(id datadir.NodeID) []string {
 	if id == n.id {
 		return []string{n.rpc.Advertise()}
 	}
+
 	var out []string
 	if a := n.peerTable.HintedAddress(id.Name()); a != "" {
 		out = append(out, a)
 	}
+
 	for _, m := range n.raftServers() {
 		if datadir.NodeID(m.ID) == id {
 			out = append(out, datadir.NetworkAddress(m.Address))
 		}
 	}
+
 	return slices.Compact(out)
 }
 
@@ -87,10 +90,12 @@ func (n *raftNode) OwnStatus() autopilot.PeerStatus {
 	if n.dir.HasVerdict(datadir.NameTaken) {
 		c.NameTaken, c.Learner = true, true
 	}
+
 	var voters []string
 	for _, id := range n.Voters() {
 		voters = append(voters, id.Name())
 	}
+
 	n.peerTable.CompleteOwnStatus(&c, voters)
 	return c
 }

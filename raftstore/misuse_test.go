@@ -44,6 +44,7 @@ func TestMisuse(t *testing.T) {
 		for _, k := range []string{"a1", "a2", "a3", "b"} {
 			mustPut(t, ctx, s, k, "v")
 		}
+
 		before := s.Revision()
 		mixed, negative := raftstore.Range{Prefix: "a", From: "a2", To: "a3"}, raftstore.Range{Prefix: "a", Limit: -1}
 		for _, r := range []raftstore.Range{mixed, {Prefix: "a", From: "a2"}, {Prefix: "a", To: "a2"}, negative} {
@@ -55,10 +56,12 @@ func TestMisuse(t *testing.T) {
 			stop, cancel := context.WithCancel(ctx)
 			cancel() // a watch that is not refused ends
 			wantFieldError(t, "Watch", lastError(s.Watch(stop, r)))
+
 			for _, kind := range []raftstore.Kind{raftstore.GetKey, raftstore.DeleteKey} {
 				_, err = s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: kind, Range: &r}}})
 				wantFieldError(t, "an operation", err)
 			}
+
 			_, err = s.Txn(ctx, raftstore.Txn{If: []raftstore.Cond{{Range: &r}}})
 			wantFieldError(t, "a condition", err)
 			_, err = s.Update(ctx, func(tx *raftstore.Tx) error {
@@ -68,13 +71,17 @@ func TestMisuse(t *testing.T) {
 				tx.Put("x", nil)
 				return nil
 			})
+
 			wantFieldError(t, "Tx.Range", err)
 		}
+
 		for _, r := range []raftstore.Range{{Limit: 1}, {Reverse: true}} {
 			wantFieldError(t, "Watch", lastError(s.Watch(ctx, r)))
 		}
+
 		_, _, err := s.DeleteRange(ctx, raftstore.Range{Prefix: "a", Limit: 1})
 		wantFieldError(t, "DeleteRange with a limit", err)
+
 		_, err = s.Txn(ctx, raftstore.Txn{
 			Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Key: "a1", Range: &raftstore.Range{Prefix: "b"}}},
 		})
@@ -92,6 +99,7 @@ func TestMisuse(t *testing.T) {
 			_, err = s.Update(ctx, nop, o)
 			wantFieldError(t, "Update with "+name, err)
 		}
+
 		for _, opts := range [][]raftstore.WriteOption{
 			{raftstore.IfRevision(3), raftstore.IfAbsent()},
 			{raftstore.IfAbsent(), raftstore.IfRevision(3)},
@@ -109,6 +117,7 @@ func TestMisuse(t *testing.T) {
 			_, err = s.Update(ctx, nop, opts...)
 			wantFieldError(t, "Update", err)
 		}
+
 		wantFieldError(t, "Watch with no option", lastError(s.Watch(ctx, raftstore.Range{}, nil)))
 		wantFieldError(t, "History with no option", lastError(s.History(ctx, raftstore.Range{}, 1, nil)))
 		wantFieldError(t, "Range with no option", lastError(s.Range(ctx, raftstore.Range{}, nil)))
@@ -141,12 +150,14 @@ func TestMisuse(t *testing.T) {
 			_, err := s.Get(ctx, "a1", opts...)
 			wantFieldError(t, "read options", err)
 		}
+
 		for f := raftstore.Value + 1; f < 8; f++ { // 5 is internal to Update
 			_, err := s.Txn(ctx, raftstore.Txn{If: []raftstore.Cond{{Key: "a1", Field: f}}})
 			if got := fieldErrorPaths(err); !slices.Equal(got, []string{"If[0].Field"}) {
 				t.Errorf("field %d: %v", f, err)
 			}
 		}
+
 		if now := s.Revision(); now != before {
 			t.Errorf("%d revisions were made", now-before)
 		}
@@ -163,6 +174,7 @@ func TestBadKey(t *testing.T) {
 			_, put := s.Put(ctx, key, nil)
 			_, del := s.Delete(ctx, key)
 			_, lock := s.Lock(ctx, key)
+
 			_, try := s.TryLock(ctx, key)
 			_, lead := s.Campaign(ctx, key, nil)
 			for call, err := range map[string]error{
@@ -178,11 +190,13 @@ func TestBadKey(t *testing.T) {
 				}
 			}
 		}
+
 		mustPut(t, ctx, s, strings.Repeat("k", 4096), "v")
 		held, err := s.Lock(ctx, strings.Repeat("k", 4096-17))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := held.Release(ctx); err != nil {
 			t.Error(err)
 		}
@@ -195,6 +209,7 @@ func TestEndedContext(t *testing.T) {
 		rev := mustPut(t, ctx, s, "k", "v")
 		ended, cancel := context.WithCancel(ctx)
 		cancel()
+
 		only := func(what string, err, with error) {
 			t.Helper()
 			if !errors.Is(err, context.Canceled) || errors.Is(err, raftstore.ErrNoLeader) != (with != nil) ||
@@ -202,6 +217,7 @@ func TestEndedContext(t *testing.T) {
 				t.Errorf("%s: %v", what, err)
 			}
 		}
+
 		_, err := s.Put(ended, "k", nil)
 		only("Put", err, raftstore.ErrNoLeader)
 		_, err = s.Update(ended, func(*raftstore.Tx) error { t.Error("ran"); return nil })
@@ -217,12 +233,14 @@ func TestEndedContext(t *testing.T) {
 		only("Range", lastError(s.Range(ended, raftstore.Range{})), raftstore.ErrNoLeader)
 		only("Watch", lastError(s.Watch(ended, raftstore.Range{})), raftstore.ErrNoLeader)
 		only("WaitRevision", s.WaitRevision(ended, rev), nil)
+
 		for _, o := range []raftstore.ReadOption{
 			raftstore.Local(), raftstore.MinRevision(rev), raftstore.AtRevision(rev),
 		} {
 			_, err = s.Get(ended, "k", o)
 			only("Get without a leader", err, nil)
 		}
+
 		if now := s.Revision(); now != rev {
 			t.Errorf("%d revisions were made", now-rev)
 		}
@@ -234,10 +252,12 @@ func TestLimits(t *testing.T) {
 	withSingleNode(t, func(t *testing.T, ctx context.Context, s *raftstore.Store) {
 		before := s.Revision()
 		long := strings.Repeat("k", 4097)
+
 		_, err := s.Put(ctx, long, nil)
 		if got := fieldErrorPaths(err); !slices.Equal(got, []string{"key"}) {
 			t.Errorf("a long key: %v", err)
 		}
+
 		_, err = s.Txn(ctx, raftstore.Txn{
 			Then: []raftstore.Op{
 				{
@@ -249,25 +269,31 @@ func TestLimits(t *testing.T) {
 		if got := fieldErrorPaths(err); !slices.Equal(got, []string{"Then[0].Txn.Else[0].Key"}) {
 			t.Errorf("a long key inside: %v", err)
 		}
+
 		if _, err := s.Put(ctx, "k", make([]byte, 1<<20)); !errors.Is(err, raftstore.ErrTooLarge) {
 			t.Errorf("a large value: %v", err)
 		}
+
 		many := raftstore.Txn{If: make([]raftstore.Cond, 4097)}
 		for i := range many.If {
 			many.If[i] = raftstore.Absent("k")
 		}
+
 		_, err = s.Txn(ctx, many)
 		wantFieldError(t, "a transaction of many parts", err)
+
 		deep := raftstore.Txn{}
 		for range 9 {
 			inner := deep
 			deep = raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.Nested, Txn: &inner}}}
 		}
+
 		_, err = s.Txn(ctx, deep)
 		wantFieldError(t, "a deep transaction", err)
 		if now := s.Revision(); now != before {
 			t.Errorf("%d revisions were made", now-before)
 		}
+
 		mustPut(t, ctx, s, long[1:], strings.Repeat("v", 1<<20-4200))
 	})
 }

@@ -28,6 +28,7 @@ func (g *nameGuard) confirmConflict(c autopilot.NameConflict) {
 	for _, m := range []autopilot.Server{c.Holder, c.Duplicate} {
 		body = codec.AppendString(codec.AppendString(body, string(m.ID)), m.Addr)
 	}
+
 	ifAnswered := func(id datadir.NodeID, kind byte, body []byte, then func()) {
 		g.node.rpc.ClientFor(id).Call(kind, body, func(_ []byte, err error) {
 			if err == nil || rpc.IsRefusedCall(err) {
@@ -35,6 +36,7 @@ func (g *nameGuard) confirmConflict(c autopilot.NameConflict) {
 			}
 		})
 	}
+
 	ifAnswered(c.Duplicate.ID, rpc.KindTerm, nil, func() {
 		ifAnswered(c.Holder.ID, rpc.KindNameConflict, body, func() {
 			g.node.peerTable.MarkNameTaken(c.Duplicate.ID)
@@ -50,15 +52,18 @@ func (g *nameGuard) handleNameConflict(body []byte, reply rpc.ReplyFunc) {
 	for _, m := range []*autopilot.Server{&c.Holder, &c.Duplicate} {
 		m.ID, m.Addr = datadir.NodeID(d.Text()), d.Text()
 	}
+
 	if d.End() != nil || n.id != c.Holder.ID && n.id != c.Duplicate.ID {
 		reply(rpc.Refused, []byte("malformed conflict"))
 		return
 	}
+
 	if n.id == c.Duplicate.ID {
 		if err := n.dir.RecordVerdict(datadir.NameTaken); err != nil {
 			n.FailStorage(err)
 		}
 	}
+
 	g.reportConflict(c)
 	reply(rpc.OK, nil)
 }
@@ -70,9 +75,11 @@ func (g *nameGuard) reportConflict(c autopilot.NameConflict) {
 	_, known := g.confirmedAt[c.Duplicate.ID]
 	g.confirmedAt[c.Duplicate.ID] = time.Now()
 	g.mu.Unlock()
+
 	if known {
 		return
 	}
+
 	name := c.Holder.ID.Name()
 	err := fmt.Errorf("raftstore: the name %q belongs to the node at %s, so the one at %s will never vote; "+
 		"stop it, empty its directory and give it another name", name, c.Holder.Addr, c.Duplicate.Addr)

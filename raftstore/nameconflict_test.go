@@ -18,27 +18,32 @@ func TestTakenNameGetsNoVote(t *testing.T) {
 		var log lockedBuffer
 		c := raftstoretest.New(t, 3, raftstoretest.Configure(got.attachTo))
 		first, lead := c.Follower(), c.Leader().Stats().Name
+
 		name := first.Stats().Name
 		second := c.Add(func(cfg *raftstore.Config) {
 			cfg.Name, cfg.Logger = name, slog.New(slog.NewTextHandler(&log, nil))
 		})
+
 		addr := c.Node(second).Addr()
 		secondVotes := func() bool {
 			return slices.ContainsFunc(c.Leader().Peers(), func(p raftstore.Peer) bool {
 				return p.Addr == addr && !p.Learner
 			})
 		}
+
 		time.Sleep(3 * time.Second)
 		a, b := first.Stats(), c.Node(second).Stats()
 		if a.NameConflicts != 1 || b.NameConflicts != 1 || a.NameTaken || !b.NameTaken {
 			t.Errorf("first %+v, second %+v", a, b)
 		}
+
 		all := got.drain()
 		for _, n := range []string{name, second, lead} {
 			if !slices.Contains(all, n+" name conflict "+name) {
 				t.Errorf("no notice on %s: %q", n, all)
 			}
 		}
+
 		if strings.Count(log.String(), "belongs to the node at "+first.Addr().String()) != 1 {
 			t.Error(log.String())
 		}
@@ -49,6 +54,7 @@ func TestTakenNameGetsNoVote(t *testing.T) {
 			c.Crash(n)
 			c.Restart(n)
 		}
+
 		mustPut(t, ctx, c.Node(second), "k", "v")
 		time.Sleep(13 * time.Second)
 		if secondVotes() {

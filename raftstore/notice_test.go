@@ -51,6 +51,7 @@ func TestNotices(t *testing.T) {
 		c := raftstoretest.New(t, 3, raftstoretest.Configure(got.attachTo))
 		lead, follower := c.Leader(), c.Follower()
 		a, b := lead.Stats().Name, follower.Stats().Name
+
 		expect := func(what string, wants ...string) {
 			t.Helper()
 			have := got.drain()
@@ -59,10 +60,12 @@ func TestNotices(t *testing.T) {
 					t.Errorf("%s: %q came %d times; all: %q", what, w, n, have)
 				}
 			}
+
 			if len(wants) == 0 && len(have) > 0 {
 				t.Errorf("%s: %q", what, have)
 			}
 		}
+
 		time.Sleep(10 * time.Second)
 		expect("a new cluster", a+" leader "+a, b+" leader "+a)
 		time.Sleep(fullOrQuick(time.Minute, 8*time.Second))
@@ -102,6 +105,7 @@ func TestNotices(t *testing.T) {
 		if err := lead.Shutdown(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		name := lead.Stats().Name
 		got.drain()
 		time.Sleep(fullOrQuick(time.Minute, 8*time.Second))
@@ -123,11 +127,13 @@ func TestNotifyHangs(t *testing.T) {
 				got = append(got, e)
 			}
 		}))
+
 		s := c.Leader()
 		for i := 0; s.Stats().Snapshots < 100; i++ {
 			mustPut(t, ctx, s, fmt.Sprint(i%10), string(make([]byte, 1<<10)))
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		closed := make(chan error)
 		go func() { closed <- s.Close() }()
 		select {
@@ -135,10 +141,12 @@ func TestNotifyHangs(t *testing.T) {
 			t.Error("Close did not wait")
 		case <-time.After(time.Minute):
 		}
+
 		close(release)
 		if err := <-closed; err != nil {
 			t.Error(err)
 		}
+
 		if len(got) != 65 || got[0].Kind != raftstore.NoticeLeader || got[1].Kind != raftstore.NoticeSnapshot {
 			t.Errorf("%d notices: %v", len(got), got)
 		}

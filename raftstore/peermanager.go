@@ -59,10 +59,12 @@ func (pm *peerManager) runPeerLoop() {
 	quick, slow := pm.node.cfg.HeartbeatTimeout/10, pm.node.cfg.HeartbeatTimeout
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+
 	<-timer.C
 	for {
 		pm.logWaiting()
 		pm.settings.replicateSettings(time.Now())
+
 		wait := slow
 		if l := pm.node.leadership.Load(); l.self {
 			if pm.reconcileMembers() {
@@ -80,6 +82,7 @@ func (pm *peerManager) runPeerLoop() {
 				wait = quick
 			}
 		}
+
 		timer.Reset(wait)
 		select {
 		case <-timer.C:
@@ -111,12 +114,14 @@ func (pm *peerManager) autopilotView() (v autopilot.View, ok bool) {
 	if !ok || f.Error() != nil {
 		return v, false
 	}
+
 	v = autopilot.View{Now: time.Now(), Term: term, Self: pm.node.OwnStatus(), Statuses: pm.bootstrapper.RecentPeers()}
 	for _, m := range f.Configuration().Servers {
 		v.Servers = append(v.Servers, autopilot.Server{
 			ID: datadir.NodeID(m.ID), Addr: datadir.NetworkAddress(m.Address), Voter: m.Suffrage == raft.Voter,
 		})
 	}
+
 	v.Hints, v.Forgotten = pm.node.peerTable.HintsAndForgotten()
 	return v, true
 }
@@ -126,15 +131,18 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 	if pm.changing && !pm.node.awaitStableConfiguration() {
 		return true
 	}
+
 	pm.changing = false
 	v, ok := pm.autopilotView()
 	if !ok || pm.writes.transferring.Load() {
 		return true
 	}
+
 	step, soon := pm.planner.NextStep(v)
 	for _, c := range pm.planner.NameConflicts {
 		pm.names.confirmConflict(c)
 	}
+
 	for _, t := range pm.planner.ReachabilityChanges {
 		if t.Unreachable {
 			pm.node.log.Warn("a peer is unreachable", "peer", string(t.ID))
@@ -144,15 +152,18 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 			pm.node.notices.Send(Notice{Kind: NoticeReachable, Peer: t.ID.Name()})
 		}
 	}
+
 	if step.Kind == autopilot.None {
 		pm.lastStep = step
 		return soon
 	}
+
 	if step != pm.lastStep {
 		pm.lastStep = step
 		pm.node.log.Info("changing the configuration",
 			"change", step.Kind.String(), "peer", string(step.ID), "reason", step.Reason)
 	}
+
 	pm.changing = true // a later pass sees the result
 	const index = 0    // of the configuration to change: any, because raft 1.8 does not report it
 	id, addr, wait := raft.ServerID(step.ID), datadir.RaftAddress(step.Addr, step.ID), pm.node.cfg.HeartbeatTimeout
@@ -168,6 +179,7 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 	case autopilot.TransferLeadership:
 		pm.life.goUnlessStopping(func() { _ = pm.writes.transferLeadership(step.ID) })
 	}
+
 	return true
 }
 
@@ -176,6 +188,7 @@ func (pm *peerManager) followDiscovery(ctx context.Context, peers iter.Seq2[clus
 		if err != nil {
 			return fmt.Errorf("raftstore: discovering peers: %w", err)
 		}
+
 		switch ev.Op {
 		case clusterparts.Put:
 			pm.recordPeerHint(ev.Value)
@@ -183,10 +196,12 @@ func (pm *peerManager) followDiscovery(ctx context.Context, peers iter.Seq2[clus
 			pm.node.peerTable.DeleteHint(ev.Key)
 			pm.node.peerTable.SetHintRefusal(ev.Key, "")
 		}
+
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}
+
 	return errors.New("raftstore: the watch of peers ended without an error")
 }
 
@@ -195,16 +210,19 @@ func (pm *peerManager) recordPeerHint(p Peer) {
 	if p.Addr.IsValid() {
 		addr = p.Addr.String()
 	}
+
 	if bad == "" && addr != "" {
 		_, bad = rpc.CheckAddresses(addr, addr)
 		bad = cmp.Or(bad, rpc.CheckHostPort(addr))
 	}
+
 	pm.node.peerTable.SetHintRefusal(p.Name, bad)
 	if bad != "" {
 		pm.invalidHints.Add(1)
 		pm.node.log.Warn("ignoring an invalid peer", "peer", p.Name, "addr", addr, "reason", bad)
 		return
 	}
+
 	h := autopilot.Hint{
 		Boot: p.Boot, State: autopilot.State(p.State), Learner: p.Learner, Gone: p.Gone || p.State == PeerLeft,
 		Degraded: p.Degraded, ViewAgrees: p.ViewAgrees, Zone: p.Zone, Addr: addr,
@@ -248,6 +266,7 @@ func (pm *peerManager) handleForget(body []byte, reply rpc.ReplyFunc) {
 func (pm *peerManager) forgetByName(ctx context.Context, name string) error {
 	tick := time.NewTicker(pm.node.cfg.HeartbeatTimeout / 10)
 	defer tick.Stop()
+
 	answer := make(chan error, 1)
 	asked := false
 	for {
@@ -257,9 +276,11 @@ func (pm *peerManager) forgetByName(ctx context.Context, name string) error {
 				id = n // after a lost directory a name can have two IDs; remove one at a time
 			}
 		}
+
 		if id == "" {
 			return nil
 		}
+
 		if l := pm.node.leadership.Load(); !asked && l.leader != "" {
 			asked = true
 			if l.self {
@@ -270,6 +291,7 @@ func (pm *peerManager) forgetByName(ctx context.Context, name string) error {
 				})
 			}
 		}
+
 		select {
 		case err := <-answer:
 			asked = false
@@ -281,6 +303,7 @@ func (pm *peerManager) forgetByName(ctx context.Context, name string) error {
 			case err == nil:
 				pm.scheduleRemoval(id) // so that the next leader learns of it too
 			}
+
 			select {
 			case <-tick.C: // then ask again, because the leader may have changed
 			case <-ctx.Done():

@@ -29,6 +29,7 @@ func startDiscovery(
 			}
 		})
 	}
+
 	return func() { cancel(); wg.Wait() }
 }
 
@@ -44,6 +45,7 @@ func TestNodeForgetsItself(t *testing.T) {
 			if err := leaving.Forget(ctx, name); err != nil {
 				t.Error(err)
 			}
+
 			c.Until("it has stopped", func() bool { return errors.Is(leaving.Err(), raftstore.ErrRemoved) })
 			if got := voterNames(leader); slices.Contains(got, name) {
 				t.Errorf("voters: %v", got)
@@ -61,9 +63,11 @@ func TestForget(t *testing.T) {
 				t.Errorf("%q: %v", bad, err)
 			}
 		}
+
 		if err := c.Any().Forget(ctx, "nobody"); err != nil {
 			t.Errorf("nobody: %v", err)
 		}
+
 		lead := c.Leader()
 		var rest []string
 		for _, n := range c.Names() {
@@ -71,10 +75,12 @@ func TestForget(t *testing.T) {
 				rest = append(rest, n)
 			}
 		}
+
 		asked := c.Node(rest[0])
 		c.Kill(rest[1])
 		c.Kill(rest[2])
 		time.Sleep(10 * time.Second)
+
 		// Two of five are down. Removing a live one would leave two of four.
 		if err := asked.Forget(ctx, rest[3]); !errors.Is(err, raftstore.ErrNoMajority) {
 			t.Errorf("the majority is taken away: %v", err)
@@ -85,17 +91,21 @@ func TestForget(t *testing.T) {
 		if got := voterNames(asked); len(got) != 4 || slices.Contains(got, rest[1]) {
 			t.Errorf("voters: %v", got)
 		}
+
 		if err := lead.Forget(ctx, rest[2]); err != nil {
 			t.Error(err)
 		}
+
 		// One that runs, and then the leader.
 		if err := asked.Forget(ctx, rest[3]); err != nil {
 			t.Error(err)
 		}
+
 		c.Until("it knows", func() bool { return errors.Is(c.Node(rest[3]).Err(), raftstore.ErrRemoved) })
 		if err := asked.Forget(ctx, lead.Stats().Name); err != nil {
 			t.Error(err)
 		}
+
 		c.Until("the old leader knows", func() bool { return errors.Is(lead.Err(), raftstore.ErrRemoved) })
 		mustPut(t, ctx, asked, "k", "v")
 		if st := asked.Stats(); st.Peers != 1 || !st.Leading {
@@ -104,16 +114,20 @@ func TestForget(t *testing.T) {
 		if err := asked.Forget(ctx, asked.Stats().Name); !errors.Is(err, raftstore.ErrNoMajority) {
 			t.Errorf("the last one forgets itself: %v", err)
 		}
+
 		// There is no leader to ask.
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
+
 		two := raftstoretest.New(t, 2)
 		other := two.Follower()
 		two.Kill(two.Leader().Stats().Name)
+
 		err := other.Forget(short, "n0")
 		if !errors.Is(err, raftstore.ErrNoLeader) && !errors.Is(err, raftstore.ErrNoMajority) {
 			t.Errorf("without a leader: %v", err)
 		}
+
 		// With an empty directory, its name may come back.
 		c.Kill(rest[1])
 		c.Wipe(rest[1])
@@ -128,18 +142,21 @@ func TestDeadAfter(t *testing.T) {
 		c := raftstoretest.New(t, 5, raftstoretest.Configure(func(cfg *raftstore.Config) {
 			cfg.DeadAfter = time.Minute
 		}))
+
 		var rest []string
 		for _, n := range c.Names() {
 			if c.Node(n) != c.Leader() {
 				rest = append(rest, n)
 			}
 		}
+
 		stop := startDiscovery(t, ctx, []raftstore.Peer{{Name: rest[0], State: raftstore.PeerStopped}}, c.Node(rest[2]))
 		c.Kill(rest[0])
 		time.Sleep(fullOrQuick(2*time.Minute, 66*time.Second))
 		if got := voterNames(c.Leader()); len(got) != 5 {
 			t.Errorf("one that will be back is removed: %v", got)
 		}
+
 		stop()
 		stop = startDiscovery(t, ctx, []raftstore.Peer{{Name: rest[0], State: raftstore.PeerFailed, ViewAgrees: true}},
 			c.Node(rest[2]))
@@ -147,25 +164,30 @@ func TestDeadAfter(t *testing.T) {
 		stop()
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 		defer cancel()
+
 		c.Kill(rest[1])
 		time.Sleep(30 * time.Second)
 		if got := voterNames(c.Leader()); len(got) != 4 {
 			t.Errorf("one is removed too early: %v", got)
 		}
+
 		time.Sleep(fullOrQuick(time.Minute, 36*time.Second))
 		if got := voterNames(c.Leader()); len(got) != 3 {
 			t.Errorf("one that is dead is not removed: %v", got)
 		}
+
 		// The third of three voters is not removed.
 		c.Kill(rest[2])
 		time.Sleep(fullOrQuick(2*time.Minute, 66*time.Second))
 		if got := voterNames(c.Leader()); len(got) != 3 {
 			t.Errorf("the third of three is removed: %v", got)
 		}
+
 		// They come back, from their own directories: they learn, and then vote.
 		for _, n := range rest[:3] {
 			c.Restart(n)
 		}
+
 		c.Ready()
 		mustPut(t, ctx, c.Node(rest[0]), "k", "v")
 		c.Until("all vote", func() bool { return len(voterNames(c.Leader())) == 5 })
@@ -181,14 +203,17 @@ func TestStandbyLearners(t *testing.T) {
 		if got := voterNames(c.Leader()); len(got) != 3 {
 			t.Errorf("four vote: %v", got)
 		}
+
 		for range 3 {
 			c.Add(nil)
 		}
+
 		c.Until("five vote", func() bool { return len(voterNames(c.Leader())) == 5 })
 		time.Sleep(fullOrQuick(30*time.Second, 13*time.Second))
 		if st := c.Leader().Stats(); st.Voters != 5 || st.Peers != 7 {
 			t.Errorf("%+v", st)
 		}
+
 		for _, n := range voterNames(c.Leader()) {
 			if n != c.Leader().Stats().Name && n != fourth {
 				c.Kill(n)
@@ -198,6 +223,7 @@ func TestStandbyLearners(t *testing.T) {
 				break
 			}
 		}
+
 		c.Until("one of the reserve votes", func() bool {
 			st := c.Leader().Stats()
 			return st.Voters == 5 && st.Peers == 6
@@ -212,21 +238,25 @@ func TestZones(t *testing.T) {
 		for range 2 {
 			c.Add(nil)
 		}
+
 		c.Until("all are known", func() bool { return len(c.Leader().Peers()) == 5 })
 		hints := []raftstore.Peer{
 			{Name: "n0", Zone: "x"}, {Name: "n1", Zone: "x"}, {Name: "n2", Zone: "x"}, {Name: "n3", Zone: "y"},
 			{Name: "n4", Zone: "z"},
 		}
 		defer startDiscovery(t, ctx, hints, c.Stores()...)()
+
 		c.Until("each zone has a voter", func() bool {
 			got := voterNames(c.Leader())
 			return len(got) == 3 && slices.Contains(got, "n3") && slices.Contains(got, "n4")
 		})
+
 		leader := c.Leader()
 		time.Sleep(fullOrQuick(time.Minute, 12*time.Second))
 		if got := voterNames(c.Leader()); len(got) != 3 || c.Leader() != leader {
 			t.Errorf("no rest: %v", got)
 		}
+
 		mustPut(t, ctx, c.Node("n1"), "k", "v")
 	})
 }
@@ -239,12 +269,15 @@ func TestDegradedLeader(t *testing.T) {
 		for _, n := range c.Names() {
 			hints = append(hints, raftstore.Peer{Name: n, State: raftstore.PeerAlive, Degraded: true})
 		}
+
 		lead, unwell := c.Leader(), c.Follower()
 		defer startDiscovery(t, ctx, hints, lead, unwell)()
+
 		c.Until("another one leads", func() bool { return c.Leader() != lead })
 		if c.Leader() == unwell {
 			t.Error("one that is unwell leads")
 		}
+
 		time.Sleep(fullOrQuick(time.Minute, 12*time.Second))
 		if l := c.Leader(); l == lead || l == unwell {
 			t.Error("one that is unwell leads again")
@@ -261,17 +294,20 @@ func TestDemoted(t *testing.T) {
 			if who == "follower" {
 				s = c.Follower()
 			}
+
 			name := s.Stats().Name
 			stop := startDiscovery(t, ctx, []raftstore.Peer{{Name: name, Learner: true}}, c.Stores()...)
 			time.Sleep(fullOrQuick(30*time.Second, 3*time.Second))
 			if !slices.Contains(voterNames(c.Leader()), name) {
 				t.Errorf("the %s votes no more, and nobody instead", who)
 			}
+
 			c.Add(nil)
 			c.Until("it learns", func() bool {
 				got := voterNames(c.Leader())
 				return len(got) == 3 && !slices.Contains(got, name)
 			})
+
 			stop()
 			want := "k" + name
 			mustPut(t, ctx, s, want, "v")
@@ -284,14 +320,17 @@ func TestReadReplicas(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
 		first := mustPut(t, ctx, c.Any(), "k", "0")
+
 		var replicas []string
 		for range 1 + scale.N(5) {
 			replicas = append(replicas, c.Add(func(cfg *raftstore.Config) { cfg.Learner = true }))
 		}
+
 		c.Ready()
 		if st := c.Leader().Stats(); st.Voters != 3 || st.Peers != 3+len(replicas) {
 			t.Errorf("%d voters of %d", st.Voters, st.Peers)
 		}
+
 		seen := make(chan string, len(replicas))
 		run, stop := context.WithCancel(ctx)
 		var wg sync.WaitGroup
@@ -300,6 +339,7 @@ func TestReadReplicas(t *testing.T) {
 			wantValue(t, ctx, s, "k", "0")
 			wantValue(t, ctx, s, "k", "0", raftstore.Local())
 			wantValue(t, ctx, s, "k", "0", raftstore.MinRevision(first))
+
 			wg.Go(func() {
 				for ev, err := range s.Watch(run, raftstore.Range{Prefix: "k"}) {
 					if err == nil && ev.Op == clusterparts.Put && string(ev.Value.Value) == "1" {
@@ -308,12 +348,15 @@ func TestReadReplicas(t *testing.T) {
 				}
 			})
 		}
+
 		mustPut(t, ctx, c.Node(replicas[0]), "k", "1")
 		for range replicas {
 			<-seen
 		}
+
 		stop()
 		wg.Wait()
+
 		// Without the majority of the voters nothing is linearizable, however many replicas there are.
 		var cut []string
 		for _, n := range voterNames(c.Leader()) {
@@ -321,9 +364,11 @@ func TestReadReplicas(t *testing.T) {
 				cut = append(cut, n)
 			}
 		}
+
 		c.Partition(cut)
 		short, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
+
 		var bad sync.WaitGroup
 		for _, n := range replicas {
 			bad.Go(func() {
@@ -332,28 +377,35 @@ func TestReadReplicas(t *testing.T) {
 				}
 			})
 		}
+
 		bad.Wait()
 		for _, n := range replicas {
 			wantValue(t, ctx, c.Node(n), "k", "1", raftstore.Local())
 		}
+
 		c.Heal()
 		c.Ready()
+
 		// A majority of the voters is enough, however few replicas there are.
 		for _, n := range replicas {
 			c.Kill(n)
 		}
+
 		mustPut(t, ctx, c.Leader(), "k", "2")
 		if !fullScale() {
 			return // what follows takes ten minutes of nine nodes' heartbeats
 		}
+
 		// Absent learners are removed, and added again when they return.
 		c.Restart(replicas[0])
 		ctx, cancel2 := context.WithTimeout(context.Background(), time.Hour)
 		defer cancel2()
+
 		time.Sleep(11 * time.Minute)
 		if st := c.Leader().Stats(); st.Voters != 3 || st.Peers != 4 {
 			t.Errorf("%d voters of %d", st.Voters, st.Peers)
 		}
+
 		c.Restart(replicas[1])
 		wantValue(t, ctx, c.Node(replicas[1]), "k", "2")
 		c.Until("it is a peer", func() bool { return c.Leader().Stats().Peers == 5 })
@@ -367,6 +419,7 @@ func loadDivisor() int { return fullOrQuick(1, 12) }
 func startWriteLoad(ctx context.Context, c *raftstoretest.Cluster) (stop func() map[string]bool) {
 	run, cancel := context.WithCancel(ctx)
 	var mu sync.Mutex
+
 	var wg sync.WaitGroup
 	acked := map[string]bool{}
 	for w := range 6 {
@@ -380,6 +433,7 @@ func startWriteLoad(ctx context.Context, c *raftstoretest.Cluster) (stop func() 
 					acked[key] = true
 					mu.Unlock()
 				}
+
 				cancel()
 				select {
 				case <-time.After(time.Duration(loadDivisor()) * 20 * time.Millisecond):
@@ -388,6 +442,7 @@ func startWriteLoad(ctx context.Context, c *raftstoretest.Cluster) (stop func() 
 			}
 		})
 	}
+
 	return func() map[string]bool {
 		cancel()
 		wg.Wait()
@@ -401,9 +456,11 @@ func TestMembersUnderLoad(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, _ context.Context) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 		defer cancel()
+
 		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) {
 			cfg.SnapshotBytes = int64(64<<10) / int64(loadDivisor())
 		}))
+
 		stop := startWriteLoad(ctx, c)
 		pause := func(begin time.Time, what string) {
 			t.Helper()
@@ -416,6 +473,7 @@ func TestMembersUnderLoad(t *testing.T) {
 				t.Errorf("%s: the next put took %v", what, d)
 			}
 		}
+
 		for range 5 {
 			time.Sleep(300 * time.Millisecond)
 			begin := time.Now()
@@ -424,6 +482,7 @@ func TestMembersUnderLoad(t *testing.T) {
 			}
 			pause(begin, "a transfer")
 		}
+
 		for range 3 {
 			time.Sleep(300 * time.Millisecond)
 			name := c.Leader().Stats().Name
@@ -431,11 +490,13 @@ func TestMembersUnderLoad(t *testing.T) {
 			if err := c.Node(name).Shutdown(ctx); err != nil {
 				t.Error(err)
 			}
+
 			c.Stop(name)
 			pause(begin, "Shutdown of the leader")
 			c.Restart(name)
 			c.Ready()
 		}
+
 		for range 3 {
 			name := c.Follower().Stats().Name
 			c.Kill(name)
@@ -443,6 +504,7 @@ func TestMembersUnderLoad(t *testing.T) {
 			c.Restart(name)
 			c.Ready()
 		}
+
 		// The log that an empty follower would need is gone: it gets a snapshot.
 		name := c.Follower().Stats().Name
 		c.Kill(name)
@@ -450,10 +512,12 @@ func TestMembersUnderLoad(t *testing.T) {
 		time.Sleep(time.Second)
 		c.Restart(name)
 		c.Until("it is there", func() bool { return c.Node(name).Stats().Restored > 0 })
+
 		c.Until("it has its vote again", func() bool {
 			st := c.Leader().Stats()
 			return st.Voters == 3 && st.Peers == 3
 		})
+
 		more := []string{c.Add(nil), c.Add(nil)}
 		c.Until("five vote", func() bool { return len(voterNames(c.Leader())) == 5 })
 		for _, n := range more {
@@ -463,12 +527,14 @@ func TestMembersUnderLoad(t *testing.T) {
 			c.Until("it knows", func() bool { return errors.Is(c.Node(n).Err(), raftstore.ErrRemoved) })
 			c.Stop(n)
 		}
+
 		acked := stop()
 		c.Ready()
 		t.Logf("%d puts were acknowledged", len(acked))
 		if len(acked)*loadDivisor() < 1000 {
 			t.Errorf("only %d puts were acknowledged", len(acked))
 		}
+
 		for key := range acked {
 			for _, s := range c.Stores() {
 				wantValue(t, ctx, s, key, key)

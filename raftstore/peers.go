@@ -72,10 +72,13 @@ func (s *Store) Discover(ctx context.Context, peers clusterparts.Watch[Peer]) er
 	if peers == nil {
 		return argumentError("Discover", "peers", "is nil")
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	stopped := context.AfterFunc(s.life.ctx, func() { cancel(s.life.stopReason()) })
 	defer stopped()
+
 	err := s.peers.followDiscovery(ctx, peers(ctx))
 	if s.life.isStopping() {
 		return s.life.stopReason()
@@ -83,6 +86,7 @@ func (s *Store) Discover(ctx context.Context, peers clusterparts.Watch[Peer]) er
 	if ctx.Err() != nil {
 		return nil
 	}
+
 	return err
 }
 
@@ -118,10 +122,12 @@ func (s *Store) TransferLeadership(ctx context.Context, to string) error {
 			return argumentError("TransferLeadership", "to", fmt.Sprintf("%q is not one of the other voters", to))
 		}
 	}
+
 	done := make(chan error, 1)
 	if !s.life.goUnlessStopping(func() { done <- s.writes.transferLeadership(id) }) {
 		return s.life.stopReason()
 	}
+
 	select {
 	case err := <-done:
 		return err

@@ -35,16 +35,20 @@ func TestDiscover(t *testing.T) {
 		for range 3 {
 			c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect, cfg.Join = 3, nil })
 		}
+
 		time.Sleep(5 * time.Second)
 		if n := clusterIDs(c); len(n) != 0 {
 			t.Fatal("they know of nobody, and form a cluster")
 		}
+
 		learner := c.Add(alone)
 		run, stop := context.WithCancel(ctx)
+
 		hints := map[string]raftstore.Peer{}
 		for _, n := range c.Names() {
 			hints[n] = raftstore.Peer{Name: n, Addr: c.Node(n).Addr(), Learner: n == learner}
 		}
+
 		watch := func(m map[string]raftstore.Peer) clusterparts.Watch[raftstore.Peer] {
 			var ps []raftstore.Peer
 			for _, p := range m {
@@ -52,12 +56,14 @@ func TestDiscover(t *testing.T) {
 			}
 			return clusterparts.Of(raftstore.Peer.Key, ps...)
 		}
+
 		ended := make(chan error, 8)
 		follow := func(w clusterparts.Watch[raftstore.Peer]) {
 			for _, s := range c.Stores() {
 				go func() { ended <- s.Discover(run, w) }()
 			}
 		}
+
 		follow(watch(hints))
 		c.Ready()
 		mustPut(t, ctx, c.Node(learner), "k", "v")
@@ -65,12 +71,14 @@ func TestDiscover(t *testing.T) {
 		if got := voterNames(c.Leader()); len(got) != 3 || slices.Contains(got, learner) {
 			t.Errorf("voters: %v", got)
 		}
+
 		stop()
 		for range 4 {
 			if err := <-ended; err != nil {
 				t.Errorf("Discover ended with %v", err)
 			}
 		}
+
 		// Absence removes nobody; Gone does.
 		run, stop = context.WithCancel(ctx)
 		gone := c.Follower().Stats().Name
@@ -81,6 +89,7 @@ func TestDiscover(t *testing.T) {
 		if got := voterNames(c.Leader()); len(got) != 2 || slices.Contains(got, gone) {
 			t.Errorf("voters: %v", got)
 		}
+
 		stop()
 		for range 4 {
 			if err := <-ended; err != nil && !errors.Is(err, raftstore.ErrRemoved) {
@@ -101,6 +110,7 @@ func TestDiscoverMany(t *testing.T) {
 				cfg.Logger = slog.New(slog.NewTextHandler(&out, nil))
 			})
 		}
+
 		hints := []raftstore.Peer{
 			{Name: "a bad name", Addr: netip.MustParseAddrPort("10.9.9.9:1")},
 			{Name: "nowhere", Addr: netip.MustParseAddrPort("0.0.0.0:1")},
@@ -109,9 +119,11 @@ func TestDiscoverMany(t *testing.T) {
 		for i := range 3000 {
 			hints = append(hints, raftstore.Peer{Name: fmt.Sprint("gone", i), Gone: true})
 		}
+
 		for _, n := range c.Names() {
 			hints = append(hints, raftstore.Peer{Name: n, Addr: c.Node(n).Addr()})
 		}
+
 		run, stop := context.WithCancel(ctx)
 		var wg sync.WaitGroup
 		for _, s := range c.Stores() {
@@ -121,15 +133,18 @@ func TestDiscoverMany(t *testing.T) {
 				}
 			})
 		}
+
 		c.Ready()
 		for _, s := range c.Stores() {
 			if n := s.Stats().PeersRefused; n != 3 {
 				t.Errorf("%d hints were refused", n)
 			}
 		}
+
 		if n := strings.Count(out.String(), "ignoring an invalid peer"); n != 6 {
 			t.Errorf("%d were logged", n)
 		}
+
 		stop()
 		wg.Wait()
 	})
@@ -141,25 +156,31 @@ func TestNamedAddresses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	at := free.Addr().String()
 	named := "localhost" + strings.TrimPrefix(at, "127.0.0.1")
 	if err := free.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	ctx := timeoutContext(t, realTimeout)
 	a := openStore(t, raftstore.Config{Name: "a", BootstrapExpect: 1, Listen: at, Advertise: named})
 	if err := a.WaitReady(ctx); err != nil { // Peers is empty until then
 		t.Fatal(err)
 	}
+
 	b := openStore(t, raftstore.Config{Name: "b"})
 	run, stop := context.WithCancel(ctx)
 	defer stop()
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	wg.Go(func() { _ = b.Discover(run, clusterparts.Of(raftstore.Peer.Key, a.Peers()...)) })
 	if err := b.WaitReady(ctx); err != nil {
 		t.Error(err)
 	}
+
 	stop()
 	waitInRealTime(t, "both nodes list both", func() bool { return len(a.Peers()) == 2 && len(b.Peers()) == 2 })
 	for _, s := range []*raftstore.Store{a, b} {
@@ -188,6 +209,7 @@ func TestNewAddresses(t *testing.T) {
 				c.Restart(n)
 			}
 		}
+
 		// A single moved node reconnects without help, because it knows the others' addresses.
 		one := c.Follower().Stats().Name
 		old := c.Node(one).Addr()
@@ -196,21 +218,26 @@ func TestNewAddresses(t *testing.T) {
 		if c.Node(one).Addr() == old {
 			t.Fatal("it has not moved")
 		}
+
 		wantValue(t, ctx, c.Node(one), "k", "v")
 		c.Until("the configuration has the new address", func() bool {
 			return slices.ContainsFunc(c.Leader().Peers(), func(p raftstore.Peer) bool {
 				return p.Name == one && p.Addr == c.Node(one).Addr()
 			})
 		})
+
 		move(c.Names()...)
 		time.Sleep(5 * time.Second)
+
 		run, stop := context.WithCancel(ctx)
 		for _, s := range c.Stores() {
 			go func() { _ = s.Discover(run, c.Peers()) }()
 		}
+
 		c.Ready()
 		wantValue(t, ctx, c.Any(), "k", "v")
 		mustPut(t, ctx, c.Any(), "k2", "v")
+
 		c.Until("the configuration has the new addresses", func() bool {
 			for _, p := range c.Leader().Peers() {
 				if p.Addr != c.Node(p.Name).Addr() {
@@ -219,6 +246,7 @@ func TestNewAddresses(t *testing.T) {
 			}
 			return true
 		})
+
 		stop()
 	})
 }
@@ -234,16 +262,19 @@ func TestWipedDirectory(t *testing.T) {
 		mustPut(t, ctx, c.Leader(), "k2", "v")
 		c.Wipe(name)
 		c.Restart(name)
+
 		s := c.Node(name)
 		if s.Stats().ID == id {
 			t.Fatal("it has the same ID")
 		}
+
 		c.Ready()
 		wantValue(t, ctx, s, "k2", "v")
 		c.Until("three voters of three peers", func() bool {
 			st := c.Leader().Stats()
 			return st.Voters == 3 && st.Peers == 3
 		})
+
 		// It does vote: without the other follower there is a majority.
 		for _, n := range c.Names() {
 			if n != name && n != c.Leader().Stats().Name {
@@ -251,6 +282,7 @@ func TestWipedDirectory(t *testing.T) {
 				break
 			}
 		}
+
 		mustPut(t, ctx, s, "k3", "v")
 	})
 }
@@ -280,6 +312,7 @@ func TestQuickReturn(t *testing.T) {
 		if err := c.Node(name).WaitRevision(ctx, rev); err != nil {
 			t.Fatal(err)
 		}
+
 		if d := time.Since(begin); d > time.Second {
 			t.Errorf("caught up after %v", d)
 		}
@@ -293,6 +326,7 @@ func TestIdleIsQuiet(t *testing.T) {
 		for range 2 {
 			c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect = 3 })
 		}
+
 		measure := func(what string) {
 			t.Helper()
 			before := c.Traffic()
@@ -304,6 +338,7 @@ func TestIdleIsQuiet(t *testing.T) {
 				t.Errorf("%s send %.0f bytes a second", what, rate)
 			}
 		}
+
 		measure("two that wait for a third")
 		c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect = 3 })
 		c.Ready()

@@ -25,12 +25,14 @@ func withPermissionedCluster(
 		for i := range 3 {
 			rules = append(rules, raftstore.Permission{Name: fmt.Sprint("n", i), Write: []string{""}})
 		}
+
 		c := raftstoretest.Empty(t)
 		for range 3 {
 			c.Add(func(cfg *raftstore.Config) {
 				cfg.BootstrapExpect, cfg.Permissions, cfg.TLS = 3, rules, tlsConfigFor(t, ca, cfg.Name)
 			})
 		}
+
 		c.Ready()
 		edge := c.Add(func(cfg *raftstore.Config) { cfg.TLS = tlsConfigFor(t, ca, cfg.Name) })
 		c.Ready()
@@ -72,6 +74,7 @@ func TestPermissions(t *testing.T) {
 			if now := edge.Revision(); now != before {
 				t.Errorf("%d revisions were made", now-before)
 			}
+
 			if n := c.Leader().Stats().Denied; n != 7 {
 				t.Errorf("the leader counted %d", n)
 			}
@@ -88,6 +91,7 @@ func TestPermissions(t *testing.T) {
 					}
 				})
 			}
+
 			wg.Wait()
 			if n, err := edge.Count(ctx, raftstore.Range{Prefix: "edge/n/"}); n != 133 || err != nil {
 				t.Errorf("%d were written, %v", n, err)
@@ -107,27 +111,32 @@ func TestPermissionsOfLeases(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			mustPut(t, ctx, full, "jobs/leased", "v", raftstore.OnLease(theirs.ID()))
 			if err := edge.WaitRevision(ctx, full.Revision()); err != nil {
 				t.Fatal(err)
 			}
+
 			wantDenied(t, "Revoke", edge.Revoke(ctx, theirs.ID()))
 			_, err = edge.KeepAlive(ctx, theirs.ID())
 			wantDenied(t, "KeepAlive", err)
 			if i, err := edge.TimeToLive(ctx, theirs.ID()); err != nil || i.ID != theirs.ID() {
 				t.Errorf("it may look: %v, %v", i, err)
 			}
+
 			// It may attach its own keys to any lease.
 			_, err = edge.Put(ctx, "edge/1", nil, raftstore.OnLease(theirs.ID()))
 			if err != nil {
 				t.Error(err)
 			}
+
 			wantDenied(t, "Revoke of a lease with a key of its own", edge.Revoke(ctx, theirs.ID()))
 
 			mine, err := edge.Grant(ctx, 10*time.Second)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			mustPut(t, ctx, edge, "edge/leased", "v", raftstore.OnLease(mine.ID()))
 			time.Sleep(fullOrQuick(time.Minute, 15*time.Second))
 			select {
@@ -135,6 +144,7 @@ func TestPermissionsOfLeases(t *testing.T) {
 				t.Errorf("it could not keep its own lease alive: %v", mine.Err())
 			default:
 			}
+
 			wantValue(t, ctx, full, "edge/leased", "v")
 			wantValue(t, ctx, full, "jobs/leased", "v")
 			if err := mine.Revoke(ctx); err != nil {
@@ -143,13 +153,16 @@ func TestPermissionsOfLeases(t *testing.T) {
 			if _, err := full.Get(ctx, "edge/leased"); !errors.Is(err, raftstore.ErrNotFound) {
 				t.Error(err)
 			}
+
 			held, err := edge.Lock(ctx, "edge/lock")
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if err := held.Release(ctx); err != nil {
 				t.Error(err)
 			}
+
 			_, err = edge.Lock(ctx, "lock")
 			wantDenied(t, "Lock", err)
 		})
@@ -163,10 +176,12 @@ func TestPermissionsOfPeers(t *testing.T) {
 				_ = edge.Discover(ctx, clusterparts.Of(raftstore.Peer.Key, raftstore.Peer{Name: "n0", Gone: true},
 					raftstore.Peer{Name: "n1", Gone: true}))
 			}()
+
 			time.Sleep(fullOrQuick(time.Minute, 12*time.Second))
 			if got := voterNames(c.Leader()); len(got) != 3 {
 				t.Errorf("voters %q", got)
 			}
+
 			term := c.Leader().Stats().Term
 			c.Partition([]string{"n3"}, []string{"n0", "n1", "n2"})
 			time.Sleep(fullOrQuick(time.Minute, 12*time.Second))
@@ -175,6 +190,7 @@ func TestPermissionsOfPeers(t *testing.T) {
 			if now := c.Leader().Stats().Term; now != term {
 				t.Errorf("it has disturbed the others: term %d, before %d", now, term)
 			}
+
 			mustPut(t, ctx, edge, "edge/after", "v")
 		})
 }
@@ -182,6 +198,7 @@ func TestPermissionsOfPeers(t *testing.T) {
 func TestPermissionsConfig(t *testing.T) {
 	ca := newAuthority(t)
 	shared := tlsConfigFor(t, ca, "all")
+
 	shared.ServerName = "all"
 	rules := raftstore.Permissions{{Name: "n", Write: []string{""}}, {Name: "edge", Write: []string{"edge/"}}}
 	for what, c := range map[string]struct {
@@ -211,15 +228,18 @@ func TestPermissionsCheck(t *testing.T) {
 	get := func(r raftstore.Range) raftstore.Txn {
 		return raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.GetKey, Range: &r}}}
 	}
+
 	put := func(key string) raftstore.Txn {
 		return raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: key}}}
 	}
+
 	compare := func(key string) raftstore.Txn { return raftstore.Txn{If: []raftstore.Cond{raftstore.Absent(key)}} }
 	rules := raftstore.Permissions{
 		{Name: "reader", Read: []string{"a/"}},
 		{Name: "writer", Write: []string{"a/"}},
 		{Name: "writer", Write: []string{"b/"}},
 	}
+
 	for i, c := range []struct {
 		who string
 		txn raftstore.Txn
@@ -243,6 +263,7 @@ func TestPermissionsCheck(t *testing.T) {
 			t.Errorf("%d: %v", i, err)
 		}
 	}
+
 	if err := rules.Check([]string{"nobody", "reader"}, get(raftstore.Range{Prefix: "a/"})); err != nil {
 		t.Error(err)
 	}
@@ -260,9 +281,11 @@ func TestManyOverlapsMakeAShortError(t *testing.T) {
 		puts.Then = append(puts.Then, raftstore.Op{Kind: raftstore.PutKey, Key: fmt.Sprint(i)})
 		deletions.Then = append(deletions.Then, raftstore.Op{Kind: raftstore.DeleteKey, Range: &raftstore.Range{}})
 	}
+
 	both := raftstore.Txn{
 		Then: []raftstore.Op{{Kind: raftstore.Nested, Txn: &puts}, {Kind: raftstore.Nested, Txn: &deletions}},
 	}
+
 	want := `raftstore.Txn: Then[1].Txn: deletes key "0", which the transaction puts`
 	if err := raftstore.Permissions(nil).Check(nil, both); fmt.Sprint(err) != want {
 		t.Errorf("%.200v", err)

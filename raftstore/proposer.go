@@ -67,38 +67,46 @@ func (p *proposer) proposeOnce(ctx context.Context, ticket mvcc.Ticket, op []byt
 	if err := checkSize(len(op), p.opLimit()); err != nil {
 		return mvcc.Outcome{}, err
 	}
+
 	if ticket.Seq != 0 {
 		op = mvcc.EncodeOnce(ticket, op)
 	}
+
 	shortage := p.node.space.shortage.Load()
 	if shortage.hasBegun() {
 		return mvcc.Outcome{}, shortage.err
 	}
+
 	c := proposals.NewCall(op)
 	if err := p.queue.Add(c); err != nil {
 		return mvcc.Outcome{}, err
 	}
+
 	select {
 	case <-c.Done():
 		return callOutcome(c)
 	case <-ctx.Done():
 	case <-shortage.begun:
 	}
+
 	inFlight := p.queue.Abandon(c)
 	select {
 	case <-c.Done(): // completed in the meantime
 		return callOutcome(c)
 	default:
 	}
+
 	switch full := shortage.hasBegun(); {
 	case full && inFlight:
 		return mvcc.Outcome{}, wrapErrors(ErrUnknownOutcome, shortage.err)
 	case full:
 		return mvcc.Outcome{}, shortage.err
 	}
+
 	if inFlight {
 		return mvcc.Outcome{}, wrapErrors(ErrUnknownOutcome, ctx.Err())
 	}
+
 	return mvcc.Outcome{}, wrapErrors(ErrNoLeader, ctx.Err())
 }
 
@@ -107,6 +115,7 @@ func callOutcome(c *proposals.Call) (mvcc.Outcome, error) {
 	if err != nil {
 		return out, err
 	}
+
 	switch out.Status {
 	case mvcc.OK:
 		return out, nil
@@ -135,6 +144,7 @@ func callOutcome(c *proposals.Call) (mvcc.Outcome, error) {
 func (p *proposer) runSendLoop() {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	<-pause.C
 	for {
 		select {
@@ -142,6 +152,7 @@ func (p *proposer) runSendLoop() {
 		case <-p.life.stopping:
 			return
 		}
+
 		for {
 			if p.pauseNext.Swap(false) {
 				pause.Reset(p.node.cfg.HeartbeatTimeout / 20)
@@ -151,15 +162,18 @@ func (p *proposer) runSendLoop() {
 					return
 				}
 			}
+
 			l := p.node.leadership.Load()
 			if l.leader == "" {
 				break // watchLeadership wakes this loop
 			}
+
 			p.queue.YieldToCallers()
 			seq, group, ok := p.queue.NextGroup(time.Now(), !l.self)
 			if !ok {
 				break
 			}
+
 			if l.self {
 				if !p.enqueueForLog(group) {
 					p.queue.Rejected(seq)
@@ -167,6 +181,7 @@ func (p *proposer) runSendLoop() {
 				}
 				continue
 			}
+
 			p.forwardGroup(l.leader, seq, group)
 		}
 	}
@@ -239,6 +254,7 @@ func (p *proposer) runAppendLoop() {
 				return
 			}
 		}
+
 		var entry []byte
 		entry, next = proposals.BuildEntry(p.node.fsm.View().Version, g, p.groups)
 		p.node.raft.Apply(entry, 0)
@@ -252,21 +268,26 @@ func (p *proposer) transferLeadership(to datadir.NodeID) error {
 	if l := p.node.leadership.Load(); !l.self {
 		return ErrNotLeader
 	}
+
 	if !p.transferring.CompareAndSwap(false, true) {
 		return errors.New("raftstore: a leadership transfer is already in progress")
 	}
+
 	defer func() {
 		p.transferring.Store(false)
 		p.queue.Probe()
 	}()
+
 	term := p.node.raft.CurrentTerm()
 	if to == "" {
 		_ = p.node.raft.LeadershipTransfer() // the future may never complete if Raft stops
 	} else {
 		_ = p.node.raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to))
 	}
+
 	tick := time.NewTicker(max(p.node.cfg.HeartbeatTimeout/100, time.Millisecond))
 	defer tick.Stop()
+
 	end := time.Now().Add(2 * p.node.cfg.HeartbeatTimeout)
 	for {
 		select {

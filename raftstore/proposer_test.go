@@ -35,6 +35,7 @@ func TestPutWaitsForNothing(t *testing.T) {
 						late = append(late, took)
 					}
 				}
+
 				if len(late) > 5 {
 					t.Errorf("puts at the %s, %v after one another, took %v; at most %v of messages",
 						who.name, pause, late, who.most)
@@ -54,6 +55,7 @@ func TestLeaderLoss(t *testing.T) {
 				var mu sync.Mutex
 				acked := map[string]int{} // counters, each incremented by one client only
 				failed := 0
+
 				run, stop := context.WithCancel(ctx)
 				var wg sync.WaitGroup
 				for id := range 6 {
@@ -66,6 +68,7 @@ func TestLeaderLoss(t *testing.T) {
 								time.Sleep(10 * time.Millisecond)
 								continue
 							}
+
 							op, cancel := context.WithTimeout(run, 10*time.Second)
 							_, err := s.Update(op, func(tx *raftstore.Tx) error {
 								kv, err := tx.Get(key)
@@ -75,6 +78,7 @@ func TestLeaderLoss(t *testing.T) {
 								tx.Put(key, append(kv.Value, 'x'))
 								return nil
 							})
+
 							cancel()
 							mu.Lock()
 							switch {
@@ -84,10 +88,12 @@ func TestLeaderLoss(t *testing.T) {
 								failed++
 							}
 							mu.Unlock()
+
 							time.Sleep(fullOrQuick(20*time.Millisecond, 50*time.Millisecond))
 						}
 					})
 				}
+
 				for round := range fullOrQuick(6, 3) {
 					time.Sleep(time.Duration(500+rng.Intn(1000)) * time.Millisecond)
 					name := c.Leader().Stats().Name
@@ -99,12 +105,15 @@ func TestLeaderLoss(t *testing.T) {
 					default:
 						c.Stop(name)
 					}
+
 					time.Sleep(time.Duration(rng.Intn(2000)) * time.Millisecond)
 					c.Restart(name)
 				}
+
 				stop()
 				wg.Wait()
 				c.Ready()
+
 				total := 0
 				for key, n := range acked {
 					for _, s := range c.Stores() {
@@ -116,6 +125,7 @@ func TestLeaderLoss(t *testing.T) {
 					}
 					total += n
 				}
+
 				t.Logf("%d acknowledged, %d unknown", total, failed)
 				if total < fullOrQuick(500, 100) {
 					t.Errorf("only %d writes", total)
@@ -132,12 +142,14 @@ func TestRetriedOnce(t *testing.T) {
 		lead, follower := c.Leader(), c.Follower()
 		name := lead.Stats().Name
 		mustPut(t, ctx, follower, "k", "")
+
 		var others []string
 		for _, n := range c.Names() {
 			if n != name {
 				others = append(others, n)
 			}
 		}
+
 		c.Partition([]string{name}, others)
 		done := make(chan error, 20)
 		for i := range 10 {
@@ -145,6 +157,7 @@ func TestRetriedOnce(t *testing.T) {
 			go func() { _, err := lead.Put(ctx, fmt.Sprint("l", i), nil, raftstore.IfAbsent()); done <- err }()
 			go func() { _, err := follower.Put(ctx, fmt.Sprint("f", i), nil, raftstore.IfAbsent()); done <- err }()
 		}
+
 		time.Sleep(5 * time.Second)
 		c.Heal()
 		for range 20 {
@@ -152,6 +165,7 @@ func TestRetriedOnce(t *testing.T) {
 				t.Error(err)
 			}
 		}
+
 		if st := lead.Stats(); st.Retried == 0 {
 			t.Error("the old leader sent nothing again")
 		}
@@ -165,34 +179,42 @@ func TestUnknownAndSureOutcomes(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
 		lead := c.Leader()
+
 		name := lead.Stats().Name
 		for _, n := range c.Names() {
 			if n != name {
 				c.Stop(n)
 			}
 		}
+
 		op, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 		_, err := lead.Put(op, "k", nil)
 		cancel()
 		if !errors.Is(err, raftstore.ErrUnknownOutcome) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a write that was proposed: %v", err)
 		}
+
 		time.Sleep(5 * time.Second) // it has stepped down by now
 		op, cancel = context.WithTimeout(ctx, time.Second)
+
 		_, err = lead.Put(op, "k2", nil)
 		if !errors.Is(err, raftstore.ErrNoLeader) || errors.Is(err, raftstore.ErrUnknownOutcome) {
 			t.Errorf("a write without a leader: %v", err)
 		}
+
 		cancel()
 		op, cancel = context.WithTimeout(ctx, time.Second)
+
 		_, err = lead.Get(op, "k")
 		if !errors.Is(err, raftstore.ErrNoLeader) {
 			t.Errorf("a read without a leader: %v", err)
 		}
+
 		cancel()
 		if _, err = lead.Get(ctx, "k", raftstore.Local()); !errors.Is(err, raftstore.ErrNotFound) {
 			t.Errorf("a local read: %v", err)
 		}
+
 		pending := make(chan error, 1)
 		go func() { _, err := lead.Put(ctx, "k3", nil); pending <- err }()
 		time.Sleep(time.Second)
@@ -201,12 +223,15 @@ func TestUnknownAndSureOutcomes(t *testing.T) {
 		if d := time.Since(begin); d > 100*time.Millisecond {
 			t.Errorf("closing took %v", d)
 		}
+
 		if err := <-pending; !errors.Is(err, clusterparts.ErrClosed) {
 			t.Errorf("a write that Close interrupted: %v", err)
 		}
+
 		for _, n := range c.Names() {
 			c.Restart(n)
 		}
+
 		c.Ready()
 		if _, err := c.Any().Get(ctx, "k2"); !errors.Is(err, raftstore.ErrNotFound) {
 			t.Errorf("what was surely not applied: %v", err)

@@ -18,6 +18,7 @@ func TestRaftLogger(t *testing.T) {
 	l.Info("chatter")
 	l.Error("failed to heartbeat to", "chatter", 1)
 	l.Named("y").With("a", 1).Warn("hm")
+
 	out := buf.String()
 	if !strings.Contains(out, "level=INFO msg=bad part=raft peer=x conf=1-2") ||
 		!strings.Contains(out, "msg=hm part=raft a=1") || strings.Contains(out, "chatter") {
@@ -26,6 +27,7 @@ func TestRaftLogger(t *testing.T) {
 	if l.IsInfo() || !l.IsWarn() || !l.IsError() || l.IsDebug() || l.IsTrace() {
 		t.Error("levels")
 	}
+
 	l.StandardLogger(nil).Print("nothing")
 	silent := newRaftLogger(slog.New(slog.DiscardHandler))
 	if slices.Contains([]bool{silent.IsError()}, true) {

@@ -54,6 +54,7 @@ func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 		maxEntryVersion: maxEntryVersionOf(cfg.Name),
 		peerTable:       autopilot.NewPeerTable(),
 	}
+
 	n.leadership.Store(&leadership{})
 	n.space = newSpaceGuard(n)
 	return n
@@ -64,6 +65,7 @@ func (n *raftNode) openDataDir() (err error) {
 	if err != nil {
 		return classifyStorageError(err)
 	}
+
 	identity := n.dir.Identity.Get()
 	if identity.Recovering {
 		return ErrRecovering
@@ -71,11 +73,13 @@ func (n *raftNode) openDataDir() (err error) {
 	if n.dir.HasVerdict(datadir.RolledBack) {
 		return rollbackError("a leader found that it lacks entries that it had stored")
 	}
+
 	if n.dir.HasVerdict(datadir.NameTaken) {
 		n.log.Warn(
 			"this node will not vote until its directory is emptied, because it has run beside another with its name",
 		)
 	}
+
 	n.id = identity.ID
 	return nil
 }
@@ -106,13 +110,16 @@ func (n *raftNode) listenForPeers(
 	if errors.Is(err, syscall.EADDRINUSE) {
 		err = wrapErrors(ErrAddrInUse, err)
 	}
+
 	if err != nil {
 		return wrapErrors(ErrListen, err)
 	}
+
 	if a := n.rpc.Addr(); n.cfg.TLS == nil && a.IsValid() && !a.Addr().IsLoopback() {
 		n.log.Warn("listening without TLS: anyone who can reach this address can read and write everything",
 			"address", a.String())
 	}
+
 	return nil
 }
 
@@ -129,6 +136,7 @@ func (n *raftNode) raftConfig() *raft.Config {
 	t := n.cfg.HeartbeatTimeout
 	cfg := raft.DefaultConfig()
 	cfg.LocalID = raft.ServerID(n.id)
+
 	// Nothing relies on the leader's lease, so on a slow machine the leader may be as patient as its followers.
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = t, t, t
 	// The fallback if a commit push fails; an idle leader sends it for ever.
@@ -165,6 +173,7 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 			return classifyStorageError(err)
 		}
 	}
+
 	err := fmt.Errorf("%w: Raft did not start", ErrStorage)
 	started := make(chan struct{})
 	go func() { // Raft may panic, or exit its goroutine, on what it finds in its stores
@@ -178,11 +187,13 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 		n.raft, err = raft.NewRaft(cfg, n.fsm, spaceGuardedLog{n.logs, n.space}, n.logs, n.dir.Snapshots,
 			scanEndingTransport{n.transport, n.logs})
 	}()
+
 	<-started
 	if err != nil {
 		// Raft does not report why it could not read a snapshot.
 		return classifyStorageError(errors.Join(err, n.dir.Snapshots.Err(), n.fsm.RestoreErr()))
 	}
+
 	n.transport.Attach(n.raft)
 	n.logs.Attach(n.raft)
 	n.fsm.RaftStarted(n.raft.CommitIndex)
@@ -191,6 +202,7 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 		return argumentError("Config", "Learner",
 			"is set, but this node is already a voter; to rejoin as a learner it needs an empty Dir")
 	}
+
 	return nil
 }
 
@@ -244,5 +256,6 @@ func (n *raftNode) closeConnectionsAndFiles() error {
 	if n.dir == nil {
 		return nil
 	}
+
 	return classifyStorageError(n.dir.Close())
 }

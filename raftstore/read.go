@@ -53,6 +53,7 @@ func collectReadOptions(opts []ReadOption) (readOptions, error) {
 	if len(opts) == 0 {
 		return readOptions{}, nil // without an allocation
 	}
+
 	var o readOptions
 	for _, f := range opts {
 		if f == nil {
@@ -60,12 +61,14 @@ func collectReadOptions(opts []ReadOption) (readOptions, error) {
 		}
 		f.applyToRead(&o)
 	}
+
 	switch {
 	case o.n > 1:
 		return o, argumentError("ReadOption", "", "Local, AtRevision and MinRevision exclude each other")
 	case o.mode == atRevision && o.rev == 0:
 		return o, argumentError("ReadOption", "AtRevision", "is 0; revisions begin at 1")
 	}
+
 	return o, nil
 }
 
@@ -78,6 +81,7 @@ func (s *Store) viewForRead(ctx context.Context, opts []ReadOption) (*mvcc.View,
 	if s.life.isStopping() {
 		return nil, 0, s.life.stopReason()
 	}
+
 	v := s.node.fsm.View()
 	err = ctx.Err()
 	switch {
@@ -89,9 +93,11 @@ func (s *Store) viewForRead(ctx context.Context, opts []ReadOption) (*mvcc.View,
 	case o.mode == linearizable, o.mode == atRevision && o.rev > v.Rev:
 		v, err = s.reads.linearizableView(ctx)
 	}
+
 	if err != nil {
 		return nil, 0, err
 	}
+
 	at := v.Rev
 	if o.mode == atRevision {
 		at = o.rev
@@ -99,6 +105,7 @@ func (s *Store) viewForRead(ctx context.Context, opts []ReadOption) (*mvcc.View,
 			return nil, 0, ErrFuture
 		}
 	}
+
 	return v, at, checkNotCompacted(v, at)
 }
 
@@ -143,11 +150,13 @@ func (s *Store) Range(ctx context.Context, r Range, opts ...ReadOption) iter.Seq
 			yield(KV{}, err)
 			return
 		}
+
 		v, at, err := s.viewForRead(ctx, opts)
 		if err != nil {
 			yield(KV{}, err)
 			return
 		}
+
 		if err := walkView(v, at, r, func(kv KV) bool { return yield(kv, nil) }); err != nil {
 			yield(KV{}, err)
 		}
@@ -165,9 +174,11 @@ func walkView(v *mvcc.View, at Revision, r Range, visit func(KV) bool) (err erro
 		stopped = !visit(copyKeyValue(ver, r.KeysOnly))
 		return !stopped && (r.Limit <= 0 || n < r.Limit)
 	})
+
 	if err == nil && !stopped {
 		err = checkNotCompacted(v, at)
 	}
+
 	return err
 }
 
@@ -191,10 +202,12 @@ func (s *Store) runQuery(ctx context.Context, q *Query, opts []ReadOption) (mvcc
 	if err != nil {
 		return mvcc.QueryResult{}, 0, err
 	}
+
 	v, at, err := s.viewForRead(ctx, opts)
 	if err != nil {
 		return mvcc.QueryResult{}, 0, err
 	}
+
 	return v.Query(e.Then[0].Span, at, q.Limit, q.Reverse, e.Then[0].Query), v.Rev, nil
 }
 
@@ -203,14 +216,17 @@ func (s *Store) Count(ctx context.Context, r Range, opts ...ReadOption) (int, er
 	if err := r.validateForCall("Count"); err != nil {
 		return 0, err
 	}
+
 	v, at, err := s.viewForRead(ctx, opts)
 	if err != nil {
 		return 0, err
 	}
+
 	sp := r.toKeySpan()
 	if at == v.Rev && sp == (mvcc.Span{Inf: true}) {
 		return v.Keys, nil
 	}
+
 	n := 0
 	v.Walk(sp, at, false, func(mvcc.Version) bool { n++; return true })
 	return n, checkNotCompacted(v, at)
@@ -223,10 +239,12 @@ func (s *Store) Holds(ctx context.Context, conds []Cond, opts ...ReadOption) (bo
 	if err != nil {
 		return false, err
 	}
+
 	v, at, err := s.viewForRead(ctx, opts)
 	if err != nil {
 		return false, err
 	}
+
 	holds := true
 	for i := 0; i < len(e.Conds) && holds; i++ {
 		if e.Conds[i].Field == mvcc.Unchanged {
@@ -234,9 +252,11 @@ func (s *Store) Holds(ctx context.Context, conds []Cond, opts ...ReadOption) (bo
 		}
 		holds = v.Holds(&e.Conds[i], at)
 	}
+
 	if err := checkNotCompacted(v, at); err != nil {
 		return false, err
 	}
+
 	return holds, nil
 }
 

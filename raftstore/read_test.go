@@ -17,10 +17,12 @@ func TestRange(t *testing.T) {
 		for _, k := range []string{"a", "b/1", "b/2", "b/3", "c", "\xff\xff", "\xff"} {
 			mustPut(t, ctx, s, k, "v")
 		}
+
 		rev := s.Revision()
 		if _, err := s.Delete(ctx, "b/2"); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, c := range []struct {
 			r    raftstore.Range
 			want string
@@ -42,27 +44,33 @@ func TestRange(t *testing.T) {
 				t.Errorf("%+v: %q, want %q", c.r, got, c.want)
 			}
 		}
+
 		if got := rangeKeys(t, ctx, s, raftstore.Range{Prefix: "b/"}, raftstore.AtRevision(rev)); got != "b/1 b/2 b/3" {
 			t.Errorf("at %d: %q", rev, got)
 		}
+
 		for kv, err := range s.Range(ctx, raftstore.Range{KeysOnly: true}) {
 			if err != nil || kv.Value != nil || kv.Mod == 0 {
 				t.Error(kv, err)
 			}
 			break
 		}
+
 		n, err := s.Count(ctx, raftstore.Range{Prefix: "b/", Limit: 1})
 		if err != nil || n != 2 {
 			t.Error(n, err)
 		}
+
 		n, now, err := s.DeleteRange(ctx, raftstore.Range{Prefix: "b/"})
 		if err != nil || n != 2 || now != rev+2 {
 			t.Error(n, now, err)
 		}
+
 		n, now, err = s.DeleteRange(ctx, raftstore.Range{Prefix: "b/"})
 		if err != nil || n != 0 || now != rev+2 {
 			t.Error(n, now, err)
 		}
+
 		// Returned values are copies.
 		kv, _ := s.Get(ctx, "a")
 		kv.Value[0] = 'X'
@@ -75,13 +83,16 @@ func TestRevisions(t *testing.T) {
 		if s.Revision() != 1 {
 			t.Errorf("an empty store is at %d", s.Revision())
 		}
+
 		for i := range 10 {
 			mustPut(t, ctx, s, "k", fmt.Sprint(i))
 		}
+
 		wantValue(t, ctx, s, "k", "3", raftstore.AtRevision(5))
 		if err := s.Compact(ctx, 6); err != nil {
 			t.Fatal(err)
 		}
+
 		wantValue(t, ctx, s, "k", "4", raftstore.AtRevision(6))
 		var ce *raftstore.CompactedError
 		if _, err := s.Get(ctx, "k", raftstore.AtRevision(5)); !errors.As(err, &ce) || ce.Oldest != 6 {
@@ -90,19 +101,23 @@ func TestRevisions(t *testing.T) {
 		if err := s.Compact(ctx, 5); !errors.As(err, &ce) {
 			t.Errorf("compacting what is: %v", err)
 		}
+
 		if err := s.Compact(ctx, 100); !errors.Is(err, raftstore.ErrFuture) {
 			t.Errorf("compacting what is not yet: %v", err)
 		}
 		if _, err := s.Get(ctx, "k", raftstore.AtRevision(100)); !errors.Is(err, raftstore.ErrFuture) {
 			t.Errorf("reading what is not yet: %v", err)
 		}
+
 		for _, err := range s.Range(ctx, raftstore.Range{}, raftstore.AtRevision(2)) {
 			if !errors.As(err, &ce) {
 				t.Errorf("a range below the floor: %v", err)
 			}
 		}
+
 		op, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
+
 		if err := s.WaitRevision(op, 100); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("waiting for what does not come: %v", err)
 		}
@@ -125,6 +140,7 @@ func TestQuery(t *testing.T) {
 		for i, k := range []string{"c", "a", "b", "d", "a"} {
 			mustPut(t, ctx, s, k, fmt.Sprint(9-i)) // revisions 2 to 6
 		}
+
 		for name, c := range map[string]struct {
 			q    raftstore.Query
 			want string
@@ -152,23 +168,28 @@ func TestQuery(t *testing.T) {
 			if got := fmt.Sprint(keysOf(p.KVs), p.Count, p.More); err != nil || got != c.want || p.Revision != 6 {
 				t.Errorf("%s: %s at %d, %v; want %s", name, got, p.Revision, err, c.want)
 			}
+
 			res, err := s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.GetKey, Query: &c.q}}})
 			if err != nil {
 				t.Fatal(name, err)
 			}
+
 			r := res.Results[0]
 			if got := fmt.Sprint(keysOf(r.KVs), r.Count, r.More); got != c.want || res.Revision != 6 {
 				t.Errorf("%s, in a transaction: %s; want %s", name, got, c.want)
 			}
 		}
+
 		p, err := s.Query(ctx, raftstore.Query{Range: raftstore.Range{KeysOnly: true, Limit: 1}},
 			raftstore.AtRevision(4))
 		if err != nil || p.Count != 3 || p.Revision != 6 || p.KVs[0].Mod != 3 || p.KVs[0].Value != nil {
 			t.Errorf("at a revision: %+v, %v", p, err)
 		}
+
 		_, err = s.Query(ctx, raftstore.Query{
 			Range: raftstore.Range{Prefix: "a", From: "b", Limit: -1, Reverse: true}, By: 9, Order: 9,
 		})
+
 		want := []string{
 			"Then[0].Query.Range.Prefix", "Then[0].Query.Range.Limit", "Then[0].Query.Range.Reverse",
 			"Then[0].Query.By", "Then[0].Query.Order",

@@ -50,9 +50,11 @@ func (r *readIndexer) linearizableView(ctx context.Context) (*mvcc.View, error) 
 		if err := ctx.Err(); err != nil {
 			return nil, wrapErrors(ErrNoLeader, err)
 		}
+
 		if r.life.isStopping() {
 			return nil, r.life.stopReason()
 		}
+
 		round := r.rounds.joinNext(nil)
 		select {
 		case <-round.done:
@@ -61,9 +63,11 @@ func (r *readIndexer) linearizableView(ctx context.Context) (*mvcc.View, error) 
 		case <-r.life.stopping:
 			return nil, r.life.stopReason()
 		}
+
 		if round.err != nil {
 			continue
 		}
+
 		v, err := r.node.fsm.WaitApplied(ctx, r.life.stopping, round.index)
 		switch {
 		case err == nil:
@@ -100,6 +104,7 @@ func (r *readIndexer) handleReadIndex(from datadir.NodeID, reply rpc.ReplyFunc) 
 		reply(rpc.NotLeader, nil)
 		return
 	}
+
 	r.node.transport.FollowerIsWaiting(from)
 	r.rounds.joinNext(func(index uint64, err error) {
 		if err != nil {
@@ -115,26 +120,33 @@ func (r *readIndexer) fetchReadIndex() (uint64, error) {
 	if r.life.isStopping() {
 		return 0, errClosed
 	}
+
 	leader, isSelf := r.node.Leader()
 	if leader == "" {
 		return 0, ErrNoLeader
 	}
+
 	timeout := time.NewTimer(r.node.rpcTimeout())
 	defer timeout.Stop()
+
 	if !isSelf {
 		return r.requestIndexFromLeader(leader, timeout.C)
 	}
+
 	term, ok := r.node.ReadyTerm()
 	if !ok {
 		return 0, errUnconfirmed
 	}
+
 	index := r.node.raft.CommitIndex()
 	if err := r.confirmTermWithQuorum(term, timeout.C); err != nil {
 		return 0, err
 	}
+
 	if !r.node.IsLeaderInTerm(term) {
 		return 0, errUnconfirmed
 	}
+
 	return index, nil
 }
 
@@ -145,6 +157,7 @@ func (r *readIndexer) requestIndexFromLeader(leader datadir.NodeID, timeout <-ch
 	}
 	replies := make(chan reply, 1)
 	r.node.rpc.ClientFor(leader).Call(rpc.KindReadIndex, nil, func(b []byte, err error) { replies <- reply{b, err} })
+
 	select {
 	case got := <-replies:
 		if got.err != nil {
@@ -175,10 +188,12 @@ func (r *readIndexer) confirmTermWithQuorum(term uint64, timeout <-chan time.Tim
 		}
 		others = append(others, datadir.NodeID(m.ID))
 	}
+
 	need += voters/2 + 1
 	if need <= 0 {
 		return nil
 	}
+
 	terms := make(chan uint64, len(others))
 	for _, id := range others {
 		r.node.rpc.ClientFor(id).Call(rpc.KindTerm, nil, func(b []byte, err error) {
@@ -190,10 +205,12 @@ func (r *readIndexer) confirmTermWithQuorum(term uint64, timeout <-chan time.Tim
 			terms <- t
 		})
 	}
+
 	for left := len(others); need > 0; left-- {
 		if left < need {
 			return errUnconfirmed
 		}
+
 		select {
 		case t := <-terms:
 			if t > term {
@@ -208,5 +225,6 @@ func (r *readIndexer) confirmTermWithQuorum(term uint64, timeout <-chan time.Tim
 			return errClosed
 		}
 	}
+
 	return nil
 }

@@ -26,18 +26,21 @@ func TestDelayedAcknowledgements(t *testing.T) {
 				raftstoretest.Configure(func(cfg *raftstore.Config) {
 					cfg.HeartbeatTimeout = time.Second
 				}))
+
 			ctx := context.Background()
 			old := c.Leader()
 			name := old.Stats().Name
 			if _, err := old.Put(ctx, "x", []byte("1")); err != nil {
 				t.Fatal(err)
 			}
+
 			var rest []string
 			for _, n := range c.Names() {
 				if n != name {
 					rest = append(rest, n)
 				}
 			}
+
 			const late = 1300 * time.Millisecond
 			for d := time.Duration(0); d < late; d += 10 * time.Millisecond {
 				for _, n := range rest {
@@ -45,9 +48,11 @@ func TestDelayedAcknowledgements(t *testing.T) {
 				}
 				time.Sleep(23 * time.Millisecond)
 			}
+
 			for _, n := range rest {
 				c.Cut(name, n)
 			}
+
 			var next *raftstore.Store
 			c.Until("a new leader", func() bool {
 				for _, n := range rest {
@@ -57,22 +62,27 @@ func TestDelayedAcknowledgements(t *testing.T) {
 				}
 				return next != nil
 			})
+
 			if _, err := next.Put(ctx, "x", []byte("2")); err != nil {
 				t.Fatal(err)
 			}
+
 			if old.Stats().Leading {
 				deposed++ // it still believes that it leads
 			}
+
 			if seed%2 == 1 {
 				c.Heal()
 				for _, n := range rest {
 					c.Delay(n, name, late)
 				}
 			}
+
 			for range 20 {
 				op, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 				kv, err := old.Get(op, "x")
 				cancel()
+
 				switch {
 				case err == nil && string(kv.Value) != "2":
 					t.Errorf("seed %d: read x=%s after x=2 was acknowledged", seed, kv.Value)
@@ -82,12 +92,14 @@ func TestDelayedAcknowledgements(t *testing.T) {
 					t.Errorf("seed %d: %v", seed, err)
 				}
 			}
+
 			c.Heal()
 			if kv, err := old.Get(ctx, "x"); err != nil || string(kv.Value) != "2" {
 				t.Errorf("seed %d: after healing %q, %v", seed, kv.Value, err)
 			}
 		})
 	}
+
 	t.Logf("%d runs: the old leader still believed to lead in %d; %d reads were answered", runs, deposed, answered)
 	if deposed == 0 && runs == enough {
 		t.Error("no run had two leaders: the scenario was not met")
@@ -105,42 +117,50 @@ func TestNewLeaderKnowsAllThatWasAcknowledged(t *testing.T) {
 			name := old.Stats().Name
 			mustPut(t, ctx, old, "x", "1")
 			time.Sleep(time.Second)
+
 			var rest []string
 			for _, n := range c.Names() {
 				if n != name {
 					rest = append(rest, n)
 				}
 			}
+
 			// The followers acknowledge the entry, but never learn that it is committed.
 			for _, n := range rest {
 				c.Delay(n, name, 100*time.Millisecond)
 			}
+
 			time.Sleep(time.Second)
 			acked := make(chan error, 1)
 			op, cancel := context.WithTimeout(ctx, 5*time.Second)
 			defer cancel()
+
 			go func() { _, err := old.Put(op, "x", []byte("2")); acked <- err }()
 			time.Sleep(50 * time.Millisecond)
 			for _, n := range rest {
 				c.Cut(name, n)
 				c.SlowDisk(n, 50*time.Millisecond)
 			}
+
 			switch err := <-acked; {
 			case errors.Is(err, raftstore.ErrUnknownOutcome):
 				return // the cut came before the entry had reached a follower
 			case err != nil:
 				t.Fatal(err)
 			}
+
 			met++
 			c.Kill(name)
 			for _, n := range rest {
 				s := c.Node(n)
 				wantValue(t, ctx, s, "x", "1", raftstore.Local()) // it has the new value in its log only
 			}
+
 			lead := c.Leader()
 			wantValue(t, ctx, lead, "x", "2")
 		})
 	}
+
 	if runs >= 5 && met < runs/2 { // a few runs may all have bad luck
 		t.Errorf("of %d runs only %d met the scenario", runs, met)
 	}

@@ -47,13 +47,16 @@ func (r *readRounds) joinNext(callback func(uint64, error)) *readRound {
 	if callback != nil {
 		round.callbacks = append(round.callbacks, callback)
 	}
+
 	first := !r.nextHasReaders
 	r.nextHasReaders = true
 	r.readers++
 	r.mu.Unlock()
+
 	if first {
 		r.joined.wakeLoop()
 	}
+
 	return round
 }
 
@@ -72,9 +75,11 @@ func (r *readRounds) beginNext() *readRound {
 	runtime.Gosched() // the readers that are ready join first, or the first of a batch would get a round of its own
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if !r.nextHasReaders {
 		return nil
 	}
+
 	round := r.next
 	r.next, r.nextHasReaders = newReadRound(), false
 	r.rounds++
@@ -85,6 +90,7 @@ func (r *readRounds) beginNext() *readRound {
 func (r *readRounds) serve(retryDelay time.Duration, stop <-chan struct{}) {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	<-pause.C
 	for {
 		select {
@@ -95,6 +101,7 @@ func (r *readRounds) serve(retryDelay time.Duration, stop <-chan struct{}) {
 			}
 			return
 		}
+
 		for round := r.beginNext(); round != nil; round = r.beginNext() {
 			index, err := r.fetchIndex()
 			round.complete(index, err)

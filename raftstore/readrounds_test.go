@@ -24,9 +24,11 @@ func TestReadRounds(t *testing.T) {
 			}
 			return began, nil
 		})
+
 		stop := make(chan struct{})
 		var wg sync.WaitGroup
 		wg.Go(func() { r.serve(time.Minute, stop) })
+
 		for i := range uint64(50) {
 			wg.Go(func() {
 				time.Sleep(time.Duration(i) * 300 * time.Millisecond)
@@ -34,6 +36,7 @@ func TestReadRounds(t *testing.T) {
 				now++
 				least := now
 				mu.Unlock()
+
 				n := r.joinNext(nil)
 				<-n.done
 				if n.err != nil || n.index < least {
@@ -41,18 +44,22 @@ func TestReadRounds(t *testing.T) {
 				}
 			})
 		}
+
 		time.Sleep(time.Minute)
 		if rounds, served := r.roundCounts(); served != 50 || rounds > 17 {
 			t.Errorf("%d rounds for %d", rounds, served)
 		}
+
 		mu.Lock()
 		fail = true
 		mu.Unlock()
+
 		got := make(chan error, 1)
 		r.joinNext(func(_ uint64, err error) { got <- err })
 		if err := <-got; !errors.Is(err, bad) {
 			t.Error(err)
 		}
+
 		fail = false
 		begin := time.Now()
 		n := r.joinNext(nil) // waits for the pause to end, or for retryNow
@@ -62,6 +69,7 @@ func TestReadRounds(t *testing.T) {
 		if d := time.Since(begin); n.err != nil || d != 2*time.Second {
 			t.Errorf("after %v: %v", d, n.err)
 		}
+
 		close(stop)
 		wg.Wait()
 	})

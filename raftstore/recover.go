@@ -67,6 +67,7 @@ func recoverSoundDir(cfg Config, o RecoverOptions) (Copy, error) {
 	if o.DryRun {
 		return Inspect(cfg)
 	}
+
 	addr := cmp.Or(cfg.Advertise, cfg.Listen) // the node corrects it when it starts
 	return withStoppedNodeDir(cfg, "recovering", func(dir *datadir.Dir) (*datadir.Contents, error) {
 		c, err := dir.Replay()
@@ -87,10 +88,12 @@ func RecoverWith(cfg Config, o RecoverOptions) (Copy, error) {
 	if !o.DropDamaged || !errors.As(err, &damage) {
 		return c, err
 	}
+
 	c, err = recoverDamagedDir(cfg, damage, o)
 	if err != nil {
 		return Copy{}, fmt.Errorf("raftstore: recovering %s: %w", cfg.Dir, classifyStorageError(err))
 	}
+
 	return c, nil
 }
 
@@ -98,16 +101,19 @@ func recoverDamagedDir(cfg Config, damage *wal.CorruptError, o RecoverOptions) (
 	if err := cfg.setDefaults(); err != nil {
 		return Copy{}, err
 	}
+
 	dir, err := datadir.OpenDamaged(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Logger)
 	if err != nil {
 		return Copy{}, err
 	}
+
 	if !o.DryRun {
 		if o.AdvanceRevision {
 			advancePastLostRevisions(dir.Contents.State)
 		}
 		err = dir.Recover(cmp.Or(cfg.Advertise, cfg.Listen))
 	}
+
 	c := describeCopy(dir.Contents)
 	c.Loss = &Loss{Damage: *damage, Entries: dir.DroppedEntries, Keys: dir.DroppedKeys, Files: dir.SetAside}
 	return c, errors.Join(err, dir.Close())
@@ -117,14 +123,17 @@ func withStoppedNodeDir(cfg Config, doing string, do func(*datadir.Dir) (*datadi
 	if err := cfg.setDefaults(); err != nil {
 		return Copy{}, err
 	}
+
 	dir, err := datadir.OpenExisting(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Logger)
 	if err != nil {
 		return Copy{}, fmt.Errorf("raftstore: %s %s: %w", doing, cfg.Dir, classifyStorageError(err))
 	}
+
 	c, err := do(dir)
 	if err := errors.Join(err, dir.Close()); err != nil {
 		return Copy{}, fmt.Errorf("raftstore: %s %s: %w", doing, cfg.Dir, classifyStorageError(err))
 	}
+
 	return describeCopy(c), nil
 }
 
@@ -141,5 +150,6 @@ func describeCopy(c *datadir.Contents) Copy {
 	for _, id := range c.Voters {
 		out.Voters = append(out.Voters, id.Name())
 	}
+
 	return out
 }

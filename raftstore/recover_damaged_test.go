@@ -22,6 +22,7 @@ func stopWithDamagedLog(t *testing.T, ctx context.Context) (*raftstoretest.Clust
 	for _, key := range []string{"a", "b", "c", "d", "e"} {
 		mustPut(t, ctx, c.Node(name), key, "value of "+key)
 	}
+
 	c.Stop(name)
 	d := c.Disk(name)
 	for _, file := range d.Names() {
@@ -29,6 +30,7 @@ func stopWithDamagedLog(t *testing.T, ctx context.Context) (*raftstoretest.Clust
 			d.WriteFile(file, bytes.Replace(b, []byte("value of c"), []byte("VALUE of c"), 1))
 		}
 	}
+
 	cfg.FS = d
 	return c, cfg
 }
@@ -47,6 +49,7 @@ func TestRecoverDropsDamagedLog(t *testing.T) {
 				t.Fatalf("DryRun %v: %+v, %+v, %v", dryRun, got, got.Loss, err)
 			}
 		}
+
 		c.Restart(cfg.Name)
 		mustPut(t, ctx, c.Any(), "f", "v")
 		if keys := rangeKeys(t, ctx, c.Any(), raftstore.Range{}); keys != "a b f" {
@@ -68,8 +71,10 @@ func TestRecoverDamagedLogSurvivesPowerLoss(t *testing.T) {
 				}
 				return disk.Fault{}
 			})
+
 			_, err := raftstore.RecoverWith(cfg, drop)
 			finished = err == nil
+
 			cfg.FS = c.Disk(cfg.Name).Crash(nil)
 			if _, err := raftstore.RecoverWith(cfg, drop); err != nil {
 				t.Fatalf("after a power loss at call %d: %v", at, err)

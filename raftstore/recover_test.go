@@ -27,10 +27,12 @@ func TestRecover(t *testing.T) {
 		for i := range 50 {
 			mustPut(t, ctx, c.Any(), fmt.Sprint("k", i), "v")
 		}
+
 		lease, err := c.Any().Grant(ctx, time.Hour)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		mustPut(t, ctx, c.Any(), "leased", "v", raftstore.OnLease(lease.ID()))
 		rev := mustPut(t, ctx, c.Any(), "last", "v")
 		old, was := c.Leader().Stats().Cluster, map[string]string{}
@@ -40,19 +42,23 @@ func TestRecover(t *testing.T) {
 			}
 			was[s.Stats().Name] = s.Stats().ID
 		}
+
 		for _, n := range c.Names() {
 			c.Kill(n)
 		}
+
 		before, err := raftstore.Inspect(dirOf(c, "n1"))
 		if err != nil || before.ID != was["n1"] || before.Cluster != old || before.Revision < rev ||
 			!slices.Equal(before.Voters, c.Names()) {
 			t.Fatalf("%+v, %v", before, err)
 		}
+
 		got, err := raftstore.Recover(dirOf(c, "n1"))
 		if err != nil || got.ID == before.ID || got.Cluster == old || got.Revision != before.Revision ||
 			got.Index != before.Index {
 			t.Fatalf("%+v, %v", got, err)
 		}
+
 		c.Restart("n1")
 		s := c.Node("n1")
 		wantValue(t, ctx, s, "last", "v")
@@ -61,17 +67,20 @@ func TestRecover(t *testing.T) {
 		if st := s.Stats(); st.Cluster != got.Cluster || st.ID != got.ID || st.Voters != 1 || st.Peers != 1 {
 			t.Errorf("%+v", st)
 		}
+
 		// The old ones were not lost.
 		c.Restart("n0")
 		c.Restart("n2")
 		c.Until("the old cluster has a leader", func() bool {
 			return c.Node("n0").Stats().Leader != "" && c.Node("n0").Stats().Cluster == old
 		})
+
 		mustPut(t, ctx, c.Node("n0"), "old", "v")
 		run, stop := context.WithCancel(ctx)
 		for _, s := range c.Stores() {
 			go func() { _ = s.Discover(run, c.Peers()) }()
 		}
+
 		time.Sleep(fullOrQuick(30*time.Second, 5*time.Second))
 		stop()
 		if _, err := s.Get(ctx, "old"); !errors.Is(err, raftstore.ErrNotFound) {
@@ -80,15 +89,18 @@ func TestRecover(t *testing.T) {
 		if _, err := c.Node("n2").Get(ctx, "new"); !errors.Is(err, raftstore.ErrNotFound) {
 			t.Errorf("the old cluster has what the new one wrote: %v", err)
 		}
+
 		if st := s.Stats(); st.Peers != 1 || st.Term < got.Term {
 			t.Errorf("%+v", st)
 		}
+
 		// The operator decides for the new one.
 		for _, n := range []string{"n0", "n2"} {
 			c.Kill(n)
 			c.Wipe(n)
 			c.Restart(n)
 		}
+
 		c.Ready()
 		c.Until("three vote", func() bool { return len(voterNames(s)) == 3 })
 		for _, s := range c.Stores() {
@@ -110,12 +122,15 @@ func TestRecoverCommitsTheLog(t *testing.T) {
 		c.Partition([]string{name})
 		short, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 		defer cancel()
+
 		if _, err := lead.Put(short, "open", []byte("v")); !errors.Is(err, raftstore.ErrUnknownOutcome) {
 			t.Fatal(err)
 		}
+
 		for _, n := range c.Names() {
 			c.Kill(n)
 		}
+
 		c.Heal()
 		best, most := "", raftstore.Copy{}
 		for _, n := range c.Names() {
@@ -127,12 +142,15 @@ func TestRecoverCommitsTheLog(t *testing.T) {
 				best, most = n, got
 			}
 		}
+
 		if best != name {
 			t.Fatalf("%s has the most, not %s", best, name)
 		}
+
 		if _, err := raftstore.Recover(dirOf(c, name)); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Restart(name)
 		kv, err := c.Node(name).Get(ctx, "open")
 		if err != nil || kv.Version != 1 {
@@ -152,11 +170,13 @@ func TestRecoverInterrupted(t *testing.T) {
 			for i := range 10 {
 				mustPut(t, ctx, c.Any(), fmt.Sprint("k", i), "v")
 			}
+
 			name := c.Leader().Stats().Name
 			id := c.Leader().Stats().ID
 			for _, n := range c.Names() {
 				c.Kill(n)
 			}
+
 			for range 1 + rng.Intn(2) {
 				n := 0
 				c.Disk(name).Intercept(func(op disk.Op) disk.Fault {
@@ -168,14 +188,17 @@ func TestRecoverInterrupted(t *testing.T) {
 					}
 					return disk.Fault{}
 				})
+
 				_, err := raftstore.Recover(dirOf(c, name))
 				if err == nil {
 					done++
 				} else if !errors.Is(err, raftstore.ErrStorage) {
 					t.Errorf("at %d: %v", at, err)
 				}
+
 				c.Crash(name)
 			}
+
 			// Check the state that a restart would find.
 			switch err := c.TryRestart(name); {
 			case errors.Is(err, raftstore.ErrRecovering):
@@ -187,6 +210,7 @@ func TestRecoverInterrupted(t *testing.T) {
 			default:
 				done++
 			}
+
 			c.Kill(name)
 			got, err := raftstore.Recover(dirOf(c, name))
 			if err != nil {
@@ -195,13 +219,16 @@ func TestRecoverInterrupted(t *testing.T) {
 			if got.ID == id {
 				t.Errorf("at %d: the same ID", at)
 			}
+
 			c.Restart(name)
 			for i := range 10 {
 				wantValue(t, ctx, c.Node(name), fmt.Sprint("k", i), "v")
 			}
+
 			mustPut(t, ctx, c.Node(name), "new", "v")
 		})
 	}
+
 	t.Logf("opens as it was %d times, is refused %d times", as, refused)
 	if as == 0 || refused == 0 || done == 0 {
 		t.Errorf("as it was %d, refused %d, done %d", as, refused, done)
@@ -214,6 +241,7 @@ func TestRecoverRefuses(t *testing.T) {
 		empty := raftstoretest.Empty(t)
 		lone := empty.Add(nil)
 		_ = empty.Node(lone).Close()
+
 		for name, x := range map[string]struct {
 			cfg  raftstore.Config
 			want error
@@ -231,10 +259,12 @@ func TestRecoverRefuses(t *testing.T) {
 				t.Errorf("%s: recovering: %v", name, err)
 			}
 		}
+
 		var fe *clusterparts.FieldError
 		if _, err := raftstore.Recover(raftstore.Config{}); !errors.As(err, &fe) {
 			t.Error(err)
 		}
+
 		mustPut(t, ctx, c.Node("n0"), "k", "v")
 	})
 }

@@ -60,6 +60,7 @@ func TestReleasedData(t *testing.T) {
 		if err = errors.Join(err, json.Unmarshal(text, &want)); err != nil {
 			t.Fatal(err)
 		}
+
 		t.Run(cluster+"/directories", func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				for _, s := range openReleased(t, dir, nodeDirs...) {
@@ -73,6 +74,7 @@ func TestReleasedData(t *testing.T) {
 				}
 			})
 		})
+
 		t.Run(cluster+"/backup", func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { want.checkBackup(t, filepath.Join(dir, cluster+".backup")) })
 		})
@@ -104,6 +106,7 @@ func (want releasedContents) checkHistory(t *testing.T, s *raftstore.Store) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, change := range batch.Changes {
 			key := toReleasedKey(change.KV)
 			if change.Prev != nil {
@@ -111,10 +114,12 @@ func (want releasedContents) checkHistory(t *testing.T, s *raftstore.Store) {
 			}
 			got = append(got, key)
 		}
+
 		if batch.Revision >= want.Revision {
 			break
 		}
 	}
+
 	if !slices.Equal(got, want.History) {
 		t.Errorf("history is %v, want %v", got, want.History)
 	}
@@ -125,6 +130,7 @@ func (want releasedContents) checkLeases(t *testing.T, s *raftstore.Store) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var got []releasedLease
 	for _, id := range ids {
 		info, err := s.TimeToLive(t.Context(), id)
@@ -137,9 +143,11 @@ func (want releasedContents) checkLeases(t *testing.T, s *raftstore.Store) {
 		}
 		got = append(got, releasedLease{id, info.TTL, keys})
 	}
+
 	if !reflect.DeepEqual(got, want.Leases) {
 		t.Errorf("leases are %v, want %v", got, want.Leases)
 	}
+
 	if _, err := s.TryLock(t.Context(), want.Locked); !errors.Is(err, raftstore.ErrHeld) {
 		t.Errorf("TryLock(%q) = %v, want ErrHeld", want.Locked, err)
 	}
@@ -151,6 +159,7 @@ func (want releasedContents) checkRows(t *testing.T, s *raftstore.Store) {
 		Seats int
 		Tags  []string
 	}
+
 	got := map[string]string{}
 	for row, err := range table.New[room](s, "/rooms/").All(t.Context()) {
 		if err != nil {
@@ -158,6 +167,7 @@ func (want releasedContents) checkRows(t *testing.T, s *raftstore.Store) {
 		}
 		got[row.Key] = fmt.Sprintf("%+v at %d", row.Value, row.Revision)
 	}
+
 	if !maps.Equal(got, want.Rows) {
 		t.Errorf("rows are %v, want %v", got, want.Rows)
 	}
@@ -168,14 +178,17 @@ func (want releasedContents) checkBackup(t *testing.T, path string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if info, err := raftstore.VerifyBackup(bytes.NewReader(backup)); err != nil || info.Revision != want.Backup {
 		t.Fatalf("VerifyBackup = %+v, %v; want revision %d", info, err, want.Backup)
 	}
+
 	dir := t.TempDir()
 	_, err = raftstore.Restore(releasedConfig(filepath.Join(dir, "restored")), bytes.NewReader(backup))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want.checkRevision(t, openReleased(t, dir, "restored")[0], want.Backup)
 }
 
@@ -187,6 +200,7 @@ func releasedConfig(dir string) raftstore.Config {
 func openReleased(t *testing.T, dir string, nodeDirs ...string) (stores []*raftstore.Store) {
 	network := memnet.New(memnet.Config{})
 	t.Cleanup(func() { network.Close() })
+
 	var join []string
 	for _, nodeDir := range nodeDirs {
 		cfg := releasedConfig(filepath.Join(dir, nodeDir))
@@ -198,13 +212,16 @@ func openReleased(t *testing.T, dir string, nodeDirs ...string) (stores []*rafts
 		t.Cleanup(func() { s.Close() })
 		stores, join = append(stores, s), append(join, s.Addr().String())
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	for _, s := range stores {
 		if err := s.WaitReady(ctx); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return stores
 }
 
@@ -236,10 +253,12 @@ func unpackArchive(t *testing.T, path string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	unzipped, err := gzip.NewReader(bytes.NewReader(packed))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir, archive := t.TempDir(), tar.NewReader(unzipped)
 	for {
 		header, err := archive.Next()
@@ -248,11 +267,14 @@ func unpackArchive(t *testing.T, path string) string {
 		} else if err != nil {
 			t.Fatal(err)
 		}
+
 		if header.Typeflag != tar.TypeReg {
 			continue
 		}
+
 		name := filepath.Join(dir, header.Name)
 		content, err := io.ReadAll(archive)
+
 		err = errors.Join(err, os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, content, 0o600))
 		if err != nil {
 			t.Fatal(err)

@@ -45,6 +45,7 @@ func (r *Remote) Close() error {
 			}
 		}
 	}
+
 	r.life.beginStop(errClosed)
 	r.life.goroutines.Wait()
 	return nil
@@ -88,14 +89,17 @@ func exchange(ctx context.Context, s *rpc.Session, e effect, request, reply *wir
 		return err
 	}
 	defer call.Close()
+
 	message, _, err := call.Receive(ctx)
 	if e == changesStore && err != nil {
 		message, err = settleWrite(ctx, call, err)
 	}
+
 	if err == nil {
 		*reply = *readWire(message)
 		reply.callError(&err)
 	}
+
 	return err
 }
 
@@ -116,6 +120,7 @@ func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session
 		if err == nil {
 			err = try(s)
 		}
+
 		isRepeatable := errors.Is(err, rpc.ErrNotBegun) || errors.Is(err, rpc.ErrConnectionLost) ||
 			errors.Is(err, errElsewhere)
 		switch {
@@ -127,6 +132,7 @@ func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session
 		case isRepeatable:
 			err = ctx.Err()
 		}
+
 		switch {
 		case err == nil || ctx.Err() == nil || !errors.Is(err, ctx.Err()):
 			return err
@@ -135,6 +141,7 @@ func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session
 		case e == waitsOnReplica:
 			return err
 		}
+
 		return wrapErrors(ErrNoLeader, err)
 	}
 }
@@ -162,6 +169,7 @@ func receiveStream(ctx context.Context, call *rpc.Call, handle func(*wire) error
 			w.callError(&err)
 			return w, err
 		}
+
 		if err := handle(w); err != nil {
 			return w, err
 		}
@@ -224,17 +232,21 @@ func (r *Remote) Backup(ctx context.Context, w io.Writer) (info BackupInfo, err 
 			return err
 		}
 		defer call.Close()
+
 		hasBegun := false
 		last, err := receiveStream(ctx, call, func(part *wire) error {
 			hasBegun = true
 			_, err := w.Write(part.in.B)
 			return err
 		})
+
 		if hasBegun && (errors.Is(err, rpc.ErrConnectionLost) || errors.Is(err, errElsewhere)) {
 			return fmt.Errorf("raftstore: the backup is incomplete: %w", cmp.Or(r.life.errIfStopping(), errServerLost))
 		}
+
 		return last.finishJSONReply(&info, err)
 	})
+
 	return info, err
 }
 
@@ -264,13 +276,16 @@ func (r *Remote) TransferLeadership(ctx context.Context, to string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(r.life.ctx, cancel)()
+
 	done := make(chan error, 1)
 	if !r.life.goUnlessStopping(func() { done <- r.transferAtLeader(ctx, to) }) { // so that Close waits for its session
 		return r.life.stopReason()
 	}
+
 	if err := <-done; err != nil {
 		return cmp.Or(r.life.errIfStopping(), err)
 	}
+
 	return nil
 }
 
@@ -280,14 +295,17 @@ func (r *Remote) transferAtLeader(ctx context.Context, to string) error {
 		return err
 	}
 	defer s.Close()
+
 	call, err := startCall(s, newAdministrationRequest(callTransfer, 0, to), readsFromLeader)
 	if err != nil {
 		return wrapErrors(ErrNotLeader, err)
 	}
 	defer call.Close()
+
 	_, err = receiveStream(ctx, call, func(*wire) error { return nil })
 	if errors.Is(err, rpc.ErrConnectionLost) || errors.Is(err, errElsewhere) {
 		return wrapErrors(ErrUnknownOutcome, errServerLost)
 	}
+
 	return err
 }

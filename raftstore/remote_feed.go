@@ -86,6 +86,7 @@ func (r *Remote) followHistory(
 func (r *Remote) joinFeed(request historyRequest, from Revision, mayShare bool) feedCursor {
 	r.feeds.mu.Lock()
 	defer r.feeds.mu.Unlock()
+
 	shared := r.feeds.shared[request]
 	isAhead := false // of the shared feed, which is then of no use to later watchers either
 	if shared != nil {
@@ -98,6 +99,7 @@ func (r *Remote) joinFeed(request historyRequest, from Revision, mayShare bool) 
 			return cursor
 		}
 	}
+
 	ctx, cancel := context.WithCancel(r.life.ctx)
 	f := &feed{
 		remote: r, request: request, from: from, oldest: from, next: from, cancel: cancel, watchers: 1,
@@ -109,9 +111,11 @@ func (r *Remote) joinFeed(request historyRequest, from Revision, mayShare bool) 
 		}
 		r.feeds.shared[request] = f
 	}
+
 	if !r.life.goUnlessStopping(func() { f.end(f.receiveBatches(ctx)) }) {
 		f.end(r.life.stopReason())
 	}
+
 	return feedCursor{feed: f}
 }
 
@@ -119,6 +123,7 @@ func (f *feed) leave() {
 	feeds := &f.remote.feeds
 	feeds.mu.Lock()
 	defer feeds.mu.Unlock()
+
 	f.watchers--
 	if f.watchers == 0 {
 		f.cancel()
@@ -144,6 +149,7 @@ func (c *feedCursor) deliverBatches(
 		if err != nil {
 			return err
 		}
+
 		// A batch below next was for other watchers, or is the progress of a server that is behind this one.
 		for len(batches) > 0 {
 			n := 0
@@ -151,16 +157,20 @@ func (c *feedCursor) deliverBatches(
 				*next, hasAsked = max(*next, batches[n].Revision+1), hasAsked && len(batches[n].Changes) > 0
 				n++
 			}
+
 			if n > 0 {
 				if err := deliver(batches[:n]); err != nil {
 					return err
 				}
 			}
+
 			batches = batches[max(n, 1):]
 		}
+
 		if arrived == nil {
 			continue
 		}
+
 		select {
 		case <-arrived:
 		case _, isOpen := <-progressRequests:
@@ -181,18 +191,22 @@ func (c *feedCursor) takeBatches(next Revision) (_ []Batch, arrived <-chan struc
 	f := c.feed
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if c.position < f.dropped && next < f.oldest {
 		return nil, nil, errFellBehind
 	}
+
 	batches := f.batches[max(c.position-f.dropped, 0):]
 	c.position = f.dropped + len(f.batches)
 	if f.unread > 0 {
 		f.unread = 0
 		f.demand.wakeLoop()
 	}
+
 	if len(batches) > 0 {
 		return batches, nil, nil
 	}
+
 	f.waiters++
 	return nil, f.arrived, f.err
 }
@@ -223,15 +237,18 @@ func (f *feed) receiveBatches(ctx context.Context) error {
 		if f.request.filter.OpOrder {
 			request = newRequest(callHistoryInOpOrder)
 		}
+
 		request.historyRequest(&f.request, &next)
 		call, err := startCall(s, request, waitsOnReplica)
 		if err != nil {
 			return err
 		}
 		defer call.Close()
+
 		f.useCall(call)
 		defer f.useCall(nil)
 		defer f.wakeWatchers()
+
 		_, err = receiveStream(ctx, call, func(message *wire) error {
 			var b Batch
 			size := len(message.in.B) + 128
@@ -239,13 +256,16 @@ func (f *feed) receiveBatches(ctx context.Context) error {
 			if message.in.Err != nil {
 				return message.finishReply(nil)
 			}
+
 			next = max(next, b.Revision+1)
 			f.remote.noteRevision(b.Revision)
 			if isFull := f.appendBatch(b, size); isFull || !call.HasMore() {
 				return f.awaitWatchers(ctx, call, isFull)
 			}
+
 			return nil
 		})
+
 		return cmp.Or(err, clusterparts.ErrWatchEnded)
 	})
 }
@@ -256,13 +276,16 @@ func (f *feed) appendBatch(b Batch, size int) (isFull bool) {
 	if f.isShared() {
 		retention = feedRetention
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	// A few batches always stay, so that the watchers of a large one can all read it.
 	for len(f.batches) > 4 && f.size-f.sizes[0] >= max(f.unread, retention) {
 		f.oldest, f.size = max(f.oldest, f.batches[0].Revision+1), f.size-f.sizes[0]
 		f.batches, f.sizes, f.dropped = f.batches[1:], f.sizes[1:], f.dropped+1
 	}
+
 	f.batches, f.sizes = append(f.batches, b), append(f.sizes, size)
 	f.size, f.unread, f.next = f.size+size, f.unread+size, max(f.next, b.Revision+1)
 	return f.unread >= feedReadAhead
@@ -281,6 +304,7 @@ func (f *feed) awaitWatchers(ctx context.Context, call *rpc.Call, isFull bool) e
 		}
 		return err
 	}
+
 	for isFull {
 		select {
 		case <-f.demand:
@@ -291,6 +315,7 @@ func (f *feed) awaitWatchers(ctx context.Context, call *rpc.Call, isFull bool) e
 		isFull = f.unread > 0
 		f.mu.Unlock()
 	}
+
 	return nil
 }
 

@@ -62,6 +62,7 @@ func (r *Remote) Range(ctx context.Context, keys Range, opts ...ReadOption) iter
 		if err == nil {
 			_, err = r.fetchRange(ctx, o, keys, func(kv KV) bool { return yield(kv, nil) })
 		}
+
 		if err != nil {
 			yield(KV{}, err)
 		}
@@ -85,33 +86,42 @@ func (r *Remote) fetchRange(
 			if message.in.Err != nil {
 				break
 			}
+
 			kv.Value = slices.Clone(kv.Value) // or one value would keep the whole message alive
 			if !visit(kv) || keys.Limit == 1 {
 				return errEnough
 			}
+
 			o = readOptions{mode: atRevision, rev: at}
 			keys.skipThrough(kv.Key)
 		}
+
 		return message.finishReply(nil)
 	}
+
 	_, e := r.newRead(callRange, o)
 	err = r.repeatCall(ctx, e, func(s *rpc.Session) error {
 		request, _ := r.newRead(callRange, o)
 		request.keyRange(&keys)
+
 		call, err := startCall(s, request, e)
 		if err != nil {
 			return err
 		}
 		defer call.Close()
+
 		last, err := receiveStream(ctx, call, takeKeys)
 		if err != nil {
 			return err
 		}
+
 		return takeKeys(last)
 	})
+
 	if errors.Is(err, errEnough) {
 		err = nil
 	}
+
 	return at, err
 }
 
@@ -131,10 +141,12 @@ func (r *Remote) Query(ctx context.Context, q Query, opts ...ReadOption) (Page, 
 	if _, err := t.validateAndConvert(); err != nil {
 		return Page{}, err
 	}
+
 	o, err := collectReadOptions(opts)
 	if err != nil {
 		return Page{}, err
 	}
+
 	request, e := r.newRead(callQuery, o)
 	request.query(&q)
 	reply, err := r.callServer(ctx, e, request)
@@ -143,6 +155,7 @@ func (r *Remote) Query(ctx context.Context, q Query, opts ...ReadOption) (Page, 
 	if err := reply.finishReply(err); err != nil {
 		return Page{}, err
 	}
+
 	r.noteRevision(page.Revision)
 	return page, nil
 }
@@ -152,10 +165,12 @@ func (r *Remote) Count(ctx context.Context, keys Range, opts ...ReadOption) (n i
 	if err := keys.validateForCall("Count"); err != nil {
 		return 0, err
 	}
+
 	o, err := collectReadOptions(opts)
 	if err != nil {
 		return 0, err
 	}
+
 	request, e := r.newRead(callCount, o)
 	request.keyRange(&keys)
 	reply, err := r.callServer(ctx, e, request)

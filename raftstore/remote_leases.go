@@ -18,9 +18,11 @@ func (r *Remote) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 		from = time.Now()
 		g, err = r.requestGrant(ctx, 0, ttl)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	r.renewerOnce.Do(func() {
 		renewer := newLeaseRenewer(r.life, max(g.heartbeat, 20*time.Millisecond), r.sendRenewals)
 		r.renewer.Store(renewer)
@@ -28,6 +30,7 @@ func (r *Remote) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 			renewer.leases.Close()
 		}
 	})
+
 	return r.renewer.Load().startRenewing(r, g.LeaseInfo, from)
 }
 
@@ -41,9 +44,11 @@ func (r *Remote) requestGrant(ctx context.Context, id LeaseID, ttl time.Duration
 	if err := checkLeaseTTL(ttl); err != nil {
 		return g, err
 	}
+
 	if id == 0 {
 		id = newLeaseID() // here, so that all copies of the call have the same
 	}
+
 	request := newRequest(callGrant)
 	request.grant(&grant{LeaseInfo: LeaseInfo{ID: id, TTL: ttl}})
 	reply, err := r.callWrite(ctx, request)

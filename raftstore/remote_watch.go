@@ -18,6 +18,7 @@ func (r *Remote) Watch(ctx context.Context, keys Range, opts ...WatchOption) ite
 		if err == nil {
 			read, err = collectReadOptions(o.read)
 		}
+
 		w := remoteWatch{remote: r, keys: keys, progressRequests: o.progressRequests, yield: yield}
 		for err == nil {
 			err = w.followFromSnapshot(ctx, read)
@@ -25,6 +26,7 @@ func (r *Remote) Watch(ctx context.Context, keys Range, opts ...WatchOption) ite
 				err, read = w.sendEvent(ctx, clusterparts.Event[KV]{Op: clusterparts.Reset}), readOptions{mode: local}
 			}
 		}
+
 		if !w.isStopped {
 			yield(clusterparts.Event[KV]{}, err)
 		}
@@ -62,12 +64,14 @@ func (w *remoteWatch) followFromSnapshot(ctx context.Context, read readOptions) 
 		})
 		return sendErr == nil
 	})
+
 	if err := errors.Join(err, sendErr); err != nil {
 		return err
 	}
 	if err := w.sendEvent(ctx, clusterparts.Event[KV]{Op: clusterparts.Synced, Revision: at}); err != nil {
 		return err
 	}
+
 	return w.remote.followHistory(ctx, historyRequest{keys: w.keys}, at+1, w.progressRequests,
 		func(batches []Batch) error {
 			for _, b := range batches {
@@ -80,8 +84,10 @@ func (w *remoteWatch) followFromSnapshot(ctx context.Context, read readOptions) 
 						return err
 					}
 				}
+
 				at = max(at, b.Revision)
 			}
+
 			return w.sendEvent(ctx, clusterparts.Event[KV]{Op: clusterparts.Progress, Revision: at})
 		})
 }
@@ -104,9 +110,11 @@ func (r *Remote) History(ctx context.Context, keys Range, from Revision, opts ..
 							return errEnough
 						}
 					}
+
 					return nil
 				})
 		}
+
 		if !errors.Is(err, errEnough) {
 			yield(Batch{}, err)
 		}

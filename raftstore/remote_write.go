@@ -71,9 +71,11 @@ func (w *remoteWrite) send(ctx context.Context, s *rpc.Session) error {
 		w.remote.tickets.retire(w.ticket)
 		w.ticket = w.remote.tickets.issue(since)
 	}
+
 	request := wire{out: append(make([]byte, 0, 48+len(w.request.out)), callOnce)}
 	request.ticket(&w.ticket)
 	request.out = append(request.out, w.request.out...)
+
 	err := exchange(ctx, s, changesStore, &request, w.reply)
 	switch {
 	case isOutcome(err):
@@ -86,6 +88,7 @@ func (w *remoteWrite) send(ctx context.Context, s *rpc.Session) error {
 		w.isInDoubt = true
 		return errElsewhere
 	}
+
 	return err
 }
 
@@ -108,8 +111,10 @@ func settleWrite(ctx context.Context, call *rpc.Call, cause error) (message []by
 		defer cancel()
 		message, _, err = call.Receive(grace)
 	}
+
 	if err != nil && !errors.Is(err, rpc.ErrNotBegun) {
 		err = ErrUnknownOutcome
 	}
+
 	return message, err
 }

@@ -45,6 +45,7 @@ func TestHistoryInOpOrder(t *testing.T) {
 		mustPut(t, ctx, s, "m/2", "")
 		mustPut(t, ctx, s, "m/1", "")
 		put := func(key string) raftstore.Op { return raftstore.Op{Kind: raftstore.PutKey, Key: key} }
+
 		result, err := s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{
 			put("z"), {Kind: raftstore.DeleteKey, Range: &raftstore.Range{Prefix: "m/"}},
 			{Kind: raftstore.Nested, Txn: &raftstore.Txn{Then: []raftstore.Op{put("y"), put("a")}}}, put("b"),
@@ -52,6 +53,7 @@ func TestHistoryInOpOrder(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		mustPut(t, ctx, s, "a", "later")
 		check := func(
 			when string,
@@ -70,6 +72,7 @@ func TestHistoryInOpOrder(t *testing.T) {
 				}
 			}
 		}
+
 		check("at first", s.History)
 		check("through a client", clientOf(t, c, "n0").History)
 		c.Stop("n0")
@@ -79,6 +82,7 @@ func TestHistoryInOpOrder(t *testing.T) {
 		if err := c.Any().Compact(ctx, result.Revision); err != nil {
 			t.Fatal(err)
 		}
+
 		raftstore.SnapshotAndEmptyLog(t, c.Any())
 		joined := c.Add(nil)
 		c.Ready()
@@ -90,10 +94,12 @@ func TestRestoreAndRecoverAdvanceTheRevision(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 1)
 		kept := mustPut(t, ctx, c.Any(), "k", "old")
+
 		var backup bytes.Buffer
 		if _, err := c.Any().Backup(ctx, &backup); err != nil {
 			t.Fatal(err)
 		}
+
 		seen := mustPut(t, ctx, c.Any(), "lost", "")
 		c.Stop("n0")
 		for _, how := range []string{"restore", "restore", "recover"} {
@@ -107,9 +113,11 @@ func TestRestoreAndRecoverAdvanceTheRevision(t *testing.T) {
 					AdvanceRevision: true,
 				})
 			}
+
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			cfg.Network, cfg.Listen = c.Network("n0"), c.Addr("n0")
 			s := openStore(t, cfg)
 			if kv, err := s.Get(ctx, "k"); kv.Mod != kept || s.Revision() < seen+1e5 {
@@ -119,6 +127,7 @@ func TestRestoreAndRecoverAdvanceTheRevision(t *testing.T) {
 				new(*raftstore.CompactedError)) {
 				t.Errorf("%s: resuming gives %v", how, err)
 			}
+
 			seen = mustPut(t, ctx, s, "lost", "")
 			s.Close()
 		}
@@ -129,12 +138,14 @@ func TestAdvanceRevision(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
 		kept := mustPut(t, ctx, c.Any(), "k", "v")
+
 		var events []string
 		for e, err := range c.Follower().Watch(ctx, raftstore.Range{}) {
 			events = append(events, fmt.Sprint(e.Op, e.Revision))
 			if err != nil || e.Revision == 5000 {
 				break
 			}
+
 			if e.Op == clusterparts.Synced {
 				remote := clientOf(t, c, "n0")
 				err := errors.Join(remote.AdvanceRevision(ctx, 5000), remote.AdvanceRevision(ctx, 4000))
@@ -143,6 +154,7 @@ func TestAdvanceRevision(t *testing.T) {
 				}
 			}
 		}
+
 		put := fmt.Sprint(clusterparts.Put, kept)
 		want := []string{
 			put,
@@ -154,6 +166,7 @@ func TestAdvanceRevision(t *testing.T) {
 		if next := mustPut(t, ctx, c.Any(), "k", "w"); next != 5001 || !slices.Equal(events, want) {
 			t.Errorf("the next revision is %d, and a watcher saw %q", next, events)
 		}
+
 		if err := c.Any().AdvanceRevision(ctx, 1<<63); len(fieldErrorPaths(err)) != 1 {
 			t.Error(err)
 		}
@@ -170,6 +183,7 @@ func TestRaiseTxnLimit(t *testing.T) {
 		if _, err := s.Put(ctx, "k", value); err != nil {
 			t.Fatal(err)
 		}
+
 		if kv, err := clientOf(t, c, c.Leader().Stats().Name).Get(ctx, "k"); len(kv.Value) != len(value) {
 			t.Errorf("read %d bytes, %v", len(kv.Value), err)
 		}
@@ -202,6 +216,7 @@ func TestNodeOfTheLastReleaseHoldsBackOnlyWhatIsNew(t *testing.T) {
 		}
 		return mvcc.EntryVersion
 	})
+
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.Quota = 1 << 30 }))
 		s, remote := c.Node("n0"), clientOf(t, c, "n0")
@@ -209,6 +224,7 @@ func TestNodeOfTheLastReleaseHoldsBackOnlyWhatIsNew(t *testing.T) {
 		if err := s.AdvanceRevision(ctx, 100); !errors.Is(err, raftstore.ErrVersion) {
 			t.Errorf("AdvanceRevision: %v", err)
 		}
+
 		s.RaiseTxnLimit(raftstore.MaxTxnLimit)
 		if _, err := s.Put(ctx, "k", make([]byte, 4<<20)); !errors.Is(err, raftstore.ErrTooLarge) {
 			t.Errorf("a put beyond the old node's frames: %v", err)
@@ -216,11 +232,13 @@ func TestNodeOfTheLastReleaseHoldsBackOnlyWhatIsNew(t *testing.T) {
 		if err := remote.WaitReady(ctx); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Delay("app", "n0", 200*time.Millisecond)
 		time.AfterFunc(time.Millisecond, func() { s.Shutdown(ctx) })
 		if _, err := remote.Put(ctx, "k", nil); err != nil {
 			t.Fatal("a put during Shutdown:", err)
 		}
+
 		c.Stop("n0")
 		c.Restart("n0")
 		c.Ready()
@@ -229,6 +247,7 @@ func TestNodeOfTheLastReleaseHoldsBackOnlyWhatIsNew(t *testing.T) {
 		if _, err := remote.Put(ctx, "k", nil); !errors.Is(err, raftstore.ErrUnknownOutcome) {
 			t.Errorf("a put whose reply is lost: %v", err)
 		}
+
 		if kv, err := c.Node("n2").Get(ctx, "k"); kv.Version != 2 {
 			t.Errorf("two puts have left version %d, %v", kv.Version, err)
 		}

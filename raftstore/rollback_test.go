@@ -42,24 +42,30 @@ func TestRolledBackDirectory(t *testing.T) {
 			c.Kill(name)
 			lead := c.Leader()
 			c.Wipe(name)
+
 			for file, data := range older {
 				c.Disk(name).WriteFile(file, data)
 			}
+
 			c.Restart(name)
 			c.Until("the former "+role+" stops", func() bool { return c.Node(name).Err() != nil })
 			stopped := c.Node(name).Err()
 			c.Stop(name)
+
 			for _, err := range []error{stopped, c.TryRestart(name)} {
 				if !errors.Is(err, raftstore.ErrRolledBack) || !errors.Is(err, raftstore.ErrStorage) ||
 					!strings.Contains(err.Error(), "empty the directory") {
 					t.Fatalf("%s: %v", role, err)
 				}
 			}
+
 			if all := got.drain(); !slices.Contains(all, lead.Stats().Name+" rolled back "+name) {
 				t.Errorf("%s: notices %q", role, all)
 			}
+
 			network := memnet.New(memnet.Config{})
 			t.Cleanup(func() { _ = network.Close() })
+
 			refused := raftstore.Config{
 				Name:      name,
 				Dir:       "data",
@@ -68,12 +74,14 @@ func TestRolledBackDirectory(t *testing.T) {
 				Listen:    ":7000",
 				Advertise: "alone:7000",
 			}
+
 			c.Wipe(name)
 			c.Restart(name)
 			wantValue(t, ctx, c.Node(name), "k", "v")
 			if _, err := raftstore.Recover(refused); err != nil {
 				t.Fatal(err)
 			}
+
 			mustPut(t, ctx, openStore(t, refused), "k", "recovered")
 		})
 	}
@@ -88,6 +96,7 @@ func TestOverlappingSnapshotsAreNoRollback(t *testing.T) {
 		name := s.Stats().Name
 		mustPut(t, ctx, lead, "fill", strings.Repeat("x", 20<<10))
 		c.Ready()
+
 		var writing atomic.Bool
 		c.Disk(name).Intercept(func(op disk.Op) disk.Fault {
 			if op.Kind == disk.Sync && strings.Contains(op.Name, "snapshots") && !writing.Swap(true) {
@@ -95,19 +104,23 @@ func TestOverlappingSnapshotsAreNoRollback(t *testing.T) {
 			}
 			return disk.Fault{}
 		})
+
 		raftstore.SnapshotEvery(s, 4<<10)
 		c.Until("the follower takes a snapshot", writing.Load)
 		c.Partition([]string{name})
+
 		for _, v := range []string{"1", "2", "3"} {
 			mustPut(t, ctx, lead, "k", v)
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		raftstore.SnapshotAndEmptyLog(t, lead)
 		c.Heal()
 		time.Sleep(12 * time.Second)
 		if err, n := s.Err(), s.Stats().Restored; err != nil || n != 1 {
 			t.Fatalf("after %d snapshots: %v", n, err)
 		}
+
 		wantValue(t, ctx, s, "k", "3")
 	})
 }

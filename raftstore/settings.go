@@ -33,6 +33,7 @@ func (r *settingsReplicator) replicateSettings(now time.Time) {
 		r.lastHashCheck = now
 		return
 	}
+
 	if r.lastHashCheck.IsZero() {
 		r.lastHashCheck = now
 	}
@@ -43,6 +44,7 @@ func (r *settingsReplicator) replicateSettings(now time.Time) {
 			return // one proposal at a time
 		}
 	}
+
 	common, v := r.commonVersion(), r.node.fsm.View()
 	op := v.NextConfigOp(common, mvcc.Settings{
 		Quota:   uint64(r.node.cfg.Quota),
@@ -53,6 +55,7 @@ func (r *settingsReplicator) replicateSettings(now time.Time) {
 	} else if op == nil && v.Version >= mvcc.SettingsVersion && now.Sub(r.lastHashCheck) >= hashCheckInterval {
 		r.lastHashCheck, op = now, mvcc.EncodeHashCheck()
 	}
+
 	if op != nil {
 		r.pending = r.proposeAndRecheck(op)
 	}

@@ -23,26 +23,32 @@ func TestQuota(t *testing.T) {
 		c.Until("the quota is in force", func() bool { return c.Follower().Stats().Quota == quota })
 		s := c.Follower()
 		value := make([]byte, 10<<10)
+
 		l, err := s.Grant(ctx, time.Hour)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if _, err := s.Put(ctx, "leased", value, raftstore.OnLease(l.ID())); err != nil {
 			t.Fatal(err)
 		}
+
 		n := 0
 		for ; err == nil; n++ {
 			_, err = s.Put(ctx, fmt.Sprint("k", n), value)
 		}
+
 		if !errors.Is(err, raftstore.ErrQuota) || n < 90 {
 			t.Fatalf("put %d: %v", n, err)
 		}
+
 		at := s.Revision()
 		for _, other := range c.Stores() {
 			if _, err := other.Put(ctx, "k0", nil); !errors.Is(err, raftstore.ErrQuota) {
 				t.Errorf("%s: %v", other.Stats().Name, err)
 			}
 		}
+
 		del := raftstore.Op{Kind: raftstore.DeleteKey, Key: "k1"}
 		full := raftstore.Op{
 			Kind: raftstore.Nested,
@@ -51,9 +57,11 @@ func TestQuota(t *testing.T) {
 		if _, err := s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{del, full}}); !errors.Is(err, raftstore.ErrQuota) {
 			t.Errorf("a nested put: %v", err)
 		}
+
 		if s.Revision() != at {
 			t.Error("something was put")
 		}
+
 		// Overwriting is a put too. All other operations work.
 		if kv, err := s.Get(ctx, "k0"); err != nil || len(kv.Value) != len(value) {
 			t.Error(err)
@@ -64,6 +72,7 @@ func TestQuota(t *testing.T) {
 		if _, err := s.Grant(ctx, time.Hour); err != nil {
 			t.Error(err)
 		}
+
 		// Puts in the branch that is not taken do not matter.
 		res, err := s.Txn(ctx, raftstore.Txn{
 			If:   []raftstore.Cond{raftstore.Absent("k0")},
@@ -73,22 +82,26 @@ func TestQuota(t *testing.T) {
 		if err != nil || res.Results[0].Count != 1 {
 			t.Error(res, err)
 		}
+
 		if err := l.Revoke(ctx); err != nil {
 			t.Error(err)
 		}
 		if _, _, err := s.DeleteRange(ctx, raftstore.Range{Prefix: "k8"}); err != nil {
 			t.Error(err)
 		}
+
 		for i := range 5 {
 			if _, err := s.Put(ctx, fmt.Sprint("new", i), value); err != nil {
 				t.Fatalf("after deleting: %v; %+v", err, s.Stats())
 			}
 		}
+
 		for i := range scale.ForRace(300, 120) { // old versions of a key are history, which is compacted
 			if _, err := s.Put(ctx, "new0", value); err != nil {
 				t.Fatalf("version %d: %v; %+v", i, err, s.Stats())
 			}
 		}
+
 		if st := s.Stats(); st.Size > quota+64<<10 {
 			t.Errorf("it has grown to %d", st.Size)
 		}
@@ -104,6 +117,7 @@ func TestSettingsApplyPromptly(t *testing.T) {
 				cfg.Quota = int64(len(quotas)+1) << 20
 				quotas[cfg.Name] = cfg.Quota
 			}))
+
 			inForce := func() {
 				t.Helper()
 				c.Ready()
@@ -115,10 +129,12 @@ func TestSettingsApplyPromptly(t *testing.T) {
 					}
 				}
 			}
+
 			inForce()
 			if nodes == 1 {
 				return
 			}
+
 			for range 2 {
 				next := c.Follower().Stats().Name
 				if err := c.Leader().TransferLeadership(ctx, next); err != nil {
@@ -137,6 +153,7 @@ func TestLeadOverQuota(t *testing.T) {
 		c := raftstoretest.New(t, 1, raftstoretest.Configure(func(cfg *raftstore.Config) {
 			cfg.Quota, cfg.Logger = 100_000, slog.New(slog.NewTextHandler(&said, nil))
 		}))
+
 		s := c.Leader()
 		c.Until("the quota is in force", func() bool { return s.Stats().Quota > 0 })
 		fill := func() {
@@ -149,6 +166,7 @@ func TestLeadOverQuota(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		warnings := func() int { return strings.Count(said.String(), raftstore.ErrQuota.Error()) }
 		empty := func() {
 			t.Helper()
@@ -156,9 +174,11 @@ func TestLeadOverQuota(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		leads, ended := make(chan struct{}), make(chan error)
 		run, stop := context.WithCancel(ctx)
 		defer stop()
+
 		fill()
 		go func() {
 			ended <- s.Lead(run, "boss", nil, func(ctx context.Context, _ *raftstore.Held) error {
@@ -167,11 +187,13 @@ func TestLeadOverQuota(t *testing.T) {
 				return nil
 			})
 		}()
+
 		for round := range 2 {
 			time.Sleep(10 * time.Second)
 			if n := warnings(); n != round+1 {
 				t.Errorf("round %d: %d warnings", round, n)
 			}
+
 			empty()
 			<-leads
 			fill()
@@ -180,6 +202,7 @@ func TestLeadOverQuota(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		stop()
 		if err := <-ended; err != nil {
 			t.Error(err)
@@ -194,22 +217,27 @@ func TestQuotaIsLeftByDeletingAll(t *testing.T) {
 		c := raftstoretest.New(t, 1, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.Quota = quota }))
 		s := c.Leader()
 		c.Until("the quota is in force", func() bool { return s.Stats().Quota == quota })
+
 		for round := range 2 {
 			n, err := 0, error(nil)
 			for ; err == nil; n++ {
 				_, err = s.Put(ctx, fmt.Sprintf("jobs/%06d", n), nil)
 			}
+
 			if !errors.Is(err, raftstore.ErrQuota) || n < 2000 {
 				t.Fatalf("round %d, put %d: %v", round, n, err)
 			}
+
 			if _, _, err := s.DeleteRange(ctx, raftstore.Range{Prefix: "jobs/"}); err != nil {
 				t.Fatal(err)
 			}
+
 			for i := range 10 {
 				if _, err := s.Put(ctx, "z", nil); err != nil {
 					t.Fatalf("put %d: %v; %+v", i, err, s.Stats())
 				}
 			}
+
 			if h, err := s.TryLock(ctx, "l"); err != nil {
 				t.Errorf("TryLock: %v; %+v", err, s.Stats())
 			} else if err := h.Release(ctx); err != nil {
@@ -229,11 +257,13 @@ func TestOlderVersion(t *testing.T) {
 		}
 		return mvcc.EntryVersion
 	})
+
 	raftstore.SetHashCheckInterval(t, 5*time.Second)
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) {
 			cfg.Quota, cfg.SnapshotBytes = 1<<30, 4<<10
 		}))
+
 		versions := func(want uint16) bool {
 			for _, s := range c.Stores() {
 				if raftstore.EntryVersion(s) != want {
@@ -242,6 +272,7 @@ func TestOlderVersion(t *testing.T) {
 			}
 			return true
 		}
+
 		for round := range scale.ForRace(30, 15) { // each leads for a while, and all are sent snapshots
 			c.Any().Put(ctx, fmt.Sprint("k", round), make([]byte, 1<<10))
 			if round%5 == 4 {
@@ -252,34 +283,43 @@ func TestOlderVersion(t *testing.T) {
 				c.Restart(name)
 				c.Ready()
 			}
+
 			time.Sleep(time.Second)
 		}
+
 		if !versions(mvcc.FirstVersion) || c.Leader().Stats().Quota != 0 {
 			t.Fatal("the cluster writes what one of its nodes does not know")
 		}
+
 		c.Stop(old)
 		old = "none"
 		c.Restart("n2")
 		c.Ready()
+
 		c.Until("the new version, and what came with it", func() bool {
 			return versions(mvcc.EntryVersion) && c.Node("n2").Stats().Quota == 1<<30
 		})
+
 		c.Stop("n2")
 		mustPut(t, ctx, c.Leader(), "k", "v")
 		old = "n2"
+
 		err := c.TryRestart("n2")
 		if err == nil {
 			s := c.Node("n2")
 			<-s.Done()
 			err = s.Err()
 		}
+
 		if !errors.Is(err, raftstore.ErrVersion) {
 			t.Errorf("the older program: %v", err)
 		}
+
 		for range 60 { // until the log does not go back to the beginning
 			mustPut(t, ctx, c.Leader(), "more", strings.Repeat("x", 4<<10))
 			time.Sleep(time.Second / 10)
 		}
+
 		old = "n3"
 		s := c.Node(c.Add(nil))
 		select {

@@ -23,6 +23,7 @@ func TestLeaderOutlastsPausesBelowTheHeartbeatTimeout(t *testing.T) {
 			}
 			time.Sleep(30 * time.Millisecond)
 		}
+
 		mustPut(t, ctx, c.Any(), "k", "")
 		if c.Leader().Stats().Term != term {
 			t.Errorf("%d elections", c.Leader().Stats().Term-term)

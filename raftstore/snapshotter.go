@@ -35,6 +35,7 @@ func (s *snapshotter) runSnapshotLoop() {
 	n := s.node
 	tick := time.NewTicker(n.cfg.HeartbeatTimeout)
 	defer tick.Stop()
+
 	dirCheckedAt := time.Now()
 	for {
 		select {
@@ -49,6 +50,7 @@ func (s *snapshotter) runSnapshotLoop() {
 		case <-n.life.stopping:
 			return
 		}
+
 		s.markLogStarted()
 		s.snapshotIfDue()
 	}
@@ -60,15 +62,18 @@ func (s *snapshotter) snapshotIfDue() {
 	n := s.node
 	stats, servers := n.fsm.Stats(), n.raftServers()
 	rank := slices.IndexFunc(servers, func(m raft.Server) bool { return m.ID == raft.ServerID(n.id) })
+
 	threshold := fsm.SnapshotThreshold(max(s.minLogBytes.Load(), n.fsm.View().Bytes/2), rank, len(servers))
 	if !s.isSnapshotDue(stats.LogBytes, threshold) {
 		return
 	}
+
 	rc := n.raft.ReloadableConfig()
 	rc.TrailingLogs = stats.TrailingLogs(s.minLogBytes.Load())
 	if err := n.raft.ReloadConfig(rc); err != nil {
 		n.log.Warn("could not set the number of trailing log entries", "error", err)
 	}
+
 	start := time.Now()
 	switch err := n.transport.TakeSnapshot(); {
 	case err == nil:
@@ -91,9 +96,11 @@ func (s *snapshotter) isSnapshotDue(logBytes, threshold int64) bool {
 		n.log.Warn("replacing a corrupt snapshot", "error", n.dir.Snapshots.Err())
 		return true
 	}
+
 	if n.transport.IsSendingSnapshot() {
 		threshold *= 4
 	}
+
 	return logBytes >= threshold
 }
 

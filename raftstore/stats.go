@@ -101,12 +101,14 @@ func (s *Store) Stats() Stats {
 	if c := n.dir.Identity.Get().Cluster; !c.IsZero() {
 		st.Cluster = c.String()
 	}
+
 	for _, m := range n.raftServers() {
 		st.Peers++
 		if m.Suffrage == raft.Voter {
 			st.Voters++
 		}
 	}
+
 	st.DiskFull = n.space.shortage.Load().hasBegun()
 	st.QueuedOps, st.Retried, st.Unknown = s.writes.queue.Stats()
 	st.Rounds, st.RoundsServed = s.reads.rounds.roundCounts()

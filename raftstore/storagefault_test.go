@@ -27,21 +27,25 @@ func TestStorageFault(t *testing.T) {
 					if who == "follower" {
 						victim, other = other, victim
 					}
+
 					mustPut(t, ctx, other, "before", "v")
 					name := victim.Stats().Name
 					c.FailDisk(name, fault)
 					mustPut(t, ctx, other, "during", "v")
+
 					select {
 					case <-victim.Done():
 					case <-time.After(30 * time.Second):
 						t.Fatal("the node goes on")
 					}
+
 					if err := victim.Err(); !errors.Is(err, raftstore.ErrStorage) || !errors.Is(err, fault) {
 						t.Errorf("it stopped with %v", err)
 					}
 					if _, err := victim.Get(ctx, "before"); !errors.Is(err, raftstore.ErrStorage) {
 						t.Errorf("a read on it: %v", err)
 					}
+
 					mustPut(t, ctx, other, "after", "v")
 					c.FailDisk(name, nil)
 					c.Stop(name)
@@ -61,20 +65,25 @@ func TestDiskFullOutcomes(t *testing.T) {
 		inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 			c := raftstoretest.Empty(t, raftstoretest.Seed(int64(at)))
 			name := c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect = 1 })
+
 			s, calls := c.Node(name), 0
 			var mu sync.Mutex
 			c.Disk(name).Intercept(func(op disk.Op) disk.Fault {
 				mu.Lock()
 				defer mu.Unlock()
+
 				if !op.Kind.Changes() {
 					return disk.Fault{}
 				}
+
 				calls++
 				if calls > at {
 					return disk.Fault{Err: syscall.ENOSPC}
 				}
+
 				return disk.Fault{}
 			})
+
 			var wg sync.WaitGroup
 			outcome := map[string]error{}
 			for i := range 30 {
@@ -87,10 +96,12 @@ func TestDiskFullOutcomes(t *testing.T) {
 					mu.Unlock()
 				})
 			}
+
 			wg.Wait()
 			c.Stop(name)
 			c.Restart(name)
 			c.Ready()
+
 			for key, err := range outcome {
 				_, gerr := c.Node(name).Get(ctx, key)
 				there := gerr == nil
@@ -110,6 +121,7 @@ func TestDiskFullOutcomes(t *testing.T) {
 			}
 		})
 	}
+
 	t.Logf("%d surely not applied, %d unknown", sure, unknown)
 	if sure == 0 || unknown == 0 {
 		t.Error("not both were seen")
@@ -123,11 +135,13 @@ func TestStorageFaultInElection(t *testing.T) {
 			c := raftstoretest.New(t, 3, raftstoretest.Seed(int64(seed)))
 			lead, victim := c.Leader(), c.Follower()
 			c.FailDisk(victim.Stats().Name, syscall.EIO)
+
 			if err := lead.TransferLeadership(ctx, ""); err != nil {
 				c.Kill(lead.Stats().Name) // to the victim, which could not take it
 				time.Sleep(3 * time.Second)
 				c.Restart(lead.Stats().Name)
 			}
+
 			<-victim.Done()
 			for _, s := range c.Stores() {
 				if s != victim {
@@ -145,6 +159,7 @@ func TestStorageFaultOnReturn(t *testing.T) {
 		inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 			c := raftstoretest.New(t, 3, raftstoretest.Seed(int64(seed)))
 			lead, victim := c.Leader(), c.Follower()
+
 			name := victim.Stats().Name
 			third := ""
 			for _, n := range c.Names() {
@@ -152,10 +167,12 @@ func TestStorageFaultOnReturn(t *testing.T) {
 					third = n
 				}
 			}
+
 			c.Partition([]string{name})
 			if err := lead.TransferLeadership(ctx, third); err != nil {
 				t.Fatal(err)
 			}
+
 			mustPut(t, ctx, lead, "before", "v")
 			var mu sync.Mutex
 			var stack []byte
@@ -170,16 +187,19 @@ func TestStorageFaultOnReturn(t *testing.T) {
 				}
 				return disk.Fault{Err: syscall.EIO}
 			})
+
 			c.Heal()
 			<-victim.Done()
 			if err := victim.Err(); !errors.Is(err, raftstore.ErrStorage) || !errors.Is(err, syscall.EIO) {
 				t.Errorf("it stopped with %v", err)
 			}
+
 			mu.Lock()
 			if bytes.Contains(stack, []byte("handleConn")) {
 				t.Errorf("seed %d: on the connection's goroutine:\n%s", seed, stack)
 			}
 			mu.Unlock()
+
 			mustPut(t, ctx, lead, "after", "v")
 		})
 	}

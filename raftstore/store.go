@@ -59,6 +59,7 @@ func OpenWith(cfg Config, opts OpenOptions) (*Store, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
+
 	s := &Store{done: make(chan struct{}), options: &opts}
 	s.life = newLifecycle(cfg.Logger.With("node", cfg.Name), s.disconnectAndTearDown)
 	s.node = newRaftNode(cfg, s.life)
@@ -66,6 +67,7 @@ func OpenWith(cfg Config, opts OpenOptions) (*Store, error) {
 		_ = s.Close()
 		return nil, fmt.Errorf("raftstore: opening %s: %w", cfg.Dir, err)
 	}
+
 	s.startPartLoops()
 	return s, nil
 }
@@ -81,9 +83,11 @@ func (s *Store) assembleParts() error {
 	if err := n.openDataDir(); err != nil {
 		return err
 	}
+
 	if err := n.listenForPeers(s.dispatchRequest, s.failover.onRaftConnClosed, &clientServer{store: s}); err != nil {
 		return err
 	}
+
 	peerLoop := newWakeup()
 	s.settings = &settingsReplicator{node: n, queue: s.writes.queue, recheck: peerLoop}
 	s.peers = newPeerManager(n, s.writes, s.settings, peerLoop)
@@ -114,6 +118,7 @@ func (s *Store) startPartLoops() {
 	} {
 		s.life.goUnlessStopping(loop)
 	}
+
 	if ms := n.raftServers(); len(ms) == 1 && datadir.NodeID(ms[0].ID) == n.id && ms[0].Suffrage == raft.Voter {
 		n.Campaign() // no other node could lead
 	}
@@ -136,10 +141,12 @@ func (s *Store) tearDownParts() {
 	if err := s.node.closeConnectionsAndFiles(); err != nil {
 		s.life.recordCloseError(err)
 	}
+
 	// Notices end last, so that the fault that stopped the node is still delivered.
 	if err := s.life.stopReason(); !errors.Is(err, errClosed) {
 		s.node.notices.Send(Notice{Kind: NoticeStopped, Err: err})
 	}
+
 	s.node.notices.Close()
 }
 
@@ -162,12 +169,15 @@ func (s *Store) Shutdown(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		patience = min(patience, time.Until(deadline)/2) // a silent client must leave time for the transfer
 	}
+
 	dismissal, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
+
 	s.node.rpc.DismissClients(dismissal)
 	if _, isSelf := s.node.Leader(); isSelf && len(s.node.Voters()) > 1 {
 		_ = s.TransferLeadership(ctx, "") // on failure an election finds the next leader
 	}
+
 	return s.Close()
 }
 
@@ -209,13 +219,16 @@ func (s *Store) WaitReady(ctx context.Context) error {
 	if !errors.Is(err, ErrNoLeader) {
 		return err
 	}
+
 	if w := s.peers.bootstrapper.WaitingFor(); w != "" {
 		err = fmt.Errorf("%w; waiting %s", err, w)
 	} else if failures := s.node.rpc.DescribeFailures(); failures != "" { // a leader is known, but may refuse this node
 		err = fmt.Errorf("%w; %s", err, failures)
 	}
+
 	if refusal := s.node.rpc.RecentRefusal(); refusal != nil {
 		err = fmt.Errorf("%w%.0w", err, refusal) // only for errors.Is: the text names it already
 	}
+
 	return err
 }

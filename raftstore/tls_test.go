@@ -35,10 +35,12 @@ func tlsConfigFor(t testing.TB, a *certs.Authority, name string) *tls.Config {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: a.Pool()}
 }
 
@@ -46,6 +48,7 @@ func TestTLS(t *testing.T) {
 	leak.Check(t)
 	good, foreign := newAuthority(t), newAuthority(t)
 	ctx := timeoutContext(t, realTimeout)
+
 	var stores []*raftstore.Store
 	var join []string
 	for i := range 3 {
@@ -59,21 +62,26 @@ func TestTLS(t *testing.T) {
 		stores = append(stores, s)
 		join = append(join, s.Addr().String())
 	}
+
 	for i, s := range stores {
 		mustPut(t, ctx, s, fmt.Sprint(i), "v")
 	}
+
 	weak := tlsConfigFor(t, good, "lax")
 	weak.ClientAuth = tls.RequestClientCert
 	lax := openStore(t, raftstore.Config{Name: "lax", Join: join, TLS: weak})
+
 	nobody, err := tls.Dial("tcp", lax.Addr().String(), &tls.Config{RootCAs: good.Pool(), ServerName: "lax"})
 	if err == nil { // with TLS 1.3 the refusal comes with the first read
 		_ = nobody.SetDeadline(time.Now().Add(realTimeout))
 		_, err = nobody.Read(make([]byte, 1))
 		_ = nobody.Close()
 	}
+
 	if err == nil || !strings.Contains(err.Error(), "certificate required") {
 		t.Errorf("somebody without a certificate: %v", err)
 	}
+
 	// Three nodes must be refused: one from another authority, one without TLS, and one with another node's
 	// certificate, which GetConfigForClient hides from validation.
 	thief := tlsConfigFor(t, good, "n0")
@@ -84,20 +92,24 @@ func TestTLS(t *testing.T) {
 			GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return thief, nil },
 		}}),
 	}
+
 	for name, s := range strangers {
 		var err error
 		waitInRealTime(t, name+" is refused", func() bool {
 			err = s.WaitReady(timeoutContext(t, 100*time.Millisecond))
 			return err == nil || errors.Is(err, raftstore.ErrCertificate)
 		})
+
 		if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, raftstore.ErrCertificate) ||
 			s.Stats().Cluster != "" {
 			t.Errorf("%s: %v, cluster %q", name, err, s.Stats().Cluster)
 		}
+
 		if got := s.Stats().RefusedCertificates; got == 0 {
 			t.Errorf("%s counted %d", name, got)
 		}
 	}
+
 	waitInRealTime(t, "the cluster counts the refusals", func() bool {
 		refused := uint64(0)
 		for _, s := range stores {
@@ -105,12 +117,14 @@ func TestTLS(t *testing.T) {
 		}
 		return refused >= 3
 	})
+
 	begin := time.Now()
 	for _, s := range stores {
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}
 	}
+
 	t.Log("closed after", time.Since(begin))
 }
 
@@ -124,6 +138,7 @@ func TestCertificatesReplaced(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		issue := func(a *certs.Authority, name string) {
 			t.Helper()
 			cert, key, err := a.Issue(name, time.Hour)
@@ -133,9 +148,11 @@ func TestCertificatesReplaced(t *testing.T) {
 			write(name+".crt", cert)
 			write(name+".key", key)
 		}
+
 		pem := func(a *certs.Authority) []byte { cert, _, _ := a.PEM(); return cert }
 		old, next := newAuthority(t), newAuthority(t)
 		write("ca.crt", pem(old))
+
 		log := &lockedBuffer{}
 		c := raftstoretest.Empty(t)
 		add := func(by *certs.Authority, expect int) string {
@@ -151,6 +168,7 @@ func TestCertificatesReplaced(t *testing.T) {
 				cfg.BootstrapExpect, cfg.Learner = expect, expect == 0
 			})
 		}
+
 		a, b := add(old, 2), add(old, 2)
 		c.Ready()
 		mustPut(t, ctx, c.Node(a), "k", "v")
@@ -167,6 +185,7 @@ func TestCertificatesReplaced(t *testing.T) {
 			}
 			c.Stop(name)
 		}
+
 		joins(next, false)
 		write("ca.crt", pem(old), pem(next))
 		joins(next, true)
@@ -202,9 +221,11 @@ func TestBadTLS(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
+
 	shared := tlsConfigFor(t, a, "shared")
 	shared.ServerName = "shared"
 	openStore(t, raftstore.Config{Name: "n", TLS: shared})
+
 	_, err := raftstore.LoadTLS("/nonexistent", "/nonexistent", "/nonexistent", nil)
 	if !errors.Is(err, os.ErrNotExist) {
 		t.Error(err)

@@ -26,6 +26,7 @@ func TestCommitsArePushed(t *testing.T) {
 			}
 			worst = max(worst, time.Since(begin))
 		}
+
 		// In a burst each put carries the previous commit, and the last commit is pushed.
 		for range fullOrQuick(50, 8) {
 			time.Sleep(time.Second)
@@ -33,12 +34,15 @@ func TestCommitsArePushed(t *testing.T) {
 			for i := range 10 {
 				rev = mustPut(t, ctx, lead, fmt.Sprint(i), "w")
 			}
+
 			begin := time.Now()
 			if err := follower.WaitRevision(ctx, rev); err != nil {
 				t.Fatal(err)
 			}
+
 			worst = max(worst, time.Since(begin))
 		}
+
 		t.Log("worst", worst)
 		if worst > 3*time.Millisecond { // a message takes up to 0.2 ms, Raft's own next one 10 to 20
 			t.Errorf("a follower saw a commit after %v", worst)
@@ -52,11 +56,13 @@ func TestCommitWaitsForLeaderDisk(t *testing.T) {
 		c := raftstoretest.New(t, 3)
 		lead, follower := c.Leader(), c.Follower()
 		mustPut(t, ctx, lead, "x", "1")
+
 		for _, n := range c.Names() {
 			if s := c.Node(n); s != lead && s != follower {
 				c.Stop(n)
 			}
 		}
+
 		const slow = 100 * time.Millisecond
 		c.SlowDisk(lead.Stats().Name, slow)
 		began := time.Now()
@@ -76,31 +82,37 @@ func TestDeposedLeaderCommitsNothing(t *testing.T) {
 		mustPut(t, ctx, old, "x", "1")
 		time.Sleep(time.Second)
 		last, term := raftstore.Applied(old)
+
 		for _, n := range c.Names() {
 			if n != name {
 				c.Cut(name, n)
 				c.Cut(n, name)
 			}
 		}
+
 		late := make(chan error, 1)
 		go func() { _, err := old.Put(ctx, "who", []byte("old"), raftstore.IfAbsent()); late <- err }()
 		var next, third *raftstore.Store
 		c.Until("a new leader", func() bool { next = c.Leader(); return next != old })
 		mustPut(t, ctx, next, "who", "new", raftstore.IfAbsent())
+
 		for _, s := range c.Stores() {
 			if s != old && s != next {
 				third = s
 			}
 		}
+
 		c.Heal()
 		c.Cut(next.Stats().Name, name) // so that the one message comes first
 		if err := raftstore.SendEmptyAppend(next, third, old, next.Stats().Term, last, term, last+1); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Heal()
 		if err := <-late; !errors.Is(err, raftstore.ErrConflict) {
 			t.Errorf("the second who was to be first: %v", err)
 		}
+
 		wantValue(t, ctx, old, "who", "new")
 	})
 }
@@ -112,10 +124,12 @@ func TestHeartbeatOfALaterTerm(t *testing.T) {
 		c := raftstoretest.New(t, 3)
 		lead, follower := c.Leader(), c.Follower()
 		mustPut(t, ctx, lead, "x", "1")
+
 		term := lead.Stats().Term
 		if err := raftstore.SendEmptyAppend(follower, follower, lead, term+1, 0, 0, 0); err != nil {
 			t.Fatal(err)
 		}
+
 		mustPut(t, ctx, lead, "x", "2")
 		if got := raftstore.LastTerm(lead); got != fmt.Sprint(term) {
 			t.Errorf("the leader of term %d has written an entry of term %s", term, got)

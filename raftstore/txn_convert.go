@@ -26,9 +26,11 @@ func (n *txnSize) add(t *Txn, depth int) {
 	if n.parts > maxTxnParts {
 		return
 	}
+
 	for i := range t.If {
 		n.valueBytes += len(t.If[i].Bytes)
 	}
+
 	for _, ops := range [...][]Op{t.Then, t.Else} {
 		for i := range ops {
 			switch o := &ops[i]; {
@@ -65,6 +67,7 @@ func (t *Txn) convertAtDepth(path string, depth int, bad func(path, reason strin
 		bad(path, "is nested too deep")
 		return e
 	}
+
 	for i := range t.If {
 		c, at := &t.If[i], func(field string) string { return path + "If[" + strconv.Itoa(i) + "]." + field }
 		field := mvcc.Field(c.Field)
@@ -77,6 +80,7 @@ func (t *Txn) convertAtDepth(path string, depth int, bad func(path, reason strin
 			// Would silently compare with zero.
 			bad(at("Field"), "must be Value to compare Bytes, and another field to compare Number")
 		}
+
 		e.Conds = append(e.Conds, mvcc.Cond{
 			Field:  field,
 			Is:     mvcc.Compare(c.Is),
@@ -85,6 +89,7 @@ func (t *Txn) convertAtDepth(path string, depth int, bad func(path, reason strin
 			Bytes:  c.Bytes,
 		})
 	}
+
 	e.Then = convertOps(t.Then, path+"Then", depth, bad)
 	e.Else = convertOps(t.Else, path+"Else", depth, bad)
 	return e
@@ -104,9 +109,11 @@ func keyOrRangeSpan(key string, r *Range, limit bool, at func(string) string, ba
 			bad(at("Range.Limit"), "is only for reading")
 		}
 	}
+
 	if r == nil {
 		return mvcc.KeySpan(key)
 	}
+
 	return r.toKeySpan()
 }
 
@@ -115,6 +122,7 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 	for i := range ops {
 		o, at := &ops[i], func(field string) string { return path + "[" + strconv.Itoa(i) + "]." + field }
 		e := mvcc.Op{Kind: mvcc.Kind(o.Kind), Key: o.Key, Value: o.Value, Lease: int64(o.Lease)}
+
 		r := o.Range
 		shape := bad // reports faults of r, unless they were reported as part of the query
 		switch q := o.Query; {
@@ -125,6 +133,7 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 			q.reportFaults(func(path, reason string) { bad(at("Query."+path), reason) })
 			r, e.Query, shape = &q.Range, q.toMVCC(), func(string, string) {}
 		}
+
 		switch {
 		case o.Kind == Nested && o.Txn == nil:
 			bad(at("Txn"), "is nil")
@@ -136,6 +145,7 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 		default:
 			e.Span = keyOrRangeSpan(o.Key, r, o.Kind == GetKey, at, shape)
 		}
+
 		if o.At != 0 {
 			if e.Query == nil {
 				e.Query = &mvcc.Query{}
@@ -145,20 +155,25 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 				bad(at("At"), "is only for reading")
 			}
 		}
+
 		set := func(v bool, f byte) {
 			if v {
 				e.Flags |= f
 			}
 		}
+
 		set(o.Prev, mvcc.Prev)
 		set(o.Keep, mvcc.Keep)
 		set(o.KeepLease, mvcc.KeepLease)
+
 		if r != nil {
 			set(r.Reverse, mvcc.Reverse)
 			e.Limit = r.Limit
 		}
+
 		out[i] = e
 	}
+
 	return out
 }
 
@@ -177,6 +192,7 @@ func (t *Txn) convertResult(r *mvcc.Result) TxnResult {
 			to.Txn = &inner
 		}
 	}
+
 	return out
 }
 

@@ -19,6 +19,7 @@ func TestConditions(t *testing.T) {
 				t.Errorf("%v", err)
 			}
 		}
+
 		rev := mustPut(t, ctx, s, "k", "1", raftstore.IfAbsent())
 		_, err := s.Put(ctx, "k", nil, raftstore.IfAbsent())
 		fails(err)
@@ -61,16 +62,20 @@ func TestTxn(t *testing.T) {
 		if err != nil || !res.Succeeded || res.Revision != 3 {
 			t.Fatalf("%+v, %v", res, err)
 		}
+
 		if r := res.Results[1].KVs; len(r) != 1 || string(r[0].Value) != "1" {
 			t.Errorf("what was there before: %+v", r)
 		}
+
 		r := res.Results[2]
 		if r.Count != 2 || len(r.KVs) != 1 || r.KVs[0].Key != "a" || r.KVs[0].Value != nil || r.KVs[0].Mod != 3 {
 			t.Errorf("a read inside: %+v", r)
 		}
+
 		if n := res.Results[3].Txn; n.Succeeded || len(n.Results) != 2 || string(n.Results[0].KVs[0].Value) != "2" {
 			t.Errorf("a nested one: %+v", n)
 		}
+
 		res, err = s.Txn(ctx, raftstore.Txn{
 			If:   []raftstore.Cond{raftstore.Absent("a")},
 			Else: []raftstore.Op{{Kind: raftstore.DeleteKey, Range: &all}},
@@ -78,10 +83,12 @@ func TestTxn(t *testing.T) {
 		if err != nil || res.Succeeded || res.Results[0].Count != 2 || res.Revision != 4 {
 			t.Errorf("%+v, %v", res, err)
 		}
+
 		l, err := s.Grant(ctx, time.Minute)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		mustPut(t, ctx, s, "k", "v")
 		res, err = s.Txn(ctx, raftstore.Txn{
 			Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Lease: l.ID(), Keep: true}},
@@ -89,13 +96,16 @@ func TestTxn(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if kv, err := s.Get(ctx, "k"); err != nil || string(kv.Value) != "v" || kv.Lease != l.ID() || kv.Version != 2 {
 			t.Errorf("%+v, %v", kv, err)
 		}
+
 		nested := &raftstore.Txn{}
 		for range 20 {
 			nested = &raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.Nested, Txn: nested}}}
 		}
+
 		for name, c := range map[string]struct {
 			txn  raftstore.Txn
 			want []string
@@ -125,10 +135,12 @@ func TestTxn(t *testing.T) {
 				t.Errorf("%s: refused %q, want %q: %v", name, got, c.want, err)
 			}
 		}
+
 		if _, err := s.Put(ctx, "k", make([]byte, 2<<20)); !errors.Is(err, raftstore.ErrTooLarge) ||
 			!strings.Contains(err.Error(), "1048576 at most") {
 			t.Errorf("too large: %v", err)
 		}
+
 		mustPut(t, ctx, s, "k", string(make([]byte, 1<<19)))
 	})
 }
@@ -138,14 +150,17 @@ func TestTxnChecks(t *testing.T) {
 	withSingleNode(t, func(t *testing.T, ctx context.Context, s *raftstore.Store) {
 		mustPut(t, ctx, s, "k", "old") // 2
 		mustPut(t, ctx, s, "k", "new") // 3
+
 		l, err := s.Grant(ctx, 1e12)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		wrote := raftstore.Op{Kind: raftstore.PutKey, Key: "wrote"}
 		at := func(r raftstore.Revision) raftstore.Op {
 			return raftstore.Op{Kind: raftstore.GetKey, Key: "k", At: r}
 		}
+
 		res, err := s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{
 			{Kind: raftstore.PutKey, Key: "k", Value: []byte("newer"), Lease: l.ID()},
 			at(2),
@@ -155,11 +170,13 @@ func TestTxnChecks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for i, want := range []string{"old", "new", "newer"} {
 			if got := res.Results[i+1].KVs; len(got) != 1 || string(got[0].Value) != want {
 				t.Errorf("read %d: %+v, want %s", i, got, want)
 			}
 		}
+
 		res, err = s.Txn(ctx, raftstore.Txn{
 			Then: []raftstore.Op{
 				{Kind: raftstore.PutKey, Key: "k", Value: []byte("x"), KeepLease: true},
@@ -169,10 +186,12 @@ func TestTxnChecks(t *testing.T) {
 		if err != nil || res.Results[1].KVs[0].Lease != l.ID() || string(res.Results[1].KVs[0].Value) != "x" {
 			t.Errorf("kept its lease: %+v, %v", res, err)
 		}
+
 		before := s.Revision()
 		if err := s.Compact(ctx, 3); err != nil {
 			t.Fatal(err)
 		}
+
 		absent := raftstore.Op{Kind: raftstore.PutKey, Key: "absent", Keep: true}
 		noLease := raftstore.Op{Kind: raftstore.PutKey, Key: "absent", KeepLease: false, Keep: true, Lease: 77}
 		nested := func(o raftstore.Op) raftstore.Op {
@@ -181,6 +200,7 @@ func TestTxnChecks(t *testing.T) {
 				Txn:  &raftstore.Txn{Then: []raftstore.Op{o}, Else: []raftstore.Op{absent}},
 			}
 		}
+
 		var compacted *raftstore.CompactedError
 		for i, c := range []struct {
 			ops  []raftstore.Op
@@ -201,13 +221,16 @@ func TestTxnChecks(t *testing.T) {
 				t.Errorf("%d: %v, want %v", i, err, c.want)
 			}
 		}
+
 		if res, err := s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{at(3)}}); err != nil ||
 			string(res.Results[0].KVs[0].Value) != "new" {
 			t.Errorf("at the compacted revision: %+v, %v", res, err)
 		}
+
 		if s.Revision() != before {
 			t.Error("something was applied")
 		}
+
 		for _, c := range []struct {
 			rev  raftstore.Revision
 			want error
@@ -217,12 +240,14 @@ func TestTxnChecks(t *testing.T) {
 				t.Errorf("Compact(%d): %v", c.rev, err)
 			}
 		}
+
 		_, err = s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{
 			{Kind: raftstore.PutKey, Key: "a", Keep: true, Value: []byte("v")},
 			{Kind: raftstore.PutKey, Key: "b", KeepLease: true, Lease: 1},
 			{Kind: raftstore.PutKey, Key: "c", At: 1},
 			{Kind: raftstore.GetKey, Key: "c", Query: &raftstore.Query{}},
 		}})
+
 		want := []string{"Then[2].At", "Then[3].Query", "Then[0].Value", "Then[1].Lease"}
 		if got := fieldErrorPaths(err); !slices.Equal(got, want) {
 			t.Errorf("refused %q, want %q", got, want)
@@ -253,6 +278,7 @@ func TestHoldsDecidesAsATxn(t *testing.T) {
 				}
 			}
 		}
+
 		mustPut(t, ctx, s, "a", "3")
 		mustPut(t, ctx, s, "absent", "1")
 		for want, all := range decided {
@@ -262,6 +288,7 @@ func TestHoldsDecidesAsATxn(t *testing.T) {
 				}
 			}
 		}
+
 		if _, err := s.Holds(ctx, []raftstore.Cond{{}}); len(fieldErrorPaths(err)) != 1 {
 			t.Errorf("without a key: %v", err)
 		}

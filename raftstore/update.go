@@ -37,20 +37,24 @@ func (t *Tx) Get(key string) (KV, error) {
 	if bad := mvcc.CheckKey(key); bad != "" {
 		return KV{}, argumentError("Tx", "key", bad)
 	}
+
 	if o, ok := t.writes[key]; ok {
 		if o.Kind == DeleteKey {
 			return KV{}, &NotFoundError{key}
 		}
 		return o.uncommittedKV(false), nil
 	}
+
 	found := t.reader.readKey(key, false)
 	if err := t.reader.readError(); err != nil {
 		return KV{}, err
 	}
+
 	if found.Key == "" {
 		t.addToReadSet(mvcc.Span{Lo: key}, Absent(key))
 		return KV{}, &NotFoundError{key}
 	}
+
 	t.addToReadSet(mvcc.Span{Lo: key}, Cond{Key: key, Number: found.Mod})
 	return found, nil
 }
@@ -71,30 +75,36 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 			t.err = errors.Join(t.err, err)
 			return
 		}
+
 		sp := r.toKeySpan()
 		t.addToReadSet(sp, Cond{Range: &Range{From: sp.Lo, To: sp.Hi}, unchanged: true, Number: t.Revision()})
+
 		order := strings.Compare
 		if r.Reverse {
 			order = func(a, b string) int { return strings.Compare(b, a) }
 		}
+
 		var own []Op
 		for key, o := range t.writes {
 			if sp.Contains(key) {
 				own = append(own, o)
 			}
 		}
+
 		sorting.Func(own, func(a, b Op) int { return order(a.Key, b.Key) })
 		n, more := 0, true
 		give := func(kv KV) {
 			n++
 			more = yield(kv) && (r.Limit <= 0 || n < r.Limit)
 		}
+
 		giveOwn := func() {
 			if o := own[0]; o.Kind == PutKey {
 				give(o.uncommittedKV(r.KeysOnly))
 			}
 			own = own[1:]
 		}
+
 		t.reader.walkRange(r, func(was KV) bool {
 			hidden := false
 			for more && len(own) > 0 && order(own[0].Key, was.Key) <= 0 {
@@ -106,6 +116,7 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 			}
 			return more
 		})
+
 		for more && len(own) > 0 {
 			giveOwn()
 		}
@@ -145,14 +156,17 @@ func (t *Tx) addConditionalWrite(op Op, opts []WriteOption) {
 			err = &ConflictError{o.conds[n]}
 		}
 	}
+
 	if err != nil {
 		t.err = errors.Join(t.err, err)
 		return
 	}
+
 	t.fences = append(t.fences, o.conds[:n]...)
 	for _, c := range o.conds[n:] {
 		t.addToReadSet(mvcc.Span{Lo: key}, c)
 	}
+
 	op.Lease = o.lease
 	t.addToWriteSet(op)
 }
@@ -183,6 +197,7 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 	if err != nil {
 		return 0, err
 	}
+
 	var conflict error
 	for try := range updateTries {
 		var rev Revision
@@ -190,6 +205,7 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 		if conflict == nil {
 			return rev, err
 		}
+
 		switch err := h.lifecycle().sleepUnlessStopped(ctx,
 			rand.N(retry.Delay(time.Millisecond, 256*time.Millisecond, try))); {
 		case err != nil && h.lifecycle().isStopping():
@@ -198,6 +214,7 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 			return 0, wrapErrors(conflict, err)
 		}
 	}
+
 	return 0, conflict
 }
 
@@ -207,14 +224,17 @@ func tryUpdate(ctx context.Context, h host, f func(*Tx) error, o *writeOptions) 
 	if err != nil {
 		return 0, nil, err
 	}
+
 	tx := &Tx{reader: reader, writes: map[string]Op{}, readSet: map[mvcc.Span]bool{}}
 	err = f(tx)
 	err = cmp.Or(err, tx.err)
 	var rev Revision
+
 	isReadOnly := len(tx.writes) == 0 && len(o.conds) == 0
 	if isReadOnly && err == nil {
 		rev = tx.Revision()
 	}
+
 	switch failed := reader.readError(); { // f may have taken a failed read for an empty one
 	case errors.As(failed, new(*CompactedError)):
 		return 0, wrapErrors(ErrConflict, failed), nil
@@ -223,6 +243,7 @@ func tryUpdate(ctx context.Context, h host, f func(*Tx) error, o *writeOptions) 
 	case err != nil || isReadOnly:
 		return rev, nil, err
 	}
+
 	// Nesting separates failed fences (outer, final) from a changed read set (inner, retried).
 	inner := Txn{If: tx.conds}
 	for _, k := range tx.order {
@@ -232,10 +253,12 @@ func tryUpdate(ctx context.Context, h host, f func(*Tx) error, o *writeOptions) 
 		}
 		inner.Then = append(inner.Then, w)
 	}
+
 	out, err := h.commitWrite(ctx, &Txn{If: append(tx.fences, o.conds...), Then: []Op{{Kind: Nested, Txn: &inner}}})
 	if err == nil && out.failedCond > 0 && out.failedCond <= len(inner.If) {
 		return 0, &ConflictError{inner.If[out.failedCond-1]}, nil
 	}
+
 	return out.rev, nil, err
 }
 

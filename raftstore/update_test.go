@@ -17,12 +17,14 @@ func TestUpdateIsSerializable(t *testing.T) {
 		c := raftstoretest.New(t, 3)
 		mustPut(t, ctx, c.Any(), "acct/a", "500")
 		mustPut(t, ctx, c.Any(), "acct/b", "500")
+
 		sum := func(tx *raftstore.Tx) (total int) {
 			for kv := range tx.Range(raftstore.Range{Prefix: "acct/"}) {
 				total += intValue(kv)
 			}
 			return total
 		}
+
 		var wg sync.WaitGroup
 		var mu sync.Mutex
 		conflicts := 0
@@ -33,18 +35,22 @@ func TestUpdateIsSerializable(t *testing.T) {
 						if total := sum(tx); total != 1000 {
 							return fmt.Errorf("a transaction sees %d", total)
 						}
+
 						kv, err := tx.Get("acct/a")
 						if err != nil {
 							return err
 						}
+
 						tx.Put("acct/a", fmt.Append(nil, intValue(kv)-1))
 						key := fmt.Sprintf("acct/new%d.%d", i, n) // a phantom for the others' ranges
 						tx.Put(key, []byte("1"))
 						if again, err := tx.Get("acct/a"); err != nil || intValue(again) != intValue(kv)-1 {
 							return fmt.Errorf("it does not see its own write: %w", err)
 						}
+
 						return nil
 					})
+
 					if errors.Is(err, raftstore.ErrConflict) {
 						mu.Lock()
 						conflicts++
@@ -56,6 +62,7 @@ func TestUpdateIsSerializable(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		_, err := c.Any().Update(ctx, func(tx *raftstore.Tx) error {
 			if total := sum(tx); total != 1000 {
@@ -67,9 +74,11 @@ func TestUpdateIsSerializable(t *testing.T) {
 			}
 			return nil
 		})
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Logf("%d of 180 gave up", conflicts)
 		mine := errors.New("mine")
 		before := c.Leader().Revision()
@@ -79,6 +88,7 @@ func TestUpdateIsSerializable(t *testing.T) {
 		}); !errors.Is(err, mine) {
 			t.Error(err)
 		}
+
 		if rev, err := c.Leader().Update(ctx, func(tx *raftstore.Tx) error {
 			return nil
 		}); err != nil || rev != before {
@@ -96,6 +106,7 @@ func TestUpdateOfOneKey(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		callers, each := fullOrQuick(256, 100), fullOrQuick(3, 2)
 		c := raftstoretest.New(t, 3)
+
 		var wg sync.WaitGroup
 		var conflicts atomic.Int32
 		for i := range callers {
@@ -110,6 +121,7 @@ func TestUpdateOfOneKey(t *testing.T) {
 						}
 						return err
 					})
+
 					if errors.Is(err, raftstore.ErrConflict) {
 						conflicts.Add(1)
 					} else if err != nil {
@@ -118,6 +130,7 @@ func TestUpdateOfOneKey(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		n := int(conflicts.Load())
 		if kv, err := c.Any().Get(ctx, "n"); err != nil || len(kv.Value) != callers*each-n || n > callers*each/100 {
@@ -133,6 +146,7 @@ func TestTxRangeSeesOwnWrites(t *testing.T) {
 	for _, k := range []string{"b", "d", "f"} {
 		mustPut(t, ctx, s, k, "old")
 	}
+
 	_, err := s.Update(ctx, func(tx *raftstore.Tx) error {
 		check := func(r raftstore.Range, want string) {
 			t.Helper()
@@ -141,15 +155,18 @@ func TestTxRangeSeesOwnWrites(t *testing.T) {
 				got += kv.Key + "=" + string(kv.Value) + " "
 				tx.Put("z", nil) // during the loop: not seen in it
 			}
+
 			tx.Delete("z")
 			if got != want {
 				t.Errorf("%+v: %q, want %q", r, got, want)
 			}
 		}
+
 		check(raftstore.Range{}, "b=old d=old f=old ")
 		for _, k := range []string{"g", "c", "d", "a"} {
 			tx.Put(k, []byte("new"))
 		}
+
 		tx.Delete("b")
 		tx.Delete("x")
 		check(raftstore.Range{}, "a=new c=new d=new f=old g=new ")
@@ -157,13 +174,16 @@ func TestTxRangeSeesOwnWrites(t *testing.T) {
 		check(raftstore.Range{Limit: 3, KeysOnly: true}, "a= c= d= ")
 		check(raftstore.Range{Limit: 2, Reverse: true}, "g=new f=old ")
 		check(raftstore.Range{From: "b", To: "d"}, "c=new ")
+
 		for kv := range tx.Range(raftstore.Range{}) {
 			if kv.Key == "c" {
 				break
 			}
 		}
+
 		return nil
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -174,6 +194,7 @@ func TestUpdateReadsAgain(t *testing.T) {
 	s := openStore(t, raftstore.Config{Name: "a", BootstrapExpect: 1})
 	ctx := timeoutContext(t, realTimeout)
 	mustPut(t, ctx, s, "k", "v")
+
 	_, err := s.Update(ctx, func(tx *raftstore.Tx) error {
 		for range 5000 {
 			_, _ = tx.Get("k")
@@ -185,6 +206,7 @@ func TestUpdateReadsAgain(t *testing.T) {
 		tx.Put("other", nil)
 		return nil
 	})
+
 	if err != nil {
 		t.Error(err)
 	}
@@ -206,12 +228,14 @@ func TestUpdateSeesPhantoms(t *testing.T) {
 						tx.Put(fmt.Sprintf("seq/%d.%d", i, n), fmt.Append(nil, count))
 						return nil
 					})
+
 					if err != nil {
 						t.Error(err)
 					}
 				}
 			})
 		}
+
 		wg.Wait()
 		seen := map[int]bool{}
 		for kv, err := range c.Any().Range(ctx, raftstore.Range{Prefix: "seq/"}) {
@@ -223,6 +247,7 @@ func TestUpdateSeesPhantoms(t *testing.T) {
 			}
 			seen[intValue(kv)] = true
 		}
+
 		if len(seen) != 60 {
 			t.Errorf("%d numbers", len(seen))
 		}

@@ -56,9 +56,11 @@ func collectWatchOptions(call string, r Range, opts []WatchOption) (watchOptions
 		}
 		f.applyToWatch(&o)
 	}
+
 	if r.Limit != 0 || r.Reverse {
 		err = errors.Join(err, argumentError(call, "Range", "a watch has no Limit and no Reverse"))
 	}
+
 	return o, err
 }
 
@@ -120,6 +122,7 @@ func (s *Store) Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Se
 				},
 				func(ev clusterparts.Event[KV]) bool { stopped = !yield(ev, nil); return !stopped })
 		}
+
 		if !stopped {
 			yield(clusterparts.Event[KV]{}, err)
 		}
@@ -164,9 +167,11 @@ func (s *Store) History(ctx context.Context, r Range, from Revision, opts ...Wat
 		if stopped {
 			return
 		}
+
 		if e := (*watch.CompactedError)(nil); errors.As(err, &e) {
 			err = &CompactedError{e.Oldest}
 		}
+
 		yield(Batch{}, err)
 	}
 }
@@ -179,11 +184,13 @@ func copyChange(ver, prev mvcc.Version, keysOnly bool) (Change, int) {
 		ch.Op = clusterparts.Put
 		ch.KV.copyFrom(key, ver, keysOnly)
 	}
+
 	size := len(ch.KV.Value)
 	if prev.Exists() {
 		ch.Prev = new(KV)
 		ch.Prev.copyFrom(key, prev, keysOnly)
 		size += len(ch.Prev.Value)
 	}
+
 	return ch, size
 }

@@ -25,6 +25,7 @@ func TestWatchConforms(t *testing.T) {
 		if nodes > 1 && !fullScale() {
 			continue // it is thousands of writes
 		}
+
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			watchtest.ProducerVirtual(t, func(t *testing.T) watchtest.Producing[raftstore.KV] {
 				c := raftstoretest.New(t, nodes)
@@ -32,12 +33,14 @@ func TestWatchConforms(t *testing.T) {
 				if nodes > 1 {
 					s = c.Follower()
 				}
+
 				ctx := context.Background()
 				check := func(err error) {
 					if err != nil {
 						t.Error(err)
 					}
 				}
+
 				return watchtest.Producing[raftstore.KV]{
 					Watch: func(ctx context.Context) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
 						return s.Watch(ctx, raftstore.Range{Prefix: "k"})
@@ -73,6 +76,7 @@ func (c *watchMirror) applyEvent(ev clusterparts.Event[raftstore.KV]) {
 	if c.snap != nil {
 		m = &c.snap
 	}
+
 	switch ev.Op {
 	case clusterparts.Put:
 		(*m)[ev.Key] = string(ev.Value.Value)
@@ -98,6 +102,7 @@ func TestWatchOvertaken(t *testing.T) {
 		mustPut(t, ctx, s, "gone", "0")
 		got := &watchMirror{snap: map[string]string{}}
 		run, stop := context.WithCancel(ctx)
+
 		held, resume := make(chan struct{}), make(chan struct{})
 		done := make(chan struct{})
 		go func() {
@@ -114,14 +119,17 @@ func TestWatchOvertaken(t *testing.T) {
 				}
 			}
 		}()
+
 		time.Sleep(time.Second)
 		mustPut(t, ctx, s, "k", "1")
 		<-held
 		_, _ = s.Delete(ctx, "gone")
+
 		rev := mustPut(t, ctx, s, "k", "2")
 		if err := s.Compact(ctx, rev); err != nil {
 			t.Fatal(err)
 		}
+
 		mustPut(t, ctx, s, "k2", "3")
 		close(resume)
 		time.Sleep(time.Second)
@@ -130,6 +138,7 @@ func TestWatchOvertaken(t *testing.T) {
 		if got.resets != 1 || got.syncs != 2 || len(got.have) != 2 || got.have["k"] != "2" || got.have["k2"] != "3" {
 			t.Errorf("%+v", got)
 		}
+
 		if !errors.Is(got.err, context.Canceled) {
 			t.Error(got.err)
 		}
@@ -151,6 +160,7 @@ func TestWatchComplete(t *testing.T) {
 					at   map[raftstore.Revision]string
 					done chan struct{}
 				}
+
 				var ws []*watched
 				for _, s := range c.Stores() {
 					w := &watched{
@@ -159,6 +169,7 @@ func TestWatchComplete(t *testing.T) {
 						map[raftstore.Revision]string{},
 						make(chan struct{}),
 					}
+
 					ws = append(ws, w)
 					go func() {
 						defer close(w.done)
@@ -174,6 +185,7 @@ func TestWatchComplete(t *testing.T) {
 						}
 					}()
 				}
+
 				deadline := time.Now().Add(fullOrQuick(20*time.Second, scale.ForRace(6*time.Second, 2*time.Second)))
 				writers := make(chan struct{})
 				go func() {
@@ -190,10 +202,12 @@ func TestWatchComplete(t *testing.T) {
 						default:
 							_, _ = s.Put(op, key, []byte(strconv.Itoa(i)))
 						}
+
 						cancel()
 						time.Sleep(5 * time.Millisecond)
 					}
 				}()
+
 				frng := rand.New(rand.NewSource(int64(seed) + 1000))
 				for time.Now().Before(deadline) {
 					names := c.Names()
@@ -204,6 +218,7 @@ func TestWatchComplete(t *testing.T) {
 							rest = append(rest, n)
 						}
 					}
+
 					switch frng.Intn(3) {
 					case 0:
 						c.Partition([]string{a}, rest)
@@ -212,14 +227,17 @@ func TestWatchComplete(t *testing.T) {
 					case 2:
 						c.Cut(a, rest[0])
 					}
+
 					time.Sleep(time.Duration(frng.Intn(2500)) * time.Millisecond)
 					c.Resume(a)
 					c.Heal()
 					time.Sleep(time.Duration(frng.Intn(1000)) * time.Millisecond)
 				}
+
 				<-writers
 				rev := mustPut(t, ctx, c.Any(), "k-last", "x")
 				time.Sleep(3 * time.Second)
+
 				end := map[string]string{}
 				for kv, err := range c.Any().Range(ctx, raftstore.Range{Prefix: "k"}) {
 					if err != nil {
@@ -227,6 +245,7 @@ func TestWatchComplete(t *testing.T) {
 					}
 					end[kv.Key] = string(kv.Value)
 				}
+
 				stop()
 				all := map[raftstore.Revision]string{}
 				for i, w := range ws {
@@ -237,6 +256,7 @@ func TestWatchComplete(t *testing.T) {
 					if w.rev < rev {
 						t.Errorf("watcher %d ends at %d, the store at %d", i, w.rev, rev)
 					}
+
 					for r, have := range w.at {
 						if other, ok := all[r]; ok && other != have {
 							t.Errorf("at revision %d watcher %d has %s, another one %s", r, i, have, other)
@@ -244,6 +264,7 @@ func TestWatchComplete(t *testing.T) {
 						all[r] = have
 					}
 				}
+
 				t.Logf("%d revisions, %d seen", rev, len(all))
 				// Each observed state matches the store at its revision.
 				s := c.Any()
@@ -256,9 +277,11 @@ func TestWatchComplete(t *testing.T) {
 						}
 						m[kv.Key] = string(kv.Value)
 					}
+
 					if fmt.Sprint(m) != have {
 						t.Errorf("at revision %d a watcher had %s, the store %v", r, have, m)
 					}
+
 					n++
 					if n == 300 {
 						break
@@ -281,6 +304,7 @@ func TestWatchWaitsForLeader(t *testing.T) {
 		c.Restart(name)
 		s := c.Node(name)
 		synced := make(chan int, 1)
+
 		run, stop := context.WithCancel(ctx)
 		done := make(chan struct{})
 		go func() {
@@ -298,15 +322,18 @@ func TestWatchWaitsForLeader(t *testing.T) {
 				}
 			}
 		}()
+
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		if len(synced) > 0 {
 			t.Errorf("synced without a leader, with %d keys", <-synced)
 		}
+
 		c.Heal()
 		if n := <-synced; n != 2 {
 			t.Errorf("synced with %d keys", n)
 		}
+
 		stop()
 		<-done
 	})
@@ -321,9 +348,11 @@ func TestSnapshotInstall(t *testing.T) {
 			for _, s := range c.Stores() {
 				raftstore.SnapshotEvery(s, 64<<10)
 			}
+
 			f := c.Follower()
 			name := f.Stats().Name
 			got := &watchMirror{snap: map[string]string{}}
+
 			run, stop := context.WithCancel(ctx)
 			done, synced := make(chan struct{}), make(chan struct{})
 			go func() {
@@ -338,17 +367,21 @@ func TestSnapshotInstall(t *testing.T) {
 					}
 				}
 			}()
+
 			<-synced
 			mustPut(t, ctx, f, "before", "v")
+
 			var rest []string
 			for _, n := range c.Names() {
 				if n != name {
 					rest = append(rest, n)
 				}
 			}
+
 			c.Partition([]string{name}, rest)
 			pending := make(chan error, 1)
 			go func() { _, err := f.Put(ctx, "pending", nil, raftstore.IfAbsent()); pending <- err }()
+
 			lead := c.Leader()
 			for i := range scale.ForRace(600, 201) {
 				mustPut(t, ctx, lead, fmt.Sprint("k", i%50), string(make([]byte, 2000)))
@@ -356,13 +389,16 @@ func TestSnapshotInstall(t *testing.T) {
 					time.Sleep(2 * time.Second)
 				}
 			}
+
 			if _, err := lead.Delete(ctx, "before"); err != nil {
 				t.Fatal(err)
 			}
+
 			time.Sleep(3 * time.Second)
 			if lead.Stats().Snapshots == 0 {
 				t.Fatal("no snapshot was taken")
 			}
+
 			if seed%2 == 1 { // its history, too, is gone
 				if err := lead.Compact(ctx, lead.Revision()); err != nil {
 					t.Fatal(err)
@@ -373,29 +409,37 @@ func TestSnapshotInstall(t *testing.T) {
 				}
 				time.Sleep(3 * time.Second)
 			}
+
 			c.Heal()
 			c.Ready()
+
 			err := <-pending
 			if err != nil && !errors.Is(err, raftstore.ErrUnknownOutcome) {
 				t.Errorf("the write that waited: %v", err)
 			}
+
 			_, gerr := f.Get(ctx, "pending")
 			if err == nil && gerr != nil {
 				t.Errorf("acknowledged, but %v", gerr)
 			}
+
 			if n := f.Stats().Restored; n == 0 {
 				t.Error("no snapshot was installed")
 			}
+
 			time.Sleep(time.Second)
 			stop()
 			<-done
+
 			n, err := f.Count(ctx, raftstore.Range{})
 			if err != nil || len(got.have) != n {
 				t.Errorf("the watcher has %d keys, the store %d, %v", len(got.have), n, err)
 			}
+
 			if _, ok := got.have["before"]; ok {
 				t.Error("the watcher missed a delete")
 			}
+
 			if (got.resets > 0) != (seed%2 == 1) {
 				t.Errorf("seed %d: %d resets", seed, got.resets)
 			}

@@ -45,6 +45,7 @@ func collectWriteOptions(call, key string, puts bool, opts []WriteOption) (write
 	if len(opts) == 0 {
 		return writeOptions{}, nil // without an allocation
 	}
+
 	var o writeOptions
 	var err error
 	for _, f := range opts {
@@ -53,6 +54,7 @@ func collectWriteOptions(call, key string, puts bool, opts []WriteOption) (write
 		}
 		f.applyToWrite(&o)
 	}
+
 	switch {
 	case len(o.ifRevisions) > 1:
 		err = argumentError(call, "WriteOption",
@@ -62,9 +64,11 @@ func collectWriteOptions(call, key string, puts bool, opts []WriteOption) (write
 	case len(o.ifRevisions) == 1:
 		o.conds = append(o.conds, Cond{Key: key, Field: Mod, Number: o.ifRevisions[0]})
 	}
+
 	if o.lease != 0 && !puts {
 		err = errors.Join(err, argumentError(call, "WriteOption", "OnLease needs a put"))
 	}
+
 	return o, err
 }
 
@@ -152,10 +156,12 @@ func (s *Store) proposeTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn) (mvc
 	if err != nil {
 		return mvcc.Outcome{}, err
 	}
+
 	out, err := s.writes.proposeOnce(ctx, ticket, mvcc.EncodeTxn(e))
 	if out.Status == mvcc.Conflict {
 		err = &ConflictError{t.If[out.Res.FailedCond]}
 	}
+
 	return out, err
 }
 
@@ -192,6 +198,7 @@ func (s *Store) AdvanceRevision(ctx context.Context, r Revision) error {
 	if r > mvcc.MaxAdvance {
 		return argumentError("AdvanceRevision", "r", fmt.Sprintf("is %d; must be at most 2^62", r))
 	}
+
 	v, err := s.reads.linearizableView(ctx)
 	if err != nil {
 		return err
@@ -199,6 +206,7 @@ func (s *Store) AdvanceRevision(ctx context.Context, r Revision) error {
 	if v.Version < mvcc.TicketVersion {
 		return fmt.Errorf("%w: AdvanceRevision needs all nodes to be upgraded", ErrVersion)
 	}
+
 	_, err = s.writes.proposeAndWait(ctx, mvcc.EncodeAdvance(r))
 	return err
 }

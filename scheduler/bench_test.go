@@ -18,21 +18,25 @@ func BenchmarkPlan(b *testing.B) {
 		must(b, err)
 		return s
 	}
+
 	shapes := func(i int, p *Pod) { p.Requests["cpu"] = int64(50 + 10*(i%100)) }
 	spread := func(i int, p *Pod) {
 		p.Labels = app(i % 100)
 		p.Spread = []Spread{{MaxSkew: 5, TopologyKey: clusterparts.LabelZone, Selector: same(p)}}
 	}
+
 	apart := func(i int, p *Pod) {
 		p.Labels = app(i % 100)
 		p.PodAntiAffinity = []PodTerm{{Selector: same(p), TopologyKey: clusterparts.LabelHostname}}
 	}
+
 	affine := func(i int, p *Pod) {
 		p.NodeAffinity = []NodeTerm{
 			{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpIn, Values: []string{"ssd"}}}},
 		}
 		p.Requests["cpu"] = int64(50 + 10*(i%100))
 	}
+
 	for _, c := range []struct {
 		name string
 		make func(i int, p *Pod)
@@ -53,6 +57,7 @@ func BenchmarkPlan(b *testing.B) {
 			const nodes, batch, limit = 5000, 256, 50_000
 			r := rand.New(rand.NewSource(1))
 			s := newTestState(b)
+
 			node := func(i, version int) Node {
 				name := fmt.Sprintf("n%04d", i)
 				return Node{
@@ -66,9 +71,11 @@ func BenchmarkPlan(b *testing.B) {
 					},
 				}
 			}
+
 			for i := range nodes {
 				must(b, s.SetNode(node(i, 0)))
 			}
+
 			i := 0
 			for b.Loop() {
 				refs := make([]PodRef, 0, batch)
@@ -80,21 +87,26 @@ func BenchmarkPlan(b *testing.B) {
 					refs = append(refs, p.Ref())
 					i++
 				}
+
 				b.StartTimer()
 				for j := 0; j < batch && strings.HasSuffix(c.name, "changes"); j += 10 {
 					must(b, s.SetNode(node(r.Intn(nodes), i)))
 					must(b, s.DeletePod(fmt.Sprint("d/", r.Intn(i))))
 				}
+
 				plan := s.Plan(refs, PlanOptions{})
 				if d, err := s.Commit(plan); err != nil || len(d) > 0 || len(plan.Unplaced) > 0 {
 					b.Fatal(d, err, len(plan.Unplaced))
 				}
+
 				b.StopTimer()
 				for j := i - limit; j < i-limit+batch && j >= 0; j++ {
 					must(b, s.DeletePod(fmt.Sprint("d/", j)))
 				}
+
 				b.StartTimer()
 			}
+
 			b.ReportMetric(float64(b.N*batch)/b.Elapsed().Seconds(), "pods/s")
 		})
 	}
@@ -112,6 +124,7 @@ func BenchmarkPreempt(b *testing.B) {
 			Name:        name,
 			Allocatable: Resources{"cpu": int64(n) * 1000, "memory": 1 << 36, "pods": 110},
 		}))
+
 		for j := range n {
 			must(b, s.SetPod(Pod{
 				Namespace: "d",
@@ -122,6 +135,7 @@ func BenchmarkPreempt(b *testing.B) {
 			}))
 		}
 	}
+
 	refs := make([]PodRef, batch)
 	for i := range refs {
 		p := Pod{
@@ -133,11 +147,13 @@ func BenchmarkPreempt(b *testing.B) {
 		must(b, s.SetPod(p))
 		refs[i] = p.Ref()
 	}
+
 	for b.Loop() {
 		if plan := s.Plan(refs, PlanOptions{Preempt: PreemptLower}); len(plan.Nominate) != batch {
 			b.Fatal(len(plan.Nominate))
 		}
 	}
+
 	b.ReportMetric(float64(b.N)*batch/b.Elapsed().Seconds(), "pods/s")
 }
 
@@ -147,17 +163,20 @@ func BenchmarkNo(b *testing.B) {
 	for i := range 5000 {
 		must(b, s.SetNode(Node{Name: fmt.Sprintf("n%04d", i), Allocatable: Resources{"cpu": 1000}}))
 	}
+
 	refs := make([]PodRef, 256)
 	for i := range refs {
 		p := Pod{Namespace: "d", Name: fmt.Sprint(i), Requests: Resources{"cpu": 2000}}
 		must(b, s.SetPod(p))
 		refs[i] = p.Ref()
 	}
+
 	for b.Loop() {
 		if plan := s.Plan(refs, PlanOptions{}); len(plan.Bind) > 0 {
 			b.Fatal(plan.Bind)
 		}
 	}
+
 	b.ReportMetric(float64(b.N)*256/b.Elapsed().Seconds(), "pods/s")
 }
 
@@ -167,12 +186,14 @@ func BenchmarkFork(b *testing.B) {
 	for i := range 5000 {
 		must(b, s.SetNode(Node{Name: fmt.Sprintf("n%04d", i), Allocatable: Resources{"cpu": 1000}}))
 	}
+
 	p := Pod{Namespace: "d", Name: "p", Requests: Resources{"cpu": 200}}
 	b.Run("and discard", func(b *testing.B) {
 		for b.Loop() {
 			s.Fork()
 		}
 	})
+
 	b.Run("and write", func(b *testing.B) {
 		for b.Loop() {
 			must(b, s.Fork().SetPod(p))
@@ -190,12 +211,14 @@ func BenchmarkExplain(b *testing.B) {
 			Taints:      []Taint{{Key: "k", Value: fmt.Sprint(i % 3), Effect: NoSchedule}},
 		}))
 	}
+
 	must(b, s.SetPod(Pod{
 		Namespace:   "d",
 		Name:        "p",
 		Requests:    Resources{"cpu": 4},
 		Tolerations: []Toleration{{Key: "k", Value: "1"}},
 	}))
+
 	i := int64(0)
 	for b.Loop() {
 		i++
@@ -212,6 +235,7 @@ func BenchmarkMemory(b *testing.B) {
 		runtime.ReadMemStats(&m)
 		return float64(m.HeapAlloc)
 	}
+
 	for b.Loop() {
 		const nodes, pods = 5000, 150_000
 		s, before := newTestState(b), heap()
@@ -223,6 +247,7 @@ func BenchmarkMemory(b *testing.B) {
 					clusterparts.LabelZone:     fmt.Sprint("z", i%3),
 				}}))
 		}
+
 		with := heap()
 		b.ReportMetric((with-before)/nodes, "B/node")
 		for i := range pods {
@@ -234,6 +259,7 @@ func BenchmarkMemory(b *testing.B) {
 				Requests:  Resources{"cpu": int64(100 + i%100), "memory": 1 << 28},
 			}))
 		}
+
 		b.ReportMetric((heap()-with)/pods, "B/pod")
 		runtime.KeepAlive(s)
 	}

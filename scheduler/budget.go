@@ -54,6 +54,7 @@ func budgetMutation(b *Budget, key string) mutation {
 			s.eng.SetBudget(key, nil)
 			return old
 		}
+
 		s.budgets[key] = b
 		s.eng.SetBudget(key, &engine.Budget{
 			Key:       key,
@@ -62,6 +63,7 @@ func budgetMutation(b *Budget, key string) mutation {
 			Allowed:   b.Allowed,
 			Disrupted: b.Disrupted,
 		})
+
 		return old
 	}}
 }

@@ -34,12 +34,15 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 		if r.Intn(5) == 0 {
 			n.Taints = []Taint{{Key: "k", Effect: NoSchedule}}
 		}
+
 		return n
 	}
+
 	const nodes = 300 // several blocks
 	for i := range nodes {
 		must(t, s.SetNode(node(i)))
 	}
+
 	var placed []PodRef
 	placements := 0
 	pods := scale.ForRace(3000, 600)
@@ -50,6 +53,7 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 			Labels:    clusterparts.Labels{"app": pickRandom(r, "a", "b", "c")},
 			Requests:  Resources{"cpu": int64(100 * (1 + r.Intn(8))), "memory": int64(1+r.Intn(4)) << 28},
 		}
+
 		same, err := clusterparts.NewSelector(p.Labels)
 		must(t, err)
 		switch r.Intn(6) {
@@ -64,6 +68,7 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 		case 4:
 			p.PodAffinity = []PodTerm{{Selector: same, TopologyKey: clusterparts.LabelZone}}
 		}
+
 		must(t, s.SetPod(p))
 		var plan Plan
 		for asked := range 12 {
@@ -73,9 +78,11 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 			}
 			plan = next
 		}
+
 		if len(plan.Bind) > 0 {
 			placed, placements = append(placed, p.Ref()), placements+1
 		}
+
 		_, err = s.Commit(plan)
 		must(t, err)
 		for range r.Intn(3) {
@@ -86,6 +93,7 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 				placed = placed[:len(placed)-1]
 			}
 		}
+
 		switch r.Intn(20) {
 		case 0:
 			must(t, s.SetNode(node(r.Intn(nodes))))
@@ -93,6 +101,7 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 			must(t, s.DeleteNode(fmt.Sprintf("n%03d", r.Intn(nodes))))
 		}
 	}
+
 	t.Logf("%d pods placed", placements)
 	if placements < pods*2/3 {
 		t.Errorf("only %d pods were placed", placements)
@@ -109,6 +118,7 @@ func TestTopologyStateFollowsChanges(t *testing.T) {
 			Labels:      clusterparts.Labels{clusterparts.LabelHostname: n},
 		}))
 	}
+
 	alone := func(name, node string) Pod {
 		return Pod{
 			Namespace: "d",
@@ -121,6 +131,7 @@ func TestTopologyStateFollowsChanges(t *testing.T) {
 			},
 		}
 	}
+
 	must(t, s.SetPod(alone("p1", "")))
 	_, err := s.Commit(s.Plan(nil, PlanOptions{}))
 	must(t, err)
@@ -142,6 +153,7 @@ func TestTopologyStateFollowsEligibility(t *testing.T) {
 			Labels:      clusterparts.Labels{clusterparts.LabelZone: name, "disk": disk},
 		}))
 	}
+
 	placeSpreadPod := func(name string) {
 		must(t, s.SetPod(Pod{
 			Namespace:    "d",
@@ -153,11 +165,13 @@ func TestTopologyStateFollowsEligibility(t *testing.T) {
 				{MaxSkew: 1, TopologyKey: clusterparts.LabelZone, Selector: mustParseSelector(t, "app=x")},
 			},
 		}))
+
 		plan := s.Plan(nil, PlanOptions{})
 		if _, err := s.Commit(plan); err != nil || len(plan.Bind) != 1 || plan.Bind[0].Node != "a" {
 			t.Fatalf("%s: %v, %v; want it on a", name, plan.Bind, err)
 		}
 	}
+
 	setNode("a", "ssd", 8)
 	setNode("b", "ssd", 9)
 	placeSpreadPod("p1")
@@ -173,6 +187,7 @@ func TestRebuiltClassUsesCurrentLabels(t *testing.T) {
 		Allocatable: Resources{"cpu": 9},
 		Labels:      clusterparts.Labels{clusterparts.LabelHostname: "a"},
 	}))
+
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "x", Labels: clusterparts.Labels{"app": "x"}}))
 	s.Explain(PodRef{"d", "x"})
 	must(t, s.SetPod(Pod{
@@ -181,9 +196,11 @@ func TestRebuiltClassUsesCurrentLabels(t *testing.T) {
 		Node:            "a",
 		PodAntiAffinity: []PodTerm{{Selector: mustParseSelector(t, "app=x"), TopologyKey: clusterparts.LabelHostname}},
 	}))
+
 	for i := range 3 {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint("b", i), Node: "a"}))
 	}
+
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "w"}))
 	if plan := s.Plan([]PodRef{{"d", "w"}}, PlanOptions{}); len(plan.Bind) != 1 {
 		t.Error(plan.Unplaced)
@@ -196,6 +213,7 @@ func TestReusedSlotBreaksTiesByName(t *testing.T) {
 	for _, name := range strings.Split("abcdefghijklmnopqrst", "") { // enough that the trees are updated, not rebuilt
 		must(t, s.SetNode(Node{Name: name, Allocatable: Resources{"cpu": 2}}))
 	}
+
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Requests: Resources{"cpu": 1}}))
 	goes := func(want string) {
 		t.Helper()
@@ -203,6 +221,7 @@ func TestReusedSlotBreaksTiesByName(t *testing.T) {
 			t.Errorf("%v, want %s", plan.Bind, want)
 		}
 	}
+
 	goes("a")
 	goes("a") // by a tree
 	must(t, s.DeleteNode("a"))
@@ -232,18 +251,22 @@ func TestSoftSpreadAgreesWithTree(t *testing.T) {
 			} else if r.Intn(9) > 0 {
 				n.Labels = clusterparts.Labels{"host": name}
 			}
+
 			p := Pod{
 				Namespace: "d",
 				Name:      fmt.Sprint(i),
 				Labels:    clusterparts.Labels{"app": fmt.Sprint(r.Intn(1 + r.Intn(40)))},
 				Requests:  Resources{"cpu": int64(100 * r.Intn(4))},
 			}
+
 			p.Profile = pickRandom(r, "", "least", "dot")
 			if r.Intn(9) == 0 {
 				n.Taints = []Taint{{Key: "k", Effect: PreferNoSchedule}}
 			}
+
 			same, err := clusterparts.NewSelector(p.Labels)
 			must(t, err)
+
 			p.Spread = []Spread{{MaxSkew: 1, TopologyKey: "host", Selector: same, Soft: true}}
 			place := func(s *State, prefer []PreferredNodes) string {
 				p.PreferNodes = prefer
@@ -256,6 +279,7 @@ func TestSoftSpreadAgreesWithTree(t *testing.T) {
 				must(t, err)
 				return fmt.Sprint(plan.Bind)
 			}
+
 			if got, want := place(index, nil), place(tree, noNode); got != want {
 				t.Fatalf("%s, want %s", got, want)
 			}

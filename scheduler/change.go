@@ -26,6 +26,7 @@ func (c Change) countFitting(d *Diagnosis, limit int) int {
 	if d.dependsOnPods {
 		return c.state.countPlaceable(d.template, limit)
 	}
+
 	n := int64(0)
 	for i := range c.nodes {
 		n += c.nodes[i].CountFitting(d.template.Spec)
@@ -33,6 +34,7 @@ func (c Change) countFitting(d *Diagnosis, limit int) int {
 			return limit
 		}
 	}
+
 	return int(n)
 }
 
@@ -41,9 +43,11 @@ func (c Change) countFitting(d *Diagnosis, limit int) int {
 func (s *State) Changed() Change {
 	s.lockForSimulation()
 	defer s.endSimulation()
+
 	if len(s.events.ImprovedNodes) == 0 && !s.events.ClusterChanged {
 		return Change{}
 	}
+
 	c := Change{state: s, epoch: s.eng.AntiAffinityEpoch()}
 	for _, p := range s.nominatedBelow(math.MaxInt64) {
 		if _, better := s.events.ImprovedNodes[p.Nominated]; better || s.eng.DependsOnOtherPods(p.Template) {
@@ -52,11 +56,13 @@ func (s *State) Changed() Change {
 			}
 		}
 	}
+
 	for _, name := range keysInOrder(s.events.ImprovedNodes) {
 		if n := s.eng.Node(name); n != nil && n.Known {
 			c.nodes = append(c.nodes, improvedNode{NodeSnapshot: n.Snapshot()})
 		}
 	}
+
 	clear(s.events.ImprovedNodes)
 	s.events.ClusterChanged = false
 	return c
@@ -66,6 +72,7 @@ func (s *State) Changed() Change {
 func (s *State) countPlaceable(tmpl engine.Template, limit int) (n int) {
 	s.lockForSimulation()
 	defer s.endSimulation()
+
 	for tmpl = s.refreshTemplate(tmpl); n < limit && s.eng.ExceededQuota(tmpl) == ""; n++ {
 		to, device := s.eng.SelectNode(tmpl)
 		if to == nil {
@@ -73,6 +80,7 @@ func (s *State) countPlaceable(tmpl engine.Template, limit int) (n int) {
 		}
 		s.assumePod(nil, tmpl, to, device)
 	}
+
 	return n
 }
 
@@ -81,8 +89,10 @@ func (s *State) countPreemptionCandidates(d *Diagnosis, nodes []improvedNode, li
 	if d.preemption == "" || len(nodes) == 0 {
 		return 0
 	}
+
 	s.lockForSimulation()
 	defer s.endSimulation()
+
 	k := s.refreshTemplate(d.template)
 	for i := range nodes {
 		at := s.eng.Node(nodes[i].Name)
@@ -90,5 +100,6 @@ func (s *State) countPreemptionCandidates(d *Diagnosis, nodes []improvedNode, li
 			n++
 		}
 	}
+
 	return n
 }

@@ -18,13 +18,16 @@ func TestNoConstrainedPodIsStranded(t *testing.T) {
 		s, q, now := newTestState(t), newTestQueue(t), start
 		preempt, others, quotas, storage := r.Intn(2) == 0, r.Intn(2) == 0, r.Intn(2) == 0, false
 		storage = !preempt && r.Intn(2) == 0
+
 		opts := PlanOptions{}
 		if preempt {
 			opts.Preempt = PreemptLower
 		}
+
 		term := func() []PodTerm {
 			return []PodTerm{{Selector: mustParseSelector(t, pickRandom(r, "app=x", "app=y")), TopologyKey: "z"}}
 		}
+
 		for step := range 80 {
 			switch op := r.Intn(13); {
 			case op < 2:
@@ -54,6 +57,7 @@ func TestNoConstrainedPodIsStranded(t *testing.T) {
 				if _, there := s.Pod(p.Ref()); there {
 					continue
 				}
+
 				if others && r.Intn(3) == 0 {
 					p.PodAntiAffinity = term()
 				}
@@ -63,6 +67,7 @@ func TestNoConstrainedPodIsStranded(t *testing.T) {
 				if storage && r.Intn(2) == 0 {
 					p.Claims = []string{fmt.Sprint("c", r.Intn(4))}
 				}
+
 				must(t, s.SetPod(p))
 				q.Add(p.Ref(), p.Priority, false)
 			case op == 9 && quotas && !preempt:
@@ -85,12 +90,14 @@ func TestNoConstrainedPodIsStranded(t *testing.T) {
 					Modes:     []string{ReadWriteOncePod}[:r.Intn(2)],
 				}))
 			}
+
 			q.Event(s.Changed())
 			for tries := 0; drainQueue(t, s, q, &now, opts); tries++ {
 				if tries > 300 {
 					t.Fatalf("seed %d step %d: the queue never rests", seed, step)
 				}
 			}
+
 			if plan := s.Plan(nil, PlanOptions{Preempt: opts.Preempt, Now: now}); len(plan.Bind) > 0 {
 				why, _ := q.Why(plan.Bind[0].Pod)
 				t.Fatalf("seed %d step %d: %v waits for nothing; it was told %q", seed, step, plan.Bind, why)
@@ -107,9 +114,11 @@ func drainQueue(t *testing.T, s *State, q *Queue, now *time.Time, opts PlanOptio
 	for ref, ok := q.Next(*now); ok; ref, ok = q.Next(*now) {
 		batch = append(batch, ref)
 	}
+
 	if len(batch) == 0 {
 		return false
 	}
+
 	opts.Now = *now
 	plan := s.Plan(batch, opts)
 	dropped, err := s.Commit(plan)
@@ -117,16 +126,20 @@ func drainQueue(t *testing.T, s *State, q *Queue, now *time.Time, opts PlanOptio
 	if len(dropped) > 0 {
 		t.Fatal(dropped)
 	}
+
 	for _, b := range plan.Bind {
 		q.Done(b.Pod)
 	}
+
 	for ref, why := range plan.Unplaced {
 		q.Failed(ref, why, *now)
 	}
+
 	for _, e := range plan.Evict {
 		must(t, s.DeletePod(e.Pod.String()))
 		q.Delete(e.Pod)
 	}
+
 	q.Event(s.Changed())
 	return true
 }
@@ -164,6 +177,7 @@ func TestRegroupOnNewAntiAffinity(t *testing.T) {
 		must(t, s.SetPod(p))
 		q.Add(p.Ref(), p.Priority, false)
 	}
+
 	q.Event(s.Changed())
 	drainQueue(t, s, q, &now, PlanOptions{})
 	must(t, s.SetNode(Node{Name: "full", Labels: clusterparts.Labels{"z": "0"}}))
@@ -173,6 +187,7 @@ func TestRegroupOnNewAntiAffinity(t *testing.T) {
 		Node:            "full",
 		PodAntiAffinity: []PodTerm{{Selector: mustParseSelector(t, "app=y"), TopologyKey: "z"}},
 	}))
+
 	q.Event(s.Changed())
 	drainQueue(t, s, q, &now, PlanOptions{})
 	must(t, s.SetNode(Node{Name: "new", Labels: clusterparts.Labels{"z": "0"}, Allocatable: Resources{"cpu": 1}}))

@@ -33,19 +33,23 @@ type Dropped struct {
 func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	s.lockForRead()
 	defer s.mu.Unlock()
+
 	if plan.state == nil || plan.state.sharedState != s.sharedState {
 		return nil, ErrForeign
 	}
+
 	if s.liveStates.Load() == 1 && s.isPlanStillApplied(&plan) {
 		s.commitUndoLog(plan.now)
 		return nil, nil
 	}
+
 	s.rollbackAll()
 	for _, b := range plan.Bind {
 		if err := s.commitPlacement(b, &plan); err != nil {
 			dropped = append(dropped, Dropped{b, err})
 		}
 	}
+
 	dropped = s.unbindIncompleteGangs(&plan, dropped)
 	s.commitPreemptions(&plan)
 	return dropped, nil
@@ -64,13 +68,16 @@ func (s *State) commitPlacement(b Placement, plan *Plan) error {
 	case n == nil || !n.Known:
 		return ErrNoNode
 	}
+
 	if s.eng.ExceededQuota(p.Template) != "" || !s.eng.FitsPlacement(p, n, b.Device) {
 		return ErrNoRoom
 	}
+
 	chosen := s.chooseVolumes(p.Template, n)
 	if slices.ContainsFunc(chosen, func(c VolumeChoice) bool { return !slices.Contains(plan.Volumes, c) }) {
 		return ErrNoRoom // the planned volumes are no longer the ones that it would get
 	}
+
 	next := *p
 	next.Node, next.Device, next.AssignedAt, next.Nominated = b.Node, b.Device, plan.now, ""
 	s.applyMutation(&podMutation{b.Pod, &next, chosen})
@@ -104,6 +111,7 @@ func (s *State) commitPreemptions(plan *Plan) {
 			s.applyMutation(&podMutation{ref: e.Pod, pod: &next})
 		}
 	}
+
 	for _, b := range plan.Nominate {
 		if p := s.lookupPod(b.Pod); p != nil && isPending(p) {
 			next := *p
@@ -120,6 +128,7 @@ func (s *State) unbindIncompleteGangs(plan *Plan, dropped []Dropped) []Dropped {
 	for _, d := range dropped {
 		out[d.Pod] = true
 	}
+
 	incomplete := map[string]bool{}
 	for _, b := range plan.Bind {
 		if p := s.lookupPod(b.Pod); p != nil && !out[b.Pod] && gangKeyOf(p) != "" {
@@ -134,5 +143,6 @@ func (s *State) unbindIncompleteGangs(plan *Plan, dropped []Dropped) []Dropped {
 			}
 		}
 	}
+
 	return dropped
 }

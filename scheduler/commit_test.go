@@ -13,11 +13,13 @@ func TestForeignPlan(t *testing.T) {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Requests: Resources{"cpu": 1}}))
 		return s
 	}
+
 	mine, same, newer, older := one(), one(), one(), one()
 	must(t, newer.SetPod(Pod{Namespace: "d", Name: "q"}))
 	must(t, mine.SetNode(Node{Name: "m"}))
 	must(t, same.SetNode(Node{Name: "m"}))
 	must(t, newer.SetNode(Node{Name: "m"}))
+
 	own := mine.Plan(nil, PlanOptions{})
 	for name, plan := range map[string]Plan{
 		"lower version":  older.Plan(nil, PlanOptions{}),
@@ -34,6 +36,7 @@ func TestForeignPlan(t *testing.T) {
 			t.Fatalf("%s: the pod was bound to %s", name, p.Node)
 		}
 	}
+
 	if dropped, err := mine.Commit(own); err != nil || dropped != nil {
 		t.Errorf("its own: %v, %v", dropped, err)
 	}
@@ -49,11 +52,13 @@ func TestCommitEditedPlan(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: name, Requests: Resources{"cpu": 1}}))
 	}
+
 	plan := s.Plan(nil, PlanOptions{})
 	plan.Bind = plan.Bind[1:]
 	if dropped, err := s.Commit(plan); err != nil || len(dropped) > 0 {
 		t.Fatal(dropped, err)
 	}
+
 	a, _ := s.Pod(PodRef{"d", "a"})
 	b, _ := s.Pod(PodRef{"d", "b"})
 	if a.Node != "" || b.Node != "n" || s.Stats().Pending != 1 {

@@ -67,6 +67,7 @@ func (cfg *Config) defaultAndValidate() error {
 	if cfg.Score != nil && cfg.Objective != "" {
 		c.Add("Score", "cannot be set together with Objective")
 	}
+
 	cfg.Objective = cmp.Or(cfg.Objective, BestFit)
 	switch cfg.Objective {
 	case BestFit, LeastAllocated, Balanced, DotProduct, Fragmentation, Packing:
@@ -74,6 +75,7 @@ func (cfg *Config) defaultAndValidate() error {
 		c.Addf("Objective", "%q is not BestFit, LeastAllocated, Balanced, DotProduct, Fragmentation or Packing",
 			cfg.Objective)
 	}
+
 	cfg.Device = cmp.Or(cfg.Device, "nvidia.com/gpu")
 	plain := []Objective{BestFit, LeastAllocated, Balanced, DotProduct}
 	for _, name := range keysInOrder(cfg.Profiles) {
@@ -83,14 +85,17 @@ func (cfg *Config) defaultAndValidate() error {
 				cfg.Profiles[name], cfg.Objective)
 		}
 	}
+
 	for _, name := range keysInOrder(cfg.Weights) {
 		c.checkIntRange("Weights["+name+"]", int64(cfg.Weights[name]), 0, 100)
 	}
+
 	for _, name := range keysInOrder(cfg.Overcommit) {
 		if p := cfg.Overcommit[name]; p < 1 || p > 10_000 || name == ResourcePods {
 			c.Addf("Overcommit["+name+"]", "%d is not between 1 and 10000 percent of a resource other than pods", p)
 		}
 	}
+
 	cfg.NominateFor = cmp.Or(cfg.NominateFor, 5*time.Minute)
 	c.checkDurationRange("NominateFor", cfg.NominateFor, time.Second, 24*time.Hour)
 	return c.Err()

@@ -20,32 +20,38 @@ func TestCustomFilterAndScore(t *testing.T) {
 		// The emptiest.
 		Score: func(_ *Pod, _ *Node, left func(string) int64) float64 { return 1 - float64(left("cpu"))/8000 },
 	})
+
 	must(t, err)
 	must(t, s.SetNode(Node{
 		Name:        "n1",
 		Labels:      clusterparts.Labels{"tenant": "a"},
 		Allocatable: Resources{"cpu": 4000},
 	}))
+
 	must(t, s.SetNode(Node{
 		Name:        "n2",
 		Labels:      clusterparts.Labels{"tenant": "b"},
 		Allocatable: Resources{"cpu": 8000},
 	}))
+
 	place := func(name, tenant string) string {
 		t.Helper()
 		p := Pod{Namespace: "d", Name: name, Labels: clusterparts.Labels{}, Requests: Resources{"cpu": 1000}}
 		if tenant != "" {
 			p.Labels["tenant"] = tenant
 		}
+
 		must(t, s.SetPod(p))
 		plan := s.Plan([]PodRef{p.Ref()}, PlanOptions{})
 		if len(plan.Bind) == 0 {
 			return plan.Unplaced[p.Ref()].String()
 		}
+
 		_, err := s.Commit(plan)
 		must(t, err)
 		return plan.Bind[0].Node
 	}
+
 	for _, c := range []struct{ name, tenant, want string }{
 		// 3 against 3: best fit.
 		{"p1", "a", "n1"}, {"p2", "b", "n2"}, {"p3", "", "n2"}, {"p4", "", "n2"}, {"p5", "", "n2"}, {"p6", "", "n2"},
@@ -55,11 +61,13 @@ func TestCustomFilterAndScore(t *testing.T) {
 			t.Errorf("%s of %q: %s, want %s", c.name, c.tenant, got, c.want)
 		}
 	}
+
 	must(t, s.SetNode(Node{
 		Name:        "n1",
 		Labels:      clusterparts.Labels{"tenant": "c"},
 		Allocatable: Resources{"cpu": 4000},
 	}))
+
 	if got := place("p7", "c"); got != "n1" {
 		t.Errorf("after the node has changed its tenant: %s", got)
 	}
@@ -78,6 +86,7 @@ func TestProfiles(t *testing.T) {
 	for _, n := range []string{"a", "b"} {
 		must(t, s.SetNode(Node{Name: n, Allocatable: Resources{"cpu": 8}}))
 	}
+
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "first", Node: "a", Requests: Resources{"cpu": 2}}))
 	for profile, want := range map[string]string{"": "a", "default-scheduler": "a", "spread-out": "b"} {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Profile: profile, Requests: Resources{"cpu": 1}}))
@@ -88,6 +97,7 @@ func TestProfiles(t *testing.T) {
 			t.Errorf("%q: %+v, rated %+v", profile, plan.Bind, best)
 		}
 	}
+
 	var p Pod
 	must(
 		t,
@@ -95,9 +105,11 @@ func TestProfiles(t *testing.T) {
 			[]byte(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"schedulerName":"spread-out","containers":[]}}`), &p,
 		),
 	)
+
 	if p.Profile != "spread-out" {
 		t.Errorf("%+v", p)
 	}
+
 	if _, err := New(Config{Objective: Packing, Profiles: map[string]Objective{"x": BestFit}}); err == nil {
 		t.Error("a profile beside Packing is taken")
 	}
@@ -114,12 +126,15 @@ func TestConfig(t *testing.T) {
 			t.Errorf("%+v was taken", cfg)
 		}
 	}
+
 	s, err := New(Config{Overcommit: map[string]int32{"cpu": 150}})
 	must(t, err)
 	must(t, s.SetNode(Node{Name: "n", Allocatable: Resources{"cpu": 1000, "memory": 10}}))
+
 	for i, memory := range []int64{1, 1, 1, 10} {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint(i), Requests: Resources{"cpu": 500, "memory": memory}}))
 	}
+
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 3 {
 		t.Errorf("%d of 3 placed with half as much again", len(plan.Bind))
 	}

@@ -14,9 +14,11 @@ func TestStateFollows(t *testing.T) {
 		nodes := watchtest.NewSource(store, func(i, n int) Node {
 			return Node{Name: watchtest.Key(i), Allocatable: Resources{"cpu": int64(n)}}
 		})
+
 		pods := watchtest.NewSource(store, func(i, n int) Pod {
 			return Pod{Namespace: "d", Name: watchtest.Key(i), Requests: Resources{"cpu": int64(n)}}
 		})
+
 		s := newTestState(t)
 		in := []clusterparts.Input{
 			clusterparts.In(nodes.Watch, s.SetNode, s.DeleteNode),
@@ -30,12 +32,15 @@ func TestStateFollows(t *testing.T) {
 					p, ok := s.Pod(PodRef{"d", watchtest.Key(i)})
 					return int(p.Requests["cpu"]), ok
 				}
+
 				s.mu.Lock()
 				defer s.mu.Unlock()
+
 				n := s.nodes[watchtest.Key(i)]
 				if n == nil {
 					return 0, false
 				}
+
 				return int(n.Allocatable["cpu"]), true
 			},
 			Bad: -1,

@@ -24,6 +24,7 @@ var daemonTolerations = []Toleration{
 func (s *State) DaemonSetPods(pod Pod) []Pod {
 	s.lockForRead()
 	defer s.mu.Unlock()
+
 	spec := compileDaemonSet(pod)
 	var pods []Pod
 	for _, n := range s.eng.Nodes() {
@@ -31,6 +32,7 @@ func (s *State) DaemonSetPods(pod Pod) []Pod {
 			pods = append(pods, pinDaemonPod(spec.pod, n.Name))
 		}
 	}
+
 	return pods
 }
 
@@ -56,6 +58,7 @@ func compileDaemonSet(template Pod) *compiledSpec {
 			spec.required = append(spec.required, matcher)
 		}
 	}
+
 	return spec
 }
 
@@ -70,10 +73,12 @@ func pinDaemonPod(template Pod, node string) Pod {
 	if len(p.NodeAffinity) == 0 {
 		p.NodeAffinity = []NodeTerm{{}}
 	}
+
 	pin := clusterparts.Requirement{Key: "metadata.name", Operator: clusterparts.OpIn, Values: []string{node}}
 	for i, term := range p.NodeAffinity {
 		p.NodeAffinity[i].Names = append(slices.Clone(term.Names), pin)
 	}
+
 	return p
 }
 
@@ -84,6 +89,7 @@ func daemonTemplateOf(pod *engine.Pod) Pod {
 	if !compiledSpecOf(pod.Spec).pinned {
 		return p
 	}
+
 	for i, term := range p.NodeAffinity {
 		if len(term.Labels)+len(term.Names) == 1 {
 			p.NodeAffinity = nil
@@ -91,6 +97,7 @@ func daemonTemplateOf(pod *engine.Pod) Pod {
 		}
 		p.NodeAffinity[i].Names = term.Names[:len(term.Names)-1]
 	}
+
 	return p
 }
 
@@ -98,6 +105,7 @@ func daemonTemplateOf(pod *engine.Pod) Pod {
 func (s *State) withKnownDaemonSets(shapes []Shape) []Shape {
 	s.lockForWrite()
 	defer s.mu.Unlock()
+
 	shapes = slices.Clone(shapes)
 	largest := s.largestDaemonPods()
 	for _, key := range keysInOrder(largest) {
@@ -108,6 +116,7 @@ func (s *State) withKnownDaemonSets(shapes []Shape) []Shape {
 			}
 		}
 	}
+
 	return shapes
 }
 
@@ -119,6 +128,7 @@ func (s *sharedState) largestDaemonPods() map[string]*engine.Pod {
 		if name == "" || p.Finished || p.Terminating {
 			continue
 		}
+
 		key := p.Labels.Namespace + "/" + name
 		o := largest[key]
 		if o == nil ||
@@ -126,6 +136,7 @@ func (s *sharedState) largestDaemonPods() map[string]*engine.Pod {
 			largest[key] = p
 		}
 	}
+
 	return largest
 }
 
@@ -139,11 +150,13 @@ func (s *State) addNodeWithDaemons(n Node, templates []Pod) error {
 		}
 	}
 	s.mu.Unlock()
+
 	err := s.SetNode(n)
 	for _, p := range pods {
 		p.Name, p.Node = p.Name+"-"+n.Name, n.Name // not pinned, so that all nodes share one spec
 		err = cmp.Or(err, s.SetPod(p))
 	}
+
 	return err
 }
 

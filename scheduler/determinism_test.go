@@ -21,10 +21,12 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 			n := randomNode(r)
 			nodes[n.Name] = n
 		}
+
 		for range 20 {
 			p := randomPod(r)
 			pods[p.Key()] = p
 		}
+
 		plan := func(tell []func(*State), back func(string) string) []Placement {
 			s := newTestState(t)
 			for _, f := range tell {
@@ -36,6 +38,7 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 			}
 			return bind
 		}
+
 		all := func(node func(Node) Node, pod func(Pod) Pod) (tell []func(*State)) {
 			for _, key := range slices.Sorted(maps.Keys(nodes)) {
 				n := node(nodes[key].clone())
@@ -47,9 +50,11 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 			}
 			return tell
 		}
+
 		keep := func(s string) string { return s }
 		node := func(n Node) Node { return n }
 		pod := func(p Pod) Pod { return p }
+
 		want := plan(all(node, pod), keep)
 		check := func(what string, got []Placement) {
 			if !reflect.DeepEqual(got, want) {
@@ -82,12 +87,15 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 					}
 				}
 			}
+
 			for i := range p.NodeAffinity {
 				terms(&p.NodeAffinity[i])
 			}
+
 			for i := range p.PreferNodes {
 				terms(&p.PreferNodes[i].Term)
 			}
+
 			return p
 		}), func(s string) string { return strings.Replace(s, "machine-", "n", 1) }))
 
@@ -98,6 +106,7 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 				}
 			}
 		}
+
 		check("twice as much of all", plan(all(func(n Node) Node { twice(n.Allocatable); return n }, func(p Pod) Pod {
 			twice(p.Requests)
 			return p

@@ -13,6 +13,7 @@ func ExampleState_SetGang() {
 	if err != nil {
 		panic(err)
 	}
+
 	for _, n := range []string{"r1-a", "r1-b", "r2-a", "r2-b"} {
 		check(s.SetNode(scheduler.Node{
 			Name:        n,
@@ -20,12 +21,14 @@ func ExampleState_SetGang() {
 			Labels:      clusterparts.Labels{"rack": n[:2]},
 		}))
 	}
+
 	check(s.SetPod(scheduler.Pod{
 		Namespace: "jobs",
 		Name:      "other",
 		Node:      "r1-a",
 		Requests:  scheduler.Resources{"cpu": 2000},
 	}))
+
 	check(s.SetGang(scheduler.Gang{Namespace: "jobs", Name: "train", Min: 3, Within: []string{"rack"}, Required: true}))
 	for _, name := range []string{"w0", "w1", "w2"} {
 		check(s.SetPod(scheduler.Pod{
@@ -35,6 +38,7 @@ func ExampleState_SetGang() {
 			Requests:  scheduler.Resources{"cpu": 1000},
 		}))
 	}
+
 	for _, b := range s.Plan(nil, scheduler.PlanOptions{}).Bind {
 		fmt.Println(b.Pod, b.Node)
 	}
@@ -50,6 +54,7 @@ func ExamplePreemption() {
 	if err != nil {
 		panic(err)
 	}
+
 	check(s.SetNode(scheduler.Node{Name: "n", Allocatable: scheduler.Resources{"cpu": 3000}}))
 	for name, priority := range map[string]int32{"a": 1, "b": 2, "c": 3} {
 		check(s.SetPod(scheduler.Pod{
@@ -60,12 +65,14 @@ func ExamplePreemption() {
 			Requests:  scheduler.Resources{"cpu": 1000},
 		}))
 	}
+
 	check(s.SetPod(scheduler.Pod{
 		Namespace: "shop",
 		Name:      "urgent",
 		Priority:  10,
 		Requests:  scheduler.Resources{"cpu": 1000},
 	}))
+
 	plan := s.Plan(nil, scheduler.PlanOptions{Preempt: scheduler.PreemptLower})
 	fmt.Println(plan.Unplaced[scheduler.PodRef{Namespace: "shop", Name: "urgent"}])
 	for _, e := range plan.Evict {
@@ -82,6 +89,7 @@ func ExampleState_Consolidate() {
 	if err != nil {
 		panic(err)
 	}
+
 	for i, n := range []string{"n1", "n2", "n3"} {
 		check(s.SetNode(scheduler.Node{Name: n, Allocatable: scheduler.Resources{"cpu": 4000}}))
 		check(s.SetPod(scheduler.Pod{
@@ -91,10 +99,12 @@ func ExampleState_Consolidate() {
 			Requests:  scheduler.Resources{"cpu": int64(1000 * (i + 1))},
 		}))
 	}
+
 	moves := s.Consolidate(scheduler.MoveOptions{})
 	for _, m := range moves.Moves {
 		fmt.Println(m.Pod, m.From, "to", m.To)
 	}
+
 	fmt.Println("empty then:", moves.Emptied)
 	// Output:
 	// shop/p0 n1 to n3

@@ -15,6 +15,7 @@ func ExampleState() {
 	if err != nil {
 		panic(err)
 	}
+
 	for _, n := range []scheduler.Node{
 		{Name: "n1", Allocatable: scheduler.Resources{"cpu": 4000}},
 		{Name: "n2", Allocatable: scheduler.Resources{"cpu": 2000}},
@@ -24,19 +25,23 @@ func ExampleState() {
 			panic(err)
 		}
 	}
+
 	for name, cpu := range map[string]int64{"small": 1000, "large": 4000, "huge": 5000} {
 		err := s.SetPod(scheduler.Pod{Namespace: "shop", Name: name, Requests: scheduler.Resources{"cpu": cpu}})
 		if err != nil {
 			panic(err)
 		}
 	}
+
 	plan := s.Plan(nil, scheduler.PlanOptions{})
 	for _, b := range plan.Bind {
 		fmt.Println(b.Pod, "on", b.Node)
 	}
+
 	for pod, why := range plan.Unplaced {
 		fmt.Println(pod, why)
 	}
+
 	if dropped, err := s.Commit(plan); err != nil || len(dropped) > 0 {
 		panic("somebody came between")
 	}
@@ -53,6 +58,7 @@ func ExampleQueue() {
 	if err != nil {
 		panic(err)
 	}
+
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	pod := scheduler.Pod{Namespace: "shop", Name: "web", NodeSelector: clusterparts.Labels{"disk": "ssd"}}
 	s.SetNode(scheduler.Node{Name: "n1"})
@@ -65,15 +71,18 @@ func ExampleQueue() {
 			fmt.Println("nothing to try")
 			return
 		}
+
 		plan := s.Plan([]scheduler.PodRef{ref}, scheduler.PlanOptions{})
 		if why, no := plan.Unplaced[ref]; no {
 			fmt.Println(why)
 			q.Failed(ref, why, now)
 			return
 		}
+
 		fmt.Println(ref, "goes to", plan.Bind[0].Node)
 		q.Done(ref)
 	}
+
 	try()
 	now = now.Add(time.Hour)
 	try()

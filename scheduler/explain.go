@@ -69,6 +69,7 @@ func (d Diagnosis) String() string {
 	if d.Nodes == 0 {
 		return "0/0 nodes: there are none"
 	}
+
 	var parts []string
 	for _, r := range sorting.Collect(maps.Keys(d.Refused), func(a, b Refusal) int {
 		return cmp.Or(cmp.Compare(d.Refused[b], d.Refused[a]), cmp.Compare(a.Filter, b.Filter),
@@ -76,9 +77,11 @@ func (d Diagnosis) String() string {
 	}) {
 		parts = append(parts, fmt.Sprintf("%d %s", d.Refused[r], r))
 	}
+
 	if len(parts) == 0 {
 		return fmt.Sprintf("%d/%d nodes", d.Feasible, d.Nodes)
 	}
+
 	return fmt.Sprintf("%d/%d nodes: %s", d.Feasible, d.Nodes, strings.Join(parts, ", "))
 }
 
@@ -104,13 +107,16 @@ func (r Refusal) String() string {
 func (s *State) Explain(ref PodRef) Diagnosis {
 	s.lockForSimulation()
 	defer s.endSimulation()
+
 	p := s.treatAsUnscheduled(ref)
 	if p == nil {
 		return Diagnosis{}
 	}
+
 	if resource := s.eng.ExceededQuota(p.Template); resource != "" && isPending(p) {
 		return s.quotaDiagnosis(p.Template, resource)
 	}
+
 	return s.diagnoseTemplate(p.Template)
 }
 
@@ -160,14 +166,17 @@ type Objection struct {
 func (s *State) ExplainNode(ref PodRef, name string) []Objection {
 	s.lockForSimulation()
 	defer s.endSimulation()
+
 	p, n := s.treatAsUnscheduled(ref), s.eng.Node(name)
 	if p == nil || n == nil || !n.Known {
 		return nil
 	}
+
 	var all []Objection
 	for _, o := range s.eng.FilterFailures(p.Template, n) {
 		all = append(all, Objection{refusalFromEngine(o.Refusal), o.Need, o.Have})
 	}
+
 	return all
 }
 
@@ -187,8 +196,10 @@ func (s *sharedState) diagnoseTemplate(tmpl engine.Template) Diagnosis {
 		for r, n := range c.Refused {
 			d.Refused[refusalFromEngine(r)] = n
 		}
+
 		c.UserData = d
 	}
+
 	result := *d
 	result.state, result.template = s.lockedBy, tmpl
 	return result

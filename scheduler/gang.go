@@ -36,12 +36,15 @@ func (g Gang) Validate() error {
 	if g.Min < 1 {
 		c.Add("Min", "must be at least 1")
 	}
+
 	for _, key := range g.Within {
 		c.checkLabelKey("Within", key)
 	}
+
 	if g.Required && len(g.Within) == 0 {
 		c.Add("Required", "needs Within")
 	}
+
 	return c.Err()
 }
 
@@ -81,11 +84,13 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 			todo = append(todo, p)
 		}
 	}
+
 	feasible := s.eng.CountFeasibleNodes(todo)
 	slices.SortFunc(todo, func(a, b *engine.Pod) int {
 		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), cmp.Compare(feasible[a.Spec], feasible[b.Spec]),
 			comparePodRefs(podRefOf(a), podRefOf(b)))
 	})
+
 	g, running := s.gangs[key], s.runningMembers(key)
 	why := "that is not there"
 	if g != nil {
@@ -94,10 +99,12 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 			if s.placeGang(plan, g, todo, running, opts) {
 				return
 			}
+
 			why = "that has no room together"
 			if len(g.Within) > 0 && len(s.gangDomains(g.Within[0], nil, running)) == maxGangDomains {
 				why = fmt.Sprintf("that has no room together in the %d tightest domains", maxGangDomains)
 			}
+
 			waits := slices.ContainsFunc(todo, func(p *engine.Pod) bool { return p.Nominated != "" })
 			if savepoint, evictions := s.savepoint(), len(plan.Evict); opts.Preempt != "" && !waits {
 				// An incomplete gang only blocks other pods.
@@ -109,6 +116,7 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 			}
 		}
 	}
+
 	for _, p := range todo {
 		plan.Unplaced[podRefOf(p)] = s.gangDiagnosis(key, why)
 	}
@@ -132,15 +140,18 @@ func (s *sharedState) placeGang(plan *Plan, g *Gang, todo, running []*engine.Pod
 			}
 		}
 	}
+
 	minPods := max(g.Min-len(running), 1)
 	if !g.Required {
 		return s.placeAtLeast(plan, todo, nil, minPods, opts)
 	}
+
 	for _, nodes := range s.gangDomains(g.Within[len(g.Within)-1], todo[:minPods], running) {
 		if s.placeAtLeast(plan, todo, nodes, minPods, PlanOptions{}) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -151,12 +162,14 @@ func (s *sharedState) gangDomains(label string, todo, running []*engine.Pod) [][
 	for _, p := range todo {
 		wanted[p.Spec]++
 	}
+
 	among := map[string]bool{}
 	for _, p := range running {
 		if n := s.nodes[p.Node]; n != nil {
 			among[n.Labels[label]] = true
 		}
 	}
+
 	return s.eng.CandidateDomains(label, wanted, among, maxGangDomains)
 }
 
@@ -172,6 +185,7 @@ func (s *sharedState) placeAtLeast(
 			part.Unplaced[podRefOf(p)] = s.quotaDiagnosis(p.Template, resource)
 			continue
 		}
+
 		var n *engine.Node
 		var device int32
 		if nodes == nil {
@@ -179,20 +193,25 @@ func (s *sharedState) placeAtLeast(
 		} else {
 			n, device = s.eng.SelectNodeAmong(p.Template, nodes)
 		}
+
 		if n != nil {
 			s.planBinding(&part, p, n, device)
 			continue
 		}
+
 		why := s.diagnoseTemplate(p.Template)
 		if opts.Preempt != "" {
 			s.planPreemption(&part, p, opts.Preempt, &why)
 		}
+
 		part.Unplaced[podRefOf(p)] = why
 	}
+
 	if len(part.Bind)+len(part.Nominate) < minPods {
 		s.rollbackTo(savepoint)
 		return false
 	}
+
 	if len(part.Nominate) > 0 { // if one member must wait for victims, all wait
 		for _, b := range part.Bind {
 			part.Unplaced[b.Pod] = s.gangDiagnosis(gangKeyOf(s.lookupPod(b.Pod)), "whose others wait for room")
@@ -200,13 +219,16 @@ func (s *sharedState) placeAtLeast(
 		part.Nominate = append(part.Nominate, part.Bind...)
 		part.Bind = nil
 	}
+
 	plan.Bind, plan.Evict, plan.Nominate =
 		append(plan.Bind, part.Bind...), append(plan.Evict, part.Evict...), append(plan.Nominate, part.Nominate...)
 	if len(part.Nominate) == 0 {
 		plan.Volumes = append(plan.Volumes, part.Volumes...)
 	}
+
 	for ref, why := range part.Unplaced {
 		plan.Unplaced[ref] = why
 	}
+
 	return true
 }

@@ -55,20 +55,24 @@ func TestGang(t *testing.T) {
 		s := newTestState(t)
 		addRacks(t, s)
 		addGangWorkers(t, s, "g", c.pods, 0)
+
 		if c.gang.Min > 0 {
 			c.gang.Namespace, c.gang.Name = "d", "g"
 			must(t, s.SetGang(c.gang))
 		}
+
 		plan := s.Plan(nil, PlanOptions{})
 		var domains []string
 		for _, b := range plan.Bind {
 			domains = append(domains, b.Node[:2])
 		}
+
 		slices.Sort(domains)
 		domains = slices.Compact(domains)
 		if len(plan.Bind) != c.placed || !slices.Equal(domains, c.domains) || len(plan.Unplaced) != c.pods-c.placed {
 			t.Errorf("%s: %d placed on %v, %d not", c.name, len(plan.Bind), domains, len(plan.Unplaced))
 		}
+
 		if why := plan.Unplaced[PodRef{"d", "g-00"}]; c.why != "" && why.String() != "0/14 nodes: 14 "+c.why {
 			t.Errorf("%s: %v", c.name, why)
 		}
@@ -92,6 +96,7 @@ func TestGangStaysWhole(t *testing.T) {
 	if len(dropped) != 4 || s.Stats().Pending != 4 || !errors.Is(dropped[3].Err, ErrGang) {
 		t.Fatalf("dropped %v, %+v", dropped, s.Stats())
 	}
+
 	must(t, s.DeletePod("d/quick"))
 	_, err = s.Commit(s.Plan(nil, PlanOptions{}))
 	must(t, err)
@@ -99,10 +104,12 @@ func TestGangStaysWhole(t *testing.T) {
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 {
 		t.Errorf("one more: %+v", plan)
 	}
+
 	must(t, s.DeletePod("d/g-04"))
 	for i := range 12 { // full but for the gang
 		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint("full-", i), Priority: 9, Requests: Resources{"cpu": 4}}))
 	}
+
 	_, err = s.Commit(s.Plan(nil, PlanOptions{}))
 	must(t, err)
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "vip", Priority: 10, Requests: Resources{"cpu": 2}}))
@@ -117,18 +124,22 @@ func TestGangPreempts(t *testing.T) {
 	for _, n := range []string{"a", "b"} {
 		must(t, s.SetNode(Node{Name: n, Allocatable: Resources{"cpu": 2}}))
 	}
+
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "old", Node: "a", Requests: Resources{"cpu": 2}}))
 	must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 2}))
 	addGangWorkers(t, s, "g", 2, 5)
+
 	plan := s.Plan(nil, PlanOptions{Preempt: PreemptLower})
 	if len(plan.Bind) != 0 || len(plan.Nominate) != 2 || len(plan.Evict) != 1 || len(plan.Unplaced) != 2 {
 		t.Fatalf("%+v", plan)
 	}
+
 	_, err := s.Commit(plan)
 	must(t, err)
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 0 {
 		t.Errorf("before the victim is gone: %+v", plan)
 	}
+
 	must(t, s.DeletePod("d/old"))
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 2 {
 		t.Errorf("after: %+v", plan)
@@ -144,10 +155,12 @@ func BenchmarkGang(b *testing.B) {
 			Labels:      clusterparts.Labels{"block": fmt.Sprint(i * i / 1_000_000)},
 		}))
 	}
+
 	must(b, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 1000, Within: []string{"block"}, Required: true}))
 	for i := range 1000 {
 		must(b, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint("g", i), Gang: "g", Requests: Resources{"cpu": 16}}))
 	}
+
 	for b.Loop() {
 		if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1000 {
 			b.Fatal(len(plan.Bind))
@@ -169,6 +182,7 @@ func TestGangPlacesMostConstrainedFirst(t *testing.T) {
 		Requests:     Resources{"cpu": 1},
 		NodeSelector: clusterparts.Labels{"disk": "ssd"},
 	}))
+
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 2 {
 		t.Errorf("both fit: %v", plan.Unplaced)
 	}
@@ -205,14 +219,17 @@ func TestGangStaysInItsRack(t *testing.T) {
 			Labels:      clusterparts.Labels{"rack": rack},
 		}))
 	}
+
 	must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 2, Within: []string{"rack"}, Required: true}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "g0", Gang: "g", Node: "a1", Requests: Resources{"cpu": 4}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "g1", Gang: "g", Node: "a2", Requests: Resources{"cpu": 1}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "other", Node: "b1", Requests: Resources{"cpu": 2}}))
+
 	m := s.Consolidate(MoveOptions{})
 	if slices.ContainsFunc(m.Moves, func(m Move) bool { return m.Pod.Name == "g1" }) {
 		t.Errorf("%+v", m)
 	}
+
 	if m := s.Drain("a2", MoveOptions{}); len(m.Moves) != 0 || len(m.Stuck) != 1 {
 		t.Errorf("%+v", m)
 	}

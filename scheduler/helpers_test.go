@@ -24,6 +24,7 @@ func randomNode(r *rand.Rand) Node {
 	if r.Intn(2) == 0 {
 		n.Allocatable["pods"] = int64(r.Intn(4))
 	}
+
 	if r.Intn(3) == 0 {
 		n.Allocatable["gpu"] = int64(r.Intn(3))
 	}
@@ -33,9 +34,11 @@ func randomNode(r *rand.Rand) Node {
 	if r.Intn(6) > 0 {
 		n.Labels["host"] = n.Name
 	}
+
 	if r.Intn(6) == 0 {
 		delete(n.Labels, "zone")
 	}
+
 	for _, key := range []string{"x", "y"} {
 		if r.Intn(3) == 0 {
 			n.Taints = append(n.Taints, Taint{
@@ -45,6 +48,7 @@ func randomNode(r *rand.Rand) Node {
 			})
 		}
 	}
+
 	return n
 }
 
@@ -55,6 +59,7 @@ func randomSelector(r *rand.Rand) *clusterparts.Selector {
 	case 1:
 		return new(clusterparts.Selector)
 	}
+
 	s, err := clusterparts.NewSelector(nil, clusterparts.Requirement{
 		Key:      "app",
 		Operator: pickRandom(r, clusterparts.OpIn, clusterparts.OpIn, clusterparts.OpNotIn),
@@ -63,6 +68,7 @@ func randomSelector(r *rand.Rand) *clusterparts.Selector {
 	if err != nil {
 		panic(err)
 	}
+
 	return s
 }
 
@@ -85,6 +91,7 @@ func randomNodeTerm(r *rand.Rand) (t NodeTerm) {
 				Values:   []string{pickRandom(r, "5", "9")},
 			}))
 	}
+
 	if r.Intn(4) == 0 {
 		t.Names = []clusterparts.Requirement{
 			{
@@ -94,6 +101,7 @@ func randomNodeTerm(r *rand.Rand) (t NodeTerm) {
 			},
 		}
 	}
+
 	return t
 }
 
@@ -124,6 +132,7 @@ func randomPod(r *rand.Rand) Pod {
 		Finished:    r.Intn(12) == 0,
 		Terminating: r.Intn(12) == 0,
 	}
+
 	some := func(n int) bool { return r.Intn(n) == 0 }
 	if some(5) {
 		p.Requests["gpu"] = 1
@@ -134,6 +143,7 @@ func randomPod(r *rand.Rand) Pod {
 			pickRandom(r, "disk", "zone"): pickRandom(r, "ssd", "a"),
 		}
 	}
+
 	for range r.Intn(3) {
 		t := Toleration{
 			Key:      pickRandom(r, "x", "y", "node.kubernetes.io/unschedulable"),
@@ -145,23 +155,30 @@ func randomPod(r *rand.Rand) Pod {
 		} else if some(4) {
 			t.Key = ""
 		}
+
 		p.Tolerations = append(p.Tolerations, t)
 	}
+
 	for some(5) {
 		p.NodeAffinity = append(p.NodeAffinity, randomNodeTerm(r))
 	}
+
 	for some(6) {
 		p.PreferNodes = append(p.PreferNodes, PreferredNodes{1 + r.Int31n(100), randomNodeTerm(r)})
 	}
+
 	for some(6) {
 		p.PodAffinity = append(p.PodAffinity, randomPodTerm(r))
 	}
+
 	for some(5) {
 		p.PodAntiAffinity = append(p.PodAntiAffinity, randomPodTerm(r))
 	}
+
 	for some(6) {
 		p.PreferPods = append(p.PreferPods, PreferredPods{pickRandom[int32](r, 1, 50, -7), randomPodTerm(r)})
 	}
+
 	for _, key := range []string{"zone", "host", "disk"} {
 		if some(6) {
 			c := Spread{
@@ -175,9 +192,11 @@ func randomPod(r *rand.Rand) Pod {
 			if !c.Soft {
 				c.MinDomains = r.Int31n(4)
 			}
+
 			p.Spread = append(p.Spread, c)
 		}
 	}
+
 	if some(6) {
 		p.HostPorts = []HostPort{
 			{
@@ -187,18 +206,21 @@ func randomPod(r *rand.Rand) Pod {
 			},
 		}
 	}
+
 	if some(20) {
 		p.Gates = []string{"wait"}
 	}
 	if some(4) {
 		p.Share = Share{Resource: "gpu", Milli: pickRandom[int32](r, 300, 500, 600)}
 	}
+
 	if some(4) {
 		p.Node = fmt.Sprint("n", r.Intn(7))
 		if p.Share.Milli > 0 {
 			p.Share.Device = 1 + r.Int31n(3)
 		}
 	}
+
 	return p
 }
 

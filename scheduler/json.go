@@ -22,10 +22,12 @@ func (n *Node) UnmarshalJSON(data []byte) error {
 	l := manifest.Decode(data, &k)
 	l = append(l, k.Check("v1", "Node")...)
 	v := Node{Name: k.Metadata.Name, Labels: labelsOrNil(k.Metadata.Labels), Unschedulable: k.Spec.Unschedulable}
+
 	v.Allocatable = k.Status.Allocatable.Parse("status.allocatable", &l)
 	if c := k.Status.Capacity.Parse("status.capacity", &l); v.Allocatable == nil {
 		v.Allocatable = c
 	}
+
 	for _, t := range k.Spec.Taints {
 		taint := Taint{Key: t.Key, Value: t.Value, Effect: Effect(t.Effect)}
 		if t.TimeAdded != nil {
@@ -33,9 +35,11 @@ func (n *Node) UnmarshalJSON(data []byte) error {
 		}
 		v.Taints = append(v.Taints, taint)
 	}
+
 	if err := v.validateOrSalvage(l); err != nil {
 		return err
 	}
+
 	*n = v
 	return nil
 }
@@ -48,6 +52,7 @@ func (n Node) MarshalJSON() ([]byte, error) {
 		Spec:     kube.NodeSpec{Unschedulable: n.Unschedulable},
 		Status:   kube.NodeStatus{Allocatable: kube.FormatQuantities(n.Allocatable)},
 	}
+
 	for _, t := range n.Taints {
 		taint := kube.Taint{Key: t.Key, Value: t.Value, Effect: string(t.Effect)}
 		if !t.Added.IsZero() {
@@ -55,6 +60,7 @@ func (n Node) MarshalJSON() ([]byte, error) {
 		}
 		k.Spec.Taints = append(k.Spec.Taints, taint)
 	}
+
 	return json.Marshal(k)
 }
 
@@ -69,6 +75,7 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 	var k kube.Pod
 	l := manifest.Decode(data, &k)
 	l = append(l, k.Check("v1", "Pod")...)
+
 	v := Pod{
 		Namespace: k.Metadata.Namespace, Name: k.Metadata.Name, Labels: labelsOrNil(k.Metadata.Labels),
 		Node: k.Spec.NodeName, NodeSelector: labelsOrNil(k.Spec.NodeSelector), Profile: k.Spec.SchedulerName,
@@ -78,9 +85,11 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 	if v.Namespace == "" {
 		v.Namespace = "default"
 	}
+
 	if p := k.Spec.PreemptionPolicy; p != "" {
 		v.NoPreemption = kube.ParseEither("spec.preemptionPolicy", p, "Never", "PreemptLowerPriority", &l)
 	}
+
 	if k.Spec.SchedulingGroup != nil {
 		v.Gang = k.Spec.SchedulingGroup.PodGroupName
 	}
@@ -90,14 +99,17 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 	if v.Node == "" {
 		v.Nominated = k.Status.NominatedNodeName
 	}
+
 	if k.Spec.Priority != nil {
 		v.Priority = *k.Spec.Priority
 	}
+
 	for _, t := range k.Spec.Tolerations {
 		v.Tolerations = append(v.Tolerations, Toleration{
 			t.Key, Operator(t.Operator), t.Value, Effect(t.Effect), t.TolerationSeconds,
 		})
 	}
+
 	v.Requests, v.DaemonSet = k.EffectiveRequests(&l), k.OwningDaemonSet(&l)
 	if resource, milli := k.Spec.DeviceShare(&l); milli > 0 {
 		v.Share = Share{Resource: resource, Milli: int32(min(milli, math.MaxInt32))}
@@ -112,11 +124,13 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 			v.Share.Device = int32(device)
 		}
 	}
+
 	decodeConstraints(&k.Spec, &v, &l)
 	v.Unread, v.Claims = k.Spec.UnreadConstraints(), k.Spec.ClaimNames(v.Name, &l)
 	if err := v.validateOrSalvage(l); err != nil {
 		return err
 	}
+
 	*p = v
 	return nil
 }
@@ -143,19 +157,23 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 	if p.Gang != "" {
 		k.Spec.SchedulingGroup = &kube.SchedulingGroup{PodGroupName: p.Gang}
 	}
+
 	if err := k.SetOwningDaemonSet(p.DaemonSet); err != nil {
 		return nil, err
 	}
+
 	if p.NoPreemption {
 		k.Spec.PreemptionPolicy = "Never"
 	}
 	if !p.Started.IsZero() {
 		k.Status.StartTime = &p.Started
 	}
+
 	for _, t := range p.Tolerations {
 		k.Spec.Tolerations = append(k.Spec.Tolerations, kube.Toleration{Key: t.Key, Operator: string(t.Operator),
 			Value: t.Value, Effect: string(t.Effect), TolerationSeconds: t.Seconds})
 	}
+
 	if sh := p.Share; sh.Milli > 0 {
 		k.Spec.Containers = append(k.Spec.Containers, kube.Container{
 			Container: shared.Container{Name: "share"},
@@ -168,17 +186,20 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 			k.Metadata.Annotations = map[string]string{annotationDevice: strconv.Itoa(int(sh.Device))}
 		}
 	}
+
 	encodeConstraints(&k.Spec, &p)
 	k.Spec.SetClaims(p.Claims)
 	if p.Terminating {
 		k.Metadata.DeletionTimestamp = &time.Time{}
 	}
+
 	switch {
 	case p.Finished:
 		k.Status.Phase = "Succeeded"
 	case p.Node != "":
 		k.Status.Phase = "Running"
 	}
+
 	return json.Marshal(k)
 }
 
@@ -199,11 +220,13 @@ func (b *Budget) UnmarshalJSON(data []byte) error {
 	var k kube.Budget
 	l := manifest.Decode(data, &k)
 	l = append(l, k.Check("policy/v1", "PodDisruptionBudget")...)
+
 	v := Budget{Namespace: cmp.Or(k.Metadata.Namespace, "default"), Name: k.Metadata.Name, Selector: k.Spec.Selector,
 		Allowed: k.Status.DisruptionsAllowed, Disrupted: keysInOrder(k.Status.DisruptedPods)}
 	if err := errors.Join(decodingError("PodDisruptionBudget "+v.Key(), l), v.Validate()); err != nil {
 		return err
 	}
+
 	*b = v
 	return nil
 }

@@ -13,9 +13,11 @@ func decodeConstraints(s *kube.PodSpec, p *Pod, l *[]manifest.Fault) {
 	for _, g := range s.SchedulingGates {
 		p.Gates = append(p.Gates, g.Name)
 	}
+
 	if a := s.Affinity; a != nil {
 		decodeAffinity(a, p, l)
 	}
+
 	for i, c := range s.TopologySpreadConstraints {
 		path := elementPath(pathSpread, i)
 		t := Spread{
@@ -23,6 +25,7 @@ func decodeConstraints(s *kube.PodSpec, p *Pod, l *[]manifest.Fault) {
 			TopologyKey: c.TopologyKey,
 			Selector:    kube.MergeLabelKeys(c.LabelSelector, p.Labels, c.MatchLabelKeys, nil),
 		}
+
 		t.Soft = kube.ParseEither(path+".whenUnsatisfiable", c.WhenUnsatisfiable, "ScheduleAnyway", "DoNotSchedule", l)
 		t.IgnoreAffinity = c.NodeAffinityPolicy != "" &&
 			kube.ParseEither(path+".nodeAffinityPolicy", c.NodeAffinityPolicy, "Ignore", "Honor", l)
@@ -34,8 +37,10 @@ func decodeConstraints(s *kube.PodSpec, p *Pod, l *[]manifest.Fault) {
 				t.MinDomains = -1 // so that Validate rejects it
 			}
 		}
+
 		p.Spread = append(p.Spread, t)
 	}
+
 	for _, h := range s.HostPorts(l) {
 		if port := HostPort(h).withDefaults(); !slices.Contains(p.HostPorts, port) {
 			p.HostPorts = append(p.HostPorts, port)
@@ -53,6 +58,7 @@ func decodeAffinity(a *kube.Affinity, p *Pod, l *[]manifest.Fault) {
 				p.NodeAffinity = append(p.NodeAffinity, NodeTerm{t.MatchExpressions, t.MatchFields})
 			}
 		}
+
 		for _, t := range n.Preferred {
 			p.PreferNodes = append(p.PreferNodes, PreferredNodes{
 				t.Weight,
@@ -60,6 +66,7 @@ func decodeAffinity(a *kube.Affinity, p *Pod, l *[]manifest.Fault) {
 			})
 		}
 	}
+
 	term := func(t kube.PodTerm) PodTerm {
 		return PodTerm{
 			kube.MergeLabelKeys(t.LabelSelector, p.Labels, t.MatchLabelKeys, t.MismatchLabelKeys),
@@ -68,6 +75,7 @@ func decodeAffinity(a *kube.Affinity, p *Pod, l *[]manifest.Fault) {
 			t.TopologyKey,
 		}
 	}
+
 	if n := a.PodAffinity; n != nil {
 		for _, t := range n.Required {
 			p.PodAffinity = append(p.PodAffinity, term(t))
@@ -76,6 +84,7 @@ func decodeAffinity(a *kube.Affinity, p *Pod, l *[]manifest.Fault) {
 			p.PreferPods = append(p.PreferPods, PreferredPods{t.Weight, term(t.PodAffinityTerm)})
 		}
 	}
+
 	if n := a.PodAntiAffinity; n != nil {
 		for _, t := range n.Required {
 			p.PodAntiAffinity = append(p.PodAntiAffinity, term(t))
@@ -91,6 +100,7 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 	for _, g := range p.Gates {
 		s.SchedulingGates = append(s.SchedulingGates, kube.SchedulingGate{Name: g})
 	}
+
 	for _, h := range p.HostPorts {
 		port := kube.ContainerPort{Port: h.Port, HostPort: h.Port, Protocol: string(h.Protocol)}
 		if h.IP.IsValid() {
@@ -98,6 +108,7 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 		}
 		s.Containers[0].Ports = append(s.Containers[0].Ports, port)
 	}
+
 	for _, t := range p.Spread {
 		c := kube.Spread{
 			MaxSkew:           t.MaxSkew,
@@ -108,6 +119,7 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 		if t.Soft {
 			c.WhenUnsatisfiable = "ScheduleAnyway"
 		}
+
 		if t.MinDomains > 0 {
 			c.MinDomains = &t.MinDomains
 		}
@@ -117,8 +129,10 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 		if t.HonorTaints {
 			c.NodeTaintsPolicy = "Honor"
 		}
+
 		s.TopologySpreadConstraints = append(s.TopologySpreadConstraints, c)
 	}
+
 	var node kube.NodeAffinity
 	var near, apart kube.PodAffinity
 	for _, t := range p.NodeAffinity {
@@ -130,12 +144,14 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 			MatchFields:      t.Names,
 		})
 	}
+
 	for _, t := range p.PreferNodes {
 		node.Preferred = append(node.Preferred, kube.PreferredNodes{
 			Weight:     t.Weight,
 			Preference: kube.NodeTerm{MatchExpressions: t.Term.Labels, MatchFields: t.Term.Names},
 		})
 	}
+
 	term := func(t PodTerm) kube.PodTerm {
 		return kube.PodTerm{
 			LabelSelector:     t.Selector,
@@ -144,12 +160,15 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 			NamespaceSelector: t.NamespaceSelector,
 		}
 	}
+
 	for _, t := range p.PodAffinity {
 		near.Required = append(near.Required, term(t))
 	}
+
 	for _, t := range p.PodAntiAffinity {
 		apart.Required = append(apart.Required, term(t))
 	}
+
 	for _, t := range p.PreferPods {
 		if t.Weight > 0 {
 			near.Preferred = append(near.Preferred, kube.PreferredPods{Weight: t.Weight, PodAffinityTerm: term(t.Term)})
@@ -160,6 +179,7 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 			})
 		}
 	}
+
 	a := kube.Affinity{}
 	if node.Required != nil || node.Preferred != nil {
 		a.NodeAffinity = &node
@@ -170,6 +190,7 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 	if apart.Required != nil || apart.Preferred != nil {
 		a.PodAntiAffinity = &apart
 	}
+
 	if a != (kube.Affinity{}) {
 		s.Affinity = &a
 	}

@@ -49,12 +49,14 @@ func TestParseQuantity(t *testing.T) {
 			}
 		}
 	}
+
 	if got, err := ParseQuantity("memory", "1E"); err != nil || got != 1e18 {
 		t.Errorf("1E is exa, not an exponent: %d, %v", got, err)
 	}
 	if got, err := ParseQuantity("memory", "7Ei"); err != nil || got != 7<<60 {
 		t.Errorf("7Ei: %d, %v", got, err)
 	}
+
 	for _, s := range []string{
 		"", "-", "+", ".", "1.2.3", "1 ", " 1", "1KI", "1K", "1ki", "1i", "e3", "1e", "1e1.5", "--1", "+-1", "0x10",
 		"1_000", "NaN",
@@ -72,6 +74,7 @@ func FuzzQuantity(f *testing.F) {
 	} {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, s string) {
 		for _, resource := range []string{"cpu", "memory"} {
 			v, err := ParseQuantity(resource, s)
@@ -128,9 +131,11 @@ func TestRequestsDuringResize(t *testing.T) {
 	held := func(allocated, actuated int) string {
 		return fmt.Sprintf(`"allocatedResources":{"cpu":%d},"resources":{"requests":{"cpu":%d}}`, allocated, actuated)
 	}
+
 	app := func(allocated, actuated int) string {
 		return `"containerStatuses":[{"name":"app","ready":true,` + held(allocated, actuated) + `}]`
 	}
+
 	const sidecar = `"initContainers":[{"name":"side","restartPolicy":"Always","resources":{"requests":{"cpu":2}}}],`
 	const podLevel = `"resources":{"requests":{"cpu":4}},`
 	for name, c := range map[string]struct {
@@ -223,8 +228,10 @@ func TestManifests(t *testing.T) {
 	if !reflect.DeepEqual(p, want) {
 		t.Errorf("pod is\n%+v, want\n%+v", p, want)
 	}
+
 	var n Node
 	must(t, json.Unmarshal([]byte(nodeManifest), &n))
+
 	wantNode := Node{
 		Name:          "n1",
 		Labels:        clusterparts.Labels{"disk": "ssd"},
@@ -235,6 +242,7 @@ func TestManifests(t *testing.T) {
 	if !reflect.DeepEqual(n, wantNode) {
 		t.Errorf("node is\n%+v, want\n%+v", n, wantNode)
 	}
+
 	for _, v := range []any{&p, &n} {
 		data, err := json.Marshal(v)
 		must(t, err)
@@ -243,6 +251,7 @@ func TestManifests(t *testing.T) {
 		if p, ok := v.(*Pod); ok {
 			p.Unread = nil // ignored fields are not encoded
 		}
+
 		if !reflect.DeepEqual(v, back) {
 			t.Errorf("%+v came back as %+v", v, back)
 		}
@@ -281,15 +290,18 @@ func TestInvalidManifests(t *testing.T) {
 			t.Errorf("%s: %v", text, err)
 			continue
 		}
+
 		for _, w := range want {
 			if !strings.Contains(err.Error(), w) {
 				t.Errorf("%s is not named in %v", w, err)
 			}
 		}
+
 		if p.Name != "before" {
 			t.Error("half applied")
 		}
 	}
+
 	var n Node
 	err := json.Unmarshal(
 		[]byte(`{"kind":"Node","apiVersion":"v1","metadata":{"name":"n"},"spec":{"taints":[{"key":"","effect":"x"},{"key":"a","effect":"NoSchedule"},{"key":"a","value":"b","effect":"NoSchedule"}]},"status":{"allocatable":{"cpu":"1x"}}}`), &n,
@@ -320,6 +332,7 @@ func FuzzManifest(f *testing.F) {
 				t.Errorf("%+v came back as %+v", p, back)
 			}
 		}
+
 		var n Node
 		if json.Unmarshal(data, &n) == nil {
 			must(t, n.Validate())
@@ -332,6 +345,7 @@ func TestBadValuesAreRefusedWhole(t *testing.T) {
 	s := newTestState(t)
 	must(t, s.SetNode(Node{Name: "n", Allocatable: Resources{"cpu": 1}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Requests: Resources{"cpu": 1}}))
+
 	for _, n := range []Node{
 		{},
 		{Name: "a/b"},
@@ -350,6 +364,7 @@ func TestBadValuesAreRefusedWhole(t *testing.T) {
 			t.Errorf("%+v: %v", n, err)
 		}
 	}
+
 	for _, p := range []Pod{
 		{},
 		{Namespace: "d", Name: "BAD!"},
@@ -366,12 +381,14 @@ func TestBadValuesAreRefusedWhole(t *testing.T) {
 			t.Errorf("%+v: %v", p, err)
 		}
 	}
+
 	if st := s.Stats(); st.Refused != 20 || st.Nodes != 1 || st.Pods != 1 {
 		t.Errorf("%+v", st)
 	}
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 {
 		t.Errorf("%+v", plan)
 	}
+
 	_, err := s.Commit(Plan{Version: 1 << 40, Bind: []Placement{{Pod: PodRef{"d", "p"}, Node: "n"}}})
 	if !errors.Is(err, ErrForeign) {
 		t.Errorf("a plan of another state: %v", err)
@@ -383,6 +400,7 @@ func TestSumsDoNotOverflow(t *testing.T) {
 	s := newTestState(t)
 	must(t, s.SetNode(Node{Name: "n", Allocatable: Resources{"memory": 1 << 60}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "new", Requests: Resources{"memory": 1}}))
+
 	names := strings.Split("abcdefghijklmnopqrst", "")
 	for i, name := range names {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: name, Node: "n", Requests: Resources{"memory": 1 << 60}}))
@@ -390,9 +408,11 @@ func TestSumsDoNotOverflow(t *testing.T) {
 			t.Fatalf("a node with %d pods, each as large as itself, takes more", i+1)
 		}
 	}
+
 	for _, name := range names {
 		must(t, s.DeletePod("d/"+name))
 	}
+
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 {
 		t.Error("a node that is empty again takes nothing")
 	}

@@ -41,12 +41,14 @@ type moveSimulation struct {
 func (s *State) simulateMoves(opts MoveOptions, f func(*moveSimulation)) Moves {
 	s.lockForSimulation()
 	defer s.endSimulation()
+
 	m := &moveSimulation{
 		sharedState: s.sharedState,
 		opts:        opts,
 		received:    map[*engine.Node]int{},
 		result:      Moves{Stuck: map[PodRef]Diagnosis{}},
 	}
+
 	f(m)
 	return m.result
 }
@@ -60,6 +62,7 @@ func (m *moveSimulation) movablePods(n *engine.Node) []*engine.Pod {
 			pods = append(pods, p)
 		}
 	}
+
 	size := func(p *engine.Pod) int64 { return m.eng.PodSize(p.Spec) }
 	slices.SortFunc(pods, func(a, b *engine.Pod) int {
 		if c := cmp.Compare(size(b), size(a)); c != 0 {
@@ -67,6 +70,7 @@ func (m *moveSimulation) movablePods(n *engine.Node) []*engine.Pod {
 		}
 		return comparePodRefs(podRefOf(a), podRefOf(b))
 	})
+
 	return pods
 }
 
@@ -75,6 +79,7 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 	blocked := func(reason string) *Diagnosis {
 		return &Diagnosis{Nodes: len(m.nodes), Refused: map[Refusal]int{{FilterBudget, reason}: len(m.nodes)}}
 	}
+
 	if m.opts.Most > 0 && len(m.result.Moves) >= m.opts.Most {
 		return blocked("as many were moved as may be")
 	}
@@ -84,18 +89,21 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 	if fieldPaths(compiledSpecOf(p.Spec).pod.Unread).affectsPlacement() {
 		return blocked("some of its constraints are unread")
 	}
+
 	savepoint := m.savepoint()
 	m.assumeRemoved(p)
 	if m.eng.ExceedsBudget(p, false) {
 		m.rollbackTo(savepoint)
 		return blocked("its disruption budget is used up")
 	}
+
 	n, device := m.selectTarget(p)
 	if n == nil || n.Name == p.Node {
 		d := m.diagnoseTemplate(p.Template)
 		m.rollbackTo(savepoint)
 		return &d
 	}
+
 	m.assumePod(p, p.Template, n, device)
 	m.received[n]++
 	m.result.Moves = append(m.result.Moves, Move{podRefOf(p), p.Node, n.Name})
@@ -109,6 +117,7 @@ func (m *moveSimulation) selectTarget(p *engine.Pod) (*engine.Node, int32) {
 	if g == nil || !g.Required || from == nil {
 		return m.eng.SelectNode(p.Template)
 	}
+
 	label := g.Within[len(g.Within)-1]
 	var near []*engine.Node
 	for _, n := range m.eng.Nodes() {
@@ -116,6 +125,7 @@ func (m *moveSimulation) selectTarget(p *engine.Pod) (*engine.Node, int32) {
 			near = append(near, n)
 		}
 	}
+
 	return m.eng.SelectNodeAmong(p.Template, near)
 }
 
@@ -126,12 +136,14 @@ func (s *State) Drain(node string, opts MoveOptions) Moves {
 		if n == nil || !n.Known {
 			return
 		}
+
 		m.assumeCordoned(n)
 		for _, p := range m.movablePods(n) {
 			if why := m.tryMove(p); why != nil {
 				m.result.Stuck[podRefOf(p)] = *why
 			}
 		}
+
 		if len(m.result.Stuck) == 0 {
 			m.result.Emptied = []string{node}
 		}
@@ -149,6 +161,7 @@ func (s *State) Consolidate(opts MoveOptions) Moves {
 			all.Moves = slices.DeleteFunc(all.Moves, func(m Move) bool { return m.To == "" })
 			return all
 		}
+
 		all.Emptied = append(all.Emptied, round.Emptied...)
 		for _, m := range round.Moves {
 			if at, twice := last[m.Pod]; twice && !fork.dependsOnOtherPods(m.Pod) {
@@ -158,6 +171,7 @@ func (s *State) Consolidate(opts MoveOptions) Moves {
 			last[m.Pod] = len(all.Moves)
 			all.Moves = append(all.Moves, m)
 		}
+
 		fork.applyMoves(round)
 		if opts.Most > 0 {
 			opts.Most -= len(round.Moves)
@@ -191,6 +205,7 @@ func (s *State) consolidateOnce(opts MoveOptions) Moves {
 			n    *engine.Node
 			size int64 // sum over its movable pods
 		}
+
 		var all []candidate
 		for _, n := range m.eng.Nodes() {
 			c := candidate{n: n}
@@ -203,6 +218,7 @@ func (s *State) consolidateOnce(opts MoveOptions) Moves {
 				all = append(all, c)
 			}
 		}
+
 		sorting.Stable(all, func(a, b candidate) int { return cmp.Compare(a.size, b.size) })
 		for _, c := range all {
 			if m.received[c.n] == 0 { // a node that received pods is left for the next round
@@ -220,9 +236,11 @@ func (m *moveSimulation) tryEmptyNode(n *engine.Node) {
 		m.result.Emptied = append(m.result.Emptied, n.Name)
 		return
 	}
+
 	for _, move := range m.result.Moves[moves:] {
 		m.received[m.eng.Node(move.To)]--
 	}
+
 	m.rollbackTo(savepoint)
 	m.result.Moves = m.result.Moves[:moves]
 }
@@ -237,14 +255,17 @@ func (s *State) Rebalance(opts MoveOptions) Moves {
 				m.assumeRemoved(p)
 				here, fits := m.eng.NodePenalty(p.Template, n)
 				to, _ := m.selectTarget(p)
+
 				there := int64(0)
 				if to != nil {
 					there, _ = m.eng.NodePenalty(p.Template, to)
 				}
+
 				m.rollbackTo(savepoint)
 				if fits && (to == nil || there >= here) {
 					continue
 				}
+
 				if why := m.tryMove(p); why != nil {
 					m.result.Stuck[podRefOf(p)] = *why
 				}

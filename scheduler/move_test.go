@@ -24,11 +24,13 @@ func TestMoves(t *testing.T) {
 			w.nodes[n.Name] = n
 			must(t, s.SetNode(n))
 		}
+
 		for range 15 {
 			p := randomPod(r)
 			p.Node, p.Share, p.Finished, p.Terminating, p.Gates = "", Share{}, false, false, nil
 			must(t, s.SetPod(p))
 		}
+
 		_, err := s.Commit(s.Plan(nil, PlanOptions{}))
 		must(t, err)
 		for key := range maps.Keys(allPodKeys()) {
@@ -36,6 +38,7 @@ func TestMoves(t *testing.T) {
 				w.pods[key] = p
 			}
 		}
+
 		allowed := int32(r.Intn(8))
 		must(t, s.SetBudget(Budget{
 			Namespace: "d",
@@ -43,6 +46,7 @@ func TestMoves(t *testing.T) {
 			Selector:  mustParseSelector(t, "app=a"),
 			Allowed:   allowed,
 		}))
+
 		check := func(what string, moves Moves) {
 			t.Helper()
 			disrupted := map[string]bool{}
@@ -51,20 +55,25 @@ func TestMoves(t *testing.T) {
 				if p.Node != m.From || m.From == m.To {
 					t.Fatalf("seed %d %s: move %d, %v, but it is on %q", seed, what, i, m, p.Node)
 				}
+
 				delete(w.pods, p.Key())
 				if why := w.firstRefusal(p, m.To, nil); why != "" {
 					t.Fatalf("seed %d %s: move %d, %v: %s", seed, what, i, m, why)
 				}
+
 				p.Node = m.To
 				w.pods[p.Key()] = p
 				if p.Namespace == "d" && p.Labels["app"] == "a" {
 					disrupted[p.Key()] = true
 				}
+
 				must(t, s.SetPod(p))
 			}
+
 			if len(disrupted) > int(allowed) {
 				t.Fatalf("seed %d %s: %d pods disrupted, %d allowed", seed, what, len(disrupted), allowed)
 			}
+
 			for _, n := range moves.Emptied {
 				for _, p := range w.podsOn(n, nil) {
 					if !slices.ContainsFunc(p.NodeAffinity, func(t NodeTerm) bool { return len(t.Names) > 0 }) {
@@ -73,16 +82,19 @@ func TestMoves(t *testing.T) {
 				}
 			}
 		}
+
 		before := s.Version()
 		moves := s.Consolidate(MoveOptions{})
 		if s.Version() != before {
 			t.Fatal("planning has changed the State")
 		}
+
 		check("consolidate", moves)
 		emptied += len(moves.Emptied)
 		if again := s.Consolidate(MoveOptions{}); allowed > 7 && len(again.Moves) > 0 {
 			t.Fatalf("seed %d: again %v", seed, again)
 		}
+
 		allowed = int32(r.Intn(8))
 		must(t, s.SetBudget(Budget{
 			Namespace: "d",
@@ -90,6 +102,7 @@ func TestMoves(t *testing.T) {
 			Selector:  mustParseSelector(t, "app=a"),
 			Allowed:   allowed,
 		}))
+
 		node := fmt.Sprint("n", r.Intn(7))
 		drain := s.Drain(node, MoveOptions{})
 		check("drain", drain)
@@ -97,6 +110,7 @@ func TestMoves(t *testing.T) {
 		must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Allowed: allowed}))
 		check("rebalance", s.Rebalance(MoveOptions{}))
 	}
+
 	t.Logf("%d nodes emptied", emptied)
 	if emptied == 0 {
 		t.Error("no node was emptied")
@@ -116,14 +130,17 @@ func TestDrain(t *testing.T) {
 	for _, n := range []string{"a", "b"} {
 		must(t, s.SetNode(Node{Name: n, Allocatable: Resources{"cpu": 3}}))
 	}
+
 	for i, cpu := range []int64{2, 2, 1} {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint(i), Node: "a", Requests: Resources{"cpu": cpu}}))
 	}
+
 	moves := s.Drain("a", MoveOptions{})
 	if len(moves.Moves) != 2 || len(moves.Stuck) != 1 || len(moves.Emptied) != 0 ||
 		moves.Stuck[PodRef{"d", "1"}].String() != "0/2 nodes: 1 cordoned, 1 too little cpu" {
 		t.Errorf("%+v", moves)
 	}
+
 	stays := func(p PodRef) bool { return p.Name == "0" }
 	if moves := s.Drain("a", MoveOptions{Most: 1, Stays: stays}); len(moves.Moves) != 1 ||
 		moves.Moves[0].Pod.Name != "1" || moves.Stuck[PodRef{"d", "0"}].String() != "0/2 nodes: 2 it stays" {
@@ -141,6 +158,7 @@ func BenchmarkConsolidate(b *testing.B) {
 			Allocatable: Resources{"cpu": 32_000, "memory": 1 << 37},
 		}))
 	}
+
 	for i := range 100_000 {
 		must(b, s.SetPod(Pod{
 			Namespace: "d",
@@ -149,6 +167,7 @@ func BenchmarkConsolidate(b *testing.B) {
 			Requests:  Resources{"cpu": int64(100 * (1 + r.Intn(20))), "memory": 1 << 30},
 		}))
 	}
+
 	for b.Loop() {
 		m := s.Consolidate(MoveOptions{})
 		b.ReportMetric(float64(len(m.Emptied)), "emptied")

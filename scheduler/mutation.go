@@ -60,10 +60,12 @@ func (m *podMutation) swapInto(s *sharedState) {
 		}
 		s.eng.RetainTemplate(next.Template) // before the release below, so that shared data survives
 	}
+
 	if old != nil {
 		s.unregisterPod(old)
 		s.eng.ReleaseTemplate(old.Template)
 	}
+
 	volumes := m.volumes
 	m.volumes = nil
 	if old != nil && old.Node != "" && !old.Finished && (next == nil || next.Node != old.Node || next.Finished) {
@@ -72,15 +74,18 @@ func (m *podMutation) swapInto(s *sharedState) {
 	if old != nil && next == nil {
 		s.dropUnusedClaims(old)
 	}
+
 	if next == nil {
 		s.pods.Set(m.ref.Namespace, m.ref.Name, nil)
 	} else {
 		s.pods.Set(m.ref.Namespace, m.ref.Name, next)
 		s.registerPod(next)
 	}
+
 	for _, c := range volumes {
 		s.binder.assumeBinding(c)
 	}
+
 	m.pod = old
 }
 
@@ -94,10 +99,12 @@ func nodeMutation(name string, n *Node) mutation {
 			s.eng.DeleteNode(name)
 			return old
 		}
+
 		s.nodes[name] = n
 		if slices.ContainsFunc(n.Taints, func(t Taint) bool { return t.Effect == NoExecute }) {
 			s.evictingNodes[name] = struct{}{}
 		}
+
 		soft := slices.ContainsFunc(n.Taints, func(t Taint) bool { return t.Effect == PreferNoSchedule })
 		s.eng.SetNode(name, staticFilter{n, s.cfg.Filter}, n.Labels, n.Allocatable, soft)
 		return old
@@ -125,13 +132,16 @@ func (m *mapMutation[T]) swapInto(s *sharedState) {
 	if m.value == nil {
 		delete(m.objects, m.key)
 	}
+
 	if _, volume := any(old).(*volumeInfo); volume {
 		s.binder.invalidateIndex()
 	}
+
 	m.value = old
 	if m.affectedClaims != nil {
 		s.refreshClaimUsers(m.affectedClaims(s, m.key))
 	}
+
 	s.eng.Events.ClusterChanged = true
 }
 

@@ -41,6 +41,7 @@ func (w *oracle) podsOn(node string, plus []Placement) (l []Pod) {
 			l = append(l, p)
 		}
 	}
+
 	return l
 }
 
@@ -54,6 +55,7 @@ func (w *oracle) freeShares(node string, plus []Placement) map[int32]int32 {
 				id = b.Device
 			}
 		}
+
 		if p.Share.Milli > 0 {
 			if _, open := left[id]; !open {
 				left[id] = 1000
@@ -61,6 +63,7 @@ func (w *oracle) freeShares(node string, plus []Placement) map[int32]int32 {
 			left[id] -= p.Share.Milli
 		}
 	}
+
 	return left
 }
 
@@ -70,15 +73,18 @@ func (w *oracle) deviceFor(p Pod, node string, plus []Placement) (best int32) {
 	if w.freeAmount(node, "gpu", plus) < p.Requests["gpu"] {
 		return 0
 	}
+
 	for id, l := range left {
 		if l >= p.Share.Milli && (best == 0 || l < left[best] || l == left[best] && id < best) {
 			best = id
 		}
 	}
+
 	if best == 0 && w.freeAmount(node, "gpu", plus) > p.Requests["gpu"] {
 		for best = 1; left[best] != 0 || slices.Contains(slices.Collect(maps.Keys(left)), best); best++ {
 		}
 	}
+
 	return best
 }
 
@@ -87,6 +93,7 @@ func (w *oracle) freeAmount(node, resource string, plus []Placement) int64 {
 	if resource == "pods" && !limited {
 		have = 1 << 40
 	}
+
 	for _, p := range w.podsOn(node, plus) {
 		if resource == "pods" {
 			have--
@@ -94,9 +101,11 @@ func (w *oracle) freeAmount(node, resource string, plus []Placement) int64 {
 			have -= p.Requests[resource]
 		}
 	}
+
 	if resource == "gpu" {
 		have -= int64(len(w.freeShares(node, plus)))
 	}
+
 	return have
 }
 
@@ -119,6 +128,7 @@ func oracleMatchesTerm(n Node, t NodeTerm) bool {
 		if r.Key == "metadata.name" {
 			v, has = n.Name, true
 		}
+
 		a, err := strconv.Atoi(v)
 		b, _ := strconv.Atoi(strings.Join(r.Values, ""))
 		ok := false
@@ -136,10 +146,12 @@ func oracleMatchesTerm(n Node, t NodeTerm) bool {
 		case "Lt":
 			ok = err == nil && a < b
 		}
+
 		if !ok {
 			return false
 		}
 	}
+
 	return len(t.Labels)+len(t.Names) > 0
 }
 
@@ -184,6 +196,7 @@ func (w *oracle) countInDomain(node, key string, plus []Placement, f func(Pod) b
 			}
 		}
 	}
+
 	return n, has
 }
 
@@ -201,14 +214,17 @@ func (w *oracle) spreadSkew(p Pod, c Spread, node string, plus []Placement) (n i
 				ok = false
 			}
 		}
+
 		for _, t := range o.Taints {
 			if c.HonorTaints && t.Effect != PreferNoSchedule && !oracleTolerates(p, t) {
 				ok = false
 			}
 		}
+
 		if !ok {
 			continue
 		}
+
 		v := o.Labels[c.TopologyKey]
 		counts[v] += 0
 		for _, q := range w.podsOn(name, plus) {
@@ -217,17 +233,21 @@ func (w *oracle) spreadSkew(p Pod, c Spread, node string, plus []Placement) (n i
 			}
 		}
 	}
+
 	least := 1 << 30
 	for _, n := range counts {
 		least = min(least, n)
 	}
+
 	if len(counts) < int(c.MinDomains) || len(counts) == 0 {
 		least = 0
 	}
+
 	v, has := w.nodes[node].Labels[c.TopologyKey]
 	if c.Soft {
 		return counts[v], has
 	}
+
 	return counts[v] - least, has
 }
 
@@ -237,6 +257,7 @@ func (w *oracle) interPodRefusal(p Pod, node string, plus []Placement) string {
 		if c.Soft {
 			continue
 		}
+
 		n, has := w.spreadSkew(p, c, node, plus)
 		if c.Selector.Matches(p.Labels) {
 			n++
@@ -245,6 +266,7 @@ func (w *oracle) interPodRefusal(p Pod, node string, plus []Placement) string {
 			return "too many in one " + c.TopologyKey
 		}
 	}
+
 	all := func(q Pod) bool {
 		for _, t := range p.PodAffinity {
 			if !w.termSelects(p, t, q) {
@@ -253,6 +275,7 @@ func (w *oracle) interPodRefusal(p Pod, node string, plus []Placement) string {
 		}
 		return true
 	}
+
 	anywhere := 0
 	for _, t := range p.PodAffinity {
 		for name := range w.nodes {
@@ -260,17 +283,20 @@ func (w *oracle) interPodRefusal(p Pod, node string, plus []Placement) string {
 			anywhere += n
 		}
 	}
+
 	for _, t := range p.PodAffinity {
 		if n, has := w.countInDomain(node, t.TopologyKey, plus, all); !has || n == 0 && (anywhere > 0 || !all(p)) {
 			return "no pod to be near to by " + t.TopologyKey
 		}
 	}
+
 	for _, t := range p.PodAntiAffinity {
 		n, _ := w.countInDomain(node, t.TopologyKey, plus, func(q Pod) bool { return w.termSelects(p, t, q) })
 		if n > 0 {
 			return "a pod to keep away from"
 		}
 	}
+
 	for name := range w.nodes {
 		for _, q := range w.podsOn(name, plus) {
 			for _, t := range q.PodAntiAffinity {
@@ -282,6 +308,7 @@ func (w *oracle) interPodRefusal(p Pod, node string, plus []Placement) string {
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -293,11 +320,13 @@ func (w *oracle) nodePenalty(p Pod, node string, plus []Placement) (cost int64) 
 			cost += 100
 		}
 	}
+
 	for _, t := range p.PreferNodes {
 		if !oracleMatchesTerm(n, t.Term) {
 			cost += int64(t.Weight)
 		}
 	}
+
 	for _, t := range p.PreferPods {
 		there, _ := w.countInDomain(node, t.Term.TopologyKey, plus, func(q Pod) bool {
 			return w.termSelects(p, t.Term, q)
@@ -309,6 +338,7 @@ func (w *oracle) nodePenalty(p Pod, node string, plus []Placement) (cost int64) 
 			cost -= int64(t.Weight)
 		}
 	}
+
 	for _, c := range p.Spread {
 		if !c.Soft {
 			continue
@@ -319,6 +349,7 @@ func (w *oracle) nodePenalty(p Pod, node string, plus []Placement) (cost int64) 
 			cost += 1 << 20
 		}
 	}
+
 	return cost
 }
 
@@ -334,30 +365,36 @@ func (w *oracle) firstRefusal(p Pod, node string, plus []Placement) string {
 		}
 		others = others && named && other
 	}
+
 	if others {
 		return "ruled out by node affinity"
 	}
 	if n.Unschedulable && !oracleTolerates(p, Taint{Key: "node.kubernetes.io/unschedulable", Effect: NoSchedule}) {
 		return "cordoned"
 	}
+
 	for _, t := range n.Taints {
 		if t.Effect != PreferNoSchedule && !oracleTolerates(p, t) {
 			return "taint " + t.String()
 		}
 	}
+
 	var keys []string
 	for k := range p.NodeSelector {
 		keys = append(keys, k)
 	}
+
 	sort.Strings(keys)
 	for _, k := range keys {
 		if v, ok := n.Labels[k]; !ok || v != p.NodeSelector[k] {
 			return "without label " + k + "=" + p.NodeSelector[k]
 		}
 	}
+
 	if !oracleMatchesAffinity(p, n) {
 		return "ruled out by node affinity"
 	}
+
 	for _, h := range p.HostPorts {
 		for _, q := range w.podsOn(node, plus) {
 			for _, o := range q.HostPorts {
@@ -368,12 +405,14 @@ func (w *oracle) firstRefusal(p Pod, node string, plus []Placement) string {
 			}
 		}
 	}
+
 	keys = nil
 	for k, v := range p.Requests {
 		if v > 0 {
 			keys = append(keys, k)
 		}
 	}
+
 	sort.Strings(keys)
 	for _, k := range keys {
 		if p.Requests[k] > n.Allocatable[k] {
@@ -383,12 +422,14 @@ func (w *oracle) firstRefusal(p Pod, node string, plus []Placement) string {
 			return "too little " + k
 		}
 	}
+
 	if w.freeAmount(node, "pods", plus) < 1 {
 		return "too little pods"
 	}
 	if p.Share.Milli > 0 && w.deviceFor(p, node, plus) == 0 {
 		return "too little part of gpu"
 	}
+
 	return w.interPodRefusal(p, node, plus)
 }
 
@@ -401,14 +442,17 @@ func (w *oracle) bestFitScore(node string, plus []Placement) (sum int64) {
 			limit[r] = max(limit[r], v)
 		}
 	}
+
 	for r, m := range limit {
 		if r == "pods" {
 			continue
 		}
+
 		whole := int64(1)
 		for whole <= m {
 			whole *= 2
 		}
+
 		if f := w.freeAmount(node, r, plus); f > 0 {
 			if whole >= 1<<20 {
 				sum += f / (whole >> 20)
@@ -417,6 +461,7 @@ func (w *oracle) bestFitScore(node string, plus []Placement) (sum int64) {
 			}
 		}
 	}
+
 	return sum
 }
 
@@ -428,6 +473,7 @@ func (w *oracle) expectedPlan(order []PodRef) (bind []Placement, unplaced map[Po
 			todo = append(todo, p)
 		}
 	}
+
 	sort.SliceStable(todo, func(i, j int) bool { return todo[i].Priority > todo[j].Priority })
 	for _, p := range todo {
 		best, bestScore := "", [2]int64{}
@@ -442,6 +488,7 @@ func (w *oracle) expectedPlan(order []PodRef) (bind []Placement, unplaced map[Po
 				best, bestScore = name, score
 			}
 		}
+
 		if best == "" {
 			unplaced[p.Ref()] = why
 		} else {
@@ -452,5 +499,6 @@ func (w *oracle) expectedPlan(order []PodRef) (bind []Placement, unplaced map[Po
 			bind = append(bind, b)
 		}
 	}
+
 	return bind, unplaced
 }

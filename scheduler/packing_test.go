@@ -110,6 +110,7 @@ func TestPackingExpectsWholeNodeJobsAmongShares(t *testing.T) {
 	c.setNodes("largest", 1, Resources{"cpu": 200_000, "gpu": 8})
 	c.setNodes("typical", 3, Resources{"cpu": 128_000, "gpu": 8})
 	c.setNodes("lean", 2, Resources{"cpu": 64_000, "gpu": 8})
+
 	for i := range 500 {
 		p := Pod{
 			Namespace: "d",
@@ -120,6 +121,7 @@ func TestPackingExpectsWholeNodeJobsAmongShares(t *testing.T) {
 		must(t, c.SetPod(p))
 		must(t, c.DeletePod(p.Key()))
 	}
+
 	c.mustPlace(4, Resources{"cpu": 32_000})
 	c.mustPlace(4, Resources{"cpu": 120_000, "gpu": 8})
 }

@@ -46,6 +46,7 @@ type Plan struct {
 func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	s.lockForSimulation()
 	defer s.mu.Unlock() // not endSimulation: the plan stays applied, for Commit
+
 	clear(s.simulatedEvents.ImprovedNodes)
 	s.simulatedEvents.ClusterChanged = false
 	s.lastPlanID++
@@ -56,6 +57,7 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	if !opts.Now.IsZero() {
 		plan.now = opts.Now.UnixNano()
 	}
+
 	gangs := map[string]bool{}
 	for _, p := range s.pendingPods(pods) {
 		if key := gangKeyOf(p); key != "" {
@@ -65,10 +67,12 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 			}
 			continue
 		}
+
 		if resource := s.eng.ExceededQuota(p.Template); resource != "" {
 			plan.Unplaced[podRefOf(p)] = s.quotaDiagnosis(p.Template, resource)
 			continue
 		}
+
 		n, device := s.selectNode(p)
 		if n == nil {
 			why := s.diagnoseTemplate(p.Template)
@@ -78,8 +82,10 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 			plan.Unplaced[podRefOf(p)] = why
 			continue
 		}
+
 		s.planBinding(&plan, p, n, device)
 	}
+
 	return plan
 }
 
@@ -94,6 +100,7 @@ func (s *sharedState) planBinding(plan *Plan, p *engine.Pod, n *engine.Node, dev
 func (s *sharedState) selectNode(p *engine.Pod) (*engine.Node, int32) {
 	savepoint := s.savepoint()
 	s.clearNominations(p, false)
+
 	n, device := s.eng.SelectNode(p.Template)
 	if afterOwn := s.savepoint(); n == nil && len(s.eng.NominatedPods) > 0 {
 		s.clearNominations(p, true)
@@ -102,9 +109,11 @@ func (s *sharedState) selectNode(p *engine.Pod) (*engine.Node, int32) {
 			s.rollbackTo(afterOwn)
 		}
 	}
+
 	if n == nil {
 		s.rollbackTo(savepoint)
 	}
+
 	return n, device
 }
 
@@ -141,6 +150,7 @@ func (s *sharedState) pendingPods(refs []PodRef) []*engine.Pod {
 		}
 		sorting.Func(refs, comparePodRefs)
 	}
+
 	seen, pods := make(map[*engine.Pod]struct{}, len(refs)), make([]*engine.Pod, 0, len(refs))
 	for _, ref := range refs {
 		if p := s.lookupPod(ref); p != nil && isPending(p) {
@@ -150,6 +160,7 @@ func (s *sharedState) pendingPods(refs []PodRef) []*engine.Pod {
 			}
 		}
 	}
+
 	slices.SortStableFunc(pods, func(a, b *engine.Pod) int { return cmp.Compare(b.Spec.Priority, a.Spec.Priority) })
 	return pods
 }

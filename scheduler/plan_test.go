@@ -30,6 +30,7 @@ func (w *oracle) checkPlan(fail func(string, ...any), s *State, order []PodRef) 
 	if len(got.Unplaced) != len(unplaced) {
 		fail("%d unplaced, want %d", len(got.Unplaced), len(unplaced))
 	}
+
 	for ref, want := range unplaced {
 		d := got.Unplaced[ref]
 		why := map[string]int{}
@@ -40,6 +41,7 @@ func (w *oracle) checkPlan(fail func(string, ...any), s *State, order []PodRef) 
 			fail("%s: %+v, want %v", ref, d, want)
 		}
 	}
+
 	return got
 }
 
@@ -49,24 +51,29 @@ func TestAgainstOracle(t *testing.T) {
 	for seed := range scale.Seeds(t, scale.ForRace(1250, 125)) { // 100,000 steps
 		r := rand.New(rand.NewSource(int64(seed)))
 		w := &oracle{map[string]Node{}, map[string]Pod{}, map[string]clusterparts.Labels{}}
+
 		s, err := New(Config{})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		late := s.Plan(nil, PlanOptions{})
 		others := []forkWithOracle{} // each with its expected state
 		for step := range 80 {
 			if r.Intn(12) == 0 && len(others) < 4 {
 				others = append(others, forkWithOracle{w.clone(), s.Fork()})
 			}
+
 			if r.Intn(6) == 0 && len(others) > 0 {
 				o := &others[r.Intn(len(others))]
 				w, o.w, s, o.s = o.w, w, o.s, s
 			}
+
 			fail := func(format string, args ...any) {
 				t.Helper()
 				t.Fatalf("seed %d step %d: %s", seed, step, fmt.Sprintf(format, args...))
 			}
+
 			switch r.Intn(10) {
 			case 0, 1:
 				n := randomNode(r)
@@ -80,6 +87,7 @@ func TestAgainstOracle(t *testing.T) {
 				key := numberedPodRef(r.Intn(20)).String()
 				delete(w.pods, key)
 				err = s.DeletePod(key)
+
 				if r.Intn(4) == 0 {
 					ns := clusterparts.Namespace{
 						Name:   pickRandom(r, "d", "e"),
@@ -102,10 +110,12 @@ func TestAgainstOracle(t *testing.T) {
 				if err != nil {
 					fail("%v", err)
 				}
+
 				out := map[PodRef]error{}
 				for _, d := range dropped {
 					out[d.Pod] = d.Err
 				}
+
 				for _, b := range late.Bind {
 					p, ok := w.pods[b.Pod.String()]
 					_, there := w.nodes[b.Node]
@@ -130,9 +140,11 @@ func TestAgainstOracle(t *testing.T) {
 							want = ErrNoRoom
 						}
 					}
+
 					if !errors.Is(out[b.Pod], want) {
 						fail("%v: dropped with %v, want %v", b, out[b.Pod], want)
 					}
+
 					if want == nil {
 						p.Node, p.Share.Device = b.Node, b.Device
 						w.pods[p.Key()] = p
@@ -143,29 +155,37 @@ func TestAgainstOracle(t *testing.T) {
 				w.pods[p.Key()] = p
 				err = s.SetPod(p)
 			}
+
 			if err != nil {
 				fail("%v", err)
 			}
+
 			order := []PodRef{}
 			for _, i := range r.Perm(20)[:r.Intn(20)] {
 				order = append(order, numberedPodRef(i))
 			}
+
 			plan := w.checkPlan(fail, s, order)
 			if r.Intn(3) == 0 {
 				late = plan
 			}
+
 			w.checkQueries(fail, s)
 		}
+
 		fresh, _ := New(Config{})
 		for ns, l := range w.spaces {
 			must(t, fresh.SetNamespace(clusterparts.Namespace{Name: ns, Labels: l}))
 		}
+
 		for _, key := range slices.Sorted(maps.Keys(w.pods)) {
 			fresh.SetPod(w.pods[key])
 		}
+
 		for _, n := range w.nodes {
 			fresh.SetNode(n)
 		}
+
 		a, b := s.Plan(nil, PlanOptions{}), fresh.Plan(nil, PlanOptions{})
 		if !reflect.DeepEqual(a.Bind, b.Bind) {
 			t.Fatalf("seed %d: %v after changes, %v from the start", seed, a.Bind, b.Bind)
@@ -181,16 +201,20 @@ func (w *oracle) checkQueries(fail func(string, ...any), s *State) {
 		if _, there := w.nodes[p.Node]; p.Node != "" && !there && !p.Finished {
 			lost = append(lost, p.Ref())
 		}
+
 		if p.Node == "" && !p.Finished && !p.Terminating && len(p.Gates) == 0 {
 			pending++
 		}
+
 		if got, ok := s.Pod(p.Ref()); !ok || !reflect.DeepEqual(got, p) {
 			fail("pod %s is %+v, want %+v", key, got, p)
 		}
+
 		d := s.Explain(p.Ref())
 		feasible := 0
 		others := w.clone() // a pod does not conflict with itself
 		delete(others.pods, key)
+
 		for name := range w.nodes {
 			why := others.firstRefusal(p, name, nil)
 			if why == "" {
@@ -201,13 +225,16 @@ func (w *oracle) checkQueries(fail func(string, ...any), s *State) {
 				fail("pod %s on node %s: %v, want %q first", key, name, all, why)
 			}
 		}
+
 		if d.Feasible != feasible || d.Nodes != len(w.nodes) {
 			fail("pod %s: %v, want %d feasible", key, d, feasible)
 		}
 	}
+
 	if got := s.Lost(); !slices.Equal(got, lost) {
 		fail("lost %v, want %v", got, lost)
 	}
+
 	st := s.Stats()
 	if st.Pending != pending || st.Lost != len(lost) || st.Nodes != len(w.nodes) || st.Pods != len(w.pods) {
 		fail("%+v, want %d pending, %d lost, %d nodes, %d pods", st, pending, len(lost), len(w.nodes), len(w.pods))

@@ -37,36 +37,45 @@ func (s *sharedState) planPreemption(plan *Plan, p *engine.Pod, mode Preemption,
 		}
 		excluded = s.eng.Node(p.Nominated) // the victims there did not terminate in time
 	}
+
 	if compiledSpecOf(p.Spec).pod.NoPreemption {
 		return
 	}
+
 	savepoint, evictions := s.savepoint(), len(plan.Evict)
 	s.clearNominations(p, true)
 	n, victims := s.eng.FindPreemption(p.Template, mode == PreemptWithinBudget, excluded)
 	s.rollbackTo(savepoint)
+
 	if n == nil {
 		why.preemption = mode
 		return
 	}
+
 	if p.Nominated != "" {
 		s.assumeNotNominated(p)
 	}
+
 	for _, v := range victims {
 		s.planEviction(plan, v, podRefOf(p))
 	}
+
 	for _, v := range victims { // a victim's gang may have dropped below its minimum
 		if g := s.gangs[gangKeyOf(v)]; g != nil {
 			s.evictIncompleteGang(plan, g, podRefOf(p))
 		}
 	}
+
 	if mode == PreemptWithinBudget && s.exceedsBudgetSince(savepoint) {
 		s.rollbackTo(savepoint) // evicting the rest of a gang would violate a budget
 		plan.Evict, why.preemption = plan.Evict[:evictions], mode
 		return
 	}
+
 	if plan.now != 0 {
 		why.retryAt = plan.now + timeout
 	}
+
 	device := n.DeviceFor(p.Spec)
 	plan.Nominate = append(plan.Nominate, Placement{podRefOf(p), n.Name, device})
 	s.assumeNominated(p, n, device)

@@ -19,6 +19,7 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 	type cost struct{ breaks, highest, sum, count, start int64 }
 	var least cost
 	slices.SortFunc(budgets, func(a, b Budget) int { return cmp.Compare(a.Key(), b.Key()) })
+
 	for _, name := range slices.Sorted(maps.Keys(w.nodes)) {
 		rest := w.clone()
 		var lower []Pod
@@ -28,23 +29,28 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 				delete(rest.pods, q.Key())
 			}
 		}
+
 		if len(lower) == 0 || rest.firstRefusal(p, name, nil) != "" {
 			continue
 		}
+
 		late := func(q Pod) int64 {
 			if q.Started.IsZero() {
 				return 1 << 62
 			}
 			return q.Started.Unix()
 		}
+
 		slices.SortFunc(lower, func(a, b Pod) int {
 			return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(late(a), late(b)),
 				cmp.Compare(a.Name, b.Name), cmp.Compare(a.Namespace, b.Namespace))
 		})
+
 		left := map[string]int32{}
 		for _, b := range budgets {
 			left[b.Key()] = b.Allowed
 		}
+
 		breaks := map[string]bool{}
 		for _, q := range lower {
 			for _, b := range budgets {
@@ -58,6 +64,7 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 				}
 			}
 		}
+
 		slices.SortStableFunc(lower, func(a, b Pod) int {
 			if breaks[a.Key()] == breaks[b.Key()] {
 				return 0
@@ -67,6 +74,7 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 			}
 			return 1
 		})
+
 		var out []PodRef
 		c := cost{highest: -1 << 40, start: 1 << 62}
 		for _, q := range lower {
@@ -74,9 +82,11 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 			if rest.firstRefusal(p, name, nil) == "" {
 				continue
 			}
+
 			delete(rest.pods, q.Key())
 			out = append(out, q.Ref())
 			c.count++
+
 			c.sum += int64(q.Priority) + 1<<31
 			if breaks[q.Key()] {
 				c.breaks++
@@ -88,9 +98,11 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 				c.start = min(c.start, late(q))
 			}
 		}
+
 		if within && c.breaks > 0 {
 			continue
 		}
+
 		better := cmp.Or(cmp.Compare(c.breaks, least.breaks), cmp.Compare(c.highest, least.highest),
 			cmp.Compare(c.sum, least.sum),
 			cmp.Compare(c.count, least.count), cmp.Compare(least.start, c.start))
@@ -98,6 +110,7 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 			node, victims, least = name, out, c
 		}
 	}
+
 	return node, victims
 }
 
@@ -107,6 +120,7 @@ func TestPreemptAgainstOracle(t *testing.T) {
 	for seed := range scale.Seeds(t, 300) {
 		r := rand.New(rand.NewSource(int64(seed)))
 		w := &oracle{map[string]Node{}, map[string]Pod{}, map[string]clusterparts.Labels{}}
+
 		s := newTestState(t)
 		budgets := map[string]Budget{}
 		for step := range 60 {
@@ -125,6 +139,7 @@ func TestPreemptAgainstOracle(t *testing.T) {
 				if r.Intn(3) == 0 {
 					b.Disrupted = []string{fmt.Sprint("p", r.Intn(20))}
 				}
+
 				if r.Intn(4) == 0 {
 					delete(budgets, b.Key())
 					must(t, s.DeleteBudget(b.Key()))
@@ -137,22 +152,27 @@ func TestPreemptAgainstOracle(t *testing.T) {
 				if r.Intn(2) == 0 {
 					p.PodAffinity, p.PodAntiAffinity, p.Spread, p.PreferPods, p.Share = nil, nil, nil, nil, Share{}
 				}
+
 				p.Priority = r.Int31n(6)
 				if r.Intn(2) == 0 {
 					p.Started = time.Unix(r.Int63n(4)+1, 0).UTC()
 				}
+
 				if p.Node == "" && r.Intn(2) == 0 {
 					p.Node = fmt.Sprint("n", r.Intn(7))
 					if p.Share.Milli > 0 {
 						p.Share.Device = 1
 					}
 				}
+
 				w.pods[p.Key()] = p
 				must(t, s.SetPod(p))
 			}
+
 			for _, key := range slices.Sorted(maps.Keys(w.pods)) {
 				p := w.pods[key]
 				how := pickRandom(r, PreemptLower, PreemptWithinBudget)
+
 				plan := s.Plan([]PodRef{p.Ref()}, PlanOptions{Preempt: how})
 				if len(plan.Unplaced) == 0 {
 					if len(plan.Evict)+len(plan.Nominate) > 0 {
@@ -160,24 +180,29 @@ func TestPreemptAgainstOracle(t *testing.T) {
 					}
 					continue
 				}
+
 				node, victims := w.expectedVictims(p, slices.Collect(maps.Values(budgets)), how == PreemptWithinBudget)
 				got := ""
 				if len(plan.Nominate) > 0 {
 					got = plan.Nominate[0].Node
 				}
+
 				var out []PodRef
 				for _, e := range plan.Evict {
 					out = append(out, e.Pod)
 				}
+
 				victims = slices.DeleteFunc(victims, func(v PodRef) bool { return w.pods[v.String()].Terminating })
 				if got != node || !slices.Equal(out, victims) {
 					t.Fatalf("seed %d step %d: %s for %s: %v on %q, want %v on %q",
 						seed, step, how, key, out, got, victims, node)
 				}
+
 				preempted += len(out)
 			}
 		}
 	}
+
 	t.Logf("%d victims", preempted)
 	if preempted < 500*int(scale.Factor()) {
 		t.Errorf("only %d pods were preempted", preempted)
@@ -191,14 +216,17 @@ func TestNominated(t *testing.T) {
 	pod := func(name string, cpu int64, priority int32, node string) Pod {
 		return Pod{Namespace: "d", Name: name, Requests: Resources{"cpu": cpu}, Priority: priority, Node: node}
 	}
+
 	ref := func(name string) PodRef { return PodRef{"d", name} }
 	for _, n := range []string{"a", "b"} {
 		must(t, s.SetNode(Node{Name: n, Allocatable: Resources{"cpu": 4}}))
 	}
+
 	must(t, s.SetPod(pod("old-a", 4, 0, "a")))
 	must(t, s.SetPod(pod("old-b", 4, 1, "b")))
 	must(t, s.SetPod(pod("new", 3, 5, "")))
 	q.Add(ref("new"), 5, false)
+
 	now := start
 	try := func() Plan {
 		t.Helper()
@@ -206,22 +234,27 @@ func TestNominated(t *testing.T) {
 		if !ok || got != ref("new") {
 			t.Fatalf("next is %v, %v", got, ok)
 		}
+
 		plan := s.Plan([]PodRef{got}, PlanOptions{Preempt: PreemptLower, Now: now})
 		dropped, err := s.Commit(plan)
 		must(t, err)
 		if len(dropped) > 0 {
 			t.Fatal(dropped)
 		}
+
 		if why, no := plan.Unplaced[got]; no {
 			q.Failed(got, why, now)
 		}
+
 		q.Event(s.Changed())
 		return plan
 	}
+
 	plan := try()
 	if len(plan.Evict) != 1 || plan.Evict[0] != (Eviction{ref("old-a"), "a", ref("new")}) || len(plan.Nominate) != 1 {
 		t.Fatalf("%+v", plan)
 	}
+
 	if p, _ := s.Pod(ref("old-a")); !p.Terminating {
 		t.Error("the victim is not told to stop")
 	}
@@ -231,25 +264,31 @@ func TestNominated(t *testing.T) {
 	if again := s.Plan(nil, PlanOptions{Preempt: PreemptLower, Now: now}); len(again.Evict) > 0 {
 		t.Errorf("evicts more: %+v", again.Evict)
 	}
+
 	late := s.Plan(nil, PlanOptions{Preempt: PreemptLower, Now: now.Add(time.Hour)})
 	if len(late.Evict) != 1 || late.Evict[0].Pod != ref("old-b") {
 		t.Errorf("after an hour: %+v", late)
 	}
+
 	must(t, s.DeletePod("d/old-a"))
 	must(t, s.SetPod(pod("lesser", 4, 4, "")))
 	if plan := s.Plan([]PodRef{ref("lesser")}, PlanOptions{}); len(plan.Bind) > 0 {
 		t.Errorf("took what is kept for another: %+v", plan)
 	}
+
 	must(t, s.SetPod(pod("greater", 4, 6, "")))
 	if plan := s.Plan([]PodRef{ref("greater")}, PlanOptions{}); len(plan.Bind) != 1 {
 		t.Errorf("%+v", plan)
 	}
+
 	must(t, s.DeletePod("d/greater"))
 	q.Event(s.Changed())
+
 	at, ok := q.NextWake(now)
 	if !ok {
 		t.Fatal("not woken when its room is free")
 	}
+
 	now = at
 	plan = try()
 	if len(plan.Bind) != 1 || plan.Bind[0].Node != "a" {
@@ -265,6 +304,7 @@ func TestBudgetManifest(t *testing.T) {
 		b.Selector.String() != "a=b" {
 		t.Errorf("%+v", b)
 	}
+
 	if err := newTestState(t).SetBudget(Budget{Namespace: "d", Name: "x", Allowed: -1}); err == nil {
 		t.Error("taken")
 	}
@@ -283,18 +323,22 @@ func TestPreemptorsShareBudget(t *testing.T) {
 			Labels:    clusterparts.Labels{"app": "a"},
 			Requests:  Resources{"cpu": 1},
 		}))
+
 		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint("new-", i), Priority: 1, Requests: Resources{"cpu": 1}}))
 	}
+
 	must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Selector: mustParseSelector(t, "app=a"), Allowed: 1}))
 	plan := s.Plan(nil, PlanOptions{Preempt: PreemptWithinBudget})
 	if len(plan.Evict) != 1 {
 		t.Errorf("one may go: %+v", plan.Evict)
 	}
+
 	_, err := s.Commit(plan)
 	must(t, err)
 	if again := s.Plan(nil, PlanOptions{Preempt: PreemptWithinBudget}); len(again.Evict) != 0 {
 		t.Errorf("nobody may go now: %+v", again.Evict)
 	}
+
 	must(t, s.SetBudget(Budget{
 		Namespace: "d",
 		Name:      "b",
@@ -302,6 +346,7 @@ func TestPreemptorsShareBudget(t *testing.T) {
 		Allowed:   1,
 		Disrupted: []string{"old-n0"},
 	}))
+
 	must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 2}))
 	for _, node := range []string{"n1", "n2"} {
 		must(t, s.SetPod(Pod{
@@ -313,6 +358,7 @@ func TestPreemptorsShareBudget(t *testing.T) {
 			Requests:  Resources{"cpu": 1},
 		}))
 	}
+
 	if plan := s.Plan(nil, PlanOptions{Preempt: PreemptWithinBudget}); len(plan.Evict) != 0 {
 		t.Errorf("a gang of two, where one may go: %+v", plan.Evict)
 	}
@@ -329,8 +375,10 @@ func TestEvictionsSurviveRollback(t *testing.T) {
 	if p, _ := s.Pod(PodRef{"d", "vip"}); p.Nominated != "" {
 		t.Errorf("nominated before Commit: %+v", p)
 	}
+
 	_, err := s.Commit(plan)
 	must(t, err)
+
 	low, _ := s.Pod(PodRef{"d", "low"})
 	if vip, _ := s.Pod(PodRef{"d", "vip"}); !low.Terminating || vip.Nominated != "a" {
 		t.Errorf("low %+v, vip %+v", low, vip)
@@ -349,12 +397,15 @@ func TestVictimsKeepResourcesUntilDeleted(t *testing.T) {
 		Requests:  Resources{"cpu": 3},
 		HostPorts: []HostPort{{Port: 80}},
 	}))
+
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "vip", Priority: 5, Requests: Resources{"cpu": 1}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "mid", Requests: Resources{"cpu": 2}}))
+
 	plan := s.Plan(nil, PlanOptions{Preempt: PreemptLower})
 	if len(plan.Bind) != 0 || len(plan.Evict) != 1 {
 		t.Errorf("%+v", plan)
 	}
+
 	must(t, s.SetPod(Pod{
 		Namespace:   "d",
 		Name:        "low",
@@ -364,6 +415,7 @@ func TestVictimsKeepResourcesUntilDeleted(t *testing.T) {
 		Requests:    Resources{"cpu": 3},
 		HostPorts:   []HostPort{{Port: 80}},
 	}))
+
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "mid", Nominated: "a", Requests: Resources{"cpu": 2}}))
 	if plan := s.Plan(nil, PlanOptions{Preempt: PreemptLower}); len(plan.Bind)+len(plan.Evict) != 0 {
 		t.Errorf("%+v", plan)
@@ -382,8 +434,10 @@ func TestPreemptSharesForWholeDevice(t *testing.T) {
 			Share:     Share{Resource: "gpu", Milli: 300, Device: device},
 		}))
 	}
+
 	p := Pod{Namespace: "d", Name: "whole", Priority: 1, Requests: Resources{"gpu": 1}}
 	must(t, s.SetPod(p))
+
 	want := []Eviction{{PodRef{"d", "b"}, "n", p.Ref()}, {PodRef{"d", "d"}, "n", p.Ref()}}
 	if got := s.Plan(nil, PlanOptions{Preempt: PreemptLower}).Evict; !slices.Equal(got, want) {
 		t.Errorf("evicts %v, want %v", got, want)

@@ -59,18 +59,22 @@ func (s *State) PlanProvision(shapes []Shape, pods []PodRef) (ProvisionPlan, err
 	if err := validateShapes(shapes); err != nil {
 		return ProvisionPlan{}, err
 	}
+
 	snapshot := s.Fork() // s may change meanwhile
 	shapes = snapshot.withKnownDaemonSets(shapes)
 	todo, spread := snapshot.pendingRefs(pods)
+
 	plan, err := snapshot.simulateScaleUp(shapes, todo, false)
 	if err != nil || !spread {
 		return plan, err
 	}
+
 	ahead, err := snapshot.simulateScaleUp(shapes, todo, true)
 	if cmp.Or(cmp.Compare(len(ahead.Unplaced), len(plan.Unplaced)),
 		cmp.Compare(ahead.totalPrice(), plan.totalPrice())) < 0 {
 		plan = ahead
 	}
+
 	return plan, err
 }
 
@@ -86,6 +90,7 @@ func validateShapes(shapes []Shape) error {
 				Reason: "Price must be positive and Most must not be negative"})
 		}
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -111,6 +116,7 @@ func (s *State) simulateScaleUp(shapes []Shape, pods []PodRef, lookAhead bool) (
 		if err := u.addNodesFor(todo); err != nil {
 			return ProvisionPlan{}, err
 		}
+
 		rest, short := u.fork.withoutIncompleteGangs(todo, u.additions)
 		if !short {
 			unplaced, _ := u.fork.pendingRefs(pods)
@@ -119,6 +125,7 @@ func (s *State) simulateScaleUp(shapes []Shape, pods []PodRef, lookAhead bool) (
 				return a.Count == 0
 			}), unplaced}, nil
 		}
+
 		todo = rest
 	}
 }
@@ -128,6 +135,7 @@ func (s *State) simulateScaleUp(shapes []Shape, pods []PodRef, lookAhead bool) (
 func (s *State) withoutIncompleteGangs(pods []PodRef, additions []Addition) (rest []PodRef, short bool) {
 	s.lockForRead()
 	defer s.mu.Unlock()
+
 	incomplete := map[string]bool{}
 	for _, a := range additions {
 		for _, ref := range a.Pods {
@@ -137,6 +145,7 @@ func (s *State) withoutIncompleteGangs(pods []PodRef, additions []Addition) (res
 			}
 		}
 	}
+
 	return slices.DeleteFunc(slices.Clone(pods), func(r PodRef) bool {
 		return incomplete[gangKeyOf(s.lookupPod(r))]
 	}), len(incomplete) > 0

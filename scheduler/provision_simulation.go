@@ -40,6 +40,7 @@ func (u *scaleUp) addNodesFor(pods []PodRef) error {
 	if err := u.offerMissingDomains(); err != nil {
 		return err
 	}
+
 	for len(u.left) > 0 {
 		best, err := u.bestCandidate()
 		switch {
@@ -51,13 +52,16 @@ func (u *scaleUp) addNodesFor(pods []PodRef) error {
 		default:
 			return nil
 		}
+
 		if err != nil {
 			return err
 		}
+
 		if err := u.placeUnblockedPods(); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -66,13 +70,16 @@ func (u *scaleUp) placeOnExistingNodes(pods []PodRef) error {
 	if _, err := u.fork.Commit(plan); err != nil {
 		return err
 	}
+
 	u.fork.lockForWrite()
 	unplaced := slices.AppendSeq([]PodRef{}, maps.Keys(plan.Unplaced))
 	sorting.Func(unplaced, comparePodRefs)
+
 	for _, p := range u.fork.pendingPods(unplaced) {
 		u.left, u.sizes[podRefOf(p)] = append(u.left, podRefOf(p)), u.fork.eng.PodSize(p.Spec)
 	}
 	u.fork.mu.Unlock()
+
 	return u.placeUnblockedPods()
 }
 
@@ -116,6 +123,7 @@ func (u *scaleUp) bindPlacements(binds []Placement) error {
 			u.additions[i].Pods = append(u.additions[i].Pods, b.Pod)
 		}
 	}
+
 	u.left = slices.DeleteFunc(u.left, func(r PodRef) bool { return bound[r] })
 	return nil
 }
@@ -137,17 +145,20 @@ func (u *scaleUp) bestCandidate() (best nodeCandidate, err error) {
 		if shape.Most > 0 && u.additions[i].Count >= shape.Most {
 			continue
 		}
+
 		c := nodeCandidate{shape: i, node: u.fork.newNodeOfShape(shape.Node, u.additions[i].Count)}
 		trial := u.fork.Fork()
 		if err := trial.addNodeWithDaemons(c.node, shape.DaemonSets); err != nil {
 			return best, err
 		}
+
 		u.fillCandidate(trial, &c)
 		if len(c.binds) > 0 && (best.binds == nil ||
 			cmp.Or(cmp.Compare(best.worth, c.worth), cmp.Compare(c.penalty, best.penalty)) < 0) {
 			best = c
 		}
 	}
+
 	return best, nil
 }
 
@@ -155,27 +166,33 @@ func (u *scaleUp) bestCandidate() (best nodeCandidate, err error) {
 func (u *scaleUp) fillCandidate(trial *State, c *nodeCandidate) {
 	trial.lockForSimulation()
 	defer trial.endSimulation()
+
 	node, refused, size := trial.eng.Node(c.node.Name), map[engine.Template]bool{}, int64(0)
 	for _, ref := range u.left {
 		p := trial.lookupPod(ref)
 		if refused[p.Template] {
 			continue
 		}
+
 		device, ok := trial.eng.FitsWithoutClass(p.Template, node)
 		if !ok || trial.eng.ExceededQuota(p.Template) != "" {
 			// With inter-pod constraints, a later replica may still fit.
 			refused[p.Template] = !trial.eng.DependsOnOtherPods(p.Template)
 			continue
 		}
+
 		if len(c.binds) == 0 && (p.Spec.HasPreferences || p.Spec.HasSoftSpread) {
 			c.penalty, _ = trial.eng.NodePenalty(p.Template, node)
 		}
+
 		trial.assumePod(p, p.Template, node, device)
 		c.binds, size = append(c.binds, Placement{ref, node.Name, device}), size+u.sizes[ref]
 	}
+
 	if u.lookAhead && len(c.binds) > 0 {
 		size += u.sizeHeldBackBySpread(trial, node, c.binds)
 	}
+
 	c.worth = float64(size) / u.shapes[c.shape].Price
 }
 
@@ -183,6 +200,7 @@ func (u *scaleUp) fillCandidate(trial *State, c *nodeCandidate) {
 func (s *State) newNodeOfShape(shape Node, index int) Node {
 	s.lockForRead()
 	defer s.mu.Unlock()
+
 	n := shape.clone()
 	for ; ; index++ {
 		n.Name = fmt.Sprintf("%s-%d", shape.Name, index)
@@ -190,9 +208,11 @@ func (s *State) newNodeOfShape(shape Node, index int) Node {
 			break
 		}
 	}
+
 	if n.Labels == nil {
 		n.Labels = clusterparts.Labels{}
 	}
+
 	n.Labels[clusterparts.LabelHostname] = n.Name
 	return n
 }

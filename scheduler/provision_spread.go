@@ -37,13 +37,16 @@ func (u *scaleUp) offerMissingDomains() error {
 		if len(domains) == 0 {
 			continue
 		}
+
 		shape.Node.Name, shape.Node.Allocatable = "offer", Resources{ResourcePods: 0}
 		n := u.fork.newNodeOfShape(shape.Node, len(u.offers))
 		if err := u.fork.SetNode(n); err != nil {
 			return err
 		}
+
 		u.offers = append(u.offers, domainOffer{n.Name, domains})
 	}
+
 	return nil
 }
 
@@ -51,12 +54,14 @@ func (u *scaleUp) offerMissingDomains() error {
 func (s *State) missingDomains(shape *Node, pods []PodRef) (missing []spreadDomain) {
 	s.lockForRead()
 	defer s.mu.Unlock()
+
 	seen := map[*compiledSpec]bool{}
 	for _, ref := range pods {
 		spec := compiledSpecOf(s.lookupPod(ref).Spec)
 		if seen[spec] {
 			continue
 		}
+
 		seen[spec] = true
 		for _, t := range spec.pod.Spread {
 			d := spreadDomain{spec, t, shape.Labels[t.TopologyKey]}
@@ -68,6 +73,7 @@ func (s *State) missingDomains(shape *Node, pods []PodRef) (missing []spreadDoma
 			}
 		}
 	}
+
 	return missing
 }
 
@@ -83,6 +89,7 @@ func (u *scaleUp) withdrawOffers(settled func(spreadDomain) bool) {
 			_ = u.fork.DeleteNode(o.node) // never fails
 		}
 	}
+
 	u.offers = open
 }
 
@@ -93,9 +100,11 @@ func (u *scaleUp) sizeHeldBackBySpread(trial *State, node *engine.Node, binds []
 	for _, ref := range u.left {
 		pending[trial.lookupPod(ref).Spec]++
 	}
+
 	for _, b := range binds {
 		taken[trial.lookupPod(b.Pod).Spec]++
 	}
+
 	for _, b := range binds {
 		p := trial.lookupPod(b.Pod)
 		domains := u.countOfferedDomains(compiledSpecOf(p.Spec))
@@ -105,6 +114,7 @@ func (u *scaleUp) sizeHeldBackBySpread(trial *State, node *engine.Node, binds []
 			size += u.sizes[b.Pod]
 		}
 	}
+
 	return size
 }
 
@@ -118,6 +128,7 @@ func (u *scaleUp) countOfferedDomains(spec *compiledSpec) (most int) {
 		}
 		most = max(most, len(values))
 	}
+
 	return most
 }
 

@@ -18,6 +18,7 @@ func TestProvision(t *testing.T) {
 	for i := range 9 {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint(i), Requests: Resources{"cpu": 4}}))
 	}
+
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "never", Requests: Resources{"cpu": 1000}}))
 	shapes := []Shape{
 		{Node: Node{Name: "small", Allocatable: Resources{"cpu": 4}}, Price: 1},
@@ -29,6 +30,7 @@ func TestProvision(t *testing.T) {
 		len(got[1].Pods) != 6 {
 		t.Errorf("%+v", got)
 	}
+
 	if st := s.Stats(); st.Nodes != 1 || st.Pending != 10 {
 		t.Errorf("the State has changed: %+v", st)
 	}
@@ -42,6 +44,7 @@ func TestProvisionNames(t *testing.T) {
 	s := newTestState(t)
 	must(t, s.SetNode(Node{Name: "big-0", Allocatable: Resources{"cpu": 1}}))
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "full", Node: "big-0", Requests: Resources{"cpu": 1}}))
+
 	for i := range 3 {
 		must(t, s.SetPod(Pod{
 			Namespace: "d",
@@ -53,6 +56,7 @@ func TestProvisionNames(t *testing.T) {
 			},
 		}))
 	}
+
 	must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 9}))
 	addGangWorkers(t, s, "g", 9, 0)
 	add, err := s.Provision([]Shape{{Node: Node{Name: "big", Allocatable: Resources{"cpu": 4}}, Price: 1, Most: 3}},
@@ -74,6 +78,7 @@ func zoneShapes(name string, cpu int64, price float64, zones ...string) (shapes 
 			Price: price,
 		})
 	}
+
 	return shapes
 }
 
@@ -89,6 +94,7 @@ func TestProvisionUnderSpread(t *testing.T) {
 	zone := Spread{MaxSkew: 1, TopologyKey: "zone", Selector: mustParseSelector(t, "app=web")}
 	host, soft := zone, zone
 	host.TopologyKey, soft.Soft = clusterparts.LabelHostname, true
+
 	medium := zoneShapes("m", 4, 2, "a", "b", "c")
 	const even = "1 m-a for 4, 1 m-b for 4, 1 m-c for 4"
 	for name, c := range map[string]struct {
@@ -109,6 +115,7 @@ func TestProvisionUnderSpread(t *testing.T) {
 		for _, old := range c.existing {
 			must(t, s.SetNode(old.Node))
 		}
+
 		for i := range 12 {
 			must(t, s.SetPod(Pod{
 				Namespace: "d",
@@ -118,8 +125,10 @@ func TestProvisionUnderSpread(t *testing.T) {
 				Spread:    c.spread,
 			}))
 		}
+
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "giant", Requests: Resources{"cpu": 99}}))
 		plan, err := s.PlanProvision(c.shapes, nil)
+
 		got := formatAdditions(plan.Additions)
 		if err != nil || got != c.want || !slices.Equal(plan.Unplaced, []PodRef{{"d", "giant"}}) {
 			t.Errorf("%s: %s, unplaced %v, %v; want %s", name, got, plan.Unplaced, err, c.want)
@@ -130,6 +139,7 @@ func TestProvisionUnderSpread(t *testing.T) {
 func TestProvisionLeavesRoomForDaemonSets(t *testing.T) {
 	agent := Pod{Namespace: "system", Name: "agent", Requests: Resources{"cpu": 1200}}
 	elsewhere, lean := agent, agent
+
 	elsewhere.NodeAffinity = []NodeTerm{
 		{Labels: []clusterparts.Requirement{{Key: "zone", Operator: clusterparts.OpDoesNotExist}}},
 	}
@@ -153,8 +163,10 @@ func TestProvisionLeavesRoomForDaemonSets(t *testing.T) {
 			p.Node = "old"
 			must(t, s.SetPod(p))
 		}
+
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "job", Requests: Resources{"cpu": 1000}}))
 		shapes := append(zoneShapes("small", 2000, 1, "a"), zoneShapes("big", 4000, 2.1, "a")...)
+
 		shapes[0].DaemonSets, shapes[1].DaemonSets = c.listed, c.listed
 		if got, err := s.Provision(shapes, nil); err != nil || formatAdditions(got) != c.want {
 			t.Errorf("%s: %v, %v; want %s", name, got, err, c.want)
@@ -171,13 +183,16 @@ func TestProvisionOfRandomClusters(t *testing.T) {
 			p.DaemonSet = pickRandom(r, "", "", "", "", "", "agent")
 			must(t, s.SetPod(p))
 		}
+
 		var shapes []Shape
 		for range 4 {
 			shapes = append(shapes, Shape{Node: randomNode(r), Price: 1 + r.Float64(), Most: r.Intn(3)})
 		}
+
 		before := s.Plan(nil, PlanOptions{})
 		plan, err := s.PlanProvision(shapes, nil)
 		must(t, err)
+
 		listed := slices.Clone(plan.Unplaced)
 		for _, a := range plan.Additions {
 			listed = append(listed, a.Pods...)
@@ -185,12 +200,14 @@ func TestProvisionOfRandomClusters(t *testing.T) {
 				t.Errorf("seed %d: an empty node in %v", seed, a)
 			}
 		}
+
 		for _, ref := range listed {
 			if _, waits := before.Unplaced[ref]; !waits {
 				t.Errorf("seed %d: %v needs no node, or is listed twice", seed, ref)
 			}
 			delete(before.Unplaced, ref)
 		}
+
 		if after := s.Plan(nil, PlanOptions{}); !slices.Equal(after.Bind, before.Bind) {
 			t.Errorf("seed %d: the State planned %v before, and %v after", seed, before.Bind, after.Bind)
 		}

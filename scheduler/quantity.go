@@ -23,22 +23,27 @@ func (r *Resources) UnmarshalJSON(data []byte) error {
 	if err := json.Unmarshal(data, &q); err != nil {
 		return err
 	}
+
 	if q == nil {
 		*r = nil
 		return nil
 	}
+
 	var l []manifest.Fault
 	out := Resources{}
 	for name, v := range q.Parse("", &l) {
 		out[name] = v
 	}
+
 	var errs []error
 	for _, f := range l {
 		errs = append(errs, fmt.Errorf("%s: %s", f.Path, f.Reason))
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
+
 	*r = out
 	return nil
 }

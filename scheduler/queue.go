@@ -64,6 +64,7 @@ func (d *Diagnosis) groupKey() groupKey {
 	if d.preemption != "" {
 		id.priority = d.template.Spec.Priority
 	}
+
 	return id
 }
 
@@ -113,12 +114,14 @@ func NewQueue(cfg QueueConfig) (*Queue, error) {
 	if cfg.MaxBackoff == 0 {
 		cfg.MaxBackoff = max(10*time.Second, cfg.Backoff)
 	}
+
 	c := newValidator("scheduler.QueueConfig")
 	c.checkDurationRange("Backoff", cfg.Backoff, time.Millisecond, time.Hour)
 	c.checkDurationRange("MaxBackoff", cfg.MaxBackoff, cfg.Backoff, 24*time.Hour)
 	if err := c.Err(); err != nil {
 		return nil, err
 	}
+
 	return &Queue{
 		cfg: cfg, pods: map[PodRef]*queuedPod{},
 		active: podHeap{less: byPriorityAndArrival}, backoff: podHeap{less: byBackoffExpiry},
@@ -137,13 +140,16 @@ func (q *Queue) Add(ref PodRef, priority int32, retry bool) {
 		q.moveToSubQueue(e, inActive)
 		return
 	}
+
 	if e.priority == priority && !retry {
 		return
 	}
+
 	if e.subQueue == inFlight { // the current attempt uses the old value
 		e.priority, e.updatedInFlight = priority, true
 		return
 	}
+
 	q.leaveSubQueue(e)
 	e.priority = priority
 	q.passWakeupOn(e)
@@ -182,6 +188,7 @@ func (q *Queue) setWakeup(e *queuedPod, wakeup bool) (had bool) {
 			delete(q.wakeups, id)
 		}
 	}
+
 	return had
 }
 
@@ -212,12 +219,15 @@ func (q *Queue) Next(now time.Time) (ref PodRef, ok bool) {
 	for len(q.backoff.items) > 0 && !q.backoff.items[0].backoffExpiry.After(now) {
 		q.moveToSubQueue(q.backoff.items[0], inActive)
 	}
+
 	for w := q.nextTimeout(); w != nil && w.retryAt <= now.UnixNano(); w = q.nextTimeout() {
 		q.moveToSubQueue(w.pod, inActive)
 	}
+
 	if len(q.active.items) == 0 {
 		return PodRef{}, false
 	}
+
 	q.activateWokenAbove(q.active.items[0].priority)
 	e := q.active.items[0]
 	q.moveToSubQueue(e, inFlight)
@@ -245,6 +255,7 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 	if e == nil || e.subQueue != inFlight {
 		return
 	}
+
 	missed := e.updatedInFlight || why.Feasible > 0 // with a feasible node, only the order of events kept it out
 	if why.dependsOnPods {
 		missed = missed || why.state.countPlaceable(why.template, 1) > 0
@@ -253,22 +264,27 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 			missed = why.state == nil || q.inFlightEvents[i].CountFitting(why.template.Spec) > 0
 		}
 	}
+
 	first, _ := slices.BinarySearchFunc(q.inFlightEvents, e.poppedAtEvent+1, func(v improvedNode, seq uint64) int {
 		return cmp.Compare(v.seq, seq)
 	})
+
 	if !missed && why.state != nil {
 		missed = why.state.countPreemptionCandidates(&why, q.inFlightEvents[first:], 1) > 0
 	}
 	if e.diagnosis.groupKey() != why.groupKey() { // its wakeup was meant for its old group
 		q.passWakeupOn(e)
 	}
+
 	q.setWakeup(e, false)
 	if why.retryAt != 0 && why.retryAt != e.diagnosis.retryAt {
 		q.timeouts = append(q.timeouts, &nominationTimeout{e, why.retryAt})
 	}
+
 	e.diagnosis, e.backoffExpiry = why, now.Add(q.backoffDuration(e.attempts))
 	q.setWakeup(e, missed)
 	e.attempts++
+
 	if missed {
 		q.moveToSubQueue(e, inBackoff)
 	} else {
@@ -300,10 +316,12 @@ func (q *Queue) Event(c Change) {
 	if q.inFlight > 0 {
 		q.recordInFlightEvents(c)
 	}
+
 	if c.epoch != q.epoch {
 		q.epoch = c.epoch
 		q.regroupUnschedulable(c.state)
 	}
+
 	for _, ref := range c.readyNominated {
 		if e := q.pods[ref]; e != nil && e.subQueue == inUnschedulable {
 			q.wakePod(e)
@@ -311,6 +329,7 @@ func (q *Queue) Event(c Change) {
 			e.updatedInFlight = true
 		}
 	}
+
 	for _, g := range q.unschedulable {
 		n := len(g.pods.items)
 		if g.diagnosis.state != nil {
@@ -323,6 +342,7 @@ func (q *Queue) Event(c Change) {
 				n = max(n, c.state.countPreemptionCandidates(&g.diagnosis, c.nodes, len(g.pods.items)))
 			}
 		}
+
 		q.wakeGroup(g, n)
 	}
 }
@@ -333,11 +353,14 @@ func (q *Queue) regroupUnschedulable(s *State) {
 	for _, g := range q.unschedulable {
 		all = append(all, g.pods.items...)
 	}
+
 	for _, e := range all {
 		q.leaveSubQueue(e)
 	}
+
 	s.lockForSimulation()
 	defer s.endSimulation()
+
 	for _, e := range all {
 		if p := s.lookupPod(e.ref); p != nil && e.diagnosis.state != nil {
 			class, related := s.eng.ClassOf(p.Template)
@@ -356,13 +379,16 @@ func (q *Queue) recordInFlightEvents(c Change) {
 		v.seq = q.eventSeq
 		q.inFlightEvents = append(q.inFlightEvents, v)
 	}
+
 	if len(q.inFlightEvents) < 2*q.compactedLen+1024 {
 		return
 	}
+
 	last := map[string]uint64{}
 	for _, v := range q.inFlightEvents {
 		last[v.Name] = v.seq
 	}
+
 	q.inFlightEvents = slices.DeleteFunc(q.inFlightEvents, func(v improvedNode) bool { return v.seq != last[v.Name] })
 	q.compactedLen = len(q.inFlightEvents)
 }
@@ -389,9 +415,11 @@ func (q *Queue) NextWake(now time.Time) (at time.Time, ok bool) {
 	if len(q.backoff.items) > 0 {
 		at, ok = q.backoff.items[0].backoffExpiry, true
 	}
+
 	if w := q.nextTimeout(); w != nil && (!ok || w.retryAt < at.UnixNano()) {
 		at, ok = time.Unix(0, w.retryAt), true
 	}
+
 	return at, ok
 }
 
@@ -448,5 +476,6 @@ func (q *Queue) leaveSubQueue(e *queuedPod) {
 			delete(q.unschedulable, e.diagnosis.groupKey())
 		}
 	}
+
 	e.subQueue, e.woken = notQueued, false
 }

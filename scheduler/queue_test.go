@@ -24,15 +24,18 @@ func TestWokenByTheRightChange(t *testing.T) {
 		f(&n)
 		return n
 	}
+
 	plain := Pod{Namespace: "d", Name: "p", Requests: Resources{"cpu": 1}}
 	pod := func(f func(*Pod)) Pod {
 		p := plain.clone()
 		f(&p)
 		return p
 	}
+
 	holder := func(name string, cpu int64) Pod {
 		return Pod{Namespace: "d", Name: name, Node: "n", Requests: Resources{"cpu": cpu}}
 	}
+
 	type change = func(*State) error
 	set := func(n Node) change { return func(s *State) error { return s.SetNode(n) } }
 	for name, c := range map[string]struct {
@@ -83,9 +86,11 @@ func TestWokenByTheRightChange(t *testing.T) {
 				for _, p := range c.bound {
 					must(t, s.SetPod(p))
 				}
+
 				must(t, s.SetPod(c.pod))
 				s.Changed()
 				q.Add(c.pod.Ref(), 0, false)
+
 				now := start
 				try := func() Diagnosis {
 					t.Helper()
@@ -95,15 +100,18 @@ func TestWokenByTheRightChange(t *testing.T) {
 					}
 					return s.Plan([]PodRef{ref}, PlanOptions{}).Unplaced[ref]
 				}
+
 				why := try()
 				for r := range why.Refused {
 					if r.Filter != c.filter {
 						t.Fatalf("refused by %v, the case is about %v", r, c.filter)
 					}
 				}
+
 				if !during {
 					q.Failed(c.pod.Ref(), why, now)
 				}
+
 				for i, f := range c.useless {
 					must(t, f(s))
 					q.Event(s.Changed())
@@ -111,6 +119,7 @@ func TestWokenByTheRightChange(t *testing.T) {
 						t.Fatalf("change %d, which cannot help, woke it", i)
 					}
 				}
+
 				if !during {
 					must(t, c.helps(s))
 					q.Event(s.Changed())
@@ -122,6 +131,7 @@ func TestWokenByTheRightChange(t *testing.T) {
 					if _, ok := q.NextWake(now); ok {
 						t.Fatal("changes that cannot help, while it was tried, woke it")
 					}
+
 					q.Event(Change{}) // an empty change
 					q.Add(c.pod.Ref(), 0, true)
 					why = try()
@@ -129,18 +139,22 @@ func TestWokenByTheRightChange(t *testing.T) {
 					q.Event(s.Changed())
 					q.Failed(c.pod.Ref(), why, now)
 				}
+
 				if _, ok := q.Next(now); ok {
 					t.Error("it was woken before its back-off")
 				}
+
 				at, ok := q.NextWake(now)
 				if !ok || at.Before(now.Add(100*time.Millisecond)) {
 					t.Errorf("next wake at %v, %v", at.Sub(now), ok)
 				}
+
 				now = at
 				ref, ok := q.Next(now)
 				if !ok {
 					t.Fatal("it was not woken")
 				}
+
 				if plan := s.Plan([]PodRef{ref}, PlanOptions{}); len(plan.Bind) != 1 {
 					t.Errorf("woken in vain: %v", plan.Unplaced[ref])
 				}
@@ -154,9 +168,11 @@ func TestQueueOrder(t *testing.T) {
 	for i, prio := range []int32{0, 5, 0, 5, 1} {
 		q.Add(PodRef{"d", fmt.Sprint(i)}, prio, false)
 	}
+
 	q.Add(PodRef{"d", "0"}, 0, false) // again: it stays
 	q.Delete(PodRef{"d", "4"})
 	q.Delete(PodRef{"d", "none"})
+
 	got := ""
 	for {
 		ref, ok := q.Next(start)
@@ -166,6 +182,7 @@ func TestQueueOrder(t *testing.T) {
 		got += ref.Name
 		q.Done(ref)
 	}
+
 	if got != "1302" || q.Len() != 0 {
 		t.Errorf("order %s, %d left", got, q.Len())
 	}
@@ -175,6 +192,7 @@ func TestBackoffGrowsAndEnds(t *testing.T) {
 	q := newTestQueue(t)
 	ref := PodRef{"d", "p"}
 	q.Add(ref, 0, false)
+
 	now := start
 	for _, want := range []time.Duration{100, 200, 400, 800, 1600, 3200, 6400, 10000, 10000} {
 		if _, ok := q.Next(now); !ok {
@@ -197,6 +215,7 @@ func TestWakesOnlyAsManyAsFit(t *testing.T) {
 		must(t, s.SetPod(p))
 		q.Add(p.Ref(), 0, false)
 	}
+
 	now := start
 	round := func() (placed int) {
 		for {
@@ -204,32 +223,39 @@ func TestWakesOnlyAsManyAsFit(t *testing.T) {
 			if !ok {
 				return placed
 			}
+
 			plan := s.Plan([]PodRef{ref}, PlanOptions{})
 			if why, no := plan.Unplaced[ref]; no {
 				q.Failed(ref, why, now)
 				continue
 			}
+
 			if d, err := s.Commit(plan); err != nil || len(d) > 0 {
 				t.Fatal(d, err)
 			}
+
 			q.Done(ref)
 			placed++
 		}
 	}
+
 	if n := round(); n != 0 {
 		t.Fatalf("%d placed on no nodes", n)
 	}
+
 	must(t, s.SetNode(Node{Name: "n", Allocatable: Resources{"cpu": 7}}))
 	q.Event(s.Changed())
 	if q.Woken() != 3 {
 		t.Errorf("%d woken, there is room for 3", q.Woken())
 	}
+
 	q.Delete(PodRef{"d", "01"}) // one of the woken pods
 	must(t, s.DeletePod("d/01"))
 	now = now.Add(time.Second)
 	if n := round(); n != 3 || q.Woken() != 4 {
 		t.Errorf("%d placed, %d woken", n, q.Woken())
 	}
+
 	now = now.Add(time.Hour)
 	if n := round(); n != 0 {
 		t.Errorf("%d more placed", n)
@@ -260,6 +286,7 @@ func TestNoPodIsStranded(t *testing.T) {
 					if r.Intn(5) == 0 {
 						p.Gang = "g"
 					}
+
 					old, had := s.Pod(p.Ref())
 					must(t, s.SetPod(p))
 					if p.Pending() {
@@ -268,6 +295,7 @@ func TestNoPodIsStranded(t *testing.T) {
 						q.Delete(p.Ref())
 					}
 				}
+
 				if r.Intn(6) == 0 {
 					must(t, s.SetQuota(Quota{Namespace: "d", Name: "q", Hard: Resources{"cpu": int64(r.Intn(15))}}))
 				}
@@ -278,6 +306,7 @@ func TestNoPodIsStranded(t *testing.T) {
 					q.Event(s.Changed())
 				}
 			}
+
 			q.Event(s.Changed())
 			for { // until nothing more is to be tried
 				ref, ok := q.Next(now)
@@ -289,25 +318,30 @@ func TestNoPodIsStranded(t *testing.T) {
 					now = at
 					continue
 				}
+
 				plan := s.Plan([]PodRef{ref}, PlanOptions{Preempt: pickRandom(r, "", "", PreemptLower)})
 				if r.Intn(4) == 0 { // a change while the pod is in flight
 					must(t, s.SetNode(randomNode(r)))
 					q.Event(s.Changed())
 				}
+
 				if why, no := plan.Unplaced[ref]; no {
 					if len(plan.Nominate) > 0 {
 						_, err := s.Commit(Plan{Evict: plan.Evict, Nominate: plan.Nominate, state: plan.state})
 						must(t, err)
 					}
+
 					q.Failed(ref, why, now)
 					for _, e := range plan.Evict {
 						must(t, s.DeletePod(e.Pod.String()))
 						q.Delete(e.Pod)
 						evicted++
 					}
+
 					q.Event(s.Changed())
 					continue
 				}
+
 				d, err := s.Commit(plan)
 				must(t, err)
 				for _, b := range plan.Bind { // its gang comes with it
@@ -315,6 +349,7 @@ func TestNoPodIsStranded(t *testing.T) {
 						q.Done(b.Pod)
 					}
 				}
+
 				switch {
 				case len(d) > 0:
 					q.Retry(ref, now)
@@ -328,15 +363,18 @@ func TestNoPodIsStranded(t *testing.T) {
 					q.Event(s.Changed()) // other pods may have affinity to it
 				}
 			}
+
 			woken += q.Woken()
 			if left := s.Plan(nil, PlanOptions{}); len(left.Bind) > 0 {
 				t.Fatalf("seed %d step %d: %v fits on %v and waits", seed, step, left.Bind[0].Pod, left.Bind[0].Node)
 			}
+
 			if q.Len() != s.Stats().Pending {
 				t.Fatalf("seed %d step %d: %d in the queue, %d pending", seed, step, q.Len(), s.Stats().Pending)
 			}
 		}
 	}
+
 	t.Logf("%d placed, %d evicted", placed, evicted)
 	if evicted == 0 {
 		t.Error("no pod was preempted")
@@ -365,6 +403,7 @@ func TestFreedRoomGoesToTheUrgentPodInItsBackoff(t *testing.T) {
 	if ref, ok := q.Next(now); ok {
 		t.Fatalf("%v is tried in its backoff, though nobody competes", ref)
 	}
+
 	low := PodRef{Namespace: "d", Name: "low"}
 	q.Add(low, 0, false)
 	for _, want := range []PodRef{urgent, low} {

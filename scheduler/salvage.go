@@ -74,11 +74,13 @@ func (p *Pod) validateOrSalvage(decoding []manifest.Fault) error {
 	if len(decoding)+len(c.Faults) == 0 {
 		return nil
 	}
+
 	unread := pathsOfFaults(decoding, c.Faults)
 	isFact := p.Node != "" || p.Finished || unread.isAllStatus()
 	if !isFact || unread.affectsIdentity() {
 		return decodingError(c.Object, append(decoding, c.Faults...))
 	}
+
 	p.dropInvalidFields(pathsOfFaults(c.Faults))
 	p.Unread = unread.mergedWith(p.Unread)
 	return nil
@@ -94,6 +96,7 @@ func (p *Pod) dropInvalidFields(invalid fieldPaths) {
 	p.PodAntiAffinity = validElements(p.PodAntiAffinity, pathPodAntiAffinity, invalid)
 	p.PreferPods = validElements(p.PreferPods, pathPreferPods, invalid)
 	p.Spread = validElements(p.Spread, pathSpread, invalid)
+
 	p.HostPorts = validElements(p.HostPorts, pathHostPorts, invalid)
 	p.Gates = validElements(p.Gates, pathGates, invalid)
 	for path, name := range map[string]*string{
@@ -134,6 +137,7 @@ func (p *Pod) salvageTolerations(invalid fieldPaths) {
 			kept = append(kept, Toleration{Key: t.Key, Operator: OpExists, Effect: NoExecute, Seconds: t.Seconds})
 		}
 	}
+
 	p.Tolerations = kept
 }
 
@@ -143,6 +147,7 @@ func (s *sharedState) keepKnownRequests(p *Pod) {
 	if len(p.Unread) == 0 || !fieldPaths(p.Unread).affectsRequests() {
 		return
 	}
+
 	if old := s.lookupPod(p.Ref()); old != nil && p.Node != "" && old.Node == p.Node {
 		known := exportPod(old)
 		p.Requests, p.Share = validAmounts(p.Requests), cmp.Or(p.Share, known.Share)
@@ -158,16 +163,19 @@ func (n *Node) validateOrSalvage(decoding []manifest.Fault) error {
 	if len(decoding)+len(c.Faults) == 0 {
 		return nil
 	}
+
 	unread, amounts := pathsOfFaults(decoding, c.Faults), validAmounts(n.Allocatable)
 	// Capping would promise too much.
 	maps.DeleteFunc(amounts, func(name string, _ int64) bool { return n.Allocatable[name] > maxAmount })
 	if unread.affectsIdentity() || len(amounts) == 0 {
 		return decodingError(c.Object, append(decoding, c.Faults...))
 	}
+
 	n.Labels, n.Allocatable, n.Unread = validLabels(n.Labels), amounts, unread.mergedWith(n.Unread)
 	if unread.hasAny("spec", "spec.taints", "spec.unschedulable", "status.allocatable", "status.allocatable[pods]") {
 		n.Unschedulable = true // these fields keep pods away
 	}
+
 	n.salvageTaints()
 	return nil
 }
@@ -186,6 +194,7 @@ func (n *Node) salvageTaints() {
 			kept = append(kept, t)
 		}
 	}
+
 	n.Taints = kept
 }
 

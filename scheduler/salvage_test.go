@@ -30,9 +30,11 @@ func TestBoundPodCountsWhateverIsUnread(t *testing.T) {
 				"containers":[{"name":"c","ports":[{"hostPort":80}%s],"resources":{"requests":{"cpu":4}}}]}}`, c.spec, node, c.port), &p)
 			return p, err
 		}
+
 		if _, err := decode(""); (err != nil) != (c.unread != "") {
 			t.Errorf("%v, pending: %v", c, err)
 		}
+
 		p, err := decode("n")
 		must(t, err)
 		s := newTestState(t)
@@ -69,6 +71,7 @@ func TestSetPodSalvagesEveryField(t *testing.T) {
 		Spread:          []Spread{{}},
 		HostPorts:       []HostPort{{}, {Port: 1}, {Port: 1}},
 	}
+
 	s, before := newTestState(t), p.clone()
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Node: "n", Requests: Resources{"cpu": 3}}))
 	must(t, s.SetPod(p))
@@ -78,6 +81,7 @@ func TestSetPodSalvagesEveryField(t *testing.T) {
 		len(got.HostPorts) != 1 || len(got.PodAntiAffinity) != 1 {
 		t.Errorf("%+v", got)
 	}
+
 	if !reflect.DeepEqual(p, before) {
 		t.Errorf("the argument was changed to %+v", p)
 	}
@@ -97,6 +101,7 @@ func TestUnreadUpdateKeepsRequestsAndShare(t *testing.T) {
 		Requests:  Resources{"cpu": 3},
 		Share:     Share{Resource: "gpu", Milli: 600, Device: 2},
 	}
+
 	for _, containers := range []string{
 		`1`, `[1]`, `[{"resources":"large"}]`, `[{"resources":{"requests":{"cpu":"x","gpu":"x"}}}]`,
 	} {
@@ -139,6 +144,7 @@ func TestUnreadTolerationNeitherEvictsNorMoves(t *testing.T) {
 			Tolerations: []Toleration{{Key: "sla", Operator: "Like"}},
 		}))
 	}
+
 	if due := s.Evictions(time.Unix(1, 0)); len(due) != 1 || due[0].Node != "other" {
 		t.Errorf("evictions: %v", due)
 	}
@@ -165,6 +171,7 @@ func TestNodeCountsWhateverIsUnread(t *testing.T) {
 		must(t, s.SetNode(n))
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Requests: Resources{"cpu": 1}}))
 		n, _ = s.Node("n")
+
 		got := s.Explain(PodRef{"d", "p"}).String()
 		if got != c.diagnosis || !slices.Equal(n.Unread, []string{c.unread}) {
 			t.Errorf("%v: %s, unread %v", c, got, n.Unread)

@@ -88,6 +88,7 @@ func exportPod(p *engine.Pod) Pod {
 	v.Node = p.Node
 	v.Terminating = p.Terminating
 	v.Finished = p.Finished
+
 	v.Nominated = p.Nominated
 	if p.Node != "" {
 		v.Share.Device = p.Device
@@ -95,6 +96,7 @@ func exportPod(p *engine.Pod) Pod {
 	if p.Started != 0 {
 		v.Started = time.Unix(0, p.Started).UTC()
 	}
+
 	return v
 }
 
@@ -103,6 +105,7 @@ func New(cfg Config) (*State, error) {
 	if err := cfg.defaultAndValidate(); err != nil {
 		return nil, err
 	}
+
 	c := &sharedState{
 		cfg:              cfg,
 		nodes:            map[string]*Node{},
@@ -115,12 +118,14 @@ func New(cfg Config) (*State, error) {
 		claimGenerations: map[string]int64{},
 		simulatedEvents:  engine.Events{ImprovedNodes: map[string]struct{}{}},
 	}
+
 	opts := engine.Options{
 		Objective:  string(cfg.Objective),
 		Device:     cfg.Device,
 		Weights:    maps.Clone(cfg.Weights),
 		Overcommit: maps.Clone(cfg.Overcommit),
 	}
+
 	if cfg.Score != nil {
 		opts.Objective, opts.Score = engine.CustomScore, func(sp *engine.Spec, n *engine.Node) float64 {
 			return cfg.Score(&compiledSpecOf(sp).pod, n.Static.(staticFilter).Node, func(r string) int64 {
@@ -128,6 +133,7 @@ func New(cfg Config) (*State, error) {
 			}) //nolint:errcheck // always a staticFilter
 		}
 	}
+
 	c.eng = engine.New(opts)
 	return c.newState(&version{}, 0), nil
 }
@@ -143,6 +149,7 @@ func (s *State) Version() uint64 {
 func (s *State) Stats() Stats {
 	s.lockForRead()
 	defer s.mu.Unlock()
+
 	return Stats{
 		Nodes:   len(s.nodes),
 		Pods:    s.pods.Len(),
@@ -162,10 +169,12 @@ func (s *State) SetNode(new Node) error {
 	err := new.validateOrSalvage(nil)
 	s.lockForWrite()
 	defer s.mu.Unlock()
+
 	if err != nil {
 		s.refused++
 		return err
 	}
+
 	if n := s.nodes[new.Name]; n == nil || !n.sameAttributes(&new) {
 		new = new.clone()
 		i := slices.IndexFunc(s.recentAllocatable[:], func(r Resources) bool { return maps.Equal(r, new.Allocatable) })
@@ -177,6 +186,7 @@ func (s *State) SetNode(new Node) error {
 		}
 		s.applyMutation(nodeMutation(new.Name, &new))
 	}
+
 	return nil
 }
 
@@ -199,15 +209,18 @@ func (s *State) SetNamespace(new clusterparts.Namespace) error {
 	c.checkLabelSyntax("metadata.labels", new.Labels)
 	s.lockForWrite()
 	defer s.mu.Unlock()
+
 	if err := c.Err(); err != nil {
 		s.refused++
 		return err
 	}
+
 	labels := clusterparts.Labels{clusterparts.LabelNamespaceName: new.Name}
 	maps.Copy(labels, new.Labels)
 	if !maps.Equal(s.eng.NamespaceLabels(new.Name), labels) {
 		s.applyMutation(namespaceMutation(new.Name, labels))
 	}
+
 	return nil
 }
 
@@ -228,10 +241,12 @@ func (s *State) SetPod(new Pod) error {
 	err := new.validateOrSalvage(nil)
 	s.lockForWrite()
 	defer s.mu.Unlock()
+
 	if err != nil {
 		s.refused++
 		return err
 	}
+
 	s.keepKnownRequests(&new)
 	next := &engine.Pod{Name: new.Name, Template: s.internTemplate(&new), Node: new.Node, Device: new.Share.Device,
 		Terminating: new.Terminating, Finished: new.Finished}
@@ -241,6 +256,7 @@ func (s *State) SetPod(new Pod) error {
 	if isPending(next) {
 		next.Nominated = new.Nominated
 	}
+
 	ref := podRefOf(next)
 	p := s.lookupPod(ref)
 	if p != nil && isPending(p) && isPending(next) && next.Nominated == "" && p.Spec == next.Spec {
@@ -250,6 +266,7 @@ func (s *State) SetPod(new Pod) error {
 	if p == nil && isPending(next) && !compiledSpecOf(next.Spec).pinned { // pinned pods say nothing about the workload
 		s.eng.RecordArrival(next.Spec)
 	}
+
 	if p != nil && p.Node == next.Node {
 		next.AssignedAt = p.AssignedAt
 	}
@@ -259,6 +276,7 @@ func (s *State) SetPod(new Pod) error {
 	if p == nil || !samePodState(p, next) {
 		s.applyMutation(&podMutation{ref: ref, pod: next})
 	}
+
 	return nil
 }
 
@@ -323,6 +341,7 @@ func (s *sharedState) registerPod(p *engine.Pod) {
 	if p.Nominated != "" {
 		s.eng.AccountNomination(p, 1)
 	}
+
 	s.indexPod(p, true)
 	if p.Node != "" && !p.Finished {
 		s.eng.AddPod(p)
@@ -336,6 +355,7 @@ func (s *sharedState) unregisterPod(p *engine.Pod) {
 	if p.Nominated != "" {
 		s.eng.AccountNomination(p, -1)
 	}
+
 	s.indexPod(p, false)
 	if p.Node != "" && !p.Finished {
 		s.eng.RemovePod(p)
@@ -354,15 +374,18 @@ func (s *sharedState) indexPod(p *engine.Pod, add bool) {
 			delete(s.claimUsers[key], podRefOf(p))
 		}
 	}
+
 	key := gangKeyOf(p)
 	if key == "" {
 		return
 	}
+
 	members := s.gangMembers[key]
 	if members == nil {
 		members = map[*engine.Pod]struct{}{}
 		s.gangMembers[key] = members
 	}
+
 	if add {
 		members[p] = struct{}{}
 	} else {
@@ -371,5 +394,6 @@ func (s *sharedState) indexPod(p *engine.Pod, add bool) {
 			delete(s.gangMembers, key)
 		}
 	}
+
 	s.eng.Events.ClusterChanged = true
 }

@@ -49,11 +49,13 @@ func (n staticFilter) preferencePenalty(sp *compiledSpec) (cost int32) {
 			cost += 100
 		}
 	}
+
 	for i := range sp.preferred {
 		if !sp.preferred[i].Matches(n.Name, n.Labels) {
 			cost += sp.pod.PreferNodes[i].Weight
 		}
 	}
+
 	return cost
 }
 
@@ -68,11 +70,13 @@ func (n staticFilter) checkCompiled(t *compiledSpec) (s engine.StaticResult) {
 	if n.untoleratedTaint(&t.pod) == nil {
 		s |= engine.ToleratesTaints
 	}
+
 	if s == engine.MatchesAffinity|engine.ToleratesTaints &&
 		(!n.Unschedulable || toleratesTaint(t.pod.Tolerations, taintUnschedulable)) &&
 		(n.custom == nil || n.custom(&t.pod, n.Node) == "") {
 		s |= engine.PassesStatic
 	}
+
 	return s
 }
 
@@ -88,25 +92,30 @@ func (n staticFilter) StaticRefusals(sp *engine.Spec) (all []engine.Refusal) {
 	t := compiledSpecOf(sp)
 	p := &t.pod
 	add := func(f Filter, detail string) { all = append(all, engine.Refusal{Filter: string(f), Detail: detail}) }
+
 	other := t.pinned && !slices.ContainsFunc(t.required, func(t kube.NodeMatcher) bool {
 		return t.AllowsNodeName(n.Name)
 	})
+
 	if other { // kube-scheduler drops such nodes in PreFilter, before any other filter
 		add(FilterSelector, "")
 	}
 	if n.Unschedulable && !toleratesTaint(p.Tolerations, taintUnschedulable) {
 		add(FilterCordon, "")
 	}
+
 	for _, taint := range n.Taints {
 		if taint.Effect != PreferNoSchedule && !toleratesTaint(p.Tolerations, taint) {
 			add(FilterTaint, taint.String())
 		}
 	}
+
 	for _, k := range keysInOrder(p.NodeSelector) {
 		if v, has := n.Labels[k]; !has || v != p.NodeSelector[k] {
 			add(FilterSelector, k+"="+p.NodeSelector[k])
 		}
 	}
+
 	if !other && !n.matchesNodeAffinity(t) {
 		add(FilterSelector, "")
 	}
@@ -115,5 +124,6 @@ func (n staticFilter) StaticRefusals(sp *engine.Spec) (all []engine.Refusal) {
 			add(FilterCustom, why)
 		}
 	}
+
 	return all
 }

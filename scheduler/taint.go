@@ -43,6 +43,7 @@ func (t Taint) sameKeyAndEffect(o Taint) bool { return t.Key == o.Key && t.Effec
 func ParseTaint(s string) (Taint, error) {
 	what, effect, ok := strings.Cut(s, ":")
 	key, value, _ := strings.Cut(what, "=")
+
 	t := Taint{Key: key, Value: value, Effect: Effect(effect)}
 	if !ok || key == "" || !t.Effect.isKnown() {
 		return Taint{}, &clusterparts.FieldError{
@@ -50,6 +51,7 @@ func ParseTaint(s string) (Taint, error) {
 			Reason: "want key=value:NoSchedule, PreferNoSchedule or NoExecute",
 		}
 	}
+
 	return t, nil
 }
 
@@ -118,6 +120,7 @@ type Due struct {
 func (s *State) Evictions(now time.Time) (due []Due) {
 	s.lockForRead()
 	defer s.mu.Unlock()
+
 	for name := range s.evictingNodes {
 		n := s.eng.Node(name)
 		var taints []Taint
@@ -126,6 +129,7 @@ func (s *State) Evictions(now time.Time) (due []Due) {
 				taints = append(taints, t)
 			}
 		}
+
 		for _, p := range n.Pods {
 			if p.Terminating {
 				continue
@@ -137,6 +141,7 @@ func (s *State) Evictions(now time.Time) (due []Due) {
 			}
 		}
 	}
+
 	sorting.Func(due, func(a, b Due) int { return cmp.Or(a.At.Compare(b.At), comparePodRefs(a.Pod, b.Pod)) })
 	return due
 }
@@ -149,9 +154,11 @@ func taintEvictionTime(tolerations []Toleration, taints []Taint, now time.Time, 
 		if since.IsZero() {
 			since = now
 		}
+
 		if came := time.Unix(0, from); from != 0 && since.Before(came) {
 			since = came.UTC()
 		}
+
 		i := slices.IndexFunc(tolerations, func(t Toleration) bool { return t.Tolerates(taint) })
 		if i >= 0 {
 			if tolerations[i].Seconds == nil {
@@ -159,9 +166,11 @@ func taintEvictionTime(tolerations []Toleration, taints []Taint, now time.Time, 
 			}
 			since = since.Add(time.Duration(min(max(*tolerations[i].Seconds, 0), 1<<32)) * time.Second)
 		}
+
 		if !ever || since.Before(at) {
 			at, ever = since, true
 		}
 	}
+
 	return at, ever
 }

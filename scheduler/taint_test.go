@@ -18,6 +18,7 @@ func TestEvictions(t *testing.T) {
 			{Key: "c", Effect: NoSchedule},
 		},
 	}))
+
 	for name, ts := range map[string][]Toleration{
 		"none":    nil,
 		"one":     {{Key: "a", Operator: OpExists}},
@@ -28,6 +29,7 @@ func TestEvictions(t *testing.T) {
 	} {
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "p-" + name[:2], Node: "n", Tolerations: ts}))
 	}
+
 	want := []Due{
 		{PodRef{"d", "p-no"}, "n", start},
 		{PodRef{"d", "p-on"}, "n", at(10)},

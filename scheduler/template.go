@@ -50,11 +50,13 @@ func (p *Pod) appendFitKey(b engine.KeyBuilder) engine.KeyBuilder {
 		b.AddStrings(k)
 		b.AddInts(p.Requests[k])
 	}
+
 	p.writeStaticKey(&b)
 	b.AddInts(int64(len(p.Claims)))
 	for _, name := range p.Claims {
 		b.AddStrings(p.Namespace, name)
 	}
+
 	b.AddInts(int64(len(p.PreferNodes)), int64(len(p.HostPorts)), int64(p.Share.Milli))
 	b.AddStrings(p.Share.Resource)
 	for _, t := range p.PreferNodes {
@@ -62,29 +64,36 @@ func (p *Pod) appendFitKey(b engine.KeyBuilder) engine.KeyBuilder {
 		b.AddRequirements(t.Term.Labels)
 		b.AddRequirements(t.Term.Names)
 	}
+
 	for _, h := range p.HostPorts {
 		b.AddStrings(h.String())
 	}
+
 	if !p.hasPodConstraints() {
 		return b
 	}
+
 	b.AddStrings(p.Namespace)
 	b.AddInts(int64(len(p.PodAffinity)), int64(len(p.PodAntiAffinity)), int64(len(p.PreferPods)), int64(len(p.Spread)))
 	for i := range p.PodAffinity {
 		writePodTermKey(&b, &p.PodAffinity[i])
 	}
+
 	for i := range p.PodAntiAffinity {
 		writePodTermKey(&b, &p.PodAntiAffinity[i])
 	}
+
 	for i := range p.PreferPods {
 		b.AddInts(int64(p.PreferPods[i].Weight))
 		writePodTermKey(&b, &p.PreferPods[i].Term)
 	}
+
 	for _, t := range p.Spread {
 		b.AddStrings(t.TopologyKey, t.Selector.String())
 		b.AddInts(int64(t.MaxSkew), int64(t.MinDomains), engine.BoolToInt(t.Soft), engine.BoolToInt(t.IgnoreAffinity),
 			engine.BoolToInt(t.HonorTaints))
 	}
+
 	return b
 }
 
@@ -113,12 +122,14 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 	for _, name := range p.Claims {
 		where.AddInts(s.claimGeneration(p.Namespace + "/" + name))
 	}
+
 	custom := s.cfg.Filter != nil || s.cfg.Score != nil // custom functions can read more fields
 	if custom {
 		where.AddStrings(p.Namespace, p.Gang)
 		where.AddLabels(p.Labels)
 		where.AddInts(int64(p.Priority))
 	}
+
 	objective := string(s.cfg.Profiles[p.Profile])
 	where.AddStrings(objective)
 	b := where
@@ -129,6 +140,7 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 	b.AddInts(int64(len(p.Unread)))
 	b.AddStrings(p.Unread...)
 	b.AddStrings(p.Gang, p.Profile, p.DaemonSet)
+
 	for _, t := range p.Tolerations {
 		if t.Seconds != nil {
 			b.AddInts(1, *t.Seconds)
@@ -136,17 +148,22 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 			b.AddInts(0)
 		}
 	}
+
 	if sp := s.eng.LookupSpec(string(b)); sp != nil {
 		return sp
 	}
+
 	key := string(b)
 	fitKey := key[:len(where)]
+
 	t := &compiledSpec{pod: p.clone(), pinned: len(p.NodeAffinity) > 0}
 	if !custom {
 		t.pod.Labels = nil
 	}
+
 	t.pod.Name, t.pod.Node, t.pod.Share.Device, t.pod.Terminating, t.pod.Finished = "", "", 0, false, false
 	t.pod.Started, t.pod.Nominated = time.Time{}, ""
+
 	sp := &engine.Spec{
 		Key:            key,
 		FitKey:         fitKey,
@@ -160,35 +177,44 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 			sp.Requests = append(sp.Requests, engine.Request{Resource: s.eng.ResourceID(name), Amount: need})
 		}
 	}
+
 	sp.Requests = append(sp.Requests, engine.Request{Resource: s.eng.ResourceID(ResourcePods), Amount: 1})
 	if len(p.Claims)*len(s.binder.claims) > 0 { // a State that has no claims ignores storage
 		limit := func(driver string) int { return s.eng.ResourceID(AttachLimit + driver) }
 		t.volumes, sp.Volumes, sp.VolumeRefusal = s.binder.resolveClaims(p.Namespace, p.Claims, limit)
 	}
+
 	if p.Share.Milli > 0 {
 		sp.Share = engine.Share{Resource: int32(s.eng.ResourceID(p.Share.Resource)), Milli: p.Share.Milli}
 	}
+
 	for _, h := range p.HostPorts {
 		sp.Ports = append(sp.Ports, engine.HostPort(h.withDefaults()))
 	}
+
 	for _, term := range p.NodeAffinity {
 		c, _ := term.compileMatcher() // already validated
 		t.required = append(t.required, c)
 		t.pinned = t.pinned && c.PinsNodeName()
 	}
+
 	if len(t.required) == 1 {
 		sp.OnlyNode = t.required[0].PinnedNodeName()
 	}
+
 	for _, term := range p.PreferNodes {
 		c, _ := term.Term.compileMatcher()
 		t.preferred = append(t.preferred, c)
 	}
+
 	var staticKey engine.KeyBuilder
 	p.writeStaticKey(&staticKey)
+
 	sp.StaticKey = string(staticKey)
 	if custom {
 		sp.StaticKey = fitKey
 	}
+
 	s.eng.AddSpec(sp)
 	s.addPodConstraints(sp, &t.pod)
 	return sp
@@ -203,6 +229,7 @@ func (s *sharedState) addPodConstraints(sp *engine.Spec, p *Pod) {
 		}
 		return m
 	}
+
 	for _, t := range p.Spread {
 		s.eng.AddSpread(sp, p.Namespace, t.TopologyKey, &engine.SpreadConstraint{
 			MaxSkew:        t.MaxSkew,
@@ -213,6 +240,7 @@ func (s *sharedState) addPodConstraints(sp *engine.Spec, p *Pod) {
 			HonorTaints:    t.HonorTaints,
 		})
 	}
+
 	if len(p.PodAffinity) > 0 {
 		var all []engine.PodMatcher // a single pod must match all terms
 		var topologies []string
@@ -221,9 +249,11 @@ func (s *sharedState) addPodConstraints(sp *engine.Spec, p *Pod) {
 		}
 		s.eng.AddAffinity(sp, all, topologies)
 	}
+
 	for i := range p.PodAntiAffinity {
 		s.eng.AddAntiAffinity(sp, match(&p.PodAntiAffinity[i]), p.PodAntiAffinity[i].TopologyKey)
 	}
+
 	for i := range p.PreferPods {
 		t := &p.PreferPods[i]
 		s.eng.AddPreferredAffinity(sp, match(&t.Term), t.Term.TopologyKey, t.Weight)

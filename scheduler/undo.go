@@ -122,6 +122,7 @@ func (s *sharedState) rollbackTo(savepoint int) {
 			s.eng.Uncordon(entry.node)
 		}
 	}
+
 	s.undo = s.undo[:savepoint]
 }
 

@@ -96,6 +96,7 @@ func (n *Node) findFaults() validator {
 	c := newValidator("Node " + n.Name)
 	c.checkNameSyntax("metadata.name", n.Name, manifest.DNSSubdomain)
 	c.checkResources("status.allocatable", n.Allocatable)
+
 	for i, t := range n.Taints {
 		path := fmt.Sprintf("spec.taints[%d]", i)
 		if t.Key == "" {
@@ -108,6 +109,7 @@ func (n *Node) findFaults() validator {
 			c.Addf(path, "%s with effect %s is a duplicate", t.Key, t.Effect)
 		}
 	}
+
 	c.checkLabelSyntax("metadata.labels", n.Labels)
 	return c
 }
@@ -129,16 +131,19 @@ func (p *Pod) findFaults() validator {
 	if p.Gang != "" {
 		c.checkNameSyntax(pathGang, p.Gang, manifest.DNSSubdomain)
 	}
+
 	if p.DaemonSet != "" {
 		c.checkNameSyntax(pathOwners, p.DaemonSet, manifest.DNSSubdomain)
 	}
 	if p.Nominated != "" {
 		c.checkNameSyntax(pathNominated, p.Nominated, manifest.DNSSubdomain)
 	}
+
 	c.checkResources("spec.containers[*].resources.requests", p.Requests)
 	for i, t := range p.Tolerations {
 		c.checkToleration(elementPath(pathTolerations, i), t)
 	}
+
 	c.checkLabelSyntax("metadata.labels", p.Labels)
 	c.checkLabelSyntax("spec.nodeSelector", p.NodeSelector)
 	c.checkConstraints(p)
@@ -147,9 +152,11 @@ func (p *Pod) findFaults() validator {
 		c.Addf("spec.containers[*].resources.requests["+s.Resource+"]",
 			"%d thousandths of device %d is not a valid share", s.Milli, s.Device)
 	}
+
 	if _, asked := p.Requests[ResourcePods]; asked {
 		c.Add("spec.containers[*].resources.requests[pods]", "cannot be requested: every pod uses exactly one")
 	}
+
 	return c
 }
 
@@ -167,6 +174,7 @@ func (c *validator) checkToleration(path string, t Toleration) {
 	default:
 		c.Addf(path+".operator", "%q is not Equal, Exists, Lt or Gt", t.Operator)
 	}
+
 	if t.Operator != OpExists && t.Key == "" {
 		c.Add(path+".operator", "must be Exists where key is empty")
 	}
@@ -179,17 +187,21 @@ func (c *validator) checkConstraints(p *Pod) {
 	for i, t := range p.NodeAffinity {
 		c.checkNodeTerm(elementPath(pathNodeAffinity, i), t)
 	}
+
 	for i, t := range p.PreferNodes {
 		path := elementPath(pathPreferNodes, i)
 		c.checkIntRange(path+".weight", int64(t.Weight), 1, 100)
 		c.checkNodeTerm(path+".preference", t.Term)
 	}
+
 	for i, t := range p.PodAffinity {
 		c.checkPodTerm(elementPath(pathPodAffinity, i), t)
 	}
+
 	for i, t := range p.PodAntiAffinity {
 		c.checkPodTerm(elementPath(pathPodAntiAffinity, i), t)
 	}
+
 	for i, t := range p.PreferPods {
 		path := elementPath(pathPreferPods, i)
 		if t.Weight == 0 || t.Weight < -100 || t.Weight > 100 {
@@ -197,6 +209,7 @@ func (c *validator) checkConstraints(p *Pod) {
 		}
 		c.checkPodTerm(path+".podAffinityTerm", t.Term)
 	}
+
 	for i, t := range p.Spread {
 		path := elementPath(pathSpread, i)
 		if t.MaxSkew < 1 {
@@ -205,6 +218,7 @@ func (c *validator) checkConstraints(p *Pod) {
 		if t.MinDomains < 0 || t.MinDomains > 0 && t.Soft {
 			c.Addf(path+".minDomains", "%d: must be positive, and is allowed only with DoNotSchedule", t.MinDomains)
 		}
+
 		c.checkLabelKey(path+".topologyKey", t.TopologyKey)
 		if slices.ContainsFunc(p.Spread[:i], func(o Spread) bool {
 			return o.TopologyKey == t.TopologyKey && o.Soft == t.Soft
@@ -212,11 +226,13 @@ func (c *validator) checkConstraints(p *Pod) {
 			c.Add(path, "another constraint has the same topologyKey and whenUnsatisfiable")
 		}
 	}
+
 	for i, h := range p.HostPorts {
 		path := elementPath(pathHostPorts, i)
 		if h.Port == 0 {
 			c.Add(path+".hostPort", "must be between 1 and 65535")
 		}
+
 		h = h.withDefaults()
 		if h.Protocol != clusterparts.TCP && h.Protocol != clusterparts.UDP && h.Protocol != clusterparts.SCTP {
 			c.Addf(path+".protocol", "%q is not TCP, UDP or SCTP", h.Protocol)
@@ -225,6 +241,7 @@ func (c *validator) checkConstraints(p *Pod) {
 			c.Add(path, h.String()+" is a duplicate")
 		}
 	}
+
 	for i, g := range p.Gates {
 		c.checkNameSyntax(elementPath(pathGates, i)+".name", g, manifest.LabelKey)
 	}

@@ -79,6 +79,7 @@ func (s *State) SetVolume(new Volume) error {
 	if new.Claim != "" && ParseRef(new.Claim).Name == "" {
 		c.Addf("spec.claimRef", "%q is not namespace/name", new.Claim)
 	}
+
 	v := &volumeInfo{
 		Name:     new.Name,
 		Class:    new.Class,
@@ -92,9 +93,11 @@ func (s *State) SetVolume(new Volume) error {
 	if len(new.Zones) > 0 {
 		v.Zones = map[string][]string{}
 	}
+
 	for key, zones := range new.Zones {
 		v.Zones[key] = strings.Split(zones, "__")
 	}
+
 	return s.applyIfValid(c.Err(), &mapMutation[volumeInfo]{
 		s.binder.volumes, new.Key(), v, (*sharedState).claimsAffectedByVolume,
 	})
@@ -117,6 +120,7 @@ func (s *State) SetClaim(new Claim) error {
 		Volume:    new.Volume,
 		Selector:  new.Selector,
 	}
+
 	return s.applyIfValid(c.Err(), &mapMutation[claimInfo]{
 		s.binder.claims, new.Key(), v, (*sharedState).claimsAffectedByClaim,
 	})
@@ -131,6 +135,7 @@ func (s *State) SetStorageClass(new StorageClass) error {
 		Driver:          new.Driver,
 		Affinity:        c.compileVolumeAffinity("allowedTopologies", new.Nodes),
 	}
+
 	return s.applyIfValid(c.Err(), &mapMutation[storageClassInfo]{
 		s.binder.classes, new.Key(), v, (*sharedState).claimsAffectedByClass,
 	})
@@ -192,12 +197,14 @@ func (s *sharedState) releaseAssumedVolumes(p *engine.Pod) (back []VolumeChoice)
 			o := s.lookupPod(ref)
 			used = used || o != p && o.Node != "" && !o.Finished
 		}
+
 		if !used {
 			if c, had := s.binder.forgetBinding(key); had {
 				back = append(back, c)
 			}
 		}
 	}
+
 	return back
 }
 

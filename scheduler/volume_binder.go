@@ -78,18 +78,22 @@ func (b *volumeBinder) indexVolumes() {
 			b.preBound[v.Claim] = append(b.preBound[v.Claim], v)
 			continue
 		}
+
 		if b.available[v.Class] == nil {
 			b.available[v.Class] = volumesByLabel{}
 		}
+
 		for _, l := range v.Affinity.indexLabels() {
 			b.available[v.Class][l] = append(b.available[v.Class][l], v)
 		}
 	}
+
 	for _, st := range b.available {
 		for _, l := range st {
 			slices.SortFunc(l, (*volumeInfo).compareBySize)
 		}
 	}
+
 	for _, l := range b.preBound {
 		slices.SortFunc(l, (*volumeInfo).compareBySize)
 	}
@@ -121,14 +125,17 @@ func (b *volumeBinder) findMatchingVolume(
 	if b.available == nil {
 		b.indexVolumes()
 	}
+
 	search := func(l []*volumeInfo) {
 		i, _ := slices.BinarySearchFunc(l, c.Request, func(v *volumeInfo, least int64) int {
 			return cmp.Compare(v.Capacity, least)
 		})
+
 		for _, v := range l[i:] {
 			if best != nil && v.compareBySize(best) >= 0 {
 				return
 			}
+
 			if v.Class == c.Class && !b.isVolumeAssumed(v.Name) && v.Affinity.matchesNode(node, labels) &&
 				(c.Selector == nil || v.Claim != "" || c.Selector.Matches(v.Labels)) &&
 				!slices.ContainsFunc(chosen, func(o VolumeChoice) bool { return o.Volume == v.Name }) &&
@@ -138,10 +145,12 @@ func (b *volumeBinder) findMatchingVolume(
 			}
 		}
 	}
+
 	search(b.preBound[c.Key])
 	if best != nil {
 		return best
 	}
+
 	st := b.available[c.Class]
 	search(st[nodeLabel{}])
 	if len(st) > 1 {
@@ -149,6 +158,7 @@ func (b *volumeBinder) findMatchingVolume(
 			search(st[nodeLabel{key, value}])
 		}
 	}
+
 	return best
 }
 
@@ -198,6 +208,7 @@ func (b *volumeBinder) resolveClaims(
 		default:
 			n.unbound, driver = append(n.unbound, c), b.classes[c.Class].Driver
 		}
+
 		a.SinglePod = c != nil && c.SinglePod
 		if driver != "" {
 			a.LimitResource = limit(driver)
@@ -206,6 +217,7 @@ func (b *volumeBinder) resolveClaims(
 			attachments = append(attachments, a)
 		}
 	}
+
 	slices.SortStableFunc(n.unbound, func(a, b *claimInfo) int { return cmp.Compare(a.Request, b.Request) })
 	return n, attachments, refusal
 }
@@ -216,14 +228,17 @@ func (n *podVolumes) checkNodeAccess(node string, labels clusterparts.Labels) en
 	if n.missingVolume != "" {
 		return refuse(engine.FilterVolume, "volume "+n.missingVolume+" is not there")
 	}
+
 	for _, v := range n.bound {
 		if !v.Affinity.matchesNode(node, labels) {
 			return refuse(engine.FilterVolume, "volume "+v.Name+" is elsewhere")
 		}
 	}
+
 	if _, missing := n.findBindings(node, labels); missing != "" {
 		return refuse(engine.FilterVolume, "no volume for claim "+missing)
 	}
+
 	for _, v := range n.bound {
 		some, wrong := false, false
 		for key, zones := range v.Zones {
@@ -234,6 +249,7 @@ func (n *podVolumes) checkNodeAccess(node string, labels clusterparts.Labels) en
 			return refuse(engine.FilterZone, v.Name)
 		}
 	}
+
 	return engine.Refusal{}
 }
 
@@ -250,6 +266,7 @@ func (n *podVolumes) findBindings(node string, labels clusterparts.Labels) (all 
 			}
 			continue
 		}
+
 		v, class := n.binder.findMatchingVolume(c, node, labels, all), n.binder.classes[c.Class]
 		switch {
 		case v != nil:
@@ -260,6 +277,7 @@ func (n *podVolumes) findBindings(node string, labels clusterparts.Labels) (all 
 			return nil, c.Name
 		}
 	}
+
 	return all, ""
 }
 
@@ -281,6 +299,7 @@ func (w *volumeAffinity) addTerm(labels, names []clusterparts.Requirement) {
 		w.unindexed = true
 		return
 	}
+
 	for _, v := range labels[i].Values {
 		if l := (nodeLabel{labels[i].Key, v}); !slices.Contains(w.anyOfLabels, l) {
 			w.anyOfLabels = append(w.anyOfLabels, l)

@@ -27,6 +27,7 @@ func newZonedState(t *testing.T) *State {
 			Labels:      clusterparts.Labels{clusterparts.LabelZone: n[:1]},
 		}))
 	}
+
 	must(t, s.SetStorageClass(StorageClass{Name: "late", Late: true}))
 	must(t, s.SetStorageClass(StorageClass{Name: "made", Late: true, Driver: "d", Nodes: zoneAffinity("b")}))
 	must(t, s.SetStorageClass(StorageClass{Name: "now", Driver: "d"}))
@@ -62,10 +63,12 @@ func TestVolumes(t *testing.T) {
 		for _, v := range c.volumes {
 			must(t, s.SetVolume(v))
 		}
+
 		for _, claim := range c.claims {
 			claim.Namespace = "d"
 			must(t, s.SetClaim(claim))
 		}
+
 		plan := s.Plan(nil, PlanOptions{})
 		if c.node == "" {
 			if why := plan.Unplaced[PodRef{"d", "p"}]; why.String() != c.why {
@@ -73,6 +76,7 @@ func TestVolumes(t *testing.T) {
 			}
 			continue
 		}
+
 		if len(plan.Bind) != 1 || plan.Bind[0].Node != c.node || fmt.Sprint(plan.Volumes) != c.chosen {
 			t.Errorf("%s: %+v", name, plan)
 		}
@@ -86,21 +90,26 @@ func TestVolumesTogether(t *testing.T) {
 	for _, v := range []string{"b-1", "b-2", "b-3"} {
 		must(t, s.SetVolume(Volume{Name: v, Class: "late", Capacity: 2, Nodes: zoneAffinity("b")}))
 	}
+
 	for _, c := range []string{"x", "y", "z"} {
 		must(t, s.SetClaim(Claim{Namespace: "d", Name: c, Class: "late", Request: 1}))
 	}
+
 	must(t, s.SetPod(podWithClaims("p", "x", "y")))
 	must(t, s.SetPod(podWithClaims("q", "z")))
 	try := s.Fork()
+
 	plan := s.Plan(nil, PlanOptions{})
 	if got := fmt.Sprint(plan.Volumes); got != "[{d/x b0 b-1} {d/y b0 b-2} {d/z b0 b-3}]" {
 		t.Errorf("chosen: %s", got)
 	}
+
 	dropped, err := s.Commit(plan)
 	must(t, err)
 	if len(dropped) > 0 {
 		t.Fatal(dropped)
 	}
+
 	must(t, s.SetClaim(Claim{Namespace: "d", Name: "x", Class: "late", Request: 1, Volume: "b-1"}))
 	must(t, s.SetClaim(Claim{Namespace: "d", Name: "y", Class: "late", Request: 1, Volume: "b-2"}))
 	must(t, s.SetPod(podWithClaims("p", "x", "y"))) // again: now it has its volumes, and can go nowhere else
@@ -121,21 +130,25 @@ func TestAttachLimits(t *testing.T) {
 		must(t, s.SetVolume(Volume{Name: name, Driver: "d", Nodes: zoneAffinity("a"), Claim: "d/" + name}))
 		must(t, s.SetClaim(Claim{Namespace: "d", Name: name, Volume: name}))
 	}
+
 	must(t, s.SetClaim(Claim{Namespace: "d", Name: "v8", Volume: "v8", Modes: []string{ReadWriteOncePod}}))
 	for i, claim := range []string{"v0", "v0", "v0", "v1", "v2", "v3", "v4"} {
 		must(t, s.SetPod(podWithClaims(fmt.Sprint("p", i), claim)))
 	}
+
 	plan := s.Plan(nil, PlanOptions{})
 	if len(plan.Bind) != 6 ||
 		plan.Unplaced[PodRef{"d", "p6"}].String() != "0/4 nodes: 2 no more volumes of d, 2 volume v4 is elsewhere" {
 		t.Errorf("%+v", plan)
 	}
+
 	_, err := s.Commit(plan)
 	must(t, err)
 	must(t, s.DeletePod("d/p3"))
 	must(t, s.DeletePod("d/p4"))
 	must(t, s.SetPod(podWithClaims("one", "v8")))
 	must(t, s.SetPod(podWithClaims("two", "v8")))
+
 	plan = s.Plan([]PodRef{{"d", "one"}, {"d", "two"}}, PlanOptions{})
 	if len(plan.Bind) != 1 ||
 		plan.Unplaced[PodRef{"d", "two"}].String() != "0/4 nodes: 4 claim or volume v8 in use by another pod" {
@@ -157,6 +170,7 @@ func TestWakeWhenClaimIsBound(t *testing.T) {
 	if _, ok := q.NextWake(start); ok {
 		t.Error("woken before there is a volume")
 	}
+
 	must(t, s.SetClaim(Claim{Namespace: "d", Name: "x", Volume: "v"}))
 	must(t, s.SetVolume(Volume{Name: "v", Claim: "d/x", Nodes: zoneAffinity("b")}))
 	q.Event(s.Changed())
@@ -166,6 +180,7 @@ func TestWakeWhenClaimIsBound(t *testing.T) {
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 || plan.Bind[0].Node != "b0" {
 		t.Errorf("%+v", plan)
 	}
+
 	version := s.Version()
 	must(t, s.SetPod(podWithClaims("p", "x")))
 	if s.Version() != version {
@@ -180,6 +195,7 @@ func TestSharedClaim(t *testing.T) {
 	for i := range 12 {
 		must(t, s.SetPod(podWithClaims(fmt.Sprintf("p%02d", i), "x")))
 	}
+
 	for range 2 { // the claim does not name its volume yet
 		plan := s.Plan(nil, PlanOptions{})
 		for _, b := range plan.Bind {
@@ -190,6 +206,7 @@ func TestSharedClaim(t *testing.T) {
 		_, err := s.Commit(plan)
 		must(t, err)
 	}
+
 	if n := s.Stats().Pending; n != 2 {
 		t.Errorf("%d wait, of 12 for a node with 10 cpu", n)
 	}
@@ -201,6 +218,7 @@ func TestUnbindReleasesVolumes(t *testing.T) {
 	for _, z := range []string{"a", "b"} {
 		must(t, s.SetVolume(Volume{Name: "v" + z, Class: "late", Nodes: zoneAffinity(z)}))
 	}
+
 	must(t, s.SetClaim(Claim{Namespace: "d", Name: "x", Class: "late"}))
 	must(t, s.SetPod(podWithClaims("p", "x")))
 	plan := s.Plan(nil, PlanOptions{})
@@ -222,16 +240,19 @@ func TestAttachmentsCountOnceDriverIsKnown(t *testing.T) {
 	for _, c := range []string{"x", "y"} {
 		must(t, s.SetClaim(Claim{Namespace: "d", Name: c, Class: "k"}))
 	}
+
 	for i := range 2 {
 		p := podWithClaims(fmt.Sprint("p", i), "x")
 		p.Node = "a"
 		must(t, s.SetPod(p))
 	}
+
 	must(t, s.SetStorageClass(StorageClass{Name: "k", Late: true, Driver: "d"}))
 	must(t, s.SetPod(podWithClaims("q", "y")))
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 0 {
 		t.Errorf("%+v", plan)
 	}
+
 	must(t, s.DeletePod("d/p0"))
 	must(t, s.DeletePod("d/p1"))
 	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 {
@@ -263,6 +284,7 @@ func BenchmarkLocalVolumes(b *testing.B) {
 			Allocatable: Resources{"cpu": 8},
 			Labels:      clusterparts.Labels{clusterparts.LabelHostname: name},
 		}))
+
 		must(b, s.SetVolume(Volume{Name: "v-" + name, Class: "local", Capacity: int64(i),
 			Nodes: []NodeTerm{
 				{
@@ -272,6 +294,7 @@ func BenchmarkLocalVolumes(b *testing.B) {
 				},
 			}}))
 	}
+
 	must(b, s.SetClaim(Claim{Namespace: "d", Name: "x", Class: "local", Request: 4000}))
 	must(b, s.SetPod(podWithClaims("p", "x")))
 	for b.Loop() {

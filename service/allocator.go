@@ -87,14 +87,17 @@ func ServiceClaims(s clusterparts.Service) []Claim {
 	if s.EffectiveType() == clusterparts.TypeExternalName {
 		return nil // its node ports have no effect
 	}
+
 	key := s.Key()
 	claims := []Claim{{Owner: key, Port: s.HealthCheckNodePort}}
 	for _, p := range s.Ports {
 		claims = append(claims, Claim{Owner: key, Port: p.NodePort})
 	}
+
 	for _, addr := range s.VIPs {
 		claims = append(claims, Claim{Owner: key, Addr: addr})
 	}
+
 	sorting.Func(claims, compareClaims)
 	return deleteValue(slices.Compact(claims), Claim{Owner: key})
 }
@@ -115,13 +118,16 @@ func (a Allocator) allocateService(old *clusterparts.Service, s clusterparts.Ser
 			Reason: "must be a pool of addresses with a range that is not retired",
 		}
 	}
+
 	x := &Allocation{Service: cloneService(s), pools: a}
 	if err := completeSpec(old, &x.Service, a.ClusterIPs.activeFamilies()); err != nil {
 		return nil, err
 	}
+
 	if old != nil {
 		x.held = ServiceClaims(*old)
 	}
+
 	// Named ports come first, so that none of them is drawn for another port.
 	for _, step := range []func() error{x.allocateClusterIPs, x.claimNamedNodePorts, x.allocateNodePorts} {
 		if err := step(); err != nil {
@@ -129,6 +135,7 @@ func (a Allocator) allocateService(old *clusterparts.Service, s clusterparts.Ser
 			return nil, err
 		}
 	}
+
 	needed := ServiceClaims(x.Service)
 	x.Released = slices.DeleteFunc(x.held, func(c Claim) bool { return slices.Contains(needed, c) })
 	return x, nil
@@ -139,6 +146,7 @@ func (x *Allocation) allocateClusterIPs() error {
 	if s.Headless {
 		return nil
 	}
+
 	for i, family := range s.Families {
 		path := fmt.Sprintf("spec.clusterIPs[%d]", i)
 		if i < len(s.VIPs) {
@@ -147,12 +155,15 @@ func (x *Allocation) allocateClusterIPs() error {
 			}
 			continue
 		}
+
 		addr, err := x.pools.ClusterIPs.takeAnotherAddr(s.Key(), family == clusterparts.IPv6)
 		if err != nil {
 			return blameField(s, path, err)
 		}
+
 		s.VIPs, x.Taken = append(s.VIPs, addr), append(x.Taken, Claim{Owner: s.Key(), Addr: addr})
 	}
+
 	return nil
 }
 
@@ -162,13 +173,16 @@ func (x *Allocation) claimNamedValue(path string, c Claim) error {
 	if c == (Claim{}) {
 		return nil
 	}
+
 	c.Owner = x.Service.Key()
 	if slices.Contains(x.held, c) || slices.Contains(x.Taken, c) {
 		return nil
 	}
+
 	if err := x.pools.poolFor(c).takeUnallocated(c); err != nil {
 		return blameField(&x.Service, path, err)
 	}
+
 	x.Taken = append(x.Taken, c)
 	return nil
 }
@@ -182,6 +196,7 @@ func (x *Allocation) claimNamedNodePorts() error {
 	if !allowsNodePorts(s) {
 		return nil
 	}
+
 	for i, p := range s.Ports {
 		if p.NodePort != 0 && p.NodePort == s.HealthCheckNodePort {
 			return rejectField(s, nodePortPath(i), "%d is the health check node port", p.NodePort)
@@ -190,6 +205,7 @@ func (x *Allocation) claimNamedNodePorts() error {
 			return err
 		}
 	}
+
 	return x.claimNamedValue(healthCheckPath, Claim{Port: s.HealthCheckNodePort})
 }
 
@@ -203,9 +219,11 @@ func (x *Allocation) allocateNodePorts() error {
 			}
 		}
 	}
+
 	if needsHealthCheck(s) {
 		return x.fillNodePort(healthCheckPath, &s.HealthCheckNodePort)
 	}
+
 	return nil
 }
 
@@ -227,11 +245,13 @@ func (x *Allocation) fillNodePort(path string, port *uint16) (err error) {
 	if *port != 0 {
 		return nil
 	}
+
 	c := Claim{Owner: x.Service.Key()}
 	c.Port, err = x.pools.poolFor(c).takeAnotherPort(c.Owner)
 	if err != nil {
 		return blameField(&x.Service, path, err)
 	}
+
 	*port, x.Taken = c.Port, append(x.Taken, c)
 	return nil
 }

@@ -22,9 +22,11 @@ func completeSpec(old, s *clusterparts.Service, cluster []clusterparts.Family) e
 			return err
 		}
 	}
+
 	if err := s.Validate(); err != nil || !needsClusterIP(s) {
 		return err
 	}
+
 	inferFamilies(s)
 	// An unrelated update neither adds a family that the cluster has gained nor fails for one that it has lost.
 	if old == nil || len(s.Families) == 0 || s.FamilyPolicy != old.FamilyPolicy ||
@@ -33,9 +35,11 @@ func completeSpec(old, s *clusterparts.Service, cluster []clusterparts.Family) e
 			return err
 		}
 	}
+
 	if old == nil {
 		return nil
 	}
+
 	return checkImmutableFields(old, s)
 }
 
@@ -108,18 +112,21 @@ func chooseFamilies(s *clusterparts.Service, cluster []clusterparts.Family) erro
 		return rejectField(s, "spec.ipFamilyPolicy", "must not be RequireDualStack: the cluster has only %s",
 			cluster[0])
 	}
+
 	for i, f := range s.Families {
 		if !dualStack && f != cluster[0] {
 			return rejectField(s, fmt.Sprintf("spec.ipFamilies[%d]", i), "is %s, but the cluster has only %s",
 				f, cluster[0])
 		}
 	}
+
 	if len(s.Families) == 0 {
 		s.Families = append(s.Families, cluster[0])
 	}
 	if dualStack && len(s.Families) == 1 && s.FamilyPolicy != clusterparts.SingleStack {
 		s.Families = append(s.Families, familyName(s.Families[0] == clusterparts.IPv4))
 	}
+
 	return nil
 }
 
@@ -135,17 +142,20 @@ func dropFieldsOfFormerType(old, s *clusterparts.Service) {
 	} else {
 		clearUnchanged(old.ExternalName, &s.ExternalName)
 	}
+
 	for i := range s.Ports {
 		if !allowsNodePorts(s) && usesNodePort(old, s.Ports[i].NodePort) {
 			s.Ports[i].NodePort = 0
 		}
 	}
+
 	if !needsHealthCheck(s) {
 		clearUnchanged(old.HealthCheckNodePort, &s.HealthCheckNodePort)
 	}
 	if !allowsExternalPolicy(s) {
 		clearUnchanged(old.ExternalPolicy, &s.ExternalPolicy)
 	}
+
 	if !isLoadBalancer(s) {
 		clearUnchanged(old.NoNodePorts, &s.NoNodePorts)
 		clearUnchanged(old.LoadBalancerClass, &s.LoadBalancerClass)
@@ -174,12 +184,14 @@ func inheritNodePorts(old, s *clusterparts.Service) {
 	if !needsNodePorts(old) || !needsNodePorts(s) {
 		return
 	}
+
 	byName := map[string]uint16{}
 	for _, p := range old.Ports {
 		if !usesNodePort(s, p.NodePort) {
 			byName[p.Name] = p.NodePort
 		}
 	}
+
 	for i, p := range s.Ports {
 		s.Ports[i].NodePort = cmp.Or(p.NodePort, byName[p.Name])
 	}
@@ -190,6 +202,7 @@ func inheritClusterIPs(old, s *clusterparts.Service) error {
 	if !needsClusterIP(old) || !needsClusterIP(s) {
 		return nil
 	}
+
 	s.FamilyPolicy = cmp.Or(s.FamilyPolicy, old.FamilyPolicy)
 	if namesOnlyPrimaryIP(old, s) {
 		s.VIPs, s.Families = nil, nil
@@ -200,12 +213,14 @@ func inheritClusterIPs(old, s *clusterparts.Service) error {
 	if len(s.Families) == 0 {
 		s.Families = slices.Clone(old.Families)
 	}
+
 	if s.FamilyPolicy == clusterparts.SingleStack {
 		truncateUnchanged(old.VIPs, &s.VIPs, 1)
 		truncateUnchanged(old.Families, &s.Families, 1)
 	} else if len(s.VIPs) == 1 && len(old.VIPs) > 1 || len(s.Families) < len(old.Families) {
 		return rejectField(s, "spec.ipFamilyPolicy", "must be SingleStack to release the second family")
 	}
+
 	return nil
 }
 
@@ -223,16 +238,19 @@ func checkImmutableFields(old, s *clusterparts.Service) error {
 	if needsClusterIP(old) && old.Headless != s.Headless {
 		errs.Add("spec.clusterIPs[0]", "must not change to or from None")
 	}
+
 	for i := range min(len(old.VIPs), len(s.VIPs)) {
 		if old.VIPs[i] != s.VIPs[i] {
 			errs.Addf(fmt.Sprintf("spec.clusterIPs[%d]", i), "must stay %v", old.VIPs[i])
 		}
 	}
+
 	if needsHealthCheck(s) && old.HealthCheckNodePort != 0 && s.HealthCheckNodePort != old.HealthCheckNodePort {
 		errs.Addf(healthCheckPath, "must stay %d", old.HealthCheckNodePort)
 	}
 	if isLoadBalancer(old) && isLoadBalancer(s) && s.LoadBalancerClass != old.LoadBalancerClass {
 		errs.Addf("spec.loadBalancerClass", "must stay %q", old.LoadBalancerClass)
 	}
+
 	return errs.Err()
 }

@@ -45,9 +45,11 @@ func commitAndDescribe(t *testing.T, a Allocator, stored clusterparts.Service, x
 		stored, outcome = x.Service, fmt.Sprintf("%v +%d -%d", x.Service.Families, len(x.Taken), len(x.Released))
 		must(t, stored.Validate())
 	}
+
 	if problems := a.ClusterIPs.Repair(ServiceClaims(stored)); len(problems) > 0 {
 		t.Errorf("after %s: %v", outcome, problems)
 	}
+
 	return outcome
 }
 
@@ -150,14 +152,17 @@ func TestAllocatorRollbackSparesStoredClaims(t *testing.T) {
 	if _, err := a.Create(first.Service); !errors.Is(err, ErrTaken) || rejectedPath(err) != "spec.clusterIPs[0]" {
 		t.Errorf("the same address again: %v", err)
 	}
+
 	deletion := a.Delete(first.Service)
 	if got := a.ClusterIPs.Snapshot(); !slices.Equal(got, first.Taken) {
 		t.Errorf("the pool has %v, want %v", got, first.Taken)
 	}
+
 	deletion.Commit()
 	if len(a.ClusterIPs.Snapshot()) > 0 {
 		t.Error("the deletion freed nothing")
 	}
+
 	if _, err := (Allocator{}).Create(s); rejectedPath(err) != "ClusterIPs" {
 		t.Errorf("without a pool: %v", err)
 	}
@@ -171,6 +176,7 @@ func TestAllocatorKeepsStoredStatus(t *testing.T) {
 	if created.Service.LoadBalancerIPs != nil {
 		t.Errorf("a new service has the status %v", created.Service.LoadBalancerIPs)
 	}
+
 	stored := created.Service
 	stored.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("203.0.113.5")}
 	for _, s.LoadBalancerIPs = range [][]netip.Addr{s.LoadBalancerIPs, nil} {

@@ -18,10 +18,12 @@ func newBitmap(size uint64) *bitmap {
 		if tail := n % 64; tail != 0 { // bits beyond the end count as used
 			l[words-1] = ^uint64(0) << tail
 		}
+
 		b.levels = append(b.levels, l)
 		if words <= 1 {
 			return b
 		}
+
 		n = words
 	}
 }
@@ -32,6 +34,7 @@ func (b *bitmap) markUsed(i uint64) {
 	if b.isUsed(i) {
 		return
 	}
+
 	b.used++
 	for _, l := range b.levels {
 		l[i/64] |= 1 << (i % 64)
@@ -46,6 +49,7 @@ func (b *bitmap) markFree(i uint64) {
 	if !b.isUsed(i) {
 		return
 	}
+
 	b.used--
 	for _, l := range b.levels {
 		full := l[i/64] == ^uint64(0)
@@ -63,6 +67,7 @@ func (b *bitmap) nextFree(from, to uint64) (uint64, bool) {
 	if from >= to {
 		return 0, false
 	}
+
 	// Climb until a word has a clear bit at or after the position, then descend to the number itself.
 	level, i := 0, from
 	for {
@@ -73,15 +78,19 @@ func (b *bitmap) nextFree(from, to uint64) (uint64, bool) {
 				break
 			}
 		}
+
 		level++
 		if level == len(b.levels) {
 			return 0, false
 		}
+
 		i = i/64 + 1
 	}
+
 	for level > 0 {
 		level--
 		i = i*64 + uint64(bits.TrailingZeros64(^b.levels[level][i]))
 	}
+
 	return i, i < to
 }

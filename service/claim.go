@@ -50,6 +50,7 @@ func (c Claim) checkFields() error {
 	bad := func(path, reason string) error {
 		return &clusterparts.FieldError{Object: "Claim " + c.Key(), Path: path, Reason: reason}
 	}
+
 	n := boolToInt(c.Addr.IsValid()) + boolToInt(c.Prefix.IsValid()) + boolToInt(c.Port != 0)
 	switch {
 	case c.Version < 0 || c.Version > claimVersion:
@@ -62,6 +63,7 @@ func (c Claim) checkFields() error {
 	case c.Prefix.IsValid() && c.Prefix != c.Prefix.Masked():
 		return bad("prefix", "must have no host bits")
 	}
+
 	return checkOwner(c.Owner)
 }
 
@@ -75,6 +77,7 @@ func parseClaimKey(key string) (Claim, bool) {
 	if n, err := strconv.ParseUint(key, 10, 16); err == nil && n > 0 {
 		return Claim{Port: uint16(n)}, true
 	}
+
 	return Claim{}, false
 }
 

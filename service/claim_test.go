@@ -64,14 +64,17 @@ func TestReleasedClaimsRestore(t *testing.T) {
 			if len(claims) != len(c.owners) {
 				t.Fatalf("%d claims, want %d", len(claims), len(c.owners))
 			}
+
 			restored, err := NewPool(c.cfg)
 			must(t, err)
 			must(t, restored.Restore(claims))
 			follower, err := NewPool(c.cfg)
 			must(t, err)
+
 			for _, claim := range claims {
 				must(t, follower.SetClaim(claim))
 			}
+
 			for _, p := range []*Pool{restored, follower} {
 				for _, claim := range claims {
 					claim.Owner = "other"
@@ -80,6 +83,7 @@ func TestReleasedClaimsRestore(t *testing.T) {
 						t.Errorf("%s: %v, want it held by %q", claim.Key(), err, c.owners[claim.Key()])
 					}
 				}
+
 				written, err := json.Marshal(p.Snapshot())
 				if err != nil || string(written) != strings.TrimSpace(string(stored)) {
 					t.Errorf("written back as %s, %v; want %s", written, err, stored)
@@ -94,9 +98,11 @@ func TestUnknownClaimVersionIsRejected(t *testing.T) {
 		must(t, json.Unmarshal(fmt.Appendf(nil, `{"version":%d,%s}`, version, fields), &c))
 		return c
 	}
+
 	p := newTestPool(t, "10.0.0.0/24")
 	must(t, p.Restore([]Claim{decode(1, `"owner":"a","addr":"10.0.0.1"`)}))
 	before := p.Snapshot()
+
 	for _, c := range []Claim{
 		decode(2, `"owner":"b","addr":"10.0.0.2"`),
 		decode(-1, `"owner":"b","addr":"10.0.0.2"`),
@@ -114,6 +120,7 @@ func TestUnknownClaimVersionIsRejected(t *testing.T) {
 			}
 		}
 	}
+
 	if after := p.Snapshot(); len(after) != 1 || !slices.Equal(before, after) {
 		t.Errorf("the pool changed from %v to %v", before, after)
 	}

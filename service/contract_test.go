@@ -62,6 +62,7 @@ func TestSlicesAreWatched(t *testing.T) {
 			must(t, one.Sync(0))
 			names[i] = one.get(t, "default/"+watchtest.Key(i)).Slices[0].Key()
 		}
+
 		return watchtest.Producing[clusterparts.EndpointSlice]{
 			Watch: tr.Slices,
 			Key:   func(i int) string { return names[i] },
@@ -89,6 +90,7 @@ func TestTrackerFollows(t *testing.T) {
 		store := &watchtest.Store{}
 		services := watchtest.NewSource(store, numberedService)
 		pods := watchtest.NewSource(store, numberedPod)
+
 		tr := newTestTracker(t, TrackerConfig{})
 		in := []clusterparts.Input{
 			clusterparts.In(services.Watch, tr.SetService, tr.DeleteService),
@@ -100,14 +102,17 @@ func TestTrackerFollows(t *testing.T) {
 			Has: func(source, i int) (int, bool) {
 				tr.mu.Lock()
 				defer tr.mu.Unlock()
+
 				sp := tr.namespaces["default"]
 				if sp == nil {
 					return 0, false
 				}
+
 				text := ""
 				if s := sp.services[watchtest.Key(i)]; source == 0 && s != nil {
 					text = s.Annotations["n"]
 				}
+
 				if p := sp.pods[watchtest.Key(i)]; source == 1 && p != nil {
 					for _, l := range p.labels {
 						if l.key == "n" {
@@ -115,6 +120,7 @@ func TestTrackerFollows(t *testing.T) {
 						}
 					}
 				}
+
 				n, err := strconv.Atoi(text)
 				return n, err == nil
 			},
@@ -134,8 +140,10 @@ func TestPoolFollows(t *testing.T) {
 			}
 			return c
 		})
+
 		p, err := NewPool(PoolConfig{Ports: [2]uint16{1, 100}})
 		must(t, err)
+
 		in := clusterparts.In(claims.Watch, p.SetClaim, p.DeleteClaim)
 		return watchtest.Consuming{
 			Sources: []watchtest.Feeder{claims},

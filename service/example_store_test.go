@@ -25,10 +25,12 @@ func assign(
 		if err != nil {
 			return addr, err
 		}
+
 		c := service.Claim{Owner: owner, Addr: addr}
 		if _, err = claims.Put(ctx, c.Key(), c, raftstore.IfAbsent()); !errors.Is(err, raftstore.ErrConflict) {
 			return addr, err
 		}
+
 		there, err := claims.Get(ctx, c.Key())
 		switch {
 		case errors.Is(err, raftstore.ErrNotFound): // deleted in the meantime
@@ -64,6 +66,7 @@ func ExamplePool_store() {
 	var follow, take sync.WaitGroup
 	defer follow.Wait()
 	defer cancel()
+
 	var mu sync.Mutex
 	has := map[netip.Addr]string{}
 	for node := range 2 {
@@ -73,12 +76,14 @@ func ExamplePool_store() {
 		if err != nil {
 			panic(err)
 		}
+
 		follow.Go(func() {
 			err := clusterparts.Follow(ctx, nil, clusterparts.In(claims.Watch, pool.SetClaim, pool.DeleteClaim))
 			if err != nil {
 				panic(err)
 			}
 		})
+
 		take.Go(func() {
 			for i := range 7 {
 				owner := fmt.Sprintf("shop/web-%d-%d", node, i)
@@ -89,15 +94,18 @@ func ExamplePool_store() {
 						addr, err = assign(ctx, claims, pool, owner)
 					}
 				}
+
 				if err != nil {
 					panic(err)
 				}
+
 				mu.Lock()
 				has[addr] = owner
 				mu.Unlock()
 			}
 		})
 	}
+
 	take.Wait()
 	fmt.Println(len(has), "addresses for 14 services")
 	// Output: 14 addresses for 14 services

@@ -15,12 +15,14 @@ func ExampleTracker() {
 	if err != nil {
 		panic(err)
 	}
+
 	tracker.SetService(clusterparts.Service{
 		Namespace: "shop", Name: "web",
 		Selector: clusterparts.Labels{"app": "web"},
 		VIPs:     []netip.Addr{netip.MustParseAddr("10.96.0.10")},
 		Ports:    []clusterparts.ServicePort{{Port: 80, TargetPort: 8080}},
 	})
+
 	for i, ready := range []bool{true, true, false} {
 		tracker.SetPod(clusterparts.Pod{
 			Namespace: "shop", Name: fmt.Sprintf("web-%d", i), Node: "n1", Ready: ready,
@@ -28,6 +30,7 @@ func ExampleTracker() {
 			Addrs:  []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)})},
 		})
 	}
+
 	tracker.Sync(0) // the input is complete; the watches start to publish
 
 	all, err := clusterparts.Collect(context.Background(), tracker.Watch)
@@ -53,13 +56,16 @@ func ExamplePool() {
 	if err != nil {
 		panic(err)
 	}
+
 	if err := pool.TakeAddr("kube-system/dns", netip.MustParseAddr("10.96.0.10")); err != nil { // in the static band
 		panic(err)
 	}
+
 	vip, err := pool.Take("shop/web")
 	if err != nil {
 		panic(err)
 	}
+
 	again, _ := pool.Take("shop/web")
 	fmt.Println(vip == again, vip.Compare(netip.MustParseAddr("10.96.0.16")) > 0)
 	fmt.Println(pool.TakeAddr("shop/other", netip.MustParseAddr("10.96.0.10")))
@@ -87,6 +93,7 @@ func ExampleLoadBalancers() {
 		}
 		return p
 	}
+
 	balancers := service.LoadBalancers{Pools: map[string]*service.Pool{
 		"":                   pool("203.0.113.0/30"), // two addresses
 		"example.com/inside": pool("10.9.0.0/24"),
@@ -102,6 +109,7 @@ func ExampleLoadBalancers() {
 		Name:      "api",
 		Type:      clusterparts.TypeLoadBalancer,
 	})
+
 	fmt.Println(api.LoadBalancerIPs, err)
 	// Output:
 	// [203.0.113.2] <nil>
@@ -116,6 +124,7 @@ func ExampleAllocator() {
 	if err != nil {
 		panic(err)
 	}
+
 	allocator := service.Allocator{ClusterIPs: pool}
 	web := clusterparts.Service{
 		Namespace: "shop",
@@ -123,11 +132,13 @@ func ExampleAllocator() {
 		Type:      clusterparts.TypeNodePort,
 		Ports:     []clusterparts.ServicePort{{Port: 80}},
 	}
+
 	created, err := allocator.Create(web)
 	if err != nil {
 		panic(err)
 	}
 	defer created.Rollback()
+
 	stored := created.Service // write it to the store here
 	created.Commit()
 	fmt.Println(stored.Families, stored.VIPs, stored.Ports[0].NodePort)

@@ -21,6 +21,7 @@ func HostRoutes() ([]Range, error) {
 	if runtime.GOOS != "linux" {
 		return nil, fmt.Errorf("service: listing the host's routes: %w", errors.ErrUnsupported)
 	}
+
 	var all []Range
 	for file, parse := range map[string]func(string) (netip.Prefix, string, bool){
 		"/proc/net/route":      parseIPv4Route,
@@ -36,10 +37,12 @@ func HostRoutes() ([]Range, error) {
 			}
 		}
 	}
+
 	interfaces, err := net.Interfaces()
 	if err != nil {
 		return nil, fmt.Errorf("service: listing the host's interfaces: %w", err)
 	}
+
 	for _, i := range interfaces {
 		addrs, err := i.Addrs()
 		if err != nil {
@@ -51,6 +54,7 @@ func HostRoutes() ([]Range, error) {
 			}
 		}
 	}
+
 	return all, nil
 }
 
@@ -67,11 +71,13 @@ func parseIPv4Route(line string) (p netip.Prefix, dev string, ok bool) {
 	if len(f) < 8 {
 		return p, "", false
 	}
+
 	to, err := hex.DecodeString(f[1])
 	mask, err2 := hex.DecodeString(f[7])
 	if err != nil || err2 != nil || len(to) != 4 || len(mask) != 4 {
 		return p, "", false // the header line
 	}
+
 	var a, m [4]byte
 	binary.NativeEndian.PutUint32(a[:], binary.BigEndian.Uint32(to))
 	binary.NativeEndian.PutUint32(m[:], binary.BigEndian.Uint32(mask))
@@ -85,11 +91,13 @@ func parseIPv6Route(line string) (p netip.Prefix, dev string, ok bool) {
 	if len(f) < 10 {
 		return p, "", false
 	}
+
 	to, err := hex.DecodeString(f[0])
 	bits, err2 := hex.DecodeString(f[1])
 	if err != nil || err2 != nil || len(to) != 16 || len(bits) != 1 {
 		return p, "", false
 	}
+
 	p = netip.PrefixFrom(netip.AddrFrom16([16]byte(to)), int(bits[0]))
 	return p.Masked(), f[9], p.IsValid()
 }

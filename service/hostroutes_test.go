@@ -17,6 +17,7 @@ func TestRoutesAreRead(t *testing.T) {
 		b := netip.MustParseAddr(a).As4()
 		return strings.ToUpper(hex.EncodeToString(binary.BigEndian.AppendUint32(nil, binary.NativeEndian.Uint32(b[:]))))
 	}
+
 	for _, c := range []struct {
 		line, want string
 		parse      func(string) (netip.Prefix, string, bool)
@@ -40,10 +41,12 @@ func TestRoutesAreRead(t *testing.T) {
 func TestPoolsKeepApart(t *testing.T) {
 	others := newTestPool(t, "10.96.0.0/16", "fd00::/112").Ranges("the VIPs")
 	_, err := NewPool(PoolConfig{Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}, Others: others})
+
 	var oe *OverlapError
 	if !errors.As(err, &oe) || oe.Name != "the VIPs" || oe.With.String() != "10.96.0.0/16" {
 		t.Errorf("got %v", err)
 	}
+
 	routes, err := HostRoutes()
 	if runtime.GOOS != "linux" {
 		if !errors.Is(err, errors.ErrUnsupported) {
@@ -51,10 +54,12 @@ func TestPoolsKeepApart(t *testing.T) {
 		}
 		return
 	}
+
 	must(t, err)
 	if slices.ContainsFunc(routes, func(r Range) bool { return !isReservedRoute(r.Prefix) || r.Name == "" }) {
 		t.Errorf("%v", routes)
 	}
+
 	for _, r := range routes {
 		_, err := NewPool(PoolConfig{Prefixes: []netip.Prefix{r.Prefix}, Others: routes})
 		if err == nil || !strings.Contains(err.Error(), r.Name) {

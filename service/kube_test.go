@@ -54,10 +54,12 @@ func TestAsKube(t *testing.T) {
 				t.Errorf("seed %d step %d: "+format, append([]any{k.Seed, step}, args...)...)
 			}
 		}
+
 		tracker, err := service.NewTracker(service.TrackerConfig{MaxPerSlice: k.Max, NeedNode: true})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		want, zones, began := map[string]map[string][]string{}, map[string]string{}, uint64(0)
 		for i, s := range k.Steps {
 			for _, o := range s.Set {
@@ -65,32 +67,38 @@ func TestAsKube(t *testing.T) {
 					fail(i, "%v", err)
 				}
 			}
+
 			if kind, key, _ := strings.Cut(s.Delete, " "); kind == "Pod" {
 				err = tracker.DeletePod(key)
 			} else if kind == "Node" {
 				delete(zones, key)
 				err = tracker.DeleteNode(key)
 			}
+
 			if err != nil {
 				fail(i, "%v", err)
 			}
+
 			if i == 0 {
 				if err := tracker.Sync(0); err != nil {
 					t.Fatal(err)
 				}
 				began = tracker.Stats().SliceWrites
 			}
+
 			maps.Copy(want, s.Slices)
 			all, err := clusterparts.Collect(t.Context(), tracker.Watch)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for key, v := range all {
 				services++
 				if got, want := groups(v), withoutEmpty(want[key]); !reflect.DeepEqual(got, want) {
 					fail(i, "%s has\n%v, in Kubernetes\n%v", key, got, want)
 				}
 			}
+
 			for at, want := range s.Uses {
 				uses++
 				f := strings.Fields(at)
@@ -100,8 +108,10 @@ func TestAsKube(t *testing.T) {
 				}
 			}
 		}
+
 		ours, theirs = ours+float64(tracker.Stats().SliceWrites-began), theirs+k.Writes
 	}
+
 	t.Logf("%d worlds, %d services, %d choices, %d differ", worlds, services, uses, wrong)
 	t.Logf("%.0f slices written, in Kubernetes %.1f", ours, theirs)
 	if worlds < 500/oneIn || uses < 5000/oneIn {
@@ -110,6 +120,7 @@ func TestAsKube(t *testing.T) {
 	if os.Getenv("CLUSTERPARTS_KUBE") != "" {
 		theirs *= 1.01 // endpoints are packed arbitrarily, so write counts vary slightly
 	}
+
 	if ours > theirs && oneIn == 1 { // it holds for the sum, not for each sample
 		t.Error("more slices are written than in Kubernetes")
 	}
@@ -123,6 +134,7 @@ func kubeWorlds(t *testing.T, isSampled func(index int) bool) func(func(kubeWorl
 			t.Fatal(err)
 		}
 		defer f.Close() //nolint:errcheck // it was read only
+
 		var in io.Reader = f
 		if name == "" {
 			in, err = gzip.NewReader(f)
@@ -130,6 +142,7 @@ func kubeWorlds(t *testing.T, isSampled func(index int) bool) func(func(kubeWorl
 				t.Fatal(err)
 			}
 		}
+
 		lines := bufio.NewReader(in)
 		for index := 0; ; index++ {
 			line, err := lines.ReadBytes('\n')
@@ -139,6 +152,7 @@ func kubeWorlds(t *testing.T, isSampled func(index int) bool) func(func(kubeWorl
 			if err == nil && !isSampled(index) {
 				continue
 			}
+
 			var k kubeWorld
 			if err == nil {
 				err = json.Unmarshal(line, &k)
@@ -158,6 +172,7 @@ func set(t *service.Tracker, manifest []byte, zones map[string]string) error {
 	if err := json.Unmarshal(manifest, &kind); err != nil {
 		return err
 	}
+
 	switch kind.Kind {
 	case "Service":
 		return decoded(manifest, t.SetService)
@@ -171,6 +186,7 @@ func set(t *service.Tracker, manifest []byte, zones map[string]string) error {
 			return t.SetNode(n)
 		})
 	}
+
 	return fmt.Errorf("kind %q", kind.Kind)
 }
 
@@ -189,27 +205,33 @@ func groups(s clusterparts.Service) map[string][]string {
 		if sl.ManagedBy != service.ManagedBy {
 			continue
 		}
+
 		group := "IPv4: "
 		if sl.IPv6 {
 			group = "IPv6: "
 		}
+
 		var ports []string
 		for _, p := range sl.Ports {
 			ports = append(ports, strings.TrimSpace(fmt.Sprintf("%s %s %d %s",
 				p.Name, p.Protocol, p.Port, p.AppProtocol)))
 		}
+
 		slices.Sort(ports)
 		group += strings.Join(ports, ", ")
 		for _, l := range slices.Sorted(maps.Keys(sl.Labels)) {
 			group += "; " + l + "=" + sl.Labels[l]
 		}
+
 		endpoints := append([]string{}, all[group]...)
 		for i := range sl.Endpoints {
 			endpoints = append(endpoints, text(&sl.Endpoints[i]))
 		}
+
 		slices.Sort(endpoints)
 		all[group] = endpoints
 	}
+
 	return all
 }
 
@@ -220,18 +242,22 @@ func text(e *clusterparts.Endpoint) string {
 			t = append(t, strings.Join(what, ""))
 		}
 	}
+
 	say(e.Node != "", "on ", e.Node)
 	say(e.Zone != "", "in ", e.Zone)
 	say(e.Hostname != "", "called ", e.Hostname)
 	say(e.Ready, "ready")
 	say(e.Serving, "serving")
 	say(e.Terminating, "terminating")
+
 	for _, n := range e.ForNodes {
 		say(true, "for node ", n)
 	}
+
 	for _, z := range e.ForZones {
 		say(true, "for zone ", z)
 	}
+
 	return strings.Join(t, ", ")
 }
 
@@ -248,6 +274,7 @@ func withoutEmpty(all map[string][]string) map[string][]string {
 			left[group] = endpoints
 		}
 	}
+
 	return left
 }
 
@@ -258,11 +285,14 @@ func use(s clusterparts.Service, port string, ipv6 bool, node, zone string) (to 
 		for _, t := range targets {
 			at = append(at, netip.AddrPortFrom(t.Addr, t.Port).String())
 		}
+
 		slices.Sort(at)
 		if len(at) == 0 {
 			at = []string{strings.ToLower(none.String())}
 		}
+
 		to = append(to, strings.Join(at, " "))
 	}
+
 	return to
 }

@@ -45,6 +45,7 @@ type LoadBalancers struct {
 func (b *LoadBalancers) Assign(s clusterparts.Service) (clusterparts.Service, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	var usable []*Pool
 	if !isLoadBalancer(&s) {
 		s.LoadBalancerIPs = nil
@@ -54,15 +55,18 @@ func (b *LoadBalancers) Assign(s clusterparts.Service) (clusterparts.Service, er
 			usable = append(usable, b.NamedPools[name])
 		}
 	}
+
 	b.leavePoolsExcept(s.Key(), usable...)
 	if usable == nil {
 		return s, nil
 	}
+
 	got, err := b.assignRequested(&s, usable)
 	if err != nil {
 		got = b.keepPresentAddrs(&s, usable)
 		err = fmt.Errorf("service: load-balancer addresses of class %q for %s: %w", s.LoadBalancerClass, s.Key(), err)
 	}
+
 	s.LoadBalancerIPs = got
 	return s, err
 }
@@ -107,10 +111,12 @@ func (b *LoadBalancers) assignRequested(s *clusterparts.Service, usable []*Pool)
 	if err != nil {
 		return nil, err
 	}
+
 	chosen, err := b.choosePool(s, usable, request)
 	if err != nil {
 		return nil, err
 	}
+
 	pool := b.withSharing(chosen)
 	had := pool.addrsOf(s.Key())
 	got, err := b.allocateAddrs(pool, s, request)
@@ -118,6 +124,7 @@ func (b *LoadBalancers) assignRequested(s *clusterparts.Service, usable []*Pool)
 		pool.releaseAddrsExcept(s.Key(), had)
 		return nil, err
 	}
+
 	pool.commitAddrs(s, got)
 	b.leavePoolsExcept(s.Key(), chosen)
 	return got, nil
@@ -131,12 +138,14 @@ func (b *LoadBalancers) keepPresentAddrs(s *clusterparts.Service, usable []*Pool
 			return had
 		}
 	}
+
 	pool := b.withSharing(poolContaining(usable, s.LoadBalancerIPs))
 	for _, a := range s.LoadBalancerIPs {
 		if !firstOfFamily(kept, a.Is6()).IsValid() && pool.takeOrShareAddr(s, a) == nil {
 			kept = append(kept, a)
 		}
 	}
+
 	pool.commitAddrs(s, kept)
 	return kept
 }
@@ -150,9 +159,11 @@ func (b *LoadBalancers) allocateAddrs(
 			return nil, rejectField(s, request.path, "%v is not of a family of the service", a)
 		}
 	}
+
 	present := slices.DeleteFunc(slices.Clone(s.LoadBalancerIPs), func(a netip.Addr) bool {
 		return b.belongsToOtherPool(pool.Pool, a)
 	})
+
 	for i, ipv6 := range want {
 		a := firstOfFamily(slices.Concat(request.addrs, present), ipv6)
 		asked := a.IsValid()
@@ -161,6 +172,7 @@ func (b *LoadBalancers) allocateAddrs(
 		} else {
 			a, err = pool.takeOrShareFamily(s, ipv6)
 		}
+
 		switch {
 		case err == nil:
 			got = append(got, a)
@@ -170,6 +182,7 @@ func (b *LoadBalancers) allocateAddrs(
 			return nil, err
 		}
 	}
+
 	return got, nil
 }
 
@@ -188,14 +201,17 @@ func (p *Pool) familiesFor(s *clusterparts.Service, requested []netip.Addr) (wan
 			want = append(want, ipv6)
 		}
 	}
+
 	for _, f := range s.Families {
 		add(f == clusterparts.IPv6)
 	}
+
 	if len(want) == 0 {
 		for _, a := range s.VIPs {
 			add(a.Is6())
 		}
 	}
+
 	if len(want) == 0 {
 		for i, a := range requested {
 			if i == 0 || s.FamilyPolicy != clusterparts.SingleStack {
@@ -206,6 +222,7 @@ func (p *Pool) familiesFor(s *clusterparts.Service, requested []netip.Addr) (wan
 	if len(want) == 0 {
 		add(p.firstRangeIsIPv6())
 	}
+
 	switch s.FamilyPolicy {
 	case clusterparts.PreferDualStack:
 		add(false)
@@ -215,6 +232,7 @@ func (p *Pool) familiesFor(s *clusterparts.Service, requested []netip.Addr) (wan
 		add(false)
 		add(true)
 	}
+
 	return want, len(want)
 }
 

@@ -41,6 +41,7 @@ func parseAddrRequest(s *clusterparts.Service) (r addrRequest, err error) {
 	case list == "":
 		return r, nil
 	}
+
 	for _, text := range texts {
 		a, err := netip.ParseAddr(strings.TrimSpace(text))
 		if err != nil || a.Is4In6() || a.Zone() != "" {
@@ -51,6 +52,7 @@ func parseAddrRequest(s *clusterparts.Service) (r addrRequest, err error) {
 		}
 		r.addrs = append(r.addrs, a)
 	}
+
 	r.path = path
 	return r, nil
 }

@@ -43,14 +43,17 @@ func (p *sharedPool) takeOrShareAddr(s *clusterparts.Service, a netip.Addr) erro
 	if err == nil || len(users) == 1 && users[s.Key()] != nil { // the only user may change its sharing key
 		return nil
 	}
+
 	if owner, _ := p.Owner(Claim{Addr: a}); owner != LoadBalancerOwner(*s) {
 		return err
 	}
+
 	for _, key := range sortedKeys(users) {
 		if why := sharingConflict(s, users[key]); why != "" && key != s.Key() {
 			return fmt.Errorf("%w, and cannot be shared with %s: %s", err, key, why)
 		}
 	}
+
 	return nil
 }
 
@@ -73,12 +76,14 @@ func sharingConflict(a, b *clusterparts.Service) string {
 			return fmt.Sprintf("both use %s port %d", protocolOf(p), p.Port)
 		}
 	}
+
 	// One node receives all traffic to the address, and must be able to serve both.
 	local := a.ExternalPolicy == clusterparts.PolicyLocal
 	samePods := a.Namespace == b.Namespace && maps.Equal(a.Selector, b.Selector)
 	if local != (b.ExternalPolicy == clusterparts.PolicyLocal) || local && !samePods {
 		return "both need externalTrafficPolicy Cluster, or Local with the same pods"
 	}
+
 	return ""
 }
 
@@ -116,6 +121,7 @@ func (p *sharedPool) leaveAddrs(key string, keep []netip.Addr) {
 			p.FreeClaim(Claim{Owner: owner, Addr: a})
 		}
 	}
+
 	delete(p.shared, key)
 	p.releaseAddrsExcept(key, keep)
 }

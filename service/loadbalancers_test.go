@@ -26,6 +26,7 @@ func newTestBalancers(t *testing.T, pools map[string][]string) *LoadBalancers {
 		}
 		b.Pools[class] = p
 	}
+
 	return b
 }
 
@@ -35,64 +36,79 @@ func TestLoadBalancers(t *testing.T) {
 		"example.com/inside": {"10.9.0.0/30"},
 	})
 	const inside, foreign = "example.com/inside", "example.com/foreign"
+
 	is := func(s clusterparts.Service, want ...string) bool { // addresses, or prefixes for any of theirs
 		return slices.EqualFunc(s.LoadBalancerIPs, want, func(a netip.Addr, want string) bool {
 			p, err := netip.ParsePrefix(want)
 			return a.String() == want || err == nil && p.Contains(a)
 		})
 	}
+
 	web := clusterparts.Service{Namespace: "default", Name: "web", Type: clusterparts.TypeLoadBalancer}
 	var last clusterparts.Service
 	step := func(what string, f func(*clusterparts.Service), want ...string) {
 		t.Helper()
 		s := last
 		f(&s)
+
 		got, err := b.Assign(s)
 		if err != nil || !is(got, want...) {
 			t.Fatalf("%s: %v, %v, want %v", what, got.LoadBalancerIPs, err, want)
 		}
+
 		again, err := b.Assign(got)
 		if err != nil || !slices.Equal(again.LoadBalancerIPs, got.LoadBalancerIPs) {
 			t.Fatalf("%s: then %v, %v, want %v again", what, again.LoadBalancerIPs, err, got.LoadBalancerIPs)
 		}
+
 		held := 0
 		for _, p := range b.Pools {
 			held += p.Stats().Addrs
 		}
+
 		if got.LoadBalancerClass != foreign && held != len(want) {
 			t.Fatalf("%s: %d addresses are held, want %d", what, held, len(want))
 		}
+
 		last = got
 	}
+
 	ask := func(s *clusterparts.Service, addrs ...string) {
 		s.LoadBalancerIPs = nil
 		for _, a := range addrs {
 			s.LoadBalancerIPs = append(s.LoadBalancerIPs, netip.MustParseAddr(a))
 		}
 	}
+
 	step("first", func(s *clusterparts.Service) { *s = web }, "192.0.2.0/24")
 	step("another address", func(s *clusterparts.Service) { ask(s, "192.0.2.7") }, "192.0.2.7")
 	step("the result was not kept", func(s *clusterparts.Service) { ask(s) }, "192.0.2.7")
 	step("dual stack", func(s *clusterparts.Service) { s.FamilyPolicy = clusterparts.RequireDualStack }, "192.0.2.7",
 		"2001:db8::/64")
+
 	step("IPv6 first", func(s *clusterparts.Service) {
 		s.Families = []clusterparts.Family{clusterparts.IPv6, clusterparts.IPv4}
 		ask(s, "2001:db8::7")
 	}, "2001:db8::7", "192.0.2.7")
+
 	step("IPv6 alone", func(s *clusterparts.Service) { s.Families, s.FamilyPolicy = s.Families[:1], "" }, "2001:db8::7")
 	step("as its VIP", func(s *clusterparts.Service) {
 		s.Families, s.VIPs = nil, []netip.Addr{netip.MustParseAddr("10.96.0.1")}
 	}, "192.0.2.0/24")
+
 	step("another class, which has IPv4 only", func(s *clusterparts.Service) {
 		s.LoadBalancerClass, s.FamilyPolicy = inside, clusterparts.PreferDualStack
 	}, "10.9.0.0/30")
+
 	step("no load balancer", func(s *clusterparts.Service) {
 		s.Type, s.LoadBalancerClass = clusterparts.TypeClusterIP, ""
 	})
+
 	step("a class that is not ours", func(s *clusterparts.Service) {
 		s.Type, s.LoadBalancerClass = clusterparts.TypeLoadBalancer, foreign
 		ask(s, "192.0.2.9")
 	}, "192.0.2.9")
+
 	for class, p := range b.Pools {
 		if n := p.Stats().Addrs; n != 0 {
 			t.Errorf("pool %q still holds %d", class, n)
@@ -105,10 +121,12 @@ func TestLoadBalancers(t *testing.T) {
 	if _, err := b.Assign(other); err != nil {
 		t.Fatal(err)
 	}
+
 	have, err := b.Assign(web)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		ask  string
 		want error
@@ -121,17 +139,20 @@ func TestLoadBalancers(t *testing.T) {
 				c.ask, got.LoadBalancerIPs, err, c.want, have.LoadBalancerIPs)
 		}
 	}
+
 	need := web
 	need.Name, need.LoadBalancerClass, need.FamilyPolicy = "need", inside, clusterparts.RequireDualStack
 	if got, err := b.Assign(need); !errors.Is(err, ErrOutside) || len(got.LoadBalancerIPs) > 0 ||
 		b.Pools[inside].Stats().Addrs != 0 {
 		t.Errorf("both families of a pool with one: %v, %v", got.LoadBalancerIPs, err)
 	}
+
 	for _, key := range []string{"default/web", "default/other", "default/web"} {
 		if err := b.Delete(key); err != nil {
 			t.Error(err)
 		}
 	}
+
 	if n := b.Pools[""].Stats().Addrs; n != 0 {
 		t.Errorf("%d held after Delete", n)
 	}
@@ -154,11 +175,13 @@ func checkRandomAssignments(t *testing.T, rng *rand.Rand) {
 			delete(have, s.Key())
 			continue
 		}
+
 		if old, ok := have[s.Key()]; ok && rng.IntN(2) == 0 {
 			s.LoadBalancerIPs = old.LoadBalancerIPs
 		} else if rng.IntN(2) == 0 {
 			s.LoadBalancerIPs = []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(rng.IntN(16))})}
 		}
+
 		s.Type = clusterparts.TypeLoadBalancer
 		s.LoadBalancerClass = []string{"", "", "x"}[rng.IntN(3)]
 		s.FamilyPolicy = []clusterparts.FamilyPolicy{
@@ -175,6 +198,7 @@ func checkRandomAssignments(t *testing.T, rng *rand.Rand) {
 				owner[a] = key
 			}
 		}
+
 		held := 0
 		for _, p := range b.Pools {
 			for _, c := range p.Snapshot() {
@@ -184,6 +208,7 @@ func checkRandomAssignments(t *testing.T, rng *rand.Rand) {
 				}
 			}
 		}
+
 		if held != len(owner) {
 			t.Fatalf("step %d: %d held, services have %d", step, held, len(owner))
 		}
@@ -213,10 +238,12 @@ func TestLoadBalancersHonourRequests(t *testing.T) {
 		s := decodeService(t, "web", c.annotations, localBalancer+c.spec)
 		s.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("192.0.2.9")}
 		s, err := b.Assign(s)
+
 		got := fmt.Sprint(s.LoadBalancerIPs)
 		if err != nil && got == "[192.0.2.9]" { // a rejected request leaves the present address
 			got = rejectedPath(err)
 		}
+
 		held := b.Pools[""].Stats().Addrs + b.NamedPools["inside"].Stats().Addrs
 		if got != c.want || held != len(s.LoadBalancerIPs) {
 			t.Errorf("%s%s: %s with %d claims, want %s (%v)", c.annotations, c.spec, got, held, c.want, err)
@@ -228,6 +255,7 @@ func TestLoadBalancersShareAddress(t *testing.T) {
 	b := newTestBalancers(t, map[string][]string{"": {"192.0.2.0/24"}})
 	const tcp, udp, fixed = `"ports":[{"port":53}]`, `"ports":[{"port":53,"protocol":"UDP"}]`,
 		`,"loadBalancerIP":"192.0.2.3"`
+
 	assign := func(name, key, spec string, wantErr error, wantShared bool) {
 		t.Helper()
 		s, err := b.Assign(decodeService(t, name, `"metallb.io/allow-shared-ip":"`+key+`"`,
@@ -236,6 +264,7 @@ func TestLoadBalancersShareAddress(t *testing.T) {
 			t.Fatalf("%s with key %q: %v, %v", name, key, s.LoadBalancerIPs, err)
 		}
 	}
+
 	assign("tcp", "", tcp+fixed, nil, true)
 	assign("udp", "dns", udp+fixed, ErrTaken, false)
 	assign("tcp", "dns", tcp+fixed, nil, true)

@@ -70,8 +70,10 @@ func (p *Pool) allocateNext(owner string, ipv6 bool) (netip.Addr, error) {
 	if err := checkOwner(owner); err != nil {
 		return netip.Addr{}, err
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if o := p.owners[owner]; o != nil {
 		for _, a := range o.addrs {
 			if a.Is6() == ipv6 {
@@ -79,6 +81,7 @@ func (p *Pool) allocateNext(owner string, ipv6 bool) (netip.Addr, error) {
 			}
 		}
 	}
+
 	return p.proposeFreeAddr(owner, ipv6)
 }
 
@@ -94,10 +97,12 @@ func (p *Pool) proposeFreeAddr(owner string, ipv6 bool) (netip.Addr, error) {
 			return a, nil
 		}
 	}
+
 	if !hasFamily {
 		return netip.Addr{}, fmt.Errorf("service: taking an address for %s: the pool has no IPv%d range: %w",
 			owner, 4+2*boolToInt(ipv6), ErrOutside)
 	}
+
 	return netip.Addr{}, fmt.Errorf("service: taking an address for %s: %w", owner, ErrExhausted)
 }
 
@@ -138,11 +143,13 @@ func (p *Pool) proposeFreePort(owner string) (uint16, error) {
 	if r == nil {
 		return 0, fmt.Errorf("service: taking a port for %s: the pool gives none: %w", owner, ErrOutside)
 	}
+
 	if i, ok := findFreeIndex(p.rng, r.used.nextFree, 0, r.static, r.size); ok {
 		port := r.first + uint16(i)
 		p.recordClaim(Claim{Owner: owner, Port: port}, false)
 		return port, nil
 	}
+
 	return 0, fmt.Errorf("service: taking a port for %s: %w", owner, ErrExhausted)
 }
 
@@ -152,14 +159,17 @@ func (p *Pool) TakeClaim(c Claim) error {
 	if err := c.checkFields(); err != nil {
 		return err
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if err := p.checkAllocatable(c); err != nil {
 		return err
 	}
 	if h, ok := p.allocationOf(c); ok {
 		return c.conflictWith(h)
 	}
+
 	p.recordClaim(c, false)
 	return nil
 }
@@ -188,20 +198,24 @@ func (p *Pool) Free(owner string) {
 func (p *Pool) SetClaim(c Claim) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if err := c.checkFields(); err != nil {
 		p.stats.Refused++
 		return err
 	}
+
 	if err := p.checkAllocatable(c); err != nil {
 		p.stats.Refused++
 		return &clusterparts.FieldError{Object: "Claim " + c.Key(), Reason: err.Error()}
 	}
+
 	if h, ok := p.allocationOf(c); ok {
 		if !h.committed && h.owner.name != c.Owner {
 			p.stats.Lost++
 		}
 		p.releaseClaim(c)
 	}
+
 	p.recordClaim(c, true)
 	return nil
 }
@@ -210,14 +224,17 @@ func (p *Pool) SetClaim(c Claim) error {
 func (p *Pool) DeleteClaim(key string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	c, ok := parseClaimKey(key)
 	if !ok {
 		return nil
 	}
+
 	if h, ok := p.allocationOf(c); ok && h.committed {
 		c.Owner = h.owner.name
 		p.releaseClaim(c)
 	}
+
 	return nil
 }
 
@@ -255,6 +272,7 @@ func (p *Pool) Snapshot() []Claim {
 func (p *Pool) Restore(claims []Claim) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	before := map[string]bool{} // whether each existing claim was committed, by key
 	var old []Claim
 	for name := range p.owners {
@@ -263,9 +281,11 @@ func (p *Pool) Restore(claims []Claim) error {
 			old, before[c.Key()] = append(old, c), h.committed
 		}
 	}
+
 	for _, c := range old {
 		p.releaseClaim(c)
 	}
+
 	var errs []error
 	var done []Claim
 	for _, c := range claims {
@@ -273,6 +293,7 @@ func (p *Pool) Restore(claims []Claim) error {
 		if err == nil {
 			err = p.checkAllocatable(c)
 		}
+
 		if err == nil {
 			if h, ok := p.allocationOf(c); ok {
 				if err = c.conflictWith(h); err == nil {
@@ -280,22 +301,28 @@ func (p *Pool) Restore(claims []Claim) error {
 				}
 			}
 		}
+
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
+
 		p.recordClaim(c, true)
 		done = append(done, c)
 	}
+
 	if len(errs) == 0 {
 		return nil
 	}
+
 	for _, c := range done {
 		p.releaseClaim(c)
 	}
+
 	for _, c := range old {
 		p.recordClaim(c, before[c.Key()])
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -303,6 +330,7 @@ func (p *Pool) Restore(claims []Claim) error {
 func (p *Pool) Stats() PoolStats {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	s := p.stats
 	s.Addrs = len(p.addrs)
 	if p.prefixBits != 0 {
@@ -311,6 +339,7 @@ func (p *Pool) Stats() PoolStats {
 	if p.ports != nil {
 		s.Ports = len(p.ports.held)
 	}
+
 	return s
 }
 
@@ -327,13 +356,16 @@ func (p *Pool) claimsOf(name string) []Claim {
 	if o == nil {
 		return nil
 	}
+
 	l := make([]Claim, 0, len(o.addrs)+len(o.ports))
 	for _, a := range o.addrs {
 		l = append(l, p.claimAt(name, a))
 	}
+
 	for _, n := range o.ports {
 		l = append(l, Claim{Owner: name, Port: n})
 	}
+
 	return l
 }
 
@@ -364,6 +396,7 @@ func (p *Pool) checkAllocatable(c Claim) error {
 		}
 		return r.checkUsable(c.firstAddr())
 	}
+
 	return fmt.Errorf("service: %s lies in no range: %w", c.Key(), ErrOutside)
 }
 
@@ -389,9 +422,11 @@ func (p *Pool) recordClaim(c Claim, committed bool) {
 		o = &owner{name: c.Owner}
 		p.owners[c.Owner] = o
 	}
+
 	if !committed {
 		p.stats.Proposed++
 	}
+
 	h := allocation{o, committed}
 	switch c.Port {
 	case 0:
@@ -412,6 +447,7 @@ func (p *Pool) releaseClaim(c Claim) {
 	if !h.committed {
 		p.stats.Proposed--
 	}
+
 	switch c.Port {
 	case 0:
 		a := c.firstAddr()
@@ -423,6 +459,7 @@ func (p *Pool) releaseClaim(c Claim) {
 		p.ports.used.markFree(uint64(c.Port - p.ports.first))
 		o.ports = deleteValue(o.ports, c.Port)
 	}
+
 	if len(o.addrs)+len(o.ports) == 0 {
 		delete(p.owners, o.name)
 	}

@@ -71,25 +71,31 @@ func NewPool(cfg PoolConfig) (*Pool, error) {
 	if cfg.Seed == 0 {
 		cfg.Seed = rand.Uint64()
 	}
+
 	p := &Pool{rng: rand.New(rand.NewPCG(cfg.Seed, 0)), prefixBits: cfg.PrefixBits, addrs: map[netip.Addr]allocation{},
 		owners: map[string]*owner{}, leaks: map[string]int{}}
+
 	ranges := slices.Concat(cfg.Prefixes, cfg.Retired)
 	if len(ranges) == 0 && cfg.Ports == [2]uint16{} {
 		errs = append(errs, poolConfigError("Prefixes", "a pool needs prefixes or ports"))
 	}
+
 	for i, pre := range ranges {
 		if err := cfg.checkRange(ranges, i); err != nil {
 			errs = append(errs, err)
 			continue
 		}
+
 		unit := 0
 		if cfg.PrefixBits != 0 {
 			unit = pre.Addr().BitLen() - cfg.PrefixBits
 		}
+
 		r := newAddrRange(pre, unit, cfg.Reserve)
 		r.retired = i >= len(cfg.Prefixes)
 		p.ranges = append(p.ranges, r)
 	}
+
 	if first, last := cfg.Ports[0], cfg.Ports[1]; first != 0 || last != 0 {
 		if first == 0 || last < first {
 			errs = append(errs, poolConfigError("Ports",
@@ -100,9 +106,11 @@ func NewPool(cfg PoolConfig) (*Pool, error) {
 				used: newBitmap(size), held: map[uint16]allocation{}}
 		}
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		return nil, err
 	}
+
 	return p, nil
 }
 
@@ -116,6 +124,7 @@ func (cfg *PoolConfig) checkRange(ranges []netip.Prefix, i int) error {
 	if i >= len(cfg.Prefixes) {
 		path = fmt.Sprintf("Retired[%d]", i-len(cfg.Prefixes))
 	}
+
 	pre, least := ranges[i], max(1, ranges[i].Bits())
 	width := pre.Addr().BitLen()
 	switch {
@@ -128,16 +137,19 @@ func (cfg *PoolConfig) checkRange(ranges []netip.Prefix, i int) error {
 	case cfg.PrefixBits != 0 && width != ranges[0].Addr().BitLen():
 		return poolConfigError(path, "%s is not of the family of %s: a pool of prefixes has one", pre, ranges[0])
 	}
+
 	var errs []error
 	for _, o := range ranges[:i] {
 		if o.IsValid() && o.Overlaps(pre) {
 			errs = append(errs, &OverlapError{Prefix: pre, With: o, Name: "the pool itself"})
 		}
 	}
+
 	for _, o := range cfg.Others {
 		if o.Prefix.IsValid() && o.Prefix.Overlaps(pre) {
 			errs = append(errs, &OverlapError{Prefix: pre, With: o.Prefix, Name: o.Name})
 		}
 	}
+
 	return errors.Join(errs...)
 }

@@ -50,6 +50,7 @@ func (m *poolModel) freeAddr(v6 bool) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -90,27 +91,32 @@ func TestPoolAgainstModel(t *testing.T) {
 		}[r.Intn(4)] {
 			m.prefixes = append(m.prefixes, netip.MustParsePrefix(s))
 		}
+
 		width := m.prefixes[0].Addr().BitLen()
 		if r.Intn(3) == 0 && m.prefixes[len(m.prefixes)-1].Addr().BitLen() == width {
 			m.length = width - 1 - r.Intn(3)
 		}
+
 		p, err := NewPool(PoolConfig{
 			Prefixes:   m.prefixes,
 			PrefixBits: m.length,
 			Ports:      [2]uint16{m.first, m.last},
 			Seed:       seed + 1,
 		})
+
 		must(t, err)
 		if r.Intn(2) == 0 { // the same as a range without a bitmap
 			for _, rg := range p.ranges {
 				rg.used = nil
 			}
 		}
+
 		for step := range 200 {
 			fail := func(format string, args ...any) {
 				t.Helper()
 				t.Fatalf("seed %d step %d: %s", seed, step, fmt.Sprintf(format, args...))
 			}
+
 			owner := fmt.Sprintf("o%d", r.Intn(12))
 			switch r.Intn(7) {
 			case 0, 1:
@@ -122,6 +128,7 @@ func TestPoolAgainstModel(t *testing.T) {
 					}
 					break
 				}
+
 				had, idem := m.of(owner, func(c Claim) bool { return c.Addr.IsValid() && c.Addr.Is6() == v6 })
 				c := Claim{Owner: owner, Addr: a}
 				switch {
@@ -145,6 +152,7 @@ func TestPoolAgainstModel(t *testing.T) {
 			case 2:
 				b, err := p.TakePrefix(owner)
 				c := Claim{Owner: owner, Prefix: b}
+
 				had, idem := m.of(owner, func(c Claim) bool { return c.Prefix.IsValid() })
 				h, no := m.conflict(c)
 				switch {
@@ -168,6 +176,7 @@ func TestPoolAgainstModel(t *testing.T) {
 			case 3:
 				n, err := p.TakePort(owner)
 				had, idem := m.of(owner, func(c Claim) bool { return c.Port != 0 })
+
 				c := Claim{Owner: owner, Port: n}
 				_, no := m.conflict(c)
 				switch {
@@ -189,6 +198,7 @@ func TestPoolAgainstModel(t *testing.T) {
 				for range r.Intn(34) {
 					a = a.Next()
 				}
+
 				c := Claim{Owner: owner, Addr: a}
 				if r.Intn(3) == 0 {
 					c = Claim{Owner: owner, Port: 99 + uint16(r.Intn(10))}
@@ -197,6 +207,7 @@ func TestPoolAgainstModel(t *testing.T) {
 				} else if r.Intn(2) == 0 {
 					c = Claim{Owner: owner, Prefix: netip.PrefixFrom(a, a.BitLen()-1-r.Intn(3)).Masked()}
 				}
+
 				err := p.TakeClaim(c)
 				h, no := m.conflict(c)
 				switch {
@@ -219,12 +230,14 @@ func TestPoolAgainstModel(t *testing.T) {
 				if !reflect.DeepEqual(s, p.Snapshot()) {
 					fail("another snapshot after Restore")
 				}
+
 				var bad []Claim
 				bad = append(bad, Claim{Owner: "a", Port: m.first}, Claim{Owner: "b", Port: m.first})
 				if err := p.Restore(bad); !errors.Is(err, ErrTaken) || !reflect.DeepEqual(s, p.Snapshot()) {
 					fail("a bad snapshot: %v, and it changed the pool: %v", err, !reflect.DeepEqual(s, p.Snapshot()))
 				}
 			}
+
 			got, want := p.Snapshot(), slices.Clone(m.held)
 			slices.SortFunc(got, compareClaims)
 			slices.SortFunc(want, compareClaims)

@@ -20,12 +20,14 @@ func (p *Pool) takeAnotherPort(owner string) (uint16, error) {
 func (p *Pool) takeUnallocated(c Claim) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if err := p.checkAllocatable(c); err != nil {
 		return err
 	}
 	if h, ok := p.allocationOf(c); ok {
 		return c.takenBy(h)
 	}
+
 	p.recordClaim(c, false)
 	return nil
 }

@@ -29,11 +29,13 @@ func newAddrRange(pre netip.Prefix, unit int, reserve func(uint64) uint64) *addr
 	if r.bits < 64 {
 		size = 1 << r.bits
 	}
+
 	first, end := r.usableIndexes()
 	r.static = min(reserve(size), end-min(first, end))
 	if r.bits <= maxBitmapBits {
 		r.used = newBitmap(size)
 	}
+
 	return r
 }
 
@@ -54,6 +56,7 @@ func (r *addrRange) usableIndexes() (first, end uint64) {
 	if r.prefix.Addr().Is4() {
 		end--
 	}
+
 	return 1, end
 }
 
@@ -83,6 +86,7 @@ func (r *addrRange) findFreeUnit(p *Pool) (netip.Addr, bool) {
 	if r.retired || first >= end {
 		return netip.Addr{}, false
 	}
+
 	nextFree := func(from, to uint64) (uint64, bool) {
 		for i := from; i < to; i++ {
 			if _, held := p.addrs[r.addrAt(i)]; !held {
@@ -91,9 +95,11 @@ func (r *addrRange) findFreeUnit(p *Pool) (netip.Addr, bool) {
 		}
 		return 0, false
 	}
+
 	if r.used != nil {
 		nextFree = r.used.nextFree
 	}
+
 	i, ok := findFreeIndex(p.rng, nextFree, first, r.static, end)
 	return r.addrAt(i), ok
 }
@@ -178,6 +184,7 @@ func findFreeIndex(
 			return i, true
 		}
 	}
+
 	return nextFree(first, low)
 }
 

@@ -39,6 +39,7 @@ func (k ProblemKind) String() string {
 	case Outside:
 		return "outside the pool"
 	}
+
 	return fmt.Sprintf("ProblemKind(%d)", uint8(k))
 }
 
@@ -66,19 +67,23 @@ func (p Problem) String() string {
 func (p *Pool) Repair(live []Claim) []Problem {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	live = slices.Clone(live)
 	sorting.Func(live, compareClaims)
 	live = slices.Compact(live)
 	var found []Problem
+
 	users := map[string][]string{} // the owners that use each key
 	for _, c := range live {
 		users[c.Key()] = append(users[c.Key()], c.Owner)
 	}
+
 	for _, c := range live {
 		if c.checkFields() != nil || p.checkAllocatable(c) != nil {
 			found = append(found, Problem{Kind: Outside, Claim: c})
 			continue
 		}
+
 		h, taken := p.allocationOf(c)
 		switch {
 		case !taken:
@@ -95,21 +100,25 @@ func (p *Pool) Repair(live []Claim) []Problem {
 			p.recordClaim(c, true)
 		}
 	}
+
 	leaks := map[string]int{}
 	for _, name := range sortedKeys(p.owners) {
 		for _, c := range p.claimsOf(name) {
 			if slices.Contains(users[c.Key()], name) {
 				continue
 			}
+
 			n := p.leaks[c.Key()+" "+name] + 1
 			if n < 3 {
 				leaks[c.Key()+" "+name] = n
 			} else {
 				p.releaseClaim(c)
 			}
+
 			found = append(found, Problem{Kind: Leaked, Claim: c, Repaired: n >= 3})
 		}
 	}
+
 	p.leaks = leaks
 	return found
 }

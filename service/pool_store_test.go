@@ -23,6 +23,7 @@ func TestTwoPoolsOverOneStore(t *testing.T) {
 		log := []func(*Pool){} // what followers see, in order
 		pools := [2]*Pool{}
 		seen := [2]int{}
+
 		for i := range pools {
 			p, err := NewPool(PoolConfig{
 				Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/27")},
@@ -31,21 +32,25 @@ func TestTwoPoolsOverOneStore(t *testing.T) {
 			must(t, err)
 			pools[i] = p
 		}
+
 		follow := func(i int) {
 			if seen[i] < len(log) {
 				log[seen[i]](pools[i])
 				seen[i]++
 			}
 		}
+
 		type want struct {
 			in    int
 			owner string
 			addr  netip.Addr // proposed, not committed
 		}
+
 		var todo []*want
 		for i := range 30 {
 			todo = append(todo, &want{in: i % 2, owner: fmt.Sprint("o", i)})
 		}
+
 		for len(todo) > 0 {
 			switch r.Intn(3) {
 			case 0:
@@ -62,6 +67,7 @@ func TestTwoPoolsOverOneStore(t *testing.T) {
 					w.addr = a
 					break
 				}
+
 				c := Claim{Owner: w.owner, Addr: w.addr}
 				w.addr = netip.Addr{}
 				if _, no := store[c.Key()]; no { // lost
@@ -71,11 +77,13 @@ func TestTwoPoolsOverOneStore(t *testing.T) {
 					}
 					break
 				}
+
 				store[c.Key()] = c
 				log = append(log, func(p *Pool) { must(t, p.SetClaim(c)) })
 				todo = slices.Delete(todo, i, i+1)
 			}
 		}
+
 		for i := range pools {
 			for seen[i] < len(log) {
 				follow(i)
@@ -86,6 +94,7 @@ func TestTwoPoolsOverOneStore(t *testing.T) {
 			lost += pools[i].Stats().Lost
 		}
 	}
+
 	if lost == 0 {
 		t.Error("no proposal was ever lost: the test shows nothing")
 	}
@@ -105,15 +114,18 @@ func TestNothingOverlapsInAStore(t *testing.T) {
 			c, _ := parseClaimKey(key)
 			c.Owner = "x"
 			var fe *clusterparts.FieldError
+
 			err := p.TakeClaim(c)
 			if !errors.Is(err, ErrOutside) || !strings.Contains(err.Error(), "gives only "+p.describeKind()) {
 				t.Errorf("%s of a pool of /%d: %v", key, length, err)
 			}
+
 			if err := p.SetClaim(c); !errors.As(err, &fe) {
 				t.Errorf("%s committed, in a pool of /%d: %v", key, length, err)
 			}
 		}
 	}
+
 	for _, c := range []struct {
 		bits     int
 		prefixes []netip.Prefix
@@ -135,10 +147,12 @@ func TestClaimsThatNoWatchShows(t *testing.T) {
 	p := newTestPool(t, "10.0.0.0/29")
 	stays, err := p.Take("stays")
 	must(t, err)
+
 	for i := range 20 {
 		c := Claim{Owner: fmt.Sprint("o", i%2)}
 		c.Addr, err = p.Take(c.Owner)
 		must(t, err)
+
 		if i%3 == 0 { // the watch has already reported a new owner
 			must(t, p.SetClaim(Claim{Owner: "other", Addr: c.Addr}))
 			p.FreeClaim(c)
@@ -147,6 +161,7 @@ func TestClaimsThatNoWatchShows(t *testing.T) {
 			}
 			must(t, p.DeleteClaim(c.Key()))
 		}
+
 		p.FreeClaim(c)
 		p.FreeClaim(Claim{Owner: "o", Addr: stays})
 		if st := p.Stats(); st.Addrs != 1 || st.Proposed != 1 {
@@ -163,29 +178,35 @@ func TestCommittedClaimsReplaceProposals(t *testing.T) {
 	if o, _ := p.Owner(Claim{Addr: a}); o != "theirs" {
 		t.Errorf("%s is held by %s", a, o)
 	}
+
 	b, err := p.Take("mine")
 	must(t, err)
 	if a == b {
 		t.Errorf("%s proposed again", a)
 	}
+
 	must(t, p.DeleteClaim(b.String()))
 	if o, _ := p.Owner(Claim{Addr: b}); o != "mine" {
 		t.Error("deleting a claim that was never committed took a proposal back")
 	}
+
 	must(t, p.SetClaim(Claim{Owner: "mine", Addr: b}))
 	if st := p.Stats(); st.Lost != 1 || st.Proposed != 0 || st.Addrs != 2 {
 		t.Errorf("%+v", st)
 	}
+
 	must(t, p.DeleteClaim(a.String()))
 	must(t, p.DeleteClaim(a.String()))
 	must(t, p.DeleteClaim("nonsense"))
 	if st := p.Stats(); st.Addrs != 1 {
 		t.Errorf("%+v", st)
 	}
+
 	must(t, p.SetClaim(Claim{Owner: "theirs", Addr: b})) // it changed hands in the store
 	if o, _ := p.Owner(Claim{Addr: b}); o != "theirs" {
 		t.Errorf("%s is held by %s", b, o)
 	}
+
 	var fe *clusterparts.FieldError
 	if err := p.SetClaim(Claim{Owner: "net", Prefix: netip.PrefixFrom(b, 28).Masked()}); !errors.As(err, &fe) {
 		t.Errorf("a committed prefix over a committed address: %v", err)

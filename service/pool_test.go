@@ -20,10 +20,12 @@ func newTestPool(t testing.TB, prefixes ...string) *Pool {
 	for _, s := range prefixes {
 		cfg.Prefixes = append(cfg.Prefixes, netip.MustParsePrefix(s))
 	}
+
 	p, err := NewPool(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return p
 }
 
@@ -50,6 +52,7 @@ func TestBands(t *testing.T) {
 	} {
 		p := newTestPool(t, c.prefix)
 		pre := netip.MustParsePrefix(c.prefix)
+
 		seen := map[netip.Addr]bool{}
 		lowest := 0
 		for i := range c.usable {
@@ -57,10 +60,12 @@ func TestBands(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%s: address %d of %d: %v", c.prefix, i, c.usable, err)
 			}
+
 			edge := a == pre.Addr() || pre.Addr().Is4() && !pre.Contains(a.Next())
 			if seen[a] || !pre.Contains(a) || edge && c.usable > 2 {
 				t.Fatalf("%s: address %d is %s", c.prefix, i, a)
 			}
+
 			seen[a] = true
 			if c.static > 0 && a.Compare(netip.MustParseAddr(c.lastOne)) <= 0 {
 				lowest++
@@ -69,9 +74,11 @@ func TestBands(t *testing.T) {
 				}
 			}
 		}
+
 		if lowest != c.static {
 			t.Errorf("%s: static band of %d, want %d", c.prefix, lowest, c.static)
 		}
+
 		if _, err := p.Take("one more"); !errors.Is(err, ErrExhausted) {
 			t.Errorf("%s: one more: %v", c.prefix, err)
 		}
@@ -87,6 +94,7 @@ func TestPortBands(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		size := int(c.last-c.first) + 1
 		for i := range size {
 			n, err := p.TakePort(fmt.Sprint(i))
@@ -97,6 +105,7 @@ func TestPortBands(t *testing.T) {
 				t.Fatalf("%d to %d: port %d came as number %d", c.first, c.last, n, i)
 			}
 		}
+
 		if _, err := p.TakePort("more"); !errors.Is(err, ErrExhausted) {
 			t.Errorf("one more: %v", err)
 		}
@@ -116,16 +125,19 @@ func TestPoolConfig(t *testing.T) {
 	if err == nil {
 		t.Fatal("taken")
 	}
+
 	var oe *OverlapError
 	if !errors.As(err, &oe) {
 		t.Errorf("no OverlapError in %v", err)
 	}
+
 	for _, want := range []string{"Prefixes[0]: 10.0.0.1/24 has host bits; 10.0.0.0/24 has none", "Ports:",
 		"10.1.2.0/24 overlaps 10.1.0.0/16 of the pool itself", "10.1.0.0/16 overlaps 10.1.0.0/20 of route on eth0"} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not in %v", want, err)
 		}
 	}
+
 	if _, err := NewPool(PoolConfig{}); err == nil {
 		t.Error("an empty pool was made")
 	}
@@ -138,32 +150,39 @@ func TestTakeAndFree(t *testing.T) {
 	if b, _ := p.Take("x"); b != a {
 		t.Errorf("the same owner got %s and %s", a, b)
 	}
+
 	six, err := p.TakeFamily("x", true)
 	must(t, err)
 	if !six.Is6() {
 		t.Errorf("asked for IPv6, got %s", six)
 	}
+
 	must(t, p.TakeAddr("x", a))
 	err = p.TakeAddr("y", a)
+
 	var te *TakenError
 	if !errors.As(err, &te) || te.Held.Owner != "x" || !errors.Is(err, ErrTaken) {
 		t.Errorf("got %v", err)
 	}
+
 	for _, s := range []string{"10.0.0.0", "10.0.0.255", "10.0.1.1", "fd00::", "::1"} {
 		if err := p.TakeAddr("y", netip.MustParseAddr(s)); !errors.Is(err, ErrOutside) {
 			t.Errorf("%s: %v", s, err)
 		}
 	}
+
 	must(t, p.TakeAddr("y", netip.MustParseAddr("fd00::ffff:ffff:ffff:ffff"))) // IPv6 has no broadcast address
 	p.Free("x")
 	must(t, p.TakeAddr("y", a))
 	if got := len(p.Held("y")); got != 2 {
 		t.Errorf("y holds %d", got)
 	}
+
 	p.Free("x")
 	if _, err := p.Take(""); err == nil {
 		t.Error("an empty owner was taken")
 	}
+
 	for _, c := range []Claim{
 		{Owner: "z"},
 		{Owner: "z", Addr: a, Port: 1},
@@ -185,6 +204,7 @@ func TestImpossibleRequestsAreErrOutside(t *testing.T) {
 		Retired:  []netip.Prefix{netip.MustParsePrefix("fd00::/64")},
 	})
 	must(t, err)
+
 	addr := func(_ netip.Addr, err error) error { return err }
 	port := func(_ uint16, err error) error { return err }
 	for _, c := range []struct {
@@ -215,14 +235,17 @@ func TestRetire(t *testing.T) {
 	if a, err := p.Take("old"); err != nil || a != had {
 		t.Errorf("old has %v now, %v", a, err)
 	}
+
 	for i := range 14 {
 		if a, err := p.Take(fmt.Sprint(i)); err != nil || !next.Contains(a) {
 			t.Errorf("%v, %v", a, err)
 		}
 	}
+
 	if a, err := p.Take("one more"); !errors.Is(err, ErrExhausted) {
 		t.Errorf("%v, %v", a, err)
 	}
+
 	must(t, p.TakeAddr("by name", had.Next()))
 	var fe *clusterparts.FieldError
 	if _, err := NewPool(PoolConfig{
@@ -248,10 +271,12 @@ func TestRepair(t *testing.T) {
 		{Owner: "missing", Addr: at(5)},
 		{Owner: "out", Addr: netip.MustParseAddr("192.0.2.1")},
 	}
+
 	var got []string
 	for _, pr := range p.Repair(live) {
 		got = append(got, pr.String())
 	}
+
 	want := []string{"missing: 10.0.0.5 of missing (repaired)", "wrong owner: 10.0.0.3 of new, also of left (repaired)",
 		"outside the pool: 192.0.2.1 of out", "duplicate: 10.0.0.4 of both, also of twin", "leaked: 10.0.0.2 of gone"}
 	slices.Sort(got)
@@ -259,8 +284,10 @@ func TestRepair(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got\n%s", strings.Join(got, "\n"))
 	}
+
 	must(t, p.TakeAddr("fresh", at(9)))
 	p.Repair(live)
+
 	third := p.Repair(live)
 	if _, held := p.Owner(Claim{Addr: at(2)}); held {
 		t.Errorf("the leak is still there after three: %v", third)
@@ -277,19 +304,23 @@ func TestLargeRanges(t *testing.T) {
 	if grew := int64(liveHeapBytes()) - int64(before); grew > 1<<20 {
 		t.Errorf("an empty /64 and /48 take %d bytes", grew)
 	}
+
 	for i := range 1000 {
 		if _, err := six.Take(fmt.Sprint(i)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	runtime.KeepAlive(six)
 	nodes, err := NewPool(PoolConfig{
 		Prefixes:   []netip.Prefix{netip.MustParsePrefix("fd00::/16")},
 		PrefixBits: 64,
 		Seed:       1,
 	})
+
 	must(t, err)
 	a, errA := nodes.TakePrefix("a")
+
 	b, errB := nodes.TakePrefix("b")
 	if errA != nil || errB != nil || a.Overlaps(b) || a != a.Masked() ||
 		!netip.MustParsePrefix("fd00::/16").Overlaps(a) {
@@ -300,6 +331,7 @@ func TestLargeRanges(t *testing.T) {
 	if scale.Factor() < 1 {
 		bits = 18
 	}
+
 	// Apart from cache effects, Free and Take cost the same at 95 % full as when nearly empty. A linear search would be
 	// thousands of times slower.
 	for range 3 {
@@ -309,6 +341,7 @@ func TestLargeRanges(t *testing.T) {
 			return
 		}
 	}
+
 	t.Error("it is slow where little is left")
 }
 
@@ -322,6 +355,7 @@ func timeTake(t *testing.T, bits, percent int) time.Duration {
 			t.Fatal(err)
 		}
 	}
+
 	// The fastest of many short batches: a busy machine does not interrupt them all.
 	const batches, ops = 200, 100
 	best := time.Hour
@@ -336,6 +370,7 @@ func timeTake(t *testing.T, bits, percent int) time.Duration {
 		}
 		best = min(best, time.Since(start))
 	}
+
 	return max(1, best/ops)
 }
 
@@ -351,9 +386,11 @@ func FuzzPoolRestore(f *testing.F) {
 		if port%2 == 0 {
 			cfg.Prefixes, cfg.PrefixBits = cfg.Prefixes[:1], 25
 		}
+
 		p, err := NewPool(cfg)
 		must(t, err)
 		c1, _ := parseClaimKey(k1)
+
 		c2, _ := parseClaimKey(k2)
 		c1.Owner, c2.Owner = o1, o2
 		if err := p.Restore([]Claim{c1, c2, {Owner: o1, Port: port}}); err == nil {
@@ -365,6 +402,7 @@ func FuzzPoolRestore(f *testing.F) {
 		} else if len(p.Snapshot()) != 0 {
 			t.Error("a refused snapshot left something")
 		}
+
 		_ = p.SetClaim(c1)
 		_ = p.SetClaim(c2)
 		_ = p.DeleteClaim(k1)

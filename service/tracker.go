@@ -84,12 +84,14 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 	if cfg.ManagedBy == "" {
 		cfg.ManagedBy = ManagedBy
 	}
+
 	if err := (clusterparts.Labels{clusterparts.LabelManagedBy: cfg.ManagedBy}).Validate(); err != nil {
 		errs.Add("ManagedBy", "must be the value of a label: at most 63 letters, digits, '-', '_' and '.'")
 	}
 	if err := errs.Err(); err != nil {
 		return nil, err
 	}
+
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Tracker{cfg: cfg, namespaces: map[string]*namespace{}, nodes: map[string]*node{},
 			services: new(watch.Set[clusterparts.Service]), slices: new(watch.Set[clusterparts.EndpointSlice]),
@@ -124,12 +126,14 @@ func (t *Tracker) Stats() TrackerStats {
 func (t *Tracker) Sync(rev uint64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if !t.synced {
 		t.synced = true
 		for _, name := range sortedKeys(t.namespaces) {
 			t.publishNamespace(t.namespaces[name])
 		}
 	}
+
 	t.services.Sync(rev)
 	t.slices.Sync(rev)
 	return nil
@@ -162,16 +166,19 @@ func (t *Tracker) setNamespaceLocked(new clusterparts.Namespace) error {
 	if err := t.rejections.Record("Namespace "+new.Name, new.Validate()); err != nil {
 		return err
 	}
+
 	sp := t.ensureNamespace(new.Name)
 	if sp.known {
 		return nil
 	}
+
 	before := t.isPublished(sp)
 	sp.known = true
 	t.stats.Namespaces++
 	if !before {
 		t.publishNamespace(sp)
 	}
+
 	return nil
 }
 
@@ -189,6 +196,7 @@ func (t *Tracker) deleteNamespaceLocked(name string) error {
 	if sp == nil || !sp.known {
 		return nil
 	}
+
 	before := t.isPublished(sp)
 	sp.known = false
 	t.stats.Namespaces--
@@ -197,6 +205,7 @@ func (t *Tracker) deleteNamespaceLocked(name string) error {
 			t.withdrawService(sp, sp.services[name])
 		}
 	}
+
 	t.pruneNamespace(sp)
 	return nil
 }
@@ -225,6 +234,7 @@ func (t *Tracker) setServiceLocked(s clusterparts.Service) error {
 	if err := t.rejections.Record("Service "+s.Key(), s.Validate()); err != nil {
 		return err
 	}
+
 	sp := t.ensureNamespace(s.Namespace)
 	v := sp.services[s.Name]
 	s = cloneService(s)
@@ -238,22 +248,27 @@ func (t *Tracker) setServiceLocked(s clusterparts.Service) error {
 		}
 		return nil
 	}
+
 	if reflect.DeepEqual(v.Service, s) {
 		return nil
 	}
+
 	before := v.Service
 	moved := !maps.Equal(before.Selector, s.Selector)
 	if moved {
 		sp.unindexService(v)
 	}
+
 	v.Service = s
 	if moved {
 		sp.indexService(v)
 	}
+
 	if t.isPublished(sp) {
 		v.deriveFields()
 		t.reconcileSlices(sp, v, v.affectedPods())
 	}
+
 	return nil
 }
 
@@ -270,6 +285,7 @@ func (t *Tracker) deleteServiceLocked(key string) error {
 	if sp == nil || sp.services[name] == nil {
 		return nil
 	}
+
 	v := sp.services[name]
 	sp.unindexService(v)
 	delete(sp.services, name)
@@ -277,6 +293,7 @@ func (t *Tracker) deleteServiceLocked(key string) error {
 	if t.isPublished(sp) {
 		t.withdrawService(sp, v)
 	}
+
 	t.pruneNamespace(sp)
 	return nil
 }
@@ -294,33 +311,39 @@ func (t *Tracker) setPodLocked(new clusterparts.Pod) error {
 	if err := t.validatePod(&new); err != nil {
 		return t.rejections.Record("Pod "+new.Key(), err)
 	}
+
 	if t.rejections.Len() > 0 {
 		t.rejections.Forget("Pod " + new.Key())
 	}
 	if len(new.Unread)+t.unread.Len() > 0 {
 		t.recordUnread("Pod ", new.Key(), new.Unread)
 	}
+
 	sp := t.ensureNamespace(new.Namespace)
 	p := sp.pods[new.Name]
 	if p != nil && p.isUnchanged(&new) {
 		return nil
 	}
+
 	if p == nil {
 		p = &pod{namespace: sp, name: new.Name}
 		sp.pods[new.Name] = p
 		t.stats.Pods++
 	}
+
 	sp.setPodLabels(p, new.Labels)
 	if p.nodeName() != new.Node {
 		t.detachFromNode(p)
 		t.attachToNode(p, new.Node)
 	}
+
 	p.copyFields(&new)
 	if t.isPublished(sp) {
 		for _, v := range p.affectedServices() {
 			t.reconcileSlices(sp, v, []*pod{p})
 		}
 	}
+
 	return nil
 }
 
@@ -334,19 +357,23 @@ func (t *Tracker) DeletePod(key string) error {
 func (t *Tracker) deletePodLocked(key string) error {
 	t.rejections.Forget("Pod " + key)
 	t.unread.Forget("Pod " + key)
+
 	sp, name := t.splitObjectKey(key)
 	if sp == nil || sp.pods[name] == nil {
 		return nil
 	}
+
 	p := sp.pods[name]
 	delete(sp.pods, name)
 	t.stats.Pods--
 	sp.setPodLabels(p, nil)
 	t.detachFromNode(p)
+
 	p.finished = true // so that it yields no endpoint
 	for _, v := range p.affectedServices() {
 		t.reconcileSlices(sp, v, []*pod{p})
 	}
+
 	t.pruneNamespace(sp)
 	return nil
 }
@@ -363,6 +390,7 @@ func (t *Tracker) setNodeLocked(new clusterparts.Node) error {
 	if err := t.rejections.Record("Node "+new.Name, validateObservedNode(&new)); err != nil {
 		return err
 	}
+
 	t.recordUnread("Node ", new.Name, new.Unread)
 	n := t.ensureNode(new.Name)
 	if n.known && n.zone == new.Zone() {
@@ -371,6 +399,7 @@ func (t *Tracker) setNodeLocked(new clusterparts.Node) error {
 	if !n.known {
 		t.stats.Nodes++
 	}
+
 	n.known = true
 	n.setZone(new.Zone())
 	t.reconcileNode(n)
@@ -387,10 +416,12 @@ func (t *Tracker) DeleteNode(name string) error {
 func (t *Tracker) deleteNodeLocked(name string) error {
 	t.rejections.Forget("Node " + name)
 	t.unread.Forget("Node " + name)
+
 	n := t.nodes[name]
 	if n == nil || !n.known {
 		return nil
 	}
+
 	t.stats.Nodes--
 	n.known = false
 	n.setZone("")
@@ -398,6 +429,7 @@ func (t *Tracker) deleteNodeLocked(name string) error {
 	if len(n.pods) == 0 {
 		delete(t.nodes, name)
 	}
+
 	return nil
 }
 
@@ -416,6 +448,7 @@ func (t *Tracker) setSliceLocked(s clusterparts.EndpointSlice) error {
 	if sp != nil {
 		old = sp.manual[s.Name]
 	}
+
 	errs := validation.FieldErrors{Object: "EndpointSlice " + s.Key()}
 	if s.ManagedBy != t.cfg.ManagedBy {
 		if old != nil && old.IPv6 != s.IPv6 {
@@ -427,24 +460,30 @@ func (t *Tracker) setSliceLocked(s clusterparts.EndpointSlice) error {
 			}
 		}
 	}
+
 	if err := t.rejections.Record(errs.Object, errors.Join(s.Validate(), errs.Err())); err != nil {
 		return err
 	}
+
 	if s.ManagedBy == t.cfg.ManagedBy {
 		if old != nil { // it is no longer manually managed
 			t.removeManualSlice(sp, old)
 			t.republishService(sp, old.Service)
 		}
+
 		if !t.synced {
 			sp = t.ensureNamespace(s.Namespace)
 			sp.dropAdoptable(s.Name)
 			sp.adoptable[s.Service] = append(sp.adoptable[s.Service], cloneSlice(s))
 		}
+
 		return nil
 	}
+
 	if old != nil && reflect.DeepEqual(*old, s) {
 		return nil
 	}
+
 	sp = t.ensureNamespace(s.Namespace)
 	sp.dropAdoptable(s.Name)
 	if old != nil {
@@ -453,6 +492,7 @@ func (t *Tracker) setSliceLocked(s clusterparts.EndpointSlice) error {
 			t.republishService(sp, old.Service)
 		}
 	}
+
 	c := cloneSlice(s)
 	sp.manual[s.Name] = c
 	l := append(sp.manualByService[s.Service], c)
@@ -476,11 +516,13 @@ func (t *Tracker) deleteSliceLocked(key string) error {
 	if sp == nil {
 		return nil
 	}
+
 	sp.dropAdoptable(name)
 	old := sp.manual[name]
 	if old == nil {
 		return nil
 	}
+
 	t.removeManualSlice(sp, old)
 	t.republishService(sp, old.Service)
 	t.pruneNamespace(sp)
@@ -510,10 +552,12 @@ func (t *Tracker) reconcileNode(n *node) {
 	if !t.synced || len(n.pods) == 0 {
 		return
 	}
+
 	type of struct {
 		sp *namespace
 		v  *service
 	}
+
 	touched := map[*service][]*pod{}
 	var order []of
 	for _, p := range sortedPods(slices.Values(n.pods)) {
@@ -521,6 +565,7 @@ func (t *Tracker) reconcileNode(n *node) {
 		if !t.isPublished(sp) {
 			continue
 		}
+
 		for _, v := range p.affectedServices() {
 			if touched[v] == nil {
 				order = append(order, of{sp, v})
@@ -528,6 +573,7 @@ func (t *Tracker) reconcileNode(n *node) {
 			touched[v] = append(touched[v], p)
 		}
 	}
+
 	for _, o := range order {
 		t.reconcileSlices(o.sp, o.v, touched[o.v])
 	}

@@ -26,8 +26,10 @@ type Changes struct {
 func (t *Tracker) Apply(c Changes) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.batch = map[string]map[*pod]struct{}{}
 	defer t.reconcileBatch()
+
 	return errors.Join(
 		applyEach(t.deleteNamespaceLocked, c.DeletedNamespaces),
 		applyEach(t.deleteServiceLocked, c.DeletedServices),

@@ -33,14 +33,17 @@ func (v *service) desiredEndpoint(t *Tracker, p *pod, ipv6 bool) (e clusterparts
 	if v.anyFamily && v.FamilyPolicy == clusterparts.SingleStack && ipv6 != p.ipv6First {
 		return e, ports, false
 	}
+
 	known := p.node != nil && p.node.known
 	if t.cfg.NeedNode && !known && !v.PublishNotReady {
 		return e, ports, false
 	}
+
 	ports = v.ports
 	if v.hasNamedPorts {
 		ports = resolvePorts(v.Ports, p)
 	}
+
 	return v.endpointOf(p, ipv6), ports, true
 }
 
@@ -58,9 +61,11 @@ func (v *service) endpointOf(p *pod, ipv6 bool) clusterparts.Endpoint {
 	if n := p.names; n != nil && n.subdomain == v.Name {
 		e.Hostname = n.hostname
 	}
+
 	if p.node != nil {
 		e.Zone = p.node.zone
 	}
+
 	if e.Ready && p.node != nil && !v.topologyMode { // only ready endpoints get hints (KEP-3015)
 		switch v.Distribution {
 		case clusterparts.PreferSameNode:
@@ -69,6 +74,7 @@ func (v *service) endpointOf(p *pod, ipv6 bool) clusterparts.Endpoint {
 			e.ForZones = p.node.zoneHint
 		}
 	}
+
 	return e
 }
 

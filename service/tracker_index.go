@@ -94,8 +94,10 @@ func (t *Tracker) ensureNamespace(name string) *namespace {
 			sliceNames:      map[string]struct{}{},
 			adoptable:       map[string][]*clusterparts.EndpointSlice{},
 		}
+
 		t.namespaces[name] = sp
 	}
+
 	return sp
 }
 
@@ -144,9 +146,11 @@ func (t *Tracker) detachFromNode(p *pod) {
 	if n == nil {
 		return
 	}
+
 	last := n.pods[len(n.pods)-1]
 	n.pods[p.nodeIndex], last.nodeIndex = last, p.nodeIndex
 	n.pods[len(n.pods)-1] = nil
+
 	n.pods, p.node = n.pods[:len(n.pods)-1], nil
 	if len(n.pods) == 0 && !n.known {
 		delete(t.nodes, n.name)
@@ -175,6 +179,7 @@ func (sp *namespace) setPodLabels(p *pod, new clusterparts.Labels) {
 	if p.hasExactLabels(new) {
 		return
 	}
+
 	old := p.labels
 	p.labels = make([]labelRef, 0, len(new))
 	if len(old) == 0 && sp.areLastLabels(new) {
@@ -184,6 +189,7 @@ func (sp *namespace) setPodLabels(p *pod, new clusterparts.Labels) {
 		}
 		return
 	}
+
 	sp.lastLabeled = p
 	for k, v := range new {
 		l := sp.internLabel(k, v)
@@ -194,6 +200,7 @@ func (sp *namespace) setPodLabels(p *pod, new clusterparts.Labels) {
 		p.labels = append(p.labels, labelRef{l, len(l.pods)})
 		l.pods = append(l.pods, p)
 	}
+
 	for _, t := range old {
 		if !p.hasLabel(t.label) {
 			t.unindexPod()
@@ -233,6 +240,7 @@ func (sp *namespace) indexService(v *service) {
 			v.indexLabel = l
 		}
 	}
+
 	if v.indexLabel != nil {
 		v.indexLabel.services = append(v.indexLabel.services, v)
 	}
@@ -257,6 +265,7 @@ func (p *pod) affectedServices() []*service {
 			all = append(all, s.slice.service)
 		}
 	}
+
 	if !p.finished {
 		for _, l := range p.labels {
 			for _, v := range l.services {
@@ -266,6 +275,7 @@ func (p *pod) affectedServices() []*service {
 			}
 		}
 	}
+
 	slices.SortFunc(all, func(a, b *service) int { return cmp.Compare(a.Name, b.Name) })
 	return all
 }

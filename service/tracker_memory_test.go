@@ -42,9 +42,11 @@ func newLargeTracker(t testing.TB, services int) *Tracker {
 			Ports:     []clusterparts.ServicePort{{Name: "http", Port: 80, TargetPort: 8080}},
 		}))
 	}
+
 	for i := range services * 25 {
 		must(t, tr.SetPod(largePod(i)))
 	}
+
 	must(t, tr.Sync(0))
 	return tr
 }
@@ -59,6 +61,7 @@ func TestTrackerIsSmall(t *testing.T) {
 	if each > 150e6/250000 {
 		t.Errorf("%d bytes an endpoint, at most 600", each)
 	}
+
 	if st := tr.Stats(); st.Endpoints != services*25 {
 		t.Errorf("%+v", st)
 	}
@@ -69,6 +72,7 @@ func BenchmarkLarge(b *testing.B) {
 	before := liveHeapBytes()
 	tr := newLargeTracker(b, 10000)
 	defer b.ReportMetric(float64(liveHeapBytes()-before)/1e6, "MB")
+
 	b.ReportAllocs()
 	i := 0
 	for b.Loop() {

@@ -41,16 +41,19 @@ func (w *trackerModel) endpoints(s clusterparts.Service) []string {
 	if s.ExternalName != "" || len(s.Selector) == 0 {
 		return nil
 	}
+
 	v4, v6 := slices.Contains(s.Families, clusterparts.IPv4), slices.Contains(s.Families, clusterparts.IPv6)
 	for _, a := range s.VIPs {
 		v4, v6 = v4 || a.Is4(), v6 || a.Is6()
 	}
+
 	for _, p := range w.pods {
 		match := p.Namespace == s.Namespace && !p.Finished
 		for k, v := range s.Selector {
 			got, has := p.Labels[k]
 			match = match && has && got == v
 		}
+
 		node, known := w.nodes[p.Node]
 		if w.needNode && !known && !s.PublishNotReady {
 			match = false
@@ -58,6 +61,7 @@ func (w *trackerModel) endpoints(s clusterparts.Service) []string {
 		if !match {
 			continue
 		}
+
 		var ports []string
 		for _, sp := range s.Ports {
 			proto, port := string(sp.Protocol), sp.TargetPort
@@ -67,6 +71,7 @@ func (w *trackerModel) endpoints(s clusterparts.Service) []string {
 			if port == 0 && sp.TargetName == "" {
 				port = sp.Port
 			}
+
 			if port == 0 {
 				for _, pp := range p.Ports {
 					pproto := string(pp.Protocol)
@@ -77,22 +82,27 @@ func (w *trackerModel) endpoints(s clusterparts.Service) []string {
 						port = pp.Port
 					}
 				}
+
 				if port == 0 {
 					continue
 				}
 			}
+
 			ports = append(ports, fmt.Sprintf("%s:%s:%d:%s", sp.Name, proto, port, sp.AppProtocol))
 		}
+
 		for i, a := range p.Addrs {
 			if (v4 || v6) && (a.Is4() && !v4 || a.Is6() && !v6) ||
 				!v4 && !v6 && i > 0 && s.FamilyPolicy == clusterparts.SingleStack {
 				continue
 			}
+
 			e := clusterparts.Endpoint{Addr: a, Node: p.Node, Zone: node.Labels[clusterparts.LabelZone], Pod: p.Name,
 				Serving: p.Ready, Terminating: p.Terminating, Ready: s.PublishNotReady || p.Ready && !p.Terminating}
 			if p.Subdomain == s.Name {
 				e.Hostname = p.Hostname
 			}
+
 			if e.Ready {
 				auto := s.Annotations["service.kubernetes.io/topology-mode"] == "Auto"
 				if s.Distribution != "" && !auto && e.Zone != "" {
@@ -102,9 +112,11 @@ func (w *trackerModel) endpoints(s clusterparts.Service) []string {
 					e.ForNodes = []string{e.Node}
 				}
 			}
+
 			out = append(out, formatEndpoint(ports, a.Is6(), e))
 		}
 	}
+
 	sort.Strings(out)
 	return out
 }
@@ -127,16 +139,19 @@ func (w *trackerModel) check(t interface{ Fatalf(string, ...any) }, tr *Tracker)
 			}
 			continue
 		}
+
 		seen++
 		if !ok {
 			t.Fatalf("service %s is not given out", key)
 		}
+
 		var hand, lines []string
 		families := map[bool]int{}
 		for _, sl := range got.Slices {
 			if sl.Service != want.Name || sl.Namespace != want.Namespace {
 				t.Fatalf("service %s has a slice of %s/%s", key, sl.Namespace, sl.Service)
 			}
+
 			if sl.ManagedBy != ManagedBy {
 				hand = append(hand, sl.Name)
 				if !reflect.DeepEqual(*sl, w.manual[sl.Key()]) {
@@ -144,21 +159,26 @@ func (w *trackerModel) check(t interface{ Fatalf(string, ...any) }, tr *Tracker)
 				}
 				continue
 			}
+
 			if _, twice := generated[sl.Key()]; twice {
 				t.Fatalf("slice %s twice", sl.Key())
 			}
+
 			generated[sl.Key()] = *sl
 			if len(sl.Endpoints) > tr.cfg.MaxPerSlice {
 				t.Fatalf("slice %s has %d endpoints", sl.Name, len(sl.Endpoints))
 			}
+
 			families[sl.IPv6]++
 			var ports []string
 			for _, p := range sl.Ports {
 				ports = append(ports, fmt.Sprintf("%s:%s:%d:%s", p.Name, p.Protocol, p.Port, p.AppProtocol))
 			}
+
 			for _, e := range sl.Endpoints {
 				lines = append(lines, formatEndpoint(ports, sl.IPv6, e))
 			}
+
 			labels := maps.Clone(want.Labels)
 			if labels == nil {
 				labels = clusterparts.Labels{}
@@ -169,53 +189,63 @@ func (w *trackerModel) check(t interface{ Fatalf(string, ...any) }, tr *Tracker)
 			if !maps.Equal(labels, sl.Labels) {
 				t.Fatalf("slice %s has labels %v, want %v", sl.Name, sl.Labels, labels)
 			}
+
 			if len(sl.Endpoints) == 0 && (families[sl.IPv6] > 1 || len(sl.Ports) > 0) {
 				t.Fatalf("slice %s is empty and no placeholder", sl.Name)
 			}
 		}
+
 		sort.Strings(lines)
 		if expect := w.endpoints(want); !slices.Equal(lines, expect) {
 			t.Fatalf("service %s:\n got %s\nwant %s",
 				key, strings.Join(lines, "\n     "), strings.Join(expect, "\n     "))
 		}
+
 		if want.ExternalName == "" && len(want.Selector) > 0 {
 			for _, f := range want.Families {
 				if families[f == clusterparts.IPv6] == 0 {
 					t.Fatalf("service %s has no slice of %s", key, f)
 				}
 			}
+
 			for _, a := range want.VIPs {
 				if families[a.Is6()] == 0 {
 					t.Fatalf("service %s has no slice of the family of %s", key, a)
 				}
 			}
+
 			if len(families) == 0 {
 				t.Fatalf("service %s has no slice", key)
 			}
 		} else if len(families) > 0 {
 			t.Fatalf("service %s has slices without a selector", key)
 		}
+
 		var wantHand []string
 		for _, h := range w.manual {
 			if h.Namespace == want.Namespace && h.Service == want.Name && want.ExternalName == "" {
 				wantHand = append(wantHand, h.Name)
 			}
 		}
+
 		sort.Strings(wantHand)
 		if !slices.Equal(hand, wantHand) {
 			t.Fatalf("service %s has slices by hand %v, want %v", key, hand, wantHand)
 		}
+
 		got.Slices = nil
 		if !reflect.DeepEqual(got, want) {
 			t.Fatalf("service %s is %+v, want %+v", key, got, want)
 		}
 	}
+
 	if n := tr.services.Len(); n != seen {
 		t.Fatalf("%d services given out, want %d", n, seen)
 	}
 	if n := tr.slices.Len(); n != len(generated) {
 		t.Fatalf("%d slices given out, want %d", n, len(generated))
 	}
+
 	endpoints := 0
 	for key, want := range generated {
 		got, _ := tr.slices.Get(key)
@@ -224,6 +254,7 @@ func (w *trackerModel) check(t interface{ Fatalf(string, ...any) }, tr *Tracker)
 		}
 		endpoints += len(want.Endpoints)
 	}
+
 	st := tr.Stats()
 	if st.Services != len(w.services) || st.Pods != len(w.pods) || st.Nodes != len(w.nodes) ||
 		st.Slices != len(generated) || st.Endpoints != endpoints {
@@ -251,6 +282,7 @@ func randomService(r *rand.Rand, name string) clusterparts.Service {
 	default:
 		s.VIPs = []netip.Addr{v4}
 	}
+
 	if r.Intn(3) == 0 {
 		s.Labels = clusterparts.Labels{"team": pick(r, "x", "y")}
 	}
@@ -260,6 +292,7 @@ func randomService(r *rand.Rand, name string) clusterparts.Service {
 	if r.Intn(10) == 0 {
 		s.Annotations = map[string]string{"service.kubernetes.io/topology-mode": "Auto"}
 	}
+
 	switch r.Intn(10) {
 	case 0: // by hand
 	case 1:
@@ -269,6 +302,7 @@ func randomService(r *rand.Rand, name string) clusterparts.Service {
 	default:
 		s.Selector = clusterparts.Labels{"app": pick(r, "0", "1", "2")}
 	}
+
 	s.Ports = []clusterparts.ServicePort{
 		{Name: "http", Port: 80, TargetPort: pick[uint16](r, 0, 8080), AppProtocol: pick(r, "", "h2c")},
 	}
@@ -280,12 +314,14 @@ func randomService(r *rand.Rand, name string) clusterparts.Service {
 			TargetName: pick(r, "dns", "other"),
 		})
 	}
+
 	if r.Intn(4) == 0 {
 		s.Ports = s.Ports[1:]
 		if len(s.Ports) == 0 {
 			s.Ports = []clusterparts.ServicePort{{Port: 1, TargetName: "dns", Protocol: clusterparts.UDP}}
 		}
 	}
+
 	return s
 }
 
@@ -306,6 +342,7 @@ func randomPod(r *rand.Rand, i int) clusterparts.Pod {
 	if r.Intn(10) > 0 {
 		p.Addrs = append(p.Addrs, netip.AddrFrom4([4]byte{10, 0, byte(r.Intn(2)), byte(i)}))
 	}
+
 	if r.Intn(2) == 0 {
 		p.Addrs = append(p.Addrs, netip.MustParseAddr(fmt.Sprintf("fd00:1::%x", i+1)))
 	}
@@ -315,6 +352,7 @@ func randomPod(r *rand.Rand, i int) clusterparts.Pod {
 	if r.Intn(4) == 0 {
 		p.Hostname, p.Subdomain = "h", pick(r, "s0", "s1")
 	}
+
 	return p
 }
 
@@ -328,6 +366,7 @@ func randomSlice(r *rand.Rand, name string) clusterparts.EndpointSlice {
 			Serving: true,
 		})
 	}
+
 	return s
 }
 
@@ -338,6 +377,7 @@ func TestAgainstOracle(t *testing.T) {
 		w := newTrackerModel()
 		w.needNode = r.Intn(2) == 0
 		needSpace := r.Intn(3) == 0
+
 		tr, err := NewTracker(TrackerConfig{MaxPerSlice: 1 + r.Intn(6), NeedNode: w.needNode, NeedNamespace: needSpace})
 		if err != nil {
 			t.Fatal(err)
@@ -345,17 +385,21 @@ func TestAgainstOracle(t *testing.T) {
 		if needSpace {
 			w.hidden["a"], w.hidden["b"] = true, true
 		}
+
 		early := r.Intn(60) // changes before the first Sync
 		if r.Intn(2) == 0 {
 			early = 0
 		}
+
 		given := map[*clusterparts.EndpointSlice]string{} // published slices and their contents at the time
 		if early == 0 {
 			tr.Sync(0)
 		}
+
 		for step := range 150 {
 			var err error
 			writes := tr.Stats().SliceWrites
+
 			most := ^uint64(0) // limit on slice writes for this change
 			switch r.Intn(13) {
 			case 12:
@@ -410,20 +454,24 @@ func TestAgainstOracle(t *testing.T) {
 				w.pods[p.Key()] = p
 				err = tr.SetPod(p)
 			}
+
 			if err != nil {
 				t.Fatalf("seed %d step %d: %v", seed, step, err)
 			}
+
 			if step < early {
 				if tr.services.Len()+tr.slices.Len() > 0 {
 					t.Fatalf("seed %d step %d: given out before Sync", seed, step)
 				}
 				continue
 			}
+
 			if step == early {
 				tr.Sync(1)
 			} else if got := tr.Stats().SliceWrites - writes; got > most {
 				t.Fatalf("seed %d step %d: %d slices written, at most %d needed", seed, step, got, most)
 			}
+
 			w.check(fatal{t, fmt.Sprintf("seed %d step %d: ", seed, step)}, tr)
 			for key := range w.services {
 				s, _ := tr.services.Get(key)
@@ -434,6 +482,7 @@ func TestAgainstOracle(t *testing.T) {
 				}
 			}
 		}
+
 		for sl, was := range given {
 			if now := fmt.Sprintf("%+v", *sl); now != was {
 				t.Fatalf("seed %d: a slice that was given out has changed:\n%s\n%s", seed, was, now)
@@ -458,12 +507,15 @@ func (w *trackerModel) maxSliceWrites(a, b clusterparts.Pod) uint64 {
 					}
 				}
 			}
+
 			n += uint64(len(groups))
 		}
+
 		if len(s.VIPs) == 0 && n > 0 {
 			n++ // the placeholder's family is unspecified and may change
 		}
 	}
+
 	return n
 }
 

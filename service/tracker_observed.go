@@ -17,10 +17,12 @@ func validateObservedPod(p *clusterparts.Pod) error {
 	if err == nil || p.Node == "" && len(p.Addrs) == 0 {
 		return err
 	}
+
 	valid, ok := withoutInvalidFields(*p)
 	if !ok || len(valid.Addrs) == 0 && len(p.Addrs) > 0 {
 		return err
 	}
+
 	valid.Unread = appendFaults(p.Unread, err)
 	*p = valid
 	return nil
@@ -39,6 +41,7 @@ func (t *Tracker) validatePod(p *clusterparts.Pod) error {
 			return nil
 		}
 	}
+
 	return validateObservedPod(p)
 }
 
@@ -65,10 +68,12 @@ func validateObservedNode(n *clusterparts.Node) error {
 	if err == nil {
 		return nil
 	}
+
 	valid, ok := withoutInvalidFields(*n)
 	if !ok {
 		return err
 	}
+
 	valid.Unread = appendFaults(n.Unread, err)
 	*n = valid
 	return nil

@@ -80,6 +80,7 @@ func (sl *managedSlice) addEndpoint(p *pod, e clusterparts.Endpoint) {
 func (sl *managedSlice) removeEndpoint(at int) {
 	s := sl.editDraft()
 	sl.pods[at].dropEndpointRef(sl, at)
+
 	last := len(sl.pods) - 1
 	if at != last {
 		p := sl.pods[last]
@@ -90,6 +91,7 @@ func (sl *managedSlice) removeEndpoint(at int) {
 		}
 		sl.pods[at], s.Endpoints[at] = p, s.Endpoints[last]
 	}
+
 	sl.pods[last] = nil
 	sl.pods = sl.pods[:last]
 	s.Endpoints = s.Endpoints[:last]
@@ -112,20 +114,24 @@ func (p *pod) endpointIn(v *service, ipv6 bool) (endpointRef, bool) {
 func (v *service) deriveFields() {
 	v.dirty = true
 	v.hasSelector = len(v.Selector) > 0 && v.ExternalName == ""
+
 	v.family, v.anyFamily = familiesOf(&v.Service)
 	v.topologyMode = usesTopologyMode(&v.Service)
 	v.hasNamedPorts = slices.ContainsFunc(v.Ports, func(p clusterparts.ServicePort) bool {
 		return p.TargetPort == 0 && p.TargetName != ""
 	})
+
 	v.ports = portSet{}
 	if !v.hasNamedPorts {
 		v.ports = resolvePorts(v.Ports, nil)
 	}
+
 	l := make(clusterparts.Labels, len(v.Labels)+1)
 	maps.Copy(l, v.Labels)
 	for _, reserved := range [...]string{labelHeadless, clusterparts.LabelServiceName, clusterparts.LabelManagedBy} {
 		delete(l, reserved)
 	}
+
 	if v.Headless {
 		l[labelHeadless] = ""
 	}
@@ -149,6 +155,7 @@ func (v *service) affectedPods() []*pod {
 	for _, sl := range v.slices {
 		all = append(all, sl.pods...)
 	}
+
 	if len(v.selector) > 0 {
 		rarest := slices.MinFunc(v.selector, func(a, b *label) int { return cmp.Compare(len(a.pods), len(b.pods)) })
 		for _, p := range rarest.pods {
@@ -157,6 +164,7 @@ func (v *service) affectedPods() []*pod {
 			}
 		}
 	}
+
 	slices.SortFunc(all, func(a, b *pod) int { return strings.Compare(a.name, b.name) })
 	return slices.Compact(all)
 }
@@ -188,9 +196,11 @@ func (t *Tracker) adoptSlices(sp *namespace, v *service) {
 			p.endpoints = append(p.endpoints, endpointRef{sl, len(kept)})
 			kept, sl.pods = append(kept, e), append(sl.pods, p)
 		}
+
 		if len(kept) != len(s.Endpoints) {
 			sl.editDraft().Endpoints = kept
 		}
+
 		sp.sliceNames[s.Name] = struct{}{}
 		v.slices = append(v.slices, sl)
 		t.stats.Slices++
@@ -214,9 +224,11 @@ func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
 		t.deferToBatch(v.Key(), pods)
 		return
 	}
+
 	if len(pods) == 1 && !v.dirty && t.updateInPlace(v, pods[0]) {
 		return
 	}
+
 	before := 0
 	for _, sl := range v.slices {
 		before += len(sl.pods)
@@ -224,6 +236,7 @@ func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
 			sl.editDraft().Labels = v.labels
 		}
 	}
+
 	var waiting []*endpointGroup
 	for _, p := range pods {
 		for _, ipv6 := range [2]bool{false, true} {
@@ -233,6 +246,7 @@ func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
 				s.updateEndpoint(&e)
 				continue
 			}
+
 			if has {
 				s.slice.removeEndpoint(s.index)
 			}
@@ -241,9 +255,11 @@ func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
 			}
 		}
 	}
+
 	for _, b := range waiting {
 		t.placeEndpoints(sp, v, b)
 	}
+
 	t.reconcilePlaceholders(sp, v)
 	t.publishChanges(sp, v, before)
 }
@@ -262,14 +278,17 @@ func (t *Tracker) updateInPlace(v *service, p *pod) bool {
 			edited = append(edited, ref.slice)
 		}
 	}
+
 	if len(edited) == 0 {
 		return true
 	}
+
 	listed := slices.Clone(v.listed)
 	for _, sl := range edited {
 		listed[sl.listIndex] = sl.draft
 		t.publishSlice(sl)
 	}
+
 	t.publishWithSlices(v, listed)
 	return true
 }
@@ -301,6 +320,7 @@ func (t *Tracker) placeEndpoints(sp *namespace, v *service, b *endpointGroup) {
 			b.pods = b.pods[1:]
 		}
 	}
+
 	mine := func(sl *managedSlice) bool { return sl.ipv6 == b.ipv6 && sl.portsKey == b.ports.key }
 	var open []*managedSlice
 	for _, sl := range v.slices {
@@ -308,10 +328,12 @@ func (t *Tracker) placeEndpoints(sp *namespace, v *service, b *endpointGroup) {
 			open = append(open, sl)
 		}
 	}
+
 	slices.SortStableFunc(open, func(a, b *managedSlice) int { return cmp.Compare(len(b.pods), len(a.pods)) })
 	for _, sl := range open {
 		fill(sl)
 	}
+
 	for len(b.pods) > 0 {
 		var to *managedSlice
 		if len(b.pods) < limit {
@@ -322,16 +344,19 @@ func (t *Tracker) placeEndpoints(sp *namespace, v *service, b *endpointGroup) {
 				}
 			}
 		}
+
 		if to == nil { // reuse a slice that would be deleted: one write instead of two
 			to = v.findEmptySlice(b.ipv6)
 		}
 		if to == nil {
 			to = t.newManagedSlice(sp, v, b.ipv6)
 		}
+
 		s := to.editDraft()
 		if to.portsKey != b.ports.key {
 			to.portsKey, s.Ports = b.ports.key, b.ports.list
 		}
+
 		s.Endpoints = slices.Grow(s.Endpoints, min(len(b.pods), limit-len(to.pods)))
 		fill(to)
 	}
@@ -355,6 +380,7 @@ func (t *Tracker) reconcilePlaceholders(sp *namespace, v *service) {
 			full[boolToInt(sl.ipv6)] = true
 		}
 	}
+
 	need := [2]bool{}
 	if v.hasSelector {
 		need = [2]bool{v.family[0] && !full[0], v.family[1] && !full[1]}
@@ -364,26 +390,31 @@ func (t *Tracker) reconcilePlaceholders(sp *namespace, v *service) {
 			need[f] = true
 		}
 	}
+
 	var placeholder [2]*managedSlice
 	for f, n := range need {
 		if !n {
 			continue
 		}
+
 		for _, sl := range v.slices { // prefer an existing placeholder
 			if boolToInt(sl.ipv6) == f && len(sl.pods) == 0 && sl.portsKey == "" && sl.draft == nil {
 				placeholder[f] = sl
 			}
 		}
+
 		if placeholder[f] == nil {
 			placeholder[f] = v.findEmptySlice(f == 1)
 		}
 		if placeholder[f] == nil {
 			placeholder[f] = t.newManagedSlice(sp, v, f == 1)
 		}
+
 		if sl := placeholder[f]; sl.portsKey != "" {
 			sl.portsKey, sl.editDraft().Ports = "", nil
 		}
 	}
+
 	v.slices = slices.DeleteFunc(v.slices, func(sl *managedSlice) bool {
 		if len(sl.pods) > 0 || placeholder[boolToInt(sl.ipv6)] == sl {
 			return false
@@ -403,6 +434,7 @@ func (t *Tracker) publishChanges(sp *namespace, v *service, before int) {
 			changed = true
 		}
 	}
+
 	t.stats.Endpoints += after - before
 	if changed || after != before { // a deleted slice shows only in the number of endpoints
 		v.dirty = false
@@ -429,6 +461,7 @@ func (t *Tracker) publishService(sp *namespace, v *service) {
 		}
 		listed = append(listed, manual...)
 	}
+
 	t.publishWithSlices(v, listed)
 }
 
@@ -474,12 +507,14 @@ func (t *Tracker) generateSliceName(sp *namespace, v *service) string {
 		h := fnv.New64a()
 		h.Write([]byte(v.Namespace + "/" + v.Name + "/" + strconv.FormatUint(v.nameCounter, 10)))
 		v.nameCounter++
+
 		x := h.Sum64()
 		end := make([]byte, 5)
 		for i := range end {
 			end[i] = letters[x%uint64(len(letters))]
 			x /= uint64(len(letters))
 		}
+
 		name := v.Name + "-" + string(end)
 		_, ours := sp.sliceNames[name]
 		if !ours && sp.manual[name] == nil {
@@ -499,6 +534,7 @@ func resolvePorts(ports []clusterparts.ServicePort, p *pod) portSet {
 			Port:        sp.TargetPort,
 			AppProtocol: sp.AppProtocol,
 		}
+
 		if e.Port == 0 {
 			e.Port = sp.Port
 			if sp.TargetName != "" {
@@ -509,13 +545,16 @@ func resolvePorts(ports []clusterparts.ServicePort, p *pod) portSet {
 						break
 					}
 				}
+
 				if e.Port == 0 {
 					continue
 				}
 			}
 		}
+
 		s.list = append(s.list, e)
 	}
+
 	s.key = portSetKey(s.list)
 	return s
 }
@@ -525,11 +564,13 @@ func portSetKey(ports []clusterparts.EndpointPort) string {
 	if len(ports) == 0 {
 		return ""
 	}
+
 	l := make([]string, len(ports))
 	for i, p := range ports {
 		l[i] = p.Name + " " + string(cmp.Or(p.Protocol, clusterparts.TCP)) + " " + strconv.Itoa(int(p.Port)) + " " +
 			p.AppProtocol
 	}
+
 	slices.Sort(l)
 	return strings.Join(l, "\n")
 }

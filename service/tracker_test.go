@@ -72,6 +72,7 @@ func TestConditions(t *testing.T) {
 		must(t, tr.SetService(s))
 		must(t, tr.SetPod(p))
 		must(t, tr.Sync(0))
+
 		e := tr.get(t, "default/web").Slices[0].Endpoints[0]
 		if got := [3]bool{e.Ready, e.Serving, e.Terminating}; got != c.want {
 			t.Errorf("%+v: got %v", c, got)
@@ -93,6 +94,7 @@ func TestFillOrder(t *testing.T) {
 	for i := range 10 {
 		must(t, tr.SetPod(webPod(i)))
 	}
+
 	must(t, tr.Sync(0))
 	step := func(what string, want []int, writes uint64, change func()) {
 		t.Helper()
@@ -105,36 +107,43 @@ func TestFillOrder(t *testing.T) {
 			t.Errorf("%s: %d writes, want %d", what, got, writes)
 		}
 	}
+
 	step("at first", []int{4, 4, 2}, 0, func() {})
 	step("out of the first", []int{3, 4, 2}, 1, func() { must(t, tr.DeletePod("default/web-0000")) })
 	step("out of the second", []int{3, 2, 2}, 2, func() {
 		must(t, tr.DeletePod("default/web-0004"))
 		must(t, tr.DeletePod("default/web-0005"))
 	})
+
 	step("in: the fullest that has room", []int{4, 2, 2}, 1, func() { must(t, tr.SetPod(webPod(10))) })
 	step("the third empties and goes", []int{4, 2}, 2, func() {
 		must(t, tr.DeletePod("default/web-0008"))
 		must(t, tr.DeletePod("default/web-0009"))
 	})
+
 	name := tr.get(t, "default/web").Slices[0].Name
 	step("all gone: one placeholder", []int{0}, 6, func() {
 		for i := range 11 {
 			must(t, tr.DeletePod(fmt.Sprintf("default/web-%04d", i)))
 		}
 	})
+
 	if sl := tr.get(t, "default/web").Slices[0]; len(sl.Ports) != 0 || name == "" {
 		t.Errorf("placeholder has ports %v", sl.Ports)
 	}
+
 	holder := tr.get(t, "default/web").Slices[0].Name
 	step("the placeholder becomes the first slice", []int{1}, 1, func() { must(t, tr.SetPod(webPod(1))) })
 	if got := tr.get(t, "default/web").Slices[0].Name; got != holder {
 		t.Errorf("placeholder %s was not reused: %s", holder, got)
 	}
+
 	step("the port changes: the slice is rewritten, not replaced", []int{1}, 1, func() {
 		s := webService()
 		s.Ports[0].TargetPort = 9090
 		must(t, tr.SetService(s))
 	})
+
 	if sl := tr.get(t, "default/web").Slices[0]; sl.Name != holder || sl.Ports[0].Port != 9090 {
 		t.Errorf("slice is %+v", *sl)
 	}
@@ -177,10 +186,12 @@ func TestNodeComesLate(t *testing.T) {
 	if got := sliceSizes(tr.get(t, "default/web")); !reflect.DeepEqual(got, []int{0}) {
 		t.Errorf("on an unknown node: %v", got)
 	}
+
 	must(t, tr.SetNode(clusterparts.Node{Name: "n1", Labels: clusterparts.Labels{clusterparts.LabelZone: "z"}}))
 	if e := tr.get(t, "default/web").Slices[0].Endpoints; len(e) != 1 || e[0].Zone != "z" {
 		t.Errorf("node known: %+v", e)
 	}
+
 	must(t, tr.DeleteNode("n1"))
 	if got := sliceSizes(tr.get(t, "default/web")); !reflect.DeepEqual(got, []int{0}) {
 		t.Errorf("node gone before its pod: %v", got)
@@ -194,6 +205,7 @@ func TestRestartRewritesNothing(t *testing.T) {
 			must(t, tr.SetPod(webPod(i)))
 		}
 	}
+
 	one := newTestTracker(t, TrackerConfig{MaxPerSlice: 2})
 	build(one, 0, 1, 2, 3, 4)
 	must(t, one.Sync(0))
@@ -206,10 +218,12 @@ func TestRestartRewritesNothing(t *testing.T) {
 	for _, sl := range before {
 		must(t, two.SetSlice(*sl))
 	}
+
 	must(t, two.Sync(0))
 	if n := two.Stats().SliceWrites; n != 0 {
 		t.Errorf("%d slices written after a restart without a change", n)
 	}
+
 	for _, sl := range before {
 		if after, ok := two.slices.Get(sl.Key()); !ok || !reflect.DeepEqual(*sl, after) {
 			t.Errorf("slice %s is another after a restart", sl.Name)
@@ -221,19 +235,23 @@ func TestRestartRewritesNothing(t *testing.T) {
 	for _, sl := range before {
 		must(t, three.SetSlice(*sl))
 	}
+
 	must(t, three.Sync(0))
 	if n := three.Stats().SliceWrites; n != 1 {
 		t.Errorf("%d slices written after a restart with one change, want 1", n)
 	}
+
 	w := newTrackerModel()
 	w.services["default/web"] = webService()
 	for _, i := range []int{0, 2, 3, 4, 6} {
 		w.pods[webPod(i).Key()] = webPod(i)
 	}
+
 	w.check(t, three)
 	if err := three.SetSlice(*before[0]); err != nil {
 		t.Errorf("own slice after Sync: %v", err)
 	}
+
 	w.check(t, three)
 }
 
@@ -245,6 +263,7 @@ func TestRefusedValueKeepsTheLastGoodOne(t *testing.T) {
 	must(t, tr.Sync(0))
 	good := tr.get(t, "default/web")
 	bad := webService()
+
 	bad.Ports[0].Port = 0
 	bad.VIPs = append(bad.VIPs, netip.MustParseAddr("10.96.0.11"))
 	for range 2 {
@@ -257,11 +276,13 @@ func TestRefusedValueKeepsTheLastGoodOne(t *testing.T) {
 			t.Errorf("both faults should be named: %v", err)
 		}
 	}
+
 	pod := webPod(1)
 	pod.Addrs = []netip.Addr{{}}
 	if err := tr.SetPod(pod); err == nil {
 		t.Error("a pod with an invalid address was taken")
 	}
+
 	slice := clusterparts.EndpointSlice{
 		Namespace: "default",
 		Name:      good.Slices[0].Name,
@@ -271,9 +292,11 @@ func TestRefusedValueKeepsTheLastGoodOne(t *testing.T) {
 	if err := tr.SetSlice(slice); err == nil {
 		t.Error("a slice with the name of the tracker's own was taken")
 	}
+
 	if !reflect.DeepEqual(tr.get(t, "default/web"), good) {
 		t.Error("a refused value changed the service")
 	}
+
 	if n := tr.Stats().Refused; n != 4 {
 		t.Errorf("%d refused, want 4", n)
 	}
@@ -290,6 +313,7 @@ func TestUnreadFieldsAreReported(t *testing.T) {
 	if s := tr.Stats(); s.Unread != 1 || s.Endpoints != 1 || strings.Count(log.String(), "spec.later") != 1 {
 		t.Errorf("%+v\n%s", s, &log)
 	}
+
 	must(t, tr.SetPod(webPod(1)))
 	if tr.Stats().Unread != 0 {
 		t.Error("the pod still counts as unread")
@@ -305,10 +329,12 @@ func TestInvalidFieldsDoNotFreezeRunningPod(t *testing.T) {
 		Name:   "n",
 		Labels: clusterparts.Labels{clusterparts.LabelZone: "z", "note": "x y"},
 	}))
+
 	e := tr.get(t, "default/web").Slices[0].Endpoints[0]
 	if e.Ready || e.Zone != "z" || tr.Stats().Unread != 2 || p.Labels["note"] == "" {
 		t.Errorf("%+v, %+v, the caller's labels: %v", e, tr.Stats(), p.Labels)
 	}
+
 	pending := p
 	pending.Node, pending.Addrs, p.Namespace = "", nil, ""
 	if tr.SetPod(pending) == nil || tr.SetPod(p) == nil {
@@ -334,6 +360,7 @@ func TestWatchPassesSyncedAndRevision(t *testing.T) {
 		tr := newTestTracker(t, TrackerConfig{})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		type ev = clusterparts.Event[clusterparts.Service]
 		var got []ev
 		var end error
@@ -346,6 +373,7 @@ func TestWatchPassesSyncedAndRevision(t *testing.T) {
 				got = append(got, e)
 			}
 		}()
+
 		must(t, tr.SetService(webService()))
 		must(t, tr.SetPod(webPod(1)))
 		time.Sleep(time.Hour)
@@ -353,27 +381,32 @@ func TestWatchPassesSyncedAndRevision(t *testing.T) {
 		if len(got) != 0 {
 			t.Fatalf("before Sync: %v", got)
 		}
+
 		must(t, tr.Sync(7))
 		synctest.Wait()
 		if len(got) != 2 || got[0].Op != clusterparts.Put || len(got[0].Value.Slices[0].Endpoints) != 1 ||
 			got[1].Op != clusterparts.Synced || got[1].Revision != 7 {
 			t.Fatalf("after Sync: %v", got)
 		}
+
 		must(t, tr.Sync(9))
 		synctest.Wait()
 		if len(got) != 3 || got[2].Op != clusterparts.Progress || got[2].Revision != 9 {
 			t.Fatalf("after the second Sync: %v", got)
 		}
+
 		must(t, tr.SetPod(webPod(1))) // the same again
 		synctest.Wait()
 		if len(got) != 3 {
 			t.Fatalf("setting the same again is a change: %v", got[3:])
 		}
+
 		must(t, tr.DeleteService("default/web"))
 		synctest.Wait()
 		if len(got) != 4 || got[3].Op != clusterparts.Delete || got[3].Key != "default/web" {
 			t.Fatalf("after DeleteService: %v", got)
 		}
+
 		cancel()
 		synctest.Wait()
 		if !errors.Is(end, context.Canceled) {
@@ -395,13 +428,16 @@ func BenchmarkOnePod(b *testing.B) {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
 			tr := newTestTracker(b, TrackerConfig{})
 			must(b, tr.SetService(webService()))
+
 			pods := make([]clusterparts.Pod, n)
 			for i := range pods {
 				pods[i] = webPod(i)
 				must(b, tr.SetPod(pods[i]))
 			}
+
 			must(b, tr.Sync(0))
 			b.ReportAllocs()
+
 			i := 0
 			for b.Loop() {
 				p := &pods[i%n]

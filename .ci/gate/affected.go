@@ -29,10 +29,12 @@ func printAffected(out io.Writer, base string) error {
 	if err != nil {
 		return err
 	}
+
 	g, err := readGraph(os.DirFS("."), files)
 	if err != nil {
 		return err
 	}
+
 	dirs := slices.Sorted(maps.Keys(g))
 	if base != "" {
 		changed, errChanged := gitFiles("diff", "-z", "--name-only", "--no-renames", base, "--")
@@ -42,9 +44,11 @@ func printAffected(out io.Writer, base string) error {
 		}
 		dirs = g.affected(append(changed, added...))
 	}
+
 	for _, dir := range dirs {
 		fmt.Fprintln(out, dir)
 	}
+
 	return nil
 }
 
@@ -76,12 +80,14 @@ func readGraph(tree fs.FS, files []string) (graph, error) {
 			strings.Contains("/"+file, "/testdata/") && !isProgram {
 			continue
 		}
+
 		source, err := fs.ReadFile(tree, file)
 		if errors.Is(err, fs.ErrNotExist) { // deleted, but not from the index
 			continue
 		} else if err != nil {
 			return nil, err
 		}
+
 		parsed, err := parser.ParseFile(token.NewFileSet(), file, source, parser.ImportsOnly)
 		if err != nil {
 			return nil, err
@@ -89,11 +95,13 @@ func readGraph(tree fs.FS, files []string) (graph, error) {
 		if g[dir] == nil {
 			g[dir] = &node{testImports: slices.Clone(alsoBuilds[dir])}
 		}
+
 		g[dir].isCommand = g[dir].isCommand || parsed.Name.Name == "main"
 		imports := &g[dir].imports
 		if strings.HasSuffix(file, "_test.go") {
 			imports = &g[dir].testImports
 		}
+
 		for _, spec := range parsed.Imports {
 			imported, _ := strconv.Unquote(spec.Path.Value)
 			if rest, ok := strings.CutPrefix(imported+"/", mainModule+"/"); ok {
@@ -101,6 +109,7 @@ func readGraph(tree fs.FS, files []string) (graph, error) {
 			}
 		}
 	}
+
 	return g, nil
 }
 
@@ -114,11 +123,13 @@ func (g graph) affected(changed []string) []string {
 			}
 		}
 	}
+
 	for _, file := range changed {
 		owner := path.Dir(file)
 		for g[owner] == nil && owner != "." {
 			owner = path.Dir(owner)
 		}
+
 		switch name := path.Base(file); {
 		case strings.HasPrefix(file, ".ci/"), strings.HasPrefix(file, releasesDir+"/"):
 			markBelow(".")
@@ -136,6 +147,7 @@ func (g graph) affected(changed []string) []string {
 			code[owner] = true
 		}
 	}
+
 	maps.DeleteFunc(code, func(_ string, isChanged bool) bool { return !isChanged })
 	hasChanged := func(pattern string) bool {
 		for dir := range code {
@@ -145,6 +157,7 @@ func (g graph) affected(changed []string) []string {
 		}
 		return false
 	}
+
 	for before := -1; before != len(code); {
 		before = len(code)
 		for dir, n := range g {
@@ -153,6 +166,7 @@ func (g graph) affected(changed []string) []string {
 			}
 		}
 	}
+
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(g)), func(dir string) bool {
 		return !code[dir] && !tests[dir] && !slices.ContainsFunc(g[dir].testImports, hasChanged)
 	})

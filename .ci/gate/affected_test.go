@@ -33,10 +33,12 @@ func TestAffected(t *testing.T) {
 		}
 		tree[file] = &fstest.MapFile{Data: []byte(source)}
 	}
+
 	g, err := readGraph(tree, append(slices.Collect(maps.Keys(tree)), "deleted/deleted.go"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const tools = "testdata/released/d18717c/programs/tools"
 	const all = ". alone bench examples/kv low mid " + tools + " tested top user"
 	for changed, want := range map[string]string{

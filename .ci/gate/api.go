@@ -30,10 +30,12 @@ func checkAPI(out io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	current, err := loadPublicPackages()
 	if err != nil {
 		return err
 	}
+
 	broken := 0
 	for _, name := range slices.Sorted(maps.Keys(releases)) {
 		for _, old := range releases[name] {
@@ -46,14 +48,18 @@ func checkAPI(out io.Writer) error {
 			}
 			broken += len(changes)
 		}
+
 		fmt.Fprintf(out, "%s: %d packages compared\n", name, len(releases[name]))
 	}
+
 	if paths := unpinned(current, releases); len(paths) > 0 {
 		fmt.Fprintln(out, "in no release yet:", strings.Join(paths, " "))
 	}
+
 	if broken > 0 {
 		return fmt.Errorf("%d incompatible changes", broken)
 	}
+
 	return nil
 }
 
@@ -63,35 +69,43 @@ func pinAPI(out io.Writer, release string, dirs []string) error {
 	if err != nil {
 		return err
 	}
+
 	current, err := loadPublicPackages()
 	if err != nil {
 		return err
 	}
+
 	var paths []string
 	for _, dir := range dirs {
 		paths = append(paths, filepath.ToSlash(filepath.Join(mainModule, dir)))
 	}
+
 	if len(dirs) == 0 {
 		paths = unpinned(current, releases)
 	}
+
 	files := map[string][]byte{}
 	for _, path := range paths {
 		if current[path] == nil {
 			return fmt.Errorf("%s is no package that users can import", path)
 		}
+
 		name := "root"
 		if dir, ok := strings.CutPrefix(path, mainModule+"/"); ok {
 			name = strings.ReplaceAll(dir, "/", "_")
 		}
+
 		file := filepath.Join(releasesDir, release, "api", name+".export.gz")
 		if _, err := os.Stat(file); err == nil {
 			return fmt.Errorf("%s exists, and a release never changes", file)
 		}
+
 		files[file], err = encodeExport(current[path].fset, current[path].types)
 		if err != nil {
 			return err
 		}
 	}
+
 	for _, file := range slices.Sorted(maps.Keys(files)) {
 		err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, files[file], 0o644))
 		if err != nil {
@@ -99,6 +113,7 @@ func pinAPI(out io.Writer, release string, dirs []string) error {
 		}
 		fmt.Fprintln(out, file)
 	}
+
 	return nil
 }
 
@@ -107,11 +122,13 @@ func unpinned(current map[string]*publicPackage, releases map[string][]*types.Pa
 	maps.DeleteFunc(rest, func(_ string, p *publicPackage) bool {
 		return !slices.ContainsFunc(p.types.Scope().Names(), token.IsExported)
 	})
+
 	for _, release := range releases {
 		for _, p := range release {
 			delete(rest, p.Path())
 		}
 	}
+
 	return slices.Sorted(maps.Keys(rest))
 }
 
@@ -135,33 +152,40 @@ func loadPublicPackages() (map[string]*publicPackage, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		var paths []string
 		for _, p := range all {
 			if p.Name != "main" && len(p.GoFiles) > 0 && isPublic(p.ImportPath) {
 				paths = append(paths, p.ImportPath)
 			}
 		}
+
 		all, err = goList(dir, append([]string{"-export", "-deps"}, paths...)...)
 		if err != nil {
 			return nil, err
 		}
+
 		exports := map[string]string{}
 		for _, p := range all {
 			exports[p.ImportPath] = p.Export
 		}
+
 		fset, world := token.NewFileSet(), map[string]*types.Package{}
 		compiled := importer.ForCompiler(fset, "gc", func(path string) (io.ReadCloser, error) {
 			return os.Open(exports[path])
 		})
+
 		for path := range exports {
 			world[path], err = compiled.Import(path)
 			if err != nil {
 				return nil, err
 			}
 		}
+
 		for _, path := range paths {
 			public[path] = &publicPackage{world[path], fset, world}
 		}
 	}
+
 	return public, nil
 }

@@ -54,20 +54,24 @@ func readTests(dir fs.FS) (*testPackage, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, file := range files {
 		source, err := fs.ReadFile(dir, file)
 		if err != nil {
 			return nil, err
 		}
+
 		parsed, err := parser.ParseFile(token.NewFileSet(), file, source, parser.SkipObjectResolution)
 		if err != nil {
 			return nil, err
 		}
+
 		p.isCommand = p.isCommand || strings.TrimSuffix(parsed.Name.Name, "_test") == "main"
 		for _, decl := range parsed.Decls {
 			p.addDeclaration(decl)
 		}
 	}
+
 	slices.Sort(p.tests)
 	p.tests = slices.Compact(p.tests)
 	return p, nil
@@ -109,6 +113,7 @@ func (p *testPackage) addReferences(from string, n ast.Node) {
 			}
 			return false
 		}
+
 		return true
 	})
 }
@@ -121,12 +126,14 @@ func (p *testPackage) mayUseRealClock(test string) bool {
 	if direct["synctest.Test"] {
 		all = direct
 	}
+
 	for name := range all {
 		if outsideBubbles.MatchString(name) ||
 			!direct["synctest.Test"] && usesClock.MatchString(name) && !usesNoClock.MatchString(name) {
 			return true
 		}
 	}
+
 	return p.isCommand && !direct["synctest.Test"] // its tests run the program
 }
 
@@ -140,5 +147,6 @@ func (p *testPackage) reachable(from string, throughMethods bool) map[string]boo
 			}
 		}
 	}
+
 	return seen
 }

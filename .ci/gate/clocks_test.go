@@ -15,6 +15,7 @@ func TestClocks(t *testing.T) {
 		func TestMain(m *testing.M) { nstest.Main(m) }
 		func Testify() {}
 		`
+
 	const independent, realClock = "^(TestX)$ 0 true\n", "^()$ 1 true\n"
 	for body, want := range map[string]string{
 		`t.Run("a", func(t *testing.T) { os.Open("f") })`: independent,
@@ -30,6 +31,7 @@ func TestClocks(t *testing.T) {
 	} {
 		expectClocks(t, "package p"+shared+"func TestX(t *testing.T) { "+body+" }", want)
 	}
+
 	expectClocks(t, "package main; func TestX(t *testing.T) {}", "^()$ 1 false\n")
 	expectClocks(t, "package p; func Example() {}; func FuzzX(f *testing.F) {}", "^(Example|FuzzX)$ 0 false\n")
 	expectClocks(t, "package p; func TestX(t *testing.T) { servertest.Run(t) }", "^()$ 1 true\n")

@@ -20,9 +20,11 @@ func incompatibleChanges(old, now *types.Package, world map[string]*types.Packag
 			c.compareObjects(old.Scope().Lookup(name), now.Scope().Lookup(name))
 		}
 	}
+
 	for i := 0; i < len(c.pending); i++ { // a definition may lead to further types
 		c.compareDefinitions(c.pending[i].Type().(*types.Named), c.successors[c.pending[i]])
 	}
+
 	slices.Sort(c.changes)
 	return slices.Compact(c.changes)
 }
@@ -57,6 +59,7 @@ func (c *comparison) compareObjects(old, now types.Object) {
 		c.report(old.Name(), "changed from %s to %s", old, now)
 		return
 	}
+
 	c.requireSame(old.Name(), old.Type(), now.Type())
 	if old, ok := old.(*types.Const); ok {
 		if value := now.(*types.Const).Val(); old.Val().ExactString() != value.ExactString() {
@@ -119,6 +122,7 @@ func (c *comparison) same(old, now types.Type) bool {
 	case *types.Named:
 		return c.sameNamed(old, now)
 	}
+
 	return false
 }
 
@@ -155,10 +159,12 @@ func (c *comparison) sameNamed(old *types.Named, now types.Type) bool {
 				return c.same(args.At(i), now.TypeArgs().At(i))
 			})
 	}
+
 	name := old.Obj()
 	if name.Pkg() == nil { // error, comparable
 		return types.Identical(old, now)
 	}
+
 	if c.successors[name] == nil {
 		// A type that users cannot name is whatever stands in its place. One of another public package is compared
 		// there.
@@ -171,6 +177,7 @@ func (c *comparison) sameNamed(old *types.Named, now types.Type) bool {
 			c.pending = append(c.pending, name)
 		}
 	}
+
 	return c.successors[name] != nil && sameDeclaration(c.successors[name], now, old.TypeParams().Len() > 0)
 }
 
@@ -201,11 +208,13 @@ func (c *comparison) compareDefinitions(old *types.Named, now types.Type) {
 		c.report(subject, "is no defined type any more")
 		return
 	}
+
 	if old.TypeParams().Len() > 0 || named.TypeArgs().Len() == 0 {
 		if !c.sameTypeParams(old.TypeParams(), named.TypeParams()) {
 			c.report(subject, "its type parameters have changed")
 		}
 	}
+
 	switch before := old.Underlying().(type) {
 	case *types.Struct:
 		c.compareFields(subject, old, now)
@@ -214,6 +223,7 @@ func (c *comparison) compareDefinitions(old *types.Named, now types.Type) {
 	default:
 		c.requireSame(subject, before, now.Underlying())
 	}
+
 	c.compareMethods(subject, old, now)
 	c.compareMethods(subject, types.NewPointer(old), types.NewPointer(now))
 }
@@ -224,14 +234,17 @@ func (c *comparison) compareFields(subject string, old, now types.Type) {
 		c.report(subject, "is no struct any more")
 		return
 	}
+
 	if types.Comparable(old) && !types.Comparable(now) {
 		c.report(subject, "is not comparable any more")
 	}
+
 	for _, name := range fieldNames(old, map[types.Type]bool{}) {
 		field, path := selectField(old, name)
 		if field == nil { // hidden by a method, or ambiguous
 			continue
 		}
+
 		switch successor, pathNow := selectField(now, name); {
 		case successor == nil:
 			c.report(subject+"."+name, "removed")
@@ -248,10 +261,12 @@ func fieldNames(t types.Type, seen map[types.Type]bool) (names []string) {
 	if pointer, ok := t.Underlying().(*types.Pointer); ok {
 		t = pointer.Elem()
 	}
+
 	s, ok := t.Underlying().(*types.Struct)
 	if !ok || seen[s] {
 		return nil
 	}
+
 	seen[s] = true
 	for field := range s.Fields() {
 		if field.Exported() {
@@ -261,6 +276,7 @@ func fieldNames(t types.Type, seen map[types.Type]bool) (names []string) {
 			names = append(names, fieldNames(field.Type(), seen)...)
 		}
 	}
+
 	return names
 }
 
@@ -277,11 +293,13 @@ func (c *comparison) compareInterfaces(subject string, old *types.Interface, now
 		c.report(subject, "changed from %s to %s", old, now.Underlying())
 		return
 	}
+
 	methods := slices.Collect(old.Methods())
 	if slices.ContainsFunc(methods, func(m *types.Func) bool { return !m.Exported() }) {
 		// Only its own package implements it.
 		return
 	}
+
 	for method := range after.Methods() {
 		if !slices.ContainsFunc(methods, func(m *types.Func) bool { return m.Name() == method.Name() }) {
 			c.report(subject+"."+method.Name(), "added to an interface that programs implement")

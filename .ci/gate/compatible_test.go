@@ -28,6 +28,7 @@ func compile(t *testing.T, sources ...string) (world, *token.FileSet) {
 			t.Fatal(err)
 		}
 	}
+
 	return w, fset
 }
 
@@ -35,14 +36,17 @@ func compile(t *testing.T, sources ...string) (world, *token.FileSet) {
 func changesOf(t *testing.T, path string, old, now []string) []string {
 	t.Helper()
 	before, fset := compile(t, old...)
+
 	packed, err := encodeExport(fset, before[path])
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pinned, err := decodeExport(packed)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	after, _ := compile(t, now...)
 	return incompatibleChanges(pinned[0], after[path], after)
 }
@@ -63,6 +67,7 @@ func TestTypesMoveBehindAliases(t *testing.T) {
 		type Table[T any] struct{}
 		func (*Table[T]) Put(T) {}
 		`
+
 	const stays = `
 		type Config struct { Run func(*Running) error }
 		`
@@ -72,6 +77,7 @@ func TestTypesMoveBehindAliases(t *testing.T) {
 		const Loopback = runner.Loopback
 		type Table[T any] = runner.Table[T]
 		`
+
 	const user = `package user; import "cluster"; func Start(*cluster.Running) {}`
 	old := []string{"package cluster" + moved + stays, user}
 	for name, c := range map[string]struct {
@@ -96,6 +102,7 @@ func TestTypesMoveBehindAliases(t *testing.T) {
 			expectChanges(t, changesOf(t, "user", old, now))
 		})
 	}
+
 	t.Run("a copy instead of an alias", func(t *testing.T) {
 		now := []string{
 			"package runner" + moved,

@@ -23,19 +23,23 @@ func readReleases() (map[string][]*types.Package, error) {
 	if len(files) == 0 {
 		return nil, errors.New("there is no API in " + releasesDir)
 	}
+
 	releases := map[string][]*types.Package{}
 	for _, file := range files {
 		packed, err := os.ReadFile(file)
 		if err != nil {
 			return nil, err
 		}
+
 		packages, err := decodeExport(packed)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", file, err)
 		}
+
 		name := filepath.Base(filepath.Dir(filepath.Dir(file)))
 		releases[name] = append(releases[name], packages...)
 	}
+
 	return releases, nil
 }
 
@@ -46,10 +50,12 @@ func decodeExport(packed []byte) ([]*types.Package, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	data, err := io.ReadAll(unpacked)
 	if err != nil {
 		return nil, err
 	}
+
 	exports := map[string][]byte{}
 	if !bytes.HasPrefix(data, []byte("PK")) {
 		path, export, _ := bytes.Cut(data, []byte("\n"))
@@ -60,6 +66,7 @@ func decodeExport(packed []byte) ([]*types.Package, error) {
 			return nil, err
 		}
 	}
+
 	var packages []*types.Package
 	for path, export := range exports {
 		if !isPublic(path) {
@@ -71,6 +78,7 @@ func decodeExport(packed []byte) ([]*types.Package, error) {
 		}
 		packages = append(packages, p)
 	}
+
 	return packages, nil
 }
 
@@ -79,6 +87,7 @@ func unzipModule(data []byte) (map[string][]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	exports := map[string][]byte{}
 	for _, file := range archive.File {
 		if path, ok := strings.CutSuffix(file.Name, ".x"); ok {
@@ -88,6 +97,7 @@ func unzipModule(data []byte) (map[string][]byte, error) {
 			}
 		}
 	}
+
 	return exports, nil
 }
 

@@ -19,10 +19,12 @@ func goList(dir string, args ...string) ([]listedPackage, error) {
 	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Name,Export,GoFiles"}, args...)...)
 	cmd.Dir, cmd.Stderr = dir, os.Stderr
 	cmd.Env = append(cmd.Environ(), "GOOS=linux", "GOARCH=amd64")
+
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("go list in %s: %w", dir, err)
 	}
+
 	var all []listedPackage
 	for decoder := json.NewDecoder(bytes.NewReader(out)); decoder.More(); {
 		var p listedPackage
@@ -31,5 +33,6 @@ func goList(dir string, args ...string) ([]listedPackage, error) {
 		}
 		all = append(all, p)
 	}
+
 	return all, nil
 }

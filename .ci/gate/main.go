@@ -28,6 +28,7 @@ func run(args []string) error {
 	if len(args) == 0 {
 		return errUsage
 	}
+
 	switch command, args := args[0], args[1:]; {
 	case command == "api" && len(args) == 0:
 		return checkAPI(os.Stdout)
@@ -46,5 +47,6 @@ func run(args []string) error {
 	case command == "summary":
 		return summarize(os.Stdout, args, os.Getenv("CI") != "")
 	}
+
 	return errUsage
 }

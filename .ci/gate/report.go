@@ -45,8 +45,10 @@ func report(out io.Writer, in io.Reader, resultsFile string) error {
 				results = append(results, event{"fail", pkg, test, excerpt(string(pending[pkg][test]))})
 			}
 		}
+
 		delete(pending, pkg)
 	}
+
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 64<<20)
 	for lines.Scan() {
@@ -55,6 +57,7 @@ func report(out io.Writer, in io.Reader, resultsFile string) error {
 			fmt.Fprintln(out, lines.Text())
 			continue
 		}
+
 		switch hasEnded := e.Action == "pass" || e.Action == "fail" || e.Action == "skip"; {
 		case e.Action == "build-output":
 			fmt.Fprint(out, e.Output)
@@ -68,21 +71,26 @@ func report(out io.Writer, in io.Reader, resultsFile string) error {
 		case hasEnded:
 			output := string(pending[e.Package][e.Test])
 			delete(pending[e.Package], e.Test)
+
 			// The detector's report goes to whichever test spoke last.
 			if e.Action == "fail" || strings.Contains(output, "WARNING: DATA RACE") {
 				fmt.Fprint(out, output)
 				e.Output = excerpt(output)
 			}
+
 			if e.Action == "skip" {
 				messages := logPrefix.Split(output, -1)
 				e.Output = strings.Join(strings.Fields(messages[len(messages)-1]), " ")
 			}
+
 			results = append(results, e)
 		}
 	}
+
 	for pkg := range pending {
 		flush(pkg, true)
 	}
+
 	return errors.Join(lines.Err(), appendResults(resultsFile, results))
 }
 
@@ -104,10 +112,12 @@ func appendResults(resultsFile string, events []event) error {
 			return err
 		}
 	}
+
 	file, err := os.OpenFile(resultsFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
 	}
+
 	_, err = file.Write(results.Bytes()) // in one piece, since other reports append too
 	return errors.Join(err, file.Close())
 }
@@ -122,6 +132,7 @@ func summarize(out io.Writer, resultsFiles []string, inCI bool) error {
 		if err != nil {
 			return err
 		}
+
 		last := map[string]event{}
 		for line := range bytes.Lines(results) {
 			var e event
@@ -130,6 +141,7 @@ func summarize(out io.Writer, resultsFiles []string, inCI bool) error {
 			}
 			last[strings.TrimPrefix(e.Package, mainModule+"/")+" "+e.Test] = e
 		}
+
 		for test, e := range last {
 			counts[e.Action]++
 			if e.Action == "skip" {
@@ -139,6 +151,7 @@ func summarize(out io.Writer, resultsFiles []string, inCI bool) error {
 			}
 		}
 	}
+
 	var errs []error
 	for _, skip := range slices.Sorted(maps.Keys(skips)) {
 		fmt.Fprintln(out, "skipped", skip)
@@ -146,6 +159,7 @@ func summarize(out io.Writer, resultsFiles []string, inCI bool) error {
 			errs = append(errs, errors.New("CI lacks a right, or a tool that belongs in install_tools: "+skip))
 		}
 	}
+
 	slices.Sort(failures)
 	fmt.Fprint(out, strings.Join(failures, ""))
 	fmt.Fprintf(out, "%d passed, %d failed, %d skipped\n", counts["pass"], counts["fail"], counts["skip"])

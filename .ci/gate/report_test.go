@@ -27,9 +27,11 @@ func TestReport(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	events, _ := exec.CommandContext(t.Context(), "go", "test", "-C", dir, "-vet=off", "-json",
 		"./...").CombinedOutput()
 	results := filepath.Join(dir, "results")
+
 	var out strings.Builder
 	if err := report(&out, bytes.NewReader(append(events, "no JSON\n"...)), results); err != nil {
 		t.Fatal(err)
@@ -37,6 +39,7 @@ func TestReport(t *testing.T) {
 	if err := summarize(&out, []string{results}, false); err != nil {
 		t.Errorf("outside CI: %v", err)
 	}
+
 	for _, want := range []string{
 		"ok  \tm/good\t", "FAIL\tm/bad\t", "--- FAIL: TestFails/sub", "loud", "panic: in a goroutine",
 		"undefined: missing", "no JSON\n",
@@ -48,11 +51,13 @@ func TestReport(t *testing.T) {
 			t.Errorf("%q is missing from\n%s", want, &out)
 		}
 	}
+
 	for _, unwanted := range []string{"quiet", "first", "=== RUN", "PASS"} {
 		if strings.Contains(out.String(), unwanted) {
 			t.Errorf("%q is in\n%s", unwanted, &out)
 		}
 	}
+
 	if err := summarize(&out, []string{results}, true); err == nil || !strings.Contains(err.Error(), "TestTool") ||
 		strings.Contains(err.Error(), "TestLong") {
 		t.Errorf("in CI: %v", err)

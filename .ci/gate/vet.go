@@ -25,17 +25,20 @@ func vetFor(out io.Writer, dir, target string, patterns []string) error {
 	if err != nil {
 		return err
 	}
+
 	findings := map[string]bool{} // a package comes with and without its tests
 	for p := range packages.Postorder(loaded) {
 		for _, e := range p.Errors {
 			findings[e.Error()] = true
 		}
 	}
+
 	if len(findings) == 0 {
 		graph, err := checker.Analyze(slices.DeleteFunc(slices.Clone(vet.Suite), isNewerThanGo), loaded, nil)
 		if err != nil {
 			return err
 		}
+
 		for _, action := range graph.Roots {
 			if action.Err != nil {
 				findings[fmt.Sprintf("%v: %v", action, action.Err)] = true
@@ -45,12 +48,15 @@ func vetFor(out io.Writer, dir, target string, patterns []string) error {
 			}
 		}
 	}
+
 	for _, line := range slices.Sorted(maps.Keys(findings)) {
 		fmt.Fprintln(out, line)
 	}
+
 	if len(findings) > 0 {
 		return fmt.Errorf("vet fails for %s", target)
 	}
+
 	return nil
 }
 

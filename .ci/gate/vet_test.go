@@ -19,6 +19,7 @@ func TestVetSeesTheFilesOfTheOtherSystem(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for target, want := range map[string]string{
 		"linux/arm64":   "",
 		"darwin/arm64":  "self-assignment",

@@ -38,8 +38,10 @@ func Main(works map[string]Work) {
 		fmt.Fprintln(os.Stderr, "usage: contender WORK FILE [ARG…]")
 		os.Exit(2)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
+
 	f, err := works[os.Args[1]](ctx, os.Args[3:])
 	if err == nil {
 		var text []byte
@@ -48,6 +50,7 @@ func Main(works map[string]Work) {
 			err = os.WriteFile(os.Args[2], text, 0o600)
 		}
 	}
+
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
@@ -61,11 +64,13 @@ func Embed(start func(dir string) (stop func() error, err error)) (Figures, erro
 		return Figures{}, err
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // best-effort cleanup
+
 	before, from := runtime.NumGoroutine(), time.Now()
 	stop, err := start(dir)
 	if err != nil {
 		return Figures{}, err
 	}
+
 	f := Figures{ReadyMS: toMillis(time.Since(from)), Goroutines: runtime.NumGoroutine() - before}
 	from = time.Now()
 	err = stop()
@@ -123,6 +128,7 @@ func fillKeys(ctx context.Context, c Cluster) error {
 			}
 		})
 	}
+
 	wg.Wait()
 	return errors.Join(errs...)
 }
@@ -164,11 +170,13 @@ func inTurns(
 	if len(args) != 3 {
 		return Figures{}, errors.New("want CLIENTS DURATION DIR")
 	}
+
 	clients, err1 := strconv.Atoi(args[0])
 	d, err2 := time.ParseDuration(args[1])
 	if err := errors.Join(err1, err2); err != nil {
 		return Figures{}, err
 	}
+
 	stop, err := start(args[2])
 	if stop != nil {
 		defer func() { err = errors.Join(err, stop()) }()
@@ -176,6 +184,7 @@ func inTurns(
 	if err != nil {
 		return Figures{}, err
 	}
+
 	return Figures{}, Turns(func() (float64, error) { return turn(clients, d) })
 }
 
@@ -187,9 +196,11 @@ func Turns(turn func() (float64, error)) error {
 		if err != nil {
 			return err
 		}
+
 		if _, err := fmt.Fprintln(Output, f); err != nil {
 			return err
 		}
+
 		if !lines.Scan() {
 			return lines.Err()
 		}
@@ -207,6 +218,7 @@ var (
 func measureRate(ctx context.Context, d time.Duration, from []int, do func(client, i int) error) (float64, error) {
 	var done atomic.Int64
 	errs := make([]error, len(from))
+
 	var wg sync.WaitGroup
 	began := time.Now()
 	for c := range from {
@@ -218,6 +230,7 @@ func measureRate(ctx context.Context, d time.Duration, from []int, do func(clien
 			}
 		})
 	}
+
 	wg.Wait()
 	return float64(done.Load()) / time.Since(began).Seconds(), errors.Join(append(errs, ctx.Err())...)
 }

@@ -70,23 +70,27 @@ func testTurns(t *testing.T) {
 			}
 			return s, nil
 		}
+
 		var told strings.Builder
 		Input, Output = strings.NewReader("\n\n\n"), &told
 		if _, err := load(start)(t.Context(), []string{"4", "10ms", "DIR"}); err != nil || !s.closed {
 			t.Errorf("%s: %v", name, err)
 		}
+
 		figures := strings.Fields(told.String())
 		for _, f := range figures {
 			if n, err := strconv.ParseFloat(f, 64); err != nil || n <= 0 {
 				t.Errorf("%s: %q is no figure", name, f)
 			}
 		}
+
 		if len(figures) != 4 {
 			t.Errorf("%s: %d figures after the first turn and 3 more", name, len(figures))
 		}
 		if name == "gets" && len(s.kv) != keys {
 			t.Errorf("filled with %d keys", len(s.kv))
 		}
+
 		for _, args := range [][]string{nil, {"4", "10ms"}, {"x", "10ms", "DIR"}, {"4", "x", "DIR"}} {
 			if _, err := load(start)(t.Context(), args); err == nil {
 				t.Errorf("%s: arguments %q are taken", name, args)

@@ -47,15 +47,18 @@ func OneNode(start func(ctx context.Context, dir string, index int, peers, clien
 		if len(args) != 2+2*nodes {
 			return Figures{}, errors.New("want INDEX DIR PEER… CLIENT…")
 		}
+
 		index, err := strconv.Atoi(args[0])
 		if err != nil {
 			return Figures{}, err
 		}
+
 		n, err := start(ctx, args[1], index, args[2:2+nodes], args[2+nodes:])
 		if err != nil {
 			return Figures{}, err
 		}
 		defer func() { err = errors.Join(err, n.Close()) }()
+
 		for lines := bufio.NewScanner(Input); lines.Scan(); {
 			answer := "no"
 			switch lines.Text() {
@@ -75,12 +78,15 @@ func OneNode(start func(ctx context.Context, dir string, index int, peers, clien
 						return Figures{}, err
 					}
 				}
+
 				answer = "yes"
 			}
+
 			if _, err := fmt.Fprintln(Output, answer); err != nil {
 				return Figures{}, err
 			}
 		}
+
 		return Figures{}, nil
 	}
 }
@@ -118,11 +124,13 @@ func (k *failoverCluster) start(ctx context.Context, dir string) error {
 			return err
 		}
 	}
+
 	for i := range nodes {
 		if err := k.spawn(ctx, i); err != nil {
 			return err
 		}
 	}
+
 	return k.waitReady()
 }
 
@@ -133,12 +141,15 @@ func (k *failoverCluster) spawn(ctx context.Context, i int) error {
 		strconv.Itoa(i),
 		filepath.Join(k.dir, strconv.Itoa(i)),
 	}, k.addrs...)
+
 	p := &nodeProcess{cmd: exec.CommandContext(ctx, os.Args[0], args...)}
 	tell, err1 := p.cmd.StdinPipe()
+
 	told, err2 := p.cmd.StdoutPipe()
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
+
 	p.tell, p.told = tell, bufio.NewReader(told)
 	k.procs[i] = p
 	return p.cmd.Start()
@@ -164,27 +175,33 @@ func (k *failoverCluster) timeFailover(ctx context.Context) (float64, error) {
 				lead = i
 			}
 		}
+
 		if err := sleepContext(ctx, 20*time.Millisecond); err != nil {
 			return 0, err
 		}
 	}
+
 	// Let the cluster settle, and kill at a random point of the heartbeat interval.
 	if err := sleepContext(ctx, time.Second+rand.N(500*time.Millisecond)); err != nil {
 		return 0, err
 	}
+
 	p := k.procs[lead]
 	if err := p.cmd.Process.Kill(); err != nil {
 		return 0, err
 	}
+
 	began := time.Now()
 	if ok, err := k.procs[(lead+1)%nodes].sendCommand("put"); err != nil || !ok {
 		return 0, errors.Join(errors.New("no put after the kill"), err)
 	}
+
 	took := time.Since(began)
 	_ = p.cmd.Wait() // killed
 	if err := k.spawn(ctx, lead); err != nil {
 		return 0, err
 	}
+
 	return toMillis(took), k.waitReady()
 }
 

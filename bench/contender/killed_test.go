@@ -36,15 +36,19 @@ func TestOneNode(t *testing.T) {
 		}
 		return l, nil
 	}
+
 	var told strings.Builder
 	Input, Output = strings.NewReader("leads\nput\nleads\nnonsense\nput\n"), &told
+
 	_, err := OneNode(start)(t.Context(), []string{"1", "DIR", "a", "b", "c", "x", "y", "z"})
 	if err != nil || !l.closed || l.puts != 2 {
 		t.Errorf("%v, %+v", err, l)
 	}
+
 	if got := strings.Fields(told.String()); strings.Join(got, " ") != "no yes yes no yes" {
 		t.Error(got)
 	}
+
 	for _, args := range [][]string{nil, {"x", "DIR", "a", "b", "c", "x", "y", "z"}} {
 		if _, err := OneNode(start)(t.Context(), args); err == nil {
 			t.Errorf("%q is taken", args)

@@ -43,6 +43,7 @@ func grantLeases(ctx context.Context, c Leaser, ids []int64) error {
 			}
 		})
 	}
+
 	wg.Wait()
 	return errors.Join(errs...)
 }

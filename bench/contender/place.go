@@ -58,5 +58,6 @@ func PlacePodOf(kind string, i int) PlacePod {
 		p = PlacePodOf([]string{"shapes", "spread", "apart", "affine"}[class%4], class/4%25)
 		p.Name, p.Memory = name, int64(1+class/100)<<27
 	}
+
 	return p
 }

@@ -22,6 +22,7 @@ func Seen(share float64, start func(ctx context.Context, dir string) (Seer, erro
 	return func(ctx context.Context, args []string) (Figures, error) {
 		ctx, stop := context.WithCancel(ctx)
 		defer stop()
+
 		var seen <-chan string
 		var c Seer
 		n := 0
@@ -36,14 +37,17 @@ func Seen(share float64, start func(ctx context.Context, dir string) (Seer, erro
 			if clients != 1 {
 				return 0, errors.New("only for one client")
 			}
+
 			tick := time.NewTicker(seenEvery)
 			defer tick.Stop()
+
 			var took []time.Duration
 			for began := time.Now(); time.Since(began) < d; n++ {
 				key := fmt.Sprint("seen/", n)
 				if err := c.Put(ctx, key, value); err != nil {
 					return 0, err
 				}
+
 				acked := time.Now()
 				select {
 				case k := <-seen:
@@ -53,9 +57,11 @@ func Seen(share float64, start func(ctx context.Context, dir string) (Seer, erro
 				case <-ctx.Done():
 					return 0, ctx.Err()
 				}
+
 				took = append(took, time.Since(acked))
 				<-tick.C
 			}
+
 			slices.Sort(took)
 			return took[int(share*float64(len(took)-1))].Seconds() * 1000, nil
 		})

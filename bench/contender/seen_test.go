@@ -33,15 +33,18 @@ func testSeen(t *testing.T) {
 	if _, err := Seen(0.5, start)(t.Context(), []string{"1", "30ms", "DIR"}); err != nil || !s.closed {
 		t.Error(err)
 	}
+
 	figures := strings.Fields(told.String())
 	for _, f := range figures {
 		if ms, err := strconv.ParseFloat(f, 64); err != nil || ms < 0 || ms > 1000 {
 			t.Errorf("%q is no time", f)
 		}
 	}
+
 	if len(figures) != 2 || len(s.kv) < 2 {
 		t.Errorf("%d figures of %d puts", len(figures), len(s.kv))
 	}
+
 	if _, err := Seen(0.5, start)(t.Context(), []string{"2", "30ms", "DIR"}); err == nil {
 		t.Error("two clients are taken")
 	}

@@ -67,15 +67,18 @@ func PodLife(seed uint64, pods, changes int) []TrackedPod {
 	for i := range live {
 		live[i] = TrackedPod{Number: i, Ready: true}
 	}
+
 	out := make([]TrackedPod, 0, changes)
 	for range changes {
 		if len(live) <= pods/2 || len(live) >= 2*pods {
 			grows = len(live) <= pods/2
 		}
+
 		come := 1
 		if grows {
 			come = 4
 		}
+
 		i := r.IntN(len(live))
 		p := &live[i]
 		switch kind := r.IntN(10); {
@@ -90,11 +93,13 @@ func PodLife(seed uint64, pods, changes int) []TrackedPod {
 		default:
 			p.Ready = !p.Ready
 		}
+
 		out = append(out, *p)
 		if p.Gone {
 			live[i] = live[len(live)-1]
 			live = live[:len(live)-1]
 		}
 	}
+
 	return out
 }

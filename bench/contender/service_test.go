@@ -12,6 +12,7 @@ func TestPodLife(t *testing.T) {
 	for i := range pods {
 		live[i] = TrackedPod{Number: i, Ready: true}
 	}
+
 	least, most := pods, pods
 	for i, p := range PodLife(7, pods, 10_000) {
 		old, there := live[p.Number]
@@ -24,8 +25,10 @@ func TestPodLife(t *testing.T) {
 		default:
 			live[p.Number] = p
 		}
+
 		least, most = min(least, len(live)), max(most, len(live))
 	}
+
 	if least > pods/2 || most < 2*pods || most > 3*pods {
 		t.Errorf("between %d and %d pods", least, most)
 	}

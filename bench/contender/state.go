@@ -66,6 +66,7 @@ func putAll(ctx context.Context, c Big, from, to int, key func(i int) int) error
 	errs := make([]error, clients)
 	var next atomic.Int64
 	next.Store(int64(from))
+
 	var wg sync.WaitGroup
 	for n := range clients {
 		wg.Go(func() {
@@ -74,15 +75,18 @@ func putAll(ctx context.Context, c Big, from, to int, key func(i int) int) error
 				if i >= to {
 					return
 				}
+
 				keys := make([]string, 0, each)
 				for j := i; j < min(i+each, to); j++ {
 					keys = append(keys, stateKey(key(j)))
 				}
+
 				slices.Sort(keys)
 				errs[n] = c.PutAll(ctx, slices.Compact(keys), value)
 			}
 		})
 	}
+
 	wg.Wait()
 	return errors.Join(errs...)
 }
@@ -94,30 +98,37 @@ func OfState(start func(ctx context.Context, dir string) (Big, error)) Work {
 			// Flush the other contender's writes before measuring.
 			return f, err
 		}
+
 		began := time.Now()
 		c, err := start(ctx, args[0])
 		if err != nil {
 			return f, err
 		}
 		defer func() { err = errors.Join(err, c.Close()) }()
+
 		if _, err := c.Get(ctx, stateKey(StateKeys/2)); err != nil {
 			return f, err
 		}
+
 		f.State.RestartMS = toMillis(time.Since(began))
 		if err := f.State.measureMemory(); err != nil {
 			return f, err
 		}
+
 		f.State.Pages, err = measureRanges(ctx, c, 1000, false)
 		if err != nil {
 			return f, err
 		}
+
 		f.State.Ranges, err = measureRanges(ctx, c, 100, true)
 		if err != nil {
 			return f, err
 		}
+
 		if err := f.State.measureSnapshot(ctx, c, args[0]); err != nil {
 			return f, err
 		}
+
 		return f, f.State.measureReclaim(ctx, c)
 	}
 }
@@ -132,10 +143,12 @@ func (s *State) measureMemory() error {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	s.HeapMB = float64(m.HeapAlloc) / nodes / 1e6
+
 	text, err := os.ReadFile("/proc/self/status")
 	if err != nil {
 		return err
 	}
+
 	for line := range strings.Lines(string(text)) {
 		if rest, ok := strings.CutPrefix(line, "VmRSS:"); ok {
 			kb, err := strconv.ParseFloat(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 64)
@@ -143,6 +156,7 @@ func (s *State) measureMemory() error {
 			return err
 		}
 	}
+
 	return errors.New("no VmRSS")
 }
 
@@ -167,12 +181,15 @@ func measureRanges(ctx context.Context, c Big, n int, bounded bool) (float64, er
 		if bounded {
 			to, limit = stateKey(i+n), 0
 		}
+
 		got, err := c.Range(ctx, stateKey(i), to, limit)
 		if err == nil && got != n {
 			err = fmt.Errorf("%d keys instead of %d", got, n)
 		}
+
 		return err
 	})
+
 	return ops * float64(n), err
 }
 
@@ -183,6 +200,7 @@ func writeUntilStopped(
 ) (took []time.Duration, gap time.Duration, err error) {
 	var mu sync.Mutex
 	errs := make([]error, stateClients)
+
 	last := time.Now()
 	var wg sync.WaitGroup
 	for n := range stateClients {
@@ -193,6 +211,7 @@ func writeUntilStopped(
 					return
 				default:
 				}
+
 				began := time.Now()
 				errs[n] = c.Put(ctx, stateKey(rand.IntN(StateKeys)), value)
 				now := time.Now()
@@ -203,6 +222,7 @@ func writeUntilStopped(
 			}
 		})
 	}
+
 	wg.Wait()
 	return took, max(gap, time.Since(last)), errors.Join(errs...)
 }
@@ -210,10 +230,12 @@ func writeUntilStopped(
 func (s *State) measureSnapshot(ctx context.Context, c Big, dir string) error {
 	stop := make(chan struct{})
 	time.AfterFunc(2*stateTurn, func() { close(stop) })
+
 	without, _, err := writeUntilStopped(ctx, c, stop)
 	if err != nil {
 		return err
 	}
+
 	begun, done := make(chan struct{}), make(chan struct{})
 	failed := error(nil)
 	go func() {
@@ -221,11 +243,13 @@ func (s *State) measureSnapshot(ctx context.Context, c Big, dir string) error {
 		var once sync.Once
 		failed = c.Snapshot(ctx, dir, func() { once.Do(func() { close(begun) }) })
 	}()
+
 	select {
 	case <-begun:
 	case <-done:
 		return errors.Join(errors.New("there was no snapshot"), failed)
 	}
+
 	with, _, err := writeUntilStopped(ctx, c, done)
 	<-done
 	s.SnapshotP99 = p99(with) / p99(without)
@@ -242,6 +266,7 @@ func (s *State) measureReclaim(ctx context.Context, c Big) error {
 	if err := putAll(ctx, c, 0, StateKeys/3, func(int) int { return rand.IntN(StateKeys) }); err != nil {
 		return err
 	}
+
 	stop := make(chan struct{})
 	failed := make(chan error, 1)
 	go func() {
@@ -250,6 +275,7 @@ func (s *State) measureReclaim(ctx context.Context, c Big) error {
 		close(stop)
 		failed <- err
 	}()
+
 	_, gap, err := writeUntilStopped(ctx, c, stop)
 	s.GapMS = toMillis(gap)
 	return errors.Join(err, <-failed)

@@ -68,6 +68,7 @@ func watchWorkload(
 	return func(ctx context.Context, args []string) (Figures, error) {
 		ctx, stop := context.WithCancel(ctx)
 		defer stop()
+
 		w := &watchers{ctx: ctx, key: key, began: time.Now()}
 		return inTurns(args, func(dir string) (_ func() error, err error) {
 			w.c, err = start(ctx, dir)
@@ -92,6 +93,7 @@ func (w *watchers) begin(clients int, prefix func(int) string) error {
 	if prefix(0) == prefix(clients-1) {
 		w.fan = clients
 	}
+
 	const starters = 64
 	errs := make([]error, starters)
 	var wg sync.WaitGroup
@@ -107,6 +109,7 @@ func (w *watchers) begin(clients int, prefix func(int) string) error {
 			}
 		})
 	}
+
 	wg.Wait()
 	return errors.Join(errs...)
 }
@@ -141,6 +144,7 @@ func (w *watchers) measureLatency(perSecond int, d time.Duration) (float64, erro
 	w.clear()
 	puts := int(d.Seconds() * float64(perSecond))
 	errs := make([]error, puts)
+
 	var wg sync.WaitGroup
 	from := time.Now()
 	for i := range puts {
@@ -148,6 +152,7 @@ func (w *watchers) measureLatency(perSecond int, d time.Duration) (float64, erro
 		n := w.n + i
 		wg.Go(func() { errs[i] = w.put(n) })
 	}
+
 	wg.Wait()
 	w.n += puts
 	if err := errors.Join(errs...); err != nil {
@@ -156,10 +161,12 @@ func (w *watchers) measureLatency(perSecond int, d time.Duration) (float64, erro
 	if err := w.wait(puts); err != nil {
 		return 0, err
 	}
+
 	var late []time.Duration
 	for i := range w.all {
 		late = append(late, w.all[i].late...)
 	}
+
 	slices.Sort(late)
 	return late[len(late)*99/100].Seconds() * 1000, nil
 }
@@ -172,6 +179,7 @@ func (w *watchers) measureThroughput(d time.Duration) (float64, error) {
 			return 0, err
 		}
 	}
+
 	rate := float64(w.seen.Load()) / time.Since(from).Seconds()
 	w.n += puts
 	return rate, w.wait(puts)

@@ -23,6 +23,7 @@ func (s *watchable) Put(ctx context.Context, key string, value []byte) error {
 	err := s.store.Put(ctx, key, value)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for prefix, all := range s.saw {
 		for _, saw := range all {
 			if strings.HasPrefix(key, prefix) {
@@ -33,6 +34,7 @@ func (s *watchable) Put(ctx context.Context, key string, value []byte) error {
 			}
 		}
 	}
+
 	return err
 }
 
@@ -59,23 +61,28 @@ func testWatches(t *testing.T) {
 		if _, err := work(start)(t.Context(), []string{"20", "40ms", "DIR"}); err != nil || !s.closed {
 			t.Errorf("%s: %v", name, err)
 		}
+
 		figures := strings.Fields(told.String())
 		for _, f := range figures {
 			if n, err := strconv.ParseFloat(f, 64); err != nil || n <= 0 || name != "rate" && n > 1000 {
 				t.Errorf("%s: figure %q", name, f)
 			}
 		}
+
 		if len(figures) != 2 || len(s.kv) == 0 {
 			t.Errorf("%s: %d figures", name, len(figures))
 		}
 	}
+
 	// A lost event is an error.
 	defer func(d time.Duration) { eventTimeout = d }(eventTimeout)
 	eventTimeout = 50 * time.Millisecond
+
 	s := &watchable{store: store{kv: map[string][]byte{}}, saw: map[string][]func([]byte){}, lost: 7}
 	_, err := WatchOne(500, func(context.Context, string) (Watched, error) {
 		return s, nil
 	})(t.Context(), []string{"20", "40ms", "DIR"})
+
 	if err == nil {
 		t.Error("an event was lost, and nobody noticed")
 	}

@@ -48,11 +48,14 @@ func (s *emptyServer) Put(_ context.Context, r *pb.PutRequest) (*pb.PutResponse,
 	s.mu.RLock()
 	isWatched := len(s.watches) > 0
 	s.mu.RUnlock()
+
 	if !isWatched {
 		return &pb.PutResponse{Header: newHeader()}, nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	header, events := newHeader(), []*mvccpb.Event{{Kv: &mvccpb.KeyValue{Key: r.Key, Value: r.Value, ModRevision: 2}}}
 	for stream, count := range s.watches {
 		for id := range count {
@@ -61,6 +64,7 @@ func (s *emptyServer) Put(_ context.Context, r *pb.PutRequest) (*pb.PutResponse,
 			}
 		}
 	}
+
 	return &pb.PutResponse{Header: header}, nil
 }
 

@@ -41,6 +41,7 @@ func startOurs(ctx context.Context, dir string) (addrs []string, stop func() err
 		}
 		return err
 	}
+
 	for i := range 3 {
 		store, err := raftstore.Open(raftstore.Config{
 			Name:            fmt.Sprint("n", i),
@@ -51,8 +52,10 @@ func startOurs(ctx context.Context, dir string) (addrs []string, stop func() err
 		if err != nil {
 			return nil, nil, errors.Join(err, stop())
 		}
+
 		stores, join = append(stores, store), append(join, store.AdvertisedHost())
 	}
+
 	for i, store := range stores {
 		server, err := etcdapi.Open(etcdapi.Config{Store: store, Listen: "127.0.0.1:0"})
 		if err := errors.Join(err, store.WaitReady(ctx)); err != nil {
@@ -63,6 +66,7 @@ func startOurs(ctx context.Context, dir string) (addrs []string, stop func() err
 			addrs[0], addrs[i] = addrs[i], addrs[0]
 		}
 	}
+
 	return addrs, stop, nil
 }
 
@@ -103,6 +107,7 @@ func (c *clients) Watch(ctx context.Context, prefix string, saw func([]byte)) er
 	if first := <-responses; !first.Created {
 		return errors.Join(errors.New("the watch was not made"), first.Err())
 	}
+
 	c.watches.Go(func() {
 		for response := range responses {
 			for _, event := range response.Events {
@@ -110,6 +115,7 @@ func (c *clients) Watch(ctx context.Context, prefix string, saw func([]byte)) er
 			}
 		}
 	})
+
 	return nil
 }
 

@@ -48,6 +48,7 @@ func withPodTokens(
 			<-ctx.Done()
 			return nil
 		}
+
 		l := accessLab{Cluster: servertest.Start(t, servertest.Config{Cluster: local})}
 		test(t, l, func() (r tokenRun) {
 			t.Helper()
@@ -74,19 +75,23 @@ func TestAccessOfPodsIsRenewed(t *testing.T) {
  {serviceAccountToken: {path: t, audience: vault, expirationSeconds: 600}}, {configMap: {name: m}}, {clusterTrustBundle: {name: b, path: b}}]}}]}}`)
 			r := next()
 			expectUser(user, withBearer(l.Client, r.read(podtoken.Volume, "token")))
+
 			host := l.Get("/api/v1/namespaces/default/services/kubernetes").At("spec.clusterIP")
 			if len(r.Mounts) != 1 || r.Env["KUBERNETES_SERVICE_HOST"] != host ||
 				r.read(podtoken.Volume, "ca.crt") != string(ca) || r.read("v", "b") != string(ca) {
 				t.Errorf("it runs as %+v", r.Pod)
 			}
+
 			l.Do("MERGE", accessMaps+"/m", "data: {a: new}")
 			time.Sleep(11 * time.Minute)
 			review := l.Do("POST", accessTokens, "spec: {audiences: [vault], token: "+r.read("v", "t")+"}")
+
 			extra := review.At("status.user.extra")
 			if r.read("v", "a") != "new" || !strings.Contains(extra, pod.At("metadata.uid")) ||
 				!strings.Contains(extra, l.Get("/api/v1/nodes/n1").At("metadata.uid")) {
 				t.Error(r.read("v", "a"), review.Body)
 			}
+
 			l.check(l.Server.RotateAuthority(t.Context()))
 			time.Sleep(time.Minute)
 			expectUser(user, withBearer(l.Client, r.read(podtoken.Volume, "token")))
@@ -95,6 +100,7 @@ func TestAccessOfPodsIsRenewed(t *testing.T) {
 				"POST", pods,
 				"{metadata: {name: q}, spec: {serviceAccountName: shy, containers: [{name: c, image: i}]}}")
 			l.Do("POST", accessAccounts, "{metadata: {name: shy}, automountServiceAccountToken: false}")
+
 			for spec, mounts := range map[string]int{
 				"automountServiceAccountToken: false":                         0,
 				"serviceAccountName: shy":                                     0,
@@ -117,6 +123,7 @@ func TestAccessOfAWorkerIsOnlyForItsPods(t *testing.T) {
 			NodeSelector: clusterparts.Labels{"kubernetes.io/hostname": "w1"},
 		})
 		l.check(err)
+
 		r := next()
 		for worker, isOwn := range map[string]bool{"w1": true, "w2": false} {
 			c, err := l.Node(worker).DialAddon(t.Context(), "", "podtoken")
@@ -127,10 +134,12 @@ func TestAccessOfAWorkerIsOnlyForItsPods(t *testing.T) {
 			if bytes.Contains(answer, []byte(`"tokens"`)) != isOwn {
 				t.Errorf("%s gets %s", worker, answer)
 			}
+
 			if _, err := l.Node(worker).KV.Get(t.Context(), pki.StoreKey); !errors.Is(err, raftstore.ErrDenied) {
 				t.Errorf("reading the authority: %v", err)
 			}
 		}
+
 		l.Partition("w1")
 		r.end()
 		expectUser(user, withBearer(l.Client, next().read(podtoken.Volume, "token")))
@@ -139,11 +148,13 @@ func TestAccessOfAWorkerIsOnlyForItsPods(t *testing.T) {
 		l.check(os.RemoveAll(r.VolumeDir(podtoken.Volume))) // as a reboot does
 		_, err = l.Start("w1")
 		l.check(err)
+
 		r = next()
 		if r.read(podtoken.Volume, "namespace") != "shop" || r.read(podtoken.Volume, "token") != "" ||
 			r.Env["KUBERNETES_SERVICE_PORT"] != "443" {
 			t.Errorf("after a reboot it runs as %+v", r.Pod)
 		}
+
 		l.Heal()
 		time.Sleep(time.Minute)
 		expectUser(user, withBearer(l.Client, r.read(podtoken.Volume, "token")))

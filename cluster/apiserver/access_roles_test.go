@@ -42,12 +42,14 @@ func TestAccessToEachRouteNeedsARole(t *testing.T) {
 			}
 			tried++
 		}
+
 		versions := []string{"/api/v1"}
 		for _, group := range kube.As[metav1.APIGroupList](c.Get("/apis").Object).Groups {
 			for _, v := range group.Versions {
 				versions = append(versions, "/apis/"+v.GroupVersion)
 			}
 		}
+
 		for _, base := range versions {
 			try(base, "GET")
 			for _, r := range kube.As[metav1.APIResourceList](c.Get(base).Object).APIResources {
@@ -58,6 +60,7 @@ func TestAccessToEachRouteNeedsARole(t *testing.T) {
 				} else if strings.HasPrefix(plural, "selfsubject") {
 					openTo = "POST"
 				}
+
 				try(base+scope+plural+"/x/"+sub, openTo)
 				if sub == "" {
 					try(base+scope+plural, openTo)
@@ -65,17 +68,20 @@ func TestAccessToEachRouteNeedsARole(t *testing.T) {
 				}
 			}
 		}
+
 		for _, path := range []string{
 			"/api", "/apis", "/openapi/v2", "/openapi/v3", "/ui/state.json", "/ui/session.json",
 		} {
 			try(path, "GET")
 		}
+
 		for _, path := range []string{
 			"/.well-known/openid-configuration", "/openid/v1/jwks", "/metrics", "/healthz/x", "/version/x",
 			"//api/v1/secrets",
 		} {
 			try(path, "")
 		}
+
 		// Neither its namespace in the path of a kind without one, nor a path that looks like discovery, gets it
 		// further.
 		for _, path := range []string{
@@ -83,6 +89,7 @@ func TestAccessToEachRouteNeedsARole(t *testing.T) {
 		} {
 			c.As("neighbour").Refused(404, "", "GET", path, "")
 		}
+
 		if tried < 150 {
 			t.Errorf("discovery has only %d routes", tried)
 		}
@@ -98,6 +105,7 @@ func TestAccessFollowsRoles(t *testing.T) {
 		ann.Refused(403, "", "GET", "/api/v1/configmaps", "")
 		ann.Refused(403, "", "GET", secrets, "")
 		c.As("bob", "ann").Refused(403, "", "GET", accessMaps, "")
+
 		for verb, want := range map[string]string{"list": "true", "delete": "false"} {
 			asked := "spec: {user: ann, resourceAttributes: {namespace: default, resource: pods, verb: " + verb + "}}"
 			for path, client := range map[string]*servertest.Client{
@@ -111,6 +119,7 @@ func TestAccessFollowsRoles(t *testing.T) {
 				}
 			}
 		}
+
 		a := ann.Do("POST", "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", "spec: {namespace: default}")
 		if !strings.Contains(a.Body, "pods/log") {
 			t.Error(a.Body)
@@ -129,10 +138,12 @@ func TestAccessFollowsRoles(t *testing.T) {
 			c.Client, "deputy", "{verbs: [impersonate], apiGroups: [''], resources: [users], resourceNames: [ann]}",
 		).With("Impersonate-User", "ann")
 		expectUser("ann", deputy)
+
 		for _, header := range []string{"User", "Group", "Uid", "Extra-Scope"} {
 			deputy.With("Impersonate-"+header, "system:masters").Refused(403, "cannot impersonate",
 				"GET", accessMaps, "")
 		}
+
 		c.With("Impersonate-Group", "a").Refused(400, "Impersonate-User", "GET", accessMaps, "")
 		expectStreamToLast(ann, 0, 11*time.Second, func() { c.Do("DELETE", bindings+"/ann", "") })
 
@@ -153,6 +164,7 @@ func TestAccessCannotBeEscalated(t *testing.T) {
 		ann.Refused(404, "later", "POST", bindings, bindingOf("eve", "later"))
 		ann.Do("POST", roles,
 			"{metadata: {name: r}, rules: [{verbs: [get], apiGroups: [''], resources: [pods, pods/log], resourceNames: [a]}]}")
+
 		for _, rule := range [][]any{
 			{"*", "", "pods"},
 			{"get", "*", "pods"},
@@ -163,6 +175,7 @@ func TestAccessCannotBeEscalated(t *testing.T) {
 			ann.Refused(403, refusal, "MERGE", roles+"/r",
 				fmt.Sprintf("rules: [{verbs: [%q], apiGroups: [%q], resources: [%q]}]", rule...))
 		}
+
 		clerk := grantRules(c.Client, "clerk", `{verbs: [create, patch], apiGroups: [rbac.authorization.k8s.io], resources: ['*']},
  {verbs: [bind, escalate], apiGroups: ['*'], resources: ['*'], resourceNames: [view, r]}`)
 		clerk.Do("POST", bindings, bindingOf("eve", "view"))

@@ -72,12 +72,14 @@ func (l accessLab) connect(server int, ca, cert, key []byte) *servertest.Client 
 		l.check(err)
 		config.Certificates = []tls.Certificate{pair}
 	}
+
 	transport := &http.Transport{
 		DialContext:       l.network.Host("client").DialContext,
 		TLSClientConfig:   config,
 		ForceAttemptHTTP2: true,
 	}
 	l.T.Cleanup(transport.CloseIdleConnections)
+
 	return &servertest.Client{
 		T:      l.T,
 		HTTP:   &http.Client{Transport: transport},
@@ -95,6 +97,7 @@ func (l accessLab) logIn(u apiserver.User, ttl time.Duration) []*servertest.Clie
 	if config.Host != "https://"+l.Server.Addr().String() {
 		l.T.Errorf("the kubeconfig names %s", config.Host)
 	}
+
 	last := len(l.Clients) - 1
 	return []*servertest.Client{
 		l.connect(last, config.CAData, config.CertData, config.KeyData),
@@ -145,6 +148,7 @@ func TestAccessEndsWithItsCredential(t *testing.T) {
 			expectStreamToLast(c, 0, 11*time.Second, func() { l.check(l.Server.Revoke(t.Context(), "ann")) })
 			expectUser("", c)
 		}
+
 		l.check(l.Node("n2").Secrets.RotateKey(t.Context()))
 		expectUser("bob", bob...)
 		l.check(l.Clients[2].Server.RotateAuthority(t.Context()))
@@ -156,6 +160,7 @@ func TestAccessEndsWithItsCredential(t *testing.T) {
 		if a := l.Get("/api/v1/secrets"); a.At("items.#") != "0" {
 			t.Error(a.Body)
 		}
+
 		if _, err := l.Server.Token(t.Context(), apiserver.User{}, 0); len(kube.FieldErrors(err)) != 2 {
 			t.Errorf("without a name and a ttl: %v", err)
 		}
@@ -183,6 +188,7 @@ func TestAccessToHealthNeedsNoMajority(t *testing.T) {
 		l.Await(endpoints, "subsets.0.addresses.#", "2")
 		l.Await("/apis/discovery.k8s.io/v1/endpointslices?labelSelector=kubernetes.io/service-name%3Dkubernetes",
 			"items.0.endpoints.#", "2")
+
 		for range 2 {
 			c := l.connect(2, nil, nil, nil)
 			c.Get("/livez")
@@ -199,10 +205,12 @@ func TestAccessToHealthNeedsNoMajority(t *testing.T) {
 				Network: l.network.Host("n3"),
 				Listen:  l.Clients[2].Server.Addr().String(),
 			})
+
 			l.check(err)
 			l.Clients[2].Server = server
 			t.Cleanup(func() { server.Close() })
 		}
+
 		l.Heal()
 		l.Await(endpoints, "subsets.0.addresses.#", "3")
 		expectUser("ann", l.logIn(apiserver.User{Name: "ann"}, time.Hour)...)
@@ -228,10 +236,12 @@ func TestAccessByTokensOfAccounts(t *testing.T) {
 				t.Error(a.Body)
 			}
 		}
+
 		a := withBearer(c.Client, issue("")).Get("/openid/v1/jwks")
 		if a.At("keys.0.crv") != "P-256" || a.At("keys.0.d") != "<nil>" {
 			t.Error(a.Body)
 		}
+
 		for _, bound := range [][3]string{
 			{"pods", "spec: {serviceAccountName: robot, containers: [{name: c, image: i}]}", "boundObjectRef: {kind: Pod, name: robot}"},
 			{"secrets", "", "boundObjectRef: {kind: Secret, name: robot}"}, {"serviceaccounts"},
@@ -245,6 +255,7 @@ func TestAccessByTokensOfAccounts(t *testing.T) {
 			c.Do("POST", core+bound[0], "metadata: {name: robot}\n"+bound[1])
 			expectUser("", holder)
 		}
+
 		c.Refused(422, "another service account",
 			"POST", accessAccounts+"/default/token", "spec: {boundObjectRef: {kind: Pod, name: robot}}")
 		for _, own := range []string{"serviceaccounts/default", "configmaps/kube-root-ca.crt", "services/kubernetes"} {
@@ -258,6 +269,7 @@ func TestAccessBySigningRequest(t *testing.T) {
 	inAccessLab(t, cluster.LocalConfig{}, func(t *testing.T, l accessLab) {
 		const requests, approval = "/apis/certificates.k8s.io/v1/certificatesigningrequests",
 			`status: {conditions: [{type: Approved, status: "True"}]}`
+
 		key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 		request := func(group string) string {
 			der, err := x509.CreateCertificateRequest(rand.Reader,
@@ -269,10 +281,12 @@ func TestAccessBySigningRequest(t *testing.T) {
 					Bytes: der,
 				})))
 		}
+
 		l.Refused(422, "system:masters", "POST", requests, request("system:masters"))
 		if a := l.Do("POST", requests, request("dev")+"\n"); a.At("spec.username") != "admin" {
 			t.Error(a.Body)
 		}
+
 		l.Refused(422, "approval", "MERGE", requests+"/eve/status", approval)
 		grantRules(l.Client, "ann", "{verbs: [patch], apiGroups: ['*'], resources: ['*/approval']}").Refused(403,
 			"signers", "MERGE", requests+"/eve/approval", approval)
@@ -299,6 +313,7 @@ func TestAccessIsLimitedAndRecorded(t *testing.T) {
 				}
 			}
 		}
+
 		c.As("bob").Get("/api")
 		c.As().Get("/livez")
 		time.Sleep(2 * time.Second)
@@ -310,6 +325,7 @@ func TestAccessIsLimitedAndRecorded(t *testing.T) {
 		c.With("Impersonate-User", "ann").Do("POST", "/api/v1/namespaces/default/secrets",
 			"{metadata: {name: db}, stringData: {a: hunter2}}")
 	})
+
 	for text, want := range map[string]int{
 		`"code":401`:                           4,
 		`"RequestReceived"`:                    2,
@@ -333,11 +349,14 @@ func TestAccessComesBackAfterTheKeyOfSecretsIsLost(t *testing.T) {
 		server, err := apiserver.Open(apiserver.Config{Node: c.Node("n1")})
 		l.check(err)
 		defer server.Close()
+
 		brief, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
+
 		if server.WaitReady(brief) == nil {
 			t.Error("it has replaced an authority that it cannot open")
 		}
+
 		l.check(server.RotateAuthority(t.Context()))
 		l.check(server.WaitReady(t.Context()))
 	})
@@ -349,6 +368,7 @@ func BenchmarkAccess(b *testing.B) {
 	grantRules(c.Client, "system:serviceaccount:default:default", "{verbs: [get], nonResourceURLs: [/nothing]}")
 	r := httptest.NewRequest("GET", "https://api/nothing", nil)
 	r.Header.Set("Authorization", "Bearer "+c.Do("POST", accessAccounts+"/default/token", "{}").At("status.token"))
+
 	for b.Loop() {
 		w := httptest.NewRecorder()
 		c.Server.Handler().ServeHTTP(w, r)

@@ -58,10 +58,12 @@ func (w *wiring) callAdmit(ctx context.Context, r *webhook.Request) error {
 		Object:      copyMembers(r.New),
 		Old:         copyMembers(r.Old),
 	}
+
 	err := w.cfg.Admit(ctx, a)
 	for _, text := range a.Warnings {
 		r.Warnings.Addf("%s", text)
 	}
+
 	switch errs := kube.FieldErrors(err); {
 	case len(errs) > 0:
 		return apierrors.NewInvalid(r.Type.GroupKind(), r.Name.Name, errs)
@@ -70,14 +72,17 @@ func (w *wiring) callAdmit(ctx context.Context, r *webhook.Request) error {
 	case reflect.DeepEqual(a.Object, cmp.Or(r.New, &kube.Object{}).Object):
 		return nil
 	}
+
 	data, unencodable := json.Marshal(a.Object)
 	changed, err := kube.Decode(data)
 	if err = cmp.Or(unencodable, err); err == nil {
 		err = r.Replace(changed)
 	}
+
 	if err != nil {
 		return fmt.Errorf("apiserver: taking the object from Config.Admit: %w", err)
 	}
+
 	return nil
 }
 

@@ -66,12 +66,15 @@ func (cfg *Config) defaultAndValidate() error {
 	} else {
 		cfg.Logger = cmp.Or(cfg.Logger, cfg.Node.Config().Logger)
 	}
+
 	if _, _, err := net.SplitHostPort(cfg.Listen); cfg.Listen != "" && err != nil {
 		errs.Addf("Listen", "is %.80q; must be host:port", cfg.Listen)
 	}
+
 	cfg.checkAccess(&errs)
 	if cfg.Network == nil {
 		cfg.Network = clusterparts.SystemNetwork{}
 	}
+
 	return errs.Err()
 }

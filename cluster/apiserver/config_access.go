@@ -33,11 +33,13 @@ func (cfg *Config) checkAccess(errs *validation.FieldErrors) {
 			errs.Addf("Limits."+name, "is %d; must be 1 to 1000000, or -1", *limit)
 		}
 	}
+
 	check("Rate", &cfg.Limits.Rate, 500)
 	check("Requests", &cfg.Limits.Requests, 100)
 	check("Streams", &cfg.Limits.Streams, 1000)
 	check("AnonymousRate", &cfg.Limits.AnonymousRate, 50)
 	check("AnonymousConnections", &cfg.Limits.AnonymousConnections, 512)
+
 	cfg.Hosts = slices.Clone(cfg.Hosts)
 	for i, host := range cfg.Hosts {
 		_, err := netip.ParseAddr(host)

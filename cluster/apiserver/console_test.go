@@ -30,6 +30,7 @@ func rollOutConsoleApp(c *servertest.Cluster, key, tag string, replicas int) {
 	names := strings.Split(key, "/")
 	text := strings.NewReplacer("KIND", names[0], "SPACE", names[1], "APP", names[2], "TAG", tag,
 		"COUNT", strconv.Itoa(replicas)).Replace(consoleApp)
+
 	_, _, err := c.Node("n1").Apply(c.T.Context(), []byte(text))
 	if err == nil {
 		_, err = c.Node("n1").Manifests.Wait(c.T.Context(), key)
@@ -53,6 +54,7 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 		rollOutConsoleApp(c, "StatefulSet/default-2/theirs", "v1", 1)
 		c.Get("/ui/state.json")
 		time.Sleep(2 * time.Second)
+
 		shown := func(user, query string) string {
 			a := c.As(strings.Fields(user)...).Get("/ui/state.json?" + query)
 			var found []string
@@ -62,17 +64,21 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 					found = append(found, strings.Replace(path, ".items.0", "", 1))
 				}
 			}
+
 			if strings.Contains(a.Body, "theirs") {
 				found = append(found, "THEIRS")
 			}
+
 			return strings.Join(found, " ")
 		}
+
 		expect := func(user, query, want string) {
 			t.Helper()
 			if got := shown(user, query); got != want {
 				t.Errorf("%s sees %q at %q; want %q", user, got, query, want)
 			}
 		}
+
 		expect("admin system:masters", "",
 			"nodes sets pods services routes volumes images events load store reach.enforced services.endpoints THEIRS")
 		for resource, want := range map[string]string{
@@ -89,6 +95,7 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 				`{apiGroups: ["", apps, networking.k8s.io], resources: [`+resource+`], verbs: [list]}`)
 			expect(resource, "namespace=default", want)
 		}
+
 		grantInDefault(c, "tenant", `{apiGroups: ["*"], resources: ["*"], verbs: ["*"]}`)
 		for query, want := range map[string]string{
 			"default":                         "sets pods services routes volumes images events load services.endpoints",
@@ -103,6 +110,7 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 			expect("tenant", "namespace="+query, want)
 			expect("stranger", "namespace="+query, "")
 		}
+
 		const rbac = "/apis/rbac.authorization.k8s.io/v1/"
 		c.Do("POST", rbac+"clusterroles",
 			`{metadata: {name: nodes}, rules: [{apiGroups: [""], resources: [nodes], verbs: [list]}]}`)
@@ -127,6 +135,7 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 				t.Errorf("without a login, /ui/%s has status %d", path, a.Code)
 			}
 		}
+
 		for _, query := range []string{"", "?view=pod/default/mine-0"} {
 			open := httptest.NewRecorder()
 			c.Node("n1").Handler().ServeHTTP(open, httptest.NewRequest("GET", "/state.json"+query, nil))
@@ -147,6 +156,7 @@ func TestConsoleAnswersWithoutAMajority(t *testing.T) {
 		time.Sleep(time.Minute)
 		reader, began := c.As().With("Authorization", "Bearer "+token), time.Now()
 		reader.Await("/ui/session.json", "namespaces", "[default]")
+
 		a := reader.Get("/ui/state.json?namespace=default")
 		if err != nil || a.At("ready") != "false" || time.Since(began) >= time.Second {
 			t.Errorf("after %v: %s, %v", time.Since(began), a.Body, err)
@@ -172,11 +182,13 @@ func TestConsoleInChromium(t *testing.T) {
 		rollOutConsoleApp(c, "Deployment/default/web", tag, 1)
 		rollOutConsoleApp(c, "StatefulSet/default/db", tag, 1)
 	}
+
 	open := func(view, title string) {
 		t.Helper()
 		b.Evaluate(`location.hash = "` + view + `"`)
 		b.AwaitText("main", "Overview ›", title)
 	}
+
 	act := func(action string) {
 		t.Helper()
 		b.Click("[data-action=" + action + "]")
@@ -225,6 +237,7 @@ func TestConsoleInChromium(t *testing.T) {
 		c.Await(apps+strings.ToLower(set[0])+"s/"+set[1],
 			"spec.template.spec.containers.0.image", "images/"+set[1]+":v1")
 	}
+
 	b.AwaitText("#facts", "Revision 3")
 	b.Await(`!$("[data-action=revision-1]")`) // it is the same template again, and not a copy
 	act("scale")

@@ -33,10 +33,12 @@ func TestGarbageGoesWithItsLastOwner(t *testing.T) {
 		c.Do("DELETE", leasesNS+"/one", "")
 		c.Do("POST", leasesNS, "metadata: {name: one}") // another one
 		c.Await(appsNS+"deployments/web", "metadata.ownerReferences.#", "1")
+
 		node := c.Node("n1")
 		if _, err := node.ConfigMaps.Delete(t.Context(), "default/two"); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Await(appsNS+"deployments/web", "code", "404")
 		c.Await(coreNS+"pods", "items.#", "0")
 		for kv := range node.Store.Range(t.Context(), raftstore.Range{Prefix: kube.Prefix}) {
@@ -53,6 +55,7 @@ func TestOwnersFromAnotherClusterDeleteNothing(t *testing.T) {
 		if _, _, err := c.Node("n1").Apply(t.Context(), []byte(exported)); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Do("MERGE", coreNS+"configmaps/a", "metadata: {labels: {a: b}}")
 		c.Do("POST", leasesNS,
 			"metadata: {name: a, ownerReferences: [{apiVersion: x.example/v1, kind: Unknown, name: s, uid: x}]}")
@@ -67,6 +70,7 @@ func TestForegroundOrphanAndCycle(t *testing.T) {
 		create := func(name, more string) servertest.Answer {
 			return c.Do("POST", leasesNS, "metadata: {name: "+name+", "+more+"}")
 		}
+
 		create("c", "finalizers: [a.example/hold], "+ownedByAll(create("b", ownedByAll(create("a", "")))))
 		c.Do("DELETE", leasesNS+"/a?propagationPolicy=Foreground", "")
 		time.Sleep(time.Minute)
@@ -108,6 +112,7 @@ func TestNamespaceGoesWithItsContentsAcrossLeaders(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			all.Await(shop, "status.phase", "Active")
 			leader := slices.IndexFunc(all.Clients, func(c *servertest.Client) bool { return c.Server.Stats().Leading })
 			c := all.Clients[(leader+1)%3]
@@ -120,11 +125,13 @@ func TestNamespaceGoesWithItsContentsAcrossLeaders(t *testing.T) {
 			c.Do("MERGE", shop+"/secrets/s", "metadata: {finalizers: null}")
 			c.Await(shop, "code", "404")
 			time.Sleep(10 * time.Second)
+
 			for kv := range node.Store.Range(t.Context(), raftstore.Range{}) {
 				if strings.Contains(kv.Key+"/", "/shop/") && !strings.Contains(kv.Key, "event") {
 					t.Errorf("%s is left", kv.Key)
 				}
 			}
+
 			wantAt(t, c.Get(shop+"-2/pods"), "items.#", "2")
 			c.Refused(403, "may not be deleted", "DELETE", "/api/v1/namespaces/default", "")
 		})
@@ -136,10 +143,12 @@ func TestQuotaHoldsAgainstConcurrentCreationsAndSets(t *testing.T) {
 			const limit = coreNS + "resourcequotas/q"
 			c.Do("POST", coreNS+"resourcequotas", "{metadata: {name: q}, spec: {hard: {secrets: 3, cpu: 30m}}}")
 			c.Await(limit, "status.used.secrets", "0")
+
 			var wg sync.WaitGroup
 			for i := range 9 {
 				wg.Go(func() { c.Clients[i%3].Try("POST", coreNS+"secrets", "metadata: {generateName: s}") })
 			}
+
 			wg.Wait()
 			c.Refused(403, "exceeded quota: q, requested: secrets=1, used: secrets=3, limited: secrets=3",
 				"POST", coreNS+"secrets", "metadata: {name: s}")
@@ -151,10 +160,12 @@ func TestQuotaHoldsAgainstConcurrentCreationsAndSets(t *testing.T) {
 			c.Do("POST", appsNS+"deployments", plainDeployment("web", 5, ""))
 			time.Sleep(10 * time.Second)
 			wantAt(t, c.Get(appsNS+"deployments/web"), "status.readyReplicas", "3")
+
 			a := c.Do("MERGE", limit, "spec: {hard: {limits.cpu: 1}}")
 			if !strings.Contains(a.Header.Get("Warning"), "does not limit them") {
 				t.Errorf("no warning in %v", a.Header)
 			}
+
 			c.Do("DELETE", limit, "")
 			c.Await(appsNS+"deployments/web", "status.readyReplicas", "5")
 		})
@@ -165,6 +176,7 @@ func TestNamespaceWaitsForThePodsOfARowThatIsNotServed(t *testing.T) {
 		Prefix: "/own/",
 		Set:    func(n int) (workload.Set, error) { return workload.Set{Replicas: n}, nil },
 	}
+
 	cfg := servertest.Config{}
 	cfg.Cluster.Node.Controllers = []workload.Controller{owner}
 	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {

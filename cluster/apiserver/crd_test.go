@@ -98,6 +98,7 @@ func TestCustomResourceFollowsItsSchema(t *testing.T) {
 			expectMembers(t, a, "spec.size=1", "spec.odd=<nil>", "spec.inner.free=1", "spec.inner.metadata.odd=<nil>",
 				"status=<nil>")
 			expectWarned(t, a, "spec.inner.metadata.odd")
+
 			for spec, text := range map[string]string{
 				`{size: 10}`:                       "less than or equal to 9",
 				`{size: -1}`:                       "spec.size",
@@ -109,6 +110,7 @@ func TestCustomResourceFollowsItsSchema(t *testing.T) {
 			} {
 				c.Refused(422, text, "POST", gizmosV1, `{metadata: {name: b}, spec: `+spec+`}`)
 			}
+
 			c.Refused(400, "metadata", "POST", gizmosV1, `{metadata: {name: b, labels: 1}}`)
 			expectMembers(t, c.Do("POST", gizmosV1, `metadata: {name: b}`), "spec.size=1")
 			expectMembers(t, c.Do("MERGE", gizmosV1+"/a/status", `{spec: {size: 7}, status: {size: 2}}`), "spec.size=1",
@@ -152,11 +154,13 @@ func TestCustomDefinitionIsValidated(t *testing.T) {
 		} {
 			c.Refused(422, bad[2], "POST", crdPath, strings.ReplaceAll(gizmoDefinition, bad[0], bad[1]))
 		}
+
 		renamed := func(plural, kind, group string) string {
 			return strings.NewReplacer("metadata: {",
 				"metadata: {annotations: {api-approved.kubernetes.io: unapproved}, ",
 				"gizmos", plural, "Gizmo", kind, "shop.example", group).Replace(gizmoDefinition)
 		}
+
 		c.Refused(422, "must differ", "POST", crdPath, renamed("roles", "Other", "rbac.authorization.k8s.io"))
 		c.Do("POST", crdPath, gizmoDefinition)
 		c.Refused(422, "immutable", "MERGE", gizmoCRD, `spec: {scope: Cluster}`)
@@ -180,6 +184,7 @@ func TestCustomDefinitionGoesWithItsObjects(t *testing.T) {
 		c.Do("POST", crdPath, gizmoDefinition)
 		watch := c.Send("GET", gizmosV1+"?watch=1", "")
 		defer watch.Body.Close()
+
 		c.Do("POST", crdPath, strings.ReplaceAll(gizmoDefinition, "shop.example", "other.example"))
 		c.Do("POST", gizmosV1, `metadata: {name: free}`)
 		held := c.Do("POST", gizmosV1, `metadata: {name: held, finalizers: [shop.example/hold]}`)
@@ -193,10 +198,12 @@ func TestCustomDefinitionGoesWithItsObjects(t *testing.T) {
 		c.Do("MERGE", gizmosV1+"/held", `metadata: {finalizers: []}`)
 		c.Await(gizmoCRD, "code", "404")
 		began := time.Now()
+
 		events, _ := io.ReadAll(watch.Body)
 		if strings.Count(string(events), `"DELETED"`) != 2 || time.Since(began) > time.Second {
 			t.Errorf("after %v the watch has ended with %s", time.Since(began), events)
 		}
+
 		c.Refused(404, "", "GET", "/apis/shop.example/v1", "")
 		c.Await(hookedMaps+"/owned", "code", "404")
 		c.Do("POST", crdPath, gizmoDefinition)
@@ -210,6 +217,7 @@ func TestCustomResourceIsConvertedByWebhook(t *testing.T) {
 		hooks.HandleFunc("/convert", func(w http.ResponseWriter, r *http.Request) {
 			var review apiextensionsv1.ConversionReview
 			_ = json.NewDecoder(r.Body).Decode(&review)
+
 			review.Response = &apiextensionsv1.ConversionResponse{
 				UID:    review.Request.UID,
 				Result: metav1.Status{Status: metav1.StatusSuccess},
@@ -222,13 +230,16 @@ func TestCustomResourceIsConvertedByWebhook(t *testing.T) {
 				if renames.Load() {
 					o.SetName("other")
 				}
+
 				o.SetFinalizers([]string{"shop.example/smuggled"})
 				review.Response.ConvertedObjects = append(review.Response.ConvertedObjects, runtime.RawExtension{
 					Raw: kube.Encode(o.Object),
 				})
 			}
+
 			_, _ = w.Write(kube.Encode(review))
 		})
+
 		c.Do("POST", crdPath, gizmoDefinition+
 			"  conversion: {strategy: Webhook, webhook: {conversionReviewVersions: [v1], "+
 			hooks.clientConfig("convert")+"}}")
@@ -265,14 +276,17 @@ func TestCustomResourceKeepsTheFieldsOfANewerSchema(t *testing.T) {
 		}
 		return nil
 	}
+
 	servertest.Run(t, servertest.Config{Server: func(c *apiserver.Config) { c.Admit = admit }},
 		func(t *testing.T, c *servertest.Cluster) {
 			c.Do("POST", crdPath, gizmoDefinition)
 			c.Do("POST", gizmosV1, `metadata: {name: a}`)
+
 			var slow sync.WaitGroup
 			slow.Go(func() {
 				c.As("slow", "system:masters").Refused(503, "try again", "MERGE", gizmosV1+"/a", `spec: {size: 2}`)
 			})
+
 			time.Sleep(time.Second)
 			c.Do("JSONPATCH", gizmoCRD, `[{op: add, path: `+gizmoProps+`/added, value: {type: string}}]`)
 			c.Do("MERGE", gizmosV1+"/a", `spec: {added: kept}`)

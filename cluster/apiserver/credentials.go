@@ -70,6 +70,7 @@ func checkUser(u User, ttl time.Duration) *validation.FieldErrors {
 	if ttl < time.Second {
 		errs.Addf("ttl", "is %v; must be at least 1s", ttl)
 	}
+
 	return errs
 }
 
@@ -90,6 +91,7 @@ func (w *wiring) makeKubeconfig(ctx context.Context, u User, ttl time.Duration) 
 	if len(u.Extra) > 0 {
 		errs.Add("Extra", "has no place in a certificate; a token has")
 	}
+
 	if w.listener == nil {
 		return nil, &clusterparts.FieldError{
 			Object: "apiserver.Config",
@@ -97,19 +99,23 @@ func (w *wiring) makeKubeconfig(ctx context.Context, u User, ttl time.Duration) 
 			Reason: "is required for a kubeconfig",
 		}
 	}
+
 	a, err := w.awaitAuthority(ctx, errs.Err())
 	if err != nil {
 		return nil, err
 	}
+
 	template, err := w.issuer.DescribeCertificate(ctx, kube.User(u))
 	cert, key, issueErr := a.Issue(template, ttl)
 	if err = cmp.Or(err, issueErr); err != nil {
 		return nil, fmt.Errorf("apiserver: issuing a certificate: %w", err)
 	}
+
 	addr := w.advertisedAddr().String()
 	if len(w.cfg.Hosts) > 0 {
 		addr = net.JoinHostPort(w.cfg.Hosts[0], fmt.Sprint(w.addr.Port()))
 	}
+
 	type object = map[string]any
 	name := "clusterparts-" + a.TokenKey.KeyID[:6] // so that the files of several clusters can be merged
 	user := u.Name + "@" + name

@@ -34,6 +34,7 @@ func TestOwnerThatDoesNotDecodeKeepsItsDependents(t *testing.T) {
 			if _, err := store.Delete(t.Context(), key); cmp.Or(err1, err2, err) != nil {
 				t.Fatal(err1, err2, err)
 			}
+
 			c.Await(leasesNS+"/a", "code", "404")
 		}
 	})
@@ -66,9 +67,11 @@ func TestSlowWatchPrunesNothingByAnEarlierSchema(t *testing.T) {
 		stallGizmoWatch(c).Close()
 		events := c.Send("GET", gizmosV1+"?watch=1", "").Body // it stalls before it looks for changes
 		defer events.Close()
+
 		c.Do("JSONPATCH", gizmoCRD, "[{op: add, path: "+gizmoProps+"/shape, value: {type: string}}]")
 		c.Do("POST", gizmosV1, "{metadata: {name: late}, spec: {shape: round}}")
 		synctest.Wait()
+
 		all, err := io.ReadAll(events)
 		if err != nil || bytes.Contains(all, []byte(`"late"`)) && !bytes.Contains(all, []byte("round")) {
 			t.Errorf("the watch has the object without its new field, or fails: %v", err)

@@ -27,6 +27,7 @@ func TestEndpointsFollowTheSelectorOnEveryServer(t *testing.T) {
 				c.Await(web, "subsets.0.addresses.#", fmt.Sprint(replicas))
 				time.Sleep(time.Second)
 			}
+
 			service := c.Do("POST", rowsCore+"services",
 				"{metadata: {name: my-web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 81}]}}")
 			c.Await(ofWeb, "items.0.metadata.ownerReferences.0.uid", string(service.GetUID()))
@@ -76,6 +77,7 @@ func TestServiceChangesBetweenSelectorAndEndpoints(t *testing.T) {
 			"?labelSelector=kubernetes.io/service-name=db,endpointslice.kubernetes.io/managed-by=clusterparts-endpoints"
 		const outside = "{metadata: {name: db}, subsets: [{addresses: [{ip: 192.0.2.1}], ports: [{port: 1}]}]}"
 		c.Do("POST", rowsCore+"services", "{metadata: {name: db}, spec: {ports: [{port: 1}]}}")
+
 		for range 2 { // the second time, the copier is resting
 			c.Do("MERGE", rowsCore+"services/db", "spec: {selector: null}")
 			c.Do("PUT", rowsCore+"endpoints/db", outside)

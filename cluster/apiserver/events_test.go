@@ -28,6 +28,7 @@ func TestEventsOfTheClusterNameTheirObjects(t *testing.T) {
 				c.Await("/api/v1/events?fieldSelector=reason="+reason+",involvedObject.uid="+about.At("metadata.uid"),
 					"items.#", "1")
 			}
+
 			c.Do("POST", "/api/v1/namespaces", "metadata: {name: shop}")
 			time.Sleep(time.Second)
 			rowsMust(n.Sets.Put(ctx, "shop/web", workload.Set{Replicas: 1}))
@@ -58,6 +59,7 @@ func TestEventsAreBoundedAndExpire(t *testing.T) {
 		store := c.Nodes()[0].Store
 		ctx, stop := context.WithTimeout(t.Context(), 110*time.Second)
 		defer stop()
+
 		flood := func(ctx context.Context) iter.Seq2[state.Event, error] {
 			return func(yield func(state.Event, error) bool) {
 				for i := 1; yield(state.Event{
@@ -71,12 +73,15 @@ func TestEventsAreBoundedAndExpire(t *testing.T) {
 				}
 			}
 		}
+
 		before := store.Revision()
 		_ = eventlog.Config{Store: store, Events: flood}.Record(ctx)
+
 		count := 0
 		for row := range store.Range(t.Context(), raftstore.Range{Prefix: kube.Prefix + "events/"}) {
 			count += bytes.Count(row.Value, []byte("\n"))
 		}
+
 		if writes := store.Revision() - before; writes > 150 || count > 10_000 || count < 9_900 {
 			t.Errorf("%d writes have left %d events", writes, count)
 		}
@@ -104,10 +109,12 @@ func TestEventsOfNodesOutrankWarningsOfPods(t *testing.T) {
 						Warning: true,
 					}, nil)
 				}
+
 				yield(state.Event{Time: time.Now(), Object: "node far", Reason: "Down", Warning: true}, nil)
 				retry.Sleep(ctx, 3*time.Second)
 			}
 		}
+
 		_ = eventlog.Config{Store: c.Nodes()[0].Store, Events: burst}.Record(t.Context())
 		rowsWant(t, c.Get("/api/v1/events?fieldSelector=reason=NodeNotReady,involvedObject.name=far"), "items.#", "1")
 	})

@@ -36,17 +36,21 @@ func fuzzedServer(f *testing.F) func(t *testing.T, method, target, media, accept
 		"{metadata: {name: a}, spec: {nodeSelector: {a: b}, containers: [{name: a, image: a}]}}")
 	c.Do("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", fuzzedDefinition)
 	c.Do("POST", "/apis/x.example/v1/things", "{apiVersion: x.example/v1, kind: Thing, metadata: {name: a}}")
+
 	return func(t *testing.T, method, target, media, accept string, body []byte) {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond) // for watches; a timeout is no failure
 		defer cancel()
+
 		r, err := http.NewRequestWithContext(ctx, method, "https://api/"+target, bytes.NewReader(body))
 		if err != nil {
 			return
 		}
+
 		r.TLS, r.Header, r.URL.RawQuery = &tls.ConnectionState{}, c.With("Content-Type", media).With("Accept",
 			accept).Header, "dryRun=All&"+r.URL.RawQuery
 		answer := httptest.NewRecorder()
 		c.Server.Handler().ServeHTTP(answer, r)
+
 		first, _, _ := bytes.Cut(answer.Body.Bytes(), []byte("\n"))
 		if answer.Code == 500 ||
 			answer.Header().Get("Content-Type") == "application/json" && len(first) > 0 && !json.Valid(first) {
@@ -80,6 +84,7 @@ func FuzzRequests(f *testing.F) {
 		f.Add("DELETE", object+"?gracePeriodSeconds=1", "application/vnd.kubernetes.protobuf",
 			"", []byte("k8s\x00\x12\x02\x08\x01"))
 	}
+
 	f.Add("PUT", "apis/apiextensions.k8s.io/v1/customresourcedefinitions/things.x.example", "application/json",
 		"", []byte(fuzzedDefinition))
 	send := fuzzedServer(f)
@@ -92,6 +97,7 @@ func FuzzObjects(f *testing.F) {
 	for i := range 4 * len(catalog) {
 		f.Add(uint16(i), int64(i))
 	}
+
 	send := fuzzedServer(f)
 	words := []string{"", "", "a", "a", "a.example/b", "/a", "Always", "TCP", "10.0.0.1", "*", "50%"}
 	f.Fuzz(func(t *testing.T, kind uint16, seed int64) {
@@ -106,10 +112,12 @@ func FuzzObjects(f *testing.F) {
 				*s = words[c.Intn(len(words))]
 			}, func(n *int32, c randfill.Continue) { *n = c.Int31n(5) - 1 },
 		).Fill(value)
+
 		target := strings.Replace("apis/"+k.GroupVersion().String(), "apis/v1", "api/v1", 1)
 		if k.Namespaced {
 			target += "/namespaces/default"
 		}
+
 		send(t, "POST", target+"/"+k.Plural, "application/json",
 			"application/json;as=Table;g=meta.k8s.io;v=v1", kube.Encode(value))
 	})

@@ -28,10 +28,12 @@ func (w *wiring) openListener() (err error) {
 	if w.cfg.Listen == "" {
 		return nil
 	}
+
 	w.listener, err = w.cfg.Network.Listen(w.life, "tcp", w.cfg.Listen)
 	if err != nil {
 		return fmt.Errorf("apiserver: %w", err)
 	}
+
 	w.closers = append(w.closers, func() { w.listener.Close() })
 	w.addr, _ = netip.ParseAddrPort(w.listener.Addr().String())
 	return nil
@@ -40,6 +42,7 @@ func (w *wiring) openListener() (err error) {
 func (w *wiring) serveListener() {
 	var connections sync.WaitGroup
 	defer connections.Wait()
+
 	strangers := &ratelimit.Connections{Max: w.cfg.Limits.AnonymousConnections}
 	server := &http.Server{
 		Handler:           w,
@@ -66,16 +69,19 @@ func (w *wiring) serveListener() {
 	}
 	defer server.Close()
 	defer context.AfterFunc(w.life, func() { w.listener.Close() })()
+
 	w.stop(fmt.Errorf("apiserver: %w", server.ServeTLS(w.listener, "", "")))
 }
 
 func (w *wiring) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 	out.Header().Set("Cache-Control", "no-cache, private")
 	out.Header().Set("X-Content-Type-Options", "nosniff")
+
 	q, err := kube.ParseRequest(r)
 	if r.TLS == nil {
 		err = apierrors.NewBadRequest("the API is served only with TLS")
 	}
+
 	w.requests.all.Add(1)
 	if err == nil {
 		err = retry.CatchPanic(func() error { return w.serveRequest(out, r, q) })
@@ -83,6 +89,7 @@ func (w *wiring) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		return
 	}
+
 	switch code := kube.StatusOf(err).Code; {
 	case code == http.StatusUnauthorized, code == http.StatusForbidden, code == http.StatusTooManyRequests:
 		w.requests.refused.Add(1)
@@ -92,6 +99,7 @@ func (w *wiring) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 	case code > http.StatusInternalServerError:
 		w.requests.failed.Add(1)
 	}
+
 	kube.WriteError(out, err)
 }
 
@@ -100,9 +108,11 @@ func (w *wiring) serveRequest(out http.ResponseWriter, r *http.Request, q *kube.
 		return clusterparts.ErrClosed
 	}
 	defer w.requests.running.Done()
+
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(w.life, cancel)()
+
 	if q.IsStream() {
 		w.requests.streams.Add(1)
 		defer w.requests.streams.Add(-1)
@@ -114,6 +124,7 @@ func (w *wiring) serveRequest(out http.ResponseWriter, r *http.Request, q *kube.
 		defer cancel()
 		defer cutOffWhenLate(w.life, out, requestTimeout+5*time.Second)()
 	}
+
 	return w.guard(out, r.WithContext(ctx), q, w.routeRequest)
 }
 
@@ -128,6 +139,7 @@ func cutOffWhenLate(life context.Context, out http.ResponseWriter, limit time.Du
 			_, _ = c.SetReadDeadline(time.Now()), c.SetWriteDeadline(time.Now())
 		})
 	})
+
 	stop := context.AfterFunc(life, func() { timer.Reset(time.Second) })
 	return func() {
 		stop()
@@ -141,6 +153,7 @@ func (w *wiring) routeRequest(out http.ResponseWriter, r *http.Request, q *kube.
 	if w.routes[first] == nil {
 		return kube.ErrNoRoute
 	}
+
 	serve := func(out http.ResponseWriter, r *http.Request, q *kube.Request) error {
 		if q.Resource != "" {
 			if err := w.waitReady(r.Context()); err != nil {
@@ -149,9 +162,11 @@ func (w *wiring) routeRequest(out http.ResponseWriter, r *http.Request, q *kube.
 		}
 		return w.routes[first](out, r, q)
 	}
+
 	if q.Verb == "watch" {
 		return w.watchWhileInTouch(out, r, q, serve)
 	}
+
 	return serve(out, r, q)
 }
 

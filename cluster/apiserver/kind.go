@@ -52,9 +52,11 @@ func KindOf[T any](rows Table[T], apiVersion, kind string) Kind {
 	if owned, _ := rows.(*workload.Table[T]); owned != nil {
 		t, k.Namespaced, k.hasPods = owned.Table, true, true
 	}
+
 	if t == nil {
 		return k
 	}
+
 	k.rows = &tablekind.Rows{
 		Prefix: t.Prefix(), Type: reflect.TypeFor[T](), Delete: t.DeleteTx,
 		Decode: func(data []byte, value any) error {
@@ -68,6 +70,7 @@ func KindOf[T any](rows Table[T], apiVersion, kind string) Kind {
 			return t.UpdateTx(tx, key, func(value *T) error { edit(value); return nil })
 		},
 	}
+
 	return k
 }
 
@@ -107,15 +110,18 @@ func (k Kind) findFault(served kube.Catalog, prefixes []string) string {
 	} else if rival := crd.FindRival(served, t); rival != nil {
 		return fmt.Sprintf("shares a name with %s", rival.GroupResource())
 	}
+
 	for _, name := range append([]string{t.Singular, t.Plural}, t.ShortNames...) {
 		if !crd.IsName(name) {
 			return fmt.Sprintf("has the name %.80q, which %s", name, crd.NameRule)
 		}
 	}
+
 	for _, taken := range prefixes {
 		if strings.HasPrefix(taken, k.rows.Prefix) || strings.HasPrefix(k.rows.Prefix, taken) {
 			return fmt.Sprintf("has the prefix %.80q, which overlaps %q", k.rows.Prefix, taken)
 		}
 	}
+
 	return ""
 }

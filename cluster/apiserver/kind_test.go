@@ -33,11 +33,13 @@ func TestKindOfATable(t *testing.T) {
 		rooms.Codec.Decode = func(data []byte, r *gameRoom) error {
 			return gob.NewDecoder(bytes.NewReader(data)).Decode(r)
 		}
+
 		rooms.Codec.Encode = func(r gameRoom) ([]byte, error) {
 			var b bytes.Buffer
 			err := gob.NewEncoder(&b).Encode(r)
 			return b.Bytes(), err
 		}
+
 		rooms.Admit = func(_ *raftstore.Tx, _ string, old, r *gameRoom) error {
 			if r == nil && old.Players > 0 {
 				return errors.New("it has players")
@@ -46,6 +48,7 @@ func TestKindOfATable(t *testing.T) {
 			}
 			return nil
 		}
+
 		c.Kinds = []apiserver.Kind{apiserver.KindOf(rooms, "game.example/v1", "Room")}
 	}}, func(t *testing.T, c *servertest.Cluster) {
 		since := c.Get(path).GetResourceVersion()
@@ -53,6 +56,7 @@ func TestKindOfATable(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		expectMembers(t, c.Watch(path + "?resourceVersion=" + since)[0], "type=ADDED", "object.spec.map=dust",
 			"object.spec.Secret=<nil>")
 		expectMembers(t, getAsTable(c, path+"?fieldSelector=spec.map=dust"), "rows.0.cells=[lobby dust 0 1m0s 1s]")
@@ -64,6 +68,7 @@ func TestKindOfATable(t *testing.T) {
 			row.Value.Secret != "kept" || row.Value.Next.Map != "ice" {
 			t.Errorf("the row is %+v, %v", row, err)
 		}
+
 		c.Refused(403, "it has players", "DELETE", path+"/lobby", "")
 		c.Refused(422, "is required", "POST", path, `metadata: {name: b}`)
 		c.Refused(400, "spec.players", "POST", path, `{metadata: {name: b}, spec: {players: many}}`)
@@ -101,12 +106,14 @@ func TestKindOfAnOwner(t *testing.T) {
 	cfg := servertest.Config{Server: func(c *apiserver.Config) {
 		c.Kinds = []apiserver.Kind{apiserver.KindOf(owner.Table(c.Node.Store), "game.example/v1", "Match")}
 	}}
+
 	cfg.Cluster.Node.Controllers = append(cfg.Cluster.Node.Controllers, owner)
 	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
 		matches := owner.Table(c.Nodes()[0].Store)
 		if _, err := matches.Put(t.Context(), "final", gameRoom{Players: 1}); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Await(path+"/final", "status.state", "Complete")
 		expectMembers(t, c.Do("MERGE", path+"/final", `spec: {players: 2}`), "status.state=Progressing")
 		c.Await(path+"/final", "status.ready", "2")
@@ -119,17 +126,20 @@ func TestKindOfAnOwner(t *testing.T) {
 		if _, err := matches.Wait(t.Context(), "cup/first"); err != nil {
 			t.Fatal(err)
 		}
+
 		const first, cupPods = "/apis/game.example/v1/namespaces/cup/matches/first", "/api/v1/namespaces/cup/pods"
 		c.Refused(403, "cannot outlive", "DELETE", first, "propagationPolicy: Orphan")
 		held, before := c.Do("MERGE", first, "metadata: {finalizers: [game.example/save]}"), c.Get(cupPods)
 		wantAt(t, before, "items.0.metadata.ownerReferences.0.kind", "Match",
 			"items.0.metadata.ownerReferences.0.uid", string(held.GetUID()))
 		c.Do("DELETE", "/api/v1/namespaces/cup", "")
+
 		for _, ev := range c.Watch(cupPods + "?resourceVersion=" + before.GetResourceVersion()) {
 			if ev.At("type") == "ADDED" {
 				t.Fatal("a deleted match gets new pods")
 			}
 		}
+
 		c.Do("MERGE", first, "metadata: {finalizers: null}")
 		c.Await("/apis/game.example/v1/matches", "items.#", "1")
 	})

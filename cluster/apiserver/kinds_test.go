@@ -60,6 +60,7 @@ func TestKindsHaveDefaultsAndRules(t *testing.T) {
 		} {
 			c.Refused(422, bad[3], bad[0], kindsPath(bad[1]), bad[2])
 		}
+
 		c.Do("MERGE", kindsPath("v1 secrets/a"), `{metadata: {labels: {a: b}}}`)
 	})
 }
@@ -75,6 +76,7 @@ func TestSecondVersionsShowTheSameObjects(t *testing.T) {
 		c.Do("MERGE", v1+"/a", `{spec: {targetCPUUtilizationPercentage: 60}}`)
 		kindsExpect(t, c.Get(v2+"/a"), "spec.behavior.scaleDown.stabilizationWindowSeconds", "7",
 			"metadata.annotations", "<nil>")
+
 		for _, path := range []string{v1, v2} {
 			kindsExpect(t, c.With("Accept", "application/json;as=Table;g=meta.k8s.io;v=v1").Get(path), "rows.0.cells.2",
 				"memory: <unknown>/1Gi, cpu: <unknown>/60%")
@@ -106,13 +108,16 @@ func TestOpenAPIFollowsDefinitions(t *testing.T) {
 		c.Do("POST", definitions, `{metadata: {name: rooms.game.example}, spec: {group: game.example, scope: Cluster, names: {kind: Room, plural: rooms},
 			versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, description: "no YAML: \x7f", properties: {
 			seats: {type: number, nullable: true, maximum: 8.5, default: 1}, size: {x-kubernetes-int-or-string: true, anyOf: [{type: integer}, {type: string}]}}}}}]}}`)
+
 		cached := c.With("If-None-Match", c.Await(document, "openapi", "3.0.0").Header.Get("ETag"))
 		if a := cached.Try("GET", document, ""); a.Code != http.StatusNotModified {
 			t.Errorf("with its ETag: %d", a.Code)
 		}
+
 		var v2 openapiv2.Document
 		encoded := c.With("Accept",
 			"application/com.github.proto-openapi.spec.v2@v1.0+protobuf").Get("/openapi/v2").Body
+
 		err := proto.Unmarshal([]byte(encoded), &v2)
 		if err != nil || !strings.Contains(encoded, "example.game.v1.RoomList") {
 			t.Errorf("v2 has no rooms: %v", err)

@@ -29,19 +29,23 @@ func TestWatchesEndWithoutMajority(t *testing.T) {
 	inAccessLab(t, cluster.LocalConfig{Nodes: 3}, func(t *testing.T, l accessLab) {
 		c := l.logIn(apiserver.User{Name: "ann", Groups: []string{"system:masters"}}, time.Hour)[0]
 		expectStreamToLast(c, 3*time.Second, 8*time.Second, func() { l.Partition("n3") })
+
 		transport, dials := c.HTTP.Transport.(*http.Transport), 0
 		dial := transport.DialContext
 		transport.DialContext = func(ctx context.Context, network, addr string) (net.Conn, error) {
 			dials++
 			return dial(ctx, network, addr)
 		}
+
 		for range 2 {
 			c.Refused(503, "cut off", "GET", accessMaps+"?watch=1&resourceVersion=0", "")
 			time.Sleep(time.Second)
 		}
+
 		if dials != 1 {
 			t.Errorf("a client that was refused has dialled %d times", dials)
 		}
+
 		l.Heal()
 		time.Sleep(15 * time.Second)
 		expectStreamToLast(c, 100*time.Second, 101*time.Second, func() { l.Partition("n1") })
@@ -60,16 +64,19 @@ func TestConnectionsOfStrangersAreBounded(t *testing.T) {
 				go func() { _, _ = io.Copy(io.Discard, conn); closed.Add(1) }()
 				synctest.Wait()
 			}
+
 			time.Sleep(time.Second)
 			if closed.Load() != 600-512 {
 				t.Errorf("%d connections were closed", closed.Load())
 			}
+
 			var wg sync.WaitGroup
 			for range 100 {
 				c := l.connect(0, nil, nil, nil)
 				c.Header = users[1].Header
 				wg.Go(func() { expectUser("ann", c) })
 			}
+
 			wg.Wait()
 		})
 	})
@@ -81,6 +88,7 @@ func TestBodiesWithTooManyItemsAreRefused(t *testing.T) {
 		second := func(content string) string {
 			return string(binary.AppendUvarint([]byte{0x12}, uint64(len(content)))) + content
 		}
+
 		proto, empty := c.With("Content-Type", runtime.ContentTypeProtobuf), strings.Repeat(second(""), 100_001)
 		proto.Refused(400, "body cannot be decoded: it has more than 100000 items",
 			"POST", core+"pods", "k8s\x00"+second(second(empty)))
@@ -90,6 +98,7 @@ func TestBodiesWithTooManyItemsAreRefused(t *testing.T) {
 			Data:       map[string][]byte{"a": []byte(empty)},
 		}).Marshal()
 		proto.Do("POST", core+"secrets", "k8s\x00"+second(string(secret)))
+
 		for method, path := range map[string]string{"POST": "pods", "APPLY": "pods/a?fieldManager=m"} {
 			body := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a"},"spec":{"containers":[` +
 				strings.Repeat("{},null,", 50_000) + `{}]}}`
@@ -106,11 +115,13 @@ func TestServerRestartsOverQuota(t *testing.T) {
 		c.Do("POST", accessMaps, "{metadata: {name: large}, data: {a: "+strings.Repeat("a", 600<<10)+"}}")
 		c.Do("DELETE", role, "")
 		quota = 400 << 10
+
 		for range 2 { // the second start finds the quota in effect
 			c.Node("n1").Close()
 			rowsMust(c.Start("n1"))
 			time.Sleep(10 * time.Second)
 		}
+
 		again := servertest.Serve(t, c.Node("n1"), nil)
 		again.Refused(507, "quota", "POST", accessMaps, "metadata: {name: a}")
 		again = withBearer(again, rowsMust(again.Server.Token(t.Context(),
@@ -130,6 +141,7 @@ func TestServerStartsWithoutAnAddressForItsService(t *testing.T) {
 				`{"apiVersion":"v1","kind":"Service","metadata":{"name":"s%d"},"spec":{"ports":[{"port":80}]}}`, i))
 		}
 	}
+
 	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
 		const services = "/api/v1/namespaces/default/services/"
 		c.Refused(404, "", "GET", services+"kubernetes", "")

@@ -28,6 +28,7 @@ func (w *wiring) followMajority(ctx context.Context) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -57,8 +58,10 @@ func (w *wiring) watchWhileInTouch(out http.ResponseWriter, r *http.Request, q *
 		out.Header().Set("Retry-After", "1")
 		return apierrors.NewServiceUnavailable("this server is cut off from the majority")
 	}
+
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(inTouch, cancel)()
+
 	return next(out, r.WithContext(ctx), q)
 }

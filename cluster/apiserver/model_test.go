@@ -41,6 +41,7 @@ func TestInformersEndEqualToAList(t *testing.T) {
 				var running sync.WaitGroup
 				defer running.Wait()
 				defer cancel()
+
 				var all []*hoppingInformer
 				for _, name := range strings.Fields("pods.v1. configmaps.v1. secrets.v1. services.v1. endpoints.v1. events.v1. nodes.v1. deployments.v1.apps replicasets.v1.apps") {
 					for _, selector := range []string{"", "colour=c0"} {
@@ -50,11 +51,13 @@ func TestInformersEndEqualToAList(t *testing.T) {
 						running.Go(func() { i.RunWithContext(ctx) })
 					}
 				}
+
 				c.SetLatency("n3", 20*time.Millisecond)
 				for range 80 {
 					writeAtRandom(t, c, random)
 					time.Sleep(time.Duration(random.IntN(4)) * 60 * time.Millisecond)
 				}
+
 				time.Sleep(time.Minute)
 				for _, i := range all {
 					i.compareWithLists(ctx)
@@ -68,6 +71,7 @@ func writeAtRandom(t *testing.T, all *servertest.Cluster, random *rand.Rand) {
 	ctx, c, node := t.Context(), all.Clients[random.IntN(3)], all.Nodes()[random.IntN(3)]
 	name, colour, n := fmt.Sprint("o", random.IntN(3)), fmt.Sprint("c", random.IntN(2)), random.IntN(4)
 	key, coloured := "default/"+name, clusterparts.Labels{"colour": colour}
+
 	collection := []string{
 		coreNS + "configmaps", coreNS + "secrets", coreNS + "services", appsNS + "deployments",
 	}[random.IntN(4)]
@@ -111,6 +115,7 @@ func writeAtRandom(t *testing.T, all *servertest.Cluster, random *rand.Rand) {
 		a = c.Try([]string{"DELETE", "MERGE"}[n%2], coreNS+"pods/"+c.Get(coreNS+"pods").At("items.0.metadata.name"),
 			"metadata: {labels: {colour: "+colour+"}}")
 	}
+
 	if a.Code >= 500 {
 		t.Error(a.Body)
 	}
@@ -140,8 +145,10 @@ func newHoppingInformer(
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		i.servers = append(i.servers, server.Resource(kind))
 	}
+
 	i.SharedInformer = cache.NewSharedInformer(&cache.ListWatch{
 		ListWithContextFunc: func(context.Context, metav1.ListOptions) (runtime.Object, error) {
 			return nil, errors.New("the watch should have sent the first events")
@@ -158,6 +165,7 @@ func newHoppingInformer(
 			return cutWatch(ctx, w, opts.SendInitialEvents != nil, 1+random.IntN(5)), nil
 		},
 	}, &kube.Object{}, 0)
+
 	return i
 }
 
@@ -167,11 +175,13 @@ func cutWatch(ctx context.Context, w watch.Interface, isListing bool, left int) 
 	go func() {
 		defer close(events)
 		defer w.Stop()
+
 		for ev := range w.ResultChan() {
 			select {
 			case events <- ev:
 			case <-ctx.Done():
 			}
+
 			if isListing {
 				isListing = ev.Type != watch.Bookmark
 			} else {
@@ -182,6 +192,7 @@ func cutWatch(ctx context.Context, w watch.Interface, isListing bool, left int) 
 			}
 		}
 	}()
+
 	return watch.NewProxyWatcher(events)
 }
 
@@ -189,6 +200,7 @@ func (i *hoppingInformer) compareWithLists(ctx context.Context) {
 	if i.lists.Load() != 1 { // another list would hide what the watches have lost
 		i.t.Errorf("%s: it has listed %d times", i.name, i.lists.Load())
 	}
+
 	for _, server := range i.servers {
 		list, err := server.List(ctx, metav1.ListOptions{LabelSelector: i.selector})
 		if err != nil {
@@ -196,6 +208,7 @@ func (i *hoppingInformer) compareWithLists(ctx context.Context) {
 		} else if keys := i.GetStore().ListKeys(); len(keys) != len(list.Items) {
 			i.t.Fatalf("%s: the informer has %v, and the list %d objects", i.name, keys, len(list.Items))
 		}
+
 		for _, want := range list.Items {
 			if got, _, _ := i.GetStore().Get(&want); !reflect.DeepEqual(got, &want) {
 				i.t.Fatalf("%s: the informer has\n%s\nand the list\n%s", i.name, kube.Encode(got), kube.Encode(&want))

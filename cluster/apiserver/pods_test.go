@@ -28,6 +28,7 @@ func runScriptedPods(t *testing.T, nodes int, test func(*testing.T, *servertest.
 		if r.Image == "missing" {
 			return runner.ErrWaiting
 		}
+
 		r.Agent.Started(nil)
 		switch r.Image {
 		case "succeeds":
@@ -40,12 +41,15 @@ func runScriptedPods(t *testing.T, nodes int, test func(*testing.T, *servertest.
 		default:
 			<-ctx.Done()
 		}
+
 		return nil
 	}
+
 	cfg := servertest.Config{Cluster: cluster.LocalConfig{Nodes: nodes}}
 	cfg.Cluster.Node.Run = func(ctx context.Context, r cluster.Running) error {
 		return runner.RunContainers(ctx, r, one)
 	}
+
 	servertest.Run(t, cfg, test)
 }
 
@@ -157,10 +161,12 @@ func TestPodDeletion(t *testing.T) {
 			c.Do("MERGE", at, `metadata: {finalizers: null}`)
 			c.Refused(404, "", "GET", at, "")
 		}
+
 		postReadyPod(c, "name: p, finalizers: [example.com/f]", "containers: [{name: c, image: waits}]")
 		if _, err := c.Nodes()[0].Pods.Delete(t.Context(), "default/p"); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Await(at, "code", "404")
 	})
 }
@@ -169,16 +175,20 @@ func TestPodEvictionsOnAllServersKeepTheBudget(t *testing.T) {
 	runScriptedPods(t, 3, func(t *testing.T, c *servertest.Cluster) {
 		node := c.Nodes()[0]
 		selector, _ := clusterparts.NewSelector(clusterparts.Labels{"a": "b"})
+
 		_, err := node.Budgets.Put(t.Context(), "default/b", workload.Budget{Selector: selector, MinAvailable: 2})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for i := range 3 {
 			postReadyPod(c, fmt.Sprint("labels: {a: b}, name: p", i), "containers: [{name: c, image: waits}]")
 		}
+
 		c.Do("POST", podsAt+"/p0/eviction?dryRun=All", "metadata: {name: p0}")
 		c.Refused(409, "UID", "POST", podsAt+"/p0/eviction",
 			"{metadata: {name: p0}, deleteOptions: {preconditions: {uid: other}}}")
+
 		var wg sync.WaitGroup
 		codes := make([]int, 3)
 		for i, client := range c.Clients {
@@ -187,11 +197,13 @@ func TestPodEvictionsOnAllServersKeepTheBudget(t *testing.T) {
 					fmt.Sprintf("metadata: {name: p%d}", i)).Code
 			})
 		}
+
 		wg.Wait()
 		slices.Sort(codes)
 		if !slices.Equal(codes, []int{201, 429, 429}) {
 			t.Errorf("the answers are %v", codes)
 		}
+
 		c.Await(podsAt, "items.#", "2")
 
 		// A pod of a set moves, and is another object then.
@@ -201,6 +213,7 @@ func TestPodEvictionsOnAllServersKeepTheBudget(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
+
 		const ofSet = podsAt + "?labelSelector=pod-template-hash"
 		list := c.Await(ofSet, "items.0.status.phase", "Running")
 		wantPodFields(t, list, "items.0.metadata.ownerReferences.0.name",
@@ -208,11 +221,13 @@ func TestPodEvictionsOnAllServersKeepTheBudget(t *testing.T) {
 		if _, err := node.Pods.Evict(t.Context(), "default/"+list.At("items.0.metadata.name"), "test"); err != nil {
 			t.Fatal(err)
 		}
+
 		var seen []string
 		for _, ev := range c.Watch(ofSet + "&resourceVersion=" + list.GetResourceVersion()) {
 			seen = append(seen, fmt.Sprint(ev.At("type"), " ",
 				ev.At("object.metadata.uid") == list.At("items.0.metadata.uid")))
 		}
+
 		if got := strings.Join(slices.Compact(seen),
 			", "); got != "MODIFIED true, DELETED true, ADDED false, MODIFIED false" {
 			t.Error(got)
@@ -264,16 +279,19 @@ func TestStdinOnceReplacesNoPodOfAnEarlierRelease(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		n, ctx := c.Node("n1"), t.Context()
 		const spec = `"spec":{"containers":[{"name":"c","image":"i","stdin":true,"stdinOnce":true}]}`
+
 		set := rowsMust(workload.FromManifest([]byte(`{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"a"},
 			"spec":{"selector":{"matchLabels":{"a":"a"}},"template":{"metadata":{"labels":{"a":"a"}},` + spec + `}}}`)))
 		if !set.Pod.StdinOnce {
 			t.Fatal("stdinOnce is not read")
 		}
+
 		for _, set.Pod.StdinOnce = range []bool{false, true} {
 			rowsMust(n.Sets.Put(ctx, "default/a", set))
 			rowsMust(n.Pods.Put(ctx, "default/single", set.Pod))
 			time.Sleep(5 * time.Second)
 		}
+
 		if rowsMust(n.Sets.Get(ctx, "default/a")).Value.Pod.StdinOnce ||
 			rowsMust(n.Pods.Get(ctx, "default/single")).Value.StdinOnce {
 			t.Error("a row has changed")
@@ -300,6 +318,7 @@ func TestCreationAnswersWithWhatIsStored(t *testing.T) {
 				wantPodFields(t, c.Get(podsAt+"/"+name), "metadata", made.At("metadata"), "spec", made.At("spec"),
 					"status", made.At("status"))
 				row, err := c.Nodes()[0].Pods.Get(t.Context(), "default/"+name)
+
 				p := row.Value
 				if err != nil || (p.Labels["a"] == "b") != (i == 1) || (p.Annotations["a"] == "b") != (i == 2) ||
 					(p.Hostname == "p3-a") != (name == "p3-b") {

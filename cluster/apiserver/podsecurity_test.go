@@ -24,6 +24,7 @@ func objectsWithPod(spec string) map[string]string {
 	template := "template: {metadata: {labels: {a: b}}, spec: {" + spec + "}}"
 	once := "template: {spec: {restartPolicy: Never, " + spec + "}}"
 	set := "selector: {matchLabels: {a: b}}, " + template
+
 	objects := map[string]string{
 		podsAt: spec, defaultNamespaceAt + "/replicationcontrollers": template,
 		apps + "deployments": set, apps + "replicasets": set, apps + "statefulsets": set, apps + "daemonsets": set,
@@ -32,6 +33,7 @@ func objectsWithPod(spec string) map[string]string {
 	for at, spec := range objects {
 		objects[at] = "{metadata: {name: x}, spec: {" + spec + "}}"
 	}
+
 	return objects
 }
 
@@ -45,9 +47,11 @@ func TestPodSecurityRefusesEachWayToAPod(t *testing.T) {
 				c.Refused(403, refusal+"privileged", "POST", at+"?dryRun=All", object)
 				c.Refused(404, "", "GET", at+"/x", "")
 			}
+
 			for at, object := range objectsWithPod("containers: [{name: c, image: i}]") {
 				c.Do("POST", at, object)
 			}
+
 			c.Refused(403, refusal+"no image", "POST", podsAt,
 				"{metadata: {name: z}, spec: {containers: [{name: c, command: [id]}]}}")
 			c.Refused(403, refusal+"no image", "STRATEGIC", podsAt+"/x", "spec: {containers: [{name: c, image: ''}]}")
@@ -79,13 +83,16 @@ func TestPodSecurityWarnsOfWhatItLetsRun(t *testing.T) {
 				}
 			}
 		}
+
 		c.Refused(422, "pod-security.kubernetes.io/enforce", "MERGE", defaultNamespaceAt,
 			securityLabel("enforce", "strict"))
 		warns("MERGE", defaultNamespaceAt, securityLabel("audit", "baseline"), "audit has no effect")
 		c.Do("MERGE", defaultNamespaceAt, securityLabel("warn", "baseline"))
+
 		for at, object := range objectsWithPod(privilegedSpec) {
 			warns("POST", at, object, "would violate PodSecurity")
 		}
+
 		// Its pod must not stand in for it.
 		c.Await("/apis/apps/v1/namespaces/default/statefulsets/x", "status.replicas", "1")
 		warns("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"), "Pod x goes on running",
@@ -96,6 +103,7 @@ func TestPodSecurityWarnsOfWhatItLetsRun(t *testing.T) {
 		c.Do("MERGE", "/apis/apps/v1/namespaces/default/deployments/x",
 			"spec: {paused: true, template: {spec: {containers: [{name: c, image: i}]}}}")
 		warns("MERGE", defaultNamespaceAt, securityLabel("enforce-version", "v1.30"), "Deployment x is paused")
+
 		for at := range objectsWithPod("") {
 			c.Do("MERGE", at+"/x", "metadata: {labels: {old: 'yes'}}")
 			c.Do("DELETE", at+"/x", "")

@@ -29,10 +29,12 @@ type format1 struct {
 func TestFormat1IsRestoredWhole(t *testing.T) {
 	var then format1
 	backup, err1 := os.ReadFile("testdata/format1.backup")
+
 	text, err2 := os.ReadFile("testdata/format1.json")
 	if err := errors.Join(err1, err2, json.Unmarshal(text, &then)); err != nil {
 		t.Fatal(err)
 	}
+
 	restore := func(p *cluster.Parts) {
 		p.SecretKey = format1Key
 		store := raftstore.Config{Name: p.Store.Name, Cluster: p.Store.Cluster, Dir: p.Store.Dir, FS: p.Store.FS}
@@ -41,6 +43,7 @@ func TestFormat1IsRestoredWhole(t *testing.T) {
 			t.Error(err)
 		}
 	}
+
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Node: cluster.Config{Tune: restore}}},
 		func(t *testing.T, c *servertest.Cluster) {
 			time.Sleep(time.Minute) // for the garbage collector
@@ -55,6 +58,7 @@ func TestFormat1IsRestoredWhole(t *testing.T) {
 					}
 				}
 			}
+
 			const owner = "/apis/x.example/v1/things/owner"
 			wantAt(t, c.Watch(coreNS + "pods?resourceVersion=" + then.Objects[owner].GetResourceVersion())[0],
 				"object.code", "410")

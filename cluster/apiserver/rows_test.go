@@ -71,24 +71,29 @@ func TestAppliedRowsShowAndCanBeChanged(t *testing.T) {
 			if kind.Namespaced {
 				all += "/namespaces/default"
 			}
+
 			all += "/" + k.plural
 			text := fmt.Sprintf("apiVersion: %s\nkind: %s\nmetadata: {name: x}\n%s", k.version, k.kind, k.body)
 			rowsWant(t, c.Do("POST", all+"?dryRun=All", text), k.path, k.want)
 			if _, _, err := n.Apply(t.Context(), []byte(text)); err != nil {
 				t.Fatal(err)
 			}
+
 			time.Sleep(100 * time.Millisecond)
 			first := c.Get(all + "/x")
 			rowsWant(t, first, k.path, k.want)
 			if first.At("metadata.creationTimestamp") == "<nil>" {
 				t.Errorf("no creation time: %s", first.Body)
 			}
+
 			rowsWant(t, c.Do("PUT", all+"/x", first.Body), "metadata.resourceVersion", first.GetResourceVersion())
 			c.Do("MERGE", all+"/x", "metadata: {labels: {by: client}, annotations: {a: b}, finalizers: [a.example/b]}")
+
 			o := rowsMust(kind.Get(t.Context(), "", "x"))
 			if !bytes.Contains(append(o.Written, o.Row.Value...), []byte(`"by":"client"`)) {
 				t.Errorf("Go reads %s", o.Written)
 			}
+
 			c.Do("DELETE", all+"/x", "")
 			rowsWant(t, c.Get(all+"?labelSelector=by"), "items.0.metadata.finalizers.#", "1",
 				"items.0.metadata.uid", string(first.GetUID()), "items.0.metadata.annotations.a", "b")
@@ -104,10 +109,12 @@ func TestWritesKeepWhatOnlyTheOtherSideCanSay(t *testing.T) {
 		rowsMust(n.Store.Put(ctx, "/app/x", nil))
 		rowsMust(n.Claims.Put(ctx, "default/x", workload.Claim{Shared: true, Owner: "/app/x"}))
 		c.Do("MERGE", claim, "metadata: {labels: {a: b}, finalizers: [a.example/b]}")
+
 		got := rowsMust(n.Claims.Get(ctx, "default/x")).Value
 		if !got.Shared || got.Owner != "/app/x" || got.Size != 0 {
 			t.Errorf("%+v", got)
 		}
+
 		rowsMust(n.Claims.Put(ctx, "default/x", workload.Claim{Shared: true, Size: 1 << 20}))
 		rowsWant(t, c.Get(claim), "metadata.labels.a", "b", "metadata.finalizers.#", "1",
 			"spec.resources.requests.storage", "1Mi")
@@ -122,6 +129,7 @@ func TestWritesKeepWhatOnlyTheOtherSideCanSay(t *testing.T) {
 			Handle: "x",
 			Node:   "far",
 		}))
+
 		c.Do("MERGE", "/api/v1/persistentvolumes/x", "spec: {persistentVolumeReclaimPolicy: Delete}")
 		if got := rowsMust(n.PersistentVolumes.Get(ctx, "x")).Value; got.Node != "far" || got.Nodes != nil ||
 			!got.DeleteWithClaim {
@@ -168,10 +176,12 @@ func TestSecretsOfTheAPIAreNeverStoredInClear(t *testing.T) {
 		if err := n.Secrets.RotateKey(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		got := c.Get(rowsCore + "secrets/x")
 		if got.At("data.a") != encoded || got.GetAnnotations()[corev1.LastAppliedConfigAnnotation] != value {
 			t.Error(got.Body)
 		}
+
 		for batch, err := range n.Store.History(t.Context(), raftstore.Range{}, 1) {
 			for _, change := range rowsMust(batch, err).Changes {
 				if text := string(change.KV.Value); strings.Contains(text, value) || strings.Contains(text, encoded) {
@@ -182,6 +192,7 @@ func TestSecretsOfTheAPIAreNeverStoredInClear(t *testing.T) {
 				break
 			}
 		}
+
 		full := base64.StdEncoding.EncodeToString(make([]byte, 1<<20))
 		for plural, member := range map[string]string{"secrets": "data", "configmaps": "binaryData"} {
 			body := fmt.Sprintf(`{"metadata":{"name":"full"},%q:{"a":"%s"}}`, member, full)
@@ -198,6 +209,7 @@ func TestServicesChangeTheirTypeAndTakeAStatus(t *testing.T) {
 		row := func() clusterparts.Service {
 			return rowsMust(c.Nodes()[0].Services.Get(t.Context(), "default/web")).Value
 		}
+
 		first := c.Do("POST", rowsCore+"services",
 			"{metadata: {name: web}, spec: {type: LoadBalancer, externalTrafficPolicy: Local, ports: [{port: 80}]}}")
 		ip := row().VIPs[0].String()
@@ -234,6 +246,7 @@ func TestVolumesAreBoundReleasedAndFreedThroughTheAPI(t *testing.T) {
 		if got := made.Header.Values("Warning"); len(got) != 1 || !strings.Contains(got[0], "spec.mountOptions") {
 			t.Errorf("warnings: %q", got)
 		}
+
 		bind := func(name string) {
 			c.Do("POST", claims, "{metadata: {name: "+name+
 				"}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}")
@@ -242,6 +255,7 @@ func TestVolumesAreBoundReleasedAndFreedThroughTheAPI(t *testing.T) {
 			rowsWant(t, claim, "spec.volumeName", "v", "status.phase", "Bound")
 			rowsWant(t, c.Get(volumes+"/v"), "spec.claimRef.uid", string(claim.GetUID()))
 		}
+
 		bind("first")
 		c.Do("DELETE", claims+"/first", "")
 		c.Await(volumes+"/v", "status.phase", "Released")
@@ -252,6 +266,7 @@ func TestVolumesAreBoundReleasedAndFreedThroughTheAPI(t *testing.T) {
 		if v := c.Do("MERGE", volumes+"/v", "metadata: {labels: {a: c}}"); v.GetDeletionTimestamp() == nil {
 			t.Error(v.Body)
 		}
+
 		c.Do("DELETE", claims+"/second", "")
 		c.Await(volumes+"/v", "code", "404")
 	})
@@ -266,12 +281,15 @@ func TestRowOfAnIngressClassChangesItsVersionOnlyWithWhatIsShown(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		n := c.Node("n1")
 		created := c.Do("POST", at, "{metadata: {name: a, labels: {k: first}}, spec: {controller: a.example/b}}")
+
 		// As a gateway does.
 		edit(table.New[state.RouteObject](n.Store, n.RouteObjects.Prefix()), func(o *state.RouteObject) {
 			o.Status.Serving = true
 		})
+
 		updated := c.Do("PUT", at+"/a", strings.Replace(created.Body, "first", "second", 1))
 		for _, label := range []string{"third", "second"} {
 			edit(n.RouteObjects, func(o *state.RouteObject) { o.Labels["k"] = label })

@@ -16,6 +16,7 @@ func TestServicesSelectByJobName(t *testing.T) {
 			"{metadata: {name: cron}, spec: {schedule: '* * * * *', jobTemplate: {"+spec+"}}}")
 		scheduled := c.Await(batch+"jobs", "items.#", "1").At("items.0.metadata.name")
 		c.Do("POST", batch+"jobs", "{metadata: {name: plain}, "+spec+"}")
+
 		for _, job := range []string{"plain", scheduled} {
 			c.Do("POST", core+"services",
 				fmt.Sprintf("{metadata: {name: %s}, spec: {clusterIP: None, ports: [{port: 80}], selector: {job-name: %[1]s, batch.kubernetes.io/job-name: %[1]s}}}", job))

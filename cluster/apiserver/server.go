@@ -33,17 +33,20 @@ func Open(cfg Config) (*Server, error) {
 	if err := cfg.defaultAndValidate(); err != nil {
 		return nil, err
 	}
+
 	w := newWiring(cfg)
 	if err := w.wireParts(); err != nil {
 		w.stop(err)
 		w.closeParts()
 		return nil, err
 	}
+
 	s := &Server{wiring: w, addr: w.addr, done: make(chan struct{})}
 	go func() {
 		defer close(s.done)
 		w.runParts()
 	}()
+
 	return s, nil
 }
 

@@ -47,12 +47,14 @@ func runSets(t *testing.T, test func(*testing.T, *servertest.Cluster, *cluster.N
 		}
 		return nil
 	}
+
 	cfg.Cluster.Node.Probe = func(_ context.Context, r cluster.Running) error {
 		if r.Pod.Image == "bad" {
 			return errors.New("bad")
 		}
 		return nil
 	}
+
 	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) { test(t, c, c.Nodes()[0]) })
 }
 
@@ -90,6 +92,7 @@ func undoRollout(c *servertest.Cluster, revision string) appsv1.ReplicaSet {
 			return rs
 		}
 	}
+
 	c.T.Fatalf("no revision %s", revision)
 	return appsv1.ReplicaSet{}
 }
@@ -102,6 +105,7 @@ func TestADeploymentRollsOutStallsAndGoesBack(t *testing.T) {
 		if made.Header.Get("Warning") != "" {
 			t.Error(made.Header.Values("Warning"))
 		}
+
 		expectOfSet(t, settledSet(c, setsWeb),
 			"status.availableReplicas=2 status.conditions.0.status=True status.conditions.1.reason=NewReplicaSetAvailable")
 		expectOfSet(t, c.Do("MERGE", setsWeb, "metadata: {labels: {a: b}}"),
@@ -121,10 +125,12 @@ func TestADeploymentRollsOutStallsAndGoesBack(t *testing.T) {
 		c.Refused(403, "read-only", "MERGE", first+"/scale", "spec: {replicas: 1}")
 		c.Refused(422, "spec.progressDeadlineSeconds", "MERGE", setsWeb, "spec: {minReadySeconds: 30}")
 		c.Do("DELETE", setsWeb, "")
+
 		seen := map[string]int{}
 		for _, e := range c.Watch(setsApps + "replicasets?resourceVersion=" + made.GetResourceVersion()) {
 			seen[e.At("type")]++
 		}
+
 		if seen["ADDED"] != 2 || seen["DELETED"] != 2 {
 			t.Errorf("the events of its ReplicaSets: %v", seen)
 		}
@@ -140,6 +146,7 @@ func TestASetFromGoKeepsWhatAManifestCannotSay(t *testing.T) {
 			Grace:     1500 * time.Millisecond,
 			AtMostOne: true,
 		}
+
 		expectPod := func(want workload.Pod) {
 			t.Helper()
 			row, err := node.Sets.Get(t.Context(), "default/web")
@@ -148,10 +155,12 @@ func TestASetFromGoKeepsWhatAManifestCannotSay(t *testing.T) {
 			}
 			expectOfSet(t, settledSet(c, setsWeb), "status.updatedReplicas=2 status.replicas=2")
 		}
+
 		putGoSet(t, node, workload.Set{Pod: pod, Replicas: 1})
 		if a := settledSet(c, setsWeb); a.At("metadata.creationTimestamp") == "<nil>" {
 			t.Error(a.Body)
 		}
+
 		c.Do("MERGE", setsWeb+"/scale", "spec: {replicas: 2}")
 		c.Do("MERGE", setsWeb, "metadata: {annotations: {kubernetes.io/change-cause: first}}")
 		expectPod(pod)
@@ -164,6 +173,7 @@ func TestASetFromGoKeepsWhatAManifestCannotSay(t *testing.T) {
 		if rs := undoRollout(c, "1"); rs.Annotations["kubernetes.io/change-cause"] != "first" {
 			t.Error(rs.Annotations)
 		}
+
 		expectPod(pod)
 
 		_, _, err := node.Apply(t.Context(), []byte(setManifest("apps/v1", "Deployment", setsSelected)))
@@ -225,6 +235,7 @@ func TestSetsGoBackToAControllerRevision(t *testing.T) {
 			expectOfSet(t, c.Get(path+"/web"), ready)
 			c.Do("DELETE", path+"/web", "")
 		}
+
 		c.Do("POST", revisions, "{metadata: {name: web-1}, revision: 5, data: {a: 1}}")
 		expectOfSet(t, c.Get(revisions), "items.#=1 items.0.revision=5")
 	})
@@ -253,6 +264,7 @@ func TestASetThatIsBeingDeletedMakesNoPods(t *testing.T) {
 			}
 			return pods
 		}
+
 		c.Do("POST", setsApps+"deployments", setManifest("apps/v1", "Deployment", "replicas: 3, "+setsSelected))
 		c.Do("MERGE", setsWeb, "metadata: {finalizers: [a.example/hold]}")
 		c.Refused(403, "Orphan", "DELETE", setsWeb, "propagationPolicy: Orphan")
@@ -261,6 +273,7 @@ func TestASetThatIsBeingDeletedMakesNoPods(t *testing.T) {
 		if _, err := node.Pods.Delete(t.Context(), expectPods(3)[0].Key()); err != nil {
 			t.Fatal(err)
 		}
+
 		expectPods(2)
 		c.Do("DELETE", setsWeb, "propagationPolicy: Foreground")
 		expectPods(0)
@@ -274,6 +287,7 @@ func TestJobsEndAsTheirPoliciesSay(t *testing.T) {
 		onExit := func(action string) string {
 			return "podFailurePolicy: {rules: [{action: " + action + ", onExitCodes: {operator: NotIn, values: [42]}}]}"
 		}
+
 		for _, job := range []struct{ spec, end, reason, status string }{
 			{"completions: 1", "Complete", "CompletionsReached", "status.succeeded=1"},
 			{"completions: 2, backoffLimit: 0", "Failed", "BackoffLimitExceeded", "status.completionTime=<nil>"},
@@ -294,6 +308,7 @@ func TestJobsEndAsTheirPoliciesSay(t *testing.T) {
 				job.status+" status.conditions.1.reason="+job.reason)
 			c.Do("DELETE", setsBatch+"jobs/web", "")
 		}
+
 		c.Refused(422, "spec.successPolicy", "POST", setsBatch+"jobs",
 			setManifest("batch/v1", "Job", "successPolicy: {rules: [{succeededCount: 1}]}, "+setsJob))
 	})
@@ -327,17 +342,21 @@ func TestAutoscalersAndBudgetsReportOnASetFromGo(t *testing.T) {
 		if err := node.Sets.Report(t.Context(), "default/web", "queue", 30); err != nil {
 			t.Fatal(err)
 		}
+
 		expectOfSet(t, c.Await(autoscalers+"/web", "status.currentMetrics.0.external.current.averageValue", "10"),
 			"status.currentReplicas=3 status.conditions.1.status=True")
 		expectOfSet(t, c.Get(budgets+"/web"),
 			"status.expectedPods=3 status.desiredHealthy=2 status.disruptionsAllowed=1 status.observedGeneration=1")
+
 		_, err := node.Budgets.Update(t.Context(), "default/web", func(b *workload.Budget) error {
 			b.MinAvailable = 3
 			return nil
 		})
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		expectOfSet(t, settledSet(c, budgets+"/web"),
 			"spec.minAvailable=3 status.conditions.0.status=False status.observedGeneration=2")
 		c.Do("DELETE", budgets+"/web", "")
@@ -345,6 +364,7 @@ func TestAutoscalersAndBudgetsReportOnASetFromGo(t *testing.T) {
 		expectOfSet(t, settledSet(c, setsWeb), "spec.replicas=3 status.replicas=3")
 		c.Do("MERGE", setsWeb+"/scale", "spec: {replicas: 1}")
 		expectOfSet(t, settledSet(c, setsWeb), "spec.replicas=1 status.replicas=1")
+
 		for kv := range node.Store.Range(t.Context(), raftstore.Range{Prefix: "/cluster/reports/"}) {
 			t.Errorf("%s is left", kv.Key)
 		}

@@ -29,6 +29,7 @@ func BenchmarkCreate(b *testing.B) {
 			var count atomic.Int64
 			b.SetParallelism(16)
 			b.ResetTimer()
+
 			b.RunParallel(func(pb *testing.PB) {
 				for pb.Next() {
 					r, w := httptest.NewRequest("POST", "https://api"+coreNS+plural,
@@ -50,6 +51,7 @@ func BenchmarkWatchedRollout(b *testing.B) {
 			Node: cluster.Config{Failover: time.Minute, PodNetwork: cluster.PodNetwork{NodeBits: 12}},
 		},
 	})
+
 	go io.Copy(io.Discard, c.Send("GET", coreNS+"pods?watch=1", "").Body)
 	c.Do("POST", coreNS+"services", "{metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}")
 	for i := 0; b.Loop(); i++ {

@@ -43,15 +43,19 @@ func (p *talker) run(ctx context.Context, r cluster.Running) error {
 	if err != nil {
 		return err
 	}
+
 	server, began := &http.Server{Handler: p}, time.Now()
 	defer server.Close()
+
 	go server.Serve(listener)
 	fmt.Fprint(r.Log, "one\ntwo\n")
 	r.MeasureWith(func() runner.Usage { return runner.Usage{CPU: time.Since(began) / 4, Memory: 64 << 20} })
+
 	r.Agent.AttachWith(func(_ context.Context, e runner.Exec) error {
 		_, err := fmt.Fprint(e.Stdout, "attached")
 		return err
 	})
+
 	r.Agent.Started(func(ctx context.Context, e runner.Exec) (err error) {
 		switch e.Command[0] {
 		case "cat":
@@ -68,8 +72,10 @@ func (p *talker) run(ctx context.Context, r cluster.Running) error {
 			fmt.Fprint(e.Stderr, "unknown")
 			err = &state.ExitError{Code: 3, Message: "exit status 3"}
 		}
+
 		return err
 	})
+
 	<-ctx.Done()
 	return nil
 }
@@ -170,6 +176,7 @@ func TestStreamOfLog(t *testing.T) {
 				t.Errorf("%s: %q", query, got)
 			}
 		}
+
 		for _, query := range []string{
 			"container=x", "tailLines=-1", "limitBytes=0", "sinceTime=x", "sinceSeconds=1&sinceTime=x", "previous=true",
 			"stream=Stderr",
@@ -177,6 +184,7 @@ func TestStreamOfLog(t *testing.T) {
 			name, _, _ := strings.Cut(query, "=")
 			c.Refused(400, name, "GET", talkerPath+"/log?"+query, "")
 		}
+
 		c.Refused(404, `pods "talkers" not found`, "GET", talkerPath+"s/log", "")
 		expectMessages(t, dialStream(c, "/log?timestamps=true&tailLines=1", "binary.k8s.io"), `\S+Z two\n\|`)
 		expectMessages(t, dialStream(c, "/log", "base64.binary.k8s.io"), `b25lCnR3bwo=\|`)
@@ -227,6 +235,7 @@ func TestStreamsEndWithTheirClientOrServer(t *testing.T) {
 			return append(all, upgrading.Send("POST", talkerPath+"/portforward", "").Body,
 				c.Send("GET", talkerPath+"/log?follow=1", "").Body)
 		}
+
 		expect := func(streams int, commands int32) {
 			t.Helper()
 			time.Sleep(5 * time.Second)
@@ -234,12 +243,14 @@ func TestStreamsEndWithTheirClientOrServer(t *testing.T) {
 				t.Errorf("%d streams and %d commands", c.Server.Stats().Streams, pod.waiting.Load())
 			}
 		}
+
 		first, second := open(), open()
 		expect(12, 2)
 		for i := range first {
 			first[i].Close()
 			defer second[i].Close()
 		}
+
 		expect(6, 1)
 		c.Server.Close()
 		expect(0, 0)
@@ -259,6 +270,7 @@ func TestStreamsAreGuarded(t *testing.T) {
 			return nil
 		}
 	}
+
 	servertest.Run(t, cfg, func(_ *testing.T, c *servertest.Cluster) {
 		startTalker(c)
 		grantInDefault(c, "reader", `{apiGroups: [""], resources: ["*"], verbs: [get]}`)
@@ -271,10 +283,12 @@ func TestStreamsAreGuarded(t *testing.T) {
 			c.As("reader").Refused(403, "create", "GET", talkerPath+path, "")
 			c.As("barred", "system:masters").Refused(403, "no Pod"+kind+"Options", "GET", talkerPath+path, "")
 		}
+
 		c.As("reader").Get(talkerPath + ":8080/proxy/")
 		c.Do("POST", "/api/v1/namespaces/default/services",
 			`{metadata: {name: inner}, spec: {selector: {app: talker}, ports: [{port: 9}]}}`)
 		c.As("reader").Await("/api/v1/namespaces/default/services/inner/proxy/", "code", "403")
+
 		for path, text := range map[string]string{
 			"/exec?stdout=1":           "command",
 			"/attach":                  "stdin",
@@ -300,6 +314,7 @@ func checkPodProxy(t *testing.T, c *servertest.Cluster) {
 	const services, proxy = "/api/v1/namespaces/default/services", talkerPath + "/proxy"
 	startTalker(c)
 	time.Sleep(time.Second)
+
 	c.HTTP.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	for _, path := range []string{
 		talkerPath, talkerPath + ":http", services + "/talk", services + "/talk:80", services + "/http:talk:web",
@@ -309,11 +324,13 @@ func checkPodProxy(t *testing.T, c *servertest.Cluster) {
 			t.Errorf("%s: %s", path, got)
 		}
 	}
+
 	a := c.Get(proxy + "/page")
 	if !strings.HasPrefix(a.Body, `<a href="`+proxy+`/x">a</a><A HREF=y>`) || a.Header.Get("Set-Cookie") != "" ||
 		!strings.HasPrefix(a.Header.Get("Content-Security-Policy"), "sandbox") {
 		t.Errorf("%v %s", a.Header, a.Body)
 	}
+
 	for path, want := range map[string]string{
 		"?a=b":                          "/?a=b",
 		"/redirect?to=/x":               "/x",
@@ -323,10 +340,12 @@ func checkPodProxy(t *testing.T, c *servertest.Cluster) {
 			t.Errorf("%s leads to %s", path, got)
 		}
 	}
+
 	c.Refused(503, "outside", "GET", proxy+"/redirect?to=//other.test/", "")
 	if _, got, err := dialStream(c, "/proxy/socket", "chat").ReadMessage(); string(got) != "chat" {
 		t.Errorf("%q, %v", got, err)
 	}
+
 	request, _ := http.NewRequest("GET", c.URL+proxy+"/broken", nil)
 	request.Header = c.Header
 	if broken, err := c.HTTP.Do(request); err == nil {
@@ -347,6 +366,7 @@ func checkPodProxy(t *testing.T, c *servertest.Cluster) {
 	if _, err := c.Node("n1").Slices.Put(t.Context(), "default/plain", slice); err != nil {
 		t.Fatal(err)
 	}
+
 	time.Sleep(time.Second)
 	c.Refused(503, "no endpoints", "GET", services+"/plain/proxy/", "") // a bare address is not followed
 	c.Refused(404, "not found", "GET", services+"/none/proxy/", "")
@@ -365,6 +385,7 @@ func (s *oneTerminalSize) Next() *remotecommand.TerminalSize {
 func TestStreamsWithClientGo(t *testing.T) {
 	c := servertest.Start(t, new(talker).config())
 	startTalker(c)
+
 	config, large := &rest.Config{Host: serveOnLoopback(c.Client)}, strings.Repeat("0123456789abcde\xff", 1<<17)
 	address := func(path string) *url.URL { u, _ := url.Parse(config.Host + talkerPath + path); return u }
 	for _, protocol := range []string{"WebSocket", "SPDY"} {
@@ -379,6 +400,7 @@ func TestStreamsWithClientGo(t *testing.T) {
 			if protocol == "SPDY" {
 				executor, _ = remotecommand.NewSPDYExecutor(config, "POST", u)
 			}
+
 			var stdout, stderr strings.Builder
 			options := remotecommand.StreamOptions{
 				Stdout:            &stdout,
@@ -389,6 +411,7 @@ func TestStreamsWithClientGo(t *testing.T) {
 			if e.input != "" {
 				options.Stdin = strings.NewReader(e.input)
 			}
+
 			err := executor.StreamWithContext(t.Context(), options)
 			if got := fmt.Sprint(stdout.String(), "|", stderr.String(), "|", err); got != e.want {
 				t.Errorf("%s %s: %.80q, %v", protocol, e.path, got, err)
@@ -406,11 +429,13 @@ func TestStreamsWithClientGo(t *testing.T) {
 		forwarder, _ := portforward.NewOnAddressesForStreaming(dialer, []string{"127.0.0.1"}, []string{":8080"}, stop,
 			ready, nil, nil)
 		go func() { ended <- forwarder.ForwardPorts() }()
+
 		select {
 		case <-ready:
 		case err := <-ended:
 			t.Fatal(err)
 		}
+
 		ports, _ := forwarder.GetPorts()
 		client := c.With("Content-Type", "text/plain")
 		client.URL, client.HTTP = fmt.Sprint("http://127.0.0.1:", ports[0].Local), &http.Client{
@@ -421,6 +446,7 @@ func TestStreamsWithClientGo(t *testing.T) {
 				t.Errorf("%d bytes came back", len(got))
 			}
 		}
+
 		close(stop)
 		<-ended
 	}

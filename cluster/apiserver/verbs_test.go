@@ -61,6 +61,7 @@ func TestFourPatchesAndScale(t *testing.T) {
 		if a := c.Do("APPLY", web+"?fieldManager=ann", plainDeployment("web", 0, "")); a.Code != 201 {
 			t.Errorf("an apply that creates has the code %d", a.Code)
 		}
+
 		settled := c.Await(web, "status.observedGeneration", "1")
 		time.Sleep(2 * time.Second)
 		wantAt(t, c.Do("APPLY", web+"?fieldManager=ann",
@@ -87,10 +88,12 @@ func TestDryRunsWriteNothing(t *testing.T) {
 		stored := c.Do("POST", coreNS+"configmaps", `{metadata: {name: a}}`)
 		time.Sleep(time.Minute)
 		before := c.Node("n1").Store.Revision()
+
 		a := c.Do("POST", coreNS+"services?dryRun=All", `{metadata: {name: s}, spec: {ports: [{port: 80}]}}`)
 		if a.At("spec.clusterIP") == "<nil>" {
 			t.Error(a.Body)
 		}
+
 		wantAt(t, c.Do("MERGE", coreNS+"configmaps/a?dryRun=All", `{data: {k: v}}`), "data.k", "v",
 			"metadata.uid", string(stored.GetUID()))
 		c.Do("DELETE", coreNS+"configmaps/a", `{dryRun: [All]}`)
@@ -142,21 +145,25 @@ func TestPagesAreOfOneRevisionOnAnyServer(t *testing.T) {
 			for _, name := range []string{"a", "b", "c", "d"} {
 				c.Do("POST", leasesNS, "metadata: {name: "+name+"}")
 			}
+
 			first := c.Get(leasesNS + "?limit=2")
 			wantAt(t, first, "items.#", "2", "metadata.remainingItemCount", "2")
 			c.Do("DELETE", leasesNS+"/c", "")
 			c.Do("POST", leasesNS, "metadata: {name: e}")
 			wantAt(t, c.Get(leasesNS), "items.2.metadata.name", "d", "items.3.metadata.name", "e")
+
 			next := leasesNS + "?limit=2&continue=" + first.GetContinue()
 			for _, client := range c.Clients {
 				wantAt(t, client.Get(next), "items.0.metadata.name", "c", "items.1.metadata.name", "d",
 					"metadata.continue",
 					"<nil>")
 			}
+
 			store := c.Node("n1").Store
 			if err := store.Compact(t.Context(), store.Revision()); err != nil {
 				t.Fatal(err)
 			}
+
 			expired := c.Await(next, "code", "410")
 			wantAt(t, c.Get(leasesNS+"?continue="+expired.GetContinue()), "items.0.metadata.name", "d", "items.#", "2")
 			wantAt(t, c.Watch(leasesNS + "?resourceVersion=" + first.GetResourceVersion())[0], "type", "ERROR",
@@ -169,6 +176,7 @@ func TestWatchResumesWithinATransaction(t *testing.T) {
 		from := c.Get(coreNS + "pods").GetResourceVersion()
 		c.Do("POST", appsNS+"deployments", plainDeployment("many", 20, ""))
 		c.Await(appsNS+"deployments/many", "status.readyReplicas", "20")
+
 		all := c.Watch(coreNS + "pods?resourceVersion=" + from)
 		late := servertest.Serve(t, c.Node("n1"), nil) // it has seen none of that
 		for _, cut := range []int{0, 7, len(all) - 1} {
@@ -185,6 +193,7 @@ func TestStalledWatchHoldsUpNobody(t *testing.T) {
 		const path = coreNS + "configmaps?labelSelector=big"
 		stalled := c.Send("GET", path+"&watch=1", "")
 		defer stalled.Body.Close()
+
 		from, began := c.Get(path).GetResourceVersion(), time.Now()
 		big := state.ConfigMap{
 			Labels: clusterparts.Labels{"big": ""},
@@ -195,10 +204,12 @@ func TestStalledWatchHoldsUpNobody(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		events := c.Watch(path + "&resourceVersion=" + from)
 		if len(events) < 10 || time.Since(began) > 2*time.Second || c.Server.Stats().Streams != 1 {
 			t.Errorf("another watch has got %d events after %v; %+v", len(events), time.Since(began), c.Server.Stats())
 		}
+
 		time.Sleep(2 * time.Minute)
 		if c.Server.Stats().Streams != 0 {
 			t.Error("the watch that nobody reads is still open")
@@ -255,6 +266,7 @@ func TestCertificateOutlastsARestartWithoutMajority(t *testing.T) {
 		func(t *testing.T, c *servertest.Cluster) {
 			network, roots := memnet.New(memnet.Config{}), x509.NewCertPool()
 			defer network.Close()
+
 			ca, _ := c.Server.CA(t.Context())
 			roots.AppendCertsFromPEM(ca)
 			for range 2 {
@@ -267,16 +279,19 @@ func TestCertificateOutlastsARestartWithoutMajority(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				raw, _ := host.DialContext(t.Context(), "tcp", server.Addr().String())
 				err = tls.Client(raw, &tls.Config{RootCAs: roots, ServerName: "localhost"}).Handshake()
 				if err != nil {
 					t.Error(err)
 				}
+
 				raw.Close()
 				server.Close()
 				for _, node := range c.Nodes() {
 					node.Close()
 				}
+
 				c.Start("n1")
 			}
 		})

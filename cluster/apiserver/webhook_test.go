@@ -46,24 +46,30 @@ func runWithHooks(t *testing.T, test func(*testing.T, *servertest.Cluster, *hook
 	synctest.Test(t, func(t *testing.T) {
 		network := memnet.New(memnet.Config{Backlog: 64})
 		hooks := &hookServer{host: network.Host("hooks").Addr().String()}
+
 		authority, err := certs.NewAuthority("test", time.Hour)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		bundle, _, err1 := authority.PEM()
 		cert, key, err2 := authority.Issue("hooks", time.Hour, hooks.host, "hooks.default.svc")
 		pair, err3 := tls.X509KeyPair(cert, key)
+
 		listener, err4 := network.Host("hooks").Listen(t.Context(), "tcp", ":443")
 		if err := cmp.Or(err1, err2, err3, err4); err != nil {
 			t.Fatal(err)
 		}
+
 		hooks.bundle = base64.StdEncoding.EncodeToString(bundle)
 		server := &http.Server{Handler: hooks, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0)}
 		serve := func(l net.Listener) {
 			_ = server.Serve(tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{pair}}))
 		}
+
 		go serve(listener)
 		t.Cleanup(func() { server.Close(); network.Close() })
+
 		cfg := servertest.Config{Server: func(c *apiserver.Config) { c.Network = network.Host("api") }}
 		cfg.Cluster.Node.Run = func(ctx context.Context, r cluster.Running) error {
 			l, err := r.Listen("8443")
@@ -73,6 +79,7 @@ func runWithHooks(t *testing.T, test func(*testing.T, *servertest.Cluster, *hook
 			}
 			return err
 		}
+
 		test(t, servertest.Start(t, cfg), hooks)
 	})
 }
@@ -123,6 +130,7 @@ func TestWebhooksMutateInOrder(t *testing.T) {
 			})
 			c.Do("POST", mutatingHooks, hooks.configuration(name, hookOnMaps+", reinvocationPolicy: "+policy))
 		}
+
 		a := c.Do("POST", hookedMaps, `{metadata: {name: m}, data: {trail: ""}}`)
 		expectMembers(t, a, "data.trail=aba")
 		expectWarned(t, a, "greetings from b")
@@ -147,6 +155,7 @@ func TestWebhooksSeeTheirVersion(t *testing.T) {
 				"seen": r.At("object.apiVersion") + " for " + r.At("requestKind.version"),
 			})
 		})
+
 		c.Do("POST", crdPath, gizmoDefinition)
 		c.Do("POST", mutatingHooks, hooks.configuration("h",
 			`rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: [v1], resources: [gizmos, "*/scale"]}]`))
@@ -206,10 +215,12 @@ func TestWebhookFailures(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			return hookAnswer{Allowed: true}
 		})
+
 		hooks.answer("uid", func(servertest.Answer) hookAnswer { return hookAnswer{Allowed: true, UID: "other"} })
 		hooks.answer("patch", func(servertest.Answer) hookAnswer { return hookAdds("/data", nil) })
 		hooks.Handle("/moved", http.RedirectHandler("/uid", http.StatusTemporaryRedirect))
 		hooks.HandleFunc("/huge", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, 17<<20)) })
+
 		for name, text := range map[string]string{
 			"slow":     "deadline",
 			"uid":      "request's uid",
@@ -228,6 +239,7 @@ func TestWebhookFailures(t *testing.T) {
 			expectWarned(t, c.Do("POST", hookedMaps, `metadata: {generateName: m}`), "is ignored")
 			c.Do("DELETE", validatingHooks+"/"+name, "")
 		}
+
 		for _, bad := range [][3]string{
 			{"https", "http", "url"},
 			{"None", "Some", "sideEffects"},
@@ -237,6 +249,7 @@ func TestWebhookFailures(t *testing.T) {
 			c.Refused(422, bad[2], "POST", validatingHooks,
 				strings.Replace(hooks.configuration("bad", hookOnMaps), bad[0], bad[1], 1))
 		}
+
 		time.Sleep(3 * time.Second) // for the slow one
 	})
 }
@@ -253,8 +266,10 @@ func TestAdmitFunction(t *testing.T) {
 		default:
 			a.Object["data"], a.Warnings = map[string]string{"owner": a.User.Name}, []string{"signed"}
 		}
+
 		return nil
 	}
+
 	servertest.Run(t, servertest.Config{Server: func(c *apiserver.Config) { c.Admit = admit }},
 		func(t *testing.T, c *servertest.Cluster) {
 			expectWarned(t, c.Do("POST", hookedMaps, `metadata: {name: m}`), "signed")

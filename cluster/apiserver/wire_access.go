@@ -41,6 +41,7 @@ func (w *wiring) wireAccess() error {
 		Users:        &ratelimit.Limiter{Rate: limits.Rate, Requests: limits.Requests, Streams: limits.Streams},
 		Strangers:    &ratelimit.Limiter{Rate: limits.AnonymousRate, Requests: -1, Streams: -1},
 	}
+
 	w.tls = w.issuer.ServerTLS(filepath.Join(w.node.Config().Dir, "apiserver.pem"), w.listHosts)
 	w.guard = g.Serve
 	w.authorize = roles.Authorize
@@ -66,6 +67,7 @@ func (w *wiring) wireAccess() error {
 		rev, err := store.Update(ctx, roles.PutDefaultsTx)
 		return cmp.Or(err, store.WaitRevision(ctx, rev))
 	})
+
 	return nil
 }
 
@@ -75,13 +77,16 @@ func (w *wiring) wireAccounts() *accounts.Accounts {
 	a.HasTokens = slices.ContainsFunc(node.Addons, func(addon cluster.Addon) bool {
 		return addon.Name == schema.TokenAddon
 	})
+
 	if w.node.Proxy != nil && node.PodNetwork.Mode != cluster.Namespaces {
 		a.Port = 16443 // the proxy listens on the machine, where 443 needs root and is the gateway's
 	}
+
 	r.Mutate = append(r.Mutate, a.Admit)
 	r.InTransaction = append(r.InTransaction, func(tx *raftstore.Tx, c *kube.Change) error {
 		return a.FurnishNew(w.life, tx, c)
 	})
+
 	w.controllers["default accounts"], w.controllers["the API's service"] = a.KeepFurnished, a.KeepService
 	if w.listener != nil {
 		w.loops["endpoint"] = func(ctx context.Context) error {
@@ -91,6 +96,7 @@ func (w *wiring) wireAccounts() *accounts.Accounts {
 			return a.Announce(ctx, w.advertisedAddr(), node.Failover/2)
 		}
 	}
+
 	return a
 }
 
@@ -101,6 +107,7 @@ func (w *wiring) ensureAuthority(ctx context.Context) error {
 		brief, cancel := context.WithTimeout(ctx, w.node.Config().Failover/4)
 		err := w.node.WaitReady(brief)
 		cancel()
+
 		if err == nil {
 			return w.issuer.Ensure(ctx)
 		} else if !errors.Is(err, context.DeadlineExceeded) {
@@ -138,6 +145,7 @@ func (w *wiring) listHosts(ctx context.Context) []string {
 		"kubernetes.default.svc",
 		authn.ServiceName(w.node.Zone),
 	})
+
 	service, _ := w.node.Services.Get(ctx, "default/kubernetes", raftstore.Local())
 	node, _ := w.node.Nodes.Get(ctx, w.node.Name(), raftstore.Local())
 	for _, addr := range slices.Concat([]netip.Addr{w.advertisedAddr().Addr(), w.node.Addr().Addr()},
@@ -146,5 +154,6 @@ func (w *wiring) listHosts(ctx context.Context) []string {
 			hosts = append(hosts, addr.String())
 		}
 	}
+
 	return hosts
 }

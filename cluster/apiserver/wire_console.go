@@ -17,6 +17,7 @@ func (w *wiring) wireConsole() error {
 		Namespaces: w.types.Kind("", "Namespace"),
 		Roles:      roles,
 	}
+
 	w.routes["ui"] = c.ServeData
 	guard := w.guard
 	w.guard = func(out http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error {
@@ -25,5 +26,6 @@ func (w *wiring) wireConsole() error {
 		}
 		return guard(out, r, q, next)
 	}
+
 	return nil
 }

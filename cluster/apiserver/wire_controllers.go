@@ -36,10 +36,12 @@ func (w *wiring) namespacedPrefixes() []string {
 			prefixes = append(prefixes, k.Prefix)
 		}
 	}
+
 	for _, t := range w.types {
 		if t.Namespaced && t.View != nil && !strings.HasPrefix(t.View.Prefixes[0], workload.Prefix) {
 			prefixes = append(prefixes, t.View.Prefixes[0])
 		}
 	}
+
 	return prefixes
 }

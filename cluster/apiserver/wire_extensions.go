@@ -49,15 +49,19 @@ func (w *wiring) wireKinds() error {
 			errs.Add(fmt.Sprintf("Kinds[%d]", i), fault)
 			continue
 		}
+
 		t, rows := k.namedType(), *k.rows
 		if k.hasPods {
 			rows.StatusPrefix = workload.Statuses(w.node.Store).Prefix()
 		}
+
 		tablekind.Complete(t, rows, w.cfg.Logger)
 		w.controllers["ages of "+rows.Prefix] = func(ctx context.Context) error {
 			return rowview.Stamp(ctx, w.node.Store, rows.Prefix)
 		}
+
 		w.types, prefixes = append(w.types, t), append(prefixes, rows.Prefix)
 	}
+
 	return errs.Err()
 }

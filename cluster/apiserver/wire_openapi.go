@@ -32,14 +32,17 @@ func (w *wiring) publishServiceRanges(ctx context.Context) error {
 	for _, prefix := range w.node.Config().PodNetwork.Services {
 		ranges.Spec.CIDRs = append(ranges.Spec.CIDRs, prefix.Masked().String())
 	}
+
 	if len(ranges.Spec.CIDRs) == 0 {
 		return nil
 	}
+
 	t := w.types.Kind(networkingv1.GroupName, "ServiceCIDR")
 	if _, err := w.registry.Get(ctx, t, kube.NameOf(ranges)); !apierrors.IsNotFound(err) {
 		return err
 	} else if _, err := w.registry.Create(ctx, t, kube.From(ranges)); !apierrors.IsAlreadyExists(err) {
 		return err
 	}
+
 	return nil
 }

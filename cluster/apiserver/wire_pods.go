@@ -15,6 +15,7 @@ func (w *wiring) wirePods() error {
 			owners[k.rows.Prefix] = k.namedType().GroupVersionKind
 		}
 	}
+
 	podview.Attach(w.types, w.registry, w.node.Store, w.node.Pods, owners)
 	w.registry.Validate = append(w.registry.Validate, podview.WarnOfSelectors)
 	podsecurity.Install(w.registry, w.types)

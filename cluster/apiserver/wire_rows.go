@@ -21,6 +21,7 @@ func (w *wiring) wireRows() error {
 	if err != nil {
 		return err
 	}
+
 	endpoints.Install(w.types.Kind("", "Endpoints").View, w.types.Kind(discoveryv1.GroupName, "EndpointSlice").View)
 	endpoints.FollowSelectors(w.types.Kind("", "Service").View, w.types.Kind("", "Endpoints").View, written)
 	if tracker := w.node.Endpoints; tracker != nil {

@@ -18,9 +18,11 @@ func (w *wiring) wireStreams() error {
 			return &row.Value, err
 		},
 	}
+
 	if w.node.Endpoints != nil {
 		s.Services = w.node.Endpoints.Watch
 	}
+
 	pods := w.types.Kind("", "Pod")
 	s.AddSubresources(pods, w.types.Kind("", "Service"))
 	w.types = append(w.types, metrics.Sources{
@@ -29,6 +31,7 @@ func (w *wiring) wireStreams() error {
 		Nodes: w.types.Kind("", "Node"),
 		Usage: w.node.Usage,
 	}.Types()...)
+
 	return nil
 }
 

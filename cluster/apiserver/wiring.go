@@ -71,6 +71,7 @@ func newWiring(cfg Config) *wiring {
 		controllers: loops{},
 		ready:       make(chan struct{}),
 	}
+
 	w.life, w.cancel = context.WithCancelCause(context.Background())
 	w.registry = &registry.Registry{
 		Store:   storage.New(w.node.Store),
@@ -82,6 +83,7 @@ func newWiring(cfg Config) *wiring {
 		"election": w.leadControllers,
 		"majority": w.followMajority,
 	}
+
 	w.inTouch.Store(newPeriod())
 	w.preparations = append(w.preparations, w.registry.Sync)
 	api := &rest.Server{
@@ -96,6 +98,7 @@ func newWiring(cfg Config) *wiring {
 		"livez":   serveLiveness,
 		"readyz":  w.serveReadiness,
 	}
+
 	return w
 }
 
@@ -119,11 +122,13 @@ func (w *wiring) runParts() {
 	if w.listener != nil {
 		wg.Go(w.serveListener)
 	}
+
 	select {
 	case <-w.node.Done():
 		w.stop(w.node.Err())
 	case <-w.life.Done():
 	}
+
 	w.requests.closeAndWait()
 	wg.Wait()
 	w.closeParts()
@@ -162,12 +167,14 @@ func (w *wiring) prepareCluster() {
 			} else if i >= len(w.preparations) && kube.StatusOf(err).Code == http.StatusInsufficientStorage {
 				markReady() // for the deletions that make room
 			}
+
 			w.logFailure("start", err)
 			if !retry.Sleep(w.life, pause.Next()) {
 				return
 			}
 		}
 	}
+
 	markReady()
 }
 
@@ -176,6 +183,7 @@ func (w *wiring) leadControllers(ctx context.Context) error {
 	if err := w.waitReady(ctx); err != nil {
 		return err
 	}
+
 	return w.node.Store.Lead(ctx, kube.Prefix+"leader", []byte(w.node.Name()),
 		func(ctx context.Context, _ *raftstore.Held) error {
 			w.leading.Store(true)

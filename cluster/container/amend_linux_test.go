@@ -24,6 +24,7 @@ func TestContainerForDebugging(t *testing.T) {
 	m.start()
 	m.put("a", "exec sleep 3600", workload.Pod{})
 	m.awaitPod("a", isReady)
+
 	m.ok(m.Store.Update(m.ctx(), func(tx *raftstore.Tx) error {
 		return m.Pods.AmendTx(tx, "default/a", func(p *workload.Pod) {
 			p.Debug = []workload.Container{
@@ -31,6 +32,7 @@ func TestContainerForDebugging(t *testing.T) {
 			}
 		})
 	}))
+
 	s := m.awaitPod("a", func(s workload.PodStatus) bool { return len(s.Debug) == 1 && s.Debug[0].Running })
 	m.equal("its variable", m.execIn("a", "d", "echo $WHO"), "d\n")
 	m.equal("the pod's restarts", s.Restarts, 0)

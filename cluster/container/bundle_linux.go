@@ -48,13 +48,16 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	if c.pod.Image == "" {
 		return nil, c.fieldError("image", "is required, since this node runs only containers")
 	}
+
 	if err := c.declareGuards(true); err != nil {
 		return nil, err
 	}
+
 	programs, err := c.findPrograms(c.pod.RuntimeClass)
 	if err != nil {
 		return nil, err
 	}
+
 	b := c.newBundle()
 	b.programs = programs
 	if err := errors.Join(c.addVolumes(b), c.confine(b)); err != nil {
@@ -63,19 +66,23 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	if err := c.use.inTurn(ctx, func() error { return c.registerPod(c.id, c.pod) }); err != nil {
 		return nil, err
 	}
+
 	c.reach("registered")
 	img, err := c.pull(ctx)
 	if err != nil {
 		return nil, pullError{err}
 	}
+
 	c.reach("pulled")
 	if err := c.addProgram(ctx, b, img); err != nil {
 		return nil, err
 	}
+
 	c.addEtc(ctx, b)
 	c.addMessageFile(b)
 	c.addLimits(b)
 	b.orderMounts(img.Volumes)
+
 	return b, c.use.inTurn(ctx, func() error {
 		if err := errors.Join(c.openVolumes(ctx), c.makeMountPoints()); err != nil {
 			return err
@@ -98,11 +105,13 @@ func (c *containerRun) pull(ctx context.Context) (image.Image, error) {
 		}
 		o.Credentials = append(o.Credentials, credentials...)
 	}
+
 	report := c.progress()
 	slow := time.AfterFunc(time.Second, func() {
 		c.pod.Agent.Waits("pulling " + c.pod.Image + ": the registry has not answered yet")
 	})
 	defer slow.Stop()
+
 	o.Progress = func(p image.Progress) { slow.Stop(); report("pulling %s: %s", c.pod.Image, p) }
 	return c.cfg.Images.Pull(ctx, c.pod.Image, o)
 }
@@ -125,32 +134,39 @@ func (c *containerRun) addProgram(ctx context.Context, b *bundle, img image.Imag
 	if err != nil {
 		return err
 	}
+
 	b.baseEnv = map[string]string{"PATH": defaultPath, "HOME": home, "HOSTNAME": c.hostname()}
 	if c.pod.TTY {
 		b.baseEnv["TERM"] = "xterm"
 	}
+
 	for _, entry := range img.Env {
 		if name, value, _ := strings.Cut(entry, "="); name != "" {
 			b.baseEnv[name] = value
 		}
 	}
+
 	if c.cfg.ServiceLinks && !c.pod.NoServiceLinks {
 		maps.Copy(b.baseEnv, c.pod.ServiceLinks(ctx))
 	}
+
 	if c.pod.NetNS == "" && !c.pod.HostNetwork {
 		where := c.pod.PodVariables()
 		// Paths of the machine.
 		maps.DeleteFunc(where, func(name, _ string) bool { return strings.HasPrefix(name, "VOLUME_") })
 		maps.Copy(b.baseEnv, where)
 	}
+
 	b.env, err = c.pod.Environ(b.baseEnv)
 	if err != nil {
 		return err
 	}
+
 	args, err := b.env.Expand(slices.Concat(c.pod.Command, c.pod.Args))
 	if err != nil {
 		return err
 	}
+
 	if len(c.pod.Command) == 0 {
 		if len(args) == 0 {
 			args = img.Cmd
@@ -159,14 +175,17 @@ func (c *containerRun) addProgram(ctx context.Context, b *bundle, img image.Imag
 			args = slices.Concat(img.Entrypoint, args)
 		}
 	}
+
 	if len(args) == 0 {
 		return c.fieldError("command", "is required, since the image has none")
 	}
+
 	p := b.spec.Process
 	p.Args, p.Env, p.User, p.Cwd = args, b.env.Entries(), user, path.Join("/", cmp.Or(c.pod.WorkDir, img.WorkingDir))
 	if slices.ContainsFunc(slices.Concat(p.Args, p.Env), func(s string) bool { return strings.Contains(s, "\x00") }) {
 		return c.fieldError("env", "or the command has a zero byte")
 	}
+
 	return nil
 }
 
@@ -183,10 +202,12 @@ func signalNumber(name string) string {
 			}
 		}
 	}
+
 	number = cmp.Or(number, int(unix.SignalNum("SIG"+name)))
 	if number < 1 || number > last {
 		return ""
 	}
+
 	return strconv.Itoa(number)
 }
 
@@ -199,8 +220,10 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 		}
 		return filepath.Join(dir, name)
 	}
+
 	spec, linux, plan := b.spec, *b.spec.Linux, b.plan
 	plan.Runtime, plan.Flags, plan.Cgroup = program, m.runtimeFlags(program), m.cgroup.Child(ref.ID())
+
 	spec.Linux, spec.Mounts, linux.Namespaces, linux.CgroupsPath =
 		&linux, slices.Clone(spec.Mounts), slices.Clone(linux.Namespaces), string(plan.Cgroup)
 	for i, mount := range spec.Mounts {
@@ -208,16 +231,20 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 			spec.Mounts[i].Source = locate(mount.Source)
 		}
 	}
+
 	for i, namespace := range linux.Namespaces {
 		linux.Namespaces[i].Path = locate(namespace.Path)
 	}
+
 	data, err := json.Marshal(spec)
 	if err != nil {
 		return err
 	}
+
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
+
 	for name, text := range b.files {
 		mode := fs.FileMode(0o644)
 		if name == messageFile {
@@ -226,8 +253,10 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 		// Whatever the umask.
 		err = errors.Join(err, os.WriteFile(locate(name), text, mode), os.Chmod(locate(name), mode))
 	}
+
 	if err = errors.Join(err, os.WriteFile(locate(keeper.SpecFile), data, 0o600)); err != nil {
 		return err
 	}
+
 	return plan.Write(dir)
 }

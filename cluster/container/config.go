@@ -51,14 +51,17 @@ func (c Config) validate() error {
 	if c.Dir == "" {
 		errs.Add("Dir", "is required")
 	}
+
 	for _, class := range slices.Sorted(maps.Keys(c.RuntimeClasses)) {
 		if class == "" || c.RuntimeClasses[class] == "" {
 			errs.Add("RuntimeClasses["+class+"]", "needs a name and a program")
 		}
 	}
+
 	if c.Cgroup != "" && (!path.IsAbs(c.Cgroup) || path.Clean(c.Cgroup) != c.Cgroup || c.Cgroup == "/" ||
 		strings.HasPrefix(c.Cgroup, "/sys/fs/cgroup")) {
 		errs.Addf("Cgroup", `is %q; must be like "/app/pods", without /sys/fs/cgroup`, c.Cgroup)
 	}
+
 	return errs.Err()
 }

@@ -17,6 +17,7 @@ func TestContract(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		rt := must(container.Open(m.Runtime))
 		m.Cleanup(func() { check(rt.Close()) })
+
 		runnertest.Run(m.T, runnertest.Config{
 			Detaches: true, Watchdog: true, Execs: true, Patience: *patience,
 			Adapt: func(p *workload.Pod, shared string) {
@@ -42,6 +43,7 @@ func TestPodsOnANode(t *testing.T) {
 			script, log, says string
 			skip              bool
 		}
+
 		cases := map[string]podCase{
 			"exit":     {script: "echo out >/dev/stdout; exit 7", log: "out\n", says: "exit status 7"},
 			"confined": {script: "grep Seccomp: /proc/self/status; unshare -U true 2>&- || echo refused; ls " + m.Dir + " 2>&- || echo hidden", log: "Seccomp:\t2\nrefused\nhidden\n"},
@@ -97,10 +99,12 @@ func TestPodsOnANode(t *testing.T) {
 			"missing":  {pod: workload.Pod{Command: []string{"nothing"}}, says: "not found"},
 			"no-image": {pod: workload.Pod{Image: "test.invalid/none:1", PullPolicy: workload.PullNever}, says: "test.invalid/none:1"},
 		}
+
 		maps.DeleteFunc(cases, func(_ string, c podCase) bool { return c.skip })
 		for name, c := range cases {
 			m.put(name, c.script, c.pod)
 		}
+
 		for name, c := range cases {
 			if c.says != "" {
 				m.awaitPod(name, says(c.says))
@@ -118,16 +122,19 @@ func TestClaimKeepsItsFiles(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.ok(m.Claims.Put(m.ctx(), "default/data", workload.Claim{}))
+
 		p := workload.Pod{Claims: []string{"data"}, Mounts: []workload.Mount{{Volume: "data", Path: "/data"}}}
 		if hasUsers() {
 			p.Security.User = new(1000)
 		}
+
 		m.run("writer", "mkdir -m 700 /data/db; echo rows >/data/db/table", p, "")
 		m.remove("writer")
 		p.Security.ReadOnlyClaims = p.Claims
 		m.run("reader", "cat /data/db/table; touch /data/db/x 2>&- || echo read-only", p, "rows\nread-only\n")
 		m.remove("reader")
 		m.ok(m.Claims.Delete(m.ctx(), "default/data"))
+
 		m.await("the end of the claim", func() bool {
 			_, err := m.Claims.Get(m.ctx(), "default/data")
 			return err != nil

@@ -44,6 +44,7 @@ func (c *containerRun) addEtc(ctx context.Context, b *bundle) {
 	} else {
 		hosts = append([]byte(managedHosts), hosts...)
 	}
+
 	if names := c.ownHostname(); names != "" {
 		if c.pod.Service != "" && len(c.pod.DNS.Search) > 0 {
 			names = c.pod.ForNetwork().Hostname + "." + c.pod.Service + "." + c.pod.DNS.Search[0] + " " + names
@@ -52,15 +53,18 @@ func (c *containerRun) addEtc(ctx context.Context, b *bundle) {
 			hosts = fmt.Appendln(hosts, addr, names)
 		}
 	}
+
 	for _, alias := range c.pod.HostAliases {
 		hosts = fmt.Appendf(hosts, "%s\t%s\n", alias.IP, strings.Join(alias.Names, "\t"))
 	}
+
 	if resolver == nil && !c.pod.HostNetwork {
 		hosts = append(hosts, c.pod.ServiceHosts(ctx)...)
 	}
 	if resolver == nil {
 		resolver, _ = os.ReadFile("/etc/resolv.conf")
 	}
+
 	b.files["hosts"], b.files["resolv.conf"], b.files["hostname"] = hosts, resolver, []byte(c.hostname()+"\n")
 	for _, name := range []string{"hosts", "resolv.conf", "hostname"} {
 		if !slices.ContainsFunc(b.spec.Mounts, func(m specs.Mount) bool {

@@ -62,8 +62,10 @@ func diskUsage(dir string) (bytes int64) {
 				}
 			}
 		}
+
 		return nil
 	})
+
 	return bytes
 }
 
@@ -72,22 +74,27 @@ func (t *target) exec(ctx context.Context, e runner.Exec) error {
 	if t.session.Err() != nil {
 		return errNotRunning
 	}
+
 	own, env, err := t.readProcess()
 	if err != nil {
 		return err
 	}
+
 	process, err := t.writeProcess(own, e, env)
 	if err != nil {
 		return err
 	}
 	defer os.Remove(process) //nolint:errcheck // it goes with the run's directory
+
 	var head headWriter
 	if e.Stdout == nil && e.Stderr == nil {
 		e.Stdout, e.Stderr = &head, &head
 	}
+
 	exit, err := t.connect(ctx, e, true, func(stdin, stdout, stderr *os.File) (*keeper.Call, error) {
 		return t.keeper.Exec(ctx, t.ref, filepath.Base(process), e.TTY, stdin, stdout, stderr)
 	})
+
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", e.Command[0], ctx.Err())
@@ -96,6 +103,7 @@ func (t *target) exec(ctx context.Context, e runner.Exec) error {
 	case exit.Code == 0:
 		return nil
 	}
+
 	text := env.Hide(strings.TrimSpace(string(head.text)))
 	return &exitError{
 		exit.Code,
@@ -112,9 +120,11 @@ func (t *target) readProcess() (p specs.Process, env runner.Environment, err err
 	if err != nil {
 		return p, env, errNotRunning
 	}
+
 	if err := json.Unmarshal(data, &spec); err != nil {
 		return p, env, err
 	}
+
 	started := t.pod
 	started.Env, started.Sourced = nil, map[string]string{}
 	for _, entry := range spec.Process.Env {
@@ -123,6 +133,7 @@ func (t *target) readProcess() (p specs.Process, env runner.Environment, err err
 			started.Sourced[name] = value
 		}
 	}
+
 	env, err = started.Environ(t.baseEnv)
 	return spec.Process, env, err
 }
@@ -132,14 +143,17 @@ func (t *target) writeProcess(p specs.Process, e runner.Exec, env runner.Environ
 	if len(e.Command) == 0 {
 		return "", errors.New("container: the command is empty")
 	}
+
 	p.Args, err = env.Expand(e.Command)
 	if err != nil {
 		return "", err
 	}
+
 	p.Terminal = e.TTY
 	if e.TTY && !slices.ContainsFunc(p.Env, func(entry string) bool { return strings.HasPrefix(entry, "TERM=") }) {
 		p.Env = append(p.Env, "TERM=xterm")
 	}
+
 	data, _ := json.Marshal(p) // it was JSON
 	path = filepath.Join(t.dir.Run(t.ref), "exec-"+rand.Text()[:8]+".json")
 	return path, os.WriteFile(path, data, 0o600)
@@ -161,9 +175,11 @@ func (t *target) attach(ctx context.Context, e runner.Exec) error {
 	case e.Stdin != nil && !t.pod.Stdin:
 		return errors.New("container: it takes no input, since its pod does not set Stdin")
 	}
+
 	_, err := t.connect(ctx, e, false, func(_, stdout, stderr *os.File) (*keeper.Call, error) {
 		return t.keeper.Attach(ctx, t.ref, e.Stdin != nil, stdout, stderr)
 	})
+
 	return err
 }
 
@@ -174,6 +190,7 @@ func (t *target) connect(
 ) (keeper.Exit, error) {
 	var p plumbing
 	defer p.close()
+
 	var stdin, input, stdout, stderr *os.File
 	if !own || !e.TTY {
 		stdout, stderr = p.pipeTo(e.Stdout), p.pipeTo(e.Stderr)
@@ -184,6 +201,7 @@ func (t *target) connect(
 	if p.err != nil {
 		return keeper.Exit{}, p.err
 	}
+
 	call, err := dial(stdin, stdout, stderr)
 	p.closeTheirs()
 	if err != nil {
@@ -191,9 +209,11 @@ func (t *target) connect(
 	}
 	defer call.Close()
 	defer p.drain()
+
 	if own && call.IsTerminal {
 		p.copyOut(cmp.Or(e.Stdout, io.Discard), call.Input)
 	}
+
 	if to := cmp.Or(input, call.Input); e.Stdin != nil && to != nil {
 		go func() { // it ends with the next Read, which the contract leaves to the caller
 			_, _ = io.Copy(struct{ io.Writer }{to}, e.Stdin)
@@ -204,6 +224,7 @@ func (t *target) connect(
 			}
 		}()
 	}
+
 	return t.awaitExit(ctx, call, e.Resize)
 }
 
@@ -234,6 +255,7 @@ func (t *target) awaitExit(
 			cause = context.Cause(ctx)
 		case <-detached:
 		}
+
 		done, detached, patience = nil, nil, time.After(2*time.Second)
 		call.Kill()
 	}
@@ -262,6 +284,7 @@ func (p *plumbing) pipe(end int) (ours, theirs *os.File) {
 		p.err = os.NewSyscallError("pipe", err)
 		return nil, nil
 	}
+
 	// Any user may open it as /dev/stdout.
 	p.err = errors.Join(p.err, unix.SetNonblock(fds[end], true), unix.Fchmod(fds[0], 0o666))
 	ours, theirs = os.NewFile(uintptr(fds[end]), "pipe"), os.NewFile(uintptr(fds[1-end]), "pipe")

@@ -84,6 +84,7 @@ func TestExec(t *testing.T) {
 			Stdout:  &stdout,
 			Stderr:  &stderr,
 		})
+
 		m.equal("the exit code", exitCode(err), 3)
 		m.equal("whether the output is the input", stdout.String() == input, true)
 		m.equal("the standard error", stderr.String(), "value /etc\n")
@@ -117,14 +118,17 @@ func TestExecEndsWithItsProcess(t *testing.T) {
 		s := m.begin("a", cluster.ExecOptions{
 			Command: []string{"sh", "-c", "(sleep 3602 &); setsid sleep 3603 & sleep 3604"},
 		})
+
 		children := []string{"sleep 3602", "sleep 3603", "sleep 3604"}
 		for _, child := range children {
 			m.awaitProcess(child)
 		}
+
 		s.cancel()
 		for _, child := range children {
 			m.await("the end of "+child, func() bool { return findProcess(child) == 0 })
 		}
+
 		m.awaitProcess("sleep 3601")
 
 		s = m.begin("a", cluster.ExecOptions{Command: []string{"sleep", "3605"}})
@@ -144,6 +148,7 @@ func TestStdinOnceEndsWithTheFirstInput(t *testing.T) {
 		m.awaitExec("a")
 		onlooker := stalledWriter{make(chan struct{}, 1), make(chan struct{})}
 		defer close(onlooker.release)
+
 		go m.Exec(m.Context(), "default/a", cluster.ExecOptions{Stdout: onlooker})
 		m.await("the first output", func() bool { return len(onlooker.began) > 0 })
 		first := m.begin("a", cluster.ExecOptions{})
@@ -164,6 +169,7 @@ func TestAttach(t *testing.T) {
 			m.put(name, script, workload.Pod{Stdin: true, TTY: tty})
 			m.awaitPod(name, isReady)
 		}
+
 		for name, tty := range pods {
 			m.awaitExec(name)
 			first := m.begin(name, cluster.ExecOptions{TTY: tty})
@@ -185,6 +191,7 @@ func TestAttach(t *testing.T) {
 			if tty {
 				m.exec(name, `until [ "$(stty -F /dev/pts/0 size)" = "33 101" ]; do sleep 0.02; done`)
 			}
+
 			second.say("end")
 			m.equal("the result", <-second.done, nil)
 			m.equal("the exit code", m.awaitPod(name, hasFailed).Exit.Code, 5)
@@ -202,6 +209,7 @@ func TestProbeOutputHidesASecretThatHasChangedSince(t *testing.T) {
 	set := func(value string) {
 		m.ok(m.Secrets.Put(m.ctx(), "default/db", cluster.Secret{Data: map[string][]byte{"PW": []byte(value)}}))
 	}
+
 	set("first-password")
 	m.put("a", idle, workload.Pod{EnvFrom: []workload.EnvSource{{Secret: "db"}}, Readiness: &workload.Probe{
 		Command:  []string{"sh", "-c", "[ ! -e /shared/fail ] || { echo refused $PW $(PW); exit 1; }"},
@@ -209,6 +217,7 @@ func TestProbeOutputHidesASecretThatHasChangedSince(t *testing.T) {
 		Timeout:  *patience,
 		Failures: 1,
 	}})
+
 	m.awaitPod("a", isReady)
 	set("second-password")
 	m.stop(unix.SIGTERM)

@@ -28,6 +28,7 @@ func TestFSGroupShowsProgressAndChangesTheRootLast(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	changed := func() (count int, root bool) {
 		for i := range files {
 			if info, err := os.Stat(fmt.Sprint(dir, "/", i)); err == nil && info.Mode() == 0o660 {
@@ -37,10 +38,12 @@ func TestFSGroupShowsProgressAndChangesTheRootLast(t *testing.T) {
 		info, err := os.Stat(dir)
 		return count, err == nil && info.Mode()&os.ModeSetgid != 0
 	}
+
 	ctx, cancel := context.WithCancelCause(t.Context())
 	c := &containerRun{
 		pod: runner.Running{Agent: impatientAgent{cancel: cancel}, VolumeDirs: map[string]string{"data": dir}},
 	}
+
 	c.pod.Security = workload.Security{FSGroup: &group, FSGroupAtRoot: true}
 	if err, want := c.openVolume(ctx, "data"), fmt.Sprintf("giving volume data to group %d: 1000 files so far",
 		group); fmt.Sprint(err) != want {
@@ -49,6 +52,7 @@ func TestFSGroupShowsProgressAndChangesTheRootLast(t *testing.T) {
 	if count, root := changed(); count == 0 || count == files || root {
 		t.Errorf("on the way %d files are changed, and the root: %t", count, root)
 	}
+
 	err := c.openVolume(t.Context(), "data")
 	if count, root := changed(); err != nil || count != files || !root {
 		t.Errorf("at the end %d files are changed, and the root: %t (%v)", count, root, err)

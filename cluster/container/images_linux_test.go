@@ -23,6 +23,7 @@ var busyboxLayer = sync.OnceValue(func() []byte {
 			links = append(links, tar.Header{Name: "bin/" + name, Typeflag: tar.TypeSymlink, Linkname: "busybox"})
 		}
 	}
+
 	return tarOf(map[string][]byte{
 		"bin/busybox": must(os.ReadFile(program)),
 		"etc/passwd":  []byte("root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n"),
@@ -51,6 +52,7 @@ func archiveOf(name, settings string, layers ...[]byte) []byte {
 		names = append(names, fmt.Sprint(i, ".tar"))
 		files[names[i]] = layer
 	}
+
 	files["manifest.json"] = fmt.Appendf(nil, `[{"Config":"c.json","RepoTags":[%q],"Layers":%s}]`, name,
 		must(json.Marshal(names)))
 	return tarOf(files)
@@ -63,9 +65,11 @@ func tarOf(files map[string][]byte, others ...tar.Header) []byte {
 		check(w.WriteHeader(&tar.Header{Name: name, Mode: 0o755, Size: int64(len(data))}))
 		must(w.Write(data))
 	}
+
 	for _, h := range others {
 		check(w.WriteHeader(&h))
 	}
+
 	check(w.Close())
 	return out.Bytes()
 }

@@ -29,11 +29,13 @@ func TestContainerReachesNothingOfTheNode(t *testing.T) {
 			{Name: "memory", Memory: true},
 			{Name: "secret", Files: []workload.FileSource{{Secret: "db"}}},
 		}
+
 		mounts := []workload.Mount{
 			{Volume: "disk", Path: "/disk"},
 			{Volume: "memory", Path: "/memory"},
 			{Volume: "secret", Path: "/secret"},
 		}
+
 		m.put("other",
 			"touch /private-root /disk/private-disk /memory/private-memory /dev/shm/private-shm /shared/made"+
 				idle, workload.Pod{Volumes: volumes, Mounts: mounts})
@@ -65,12 +67,14 @@ func TestContainerReachesNothingOfTheNode(t *testing.T) {
 		for _, dir := range []string{m.Runtime.Dir, m.Dir + "/node/pods/default_other"} {
 			m.equal("the mode of "+dir, must(os.Stat(dir)).Mode().Perm(), os.FileMode(0o700))
 		}
+
 		for _, pid := range []int{m.process.Process.Pid, m.keeper()} {
 			mounts := string(must(os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", pid))))
 			if strings.Contains(mounts, m.Dir) {
 				m.Errorf("process %d has the mounts\n%s", pid, mounts)
 			}
 		}
+
 		filepath.WalkDir(m.Dir, func(path string, entry os.DirEntry, _ error) error {
 			if name := entry.Name(); name == "private-secret" || name == "private-memory" || name == "private-shm" {
 				m.Error("on disk:", path)
@@ -84,9 +88,11 @@ func TestEachRunHasACleanRoot(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		var files syscall.Rlimit
 		check(syscall.Getrlimit(unix.RLIMIT_NOFILE, &files))
+
 		// For the node to inherit.
 		check(syscall.Setrlimit(unix.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 500, Max: files.Max}))
 		defer syscall.Setrlimit(unix.RLIMIT_NOFILE, &files)
+
 		m.start()
 		m.run("a",
 			"ls /written 2>&-; grep -c . /etc/passwd; cat /v/kept 2>&- && exit; touch /written; rm /etc/passwd; echo kept >/v/kept; exit 1", workload.Pod{
@@ -94,6 +100,7 @@ func TestEachRunHasACleanRoot(t *testing.T) {
 				Volumes: []workload.Volume{{Name: "v", Memory: true}},
 				Mounts:  []workload.Mount{{Volume: "v", Path: "/v"}},
 			}, "2\n2\nkept\n")
+
 		m.run("b", "ulimit -Sn; ulimit -Hn; grep -c ' / .*overlay.*volatile' /proc/self/mountinfo",
 			workload.Pod{}, fmt.Sprintf("%d\n%[1]d\n1\n", min(files.Max, 1<<20)))
 	})
@@ -106,6 +113,7 @@ func TestImagesOf128LayersAndWithOddAccounts(t *testing.T) {
 			// The last is the first again.
 			layers = append(layers, tarOf(map[string][]byte{fmt.Sprint("layers/", i%126): nil}))
 		}
+
 		m.load(archiveOf("test.invalid/deep:1", "", layers...))
 		check(os.WriteFile(m.Dir+"/passwd", []byte("outsider:x:0:0::/outside:/bin/sh\n"), 0o644))
 		m.load(archiveOf("test.invalid/link:1", `"User":"outsider",`, tarOf(nil, tar.Header{
@@ -113,10 +121,12 @@ func TestImagesOf128LayersAndWithOddAccounts(t *testing.T) {
 			Typeflag: tar.TypeSymlink,
 			Linkname: m.Dir + "/passwd",
 		})))
+
 		m.load(archiveOf("test.invalid/pipe:1", "", tarOf(nil, tar.Header{Name: "etc/passwd", Typeflag: tar.TypeFifo})))
 		m.load(archiveOf("test.invalid/huge:1", "", tarOf(map[string][]byte{"etc/passwd": make([]byte, 5<<20)})))
 		m.start()
 		m.run("deep", "ls /layers | wc -l", workload.Pod{Image: "test.invalid/deep:1"}, "126\n")
+
 		for name, want := range map[string]string{
 			"link": "unable to find user outsider",
 			"pipe": "no regular file",
@@ -136,12 +146,14 @@ func TestOOMKilledComesFromTheCgroup(t *testing.T) {
 		m.put("hungry", "sleep 3601 & await dead; exec dd if=/dev/zero of=/dev/null bs=200M count=1", limited)
 		m.put("killed", "exec sleep 3602", limited)
 		m.put("pretends", "exit 137", limited)
+
 		reasons := map[string]string{"hungry": "OOMKilled", "killed": "", "pretends": ""}
 		if cgroup.Unified() { // there the kernel kills the whole container with one of its processes
 			m.put("parent", "dd if=/dev/zero of=/dev/null bs=200M count=1"+idle, limited)
 			m.awaitPod("parent", hasFailed)
 			reasons["parent"] = "OOMKilled"
 		}
+
 		m.awaitPod("hungry", isReady)
 		m.awaitProcess("sleep 3601")
 		m.kill(m.awaitProcess("sleep 3602"))
@@ -149,6 +161,7 @@ func TestOOMKilledComesFromTheCgroup(t *testing.T) {
 		m.touch("dead")
 		m.await("its end", func() bool { return findProcess("sleep 3601") == 0 })
 		m.start()
+
 		for name, reason := range reasons {
 			exit := m.awaitPod(name, hasFailed).Exit
 			m.equal("the end of "+name, fmt.Sprint(exit.Code, " ", exit.Reason), "137 "+reason)
@@ -162,16 +175,19 @@ func TestLimitsHoldOrAreNamed(t *testing.T) {
 		m.put("a", idle, workload.Pod{
 			Limits: map[string]int64{"cpu": 500, "memory": 64 << 20, "pids": 50, "ephemeral-storage": 1 << 30},
 		})
+
 		unenforced := strings.Join(m.awaitPod("a", isReady).Unenforced, " ")
 		if !hasLimits() {
 			m.equal("what is not enforced", unenforced, "limits.cpu limits.ephemeral-storage limits.memory limits.pids")
 			return
 		}
+
 		m.equal("what is not enforced", unenforced, "limits.ephemeral-storage")
 		files := "cpu/cpu.cfs_quota_us cpu/cpu.cfs_period_us memory/memory.limit_in_bytes pids/pids.max"
 		if cgroup.Unified() {
 			files = "cpu.max memory.max pids.max"
 		}
+
 		// Programs such as the JVM size themselves by these files.
 		m.equal("the limits", m.exec("a", "cd /sys/fs/cgroup; echo $(cat "+files+"); for f in "+files+
 			"; do ! (echo 99 >$f) 2>&- || echo wrote $f; done"), "50000 100000 67108864 50\n")
@@ -185,6 +201,7 @@ func TestUsageComesFromTheCgroup(t *testing.T) {
 			workload.Pod{Limits: map[string]int64{"cpu": 200}})
 		m.awaitFile("holds")
 		m.awaitPod("a", isReady)
+
 		m.awaitNil(func() error {
 			all, err := m.Usage(m.ctx(), "default/a")
 			if !hasLimits() && len(all) == 0 { // an autoscaler must not take it for idle
@@ -203,6 +220,7 @@ func TestGuardsThatCannotHoldRefuse(t *testing.T) {
 	m := newMachine(t, "crun")
 	m.Waive = []string{"seLinuxOptions"}
 	m.start()
+
 	cases := map[string]workload.Pod{
 		"appArmorProfile":       {Security: workload.Security{Other: []string{"appArmorProfile"}}},
 		"SeccompDir is not set": {Security: workload.Security{Seccomp: "Localhost/strict.json"}},
@@ -213,6 +231,7 @@ func TestGuardsThatCannotHoldRefuse(t *testing.T) {
 	if !hasUsers() {
 		cases["/etc/subuid"] = workload.Pod{Security: workload.Security{User: new(1000)}}
 	}
+
 	if userns.Current().Nested {
 		cases["no group 1000000 here"] = workload.Pod{Security: workload.Security{FSGroup: new(1_000_000)}}
 		cases["no group 1000001 here"] = workload.Pod{Security: workload.Security{Groups: []int{1_000_001}}}
@@ -222,14 +241,17 @@ func TestGuardsThatCannotHoldRefuse(t *testing.T) {
 			Mounts:   []workload.Mount{{Volume: "v", Path: "/v", Propagation: "Bidirectional"}},
 		}
 	}
+
 	for want, p := range cases {
 		m.put("a", "touch /shared/ran", p)
 		m.awaitPod("a", says(want))
 		m.remove("a")
 	}
+
 	if _, err := os.Stat(m.shared("ran")); err == nil {
 		t.Error("one of them has run")
 	}
+
 	m.put("waived", idle, workload.Pod{Security: workload.Security{Other: m.Waive}})
 	m.equal("what is not enforced", strings.Join(m.awaitPod("waived", isReady).Unenforced, " "), "seLinuxOptions")
 }
@@ -245,6 +267,7 @@ func TestStatusNamesThePackageToInstall(t *testing.T) {
 		if program == "runc" { // a crun that refuses the machine
 			check(os.WriteFile(bin+"/crun", []byte("#!/bin/sh\nexit 1\n"), 0o755))
 		}
+
 		check(os.Symlink(must(exec.LookPath(program)), bin+"/"+program))
 		m.awaitPod("a", hasSucceeded)
 		m.awaitLog("a", "ran\n")
@@ -258,10 +281,12 @@ func TestFailedStartLeavesNothing(t *testing.T) {
 		before := takeStock()
 		m.put("missing", "", workload.Pod{Command: []string{"nothing"}})
 		m.put("directory", "true", workload.Pod{WorkDir: "/etc/passwd"})
+
 		for _, name := range []string{"missing", "directory"} {
 			exit := m.awaitPod(name, hasFailed).Exit
 			m.equal("the end of "+name, fmt.Sprint(exit.Code, " ", exit.Reason), "128 StartError")
 		}
+
 		m.wantStock(before)
 		m.wantNone("pods/*", "runtimes/*/[^.]*-*")
 	})
@@ -274,18 +299,21 @@ func TestStatusNamesAProcessThatStays(t *testing.T) {
 		m.put("a", "exec sleep 3601", workload.Pod{Grace: 1})
 		pid := m.awaitProcess("sleep 3601")
 		m.awaitPod("a", isReady)
+
 		held, release := make(chan error, 1), make(chan struct{})
 		go overlay.OnThread(func() error { // the end of this thread lets go of it
 			held <- unix.PtraceSeize(pid)
 			<-release
 			return nil
 		})
+
 		func() {
 			defer close(release)
 			m.ok(nil, <-held)
 			m.ok(m.Pods.Delete(m.ctx(), "default/a"))
 			m.awaitPod("a", says(fmt.Sprintf("process %d (sleep, in state", pid)))
 		}()
+
 		m.awaitGone("a")
 	})
 }

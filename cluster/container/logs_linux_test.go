@@ -21,14 +21,17 @@ func TestFollowAndTailCrossRotations(t *testing.T) {
 		m.awaitPod("a", isReady)
 		followed := must(m.Logs(m.ctx(), "default/a", cluster.LogOptions{Follow: true}))
 		defer followed.Close()
+
 		m.await("a rotation", func() bool {
 			return len(must(filepath.Glob(m.Dir+"/node/pods/default_a/log.[0-9]*"))) > 1
 		})
+
 		m.touch("rotated")
 		var lines []string
 		for i := range 20000 {
 			lines = append(lines, fmt.Sprintln(i+1))
 		}
+
 		m.equal("whether all was followed", string(must(io.ReadAll(followed))) == strings.Join(lines, ""), true)
 		m.equal("whether the tail is whole",
 			m.logWith("a", cluster.LogOptions{Tail: 19000}) == strings.Join(lines[1000:], ""), true)
@@ -53,15 +56,18 @@ func TestFullDiskAndSlowAttachBlockNoContainer(t *testing.T) {
 			check(unix.Mount("tmpfs", pods, "tmpfs", 0, "size=1m"))
 			defer unix.Unmount(pods, unix.MNT_DETACH)
 		}
+
 		m.start()
 		m.put(
 			"a",
 			"until [ -e /shared/attached ]; do echo tick; sleep 0.02; done; head -c 50000000 /dev/zero; touch /shared/written; await end; exit 7",
 			workload.Pod{},
 		)
+
 		m.awaitPod("a", isReady)
 		w := stalledWriter{make(chan struct{}, 1), make(chan struct{})}
 		defer close(w.release)
+
 		go m.Exec(m.Context(), "default/a", cluster.ExecOptions{Stdout: w})
 		m.await("the first output", func() bool { return len(w.began) > 0 })
 		m.touch("attached")

@@ -53,6 +53,7 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 	if err != nil {
 		return nil, nil, err
 	}
+
 	cfg.RuntimeClasses = maps.Clone(cfg.RuntimeClasses)
 	m := &linuxMachine{
 		cfg:    cfg,
@@ -62,19 +63,23 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 		cgroup: chooseCgroup(cfg),
 		pods:   map[string]*podUse{},
 	}
+
 	err = os.MkdirAll(m.dir.Pods(), 0o700)
 	m.ownsImages = cfg.Images == nil
 	if m.ownsImages && err == nil {
 		m.cfg.Images, err = image.Open(image.Config{Dir: filepath.Join(lock.Name(), "images"), Logger: cfg.Logger})
 	}
+
 	if err != nil {
 		storedir.Unlock(lock)
 		return nil, nil, err
 	}
+
 	if err := m.cgroup.Vacate(); err != nil {
 		cfg.Logger.Warn("the containers' cgroup has processes of its own, so limits cannot be set",
 			"cgroup", m.cgroup, "error", err)
 	}
+
 	m.keeper = keeper.NewClient(m.dir, lock, m.cgroup.Child("keeper"), cfg.Logger)
 	m.sweeping.Go(m.keepSweeping)
 	return m, m.cfg.Images, nil
@@ -102,10 +107,12 @@ func lockDir(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f, err := os.Open(dir)
 	if err != nil {
 		return nil, err
 	}
+
 	switch {
 	case !storedir.IsOurs(f):
 		err = fmt.Errorf("%w: it belongs to another user", os.ErrPermission)
@@ -116,10 +123,12 @@ func lockDir(dir string) (*os.File, error) {
 			err = f.Chmod(0o700) // whoever reaches the keeper's socket is root
 		}
 	}
+
 	if err != nil {
 		f.Close()
 		return nil, fmt.Errorf("opening %s: %w", dir, err)
 	}
+
 	return f, nil
 }
 
@@ -152,6 +161,7 @@ func (m *linuxMachine) findPrograms(class string) (paths []string, err error) {
 	if program, known := m.cfg.RuntimeClasses[class]; known {
 		name, field = program, "RuntimeClasses["+class+"]"
 	}
+
 	if name != "" {
 		path, err := findProgram(name)
 		if err != nil {
@@ -159,10 +169,12 @@ func (m *linuxMachine) findPrograms(class string) (paths []string, err error) {
 		}
 		return []string{path}, nil
 	}
+
 	names := []string{"crun", "runc"}
 	if hybrid, _ := os.ReadFile("/sys/fs/cgroup/unified/cgroup.controllers"); len(bytes.TrimSpace(hybrid)) > 0 {
 		slices.Reverse(names) // crun would refuse, and say so in the container's log
 	}
+
 	for _, name := range names {
 		if path, err := findProgram(name); err == nil {
 			if proven := m.proven.Load(); proven != nil && *proven == path {
@@ -171,9 +183,11 @@ func (m *linuxMachine) findPrograms(class string) (paths []string, err error) {
 			paths = append(paths, path)
 		}
 	}
+
 	if len(paths) == 0 {
 		return nil, errors.New("this machine has no OCI runtime in PATH: install the package crun or runc")
 	}
+
 	return paths, nil
 }
 

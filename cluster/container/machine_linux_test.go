@@ -59,6 +59,7 @@ func runNode() {
 	ctx, _ := signal.NotifyContext(context.Background(), unix.SIGTERM)
 	var s nodeSettings
 	check(json.Unmarshal([]byte(os.Getenv(nodeEnv)), &s))
+
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	cfg := cluster.Config{
 		Name:       "n1",
@@ -76,12 +77,14 @@ func runNode() {
 			}
 		},
 	}
+
 	s.Runtime.Logger = log
 	if !s.WithoutAddon {
 		rt := must(container.Open(s.Runtime))
 		defer func() { check(rt.Close()) }()
 		cfg.Addons = []cluster.Addon{rt.Addon()}
 	}
+
 	node := must(cluster.Open(cfg))
 	<-ctx.Done()
 	check(node.Close())
@@ -104,6 +107,7 @@ func need(t *testing.T, tools ...string) {
 	} else if isolationError != nil {
 		t.Skip("no namespace can be made here:", isolationError)
 	}
+
 	for _, tool := range tools {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Skip(err)
@@ -148,6 +152,7 @@ func newMachine(t *testing.T, program string) *machine {
 	check(errors.Join(os.Chmod(m.Dir, 0o755), os.Mkdir(m.Dir+"/traps", 0o700), os.Mkdir(m.Dir+"/shared", 0o700),
 		os.Chmod(m.Dir+"/shared", 0o777)))
 	m.load(archiveOf(busybox, ""))
+
 	before := takeStock()
 	t.Cleanup(func() {
 		defer m.clear(before)
@@ -160,6 +165,7 @@ func newMachine(t *testing.T, program string) *machine {
 			m.wantNone("pods/*", "runtimes/*/[^.]*-*", "images/leases/*")
 		}
 	})
+
 	return m
 }
 
@@ -174,6 +180,7 @@ func (m *machine) load(archive []byte) {
 func (m *machine) start() {
 	log := must(os.OpenFile(m.Dir+"/node.log", os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600))
 	defer log.Close()
+
 	cmd, ended := inRole("node"), make(chan struct{})
 	cmd.Env = slices.Concat(cmd.Env, m.env, []string{
 		nodeEnv + "=" + string(must(json.Marshal(m.nodeSettings))),
@@ -182,10 +189,12 @@ func (m *machine) start() {
 	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr.Credential = log, log, m.user
 	check(cmd.Start())
 	go func() { cmd.Wait(); close(ended) }()
+
 	m.process, m.ended = cmd, ended
 	if m.Client != nil {
 		m.Close()
 	}
+
 	m.await("the node's port", func() bool { return hasListener(m.Listen) || m.hasEnded() })
 	m.Client = must(remote.Open(client.Config{Servers: []string{m.Listen}}))
 	m.await("the node", func() bool { _, err := m.Nodes.Get(m.ctx(), "n1"); return err == nil || m.hasEnded() })
@@ -214,20 +223,24 @@ func (m *machine) clear(before stock) {
 	if m.Client != nil {
 		m.Close()
 	}
+
 	if m.Failed() {
 		for _, name := range []string{"node.log", "containers/keeper.log"} {
 			text, _ := os.ReadFile(m.Dir + "/" + name)
 			m.Logf("%s ends with:\n%s", name, text[max(len(text)-3000, 0):])
 		}
+
 		for pid, command := range listProcesses() { // of the tests' own PID namespace
 			if !slices.Contains(before, fmt.Sprint("process ", pid, " ", command)) {
 				unix.Kill(pid, unix.SIGKILL)
 			}
 		}
+
 		for began := time.Now(); destroyCgroups() != nil && time.Since(began) < 5*time.Second; {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
+
 	os.RemoveAll(m.Dir)
 }
 
@@ -289,6 +302,7 @@ func (m *machine) complete(script string, p workload.Pod) workload.Pod {
 	if script != "" {
 		p.Command = shell(script)
 	}
+
 	p.Volumes = append(slices.Clip(p.Volumes), workload.Volume{Name: "shared", HostPath: m.shared("")})
 	p.Mounts = append(slices.Clip(p.Mounts), workload.Mount{Volume: "shared", Path: "/shared"})
 	return p
@@ -321,12 +335,15 @@ func (m *machine) awaitPod(name string, holds func(workload.PodStatus) bool) (s 
 		if err != nil || holds(s) {
 			return err
 		}
+
 		err = fmt.Errorf("pod %s has the status %s", name, must(json.Marshal(s)))
 		if row.Value.Finished() {
 			m.Fatalf("%v, and the log\n%s", err, m.log(name))
 		}
+
 		return err
 	})
+
 	return s
 }
 
@@ -379,6 +396,7 @@ func (m *machine) exec(name, script string) string {
 func (m *machine) execIn(name, container, script string) string {
 	m.Helper()
 	var out bytes.Buffer
+
 	err := m.Exec(m.ctx(), "default/"+name, cluster.ExecOptions{
 		Container: container,
 		Command:   []string{"sh", "-c", script},
@@ -388,6 +406,7 @@ func (m *machine) execIn(name, container, script string) string {
 	if err != nil {
 		m.Fatalf("%s: %v\n%s", script, err, &out)
 	}
+
 	return out.String()
 }
 
@@ -423,9 +442,11 @@ func (m *machine) deleteAll() {
 		names = append(names, row.Value.Name)
 		m.Pods.Delete(m.ctx(), row.Key) // it may have gone
 	}
+
 	for _, name := range names {
 		m.awaitGone(name)
 	}
+
 	m.await("the end of the pods' directories", func() bool {
 		return len(must(filepath.Glob(m.Dir+"/node/pods/*"))) == 0
 	})
@@ -451,9 +472,11 @@ func takeStock() (s stock) {
 	for pid, command := range listProcesses() {
 		s = append(s, fmt.Sprint("process ", pid, " ", command))
 	}
+
 	for line := range strings.Lines(string(must(os.ReadFile("/proc/self/mountinfo")))) {
 		s = append(s, "mount "+line)
 	}
+
 	for _, top := range cgroupDirs() {
 		filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
 			if err == nil && entry.IsDir() {
@@ -462,6 +485,7 @@ func takeStock() (s stock) {
 			return nil
 		})
 	}
+
 	return append(s, must(filepath.Glob("/dev/shm/*"))...)
 }
 

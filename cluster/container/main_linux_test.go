@@ -45,6 +45,7 @@ func TestMain(m *testing.M) {
 			}
 		}
 	}
+
 	container.Main()
 	switch os.Getenv(roleEnv) {
 	case "":
@@ -60,6 +61,7 @@ func TestMain(m *testing.M) {
 		runNode()
 		os.Exit(0)
 	}
+
 	os.Exit(m.Run())
 }
 
@@ -79,6 +81,7 @@ func isolated(args ...string) *exec.Cmd {
 	cmd := inRole("init", args...)
 	cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWPID
 	cmd.SysProcAttr.Unshareflags = unix.CLONE_NEWNS | unix.CLONE_NEWNET
+
 	cmd.SysProcAttr.Pdeathsig = unix.SIGKILL
 	if !cgroup.Unified() {
 		cmd.SysProcAttr.Unshareflags |= unix.CLONE_NEWCGROUP
@@ -86,6 +89,7 @@ func isolated(args ...string) *exec.Cmd {
 	if !userns.Current().Nested {
 		cmd.Env = append(cmd.Env, fmt.Sprint(cgroupEnv, "=/clusterparts-test-", os.Getpid()))
 	}
+
 	return cmd
 }
 
@@ -97,16 +101,19 @@ func runInit() (code int) {
 	dir := must(os.MkdirTemp("", "container"))
 	defer os.RemoveAll(dir)
 	defer unix.Unmount(dir, unix.MNT_DETACH)
+
 	check(unix.Mount("tmpfs", dir, "tmpfs", 0, "")) // the temporary directory may lie on an overlayfs
 	if unix.Setxattr(dir, "user.test", nil, 0) != nil {
 		// An ordinary user's overlays need that, and tmpfs has it from Linux 6.6.
 		check(errors.Join(unix.Unmount(dir, 0), os.Chmod(dir, 0o1777)))
 	}
+
 	cmd := inRole("tests", os.Args[1:]...)
 	cmd.Env = append(cmd.Env, "TMPDIR="+dir)
 	if kind := os.Getenv(userEnv); kind != "" && !userns.Current().Nested {
 		defer becomeUser(cmd, kind, dir)()
 	}
+
 	check(cmd.Start())
 	for {
 		var status unix.WaitStatus
@@ -122,6 +129,7 @@ func mountOwnCgroups() (err error) {
 	if cgroup.Unified() || userns.Current().Nested {
 		return nil
 	}
+
 	own := must(os.ReadFile("/proc/self/cgroup"))
 	check(unix.Mount("tmpfs", "/sys/fs/cgroup", "tmpfs", 0, ""))
 	for line := range strings.Lines(string(own)) {
@@ -133,6 +141,7 @@ func mountOwnCgroups() (err error) {
 			}
 		}
 	}
+
 	return err
 }
 

@@ -29,9 +29,11 @@ func checkMemory(pod runner.Running, container, keeperID string) error {
 	filler := slices.IndexFunc(pod.Init, func(c workload.Container) bool {
 		return !c.Sidecar && mountsMemory(c, pod.Pod.Volumes)
 	})
+
 	if _, repeats := pod.Agent.(initRepeater); filler < 0 || !repeats {
 		return nil
 	}
+
 	file := filepath.Join(pod.PodStateDir, keeperFile)
 	switch own := slices.IndexFunc(pod.AllContainers(), func(c workload.Container) bool {
 		return c.Name == container
@@ -41,12 +43,14 @@ func checkMemory(pod runner.Running, container, keeperID string) error {
 	case own == filler:
 		return atomicfile.Write(file, []byte(keeperID))
 	}
+
 	noted, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) { // an earlier version has started the pod
 		return nil
 	} else if err == nil && string(noted) != keeperID {
 		return errMemoryLost
 	}
+
 	return err
 }
 
@@ -60,6 +64,7 @@ func mountsMemory(c workload.Container, volumes []workload.Volume) bool {
 func (rt *Runtime) runUntilMemoryIsLost(ctx context.Context, pod runner.Running) (lost bool, err error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+
 	err = runner.RunContainers(ctx, pod, func(ctx context.Context, r runner.Running) error {
 		err := rt.runContainer(ctx, r, func(keeperID string) error { return checkMemory(pod, r.MainName(), keeperID) })
 		if errors.Is(err, errMemoryLost) {
@@ -67,5 +72,6 @@ func (rt *Runtime) runUntilMemoryIsLost(ctx context.Context, pod runner.Running)
 		}
 		return err
 	})
+
 	return errors.Is(context.Cause(ctx), errMemoryLost), err
 }

@@ -24,6 +24,7 @@ func TestInitContainersRefillMemoryAfterTheKeepersDeath(t *testing.T) {
 				{Name: "init", Image: busybox, Command: shell("echo made | tee -a /m/made"), Mounts: mounts},
 			},
 		})
+
 		expectRuns := func(ofMain, ofInit int) {
 			m.Helper()
 			m.awaitLog("a", strings.Repeat("made\n", ofMain))
@@ -32,6 +33,7 @@ func TestInitContainersRefillMemoryAfterTheKeepersDeath(t *testing.T) {
 			m.equal("the init container's log",
 				m.logWith("a", cluster.LogOptions{Container: "init"}), strings.Repeat("made\n", ofInit))
 		}
+
 		expectRuns(1, 1)
 
 		m.stop(unix.SIGKILL) // the keeper has the volume still

@@ -25,6 +25,7 @@ func (c *containerRun) addMessageFile(b *bundle) {
 		return at == dir || strings.HasPrefix(at, dir+"/") &&
 			(m.ReadOnly || v.HostPath != "" || v.Claim != "" || len(v.Files) > 0)
 	}
+
 	if !slices.ContainsFunc(c.pod.Mounts, isInTheWay) {
 		b.files[messageFile] = nil
 		b.bind(messageFile, at, "rw", "nosuid", "noexec", "nodev")

@@ -26,6 +26,7 @@ func (c *containerRun) makeMountPoints() error {
 			return fmt.Errorf("making mounts[%d].path in the volume %s: %w", i, outer.Volume, err)
 		}
 	}
+
 	return nil
 }
 
@@ -46,18 +47,22 @@ func makeMountPoint(volume, name string, isFile bool) error {
 		return err
 	}
 	defer root.Close()
+
 	part := ""
 	for element := range strings.SplitSeq(name, "/") {
 		part = path.Join(part, element)
 		if _, err := root.Stat(part); !errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
+
 		if isFile && part == name {
 			return root.WriteFile(part, nil, 0o644)
 		}
+
 		if err := errors.Join(root.MkdirAll(part, 0o755), root.Chmod(part, 0o755)); err != nil { // whatever the umask
 			return err
 		}
 	}
+
 	return nil
 }

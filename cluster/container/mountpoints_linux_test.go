@@ -16,6 +16,7 @@ func TestMountsWithinAConfigMap(t *testing.T) {
 				Data: map[string]string{"conf": text + "\n"},
 			}))
 		}
+
 		configure("first")
 		m.ok(m.Secrets.Put(m.ctx(), "default/tls", cluster.Secret{Data: map[string][]byte{"key": []byte("key\n")}}))
 		m.put("a", idle, workload.Pod{
@@ -31,6 +32,7 @@ func TestMountsWithinAConfigMap(t *testing.T) {
 				{Volume: "tls", Path: "/etc/x/deep/er/key", SubPath: "key"},
 			},
 		})
+
 		m.awaitPod("a", isReady)
 		const read = "cd /etc/x; touch certs/work/a; cat conf certs/key deep/er/key"
 		m.equal("its files", m.exec("a", read), "first\nkey\nkey\n")

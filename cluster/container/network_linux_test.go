@@ -39,11 +39,13 @@ func TestNamespacesMode(t *testing.T) {
 				{Name: "side", Image: busybox, Command: shell(serve("127.0.0.1:81", "side"))},
 			},
 		})
+
 		m.put("client", idle, workload.Pod{
 			HostAliases: []workload.HostAlias{{IP: "10.1.2.3", Names: []string{"alias"}}},
 		})
 		addr := m.awaitPod("web", isReady).Addrs[0]
 		m.awaitPod("client", isReady)
+
 		wantConnected := func() {
 			m.Helper()
 			m.equal("what the client gets", m.exec("client",
@@ -51,9 +53,11 @@ func TestNamespacesMode(t *testing.T) {
 			m.equal("what the pod has",
 				m.exec("web", fetch+"get 127.0.0.1:81; hostname; hostname -i"), fmt.Sprintf("side\nweb\n%s\n", addr))
 		}
+
 		wantConnected()
 		m.equal("another's localhost", m.exec("client",
 			"nc 127.0.0.1 81 2>&- || nc 127.0.0.1 7000 2>&- || grep alias /etc/hosts"), "10.1.2.3\talias\n")
+
 		network := m.exec("web", "readlink /proc/self/ns/net")
 		if network == must(os.Readlink("/proc/self/ns/net"))+"\n" {
 			m.Error("the pod has the machine's network")
@@ -90,6 +94,7 @@ func TestHostNetwork(t *testing.T) {
 				m.ok(nil, exec.Command("ip", "address", "replace", "192.0.2.1/32", "dev", "lo").Run())
 				m.Listen = "192.0.2.1:7000"
 			}
+
 			m.start()
 			labels := clusterparts.Labels{"app": "host"}
 			m.ok(m.Services.Put(m.ctx(), "default/host", clusterparts.Service{
@@ -101,6 +106,7 @@ func TestHostNetwork(t *testing.T) {
 				Labels:      labels,
 				Ports:       []clusterparts.PodPort{{Port: 8080}},
 			})
+
 			addr := m.awaitPod("host", isReady).Addrs[0]
 			m.equal("its network and name", m.exec("host", "readlink /proc/self/ns/net; hostname"),
 				must(os.Readlink("/proc/self/ns/net"))+"\n"+must(os.Hostname())+"\n")

@@ -26,6 +26,7 @@ func TestLogIsRotatedWithoutTheNodesProgram(t *testing.T) {
 	m.stop(unix.SIGKILL)
 	m.touch("dead")
 	m.awaitFile("written")
+
 	var used int64
 	for _, file := range must(filepath.Glob(m.Dir + "/node/pods/default_a/log*")) {
 		var stat unix.Stat_t
@@ -33,6 +34,7 @@ func TestLogIsRotatedWithoutTheNodesProgram(t *testing.T) {
 			used += stat.Blocks * 512
 		}
 	}
+
 	if used > 2<<20 {
 		t.Errorf("of 6.9 MB, the log keeps %d bytes", used)
 	}
@@ -52,6 +54,7 @@ func TestProcessesRunOnWhenTheNodeGetsTheAddon(t *testing.T) {
 	m := newMachine(t, "crun")
 	m.WithoutAddon = true
 	m.start()
+
 	// A container has the file at another path than a process.
 	script := func(rest string) []string {
 		return shell(
@@ -59,6 +62,7 @@ func TestProcessesRunOnWhenTheNodeGetsTheAddon(t *testing.T) {
 				m.shared(""), rest),
 		)
 	}
+
 	for name, p := range map[string]workload.Pod{
 		"server": {Command: script("await crash"), Restart: workload.Always},
 		"job":    {Command: script("sleep 3601 & await away; exit 7"), Restart: workload.Never},
@@ -68,6 +72,7 @@ func TestProcessesRunOnWhenTheNodeGetsTheAddon(t *testing.T) {
 		m.ok(m.Pods.Put(m.ctx(), "default/"+name, p))
 		m.awaitPod(name, isReady)
 	}
+
 	m.awaitProcess("sleep 3601")
 	side := m.awaitProcess("sleep 3600")
 	m.stop(unix.SIGTERM)
@@ -80,9 +85,11 @@ func TestProcessesRunOnWhenTheNodeGetsTheAddon(t *testing.T) {
 	m.awaitExec("server")
 	m.awaitPod("pair", func(s workload.PodStatus) bool { return s.Containers[0].Exit != nil })
 	m.equal("the process of the second container", findProcess("sleep 3600"), side)
+
 	for _, name := range []string{"server", "job", "pair"} {
 		m.equal("the log of "+name, m.log(name), "process\n")
 	}
+
 	m.wantNone("pods/*")
 
 	m.touch("crash")
@@ -110,6 +117,7 @@ func TestDirectoryChangesUnderAContainer(t *testing.T) {
 			m.load(archiveOf(busybox, ""))
 		}, false},
 	}
+
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
 			m := newMachine(t, "crun")
@@ -158,20 +166,25 @@ func TestPodsStartAgainAfterAPowerCut(t *testing.T) {
 			m.awaitPod(name, isReady)
 			m.awaitLog(name, "ran\n")
 		}
+
 		m.stop(unix.SIGKILL)
 		m.kill(m.keeper())
 		for pid := findProcess("/pause"); pid != 0; pid = findProcess("/pause") {
 			m.kill(pid)
 		}
+
 		m.await("the end of the containers", func() bool {
 			return findProcess("sleep 3600")+findProcess("sleep 3601") == 0
 		})
+
 		for _, plan := range m.glob("pods/*/*/plan.json") {
 			changeJSON(plan, "boot", "an earlier one")
 		}
+
 		for _, file := range []string{"container.json", "containers.id"} {
 			check(os.Truncate(m.Dir+"/node/pods/default_damaged/"+file, 0))
 		}
+
 		m.start()
 		for _, name := range []string{"whole", "damaged"} {
 			m.awaitLog(name, "ran\nran\n")
@@ -188,12 +201,15 @@ func TestDirectoryOfTheNodeIsRefusedAndUnharmed(t *testing.T) {
 	if _, err := os.Stat(dir + "/pods/default_a/work"); err != nil {
 		t.Error(err)
 	}
+
 	rt = must(container.Open(container.Config{Dir: dir, Cgroup: os.Getenv(cgroupEnv)}))
 	defer rt.Close()
+
 	node, err := cluster.Open(cluster.Config{Name: "n1", Dir: dir, Addons: []cluster.Addon{rt.Addon()}})
 	if err == nil {
 		node.Close()
 	}
+
 	if fault, _ := errors.AsType[*clusterparts.FieldError](err); fault == nil || fault.Object != "container.Config" {
 		t.Error(err)
 	}
@@ -205,6 +221,7 @@ func TestLinesHaveTheirTimesWithoutTheNodesProgram(t *testing.T) {
 	m.put("a", "for i in 1 2 3; do await $i; echo $i; done"+idle, workload.Pod{})
 	m.awaitPod("a", isReady)
 	m.stop(unix.SIGKILL)
+
 	var between []time.Time
 	for _, line := range []string{"1", "2", "3"} {
 		between = append(between, time.Now())
@@ -214,8 +231,10 @@ func TestLinesHaveTheirTimesWithoutTheNodesProgram(t *testing.T) {
 			return strings.Contains(string(must(os.ReadFile(m.Dir+"/node/pods/default_a/log"))), line)
 		})
 	}
+
 	between = append(between, time.Now())
 	m.start()
+
 	text := m.logWith("a", cluster.LogOptions{Timestamps: true})
 	words := strings.Fields(text)
 	for i := range 3 {

@@ -28,6 +28,7 @@ func (c *containerRun) joinPIDs(ctx context.Context, b *bundle) error {
 	if !c.pod.SharePID || c.pod.HostPID {
 		return nil
 	}
+
 	ref := keeper.Ref{Pod: c.id, Run: pauseName}
 	event, err := firstEvent(ctx)(c.keeper.Watch(ctx, ref, 0, keeper.Log{}))
 	for _, program := range b.programs {
@@ -35,12 +36,14 @@ func (c *containerRun) joinPIDs(ctx context.Context, b *bundle) error {
 			event, err = c.startPause(ctx, ref, program)
 		}
 	}
+
 	if err == nil && event.PID == 0 {
 		err = errors.New(strings.TrimSpace("it has ended " + event.Error))
 	}
 	if err != nil {
 		return fmt.Errorf("starting the first process of the pod: %w", err)
 	}
+
 	b.plan.PIDsOf = pauseName // not its pid: it may end before the start, as after the keeper's death
 	b.spec.Linux.Namespaces = append(b.spec.Linux.Namespaces, specs.LinuxNamespace{
 		Type: specs.PIDNamespace,
@@ -55,6 +58,7 @@ func firstEvent(ctx context.Context) func(*keeper.Call, error) (keeper.Event, er
 			return keeper.Event{}, err
 		}
 		defer call.Close()
+
 		select {
 		case event, alive := <-call.Events:
 			if !alive {
@@ -72,6 +76,7 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 	if err != nil {
 		return keeper.Event{}, err
 	}
+
 	layer := filepath.Join(c.dir.Run(ref), "layer")
 	b := &bundle{
 		plan: keeper.Plan{Hostname: c.ownHostname(), Layers: []string{layer}, UserXattrs: userns.Current().Nested},
@@ -100,6 +105,7 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 	if ids := userns.Current(); ids.HasUser(65535) && ids.HasGroup(65535) {
 		b.spec.Process.User = specs.User{UID: 65535, GID: 65535}
 	}
+
 	b.spec.Linux.Seccomp, err = seccomp.GetDefaultProfile(&b.spec)
 	if err == nil {
 		err = c.keeper.Remove(ctx, ref)
@@ -107,12 +113,15 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 	if err == nil {
 		err = c.writeBundle(b, ref, program)
 	}
+
 	if file := filepath.Join(layer, pauseName); err == nil {
 		err = errors.Join(os.Mkdir(layer, 0o755), os.WriteFile(file, code, 0o755), os.Chmod(file, 0o755))
 	}
+
 	if err != nil {
 		return keeper.Event{}, err
 	}
+
 	return firstEvent(ctx)(c.keeper.Start(ctx, ref, 0, keeper.Log{}, nil, nil))
 }
 
@@ -122,6 +131,7 @@ func pauseProgram(arch string) ([]byte, error) {
 	const base, headers = 0x400000, 64 + 56
 	action := make([]byte, 32) // a struct sigaction, just before the code
 	action[0] = 1              // SIG_IGN
+
 	var machine elf.Machine
 	var code []byte
 	switch arch {
@@ -154,6 +164,7 @@ func pauseProgram(arch string) ([]byte, error) {
 	default:
 		return nil, fmt.Errorf("%w: sharePID needs amd64 or arm64", errors.ErrUnsupported)
 	}
+
 	size := uint64(headers + len(action) + len(code))
 	head, err := binary.Append(nil, binary.LittleEndian, struct {
 		elf.Header64
@@ -180,5 +191,6 @@ func pauseProgram(arch string) ([]byte, error) {
 			Align:  0x10000,
 		},
 	})
+
 	return slices.Concat(head, action, code), err
 }

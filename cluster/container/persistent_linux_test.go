@@ -81,6 +81,7 @@ func TestVolumeThatADriverMountsLater(t *testing.T) {
 		m.start()
 		m.put("bystander", idle, workload.Pod{})
 		m.awaitPod("bystander", isReady)
+
 		provide := func(name string) {
 			m.ok(m.PersistentVolumes.Put(m.ctx(), name, workload.PersistentVolume{
 				Size:  1 << 20,
@@ -89,12 +90,14 @@ func TestVolumeThatADriverMountsLater(t *testing.T) {
 			}))
 			m.ok(m.Claims.Put(m.ctx(), "default/"+name, workload.Claim{}))
 		}
+
 		for name, flags := range map[string]uintptr{"disk": 0, "read-only": unix.MS_RDONLY} {
 			check(errors.Join(os.Mkdir(m.Dir+"/"+name, 0o755),
 				unix.Mount("tmpfs", m.Dir+"/"+name, "tmpfs", flags, "mode=2775,gid=2000")))
 			defer unix.Unmount(m.Dir+"/"+name, unix.MNT_DETACH)
 			provide(name)
 		}
+
 		m.run("writer", "echo rows >/db/table; stat -c %g /all/a/b/table", userOfClaim("disk"), "2000\n")
 		m.equal("the driver's file", string(must(os.ReadFile(m.Dir+"/disk/a/b/table"))), "rows\n")
 		m.remove("writer")
@@ -124,6 +127,7 @@ func TestFSGroupLeavesAPathAlone(t *testing.T) {
 			}))
 			m.ok(m.Claims.Put(m.ctx(), "default/"+name, workload.Claim{}))
 		}
+
 		check(os.WriteFile(m.Dir+"/used/key", nil, 0o600))
 		m.ok(m.Claims.Put(m.ctx(), "default/own", workload.Claim{}))
 		m.run("a", "stat -c '%g %a' /used /used/key /empty /own", workload.Pod{

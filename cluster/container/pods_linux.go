@@ -51,11 +51,13 @@ type podUse struct {
 func (m *linuxMachine) usePod(id string) (use *podUse, alone bool, done func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	use = m.pods[id]
 	if use == nil {
 		use = &podUse{turn: make(chan struct{}, 1)}
 		m.pods[id] = use
 	}
+
 	use.calls++
 	return use, use.calls == 1, func() {
 		m.mu.Lock()
@@ -82,10 +84,12 @@ func (m *linuxMachine) registerPod(id string, r runner.Running) error {
 	if m.isOwned(id) {
 		return nil
 	}
+
 	owner, err := filepath.Abs(filepath.Join(r.PodStateDir, ownerFile))
 	if err != nil {
 		return err
 	}
+
 	link := filepath.Join(m.dir.Pod(id), ownerLink)
 	// Its volumes are open to any user of a container, and so must be out of reach of the machine's.
 	err = errors.Join(os.Chmod(r.PodStateDir, 0o700), atomicfile.Write(owner, []byte(id)),
@@ -93,6 +97,7 @@ func (m *linuxMachine) registerPod(id string, r runner.Running) error {
 	if err != nil {
 		return err
 	}
+
 	return os.Symlink(owner, link)
 }
 
@@ -121,10 +126,12 @@ func (m *linuxMachine) removePod(ctx context.Context, id string) error {
 	if err := m.keeper.Release(ctx, id); err != nil {
 		return err
 	}
+
 	m.reach("released")
 	if err := m.cfg.Images.Release(leaseOf(id)); err != nil {
 		return err
 	}
+
 	return rmtree.Remove(m.dir.Pod(id))
 }
 
@@ -140,12 +147,14 @@ func (m *linuxMachine) keepSweeping() {
 func (m *linuxMachine) sweep() {
 	ctx, cancel := context.WithTimeout(context.Background(), sweepPatience)
 	defer cancel()
+
 	entries, _ := os.ReadDir(m.dir.Pods()) // the next sweep looks again
 	for _, entry := range entries {
 		id := entry.Name()
 		if !isPodID(id) { // Config.Dir may be another program's by mistake
 			continue
 		}
+
 		use, alone, done := m.usePod(id)
 		if alone {
 			err := use.inTurn(ctx, func() error {
@@ -154,11 +163,13 @@ func (m *linuxMachine) sweep() {
 				}
 				return m.removePod(ctx, id)
 			})
+
 			if err != nil {
 				m.cfg.Logger.Warn("the containers of a pod that is gone are not removed",
 					"dir", m.dir.Pod(id), "error", err)
 			}
 		}
+
 		done()
 	}
 }

@@ -33,12 +33,14 @@ func newOrigin(t *testing.T) *origin {
 			`"layers":[{"mediaType":"application/vnd.oci.image.layer.v1.tar","digest":%q,"size":%d}]}`,
 		digestOf(config),
 		len(config), digestOf(layer), len(layer))
+
 	files := map[string][]byte{
 		"1":                manifest,
 		digestOf(manifest): manifest,
 		digestOf(config):   config,
 		digestOf(layer):    layer,
 	}
+
 	o := &origin{open: make(chan struct{})}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		data := files[path.Base(r.URL.Path)]
@@ -47,13 +49,16 @@ func newOrigin(t *testing.T) *origin {
 			w.WriteHeader(http.StatusUnauthorized)
 			return
 		}
+
 		if len(data) != len(layer) || r.Header.Get("Range") != "" {
 			w.Header().Set("Docker-Content-Digest", digestOf(data))
 			http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(data))
 			return
 		}
+
 		o.waiting.Add(1)
 		defer o.waiting.Add(-1)
+
 		for rest := data; len(rest) > 0 && r.Context().Err() == nil; rest = rest[min(len(rest), 1024):] {
 			w.Write(rest[:min(len(rest), 1024)])
 			http.NewResponseController(w).Flush()
@@ -67,6 +72,7 @@ func newOrigin(t *testing.T) *origin {
 		}
 	}))
 	t.Cleanup(func() { server.Listener.Close(); server.CloseClientConnections() })
+
 	o.host = strings.TrimPrefix(server.URL, "http://")
 	return o
 }
@@ -83,12 +89,14 @@ func TestPullShowsProgressAndUsesSecrets(t *testing.T) {
 		m.start()
 		p := workload.Pod{Image: o.host + "/app:1", PullSecrets: m.logIn(o)}
 		m.put("a", "", p)
+
 		m.awaitPod("a", func(s workload.PodStatus) bool {
 			if s.Ready {
 				m.Fatal("it is ready during its pull")
 			}
 			return strings.HasPrefix(s.Message, "pulling "+p.Image) && strings.Contains(s.Message, "downloaded")
 		})
+
 		close(o.open)
 		m.awaitPod("a", hasSucceeded)
 		m.awaitLog("a", "from the image\n")

@@ -23,6 +23,7 @@ func TestInitContainersRunAgainAfterAReboot(t *testing.T) {
 			{Name: "init", Image: busybox, Command: shell("echo made | tee -a /m/made"), Mounts: mounts},
 		},
 	})
+
 	m.awaitLog("a", "made\n")
 	m.awaitProcess("sleep 3601")
 
@@ -35,9 +36,11 @@ func TestInitContainersRunAgainAfterAReboot(t *testing.T) {
 	m.kill(m.keeper())
 	m.kill(findProcess("sleep 3601"))
 	changeJSON(must(filepath.Glob(m.Dir + "/node/pods/*/pod.containers.json"))[0], "boot", "an earlier one")
+
 	for _, plan := range m.glob("pods/*/*/plan.json") {
 		changeJSON(plan, "boot", "an earlier one")
 	}
+
 	m.start()
 	m.awaitExec("a")
 	m.equal("what the init container has made", m.exec("a", "cat /m/made"), "made\n")

@@ -45,10 +45,12 @@ func readRecord(dir string) (r record, found bool, err error) {
 	} else if err != nil {
 		return record{}, false, err
 	}
+
 	if err = json.Unmarshal(data, &r); r.Version > keeper.Version {
 		return record{}, false, fmt.Errorf("%s in %s has format version %d, and this program reads %d: %w",
 			recordFile, dir, r.Version, keeper.Version, raftstore.ErrVersion)
 	}
+
 	return r, err == nil && r.Ref.Pod != "" && r.Ref.Run != "", nil
 }
 
@@ -88,5 +90,6 @@ func errorOf(exit keeper.Exit, memoryLimit int64) error {
 			"it has ended, and its exit status is lost because the keeper had died",
 		}
 	}
+
 	return &exitError{exit.Code, "", describeCode(exit.Code) + "; Node.Logs has its output"}
 }

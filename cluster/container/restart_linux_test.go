@@ -38,6 +38,7 @@ func TestContainersOutliveTheNodesProgram(t *testing.T) {
 		m.stop(unix.SIGKILL)
 		m.touch("dead")
 		m.awaitFile("said")
+
 		m.await("the end of two containers", func() bool {
 			return findProcess("sleep 3601")+findProcess("sleep 3602") == 0
 		})
@@ -60,9 +61,11 @@ func TestKeepersDeath(t *testing.T) {
 			Restart:    workload.Always,
 			Containers: []workload.Container{{Name: "side", Image: busybox, Command: shell(idle)}},
 		})
+
 		for _, name := range []string{"stays", "lost", "pair"} {
 			m.awaitPod(name, isReady)
 		}
+
 		m.kill(m.keeper()) // the node starts another
 		m.awaitExec("stays")
 		m.stop(unix.SIGKILL)
@@ -93,6 +96,7 @@ func TestKeeperLeavesTheNodesCgroup(t *testing.T) {
 	m.start()
 	m.put("a", idle, workload.Pod{})
 	m.awaitPod("a", isReady)
+
 	node := string(must(os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", m.process.Process.Pid))))
 	for _, pid := range []int{m.keeper(), m.awaitProcess("sleep 3600")} {
 		for line := range strings.Lines(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))))) {
@@ -125,6 +129,7 @@ func TestReusedPIDIsLeftAlone(t *testing.T) {
 		check(stranger.Start())
 		defer stranger.Wait()
 		defer stranger.Process.Kill()
+
 		for _, file := range m.glob("pods/*/*/process.json") {
 			changeJSON(file, "pid", stranger.Process.Pid)
 			if filepath.Dir(file) != first {
@@ -188,6 +193,7 @@ func TestKilledAtEachStep(t *testing.T) {
 			traps = append(traps, trap{step, victim, i >= len(startSteps)+len(stopSteps)})
 		}
 	}
+
 	onEachRuntime(t, func(m *machine) {
 		count, stride := cmp.Or(*podCount, 4), 1
 		if count < len(traps) {
@@ -196,14 +202,17 @@ func TestKilledAtEachStep(t *testing.T) {
 		if ownsNamespaces() {
 			m.useNamespaces()
 		}
+
 		m.start()
 		m.put("witness", "echo once"+idle, workload.Pod{})
 		m.awaitPod("witness", isReady)
 		m.awaitProcess("sleep 3600")
+
 		for i := range count {
 			m.passThrough(fmt.Sprint("p", i), traps[(i*stride+2)%len(traps)],
 				pidModes[(i%len(traps)+i/len(traps))%len(pidModes)])
 		}
+
 		// The next keeper ends the pod's first process.
 		m.passThrough("late", trap{step: "node planned", victim: "keeper"}, "pod")
 		m.awaitLog("witness", "once\n")
@@ -220,6 +229,7 @@ func (m *machine) passThrough(name string, at trap, pids string) {
 			m.Logf("pod %s had the trap %+v, and the PIDs %q", name, at, pids)
 		}
 	}()
+
 	// The node's program is started again as systemd would do it.
 	revive := func(try func(context.Context) error) {
 		m.Helper()
@@ -232,22 +242,26 @@ func (m *machine) passThrough(name string, at trap, pids string) {
 			return try(ctx)
 		})
 	}
+
 	key, file := "default/"+name, m.Dir+"/traps/"+at.step
 	script := "echo ran >>/shared/" + name + "; sleep 3601 & exit 7"
 	if at.stops {
 		script = "echo ran >>/shared/" + name + "; sleep 3601 & wait"
 	}
+
 	p := m.complete(script, workload.Pod{
 		SharePID: pids == "pod",
 		HostPID:  pids == "host",
 		Volumes:  []workload.Volume{{Name: "v", Memory: true}},
 		Mounts:   []workload.Mount{{Volume: "v", Path: "/v"}},
 	})
+
 	m.awaitExec("witness")
 	victims := map[string]string{"node": fmt.Sprint(m.process.Process.Pid), "keeper": fmt.Sprint(m.keeper())}
 	victims["both"] = victims["node"] + " " + victims["keeper"]
 	check(os.WriteFile(file, []byte(victims[at.victim]), 0o600))
 	revive(func(ctx context.Context) error { _, err := m.Pods.Put(ctx, key, p); return err })
+
 	revive(func(ctx context.Context) error {
 		row, err := m.Pods.Get(ctx, key)
 		switch s := row.Value.Status; {
@@ -265,8 +279,10 @@ func (m *machine) passThrough(name string, at trap, pids string) {
 		case s.Exit.Code != 7 && (at.victim == "node" || s.Exit.Reason != "ContainerStatusUnknown"):
 			m.Fatalf("the pod has ended with %+v", *s.Exit)
 		}
+
 		return nil
 	})
+
 	revive(func(ctx context.Context) error {
 		if _, err := m.Pods.Get(ctx, key); errors.Is(err, raftstore.ErrNotFound) {
 			return nil
@@ -274,18 +290,21 @@ func (m *machine) passThrough(name string, at trap, pids string) {
 		_, err := m.Pods.Delete(ctx, key)
 		return errors.Join(errors.New("the pod stays"), err)
 	})
+
 	revive(func(context.Context) error {
 		if left := m.glob("pods/*"); len(left) != 1 || findProcess("sleep 3601") != 0 {
 			return fmt.Errorf("left: %q and %v", left, listProcesses())
 		}
 		return nil
 	})
+
 	if _, err := os.Stat(file); err == nil {
 		m.Fatal("the step was not reached")
 	}
 	if text, _ := os.ReadFile(m.shared(name)); string(text) != "ran\n" {
 		m.Fatalf("its runs have said %q", text)
 	}
+
 	revive(func(context.Context) error {
 		return m.Exec(m.ctx(), "default/witness", cluster.ExecOptions{Command: []string{"true"}})
 	})
@@ -297,6 +316,7 @@ func TestNoDescriptorIsLeft(t *testing.T) {
 		if ownsNamespaces() {
 			m.useNamespaces()
 		}
+
 		m.start()
 		cycle := func(i int) {
 			name := fmt.Sprint("p", i)
@@ -308,21 +328,26 @@ func TestNoDescriptorIsLeft(t *testing.T) {
 				Volumes:  []workload.Volume{{Name: "v", Memory: true}},
 				Mounts:   []workload.Mount{{Volume: "v", Path: "/v"}},
 			})
+
 			m.awaitPod(name, isReady)
 			m.ok(nil, m.Exec(m.ctx(), "default/"+name, cluster.ExecOptions{
 				Command: []string{"true"},
 				TTY:     i%2 == 1,
 				Stdin:   strings.NewReader(""),
 			}))
+
 			m.awaitProcess("sleep 3600")
 			m.deleteAll()
 		}
+
 		cycle(0)
 		pids := []int{m.process.Process.Pid, m.keeper()}
 		stock, before := takeStock(), [][]string{listDescriptors(pids[0]), listDescriptors(pids[1])}
+
 		for i := range max(*podCount, 2) {
 			cycle(i + 1)
 		}
+
 		m.wantStock(stock)
 		for i, pid := range pids {
 			m.awaitNil(func() error {

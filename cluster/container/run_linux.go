@@ -43,11 +43,14 @@ func (m *linuxMachine) runContainer(ctx context.Context, r runner.Running, admit
 	var done func()
 	c.use, _, done = m.usePod(c.id)
 	defer done()
+
 	ctx, cancel := m.untilClose(ctx)
 	defer cancel()
+
 	if r.AtMostOne {
 		r.Agent.EndsWithNode()
 	}
+
 	err := c.resume(ctx)
 	for started := false; errors.Is(err, errAgain); started = true {
 		if started && r.AtMostOne { // either the lease comes back, or the node ends this run
@@ -60,6 +63,7 @@ func (m *linuxMachine) runContainer(ctx context.Context, r runner.Running, admit
 			err = c.start(ctx)
 		}
 	}
+
 	return err
 }
 
@@ -79,6 +83,7 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 	} else if !found {
 		return errAgain
 	}
+
 	if _, err := os.Lstat(c.dir.Run(c.record.Ref)); err == nil && c.record.Over {
 		if err := c.keeper.Remove(c.life, c.record.Ref); err != nil {
 			return waiting(fmt.Errorf("removing the container's last run: %w", err))
@@ -96,10 +101,12 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 			return waiting(fmt.Errorf("killing a container that container.Config.Dir does not have: %w", err))
 		}
 	}
+
 	counted := c.record.Restarts < c.pod.Status.Restarts || c.record.Restarts > c.pod.Status.Restarts && !c.pod.Resumed
 	if c.record.Exit == nil || counted {
 		return errAgain
 	}
+
 	c.pod.Agent.SetTerminationMessage(c.record.Output)
 	return errorOf(*c.record.Exit, c.pod.Limits["memory"])
 }
@@ -112,6 +119,7 @@ func (c *containerRun) start(ctx context.Context) error {
 	} else if err != nil {
 		return waiting(err)
 	}
+
 	var refusals []string
 	for _, program := range b.programs {
 		ref := keeper.Ref{Pod: c.id, Run: strings.ToLower(rand.Text()[:8])}
@@ -119,25 +127,31 @@ func (c *containerRun) start(ctx context.Context) error {
 		if err := c.record.write(c.pod.StateDir); err != nil {
 			return waiting(err)
 		}
+
 		c.reach("recorded")
 		if err := c.writeBundle(b, ref, program); err != nil {
 			return waiting(err) // the next call removes it
 		}
+
 		c.reach("planned")
 		o, err := c.supervise(ctx, true)
 		if err != nil {
 			return err
 		}
+
 		result := c.conclude(o)
 		if !o.NotStarted || o.stopped || c.hasExpired() {
 			return result
 		}
+
 		c.failedStarts.Add(1)
 		if !o.ByRuntime {
 			return waiting(errors.New(o.Error))
 		}
+
 		refusals = append(refusals, b.env.Hide(o.Error))
 	}
+
 	return &exitError{128, "StartError", strings.Join(refusals, "; ")}
 }
 
@@ -155,6 +169,7 @@ func (c *containerRun) conclude(o outcome) error {
 	if o.seen {
 		c.record.Restarts = c.pod.Status.Restarts
 	}
+
 	c.record.Output = c.readMessageFile()
 	c.pod.Agent.SetTerminationMessage(c.record.Output)
 	noted := c.record.write(c.pod.StateDir)
@@ -162,6 +177,7 @@ func (c *containerRun) conclude(o outcome) error {
 	if o.Exit == nil && !o.NotStarted { // it is stuck; the next call or the pod's release tries again
 		return &exitError{137, "", o.Error}
 	}
+
 	err := c.keeper.Remove(c.life, c.record.Ref)
 	if noted != nil { // the disk may have been full of its files
 		err = errors.Join(err, c.record.write(c.pod.StateDir))
@@ -169,6 +185,7 @@ func (c *containerRun) conclude(o outcome) error {
 	if err != nil && c.life.Err() == nil {
 		c.pod.Logger.Warn("a container that has ended is not cleared away", "pod", c.pod.Key(), "error", err)
 	}
+
 	switch {
 	case o.Exit == nil:
 		return errAgain
@@ -179,6 +196,7 @@ func (c *containerRun) conclude(o outcome) error {
 	case o.Exit.OOMKilled:
 		c.oomKill.Add(1)
 	}
+
 	return errorOf(*o.Exit, c.pod.Limits["memory"])
 }
 
@@ -197,14 +215,17 @@ func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
 		return nil, fmt.Errorf("opening the container's log: %w", err)
 	}
 	defer file.Close()
+
 	log := keeper.Log{File: file}
 	if agent, fromNode := c.pod.Agent.(interface{ LogRotation() podlog.Rotation }); fromNode {
 		log.Rotation = agent.LogRotation()
 	}
+
 	c.renew()
 	if !start {
 		return c.keeper.Watch(c.life, c.record.Ref, c.deadline, log)
 	}
+
 	var netNS *os.File
 	if hasOwnNetwork(c.pod) {
 		netNS, err = os.Open(c.pod.NetNS)
@@ -213,6 +234,7 @@ func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
 		}
 		defer netNS.Close()
 	}
+
 	return c.keeper.Start(c.life, c.record.Ref, c.deadline, log, netNS, c.admit)
 }
 
@@ -220,11 +242,13 @@ func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
 func (c *containerRun) supervise(ctx context.Context, start bool) (o outcome, err error) {
 	session, end := context.WithCancel(c.life) // of commands and attachments
 	defer end()
+
 	defer func() {
 		if o.seen {
 			c.running.Add(-1)
 		}
 	}()
+
 	for pause, deaths := (retry.Backoff{First: 10 * time.Millisecond, Max: time.Second}), 0; ; deaths++ {
 		call, err := c.callKeeper(start && deaths == 0)
 		if err == nil {
@@ -238,6 +262,7 @@ func (c *containerRun) supervise(ctx context.Context, start bool) (o outcome, er
 		} else if !o.seen || chans.IsClosed(c.pod.Kill) {
 			return o, waiting(err)
 		}
+
 		c.pod.Logger.Warn("the keeper of containers is gone, and is started again", "pod", c.pod.Key(), "error", err)
 		if !retry.Sleep(c.life, pause.Next()) {
 			return o, context.Cause(c.life)
@@ -253,6 +278,7 @@ func (c *containerRun) follow(ctx context.Context, call *keeper.Call, o *outcome
 		defer ticker.Stop()
 		feed = ticker.C
 	}
+
 	for stop, kill := ctx.Done(), c.pod.Kill; ; {
 		var order func()
 		var event keeper.Event
@@ -268,6 +294,7 @@ func (c *containerRun) follow(ctx context.Context, call *keeper.Call, o *outcome
 			kill, order = nil, call.Kill
 		case <-c.life.Done():
 		}
+
 		switch {
 		case detaches(ctx, c.pod):
 			// Even if it has just ended: the node would not record that any more, and the next node process will.
@@ -297,6 +324,7 @@ func (c *containerRun) announce(session context.Context, started bool) {
 	if started {
 		c.starts.Add(1)
 	}
+
 	t := &target{linuxMachine: c.linuxMachine, session: session, pod: c.pod, ref: c.record.Ref, baseEnv: c.record.Env}
 	if plan, found := keeper.ReadPlan(c.dir.Run(t.ref)); found {
 		if _, named := c.cfg.RuntimeClasses[c.pod.RuntimeClass]; started && !named {
@@ -304,6 +332,7 @@ func (c *containerRun) announce(session context.Context, started bool) {
 		}
 		t.group = plan.Cgroup
 	}
+
 	c.pod.MeasureWith(t.measure)
 	c.pod.Agent.AttachWith(t.attach)
 	c.pod.Agent.Started(t.exec)

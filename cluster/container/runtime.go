@@ -78,22 +78,27 @@ func Open(cfg Config) (*Runtime, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+
 	if obstacle := afterMain.Load(); obstacle == nil {
 		return nil, ErrNoMain
 	} else if *obstacle != nil {
 		return nil, fmt.Errorf("container: %w", *obstacle)
 	}
+
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	rt := new(Runtime)
 	rt.life, rt.end = context.WithCancelCause(context.Background())
+
 	var err error
 	rt.machine, rt.images, err = openMachine(rt.life, cfg)
 	if err != nil {
 		rt.end(err)
 		return nil, fmt.Errorf("container: %w", err)
 	}
+
 	rt.dir, _ = os.Stat(cfg.Dir) // it has just been opened
 	rt.close = sync.OnceValue(func() error {
 		rt.mu.Lock()
@@ -102,6 +107,7 @@ func Open(cfg Config) (*Runtime, error) {
 		rt.calls.Wait()
 		return rt.machine.close()
 	})
+
 	return rt, nil
 }
 
@@ -119,12 +125,14 @@ func (rt *Runtime) Addon() cluster.Addon {
 					Reason: "is the node's; use a directory within that",
 				}
 			}
+
 			release := func(ctx context.Context, p workload.Pod) error {
 				if p.Image == "" {
 					return nil
 				}
 				return rt.whileOpen(func() error { return rt.machine.releasePod(ctx, p) })
 			}
+
 			return cluster.Attachment{
 				Steps: []runner.Step{{Name: "containers", Undo: release}},
 				Stats: func() any { return rt.Stats() },
@@ -143,6 +151,7 @@ func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 	if r.Agent == nil {
 		return &clusterparts.FieldError{Object: "container.Runtime", Path: "Running", Reason: "must come from a node"}
 	}
+
 	for {
 		lost, err := rt.runUntilMemoryIsLost(ctx, r)
 		if !lost || ctx.Err() != nil {
@@ -174,9 +183,11 @@ func (rt *Runtime) whileOpen(call func() error) error {
 		defer rt.calls.Done()
 	}
 	rt.mu.Unlock()
+
 	if err != nil {
 		return err
 	}
+
 	return call()
 }
 

@@ -39,12 +39,14 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 			guards = append(guards, guard)
 		}
 	}
+
 	_, hasClass := c.cfg.RuntimeClasses[c.pod.RuntimeClass]
 	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("container.Config.RuntimeClasses has no %q",
 		c.pod.RuntimeClass))
 	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it another user, with runAsUser or in its image")
 	judge(workload.GuardCapabilities, !c.pod.Security.Privileged, "a privileged container has all capabilities")
 	judge(workload.GuardSysctls, c.refuseSysctls() == "", c.refuseSysctls())
+
 	if c.pod.Security.Privileged {
 		judge(workload.GuardSeccomp, false, "a privileged container has no seccomp filter")
 	} else if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
@@ -53,10 +55,12 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 		judge(workload.GuardSeccomp, c.cfg.SeccompDir != "" || !strings.HasPrefix(c.pod.Security.Seccomp, "Localhost/"),
 			"container.Config.SeccompDir is not set")
 	}
+
 	err := c.pod.Agent.Enforces(guards, c.cgroup.Controllers())
 	if refusal, ok := errors.AsType[*runner.GuardError](err); ok {
 		return &guardRefusal{refusal, obstacles}
 	}
+
 	return err
 }
 
@@ -79,9 +83,11 @@ func (e *guardRefusal) Error() string {
 			others.Guards = append(others.Guards, guard)
 		}
 	}
+
 	if len(others.Guards) > 0 {
 		reasons = append(reasons, others.Error())
 	}
+
 	return strings.Join(reasons, "; ")
 }
 
@@ -92,6 +98,7 @@ func (c *containerRun) confine(b *bundle) (err error) {
 	if err != nil {
 		return err
 	}
+
 	// Only root keeps them past exec.
 	b.spec.Process.Capabilities = &specs.LinuxCapabilities{Bounding: kept, Effective: kept, Permitted: kept}
 	b.spec.Process.NoNewPrivileges, b.spec.Root.Readonly = s.NoNewPrivileges, s.ReadOnlyRoot
@@ -100,12 +107,14 @@ func (c *containerRun) confine(b *bundle) (err error) {
 		// The runtime adds null and the like.
 		linux.Resources.Devices = []specs.LinuxDeviceCgroup{{Allow: s.Privileged, Access: "rwm"}}
 	}
+
 	if s.Privileged {
 		if !slices.ContainsFunc(c.pod.Mounts, func(m workload.Mount) bool { return filepath.Clean(m.Path) == "/dev" }) {
 			linux.Devices = listDevices()
 		}
 		return nil
 	}
+
 	linux.MaskedPaths = append(linux.MaskedPaths, strings.Fields(maskedPaths)...)
 	linux.ReadonlyPaths = strings.Fields(readOnlyPaths)
 	linux.Seccomp, err = c.loadSeccomp(&b.spec)
@@ -116,6 +125,7 @@ func (c *containerRun) confine(b *bundle) (err error) {
 func (c *containerRun) keptCapabilities() (names []string, err error) {
 	s := c.pod.Security
 	added, _, unknownAdded := capability.Parse(s.AddCapabilities)
+
 	_, _, unknownDropped := capability.Parse(s.DropCapabilities)
 	kept := capability.Kept(s.AddCapabilities, s.DropCapabilities)
 	switch {
@@ -133,6 +143,7 @@ func (c *containerRun) keptCapabilities() (names []string, err error) {
 	default: // nor is it to read the machine's traffic
 		kept &^= (1<<unix.CAP_NET_ADMIN | 1<<unix.CAP_NET_RAW) &^ added
 	}
+
 	for number, name := range capability.Names() {
 		if !kept.Has(number) {
 			continue
@@ -144,6 +155,7 @@ func (c *containerRun) keptCapabilities() (names []string, err error) {
 				"capability", name, "pod", c.pod.Key())
 		}
 	}
+
 	return names, nil
 }
 
@@ -160,10 +172,12 @@ func (c *containerRun) loadSeccomp(spec *specs.Spec) (*specs.LinuxSeccomp, error
 		return nil, c.fieldError("security.seccomp",
 			`is %q; must be "RuntimeDefault", "Unconfined", or "Localhost/" and a relative path`, choice)
 	}
+
 	text, err := os.ReadFile(filepath.Join(c.cfg.SeccompDir, name))
 	if err != nil {
 		return nil, fmt.Errorf("seccomp profile: %w", err)
 	}
+
 	profile, err := seccomp.LoadProfile(string(text), spec)
 	if err == nil && (profile == nil || profile.DefaultAction == "") {
 		err = errors.New("it has no defaultAction")
@@ -171,6 +185,7 @@ func (c *containerRun) loadSeccomp(spec *specs.Spec) (*specs.LinuxSeccomp, error
 	if err != nil {
 		return nil, fmt.Errorf("seccomp profile %s: %w", name, err)
 	}
+
 	return profile, nil
 }
 
@@ -194,7 +209,9 @@ func listDevices() (devices []specs.LinuxDevice) {
 			}
 			devices = append(devices, device)
 		}
+
 		return nil
 	})
+
 	return devices
 }

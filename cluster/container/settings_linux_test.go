@@ -19,6 +19,7 @@ func TestSettingsOfImages(t *testing.T) {
 			"etc/group": []byte("staff:x:50:app\nweb:x:33:\n"),
 		},
 			tar.Header{Name: "var/link", Typeflag: tar.TypeSymlink, Linkname: "/data"})
+
 		cases := map[string]struct {
 			settings    string
 			layer       []byte
@@ -61,6 +62,7 @@ func TestSettingsOfImages(t *testing.T) {
 				script: "test -f /etc/resolv.conf && echo there", log: "there\n",
 			},
 		}
+
 		signals := map[string]int{"SIGQUIT": 3, "usr1": 10, "12": 12, "SIGRTMIN+3": 37, "nonsense": 15}
 		for name, c := range cases {
 			if c.layer == nil {
@@ -68,9 +70,11 @@ func TestSettingsOfImages(t *testing.T) {
 			}
 			m.load(archiveOf("test.invalid/"+name+":1", c.settings, c.layer))
 		}
+
 		for name, number := range signals {
 			m.load(archiveOf(fmt.Sprint("test.invalid/signal:", number), fmt.Sprintf(`"StopSignal":%q,`, name)))
 		}
+
 		m.start()
 		for name, c := range cases {
 			c.pod.Image = "test.invalid/" + name + ":1"
@@ -78,20 +82,24 @@ func TestSettingsOfImages(t *testing.T) {
 				m.put(name, c.script, c.pod)
 			}
 		}
+
 		for _, number := range signals {
 			m.put(fmt.Sprint("signal-", number),
 				fmt.Sprintf("trap 'touch /shared/got-%d; exit' %[1]d; touch /shared/set-%[1]d", number)+idle,
 				workload.Pod{Image: fmt.Sprint("test.invalid/signal:", number)})
 		}
+
 		for name, c := range cases {
 			if !c.skip {
 				m.awaitPod(name, hasSucceeded)
 				m.equal("the log of "+name, m.log(name), c.log)
 			}
 		}
+
 		for _, number := range signals {
 			m.awaitFile(fmt.Sprint("set-", number))
 		}
+
 		m.deleteAll()
 		for name, number := range signals {
 			if _, err := os.Stat(m.shared(fmt.Sprint("got-", number))); err != nil {
@@ -105,6 +113,7 @@ func TestSettingsOfImages(t *testing.T) {
 func TestBorrowedNetworkCannotBeSniffedOrChanged(t *testing.T) {
 	m := newMachine(t, "crun")
 	m.start()
+
 	// NET_ADMIN is 1, and NET_RAW 2.
 	const script = `echo $((0x$(awk '/CapBnd/ {print $2}' /proc/self/status) >> 12 & 3))`
 	adding := func(names ...string) workload.Security { return workload.Security{AddCapabilities: names} }

@@ -12,6 +12,7 @@ func TestEachContainerHasItsOwnWeight(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.start()
+
 		manifest := "{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {terminationGracePeriodSeconds: 1, containers: ["
 		for _, c := range []string{
 			"main, resources: {requests: {cpu: 250m}}", "limited, resources: {limits: {cpu: 500m}}", "none",
@@ -19,15 +20,18 @@ func TestEachContainerHasItsOwnWeight(t *testing.T) {
 			manifest += fmt.Sprintf("{name: %s, image: %q, command: [sh, -c, 'trap exit TERM; sleep 3600 & wait']},",
 				c, busybox)
 		}
+
 		_, _, err := m.Apply(m.ctx(), []byte(manifest+"]}}"))
 		m.ok(nil, err)
 		m.awaitPod("a", isReady)
+
 		weight := func(name string) int {
 			if cgroup.Unified() {
 				return atoi(m.execIn("a", name, "cat /sys/fs/cgroup/cpu.weight"))
 			}
 			return atoi(m.execIn("a", name, "cat /sys/fs/cgroup/cpu/cpu.shares"))
 		}
+
 		none, main, limited := weight("none"), weight("main"), weight("limited")
 		got := fmt.Sprint(none, main, limited)
 		if !cgroup.Unified() && got != "2 256 512" || !strings.HasPrefix(got, "1 ") && cgroup.Unified() ||

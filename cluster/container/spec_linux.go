@@ -50,10 +50,12 @@ func (c *containerRun) newBundle() *bundle {
 			}},
 		},
 	}
+
 	linux := b.spec.Linux
 	if !b.plan.SharesPIDs {
 		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.PIDNamespace})
 	}
+
 	if hasOwnNetwork(c.pod) {
 		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{
 			Type: specs.NetworkNamespace,
@@ -65,9 +67,11 @@ func (c *containerRun) newBundle() *bundle {
 			linux.Sysctl["net.ipv4.ping_group_range"] = "0 2147483647"
 		}
 	}
+
 	if c.hasOwnCgroupNamespace() {
 		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.CgroupNamespace})
 	}
+
 	c.addSystemMounts(b)
 	return b
 }
@@ -81,6 +85,7 @@ func (c *containerRun) addSystemMounts(b *bundle) {
 	if c.pod.Security.Privileged {
 		access = "rw"
 	}
+
 	add := func(kind, destination string, options ...string) {
 		b.spec.Mounts = append(b.spec.Mounts, specs.Mount{
 			Type:        kind,
@@ -89,28 +94,34 @@ func (c *containerRun) addSystemMounts(b *bundle) {
 			Options:     append(options, "nosuid"),
 		})
 	}
+
 	terminals := []string{"noexec", "newinstance", "ptmxmode=0666", "mode=0620"}
 	if ids.HasGroup(5) {
 		terminals = append(terminals, "gid=5")
 	}
+
 	if ids.Nested && c.pod.HostPID { // only the owner of a namespace may mount its proc or sysfs
 		b.bind("/proc", "/proc")
 	} else {
 		add("proc", "/proc", "noexec", "nodev")
 	}
+
 	add("tmpfs", "/dev", "strictatime", "mode=755", "size=65536k")
 	add("devpts", "/dev/pts", terminals...)
 	add("mqueue", "/dev/mqueue", "noexec", "nodev")
+
 	if ids.Nested {
 		b.bind("/sys", "/sys", "nosuid", "noexec", "nodev", access)
 	} else {
 		add("sysfs", "/sys", "noexec", "nodev", access)
 	}
+
 	if ids.Nested && !c.hasOwnCgroupNamespace() {
 		b.spec.Linux.MaskedPaths = []string{"/sys/fs/cgroup"} // its user may write there
 	} else { // programs such as the JVM size themselves by what they find there
 		add("cgroup", "/sys/fs/cgroup", "noexec", "nodev", "relatime", access)
 	}
+
 	b.bindSource(keeper.Source{Name: ".shm", Tmpfs: "mode=1777,size=65536k"}, "/dev/shm", "nosuid", "noexec", "nodev")
 }
 
@@ -139,6 +150,7 @@ func (b *bundle) orderMounts(imageVolumes []string) {
 	others := slices.SortedStableFunc(slices.Values(b.spec.Mounts), func(a, b specs.Mount) int {
 		return depth(a) - depth(b)
 	})
+
 	b.spec.Mounts = nil
 	for _, name := range imageVolumes {
 		dir := path.Join("/", name)
@@ -149,6 +161,7 @@ func (b *bundle) orderMounts(imageVolumes []string) {
 				"rprivate", "rw")
 		}
 	}
+
 	b.spec.Mounts = append(b.spec.Mounts, others...)
 }
 
@@ -165,6 +178,7 @@ func (c *containerRun) addLimits(b *bundle) {
 			resources.CPU.Period = new(uint64(cgroupfs.CPUPeriod))
 		}
 	}
+
 	if bytes := limits["memory"]; bytes > 0 && slices.Contains(controllers, "memory") {
 		resources.Memory = &specs.LinuxMemory{Limit: &bytes}
 		if cgroup.Unified() || cgroup.Path("/").Has("memory", "memory.memsw.limit_in_bytes") {
@@ -174,9 +188,11 @@ func (c *containerRun) addLimits(b *bundle) {
 			resources.Unified = map[string]string{"memory.oom.group": "1"}
 		}
 	}
+
 	if count := limits["pids"]; count > 0 && slices.Contains(controllers, "pids") {
 		resources.Pids = &specs.LinuxPids{Limit: new(min(count, cgroupfs.MaxPIDs))}
 	}
+
 	if c.cgroup == "" {
 		b.spec.Linux.Resources = nil
 	}

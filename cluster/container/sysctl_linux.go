@@ -20,6 +20,7 @@ func (c *containerRun) refuseSysctls() string {
 	if len(c.pod.Security.Sysctls) == 0 {
 		return "its row does not say which"
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(c.pod.Security.Sysctls)) {
 		if !slices.Contains(strings.Fields(safeSysctls), strings.ReplaceAll(name, "/", ".")) {
 			return fmt.Sprintf("%.80q is not among the safe ones", name)
@@ -27,6 +28,7 @@ func (c *containerRun) refuseSysctls() string {
 			return name + " would change the machine's network"
 		}
 	}
+
 	return ""
 }
 

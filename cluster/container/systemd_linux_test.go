@@ -33,11 +33,13 @@ func testUnit(t *testing.T, program string) {
 	m.Runtime = container.Config{Dir: m.Dir + "/containers", Program: must(exec.LookPath(program))}
 	check(os.Mkdir(m.shared(""), 0o755))
 	m.load(archiveOf(busybox, ""))
+
 	systemctl := func(args ...string) {
 		if out, err := exec.Command("systemctl", args...).CombinedOutput(); err != nil {
 			t.Fatalf("systemctl %q: %v\n%s", args, err, out)
 		}
 	}
+
 	dropIn := "/run/systemd/system/clusterparts.service.d/test.conf"
 	check(os.MkdirAll(filepath.Dir(dropIn), 0o755))
 	check(os.WriteFile(dropIn,
@@ -46,6 +48,7 @@ func testUnit(t *testing.T, program string) {
 	systemctl("daemon-reload")
 	systemctl("start", "clusterparts")
 	defer systemctl("stop", "clusterparts", "clusterparts-pods")
+
 	m.await("the node's port", func() bool { return hasListener(m.Listen) })
 	m.Client = must(remote.Open(client.Config{Servers: []string{m.Listen}}))
 	defer m.Close()
@@ -53,6 +56,7 @@ func testUnit(t *testing.T, program string) {
 	limited := workload.Pod{Limits: map[string]int64{"memory": 32 << 20}}
 	m.put("lasting", "echo once; sleep 3601 & await end; exec dd if=/dev/zero of=/dev/null bs=200M count=1", limited)
 	m.equal("what is not enforced", len(m.awaitPod("lasting", isReady).Unenforced), 0)
+
 	keeper, pid := m.keeper(), m.awaitProcess("sleep 3601")
 	for _, command := range [][]string{{"restart", "clusterparts"}, {"kill", "--signal=KILL", "clusterparts"}} {
 		systemctl("daemon-reload")
@@ -65,6 +69,7 @@ func testUnit(t *testing.T, program string) {
 			}
 		}
 	}
+
 	m.touch("end")
 	m.equal("the reason", m.awaitPod("lasting", hasFailed).Exit.Reason, "OOMKilled")
 	m.awaitLog("lasting", "once\n")

@@ -31,14 +31,17 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 	if err != nil {
 		return u, "", fmt.Errorf("reading the users of %s: %w", c.pod.Image, err)
 	}
+
 	s := c.pod.Security
 	name, group, _ := strings.Cut(img.User, ":")
 	if s.User != nil {
 		name, group = strconv.Itoa(*s.User), ""
 	}
+
 	lookUp := func(who string) (*user.ExecUser, error) {
 		return user.GetExecUser(who, &user.ExecUser{Home: "/"}, bytes.NewReader(passwd), bytes.NewReader(groups))
 	}
+
 	found, err := lookUp(name)
 	if err == nil && s.Group != nil {
 		found.Gid = *s.Group
@@ -49,13 +52,16 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 			found.Gid = with.Gid
 		}
 	}
+
 	if err != nil {
 		return u, "", fmt.Errorf("the user of %s: %w", c.pod.Image, err)
 	}
+
 	asked := slices.Clone(s.Groups)
 	if s.FSGroup != nil {
 		asked = append(asked, *s.FSGroup)
 	}
+
 	more := slices.Concat([]int{found.Gid}, found.Sgids, asked)
 	ids := userns.Current()
 	for _, id := range append(more, found.Uid) {
@@ -63,23 +69,28 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 			return u, "", fmt.Errorf("the user of %s: the ID %d is out of range", c.pod.Image, id)
 		}
 	}
+
 	if !ids.HasUser(found.Uid) || !ids.HasGroup(found.Gid) {
 		return u, "", fmt.Errorf("there is no user %d:%d here: %s", found.Uid, found.Gid, moreIDsAdvice)
 	}
+
 	for _, id := range asked { // those of the image are left out instead: root is in a dozen that it never needs
 		if id != found.Gid && (!ids.MaySetGroups || !ids.HasGroup(id)) {
 			return u, "", fmt.Errorf("there is no group %d here: %s", id, moreIDsAdvice)
 		}
 	}
+
 	u = specs.User{UID: uint32(found.Uid), GID: uint32(found.Gid)}
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(more))) {
 		if ids.MaySetGroups && ids.HasGroup(id) {
 			u.AdditionalGids = append(u.AdditionalGids, uint32(id))
 		}
 	}
+
 	if u.UID == 0 && s.NonRoot {
 		err = c.declareGuards(false)
 	}
+
 	return u, found.Home, err
 }
 
@@ -89,6 +100,7 @@ func (c *containerRun) readAccounts(img image.Image) (passwd, groups []byte, err
 	if err := os.MkdirAll(empty, 0o755); err != nil {
 		return nil, nil, err
 	}
+
 	stack := overlay.Stack{Layers: append(slices.Clip(img.Layers), empty), UserXattrs: img.UserXattr}
 	err = stack.With(empty, func() error {
 		root, err := os.Open(empty)
@@ -96,12 +108,15 @@ func (c *containerRun) readAccounts(img image.Image) (passwd, groups []byte, err
 			return err
 		}
 		defer root.Close()
+
 		passwd, err = readInRoot(root, "/etc/passwd")
 		if err == nil {
 			groups, err = readInRoot(root, "/etc/group")
 		}
+
 		return err
 	})
+
 	return passwd, groups, err
 }
 
@@ -114,13 +129,16 @@ func readInRoot(root *os.File, path string) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	defer place.Close()
+
 	if info, err := place.Stat(); err != nil || !info.Mode().IsRegular() || info.Size() > maxAccountFile {
 		return nil, fmt.Errorf("%s is no regular file of at most 4 MiB", path)
 	}
+
 	f, err := keeper.OpenAt(root, path, unix.O_RDONLY, unix.RESOLVE_IN_ROOT)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	defer f.Close()
+
 	return io.ReadAll(f)
 }

@@ -43,14 +43,17 @@ func TestOrdinaryUser(t *testing.T) {
 	} else if scale.ForRace(false, true) {
 		t.Skip("it repeats what root has run under the race detector")
 	}
+
 	for _, kind := range []string{withRanges, withOneID} {
 		t.Run(kind, func(t *testing.T) {
 			if kind == withRanges {
 				need(t, "newuidmap")
 			}
+
 			t.Parallel()
 			runtime.LockOSThread() // the end of this thread kills init
 			var out bytes.Buffer
+
 			cmd := isolated("-test.v", "-test.run", *userTests, "-test.skip", "^TestOrdinaryUser$",
 				"-runtimes", *runtimes, "-patience", patience.String(), "-interval", interval.String(),
 				fmt.Sprint("-pods=", *podCount))
@@ -70,6 +73,7 @@ func TestNodeInANewUserNamespaceFindsItsContainers(t *testing.T) {
 	if os.Getenv(userEnv) != withRanges {
 		t.Skip("TestOrdinaryUser runs it, where other users can reach the runtimes")
 	}
+
 	onEachRuntime(t, func(m *machine) {
 		o := newOrigin(m.T)
 		close(o.open)
@@ -82,23 +86,27 @@ func TestNodeInANewUserNamespaceFindsItsContainers(t *testing.T) {
 		}
 		m.put("a", "cat /v/kept 2>&- && exit; echo kept >/v/kept; echo first; await end; exit 1", p)
 		m.awaitLog("a", "first\n")
+
 		owner := func() string {
 			inner := strings.Fields(string(must(exec.Command("sh",
 				"-c", fmt.Sprintf("cat /proc/%d/task/*/children", m.process.Process.Pid)).Output())))[0]
 			return must(os.Readlink("/proc/" + inner + "/ns/user"))
 		}
+
 		before := owner()
 		m.stop(unix.SIGTERM)
 		m.start()
 		if owner() == before {
 			m.Fatal("the node is in the same user namespace")
 		}
+
 		m.awaitExec("a")
 		m.ok(nil, m.Exec(m.ctx(), "default/a", cluster.ExecOptions{
 			Command: []string{"tty"},
 			TTY:     true,
 			Stdin:   strings.NewReader(""),
 		}))
+
 		m.touch("end")
 		m.awaitPod("a", hasSucceeded)
 		m.awaitLog("a", "first\nkept\n")
@@ -116,9 +124,11 @@ func becomeUser(cmd *exec.Cmd, kind, dir string) (undo func()) {
 			path += filepath.Dir(must(filepath.EvalSymlinks(program))) + ":"
 		}
 	}
+
 	for _, bin := range filepath.SplitList(strings.TrimSuffix(path, ":")) {
 		makeReachable(filepath.Dir(bin))
 	}
+
 	group := cgroup.Path("")
 	if kind == withRanges {
 		ranges = fmt.Sprint(nobody, ":200000:65536\n")
@@ -128,14 +138,17 @@ func becomeUser(cmd *exec.Cmd, kind, dir string) (undo func()) {
 	} else {
 		cmd.Env = append(cmd.Env, roleEnv+"=")
 	}
+
 	check(os.WriteFile(dir+"/ranges", []byte(ranges), 0o644))
 	for _, file := range []string{"/etc/subuid", "/etc/subgid"} {
 		if _, err := os.Stat(file); err == nil {
 			check(unix.Mount(dir+"/ranges", file, "", unix.MS_BIND, ""))
 		}
 	}
+
 	cmd.Path, cmd.Dir = dir+"/container.test", dir
 	check(os.WriteFile(cmd.Path, must(os.ReadFile("/proc/self/exe")), 0o755))
+
 	cmd.Env = append(cmd.Env, "PATH="+path+"/usr/sbin:/usr/bin:/sbin:/bin", "HOME="+dir,
 		cgroupEnv+"="+string(group.Child("pods")))
 	cmd.SysProcAttr.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
@@ -149,6 +162,7 @@ func becomeUser(cmd *exec.Cmd, kind, dir string) (undo func()) {
 		cmd.SysProcAttr.UseCgroupFD = true
 		cmd.SysProcAttr.CgroupFD = must(unix.Open(top+"/tests", unix.O_DIRECTORY|unix.O_CLOEXEC, 0))
 	}
+
 	return func() { group.Destroy() }
 }
 

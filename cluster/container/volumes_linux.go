@@ -38,6 +38,7 @@ func (c *containerRun) addVolumes(b *bundle) (err error) {
 			Create:  len(v.Files) == 0,
 			Shared:  m.Propagation == "Bidirectional",
 		}
+
 		switch dir := c.pod.VolumeDir(m.Volume); {
 		case !found:
 			return c.fieldError(field+"volume", "is %q, which the pod does not have", m.Volume)
@@ -54,21 +55,26 @@ func (c *containerRun) addVolumes(b *bundle) (err error) {
 				return err
 			}
 		}
+
 		if path.Join("/", m.Path) == "/" {
 			return c.fieldError(field+"path", "is %q; must be below the root", m.Path)
 		}
 		if m.SubPath != "" && !filepath.IsLocal(m.SubPath) {
 			return c.fieldError(field+"subPath", "is %q; must stay within the volume", m.SubPath)
 		}
+
 		propagation, obstacle := c.choosePropagation(m, v, source.Path)
 		if obstacle != "" {
 			return c.fieldError(field+"propagation", "is %q, but %s", m.Propagation, obstacle)
 		}
+
 		if root := &b.spec.Linux.RootfsPropagation; propagation != "rprivate" && *root != "rshared" {
 			*root = propagation
 		}
+
 		b.bindSource(source, m.Path, propagation, accessOption(m.ReadOnly || c.isReadOnly(v)))
 	}
+
 	return nil
 }
 
@@ -106,6 +112,7 @@ func (c *containerRun) choosePropagation(m workload.Mount, v workload.Volume, di
 		}
 		return "rshared", ""
 	}
+
 	return "", "it must be HostToContainer or Bidirectional"
 }
 
@@ -115,6 +122,7 @@ func propagationOf(file string) string {
 	if unix.Statx(unix.AT_FDCWD, file, 0, unix.STATX_MNT_ID, &stat) != nil {
 		return ""
 	}
+
 	text, _ := os.ReadFile("/proc/self/mountinfo") // then nothing is known to be shared
 	for line := range strings.Lines(string(text)) {
 		before, _, _ := strings.Cut(line, " - ")
@@ -122,6 +130,7 @@ func propagationOf(file string) string {
 			return strings.Join(fields[5:], " ")
 		}
 	}
+
 	return ""
 }
 
@@ -134,10 +143,12 @@ func (c *containerRun) openVolumes(ctx context.Context) error {
 		if !wanted || c.isReadOnly(v) {
 			continue
 		}
+
 		mark := filepath.Join(c.dir.Pod(c.id), "opened-"+filepath.Base(m.Volume))
 		if _, err := os.Lstat(mark); err == nil {
 			continue
 		}
+
 		err := c.openVolume(ctx, m.Volume)
 		if errors.Is(err, fs.ErrPermission) || errors.Is(err, unix.EROFS) || errors.Is(err, errors.ErrUnsupported) {
 			// Read-only volumes, and many of a file server, have the permissions that they have.
@@ -146,10 +157,12 @@ func (c *containerRun) openVolumes(ctx context.Context) error {
 		} else if err != nil {
 			return fmt.Errorf("setting the permissions of volume %s: %w", m.Volume, err)
 		}
+
 		if err := os.WriteFile(mark, nil, 0o600); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -159,10 +172,12 @@ func (c *containerRun) openVolume(ctx context.Context, name string) error {
 		return err
 	}
 	defer top.Close()
+
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(top.Fd()), &stat); err != nil {
 		return err
 	}
+
 	// As in Kubernetes, a volume that nobody has used yet is open to every user.
 	if names, err := top.Readdirnames(2); stat.Uid == 0 &&
 		(errors.Is(err, io.EOF) || slices.Equal(names, []string{"lost+found"})) {
@@ -170,10 +185,12 @@ func (c *containerRun) openVolume(ctx context.Context, name string) error {
 			return err
 		}
 	}
+
 	group := c.pod.Security.FSGroup
 	if group == nil || c.pod.Security.FSGroupAtRoot && int(stat.Gid) == *group && sharedMode(stat.Mode) == stat.Mode {
 		return nil
 	}
+
 	report, count := c.progress(), 0
 	return shareTree(top, ".", *group, func() error {
 		count++
@@ -197,6 +214,7 @@ func shareTree(parent *os.File, name string, group int, next func() error) error
 	if err := next(); err != nil {
 		return err
 	}
+
 	f, err := keeper.OpenAt(parent, name, unix.O_PATH|unix.O_NOFOLLOW, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_XDEV)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EXDEV) {
 		return nil
@@ -204,10 +222,12 @@ func shareTree(parent *os.File, name string, group int, next func() error) error
 		return &fs.PathError{Op: "open", Path: name, Err: err}
 	}
 	defer f.Close()
+
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &stat); err != nil {
 		return err
 	}
+
 	self := fmt.Sprint("/proc/self/fd/", f.Fd())
 	switch stat.Mode & unix.S_IFMT {
 	case unix.S_IFLNK, unix.S_IFCHR, unix.S_IFBLK:
@@ -217,16 +237,20 @@ func shareTree(parent *os.File, name string, group int, next func() error) error
 			return err
 		}
 	}
+
 	if int(stat.Gid) == group && sharedMode(stat.Mode) == stat.Mode {
 		return nil
 	}
+
 	mode := sharedMode(stat.Mode) & 0o7777
 	if stat.Mode&unix.S_IFMT != unix.S_IFDIR { // whoever may write to a program must not run it as its owner
 		mode &^= unix.S_ISUID | unix.S_ISGID
 	}
+
 	if err := errors.Join(unix.Chown(self, -1, group), unix.Chmod(self, mode)); err != nil {
 		return &fs.PathError{Op: "chown", Path: name, Err: err}
 	}
+
 	return nil
 }
 
@@ -236,6 +260,7 @@ func shareContent(path string, group int, next func() error) error {
 		return err
 	}
 	defer dir.Close()
+
 	for {
 		names, err := dir.Readdirnames(256)
 		if errors.Is(err, io.EOF) {
@@ -243,6 +268,7 @@ func shareContent(path string, group int, next func() error) error {
 		} else if err != nil {
 			return err
 		}
+
 		for _, name := range names {
 			if err := shareTree(dir, name, group, next); err != nil {
 				return err

@@ -33,12 +33,14 @@ func TestConfigMapChangesInARunningContainer(t *testing.T) {
 		set := func(text string) {
 			m.ok(m.ConfigMaps.Put(m.ctx(), "default/c", cluster.ConfigMap{Data: map[string]string{"key": text}}))
 		}
+
 		set("old\n")
 		m.put("a",
 			"cat /c/key /etc/one; touch /shared/read; until grep new /c/key; do sleep 0.02; done; cat /etc/one; readlink /c/key", workload.Pod{
 				Volumes: []workload.Volume{{Name: "c", Files: []workload.FileSource{{ConfigMap: "c"}}}},
 				Mounts:  []workload.Mount{{Volume: "c", Path: "/c"}, {Volume: "c", Path: "/etc/one", SubPath: "key"}},
 			})
+
 		m.awaitFile("read")
 		set("new\n")
 		m.awaitLog("a", "old\nold\nnew\nold\n..data/key\n")
@@ -50,6 +52,7 @@ func TestFSGroupChangesOnlyWhatDiffers(t *testing.T) {
 		m.require(hasUsers(), "further IDs of users")
 		m.start()
 		m.ok(m.Claims.Put(m.ctx(), "default/data", workload.Claim{}))
+
 		run := func(s workload.Security, script, want string) {
 			m.Helper()
 			m.run("a", "cd /data; "+script, workload.Pod{
@@ -59,6 +62,7 @@ func TestFSGroupChangesOnlyWhatDiffers(t *testing.T) {
 			}, want)
 			m.remove("a")
 		}
+
 		m.touch("outside")
 		run(workload.Security{},
 			"mkdir -m 700 d; touch d/f right; chmod 4700 d/f; chmod 660 right; chgrp 2000 right; stat -c %z right >/shared/changed; ln -s "+
@@ -80,6 +84,7 @@ func TestMountsPropagateOnlyAsAsked(t *testing.T) {
 		check(os.Mkdir(dir, 0o755))
 		check(unix.Mount("tmpfs", dir, "tmpfs", 0, ""))
 		defer unix.Unmount(dir, unix.MNT_DETACH)
+
 		check(unix.Mount("", dir, "", unix.MS_SHARED, ""))
 		m.start()
 		with := func(propagation string) workload.Pod {
@@ -89,12 +94,14 @@ func TestMountsPropagateOnlyAsAsked(t *testing.T) {
 				Security: workload.Security{Privileged: true},
 			}
 		}
+
 		for name, propagation := range map[string]string{"none": "", "follows": "HostToContainer"} {
 			m.put(name, "mkdir /v/"+name+"; mount -t tmpfs tmpfs /v/"+name+"; touch /v/"+name+"/file /shared/"+name+
 				idle, with(propagation))
 			m.awaitFile(name)
 			m.awaitPod(name, isReady)
 		}
+
 		m.run("driver", "mkdir /v/driver; mount -t tmpfs tmpfs /v/driver; touch /v/driver/file",
 			with("Bidirectional"), "")
 		m.equal("the files without propagation", m.exec("none", "echo /v/*/file"), "/v/none/file\n")
@@ -116,6 +123,7 @@ func TestFieldsOfAPodAreVariablesFilesAndSubPaths(t *testing.T) {
 	    {path: labels, fieldRef: {fieldPath: metadata.labels}},
 	    {path: cpu, resourceFieldRef: {containerName: c, resource: requests.cpu, divisor: 1m}},
 	    {path: memory, resourceFieldRef: {containerName: c, resource: limits.memory, divisor: 1Mi}}]}}]}}`, busybox, m.shared("")))
+
 	m.ok(nil, err)
 	m.awaitPod("a", isReady)
 	m.equal("the files", m.exec("a", "touch /logs/own; cd /info; echo $(cat labels) $(cat cpu) $(cat memory)"),

@@ -20,6 +20,7 @@ func TestContainersOnAWorker(t *testing.T) {
 	close(o.open)
 	rt, pushed := must(container.Open(m.Runtime)), must(image.Open(image.Config{Dir: m.Dir + "/pushed"}))
 	defer func() { check(rt.Close()); check(pushed.Close()) }()
+
 	onServer := must(registry.Open(registry.Config{Dir: m.Dir + "/registry", Images: pushed}))
 	onWorker := must(registry.Open(registry.Config{Dir: m.Dir + "/unused", Images: rt.Images()}))
 	c := must(cluster.Local(m.ctx(), cluster.LocalConfig{
@@ -32,6 +33,7 @@ func TestContainersOnAWorker(t *testing.T) {
 		},
 	}))
 	defer func() { m.Client = nil; check(c.Close()) }()
+
 	n := c.Node("n1")
 	m.Client = &remote.Client{Tables: n.Tables}
 
@@ -47,6 +49,7 @@ func TestContainersOnAWorker(t *testing.T) {
 	m.equal("the node", m.awaitPod("outside", hasSucceeded).Node, "w1")
 	log := must(n.Logs(m.ctx(), "default/outside", cluster.LogOptions{}))
 	defer log.Close()
+
 	m.equal("the log", string(must(io.ReadAll(log))), "from the image\n")
 	m.awaitPod("own", isReady)
 	m.awaitFile("written")

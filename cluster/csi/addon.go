@@ -61,6 +61,7 @@ func (c *Config) defaultAndValidate() error {
 	if len(c.Drivers) == 0 {
 		errs.Add("Drivers", "is required")
 	}
+
 	for i, d := range c.Drivers {
 		if path := fmt.Sprintf("Drivers[%d].Socket", i); d.Socket == "" {
 			errs.Add(path, "is required")
@@ -71,6 +72,7 @@ func (c *Config) defaultAndValidate() error {
 			errs.Addf(fmt.Sprintf("Drivers[%d].Name", i), "is %.80q; must be like disks.example.com", d.Name)
 		}
 	}
+
 	c.Timeout = cmp.Or(c.Timeout, 2*time.Minute)
 	if c.Timeout < time.Second || c.Timeout > time.Hour {
 		errs.Addf("Timeout", "is %v; must be 1s to 1h", c.Timeout)
@@ -80,6 +82,7 @@ func (c *Config) defaultAndValidate() error {
 			return new(net.Dialer).DialContext(ctx, "unix", socket)
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -109,6 +112,7 @@ func Addon(cfg Config) cluster.Addon {
 			plugins:   map[string]*plugin{},
 			unmounted: make(chan struct{}, 1),
 		}
+
 		switch err := a.defaultAndValidate(); {
 		case err != nil:
 			return cluster.Attachment{}, err
@@ -121,11 +125,13 @@ func Addon(cfg Config) cluster.Addon {
 				Reason: "is required, since it has the node's labels",
 			}
 		}
+
 		step := runner.Step{Name: "CSI volumes", Prepare: a.prepare, Undo: a.undo}
 		attachment := cluster.Attachment{Run: a.run, Shutdown: a.shutdown, Steps: []runner.Step{step}}
 		if n.Store == nil {
 			attachment.Serve = a.lendSocket
 		}
+
 		return attachment, nil
 	}}
 }
@@ -154,6 +160,7 @@ func (a *addon) run(ctx context.Context) error {
 		return err
 	}
 	defer volumes.Close()
+
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return a.tendMounts(ctx, volumes) })
 	for i, d := range a.Drivers {
@@ -161,6 +168,7 @@ func (a *addon) run(ctx context.Context) error {
 			a.repeatQuietly(ctx, d.Socket, func() error { return a.register(ctx, d) })
 			return nil
 		})
+
 		if a.node.Store == nil {
 			continue
 		}
@@ -171,6 +179,7 @@ func (a *addon) run(ctx context.Context) error {
 				return nil
 			})
 		}
+
 		g.Go(func() error {
 			a.duties[2*i].Run(ctx, a.lease, a.log, "controlling volumes", func(ctx context.Context) error {
 				return a.control(ctx, d, volumes)
@@ -178,6 +187,7 @@ func (a *addon) run(ctx context.Context) error {
 			return nil
 		})
 	}
+
 	return g.Wait()
 }
 
@@ -201,21 +211,25 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 	if err != nil {
 		return err
 	}
+
 	p.Driver = d
 	if !isDriverName(p.name) {
 		return fmt.Errorf("its name %.80q is invalid", p.name)
 	} else if d.Name != "" && d.Name != p.name {
 		return fmt.Errorf("its name is %s, and Driver.Name %s", p.name, d.Name)
 	}
+
 	a.mu.Lock()
 	other := a.plugins[p.name]
 	if other == nil || other.Socket == d.Socket {
 		a.plugins[p.name], other = p, nil
 	}
 	a.mu.Unlock()
+
 	if other != nil {
 		return fmt.Errorf("the driver at %s has the name %s too", other.Socket, p.name)
 	}
+
 	err = a.node.SetAttributes(func(own *membership.Attributes) {
 		labels := clusterparts.Labels{workload.LabelCSIDriver + p.name: "true"}
 		maps.Copy(labels, own.Labels)
@@ -227,9 +241,11 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 			own.Resources = resources
 		}
 	})
+
 	if err != nil {
 		return err
 	}
+
 	defer a.node.SetAttributes(func(
 		own *membership.Attributes,
 	) { //nolint:errcheck // it fails only when the node is closed
@@ -237,6 +253,7 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 			delete(own.Labels, workload.LabelCSIDriver+p.name)
 		}
 	})
+
 	return a.probeUntilFailure(ctx, p.conn)
 }
 

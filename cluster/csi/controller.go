@@ -46,11 +46,13 @@ func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[work
 		volumes:   volumes,
 		conn:      a.connect(cmp.Or(d.ControllerSocket, d.Socket)),
 	}
+
 	for wait := (retry.Backoff{First: 50 * time.Millisecond, Max: a.lease}); ; {
 		name, err := askName(ctx, c.conn)
 		if err != nil && d.ControllerSocket != "" { // of the other socket, register warns
 			return err
 		}
+
 		c.plugin, _ = a.findPlugin(name)
 		if c.plugin != nil {
 			break
@@ -59,6 +61,7 @@ func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[work
 			return ctx.Err()
 		}
 	}
+
 	if err := c.inspect(ctx); err != nil {
 		if c.hasService && status.Code(err) == codes.Unimplemented {
 			// A driver reports the services of all its instances, and this one only serves its node.
@@ -66,6 +69,7 @@ func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[work
 		}
 		return err
 	}
+
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return a.probeUntilFailure(ctx, c.conn) })
 	g.Go(func() error {
@@ -75,6 +79,7 @@ func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[work
 		return a.node.Store.Lead(ctx, workload.Prefix+"csi/"+c.plugin.name, nil, c.reconcileAll,
 			raftstore.HoldTTL(a.lease))
 	})
+
 	return g.Wait()
 }
 
@@ -88,14 +93,17 @@ func (c *controller) inspect(ctx context.Context) error {
 		c.growsOffline = c.growsOffline ||
 			ability.GetVolumeExpansion().GetType() == spec.PluginCapability_VolumeExpansion_OFFLINE
 	}
+
 	c.client, c.can = spec.NewControllerClient(c.conn), map[spec.ControllerServiceCapability_RPC_Type]bool{}
 	if err != nil || !c.hasService {
 		return err
 	}
+
 	abilities, err := c.client.ControllerGetCapabilities(ctx, &spec.ControllerGetCapabilitiesRequest{})
 	for _, ability := range abilities.GetCapabilities() {
 		c.can[ability.GetRpc().GetType()] = true
 	}
+
 	return err
 }
 
@@ -103,6 +111,7 @@ func (c *controller) reconcileAll(ctx context.Context, held *raftstore.Held) err
 	if held != nil {
 		c.fence = []raftstore.WriteOption{raftstore.If(held.Fence())}
 	}
+
 	return table.Reconcile(ctx, c.volumes, c.reconcile, table.ReconcileConfig{
 		Held:       held,
 		Workers:    16,
@@ -122,6 +131,7 @@ func (c *controller) reconcile(ctx context.Context, name string) (time.Duration,
 	if !c.isOwn(row.Value) || c.nextCall(row.Value) == nil {
 		return 0, nil
 	}
+
 	if node, err := c.rejoining.AwaitedNode(ctx, c.node.Store); err != nil {
 		return 0, err
 	} else if node != "" {
@@ -129,21 +139,26 @@ func (c *controller) reconcile(ctx context.Context, name string) (time.Duration,
 			node)
 		return time.Second, c.reportFailure(ctx, name, why, c.fence...)
 	}
+
 	row, err := c.node.PersistentVolumes.Get(ctx, name) // the cache may lack the outcome of the last call
 	v := row.Value
+
 	call := c.nextCall(v)
 	if err != nil || !c.isOwn(v) || call == nil {
 		return 0, ignoreNoRow(err)
 	}
+
 	if c.plugin.PerNode && v.Node == "" {
 		if adopted, err := c.adopt(ctx, v); err != nil || !adopted {
 			return c.lease, err // the node's labels may be yet to come
 		}
 		return 0, nil
 	}
+
 	if err = call(ctx, v); err != nil && ctx.Err() == nil {
 		err = errors.Join(err, c.reportFailure(ctx, name, err, c.fence...))
 	}
+
 	return 0, err
 }
 
@@ -170,6 +185,7 @@ func (c *controller) nextCall(v workload.PersistentVolume) func(context.Context,
 			return c.store(ctx, v, func(*workload.PersistentVolume) {})
 		}
 	}
+
 	return nil
 }
 
@@ -192,6 +208,7 @@ func (c *controller) store(
 		}
 		return v.Validate()
 	}, c.fence...)
+
 	return ignoreNoRow(err)
 }
 
@@ -204,12 +221,14 @@ func (a *addon) reportFailure(ctx context.Context, name string, failure error, o
 		a.reported = time.Now()
 	}
 	a.mu.Unlock()
+
 	_, err := a.node.PersistentVolumes.Report(ctx, name, func(v *workload.PersistentVolume) error {
 		if mayReplace || v.Status.Message == "" {
 			v.Status.Message = fmt.Sprintf("%.300s", failure)
 		}
 		return nil
 	}, opts...)
+
 	return ignoreNoRow(err)
 }
 
@@ -231,12 +250,14 @@ func (c *controller) attach(ctx context.Context, v workload.PersistentVolume) er
 			return fmt.Errorf("it waits until only one of the nodes %s and %s has it", wanted.Node, other.Node)
 		}
 	}
+
 	var reply *spec.ControllerPublishVolumeResponse
 	if c.can[spec.ControllerServiceCapability_RPC_PUBLISH_UNPUBLISH_VOLUME] {
 		secrets, err := c.readSecret(ctx, v, "controller-publish")
 		if err != nil {
 			return err
 		}
+
 		reply, err = c.client.ControllerPublishVolume(ctx, &spec.ControllerPublishVolumeRequest{
 			VolumeId:         v.Handle,
 			NodeId:           wanted.NodeID,
@@ -249,6 +270,7 @@ func (c *controller) attach(ctx context.Context, v workload.PersistentVolume) er
 			return err
 		}
 	}
+
 	return c.store(ctx, v, func(v *workload.PersistentVolume) {
 		if a := v.Status.Attachment(wanted.Node); a != nil && a.Since == wanted.Since {
 			a.Attached, a.Revocable, a.Context = true, reply != nil, reply.GetPublishContext()
@@ -269,10 +291,12 @@ func (c *controller) detach(ctx context.Context, v workload.PersistentVolume) er
 				Secrets:  secrets,
 			})
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return c.store(ctx, v, func(v *workload.PersistentVolume) {
 		v.Status.Attachments = slices.DeleteFunc(v.Status.Attachments, func(a workload.VolumeAttachment) bool {
 			return a.Node == ending.Node && a.Since == ending.Since
@@ -292,6 +316,7 @@ func (c *controller) expand(ctx context.Context, v workload.PersistentVolume) er
 		if err != nil {
 			return err
 		}
+
 		reply, err := c.client.ControllerExpandVolume(ctx, &spec.ControllerExpandVolumeRequest{
 			VolumeId:         v.Handle,
 			CapacityRange:    &spec.CapacityRange{RequiredBytes: size},
@@ -301,8 +326,10 @@ func (c *controller) expand(ctx context.Context, v workload.PersistentVolume) er
 		if err != nil {
 			return err
 		}
+
 		size, needsNode = max(size, reply.GetCapacityBytes()), needsNode && reply.GetNodeExpansionRequired()
 	}
+
 	return c.store(ctx, v, func(v *workload.PersistentVolume) {
 		v.Status.DeviceSize = size
 		if !needsNode {
@@ -315,6 +342,7 @@ func (c *controller) delete(ctx context.Context, v workload.PersistentVolume) er
 	if !c.can[spec.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME] {
 		return errors.New("its driver deletes no volumes")
 	}
+
 	secrets, err := c.readSecret(ctx, v, "provisioner")
 	if err == nil {
 		_, err = c.client.DeleteVolume(ctx, &spec.DeleteVolumeRequest{VolumeId: v.Handle, Secrets: secrets})
@@ -322,5 +350,6 @@ func (c *controller) delete(ctx context.Context, v workload.PersistentVolume) er
 	if ignoreMissing(err) == nil {
 		_, err = c.node.PersistentVolumes.Release(ctx, v.Name, c.fence...)
 	}
+
 	return err
 }

@@ -52,6 +52,7 @@ func logRun(ctx context.Context, r cluster.Running) error {
 			}
 		}
 	}
+
 	<-ctx.Done()
 	return nil
 }
@@ -69,24 +70,29 @@ func (a *array) runCluster(inMemory bool, configure func(node string) csi.Config
 			}
 		},
 	}
+
 	if os.Getenv("CLUSTERPARTS_LOG") != "" {
 		cfg.Node.Logger = slog.New(slog.NewTextHandler(a.t.Output(), nil))
 	}
+
 	c, err := cluster.Local(a.t.Context(), cfg)
 	if err != nil {
 		a.t.Fatal(err)
 	}
+
 	defer func() {
 		if err := c.Close(); err != nil {
 			a.t.Error(err)
 		}
 	}()
+
 	l := &lab{c, a, a.t.Context(), c.Node("n1")}
 	l.check(l.n.StorageClasses.Put(l.ctx, "disks", workload.StorageClass{
 		Default:     true,
 		Provisioner: driverName,
 		Expandable:  true,
 	}))
+
 	test(l)
 }
 
@@ -98,18 +104,21 @@ func simulate(t *testing.T, tune func(*array), test func(*lab)) {
 		if tune != nil {
 			tune(a)
 		}
+
 		for _, node := range slices.Concat(a.servers, a.workers) {
 			sockets[node] = bufconn.Listen(1 << 14)
 			server := a.newServer(node)
 			go server.Serve(sockets[node])
 			defer server.Stop()
 		}
+
 		dial := func(ctx context.Context, socket string) (net.Conn, error) {
 			if sockets[socket] == nil {
 				return nil, os.ErrNotExist
 			}
 			return sockets[socket].DialContext(ctx)
 		}
+
 		a.runCluster(true, func(node string) csi.Config {
 			d := csi.Driver{Socket: node, PerNode: a.perNode}
 			if a.controllers != nil && !slices.Contains(a.controllers, node) {
@@ -154,6 +163,7 @@ func (l *lab) putDatabase(nodes ...string) {
 			return nil
 		}))
 	}
+
 	l.check(l.n.Sets.Put(l.ctx, "default/db", workload.Set{
 		Kind:     workload.StatefulSet,
 		Replicas: 1,
@@ -197,6 +207,7 @@ func (l *lab) deleteAll() {
 	l.t.Helper()
 	l.check(l.n.Sets.Delete(l.ctx, "default/db"))
 	l.check(l.n.Claims.Delete(l.ctx, claimKey))
+
 	l.await("all is gone", func() (gone bool) {
 		for range l.n.PersistentVolumes.All(l.ctx) {
 			return false
@@ -225,6 +236,7 @@ func (l *lab) liveAWholeLife() {
 	if log := l.readLog(); log != "n2 n3 " {
 		l.t.Errorf("the volume has %q", log)
 	}
+
 	l.deleteAll()
 	if l.countCalls("forced") > 0 {
 		l.t.Error("the volume was detached while it was mounted")
@@ -240,16 +252,20 @@ func TestPodMovesWithItsData(t *testing.T) {
 			parameters["csi.storage.k8s.io/"+use+"-secret-name"] = "array"
 			parameters["csi.storage.k8s.io/"+use+"-secret-namespace"] = "${pvc.namespace}"
 		}
+
 		l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error {
 			c.Parameters = parameters
 			return nil
 		}))
+
 		l.putDatabase("n2")
 		l.await("the pod names the Secret", func() bool {
 			return strings.Contains(l.pod("db-0").Message, "Secret default/array")
 		})
+
 		l.check(l.n.Secrets.Put(l.ctx, "default/array", cluster.Secret{Data: map[string][]byte{"key": []byte("open")}}))
 		l.liveAWholeLife()
+
 		const use, leave = "ControllerPublishVolume NodeStageVolume NodePublishVolume ",
 			"NodeUnpublishVolume NodeUnstageVolume ControllerUnpublishVolume "
 		l.locked(func() {
@@ -294,12 +310,14 @@ func TestVolumeWhoseCreationSeemedToFailIsDeleted(t *testing.T) {
 		l.await("the pod has the driver's error", func() bool {
 			return strings.Contains(l.pod("db-0").Message, "planted fault")
 		})
+
 		l.check(l.n.Sets.Delete(l.ctx, "default/db"))
 		l.check(l.n.Claims.Delete(l.ctx, claimKey))
 		time.Sleep(time.Minute)
 		if l.countCalls("CreateVolume") > 60 {
 			t.Errorf("the failing driver was called %d times in a minute", l.countCalls("CreateVolume"))
 		}
+
 		l.locked(func() { l.fault = nil })
 		l.deleteAll()
 	})
@@ -315,6 +333,7 @@ func TestVolumeIsTakenFromALostNode(t *testing.T) {
 		if log := l.readLog(); log != "n2 n3 " || l.countCalls("forced") != 1 {
 			t.Errorf("the volume has %q", log)
 		}
+
 		l.Heal()
 		l.moveDatabase("n2")
 		l.deleteAll()
@@ -331,6 +350,7 @@ func TestVolumeThatCannotBeTakenWaitsForItsNode(t *testing.T) {
 		if l.pod("db-0").Node != "" {
 			t.Errorf("the pod has %+v while its volume is mounted on n4", l.pod("db-0"))
 		}
+
 		l.Heal()
 		l.awaitDatabase("n3")
 	})
@@ -341,6 +361,7 @@ func TestPodsShareAVolumeOnlyAsItsModeAllows(t *testing.T) {
 		simulate(t, nil, func(l *lab) {
 			time.Sleep(time.Second) // all drivers have answered
 			l.check(l.n.Claims.Put(l.ctx, claimKey, workload.Claim{Size: 1, Modes: mode}))
+
 			// Until its first pod has had it made, it is not known where a volume can be reached.
 			set := workload.Set{
 				Kind:      workload.StatefulSet,
@@ -348,15 +369,18 @@ func TestPodsShareAVolumeOnlyAsItsModeAllows(t *testing.T) {
 				Replicas:  8,
 				Pod:       workload.Pod{Claims: []string{"data-db-0"}},
 			}
+
 			l.check(l.n.Sets.Put(l.ctx, "default/db", set))
 			nodes := map[string]bool{}
 			for i := range 8 {
 				l.await("all are ready", func() bool { return l.pod(fmt.Sprint("db-", i)).Ready })
 				nodes[l.pod(fmt.Sprint("db-", i)).Node] = true
 			}
+
 			if (len(nodes) > 1) != (mode == workload.ReadWriteMany) {
 				t.Errorf("with %v the pods are on %v", mode, nodes)
 			}
+
 			l.deleteAll()
 		})
 	}
@@ -374,6 +398,7 @@ func TestPodStaysInTheZoneOfItsVolume(t *testing.T) {
 		if l.pod("db-0").Node != "" {
 			t.Errorf("the pod has %+v", l.pod("db-0"))
 		}
+
 		l.putDatabase("n1", "n2", "n4")
 		l.awaitDatabase("n4")
 
@@ -384,6 +409,7 @@ func TestPodStaysInTheZoneOfItsVolume(t *testing.T) {
 			Replicas: 3,
 			Claims:   []workload.Claim{{Name: "d", Size: 1}},
 		}))
+
 		time.Sleep(30 * time.Second)
 		if !l.pod("s-1").Ready || l.pod("s-2").Node != "" {
 			t.Errorf("the third has %+v, and the fourth %+v", l.pod("s-1"), l.pod("s-2"))
@@ -403,9 +429,11 @@ func TestImmediateClassOfADriverPerNode(t *testing.T) {
 		l.putDatabase(nodeNames...)
 		l.awaitDatabase("n3")
 		l.resize(200)
+
 		l.await("it waits to be detached", func() bool {
 			return strings.Contains(l.volume().Status.Message, "no pod has it attached")
 		})
+
 		l.check(l.n.Sets.Delete(l.ctx, "default/db"))
 		l.await("the device has grown", func() bool { return l.volume().Status.DeviceSize == 200 })
 		l.putDatabase(nodeNames...)

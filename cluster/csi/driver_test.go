@@ -106,25 +106,31 @@ func (d *driver) intercept(
 ) (any, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	method := path.Base(info.FullMethod)
 	of, hasID := request.(interface{ GetVolumeId() string })
 	if !hasID && method != "CreateVolume" {
 		return handle(ctx, request)
 	}
+
 	d.calls = append(d.calls, method)
 	if d.called != nil {
 		d.called(d.node, method)
 	}
+
 	if r, takes := request.(interface{ GetSecrets() map[string]string }); takes {
 		d.require(r.GetSecrets()["key"] == d.secret, "%s has the secrets %v", method, r.GetSecrets())
 	}
+
 	if err := d.checkRequest(method, request); err != nil {
 		d.require(d.expectsInvalidRequests, "%s is refused: %v", method, err)
 		return nil, err
 	}
+
 	if hasID && d.perNode && d.disks[of.GetVolumeId()] != nil {
 		d.require(d.disks[of.GetVolumeId()].home == d.node, "%s is called on %s", method, d.node)
 	}
+
 	if d.fault != nil {
 		if code, takesEffect := d.fault(method); code != codes.OK {
 			if takesEffect {
@@ -133,6 +139,7 @@ func (d *driver) intercept(
 			return nil, status.Errorf(code, "planted fault in request %d", len(d.calls))
 		}
 	}
+
 	return handle(ctx, request)
 }
 
@@ -157,6 +164,7 @@ func (d *driver) checkRequest(method string, request any) error {
 			return status.Error(codes.InvalidArgument, name+" is required")
 		}
 	}
+
 	switch r := request.(type) {
 	case *spec.DeleteVolumeRequest:
 		return nil
@@ -170,9 +178,11 @@ func (d *driver) checkRequest(method string, request any) error {
 			return status.Error(codes.NotFound, "no such node")
 		}
 	}
+
 	if d.disks[fields.FieldByName("VolumeId").String()] == nil && method != "ControllerUnpublishVolume" {
 		return status.Error(codes.NotFound, "no such volume")
 	}
+
 	return nil
 }
 
@@ -199,6 +209,7 @@ func (d *driver) GetPluginCapabilities(
 	if d.growsOffline {
 		growth = spec.PluginCapability_VolumeExpansion_OFFLINE
 	}
+
 	all := []*spec.PluginCapability{
 		{
 			Type: &spec.PluginCapability_VolumeExpansion_{
@@ -206,6 +217,7 @@ func (d *driver) GetPluginCapabilities(
 			},
 		},
 	}
+
 	for _, s := range []spec.PluginCapability_Service_Type{
 		spec.PluginCapability_Service_CONTROLLER_SERVICE,
 		spec.PluginCapability_Service_VOLUME_ACCESSIBILITY_CONSTRAINTS,
@@ -214,6 +226,7 @@ func (d *driver) GetPluginCapabilities(
 			Type: &spec.PluginCapability_Service_{Service: &spec.PluginCapability_Service{Type: s}},
 		})
 	}
+
 	return &spec.GetPluginCapabilitiesResponse{Capabilities: all}, nil
 }
 
@@ -226,12 +239,14 @@ func (d *driver) ControllerGetCapabilities(
 	if !d.cannotAttach {
 		types = append(types, spec.ControllerServiceCapability_RPC_PUBLISH_UNPUBLISH_VOLUME)
 	}
+
 	reply := &spec.ControllerGetCapabilitiesResponse{}
 	for _, t := range types {
 		reply.Capabilities = append(reply.Capabilities, &spec.ControllerServiceCapability{
 			Type: &spec.ControllerServiceCapability_Rpc{Rpc: &spec.ControllerServiceCapability_RPC{Type: t}},
 		})
 	}
+
 	return reply, nil
 }
 
@@ -269,9 +284,11 @@ func (d *driver) CreateVolume(_ context.Context, r *spec.CreateVolumeRequest) (*
 	if d.expectsInvalidRequests { // a client need not name any
 		zones = append(zones, topologyOf(d.zones[d.node]))
 	}
+
 	d.require(len(zones) > 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(r.GetParameters())), func(k string) bool {
 		return k != "type"
 	}), "it is asked for %v", r)
+
 	if d.disks[id] == nil {
 		size := r.GetCapacityRange().GetRequiredBytes()
 		d.disks[id] = &disk{
@@ -279,12 +296,14 @@ func (d *driver) CreateVolume(_ context.Context, r *spec.CreateVolumeRequest) (*
 			attached: map[string]bool{}, staged: map[string]string{}, published: map[string]map[string]bool{},
 		}
 	}
+
 	made := &spec.Volume{
 		VolumeId:           id,
 		CapacityBytes:      d.disks[id].size,
 		VolumeContext:      map[string]string{"of": id},
 		AccessibleTopology: []*spec.Topology{topologyOf(d.disks[id].zone)},
 	}
+
 	return &spec.CreateVolumeResponse{Volume: made}, os.MkdirAll(filepath.Join(d.dir, id), 0o755)
 }
 
@@ -322,6 +341,7 @@ func (d *driver) ControllerUnpublishVolume(
 			d.calls = append(d.calls, "forced")
 		}
 	}
+
 	return &spec.ControllerUnpublishVolumeResponse{}, nil
 }
 
@@ -368,6 +388,7 @@ func (d *driver) NodePublishVolume(
 	if v.published[d.node] == nil {
 		v.published[d.node] = map[string]bool{}
 	}
+
 	v.published[d.node][r.GetTargetPath()] = true
 	return &spec.NodePublishVolumeResponse{}, d.mount(filepath.Join(d.dir, r.GetVolumeId()), r.GetTargetPath())
 }

@@ -64,6 +64,7 @@ func (a *addon) prepare(ctx context.Context, r *runner.Running) error {
 			}
 			continue
 		}
+
 		row, err := a.node.Share.PersistentVolumes.Get(ctx, claim.Value.Status.Volume, raftstore.Local())
 		if err == nil && row.Value.IsCSI() {
 			err = a.withVolume(ctx, row.Key, func(d volumeDir) error {
@@ -73,10 +74,12 @@ func (a *addon) prepare(ctx context.Context, r *runner.Running) error {
 				return a.mount(ctx, d, row.Value, r.Key())
 			})
 		}
+
 		if err != nil {
 			return fmt.Errorf("volume %s: %w", claim.Value.Status.Volume, err)
 		}
 	}
+
 	return nil
 }
 
@@ -89,17 +92,21 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	wasMounted := err == nil
 	boot, _ := os.ReadFile(d.bootFile(pod))
+
 	// A pod that restarts, or has outlived the node's program, needs neither the driver nor a majority.
 	if at := v.Status.Attachment(a.node.Name()); isUsable(at) && at.Since == before.Attachment().Since &&
 		len(boot) > 0 && string(boot) == bootid.Read() {
 		return nil
 	}
+
 	p, err := a.awaitPlugin(ctx, v.Driver)
 	if err != nil {
 		return err
 	}
+
 	// No other node can have been given a volume of this machine's own, so a worker mounts it after a reboot without
 	// its servers.
 	if at := v.Status.Attachment(a.node.Name()); !p.PerNode || !wasMounted || !isUsable(at) ||
@@ -109,6 +116,7 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 			return err
 		}
 	}
+
 	at := v.Status.Attachment(a.node.Name())
 	if wasMounted && before.Attachment().Since != at.Since { // it was taken from this node meanwhile
 		if err := a.unmount(ctx, d, pod); err != nil {
@@ -118,10 +126,12 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 			return errors.New("pods that are yet to stop have it mounted from an earlier attachment")
 		}
 	}
+
 	self, err := a.node.Share.Nodes.Get(ctx, a.node.Name(), raftstore.Local())
 	if err != nil {
 		return err
 	}
+
 	record := volume.Record{Cluster: self.Value.Status.Cluster, Boot: bootid.Read(), Volume: v}
 	record.Volume.Status.Attachments = []workload.VolumeAttachment{*at}
 	if err := errors.Join(os.MkdirAll(d.user(pod), 0o755), volume.WriteRecord(string(d), record)); err != nil {
@@ -130,6 +140,7 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 	if err := a.stageAndPublish(ctx, p, d, v, pod); err != nil {
 		return err
 	}
+
 	return os.WriteFile(d.bootFile(pod), []byte(bootid.Read()), 0o600)
 }
 
@@ -160,6 +171,7 @@ func (a *addon) awaitAttachment(ctx context.Context, p *plugin, name string) (wo
 		case v.Status.Message != "" && time.Now().After(patience):
 			return v, errors.New(v.Status.Message)
 		}
+
 		if !retry.Sleep(ctx, wait.Next()) {
 			return v, ctx.Err()
 		}
@@ -182,6 +194,7 @@ func (a *addon) stageAndPublish(
 		if err := errors.Join(err, os.MkdirAll(stage, 0o750)); err != nil {
 			return err
 		}
+
 		_, err = p.node.NodeStageVolume(ctx, &spec.NodeStageVolumeRequest{
 			VolumeId: v.Handle, PublishContext: published, StagingTargetPath: stage, VolumeCapability: p.capability(v),
 			VolumeContext: v.Attributes, Secrets: secrets,
@@ -190,10 +203,12 @@ func (a *addon) stageAndPublish(
 			return err
 		}
 	}
+
 	secrets, err := a.readSecret(ctx, v, "node-publish")
 	if err != nil {
 		return err
 	}
+
 	_, err = p.node.NodePublishVolume(ctx, &spec.NodePublishVolumeRequest{
 		VolumeId:          v.Handle,
 		PublishContext:    published,
@@ -204,6 +219,7 @@ func (a *addon) stageAndPublish(
 		VolumeContext:     v.Attributes,
 		Secrets:           secrets,
 	})
+
 	return err
 }
 
@@ -212,6 +228,7 @@ func (a *addon) undo(ctx context.Context, p workload.Pod) (err error) {
 	if len(p.Claims) == 0 {
 		return nil
 	}
+
 	for _, name := range listNames(a.dir) {
 		if exists(volumeDir(filepath.Join(a.dir, name)).user(p.Key())) {
 			err = errors.Join(err, a.withVolume(ctx, name, func(d volumeDir) error {
@@ -220,6 +237,7 @@ func (a *addon) undo(ctx context.Context, p workload.Pod) (err error) {
 			a.noteUnmount()
 		}
 	}
+
 	return err
 }
 
@@ -235,15 +253,18 @@ func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
 		if err != nil {
 			return err
 		}
+
 		if err := rmtree.Remove(d.bootFile(pod)); err != nil {
 			return err
 		}
+
 		if exists(d.user(pod)) {
 			_, err = p.node.NodeUnpublishVolume(ctx, &spec.NodeUnpublishVolumeRequest{
 				VolumeId:   r.Volume.Handle,
 				TargetPath: d.target(pod),
 			})
 		}
+
 		if ignoreMissing(err) == nil && isLast && exists(d.stage()) {
 			_, err = p.node.NodeUnstageVolume(ctx, &spec.NodeUnstageVolumeRequest{
 				VolumeId:          r.Volume.Handle,
@@ -254,16 +275,20 @@ func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
 			return err
 		}
 	}
+
 	// A driver that has left its mount, or files, makes these fail.
 	if err := removeEmpty(d.target(pod)); err != nil {
 		return err
 	}
+
 	if !isLast {
 		return rmtree.Remove(d.user(pod))
 	}
+
 	if err := removeEmpty(d.stage()); err != nil {
 		return err
 	}
+
 	return rmtree.Remove(string(d))
 }
 

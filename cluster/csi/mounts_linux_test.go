@@ -19,6 +19,7 @@ func TestRealSocketsAndMounts(t *testing.T) {
 		a.mount = func(source, target string) error {
 			return errors.Join(os.Mkdir(target, 0o755), syscall.Mount(source, target, "", syscall.MS_BIND, ""))
 		}
+
 		a.unmount = func(target string) error { return syscall.Unmount(target, 0) }
 		a.runCluster(false, func(node string) csi.Config {
 			return csi.Config{Drivers: []csi.Driver{{Socket: filepath.Join(dir, node)}}}
@@ -30,10 +31,12 @@ func TestRealSocketsAndMounts(t *testing.T) {
 				go server.Serve(socket)
 				t.Cleanup(server.Stop)
 			}
+
 			l.liveAWholeLife()
 			l.putDatabase("n2")
 			l.awaitDatabase("n2") // for Close
 		})
+
 		if after, _ := os.ReadFile("/proc/self/mountinfo"); len(before) == 0 || string(after) != string(before) {
 			t.Errorf("the mounts have changed to:\n%s", after)
 		}

@@ -20,16 +20,19 @@ func (a *addon) tendMounts(ctx context.Context, volumes *table.Cache[workload.Pe
 	if err := a.node.WaitReady(ctx); err != nil { // after a restore the node first tells the store what it has mounted
 		return err
 	}
+
 	afterUnmounts := func(ctx context.Context, due func(string)) error {
 		for _, name := range listNames(a.dir) {
 			due(name)
 		}
+
 		for {
 			select {
 			case <-ctx.Done():
 				return nil
 			case <-a.unmounted:
 			}
+
 			for _, row := range volumes.All() {
 				if row.Value.Status.Attachment(a.node.Name()) != nil {
 					due(row.Key)
@@ -37,6 +40,7 @@ func (a *addon) tendMounts(ctx context.Context, volumes *table.Cache[workload.Pe
 			}
 		}
 	}
+
 	return table.Reconcile(ctx, volumes, func(ctx context.Context, name string) (after time.Duration, err error) {
 		err = a.withVolume(ctx, name, func(d volumeDir) (err error) {
 			row, _ := volumes.Get(name)
@@ -57,6 +61,7 @@ func (a *addon) tendMount(ctx context.Context, d volumeDir, v workload.Persisten
 	if len(users) == 0 && exists(string(d)) {
 		users = []string{"none"}
 	}
+
 	for _, pod := range users {
 		if !exists(a.pods.Of(pod)) { // no Undo will come
 			if err := a.unmount(ctx, d, pod); err != nil {
@@ -64,6 +69,7 @@ func (a *addon) tendMount(ctx context.Context, d volumeDir, v workload.Persisten
 			}
 		}
 	}
+
 	switch at := v.Status.Attachment(a.node.Name()); {
 	case at == nil || !at.InUse:
 	case !exists(string(d)):
@@ -85,6 +91,7 @@ func (a *addon) tendMount(ctx context.Context, d volumeDir, v workload.Persisten
 		}
 		return time.Second, nil // until a pod has it mounted
 	}
+
 	return 0, nil
 }
 
@@ -93,10 +100,12 @@ func (a *addon) expandFileSystem(ctx context.Context, d volumeDir, v workload.Pe
 	if err != nil {
 		return err
 	}
+
 	secrets, err := a.readSecret(ctx, v, "node-expand")
 	if err != nil {
 		return err
 	}
+
 	size := v.Status.DeviceSize
 	_, err = p.node.NodeExpandVolume(ctx, &spec.NodeExpandVolumeRequest{
 		VolumeId:          v.Handle,
@@ -109,11 +118,13 @@ func (a *addon) expandFileSystem(ctx context.Context, d volumeDir, v workload.Pe
 	if err != nil {
 		return err
 	}
+
 	_, err = a.node.PersistentVolumes.Report(ctx, v.Name, func(v *workload.PersistentVolume) error {
 		if s := &v.Status; s.DeviceSize == size {
 			s.Size, s.DeviceSize, s.Message = size, 0, ""
 		}
 		return nil
 	})
+
 	return ignoreNoRow(err)
 }

@@ -32,15 +32,18 @@ func (a *addon) connect(socket string) connection {
 func (c connection) Invoke(ctx context.Context, method string, request, reply any, opts ...grpc.CallOption) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
+
 	client, err := grpc.NewClient("passthrough:///localhost", grpc.WithContextDialer(c.dial),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		return err
 	}
 	defer client.Close()
+
 	if err := client.Invoke(ctx, method, request, reply, opts...); err != nil {
 		return fmt.Errorf("%s: %w", path.Base(method), err)
 	}
+
 	return nil
 }
 
@@ -89,20 +92,25 @@ func inspectPlugin(ctx context.Context, c connection) (p *plugin, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	info, err := p.node.NodeGetInfo(ctx, &spec.NodeGetInfoRequest{})
 	if err != nil {
 		return nil, err
 	}
+
 	p.nodeID = info.GetNodeId()
 	p.topology = info.GetAccessibleTopology().GetSegments()
+
 	p.maxVolumes = info.GetMaxVolumesPerNode()
 	if p.nodeID == "" {
 		return nil, errors.New("NodeGetInfo has no node_id")
 	}
+
 	abilities, err := p.node.NodeGetCapabilities(ctx, &spec.NodeGetCapabilitiesRequest{})
 	for _, ability := range abilities.GetCapabilities() {
 		p.can[ability.GetRpc().GetType()] = true
 	}
+
 	return p, err
 }
 
@@ -124,6 +132,7 @@ func capabilityOf(v workload.PersistentVolume, countsWriters bool) *spec.VolumeC
 	case countsWriters:
 		mode = spec.VolumeCapability_AccessMode_SINGLE_NODE_MULTI_WRITER
 	}
+
 	return &spec.VolumeCapability{
 		AccessMode: &spec.VolumeCapability_AccessMode{Mode: mode},
 		AccessType: &spec.VolumeCapability_Mount{
@@ -151,5 +160,6 @@ func (a *addon) readSecret(
 			values[name] = string(value)
 		}
 	}
+
 	return values, nil
 }

@@ -27,6 +27,7 @@ func applyParameters(v workload.PersistentVolume) (workload.PersistentVolume, er
 	v.Attributes, v.Secrets = maps.Clone(given), map[string]string{}
 	maps.DeleteFunc(v.Attributes, func(key, _ string) bool { return strings.HasPrefix(key, reservedPrefix) })
 	namespace, claim, _ := strings.Cut(v.Status.Claim, "/")
+
 	expand := strings.NewReplacer("${pv.name}", v.Name, "${pvc.namespace}", namespace, "${pvc.name}", claim).Replace
 	for _, key := range slices.Sorted(maps.Keys(given)) {
 		name, reserved := strings.CutPrefix(key, reservedPrefix)
@@ -41,6 +42,7 @@ func applyParameters(v workload.PersistentVolume) (workload.PersistentVolume, er
 			return v, fmt.Errorf("its class has the unknown parameter %s", key)
 		}
 	}
+
 	return v, v.Validate()
 }
 
@@ -51,6 +53,7 @@ func (c *controller) create(ctx context.Context, v workload.PersistentVolume) er
 	if !c.can[spec.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME] {
 		refusal = errors.New("its driver makes no volumes")
 	}
+
 	var made *spec.Volume
 	if refusal == nil {
 		var err error
@@ -61,21 +64,25 @@ func (c *controller) create(ctx context.Context, v workload.PersistentVolume) er
 			return err
 		}
 	}
+
 	if refusal != nil {
 		if v.Status.Phase == workload.VolumeDeleting && len(v.Status.Attachments) == 0 {
 			_, refusal = c.node.PersistentVolumes.Release(ctx, v.Name, c.fence...)
 		}
 		return refusal
 	}
+
 	return c.store(ctx, v, func(stored *workload.PersistentVolume) {
 		stored.Handle = made.GetVolumeId()
 		stored.Attributes = made.GetVolumeContext()
 		stored.FSType = v.FSType
 		stored.Secrets = v.Secrets
+
 		stored.Status.Size = max(made.GetCapacityBytes(), v.Size)
 		if !c.plugin.PerNode {
 			stored.Node = ""
 		}
+
 		if terms := termsOf(made.GetAccessibleTopology()); len(terms) > 0 {
 			stored.Nodes = terms
 		}
@@ -94,20 +101,24 @@ func (c *controller) callCreate(ctx context.Context, v workload.PersistentVolume
 		Name: v.Name, CapacityRange: &spec.CapacityRange{RequiredBytes: v.Size}, Parameters: v.Attributes,
 		VolumeCapabilities: []*spec.VolumeCapability{c.capability(v)},
 	}
+
 	request.Secrets, err = c.readSecret(ctx, v, "provisioner")
 	if err != nil {
 		return nil, err
 	}
+
 	if c.hasTopology && len(c.plugin.topology) > 0 {
 		request.AccessibilityRequirements, err = c.findTopologies(ctx, v)
 		if err != nil {
 			return nil, err
 		}
 	}
+
 	reply, err := c.client.CreateVolume(ctx, request)
 	if err == nil && reply.GetVolume().GetVolumeId() == "" {
 		err = errors.New("CreateVolume has returned no volume_id")
 	}
+
 	return reply.GetVolume(), err
 }
 
@@ -121,29 +132,35 @@ func (c *controller) findTopologies(
 	if v.Node != "" { // there may be thousands
 		nodes = func(yield func(table.Row[cluster.NodeInfo], error) bool) { yield(c.node.Nodes.Get(ctx, v.Node)) }
 	}
+
 	for row, err := range nodes {
 		if ignoreNoRow(err) != nil {
 			return nil, err
 		}
+
 		labels, segments := row.Value.AllLabels(), map[string]string{}
 		for key := range c.plugin.topology {
 			if value, has := labels[key]; has {
 				segments[key] = value
 			}
 		}
+
 		isKnown := slices.ContainsFunc(all, func(t *spec.Topology) bool {
 			return maps.Equal(t.GetSegments(), segments)
 		})
+
 		if err == nil && len(segments) > 0 && !isKnown && reaches(row.Value, v) {
 			all = append(all, &spec.Topology{Segments: segments})
 		}
 	}
+
 	switch {
 	case len(all) > 0:
 		return &spec.TopologyRequirement{Requisite: all, Preferred: all}, nil
 	case v.Status.Phase == workload.VolumeDeleting:
 		return nil, nil
 	}
+
 	return nil, errors.New("no node that may have it has the driver")
 }
 
@@ -164,10 +181,12 @@ func termsOf(topologies []*spec.Topology) (terms []scheduler.NodeTerm) {
 				Values:   []string{t.GetSegments()[key]},
 			})
 		}
+
 		if len(term.Labels) > 0 {
 			terms = append(terms, term)
 		}
 	}
+
 	return terms
 }
 

@@ -62,6 +62,7 @@ func (l *lab) reboot(node string) {
 			l.check(0, os.WriteFile(note, []byte(r.Boot), 0o600))
 		}
 	}
+
 	l.locked(func() {
 		for _, d := range l.disks {
 			for path := range d.published[node] {
@@ -82,9 +83,11 @@ func TestVolumeThatMovedAfterTheBackupIsNotMountedTwice(t *testing.T) {
 			l.moveDatabase("n3")
 			l.restore(backup)
 			l.open("n2", "n4")
+
 			l.await("the pod waits for n3", func() bool {
 				return strings.Contains(l.pod("db-0").Message, "waits for node n3")
 			})
+
 			l.open("n3")
 			l.awaitDatabase("n2")
 			l.deleteAll()
@@ -135,6 +138,7 @@ func TestMountedVolumeThatTheBackupLacksGoesToItsClaim(t *testing.T) {
 			c.Immediate = true
 			return nil
 		}))
+
 		backup := l.backUp()
 		l.putDatabase("n3")
 		l.awaitDatabase("n3")
@@ -169,9 +173,11 @@ func TestVolumeOfADeletedClaimIsNotHeldByThePodOfTheNext(t *testing.T) {
 		l.locked(func() { l.fault = failOnly("DeleteVolume") })
 		l.check(l.n.Claims.Delete(l.ctx, claimKey))
 		l.check(l.n.Pods.Delete(l.ctx, "default/db-0"))
+
 		l.await("the claim has a new volume", func() bool {
 			return l.volume().Handle != "" && l.volume().Name != old.Name && l.pod("db-0").Ready
 		})
+
 		l.check(l.n.PersistentVolumes.Report(l.ctx, old.Name, func(v *workload.PersistentVolume) error {
 			// As if n2 were slow to let go.
 			v.Status.Attachments = []workload.VolumeAttachment{
@@ -179,11 +185,13 @@ func TestVolumeOfADeletedClaimIsNotHeldByThePodOfTheNext(t *testing.T) {
 			}
 			return nil
 		}))
+
 		l.locked(func() { l.fault = nil })
 		l.await("the old volume is gone", func() bool {
 			_, err := l.n.PersistentVolumes.Get(l.ctx, old.Name)
 			return err != nil
 		})
+
 		if log := l.readLog(); log != "n2 " {
 			t.Errorf("the new volume has %q", log)
 		}
@@ -215,6 +223,7 @@ func TestNewControllerGoesOnInTheMiddleOfEachStep(t *testing.T) {
 					}
 				}
 			})
+
 			l.putDatabase("n4")
 			l.awaitDatabase("n4")
 			l.resize(200)
@@ -223,6 +232,7 @@ func TestNewControllerGoesOnInTheMiddleOfEachStep(t *testing.T) {
 			if log := l.readLog(); log != "n4 n1 " {
 				t.Errorf("%s: the volume has %q", step, log)
 			}
+
 			l.deleteAll()
 			l.locked(func() { l.require(cutOff != "", "%s was never called", step) })
 			l.Heal()

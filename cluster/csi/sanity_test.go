@@ -16,15 +16,19 @@ func TestDriverOfTheTestsPassesSanity(t *testing.T) {
 	if program == "" {
 		t.Skip("CLUSTERPARTS_CSI_SANITY is not set")
 	}
+
 	a, dir := newArray(t), t.TempDir()
 	a.expectsInvalidRequests = true
+
 	socket, err := net.Listen("unix", filepath.Join(dir, "csi.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server := a.newServer("n1")
 	go server.Serve(socket)
 	defer server.Stop()
+
 	out, err := exec.CommandContext(t.Context(), program, "-ginkgo.no-color", "-csi.endpoint", socket.Addr().String(),
 		"-csi.mountdir", filepath.Join(dir, "mount"), "-csi.stagingdir", filepath.Join(dir, "stage")).CombinedOutput()
 	summary := regexp.MustCompile(`SUCCESS! -- [1-9]\d+ Passed.*`).Find(out)

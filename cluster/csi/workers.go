@@ -33,22 +33,27 @@ func (a *addon) lendSocket(ctx context.Context, _ string, c net.Conn) {
 	if _, err := io.ReadFull(c, head[:]); err != nil {
 		return
 	}
+
 	name := make([]byte, head[1])
 	if _, err := io.ReadFull(c, name); err != nil {
 		return
 	}
+
 	p, err := a.findPlugin(string(name))
 	if err != nil || !p.PerNode {
 		return
 	}
+
 	path := p.Socket
 	if head[0] == controllerService {
 		path = cmp.Or(p.ControllerSocket, path)
 	}
+
 	socket, err := a.Dial(ctx, path)
 	if err != nil {
 		return // the server puts its failure into the volume's message
 	}
+
 	var copying sync.WaitGroup
 	for _, ends := range [][2]net.Conn{{c, socket}, {socket, c}} {
 		copying.Go(func() {
@@ -56,6 +61,7 @@ func (a *addon) lendSocket(ctx context.Context, _ string, c net.Conn) {
 			_, _ = c.Close(), socket.Close()
 		})
 	}
+
 	copying.Wait()
 }
 
@@ -95,6 +101,7 @@ func (a *addon) controlWorkers(ctx context.Context, d Driver, volumes *table.Cac
 		}
 		d.Name = a.nameAtSocket(d.Socket)
 	}
+
 	return duty.Lead(ctx, a.node.Store, workload.Prefix+"csi-workers/"+d.Name, a.lease,
 		func(ctx context.Context, held *raftstore.Held) error {
 			w := &workersController{
@@ -104,6 +111,7 @@ func (a *addon) controlWorkers(ctx context.Context, d Driver, volumes *table.Cac
 				fence:   []raftstore.WriteOption{raftstore.If(held.Fence())},
 				busy:    map[string]int{},
 			}
+
 			return table.Reconcile(ctx, volumes, w.reconcileOnWorker, table.ReconcileConfig{
 				Held:       held,
 				Workers:    64,
@@ -138,6 +146,7 @@ func (w *workersController) countCall(worker string, delta int) int {
 func (w *workersController) reconcileOnWorker(ctx context.Context, name string) (time.Duration, error) {
 	row, _ := w.volumes.Get(name)
 	v := row.Value
+
 	c := &controller{
 		addon:     w.addon,
 		home:      v.Node,
@@ -149,6 +158,7 @@ func (w *workersController) reconcileOnWorker(ctx context.Context, name string) 
 	if !c.isOwn(v) || c.nextCall(v) == nil {
 		return 0, nil
 	}
+
 	home, err := w.findHome(ctx, v)
 	switch {
 	case err != nil:
@@ -157,19 +167,23 @@ func (w *workersController) reconcileOnWorker(ctx context.Context, name string) 
 		return w.lease, nil
 	}
 	defer w.countCall(home.Name, -1)
+
 	if w.countCall(home.Name, 1) > callsPerWorker {
 		return 250 * time.Millisecond, nil
 	}
+
 	c.home, c.conn = home.Name, w.connectToWorker(home.Name, w.driver, controllerService)
 	c.plugin, err = inspectPlugin(ctx, w.connectToWorker(home.Name, w.driver, nodeService))
 	if err == nil {
 		c.plugin.name, c.plugin.PerNode = w.driver, true
 		err = c.inspect(ctx)
 	}
+
 	if err != nil {
 		err = fmt.Errorf("asking the driver on %s: %w", home.Name, err)
 		return 0, cmp.Or(w.reportFailure(ctx, name, err, w.fence...), err)
 	}
+
 	return c.reconcile(ctx, name)
 }
 
@@ -181,6 +195,7 @@ func (w *workersController) findHome(
 		row, err := w.node.Nodes.Get(ctx, v.Node, raftstore.Local())
 		return row.Value, ignoreNoRow(err)
 	}
+
 	candidates := 0
 	for row, err := range w.node.Nodes.All(ctx, raftstore.Local()) {
 		if err != nil {
@@ -193,6 +208,7 @@ func (w *workersController) findHome(
 			}
 		}
 	}
+
 	return home, nil
 }
 

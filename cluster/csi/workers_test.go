@@ -23,6 +23,7 @@ func (l *lab) putSecrets() {
 			Data: map[string][]byte{"key": []byte(l.secret)},
 		}))
 	}
+
 	l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error {
 		c.Parameters = parameters
 		return nil
@@ -39,11 +40,13 @@ func TestPodMovesWithItsDataAmongWorkers(t *testing.T) {
 		l.putSecrets()
 		l.putDatabase("w1")
 		l.awaitDatabase("w1")
+
 		for worker, secret := range map[string]string{"w1": "default/provisioner", "w2": "default/node-stage"} {
 			if _, err := l.Node(worker).Share.Secrets.Get(l.ctx, secret); err == nil {
 				t.Errorf("%s has the Secret %s", worker, secret)
 			}
 		}
+
 		l.resize(200)
 		l.awaitSize(200)
 		l.moveDatabase("n1")
@@ -51,6 +54,7 @@ func TestPodMovesWithItsDataAmongWorkers(t *testing.T) {
 		if l.countCalls("forced") > 0 {
 			t.Error("the volume was detached while it was mounted")
 		}
+
 		l.putDatabase("w1")
 		l.Partition("w2")
 		l.awaitDatabase("w1")
@@ -59,6 +63,7 @@ func TestPodMovesWithItsDataAmongWorkers(t *testing.T) {
 		if l.readLog() != "w1 n1 w2 w1 w2 " || l.countCalls("forced") != 1 {
 			t.Errorf("the volume has %q", l.readLog())
 		}
+
 		l.deleteAll()
 	})
 }
@@ -83,6 +88,7 @@ func TestDriverPerNodeOnWorkers(t *testing.T) {
 				l.await("the volume is made without a pod", func() bool { return l.volume().Handle != "" })
 				home = l.volume().Node
 			}
+
 			l.putDatabase(home)
 			l.awaitDatabase(home)
 			l.resize(200)
@@ -119,9 +125,11 @@ func TestVolumeThatMovedAmongWorkersAfterTheBackupIsNotMountedTwice(t *testing.T
 		l.moveDatabase("w2")
 		l.restore(backup)
 		l.open("w1")
+
 		l.await("the pod waits for w2", func() bool {
 			return strings.Contains(l.pod("db-0").Message, "waits for node w2")
 		})
+
 		l.open("w2")
 		l.awaitDatabase("w1")
 		l.deleteAll()

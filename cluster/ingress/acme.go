@@ -65,6 +65,7 @@ func (f *feeder) serveChallenges() {
 			Handler: c,
 		})
 	}
+
 	extend := f.options.ExtendSpec
 	if own := extend; len(routes) > 0 {
 		extend = func(spec *gateway.Spec) (err error) {
@@ -77,6 +78,7 @@ func (f *feeder) serveChallenges() {
 			return err
 		}
 	}
+
 	_ = f.controller.SetExtendSpec(extend) // it fails only when it is closed
 	f.isDirty = true
 }
@@ -118,25 +120,30 @@ func (i *issuer) loadAccountKey(ctx context.Context) (crypto.Signer, error) {
 	} else if err != nil {
 		return nil, err
 	}
+
 	if block, _ := pem.Decode(row.Value.Data["tls.key"]); block != nil {
 		key, _ := x509.ParsePKCS8PrivateKey(block.Bytes)
 		if signer, ok := key.(crypto.Signer); ok {
 			return signer, nil
 		}
 	}
+
 	return nil, fmt.Errorf("the Secret %s has no private key in tls.key", name)
 }
 
 func (i *issuer) signIn(ctx context.Context) (*acme.Client, error) {
 	i.account.mu.Lock()
 	defer i.account.mu.Unlock()
+
 	if i.account.client != nil {
 		return i.account.client, nil
 	}
+
 	key, err := i.loadAccountKey(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	client := &acme.Client{
 		Key:          key,
 		DirectoryURL: i.ACME.Directory,
@@ -144,6 +151,7 @@ func (i *issuer) signIn(ctx context.Context) (*acme.Client, error) {
 		UserAgent:    "clusterparts",
 		RetryBackoff: retryRequest,
 	}
+
 	wanted := &acme.Account{}
 	if i.ACME.Email != "" {
 		wanted.Contact = []string{"mailto:" + i.ACME.Email}
@@ -151,10 +159,12 @@ func (i *issuer) signIn(ctx context.Context) (*acme.Client, error) {
 	if i.ACME.KeyID != "" {
 		wanted.ExternalAccountBinding = &acme.ExternalAccountBinding{KID: i.ACME.KeyID, Key: i.ACME.MACKey}
 	}
+
 	if _, err := client.Register(ctx, wanted, acme.AcceptTOS); err != nil &&
 		!errors.Is(err, acme.ErrAccountAlreadyExists) {
 		return nil, fmt.Errorf("registering with the authority: %w", err)
 	}
+
 	i.account.client = client
 	return client, nil
 }
@@ -176,6 +186,7 @@ func (i *issuer) orderCertificate(ctx context.Context, hosts []string) (chain, p
 	if err != nil {
 		return nil, nil, err
 	}
+
 	placed, err := client.AuthorizeOrder(ctx, acme.DomainIDs(hosts...))
 	if err != nil {
 		i.account.mu.Lock()
@@ -183,26 +194,32 @@ func (i *issuer) orderCertificate(ctx context.Context, hosts []string) (chain, p
 		i.account.client = nil // the authority may have forgotten it
 		return nil, nil, err
 	}
+
 	for _, url := range placed.AuthzURLs {
 		if err := i.proveControl(ctx, client, url); err != nil {
 			return nil, nil, err
 		}
 	}
+
 	if _, err := client.WaitOrder(ctx, placed.URI); err != nil {
 		return nil, nil, err
 	}
+
 	key, private, err := newKey()
 	if err != nil {
 		return nil, nil, err
 	}
+
 	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: hosts}, key)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	certificates, _, err := client.CreateCertFromOrder(ctx, placed, request, true)
 	for _, der := range certificates {
 		chain = append(chain, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
 	}
+
 	return chain, private, err
 }
 
@@ -212,24 +229,29 @@ func (i *issuer) proveControl(ctx context.Context, client *acme.Client, url stri
 	if err != nil || authorization.Status == acme.StatusValid {
 		return err
 	}
+
 	host := authorization.Identifier.Value
 	at := slices.IndexFunc(authorization.Challenges, func(c *acme.Challenge) bool { return c.Type == "http-01" })
 	if at < 0 {
 		return fmt.Errorf("the authority offers no challenge http-01 for %s", host)
 	}
+
 	offered := authorization.Challenges[at]
 	if _, err := base64.RawURLEncoding.DecodeString(offered.Token); err != nil || len(offered.Token) > 200 ||
 		manifest.DNSSubdomain(host) != "" {
 		return errors.New("the authority's challenge is malformed") // as a route it would spoil all others
 	}
+
 	answer, err := client.HTTP01ChallengeResponse(offered.Token)
 	if err != nil {
 		return err
 	}
+
 	data, _ := json.Marshal(challenge{host, answer}) // plain fields
 	key, fenced := challengePrefix+offered.Token, raftstore.If(i.held.Fence())
 	rev, err := i.node.Store.Put(ctx, key, data, fenced)
 	defer i.node.Store.Delete(ctx, key, fenced) //nolint:errcheck // the next leader deletes what is left
+
 	if err == nil {
 		err = i.node.WaitRevision(ctx, rev)
 	}
@@ -239,5 +261,6 @@ func (i *issuer) proveControl(ctx context.Context, client *acme.Client, url stri
 	if err == nil {
 		_, err = client.WaitAuthorization(ctx, url)
 	}
+
 	return err
 }

@@ -44,11 +44,13 @@ func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) 
 	if err != nil {
 		t.Skip(err)
 	}
+
 	socket, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { socket.Close() })
+
 	go dns.ActivateAndServe(nil, socket, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		reply := new(dns.Msg).SetReply(q)
 		if q.Question[0].Qtype == dns.TypeA {
@@ -59,10 +61,13 @@ func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) 
 				},
 			}
 		}
+
 		w.WriteMsg(reply)
 	}))
+
 	donor := httptest.NewTLSServer(nil) // of a certificate, and a client that trusts it
 	t.Cleanup(donor.Close)
+
 	key, _ := x509.MarshalPKCS8PrivateKey(donor.TLS.Certificates[0].PrivateKey)
 	api, management, dir := freeAddr(t), freeAddr(t), t.TempDir()
 	settings, _ := json.Marshal(map[string]any{"pebble": map[string]any{
@@ -73,6 +78,7 @@ func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) 
 		"httpPort":                port,
 		"tlsPort":                 port,
 	}})
+
 	for name, data := range map[string][]byte{
 		"cert": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: donor.Certificate().Raw}),
 		"key":  pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), "settings": settings,
@@ -81,12 +87,14 @@ func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) 
 			t.Fatal(err)
 		}
 	}
+
 	pebble := exec.Command(program, "-config", "settings", "-dnsserver", socket.LocalAddr().String())
 	pebble.Dir, pebble.Env = dir, []string{"PEBBLE_VA_NOSLEEP=1", "PEBBLE_AUTHZREUSE=0"}
 	if err := pebble.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { pebble.Process.Kill(); pebble.Wait() })
+
 	return &ingress.ACME{
 		Directory: "https://" + api + "/dir",
 		Client:    donor.Client(),
@@ -114,6 +122,7 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("the nodes need the whole loopback network")
 	}
+
 	var current atomic.Pointer[lab]
 	var turn atomic.Int64
 	front := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
@@ -125,6 +134,7 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 		}
 	}})
 	defer front.Close()
+
 	authority, rootURL := startPebble(t, front.Listener.Addr().(*net.TCPAddr).Port)
 	// On the real clock, a machine that stalls for a second must not cost a node its lease, and the leader its order.
 	local := cluster.LocalConfig{Node: cluster.Config{Failover: time.Minute}}
@@ -137,13 +147,16 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 				return false
 			}
 			defer response.Body.Close()
+
 			root, _ := io.ReadAll(response.Body)
 			response, err = authority.Client.Get(authority.Directory)
 			if err == nil {
 				response.Body.Close()
 			}
+
 			return err == nil && response.StatusCode == http.StatusOK && roots.AppendCertsFromPEM(root)
 		})
+
 		expectIssued := func(host string, want uint64) {
 			l.Helper()
 			var issued uint64
@@ -151,6 +164,7 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 				if row, _ := l.n.Routes.Get(l.ctx, "default/shop"); len(row.Value.Status.Problems) > 1 {
 					l.Fatal(row.Value.Status.Problems)
 				}
+
 				issued = 0
 				for _, n := range l.Nodes() {
 					c, err := tls.Dial("tcp", l.gateway(n.Name()).Addrs()["https"].String(),
@@ -161,23 +175,28 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 					c.Close()
 					issued += n.Stats().Addons["ingress"].(ingress.Stats).Issued
 				}
+
 				return issued >= want
 			})
+
 			if issued != want {
 				l.Errorf("%d certificates were issued; want %d", issued, want)
 			}
 		}
+
 		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{
 			Hosts:   []string{"shop.test"},
 			Service: "web",
 			ACME:    true,
 		}))
+
 		expectIssued("shop.test", 1)
 		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{
 			Hosts:   []string{"shop.test", "www.shop.test"},
 			Service: "web",
 			ACME:    true,
 		}))
+
 		expectIssued("www.shop.test", 2)
 
 		due := time.Now().Add(2 * time.Second).Truncate(time.Second)

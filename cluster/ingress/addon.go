@@ -49,6 +49,7 @@ func (a *addon) attachment() cluster.Attachment {
 	if a.node.Store == nil {
 		return cluster.Attachment{Stats: a.stats}
 	}
+
 	return cluster.Attachment{
 		Run:          a.run,
 		WaitRevision: a.waitRevision,
@@ -88,14 +89,17 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 	if err := cfg.complete(own); err != nil {
 		return nil, err
 	}
+
 	log := own.Logger.With("addon", "ingress")
 	if n.Store == nil && n.KV != nil {
 		log.Info("a worker runs no gateway; those of the servers reach its pods")
 		return &addon{node: n}, nil
 	}
+
 	if n.Store == nil || n.Endpoints == nil {
 		return nil, fmt.Errorf("ingress: it needs the node's store and endpoints: %w", cluster.ErrNoStore)
 	}
+
 	return &addon{
 		Config:    cfg,
 		node:      n,
@@ -111,15 +115,18 @@ func (a *addon) run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	f := a.feeder.Load()
 	var wg sync.WaitGroup
 	wg.Go(func() { a.feeding.Run(ctx, a.ttl, a.log, "feeding the gateway", f.follow) })
+
 	if a.node.WaitReady(ctx) == nil && a.reached.Wait(ctx, 0) == nil {
 		wg.Go(func() { a.present.Run(ctx, a.ttl, a.log, "offering the gateway", a.stayPresent) })
 		a.leading.Run(ctx, a.ttl, a.log, "writing statuses", func(ctx context.Context) error {
 			return duty.Lead(ctx, a.node.Store, election, a.ttl, a.lead)
 		})
 	}
+
 	wg.Wait()
 	<-ctx.Done()
 	return nil
@@ -138,18 +145,22 @@ func (a *addon) openGateway(ctx context.Context) error {
 			}
 			return nil
 		})
+
 		if err != nil {
 			return err
 		}
 	}
+
 	g, err := gateway.Open(cfg)
 	if err != nil {
 		return err
 	}
+
 	f, err := newFeeder(a, g)
 	if err != nil {
 		return errors.Join(err, g.Close())
 	}
+
 	a.feeder.Store(f)
 	return nil
 }
@@ -173,15 +184,19 @@ func (a *addon) shutdown(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		grace = min(grace, time.Until(deadline)/2)
 	}
+
 	draining, cancel := context.WithTimeout(ctx, grace)
 	defer cancel()
+
 	if absent := a.withdraw(draining); absent != nil {
 		a.log.Warn("the gateway stops before all nodes know of it", "error", absent)
 	}
+
 	err = errors.Join(err, a.feeding.End(ctx))
 	if f := a.feeder.Load(); f != nil && f.gateway.Shutdown(draining) != nil {
 		a.log.Warn("requests were cut off", "grace", grace)
 	}
+
 	a.reached.Close(errDraining)
 	return err
 }

@@ -89,10 +89,12 @@ type ACME struct {
 func (c *Config) complete(node cluster.Config) error {
 	errs := validation.FieldErrors{Object: "ingress.Config"}
 	c.Grace, c.Options.ClassName = cmp.Or(c.Grace, 10*time.Second), cmp.Or(c.Options.ClassName, DefaultClass)
+
 	c.Options.ControllerName = cmp.Or(c.Options.ControllerName, kube.DefaultControllerName)
 	if c.Classes == nil {
 		c.Classes = []string{"nginx"}
 	}
+
 	g := &c.Gateway
 	g.Node, g.Zone, g.Logger =
 		cmp.Or(g.Node, node.Name), cmp.Or(g.Zone, node.Labels[clusterparts.LabelZone]), cmp.Or(g.Logger, node.Logger)
@@ -102,16 +104,20 @@ func (c *Config) complete(node cluster.Config) error {
 	if g.Routes != nil {
 		errs.Add("Gateway.Routes", "must be nil; add routes through Options.ExtendSpec")
 	}
+
 	if c.Grace < 0 {
 		errs.Add("Grace", "must not be negative")
 	}
+
 	for i, class := range c.Classes {
 		errs.Check(fmt.Sprintf("Classes[%d]", i), manifest.DNSSubdomain(class))
 	}
+
 	namespace, name, _ := strings.Cut(c.Service, "/")
 	if c.Service != "" && cmp.Or(manifest.DNSLabel(namespace), manifest.DNSLabel(name)) != "" {
 		errs.Addf("Service", "is %q; must be namespace/name", c.Service)
 	}
+
 	if a := c.ACME; a != nil {
 		if u, err := url.Parse(a.Directory); err != nil || u.Scheme != "https" || u.Host == "" {
 			errs.Addf("ACME.Directory", "is %q; must be an https URL", a.Directory)
@@ -120,12 +126,14 @@ func (c *Config) complete(node cluster.Config) error {
 			errs.Add("ACME.KeyID", "and MACKey must be given together")
 		}
 	}
+
 	if c.Options.IngressListeners != nil {
 		if c.HTTP != "" || c.HTTPS != "" {
 			errs.Add("Options.IngressListeners", "excludes HTTP and HTTPS")
 		}
 		return errs.Err()
 	}
+
 	return errors.Join(errs.Err(), c.addListeners())
 }
 
@@ -134,6 +142,7 @@ func (c *Config) addListeners() error {
 	if c.HTTP != Off {
 		listeners = append(listeners, gateway.Listener{Name: "http", Addr: cmp.Or(c.HTTP, ":80")})
 	}
+
 	if c.HTTPS != Off {
 		secure := &gateway.ServerTLS{}
 		if c.Gateway.GetCertificate == nil || !c.Options.CertificatesOnDemand {
@@ -145,6 +154,7 @@ func (c *Config) addListeners() error {
 		}
 		listeners = append(listeners, gateway.Listener{Name: "https", Addr: cmp.Or(c.HTTPS, ":443"), TLS: secure})
 	}
+
 	c.Options.IngressListeners = listeners
 	return nil
 }
@@ -155,6 +165,7 @@ func newSelfSigned() (tls.Certificate, error) {
 	if err != nil {
 		return tls.Certificate{}, err
 	}
+
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: "no certificate for this host"}, DNSNames: []string{"ingress.invalid"},
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(10, 0, 0),
@@ -171,9 +182,11 @@ func (c *Config) tryOut() error {
 		return err
 	}
 	defer g.Close()
+
 	if _, err := kube.NewController(kube.Config{Gateway: g, Options: c.Options}); err != nil {
 		return err
 	}
+
 	var addrs []string
 	for _, l := range c.Options.IngressListeners {
 		if l.Addr == "" || slices.Contains(addrs, l.Addr) {
@@ -186,5 +199,6 @@ func (c *Config) tryOut() error {
 		}
 		defer socket.Close()
 	}
+
 	return nil
 }

@@ -19,6 +19,7 @@ func LateAddon(cfg Config, lateness *atomic.Int64) cluster.Addon {
 		if err != nil {
 			return cluster.Attachment{}, err
 		}
+
 		a.endpoints = func(ctx context.Context) iter.Seq2[clusterparts.Event[clusterparts.Service], error] {
 			return func(yield func(clusterparts.Event[clusterparts.Service], error) bool) {
 				for ev, err := range n.Endpoints.Watch(ctx) {
@@ -31,7 +32,9 @@ func LateAddon(cfg Config, lateness *atomic.Int64) cluster.Addon {
 				}
 			}
 		}
+
 		return a.attachment(), nil
 	}
+
 	return late
 }

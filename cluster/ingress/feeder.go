@@ -81,19 +81,24 @@ func newFeeder(a *addon, g *gateway.Gateway) (f *feeder, err error) {
 	if len(f.options.Advertise) == 0 {
 		f.options.Advertise = []string{anyGateway}
 	}
+
 	f.controller, err = kube.NewController(kube.Config{Gateway: g, Options: f.options, Logger: a.log})
 	if err != nil {
 		return nil, err
 	}
+
 	for _, class := range a.Classes {
 		f.setMaterial(classManifest(class, f.options.ControllerName))
 	}
+
 	removeAs := func(kind string) func(string) { return func(key string) { f.deleteMaterial(kind + "/" + key) } }
 	n := a.node
 	f.addTable(n.RouteObjects.Prefix(), f.setRouteObject, f.deleteSource)
+
 	f.addTable(n.Routes.Prefix(), f.setRoute, func(key string) {
 		f.deleteSource("Ingress/" + key + schema.RouteIngressSuffix)
 	})
+
 	f.addTable(n.ConfigMaps.Prefix(), f.setConfigMap, removeAs("ConfigMap"))
 	f.addTable(n.Namespaces.Prefix(), f.setNamespace, removeAs("Namespace"))
 	f.addTable(n.Secrets.Prefix(), func(e entry) { f.loadSecret(e.key) }, f.loadSecret)
@@ -121,12 +126,14 @@ func (f *feeder) addTable(prefix string, set func(entry), remove func(key string
 			}
 		}
 	}
+
 	locked := func(change func()) error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		change()
 		return nil
 	}
+
 	f.asks = append(f.asks, ask)
 	f.inputs = append(f.inputs, clusterparts.In(entries,
 		func(e entry) error { return locked(func() { set(e) }) },
@@ -154,16 +161,19 @@ func (f *feeder) follow(ctx context.Context) error {
 func (f *feeder) reachRevision(rev uint64) error {
 	f.mu.Lock()
 	isFirst := !f.hasSynced
+
 	f.revision, f.hasSynced = rev, true
 	if f.isDirty { // with a port that cannot be bound, each Sync translates all objects
 		f.syncController()
 	}
 	f.mu.Unlock()
+
 	if isFirst && f.Opened != nil {
 		if err := retry.CatchPanic(func() error { f.Opened(f.node, f.gateway); return nil }); err != nil {
 			f.log.Error("Config.Opened has failed", "error", err)
 		}
 	}
+
 	f.reached.Set(rev)
 	return nil
 }
@@ -189,15 +199,18 @@ func (f *feeder) syncController() {
 		f.isDirty = true
 		return
 	}
+
 	if f.isDirty || listeners != len(f.gateway.Addrs()) {
 		chans.Signal(f.synced)
 	}
+
 	f.isDirty = false
 }
 
 func (f *feeder) setService(s clusterparts.Service) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	err := f.controller.SetService(s)
 	old, had := f.services[s.Key()]
 	s.Slices = nil
@@ -208,6 +221,7 @@ func (f *feeder) setService(s clusterparts.Service) error {
 		f.services[s.Key()] = s
 		f.noteService(s.Key())
 	}
+
 	return err
 }
 
@@ -245,16 +259,19 @@ func (f *feeder) deleteMaterial(key string) {
 func (f *feeder) loadSecret(key string) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second) // the read is local
 	defer cancel()
+
 	row, err := f.node.Secrets.Get(ctx, key, raftstore.Local())
 	if err != nil && f.lockedSecrets[key] != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return
 	}
+
 	delete(f.lockedSecrets, key)
 	if err == nil {
 		s := row.Value
 		f.setMaterial(encodeManifest("v1", "Secret", metadata{Namespace: s.Namespace, Name: s.Name}, "data", s.Data))
 		return
 	}
+
 	f.deleteMaterial("Secret/" + key)
 	if !errors.Is(err, raftstore.ErrNotFound) {
 		f.lockedSecrets[key] = err

@@ -27,13 +27,16 @@ func TestARouteIsServedEverywhereAndGoesWithItsOwner(t *testing.T) {
 			Service: "web",
 			Owner:   "/apps/shop",
 		}))
+
 		l.check(l.n.WaitServing(l.ctx, "Route", "default/shop"))
 		l.expectEverywhere("http://shop.test/", "200 1")
 		l.expectEverywhere("http://other.test/", "404")
+
 		countAddresses := func() int {
 			s, _ := l.n.WaitServing(l.ctx, "Route", "default/shop")
 			return len(s.Addresses)
 		}
+
 		l.eventually("it has three addresses", func() bool { return countAddresses() == 3 })
 		l.check(nil, l.Node("n3").Shutdown(l.ctx))
 		l.eventually("it has two addresses", func() bool { return countAddresses() == 2 })
@@ -74,6 +77,7 @@ func rollUnderLoad(l *lab) {
 	l.lateness.Store(int64(100 * time.Millisecond))
 	ctx, stop := context.WithCancel(l.ctx)
 	var wg sync.WaitGroup
+
 	var mu sync.Mutex
 	answers := map[string]int{}
 	wg.Go(func() {
@@ -86,6 +90,7 @@ func rollUnderLoad(l *lab) {
 			})
 		}
 	})
+
 	l.rollOut("1")
 	l.rollOut("2")
 	time.Sleep(time.Second)
@@ -94,11 +99,13 @@ func rollUnderLoad(l *lab) {
 	if len(answers) != 3 || answers["200 0"] == 0 || answers["200 1"] == 0 || answers["200 2"] == 0 {
 		l.Errorf("answers: %v", answers)
 	}
+
 	for _, n := range l.Nodes()[:3] {
 		if retries := l.gateway(n.Name()).Stats().Retries; retries > 0 {
 			l.Errorf("%s has tried again %d times", n.Name(), retries)
 		}
 	}
+
 	l.Log(answers)
 }
 
@@ -115,10 +122,12 @@ func TestTheStatusOfAnIngressSaysWhyItDoesNotServe(t *testing.T) {
 			!strings.Contains(string(s.Kubernetes), `"ingress":[{"ip":`) {
 			l.Errorf("%+v, %v", s, err)
 		}
+
 		if l.awaitProblem("Ingress/default/guarded", "konghq.com/plugins").Serving ||
 			l.awaitProblem("Ingress/default/foreign", `"internal"`).Serving {
 			l.Error("one of them is said to serve")
 		}
+
 		l.expectEverywhere("http://open.test/", "200 1")
 		l.expectEverywhere("http://guarded.test/", "500")
 		l.expectEverywhere("http://foreign.test/", "404")
@@ -147,11 +156,13 @@ func TestAnInvalidRouteKeepsItsLastVersionAlsoOnANewGateway(t *testing.T) {
 			strings.Contains(string(s.Kubernetes), "invalid") {
 			l.Errorf("%+v, %v", s, err)
 		}
+
 		l.check(l.n.WaitServing(l.ctx, "HTTPRoute", "default/web"))
 		l.apply(fmt.Sprintf(route, "Prefix"))
 		if l.awaitProblem("HTTPRoute/default/web", "matches[0].path.type").Serving {
 			l.Error("it is said to serve")
 		}
+
 		l.check(nil, l.Node("n3").Shutdown(l.ctx))
 		n, err := l.Start("n3")
 		l.check(nil, err)
@@ -167,6 +178,7 @@ func TestANodeThatLeavesWithdrawsItsGatewayFirst(t *testing.T) {
 			row, _ := l.n.Routes.Get(l.ctx, "default/shop")
 			return len(row.Value.Status.Addresses)
 		}
+
 		l.eventually("the route has all gateways", func() bool { return countAddresses() == 3 })
 		l.check(nil, l.Node("n3").Leave(l.ctx))
 		time.Sleep(100 * time.Millisecond)
@@ -181,12 +193,14 @@ func TestCloseDoesNotWaitForAMajority(t *testing.T) {
 		nodes := l.Nodes()
 		leads := func(n *cluster.Node) bool { return n.Stats().Addons["ingress"].(ingress.Stats).Leads }
 		l.eventually("a node leads", func() bool { return slices.ContainsFunc(nodes, leads) })
+
 		leader := nodes[slices.IndexFunc(nodes, leads)]
 		for _, n := range nodes {
 			if n != leader {
 				l.check(nil, n.Close())
 			}
 		}
+
 		began := time.Now()
 		l.check(nil, leader.Close())
 		if time.Since(began) > time.Second {
@@ -203,6 +217,7 @@ func TestGatewaysAreTheEndpointsOfTheirService(t *testing.T) {
 			LoadBalancerIPs: []netip.Addr{shared},
 			Ports:           []clusterparts.ServicePort{{Port: 80}},
 		}))
+
 		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Service: "web"}))
 		listNodes := func() (nodes []string) {
 			for row := range l.n.Slices.All(l.ctx) {
@@ -210,18 +225,22 @@ func TestGatewaysAreTheEndpointsOfTheirService(t *testing.T) {
 			}
 			return nodes
 		}
+
 		l.eventually("each gateway is an endpoint", func() bool { return len(listNodes()) == 3 })
 		l.eventually("the route has the service's address", func() bool {
 			row, _ := l.n.Routes.Get(l.ctx, "default/shop")
 			return slices.Equal(row.Value.Status.Addresses, []string{shared.String()})
 		})
+
 		l.check(nil, l.Node("n3").Shutdown(l.ctx))
 		if slices.Contains(listNodes(), "n3") {
 			l.Error("a gateway that has shut down is an endpoint")
 		}
+
 		l.check(l.Start("n3"))
 		l.eventually("it is back", func() bool { return len(listNodes()) == 3 })
 		l.check(nil, l.Node("n2").Close())
+
 		l.eventually("a gateway that has died is no endpoint", func() bool {
 			return !slices.Contains(listNodes(), "n2")
 		})
@@ -242,10 +261,12 @@ func TestTheStatusTellsALockedSecretFromAMissingOne(t *testing.T) {
 			Service: "web",
 			Secret:  "keys",
 		}))
+
 		l.apply(fmt.Sprintf(anIngress, "guarded",
 			"nginx.ingress.kubernetes.io/auth-type: basic, nginx.ingress.kubernetes.io/auth-secret: keys", "nginx"))
 		l.apply(`{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge}, spec: {gatewayClassName: clusterparts,
   listeners: [{name: https, port: 8443, protocol: HTTPS, tls: {certificateRefs: [{name: keys}]}}]}}`)
+
 		users := []string{"Route/default/shop", "Ingress/default/guarded", "Gateway/default/edge"}
 		for _, key := range users {
 			s := l.awaitProblem(key, "Secret default/keys is locked")
@@ -253,6 +274,7 @@ func TestTheStatusTellsALockedSecretFromAMissingOne(t *testing.T) {
 				l.Errorf("%s: %s", key, text)
 			}
 		}
+
 		l.expectEverywhere("http://guarded.test/", "500")
 
 		l.check(l.n.Secrets.Delete(l.ctx, "default/keys"))

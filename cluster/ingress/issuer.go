@@ -64,9 +64,11 @@ func (i *issuer) collectRequests(o kube.Object, wanted map[string][]string) (pro
 	if named == "" && o.Annotation(annotationACME) != "true" {
 		return nil
 	}
+
 	requests := listSecretHosts(o)
 	i.ordersMu.Lock()
 	defer i.ordersMu.Unlock()
+
 	for _, secret := range slices.Sorted(maps.Keys(requests)) {
 		hosts, problem := requests[secret], ""
 		_, exists := i.materials["Secret/"+secret]
@@ -84,10 +86,12 @@ func (i *issuer) collectRequests(o kube.Object, wanted map[string][]string) (pro
 				problem = i.orders[secret].problem
 			}
 		}
+
 		if problem != "" {
 			problems = append(problems, "ordering the certificate in Secret "+secret+": "+problem)
 		}
 	}
+
 	return problems
 }
 
@@ -106,6 +110,7 @@ func listSecretHosts(o kube.Object) map[string][]string {
 			}
 		}
 	}
+
 	var entries []struct {
 		Hosts      []string
 		SecretName string
@@ -113,12 +118,14 @@ func listSecretHosts(o kube.Object) map[string][]string {
 	manifest, _ := o.MarshalJSON()
 	_ = json.Unmarshal(manifest, &written) // it is valid
 	_ = json.Unmarshal(written.Spec.TLS, &entries)
+
 	hosts := map[string][]string{}
 	add := func(secret, host string) {
 		if key := o.Namespace() + "/" + secret; secret != "" && host != "" {
 			hosts[key] = append(hosts[key], host)
 		}
 	}
+
 	for _, entry := range entries {
 		for _, host := range entry.Hosts {
 			add(entry.SecretName, host)
@@ -129,6 +136,7 @@ func listSecretHosts(o kube.Object) map[string][]string {
 			}
 		}
 	}
+
 	for _, l := range written.Spec.Listeners {
 		for _, ref := range l.TLS.CertificateRefs {
 			if l.TLS.Mode != "Passthrough" && ref.Group == "" && cmp.Or(ref.Kind, "Secret") == "Secret" &&
@@ -137,6 +145,7 @@ func listSecretHosts(o kube.Object) map[string][]string {
 			}
 		}
 	}
+
 	return hosts
 }
 
@@ -144,12 +153,14 @@ func listSecretHosts(o kube.Object) map[string][]string {
 func (i *issuer) setWanted(wanted map[string][]string) {
 	i.ordersMu.Lock()
 	defer i.ordersMu.Unlock()
+
 	maps.DeleteFunc(i.orders, func(secret string, o *order) bool { return wanted[secret] == nil && !o.isBusy })
 	for secret, o := range i.orders {
 		if wanted[secret] == nil {
 			o.hosts = nil
 		}
 	}
+
 	for secret, hosts := range wanted {
 		slices.Sort(hosts)
 		hosts = slices.Compact(hosts)
@@ -168,10 +179,13 @@ func (i *issuer) run(ctx context.Context) error {
 	if _, _, err := i.node.Store.DeleteRange(ctx, stale, raftstore.If(i.held.Fence())); err != nil {
 		return err
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	timer := time.NewTimer(checkEvery)
 	defer timer.Stop()
+
 	for {
 		timer.Reset(i.startDueOrders(ctx, &wg))
 		select {
@@ -187,12 +201,14 @@ func (i *issuer) run(ctx context.Context) error {
 func (i *issuer) startDueOrders(ctx context.Context, wg *sync.WaitGroup) (wait time.Duration) {
 	i.ordersMu.Lock()
 	defer i.ordersMu.Unlock()
+
 	wait, room := checkEvery, ordersAtOnce
 	for _, o := range i.orders {
 		if o.isBusy {
 			room--
 		}
 	}
+
 	for secret, o := range i.orders {
 		switch left := time.Until(o.due); {
 		case o.isBusy || o.hosts == nil:
@@ -213,12 +229,14 @@ func (i *issuer) startDueOrders(ctx context.Context, wg *sync.WaitGroup) (wait t
 			})
 		}
 	}
+
 	return wait
 }
 
 func (i *issuer) finishOrder(secret string, o *order, renewal time.Time, err error) {
 	i.ordersMu.Lock()
 	defer i.ordersMu.Unlock()
+
 	o.isBusy, o.problem = false, ""
 	if err == nil {
 		o.backoff.Reset()
@@ -230,9 +248,11 @@ func (i *issuer) finishOrder(secret string, o *order, renewal time.Time, err err
 		i.ordersFailed.Add(1)
 		i.log.Warn("no certificate", "secret", secret, "error", err)
 	}
+
 	if !o.due.IsZero() { // otherwise it has changed meanwhile
 		o.due = renewal
 	}
+
 	chans.Signal(i.wake)
 	chans.Signal(i.synced)
 }
@@ -241,10 +261,12 @@ func (i *issuer) finishOrder(secret string, o *order, renewal time.Time, err err
 func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []string) (renewal time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
+
 	row, err := i.node.Secrets.Get(ctx, key)
 	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return renewal, err
 	}
+
 	secret := row.Value
 	renewal = findRenewal(secret, hosts)
 	switch issuedBy := secret.Annotations[AnnotationIssuedBy]; {
@@ -256,6 +278,7 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 	case issuedBy == i.ACME.Directory && time.Now().Before(renewal):
 		return renewal, nil
 	}
+
 	chain, private, err := i.orderCertificate(ctx, hosts)
 	if err != nil {
 		return renewal, err
@@ -263,12 +286,15 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 	if row.Revision == 0 {
 		secret = state.Secret{Type: "kubernetes.io/tls", Annotations: map[string]string{}}
 	}
+
 	secret.Annotations[AnnotationIssuedBy] = i.ACME.Directory
 	secret.Data = map[string][]byte{"tls.crt": chain, "tls.key": private}
+
 	renewal = findRenewal(secret, hosts)
 	if !time.Now().Before(renewal) { // it would be ordered again at once, and for ever
 		return renewal, errors.New("the authority's certificate does not fit the order, or this node's clock is ahead")
 	}
+
 	_, err = i.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		now, _ := i.node.Secrets.GetTx(tx, key)
 		if now.Revision != 0 && now.Value.Annotations[AnnotationIssuedBy] == "" {
@@ -276,10 +302,12 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 		}
 		return i.node.Secrets.PutTx(tx, key, secret)
 	}, raftstore.If(i.held.Fence()))
+
 	if err == nil {
 		i.issued.Add(1)
 		i.log.Info("certificate issued", "secret", key, "hosts", hosts, "renewal", renewal)
 	}
+
 	return renewal, err
 }
 

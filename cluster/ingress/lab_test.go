@@ -41,6 +41,7 @@ func simulate(t *testing.T, cfg ingress.Config, test func(*lab)) {
 func run(t *testing.T, local cluster.LocalConfig, cfg ingress.Config, test func(*lab)) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
+
 	l := &lab{T: t, ctx: ctx}
 	cfg.Opened = func(n *cluster.Node, g *gateway.Gateway) { l.gateways.Store(n.Name(), g) }
 	local.Node.Run, local.Node.Addons = servePod, []cluster.Addon{ingress.LateAddon(cfg, &l.lateness)}
@@ -48,6 +49,7 @@ func run(t *testing.T, local cluster.LocalConfig, cfg ingress.Config, test func(
 	l.LocalCluster, err = cluster.Local(ctx, local)
 	l.check(nil, err)
 	defer func() { l.check(nil, l.Close()) }()
+
 	l.n = l.Node("n1")
 	l.check(l.n.Services.Put(ctx, "default/web", clusterparts.Service{
 		Selector: clusterparts.Labels{"app": "web"},
@@ -61,10 +63,12 @@ func servePod(ctx context.Context, r cluster.Running) error {
 	if err != nil {
 		return err
 	}
+
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		time.Sleep(5 * time.Millisecond)
 		fmt.Fprint(w, r.Labels["version"])
 	})}
+
 	go server.Serve(listener)
 	<-ctx.Done()
 	return server.Shutdown(context.Background())
@@ -112,6 +116,7 @@ func (l *lab) awaitProblem(key, words string) (status workload.RouteStatus) {
 		if l.ctx.Err() != nil {
 			l.Fatalf("%s has %+v; want the problem %q", key, status, words)
 		}
+
 		if route, isRoute := strings.CutPrefix(key, "Route/"); isRoute {
 			row, _ := l.n.Routes.Get(l.ctx, route)
 			status = row.Value.Status
@@ -120,6 +125,7 @@ func (l *lab) awaitProblem(key, words string) (status workload.RouteStatus) {
 			status = row.Value.Status
 		}
 	}
+
 	return status
 }
 
@@ -138,15 +144,18 @@ func (l *lab) get(node, url string) string {
 			return network.DialContext(ctx, "tcp", net.JoinHostPort(l.Node(node).Addr().Addr().String(), port))
 		},
 	}
+
 	request, _ := http.NewRequestWithContext(l.ctx, http.MethodGet, url, nil)
 	response, err := client.RoundTrip(request)
 	if err != nil {
 		return err.Error()
 	}
 	defer response.Body.Close()
+
 	if body, _ := io.ReadAll(response.Body); response.StatusCode == http.StatusOK {
 		return "200 " + string(body)
 	}
+
 	return fmt.Sprint(response.StatusCode)
 }
 

@@ -29,16 +29,20 @@ type leader struct {
 func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 	l := &leader{feeder: a.feeder.Load(), held: held}
 	l.issuer = newIssuer(l.feeder, held)
+
 	l.gateways, err = table.OpenCache(ctx, a.presences())
 	if err != nil {
 		return err
 	}
 	defer l.gateways.Close()
+
 	if err := a.waitRevision(ctx, held.Since()); err != nil {
 		return err
 	}
+
 	a.leads.Store(true)
 	defer a.leads.Store(false)
+
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		for ev, err := range l.gateways.Watch(ctx) {
@@ -50,11 +54,13 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 		}
 		return clusterparts.ErrWatchEnded
 	})
+
 	// It calls the application's hooks.
 	g.Go(func() error { return retry.CatchPanic(func() error { return l.keepStatuses(ctx) }) })
 	if a.ACME != nil {
 		g.Go(func() error { return l.issuer.run(ctx) })
 	}
+
 	return g.Wait()
 }
 
@@ -65,11 +71,13 @@ func (l *leader) keepStatuses(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+
 		began := time.Now()
 		reports, rev, err := l.report()
 		if err != nil {
 			return err
 		}
+
 		// A report translates all objects, and holds up the feeder.
 		pause := max(10*time.Millisecond, 4*time.Since(began))
 		reports = slices.DeleteFunc(reports, report.isStored)
@@ -78,11 +86,13 @@ func (l *leader) keepStatuses(ctx context.Context) error {
 				return err
 			}
 		}
+
 		for batch := range slices.Chunk(reports, 8) { // of rows that may have 100 KiB each
 			if err := l.writeStatuses(ctx, batch); err != nil {
 				return err
 			}
 		}
+
 		retry.Sleep(ctx, pause)
 	}
 }
@@ -109,23 +119,28 @@ func (l *leader) writeStatuses(ctx context.Context, reports []report) error {
 			if r.source.route != nil {
 				rows = routes
 			}
+
 			err := rows.UpdateTx(tx, r.source.rowKey, func(row *statusRow) error {
 				if row.Generation == r.source.Generation && row.Created.Equal(r.source.Created) {
 					row.Status = r.status
 				}
 				return nil
 			})
+
 			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 				return err
 			}
 		}
+
 		return nil
 	}, raftstore.If(l.held.Fence()))
+
 	if !errors.Is(err, raftstore.ErrTooLarge) {
 		return err
 	} else if len(reports) == 1 {
 		l.log.Warn("a row has no room for its status", "key", reports[0].source.rowKey)
 		return nil
 	}
+
 	return errors.Join(l.writeStatuses(ctx, reports[:1]), l.writeStatuses(ctx, reports[1:]))
 }

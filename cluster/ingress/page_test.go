@@ -30,6 +30,7 @@ func TestPageAddsUpTheRequestsOfAllGateways(t *testing.T) {
 				}
 			}
 		}
+
 		tick := time.Tick(time.Second)
 		for range 8 {
 			<-tick
@@ -40,6 +41,7 @@ func TestPageAddsUpTheRequestsOfAllGateways(t *testing.T) {
 			l.expectEverywhere("http://shop.test:80/", "200 v1")
 			l.get("n2", "http://lost.test:80/")
 		}
+
 		const want = "{{4 1} {[{Route default/shop Served [shop.test] [web] {3 0}} {Ingress default/lost Unserved [lost.test] [missing] {1 1}}]}}"
 		if got := fmt.Sprint(page); got != want {
 			l.Errorf("the page has %s", got)

@@ -33,12 +33,15 @@ func (a *addon) stayPresent(ctx context.Context) error {
 			f.mu.Lock()
 			service := f.services[a.Service]
 			f.mu.Unlock()
+
 			_, err := a.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 				return a.putPresence(tx, lease, service)
 			})
+
 			if err != nil {
 				return err
 			}
+
 			select {
 			case <-f.serviceChanged:
 			case <-ctx.Done():
@@ -57,11 +60,13 @@ func (a *addon) putPresence(tx *raftstore.Tx, lease raftstore.LeaseID, service c
 	} else if len(addrs) == 0 {
 		addrs = []netip.Addr{a.node.Addr().Addr()}
 	}
+
 	err := errors.Join(a.deletePresence(tx),
 		a.presences().PutTx(tx, a.node.Name(), presence{addrs}, raftstore.OnLease(lease)))
 	if service.Name == "" || len(service.Selector) > 0 {
 		return err
 	}
+
 	var ports []clusterparts.EndpointPort
 	for _, p := range service.Ports {
 		ports = append(ports, clusterparts.EndpointPort{
@@ -70,6 +75,7 @@ func (a *addon) putPresence(tx *raftstore.Tx, lease raftstore.LeaseID, service c
 			Port:     cmp.Or(p.TargetPort, p.Port),
 		})
 	}
+
 	for _, addr := range addrs {
 		refused := a.node.Slices.PutTx(tx, a.sliceKey(addr.Is6()), clusterparts.EndpointSlice{
 			Service: service.Name, ManagedBy: "ingress.clusterparts.github.io", IPv6: addr.Is6(), Ports: ports,
@@ -81,6 +87,7 @@ func (a *addon) putPresence(tx *raftstore.Tx, lease raftstore.LeaseID, service c
 			a.log.Warn("the gateway cannot be an endpoint", "service", a.Service, "error", refused)
 		}
 	}
+
 	return err
 }
 
@@ -114,10 +121,12 @@ func listAddresses(service clusterparts.Service, gateways []table.Row[presence])
 			addrs = append(addrs, g.Value.Addrs...)
 		}
 	}
+
 	for _, addr := range addrs {
 		if text, _, _ := strings.Cut(addr.String(), "%"); len(all) < 16 && !slices.Contains(all, text) {
 			all = append(all, text)
 		}
 	}
+
 	return all
 }

@@ -59,6 +59,7 @@ func (f *feeder) setRouteObject(e entry) {
 		f.log.Warn("a row cannot be read", "object", e.key, "error", err)
 		return
 	}
+
 	meta := metadata{o.Namespace, o.Name, o.Labels, o.Annotations, o.Created, o.Generation}
 	f.setSource(e.key, &source{
 		rowKey:       e.key,
@@ -92,6 +93,7 @@ func (f *feeder) followDefaultPorts() {
 	if len(f.changedServices) == 0 {
 		return
 	}
+
 	for _, s := range f.sources {
 		hasChanged := func(p workload.RoutePath) bool {
 			return p.Port == "" && f.changedServices[s.route.Namespace+"/"+p.Service]
@@ -100,6 +102,7 @@ func (f *feeder) followDefaultPorts() {
 			f.convertRoute(s.route)
 		}
 	}
+
 	clear(f.changedServices)
 }
 
@@ -110,6 +113,7 @@ func (f *feeder) setSource(key string, s *source) {
 	if old == nil || !old.Created.Equal(s.Created) {
 		old = &source{}
 	}
+
 	f.sources[key] = s
 	if bytes.Equal(old.manifest, s.manifest) && bytes.Equal(old.stored.LastValid, s.stored.LastValid) {
 		// Only the status is new.
@@ -117,6 +121,7 @@ func (f *feeder) setSource(key string, s *source) {
 		chans.Signal(f.synced)
 		return
 	}
+
 	var err error
 	s.object, err = kube.Decode(s.manifest)
 	if err == nil {
@@ -130,6 +135,7 @@ func (f *feeder) setSource(key string, s *source) {
 			_ = f.controller.SetObject(s.lastValid)
 		}
 	}
+
 	_ = f.controller.SetObject(s.object) // its faults go into the status
 	f.isDirty = true
 }
@@ -163,31 +169,38 @@ func routeAsIngress(r *workload.Route, class string, services map[string]cluster
 		} else if p.Port == "" {
 			port = members{"number": 80} // the status then says that the service is missing
 		}
+
 		pathType := "Prefix"
 		if p.Exact {
 			pathType = "Exact"
 		}
+
 		paths = append(paths, members{
 			"path":     p.Path,
 			"pathType": pathType,
 			"backend":  members{"service": members{"name": p.Service, "port": port}},
 		})
 	}
+
 	for _, host := range r.Hosts {
 		rules = append(rules, members{"host": host, "http": members{"paths": paths}})
 	}
+
 	if len(rules) == 0 {
 		rules = []members{{"http": members{"paths": paths}}}
 	}
+
 	spec, annotations := members{"ingressClassName": class, "rules": rules}, map[string]string{}
 	if secret := r.SecretName(); secret != "" {
 		spec["tls"] = []members{{"hosts": r.Hosts, "secretName": secret}}
 		// With the prefix of ingress-nginx it would bring all defaults of that.
 		annotations["ingress.kubernetes.io/ssl-redirect"] = "true"
 	}
+
 	if r.ACME {
 		annotations[annotationACME] = "true"
 	}
+
 	maps.Copy(annotations, r.Annotations)
 	meta := metadata{r.Namespace, r.Name + schema.RouteIngressSuffix, r.Labels, annotations, r.Created, r.Generation}
 	return encodeManifest("networking.k8s.io/v1", "Ingress", meta, "spec", spec)

@@ -36,17 +36,21 @@ type findings struct {
 func (l *leader) report() (reports []report, rev uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.isDirty {
 		return nil, 0, nil
 	}
+
 	found, err := l.examineRoutes()
 	if err != nil {
 		return nil, 0, err
 	}
+
 	found.addresses = l.Options.Advertise
 	if len(found.addresses) == 0 {
 		found.addresses = listAddresses(l.services[l.Service], l.gateways.All())
 	}
+
 	wanted, locked := map[string][]string{}, l.explainLockedSecrets()
 	for key, s := range l.sources {
 		theirs, isOurs := l.controller.Status(key)
@@ -57,15 +61,19 @@ func (l *leader) report() (reports []report, rev uint64, err error) {
 		if s.object.Kind() == "IngressClass" && status.Serving && controllerOf(s.manifest) != l.options.ControllerName {
 			status.Serving, status.Problems = false, []string{"it is the class of another controller"}
 		}
+
 		for i, problem := range status.Problems {
 			status.Problems[i] = locked.Replace(problem)
 		}
+
 		if status.Kubernetes != nil {
 			status.Kubernetes = []byte(locked.Replace(string(status.Kubernetes)))
 		}
+
 		status.Problems = tidyProblems(status.Problems)
 		reports = append(reports, report{s, status})
 	}
+
 	l.issuer.setWanted(wanted)
 	return reports, l.revision, nil
 }
@@ -99,17 +107,20 @@ func (f *feeder) examineRoutes() (findings, error) {
 			snapshot.Objects = append(snapshot.Objects, o)
 		}
 	}
+
 	for _, s := range f.sources {
 		snapshot.Objects = append(snapshot.Objects, s.object)
 		if s.isServed() && s.object.Err() != nil {
 			snapshot.Objects = append(snapshot.Objects, s.lastValid)
 		}
 	}
+
 	options.ExtendSpec = nil
 	translation, err := kube.Translate(snapshot, options)
 	if err != nil {
 		return findings{}, err
 	}
+
 	found := findings{
 		warnings: map[string][]clusterparts.FieldError{},
 		routes:   map[string]int{},
@@ -118,6 +129,7 @@ func (f *feeder) examineRoutes() (findings, error) {
 	for _, w := range f.controller.Warnings() {
 		found.warnings[w.Object] = append(found.warnings[w.Object], w)
 	}
+
 	count := func(name string, backends []gateway.Backend, answersItself bool) {
 		parts := strings.SplitN(name, "/", 4) // kind, namespace, name and rule
 		key := strings.Join(parts[:min(len(parts), 3)], "/")
@@ -125,18 +137,22 @@ func (f *feeder) examineRoutes() (findings, error) {
 		if len(backends) == 0 && !answersItself {
 			found.failures[key] = append(found.failures[key], "a rule has no backend")
 		}
+
 		for _, b := range backends {
 			if b.Invalid != "" {
 				found.failures[key] = append(found.failures[key], b.Invalid)
 			}
 		}
 	}
+
 	for _, r := range translation.Spec.Routes {
 		count(r.Name, r.Backends, r.Redirect != nil || r.Handler != nil || r.Aggregate != nil)
 	}
+
 	for _, r := range translation.Spec.Streams {
 		count(r.Name, r.Backends, false)
 	}
+
 	return found, nil
 }
 
@@ -152,16 +168,19 @@ func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus 
 			status.Problems = []string{why}
 		}
 	}
+
 	for _, w := range f.warnings[nameInMessages(key)] {
 		if s.route != nil { // its author has written no Ingress
 			w.Path = routeField(w.Path)
 		}
 		status.Problems = append(status.Problems, strings.TrimPrefix(w.Path+": "+w.Reason, ": "))
 	}
+
 	if s.object.Err() != nil && s.isServed() {
 		status.LastValid, _ = s.lastValid.MarshalJSON()
 		status.Problems = append(status.Problems, "its last valid version stays")
 	}
+
 	for _, c := range conditionsOf(theirs) {
 		isFault := c.Type == "Conflicted" || c.Type == "PartiallyInvalid"
 		isNeeded := c.Type == "Accepted" || c.Type == "Programmed" || c.Type == "ResolvedRefs"
@@ -169,9 +188,11 @@ func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus 
 			status.Serving, status.Problems = false, append(status.Problems, c.Reason+": "+c.Message)
 		}
 	}
+
 	for _, why := range f.failures[key] {
 		refuse("answers 500: " + why)
 	}
+
 	switch kind := s.object.Kind(); {
 	case kind == "IngressClass" || kind == "ReferenceGrant":
 	case !hasStatus:
@@ -188,12 +209,14 @@ func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus 
 	case len(conditionsOf(theirs)) == 0:
 		refuse("it leads to no Gateway of this controller")
 	}
+
 	if hasStatus {
 		status.Addresses = f.fillInAddresses(&theirs)
 		if s.route == nil {
 			status.Kubernetes, _ = json.Marshal(theirs) // plain fields
 		}
 	}
+
 	return status
 }
 
@@ -216,12 +239,15 @@ func conditionsOf(s kube.Status) []kube.Condition {
 			all = append(all, c)
 		}
 	}
+
 	for _, p := range s.Parents {
 		all = append(all, p.Conditions...)
 	}
+
 	for _, a := range s.Ancestors {
 		all = append(all, a.Conditions...)
 	}
+
 	return all
 }
 
@@ -238,8 +264,10 @@ func (f findings) fillInAddresses(s *kube.Status) (all []string) {
 				s.LoadBalancer.Ingress = append(s.LoadBalancer.Ingress, kube.LoadBalancerIngress{Hostname: a})
 			}
 		}
+
 		return all
 	}
+
 	for _, a := range s.Addresses {
 		if a.Value == anyGateway {
 			all = append(all, f.addresses...)
@@ -247,6 +275,7 @@ func (f findings) fillInAddresses(s *kube.Status) (all []string) {
 			all = append(all, a.Value)
 		}
 	}
+
 	s.Addresses = nil
 	for _, a := range all {
 		if isIP(a) {
@@ -255,6 +284,7 @@ func (f findings) fillInAddresses(s *kube.Status) (all []string) {
 			s.Addresses = append(s.Addresses, kube.Address{Type: "Hostname", Value: a})
 		}
 	}
+
 	return all
 }
 

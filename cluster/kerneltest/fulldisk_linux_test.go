@@ -32,6 +32,7 @@ func inOwnNamespaces(t *testing.T, test func(dir string)) {
 		test(dir)
 		return
 	}
+
 	nstest.Require(t)
 	t.Parallel()
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$",
@@ -50,11 +51,13 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 	inOwnNamespaces(t, func(dir string) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
+
 		s, names := &site{T: t, ctx: ctx}, []string{"n1", "n2", "n3"}
 		for _, name := range names {
 			s.must(os.Mkdir(filepath.Join(dir, name), 0o700))
 			s.must(syscall.Mount("tmpfs", filepath.Join(dir, name), "tmpfs", 0, "size=48m,mode=700"))
 		}
+
 		c, err := cluster.Local(ctx, cluster.LocalConfig{Dir: dir, Node: cluster.Config{
 			Run:      cluster.Processes{}.Run,
 			Failover: 20 * time.Second,
@@ -62,14 +65,17 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 			// The default, which Local leaves out.
 			Tune: func(p *cluster.Parts) { p.Pressure = &cluster.PressureConfig{} },
 		}})
+
 		s.must(err)
 		defer func() {
 			if err := c.Close(); err != nil || t.Failed() {
 				t.Error(err, "\n", s.log.String())
 			}
 		}()
+
 		s.nodes = map[string]*cluster.Node{"n1": c.Node("n1")}
 		n1, bystanders := c.Node("n1"), map[string]workload.PodStatus{}
+
 		// The scripts end with the test's directory, so they do not outlive a test that is killed.
 		put := func(name, node, script string) {
 			s.stored(n1.Pods.Put(ctx, "default/"+name+"-"+node, workload.Pod{
@@ -77,11 +83,13 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 				NodeSelector: clusterparts.Labels{clusterparts.LabelHostname: node},
 			}))
 		}
+
 		for _, name := range names {
 			put("bystander", name, `while [ -d "$TEST" ]; do echo alive; sleep 0.2; done`)
 			put("hog", name,
 				`while [ -d "$TEST" ]; do [ -e "$TEST/begin" ] && { cat /dev/zero >>junk || : >"$TEST/full-$NODE_NAME"; }; sleep 0.05; done`)
 		}
+
 		for _, name := range names {
 			bystanders[name] = s.awaitReady("bystander-" + name).Status
 			s.awaitReady("hog-" + name)
@@ -97,6 +105,7 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 			}
 			return nil
 		})
+
 		writeThroughEach := func() {
 			for _, name := range names {
 				// Together more than the log has allocated.
@@ -104,6 +113,7 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 				s.must(err)
 			}
 		}
+
 		writeThroughEach()
 		for _, name := range names {
 			s.eventually("the pod on "+name+" is evicted", func() error {
@@ -113,6 +123,7 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 				}
 				return err
 			})
+
 			// The scheduler soon replaces the message in the pod's row.
 			if events := c.Node(name).Events(); !slices.ContainsFunc(events, func(e cluster.Event) bool {
 				return strings.Contains(e.Message, "pod is evicted pod=default/hog-"+name) &&
@@ -121,6 +132,7 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 				t.Errorf("%s gives no reason: %+v", name, events)
 			}
 		}
+
 		writeThroughEach()
 
 		for _, name := range names {
@@ -128,11 +140,13 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 			s.must(n.Err())
 			row, err := n.Pods.Get(ctx, "default/bystander-"+name)
 			s.must(err)
+
 			now := row.Value.Status
 			if !now.Ready || now.Restarts > 0 || now.Placement != bystanders[name].Placement ||
 				n.Stats().Evictions != 1 {
 				t.Errorf("%s has evicted %d pods, and its bystander is %+v", name, n.Stats().Evictions, now)
 			}
+
 			var disk syscall.Statfs_t
 			s.must(syscall.Statfs(filepath.Join(dir, name), &disk))
 			if disk.Bavail < disk.Blocks/2 {

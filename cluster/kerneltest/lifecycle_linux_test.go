@@ -37,6 +37,7 @@ func TestRestartUnderPods(t *testing.T) {
 		FamilyPolicy: clusterparts.RequireDualStack,
 		Ports:        []clusterparts.ServicePort{{Port: inboxPort, Protocol: clusterparts.UDP}},
 	}))
+
 	s.settle()
 	service, err := n1.Services.Get(s.ctx, "default/far")
 	s.must(err)
@@ -46,6 +47,7 @@ func TestRestartUnderPods(t *testing.T) {
 	var sender sync.WaitGroup
 	defer sender.Wait()
 	defer stop()
+
 	sent := 0
 	sender.Go(func() {
 		for ; sending.Err() == nil; time.Sleep(5 * time.Millisecond) {
@@ -56,6 +58,7 @@ func TestRestartUnderPods(t *testing.T) {
 			sent++
 		}
 	})
+
 	for round, end := range []func(*cluster.Node) error{
 		(*cluster.Node).Close,
 		func(n *cluster.Node) error { return n.Shutdown(s.ctx) },
@@ -68,6 +71,7 @@ func TestRestartUnderPods(t *testing.T) {
 			s.mu.Unlock()
 			doomed.stop()
 		}
+
 		s.startNodes("n2")
 		s.eventually("the pods run again", func() error {
 			got := int(web.resumed.Load() + client.resumed.Load())
@@ -76,8 +80,10 @@ func TestRestartUnderPods(t *testing.T) {
 			}
 			return nil
 		})
+
 		s.expectAnswer(stranger.sockets, doomed.echoAddr(round), "doomed", stranger.Status.Addrs[round])
 	}
+
 	stop()
 	sender.Wait()
 	s.awaitDatagrams(atWeb, "client", sent)
@@ -96,24 +102,29 @@ func (s *site) describeKernel(name string) (lines []string) {
 			links, linkErr := h.LinkList()
 			addrs, addrErr := h.AddrList(nil, netlink.FAMILY_ALL)
 			routes, routeErr := h.RouteList(nil, netlink.FAMILY_ALL)
+
 			lines = nil
 			for _, l := range links {
 				lines = append(lines, "link "+l.Attrs().Name)
 			}
+
 			for _, a := range addrs {
 				if !a.IP.IsLinkLocalUnicast() || a.IP.To4() != nil {
 					// The uplink's comes when the kernel gets round to it.
 					lines = append(lines, fmt.Sprint("address ", a.IPNet))
 				}
 			}
+
 			for _, r := range routes {
 				if r.Protocol != unix.RTPROT_KERNEL {
 					lines = append(lines, fmt.Sprint("route ", r.Dst, " via ", r.Gw))
 				}
 			}
+
 			return errors.Join(linkErr, addrErr, routeErr)
 		})
 	})
+
 	for _, table := range []string{nft.ProxyTable, nft.PolicyTable, "clusterparts-pods"} {
 		c, err := nft.Open(nft.Config{NetNS: host.Path(), Table: table})
 		s.must(err)
@@ -123,6 +134,7 @@ func (s *site) describeKernel(name string) (lines []string) {
 			lines = append(lines, "table "+table)
 		}
 	}
+
 	slices.Sort(lines)
 	return lines
 }
@@ -145,10 +157,12 @@ func TestRepair(t *testing.T) {
 	host.SetSysctl("net.ipv6.conf."+uplink+".keep_addr_on_down", "1")
 	s.startNodes("n1", "n2")
 	web, client := s.startPod("web", "n1", "web"), s.startPod("client", "n2", "client")
+
 	vips, before := s.putService("web").VIPs, s.describeKernel("n2")
 	podLink := strings.TrimPrefix(before[slices.IndexFunc(before, func(l string) bool {
 		return strings.HasPrefix(l, "link cpod")
 	})], "link ")
+
 	for name, damage := range map[string]func() error{
 		"routes flushed": func() error {
 			return host.WithNetlink(func(h *netlink.Handle) error {
@@ -194,6 +208,7 @@ func TestLeave(t *testing.T) {
 	if slices.Equal(s.describeKernel("n2"), without["n2"]) {
 		t.Error("n2 has no route to n3")
 	}
+
 	s.must(s.nodes["n2"].Shutdown(s.ctx))
 	s.must(s.nodes["n3"].Leave(s.ctx))
 	if got := s.describeKernel("n3"); !slices.Equal(got, untouched) {
@@ -202,6 +217,7 @@ func TestLeave(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(s.dir, "n3", "resolv.conf")); err == nil {
 		t.Error("resolv.conf is left")
 	}
+
 	s.startNodes("n2")
 	for name, want := range without {
 		s.awaitKernel(name, want)
@@ -218,11 +234,13 @@ func TestUnroutableNodes(t *testing.T) {
 	n3.Route("default", "192.168.1.100")
 	n1.Route("default", s.machineAddrs(worldHost)[0].String())
 	n2.Route("default", s.machineAddrs(worldHost)[0].String())
+
 	s.configure = func(c *cluster.Config) {
 		if c.Name == "n3" {
 			c.Listen = "192.168.1.3:7000"
 		}
 	}
+
 	s.startNodes("n1", "n2", "n3")
 	near, far := s.startPod("near", "n1", "a"), s.startPod("far", "n3", "a")
 	router.Route(s.prefixesOf("n1")[0].String(), s.machineAddrs(1)[0].String())
@@ -231,6 +249,7 @@ func TestUnroutableNodes(t *testing.T) {
 	before := s.describeKernel("n1")
 	s.must(n1.RemoveLink("cpnode"))
 	s.awaitKernel("n1", before)
+
 	for node, reason := range map[string]string{
 		"node=n2": "no address of that family",
 		"node=n3": "192.168.1.3 is not on a link",
@@ -249,6 +268,7 @@ func TestWatchOnly(t *testing.T) {
 			c.Run, c.Tune = nil, func(p *cluster.Parts) { p.WatchOnly = true }
 		}
 	}
+
 	s.startNodes("n1")
 	s.startPod("web", "n1", "web")
 	vip := s.putService("web").VIPs[0]
@@ -267,11 +287,13 @@ func TestOpenFails(t *testing.T) {
 			t.Errorf("NetNS %s: %v", path, err)
 		}
 	}
+
 	taken, err := s.host("n1").ListenPacket(s.ctx, "udp", ":53")
 	s.must(err)
 	if _, err := cluster.Open(s.nodeConfig("n1")); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("with port 53 taken: %v", err)
 	}
+
 	taken.Close()
 	if !slices.Equal(s.describeKernel("n1"), before) {
 		t.Errorf("an Open that failed has left %q", s.describeKernel("n1"))
@@ -303,9 +325,11 @@ func openUnprivileged(dir string) (status int) {
 		PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces},
 		Tune:       func(p *cluster.Parts) { p.Forward = nil },
 	})
+
 	fmt.Println(err)
 	if !errors.Is(err, os.ErrPermission) || !strings.Contains(err.Error(), "Namespaces") {
 		return 1
 	}
+
 	return 0
 }

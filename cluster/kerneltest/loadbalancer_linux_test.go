@@ -18,6 +18,7 @@ func TestAnotherNodeTakesOverALoadBalancersAddress(t *testing.T) {
 			c.Addons = []cluster.Addon{loadbalancer.Addon(loadbalancer.Config{Pool: pool})}
 		}
 	}
+
 	s.startNodes("n1", "n2", "n3")
 	s.startPod("web", "n1", "web")
 	n, world := s.nodes["n1"], s.host("world")
@@ -27,6 +28,7 @@ func TestAnotherNodeTakesOverALoadBalancersAddress(t *testing.T) {
 		FamilyPolicy: clusterparts.RequireDualStack,
 		Ports:        []clusterparts.ServicePort{{Port: 80, TargetPort: 8080}},
 	}))
+
 	awaitAnnouncer := func(other string) (status loadbalancer.Status) {
 		s.eventually("a node announces it", func() error {
 			row, err := loadbalancer.Statuses(n.Store).Get(s.ctx, "default/web")
@@ -36,11 +38,14 @@ func TestAnotherNodeTakesOverALoadBalancersAddress(t *testing.T) {
 			}
 			return err
 		})
+
 		for _, addr := range status.Addrs {
 			s.awaitAnswer(world, netip.AddrPortFrom(addr, 80))
 		}
+
 		return status
 	}
+
 	first := awaitAnnouncer("")
 	s.must(s.nodes[first.Node].Shutdown(s.ctx))
 	s.hosts[first.Node].SetSysctl("net.ipv4.ip_forward", "0") // its rules outlive its program

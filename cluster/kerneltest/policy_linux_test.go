@@ -41,6 +41,7 @@ func (s *site) admitAllBut(server, client string) {
 			},
 		},
 	}))
+
 	s.settle()
 }
 
@@ -53,6 +54,7 @@ func TestFirstPacket(t *testing.T) {
 	s.admitOnly("closed", "permitted")
 	s.admitAllBut("open", "forbidden")
 	servers := []*pod{s.startPod("closed", "n2", "closed"), s.startPod("open", "n2", "open")}
+
 	flusher := s.startPod("flusher", "n1", "permitted")
 	inboxes := []*inbox{s.openInbox(servers[0].sockets), s.openInbox(servers[1].sockets)}
 	flush := func() {
@@ -62,20 +64,24 @@ func TestFirstPacket(t *testing.T) {
 			}
 		}
 	}
+
 	flush() // the machines now know each other's hardware addresses, and reorder nothing
 	s.started = func(p *pod) {
 		for _, addr := range slices.Concat(servers[0].Status.Addrs, servers[1].Status.Addrs) {
 			s.sendDatagram(p.sockets, addr, p.Name)
 		}
 	}
+
 	delay.Store(int64(100 * time.Millisecond))
 	apps := []string{"permitted", "forbidden"}
 	for i := range 2 * each {
 		s.stored(s.nodes["n1"].Pods.Put(s.ctx, fmt.Sprint("default/", apps[i%2], i), podOn("n1", apps[i%2])))
 	}
+
 	for i := range 2 * each {
 		s.awaitReady(fmt.Sprint(apps[i%2], i))
 	}
+
 	delay.Store(0)
 	flush()
 	for i, in := range inboxes {
@@ -96,10 +102,12 @@ func TestAddressGivenAgain(t *testing.T) {
 	s.admitOnly("server", "permitted")
 	s.admitOnly("forbidden", "permitted")
 	server, former := s.startPod("server", "n2", "server"), s.startPod("former", "n1", "permitted")
+
 	var flusher *pod
 	for i := range 4 { // they take the other addresses
 		flusher = s.startPod(fmt.Sprint("filler", i), "n1", "permitted")
 	}
+
 	atServer, atFormer := s.openInbox(server.sockets), s.openInbox(former.sockets)
 	var flows []net.Conn
 	for _, addr := range former.Status.Addrs {
@@ -109,6 +117,7 @@ func TestAddressGivenAgain(t *testing.T) {
 		io.WriteString(c, "flow")
 		flows = append(flows, c)
 	}
+
 	s.awaitDatagrams(atFormer, "flow", 2)
 
 	s.started = func(p *pod) {
@@ -116,12 +125,15 @@ func TestAddressGivenAgain(t *testing.T) {
 			s.sendDatagram(p.sockets, addr, p.Name)
 		}
 	}
+
 	delay.Store(int64(100 * time.Millisecond))
 	s.stored(s.nodes["n1"].Pods.Delete(s.ctx, former.Key()))
+
 	heir := s.startPod("heir", "n1", "forbidden")
 	if !slices.Equal(heir.Status.Addrs, former.Status.Addrs) {
 		t.Fatalf("the new pod has %v, the former had %v", heir.Status.Addrs, former.Status.Addrs)
 	}
+
 	atHeir := s.openInbox(heir.sockets)
 	for i, c := range flows {
 		_, err := io.WriteString(c, "flow")
@@ -129,6 +141,7 @@ func TestAddressGivenAgain(t *testing.T) {
 		s.flushInbox(atHeir, flusher.sockets, heir.Status.Addrs[i])
 		s.flushInbox(atServer, flusher.sockets, server.Status.Addrs[i])
 	}
+
 	if sent, got := atServer.countPrefix("heir"), atHeir.countPrefix("flow"); sent+got > 0 {
 		t.Errorf("as its predecessor, the new pod has sent %d packets and got %d", sent, got)
 	}
@@ -139,11 +152,13 @@ func TestOnlyKnownAddressesPass(t *testing.T) {
 	s := newSite(t, dualStack)
 	linger := make(chan struct{})
 	defer close(linger)
+
 	s.started = func(p *pod) { p.linger = linger }
 	s.startNodes("n1", "n2")
 	s.admitOnly("server", "permitted")
 	server := s.startPod("server", "n1", "server")
 	permitted := s.startPod("permitted", "n2", "permitted")
+
 	stranger := s.startPod("stranger", "n1", "x")
 	in := s.openInbox(server.sockets)
 	for i, borrowed := range permitted.Status.Addrs {
@@ -155,6 +170,7 @@ func TestOnlyKnownAddressesPass(t *testing.T) {
 		s.must(errors.Join(err, c.Close()))
 		s.flushInbox(in, permitted.sockets, server.Status.Addrs[i])
 	}
+
 	if got := in.countPrefix("forged"); got > 0 {
 		t.Errorf("%d packets with a forged source have arrived", got)
 	}
@@ -163,6 +179,7 @@ func TestOnlyKnownAddressesPass(t *testing.T) {
 		tx.Delete(workload.Prefix + "pods/" + server.Key())
 		return nil
 	})
+
 	s.must(err)
 	s.settle()
 	for i := range dualStack {

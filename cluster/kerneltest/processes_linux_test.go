@@ -22,17 +22,20 @@ const relayArg = "relay"
 func relayAnswers(service string) (status int) {
 	ctx, cancel := context.WithTimeout(context.Background(), siteLimit) // it must not outlive a test that has failed
 	defer cancel()
+
 	l, err := net.Listen("tcp", ":"+os.Getenv("PORT"))
 	if err != nil {
 		fmt.Println(err)
 		return 1
 	}
+
 	context.AfterFunc(ctx, func() { l.Close() })
 	for c, err := l.Accept(); err == nil; c, err = l.Accept() {
 		answer, err := fetchAnswer(ctx, &net.Dialer{}, service)
 		fmt.Fprintln(c, os.Getpid(), answer, err)
 		c.Close()
 	}
+
 	return 1
 }
 
@@ -42,6 +45,7 @@ func TestProcess(t *testing.T) {
 	if _, err := os.Stat("/etc/resolv.conf"); err != nil {
 		t.Skip("there is no file to mount the pod's resolv.conf on:", err)
 	}
+
 	s := newSite(t, ipv4)
 	var resumed atomic.Bool
 	s.configure = func(c *cluster.Config) {
@@ -52,6 +56,7 @@ func TestProcess(t *testing.T) {
 			}
 		}
 	}
+
 	s.startNodes("n1", "n2")
 	web := s.startPod("web", "n1", "web")
 	s.putService("web")
@@ -60,6 +65,7 @@ func TestProcess(t *testing.T) {
 	n1, relay := s.nodes["n1"], podOn("n2", "relay")
 	relay.Command = []string{self, relayArg, "web:8000"}
 	s.stored(n1.Pods.Put(s.ctx, "default/relay", relay))
+
 	addr := s.awaitReady("relay").Status.Addrs[0]
 	ask := func() string {
 		ctx, cancel := context.WithTimeout(s.ctx, 30*time.Second)
@@ -70,6 +76,7 @@ func TestProcess(t *testing.T) {
 		}
 		return answer
 	}
+
 	first, pid := ask(), 0
 	fmt.Sscan(first, &pid)
 	if first != fmt.Sprintln(pid, "web", addr, nil) {
@@ -84,6 +91,7 @@ func TestProcess(t *testing.T) {
 		}
 		return nil
 	})
+
 	if again := ask(); again != first || s.awaitReady("relay").Status.Restarts > 0 {
 		t.Errorf("after the restart the process answers %q, before %q", again, first)
 	}

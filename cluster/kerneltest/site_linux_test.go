@@ -72,8 +72,10 @@ func newSite(t *testing.T, families []netip.Prefix) *site {
 	t.Parallel()
 	sites <- struct{}{}
 	t.Cleanup(func() { <-sites })
+
 	ctx, cancel := context.WithTimeout(context.Background(), siteLimit)
 	t.Cleanup(cancel)
+
 	s := &site{
 		T:        t,
 		ctx:      ctx,
@@ -83,12 +85,14 @@ func newSite(t *testing.T, families []netip.Prefix) *site {
 		nodes:    map[string]*cluster.Node{},
 		pods:     map[string]*pod{},
 	}
+
 	s.hosts = map[string]*nstest.Host{uplink: s.net.Switch(uplink)}
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(s.log.String())
 		}
 	})
+
 	return s
 }
 
@@ -103,6 +107,7 @@ func (s *site) host(name string) *nstest.Host {
 		s.net.Link(s.hosts[uplink], s.hosts[name], addrs...)
 		s.Cleanup(s.stopAll) // before the machine goes
 	}
+
 	return s.hosts[name]
 }
 
@@ -151,9 +156,11 @@ func (s *site) nodeConfig(name string) cluster.Config {
 	if name != "n1" {
 		cfg.Join, cfg.Learner = []string{listen(1)}, true
 	}
+
 	if s.configure != nil {
 		s.configure(&cfg)
 	}
+
 	tune := cfg.Tune
 	cfg.Tune = func(p *cluster.Parts) {
 		if p.Forward != nil {
@@ -163,6 +170,7 @@ func (s *site) nodeConfig(name string) cluster.Config {
 			tune(p)
 		}
 	}
+
 	return cfg
 }
 
@@ -174,9 +182,11 @@ func (s *site) startNodes(names ...string) {
 		s.must(err)
 		s.nodes[name] = n
 	}
+
 	for _, name := range names {
 		s.must(s.nodes[name].WaitReady(s.ctx))
 	}
+
 	s.settle()
 }
 
@@ -227,6 +237,7 @@ func (s *site) awaitReady(name string) (p workload.Pod) {
 		}
 		return err
 	})
+
 	return p
 }
 
@@ -246,6 +257,7 @@ func (s *site) putService(app string) clusterparts.Service {
 		FamilyPolicy: clusterparts.PreferDualStack,
 		Ports:        []clusterparts.ServicePort{{Name: "echo", Port: 8000, TargetPort: 8080}},
 	}))
+
 	s.settle()
 	row, err := n.Services.Get(s.ctx, "default/"+app)
 	s.must(err)
@@ -285,6 +297,7 @@ func (s *site) runPod(ctx context.Context, r cluster.Running) (err error) {
 			return err
 		}
 	}
+
 	<-ctx.Done()
 	if errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
 		return cluster.ErrDetached
@@ -292,9 +305,11 @@ func (s *site) runPod(ctx context.Context, r cluster.Running) (err error) {
 	if p.linger != nil {
 		<-p.linger
 	}
+
 	s.mu.Lock()
 	delete(s.pods, r.Name)
 	s.mu.Unlock()
+
 	p.stop()
 	return nil
 }
@@ -309,15 +324,19 @@ func (s *site) launchPod(r cluster.Running) (p *pod, err error) {
 		}
 		p.sockets, address = p.ns, ":8080"
 	}
+
 	if s.started != nil {
 		s.started(p)
 	}
+
 	s.mu.Lock() // before it can be found ready
 	defer s.mu.Unlock()
+
 	p.listener, err = p.sockets.Listen(s.ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
+
 	p.served.Go(func() { serveNameAndClient(p.listener, r.Name) })
 	s.pods[r.Name] = p
 	return p, nil
@@ -404,8 +423,10 @@ func (s *site) openInbox(at clusterparts.Network) *inbox {
 		s.Error(err)
 		return &inbox{}
 	}
+
 	in, done := &inbox{}, make(chan struct{})
 	s.Cleanup(func() { c.Close(); <-done })
+
 	go func() {
 		defer close(done)
 		for buf := make([]byte, 100); ; {
@@ -419,6 +440,7 @@ func (s *site) openInbox(at clusterparts.Network) *inbox {
 			in.mu.Unlock()
 		}
 	}()
+
 	return in
 }
 
@@ -503,6 +525,7 @@ func (s *site) slowDown(name string) *atomic.Int64 {
 			c.PodNetwork.Network, c.Network = c.Network, slowNetwork{c.Network, delay}
 		}
 	}
+
 	return delay
 }
 

@@ -55,6 +55,7 @@ func (s *site) answerAsMachine(name, address string) (stop func()) {
 func TestNamesWhileTheNodeProcessIsAway(t *testing.T) {
 	s := newSite(t, dualStack)
 	s.startNodes("n1", "n2")
+
 	client, vips := s.startPod("client", "n2", "client"), s.putService("web").VIPs
 	resolves := func() {
 		t.Helper()
@@ -62,9 +63,11 @@ func TestNamesWhileTheNodeProcessIsAway(t *testing.T) {
 			s.checkClusterNames(client, family, vips)
 		}
 	}
+
 	s.must(s.nodes["n2"].Shutdown(s.ctx))
 	resolves()
 	s.startNodes("n2")
+
 	s.eventually("n2 answers itself", func() error {
 		resolves()
 		if s.nodes["n2"].DNS.Stats().UDP == 0 {
@@ -85,14 +88,17 @@ func TestHostPorts(t *testing.T) {
 		{Port: 81},
 		{Port: 82, IP: netip.MustParseAddr("127.0.0.1")},
 	}
+
 	p.PortMappings = []workload.PortMapping{{Host: 81, Pod: 8080}, {Host: 82, Pod: 8080}}
 	world := s.host("world")
 	early, err := world.DialContext(s.ctx, "udp", netip.AddrPortFrom(s.machineAddrs(1)[0], inboxPort).String())
 	s.must(err)
 	defer early.Close()
+
 	fmt.Fprint(early, "it leaves a flow that is not translated")
 	s.stored(s.nodes["n1"].Pods.Put(s.ctx, "default/web", p))
 	s.awaitReady("web")
+
 	web := s.runningPod("web")
 	for i, addr := range s.machineAddrs(1) {
 		port := netip.AddrPortFrom(addr, 8080)
@@ -101,10 +107,12 @@ func TestHostPorts(t *testing.T) {
 		s.expectAnswer(s.host("n1"), port, "web", netip.Addr{})
 		s.expectAnswer(web.sockets, port, "web", netip.Addr{})
 	}
+
 	s.expectAnswer(s.host("n1"), "127.0.0.1:82", "web", netip.Addr{})
 	if got, err := fetchAnswer(s.ctx, world, netip.AddrPortFrom(s.machineAddrs(1)[0], 82)); err == nil {
 		t.Errorf("a port at the loopback address answers the world with %q", got)
 	}
+
 	in := s.openInbox(web.sockets)
 	s.eventually("the flow leads to the pod", func() error {
 		fmt.Fprint(early, "later")
@@ -113,8 +121,10 @@ func TestHostPorts(t *testing.T) {
 		}
 		return nil
 	})
+
 	s.stored(s.nodes["n1"].Pods.Delete(s.ctx, "default/web"))
 	defer s.answerAsMachine("n1", ":8080")()
+
 	s.eventually("the port is the machine's again", func() error {
 		ctx, cancel := context.WithTimeout(s.ctx, siteLimit/1000)
 		defer cancel()
@@ -138,6 +148,7 @@ func TestMachineBecomesNoRouter(t *testing.T) {
 			world.Route("default", s.machineAddrs(2)[0].String())
 			machine.SetSysctl("net.ipv4.ip_forward", map[bool]string{false: "0", true: "1"}[wasRouter])
 			defer s.answerAsMachine("other", ":80")()
+
 			expectRouting := func() {
 				t.Helper()
 				if other := netip.MustParseAddrPort("192.168.7.2:80"); wasRouter {
@@ -146,6 +157,7 @@ func TestMachineBecomesNoRouter(t *testing.T) {
 					s.expectSilence(world, other)
 				}
 			}
+
 			s.startNodes("n1", "n2")
 			expectRouting()
 			s.must(s.nodes["n2"].Close())
@@ -176,6 +188,7 @@ func TestFirewallOnInputIsReported(t *testing.T) {
 	)
 	s.startNodes("n1")
 	s.awaitTrouble("n1", state.HostMisconfigured, "inet host in drops")
+
 	row, _ := s.nodes["n1"].Nodes.Get(s.ctx, "n1")
 	if strings.Contains(row.Value.Status.Warnings[state.HostMisconfigured], "inet fine") {
 		t.Errorf("a chain that accepts the pods is a trouble: %v", row.Value.Status.Warnings)
@@ -190,11 +203,13 @@ func TestUnreachablePodsAreReported(t *testing.T) {
 	s.net.Link(router, n3, "192.168.1.100/24", "192.168.1.3/24")
 	n3.Route("default", "192.168.1.100")
 	n1.Route("default", s.machineAddrs(worldHost)[0].String())
+
 	s.configure = func(c *cluster.Config) {
 		if c.Name == "n3" {
 			c.Listen = "192.168.1.3:7000"
 		}
 	}
+
 	s.startNodes("n1", "n3")
 	s.startPod("far", "n3", "web")
 	s.putService("web")
@@ -209,6 +224,7 @@ func TestShadowedServiceIsReported(t *testing.T) {
 	s.configure = func(c *cluster.Config) { c.PodNetwork = cluster.PodNetwork{Mode: cluster.SharedAddress} }
 	stop := s.answerAsMachine("n1", ":8000")
 	defer stop()
+
 	s.startNodes("n1")
 	s.startPod("web", "n1", "web")
 	s.putService("web")

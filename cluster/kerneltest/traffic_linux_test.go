@@ -35,6 +35,7 @@ func TestTraffic(t *testing.T) {
 			if name == "IPv6 first" && scale.Factor() < 1 {
 				t.Skip("it runs at scale 1")
 			}
+
 			s := newSite(t, families)
 			switch name {
 			case "both":
@@ -47,26 +48,31 @@ func TestTraffic(t *testing.T) {
 					}
 				}
 			}
+
 			s.startNodes("n1", "n2")
 			web := s.startPod("web", "n1", "web")
 			near := s.startPod("near", "n1", "client")
 			far := s.startPod("far", "n2", "client")
+
 			service := s.putService("web")
 			if len(service.VIPs) != len(families) {
 				t.Fatalf("virtual IPs %v", service.VIPs)
 			}
+
 			n1, n2, world := s.host("n1"), s.host("n2"), s.host("world")
 			for i := range families {
 				vip := netip.AddrPortFrom(service.VIPs[i], 8000)
 				nodePort := func(node int) netip.AddrPort {
 					return netip.AddrPortFrom(s.machineAddrs(node)[i], service.Ports[0].NodePort)
 				}
+
 				for _, client := range []*pod{near, far} {
 					for _, to := range []netip.AddrPort{web.echoAddr(i), vip, nodePort(1)} {
 						s.expectAnswer(client.sockets, to, "web", client.Status.Addrs[i])
 					}
 					s.checkClusterNames(client, i, service.VIPs)
 				}
+
 				s.expectAnswer(web.sockets, far.echoAddr(i), "far", web.Status.Addrs[i])
 				s.expectAnswer(web.sockets, vip, "web", netip.Addr{})
 				s.expectAnswer(n1, vip, "web", netip.Addr{})
@@ -79,9 +85,11 @@ func TestTraffic(t *testing.T) {
 					t.Errorf("an unused address of the node's own prefix: %v", err)
 				}
 			}
+
 			if len(families) == 1 { // the Dialer takes either
 				s.expectAnswer(far.Network, "web.default:echo", "web", far.Status.Addrs[0])
 			}
+
 			s.expectAnswer(s.nodes["n2"].Dialer, "web.default:echo", "web", netip.Addr{})
 			warned := s.log.countLines("level=WARN", "no resolver")
 			if warned != 2 || s.log.countLines("no route to the pods") > 0 {
@@ -119,12 +127,14 @@ func (s *site) resolverFor(node string, from dialer, family int) *net.Resolver {
 	s.Helper()
 	text, err := os.ReadFile(filepath.Join(s.dir, node, "resolv.conf"))
 	s.must(err)
+
 	lines := strings.Split(string(text), "\n")
 	if !slices.Equal(lines[len(s.families):], []string{
 		"search svc.cluster.local cluster.local", "options ndots:5", "",
 	}) {
 		s.Fatalf("resolv.conf:\n%s", text)
 	}
+
 	server := net.JoinHostPort(strings.TrimPrefix(lines[family], "nameserver "), "53")
 	return &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return from.DialContext(ctx, network, server)
@@ -163,8 +173,10 @@ func TestLeavingTheCluster(t *testing.T) {
 		Network: world,
 		Routes:  map[string]dns.Source{"example.test.": zone},
 	})
+
 	s.must(err)
 	defer upstream.Close()
+
 	s.must(os.WriteFile(filepath.Join(s.dir, "resolv.conf"), fmt.Appendln(nil, "nameserver", outside[0]), 0o644))
 	for _, name := range []string{"world", "n2"} {
 		l, err := s.host(name).Listen(s.ctx, "tcp", ":80")
@@ -175,6 +187,7 @@ func TestLeavingTheCluster(t *testing.T) {
 
 	s.configure = func(c *cluster.Config) { c.PodNetwork.Masquerade = c.Name == "n1" }
 	s.startNodes("n1", "n2")
+
 	masked, plain := s.startPod("masked", "n1", "a"), s.startPod("plain", "n2", "a")
 	for i := range dualStack {
 		s.expectAnswer(masked.sockets, netip.AddrPortFrom(outside[i], 80), "world", s.machineAddrs(1)[i])
@@ -187,6 +200,7 @@ func TestLeavingTheCluster(t *testing.T) {
 			t.Errorf("a pod resolves an outside name to %v, %v", got, err)
 		}
 	}
+
 	world.Route("169.254.0.0/16", s.machineAddrs(1)[0].String())
 	if got, err := s.lookUp(s.resolverFor("n1", world, 0), "www.example.test.", outside[0]); err == nil {
 		t.Errorf("a host outside the cluster has used the node's resolver: %v", got)
@@ -215,6 +229,7 @@ func TestSettingsOfTheUplink(t *testing.T) {
 	s.must(host.WithNetlink(func(h *netlink.Handle) error {
 		return h.LinkSetMTU(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: uplink}}, 1400)
 	}))
+
 	s.startNodes("n1")
 	s.must(s.startPod("web", "n1", "web").ns.Do(func() error {
 		eth0, err := net.InterfaceByName("eth0")
@@ -223,6 +238,7 @@ func TestSettingsOfTheUplink(t *testing.T) {
 		}
 		return err
 	}))
+
 	s.must(host.Do(func() error {
 		accept, err := os.ReadFile("/proc/sys/net/ipv6/conf/" + uplink + "/accept_ra")
 		if string(accept) != "2\n" {
@@ -243,6 +259,7 @@ func TestSharedAddress(t *testing.T) {
 	if web.Addr("").Addr() != s.machineAddrs(1)[0] || web.Addr("") == other.Addr("") {
 		t.Errorf("two pods of n1 are at %v and %v", web.Addr(""), other.Addr(""))
 	}
+
 	service, n2 := s.putService("web"), s.machineAddrs(2)[0]
 	s.expectAnswer(client.Network, "web.default:echo", "web", n2)
 	s.expectAnswer(s.host("n2"), netip.AddrPortFrom(service.VIPs[0], 8000), "web", n2)

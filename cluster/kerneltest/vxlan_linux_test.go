@@ -32,11 +32,13 @@ func (s *site) spanSubnets(change func(*cluster.Config)) (far []netip.Addr) {
 	router.Nft("table inet cloud { chain sources { type filter hook forward priority 0; fib saddr . iif oif missing drop; }; }")
 	s.must(n3.RemoveLink(uplink))
 	s.net.Link(router, n3)
+
 	for i, near := range s.machineAddrs(worldHost) {
 		format, bits := "192.168.1.%d", "/24"
 		if near.Is6() {
 			format, bits = "fd00:192:168:1::%d", "/120"
 		}
+
 		far = append(far, netip.MustParseAddr(fmt.Sprintf(format, 3)))
 		router.Addr("n3", fmt.Sprintf(format, worldHost)+bits)
 		n3.Addr("world", far[i].String()+bits)
@@ -45,9 +47,11 @@ func (s *site) spanSubnets(change func(*cluster.Config)) (far []netip.Addr) {
 		s.host("n1").Route(everything, near.String())
 		s.host("n2").Route(everything, near.String())
 	}
+
 	for _, name := range []string{"n1", "n2", "n3"} {
 		s.host(name).SetSysctl("net.ipv4.conf.all.rp_filter", "1") // so an answer must take the way of its question
 	}
+
 	s.configure = func(c *cluster.Config) {
 		c.PodNetwork.VXLAN.Mode = cluster.VXLANCrossSubnet
 		if c.Name == "n3" {
@@ -57,6 +61,7 @@ func (s *site) spanSubnets(change func(*cluster.Config)) (far []netip.Addr) {
 			change(c)
 		}
 	}
+
 	return far
 }
 
@@ -73,6 +78,7 @@ func (s *site) linkTowards(from string, to netip.Addr) (name string) {
 		}
 		return err
 	}))
+
 	return name
 }
 
@@ -82,6 +88,7 @@ func (s *site) expectBulk(from, to *pod, family int) {
 	l, err := to.sockets.Listen(s.ctx, "tcp", ":0")
 	s.must(err)
 	defer l.Close()
+
 	sent := bytes.Repeat([]byte("0123456789"), 20_000)
 	go func() {
 		if c, err := l.Accept(); err == nil {
@@ -89,10 +96,12 @@ func (s *site) expectBulk(from, to *pod, family int) {
 			c.Close()
 		}
 	}()
+
 	c, err := from.sockets.DialContext(s.ctx,
 		"tcp", netip.AddrPortFrom(to.Status.Addrs[family], uint16(l.Addr().(*net.TCPAddr).Port)).String())
 	s.must(err)
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(time.Minute))
 	go c.Write(sent)
 	if got, err := io.ReadAll(c); !bytes.Equal(got, sent) {
@@ -134,9 +143,11 @@ func TestPodsAcrossSubnets(t *testing.T) {
 				cfg.PodNetwork.MTU = c.pathMTU
 				cfg.PodNetwork.Masquerade = name == "both"
 			})
+
 			s.startNodes("n1", "n2", "n3")
 			web := s.startPod("web", "n1", "web")
 			near := s.startPod("near", "n2", "client")
+
 			far := s.startPod("far", "n3", "client")
 			service := s.putService("web")
 			for i := range dualStack {
@@ -150,15 +161,18 @@ func TestPodsAcrossSubnets(t *testing.T) {
 				s.expectAnswer(s.host("n3"), vip, "web", netip.Addr{})
 				s.expectBulk(far, web, i)
 			}
+
 			l, err := s.host("n3").Listen(s.ctx, "tcp", ":80")
 			s.must(err)
 			defer l.Close()
+
 			go serveNameAndClient(l, "n3")
 			for i, addr := range farMachine {
 				s.expectAnswer(web.sockets, netip.AddrPortFrom(addr, 80), "n3", s.machineAddrs(1)[i])
 				s.expectAnswer(s.host("world"), netip.AddrPortFrom(addr, service.Ports[0].NodePort),
 					"web", netip.Addr{})
 			}
+
 			// Neighbours need the tunnel only for a family that their machines lack.
 			if link := s.linkTowards("n2", web.Status.Addrs[0]); (link == uplink) != (name == "both") {
 				t.Errorf("n2 reaches its neighbour's pods through %s", link)
@@ -203,6 +217,7 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 	s.stored(s.nodes["n1"].Pods.Put(s.ctx, "default/thief", thief))
 	s.awaitReady("thief")
 	s.admitOnly("db", "client")
+
 	var mac net.HardwareAddr
 	s.must(s.host("n3").WithNetlink(func(h *netlink.Handle) error {
 		link, err := h.LinkByName("cpnode-vx")
@@ -211,9 +226,11 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 		}
 		return err
 	}))
+
 	in := s.openInbox(db.sockets)
 	s.flushInbox(in, client.sockets, db.Status.Addrs[0]) // so all neighbours are known, and packets stay in order
 	s.sendDatagram(other.sockets, db.Status.Addrs[0], "refused: another pod")
+
 	for _, sender := range []struct {
 		text string
 		from clusterparts.Network
@@ -228,6 +245,7 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 		_, err = c.Write(tunnelled(mac, client.Status.Addrs[0], db.Status.Addrs[0], sender.text))
 		s.must(errors.Join(err, c.Close()))
 	}
+
 	s.awaitDatagrams(in, "node", 1) // so the packets are well made
 	s.flushInbox(in, client.sockets, db.Status.Addrs[0])
 	if in.countPrefix("refused") > 0 {
@@ -238,6 +256,7 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 	fromPort, err := other.sockets.ListenPacket(s.ctx, "udp", ":4789")
 	s.must(err)
 	defer fromPort.Close()
+
 	_, err = fromPort.WriteTo([]byte("refused"),
 		net.UDPAddrFromAddrPort(netip.AddrPortFrom(s.machineAddrs(worldHost)[0], inboxPort)))
 	s.must(err)
@@ -256,12 +275,14 @@ func TestTheTunnelIsTurnedOnRepairedAndRemoved(t *testing.T) {
 			c.Run = nil
 		}
 	})
+
 	untouched := s.describeKernel("n3")
 	reopen := func(name string, with cluster.VXLAN) {
 		s.must(s.nodes[name].Close())
 		vxlan[name] = with
 		s.startNodes(name)
 	}
+
 	s.startNodes("n1", "n3")
 	near, far := s.startPod("near", "n1", "a"), s.startPod("far", "n3", "a")
 	s.awaitTrouble("n1", state.PodsUnreachable, "n3")
@@ -273,11 +294,13 @@ func TestTheTunnelIsTurnedOnRepairedAndRemoved(t *testing.T) {
 	vxlan["n2"] = cluster.VXLAN{Mode: cluster.VXLANAlways}
 	s.startNodes("n2")
 	s.awaitTrouble("n1", state.PodsUnreachable, "")
+
 	for i := range dualStack {
 		s.expectBulk(near, far, i) // they still have the MTU of their start
 		s.expectAnswer(s.host("n2"), far.echoAddr(i), "far", netip.Addr{})
 		s.expectAnswer(s.host("n2"), near.echoAddr(i), "near", netip.Addr{})
 	}
+
 	if link := s.linkTowards("n2", near.Status.Addrs[0]); link != "cpnode-vx" {
 		t.Errorf("with Always, a neighbour's pods are reached through %s", link)
 	}
@@ -289,6 +312,7 @@ func TestTheTunnelIsTurnedOnRepairedAndRemoved(t *testing.T) {
 		s.awaitAnswer(near.sockets, far.echoAddr(0))
 		s.awaitAnswer(near.sockets, far.echoAddr(1))
 	}
+
 	s.must(s.nodes["n3"].Close())
 	s.expectAnswer(near.sockets, far.echoAddr(0), "far", near.Status.Addrs[0]) // without the node process
 	s.startNodes("n3")
@@ -297,6 +321,7 @@ func TestTheTunnelIsTurnedOnRepairedAndRemoved(t *testing.T) {
 	if got := s.describeKernel("n3"); !slices.Equal(got, untouched) {
 		t.Errorf("left on the machine: %q; before it had %q", got, untouched)
 	}
+
 	reopen("n2", cluster.VXLAN{})
 	if got := strings.Join(s.describeKernel("n2"), "\n"); strings.Contains(got, "cpnode-vx") {
 		t.Errorf("after it is turned off:\n%s", got)

@@ -39,15 +39,18 @@ func testWorkersAcrossSubnets(t *testing.T) {
 	client, web, db := w1.StartPod("default/client"), w2.StartPod("shop/web"), w2.StartPod("bank/db")
 	web.Expose()
 	db.Expose()
+
 	for i, to := range web.Targets() {
 		client.Expect(to, fmt.Sprint("web ", client.Addrs[i]))
 		web.Expect(client.Targets()[i], fmt.Sprint("client ", web.Addrs[i]))
 		s.First.Expect(to, "web")
 	}
+
 	client.Expect("web.shop:8080", "web") // at the first attempt, though w1 has no pod of that namespace
 	if client.MTU() != 1450 || web.MTU() != 1350 || s.RouterSawPods() {
 		t.Errorf("the pods have the MTUs %d and %d, or a packet has missed the tunnel", client.MTU(), web.MTU())
 	}
+
 	w1.Call(sitetest.Close)
 	client.Expect("web.shop:8080", "web") // the server answers for names, through the tunnel
 	w1.Call(sitetest.Open, sitetest.WaitReady)
@@ -64,6 +67,7 @@ func testWorkerBehindNAT(t *testing.T) {
 	web.Expose()
 	client.Expect("web:8080", "web")
 	web.ExpectLogsAndExec()
+
 	for _, node := range []string{"s1", "w1"} {
 		s.Eventually(func() error {
 			row, err := s.Server.Nodes.Get(s.Ctx, node)
@@ -114,6 +118,7 @@ func testFirstPacketBetweenWorkers(t *testing.T) {
 			},
 		},
 	}))
+
 	s.Router.Nft(`table inet lossy { chain c { type filter hook forward priority 0; oifname "w2" tcp sport 7000 tcp flags & psh != 0 numgen inc mod 2 0 drop; }; }`)
 	var want []string
 	for i := range 2 {
@@ -121,6 +126,7 @@ func testFirstPacketBetweenWorkers(t *testing.T) {
 		p := w1.StartPod(fmt.Sprint("default/permitted", i), closed, open)
 		want = append(want, p.Name, p.Name)
 	}
+
 	for _, p := range []*sitetest.Pod{open, closed} {
 		s.Eventually(func() error {
 			if got := p.Greetings(); strings.Contains(fmt.Sprint(got), "forbidden") {

@@ -29,6 +29,7 @@ func Addon(cfg Config) cluster.Addon {
 		if err != nil {
 			return cluster.Attachment{}, err
 		}
+
 		return cluster.Attachment{
 			Run:         a.run,
 			ServeWorker: a.serveWorker,
@@ -64,9 +65,11 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 	if err := cfg.validate(own.PodNetwork); err != nil {
 		return nil, err
 	}
+
 	if n.KV == nil || n.Store != nil && n.Endpoints == nil {
 		return nil, fmt.Errorf("loadbalancer: it needs the node's store and endpoints: %w", cluster.ErrNoStore)
 	}
+
 	a := &addon{
 		Config: cfg,
 		node:   n,
@@ -76,6 +79,7 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 	if n.Store == nil {
 		return a, nil
 	}
+
 	return a, a.openAnnouncer()
 }
 
@@ -83,6 +87,7 @@ func (a *addon) openAnnouncer() error {
 	if len(a.Pool) == 0 || a.Announce != nil {
 		return nil
 	}
+
 	announcer, err := announce.Open(announce.Config{
 		Interfaces: a.Interfaces,
 		NetNS:      a.node.Config().PodNetwork.NetNS,
@@ -91,6 +96,7 @@ func (a *addon) openAnnouncer() error {
 	if err != nil {
 		return err
 	}
+
 	a.announcer.Store(announcer)
 	a.Announce = func(ctx context.Context, addrs []netip.Addr) error {
 		err := announcer.Set(ctx, addrs)
@@ -100,6 +106,7 @@ func (a *addon) openAnnouncer() error {
 		}
 		return err
 	}
+
 	return nil
 }
 
@@ -107,6 +114,7 @@ func (a *addon) run(ctx context.Context) error {
 	if err := a.node.WaitReady(ctx); err != nil {
 		return err
 	}
+
 	var wg sync.WaitGroup
 	offer := a.announceAsWorker
 	if a.node.Store != nil {
@@ -117,9 +125,11 @@ func (a *addon) run(ctx context.Context) error {
 			})
 		})
 	}
+
 	if len(a.Pool) > 0 {
 		a.announcing.Run(ctx, a.ttl, a.log, "announcing addresses", offer)
 	}
+
 	wg.Wait()
 	<-ctx.Done()
 	return nil

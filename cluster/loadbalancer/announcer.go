@@ -29,13 +29,16 @@ func (a *addon) announceOwn(ctx context.Context, store leasingStore) error {
 			<-ctx.Done()
 			return nil
 		}
+
 		if _, err := store.Put(ctx, announcerPrefix+a.node.Name(), []byte(offerValue),
 			raftstore.OnLease(lease)); err != nil {
 			return err
 		}
+
 		err := a.followStatuses(ctx, store)
 		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.ttl)
 		defer cancel()
+
 		return errors.Join(err, a.setAnnounced(ending, nil))
 	})
 }
@@ -47,19 +50,23 @@ func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
 	sync := func(rev uint64) error {
 		addrs := slices.Concat(slices.Collect(maps.Values(own))...)
 		slices.SortFunc(addrs, netip.Addr.Compare)
+
 		addrs = slices.Compact(addrs)
 		if slices.Equal(addrs, announced) && !isFirst {
 			return nil
 		}
+
 		if a.node.Proxy != nil && len(addrs) > len(announced) {
 			// The first packet is to find its rule; a broken proxy holds up no withdrawal.
 			waiting, cancel := context.WithTimeout(ctx, a.ttl/10)
 			_ = a.node.Proxy.WaitRevision(waiting, rev)
 			cancel()
 		}
+
 		announced, isFirst = addrs, false
 		return a.setAnnounced(ctx, addrs)
 	}
+
 	remove := func(key string) error { delete(own, key); return nil } //nolint:unparam // the form that Follow takes
 	return clusterparts.Follow(ctx, sync, clusterparts.In(Statuses(store).Watch, func(s Status) error {
 		if s.Node != a.node.Name() {
@@ -84,14 +91,17 @@ func (a *addon) handOver(ctx context.Context, store leasingStore) error {
 	a.leaving.Store(true)
 	ctx, cancel := context.WithTimeout(ctx, 2*a.ttl) // a leader that has just died is replaced by then
 	defer cancel()
+
 	_, err := store.Delete(ctx, announcerPrefix+a.node.Name())
 	for err == nil && a.announced.Load() > 0 {
 		if !retry.Sleep(ctx, a.ttl/1000) {
 			err = ctx.Err()
 		}
 	}
+
 	if err != nil {
 		return fmt.Errorf("loadbalancer: handing over the addresses: %w", err)
 	}
+
 	return nil
 }

@@ -73,6 +73,7 @@ func (c *Config) validate(network cluster.PodNetwork) error {
 	if len(c.Pool) == 0 && (c.Provider == nil || len(c.NamedPools) > 0) {
 		errs.Add("Pool", "is required without a Provider, and with NamedPools")
 	}
+
 	if p := c.Provider; p != nil {
 		if p.Ensure == nil || p.Release == nil {
 			errs.Add("Provider", "must have Ensure and Release")
@@ -81,11 +82,13 @@ func (c *Config) validate(network cluster.PodNetwork) error {
 			errs.Add("Provider.Class", "must differ from Class")
 		}
 	}
+
 	taken := slices.Concat(network.Pods, network.Services)
 	checkPool := func(path string, prefixes []netip.Prefix) {
 		if _, err := service.NewPool(service.PoolConfig{Prefixes: prefixes}); err != nil {
 			errs.Addf(path, "is no pool: %v", err)
 		}
+
 		for _, p := range prefixes {
 			if i := slices.IndexFunc(taken, p.Overlaps); i >= 0 {
 				errs.Addf(path, "has %v, which overlaps %v of the pods, the services or another pool", p, taken[i])
@@ -93,14 +96,18 @@ func (c *Config) validate(network cluster.PodNetwork) error {
 				errs.Addf(path, "has %v; must be unicast, and neither loopback nor link-local", p)
 			}
 		}
+
 		taken = append(taken, prefixes...)
 	}
+
 	if len(c.Pool) > 0 {
 		checkPool("Pool", c.Pool)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(c.NamedPools)) {
 		checkPool("NamedPools["+name+"]", c.NamedPools[name])
 	}
+
 	return errs.Err()
 }
 
@@ -110,6 +117,7 @@ func (c *Config) newPools() *service.LoadBalancers {
 		pool, _ := service.NewPool(service.PoolConfig{Prefixes: prefixes})
 		return pool
 	}
+
 	pools := &service.LoadBalancers{
 		Pools:      map[string]*service.Pool{c.Class: newPool(c.Pool)},
 		NamedPools: map[string]*service.Pool{},
@@ -117,6 +125,7 @@ func (c *Config) newPools() *service.LoadBalancers {
 	for name, prefixes := range c.NamedPools {
 		pools.NamedPools[name] = newPool(prefixes)
 	}
+
 	return pools
 }
 

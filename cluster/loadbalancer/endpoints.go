@@ -30,6 +30,7 @@ func (e *localEndpoints) follow(ctx context.Context, services clusterparts.Watch
 			(!e.followsAll || s.EffectiveType() != clusterparts.TypeLoadBalancer) {
 			return remove(s.Key())
 		}
+
 		nodes := map[string]bool{}
 		for _, slice := range s.Slices {
 			for _, endpoint := range slice.Endpoints {
@@ -38,10 +39,12 @@ func (e *localEndpoints) follow(ctx context.Context, services clusterparts.Watch
 				}
 			}
 		}
+
 		e.nodes.Store(s.Key(), nodes)
 		e.changed(s.Key())
 		return nil
 	}
+
 	return clusterparts.Follow(ctx, func(rev uint64) error {
 		e.synced.Set(rev)
 		return nil

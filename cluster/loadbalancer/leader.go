@@ -36,21 +36,25 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 	l.bareServices = table.New(store, a.node.Services.Prefix(), table.Index[clusterparts.Service]{
 		Name: byType, Keys: func(s clusterparts.Service) []string { return []string{string(s.EffectiveType())} },
 	})
+
 	l.services, err = table.OpenCache(ctx, l.bareServices)
 	if err != nil {
 		return err
 	}
 	defer l.services.Close()
+
 	l.statuses, err = table.OpenCache(ctx, l.statusTable)
 	if err != nil {
 		return err
 	}
 	defer l.statuses.Close()
+
 	l.nodes, err = table.OpenCache(ctx, a.node.Nodes)
 	if err != nil {
 		return err
 	}
 	defer l.nodes.Close()
+
 	l.announcers, err = table.OpenCache(ctx, table.New[struct{}](store, announcerPrefix))
 	if err != nil {
 		return err
@@ -59,6 +63,7 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 
 	a.leads.Store(true)
 	defer a.leads.Store(false)
+
 	g, ctx := errgroup.WithContext(ctx)
 	if len(a.Pool) > 0 {
 		g.Go(func() error { return l.assignFromPools(ctx) })
@@ -66,6 +71,7 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 	if a.Provider != nil {
 		g.Go(func() error { return l.askProvider(ctx) })
 	}
+
 	return g.Wait()
 }
 
@@ -91,6 +97,7 @@ func (l *leader) assignFromPools(ctx context.Context) error {
 	g.Go(func() error { return signalChanges(ctx, l.nodes.Watch, changed) })
 	g.Go(func() error { return signalChanges(ctx, l.announcers.Watch, changed) })
 	g.Go(func() error { return endpoints.follow(ctx, l.node.Endpoints.Watch) })
+
 	g.Go(func() error {
 		for err := endpoints.synced.Wait(ctx, l.held.Since()); ; err = l.applyPlan(ctx, endpoints) {
 			if err != nil {
@@ -103,6 +110,7 @@ func (l *leader) assignFromPools(ctx context.Context) error {
 			}
 		}
 	})
+
 	return g.Wait()
 }
 
@@ -124,10 +132,12 @@ func (l *leader) applyPlan(ctx context.Context, endpoints *localEndpoints) error
 	if err := l.catchUp(ctx); err != nil {
 		return err
 	}
+
 	in := planInput{stored: map[string]Status{}, nodesOf: endpoints.nodesOf}
 	for _, row := range l.statuses.All() {
 		in.stored[row.Key] = row.Value
 	}
+
 	isWanted := map[string]bool{}
 	for _, row := range l.services.By(byType, string(clusterparts.TypeLoadBalancer)) {
 		if isOfClass(&row.Value, l.Class) && !in.stored[row.Key].Provided {
@@ -135,6 +145,7 @@ func (l *leader) applyPlan(ctx context.Context, endpoints *localEndpoints) error
 			in.services, isWanted[row.Key] = append(in.services, row.Value), true
 		}
 	}
+
 	for _, row := range l.announcers.All() {
 		if node, ok := l.nodes.Get(row.Key); ok && !l.isExcluded(node.Value) {
 			in.announcers = append(in.announcers, row.Key)
@@ -143,6 +154,7 @@ func (l *leader) applyPlan(ctx context.Context, endpoints *localEndpoints) error
 			}
 		}
 	}
+
 	for key, s := range in.stored {
 		if !s.Provided && !isWanted[key] {
 			if err := l.forget(ctx, key); err != nil {
@@ -150,17 +162,21 @@ func (l *leader) applyPlan(ctx context.Context, endpoints *localEndpoints) error
 			}
 		}
 	}
+
 	for i, s := range plan(l.newPools(), in) {
 		before := in.stored[s.Service]
 		if reflect.DeepEqual(s, before) && slices.Equal(s.Addrs, in.services[i].LoadBalancerIPs) {
 			continue
 		}
+
 		if err := l.record(ctx, s, s.Addrs); err != nil {
 			return err
 		}
+
 		if s.Problem != "" && s.Problem != before.Problem {
 			l.log.Warn("a load balancer has a problem", "service", s.Service, "problem", s.Problem)
 		}
 	}
+
 	return nil
 }

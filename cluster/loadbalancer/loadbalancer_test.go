@@ -50,6 +50,7 @@ func (l lab) put(name, requested string) (loadbalancer.Status, []netip.Addr) {
 	if _, err := n.Services.Put(l.Context(), key, s); err != nil {
 		l.Fatal(err)
 	}
+
 	time.Sleep(failover)
 	status, _ := loadbalancer.Statuses(n.Store).Get(l.Context(), key)
 	row, _ := n.Services.Get(l.Context(), key)
@@ -66,6 +67,7 @@ func TestOneNodeAtATimeAnnouncesAnAddress(t *testing.T) {
 			Announce: func(_ context.Context, addrs []netip.Addr) error {
 				mu.Lock()
 				defer mu.Unlock()
+
 				for addr, by := range announcers {
 					if by == node {
 						delete(announcers, addr)
@@ -73,9 +75,11 @@ func TestOneNodeAtATimeAnnouncesAnAddress(t *testing.T) {
 						t.Errorf("%s and %s announce %v", by, node, addr)
 					}
 				}
+
 				for _, addr := range addrs {
 					announcers[addr] = node
 				}
+
 				return nil
 			},
 		}
@@ -85,15 +89,19 @@ func TestOneNodeAtATimeAnnouncesAnAddress(t *testing.T) {
 			announcerOf(addrs[0]) != status.Node {
 			t.Fatalf("%+v, %v", status, addrs)
 		}
+
 		if rival, got := l.put("a", addrs[0].String()); len(got) > 0 || rival.Problem == "" {
 			t.Errorf("a service that asks for the same address has %+v", rival)
 		}
+
 		l.Partition(status.Node)
 		time.Sleep(failover)
+
 		successor := announcerOf(addrs[0])
 		if successor == "" || successor == status.Node {
 			t.Errorf("with %s cut off, %q announces", status.Node, successor)
 		}
+
 		l.Heal()
 		time.Sleep(4 * failover)
 		if again, _ := l.put("web", ""); again.Node != successor || !slices.Equal(again.Addrs, addrs) {
@@ -117,19 +125,23 @@ func TestAProviderIsAskedUntilItHasReleased(t *testing.T) {
 		},
 		Release: func(context.Context, string) error { exists.Store(false); return nil },
 	}
+
 	simulate(t, func(string) loadbalancer.Config { return loadbalancer.Config{Provider: provider} }, func(l lab) {
 		isBroken.Store(true)
 		if status, addrs := l.put("web", ""); !strings.Contains(status.Problem, "over quota") || len(addrs) > 0 {
 			t.Errorf("%+v, %v", status, addrs)
 		}
+
 		isBroken.Store(false)
 		time.Sleep(time.Minute)
 		if status, addrs := l.put("web", ""); status.Problem != "" || !slices.Equal(addrs, provided) {
 			t.Errorf("%+v, %v", status, addrs)
 		}
+
 		n := l.Node("n1")
 		_, err := n.Services.Delete(l.Context(), "default/web")
 		time.Sleep(failover)
+
 		_, gone := loadbalancer.Statuses(n.Store).Get(l.Context(), "default/web")
 		if err != nil || gone == nil || exists.Load() {
 			t.Errorf("after the deletion: %v, %v, %v", err, gone, exists.Load())
@@ -167,10 +179,12 @@ func TestAddressGoesToTheNextServiceWhenItsOwnChangesType(t *testing.T) {
 		if status, addrs := l.put("c", ""); status.Problem == "" || len(addrs) > 0 {
 			t.Errorf("the pool is used up, and the third has %+v", status)
 		}
+
 		l.check(l.Node("n1").Services.Update(l.Context(), "default/a", func(s *clusterparts.Service) error {
 			s.Type = clusterparts.TypeClusterIP
 			return nil
 		}))
+
 		heir := l.status("c")
 		a, _ := l.Node("n1").Services.Get(l.Context(), "default/a")
 		if len(a.Value.LoadBalancerIPs) > 0 || !slices.Equal(heir.Addrs, first.Addrs) || heir.Problem != "" {
@@ -187,14 +201,17 @@ func TestAddressThatWasSetByHandStays(t *testing.T) {
 				Type:  clusterparts.TypeLoadBalancer,
 				Ports: []clusterparts.ServicePort{{Port: 80}},
 			}
+
 			old := s
 			old.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr(addr)}
 			l.check(n.Store.Update(l.Context(), func(tx *raftstore.Tx) error {
 				return errors.Join(n.Services.PutTx(tx, "default/new", s), n.Services.PutTx(tx, "default/old", old))
 			}))
+
 			if status := l.status("old"); !slices.Equal(status.Addrs, old.LoadBalancerIPs) {
 				t.Errorf("it had %s, and has %+v", addr, status)
 			}
+
 			l.check(n.Services.Delete(l.Context(), "default/new"))
 			l.check(n.Services.Delete(l.Context(), "default/old"))
 			time.Sleep(failover)
@@ -229,10 +246,12 @@ func TestLocalServiceIsAnnouncedWhereItsEndpointIs(t *testing.T) {
 			ExternalPolicy: clusterparts.PolicyLocal,
 			Ports:          []clusterparts.ServicePort{{Port: 80}},
 		}))
+
 		status := l.status("web")
 		if len(status.Addrs) != 1 || status.Node != "" || !strings.Contains(status.Problem, "Local") {
 			t.Errorf("without an endpoint: %+v", status)
 		}
+
 		for _, node := range []string{"n3", "n2"} {
 			l.check(n.Slices.Put(l.Context(), "default/web", clusterparts.EndpointSlice{
 				Service: "web", Ports: []clusterparts.EndpointPort{{Port: 80}},

@@ -33,12 +33,14 @@ func plan(pools *service.LoadBalancers, in planInput) []Status {
 			}
 		}
 	}
+
 	for _, isKeeping := range []bool{true, false} {
 		for i := range statuses {
 			s := &statuses[i]
 			if len(s.Addrs) == 0 || s.Node != "" {
 				continue
 			}
+
 			able, before := in.ableNodes(&in.services[i]), in.stored[s.Service]
 			shared := slices.IndexFunc(s.Addrs, func(addr netip.Addr) bool { return nodeOf[addr] != "" })
 			switch {
@@ -57,6 +59,7 @@ func plan(pools *service.LoadBalancers, in planInput) []Status {
 			}
 		}
 	}
+
 	return statuses
 }
 
@@ -66,6 +69,7 @@ func (in *planInput) ableNodes(s *clusterparts.Service) []string {
 	if s.ExternalPolicy != clusterparts.PolicyLocal && len(in.servers) > 0 {
 		return in.servers
 	}
+
 	var ready, stopping []string
 	nodes := in.nodesOf(s.Key())
 	for _, node := range in.announcers {
@@ -75,9 +79,11 @@ func (in *planInput) ableNodes(s *clusterparts.Service) []string {
 			stopping = append(stopping, node)
 		}
 	}
+
 	if len(ready) > 0 {
 		return ready
 	}
+
 	return stopping
 }
 
@@ -89,23 +95,28 @@ func assignAddresses(pools *service.LoadBalancers, in planInput) []Status {
 			_, _ = pools.Assign(s) // what is taken, or no longer in a pool, is replaced below
 		}
 	}
+
 	for _, s := range in.services { // first what is in use, so that no request takes it away
 		hold(s, in.stored[s.Key()].Addrs)
 	}
+
 	for _, s := range in.services { // then what was set by hand before the cluster had this addon
 		if _, known := in.stored[s.Key()]; !known {
 			hold(s, s.LoadBalancerIPs)
 		}
 	}
+
 	statuses := make([]Status, len(in.services))
 	for i, s := range in.services {
 		if before, known := in.stored[s.Key()]; known { // the row's own may come from the manifest of another cluster
 			s.LoadBalancerIPs = before.Addrs
 		}
+
 		got, err := pools.Assign(s)
 		if err != nil && len(got.LoadBalancerIPs) == 0 && len(s.LoadBalancerIPs) > 0 {
 			got, err = pools.Assign(got)
 		}
+
 		statuses[i].Service = s.Key()
 		if len(got.LoadBalancerIPs) > 0 {
 			statuses[i].Addrs = got.LoadBalancerIPs
@@ -114,6 +125,7 @@ func assignAddresses(pools *service.LoadBalancers, in planInput) []Status {
 			statuses[i].Problem = err.Error()
 		}
 	}
+
 	return statuses
 }
 

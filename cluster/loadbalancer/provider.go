@@ -64,6 +64,7 @@ func (p *providerTerm) queueProvided(ctx context.Context, due func(string)) erro
 		nodesChanged = false
 		return nil
 	}
+
 	return clusterparts.Follow(ctx, sync,
 		clusterparts.In(p.nodes.Watch, func(cluster.NodeInfo) error { return noteChange() }, func(string) error {
 			return noteChange()
@@ -75,6 +76,7 @@ func (p *providerTerm) reconcileService(ctx context.Context, key string) (time.D
 	if err := p.catchUp(ctx); err != nil {
 		return 0, err
 	}
+
 	row, exists := p.services.Get(key)
 	status, hasStatus := p.statuses.Get(key)
 	switch isWanted := exists && isOfClass(&row.Value, p.Provider.Class); {
@@ -92,6 +94,7 @@ func (p *providerTerm) reconcileService(ctx context.Context, key string) (time.D
 		}
 		return 0, p.forget(ctx, key)
 	}
+
 	return 0, nil
 }
 
@@ -103,11 +106,13 @@ func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, store
 		}
 		s.LoadBalancerIPs = nil
 	}
+
 	if p.Workers != nil {
 		if err := p.endpoints.synced.Wait(ctx, p.held.Since()); err != nil {
 			return err
 		}
 	}
+
 	serving := p.endpoints.nodesOf(s.Key())
 	var nodes []clusterparts.Node
 	for _, row := range p.nodes.All() {
@@ -116,10 +121,12 @@ func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, store
 			nodes = append(nodes, row.Value.ForNetwork())
 		}
 	}
+
 	wanted := s
 	wanted.LoadBalancerIPs = nil
 	arguments, _ := json.Marshal([]any{wanted, nodes}) // they were decoded
 	value, _ := p.ensured.Load(s.Key())
+
 	last, _ := value.(ensured)
 	if last.arguments != string(arguments) {
 		p.ensured.Delete(s.Key())
@@ -131,18 +138,22 @@ func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, store
 			wanted.LoadBalancerIPs = last.result.Addrs
 			return wanted.Validate()
 		})
+
 		if err != nil {
 			return p.recordFailure(ctx, stored, s.LoadBalancerIPs, err)
 		}
+
 		last.arguments = string(arguments)
 		p.ensured.Store(s.Key(), last)
 	}
+
 	status := Status{
 		Service:  s.Key(),
 		Provided: true,
 		Addrs:    append([]netip.Addr(nil), last.result.Addrs...),
 		Hostname: last.result.Hostname,
 	}
+
 	var served []netip.Addr
 	if last.result.Direct {
 		served = status.Addrs
@@ -150,6 +161,7 @@ func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, store
 	if reflect.DeepEqual(status, stored) && slices.Equal(served, s.LoadBalancerIPs) {
 		return nil
 	}
+
 	return p.record(ctx, status, served)
 }
 

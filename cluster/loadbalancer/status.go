@@ -49,11 +49,14 @@ func (l *leader) record(ctx context.Context, s Status, served []netip.Addr) erro
 			}
 			return nil
 		})
+
 		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 			return err
 		}
+
 		return l.statusTable.PutTx(tx, s.Service, s)
 	}, raftstore.If(l.held.Fence()))
+
 	return err
 }
 

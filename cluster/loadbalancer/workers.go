@@ -30,6 +30,7 @@ func (a *addon) serveWorker(ctx context.Context, worker string, c net.Conn) {
 		if row, err := a.node.Nodes.Get(ctx, worker, raftstore.Local()); err != nil || !a.admitsWorker(row.Value) {
 			return fmt.Errorf("loadbalancer.Config.Workers of %s does not select %s", a.node.Name(), worker)
 		}
+
 		if len(t.Then) == 1 && t.Then[0].Key == announcerPrefix+worker {
 			op := t.Then[0]
 			if op.Kind == raftstore.DeleteKey ||
@@ -37,8 +38,10 @@ func (a *addon) serveWorker(ctx context.Context, worker string, c net.Conn) {
 				t.Then = nil
 			}
 		}
+
 		return reads.Check([]string{worker}, t)
 	}
+
 	// It needs one lease. Earlier ones may have yet to run out.
 	// The worker dials again.
 	_ = a.node.Store.ServeGuest(ctx, c, raftstore.Guest{Name: addonName + "/" + worker, Check: check, Leases: 4})
@@ -60,9 +63,11 @@ func (a *addon) announceAsWorker(ctx context.Context) error {
 		row, err := a.node.Share.Nodes.Get(ctx, a.node.Name())
 		return err == nil && a.admitsWorker(row.Value)
 	}
+
 	if !isAdmitted() {
 		a.log.Info("this worker announces no addresses, since Config.Workers does not select it")
 	}
+
 	for !isAdmitted() {
 		if a.Workers == nil {
 			<-ctx.Done()
@@ -71,9 +76,11 @@ func (a *addon) announceAsWorker(ctx context.Context) error {
 			return nil
 		}
 	}
+
 	if err := a.openAnnouncer(); err != nil {
 		return err
 	}
+
 	guest, err := client.Open(client.Config{
 		Servers:     []string{"server:1"},
 		OnlyServers: true,
@@ -83,7 +90,9 @@ func (a *addon) announceAsWorker(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	a.guest.Store(guest)
 	defer a.guest.Store(nil)
+
 	return errors.Join(a.announceOwn(ctx, guest), guest.Close())
 }

@@ -40,9 +40,11 @@ func simulateWorkers(t *testing.T, configure func(node string) loadbalancer.Conf
 				}
 			},
 		})
+
 		l := lab{t, c}
 		l.check(nil, err)
 		defer c.Close()
+
 		l.check(l.Node("n1").Sets.Put(l.Context(), "default/web", workload.Set{
 			Kind: workload.DaemonSet,
 			Pod:  workload.Pod{Labels: web},
@@ -53,6 +55,7 @@ func simulateWorkers(t *testing.T, configure func(node string) loadbalancer.Conf
 			Selector:       web,
 			Ports:          []clusterparts.ServicePort{{Port: 80}},
 		}))
+
 		test(l)
 	})
 }
@@ -75,12 +78,14 @@ func TestSelectedWorkersAnnounceTheirServices(t *testing.T) {
 			if s := l.status("web"); s.Node != want {
 				l.Fatalf("%+v; want %q", s, want)
 			}
+
 			for node, announces := range announcers.Range {
 				if announces != (node == want) {
 					l.Errorf("%s announces: %v", node, announces)
 				}
 			}
 		}
+
 		expect("")
 		l.labelEdge("w1", "true")
 		expect("w1")
@@ -116,14 +121,17 @@ func TestWorkerWritesOnlyItsOffer(t *testing.T) {
 			OnlyServers: true,
 			Network:     addonNetwork{worker: l.Node("w1")},
 		})
+
 		l.check(nil, err)
 		defer c.Close()
+
 		expectDenial := func(_ any, err error) {
 			l.Helper()
 			if !errors.Is(err, raftstore.ErrDenied) {
 				l.Errorf("%v; want ErrDenied", err)
 			}
 		}
+
 		expectDenial(loadbalancer.Statuses(c).Get(l.Context(), "default/web"))
 		expectDenial(c.Grant(l.Context(), time.Minute))
 		l.labelEdge("w1", "true")
@@ -153,6 +161,7 @@ func TestProviderGetsTheSelectedWorkersThatHaveEndpoints(t *testing.T) {
 		},
 		Release: func(context.Context, string) error { return nil },
 	}
+
 	simulateWorkers(t, func(string) loadbalancer.Config {
 		return loadbalancer.Config{Provider: provider}
 	}, func(l lab) {
@@ -161,6 +170,7 @@ func TestProviderGetsTheSelectedWorkersThatHaveEndpoints(t *testing.T) {
 		if given.Load() != "n1w2" {
 			l.Error("the provider has", given.Load())
 		}
+
 		l.check(l.Node("n1").Sets.Delete(l.Context(), "default/web"))
 		time.Sleep(2 * failover)
 		if given.Load() != "n1" {

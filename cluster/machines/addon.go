@@ -51,6 +51,7 @@ func (a *addon) copyStats() any {
 func (a *addon) countMachines(all []machine, listed int) {
 	a.statsMu.Lock()
 	defer a.statsMu.Unlock()
+
 	s := Stats{Unknown: listed, Failures: a.stats.Failures}
 	for _, m := range all {
 		switch m.Phase {
@@ -61,9 +62,11 @@ func (a *addon) countMachines(all []machine, listed int) {
 		case draining, deleting:
 			s.Leaving++
 		}
+
 		if m.isListed {
 			s.Unknown--
 		}
 	}
+
 	a.stats = s
 }

@@ -39,12 +39,14 @@ func (l *leader) listMachines(ctx context.Context) map[string]bool {
 		}
 		return err
 	})
+
 	if err == nil {
 		return listed
 	}
 	if ctx.Err() == nil {
 		l.log.Warn("the machines cannot be listed", "error", err)
 	}
+
 	return nil
 }
 
@@ -52,6 +54,7 @@ func (l *leader) listMachines(ctx context.Context) map[string]bool {
 func (l *leader) startCall(ctx context.Context, m machine, call func(context.Context, machine) error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.busy[m.name] = true
 	l.calls.Go(func() {
 		l.slots <- struct{}{}
@@ -70,6 +73,7 @@ func (l *leader) createMachine(ctx context.Context, m machine) error {
 	if !known || l.pausedGroups()[g.Name] {
 		return l.updateRecord(ctx, m.name, func(r *record) { r.Phase = deleting })
 	}
+
 	// The token has to last for the call, and then for the join.
 	token, err := l.node.Credentials.CreateToken(ctx, cluster.TokenOptions{
 		Role: cluster.WorkerRole,
@@ -80,11 +84,13 @@ func (l *leader) createMachine(ctx context.Context, m machine) error {
 	if err != nil {
 		return fmt.Errorf("making its token: %w", err)
 	}
+
 	if err := l.updateRecord(ctx, m.name, func(r *record) {
 		r.Tokens = append(r.Tokens, state.TokenID(token))
 	}); err != nil {
 		return err
 	}
+
 	wanted := Machine{
 		Name:      m.name,
 		Group:     g.Name,
@@ -93,6 +99,7 @@ func (l *leader) createMachine(ctx context.Context, m machine) error {
 		Token:     token,
 		Resources: maps.Clone(g.Resources),
 	}
+
 	err = l.callProvider(ctx, l.Timeout, func(ctx context.Context) error { return l.Provider.Create(ctx, wanted) })
 	next := created
 	if ctx.Err() != nil { // the next leader asks again
@@ -101,6 +108,7 @@ func (l *leader) createMachine(ctx context.Context, m machine) error {
 		next = deleting
 		l.noteDelivery(g.Name, false)
 	}
+
 	return errors.Join(err, l.updateRecord(ctx, m.name, func(r *record) { r.Phase = next }))
 }
 
@@ -122,6 +130,7 @@ func (l *leader) deleteMachine(ctx context.Context, m machine) error {
 	if err := l.deleteTokens(ctx, m.Tokens); err != nil {
 		return err
 	}
+
 	forget := func() error {
 		ctx, cancel := context.WithTimeout(ctx, l.Timeout+l.node.Config().Failover)
 		defer cancel()
@@ -133,22 +142,27 @@ func (l *leader) deleteMachine(ctx context.Context, m machine) error {
 		}
 		return l.node.Forget(ctx, m.name)
 	}
+
 	destroy := func() error {
 		return l.callProvider(ctx, l.Timeout, func(ctx context.Context) error { return l.Provider.Delete(ctx, m.name) })
 	}
+
 	for _, step := range []func() error{forget, destroy} {
 		row, err := l.records.Get(ctx, m.name) // it fails without a majority, and shows what a later leader has decided
 		if err = errors.Join(err, l.catchUp(ctx)); err != nil {
 			return err
 		}
+
 		l.observeNode(&m)
 		if row.Value.Phase != deleting || m.isInUse() {
 			return nil
 		}
+
 		if err := step(); err != nil {
 			return err
 		}
 	}
+
 	return l.updateRecord(ctx, m.name, func(r *record) { r.Phase, r.Tokens = deleted, nil })
 }
 

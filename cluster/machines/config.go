@@ -90,6 +90,7 @@ const (
 func (c *Config) defaultAndValidate() error {
 	c.Interval, c.Timeout = cmp.Or(c.Interval, 10*time.Second), cmp.Or(c.Timeout, 15*time.Minute)
 	c.IdleAfter, c.IdleBelow = cmp.Or(c.IdleAfter, 10*time.Minute), cmp.Or(c.IdleBelow, 0.5)
+
 	errs := validation.FieldErrors{Object: "machines.Config"}
 	if c.Provider == nil {
 		errs.Add("Provider", "is required")
@@ -97,6 +98,7 @@ func (c *Config) defaultAndValidate() error {
 	if len(c.Groups) == 0 {
 		errs.Add("Groups", "is required")
 	}
+
 	for i, g := range c.Groups {
 		path := fmt.Sprintf("Groups[%d].", i)
 		g.validate(&errs, path)
@@ -104,11 +106,13 @@ func (c *Config) defaultAndValidate() error {
 			errs.Addf(path+"Name", "is %.60q again; must be unique", g.Name)
 		}
 	}
+
 	for i, addr := range c.Join {
 		if _, _, err := net.SplitHostPort(addr); err != nil {
 			errs.Addf(fmt.Sprintf("Join[%d]", i), "is %.60q; must be host:port", addr)
 		}
 	}
+
 	if c.Interval < 10*time.Millisecond || c.Interval > time.Hour {
 		errs.Addf("Interval", "is %v; must be 10ms to 1h", c.Interval)
 	}
@@ -118,9 +122,11 @@ func (c *Config) defaultAndValidate() error {
 	if c.IdleAfter < c.Interval {
 		errs.Addf("IdleAfter", "is %v; must be at least Interval", c.IdleAfter)
 	}
+
 	if !(c.IdleBelow <= 1) {
 		errs.Addf("IdleBelow", "is %v; must be at most 1", c.IdleBelow)
 	}
+
 	return errs.Err()
 }
 
@@ -134,12 +140,14 @@ func (g Group) validate(errs *validation.FieldErrors, path string) {
 	if g.Max < max(1, g.Min) || g.Max > 100_000 {
 		errs.Addf(path+"Max", "is %d; must be 1 to 100000, and at least Min", g.Max)
 	}
+
 	if len(g.Resources) == 0 {
 		errs.Add(path+"Resources", "is required")
 	}
 	if !(g.Price >= 0) || math.IsInf(g.Price, 0) {
 		errs.Addf(path+"Price", "is %v; must be positive and finite", g.Price)
 	}
+
 	errs.AddErrors(path, scheduler.Node{
 		Name:        "node",
 		Labels:      g.Labels,

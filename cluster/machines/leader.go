@@ -74,21 +74,25 @@ func (a *addon) lead(ctx context.Context, env *workload.Env) (err error) {
 		busy:      map[string]bool{},
 		pauses:    map[string]pause{},
 	}
+
 	l.nodes, err = table.OpenCache(ctx, a.node.Nodes)
 	if err != nil {
 		return err
 	}
 	defer l.nodes.Close()
+
 	l.claims, err = table.OpenCache(ctx,
 		table.New(env.Store, env.Claims.Prefix(), table.Index[workload.Claim]{Name: byNode, Keys: nodesOfClaim}))
 	if err != nil {
 		return err
 	}
 	defer l.claims.Close()
+
 	volumes := table.New(env.Store, env.PersistentVolumes.Prefix(), table.Index[workload.PersistentVolume]{
 		Name: byNode,
 		Keys: nodesOfVolume,
 	})
+
 	l.volumes, err = table.OpenCache(ctx, volumes)
 	if err != nil {
 		return err
@@ -96,11 +100,13 @@ func (a *addon) lead(ctx context.Context, env *workload.Env) (err error) {
 	defer l.volumes.Close()
 	defer a.countMachines(nil, 0)
 	defer l.calls.Wait()
+
 	for retry.Sleep(ctx, a.Interval) {
 		if err := retry.CatchPanic(func() error { return l.reconcile(ctx) }); err != nil && ctx.Err() == nil {
 			a.log.Warn("the plan for the machines was not carried out", "error", err)
 		}
 	}
+
 	return nil
 }
 
@@ -116,6 +122,7 @@ func nodesOfVolume(v workload.PersistentVolume) []string {
 	if v.Status.Phase == workload.VolumeDeleting {
 		return nil
 	}
+
 	nodes := strings.Fields(v.Node)
 	for _, term := range v.Nodes {
 		for _, r := range slices.Concat(term.Labels, term.Names) {
@@ -124,6 +131,7 @@ func nodesOfVolume(v workload.PersistentVolume) []string {
 			}
 		}
 	}
+
 	slices.Sort(nodes)
 	return slices.Compact(nodes)
 }
@@ -131,25 +139,31 @@ func nodesOfVolume(v workload.PersistentVolume) []string {
 func (l *leader) reconcile(ctx context.Context) (err error) {
 	listed := l.listMachines(ctx)
 	p := planner{Config: &l.Config}
+
 	p.machines, err = l.observeMachines(ctx, listed)
 	if err != nil {
 		return err
 	}
+
 	l.countMachines(p.machines, len(listed))
 	p.paused, p.fork = l.pausedGroups(), l.env.ForkScheduler()
 	plan, err := p.makePlan()
 	errs, changed := []error{err}, map[string]bool{}
+
 	for _, name := range plan.needed {
 		l.history[name].idle.observe(false)
 	}
+
 	for _, m := range p.machines {
 		if m.isListed && !m.WasListed {
 			errs = append(errs, l.updateRecord(ctx, m.name, func(r *record) { r.WasListed = true }))
 		}
 	}
+
 	for _, t := range plan.transitions {
 		errs, changed[t.name] = append(errs, l.applyTransition(ctx, t)), true
 	}
+
 	for _, m := range p.machines {
 		switch {
 		case m.isBusy || changed[m.name]:
@@ -159,6 +173,7 @@ func (l *leader) reconcile(ctx context.Context) (err error) {
 			l.startCall(ctx, m, l.deleteMachine)
 		}
 	}
+
 	for group, count := range plan.add {
 		l.log.Info("adding machines", "group", group, "count", count)
 		for range count {
@@ -172,6 +187,7 @@ func (l *leader) reconcile(ctx context.Context) (err error) {
 			l.startCall(ctx, m, l.createMachine)
 		}
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -180,31 +196,38 @@ func (l *leader) observeMachines(ctx context.Context, listed map[string]bool) (a
 	l.mu.Lock()
 	busy := maps.Clone(l.busy) // before the records, which a call writes before it ends
 	l.mu.Unlock()
+
 	for row, err := range l.records.All(ctx) {
 		if err != nil {
 			return nil, err
 		}
 		all = append(all, machine{name: row.Key, record: row.Value, isBusy: busy[row.Key], isListed: listed[row.Key]})
 	}
+
 	if err := l.catchUp(ctx); err != nil {
 		return nil, err
 	}
+
 	histories := map[string]*history{}
 	for i := range all {
 		m := &all[i]
 		l.observeNode(m)
+
 		h := l.history[m.name]
 		if h == nil || h.phase != m.Phase {
 			h = &history{phase: m.Phase}
 		}
+
 		h.missed++
 		if listed == nil || m.isListed {
 			h.missed = 0
 		}
+
 		histories[m.name], m.missed, m.inPhaseFor = h, h.missed, h.inPhase.observe(true)
 		m.idleFor, m.lostFor = h.idle.observe(m.isIdle(l.IdleBelow)),
 			h.lost.observe(m.node.Status.State == cluster.Lost)
 	}
+
 	l.history = histories
 	return all, nil
 }
@@ -224,6 +247,7 @@ func (l *leader) observeNode(m *machine) {
 			m.pods = append(m.pods, p)
 		}
 	}
+
 	if id := m.node.Status.Cluster; id != "" && id != l.clusterID {
 		// Not back since a restore: it may have data that the backup lacks.
 		m.hasData = true
@@ -235,6 +259,7 @@ func (l *leader) applyTransition(ctx context.Context, t transition) error {
 	if err := l.deleteTokens(ctx, t.Tokens); err != nil {
 		return err
 	}
+
 	_, err := l.env.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		wasLeaving := t.Phase == draining || t.Phase == deleting
 		if t.nodeRevision != 0 && (t.to == draining || wasLeaving && t.to != deleting) {
@@ -246,16 +271,20 @@ func (l *leader) applyTransition(ctx context.Context, t transition) error {
 				return err
 			}
 		}
+
 		if t.to == dropped {
 			return l.records.DeleteTx(tx, t.name)
 		}
+
 		return l.records.UpdateTx(tx, t.name, func(r *record) error { r.Phase, r.Tokens = t.to, nil; return nil })
 	}, l.env.Fenced(), raftstore.If(raftstore.Cond{Key: l.node.Nodes.Prefix() + t.name, Number: t.nodeRevision}))
+
 	if errors.Is(err, raftstore.ErrConflict) || errors.Is(err, raftstore.ErrNotFound) {
 		return nil
 	} else if err != nil {
 		return err
 	}
+
 	if t.why != "" {
 		l.log.Info("a machine changes its phase", "machine", t.name, "phase", t.to, "reason", t.why)
 	}
@@ -265,6 +294,7 @@ func (l *leader) applyTransition(ctx context.Context, t transition) error {
 	if t.to == deleting {
 		l.startCall(ctx, machine{name: t.name, record: record{Group: t.Group, Phase: deleting}}, l.deleteMachine)
 	}
+
 	return nil
 }
 

@@ -118,6 +118,7 @@ func simulate(t *testing.T, test func(*cloud)) {
 			nodes:    map[string]*cluster.Node{},
 			asked:    map[string]int{},
 		}
+
 		c.create = c.boot
 		c.addon = machines.Addon(machines.Config{
 			Provider:  c,
@@ -130,11 +131,13 @@ func simulate(t *testing.T, test func(*cloud)) {
 			},
 		})
 		defer c.network.Close()
+
 		defer func() {
 			for _, n := range c.nodes {
 				n.Close()
 			}
 		}()
+
 		cfg := cluster.Config{Token: cluster.NewCluster}
 		for _, cfg.Name = range []string{"s1", "s2", "s3"} {
 			n, err := c.open(cfg)
@@ -145,6 +148,7 @@ func simulate(t *testing.T, test func(*cloud)) {
 			cfg.Token, err = n.Credentials.CreateToken(t.Context(), cluster.TokenOptions{Role: cluster.ServerRole})
 			c.check(nil, err)
 		}
+
 		c.await("all servers vote", func() bool { return c.node.Store.Stats().Voters == 3 })
 		test(c)
 	})
@@ -153,6 +157,7 @@ func simulate(t *testing.T, test func(*cloud)) {
 func (c *cloud) open(cfg cluster.Config) (*cluster.Node, error) {
 	host := c.network.Host(cfg.Name)
 	cfg.Dir = filepath.Join(c.dir, cfg.Name)
+
 	cfg.Network = host
 	cfg.Listen = netip.AddrPortFrom(host.Addr(), 7000).String()
 	cfg.Addons, cfg.Tune = []cluster.Addon{c.addon}, func(p *cluster.Parts) {
@@ -161,6 +166,7 @@ func (c *cloud) open(cfg cluster.Config) (*cluster.Node, error) {
 			p.Store.FS, p.Gossip.Dir = disk.New(), ""
 		}
 	}
+
 	return cluster.Open(cfg)
 }
 
@@ -177,6 +183,7 @@ func (c *cloud) boot(_ context.Context, m machines.Machine) error {
 	if err == nil {
 		c.locked(func() { c.nodes[m.Name], c.made[m.Name] = n, time.Now() })
 	}
+
 	return err
 }
 
@@ -243,19 +250,23 @@ func TestMachinesFollowThePods(t *testing.T) {
 		c.scale(8)
 		c.awaitSize(8, 3)
 		time.Sleep(2 * idleAfter)
+
 		row, _ := c.node.Nodes.Get(c.Context(), c.workers()[0])
 		if row.Value.Labels[machines.LabelGroup] != "cheap" || row.Value.Labels["price"] != "low" {
 			c.Errorf("labels %v", row.Value.Labels)
 		}
+
 		if s := c.servers[c.node.Leader()].Stats().Addons["machines"]; s != (machines.Stats{Joined: 3}) {
 			c.Errorf("%+v", s)
 		}
+
 		credentials, _ := c.node.Credentials.List(c.Context())
 		for _, cred := range credentials {
 			if cred.Role == cluster.WorkerRole && (cred.Token || cred.Revoked) {
 				c.Errorf("after the join: %+v", cred)
 			}
 		}
+
 		c.scale(3)
 		c.awaitSize(3, 1)
 		c.scale(0)
@@ -264,12 +275,14 @@ func TestMachinesFollowThePods(t *testing.T) {
 		if !slices.Equal(c.calls(), []int{1, 1, 1}) {
 			c.Errorf("calls of Create: %v", c.calls())
 		}
+
 		credentials, err := c.node.Credentials.List(c.Context())
 		if err != nil || slices.ContainsFunc(credentials, func(cred state.Credential) bool {
 			return cred.Role == cluster.WorkerRole
 		}) {
 			c.Errorf("after the deletion: %+v, %v", credentials, err)
 		}
+
 		c.await("no record is left", func() bool {
 			for range c.node.Store.Range(c.Context(), raftstore.Range{Prefix: workload.Prefix + "machines/"}) {
 				return false
@@ -290,6 +303,7 @@ func TestNextLeaderAsksForTheSameMachines(t *testing.T) {
 		if leader == c.node {
 			c.node = c.servers["s1"]
 		}
+
 		c.awaitSize(6, 2)
 		if !slices.Equal(c.calls(), []int{2, 2}) {
 			c.Errorf("calls of Create: %v", c.calls())
@@ -311,6 +325,7 @@ func TestAnotherGroupStandsInForOneThatFails(t *testing.T) {
 					}
 					return fail(func() { c.locked(func() { c.made[m.Name] = time.Now() }) })
 				})
+
 				c.scale(2)
 				c.awaitSize(2, 1)
 				time.Sleep(listLag)
@@ -328,15 +343,18 @@ func TestGoneMachinesAreForgottenOnlyByAList(t *testing.T) {
 		c.scale(6)
 		c.awaitSize(6, 2)
 		time.Sleep(2 * listLag)
+
 		old := c.workers()
 		for _, name := range old { // all at once, which pauses evictions
 			c.Delete(c.Context(), name)
 		}
+
 		c.isDown.Store(true)
 		time.Sleep(timeout)
 		if slices.ContainsFunc(old, func(name string) bool { return !slices.Contains(c.workers(), name) }) {
 			c.Errorf("without a list, %v have become %v", old, c.workers())
 		}
+
 		c.isDown.Store(false)
 		c.awaitSize(6, 2)
 		c.awaitOnlyWorkers()
@@ -369,20 +387,24 @@ func TestDataAndOthersNodesStay(t *testing.T) {
 			Token:     token,
 			Resources: oneCore,
 		}))
+
 		expectBoth := func(why string) {
 			time.Sleep(3 * idleAfter)
 			if len(c.workers()) != 2 || len(c.existing()) != 2 {
 				c.Fatalf("with %s: workers %v, machines %v", why, c.workers(), c.existing())
 			}
 		}
+
 		expectBoth("a claim")
 		c.check(c.node.PersistentVolumes.Put(ctx, "disk", workload.PersistentVolume{Size: 1, Node: own, Path: c.dir}))
 		c.check(c.node.Claims.Delete(ctx, "default/data"))
 		expectBoth("a volume")
 		c.check(c.node.PersistentVolumes.Delete(ctx, "disk"))
+
 		c.await("only the other is left", func() bool {
 			return slices.Equal(c.existing(), []string{"cheap-lookalike"})
 		})
+
 		c.awaitOnlyWorkers()
 	})
 }
@@ -393,15 +415,18 @@ func TestMachineStaysUntilItIsBackFromARestore(t *testing.T) {
 		c.awaitSize(1, 1)
 		name, rows := c.workers()[0], table.New[cluster.NodeInfo](c.node.Store, c.node.Nodes.Prefix())
 		c.powerOff(name)
+
 		c.check(rows.Update(c.Context(), name, func(i *cluster.NodeInfo) error {
 			i.Status.Cluster = "earlier"
 			return nil
 		}))
+
 		c.scale(0)
 		time.Sleep(2 * timeout)
 		if !slices.Contains(c.existing(), name) {
 			c.Fatal("it was deleted")
 		}
+
 		c.check(nil, c.node.Forget(c.Context(), name))
 		c.awaitSize(0, 0)
 	})
@@ -414,14 +439,17 @@ func TestWorkerLosesItsTunnelsWithItsKey(t *testing.T) {
 		names, rows := c.workers(), table.New[cluster.NodeInfo](c.node.Store, c.node.Nodes.Prefix())
 		credentials, err := c.node.Credentials.List(c.Context())
 		c.check(nil, err)
+
 		for _, key := range credentials {
 			if key.Role != cluster.WorkerRole || key.Token {
 				continue
 			}
+
 			c.check(rows.Update(c.Context(), key.Name, func(i *cluster.NodeInfo) error {
 				i.Status.Tunnel, i.Status.VXLAN.Port = "key", 1
 				return nil
 			}))
+
 			if key.Name == names[0] {
 				c.check(c.node.Credentials.Revoke(c.Context(), key.ID))
 			} else {
@@ -429,15 +457,18 @@ func TestWorkerLosesItsTunnelsWithItsKey(t *testing.T) {
 				_ = c.node.Forget(ctx, key.Name) // the lease lasts longer
 				cancel()
 			}
+
 			row, err := rows.Get(c.Context(), key.Name)
 			if err != nil || row.Value.Status.Tunnel != "" || row.Value.Status.VXLAN.Port != 0 {
 				c.Errorf("%+v, %v", row.Value.Status, err)
 			}
 		}
+
 		c.scale(0)
 		for _, name := range names { // with both down, evictions are paused
 			c.check(nil, c.node.Forget(c.Context(), name))
 		}
+
 		c.awaitSize(0, 0)
 	})
 }

@@ -77,6 +77,7 @@ func (m *machine) isIdle(below float64) bool {
 	if !m.isAvailable() {
 		return false
 	}
+
 	requests := map[string]float64{scheduler.ResourcePods: float64(len(m.pods))}
 	for _, p := range m.pods {
 		if below < 0 || p.Gang != "" || p.Origin.Kind != workload.Deployment && p.Origin.Kind != workload.StatefulSet {
@@ -86,11 +87,13 @@ func (m *machine) isIdle(below float64) bool {
 			requests[resource] += float64(amount)
 		}
 	}
+
 	for resource, offered := range m.node.Status.Resources {
 		if amount := requests[resource]; amount > 0 && amount >= below*float64(offered) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -137,6 +140,7 @@ func (p planner) makePlan() (plan, error) {
 		if m.isAvailable() && len(m.pods) == 0 {
 			empty = append(empty, m)
 		}
+
 		if m.Phase == requested || m.Phase == created {
 			// Also one that has just failed, so that its group is paused first.
 			coming = append(coming, m)
@@ -145,12 +149,14 @@ func (p planner) makePlan() (plan, error) {
 			p.serving[m.Group]++
 		}
 	}
+
 	// An empty machine counts as still coming: if a taint or a condition keeps a pod off it, the next would be no
 	// better.
 	err := p.planAdditions(slices.Concat(coming, empty))
 	if err == nil && len(coming)+len(p.add) == 0 { // a gang leaves its first machines empty until the last has come
 		p.planDrains()
 	}
+
 	return p.plan, err
 }
 
@@ -162,6 +168,7 @@ func (p *planner) nextPhase(m *machine) (next phase, why string) {
 	if state != "" && !m.node.Status.Worker {
 		return dropped, "it has become a server"
 	}
+
 	switch m.Phase {
 	case requested, created:
 		switch {
@@ -201,6 +208,7 @@ func (p *planner) nextPhase(m *machine) (next phase, why string) {
 			return dropped, ""
 		}
 	}
+
 	return m.Phase, ""
 }
 
@@ -235,6 +243,7 @@ func (p *planner) expectNode(g Group) cluster.NodeInfo {
 			break
 		}
 	}
+
 	return n
 }
 
@@ -247,19 +256,23 @@ func (p *planner) planAdditions(coming []machine) error {
 		if room <= 0 || p.paused[g.Name] {
 			continue
 		}
+
 		if lacking := g.Min - p.serving[g.Name]; lacking > 0 {
 			p.add[g.Name] = min(lacking, room)
 		}
+
 		shapes = append(shapes, scheduler.Shape{
 			Node:  expected[g.Name].ForScheduler(),
 			Price: cmp.Or(g.Price, 1),
 			Most:  room,
 		})
 	}
+
 	if len(p.add) > 0 || len(shapes) == 0 || p.fork == nil || p.fork.Stats().Pending == 0 {
 		// Those for Min may do for the pods too.
 		return nil
 	}
+
 	fork := p.fork.Fork() // drains must see the machines as they are
 	for _, m := range coming {
 		if n, known := expected[m.Group]; known {
@@ -269,10 +282,12 @@ func (p *planner) planAdditions(coming []machine) error {
 			}
 		}
 	}
+
 	additions, err := fork.Provision(shapes, nil)
 	for _, a := range additions {
 		p.add[a.Shape] = a.Count
 	}
+
 	return err
 }
 
@@ -283,15 +298,18 @@ func (p *planner) planDrains() {
 		g, known := p.findGroup(m.Group)
 		return known && m.idleFor >= p.IdleAfter && m.node.Status.Worker && p.serving[m.Group] > g.Min
 	}
+
 	drain := func(m machine) {
 		p.transitions, isShrinking = append(p.transitions, transition{m, draining, "it is idle"}), true
 		p.serving[m.Group]--
 	}
+
 	for _, m := range p.machines {
 		if len(m.pods) == 0 && isDue(m) {
 			drain(m)
 		}
 	}
+
 	for _, m := range p.machines {
 		switch {
 		case isShrinking || p.fork == nil || len(p.needed) == maxDrainTrials:

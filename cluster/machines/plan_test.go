@@ -28,6 +28,7 @@ func newMachine(name string, p phase, state cluster.NodeState, requests ...int64
 		}
 		m.node.Status.Resources = cpu(1000)
 	}
+
 	for i, millis := range requests {
 		m.pods = append(m.pods, &workload.Pod{
 			Namespace: "default",
@@ -37,6 +38,7 @@ func newMachine(name string, p phase, state cluster.NodeState, requests ...int64
 			Status:    workload.PodStatus{Node: name},
 		})
 	}
+
 	return m
 }
 
@@ -47,10 +49,12 @@ func newPlanner(t *testing.T, pending int, all ...machine) planner {
 			t.Fatal(err)
 		}
 	}
+
 	p := planner{machines: all, Config: &Config{Provider: Processes{}, Groups: []Group{
 		{Name: "small", Max: 4, Resources: cpu(1000)}, {Name: "dear", Max: 2, Resources: cpu(1000), Price: 2},
 	}}}
 	check(p.defaultAndValidate())
+
 	p.fork, _ = scheduler.New(scheduler.Config{})
 	for i, m := range all {
 		if m.node.Status.State.HasLease() {
@@ -63,9 +67,11 @@ func newPlanner(t *testing.T, pending int, all ...machine) planner {
 			all[i].idleFor = time.Hour
 		}
 	}
+
 	for i := range pending {
 		check(p.fork.SetPod(scheduler.Pod{Namespace: "default", Name: fmt.Sprint("pending", i), Requests: cpu(500)}))
 	}
+
 	return p
 }
 
@@ -80,6 +86,7 @@ func TestPlan(t *testing.T) {
 	full := func(m *machine) { m.node.Status.Conditions = map[string]string{"DiskPressure": "full"} }
 	coming, down := newMachine("a", created, ""), newMachine("a", joined, cluster.Down)
 	type all = []machine
+
 	for _, tt := range []struct {
 		name     string
 		pending  int
@@ -127,14 +134,17 @@ func TestPlan(t *testing.T) {
 		if tt.change != nil {
 			tt.change(&p)
 		}
+
 		plan, err := p.makePlan()
 		var got []string
 		for _, t := range plan.transitions {
 			got = append(got, t.name+":"+string(t.to))
 		}
+
 		for _, group := range slices.Sorted(maps.Keys(plan.add)) {
 			got = append(got, fmt.Sprint(group, "+", plan.add[group]))
 		}
+
 		if err != nil || strings.Join(got, " ") != tt.want {
 			t.Errorf("%s: %q, %v; want %q", tt.name, got, err, tt.want)
 		}
@@ -150,6 +160,7 @@ func TestConfigNamesEachInvalidField(t *testing.T) {
 		IdleBelow: math.NaN(),
 		Groups:    []Group{{Min: -1, Price: -1}},
 	}
+
 	_, err := Addon(cfg).Open(&cluster.Node{})
 	for path := range strings.FieldsSeq(
 		"Provider Join[0] Interval Timeout IdleAfter IdleBelow [0].Name [0].Min [0].Max [0].Resources [0].Price",

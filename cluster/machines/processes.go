@@ -44,9 +44,11 @@ func (p Processes) validate(names ...string) error {
 	if len(p.Command) == 0 {
 		errs.Add("Command", "is required")
 	}
+
 	for _, name := range names {
 		errs.Check("name", manifest.DNSLabel(name))
 	}
+
 	return errs.Err()
 }
 
@@ -55,10 +57,12 @@ func (p Processes) List(context.Context) (names []string, err error) {
 	if err := p.validate(); err != nil {
 		return nil, err
 	}
+
 	entries, err := os.ReadDir(p.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("machines: %w", err)
 	}
+
 	for _, e := range entries {
 		if !e.IsDir() {
 			continue
@@ -70,6 +74,7 @@ func (p Processes) List(context.Context) (names []string, err error) {
 			names = append(names, e.Name())
 		}
 	}
+
 	return names, nil
 }
 
@@ -89,11 +94,13 @@ func (p Processes) startProcess(m Machine) error {
 	if err != nil {
 		return err
 	}
+
 	dir := filepath.Join(p.Dir, m.Name)
 	program, err = filepath.Abs(program)
 	if err = errors.Join(err, os.MkdirAll(dir, 0o700)); err != nil {
 		return err
 	}
+
 	input, err := os.OpenFile(filepath.Join(dir, machineFile), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, fs.ErrExist) {
 		return nil
@@ -101,17 +108,21 @@ func (p Processes) startProcess(m Machine) error {
 		return err
 	}
 	defer input.Close()
+
 	settings, _ := json.Marshal(m) // plain fields
 	if _, err := input.WriteAt(settings, 0); err != nil {
 		return err
 	}
+
 	// The process records its own ID, since this one may die right after the start.
 	cmd := exec.Command("/bin/sh",
 		append([]string{"-c", `echo $$ >pid && exec "$@" >log 2>&1`, "sh", program}, p.Command[1:]...)...)
+
 	cmd.Dir, cmd.Stdin = dir, input
 	if err := startWithLock(cmd, input); err != nil {
 		return err
 	}
+
 	go func() { _ = cmd.Wait() }() // List shows that it has ended, and its log why
 	return nil
 }
@@ -137,6 +148,7 @@ func removeProcess(ctx context.Context, dir string) error {
 		case !runs:
 			return rmtree.Remove(dir)
 		}
+
 		text, _ := os.ReadFile(filepath.Join(dir, "pid")) // it may have yet to be written
 		if pid, _ := strconv.Atoi(strings.TrimSpace(string(text))); pid > 1 && !isKilled {
 			if err := killGroup(pid); err != nil {
@@ -145,5 +157,6 @@ func removeProcess(ctx context.Context, dir string) error {
 			isKilled = true
 		}
 	}
+
 	return ctx.Err()
 }

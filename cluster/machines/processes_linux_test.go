@@ -25,10 +25,12 @@ func TestMain(m *testing.M) {
 	if !slices.Contains(os.Args, workerArgument) {
 		os.Exit(m.Run())
 	}
+
 	var own machines.Machine
 	if err := json.NewDecoder(os.Stdin).Decode(&own); err != nil {
 		log.Fatal(err)
 	}
+
 	parent := os.Getppid()
 	_, err := openOnLoopback(cluster.Config{
 		Name:      own.Name,
@@ -39,9 +41,11 @@ func TestMain(m *testing.M) {
 		Resources: own.Resources,
 		Run:       waitUntilStopped,
 	})
+
 	for err == nil && os.Getppid() == parent { // it must not outlive a test that is killed
 		time.Sleep(time.Second)
 	}
+
 	log.Fatal(err)
 }
 
@@ -75,9 +79,11 @@ func TestProcessesComeDieAndGo(t *testing.T) {
 			Timeout:   timeout,
 		})},
 	})
+
 	o := &operator{t, n, 20 * time.Millisecond}
 	o.check(n, err)
 	defer n.Close()
+
 	o.scale(6)
 	o.awaitSize(6, 2)
 	o.await("the addon has seen them", func() bool { return n.Stats().Addons["machines"].(machines.Stats).Joined == 2 })
@@ -102,6 +108,7 @@ func TestProcessesAreIdempotentAndDeleteOnlyMachines(t *testing.T) {
 	if names, err := p.List(ctx); err != nil || !slices.Equal(names, []string{"a"}) {
 		t.Errorf("listed %v, %v", names, err)
 	}
+
 	o.check(nil, errors.Join(p.Delete(ctx, "a"), p.Delete(ctx, "a"), p.Delete(ctx, "other")))
 	if left, _ := os.ReadDir(p.Dir); len(left) != 1 || left[0].Name() != "other" {
 		t.Errorf("%v are left", left)

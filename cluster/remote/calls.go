@@ -30,23 +30,28 @@ func (c *Client) DialPod(ctx context.Context, podKey string, port uint16) (net.C
 	if err := podexec.Validate(podKey, state.ExecOptions{}); err != nil {
 		return nil, err
 	}
+
 	life, end := c.untilClosed(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, end)
 	conn, err := c.askAboutPod(life, podKey, relay.Dial, func(cluster string) any {
 		return relay.DialQuery{Cluster: cluster, Pod: podKey, Port: port}
 	})
+
 	if err == nil {
 		err = relay.ReceiveResult(conn)
 	}
+
 	if !stop() {
 		err = context.Cause(ctx)
 	} else if err != nil {
 		err = cmp.Or(context.Cause(life), err)
 	}
+
 	if err != nil {
 		end()
 		return nil, fmt.Errorf("remote: connecting to port %d of %s: %w", port, podKey, err)
 	}
+
 	return &podConn{conn, end}, nil
 }
 
@@ -104,12 +109,15 @@ func (c *Client) Drain(ctx context.Context, name string) error {
 	if !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), explainTime)
 	defer cancel()
+
 	if row, _ := c.Nodes.Get(ctx, name); row.Value.Status.Message != "" {
 		// The error does without it if it cannot be read.
 		err = fmt.Errorf("%w; %s", err, row.Value.Status.Message)
 	}
+
 	return err
 }
 
@@ -128,8 +136,10 @@ func (c *Client) call(ctx context.Context, q relay.CallQuery, result any) error 
 			Reason: fmt.Sprintf("takes a name of at most %d bytes", maxNameBytes),
 		}
 	}
+
 	ctx, cancel := c.untilClosed(ctx)
 	defer cancel()
+
 	awaitServer := func() error { // any answer will do
 		_, err := c.Store.Get(ctx, c.Nodes.Prefix())
 		if !errors.Is(err, raftstore.ErrNotFound) && !errors.Is(err, raftstore.ErrDenied) {
@@ -137,20 +147,24 @@ func (c *Client) call(ctx context.Context, q relay.CallQuery, result any) error 
 		}
 		return nil
 	}
+
 	conn, err := c.ask(ctx, awaitServer, relay.Call, func(cluster string) any { q.Cluster = cluster; return q })
 	var stream io.ReadCloser
 	if err == nil {
 		stream, err = relay.Receive(ctx, conn, func() {})
 	}
+
 	if err == nil {
 		defer stream.Close()
 		if result != nil {
 			err = json.NewDecoder(stream).Decode(result)
 		}
 	}
+
 	if err != nil {
 		return fmt.Errorf("remote: calling %s: %w", q.Method, cmp.Or(context.Cause(ctx), err))
 	}
+
 	return nil
 }
 

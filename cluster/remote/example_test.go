@@ -21,12 +21,14 @@ func ExampleClient_Logs() {
 		log.Fatal(err)
 	}
 	defer c.Close()
+
 	if _, err := c.Pods.Put(ctx, "default/build", workload.Pod{
 		Command: []string{"make"},
 		Restart: workload.Never,
 	}); err != nil {
 		log.Fatal(err)
 	}
+
 	for err = state.ErrPodMoved; errors.Is(err, state.ErrPodMoved); {
 		var output io.ReadCloser
 		output, err = c.Logs(ctx, "default/build", state.LogOptions{Follow: true})
@@ -35,6 +37,7 @@ func ExampleClient_Logs() {
 			output.Close()
 		}
 	}
+
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -63,22 +63,27 @@ func OpenWithToken(ctx context.Context, cfg client.Config, token string) (*Clien
 	} else if parsed.Role != trust.Client {
 		errs.Addf("token", "is for a %.40s; must be for a client", parsed.Role)
 	}
+
 	if cfg.TLS != nil {
 		errs.Add("TLS", "excludes a token")
 	}
 	if len(cfg.Servers) == 0 {
 		errs.Add("Servers", "is required")
 	}
+
 	if err := errs.Err(); err != nil {
 		return nil, err
 	}
+
 	dial := func(ctx context.Context, addr string) (net.Conn, error) {
 		return peer.Dial(ctx, cfg.Network, peer.Credentials, addr)
 	}
+
 	certificate, err := credentials.OpenClient(ctx, parsed, dial, cfg.Servers, cfg.Timeout)
 	if err != nil {
 		return nil, fmt.Errorf("remote: presenting the token: %w", err)
 	}
+
 	return open(cfg, certificate)
 }
 
@@ -96,11 +101,13 @@ func open(cfg client.Config, certificate *credentials.Client) (*Client, error) {
 	if certificate != nil {
 		cfg.TLS = certificate.TLS(ctx)
 	}
+
 	store, err := client.Open(cfg)
 	if err != nil {
 		cancel()
 		return nil, err
 	}
+
 	return &Client{
 		Tables: state.NewTables(state.Config{Store: store, Logger: cfg.Logger}),
 		Store:  store,
@@ -137,6 +144,7 @@ func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions)
 	}).Validate(); err != nil {
 		return nil, err
 	}
+
 	ctx, release := c.untilClosed(ctx)
 	conn, err := c.askAboutPod(ctx, podKey, relay.Logs, func(cluster string) any {
 		return relay.LogQuery{
@@ -149,11 +157,13 @@ func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions)
 			Timestamps: opts.Timestamps,
 		}
 	})
+
 	if err != nil {
 		err = cmp.Or(context.Cause(ctx), err)
 		release()
 		return nil, fmt.Errorf("remote: asking for the log of %s: %w", podKey, err)
 	}
+
 	return relay.Receive(ctx, conn, release)
 }
 
@@ -163,14 +173,18 @@ func (c *Client) Exec(ctx context.Context, podKey string, opts state.ExecOptions
 	if err := podexec.Validate(podKey, opts); err != nil {
 		return err
 	}
+
 	ctx, release := c.untilClosed(ctx)
 	defer release()
+
 	conn, err := c.askAboutPod(ctx, podKey, podexec.Request, func(cluster string) any {
 		return podexec.Target{Cluster: cluster, Pod: podKey}
 	})
+
 	if err != nil {
 		return fmt.Errorf("remote: asking to run a command in %s: %w", podKey, cmp.Or(context.Cause(ctx), err))
 	}
+
 	return podexec.Call(ctx, conn, opts)
 }
 
@@ -190,6 +204,7 @@ func (c *Client) ask(
 		if err := awaitServer(); err != nil {
 			return nil, err
 		}
+
 		server := c.Store.Stats()
 		conn, err := c.askServer(ctx, server.Addr, request, args(server.Cluster))
 		if errors.Is(err, peer.ErrUnknownRequest) {
@@ -205,11 +220,14 @@ func (c *Client) askServer(ctx context.Context, addr, request string, args any) 
 	if addr == "" {
 		return nil, errors.New("the server was lost")
 	}
+
 	dialing, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
 	defer cancel()
+
 	raw, err := c.cfg.Network.DialContext(dialing, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
+
 	return peer.AskAsClient(ctx, raw, c.cfg.TLS, request, args)
 }

@@ -20,9 +20,11 @@ func RunContainers(ctx context.Context, r Running, run func(context.Context, Run
 		}
 		return run(ctx, r)
 	}
+
 	if agent, fromNode := r.Agent.(containerAgent); fromNode {
 		return agent.RunContainers(ctx, r, runOne)
 	}
+
 	return runOne(ctx, r)
 }
 
@@ -36,23 +38,28 @@ func (r *Running) expandSubPaths() error {
 		if m.SubPathExpr == "" {
 			continue
 		}
+
 		env, err := r.Environ(nil)
 		if err != nil {
 			return err
 		}
+
 		complete := true
 		path := expandReferences(m.SubPathExpr, func(name string) (string, bool) {
 			value, _ := env.Lookup(name)
 			complete = complete && value != ""
 			return value, true
 		})
+
 		if !complete || !filepath.IsLocal(path) { // the result may have a Secret in it
 			return &clusterparts.FieldError{
 				Object: "Pod " + r.Key(), Path: "mounts.subPathExpr",
 				Reason: "is " + m.SubPathExpr + "; its variables must have values that keep it within the volume",
 			}
 		}
+
 		r.Mounts[i].SubPath, r.Mounts[i].SubPathExpr = path, ""
 	}
+
 	return nil
 }

@@ -31,22 +31,27 @@ func (r Running) PodVariables() map[string]string {
 	for _, addr := range r.Status.Addrs {
 		addrs = append(addrs, addr.String())
 	}
+
 	if len(addrs) > 0 {
 		env["POD_IP"], env["POD_IPS"] = addrs[0], strings.Join(addrs, ",")
 	}
+
 	if addr := r.Addr(""); addr.IsValid() {
 		env["PORT"] = strconv.Itoa(int(addr.Port()))
 	}
+
 	for _, port := range r.Ports {
 		if port.Name != "" {
 			env[variableName("PORT_", port.Name)] = strconv.Itoa(int(r.Addr(port.Name).Port()))
 		}
 	}
+
 	for _, v := range r.Pod.Volumes {
 		if dir := r.VolumeDir(v.Name); dir != "" {
 			env[variableName("VOLUME_", v.Name)] = dir
 		}
 	}
+
 	for _, claim := range slices.Sorted(maps.Keys(r.Volumes)) {
 		name := claim
 		if r.Origin.Kind == workload.StatefulSet {
@@ -54,6 +59,7 @@ func (r Running) PodVariables() map[string]string {
 		}
 		env[variableName("VOLUME_", name)] = r.Volumes[claim]
 	}
+
 	return env
 }
 
@@ -79,8 +85,10 @@ func (r Running) Environ(base map[string]string) (Environment, error) {
 			env.implied[name] = described[name]
 		}
 	}
+
 	maps.Copy(env.values, base)
 	maps.Copy(env.values, r.Sourced)
+
 	env.private = slices.AppendSeq(slices.Collect(maps.Keys(r.Sourced)), maps.Keys(r.Env))
 	if name := env.addExpanded(r.Env); name != "" {
 		return Environment{}, &clusterparts.FieldError{
@@ -89,6 +97,7 @@ func (r Running) Environ(base map[string]string) (Environment, error) {
 			Reason: "expands to more than 128 KiB",
 		}
 	}
+
 	return env, nil
 }
 
@@ -116,9 +125,11 @@ func (env Environment) addExpanded(values map[string]string) (tooLong string) {
 		}
 		return env.Lookup(name)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		resolve(name)
 	}
+
 	return tooLong
 }
 
@@ -151,12 +162,14 @@ func (env Environment) Hide(text string, also ...string) string {
 	slices.SortFunc(names, func(a, b string) int {
 		return cmp.Or(len(env.values[b])-len(env.values[a]), strings.Compare(a, b))
 	})
+
 	var pairs []string
 	for _, name := range names {
 		if value := strings.TrimSpace(env.values[name]); len(value) >= 4 {
 			pairs = append(pairs, value, "$("+name+")")
 		}
 	}
+
 	return strings.NewReplacer(pairs...).Replace(text)
 }
 
@@ -169,21 +182,26 @@ func expandReferences(text string, lookUp func(name string) (string, bool)) stri
 		if !found {
 			break
 		}
+
 		name, after, closed := "", rest, false
 		if strings.HasPrefix(rest, "(") {
 			name, after, closed = strings.Cut(rest[1:], ")")
 		}
+
 		if !closed {
 			out.WriteByte('$')
 			text = strings.TrimPrefix(rest, "$")
 			continue
 		}
+
 		value, known := lookUp(name)
 		if !known {
 			value = "$(" + name + ")"
 		}
+
 		out.WriteString(value)
 		text = after
 	}
+
 	return out.String()
 }

@@ -31,14 +31,17 @@ func TestEnvValuesReferToEachOther(t *testing.T) {
 		"X":    "$(Y)",
 		"Y":    "$(X)",
 	})
+
 	want := (map[string]string{"A": "old!ba", "B": "old!b", "OLD": "old!", "SELF": "$(SELF)", "X": "$(X)", "Y": "$(X)"})
 	if !maps.Equal(env.values, want) {
 		t.Errorf("%q, want %q", env.values, want)
 	}
+
 	doubling := map[string]string{"V0": "x"}
 	for i := range 60 {
 		doubling[fmt.Sprint("V", i+1)] = fmt.Sprintf("$(V%d)$(V%d)", i, i)
 	}
+
 	if name := (Environment{values: map[string]string{}}).addExpanded(doubling); name != "V18" {
 		t.Errorf("%q is too long, want V18", name)
 	}

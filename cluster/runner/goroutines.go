@@ -20,6 +20,7 @@ func (g Goroutines) Run(ctx context.Context, r Running) error {
 	if len(r.Command) > 0 {
 		name = r.Command[0]
 	}
+
 	switch {
 	case ctx.Err() != nil: // it ended with the previous node process
 		return nil
@@ -31,5 +32,6 @@ func (g Goroutines) Run(ctx context.Context, r Running) error {
 			return err
 		}
 	}
+
 	return g[name](ctx, r)
 }

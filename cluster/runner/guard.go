@@ -30,6 +30,7 @@ func enforceOwnUser(r Running) error {
 	if user > 0 {
 		guards = append(guards, workload.GuardNonRoot)
 	}
+
 	if want := r.Security.User; want != nil && *want == user {
 		guards = append(guards, workload.GuardUser)
 	}
@@ -39,5 +40,6 @@ func enforceOwnUser(r Running) error {
 	if err := r.Agent.Enforces(guards, nil); err != nil {
 		return fmt.Errorf("%w: the pod is a function of the node's program", err)
 	}
+
 	return nil
 }

@@ -24,30 +24,37 @@ func runCommand(ctx context.Context, r runner.Running) error {
 	case r.AtMostOne || len(r.Command) == 0:
 		return errors.New("this runner needs a Command, and has no watchdog for AtMostOne")
 	}
+
 	if err := r.Agent.Enforces(nil, nil); err != nil { // none, so a pod that asks for a guard waits
 		return err
 	}
+
 	log, err := r.Agent.OpenLog()
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+
 	runtime.LockOSThread() // Pdeathsig follows the thread that has started the process
 	defer runtime.UnlockOSThread()
+
 	cmd := exec.Command(r.Command[0], r.Command[1:]...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = cmp.Or(r.WorkDir, r.Dir), log, log
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH")} // the node's other variables are not the pod's
 	for name, value := range r.Env {
 		cmd.Env = append(cmd.Env, name+"="+value)
 	}
+
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		return err
 	}
 	defer syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // what it has started
+
 	r.Agent.Started(nil)
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }() // an *exec.ExitError sets the exit code
+
 	for stop, kill := ctx.Done(), r.Kill; ; {
 		select {
 		case err := <-ended:

@@ -33,6 +33,7 @@ func ProbeAnyTCP(ctx context.Context, r Running) (first error) {
 		if !r.isProbed(port) {
 			continue
 		}
+
 		err := r.checkPortOpen(ctx, i)
 		switch {
 		case err == nil:
@@ -45,6 +46,7 @@ func ProbeAnyTCP(ctx context.Context, r Running) (first error) {
 			first = fmt.Errorf("%w; if it uses none of its ports, remove them or give it a readiness probe", err)
 		}
 	}
+
 	return first
 }
 

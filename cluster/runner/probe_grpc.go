@@ -29,17 +29,20 @@ func (r Running) checkGRPC(ctx context.Context, addr netip.AddrPort, service str
 	if len(service) > maxFrameSize/2 {
 		return errors.New("the name of the probe's gRPC service is too long")
 	}
+
 	conn, err := r.dialForProbe(ctx, addr)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	_, err = conn.Write(encodeHealthCheck(addr.String(), service))
 	var response []byte
 	if err == nil {
 		response, err = readGRPCResponse(conn)
 	}
+
 	switch {
 	case err != nil:
 		return fmt.Errorf("gRPC health check: %w", cmp.Or(context.Cause(ctx), err))
@@ -48,6 +51,7 @@ func (r Running) checkGRPC(ctx context.Context, addr netip.AddrPort, service str
 	case string(response) != grpcServing:
 		return fmt.Errorf("the gRPC service %q is not serving", service)
 	}
+
 	return nil
 }
 
@@ -60,6 +64,7 @@ func encodeHealthCheck(authority, service string) []byte {
 		headers = append(append(headers, 0, byte(len(field[0]))), field[0]...)
 		headers = append(append(headers, byte(len(field[1]))), field[1]...)
 	}
+
 	// field 1 of HealthCheckRequest.
 	request := append(binary.AppendUvarint([]byte{0x0a}, uint64(len(service))), service...)
 	message := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(request))), request...)
@@ -80,12 +85,14 @@ func readGRPCResponse(conn io.ReadWriter) ([]byte, error) {
 		if _, err := io.ReadFull(in, head[:]); err != nil {
 			return nil, err
 		}
+
 		size, kind, flags, payload := binary.BigEndian.Uint32(head[:])>>8, head[3], head[4], io.Discard
 		if size > maxFrameSize || kind == frameReset {
 			return nil, errors.New("the server has refused the call, or does not speak HTTP/2 without TLS")
 		} else if kind == frameData {
 			payload = &body
 		}
+
 		_, err := io.CopyN(payload, in, int64(size))
 		if err == nil && kind == frameSettings && flags&flagAck == 0 {
 			_, _ = conn.Write(appendFrame(nil, frameSettings, flagAck, 0, nil)) // the answer may be there already

@@ -25,18 +25,22 @@ func TestGRPCProbe(t *testing.T) {
 			}[string(request)])
 			w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
 		}))
+
 		server.Config.Protocols = new(http.Protocols)
 		server.Config.Protocols.SetHTTP1(!http2)
 		server.Config.Protocols.SetUnencryptedHTTP2(http2)
 		server.Start()
 		defer server.Close()
+
 		addr, r := netip.MustParseAddrPort(server.Listener.Addr().String()), Running{}
 		r.Status.Addrs = []netip.Addr{addr.Addr()}
 		return r.Check(t.Context(), workload.Probe{TCP: true, GRPC: &service, Port: strconv.Itoa(int(addr.Port()))})
 	}
+
 	if err := check(true, ""); err != nil {
 		t.Error(err)
 	}
+
 	for want, err := range map[string]error{
 		"is not serving":    check(true, "down"),
 		"no health check":   check(true, "unknown"),

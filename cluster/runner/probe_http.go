@@ -30,10 +30,12 @@ func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
 	if p.HTTPS {
 		scheme = "https://"
 	}
+
 	target, err := url.Parse(scheme + addr.String() + p.HTTP)
 	if err != nil {
 		return err
 	}
+
 	header := http.Header{"User-Agent": {"clusterparts-probe"}}
 	for name, value := range p.Headers {
 		if !isValidHeader(name, value) { // Header.Write would drop or change it
@@ -41,11 +43,13 @@ func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
 		}
 		header.Set(name, value)
 	}
+
 	for range maxProbeRequests {
 		conn, err := r.dialForProbe(ctx, addr)
 		if err != nil {
 			return err
 		}
+
 		response, err := sendProbeRequest(ctx, conn, target, header) //nolint:bodyclose // it closes the connection
 		if err != nil {
 			return cmp.Or(context.Cause(ctx), err)
@@ -53,13 +57,16 @@ func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
 		if response.StatusCode < 200 || response.StatusCode > 399 {
 			return fmt.Errorf("GET %s: %s", target.RequestURI(), response.Status)
 		}
+
 		var next netip.AddrPort
 		target, next = findRedirect(target, response)
 		if next != addr && !r.ownsPort(next) {
 			return nil
 		}
+
 		addr = next
 	}
+
 	return fmt.Errorf("GET %s: stopped after %d redirects", p.HTTP, maxProbeRequests)
 }
 
@@ -91,21 +98,25 @@ func findRedirect(from *url.URL, response *http.Response) (*url.URL, netip.AddrP
 func sendProbeRequest(ctx context.Context, conn net.Conn, target *url.URL, header http.Header) (*http.Response, error) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	stream := conn
 	if target.Scheme == "https" {
 		// As in Kubernetes: pods have no certificates for their addresses.
 		stream = tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
 		defer stream.Close()
 	}
+
 	out := bufio.NewWriter(stream)
 	fmt.Fprintf(out, "GET %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n",
 		target.RequestURI(), cmp.Or(header.Get("Host"), target.Host))
+
 	// Flush has the error.
 	_ = header.WriteSubset(out, map[string]bool{"Host": true, "Content-Length": true, "Transfer-Encoding": true})
 	fmt.Fprint(out, "\r\n")
 	if err := out.Flush(); err != nil {
 		return nil, err
 	}
+
 	for in := bufio.NewReader(io.LimitReader(stream, maxProbeResponse)); ; {
 		response, err := http.ReadResponse(in, nil)
 		if err != nil {

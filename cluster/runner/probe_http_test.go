@@ -38,9 +38,11 @@ func TestProbeResponses(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
+
 				client, server := net.Pipe()
 				var wg sync.WaitGroup
 				defer wg.Wait()
+
 				wg.Go(func() {
 					r, err := http.ReadRequest(bufio.NewReader(server))
 					if err != nil || !r.Close || r.URL.Path != "/ready" {
@@ -48,12 +50,14 @@ func TestProbeResponses(t *testing.T) {
 					}
 					_, _ = io.WriteString(server, tc.reply) // the probe need not read all
 				})
+
 				began, status := time.Now(), 0
 				response, err := sendProbeRequest(ctx, client, &url.URL{Host: "pod", Path: "/ready"},
 					nil) //nolint:bodyclose // it closes the connection
 				if err == nil {
 					status = response.StatusCode
 				}
+
 				if took := time.Since(began); status != tc.status || took != tc.took {
 					t.Errorf("status %d (%v) after %v, want %d after %v", status, err, took, tc.status, tc.took)
 				}
@@ -65,10 +69,12 @@ func TestProbeResponses(t *testing.T) {
 func TestProbeOverTLS(t *testing.T) {
 	server := httptest.NewTLSServer(http.NotFoundHandler())
 	defer server.Close()
+
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", server.Listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	response, err := sendProbeRequest(t.Context(), conn, &url.URL{Scheme: "https", Host: "pod"},
 		nil) //nolint:bodyclose // it closes the connection
 	if err != nil || response.StatusCode != http.StatusNotFound {
@@ -95,8 +101,10 @@ func TestProbeFollowsRedirectsOnThePod(t *testing.T) {
 	mux := http.NewServeMux()
 	server := httptest.NewServer(mux)
 	defer server.Close()
+
 	other := httptest.NewServer(http.NotFoundHandler())
 	defer other.Close()
+
 	for from, to := range map[string]string{
 		"/good":     "ok",
 		"/bad":      "/missing",
@@ -106,11 +114,13 @@ func TestProbeFollowsRedirectsOnThePod(t *testing.T) {
 	} {
 		mux.Handle(from, http.RedirectHandler(to, http.StatusFound))
 	}
+
 	mux.HandleFunc("/ok", func(w http.ResponseWriter, r *http.Request) {
 		if r.Host != "web.example" || r.Header.Get("X-Key") != "k" {
 			w.WriteHeader(http.StatusForbidden)
 		}
 	})
+
 	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
 	r := Running{Pod: workload.Pod{Status: workload.PodStatus{Addrs: []netip.Addr{addr.Addr()}}}}
 	for path, want := range map[string]string{

@@ -114,15 +114,18 @@ func (d DNS) ResolvConf() (text []byte) {
 	if len(d.Servers) == 0 {
 		return nil
 	}
+
 	for _, server := range d.Servers {
 		text = fmt.Appendln(text, "nameserver", server)
 	}
+
 	if len(d.Search) > 0 {
 		text = fmt.Appendln(text, "search", strings.Join(d.Search, " "))
 	}
 	if len(d.Options) > 0 {
 		text = fmt.Appendln(text, "options", strings.Join(d.Options, " "))
 	}
+
 	return text
 }
 
@@ -165,10 +168,12 @@ func (r Running) Listen(port string) (net.Listener, error) {
 			Reason: fmt.Sprintf("has no port %q", port),
 		}
 	}
+
 	addr := r.addrOfPort(i).String()
 	if len(r.Status.Addrs) > 1 && (r.NetNS != "" || len(r.Status.Ports) > 0) { // the port is the pod's at any address
 		addr = fmt.Sprint(":", r.addrOfPort(i).Port())
 	}
+
 	return agent.ListenOnPort(r.Network, i, addr)
 }
 

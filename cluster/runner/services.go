@@ -62,6 +62,7 @@ func (r Running) serviceVariables(ctx context.Context, withLinks bool) map[strin
 		if withLinks {
 			addLinks(env, s)
 		}
+
 		prefix := variableName("", s.Name) + "_SERVICE_"
 		env[prefix+"HOST"] = s.VIPs[0].String()
 		for i, port := range s.Ports {
@@ -73,6 +74,7 @@ func (r Running) serviceVariables(ctx context.Context, withLinks bool) map[strin
 			}
 		}
 	}
+
 	return env
 }
 
@@ -98,6 +100,7 @@ func (r Running) services(ctx context.Context) iter.Seq[clusterparts.Service] {
 		} else if share == nil {
 			return
 		}
+
 		for kv, err := range share.Range(ctx,
 			raftstore.Range{Prefix: workload.Prefix + "services/" + r.Namespace + "/"}, raftstore.Local()) {
 			var s clusterparts.Service

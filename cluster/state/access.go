@@ -27,9 +27,11 @@ func openAccessKinds(f tableFactory) []Kind {
 				if namespaced && meta.Namespace != "" {
 					errs.Check("metadata.namespace", manifest.DNSLabel(meta.Namespace))
 				}
+
 				return unread, errs.Err()
 			}))
 	}
+
 	return []Kind{
 		open("v1", "ServiceAccount", true, serviceAccountShape),
 		open(rbac, "Role", true, roleShape), open(rbac, "ClusterRole", false, roleShape),
@@ -61,6 +63,7 @@ func roleShape() (any, *manifest.Meta) {
 		} `json:"rules"`
 		AggregationRule manifest.Unread `json:"aggregationRule"`
 	}
+
 	return &m, &m.Metadata
 }
 
@@ -71,11 +74,13 @@ func bindingShape() (any, *manifest.Meta) {
 		Namespace string `json:"namespace"`
 		Name      string `json:"name"`
 	}
+
 	var m struct {
 		manifest.TypeMeta
 		Metadata manifest.Meta `json:"metadata"`
 		RoleRef  reference     `json:"roleRef"`
 		Subjects []reference   `json:"subjects"`
 	}
+
 	return &m, &m.Metadata
 }

@@ -29,6 +29,7 @@ func checkPriorityClass(data json.RawMessage) ([]string, error) {
 		PreemptionPolicy string        `json:"preemptionPolicy"`
 		Description      string        `json:"description"`
 	}
+
 	errs, unread := decodeObject("PriorityClass", data, &m, &m.Metadata)
 	errs.Check("metadata.name", manifest.DNSSubdomain(m.Metadata.Name))
 	for path, asks := range map[string]bool{
@@ -40,6 +41,7 @@ func checkPriorityClass(data json.RawMessage) ([]string, error) {
 			unread = append(unread, path)
 		}
 	}
+
 	slices.Sort(unread)
 	return unread, errs.Err()
 }
@@ -52,11 +54,13 @@ func checkLimitRange(data json.RawMessage) ([]string, error) {
 			Limits []manifest.Unread `json:"limits"`
 		} `json:"spec"`
 	}
+
 	errs, unread := decodeObject("LimitRange", data, &m, &m.Metadata)
 	checkNames(errs, &m.Metadata)
 	if len(m.Spec.Limits) > 0 {
 		unread = append(unread, "spec.limits")
 	}
+
 	slices.Sort(unread)
 	return unread, errs.Err()
 }

@@ -74,9 +74,11 @@ func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revisio
 			errs.add(o.source, o.preparePut())
 		}
 	}
+
 	if err := errs.join(); err != nil {
 		return 0, nil, err
 	}
+
 	return t.writeObjects(ctx, objects)
 }
 
@@ -121,9 +123,11 @@ func (o *manifestObject) preparePut() error {
 	name := o.kind.describe(o.id.namespace, o.id.name)
 	put, unread, err := o.kind.rows.read(o.data)
 	nameObject(name, err)
+
 	o.Unread, o.write = unread, func(tx *raftstore.Tx) error {
 		replaced, err := put(tx, o.Key)
 		nameObject(name, err)
+
 		o.Unread = unread
 		if len(unread) > 0 && o.kind.rows.narrowUnread != nil {
 			o.Unread = o.kind.rows.narrowUnread(tx, o.data, unread)
@@ -134,12 +138,15 @@ func (o *manifestObject) preparePut() error {
 		if err != nil || o.kind.rows.asWritten {
 			return err
 		}
+
 		kept := o.data
 		if redact := o.kind.rows.redact; redact != nil {
 			kept = redact(kept)
 		}
+
 		return keepObject(tx, o.kind.storeKey(o.id.namespace, o.id.name), kept)
 	}
+
 	return err
 }
 
@@ -154,6 +161,7 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, errs ma
 				len(text), maxManifestBytes, raftstore.ErrTooLarge),
 		}
 	}
+
 	checkKind := func(meta manifest.TypeMeta) string {
 		_, err := t.Kind(meta.Kind)
 		if unknown, ok := errors.AsType[*clusterparts.FieldError](err); ok {
@@ -161,27 +169,33 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, errs ma
 		}
 		return ""
 	}
+
 	for found, err := range manifest.Parse("manifests", text, yamljson.NewConverter(), checkKind) {
 		if errs.isFull() {
 			break
 		}
+
 		if fault, ok := errors.AsType[*manifest.SourceError](err); ok {
 			errs = append(errs, &clusterparts.FieldError{Object: fault.Source, Path: fault.Path, Reason: fault.Reason})
 			continue
 		}
+
 		kind, _ := t.Kind(found.Kind) // checkKind has found it
 		o, err := identifyObject(found.Object, kind)
 		if err != nil {
 			errs.add(found.Source, err)
 			continue
 		}
+
 		o.source, objects = found.Source, append(objects, o)
 	}
+
 	if len(objects)+len(errs) == 0 {
 		return nil, manifestErrors{
 			&clusterparts.FieldError{Object: "manifests", Reason: "must have at least one object"},
 		}
 	}
+
 	return objects, errs
 }
 
@@ -200,35 +214,42 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 			} `json:"ownerReferences"`
 		} `json:"metadata"`
 	}
+
 	errs, meta := validation.FieldErrors{Object: found.Kind}, &head.Metadata
 	if !manifest.DecodeKnown(found.Data, &head) || kind.Namespaced && meta.Namespace == "" {
 		errs.Faults = manifest.Decode(found.Data, &head)
 	}
+
 	errs.Faults = slices.DeleteFunc(errs.Faults, func(f manifest.Fault) bool {
 		// Without its misspelled namespace, the object would be taken for one of "default". The kind's reader judges
 		// all else.
 		field, inMetadata := strings.CutPrefix(f.Path, "metadata.")
 		return f.IsUnknown() && !(inMetadata && meta.Namespace == "" && manifest.IsNearMiss(field, "namespace"))
 	})
+
 	if head.Kind != "" && head.Kind != kind.Name {
 		errs.Addf("kind", "is %q; must be %q", head.Kind, kind.Name)
 	}
+
 	// The groups of custom resources have a dot, and their kinds may have the names of ours.
 	if group := groupOf(found.APIVersion); strings.Contains(group, ".") && group != groupOf(kind.APIVersion) {
 		errs.Addf("apiVersion", "is %q; must be %s", found.APIVersion, kind.APIVersion)
 	}
+
 	if len(errs.Faults) == 0 && meta.Name == "" && meta.GenerateName != "" && kind.rows.redact == nil {
 		// A Secret's hash would confirm a guess.
 		meta.Name, found.Data = generateName(meta.GenerateName, found.Data)
 	} else if len(errs.Faults) == 0 && meta.Name == "" {
 		errs.Add("metadata.name", "is required")
 	}
+
 	if len(errs.Faults) > 0 {
 		if meta.Name != "" {
 			errs.Object = kind.describe(meta.Namespace, meta.Name)
 		}
 		return nil, errs.Err()
 	}
+
 	id := objectID{found.Kind, cmp.Or(meta.Namespace, "default"), meta.Name}
 	o := &manifestObject{data: found.Data, id: id, kind: kind}
 	o.Kind, o.Key = id.kind, kind.rowKey(id.namespace, id.name)
@@ -237,6 +258,7 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 			o.controller = objectID{owner.Kind, id.namespace, owner.Name}
 		}
 	}
+
 	if head.TypeMeta == (manifest.TypeMeta{}) { // an item of a typed list
 		var fields map[string]json.RawMessage
 		_ = json.Unmarshal(o.data, &fields) // it is an object
@@ -244,6 +266,7 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 		fields["kind"], _ = json.Marshal(found.Kind)
 		o.data, _ = json.Marshal(fields)
 	}
+
 	return o, nil
 }
 
@@ -253,10 +276,12 @@ func generateName(prefix string, data []byte) (name string, named []byte) {
 	manifest.Decode(data, &object) // it has been decoded once
 	canonical, _ := json.Marshal(object)
 	sum := sha256.Sum256(canonical)
+
 	name = fmt.Sprintf("%.55s%x", prefix, sum[:4])
 	if meta, ok := object["metadata"].(map[string]any); ok {
 		meta["name"] = name
 	}
+
 	named, _ = json.Marshal(object)
 	return name, named
 }
@@ -286,24 +311,29 @@ func (t *Tables) writeObjects(ctx context.Context, objects []*manifestObject) (r
 				}
 			}
 		}
+
 		refused = errs.join()
 		return refused
 	})
+
 	// A field that the store itself refuses is the number of the transaction's operations.
 	if _, tooMany := errors.AsType[*clusterparts.FieldError](err); refused == nil && tooMany {
 		err = fmt.Errorf("%w: %v",
 			raftstore.ErrTooLarge, err) //nolint:errorlint // no field of the manifests is invalid
 	}
+
 	if errors.Is(err, raftstore.ErrTooLarge) {
 		err = explainTooLarge(objects, err)
 	}
 	if err != nil {
 		return 0, nil, err
 	}
+
 	applied := make([]Applied, len(objects))
 	for i, o := range objects {
 		applied[i] = o.Applied
 	}
+
 	return rev, applied, nil
 }
 

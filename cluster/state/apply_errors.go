@@ -17,12 +17,14 @@ func (errs *manifestErrors) add(source string, err error) {
 	if err == nil {
 		return
 	}
+
 	// One error that matches several others, as a refused address does, is not a list of them.
 	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // it walks the tree itself
 	if !ok || len(joined.Unwrap()) == 0 || err.Error() != errors.Join(joined.Unwrap()...).Error() {
 		*errs = append(*errs, fmt.Errorf("%s: %w", source, err))
 		return
 	}
+
 	for _, err := range joined.Unwrap() {
 		errs.add(source, err)
 	}

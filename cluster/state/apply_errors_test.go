@@ -18,6 +18,7 @@ func TestExportedServiceGetsAnAddressOfThisCluster(t *testing.T) {
 		if !errors.Is(err, service.ErrOutside) || strings.Count(err.Error(), "lies in no range") != 1 {
 			l.Errorf("an address that somebody has chosen: %v", err)
 		}
+
 		var vips []string
 		for range 2 {
 			if unread := l.apply(exported).Unread; !slices.Equal(unread, []string{"spec.clusterIP"}) {
@@ -27,9 +28,11 @@ func TestExportedServiceGetsAnAddressOfThisCluster(t *testing.T) {
 			l.check(nil, err)
 			vips = append(vips, row.Value.VIPs[0].String())
 		}
+
 		if vips[0] != vips[1] || !strings.HasPrefix(vips[0], "127.96.") {
 			l.Errorf("applied twice, it has %v", vips)
 		}
+
 		if unread := l.apply(strings.ReplaceAll(exported, "10.96.1.2", vips[0])).Unread; len(unread) > 0 {
 			l.Errorf("an export of this cluster has unread fields: %v", unread)
 		}
@@ -50,10 +53,12 @@ func TestHostileManifestsGetShortErrors(t *testing.T) {
 				l.Errorf("want %q in at most 51 lines: %.500v", want, err)
 			}
 		}
+
 		_, _, err := l.Apply(l.ctx, []byte(job+strings.Repeat(" ", 16<<20)))
 		if !errors.Is(err, raftstore.ErrTooLarge) {
 			l.Errorf("16 MiB: %v", err)
 		}
+
 		l.expectNoKeys("after all were refused")
 	})
 }
@@ -67,6 +72,7 @@ func TestErrorsNameEachObjectInOneWay(t *testing.T) {
 				l.Errorf("want %s in each line: %v", name, err)
 			}
 		}
+
 		for _, k := range l.Kinds() {
 			name := k.Name + " a"
 			if k.Namespaced {
@@ -76,6 +82,7 @@ func TestErrorsNameEachObjectInOneWay(t *testing.T) {
 			expectNamed(name, text)
 			expectNamed(name, strings.Replace(text, k.APIVersion, "other.example/v1", 1))
 		}
+
 		text, _ := sampleOf(l.kind("Deployment"), "")
 		expectNamed("Deployment default/a",
 			strings.Replace(text, "{name: c}", "{name: c, volumeMounts: [{name: v, mountPath: /v}]}", 1))

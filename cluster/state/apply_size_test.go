@@ -15,6 +15,7 @@ func TestConfigMapsAndSecretsHoldOneMiB(t *testing.T) {
 	object := func(kind, field, value string) string {
 		return fmt.Sprintf(`{"apiVersion":"v1","kind":%q,"metadata":{"name":"a"},%q:{"k":%q}}`, kind, field, value)
 	}
+
 	value := `\u003c \<` + strings.Repeat("<a>&", 1<<18)[9:]
 	encoded := base64.StdEncoding.EncodeToString([]byte(value))
 	onStoreAndClient(t, func(l *lab) {
@@ -24,6 +25,7 @@ func TestConfigMapsAndSecretsHoldOneMiB(t *testing.T) {
 				string(row.Value.Values()["k"]) != value {
 				l.Errorf("%s does not read back: %v", field, err)
 			}
+
 			var written map[string]any
 			o, err := l.kind("ConfigMap").Get(l.ctx, "", "a")
 			l.check(nil, errors.Join(err, json.Unmarshal(o.Written, &written)))
@@ -31,12 +33,15 @@ func TestConfigMapsAndSecretsHoldOneMiB(t *testing.T) {
 				l.Errorf("%s is not kept as written", field)
 			}
 		}
+
 		l.apply(object("Secret", "data", encoded))
 		if row, err := l.Secrets.Get(l.ctx, "default/a"); err != nil || string(row.Value.Data["k"]) != value {
 			l.Errorf("the Secret does not read back: %v", err)
 		}
+
 		_, _, err := l.Apply(l.ctx, []byte(object("Secret", "stringData", value+"x")))
 		l.expectRefused(err, "data")
+
 		_, _, err = l.Apply(l.ctx, []byte(object("ConfigMap", "data", value+value)))
 		if !errors.Is(err, raftstore.ErrTooLarge) || !strings.HasPrefix(err.Error(), "ConfigMap default/a: ") ||
 			strings.Contains(err.Error(), "in parts") {

@@ -50,11 +50,13 @@ func onStoreAndClient(t *testing.T, test func(*lab)) {
 					defer c.Close()
 					l.store = c
 				}
+
 				l.Tables = state.NewTables(state.Config{
 					Store:     l.store,
 					Network:   state.PodNetwork{Mode: state.Loopback},
 					SecretKey: make([]byte, 32),
 				})
+
 				test(l)
 			})
 		})
@@ -87,6 +89,7 @@ func (l *lab) expectWritten(k state.Kind, when, text string) state.Object {
 	l.Helper()
 	o, err := k.Get(l.ctx, "", "a")
 	l.check(nil, err)
+
 	var want []byte
 	if text != "" {
 		want, _ = yaml.YAMLToJSON([]byte(text))
@@ -95,10 +98,12 @@ func (l *lab) expectWritten(k state.Kind, when, text string) state.Object {
 		!strings.HasPrefix(o.Row.Key, k.Prefix) {
 		l.Errorf("%s %s: %s/%s in %s is\n%s, want\n%s", k.Name, when, o.Namespace, o.Name, o.Row.Key, o.Written, want)
 	}
+
 	if all, at, err := k.List(l.ctx, "default"); err != nil || at < o.Row.Mod ||
 		!reflect.DeepEqual(all, []state.Object{o}) {
 		l.Errorf("%s %s: the list at %d is %+v, %v", k.Name, when, at, all, err)
 	}
+
 	return o
 }
 
@@ -181,6 +186,7 @@ func sampleOf(k state.Kind, extra string) (text, path string) {
 	if extra != "" {
 		extra += ": [9007199254740993],"
 	}
+
 	return fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: a, annotations: {by: me}}, %s}",
 		k.APIVersion, k.Name, strings.Replace(fields, "EXTRA", extra, 1)), path
 }
@@ -190,10 +196,12 @@ func TestEveryKindHasOneRuleForUnknownFields(t *testing.T) {
 		if len(l.Kinds()) != len(samples) {
 			l.Fatalf("%d kinds have %d samples", len(l.Kinds()), len(samples))
 		}
+
 		for _, k := range l.Kinds() {
 			text, path := sampleOf(k, samples[k.Name].nearMiss)
 			_, _, err := l.Apply(l.ctx, []byte(text))
 			l.expectRefused(err, path)
+
 			text, path = sampleOf(k, "laterField")
 			unread := []string{path}
 			if strings.HasSuffix(k.Name, "Policy") {
@@ -202,26 +210,31 @@ func TestEveryKindHasOneRuleForUnknownFields(t *testing.T) {
 				text, _ = sampleOf(k, "")
 				unread = nil
 			}
+
 			l.expectNoKeys("after a refusal")
 
 			rev, applied, err := l.Apply(l.ctx, []byte(text))
 			if err != nil || !slices.Equal(applied[0].Unread, unread) {
 				l.Fatalf("%s: %+v, %v", k.Name, applied, err)
 			}
+
 			if k.Name == "Secret" { // it keeps no unknown field, and leaves a key
 				l.check(l.Secrets.Delete(l.ctx, "default/a"))
 				l.check(l.store.Delete(l.ctx, schema.Keyring))
 				continue
 			}
+
 			o := l.expectWritten(k, "as applied", text)
 			for kv := range l.store.Range(l.ctx, raftstore.Range{}) {
 				if kv.Mod != rev {
 					l.Errorf("%s was written at %d, and not at %d", kv.Key, kv.Mod, rev)
 				}
 			}
+
 			if !strings.HasPrefix(applied[0].Key, k.Name) && strings.Contains(string(o.Row.Value), "laterField") {
 				l.Errorf("nodes have to read %s", o.Row.Value)
 			}
+
 			_, _, err = l.Delete(l.ctx, []byte(text))
 			l.check(nil, err)
 			l.expectNoKeys("after Delete")
@@ -237,11 +250,13 @@ func TestAServiceIsReadWithoutItsUnknownFields(t *testing.T) {
 		const text = `{apiVersion: v1, kind: Service, metadata: {name: a, later: 1},
   spec: {selector: {app: a}, selector.app: b, ports: [{port: %d, later: {}}]}}`
 		got := l.apply(fmt.Sprintf(text, 80)).Unread
+
 		row, err := l.Services.Get(l.ctx, "default/a")
 		if s := row.Value; err != nil || s.Selector["app"] != "a" || s.Ports[0].Port != 80 || len(s.VIPs) != 1 ||
 			!slices.Equal(got, []string{"metadata.later", "spec.ports[0].later", "spec.selector.app"}) {
 			l.Errorf("%+v, %v; unread: %q", s, err, got)
 		}
+
 		_, _, err = l.Apply(l.ctx, fmt.Appendf(nil, text, 0))
 		l.expectRefused(err, "spec.ports[0].port")
 		if strings.Contains(err.Error(), "later") {
@@ -255,10 +270,12 @@ func TestAnObjectIsNeverServedForAnotherRow(t *testing.T) {
 		k := l.kind("Service")
 		text, _ := sampleOf(k, "laterField")
 		l.apply(text)
+
 		l.check(l.Services.Update(l.ctx, "default/a", func(s *clusterparts.Service) error {
 			s.Ports[0].Port = 81
 			return nil
 		}))
+
 		l.expectWritten(k, "after Update", "")
 		l.apply(text)
 		applied := l.expectWritten(k, "applied again", text).Row
@@ -275,6 +292,7 @@ func TestAnObjectIsNeverServedForAnotherRow(t *testing.T) {
 		if all, _, err := k.List(l.ctx, ""); err != nil || all != nil {
 			l.Errorf("without the row: %+v, %v", all, err)
 		}
+
 		l.check(l.store.Put(l.ctx, applied.Key, applied.Value))
 		l.expectWritten(k, "for an equal row that is new", "")
 		l.check(l.store.Put(l.ctx, schema.ObjectKey(applied.Key), []byte("damaged")))
@@ -305,8 +323,10 @@ func TestObjectsOfPodsAndClaimsLastAsLongAsTheirRows(t *testing.T) {
 				l.Errorf("the row of the pod was changed by %s", text)
 			}
 		}
+
 		pod = strings.Replace(pod, "{name: c}", "{name: c, image: other}", 1)
 		l.apply(pod)
+
 		row, err := l.Pods.Get(l.ctx, "default/a")
 		if err != nil || row.Value.Status.Stop != workload.Move {
 			l.Errorf("with another image: %+v, %v", row.Value, err)
@@ -346,12 +366,14 @@ func TestKindsWorkInATransactionOfTheCaller(t *testing.T) {
 				!strings.Contains(string(o.Row.Value), `"clusterIP":"127.96.`) {
 				l.Errorf("%q, %v; %s in %s, %v", unread, err, o.Written, o.Row.Value, getErr)
 			}
+
 			if err := k.DeleteTx(tx, "", "a"); err != nil {
 				return err
 			}
 			if _, err := k.GetTx(tx, "", "a"); !errors.Is(err, raftstore.ErrNotFound) {
 				l.Errorf("after DeleteTx: %v", err)
 			}
+
 			_, err = l.kind("Job").PutTx(tx, o.Written)
 			l.expectRefused(err, "kind")
 			_, err = k.PutTx(tx, json.RawMessage(`[`))
@@ -360,9 +382,11 @@ func TestKindsWorkInATransactionOfTheCaller(t *testing.T) {
 			l.expectRefused(err, "")
 			return errDryRun
 		})
+
 		if !errors.Is(err, errDryRun) {
 			l.Error(err)
 		}
+
 		l.expectNoKeys("after a dry run")
 		_, err = l.Kind("Lease")
 		l.expectRefused(err, "kind")
@@ -373,6 +397,7 @@ func TestWaitAndHistoryFollowTheLeadersWrites(t *testing.T) {
 	onStoreAndClient(t, func(l *lab) {
 		text, _ := sampleOf(l.kind("Deployment"), "")
 		key := l.apply(text).Key
+
 		row := l.expectWritten(l.kind("Deployment"), "as applied", text).Row
 		go func() {
 			time.Sleep(time.Second)
@@ -382,12 +407,15 @@ func TestWaitAndHistoryFollowTheLeadersWrites(t *testing.T) {
 				State:     workload.Complete,
 				Templates: []workload.TemplateStatus{{Hash: "h", Number: 3}},
 			})
+
 			// Wait notices a failure.
 			_, _ = l.store.Put(l.ctx, workload.Prefix+"revisions/"+row.Key+"|h", []byte(`{"hash":"h"}`))
 			_, _ = l.store.Put(l.ctx, workload.Prefix+"status/"+row.Key, status)
 		}()
+
 		ctx, cancel := context.WithTimeout(l.ctx, time.Minute)
 		defer cancel()
+
 		l.check(l.Manifests.Wait(ctx, key))
 		if history, err := l.Manifests.History(ctx, key); err != nil || len(history) != 1 || history[0].Number != 3 {
 			l.Errorf("%+v, %v", history, err)
@@ -414,19 +442,23 @@ func TestTablesWithoutANetworkAskTheStore(t *testing.T) {
 		l.Tables = state.NewTables(state.Config{Store: l.store})
 		service, _ := sampleOf(l.kind("Service"), "")
 		policy, _ := sampleOf(l.kind("NetworkPolicy"), "")
+
 		agree := func(settings schema.Agreed) {
 			settings.Version, settings.Mode = schema.Version, string(state.SharedAddress)
 			l.check(l.store.Update(l.ctx, settings.PutTx))
 		}
+
 		_, _, err := l.Apply(l.ctx, []byte(policy))
 		l.expectRefused(err, "Mode")
 		agree(schema.Agreed{})
 		_, _, err = l.Apply(l.ctx, []byte(service))
 		l.expectRefused(err, "Services")
+
 		_, _, err = l.Apply(l.ctx, []byte(policy))
 		if err == nil || !strings.Contains(err.Error(), "cannot be enforced") {
 			l.Errorf("a policy: %v", err)
 		}
+
 		ranges := netip.MustParsePrefix("10.7.0.0/24")
 		agree(schema.Agreed{Services: []netip.Prefix{ranges}})
 		l.apply(service)
@@ -443,6 +475,7 @@ func FuzzApply(f *testing.F) {
 		data, _ := yaml.YAMLToJSON([]byte(text))
 		f.Add(data)
 	}
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		synctest.Test(t, func(t *testing.T) {
 			tables := state.NewTables(state.Config{

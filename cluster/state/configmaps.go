@@ -50,12 +50,14 @@ func (c ConfigMap) Validate() error {
 			errs.Addf("data", "has %.40q, which is not UTF-8; put it into Binary", key)
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(c.Binary)) {
 		checkDataKey(errs, "binaryData", key)
 		if _, twice := c.Data[key]; twice {
 			errs.Addf("binaryData", "has %.40q, and so has data", key)
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -79,12 +81,15 @@ func admitConfigMap(_ *raftstore.Tx, key string, old, c *ConfigMap) error {
 	if c == nil {
 		return nil
 	}
+
 	if err := validation.NameFromKey("ConfigMap", key, &c.Namespace, &c.Name); err != nil {
 		return err
 	}
+
 	if old != nil && old.Immutable && !(c.Immutable && maps.EqualFunc(old.Values(), c.Values(), bytes.Equal)) {
 		return errImmutable("ConfigMap", key)
 	}
+
 	return c.Validate()
 }
 
@@ -132,6 +137,7 @@ func decodeObject(
 			errs.Faults = append(errs.Faults, f)
 		}
 	}
+
 	slices.Sort(unread)
 	return errs, unread
 }
@@ -150,6 +156,7 @@ func decodeTexts(errs *validation.FieldErrors, path string, data []byte) (texts 
 	if len(data) > 0 && json.Unmarshal(data, &values) != nil {
 		errs.Add(path, "must be an object")
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		text, isText := values[key].(string)
 		if !isText && values[key] != nil {
@@ -160,6 +167,7 @@ func decodeTexts(errs *validation.FieldErrors, path string, data []byte) (texts 
 		}
 		texts[key] = text
 	}
+
 	return texts
 }
 
@@ -175,5 +183,6 @@ func decodeBase64Values(errs *validation.FieldErrors, path string, data []byte) 
 		}
 		values[key] = value
 	}
+
 	return values
 }

@@ -78,12 +78,14 @@ func (o TokenOptions) validate() error {
 	if o.Role != ServerRole && o.Role != WorkerRole && o.Role != ClientRole {
 		errs.Addf("Role", "is %.40q; must be %q, %q or %q", o.Role, ServerRole, WorkerRole, ClientRole)
 	}
+
 	if o.Node != nil {
 		if o.Role != WorkerRole || !reflect.DeepEqual(*o.Node, NodeInfo{Labels: o.Node.Labels, Taints: o.Node.Taints}) {
 			errs.Add("Node", "is for a worker, and can have only Labels and Taints")
 		}
 		errs.AddErrors("Node.", scheduler.Node{Name: "node", Labels: o.Node.Labels, Taints: o.Node.Taints}.Validate())
 	}
+
 	switch {
 	case o.Name == "" && o.Role == ClientRole:
 		errs.Add("Name", "is required for a client")
@@ -92,9 +94,11 @@ func (o TokenOptions) validate() error {
 	case o.Name != "":
 		errs.Check("Name", manifest.DNSSubdomain(o.Name))
 	}
+
 	if o.TTL != 0 && (o.TTL < time.Second || o.TTL > maxTokenTTL) {
 		errs.Addf("TTL", "is %v; must be 1s to 10 years", o.TTL)
 	}
+
 	return errs.Err()
 }
 
@@ -139,10 +143,12 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 	if err := opts.validate(); err != nil {
 		return "", err
 	}
+
 	create := func(tx *raftstore.Tx) error {
 		if err := c.prepareForTokenTx(tx, opts.Role); err != nil {
 			return err
 		}
+
 		_, authority, err := trust.ReadAuthorityTx(tx).Lineage.Current()
 		if err != nil {
 			if _, err := tx.Get(schema.Settings); err != nil {
@@ -150,6 +156,7 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 			}
 			return ErrNoAuthority
 		}
+
 		if opts.Role == ClientRole && trust.ReadGrantsTx(tx).HasServer(opts.Name) {
 			return &clusterparts.FieldError{
 				Object: "TokenOptions",
@@ -157,6 +164,7 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 				Reason: "is that of a node, whose permissions the client would have",
 			}
 		}
+
 		t, now := trust.NewToken(string(opts.Role), authority), time.Now().UTC()
 		g := trust.Grant{
 			Role:    t.Role,
@@ -165,24 +173,30 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 			Created: now,
 			Expires: now.Add(cmp.Or(opts.TTL, 24*time.Hour)),
 		}
+
 		token = t.Encode()
 		if opts.Role != WorkerRole {
 			trust.PutGrantTx(tx, t.ID(), g)
 			return nil
 		}
+
 		forWorkers := trust.WorkerGrant{Grant: g, ID: t.ID()}
 		if opts.Node != nil {
 			forWorkers.Node, _ = json.Marshal(opts.Node) // plain fields
 		}
+
 		forWorkers.PutTx(tx)
 		return nil
 	}
+
 	for _, err = c.update(ctx, create); errors.Is(err, errNotFounded); _, err = c.update(ctx, create) {
 		retry.Sleep(ctx, 20*time.Millisecond) // after ctx's end the store has the error
 	}
+
 	if err != nil {
 		return "", err
 	}
+
 	return token, nil
 }
 
@@ -201,6 +215,7 @@ func (c *Credentials) prepareForTokenTx(tx *raftstore.Tx, role Role) error {
 		return fmt.Errorf("%w; its servers have Config.TLS, so a %s needs a certificate, and only workers get tokens",
 			ErrNoAuthority, role)
 	}
+
 	if len(trust.ReadAuthorityTx(tx).Holders(servers)) == 0 {
 		a, err := trust.NewAuthority(nil)
 		if err != nil {
@@ -208,6 +223,7 @@ func (c *Credentials) prepareForTokenTx(tx *raftstore.Tx, role Role) error {
 		}
 		trust.PutAuthorityTx(tx, a, c.key, nil)
 	}
+
 	if !slices.ContainsFunc(trust.ReadAuthorityTx(tx).Holders(servers), func(s schema.ServerState) bool {
 		return NodeState(s.State).HasLease()
 	}) {
@@ -216,6 +232,7 @@ func (c *Credentials) prepareForTokenTx(tx *raftstore.Tx, role Role) error {
 			ErrSecretLocked,
 		)
 	}
+
 	return nil
 }
 
@@ -235,6 +252,7 @@ func (c *Credentials) List(ctx context.Context) (all []Credential, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(grants)) {
 		g := grants[id]
 		all = append(all, Credential{
@@ -248,6 +266,7 @@ func (c *Credentials) List(ctx context.Context) (all []Credential, err error) {
 			JoinedWith: g.JoinedWith,
 		})
 	}
+
 	slices.SortStableFunc(all, func(a, b Credential) int { return a.Created.Compare(b.Created) })
 	return all, nil
 }
@@ -257,6 +276,7 @@ func (c *Credentials) readGrants(ctx context.Context, prefixes ...string) (trust
 	if !isStore(c.store) {
 		return nil, schema.ErrNoStore
 	}
+
 	grants := trust.Grants{}
 	for _, prefix := range prefixes {
 		for kv, err := range c.store.Range(ctx, raftstore.Range{Prefix: prefix}) {
@@ -270,6 +290,7 @@ func (c *Credentials) readGrants(ctx context.Context, prefixes ...string) (trust
 			grants[g.ID] = g.Grant
 		}
 	}
+
 	return grants, nil
 }
 
@@ -284,12 +305,14 @@ func (c *Credentials) Revoke(ctx context.Context, id string) (raftstore.Revision
 	if !errors.Is(err, ErrUnknownCredential) {
 		return rev, err
 	}
+
 	// In the transaction, each worker that joins would be a conflict.
 	ofWorkers, err := c.readGrants(ctx, schema.WorkerTokens, schema.WorkerKeys)
 	g, known := ofWorkers[id]
 	if !known {
 		return 0, cmp.Or(err, ErrUnknownCredential)
 	}
+
 	return c.update(ctx, func(tx *raftstore.Tx) error { trust.WorkerGrant{Grant: g, ID: id}.RevokeTx(tx); return nil })
 }
 
@@ -298,16 +321,19 @@ func (c *Credentials) revokeGrant(ctx context.Context, id string) (raftstore.Rev
 		if len(id) > 64 {
 			return ErrUnknownCredential
 		}
+
 		g, err := trust.ReadGrantTx(tx, id)
 		if err != nil {
 			return err
 		}
+
 		var node NodeInfo
 		kv, _ := tx.Get(schema.Nodes + g.Name)
 		if json.Unmarshal(kv.Value, &node) == nil && node.Status.Credential == id && node.Status.State.HasLease() &&
 			!node.Status.Worker {
 			return fmt.Errorf("%w: %s is %s", ErrNodeInUse, g.Name, node.Status.State)
 		}
+
 		trust.RevokeTx(tx, trust.Grants{id: g})
 		return nil
 	})
@@ -322,14 +348,17 @@ func (c *Credentials) RotateAuthority(ctx context.Context) (raftstore.Revision, 
 		if len(stored.Lineage) == 0 {
 			return ErrNoAuthority
 		}
+
 		current := stored.Unlock(c.key)
 		if current == nil {
 			return fmt.Errorf("%w: that of the authority", ErrSecretLocked)
 		}
+
 		next, err := trust.NewAuthority(current)
 		if err == nil {
 			trust.PutAuthorityTx(tx, next, c.key, nil)
 		}
+
 		return err
 	})
 }

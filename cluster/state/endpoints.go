@@ -33,6 +33,7 @@ func (t *Tables) mirrorEndpoints(f tableFactory) kindRows {
 			}
 			return replaceMirrors(tx, mirrors, key[keyAt:], nil)
 		})
+
 	return kindRows{
 		table:       rows,
 		asWritten:   true,
@@ -47,9 +48,11 @@ func (t *Tables) mirrorEndpoints(f tableFactory) kindRows {
 					// Kubernetes overwrites them, as those of an export.
 					wanted, ignored = nil, []string{"subsets"}
 				}
+
 				if err := replaceMirrors(tx, mirrors, key[keyAt:], wanted); err != nil {
 					return nil, err
 				}
+
 				return ignored, rows.PutTx(tx, key, data)
 			}, unread, err
 		},
@@ -71,11 +74,13 @@ func replaceMirrors(
 			return err
 		}
 	}
+
 	for _, s := range wanted {
 		if err := t.PutTx(tx, s.Key(), s); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -104,6 +109,7 @@ func slicesFromEndpoints(data json.RawMessage) (all []clusterparts.EndpointSlice
 		Metadata manifest.Meta     `json:"metadata"`
 		Subsets  []endpointsSubset `json:"subsets"`
 	}
+
 	meta := &m.Metadata
 	errs, unread := decodeObject("Endpoints", data, &m, meta)
 	checkNames(errs, meta)
@@ -111,6 +117,7 @@ func slicesFromEndpoints(data json.RawMessage) (all []clusterparts.EndpointSlice
 		// Its author writes the slices too.
 		return nil, unread, errs.Err()
 	}
+
 	for i, subset := range m.Subsets {
 		path := fmt.Sprintf("subsets[%d]", i)
 		ports, byFamily := subset.read(errs, path)
@@ -127,14 +134,17 @@ func slicesFromEndpoints(data json.RawMessage) (all []clusterparts.EndpointSlice
 			if len(s.Endpoints) == 0 {
 				continue
 			}
+
 			var invalid validation.FieldErrors
 			invalid.AddErrors("", s.Validate())
 			for _, f := range invalid.Faults {
 				errs.Addf(path, "as an EndpointSlice, %s: %s", f.Path, f.Reason)
 			}
+
 			all = append(all, s)
 		}
 	}
+
 	return all, unread, errs.Err()
 }
 
@@ -153,6 +163,7 @@ func (s endpointsSubset) read(
 			AppProtocol: p.AppProtocol,
 		})
 	}
+
 	byFamily = map[bool][]clusterparts.Endpoint{}
 	add := func(list string, addresses []endpointsAddress, ready bool) {
 		for i, a := range addresses {
@@ -165,6 +176,7 @@ func (s endpointsSubset) read(
 			byFamily[addr.Is6()] = append(byFamily[addr.Is6()], e)
 		}
 	}
+
 	add("addresses", s.Addresses, true)
 	add("notReadyAddresses", s.NotReady, false)
 	return ports, byFamily

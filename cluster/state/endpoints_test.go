@@ -20,6 +20,7 @@ func (l *lab) expectSlices(when string, want ...string) {
 		}
 		got = append(got, text)
 	}
+
 	if !slices.Equal(got, want) {
 		l.Errorf("%s, the slices are %q, want %q", when, got, want)
 	}
@@ -32,6 +33,7 @@ func TestEndpointsBecomeSlices(t *testing.T) {
 		service = "\n---\n{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {ports: [{port: 80}], selector: {%s}}}"
 		own     = "db 10.0.0.9=true"
 	)
+
 	onStoreAndClient(t, func(l *lab) {
 		l.apply(`{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: db, labels: {kubernetes.io/service-name: db}},
   addressType: IPv4, endpoints: [{addresses: [10.0.0.9]}]}`)
@@ -43,6 +45,7 @@ func TestEndpointsBecomeSlices(t *testing.T) {
 		if len(unread) > 0 {
 			l.Errorf("unread: %q", unread)
 		}
+
 		l.apply(one)
 		l.expectSlices("with fewer", own, "db 10.0.0.1=true")
 		_, _, err := l.Delete(l.ctx, []byte(one))

@@ -37,6 +37,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 	const namespaced, global = true, false
 	workloads, pods := storeAsWritten(t.Manifests, workload.UnreadFields), derivePods(t.Pods)
 	workloads.narrowUnread, pods.narrowUnread = f.narrowUnread, f.narrowUnread
+
 	secrets := derive(t.Secrets, secretFromManifest)
 	secrets.redact = withoutValues
 	return slices.Concat([]Kind{
@@ -100,6 +101,7 @@ func (t *Tables) Kind(name string) (Kind, error) {
 	if t.kinds == nil {
 		return Kind{}, schema.ErrNoStore
 	}
+
 	var names []string
 	for _, k := range *t.kinds {
 		names = append(names, k.Name)
@@ -107,6 +109,7 @@ func (t *Tables) Kind(name string) (Kind, error) {
 			return k, nil
 		}
 	}
+
 	slices.Sort(names)
 	return Kind{}, &clusterparts.FieldError{
 		Object: "Manifest",
@@ -159,6 +162,7 @@ func (f tableFactory) newKind(apiVersion, name string, namespaced bool, rows kin
 	if rows.asWritten {
 		k.Prefix += name + "/"
 	}
+
 	return k
 }
 
@@ -195,6 +199,7 @@ func deriveInPart[T any](t tableOf[T], convert func(json.RawMessage) (T, []strin
 			return nil, t.PutTx(tx, key, stored)
 		}, unread, err
 	}
+
 	return rows
 }
 
@@ -248,14 +253,17 @@ func (f tableFactory) deriveServices(field **table.Table[clusterparts.Service]) 
 		s, unread, err := decodeKnown[clusterparts.Service](data)
 		var written struct{ Metadata struct{ UID string } }
 		_ = json.Unmarshal(data, &written) // err has what is wrong with it
+
 		return func(tx *raftstore.Tx, key string) ([]string, error) {
 			network, _ := f.findNetwork(tx) // PutTx has its error
 			isForeign := func(vip netip.Addr) bool {
 				return !slices.ContainsFunc(network.Services, func(p netip.Prefix) bool { return p.Contains(vip) })
 			}
+
 			if written.Metadata.UID == "" || !slices.ContainsFunc(s.VIPs, isForeign) {
 				return nil, t.PutTx(tx, key, s)
 			}
+
 			moved := s
 			moved.VIPs = nil
 			return []string{"spec.clusterIP"}, t.PutTx(tx, key, moved)
@@ -295,22 +303,28 @@ func decodeKnownFields(data []byte, into any) (unread []string, err error) {
 	if !invalid {
 		return nil, err
 	}
+
 	var all validation.FieldErrors
 	all.AddErrors("", err)
+
 	refused := validation.FieldErrors{Object: first.Object}
 	refused.Faults = slices.DeleteFunc(slices.Clone(all.Faults), func(f manifest.Fault) bool {
 		return f.IsUnknown() && !f.IsNearMiss()
 	})
+
 	if len(refused.Faults) > 0 {
 		return nil, refused.Err()
 	}
+
 	var tree map[string]any
 	if manifest.Decode(data, &tree) != nil {
 		return nil, err
 	}
+
 	for _, f := range manifest.DropUnknown(tree, all.Faults) {
 		unread = append(unread, f.Path)
 	}
+
 	slices.Sort(unread)
 	data, _ = json.Marshal(tree) // it was decoded
 	return unread, json.Unmarshal(data, into)

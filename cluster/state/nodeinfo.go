@@ -142,16 +142,19 @@ func (i NodeInfo) ForScheduler() scheduler.Node {
 		maps.Copy(n.Allocatable, i.Status.Resources)
 		maps.Copy(n.Allocatable, i.Resources)
 	}
+
 	conditions := slices.Sorted(maps.Keys(i.Status.Conditions))
 	if !i.Status.State.HasLease() {
 		conditions = append(conditions, "Unreachable")
 	} else if i.Status.State != Up {
 		conditions = append(conditions, "NotReady")
 	}
+
 	taints := slices.Concat(i.Taints, i.Status.Taints)
 	for _, name := range conditions {
 		taints = append(taints, scheduler.Taint{Key: conditionTaintKey(name), Effect: scheduler.NoSchedule})
 	}
+
 	n.Taints = schema.AddTaints(nil, taints)
 	return n
 }
@@ -160,6 +163,7 @@ func (i NodeInfo) ForScheduler() scheduler.Node {
 func conditionTaintKey(condition string) string {
 	var key strings.Builder
 	key.WriteString("node.kubernetes.io/")
+
 	letters := []rune(condition)
 	for i, c := range letters {
 		if i > 0 && unicode.IsUpper(c) &&
@@ -168,9 +172,11 @@ func conditionTaintKey(condition string) string {
 		}
 		key.WriteRune(unicode.ToLower(c))
 	}
+
 	if manifest.LabelKey(key.String()) != "" {
 		return "node.kubernetes.io/condition"
 	}
+
 	return key.String()
 }
 

@@ -46,6 +46,7 @@ func (k Kind) GetTx(tx *raftstore.Tx, namespace, name string) (Object, error) {
 	if err := k.check(); err != nil {
 		return Object{}, err
 	}
+
 	var row raftstore.KV
 	var written json.RawMessage
 	var err error
@@ -54,9 +55,11 @@ func (k Kind) GetTx(tx *raftstore.Tx, namespace, name string) (Object, error) {
 	} else {
 		row, written, err = readRowAndObject(tx, key)
 	}
+
 	if err != nil {
 		return Object{}, err
 	}
+
 	return k.newObject(row, written), nil
 }
 
@@ -65,12 +68,14 @@ func (k Kind) GetFrom(get func(key string) (raftstore.KV, bool), namespace, name
 	if k.check() != nil {
 		return Object{}, false
 	}
+
 	row, found := get(k.storeKey(namespace, name))
 	if !found {
 		return Object{}, false
 	} else if k.rows.asWritten {
 		return k.newObject(row, nil), true
 	}
+
 	kept, _ := get(schema.ObjectKey(row.Key))
 	return k.newObject(row, unpackObject(row, kept)), true
 }
@@ -81,10 +86,12 @@ func (k Kind) List(ctx context.Context, namespace string) (all []Object, at raft
 	if err := k.check(); err != nil {
 		return nil, 0, err
 	}
+
 	prefix := k.Prefix
 	if k.Namespaced && namespace != "" {
 		prefix += namespace + "/"
 	}
+
 	at, err = k.store.Update(ctx, func(tx *raftstore.Tx) error {
 		kept := map[string]raftstore.KV{}
 		for kv := range tx.Range(raftstore.Range{Prefix: schema.ObjectKey(prefix)}) {
@@ -96,9 +103,11 @@ func (k Kind) List(ctx context.Context, namespace string) (all []Object, at raft
 		}
 		return nil
 	})
+
 	if err != nil {
 		return nil, 0, err
 	}
+
 	return all, at, nil
 }
 
@@ -117,9 +126,11 @@ func (k Kind) ChangeTx(tx *raftstore.Tx, before, object json.RawMessage) (unread
 			return k.rows.readChange(before, after)
 		}
 	}
+
 	if err := k.check(); err != nil {
 		return nil, err
 	}
+
 	o, err := identifyObject(manifest.Object{
 		TypeMeta: manifest.TypeMeta{APIVersion: k.APIVersion, Kind: k.Name},
 		Data:     object,
@@ -130,9 +141,11 @@ func (k Kind) ChangeTx(tx *raftstore.Tx, before, object json.RawMessage) (unread
 	if err == nil {
 		err = o.write(tx)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	return o.Unread, nil
 }
 

@@ -102,17 +102,21 @@ func (p *PodNetwork) defaultAndValidate(errs *validation.FieldErrors) {
 	default:
 		errs.Addf("Mode", "is %q; must be Loopback, SharedAddress or Namespaces", p.Mode)
 	}
+
 	if p.Mode != Namespaces && (p.Masquerade || p.NetNS != "" || p.VXLAN != VXLAN{} || p.MTU != 0) {
 		errs.Addf("Mode", "is %s; Masquerade, VXLAN, MTU and NetNS need Namespaces", p.Mode)
 	}
+
 	if v := &p.VXLAN; v.Mode == VXLANCrossSubnet || v.Mode == VXLANAlways {
 		v.Port = cmp.Or(v.Port, 4789)
 	} else if *v != (VXLAN{}) {
 		errs.Addf("VXLAN.Mode", "is %.40q; must be CrossSubnet or Always", v.Mode)
 	}
+
 	if p.MTU != 0 && (p.MTU < 1280 || p.MTU > 65535) {
 		errs.Addf("MTU", "is %d; must be 1280 to 65535", p.MTU)
 	}
+
 	if p.Mode == Namespaces && len(p.Services) == 0 {
 		for _, r := range p.Pods {
 			own := netip.MustParsePrefix(services)
@@ -124,9 +128,11 @@ func (p *PodNetwork) defaultAndValidate(errs *validation.FieldErrors) {
 			}
 		}
 	}
+
 	if len(p.Services) == 0 {
 		p.Services = []netip.Prefix{netip.MustParsePrefix(services)}
 	}
+
 	checkRanges(errs, "Services", p.Services, 2, nil)
 	if p.Mode == SharedAddress {
 		p.Ports = cmp.Or(p.Ports, [2]uint16{20000, 29999})
@@ -138,9 +144,11 @@ func (p *PodNetwork) defaultAndValidate(errs *validation.FieldErrors) {
 		}
 		return
 	}
+
 	if p.Ports != [2]uint16{} {
 		errs.Addf("Mode", "is %s; Ports needs SharedAddress", p.Mode)
 	}
+
 	p.NodeBits = cmp.Or(p.NodeBits, 8)
 	if p.NodeBits < 3 || p.NodeBits > 16 {
 		errs.Addf("NodeBits", "is %d; must be 3 to 16", p.NodeBits)
@@ -148,6 +156,7 @@ func (p *PodNetwork) defaultAndValidate(errs *validation.FieldErrors) {
 	if len(p.Pods) == 0 {
 		p.Pods = []netip.Prefix{netip.MustParsePrefix(pods)}
 	}
+
 	checkRanges(errs, "Pods", p.Pods, p.NodeBits, p.Services)
 }
 

@@ -57,6 +57,7 @@ func (t *Tables) openRouteKinds(f tableFactory) (kinds []Kind) {
 		k := routeKinds[name]
 		kinds = append(kinds, f.newKind(k.apiVersions()[0], name, !k.global, derive(rows, readRouteObject)))
 	}
+
 	return kinds
 }
 
@@ -64,19 +65,23 @@ func admitRouteObject(_ *raftstore.Tx, key string, old, o *RouteObject) error {
 	if o == nil {
 		return nil
 	}
+
 	kind, rest, _ := strings.Cut(key, "/")
 	k, known := routeKinds[kind]
 	if !known || o.Kind != "" && o.Kind != kind {
 		return &clusterparts.FieldError{Object: "RouteObject " + key, Path: "key", Reason: fmt.Sprintf(
 			"must begin with the object's kind, which is one of %v", slices.Sorted(maps.Keys(routeKinds)))}
 	}
+
 	namespace := &o.Namespace
 	if k.global {
 		namespace, o.Namespace = nil, ""
 	}
+
 	if err := validation.NameFromKey(kind, rest, namespace, &o.Name); err != nil {
 		return err
 	}
+
 	o.Kind, o.APIVersion = kind, cmp.Or(o.APIVersion, k.apiVersions()[0])
 	old = cmp.Or(old, &RouteObject{})
 	o.RouteVersion, o.Status = old.RouteVersion, old.Status
@@ -94,6 +99,7 @@ func (o *RouteObject) check(errs *validation.FieldErrors) {
 	if versions := k.apiVersions(); !slices.Contains(versions, o.APIVersion) {
 		errs.Addf("apiVersion", "is %q; must be one of %v", o.APIVersion, versions)
 	}
+
 	errs.Check("metadata.name", manifest.DNSSubdomain(o.Name))
 	if o.Kind == "Ingress" && strings.HasSuffix(o.Name, schema.RouteIngressSuffix) {
 		errs.Addf("metadata.name", "must not end with %s", schema.RouteIngressSuffix)
@@ -101,18 +107,22 @@ func (o *RouteObject) check(errs *validation.FieldErrors) {
 	if !k.global {
 		errs.Check("metadata.namespace", manifest.DNSLabel(o.Namespace))
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(o.Labels)) {
 		errs.Check("metadata.labels."+key, cmp.Or(manifest.LabelKey(key), manifest.LabelValue(o.Labels[key])))
 	}
+
 	if len(o.Spec) == 0 || string(o.Spec) == "null" {
 		errs.Add("spec", "is required")
 		return
 	}
+
 	spec := k.newSpec()
 	faults := manifest.Decode(o.Spec, spec)
 	if checked, ok := spec.(interface{ check(*manifest.Faults) }); ok && len(faults) == 0 {
 		checked.check((*manifest.Faults)(&faults))
 	}
+
 	for _, f := range faults {
 		errs.Faults = append(errs.Faults, f.Under("spec"))
 	}
@@ -126,11 +136,13 @@ func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err 
 		Spec     json.RawMessage `json:"spec"`
 		Status   manifest.Unread `json:"status"`
 	}
+
 	faults, meta := manifest.Decode(data, &written), &written.Metadata
 	k, known := routeKinds[written.Kind]
 	if !known { // it has only an apiVersion
 		return o, nil, &clusterparts.FieldError{Object: meta.Name, Path: "kind", Reason: "is required"}
 	}
+
 	o = RouteObject{
 		Kind:        written.Kind,
 		Name:        meta.Name,
@@ -142,6 +154,7 @@ func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err 
 	if !k.global {
 		o.Namespace = cmp.Or(meta.Namespace, "default")
 	}
+
 	var spec map[string]any
 	if len(o.Spec) > 0 && manifest.Decode(o.Spec, &spec) == nil && spec != nil {
 		harmless := slices.DeleteFunc(manifest.Decode(o.Spec, k.newSpec()), func(f manifest.Fault) bool {
@@ -152,6 +165,7 @@ func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err 
 		}
 		o.Spec, _ = json.Marshal(spec) // it was decoded
 	}
+
 	errs := validation.FieldErrors{Object: strings.Replace(o.Key(), "/", " ", 1)}
 	for _, f := range faults {
 		if k.mayIgnore(f) {
@@ -160,6 +174,7 @@ func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err 
 			errs.Faults = append(errs.Faults, f)
 		}
 	}
+
 	o.check(&errs)
 	slices.Sort(unread)
 	return o, unread, errs.Err()

@@ -90,21 +90,25 @@ func (s *ingressFields) check(faults *manifest.Faults) {
 			faults.Check(path, manifest.DNSSubdomain(strings.TrimPrefix(host, "*.")))
 		}
 	}
+
 	if s.DefaultBackend != nil {
 		s.DefaultBackend.check(faults, "defaultBackend")
 	} else if len(s.Rules) == 0 {
 		faults.Add("", "must have a defaultBackend or rules")
 	}
+
 	for i, entry := range s.TLS {
 		for j, host := range entry.Hosts {
 			faults.Check(fmt.Sprintf("tls[%d].hosts[%d]", i, j), manifest.DNSSubdomain(strings.TrimPrefix(host, "*.")))
 		}
 		faults.Check(fmt.Sprintf("tls[%d].secretName", i), manifest.DNSSubdomain(cmp.Or(entry.SecretName, "default")))
 	}
+
 	for i, rule := range s.Rules {
 		if rule.Host != "" {
 			checkHost(fmt.Sprintf("rules[%d].host", i), rule.Host)
 		}
+
 		for j, p := range rule.HTTP.Paths {
 			at := fmt.Sprintf("rules[%d].http.paths[%d].", i, j)
 			isFree := p.PathType == "ImplementationSpecific"

@@ -26,6 +26,7 @@ func listFields(path string, t reflect.Type) (all []string) {
 	case kind != reflect.Struct:
 		return []string{path + " " + kind.String()}
 	}
+
 	for f := range t.Fields() {
 		if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); name != "" && name != "-" {
 			all = append(all, listFields(path+"."+name, f.Type)...)
@@ -33,6 +34,7 @@ func listFields(path string, t reflect.Type) (all []string) {
 			all = append(all, listFields(path, f.Type)...)
 		}
 	}
+
 	return all
 }
 
@@ -50,6 +52,7 @@ func TestRouteKindsHaveTheFieldsThatTheGatewaysRead(t *testing.T) {
 			// kube exports no schema.
 			theirs = listFields("spec", reflect.ValueOf(o).Field(0).Elem().FieldByName("body").Elem().Type())
 		}
+
 		ours := listFields("spec", reflect.TypeOf(k.newSpec()))
 		for _, field := range slices.Concat(ours, theirs) {
 			if inOurs, inTheirs := slices.Contains(ours, field), slices.Contains(theirs, field); inOurs != inTheirs {
@@ -57,6 +60,7 @@ func TestRouteKindsHaveTheFieldsThatTheGatewaysRead(t *testing.T) {
 			}
 		}
 	}
+
 	for _, kind := range kube.Kinds() {
 		_, isRouteKind := routeKinds[kind]
 		hasOwnTable := slices.Contains([]string{"ConfigMap", "Namespace", "Secret"}, kind)

@@ -39,6 +39,7 @@ func TestRouteObjectsAreRefusedByField(t *testing.T) {
 	withPath := func(path string) string {
 		return ingress + ", metadata: {name: a}, spec: {rules: [{http: {paths: [{" + path + "}]}}]}"
 	}
+
 	onStoreAndClient(t, func(l *lab) {
 		for path, text := range map[string]string{
 			"spec":                                    route + ", metadata: {name: a}",
@@ -58,6 +59,7 @@ func TestRouteObjectsAreRefusedByField(t *testing.T) {
 			_, _, err := l.Apply(l.ctx, []byte("{"+text+"}"))
 			l.expectRefused(err, path)
 		}
+
 		_, err := l.RouteObjects.Put(l.ctx, "Pod/default/a", state.RouteObject{})
 		l.expectRefused(err, "key")
 		_, err = l.RouteObjects.Put(l.ctx, "HTTPRoute/default/a", state.RouteObject{
@@ -95,6 +97,7 @@ func TestARouteObjectKeepsItsAgeAndStatus(t *testing.T) {
 				l.Errorf("after %s: %+v, %v", text, o, err)
 			}
 		}
+
 		l.check(l.RouteObjects.Delete(l.ctx, key))
 		l.expectNoKeys("after a deletion from Go")
 	})
@@ -115,6 +118,7 @@ func TestRoutesAreCheckedAndCounted(t *testing.T) {
 			_, err := l.Routes.Put(l.ctx, "default/a", r)
 			l.expectRefused(err, path)
 		}
+
 		var generations []int64
 		for _, port := range []string{"", "", "http", "http", "80"} {
 			l.check(l.Routes.Put(l.ctx, "default/a", workload.Route{
@@ -123,12 +127,14 @@ func TestRoutesAreCheckedAndCounted(t *testing.T) {
 				Hosts:   []string{},
 				Status:  workload.RouteStatus{Serving: true},
 			}))
+
 			row, err := l.Routes.Get(l.ctx, "default/a")
 			generations = append(generations, row.Value.Generation)
 			if err != nil || row.Value.Status.Serving {
 				l.Errorf("%+v, %v", row.Value, err)
 			}
 		}
+
 		if !slices.Equal(generations, []int64{1, 1, 2, 2, 3}) {
 			l.Errorf("generations: %v", generations)
 		}

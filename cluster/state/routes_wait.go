@@ -22,14 +22,17 @@ func (t *Tables) WaitServing(ctx context.Context, kind, key string) (workload.Ro
 	if t.kinds == nil {
 		return workload.RouteStatus{}, schema.ErrNoStore
 	}
+
 	storeKey := t.RouteObjects.Prefix() + kind + "/" + key
 	if kind == "Route" {
 		storeKey = t.Routes.Prefix() + key
 	}
+
 	type versionAndStatus struct {
 		workload.RouteVersion
 		Status workload.RouteStatus `json:"status"`
 	}
+
 	var row versionAndStatus
 	exists, why := false, "no gateway has seen it; a node needs the addon of package cluster/ingress"
 	for ev, err := range t.store.Watch(ctx, raftstore.Range{From: storeKey, To: storeKey + "\x00"}) {
@@ -50,5 +53,6 @@ func (t *Tables) WaitServing(ctx context.Context, kind, key string) (workload.Ro
 			return workload.RouteStatus{}, fmt.Errorf("cluster: %s %s: %w", kind, key, raftstore.ErrNotFound)
 		}
 	}
+
 	return row.Status, clusterparts.ErrWatchEnded
 }

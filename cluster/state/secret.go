@@ -52,9 +52,11 @@ func (s Secret) Validate() error {
 		}
 		size += len(s.Data[key])
 	}
+
 	if size > maxSecretBytes {
 		errs.Addf("data", "has %d bytes; must have at most %d", size, maxSecretBytes)
 	}
+
 	for _, key := range map[string][]string{
 		"kubernetes.io/tls": {"tls.crt", "tls.key"}, "kubernetes.io/dockerconfigjson": {".dockerconfigjson"},
 		"kubernetes.io/dockercfg": {".dockercfg"}, "kubernetes.io/ssh-auth": {"ssh-privatekey"},
@@ -65,6 +67,7 @@ func (s Secret) Validate() error {
 			errs.Add("data["+key+"]", "must be JSON")
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -74,6 +77,7 @@ func secretFromManifest(data json.RawMessage) (Secret, []string, error) {
 		StringData manifest.Unread `json:"stringData"`
 		Type       string          `json:"type"`
 	}
+
 	errs, unread := decodeObject("Secret", data, &m, &m.Metadata)
 	delete(m.Metadata.Annotations, lastApplied) // it has the values
 	s := Secret{
@@ -83,10 +87,12 @@ func secretFromManifest(data json.RawMessage) (Secret, []string, error) {
 		Immutable:   m.Immutable,
 		Data:        map[string][]byte{},
 	}
+
 	maps.Copy(s.Data, decodeBase64Values(errs, "data", m.Data))
 	for key, text := range decodeTexts(errs, "stringData", m.StringData) {
 		s.Data[key] = []byte(text)
 	}
+
 	return s, unread, errs.Err()
 }
 
@@ -99,6 +105,7 @@ func withoutValues(object json.RawMessage) json.RawMessage {
 		Type      string        `json:"type,omitempty"`
 		Immutable bool          `json:"immutable,omitempty"`
 	}
+
 	_ = json.Unmarshal(object, &m) // secretFromManifest has taken it
 	delete(m.Metadata.Annotations, lastApplied)
 	object, _ = json.Marshal(m)
@@ -141,6 +148,7 @@ func unpackValues(packed []byte) (map[string][]byte, error) {
 		field, packed = packed[n:end:end], packed[end:]
 		return field, nil
 	}
+
 	for len(packed) > 0 {
 		key, keyErr := next()
 		value, err := next()
@@ -149,5 +157,6 @@ func unpackValues(packed []byte) (map[string][]byte, error) {
 		}
 		values[string(key)] = value
 	}
+
 	return values, nil
 }

@@ -70,15 +70,18 @@ func (t *Secrets) PutTx(tx *raftstore.Tx, key string, s Secret, opts ...raftstor
 	if err := s.Validate(); err != nil {
 		return err
 	}
+
 	ring, err := keyring.ReadTx(tx)
 	if err != nil {
 		return err
 	}
+
 	row := sealedSecret{Labels: s.Labels, Annotations: s.Annotations, Type: s.Type, Immutable: s.Immutable}
 	packed := packValues(s.Data)
 	if row.Type == "Opaque" {
 		row.Type = ""
 	}
+
 	var old sealedSecret
 	if kv, err := tx.Get(schema.Secrets + key); err == nil && json.Unmarshal(kv.Value, &old) == nil {
 		was, err := t.unseal(ring, key, old)
@@ -95,6 +98,7 @@ func (t *Secrets) PutTx(tx *raftstore.Tx, key string, s Secret, opts ...raftstor
 			row.Status = old.Status
 		}
 	}
+
 	if row.Status.Sealed == nil {
 		if err := t.ensureKey(tx, &ring); err != nil {
 			return err
@@ -104,9 +108,11 @@ func (t *Secrets) PutTx(tx *raftstore.Tx, key string, s Secret, opts ...raftstor
 			return err
 		}
 	}
+
 	if err := row.sealLastApplied(key); err != nil {
 		return err
 	}
+
 	tx.Put(schema.Secrets+key, row.encode(), opts...)
 	return nil
 }
@@ -151,10 +157,12 @@ func (t *Secrets) unsealLastApplied(ring keyring.Ring, key string, row *sealedSe
 	if row.Status.LastApplied == nil {
 		return
 	}
+
 	private, err := ring.Unlock(row.Status.Key, t.key)
 	if err != nil {
 		return
 	}
+
 	if text, err := private.Open("last applied "+key, row.Status.LastApplied); err == nil {
 		all := map[string]string{lastApplied: string(text)}
 		maps.Copy(all, row.Annotations)
@@ -182,6 +190,7 @@ func (t *Secrets) openRow(ring keyring.Ring, kv raftstore.KV) (table.Row[Secret]
 		Opened *Secret `json:"opened"` // only in a worker's share
 	}
 	var s Secret
+
 	var packed []byte
 	err := json.Unmarshal(kv.Value, &row)
 	if err == nil && row.Opened != nil {
@@ -189,14 +198,17 @@ func (t *Secrets) openRow(ring keyring.Ring, kv raftstore.KV) (table.Row[Secret]
 	} else if err == nil {
 		packed, err = t.unseal(ring, key, row.sealedSecret)
 	}
+
 	if err == nil {
 		s.Data, err = unpackValues(packed)
 	}
+
 	if errors.Is(err, ErrSecretLocked) {
 		return table.Row[Secret]{}, fmt.Errorf("%w: %s", err, key)
 	} else if err != nil {
 		return table.Row[Secret]{}, &table.DecodeError{Key: kv.Key, Revision: kv.Mod, Err: err}
 	}
+
 	t.unsealLastApplied(ring, key, &row.sealedSecret)
 	s.Namespace, s.Name, _ = strings.Cut(key, "/")
 	s.Labels, s.Annotations, s.Type, s.Immutable = row.Labels, row.Annotations, row.Type, row.Immutable
@@ -208,6 +220,7 @@ func (t *Secrets) Get(ctx context.Context, key string, opts ...raftstore.ReadOpt
 	if !isStore(t.store) {
 		return table.Row[Secret]{}, schema.ErrNoStore
 	}
+
 	kv, err := t.store.Get(ctx, schema.Secrets+key, opts...)
 	for err == nil {
 		var stored raftstore.KV
@@ -215,17 +228,20 @@ func (t *Secrets) Get(ctx context.Context, key string, opts ...raftstore.ReadOpt
 		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 			break
 		}
+
 		ring, _ := keyring.Decode(stored.Value) // a damaged one has no key
 		row, openErr := t.openRow(ring, kv)
 		if !errors.Is(openErr, ErrSecretLocked) {
 			return row, openErr
 		}
+
 		read := kv.Mod // a rotation may have come between the two reads
 		kv, err = t.store.Get(ctx, kv.Key, opts...)
 		if err == nil && kv.Mod == read {
 			err = openErr
 		}
 	}
+
 	return table.Row[Secret]{}, err
 }
 
@@ -269,6 +285,7 @@ func (t *Secrets) All(ctx context.Context, opts ...raftstore.ReadOption) iter.Se
 			yield(table.Row[Secret]{}, schema.ErrNoStore)
 			return
 		}
+
 		var ring keyring.Ring
 		for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: schema.SecretsAndKeyring}, opts...) {
 			var row table.Row[Secret]
@@ -278,6 +295,7 @@ func (t *Secrets) All(ctx context.Context, opts ...raftstore.ReadOption) iter.Se
 			} else if err == nil {
 				row, err = t.openRow(ring, kv)
 			}
+
 			if !yield(row, err) || err != nil {
 				return
 			}
@@ -292,6 +310,7 @@ func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret
 			yield(clusterparts.Event[Secret]{}, schema.ErrNoStore)
 			return
 		}
+
 		var ring keyring.Ring
 		locked := map[string]raftstore.KV{}
 		send := func(kv raftstore.KV, rev raftstore.Revision) bool {
@@ -301,6 +320,7 @@ func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret
 				locked[kv.Key] = kv
 				return true
 			}
+
 			return yield(clusterparts.Event[Secret]{
 				Op:       clusterparts.Put,
 				Key:      row.Key,
@@ -308,6 +328,7 @@ func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret
 				Revision: rev,
 			}, nil)
 		}
+
 		for ev, err := range t.store.Watch(ctx, raftstore.Range{Prefix: schema.SecretsAndKeyring}) {
 			more := true
 			switch {
@@ -329,6 +350,7 @@ func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret
 					Revision: ev.Revision,
 				}, err)
 			}
+
 			if !more {
 				return
 			}
@@ -346,6 +368,7 @@ func (t *Secrets) RotateKey(ctx context.Context) error {
 	if isStore(t.store) && t.key.Public() == "" {
 		return ErrSecretLocked
 	}
+
 	_, err := t.update(ctx, func(tx *raftstore.Tx) error {
 		ring, err := keyring.ReadTx(tx)
 		if err != nil {
@@ -353,9 +376,11 @@ func (t *Secrets) RotateKey(ctx context.Context) error {
 		}
 		return t.addKey(tx, &ring)
 	})
+
 	if err != nil {
 		return err
 	}
+
 	var skipped error
 	for _, prefix := range sealedPrefixes {
 		for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: prefix}) {
@@ -369,6 +394,7 @@ func (t *Secrets) RotateKey(ctx context.Context) error {
 			}
 		}
 	}
+
 	_, err = t.update(ctx, dropUnusedKeys)
 	return errors.Join(skipped, err)
 }
@@ -378,26 +404,32 @@ var sealedPrefixes = []string{schema.Secrets, schema.Private}
 func (t *Secrets) resealTx(tx *raftstore.Tx, storeKey string) error {
 	key := strings.TrimPrefix(storeKey, schema.Secrets)
 	var row sealedSecret
+
 	kv, err := tx.Get(storeKey)
 	if err != nil || json.Unmarshal(kv.Value, &row) != nil {
 		return nil //nolint:nilerr // it is gone, or has nothing to encrypt
 	}
+
 	ring, err := keyring.ReadTx(tx)
 	if err != nil || row.Status.Key == ring.Current().Public {
 		return err
 	}
+
 	packed, err := t.unseal(ring, key, row)
 	if err != nil {
 		return fmt.Errorf("%w: %s", ErrSecretLocked, key)
 	}
+
 	t.unsealLastApplied(ring, key, &row)
 	if err := errors.Join(row.seal(ring, key, packed), row.sealLastApplied(key)); err != nil {
 		return err
 	}
+
 	var opts []raftstore.WriteOption
 	if kv.Lease != 0 {
 		opts = append(opts, raftstore.OnLease(kv.Lease))
 	}
+
 	tx.Put(storeKey, row.encode(), opts...)
 	return nil
 }
@@ -407,6 +439,7 @@ func dropUnusedKeys(tx *raftstore.Tx) error {
 	if err != nil {
 		return err
 	}
+
 	used := map[string]bool{ring.Current().Public: true}
 	for _, prefix := range sealedPrefixes {
 		for kv := range tx.Range(raftstore.Range{Prefix: prefix}) {
@@ -416,6 +449,7 @@ func dropUnusedKeys(tx *raftstore.Tx) error {
 			}
 		}
 	}
+
 	ring.Keys = slices.DeleteFunc(ring.Keys, func(k keyring.Key) bool { return !used[k.Public] })
 	tx.Put(schema.Keyring, ring.Encode())
 	return nil

@@ -22,9 +22,11 @@ func (t *Secrets) PutPrivateTx(tx *raftstore.Tx, name string, value []byte) erro
 	if err == nil {
 		err = row.seal(ring, schema.Private+name, value)
 	}
+
 	if err == nil {
 		tx.Put(schema.Private+name, row.encode())
 	}
+
 	return err
 }
 
@@ -34,18 +36,22 @@ func (t *Secrets) GetPrivate(ctx context.Context, name string, opts ...raftstore
 	if !isStore(t.store) {
 		return nil, schema.ErrNoStore
 	}
+
 	kv, err := t.store.Get(ctx, schema.Private+name, opts...)
 	if err != nil {
 		return nil, err
 	}
+
 	var row sealedSecret
 	if err := json.Unmarshal(kv.Value, &row); err != nil {
 		return nil, &table.DecodeError{Key: kv.Key, Revision: kv.Mod, Err: err}
 	}
+
 	stored, err := t.store.Get(ctx, schema.Keyring, opts...)
 	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return nil, err
 	}
+
 	ring, _ := keyring.Decode(stored.Value) // a damaged one has no key
 	return t.unseal(ring, kv.Key, row)
 }

@@ -79,6 +79,7 @@ func NewTables(cfg Config) Tables {
 	if local, ok := store.(*raftstore.Store); ok && local != nil {
 		_ = local.RaiseTxnLimit(maxTxnBytes) // it is in range
 	}
+
 	f := tableFactory{store, cfg.Network, cfg.Runtime, cfg.SecretKey, log}
 	t := Tables{
 		Tables:      workload.NewTablesOn(store, log),
@@ -94,9 +95,11 @@ func NewTables(cfg Config) Tables {
 			return &g.Namespace, &g.Name
 		})),
 	}
+
 	if kinds := t.openKinds(f); isStore(store) {
 		t.kinds = &kinds
 	}
+
 	return t
 }
 
@@ -171,6 +174,7 @@ func (f tableFactory) admitService(tx *raftstore.Tx, key string, old, s *cluster
 			return errUnknownNetwork("Services")
 		}
 	}
+
 	return ipam.AdmitService(network.Services)(tx, key, old, s)
 }
 
@@ -182,16 +186,19 @@ func (f tableFactory) findNetwork(tx *raftstore.Tx) (PodNetwork, error) {
 	case n.Mode != "":
 		return n.Complete()
 	}
+
 	kv, err := tx.Get(schema.Settings)
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return PodNetwork{}, errUnknownNetwork("Mode")
 	} else if err != nil {
 		return PodNetwork{}, err
 	}
+
 	stored, err := schema.DecodeAgreed(kv.Value)
 	if len(f.network.Services) > 0 {
 		stored.Services = f.network.Services
 	}
+
 	return PodNetwork{Mode: NetworkMode(stored.Mode), Services: stored.Services}, err
 }
 
@@ -220,6 +227,7 @@ func admitNode(tx *raftstore.Tx, key string, old, i *NodeInfo) error {
 	if old == nil {
 		old = &NodeInfo{}
 	}
+
 	if i == nil {
 		if s := old.Status.State; s != "" && s != Lost {
 			return fmt.Errorf("%w: %s is %s", ErrNodeInUse, key, s)
@@ -227,9 +235,11 @@ func admitNode(tx *raftstore.Tx, key string, old, i *NodeInfo) error {
 		ipam.ReleasePrefixes(tx, old.Status.Prefixes)
 		return nil
 	}
+
 	if err := validation.NameFromKey("Node", key, nil, &i.Name); err != nil {
 		return err
 	}
+
 	i.Status = old.Status
 	return scheduler.Node{Name: i.Name, Labels: i.Labels, Taints: i.Taints, Allocatable: i.Resources}.Validate()
 }

@@ -77,6 +77,7 @@ func Addon(cfg Config) cluster.Addon {
 		if err := cfg.defaultAndValidate(node.PodNetwork); err != nil {
 			return cluster.Attachment{}, err
 		}
+
 		if node.PodNetwork.Mode != cluster.Namespaces || node.PodNetwork.VXLAN.Mode != "" {
 			// Before the machine is touched.
 			return cluster.Attachment{}, &clusterparts.FieldError{
@@ -85,10 +86,12 @@ func Addon(cfg Config) cluster.Addon {
 				Reason: "must have the Mode Namespaces, and no VXLAN",
 			}
 		}
+
 		attachment, err := attach(cfg, node)
 		if err != nil {
 			err = fmt.Errorf("wireguard: %w", err)
 		}
+
 		return attachment, err
 	}}
 }
@@ -97,15 +100,18 @@ func attach(cfg Config, node cluster.Config) (cluster.Attachment, error) {
 	if err := os.MkdirAll(node.Dir, 0o755); err != nil {
 		return cluster.Attachment{}, err
 	}
+
 	secret, err := keyring.LoadSeed(filepath.Join(node.Dir, "wireguard.key"))
 	if err != nil {
 		return cluster.Attachment{}, err
 	}
+
 	id, log := newIdentity(secret, node.Name), node.Logger.With("addon", "wireguard")
 	d, err := openDevice(deviceConfig{cfg, node.PodNetwork.NetNS, id.privateKey(), log})
 	if err != nil {
 		return cluster.Attachment{}, err
 	}
+
 	a := &addon{device: d, mesh: newMesh(node.Name, cfg.Site, node.PodNetwork, log)}
 	text := id.announce(announcement{Port: cfg.Port, Endpoint: cfg.Endpoint, Site: cfg.Site, Device: d.instance()})
 	tunnel := &cluster.Tunnel{Announcement: text, Overhead: overhead, Port: cfg.Port, Apply: a.apply}
@@ -143,9 +149,11 @@ type addon struct {
 func (a *addon) apply(nodes []cluster.TunnelNode, all bool) (err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if a.closed {
 		return nil
 	}
+
 	var found *peerTable
 	if all {
 		found, err = a.device.repair(a.failed)
@@ -153,16 +161,19 @@ func (a *addon) apply(nodes []cluster.TunnelNode, all bool) (err error) {
 	if found != nil {
 		a.mesh.adopt(*found)
 	}
+
 	if err == nil {
 		if changes := a.mesh.update(nodes, all); len(changes) > 0 {
 			err = a.device.configure(changes)
 		}
 	}
+
 	a.failed = err != nil
 	if a.failed {
 		clear(a.mesh.have.peers) // their endpoints may not have been set
 		return fmt.Errorf("wireguard: %w", err)
 	}
+
 	return nil
 }
 

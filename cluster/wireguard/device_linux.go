@@ -18,9 +18,11 @@ func openDevice(cfg deviceConfig) (d device, err error) {
 	} else {
 		machine, err = netns.Open(cfg.netNS)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	if !cfg.Userspace && machine.Do(findKernelModule) == nil {
 		k := &kernelDevice{deviceConfig: cfg, machine: machine}
 		d, err = k, k.open()
@@ -28,9 +30,11 @@ func openDevice(cfg deviceConfig) (d device, err error) {
 		u := &userspaceDevice{deviceConfig: cfg, machine: machine}
 		d, err = u, u.open()
 	}
+
 	if err != nil {
 		return nil, errors.Join(err, d.close())
 	}
+
 	return d, nil
 }
 
@@ -56,8 +60,10 @@ func findLink(machine *netns.NS, kind string) (link rtnetlink.Link, err error) {
 		}
 		return err
 	})
+
 	if errors.Is(err, unix.ENODEV) {
 		return rtnetlink.Link{}, nil
 	}
+
 	return link, err
 }

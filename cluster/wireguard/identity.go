@@ -61,19 +61,24 @@ func verifyAnnouncement(name, text string) (a announcement, key wgtypes.Key, err
 	if text == "" {
 		return a, key, errors.New("it lacks the addon")
 	}
+
 	if err := json.Unmarshal([]byte(text), &a); err != nil {
 		return a, key, fmt.Errorf("reading its announcement: %w", err)
 	}
+
 	if len(a.Key) != ed25519.PublicKeySize || !ed25519.Verify(a.Key, signedText(name), a.Proof) {
 		return a, key, errors.New("it has not proved that the key is its own")
 	}
+
 	key = toMontgomery(a.Key)
 	// Anybody can sign for a point of small order. An exchange with any private key shows those.
 	public, publicErr := ecdh.X25519().NewPublicKey(key[:])
+
 	private, err := ecdh.X25519().NewPrivateKey(key[:])
 	if err = errors.Join(err, publicErr); err == nil {
 		_, err = private.ECDH(public)
 	}
+
 	return a, key, err
 }
 
@@ -84,10 +89,12 @@ func toMontgomery(edwards []byte) (key wgtypes.Key) {
 	digits := slices.Clone(edwards)
 	slices.Reverse(digits)
 	digits[0] &= 127 // the sign of x
+
 	y := new(big.Int).SetBytes(digits)
 	if u := new(big.Int).ModInverse(new(big.Int).Sub(one, y), prime); u != nil {
 		u.Mul(u, y.Add(y, one)).Mod(u, prime).FillBytes(key[:])
 	}
+
 	slices.Reverse(key[:])
 	return key
 }

@@ -30,10 +30,12 @@ func (k *kernelDevice) open() error {
 	if err := k.machine.Do(func() (err error) { k.client, err = wgctrl.New(); return err }); err != nil {
 		return err
 	}
+
 	link, err := findLink(k.machine, "wireguard")
 	if err != nil {
 		return err
 	}
+
 	if link.Flags&unix.IFF_UP == 0 { // the kernel would find the port taken only when the node raises the link
 		c, err := k.machine.ListenPacket(context.Background(), "udp", fmt.Sprint(":", k.Port))
 		if err != nil {
@@ -41,6 +43,7 @@ func (k *kernelDevice) open() error {
 		}
 		c.Close()
 	}
+
 	return k.prepareLink(link)
 }
 
@@ -54,6 +57,7 @@ func (k *kernelDevice) prepareLink(link rtnetlink.Link) (err error) {
 			return err
 		})
 	}
+
 	k.index = link.Index
 	if err == nil {
 		err = k.client.ConfigureDevice(cluster.TunnelLink, wgtypes.Config{
@@ -64,6 +68,7 @@ func (k *kernelDevice) prepareLink(link rtnetlink.Link) (err error) {
 	if err != nil {
 		return fmt.Errorf("setting up the kernel's device on UDP port %d: %w", k.Port, err)
 	}
+
 	return nil
 }
 
@@ -73,13 +78,16 @@ func (k *kernelDevice) repair(afterError bool) (*peerTable, error) {
 	if err != nil || link.Index == k.index && !afterError && time.Since(k.read) < readEvery {
 		return nil, err
 	}
+
 	if err := k.prepareLink(link); err != nil {
 		return nil, err
 	}
+
 	d, err := k.client.Device(cluster.TunnelLink)
 	if err != nil {
 		return nil, fmt.Errorf("reading the kernel's device: %w", err)
 	}
+
 	found := newPeerTable()
 	for _, p := range d.Peers {
 		found.peers[p.PublicKey] = peer{keepAlive: p.PersistentKeepaliveInterval}
@@ -89,6 +97,7 @@ func (k *kernelDevice) repair(afterError bool) (*peerTable, error) {
 			found.routes[netip.PrefixFrom(addr, bits)] = p.PublicKey
 		}
 	}
+
 	k.read = time.Now()
 	return &found, nil
 }

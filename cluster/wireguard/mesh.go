@@ -80,11 +80,13 @@ func (m *mesh) update(nodes []cluster.TunnelNode, all bool) []wgtypes.PeerConfig
 		m.members, m.servers, m.self = make(map[string]*member, len(nodes)), nil, cluster.TunnelNode{}
 		old, m.have = m.have, newPeerTable()
 	}
+
 	for _, node := range nodes {
 		was := known[node.Name]
 		if !all {
 			m.planWayTo(was, old)
 		}
+
 		switch {
 		case node.Name == m.name:
 			m.self, m.wasUp = node, m.wasUp || node.Up
@@ -98,15 +100,19 @@ func (m *mesh) update(nodes []cluster.TunnelNode, all bool) []wgtypes.PeerConfig
 			}
 		}
 	}
+
 	for _, node := range nodes {
 		m.planWayTo(m.members[node.Name], want)
 	}
+
 	for key := range old.peers {
 		delete(m.have.peers, key)
 	}
+
 	for prefix := range old.routes {
 		delete(m.have.routes, prefix)
 	}
+
 	maps.Copy(m.have.peers, want.peers)
 	maps.Copy(m.have.routes, want.routes)
 	return diffPeers(old, want)
@@ -135,6 +141,7 @@ func (m *mesh) planWayTo(to *member, table peerTable) {
 	if to == nil || !to.proved || m.self.Name == "" {
 		return
 	}
+
 	via := to
 	switch sameSite := m.site != "" && to.says.Site == m.site; {
 	case m.self.Worker && !to.Worker && m.wasUp: // a handshake that comes before the server knows the key costs 5 s
@@ -149,6 +156,7 @@ func (m *mesh) planWayTo(to *member, table peerTable) {
 			return
 		}
 	}
+
 	for _, prefix := range to.Prefixes {
 		table.routes[prefix] = via.key
 	}
@@ -159,6 +167,7 @@ func (m *mesh) chooseEndpoint(to *member) netip.AddrPort {
 	if isEndpoint(to.says.Endpoint, m.network) {
 		return to.says.Endpoint
 	}
+
 	for _, own := range m.self.Addrs {
 		for _, addr := range to.Addrs {
 			if at := netip.AddrPortFrom(addr, to.says.Port); own.Is4() == addr.Is4() && isEndpoint(at, m.network) {
@@ -166,6 +175,7 @@ func (m *mesh) chooseEndpoint(to *member) netip.AddrPort {
 			}
 		}
 	}
+
 	return netip.AddrPort{}
 }
 
@@ -183,6 +193,7 @@ func (m *mesh) chooseRelay(to *member) (best *member) {
 			best, highest = server, score
 		}
 	}
+
 	return best
 }
 
@@ -196,6 +207,7 @@ func diffPeers(old, want peerTable) (changes []wgtypes.PeerConfig) {
 		if was.device != "" && p.device != "" && was.device != p.device {
 			changes, reset[key], was = append(changes, wgtypes.PeerConfig{PublicKey: key, Remove: true}), true, peer{}
 		}
+
 		if !exists || was != p {
 			change := wgtypes.PeerConfig{PublicKey: key, PersistentKeepaliveInterval: &p.keepAlive}
 			if p.endpoint.IsValid() && p.endpoint != was.endpoint {
@@ -204,11 +216,13 @@ func diffPeers(old, want peerTable) (changes []wgtypes.PeerConfig) {
 			changes = append(changes, change)
 		}
 	}
+
 	for prefix, key := range want.routes {
 		if old.routes[prefix] != key || reset[key] {
 			added[key] = append(added[key], toIPNet(prefix))
 		}
 	}
+
 	// Older kernels can take a prefix from a peer only by replacing all of its prefixes, or by giving it to another.
 	// That other has a random key, for which nobody can make a handshake.
 	var bin wgtypes.Key
@@ -218,19 +232,23 @@ func diffPeers(old, want peerTable) (changes []wgtypes.PeerConfig) {
 			added[bin] = append(added[bin], toIPNet(prefix))
 		}
 	}
+
 	for key, prefixes := range added {
 		for some := range slices.Chunk(prefixes, maxPrefixesPerChange) {
 			changes = append(changes, wgtypes.PeerConfig{PublicKey: key, AllowedIPs: some})
 		}
 	}
+
 	for key := range old.peers {
 		if _, stays := want.peers[key]; !stays {
 			changes = append(changes, wgtypes.PeerConfig{PublicKey: key, Remove: true})
 		}
 	}
+
 	if added[bin] != nil {
 		changes = append(changes, wgtypes.PeerConfig{PublicKey: bin, Remove: true})
 	}
+
 	return changes
 }
 

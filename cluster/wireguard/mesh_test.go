@@ -44,14 +44,17 @@ func TestAKeyIsGoodOnlyForItsNode(t *testing.T) {
 			Device:   strings.Repeat("d", 26),
 			Endpoint: netip.MustParseAddrPort("[2001:db8:1111:2222:3333:4444:5555:6666]:65535"),
 		})
+
 		_, key, err := verifyAnnouncement("a", text)
 		if err != nil || key != id.privateKey().PublicKey() || len(text) > 512 {
 			t.Fatalf("%s gives %v, %v", text, key, err)
 		}
+
 		if _, _, err := verifyAnnouncement("b", text); err == nil {
 			t.Fatal("another node can use it")
 		}
 	}
+
 	neutral := [64]byte{1} // as a key and as a signature, good for any name
 	text, _ := json.Marshal(announcement{Key: neutral[:ed25519.PublicKeySize], Proof: neutral[:]})
 	if _, _, err := verifyAnnouncement("a", string(text)); err == nil {
@@ -66,12 +69,14 @@ func FuzzAnnouncement(f *testing.F) {
 		nodes = append(nodes, testNode(i, 0, announcement{Site: "a"}))
 		f.Add(nodes[i].Announcement)
 	}
+
 	f.Add(testNode(5, 0, announcement{Site: "a", Endpoint: netip.MustParseAddrPort("10.0.1.1:1")}).Announcement)
 	f.Add(`{"wireguard":"AA=="}`)
 	f.Fuzz(func(t *testing.T, text string) {
 		for _, own := range []int{0, 3} {
 			m, liar := testMesh(own, "a"), nodes[5]
 			m.update(nodes[:5], true)
+
 			others := maps.Clone(m.have.peers)
 			liar.Announcement, liar.Addrs = text, nodes[1].Addrs
 			for _, c := range append(m.update([]cluster.TunnelNode{liar}, false),
@@ -107,18 +112,21 @@ func TestDevicesFollowTheNodes(t *testing.T) {
 	for i, site := range sites {
 		meshes, devices = append(meshes, testMesh(i, site)), append(devices, newPeerTable())
 	}
+
 	for range 100 {
 		changed := random.IntN(len(sites))
 		node := testNode(changed, byte(random.IntN(2)), announcement{
 			Site:   sites[changed],
 			Device: fmt.Sprint(random.IntN(2)),
 		})
+
 		node.Up = random.IntN(3) > 0
 		nodes[changed] = node
 		if random.IntN(5) == 0 {
 			delete(nodes, changed)
 			node = cluster.TunnelNode{Name: node.Name}
 		}
+
 		all := slices.Collect(maps.Values(nodes))
 		for i, m := range meshes {
 			if changed < 3 || changed == i {
@@ -126,21 +134,26 @@ func TestDevicesFollowTheNodes(t *testing.T) {
 			} else {
 				devices[i].play(m.update([]cluster.TunnelNode{node}, false))
 			}
+
 			fresh := newPeerTable()
 			fresh.play(testMesh(i, sites[i]).update(all, true))
+
 			again := m.update(all, true)
 			if len(again) > 0 || !maps.Equal(fresh.peers, devices[i].peers) ||
 				!maps.Equal(fresh.routes, devices[i].routes) {
 				t.Fatalf("n%d has %v, want %v; a repair changes %v", i, devices[i], fresh, again)
 			}
 		}
+
 		for i, a := range nodes {
 			for j, b := range nodes {
 				if i == j {
 					continue
 				}
+
 				there := devices[i].routes[b.Prefixes[0]]
 				back := devices[j].routes[a.Prefixes[0]]
+
 				servers := meshes[i].servers
 				good := there == meshes[i].members[b.Name].key
 				if a.Worker && b.Worker && (sites[i] == "" || sites[i] != sites[j]) {
@@ -149,6 +162,7 @@ func TestDevicesFollowTheNodes(t *testing.T) {
 						return s.key == there && s.Up == anyUp
 					}))
 				}
+
 				if !good {
 					t.Fatalf("n%d sends to n%d through %v, and that back through %v", i, j, there, back)
 				}

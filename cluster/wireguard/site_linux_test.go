@@ -39,6 +39,7 @@ func TestMain(m *testing.M) {
 				return a, err
 			}
 		}
+
 		if kind != "plain" {
 			cfg.Addons = []cluster.Addon{addon}
 		}
@@ -95,14 +96,17 @@ func TestWorkersBehindTwoNATs(t *testing.T) {
 			web := w1.StartPod("default/web")
 			client := w2.StartPod("default/client")
 			other := w2.StartPod("default/other")
+
 			service := web.Expose()
 			for i, to := range web.Targets() {
 				s.First.Expect(to, "web")
 				w2.Expect(netip.AddrPortFrom(service.VIPs[i], sitetest.Port).String(), "web")
 			}
+
 			for _, addr := range s.First.Addrs {
 				world.Expect(netip.AddrPortFrom(addr, service.Ports[0].NodePort).String(), "web")
 			}
+
 			web.Reaches(client, other)
 			web.AdmitOnly("client")
 			client.Reaches(web)
@@ -112,6 +116,7 @@ func TestWorkersBehindTwoNATs(t *testing.T) {
 			if mtu, stats := web.MTU(), statsOf(s); mtu != c.mtu || stats.Peers != 2 || stats.Refused > 0 {
 				t.Errorf("a pod has the MTU %d, and the server %+v", mtu, stats)
 			}
+
 			expectNothingPlain(s)
 		})
 	}
@@ -131,6 +136,7 @@ func TestWorkersOutliveTheirRelays(t *testing.T) {
 	if received(s, s2) < 30_000 {
 		t.Fatal("s2 relays neither pair")
 	}
+
 	s2.Call(sitetest.Shutdown)
 	far.Reaches(till, db)
 
@@ -170,6 +176,7 @@ func TestACopiedKeyCutsOnlyTheCopier(t *testing.T) {
 	if statsOf(s).Refused != 1 {
 		t.Errorf("the server has %+v", statsOf(s))
 	}
+
 	s.Eventually(func() error {
 		row, err := s.Server.Nodes.Get(s.Ctx, "w2")
 		if reason := row.Value.Status.Warnings[state.PodsUnreachable]; !strings.HasSuffix(reason, " of w0") {
@@ -184,6 +191,7 @@ func TestNothingPassesInPlain(t *testing.T) {
 	s := newSite(t, sitetest.Both, cluster.PodNetwork{Pods: sitetest.Both})
 	s2, s3, plain := s.Machine("s2", s.Router, ""), s.Machine("s3", s.Router, ""), s.Machine("s4", s.Router, "plain")
 	s.Join(s2, s3, plain)
+
 	for _, m := range []*sitetest.Machine{s2, s3, plain} {
 		row, err := s.Server.Nodes.Get(s.Ctx, m.Node)
 		s.Must(err)
@@ -192,6 +200,7 @@ func TestNothingPassesInPlain(t *testing.T) {
 		}
 		m.SetSysctl("net.ipv4.conf.all.rp_filter", "0")
 	}
+
 	web := s2.StartPod("default/web")
 	stranger := plain.StartPod("default/stranger", web)
 	for _, to := range web.Targets() {
@@ -200,6 +209,7 @@ func TestNothingPassesInPlain(t *testing.T) {
 		_, err = c.Write([]byte("router"))
 		s.Must(errors.Join(err, c.Close()))
 	}
+
 	client := s3.StartPod("default/client", stranger)
 	client.Reaches(web)
 	if len(web.Greetings())+len(stranger.Greetings()) > 0 || !s.RouterSawPods() {
@@ -242,19 +252,23 @@ func TestRestartRepairAndLeave(t *testing.T) {
 	if !statsOf(s).Userspace {
 		client.Await("web:8080", "web") // a server answers for names
 	}
+
 	w1.Call(sitetest.Open, sitetest.WaitReady)
 	web.Reaches(client)
 	for _, s2.Option = range []string{"", "userspace", ""} {
 		s2.Call(sitetest.Close, sitetest.Open, sitetest.WaitReady)
 		web.Reaches(client)
 	}
+
 	s.Must(os.Remove(filepath.Join(w1.Dir(), "wireguard.key")))
 	w1.Call(sitetest.Close, sitetest.Open, sitetest.WaitReady)
 	client.Reaches(web)
+
 	for _, damage := range []func(string) error{w1.Down, w1.RemoveLink} {
 		s.Must(damage(cluster.TunnelLink))
 		client.Reaches(web)
 	}
+
 	expectNothingPlain(s)
 
 	s.Stored(s.Server.Pods.Delete(s.Ctx, client.Key))
@@ -262,10 +276,12 @@ func TestRestartRepairAndLeave(t *testing.T) {
 	if !slices.Equal(linksOf(s, w1), untouched) || w1.Ruleset() != "" {
 		t.Errorf("left on the machine: %q\n%s", linksOf(s, w1), w1.Ruleset())
 	}
+
 	s.Stored(s.Server.Store.Revision(), nil)
 	if statsOf(s).Peers != 1 {
 		t.Errorf("after Leave the server has %+v", statsOf(s))
 	}
+
 	s2.Option = "plain"
 	s2.Call(sitetest.Close, sitetest.Open, sitetest.WaitReady)
 	if slices.Contains(linksOf(s, s2), cluster.TunnelLink) {
@@ -285,6 +301,7 @@ func TestAFailedOpenLeavesNothing(t *testing.T) {
 	if _, err := cluster.Open(cfg); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("with the port taken: %v", err)
 	}
+
 	taken.Close()
 	cfg.Addons = append(cfg.Addons, cluster.Addon{
 		Name: "second",
@@ -292,12 +309,14 @@ func TestAFailedOpenLeavesNothing(t *testing.T) {
 			return cluster.Attachment{Tunnel: &cluster.Tunnel{Overhead: -1}}, nil
 		},
 	})
+
 	_, err = cluster.Open(cfg)
 	for _, text := range []string{"Tunnel.Announcement", "Tunnel.Overhead", "Tunnel.Apply", "earlier addon"} {
 		if !errors.As(err, new(*clusterparts.FieldError)) || !strings.Contains(err.Error(), text) {
 			t.Errorf("nothing of %s in %v", text, err)
 		}
 	}
+
 	if got := linksOf(s, m); !slices.Equal(got, untouched) {
 		t.Errorf("left on the machine: %q", got)
 	}
@@ -315,6 +334,7 @@ func openOnHost(t testing.TB, own int) *addon {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { d.close() })
+
 	return &addon{device: d, mesh: m}
 }
 
@@ -337,6 +357,7 @@ func TestTheDeviceHasWhatWasPlanned(t *testing.T) {
 	a, nodes := openOnHost(t, 3), testNodes(1000)
 	mustApply(t, a, nodes, true)
 	mustApply(t, a, nodes[1:900], true)
+
 	if u, ok := a.device.(*userspaceDevice); ok {
 		text, err := u.engine.IpcGet()
 		if strings.Count(text, "allowed_ip=") != 898 || strings.Count(text, "public_key=") != 2 {
@@ -359,6 +380,7 @@ func BenchmarkTenThousandNodes(b *testing.B) {
 		runtime.ReadMemStats(&m)
 		return time.Duration(u.Utime.Nano() + u.Stime.Nano()), float64(m.HeapAlloc + m.StackInuse)
 	}
+
 	for _, own := range []int{3, 0} {
 		b.Run(map[int]string{0: "server", 3: "worker"}[own], func(b *testing.B) {
 			a := openOnHost(b, own)
@@ -367,9 +389,11 @@ func BenchmarkTenThousandNodes(b *testing.B) {
 			mustApply(b, a, nodes[:10_000], true)
 			runtime.GC()
 			loaded, after := measure()
+
 			for i := 0; b.Loop(); i++ {
 				mustApply(b, a, [][]cluster.TunnelNode{nodes[10_000:], {{Name: "n10000"}}}[i%2], false)
 			}
+
 			ended, _ := measure()
 			b.ReportMetric((loaded - opened).Seconds(), "cpu-s/start")
 			b.ReportMetric((ended-loaded).Seconds()*1e3/float64(b.N), "cpu-ms/op")

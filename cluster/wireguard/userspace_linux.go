@@ -79,18 +79,22 @@ func openTUN() (tun.Device, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
 	}
+
 	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
 	if err = unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err == nil {
 		err = unix.IoctlSetInt(fd, unix.TUNSETPERSIST, 1)
 	}
+
 	if err != nil {
 		unix.Close(fd)
 		return nil, err
 	}
+
 	t, _, err := tun.CreateUnmonitoredTUNFromFD(fd)
 	return t, err
 }
@@ -99,14 +103,17 @@ func (u *userspaceDevice) open() error {
 	if _, err := findLink(u.machine, "tun"); err != nil {
 		return err
 	}
+
 	err := u.machine.Do(func() error {
 		t, err := openTUN()
 		if err != nil {
 			return fmt.Errorf("opening /dev/net/tun: %w", err)
 		}
+
 		// Its errors are of single packets, such as one for a worker that has not called yet.
 		debug := func(format string, args ...any) { u.log.Debug("wireguard-go", "error", fmt.Sprintf(format, args...)) }
 		u.tun = &quietTUN{Device: t, events: make(chan tun.Event, 1)}
+
 		u.engine = wg.NewDevice(u.tun, fragmentingBind{conn.NewStdNetBind()}, &wg.Logger{
 			Verbosef: wg.DiscardLogf,
 			Errorf:   debug,
@@ -114,11 +121,14 @@ func (u *userspaceDevice) open() error {
 		if err := u.engine.IpcSet(fmt.Sprintf("private_key=%x\nlisten_port=%d\n", u.key[:], u.Port)); err != nil {
 			return err
 		}
+
 		return u.engine.Up()
 	})
+
 	if err != nil {
 		return err
 	}
+
 	link, err := findLink(u.machine, "tun")
 	u.index = link.Index
 	u.tun.setMTU(link.MTU)
@@ -130,10 +140,12 @@ func (u *userspaceDevice) repair(afterError bool) (*peerTable, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if link.Index == u.index && !afterError && !chans.IsClosed(u.engine.Wait()) {
 		u.tun.setMTU(link.MTU)
 		return nil, nil
 	}
+
 	u.engine.Close()
 	return new(newPeerTable()), u.open()
 }
@@ -151,10 +163,12 @@ func (u *userspaceDevice) configure(changes []wgtypes.PeerConfig) error {
 		if c.PersistentKeepaliveInterval != nil {
 			fmt.Fprintf(&text, "persistent_keepalive_interval=%d\n", *c.PersistentKeepaliveInterval/time.Second)
 		}
+
 		for _, allowed := range c.AllowedIPs {
 			fmt.Fprintf(&text, "allowed_ip=%v\n", &allowed)
 		}
 	}
+
 	return u.engine.IpcSet(text.String())
 }
 

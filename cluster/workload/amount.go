@@ -53,14 +53,17 @@ func (a *Amount) UnmarshalJSON(data []byte) error {
 	if text == "null" {
 		return nil
 	}
+
 	digits, isPercent := strings.CutSuffix(strings.TrimPrefix(text, `"`), `%"`)
 	n, err := strconv.Atoi(digits)
 	if err != nil || n < 0 || n > maxPods {
 		return fmt.Errorf(`is %s; must be a number of pods or a percentage such as "25%%"`, text)
 	}
+
 	*a = Amount(n)
 	if isPercent {
 		*a = Percent(n)
 	}
+
 	return nil
 }

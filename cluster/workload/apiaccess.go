@@ -51,12 +51,14 @@ func (v *validator) checkAPIFile(at string, f APIFile) {
 	if clean := path.Clean(f.Path); leavesDirectory(f.Path) || clean == "." || strings.HasPrefix(clean, "..") {
 		v.Addf(at+"path", `is %q; must name a file within the volume, and not begin with ".."`, f.Path)
 	}
+
 	if f.Mode != nil {
 		checkRange(v, at+"mode", *f.Mode, 0, 0o777)
 	}
 	if f.Lifetime != 0 && f.Lifetime < 10*time.Minute {
 		v.Addf(at+"lifetime", "is %v; must be at least 10m", f.Lifetime)
 	}
+
 	if countTrue(f.Audience != "" || f.Lifetime != 0, f.Bundle != "", f.Signer != "") > 1 ||
 		f.Selector != nil && f.Signer == "" {
 		v.Add(strings.TrimSuffix(at, "."),
@@ -88,6 +90,7 @@ func (r volumeReader) readAPIFile(projection jsonObject, mode *int) {
 			o.r.checkAPIFile(source.path+".", f)
 		}
 	}
+
 	if projection.readLearntFields(read, kinds...) && f.Path != "" {
 		r.pod.API.Files = append(r.pod.API.Files, f)
 	}
@@ -125,11 +128,14 @@ func (a APIAccess) addSources(projected sparse, volume string) sparse {
 				"optional":      f.Optional,
 			}
 		}
+
 		source["path"] = f.Path
 		if f.Mode != nil {
 			projected["defaultMode"] = f.Mode
 		}
+
 		projected.addTo("sources", sparse{kind: source})
 	}
+
 	return projected
 }

@@ -44,11 +44,13 @@ func TestAFaultyTokenSourceRefusesOnlyAWrite(t *testing.T) {
 	} {
 		volumes := "volumes: [{name: v, projected: {sources: [{serviceAccountToken: " + source +
 			"}, {configMap: {name: c}}]}}]"
+
 		s, err := FromManifest(yamlToJSON(t,
 			manifestText("Deployment", "", "initContainers: [{name: i, image: i}], "+volumes, "image: web")))
 		if err != nil || len(s.Pod.Init) != 1 || len(s.Pod.Volumes) != 1 || s.Pod.API.Files != nil {
 			t.Errorf("%s is read as %s, %v", source, encodeTree(s.Pod), err)
 		}
+
 		faults := s.nearMisses()
 		if len(faults) != 1 || !strings.HasSuffix(faults[0].Path, "sources[0].serviceAccountToken."+field) {
 			t.Errorf("%s has the faults %v", source, faults)

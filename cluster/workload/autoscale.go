@@ -86,6 +86,7 @@ func (a *Autoscale) effectiveRules() (up, down ScalingRules) {
 	if len(down.Rates) == 0 {
 		down.Rates = []ScalingRate{{Percent(100), 15 * time.Second}}
 	}
+
 	up.Window, down.Window = max(up.Window, 0), max(cmp.Or(down.Window, 5*time.Minute), 0)
 	up.Tolerance, down.Tolerance = max(cmp.Or(up.Tolerance, 0.1), 0), max(cmp.Or(down.Tolerance, 0.1), 0)
 	return up, down
@@ -114,6 +115,7 @@ func (r *plan) wantedReplicas() int {
 		}
 		return r.set.Replicas
 	}
+
 	current := r.presentReplicas()
 	if current == 0 && m.Evaluated.IsZero() {
 		current = r.set.Replicas
@@ -121,6 +123,7 @@ func (r *plan) wantedReplicas() int {
 	if m.Evaluated.IsZero() { // so that the set does not shrink before a whole window has agreed
 		m.Recommendations = []TimedCount{{now, current}}
 	}
+
 	wanted := min(max(current, a.Min), a.Max)
 	if a.isDue(r.in.Status, now) {
 		m.Evaluated, m.Current = now, r.summarizeReadings(current)
@@ -128,9 +131,11 @@ func (r *plan) wantedReplicas() int {
 			wanted = r.evaluateAutoscale(current)
 		}
 	}
+
 	if wanted != current {
 		m.Scalings = append(m.Scalings, TimedCount{now, wanted - current})
 	}
+
 	r.status.Message = m.Unscaled
 	r.planAgainAt(m.Evaluated.Add(a.effectivePeriod()))
 	return wanted
@@ -151,15 +156,19 @@ func (r *plan) summarizeReadings(replicas int) (all []Target) {
 				return true
 			})
 		}
+
 		if pods == 0 || !(math.Abs(sum) < limit) {
 			continue
 		}
+
 		met := Target{Metric: t.Metric, Value: sum, PerPod: sum / float64(pods)}
 		if request := r.set.Pod.Requests[t.Metric]; request > 0 {
 			met.Utilization = int(min(met.PerPod*100/float64(request), math.MaxInt32))
 		}
+
 		all = append(all, met)
 	}
+
 	return all
 }
 
@@ -167,6 +176,7 @@ func (r *plan) evaluateAutoscale(current int) int {
 	a, m, now := r.set.Autoscale, &r.status.Memory, r.in.Now
 	up, down := a.effectiveRules()
 	tolerated := func(ratio float64) bool { return 1-down.Tolerance <= ratio && ratio <= 1+up.Tolerance }
+
 	proposal, fewest := -1, 1 // without pods, only a number for the whole set can bring them back
 	m.Unscaled = ""
 	for _, t := range a.Targets {
@@ -179,6 +189,7 @@ func (r *plan) evaluateAutoscale(current int) int {
 			fewest = 0
 		}
 	}
+
 	if proposal < 0 && current == 0 {
 		m.Unscaled += ", and no pod to report one"
 	}
@@ -197,6 +208,7 @@ func (r *plan) evaluateAutoscale(current int) int {
 			highest = max(highest, earlier.Count)
 		}
 	}
+
 	// Of equal recommendations the latest says it all, and the list stays short.
 	m.Recommendations = slices.DeleteFunc(m.Recommendations, func(c TimedCount) bool { return c.Count == proposal })
 	m.Recommendations = append(m.Recommendations, TimedCount{now, proposal})
@@ -218,6 +230,7 @@ func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
 	if rules.Disabled {
 		return 0
 	}
+
 	var steps []int
 	for _, rate := range rules.Rates {
 		start := current // the replicas when the period began
@@ -228,9 +241,11 @@ func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
 		}
 		steps = append(steps, max(rate.Pods.resolve(start, true)-sign*(current-start), 0))
 	}
+
 	if rules.Strictest {
 		return slices.Min(steps)
 	}
+
 	return slices.Max(steps)
 }
 
@@ -241,10 +256,12 @@ func (r *plan) proposeReplicas(t Target, current int, tolerated func(ratio float
 		t.request = float64(r.set.Pod.Requests[t.Metric])
 		t.PerPod = float64(t.Utilization) * t.request / 100
 	}
+
 	readings := r.in.Readings[t.Metric]
 	if readings.Set == nil {
 		return r.proposeFromPods(t, readings.Pods, current, tolerated)
 	}
+
 	switch total := *readings.Set; {
 	case t.PerPod > 0 && tolerated(total/(t.PerPod*float64(current))):
 		return current, true
@@ -285,23 +302,29 @@ func (r *plan) proposeFromPods(
 		default:
 			sum, counted = sum+value, counted+1
 		}
+
 		return true
 	})
+
 	if counted == 0 || t.PerPod == 0 {
 		return -1, false
 	}
+
 	measured := t.usageRatio(sum, counted)
 	if measured < 1 {
 		sum, counted = sum+missing*max(t.PerPod, t.request), counted+missing
 	} else if measured > 1 {
 		counted += missing + starting
 	}
+
 	ratio := t.usageRatio(sum, counted)
 	wanted := ceilPods(ratio*counted - 1e-9) // a rounding error must not add a pod
+
 	guessed := missing > 0 || starting > 0 && measured > 1
 	if tolerated(ratio) || tolerated(ratio*counted/float64(current)) || guessed && (measured < 1) != (ratio < 1) {
 		return current, true
 	}
+
 	return keepDirection(wanted, current, ratio), true
 }
 

@@ -20,6 +20,7 @@ func TestPodsOwnNumbersNeverLeadToZero(t *testing.T) {
 		}
 		m.in.Now = m.in.Now.Add(15 * time.Second)
 	}
+
 	m.expectRolledOut(1)
 }
 
@@ -40,10 +41,12 @@ func TestPodsThatComeAndGoDoNotScaleASet(t *testing.T) {
 		for _, pods := range c.pods {
 			m := newModelCluster(t, 1, Set{Replicas: pods})
 			m.runAtOnce()
+
 			c.target.Metric, m.in.Status.Replicas = "load", wanted
 			m.changeSet(func(s *Set) {
 				s.Autoscale = &Autoscale{Max: 60, Targets: []Target{c.target}, Down: ScalingRules{Window: -1}}
 			})
+
 			readings := Readings{Set: &c.total}
 			if c.ofPods {
 				readings = Readings{Pods: map[string]float64{}}
@@ -51,6 +54,7 @@ func TestPodsThatComeAndGoDoNotScaleASet(t *testing.T) {
 					readings.Pods[name] = c.total / float64(pods)
 				}
 			}
+
 			m.in.Readings = map[string]Readings{"load": readings}
 			m.planOnce()
 			if m.in.Status.Replicas != wanted {
@@ -93,6 +97,7 @@ func TestASetKeepsItsPodsAndClaimsWithoutItsAutoscaler(t *testing.T) {
 			l.check(l.Manifests.Delete(l.Context(), autoscalerKey))
 			l.leadWith(FromManifest)
 			l.expectPodsAndClaims("the deletion and a new leader", 4)
+
 			unread := strings.Join(l.status(databaseKey).Unread, " ")
 			if strings.Contains(unread, "spec.replicas") != (replicas != "") {
 				l.Errorf("unread: %s", unread)
@@ -100,6 +105,7 @@ func TestASetKeepsItsPodsAndClaimsWithoutItsAutoscaler(t *testing.T) {
 			if replicas != "" {
 				l.refusedAt("spec.replicas")(l.Manifests.Rollback(l.Context(), databaseKey, 1))
 			}
+
 			l.put("StatefulSet", spec, "web:1")
 			l.expectPodsAndClaims("a manifest without replicas", 4)
 			l.stepDown()
@@ -126,10 +132,12 @@ func TestASlipInTheTargetGivesReplicasNoEffect(t *testing.T) {
 		l.expectPodsAndClaims("an update with a slip", 4)
 		l.put("StatefulSet", spec, "web:3")
 		l.expectPodsAndClaims("another update", 4)
+
 		unread := strings.Join(l.status(databaseKey).Unread, " ")
 		if !strings.Contains(unread, autoscalerKey+" has no target") {
 			l.Errorf("unread: %s", unread)
 		}
+
 		l.check(l.Manifests.Delete(l.Context(), autoscalerKey))
 		l.expectPodsAndClaims("the deletion of the autoscaler", 4)
 		l.put("StatefulSet", spec, "web:4")
@@ -150,6 +158,7 @@ func TestAutoscalerWithoutATargetSaysSo(t *testing.T) {
 				l.Fatalf("%v, %+v; listed as %+v", err, s, listed.Value)
 			}
 		}
+
 		l.leadWith(FromManifest)
 		l.putAutoscaler("web")
 		expect(Stalled)
@@ -164,6 +173,7 @@ func TestAnAutoscalerThatLeavesASetLeavesItsNumber(t *testing.T) {
 	const other = "StatefulSet/default/other"
 	const plain = "podManagementPolicy: Parallel, " + claimTemplateText
 	const deleting = "persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}, " + plain
+
 	begin := func(l *upgradeLab, spec, otherSpec string) {
 		l.leadWith(FromManifest)
 		l.putAutoscaler("web")
@@ -172,6 +182,7 @@ func TestAnAutoscalerThatLeavesASetLeavesItsNumber(t *testing.T) {
 		l.check(l.Manifests.Put(l.Context(), other, yamlToJSON(l, text)))
 		l.settle()
 	}
+
 	expect := func(l *upgradeLab, after string, want int) {
 		l.Helper()
 		l.settle()
@@ -179,6 +190,7 @@ func TestAnAutoscalerThatLeavesASetLeavesItsNumber(t *testing.T) {
 			l.Fatalf("after %s: %+v", after, l.status(databaseKey))
 		}
 	}
+
 	for spec, afterSameNumber := range map[string]int{plain: 1, deleting: 4} {
 		inUpgradeLab(t, "for another set", manifestPrefix, func(l *upgradeLab) {
 			begin(l, spec, "replicas: 4")
@@ -196,6 +208,7 @@ func TestAnAutoscalerThatLeavesASetLeavesItsNumber(t *testing.T) {
 			expect(l, "another number", 2)
 		})
 	}
+
 	inUpgradeLab(t, "right after an update", manifestPrefix, func(l *upgradeLab) {
 		begin(l, deleting, deleting+", replicas: 5")
 		text := "{apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, metadata: {name: web}, spec: {scaleTargetRef: {kind: StatefulSet, name: other}, maxReplicas: 2}}"

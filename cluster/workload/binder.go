@@ -36,6 +36,7 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 			_ = closeCache() // it never fails
 		}
 	}()
+
 	ofClaim := table.Index[PersistentVolume]{
 		Name: byClaim,
 		Keys: func(v PersistentVolume) []string { return listUnlessEmpty(v.Status.Claim) },
@@ -46,6 +47,7 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 	if err != nil {
 		return err
 	}
+
 	config := func(also ...func(context.Context, func(string)) error) table.ReconcileConfig {
 		return table.ReconcileConfig{
 			Held:       env.Held,
@@ -55,6 +57,7 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 			Also:       also,
 		}
 	}
+
 	// The volumes of a claim are looked at with it, so that one watch of the pods serves both.
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
@@ -68,10 +71,12 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 				return []string{everyRow}
 			})))
 	})
+
 	g.Go(func() error {
 		return table.Reconcile(ctx, b.volumes, b.reconcileVolume, config(
 			table.Mapped(env.Nodes, func(string, scheduler.Node) []string { return []string{everyRow} })))
 	})
+
 	return g.Wait()
 }
 
@@ -93,9 +98,11 @@ func (b *binder) reconcileClaim(ctx context.Context, key string) (_ time.Duratio
 	if key == everyRow {
 		return b.bind(ctx, b.claims.All()...)
 	}
+
 	for _, row := range b.volumes.By(byClaim, key) {
 		err = errors.Join(err, b.tendVolume(ctx, row))
 	}
+
 	row, exists := b.claims.Get(key)
 	switch s := row.Value.Status; {
 	case !exists:
@@ -103,6 +110,7 @@ func (b *binder) reconcileClaim(ctx context.Context, key string) (_ time.Duratio
 	case s.Deleting && s.Volume != "":
 		return 0, errors.Join(err, b.finishDeletion(ctx, row))
 	}
+
 	after, failed := b.bind(ctx, row)
 	return after, errors.Join(err, failed)
 }
@@ -112,15 +120,18 @@ func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time
 	if len(rows) == 0 {
 		return 0, nil
 	}
+
 	if node, err := b.rejoining.AwaitedNode(ctx, b.Store); err != nil || node != "" { // it may bring the claim's volume
 		return time.Second, err
 	}
+
 	classes, volumes := valuesOf(b.classes), valuesOf(b.volumes)
 	for _, row := range rows {
 		plan := planBinding(row.Value, classes, volumes, nil)
 		if plan.volume == "" && !plan.provision && plan.waitingStatus() == row.Value.Status {
 			continue
 		}
+
 		_, failed := b.Store.Update(ctx, func(tx *raftstore.Tx) error {
 			return ignoreNotFound(b.Claims.raw.UpdateTx(tx, row.Key, func(c *Claim) error {
 				if !c.isUnbound() {
@@ -129,8 +140,10 @@ func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time
 				return b.PersistentVolumes.bindTx(tx, c, "")
 			}))
 		}, b.Fenced())
+
 		err = errors.Join(err, failed)
 	}
+
 	return 0, err
 }
 
@@ -145,18 +158,22 @@ func (b *binder) finishDeletion(ctx context.Context, claim table.Row[Claim]) err
 	if err := b.PodCache.WaitRevision(ctx, claim.Revision); err != nil || isUsedBy(claim.Key, b.PodCache.All()) {
 		return err
 	}
+
 	_, err := b.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		if kv, err := tx.Get(claimPrefix + claim.Key); err != nil || kv.Mod != claim.Revision { // it comes up again
 			return ignoreNotFound(err)
 		}
+
 		err := volumeRows(b.PersistentVolumes).UpdateTx(tx, claim.Value.Status.Volume, func(v *PersistentVolume) error {
 			if v.Status.Phase == VolumeBound && v.Status.Claim == claim.Key {
 				v.release()
 			}
 			return nil
 		})
+
 		return errors.Join(ignoreNotFound(err), b.Claims.removeRowTx(tx, claim.Key))
 	}, b.Fenced())
+
 	return err
 }
 
@@ -176,6 +193,7 @@ func (b *binder) tendVolume(ctx context.Context, row table.Row[PersistentVolume]
 		b.claims.WaitRevision(ctx, row.Revision)); err != nil {
 		return err
 	}
+
 	s := row.Value.Status
 	var idle []string // nodes
 	for _, a := range s.Attachments {
@@ -184,11 +202,13 @@ func (b *binder) tendVolume(ctx context.Context, row table.Row[PersistentVolume]
 			idle = append(idle, a.Node)
 		}
 	}
+
 	claim, _ := b.claims.Get(s.Claim)
 	if len(idle) == 0 && (s.Phase == VolumeAvailable || s.Phase == VolumeReleased && !s.Removed ||
 		s.Phase == VolumeBound && claim.Value.Status.Volume == row.Key) {
 		return nil
 	}
+
 	_, err := b.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		now, err := volumeRows(b.PersistentVolumes).GetTx(tx, row.Key)
 		if err != nil || now.Revision != row.Revision { // it comes up again
@@ -196,6 +216,7 @@ func (b *binder) tendVolume(ctx context.Context, row table.Row[PersistentVolume]
 		}
 		return b.tendVolumeTx(tx, now.Value, idle)
 	}, b.Fenced())
+
 	return err
 }
 
@@ -205,6 +226,7 @@ func (b *binder) tendVolumeTx(tx *raftstore.Tx, v PersistentVolume, idle []strin
 	if s.Phase == VolumeBound && ignoreNotFound(unread) == nil && claim.Value.Status.Volume != v.Name {
 		s.Phase, changed = VolumeReleased, true // nobody has asked for its data to go
 	}
+
 	for _, name := range idle {
 		a := s.Attachment(name)
 		// A node that is lost may still write. Only the driver can stop that, or the operator say that it is over.
@@ -212,19 +234,23 @@ func (b *binder) tendVolumeTx(tx *raftstore.Tx, v PersistentVolume, idle []strin
 			a.Detaching, changed = true, true
 		}
 	}
+
 	s.Attachments = slices.DeleteFunc(s.Attachments, func(a VolumeAttachment) bool {
 		return a.Detaching && a.NodeID == ""
 	})
+
 	isAbandoned := false
 	if s.Phase == VolumeDeleting && v.Node != "" && (v.Handle != "" || !v.IsCSI()) {
 		_, exists := readNodeTx(tx, v.Node)
 		isAbandoned = !exists
 	}
+
 	switch {
 	case isAbandoned || s.Phase == VolumeReleased && s.Removed && len(s.Attachments) == 0:
 		return b.PersistentVolumes.removeRowTx(tx, v.Name)
 	case changed:
 		return volumeRows(b.PersistentVolumes).PutTx(tx, v.Name, v)
 	}
+
 	return nil
 }

@@ -30,11 +30,13 @@ func (w storageWorld) move() {
 	for row := range w.PersistentVolumes.All(ctx) {
 		names = append(names, row.Key, row.Key)
 	}
+
 	name, size, class := w.pick(names...), w.random.Int64N(3)+1, w.pick("late", "now", "kept", "manual")
 	modes := []AccessModes{0, 0, ReadWriteMany}[w.random.IntN(3)]
 	report := func(change func(*PersistentVolume)) {
 		w.PersistentVolumes.Report(ctx, name, func(v *PersistentVolume) error { change(v); return nil })
 	}
+
 	switch w.random.IntN(16) {
 	case 0, 1:
 		w.Claims.Put(ctx, "default/"+claim, Claim{
@@ -98,15 +100,19 @@ func (w storageWorld) driveVolume(name string) {
 		if v.Handle == "" {
 			v.Handle, v.Node = name, ""
 		}
+
 		s.Size, s.Attachments = v.Size, slices.DeleteFunc(s.Attachments, func(a VolumeAttachment) bool {
 			return a.Detaching
 		})
+
 		for i, a := range s.Attachments {
 			s.Attachments[i].Attached, s.Attachments[i].Revocable = a.NodeID != "", false
 		}
+
 		isDeleted = s.Phase == VolumeDeleting && len(s.Attachments) == 0
 		return nil
 	})
+
 	if isDeleted {
 		w.check(w.PersistentVolumes.Release(w.Context(), name))
 	}
@@ -129,6 +135,7 @@ func (w storageWorld) readState() (s storageState) {
 		}
 		return nil
 	}))
+
 	return s
 }
 
@@ -148,8 +155,10 @@ func (s storageState) findFault() string {
 		case v.Handle != "" && handles[v.Handle]:
 			return name + " shares its storage"
 		}
+
 		handles[v.Handle] = true
 	}
+
 	for key, c := range s.claims {
 		v := s.volumes[c.Status.Volume]
 		if c.Status.Volume != "" &&
@@ -157,12 +166,14 @@ func (s storageState) findFault() string {
 			return key + " has a volume that is not its own, or does not fit"
 		}
 	}
+
 	for _, p := range s.pods {
 		c, exists := s.claims[claimKeysOf(&p)[0]]
 		if p.Status.Node != "" && (!exists || c.isUnbound()) {
 			return p.Name + " is placed without its storage"
 		}
 	}
+
 	return ""
 }
 
@@ -174,6 +185,7 @@ func TestStorageStaysSoundWhateverIsDone(t *testing.T) {
 				l.check(l.store.Put(ctx, schema.Nodes+node,
 					fmt.Appendf(nil, `{"labels":{%q:"true"},"status":{"state":"Up"}}`, LabelCSIDriver+"disks")))
 			}
+
 			for name, class := range map[string]StorageClass{
 				"late": {},
 				"now":  {Immediate: true},
@@ -182,6 +194,7 @@ func TestStorageStaysSoundWhateverIsDone(t *testing.T) {
 				class.Provisioner, class.Expandable = "disks", true
 				l.check(l.StorageClasses.Put(ctx, name, class))
 			}
+
 			w.startLeading(FromManifest)
 			for step := range 300 {
 				w.move()
@@ -198,12 +211,14 @@ func TestStorageStaysSoundWhateverIsDone(t *testing.T) {
 				l.check(l.Pods.Delete(ctx, p.Key()))
 				l.Pods.Release(ctx, &p, "")
 			}
+
 			for range 3 {
 				state := w.readState()
 				for key, c := range state.claims {
 					l.check(l.Claims.Delete(ctx, key))
 					l.check(l.Claims.Release(ctx, key, c.Status.Node))
 				}
+
 				for name := range state.volumes {
 					l.PersistentVolumes.Report(ctx, name, func(v *PersistentVolume) error {
 						for i := range v.Status.Attachments {
@@ -213,8 +228,10 @@ func TestStorageStaysSoundWhateverIsDone(t *testing.T) {
 					})
 					w.driveVolume(name)
 				}
+
 				time.Sleep(time.Minute)
 			}
+
 			state := w.readState()
 			for _, v := range state.volumes {
 				s := v.Status
@@ -222,6 +239,7 @@ func TestStorageStaysSoundWhateverIsDone(t *testing.T) {
 					l.Errorf("in the end there is %+v", v)
 				}
 			}
+
 			if len(state.claims) > 0 {
 				l.Errorf("in the end there are %+v", state.claims)
 			}
@@ -249,10 +267,12 @@ func TestPodThatIsQuickerThanTheBinderGetsNoDirectoryInPlaceOfAVolume(t *testing
 		l.check(l.PersistentVolumes.Put(l.Context(), "v", PersistentVolume{Size: 1, Path: "/v", Node: "n2"}))
 		l.check(l.Claims.Put(l.Context(), "default/a", Claim{}))
 		l.check(l.Pods.Put(l.Context(), "default/p", Pod{Claims: []string{"a"}}))
+
 		_, err := l.Pods.Bind(l.Context(), scheduler.Placement{Pod: scheduler.ParseRef("default/p"), Node: "n1"})
 		if err == nil {
 			l.Error("the pod is placed away from the volume that fits its claim")
 		}
+
 		l.check(l.Pods.Bind(l.Context(), scheduler.Placement{Pod: scheduler.ParseRef("default/p"), Node: "n2"}))
 		if row, _ := l.Claims.Get(l.Context(), "default/a"); row.Value.Status.Volume != "v" {
 			l.Errorf("the claim has %+v", row.Value.Status)
@@ -270,6 +290,7 @@ func TestSetOfAnEarlierReleaseKeepsItsClaimTemplates(t *testing.T) {
 			l.check(nil, err)
 			return s
 		}
+
 		stored := read(spec)
 		stored.Claims = []Claim{{Name: "data", Size: 1024}}
 		data, _ := json.Marshal(stored)
@@ -282,10 +303,12 @@ func TestSetOfAnEarlierReleaseKeepsItsClaimTemplates(t *testing.T) {
 		if row, _ := l.Sets.Get(l.Context(), "default/web"); !slices.Equal(row.Value.Claims, stored.Claims) {
 			l.Errorf("the templates are %+v", row.Value.Claims)
 		}
+
 		for _, change := range [][2]string{{"1Ki", "2Ki"}, {"name: data", "name: wal"}} {
 			l.refusedAt("claims")(l.Sets.Put(l.Context(),
 				"default/web", read(strings.Replace(spec, change[0], change[1], 1))))
 		}
+
 		fromGo := stored
 		fromGo.Manifest, fromGo.Claims = nil, read(spec).Claims
 		l.refusedAt("claims")(l.Sets.Put(l.Context(), "default/web", fromGo))
@@ -308,17 +331,21 @@ func FuzzStorageManifests(f *testing.F) {
 			[]byte(yamlToJSON(f, `{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: a},
 				spec: {storageClassName: a, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}`)))
 	}
+
 	f.Fuzz(func(t *testing.T, volumeText, classText, claimText []byte) {
 		v, _, volumeErr := PersistentVolumeFromManifest(volumeText)
 		class, _, classErr := StorageClassFromManifest(classText)
+
 		c, _, claimErr := ClaimFromManifest(claimText)
 		if volumeErr != nil || classErr != nil || claimErr != nil {
 			return
 		}
+
 		v.Status.Phase = VolumeAvailable
 		b := planBinding(c, []StorageClass{class}, []PersistentVolume{v}, func([]scheduler.NodeTerm) bool {
 			return true
 		})
+
 		switch {
 		case countTrue(b.volume != "", b.provision, b.obstacle != "") != 1:
 			t.Errorf("a pod is being placed, and its claim gets %+v", b)

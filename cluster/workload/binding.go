@@ -28,9 +28,11 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 		b.obstacle = "it asks for " + c.Other + ", which is not supported"
 		return b
 	}
+
 	i := slices.IndexFunc(volumes, func(v PersistentVolume) bool {
 		return v.Name == c.Volume || c.Volume == "" && v.Claim == c.Key() && v.Status.Phase == VolumeAvailable
 	})
+
 	switch {
 	case i >= 0:
 		if why := describeMisfit(c, volumes[i]); why != "" {
@@ -45,22 +47,27 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 	case reaches == nil && !b.class.Immediate:
 		return b
 	}
+
 	within := reaches
 	if b.class.Immediate { // a pod that is placed before the binder has acted must go where the volume is
 		within = nil
 	}
+
 	b.volume = findSmallestVolume(c, b.class.Name, volumes, within)
 	if b.volume != "" {
 		return b
 	}
+
 	b.obstacle = b.describeLack(c, volumes)
 	if b.obstacle != "" {
 		return b
 	}
+
 	if reaches != nil && !reaches(b.class.ForScheduler().Nodes) {
 		b.obstacle = "the class " + b.class.Name + " makes no volumes on this node"
 		return b
 	}
+
 	b.provision = reaches != nil || b.class.isCSI()
 	return b
 }
@@ -71,12 +78,14 @@ func findClass(name string, classes []StorageClass) (_ StorageClass, hasRow bool
 	if i >= 0 {
 		return classes[i], true
 	}
+
 	switch name {
 	case SizedClass:
 		return StorageClass{Name: name, Provisioner: LoopDriver, Immediate: true, Expandable: true}, false
 	case NoClass:
 		name = ""
 	}
+
 	return StorageClass{Name: name, Immediate: true}, false
 }
 
@@ -98,6 +107,7 @@ func describeMisfit(c Claim, v PersistentVolume) string {
 	case v.Claim == "" && c.Class != "" && c.Class != cmp.Or(v.Class, NoClass):
 		return fmt.Sprintf("has the class %q", v.Class)
 	}
+
 	return ""
 }
 
@@ -112,6 +122,7 @@ func findSmallestVolume(c Claim, class string, volumes []PersistentVolume, reach
 			best = v
 		}
 	}
+
 	return best.Name
 }
 
@@ -133,6 +144,7 @@ func (b binding) describeLack(c Claim, volumes []PersistentVolume) string {
 	case c.Size == 0 && driver != DirectoryDriver:
 		return "the class " + b.class.Name + " needs a size"
 	}
+
 	return ""
 }
 
@@ -157,6 +169,7 @@ func (b binding) newVolume(name string, c Claim, node string) PersistentVolume {
 	if b.class.isCSI() {
 		v.Handle, v.Nodes, v.Attributes, v.MountOptions = "", b.class.Nodes, b.class.Parameters, b.class.MountOptions
 	}
+
 	return v
 }
 

@@ -43,11 +43,13 @@ func (b Budget) Validate() error {
 	if b.Selector == nil {
 		v.Add("selector", "is required")
 	}
+
 	v.checkAmount("minAvailable", b.MinAvailable, 100)
 	v.checkAmount("maxUnavailable", b.MaxUnavailable, 100)
 	if b.MinAvailable != 0 && b.MaxUnavailable != 0 {
 		v.Add("minAvailable", "must be 0 in a budget that has maxUnavailable")
 	}
+
 	return v.Err()
 }
 
@@ -96,6 +98,7 @@ func (p *Pod) forBudgets() *countedPod {
 	if p == nil {
 		return nil
 	}
+
 	return &countedPod{
 		p.Namespace,
 		p.Owner,
@@ -128,9 +131,11 @@ func (m multiMap[K, V]) setEntry(key K, value V, present bool) {
 		}
 		return
 	}
+
 	if m[key] == nil {
 		m[key] = map[V]struct{}{}
 	}
+
 	m[key][value] = struct{}{}
 }
 
@@ -160,6 +165,7 @@ func (l *budgetLedger) budgetsOf(p *countedPod) (selecting []*budgetTally) {
 	if p == nil || len(l.budgets) == 0 {
 		return nil
 	}
+
 	p.eachScopedLabel(func(label scopedLabel) {
 		for b := range l.budgetsByLabel[label] {
 			if b.Selector.Matches(p.labels) {
@@ -167,6 +173,7 @@ func (l *budgetLedger) budgetsOf(p *countedPod) (selecting []*budgetTally) {
 			}
 		}
 	})
+
 	return selecting
 }
 
@@ -175,6 +182,7 @@ func (l *budgetLedger) countPodIn(b *budgetTally, key string, add bool) {
 	if _, spent := l.spent[key]; p.healthy && !spent {
 		b.healthy += signOf(add)
 	}
+
 	if !p.finished {
 		b.byOwner[p.owner] += signOf(add)
 		if b.byOwner[p.owner] == 0 {
@@ -190,11 +198,13 @@ func (l *budgetLedger) recountPod(key string, change func()) {
 	for _, b := range before {
 		l.countPodIn(b, key, false)
 	}
+
 	change()
 	after := l.budgetsOf(l.pods[key])
 	for _, b := range after {
 		l.countPodIn(b, key, true)
 	}
+
 	for _, b := range append(before, after...) {
 		l.publishAllowance(b)
 	}
@@ -205,6 +215,7 @@ func (l *budgetLedger) observePod(key string, pod *Pod) {
 	p := pod.forBudgets()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.recountPod(key, func() {
 		if old := l.pods[key]; old == nil || p == nil || !maps.Equal(old.labels, p.labels) {
 			if old != nil {
@@ -214,6 +225,7 @@ func (l *budgetLedger) observePod(key string, pod *Pod) {
 				p.eachScopedLabel(func(label scopedLabel) { l.podsByLabel.setEntry(label, key, true) })
 			}
 		}
+
 		l.settleSpending(key, pod)
 		l.pods[key] = p
 		if p == nil {
@@ -239,6 +251,7 @@ func (l *budgetLedger) settleSpending(key string, p *Pod) {
 func (l *budgetLedger) observeBudget(key string, budget *Budget) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if old := l.budgets[key]; old != nil {
 		delete(l.budgets, key)
 		l.budgetsByLabel.setEntry(old.label, old, false)
@@ -248,23 +261,28 @@ func (l *budgetLedger) observeBudget(key string, budget *Budget) {
 		l.allowances.Delete(old.Key(), 0)
 		l.counts.Delete(old.Key(), 0)
 	}
+
 	if budget == nil || budget.Selector == nil {
 		return
 	}
+
 	b := &budgetTally{Budget: *budget, label: scopedLabel{namespace: budget.Namespace}, byOwner: map[string]int{}}
 	for _, r := range b.Selector.Requirements() {
 		if r.Operator == clusterparts.OpIn && len(r.Values) == 1 {
 			b.label.key, b.label.value = r.Key, r.Values[0]
 		}
 	}
+
 	l.noteBudget()
 	l.budgets[key] = b
 	l.budgetsByLabel.setEntry(b.label, b, true)
+
 	for pod := range l.podsByLabel[b.label] {
 		if b.Selector.Matches(l.pods[pod].labels) {
 			l.countPodIn(b, pod, true)
 		}
 	}
+
 	l.publishAllowance(b)
 }
 
@@ -343,14 +361,17 @@ func (l *budgetLedger) publishAllowance(b *budgetTally) {
 func (l *budgetLedger) spendOn(asked *Pod, forUpdate bool) (exhausted string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	key := asked.Key()
 	p := l.pods[key]
 	if len(l.budgets) == 0 && p == nil { // for a budget that comes before the pod has stopped
 		p = asked.forBudgets()
 	}
+
 	if _, spent := l.spent[key]; spent || p == nil || !p.runs {
 		return ""
 	}
+
 	for _, b := range l.budgetsOf(p) {
 		if forUpdate && b.healthy >= l.countExpected(b) { // no wait would bring more
 			continue
@@ -359,6 +380,7 @@ func (l *budgetLedger) spendOn(asked *Pod, forUpdate bool) (exhausted string) {
 			return b.Key()
 		}
 	}
+
 	l.recountPod(key, func() { l.spent[key] = p.placement })
 	return ""
 }

@@ -95,6 +95,7 @@ func (v *validator) checkClaimChoice(prefix string, c Claim) {
 	if c.Volume != "" {
 		v.Check(prefix+"volume", manifest.DNSSubdomain(c.Volume))
 	}
+
 	v.Check(prefix+"selector", checkClaimSelector(c.Selector))
 	if len(c.Other) > 128 {
 		v.Add(prefix+"other", "must have at most 128 bytes")
@@ -155,9 +156,11 @@ func (t *Claims) admit(tx *raftstore.Tx, key string, old, c *Claim) error {
 	if c == nil {
 		return nil
 	}
+
 	if err := validation.NameFromKey("Claim", key, &c.Namespace, &c.Name); err != nil {
 		return err
 	}
+
 	c.Status = (ClaimStatus{})
 	if old != nil {
 		c.Status = old.Status
@@ -167,6 +170,7 @@ func (t *Claims) admit(tx *raftstore.Tx, key string, old, c *Claim) error {
 		if c.Shared != old.Shared {
 			return fieldError("Claim", key, "shared", "cannot change")
 		}
+
 		v := newValidator("Claim", key)
 		v.checkNewOwner(tx, old.asDependent(), c.asDependent())
 		v.checkBoundClaim(old, c)
@@ -174,6 +178,7 @@ func (t *Claims) admit(tx *raftstore.Tx, key string, old, c *Claim) error {
 			return v.Err()
 		}
 	}
+
 	switch err := c.Validate(); {
 	case err != nil:
 		return err
@@ -182,6 +187,7 @@ func (t *Claims) admit(tx *raftstore.Tx, key string, old, c *Claim) error {
 	case c.Status.Volume != "" && c.Size != old.Size:
 		return t.volumes.resizeTx(tx, old, c)
 	}
+
 	return nil
 }
 
@@ -193,6 +199,7 @@ func (v *validator) checkBoundClaim(old, c *Claim) {
 			v.Add(path, "cannot change once the claim is bound")
 		}
 	}
+
 	refuseIf(c.Volume != old.Volume && c.Volume != c.Status.Volume, "volume")
 	refuseIf(c.Selector != old.Selector, "selector")
 	refuseIf(c.Other != old.Other, "other")
@@ -240,6 +247,7 @@ func (t *Claims) bindTx(tx *raftstore.Tx, key, node string) error {
 	if _, err := tx.Get(claimPrefix + key); errors.Is(err, raftstore.ErrNotFound) {
 		return schema.MissingClaimError(key)
 	}
+
 	return t.raw.UpdateTx(tx, key, func(c *Claim) error {
 		switch {
 		case c.Status.Deleting:
@@ -258,9 +266,11 @@ func (t *Claims) bindTx(tx *raftstore.Tx, key, node string) error {
 				return schema.UnboundClaimError(key, c.Status.Message)
 			}
 		}
+
 		if c.Status.Volume != "" {
 			return t.volumes.placeTx(tx, c.Status.Volume, key, node)
 		}
+
 		return nil
 	})
 }

@@ -190,6 +190,7 @@ func (p *Pod) mainRequests() map[string]int64 {
 	if len(p.Init)+len(p.Containers) == 0 {
 		return p.Requests
 	}
+
 	left := maps.Clone(p.Requests)
 	for i, c := range slices.Concat(p.Init, p.Containers) {
 		for name, amount := range c.Requests {
@@ -198,6 +199,7 @@ func (p *Pod) mainRequests() map[string]int64 {
 			}
 		}
 	}
+
 	return left
 }
 

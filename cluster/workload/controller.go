@@ -97,6 +97,7 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 	if err := cfg.validate(); err != nil {
 		return err
 	}
+
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Nodes == nil {
 		cfg.Nodes = clusterparts.Of(scheduler.Node.Key)
@@ -104,22 +105,27 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 	if cfg.Draining == nil {
 		cfg.Draining = clusterparts.Of(scheduler.Node.Key)
 	}
+
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+
 	caches := &envCaches{ledger: newBudgetLedger(), began: time.Now()}
 	env := &Env{Config: cfg, Tables: NewTables(cfg.Store, cfg.Logger), caches: caches}
 	var wg sync.WaitGroup
 	closeCaches, err := env.openCaches(running)
 	defer closeCaches()
+
 	if err == nil {
 		wg.Go(func() { stop(env.countPods(running)) })
 		wg.Go(func() { stop(feedLedger(running, caches.budgets, &env.budgetsRead, caches.ledger.observeBudget)) })
 		wg.Go(func() { stop(feedLedger(running, caches.statuses, &env.statusesRead, caches.ledger.observeStatus)) })
 		err = errors.Join(env.budgetsRead.Wait(running, 0), env.statusesRead.Wait(running, 0))
 	}
+
 	if err == nil && caches.ledger.untilFirstBudget.Err() != nil {
 		err = env.podsCounted.Wait(running, 0)
 	}
+
 	if err != nil {
 		stop(err)
 	} else {
@@ -135,10 +141,12 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 			wg.Go(func() { env.superviseController(running, c) })
 		}
 	}
+
 	wg.Wait()
 	if ctx.Err() != nil {
 		return nil
 	}
+
 	return context.Cause(running)
 }
 
@@ -165,6 +173,7 @@ func ValidateControllers(all []Controller) error {
 			prefixes = append(prefixes, o.checkAmong(v, path+".", prefixes))
 		}
 	}
+
 	return v.Err()
 }
 
@@ -175,6 +184,7 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 			_ = closeCache() // it never fails
 		}
 	}
+
 	ownedSets := table.Index[ownedSet]{
 		Name: ByOwner,
 		Keys: func(s ownedSet) []string { return listUnlessEmpty(s.Owner) },
@@ -193,6 +203,7 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 	if err == nil { // the others were read just now
 		err = e.PodCache.WaitRevision(ctx, e.Held.Since())
 	}
+
 	return closeAll, err
 }
 
@@ -224,6 +235,7 @@ func feedLedger[T any](
 			reached.Set(ev.Revision)
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -250,10 +262,12 @@ func (e *Env) awaitLedger(ctx context.Context) error {
 	if err := e.budgetsRead.Wait(ctx, rev); err != nil || cachesOf(e).budgets.Len() == 0 {
 		return err
 	}
+
 	cachesOf(e).ledger.noteBudget() // the ledger's watch may skip one that is deleted at once
 	if err := errors.Join(e.PodCache.WaitRevision(ctx, rev), cachesOf(e).statuses.WaitRevision(ctx, rev)); err != nil {
 		return err
 	}
+
 	return errors.Join(e.podsCounted.Wait(ctx, rev), e.statusesRead.Wait(ctx, rev))
 }
 
@@ -277,17 +291,21 @@ func (e *Env) Evict(ctx context.Context, key, why string) error {
 	if err := e.awaitLedger(ctx); err != nil {
 		return err
 	}
+
 	row, ok := e.PodCache.Get(key)
 	if !ok || row.Value.Status.Node == "" {
 		return nil
 	}
+
 	if budget := cachesOf(e).ledger.spendOn(row.Value, false); budget != "" {
 		return fmt.Errorf("%w: %s", ErrBudget, budget)
 	}
+
 	_, err := e.Pods.Evict(ctx, key, why, e.Fenced(), raftstore.If(row.Value.PlacementFence()))
 	if err != nil {
 		cachesOf(e).ledger.refundPod(key)
 	}
+
 	return err
 }
 

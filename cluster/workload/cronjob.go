@@ -25,22 +25,27 @@ func (r *plan) planCronJob() {
 	r.promoteTemplate()
 	running := r.sortOutJobs()
 	after := r.findScheduleStart()
+
 	if r.set.Paused {
 		s.State = Paused
 		return
 	}
+
 	zone, err := time.LoadLocation(r.set.TimeZone)
 	var schedule cron.Schedule
 	if err == nil {
 		schedule, err = parseSchedule(r.set.Schedule, zone)
 	}
+
 	if err != nil { // the zone database has gone since the set was validated
 		s.State, s.Message = Invalid, err.Error()
 		return
 	}
+
 	s.State = Complete
 	due, next := findScheduledTimes(schedule, after, r.in.Now)
 	r.planAgainAt(next)
+
 	switch {
 	case next.IsZero():
 		s.State, s.Message = Stalled, fmt.Sprintf("the schedule %q never comes", r.set.Schedule)
@@ -79,6 +84,7 @@ func (r *plan) sortOutJobs() (running []string) {
 	names := slices.SortedFunc(maps.Keys(jobs), func(a, b string) int { // the newest first
 		return cmp.Or(jobs[b].Started.Compare(jobs[a].Started), strings.Compare(b, a))
 	})
+
 	for _, name := range names {
 		count, keep := &s.Succeeded, countOrDefault(r.set.KeepSucceeded, 3)
 		if jobs[name].Memory.Failure != "" {
@@ -87,6 +93,7 @@ func (r *plan) sortOutJobs() (running []string) {
 		if jobs[name].Memory.Failure != "" && !jobs[name].Cancelled && name == names[len(running)] {
 			s.Troubled, s.Message = 1, "its last job, "+name+", has failed: "+jobs[name].Memory.Failure
 		}
+
 		switch {
 		case jobs[name].Finished.IsZero():
 			running = append(running, name)
@@ -96,10 +103,12 @@ func (r *plan) sortOutJobs() (running []string) {
 			r.out.DeleteJobs = append(r.out.DeleteJobs, name)
 		}
 	}
+
 	s.Active, s.Jobs = len(running), nil
 	for _, name := range names {
 		s.noteJob(name, jobs[name])
 	}
+
 	return running
 }
 
@@ -116,6 +125,7 @@ func (s *Status) noteJob(name string, job Status) {
 	if s.Jobs == nil {
 		s.Jobs = map[string]raftstore.Revision{}
 	}
+
 	s.Jobs[name] = job.Created
 }
 
@@ -129,6 +139,7 @@ func findScheduledTimes(schedule cron.Schedule, after, now time.Time) (last, nex
 		}
 		return last, next
 	}
+
 	// Looking back in growing steps costs little even after years of missed times.
 	for back, from := time.Minute, now; last.IsZero() && from.After(after) && back > 0; back *= 2 {
 		from = now.Add(-back)
@@ -139,6 +150,7 @@ func findScheduledTimes(schedule cron.Schedule, after, now time.Time) (last, nex
 			last = t
 		}
 	}
+
 	return last, schedule.Next(now)
 }
 

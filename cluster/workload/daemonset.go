@@ -53,11 +53,13 @@ func (x *daemonIndex) findRefusal(n scheduler.Node) scheduler.Refusal {
 	p = scheduler.DaemonSetPod(p, n.Name)
 	p.Name = "pod"
 	defer func() { _, _ = x.filter.DeletePod(p.Key()), x.filter.DeleteNode(n.Name) }() // they never fail
+
 	if x.filter.SetNode(n) == nil && x.filter.SetPod(p) == nil {
 		if all := x.filter.ExplainNode(p.Ref(), n.Name); len(all) > 0 {
 			return all[0].Refusal
 		}
 	}
+
 	return scheduler.Refusal{Filter: scheduler.FilterSelector}
 }
 
@@ -69,6 +71,7 @@ func (x *daemonIndex) setDaemonNode(name string, n *scheduler.Node) {
 			delete(x.refused, why)
 		}
 	}
+
 	x.changeDaemonNode(name, func(d *daemonNode) {
 		d.wanted = n != nil && x.templateFits(*n)
 		d.tolerated = d.wanted
@@ -108,11 +111,13 @@ func (x *daemonIndex) changeDaemonNode(name string, change func(*daemonNode)) {
 		d = &daemonNode{}
 		x.nodes[name] = d
 	}
+
 	wasWanted := d.wanted
 	change(d)
 	if d.wanted != wasWanted {
 		x.wanted += signOf(d.wanted)
 	}
+
 	x.outdated.Delete(name)
 	x.unsettled.Delete(name)
 	switch {
@@ -123,6 +128,7 @@ func (x *daemonIndex) changeDaemonNode(name string, change func(*daemonNode)) {
 	case !d.wanted || len(d.pods) != 1 || !d.pods[0].available:
 		x.unsettled.Insert(name)
 	}
+
 	if p := d.onlyActivePod(); d.wanted && p != nil && p.available && p.Origin.Template != x.hash {
 		x.outdated.Insert(name)
 	}
@@ -147,6 +153,7 @@ func (r *plan) planDaemonSet() {
 	r.removeDiscardedPods()
 	surge := r.set.MaxSurge.resolve(x.wanted, true)
 	allowed := cmp.Or(surge, r.set.MaxUnavailable.resolve(x.wanted, true), 1)
+
 	settled := true
 	var young []*indexedPod // outdated, and alone on their nodes
 	x.unsettled.Scan(func(name string) bool {
@@ -155,17 +162,21 @@ func (r *plan) planDaemonSet() {
 			// Until the next plan.
 			allowed--
 		}
+
 		if p := d.onlyActivePod(); surge == 0 && d.wanted && p != nil && p.isYoung() && p.Origin.Template != r.hash {
 			young = append(young, p)
 		}
+
 		settled = settled && !d.wanted && d.tolerated && !r.mayHaveBrokenNode(d)
 		return r.room > 0
 	})
+
 	if r.set.Strategy != OnDelete {
 		// They are not available, but they serve: they go only as far as the other unavailable nodes leave room.
 		for _, p := range young[:min(max(allowed+len(young), 0), len(young))] {
 			r.replacePod(p)
 		}
+
 		settled = settled && x.outdated.Len() == 0
 		x.outdated.Scan(func(name string) bool {
 			allowed--
@@ -175,13 +186,16 @@ func (r *plan) planDaemonSet() {
 			return allowed >= 0 && r.replacePod(x.nodes[name].onlyActivePod())
 		})
 	}
+
 	if x.wanted == 0 {
 		s.addMessage(x.describeRefusals())
 		settled = settled && s.Available == s.Active
 	}
+
 	if settled && !r.changesPods() {
 		s.State = Complete
 	}
+
 	r.watchProgress()
 }
 
@@ -218,6 +232,7 @@ func (r *plan) settleDaemonNode(name string, d *daemonNode, surging bool) (count
 	case old != nil && old.available, current != nil && current.available:
 		return false // another pod is still stopping there
 	}
+
 	return !surging
 }
 
@@ -226,11 +241,13 @@ func (r *plan) deleteExtraDaemonPods(d *daemonNode, surging bool) (current, old 
 	byAge := func(a, b *indexedPod) int {
 		return cmp.Or(a.Status.Created.Compare(b.Status.Created), a.Origin.Number-b.Origin.Number)
 	}
+
 	for _, p := range slices.SortedFunc(slices.Values(d.pods), byAge) {
 		keep := &old
 		if p.Origin.Template == r.hash {
 			keep = &current
 		}
+
 		switch {
 		case !p.isActive():
 		case !d.tolerated || *keep != nil || !surging && (current != nil || old != nil):
@@ -239,6 +256,7 @@ func (r *plan) deleteExtraDaemonPods(d *daemonNode, surging bool) (current, old 
 			*keep = p
 		}
 	}
+
 	return current, old
 }
 

@@ -20,16 +20,20 @@ func (r *plan) planDeployment() {
 	if !r.set.Paused || slices.ContainsFunc(s.Templates, func(t TemplateStatus) bool { return t.Hash == r.hash }) {
 		r.promoteTemplate()
 	}
+
 	surge, unavailable := r.rolloutLimits()
 	if r.set.Paused || s.Replicas != before.Replicas {
 		r.scaleTemplates(surge)
 	}
+
 	s.Memory.Ceiling = s.Replicas + surge
 	r.removeDiscardedPods()
 	r.replaceLeavingPods(surge)
+
 	for _, t := range s.Templates {
 		r.deleteSurplusPods(t)
 	}
+
 	switch {
 	case r.set.Paused:
 	case r.set.Strategy == Recreate:
@@ -37,6 +41,7 @@ func (r *plan) planDeployment() {
 	default:
 		r.rollTemplates(surge, unavailable)
 	}
+
 	r.createMissingPods()
 	r.judgeRollout(before)
 }
@@ -63,10 +68,12 @@ func (r *plan) rolloutLimits() (surge, unavailable int) {
 	if !r.set.Pod.AtMostOne {
 		surge = maxSurge.resolve(replicas, true)
 	}
+
 	unavailable = maxUnavailable.resolve(replicas, false)
 	if surge == 0 && unavailable == 0 {
 		unavailable = 1
 	}
+
 	return surge, min(unavailable, replicas)
 }
 
@@ -77,10 +84,12 @@ func (r *plan) scaleTemplates(surge int) {
 	if len(all) == 0 {
 		return
 	}
+
 	current := all[len(all)-1] // in a pause, the set's own template may not be among them
 	if hasNewestTemplate(*r.status, r.hash) {
 		current = &r.status.Templates[len(all)-1]
 	}
+
 	used := slices.DeleteFunc(all, func(t *TemplateStatus) bool { return t.Replicas == 0 })
 	_, available := r.pods.countTemplate(current.Hash)
 	switch {
@@ -116,11 +125,13 @@ func (r *plan) scaleInProportion(used []*TemplateStatus, surge int) {
 	if r.status.Replicas > 0 {
 		ceiling = r.status.Replicas + surge
 	}
+
 	left, previous := ceiling-total, cmp.Or(r.status.Memory.Ceiling, total)
 	growing := left > 0
 	if growing {
 		slices.Reverse(used) // among equally large ones the newest grows first, and the oldest shrinks first
 	}
+
 	slices.SortStableFunc(used, func(a, b *TemplateStatus) int { return b.Replicas - a.Replicas })
 	for _, t := range used {
 		share := int(math.Round(float64(t.Replicas*ceiling)/float64(previous))) - t.Replicas
@@ -132,9 +143,11 @@ func (r *plan) scaleInProportion(used []*TemplateStatus, surge int) {
 		default:
 			share = max(share, left)
 		}
+
 		t.Replicas += share
 		left -= share
 	}
+
 	used[0].Replicas = max(used[0].Replicas+left, 0)
 }
 
@@ -175,14 +188,17 @@ func (r *plan) rollTemplates(surge, unavailable int) {
 		for _, t := range old { // those that do not serve go before the young ones of any template
 			room -= r.shrinkTemplate(t, min(room, t.Replicas-r.countReady(*t)))
 		}
+
 		for _, t := range old {
 			spare += r.countAvailable(*t)
 			room -= r.shrinkTemplate(t, min(room, t.Replicas-r.countAvailable(*t)))
 		}
+
 		for _, t := range old {
 			spare -= r.shrinkTemplate(t, min(spare, t.Replicas))
 		}
 	}
+
 	grow()
 }
 
@@ -205,6 +221,7 @@ func (r *plan) shrinkTemplate(t *TemplateStatus, n int) int {
 	if n <= 0 {
 		return 0
 	}
+
 	active, _ := r.pods.countTemplate(t.Hash)
 	taken := min(n, max(t.Replicas-active, 0)) // pods that are wanted but do not exist cost nothing
 	if pods := r.pods.templates[t.Hash]; pods != nil && taken < n {
@@ -219,6 +236,7 @@ func (r *plan) shrinkTemplate(t *TemplateStatus, n int) int {
 			return taken < n
 		})
 	}
+
 	t.Replicas -= taken
 	return taken
 }
@@ -230,15 +248,18 @@ func (r *plan) deleteSurplusPods(t TemplateStatus) {
 	if pods == nil {
 		return
 	}
+
 	surplus := pods.byValue.Len() - t.Replicas - r.successorsOf(t)
 	for p := range r.deleted {
 		if p.Origin.Template == t.Hash && p.isActive() {
 			surplus--
 		}
 	}
+
 	if surplus <= 0 {
 		return
 	}
+
 	pods.byValue.Scan(func(p *indexedPod) bool {
 		if p.available && t.Replicas > 0 || r.room == 0 {
 			return false
@@ -248,6 +269,7 @@ func (r *plan) deleteSurplusPods(t TemplateStatus) {
 		}
 		return surplus > 0
 	})
+
 	if surplus > 0 && r.room > 0 {
 		r.deleteCrowdedPods(pods, surplus)
 	}
@@ -259,6 +281,7 @@ func (r *plan) deleteCrowdedPods(pods *templatePods, n int) {
 		*indexedPod
 		neighbours int // on its node, that are worth more
 	}
+
 	var candidates []candidate
 	onNode := map[string]int{}
 	pods.byValue.Reverse(func(p *indexedPod) bool {
@@ -268,6 +291,7 @@ func (r *plan) deleteCrowdedPods(pods *templatePods, n int) {
 		}
 		return true
 	})
+
 	sorting.Stable(candidates, func(a, b candidate) int { return a.neighbours - b.neighbours })
 	for _, c := range slices.Backward(candidates[len(candidates)-n:]) {
 		r.deletePod(c.indexedPod)
@@ -279,6 +303,7 @@ func (r *plan) createMissingPods() {
 	if r.set.Pod.AtMostOne {
 		allowed = r.status.Replicas - r.status.Active - r.status.Stopping
 	}
+
 	for _, t := range slices.Backward(r.status.Templates) {
 		active, _ := r.pods.countTemplate(t.Hash)
 		if r.set.Strategy == Recreate && (active < r.status.Active || r.pods.stopping[t.Hash] < r.status.Stopping) {
@@ -300,8 +325,10 @@ func (r *plan) judgeRollout(before Status) {
 		}
 		return
 	}
+
 	if s.Updated == s.Replicas && s.Active == s.Replicas && s.Available == s.Replicas && !r.changesPods() {
 		s.State = Complete
 	}
+
 	r.watchProgress()
 }

@@ -33,6 +33,7 @@ func (e *Env) Drain(ctx context.Context, key, why string) error {
 	if err := e.awaitLedger(ctx); err != nil {
 		return err
 	}
+
 	caches := cachesOf(e)
 	if row, ok := e.PodCache.Get(key); ok && row.Value.Origin.Kind == Deployment && row.Value.isHealthy() {
 		if budget := caches.ledger.pinnedBy(row.Value); budget != "" {
@@ -44,6 +45,7 @@ func (e *Env) Drain(ctx context.Context, key, why string) error {
 			return fmt.Errorf("%w: %s", ErrReplacing, key)
 		}
 	}
+
 	return e.Evict(ctx, key, why)
 }
 
@@ -53,6 +55,7 @@ func (r *plan) replaceLeavingPods(surge int) {
 	s, pod := r.status, &r.set.Pod
 	settled := hasNewestTemplate(*s, r.hash) && s.Templates[len(s.Templates)-1].Replicas == s.Replicas &&
 		s.Updated == s.Active
+
 	r.out.Surges = settled && surge > 0 && len(pod.Claims) == 0 && pod.Gang == ""
 	var leaving []*indexedPod
 	for _, name := range r.in.Leaving {
@@ -60,9 +63,11 @@ func (r *plan) replaceLeavingPods(surge int) {
 			leaving = append(leaving, p)
 		}
 	}
+
 	if !r.out.Surges || len(leaving) == 0 {
 		return
 	}
+
 	left := len(leaving)
 	for _, successor := range r.listSuccessors(leaving) {
 		switch {
@@ -72,6 +77,7 @@ func (r *plan) replaceLeavingPods(surge int) {
 			left--
 		}
 	}
+
 	r.successors = min(left, surge)
 	if left > 0 {
 		s.addMessage("replaces " + pluralize(left, "pod") + " for a drain")
@@ -84,13 +90,16 @@ func (r *plan) listSuccessors(leaving []*indexedPod) []*indexedPod {
 	if n <= 0 {
 		return nil
 	}
+
 	isLeaving := map[*indexedPod]bool{}
 	for _, p := range leaving {
 		isLeaving[p] = true
 	}
+
 	staying := slices.DeleteFunc(r.pods.templates[r.hash].byValue.Items(), func(p *indexedPod) bool {
 		return isLeaving[p] || p.Status.Stop != ""
 	})
+
 	slices.SortStableFunc(staying, func(a, b *indexedPod) int { return b.Status.Created.Compare(a.Status.Created) })
 	return staying[:min(n, len(staying))]
 }
@@ -102,10 +111,12 @@ func (r *plan) hasHopeFor(p *indexedPod) bool {
 	if p.Status.Node == "" {
 		patience = placementPatience
 	}
+
 	end := p.Status.Created.Add(patience)
 	if p.Status.Node == "" && p.Status.Message != "" || !r.in.Now.Before(end) {
 		return false
 	}
+
 	r.planAgainAt(end)
 	return true
 }
@@ -126,12 +137,14 @@ func (c *ownerController) watchDrains(ctx context.Context, due func(string)) err
 			c.draining[node] = true
 		}
 		c.mu.Unlock()
+
 		for _, pod := range c.PodCache.By(ByNode, node) {
 			for _, key := range c.rowsOf(pod.Value.Owner) {
 				due(key)
 			}
 		}
 	}
+
 	return clusterparts.Follow(ctx, func(rev uint64) error {
 		c.drainsRead.Set(rev)
 		return nil
@@ -147,6 +160,7 @@ func (c *ownerController) listLeavingPods(ctx context.Context, m *managedSet) (n
 	if err := c.drainsRead.Wait(ctx, 0); err != nil { // or a new leader would take the successors for surplus
 		return nil, err
 	}
+
 	var pods []*Pod
 	c.mu.Lock()
 	if len(c.draining) > 0 && len(m.planner.pods.byName) < 100*len(c.draining) { // whichever are likely to be fewer
@@ -165,18 +179,22 @@ func (c *ownerController) listLeavingPods(ctx context.Context, m *managedSet) (n
 		}
 	}
 	c.mu.Unlock()
+
 	m.pinned = false
 	if len(pods) == 0 {
 		return nil, nil
 	}
+
 	if err := c.awaitLedger(ctx); err != nil {
 		return nil, err
 	}
+
 	for _, p := range pods {
 		if c.ledger.pinnedBy(p) == "" {
 			names = append(names, p.Name)
 		}
 	}
+
 	slices.Sort(names)
 	m.pinned = len(names) < len(pods)
 	return names, nil

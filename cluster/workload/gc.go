@@ -81,6 +81,7 @@ func watchOrphans[T any](
 			if ev.Op != clusterparts.Put {
 				continue
 			}
+
 			switch d, rev := describe(ev.Value), c.Revision(); {
 			case d.owner == "" || d == owned && ev.Revision <= ownedAt:
 				// A later deletion finds this version in the cache.
@@ -91,6 +92,7 @@ func watchOrphans[T any](
 				owned, ownedAt = d, rev
 			}
 		}
+
 		return clusterparts.ErrWatchEnded
 	}
 }
@@ -106,6 +108,7 @@ func (gc *garbageCollector) watchDeletions(ctx context.Context, due func(string)
 			due(change.KV.Key)
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -123,6 +126,7 @@ func (gc *garbageCollector) queueOrphanedObjects(ctx context.Context, due func(s
 			due(owner)
 		}
 	}
+
 	<-ctx.Done()
 	return ctx.Err()
 }
@@ -164,15 +168,18 @@ func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (tim
 				gc.Pods.discardTx),
 			deleteOrphans(ctx, gc.Env, claimPrefix, gc.claims.By(ByOwner, owner), Claim.asDependent, orphaned,
 				gc.Claims.DeleteTx))
+
 		if err != nil {
 			gc.suspects.Store(owner, true)
 			return 0, err
 		}
 	}
+
 	// If the key exists again, its controller replaces the status.
 	if status, ok := gc.statuses.Get(owner); ok && errors.Is(readErr, raftstore.ErrNotFound) {
 		return 0, gc.deleteBookkeeping(ctx, owner, status.Revision)
 	}
+
 	return 0, nil
 }
 
@@ -188,22 +195,29 @@ func deleteOrphans[T any](ctx context.Context, env *Env, prefix string, rows []t
 			for n = 0; n < min(len(rows), maxPodsPerWrite) && size < maxBytesPerWrite-maxPodBytes; n++ {
 				row := rows[n]
 				stored, err := tx.Get(prefix + row.Key)
+
 				d := describe(row.Value)
 				if err != nil || stored.Mod != row.Revision || !d.isOrphaned(tx.Get(d.owner)) {
 					continue // a row that has changed is queued again
 				}
+
 				if err := deleteTx(tx, row.Key); err != nil {
 					return err
 				}
+
 				size += len(stored.Value)
 			}
+
 			return nil
 		}, env.Fenced())
+
 		if err != nil {
 			return err
 		}
+
 		rows = rows[n:]
 	}
+
 	return nil
 }
 
@@ -223,5 +237,6 @@ func (gc *garbageCollector) deleteBookkeeping(
 			{Kind: raftstore.DeleteKey, Range: &raftstore.Range{Prefix: readingPrefix + owner + "|"}},
 		},
 	})
+
 	return err // a condition fails only through a change that queues the owner again
 }

@@ -23,6 +23,7 @@ func (x *jobIndexes) tallyJobPod(p *indexedPod, added bool) {
 	if added && p.Status.Phase == Succeeded {
 		x.succeeded = addToRuns(x.succeeded, p.Origin.Index)
 	}
+
 	if p.isActive() || p.Status.Phase == Succeeded || p.AtMostOne && !p.Finished() {
 		i := p.Origin.Index
 		x.pods[i] += signOf(added)
@@ -42,22 +43,26 @@ func (r *plan) planJob() {
 	r.removeDiscardedPods()
 	r.applyJobPolicy()
 	r.rememberRemovedPods()
+
 	if s.Finished.IsZero() {
 		if before.State == Paused {
 			s.Started = r.in.Now
 		}
 		r.advanceJob()
 	}
+
 	s.Message = cmp.Or(s.Memory.Failure, s.Message)
 	if s.Finished.IsZero() {
 		return
 	}
+
 	s.State = Complete
 	if s.Memory.Failure != "" {
 		s.State = JobFailed
 	} else if s.Succeeded < s.Replicas && s.Reason != reasonSuccessPolicy {
 		s.Message = fmt.Sprintf("it had ended before Completions became %d", s.Replicas)
 	}
+
 	if end := s.Finished.Add(r.set.TTL); r.set.TTL > 0 {
 		r.out.Expired = !r.in.Now.Before(end)
 		if !r.out.Expired {
@@ -87,11 +92,13 @@ func addToRuns(runs [][2]int, n int) [][2]int {
 	if i == len(runs) || runs[i][0] > n+1 {
 		return slices.Insert(runs, i, [2]int{n, n})
 	}
+
 	runs[i] = [2]int{min(runs[i][0], n), max(runs[i][1], n)}
 	if i+1 < len(runs) && runs[i+1][0] == runs[i][1]+1 {
 		runs[i][1] = runs[i+1][1]
 		return slices.Delete(runs, i+1, i+2)
 	}
+
 	return runs
 }
 
@@ -103,6 +110,7 @@ func (r *plan) advanceJob() {
 	if !s.isDecided() && r.meetsSuccessRule() {
 		s.Reason = reasonSuccessPolicy
 	}
+
 	ending := s.isDecided() || s.Succeeded >= s.Replicas && s.Active == 0
 	wanted := countOrDefault(r.set.Parallelism, 1)
 	switch {
@@ -120,12 +128,14 @@ func (r *plan) advanceJob() {
 	case s.Succeeded > 0:
 		wanted = s.Active
 	}
+
 	surplus := s.Active - wanted
 	for _, t := range s.Templates {
 		if pods := r.pods.templates[t.Hash]; pods != nil && surplus > 0 {
 			pods.byValue.Scan(func(p *indexedPod) bool { surplus--; return r.deletePod(p) && surplus > 0 })
 		}
 	}
+
 	missing := wanted - s.Active
 	if r.set.Pod.AtMostOne {
 		missing -= s.Stopping
@@ -162,6 +172,7 @@ func (r *plan) findJobFailure() (word, text string) {
 		return "DeadlineExceeded", fmt.Sprintf("it ran longer than its Deadline of %v%s",
 			set.Deadline, cmp.Or(reason, r.describeLastFailure()))
 	}
+
 	return "", ""
 }
 
@@ -184,9 +195,11 @@ func (r *plan) describeLastRun() string {
 		}
 		return true
 	})
+
 	if last == nil {
 		return ""
 	}
+
 	return last.describeExit()
 }
 
@@ -213,10 +226,12 @@ func (r *plan) backsOff() bool {
 		}
 		return wait < maxJobBackoff
 	})
+
 	end := last.Add(min(wait, maxJobBackoff))
 	if wait == 0 || !r.in.Now.Before(end) {
 		return false
 	}
+
 	r.status.Message = "waits after a failure" + r.describeLastFailure()
 	r.planAgainAt(end)
 	return true
@@ -232,10 +247,12 @@ func (r *plan) createJobPods(n int) {
 				return
 			}
 		}
+
 		p := r.createPod(r.hash)
 		if p == nil {
 			return
 		}
+
 		p.Restart = cmp.Or(p.Restart, Never)
 		if p.Restart == OnFailure {
 			p.Backoff = r.set.effectiveBackoff()
@@ -245,6 +262,7 @@ func (r *plan) createJobPods(n int) {
 				p.Labels[label] = cmp.Or(p.Labels[label], r.ref.Name)
 			}
 		}
+
 		if r.set.Indexed {
 			p.Origin.Index, p.Labels[LabelPodIndex] = index, strconv.Itoa(index)
 			p.Env = withEntry(p.Env, "JOB_COMPLETION_INDEX", strconv.Itoa(index))

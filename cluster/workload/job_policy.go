@@ -64,6 +64,7 @@ func (v *validator) checkJobPolicy(s *Set) {
 	if len(p.OnExit) > maxJobRules || len(p.OnExit) > 0 && restarts {
 		v.Addf("policy.onExit", "must have at most %d rules, and needs the restart policy Never", maxJobRules)
 	}
+
 	for i, rule := range p.OnExit {
 		path := fmt.Sprintf("policy.onExit[%d]", i)
 		checkOneOf(v, path+".action", rule.Action, CountFailure, IgnoreFailure, FailIndex, FailJob)
@@ -74,18 +75,22 @@ func (v *validator) checkJobPolicy(s *Set) {
 			v.Add(path+".action", "needs a limit of retries for each index")
 		}
 	}
+
 	if p.countsByIndex() {
 		checkRange(v, "policy.retriesPerIndex", *p.RetriesPerIndex, 0, math.MaxInt32)
 		if !s.Indexed || restarts {
 			v.Add("policy.retriesPerIndex", "needs an indexed Job with the restart policy Never")
 		}
 	}
+
 	if n := p.MaxFailedIndexes; n != nil && (*n < 0 || !p.countsByIndex()) {
 		v.Add("policy.maxFailedIndexes", "must not be negative, and needs a limit of retries for each index")
 	}
+
 	if len(p.Success) > maxJobRules || len(p.Success) > 0 && !s.Indexed {
 		v.Addf("policy.success", "must have at most %d rules, and needs an indexed Job", maxJobRules)
 	}
+
 	for i, rule := range p.Success {
 		path := fmt.Sprintf("policy.success[%d]", i)
 		if runs := parseRuns(rule.Indexes, s.Completions); runs == nil || rule == (SuccessRule{}) {
@@ -100,10 +105,12 @@ func (p *JobPolicy) judgeFailure(pod *Pod) ExitAction {
 	if p == nil {
 		return CountFailure
 	}
+
 	containers := pod.Status.Containers
 	if len(containers) == 0 {
 		containers = []ContainerStatus{{Name: pod.mainContainer().Name, Exit: pod.Status.Exit}}
 	}
+
 	for _, rule := range p.OnExit {
 		for _, c := range containers {
 			if c.Exit != nil && c.Exit.Code != 0 && cmp.Or(rule.Container, c.Name) == c.Name &&
@@ -112,6 +119,7 @@ func (p *JobPolicy) judgeFailure(pod *Pod) ExitAction {
 			}
 		}
 	}
+
 	return CountFailure
 }
 
@@ -144,6 +152,7 @@ func (r *plan) rememberFailure(p *Pod) {
 	if action == IgnoreFailure {
 		return
 	}
+
 	m.Failed++
 	if r.set.Policy.countsByIndex() && !r.status.isDecided() && r.status.Finished.IsZero() {
 		if m.IndexFailures == nil {
@@ -163,10 +172,12 @@ func (r *plan) applyJobPolicy() {
 	if x == nil {
 		return
 	}
+
 	s.Failed -= x.ignored
 	if s.isDecided() || !s.Finished.IsZero() {
 		return
 	}
+
 	switch failed, limit := r.barFailedIndexes(), x.policy.MaxFailedIndexes; {
 	case x.fatal.Len() > 0:
 		s.Reason = "PodFailurePolicy"
@@ -185,8 +196,10 @@ func (r *plan) barFailedIndexes() int {
 	if !r.set.Policy.countsByIndex() {
 		return 0
 	}
+
 	used, succeeded := map[int]int64{}, r.listSucceeded()
 	maps.Copy(used, r.status.Memory.IndexFailures)
+
 	r.barred = map[int]bool{}
 	for index, pods := range r.failures.byIndex {
 		var last time.Time
@@ -195,17 +208,20 @@ func (r *plan) barFailedIndexes() int {
 			used[index] += retriesUsed[r.set.Policy.judgeFailure(p.Pod)]
 			last, wait = laterOf(last, p.exitTime()), min(2*wait, maxJobBackoff)
 		}
+
 		if end := last.Add(wait); r.in.Now.Before(end) {
 			r.barred[index] = true
 			r.planAgainAt(end)
 		}
 	}
+
 	var failed [][2]int
 	for _, index := range slices.Sorted(maps.Keys(used)) {
 		if used[index] > int64(*r.set.Policy.RetriesPerIndex) && !isInRuns(succeeded, index) {
 			r.barred[index], failed = true, addToRuns(failed, index)
 		}
 	}
+
 	r.status.FailedIndexes = formatRuns(failed)
 	return countInRuns(failed)
 }
@@ -226,6 +242,7 @@ func joinRuns(a, b [][2]int) (joined [][2]int) {
 	if len(b) == 0 {
 		return a
 	}
+
 	for len(a)+len(b) > 0 {
 		if len(a) == 0 || len(b) > 0 && b[0][0] < a[0][0] {
 			a, b = b, a
@@ -237,6 +254,7 @@ func joinRuns(a, b [][2]int) (joined [][2]int) {
 		}
 		a = a[1:]
 	}
+
 	return joined
 }
 
@@ -263,6 +281,7 @@ func formatRuns(runs [][2]int) string {
 			text = strconv.AppendInt(append(text, '-'), int64(run[1]), 10)
 		}
 	}
+
 	return strings.TrimPrefix(string(text), ",")
 }
 
@@ -272,6 +291,7 @@ func parseRuns(text string, end int) (runs [][2]int) {
 	for part := range strings.SplitSeq(cmp.Or(text, "0-"+strconv.Itoa(end-1)), ",") {
 		from, to, isRange := strings.Cut(part, "-")
 		first, err := strconv.Atoi(from)
+
 		last := first
 		if err == nil && isRange {
 			last, err = strconv.Atoi(to)
@@ -279,7 +299,9 @@ func parseRuns(text string, end int) (runs [][2]int) {
 		if err != nil || first < next || last < first || last >= end {
 			return nil
 		}
+
 		runs, next = append(runs, [2]int{first, last}), last+1
 	}
+
 	return runs
 }

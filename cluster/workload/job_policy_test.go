@@ -17,6 +17,7 @@ func TestEachIndexEndsOnceWhilePodsAreDeleted(t *testing.T) {
 			Retries:     math.MaxInt32,
 			Policy:      &JobPolicy{RetriesPerIndex: &retries},
 		})
+
 		failures := map[int]int{}
 		for m.planOnce(); m.in.Status.Finished.IsZero(); m.planOnce() {
 			for _, p := range m.listPods(anyPod) {
@@ -33,8 +34,10 @@ func TestEachIndexEndsOnceWhilePodsAreDeleted(t *testing.T) {
 					m.advancePod(p)
 				}
 			}
+
 			m.in.Now = m.in.Now.Add(m.last.Again)
 		}
+
 		s := m.in.Status
 		if s.FailedIndexes != "3,7,11" || s.SucceededIndexes != "0-2,4-6,8-10" || s.Succeeded != 9 ||
 			s.Failed != 3*(retries+1) || failures[7] != retries+1 {

@@ -53,6 +53,7 @@ func TestAsKube(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	var in io.Reader = f
 	if name == "" {
 		in, err = gzip.NewReader(f)
@@ -60,6 +61,7 @@ func TestAsKube(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	steps, ended, wrong := map[Kind]int{}, map[string]int{}, 0
 	for lines, n := json.NewDecoder(in), 0; lines.More() && (name != "" || n < scale.N(800)); n++ {
 		var scenario struct {
@@ -69,15 +71,18 @@ func TestAsKube(t *testing.T) {
 		if err := lines.Decode(&scenario); err != nil {
 			t.Fatal(err)
 		}
+
 		k := &kubeReplay{
 			t:      t,
 			sets:   map[string]*replayedSet{},
 			nodes:  map[string]scheduler.Node{},
 			claims: map[string]bool{},
 		}
+
 		for i, step := range scenario.Steps {
 			k.playStep(step)
 			steps[k.mainSet().Set.Kind]++
+
 			pods, status := k.describePods(), k.describeStatus()
 			if !slices.Equal(pods, step.Pods) || !slices.Equal(status, step.Status) {
 				if k.intended != "" {
@@ -89,10 +94,12 @@ func TestAsKube(t *testing.T) {
 							scenario.Seed, i, k.mainSet().Set.Kind, pods, status, step.Pods, step.Status)
 					}
 				}
+
 				break
 			}
 		}
 	}
+
 	t.Logf("steps: %v; ended as intended: %v; %d scenarios differ", steps, ended, wrong)
 	if len(steps) == 0 {
 		t.Error("no scenario")
@@ -127,17 +134,21 @@ func (k *kubeReplay) playStep(step kubeStep) {
 	if k.autoscaler == nil { // an autoscaler's window remembers what it has proposed
 		k.intended = ""
 	}
+
 	k.passTimeUntil(time.Unix(step.At, 0))
 	for _, data := range step.Apply {
 		k.applyManifest(data)
 	}
+
 	if step.Lost != "" {
 		delete(k.nodes, step.Lost)
 		k.mainSet().Pods = slices.DeleteFunc(k.mainSet().Pods, func(p Pod) bool { return p.Status.Node == step.Lost })
 	}
+
 	if step.Load != nil {
 		k.load = step.Load
 	}
+
 	for _, pod := range step.To {
 		k.makeHappen(step.Event, pod)
 		if kind := k.mainSet().Set.Kind; kind == Deployment || kind == StatefulSet {
@@ -145,6 +156,7 @@ func (k *kubeReplay) playStep(step kubeStep) {
 			k.planToRest()
 		}
 	}
+
 	k.planToRest()
 	k.passTimeUntil(k.now.Add(5 * time.Second))
 }
@@ -170,6 +182,7 @@ func (k *kubeReplay) applyManifest(data json.RawMessage) {
 		k.putSet("w", s)
 		unread = s.Unread
 	}
+
 	if err != nil || unread != nil {
 		k.t.Fatalf("%v, unread %q in %s", err, unread, data)
 	}
@@ -191,10 +204,12 @@ func (k *kubeReplay) passTimeUntil(end time.Time) {
 				next = s.due
 			}
 		}
+
 		k.now = next
 		if next.Equal(end) {
 			return
 		}
+
 		k.planToRest()
 	}
 }
@@ -222,20 +237,25 @@ func (k *kubeReplay) planSet(s *replayedSet) (changed bool) {
 	if k.autoscaler != nil {
 		in.Set, in.Readings = k.autoscaler.applyToSet(in.Set), k.readLoad()
 	}
+
 	c, err := Plan(in)
 	if err != nil {
 		k.t.Fatal(err)
 	}
+
 	k.noteIntended(in, c)
 	changed = !reflect.DeepEqual(s.Status, c.Status) ||
 		len(c.Create)+len(c.Delete)+len(c.CreateJobs)+len(c.DeleteJobs) > 0
+
 	s.Status, s.due = c.Status, (time.Time{})
 	if c.Again > 0 {
 		s.due = k.now.Add(c.Again)
 	}
+
 	for _, p := range c.Delete {
 		s.deletePod(p.Name)
 	}
+
 	for _, p := range c.Create {
 		if p.Origin.Kind == StatefulSet {
 			p.Status.ReadySince, p.Status.ReadyFor = k.now, time.Hour
@@ -243,15 +263,19 @@ func (k *kubeReplay) planSet(s *replayedSet) (changed bool) {
 		p.Origin.Node = strings.TrimLeft(p.Origin.Node, "ab")
 		s.Pods = append(s.Pods, p)
 	}
+
 	for _, claim := range c.CreateClaims {
 		k.claims[claim.Name] = true
 	}
+
 	for _, name := range c.DeleteClaims {
 		delete(k.claims, name)
 	}
+
 	for name, job := range c.CreateJobs {
 		k.putSet(name, job)
 	}
+
 	for _, name := range c.DeleteJobs {
 		job := k.sets[name]
 		job.deleted, job.due = true, time.Time{}
@@ -259,6 +283,7 @@ func (k *kubeReplay) planSet(s *replayedSet) (changed bool) {
 			job.deletePod(p.Name)
 		}
 	}
+
 	return changed
 }
 
@@ -278,21 +303,26 @@ func (k *kubeReplay) noteIntended(in Input, c Changes) {
 				k.intended = "an unready pod goes before a young one"
 			}
 		}
+
 		if p.isActive() {
 			restarts += p.Status.Restarts
 		}
 	}
+
 	if set.Kind == Job && restarts > 0 && restarts == set.Retries {
 		k.intended = "the last retry"
 	}
+
 	if s.Ready > in.Status.Ready || s.Available > in.Status.Available {
 		k.regained = !s.Progressed.Equal(k.now)
 	} else if !s.Progressed.Equal(in.Status.Progressed) {
 		k.regained = false
 	}
+
 	if k.regained && s.Kind == Deployment && s.State == Stalled {
 		k.intended = "ready once more"
 	}
+
 	if set.Autoscale.isDue(in.Status, k.now) {
 		for _, t := range set.Autoscale.Targets {
 			total := in.Readings[t.Metric].Set
@@ -336,6 +366,7 @@ func (k *kubeReplay) readLoad() map[string]Readings {
 			}
 		}
 	}
+
 	return all
 }
 
@@ -345,6 +376,7 @@ func (k *kubeReplay) makeHappen(event, to string) {
 			if k.describePod(s, p) != to || p.Finished() {
 				continue
 			}
+
 			status := &s.Pods[slices.IndexFunc(s.Pods, func(q Pod) bool { return q.Name == p.Name })].Status
 			status.Node, status.Phase = cmp.Or(p.Origin.Node, "n0"), Running
 			switch event {
@@ -364,6 +396,7 @@ func (k *kubeReplay) makeHappen(event, to string) {
 			case "delete":
 				s.deletePod(p.Name)
 			}
+
 			return
 		}
 	}
@@ -375,6 +408,7 @@ func (k *kubeReplay) rankNodes(in *Input) {
 	onNode := func(pods []string, node string) []string {
 		return slices.DeleteFunc(slices.Clone(pods), func(p string) bool { return !strings.HasPrefix(p, node) })
 	}
+
 	ours := k.describePods()
 	rank := func(node string) string {
 		if slices.Equal(onNode(ours, node), onNode(k.expected, node)) {
@@ -382,10 +416,12 @@ func (k *kubeReplay) rankNodes(in *Input) {
 		}
 		return "a" + node
 	}
+
 	for name, n := range k.nodes {
 		n.Name = rank(name)
 		in.Nodes = append(in.Nodes, n)
 	}
+
 	in.Pods = slices.Clone(in.Pods)
 	for i, p := range in.Pods {
 		in.Pods[i].Origin.Node = rank(p.Origin.Node)
@@ -397,6 +433,7 @@ func (k *kubeReplay) describePod(s *replayedSet, p Pod) string {
 	if s != k.mainSet() {
 		place = s.Owner
 	}
+
 	switch {
 	case p.Status.Stop != "":
 		return place + " " + p.Image + " stopping"
@@ -407,6 +444,7 @@ func (k *kubeReplay) describePod(s *replayedSet, p Pod) string {
 	case p.Status.Ready:
 		state = "ready"
 	}
+
 	return place + " " + p.Image + " " + state + strings.Repeat("+", p.Status.Restarts)
 }
 
@@ -447,6 +485,7 @@ func (k *kubeReplay) describeStatus() (all []string) {
 	case DaemonSet:
 		note("replicas %d", s.Replicas)
 	}
+
 	for name, s := range k.listJobs() {
 		switch {
 		case s.State == JobFailed:
@@ -457,6 +496,7 @@ func (k *kubeReplay) describeStatus() (all []string) {
 			note("job %s: %s, succeeded %d, failed %d", name, s.State, s.Succeeded, s.Failed)
 		}
 	}
+
 	if k.budget != nil {
 		ledger := newBudgetLedger()
 		ledger.observeBudget(k.budget.Key(), k.budget)
@@ -467,6 +507,7 @@ func (k *kubeReplay) describeStatus() (all []string) {
 		allowance, _ := ledger.allowances.Get(k.budget.Key())
 		note("disruptions %d", allowance.Allowed)
 	}
+
 	slices.Sort(all)
 	return all
 }

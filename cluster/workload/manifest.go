@@ -44,6 +44,7 @@ func FromManifest(data json.RawMessage) (Set, error) {
 	if err != nil || len(first.Unread) == 0 {
 		return first, err
 	}
+
 	s, err := readSet(data, true)
 	if err != nil { // a stored row may have these faults, and runs as it did
 		var faults validator
@@ -51,6 +52,7 @@ func FromManifest(data json.RawMessage) (Set, error) {
 		first.converted.nearMisses = append(first.converted.nearMisses, faults.Faults...)
 		return first, nil
 	}
+
 	s.Unread, s.converted.first, s.converted.upToRunner = first.Unread, first.converted.pod, first.Unread
 	return s, nil
 }
@@ -63,9 +65,11 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 	if err != nil {
 		return Set{}, err
 	}
+
 	r.whole = whole
 	s, spec := Set{Kind: Kind(r.kind)}, r.root.takeObject("spec")
 	omitsReplicas := !spec.hasField("replicas")
+
 	switch r.kind {
 	case "Deployment":
 		r.readDeployment(spec, &s)
@@ -81,16 +85,19 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 	case "CronJob":
 		r.readCronJob(spec, &s)
 	}
+
 	r.readRollOn(&s)
 	if s.converted != nil {
 		sorting.Func(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 		s.converted.nearMisses, r.nearMisses = r.nearMisses, nil
 		s.converted.omitsReplicas = omitsReplicas
 	}
+
 	s.Unread, err = r.finishReading(func() error { return validateSet(r.namespacedName(), &s) })
 	if err != nil {
 		return Set{}, err
 	}
+
 	s.converted.left, s.converted.upToRunner = leftOut{s.Unread, r.needNamespaces}, s.Unread
 	return s, nil
 }
@@ -101,6 +108,7 @@ func (r *manifestReader) readTemplate(spec jsonObject, s *Set) {
 	if !spec.hasField("template") {
 		return
 	}
+
 	template := spec.takeObject("template")
 	canonicalizeTemplate(template.fields, "")
 	s.Manifest = encodeTree(template.fields)
@@ -123,11 +131,13 @@ func (r *manifestReader) readSelectedTemplate(spec jsonObject, s *Set) {
 		}
 		spec.fields["selector"] = map[string]any{"matchLabels": labels}
 	}
+
 	spec.requireFields("selector")
 	selector := spec.takeSelector("selector")
 	if selector != nil && len(selector.Requirements()) == 0 {
 		r.Add(spec.pathOf("selector"), "must not be empty")
 	}
+
 	r.checkSelectsTemplate(spec, selector, s)
 }
 
@@ -164,6 +174,7 @@ func (r *manifestReader) readDeployment(spec jsonObject, s *Set) {
 	r.readSelectedTemplate(spec, s)
 	s.Replicas = spec.takeInt("replicas", 1, 0, maxPods)
 	s.Paused = spec.takeBool("paused")
+
 	s.History = readHistoryLimit(spec)
 	s.ProgressDeadline = spec.takeSeconds("progressDeadlineSeconds", 600)
 	switch {
@@ -172,6 +183,7 @@ func (r *manifestReader) readDeployment(spec jsonObject, s *Set) {
 	case s.ProgressDeadline == math.MaxInt32*time.Second:
 		s.ProgressDeadline = -1
 	}
+
 	if rolling, ok := readStrategy(spec.takeObject("strategy"), Recreate, s); ok {
 		s.MaxSurge = rolling.takeAmount("maxSurge", Percent(25), 10_000)
 		s.MaxUnavailable = rolling.takeAmount("maxUnavailable", Percent(25), 100)
@@ -185,6 +197,7 @@ func (r *manifestReader) readStatefulSet(spec jsonObject, s *Set) {
 	for _, template := range spec.takeObjects("volumeClaimTemplates") {
 		s.Claims = append(s.Claims, r.readClaimTemplate(template, s.Claims))
 	}
+
 	r.readSelectedTemplate(spec, s)
 	spec.convertsTo("serviceName", "pod.service")
 	s.Pod.Service = spec.takeString("serviceName")
@@ -193,6 +206,7 @@ func (r *manifestReader) readStatefulSet(spec jsonObject, s *Set) {
 	s.Unordered = takeOneOf(spec, "podManagementPolicy", "OrderedReady", "Parallel") == "Parallel"
 	s.FirstOrdinal = spec.takeObject("ordinals").takeInt("start", 0, 0, maxPods)
 	retention := spec.takeObject("persistentVolumeClaimRetentionPolicy")
+
 	s.DeleteClaimsWithSet = takeOneOf(retention, "whenDeleted", "Retain", "Delete") == "Delete"
 	s.DeleteClaimsOnScaleDown = takeOneOf(retention, "whenScaled", "Retain", "Delete") == "Delete"
 	if rolling, ok := readStrategy(spec.takeObject("updateStrategy"), OnDelete, s); ok {
@@ -229,6 +243,7 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 			"labels")["labels"].(map[string]any)
 		jsonObject{fields: labels}.dropFields(slices.Concat(jobNameLabels, jobUIDLabels)...)
 	}
+
 	r.readTemplate(spec, s)
 	if selector := spec.takeSelector("selector"); manual {
 		r.checkSelectsTemplate(spec, selector, s)
@@ -237,13 +252,16 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 			s.Pod.Labels = withEntry(s.Pod.Labels, label, r.name)
 		}
 	}
+
 	if s.Manifest != nil && s.Pod.Restart == "" {
 		r.Add(spec.pathOf("template.spec.restartPolicy"), "must be Never or OnFailure")
 	}
+
 	spec.convertsTo("completions", "completions")
 	if spec.hasField("completions") || !spec.hasField("parallelism") { // otherwise the pods share a queue
 		s.Completions = spec.takeCount("completions", 1, maxPods)
 	}
+
 	s.Parallelism = spec.takeCount("parallelism", 1, maxPods)
 	s.Indexed = takeOneOf(spec, "completionMode", "NonIndexed", "Indexed") == "Indexed"
 	s.Deadline, s.TTL = spec.takeTimeLimit("activeDeadlineSeconds"), spec.takeTimeLimit("ttlSecondsAfterFinished")
@@ -252,6 +270,7 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 	if spec.hasField("podFailurePolicy") {
 		spec.dropIfEqual("podReplacementPolicy", "Failed") // the default there
 	}
+
 	r.readJobPolicy(spec, s)
 	if s.Policy.countsByIndex() {
 		s.Retries = math.MaxInt32
@@ -262,10 +281,12 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 		perIndex := spec.takeInt("backoffLimitPerIndex", 0, 0, math.MaxInt32)
 		s.Retries = int(min(int64(perIndex)*int64(max(s.Completions, 1)), math.MaxInt32))
 	}
+
 	s.Retries = spec.takeInt("backoffLimit", s.Retries, 0, math.MaxInt32)
 	if s.Kind == Job {
 		s.Paused = spec.takeBool("suspend")
 	}
+
 	spec.dropIfEqual("suspend", false)
 	spec.dropIfEqual("managedBy", "kubernetes.io/job-controller")
 }
@@ -279,6 +300,7 @@ func (r *manifestReader) readCronJob(spec jsonObject, s *Set) {
 	s.Paused = spec.takeBool("suspend")
 	s.Concurrency = takeOneOf(spec, "concurrencyPolicy", Allow, Forbid, Replace)
 	s.StartingDeadline = spec.takeTimeLimit("startingDeadlineSeconds")
+
 	s.KeepSucceeded = spec.takeCount("successfulJobsHistoryLimit", 3, math.MaxInt32)
 	s.KeepFailed = spec.takeCount("failedJobsHistoryLimit", 1, math.MaxInt32)
 	if job := spec.takeObject("jobTemplate"); job.isPresent() {
@@ -311,10 +333,12 @@ func checkManifestKey(key string, data json.RawMessage) error {
 	if json.Unmarshal(data, &m) != nil || m.Kind == "" || m.Metadata.Name == "" {
 		return nil // converting it gives the better error
 	}
+
 	want := strings.Join([]string{m.Kind, cmp.Or(m.Metadata.Namespace, "default"), m.Metadata.Name}, "/")
 	if key != want {
 		return fieldError("Manifest", key, "key", "must be the manifest's kind/namespace/name, "+want)
 	}
+
 	return nil
 }
 
@@ -331,13 +355,16 @@ func copyJSONField(to, from json.RawMessage, path []string) (_ json.RawMessage, 
 	if len(path) == 0 {
 		return from, nil
 	}
+
 	var target, source map[string]json.RawMessage
 	if json.Unmarshal(to, &target) != nil || json.Unmarshal(from, &source) != nil || target == nil {
 		return nil, fieldError("Manifest", "to roll back", path[0], "must be within an object")
 	}
+
 	target[path[0]], err = copyJSONField(target[path[0]], source[path[0]], path[1:])
 	if err != nil {
 		return nil, err
 	}
+
 	return json.Marshal(target)
 }

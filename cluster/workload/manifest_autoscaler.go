@@ -36,6 +36,7 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 	if err != nil {
 		return autoscaler{}, err
 	}
+
 	a, spec := autoscaler{key: autoscalerKind + "/" + r.namespacedName()}, r.root.takeObject("spec")
 	spec.requireFields("maxReplicas")
 	target := spec.takeObject("scaleTargetRef")
@@ -44,6 +45,7 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 	a.target = takeOneOf(target, "kind", "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet") + "/" +
 		r.namespace + "/" + target.takeString("name")
 	a.Max = spec.takeInt("maxReplicas", maxPods, 1, maxPods)
+
 	a.Min = spec.takeInt("minReplicas", 1, 0, a.Max)
 	cpu := 80
 	if r.version == "autoscaling/v1" {
@@ -63,17 +65,20 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 		a.Up = readScalingRules(behavior.takeObject("scaleUp"))
 		a.Down = readScalingRules(behavior.takeObject("scaleDown"))
 	}
+
 	if len(a.Targets) == 0 {
 		a.Targets = []Target{{Metric: "cpu", Utilization: cpu}}
 	}
 	if a.Min == 0 && !a.wholeSet {
 		r.Add("spec.metrics", "must have an Object or External metric when minReplicas is 0")
 	}
+
 	a.unread, err = r.finishReading(func() error {
 		v := newValidator(autoscalerKind, "")
 		v.checkAutoscale(&a.Autoscale)
 		return v.Err()
 	})
+
 	return a, err
 }
 
@@ -85,6 +90,7 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 	field := strings.ToLower(kind[:1]) + kind[1:]
 	source := metric.takeObject(field)
 	metric.convertsTo(field, fmt.Sprintf("autoscale.targets[%d]", len(a.Targets)))
+
 	named, types := source, []string{"AverageValue", "Utilization"}
 	switch kind {
 	case "Pods":
@@ -93,17 +99,21 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 		named, types = source.takeObject("metric"), []string{"AverageValue", "Value"}
 		a.wholeSet = true
 	}
+
 	named.requireFields("name")
 	t := Target{Metric: notInMetricNames.ReplaceAllString(named.takeString("name"), "_")}
 	target := source.takeObject("target")
+
 	t.stepsPerUnit = 1000
 	if t.Metric == "cpu" && strings.HasSuffix(kind, "Resource") { // reported in millicores, like requests
 		t.stepsPerUnit = 1
 	}
+
 	takeValue := func(name string) float64 {
 		target.requireFields(name)
 		return float64(target.takeQuantity(name, "cpu")) / t.stepsPerUnit
 	}
+
 	target.requireFields("type")
 	switch takeOneOf(target, "type", types...) {
 	case "Utilization":
@@ -115,6 +125,7 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 		t.PerPod, t.Measured = takeValue("averageValue"), strings.HasSuffix(kind, "Resource") && isMeasurable(t.Metric)
 		target.dropIfEqual("value", "0") // an API server adds it to an Object metric
 	}
+
 	a.Targets = append(a.Targets, t)
 }
 
@@ -125,11 +136,13 @@ func readScalingRules(o jsonObject) (rules ScalingRules) {
 	if o.hasField("tolerance") {
 		rules.Tolerance = cmp.Or(min(float64(o.takeQuantity("tolerance", "cpu"))/1000, 1000), -1)
 	}
+
 	selected := takeOneOf(o, "selectPolicy", "Max", "Min", "Disabled")
 	rules.Strictest, rules.Disabled = selected == "Min", selected == "Disabled"
 	for _, policy := range o.takeObjects("policies") {
 		policy.requireFields("type", "value", "periodSeconds")
 		n := min(policy.takeInt("value", 1, 1, math.MaxInt32), maxPods)
+
 		rate := ScalingRate{
 			Pods: Amount(n),
 			Per:  time.Duration(policy.takeInt("periodSeconds", 1, 1, 1800)) * time.Second,
@@ -137,8 +150,10 @@ func readScalingRules(o jsonObject) (rules ScalingRules) {
 		if takeOneOf(policy, "type", "Pods", "Percent") == "Percent" {
 			rate.Pods = Percent(n)
 		}
+
 		rules.Rates = append(rules.Rates, rate)
 	}
+
 	return rules
 }
 
@@ -147,11 +162,13 @@ func (a autoscaler) applyToSet(s Set) Set {
 	if s.Replicas == 0 && a.Min > 0 { // as in Kubernetes, this switches the autoscaler off
 		return s
 	}
+
 	scale := a.Autoscale
 	s.Autoscale, s.Unread, scale.Targets = &scale, slices.Clone(s.Unread), nil
 	for _, path := range a.unread {
 		s.Unread = append(s.Unread, a.key+": "+path)
 	}
+
 	for _, t := range a.Targets {
 		if t.Utilization == 0 || s.Pod.Requests[t.Metric] > 0 {
 			scale.Targets = append(scale.Targets, t)
@@ -161,6 +178,7 @@ func (a autoscaler) applyToSet(s Set) Set {
 			scale.Down.Disabled = true
 		}
 	}
+
 	return s
 }
 
@@ -192,6 +210,7 @@ func (c autoscalerCache) applyAutoscaler(
 	if err := c.WaitRevision(ctx, written); err != nil { // they may have come in one transaction
 		return s, err
 	}
+
 	for i, row := range c.By("target", key) {
 		if i == 0 {
 			s = row.Value.applyToSet(s)
@@ -199,6 +218,7 @@ func (c autoscalerCache) applyAutoscaler(
 			s.Unread = append(slices.Clip(s.Unread), row.Value.key+": another autoscaler has the same target")
 		}
 	}
+
 	return s, nil
 }
 
@@ -209,14 +229,17 @@ func admitAutoscaler(tx *raftstore.Tx, key string, row any) error {
 	if len(v.Faults) > 0 {
 		return v.Err()
 	}
+
 	data, _ := json.Marshal(row) // checkSize has encoded it
 	if err := checkManifestKey(key, data); err != nil {
 		return err
 	}
+
 	a, err := decodeAutoscaler(data)
 	if err != nil {
 		return err
 	}
+
 	return checkNewTarget(tx, a)
 }
 

@@ -14,6 +14,7 @@ func BudgetFromManifest(data json.RawMessage) (b Budget, unread []string, err er
 	if err != nil {
 		return Budget{}, nil, err
 	}
+
 	spec := r.root.takeObject("spec")
 	b = Budget{Namespace: r.namespace, Name: r.name, Selector: spec.takeSelector("selector")}
 	if b.Selector == nil { // it selects no pod
@@ -21,6 +22,7 @@ func BudgetFromManifest(data json.RawMessage) (b Budget, unread []string, err er
 			clusterparts.Requirement{Key: LabelSet, Operator: clusterparts.OpExists},
 			clusterparts.Requirement{Key: LabelSet, Operator: clusterparts.OpDoesNotExist})
 	}
+
 	if spec.hasField("minAvailable") {
 		if spec.hasField("maxUnavailable") {
 			r.Add("spec", "must not have both minAvailable and maxUnavailable")
@@ -28,12 +30,15 @@ func BudgetFromManifest(data json.RawMessage) (b Budget, unread []string, err er
 		// 0 would stand for an absent field.
 		b.MinAvailable = cmp.Or(spec.takeAmount("minAvailable", 0, 100), Percent(0))
 	}
+
 	b.MaxUnavailable = spec.takeAmount("maxUnavailable", 0, 100)
 	b.AlwaysEvictUnready = takeOneOf(spec, "unhealthyPodEvictionPolicy", "IfHealthyBudget",
 		"AlwaysAllow") == "AlwaysAllow"
+
 	unread, err = r.finishReading(b.Validate)
 	if err != nil {
 		return Budget{}, nil, err
 	}
+
 	return b, unread, nil
 }

@@ -89,6 +89,7 @@ func canonicalizeTemplate(value any, path string) {
 			canonicalizeTemplate(element, path)
 		}
 	}
+
 	fields, _ := value.(map[string]any)
 	switch path {
 	case "spec":
@@ -106,6 +107,7 @@ func canonicalizeTemplate(value any, path string) {
 			fields[name] = canonicalQuantity(name, quantity)
 		}
 	}
+
 	for name, field := range fields {
 		at := joinPath(path, name)
 		canonicalizeTemplate(field, at)

@@ -21,15 +21,18 @@ func ClaimFromManifest(data json.RawMessage) (c Claim, unread []string, err erro
 	if err != nil {
 		return Claim{}, nil, err
 	}
+
 	c = readClaimSpec(r.root.takeObject("spec"))
 	if r.exported && strings.HasPrefix(c.Volume, "pvc-") { // if it is exported too, it is reserved for the claim
 		c.Volume = ""
 	}
+
 	c.Namespace, c.Name, c.Class = r.namespace, r.name, classOf(r.annotations, c.Class)
 	unread, err = r.finishReading(c.Validate)
 	if err != nil {
 		return Claim{}, nil, err
 	}
+
 	return c, unread, nil
 }
 
@@ -43,10 +46,12 @@ func classOf(annotations map[string]string, inSpec string) string {
 func (r *manifestReader) readClaimTemplate(template jsonObject, earlier []Claim) Claim {
 	template.dropFields("apiVersion", "kind", "status")
 	c, meta := readClaimSpec(template.takeObject("spec")), template.takeObject("metadata")
+
 	annotations, _ := meta.fields["annotations"].(map[string]any)
 	if class, has := annotations[annotationClass].(string); has {
 		c.Class = cmp.Or(class, NoClass)
 	}
+
 	meta.dropFields("namespace", "creationTimestamp", "labels", "annotations") // a Claim has none
 	c.Name = meta.takeString("name")
 	r.checkClaimTemplate(meta.path+".", Claim{Name: c.Name}, earlier)
@@ -56,6 +61,7 @@ func (r *manifestReader) readClaimTemplate(template jsonObject, earlier []Claim)
 func readClaimSpec(spec jsonObject) Claim {
 	requests := spec.takeObject("resources").takeObject("requests")
 	requests.requireFields("storage")
+
 	c := Claim{Modes: takeAccessModes(spec), Size: requests.takeQuantity("storage", "storage")}
 	if spec.hasField("storageClassName") {
 		c.Class = spec.takeString("storageClassName")
@@ -64,15 +70,18 @@ func readClaimSpec(spec jsonObject) Claim {
 		}
 		c.Class = cmp.Or(c.Class, NoClass)
 	}
+
 	// Stored sets may have any fault in the fields that follow, so these are refused only when a set is written.
 	r, faults, missed := spec.r, len(spec.r.Faults), len(*spec.missed)
 	r.noteNearMisses(spec.path, spec.fields, "volumeName", "selector", "dataSource", "dataSourceRef", "volumeMode")
 	readClaimChoice(spec, &c)
 	*spec.missed = (*spec.missed)[:missed]
+
 	if len(r.Faults) > faults {
 		r.nearMisses, r.Faults = append(r.nearMisses, r.Faults[faults:]...), r.Faults[:faults]
 		c.Modes, c.Volume, c.Selector, c.Other = 0, "", "", "invalid fields"
 	}
+
 	return c
 }
 
@@ -82,6 +91,7 @@ func readClaimChoice(spec jsonObject, c *Claim) {
 	if c.Volume != "" {
 		spec.r.Check(spec.pathOf("volumeName"), manifest.DNSSubdomain(c.Volume))
 	}
+
 	var selector *clusterparts.Selector
 	decode := func(data []byte) error { return json.Unmarshal(data, &selector) }
 	value := spec.takeValue("selector")
@@ -89,10 +99,12 @@ func readClaimChoice(spec jsonObject, c *Claim) {
 		c.Selector = selector.String()
 		spec.r.Check(spec.pathOf("selector"), checkClaimSelector(c.Selector))
 	}
+
 	spec.dropIfEqual("volumeMode", "Filesystem")
 	if spec.hasField("volumeMode") {
 		c.Other = "a block device"
 	}
+
 	for _, name := range []string{"dataSource", "dataSourceRef"} {
 		spec.dropIfEqual(name, struct{}{})
 		if spec.hasField(name) {
@@ -111,8 +123,10 @@ func takeAccessModes(spec jsonObject) (modes AccessModes) {
 			modes |= 1 << bit
 		}
 	}
+
 	if modes == ReadWriteOnce {
 		return 0
 	}
+
 	return modes
 }

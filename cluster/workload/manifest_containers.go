@@ -30,52 +30,64 @@ func (r podReader) readContainers(spec jsonObject, claims []Claim) {
 	if len(values) == 0 {
 		return
 	}
+
 	open := func(o jsonObject, prefix string) containerReader {
 		c := containerReader{podReader{r.manifestReader, p, prefix}, o, new(Container), resources, map[string]string{}}
 		c.readSecurity(spec, claims)
 		return c
 	}
+
 	first := open(r.openObject(paths[0], values[0]), r.prefix)
 	first.object.convertsTo("name", r.prefix+"container")
 	lifecycle := first.object.takeObject("lifecycle")
 	preStop := lifecycle.takeObject("preStop")
 	p.StopDelay = preStop.takeObject("sleep").takeSeconds("seconds", 0)
+
 	floor := p.Requests // a runner of one container gives it the room of all
 	if r.whole && len(resources) > 1 {
 		floor = nil
 	}
+
 	first.readContainer(lifecycle, preStop, floor, true)
 	first.into.Requests = p.Requests
 	*p = p.Only(*first.into)
+
 	if !r.whole {
 		r.unread = append(r.unread, paths[1:]...)
 		return
 	}
+
 	readOther := func(o jsonObject, list string, into *[]Container) {
 		at := fmt.Sprintf("%s%s[%d]", r.prefix, list, len(*into))
 		r.pathsOfConvertedField[at] = o.path
 		o.convertsTo("name", at+".name")
+
 		c := open(o, at+".")
 		if list == "init" {
 			c.into.Sidecar = o.fields["restartPolicy"] == "Always"
 			o.dropIfEqual("restartPolicy", "Always")
 		}
+
 		lifecycle := o.takeObject("lifecycle")
 		c.readContainer(lifecycle, lifecycle.takeObject("preStop"), nil, list == "containers" || c.into.Sidecar)
 		c.readRequests()
 		*into = append(*into, *c.into)
 	}
+
 	for i := 1; i < len(values); i++ {
 		readOther(r.openObject(paths[i], values[i]), "containers", &p.Containers)
 	}
+
 	for _, o := range spec.takeObjects("initContainers") {
 		readOther(o, "init", &p.Init)
 	}
+
 	if r.kind == "Pod" && !r.exported { // those of another cluster's pod have had their run
 		for _, o := range spec.takeObjects("ephemeralContainers") {
 			readOther(o, "debug", &p.Debug)
 		}
 	}
+
 	spec.dropFields("securityContext")
 	spec.dropIfEqual("hostUsers", true)
 }
@@ -96,6 +108,7 @@ func collectResources(spec jsonObject) map[string]map[string]any {
 			}
 		}
 	}
+
 	return all
 }
 
@@ -106,6 +119,7 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	o.requireFields("name")
 	c.Name, c.Image, c.WorkDir = o.takeString("name"), o.takeString("image"), o.takeString("workingDir")
 	r.Check(o.pathOf("name"), manifest.DNSLabel(c.Name))
+
 	switch command, args := o.takeStrings("command"), o.takeStrings("args"); {
 	case len(command) > 0:
 		c.Command = append(command, args...)
@@ -114,30 +128,37 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	case len(args) > 0: // they follow the image's entry point, which only a container runtime knows
 		o.markUnread("args")
 	}
+
 	r.readEnv()
 	if serves {
 		r.readPorts()
 	}
+
 	o.dropFields("ports")
 	c.Readiness, c.Liveness, c.Startup = r.readProbe("readiness"), r.readProbe("liveness"), r.readProbe("startup")
 	r.readLimits(o.takeObject("resources"), &c.Limits, floor)
 	if !r.whole {
 		return
 	}
+
 	o.convertsTo("imagePullPolicy", r.prefix+"pullPolicy")
 	c.PullPolicy, c.Stdin, c.TTY = PullPolicy(o.takeString("imagePullPolicy")), o.takeBool("stdin"), o.takeBool("tty")
+
 	c.PostStart, c.PreStop = r.readHook(lifecycle.takeObject("postStart"), "postStart"), r.readHook(preStop, "preStop")
 	if _, isText := o.fields["terminationMessagePath"].(string); isText { // a stored row may have any value
 		c.TerminationMessagePath = o.takeString("terminationMessagePath")
 	}
+
 	c.TerminationMessageFromLog = o.fields["terminationMessagePolicy"] == "FallbackToLogsOnError"
 	if c.TerminationMessageFromLog {
 		o.dropFields("terminationMessagePolicy")
 	}
+
 	c.StdinOnce = o.fields["stdinOnce"] == true && !c.TTY
 	if c.StdinOnce {
 		o.dropFields("stdinOnce")
 	}
+
 	r.readMounts()
 	o.dropFields("securityContext")
 }
@@ -162,6 +183,7 @@ func (r containerReader) readPorts() {
 	for _, o := range r.object.takeObjects("ports") {
 		o.requireFields("containerPort")
 		o.convertsTo("name", fmt.Sprintf("%sports[%d].name", r.prefix, len(p.Ports)))
+
 		port := clusterparts.PodPort{
 			Name: o.takeString("name"), Port: uint16(o.takeInt("containerPort", 0, 1, math.MaxUint16)),
 			Protocol: takeOneOf(o, "protocol", clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP),
@@ -172,10 +194,12 @@ func (r containerReader) readPorts() {
 			// In Kubernetes too, a service finds the first.
 			r.unnamedPorts[port.Name], port.Name = strconv.Itoa(int(port.Port)), ""
 		}
+
 		p.Ports, r.into.Ports = append(p.Ports, port), append(r.into.Ports, port.Port)
 		if !r.whole {
 			continue
 		}
+
 		o.dropFields("hostIP") // readPlacement has it
 		if host := uint16(o.takeInt("hostPort", 0, 0, math.MaxUint16)); host != 0 && !p.HostNetwork {
 			o.markNeedsNamespaces("hostPort")
@@ -200,13 +224,16 @@ func (r podReader) readLimits(resources jsonObject, limits *map[string]int64, fl
 		if err != nil || limit <= 0 || name == r.pod.Share.Resource { // readPlacement has reported what is invalid
 			continue
 		}
+
 		if request, _ := scheduler.ParseQuantity(name, quantityText(requests[name])); request > limit {
 			r.Addf(resources.pathOf("requests["+name+"]"), "is %v; must be at most the limit, %v",
 				requests[name], value)
 		}
+
 		if *limits == nil {
 			*limits = map[string]int64{}
 		}
+
 		(*limits)[name] = max(limit, floor[name])
 	}
 }

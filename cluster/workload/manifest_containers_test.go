@@ -56,6 +56,7 @@ func TestAllOfAPodIsRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	security := Security{
 		User:           new(5),
 		FSGroup:        new(6),
@@ -64,6 +65,7 @@ func TestAllOfAPodIsRead(t *testing.T) {
 		Seccomp:        "Localhost/a.json",
 		Other:          []string{"runtimeClassName", "seccompProfile"},
 	}
+
 	expectSameJSON(t, "the pod", p, Pod{
 		Namespace:      "default",
 		Name:           "p",
@@ -148,9 +150,11 @@ func TestAllOfAPodIsRead(t *testing.T) {
 			{Name: "all", Files: []FileSource{{Secret: "s"}, {Field: "metadata.labels", Path: "l"}, {Field: "limits.memory", Container: "proxy", Path: "m"}}},
 		},
 	})
+
 	expectSameJSON(t, "unread", listUnread(t, withContainers, wholePodManifest), "")
 	expectSameJSON(t, "without namespaces",
 		listUnread(t, Runtime{Containers: true}, wholePodManifest), "containers[0].ports[0].hostPort dnsConfig")
+
 	plain := listUnread(t, Runtime{}, wholePodManifest)
 	if !strings.Contains(plain, "containers[1]") || !strings.Contains(plain, "volumes[0]") {
 		t.Errorf("a plain Run is taken to honour all but %s", plain)
@@ -163,11 +167,13 @@ func TestWhatNoRunnerHonoursStaysUnread(t *testing.T) {
 	  volumes: [{name: a, nfs: {server: a}}, {name: b, emptyDir: {sizeLimit: 1}}, {name: c, projected: {sources: [{serviceAccountToken: {path: t}}]}}]`,
 		`image: web, lifecycle: {postStart: {tcpSocket: {port: 1}}}, env: [{name: A, valueFrom: {fileKeyRef: {key: a}}}], volumeDevices: [{name: a}],
 	  volumeMounts: [{name: b, mountPath: /b, readOnly: true, recursiveReadOnly: Enabled}]`)
+
 	expectSameJSON(t, "unread", strings.Fields(listUnread(t, withContainers, text)), strings.Fields(`laterField
 		containers[0].env[0].valueFrom.fileKeyRef containers[0].lifecycle.postStart.tcpSocket containers[0].volumeDevices
 		containers[0].volumeMounts[0].recursiveReadOnly dnsPolicy hostIPC
 		priorityClassName securityContext.seccompProfile securityContext.supplementalGroupsPolicy securityContext.sysctls serviceAccountName
 		volumes[0].nfs volumes[1].emptyDir.sizeLimit volumes[2].projected.sources[0].serviceAccountToken`))
+
 	guards := []string{"recursiveReadOnly", "seccompProfile", "supplementalGroupsPolicy", "sysctls"}
 	if p := convertText(t, text).Pod; p.Volumes[0].Other != "nfs" || !slices.Equal(p.Security.Guards(), guards) {
 		t.Errorf("volumes %+v, guards %q", p.Volumes, p.Security.Guards())
@@ -210,11 +216,13 @@ func FuzzWholeReading(f *testing.F) {
 		data := []byte(`{"apiVersion":"apps/v1","kind":"StatefulSet","metadata":{"name":"a"},"spec":{"selector":{"matchLabels":{"a":"b"}},` +
 			`"template":{"metadata":{"labels":{"a":"b"}},"spec":` + string(spec) + `}}}`)
 		first, firstErr := readSet(data, false)
+
 		s, err := FromManifest(data)
 		if (err == nil) != (firstErr == nil) ||
 			err == nil && (s.Validate() != nil || s.writtenHash() != first.writtenHash()) {
 			t.Fatalf("%v; the first reading: %v", err, firstErr)
 		}
+
 		for _, guard := range first.Pod.Security.Guards() {
 			if !slices.Contains(s.Pod.Security.Guards(), guard) && !s.Pod.Security.Privileged {
 				t.Fatalf("the guard %s is lost", guard)
@@ -241,14 +249,17 @@ func TestChecksMayNameOnlyTheLoopbackOfTheHostsNetwork(t *testing.T) {
 	hosts := func(p Pod) []string {
 		return []string{p.Readiness.Host, p.Liveness.Host, p.Startup.Host, p.PreStop.Host}
 	}
+
 	text := manifestText("DaemonSet", "", "hostNetwork: true", checks)
 	s := convertText(t, text)
 	expectSameJSON(t, "the hosts", hosts(s.Pod), []string{"127.0.0.1", "::1", "", "127.0.0.1"})
 	expectSameJSON(t, "unread", listUnread(t, withContainers, text), "containers[0].startupProbe.httpGet.host")
+
 	s.Pod.Startup.Host = "127.96.0.1"
 	if s.Validate() == nil {
 		t.Error("another host is valid")
 	}
+
 	text = manifestText("DaemonSet", "", "", checks)
 	expectSameJSON(t, "without hostNetwork", hosts(convertText(t, text).Pod), make([]string, 4))
 	expectSameJSON(t, "unread hosts", strings.Count(listUnread(t, withContainers, text), ".host"), 4)
@@ -275,6 +286,7 @@ func TestVariablesThatDependOnTheirOrderAreReadOrListed(t *testing.T) {
 		uses     = `{name: Q, value: "$(P)"}`
 		all      = "envFrom: [{secretRef: {name: s}}], "
 	)
+
 	env := func(entries ...string) string { return "env: [" + strings.Join(entries, ", ") + "]" }
 	for container, want := range map[string]string{
 		env(literal, optional):              "env[0]",
@@ -293,6 +305,7 @@ func TestVariablesThatDependOnTheirOrderAreReadOrListed(t *testing.T) {
 		got := listUnread(t, withContainers, manifestText("Deployment", "", "", "image: a, "+container))
 		expectSameJSON(t, container, strings.TrimPrefix(got, "containers[0]."), want)
 	}
+
 	// The node would add " more" a second time to a copy of P's value.
 	p := convertText(t, manifestText("Deployment", "", "", `args: ["$(P)", "$()"], `+all+env(extends, uses))).Pod
 	expectSameJSON(t, "an extended variable", []any{p.Env, p.Args}, []any{

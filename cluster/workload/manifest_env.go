@@ -28,8 +28,10 @@ func (r containerReader) readEnv() {
 	if r.whole {
 		r.readEnvFrom()
 	}
+
 	c.convertsTo("env", r.prefix+"env")
 	env, later, replaced, room := map[string]string{}, map[string]bool{}, map[string]bool{}, maxPodBytes
+
 	// The node resolves what is left by each name's last definition. Where Kubernetes takes an earlier one, the field
 	// is unread.
 	last, extended, defaults := map[string]int{}, map[string]bool{}, map[string]string{}
@@ -39,6 +41,7 @@ func (r containerReader) readEnv() {
 		later[name], last[name] = true, i
 		replaced[name] = replaced[name] || fieldVariables[fieldPathOf(v.fields["valueFrom"])] != name
 	}
+
 	substitute := func(text string, at int, own string) string {
 		// At and own are the index and the name of text's variable.
 		differsIf := func(differs bool) {
@@ -46,6 +49,7 @@ func (r containerReader) readEnv() {
 				variables[at].markUnread("value")
 			}
 		}
+
 		return variableReference.ReplaceAllStringFunc(text, func(reference string) string {
 			name := strings.TrimSuffix(strings.TrimPrefix(reference, "$("), ")")
 			value, defined := env[name]
@@ -69,15 +73,18 @@ func (r containerReader) readEnv() {
 			default:
 				differsIf(last[name] > at)
 			}
+
 			return reference
 		})
 	}
+
 	for i, v := range variables {
 		v.requireFields("name")
 		name := v.takeString("name")
 		if len(r.into.EnvFrom) > 0 { // one of them may have the name, as in OPTS: "$(OPTS) -x"
 			delete(later, name)
 		}
+
 		value := substitute(v.takeString("value"), i, name)
 		if source := v.takeValue("valueFrom"); source != nil {
 			sources := len(r.into.EnvFrom)
@@ -89,6 +96,7 @@ func (r containerReader) readEnv() {
 					v.markUnread("valueFrom")
 					continue
 				}
+
 				value, ok = r.readValueFrom(name, r.openObject(v.pathOf("valueFrom"), source))
 				if !ok {
 					if _, had := env[name]; had && len(r.into.EnvFrom) > sources && r.into.EnvFrom[sources].Optional {
@@ -100,13 +108,16 @@ func (r containerReader) readEnv() {
 				}
 			}
 		}
+
 		env[name], defaults[name] = value, v.path
 	}
+
 	for _, words := range [][]string{r.into.Command, r.into.Args} {
 		for i, word := range words {
 			words[i] = substitute(word, len(variables), "")
 		}
 	}
+
 	if room < 0 {
 		r.Addf(c.pathOf("env"), "expands to more than %d bytes", maxPodBytes)
 	}
@@ -129,6 +140,7 @@ func (r podReader) resolveFieldRef(field string, replaced map[string]bool) (stri
 		}
 		return "$(" + variable + ")", true
 	}
+
 	list, key, _ := strings.Cut(strings.TrimSuffix(field, "']"), "['")
 	value, ok := map[string]map[string]string{
 		"metadata.labels":      r.pod.Labels,
@@ -176,6 +188,7 @@ func (r containerReader) readValueFrom(name string, from jsonObject) (value stri
 	case "resourceFieldRef":
 		var container string
 		s.Field, s.Divisor, container = readResourceFieldRef(ref)
+
 		container = cmp.Or(container, r.into.Name)
 		value, known = r.findResource(container, s.Field, s.Divisor)
 		if known {
@@ -190,6 +203,7 @@ func (r containerReader) readValueFrom(name string, from jsonObject) (value stri
 		s.Key = ref.takeString("key")
 		s.ConfigMap, s.Secret, s.Optional = readReference(ref, "name", kind == "secretKeyRef")
 	}
+
 	r.addSource(ref, s)
 	return "", false
 }
@@ -214,9 +228,11 @@ func (r containerReader) findResource(container, field string, divisor int64) (v
 	if kind != "requests" && (kind != "limits" || quantity == nil) {
 		return "", false
 	}
+
 	amount, _ := scheduler.ParseQuantity(resource, quantityText(quantity)) // readPlacement has reported what is invalid
 	if divisor <= 0 {
 		divisor, _ = scheduler.ParseQuantity(resource, "1")
 	}
+
 	return strconv.FormatInt(amount/divisor+min(amount%divisor, 1), 10), true
 }

@@ -15,16 +15,19 @@ func (o jsonObject) readLearntFields(read func(jsonObject), names ...string) boo
 	if len(picked) == 0 {
 		return false
 	}
+
 	var copied map[string]any
 	manifest.Decode(encodeTree(picked), &copied) // it has been decoded once
 	apart := &manifestReader{validator: newValidator("", ""), pathsOfConvertedField: map[string]string{}}
 	read(apart.openObject(o.path, copied))
+
 	unread, err := apart.finishReading(func() error { return nil })
 	o.r.nearMisses = append(o.r.nearMisses, apart.Faults...)
 	if err == nil {
 		o.r.unread = append(o.r.unread, unread...)
 		o.dropFields(names...)
 	}
+
 	return err == nil
 }
 
@@ -38,6 +41,7 @@ func (r *manifestReader) readJobPolicy(spec jsonObject, s *Set) {
 			o.r.Add(o.r.findSourcePath(f.Path), f.Reason)
 		}
 	}
+
 	if !spec.readLearntFields(read, "podFailurePolicy", "successPolicy", "backoffLimitPerIndex", "maxFailedIndexes") {
 		s.Policy = nil
 	}
@@ -51,17 +55,20 @@ func takeJobPolicy(spec jsonObject) *JobPolicy {
 		}
 		return new(spec.takeInt(name, 0, 0, math.MaxInt32))
 	}
+
 	p := &JobPolicy{
 		RetriesPerIndex:  takeLimit("backoffLimitPerIndex", "policy.retriesPerIndex"),
 		MaxFailedIndexes: takeLimit("maxFailedIndexes", "policy.maxFailedIndexes"),
 	}
 	spec.convertsTo("successPolicy", "policy.success")
+
 	for _, rule := range spec.takeObject("successPolicy").takeObjects("rules") {
 		p.Success = append(p.Success, SuccessRule{
 			rule.takeString("succeededIndexes"),
 			rule.takeInt("succeededCount", 0, 1, maxPods),
 		})
 	}
+
 	spec.convertsTo("podFailurePolicy", "policy.onExit")
 	for _, rule := range spec.takeObject("podFailurePolicy").takeObjects("rules") {
 		rule.requireFields("action")
@@ -70,11 +77,13 @@ func takeJobPolicy(spec jsonObject) *JobPolicy {
 			rule.dropIfEqual("onPodConditions", []map[string]string{{"type": "DisruptionTarget"}})
 			rule.dropIfEqual("onPodConditions", []map[string]string{{"type": "DisruptionTarget", "status": "True"}})
 		}
+
 		if on := rule.takeObject("onExitCodes"); on.isPresent() {
 			spec.r.pathsOfConvertedField[fmt.Sprintf("policy.onExit[%d]", len(p.OnExit))] = rule.path
 			p.OnExit = append(p.OnExit, takeExitRule(on, action))
 		}
 	}
+
 	return p
 }
 
@@ -85,9 +94,11 @@ func takeExitRule(on jsonObject, action ExitAction) ExitRule {
 		Container: on.takeString("containerName"),
 		Except:    takeOneOf(on, "operator", "In", "NotIn") == "NotIn",
 	}
+
 	paths, values := on.takeList("values")
 	for i, value := range values {
 		rule.Codes = append(rule.Codes, int(expectJSON[int64](on.r, paths[i], value, "a whole number")))
 	}
+
 	return rule
 }

@@ -18,6 +18,7 @@ func ChangeByManifest(s Set, before, after json.RawMessage) (changed Set, unread
 	if err := s.Validate(); err != nil {
 		return Set{}, nil, err
 	}
+
 	var sides [2]Set
 	for i, data := range withoutSameTemplate(before, after) {
 		sides[i], err = FromManifest(data)
@@ -27,27 +28,34 @@ func ChangeByManifest(s Set, before, after json.RawMessage) (changed Set, unread
 		r, _ := openManifest(data, workloadVersions) // it has been read once
 		sides[i].Labels, sides[i].Annotations, sides[i].Unread = r.labels, r.annotations, nil
 	}
+
 	from, to, v := &sides[0], &sides[1], newValidator(string(s.effectiveKind()), "")
 	v.Faults = slices.DeleteFunc(to.nearMisses(), func(f manifest.Fault) bool {
 		return slices.Contains(from.nearMisses(), f)
 	})
+
 	if len(v.Faults) > 0 {
 		return Set{}, nil, v.Err()
 	}
+
 	if err := json.Unmarshal(encodeTree(mergeChange(asTree(s), asTree(from), asTree(to))), &changed); err != nil {
 		return Set{}, nil, err
 	}
+
 	// Their bytes count for the template's hash.
 	changed.Pod.Data, changed.Manifest = s.Pod.Data, s.Manifest
 	if s.Manifest != nil && !bytes.Equal(from.Manifest, to.Manifest) {
 		changed.Manifest = to.Manifest
 	}
+
 	unread = slices.DeleteFunc(to.converted.left.always, func(path string) bool {
 		return slices.Contains(from.converted.left.always, path)
 	})
+
 	if len(to.converted.jobLabels)+len(to.converted.jobAnnotations) > 0 {
 		unread = append(unread, "spec.jobTemplate.metadata")
 	}
+
 	return changed, unread, changed.Validate()
 }
 
@@ -63,9 +71,11 @@ func withoutSameTemplate(before, after json.RawMessage) [2]json.RawMessage {
 			}
 		}
 	}
+
 	if templates[0]["spec"] == nil || !reflect.DeepEqual(templates[0], templates[1]) {
 		return [2]json.RawMessage{before, after}
 	}
+
 	simplest := pickFields(templates[0]["spec"], "restartPolicy")
 	simplest["containers"] = []any{map[string]any{"name": "main"}}
 	templates[0]["spec"], templates[1]["spec"] = simplest, simplest
@@ -89,6 +99,7 @@ func mergeChange(own, before, after any) any {
 	if reflect.DeepEqual(before, after) {
 		return own
 	}
+
 	switch after := after.(type) {
 	case map[string]any:
 		merged, _ := own.(map[string]any)
@@ -96,18 +107,22 @@ func mergeChange(own, before, after any) any {
 		if merged == nil {
 			return after
 		}
+
 		for _, names := range coupledMembers {
 			if given := pickFields(after, names...); !reflect.DeepEqual(pickFields(from, names...), given) {
 				jsonObject{fields: merged}.dropFields(names...)
 				maps.Copy(merged, given)
 			}
 		}
+
 		for name := range after {
 			merged[name] = mergeChange(merged[name], from[name], after[name])
 		}
+
 		maps.DeleteFunc(merged, func(name string, value any) bool {
 			return value == nil || from[name] != nil && after[name] == nil
 		})
+
 		return merged
 	case []any:
 		kept, _ := own.([]any)
@@ -120,5 +135,6 @@ func mergeChange(own, before, after any) any {
 			}
 		}
 	}
+
 	return after
 }

@@ -25,6 +25,7 @@ func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err
 	if err != nil {
 		return Pod{}, leftOut{}, err
 	}
+
 	r.whole = whole
 	canonicalizeTemplate(r.root.fields["spec"], "spec")
 	spec := r.root.takeObject("spec")
@@ -32,6 +33,7 @@ func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err
 	if r.exported {
 		dropAdmittedFields(spec)
 	}
+
 	delete(r.annotations, "kubectl.kubernetes.io/last-applied-configuration")
 	spec.dropIfEqual("hostname", r.name)
 	if !spec.hasField("hostname") {
@@ -41,15 +43,18 @@ func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err
 		manifest.DNSLabel(subdomain)+manifest.DNSLabel(r.name) == "" {
 		p.Service, p.HostnameInDNS = spec.takeString("subdomain"), true
 	}
+
 	p.Namespace, p.Name, p.Labels = r.namespace, r.name, r.labels
 	if len(r.annotations) > 0 {
 		p.Annotations = r.annotations
 	}
+
 	podReader{r, &p, ""}.readPodSpec("", spec, nil)
 	unread, err := r.finishReading(p.Validate)
 	if err != nil {
 		return Pod{}, leftOut{}, err
 	}
+
 	return p, leftOut{unread, r.needNamespaces}, nil
 }
 
@@ -65,16 +70,19 @@ func dropAdmittedFields(spec jsonObject) {
 			fields[name] = list[:len(list)-1]
 		}
 	}
+
 	isToken := func(volume map[string]any) bool {
 		name, _ := volume["name"].(string)
 		return strings.HasPrefix(name, "kube-api-access-")
 	}
+
 	spec.dropFields("nodeName")
 	trimList(spec.fields, "volumes", isToken)
 	trimList(spec.fields, "tolerations", func(t map[string]any) bool {
 		return (t["key"] == "node.kubernetes.io/not-ready" || t["key"] == "node.kubernetes.io/unreachable") &&
 			t["tolerationSeconds"] == int64(300)
 	})
+
 	for _, list := range []string{"initContainers", "containers"} {
 		containers, _ := spec.fields[list].([]any)
 		for _, c := range containers {
@@ -101,18 +109,22 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	if restart := takeOneOf(spec, "restartPolicy", Always, OnFailure, Never); restart != Always {
 		p.Restart = restart
 	}
+
 	p.Grace = spec.takeTimeLimit("terminationGracePeriodSeconds")
 	r.readHostname(spec)
 	r.readStayOnNode(path)
 	r.readAutomount(spec)
+
 	if r.whole {
 		r.readSharedFields(spec)
 		r.readResolver(spec)
 	}
+
 	p.NoServiceLinks = spec.fields["enableServiceLinks"] == false
 	for _, name := range []string{"automountServiceAccountToken", "enableServiceLinks", "shareProcessNamespace"} {
 		spec.dropIfEqual(name, false)
 	}
+
 	r.readContainers(spec, claims)
 	r.readVolumes(spec, claims)
 	resources := spec.takeObject("resources")
@@ -144,22 +156,27 @@ func (r podReader) readSharedFields(spec jsonObject) {
 	p.HostPID = spec.takeBool("hostPID")
 	p.SharePID = spec.takeBool("shareProcessNamespace")
 	p.RuntimeClass = spec.takeString("runtimeClassName")
+
 	p.ServiceAccount = spec.takeString("serviceAccountName")
 	if p.ServiceAccount != "" && spec.fields["automountServiceAccountToken"] != false {
 		spec.markUnread("serviceAccountName") // it asks for a token
 	}
+
 	if class, _ := spec.fields["priorityClassName"].(string); systemPriorities[class] != 0 {
 		p.Priority = systemPriorities[class]
 		spec.dropFields("priorityClassName")
 	} else if p.Priority != 0 { // an API server has looked the class up
 		spec.dropFields("priorityClassName")
 	}
+
 	if seconds, _ := spec.fields["activeDeadlineSeconds"].(int64); seconds > 0 { // a stored row may have any value
 		p.Deadline = spec.takeTimeLimit("activeDeadlineSeconds")
 	}
+
 	if p.Hostname != "" {
 		spec.dropFields("hostname")
 	}
+
 	spec.dropIfEqual("os", map[string]any{"name": "linux"})
 	spec.dropIfEqual("setHostnameAsFQDN", false)
 	for _, secret := range spec.takeObjects("imagePullSecrets") {
@@ -168,6 +185,7 @@ func (r podReader) readSharedFields(spec jsonObject) {
 			p.PullSecrets = append(p.PullSecrets, name)
 		}
 	}
+
 	for i, alias := range spec.takeObjects("hostAliases") {
 		alias.convertsTo("ip", fmt.Sprintf("%shostAliases[%d].ip", r.prefix, i))
 		alias.convertsTo("hostnames", fmt.Sprintf("%shostAliases[%d].names", r.prefix, i))
@@ -181,16 +199,19 @@ func (r podReader) readSharedFields(spec jsonObject) {
 func (r podReader) readResolver(spec jsonObject) {
 	resolver := &r.pod.Resolver
 	spec.dropIfEqual("dnsPolicy", "ClusterFirstWithHostNet")
+
 	resolver.Only = spec.fields["dnsPolicy"] == "None"
 	if resolver.Only {
 		spec.dropFields("dnsPolicy")
 		spec.markNeedsNamespaces("dnsPolicy")
 	}
+
 	spec.convertsTo("dnsConfig", r.prefix+"resolver")
 	config := spec.takeObject("dnsConfig")
 	if len(config.fields) > 0 {
 		spec.markNeedsNamespaces("dnsConfig")
 	}
+
 	resolver.Servers, resolver.Search = config.takeStrings("nameservers"), config.takeStrings("searches")
 	for _, option := range config.takeObjects("options") {
 		option.requireFields("name")
@@ -213,6 +234,7 @@ func (r podReader) readPlacement(path string, spec jsonObject) {
 	r.noteNearMisses(spec.path, spec.fields, placementFields...)
 	r.markMissingLabelKeys(spec.path, placed)
 	spec.dropFields(placementFields...)
+
 	placed["resources"] = pickFields(spec.fields["resources"], "requests", "limits")
 	for _, list := range []string{"containers", "initContainers"} {
 		var containers []any
@@ -227,12 +249,15 @@ func (r podReader) readPlacement(path string, spec jsonObject) {
 			picked["ports"] = ports
 			containers = append(containers, picked)
 		}
+
 		placed[list] = containers
 	}
+
 	meta := map[string]any{"name": "pod"}
 	if r.pod.Labels.Validate() == nil { // otherwise they have been reported
 		meta["labels"] = r.pod.Labels
 	}
+
 	var s scheduler.Pod
 	r.decodeKnownFields(path, map[string]any{"metadata": meta, "spec": placed}, s.UnmarshalJSON)
 	p := r.pod

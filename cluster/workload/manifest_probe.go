@@ -14,23 +14,28 @@ func (r containerReader) readProbe(purpose string) *Probe {
 	if !o.isPresent() {
 		return nil
 	}
+
 	o.convertsTo("successThreshold", r.prefix+purpose+".successes")
 	p := &Probe{
 		Delay: o.takeSeconds("initialDelaySeconds", 0), Period: o.takeSeconds("periodSeconds", 0),
 		Timeout: o.takeSeconds("timeoutSeconds", 0), Failures: o.takeInt("failureThreshold", 0, 0, math.MaxInt32),
 		Successes: o.takeInt("successThreshold", 0, 0, math.MaxInt32),
 	}
+
 	checks := slices.DeleteFunc([]string{"exec", "httpGet", "tcpSocket", "grpc"}, func(name string) bool {
 		return !o.hasField(name)
 	})
+
 	if len(checks) != 1 {
 		r.Add(o.path, "must have exactly one of exec, httpGet, tcpSocket and grpc")
 		return nil
 	}
+
 	r.readCheck(checks[0], o.takeObject(checks[0]), p, r.prefix+purpose)
 	if checks[0] == "grpc" && !r.whole {
 		o.markUnread("grpc")
 	}
+
 	return p
 }
 
@@ -67,17 +72,21 @@ func (r containerReader) readCheck(kind string, check jsonObject, p *Probe, conv
 	default:
 		p.TCP = true
 	}
+
 	host, _ := check.fields["host"].(string)
 	if r.whole && r.pod.HostNetwork && kind != "grpc" && loopbackHosts[host] != "" {
 		p.Host = loopbackHosts[host]
 		check.dropFields("host")
 	}
+
 	check.requireFields("port")
 	check.convertsTo("port", converted+".port")
+
 	name, isName := check.fields["port"].(string)
 	if isName {
 		check.dropFields("port")
 	}
+
 	p.Port = cmp.Or(r.unnamedPorts[name], name, strconv.Itoa(check.takeInt("port", 0, 1, math.MaxUint16)))
 }
 
@@ -96,5 +105,6 @@ func (r containerReader) readHook(o jsonObject, name string) *Hook {
 		}
 		return nil
 	}
+
 	return &Hook{Command: p.Command, HTTP: p.HTTP, Host: p.Host, Port: p.Port, HTTPS: p.HTTPS, Headers: p.Headers}
 }

@@ -45,10 +45,12 @@ type jsonObject struct {
 func openManifest(data []byte, versions map[string][]string) (*manifestReader, error) {
 	r := &manifestReader{validator: newValidator("Manifest", ""), pathsOfConvertedField: map[string]string{}}
 	var doc map[string]any
+
 	r.Faults = manifest.Decode(data, &doc)
 	if len(r.Faults) > 0 {
 		return nil, r.Err()
 	}
+
 	r.root = r.openObject("", doc)
 	r.version, r.kind = r.root.takeString("apiVersion"), r.root.takeString("kind")
 	if allowed, known := versions[r.kind]; !known {
@@ -56,6 +58,7 @@ func openManifest(data []byte, versions map[string][]string) (*manifestReader, e
 	} else if !slices.Contains(allowed, r.version) {
 		r.Addf("apiVersion", "is %q; a %s must have %s", r.version, r.kind, strings.Join(allowed, " or "))
 	}
+
 	meta := r.root.takeObject("metadata")
 	r.namespace, r.name = cmp.Or(meta.takeString("namespace"), "default"), meta.takeString("name")
 	r.Object = cmp.Or(r.kind, "Manifest") + " " + r.namespacedName()
@@ -64,15 +67,18 @@ func openManifest(data []byte, versions map[string][]string) (*manifestReader, e
 	} else {
 		r.Check("metadata.name", manifest.DNSSubdomain(r.name))
 	}
+
 	r.Check("metadata.namespace", manifest.DNSLabel(r.namespace))
 	if len(r.Faults) > 0 {
 		return nil, r.Err()
 	}
+
 	r.labels, r.annotations = meta.takeLabels("labels"), meta.takeStringMap("annotations")
 	r.exported = meta.takeString("uid") != ""
 	if r.exported {
 		meta.dropFields("finalizers")
 	}
+
 	meta.dropFields("generateName", "selfLink", "resourceVersion", "generation", "creationTimestamp",
 		"deletionTimestamp",
 		"deletionGracePeriodSeconds", "managedFields")
@@ -95,6 +101,7 @@ func (r *manifestReader) finishReading(validate func() error) ([]string, error) 
 	for _, o := range r.opened {
 		o.refuseMisspellings()
 	}
+
 	r.Faults = append(r.Faults, r.nearMisses...)
 	if len(r.Faults) == 0 {
 		r.AddErrors("", validate())
@@ -102,6 +109,7 @@ func (r *manifestReader) finishReading(validate func() error) ([]string, error) 
 			r.Faults[i].Path = r.findSourcePath(f.Path)
 		}
 	}
+
 	sorting.Stable(r.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 	// The first is the cause.
 	r.Faults = slices.CompactFunc(r.Faults, func(a, b manifest.Fault) bool { return a.Path == b.Path })
@@ -112,6 +120,7 @@ func (r *manifestReader) finishReading(validate func() error) ([]string, error) 
 			}
 		}
 	}
+
 	slices.Sort(r.unread)
 	return slices.Compact(r.unread), r.Err()
 }
@@ -370,12 +379,14 @@ func (o jsonObject) takeQuantity(name, resource string) int64 {
 	if !o.hasField(name) {
 		return 0
 	}
+
 	n, err := scheduler.ParseQuantity(resource, quantityText(o.takeValue(name)))
 	if err != nil {
 		o.r.Add(o.pathOf(name), err.Error())
 	} else if n < 0 {
 		o.r.Add(o.pathOf(name), "must not be negative")
 	}
+
 	return n
 }
 
@@ -392,6 +403,7 @@ func (r *manifestReader) decodeKnownFields(path string, value any, decode func([
 	for {
 		var found validator
 		found.AddErrors("", decode(encodeTree(value)))
+
 		removed := manifest.DropUnknown(value, found.Faults)
 		for _, f := range removed {
 			f.Path = joinPath(path, f.Path)
@@ -400,12 +412,15 @@ func (r *manifestReader) decodeKnownFields(path string, value any, decode func([
 				r.nearMisses = append(r.nearMisses, f)
 			}
 		}
+
 		if len(removed) > 0 {
 			continue
 		}
+
 		for _, f := range found.Faults {
 			r.Add(strings.TrimSuffix(joinPath(path, f.Path), "."), f.Reason)
 		}
+
 		return len(found.Faults) == 0
 	}
 }

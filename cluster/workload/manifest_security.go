@@ -36,11 +36,13 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 	s, container := &r.into.Security, r.object
 	fields := map[string]securityField{}
 	r.collectSecurityContext(spec, fields)
+
 	if f := fields["privileged"]; r.whole && f.value == true {
 		// A pod has no such field, so in Kubernetes it grants nothing.
 		r.unread = append(r.unread, f.path)
 		delete(fields, "privileged")
 	}
+
 	if asked, _ := fields["capabilities"].value.(map[string]any); asked["add"] != nil {
 		// Nor does this; what it drops stays a guard.
 		path, rest := fields["capabilities"].path, maps.Clone(asked)
@@ -50,26 +52,32 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 			r.unread = append(r.unread, path+".add")
 		}
 	}
+
 	r.collectSecurityContext(container, fields) // it overrides the pod's
 	if r.whole && fields["privileged"].value == true &&
 		!strings.HasPrefix(fields["seccompProfile"].path, container.path) {
 		delete(fields, "seccompProfile") // as in Kubernetes, the pod's profile is for its other containers
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		r.readSecurityField(name, fields[name])
 	}
+
 	if spec.fields["hostUsers"] != nil && spec.fields["hostUsers"] != true {
 		s.Other = append(s.Other, "hostUsers")
 	}
+
 	if class := spec.fields["runtimeClassName"]; class != nil && class != "" || r.pod.RuntimeClass != "" {
 		// Such as a sandbox.
 		s.Other = append(s.Other, "runtimeClassName")
 	}
+
 	name, _ := container.fields["name"].(string)
 	profile := r.pod.Annotations["container.apparmor.security.beta.kubernetes.io/"+name]
 	if profile != "" && profile != "unconfined" {
 		s.Other = append(s.Other, "appArmorProfile")
 	}
+
 	slices.Sort(s.Other)
 	s.Other = slices.Compact(s.Other)
 	r.readReadOnlyClaims(spec, container, templates)
@@ -82,11 +90,13 @@ func (r containerReader) collectSecurityContext(o jsonObject, fields map[string]
 	if !isObject && value != nil {
 		r.refuseGuard("securityContext", securityField{path, value}, "an object")
 	}
+
 	r.noteNearMisses(o.path, o.fields, "securityContext")
 	r.noteNearMisses(path, context, securityFields...)
 	for name, value := range context {
 		fields[name] = securityField{joinPath(path, name), value}
 	}
+
 	for name := range o.fields {
 		if slices.Contains(securityFields, name) || manifest.IsNearMiss(name, "securityContext") {
 			s.Other = append(s.Other, "misplaced "+name)
@@ -136,6 +146,7 @@ func (r containerReader) readSecurityField(name string, f securityField) {
 		} else if name == "sysctls" && r.whole {
 			s.Sysctls = readSysctls(f.value)
 		}
+
 		if text != "{}" && text != `{"type":"Unconfined"}` {
 			s.Other = append(s.Other, name)
 			if r.whole && (name != "seccompProfile" || s.Seccomp == "") && (name != "sysctls" || s.Sysctls == nil) {
@@ -156,9 +167,11 @@ func readSysctls(value any) map[string]string {
 			all[name] = text
 		}
 	}
+
 	if len(all) == 0 || len(all) != len(list) {
 		return nil
 	}
+
 	return all
 }
 
@@ -173,6 +186,7 @@ func readSeccompProfile(value any) string {
 	case len(profile) == 2 && kind == "Localhost" && path != "":
 		return "Localhost/" + path
 	}
+
 	return ""
 }
 
@@ -228,9 +242,11 @@ func (r containerReader) readReadOnlyClaims(spec, container jsonObject, template
 			reads[claim] = reads[claim] || onlyRead[name]
 		}
 	}
+
 	for _, c := range templates {
 		claimOf[c.Name] = c.Name
 	}
+
 	mounts, _ := container.fields["volumeMounts"].([]any)
 	for _, element := range mounts {
 		mount, _ := element.(map[string]any)
@@ -241,6 +257,7 @@ func (r containerReader) readReadOnlyClaims(spec, container jsonObject, template
 			writes[claimOf[name]] = true
 		}
 	}
+
 	for _, claim := range slices.Sorted(maps.Keys(reads)) {
 		if claim != "" && reads[claim] && !writes[claim] {
 			r.into.Security.ReadOnlyClaims = append(r.into.Security.ReadOnlyClaims, claim)
@@ -262,15 +279,18 @@ func (r Revision) Guards() []string {
 	if r.Manifest == nil || len(manifest.Decode(r.Manifest, &template)) > 0 {
 		return nil
 	}
+
 	reader := podReader{
 		&manifestReader{validator: newValidator("Manifest", "")},
 		&Pod{Annotations: r.Pod.Annotations},
 		"",
 	}
+
 	spec, first := reader.openObject("spec", template["spec"]), containerReader{podReader: reader, into: new(Container)}
 	if containers, _ := spec.fields["containers"].([]any); len(containers) > 0 {
 		first.object.fields, _ = containers[0].(map[string]any)
 	}
+
 	first.readSecurity(spec, nil)
 	return first.into.Security.Guards()
 }

@@ -20,6 +20,7 @@ func ToManifest(key string, s Set) (json.RawMessage, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
 	}
+
 	ref := scheduler.ParseRef(splitSetKey(key))
 	if s.Manifest != nil { // it says more, unless Pod has been changed since
 		written := s.encodeManifest(ref, s.Manifest)
@@ -28,6 +29,7 @@ func ToManifest(key string, s Set) (json.RawMessage, error) {
 			return written, nil
 		}
 	}
+
 	return s.encodeManifest(ref, s.encodeTemplate(s.Pod.Labels)), nil
 }
 
@@ -43,6 +45,7 @@ func (s *Set) encodeTemplate(labels clusterparts.Labels) json.RawMessage {
 func (s *Set) encodeManifest(ref scheduler.PodRef, pod json.RawMessage) json.RawMessage {
 	var template, spec map[string]any
 	manifest.Decode(pod, &template) // what is no object gives an empty template
+
 	meta := pickFields(template["metadata"], "annotations")
 	template, meta["labels"] = map[string]any{"metadata": meta, "spec": template["spec"]}, s.Pod.Labels
 	switch s.Kind {
@@ -64,6 +67,7 @@ func (s *Set) encodeManifest(ref scheduler.PodRef, pod json.RawMessage) json.Raw
 		spec, meta["labels"] = s.writeRolloutSpec(), withEntry(s.Pod.Labels, LabelSet, ref.Name)
 		spec["template"], spec["selector"] = template, map[string]any{"matchLabels": map[string]any{LabelSet: ref.Name}}
 	}
+
 	var whole map[string]any
 	manifest.Decode(encodeTree(map[string]any{
 		"apiVersion": workloadVersions[string(s.effectiveKind())][0], "kind": s.effectiveKind(), "spec": spec,
@@ -122,6 +126,7 @@ func (s *Set) writeRolloutSpec() map[string]any {
 		for _, c := range s.Claims {
 			claims = append(claims, writeClaimTemplate(c))
 		}
+
 		maps.Copy(spec, map[string]any{
 			"replicas":             s.Replicas,
 			"updateStrategy":       strategy,
@@ -140,6 +145,7 @@ func (s *Set) writeRolloutSpec() map[string]any {
 			deadline = min(deadline,
 				max(cmp.Or(roundUpToSeconds(s.ProgressDeadline), max(600, 2*minReady)), minReady+1))
 		}
+
 		maps.Copy(spec, map[string]any{
 			"replicas":                s.Replicas,
 			"strategy":                strategy,
@@ -147,6 +153,7 @@ func (s *Set) writeRolloutSpec() map[string]any {
 			"progressDeadlineSeconds": deadline,
 		})
 	}
+
 	return spec
 }
 
@@ -154,6 +161,7 @@ func (s *Set) writeStrategy() map[string]any {
 	if cmp.Or(s.Strategy, RollingUpdate) != RollingUpdate {
 		return map[string]any{"type": s.Strategy}
 	}
+
 	surge, unavailable := s.MaxSurge, s.MaxUnavailable
 	if surge == 0 && unavailable == 0 && s.effectiveKind() == Deployment {
 		unavailable = Percent(25)
@@ -163,10 +171,12 @@ func (s *Set) writeStrategy() map[string]any {
 	} else if surge.isNone() && unavailable.isNone() {
 		unavailable = 1
 	}
+
 	rolling := map[string]any{"maxSurge": surge, "maxUnavailable": unavailable}
 	if s.Kind == StatefulSet {
 		rolling["maxSurge"], rolling["partition"] = nil, s.Partition
 	}
+
 	return map[string]any{"type": RollingUpdate, "rollingUpdate": rolling}
 }
 
@@ -177,6 +187,7 @@ func writeClaimTemplate(c Claim) map[string]any {
 			modes = append(modes, name)
 		}
 	}
+
 	spec := map[string]any{
 		"accessModes": modes, "storageClassName": nullIfZero(c.Class), "volumeName": nullIfZero(c.Volume),
 		"resources": map[string]any{"requests": map[string]any{"storage": scheduler.FormatQuantity("storage", c.Size)}},
@@ -187,6 +198,7 @@ func writeClaimTemplate(c Claim) map[string]any {
 	if c.Selector != "" {
 		spec["selector"], _ = clusterparts.ParseSelector(c.Selector) // it was validated
 	}
+
 	return map[string]any{"metadata": map[string]any{"name": c.Name}, "spec": spec}
 }
 
@@ -205,6 +217,7 @@ func (s *Set) writeJobSpec(template map[string]any) map[string]any {
 	if s.Completions != 0 {
 		spec["completions"] = max(s.Completions, 0)
 	}
+
 	rules := map[string][]any{}
 	for _, rule := range p.OnExit {
 		codes := map[string]any{
@@ -217,14 +230,17 @@ func (s *Set) writeJobSpec(template map[string]any) map[string]any {
 			"onExitCodes": codes,
 		})
 	}
+
 	for _, rule := range p.Success {
 		rules["successPolicy"] = append(rules["successPolicy"], map[string]any{
 			"succeededIndexes": nullIfZero(rule.Indexes),
 			"succeededCount":   nullIfZero(rule.Count),
 		})
 	}
+
 	for policy, list := range rules {
 		spec[policy] = map[string]any{"rules": list}
 	}
+
 	return spec
 }

@@ -21,10 +21,12 @@ func TestToManifestIsReadBack(t *testing.T) {
 	} {
 		want := convertText(t, manifestText(kind, spec, "", "image: a"))
 		want.Pod.Image = "b" // so its Manifest is outdated
+
 		data, err := ToManifest("default/web", want)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got := convertText(t, string(data))
 		delete(got.Pod.Labels, LabelSet)
 		got.Manifest = want.Manifest
@@ -44,10 +46,12 @@ func TestChangeByManifestChangesOnlyWhatWasEdited(t *testing.T) {
 			},
 		}}
 	}
+
 	before, err := ToManifest("web", build("first"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	edit := func(old, text string) Set {
 		s, unread, err := ChangeByManifest(build("first"), before, bytes.ReplaceAll(before, []byte(old), []byte(text)))
 		if err != nil || len(unread) > 0 {
@@ -55,6 +59,7 @@ func TestChangeByManifestChangesOnlyWhatWasEdited(t *testing.T) {
 		}
 		return s
 	}
+
 	expectSameJSON(t, "another image and variable", edit("first", "second"), build("second"))
 	if p := edit(`"-v"`, `"-q"`).Pod; strings.Join(slices.Concat(p.Command, p.Args), " ") != "web -q" {
 		t.Errorf("%q %q", p.Command, p.Args)

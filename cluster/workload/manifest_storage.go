@@ -17,6 +17,7 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 	if err != nil {
 		return StorageClass{}, nil, err
 	}
+
 	o := r.root
 	r.Object = r.kind + " " + r.name
 	o.requireFields("provisioner")
@@ -35,6 +36,7 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 	if c.isCSI() {
 		c.MountOptions = o.takeStrings("mountOptions")
 	}
+
 	for _, topology := range o.takeObjects("allowedTopologies") {
 		var term scheduler.NodeTerm
 		for _, e := range topology.takeObjects("matchLabelExpressions") {
@@ -46,10 +48,12 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 		}
 		c.Nodes = append(c.Nodes, term)
 	}
+
 	unread, err = r.finishReading(c.Validate)
 	if err != nil {
 		return StorageClass{}, nil, err
 	}
+
 	return c, unread, nil
 }
 
@@ -61,11 +65,13 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 	if err != nil {
 		return PersistentVolume{}, nil, err
 	}
+
 	spec := r.root.takeObject("spec")
 	r.Object = r.kind + " " + r.name
 	capacity := spec.takeObject("capacity")
 	capacity.requireFields("storage")
 	capacity.convertsTo("storage", "size")
+
 	for converted, name := range map[string]string{
 		"modes": "accessModes",
 		"class": "storageClassName",
@@ -74,40 +80,48 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 	} {
 		spec.convertsTo(name, converted)
 	}
+
 	v = PersistentVolume{
 		Name:   r.name,
 		Labels: r.labels,
 		Size:   capacity.takeQuantity("storage", "storage"),
 		Modes:  takeAccessModes(spec),
 	}
+
 	v.Class = classOf(r.annotations, spec.takeString("storageClassName"))
 	if v.Class == NoClass {
 		v.Class = ""
 	}
+
 	if ref := spec.takeObject("claimRef"); len(ref.fields) > 0 {
 		ref.dropFields("apiVersion", "kind", "uid", "resourceVersion")
 		v.Claim = cmp.Or(ref.takeString("namespace"), "default") + "/" + ref.takeString("name")
 	}
+
 	for _, term := range spec.takeObject("nodeAffinity").takeObject("required").takeObjects("nodeSelectorTerms") {
 		v.Nodes = append(v.Nodes, scheduler.NodeTerm{
 			Labels: takeRequirements(term, "matchExpressions"),
 			Names:  takeRequirements(term, "matchFields"),
 		})
 	}
+
 	policy := takeOneOf(spec, "persistentVolumeReclaimPolicy", "Retain", "Delete", "Recycle")
 	readPersistentSource(spec, &v)
 	if isBuiltIn(v.Driver) {
 		spec.convertsTo("nodeAffinity", "node")
 		v.Node = findOnlyNode(v.Nodes)
 	}
+
 	v.DeleteWithClaim = policy == "Delete" && v.Driver != ""
 	if !v.DeleteWithClaim && policy != "Retain" {
 		spec.markUnread("persistentVolumeReclaimPolicy")
 	}
+
 	unread, err = r.finishReading(v.Validate)
 	if err != nil {
 		return PersistentVolume{}, nil, err
 	}
+
 	return v, unread, nil
 }
 
@@ -123,6 +137,7 @@ func findOnlyNode(terms []scheduler.NodeTerm) (node string) {
 		}
 		node = t.Labels[i].Values[0]
 	}
+
 	return node
 }
 
@@ -145,9 +160,11 @@ func readPersistentSource(spec jsonObject, v *PersistentVolume) {
 			sources = append(sources, name)
 		}
 	}
+
 	known := slices.DeleteFunc([]string{"hostPath", "local", "csi"}, func(name string) bool {
 		return !spec.hasField(name)
 	})
+
 	spec.dropIfEqual("volumeMode", "Filesystem")
 	switch {
 	case len(known) > 1 || len(known)+len(sources) == 0:
@@ -166,6 +183,7 @@ func readPersistentSource(spec jsonObject, v *PersistentVolume) {
 		source.requireFields("path")
 		source.convertsTo("path", "path")
 		source.convertsTo("type", "pathType")
+
 		v.Path, v.PathType, v.Local = source.takeString("path"), "Directory", known[0] == "local"
 		if !v.Local {
 			v.PathType = source.takeString("type")
@@ -178,6 +196,7 @@ func readPersistentSource(spec jsonObject, v *PersistentVolume) {
 func readCSISource(csi jsonObject, v *PersistentVolume) {
 	csi.requireFields("driver", "volumeHandle")
 	csi.convertsTo("driver", "driver")
+
 	v.Driver, v.Handle, v.FSType = csi.takeString("driver"), csi.takeString("volumeHandle"), csi.takeString("fsType")
 	v.ReadOnly, v.Attributes = csi.takeBool("readOnly"), csi.takeStringMap("volumeAttributes")
 	for use, name := range map[string]string{

@@ -31,15 +31,18 @@ func manifestText(kind, spec, pod, container string) string {
 	join := func(fields ...string) string {
 		return "{" + strings.Join(slices.DeleteFunc(fields, func(s string) bool { return s == "" }), ", ") + "}"
 	}
+
 	version, selector, restart := "apps/v1", "selector: {matchLabels: {app: web}}", ""
 	if strings.HasSuffix(kind, "Job") {
 		version, selector, restart = "batch/v1", "", "restartPolicy: Never"
 	}
+
 	template := "template: {metadata: {labels: {app: web}}, spec: " +
 		join(restart, pod, "containers: ["+join("name: web", container)+"]") + "}"
 	if kind == "CronJob" {
 		template = "schedule: '@daily', jobTemplate: {spec: {" + template + "}}"
 	}
+
 	return fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: web}, spec: %s}",
 		version, kind, join(selector, template, spec))
 }
@@ -195,6 +198,7 @@ func TestTemplateBecomesAPod(t *testing.T) {
 			},
 		},
 	}
+
 	expectSameJSON(t, "the pod", s.Pod, want)
 	unread := []string{"spec.laterField"}
 	for path := range strings.FieldsSeq(`containers[0].env[4].valueFrom containers[0].laterField containers[0].securityContext
@@ -202,6 +206,7 @@ func TestTemplateBecomesAPod(t *testing.T) {
 		volumes[1].persistentVolumeClaim.readOnly`) {
 		unread = append(unread, "spec.template.spec."+path)
 	}
+
 	expectSameJSON(t, "unread", s.Unread, unread)
 	n := strings.Count(string(s.Manifest), "laterField")
 	if n != 2 || !strings.Contains(string(s.Manifest), `"emptyDir":{}`) {
@@ -214,11 +219,13 @@ func TestOnlyTheMeaningOfATemplateCounts(t *testing.T) {
 		s := convertText(t, manifestText("Deployment", "", pod, container))
 		return s.templateHash()
 	}
+
 	plain := hashOf("", "image: web:1, resources: {limits: {cpu: 500m, memory: 1Gi}}")
 	if hashOf("volumes: [], affinity: null, hostNetwork: false",
 		"resources: {limits: {memory: 1024Mi, cpu: 0.5}, requests: {}}, image: web:1") != plain {
 		t.Error("another spelling gives another template")
 	}
+
 	for _, change := range []string{"imagePullPolicy: Always", "laterField: {}", "tty: true"} {
 		if hashOf("", "image: web:1, resources: {limits: {cpu: 500m, memory: 1Gi}}, "+change) == plain {
 			t.Errorf("%s gives the same template", change)
@@ -299,10 +306,12 @@ func TestExportedManifestsNameNoNoise(t *testing.T) {
 	if written.Unread != nil || written.Pod.Labels["job-name"] != "web" {
 		t.Errorf("unread %q, labels %v", written.Unread, written.Pod.Labels)
 	}
+
 	p, unread, err := PodFromManifest(yamlToJSON(t, exportedPod))
 	if err != nil || unread != nil {
 		t.Errorf("unread %q, %v", unread, err)
 	}
+
 	expectSameJSON(t, "the pod", p, Pod{
 		Namespace: "shop",
 		Name:      "db-0",
@@ -394,6 +403,7 @@ func TestAutoscalerBecomesAutoscale(t *testing.T) {
 	if err != nil || a.target != "Deployment/default/web" {
 		t.Fatal(a.target, err)
 	}
+
 	s := a.applyToSet(Set{Pod: Pod{Requests: map[string]int64{"cpu": 500}}})
 	expectSameJSON(t, "autoscale", s.Autoscale, Autoscale{
 		Max: 9,
@@ -406,6 +416,7 @@ func TestAutoscalerBecomesAutoscale(t *testing.T) {
 		Up:   ScalingRules{Tolerance: -1, Strictest: true, Rates: []ScalingRate{{Percent(50), time.Minute}}},
 		Down: ScalingRules{Window: -1, Disabled: true},
 	})
+
 	expectSameJSON(t, "unread", s.Unread, []string{
 		"HorizontalPodAutoscaler/default/web: spec.metrics[4].external.metric.selector",
 		"HorizontalPodAutoscaler/default/web: the utilization of memory, which the pods do not request",
@@ -437,6 +448,7 @@ func replaceOneField(data []byte, n, choice int) []byte {
 	if n == 0 || manifest.Decode(data, &doc) != nil {
 		return data
 	}
+
 	odd := []any{
 		nil, "", "x", -1, 0, 1.5, int64(1) << 62, true, []any{nil}, []any{1}, []any{map[string]any{}}, map[string]any{},
 		map[string]any{"a": 1},
@@ -447,6 +459,7 @@ func replaceOneField(data []byte, n, choice int) []byte {
 		for _, element := range list {
 			visit(element)
 		}
+
 		fields, _ := value.(map[string]any)
 		for _, name := range slices.Sorted(maps.Keys(fields)) {
 			n--
@@ -456,6 +469,7 @@ func replaceOneField(data []byte, n, choice int) []byte {
 			visit(fields[name])
 		}
 	}
+
 	visit(doc)
 	return encodeTree(doc)
 }
@@ -477,6 +491,7 @@ func FuzzManifests(f *testing.F) {
 		f.Add([]byte(yamlToJSON(f, text)), uint8(0), uint8(0))
 		f.Add([]byte(yamlToJSON(f, text)), uint8(9), uint8(1))
 	}
+
 	f.Fuzz(func(t *testing.T, data []byte, field, value uint8) {
 		data = replaceOneField(data, int(field), int(value))
 		expectValid := func(err error, validate func() error) {
@@ -485,27 +500,32 @@ func FuzzManifests(f *testing.F) {
 				t.Fatal(err, validate())
 			}
 		}
+
 		p, _, err := PodFromManifest(data)
 		expectValid(err, p.Validate)
 		c, _, err := ClaimFromManifest(data)
 		expectValid(err, c.Validate)
 		b, _, err := BudgetFromManifest(data)
 		expectValid(err, b.Validate)
+
 		a, err := decodeAutoscaler(data)
 		expectValid(err, func() error {
 			v := newValidator(autoscalerKind, "")
 			v.checkAutoscale(&a.Autoscale)
 			return v.Err()
 		})
+
 		s, err := FromManifest(data)
 		expectValid(err, s.Validate)
 		if err != nil {
 			return
 		}
+
 		restored, err := restoreTemplate(data, data)
 		if again, _ := FromManifest(restored); err != nil || !reflect.DeepEqual(again, s) {
 			t.Fatalf("%v: %+v, at first %+v", err, again, s)
 		}
+
 		var template map[string]any
 		manifest.Decode(s.Manifest, &template)
 		before := encodeTree(template)

@@ -46,6 +46,7 @@ func (r podReader) readVolume(o jsonObject) {
 	at := fmt.Sprintf("%svolumes[%d]", r.prefix, len(r.pod.Volumes))
 	r.pathsOfConvertedField[at] = o.path
 	o.convertsTo("name", at+".name")
+
 	v := &Volume{Name: o.takeString("name")}
 	files := volumeReader{podReader{r.manifestReader, r.pod, at + "."}, v}
 	switch kind, source := o.takeUnion("persistentVolumeClaim", "emptyDir", "hostPath", "configMap", "secret",
@@ -77,6 +78,7 @@ func (r podReader) readVolume(o jsonObject) {
 	default: // with no kind at all it is an emptyDir
 		v.Other = strings.Join(slices.Sorted(maps.Keys(o.fields)), ", ")
 	}
+
 	r.pod.Volumes = append(r.pod.Volumes, *v)
 }
 
@@ -116,6 +118,7 @@ func (r volumeReader) readFiles(kind string, source jsonObject, nameField string
 		r.pathsOfConvertedField[fmt.Sprintf("%sfiles[%d]", r.prefix, len(r.into.Files))] = o.path
 		r.into.Files = append(r.into.Files, s)
 	}
+
 	all, items := FileSource{Mode: mode}, source.takeObjects("items")
 	if kind != "downwardAPI" {
 		all.ConfigMap, all.Secret, all.Optional = readReference(source, nameField, kind == "secret")
@@ -123,9 +126,11 @@ func (r volumeReader) readFiles(kind string, source jsonObject, nameField string
 			add(source, all)
 		}
 	}
+
 	for _, item := range items {
 		s := all
 		item.requireFields("path")
+
 		s.Path, s.Mode = item.takeString("path"), takeMode(item, "mode", mode)
 		if kind != "downwardAPI" {
 			item.requireFields("key")
@@ -139,6 +144,7 @@ func (r volumeReader) readFiles(kind string, source jsonObject, nameField string
 				ref.markUnread("containerName")
 			}
 		}
+
 		add(item, s)
 	}
 }
@@ -154,11 +160,13 @@ func (r containerReader) readMounts() {
 		} {
 			o.convertsTo(field, fmt.Sprintf("%smounts[%d].%s", r.prefix, i, converted))
 		}
+
 		o.dropIfEqual("mountPropagation", "None")
 		o.dropIfEqual("recursiveReadOnly", "Disabled")
 		if o.hasField("recursiveReadOnly") && o.fields["recursiveReadOnly"] != "IfPossible" {
 			r.into.Security.Other = append(r.into.Security.Other, "recursiveReadOnly")
 		}
+
 		r.into.Mounts = append(r.into.Mounts, Mount{
 			Volume:      o.takeString("name"),
 			Path:        o.takeString("mountPath"),

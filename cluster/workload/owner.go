@@ -65,6 +65,7 @@ func (o Owner[T]) convertRow(rowKey string, row T) (s Set, err error) {
 			err = fmt.Errorf("workload: a function of the Owner panicked on %s%s: %v", o.Prefix, rowKey, p)
 		}
 	}()
+
 	if strings.Contains(rowKey, "|") { // it separates the parts of the keys of revisions
 		return Set{}, fieldError("Row", o.Prefix+rowKey, "key", "must not contain |")
 	}
@@ -73,6 +74,7 @@ func (o Owner[T]) convertRow(rowKey string, row T) (s Set, err error) {
 			return Set{}, err
 		}
 	}
+
 	s, err = o.Set(row)
 	if err != nil {
 		return Set{}, err
@@ -80,9 +82,11 @@ func (o Owner[T]) convertRow(rowKey string, row T) (s Set, err error) {
 	if s.Owner != "" && o.Prefix != setPrefix {
 		return Set{}, fieldError("Row", o.Prefix+rowKey, "owner", "applies only to the rows of Tables.Sets")
 	}
+
 	if err := validateSet(splitSetKey(rowKey), &s); err != nil || o.Services == nil && o.Routes == nil {
 		return s, err
 	}
+
 	var services []clusterparts.Service
 	var routes []Route
 	if o.Services != nil {
@@ -91,6 +95,7 @@ func (o Owner[T]) convertRow(rowKey string, row T) (s Set, err error) {
 	if o.Routes != nil {
 		routes = o.Routes(row)
 	}
+
 	s.exposure, err = newExposure(splitSetKey(rowKey), services, routes)
 	return s, err
 }
@@ -100,14 +105,17 @@ func (o Owner[T]) checkAmong(v *validator, path string, taken []string) string {
 	if o.Set == nil {
 		v.Add(path+"Set", "is required")
 	}
+
 	overlaps := func(other string) bool {
 		return strings.HasPrefix(o.Prefix, other) || strings.HasPrefix(other, o.Prefix)
 	}
+
 	if !strings.HasSuffix(o.Prefix, "/") {
 		v.Addf(path+"Prefix", "is %q; must end in a slash", o.Prefix)
 	} else if i := slices.IndexFunc(taken, overlaps); i >= 0 {
 		v.Addf(path+"Prefix", "is %q; must not overlap with %q", o.Prefix, taken[i])
 	}
+
 	return o.Prefix
 }
 
@@ -134,6 +142,7 @@ func (o Owner[T]) admitRow(tx *raftstore.Tx, key string, old, row *T) error {
 		}
 		return admitAutoscaler(tx, key, *row)
 	}
+
 	var before *Set
 	if old != nil {
 		if s, err := o.convertRow(key, *old); err == nil {
@@ -143,10 +152,12 @@ func (o Owner[T]) admitRow(tx *raftstore.Tx, key string, old, row *T) error {
 	if row == nil {
 		return admitDeletion(tx, o.Prefix, key, before)
 	}
+
 	set, err := o.convertRow(key, *row)
 	if err != nil {
 		return err
 	}
+
 	return admitSet(tx, o.Prefix, key, before, &set, *row)
 }
 
@@ -165,15 +176,18 @@ func admitSet(tx *raftstore.Tx, prefix, key string, before, set *Set, row any) e
 			v.checkNewOwner(tx, before.asDependent(), set.asDependent())
 		}
 	}
+
 	v.checkUnits(before.listDurations(), set.listDurations())
 	for _, f := range set.nearMisses() {
 		if !slices.Contains(before.nearMisses(), f) { // a stored row can still be scaled, or put again
 			v.Add(f.Path, f.Reason)
 		}
 	}
+
 	if err := v.Err(); err != nil || !before.DeleteClaimsWithSet || set.DeleteClaimsWithSet {
 		return err
 	}
+
 	_, err := disownClaimsTx(tx, prefix, key) // the controller does the rest
 	return err
 }

@@ -19,14 +19,17 @@ func (c *ownerController) nameAsTarget(ctx context.Context, m *managedSet) strin
 	if c.prefix == manifestPrefix {
 		return m.key
 	}
+
 	kind := m.set.effectiveKind()
 	if c.prefix != setPrefix || m.set.Autoscale != nil || kind != Deployment && kind != StatefulSet {
 		return ""
 	}
+
 	target := string(kind) + "/" + m.key
 	if _, err := c.Store.Get(ctx, manifestPrefix+target, raftstore.Local()); err == nil {
 		return m.key // which no autoscaler names, so it keeps the number that one has left
 	}
+
 	return target
 }
 
@@ -36,12 +39,14 @@ func findTarget(get func(key string) (raftstore.KV, error), target string) (raft
 	if !errors.Is(missing, raftstore.ErrNotFound) {
 		return row, missing
 	}
+
 	var s struct{ Kind Kind }
 	row, err := get(setPrefix + splitSetKey(target))
 	if err == nil && (json.Unmarshal(row.Value, &s) != nil ||
 		!strings.HasPrefix(target, string(cmp.Or(s.Kind, Deployment))+"/")) {
 		return raftstore.KV{}, missing
 	}
+
 	return row, err
 }
 
@@ -57,16 +62,19 @@ func (c *ownerController) findOwnAutoscaler(
 	if rows := c.autoscalers.By("target", target); len(rows) > 0 {
 		return rows[0].Value.key, "", nil
 	}
+
 	key = m.status.Memory.Autoscaler
 	if key == "" {
 		return "", "", nil
 	}
+
 	last, exists := c.autoscalers.Get(strings.TrimPrefix(key, autoscalerKind+"/"))
 	if exists {
 		if _, err := findLocalTarget(ctx, c.Store, last.Value.target); err != nil {
 			return key, "while " + key + " has no target", ignoreNotFound(err)
 		}
 	}
+
 	switch written := m.isRewritten(); {
 	case written && c.changesReplicas(ctx, m):
 	case exists && m.set.DeleteClaimsOnScaleDown: // each later Apply of the same text would repeat a slip
@@ -79,6 +87,7 @@ func (c *ownerController) findOwnAutoscaler(
 			return key, untilApplied, ctx.Err()
 		}
 	}
+
 	return "", "", nil
 }
 
@@ -114,6 +123,7 @@ func (m *managedSet) keepScaledReplicas(s Set, until string) Set {
 	if !slipped {
 		until = untilApplied
 	}
+
 	s.Replicas = m.status.Replicas
 	s.Unread = append(slices.Clip(s.Unread), fmt.Sprintf("spec.replicas: the %d of an autoscaler stay %s",
 		s.Replicas, until))
@@ -128,10 +138,12 @@ func checkNewTarget(tx *raftstore.Tx, a autoscaler) error {
 	if invalid != nil || before.target == a.target {
 		return nil //nolint:nilerr // it is new
 	}
+
 	row, err := findTarget(tx.Get, a.target)
 	if err != nil {
 		return ignoreNotFound(err)
 	}
+
 	_, status := readStatusTx(tx, row.Key)
 	s, invalid := FromManifest(row.Value)
 	if strings.HasPrefix(row.Key, setPrefix) {
@@ -140,6 +152,7 @@ func checkNewTarget(tx *raftstore.Tx, a autoscaler) error {
 	if invalid != nil || !s.DeleteClaimsOnScaleDown || status.Replicas <= a.Min || status.Memory.Autoscaler == a.key {
 		return nil //nolint:nilerr // no claim is at stake
 	}
+
 	return fieldError(autoscalerKind, a.key, "spec.scaleTargetRef", fmt.Sprintf(
 		"changes from %s to %s, whose claims it could delete; if that is meant, delete the autoscaler first",
 		before.target, a.target))
@@ -151,12 +164,14 @@ func (t *ownedRows) checkScaledReplicas(ctx context.Context, key string) error {
 	if err != nil || status.Observed != row.Mod || !status.Memory.Evaluated.IsZero() {
 		return err
 	}
+
 	s, invalid := t.decode(key, row.Value)
 	if invalid == nil && s.DeleteClaimsOnScaleDown && !s.omitsReplicas() && s.Replicas < status.Replicas {
 		return fieldError(string(s.Kind), key, "spec.replicas", fmt.Sprintf(
 			"is %d, and an autoscaler has left %d; apply the number that you want first, or the rollback would delete claims",
 			s.Replicas, status.Replicas))
 	}
+
 	return nil
 }
 
@@ -168,10 +183,12 @@ func judgeAutoscaler(ctx context.Context, store table.Store, row raftstore.KV) (
 		s.Kind, s.State, s.Message = autoscalerKind, Invalid, invalid.Error()
 		return s, nil //nolint:nilerr // the status has it
 	}
+
 	_, err := findLocalTarget(ctx, store, a.target)
 	if errors.Is(err, raftstore.ErrNotFound) {
 		s.Kind, s.State, s.Message, err = autoscalerKind, Stalled, "its target "+a.target+" does not exist", nil
 	}
+
 	return s, err
 }
 
@@ -181,6 +198,7 @@ func (c *ownerController) reconcileAutoscaler(ctx context.Context, key string) e
 	if err != nil {
 		return c.dropReport(ctx, c.prefix+key, err) // the garbage collector deletes the status
 	}
+
 	s, err := judgeAutoscaler(ctx, c.Store, row)
 	if err == nil {
 		err = c.reportAutoscaler(ctx, row, s)
@@ -188,6 +206,7 @@ func (c *ownerController) reconcileAutoscaler(ctx context.Context, key string) e
 	if err != nil {
 		return err
 	}
+
 	statuses := Statuses(c.Store)
 	switch stored, missing := statuses.Get(ctx, row.Key, raftstore.Local()); {
 	case s.State != Complete && !sameStatus(s, stored.Value):
@@ -195,6 +214,7 @@ func (c *ownerController) reconcileAutoscaler(ctx context.Context, key string) e
 	case s.State == Complete && missing == nil:
 		_, err = statuses.Delete(ctx, row.Key, c.Fenced())
 	}
+
 	return err
 }
 
@@ -208,13 +228,16 @@ func (c *ownerController) watchScaledRows(rows *table.Cache[struct{}]) func(cont
 			if ev.Op != clusterparts.Put && ev.Op != clusterparts.Delete {
 				continue
 			}
+
 			if err := c.autoscalers.WaitRevision(ctx, c.Store.Revision()); err != nil {
 				return err
 			}
+
 			for _, a := range c.autoscalers.By("target", ev.Key) {
 				due(a.Value.key)
 			}
 		}
+
 		return clusterparts.ErrWatchEnded
 	}
 }

@@ -22,20 +22,24 @@ func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet
 	if m.set.Kind != StatefulSet || m.claimsAt == m.row.Mod {
 		return nil
 	}
+
 	from, to, find := dependent{m.owner, m.row.Create}, dependent{}, c.findOwnedClaims
 	if owns {
 		from, to, find = to, from, c.findClaimsByName
 	}
+
 	keys, err := find(ctx, m)
 	if err != nil {
 		return err
 	}
+
 	changeOwner := func(claim *Claim) error { //nolint:unparam // the form that UpdateTx takes
 		if claim.asDependent() == from {
 			claim.Owner, claim.OwnerCreated = to.owner, to.created
 		}
 		return nil
 	}
+
 	for batch := range slices.Chunk(keys, maxPodsPerWrite) {
 		_, err := c.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
 			if kv, err := tx.Get(m.owner); err != nil || kv.Mod != m.row.Mod { // a Put may have disowned them
@@ -46,10 +50,12 @@ func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet
 			}
 			return err
 		}, c.Fenced())
+
 		if err != nil {
 			return err
 		}
 	}
+
 	m.claimsAt = m.row.Mod
 	return nil
 }
@@ -90,10 +96,12 @@ func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (
 			}
 		}
 	}
+
 	slices.Sort(keys)
 	if len(keys) == 0 {
 		return nil, nil
 	}
+
 	for _, row := range c.PodCache.All() {
 		if p := row.Value; p.Origin.Kind == StatefulSet && p.Owner != m.owner {
 			for _, name := range p.Claims {
@@ -103,6 +111,7 @@ func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (
 			}
 		}
 	}
+
 	return keys, nil
 }
 
@@ -116,15 +125,18 @@ func disownClaimsTx(tx *raftstore.Tx, prefix, key string) (all bool, err error) 
 			c.OwnerCreated == 0 {
 			continue
 		}
+
 		done++
 		if done > maxPodsPerWrite {
 			return false, nil
 		}
+
 		disown := func(c *Claim) error { c.Owner, c.OwnerCreated = "", 0; return nil }
 		if err := claims.UpdateTx(tx, kv.Key[len(claimPrefix):], disown); err != nil {
 			return false, err
 		}
 	}
+
 	return true, nil
 }
 
@@ -133,14 +145,17 @@ func admitDeletion(tx *raftstore.Tx, prefix, key string, s *Set) error {
 	if s == nil || s.Kind != StatefulSet || s.DeleteClaimsWithSet {
 		return nil
 	}
+
 	if row, status := readStatusTx(tx, prefix+key); status.Observed == row.Mod {
 		return nil
 	}
+
 	all, err := disownClaimsTx(tx, prefix, key)
 	if err == nil && !all {
 		err = fmt.Errorf("workload: %s still owns claims that it is to leave; try again in a moment: %w",
 			key, raftstore.ErrConflict)
 	}
+
 	return err
 }
 

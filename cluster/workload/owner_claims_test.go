@@ -44,6 +44,7 @@ func TestClaimsOfAStatefulSetCannotChange(t *testing.T) {
 		set := database(1)
 		l.check(l.Sets.Put(l.Context(), "default/db", set))
 		l.put("StatefulSet", claimTemplateText, "web:1")
+
 		for _, set.Claims = range [][]Claim{
 			nil,
 			{{Name: "data", Shared: true}},
@@ -52,6 +53,7 @@ func TestClaimsOfAStatefulSetCannotChange(t *testing.T) {
 		} {
 			l.refusedAt("claims")(l.Sets.Put(l.Context(), "default/db", set))
 		}
+
 		l.refusedAt("spec.volumeClaimTemplates")(l.Manifests.Put(l.Context(), databaseKey,
 			yamlToJSON(l, unreadManifest("StatefulSet", "", "web:1"))))
 
@@ -70,6 +72,7 @@ func TestClaimsStayOnceTheSetIsToLeaveThem(t *testing.T) {
 			set.DeleteClaimsWithSet = true
 			created, err := l.Sets.Put(l.Context(), "default/db", set)
 			l.check(nil, err)
+
 			l.check(l.store.Update(l.Context(), func(tx *raftstore.Tx) (err error) {
 				for i := range claims {
 					err = errors.Join(err, l.Claims.PutTx(tx, fmt.Sprint("default/data-db-", i), Claim{
@@ -79,11 +82,13 @@ func TestClaimsStayOnceTheSetIsToLeaveThem(t *testing.T) {
 				}
 				return err
 			}))
+
 			l.check(l.Sets.Put(l.Context(), "default/db", database(0)))
 			_, err = l.Sets.Delete(l.Context(), "default/db") // no controller has run
 			if errors.Is(err, raftstore.ErrConflict) != (claims > 2) {
 				l.Fatal(err)
 			}
+
 			l.leadWith(FromManifest)
 			l.settle()
 			l.check(l.Sets.Delete(l.Context(), "default/db"))
@@ -115,6 +120,7 @@ func TestANewSetGetsNoClaimThatIsAboutToBeDeleted(t *testing.T) {
 		c.PodCache, err = l.Pods.OpenCache(l.Context())
 		l.check(nil, err)
 		defer c.PodCache.Close()
+
 		m := &managedSet{owner: setPrefix + "default/db", row: raftstore.KV{Create: 9}, set: set}
 		changes, err := Plan(Input{Key: "default/db", Owner: m.owner, Created: 9, Set: set, Now: time.Now()})
 		c.dropBlockedPods(l.Context(), m, &changes)
@@ -132,14 +138,17 @@ func TestSlipsThatWouldDeleteClaimsAreRefused(t *testing.T) {
 		set.Autoscale = &Autoscale{Min: 2, Max: 3, Targets: []Target{{Metric: "m", PerPod: 1}}}
 		l.check(l.Sets.Put(l.Context(), "default/db", set))
 		l.expectPodsAndClaims("the start", 2)
+
 		update := func(change func(*Set)) (raftstore.Revision, error) {
 			return l.Sets.Update(l.Context(), "default/db", func(s *Set) error { change(s); return nil })
 		}
+
 		l.refusedAt("replicas")(update(func(s *Set) { s.Autoscale = nil }))
 		l.refusedAt("owner")(update(func(s *Set) { s.Owner = "/slip" }))
 		l.refusedAt("owner")(l.Claims.Put(l.Context(), "default/data-db-0", Claim{Owner: "/slip"}))
 		l.expectPodsAndClaims("the slips", 2)
 	})
+
 	inUpgradeLab(t, "rollback", "/apps/", func(l *upgradeLab) {
 		const spec = "persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}, " + claimTemplateText
 		l.leadWith(FromManifest)

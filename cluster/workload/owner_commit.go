@@ -34,6 +34,7 @@ func (c *ownerController) commitChanges(
 ) (time.Duration, error) {
 	c.dropBlockedPods(ctx, m, &changes)
 	s := &changes.Status
+
 	s.Created, s.Observed, s.Puts = m.row.Create, m.row.Mod, m.row.Version
 	if m.invalid != nil {
 		s.State, s.Message = Invalid, m.invalid.Error()
@@ -41,6 +42,7 @@ func (c *ownerController) commitChanges(
 	if s.State != m.status.State {
 		s.Changed = time.Now().UTC()
 	}
+
 	acts := changes.Expired ||
 		len(changes.Create)+len(changes.Delete)+len(changes.CreateJobs)+len(changes.DeleteJobs)+len(expiredReadings) > 0
 	if !acts && sameStatus(withoutCounts(*s), withoutCounts(m.stored)) {
@@ -52,6 +54,7 @@ func (c *ownerController) commitChanges(
 			return soonerOf(changes.Again, wait), nil
 		}
 	}
+
 	rev, err := c.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		if kv, err := tx.Get(m.owner); err != nil || kv.Mod != m.row.Mod || missesCancellationTx(tx, m.owner, s) {
 			return errOutdated
@@ -62,13 +65,16 @@ func (c *ownerController) commitChanges(
 		return errors.Join(c.writeStatusTx(tx, m, s), c.writePodsTx(tx, &changes), c.writeOtherRowsTx(tx, m, &changes),
 			c.writeJobsTx(tx, m, &changes))
 	}, c.Fenced())
+
 	if err != nil {
 		return 0, err
 	}
+
 	m.status, m.stored, m.storedAt, m.inherited = *s, *s, time.Now(), false
 	if !acts {
 		return changes.Again, nil
 	}
+
 	// The next plan must see what this one did, or it would do it again.
 	c.mu.Lock()
 	for _, pods := range [][]Pod{changes.Create, changes.Delete} {
@@ -77,6 +83,7 @@ func (c *ownerController) commitChanges(
 		}
 	}
 	c.mu.Unlock()
+
 	return changes.Again, c.PodCache.WaitRevision(ctx, rev)
 }
 
@@ -87,14 +94,17 @@ func (c *ownerController) dropBlockedPods(ctx context.Context, m *managedSet, ch
 	if len(changes.Create) > 0 && m.set.Pod.AtMostOne {
 		predecessor = c.findPredecessor(m)
 	}
+
 	changes.Create = slices.DeleteFunc(changes.Create, func(p Pod) bool {
 		reason := ""
 		if predecessor != "" {
 			reason = "waits for " + predecessor + ", of an earlier set with this name"
 		}
+
 		if row, taken := c.PodCache.Get(p.Key()); taken && !m.ownsPod(row.Value) {
 			reason = "the name " + p.Key() + " is taken by another pod"
 		}
+
 		for _, name := range p.Claims {
 			row, err := c.Claims.Get(ctx, p.Namespace+"/"+name, raftstore.Local())
 			// That of an earlier row with this key is about to be, and what a pod wrote into it would be lost.
@@ -103,12 +113,14 @@ func (c *ownerController) dropBlockedPods(ctx context.Context, m *managedSet, ch
 				reason = "the claim " + row.Key + " is being deleted"
 			}
 		}
+
 		if reason != "" {
 			changes.Status.Message, changes.Again = reason, soonerOf(changes.Again, blockedRetry)
 			changes.CreateClaims = slices.DeleteFunc(changes.CreateClaims, func(c Claim) bool {
 				return slices.Contains(p.Claims, c.Name)
 			})
 		}
+
 		return reason != ""
 	})
 }
@@ -118,11 +130,13 @@ func (c *ownerController) findPredecessor(m *managedSet) string {
 	if m.alone {
 		return ""
 	}
+
 	for _, row := range c.PodCache.By(ByOwner, m.owner) {
 		if p := row.Value; p.Origin.Kind != "" && !m.ownsPod(p) && !p.Finished() {
 			return row.Key
 		}
 	}
+
 	m.alone = true
 	return ""
 }
@@ -159,6 +173,7 @@ func (c *ownerController) writeStatusTx(tx *raftstore.Tx, m *managedSet, s *Stat
 			tx.Delete(revisionKey(m.owner, old.Hash))
 		}
 	}
+
 	if m.planner != nil && hasNewestTemplate(*s, m.planner.hash) &&
 		(m.stored.Observed != s.Observed || !hasNewestTemplate(m.stored, m.planner.hash)) {
 		newest := s.Templates[len(s.Templates)-1]
@@ -172,12 +187,15 @@ func (c *ownerController) writeStatusTx(tx *raftstore.Tx, m *managedSet, s *Stat
 		if err != nil {
 			return err
 		}
+
 		tx.Put(revisionKey(m.owner, newest.Hash), data)
 	}
+
 	data, err := json.Marshal(s)
 	if err == nil {
 		tx.Put(statusPrefix+m.owner, data)
 	}
+
 	return err
 }
 
@@ -187,6 +205,7 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		if _, err := tx.Get(podPrefix + p.Key()); err == nil {
 			return fmt.Errorf("workload: creating pod %s: %w", p.Key(), raftstore.ErrConflict)
 		}
+
 		p.Status.Serial = tx.Revision()
 		row, err := json.Marshal(p)
 		if i == 0 && err == nil { // the others have nothing more that could fail to decode
@@ -195,17 +214,21 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		if err != nil {
 			return fmt.Errorf("workload: creating pod %s: %w", p.Key(), err)
 		}
+
 		tx.Put(podPrefix+p.Key(), row)
 	}
+
 	why := "its Job has failed"
 	if changes.Status.Cancelled {
 		why = "its Job was cancelled"
 	}
+
 	for _, p := range changes.Delete {
 		row, err := c.Pods.raw.GetTx(tx, p.Key())
 		if err != nil || row.Value.Origin != p.Origin || row.Value.Finished() != p.Finished() {
 			return errOutdated
 		}
+
 		// A node of an earlier version takes Fail for Move. So a pod that has not begun is deleted, or it might be
 		// placed again and again.
 		s := row.Value.Status
@@ -215,10 +238,12 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		} else {
 			err = c.Pods.discardTx(tx, p.Key())
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -229,11 +254,14 @@ func (c *ownerController) writeOtherRowsTx(tx *raftstore.Tx, m *managedSet, chan
 			err = errors.Join(err, c.Claims.PutTx(tx, claim.Key(), claim))
 		}
 	}
+
 	for _, name := range changes.DeleteClaims {
 		err = errors.Join(err, c.Claims.DeleteTx(tx, namespace+name))
 	}
+
 	if changes.Expired {
 		tx.Delete(m.owner)
 	}
+
 	return err
 }

@@ -35,6 +35,7 @@ func (v *validator) checkRollOn(names []string) {
 		v.Addf("rollOn", "has %d names; must have at most %d", len(names), maxRollOn)
 		return
 	}
+
 	for i, text := range names {
 		kind, name, _ := strings.Cut(text, "/")
 		if kind != "ConfigMap" && kind != "Secret" || name != "*" && manifest.DNSSubdomain(name) != "" {
@@ -64,6 +65,7 @@ func readReloaderAnnotations(annotations map[string]string, prefix string) (roll
 		if isTrue(domain+"auto") || isTrue(typed+"auto") {
 			rollOn = append(rollOn, kind+"/*")
 		}
+
 		for name := range strings.SplitSeq(annotations[typed+"reload"], ",") {
 			name = strings.TrimSpace(name)
 			switch {
@@ -75,6 +77,7 @@ func readReloaderAnnotations(annotations map[string]string, prefix string) (roll
 			}
 		}
 	}
+
 	for key := range annotations {
 		if strings.Contains(key, domain) && !strings.HasSuffix(key, "/auto") &&
 			!strings.HasSuffix(key, domain+"reload") ||
@@ -82,6 +85,7 @@ func readReloaderAnnotations(annotations map[string]string, prefix string) (roll
 			unread = append(unread, prefix+key)
 		}
 	}
+
 	return rollOn, unread
 }
 
@@ -96,6 +100,7 @@ func newConfigVersions(store *raftstore.Store, prefix string) *table.Table[strin
 			Data, Binary json.RawMessage
 			Status       struct{ Version string }
 		}
+
 		switch err := json.Unmarshal(data, &row); {
 		case err != nil || row.Annotations[reloaderIgnore] == "true":
 			return err
@@ -106,8 +111,10 @@ func newConfigVersions(store *raftstore.Store, prefix string) *table.Table[strin
 			_, _ = json.Unmarshal(row.Data, &values[0]), json.Unmarshal(row.Binary, &values[1])
 			*version = shortHash(encodeTree(values), 16)
 		}
+
 		return nil
 	}
+
 	return t
 }
 
@@ -121,27 +128,32 @@ func (s *Set) listConfigSources() (optional map[string]bool) {
 			}
 		}
 	}
+
 	for _, c := range s.Pod.AllContainers() {
 		for _, from := range c.EnvFrom {
 			add(from.ConfigMap, from.Secret, from.Optional)
 		}
 	}
+
 	for _, v := range s.Pod.Volumes {
 		for _, from := range v.Files {
 			add(from.ConfigMap, from.Secret, from.Optional)
 		}
 	}
+
 	optional = map[string]bool{}
 	for _, name := range s.RollOn {
 		if !strings.HasSuffix(name, "/*") {
 			optional[name] = true
 		}
 	}
+
 	for name, isOptional := range used {
 		if optional[name] || slices.Contains(s.RollOn, path.Dir(name)+"/*") {
 			optional[name] = isOptional
 		}
 	}
+
 	return optional
 }
 
@@ -161,13 +173,16 @@ func (c *ownerController) watchConfig(versions *table.Cache[string]) func(contex
 			if ev.Op != clusterparts.Put {
 				continue
 			}
+
 			c.mu.Lock()
 			keys := slices.Collect(maps.Keys(c.rollingOn[path.Dir(ev.Key)]))
 			c.mu.Unlock()
+
 			for _, key := range keys {
 				due(key)
 			}
 		}
+
 		return clusterparts.ErrWatchEnded
 	}
 }
@@ -179,21 +194,25 @@ func (c *ownerController) followConfig(ctx context.Context, m *managedSet) error
 	if len(m.set.RollOn) == 0 && !m.followsConfig && memory.Config == nil {
 		return nil
 	}
+
 	c.mu.Lock()
 	m.followsConfig = len(m.set.RollOn) > 0
 	c.rollingOn.setEntry(namespace, m.key, m.followsConfig)
 	c.mu.Unlock()
+
 	// An Apply that changes the row and its configuration is to make one rollout.
 	err := errors.Join(c.configMaps.WaitRevision(ctx, m.row.Mod), c.secrets.WaitRevision(ctx, m.row.Mod))
 	if err != nil {
 		return err
 	}
+
 	versions, changed := map[string]string{}, false
 	for source, optional := range m.set.listConfigSources() {
 		cache, before := c.secrets, memory.Config[source]
 		if path.Dir(source) == "ConfigMap" {
 			cache = c.configMaps
 		}
+
 		switch row, exists := cache.Get(namespace + "/" + path.Base(source)); {
 		case row.Value != "":
 			versions[source], changed = row.Value, changed || before != "" && before != row.Value
@@ -204,6 +223,7 @@ func (c *ownerController) followConfig(ctx context.Context, m *managedSet) error
 			versions[source] = missingVersion
 		}
 	}
+
 	memory.Config = versions
 	if len(versions) == 0 {
 		memory.Config = nil
@@ -211,6 +231,7 @@ func (c *ownerController) followConfig(ctx context.Context, m *managedSet) error
 	if !changed {
 		return nil
 	}
+
 	memory.ConfigChanges++
 	return c.adoptRow(ctx, m, m.validRow)
 }

@@ -75,22 +75,26 @@ type managedSet struct {
 func runOwnerController(ctx context.Context, env *Env, prefix string, decode func(string, []byte) (Set, error)) error {
 	keys := table.New[struct{}](env.Store, prefix)
 	keys.Codec.Decode = func([]byte, *struct{}) error { return nil }
+
 	rows, err := table.OpenCache(ctx, keys)
 	if err != nil {
 		return err
 	}
 	defer rows.Close()
+
 	c := &ownerController{
 		Env: env, envCaches: cachesOf(env), prefix: prefix, decode: decode,
 		sets: map[string]*managedSet{}, daemonSets: map[string]*managedSet{}, nodes: map[string]*scheduler.Node{},
 		draining: map[string]bool{}, rollingOn: multiMap[string, string]{},
 	}
 	defer c.forgetSurges()
+
 	sources := []func(context.Context, func(string)) error{
 		c.watchPods, c.watchNodes, c.watchDrains, c.watchServices, c.watchRoutes,
 		c.watchConfig(c.configMaps), c.watchConfig(c.secrets),
 		table.Mapped(c.statuses.Watch, c.rowsToPlanFor),
 	}
+
 	if prefix == manifestPrefix || prefix == setPrefix {
 		c.autoscalers, err = openAutoscalerCache(ctx, env)
 		if err != nil {
@@ -99,9 +103,11 @@ func runOwnerController(ctx context.Context, env *Env, prefix string, decode fun
 		defer c.autoscalers.Close()
 		sources = append(sources, c.watchTargets)
 	}
+
 	if prefix == manifestPrefix {
 		sources = append(sources, c.watchScaledRows(rows), env.queueReported(manifestPrefix))
 	}
+
 	return table.Reconcile(ctx, rows, c.reconcileRow, table.ReconcileConfig{
 		Held: env.Held, Workers: 32, MaxBackoff: 2 * time.Second, Logger: env.Logger, Also: sources,
 	})
@@ -126,6 +132,7 @@ func (c *ownerController) watchPods(ctx context.Context, due func(string)) error
 		c.mu.Unlock()
 		due(row)
 	}
+
 	for ev, err := range c.PodCache.Watch(ctx) {
 		if err != nil {
 			return err
@@ -133,19 +140,23 @@ func (c *ownerController) watchPods(ctx context.Context, due func(string)) error
 		if ev.Op != clusterparts.Put && ev.Op != clusterparts.Delete {
 			continue
 		}
+
 		row, ours := "", false
 		if ev.Op == clusterparts.Put && ev.Value.Origin.Kind != "" {
 			row, ours = strings.CutPrefix(ev.Value.Owner, c.prefix)
 		}
+
 		if before, had := rowOfPod[ev.Key]; had && (!ours || before != row) {
 			delete(rowOfPod, ev.Key)
 			noteChange(before, ev.Key)
 		}
+
 		if ours {
 			rowOfPod[ev.Key] = row
 			noteChange(row, ev.Key)
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -161,6 +172,7 @@ func (c *ownerController) watchNodes(ctx context.Context, due func(string)) erro
 		}
 		return nil
 	}
+
 	var first sync.Once
 	return clusterparts.Follow(ctx,
 		func(uint64) (err error) {
@@ -185,20 +197,24 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	if isAutoscalerKey(c.prefix + key) {
 		return 0, c.reconcileAutoscaler(ctx, key)
 	}
+
 	kv, err := c.Store.Get(ctx, c.prefix+key, raftstore.Local())
 	if err != nil {
 		c.forgetSet(key) // the garbage collector deletes its pods
 		return 0, ignoreNotFound(err)
 	}
+
 	m, err := c.loadSet(ctx, key, kv)
 	if err != nil {
 		return 0, err
 	}
+
 	c.noteCancellation(m)
 	if m.planner == nil {
 		after, err := c.commitChanges(ctx, m, Changes{Status: m.status}, nil)
 		return retryIfOutdated(after, err)
 	}
+
 	if err := c.applyClaimRetention(ctx, m); err != nil {
 		return retryIfOutdated(0, err)
 	}
@@ -208,16 +224,20 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	if err := c.followConfig(ctx, m); err != nil {
 		return 0, err
 	}
+
 	if wait := m.paceDaemonSet(); wait > 0 {
 		return wait, nil
 	}
+
 	if !c.updatePlanner(m) {
 		return 0, nil
 	}
+
 	in, expired, err := c.gatherInput(ctx, m)
 	if err != nil {
 		return 0, err
 	}
+
 	var spent []string
 	changes := m.planner.planChanges(in, func(p *Pod) (exhausted string) {
 		if len(spent) == 0 {
@@ -225,12 +245,15 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 				return "that cannot be read"
 			}
 		}
+
 		exhausted = c.ledger.spendOn(p, true)
 		if exhausted == "" {
 			spent = append(spent, p.Key())
 		}
+
 		return exhausted
 	})
+
 	m.explainExposure(&changes)
 	if changes.Status.Kind == Deployment {
 		c.surges.Store(m.owner, changes.Surges)
@@ -241,10 +264,12 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	if m.set.Kind == CronJob && changes.Again > 0 { // a timer does not notice that the clock is set forward
 		changes.Again = min(changes.Again, 5*time.Minute)
 	}
+
 	after := time.Duration(0)
 	if err == nil {
 		after, err = c.commitChanges(ctx, m, changes, expired)
 	}
+
 	if err != nil {
 		for _, pod := range spent {
 			c.ledger.refundPod(pod)
@@ -252,6 +277,7 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	} else if after == 0 {
 		after = c.unloadIfIdle(m)
 	}
+
 	return retryIfOutdated(after, err)
 }
 
@@ -278,15 +304,19 @@ func (c *ownerController) unloadIfIdle(m *managedSet) time.Duration {
 	if m.set.Kind == DaemonSet || m.set.DeleteClaimsWithSet || m.followsConfig || m.skewed || m.invalid != nil {
 		return 0
 	}
+
 	idle := idlePerSet + idlePerPod*time.Duration(len(m.planner.pods.byName))
 	if m.status.Ready < m.status.Active { // more is about to happen
 		idle += time.Minute
 	}
+
 	if wait := idle - time.Since(m.busyAt); wait > 0 {
 		return wait
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	delete(c.sets, m.key)
 	return 0
 }
@@ -310,10 +340,12 @@ func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.
 	c.mu.Lock()
 	m := c.sets[key]
 	c.mu.Unlock()
+
 	if m == nil || m.row.Create != kv.Create {
 		if m != nil { // one that was unloaded keeps its entry in surges, or a drain would not wait for it
 			c.forgetSet(key)
 		}
+
 		m = &managedSet{
 			key:          key,
 			owner:        kv.Key,
@@ -321,35 +353,42 @@ func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.
 			changedPods:  map[string]bool{},
 			changedNodes: map[string]bool{},
 		}
+
 		row, err := Statuses(c.Store).Get(ctx, kv.Key, raftstore.Local())
 		if _, damaged := errors.AsType[*table.DecodeError](err); !damaged && ignoreNotFound(err) != nil {
 			return nil, err
 		}
+
 		m.stored, m.inherited = row.Value, row.Value.Created != kv.Create
 		if !m.inherited {
 			m.status = m.stored
 		}
+
 		c.mu.Lock()
 		c.sets[key] = m
 		c.mu.Unlock()
 	}
+
 	if m.row.Mod == kv.Mod {
 		return m, nil
 	}
 	if m.row.Mod != 0 { // otherwise the status was read just now
 		c.noteRetirement(ctx, m)
 	}
+
 	m.row, m.busyAt = kv, time.Now()
 	m.invalid = c.adoptRow(ctx, m, kv.Value)
 	if m.invalid == nil {
 		return m, nil
 	}
+
 	c.Logger.Warn("invalid row; its last valid version stays in effect", "key", kv.Key, "error", m.invalid)
 	if n := len(m.status.Templates); m.planner == nil && n > 0 { // an earlier leader has seen a valid version
 		if r, err := readRevision(ctx, c.Store, m.owner, m.status.Templates[n-1].Hash); err == nil {
 			_ = c.adoptRow(ctx, m, r.Row) // if that fails too, the pods stay as they are
 		}
 	}
+
 	return m, nil
 }
 
@@ -368,6 +407,7 @@ func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []by
 		return fieldError(string(set.effectiveKind()), m.key, "", fmt.Sprintf("has %d bytes; must have at most %d",
 			len(data), maxRowBytes))
 	}
+
 	set.markConfigChanges(m.status.Memory.ConfigChanges)
 	m.set, m.validRow, m.podBytes = set, data, max(m.podBytes, encodedSize(set.Pod))
 	if m.planner != nil && m.planner.fitsSet(&set) {
@@ -376,18 +416,22 @@ func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []by
 	if set.converted != nil {
 		c.recoverWrittenHashes(ctx, m)
 	}
+
 	m.planner = newPlanner(&set, m.status.Templates...)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, row := range c.PodCache.By(ByOwner, m.owner) {
 		m.changedPods[row.Key] = true
 	}
+
 	if set.Kind == DaemonSet {
 		c.daemonSets[m.key] = m
 		for name := range c.nodes {
 			m.changedNodes[name] = true
 		}
 	}
+
 	return nil
 }
 
@@ -403,11 +447,13 @@ func (c *ownerController) updatePlanner(m *managedSet) bool {
 	for name := range m.changedNodes {
 		nodes[name] = c.nodes[name]
 	}
+
 	m.changedPods, m.changedNodes = map[string]bool{}, map[string]bool{}
 	c.mu.Unlock()
 	for name, n := range nodes {
 		m.planner.setNode(name, n)
 	}
+
 	for key := range pods {
 		m.busyAt = time.Now()
 		if row, ok := c.PodCache.Get(key); ok && m.ownsPod(row.Value) {
@@ -418,6 +464,7 @@ func (c *ownerController) updatePlanner(m *managedSet) bool {
 			m.planner.pods.dropPod(path.Base(key))
 		}
 	}
+
 	return synced || m.set.Kind != DaemonSet
 }
 
@@ -434,16 +481,19 @@ func boundTimes(p *Pod, now time.Time) *Pod {
 		}
 		return t
 	}
+
 	readySince, ended := bound(p.Status.ReadySince), p.exitTime()
 	if readySince.Equal(p.Status.ReadySince) && bound(ended).Equal(ended) {
 		return p
 	}
+
 	q := *p
 	q.Status.ReadySince = readySince
 	if p.Status.Exit != nil {
 		exit := *p.Status.Exit
 		exit.Time, q.Status.Exit = bound(ended), &exit
 	}
+
 	return &q
 }
 
@@ -465,23 +515,28 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 	if err := c.loadHistory(ctx, m); err != nil {
 		return in, nil, err
 	}
+
 	in.Status.Memory.Autoscaler = ""
 	if target := c.nameAsTarget(ctx, m); target != "" {
 		in.Set, err = c.autoscalers.applyAutoscaler(ctx, target, m.row.Mod, m.set)
 		if err != nil {
 			return in, nil, err
 		}
+
 		var until string
 		in.Status.Memory.Autoscaler, until, err = c.findOwnAutoscaler(ctx, m, target)
 		if err != nil {
 			return in, nil, err
 		}
+
 		in.Set = m.keepScaledReplicas(in.Set, until)
 	}
+
 	room := maxBytesPerWrite
 	if m.stored.Observed != m.row.Mod || !hasNewestTemplate(m.stored, m.planner.hash) {
 		room -= len(m.validRow) + len(m.set.Manifest) + m.podBytes // the revision
 	}
+
 	in.Limit = min(max(room/(m.podBytes+perPodOverhead*(1+len(m.set.Claims))), 1),
 		max(maxPodsPerWrite/(1+len(m.set.Claims)), 1))
 	if m.set.effectiveKind() == Deployment {
@@ -490,15 +545,18 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 			return in, nil, err
 		}
 	}
+
 	if m.set.Kind == CronJob {
 		in.Jobs, err = c.readJobs(ctx, m)
 	}
+
 	if in.Set.Autoscale.isDue(m.status, in.Now) {
 		in.Readings, expired, err = loadReadings(ctx, c.Store, m.owner, in.Set.Autoscale, in.Now)
 		if err == nil {
 			c.addMeasurements(ctx, m, in.Set.Autoscale, in.Readings)
 		}
 	}
+
 	return in, expired, err
 }
 
@@ -522,6 +580,7 @@ func (c *ownerController) loadHistory(ctx context.Context, m *managedSet) error 
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -530,6 +589,7 @@ func (c *ownerController) readJobs(ctx context.Context, m *managedSet) (map[stri
 	if err := c.setCache.WaitRevision(ctx, c.Store.Revision()); err != nil {
 		return nil, err
 	}
+
 	jobs := map[string]Status{}
 	for _, row := range c.setCache.By(ByOwner, m.owner) {
 		if row.Value.OwnerCreated == m.row.Create {
@@ -537,5 +597,6 @@ func (c *ownerController) readJobs(ctx context.Context, m *managedSet) (map[stri
 			jobs[path.Base(row.Key)] = status.Value
 		}
 	}
+
 	return jobs, nil
 }

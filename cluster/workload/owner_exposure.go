@@ -40,6 +40,7 @@ func newExposure(setKey string, services []clusterparts.Service, routes []Route)
 			len(services), len(routes), maxExposures)
 		return nil, v.Err()
 	}
+
 	taken := map[[2]string]bool{}
 	fillIn := func(
 		field string, i int, namespace, name *string, labels *clusterparts.Labels, owner string,
@@ -54,12 +55,15 @@ func newExposure(setKey string, services []clusterparts.Service, routes []Route)
 		if taken[[2]string{field, *name}] {
 			v.Addf(path+"name", "is %.70q again; must be unique", *name)
 		}
+
 		taken[[2]string{field, *name}] = true
 		if owner != "" {
 			v.Add(path+"owner", "must be empty: the row is the owner")
 		}
+
 		return path
 	}
+
 	e := &exposure{slices.Clone(services), slices.Clone(routes)}
 	for i := range e.services {
 		s := &e.services[i]
@@ -69,6 +73,7 @@ func newExposure(setKey string, services []clusterparts.Service, routes []Route)
 		path := fillIn("services", i, &s.Namespace, &s.Name, &s.Labels, s.Owner)
 		v.AddErrors(path, s.Validate())
 	}
+
 	for i := range e.routes {
 		r := &e.routes[i]
 		if r.Service == "" && len(r.Paths) == 0 {
@@ -77,6 +82,7 @@ func newExposure(setKey string, services []clusterparts.Service, routes []Route)
 		path := fillIn("routes", i, &r.Namespace, &r.Name, &r.Labels, r.Owner)
 		v.AddErrors(path, r.Validate())
 	}
+
 	return e, v.Err()
 }
 
@@ -104,6 +110,7 @@ func newOwnedServices(store *raftstore.Store) *table.Table[ownedService] {
 		s.created, _ = strconv.ParseUint(row.Metadata.Annotations[clusterparts.AnnotationOwnerCreated], 10, 64)
 		return err
 	}
+
 	return t
 }
 
@@ -138,9 +145,11 @@ func (c *ownerController) exposeSet(ctx context.Context, m *managedSet) error {
 		m.exposureLost, m.exposedAt = false, 0
 	}
 	c.mu.Unlock()
+
 	if m.exposedAt == m.row.Mod {
 		return nil
 	}
+
 	m.unexposed = ""
 	for _, write := range c.listExposureWrites(m) {
 		var refusal error
@@ -152,6 +161,7 @@ func (c *ownerController) exposeSet(ctx context.Context, m *managedSet) error {
 			refusal = write(tx)
 			return refusal
 		}, c.Fenced())
+
 		switch {
 		case errors.Is(refusal, errUnchanged):
 		case refusal != nil:
@@ -160,9 +170,11 @@ func (c *ownerController) exposeSet(ctx context.Context, m *managedSet) error {
 			return err
 		}
 	}
+
 	if m.unexposed == "" {
 		m.exposedAt = m.row.Mod
 	}
+
 	return nil
 }
 
@@ -176,12 +188,14 @@ func (c *ownerController) listExposureWrites(m *managedSet) (writes []func(*raft
 			writes = append(writes, deleteIfUnchanged(routePrefix, row.Key, row.Revision, c.Routes.DeleteTx))
 		}
 	}
+
 	for _, row := range c.services.By(ByOwner, m.owner) {
 		if c.Services != nil && row.Value.derived &&
 			!slices.ContainsFunc(wanted.services, func(s clusterparts.Service) bool { return s.Key() == row.Key }) {
 			writes = append(writes, deleteIfUnchanged(servicePrefix, row.Key, row.Revision, c.Services.DeleteTx))
 		}
 	}
+
 	for _, s := range wanted.services {
 		s.Owner, s.OwnerCreated = m.owner, m.row.Create
 		writes = append(writes, func(tx *raftstore.Tx) error {
@@ -193,12 +207,14 @@ func (c *ownerController) listExposureWrites(m *managedSet) (writes []func(*raft
 			})
 		})
 	}
+
 	for _, r := range wanted.routes {
 		r.Owner, r.OwnerCreated = m.owner, m.row.Create
 		writes = append(writes, func(tx *raftstore.Tx) error {
 			return putOwnedTx(tx, c.Routes, "route", r.Key(), r, func(r Route) string { return r.Owner })
 		})
 	}
+
 	return writes
 }
 
@@ -224,13 +240,16 @@ func putOwnedTx[T any](tx *raftstore.Tx, t *table.Table[T], kind, key string, wa
 	if err == nil && ownerOf(before.Value) != ownerOf(wanted) {
 		return fmt.Errorf("the name %s is taken by another %s", key, kind)
 	}
+
 	if err := cmp.Or(ignoreNotFound(err), t.PutTx(tx, key, wanted)); err != nil {
 		return err
 	}
+
 	after, err := t.GetTx(tx, key)
 	if err == nil && reflect.DeepEqual(before.Value, after.Value) {
 		return errUnchanged
 	}
+
 	return err
 }
 

@@ -17,6 +17,7 @@ func (t *ownedRows) runNow(ctx context.Context, key string) (job string, err err
 		if err != nil {
 			return err
 		}
+
 		set, err := t.decode(key, row.Value)
 		if err != nil {
 			return err
@@ -24,6 +25,7 @@ func (t *ownedRows) runNow(ctx context.Context, key string) (job string, err err
 		if set.Kind != CronJob {
 			return fieldError(string(set.effectiveKind()), key, "kind", "must be CronJob to be run now")
 		}
+
 		for _, running := range listConflictingJobsTx(tx, row, key, &set) {
 			if set.Concurrency == Forbid {
 				return fmt.Errorf("workload: %s forbids a second job beside %s: %w",
@@ -31,6 +33,7 @@ func (t *ownedRows) runNow(ctx context.Context, key string) (job string, err err
 			}
 			tx.Delete(setPrefix + running)
 		}
+
 		for n := tx.Revision(); ; n++ { // the letter keeps it apart from the names of scheduled jobs
 			job = splitSetKey(key) + "-r" + strconv.FormatUint(n, 36)
 			if created, err := createJobTx(tx, job, set.makeJob(row.Key, row.Create)); created || err != nil {
@@ -38,9 +41,11 @@ func (t *ownedRows) runNow(ctx context.Context, key string) (job string, err err
 			}
 		}
 	})
+
 	if err != nil {
 		return "", err
 	}
+
 	return job, nil
 }
 
@@ -50,6 +55,7 @@ func (t *ownedRows) cancelJob(ctx context.Context, key string) error {
 		if _, err := tx.Get(t.prefix + key); err != nil {
 			return err
 		}
+
 		row, s := readStatusTx(tx, t.prefix+key)
 		if s.Kind == "" { // no controller has made a plan
 			set, err := t.decode(key, row.Value)
@@ -58,15 +64,18 @@ func (t *ownedRows) cancelJob(ctx context.Context, key string) error {
 			}
 			s = Status{Kind: set.effectiveKind(), Created: row.Create, Owner: set.Owner, State: Progressing}
 		}
+
 		if s.Kind != Job {
 			return fieldError(string(s.Kind), key, "kind", "must be Job to be cancelled")
 		}
 		if s.Cancelled || !s.Finished.IsZero() || s.isDecided() {
 			return nil
 		}
+
 		s.Cancelled = true
 		return table.NewOn[Status](t.store, statusPrefix).PutTx(tx, row.Key, s)
 	})
+
 	return err
 }
 
@@ -103,6 +112,7 @@ func listConflictingJobsTx(tx *raftstore.Tx, row raftstore.KV, key string, set *
 	if set.Concurrency != Forbid && set.Concurrency != Replace {
 		return nil
 	}
+
 	for kv := range tx.Range(raftstore.Range{Prefix: setPrefix + splitSetKey(key) + "-"}) {
 		var job Set
 		if json.Unmarshal(kv.Value, &job) != nil || job.asDependent() != (dependent{row.Key, row.Create}) {
@@ -112,6 +122,7 @@ func listConflictingJobsTx(tx *raftstore.Tx, row raftstore.KV, key string, set *
 			keys = append(keys, kv.Key[len(setPrefix):])
 		}
 	}
+
 	return keys
 }
 
@@ -136,6 +147,7 @@ func (c *ownerController) writeJobsTx(tx *raftstore.Tx, m *managedSet, changes *
 			return err
 		}
 	}
+
 	for name, job := range changes.CreateJobs {
 		if len(listConflictingJobsTx(tx, m.row, m.key, &m.set)) > 0 { // RunNow has come between
 			return errOutdated
@@ -144,5 +156,6 @@ func (c *ownerController) writeJobsTx(tx *raftstore.Tx, m *managedSet, changes *
 			return err
 		}
 	}
+
 	return nil
 }

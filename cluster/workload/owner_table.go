@@ -107,14 +107,17 @@ func (t *ownedRows) readRowAndStatus(ctx context.Context, key string) (raftstore
 	if err != nil {
 		return kv, Status{}, err
 	}
+
 	if isAutoscalerKey(kv.Key) {
 		s, err := judgeAutoscaler(ctx, t.store, kv)
 		return kv, s, err
 	}
+
 	row, err := table.NewOn[Status](t.store, statusPrefix).Get(ctx, kv.Key, raftstore.Local())
 	if err != nil || row.Value.Created != kv.Create {
 		return kv, Status{State: Progressing}, ignoreNotFound(err)
 	}
+
 	return kv, row.Value, nil
 }
 
@@ -128,6 +131,7 @@ func (t *ownedRows) awaitComplete(ctx context.Context, key string) (Status, erro
 	case isAutoscalerKey(kv.Key):
 		return s, nil
 	}
+
 	statusKey := statusPrefix + kv.Key
 	for ev, err := range t.store.Watch(ctx, raftstore.Range{From: statusKey, To: statusKey + "\x00"},
 		raftstore.Local()) {
@@ -139,6 +143,7 @@ func (t *ownedRows) awaitComplete(ctx context.Context, key string) (Status, erro
 			if json.Unmarshal(ev.Value.Value, &next) != nil || next.Observed < kv.Mod {
 				continue
 			}
+
 			s = next
 			switch s.State {
 			case Complete:
@@ -152,6 +157,7 @@ func (t *ownedRows) awaitComplete(ctx context.Context, key string) (Status, erro
 			}
 		}
 	}
+
 	return s, clusterparts.ErrWatchEnded
 }
 
@@ -177,5 +183,6 @@ func (t *ownedRows) readPods(ctx context.Context, key string) (pods []Pod, err e
 			pods = append(pods, p)
 		}
 	}
+
 	return pods, nil
 }

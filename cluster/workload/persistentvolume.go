@@ -138,6 +138,7 @@ func (v PersistentVolume) ForScheduler() scheduler.Volume {
 	if v.Status.Phase != VolumeAvailable {
 		out.Claim = v.Status.Claim
 	}
+
 	if v.Node != "" {
 		out.Nodes = narrowTerms(out.Nodes, onNode(v.Node))
 	}
@@ -147,6 +148,7 @@ func (v PersistentVolume) ForScheduler() scheduler.Volume {
 	if v.IsExclusive() && len(v.Status.Attachments) > 0 {
 		out.Nodes = narrowTerms(out.Nodes, onNode(v.Status.Attachments[0].Node))
 	}
+
 	return out
 }
 
@@ -189,16 +191,19 @@ func (v PersistentVolume) Validate() error {
 	if len(c.Faults) > 0 {
 		return c.Err()
 	}
+
 	c.Check("name", manifest.DNSSubdomain(v.Name))
 	if err := v.Labels.Validate(); err != nil {
 		c.Add("labels", err.Error())
 	}
+
 	if v.Class != "" {
 		c.Check("class", manifest.DNSSubdomain(v.Class))
 	}
 	if v.Size <= 0 || v.Size > maxVolumeSize {
 		c.Addf("size", "is %d; must be 1 to %d", v.Size, int64(maxVolumeSize))
 	}
+
 	c.checkModes("modes", v.Modes)
 	if v.Claim != "" {
 		c.checkObjectKey("claim", v.Claim)
@@ -206,6 +211,7 @@ func (v PersistentVolume) Validate() error {
 	if v.Node != "" {
 		c.Check("node", manifest.LabelValue(v.Node))
 	}
+
 	c.checkNodeTerms("nodes", v.Nodes)
 	c.checkVolumeSource(v)
 	return c.Err()
@@ -225,11 +231,13 @@ func (v *validator) checkVolumeSource(pv PersistentVolume) {
 			v.Add("node", "is required with this driver")
 		}
 	}
+
 	checkOneOf(v, "pathType", pv.PathType, "DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket",
 		"CharDevice", "BlockDevice")
 	if !pv.IsCSI() && (len(pv.Attributes)+len(pv.MountOptions)+len(pv.Secrets) > 0 || pv.FSType != "" || pv.ReadOnly) {
 		v.Add("", "may have attributes, fsType, mountOptions, readOnly and secrets only with a CSI driver")
 	}
+
 	for _, use := range slices.Sorted(maps.Keys(pv.Secrets)) {
 		checkOneOf(v, "secrets", use, secretUses...)
 		v.checkObjectKey("secrets."+use, pv.Secrets[use])

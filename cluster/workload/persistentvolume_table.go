@@ -121,16 +121,19 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	if v == nil {
 		return nil
 	}
+
 	if err := validation.NameFromKey("PersistentVolume", key, nil, &v.Name); err != nil {
 		return err
 	}
 	if err := v.Validate(); err != nil {
 		return err
 	}
+
 	if old == nil || old.Status.Phase == VolumeAvailable && len(old.Status.Attachments) == 0 {
 		v.Status = VolumeStatus{Phase: VolumeAvailable, Size: v.Size}
 		return checkHandleTx(tx, v)
 	}
+
 	v.Status = old.Status
 	switch {
 	case v.Status.Phase == VolumeDeleting:
@@ -145,10 +148,12 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	default: // its claim may have grown since the manifest was written
 		v.Size = max(v.Size, old.Size)
 	}
+
 	v.Status.Removed = false
 	if v.Status.Phase != VolumeReleased {
 		return nil
 	}
+
 	switch {
 	case v.Claim != old.Claim && (len(v.Status.Attachments) > 0 || v.Status.Size == 0):
 		return fmt.Errorf("workload: volume %s is still attached, or was never made: %w", key, raftstore.ErrConflict)
@@ -157,6 +162,7 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	case !old.DeleteWithClaim:
 		v.release()
 	}
+
 	return nil
 }
 
@@ -169,6 +175,7 @@ func checkHandleTx(tx *raftstore.Tx, v *PersistentVolume) error {
 	if v.Handle == "" {
 		return fieldError("PersistentVolume", v.Name, "handle", "is required")
 	}
+
 	for _, other := range readAllTx[PersistentVolume](tx, volumePrefix) {
 		sharesNames := v.IsCSI() && other.Driver == v.Driver ||
 			isBuiltIn(v.Driver) && isBuiltIn(other.Driver) && other.Node == v.Node
@@ -177,6 +184,7 @@ func checkHandleTx(tx *raftstore.Tx, v *PersistentVolume) error {
 				"handle", "is that of the volume "+other.Name+"; must be unique")
 		}
 	}
+
 	return nil
 }
 
@@ -265,6 +273,7 @@ func (v *PersistentVolume) reserveFor(node string, now raftstore.Revision) error
 	default:
 		s.Attachments = append(s.Attachments, VolumeAttachment{Node: node, Since: now})
 	}
+
 	return nil
 }
 
@@ -275,10 +284,12 @@ func (t *PersistentVolumes) placeTx(tx *raftstore.Tx, name, claim, node string) 
 	if err != nil {
 		return fmt.Errorf("workload: volume %s: %v", name, err) //nolint:errorlint // the pod is not what is missing
 	}
+
 	v := row.Value
 	if v.Status.Phase != VolumeBound || v.Status.Claim != claim {
 		return fmt.Errorf("workload: volume %s is no longer bound to the claim %s", name, claim)
 	}
+
 	isNew := v.IsCSI() && v.Status.Attachment(node) == nil
 	if isNew {
 		if err := v.reserveFor(node, tx.Revision()); err != nil {
@@ -288,9 +299,11 @@ func (t *PersistentVolumes) placeTx(tx *raftstore.Tx, name, claim, node string) 
 	if !reachesNodeTx(tx, node)(v.ForScheduler().Nodes) {
 		return fmt.Errorf("workload: node %s does not reach volume %s", node, name)
 	}
+
 	if isNew {
 		return volumeRows(t).PutTx(tx, name, v)
 	}
+
 	return nil
 }
 
@@ -300,6 +313,7 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 	if node != "" {
 		reaches = reachesNodeTx(tx, node)
 	}
+
 	volumes := readAllTx[PersistentVolume](tx, volumePrefix)
 	b := planBinding(*c, readAllTx[StorageClass](tx, classPrefix), volumes, reaches)
 	var v PersistentVolume
@@ -316,6 +330,7 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 		// Unique also after a restore, since drivers go by it.
 		v = b.newVolume("pvc-"+strings.ToLower(rand.Text()), *c, node)
 	}
+
 	v.Status.Phase, v.Status.Claim, v.Status.Modes = VolumeBound, c.Key(), c.Modes
 	c.Status = ClaimStatus{Volume: v.Name, Class: cmp.Or(v.Class, NoClass)}
 	return volumeRows(t).PutTx(tx, v.Name, v)
@@ -352,6 +367,7 @@ func (t *PersistentVolumes) resizeTx(tx *raftstore.Tx, old, c *Claim) error {
 		case v.Driver != "":
 			v.Size = max(c.Size, reached)
 		}
+
 		return nil
 	})
 }
@@ -394,6 +410,7 @@ func reachesNodeTx(tx *raftstore.Tx, node string) reachesNode {
 			maps.Copy(labels, row.Labels)
 			labels[clusterparts.LabelHostname] = node
 		}
+
 		return len(terms) == 0 || slices.ContainsFunc(terms, func(t scheduler.NodeTerm) bool {
 			return t.Matches(node, labels)
 		})

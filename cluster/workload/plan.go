@@ -68,13 +68,16 @@ func Plan(in Input) (Changes, error) {
 	if err := validateSet(in.Key, &in.Set); err != nil {
 		return Changes{}, err
 	}
+
 	p := newPlanner(&in.Set, in.Status.Templates...)
 	for i := range in.Pods {
 		p.pods.putPod(&in.Pods[i])
 	}
+
 	for _, n := range in.Nodes {
 		p.setNode(n.Name, &n)
 	}
+
 	budgets := slices.Clone(in.Budgets)
 	return p.planChanges(in, func(pod *Pod) string { return spendBudgets(budgets, pod) }), nil
 }
@@ -91,9 +94,11 @@ func spendBudgets(budgets []scheduler.Budget, pod *Pod) (exhausted string) {
 			selecting = append(selecting, b)
 		}
 	}
+
 	for _, b := range selecting {
 		b.Allowed--
 	}
+
 	return ""
 }
 
@@ -119,10 +124,12 @@ func newPlanner(s *Set, stored ...TemplateStatus) *planner {
 		p.indexes = &jobIndexes{pods: map[int]int{}}
 		p.pods.onAddOrCut = p.indexes.tallyJobPod
 	}
+
 	if s.Kind == Job && s.Policy != nil {
 		p.failures = &jobFailures{policy: s.Policy, byIndex: multiMap[int, *indexedPod]{}}
 		p.pods.onFailed = p.failures.tallyFailedPod
 	}
+
 	return p
 }
 
@@ -167,6 +174,7 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 	r.planAgainAt(p.pods.matureUntil(in.Now))
 	r.beginStatus()
 	r.skipUsedNumbers()
+
 	switch kind := r.status.Kind; {
 	case r.status.Retirement != "":
 		r.planRetirement()
@@ -181,11 +189,13 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 	case kind == CronJob:
 		r.planCronJob()
 	}
+
 	r.explainTrouble()
 	r.trimTemplates()
 	for i := range r.status.Templates {
 		r.describeTemplate(&r.status.Templates[i])
 	}
+
 	return r.out
 }
 
@@ -238,11 +248,13 @@ func (r *plan) promoteTemplate() {
 		}
 		current.Number = all[n-1].Number
 	}
+
 	current.Number++
 	if i := slices.IndexFunc(all, func(t TemplateStatus) bool { return t.Hash == r.hash }); i >= 0 {
 		current.Replicas, current.First, current.Created = all[i].Replicas, all[i].firstNumber(), all[i].Created
 		all = slices.Delete(all, i, i+1)
 	}
+
 	r.status.Templates = append(all, current)
 }
 
@@ -252,6 +264,7 @@ func (r *plan) trimTemplates() {
 	if len(all) == 0 {
 		return
 	}
+
 	newest := all[len(all)-1].Hash
 	surplus := len(all) - 1 - countOrDefault(r.set.History, 10)
 	r.status.Templates = slices.DeleteFunc(all, func(t TemplateStatus) bool {
@@ -285,6 +298,7 @@ func (r *plan) createNamedPod(hash, tag string, number int) *Pod {
 	if !known || r.room == 0 {
 		return nil
 	}
+
 	r.room--
 	p.Namespace, p.Name, p.Owner = r.ref.Namespace, r.ref.Name+"-"+tag+strconv.Itoa(number), r.in.Owner
 	p.Labels = withEntry(p.Labels, LabelSet, r.ref.Name)
@@ -293,6 +307,7 @@ func (r *plan) createNamedPod(hash, tag string, number int) *Pod {
 	if r.out.Create == nil { // a guess; pods are too large to be copied as the list grows
 		r.out.Create = make([]Pod, 0, 1+min(max(r.status.Replicas-r.status.Active-r.status.Succeeded-1, 0), r.room, 31))
 	}
+
 	r.out.Create = append(r.out.Create, p)
 	return &r.out.Create[len(r.out.Create)-1]
 }

@@ -16,10 +16,12 @@ func prepareOneChange(kind Kind, pods int) (step func()) {
 	case Job:
 		in.Set.Completions, in.Set.Parallelism, in.Set.Indexed = pods, pods, true
 	}
+
 	p := newPlanner(&in.Set)
 	for i := range pods {
 		p.setNode(fmt.Sprint("n", i), &scheduler.Node{Name: fmt.Sprint("n", i)})
 	}
+
 	planAndStart := func(want int) {
 		c := p.planChanges(in, nil)
 		in.Status = c.Status
@@ -31,6 +33,7 @@ func prepareOneChange(kind Kind, pods int) (step func()) {
 			p.pods.putPod(&pod)
 		}
 	}
+
 	planAndStart(pods)
 	return func() {
 		p.pods.dropPod(p.pods.byNumber[pods/2].Name)

@@ -50,6 +50,7 @@ func newModelCluster(t *testing.T, seed uint64, set Set) *modelCluster {
 		},
 		check: func(Changes) {},
 	}
+
 	m.changeSet(func(s *Set) { *s = set })
 	return m
 }
@@ -114,27 +115,33 @@ func (m *modelCluster) planOnce() bool {
 	in := m.in
 	in.Pods, in.Nodes = m.listPods(anyPod), slices.Collect(maps.Values(m.nodes))
 	m.rng.Shuffle(len(in.Pods), func(i, j int) { in.Pods[i], in.Pods[j] = in.Pods[j], in.Pods[i] })
+
 	if m.minHealthy > 0 {
 		all, _ := clusterparts.NewSelector(nil)
 		allowed := m.countPods((*Pod).isHealthy) - m.minHealthy
 		in.Budgets = []scheduler.Budget{{Namespace: "default", Name: "b", Selector: all, Allowed: int32(allowed)}}
 	}
+
 	status := in.Status.clone()
 	c, err := Plan(in)
 	if err != nil || !reflect.DeepEqual(in.Status, status) ||
 		len(in.Set.Pod.Labels)+len(in.Set.Pod.Env)+len(in.Set.Pod.Claims) > 0 {
 		m.failf("Plan failed or changed its input: %v", err)
 	}
+
 	other := m.planner.planChanges(in, func(p *Pod) string { return spendBudgets(in.Budgets, p) })
 	if !reflect.DeepEqual(c, other) {
 		m.failf("the planners differ:\n%+v\n%+v", c, other)
 	}
+
 	if n := len(c.Create) + len(c.Delete); in.Limit > 0 && n > in.Limit {
 		m.failf("%d changes", n)
 	}
+
 	m.trace = append(m.trace, fmt.Sprintf("plan: +%v -%v %+v %v",
 		namesOf(c.Create), namesOf(c.Delete), c.Status.PodCounts, c.Status.Templates))
 	m.check(c)
+
 	for _, p := range c.Delete {
 		p.Status.Stop = Delete
 		if p.Status.Node == "" || p.Finished() {
@@ -143,12 +150,14 @@ func (m *modelCluster) planOnce() bool {
 			m.storePod(p)
 		}
 	}
+
 	for _, p := range c.Create {
 		if err := p.Validate(); m.pods[p.Name] != nil || err != nil {
 			m.failf("%s exists or is invalid: %v", p.Name, err)
 		}
 		m.storePod(p)
 	}
+
 	m.in.Status, m.last = c.Status, c
 	return len(c.Create)+len(c.Delete) > 0
 }
@@ -180,6 +189,7 @@ func (m *modelCluster) advancePod(p Pod) bool {
 	default:
 		return false
 	}
+
 	m.storePod(p)
 	return true
 }
@@ -204,6 +214,7 @@ func (m *modelCluster) troublePod(p Pod) {
 			s.Phase, s.Ready, s.Exit = Failed, false, &Exit{Code: 1, Time: m.in.Now}
 		}
 	}
+
 	m.storePod(p)
 }
 
@@ -234,6 +245,7 @@ func (m *modelCluster) settle() {
 		for _, p := range m.listPods(anyPod) {
 			moved = m.advancePod(p) || moved
 		}
+
 		if !moved && m.last.Again == 0 {
 			return
 		}
@@ -241,6 +253,7 @@ func (m *modelCluster) settle() {
 			m.in.Now = m.in.Now.Add(m.last.Again)
 		}
 	}
+
 	m.failf("it does not come to rest")
 }
 
@@ -273,6 +286,7 @@ func eachModel(t *testing.T, kind Kind, test func(*modelCluster)) {
 				s.MinReady = time.Duration(m.rng.IntN(3)) * time.Second
 			}
 		})
+
 		test(m)
 	}
 }
@@ -289,6 +303,7 @@ func (m *modelCluster) checkUpdateKeeps(c Changes, floor int) {
 			healthy++
 		}
 	}
+
 	if left := m.countPods(m.isAvailable) - available; available > 0 && left < floor {
 		m.failf("%d pods stay available, want %d", left, floor)
 	}
@@ -306,6 +321,7 @@ func TestDeploymentKeepsItsLimits(t *testing.T) {
 				s.MaxSurge = m.randomAmount()
 			}
 		})
+
 		surge := m.in.Set.MaxSurge.resolve(replicas, true)
 		unavailable := m.in.Set.MaxUnavailable.resolve(replicas, false)
 		if m.in.Set.MaxSurge == 0 && m.in.Set.MaxUnavailable == 0 {
@@ -314,9 +330,11 @@ func TestDeploymentKeepsItsLimits(t *testing.T) {
 				surge = 0
 			}
 		}
+
 		if surge+unavailable == 0 {
 			unavailable = 1
 		}
+
 		m.minHealthy = m.rng.IntN(2) * (replicas - 1)
 		m.check = func(c Changes) {
 			m.checkUpdateKeeps(c, replicas-unavailable)
@@ -327,6 +345,7 @@ func TestDeploymentKeepsItsLimits(t *testing.T) {
 				m.failf("%d pods may run at once", len(m.pods)+len(c.Create))
 			}
 		}
+
 		m.runAtRandom(300, func() { m.changeSet(m.changeImage) })
 		m.changeSet(func(s *Set) { s.Pod.Image = "last" })
 		m.settle()
@@ -339,23 +358,28 @@ func TestDeploymentSurvivesScalingAndPauses(t *testing.T) {
 		m.changeSet(func(s *Set) {
 			s.Replicas, s.Strategy, s.History = 5, []Strategy{"", Recreate}[m.rng.IntN(2)], m.rng.IntN(3)-1
 		})
+
 		m.check = func(c Changes) {
 			for _, p := range c.Create {
 				mixed := slices.ContainsFunc(m.listPods(anyPod), func(o Pod) bool {
 					return o.Origin.Template != p.Origin.Template
 				})
+
 				if mixed && m.in.Set.Strategy == Recreate && !m.in.Set.Paused && m.isCurrent(&p) &&
 					m.countPods(m.isCurrent) == 0 {
 					m.failf("%s starts beside pods of another template", p.Name)
 				}
+
 				known := slices.ContainsFunc(m.in.Status.Templates, func(t TemplateStatus) bool {
 					return t.Hash == p.Origin.Template
 				})
+
 				if m.in.Set.Paused && !known {
 					m.failf("%s rolls out during a pause", p.Name)
 				}
 			}
 		}
+
 		m.runAtRandom(300, func() {
 			m.changeSet([]func(*Set){
 				m.changeImage,
@@ -363,6 +387,7 @@ func TestDeploymentSurvivesScalingAndPauses(t *testing.T) {
 				func(s *Set) { s.Paused = !s.Paused },
 			}[m.rng.IntN(3)])
 		})
+
 		m.changeSet(func(s *Set) { s.Pod.Image, s.Paused = "last", false })
 		m.settle()
 		m.expectRolledOut(m.in.Set.Replicas)
@@ -382,6 +407,7 @@ func TestStatefulSetKeepsItsOrder(t *testing.T) {
 			s.MaxUnavailable = Amount(m.rng.IntN(3))
 			s.Claims = []Claim{{Name: "data"}}
 		})
+
 		m.check = func(c Changes) {
 			wanted := func(p *Pod) bool { return p.Origin.Index < set.FirstOrdinal+set.Replicas }
 			for i, p := range c.Create {
@@ -394,6 +420,7 @@ func TestStatefulSetKeepsItsOrder(t *testing.T) {
 					m.failf("%s has the claims %v", p.Name, p.Claims)
 				}
 			}
+
 			for _, p := range c.Delete {
 				later := m.countPods(func(o *Pod) bool { return o.Origin.Index > p.Origin.Index })
 				if !wanted(&p) && !set.Unordered && later > 0 ||
@@ -401,9 +428,11 @@ func TestStatefulSetKeepsItsOrder(t *testing.T) {
 					m.failf("%s is deleted, with %d after it", p.Name, later)
 				}
 			}
+
 			c.Delete = slices.DeleteFunc(slices.Clone(c.Delete), func(p Pod) bool { return !wanted(&p) })
 			m.checkUpdateKeeps(c, set.Replicas-max(int(set.MaxUnavailable), 1))
 		}
+
 		m.runAtRandom(300, func() {
 			m.changeSet([]func(*Set){
 				m.changeImage,
@@ -411,6 +440,7 @@ func TestStatefulSetKeepsItsOrder(t *testing.T) {
 				func(s *Set) { s.Partition = m.rng.IntN(4) },
 			}[m.rng.IntN(3)])
 		})
+
 		m.changeSet(func(s *Set) { s.Pod.Image, s.Partition = "last", 0 })
 		m.settle()
 		m.expectRolledOut(set.Replicas)
@@ -425,6 +455,7 @@ func TestDaemonSetFollowsTheNodes(t *testing.T) {
 				s.MaxSurge = 2
 			}
 		})
+
 		changeNode := func() {
 			n := scheduler.Node{Name: fmt.Sprint("n", m.rng.IntN(8)), Labels: clusterparts.Labels{"edge": "yes"}}
 			switch m.rng.IntN(8) {
@@ -439,16 +470,20 @@ func TestDaemonSetFollowsTheNodes(t *testing.T) {
 			case 3:
 				n.Unschedulable = true
 			}
+
 			m.nodes[n.Name] = n
 			m.planner.setNode(n.Name, &n)
 		}
+
 		fits := func(node string) bool { return m.nodes[node].Labels != nil && m.nodes[node].Taints == nil }
 		countFitting := func() int {
 			return len(slices.DeleteFunc(slices.Collect(maps.Keys(m.nodes)), func(n string) bool { return !fits(n) }))
 		}
+
 		for range 8 {
 			changeNode()
 		}
+
 		m.check = func(c Changes) {
 			for _, p := range c.Create {
 				there := m.countPods(func(o *Pod) bool {
@@ -458,11 +493,13 @@ func TestDaemonSetFollowsTheNodes(t *testing.T) {
 					m.failf("%s is for %s, which has %d", p.Name, p.Origin.Node, there)
 				}
 			}
+
 			c.Delete = slices.DeleteFunc(slices.Clone(c.Delete), func(p Pod) bool { return !fits(p.Origin.Node) })
 			if m.in.Set.MaxSurge == 0 {
 				m.checkUpdateKeeps(c, countFitting()-1)
 			}
 		}
+
 		m.runAtRandom(300, func() {
 			if m.rng.IntN(2) == 0 {
 				changeNode()
@@ -470,6 +507,7 @@ func TestDaemonSetFollowsTheNodes(t *testing.T) {
 				m.changeSet(m.changeImage)
 			}
 		})
+
 		m.changeSet(func(s *Set) { s.Pod.Image = "last" })
 		m.settle()
 		m.expectRolledOut(countFitting())
@@ -486,12 +524,14 @@ func TestJobDoesEachCompletionOnce(t *testing.T) {
 			s.Retries = m.rng.IntN(4)
 			s.Backoff = time.Second
 		})
+
 		countSuccesses := func() (n int) {
 			for _, times := range m.successes {
 				n += times
 			}
 			return n
 		}
+
 		m.check = func(c Changes) {
 			running := m.countPods((*Pod).isActive) + len(c.Create)
 			if len(c.Create) > 0 && (running > min(set.Parallelism, set.Completions-countSuccesses()) || set.Paused ||
@@ -499,9 +539,11 @@ func TestJobDoesEachCompletionOnce(t *testing.T) {
 				m.failf("%d pods run, and %d have succeeded", running, countSuccesses())
 			}
 		}
+
 		m.runAtRandom(300, func() { m.changeSet(func(s *Set) { s.Paused = m.rng.IntN(3) == 0 }) })
 		m.changeSet(func(s *Set) { s.Paused = false })
 		m.settle()
+
 		s := m.in.Status
 		if m.countPods((*Pod).isActive) > 0 || s.Succeeded != countSuccesses() ||
 			(s.State == JobFailed) != (s.Failed > set.Retries) {

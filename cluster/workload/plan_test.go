@@ -19,6 +19,7 @@ func TestDeploymentStallsAndRecovers(t *testing.T) {
 	if m.in.Status.State != Stalled || m.in.Now.Sub(began) != time.Minute || m.in.Status.Available != 3 {
 		m.failf("after %v", m.in.Now.Sub(began))
 	}
+
 	survivors := namesOf(m.listPods(m.isAvailable))
 	m.changeSet(func(s *Set) { s.Pod.Image = "" })
 	m.settle()
@@ -34,10 +35,12 @@ func TestScalingDownKeepsPodsSpread(t *testing.T) {
 	m.settle()
 	m.changeSet(func(s *Set) { s.Replicas = 6 })
 	m.settle()
+
 	on := map[string]int{}
 	for _, p := range m.pods {
 		on[p.Status.Node]++
 	}
+
 	if !maps.Equal(on, map[string]int{"n0": 2, "n1": 2, "n2": 2}) {
 		t.Error(on)
 	}
@@ -50,6 +53,7 @@ func TestPartitionKeepsTheSettledTemplate(t *testing.T) {
 	m.settle()
 	m.removePod("app-0")
 	m.settle()
+
 	got := m.pods["app-0"].Image + m.pods["app-1"].Image + m.pods["app-2"].Image
 	if got != "112" || m.in.Status.State != Complete {
 		m.failf("images %s", got)
@@ -69,6 +73,7 @@ func TestJobBacksOffThenFailsAndExpires(t *testing.T) {
 		}
 		m.in.Now = m.in.Now.Add(m.last.Again)
 	}
+
 	s := m.in.Status
 	if fmt.Sprint(starts) != "[0s 10s 30s 1m10s]" || s.State != JobFailed ||
 		!strings.Contains(s.Message, "exit status 3") {
@@ -77,6 +82,7 @@ func TestJobBacksOffThenFailsAndExpires(t *testing.T) {
 	if m.last.Expired || m.last.Again != time.Hour {
 		m.failf("%+v", m.last)
 	}
+
 	m.in.Now = m.in.Now.Add(time.Hour)
 	m.planOnce()
 	if !m.last.Expired {
@@ -93,6 +99,7 @@ func TestJobDeadlineRestartsAfterPause(t *testing.T) {
 	if len(m.last.Create) != 1 || m.last.Again != time.Minute {
 		m.failf("%+v", m.last)
 	}
+
 	m.in.Now = m.in.Now.Add(time.Minute)
 	m.settle()
 	if m.in.Status.State != JobFailed || len(m.pods) > 0 {
@@ -138,6 +145,7 @@ func TestCronJobAfterMissedTimes(t *testing.T) {
 			Memory:   Memory{Failure: failure},
 		}
 	}
+
 	for _, c := range []struct {
 		name           string
 		set            Set
@@ -154,6 +162,7 @@ func TestCronJobAfterMissedTimes(t *testing.T) {
 	} {
 		c.set.Kind, c.set.Schedule = CronJob, "@hourly"
 		now := time.Unix(34713300*60, 0).Add(10 * time.Minute) // ten years on
+
 		got, err := Plan(Input{
 			Key:    "default/app",
 			Set:    c.set,
@@ -175,6 +184,7 @@ func TestAutoscaleFollowsAQueue(t *testing.T) {
 		if queue < 0 {
 			m.in.Readings = nil
 		}
+
 		for range periods {
 			m.planOnce()
 			for _, p := range m.listPods(anyPod) {
@@ -182,8 +192,10 @@ func TestAutoscaleFollowsAQueue(t *testing.T) {
 			}
 			seen, m.in.Now = append(seen, m.in.Status.Replicas), m.in.Now.Add(15*time.Second)
 		}
+
 		return seen
 	}
+
 	for _, step := range []struct {
 		periods int
 		queue   float64

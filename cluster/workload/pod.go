@@ -395,6 +395,7 @@ func (p Pod) ForScheduler() scheduler.Pod {
 	if out.Node != "" {
 		out.Started, out.Share.Device = p.Status.Created, p.Status.Device
 	}
+
 	switch set := p.Labels[LabelSet]; {
 	case p.Origin.Kind == DaemonSet:
 		out = scheduler.DaemonSetPod(out, p.Origin.Node)
@@ -406,6 +407,7 @@ func (p Pod) ForScheduler() scheduler.Pod {
 			}
 		}
 	}
+
 	return out
 }
 
@@ -426,10 +428,12 @@ func (p Pod) ForNetwork() clusterparts.Pod {
 	if unnamed := func(q clusterparts.PodPort) bool { return q.Name == "" }; slices.ContainsFunc(p.Ports, unnamed) {
 		out.Ports = slices.DeleteFunc(slices.Clone(p.Ports), unnamed)
 	}
+
 	if p.Service != "" && p.HostnameInDNS {
 		out.Hostname = cmp.Or(p.Hostname, p.Name)
 	} else if p.Service != "" {
 		out.Hostname = p.Name
 	}
+
 	return out
 }

@@ -38,6 +38,7 @@ func NewPodDecoder() func(row []byte) (*Pod, error) {
 		mu.Lock()
 		k := d.decodeWithTemplate(row)
 		mu.Unlock()
+
 		p := new(Pod)
 		if k != nil {
 			*p = *k.template
@@ -45,6 +46,7 @@ func NewPodDecoder() func(row []byte) (*Pod, error) {
 		} else if err := json.Unmarshal(row, p); err != nil {
 			return nil, fmt.Errorf("workload: decoding a pod: %w", err)
 		}
+
 		return p, nil
 	}
 }
@@ -68,16 +70,19 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 	if len(namespace) == 0 {
 		return nil
 	}
+
 	template := d.readTemplate(&c, namespace)
 	if template == nil {
 		return nil
 	}
+
 	number := c.readNumber(`,"number":`)
 	k := &packedPod{template: template, name: name, number: int32(number)}
 	index, node := int(c.readNumber(`,"index":`)), c.readString(`,"node":`)
 	if !c.skipText(`},"status":{`) || !bytes.HasPrefix(c.rest, []byte(`"created":`)) {
 		return nil
 	}
+
 	s := c.readUsualStatus()
 	switch phase, ends := slices.Index(usualPhases[:], s.Phase), string(c.rest) == "}}"; {
 	case c.failed || number > math.MaxInt32:
@@ -92,6 +97,7 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 			return nil
 		}
 	}
+
 	return k
 }
 
@@ -101,30 +107,37 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 		c.rest = c.rest[len(d.key)-len(namespace):]
 		return d.last
 	}
+
 	members, end := c.rest, bytes.Index(c.rest, []byte(`,"origin":{"kind":`))
 	if end < 1 || !bytes.HasPrefix(members, []byte(`,"owner":`)) {
 		return nil
 	}
+
 	c.rest = members[end:]
 	kind, created, hash := c.readQuoted(`,"origin":{"kind":`), c.readNumber(`,"created":`), c.readQuoted(`,"template":`)
 	if c.failed {
 		return nil
 	}
+
 	d.key = append(append(d.key[:0], namespace...), members[:len(members)-len(c.rest)]...)
 	d.last = d.templates[string(d.key)]
 	if d.last != nil {
 		return d.last
 	}
+
 	d.last = decodeTemplate(members[1:end])
 	if d.last == nil {
 		return nil
 	}
+
 	d.last.Namespace = string(namespace)
 	d.last.Origin = Origin{Kind: Kind(kind), Created: created, Template: string(hash)}
+
 	d.bytes += len(d.key)
 	if d.bytes > maxCachedTemplateBytes {
 		d.templates, d.bytes = map[string]*Pod{}, len(d.key)
 	}
+
 	d.templates[string(d.key)] = d.last
 	return d.last
 }
@@ -191,6 +204,7 @@ func (c *jsonCursor) readQuoted(before string) []byte {
 	if !c.skipText(before) {
 		return nil
 	}
+
 	if c.skipText(`"`) {
 		for i, b := range c.rest {
 			if b == '"' {
@@ -203,6 +217,7 @@ func (c *jsonCursor) readQuoted(before string) []byte {
 			}
 		}
 	}
+
 	c.failed = true
 	return nil
 }
@@ -213,10 +228,12 @@ func (c *jsonCursor) readNumber(before string) uint64 {
 	if !c.skipText(before) {
 		return 0
 	}
+
 	after := c.rest
 	for len(after) > 0 && '0' <= after[0] && after[0] <= '9' {
 		after = after[1:]
 	}
+
 	n, err := strconv.ParseUint(string(c.rest[:len(c.rest)-len(after)]), 10, strconv.IntSize-1)
 	c.failed = c.failed || err != nil || c.rest[0] == '0'
 	c.rest = after

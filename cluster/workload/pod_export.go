@@ -41,6 +41,7 @@ func (o sparse) filled() map[string]any {
 			kept[name] = member
 		}
 	}
+
 	return kept
 }
 
@@ -66,27 +67,34 @@ func (p *Pod) exportSpec() sparse {
 	if p.Grace != 0 {
 		spec["terminationGracePeriodSeconds"] = new(roundUpToSeconds(p.Grace - atOnce))
 	}
+
 	if p.NoServiceLinks {
 		spec["enableServiceLinks"] = new(false)
 	}
+
 	for _, name := range p.PullSecrets {
 		spec.addTo("imagePullSecrets", sparse{"name": name})
 	}
+
 	for _, alias := range p.HostAliases {
 		spec.addTo("hostAliases", sparse{"ip": alias.IP, "hostnames": alias.Names})
 	}
+
 	resolver := sparse{"nameservers": p.Resolver.Servers, "searches": p.Resolver.Search}
 	for _, option := range p.Resolver.Options {
 		name, value, _ := strings.Cut(option, ":")
 		resolver.addTo("options", sparse{"name": name, "value": value})
 	}
+
 	spec["dnsConfig"] = resolver
 	if p.Resolver.Only {
 		spec["dnsPolicy"] = "None"
 	}
+
 	p.exportPlacement(spec)
 	p.exportVolumes(spec)
 	spec.addTo("containers", p.exportMain())
+
 	for list, containers := range map[string][]Container{
 		"initContainers":      p.Init,
 		"containers":          p.Containers,
@@ -96,6 +104,7 @@ func (p *Pod) exportSpec() sparse {
 			spec.addTo(list, p.exportContainer(c))
 		}
 	}
+
 	return spec
 }
 
@@ -118,16 +127,20 @@ func (p *Pod) exportMain() sparse {
 			c.Ports = append(c.Ports, port.Port)
 		}
 	}
+
 	if c.PreStop == nil && p.StopDelay > 0 {
 		c.PreStop = &Hook{Sleep: p.StopDelay}
 	}
+
 	requests := sparse{}
 	for name, amount := range c.Requests { // an init container may have raised them
 		requests[name] = scheduler.FormatQuantity(name, min(amount, cmp.Or(c.Limits[name], amount)))
 	}
+
 	if p.Share.Milli > 0 {
 		requests[p.Share.Resource] = scheduler.FormatQuantity("cpu", int64(p.Share.Milli))
 	}
+
 	o := p.exportContainer(c)
 	o["resources"] = sparse{"requests": requests, "limits": scheduler.Resources(c.Limits)}
 	for _, h := range p.HostPorts {
@@ -135,6 +148,7 @@ func (p *Pod) exportMain() sparse {
 			o.addTo("ports", withHostPort(sparse{"containerPort": target.port, "protocol": h.Protocol}, h))
 		}
 	}
+
 	return o
 }
 
@@ -188,9 +202,11 @@ func (p *Pod) exportContainer(c Container) sparse {
 	if c.Sidecar {
 		o["restartPolicy"] = Always
 	}
+
 	if c.TerminationMessageFromLog {
 		o["terminationMessagePolicy"] = "FallbackToLogsOnError"
 	}
+
 	for _, port := range p.Ports {
 		exported := sparse{"name": port.Name, "containerPort": port.Port, "protocol": port.Protocol}
 		i := slices.IndexFunc(p.HostPorts, func(h scheduler.HostPort) bool { return p.targetOf(h).is(port) })
@@ -201,6 +217,7 @@ func (p *Pod) exportContainer(c Container) sparse {
 			o.addTo("ports", exported)
 		}
 	}
+
 	for _, m := range c.Mounts {
 		o.addTo("volumeMounts", sparse{
 			"name":             m.Volume,
@@ -211,6 +228,7 @@ func (p *Pod) exportContainer(c Container) sparse {
 			"mountPropagation": m.Propagation,
 		})
 	}
+
 	c.exportEnv(o)
 	return o
 }
@@ -228,6 +246,7 @@ func (c *Container) exportEnv(o sparse) {
 			o.addTo("envFrom", sparse{"prefix": s.Name, kind + "Ref": ref})
 		}
 	}
+
 	left := maps.Clone(c.Env)
 	var add func(name string)
 	add = func(name string) { // after those that it refers to
@@ -236,6 +255,7 @@ func (c *Container) exportEnv(o sparse) {
 		if !isLeft {
 			return
 		}
+
 		for field, variable := range fieldVariables {
 			_, isReplaced := c.Env[variable]
 			if value == "$(="+variable+")" || value == "$("+variable+")" && (name == variable || !isReplaced) {
@@ -243,11 +263,14 @@ func (c *Container) exportEnv(o sparse) {
 				return
 			}
 		}
+
 		for _, reference := range variableReference.FindAllString(value, -1) {
 			add(strings.Trim(reference, "$()"))
 		}
+
 		o.addTo("env", sparse{"name": name, "value": value})
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(c.Env)) {
 		add(name)
 	}
@@ -285,6 +308,7 @@ func (p *Pod) exportProbe(probe *Probe) sparse {
 	if probe == nil {
 		return nil
 	}
+
 	o := sparse{
 		"initialDelaySeconds": roundUpToSeconds(probe.Delay),
 		"periodSeconds":       roundUpToSeconds(probe.Period),
@@ -292,12 +316,14 @@ func (p *Pod) exportProbe(probe *Probe) sparse {
 		"failureThreshold":    probe.Failures,
 		"successThreshold":    probe.Successes,
 	}
+
 	check := sparse{"host": probe.Host, "port": probe.Port}
 	if number, err := strconv.Atoi(probe.Port); err == nil {
 		check["port"] = number
 	} else if i := FindPort(p.Ports, probe.Port); i >= 0 && (probe.Port == "" || probe.GRPC != nil) {
 		check["port"] = p.Ports[i].Port
 	}
+
 	switch {
 	case len(probe.Command) > 0:
 		o["exec"] = sparse{"command": probe.Command}
@@ -316,6 +342,7 @@ func (p *Pod) exportProbe(probe *Probe) sparse {
 	default:
 		return nil
 	}
+
 	return o
 }
 
@@ -345,6 +372,7 @@ func (s Security) exportOwn() sparse {
 	if s.NoNewPrivileges {
 		o["allowPrivilegeEscalation"] = new(false)
 	}
+
 	return o
 }
 
@@ -355,6 +383,7 @@ func (p *Pod) exportVolumes(spec sparse) {
 			volumes = append(volumes, Volume{Name: claim, Claim: claim})
 		}
 	}
+
 	for _, v := range volumes {
 		o := sparse{"name": v.Name}
 		switch {
@@ -375,6 +404,7 @@ func (p *Pod) exportVolumes(spec sparse) {
 		default:
 			o[cmp.Or(v.Other, "emptyDir")] = &sparse{}
 		}
+
 		spec.addTo("volumes", o)
 	}
 }
@@ -389,13 +419,16 @@ func (p *Pod) exportFiles(files []FileSource) sparse {
 			source = sparse{}
 			item = exportFieldRef(s.Field, s.Divisor, cmp.Or(s.Container, p.MainName()))
 		}
+
 		item["path"], item["mode"] = cmp.Or(s.Path, s.Key), s.Mode
 		if s.Field+s.Key != "" {
 			source.addTo("items", item)
 		} else if s.Mode != nil {
 			projected["defaultMode"] = s.Mode
 		}
+
 		projected.addTo("sources", sparse{kind: source})
 	}
+
 	return projected
 }

@@ -24,6 +24,7 @@ func TestPodToManifestReadsBack(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	again, _, err := PodFromManifest(PodToManifest(p))
 	if diff := diffMembers(flattenJSON(encodeTree(p)), flattenJSON(encodeTree(again))); err != nil || len(diff) > 0 {
 		t.Errorf("%v, %v: %s", err, diff, PodToManifest(p))
@@ -39,6 +40,7 @@ func TestSetOfSecondReadingKeepsItsPods(t *testing.T) {
 		}
 		return &s
 	}
+
 	stored, same, edited := read(), read(), read()
 	stored.Pod.NoServiceLinks, stored.Pod.TerminationMessageFromLog, edited.Pod.Deadline = false, false, time.Hour
 	keepSecondReading(stored, same)

@@ -46,14 +46,17 @@ func (k *packedPod) unpack(scratch *any) *Pod {
 	if *scratch == nil {
 		*scratch = new(podBuffer)
 	}
+
 	b := (*scratch).(*podBuffer)
 	if b.template != k.template {
 		b.template, b.pod = k.template, *k.template
 	}
+
 	k.fillOwnFields(&b.pod)
 	if k.unusual != nil { // a usual pod would not overwrite all of those
 		b.template = nil
 	}
+
 	return &b.pod
 }
 

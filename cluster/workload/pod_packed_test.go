@@ -23,15 +23,18 @@ func TestBorrowedPodHasNothingOfThePreviousOne(t *testing.T) {
 			strings.Replace(usual, `"a"`, `"b"`, 1),
 			strings.Replace(usual, `/o`, `/other`, 1),
 		}
+
 		store := raftstoretest.New(t, 1).Leader()
 		for i, row := range rows {
 			store.Put(t.Context(), fmt.Sprint(podPrefix, "a/", i), []byte(row))
 		}
+
 		cache, err := NewTables(store, nil).Pods.OpenCache(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer cache.Close()
+
 		buffers := map[*Pod]bool{}
 		for ev := range table.WatchBorrowed(cache)(t.Context()) {
 			var want *Pod
@@ -44,6 +47,7 @@ func TestBorrowedPodHasNothingOfThePreviousOne(t *testing.T) {
 				break
 			}
 		}
+
 		if len(buffers) != 1 {
 			t.Errorf("the watch has used %d buffers", len(buffers))
 		}

@@ -14,20 +14,25 @@ import (
 func (t *Pods) updateStatusTx(tx *raftstore.Tx, key string, change func(s *PodStatus, claims []string) error) error {
 	kv, _ := tx.Get(podPrefix + key) // UpdateTx meets the same error
 	var s PodStatus
+
 	head, ok := cutStatus(kv.Value, &s)
 	if !ok || bytes.Contains(head, []byte(`"claims"`)) {
 		return t.raw.UpdateTx(tx, key, func(p *Pod) error { return change(&p.Status, p.Claims) })
 	}
+
 	if err := change(&s, nil); err != nil {
 		return err
 	}
+
 	status, err := json.Marshal(&s)
 	if err != nil {
 		return fmt.Errorf("workload: encoding the status of %s: %w", key, err)
 	}
+
 	if row := slices.Concat(head, status, []byte("}")); !bytes.Equal(row, kv.Value) {
 		tx.Put(kv.Key, row, raftstore.OnLease(kv.Lease))
 	}
+
 	return nil
 }
 
@@ -39,6 +44,7 @@ func cutStatus(row []byte, s *PodStatus) (head []byte, ok bool) {
 	if at < 0 {
 		return nil, false
 	}
+
 	head, status := row[:at+len(name)], row[at+len(name):]
 	c := jsonCursor{rest: status[1:]}
 	*s = c.readUsualStatus()
@@ -48,6 +54,7 @@ func cutStatus(row []byte, s *PodStatus) (head []byte, ok bool) {
 	if !decodeRestOfStatus(c.rest, s) {
 		return nil, false
 	}
+
 	known, _ := json.Marshal(s) // nil is not equal
 	return head, bytes.Equal(known, status[:len(status)-1])
 }

@@ -51,6 +51,7 @@ func FuzzCutStatus(f *testing.F) {
 	for _, row := range rowsWithStatus {
 		f.Add([]byte(row))
 	}
+
 	f.Fuzz(func(t *testing.T, row []byte) {
 		var s PodStatus
 		var want, got struct{ Status json.RawMessage }
@@ -70,15 +71,18 @@ func TestCacheKeepsNoWholePod(t *testing.T) {
 		store := raftstoretest.New(t, 1).Leader()
 		store.Put(t.Context(), podPrefix+"a/p", []byte(rowsWithStatus[0]))
 		store.Put(t.Context(), podPrefix+"b/p", []byte(strings.Replace(rowsWithStatus[0], `"a"`, `"b"`, 1)))
+
 		cache, err := NewTables(store, nil).Pods.OpenCache(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer cache.Close()
+
 		packed, _ := table.GetPacked(cache, "b/p")
 		if rows := cache.By(ByNode, "n"); len(rows) != 2 || rows[1].Value != packed.Value() {
 			t.Fatalf("two readers do not share a pod: %v", rows)
 		}
+
 		read := weak.Make(packed.Value())
 		runtime.GC()
 		if read.Value() != nil || packed.Value().Key() != "b/p" {

@@ -130,9 +130,11 @@ func (x *podIndex) matureUntil(now time.Time) time.Time {
 		if !ok {
 			return time.Time{}
 		}
+
 		if at := p.Status.ReadySince.Add(x.minReady); at.After(now) {
 			return at
 		}
+
 		x.tallyPod(p, false)
 		p.available = true
 		x.tallyPod(p, true)
@@ -148,6 +150,7 @@ func (x *podIndex) tallyPod(p *indexedPod, add bool) {
 		delete(x.byName, p.Name)
 		delete(x.byNumber, number)
 	}
+
 	x.numbers.setMember(number, add)
 	switch {
 	case p.Finished():
@@ -160,6 +163,7 @@ func (x *podIndex) tallyPod(p *indexedPod, add bool) {
 				x.onFailed(p, add)
 			}
 		}
+
 		if p.Origin.Kind != Job || p.Status.Stop == Delete {
 			x.discarded.setMember(number, add)
 		}
@@ -172,6 +176,7 @@ func (x *podIndex) tallyPod(p *indexedPod, add bool) {
 			delete(x.stopping, p.Origin.Template)
 		}
 	}
+
 	if x.onAddOrCut != nil {
 		x.onAddOrCut(p, add)
 	}
@@ -183,22 +188,27 @@ func (x *podIndex) tallyActivePod(p *indexedPod, add bool) {
 		t = &templatePods{byValue: newPodTree(compareByValue)}
 		x.templates[p.Origin.Template] = t
 	}
+
 	setTreeMember(t.byValue, p, add)
 	t.numbers.setMember(p.Origin.Number, add)
 	x.active.setMember(p.Origin.Number, add)
+
 	x.counts.Active += sign
 	x.restarts += sign * p.Status.Restarts
 	if p.isHealthy() {
 		x.counts.Ready += sign
 		t.ready += sign
 	}
+
 	if p.Status.Node == "" {
 		x.counts.Pending += sign
 	}
+
 	if p.isTroubled() {
 		t.troubled.setMember(p.Origin.Number, add)
 		x.counts.Troubled += sign
 	}
+
 	if p.available {
 		x.available.setMember(p.Origin.Number, add)
 		x.counts.Available += sign
@@ -206,6 +216,7 @@ func (x *podIndex) tallyActivePod(p *indexedPod, add bool) {
 	} else if p.isHealthy() {
 		setTreeMember(x.maturing, p, add)
 	}
+
 	if t.byValue.Len() == 0 {
 		delete(x.templates, p.Origin.Template)
 	}

@@ -50,28 +50,35 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 		tx.Delete(placementPrefix + key)
 		return nil
 	}
+
 	if err := validation.NameFromKey("Pod", key, &p.Namespace, &p.Name); err != nil {
 		return err
 	}
+
 	p.Origin, p.Status = (Origin{}), (PodStatus{Created: time.Now().UTC(), Serial: tx.Revision()})
 	if old != nil {
 		p.Origin, p.Status = old.Origin, old.Status
 	}
+
 	if err := errors.Join(p.Validate(), checkPodUnits(old, p)); err != nil || old == nil {
 		return err
 	}
+
 	before := *old
 	if old.Status.Node == "" {
 		before.Gates = p.Gates
 	}
+
 	changed := !bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(*p))
 	if changed && bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(withoutStdinOnce(*p))) {
 		changed, *p = false, withoutStdinOnce(*p)
 	}
+
 	before.Container = p.Container
 	if changed && old.Container == "" && bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(*p)) {
 		changed, p.Container = false, "" // earlier releases did not read that name from a manifest
 	}
+
 	switch {
 	case old.Status.Stop == Delete:
 		return fmt.Errorf("workload: pod %s is being deleted: %w", key, raftstore.ErrConflict)
@@ -84,6 +91,7 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 		p.Status.askToStop(Move)
 		p.Status.Message = "it was changed"
 	}
+
 	return nil
 }
 
@@ -125,12 +133,15 @@ func (t *Pods) deletePodTx(tx *raftstore.Tx, key string, isDone func(*Pod) bool)
 			}
 			return errRemove
 		}
+
 		p.Status.askToStop(Delete)
 		return nil
 	})
+
 	if _, undecodable := errors.AsType[*table.DecodeError](err); undecodable || errors.Is(err, errRemove) {
 		return t.removeRowTx(tx, key)
 	}
+
 	return ignoreNotFound(err)
 }
 
@@ -157,6 +168,7 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 	if to.Node == "" {
 		return fieldError("Placement", to.Pod.String(), "Node", "is required")
 	}
+
 	var claims []string
 	var placement uint64
 	key := to.Pod.String()
@@ -168,14 +180,17 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 		}
 		return nil
 	})
+
 	if err != nil || placement == 0 {
 		return ignoreNotFound(err)
 	}
+
 	for _, name := range claims {
 		if err := t.claims.bindTx(tx, to.Pod.Namespace+"/"+name, to.Node); err != nil {
 			return err
 		}
 	}
+
 	fence := placementFence(key, placement)
 	tx.Put(fence.Key, fence.Bytes)
 	return nil
@@ -210,9 +225,11 @@ func (t *Pods) Report(
 			return nil
 		})
 	}, opts...)
+
 	if errors.Is(err, raftstore.ErrNotFound) {
 		err = ErrMoved
 	}
+
 	return rev, err
 }
 
@@ -244,9 +261,11 @@ func (t *Pods) Release(
 			s.endPlacementTx(tx, p.Key(), why)
 			return nil
 		})
+
 		if !errors.Is(err, errUnusual) {
 			return ignoreNotFound(err)
 		}
+
 		row, err := t.raw.GetTx(tx, p.Key())
 		s := row.Value.Status
 		if err != nil || s.Node == "" || s.Placement != p.Status.Placement {
@@ -255,6 +274,7 @@ func (t *Pods) Release(
 		if s.Stop == Delete || (s.Stop == Fail || s.Stop == "" && row.Value.DeleteOnEviction) && !row.Value.Finished() {
 			return t.deletePodTx(tx, p.Key(), func(p *Pod) bool { return !p.Finished() || p.Origin.Kind != Job })
 		}
+
 		return t.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
 			// A set's pod has done its work. One without a set moves only if it was evicted or changed, and then runs
 			// again.
@@ -273,6 +293,7 @@ func (s *PodStatus) endPlacementTx(tx *raftstore.Tx, key, why string) {
 	if s.Stop != "" {
 		why = s.Message
 	}
+
 	tx.Delete(placementPrefix + key)
 	*s = PodStatus{
 		Created:    s.Created,
@@ -283,6 +304,7 @@ func (s *PodStatus) endPlacementTx(tx *raftstore.Tx, key, why string) {
 		Unfit:      s.Unfit,
 		ReadyFor:   s.ReadyFor,
 	}
+
 	s.Serial, s.Held = tx.Revision(), before.Held
 	s.noteEndOfReadiness(before)
 }

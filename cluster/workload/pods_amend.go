@@ -18,10 +18,12 @@ func (t *Pods) AmendTx(tx *raftstore.Tx, key string, change func(*Pod)) error {
 	if change == nil {
 		return fieldError("Pod", key, "change", "is nil")
 	}
+
 	old, err := t.raw.GetTx(tx, key)
 	if err != nil {
 		return err
 	}
+
 	return t.raw.UpdateTx(tx, key, func(p *Pod) error {
 		change(p)
 		if !bytes.Equal(encodeUnamendablePart(old.Value, &old.Value), encodeUnamendablePart(*p, &old.Value)) {
@@ -41,8 +43,10 @@ func encodeUnamendablePart(p Pod, old *Pod) []byte {
 			list[i].Image = ""
 		}
 	}
+
 	if old.Status.Node == "" {
 		p.Gates, p.NodeSelector, p.NodeAffinity, p.PreferNodes = nil, nil, nil, nil
 	}
+
 	return encodeTree(p)
 }

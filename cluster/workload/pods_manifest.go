@@ -23,10 +23,12 @@ func (t *Pods) putManifestTx(
 	if err != nil {
 		return err
 	}
+
 	row, err := t.GetTx(tx, p.Key())
 	if err != nil || row.Value.Status.Node == "" || row.Value.Origin.Kind != "" {
 		return t.PutTx(tx, p.Key(), p)
 	}
+
 	before, _, err := read(previous)
 	after := p
 	if err != nil {
@@ -37,9 +39,11 @@ func (t *Pods) putManifestTx(
 			after = keepFirstReading(after)
 		}
 	}
+
 	if !bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(after)) {
 		return t.PutTx(tx, p.Key(), p)
 	}
+
 	return t.UpdateTx(tx, p.Key(), func(stored *Pod) error {
 		stored.Labels, stored.Annotations, stored.Owner = p.Labels, p.Annotations, p.Owner
 		return nil
@@ -104,11 +108,13 @@ func keepSecondReading(stored, s *Set) {
 		json.Unmarshal(s.converted.pod, &then) != nil {
 		return
 	}
+
 	then = withoutStdinOnce(then)
 	then.API = APIAccess{}
 	then.Deadline = 0
 	then.NoServiceLinks = false
 	then.TerminationMessagePath = ""
+
 	then.TerminationMessageFromLog = false
 	then.Security.Sysctls = nil
 	for _, list := range [][]Container{then.Init, then.Containers} {
@@ -116,6 +122,7 @@ func keepSecondReading(stored, s *Set) {
 			list[i].TerminationMessagePath, list[i].TerminationMessageFromLog, list[i].Security.Sysctls = "", false, nil
 		}
 	}
+
 	if maps.Equal(diffMembers(flattenJSON(encodeTree(then)), flattenJSON(encodeTree(stored.Pod))), s.listEdits()) {
 		s.Pod = stored.Pod
 	}

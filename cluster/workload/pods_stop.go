@@ -50,9 +50,11 @@ func (t *Pods) HoldTx(tx *raftstore.Tx, key string, held bool) error {
 		p.Status.Held, isDeleted = held, p.Status.Stop == Delete
 		return nil
 	})
+
 	if err != nil || held || !isDeleted {
 		return err
 	}
+
 	return t.DeleteTx(tx, key)
 }
 
@@ -68,6 +70,7 @@ func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 			Time:    time.Now().UTC(),
 		}
 	}
+
 	s.Placement, s.Ready, s.Started, s.Addrs, s.Ports = 0, false, time.Time{}, nil, nil
 	tx.Delete(placementPrefix + p.Key())
 }
@@ -88,16 +91,20 @@ func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string,
 		if !runs || p.Status.Stop != "" {
 			return nil
 		}
+
 		err := t.checkBudgetsTx(ctx, tx, p)
 		p.Status.Evicted, p.Status.Message = true, why
 		if moves {
 			p.Status.askToStop(Move)
 		}
+
 		return err
 	})
+
 	if err != nil || moves {
 		return err
 	}
+
 	return t.DeleteWithinTx(tx, key, grace)
 }
 
@@ -108,9 +115,11 @@ func (t *Pods) checkBudgetsTx(ctx context.Context, tx *raftstore.Tx, p *Pod) err
 			l.observeBudget(b.Key(), b)
 		}
 	}
+
 	if len(l.budgets) == 0 {
 		return nil
 	}
+
 	_, _ = tx.Get(disruptionsKey) // only for the conflict
 	tx.Put(disruptionsKey, []byte(p.Key()))
 
@@ -124,6 +133,7 @@ func (t *Pods) checkBudgetsTx(ctx context.Context, tx *raftstore.Tx, p *Pod) err
 			l.observePod(other.Key(), other)
 		}
 	}
+
 	for owner := range l.budgetsByOwner {
 		kv, err := t.store.Get(ctx, statusPrefix+owner, then)
 		if s := new(Status); ignoreNotFound(err) != nil {
@@ -132,8 +142,10 @@ func (t *Pods) checkBudgetsTx(ctx context.Context, tx *raftstore.Tx, p *Pod) err
 			l.observeStatus(owner, s)
 		}
 	}
+
 	if budget := l.spendOn(p, false); budget != "" {
 		return fmt.Errorf("%w: %s", ErrBudget, budget)
 	}
+
 	return nil
 }

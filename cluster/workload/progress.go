@@ -24,6 +24,7 @@ func (r *plan) watchProgress() {
 	case s.Ready > peak[0] || s.Available > peak[1]: // a pod that crashes again and again reaches no new peak
 		s.Progressed, *peak = r.in.Now, [2]int{max(s.Ready, peak[0]), max(s.Available, peak[1])}
 	}
+
 	deadline := cmp.Or(r.set.ProgressDeadline, max(10*time.Minute, 2*r.set.MinReady))
 	switch end := s.Progressed.Add(deadline); {
 	case deadline < 0:
@@ -47,6 +48,7 @@ func (r *plan) explainTrouble() {
 		s.addMessage(fmt.Sprintf("pod %s is ready since %s, which lies in the future",
 			p.Name, p.Status.ReadySince.Format(time.RFC3339)))
 	}
+
 	if s.Memory.Failure == "" {
 		s.addMessage(r.describeTroubledPod())
 	}

@@ -52,6 +52,7 @@ func (m *modelCluster) crashPods(image string, after time.Duration) {
 		s.noteEndOfReadiness(before)
 		m.storePod(p)
 	}
+
 	m.planOnce()
 }
 
@@ -69,6 +70,7 @@ func TestUpdatesWithinMinReadyKeepThePodsThatServe(t *testing.T) {
 		if name == "Deployment" {
 			m.changeSet(func(s *Set) { s.MaxSurge = 1 })
 		}
+
 		for _, version := range []string{"2", "3", "4"} {
 			m.changeSet(func(s *Set) { s.Pod.Image, s.Pod.WorkDir = "bad", version })
 			m.runAtOnce()
@@ -76,6 +78,7 @@ func TestUpdatesWithinMinReadyKeepThePodsThatServe(t *testing.T) {
 				m.failf("%s: %d pods are ready after the update to %s", name, m.in.Status.Ready, version)
 			}
 		}
+
 		m.changeSet(func(s *Set) { s.Pod.Image = "good" })
 		m.settle()
 		m.expectRolledOut(4)
@@ -87,12 +90,14 @@ func TestRolloutThatCrashesStallsAndSaysWhy(t *testing.T) {
 		set.MinReady, set.ProgressDeadline = 5*time.Second, 30*time.Second
 		m := newRunningModel(t, set)
 		m.changeSet(func(s *Set) { s.Pod.Image = "crashes" })
+
 		for i := 1; i <= 35; i++ {
 			m.crashPods("crashes", time.Second)
 			if s := m.in.Status; i < 30 && s.State != Progressing || i > 30 && s.State != Stalled {
 				m.failf("%s after %d s", name, i)
 			}
 		}
+
 		s := m.in.Status
 		if s.Troubled == 0 || !strings.HasSuffix(s.Message, "after 35 restarts: it has ended: crashed") {
 			m.failf("%s gives no reason", name)
@@ -110,11 +115,13 @@ func TestStatefulSetGetsOverAVersionThatCrashes(t *testing.T) {
 		for range c.crashes {
 			m.crashPods("crashes", 2*time.Second)
 		}
+
 		m.changeSet(func(s *Set) { s.Pod.Image = "" })
 		m.planOnce()
 		if len(m.last.Delete) != 1 || m.last.Delete[0].Image != "crashes" {
 			m.failf("with MinReady %v it deletes %v", c.minReady, namesOf(m.last.Delete))
 		}
+
 		m.settle()
 		m.expectRolledOut(4)
 	}
@@ -140,6 +147,7 @@ func TestPodsOfAnEarlierVersionCountAsProven(t *testing.T) {
 		}
 		m.planOnce()
 	}
+
 	m := newRunningModel(t, Set{Kind: StatefulSet, MinReady: 5 * time.Second, Pod: Pod{Image: "old"}})
 	m.changeSet(func(s *Set) { s.Pod.Image = "bad" })
 	m.runAtOnce()
@@ -165,6 +173,7 @@ func TestDaemonSetStopsAtANodeThatItsUpdateTakesDown(t *testing.T) {
 				Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoSchedule}},
 			})
 		}
+
 		takeDown("n0") // for another reason
 		m.changeSet(func(s *Set) { s.Pod.Image = "bad" })
 		for range 4 {
@@ -177,11 +186,13 @@ func TestDaemonSetStopsAtANodeThatItsUpdateTakesDown(t *testing.T) {
 				}
 			}
 		}
+
 		m.settle()
 		if m.in.Status.Updated != 1 || m.in.Status.State != Stalled ||
 			!strings.Contains(m.in.Status.Message, "node n1") {
 			m.failf("with a surge of %v", surge)
 		}
+
 		m.changeSet(func(s *Set) { s.Pod.Image = "good" })
 		m.settle()
 		if m.in.Status.Updated != 2 || m.in.Status.State != Complete {
@@ -199,6 +210,7 @@ func TestDaemonSetThatFitsNoNodeSaysWhy(t *testing.T) {
 			m.failf("want %q", want)
 		}
 	}
+
 	expect("no node runs pods")
 	m.setNode(scheduler.Node{Name: "a"})
 	m.setNode(scheduler.Node{Name: "b", Unschedulable: true})
@@ -207,6 +219,7 @@ func TestDaemonSetThatFitsNoNodeSaysWhy(t *testing.T) {
 		Labels: m.in.Set.Pod.NodeSelector,
 		Taints: []scheduler.Taint{{Key: "gpu", Effect: scheduler.NoSchedule}},
 	})
+
 	expect("it fits 0/3 nodes: 2 without label os=plan9, 1 taint gpu:NoSchedule")
 	m.setNode(scheduler.Node{Name: "c", Labels: m.in.Set.Pod.NodeSelector})
 	expect("")
@@ -233,6 +246,7 @@ func TestStatusSaysWhatASetWaitsForOrLeaves(t *testing.T) {
 			m.failf("want %q", want)
 		}
 	}
+
 	m := newRunningModel(t, Set{Strategy: Recreate})
 	m.changeSet(func(s *Set) { s.Pod.Image = "2" })
 	m.planOnce()
@@ -285,10 +299,12 @@ func TestTimesInTheFutureHoldUpNothing(t *testing.T) {
 			time.Sleep(time.Second)
 			pods, err := l.Sets.Pods(l.Context(), "default/a")
 			l.check(nil, err)
+
 			began := time.Now()
 			l.check(l.Pods.Report(l.Context(), &pods[0], func(s *PodStatus) {
 				s.Ready, s.ReadySince = true, began.Add(skew)
 			}))
+
 			time.Sleep(3 * time.Second)
 			early := l.status("default/a")
 			time.Sleep(3 * time.Second)
@@ -347,6 +363,7 @@ func TestBudgetThatAllowsNothingLetsAnUpdateTakeOnePod(t *testing.T) {
 			if l.status("default/a").Stopping != 1 {
 				l.Errorf("%+v", l.status("default/a"))
 			}
+
 			l.expectReplaced("the update", old)
 		})
 	}

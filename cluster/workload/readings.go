@@ -43,11 +43,13 @@ func putReading(ctx context.Context, store table.Store, owner, metric, pod strin
 	if err := v.Err(); err != nil {
 		return err
 	}
+
 	data, _ := json.Marshal(reading{value, time.Now().UTC()}) // the value is finite
 	_, err := store.Put(ctx, readingPrefix+owner+"|"+metric+"|"+pod, data, raftstore.If(raftstore.Exists(owner)))
 	if errors.Is(err, raftstore.ErrConflict) {
 		return fmt.Errorf("workload: reporting for %s: %w", owner, raftstore.ErrNotFound)
 	}
+
 	return err
 }
 
@@ -61,6 +63,7 @@ func loadReadings(
 		if err != nil {
 			return nil, nil, err
 		}
+
 		var r reading
 		if json.Unmarshal(kv.Value, &r) != nil || now.Sub(r.Time).Abs() > cmp.Or(a.MaxAge, 2*time.Minute) {
 			if len(expired) < maxPodsPerWrite {
@@ -68,17 +71,21 @@ func loadReadings(
 			}
 			continue
 		}
+
 		metric, pod, _ := strings.Cut(kv.Key[len(prefix):], "|")
 		of := all[metric]
 		if of.Pods == nil {
 			of.Pods = map[string]float64{}
 		}
+
 		if pod == "" {
 			of.Set = &r.Value
 		} else {
 			of.Pods[pod] = r.Value
 		}
+
 		all[metric] = of
 	}
+
 	return all, expired, nil
 }

@@ -35,6 +35,7 @@ func (e *Env) reportBudget(ctx context.Context, key string) (time.Duration, erro
 	if err != nil {
 		return 0, e.dropReport(ctx, budgetPrefix+key, err)
 	}
+
 	before := e.readReport(ctx, row)
 	if age := time.Since(before.Written); before.Puts == row.Version && 0 <= age && age < countsInterval {
 		return countsInterval - age, nil
@@ -42,15 +43,18 @@ func (e *Env) reportBudget(ctx context.Context, key string) (time.Duration, erro
 	if err := e.awaitLedger(ctx); err != nil {
 		return 0, err
 	}
+
 	counts, ok := cachesOf(e).ledger.counts.Get(key)
 	if !ok { // it is changing, and will be queued again
 		return 0, nil
 	}
+
 	now := before
 	now.Current, now.Wanted, now.Expected = counts.healthy, counts.needed, counts.expected
 	if (now.Current > now.Wanted) != (before.Current > before.Wanted) {
 		now.Changed = time.Now().UTC()
 	}
+
 	return 0, e.writeReport(ctx, row, before, now)
 }
 
@@ -64,12 +68,14 @@ func (e *Env) reportAutoscaler(ctx context.Context, row raftstore.KV, judged Sta
 	now.Current = s.Active
 	now.Wanted = s.Replicas
 	now.Unable = judged.Message
+
 	now.Inactive = s.Memory.Unscaled
 	now.Metrics = nil
 	if s.Memory.Autoscaler != a.key || s.Memory.Evaluated.IsZero() {
 		now.Current, now.Wanted, s.Memory = 0, 0, Memory{}
 		now.Inactive = "its target has no replicas, has another autoscaler, or has not been evaluated yet"
 	}
+
 	for _, t := range a.Targets {
 		var metric *schema.Metric
 		if i := slices.IndexFunc(s.Memory.Current, func(met Target) bool { return met.Metric == t.Metric }); i >= 0 {
@@ -80,12 +86,15 @@ func (e *Env) reportAutoscaler(ctx context.Context, row raftstore.KV, judged Sta
 		}
 		now.Metrics = append(now.Metrics, metric)
 	}
+
 	if n := len(s.Memory.Scalings); n > 0 {
 		now.Scaled = s.Memory.Scalings[n-1].Time
 	}
+
 	if now.Unable != before.Unable || now.Inactive != before.Inactive {
 		now.Changed = time.Now().UTC()
 	}
+
 	return e.writeReport(ctx, row, before, now)
 }
 

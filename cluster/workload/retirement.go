@@ -27,9 +27,11 @@ func RetireTx(tx *raftstore.Tx, owner string, how Retirement) error {
 	if how != KeepPods && how != DeletePods {
 		return fieldError("Row", owner, "retirement", "must be KeepPods or DeletePods")
 	}
+
 	if _, err := tx.Get(owner); err != nil {
 		return err
 	}
+
 	row, s := readStatusTx(tx, owner)
 	s.Created, s.State, s.Retirement = row.Create, cmp.Or(s.State, Progressing), how
 	tx.Put(statusPrefix+owner, encodeTree(s))
@@ -49,10 +51,12 @@ func (r *plan) planRetirement() {
 	if !s.Finished.IsZero() {
 		s.State = before.State
 	}
+
 	r.removeDiscardedPods()
 	if s.Retirement != DeletePods {
 		return
 	}
+
 	r.pods.active.Scan(func(number int) bool { return r.deletePod(r.pods.byNumber[number]) })
 	r.pods.finished.Scan(r.deletePod)
 	jobs := slices.Sorted(maps.Keys(r.in.Jobs))

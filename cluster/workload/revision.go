@@ -48,6 +48,7 @@ func (t *ownedRows) readHistory(ctx context.Context, key string) (all []Revision
 	if err != nil {
 		return nil, err
 	}
+
 	for _, template := range s.Templates {
 		r, err := readRevision(ctx, t.store, kv.Key, template.Hash)
 		if ignoreNotFound(err) != nil {
@@ -58,6 +59,7 @@ func (t *ownedRows) readHistory(ctx context.Context, key string) (all []Revision
 			all = append(all, r)
 		}
 	}
+
 	return all, nil
 }
 
@@ -78,6 +80,7 @@ func (o Owner[T]) rollBackRow(key string, row *T, history []Revision, number int
 	if err == nil {
 		content, written = current.templateHash(), current.writtenHash()
 	}
+
 	isCurrent := func(r Revision) bool {
 		rolled := r.Pod.Annotations[AnnotationConfigChanges] != ""
 		if r.Hash == content || written == "" && !rolled {
@@ -86,6 +89,7 @@ func (o Owner[T]) rollBackRow(key string, row *T, history []Revision, number int
 		earlier, err := o.decodeRow(key, r.Row)
 		return err == nil && earlier.writtenHash() == written && (written != "" || earlier.templateHash() == content)
 	}
+
 	for _, r := range slices.Backward(history) {
 		if number == 0 && isCurrent(r) || number != 0 && r.Number != number {
 			continue
@@ -97,6 +101,7 @@ func (o Owner[T]) rollBackRow(key string, row *T, history []Revision, number int
 		}
 		return o.restoreRow(row, r)
 	}
+
 	return fmt.Errorf("workload: %s has no such revision to roll back to: %w", key, raftstore.ErrNotFound)
 }
 

@@ -109,15 +109,18 @@ func (r Route) Validate() error {
 	if len(r.Name) > 200 {
 		v.Add("name", "must have at most 200 characters")
 	}
+
 	v.checkSize("owner", r.Owner, 1024)
 	v.checkSize("annotations", r.Annotations, 256<<10)
 	for key, value := range r.Labels {
 		v.Check("labels."+key, cmp.Or(manifest.LabelKey(key), manifest.LabelValue(value)))
 	}
+
 	if len(r.Hosts) > 100 || len(r.Paths) > 100 {
 		v.Add("", "may have at most 100 hosts and 100 paths")
 		return v.Err()
 	}
+
 	for i, host := range r.Hosts {
 		path := fmt.Sprintf("hosts[%d]", i)
 		if _, err := netip.ParseAddr(host); err == nil {
@@ -129,6 +132,7 @@ func (r Route) Validate() error {
 			}
 		}
 	}
+
 	if r.ACME && len(r.Hosts) == 0 {
 		v.Add("hosts", "is required with acme")
 	}
@@ -138,6 +142,7 @@ func (r Route) Validate() error {
 	if r.Service != "" || r.Port != "" || len(r.Paths) == 0 {
 		v.checkBackend("", r.Service, r.Port)
 	}
+
 	for i, p := range r.Paths {
 		prefix := fmt.Sprintf("paths[%d].", i)
 		v.checkBackend(prefix, p.Service, p.Port)
@@ -145,6 +150,7 @@ func (r Route) Validate() error {
 			v.Add(prefix+"path", `must begin with "/"`)
 		}
 	}
+
 	return v.Err()
 }
 
@@ -166,9 +172,11 @@ func admitRoute(_ *raftstore.Tx, key string, old, r *Route) error {
 	if r == nil {
 		return nil
 	}
+
 	if err := validation.NameFromKey("Route", key, &r.Namespace, &r.Name); err != nil {
 		return err
 	}
+
 	old = cmp.Or(old, &Route{})
 	r.RouteVersion, r.Status = old.RouteVersion, old.Status
 	before, _ := json.Marshal(old) // as JSON, an empty list equals none

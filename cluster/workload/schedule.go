@@ -14,14 +14,17 @@ func parseSchedule(text string, zone *time.Location) (cron.Schedule, error) {
 	if strings.Contains(text, "TZ") { // the parser panics on some of these
 		return nil, errors.New("the time zone belongs in TimeZone")
 	}
+
 	if fields := strings.Fields(text); len(fields) == 5 && !strings.HasPrefix(text, "@") {
 		text = strings.Join(fields[:4], " ") + " " + respellSunday(fields[4])
 	}
+
 	schedule, err := cron.ParseStandard(text)
 	spec, ok := schedule.(*cron.SpecSchedule)
 	if !ok {
 		return schedule, err
 	}
+
 	spec.Location = time.UTC
 	const allHours = 1<<24 - 1
 	hourly := spec.Hour&allHours == allHours
@@ -43,6 +46,7 @@ func respellSunday(field string) string {
 		if !stepped {
 			step = "1"
 		}
+
 		n, err := strconv.Atoi(step)
 		switch {
 		case err != nil || n < 1:
@@ -57,6 +61,7 @@ func respellSunday(field string) string {
 			}
 		}
 	}
+
 	return strings.Join(items, ",")
 }
 
@@ -74,17 +79,20 @@ func (s wallSchedule) Next(after time.Time) time.Time {
 		_, seconds := t.In(s.zone).Zone()
 		return time.Duration(seconds) * time.Second
 	}
+
 	for t := after; ; { // through the periods in which the offset is constant
 		start, end := t.In(s.zone).ZoneBounds()
 		if !end.IsZero() && !end.After(t) { // package time does that on the last day of a leap year
 			end = t.Add(time.Hour)
 		}
+
 		offset := offsetAt(t)
 		from := after.Add(offset)
 		if !s.repeats && !start.IsZero() {
 			before := start.Add(-time.Second)
 			from = laterOf(from, before.Add(offsetAt(before))) // what the clock has shown already
 		}
+
 		shown := s.spec.Next(from.UTC())
 		switch at := shown.Add(-offset); {
 		case shown.IsZero():
@@ -94,6 +102,7 @@ func (s wallSchedule) Next(after time.Time) time.Time {
 		case s.catchesUp && shown.Before(end.Add(offsetAt(end))):
 			return end.UTC()
 		}
+
 		t, after = end, end.Add(-time.Second)
 	}
 }

@@ -64,11 +64,13 @@ func TestOnlyTimesAfterAChangeOfTheScheduleCount(t *testing.T) {
 			m.in.Now = modelEpoch.Add(hour * time.Hour)
 			m.planOnce()
 		}
+
 		m.changeSet(change)
 		m.planOnce()
 		if len(m.last.CreateJobs) > 0 || m.last.Again != 19*time.Hour {
 			m.failf("it starts %d jobs, and the next in %v", len(m.last.CreateJobs), m.last.Again)
 		}
+
 		m.in.Now = m.in.Now.Add(m.last.Again)
 		m.planOnce()
 		if len(m.last.CreateJobs) != 1 {
@@ -111,17 +113,21 @@ func TestRunNowObeysTheConcurrency(t *testing.T) {
 			l.put("CronJob", "suspend: true, concurrencyPolicy: "+string(concurrency), "web:1")
 			first, err := l.Manifests.RunNow(l.Context(), key)
 			l.check(nil, err)
+
 			second, err := l.Manifests.RunNow(l.Context(), key)
 			if errors.Is(err, raftstore.ErrConflict) != (concurrency == Forbid) || first == second {
 				l.Fatalf("%s, and then %s, %v", first, second, err)
 			}
+
 			if pods := l.settle(); len(pods) != want || l.status(key).Active != want {
 				l.Errorf("%d pods, %+v", len(pods), l.status(key))
 			}
+
 			if concurrency == Allow {
 				_, err = l.Sets.RunNow(l.Context(), first)
 				l.refusedAt("kind")(0, err)
 			}
+
 			l.check(l.Manifests.Delete(l.Context(), key))
 			if _, err := l.Manifests.RunNow(l.Context(), key); !errors.Is(err, raftstore.ErrNotFound) ||
 				len(l.settle()) > 0 {

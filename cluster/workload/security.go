@@ -72,6 +72,7 @@ func (s Security) Guards() []string {
 			names = append(names, name)
 		}
 	}
+
 	add(GuardUser, s.User != nil)
 	add(GuardGroup, s.Group != nil)
 	add(GuardNonRoot, s.NonRoot)
@@ -93,12 +94,15 @@ func (v *validator) checkSecurity(prefix string, s Security, claims []string) {
 			checkRange(v, prefix+path, *id, 0, math.MaxInt32)
 		}
 	}
+
 	checkID("user", s.User)
 	checkID("group", s.Group)
 	checkID("fsGroup", s.FSGroup)
+
 	for i := range s.Groups {
 		checkID(fmt.Sprintf("groups[%d]", i), &s.Groups[i])
 	}
+
 	for i, name := range s.ReadOnlyClaims {
 		if !slices.Contains(claims, name) {
 			v.Addf(fmt.Sprintf("%sreadOnlyClaims[%d]", prefix, i), "is %q; must be one of the pod's claims", name)

@@ -60,6 +60,7 @@ func TestSecurityIsReadOrNamedAsAGuard(t *testing.T) {
 			c.unread)
 		expectSameJSON(t, "the guards of its revision", Revision{Manifest: s.Manifest}.Guards(), c.want.Guards())
 	}
+
 	s := convertText(t, manifestText("StatefulSet", claimTemplateText, "hostname: own",
 		"volumeMounts: [{name: data, mountPath: /a, readOnly: true}]"))
 	expectSameJSON(t, "a StatefulSet",
@@ -86,6 +87,7 @@ func TestSlipInAGuardIsRefusedOrFailsClosed(t *testing.T) {
 			t.Errorf("%s: %+v, with the faults %v", pod, s.Pod.Security, s.nearMisses())
 		}
 	}
+
 	for path, p := range map[string]Pod{
 		"security.user":              {Security: Security{User: new(-1)}},
 		"security.readOnlyClaims[0]": {Security: Security{ReadOnlyClaims: []string{"a"}}},

@@ -20,6 +20,7 @@ func (r *plan) planStatefulSet() {
 	if r.startOrdinals(first, end) && r.removeOrdinalsOutside(first, end) && r.set.Strategy != OnDelete {
 		r.updateOrdinals(first, end)
 	}
+
 	r.deleteClaimsOutside(first, end)
 	r.judgeOrdinals(first, end)
 	r.watchProgress()
@@ -37,6 +38,7 @@ func (r *plan) judgeOrdinals(first, end int) {
 	if r.pods.available.countRange(first, end) != s.Replicas {
 		return
 	}
+
 	if r.set.Strategy == OnDelete || r.lastOutdatedBelow(end) < first+r.set.Partition {
 		s.State = Complete
 	}
@@ -58,10 +60,12 @@ func (r *plan) startOrdinals(first, end int) bool {
 		r.replaceUnavailableOutdated(first, end)
 		return true
 	}
+
 	n := r.pods.available.firstMissing(first)
 	if n >= end {
 		return true
 	}
+
 	if p := r.pods.byNumber[n]; p == nil {
 		r.createOrdinal(n)
 	} else {
@@ -70,6 +74,7 @@ func (r *plan) startOrdinals(first, end int) bool {
 			r.replaceIfBroken(p)
 		}
 	}
+
 	return false
 }
 
@@ -79,11 +84,13 @@ func (r *plan) replaceUnavailableOutdated(first, end int) {
 	if r.set.Strategy == OnDelete {
 		return
 	}
+
 	var young []int
 	for _, hash := range slices.Sorted(maps.Keys(r.pods.templates)) {
 		if hash == r.hash {
 			continue
 		}
+
 		r.pods.templates[hash].byValue.Scan(func(p *indexedPod) bool { // the available ones come last
 			switch n := p.Origin.Number; {
 			case p.available || n < first+r.set.Partition || n >= end:
@@ -95,6 +102,7 @@ func (r *plan) replaceUnavailableOutdated(first, end int) {
 			return !p.available && r.room > 0
 		})
 	}
+
 	slices.Sort(young)
 	allowed := min(max(r.countSpareOrdinals(first, end)+len(young), 0), len(young))
 	for _, n := range slices.Backward(young[len(young)-allowed:]) {
@@ -128,10 +136,12 @@ func (r *plan) createOrdinal(n int) bool {
 	if n < r.set.FirstOrdinal+r.set.Partition {
 		hash = r.status.Memory.Settled
 	}
+
 	p := r.createNamedPod(hash, "", n)
 	if p == nil {
 		return false
 	}
+
 	p.Origin.Index, p.Labels[LabelPodName], p.Labels[LabelPodIndex] = n, p.Name, strconv.Itoa(n)
 	for _, c := range r.set.Claims {
 		c.Namespace, c.Name = p.Namespace, c.Name+"-"+p.Name
@@ -141,6 +151,7 @@ func (r *plan) createOrdinal(n int) bool {
 		p.Claims = append(slices.Clip(p.Claims), c.Name)
 		r.out.CreateClaims = append(r.out.CreateClaims, c)
 	}
+
 	return true
 }
 
@@ -151,22 +162,26 @@ func (r *plan) removeOrdinalsOutside(first, end int) bool {
 	if r.set.Unordered {
 		among = &r.pods.active
 	}
+
 	for n := among.lastBelow(math.MaxInt); n >= 0 && r.room > 0; n = among.lastBelow(n) {
 		if n >= first && n < end {
 			n = first
 			continue
 		}
+
 		p := r.pods.byNumber[n]
 		if !r.set.Unordered && (!p.isActive() ||
 			!p.available && !r.pods.isUnproven(p) && n != r.firstUnavailableOrdinal()) {
 			r.status.Message = "waits for " + p.Name
 			return false
 		}
+
 		r.deletePod(p)
 		if !r.set.Unordered {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -179,29 +194,36 @@ func (r *plan) deleteClaimsOutside(first, end int) {
 		*claimed = [2]int{}
 		return
 	}
+
 	if pods := &r.pods.numbers; pods.Len() > 0 {
 		if claimed[0] == claimed[1] {
 			claimed[0], claimed[1] = pods.memberAt(0), pods.memberAt(0)
 		}
 		*claimed = [2]int{min(claimed[0], pods.memberAt(0)), max(claimed[1], pods.lastBelow(math.MaxInt)+1)}
 	}
+
 	deleteClaimsOf := func(n int) bool {
 		if first <= n && n < end || r.pods.numbers.Contains(n) {
 			return false
 		}
+
 		if r.room == 0 {
 			r.planAgainAt(r.in.Now)
 			return false
 		}
+
 		r.room--
 		for _, c := range r.set.Claims {
 			r.out.DeleteClaims = append(r.out.DeleteClaims, c.Name+"-"+r.ref.Name+"-"+strconv.Itoa(n))
 		}
+
 		return true
 	}
+
 	for claimed[0] < claimed[1] && deleteClaimsOf(claimed[1]-1) {
 		claimed[1]--
 	}
+
 	for claimed[0] < claimed[1] && deleteClaimsOf(claimed[0]) {
 		claimed[0]++
 	}

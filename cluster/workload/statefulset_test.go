@@ -19,6 +19,7 @@ func TestClaimsOfAScaleDownGoAfterTheirPods(t *testing.T) {
 		}
 		return c
 	}
+
 	in.Pods = expectDeleted().Create
 	expectDeleted()
 

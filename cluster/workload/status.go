@@ -160,9 +160,11 @@ func (s *Status) rewindTo(now time.Time) {
 			*t = now
 		}
 	}
+
 	for _, t := range [...]*time.Time{&s.Started, &s.Progressed, &s.Finished, &m.Since, &m.Evaluated} {
 		rewind(t)
 	}
+
 	for _, counts := range [...][]TimedCount{m.Recommendations, m.Scalings} {
 		for i := range counts {
 			rewind(&counts[i].Time)

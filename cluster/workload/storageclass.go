@@ -89,6 +89,7 @@ func (c StorageClass) ForScheduler() scheduler.StorageClass {
 	if c.isCSI() {
 		out.Nodes = narrowTerms(c.Nodes, hasDriver(c.Provisioner))
 	}
+
 	return out
 }
 
@@ -99,11 +100,13 @@ func (c StorageClass) Validate() error {
 	if len(v.Faults) > 0 { // its volumes get a copy
 		return v.Err()
 	}
+
 	v.Check("name", manifest.DNSSubdomain(c.Name))
 	v.Check("provisioner", manifest.LabelKey(cmp.Or(c.Provisioner, DirectoryDriver)))
 	if len(c.MountOptions) > 0 && !c.isCSI() {
 		v.Add("mountOptions", "must be empty without a CSI driver")
 	}
+
 	v.checkNodeTerms("nodes", c.Nodes)
 	return v.Err()
 }

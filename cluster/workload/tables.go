@@ -59,6 +59,7 @@ func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 		store: store,
 		raw:   table.NewOn[Claim](store, claimPrefix),
 	}
+
 	claims.volumes = newPersistentVolumes(store, log)
 	t := Tables{
 		Pods:              newPods(store, claims, log),
@@ -70,6 +71,7 @@ func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 		StorageClasses:    table.NewOn[StorageClass](store, classPrefix),
 		Routes:            table.NewOn[Route](store, routePrefix),
 	}
+
 	admitSet := t.Sets.Admit
 	t.Sets.Admit = func(tx *raftstore.Tx, key string, old, s *Set) error {
 		keepStoredReading(old, s)
@@ -77,6 +79,7 @@ func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 		keepStoredClaims(old, s)
 		return admitSet(tx, key, old, s)
 	}
+
 	t.Claims.Admit, t.Budgets.Admit, t.StorageClasses.Admit = claims.admit, admitBudget, admitStorageClass
 	t.Routes.Admit, t.Routes.Logger, t.StorageClasses.Logger = admitRoute, log, log
 	t.Sets.Logger, t.Manifests.Logger, t.Budgets.Logger, t.Claims.Logger = log, log, log, log

@@ -91,12 +91,14 @@ func flattenJSON(data []byte) map[string]string {
 	if json.Unmarshal(data, &members) != nil || len(members) == 0 {
 		return map[string]string{"": string(data)}
 	}
+
 	flat := map[string]string{}
 	for name, member := range members {
 		for path, value := range flattenJSON(member) {
 			flat[strconv.QuoteToASCII(name)+path] = value
 		}
 	}
+
 	return flat
 }
 
@@ -135,6 +137,7 @@ func (c *ownerController) rereadRevision(m *managedSet, t TemplateStatus, r Revi
 	if r.Manifest == nil {
 		return Set{}, false
 	}
+
 	s, err := c.decode(m.key, r.Row)
 	switch written := s.writtenHash(); {
 	case err != nil || written == "":
@@ -142,6 +145,7 @@ func (c *ownerController) rereadRevision(m *managedSet, t TemplateStatus, r Revi
 	case t.Written != "":
 		return s, t.Written == written
 	}
+
 	return s, bytes.Equal(s.Manifest, r.Manifest) && (c.prefix == manifestPrefix || s.onlyReadsMoreThan(r.Pod))
 }
 
@@ -163,14 +167,17 @@ func keepStoredReading(stored, s *Set) {
 		!bytes.Equal(stored.Manifest, s.Manifest) {
 		return
 	}
+
 	asRead := s.converted.first
 	if asRead == nil {
 		asRead = s.converted.pod
 	}
+
 	editsThen := diffMembers(flattenJSON(asRead), flattenJSON(encodeTree(stored.Pod)))
 	for _, readSince := range []string{`"container"`, `"noServiceLinks"`, `"api""mountToken"`} {
 		delete(editsThen, readSince)
 	}
+
 	if maps.Equal(editsThen, s.listEdits()) {
 		s.Pod = stored.Pod
 	}

@@ -42,6 +42,7 @@ func TestTemplateHashesNeverChange(t *testing.T) {
 			t.Errorf("%s, want %s; %v", got, want, set.Validate())
 		}
 	}
+
 	// The first hash is the name that commit d18717c gives to the template.
 	for want, text := range map[string]string{
 		"eb5a3238b1 762d405ef0862159": richManifest,
@@ -58,6 +59,7 @@ func TestTemplateHashesNeverChange(t *testing.T) {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}
+
 	if got := shortHash(encodeTree([]any{templateDefaults, sharedPaths}), 10); got != "0f4c53a373" {
 		t.Errorf("the canonical form has changed: its hash is %s", got)
 	}
@@ -86,12 +88,14 @@ func readMore(revise bool) readFunc {
 		if err != nil || json.Unmarshal(s.converted.pod, &asRead) != nil {
 			return s, err
 		}
+
 		for _, p := range []*Pod{&s.Pod, &asRead} {
 			learnMore(p)
 			if revise {
 				p.Readiness = &Probe{Command: []string{"grpc-probe"}}
 			}
 		}
+
 		s.converted.pod = encodeTree(asRead)
 		return s, nil
 	}
@@ -142,6 +146,7 @@ func (l *upgradeLab) leadWith(read readFunc) {
 func (l *upgradeLab) startLeading(read readFunc) {
 	l.stepDown()
 	manifests, owner := manifestOwner(), manifestOwner()
+
 	owner.Prefix, owner.Set = l.prefix, read
 	cfg := Config{
 		Store: l.store,
@@ -152,10 +157,12 @@ func (l *upgradeLab) startLeading(read readFunc) {
 	} else {
 		cfg.Controllers = []Controller{owner}
 	}
+
 	ctx, cancel := context.WithCancel(l.Context())
 	var err error
 	cfg.PodCache, err = l.Pods.OpenCache(ctx)
 	l.check(nil, err)
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -165,6 +172,7 @@ func (l *upgradeLab) startLeading(read readFunc) {
 			return runControllers(ctx, cfg, manifests)
 		})
 	}()
+
 	l.rows, l.stepDown = owner.Table(l.store), func() { cancel(); <-done }
 }
 
@@ -177,6 +185,7 @@ func (l *upgradeLab) settle() (pods []Pod) {
 			l.check(nil, err)
 			p := row.Value
 			pods = append(pods, p)
+
 			switch {
 			case p.Status.Stop != "":
 				l.check(l.Pods.Release(l.Context(), &p, ""))
@@ -189,9 +198,11 @@ func (l *upgradeLab) settle() (pods []Pod) {
 			default:
 				continue
 			}
+
 			busy = true
 		}
 	}
+
 	return pods
 }
 
@@ -232,10 +243,12 @@ func TestAReaderThatUnderstandsMoreReplacesNoPod(t *testing.T) {
 				key := kind + "/default/web"
 				l.leadWith(earlier)
 				oldest := l.put(kind, spec, "web:1")
+
 				image, pods := "web:1", oldest
 				if kind != "Job" {
 					image, pods = "web:2", l.put(kind, spec, "web:2")
 				}
+
 				for i, read := range []readFunc{later, earlier, present, later} {
 					// Leaders of a cluster that is being upgraded.
 					l.leadWith(read)
@@ -246,6 +259,7 @@ func TestAReaderThatUnderstandsMoreReplacesNoPod(t *testing.T) {
 
 				l.check(l.Pods.Delete(l.Context(), pods[0].Key()))
 				mixed := l.settle()
+
 				fuller := slices.DeleteFunc(slices.Clone(mixed), func(p Pod) bool { return p.Data == nil })
 				if len(mixed) != 2 || len(fuller) != 1 || fuller[0].Origin.Template != pods[0].Origin.Template {
 					l.Fatalf("after one pod was deleted: %+v", mixed)
@@ -253,19 +267,23 @@ func TestAReaderThatUnderstandsMoreReplacesNoPod(t *testing.T) {
 				if kind == "Job" {
 					return
 				}
+
 				l.check(l.rows.Rollback(l.Context(), key, 0))
 				pods = l.expectReplaced("a rollback", mixed)
 				if p := pods[0]; p.Origin.Template != oldest[0].Origin.Template || p.Image != "web:1" || p.Data == nil {
 					l.Errorf("rolled back to %+v", p)
 				}
+
 				l.put(kind, spec, "web:1, tty: true")
 				pods = l.expectReplaced("a change of an unread field", pods)
 				l.leadWith(present)
 				l.expectKept("a return to the present reader", pods)
 			}
+
 			inUpgradeLab(t, kind+"/"+name+"/manifests", manifestPrefix, func(l *upgradeLab) {
 				test(l, first, FromManifest, readMore(true))
 			})
+
 			inUpgradeLab(t, kind+"/"+name+"/own rows", "/apps/", func(l *upgradeLab) {
 				test(l, editAfter(first, "B", "b"), editAfter(FromManifest, "B", "b"),
 					editAfter(readMore(false), "B", "b"))
@@ -287,6 +305,7 @@ func TestWhatAnOwnerChangesAfterReadingReplacesPods(t *testing.T) {
 				l.expectReplaced("a change of Owner.Set", pods)
 			})
 		}
+
 		inUpgradeLab(t, name+"/service", manifestPrefix, func(l *upgradeLab) {
 			l.leadWith(first)
 			pods := l.put("StatefulSet", "serviceName: db", "web:1")
@@ -310,6 +329,7 @@ func TestPodsOfAnEarlierTemplateGetTheFullerReading(t *testing.T) {
 			l.Errorf("it has come back as %+v", p)
 		}
 	})
+
 	inUpgradeLab(t, "cron job", manifestPrefix, func(l *upgradeLab) {
 		l.leadWith(readAsReleased)
 		text := strings.Replace(unreadManifest("CronJob", "", "web:1"), "@daily", "@every 30s", 1)
@@ -320,6 +340,7 @@ func TestPodsOfAnEarlierTemplateGetTheFullerReading(t *testing.T) {
 		l.expectKept("the upgrade", pods)
 		time.Sleep(30 * time.Second)
 		history, err := l.rows.History(l.Context(), "CronJob/default/web")
+
 		pods = l.settle()
 		if err != nil || len(history) != 1 || len(pods) != 2 || pods[0].Data != nil || pods[1].Data == nil {
 			l.Errorf("%d revisions, %v; the pods of two jobs: %+v", len(history), err, pods)
@@ -332,6 +353,7 @@ func TestTheSamePodManifestReplacesNoPod(t *testing.T) {
 		return yamlToJSON(t, fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: p, labels: {a: %s}},
   spec: {volumes: [{name: tmp, emptyDir: {}}], containers: [{name: c, %s}, {name: proxy}]}}`, label, container))
 	}
+
 	first := text("a", "image: web")
 	for name, c := range map[string]struct {
 		previous json.RawMessage
@@ -346,25 +368,30 @@ func TestTheSamePodManifestReplacesNoPod(t *testing.T) {
 				c.learn(&p)
 				return p, unread, err
 			}
+
 			put := func(data json.RawMessage) Pod {
 				l.check(l.store.Update(l.Context(), func(tx *raftstore.Tx) error {
 					return l.Pods.putManifestTx(tx, data, c.previous, readMore)
 				}))
 				return l.settle()[0]
 			}
+
 			stored, _, err := readPodManifest(first, c.previous != nil)
 			l.check(nil, err)
 			if c.previous == nil {
 				stored = keepFirstReading(stored)
 			}
+
 			l.check(l.Pods.Put(l.Context(), stored.Key(), stored))
 			pods := l.settle()
 			put(first)
 			l.expectKept("the same manifest", pods)
+
 			p := put(text("b", "image: web"))
 			if p.Labels["a"] != "b" || p.Status.Placement != pods[0].Status.Placement {
 				l.Errorf("with another label: %+v", p)
 			}
+
 			if p := put(text("b", "image: web, env: [{name: B, value: b}]")); p.Data == nil ||
 				p.Status.Placement == pods[0].Status.Placement {
 				l.Errorf("with a further variable: %+v", p)
@@ -385,12 +412,15 @@ func TestNearMissesAreRefusedUnlessTheyAreStored(t *testing.T) {
 			if f, ok := errors.AsType[*clusterparts.FieldError](err); !ok || f.Path != "spec."+path {
 				l.Errorf("in a pod: %v", err)
 			}
+
 			l.leadWith(FromManifest)
 			data := yamlToJSON(l, manifestText("Deployment", "", pod, ""))
+
 			_, err = l.rows.Put(l.Context(), key, data)
 			if f, ok := errors.AsType[*clusterparts.FieldError](err); !ok || f.Path != "spec.template.spec."+path {
 				l.Errorf("in a set: %v", err)
 			}
+
 			l.check(l.store.Put(l.Context(), manifestPrefix+key, data)) // as a release has accepted it
 			l.check(l.rows.Put(l.Context(), key, yamlToJSON(l, manifestText("Deployment", "replicas: 2", pod, ""))))
 			if pods := l.settle(); len(pods) != 2 {
@@ -411,14 +441,17 @@ func TestObjectsOfDeletedKeysAreCollected(t *testing.T) {
 		} {
 			l.check(l.store.Put(l.Context(), key, []byte("{}")))
 		}
+
 		l.leadWith(FromManifest)
 		l.check(l.store.Delete(l.Context(), "/a/deleted"))
 		l.settle()
+
 		var left []string
 		for kv, err := range l.store.Range(l.Context(), raftstore.Range{Prefix: schema.Objects}) {
 			l.check(nil, err)
 			left = append(left, kv.Key)
 		}
+
 		expectSameJSON(l.T, "the objects", left, []string{schema.ObjectKey("/a/kept")})
 	})
 }
@@ -430,16 +463,19 @@ func TestAStoredRowWithFaultsThatWereNotReadRunsOn(t *testing.T) {
 			return yamlToJSON(l, manifestText("Deployment", spec, "",
 				"image: web, volumeMounts: [{name: missing, mountPath: /a}]"))
 		}
+
 		l.leadWith(readAsReleased)
 		l.check(l.rows.Put(l.Context(), key, faulty("")))
 		pods := l.settle()
 		l.leadWith(FromManifest)
 		l.expectKept("the upgrade", pods)
 		l.check(l.rows.Put(l.Context(), key, faulty("replicas: 2")))
+
 		pods = l.settle()
 		if len(pods) != 2 {
 			l.Errorf("it was scaled to %d", len(pods))
 		}
+
 		l.check(l.rows.Delete(l.Context(), key))
 		_, err := l.rows.Put(l.Context(), key, faulty(""))
 		if !slices.Equal(listFaultPaths(err), []string{"spec.template.spec.containers[0].volumeMounts[0].name"}) {
@@ -487,10 +523,12 @@ func TestTheSameManifestPutAsASetReplacesNoPod(t *testing.T) {
 				l.check(l.Sets.Put(l.Context(), "default/web", s))
 				return l.settle()
 			}
+
 			l.leadWith(FromManifest)
 			pods := put(editAfter(readFirstOnly, "B", "b"))
 			put(editAfter(FromManifest, "B", "b"))
 			l.expectKept("the same manifest", pods)
+
 			if kind != "Job" {
 				put(editAfter(FromManifest, "B", "c"))
 				l.expectReplaced("another edit", pods)

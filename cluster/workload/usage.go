@@ -31,9 +31,11 @@ func (v *validator) checkTarget(path string, t Target) {
 	given := slices.DeleteFunc([]float64{t.PerPod, t.Value, float64(t.Utilization)}, func(x float64) bool {
 		return x == 0
 	})
+
 	if len(given) != 1 || !(given[0] > 0) {
 		v.Add(path, "must have one of perPod, value and utilization, above 0")
 	}
+
 	checkRange(v, path+".utilization", max(t.Utilization, 0), 0, math.MaxInt32)
 	if t.Measured && (!isMeasurable(t.Metric) || t.Value != 0) {
 		v.Add(path+".measured", `applies only to the metrics "cpu" and "memory", and not with value`)
@@ -54,21 +56,25 @@ func (c *ownerController) addMeasurements(ctx context.Context, m *managedSet, a 
 	if c.Usage == nil || !slices.ContainsFunc(a.Targets, Target.isMeasured) {
 		return
 	}
+
 	var pods []*Pod
 	for _, p := range m.planner.pods.byName {
 		if p.isActive() {
 			pods = append(pods, p.Pod)
 		}
 	}
+
 	usage := c.Usage(ctx, pods)
 	for _, t := range a.Targets {
 		if !t.isMeasured() {
 			continue
 		}
+
 		readings := all[t.Metric]
 		if readings.Pods == nil {
 			readings.Pods = map[string]float64{}
 		}
+
 		for _, u := range usage {
 			switch _, reported := readings.Pods[path.Base(u.Pod)]; {
 			case reported:
@@ -78,6 +84,7 @@ func (c *ownerController) addMeasurements(ctx context.Context, m *managedSet, a 
 				readings.Pods[path.Base(u.Pod)] = float64(u.CPU)
 			}
 		}
+
 		all[t.Metric] = readings
 	}
 }

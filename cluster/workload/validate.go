@@ -82,6 +82,7 @@ func (p Pod) Validate() error {
 	if p.Service != "" {
 		v.Check("name", manifest.DNSLabel(p.Name))
 	}
+
 	v.checkOwner("owner", p.Owner)
 	v.checkPodSpec("", p)
 	v.checkSecurity("security.", p.Security, p.claimNames())
@@ -102,9 +103,11 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 	if p.Service != "" {
 		v.Check(prefix+"service", manifest.DNSLabel(p.Service))
 	}
+
 	if p.Hostname != "" {
 		v.Check(prefix+"hostname", manifest.DNSLabel(p.Hostname))
 	}
+
 	v.checkEnv(prefix, p.Env)
 	for _, name := range slices.Sorted(maps.Keys(p.Limits)) {
 		if limit := p.Limits[name]; limit < 0 || limit < p.Requests[name] && len(p.Init)+len(p.Containers) == 0 {
@@ -112,9 +115,11 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 			v.Addf(prefix+"limits["+name+"]", "is %d; must be at least the request, %d", limit, p.Requests[name])
 		}
 	}
+
 	for i, name := range p.Claims {
 		v.Check(fmt.Sprintf("%sclaims[%d]", prefix, i), checkClaimName(name))
 	}
+
 	v.checkPorts(prefix, p.Ports)
 	v.checkProbes(prefix, p.mainContainer(), p.Ports)
 	v.checkSize(strings.TrimSuffix(prefix, "."), p, maxPodBytes)
@@ -128,6 +133,7 @@ func (v *validator) checkPorts(prefix string, ports []clusterparts.PodPort) {
 		if port.Name == "" {
 			continue
 		}
+
 		v.Check(path+"name", manifest.PortName(port.Name))
 		if slices.ContainsFunc(ports[:i], func(q clusterparts.PodPort) bool { return q.Name == port.Name }) {
 			v.Addf(path+"name", "is %q again; must be unique", port.Name)
@@ -139,6 +145,7 @@ func (v *validator) checkProbe(path string, p *Probe, ports []clusterparts.PodPo
 	if p == nil {
 		return
 	}
+
 	network := p.TCP || p.HTTP != ""
 	if p.TCP && p.HTTP != "" || network && len(p.Command) > 0 {
 		v.Add(path, "must have only one of tcp, http and command")
@@ -149,10 +156,12 @@ func (v *validator) checkProbe(path string, p *Probe, ports []clusterparts.PodPo
 	if p.HTTP == "" && (p.HTTPS || len(p.Headers) > 0) {
 		v.Add(path+".http", "is required with https and headers")
 	}
+
 	checkOneOf(v, path+".host", p.Host, "127.0.0.1", "::1")
 	if !network && p.Host != "" {
 		v.Add(path+".host", "needs tcp or http")
 	}
+
 	number, err := strconv.ParseUint(p.Port, 10, 16)
 	switch {
 	case !network && p.Port != "":
@@ -160,6 +169,7 @@ func (v *validator) checkProbe(path string, p *Probe, ports []clusterparts.PodPo
 	case network && (err != nil || number == 0) && FindPort(ports, p.Port) < 0:
 		v.Addf(path+".port", "is %q; must be a number or name one of the pod's ports", p.Port)
 	}
+
 	v.checkDuration(path+".delay", p.Delay)
 	v.checkDuration(path+".period", p.Period)
 	v.checkDuration(path+".timeout", p.Timeout)
@@ -189,6 +199,7 @@ func validateSet(key string, s *Set) error {
 	v, ref := newValidator(string(s.effectiveKind()), key), scheduler.ParseRef(key)
 	v.Check("namespace", manifest.DNSLabel(ref.Namespace))
 	v.Check("name", manifest.DNSSubdomain(ref.Name))
+
 	limit := 63 // of a label's value
 	switch s.Kind {
 	case StatefulSet:
@@ -197,6 +208,7 @@ func validateSet(key string, s *Set) error {
 	case CronJob:
 		limit -= len("-1234567890")
 	}
+
 	if len(ref.Name) > limit {
 		v.Addf("name", "has %d characters; must have at most %d", len(ref.Name), limit)
 	}
@@ -205,6 +217,7 @@ func validateSet(key string, s *Set) error {
 		v.Add("pod.service",
 			"needs pod names that are DNS labels: a set's name of at most 48 characters without a dot, and no CronJob")
 	}
+
 	v.checkSet(s)
 	return v.Err()
 }
@@ -216,6 +229,7 @@ func (v *validator) checkSet(s *Set) {
 		p.Status.Node != "" {
 		v.Add("pod", "is a template; must have no namespace, name, owner, origin or status")
 	}
+
 	v.checkPodSpec("pod.", s.Pod)
 	v.checkSecurity("pod.security.", s.Pod.Security, s.claimNames())
 	v.checkContainers("pod.", &s.Pod, s.claimNames())
@@ -223,6 +237,7 @@ func (v *validator) checkSet(s *Set) {
 	if err := s.Labels.Validate(); err != nil {
 		v.Add("labels", err.Error())
 	}
+
 	v.checkFieldsFitKind(s)
 	v.checkRollOn(s.RollOn)
 	for path, n := range map[string]int{
@@ -231,6 +246,7 @@ func (v *validator) checkSet(s *Set) {
 	} {
 		checkRange(v, path, n, 0, maxPods)
 	}
+
 	for path, d := range map[string]time.Duration{
 		"minReady":         s.MinReady,
 		"backoff":          s.Backoff,
@@ -241,6 +257,7 @@ func (v *validator) checkSet(s *Set) {
 	} {
 		v.checkDuration(path, d)
 	}
+
 	checkRange(v, "history", max(s.History, 0), 0, 1000)
 	switch s.effectiveKind() {
 	case Job, CronJob:
@@ -248,16 +265,20 @@ func (v *validator) checkSet(s *Set) {
 	default:
 		v.checkUpdate(s)
 	}
+
 	for i, c := range s.Claims {
 		v.checkClaimTemplate(fmt.Sprintf("claims[%d].", i), c, s.Claims[:i])
 	}
+
 	if s.Autoscale != nil {
 		v.checkAutoscale(s.Autoscale)
 		v.checkRequestsForTargets(s)
 	}
+
 	if len(v.Faults) == 0 {
 		v.checkSize("", s, maxRowBytes)
 	}
+
 	sorting.Stable(v.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 }
 
@@ -270,6 +291,7 @@ func (v *validator) checkFieldsFitKind(s *Set) {
 			}
 		}
 	}
+
 	onlyFor([]Kind{Deployment, Job, CronJob}, map[string]bool{"paused": s.Paused})
 	onlyFor([]Kind{Deployment, StatefulSet}, map[string]bool{
 		"replicas":  s.Replicas != 0,
@@ -284,6 +306,7 @@ func (v *validator) checkFieldsFitKind(s *Set) {
 		"progressDeadline": s.ProgressDeadline != 0,
 		"rollOn":           len(s.RollOn) > 0,
 	})
+
 	onlyFor([]Kind{StatefulSet}, map[string]bool{
 		"unordered":               s.Unordered,
 		"partition":               s.Partition != 0,
@@ -292,6 +315,7 @@ func (v *validator) checkFieldsFitKind(s *Set) {
 		"deleteClaimsWithSet":     s.DeleteClaimsWithSet,
 		"deleteClaimsOnScaleDown": s.DeleteClaimsOnScaleDown,
 	})
+
 	onlyFor([]Kind{Job, CronJob}, map[string]bool{
 		"completions": s.Completions != 0,
 		"parallelism": s.Parallelism != 0,
@@ -302,6 +326,7 @@ func (v *validator) checkFieldsFitKind(s *Set) {
 		"ttl":         s.TTL != 0,
 		"policy":      s.Policy != nil,
 	})
+
 	onlyFor([]Kind{CronJob}, map[string]bool{
 		"schedule":         s.Schedule != "",
 		"timeZone":         s.TimeZone != "",
@@ -319,8 +344,10 @@ func (v *validator) checkUpdate(s *Set) {
 	} else {
 		checkOneOf(v, "strategy", s.Strategy, RollingUpdate, OnDelete)
 	}
+
 	v.checkAmount("maxSurge", s.MaxSurge, 10_000)
 	v.checkAmount("maxUnavailable", s.MaxUnavailable, 100)
+
 	surges, lacks := s.MaxSurge.resolve(100, true) > 0, s.MaxUnavailable.resolve(100, true) > 0
 	switch {
 	case s.Strategy != "" && s.Strategy != RollingUpdate && (surges || lacks || s.Partition != 0):
@@ -341,13 +368,16 @@ func (v *validator) checkJob(s *Set) {
 	if s.Policy != nil {
 		v.checkJobPolicy(s)
 	}
+
 	if s.Kind != CronJob {
 		return
 	}
+
 	checkOneOf(v, "concurrency", s.Concurrency, Allow, Forbid, Replace)
 	if s.Concurrency == Replace && s.Pod.AtMostOne {
 		v.Add("concurrency", "cannot be Replace for pods with atMostOne: the new job starts while the old one stops")
 	}
+
 	if _, err := time.LoadLocation(s.TimeZone); err != nil || strings.EqualFold(s.TimeZone, "Local") {
 		v.Addf("timeZone", "is %q; must be a zone that this program knows, such as Europe/Berlin", s.TimeZone)
 	}
@@ -364,11 +394,13 @@ func (v *validator) checkAutoscale(a *Autoscale) {
 	if len(a.Targets) == 0 {
 		v.Add("autoscale.targets", "is required")
 	}
+
 	for i, t := range a.Targets {
 		path := fmt.Sprintf("autoscale.targets[%d]", i)
 		v.Check(path+".metric", manifest.LabelKey(t.Metric))
 		v.checkTarget(path, t)
 	}
+
 	for path, rules := range map[string]ScalingRules{"autoscale.up.": a.Up, "autoscale.down.": a.Down} {
 		checkRange(v, path+"window", max(rules.Window, 0), 0, time.Hour)
 		checkRange(v, path+"tolerance", max(rules.Tolerance, 0), 0, 1000)

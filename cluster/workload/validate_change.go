@@ -21,10 +21,12 @@ func (v *validator) checkChange(before, s *Set, isManifest bool, ended func() bo
 		}
 		v.Add(field, reason)
 	}
+
 	if before.effectiveKind() != s.effectiveKind() {
 		v.Addf("kind", "cannot change from %s; delete the row first", before.effectiveKind())
 		return
 	}
+
 	if !slices.Equal(sortClaims(before.Claims), sortClaims(s.Claims)) {
 		refuse("claims", "spec.volumeClaimTemplates", claimsCannotChange)
 	}
@@ -35,9 +37,11 @@ func (v *validator) checkChange(before, s *Set, isManifest bool, ended func() bo
 	if s.Kind != Job {
 		return
 	}
+
 	if before.templateHash() != s.templateHash() {
 		refuse("pod", "spec.template", "cannot change in a Job; delete the Job first")
 	}
+
 	switch {
 	case before.Indexed != s.Indexed:
 		refuse("indexed", "spec.completionMode", "cannot change in a Job; delete the Job first")
@@ -74,10 +78,12 @@ func checkPodUnits(old, p *Pod) error {
 	if old != nil {
 		before = old.listDurations("")
 	}
+
 	v, all := newValidator("Pod", p.Key()), p.listDurations("")
 	if p.Grace == atOnce {
 		delete(all, "grace")
 	}
+
 	v.checkUnits(before, all)
 	return v.Err()
 }
@@ -94,6 +100,7 @@ func (p *Pod) listDurations(prefix string) durations {
 			all[path+".delay"], all[path+".period"], all[path+".timeout"] = probe.Delay, probe.Period, probe.Timeout
 		}
 	}
+
 	return all
 }
 
@@ -107,14 +114,17 @@ func (s *Set) listDurations() durations {
 		"ttl":              s.TTL,
 		"startingDeadline": s.StartingDeadline,
 	})
+
 	if a := s.Autoscale; a != nil {
 		all["autoscale.maxAge"] = a.MaxAge
 		all["autoscale.up.window"] = a.Up.Window
 		all["autoscale.down.window"] = a.Down.Window
 	}
+
 	if s.Manifest != nil {
 		maps.DeleteFunc(all, func(_ string, d time.Duration) bool { return d == atOnce })
 	}
+
 	return all
 }
 

@@ -12,15 +12,18 @@ func TestChangesThatAJobCannotFollowAreRefused(t *testing.T) {
 			s.Kind = Job
 			return l.Sets.Put(l.Context(), "default/job", s)
 		}
+
 		l.check(put(Set{Completions: 1, Indexed: true}))
 		l.settle()
 		l.check(put(Set{Completions: 2, Indexed: true})) // it still runs
 		l.refusedAt("completions")(put(Set{Completions: 1, Indexed: true}))
 		l.refusedAt("indexed")(put(Set{Completions: 2}))
 		l.refusedAt("pod")(put(Set{Completions: 2, Indexed: true, Pod: Pod{Image: "other"}}))
+
 		for i := range 2 {
 			l.check(l.Pods.Report(l.Context(), &l.settle()[i], func(s *PodStatus) { s.Phase = Succeeded }))
 		}
+
 		l.check(l.Sets.Wait(l.Context(), "default/job"))
 		l.refusedAt("completions")(put(Set{Completions: 5, Indexed: true}))
 		l.check(put(Set{Completions: 2, Indexed: true, TTL: time.Hour}))
@@ -39,10 +42,12 @@ func TestDurationsWithoutAUnitAreRefusedUnlessTheyAreStored(t *testing.T) {
 		stored.KeepFailed = 2
 		l.check(l.Sets.Put(l.Context(), "default/cron", stored))
 		time.Sleep(5 * time.Second)
+
 		pods := l.settle()
 		if len(pods) != 1 {
 			l.Fatalf("the stored row has %d pods", len(pods))
 		}
+
 		l.check(l.Pods.Update(l.Context(), pods[0].Key(), func(p *Pod) error { p.Labels["a"] = "b"; return nil }))
 
 		atOnce := convertText(l.T,

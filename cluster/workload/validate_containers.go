@@ -28,10 +28,12 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 		}
 		volumes = append(volumes, volume.Name)
 	}
+
 	v.checkAPIFiles(prefix, p)
 	v.Check(prefix+"container", manifest.DNSLabel(p.MainName()))
 	main := p.mainContainer()
 	v.checkContainer(prefix, p, main, volumes)
+
 	names := []string{p.MainName()}
 	for i, c := range slices.Concat(p.Init, p.Containers, p.Debug) {
 		at, isInit := fmt.Sprintf("%sinit[%d].", prefix, i), i < len(p.Init)
@@ -44,10 +46,12 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 		} else if !isInit {
 			at = fmt.Sprintf("%scontainers[%d].", prefix, i-len(p.Init))
 		}
+
 		v.Check(at+"name", manifest.DNSLabel(c.Name))
 		if slices.Contains(names, c.Name) {
 			v.Addf(at+"name", "is %q again; must be unique", c.Name)
 		}
+
 		names = append(names, c.Name)
 		if c.Sidecar && !isInit {
 			v.Add(at+"sidecar", "applies only to init containers")
@@ -56,6 +60,7 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 			(cmp.Or(c.Readiness, c.Liveness, c.Startup) != nil || cmp.Or(c.PostStart, c.PreStop) != nil) {
 			v.Add(at+"sidecar", "is required with probes and hooks")
 		}
+
 		v.checkContainer(at, p, c, volumes)
 		for _, name := range slices.Sorted(maps.Keys(c.Requests)) {
 			alone := isInit && !c.Sidecar
@@ -66,13 +71,16 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 					amount, p.Requests[name])
 			}
 		}
+
 		v.checkEnv(at, c.Env)
 		v.checkProbes(at, c, p.Ports)
 		v.checkSecurity(at+"security.", c.Security, claims)
 	}
+
 	for i, name := range p.PullSecrets {
 		v.Check(fmt.Sprintf("%spullSecrets[%d]", prefix, i), manifest.DNSSubdomain(name))
 	}
+
 	for i, alias := range p.HostAliases {
 		at := fmt.Sprintf("%shostAliases[%d].", prefix, i)
 		if addr, err := netip.ParseAddr(alias.IP); err != nil || addr.Zone() != "" {
@@ -82,6 +90,7 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 			v.Check(at+"names", manifest.DNSSubdomain(name))
 		}
 	}
+
 	v.checkResolver(prefix+"resolver.", p.Resolver)
 	for i, m := range p.PortMappings {
 		isHosts := func(h scheduler.HostPort) bool {
@@ -99,11 +108,13 @@ func (v *validator) checkResolver(prefix string, r Resolver) {
 		v.Add(prefix+"servers",
 			"must be at most 3, and at least one if they are the only ones; search must have at most 32")
 	}
+
 	for _, server := range r.Servers {
 		if addr, err := netip.ParseAddr(server); err != nil || addr.Zone() != "" {
 			v.Addf(prefix+"servers", "has %.50q; must be IP addresses", server)
 		}
 	}
+
 	for path, words := range map[string][]string{"search": r.Search, "options": r.Options} {
 		if i := slices.IndexFunc(words, func(word string) bool { return !resolverWord.MatchString(word) }); i >= 0 {
 			v.Addf(prefix+path, "has %.50q; must have only letters, digits and . _ : -", words[i])
@@ -131,6 +142,7 @@ func (v *validator) checkContainer(prefix string, p *Pod, c Container, volumes [
 	checkOneOf(v, prefix+"pullPolicy", c.PullPolicy, PullAlways, PullIfNotPresent, PullNever)
 	v.checkHook(prefix+"postStart", c.PostStart, p.Ports)
 	v.checkHook(prefix+"preStop", c.PreStop, p.Ports)
+
 	for i, s := range c.EnvFrom {
 		at := fmt.Sprintf("%senvFrom[%d].", prefix, i)
 		v.checkSource(at, s.ConfigMap, s.Secret, s.Field, s.Key)
@@ -138,6 +150,7 @@ func (v *validator) checkContainer(prefix string, p *Pod, c Container, volumes [
 			v.Add(at+"name", "is required with a field, and must not contain '=' or NUL")
 		}
 	}
+
 	for i, m := range c.Mounts {
 		at := fmt.Sprintf("%smounts[%d].", prefix, i)
 		if !slices.Contains(volumes, m.Volume) {
@@ -146,9 +159,11 @@ func (v *validator) checkContainer(prefix string, p *Pod, c Container, volumes [
 		if m.Path == "" || slices.ContainsFunc(c.Mounts[:i], func(other Mount) bool { return other.Path == m.Path }) {
 			v.Add(at+"path", "is required, and must be unique")
 		}
+
 		if sub := m.SubPath + m.SubPathExpr; m.SubPath != "" && m.SubPathExpr != "" || leavesDirectory(sub) {
 			v.Add(at+"subPath", `excludes subPathExpr, and either must be relative and without ".."`)
 		}
+
 		checkOneOf(v, at+"propagation", m.Propagation, "HostToContainer", "Bidirectional")
 	}
 }
@@ -186,6 +201,7 @@ func (v *validator) checkSource(prefix, configMap, secret, field, key string) {
 	case !podField.MatchString(field):
 		v.Addf(prefix+"field", "is %.80q; must be one that EnvSource.Field lists", field)
 	}
+
 	if key != "" {
 		v.Check(prefix+"key", manifest.DataKey(key))
 	}
@@ -201,15 +217,18 @@ func (v *validator) checkVolume(prefix string, p *Pod, volume Volume) {
 	if volume.Claim != "" && !slices.Contains(p.Claims, volume.Claim) {
 		v.Addf(prefix+"claim", "is %q; must be one of the pod's claims", volume.Claim)
 	}
+
 	if volume.HostPath != "" &&
 		(!path.IsAbs(volume.HostPath) || leavesDirectory(strings.TrimLeft(volume.HostPath, "/"))) {
 		v.Addf(prefix+"hostPath", `is %q; must be absolute and without ".."`, volume.HostPath)
 	}
+
 	checkOneOf(v, prefix+"hostPathType", volume.HostPathType,
 		"DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket", "CharDevice", "BlockDevice")
 	if volume.SizeLimit < 0 {
 		v.Addf(prefix+"sizeLimit", "is %d; must not be negative", volume.SizeLimit)
 	}
+
 	for i, s := range volume.Files {
 		at := fmt.Sprintf("%sfiles[%d].", prefix, i)
 		v.checkSource(at, s.ConfigMap, s.Secret, s.Field, s.Key)
@@ -221,9 +240,11 @@ func (v *validator) checkVolume(prefix string, p *Pod, volume Volume) {
 		case s.Path != "" && (leavesDirectory(s.Path) || clean == "." || strings.HasPrefix(clean, "..")):
 			v.Addf(at+"path", `is %q; must name a file within the volume, and not begin with ".."`, s.Path)
 		}
+
 		if _, found := p.FindContainer(s.Container); !found {
 			v.Addf(at+"container", "is %q; must be one of the pod's", s.Container)
 		}
+
 		if s.Mode != nil {
 			checkRange(v, at+"mode", *s.Mode, 0, 0o777)
 		}

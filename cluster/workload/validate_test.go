@@ -62,6 +62,7 @@ func TestInvalidSetsNameTheField(t *testing.T) {
 			t.Errorf("case %d, %s: %v", i, c.path, err)
 		}
 	}
+
 	for _, key := range []string{"app", "Default/app", "default/App", "default/" + strings.Repeat("a", 64)} {
 		if _, err := Plan(Input{Key: key}); err == nil {
 			t.Errorf("%q is accepted", key)
@@ -99,6 +100,7 @@ func FuzzPodDecoder(f *testing.F) {
 		Set:   Set{Replicas: 2, Pod: fullTemplate()},
 		Now:   modelEpoch,
 	})
+
 	changes.Create[1].Status = PodStatus{
 		Created:    modelEpoch,
 		Node:       "n1",
@@ -111,11 +113,13 @@ func FuzzPodDecoder(f *testing.F) {
 		Exit:       &Exit{Code: 1},
 		Message:    "\"é\"",
 	}
+
 	for _, p := range changes.Create {
 		if data, _ := json.Marshal(p); newPodDecoder().decodeWithTemplate(data) == nil {
 			f.Errorf("the slow way is needed for %s", data)
 		}
 	}
+
 	for _, p := range append(changes.Create, Pod{
 		Namespace: "a",
 		Name:      "bare",
@@ -128,8 +132,10 @@ func FuzzPodDecoder(f *testing.F) {
 		data, _ = json.Marshal(sorted)
 		f.Add(data)
 	}
+
 	f.Add([]byte(`null`))
 	f.Add([]byte(`{"namespace":"a","image":"first","owner":"o","name":"n","origin":{},"grace":1}`))
+
 	d := newPodDecoder()
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var want *Pod
@@ -148,26 +154,32 @@ func FuzzPlan(f *testing.F) {
 	f.Add(`{"kind": "CronJob", "schedule": "*/5 1-3 * JAN ?", "timeZone": "Asia/Tokyo", "completions": 2, "indexed": true}`)
 	f.Add(`{"kind": "DaemonSet", "maxUnavailable": 3}`)
 	f.Add(`{"autoscale": {"max": 3, "targets": [{"metric": "m", "value": 1e-300}], "up": {"rates": [{"pods": "1%", "per": 1000000}]}}}`)
+
 	f.Fuzz(func(t *testing.T, text string) {
 		in := Input{Key: "default/app", Owner: "/o", Now: modelEpoch, Limit: 5, Nodes: []scheduler.Node{{Name: "n"}}}
 		in.Readings = map[string]Readings{"m": {Set: new(1e300)}}
 		if json.Unmarshal([]byte(text), &in.Set) != nil {
 			return
 		}
+
 		for range 3 {
 			c, err := Plan(in)
 			if err != nil {
 				return
 			}
+
 			for _, p := range c.Create {
 				err = errors.Join(err, p.Validate())
 			}
+
 			for name, job := range c.CreateJobs {
 				err = errors.Join(err, validateSet("default/"+name, &job))
 			}
+
 			if _, encodeErr := json.Marshal(c.Status); err != nil || encodeErr != nil {
 				t.Fatal(err, encodeErr)
 			}
+
 			in.Pods, in.Status, in.Now = append(in.Pods, c.Create...), c.Status, in.Now.Add(48*time.Hour)
 		}
 	})

@@ -67,8 +67,10 @@ func (p Pod) Volume(name string) (v Volume, found bool) {
 	if i := slices.IndexFunc(p.Volumes, func(v Volume) bool { return v.Name == name }); i >= 0 {
 		return p.Volumes[i], true
 	}
+
 	if slices.Contains(p.Claims, name) {
 		return Volume{Name: name, Claim: name}, true
 	}
+
 	return Volume{}, false
 }

@@ -23,11 +23,13 @@ func (r handlerResolver) Resolve(ctx context.Context, client netip.AddrPort, req
 	if err := q.Unpack(request); err != nil {
 		return nil, err
 	}
+
 	w := &replyRecorder{client: client}
 	r.h.ServeDNS(w, &q)
 	if w.reply == nil {
 		return nil, errors.New("the handler has not answered")
 	}
+
 	return w.reply, nil
 }
 
@@ -69,18 +71,22 @@ func resolveAndWrite(r dns.Resolver, w mdns.ResponseWriter, q *mdns.Msg) error {
 	if err != nil {
 		return err
 	}
+
 	request, err := q.Pack()
 	if err != nil {
 		return err
 	}
+
 	reply, err := r.Resolve(context.Background(), client, request)
 	if err != nil {
 		return err
 	}
+
 	var m mdns.Msg
 	if err := m.Unpack(reply); err != nil {
 		return err
 	}
+
 	if w.RemoteAddr().Network() == "udp" {
 		size := mdns.MinMsgSize
 		if opt := q.IsEdns0(); opt != nil {
@@ -88,5 +94,6 @@ func resolveAndWrite(r dns.Resolver, w mdns.ResponseWriter, q *mdns.Msg) error {
 		}
 		m.Truncate(size)
 	}
+
 	return w.WriteMsg(&m)
 }

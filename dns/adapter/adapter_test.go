@@ -26,23 +26,28 @@ func TestSourceAndHandler(t *testing.T) {
 				A:   net.IPv4(10, 0, 0, byte(i)),
 			})
 		}
+
 		if q.Question[0].Name != "silent.test." {
 			w.WriteMsg(m)
 		}
 	})
+
 	srv, err := dns.Open(dns.Config{Routes: map[string]dns.Source{"test.": adapter.Source(handler)}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer srv.Close()
+
 	pc, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, theirs := range []*mdns.Server{
 		{PacketConn: pc, Handler: adapter.Handler(srv)},
 		{Listener: l, Handler: adapter.Handler(srv)},
@@ -53,6 +58,7 @@ func TestSourceAndHandler(t *testing.T) {
 		<-started
 		defer func() { theirs.Shutdown(); <-ended }()
 	}
+
 	for _, addrs := range []map[string]fmt.Stringer{
 		{"udp": srv.Addr(), "tcp": srv.Addr()},
 		{"udp": pc.LocalAddr(), "tcp": l.Addr()},
@@ -69,6 +75,7 @@ func TestSourceAndHandler(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if got := fmt.Sprint(mdns.RcodeToString[m.Rcode], " ", m.Truncated, " ", len(m.Answer)); got != c.want {
 				t.Errorf("%s %s by %s: %s, not %s", addr, c.name, c.network, got, c.want)
 			}
@@ -87,11 +94,13 @@ func ExampleSource() {
 		}
 		w.WriteMsg(m)
 	})
+
 	srv, err := dns.Open(dns.Config{Routes: map[string]dns.Source{"test.": adapter.Source(hello)}})
 	if err != nil {
 		panic(err)
 	}
 	defer srv.Close()
+
 	request, _ := new(mdns.Msg).SetQuestion("hello.test.", mdns.TypeA).Pack()
 	reply, err := srv.Resolve(context.Background(), netip.MustParseAddrPort("127.0.0.1:1"), request)
 	var m mdns.Msg

@@ -27,6 +27,7 @@ func findEnd(name string, pod func(key string) (clusterparts.Pod, bool)) (flowEn
 	if a, err := netip.ParseAddr(name); err == nil {
 		return flowEnd{name: name, addrs: []netip.Addr{a.Unmap()}}, nil
 	}
+
 	p, ok := pod(name)
 	switch {
 	case !ok:
@@ -34,6 +35,7 @@ func findEnd(name string, pod func(key string) (clusterparts.Pod, bool)) (flowEn
 	case len(p.Addrs) == 0:
 		return flowEnd{}, fmt.Errorf("pod %s is on the network of its node, and its address is not known", name)
 	}
+
 	return flowEnd{p.Key(), p.Addrs, p.Ports}, nil
 }
 
@@ -60,9 +62,11 @@ func flowsBetween(from, to flowEnd, proto clusterparts.Protocol, port uint16) (a
 			}
 		}
 	}
+
 	if len(all) == 0 {
 		err = fmt.Errorf("%s and %s have no addresses of one family", from.name, to.name)
 	}
+
 	return all, err
 }
 
@@ -85,11 +89,13 @@ func (e flowEnd) lookupPort(s string, proto clusterparts.Protocol) (uint16, erro
 			return q.Port, nil
 		}
 	}
+
 	n, err := strconv.ParseUint(s, 10, 16)
 	if err != nil || n == 0 {
 		return 0, fmt.Errorf("%q is not a port number (1 to 65535), and %s has no %s port of that name",
 			s, e.name, proto)
 	}
+
 	return uint16(n), nil
 }
 
@@ -153,16 +159,19 @@ func runExplain(_ context.Context, c *invocation) (int, error) {
 	case c.from == "" && c.to == "":
 		return exitUsage, errors.New("needs -from, -to or both")
 	}
+
 	x, err := w.lookupEnd(c.from + c.to)
 	if err != nil {
 		return exitUsage, fmt.Errorf("%w; a port goes with both -from and -to", err)
 	}
+
 	isPod := false // an address may be a pod's, and a host-network pod counts as an address
 	for _, p := range w.pods {
 		if !p.HostNetwork && slices.Contains(p.Addrs, x.addrs[0]) {
 			x.name, isPod = p.Key(), true
 		}
 	}
+
 	has := func(e netpolicy.Ends) bool {
 		if isPod {
 			return slices.Contains(e.Pods(), x.name)
@@ -171,11 +180,13 @@ func runExplain(_ context.Context, c *invocation) (int, error) {
 			return r.First.Compare(x.addrs[0]) <= 0 && x.addrs[0].Compare(r.Last) <= 0
 		})
 	}
+
 	code := exitFound
 	allowed, _ := netpolicy.Diff(nil, w.policies)
 	for _, f := range allowed {
 		from, to := f.From.String(), f.To.String()
 		on := strings.TrimPrefix(f.String(), from+" > "+to)
+
 		result := fields{"from": f.From, "to": f.To, "ports": strings.TrimPrefix(on, ": ")}
 		switch { // print only the requested end, not its whole group
 		case c.from != "" && has(f.From):
@@ -185,14 +196,18 @@ func runExplain(_ context.Context, c *invocation) (int, error) {
 		default:
 			continue
 		}
+
 		if err := c.printResult(result, from+" > "+to+on); err != nil {
 			return exitFailed, err
 		}
+
 		code = exitOK
 	}
+
 	if code == exitFound && !c.json {
 		fmt.Fprintln(c.stdout, "nothing is allowed")
 	}
+
 	return code, nil
 }
 
@@ -201,11 +216,13 @@ func (c *invocation) checkSingleFlow(w *world) (int, error) {
 	if c.from == "" || c.to == "" {
 		return exitUsage, errors.New("needs both -from and -to, or neither for flows on standard input")
 	}
+
 	proto := protocolFromFlag(c.proto)
 	from, err := w.lookupEnd(c.from)
 	if err != nil {
 		return exitUsage, fmt.Errorf("-from: %w", err)
 	}
+
 	host, name := c.to, ""
 	if hasPorts(proto) {
 		host, name, err = net.SplitHostPort(c.to)
@@ -215,6 +232,7 @@ func (c *invocation) checkSingleFlow(w *world) (int, error) {
 			)
 		}
 	}
+
 	to, err := w.lookupEnd(host)
 	port := uint16(0)
 	if err == nil && hasPorts(proto) {
@@ -223,25 +241,30 @@ func (c *invocation) checkSingleFlow(w *world) (int, error) {
 	if err != nil {
 		return exitUsage, fmt.Errorf("-to: %w", err)
 	}
+
 	all, err := flowsBetween(from, to, proto, port)
 	if err != nil {
 		return exitFailed, err
 	}
+
 	code := exitOK
 	for _, f := range all {
 		d := w.policies.Allowed(f)
 		if !d.Allow {
 			code = exitFound
 		}
+
 		if !c.json {
 			fmt.Fprint(c.stdout, w.policies.Explain(f))
 			continue
 		}
+
 		a := answerOf(d)
 		a.Source, a.Target = f.Src.Addr(), f.Dst.Addr()
 		if err := json.NewEncoder(c.stdout).Encode(a); err != nil {
 			return exitFailed, err
 		}
 	}
+
 	return code, nil
 }

@@ -23,12 +23,14 @@ func (c *invocation) loadRunningPods() (*world, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	o.addPlannedPods()
 	for _, p := range o.Pods {
 		if len(p.Addrs) == 0 && !p.HostNetwork {
 			c.warnOnce("Pod %s has no address: it is not guarded", p.Key())
 		}
 	}
+
 	return c.compileWorld(o)
 }
 
@@ -39,11 +41,13 @@ func (c *invocation) loadForTarget() (*world, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, key := range c.config.Pods {
 		if !slices.ContainsFunc(w.pods, func(p clusterparts.Pod) bool { return p.Key() == key }) {
 			c.warnOnce("-inside: Pod %s is not among the manifests: its packets are dropped until it is", key)
 		}
 	}
+
 	node := c.config.Node
 	if node == "" || len(c.config.Pods) > 0 || slices.ContainsFunc(w.nodes, func(n clusterparts.Node) bool {
 		return n.Name == node
@@ -51,6 +55,7 @@ func (c *invocation) loadForTarget() (*world, error) {
 		slices.ContainsFunc(w.pods, func(p clusterparts.Pod) bool { return p.Node == node }) {
 		return w, nil
 	}
+
 	return nil, fmt.Errorf("-node: the manifests have no Node %q and no pod on it, so nothing would be guarded", node)
 }
 
@@ -64,6 +69,7 @@ func runPlan(_ context.Context, c *invocation) (int, error) {
 		fmt.Fprintf(c.stderr, "firewall: the addresses of %s are not in the plan: apply asks for them\n",
 			strings.Join(w.domains, ", "))
 	}
+
 	plan := w.policies.Compile(netpolicy.Target{
 		Node:        c.config.Node,
 		Pods:        c.config.Pods,
@@ -71,6 +77,7 @@ func runPlan(_ context.Context, c *invocation) (int, error) {
 		PodPrefixes: c.config.PodPrefixes,
 		LogDenied:   true,
 	})
+
 	text := plan.String()
 	return exitOK, c.printResult(fields{"elements": plan.Elements(), "plan": splitLines(text)}, text)
 }
@@ -80,15 +87,18 @@ func runPlan(_ context.Context, c *invocation) (int, error) {
 func (c *invocation) reloadOnChange(ctx context.Context, files *manifests.Files, do func() error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
 		}
+
 		if !files.Changed() {
 			continue
 		}
+
 		if err := do(); err != nil && ctx.Err() == nil {
 			fmt.Fprintf(c.stderr, "firewall: reload failed: %v\n", err)
 		}
@@ -116,31 +126,39 @@ func (c *invocation) enforcePolicies(
 	if err != nil {
 		return exitFailed, err
 	}
+
 	w, err := c.loadForTarget()
 	if err != nil {
 		return exitFailed, err
 	}
+
 	c.config.LogDenied = true // for -log, or a concurrent watch command
 	c.config.NameGrace = nameGrace
+
 	enforcer, err := netpolicy.Open(c.config)
 	if err != nil {
 		return exitFailed, err
 	}
+
 	defer func() {
 		if err = errors.Join(err, enforcer.Close()); err != nil {
 			code = exitFailed
 		}
 	}()
+
 	if err := enforcer.Apply(ctx, w.policies); err != nil {
 		return exitFailed, err
 	}
+
 	names, err := c.startResolver(ctx, enforcer, w)
 	if err != nil {
 		return exitFailed, err
 	}
+
 	if err := announce(w, enforcer.Stats()); err != nil {
 		return exitFailed, errors.Join(err, names.stopResolver())
 	}
+
 	reloadCtx, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -153,6 +171,7 @@ func (c *invocation) enforcePolicies(
 			if err != nil {
 				return err
 			}
+
 			if names.needsRestart(c, next) {
 				err = names.stopResolver()
 				names = nil
@@ -160,9 +179,11 @@ func (c *invocation) enforcePolicies(
 					names, err = c.startResolver(reloadCtx, enforcer, next)
 				}
 			}
+
 			return errors.Join(err, announce(next, enforcer.Stats()))
 		})
 	})
+
 	err = while(enforcer)
 	stop()
 	wg.Wait()
@@ -177,11 +198,13 @@ func runApply(ctx context.Context, c *invocation) (int, error) {
 				return err
 			}
 		}
+
 		<-ctx.Done()
 		counters, err := enforcer.Counters(context.WithoutCancel(ctx))
 		if err != nil {
 			return err
 		}
+
 		return c.printCounters(counters)
 	})
 }
@@ -192,6 +215,7 @@ func (c *invocation) announcePolicies(w *world, s netpolicy.Stats) error {
 	if s.Guarded == 0 && s.HostProblems == 0 {
 		effect = "loaded"
 	}
+
 	return c.printResult(fields{
 		"policies":     s.Policies,
 		"pods":         len(w.pods),
@@ -207,6 +231,7 @@ func (c *invocation) printCounters(n netpolicy.Counters) error {
 	egress := n.Egress.Denied.Packets
 	ingress := n.Ingress.Denied.Packets
 	limited := n.Egress.Limited.Packets + n.Ingress.Limited.Packets
+
 	lines := []string{
 		fmt.Sprintf("packets denied: %d egress, %d ingress, %d with an unknown address",
 			egress, ingress, n.Unknown.Packets),
@@ -217,6 +242,7 @@ func (c *invocation) printCounters(n netpolicy.Counters) error {
 	if n.Spoofed.Packets+n.Cut.Packets > 0 {
 		lines = append(lines, fmt.Sprintf("  %d spoofed, %d of flows that were cut", n.Spoofed.Packets, n.Cut.Packets))
 	}
+
 	byPolicies := []fields{}
 	for _, x := range n.ByPolicies {
 		lines = append(lines, fmt.Sprintf("  %d %s by %v", x.Denied.Packets, x.Direction, x.Policies))
@@ -226,6 +252,7 @@ func (c *invocation) printCounters(n netpolicy.Counters) error {
 			"by":        ruleNames(x.Policies),
 		})
 	}
+
 	denied := fields{
 		"egress":  egress,
 		"ingress": ingress,
@@ -234,6 +261,7 @@ func (c *invocation) printCounters(n netpolicy.Counters) error {
 		"spoofed": n.Spoofed.Packets,
 		"cut":     n.Cut.Packets,
 	}
+
 	return c.printResult(fields{"denied": denied, "byPolicies": byPolicies}, strings.Join(lines, "\n"))
 }
 
@@ -260,6 +288,7 @@ func (c *invocation) printDenials(ctx context.Context, enforcer *netpolicy.Enfor
 		case err != nil:
 			return err
 		}
+
 		denial := fields{
 			"time":      d.Time,
 			"proto":     d.Flow.Proto,
@@ -276,5 +305,6 @@ func (c *invocation) printDenials(ctx context.Context, enforcer *netpolicy.Enfor
 			return err
 		}
 	}
+
 	return nil
 }

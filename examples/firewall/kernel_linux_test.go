@@ -59,10 +59,12 @@ func newLab(t *testing.T) *lab {
 		n.Link(l.node, l.pods[name], net+"1/24", net+"2/24")
 		l.pods[name].Route("default", net+"1")
 	}
+
 	listener, err := l.pods["db"].Listen(t.Context(), "tcp", ":5432")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -75,6 +77,7 @@ func newLab(t *testing.T) *lab {
 		}
 	}()
 	t.Cleanup(func() { listener.Close(); <-ended })
+
 	return l
 }
 
@@ -85,8 +88,10 @@ func (l *lab) expectConnect(from string, want bool) {
 	if !want {
 		limit = 300 * time.Millisecond
 	}
+
 	ctx, cancel := context.WithTimeout(l.t.Context(), limit)
 	defer cancel()
+
 	c, err := l.pods[from].DialContext(ctx, "tcp", "10.1.0.2:5432")
 	if err == nil {
 		c.Close()
@@ -104,10 +109,12 @@ func (l *lab) table() *nft.Plan {
 		l.t.Fatal(err)
 	}
 	defer c.Close()
+
 	p, err := c.Read(l.t.Context())
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	return p
 }
 
@@ -161,20 +168,25 @@ func (l *lab) run(args ...string) *process {
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithTimeout(l.t.Context(), 3*time.Minute) // killing it ends its output
 	l.t.Cleanup(cancel)
+
 	p := &process{t: l.t, cmd: exec.CommandContext(ctx, exe, args...)}
 	p.cmd.Env = append(os.Environ(), "CLUSTERPARTS_FIREWALL=1")
 	p.cmd.Stdin, p.cmd.Stderr = strings.NewReader(manifest), &p.errs
+
 	out, err := p.cmd.StdoutPipe()
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	p.lines = bufio.NewScanner(out)
 	if err := l.node.Do(p.cmd.Start); err != nil {
 		l.t.Fatal(err)
 	}
 	l.t.Cleanup(func() { p.cmd.Process.Kill(); p.cmd.Wait() })
+
 	return p
 }
 
@@ -189,13 +201,16 @@ func (p *process) terminate() (rest []string) {
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		p.t.Fatal(err)
 	}
+
 	for p.lines.Scan() {
 		rest = append(rest, p.lines.Text())
 	}
+
 	err := p.cmd.Wait()
 	if err != nil || strings.TrimPrefix(p.errs.String(), "firewall: watching 1 policies over 3 pods\n") != "" {
 		p.t.Errorf("after SIGTERM: %v: %s", err, &p.errs)
 	}
+
 	return rest
 }
 
@@ -206,14 +221,17 @@ func TestApply(t *testing.T) {
 	p := l.start()
 	l.expectConnect("web", true)
 	l.expectConnect("cron", false)
+
 	rest := p.terminate()
 	if len(rest) != 2 || strings.HasPrefix(rest[0], "packets denied: 0 egress, 0 ingress") ||
 		!strings.HasSuffix(rest[1], " Ingress by [NetworkPolicy shop/db]") {
 		t.Errorf("said %q", rest)
 	}
+
 	if left := l.table(); left != nil {
 		t.Errorf("left behind:\n%s", left)
 	}
+
 	l.expectConnect("cron", true)
 }
 
@@ -224,14 +242,17 @@ func TestKeep(t *testing.T) {
 	l.start("-keep").terminate()
 	l.expectConnect("cron", false)
 	l.expectConnect("web", true)
+
 	before := l.table()
 	if before == nil {
 		t.Fatal("not kept")
 	}
+
 	p := l.start()
 	if got := l.table(); got.String() != before.String() {
 		t.Errorf("the same policies gave\n%s\nafter\n%s", got, before)
 	}
+
 	p.terminate()
 	if left := l.table(); left != nil {
 		t.Errorf("left behind:\n%s", left)
@@ -242,6 +263,7 @@ func TestKeep(t *testing.T) {
 func TestApplyFollows(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
+
 	file := t.TempDir() + "/shop.yaml"
 	write := func(text string) {
 		t.Helper()
@@ -249,6 +271,7 @@ func TestApplyFollows(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	write(manifest)
 	p := l.start(file)
 	l.expectConnect("cron", false)
@@ -257,26 +280,31 @@ func TestApplyFollows(t *testing.T) {
 	if got := p.line(); !strings.HasPrefix(got, "1 policies over 3 pods are in force: 3 pods guarded here") {
 		t.Errorf("said %q", got)
 	}
+
 	l.expectConnect("cron", true)
 	l.expectConnect("web", false)
 	write(strings.Replace(manifest, "podSelector", "podSelektor", 1))
+
 	for end := time.Now().Add(time.Minute); !strings.Contains(p.errs.String(),
 		"podSelektor"); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the fault was not reported")
 		}
 	}
+
 	time.Sleep(1500 * time.Millisecond) // another poll, which must not report it again
 	l.expectConnect("web", false)
 	write(strings.Replace(manifest, "10.3.0.2", "10.3.0.3", 1)) // cron is elsewhere now
 	if got := p.line(); !strings.HasPrefix(got, "1 policies over 3 pods are in force: 3 pods guarded here") {
 		t.Errorf("said %q", got)
 	}
+
 	l.expectConnect("web", true)
 	l.expectConnect("cron", false)
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
+
 	for p.lines.Scan() { // to the end
 	}
 	if err := p.cmd.Wait(); err != nil || strings.Count(p.errs.String(), "reload failed") != 1 {
@@ -300,6 +328,7 @@ func (p *process) awaitDenial(l *lab, open bool) {
 	l.t.Helper()
 	said := make(chan string, 1)
 	go func() { said <- p.line() }()
+
 	for {
 		l.expectConnect("cron", open)
 		select {
@@ -322,6 +351,7 @@ func TestWatch(t *testing.T) {
 	if rest := p.terminate(); len(rest) > 1000 {
 		t.Errorf("said %d lines", len(rest))
 	}
+
 	l.start("-keep").terminate()
 	p = l.run("watch")
 	p.awaitDenial(l, false)
@@ -342,35 +372,43 @@ func TestApplyZones(t *testing.T) {
 		}
 		return file
 	}
+
 	table := write("table", "front data accept tcp/5432\n")
 	before := l.run("zones", "-apply", "-keep", write("before", "any data accept all\n"))
 	before.line()
 	before.terminate()
 	l.expectConnect("cron", true)
+
 	open, err := l.pods["cron"].DialContext(t.Context(), "tcp", "10.1.0.2:5432")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer open.Close()
+
 	p := l.run("zones", "-apply", "-cut", table)
 	if got := p.line(); got != "1 rules between 3 zones are in force" {
 		t.Fatalf("said %q: %s", got, &p.errs)
 	}
+
 	l.expectConnect("web", true)
 	l.expectConnect("cron", false)
+
 	text, err := os.ReadFile(table)
 	if err == nil {
 		err = replaceFile(table, append(text, "rest data reject all\n"...))
 	}
+
 	if got := p.line(); err != nil || got != "2 rules between 3 zones are in force" {
 		t.Errorf("%v; said %q", err, got)
 	}
+
 	_, _ = open.Write([]byte("x"))
 	rest := p.terminate()
 	if len(rest) != 2 || strings.HasPrefix(rest[0], "packets refused: 0 ") ||
 		strings.HasSuffix(rest[0], ", 0 of flows that were cut") || rest[1] != "  1 front data accept tcp/5432" {
 		t.Errorf("said %q", rest)
 	}
+
 	l.expectConnect("cron", true)
 }
 
@@ -379,11 +417,13 @@ func TestApplyOnAHostThatDrops(t *testing.T) {
 	l := newLab(t)
 	l.node.Ruleset() // skips without nft
 	l.node.Nft("table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }\n")
+
 	got := l.run("apply").line()
 	if got !=
 		"1 policies over 3 pods are loaded, but the host fails 1 of its checks: 3 pods guarded here, 1 of them under a policy" {
 		t.Errorf("said %q", got)
 	}
+
 	if got := l.run("apply", "-table", "second", "-o", "json").line(); !strings.HasPrefix(got,
 		`{"guarded":3,"hostWarnings":["forward chain: ip filter FORWARD`) {
 		t.Errorf("said %q", got)

@@ -22,11 +22,13 @@ func checkKind(m manifests.Object) error {
 		(group == "" || strings.HasSuffix(group, "networking.k8s.io")) {
 		return nil // the decoder checks the apiVersion
 	}
+
 	if group == clusterPolicyGroup || strings.HasSuffix(kind, "networkpolicy") ||
 		slices.Contains(pluginGroups, group) &&
 			(strings.Contains(kind, "polic") || strings.Contains(kind, "firewall")) {
 		return fmt.Errorf("%s: %s of %s is not enforced, only Kubernetes' NetworkPolicy and ClusterNetworkPolicy are",
 			m.Source, m.Kind, m.APIVersion)
 	}
+
 	return nil
 }

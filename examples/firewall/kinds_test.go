@@ -28,6 +28,7 @@ func TestKindsThatAreNotEnforced(t *testing.T) {
 				}
 			}
 		}
+
 		_, _, errs := firewall(t, text, "apply", "-netns", t.TempDir()+"/none")
 		if strings.Contains(errs, kind) != refused {
 			t.Errorf("%s, apply: %s", object, errs)

@@ -35,12 +35,15 @@ func (o *objects) unreadFields() (list []fault) {
 			list = append(list, fault{object, path, reason})
 		}
 	}
+
 	for _, p := range slices.Concat(o.Pods, o.planned) {
 		add("Pod "+p.Key(), p.Unread)
 	}
+
 	for _, n := range o.Nodes {
 		add("Node "+n.Name, n.Unread)
 	}
+
 	return list
 }
 
@@ -63,6 +66,7 @@ func (o *objects) addManifest(m manifests.Object) error {
 		o.skipped = append(o.skipped, err.Error())
 		return nil
 	}
+
 	switch m.Kind {
 	case "Service":
 		if m.APIVersion == "v1" {
@@ -81,9 +85,11 @@ func (o *objects) addManifest(m manifests.Object) error {
 		o.ClusterPolicies = append(o.ClusterPolicies, p.ClusterPolicies...)
 		return err
 	}
+
 	if slices.Contains(workloadKinds, m.Kind) {
 		return o.addPodTemplate(m)
 	}
+
 	return nil
 }
 
@@ -113,6 +119,7 @@ func (p *policyManifest) UnmarshalJSON(data []byte) (err error) {
 	if p.old {
 		read = netpolicy.DecodeOld
 	}
+
 	// Wrap it in a typed list, because it may come from one and lack its own apiVersion and kind.
 	p.Objects, err = read(
 		bytes.NewReader(fmt.Appendf(nil, `{"apiVersion":%q,"kind":%q,"items":[%s]}`, p.version, p.kind+"List", data)),
@@ -121,6 +128,7 @@ func (p *policyManifest) UnmarshalJSON(data []byte) (err error) {
 		// Unwrap, so that each fault gets its source position.
 		return all.Unwrap()[0]
 	}
+
 	return err
 }
 
@@ -130,21 +138,25 @@ func (o *objects) addPodTemplate(m manifests.Object) error {
 	if err != nil {
 		return err
 	}
+
 	for _, path := range ignored {
 		o.skipped = append(o.skipped, fmt.Sprintf("%s: %s: %s: unknown field", m.Source, m.Kind, path))
 	}
+
 	type meta struct {
 		Name      string          `json:"name"`
 		Namespace string          `json:"namespace,omitempty"`
 		Labels    json.RawMessage `json:"labels,omitempty"`
 		Owners    []any           `json:"ownerReferences,omitempty"`
 	}
+
 	type template struct {
 		APIVersion string          `json:"apiVersion"`
 		Kind       string          `json:"kind"`
 		Metadata   meta            `json:"metadata"`
 		Spec       json.RawMessage `json:"spec,omitempty"`
 	}
+
 	var x struct {
 		Metadata meta
 		Spec     struct {
@@ -155,16 +167,20 @@ func (o *objects) addPodTemplate(m manifests.Object) error {
 	if err := m.Decode(&x); err != nil || len(x.Metadata.Owners) > 0 { // an owned workload is covered by its owner
 		return err
 	}
+
 	t := x.Spec.Template
 	if m.Kind == "CronJob" {
 		t = x.Spec.JobTemplate.Spec.Template
 	}
+
 	t.APIVersion, t.Kind = "v1", "Pod"
 	t.Metadata = meta{Name: x.Metadata.Name, Namespace: x.Metadata.Namespace, Labels: t.Metadata.Labels}
+
 	data, err := json.Marshal(t)
 	if err != nil {
 		return fmt.Errorf("%s: %w", m.Source, err)
 	}
+
 	m.Data = data
 	return appendDecoded(m, &o.planned)
 }
@@ -180,6 +196,7 @@ func (c *invocation) readObjects(paths ...string) (*objects, error) {
 		}
 		errs = append(errs, err)
 	}
+
 	o.Pods = slices.DeleteFunc(o.Pods, func(p clusterparts.Pod) bool { return p.Finished })
 	c.warnLeftOut(o)
 	return o, errors.Join(errs...)
@@ -200,6 +217,7 @@ func (c *invocation) loadWorld(paths ...string) (*world, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	o.addPlannedPods()
 	var next placeholderAllocator
 	for i := range o.Pods {
@@ -207,6 +225,7 @@ func (c *invocation) loadWorld(paths ...string) (*world, error) {
 			return nil, err
 		}
 	}
+
 	return c.compileWorld(o)
 }
 
@@ -237,10 +256,12 @@ func (c *invocation) compileWorld(o *objects) (*world, error) {
 	for _, n := range o.Namespaces {
 		there["Namespace "+n.Name] = true
 	}
+
 	c.warnMissingNamespaces(there, o.Pods)
 	if len(o.Pods) == 0 {
 		c.warnOnce("there is no pod among the manifests, so policies select nothing: add what \"kubectl get pods,namespaces -A -o yaml\" says")
 	}
+
 	policies, err := netpolicy.New(o.World, o.Objects)
 	return &world{policies, o.Pods, o.allowedDomains(), o.services, o.Nodes}, err
 }
@@ -268,10 +289,12 @@ func (a *placeholderAllocator) assignAddress(p *clusterparts.Pod) error {
 	if !a.last.IsValid() {
 		a.last = placeholderPrefix.Addr()
 	}
+
 	a.last = a.last.Next()
 	if !placeholderPrefix.Contains(a.last) {
 		return fmt.Errorf("too many pods without an address: %v has no more", placeholderPrefix)
 	}
+
 	p.Addrs = []netip.Addr{a.last}
 	return nil
 }

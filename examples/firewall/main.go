@@ -111,11 +111,13 @@ func runCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 		fmt.Fprint(stderr, usage)
 		return exitUsage
 	}
+
 	cmd, ok := commands[args[0]]
 	if !ok {
 		fmt.Fprintf(stderr, "firewall: no command %q\n%s", args[0], usage)
 		return exitUsage
 	}
+
 	c := invocation{stdin: stdin, stdout: stdout, stderr: stderr, warned: map[string]bool{}}
 	c.config.Logger = slog.New(slog.NewTextHandler(stderr, nil))
 	c.config.OnClose = netpolicy.Remove
@@ -126,6 +128,7 @@ func runCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 	f.BoolVar(&c.skip, "skip-unenforced", false, "warn of policies of other kinds, instead of refusing the input")
 	cli.OutputFlag(f, &c.json, "one object per line")
 	cmd.flags(f, &c)
+
 	f.Usage = func() {
 		what := "manifest…"
 		if args[0] == "zones" {
@@ -134,6 +137,7 @@ func runCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 		fmt.Fprintf(f.Output(), "usage: firewall %s [flags] [%s]\n\n", args[0], what)
 		f.PrintDefaults()
 	}
+
 	switch err := cli.Parse(f, args[1:]); {
 	case errors.Is(err, flag.ErrHelp):
 		return exitOK
@@ -141,12 +145,14 @@ func runCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 		fmt.Fprintf(stderr, "firewall %s: %v\n", args[0], err)
 		return exitUsage
 	}
+
 	c.paths = f.Args()
 	code, err := cmd.run(ctx, &c)
 	if err != nil {
 		fmt.Fprintf(stderr, "firewall %s: %v\n", args[0], err)
 		code = max(code, exitFailed)
 	}
+
 	return code
 }
 
@@ -206,6 +212,7 @@ func planFlags(f *flag.FlagSet, c *invocation) {
 			c.config.Pods = append(c.config.Pods, s)
 			return nil
 		})
+
 	f.Func("pods",
 		"`prefix` reserved for this node's pods: unassigned addresses in it are dropped; may be given several times",
 		func(s string) error {

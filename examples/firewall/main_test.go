@@ -57,6 +57,7 @@ func TestCheck(t *testing.T) {
 		if status != c.status || (errs == "") != (c.says != nil) {
 			t.Errorf("check %s: status %d, %s%s", c.args, status, out, errs)
 		}
+
 		for _, s := range c.says {
 			if !strings.Contains(out, s) {
 				t.Errorf("check %s: does not say %q: %s", c.args, s, out)
@@ -86,6 +87,7 @@ func TestFamilies(t *testing.T) {
 		}
 		got = append(got, a)
 	}
+
 	if status != exitFound || len(got) != 2 || !got[0].Allow || got[1].Allow || got[1].Target.String() != "fd00::2" ||
 		fmt.Sprint(got[0].Ingress,
 			got[1].Ingress) != "{rule [NetworkPolicy n/four ingress[0]]  0} {isolated [NetworkPolicy n/four]  0}" {
@@ -94,6 +96,7 @@ func TestFamilies(t *testing.T) {
 	if !strings.Contains(errs, "Namespace n is not among the manifests") {
 		t.Errorf("said %q", errs)
 	}
+
 	_, out, _ = firewall(t, dual, "matrix")
 	if !strings.Contains(out, "1 a + +  n/*\n") || !strings.Contains(out, "\na every port (IPv4)\n") {
 		t.Errorf("matrix\n%s", out)
@@ -107,26 +110,32 @@ func TestReadme(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Chdir("../..")
 	ran := 0
 	for i, block := range strings.Split(string(text), "\n```") {
 		if i%2 == 0 { // between blocks
 			continue
 		}
+
 		for _, step := range strings.Split(strings.TrimPrefix(block, "\n"), "$ go run ./examples/firewall ")[1:] {
 			command, want, _ := strings.Cut(step, "\n")
 			command, here := strings.CutSuffix(command, " <<END")
+
 			stdin := ""
 			if here {
 				stdin, want, _ = strings.Cut(want, "\nEND\n")
 			}
+
 			_, out, errs := firewall(t, stdin, strings.Fields(command)...)
 			if strings.TrimSpace(out+errs) != strings.TrimSpace(want) {
 				t.Errorf("%s says\n%s%s\nand the README\n%s", command, out, errs, want)
 			}
+
 			ran++
 		}
 	}
+
 	if ran < 7 {
 		t.Errorf("only %d commands were found", ran)
 	}
@@ -139,10 +148,12 @@ func TestPicture(t *testing.T) {
 		Flows  []struct{ From, To []int }
 	}
 	status, out, _ := firewall(t, "", "matrix", "-json", "testdata/shop.yaml")
+
 	err := json.Unmarshal([]byte(out), &table)
 	if status != exitOK || err != nil || len(table.Groups) != 6 || len(table.Flows) == 0 {
 		t.Errorf("status %d, %v: %s", status, err, out)
 	}
+
 	if status, out, _ := firewall(t, "", "matrix", "-svg", "testdata/shop.yaml"); status != exitOK ||
 		!strings.HasPrefix(out, "<svg ") || !strings.Contains(out, "<title>5432/TCP</title>") {
 		t.Errorf("status %d, %s", status, out)
@@ -177,6 +188,7 @@ func TestLines(t *testing.T) {
 	const cluster = `{"apiVersion": "policy.networking.k8s.io/v1alpha2", "kind": "ClusterNetworkPolicy", "metadata": {"name": "out"},
 		"spec": {"tier": "Admin", "priority": 1, "subject": {"namespaces": {}}, "egress": [
 			{"action": "Accept", "to": [{"domainNames": ["*.example.org"]}]}, {"action": "Deny", "to": [{"networks": ["192.0.0.0/8"]}]}]}}`
+
 	cron := `{"from":"shop/cron-0","to":"shop/db-0","port":"sql"}`
 	one := func(s string) string { return strings.ReplaceAll(s, "\n", "") }
 	for _, c := range []struct {
@@ -253,6 +265,7 @@ func TestLines(t *testing.T) {
 			t.Errorf("%s: status %d, %s%s", c.what, status, out, errs)
 		}
 	}
+
 	status, _, errs := firewall(t, "", "check", "-")
 	if status != exitUsage || !strings.Contains(errs, "standard input has the flows") {
 		t.Errorf("status %d, %s", status, errs)
@@ -266,6 +279,7 @@ func TestLinesAnswerAtOnce(t *testing.T) {
 	answers, out := io.Pipe()
 	ended := make(chan int)
 	go func() { ended <- run(t.Context(), []string{"check", "testdata"}, in, out, io.Discard) }()
+
 	lines := bufio.NewScanner(answers)
 	for range 3 {
 		fmt.Fprintln(ask, `{"from":"shop/web-0","to":"shop/db-0","port":5432}`)
@@ -273,6 +287,7 @@ func TestLinesAnswerAtOnce(t *testing.T) {
 			t.Fatalf("answered %q", lines.Text())
 		}
 	}
+
 	ask.Close()
 	if status := <-ended; status != exitOK {
 		t.Errorf("status %d", status)
@@ -303,6 +318,7 @@ apiVersion: v1
 kind: Namespace
 metadata: {name: shop}
 `
+
 	status, out, errs := firewall(t, text, "validate")
 	var got []validationResult
 	for l := range strings.Lines(out) {
@@ -312,12 +328,14 @@ metadata: {name: shop}
 		}
 		got = append(got, r)
 	}
+
 	if status != exitFailed || errs != "" || len(got) != 5 || got[0].OK || len(got[0].Errors) != 2 || got[1].OK ||
 		!got[2].OK || !got[3].OK || got[4].OK ||
 		got[0].Errors[0].Object != "NetworkPolicy shop/p" ||
 		!strings.HasPrefix(got[0].Errors[0].Path, "spec.ingress[0].") {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
+
 	if _, out, _ := firewall(t, text, "validate", "-old"); strings.Contains(out, "cidr") {
 		t.Errorf("old manifests: %s", out)
 	}
@@ -360,10 +378,12 @@ kind: NetworkPolicy
 metadata: {name: web, namespace: shop}
 spec: {podSelector: {matchLabels: {app: web}}, ingress: [{from: [{podSelector: {matchLabels: {app: cron}}}], ports: [{port: http}]}]}
 `
+
 	status, out, errs := firewall(t, text, "explain", "-to", "shop/web")
 	if status != exitOK || out != "shop/cron > shop/web: 80/TCP\n" {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
+
 	if _, out, _ := firewall(t, text, "matrix", "-json"); !strings.Contains(out, `["shop/db-0"]`) ||
 		strings.Contains(out, "web-1") {
 		t.Errorf("got %s", out)
@@ -380,6 +400,7 @@ func TestPlan(t *testing.T) {
 			t.Errorf("no %q: status %d, %s%s", want, status, out, errs)
 		}
 	}
+
 	if status, out, _ := firewall(t, dual+`{"apiVersion":"v1","kind":"Node","metadata":{"name":"elsewhere"}}`, "plan",
 		"-node", "elsewhere"); status != exitOK || strings.Count(out, "    10.0.0.2 : ") != 1 {
 		t.Errorf("guards pods of other nodes: %s", out)
@@ -394,15 +415,18 @@ func TestFaults(t *testing.T) {
 	leak.Check(t)
 	const slip = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: p, namespace: shop}\nspec: {podSelecter: {}}\n" +
 		"---\napiVersion: v1\nkind: Pod\nmetadata: {name: p, namespace: shop, lables: {}}\n"
+
 	status, _, errs := firewall(t, slip, "matrix")
 	if status != exitFailed || !strings.Contains(errs, "stdin:1: ") || !strings.Contains(errs, "podSelecter") ||
 		!strings.Contains(errs, "stdin:6: ") || !strings.Contains(errs, "lables") {
 		t.Errorf("slips: status %d, %s", status, errs)
 	}
+
 	const twice = "apiVersion: v1\nkind: Pod\nmetadata: {name: p, namespace: shop}\n---\napiVersion: v1\nkind: Pod\nmetadata: {name: p, namespace: shop}\n"
 	if status, _, errs := firewall(t, twice, "matrix"); status != exitFailed || !strings.Contains(errs, "Pod shop/p") {
 		t.Errorf("twice: status %d, %s", status, errs)
 	}
+
 	for _, c := range []struct {
 		args   string
 		status int
@@ -464,6 +488,7 @@ func TestZones(t *testing.T) {
 	if status != exitOK || errs != "" || !strings.Contains(table, "\nbastion   internal   accept      tcp/22\n") {
 		t.Errorf("status %d, %s%s", status, table, errs)
 	}
+
 	if status, again, errs := firewall(t, table, "zones"); status != exitOK || again != table {
 		t.Errorf("what it prints it reads as\n%s%s", again, errs)
 	}
@@ -471,12 +496,15 @@ func TestZones(t *testing.T) {
 		"testdata/gateway.txt"); status != exitOK || !strings.Contains(out, "forwarded to 10.2.0.5:8012\n") {
 		t.Errorf("a port of a range: status %d, %s%s", status, out, errs)
 	}
+
 	const shop = "zone trust members\nworld 0 eth0\npods 10 veth*\ndb 20 within:pods pods:app=db\n\nfrom to action what\nworld db accept tcp/5432\n"
 	pods := "apiVersion: v1\nkind: Pod\nmetadata: {name: db, namespace: shop, labels: {app: db}}\nstatus: {podIPs: [{ip: 10.1.0.2}]}\n"
+
 	file := t.TempDir() + "/pods.yaml"
 	if err := os.WriteFile(file, []byte(pods), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for addr, want := range map[string]int{"10.1.0.2": exitOK, "10.1.0.3": exitFound} {
 		status, out, errs := firewall(t, shop, "zones", "-with", file, "-from", "192.0.2.1@eth0",
 			"-to", addr+":5432@veth1")
@@ -495,6 +523,7 @@ func TestCommandLine(t *testing.T) {
 			t.Errorf("%s: want %q once: %s%s", args, once, out, errs)
 		}
 	}
+
 	for _, args := range []string{
 		"check -from shop/web-0 -to shop/db-0:sql testdata", "explain -to shop/db-0 testdata", "matrix testdata",
 		"diff - testdata", "lint testdata", "validate testdata", "plan testdata", "zones testdata/gateway.txt",
@@ -537,6 +566,7 @@ items:
 - {apiVersion: v1, kind: Pod, metadata: {name: host, labels: {app: a}}, spec: {hostNetwork: true}}
 - {apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p}, spec: {podSelector: {%s}, egress: [{ports: [{port: 53, protocol: UDP}], to: [%s]}]}}
 `
+
 	const vip, app = "{ipBlock: {cidr: 10.96.0.10/32}}", "matchLabels: {app: a}"
 	for _, c := range []struct{ subject, peers, want string }{
 		{"", vip, ": allows DNS only to a service's address (default/a)\n"},

@@ -56,16 +56,19 @@ func (c *invocation) startResolver(
 	if len(w.domains) == 0 && c.dns == "" {
 		return nil, nil
 	}
+
 	forwarder, err := dns.NewForwarder(dns.ForwardConfig{ResolvConf: c.resolv, Logger: c.config.Logger})
 	if err != nil {
 		return nil, err
 	}
+
 	n := &domainResolver{
 		enforcer:     enforcer,
 		forwarder:    forwarder,
 		domains:      w.domains,
 		refreshAfter: map[string]time.Duration{},
 	}
+
 	n.clients = append([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")},
 		c.config.PodPrefixes...)
 	for _, p := range w.pods {
@@ -73,10 +76,12 @@ func (c *invocation) startResolver(
 			n.clients = append(n.clients, netip.PrefixFrom(a, a.BitLen()))
 		}
 	}
+
 	listen := []string{"127.0.0.1:0"}
 	if c.dns != "" {
 		listen = append(listen, c.dns)
 	}
+
 	n.srv, err = dns.Open(dns.Config{
 		Listen:    listen,
 		Routes:    map[string]dns.Source{".": n.forwarder},
@@ -86,6 +91,7 @@ func (c *invocation) startResolver(
 	if err != nil {
 		return nil, errors.Join(err, n.forwarder.Close())
 	}
+
 	ctx, n.stop = context.WithCancel(ctx)
 	for _, name := range w.domains {
 		if strings.HasPrefix(name, "*") {
@@ -96,6 +102,7 @@ func (c *invocation) startResolver(
 		}
 		n.wg.Go(func() { n.refreshDomain(ctx, c, name) })
 	}
+
 	return n, nil
 }
 
@@ -139,24 +146,30 @@ func (n *domainResolver) refreshDomain(ctx context.Context, c *invocation, name 
 	r := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, n.srv.Addr().String())
 	}}
+
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+
 	for last := ""; ; {
 		select {
 		case <-timer.C:
 		case <-ctx.Done():
 			return
 		}
+
 		n.mu.Lock()
 		delete(n.refreshAfter, name)
 		n.mu.Unlock()
+
 		addrs, err := r.LookupNetIP(ctx, "ip", name+".")
 		n.mu.Lock()
 		wait, asked := n.refreshAfter[name]
 		n.mu.Unlock()
+
 		if err == nil && !asked {
 			err = n.enforcer.Resolved(ctx, name, addrs, retryInterval)
 		}
+
 		why := ""
 		if err != nil {
 			why = err.Error()
@@ -164,6 +177,7 @@ func (n *domainResolver) refreshDomain(ctx context.Context, c *invocation, name 
 		if why != "" && why != last && ctx.Err() == nil {
 			fmt.Fprintf(c.stderr, "firewall: cannot resolve and allow %s: %v\n", name, err)
 		}
+
 		last = why // a success resets it, so that a recurring failure is reported again
 		timer.Reset(max(cmp.Or(wait, retryInterval), time.Second))
 	}

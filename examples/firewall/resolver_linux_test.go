@@ -20,19 +20,23 @@ func (l *lab) nameserver(host string, records map[string]string) (zone *dns.Zone
 			l.t.Fatal(err)
 		}
 	}
+
 	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "example."})
 	must(err)
 	for name, addr := range records {
 		must(zone.Set(name, dns.Record{Type: "A", Data: addr, TTL: time.Second}))
 	}
+
 	must(zone.Sync(1))
 	srv, err := dns.Open(dns.Config{
 		Listen:  []string{host + ":53"},
 		Routes:  map[string]dns.Source{"example.": zone},
 		Network: l.node,
 	})
+
 	must(err)
 	l.t.Cleanup(func() { srv.Close() })
+
 	conf = filepath.Join(l.t.TempDir(), "resolv.conf")
 	must(os.WriteFile(conf, []byte("# ours\nsearch test\nnameserver "+host+"\n"), 0o600))
 	return zone, conf
@@ -81,15 +85,18 @@ func TestNames(t *testing.T) {
 	if err := zone.Set("db", dns.Record{Type: "A", Data: "10.1.0.2", TTL: time.Second}); err != nil {
 		t.Fatal(err)
 	}
+
 	l.expectConnect("web", true)
 	allow("cron.example")
 	if got := p.line(); !strings.HasPrefix(got, "2 policies over 3 pods are in force: 3 pods guarded here") {
 		t.Errorf("said %q", got)
 	}
+
 	l.expectConnect("web", false)
 	if err := zone.Set("cron", dns.Record{Type: "A", Data: "10.1.0.2", TTL: time.Second}); err != nil {
 		t.Fatal(err)
 	}
+
 	l.expectConnect("web", true)
 	p.terminate()
 }
@@ -101,13 +108,16 @@ func TestNamesAsked(t *testing.T) {
 	_, conf := l.nameserver("127.0.0.1", map[string]string{"db.wild": "10.1.0.2"})
 	p, _ := l.startWithDomain("*.wild.example", "-resolv", conf, "-dns", "10.2.0.1:53")
 	l.expectConnect("web", false)
+
 	r := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return l.pods["web"].DialContext(ctx, network, "10.2.0.1:53")
 	}}
+
 	addrs, err := r.LookupNetIP(t.Context(), "ip4", "db.wild.example.")
 	if err != nil || len(addrs) != 1 {
 		t.Fatalf("%v %v: %s", addrs, err, &p.errs)
 	}
+
 	l.expectConnect("web", true)
 	p.terminate()
 }
@@ -122,5 +132,6 @@ func TestResolvConfIsReadAgain(t *testing.T) {
 	if err := os.Rename(next, conf); err != nil {
 		t.Fatal(err)
 	}
+
 	l.expectConnect("web", true)
 }

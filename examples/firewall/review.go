@@ -19,10 +19,12 @@ func runMatrix(_ context.Context, c *invocation) (int, error) {
 	if c.json && c.svg {
 		return exitUsage, errors.New("takes either -svg or -o json")
 	}
+
 	w, err := c.loadWorld(c.paths...)
 	if err != nil {
 		return exitFailed, err
 	}
+
 	m := w.policies.Matrix()
 	switch {
 	case c.json:
@@ -32,6 +34,7 @@ func runMatrix(_ context.Context, c *invocation) (int, error) {
 	default:
 		fmt.Fprint(c.stdout, m)
 	}
+
 	return exitOK, nil
 }
 
@@ -40,6 +43,7 @@ func runDiff(_ context.Context, c *invocation) (int, error) {
 	if len(c.paths) != 2 {
 		return exitUsage, errors.New("needs two files or folders: the old and the new manifests")
 	}
+
 	var stdin []byte // both may read it
 	if slices.Contains(append(c.with, c.paths...), "-") {
 		var err error
@@ -48,6 +52,7 @@ func runDiff(_ context.Context, c *invocation) (int, error) {
 			return exitFailed, fmt.Errorf("reading standard input: %w", err)
 		}
 	}
+
 	var both [2]*netpolicy.Policies
 	for i, p := range c.paths {
 		c.stdin = bytes.NewReader(stdin)
@@ -57,6 +62,7 @@ func runDiff(_ context.Context, c *invocation) (int, error) {
 		}
 		both[i] = w.policies
 	}
+
 	opened, closed := netpolicy.Diff(both[0], both[1])
 	if c.json {
 		if err := json.NewEncoder(c.stdout).Encode(map[string][]netpolicy.Flows{
@@ -73,9 +79,11 @@ func runDiff(_ context.Context, c *invocation) (int, error) {
 			fmt.Fprintf(c.stdout, "- %v\n", f)
 		}
 	}
+
 	if len(opened)+len(closed) > 0 {
 		return exitFound, nil
 	}
+
 	return exitOK, nil
 }
 
@@ -85,6 +93,7 @@ func runLint(_ context.Context, c *invocation) (int, error) {
 	if err != nil {
 		return exitFailed, err
 	}
+
 	code := exitOK
 	for _, f := range w.policies.LintWithServices(c.decodeServices(w)) {
 		code = exitFound
@@ -93,6 +102,7 @@ func runLint(_ context.Context, c *invocation) (int, error) {
 			return exitFailed, err
 		}
 	}
+
 	return code, nil
 }
 
@@ -129,24 +139,29 @@ func runValidate(_ context.Context, c *invocation) (int, error) {
 		if err == nil {
 			err = o.addManifest(m)
 		}
+
 		r := validationResult{
 			Source:  m.Source,
 			Errors:  append(flattenFaults(err), o.unreadFields()...),
 			Skipped: o.skipped,
 		}
+
 		r.OK = len(r.Errors) == 0
 		if k := o.objectName(); k != "" && seen[k] {
 			r.OK, r.Errors = false, []fault{{k, "", "duplicate name"}}
 		} else {
 			seen[k] = true
 		}
+
 		if !r.OK {
 			code = exitFailed
 		}
+
 		if err := json.NewEncoder(c.stdout).Encode(r); err != nil {
 			return exitFailed, err
 		}
 	}
+
 	return code, nil
 }
 
@@ -164,6 +179,7 @@ func (o *objects) objectName() string {
 	case len(o.ClusterPolicies) > 0:
 		return "ClusterNetworkPolicy " + o.ClusterPolicies[0].Key()
 	}
+
 	return ""
 }
 
@@ -184,5 +200,6 @@ func flattenFaults(err error) (list []fault) {
 		}
 		list = []fault{{Reason: err.Error()}}
 	}
+
 	return list
 }

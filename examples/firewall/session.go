@@ -100,14 +100,17 @@ func answerLines(c *invocation) (int, error) {
 			"standard input has the flows: name the manifests' files, or put them into lines, as {\"apply\":[…]}",
 		)
 	}
+
 	if f, ok := c.stdin.(*os.File); ok && cli.IsTerminal(f) {
 		fmt.Fprintln(c.stderr,
 			`firewall: reading flows, such as {"from":"shop/web-0","to":"shop/db-0","port":5432}; -from and -to ask about one`)
 	}
+
 	tracker, err := netpolicy.NewTracker(netpolicy.TrackerConfig{})
 	if err != nil {
 		return exitFailed, err
 	}
+
 	s := &session{
 		c:       c,
 		tracker: tracker,
@@ -115,6 +118,7 @@ func answerLines(c *invocation) (int, error) {
 		pods:    map[string]clusterparts.Pod{},
 		now:     time.Unix(0, 0),
 	}
+
 	if len(c.paths) > 0 {
 		o, err := c.readObjects(c.paths...)
 		if err == nil {
@@ -124,6 +128,7 @@ func answerLines(c *invocation) (int, error) {
 			return exitFailed, err
 		}
 	}
+
 	in, out := bufio.NewReader(c.stdin), bufio.NewWriter(c.stdout)
 	code := exitOK
 	for n := 1; ; n++ {
@@ -133,6 +138,7 @@ func answerLines(c *invocation) (int, error) {
 			if err != nil {
 				return exitFailed, errors.Join(fmt.Errorf("line %d: %w", n, err), out.Flush())
 			}
+
 			if a != nil {
 				switch {
 				case a.Error != "":
@@ -145,11 +151,13 @@ func answerLines(c *invocation) (int, error) {
 				}
 			}
 		}
+
 		if in.Buffered() == 0 || readErr != nil {
 			if err := out.Flush(); err != nil {
 				return exitFailed, err
 			}
 		}
+
 		if errors.Is(readErr, io.EOF) {
 			return code, nil
 		} else if readErr != nil {
@@ -166,9 +174,11 @@ func (s *session) handleLine(data []byte) (*answer, error) {
 	if err := dec.Decode(&l); err != nil {
 		return nil, err
 	}
+
 	if dec.More() {
 		return nil, errors.New("more than one JSON value")
 	}
+
 	if !l.Time.IsZero() {
 		if l.Time.Before(s.now) {
 			return nil, fmt.Errorf("time goes back, from %v to %v", s.now.UTC(), l.Time.UTC())
@@ -176,6 +186,7 @@ func (s *session) handleLine(data []byte) (*answer, error) {
 		s.now = l.Time.Time
 		s.tracker.Expire(s.now)
 	}
+
 	flow := l.From != "" || l.To != ""
 	kinds := 0
 	for _, is := range []bool{flow, l.Apply != nil, l.Delete != nil, l.Resolved != nil} {
@@ -183,6 +194,7 @@ func (s *session) handleLine(data []byte) (*answer, error) {
 			kinds++
 		}
 	}
+
 	switch {
 	case kinds != 1:
 		return nil, errors.New(`must be a flow, {"from":…,"to":…,"port":…}, or have one of apply, delete, resolved`)
@@ -203,14 +215,17 @@ func (s *session) handleLine(data []byte) (*answer, error) {
 				errs = append(errs, err)
 			}
 		}
+
 		if err := errors.Join(errs...); err != nil {
 			return nil, err
 		}
+
 		s.c.warnLeftOut(o)
 		return nil, s.applyObjects(o)
 	case l.Delete != nil:
 		return nil, s.deleteObjects(l.Delete)
 	}
+
 	r := l.Resolved
 	return nil, s.tracker.Resolved(s.now, r.Name, r.Addrs, time.Duration(r.TTL))
 }
@@ -223,15 +238,18 @@ func (s *session) answerFlow(l *inputLine) (*answer, error) {
 		}
 		return x, err
 	}
+
 	proto := protocolFromFlag(l.Proto)
 	from, err := find("from", l.From)
 	if err != nil {
 		return nil, err
 	}
+
 	to, err := find("to", l.To)
 	if err != nil {
 		return nil, err
 	}
+
 	port := uint16(0)
 	if hasPorts(proto) {
 		port, err = to.lookupPort(strings.Trim(string(l.Port), `"`), proto)
@@ -239,10 +257,12 @@ func (s *session) answerFlow(l *inputLine) (*answer, error) {
 			return nil, fmt.Errorf("port: %w", err)
 		}
 	}
+
 	all, err := flowsBetween(from, to, proto, port)
 	if err != nil {
 		return nil, err
 	}
+
 	var first answer
 	for i, f := range all {
 		f.Service = l.Service
@@ -254,6 +274,7 @@ func (s *session) answerFlow(l *inputLine) (*answer, error) {
 			first = a
 		}
 	}
+
 	return &first, nil
 }
 
@@ -269,28 +290,34 @@ func (s *session) applyObjects(o *objects) error {
 			return err
 		}
 	}
+
 	var errs []error
 	for _, n := range o.Namespaces {
 		s.known["Namespace "+n.Key()] = true
 		errs = append(errs, s.tracker.SetNamespace(n))
 	}
+
 	for _, n := range o.Nodes {
 		s.known["Node "+n.Key()] = true
 		errs = append(errs, s.tracker.SetNode(n))
 	}
+
 	for _, p := range o.Pods {
 		s.known["Pod "+p.Key()] = true
 		s.pods[p.Key()] = p
 		errs = append(errs, s.tracker.SetPod(p))
 	}
+
 	for _, p := range o.Policies {
 		s.known["NetworkPolicy "+p.Key()] = true
 		errs = append(errs, s.tracker.SetPolicy(p))
 	}
+
 	for _, p := range o.ClusterPolicies {
 		s.known["ClusterNetworkPolicy "+p.Key()] = true
 		errs = append(errs, s.tracker.SetClusterPolicy(p))
 	}
+
 	s.c.warnMissingNamespaces(s.known, o.Pods)
 	return errors.Join(errs...)
 }
@@ -308,27 +335,33 @@ func (s *session) deleteObjects(list oneOrMany) error {
 			if err := json.Unmarshal(data, &m); err != nil {
 				return fmt.Errorf("delete[%d]: %w", i, err)
 			}
+
 			if slices.Contains(workloadKinds, m.Kind) {
 				m.Kind = "Pod"
 			}
+
 			name = m.Kind + " " + m.Metadata.Name
 			if m.Kind == "Pod" || m.Kind == "NetworkPolicy" {
 				name = m.Kind + " " + cmp.Or(m.Metadata.Namespace, "default") + "/" + m.Metadata.Name
 			}
 		}
+
 		if !s.known[name] {
 			return fmt.Errorf(
 				"delete[%d]: there is no %q; an object is named by its manifest, or as \"Pod shop/web-0\"", i, name,
 			)
 		}
+
 		names = append(names, name)
 	}
+
 	for _, name := range names {
 		delete(s.known, name)
 		kind, key, _ := strings.Cut(name, " ")
 		if kind == "Pod" {
 			delete(s.pods, key)
 		}
+
 		if err := map[string]func(string) error{
 			"Namespace": s.tracker.DeleteNamespace, "Node": s.tracker.DeleteNode, "Pod": s.tracker.DeletePod,
 			"NetworkPolicy": s.tracker.DeletePolicy, "ClusterNetworkPolicy": s.tracker.DeleteClusterPolicy,
@@ -336,5 +369,6 @@ func (s *session) deleteObjects(list oneOrMany) error {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -42,6 +42,7 @@ func runZones(ctx context.Context, c *invocation) (int, error) {
 	if c.config.Cut || c.config.OnClose == netpolicy.Keep || c.config.NetNS != "" || c.config.Table != "" {
 		return exitUsage, errors.New("-cut, -keep, -netns and -table go with -apply")
 	}
+
 	fw, pods, err := c.loadZones()
 	switch {
 	case err != nil:
@@ -49,10 +50,12 @@ func runZones(ctx context.Context, c *invocation) (int, error) {
 	case !asked:
 		return exitOK, c.printResult(fw, fw.String())
 	}
+
 	p, err := c.packetFromFlags()
 	if err != nil {
 		return exitUsage, err
 	}
+
 	fw = fw.With(pods...)
 	d := fw.Allowed(p)
 	result := fields{
@@ -68,9 +71,11 @@ func runZones(ctx context.Context, c *invocation) (int, error) {
 	if err := c.printResult(result, fw.Explain(p)); err != nil {
 		return exitFailed, err
 	}
+
 	if !d.Allow() {
 		return exitFound, nil
 	}
+
 	return exitOK, nil
 }
 
@@ -80,6 +85,7 @@ func (c *invocation) loadZones() (*zones.Firewall, []clusterparts.Pod, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	fw, err := zones.Parse(text)
 	if err == nil && len(c.with) == 0 && slices.ContainsFunc(fw.Zones(), func(z zones.Zone) bool {
 		return z.Pods != nil
@@ -89,6 +95,7 @@ func (c *invocation) loadZones() (*zones.Firewall, []clusterparts.Pod, error) {
 	if err != nil || len(c.with) == 0 {
 		return fw, nil, err
 	}
+
 	o, err := c.readObjects(c.with...)
 	return fw, o.Pods, err
 }
@@ -110,14 +117,17 @@ func (c *invocation) packetFromFlags() (p zones.Packet, err error) {
 	if c.from == "" || c.to == "" {
 		return p, errors.New("needs both -from and -to")
 	}
+
 	p.Protocol = protocolFromFlag(c.proto)
 	src, in, _ := strings.Cut(c.from, "@")
 	dst, out, _ := strings.Cut(c.to, "@")
 	p.In, p.Out = in, out
+
 	p.Src, err = netip.ParseAddr(src)
 	if err != nil {
 		return p, fmt.Errorf("-from: %w; it is as in 10.1.0.7@eth0", err)
 	}
+
 	if !hasPorts(p.Protocol) {
 		p.Dst, err = netip.ParseAddr(dst)
 		if err != nil {
@@ -125,10 +135,12 @@ func (c *invocation) packetFromFlags() (p zones.Packet, err error) {
 		}
 		return p, nil
 	}
+
 	to, err := netip.ParseAddrPort(dst)
 	if err != nil {
 		return p, fmt.Errorf("-to: %w; it is as in 10.2.0.9:22@eth1 or [fd00::9]:22@eth1", err)
 	}
+
 	p.Dst, p.Port = to.Addr(), to.Port()
 	return p, nil
 }
@@ -140,10 +152,12 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 	if err != nil {
 		return exitFailed, err
 	}
+
 	fw, pods, err := c.loadZones()
 	if err != nil {
 		return exitFailed, err
 	}
+
 	cfg := zones.Config{
 		NetNS:   c.config.NetNS,
 		Table:   c.config.Table,
@@ -154,15 +168,18 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 	if c.config.OnClose == netpolicy.Keep {
 		cfg.OnClose = zones.Keep
 	}
+
 	enforcer, err := zones.Open(cfg)
 	if err != nil {
 		return exitFailed, err
 	}
+
 	defer func() {
 		if err = errors.Join(err, enforcer.Close()); err != nil {
 			code = exitFailed
 		}
 	}()
+
 	known := map[string]bool{}
 	put := func(next *zones.Firewall, pods []clusterparts.Pod) error {
 		for _, p := range pods {
@@ -171,6 +188,7 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 				return err
 			}
 		}
+
 		for key := range known {
 			if !slices.ContainsFunc(pods, func(p clusterparts.Pod) bool { return p.Key() == key }) {
 				delete(known, key)
@@ -179,17 +197,21 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 				}
 			}
 		}
+
 		if err := errors.Join(enforcer.Sync(0), enforcer.Apply(ctx, next)); err != nil {
 			return err
 		}
+
 		fw = next
 		s := enforcer.Stats()
 		return c.printResult(fields{"rules": s.Rules, "zones": s.Zones, "hostWarnings": splitLines(s.HostWarnings)},
 			fmt.Sprintf("%d rules between %d zones are %s", s.Rules, s.Zones, describeEffect(s.HostProblems)))
 	}
+
 	if err := put(fw, pods); err != nil {
 		return exitFailed, err
 	}
+
 	c.reloadOnChange(ctx, files, func() error {
 		rewind()
 		next, pods, err := c.loadZones()
@@ -198,10 +220,12 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 		}
 		return put(next, pods)
 	})
+
 	n, err := enforcer.Counters(context.WithoutCancel(ctx))
 	if err != nil {
 		return exitFailed, err
 	}
+
 	return exitOK, c.printZoneCounters(fw, n)
 }
 
@@ -217,6 +241,7 @@ func (c *invocation) printZoneCounters(fw *zones.Firewall, n zones.Counters) err
 			byRules = append(byRules, fields{"packets": n.Rules[i].Packets, "rule": r})
 		}
 	}
+
 	refused := fields{
 		"noRule":    n.NoRule.Packets,
 		"spoofed":   n.Spoofed.Packets,
@@ -225,5 +250,6 @@ func (c *invocation) printZoneCounters(fw *zones.Firewall, n zones.Counters) err
 		"cut":       n.Cut.Packets,
 		"untracked": n.Untracked.Packets,
 	}
+
 	return c.printResult(fields{"refused": refused, "byRules": byRules}, strings.Join(lines, "\n"))
 }

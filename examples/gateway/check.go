@@ -22,15 +22,18 @@ func checkManifests(ctx context.Context, in *input, opt options, stdout io.Write
 	if err != nil {
 		return err
 	}
+
 	if opt.json {
 		err = json.NewEncoder(stdout).Encode(r)
 	} else {
 		err = printConditions(stdout, r)
 	}
+
 	problems := r.listProblems()
 	for _, p := range problems {
 		in.Say("%s", p)
 	}
+
 	switch {
 	case err != nil:
 		return err
@@ -39,6 +42,7 @@ func checkManifests(ctx context.Context, in *input, opt options, stdout io.Write
 	case len(translation.Spec.Listeners) == 0:
 		return errNothingToServe
 	}
+
 	return nil
 }
 
@@ -50,6 +54,7 @@ func printConditions(stdout io.Writer, r report) error {
 		if o.Status != nil {
 			groups = groupConditions(*o.Status)
 		}
+
 		for _, group := range groups {
 			var words []string
 			for _, c := range group.conditions {
@@ -61,6 +66,7 @@ func printConditions(stdout io.Writer, r report) error {
 			}
 			fmt.Fprintf(table, "%s\t%s\t%s\n", o.Object, group.scope, strings.Join(words, ", "))
 		}
+
 		switch {
 		case len(groups) > 0: // the others have no conditions, such as an Ingress
 		case len(o.Faults) > 0:
@@ -74,6 +80,7 @@ func printConditions(stdout io.Writer, r report) error {
 			fmt.Fprintf(table, "%s\t\tserved\n", o.Object)
 		}
 	}
+
 	printNotes(table, r)
 	return table.Flush()
 }
@@ -87,9 +94,11 @@ func printNotes(w io.Writer, r report) {
 			objectsByNote[note] = append(objectsByNote[note], o.Object)
 		}
 	}
+
 	if len(objectsByNote) > 0 {
 		fmt.Fprintln(w, "\nWhat differs from ingress-nginx:")
 	}
+
 	for _, note := range slices.Sorted(maps.Keys(objectsByNote)) {
 		fmt.Fprintf(w, "%s\n  %s\n", note, strings.Join(objectsByNote[note], ", "))
 	}

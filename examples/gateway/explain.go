@@ -34,16 +34,20 @@ func explainRequest(ctx context.Context, in *input, opt options, stdout io.Write
 	if err != nil {
 		return err
 	}
+
 	for _, p := range r.listProblems() {
 		in.Say("%s", p)
 	}
+
 	if len(translation.Spec.Listeners) == 0 {
 		return errNothingToServe
 	}
+
 	routes, err := gateway.NewRoutes(translation.Spec)
 	if err != nil {
 		return err
 	}
+
 	// Routes know listeners by the ports in the manifests, and the URL may have one that -port has put in their place.
 	if u := opt.request.URL; u.Port() != "" {
 		for _, l := range translation.Spec.Listeners {
@@ -53,6 +57,7 @@ func explainRequest(ctx context.Context, in *input, opt options, stdout io.Write
 			}
 		}
 	}
+
 	e := routes.Explain(opt.request)
 	if opt.json {
 		out := explanationJSON{
@@ -65,15 +70,19 @@ func explainRequest(ctx context.Context, in *input, opt options, stdout io.Write
 			Reason:   e.Reason,
 			Others:   []mismatchJSON{},
 		}
+
 		for _, other := range e.Others {
 			out.Others = append(out.Others, mismatchJSON(other))
 		}
+
 		err = json.NewEncoder(stdout).Encode(out)
 	} else {
 		_, err = fmt.Fprintln(stdout, e)
 	}
+
 	if err == nil && e.Route == "" {
 		return errAnswerIsNo
 	}
+
 	return err
 }

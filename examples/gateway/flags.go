@@ -57,10 +57,12 @@ func parseFlags(command string, args []string, stderr io.Writer) (options, error
 	var opt options
 	f := flag.NewFlagSet("gateway "+command, flag.ContinueOnError)
 	f.SetOutput(stderr)
+
 	f.Usage = func() {
 		fmt.Fprintln(f.Output(), usages[command])
 		f.PrintDefaults()
 	}
+
 	finishKubeOptions := declareKubeFlags(f, &opt.kube)
 	method, header := http.MethodGet, http.Header{}
 	switch command {
@@ -80,13 +82,16 @@ func parseFlags(command string, args []string, stderr io.Writer) (options, error
 			return nil
 		})
 	}
+
 	if err := cli.Parse(f, args); err != nil {
 		return opt, err
 	}
+
 	opt.paths = f.Args()
 	if opt.grace < 0 {
 		return opt, errors.New("-grace must not be negative")
 	}
+
 	if command == "explain" {
 		if len(opt.paths) == 0 {
 			return opt, errors.New("explain needs a URL")
@@ -98,6 +103,7 @@ func parseFlags(command string, args []string, stderr io.Writer) (options, error
 		}
 		opt.paths = opt.paths[1:]
 	}
+
 	finishKubeOptions()
 	_, err := kube.Translate(kube.Snapshot{}, opt.kube) // checks the options
 	return opt, err
@@ -112,6 +118,7 @@ func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
 	address := netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	f.TextVar(&address, "address", address,
 		"`IP` to listen on, unless a Gateway has addresses; 0.0.0.0 or :: for all of this machine")
+
 	ports := map[uint16]uint16{}
 	f.Func("port",
 		"listen on another port than the manifests say, as `80=8080`; 0 takes a free one; may be given several times",
@@ -125,11 +132,13 @@ func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
 			ports[uint16(from)] = uint16(to)
 			return nil
 		})
+
 	f.Func("waive", "`name` of an annotation, or Kind.group of a policy, to ignore although it may be a guard; "+
 		"may end in * and in @namespace/name, and be given several times", func(s string) error {
 		o.Waive = append(o.Waive, s)
 		return nil
 	})
+
 	o.DefaultAnnotations = map[string]string{}
 	f.Func("annotation",
 		"an annotation of ingress-nginx for each Ingress that lacks it, as `ssl-redirect=true`; may be given several times",
@@ -141,12 +150,14 @@ func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
 			o.DefaultAnnotations[name] = value
 			return nil
 		})
+
 	f.Func("external-host",
 		"`host` that an ExternalName or auth-url may lead to, such as *.example.com or *; may be given several times",
 		func(s string) error {
 			o.ExternalHosts = append(o.ExternalHosts, s)
 			return nil
 		})
+
 	hasIngress := f.Bool("ingress", false, "serve Ingresses, on the ports 80 and 443 (see -port)")
 
 	return func() {
@@ -156,12 +167,14 @@ func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
 			}
 			return port
 		}
+
 		if !address.IsUnspecified() {
 			o.Addresses = func(_, _ string) ([]netip.Addr, error) { return []netip.Addr{address}, nil }
 		}
 		if !*hasIngress {
 			return
 		}
+
 		for _, l := range []gateway.Listener{
 			{Name: "Ingress/http", Protocol: gateway.HTTP, PublicPort: 80},
 			{Name: "Ingress/https", Protocol: gateway.HTTPS, PublicPort: 443},
@@ -185,6 +198,7 @@ func declareServeFlags(f *flag.FlagSet, opt *options) {
 	declareTimeout(f, &opt.gateway.Limits.Idle, "idle-timeout", "a request may make no progress (default 1m)")
 	declareTimeout(f, &opt.gateway.Limits.TunnelIdle, "tunnel-timeout",
 		"a WebSocket, gRPC call or TCP connection may be silent (default 1h)")
+
 	f.Func("cookie-key-file",
 		"`file` with at least 16 secret bytes, the same for all instances, that keep sticky sessions (default: random)",
 		func(path string) error {
@@ -195,6 +209,7 @@ func declareServeFlags(f *flag.FlagSet, opt *options) {
 			}
 			return err
 		})
+
 	f.StringVar(&opt.gateway.Node, "node", "", "`name` of this node, for topology hints")
 	f.StringVar(&opt.gateway.Zone, "zone", "", "`name` of this node's zone")
 	f.Func("trusted-proxy", "`prefix` of proxies whose X-Forwarded-* headers are believed; may be given several times",
@@ -203,6 +218,7 @@ func declareServeFlags(f *flag.FlagSet, opt *options) {
 			opt.gateway.TrustedProxies = append(opt.gateway.TrustedProxies, p)
 			return err
 		})
+
 	f.BoolVar(&opt.verbose, "v", false, "log more to standard error")
 }
 
@@ -228,10 +244,12 @@ func newRequest(method, url string, header http.Header) (*http.Request, error) {
 	if r.URL.Path == "" {
 		r.URL.Path = "/"
 	}
+
 	if host := header.Get("Host"); host != "" {
 		r.Host = host
 		header.Del("Host")
 	}
+
 	r.Header = header
 	return r, nil
 }

@@ -20,11 +20,13 @@ func (s *server) holdManifests(next contents) error {
 	if err != nil {
 		return err
 	}
+
 	visitChanged(next.groups, s.served.groups, func(service clusterparts.Service, isServed bool) {
 		if isServed {
 			err = errors.Join(err, s.controller.SetService(service))
 		}
 	})
+
 	s.isHeld = true
 	return errors.Join(err, s.controller.SetExtendSpec(func(spec *gateway.Spec) error {
 		closeHeldGuards(spec, &wanted.Spec)
@@ -39,15 +41,18 @@ func closeHeldGuards(spec, held *gateway.Spec) {
 	for _, r := range spec.Routes {
 		served[r.Name] = r
 	}
+
 	for _, l := range spec.Listeners {
 		isListener[l.Name] = l.Protocol == "" || l.Protocol == gateway.HTTP || l.Protocol == gateway.HTTPS
 	}
+
 	var closed []gateway.Route
 	for _, r := range held.Routes {
 		guard, isGuarded := guardOf(r)
 		if old, _ := guardOf(served[r.Name]); !isGuarded || reflect.DeepEqual(guard, old) {
 			continue
 		}
+
 		route := gateway.Route{
 			Name:              r.Name + "/held",
 			Hosts:             r.Hosts,
@@ -55,6 +60,7 @@ func closeHeldGuards(spec, held *gateway.Spec) {
 			Matches:           r.Matches,
 			Backends:          refusal,
 		}
+
 		for _, name := range r.Listeners {
 			if !isListener[name] {
 				// A host that is to get a listener of its own is still on the common one.
@@ -64,10 +70,12 @@ func closeHeldGuards(spec, held *gateway.Spec) {
 				route.Listeners = append(route.Listeners, name)
 			}
 		}
+
 		if len(route.Listeners) > 0 {
 			closed = append(closed, route)
 		}
 	}
+
 	spec.Routes = append(closed, spec.Routes...) // the earlier wins a tie
 	for _, stream := range held.Streams {
 		i := slices.IndexFunc(spec.Streams, func(old gateway.StreamRoute) bool { return old.Name == stream.Name })
@@ -90,6 +98,7 @@ func guardOf(r gateway.Route) (guard gateway.Route, isGuarded bool) {
 	if isRefused(r.Backends) {
 		guard.Backends = r.Backends
 	}
+
 	return guard, r.Access != nil || r.RateLimits != nil || r.Redirect != nil || guard.Backends != nil
 }
 

@@ -47,6 +47,7 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 	if len(args) > 0 && slices.Contains(commands, args[0]) {
 		command, args = args[0], args[1:]
 	}
+
 	opt, err := parseFlags(command, args, stderr)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
@@ -55,6 +56,7 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 		fmt.Fprintln(stderr, "gateway:", err)
 		return 2
 	}
+
 	stdout, stderr = &lockedWriter{w: stdout}, &lockedWriter{w: stderr}
 	in, err := newInput(opt.paths, stdin, stderr)
 	switch {
@@ -66,12 +68,14 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 	default:
 		err = serveManifests(ctx, in, opt, stdout, stderr)
 	}
+
 	if err == nil {
 		return 0
 	}
 	if !errors.Is(err, errAnswerIsNo) {
 		fmt.Fprintln(stderr, "gateway:", err)
 	}
+
 	return 1
 }
 

@@ -43,10 +43,12 @@ func readSample(t *testing.T, name string, oldNew ...string) string {
 func TestReadme(t *testing.T) {
 	_, block, _ := strings.Cut(readFile(t, "README.md"), "```console\n")
 	block, _, _ = strings.Cut(block, "```")
+
 	steps := strings.Split(block, "$ go run ./examples/gateway ")[1:]
 	if len(steps) < 4 {
 		t.Fatalf("%d commands were found", len(steps))
 	}
+
 	for _, step := range steps {
 		command, want, _ := strings.Cut(step, "\n")
 		code, stdout, stderr := runCommand(t,
@@ -128,10 +130,12 @@ func TestCheckAndExplainTellWhatAnnotationsDo(t *testing.T) {
 func TestCheckAsJSON(t *testing.T) {
 	manifests := readSample(t, "shop/gateway.yaml", "name: web-next", "name: gone")
 	code, stdout, _ := runCommand(t, manifests, "check", "-", "testdata/shop/services.yaml", "-o", "json")
+
 	var r report
 	if err := json.Unmarshal([]byte(stdout), &r); err != nil || code != 1 || len(r.Objects) != 2 {
 		t.Fatalf("status %d, %v: %s", code, err, stdout)
 	}
+
 	route := r.Objects[1]
 	if len(route.Problems) != 1 || route.Status.Parents[0].Conditions.Find("ResolvedRefs").Reason != "BackendNotFound" {
 		t.Errorf("the route is not as expected in %s", stdout)

@@ -49,10 +49,12 @@ func newInput(paths []string, stdin io.Reader, stderr io.Writer) (in *input, err
 	for _, kind := range kube.Kinds() {
 		kinds[kind] = decodeObject
 	}
+
 	in.Input, err = manifests.NewInput("gateway", paths, kinds, stdin, stderr)
 	if err == nil {
 		in.OtherKinds, in.KeepsFiles = decodeForeignPolicy, true
 	}
+
 	return in, err
 }
 
@@ -86,25 +88,30 @@ func (in *input) readContents(ctx context.Context) (contents, error) {
 	if err != nil {
 		return contents{}, err
 	}
+
 	in.groups, err = groupServices(ctx, all, in.groups)
 	if err != nil {
 		return contents{}, err
 	}
+
 	var faulty []string
 	for namespace, g := range in.groups {
 		if g.faults != nil {
 			faulty = append(faulty, namespace)
 		}
 	}
+
 	for _, namespace := range slices.Sorted(slices.Values(faulty)) {
 		in.Fault(in.groups[namespace].faults)
 	}
+
 	var objects []kube.Object
 	for _, v := range all {
 		if o, is := v.(namedObject); is {
 			objects = append(objects, o.Object)
 		}
 	}
+
 	return contents{append(objects, in.invalidObjects()...), in.groups}, nil
 }
 
@@ -114,18 +121,22 @@ func (in *input) translateManifests(ctx context.Context, opt options) (*kube.Tra
 	if err != nil {
 		return nil, report{}, err
 	}
+
 	t, err := kube.Translate(read.toSnapshot(), opt.kube)
 	if err != nil {
 		return nil, report{}, err
 	}
+
 	findStatus := func(key string) (kube.Status, bool) {
 		s, ok := t.Statuses[key]
 		return s, ok
 	}
+
 	routes, err := gateway.NewRoutes(t.Spec)
 	if err != nil {
 		return nil, report{}, err
 	}
+
 	r := newReport(read.objects, findStatus, slices.Concat(t.Warnings, warningsOfRoutes(routes)), opt.kube)
 	r.addNotes(t.Notes)
 	return t, r, nil

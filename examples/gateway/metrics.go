@@ -28,12 +28,14 @@ func (s *server) serveMetricsPage(address string) (*http.Server, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, metricsIndex) })
 	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", promtext.ContentType)
 		w.Write(promtext.Encode("gateway", s.collectMetrics())) //nolint:errcheck // the client has left
 	})
+
 	mux.HandleFunc("GET /endpoints", func(w http.ResponseWriter, _ *http.Request) {
 		endpoints := []endpointJSON{}
 		for _, e := range s.gateway.Endpoints() {
@@ -41,12 +43,15 @@ func (s *server) serveMetricsPage(address string) (*http.Server, error) {
 		}
 		serveJSON(w, endpoints)
 	})
+
 	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
 		serveJSON(w, s.report.Load().whole())
 	})
+
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
 		serveHealth(w, s.gateway.Err() == nil)
 	})
+
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) { serveHealth(w, s.gateway.Ready()) })
 	page := &http.Server{
 		Addr:              l.Addr().String(),
@@ -54,6 +59,7 @@ func (s *server) serveMetricsPage(address string) (*http.Server, error) {
 		ReadHeaderTimeout: 10 * time.Second,
 		IdleTimeout:       2 * time.Minute,
 	}
+
 	go page.Serve(l) //nolint:errcheck // returns after Close
 	return page, nil
 }
@@ -118,10 +124,12 @@ func (s *server) collectMetrics() metrics {
 			Problems: len(s.report.Load().problems),
 		},
 	}
+
 	for _, e := range s.gateway.Endpoints() {
 		if m.Backend[e.Backend].Endpoint == nil {
 			m.Backend[e.Backend] = backendMetrics{Endpoint: map[string]endpointMetrics{}}
 		}
+
 		// Routes with different settings for a backend each have the endpoint.
 		sum := m.Backend[e.Backend].Endpoint[e.Addr]
 		m.Backend[e.Backend].Endpoint[e.Addr] = endpointMetrics{
@@ -131,5 +139,6 @@ func (s *server) collectMetrics() metrics {
 			Failures: sum.Failures + e.Failures,
 		}
 	}
+
 	return m
 }

@@ -40,11 +40,13 @@ func newReport(
 		}
 		return byName[name]
 	}
+
 	for _, o := range objects {
 		status, hasStatus := findStatus(o.Key())
 		if hasStatus {
 			entryOf(describeObject(o)).Status = &status
 		}
+
 		if o.Err() != nil {
 			e := entryOf(describeObject(o))
 			for fault := range strings.SplitSeq(o.Err().Error(), "\n") {
@@ -54,16 +56,19 @@ func newReport(
 			entryOf(describeObject(o)).Problems = problems
 		}
 	}
+
 	for _, w := range warnings {
 		e, text := entryOf(w.Object), strings.TrimPrefix(w.Error(), w.Object+": ")
 		if !slices.Contains(e.Faults, text) {
 			e.Problems = append(e.Problems, text)
 		}
 	}
+
 	r := report{Objects: []objectReport{}}
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		r.Objects = append(r.Objects, *byName[name])
 	}
+
 	return r
 }
 
@@ -94,6 +99,7 @@ func findProblems(o kube.Object, s kube.Status, hasStatus bool, opt kube.Options
 		// An Ingress is no ancestor.
 		return []string{"has no effect: no route leads to its target"}
 	}
+
 	for _, group := range groupConditions(s) {
 		for _, c := range group.conditions {
 			if isProblem(c) {
@@ -102,6 +108,7 @@ func findProblems(o kube.Object, s kube.Status, hasStatus bool, opt kube.Options
 			}
 		}
 	}
+
 	return problems
 }
 
@@ -124,18 +131,23 @@ func groupConditions(s kube.Status) (groups []conditionGroup) {
 	if len(s.Conditions) > 0 {
 		groups = append(groups, conditionGroup{"", s.Conditions})
 	}
+
 	for _, l := range s.Listeners {
 		groups = append(groups, conditionGroup{"listener " + l.Name, l.Conditions})
 	}
+
 	describeParent := func(p kube.ParentRef) string {
 		return p.Kind + " " + path.Join(p.Namespace, p.Name, p.SectionName)
 	}
+
 	for _, p := range s.Parents {
 		groups = append(groups, conditionGroup{describeParent(p.ParentRef), p.Conditions})
 	}
+
 	for _, a := range s.Ancestors {
 		groups = append(groups, conditionGroup{describeParent(a.AncestorRef), a.Conditions})
 	}
+
 	return groups
 }
 

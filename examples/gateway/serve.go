@@ -54,6 +54,7 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 	if opt.verbose {
 		level = slog.LevelInfo
 	}
+
 	opt.gateway.Logger = slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
 	accessLog := stdout
 	if opt.accessLog != "-" && opt.accessLog != "off" {
@@ -64,6 +65,7 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 		defer func() { err = errors.Join(err, file.Close()) }()
 		accessLog = file
 	}
+
 	switch {
 	case opt.accessLog == "off":
 	case opt.json:
@@ -74,16 +76,19 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 
 	s := &server{in: in, opt: opt, stdout: stdout}
 	s.report.Store(&liveReport{whole: func() report { return report{Objects: []objectReport{}} }})
+
 	s.gateway, err = gateway.Open(opt.gateway)
 	if err != nil {
 		return err
 	}
 	defer s.gateway.Close()
+
 	s.controller, err = kube.NewController(kube.Config{Gateway: s.gateway, Options: opt.kube})
 	if err != nil {
 		return err
 	}
 	defer s.controller.Close()
+
 	if opt.metrics != "" {
 		page, err := s.serveMetricsPage(opt.metrics)
 		if err != nil {
@@ -95,14 +100,18 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 			in.Say("metrics are on http://%s/", page.Addr)
 		}
 	}
+
 	if err := s.followFiles(ctx); ctx.Err() == nil {
 		return err
 	}
+
 	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), opt.grace)
 	defer cancel()
+
 	if s.gateway.Shutdown(grace) != nil && opt.grace > 0 {
 		in.Say("connections that were still busy after %v have been closed", opt.grace)
 	}
+
 	return nil
 }
 
@@ -128,12 +137,15 @@ func (s *server) followFiles(ctx context.Context) error {
 	if err := s.loadManifests(ctx); err != nil {
 		return err
 	}
+
 	if len(s.listeners) == 0 {
 		return fmt.Errorf("%w; -port replaces a port that is taken or needs privileges", errNothingToServe)
 	}
+
 	poll, bind := time.NewTicker(pollInterval), time.NewTicker(bindInterval)
 	defer poll.Stop()
 	defer bind.Stop()
+
 	for {
 		var err error
 		select {
@@ -150,6 +162,7 @@ func (s *server) followFiles(ctx context.Context) error {
 				}
 			}
 		}
+
 		if err != nil && ctx.Err() == nil {
 			s.in.Say("keeping the previous routes: %v", err)
 		}
@@ -166,6 +179,7 @@ func (s *server) loadManifests(ctx context.Context) error {
 		}
 		return err
 	}
+
 	switch {
 	case s.in.IsPartial() && s.listeners == nil:
 		return fmt.Errorf("nothing is served: %w", errHeld)
@@ -175,6 +189,7 @@ func (s *server) loadManifests(ctx context.Context) error {
 	case s.isHeld:
 		s.isHeld, err = false, s.controller.SetExtendSpec(nil)
 	}
+
 	previous, before, after := s.served, s.versions, versionsByKey(next.objects)
 	s.served, s.versions = next, after
 	visitChanged(next.groups, previous.groups, func(service clusterparts.Service, _ bool) {
@@ -182,6 +197,7 @@ func (s *server) loadManifests(ctx context.Context) error {
 			s.in.Fault(err)
 		}
 	})
+
 	s.faults.Store(int64(s.in.Faults()))
 	for key, versions := range after {
 		if slices.Equal(before[key], versions) { // to set an invalid one again would translate it again
@@ -194,17 +210,20 @@ func (s *server) loadManifests(ctx context.Context) error {
 			s.warnOfSessions(o)
 		}
 	}
+
 	for key := range before {
 		if after[key] == nil {
 			err = errors.Join(err, s.controller.DeleteObject(key))
 		}
 	}
+
 	err = errors.Join(err, s.controller.Sync(0))
 	visitChanged(previous.groups, next.groups, func(service clusterparts.Service, stays bool) {
 		if !stays {
 			err = errors.Join(err, s.controller.DeleteService(service.Key()))
 		}
 	})
+
 	return errors.Join(err, s.syncGateway())
 }
 
@@ -232,6 +251,7 @@ func (s *server) newLiveReport() *liveReport {
 			troubled = append(troubled, o)
 		}
 	}
+
 	return &liveReport{
 		problems: newReport(troubled, s.controller.Status, warnings, s.opt.kube).listProblems(),
 		whole: sync.OnceValue(func() report {
@@ -255,15 +275,18 @@ func (s *server) reportChanges() error {
 	for _, p := range s.report.Swap(r).problems {
 		isKnown[p] = true
 	}
+
 	for _, p := range r.problems {
 		if !isKnown[p] {
 			s.in.Say("%s", p)
 		}
 	}
+
 	listeners := s.gateway.Addrs()
 	if maps.Equal(listeners, s.listeners) {
 		return nil
 	}
+
 	s.listeners = listeners
 	if s.opt.json {
 		return json.NewEncoder(s.stdout).Encode(struct {
@@ -271,11 +294,14 @@ func (s *server) reportChanges() error {
 			Metrics   string                    `json:"metrics,omitempty"`
 		}{listeners, s.opt.metrics})
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(listeners)) {
 		s.in.Say("%s listens on %s", name, listeners[name])
 	}
+
 	if len(listeners) == 0 {
 		s.in.Say("there is no listener any more")
 	}
+
 	return nil
 }

@@ -75,20 +75,24 @@ func (g *runningGateway) writeFile(t *testing.T, name, text string) {
 func startGateway(t *testing.T, files map[string]string, flags ...string) *runningGateway {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
+
 	g := &runningGateway{dir: t.TempDir(), interrupt: cancel}
 	for name, text := range files {
 		g.writeFile(t, name, text)
 	}
+
 	args := append([]string{g.dir, "-port", "8080=0", "-port", "80=0", "-port", "443=0", "-metrics", "127.0.0.1:0"},
 		flags...)
 	code := make(chan int, 1)
 	go func() { code <- run(ctx, args, nil, &g.stdout, &g.stderr) }()
+
 	g.wait = sync.OnceValue(func() int { return <-code })
 	t.Cleanup(func() {
 		if code := g.wait(); code != 0 {
 			t.Errorf("status %d: %s", code, &g.stderr)
 		}
 	})
+
 	return g
 }
 
@@ -170,10 +174,12 @@ func TestServeFollowsEdits(t *testing.T) {
 		said := waitForMatch(t, func() string {
 			return g.stderr.String()[before:]
 		}, `(?s).*(?:reloaded;|keeping the previous).*\n`)
+
 		if got := fetch(front); !strings.HasPrefix(got, step.response) || !strings.Contains(said, step.says) {
 			t.Fatalf("step %d, %s: got %q, want %q; it said, where %q is wanted:\n%s",
 				i, step.name, got, step.response, step.says, said)
 		}
+
 		expectResponse(t, page+"/metrics", "\ngateway_manifests_"+step.metric+"\n")
 	}
 }
@@ -183,6 +189,7 @@ func TestEditsOfAnIngressAndItsEndpoints(t *testing.T) {
 	annotated := func(annotations string) string {
 		return readSample(t, "ingress.yaml", "metadata: {", "metadata: {annotations: {"+annotations+"}, ")
 	}
+
 	g := startGateway(t, map[string]string{
 		"services.yaml": readShop(t)["services.yaml"],
 		"ingress.yaml":  annotated(""),
@@ -196,9 +203,11 @@ func TestEditsOfAnIngressAndItsEndpoints(t *testing.T) {
 		expectResponse(t, front, response)
 		expectResponse(t, page+"/metrics", metrics...)
 	}
+
 	const prefix, reloads = "nginx.ingress.kubernetes.io/", "\ngateway_manifests_reloads_total 2\n"
 	edit("ingress.yaml", annotated(prefix+"auth-type: basic, "+prefix+"auth-secret: users, "+prefix+
 		"ssl-redirect: false"), "500 ", reloads)
+
 	// other endpoints compile no routes, even beside an invalid object.
 	edit("services.yaml", readShop(t)["services.yaml"], "500 ", reloads)
 	edit("ingress.yaml", annotated("nginx.ingres.kubernetes.io/auth-type: basic"), "500 ",
@@ -210,6 +219,7 @@ func TestMetricsPageAndJSONLog(t *testing.T) {
 	t.Parallel()
 	log := filepath.Join(t.TempDir(), "access.log")
 	g := startGateway(t, readShop(t), "-o", "json", "-access-log", log)
+
 	var addresses struct {
 		Listeners map[string]string
 		Metrics   string
@@ -217,8 +227,10 @@ func TestMetricsPageAndJSONLog(t *testing.T) {
 	if err := json.Unmarshal([]byte(waitForMatch(t, g.stdout.String, `.*\n`)), &addresses); err != nil {
 		t.Fatal(err)
 	}
+
 	expectResponse(t, "http://"+addresses.Listeners["Gateway/shop/public/http"], "200 web")
 	waitForMatch(t, func() string { return readFile(t, log) }, `"status":200,.*"route":"HTTPRoute/shop/web/pages"`)
+
 	page := "http://" + addresses.Metrics
 	for _, want := range []string{
 		`gateway_routes_requests_total\{route="HTTPRoute/shop/web/pages"\} 1\n`,
@@ -226,6 +238,7 @@ func TestMetricsPageAndJSONLog(t *testing.T) {
 	} {
 		waitForMatch(t, func() string { return fetch(page + "/metrics") }, want)
 	}
+
 	expectResponse(t, page+"/endpoints", `"backend": "shop/web:80"`, `"requests": 1`)
 	expectResponse(t, page+"/status", `"object": "HTTPRoute shop/web"`, `"attachedRoutes": 1`)
 	expectResponse(t, page+"/healthz", "200 ok")
@@ -244,6 +257,7 @@ func TestInterruptLetsRequestsFinish(t *testing.T) {
 		case <-r.Context().Done():
 		}
 	})
+
 	g := startGateway(t, map[string]string{
 		"gateway.yaml":  readSample(t, "shop/gateway.yaml"),
 		"services.yaml": readSample(t, "shop/services.yaml", "9001", port, "9002", port),
@@ -251,11 +265,13 @@ func TestInterruptLetsRequestsFinish(t *testing.T) {
 	front, page := g.waitForURLs(t)
 	response := make(chan string, 1)
 	go func() { response <- fetch(front) }()
+
 	select {
 	case <-arrived:
 	case got := <-response:
 		t.Fatal(got)
 	}
+
 	g.interrupt()
 	waitForMatch(t, func() string { return fetch(page + "/readyz") }, "^503 ")
 	close(release)
@@ -270,10 +286,12 @@ func TestServeIngressWithTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cert, key, err := authority.Issue("localhost", time.Hour, "localhost")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	g := startGateway(t, map[string]string{
 		"services.yaml": readShop(t)["services.yaml"],
 		"ingress.yaml":  readSample(t, "ingress.yaml", "spec:\n", "spec:\n  tls: [{hosts: [localhost], secretName: web}]\n"),
@@ -281,8 +299,10 @@ func TestServeIngressWithTLS(t *testing.T) {
 			"type": "kubernetes.io/tls", "data": {"tls.crt": %q, "tls.key": %q}}`,
 			base64.StdEncoding.EncodeToString(cert), base64.StdEncoding.EncodeToString(key)),
 	}, "-ingress")
+
 	front, _ := g.waitForURLs(t)
 	expectResponse(t, front, "200 web")
+
 	secure := "https://" + waitForMatch(t, g.stderr.String, `/https listens on (\S+)\n`)
 	if got := fetchWith(&tls.Config{RootCAs: authority.Pool(), ServerName: "localhost"}, secure); got != "200 web" {
 		t.Error(got)
@@ -297,6 +317,7 @@ func TestInvalidPolicyFailsClosed(t *testing.T) {
   spec: {targetRefs: [{group: "", kind: Service, name: web}], validation: {wellKnownCACertificates: System}}}`
 	g := startGateway(t, files)
 	front, _ := g.waitForURLs(t)
+
 	got := fetch(front)
 	if !strings.HasPrefix(got, "50") || !strings.Contains(g.stderr.String(), "spec.validation.hostname") {
 		t.Errorf("got %q; it said %s", got, &g.stderr)
@@ -319,6 +340,7 @@ func TestInstancesWithOneKeyShareSessions(t *testing.T) {
 	if err := os.WriteFile(key, []byte("sixteen bytes or more\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	cookieOf := func(flags ...string) (cookie string, hasWarned bool) {
 		g := startGateway(t, files, flags...)
 		r, _ := http.NewRequest(http.MethodGet, "http://"+waitForMatch(t, g.stderr.String, `listens on (\S+)`), nil)
@@ -330,11 +352,13 @@ func TestInstancesWithOneKeyShareSessions(t *testing.T) {
 		defer response.Body.Close()
 		return response.Header.Get("Set-Cookie"), strings.Contains(g.stderr.String(), "-cookie-key-file")
 	}
+
 	first, hasWarned := cookieOf("-cookie-key-file", key)
 	second, _ := cookieOf("-cookie-key-file", key, "-idle-timeout", "0")
 	if first == "" || first != second || hasWarned {
 		t.Errorf("with one key: %q and %q; a warning: %t", first, second, hasWarned)
 	}
+
 	if other, hasWarned := cookieOf(); other == first || !hasWarned {
 		t.Errorf("without a key: %q; a warning: %t", other, hasWarned)
 	}
@@ -349,6 +373,7 @@ func TestIdleTimeoutEndsARequestThatIsNeverAnswered(t *testing.T) {
 		case <-time.After(50 * time.Second):
 		}
 	})
+
 	files := readShop(t)
 	files["services.yaml"] = readSample(t, "shop/services.yaml", "9001", port)
 	g := startGateway(t, files, "-idle-timeout", "100ms")
@@ -361,9 +386,11 @@ func TestServeDoesNotStartWithAFileThatCannotBeParsed(t *testing.T) {
 	for name, text := range readShop(t) {
 		g.writeFile(t, name, text)
 	}
+
 	g.writeFile(t, "policy.yaml", "kind: [SecurityPolicy")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	code := run(ctx, []string{g.dir, "-port", "8080=0"}, nil, &g.stdout, &g.stderr)
 	said := g.stderr.String()
 	if code != 1 || !strings.Contains(said, "policy.yaml") || strings.Contains(said, "listens on") {
@@ -379,10 +406,12 @@ func TestNothingOpensWhileAFileCannotBeParsed(t *testing.T) {
 			"spec: {parentRefs: [{name: public}], hostnames: [localhost], rules: [{matches: [{path: {value: /" + name +
 			"}}], " + rest + "}]}}"
 	}
+
 	const toNext, login = "backendRefs: [{name: web-next, port: 80}]",
 		"filters: [{type: ExtensionRef, extensionRef: {group: a.b, kind: Login, name: c}}]"
 	files := readShop(t)
 	files["more.yaml"] = strings.Replace(route("moved", login), "name: moved", "name: more", 1)
+
 	g := startGateway(t, files)
 	front, _ := g.waitForURLs(t)
 	edit := func(name, text, says string, responses ...string) {
@@ -394,6 +423,7 @@ func TestNothingOpensWhileAFileCannotBeParsed(t *testing.T) {
 			expectResponse(t, front+path, responses[i])
 		}
 	}
+
 	// The guard of /moved goes into the broken file, which also has that of /new.
 	edit("added.yaml", "kind: [SecurityPolicy", "keeping the previous", "200 web", "500 ", "200 web", "200 web")
 	edit("more.yaml", route("new", toNext)+route("admin", login), "keeping the previous", "200 web", "500 ", "200 web",

@@ -43,6 +43,7 @@ func groupServices(
 			keys[source.namespace] = append(keys[source.namespace], key)
 		}
 	}
+
 	groups := make(map[string]*serviceGroup, len(keys))
 	for namespace, keys := range keys {
 		g := previous[namespace]
@@ -57,8 +58,10 @@ func groupServices(
 				return nil, err
 			}
 		}
+
 		groups[namespace] = g
 	}
+
 	return groups, nil
 }
 
@@ -67,6 +70,7 @@ func (g *serviceGroup) findEndpoints(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(g.sources)) {
 		switch v := g.sources[key].Keyed.(type) {
 		case clusterparts.Service:
@@ -77,9 +81,11 @@ func (g *serviceGroup) findEndpoints(ctx context.Context) error {
 			g.faults = errors.Join(g.faults, tracker.SetPod(v))
 		}
 	}
+
 	if err := tracker.Sync(0); err != nil {
 		return err
 	}
+
 	g.services, err = clusterparts.Collect(ctx, tracker.Watch)
 	return err
 }

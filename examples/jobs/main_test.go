@@ -33,6 +33,7 @@ func TestOutputIsThatOfTheReadme(t *testing.T) {
 	dir, cmd := t.TempDir(), exec.CommandContext(t.Context(), program)
 	cmd.Env = append(os.Environ(), "AS_JOBS=1", "TMPDIR="+dir)
 	out, err := cmd.CombinedOutput()
+
 	left, _ := os.ReadDir(dir)
 	if err != nil || len(left) > 0 || !slices.Equal(comparableLines(string(out)), comparableLines(want)) {
 		t.Errorf("%v; it has left %v, and printed\n%s", err, left, out)
@@ -43,10 +44,12 @@ func TestItIsShortAndStandsInTheProjectsReadme(t *testing.T) {
 	source, _ := os.ReadFile("main.go")
 	readme, _ := os.ReadFile("../../README.md")
 	_, body, _ := strings.Cut(string(source), "func main() {\n")
+
 	body, _, _ = strings.Cut(body, "\n}\n")
 	if code := len(regexp.MustCompile(`(?m)^\t+[^\t/]`).FindAllString(body, -1)); code == 0 || code > 15 {
 		t.Errorf("main has %d lines of code; want at most 15", code)
 	}
+
 	if !strings.Contains(string(readme), "```go\n"+string(source)+"```") {
 		t.Error("the project's README does not have this program")
 	}

@@ -20,18 +20,22 @@ func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stde
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
+
 	part := f.Arg(0) + ".part"
 	file, err := os.OpenFile(part, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
+
 	err = c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
 		_, err := store.Backup(ctx, progress.writerTo(file))
 		return err
 	})
+
 	if err == nil {
 		_, err = file.Seek(0, io.SeekStart)
 	}
+
 	var info raftstore.BackupInfo
 	if err == nil {
 		info, err = raftstore.VerifyBackup(file)
@@ -39,12 +43,15 @@ func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stde
 	if err == nil {
 		err = file.Sync()
 	}
+
 	if err = errors.Join(err, file.Close()); err == nil {
 		err = os.Rename(part, f.Arg(0))
 	}
+
 	if err != nil {
 		return errors.Join(err, os.Remove(part))
 	}
+
 	return c.printBackup(stdout, info)
 }
 
@@ -65,15 +72,18 @@ func restoreCommand(_ context.Context, args []string, _ io.Reader, stdout, stder
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
+
 	file, err := os.Open(f.Arg(0))
 	if err != nil {
 		return err
 	}
 	defer file.Close()
+
 	info, err := raftstore.Restore(cfg, file)
 	if err != nil {
 		return err
 	}
+
 	return out.printBackup(stdout, info)
 }
 

@@ -30,28 +30,35 @@ func certsCommand(_ context.Context, args []string, _ io.Reader, stdout, stderr 
 	if err := parseCommandArgs(f, args, 2, anyNumber); err != nil {
 		return err
 	}
+
 	if *days < 1 || *days > maxDays {
 		return &exitError{exitUsage, fmt.Sprintf("certs: -days is %d; 1 to %d", *days, maxDays)}
 	}
+
 	dir, life := f.Arg(0), time.Duration(*days)*24*time.Hour
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
+
 	ca, err := loadOrCreateCA(dir, 10*life)
 	if err != nil {
 		return err
 	}
+
 	for _, name := range f.Args()[1:] {
 		if name == "ca" || strings.ContainsAny(name, `/\`) {
 			return &exitError{exitUsage, fmt.Sprintf("certs: %q cannot be a name", name)}
 		}
+
 		cert, key, err := ca.Issue(name, life, strings.Split(*hosts, ",")...)
 		if err != nil {
 			return err
 		}
+
 		if err := writeKeyPair(dir, name, cert, key); err != nil {
 			return err
 		}
+
 		path := filepath.Join(dir, name)
 		err = out.printResult(stdout, fields{"name": name, "certificate": path + ".crt", "key": path + ".key"},
 			"%s.crt\n", path)
@@ -59,6 +66,7 @@ func certsCommand(_ context.Context, args []string, _ io.Reader, stdout, stderr 
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -76,13 +84,16 @@ func loadOrCreateCA(dir string, life time.Duration) (*certs.Authority, error) {
 		}
 		return ca, writeKeyPair(dir, "ca", cert, key)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	key, err := os.ReadFile(filepath.Join(dir, "ca.key"))
 	if err != nil {
 		return nil, err
 	}
+
 	return certs.ParseAuthority(cert, key)
 }
 

@@ -106,6 +106,7 @@ func (c *clientFlags) withClient(run func(*client.Client) error) (err error) {
 	if c.timeout <= 0 {
 		return &exitError{exitUsage, fmt.Sprintf("-timeout is %v; must be positive", c.timeout)}
 	}
+
 	cfg := client.Config{
 		Cluster:     c.cluster,
 		OnlyServers: c.local || c.onlyGiven,
@@ -115,6 +116,7 @@ func (c *clientFlags) withClient(run func(*client.Client) error) (err error) {
 		cfg.Servers = append(cfg.Servers,
 			strings.TrimSuffix(strings.TrimPrefix(strings.TrimPrefix(server, "http://"), "https://"), "/"))
 	}
+
 	if c.certs != "" {
 		cfg.TLS, err = loadCerts(c.certs, c.as, func(cert, key, ca string) (*tls.Config, error) {
 			return raftstore.LoadTLS(cert, key, ca, nil)
@@ -123,12 +125,14 @@ func (c *clientFlags) withClient(run func(*client.Client) error) (err error) {
 			return err
 		}
 	}
+
 	cfg.Network = httpLocator{given: cfg.Servers, tls: cfg.TLS}
 	store, err := client.Open(cfg)
 	if err != nil {
 		return err
 	}
 	defer store.Close()
+
 	return run(store)
 }
 
@@ -152,18 +156,22 @@ func (l httpLocator) locateStore(ctx context.Context, addr string) string {
 	if l.tls != nil {
 		scheme = "https://"
 	}
+
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+addr+"/address", nil)
 	if err != nil {
 		return addr
 	}
+
 	response, err := (&http.Transport{TLSClientConfig: l.tls, DisableKeepAlives: true}).RoundTrip(request)
 	if err != nil {
 		return addr
 	}
 	defer response.Body.Close()
+
 	if located, err := io.ReadAll(io.LimitReader(response.Body, 300)); err == nil &&
 		response.StatusCode == http.StatusOK {
 		return strings.TrimSpace(string(located))
 	}
+
 	return addr
 }

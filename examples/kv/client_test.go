@@ -71,6 +71,7 @@ func TestJSONOutputAndTrailingFlags(t *testing.T) {
 			t.Errorf("kv %s: %q", command, out)
 		}
 	}
+
 	expectJSON(`{"revision":2}`, "put k -1 -server", url)
 	for _, c := range [][2]string{
 		{"get k", `"value":"-1","revision":2`}, {"list -keys-only=false", `"value":"-1"`}, {"del none", `"revision":2`},
@@ -79,6 +80,7 @@ func TestJSONOutputAndTrailingFlags(t *testing.T) {
 	} {
 		expectJSON(c[1], c[0], "-server", url)
 	}
+
 	expectJSON(`"keys":1`, "backup -server", url, filepath.Join(dir, "b"))
 	expectJSON(`"keys":1`, "restore -dir", filepath.Join(dir, "n"), filepath.Join(dir, "b"))
 	expectJSON(`"keys":1`, "recover -dir", filepath.Join(dir, "n"))
@@ -94,15 +96,19 @@ func TestRecoverDamagedLog(t *testing.T) {
 	for _, key := range []string{"kept", "damaged", "behind"} {
 		expectKV(t, exitOK, "\n", "put -server", url, key, "v")
 	}
+
 	s.Close()
 	segment := filepath.Join(dir, "wal", "0000000000000001.wal")
+
 	b, err := os.ReadFile(segment)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := os.WriteFile(segment, bytes.Replace(b, []byte("damaged"), []byte("DAMAGED"), 1), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	expectKV(t, exitFailure, "-drop-damaged", "recover -dir", dir)
 	expectKV(t, exitOK, "would drop", "recover -look -drop-damaged -dir", dir)
 	expectKV(t, exitOK, `"behind"`, "recover -drop-damaged -dir", dir)

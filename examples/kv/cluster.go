@@ -29,9 +29,11 @@ func membersCommand(ctx context.Context, args []string, _ io.Reader, stdout, std
 	if err := parseCommandArgs(f, args, 0, 2); err != nil {
 		return err
 	}
+
 	if f.NArg() > 0 && (f.Arg(0) != "lead" && f.Arg(0) != "forget" || f.NArg() != 2) {
 		return &exitError{exitUsage, "members: see kv members -h"}
 	}
+
 	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 		switch f.Arg(0) {
 		case "lead":
@@ -39,10 +41,12 @@ func membersCommand(ctx context.Context, args []string, _ io.Reader, stdout, std
 		case "forget":
 			return store.Forget(ctx, f.Arg(1))
 		}
+
 		status, err := fetchStatus(ctx, store)
 		if err != nil {
 			return err
 		}
+
 		return c.printMembers(stdout, status.listMembers())
 	})
 }
@@ -57,10 +61,12 @@ func (o output) printMembers(stdout io.Writer, all []member) error {
 		case m.Learner:
 			role = "learner"
 		}
+
 		if err := o.printResult(w, m, "%s\t%s\t%s\n", m.Name, m.Addr, role); err != nil {
 			return err
 		}
 	}
+
 	return w.Flush()
 }
 
@@ -72,10 +78,12 @@ func compactCommand(ctx context.Context, args []string, _ io.Reader, _, stderr i
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
+
 	revision, err := strconv.ParseUint(f.Arg(0), 10, 64)
 	if err != nil {
 		return &exitError{exitUsage, "compact: " + err.Error()}
 	}
+
 	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 		return store.Compact(ctx, revision)
 	})
@@ -90,6 +98,7 @@ func hashCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}
+
 	c.onlyGiven = true
 	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 		hash, at, err := store.Hash(ctx, *revision)
@@ -111,6 +120,7 @@ func statusCommand(ctx context.Context, args []string, _ io.Reader, stdout, stde
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}
+
 	c.onlyGiven = true
 	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 		status, err := fetchStatus(ctx, store)

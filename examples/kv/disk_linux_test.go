@@ -14,6 +14,7 @@ func TestHealedDisk(t *testing.T) {
 	if out, code := kv(t, "", "put", "-server", url, "a", "1"); code != 0 {
 		t.Fatal(out)
 	}
+
 	limit := func(bytes uint64) {
 		t.Helper()
 		var was unix.Rlimit
@@ -25,16 +26,20 @@ func TestHealedDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	limit(0)
 	if out, code := kv(t, "", "put", "-server", url, "a", "2"); code == 0 {
 		t.Fatalf("a disk that takes nothing took %q", out)
 	}
+
 	limit(unix.RLIM_INFINITY)
 	again, err := p.out.ReadString('\n')
+
 	i := strings.Index(again, "http")
 	if err != nil || i < 0 {
 		t.Fatalf("the node said %q, %v", again, err)
 	}
+
 	url = strings.TrimSpace(again[i:])
 	for _, args := range [][]string{{"put", "-server", url, "b", "3"}, {"get", "-server", url, "a"}} {
 		if out, code := kv(t, "", args...); code != 0 || args[0] == "get" && out != "1" && out != "2" {

@@ -57,13 +57,16 @@ func newHTTPHandler(s *raftstore.Store, p raftstore.Permissions) http.Handler {
 				http.Error(w, "timeout: "+err.Error(), http.StatusBadRequest)
 				return
 			}
+
 			ctx, cancel := context.WithTimeout(r.Context(), timeout)
 			defer cancel()
+
 			if err := f(ctx, w, r); err != nil {
 				http.Error(w, err.Error(), httpStatusFor(err))
 			}
 		})
 	}
+
 	for pattern, f := range map[string]handlerFunc{
 		"GET /watch":  v.handleWatch,
 		"POST /lock":  v.handleLock,
@@ -76,6 +79,7 @@ func newHTTPHandler(s *raftstore.Store, p raftstore.Permissions) http.Handler {
 			}
 		})
 	}
+
 	return http.NewCrossOriginProtection().Handler(mux) // or any web page could write to a node without -certs
 }
 
@@ -106,10 +110,12 @@ func (v *server) handleGet(ctx context.Context, w http.ResponseWriter, r *http.R
 	if err := v.authorizeOps(r, getOp(key)); err != nil {
 		return err
 	}
+
 	kv, err := v.store.Get(ctx, key, parseReadOptions(r)...)
 	if err != nil {
 		return err
 	}
+
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Revision", strconv.FormatUint(kv.Mod, 10))
 	_, err = w.Write(kv.Value)
@@ -122,13 +128,16 @@ func (v *server) handlePut(ctx context.Context, w http.ResponseWriter, r *http.R
 	if err != nil {
 		return err
 	}
+
 	if err := v.authorizeOps(r, putOp(key)); err != nil {
 		return err
 	}
+
 	value, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
 	if err != nil {
 		return &badRequest{err}
 	}
+
 	rev, err := v.store.Put(ctx, key, value, opts...)
 	return writeRevision(w, rev, err)
 }
@@ -139,9 +148,11 @@ func (v *server) handleDelete(ctx context.Context, w http.ResponseWriter, r *htt
 	if err != nil {
 		return err
 	}
+
 	if err := v.authorizeOps(r, delOp(key)); err != nil {
 		return err
 	}
+
 	rev, err := v.store.Delete(ctx, key, opts...)
 	return writeRevision(w, rev, err)
 }
@@ -158,9 +169,11 @@ func (v *server) handleList(ctx context.Context, w http.ResponseWriter, r *http.
 			return &badRequest{fmt.Errorf("limit: %w", err)}
 		}
 	}
+
 	if err := v.authorizeOps(r, rangeOp(in)); err != nil {
 		return err
 	}
+
 	var all []change // collect first, since the status cannot change once the body has begun
 	for kv, err := range v.store.Range(ctx, in, parseReadOptions(r)...) {
 		if err != nil {
@@ -168,12 +181,14 @@ func (v *server) handleList(ctx context.Context, w http.ResponseWriter, r *http.
 		}
 		all = append(all, changeOf("put", kv.Key, kv.Value, kv.Mod))
 	}
+
 	enc := json.NewEncoder(w)
 	for _, c := range all {
 		if err := enc.Encode(c); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -182,17 +197,21 @@ func (v *server) handleTxn(ctx context.Context, w http.ResponseWriter, r *http.R
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 4<<20)).Decode(&c); err != nil {
 		return &badRequest{err}
 	}
+
 	t, err := c.parseTxn()
 	if err != nil {
 		return &badRequest{err}
 	}
+
 	if err := v.permissions.Check(clientNames(r), t); err != nil {
 		return err
 	}
+
 	res, err := v.store.Txn(ctx, t)
 	if err != nil {
 		return err
 	}
+
 	return json.NewEncoder(w).Encode(newTxnResponse(res))
 }
 
@@ -219,14 +238,17 @@ func (v *server) authorizeLease(ctx context.Context, r *http.Request) (raftstore
 	if err != nil || v.permissions == nil {
 		return id, err
 	}
+
 	keys, err := v.store.LeaseKeys(ctx, id)
 	if err != nil {
 		return id, err
 	}
+
 	ops := make([]raftstore.Op, len(keys))
 	for i, k := range keys {
 		ops[i] = delOp(k)
 	}
+
 	return id, v.authorizeOps(r, ops...)
 }
 
@@ -264,11 +286,13 @@ func (v *server) handleLock(ctx context.Context, w http.ResponseWriter, r *http.
 	if err := v.authorizeOps(r, putOp(name+"/")); err != nil {
 		return err
 	}
+
 	w.WriteHeader(http.StatusProcessing) // tells a wait for the lock from a node that does not answer
 	h, err := v.store.Lock(ctx, name)
 	if err != nil {
 		return err
 	}
+
 	enc, flush := json.NewEncoder(w), http.NewResponseController(w).Flush
 	if enc.Encode(lockStatus{Token: h.Token()}) == nil && flush() == nil {
 		select {
@@ -277,8 +301,10 @@ func (v *server) handleLock(ctx context.Context, w http.ResponseWriter, r *http.
 		case <-ctx.Done():
 		}
 	}
+
 	bye, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
+
 	_ = h.Release(bye) // if this fails, the lock expires with its lease
 	return nil
 }
@@ -306,13 +332,16 @@ func (v *server) handleHash(ctx context.Context, w http.ResponseWriter, r *http.
 	if err != nil {
 		return err
 	}
+
 	if err := v.authorizeOps(r, rangeOp(raftstore.Range{})); err != nil {
 		return err
 	}
+
 	h, at, err := v.store.Hash(ctx, rev)
 	if err != nil {
 		return err
 	}
+
 	_, err = fmt.Fprintf(w, "%016x\t%d\n", h, at)
 	return err
 }
@@ -387,12 +416,15 @@ func (v *server) handleWatch(ctx context.Context, w http.ResponseWriter, r *http
 	if err := v.authorizeOps(r, rangeOp(in)); err != nil {
 		return err
 	}
+
 	enc := json.NewEncoder(w)
 	flush := http.NewResponseController(w).Flush
+
 	send := func(c change) error { return errors.Join(enc.Encode(c), flush()) }
 	if err := forEachChange(v.store.Watch(ctx, in, asWatchOptions(parseReadOptions(r))...), send); err != nil {
 		_ = send(change{Op: "error", Value: err.Error()}) // if the client is still there
 	}
+
 	return nil
 }
 
@@ -417,9 +449,11 @@ func parseWriteOptions(r *http.Request) (opts []raftstore.WriteOption, err error
 		}
 		opts = append(opts, raftstore.OnLease(n))
 	}
+
 	if q.Get("if-absent") != "" {
 		opts = append(opts, raftstore.IfAbsent())
 	}
+
 	if at := q.Get("if-revision"); at != "" {
 		rev, err := strconv.ParseUint(at, 10, 64)
 		if err != nil {
@@ -427,6 +461,7 @@ func parseWriteOptions(r *http.Request) (opts []raftstore.WriteOption, err error
 		}
 		opts = append(opts, raftstore.IfRevision(rev))
 	}
+
 	return opts, nil
 }
 
@@ -468,5 +503,6 @@ func httpStatusFor(err error) int {
 	case errors.Is(err, raftstore.ErrNoLeader), errors.Is(err, raftstore.ErrNotLeader):
 		return http.StatusServiceUnavailable
 	}
+
 	return http.StatusInternalServerError
 }

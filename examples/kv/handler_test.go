@@ -15,14 +15,17 @@ import (
 func sendHTTP(t *testing.T, cfg *tls.Config, base, request, body string) *http.Response {
 	t.Helper()
 	method, target, _ := strings.Cut(request, " ")
+
 	r, err := http.NewRequestWithContext(t.Context(), method, base+target, strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	response, err := (&http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true}).RoundTrip(r)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return response
 }
 
@@ -65,6 +68,7 @@ func TestHTTPProtocol(t *testing.T) {
 			lease = match[1]
 		}
 	}
+
 	for request, want := range map[string]string{
 		"GET /watch?prefix=a": `{"op":"put","key":"a"`,
 		"POST /lock?name=l":   `{"token":`,
@@ -75,8 +79,10 @@ func TestHTTPProtocol(t *testing.T) {
 		}
 		response.Body.Close()
 	}
+
 	backup := sendHTTP(t, nil, url, "GET /backup", "")
 	defer backup.Body.Close()
+
 	if _, err := raftstore.VerifyBackup(backup.Body); err != nil {
 		t.Error(err)
 	}
@@ -88,9 +94,11 @@ func checkPermissionsOverHTTP(t *testing.T, certs, url, lease string) {
 	cfg, err := loadCerts(certs, "app", func(cert, key, ca string) (*tls.Config, error) {
 		return raftstore.LoadTLS(cert, key, ca, nil)
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for status, requests := range map[int][]string{
 		http.StatusOK: {"PUT /kv?key=app/a", "GET /kv?key=config/a", "GET /list?prefix=app/", "GET /members"},
 		http.StatusForbidden: {

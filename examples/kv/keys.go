@@ -38,10 +38,12 @@ func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 	if err := parseCommandArgs(f, args, 2, 2); err != nil {
 		return err
 	}
+
 	opts, err := only()
 	if err != nil {
 		return err
 	}
+
 	value := []byte(f.Arg(1))
 	if f.Arg(1) == "-" {
 		value, err = io.ReadAll(stdin)
@@ -49,6 +51,7 @@ func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 			return fmt.Errorf("reading standard input: %w", err)
 		}
 	}
+
 	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 		revision, err := store.Put(ctx, f.Arg(0), value, append(opts, raftstore.OnLease(raftstore.LeaseID(*lease)))...)
 		return c.printRevision(stdout, revision, err)
@@ -62,6 +65,7 @@ func getCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr 
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
+
 	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 		kv, err := store.Get(ctx, f.Arg(0), c.readOptions()...)
 		if err != nil {
@@ -80,10 +84,12 @@ func deleteCommand(ctx context.Context, args []string, _ io.Reader, stdout, stde
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
+
 	opts, err := only()
 	if err != nil {
 		return err
 	}
+
 	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 		revision, err := store.Delete(ctx, f.Arg(0), opts...)
 		return c.printRevision(stdout, revision, err)
@@ -104,6 +110,7 @@ func listCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr
 	if err := parseCommandArgs(f, args, 0, 1); err != nil {
 		return err
 	}
+
 	keys.Prefix = f.Arg(0)
 	return c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
 		for kv, err := range store.Range(ctx, keys, c.readOptions()...) {
@@ -126,13 +133,16 @@ func watchCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	if err := parseCommandArgs(f, args, 0, 1); err != nil {
 		return err
 	}
+
 	err := c.runStream(ctx, func(store *client.Client) error {
 		events := store.Watch(ctx, raftstore.Range{Prefix: f.Arg(0)}, asWatchOptions(c.readOptions())...)
 		return forEachChange(events, func(ch change) error { return printChange(stdout, ch, false, c.asJSON) })
 	})
+
 	if ctx.Err() != nil {
 		return nil // interrupted
 	}
+
 	return err
 }
 
@@ -151,6 +161,7 @@ func forEachChange(events iter.Seq2[clusterparts.Event[raftstore.KV], error], us
 		clusterparts.Synced: "synced",
 		clusterparts.Reset:  "reset",
 	}
+
 	for event, err := range events {
 		if name, isKnown := names[event.Op]; err == nil && isKnown {
 			err = use(changeOf(name, event.Key, event.Value.Value, event.Revision))
@@ -159,6 +170,7 @@ func forEachChange(events iter.Seq2[clusterparts.Event[raftstore.KV], error], us
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -177,5 +189,6 @@ func printChange(w io.Writer, ch change, list, asJSON bool) (err error) {
 	case ch.Op == "reset":
 		_, err = fmt.Fprintln(w, "-\t-- history was missed; all there is now follows")
 	}
+
 	return err
 }

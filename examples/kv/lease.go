@@ -27,22 +27,26 @@ func leaseCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
   list        print all, with their remaining TTL and their keys
   keep ID     keep one alive, until interrupted
   revoke ID   end one, and delete its keys`, stderr)
+
 	var c clientFlags
 	c.register(f, false)
 	if err := parseCommandArgs(f, args, 1, 2); err != nil {
 		return err
 	}
+
 	what, arg := f.Arg(0), f.Arg(1)
 	if what == "list" && arg == "" {
 		return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 			return c.printLeases(ctx, stdout, store)
 		})
 	}
+
 	if what == "grant" && arg != "" {
 		ttl, err := time.ParseDuration(arg)
 		if err != nil {
 			return &exitError{exitUsage, "lease: " + err.Error()}
 		}
+
 		return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 			l, err := store.GrantLease(ctx, 0, ttl)
 			if err != nil {
@@ -51,9 +55,11 @@ func leaseCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 			return c.printResult(stdout, newLeaseInfo(l), "%d\n", l.ID)
 		})
 	}
+
 	if what != "keep" && what != "revoke" || arg == "" {
 		return &exitError{exitUsage, "lease: see kv lease -h"}
 	}
+
 	id, err := parseLeaseID(arg)
 	if err != nil {
 		return &exitError{exitUsage, err.Error()}
@@ -61,10 +67,12 @@ func leaseCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	if what == "revoke" {
 		return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error { return store.Revoke(ctx, id) })
 	}
+
 	err = c.runStream(ctx, func(store *client.Client) error { return c.keepLeaseAlive(ctx, stdout, store, id) })
 	if ctx.Err() != nil {
 		return nil // interrupted
 	}
+
 	return err
 }
 
@@ -88,12 +96,14 @@ func listLeases(ctx context.Context, store leaseReader) ([]leaseInfo, error) {
 		if err == nil {
 			info.Keys, err = store.LeaseKeys(ctx, id)
 		}
+
 		if err == nil {
 			all = append(all, info)
 		} else if !errors.Is(err, raftstore.ErrNoLease) { // or it has just ended
 			return nil, err
 		}
 	}
+
 	return all, err
 }
 
@@ -116,6 +126,7 @@ func (o output) keepLeaseAlive(
 	if err == nil {
 		err = o.printResult(stdout, newLeaseInfo(l), "keeping %d alive, %s at a time\n", l.ID, l.TTL)
 	}
+
 	for err == nil {
 		select {
 		case <-time.After(l.TTL / 3):
@@ -123,5 +134,6 @@ func (o output) keepLeaseAlive(
 		}
 		l, err = store.KeepAlive(ctx, id)
 	}
+
 	return err
 }

@@ -27,11 +27,13 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 			"each holder. COMMAND gets the signals INT and TERM, and the lock is released when it exits; it is killed if the\n"+
 			"lock is lost. kv exits with COMMAND's status, with 127 if COMMAND is not found (checked before locking),\n"+
 			"or with 128 plus the number of the signal that ended it.", stderr)
+
 	var c clientFlags
 	c.register(f, false)
 	if err := checkParsedArgs(f, cli.ParseBeforeCommand(f, args, 1), 1, anyNumber); err != nil {
 		return err
 	}
+
 	var cmd *exec.Cmd
 	signals := make(chan os.Signal, 8)
 	if f.NArg() > 1 {
@@ -40,12 +42,15 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 		if cmd.Err != nil {
 			return &exitError{127, "lock: " + cmd.Err.Error()}
 		}
+
 		if _, err := exec.LookPath(cmd.Path); err != nil { // a path, which Command does not look up
 			return &exitError{127, "lock: " + err.Error()}
 		}
+
 		signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 		defer signal.Stop(signals)
 	}
+
 	isHeld := false
 	err := c.runStream(ctx, func(store *client.Client) error {
 		held, err := store.Lock(ctx, f.Arg(0))
@@ -54,13 +59,16 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 			return err
 		}
 		defer c.releaseLock(ctx, held)
+
 		if err := c.printResult(stdout, lockStatus{Token: held.Token()}, "%d\n", held.Token()); err != nil {
 			return err
 		}
+
 		if cmd != nil {
 			// An interrupt goes to the command, and does not release the lock.
 			return runLocked(cmd, signals, held.Done())
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -68,12 +76,14 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 			return &exitError{exitFailure, "the lock was lost"}
 		}
 	})
+
 	switch {
 	case isHeld || ctx.Err() == nil:
 		return err
 	case cmd != nil:
 		return &exitError{exitFailure, "interrupted before the lock was held"}
 	}
+
 	return nil
 }
 
@@ -88,6 +98,7 @@ func runLocked(cmd *exec.Cmd, signals <-chan os.Signal, lost <-chan struct{}) er
 	if err := cmd.Start(); err != nil {
 		return &exitError{126, "lock: " + err.Error()}
 	}
+
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	for {

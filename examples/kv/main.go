@@ -96,15 +96,18 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 		}
 		return exitOK
 	}
+
 	command, ok := commands[args[0]]
 	if !ok {
 		fmt.Fprintf(stderr, "kv: no command %q; see kv -h\n", args[0])
 		return exitUsage
 	}
+
 	err := command(ctx, args[1:], stdin, stdout, stderr)
 	if err == nil || errors.Is(err, flag.ErrHelp) {
 		return exitOK
 	}
+
 	fmt.Fprintln(stderr, "kv:", err)
 	return exitCodeFor(err)
 }
@@ -126,6 +129,7 @@ func exitCodeFor(err error) int {
 	case errors.Is(err, raftstore.ErrConflict):
 		return exitConflict
 	}
+
 	return exitFailure
 }
 
@@ -155,6 +159,7 @@ func checkParsedArgs(f *flag.FlagSet, err error, least, most int) error {
 		}
 		return &exitError{exitUsage, f.Name() + ": " + err.Error()}
 	}
+
 	if n := f.NArg(); n < least || n > most {
 		takes := fmt.Sprint(least)
 		switch {
@@ -163,11 +168,13 @@ func checkParsedArgs(f *flag.FlagSet, err error, least, most int) error {
 		case most > least:
 			takes += fmt.Sprint(" to ", most)
 		}
+
 		return &exitError{
 			exitUsage,
 			fmt.Sprintf("%s: wrong number of arguments, %d; it takes %s; see kv %s -h", f.Name(), n, takes, f.Name()),
 		}
 	}
+
 	return nil
 }
 

@@ -37,18 +37,22 @@ func startProcess(t *testing.T, args ...string) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := &process{Cmd: exec.Command(exe, args...)}
 	p.Env = append(os.Environ(), "CLUSTERPARTS_KV=1")
 	p.Stderr = os.Stderr
+
 	out, err := p.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p.out = bufio.NewReader(out)
 	if err := p.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { p.Process.Kill(); p.Wait() })
+
 	return p
 }
 
@@ -88,6 +92,7 @@ func freePorts(t *testing.T, n int) (out []string) {
 		defer l.Close()
 		out = append(out, l.Addr().String())
 	}
+
 	return out
 }
 
@@ -96,6 +101,7 @@ func TestThreeProcesses(t *testing.T) {
 	dir, at := t.TempDir(), freePorts(t, 3)
 	var nodes []*process
 	var urls []string
+
 	args := func(i int) []string {
 		return []string{
 			"-name",
@@ -110,10 +116,12 @@ func TestThreeProcesses(t *testing.T) {
 			strings.Join(at, ","),
 		}
 	}
+
 	for i := range at {
 		p, url := startNode(t, args(i)...)
 		nodes, urls = append(nodes, p), append(urls, url)
 	}
+
 	all := strings.Join(urls, ",")
 	expect := func(want string, code int, stdin string, args ...string) {
 		t.Helper()
@@ -122,6 +130,7 @@ func TestThreeProcesses(t *testing.T) {
 			t.Errorf("kv %q: exit code %d, %q; want %d, %q", args, c, got, code, want)
 		}
 	}
+
 	watching := startProcess(t, "watch", "-json", "-server", urls[0], "w/")
 	sees := func(op, key, value string) {
 		t.Helper()
@@ -132,6 +141,7 @@ func TestThreeProcesses(t *testing.T) {
 			t.Errorf("the watch saw %s, %v; want %s %s %q", s, err, op, key, value)
 		}
 	}
+
 	sees("synced", "", "")
 	expect("*", 0, "", "put", "w/a", "one")
 	sees("put", "w/a", "one")
@@ -141,14 +151,17 @@ func TestThreeProcesses(t *testing.T) {
 	expect("conflict", exitConflict, "", "put", "-if-absent", "w/a", "two")
 	expect("conflict", exitConflict, "", "put", "-if-revision", "1", "w/a", "two")
 	expect("not found", exitNotFound, "", "get", "none")
+
 	for _, url := range urls {
 		if got, code := kv(t, "", "get", "-server", url, "w/a"); got != "one" || code != 0 {
 			t.Errorf("%s: %q, %d", url, got, code)
 		}
 	}
+
 	expect("\xff\x00", 0, "", "get", "w/b")
 	expect("*", 0, "", "del", "w/b")
 	sees("delete", "w/b", "")
+
 	out, _ := kv(t, "", "list", "-server", all)
 	if f := strings.Fields(out); len(strings.Split(strings.TrimSpace(out), "\n")) != 2 || f[1] != "other" {
 		t.Errorf("listed %q", out)
@@ -160,10 +173,12 @@ func TestThreeProcesses(t *testing.T) {
 	if err := json.Unmarshal([]byte(out), &st); err != nil {
 		t.Fatalf("status %q: %v", out, err)
 	}
+
 	var lead int
 	if _, err := fmt.Sscanf(st.Stats.Leader, "n%d", &lead); err != nil {
 		t.Fatalf("leader %q", st.Stats.Leader)
 	}
+
 	nodes[lead].Process.Kill()
 	nodes[lead].Wait()
 	expect("*", 0, "", "put", "w/c", "without the leader")
@@ -173,6 +188,7 @@ func TestThreeProcesses(t *testing.T) {
 	if got, code := kv(t, "", "get", "-server", url, "w/c"); got != "without the leader" || code != 0 {
 		t.Errorf("the node that came back: %q, %d", got, code)
 	}
+
 	sees("put", "w/c", "without the leader") // also if its node was the one that was killed
 	watching.Process.Signal(os.Interrupt)
 	if err := watching.Wait(); err != nil {
@@ -184,14 +200,17 @@ func TestThreeProcesses(t *testing.T) {
 	for _, p := range nodes {
 		p.Process.Signal(os.Interrupt)
 	}
+
 	if err := follower.Wait(); err != nil {
 		t.Errorf("an interrupted node: %v", err)
 	}
+
 	for _, p := range nodes {
 		if p != follower {
 			p.Wait() // without a quorum, Shutdown may fail to transfer leadership
 		}
 	}
+
 	all = strings.Join(urls, ",")
 	expect("no leader", exitFailure, "", "get", "w/a", "-timeout", "10ms")
 	expect("no leader", exitFailure, "", "put", "w/a", "x", "-timeout", "10ms")
@@ -214,6 +233,7 @@ func TestJoins(t *testing.T) {
 func TestLockSignal(t *testing.T) {
 	_, url := startNode(t, "-dir", t.TempDir())
 	file := filepath.Join(t.TempDir(), "f")
+
 	p := startProcess(t, "lock", "-server", url, "l", "sh", "-c",
 		`trap 'sleep 0.3; echo cleaned > "$0"; exit 7' INT; echo ready; while :; do sleep 0.05; done`, file)
 	for _, want := range []string{"", "ready"} { // the token first
@@ -221,13 +241,16 @@ func TestLockSignal(t *testing.T) {
 			t.Fatalf("%q, %v", s, err)
 		}
 	}
+
 	if err := p.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
+
 	out, code := kv(t, "", "lock", "-server", url, "l", "cat", file)
 	if code != exitOK || !strings.HasSuffix(out, "\ncleaned\n") {
 		t.Errorf("the next holder: exit code %d, %q", code, out)
 	}
+
 	p.Wait()
 	if p.ProcessState.ExitCode() != 7 {
 		t.Errorf("exit code %d", p.ProcessState.ExitCode())
@@ -277,18 +300,22 @@ func TestArguments(t *testing.T) {
 func TestCertificatesAndPermissions(t *testing.T) {
 	leak.Check(t)
 	dir, at := t.TempDir(), freePorts(t, 3)
+
 	good, bad := filepath.Join(dir, "certs"), filepath.Join(dir, "others")
 	for folder, names := range map[string][]string{good: {"n0", "n1", "n2", "admin", "app"}, bad: {"admin"}} {
 		if out, code := kv(t, "", append([]string{"certs", folder}, names...)...); code != 0 {
 			t.Fatal(out)
 		}
 	}
+
 	rules := `[{"Name": "n0", "Write": [""]}, {"Name": "n1", "Write": [""]}, {"Name": "n2", "Write": [""]},
 		{"Name": "admin", "Write": [""]}, {"Name": "app", "Write": ["app/"], "Read": ["config/"]}]`
+
 	permit := filepath.Join(dir, "permit.json")
 	if err := os.WriteFile(permit, []byte(rules), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	var urls []string
 	for i := range at {
 		name := fmt.Sprint("n", i)
@@ -297,10 +324,12 @@ func TestCertificatesAndPermissions(t *testing.T) {
 			"-certs", good, "-permit", permit)
 		urls = append(urls, url)
 	}
+
 	as := func(folder, name string, args ...string) (string, int) {
 		return kv(t, "", append([]string{args[0], "-certs", folder, "-as", name, "-server", strings.Join(urls, ",")},
 			args[1:]...)...)
 	}
+
 	for _, c := range []struct {
 		who  string
 		args string
@@ -335,6 +364,7 @@ func TestCertificatesAndPermissions(t *testing.T) {
 			t.Errorf("%s: kv %s: exit code %d, %q; want %d", c.who, c.args, code, out, c.code)
 		}
 	}
+
 	for _, c := range [][]string{
 		{"-if", "app/a exists", "-then", "get other"},
 		{"-if", "other absent"},
@@ -344,20 +374,24 @@ func TestCertificatesAndPermissions(t *testing.T) {
 			t.Errorf("kv txn %q: exit code %d, %q", c, code, out)
 		}
 	}
+
 	// A user cannot revoke a lease that has another user's key attached.
 	id, _ := as(good, "admin", "lease", "grant", "1h")
 	id = strings.TrimSpace(id)
 	if out, code := as(good, "admin", "put", "-lease", id, "other/leased", "1"); code != exitOK {
 		t.Error(out)
 	}
+
 	for _, what := range []string{"revoke", "keep"} {
 		if out, code := as(good, "app", "lease", what, id); code != exitDenied {
 			t.Errorf("kv lease %s: exit code %d, %q", what, code, out)
 		}
 	}
+
 	if out, code := as(good, "app", "lease", "list"); code != exitDenied {
 		t.Errorf("kv lease list: exit code %d, %q", code, out)
 	}
+
 	checkPermissionsOverHTTP(t, good, urls[0], id)
 	// A backup restores into a new cluster.
 	file := filepath.Join(dir, "backup")
@@ -367,9 +401,11 @@ func TestCertificatesAndPermissions(t *testing.T) {
 	if left, err := filepath.Glob(filepath.Join(dir, "*.part")); len(left) > 0 || err != nil {
 		t.Errorf("left behind: %q, %v", left, err)
 	}
+
 	if out, code := kv(t, "", "restore", "-name", "n9", "-dir", filepath.Join(dir, "n9"), file); code != exitOK {
 		t.Fatal(out)
 	}
+
 	_, restored := startNode(t, "-name", "n9", "-dir", filepath.Join(dir, "n9"), "-expect", "0")
 	if got, code := kv(t, "", "get", "-server", restored, "app/a"); got != "1" || code != exitOK {
 		t.Errorf("restored: %q, %d", got, code)
@@ -377,10 +413,12 @@ func TestCertificatesAndPermissions(t *testing.T) {
 	if _, code := kv(t, "", "restore", "-name", "n9", "-dir", filepath.Join(dir, "n9"), file); code != exitUsage {
 		t.Errorf("restored over a node: %d", code)
 	}
+
 	out, code := kv(t, "", "get", "-certs", bad, "-server", at[0], "config/a")
 	if code != exitFailure || !strings.Contains(out, "certificate") {
 		t.Errorf("with a certificate of another authority: exit code %d, %q", code, out)
 	}
+
 	if out, code := kv(t, "", "get", "-server", at[0], "config/a"); code != exitFailure ||
 		!strings.Contains(out, "speaks TLS") {
 		t.Errorf("without one: exit code %d, %q", code, out)
@@ -393,11 +431,13 @@ func TestClauses(t *testing.T) {
 			t.Errorf("condition %q was taken", s)
 		}
 	}
+
 	for _, s := range []string{"", "put", "put k", "get", "get k v", "del", "del k v", "fly k"} {
 		if _, err := parseOperation(s); err == nil {
 			t.Errorf("operation %q was taken", s)
 		}
 	}
+
 	o, err := parseOperation("put k a value with  spaces")
 	if err != nil || o.Key != "k" || string(o.Value) != "a value with  spaces" {
 		t.Errorf("%+v, %v", o, err)
@@ -410,16 +450,19 @@ func TestOtherOrigins(t *testing.T) {
 	if out, code := kv(t, "", "put", "-server", url, "a", "1"); code != 0 {
 		t.Fatal(out)
 	}
+
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url+"/txn",
 		strings.NewReader(`{"then": ["del a"]}`))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	req.Header.Set("Origin", "http://elsewhere.example")
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	resp.Body.Close()
 	out, code := kv(t, "", "get", "-server", url, "a")
 	if resp.StatusCode != http.StatusForbidden || code != 0 || out != "1" {

@@ -37,6 +37,7 @@ func parseReadmeSteps(readme string) (all []step) {
 			all[last].prints = append(all[last].prints, line)
 		}
 	}
+
 	return all
 }
 
@@ -46,14 +47,17 @@ func TestReadme(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds kv and runs it many times")
 	}
+
 	b, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	root, err := filepath.Abs("../..")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	readme := string(b)
 	change := []string{"./examples/kv\n", root + "/examples/kv\n"}
 	free := freePorts(t, 7)
@@ -61,11 +65,13 @@ func TestReadme(t *testing.T) {
 		_, port, _ := strings.Cut(free[i], ":")
 		change = append(change, p, port)
 	}
+
 	readme = strings.NewReplacer(change...).Replace(readme)
 	all := parseReadmeSteps(readme)
 	if len(all) < 20 {
 		t.Fatalf("%d commands were found", len(all))
 	}
+
 	var script strings.Builder
 	// The single node of the first section uses the default port, which may be taken.
 	_, port, _ := strings.Cut(free[3], ":")
@@ -76,12 +82,15 @@ func TestReadme(t *testing.T) {
 		c = strings.ReplaceAll(c, "go build", "go -C "+root+" build -o $PWD/kv "+"./examples/kv #")
 		fmt.Fprintf(&script, "%s\nprintf '\\n=== %d %%s\\n' $?\n", c, i)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
+
 	dir := t.TempDir()
 	cmd := exec.CommandContext(ctx, "bash",
 		"-c", "trap 'kill $(jobs -p) 2> /dev/null' EXIT\nexec 2>&1\n"+script.String())
 	cmd.Dir, cmd.WaitDelay = dir, 5*time.Second
+
 	out, err := cmd.CombinedOutput()
 	got := string(out)
 	for i, s := range all {
@@ -90,12 +99,14 @@ func TestReadme(t *testing.T) {
 			t.Errorf("README.md:%d: %s\nnever ended: %q, %v", s.line, s.command, text, err)
 			break
 		}
+
 		status, rest, _ := strings.Cut(rest, "\n")
 		got = rest
 		if err := compareOutput(s.prints, strings.TrimSuffix(text, "\n"), status); err != nil {
 			t.Errorf("README.md:%d: %s\n%v", s.line, s.command, err)
 		}
 	}
+
 	if t.Failed() {
 		for _, n := range []string{"one", "n1", "n2", "n3"} {
 			b, _ := os.ReadFile(filepath.Join(dir, n+".log"))
@@ -111,6 +122,7 @@ func compareOutput(want []string, got, status string) error {
 	if n := len(want); n > 0 && regexp.MustCompile(`^\[\d+\]$`).MatchString(want[n-1]) {
 		wantStatus, want = strings.Trim(want[n-1], "[]"), want[:n-1]
 	}
+
 	pattern := regexp.QuoteMeta(strings.Join(want, "\n"))
 	pattern = strings.ReplaceAll(pattern, "…", `[^\n]*`)
 	if !regexp.MustCompile(`\A` + pattern + `\z`).MatchString(got) {
@@ -119,5 +131,6 @@ func compareOutput(want []string, got, status string) error {
 	if status != wantStatus {
 		return fmt.Errorf("ended with %s, want %s", status, wantStatus)
 	}
+
 	return nil
 }

@@ -27,6 +27,7 @@ then the highest index. Start it with -join empty; the others join it with empty
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}
+
 	c, err := raftstore.RecoverWith(cfg, options)
 	if errors.As(err, new(*wal.CorruptError)) && !options.DropDamaged {
 		return fmt.Errorf("%w; -look -drop-damaged shows what can be saved of a log", err)
@@ -34,6 +35,7 @@ then the highest index. Start it with -join empty; the others join it with empty
 	if err != nil {
 		return err
 	}
+
 	result := fields{
 		"id":       c.ID,
 		"cluster":  c.Cluster,
@@ -43,11 +45,13 @@ then the highest index. Start it with -join empty; the others join it with empty
 		"keys":     c.Keys,
 		"voters":   c.Voters,
 	}
+
 	loss := ""
 	if l := c.Loss; l != nil {
 		result["loss"] = fields{"damage": l.Damage.Error(), "entries": l.Entries, "keys": l.Keys, "files": l.Files}
 		loss = describeLoss(l, options.DryRun)
 	}
+
 	return out.printResult(stdout, result, "%s of cluster %s: term %d, index %d, revision %d, %d keys, voters %v\n%s",
 		c.ID, c.Cluster, c.Term, c.Index, c.Revision, c.Keys, c.Voters, loss)
 }
@@ -57,14 +61,18 @@ func describeLoss(l *raftstore.Loss, dryRun bool) string {
 	if dryRun {
 		verb = "would drop"
 	}
+
 	var b strings.Builder
 	fmt.Fprintf(&b, "%v\n%s at least %d log entries; the readable ones write %d keys\n",
 		&l.Damage, verb, l.Entries, len(l.Keys))
+
 	for _, key := range l.Keys {
 		fmt.Fprintf(&b, "  %q\n", key)
 	}
+
 	for _, file := range l.Files {
 		fmt.Fprintln(&b, "set aside:", file)
 	}
+
 	return b.String()
 }

@@ -48,9 +48,11 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}
+
 	if *join != "" {
 		cfg.Join = strings.Split(*join, ",")
 	}
+
 	// With -join, the default is to wait: a second cluster would be worse than a node that does not start.
 	if !isFlagGiven(f, "expect") {
 		cfg.BootstrapExpect = 1
@@ -60,9 +62,11 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 			cfg.BootstrapExpect = 0
 		}
 	}
+
 	if *verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(stderr, nil))
 	}
+
 	var err error
 	if *certs != "" {
 		cfg.TLS, err = loadCerts(*certs, cfg.Name, func(cert, key, ca string) (*tls.Config, error) {
@@ -72,6 +76,7 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	if err == nil && *permit != "" {
 		cfg.Permissions, err = loadPermissions(*permit)
 	}
+
 	if err != nil {
 		return err
 	}
@@ -82,10 +87,12 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 		if !opened && errors.As(err, new(*wal.CorruptError)) { // waiting does not fix that
 			return fmt.Errorf("%w; rejoin with an empty folder, or if there is no other copy see kv recover -h", err)
 		}
+
 		ran = ran || opened
 		if !ran || ctx.Err() != nil || !errors.Is(err, raftstore.ErrStorage) {
 			return err
 		}
+
 		fmt.Fprintf(stderr, "node %s tries again in 5 s: %v\n", cfg.Name, err)
 		select {
 		case <-time.After(5 * time.Second):
@@ -103,26 +110,32 @@ func serveStore(
 	if err != nil {
 		return false, err
 	}
+
 	scheme := "http"
 	if cfg.TLS != nil {
 		l, scheme = tls.NewListener(l, cfg.TLS), "https"
 	}
+
 	store, err := raftstore.Open(cfg)
 	if err != nil {
 		return false, errors.Join(err, l.Close())
 	}
+
 	calls, end := context.WithCancel(context.WithoutCancel(ctx)) // ends watches, which Shutdown would wait for
 	defer end()
+
 	srv := &http.Server{
 		Handler:           newHTTPHandler(store, cfg.Permissions),
 		BaseContext:       func(net.Listener) context.Context { return calls },
 		ReadHeaderTimeout: 10 * time.Second,
 		ErrorLog:          slog.NewLogLogger(loggerOrDiscard(cfg.Logger).Handler(), slog.LevelDebug),
 	}
+
 	var wg sync.WaitGroup
 	served := make(chan error, 1)
 	wg.Go(func() { served <- srv.Serve(l) })
 	nodes, commands := store.AdvertisedHost(), fmt.Sprint(scheme, "://", l.Addr())
+
 	// A node serves without its output too.
 	_ = out.printResult(stdout, fields{"name": cfg.Name, "nodes": nodes, "commands": commands},
 		"node %s: nodes at %s, commands at %s\n", cfg.Name, nodes, commands)
@@ -134,8 +147,10 @@ func serveStore(
 		err = store.Err()
 	case err = <-served:
 	}
+
 	bye, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
+
 	end()
 	err = errors.Join(err, srv.Shutdown(bye), store.Shutdown(bye))
 	wg.Wait()
@@ -148,12 +163,15 @@ func loadPermissions(file string) (p raftstore.Permissions, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	dec := json.NewDecoder(bytes.NewReader(b))
 	dec.DisallowUnknownFields()
+
 	p = raftstore.Permissions{}
 	if err := dec.Decode(&p); err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
+
 	return p, nil
 }
 

@@ -38,6 +38,7 @@ Prints the branch taken ("then" or "else"), the store's revision, and the result
 
   -if    KEY exists | KEY absent | KEY = VALUE | KEY != VALUE | KEY version N | KEY revision N
   -then, -else   put KEY VALUE | del KEY | get KEY`, stderr)
+
 	var c clientFlags
 	var t clauses
 	c.register(f, false)
@@ -47,10 +48,12 @@ Prints the branch taken ("then" or "else"), the store's revision, and the result
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}
+
 	txn, err := t.parseTxn()
 	if err != nil {
 		return &exitError{exitUsage, "txn: " + err.Error()}
 	}
+
 	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 		result, err := store.Txn(ctx, txn)
 		if err != nil {
@@ -74,16 +77,19 @@ func (o output) printTxn(stdout io.Writer, out txnResponse) error {
 	if o.asJSON {
 		return json.NewEncoder(stdout).Encode(out)
 	}
+
 	did := "else"
 	if out.Succeeded {
 		did = "then"
 	}
+
 	fmt.Fprintf(stdout, "%s\t%d\n", did, out.Revision)
 	for _, kv := range out.KVs {
 		if err := printChange(stdout, kv, true, false); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -96,6 +102,7 @@ func (c clauses) parseTxn() (t raftstore.Txn, err error) {
 		}
 		t.If = append(t.If, cond)
 	}
+
 	for _, branch := range []struct {
 		from []string
 		to   *[]raftstore.Op
@@ -108,6 +115,7 @@ func (c clauses) parseTxn() (t raftstore.Txn, err error) {
 			*branch.to = append(*branch.to, op)
 		}
 	}
+
 	return t, nil
 }
 
@@ -128,6 +136,7 @@ func parseCondition(s string) (raftstore.Cond, error) {
 	case how == "revision" && err == nil:
 		return raftstore.Cond{Key: key, Field: raftstore.Mod, Number: n}, nil
 	}
+
 	return raftstore.Cond{}, fmt.Errorf("%q is not a condition; see kv txn -h", s)
 }
 
@@ -142,5 +151,6 @@ func parseOperation(s string) (raftstore.Op, error) {
 	case what == "get" && key != "" && !has:
 		return raftstore.Op{Kind: raftstore.GetKey, Key: key}, nil
 	}
+
 	return raftstore.Op{}, fmt.Errorf("%q is not an operation; see kv txn -h", s)
 }

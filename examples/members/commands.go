@@ -39,14 +39,17 @@ func readCommands(ctx context.Context, m *membership.Members, in io.Reader, out 
 		if word == "" {
 			continue
 		}
+
 		limit, cancel := context.WithTimeout(ctx, 10*time.Second)
 		if err := executeCommand(limit, m, word, strings.TrimSpace(rest), out); err != nil {
 			out.printNotice("fault", "", err.Error())
 		} else {
 			out.printNotice("done", "", word)
 		}
+
 		cancel()
 	}
+
 	if err := lines.Err(); err != nil {
 		out.printNotice("fault", "", "reading commands: "+err.Error())
 	}
@@ -57,6 +60,7 @@ func executeCommand(ctx context.Context, m *membership.Members, word, rest strin
 	set := func(f func(*membership.Attributes)) error {
 		return errors.Join(m.Set(f), m.WaitConverged(ctx))
 	}
+
 	switch word {
 	case "set":
 		k, v, ok := strings.Cut(rest, "=")
@@ -76,6 +80,7 @@ func executeCommand(ctx context.Context, m *membership.Members, word, rest strin
 		if names, ok := strings.CutPrefix(first, "@"); ok {
 			replies = m.QueryMembers(ctx, strings.Split(names, ","), queryTopic, []byte(second))
 		}
+
 		for r, err := range replies {
 			if err != nil {
 				out.printNotice("silent", r.From, err.Error())
@@ -83,6 +88,7 @@ func executeCommand(ctx context.Context, m *membership.Members, word, rest strin
 				out.printNotice("answer", r.From, string(r.Data))
 			}
 		}
+
 		return nil
 	case "key":
 		change := map[string]func(context.Context, []byte) error{
@@ -93,10 +99,12 @@ func executeCommand(ctx context.Context, m *membership.Members, word, rest strin
 		if change == nil {
 			return errors.New("key add|use|remove KEY")
 		}
+
 		key, err := parseGossipKey(strings.TrimSpace(second))
 		if err != nil {
 			return fmt.Errorf("key: %w", err)
 		}
+
 		return change(ctx, key)
 	case "nearest":
 		for _, x := range m.Nearest(-1) {
@@ -113,6 +121,7 @@ func executeCommand(ctx context.Context, m *membership.Members, word, rest strin
 		out.printNotice("commands", "", "\n"+help)
 		return nil
 	}
+
 	return fmt.Errorf("no command %q; there are:\n%s", word, help)
 }
 

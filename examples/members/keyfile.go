@@ -17,6 +17,7 @@ func readKeyFile(file string) ([][]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var keys [][]byte
 	for i, line := range strings.Split(string(text), "\n") {
 		line, _, _ = strings.Cut(line, "#")
@@ -28,9 +29,11 @@ func readKeyFile(file string) ([][]byte, error) {
 			keys = append(keys, key)
 		}
 	}
+
 	if keys == nil {
 		return nil, errors.New("no keys in it") // an accidentally empty file must not turn encryption off
 	}
+
 	return keys, nil
 }
 
@@ -39,6 +42,7 @@ func parseGossipKey(word string) ([]byte, error) {
 	if word == "plaintext" {
 		return membership.Plaintext(), nil
 	}
+
 	key, err := hex.DecodeString(word)
 	// 32 hex digits with a typo are valid base64, but real base64 has letters of both cases.
 	if err != nil && word != strings.ToLower(word) && word != strings.ToUpper(word) {
@@ -47,8 +51,10 @@ func parseGossipKey(word string) ([]byte, error) {
 	if err != nil {
 		return nil, errors.New("neither hex, base64 nor the word plaintext")
 	}
+
 	if n := len(key); n != 16 && n != 24 && n != 32 {
 		return nil, fmt.Errorf("%d bytes, must be 16, 24 or 32, on one line", n)
 	}
+
 	return key, nil
 }

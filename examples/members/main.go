@@ -55,42 +55,51 @@ func joinAndPrint(ctx context.Context, args []string, stdin io.Reader, stdout, s
 		fmt.Fprintln(stderr, "members:", err)
 		return 2
 	}
+
 	members, err := membership.Open(opt.config)
 	if err != nil {
 		fmt.Fprintln(stderr, "members:", err)
 		return 1
 	}
+
 	out := printer{w: bufio.NewWriter(stdout), json: opt.json, self: opt.config.Name, joinError: members.JoinError}
 	if !opt.json && !opt.interactive && cli.IsTerminal(stdout) { // redrawing would overwrite typed commands
 		out.table = &table{members: map[string]membership.Member{}}
 	}
+
 	members.Answer(queryTopic, answerQuery)
 	if opt.interactive {
 		go readCommands(ctx, members, stdin, &out) // a read of stdin cannot be cancelled, so this ends with the process
 	}
+
 	for _, t := range opt.topics {
 		go printPublished(ctx, members, t, &out) // ends with the member
 	}
+
 	running, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	if opt.config.Logger == nil && (opt.wait == 0 || opt.limit == 0) { // otherwise the log or the final error says it
 		wg.Go(func() { printTroubles(running, members, &out) })
 	}
+
 	err = printChanges(ctx, members, opt, &out)
 	stop()
 	wg.Wait()
 
 	bye, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
+
 	if opt.leave {
 		err = errors.Join(err, members.Leave(bye))
 	} else {
 		err = errors.Join(err, members.Shutdown(bye))
 	}
+
 	if err != nil {
 		fmt.Fprintln(stderr, "members:", err)
 		return 1
 	}
+
 	return 0
 }
 
@@ -104,6 +113,7 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 	f.StringVar(&c.Listen, "listen", "127.0.0.1:0", "UDP and TCP `address` to listen on; port 0: any")
 	f.TextVar(&c.Advertise, "advertise", netip.AddrPort{},
 		"`address` at which other members reach this one (default: -listen's)")
+
 	f.Func("seed", "`address` of a member to join, or a list with commas or spaces; may be given several times",
 		func(s string) error {
 			seeds := strings.FieldsFunc(s, func(r rune) bool { return strings.ContainsRune(", \t\r\n\ufeff", r) })
@@ -113,6 +123,7 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 			c.Seeds = append(c.Seeds, seeds...)
 			return nil
 		})
+
 	f.StringVar(&c.Dir, "dir", "", "`folder` in which to remember members, so that a restart needs no seeds")
 	f.Func("keys",
 		"`file` with a key per line (16, 24 or 32 bytes in hex or base64, or the word plaintext); the first encrypts (default: no encryption)",
@@ -120,11 +131,13 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 			c.Keys, err = readKeyFile(s)
 			return err
 		})
+
 	f.Func("label", "`key=value` label of this member; may be given several times", func(s string) error {
 		k, v, _ := strings.Cut(s, "=")
 		c.Attributes.Labels[k] = v
 		return nil
 	})
+
 	presets := map[string]membership.Preset{"lan": membership.LAN, "wan": membership.WAN, "local": membership.Local}
 	f.Func("preset", "`timings`: lan (default), wan, or local for processes of one machine", func(s string) error {
 		preset, ok := presets[s]
@@ -134,31 +147,37 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 		c.Preset = preset
 		return nil
 	})
+
 	f.BoolVar(&c.Attributes.Cordoned, "cordoned", false, "ask for no new work")
 	f.BoolVar(&opt.interactive, "i", false, "take commands from standard input: help lists them")
 	f.Func("topic", "print what is published under this `topic`; may be given several times", func(s string) error {
 		opt.topics = append(opt.topics, s)
 		return nil
 	})
+
 	cli.OutputFlag(f, &opt.json, "one object per line")
 	f.BoolVar(&opt.leave, "leave", false, "on exit, leave permanently instead of announcing a temporary stop")
 	f.IntVar(&opt.wait, "wait", 0, "exit when this many `members` are up, instead of at an interrupt")
 	f.DurationVar(&opt.limit, "limit", 0, "end after this `time`; with -wait that is a failure (default: never)")
 	verbose := f.Bool("v", false, "log to standard error")
+
 	f.Usage = func() {
 		fmt.Fprint(f.Output(),
 			"usage: members [flags]\n\nJoins a cluster by gossip, shows its members, and shuts down when interrupted. On a terminal it keeps a table\nup to date; elsewhere, and with -i, it prints a line for each change.\n\n")
 		f.PrintDefaults()
 	}
+
 	if err := cli.Parse(f, args); err != nil {
 		return opt, err
 	}
+
 	if f.NArg() > 0 {
 		return opt, fmt.Errorf("unexpected %q; see -h", f.Arg(0))
 	}
 	if *verbose {
 		c.Logger = slog.New(slog.NewTextHandler(stderr, nil))
 	}
+
 	if c.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {
@@ -166,6 +185,7 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 		}
 		c.Name = strings.ToLower(host)
 	}
+
 	return opt, nil
 }
 
@@ -173,6 +193,7 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 func printTroubles(ctx context.Context, members *membership.Members, out *printer) {
 	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()
+
 	printed := map[error]bool{}
 	for {
 		select {
@@ -180,10 +201,12 @@ func printTroubles(ctx context.Context, members *membership.Members, out *printe
 			return
 		case <-tick.C:
 		}
+
 		err := members.JoinError()
 		if members.Stats().UDPBlocked {
 			err = errUDPBlocked
 		}
+
 		for _, kind := range []error{
 			errUDPBlocked, membership.ErrOtherCluster, membership.ErrKey, membership.ErrEncryption,
 			membership.ErrNoIdentity,
@@ -205,6 +228,7 @@ func printChanges(ctx context.Context, members *membership.Members, opt options,
 		ctx, cancel = context.WithTimeout(ctx, opt.limit)
 		defer cancel()
 	}
+
 	synced, up := false, map[string]bool{}
 	for ev, err := range members.Watch(ctx) {
 		switch {
@@ -216,6 +240,7 @@ func printChanges(ctx context.Context, members *membership.Members, opt options,
 		case err != nil:
 			return err
 		}
+
 		switch ev.Op {
 		case clusterparts.Put:
 			delete(up, ev.Key)
@@ -227,12 +252,15 @@ func printChanges(ctx context.Context, members *membership.Members, opt options,
 		case clusterparts.Synced:
 			synced = true
 		}
+
 		if err := out.printMemberEvent(ev, len(up)); err != nil {
 			return err
 		}
+
 		if opt.wait > 0 && synced && len(up) >= opt.wait {
 			return nil
 		}
 	}
+
 	return nil
 }

@@ -41,11 +41,13 @@ func start(t *testing.T, args ...string) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := &process{
 		cmd:   exec.Command(exe, append([]string{"-o", "json", "-limit", "60s", "-preset", "local"}, args...)...),
 		lines: make(chan jsonLine, 1000),
 		err:   &strings.Builder{},
 	}
+
 	p.cmd.Env = append(os.Environ(), "CLUSTERPARTS_MEMBERS=1")
 	p.cmd.Stderr = p.err
 	in, err1 := p.cmd.StdinPipe()
@@ -54,9 +56,11 @@ func start(t *testing.T, args ...string) *process {
 	if err1 != nil || err != nil {
 		t.Fatal(err)
 	}
+
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	go func() {
 		defer close(p.lines)
 		for s := bufio.NewScanner(out); s.Scan(); {
@@ -68,6 +72,7 @@ func start(t *testing.T, args ...string) *process {
 		}
 	}()
 	t.Cleanup(func() { p.cmd.Process.Kill(); p.cmd.Wait() })
+
 	return p
 }
 
@@ -106,6 +111,7 @@ func TestClusterOfProcesses(t *testing.T) {
 	if err := os.WriteFile(key, []byte(strings.Repeat("ab", 32)+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	b := start(t, "-name", "b", "-keys", key)
 	seed := b.sees(t, "b", "alive").Addr
 	b.sees(t, "", "synced")
@@ -114,6 +120,7 @@ func TestClusterOfProcesses(t *testing.T) {
 	if l := b.sees(t, "c", "alive"); l.Attributes.Labels["zone"] != "z1" || !l.Attributes.Cordoned {
 		t.Errorf("b sees c as %+v", l.Attributes)
 	}
+
 	c.sees(t, "d", "alive")
 	d.sees(t, "", "synced")
 	d.cmd.Process.Signal(os.Interrupt)
@@ -135,6 +142,7 @@ func TestClusterOfProcesses(t *testing.T) {
 	if !strings.Contains(g.err.String(), "1 of 2 members") {
 		t.Errorf("said %q", g.err)
 	}
+
 	l := start(t, "-name", "h", "-seed", seed+","+seed).sees(t, "", "warning")
 	if !strings.Contains(l.Text, "the peer requires it") {
 		t.Errorf("without the key: %+v", l)
@@ -148,11 +156,13 @@ func TestCommands(t *testing.T) {
 	if err := os.WriteFile(key, []byte(strings.Repeat("ab", 32)+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	a := start(t, "-name", "a", "-keys", key, "-topic", "news")
 	seed := a.sees(t, "a", "alive").Addr
 	b := start(t, "-name", "b", "-keys", key, "-seed", seed, "-i")
 	a.sees(t, "b", "alive")
 	b.sees(t, "", "synced")
+
 	say := func(command, event, name string) jsonLine {
 		t.Helper()
 		if _, err := io.WriteString(b.in, command+"\n"); err != nil {
@@ -160,11 +170,13 @@ func TestCommands(t *testing.T) {
 		}
 		return b.sees(t, name, event)
 	}
+
 	say("set zone=z9", "done", "")
 	say("drain", "done", "")
 	for l := a.sees(t, "b", "alive"); !l.Attributes.Draining ||
 		l.Attributes.Labels["zone"] != "z9"; l = a.sees(t, "b", "alive") {
 	}
+
 	say("publish news hello, all", "done", "")
 	if l := a.sees(t, "b", "message"); l.Text != "hello, all" {
 		t.Errorf("%+v", l)
@@ -172,6 +184,7 @@ func TestCommands(t *testing.T) {
 	if l := say("ask who is there", "answer", "a"); l.Text != `heard "who is there" of b` {
 		t.Errorf("%+v", l)
 	}
+
 	say("ask @nobody hello", "silent", "nobody")
 	b.sees(t, "", "done")
 	say("send a news just you", "done", "")
@@ -181,13 +194,16 @@ func TestCommands(t *testing.T) {
 	if l := say("nearest", "near", "a"); l.Text == "" {
 		t.Errorf("%+v", l)
 	}
+
 	fresh := strings.Repeat("cd", 32)
 	for _, c := range []string{"key add " + fresh, "key use " + fresh, "key remove " + strings.Repeat("ab", 32)} {
 		say(c, "done", "")
 	}
+
 	if l := say("key use "+strings.Repeat("ab", 32), "fault", ""); !strings.Contains(l.Text, "not confirmed by a, b") {
 		t.Errorf("%+v", l)
 	}
+
 	say("help", "commands", "")
 	say("forget a", "fault", "")
 	say("what", "fault", "")
@@ -221,6 +237,7 @@ func TestArguments(t *testing.T) {
 			}
 			c.args = strings.ReplaceAll(c.args, "/dev/stdin", f)
 		}
+
 		var output strings.Builder
 		code := runMember(t.Context(), strings.Fields(c.args), &output, &output)
 		if code != c.code || strings.Count(output.String(), c.says) != 1 {
@@ -262,6 +279,7 @@ func TestLines(t *testing.T) {
 			}
 			c.m.Agreed = true
 		}
+
 		out.Reset()
 		p.printNotice("message", c.m.Name, "hi\x1b[2J")
 		if strings.Contains(out.String(), "\x1b") {
@@ -277,6 +295,7 @@ func TestText(t *testing.T) {
 	if code != 0 {
 		t.Fatal("exit code", code)
 	}
+
 	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
 	if len(lines) != 2 || !strings.HasPrefix(lines[0], fmt.Sprintf("%-9s %-16s 127.0.0.1:", "alive", "a")) ||
 		!strings.HasSuffix(lines[0], " app=web zone=z1 (this member)") || lines[1] != "-- that is everybody: 1 up" {

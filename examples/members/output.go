@@ -51,6 +51,7 @@ type jsonLine struct {
 func (p *printer) printMemberEvent(ev clusterparts.Event[membership.Member], up int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	alone := p.joinError != nil && errors.Is(p.joinError(), membership.ErrAlone)
 	if p.table != nil {
 		p.table.alone = alone
@@ -58,6 +59,7 @@ func (p *printer) printMemberEvent(ev clusterparts.Event[membership.Member], up 
 		p.table.drawMembers(p.w, p.self)
 		return p.w.Flush()
 	}
+
 	l := jsonLine{Name: ev.Key, Up: up}
 	m := ev.Value
 	switch ev.Op {
@@ -78,6 +80,7 @@ func (p *printer) printMemberEvent(ev clusterparts.Event[membership.Member], up 
 	default:
 		return nil
 	}
+
 	if p.json {
 		b, err := json.Marshal(l)
 		if err != nil {
@@ -86,6 +89,7 @@ func (p *printer) printMemberEvent(ev clusterparts.Event[membership.Member], up 
 		fmt.Fprintf(p.w, "%s\n", b)
 		return p.w.Flush()
 	}
+
 	switch l.Event {
 	case "synced":
 		if alone {
@@ -107,6 +111,7 @@ func (p *printer) printMemberEvent(ev clusterparts.Event[membership.Member], up 
 		p.rows[m.Name] = r + m.Boot
 		fmt.Fprintln(p.w, r)
 	}
+
 	return p.w.Flush()
 }
 
@@ -125,12 +130,14 @@ func formatLabels(a membership.Attributes) string {
 	for _, k := range slices.Sorted(maps.Keys(a.Labels)) {
 		fmt.Fprintf(&b, " %s=%s", k, a.Labels[k])
 	}
+
 	switch {
 	case a.Draining:
 		b.WriteString(" (draining)")
 	case a.Cordoned:
 		b.WriteString(" (cordoned)")
 	}
+
 	return b.String()
 }
 
@@ -144,12 +151,14 @@ func formatMarkers(m membership.Member, self string) (marks string) {
 	if m.Health >= 4 {
 		marks += " (unwell)"
 	}
+
 	if m.Degraded {
 		marks += " (by a member that is itself unwell)"
 	}
 	if m.Stale {
 		marks += " (out of date)"
 	}
+
 	return marks
 }
 
@@ -157,6 +166,7 @@ func formatMarkers(m membership.Member, self string) (marks string) {
 func (p *printer) printNotice(event, name, text string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.json {
 		if b, err := json.Marshal(jsonLine{Event: event, Name: name, Text: text}); err == nil {
 			fmt.Fprintf(p.w, "%s\n", b)
@@ -165,16 +175,19 @@ func (p *printer) printNotice(event, name, text string) {
 		if p.table != nil {
 			p.table.screen.Erase(p.w)
 		}
+
 		text = strings.Map(func(r rune) rune { // remote text must not control the terminal
 			if unicode.IsControl(r) && r != '\n' {
 				return unicode.ReplacementChar
 			}
 			return r
 		}, text)
+
 		fmt.Fprintln(p.w, strings.TrimSpace(fmt.Sprintf("%-9s %-16s %s", event, name, text)))
 		if p.table != nil {
 			p.table.drawMembers(p.w, p.self)
 		}
 	}
+
 	_ = p.w.Flush() // the watch sees a broken output too
 }

@@ -35,9 +35,11 @@ func newShell(t *testing.T, dir, script string) *shell {
 	if err1 != nil || err2 != nil {
 		t.Fatal(err1, err2)
 	}
+
 	if err := s.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	go func() {
 		defer close(s.lines)
 		for r := bufio.NewScanner(out); r.Scan(); {
@@ -45,6 +47,7 @@ func newShell(t *testing.T, dir, script string) *shell {
 		}
 	}()
 	t.Cleanup(func() { s.end(syscall.SIGKILL) })
+
 	return s
 }
 
@@ -89,18 +92,22 @@ func TestReadme(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir := t.TempDir()
 	if err := os.Symlink(exe, filepath.Join(dir, "members")); err != nil {
 		t.Fatal(err)
 	}
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l.Close() // another process could take the port before n1, but that is unlikely
 	text := strings.NewReplacer("127.0.0.1:7946", l.Addr().String(), "go run ./examples/members",
 		"./members", "go build ./examples/members", "true").Replace(string(b))
@@ -114,6 +121,7 @@ func TestReadme(t *testing.T) {
 			}
 		}
 	}
+
 	if len(rest[0]) != 4 || len(commands[1]) != 1 || len(rest[2]) != 8 {
 		t.Fatalf("the README has %q and %q", commands, rest)
 	}
@@ -138,10 +146,12 @@ func TestReadme(t *testing.T) {
 			t.Fatalf("only %v are there", up)
 		}
 	}
+
 	for _, c := range rest[2] {
 		if _, err := io.WriteString(five.in, c+"\n"); err != nil {
 			t.Fatal(err)
 		}
+
 		word, _, _ := strings.Cut(c, " ")
 		answers := map[string]bool{}
 		for late, done := time.After(30*time.Second), false; !done; {
@@ -165,10 +175,12 @@ func TestReadme(t *testing.T) {
 				t.Fatalf("%s: no answer", c)
 			}
 		}
+
 		if word == "ask" && len(answers) != 5 {
 			t.Errorf("answers of %v", answers)
 		}
 	}
+
 	hello := regexp.MustCompile(`(?m)^message +n1 +hello$`)
 	for _, n := range []string{"n2", "n3", "n4", "n5"} { // wait for gossip to spread
 		for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
@@ -182,5 +194,6 @@ func TestReadme(t *testing.T) {
 			}
 		}
 	}
+
 	five.end(syscall.SIGTERM)
 }

@@ -45,22 +45,27 @@ func (t *table) drawMembers(w io.Writer, self string) {
 		}
 		return cmp.Compare(a.Name, b.Name)
 	})
+
 	up := 0
 	for _, m := range all {
 		if m.State.Up() {
 			up++
 		}
 	}
+
 	title := fmt.Sprintf("%d up, %d down", up, len(all)-up)
 	if !t.synced || t.alone {
 		title += ", looking for others"
 	}
+
 	lines := []string{title}
 	for _, m := range all[:min(len(all), maxTableRows)] {
 		lines = append(lines, m.Since.Format("15:04:05  ")+formatMemberRow(m, self))
 	}
+
 	if more := len(all) - maxTableRows; more > 0 {
 		lines = append(lines, fmt.Sprintf("and %d more", more))
 	}
+
 	t.screen.Draw(w, lines)
 }

@@ -30,9 +30,11 @@ func screen(t *testing.T, out string) string {
 			lines = append(lines, strings.TrimSuffix(part, "\n"))
 		}
 	}
+
 	if out != "" {
 		t.Errorf("%q was sent too", out)
 	}
+
 	return strings.Join(lines, "\n")
 }
 
@@ -49,12 +51,14 @@ func TestTable(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	see := func(want string) {
 		t.Helper()
 		if got := screen(t, out.String()); got != want {
 			t.Errorf("shows\n%s\nwant\n%s", got, want)
 		}
 	}
+
 	send(clusterparts.Put, "a", membership.Alive)
 	see("1 up, 0 down, looking for others\n03:04:05  alive     a                                      (this member)")
 	send(clusterparts.Put, "b", membership.Alive)
@@ -64,9 +68,11 @@ func TestTable(t *testing.T) {
 	p.printNotice("message", "c", "hello")
 	send(clusterparts.Put, "c", membership.Failed)
 	see("message   c                hello\n1 up, 1 down\n03:04:05  failed    c\n03:04:05  alive     a                                      (this member)")
+
 	for i := range 30 {
 		send(clusterparts.Put, fmt.Sprintf("n%02d", i), membership.Alive)
 	}
+
 	lines := strings.Split(screen(t, out.String()), "\n")
 	if len(lines) != 1+1+maxTableRows+1 || lines[1] != "31 up, 1 down" || lines[len(lines)-1] != "and 12 more" {
 		t.Errorf("shows %q", lines)

@@ -26,6 +26,7 @@ func saveBackup(ctx context.Context, c *call) error {
 	if err := askNode(ctx, &call{line: c.line, settings: c.settings, out: &backup}); err != nil {
 		return err
 	}
+
 	info, err := raftstore.VerifyBackup(bytes.NewReader(backup.Bytes()))
 	if err == nil {
 		err = atomicwriter.WriteFile(c.args[0], backup.Bytes(), 0o600)
@@ -33,6 +34,7 @@ func saveBackup(ctx context.Context, c *call) error {
 	if err != nil {
 		return err
 	}
+
 	return c.printf("Saved and verified %d keys, without images and the data of volumes.\nKeep a copy of %s elsewhere: a restore on a new machine needs it.\n",
 		info.Keys, c.settings.path(secretsKeyFile))
 }
@@ -45,6 +47,7 @@ func restoreBackup(_ context.Context, c *call) error {
 		return err
 	}
 	defer file.Close()
+
 	if _, err := raftstore.VerifyBackup(io.NewSectionReader(file, 0, math.MaxInt64)); err != nil {
 		// Before the advice to give up a store.
 		return fmt.Errorf("%s is not an intact backup: %w", file.Name(), err)
@@ -53,14 +56,17 @@ func restoreBackup(_ context.Context, c *call) error {
 	} else if s.has("worker/joined.json") {
 		return errors.New("this node is a worker; restore on a server, or on a new machine")
 	}
+
 	if err := installSecretsKey(s, c.keyFile); err != nil {
 		return err
 	}
+
 	store := raftstore.Config{Name: s.Name, Cluster: clusterName, Dir: s.path(storeDir)}
 	info, err := raftstore.RestoreWith(store, file, raftstore.RestoreOptions{AdvanceRevision: true})
 	if err != nil {
 		return err
 	}
+
 	return c.printf("Restored %d keys from %s.\nRun \"orchestrator up\" here, and then \"orchestrator join\" on the other servers.\n",
 		info.Keys, info.Time.Format(time.RFC3339))
 }
@@ -74,6 +80,7 @@ func installSecretsKey(s *settings, from string) error {
 			"the backup's Secrets and authorities are encrypted; name a copy of a server's secrets.key with -key",
 		)
 	}
+
 	key, err := os.ReadFile(from)
 	if err != nil {
 		return err
@@ -84,5 +91,6 @@ func installSecretsKey(s *settings, from string) error {
 			"this node has another key; leave -key out if it was a server of that cluster, or else remove %s", s.Dir,
 		)
 	}
+
 	return errors.Join(os.MkdirAll(s.Dir, 0o700), atomicwriter.WriteFile(s.path(secretsKeyFile), key, 0o600))
 }

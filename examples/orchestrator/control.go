@@ -27,19 +27,23 @@ func askNode(ctx context.Context, c *call) error {
 		return fmt.Errorf(`no node is running in %s; start it with "orchestrator up": %w`, c.settings.Dir, err)
 	}
 	defer conn.Close()
+
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost,
 		"http://node/?"+url.Values{"line": c.line}.Encode(), c.in)
 	if err != nil {
 		return err
 	}
+
 	transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
 		return conn, nil
 	}}
+
 	response, err := transport.RoundTrip(request)
 	if err != nil {
 		return err
 	}
 	defer response.Body.Close()
+
 	if _, err := io.Copy(c.out, response.Body); err != nil {
 		return err
 	} else if response.StatusCode != http.StatusOK {
@@ -47,6 +51,7 @@ func askNode(ctx context.Context, c *call) error {
 	} else if text := response.Trailer.Get(errorTrailer); text != "" {
 		return errors.New(text)
 	}
+
 	return nil
 }
 
@@ -56,6 +61,7 @@ func (n *node) openControlSocket() error {
 	if err := errors.Join(os.RemoveAll(filepath.Dir(socket)), os.Mkdir(filepath.Dir(socket), 0o700)); err != nil {
 		return err
 	}
+
 	return n.listenAndServe("unix", socket, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Trailer", errorTrailer)
 		if err := n.serveCommand(w, r); err != nil {
@@ -80,6 +86,7 @@ func (n *node) serveCommand(w io.Writer, r *http.Request) error {
 			return err
 		}
 	}
+
 	return c.serve(n, r.Context(), c)
 }
 
@@ -88,17 +95,20 @@ func (n *node) listenAndServe(network, addr string, handler http.Handler) error 
 	if err != nil {
 		return err
 	}
+
 	server := &http.Server{Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
 	go func() {
 		if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
 			n.log.Error("a listener has failed", "address", addr, "error", err)
 		}
 	}()
+
 	n.closers = append(n.closers, func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 		defer cancel()
 		_ = server.Shutdown(ctx) // "leave" ends after the node; Close cuts off what takes longer
 		return server.Close()
 	})
+
 	return nil
 }

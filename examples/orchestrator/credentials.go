@@ -54,6 +54,7 @@ func (n *node) listCredentials(ctx context.Context, c *call) error {
 	if err != nil {
 		return err
 	}
+
 	table := newTable(c.out)
 	fmt.Fprintln(table, "ID\tKIND\tROLE\tNODE\tEXPIRES")
 	for _, credential := range all {
@@ -67,6 +68,7 @@ func (n *node) listCredentials(ctx context.Context, c *call) error {
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", credential.ID, kind, credential.Role, cmp.Or(credential.Name, "any"),
 			expires)
 	}
+
 	return table.Flush()
 }
 

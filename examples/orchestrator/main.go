@@ -105,18 +105,22 @@ func runCommandLine(ctx context.Context, line []string, stdout, stderr io.Writer
 		c.printUsage(stderr)
 		return 2
 	}
+
 	c.out = stdout
 	if c.run == nil {
 		c.run = askNode
 	}
+
 	c.settings, err = loadSettings(c.configFile, c.dir)
 	if err == nil {
 		err = c.run(ctx, c)
 	}
+
 	if err != nil {
 		fmt.Fprintf(stderr, "orchestrator %s: %v\n", c.name, err)
 		return 1
 	}
+
 	return 0
 }
 
@@ -129,6 +133,7 @@ func parseCommandLine(line []string) (*call, error) {
 			c.command, rest = cmd, line[len(words):]
 		}
 	}
+
 	switch {
 	case c.name != "":
 	case len(line) == 0 || slices.Contains([]string{"help", "h"}, strings.TrimLeft(line[0], "-")):
@@ -136,6 +141,7 @@ func parseCommandLine(line []string) (*call, error) {
 	default:
 		return c, fmt.Errorf("there is no command %.40q", strings.Join(line[:min(len(line), 2)], " "))
 	}
+
 	for flags := c.flagSet(); len(rest) > 0; { // flags may follow arguments
 		if err := flags.Parse(rest); err != nil {
 			return c, err
@@ -145,6 +151,7 @@ func parseCommandLine(line []string) (*call, error) {
 			c.args, rest = append(c.args, rest[0]), rest[1:]
 		}
 	}
+
 	switch wanted := strings.Fields(c.arguments); {
 	case len(c.args) < len(wanted):
 		return c, fmt.Errorf("%s is missing", wanted[len(c.args)])
@@ -155,6 +162,7 @@ func parseCommandLine(line []string) (*call, error) {
 	case c.user == "" && len(c.groups) > 0:
 		return c, errors.New("-group needs -user")
 	}
+
 	return c, nil
 }
 
@@ -165,6 +173,7 @@ func (c *call) flagSet() *flag.FlagSet {
 	all.StringVar(&c.dir, "dir", "", "the node's `directory`, in place of that in the configuration")
 	all.StringVar(&c.keyFile, "key", "", "a copy of a server's `secrets.key`, for a machine that has none")
 	all.DurationVar(&c.ttl, "ttl", 24*time.Hour, "how long it is valid")
+
 	// An unset variable in a script must not stand for "any node", or for the administrator.
 	notEmpty := func(name, usage string, set func(string)) {
 		all.Func(name, usage, func(value string) error {
@@ -175,12 +184,15 @@ func (c *call) flagSet() *flag.FlagSet {
 			return nil
 		})
 	}
+
 	notEmpty("name", "the only `node` that may join with it", func(v string) { c.node = v })
 	notEmpty("user", "the user's `name`, for roles (default: an administrator)", func(v string) { c.user = v })
 	notEmpty("group", "a `group` of that user; may be repeated", func(v string) { c.groups = append(c.groups, v) })
+
 	for name := range strings.FieldsSeq("config dir " + c.flags) {
 		own.Var(all.Lookup(name).Value, name, all.Lookup(name).Usage)
 	}
+
 	own.SetOutput(io.Discard)
 	return &own
 }
@@ -193,11 +205,13 @@ func (c *call) printUsage(w io.Writer) {
 		flags.PrintDefaults()
 		return
 	}
+
 	table := newTable(w)
 	fmt.Fprint(table, "usage: orchestrator COMMAND [flags]; -h after a command lists its flags\n\n")
 	for _, cmd := range commands() {
 		fmt.Fprintf(table, "  %s %s\t%s\n", cmd.name, cmd.arguments, cmd.summary)
 	}
+
 	_ = table.Flush() // there is nowhere else to report to
 }
 

@@ -61,10 +61,12 @@ func TestBadInputIsExplained(t *testing.T) {
 		config := "dir: node\n" + c.config
 		os.WriteFile("config.yaml", []byte(config), 0o600)
 		var out strings.Builder
+
 		code := runCommandLine(t.Context(), strings.Fields(c.line), &out, &out)
 		if code != c.exitCode || !strings.Contains(out.String(), c.want) {
 			t.Errorf("%+v: exit code %d, and:\n%s", c, code, &out)
 		}
+
 		if left := must(os.ReadDir(".")); len(left) != 1 || readText("config.yaml") != config {
 			t.Fatalf("%q has changed the files: %v", c.line, left)
 		}
@@ -78,6 +80,7 @@ func TestManualHasAllCommandsAndAValidConfiguration(t *testing.T) {
 			t.Errorf("it lacks %s", c.name)
 		}
 	}
+
 	err := new(settings).decode([]byte(regexp.MustCompile("(?s)```yaml(.*?)```").FindStringSubmatch(manual)[1]))
 	if err != nil {
 		t.Error(err)

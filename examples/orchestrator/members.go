@@ -23,14 +23,17 @@ func (n *node) printStatus(ctx context.Context, c *call) error {
 		return c.printf("Worker %s is connected to %s; %d of its %d pods are ready.\n",
 			n.Name(), stats.Worker.Server, stats.ReadyPods, stats.LocalPods)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
+
 	table := newTable(c.out)
 	fmt.Fprintln(table, "NODE\tROLE\tSTATE\tADDRESS\tNOTES")
 	for row, err := range n.Nodes.All(ctx) {
 		if err != nil {
 			return fmt.Errorf("reading the nodes, which takes a majority of the servers: %w", err)
 		}
+
 		status, role := row.Value.Status, "server"
 		if status.Worker {
 			role = "worker"
@@ -40,6 +43,7 @@ func (n *node) printStatus(ctx context.Context, c *call) error {
 				strings.Join(listNotes(row.Value, stats.Leader), "; "))
 		}
 	}
+
 	return errors.Join(table.Flush(), c.printf("\nVoting servers: %d. Pods: %d, of which %d are on this node.\n",
 		stats.Store.Voters, stats.Pods, stats.LocalPods))
 }
@@ -48,20 +52,24 @@ func listNotes(info cluster.NodeInfo, leader string) (notes []string) {
 	if info.Name == leader {
 		notes = append(notes, "leader")
 	}
+
 	if info.IsDraining() {
 		notes = append(notes, "draining")
 	} else if info.Cordoned {
 		notes = append(notes, "cordoned")
 	}
+
 	for _, troubles := range []map[string]string{info.Status.Conditions, info.Status.Warnings} {
 		for _, name := range slices.Sorted(maps.Keys(troubles)) {
 			// A worker's words must not steer the terminal.
 			notes = append(notes, fmt.Sprintf("%q", name+": "+troubles[name]))
 		}
 	}
+
 	if info.Status.Message != "" {
 		notes = append(notes, fmt.Sprintf("%q", info.Status.Message))
 	}
+
 	return notes
 }
 

@@ -52,24 +52,28 @@ type node struct {
 func runNode(ctx context.Context, c *call) (err error) {
 	s := c.settings
 	cfg, _ := s.clusterConfig() // loadSettings has tried it
+
 	cfg.Join, cfg.Token, err = chooseCluster(s, c.args)
 	if err != nil {
 		return err
 	} else if runtime.GOOS != "linux" || os.Geteuid() != 0 {
 		return errors.New("a node needs Linux and root, for the network of its pods")
 	}
+
 	n := &node{settings: s, log: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: s.LogLevel}))}
 	defer func() {
 		for _, closePart := range slices.Backward(n.closers) {
 			err = errors.Join(err, closePart())
 		}
 	}()
+
 	if err := n.open(cfg); err != nil {
 		return err
 	}
 	if err := n.announceWhenReady(ctx, c); err != nil && ctx.Err() == nil {
 		return err
 	}
+
 	return n.runUntilStopped(ctx)
 }
 
@@ -79,6 +83,7 @@ func chooseCluster(s *settings, given []string) (servers []string, token string,
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, "", err
 	}
+
 	for _, server := range slices.Concat(given, s.Join, strings.Fields(string(saved))) {
 		if _, _, err := net.SplitHostPort(server); err != nil {
 			server = net.JoinHostPort(strings.Trim(server, "[]"), nodePort)
@@ -87,6 +92,7 @@ func chooseCluster(s *settings, given []string) (servers []string, token string,
 			servers = append(servers, server)
 		}
 	}
+
 	wasServer := s.has(kubeconfigFile)
 	switch {
 	case s.Token != "" && state.TokenID(s.Token) == "":
@@ -105,6 +111,7 @@ func chooseCluster(s *settings, given []string) (servers []string, token string,
 	default:
 		return servers, s.Token, nil
 	}
+
 	return nil, "", err
 }
 
@@ -115,17 +122,20 @@ func (n *node) open(cfg cluster.Config) (err error) {
 	} else if err != nil {
 		return err
 	}
+
 	cfg.Logger = n.log
 	n.Node, err = cluster.Open(cfg)
 	if err != nil {
 		return err
 	}
+
 	n.closers = append(n.closers, n.Close)
 	if !n.IsWorker() {
 		if err := n.openAPI(); err != nil {
 			return err
 		}
 	}
+
 	if addr := n.settings.Metrics; addr != "" {
 		paths := http.NewServeMux()
 		for _, path := range []string{"/metrics", "/healthz", "/readyz"} { // the page is behind the API's login
@@ -135,6 +145,7 @@ func (n *node) open(cfg cluster.Config) (err error) {
 			return fmt.Errorf("metrics: %w", err)
 		}
 	}
+
 	// The node has 253 addresses for pods.
 	return errors.Join(n.SetAttributes(func(a *membership.Attributes) {
 		a.Resources["pods"] = 250
@@ -152,6 +163,7 @@ func (n *node) openAddons() (addons []cluster.Addon, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	n.closers = append(n.closers, n.images.Close)
 	containers, err := container.Open(container.Config{
 		Dir:            s.path("containers"),
@@ -164,20 +176,24 @@ func (n *node) openAddons() (addons []cluster.Addon, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	n.closers = append(n.closers, containers.Close)
 	n.registry, err = registry.Open(registry.Config{Dir: s.path("registry"), Images: n.images, Logger: n.log})
 	if err != nil {
 		return nil, err
 	}
+
 	n.closers = append(n.closers, n.registry.Close)
 	gateway := ingress.Config{HTTP: s.Gateway.HTTP, HTTPS: s.Gateway.HTTPS}
 	if s.Gateway.ACME != "" {
 		gateway.ACME = &ingress.ACME{Directory: s.Gateway.ACME}
 	}
+
 	addons = []cluster.Addon{containers.Addon(), n.registry.Addon(), podtoken.Addon(), ingress.Addon(gateway)}
 	if pool := s.Network.LoadBalancers; len(pool) > 0 {
 		addons = append(addons, loadbalancer.Addon(loadbalancer.Config{Pool: pool}))
 	}
+
 	return addons, nil
 }
 
@@ -191,10 +207,12 @@ func (n *node) openAPI() (err error) {
 		}
 		cfg.Audit, n.closers = file, append(n.closers, file.Close)
 	}
+
 	n.api, err = apiserver.Open(cfg)
 	if err == nil {
 		n.closers = append(n.closers, n.api.Close)
 	}
+
 	return err
 }
 
@@ -211,6 +229,7 @@ func (n *node) announceWhenReady(ctx context.Context, c *call) error {
 		}
 		n.log.Warn("the node is not ready yet", "error", err)
 	}
+
 	if !slices.ContainsFunc([]string{"crun", "runc"}, func(name string) bool {
 		_, err := exec.LookPath(name)
 		return err == nil
@@ -220,10 +239,12 @@ func (n *node) announceWhenReady(ctx context.Context, c *call) error {
 	if n.IsWorker() {
 		return c.printf("Worker %s is ready.\n", n.Name())
 	}
+
 	api := n.api.Addr()
 	if api.Addr().IsUnspecified() {
 		api = netip.AddrPortFrom(n.Addr().Addr(), api.Port())
 	}
+
 	return c.printf(`Server %s is ready.
   kubectl   export KUBECONFIG=%s
   page      https://%s/ui/ with the token from "orchestrator token login"
@@ -241,9 +262,11 @@ func (n *node) saveWhenReady(ctx context.Context, hasJoined bool) error {
 	if err != nil || n.IsWorker() {
 		return err
 	}
+
 	if err := n.api.WaitReady(ctx); err != nil {
 		return err
 	}
+
 	text, err := n.api.Kubeconfig(ctx, administrator, 365*24*time.Hour)
 	if err != nil {
 		return err
@@ -252,6 +275,7 @@ func (n *node) saveWhenReady(ctx context.Context, hasJoined bool) error {
 		n.log.Warn("the kubeconfig is not renewed", "error", err) // a full disk must not keep a server from starting
 		return nil
 	}
+
 	return err
 }
 
@@ -261,6 +285,7 @@ func (n *node) runUntilStopped(ctx context.Context) error {
 	if n.api != nil {
 		done, cause = n.api.Done(), n.api.Err // it stops with the node
 	}
+
 	select {
 	case <-done:
 		if n.leaving.Load() {
@@ -269,10 +294,13 @@ func (n *node) runUntilStopped(ctx context.Context) error {
 		return cmp.Or(n.Err(), cause())
 	case <-ctx.Done():
 	}
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
+
 	if err := n.Shutdown(ctx); err != nil { // as for the last servers of a cluster
 		n.log.Warn("the node has stopped without handing over", "error", err)
 	}
+
 	return nil
 }

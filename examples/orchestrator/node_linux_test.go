@@ -42,10 +42,12 @@ func TestRestoreInPlace(t *testing.T) {
 	worker.join(first, "worker")
 	secrets := curlSecrets(first.succeeds("orchestrator token login", ""))
 	second.succeeds(secrets+postSecret+" && orchestrator backup saved && "+secrets+" -f -X DELETE", "")
+
 	for _, server := range []*machine{second, first} {
 		server.stop()
 		server.succeeds("mv /var/lib/orchestrator/store .", "")
 	}
+
 	first.fails("orchestrator up", "has no store")
 	second.succeeds("orchestrator restore saved", "Restored")
 	second.start("orchestrator up")
@@ -54,6 +56,7 @@ func TestRestoreInPlace(t *testing.T) {
 	if worker.node.Wait() == nil {
 		t.Error("the worker has ended without an error")
 	}
+
 	worker.start("orchestrator up")
 	first.succeeds("orchestrator leave", "has left")
 	first.check(first.node.Wait())

@@ -28,22 +28,26 @@ func sendImage(ctx context.Context, c *call) error {
 		defer file.Close()
 		c.in = file
 	}
+
 	return askNode(ctx, c)
 }
 
 func (n *node) pushImage(ctx context.Context, c *call) error {
 	n.pushing.Lock()
 	defer n.pushing.Unlock()
+
 	if err := n.images.Remove(ctx, stagedImage); err != nil && !errors.Is(err, image.ErrNotFound) {
 		return err
 	} else if err := n.stageImage(ctx, filepath.Base(c.args[0]), bufio.NewReader(c.in)); err != nil {
 		return err
 	}
+
 	name := strings.TrimPrefix(c.args[1], registry.Host+"/")
 	pinned, err := n.registry.Push(ctx, stagedImage, name)
 	if err != nil {
 		return err
 	}
+
 	return c.printf("%s/%s\n%s\n", registry.Host, name, pinned)
 }
 
@@ -52,17 +56,21 @@ func (n *node) stageImage(ctx context.Context, fileName string, content *bufio.R
 		_, err := n.images.Import(ctx, content, image.ImportOptions{Name: stagedImage})
 		return err
 	}
+
 	dir, err := os.MkdirTemp(filepath.Dir(n.settings.path(controlSocket)), "") // which each start empties
 	if err != nil {
 		return err
 	}
+
 	program, err := os.Create(filepath.Join(dir, fileName))
 	if err == nil {
 		_, err = io.Copy(program, content)
 		err = errors.Join(err, program.Close())
 	}
+
 	if err == nil {
 		_, err = n.images.FromBinary(ctx, stagedImage, program.Name(), image.BinaryOptions{})
 	}
+
 	return errors.Join(err, os.RemoveAll(dir))
 }

@@ -77,16 +77,20 @@ func loadSettings(file, dir string) (*settings, error) {
 	if err != nil && (file != "" || !errors.Is(err, fs.ErrNotExist)) {
 		return nil, err
 	}
+
 	if err := s.decode(text); err != nil {
 		return nil, fmt.Errorf("%s: %w", cmp.Or(file, defaultConfigFile), err)
 	}
+
 	host, _ := os.Hostname() // without one, the node asks for a name
 	s.Name, s.Token = cmp.Or(s.Name,
 		strings.ToLower(host)), strings.TrimSpace(cmp.Or(os.Getenv(tokenVariable), s.Token))
+
 	s.Listen, s.API.Listen = cmp.Or(s.Listen, ":"+nodePort), cmp.Or(s.API.Listen, ":6443")
 	if s.Network.Namespaces == nil {
 		s.Network.Namespaces = []string{"*"}
 	}
+
 	s.Dir, err = filepath.Abs(cmp.Or(dir, s.Dir, "/var/lib/orchestrator"))
 	return s, errors.Join(err, os.Unsetenv(tokenVariable)) // or the keeper of the containers would inherit it
 }
@@ -124,10 +128,12 @@ func (s *settings) clusterConfig() (cfg cluster.Config, err error) {
 			p.Worker.Namespaces, p.Scheduler.Scheduler.Score = s.Network.Namespaces, scoreByUse
 		},
 	}
+
 	cfg.Failover, err = time.ParseDuration(cmp.Or(s.Failover, "30s"))
 	if err != nil {
 		return cfg, fmt.Errorf("failover: %w", err)
 	}
+
 	for i, text := range s.Taints {
 		taint, err := scheduler.ParseTaint(text)
 		if err != nil {
@@ -135,6 +141,7 @@ func (s *settings) clusterConfig() (cfg cluster.Config, err error) {
 		}
 		cfg.Taints = append(cfg.Taints, taint)
 	}
+
 	return cfg, nil
 }
 

@@ -37,6 +37,7 @@ func bootMachines(t *testing.T, names ...string) (machines []*machine) {
 	} else if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip(err)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // only a hang should need it
 	s := must(site.Open(t.TempDir(), must(os.Executable()), ""))
 	t.Cleanup(func() {
@@ -50,10 +51,12 @@ func bootMachines(t *testing.T, names ...string) (machines []*machine) {
 			t.Error(err)
 		}
 	})
+
 	for _, name := range names {
 		m := &machine{Machine: must(s.Boot(name)), t: t, ctx: ctx}
 		machines, m.Env = append(machines, m), append(m.Env, "GORACE=atexit_sleep_ms=0")
 	}
+
 	return machines
 }
 

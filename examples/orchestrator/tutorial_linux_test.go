@@ -28,6 +28,7 @@ func readTutorial() (steps []*tutorialStep) {
 			}
 		}
 	}
+
 	return steps
 }
 
@@ -35,6 +36,7 @@ func TestTutorial(t *testing.T) {
 	skipUnlessLong(t)
 	machines, token := bootMachines(t, "m1", "m2", "m3"), ""
 	cache := strings.TrimSpace(string(must(exec.Command("go", "env", "GOCACHE").Output())))
+
 	machines[0].Env = append(machines[0].Env, "GOCACHE="+cache, "GOFLAGS="+os.Getenv("GOFLAGS"))
 	for _, step := range readTutorial() {
 		m, command, said := machines[step.machine], strings.ReplaceAll(step.command, "<token>", token), ""
@@ -45,6 +47,7 @@ func TestTutorial(t *testing.T) {
 		} else {
 			said = m.succeeds("exec bash -ec '"+strings.ReplaceAll(command, "'", `'\''`)+"'", "")
 		}
+
 		shown := "(?m)^" + strings.ReplaceAll(regexp.QuoteMeta(step.output), `\.\.\.`, ".*")
 		t.Logf("%s# %.80s\n%.400s", m.Name, command, said)
 		if step.output == "<token>\n" {
@@ -53,6 +56,7 @@ func TestTutorial(t *testing.T) {
 			t.Fatalf("the tutorial shows:\n%s", step.output)
 		}
 	}
+
 	first := machines[0]
 	first.succeeds("cat answers", "hello from")
 

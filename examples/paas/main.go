@@ -29,20 +29,25 @@ func serve(ctx context.Context, cfg cluster.Config, api string) error {
 	if err != nil {
 		return err
 	}
+
 	route("PUT /apps/{name}", func(ctx context.Context, key string, app workload.Set) (any, error) {
 		return deploy(ctx, n, key, app)
 	})
+
 	route("GET /apps/{name}", func(ctx context.Context, key string, _ workload.Set) (any, error) {
 		return n.Sets.Pods(ctx, key)
 	})
+
 	route("DELETE /apps/{name}", func(ctx context.Context, key string, _ workload.Set) (any, error) {
 		return n.Store.Update(ctx, func(tx *raftstore.Tx) error {
 			return errors.Join(n.Sets.DeleteTx(tx, key), n.Services.DeleteTx(tx, key))
 		})
 	})
+
 	route("POST /tokens", func(ctx context.Context, _ string, _ workload.Set) (any, error) {
 		return n.Credentials.CreateToken(ctx, cluster.TokenOptions{Role: cluster.ServerRole})
 	})
+
 	go func() { log.Fatal(http.ListenAndServe(api, nil)) }()
 	select {
 	case <-n.Done():
@@ -63,13 +68,16 @@ func deploy(ctx context.Context, n *cluster.Node, key string, app workload.Set) 
 	_, err := n.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		return errors.Join(n.Sets.PutTx(tx, key, app), n.Services.PutTx(tx, key, service))
 	})
+
 	if err == nil {
 		_, err = n.Sets.Wait(ctx, key)
 	}
+
 	row, missing := n.Services.Get(ctx, key)
 	if err = cmp.Or(err, missing); err != nil {
 		return "", err
 	}
+
 	// All nodes send to the new pods.
 	return fmt.Sprintf("http://%v:8080", row.Value.VIPs[0]), n.WaitRevision(ctx, n.Store.Revision())
 }
@@ -79,6 +87,7 @@ func route(pattern string, answer func(ctx context.Context, key string, app work
 		var app workload.Set
 		body := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<20))
 		body.DisallowUnknownFields()
+
 		if err := body.Decode(&app); err != nil && r.Method == "PUT" {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 		} else if result, err := answer(r.Context(), "default/"+r.PathValue("name"), app); err != nil {
@@ -94,10 +103,12 @@ func main() {
 	flag.StringVar(&cfg.Name, "name", "n1", "the node's name")
 	flag.StringVar(&cfg.Dir, "dir", "paas-data", "its directory")
 	flag.StringVar(&cfg.Listen, "listen", "127.0.0.1:7000", "its address for other nodes")
+
 	flag.Func("join", "the address of another node; may be repeated", func(s string) error {
 		cfg.Join = append(cfg.Join, s)
 		return nil
 	})
+
 	flag.StringVar((*string)(&cfg.PodNetwork.Mode), "network", "SharedAddress",
 		"how apps get addresses: SharedAddress, Loopback, Namespaces")
 	flag.Func("tls", "a directory with node.crt, node.key and ca.crt, in the place of $TOKEN",
@@ -105,8 +116,10 @@ func main() {
 			cfg.TLS, err = raftstore.LoadTLS(dir+"/node.crt", dir+"/node.key", dir+"/ca.crt", cfg.Logger)
 			return err
 		})
+
 	api := flag.String("api", "127.0.0.1:8000", "the address of the API; whoever reaches it can run programs")
 	flag.Parse()
+
 	ctx, _ := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	if err := serve(ctx, cfg, *api); err != nil {
 		log.Fatal(err)

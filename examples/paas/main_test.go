@@ -34,6 +34,7 @@ func TestMain(m *testing.M) {
 			http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				fmt.Fprint(w, os.Args[1], " ", os.Getenv("NODE_NAME"), " ", os.Getpid())
 			}))
+
 		terminated := make(chan os.Signal, 1)
 		signal.Notify(terminated, syscall.SIGTERM)
 		select {
@@ -43,6 +44,7 @@ func TestMain(m *testing.M) {
 	default:
 		os.Exit(m.Run())
 	}
+
 	syscall.Exit(0) // os.Exit would take a second with -race
 }
 
@@ -89,11 +91,13 @@ func (m *machine) start(t *testing.T, args ...string) {
 	program, _ := os.Executable()
 	cmd := exec.Command(program,
 		append(args, "-name", m.name, "-dir", m.dir, "-listen", m.addr+":7000", "-api", m.addr+":8000")...)
+
 	m.cmd, cmd.Env, cmd.Stderr = cmd, append(os.Environ(), "AS=node", "TOKEN="+m.token), t.Output()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
+
 	eventually(t, m.name+" answers", func() bool {
 		status, _ := request("GET", m.appURL("web"), "")
 		return status == http.StatusOK
@@ -105,10 +109,12 @@ func TestRollOutAndRestart(t *testing.T) {
 	n1, n2 := newMachine(t, "n1"), newMachine(t, "n2")
 	n1.token = "new"
 	n1.start(t)
+
 	status, answer := request("POST", "http://"+n1.addr+":8000/tokens", "")
 	if json.Unmarshal([]byte(answer), &n2.token) != nil {
 		t.Fatal(status, answer)
 	}
+
 	n2.start(t, "-join", n1.addr+":7000")
 	deploy := func(through *machine, version string) (url string) {
 		t.Helper()
@@ -120,6 +126,7 @@ func TestRollOutAndRestart(t *testing.T) {
 		}
 		return url
 	}
+
 	askBothCopies := func(url, version string) map[string]bool {
 		t.Helper()
 		pages := map[string]bool{}
@@ -131,13 +138,16 @@ func TestRollOutAndRestart(t *testing.T) {
 			pages[page] = true
 			return len(pages) == 2
 		})
+
 		return pages
 	}
+
 	url := deploy(n2, "v1")
 	askBothCopies(url, "v1")
 	if again := deploy(n1, "v2"); again != url {
 		t.Errorf("its address has changed from %s to %s", url, again)
 	}
+
 	before := askBothCopies(url, "v2")
 
 	n2.cmd.Process.Signal(syscall.SIGTERM)
@@ -158,9 +168,11 @@ func TestRollOutAndRestart(t *testing.T) {
 			t.Errorf("%q is answered with %d, %q", body, status, answer)
 		}
 	}
+
 	if status, answer := request("DELETE", n1.appURL("web"), ""); status != http.StatusOK {
 		t.Fatal(status, answer)
 	}
+
 	eventually(t, "its pods are gone", func() bool {
 		var pods []workload.Pod
 		_, answer := request("GET", n2.appURL("web"), "")
@@ -175,12 +187,14 @@ func TestLength(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	wiring := map[string]int{}
 	for _, decl := range file.Decls {
 		if f, ok := decl.(*ast.FuncDecl); ok {
 			wiring[f.Name.Name] = files.Position(f.End()).Line - files.Position(f.Pos()).Line + 1
 		}
 	}
+
 	whole, a, b := files.File(file.Pos()).LineCount(), wiring["serve"], wiring["deploy"]
 	if whole >= 100 || a == 0 || b == 0 || a+b > 40 {
 		t.Errorf("it has %d lines, of which serve has %d and deploy %d; want under 100, and 40 for those two",

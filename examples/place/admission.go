@@ -65,17 +65,20 @@ func (c *cluster) decodePod(obj manifests.Object) (p scheduler.Pod, err error) {
 	if group := p.Labels[labelPodGroup]; c.labeledGangs[p.Namespace+"/"+group] {
 		p.Gang = cmp.Or(p.Gang, group)
 	}
+
 	var k struct {
 		Spec struct {
 			Priority          *int32
 			PriorityClassName string
 		}
 	}
+
 	unresolved := obj.Decode(&k) == nil && k.Spec.Priority == nil
 	if class, ok := c.priorityClasses[k.Spec.PriorityClassName]; ok && unresolved {
 		p.Priority, p.NoPreemption = class.Value, p.NoPreemption || class.PreemptionPolicy == "Never"
 		p.Unread = slices.DeleteFunc(p.Unread, func(path string) bool { return path == "spec.priorityClassName" })
 	}
+
 	return p, nil
 }
 
@@ -86,6 +89,7 @@ func (c *cluster) addQuota(k resourceQuota) error {
 		c.warnOfIgnoredFields(object, []string{"all of it, because it has scopes"})
 		return nil
 	}
+
 	var ignored []string
 	for name, quantity := range k.Spec.Hard {
 		resource, ok := requestLimitedBy(name)
@@ -93,14 +97,17 @@ func (c *cluster) addQuota(k resourceQuota) error {
 			ignored = append(ignored, "spec.hard["+name+"]")
 			continue
 		}
+
 		amount, err := scheduler.ParseQuantity(resource, strings.Trim(string(quantity), `"`))
 		if err != nil {
 			return fmt.Errorf("%s: spec.hard[%s]: %w", object, name, err)
 		}
+
 		if other, ok := q.Hard[resource]; !ok || amount < other {
 			q.Hard[resource] = amount
 		}
 	}
+
 	c.warnOfIgnoredFields(object, ignored)
 	return c.state.SetQuota(q)
 }
@@ -124,6 +131,7 @@ func (c *cluster) addPodGroup(k podGroup) error {
 	}
 	var constraints struct{ Topology []struct{ Key string } }
 	var ignored []string
+
 	object := "PodGroup " + g.Key()
 	fields := map[string]any{"schedulingPolicy": &policy, "schedulingConstraints": &constraints, "minMember": &g.Min}
 	for name, value := range k.Spec {
@@ -133,14 +141,18 @@ func (c *cluster) addPodGroup(k podGroup) error {
 			return fmt.Errorf("%s: spec.%s: %w", object, name, err)
 		}
 	}
+
 	c.warnOfIgnoredFields(object, ignored)
 	c.labeledGangs[g.Key()] = g.Min > 0
+
 	g.Min = cmp.Or(g.Min, policy.Gang.MinCount)
 	if policy.Basic != nil {
 		g.Min = 1
 	}
+
 	for _, t := range constraints.Topology {
 		g.Within, g.Required = append(g.Within, t.Key), true
 	}
+
 	return c.state.SetGang(g)
 }

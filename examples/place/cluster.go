@@ -52,9 +52,11 @@ func (c *cluster) ignoredConstraints(p *scheduler.Pod) []string {
 			l = append(l, "claim "+claim)
 		}
 	}
+
 	if p.Node == "" && p.Profile != "" && p.Profile != scheduler.DefaultSchedulerName {
 		l = append(l, "schedulerName "+p.Profile)
 	}
+
 	return l
 }
 
@@ -66,14 +68,17 @@ func runOnCluster(
 	if err != nil {
 		return exitFailed, err
 	}
+
 	c.warnOfUnusedKinds()
 	if c.rejected > 0 && len(c.nodes)+len(c.pods) == 0 {
 		return exitFailed, nil
 	}
+
 	code, err := command(c, opt, stdout)
 	if c.rejected > 0 {
 		code = exitFailed
 	}
+
 	return code, err
 }
 
@@ -83,6 +88,7 @@ func loadCluster(paths []string, stdin io.Reader, stderr io.Writer) (*cluster, e
 	if err != nil {
 		return nil, err
 	}
+
 	c := &cluster{
 		state:           state,
 		stderr:          stderr,
@@ -92,6 +98,7 @@ func loadCluster(paths []string, stdin io.Reader, stderr io.Writer) (*cluster, e
 		labeledGangs:    map[string]bool{},
 		unused:          map[string]int{},
 	}
+
 	var others, pods []manifests.Object // pods come last, because they refer to the others
 	for obj, err := range manifests.All(stdin, paths...) {
 		switch {
@@ -103,12 +110,15 @@ func loadCluster(paths []string, stdin io.Reader, stderr io.Writer) (*cluster, e
 			others = append(others, obj)
 		}
 	}
+
 	if len(others)+len(pods) == 0 && c.rejected == 0 {
 		return nil, errors.New("there is nothing in the manifests")
 	}
+
 	for _, obj := range append(others, pods...) {
 		c.reportRejection(c.addObject(obj))
 	}
+
 	c.expandWorkloads()
 	return c, c.applyAttachLimits()
 }
@@ -118,6 +128,7 @@ func (c *cluster) addObject(obj manifests.Object) error {
 	if err != nil {
 		return err
 	}
+
 	c.warnOfIgnoredFields(obj.Source+": "+obj.Kind, ignored)
 	switch kind := qualifiedKind(obj); kind {
 	case "Node":

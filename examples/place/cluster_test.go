@@ -22,20 +22,25 @@ func TestEveryObjectIsUsedOrNamed(t *testing.T) {
 	pod := func(name string, cpu int, more string) string {
 		return yamlObject("v1", "Pod", name, yamlPodSpec(cpu, more))
 	}
+
 	app := func(kind, name, more string) string {
 		return yamlObject("apps/v1", kind, name,
 			"spec: {selector: {matchLabels: {a: b}}, template: {metadata: {labels: {a: b}}, "+yamlPodSpec(1, "")+"}, "+
 				more+"}")
 	}
+
 	job := func(name, status string) string {
 		return yamlObject("batch/v1", "Job", name,
 			"spec: {parallelism: 3, completions: 5, template: {"+yamlPodSpec(1, "")+"}}, status: {"+status+"}")
 	}
+
 	class := func(more string) string {
 		return yamlObject("scheduling.k8s.io/v1", "PriorityClass", "high", "value: 9, "+more)
 	}
+
 	const member, labeled = "schedulingGroup: {podGroupName: g}", ", labels: {" + labelPodGroup + ": g}"
 	group := yamlObject("scheduling.k8s.io/v1beta1", "PodGroup", "g", "spec: {schedulingPolicy: {gang: {minCount: 2}}}")
+
 	later := strings.Replace(app("Deployment", "w", ""), "containers:", "later: 1, containers:", 1)
 	running := pod("w-0, labels: {a: b}", 1, "nodeName: n1")
 	for name, c := range map[string]struct {
@@ -81,6 +86,7 @@ func TestEveryObjectIsUsedOrNamed(t *testing.T) {
 				placed = append(placed, strings.TrimPrefix(strings.Fields(line)[0], "default/"))
 			}
 		}
+
 		if status != c.status || strings.Join(placed, " ") != c.placed || !strings.Contains(out+errs, c.says) {
 			t.Errorf("%s: status %d\n%s%s", name, status, out, errs)
 		}
@@ -108,6 +114,7 @@ func TestExplainIsLinearInPods(t *testing.T) {
 		for i := range pods {
 			fmt.Fprintf(&input, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p%040d"}}`, i)
 		}
+
 		return testing.AllocsPerRun(1, func() {
 			status := run(t.Context(), []string{"explain"}, strings.NewReader(input.String()), io.Discard, io.Discard)
 			if status != exitOK {
@@ -115,6 +122,7 @@ func TestExplainIsLinearInPods(t *testing.T) {
 			}
 		})
 	}
+
 	if few, many := allocations(100), allocations(400); many > 5*few {
 		t.Errorf("%.0f allocations for 100 pods, %.0f for 400", few, many)
 	}
@@ -129,6 +137,7 @@ func TestWorkloadIsMatchedAgainstFewPods(t *testing.T) {
 			Labels:    clusterparts.Labels{"all": "", "app": fmt.Sprint(i / 10)},
 		})
 	}
+
 	index := indexActivePods(pods)
 	for text, want := range map[string]int{"all=,app=3": 5, "app=none": 0, "app!=3": 50, "app in (1,2)": 50} {
 		selector, err := clusterparts.ParseSelector(text)

@@ -24,10 +24,12 @@ func (c *cluster) runExplain(opt options, stdout io.Writer) (int, error) {
 	if opt.pod != "" {
 		return c.runExplainPod(opt, stdout)
 	}
+
 	plan := c.state.Plan(nil, scheduler.PlanOptions{})
 	if _, err := c.state.Commit(plan); err != nil {
 		return exitFailed, err
 	}
+
 	code := exitOK
 	var all []podResult
 	for i := range c.pods {
@@ -35,21 +37,26 @@ func (c *cluster) runExplain(opt options, stdout io.Writer) (int, error) {
 		if p.Finished {
 			continue
 		}
+
 		a := podResult{Pod: p.Key(), Node: p.Node, Unread: c.ignoredConstraints(p)}
 		if now, ok := c.state.Pod(p.Ref()); ok && p.Node == "" && now.Node != "" {
 			a.Node, a.Placed = now.Node, true
 			p.Node = now.Node
 		}
+
 		if why, unplaced := plan.Unplaced[p.Ref()]; unplaced {
 			a.Why, code = why.String(), exitPending
 		} else if p.Node == "" && len(p.Gates) > 0 {
 			a.Why, code = "has scheduling gates: "+strings.Join(p.Gates, ", "), exitPending
 		}
+
 		all = append(all, a)
 	}
+
 	if opt.json {
 		return code, printJSONLines(stdout, all)
 	}
+
 	return code, c.printPlacements(stdout, all)
 }
 
@@ -70,11 +77,14 @@ func (c *cluster) printPlacements(stdout io.Writer, all []podResult) error {
 		default:
 			fmt.Fprintf(out, "%s\t-\t%s", a.Pod, a.Why)
 		}
+
 		if len(a.Unread) > 0 {
 			fmt.Fprintf(out, "; ignored: %s", strings.Join(a.Unread, ", "))
 		}
+
 		fmt.Fprintln(out)
 	}
+
 	fmt.Fprintln(out)
 	c.printNodeUsage(out)
 	return out.Flush()
@@ -92,6 +102,7 @@ func (c *cluster) printNodeUsage(out io.Writer) {
 			}
 		}
 	}
+
 	for _, p := range c.pods {
 		if u := used[p.Node]; u != nil && !p.Finished {
 			u[scheduler.ResourcePods]++
@@ -100,6 +111,7 @@ func (c *cluster) printNodeUsage(out io.Writer) {
 			}
 		}
 	}
+
 	slices.Sort(names)
 	fmt.Fprintf(out, "NODE\t%s\n", strings.ToUpper(strings.Join(names, "\t")))
 	for _, n := range c.nodes {

@@ -28,6 +28,7 @@ func (c *cluster) runExplainPod(opt options, stdout io.Writer) (int, error) {
 	if !ok {
 		return exitUsage, fmt.Errorf("%q is not a pod in the manifests", opt.pod)
 	}
+
 	e := podExplanation{podResult: podResult{Pod: opt.pod, Node: p.Node, Unread: c.ignoredConstraints(&p)}}
 	code := exitOK
 	switch {
@@ -43,9 +44,11 @@ func (c *cluster) runExplainPod(opt options, stdout io.Writer) (int, error) {
 			code = exitPending
 		}
 	}
+
 	if opt.json {
 		return code, json.NewEncoder(stdout).Encode(e)
 	}
+
 	return code, e.printVerdicts(stdout)
 }
 
@@ -59,6 +62,7 @@ func (c *cluster) judgeNodes(ref scheduler.PodRef, e *podExplanation) error {
 	if _, err := c.state.Commit(plan); err != nil {
 		return err
 	}
+
 	anyFeasible := false
 	for _, n := range c.nodes {
 		v := nodeVerdict{Node: n.Name}
@@ -67,9 +71,11 @@ func (c *cluster) judgeNodes(ref scheduler.PodRef, e *podExplanation) error {
 		}
 		e.Nodes, anyFeasible = append(e.Nodes, v), anyFeasible || len(v.Refused) == 0
 	}
+
 	if !e.Placed && (anyFeasible || len(c.nodes) == 0) { // the verdicts do not show a quota or a gang
 		e.Why = "stays pending: " + plan.Unplaced[ref].String()
 	}
+
 	return nil
 }
 
@@ -97,13 +103,16 @@ func (e *podExplanation) printVerdicts(w io.Writer) error {
 			fmt.Fprintf(out, "%s\t%s\n", v.Node, why)
 		}
 	}
+
 	if e.Why != "" {
 		fmt.Fprintln(out, e.Pod, e.Why)
 	} else if e.Node != "" && !e.Placed {
 		fmt.Fprintln(out, e.Pod, "is on", e.Node)
 	}
+
 	if len(e.Unread) > 0 {
 		fmt.Fprintln(out, "ignored:", strings.Join(e.Unread, ", "))
 	}
+
 	return out.Flush()
 }

@@ -32,9 +32,11 @@ func (v feasibility) String() string {
 	default:
 		text += cmp.Or(v.Waits, v.Why, "stays pending")
 	}
+
 	if len(v.Unread) > 0 {
 		text += "; ignored: " + strings.Join(v.Unread, ", ")
 	}
+
 	return text
 }
 
@@ -74,14 +76,17 @@ func (c *cluster) runFeasible(opt options, stdout io.Writer) (int, error) {
 		if p.Node != "" || p.Finished {
 			continue
 		}
+
 		v := c.checkFeasibility(p)
 		if v.Goes == "" && v.Waits == "" {
 			code = exitPending
 		}
+
 		if err := printResult(stdout, v, opt.json); err != nil {
 			return exitFailed, err
 		}
 	}
+
 	return code, nil
 }
 
@@ -95,6 +100,7 @@ func (c *cluster) checkFeasibility(p *scheduler.Pod) feasibility {
 			v.Refused[n.Name] = refusal{plugins[against[0].Filter], against[0].Refusal.String()}
 		}
 	}
+
 	plan := c.state.Plan([]scheduler.PodRef{p.Ref()}, scheduler.PlanOptions{Preempt: scheduler.PreemptLower})
 	isOwn := func(b scheduler.Placement) bool { return b.Pod == p.Ref() } // the plan covers its whole gang
 	switch i := slices.IndexFunc(plan.Bind, isOwn); {
@@ -107,11 +113,13 @@ func (c *cluster) checkFeasibility(p *scheduler.Pod) feasibility {
 	case len(v.Feasible) > 0:
 		v.Why = plan.Unplaced[p.Ref()].String()
 	}
+
 	if i := slices.IndexFunc(plan.Nominate, isOwn); i >= 0 {
 		v.Preempts = &preemption{Node: plan.Nominate[i].Node, Victims: []string{}}
 		for _, e := range plan.Evict {
 			v.Preempts.Victims = append(v.Preempts.Victims, e.Pod.String())
 		}
 	}
+
 	return v
 }

@@ -40,6 +40,7 @@ func TestAsKube(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close() //nolint:errcheck // it was read only
+
 	var in io.Reader = f
 	if name == "" {
 		in, err = gzip.NewReader(f)
@@ -47,6 +48,7 @@ func TestAsKube(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	clusters, nodes, preempts, wrong := 0, 0, 0, 0
 	// Below scale 1, compare a random sample of the recorded cases.
 	const recorded = 2000
@@ -54,6 +56,7 @@ func TestAsKube(t *testing.T) {
 	for seed := range scale.Seeds(t, recorded) {
 		sample[seed%recorded] = true
 	}
+
 	lines := bufio.NewReader(in)
 	for index := uint64(0); ; index++ {
 		line, err := lines.ReadBytes('\n')
@@ -63,6 +66,7 @@ func TestAsKube(t *testing.T) {
 		if err == nil && name == "" && !sample[index] {
 			continue
 		}
+
 		var k kubeCase
 		if err == nil {
 			err = json.Unmarshal(line, &k)
@@ -70,6 +74,7 @@ func TestAsKube(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		clusters++
 		fail := func(format string, args ...any) {
 			wrong++
@@ -77,20 +82,25 @@ func TestAsKube(t *testing.T) {
 				t.Errorf("seed %d: "+format, append([]any{k.Seed}, args...)...)
 			}
 		}
+
 		var errs bytes.Buffer
 		list := slices.Concat([]byte(`{"apiVersion":"v1","kind":"List","items":`), k.Objects, []byte("}"))
+
 		c, err := loadCluster(nil, bytes.NewReader(list), &errs)
 		if err != nil || errs.Len() > 0 {
 			fail("%v %s", err, &errs)
 			continue
 		}
+
 		for _, want := range k.Verdicts {
 			i := slices.IndexFunc(c.pods, func(p scheduler.Pod) bool { return p.Key() == want.Pod })
 			p := &c.pods[i]
+
 			got := c.checkFeasibility(p)
 			if len(got.Unread) > 0 {
 				fail("%s: not looked at: %v", want.Pod, got.Unread)
 			}
+
 			for _, n := range c.nodes {
 				nodes++
 				if slices.ContainsFunc(c.pods, func(o scheduler.Pod) bool {
@@ -103,9 +113,11 @@ func TestAsKube(t *testing.T) {
 						want.Pod, n.Name, got.Refused[n.Name], want.Refused[n.Name])
 				}
 			}
+
 			if got.Preempts == nil {
 				got.Preempts = &preemption{}
 			}
+
 			slices.Sort(got.Preempts.Victims)
 			// Terminating pods need no eviction, but kube-scheduler lists and counts them as victims. It also waits for
 			// those on the nominated node, whether or not that frees enough.
@@ -116,6 +128,7 @@ func TestAsKube(t *testing.T) {
 			}) || hasEmptySelector(p.Spread) {
 				continue
 			}
+
 			if got.Preempts.Node != want.Preempts || !slices.Equal(got.Preempts.Victims, want.Victims[want.Preempts]) {
 				fail("%s preempts %v, at kube-scheduler on %q of %v",
 					want.Pod, *got.Preempts, want.Preempts, want.Victims)
@@ -125,10 +138,12 @@ func TestAsKube(t *testing.T) {
 			}
 		}
 	}
+
 	minPreempts := 200
 	if clusters < recorded {
 		minPreempts = clusters / 50 // a sample varies
 	}
+
 	t.Logf("%d clusters, %d answers of nodes, %d preemptions; %d differ", clusters, nodes, preempts, wrong)
 	if clusters < len(sample) || preempts < minPreempts {
 		t.Error("too few cases were compared")

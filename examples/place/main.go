@@ -75,9 +75,11 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 		}
 		return exitOK
 	}
+
 	var opt options
 	f := flag.NewFlagSet("place "+args[0], flag.ContinueOnError)
 	f.SetOutput(stderr)
+
 	var cmd func() (int, error)
 	switch args[0] {
 	case "explain":
@@ -105,6 +107,7 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 			"stop when the requests reach this `multiple` of the capacity; pods repeat if the trace has too few")
 		f.BoolVar(&opt.clock, "clock", false,
 			"let pods come and go at the trace's times, and wait where there is no room")
+
 		cmd = func() (int, error) {
 			opt.policies = strings.Split(*policy, ",")
 			return runReplay(ctx, opt, stdout, stderr)
@@ -113,10 +116,12 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 		fmt.Fprintf(stderr, "place: no command %q\n%s", args[0], usage)
 		return exitUsage
 	}
+
 	f.Usage = func() {
 		fmt.Fprintf(f.Output(), "usage: place %s [flags] [argument…]\n\n", args[0])
 		f.PrintDefaults()
 	}
+
 	switch err := cli.Parse(f, args[1:]); {
 	case errors.Is(err, flag.ErrHelp):
 		return exitOK
@@ -124,6 +129,7 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 		fmt.Fprintf(stderr, "place %s: %v\n", args[0], err)
 		return exitUsage
 	}
+
 	opt.paths = f.Args()
 	code, err := cmd()
 	if err != nil {
@@ -132,5 +138,6 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 			return exitFailed
 		}
 	}
+
 	return code
 }

@@ -53,6 +53,7 @@ func TestExplain(t *testing.T) {
 		!slices.Equal(normalizedLines(out), want) || errs != "" {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
+
 	status, out, _ := runPlace(t, "", "explain", "-json", "testdata/shop.yaml")
 	placed := map[string]string{}
 	for l := range strings.Lines(out) {
@@ -64,6 +65,7 @@ func TestExplain(t *testing.T) {
 			placed[a.Pod] = a.Node
 		}
 	}
+
 	if status != exitPending || len(placed) != 2 || placed["shop/web-0"] != "n2" || placed["shop/db-0"] != "n3" ||
 		strings.Count(out, "\n") != 5 {
 		t.Errorf("-json: status %d, %s", status, out)
@@ -106,11 +108,13 @@ func TestFeasible(t *testing.T) {
 {"apiVersion":"v1","kind":"Pod","metadata":{"namespace":"shop","name":"small"},"spec":{"containers":[{"name":"a","resources":{"requests":{"cpu":"1"}}}]}},
 {"apiVersion":"v1","kind":"Pod","metadata":{"namespace":"shop","name":"large"},"spec":{"priority":5,"containers":[{"name":"a","resources":{"requests":{"cpu":"2"}}}]}},
 {"apiVersion":"v1","kind":"Pod","metadata":{"namespace":"shop","name":"gated"},"spec":{"schedulingGates":[{"name":"x/y"}],"containers":[{"name":"a"}]}}]}`
+
 	want := []string{
 		`{"pod":"shop/small","feasible":["n2"],"refused":{"n1":{"plugin":"NodeResourcesFit","why":"too little cpu"},"n3":{"plugin":"NodeUnschedulable","why":"cordoned"}},"goes":"n2"}`,
 		`{"pod":"shop/large","feasible":[],"refused":{"n1":{"plugin":"NodeResourcesFit","why":"too little cpu"},"n2":{"plugin":"NodeResourcesFit","why":"too little cpu"},"n3":{"plugin":"NodeUnschedulable","why":"cordoned"}},"preempts":{"node":"n2","victims":["shop/other"]}}`,
 		`{"pod":"shop/gated","feasible":["n1","n2"],"refused":{"n3":{"plugin":"NodeUnschedulable","why":"cordoned"}},"waits":"scheduling gates"}`,
 	}
+
 	status, out, errs := runPlace(t, cluster, "feasible")
 	if status != exitPending || errs != "" || !slices.Equal(strings.Split(strings.TrimSpace(out), "\n"), want) {
 		t.Errorf("status %d, %s%s", status, out, errs)
@@ -123,11 +127,13 @@ func TestReplay(t *testing.T) {
 		"BestFit,Packing",
 	}
 	status, out, errs := runPlace(t, "", trace...)
+
 	lines := normalizedLines(out)
 	if status != exitOK || errs != "" || len(lines) != 4 || lines[0] != "3 nodes with 12 nvidia.com/gpu, 51 pods" ||
 		lines[1] != "percent given when asked for 80 90 100 110 120 130 a run" {
 		t.Fatalf("status %d, %s%s", status, out, errs)
 	}
+
 	for i, name := range []string{"BestFit", "Packing"} {
 		fields := strings.Fields(lines[2+i])
 		before := 0.0
@@ -138,27 +144,33 @@ func TestReplay(t *testing.T) {
 			}
 			before = g
 		}
+
 		if fields[0] != name {
 			t.Errorf("%q, want %s", lines[2+i], name)
 		}
 	}
+
 	last := func(out string) string { // without the times
 		return regexp.MustCompile(`[\d.]+m?s|\s+`).ReplaceAllString(out, " ")
 	}
+
 	if _, again, _ := runPlace(t, "", trace...); last(again) != last(out) {
 		t.Errorf("the same seeds gave\n%s, then\n%s", out, again)
 	}
 	if _, other, _ := runPlace(t, "", append(trace, "-seed", "7")...); last(other) == last(out) {
 		t.Error("seed 7 gave the same")
 	}
+
 	picture := filepath.Join(t.TempDir(), "p.svg")
 	if status, _, errs := runPlace(t, "", append(trace, "-plot", picture)...); status != exitOK || errs != "" {
 		t.Errorf("-plot: %d, %s", status, errs)
 	}
+
 	svg, err := os.ReadFile(picture)
 	if err != nil || xml.Unmarshal(svg, new(struct{})) != nil || !strings.Contains(string(svg), "Packing") {
 		t.Errorf("-plot: %v, %s", err, svg)
 	}
+
 	if status, _, _ := runPlace(t, "", append(trace, "-policy", "Random")...); status != exitFailed {
 		t.Errorf("an unknown policy: status %d", status)
 	}
@@ -177,9 +189,11 @@ c,1000,1,1,500,V1|V2,,,115,,
 d,1000,1,1,500,V2,,,116,,
 e,1000,1,2,1000,,,,117,500,
 `)
+
 	if err := z.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, text := range map[string]string{
 		nodes: "sn,cpu_milli,memory_mib,gpu,model\nn1,8000,1000,1,V1\n",
 		pods:  packed.String(),
@@ -188,6 +202,7 @@ e,1000,1,2,1000,,,,117,500,
 			t.Fatal(err)
 		}
 	}
+
 	// b waits for a, 90 s, and then runs 30 s; c waits for b, 115 s; d finds no such model, e no such node.
 	const want = "at most 100.0 % of nvidia.com/gpu held at once; 2 pods waited, half of them more than 1m55s, one 1m55s; 2 never found room"
 	status, out, errs := runPlace(t, "", "replay", "-clock", "-nodes", nodes, "-pods", pods)
@@ -202,16 +217,19 @@ func TestReplayTraces(t *testing.T) {
 	if dir == "" {
 		t.Skip("CLUSTERPARTS_TRACES names no folder with them")
 	}
+
 	// Published figures at 130 % demand.
 	fgd := map[string]float64{"default": 95.39, "gpushare40": 94.15, "multigpu20": 95.65}
 	for list, least := range fgd {
 		status, out, errs := runPlace(t, "", "replay", "-seeds", "2", "-nodes", filepath.Join(dir,
 			"openb_node_list_gpu_node.csv.gz"), "-pods", filepath.Join(dir, "openb_pod_list_"+list+".csv.gz"))
 		t.Log(out)
+
 		lines := normalizedLines(out)
 		if status != exitOK || len(lines) < 4 {
 			t.Fatalf("%s: status %d, %s%s", list, status, out, errs)
 		}
+
 		if g, err := strconv.ParseFloat(strings.Fields(lines[2])[6], 64); err != nil || g < least+0.1 {
 			t.Errorf("%s: %v %% given", list, g)
 		}
@@ -248,11 +266,13 @@ func TestCommandLine(t *testing.T) {
 func TestInvalidInput(t *testing.T) {
 	const halfBad = "apiVersion: v1\nkind: Pod\nmetadata: {name: bad, namespace: shop}\nspec: {continers: []}\n---\napiVersion: v1\nkind: Node\nmetadata: {name: n1}\n" +
 		"---\napiVersion: v1\nkind: Pod\nmetadata: {name: good, namespace: shop}\nspec: {containers: [{name: c, image: c}]}\n"
+
 	status, out, errs := runPlace(t, halfBad, "explain")
 	if status != exitFailed || !strings.Contains(out, "shop/good") || !strings.Contains(errs, "stdin:1: ") ||
 		!strings.Contains(errs, "continers") {
 		t.Errorf("a bad object beside good ones: status %d, %q, %q", status, out, errs)
 	}
+
 	dir := t.TempDir()
 	file := func(name, text string) string {
 		name = filepath.Join(dir, name)
@@ -261,6 +281,7 @@ func TestInvalidInput(t *testing.T) {
 		}
 		return name
 	}
+
 	empty, bad, none := file("empty", ""), file("bad", "sn,cpu_milli\na,1\nb,x\n"), file("none", "sn,cpu_milli\nn,0\n")
 	idle, one := file("idle", "name\np\n"), file("one", "sn,cpu_milli\nn,1\n")
 	for _, c := range []struct {
@@ -286,6 +307,7 @@ func TestInvalidInput(t *testing.T) {
 			t.Errorf("place %s: status %d, %q; want %d, %q", c.args, status, errs, c.status, c.says)
 		}
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, clock := range []string{"-clock=false", "-clock"} {

@@ -28,6 +28,7 @@ func parseWholeNumber(cell string, separator rune) (int64, error) {
 	if n, err := strconv.ParseUint(cell, 10, numberBits); err == nil {
 		return int64(n), nil
 	}
+
 	plain := ""
 	switch groups := groupedNumber.FindStringSubmatch(cell); {
 	case cell == "":
@@ -39,6 +40,7 @@ func parseWholeNumber(cell string, separator rune) (int64, error) {
 	case decimalNumber.MatchString(cell):
 		plain = strings.Replace(cell, ",", ".", 1)
 	}
+
 	n, err := strconv.ParseFloat(plain, 64)
 	if err != nil || n >= 1<<numberBits {
 		return 0, fmt.Errorf("%q is not a number from 0 to 2^%d", cell, numberBits)
@@ -46,5 +48,6 @@ func parseWholeNumber(cell string, separator rune) (int64, error) {
 	if n != math.Trunc(n) {
 		return 0, fmt.Errorf("%q is not a whole number", cell)
 	}
+
 	return int64(n), nil
 }

@@ -27,24 +27,30 @@ func runReplay(ctx context.Context, opt options, stdout, stderr io.Writer) (int,
 	if opt.clock && opt.plot != "" {
 		return exitUsage, errors.New("-plot does not work with -clock")
 	}
+
 	tr, err := readTrace(opt)
 	if err != nil {
 		return exitFailed, err
 	}
+
 	for _, note := range tr.notes {
 		fmt.Fprintln(stderr, "place replay:", note)
 	}
+
 	if !opt.json {
 		fmt.Fprintf(stdout, "%d nodes with %s %s, %d pods\n",
 			len(tr.nodes), scheduler.FormatQuantity("cpu", tr.total), tr.resource, len(tr.pods))
 	}
+
 	report := tr.reportCurves
 	if opt.clock {
 		report = tr.reportTimelines
 	}
+
 	if err := report(ctx, opt, stdout); err != nil {
 		return exitFailed, err
 	}
+
 	return exitOK, nil
 }
 
@@ -57,10 +63,12 @@ func (tr *trace) reportTimelines(ctx context.Context, opt options, stdout io.Wri
 		if len(opt.policies) > 1 && !opt.json {
 			fmt.Fprint(stdout, policy, ": ")
 		}
+
 		if err := printResult(stdout, result, opt.json); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -80,8 +88,10 @@ func (tr *trace) reportCurves(ctx context.Context, opt options, stdout io.Writer
 				l.allocated[i] += 100 * float64(g) / float64(tr.total) / float64(opt.seeds)
 			}
 		}
+
 		lines, results = append(lines, l), append(results, curveResult{tr.describeRun(policy, l.took), l.allocated})
 	}
+
 	known := publishedCurves(opt.pods)
 	if opt.plot != "" {
 		err := os.WriteFile(opt.plot, plotCurves(tr.resource, lines, known), 0o644)
@@ -89,9 +99,11 @@ func (tr *trace) reportCurves(ctx context.Context, opt options, stdout io.Writer
 			return err
 		}
 	}
+
 	if opt.json {
 		return printJSONLines(stdout, results)
 	}
+
 	return printCurves(stdout, lines, known)
 }
 
@@ -101,11 +113,13 @@ func (tr *trace) newEmptyCluster(objective scheduler.Objective) (*scheduler.Stat
 	if err != nil {
 		return nil, err
 	}
+
 	for _, n := range tr.nodes {
 		if err := state.SetNode(n); err != nil {
 			return nil, err
 		}
 	}
+
 	return state, nil
 }
 
@@ -119,12 +133,14 @@ func (tr *trace) arrivalOrder(seed uint64, asked float64) ([]*tracePod, error) {
 		all = append(all, &tr.pods[i])
 		sum += tr.requestedMilli(&tr.pods[i].Pod)
 	}
+
 	if sum == 0 {
 		return nil, fmt.Errorf("no pod asks for %s", tr.resource)
 	}
 	if seed != 0 {
 		random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	}
+
 	for sum > enough {
 		i := len(all) - 1
 		if seed != 0 {
@@ -133,6 +149,7 @@ func (tr *trace) arrivalOrder(seed uint64, asked float64) ([]*tracePod, error) {
 		sum -= tr.requestedMilli(&all[i].Pod)
 		all = slices.Delete(all, i, i+1)
 	}
+
 	for i := 0; ; i++ {
 		t := &tr.pods[i%len(tr.pods)]
 		if seed != 0 {
@@ -155,30 +172,37 @@ func (tr *trace) fillCluster(
 	if err != nil {
 		return nil, err
 	}
+
 	pods, err := tr.arrivalOrder(seed, part)
 	if err != nil {
 		return nil, err
 	}
+
 	allocated := make([]int64, int(100*part)+1)
 	asked, sum, mark := int64(0), int64(0), 0
 	for i, t := range pods {
 		p := t.Pod
 		p.Name += "-" + strconv.Itoa(i)
+
 		ok, err := placeOrDiscard(state, p)
 		if err = cmp.Or(ctx.Err(), err); err != nil {
 			return nil, err
 		}
+
 		asked += tr.requestedMilli(&p)
 		for ; mark < len(allocated) && asked*100 > int64(mark)*tr.total; mark++ {
 			allocated[mark] = sum
 		}
+
 		if ok {
 			sum += tr.requestedMilli(&p)
 		}
 	}
+
 	for ; mark < len(allocated); mark++ {
 		allocated[mark] = sum
 	}
+
 	return allocated, nil
 }
 
@@ -202,15 +226,18 @@ func (tr *trace) replayTimeline(ctx context.Context, policy string) (*timelineRe
 	if err != nil {
 		return nil, err
 	}
+
 	queue, err := scheduler.NewQueue(scheduler.QueueConfig{})
 	if err != nil {
 		return nil, err
 	}
+
 	slices.SortStableFunc(tr.pods, func(a, b tracePod) int { return a.created.Compare(b.created) })
 	byRef := make(map[scheduler.PodRef]*tracePod, len(tr.pods))
 	var ends endHeap
 	var waits []time.Duration
 	var held, most int64
+
 	begin, tries, next := time.Now(), 0, 0
 	var last time.Time
 	for ctx.Err() == nil {
@@ -221,18 +248,22 @@ func (tr *trace) replayTimeline(ctx context.Context, policy string) (*timelineRe
 				now = t
 			}
 		}
+
 		if next < len(tr.pods) {
 			sooner(tr.pods[next].created)
 		}
 		if len(ends) > 0 {
 			sooner(ends[0].at)
 		}
+
 		if t, ok := queue.NextWake(last); ok {
 			sooner(t)
 		}
+
 		if now.IsZero() {
 			break
 		}
+
 		last = now
 		for len(ends) > 0 && !ends[0].at.After(now) {
 			t := heap.Pop(&ends).(podEnd).task
@@ -241,6 +272,7 @@ func (tr *trace) replayTimeline(ctx context.Context, policy string) (*timelineRe
 				return nil, err
 			}
 		}
+
 		for ; next < len(tr.pods) && !tr.pods[next].created.After(now); next++ {
 			t := &tr.pods[next]
 			byRef[t.Ref()] = t
@@ -249,6 +281,7 @@ func (tr *trace) replayTimeline(ctx context.Context, policy string) (*timelineRe
 			}
 			queue.Add(t.Ref(), t.Priority, false)
 		}
+
 		queue.Event(state.Changed())
 		for ref, ok := queue.Next(now); ok; ref, ok = queue.Next(now) {
 			tries++
@@ -257,9 +290,11 @@ func (tr *trace) replayTimeline(ctx context.Context, policy string) (*timelineRe
 				queue.Failed(ref, plan.Unplaced[ref], now)
 				continue
 			}
+
 			if _, err := state.Commit(plan); err != nil {
 				return nil, err
 			}
+
 			queue.Done(ref)
 			t := byRef[ref]
 			held += tr.requestedMilli(&t.Pod)
@@ -267,17 +302,20 @@ func (tr *trace) replayTimeline(ctx context.Context, policy string) (*timelineRe
 			if wait := now.Sub(t.created); wait > 0 {
 				waits = append(waits, wait)
 			}
+
 			if t.duration > 0 {
 				heap.Push(&ends, podEnd{now.Add(t.duration), t})
 			}
 		}
 	}
+
 	slices.Sort(waits)
 	r := &timelineResult{replayRun: tr.describeRun(policy, time.Since(begin)),
 		PeakPercent: 100 * float64(most) / float64(tr.total), Waited: len(waits), Unplaced: queue.Len(), Tries: tries}
 	if len(waits) > 0 {
 		r.MedianWait, r.LongestWait = waits[len(waits)/2].Seconds(), waits[len(waits)-1].Seconds()
 	}
+
 	return r, ctx.Err()
 }
 

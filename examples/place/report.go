@@ -76,19 +76,24 @@ func publishedCurves(pods string) (lines []allocationCurve) {
 	if err != nil {
 		panic(err) // the file is embedded
 	}
+
 	for _, r := range rows[1:] {
 		if r[0] != list {
 			continue
 		}
+
 		l := allocationCurve{name: r[1] + " (published)", allocated: make([]float64, 131)}
 		for i := range l.allocated {
 			l.allocated[i] = math.NaN()
 		}
+
 		for i, v := range r[3:] {
 			l.allocated[80+10*i], _ = strconv.ParseFloat(v, 64)
 		}
+
 		lines = append(lines, l)
 	}
+
 	return lines
 }
 
@@ -97,9 +102,11 @@ func printCurves(w io.Writer, lines, known []allocationCurve) error {
 	out := tabwriter.NewWriter(w, 0, 8, 2, ' ', tabwriter.AlignRight)
 	last := len(lines[0].allocated) - 1
 	fmt.Fprint(out, "percent given when asked for\t")
+
 	for p := min(80, last/10*10); p <= last; p += 10 {
 		fmt.Fprintf(out, "%d\t", p)
 	}
+
 	fmt.Fprintln(out, "a run\t")
 	for i, l := range append(lines[:len(lines):len(lines)], known...) {
 		fmt.Fprintf(out, "%s\t", l.name)
@@ -109,11 +116,14 @@ func printCurves(w io.Writer, lines, known []allocationCurve) error {
 			}
 			fmt.Fprint(out, "\t")
 		}
+
 		if i < len(lines) {
 			fmt.Fprint(out, l.took.Round(time.Millisecond))
 		}
+
 		fmt.Fprintln(out, "\t")
 	}
+
 	return out.Flush()
 }
 
@@ -121,6 +131,7 @@ func printCurves(w io.Writer, lines, known []allocationCurve) error {
 func plotCurves(of string, lines, known []allocationCurve) []byte {
 	const width, height, left, top = 720, 420, 60, 30
 	last := float64(len(lines[0].allocated) - 1)
+
 	low := 100.0
 	for _, l := range append(lines[:len(lines):len(lines)], known...) {
 		for p := 80; p < len(l.allocated); p++ {
@@ -129,6 +140,7 @@ func plotCurves(of string, lines, known []allocationCurve) []byte {
 			}
 		}
 	}
+
 	low = min(low, 80)
 	from := min(low, last)
 	x := func(p float64) float64 { return left + (p-from)/max(last-from, 1)*(width-left-20) }
@@ -140,17 +152,21 @@ func plotCurves(of string, lines, known []allocationCurve) []byte {
 		width, height,
 	)
 	fmt.Fprintf(&b, `<rect width="%d" height="%d" fill="white"/>`+"\n", width, height)
+
 	for g := math.Ceil(low/5) * 5; g <= 100; g += 5 {
 		fmt.Fprintf(&b, `<path d="M%d %.1fH%d" stroke="#ddd"/><text x="%d" y="%.1f" text-anchor="end">%.0f</text>`+"\n",
 			left, y(g), width-20, left-6, y(g)+4, g)
 	}
+
 	for p := math.Ceil(from/10) * 10; p <= last; p += 10 {
 		fmt.Fprintf(&b, `<text x="%.1f" y="%d" text-anchor="middle">%.0f</text>`+"\n", x(p), height-32, p)
 	}
+
 	fmt.Fprintf(
 		&b, `<text x="%d" y="%d" text-anchor="middle">%% of %s asked for</text><text x="%d" y="%d">%% given</text>`+
 			"\n", width/2, height-12, html.EscapeString(of), left, top-12,
 	)
+
 	for i, l := range lines {
 		fmt.Fprintf(&b, `<path fill="none" stroke-width="2" stroke="%s" d="`, colours[i%len(colours)])
 		for p, g := range l.allocated {
@@ -162,6 +178,7 @@ func plotCurves(of string, lines, known []allocationCurve) []byte {
 		fmt.Fprintf(&b, `"/><text x="%d" y="%d" fill="%s">%s</text>`+"\n", width-200, height-70-16*i,
 			colours[i%len(colours)], html.EscapeString(l.name))
 	}
+
 	for i, l := range known {
 		for p, g := range l.allocated {
 			if !math.IsNaN(g) && float64(p) <= last {
@@ -172,6 +189,7 @@ func plotCurves(of string, lines, known []allocationCurve) []byte {
 		fmt.Fprintf(&b, `<text x="%d" y="%d" fill="%s">● %s</text>`+"\n", left+20, height-70-16*i,
 			colours[(i+2)%len(colours)], html.EscapeString(l.name))
 	}
+
 	b.WriteString("</svg>\n")
 	return b.Bytes()
 }

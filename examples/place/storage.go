@@ -76,11 +76,13 @@ func (c *cluster) addVolume(k persistentVolume) error {
 	for _, t := range k.Spec.NodeAffinity.Required.NodeSelectorTerms {
 		v.Nodes = append(v.Nodes, scheduler.NodeTerm{Labels: t.MatchExpressions, Names: t.MatchFields})
 	}
+
 	v.Zones = maps.Clone(k.Metadata.Labels)
 	maps.DeleteFunc(v.Zones, func(key, _ string) bool { return !slices.Contains(zoneLabels, key) })
 	if r := k.Spec.ClaimRef; r != nil {
 		v.Claim = r.namespacedName()
 	}
+
 	return c.state.SetVolume(v)
 }
 
@@ -89,6 +91,7 @@ func (c *cluster) addClaim(k persistentVolumeClaim) error {
 	if k.Spec.Selector != nil && k.Spec.VolumeName == "" {
 		c.warnOfIgnoredFields("PersistentVolumeClaim "+k.Metadata.namespacedName(), []string{"spec.selector"})
 	}
+
 	return c.state.SetClaim(scheduler.Claim{
 		Namespace: k.Metadata.namespaceOrDefault(),
 		Name:      k.Metadata.Name,
@@ -104,6 +107,7 @@ func (c *cluster) addStorageClass(k storageClass) error {
 	if k.Provisioner != "kubernetes.io/no-provisioner" {
 		sc.Driver = k.Provisioner
 	}
+
 	for _, t := range k.AllowedTopologies {
 		var term scheduler.NodeTerm
 		for _, r := range t.MatchLabelExpressions {
@@ -115,6 +119,7 @@ func (c *cluster) addStorageClass(k storageClass) error {
 		}
 		sc.Nodes = append(sc.Nodes, term)
 	}
+
 	return c.state.SetStorageClass(sc)
 }
 
@@ -140,10 +145,12 @@ func (c *cluster) applyAttachLimits() error {
 		if n.Allocatable == nil {
 			n.Allocatable = scheduler.Resources{}
 		}
+
 		maps.Copy(n.Allocatable, c.attachLimits[n.Name])
 		if err := c.state.SetNode(*n); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -77,6 +77,7 @@ func unpackText(data []byte) ([]byte, error) {
 			return nil, err
 		}
 	}
+
 	return cli.DecodeText(data)
 }
 
@@ -94,9 +95,11 @@ func parseTable(path string, text []byte, schema tableSchema) (*table, error) {
 		t.readRows(body)
 		t.dropTotalRow()
 	}
+
 	if len(t.rows) == 0 {
 		t.failAt(t.headerLine, "no rows below the header")
 	}
+
 	return t, t.err
 }
 
@@ -140,11 +143,13 @@ func (t *table) findHeader(text []byte) (body []byte) {
 					known++
 				}
 			}
+
 			if known > most {
 				most, t.header, t.headerLine, t.separator, body = known, names, number, separator, text
 			}
 		}
 	}
+
 	return body
 }
 
@@ -161,12 +166,15 @@ func (t *table) readRows(body []byte) {
 		if syntax, ok := errors.AsType[*csv.ParseError](err); ok {
 			t.failAt(t.headerLine+syntax.StartLine, "%v", syntax.Err)
 		}
+
 		if err != nil {
 			return
 		}
+
 		for i := range cells {
 			cells[i] = strings.TrimSpace(cells[i])
 		}
+
 		if content := strings.Join(cells, ""); content != "" && content != "```" {
 			line, _ := in.FieldPos(0)
 			t.rows = append(t.rows, tableRow{t, t.headerLine + line, cells})
@@ -180,6 +188,7 @@ func (t *table) dropTotalRow() {
 	if len(t.rows) < 2 {
 		return
 	}
+
 	above, last := t.rows[:len(t.rows)-1], t.rows[len(t.rows)-1]
 	switch sums := last.isSumOf(above); {
 	case last.hasTotalLabel() || sums && last.textCell(t.key) == "":
@@ -205,10 +214,12 @@ func (r tableRow) isSumOf(rows []tableRow) bool {
 				break
 			}
 		}
+
 		if rest != 0 {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -223,6 +234,7 @@ func (r tableRow) checkedKey() string {
 	case key == "":
 		r.failAt(r.line, "%s is empty: every row below the header needs a name", r.key)
 	}
+
 	return key
 }
 

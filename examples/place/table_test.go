@@ -28,6 +28,7 @@ func TestSpreadsheetTablesReadLikeCleanOnes(t *testing.T) {
 	if err != nil || want.total != 10_000 {
 		t.Fatal(want, err)
 	}
+
 	wide, _ := binary.Append(nil, binary.LittleEndian,
 		utf16.Encode([]rune("\ufeff"+editedNodes(",", "\t", "\n", "\r\n"))))
 	for name, text := range map[string]string{

@@ -53,9 +53,11 @@ func readTrace(opt options) (*trace, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := tr.addNodes(nodes); err != nil {
 		return nil, err
 	}
+
 	pods, err := readTable(opt.pods, podSchema)
 	if err != nil {
 		return nil, err
@@ -63,10 +65,12 @@ func readTrace(opt options) (*trace, error) {
 	if opt.clock {
 		pods.noteMissingColumns("creation_time", "deletion_time")
 	}
+
 	names := objectNames{}
 	for _, r := range pods.rows {
 		tr.pods = append(tr.pods, tr.podOfRow(r, names.assignName(r.checkedKey(), r.line)))
 	}
+
 	tr.notes = append(nodes.notes, pods.notes...)
 	return tr, pods.err
 }
@@ -76,6 +80,7 @@ func (tr *trace) addNodes(t *table) error {
 	if !t.hasColumn("gpu") && !t.hasColumn("cpu_milli") {
 		t.failAt(t.headerLine, "no column gpu or cpu_milli among %q", t.header)
 	}
+
 	names, lines := objectNames{}, map[string]int{}
 	var cpus, gpus int64
 	for _, r := range t.rows {
@@ -83,19 +88,23 @@ func (tr *trace) addNodes(t *table) error {
 		if line, repeated := lines[key]; repeated {
 			t.failAt(r.line, "sn %q is also on line %d", key, line)
 		}
+
 		lines[key] = r.line
 		has := scheduler.Resources{
 			"cpu":    r.numberCell("cpu_milli"),
 			"memory": r.numberCell("memory_mib") << 20,
 			gpu:      r.numberCell("gpu"),
 		}
+
 		tr.nodes = append(tr.nodes, scheduler.Node{
 			Name:        names.assignName(key, r.line),
 			Labels:      clusterparts.Labels{},
 			Allocatable: has,
 		})
+
 		tr.models, cpus, gpus = append(tr.models, r.textCell("model")), cpus+has["cpu"], gpus+has[gpu]
 	}
+
 	tr.resource, tr.total = gpu, 1000*gpus
 	if gpus == 0 {
 		tr.resource, tr.total = "cpu", cpus
@@ -103,6 +112,7 @@ func (tr *trace) addNodes(t *table) error {
 	if tr.total == 0 {
 		t.failAt(t.headerLine, "the nodes have neither gpu nor cpu: all amounts are 0")
 	}
+
 	return t.err
 }
 
@@ -116,14 +126,17 @@ func (tr *trace) podOfRow(r tableRow, name string) tracePod {
 	} else {
 		p.Requests[gpu] = n
 	}
+
 	if spec := r.textCell("gpu_spec"); spec != "" && n > 0 {
 		p.NodeSelector = clusterparts.Labels{tr.labelNodesOfModels(r, spec): ""}
 	}
+
 	created := r.numberCell("creation_time")
 	p.created = time.Unix(created, 0)
 	if start, end := cmp.Or(r.eventTime("scheduled_time"), created), r.eventTime("deletion_time"); end > 0 {
 		p.duration = max(time.Second, time.Duration(end-start)*time.Second)
 	}
+
 	return p
 }
 
@@ -132,15 +145,18 @@ func (tr *trace) labelNodesOfModels(r tableRow, spec string) string {
 	if label, known := tr.modelLabels[spec]; known {
 		return label
 	}
+
 	label, allowed, found := "models-"+strconv.Itoa(len(tr.modelLabels)), strings.Split(spec, "|"), false
 	for i, model := range tr.models {
 		if slices.Contains(allowed, model) {
 			tr.nodes[i].Labels[label], found = "", true
 		}
 	}
+
 	if !found {
 		r.noteAt(r.line, fmt.Sprintf("no node has the model %q", spec))
 	}
+
 	tr.modelLabels[spec] = label
 	return label
 }

@@ -59,6 +59,7 @@ func (w *workload) desiredPods() int {
 			return 0
 		}
 	}
+
 	n := 1
 	switch s := &w.Spec; {
 	case s.Suspend || s.Completions == nil && w.Status.Succeeded > 0:
@@ -68,9 +69,11 @@ func (w *workload) desiredPods() int {
 	case s.Parallelism != nil:
 		n = *s.Parallelism
 	}
+
 	if w.Spec.Completions != nil {
 		n = min(n, max(*w.Spec.Completions-w.Status.Succeeded, 0))
 	}
+
 	return n
 }
 
@@ -103,6 +106,7 @@ func indexActivePods(pods []scheduler.Pod) podIndex {
 			index[label] = append(index[label], p)
 		}
 	}
+
 	return index
 }
 
@@ -117,6 +121,7 @@ func (index podIndex) candidatesFor(namespace string, selector *clusterparts.Sel
 			fewest = pods
 		}
 	}
+
 	return slices.Clone(fewest)
 }
 
@@ -144,24 +149,29 @@ func (c *cluster) addMissingPods(w *workload, existing []*scheduler.Pod) error {
 	if w.kind != "DaemonSet" && len(existing) >= w.desiredPods() {
 		return nil // it runs, whether or not its template can be read
 	}
+
 	template, err := c.decodeTemplate(w)
 	if err != nil {
 		return err
 	}
+
 	if s := w.Spec.Selector; s != nil && !s.Matches(template.Labels) {
 		return fmt.Errorf("%s: %v: spec.selector: does not match spec.template.metadata.labels", w.source, w)
 	}
+
 	var missing []scheduler.Pod
 	if w.kind == "DaemonSet" {
 		missing = c.missingDaemonPods(template, existing)
 	} else {
 		missing = c.newReplicas(template, w.desiredPods()-len(existing))
 	}
+
 	for _, p := range missing {
 		if err := c.addPod(p); err != nil {
 			return fmt.Errorf("%s: %v: %w", w.source, w, err)
 		}
 	}
+
 	return nil
 }
 
@@ -176,6 +186,7 @@ func (c *cluster) decodeTemplate(w *workload) (scheduler.Pod, error) {
 	if err != nil {
 		return scheduler.Pod{}, err
 	}
+
 	p, err := c.decodePod(manifests.Object{Source: fmt.Sprintf("%s: template of %v", w.source, w), Data: data})
 	if w.Spec.VolumeClaimTemplates != nil {
 		p.Unread = append(p.Unread, "volumeClaimTemplates of its "+w.kind)
@@ -183,6 +194,7 @@ func (c *cluster) decodeTemplate(w *workload) (scheduler.Pod, error) {
 	if w.Spec.Scheduling != nil {
 		p.Unread = append(p.Unread, "scheduling of its "+w.kind)
 	}
+
 	return p, err
 }
 

@@ -21,16 +21,19 @@ func (s *story) reportCounters(ctx context.Context, n *cluster.Node) error {
 	if n.Proxy == nil {
 		return nil
 	}
+
 	all, err := n.Proxy.Counters(ctx)
 	if err != nil {
 		return err
 	}
+
 	var through uint64
 	for _, c := range all {
 		if c.Addr == s.vip {
 			through += c.Connections
 		}
 	}
+
 	if n.Enforcer == nil {
 		if through == 0 {
 			return errors.New("the proxy has carried nothing")
@@ -38,10 +41,12 @@ func (s *story) reportCounters(ctx context.Context, n *cluster.Node) error {
 		s.printf("the proxy on %s has carried %s", n.Name(), plural(int(through), "connection"))
 		return nil
 	}
+
 	c, err := n.Enforcer.Counters(ctx)
 	if err != nil {
 		return err
 	}
+
 	s.printf("the kernel of %s: %s to %v, policy let in %d and dropped %d packets",
 		n.Name(), plural(int(through), "connection"), s.vip,
 		c.Ingress.Allowed.Packets, c.Ingress.Denied.Packets)

@@ -15,17 +15,21 @@ func (s *story) stopLeader(ctx context.Context) error {
 	if err := s.load.awaitSuccesses(ctx, 10); err != nil {
 		return err
 	}
+
 	_, _, _ = s.load.resetCounts()
 	s.stopped = s.anyNode().Store.Stats().Leader
 	from := time.Now()
+
 	s.stoppedID = s.nodes[s.stopped].Store.Stats().ID
 	if err := s.stopNode(ctx, s.stopped); err != nil {
 		return err
 	}
+
 	n := s.anyNode()
 	if _, err := n.Store.Put(ctx, "/story/leader", []byte(s.stopped)); err != nil {
 		return err
 	}
+
 	s.printf("%s is stopped; %s leads, and a write through %s is done after %.0f ms",
 		s.stopped, n.Store.Stats().Leader, n.Name(), ms(time.Since(from)))
 	return s.checkNoConnectFailed(ctx)
@@ -43,10 +47,12 @@ func (s *story) rejoinLeader(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	from := time.Now()
 	if err := s.startNode(s.stopped); err != nil {
 		return err
 	}
+
 	n := s.nodes[s.stopped]
 	if id := n.Store.Stats().ID; id != s.stoppedID {
 		return fmt.Errorf("%s came back as %s, not as %s: it has lost its directory", s.stopped, id, s.stoppedID)
@@ -54,6 +60,7 @@ func (s *story) rejoinLeader(ctx context.Context) error {
 	if err := cmp.Or(n.WaitReady(ctx), n.WaitRevision(ctx, rev)); err != nil {
 		return err
 	}
+
 	s.printf("%s is back and has reached revision %d after %.0f ms", s.stopped, rev, ms(time.Since(from)))
 	return s.checkNoConnectFailed(ctx)
 }
@@ -65,11 +72,13 @@ func (s *story) restartWorker(ctx context.Context) error {
 	if !s.kernel {
 		name = "n4"
 	}
+
 	machine := s.testbed.machines[name]
 	before, err := s.listRuleHandles(machine)
 	if err != nil {
 		return err
 	}
+
 	if err := s.stopNode(ctx, name); err != nil {
 		return err
 	}
@@ -79,14 +88,17 @@ func (s *story) restartWorker(ctx context.Context) error {
 	if err := s.startNode(name); err != nil {
 		return err
 	}
+
 	n := s.nodes[name]
 	rev, err := n.Store.Put(ctx, "/story/restarted", []byte(name))
 	if err != nil {
 		return err
 	}
+
 	if err := cmp.Or(n.WaitReady(ctx), n.WaitRevision(ctx, rev)); err != nil {
 		return err
 	}
+
 	after, err := s.listRuleHandles(machine)
 	if err != nil {
 		return err
@@ -94,6 +106,7 @@ func (s *story) restartWorker(ctx context.Context) error {
 	if before != after {
 		return fmt.Errorf("rules went and came back: before\n%s\nafter\n%s", before, after)
 	}
+
 	s.printf("%s is back at revision %d; %s", name, rev, describeKeptRules(before))
 	return s.checkNoConnectFailed(ctx)
 }
@@ -105,6 +118,7 @@ func (s *story) killWorker(ctx context.Context) error {
 	if err := errors.Join(victim.Close(), s.testbed.machines["n4"].pullPlug()); err != nil {
 		return err
 	}
+
 	s.printf("n4 is gone, with its pods")
 	err := s.awaitPods(ctx, func(pods map[string]workload.Pod) error {
 		for name, p := range pods {
@@ -115,17 +129,21 @@ func (s *story) killWorker(ctx context.Context) error {
 		s.printf("its pods run on n5 after %.0f ms", ms(time.Since(from)))
 		return nil
 	})
+
 	if err != nil {
 		return err
 	}
+
 	if err := s.awaitEndpointNames(ctx); err != nil {
 		return err
 	}
 	if err := s.load.awaitSuccesses(ctx, 100); err != nil {
 		return err
 	}
+
 	done, failed, _ := s.load.resetCounts()
 	s.printf("of %d connects %d failed until then; now 100 in a row have succeeded", done, failed)
+
 	answers := map[string]int{}
 	return eventually(ctx, func() error {
 		who, err := s.connectByName(ctx, "client")
@@ -145,10 +163,12 @@ func (s *story) closeCluster(context.Context) error {
 	if err := s.cleanUp(); err != nil {
 		return err
 	}
+
 	took := time.Since(from)
 	if left := s.before.describeLeaks(); left != "" {
 		return errors.New("left behind: " + left)
 	}
+
 	s.printf("closed in %.0f ms; no goroutine, no socket, no file, no rule is left", ms(took))
 	return nil
 }

@@ -20,16 +20,19 @@ func (s *story) listRuleHandles(m *machine) (string, error) {
 	if m.ns == nil {
 		return "", nil
 	}
+
 	f, err := os.Open(m.ns.Path())
 	if err != nil {
 		return "", err
 	}
 	defer f.Close()
+
 	c, err := netlink.Dial(unix.NETLINK_NETFILTER, &netlink.Config{NetNS: int(f.Fd())})
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
+
 	all, err := c.Execute(netlink.Message{
 		Header: netlink.Header{
 			Type:  unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETRULE,
@@ -40,12 +43,14 @@ func (s *story) listRuleHandles(m *machine) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	var b strings.Builder
 	for _, m := range all {
 		ad, err := netlink.NewAttributeDecoder(m.Data[4:])
 		if err != nil {
 			return "", err
 		}
+
 		ad.ByteOrder = binary.BigEndian
 		for ad.Next() {
 			switch ad.Type() {
@@ -55,9 +60,11 @@ func (s *story) listRuleHandles(m *machine) (string, error) {
 				fmt.Fprintln(&b, ad.Uint64())
 			}
 		}
+
 		if err := ad.Err(); err != nil {
 			return "", err
 		}
 	}
+
 	return b.String(), nil
 }

@@ -29,11 +29,13 @@ func (s *story) startLoad() {
 	stream := func() {
 		tick := time.NewTicker(10 * time.Millisecond)
 		defer tick.Stop()
+
 		for {
 			_, err := from.fetchName(ctx, to)
 			if ctx.Err() != nil {
 				return
 			}
+
 			c.recordResult(err)
 			select {
 			case <-tick.C:
@@ -42,9 +44,11 @@ func (s *story) startLoad() {
 			}
 		}
 	}
+
 	for range loadStreams {
 		c.work.Go(stream)
 	}
+
 	s.load = c
 }
 
@@ -78,6 +82,7 @@ func (c *loadClient) awaitSuccesses(ctx context.Context, n int) error {
 	c.mu.Lock()
 	c.inARow = 0
 	c.mu.Unlock()
+
 	return eventually(ctx, func() error {
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -32,6 +32,7 @@ func newTestbed(ctx context.Context, kernel bool, names []string) (_ *testbed, e
 			err = errors.Join(err, g.close())
 		}
 	}()
+
 	if !kernel {
 		err = g.chooseAddressBlock(ctx)
 	} else {
@@ -40,6 +41,7 @@ func newTestbed(ctx context.Context, kernel bool, names []string) (_ *testbed, e
 			err = g.switches.Bridge("br0")
 		}
 	}
+
 	for i, name := range names {
 		m := &machine{testbed: g, pods: map[string]*process{}, network: clusterparts.SystemNetwork{}}
 		g.machines[name], m.listen = m, netip.AddrPortFrom(g.loopbackAddr(0, byte(i+1)), 0)
@@ -47,6 +49,7 @@ func newTestbed(ctx context.Context, kernel bool, names []string) (_ *testbed, e
 			err = m.plugIn(name, netip.AddrFrom4([4]byte{192, 168, 100, byte(i + 1)}))
 		}
 	}
+
 	return g, err
 }
 
@@ -73,12 +76,14 @@ func (g *testbed) close() (err error) {
 			err = errors.Join(err, m.ns.Close())
 		}
 	}
+
 	if g.switches != nil {
 		err = errors.Join(err, g.switches.Close())
 	}
 	if g.blockLock != nil {
 		err = errors.Join(err, g.blockLock.Close())
 	}
+
 	return err
 }
 
@@ -100,6 +105,7 @@ func (m *machine) plugIn(switchPort string, addr netip.Addr) (err error) {
 	if err != nil {
 		return fmt.Errorf("machine of %s: %w", switchPort, err)
 	}
+
 	m.network, m.listen = m.ns, netip.AddrPortFrom(addr, 0)
 	return errors.Join(
 		netns.Veth(m.ns, "up0", m.testbed.switches, switchPort),
@@ -114,16 +120,19 @@ func (m *machine) hostNode(cfg *cluster.Config) {
 	if program := cfg.Run; program != nil {
 		cfg.Run = func(ctx context.Context, r cluster.Running) error { return m.runAsProcess(ctx, r, program) }
 	}
+
 	cfg.Tune = func(p *cluster.Parts) {
 		p.Gossip.Preset, p.Forward = membership.Local, nil // the machines are close, and there is no world outside
 		if m.ns == nil && cfg.Name != clientNode {
 			p.Proxy = nil // only one can listen on a virtual IP
 		}
 	}
+
 	if m.ns != nil {
 		cfg.PodNetwork = cluster.PodNetwork{Mode: cluster.Namespaces, NetNS: m.ns.Path()}
 		return
 	}
+
 	cfg.PodNetwork = cluster.PodNetwork{
 		Mode:     cluster.Loopback,
 		Pods:     []netip.Prefix{netip.PrefixFrom(m.testbed.loopbackAddr(128, 0), 17)},

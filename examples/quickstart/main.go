@@ -58,14 +58,17 @@ func parseFlags(args []string, usage io.Writer) (options, error) {
 	f.StringVar(&opt.breakStep, "break", "", "sabotage a step, which must then fail: "+strings.Join(stepNames(), ", "))
 	f.DurationVar(&opt.limit, "limit", 20*time.Second,
 		"how long a step may take; beyond 40s, nodes also get more time before they count as dead")
+
 	f.Usage = func() {
 		fmt.Fprintf(f.Output(),
 			"usage: quickstart [flags]\n\nA cluster in one process, explained and checked step by step. Exit status 1: a step failed.\n\n")
 		f.PrintDefaults()
 	}
+
 	if err := cli.Parse(f, args); err != nil {
 		return opt, err
 	}
+
 	var err error
 	switch {
 	case f.NArg() > 0:
@@ -77,6 +80,7 @@ func parseFlags(args []string, usage io.Writer) (options, error) {
 	case opt.limit <= 0:
 		err = errors.New("-limit must be more than 0")
 	}
+
 	return opt, err
 }
 
@@ -97,27 +101,33 @@ func run(opt options) int {
 		}
 		refused = err
 	}
+
 	r := &report{out: os.Stdout, json: opt.json, began: time.Now()}
 	r.beginStep("start", "A cluster in one process: three voters, two workers, all six parts.")
 	if opt.mode != "userspace" && refused == nil {
 		refused = errors.Join(netns.Loopback(), kernelUsable())
 	}
+
 	kernel := opt.mode != "userspace" && refused == nil
 	if opt.mode == "kernel" && !kernel {
 		r.endStep(refused)
 		return 1
 	}
+
 	if refused != nil {
 		r.printf("nftables cannot be used here: %v", refused)
 	}
+
 	if kernel {
 		r.printf("virtual IP and policy are nftables rules, met by real packets between network namespaces")
 	} else {
 		r.printf("virtual IP and policy are a proxy in user space, which asks the policy's evaluator")
 	}
+
 	r.endStep(nil)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
+
 	s := &story{report: r, breakStep: opt.breakStep, limit: opt.limit, kernel: kernel}
 	if err := s.runSteps(ctx); err != nil {
 		if opt.json {
@@ -127,8 +137,10 @@ func run(opt options) int {
 		}
 		return 1
 	}
+
 	if !opt.json {
 		fmt.Fprintf(os.Stdout, "\nAll %d steps held, in %.1f s.\n", len(steps), time.Since(r.began).Seconds())
 	}
+
 	return 0
 }

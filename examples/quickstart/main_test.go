@@ -35,10 +35,12 @@ func runQuickstart(t *testing.T, args ...string) (lines []line, status int) {
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
+
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {
 		t.Fatal(err)
 	}
+
 	for dec := json.NewDecoder(bytes.NewReader(out)); dec.More(); {
 		var l line
 		if err := dec.Decode(&l); err != nil {
@@ -46,15 +48,18 @@ func runQuickstart(t *testing.T, args ...string) (lines []line, status int) {
 		}
 		lines = append(lines, l)
 	}
+
 	if left, err := os.ReadDir(tmp); err != nil || len(left) > 0 {
 		t.Errorf("left in its directory: %v %v", left, err)
 	}
+
 	if stderr.Len() > 0 {
 		t.Errorf("it logged:\n%s", &stderr)
 	}
 	if len(lines) == 0 {
 		t.Fatalf("it said nothing; status %d", cmd.ProcessState.ExitCode())
 	}
+
 	return lines, cmd.ProcessState.ExitCode()
 }
 
@@ -67,9 +72,11 @@ func needKernel(t *testing.T) {
 			return
 		}
 	}
+
 	if os.Getenv("CI") != "" {
 		t.Fatalf("no nftables here, and this is CI: %+v", lines)
 	}
+
 	t.Skipf("no nftables here: %+v", lines)
 }
 
@@ -84,6 +91,7 @@ func TestStory(t *testing.T) {
 			if mode == "kernel" {
 				needKernel(t)
 			}
+
 			lines, status := runQuickstart(t, "-mode", mode, "-limit", stepLimit)
 			held := map[string]bool{}
 			for _, l := range lines {
@@ -94,11 +102,13 @@ func TestStory(t *testing.T) {
 					t.Errorf("%+v", l)
 				}
 			}
+
 			for _, s := range steps {
 				if !held[s.name] {
 					t.Errorf("step %s did not hold", s.name)
 				}
 			}
+
 			if status != 0 {
 				t.Errorf("status %d", status)
 			}
@@ -114,6 +124,7 @@ func TestBreak(t *testing.T) {
 	for _, s := range steps {
 		cases = append(cases, "userspace/"+s.name)
 	}
+
 	for seed := range scale.Seeds(t, len(cases)) {
 		name := cases[seed%uint64(len(cases))]
 		t.Run(name, func(t *testing.T) {
@@ -122,6 +133,7 @@ func TestBreak(t *testing.T) {
 			if mode == "kernel" {
 				needKernel(t)
 			}
+
 			lines, status := runQuickstart(t, "-mode", mode, "-break", step, "-limit", stepLimit)
 			i := slices.IndexFunc(lines, func(l line) bool { return l.OK != nil && !*l.OK })
 			if i < 0 || lines[i].Step != step || strings.HasPrefix(lines[i].Error, "sabotage:") || status != 1 {
@@ -142,8 +154,10 @@ func TestUsage(t *testing.T) {
 			t.Errorf("%v: status %d, %q", args, cmd.ProcessState.ExitCode(), out)
 		}
 	}
+
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-h")
 	cmd.Env = append(os.Environ(), asProgram+"=1")
+
 	out, err := cmd.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "-break") {
 		t.Errorf("-h: %v\n%s", err, out)

@@ -46,12 +46,14 @@ func runPod(ctx context.Context, r cluster.Running) error {
 		<-ctx.Done()
 		return nil
 	}
+
 	l, err := r.Network.Listen(ctx, "tcp", r.Addr("http").String())
 	if err != nil {
 		return err
 	}
 	defer l.Close()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
+
 	for {
 		c, err := l.Accept()
 		if err != nil {
@@ -95,9 +97,11 @@ func putPods(ctx context.Context, n *cluster.Node) error {
 			return err
 		}
 	}
+
 	if _, err := n.Sets.Put(ctx, "default/web", webSet); err != nil {
 		return err
 	}
+
 	_, err := n.Sets.Wait(ctx, "default/web")
 	return err
 }
@@ -107,12 +111,15 @@ func putServices(ctx context.Context, n *cluster.Node) error {
 	if _, err := n.Services.Put(ctx, "default/web", webService); err != nil {
 		return err
 	}
+
 	headless := webService
 	headless.Headless = true
+
 	rev, err := n.Services.Put(ctx, "default/web-pods", headless)
 	if err != nil {
 		return err
 	}
+
 	return n.WaitRevision(ctx, rev)
 }
 
@@ -122,10 +129,12 @@ func putPolicy(ctx context.Context, n *cluster.Node) error {
 	if err != nil {
 		return err
 	}
+
 	clients, err := clusterparts.NewSelector(webClients)
 	if err != nil {
 		return err
 	}
+
 	rev, err := n.Policies.Put(ctx, "default/web", netpolicy.NetworkPolicy{
 		PodSelector: servers,
 		Types:       []netpolicy.Direction{netpolicy.Ingress},
@@ -136,5 +145,6 @@ func putPolicy(ctx context.Context, n *cluster.Node) error {
 	if err != nil {
 		return err
 	}
+
 	return n.WaitRevision(ctx, rev)
 }

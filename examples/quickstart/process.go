@@ -38,6 +38,7 @@ func (m *machine) runAsProcess(
 			return err
 		}
 	}
+
 	select {
 	case err = <-p.failed:
 	case <-ctx.Done():
@@ -45,6 +46,7 @@ func (m *machine) runAsProcess(
 			return cluster.ErrDetached
 		}
 	}
+
 	m.stopProcess(p)
 	return err
 }
@@ -60,6 +62,7 @@ func (m *machine) startProcess(
 		}
 		r.Network = p.ns
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	p.cancel = cancel
 	go func() {
@@ -68,8 +71,10 @@ func (m *machine) startProcess(
 			p.failed <- err
 		}
 	}()
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.pods[p.key] = p
 	return p, nil
 }
@@ -117,19 +122,23 @@ const connectTimeout = 2 * time.Second
 func (p *process) fetchName(ctx context.Context, to netip.AddrPort) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
+
 	c, err := p.DialContext(ctx, "tcp", to.String())
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
+
 	if deadline, ok := ctx.Deadline(); ok {
 		if err := c.SetDeadline(deadline); err != nil {
 			return "", err
 		}
 	}
+
 	name, err := bufio.NewReader(c).ReadString('\n')
 	if err != nil {
 		return "", fmt.Errorf("no answer: %w", err)
 	}
+
 	return name[:len(name)-1], nil
 }

@@ -57,6 +57,7 @@ func (r *report) printf(format string, args ...any) {
 func (r *report) endStep(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	took := time.Since(r.from)
 	if r.json {
 		ok, text := err == nil, ""
@@ -66,6 +67,7 @@ func (r *report) endStep(err error) {
 		r.write(line{AtMS: ms(time.Since(r.began)), Step: r.step, TookMS: ms(took), OK: &ok, Error: text})
 		return
 	}
+
 	if err != nil {
 		fmt.Fprintf(r.out, "  FAILED after %.0f ms: %v\n", ms(took), err)
 	}

@@ -55,11 +55,14 @@ func sabotaged(st step) func(*story, context.Context) error {
 				defer leaked.Close()
 			}
 		}
+
 		if err != nil {
 			return fmt.Errorf("sabotage: %w", err)
 		}
+
 		ctx, cancel := withLimit(ctx, limit)
 		defer cancel()
+
 		return st.run(s, ctx)
 	}
 }

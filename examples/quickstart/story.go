@@ -73,15 +73,18 @@ func (s *story) runSteps(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	s.nodes = map[string]*cluster.Node{}
 	s.testbed, err = newTestbed(ctx, s.kernel, sortedKeys(roles))
 	if err != nil {
 		return errors.Join(err, s.cleanUp())
 	}
+
 	for _, st := range steps {
 		if st.name == s.breakStep {
 			st.run = sabotaged(st)
 		}
+
 		s.beginStep(st.name, st.title)
 		stepCtx, cancel := withLimit(ctx, s.limit)
 		err := st.run(s, stepCtx)
@@ -91,6 +94,7 @@ func (s *story) runSteps(ctx context.Context) (err error) {
 			return errors.Join(fmt.Errorf("step %s: %w", st.name, err), s.cleanUp())
 		}
 	}
+
 	return nil
 }
 
@@ -100,14 +104,17 @@ func (s *story) cleanUp() (err error) {
 		s.load.stop()
 		s.load = nil
 	}
+
 	for name, n := range s.nodes {
 		delete(s.nodes, name)
 		err = errors.Join(err, n.Close())
 	}
+
 	if s.testbed != nil {
 		err = errors.Join(err, s.testbed.close())
 		s.testbed = nil
 	}
+
 	return errors.Join(err, os.RemoveAll(s.dir))
 }
 
@@ -116,6 +123,7 @@ func (s *story) startNode(name string) error {
 	if len(s.nodes) > 0 {
 		join = []string{s.anyNode().Addr().String()}
 	}
+
 	m := s.testbed.machines[name]
 	n, err := openNode(name, join, func(cfg *cluster.Config) {
 		cfg.Dir, cfg.Failover = filepath.Join(s.dir, name), max(cfg.Failover, s.leastFailover())
@@ -124,9 +132,11 @@ func (s *story) startNode(name string) error {
 			s.configure(cfg)
 		}
 	})
+
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
+
 	s.nodes[name], m.listen = n, n.Addr()
 	return nil
 }
@@ -147,9 +157,11 @@ func (s *story) joinByGossip(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if err := s.eachNode(func(n *cluster.Node) error { return n.Members.WaitReady(ctx, 5) }); err != nil {
 		return err
 	}
+
 	s.printf("each of %s sees all five", strings.Join(sortedKeys(s.nodes), ", "))
 	return nil
 }
@@ -159,6 +171,7 @@ func (s *story) awaitRaftCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	return eventually(ctx, func() error {
 		voters, learners := []string{}, []string{}
 		for _, p := range s.nodes["n1"].Store.Peers() {
@@ -168,15 +181,18 @@ func (s *story) awaitRaftCluster(ctx context.Context) error {
 				voters = append(voters, p.Name)
 			}
 		}
+
 		slices.Sort(voters)
 		slices.Sort(learners)
 		if !slices.Equal(voters, []string{"n1", "n2", "n3"}) || !slices.Equal(learners, []string{"n4", "n5"}) {
 			return fmt.Errorf("voters %v, learners %v", voters, learners)
 		}
+
 		leader := s.nodes["n1"].Store.Stats().Leader
 		if leader == "" {
 			return errors.New("no leader")
 		}
+
 		s.printf("voters %v, learners %v, leader %s", voters, learners, leader)
 		return nil
 	})
@@ -186,6 +202,7 @@ func (s *story) placePods(ctx context.Context) error {
 	if err := putPods(ctx, s.nodes["n2"]); err != nil {
 		return err
 	}
+
 	return s.awaitPods(ctx, func(pods map[string]workload.Pod) error {
 		on := map[string]int{}
 		for key, p := range pods {
@@ -194,12 +211,15 @@ func (s *story) placePods(ctx context.Context) error {
 			}
 			on[p.Status.Node]++
 		}
+
 		if on["n4"] == 0 || on["n5"] == 0 {
 			return errors.Join(fmt.Errorf("not on both workers: %v", on), s.placeOneAgain(ctx, pods))
 		}
+
 		for _, name := range sortedKeys(pods) {
 			s.printf("%s runs on %s at %v", name, pods[name].Status.Node, pods[name].Status.Addrs[0])
 		}
+
 		return nil
 	})
 }
@@ -229,9 +249,11 @@ func (s *story) awaitPods(ctx context.Context, holds func(map[string]workload.Po
 			}
 			pods[row.Key] = row.Value
 		}
+
 		if len(pods) != 5 {
 			return fmt.Errorf("%d pods", len(pods))
 		}
+
 		return holds(pods)
 	})
 }
@@ -243,10 +265,12 @@ func (s *story) createService(ctx context.Context) error {
 	if err := putServices(ctx, s.nodes["n1"]); err != nil {
 		return err
 	}
+
 	row, err := s.nodes["n1"].Services.Get(ctx, "default/web")
 	if err != nil {
 		return err
 	}
+
 	s.vip = netip.AddrPortFrom(row.Value.VIPs[0], port)
 	return s.eachNode(func(n *cluster.Node) error {
 		return eventually(ctx, func() error {
@@ -254,6 +278,7 @@ func (s *story) createService(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
+
 			use, _ := services["default/web"].For("http", false, n.Name(), "", clusterparts.ToVIP)
 			if len(use) != 3 {
 				return fmt.Errorf("%s: %d endpoints", n.Name(), len(use))
@@ -261,6 +286,7 @@ func (s *story) createService(ctx context.Context) error {
 			if n.Name() == "n1" {
 				s.printf("%v has %d endpoints: %s", s.vip, len(use), formatTargets(use))
 			}
+
 			return nil
 		})
 	})
@@ -299,14 +325,17 @@ func (s *story) resolveNames(ctx context.Context) error {
 			return nil
 		})
 	})
+
 	if err != nil {
 		return err
 	}
+
 	s.printf("%s is %v on all %d nodes", webName, s.vip.Addr(), len(s.nodes))
 	_, srv, err := s.resolver(s.anyNode()).LookupSRV(ctx, "http", "tcp", webName)
 	if err != nil || len(srv) != 1 || srv[0].Port != port {
 		return fmt.Errorf("SRV of %s: %v %w", webName, srv, err)
 	}
+
 	s.printf("_http._tcp.%s is port %d of %s", webName, srv[0].Port, srv[0].Target)
 	return s.awaitEndpointNames(ctx)
 }
@@ -320,6 +349,7 @@ func (s *story) awaitEndpointNames(ctx context.Context) error {
 				want = append(want, p.Status.Addrs[0].String())
 			}
 		}
+
 		slices.Sort(want)
 		err := s.eachNode(func(n *cluster.Node) error {
 			got, err := s.resolver(n).LookupHost(ctx, podsName)
@@ -329,9 +359,11 @@ func (s *story) awaitEndpointNames(ctx context.Context) error {
 			}
 			return nil
 		})
+
 		if err == nil {
 			s.printf("%s is %s", podsName, strings.Join(want, ", "))
 		}
+
 		return err
 	})
 }
@@ -373,11 +405,14 @@ func (s *story) reachService(ctx context.Context) error {
 			}
 			return nil
 		})
+
 		if err != nil {
 			return fmt.Errorf("%s: %w", pod, err)
 		}
+
 		s.printf("the %s was answered by %s", pod, strings.Join(sortedKeys(answers), ", "))
 	}
+
 	return nil
 }
 
@@ -385,14 +420,17 @@ func (s *story) applyPolicy(ctx context.Context) error {
 	if err := putPolicy(ctx, s.nodes["n3"]); err != nil {
 		return err
 	}
+
 	for range 10 {
 		if _, err := s.connectByName(ctx, "client"); err != nil {
 			return fmt.Errorf("the client is denied: %w", err)
 		}
 	}
+
 	if err := s.checkStrangerDenied(ctx); err != nil {
 		return err
 	}
+
 	target := s.anyWebPod()
 	for _, pod := range []string{"client", "stranger"} {
 		d := s.nodes[clientNode].Policy.Policies().Allowed(netpolicy.Flow{
@@ -401,10 +439,12 @@ func (s *story) applyPolicy(ctx context.Context) error {
 		})
 		s.printf("the %s: allowed %v, %v", pod, d.Allow, d.Ingress)
 	}
+
 	err := errors.Join(s.reportCounters(ctx, s.nodes["n4"]), s.reportCounters(ctx, s.nodes["n5"]))
 	if err == nil && s.kernel && s.dropped == 0 {
 		return errors.New("no kernel has counted a packet that policy dropped")
 	}
+
 	return err
 }
 
@@ -415,8 +455,10 @@ func (s *story) checkStrangerDenied(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
+
 	var g errgroup.Group
 	for range 5 {
 		g.Go(func() error {
@@ -427,6 +469,7 @@ func (s *story) checkStrangerDenied(ctx context.Context) error {
 			return nil
 		})
 	}
+
 	return g.Wait()
 }
 

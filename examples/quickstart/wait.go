@@ -16,6 +16,7 @@ import (
 func eventually(ctx context.Context, holds func() error) error {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
+
 	for {
 		err := holds()
 		if err == nil {
@@ -81,16 +82,20 @@ func (before resources) describeLeaks() string {
 				files = append(files, f)
 			}
 		}
+
 		if now.goroutines <= before.goroutines && len(files) == 0 {
 			return ""
 		}
+
 		time.Sleep(5 * time.Millisecond)
 	}
+
 	if now.goroutines > before.goroutines {
 		buf := make([]byte, 1<<16)
 		return fmt.Sprintf("%s:\n%s", plural(now.goroutines-before.goroutines, "goroutine"),
 			buf[:runtime.Stack(buf, true)])
 	}
+
 	slices.Sort(files)
 	return fmt.Sprintf("%s: %v", plural(len(files), "descriptor"), files)
 }

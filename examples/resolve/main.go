@@ -67,10 +67,12 @@ func parseAndServe(ctx context.Context, args []string, stdin io.Reader, stdout, 
 		fmt.Fprintln(stderr, "resolve:", err)
 		return 2
 	}
+
 	if err := serveDNS(ctx, opt, stdin, stdout, stderr); err != nil {
 		fmt.Fprintln(stderr, "resolve:", err)
 		return 1
 	}
+
 	return 0
 }
 
@@ -80,17 +82,20 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 	f.SetOutput(stderr)
 	f.StringVar(&opt.zone.Origin, "zone", "cluster.local.", "the zone's `name`")
 	f.DurationVar(&opt.zone.TTL, "ttl", 5*time.Second, "how long answers may be cached; 0: not at all")
+
 	f.Func("reverse", "`prefix` to serve PTR records for; repeatable", func(s string) error {
 		p, err := netip.ParsePrefix(s)
 		opt.zone.Reverse = append(opt.zone.Reverse, p)
 		return err
 	})
+
 	f.BoolVar(&opt.zone.ReverseFallthrough, "fallthrough", false,
 		"forward reverse names of -reverse that the zone does not have")
 	f.Func("listen", "`address` for UDP and TCP; repeatable (default: 127.0.0.1, any port)", func(s string) error {
 		opt.listen = append(opt.listen, s)
 		return nil
 	})
+
 	f.Func("pods", "whether pods have names by their addresses: off, verified or insecure (default off)",
 		func(s string) error {
 			opt.zone.Pods = dns.PodNames(s)
@@ -99,12 +104,14 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 			}
 			return nil
 		})
+
 	f.StringVar(&opt.zone.NodeZone, "node-zone", "",
 		"topology `zone` whose endpoints are preferred for headless services that want it")
 	f.Func("namespaces", "comma-separated `namespaces` to serve (default: all)", func(s string) error {
 		opt.zone.Namespaces = strings.Split(s, ",")
 		return nil
 	})
+
 	f.BoolVar(&opt.zone.IgnoreEmpty, "ignore-empty", false, "leave out services without ready endpoints")
 	f.BoolVar(&opt.zone.EndpointPodNames, "endpoint-pod-names", false,
 		"name endpoints without a hostname after their pods")
@@ -117,21 +124,25 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 	caFile := f.String("tls-ca", "", "PEM `file` with the authorities of tls:// upstreams (default: the system's)")
 	serverName := f.String("tls-servername", "",
 		"`name` in the certificates of tls:// upstreams without #NAME (default: their addresses)")
+
 	f.Func("upstream",
 		"`resolver` for all other names: ADDRESS[:PORT], tls://ADDRESS[:PORT][#NAME], or a file like /etc/resolv.conf; repeatable",
 		func(s string) error {
 			return opt.addUpstream(".", s)
 		})
+
 	f.Func("stub", "`domain=resolver`, like -upstream for one domain; repeatable", func(s string) error {
 		domain, address, _ := strings.Cut(s, "=")
 		return opt.addUpstream(domain, address)
 	})
+
 	f.Func("recursion", "`prefix` of the clients that may use -upstream and -stub; repeatable (default: loopback)",
 		func(s string) error {
 			p, err := netip.ParsePrefix(s)
 			opt.recursion = append(opt.recursion, p)
 			return err
 		})
+
 	f.StringVar(&opt.query, "query", "", "look up this `name` with Go's resolver, print the result and exit")
 	cli.OutputFlag(f, &opt.asJSON, "one object: the result of -query, or what is served where")
 	f.Usage = func() {
@@ -140,9 +151,11 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 				"(the default unless there is a zone file).\nFiles are read again when they change. Services without EndpointSlices among the manifests have no endpoints.\n\n")
 		f.PrintDefaults()
 	}
+
 	if err := cli.Parse(f, args); err != nil {
 		return opt, err
 	}
+
 	opt.paths, opt.zone.TTL = f.Args(), cmp.Or(opt.zone.TTL, dns.ZeroTTL)
 	if opt.zone.ReverseFallthrough && (len(opt.zone.Reverse) == 0 || len(opt.forward) == 0) {
 		return opt, errors.New("-fallthrough needs -reverse, and -upstream or -stub")
@@ -150,6 +163,7 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 	if opt.recursion == nil {
 		opt.recursion = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
 	}
+
 	return opt, opt.applyTLSFlags(*caFile, *serverName)
 }
 
@@ -158,38 +172,47 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 	if opt.query != "" {
 		level = slog.LevelWarn
 	}
+
 	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
 	opt.zone.Logger = log
+
 	zone, err := dns.NewZone(opt.zone)
 	if err != nil {
 		return err
 	}
+
 	routes := map[string]dns.Source{}
 	for _, origin := range zone.Origins() {
 		routes[origin] = zone
 	}
+
 	if opt.autopath {
 		name, source := zone.Search()
 		routes[name] = source
 	}
+
 	forwarders := map[string]*dns.Forwarder{}
 	for domain, cfg := range opt.forward {
 		if routes[domain] != nil {
 			return fmt.Errorf("%s is already served by the zone", domain)
 		}
+
 		cfg.Logger = log
 		f, err := dns.NewForwarder(cfg)
 		if err != nil {
 			return fmt.Errorf("for %s: %w", domain, err)
 		}
 		defer f.Close()
+
 		routes[domain], forwarders[domain] = f, f
 	}
+
 	srv, err := dns.Open(dns.Config{Listen: opt.listen, Routes: routes, Recursion: opt.recursion})
 	if err != nil {
 		return err
 	}
 	defer srv.Close()
+
 	if opt.metrics != "" {
 		m, err := serveDNSMetrics(opt.metrics, srv, zone, forwarders)
 		if err != nil {
@@ -198,10 +221,12 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 		defer m.Close()
 		opt.metrics = m.Addr
 	}
+
 	loader, err := newZoneLoader(zone, opt, stdin, stderr)
 	if err == nil {
 		err = loader.loadZone(ctx)
 	}
+
 	switch {
 	case ctx.Err() != nil:
 		return nil
@@ -210,9 +235,11 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 	case opt.query != "":
 		return explainRefusal(printLookup(ctx, srv.Addr(), opt.query, opt.asJSON, stdout), srv, zone)
 	}
+
 	if err := printServing(zone, srv, opt, stdout); err != nil {
 		return err
 	}
+
 	return reloadUntilStopped(ctx, srv, loader)
 }
 
@@ -227,8 +254,10 @@ func reloadUntilStopped(ctx context.Context, srv *dns.Server, loader *zoneLoader
 			return srv.Err()
 		}
 	}
+
 	bye, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
+
 	return srv.Shutdown(bye)
 }
 
@@ -245,6 +274,7 @@ func printServing(zone *dns.Zone, srv *dns.Server, opt options, stdout io.Writer
 			"metrics":  opt.metrics,
 		})
 	}
+
 	line := fmt.Sprintf("%d services and %d other names of %s on %v", st.Services, st.Static, origin, srv.Addrs())
 	if st.Skipped > 0 {
 		line += fmt.Sprintf(", %d records skipped", st.Skipped)
@@ -252,6 +282,7 @@ func printServing(zone *dns.Zone, srv *dns.Server, opt options, stdout io.Writer
 	if opt.metrics != "" {
 		line += ", metrics on " + opt.metrics
 	}
+
 	_, err := fmt.Fprintln(stdout, line)
 	return err
 }
@@ -270,6 +301,7 @@ func printLookup(ctx context.Context, server netip.AddrPort, query string, asJSO
 	r := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, server.String())
 	}}
+
 	var got []string
 	var err error
 	if _, notAddr := netip.ParseAddr(query); notAddr == nil {
@@ -277,18 +309,23 @@ func printLookup(ctx context.Context, server netip.AddrPort, query string, asJSO
 	} else {
 		got, err = r.LookupHost(ctx, strings.TrimSuffix(query, ".")+".")
 	}
+
 	if failed := new(net.DNSError); errors.As(err, &failed) {
 		failed.Server = server.String() // and not the one in resolv.conf
 	}
+
 	if err != nil {
 		return err
 	}
+
 	slices.Sort(got)
 	if asJSON {
 		return json.NewEncoder(stdout).Encode(map[string]any{"query": query, "answers": got})
 	}
+
 	for _, g := range got {
 		fmt.Fprintln(stdout, g)
 	}
+
 	return nil
 }

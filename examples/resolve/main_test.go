@@ -29,10 +29,12 @@ func TestQuery(t *testing.T) {
 	if err := os.WriteFile(zonefile, []byte("www 60 IN A 10.0.0.1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	manifest, err := os.ReadFile("testdata/shop.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		stdin string
 		args  []string
@@ -55,10 +57,12 @@ func TestFaults(t *testing.T) {
 	leak.Check(t)
 	const halfBad = "apiVersion: v1\nkind: Service\nmetadata: {name: bad, namespace: shop}\nspec: {prots: []}\n---\n" +
 		"apiVersion: v1\nkind: Service\nmetadata: {name: good, namespace: shop}\nspec: {clusterIP: 10.0.0.5, ports: [{port: 80}]}\n"
+
 	status, out, errs := resolve(t, halfBad, "-query", "good.shop.svc.cluster.local")
 	if status != 0 || out != "10.0.0.5\n" || !strings.Contains(errs, "prots") {
 		t.Errorf("a bad object beside a good one: status %d, %q, %q", status, out, errs)
 	}
+
 	for _, c := range []struct {
 		args   []string
 		status int
@@ -96,6 +100,7 @@ func TestFlags(t *testing.T) {
 {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": {"name": "db-1", "namespace": "shop", "labels": {"kubernetes.io/service-name": "db"}},
  "addressType": "IPv4", "endpoints": [{"addresses": ["10.1.0.1"], "zone": "a", "targetRef": {"kind": "Pod", "name": "db-x7"}}, {"addresses": ["10.1.0.2"], "zone": "b"}]},
 {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "shop"}, "spec": {"containers": [{"name": "c"}]}, "status": {"podIP": "10.1.0.9", "podIPs": [{"ip": "10.1.0.9"}]}}]}`
+
 	const none, unknown = "no such host", "server misbehaving"
 	for _, c := range []struct{ flags, name, want string }{
 		{"", "web.shop.svc", "10.0.0.5"},
@@ -136,30 +141,37 @@ func TestLive(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	write("10.0.0.5")
 	up := upstream(t, "test.", "www", "192.0.2.1")
 	ctx, cancel := context.WithCancel(t.Context())
+
 	r, w := io.Pipe()
 	status := make(chan int)
 	go func() {
 		status <- runResolve(ctx,
 			[]string{"-pods", "verified", "-metrics", "127.0.0.1:0", "-upstream", up.String(), file}, nil, w, w)
 	}()
+
 	buf := make([]byte, 400)
 	n, err := r.Read(buf)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	found := regexp.MustCompile(`on \[(.*)\], metrics on (.*)\n`).FindSubmatch(buf[:n])
 	if found == nil {
 		t.Fatalf("%q", buf[:n])
 	}
+
 	resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, string(found[1]))
 	}}
+
 	if got, err := resolver.LookupHost(ctx, "10-244-0-1.shop.pod.cluster.local."); err != nil || len(got) != 1 {
 		t.Errorf("a pod: %v %v", got, err)
 	}
+
 	write("10.0.0.66")
 	for got := []string(nil); len(got) != 1 || got[0] != "10.0.0.66"; time.Sleep(10 * time.Millisecond) {
 		got, err = resolver.LookupHost(ctx, "web.shop.svc.cluster.local.")
@@ -167,6 +179,7 @@ func TestLive(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	for path, want := range map[string]string{
 		"metrics": "dns_zone_services 1\ndns_zone_refused_total 0\ndns_forward_hits_total{domain=\".\"} 0\n",
@@ -182,6 +195,7 @@ func TestLive(t *testing.T) {
 			t.Errorf("%s: %d %s", path, resp.StatusCode, text)
 		}
 	}
+
 	cancel()
 	if s := <-status; s != 0 {
 		t.Errorf("status %d", s)
@@ -197,33 +211,40 @@ func TestReload(t *testing.T) {
 		return "---\napiVersion: v1\nkind: Service\nmetadata: {name: " + name +
 			", namespace: shop}\nspec: {clusterIP: " + ip + ", ports: [{port: 80}]}\n"
 	}
+
 	write := func(file, text string) {
 		t.Helper()
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	write("zone", "www 60 IN A 10.0.0.1\n")
 	write("web.yaml", service("web", "10.0.0.5")+service("db", "10.0.0.6"))
 	ctx, cancel := context.WithCancel(t.Context())
+
 	r, w := io.Pipe()
 	errs, status := make(chan string, 100), make(chan int)
 	go func() {
 		status <- runResolve(ctx, []string{"-zonefile", "zone", "-", "web.yaml"},
 			strings.NewReader(service("said", "10.0.0.7")), w, lines(errs))
 	}()
+
 	buf := make([]byte, 400)
 	n, err := r.Read(buf)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server := regexp.MustCompile(`on \[(.*)\]\n`).FindSubmatch(buf[:n])
 	if server == nil {
 		t.Fatalf("%q", buf[:n])
 	}
+
 	resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, string(server[1]))
 	}}
+
 	write("zone", "www 60 IN A 10.0.0.2\n")
 	write("web.yaml", service("web", "nonsense")+service("db", "10.0.0.66"))
 	is := func(name, want string) {
@@ -235,6 +256,7 @@ func TestReload(t *testing.T) {
 			}
 		}
 	}
+
 	is("www", "10.0.0.2")
 	is("db.shop.svc", "10.0.0.66")
 	for _, want := range []string{
@@ -244,6 +266,7 @@ func TestReload(t *testing.T) {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
+
 	for i := range 3 { // long enough for two polls of the files
 		write("other", strings.Repeat("x", i))
 		select {
@@ -252,6 +275,7 @@ func TestReload(t *testing.T) {
 		case <-time.After(500 * time.Millisecond):
 		}
 	}
+
 	is("web.shop.svc", "10.0.0.5")
 	is("said.shop.svc", "10.0.0.7")
 	cancel()
@@ -280,6 +304,7 @@ func TestInterruptedReading(t *testing.T) {
 	if got := <-status; got != 0 {
 		t.Errorf("status %d", got)
 	}
+
 	write.Close()
 }
 
@@ -307,9 +332,11 @@ func TestCommandLine(t *testing.T) {
 			t.Errorf("%s: status %d, %q, %q", args, status, out, errs)
 		}
 	}
+
 	if _, _, errs := resolve(t, "", "-bogus"); strings.Count(errs, "bogus") != 1 {
 		t.Errorf("not said once: %q", errs)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	out, status := make(lines, 1), make(chan int)
 	go func() { status <- runResolve(ctx, []string{"testdata", "-o", "json"}, nil, out, out) }()

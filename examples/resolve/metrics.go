@@ -17,6 +17,7 @@ func serveDNSMetrics(
 	if err != nil {
 		return nil, err
 	}
+
 	mux := http.NewServeMux()
 	mux.HandleFunc("/metrics", func(w http.ResponseWriter, _ *http.Request) {
 		s, z := srv.Stats(), zone.Stats()
@@ -41,6 +42,7 @@ func serveDNSMetrics(
 		} {
 			fmt.Fprintln(w, m.name, m.value)
 		}
+
 		for domain, f := range forwarders {
 			st := f.Stats()
 			fmt.Fprintf(w,
@@ -48,11 +50,13 @@ func serveDNSMetrics(
 				domain, st.Hits, st.Asked, st.Failed)
 		}
 	})
+
 	mux.HandleFunc("/ready", func(w http.ResponseWriter, _ *http.Request) {
 		if !srv.Ready() {
 			http.Error(w, "not ready", http.StatusServiceUnavailable)
 		}
 	})
+
 	h := &http.Server{Addr: l.Addr().String(), Handler: mux, ReadHeaderTimeout: 10 * time.Second}
 	go h.Serve(l) //nolint:errcheck // returns after Close
 	return h, nil

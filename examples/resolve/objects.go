@@ -54,6 +54,7 @@ func (l *zoneLoader) decodeService(obj manifests.Object) (clusterparts.Keyed, er
 func (l *zoneLoader) decodeSlice(obj manifests.Object) (clusterparts.Keyed, error) {
 	var s clusterparts.EndpointSlice
 	err := obj.Decode(&s)
+
 	var packed []byte
 	for _, e := range s.Endpoints {
 		if !e.Ready {
@@ -62,11 +63,13 @@ func (l *zoneLoader) decodeSlice(obj manifests.Object) (clusterparts.Keyed, erro
 		if !l.opt.zone.EndpointPodNames {
 			e.Pod = ""
 		}
+
 		for _, field := range []string{string(e.Addr.AsSlice()), e.Hostname, e.Zone, e.Pod} {
 			field = field[:min(len(field), 255)] // which is still too long for a DNS name
 			packed = append(append(packed, byte(len(field))), field...)
 		}
 	}
+
 	return &compactSlice{objectKey(s.Key()), s.Namespace + "/" + s.Service, s.Ports, string(packed)}, err
 }
 
@@ -90,6 +93,7 @@ func (c *compactSlice) expand() *clusterparts.EndpointSlice {
 			end := 1 + int(rest[0])
 			fields[i], rest = rest[1:end], rest[end:]
 		}
+
 		addr, _ := netip.AddrFromSlice([]byte(fields[0]))
 		s.Endpoints = append(s.Endpoints, clusterparts.Endpoint{
 			Addr:     addr,
@@ -99,6 +103,7 @@ func (c *compactSlice) expand() *clusterparts.EndpointSlice {
 			Ready:    true,
 		})
 	}
+
 	return s
 }
 
@@ -110,11 +115,13 @@ func (c *compactService) expand(own []*compactSlice) clusterparts.Service {
 		Ports:        c.ports,
 		Headless:     c.headless,
 	}
+
 	s.Namespace, s.Name = c.split()
 	slices.SortFunc(own, func(a, b *compactSlice) int { return strings.Compare(a.Key(), b.Key()) })
 	for _, slice := range own {
 		s.Slices = append(s.Slices, slice.expand())
 	}
+
 	return s
 }
 
@@ -127,6 +134,7 @@ func setZoneObjects(zone *dns.Zone, objects map[string]clusterparts.Keyed) (err 
 			byService[s.service] = append(byService[s.service], s)
 		}
 	}
+
 	for _, obj := range objects {
 		switch obj := obj.(type) {
 		case clusterparts.Namespace:
@@ -138,6 +146,7 @@ func setZoneObjects(zone *dns.Zone, objects map[string]clusterparts.Keyed) (err 
 			err = errors.Join(err, zone.SetPod(clusterparts.Pod{Namespace: namespace, Name: name, Addrs: obj.addrs}))
 		}
 	}
+
 	return err
 }
 

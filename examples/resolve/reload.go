@@ -30,6 +30,7 @@ func newZoneLoader(zone *dns.Zone, opt options, stdin io.Reader, stderr io.Write
 	if opt.zoneFile != "" {
 		files = append(slices.Clip(files), opt.zoneFile)
 	}
+
 	l = &zoneLoader{zone: zone, opt: opt, stderr: stderr, files: manifests.NewFiles(files...)}
 	if opt.zoneFile == "" || len(opt.paths) > 0 {
 		l.in, err = manifests.NewInput("resolve", opt.paths, manifests.Kinds{
@@ -39,6 +40,7 @@ func newZoneLoader(zone *dns.Zone, opt options, stdin io.Reader, stderr io.Write
 			"Pod":           l.decodePod,
 		}, stdin, stderr)
 	}
+
 	return l, err
 }
 
@@ -66,28 +68,34 @@ func (l *zoneLoader) loadZoneFile() error {
 	if l.opt.zoneFile == "" {
 		return nil
 	}
+
 	text, err := cli.ReadText(l.opt.zoneFile)
 	if err != nil {
 		return err
 	}
+
 	if len(bytes.TrimSpace(text)) == 0 {
 		if l.zone.Stats().Static > 0 { // it may be half written
 			return fmt.Errorf("%s is empty; to remove all records, leave a comment in it", l.opt.zoneFile)
 		}
 		fmt.Fprintf(l.stderr, "resolve: %s is empty\n", l.opt.zoneFile)
 	}
+
 	var skipped []error
 	if l.opt.skipInvalid {
 		skipped, err = l.zone.LoadPartial(bytes.NewReader(text))
 	} else {
 		err = l.zone.Load(bytes.NewReader(text))
 	}
+
 	if err != nil {
 		return fmt.Errorf("%s: %w", l.opt.zoneFile, err)
 	}
+
 	for _, fault := range skipped {
 		fmt.Fprintf(l.stderr, "resolve: %s: skipped: %v\n", l.opt.zoneFile, fault)
 	}
+
 	return nil
 }
 
@@ -96,6 +104,7 @@ func (l *zoneLoader) loadManifests(ctx context.Context) error {
 	if l.in == nil {
 		return nil
 	}
+
 	objects, err := l.in.Read(ctx, false)
 	if err != nil {
 		return err
@@ -103,15 +112,18 @@ func (l *zoneLoader) loadManifests(ctx context.Context) error {
 	if len(objects) == 0 {
 		l.in.Say("the manifests have no valid Service, EndpointSlice, Pod or Namespace")
 	}
+
 	rejected := setZoneObjects(l.zone, objects)
 	for key, old := range l.objects {
 		if objects[key] == nil {
 			rejected = errors.Join(rejected, deleteZoneObject(l.zone, old))
 		}
 	}
+
 	l.objects = objects
 	if rejected != nil {
 		l.in.Fault(rejected)
 	}
+
 	return nil
 }

@@ -17,10 +17,12 @@ func newTestLoader(t *testing.T, opt options, stdin io.Reader) *zoneLoader {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l, err := newZoneLoader(zone, opt, stdin, t.Output())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return l
 }
 
@@ -36,6 +38,7 @@ func serviceManifests(n int) string {
 {"apiVersion":"discovery.k8s.io/v1","kind":"EndpointSlice","metadata":{"name":"s%[1]d","labels":{"kubernetes.io/service-name":"s%[1]d"}},
 "addressType":"IPv4","endpoints":[%s]}`, i, strings.Join(endpoints, ","))
 	}
+
 	return text.String()
 }
 
@@ -51,6 +54,7 @@ func liveHeapBytes() int {
 func TestMemoryPerService(t *testing.T) {
 	const services = 500
 	file := writeTempFile(t, "")
+
 	l := newTestLoader(t, options{paths: []string{file}}, nil)
 	var heap []int
 	for _, n := range []int{1, services, 1} {
@@ -62,6 +66,7 @@ func TestMemoryPerService(t *testing.T) {
 		}
 		heap = append(heap, liveHeapBytes())
 	}
+
 	if each := (heap[1] - heap[0]) / services; each > 1500 {
 		t.Errorf("%d bytes per service", each)
 	}
@@ -120,8 +125,10 @@ func TestEmptyFilesAreNamed(t *testing.T) {
 	if !strings.Contains(errs, "is empty") || !strings.Contains(errs, "no valid Service") {
 		t.Errorf("%q", errs)
 	}
+
 	l := newTestLoader(t, options{zoneFile: writeTempFile(t, "www A 10.0.0.1")}, nil)
 	first := l.loadZone(t.Context())
+
 	l.opt.zoneFile = empty
 	if err := l.loadZone(t.Context()); first != nil || err == nil || l.zone.Stats().Static != 1 {
 		t.Errorf("%v, then %v: %+v", first, err, l.zone.Stats())

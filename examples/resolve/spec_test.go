@@ -33,18 +33,22 @@ func TestSpecification(t *testing.T) {
 				s.Ports = slices.DeleteFunc(s.Ports, func(p clusterparts.ServicePort) bool { return p.Name == "" })
 				items = append(items, s)
 			}
+
 			text, err := json.Marshal(map[string]any{"apiVersion": "v1", "kind": "List", "items": items})
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			file := filepath.Join(t.TempDir(), "all.json")
 			if err := os.WriteFile(file, text, 0o600); err != nil {
 				t.Fatal(err)
 			}
+
 			args := []string{"-zone", origin}
 			for _, p := range reverse {
 				args = append(args, "-reverse", p.String())
 			}
+
 			return start(t, append(args, file)...)
 		})
 }
@@ -56,6 +60,7 @@ func start(t *testing.T, args ...string) string {
 	r, w := io.Pipe()
 	status := make(chan int)
 	go func() { status <- runResolve(ctx, args, nil, w, w) }()
+
 	t.Cleanup(func() {
 		r.Close()
 		cancel()
@@ -63,15 +68,18 @@ func start(t *testing.T, args ...string) string {
 			t.Errorf("status %d", s)
 		}
 	})
+
 	buf := make([]byte, 1000)
 	n, err := r.Read(buf)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	addr := regexp.MustCompile(`^\d+ services and 0 other names of \S+ on \[(127\.0\.0\.1:\d+)\]\n$`).
 		FindSubmatch(buf[:n])
 	if addr == nil {
 		t.Fatalf("%q", buf[:n])
 	}
+
 	return string(addr[1])
 }

@@ -26,20 +26,24 @@ func upstream(t *testing.T, origin, name, addr string) netip.AddrPort {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := zone.Set(name, dns.Record{Type: "A", Data: addr}); err != nil {
 		t.Fatal(err)
 	}
+
 	srv, err := dns.Open(dns.Config{Routes: map[string]dns.Source{origin: zone}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { srv.Close() })
+
 	return srv.Addr()
 }
 
 func TestUpstreams(t *testing.T) {
 	leak.Check(t)
 	world, corp := upstream(t, "test.", "www.example", "192.0.2.1"), upstream(t, "corp.test.", "db", "10.0.0.7")
+
 	flags := []string{"-autopath", "-upstream", world.String(), "-stub", "Corp.test=" + corp.String()}
 	for name, want := range map[string]string{
 		"www.example.test":                                     "192.0.2.1\n",
@@ -53,6 +57,7 @@ func TestUpstreams(t *testing.T) {
 			t.Errorf("%s: status %d, %q, %q", name, status, out, errs)
 		}
 	}
+
 	if status, _, errs := resolve(t,
 		"", append(flags, "-recursion", "10.0.0.0/8", "-query", "db.corp.test", "testdata")...); status != 1 {
 		t.Errorf("who may not ask: status %d, %q", status, errs)
@@ -65,19 +70,23 @@ func TestUpstreams(t *testing.T) {
 	if err != nil {
 		t.Skip("dig is not installed")
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	r, w := io.Pipe()
 	status := make(chan int)
 	go func() { status <- runResolve(ctx, append(flags, "testdata"), nil, w, io.Discard) }()
 	buf := make([]byte, 200)
+
 	n, err := r.Read(buf)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	port := regexp.MustCompile(`127\.0\.0\.1:(\d+)`).FindSubmatch(buf[:n])
 	if port == nil {
 		t.Fatalf("%q", buf[:n])
 	}
+
 	for _, how := range []string{"+noall", "+tcp", "+noedns", "+nocookie", "+dnssec"} {
 		// The first from the upstream, others from the cache.
 		out, err := exec.CommandContext(t.Context(), dig, "@127.0.0.1", "-p", string(port[1]), "WWW.example.test", how,
@@ -89,6 +98,7 @@ func TestUpstreams(t *testing.T) {
 			t.Errorf("%s: %v: %s", how, err, out)
 		}
 	}
+
 	cancel()
 	if s := <-status; s != 0 {
 		t.Errorf("status %d", s)
@@ -119,6 +129,7 @@ func TestFallthroughOverTLS(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	ca, err := certs.NewAuthority("test", time.Hour)
 	must(err)
 	cert, key, err := ca.Issue("dns.test", time.Hour)
@@ -131,6 +142,7 @@ func TestFallthroughOverTLS(t *testing.T) {
 	up, err := dns.Open(dns.Config{Routes: map[string]dns.Source{".": zone}, Network: tlsNetwork{cert: pair}})
 	must(err)
 	defer up.Close()
+
 	status, out, errs := resolve(t, "", "-upstream", "tls://"+up.Addr().String()+"#dns.test",
 		"-tls-ca", writeTempFile(t, string(cert)),
 		"-reverse", "10.96.0.0/16", "-fallthrough", "-query", "10.96.9.9", "testdata")

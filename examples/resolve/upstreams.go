@@ -18,21 +18,25 @@ import (
 func (opt *options) addUpstream(domain, upstream string) error {
 	domain = strings.ToLower(strings.TrimSuffix(domain, ".")) + "."
 	cfg, known := opt.forward[domain]
+
 	address, encrypted := strings.CutPrefix(upstream, "tls://")
 	port, serverName := uint16(53), ""
 	if encrypted {
 		port = 853
 		address, serverName, _ = strings.Cut(address, "#")
 	}
+
 	switch {
 	case known && (encrypted != (cfg.TLS != nil) || encrypted && serverName != cfg.TLS.ServerName):
 		return errors.New("the upstreams of a domain must all be plain, or all use TLS with the same name")
 	case encrypted:
 		cfg.TLS = &tls.Config{ServerName: serverName}
 	}
+
 	if err := addAddressOrFile(&cfg, address, port); err != nil {
 		return err
 	}
+
 	opt.forward[domain] = cfg
 	return nil
 }
@@ -42,16 +46,20 @@ func addAddressOrFile(cfg *dns.ForwardConfig, address string, defaultPort uint16
 	if a, notBare := netip.ParseAddr(address); notBare == nil {
 		ap, err = netip.AddrPortFrom(a, defaultPort), nil
 	}
+
 	if err == nil {
 		cfg.Upstreams = append(cfg.Upstreams, ap)
 		return nil
 	}
+
 	if _, err := os.Stat(address); err != nil {
 		return fmt.Errorf("neither an IP address with an optional port, nor a file: %w", err)
 	}
+
 	if cfg.ResolvConf != "" {
 		return errors.New("a domain can have only one file of upstreams")
 	}
+
 	cfg.ResolvConf = address
 	return nil
 }
@@ -69,14 +77,17 @@ func (opt *options) applyTLSFlags(caFile, serverName string) error {
 			return fmt.Errorf("-tls-ca: %s has no PEM certificate", caFile)
 		}
 	}
+
 	unused := caFile != "" || serverName != ""
 	for _, cfg := range opt.forward {
 		if cfg.TLS != nil {
 			cfg.TLS.RootCAs, cfg.TLS.ServerName, unused = roots, cmp.Or(cfg.TLS.ServerName, serverName), false
 		}
 	}
+
 	if unused {
 		return errors.New("-tls-ca and -tls-servername need an upstream that begins with tls://")
 	}
+
 	return nil
 }

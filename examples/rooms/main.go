@@ -42,19 +42,23 @@ func hostRoom(ctx context.Context, r cluster.Running) error {
 	if err != nil {
 		return err
 	}
+
 	for {
 		player, err := l.Accept()
 		if err != nil {
 			return err
 		}
+
 		// After any error, IfRevision takes the room for a new one and checks that.
 		saved, _ := r.KV.Get(ctx, "/scores/"+r.Name)
 		score, _ := strconv.Atoi(string(saved.Value))
+
 		_, err = r.KV.Put(ctx, "/scores/"+r.Name, []byte(strconv.Itoa(score+1)), raftstore.IfRevision(saved.Mod),
 			raftstore.If(r.Fence))
 		if err == nil {
 			fmt.Fprintf(player, "%s on %s: score %d\n", r.Env["MAP"], r.Status.Node, score+1)
 		}
+
 		player.Close()
 	}
 }

@@ -23,13 +23,16 @@ func TestMain(m *testing.M) {
 func TestRoomGoesOnElsewhereWithItsScore(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
+
 	cmd := exec.CommandContext(ctx, os.Args[0])
 	cmd.Env = append(os.Environ(), asProgram+"=1", "TMPDIR="+t.TempDir())
 	out, err := cmd.CombinedOutput()
+
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 	if err != nil || len(lines) != 7 {
 		t.Fatalf("%v\n%s", err, out)
 	}
+
 	cut, last := strings.TrimSuffix(lines[3], " is cut off"), 0
 	for i, line := range append(lines[:3], lines[4:]...) {
 		var node string
@@ -47,6 +50,7 @@ func TestItStaysShort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, own, _ := strings.Cut(string(source), "// Room is")
 	own, _, _ = strings.Cut(own, "// The rest is the demonstration")
 	code := -1 // the rest of the first comment
@@ -56,6 +60,7 @@ func TestItStaysShort(t *testing.T) {
 			code++
 		}
 	}
+
 	if all := strings.Count(string(source), "\n"); all >= 100 || code > 35 || code < 10 {
 		t.Errorf("%d lines, %d of them wiring and own work; want under 100 and at most 35", all, code)
 	}

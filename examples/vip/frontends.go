@@ -57,6 +57,7 @@ func listFrontends(
 	if err != nil {
 		return nil, err
 	}
+
 	keys := slices.Sorted(maps.Keys(services))
 	wanted := map[string][]frontend{}
 	next := map[string]string{}
@@ -73,6 +74,7 @@ func listFrontends(
 			}
 		}
 	}
+
 	var all []frontend
 	seen := map[string]bool{}
 	for _, key := range keys {
@@ -80,6 +82,7 @@ func listFrontends(
 		if why := noAddressReason(&s); why != "" {
 			all = append(all, frontend{Service: key, Note: why})
 		}
+
 		for _, f := range wanted[key] {
 			if o := cmp.Or(owners[f.addrKey()], next[f.addrKey()]); o != key {
 				f.From = ""
@@ -90,10 +93,12 @@ func listFrontends(
 				all = append(all, f)
 			}
 		}
+
 		if left := unservedParts(s, cfg); len(left) > 0 && !hasOtherProxy(&s) {
 			all = append(all, frontend{Service: key, Note: "not served: " + strings.Join(left, ", ")})
 		}
 	}
+
 	return all, nil
 }
 
@@ -119,6 +124,7 @@ func noAddressReason(s *clusterparts.Service) string {
 	case len(s.VIPs) == 0:
 		return "has no address: -pool gives it one"
 	}
+
 	return ""
 }
 
@@ -127,6 +133,7 @@ func serviceFrontends(s *clusterparts.Service, cfg proxy.Config) (all []frontend
 	if s.Headless || s.ExternalName != "" || hasOtherProxy(s) {
 		return nil
 	}
+
 	add := func(
 		a netip.Addr, port uint16, p clusterparts.ServicePort, from clusterparts.Origin, sources []netip.Prefix,
 	) {
@@ -142,31 +149,37 @@ func serviceFrontends(s *clusterparts.Service, cfg proxy.Config) (all []frontend
 			all = append(all, f.withEndpoints(s, cfg, from))
 			return
 		}
+
 		f.From = "inside"
 		all = append(all, f.withEndpoints(s, cfg, clusterparts.FromInside))
 		f.From = "outside"
 		all = append(all, f.withEndpoints(s, cfg, clusterparts.FromOutside))
 	}
+
 	for _, p := range s.Ports {
 		for _, a := range s.VIPs {
 			add(a, p.Port, p, clusterparts.ToVIP, nil)
 		}
+
 		for _, a := range s.LoadBalancerIPs {
 			if !isHostScoped(a) {
 				add(a, p.Port, p, clusterparts.FromInside, sourceRangesFor(s, a))
 			}
 		}
+
 		for _, a := range s.ExternalIPs {
 			if isAllowedExternal(a, cfg) {
 				add(a, p.Port, p, clusterparts.FromInside, nil)
 			}
 		}
+
 		for _, a := range cfg.NodeAddrs {
 			if p.NodePort != 0 {
 				add(a, p.NodePort, p, clusterparts.FromInside, nil)
 			}
 		}
 	}
+
 	return all
 }
 
@@ -183,14 +196,17 @@ func (f frontend) withEndpoints(s *clusterparts.Service, cfg proxy.Config, from 
 	if cfg.Node == "" { // every endpoint may be on this node
 		from = clusterparts.FromInside
 	}
+
 	use, none := s.For(f.Port, f.Address.Addr().Is6(), cfg.Node, cfg.Zone, from)
 	if len(use) == 0 {
 		f.None, f.Why = strings.ToLower(none.String()), f.noEndpointsReason(s)
 	}
+
 	total := 0
 	for _, t := range use {
 		total += effectiveWeight(t)
 	}
+
 	for _, t := range use {
 		f.Endpoints = append(f.Endpoints, endpoint{
 			netip.AddrPortFrom(t.Addr, t.Port),
@@ -199,6 +215,7 @@ func (f frontend) withEndpoints(s *clusterparts.Service, cfg proxy.Config, from 
 			t.Node,
 		})
 	}
+
 	return f
 }
 
@@ -210,12 +227,14 @@ func (f frontend) noEndpointsReason(s *clusterparts.Service) string {
 		if sl.IPv6 != f.Address.Addr().Is6() {
 			continue
 		}
+
 		family += len(sl.Endpoints)
 		if !slices.ContainsFunc(sl.Ports, func(p clusterparts.EndpointPort) bool {
 			return p.Name == f.Port && cmp.Or(p.Protocol, clusterparts.TCP) == f.Protocol && p.Port != 0
 		}) {
 			continue
 		}
+
 		port += len(sl.Endpoints)
 		for _, e := range sl.Endpoints {
 			if e.Ready || e.Serving && e.Terminating {
@@ -225,6 +244,7 @@ func (f frontend) noEndpointsReason(s *clusterparts.Service) string {
 			}
 		}
 	}
+
 	switch {
 	case all == 0 && len(s.Selector) > 0:
 		var labels []string
@@ -246,6 +266,7 @@ func (f frontend) noEndpointsReason(s *clusterparts.Service) string {
 	case ending > 0:
 		return "its endpoints are terminating or not ready"
 	}
+
 	return "its endpoints are not ready"
 }
 
@@ -258,14 +279,17 @@ func unservedParts(s clusterparts.Service, cfg proxy.Config) (left []string) {
 			left = append(left, fmt.Sprintf("node port %d without a -node-addr", p.NodePort))
 		}
 	}
+
 	for _, a := range s.ExternalIPs {
 		if !isAllowedExternal(a, cfg) {
 			left = append(left, fmt.Sprintf("address %v is outside -external", a))
 		}
 	}
+
 	ip := s.RequestedLoadBalancerIP
 	if ip != "" && s.Type == clusterparts.TypeLoadBalancer && len(s.LoadBalancerIPs) == 0 {
 		left = append(left, fmt.Sprintf("loadBalancerIP %s is not in the service's status", ip))
 	}
+
 	return left
 }

@@ -29,16 +29,19 @@ func newLab(t *testing.T) *lab {
 	l := &lab{t, n.Host("client"), n.Router("node")}
 	n.Link(l.node, l.client, "10.9.0.1/24", "10.9.0.2/24")
 	l.client.Route("default", "10.9.0.1")
+
 	for name, at := range map[string]struct{ gateway, addr, port string }{
 		"web-0": {"10.244.1.1", "10.244.1.5", "8080"}, "web-1": {"10.244.2.1", "10.244.2.7", "8081"},
 	} {
 		pod := n.Host(name)
 		n.Link(l.node, pod, at.gateway+"/24", at.addr+"/24")
 		pod.Route("default", at.gateway)
+
 		listener, err := pod.Listen(t.Context(), "tcp", at.addr+":"+at.port)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
@@ -53,6 +56,7 @@ func newLab(t *testing.T) *lab {
 		}()
 		t.Cleanup(func() { listener.Close(); <-ended })
 	}
+
 	return l
 }
 
@@ -60,11 +64,13 @@ func newLab(t *testing.T) *lab {
 func (l *lab) ask() (string, error) {
 	ctx, cancel := context.WithTimeout(l.t.Context(), 30*time.Second)
 	defer cancel()
+
 	c, err := l.client.DialContext(ctx, "tcp", "10.96.0.10:80")
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(30 * time.Second))
 	b, err := io.ReadAll(c)
 	return string(b), err
@@ -81,6 +87,7 @@ func (l *lab) reachBothPods() (n int) {
 		}
 		seen[who] = true
 	}
+
 	return n
 }
 
@@ -92,10 +99,12 @@ func (l *lab) table(name string) *nft.Plan {
 		l.t.Fatal(err)
 	}
 	defer c.Close()
+
 	p, err := c.Read(l.t.Context())
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	return p
 }
 
@@ -111,6 +120,7 @@ func TestKernel(t *testing.T) {
 	if l.table("shop-vips") == nil {
 		t.Fatal("not kept")
 	}
+
 	n += l.reachBothPods()
 
 	r = start(t, "", args...)
@@ -128,14 +138,17 @@ func TestKernel(t *testing.T) {
 func TestRefused(t *testing.T) {
 	const manifests = "kind: Service\napiVersion: v1\nmetadata: {name: %s}\nspec: {clusterIP: %s, ports: [{port: 80}]}\n---\n"
 	all := fmt.Sprintf(manifests+manifests, "bad", "127.0.0.9", "good", "10.96.0.9")
+
 	status, out, errs := runVIP(t, all, "-plan", "-mode", "nftables")
 	if l := normalizedLines(out); status != 0 || len(l) != 2 || !strings.HasPrefix(l[0],
 		"default/bad 127.0.0.9:80 TCP not served: ") || !strings.Contains(l[1], "TCP reject: ") {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
+
 	l := newLab(t)
 	r := start(t, all, "-netns", l.node.Path(), "-counters", "1h")
 	r.expectLines("1 services, 1 addresses with port, 0 endpoints, in nftables mode")
+
 	for _, line := range r.end(0) {
 		if strings.Contains(line, "default/bad") &&
 			!strings.HasSuffix(line, "not served: the service or this address is refused") {
@@ -151,28 +164,35 @@ func TestSignal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
+
 	cmd := exec.CommandContext(ctx, exe, "testdata")
 	cmd.Env = append(os.Environ(), "CLUSTERPARTS_VIP=1")
+
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var errs strings.Builder
 	cmd.Stderr = &errs
 	if err := l.node.Do(cmd.Start); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
+
 	line, err := bufio.NewReader(out).ReadString('\n')
 	if err != nil || !strings.HasSuffix(line, "in nftables mode\n") {
 		t.Fatalf("said %q, %v: %s", line, err, &errs)
 	}
+
 	l.reachBothPods()
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
+
 	// Standard error reports what is not served once, and nothing else.
 	if err := cmd.Wait(); err != nil || strings.Count(errs.String(), "\n") != 1 ||
 		!strings.Contains(errs.String(), "not served") {

@@ -24,10 +24,12 @@ func TestChooseAsKube(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	in, err := gzip.NewReader(f)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	asked := 0
 	lines, worlds := json.NewDecoder(in), min(500, scale.N(500))
 	for range worlds {
@@ -40,11 +42,13 @@ func TestChooseAsKube(t *testing.T) {
 				Uses map[string][]string
 			}
 		}
+
 		if err := lines.Decode(&world); errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
 			t.Fatal(err)
 		}
+
 		objects, zones := map[string][]byte{}, map[string]string{}
 		for _, s := range world.Steps {
 			delete(objects, s.Delete)
@@ -56,11 +60,13 @@ func TestChooseAsKube(t *testing.T) {
 				if err := json.Unmarshal(o, &head); err != nil {
 					t.Fatal(err)
 				}
+
 				key := strings.Replace(fmt.Sprint(head.Kind, " ", head.Metadata.Namespace, "/", head.Metadata.Name),
 					" /", " ", 1)
 				objects[key] = o
 			}
 		}
+
 		var list [][]byte
 		for key, o := range objects {
 			list = append(list, o)
@@ -69,9 +75,11 @@ func TestChooseAsKube(t *testing.T) {
 				zones[n.Name] = n.Zone()
 			}
 		}
+
 		if len(zones) == 0 { // pods then count regardless of their node
 			continue
 		}
+
 		manifests := fmt.Sprintf(`{"apiVersion":"v1","kind":"List","items":[%s]}`, bytes.Join(list, []byte(",")))
 		got := map[string][3]choice{}
 		for _, node := range []string{"n0", "n2"} {
@@ -79,6 +87,7 @@ func TestChooseAsKube(t *testing.T) {
 			if status != 0 || errs != "" {
 				t.Fatalf("seed %d: %d %s", world.Seed, status, errs)
 			}
+
 			for l := range strings.Lines(out) {
 				var u portChoices
 				if err := json.Unmarshal([]byte(l), &u); err != nil {
@@ -90,6 +99,7 @@ func TestChooseAsKube(t *testing.T) {
 				}
 			}
 		}
+
 		for at, want := range world.Steps[len(world.Steps)-1].Uses {
 			asked++
 			for i, w := range want {
@@ -101,6 +111,7 @@ func TestChooseAsKube(t *testing.T) {
 			}
 		}
 	}
+
 	if asked < 2*worlds {
 		t.Errorf("asked %d times only", asked)
 	}

@@ -55,10 +55,12 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 	if len(args) > 0 && slices.Contains(queries, args[0]) {
 		parseFlags = parseQueryFlags
 	}
+
 	screen := &screen{out: stdout, errs: stderr}
 	stderr = screen
 	opt, err := parseFlags(args, stderr)
 	opt.screen = screen
+
 	switch {
 	case errors.Is(err, flag.ErrHelp):
 		return 0
@@ -66,6 +68,7 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 		fmt.Fprintln(stderr, "vip:", err)
 		return 2
 	}
+
 	in, err := newInput(opt, stdin, stderr)
 	switch {
 	case err != nil:
@@ -76,10 +79,12 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 	default:
 		err = runProxy(ctx, in, opt, stdout)
 	}
+
 	if err != nil {
 		fmt.Fprintln(stderr, "vip:", err)
 		return 1
 	}
+
 	return 0
 }
 
@@ -88,6 +93,7 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 	c := &opt.proxy
 	f := flag.NewFlagSet("vip", flag.ContinueOnError)
 	f.SetOutput(stderr)
+
 	modes := map[string]proxy.Mode{"auto": proxy.Auto, "nftables": proxy.NFTables, "userspace": proxy.Userspace}
 	f.Func("mode", "`how` to carry traffic: nftables, userspace, or auto (default): nftables if available",
 		func(s string) error {
@@ -98,9 +104,11 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 			c.Mode = mode
 			return nil
 		})
+
 	f.StringVar(&c.NetNS, "netns", "",
 		"network namespace to work in, a `file` such as /run/netns/x (nftables only; default: this one)")
 	f.StringVar(&c.Table, "table", "", "`name` of the nftables table (nftables only; default: clusterparts-proxy)")
+
 	f.BoolFunc("keep",
 		"leave the rules in the kernel at the end; the next vip of the same table takes them over (nftables only)",
 		func(s string) error {
@@ -111,6 +119,7 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 			}
 			return err
 		})
+
 	f.StringVar(&c.Node, "node", "", "`name` of this node, for traffic policies and topology hints (default: unknown)")
 	f.StringVar(&c.Zone, "zone", "", "`name` of this node's zone")
 	prefixes := func(name, usage string, to *[]netip.Prefix) {
@@ -120,12 +129,14 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 			return err
 		})
 	}
+
 	f.Func("node-addr", "`address` of this machine at which node ports are served; may be given several times",
 		func(s string) error {
 			a, err := netip.ParseAddr(s)
 			c.NodeAddrs = append(c.NodeAddrs, a)
 			return err
 		})
+
 	prefixes("external", "`prefix` of the external IPs that may be served", &c.External)
 	prefixes("inside", "`prefix` of a pod network; other sources are external", &c.Inside)
 	prefixes("pool", "`prefix` to take an address from for each service that has none", &opt.pool)
@@ -136,6 +147,7 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 		"print the table with connection counts at this `interval`, and on exit")
 	cli.OutputFlag(f, &opt.json, "an object for each address, and again when it or its connections change")
 	verbose := f.Bool("v", false, "log more to standard error")
+
 	f.Usage = func() {
 		fmt.Fprint(f.Output(),
 			"usage: vip [flags] [manifest…]\n       vip slices [manifest…]\n       vip choose [-node name] [-zone name] [manifest…]\n\nMakes the addresses of services work on this machine until it is interrupted, and shows them. Reads Services, EndpointSlices,\n"+
@@ -143,13 +155,16 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 				"Pods for the services, choose the endpoints that a node uses, as JSON lines.\n\n")
 		f.PrintDefaults()
 	}
+
 	if err := cli.Parse(f, args); err != nil {
 		return opt, err
 	}
+
 	level := slog.LevelWarn // refused values, and addresses that cannot be listened on
 	if *verbose {
 		level = slog.LevelInfo
 	}
+
 	c.Logger = slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
 	opt.paths = f.Args()
 	return opt, nil

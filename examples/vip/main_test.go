@@ -49,6 +49,7 @@ func TestQuery(t *testing.T) {
 {"apiVersion":"v1","kind":"Node","metadata":{"name":"n1"}},{"apiVersion":"v1","kind":"Node","metadata":{"name":"n2"}},
 {"apiVersion":"v1","kind":"Pod","metadata":{"namespace":"shop","name":"a","labels":{"app":"web"}},"spec":{"nodeName":"n1","containers":[{"name":"c"}]},"status":{"phase":"Running","podIP":"10.0.1.1","podIPs":[{"ip":"10.0.1.1"}],"conditions":[{"type":"Ready","status":"True"}]}},
 {"apiVersion":"v1","kind":"Pod","metadata":{"namespace":"shop","name":"b","labels":{"app":"web"}},"spec":{"nodeName":"n2","containers":[{"name":"c"}]},"status":{"phase":"Running","podIP":"10.0.2.1","podIPs":[{"ip":"10.0.2.1"}],"conditions":[{"type":"Ready","status":"True"}]}}]}`
+
 	for _, c := range []struct {
 		args []string
 		want string
@@ -72,6 +73,7 @@ func TestPlan(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	rest := []string{
 		"shop/peers has no address: it is headless",
 		"shop/queue 10.96.0.11:5672 TCP reject: it has no endpoints: there is no running pod with app=queue, an address and a known node",
@@ -79,6 +81,7 @@ func TestPlan(t *testing.T) {
 		"shop/web 10.96.0.10:80 TCP 10.244.1.5:8080 50.0 % pod web-0 on n1",
 		"shop/web 10.96.0.10:80 TCP 10.244.2.7:8081 50.0 % pod web-1 on n2",
 	}
+
 	for _, c := range []struct {
 		stdin string
 		args  []string
@@ -103,6 +106,7 @@ func TestPlan(t *testing.T) {
 		if status != 0 || errs != "" || !slices.Equal(got, c.want) {
 			t.Errorf("%v: status %d, %s%s", c.args, status, out, errs)
 		}
+
 		if _, again, _ := runVIP(t, c.stdin, append([]string{"-plan"}, c.args...)...); again != out {
 			t.Errorf("%v: then\n%s, now\n%s", c.args, out, again)
 		}
@@ -154,6 +158,7 @@ func TestRules(t *testing.T) {
 		// Its port differs from the first endpoint's.
 		t.Errorf("status %d, %q:\n%s", status, errs, out)
 	}
+
 	if status, out, errs := runVIP(t, "", "-rules", "-table", "a b", "testdata"); status != 1 || out != "" ||
 		!strings.Contains(errs, "Table") {
 		t.Errorf("status %d, %q, %q", status, out, errs)
@@ -177,6 +182,7 @@ addressType: IPv4
 ports: [{name: "", port: 8080}]
 endpoints: [{addresses: [10.1.0.1], nodeName: n1}]
 `
+
 	args := []string{"-plan", "-node", "n2", "-external", "198.51.100.0/24", "-node-addr", "192.0.2.10"}
 	want := []string{
 		"shop/web 10.0.0.1:80 TCP 10.1.0.1:8080 100.0 % on n1",
@@ -192,6 +198,7 @@ endpoints: [{addresses: [10.1.0.1], nodeName: n1}]
 		!slices.Equal(normalizedLines(out), want) {
 		t.Errorf("status %d, %s%s", status, out, errs)
 	}
+
 	status, out, errs := runVIP(t, published, append(args, "-json")...)
 	const first = `{"service":"shop/web","address":"10.0.0.1:80","protocol":"TCP","endpoints":[{"address":"10.1.0.1:8080","percent":100,"node":"n1"}]}` + "\n"
 	if status != 0 || errs != "" || !strings.HasPrefix(out, first) || strings.Count(out, "\n") != len(want) {
@@ -246,10 +253,12 @@ func TestManifestsChange(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	free, err := net.Listen("tcp", "127.9.0.81:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	at := free.Addr().String()
 	free.Close()
 	world := func(name, endpoint string) string {
@@ -258,11 +267,13 @@ func TestManifestsChange(t *testing.T) {
 			"port: "+port+"}", "10.1.0.1", endpoint).Replace(
 			local[:strings.Index(local, "---")] + local[strings.LastIndex(local, "---"):])
 	}
+
 	line := func(name, endpoint string) string {
 		return `{"service":"shop/` + name + `","address":"` + at + `","protocol":"TCP","endpoints":[{"address":"` +
 			endpoint +
 			`:8080","percent":100,"node":"n1"}],"connections":0}`
 	}
+
 	write(world("web", "10.1.0.1"))
 	r := start(t, "", "-mode", "userspace", "-node", "n1", "-json", file)
 	r.expectLines(line("web", "10.1.0.1"))
@@ -270,6 +281,7 @@ func TestManifestsChange(t *testing.T) {
 	r.expectLines(line("web", "10.1.0.33"))
 	write(strings.Replace(world("web", "10.1.0.34"), "port: ", "port: 7", 1))
 	r.expectLines(line("web", "10.1.0.34"))
+
 	// A service keeps its address even if a new one sorts before it.
 	write(world("web", "10.1.0.34") + "---" + world("early", "10.1.0.34"))
 	r.expectLines(`{"service":"shop/early","address":"` + at +
@@ -277,6 +289,7 @@ func TestManifestsChange(t *testing.T) {
 	write(world("early", "10.1.0.34"))
 	r.expectLines(line("early", "10.1.0.34"),
 		`{"service":"shop/web","address":"`+at+`","protocol":"TCP","note":"gone"}`)
+
 	rest, errs := r.end(0), r.errs.String()
 	if len(rest) > 0 || !strings.Contains(errs, "shop.yaml:2: Service shop/web keeps its last valid version\n") {
 		t.Errorf("%q, %s", rest, errs)
@@ -290,6 +303,7 @@ func TestPlanSaysWhy(t *testing.T) {
 		return local[strings.LastIndex(local, "---"):strings.LastIndex(local, "endpoints:")] + "endpoints: [" +
 			endpoint + "]\n"
 	}
+
 	near := strings.Replace(local[:strings.Index(local, "---")], "internalTrafficPolicy: Local, ", "", 1)
 	const unready, ending = "{addresses: [10.1.0.1], conditions: {ready: false}}",
 		"{addresses: [10.1.0.2], conditions: {ready: false, serving: false, terminating: true}}"
@@ -309,6 +323,7 @@ func TestPlanSaysWhy(t *testing.T) {
 			t.Errorf("status %d, %s%s, want %s", status, out, errs, c.want)
 		}
 	}
+
 	// A virtual IP takes precedence over another service's external IP, regardless of their names.
 	thief := strings.NewReplacer("near", "a", "10.0.0.1", "10.0.0.2", "ports:",
 		"externalIPs: [10.0.0.1], ports:").Replace(near)
@@ -317,6 +332,7 @@ func TestPlanSaysWhy(t *testing.T) {
 		"shop/a 10.0.0.1:80 TCP waiting: in use by service shop/near",
 		"shop/near 10.0.0.1:80 TCP reject: it has no endpoints",
 	}
+
 	status, out, errs := runVIP(t, thief+"---"+near, "-plan", "-external", "10.0.0.0/24")
 	if status != 0 || errs != "" || !slices.Equal(normalizedLines(out), want) {
 		t.Errorf("status %d, %s%s", status, out, errs)
@@ -375,6 +391,7 @@ func TestCommandLine(t *testing.T) {
 			t.Errorf("vip %s: status %d, %s%s; want %s", args, status, out, errs, want)
 		}
 	}
+
 	if _, _, errs := runVIP(t, "", "-bogus"); strings.Count(errs, "bogus") != 1 {
 		t.Errorf("want the message once: %s", errs)
 	}
@@ -398,6 +415,7 @@ apiVersion: v1
 metadata: {name: p, labels: {app: b}}
 status: {podIP: "fd10::1", later: 1, conditions: [{type: Ready, status: "True"}]}
 `, "-plan")
+
 	want := []string{
 		`default/a is left to the proxy "other"`, "default/b [fd96::1]:80 TCP [fd10::1]:80 100.0 % pod p",
 		"default/b [2001:db8::9]:80 TCP [fd10::1]:80 100.0 % pod p",
@@ -411,11 +429,13 @@ func TestFaults(t *testing.T) {
 	leak.Check(t)
 	const halfBad = "apiVersion: v1\nkind: Service\nmetadata: {name: bad, namespace: shop}\nspec: {prots: []}\n---\n" +
 		"apiVersion: v1\nkind: Service\nmetadata: {name: good, namespace: shop}\nspec: {clusterIP: 10.0.0.5, clusterIPs: [10.0.0.5], ports: [{port: 80}]}\n"
+
 	status, out, errs := runVIP(t, halfBad, "-plan")
 	if status != 1 || !strings.Contains(out, "shop/good") || !strings.Contains(errs, "stdin:1: ") ||
 		!strings.Contains(errs, "prots") {
 		t.Errorf("a bad object beside a good one: status %d, %q, %q", status, out, errs)
 	}
+
 	for _, c := range []struct {
 		args   string
 		status int
@@ -456,18 +476,21 @@ func start(t *testing.T, manifest string, args ...string) *running {
 	t.Helper()
 	r := &running{t: t, lines: make(chan string, 100), status: make(chan int, 1)}
 	ctx, cancel := context.WithCancel(t.Context())
+
 	r.stop = cancel
 	read, write := io.Pipe()
 	go func() {
 		r.status <- run(ctx, args, strings.NewReader(manifest), write, &r.errs)
 		write.Close()
 	}()
+
 	go func() {
 		defer close(r.lines)
 		for s := bufio.NewScanner(read); s.Scan(); {
 			r.lines <- strings.Join(strings.Fields(s.Text()), " ")
 		}
 	}()
+
 	return r
 }
 
@@ -506,6 +529,7 @@ func TestInterruptedReading(t *testing.T) {
 	if got := <-status; got != 0 {
 		t.Errorf("status %d", got)
 	}
+
 	write.Close()
 }
 
@@ -515,11 +539,13 @@ func TestUserspace(t *testing.T) {
 		runtime.GC()
 		runtime.GC()
 	}()
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	go func() {
 		for {
 			c, err := l.Accept()
@@ -530,11 +556,13 @@ func TestUserspace(t *testing.T) {
 			c.Close()
 		}
 	}()
+
 	_, port, _ := net.SplitHostPort(l.Addr().String())
 	free, err := net.Listen("tcp", "127.9.0.80:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, front, _ := net.SplitHostPort(free.Addr().String())
 	free.Close()
 	manifest := strings.NewReplacer("PORT", port, "FRONT", front).Replace(`
@@ -555,17 +583,21 @@ apiVersion: v1
 metadata: {name: elsewhere, namespace: shop}
 spec: {clusterIP: 192.0.2.1, clusterIPs: [192.0.2.1], ports: [{port: 80}]}
 `)
+
 	r := start(t, manifest, "-mode", "userspace", "-counters", "1h")
 	r.expectLines("2 services, 3 addresses with port, 1 endpoints, in userspace mode",
 		"2 cannot be listened on: userspace mode needs local addresses and free ports")
+
 	c, err := net.Dial("tcp", "127.9.0.80:"+front)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	if b, err := io.ReadAll(c); string(b) != "served" {
 		t.Errorf("%q, %v", b, err)
 	}
+
 	want := []string{
 		"CONNECTIONS ADDRESS PROTOCOL SERVICE PORT ENDPOINTS",
 		"192.0.2.1:80 TCP shop/elsewhere cannot be listened on",
@@ -575,6 +607,7 @@ spec: {clusterIP: 192.0.2.1, clusterIPs: [192.0.2.1], ports: [{port: 80}]}
 	if got := r.end(0); len(got) < len(want) || !slices.Equal(got[len(got)-len(want):], want) {
 		t.Errorf("at the end %q, want %q", got, want)
 	}
+
 	if c, err := net.Dial("tcp", "127.9.0.80:"+front); err == nil {
 		c.Close()
 		t.Error("still served after the end")

@@ -31,10 +31,12 @@ func newInput(opt options, stdin io.Reader, stderr io.Writer) (*input, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	in := &input{Input: all, opt: opt}
 	if len(opt.pool) > 0 {
 		in.pool, err = service.NewPool(service.PoolConfig{Prefixes: opt.pool, Seed: 1})
 	}
+
 	return in, err
 }
 
@@ -53,17 +55,21 @@ func (in *input) loadTracker(ctx context.Context) (*service.Tracker, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	// If the manifests have nodes, pods on unknown nodes are omitted, as in Kubernetes.
 	keys := slices.Sorted(maps.Keys(all))
 	nodes := slices.ContainsFunc(keys, func(key string) bool { return strings.HasPrefix(key, "Node ") })
+
 	// A query may ask about any node.
 	if node := in.opt.proxy.Node; nodes && in.opt.query == "" && node != "" && !slices.Contains(keys, "Node "+node) {
 		in.Say("-node: there is no Node %q in the manifests", node)
 	}
+
 	tracker, err := service.NewTracker(service.TrackerConfig{NeedNode: nodes})
 	if err != nil {
 		return nil, err
 	}
+
 	var services []clusterparts.Service
 	for _, key := range keys {
 		switch v := all[key].(type) {
@@ -79,18 +85,22 @@ func (in *input) loadTracker(ctx context.Context) (*service.Tracker, error) {
 			in.warnOfUnread(key, v.Unread)
 		}
 	}
+
 	if len(services) == 0 {
 		in.Say("there is no Service in the manifests")
 	}
 	if in.pool != nil {
 		in.assignVIPs(services)
 	}
+
 	for _, s := range services {
 		err = errors.Join(err, tracker.SetService(s))
 	}
+
 	if err != nil {
 		in.Fault(err)
 	}
+
 	return tracker, tracker.Sync(0)
 }
 
@@ -107,11 +117,13 @@ func (in *input) assignVIPs(services []clusterparts.Service) {
 	for _, s := range services {
 		there[s.Key()] = len(s.VIPs) == 0
 	}
+
 	for _, c := range in.pool.Snapshot() {
 		if !there[c.Owner] {
 			in.pool.Free(c.Owner)
 		}
 	}
+
 	for _, s := range services {
 		for _, a := range s.VIPs {
 			// Two services may share an address with different ports. A real conflict is reported when they are served.
@@ -121,16 +133,19 @@ func (in *input) assignVIPs(services []clusterparts.Service) {
 			}
 		}
 	}
+
 	for i := range services {
 		s := &services[i]
 		if s.Headless || s.ExternalName != "" {
 			continue
 		}
+
 		vips, err := in.completeVIPs(s)
 		if err != nil {
 			in.Fault(fmt.Errorf("service %s: %w", s.Key(), err))
 			continue
 		}
+
 		s.VIPs = vips
 	}
 }
@@ -142,6 +157,7 @@ func (in *input) completeVIPs(s *clusterparts.Service) ([]netip.Addr, error) {
 		if slices.ContainsFunc(vips, func(a netip.Addr) bool { return a.Is6() == ipv6 }) {
 			continue
 		}
+
 		a, err := in.pool.TakeFamily(s.Key(), ipv6)
 		switch {
 		case err == nil:
@@ -151,6 +167,7 @@ func (in *input) completeVIPs(s *clusterparts.Service) ([]netip.Addr, error) {
 			return nil, err
 		}
 	}
+
 	return vips, nil
 }
 
@@ -162,8 +179,10 @@ func (in *input) wantedFamilies(s *clusterparts.Service) []bool {
 	} else if len(s.Families) > 0 {
 		first = s.Families[0] == clusterparts.IPv6
 	}
+
 	if s.FamilyPolicy == clusterparts.RequireDualStack || s.FamilyPolicy == clusterparts.PreferDualStack {
 		return []bool{first, !first}
 	}
+
 	return []bool{first}
 }

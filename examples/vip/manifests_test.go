@@ -19,14 +19,17 @@ func TestReload(t *testing.T) {
 	is := func(name string, n int) string {
 		return fmt.Sprintf("---\napiVersion: v1\nkind: Service\nmetadata: {name: %s}\nspec: {clusterIP: 10.0.0.%d, ports: [{port: 80}]}\n", name, n)
 	}
+
 	bad := strings.NewReplacer("80", "0", "10.0.0.1", "x").Replace(is("web", 1))
 	dir := t.TempDir()
 	a, b := filepath.Join(dir, "a.yaml"), filepath.Join(dir, "b.yaml")
 	var errs strings.Builder
+
 	in, err := newInput(options{paths: []string{dir}}, nil, &errs)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		what, a, b string // the files; empty: not there
 		want       string
@@ -80,6 +83,7 @@ func TestReload(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		errs.Reset()
 		got := "error"
 		if tracker, err := in.loadTracker(t.Context()); err == nil {
@@ -93,6 +97,7 @@ func TestReload(t *testing.T) {
 			}
 			got = strings.Join(each, " ")
 		}
+
 		said := strings.Split(strings.TrimSuffix(errs.String(), "\n"), "\n")
 		if errs.Len() == 0 {
 			said = nil

@@ -22,19 +22,23 @@ func printPlan(ctx context.Context, in *input, opt options, stdout io.Writer) er
 	if err != nil {
 		return err
 	}
+
 	if opt.rules {
 		services, err := clusterparts.Collect(ctx, tracker.Watch)
 		if err != nil {
 			return err
 		}
+
 		text, err := proxy.Rules(opt.proxy, slices.Collect(maps.Values(services)))
 		if opt.json && text != "" {
 			err = errors.Join(err, json.NewEncoder(stdout).Encode(map[string]string{"rules": text}))
 		} else {
 			fmt.Fprint(stdout, text)
 		}
+
 		return errors.Join(err, in.faultsError())
 	}
+
 	all, err := listFrontends(ctx, tracker, opt.proxy, nil)
 	if err == nil && opt.proxy.Mode == proxy.NFTables {
 		err = markRejected(ctx, tracker, opt.proxy, all)
@@ -42,11 +46,13 @@ func printPlan(ctx context.Context, in *input, opt options, stdout io.Writer) er
 	if err != nil {
 		return err
 	}
+
 	if opt.json {
 		err = printJSONLines(stdout, all)
 	} else {
 		err = printPlanText(stdout, all)
 	}
+
 	return errors.Join(err, in.faultsError())
 }
 
@@ -56,6 +62,7 @@ func markRejected(ctx context.Context, tracker *service.Tracker, cfg proxy.Confi
 	if err != nil {
 		return err
 	}
+
 	why := map[string]string{}
 	for key, s := range services {
 		if text, err := proxy.Rules(cfg, []clusterparts.Service{s}); text == "" {
@@ -64,11 +71,13 @@ func markRejected(ctx context.Context, tracker *service.Tracker, cfg proxy.Confi
 			why[key] = "not served: " + strings.ReplaceAll(err.Error(), "\n", "; ")
 		}
 	}
+
 	for i, f := range all {
 		if reason := why[f.Service]; reason != "" && f.Note == "" {
 			all[i] = f.withNote(reason)
 		}
 	}
+
 	return nil
 }
 
@@ -80,16 +89,19 @@ func printPlanText(stdout io.Writer, all []frontend) error {
 		if f.Address.IsValid() {
 			at += fmt.Sprintf("\t%v %s%s", f.Address, f.Protocol, f.describeSources())
 		}
+
 		switch {
 		case f.Note != "":
 			fmt.Fprintf(w, "%s\t%s\n", at, f.Note)
 		case f.None != "":
 			fmt.Fprintf(w, "%s\t%s: %s\n", at, f.None, f.Why)
 		}
+
 		for _, e := range f.Endpoints {
 			fmt.Fprintf(w, "%s\t%v\t%.1f %%%s\n", at, e.Address, e.Percent, e.describePod())
 		}
 	}
+
 	return w.Flush()
 }
 

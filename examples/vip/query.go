@@ -39,16 +39,20 @@ func parseQueryFlags(args []string, stderr io.Writer) (options, error) {
 	opt := options{query: args[0]}
 	f := flag.NewFlagSet("vip "+opt.query, flag.ContinueOnError)
 	f.SetOutput(stderr)
+
 	if opt.query == "choose" {
 		f.StringVar(&opt.proxy.Node, "node", "", "`name` of the node")
 		f.StringVar(&opt.proxy.Zone, "zone", "", "`name` of its zone")
 	}
+
 	cli.OutputFlag(f, &opt.json, "one object per line, which is the default and this command's only format")
 	opt.json = true
+
 	err := cli.Parse(f, args[1:])
 	if err == nil && !opt.json {
 		err = errors.New(opt.query + " prints only JSON; -plan prints a table")
 	}
+
 	opt.paths = f.Args()
 	return opt, err
 }
@@ -58,11 +62,13 @@ func runQuery(ctx context.Context, in *input, opt options, stdout io.Writer) err
 	if err != nil {
 		return err
 	}
+
 	if opt.query == "slices" {
 		err = printSlices(ctx, tracker, stdout)
 	} else {
 		err = printChoices(ctx, tracker, opt, stdout)
 	}
+
 	return errors.Join(err, in.faultsError())
 }
 
@@ -71,17 +77,20 @@ func printChoices(ctx context.Context, tracker *service.Tracker, opt options, st
 	if err != nil {
 		return err
 	}
+
 	out := json.NewEncoder(stdout)
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		s := all[key]
 		if hasOtherProxy(&s) {
 			continue
 		}
+
 		for _, ipv6 := range []bool{false, true} {
 			if !slices.ContainsFunc(s.VIPs, func(a netip.Addr) bool { return a.Is6() == ipv6 }) &&
 				!slices.ContainsFunc(s.Slices, func(sl *clusterparts.EndpointSlice) bool { return sl.IPv6 == ipv6 }) {
 				continue
 			}
+
 			for _, p := range s.Ports {
 				from := func(o clusterparts.Origin) (c choice) {
 					use, none := s.For(p.Name, ipv6, opt.proxy.Node, opt.proxy.Zone, o)
@@ -89,12 +98,15 @@ func printChoices(ctx context.Context, tracker *service.Tracker, opt options, st
 					for _, t := range use {
 						c.Endpoints = append(c.Endpoints, netip.AddrPortFrom(t.Addr, t.Port).String())
 					}
+
 					slices.Sort(c.Endpoints)
 					if len(use) == 0 {
 						c.None = none.String()
 					}
+
 					return c
 				}
+
 				err := out.Encode(portChoices{
 					key,
 					p.Name,
@@ -109,6 +121,7 @@ func printChoices(ctx context.Context, tracker *service.Tracker, opt options, st
 			}
 		}
 	}
+
 	return nil
 }
 

@@ -26,6 +26,7 @@ func runProxy(ctx context.Context, in *input, opt options, stdout io.Writer) (er
 	case err != nil:
 		return err
 	}
+
 	vips, err := proxy.Open(opt.proxy)
 	switch {
 	case errors.Is(err, proxy.ErrInUse):
@@ -34,10 +35,12 @@ func runProxy(ctx context.Context, in *input, opt options, stdout io.Writer) (er
 		return err
 	}
 	defer func() { err = errors.Join(err, vips.Close()) }()
+
 	opt.proxy.Mode = vips.Mode()
 	v := statusView{vips: vips, opt: opt, out: stdout, live: opt.json || cli.IsTerminal(stdout)}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
+
 	for next, shown := tracker, time.Now(); ; {
 		changed := next != nil
 		if changed {
@@ -46,6 +49,7 @@ func runProxy(ctx context.Context, in *input, opt options, stdout io.Writer) (er
 				return err
 			}
 		}
+
 		if changed || v.live || opt.counters > 0 && time.Since(shown) >= opt.counters {
 			shown = time.Now()
 			switch err := v.showStatus(ctx, tracker); {
@@ -56,6 +60,7 @@ func runProxy(ctx context.Context, in *input, opt options, stdout io.Writer) (er
 				in.Say("cannot show the status: %v", err)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			if opt.counters > 0 {
@@ -64,6 +69,7 @@ func runProxy(ctx context.Context, in *input, opt options, stdout io.Writer) (er
 			return nil
 		case <-tick.C:
 		}
+
 		next = nil
 		if files.Changed() {
 			next, err = in.loadTracker(ctx)
@@ -80,13 +86,16 @@ func applyServices(ctx context.Context, vips *proxy.Proxy, tracker *service.Trac
 	if err != nil {
 		return err
 	}
+
 	all := make([]clusterparts.Service, 0, len(services))
 	for _, s := range services {
 		all = append(all, s)
 	}
+
 	if err := vips.Apply(ctx, all); isDataPlaneError(err) {
 		return err
 	}
+
 	return nil
 }
 

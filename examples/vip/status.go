@@ -54,15 +54,18 @@ func (v *statusView) showStatus(ctx context.Context, tracker *service.Tracker) e
 	if err != nil {
 		return err
 	}
+
 	connections, owners := map[string]*uint64{}, map[string]string{}
 	for _, c := range counters {
 		at := fmt.Sprint(c.Addr, c.Protocol)
 		connections[at], owners[at] = &c.Connections, c.Service
 	}
+
 	all, err := listFrontends(ctx, tracker, v.opt.proxy, owners)
 	if err != nil {
 		return err
 	}
+
 	missing := map[string]bool{}
 	if v.opt.proxy.Mode == proxy.Userspace {
 		drift, err := v.vips.Verify(ctx)
@@ -73,6 +76,7 @@ func (v *statusView) showStatus(ctx context.Context, tracker *service.Tracker) e
 			missing[fmt.Sprint(d.Addr, d.Protocol)] = true
 		}
 	}
+
 	for i := range all {
 		switch f := &all[i]; {
 		case f.Note != "":
@@ -84,17 +88,21 @@ func (v *statusView) showStatus(ctx context.Context, tracker *service.Tracker) e
 			f.Connections = connections[f.addrKey()]
 		}
 	}
+
 	if v.opt.json {
 		return v.printChanges(all)
 	}
+
 	text, err := v.formatTable(all)
 	if err != nil {
 		return err
 	}
+
 	if v.live {
 		v.opt.screen.redrawTable(strings.Split(strings.TrimSuffix(text, "\n"), "\n"))
 		return nil
 	}
+
 	_, err = io.WriteString(v.out, text)
 	return err
 }
@@ -108,12 +116,14 @@ func (v *statusView) formatTable(all []frontend) (string, error) {
 		fmt.Fprintf(&text, "%d cannot be listened on: userspace mode needs local addresses and free ports\n",
 			st.Missing)
 	}
+
 	w := tabwriter.NewWriter(&text, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "CONNECTIONS\tADDRESS\tPROTOCOL\tSERVICE\tPORT\tENDPOINTS")
 	for _, f := range all {
 		if !f.Address.IsValid() {
 			continue
 		}
+
 		count, to := "", f.Note
 		if f.Connections != nil {
 			count = fmt.Sprint(*f.Connections)
@@ -121,12 +131,15 @@ func (v *statusView) formatTable(all []frontend) (string, error) {
 		if f.None != "" {
 			to = f.None + ": " + f.Why
 		}
+
 		for _, e := range f.Endpoints {
 			to += e.Address.String() + " "
 		}
+
 		fmt.Fprintf(w, "%s\t%v\t%s%s\t%s\t%s\t%s\n", count, f.Address, f.Protocol, f.describeSources(), f.Service,
 			f.Port, strings.TrimSpace(to))
 	}
+
 	err := w.Flush()
 	return text.String(), err
 }
@@ -145,12 +158,14 @@ func (v *statusView) printChanges(all []frontend) error {
 			news = append(news, f)
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(v.printed)) {
 		f := v.printed[key]
 		if _, still := now[key]; !still && (f.Note == "" || f.Address.IsValid()) {
 			news = append(news, f.withNote("gone"))
 		}
 	}
+
 	v.printed = now
 	return printJSONLines(v.out, news)
 }

@@ -63,6 +63,7 @@ func Open(hostname string, net *netns.NS) (_ *Box, err error) {
 	if ids, _ := os.ReadFile("/proc/self/uid_map"); os.Geteuid() != 0 || !strings.Contains(string(ids), "4294967295") {
 		return nil, fmt.Errorf("box: it needs the machine's root: %w", os.ErrPermission)
 	}
+
 	b := &Box{net: net, pidfd: -1}
 	b.close = sync.OnceValue(b.powerOff)
 	defer func() {
@@ -70,9 +71,11 @@ func Open(hostname string, net *netns.NS) (_ *Box, err error) {
 			err = errors.Join(fmt.Errorf("box: booting %s: %w", hostname, err), b.Close())
 		}
 	}()
+
 	if err := b.cgroup.make(); err != nil {
 		return nil, err
 	}
+
 	// The namespace of cgroups begins where the process is, so it is made after the move.
 	first := exec.Command("sh", append([]string{
 		"-c", `read _ && exec unshare --cgroup sh -c "$0" boot "$@"`, bootScript, hostname,
@@ -82,20 +85,25 @@ func Open(hostname string, net *netns.NS) (_ *Box, err error) {
 		Unshareflags: unix.CLONE_NEWNS,
 		PidFD:        &b.pidfd,
 	}
+
 	power, err1 := first.StdinPipe()
 	console, err2 := first.StdoutPipe()
+
 	first.Stderr = first.Stdout
 	if err := errors.Join(err1, err2, net.Do(first.Start)); err != nil {
 		return nil, err
 	}
+
 	b.first = first
 	if err := b.cgroup.adopt(first.Process.Pid, ""); err != nil {
 		return nil, err
 	}
+
 	_, _ = io.WriteString(power, "\n") // if it has ended, it says why
 	if said, _ := bufio.NewReader(console).ReadString('\n'); said != "up\n" {
 		return nil, errors.New(strings.TrimSpace(said))
 	}
+
 	return b, b.cgroup.settle()
 }
 
@@ -114,6 +122,7 @@ func (b *Box) Start(cmd *exec.Cmd) (*Process, error) {
 	}
 	defer gate.Close()
 	defer opener.Close()
+
 	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `read _ <&3 && exec "$@" 3<&-`, "sh", cmd.Path},
 		cmd.Args[1:]...)
 	cmd.ExtraFiles = []*os.File{gate}
@@ -126,14 +135,17 @@ func (b *Box) Start(cmd *exec.Cmd) (*Process, error) {
 		}
 		return cmd.Start()
 	})
+
 	if err != nil {
 		return nil, fmt.Errorf("box: starting %s: %w", cmd.Args[4], err)
 	}
+
 	p := &Process{cmd.Process, sync.OnceValue(cmd.Wait)}
 	b.started.Go(func() { _ = p.Wait() }) // the box cannot end before it is reaped
 	if err = b.cgroup.adopt(p.Pid, programs); err == nil {
 		_, err = io.WriteString(opener, "\n")
 	}
+
 	return p, err
 }
 
@@ -142,13 +154,16 @@ func (b *Box) Run(program string, args ...string) (string, error) {
 	var out strings.Builder
 	cmd := exec.Command(program, args...)
 	cmd.Stdout, cmd.Stderr = &out, &out
+
 	p, err := b.Start(cmd)
 	if err != nil {
 		return "", err
 	}
+
 	if err = p.Wait(); err != nil {
 		err = fmt.Errorf("%s: %w: %s", program, err, &out)
 	}
+
 	return out.String(), err
 }
 

@@ -28,10 +28,12 @@ type cgroup map[string]string
 func (c *cgroup) make() error {
 	name := "clusterparts-box-" + rand.Text()[:8]
 	var stat unix.Statfs_t
+
 	own, err := os.ReadFile("/proc/self/cgroup")
 	if err := errors.Join(err, unix.Statfs(cgroupRoot, &stat)); err != nil {
 		return err
 	}
+
 	*c = cgroup{}
 	for line := range strings.Lines(string(own)) {
 		fields := strings.SplitN(strings.TrimSpace(line), ":", 3)
@@ -42,11 +44,13 @@ func (c *cgroup) make() error {
 			(*c)[names] = filepath.Join(cgroupRoot, strings.TrimPrefix(names, "name="), fields[2], name)
 		}
 	}
+
 	for _, dir := range *c {
 		if err := errors.Join(makeCgroup(dir), makeCgroup(filepath.Join(dir, programs))); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -116,6 +120,7 @@ func (c cgroup) remove() (errs error) {
 			errs = errors.Join(errs, err)
 		}
 	}
+
 	return errs
 }
 
@@ -135,11 +140,13 @@ func (b *Box) CPU() (time.Duration, error) {
 	if b.cgroup[""] != "" {
 		file, format, unit = "cpu.stat", "usage_usec %d", time.Microsecond
 	}
+
 	var used time.Duration
 	text, err := os.ReadFile(filepath.Join(b.cgroup.dirOf("cpuacct"), file))
 	if err == nil {
 		_, err = fmt.Sscanf(string(text), format, &used)
 	}
+
 	return used * unit, err
 }
 

@@ -42,6 +42,7 @@ func Parse(list []string) (set Set, all bool, unknown []string) {
 			set |= 1 << number
 		}
 	}
+
 	return set, all, unknown
 }
 

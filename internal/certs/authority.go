@@ -30,20 +30,25 @@ func NewAuthority(name string, life time.Duration) (*Authority, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	t, err := certificateTemplate(name, life)
 	if err != nil {
 		return nil, err
 	}
+
 	t.IsCA, t.BasicConstraintsValid, t.MaxPathLenZero = true, true, true
 	t.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageCRLSign
+
 	der, err := x509.CreateCertificate(rand.Reader, t, t, &key.PublicKey, key)
 	if err != nil {
 		return nil, err
 	}
+
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
 		return nil, err
 	}
+
 	return &Authority{cert, key}, nil
 }
 
@@ -80,10 +85,12 @@ func (a *Authority) Issue(name string, life time.Duration, hosts ...string) (cer
 	if err != nil {
 		return nil, nil, err
 	}
+
 	t, err := certificateTemplate(name, life)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	t.KeyUsage = x509.KeyUsageDigitalSignature
 	t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 	t.DNSNames = []string{name}
@@ -94,10 +101,12 @@ func (a *Authority) Issue(name string, life time.Duration, hosts ...string) (cer
 			t.DNSNames = append(t.DNSNames, h)
 		}
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, t, a.cert, &k.PublicKey, a.key)
 	if err != nil {
 		return nil, nil, fmt.Errorf("certs: certificate of %q: %w", name, err)
 	}
+
 	key, err = keyPEM(k)
 	return certPEM(der), key, err
 }
@@ -107,11 +116,13 @@ func certificateTemplate(name string, life time.Duration) (*x509.Certificate, er
 	if err != nil {
 		return nil, err
 	}
+
 	now := time.Now()
 	begin := now.Add(-clockSkewAllowance)
 	if life < 0 {
 		begin = begin.Add(life)
 	}
+
 	return &x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: name}, NotBefore: begin, NotAfter: now.Add(life),
 	}, nil

@@ -29,10 +29,12 @@ func authority(t *testing.T) (a *certs.Authority, pem, key []byte) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pem, key, err = a.PEM()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return a, pem, key
 }
 
@@ -42,21 +44,25 @@ func TestIssue(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, from := range []*certs.Authority{a, again} {
 		cert, key, err := from.Issue("n1", time.Hour, "127.0.0.1", "host.example")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		pair, err := tls.X509KeyPair(cert, key)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, role := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 			_, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: a.Pool(), KeyUsages: []x509.ExtKeyUsage{role}})
 			if err != nil {
 				t.Error(err)
 			}
 		}
+
 		if got := certs.Names(pair.Leaf); !slices.Equal(got, []string{"n1", "host.example"}) {
 			t.Errorf("names %q", got)
 		}
@@ -64,6 +70,7 @@ func TestIssue(t *testing.T) {
 			t.Error(err)
 		}
 	}
+
 	if cert, key, err := a.Issue("n1", time.Hour); err != nil {
 		t.Error(err)
 	} else if _, err := certs.ParseAuthority(cert, key); err == nil {
@@ -84,14 +91,17 @@ func TestVerify(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		pair, err := tls.X509KeyPair(cert, key)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_, err = certs.Verify(&tls.Config{RootCAs: a.Pool()}, []*x509.Certificate{pair.Leaf})
 		if (err == nil) != c.ok {
 			t.Errorf("%s: %v", what, err)
 		}
+
 		late := &tls.Config{RootCAs: a.Pool(), Time: func() time.Time { return time.Now().Add(2 * time.Hour) }}
 		if _, err = certs.Verify(late, []*x509.Certificate{pair.Leaf}); err == nil {
 			t.Errorf("%s was good two hours later", what)
@@ -109,38 +119,47 @@ func TestLoad(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		a, capem, _ := authority(t)
 		_, capem2, _ := authority(t)
+
 		c1, k1, err := a.Issue("one", time.Hour)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c2, k2, err := a.Issue("two", time.Hour)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		write("crt", c1)
 		write("key", k1)
 		write("ca", capem)
 		var log bytes.Buffer
+
 		cfg, err := certs.Load(path("crt"), path("key"), path("ca"), slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		is := func(name string, pools int) {
 			t.Helper()
 			now, err := cfg.GetConfigForClient(nil)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if got := now.Certificates[0].Leaf.Subject.CommonName; got != name {
 				t.Errorf("it is %q, want %q", got, name)
 			}
+
 			//nolint:staticcheck // Subjects is complete: the pool is not the system's
 			if got := len(now.RootCAs.Subjects()); got != pools || len(now.ClientCAs.Subjects()) != pools {
 				t.Errorf("%d authorities, want %d", got, pools)
 			}
 		}
+
 		later := func() { time.Sleep(time.Second) }
 		is("one", 1)
 		write("crt", c2)
@@ -152,6 +171,7 @@ func TestLoad(t *testing.T) {
 		if n := strings.Count(log.String(), "could not be read"); n != 1 {
 			t.Errorf("that was logged %d times", n)
 		}
+
 		write("key", k2)
 		later()
 		is("two", 1)
@@ -164,6 +184,7 @@ func TestLoad(t *testing.T) {
 		if err := os.Remove(path("crt")); err != nil {
 			t.Fatal(err)
 		}
+
 		later()
 		is("two", 2)
 		write("crt", c2)
@@ -186,16 +207,19 @@ func TestLoadExpired(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for name, b := range map[string][]byte{"ca": capem, "crt": cert, "key": key} {
 			if err := os.WriteFile(path(name), b, 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		var log bytes.Buffer
 		_, err = certs.Load(path("crt"), path("key"), path("ca"), slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Error(err)
 		}
+
 		if n := strings.Count(log.String(), "not valid now"); n != warnings {
 			t.Errorf("good for %v: %d warnings", life, n)
 		}
@@ -208,6 +232,7 @@ func TestBadUsage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server, client := x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth
 	for _, c := range []struct {
 		usage []x509.ExtKeyUsage
@@ -222,10 +247,12 @@ func TestBadUsage(t *testing.T) {
 			NotAfter:     time.Now().Add(time.Hour),
 			ExtKeyUsage:  c.usage,
 		}
+
 		der, err := x509.CreateCertificate(rand.Reader, x, x, pub, key)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		cfg := &tls.Config{
 			Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
 			RootCAs:      x509.NewCertPool(),
@@ -240,10 +267,12 @@ func TestLoadFails(t *testing.T) {
 	dir := t.TempDir()
 	path := func(name string) string { return filepath.Join(dir, name) }
 	a, capem, cakey := authority(t)
+
 	cert, key, err := a.Issue("n", time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, b := range map[string][]byte{
 		"ca":    capem,
 		"cakey": cakey,
@@ -256,6 +285,7 @@ func TestLoadFails(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for _, c := range [][3]string{
 		{"none", "key", "ca"}, {"crt", "none", "ca"}, {"crt", "key", "none"}, {"crt", "cakey", "ca"},
 		{"crt", "key", "empty"}, {"crt", "key", "text"}, {"crt", "key", "key"},
@@ -264,6 +294,7 @@ func TestLoadFails(t *testing.T) {
 			t.Errorf("%q were loaded", c)
 		}
 	}
+
 	if _, err := certs.Load(path("crt"), path("key"), path("ca"), nil); err != nil {
 		t.Error(err)
 	}

@@ -15,6 +15,7 @@ func Bad(cfg *tls.Config, name string) string {
 	if cfg == nil {
 		return ""
 	}
+
 	if cfg.GetConfigForClient != nil {
 		if len(cfg.Certificates) == 0 {
 			return ""
@@ -24,22 +25,27 @@ func Bad(cfg *tls.Config, name string) string {
 	} else if cfg.RootCAs == nil {
 		return "has no RootCAs; the system's roots would admit any public certificate"
 	}
+
 	if len(cfg.Certificates) == 0 || len(cfg.Certificates[0].Certificate) == 0 {
 		return ""
 	}
+
 	leaf, err := x509.ParseCertificate(cfg.Certificates[0].Certificate[0])
 	if err != nil {
 		return "has a certificate that cannot be read: " + err.Error()
 	}
+
 	if names := Names(leaf); cfg.ServerName == "" && !slices.Contains(names, name) {
 		return fmt.Sprintf("has a certificate of %q, not of %q", names, name)
 	}
+
 	if !allowsKeyUsage(leaf, x509.ExtKeyUsageServerAuth) {
 		return "has a certificate that is not for servers, by its extended key usage; a node is server and client"
 	}
 	if cfg.GetClientCertificate == nil && !allowsKeyUsage(leaf, x509.ExtKeyUsageClientAuth) {
 		return "has a certificate that is not for clients, by its extended key usage; a node is server and client"
 	}
+
 	return ""
 }
 
@@ -58,8 +64,10 @@ func Mutual(cfg *tls.Config) *tls.Config {
 	if c.ClientCAs == nil {
 		c.ClientCAs = x509.NewCertPool() // nil would trust the system's public authorities
 	}
+
 	c.ClientAuth = tls.RequireAndVerifyClientCert
 	c.MinVersion, c.MaxVersion = tls.VersionTLS13, 0
+
 	c.SessionTicketsDisabled = true // verify the certificate on every connection
 	if choose := c.GetConfigForClient; choose != nil {
 		c.GetConfigForClient = func(h *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -70,6 +78,7 @@ func Mutual(cfg *tls.Config) *tls.Config {
 			return Mutual(chosen), nil
 		}
 	}
+
 	return c
 }
 
@@ -87,6 +96,7 @@ func Dialling(cfg *tls.Config, nc net.Conn, name string) (*tls.Config, error) {
 		},
 		SupportedCurves: []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521},
 	}
+
 	if cfg.GetConfigForClient != nil {
 		chosen, err := cfg.GetConfigForClient(hello)
 		if err != nil {
@@ -94,15 +104,18 @@ func Dialling(cfg *tls.Config, nc net.Conn, name string) (*tls.Config, error) {
 		}
 		cfg = cmp.Or(chosen, cfg)
 	}
+
 	c := cfg.Clone()
 	if c.RootCAs == nil {
 		c.RootCAs = x509.NewCertPool()
 	}
+
 	c.ServerName = cmp.Or(c.ServerName, name)
 	c.MinVersion, c.MaxVersion = tls.VersionTLS13, 0
 	if get := c.GetCertificate; c.GetClientCertificate == nil && len(c.Certificates) == 0 && get != nil {
 		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return get(hello) }
 	}
+
 	// crypto/tls would match the certificate against a host name or address, but here the caller matches it against the
 	// node's name. VerifyConnection still verifies the chain.
 	peer, conn := c.VerifyPeerCertificate, c.VerifyConnection
@@ -112,6 +125,7 @@ func Dialling(cfg *tls.Config, nc net.Conn, name string) (*tls.Config, error) {
 		if err != nil {
 			return &tls.CertificateVerificationError{UnverifiedCertificates: cs.PeerCertificates, Err: err}
 		}
+
 		cs.VerifiedChains = chains
 		if peer != nil {
 			raw := make([][]byte, len(cs.PeerCertificates))
@@ -122,11 +136,14 @@ func Dialling(cfg *tls.Config, nc net.Conn, name string) (*tls.Config, error) {
 				return err
 			}
 		}
+
 		if conn != nil {
 			return conn(cs)
 		}
+
 		return nil
 	}
+
 	return c, nil
 }
 
@@ -142,5 +159,6 @@ func Opinion(refused, err error) error {
 	if errors.As(err, &bad) || errors.As(err, &alert) && alert.Op == "remote error" {
 		return fmt.Errorf("%w: %w", refused, err)
 	}
+
 	return err
 }

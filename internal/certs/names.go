@@ -12,11 +12,13 @@ func Names(c *x509.Certificate) []string {
 	if c.Subject.CommonName != "" {
 		out = append(out, c.Subject.CommonName)
 	}
+
 	for _, n := range c.DNSNames {
 		if !slices.Contains(out, n) {
 			out = append(out, n)
 		}
 	}
+
 	return out
 }
 

@@ -40,11 +40,13 @@ func Load(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
+
 	f := &reloader{paths: [3]string{cert, key, ca}, log: log}
 	first, err := f.readPEMFiles(nil)
 	if err != nil {
 		return nil, err
 	}
+
 	f.checkedAt, f.loaded = time.Now(), first
 	f.warnIfNotValidNow(first)
 	cfg := first.tls.Clone()
@@ -57,23 +59,29 @@ func Load(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 func (f *reloader) currentTLSConfig() *tls.Config {
 	f.mu.Lock()
 	now, old := time.Now(), f.loaded
+
 	due := now.Sub(f.checkedAt) >= reloadInterval
 	if due {
 		f.checkedAt = now
 	}
 	f.mu.Unlock()
+
 	if !due {
 		return old.tls
 	}
+
 	next, err := f.readPEMFiles(old)
 	f.mu.Lock()
+
 	errorText := ""
 	if err != nil {
 		next, errorText = old, err.Error()
 	}
+
 	alreadyLogged := f.lastError == errorText
 	f.loaded, f.lastError = next, errorText
 	f.mu.Unlock()
+
 	switch {
 	case err != nil && !alreadyLogged:
 		f.log.Warn("certificates could not be read again; those from before stay in use", "error", err)
@@ -82,6 +90,7 @@ func (f *reloader) currentTLSConfig() *tls.Config {
 		f.log.Info("certificates were replaced", "names", Names(leaf), "expires", leaf.NotAfter)
 		f.warnIfNotValidNow(next)
 	}
+
 	return next.tls
 }
 
@@ -104,17 +113,21 @@ func (f *reloader) readPEMFiles(old *loadedFiles) (*loadedFiles, error) {
 			return nil, fmt.Errorf("certs: %w", err)
 		}
 	}
+
 	if old != nil && slices.EqualFunc(c.bytes[:], old.bytes[:], bytes.Equal) {
 		return old, nil
 	}
+
 	pair, err := tls.X509KeyPair(c.bytes[0], c.bytes[1])
 	if err != nil {
 		return nil, fmt.Errorf("certs: %s with %s: %w", f.paths[0], f.paths[1], err)
 	}
+
 	pool, err := parseCertPool(c.bytes[2])
 	if err != nil {
 		return nil, fmt.Errorf("certs: %s: %w", f.paths[2], err)
 	}
+
 	c.tls = &tls.Config{
 		Certificates:           []tls.Certificate{pair},
 		RootCAs:                pool,
@@ -123,6 +136,7 @@ func (f *reloader) readPEMFiles(old *loadedFiles) (*loadedFiles, error) {
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true, // each handshake verifies anew
 	}
+
 	return c, nil
 }
 
@@ -138,18 +152,22 @@ func parseCertPool(b []byte) (*x509.CertPool, error) {
 		if block.Type != "CERTIFICATE" {
 			continue
 		}
+
 		c, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
 			return nil, err
 		}
+
 		pool.AddCert(c)
 		n++
 	}
+
 	if len(bytes.TrimSpace(b)) > 0 {
 		return nil, errors.New("has something after its last certificate")
 	}
 	if n == 0 {
 		return nil, errors.New("has no certificate")
 	}
+
 	return pool, nil
 }

@@ -31,6 +31,7 @@ func Own() Dir {
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -119,6 +120,7 @@ func (d Dir) Vacate() (err error) {
 			err = leaf.Add(pid)
 		}
 	}
+
 	return nil
 }
 
@@ -133,6 +135,7 @@ func (d Dir) Destroy() error {
 	if err := unix.Rmdir(string(d)); err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	if d.Write("cgroup.kill", "1") != nil { // version 1, or before Linux 5.14
 		for _, pid := range d.PIDs() {
 			if pid > 1 {
@@ -140,15 +143,18 @@ func (d Dir) Destroy() error {
 			}
 		}
 	}
+
 	entries, _ := os.ReadDir(string(d))
 	for _, entry := range entries {
 		if entry.IsDir() {
 			_ = d.Child(entry.Name()).Destroy() // if it stays, so does its parent
 		}
 	}
+
 	if err := os.Remove(string(d)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 

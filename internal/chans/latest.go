@@ -41,6 +41,7 @@ func (l *Latest[T]) Await(ctx context.Context) (none T, _ error) {
 		} else if l.changed == nil {
 			l.changed = make(chan struct{})
 		}
+
 		changed := l.changed
 		l.mu.Unlock()
 		select {

@@ -15,12 +15,15 @@ type Locks struct {
 func (l *Locks) TryLock(key string) (busy <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if c := l.held[key]; c != nil {
 		return c
 	}
+
 	if l.held == nil {
 		l.held = map[string]chan struct{}{}
 	}
+
 	l.held[key] = make(chan struct{})
 	return nil
 }

@@ -46,6 +46,7 @@ func dialNetfilter(netns string) (*netlink.Conn, error) {
 	if runtime.GOOS != "linux" {
 		return nil, fmt.Errorf("conntrack: requires Linux: %w", errors.ErrUnsupported)
 	}
+
 	var c netlink.Config
 	if netns != "" {
 		f, err := os.Open(netns)
@@ -55,10 +56,12 @@ func dialNetfilter(netns string) (*netlink.Conn, error) {
 		defer f.Close()
 		c.NetNS = int(f.Fd())
 	}
+
 	nl, err := netlink.Dial(netfilter, &c)
 	if err != nil {
 		return nil, fmt.Errorf("conntrack: opening a socket: %w", err)
 	}
+
 	_ = nl.SetReadBuffer(4 << 20) // as much as the system allows
 	return nl, nil
 }
@@ -83,6 +86,7 @@ func (f *Filter) filterFlags() (orig, reply uint32) {
 		if f.Proto != 0 {
 			l |= filterProto
 		}
+
 		for _, b := range []struct {
 			on  bool
 			bit uint32
@@ -96,12 +100,15 @@ func (f *Filter) filterFlags() (orig, reply uint32) {
 				l |= b.bit
 			}
 		}
+
 		return l
 	}
+
 	orig, reply = flagsOf(f.Src, f.Dst), flagsOf(f.Reply.Src, f.Reply.Dst)
 	if reply == filterProto {
 		reply = 0
 	}
+
 	return orig, reply
 }
 
@@ -114,9 +121,11 @@ func (f *Filter) addressFamily() byte {
 			return familyIPv4
 		}
 	}
+
 	if f.IPv6 {
 		return familyIPv6
 	}
+
 	return familyIPv4
 }
 
@@ -136,6 +145,7 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+
 	e := newAttrEncoder()
 	orig, reply := f.filterFlags()
 	if f.addressFamily() == familyIPv6 {
@@ -143,6 +153,7 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 		// are left to matchesFlow.
 		orig, reply = orig&^(filterSrc|filterDst), reply&^(filterSrc|filterDst)
 	}
+
 	if orig|reply != 0 {
 		if orig != 0 {
 			e.Nested(ctaTupleOrig, func(e *netlink.AttributeEncoder) error {
@@ -150,12 +161,14 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 				return nil
 			})
 		}
+
 		if reply != 0 {
 			e.Nested(ctaTupleReply, func(e *netlink.AttributeEncoder) error {
 				Tuple{Proto: f.Proto, Src: f.Reply.Src, Dst: f.Reply.Dst}.encode(e, reply)
 				return nil
 			})
 		}
+
 		e.Nested(ctaFilter, func(e *netlink.AttributeEncoder) error {
 			e.ByteOrder = binary.NativeEndian
 			e.Uint32(ctaFilterOrig, orig)
@@ -165,23 +178,28 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 			return nil
 		})
 	}
+
 	if f.MarkMask != 0 {
 		e.Uint32(ctaMark, f.Mark)
 		e.Uint32(ctaMarkMask, f.MarkMask)
 	}
+
 	if f.StatusMask != 0 {
 		e.Uint32(ctaStatus, f.Status&f.StatusMask)
 		e.Uint32(ctaStatusMask, f.StatusMask)
 	}
+
 	msgs, err := c.executeRequest(msgGet, netlink.Request|netlink.Dump, f.addressFamily(), e)
 	if err != nil {
 		return nil, fmt.Errorf("conntrack: listing flows: %w", err)
 	}
+
 	out := make([]Flow, 0, len(msgs))
 	for _, m := range msgs {
 		if len(m.Data) < 4 {
 			continue
 		}
+
 		fl, err := decodeFlow(m.Data[4:])
 		if err != nil {
 			return nil, fmt.Errorf("conntrack: listing flows: %w", err)
@@ -190,6 +208,7 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 			out = append(out, fl)
 		}
 	}
+
 	return out, nil
 }
 

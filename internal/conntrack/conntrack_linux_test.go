@@ -24,11 +24,13 @@ func TestMain(m *testing.M) { nstest.Main(m) }
 func host(t *testing.T) *nstest.Host {
 	leak.Check(t)
 	h := nstest.New(t).Host("a")
+
 	n, err := nft.Open(nft.Config{NetNS: h.Path(), Table: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { n.Close() })
+
 	_, err = n.Sync(t.Context(), &nft.Plan{Table: "test", Chains: []nft.Chain{{
 		Name: "out", Type: nft.Filter, Hook: nft.Output,
 		Rules: []nft.Rule{
@@ -48,6 +50,7 @@ func host(t *testing.T) *nstest.Host {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return h
 }
 
@@ -59,9 +62,11 @@ func send(t *testing.T, h *nstest.Host, to string) (from, dst netip.AddrPort) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	if _, err := c.Write([]byte("x")); err != nil {
 		t.Fatal(err)
 	}
+
 	return c.LocalAddr().(*net.UDPAddr).AddrPort(), netip.MustParseAddrPort(to)
 }
 
@@ -72,18 +77,21 @@ func TestFlows(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	for _, ip := range []string{"127.0.0.1", "[::1]"} {
 		sink, err := h.ListenPacket(t.Context(), "udp", ip+":7")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer sink.Close()
+
 		var want []conntrack.Tuple
 		for range 5 {
 			from, dst := send(t, h, ip+":7")
 			want = append(want, conntrack.Tuple{Proto: conntrack.UDP, Src: from, Dst: dst})
 			send(t, h, ip+":8")
 		}
+
 		dst := netip.MustParseAddrPort(ip + ":7")
 		list := func(f conntrack.Filter) []conntrack.Flow {
 			t.Helper()
@@ -93,6 +101,7 @@ func TestFlows(t *testing.T) {
 			}
 			return fs
 		}
+
 		check := func(what string, fs []conntrack.Flow, want ...conntrack.Tuple) {
 			t.Helper()
 			var got []conntrack.Tuple
@@ -103,6 +112,7 @@ func TestFlows(t *testing.T) {
 					t.Errorf("%s: a flow is not as it should be: %+v", what, f)
 				}
 			}
+
 			less := func(a, b conntrack.Tuple) int { return a.Src.Compare(b.Src) }
 			slices.SortFunc(got, less)
 			slices.SortFunc(want, less)
@@ -110,6 +120,7 @@ func TestFlows(t *testing.T) {
 				t.Errorf("%s: got %v, want %v", what, got, want)
 			}
 		}
+
 		to7 := conntrack.Filter{Proto: conntrack.UDP, Dst: dst}
 		check("by destination", list(to7), want...)
 		check("by source", list(conntrack.Filter{Proto: conntrack.UDP, Src: want[1].Src}), want[1])
@@ -124,6 +135,7 @@ func TestFlows(t *testing.T) {
 		if err := c.SetMark(t.Context(), want[2], 1<<31, 1<<31|1); err != nil {
 			t.Fatal(err)
 		}
+
 		marked := list(conntrack.Filter{Proto: conntrack.UDP, Dst: dst, Mark: 1 << 31, MarkMask: 1 << 31})
 		check("by mark", marked, want[2])
 		if len(marked) == 1 && marked[0].Mark != 1<<31|0x0e {
@@ -137,17 +149,20 @@ func TestFlows(t *testing.T) {
 		if err := c.Delete(t.Context(), stale); err != nil {
 			t.Fatal(err)
 		}
+
 		check("after deleting another's ID", list(to7), want...)
 		for range 2 { // a missing flow is not an error
 			if err := c.Delete(t.Context(), first[i]); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		check("after deleting", list(to7), want[1:]...)
 		if err := c.SetMark(t.Context(), want[0], 1, 1); err != nil {
 			t.Errorf("marking a gone flow: %v", err)
 		}
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := c.Flows(ctx, conntrack.Filter{}); !errors.Is(err, context.Canceled) {
@@ -162,12 +177,14 @@ func TestLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	if _, err := conntrack.OpenLog(conntrack.LogConfig{
 		NetNS: h.Path(),
 		Group: 7,
 	}); !errors.Is(err, conntrack.ErrGroupInUse) {
 		t.Errorf("a second receiver of a group: %v", err)
 	}
+
 	for _, ip := range []string{"127.0.0.1", "[::1]"} {
 		send(t, h, ip+":8")
 		from, dst := send(t, h, ip+":9")
@@ -177,21 +194,26 @@ func TestLog(t *testing.T) {
 		if err != nil || len(ps) != 1 {
 			t.Fatalf("got %d packets, %v", len(ps), err)
 		}
+
 		tuple, ok := ps[0].Tuple()
 		want := (conntrack.Tuple{Proto: conntrack.UDP, Src: from, Dst: dst})
 		if !ok || tuple != want || ps[0].Prefix != "nine" || ps[0].Out == 0 {
 			t.Errorf("got %v %v %+v, want %v", tuple, ok, ps[0], want)
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
+
 	if _, err := l.Receive(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a ctx that ended: %v", err)
 	}
+
 	send(t, h, "127.0.0.1:9")
 	if ps, err := l.Receive(t.Context()); err != nil || len(ps) != 1 {
 		t.Errorf("after a ctx that ended: %d packets, %v", len(ps), err)
 	}
+
 	done := make(chan error)
 	go func() { _, err := l.Receive(t.Context()); done <- err }()
 	l.Close()
@@ -208,12 +230,14 @@ func TestCloseFreesLogGroupDespiteCopyOfSocket(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var copied int
 		raw, err := l.SyscallConn()
 		if err != nil || raw.Control(func(fd uintptr) { copied, err = syscall.Dup(int(fd)) }) != nil || err != nil {
 			t.Fatal("copying the socket:", err)
 		}
 		defer syscall.Close(copied)
+
 		l.Close()
 	}
 }
@@ -225,16 +249,19 @@ func TestLogUnderFlood(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	c, err := h.DialContext(ctx, "udp", "127.0.0.1:9")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	wg.Go(func() {
 		for ctx.Err() == nil {
 			_, _ = c.Write([]byte("x"))
 		}
 	})
+
 	for i := range scale.N(200) {
 		l, err := conntrack.OpenLog(conntrack.LogConfig{NetNS: h.Path(), Group: 7})
 		if err != nil {

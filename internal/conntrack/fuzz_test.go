@@ -12,6 +12,7 @@ func FuzzFlow(f *testing.F) {
 	b, _ := e.Encode()
 	f.Add(append([]byte{byte(4 + len(b)), 0, ctaTupleOrig, 0x80}, b...))
 	f.Add([]byte{8, 0, ctaMark, 0, 0, 0, 0, 1})
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if fl, err := decodeFlow(b); err == nil {
 			_ = fl.Orig.isIPv6()
@@ -26,6 +27,7 @@ func FuzzPacket(f *testing.F) {
 	f.Add(v4)
 	f.Add(v6)
 	f.Add(v4[:20])
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		_, _ = decodeLoggedPacket(b)
 		p := Packet{Payload: b}

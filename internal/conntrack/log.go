@@ -72,10 +72,12 @@ func OpenLog(cfg LogConfig) (*Log, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	snap := cfg.Snaplen
 	if snap == 0 {
 		snap = 128
 	}
+
 	l := &Log{nl: nl, group: cfg.Group}
 	_ = nl.SetReadDeadline(time.Now().Add(5 * time.Second)) // a flood may crowd out an answer
 	for _, m := range []struct {
@@ -95,6 +97,7 @@ func OpenLog(cfg LogConfig) (*Log, error) {
 			return nil, fmt.Errorf("conntrack: binding to log group %d: %w", cfg.Group, err)
 		}
 	}
+
 	_ = nl.SetReadDeadline(time.Time{})
 	return l, nil
 }
@@ -103,10 +106,12 @@ func OpenLog(cfg LogConfig) (*Log, error) {
 func (l *Log) sendConfig(typ uint16, data []byte, flags netlink.HeaderFlags) (netlink.Message, error) {
 	e := newAttrEncoder()
 	e.Bytes(typ, data)
+
 	body, err := e.Encode()
 	if err != nil {
 		return netlink.Message{}, err
 	}
+
 	return l.nl.Send(netlink.Message{
 		Header: netlink.Header{Type: subsysLog | logConfig, Flags: netlink.Request | flags},
 		Data:   append([]byte{0, 0, byte(l.group >> 8), byte(l.group)}, body...),
@@ -129,6 +134,7 @@ func (l *Log) configureGroup(typ uint16, data []byte) error {
 			return nil
 		}
 	}
+
 	return err
 }
 
@@ -149,11 +155,13 @@ func (l *Log) Receive(ctx context.Context) ([]Packet, error) {
 		if err := ctx.Err(); err != nil {
 			return nil, context.Cause(ctx)
 		}
+
 		stop := context.AfterFunc(ctx, func() { _ = l.nl.SetReadDeadline(time.Unix(1, 0)) })
 		msgs, err := l.nl.Receive()
 		if !stop() {
 			_ = l.nl.SetReadDeadline(time.Time{})
 		}
+
 		switch {
 		case errors.Is(err, syscall.ENOBUFS):
 			l.lost.Add(1)
@@ -163,6 +171,7 @@ func (l *Log) Receive(ctx context.Context) ([]Packet, error) {
 		case err != nil:
 			return nil, fmt.Errorf("conntrack: receiving packets: %w", err)
 		}
+
 		var out []Packet
 		for _, m := range msgs {
 			if m.Header.Type != subsysLog|logPacket || len(m.Data) < 4 {
@@ -174,6 +183,7 @@ func (l *Log) Receive(ctx context.Context) ([]Packet, error) {
 			}
 			out = append(out, p)
 		}
+
 		if len(out) > 0 {
 			return out, nil
 		}
@@ -186,6 +196,7 @@ func decodeLoggedPacket(b []byte) (Packet, error) {
 	if err != nil {
 		return p, err
 	}
+
 	d.ByteOrder = binary.BigEndian
 	for d.Next() {
 		switch d.Type() {
@@ -209,6 +220,7 @@ func decodeLoggedPacket(b []byte) (Packet, error) {
 			p.Prefix = strings.TrimRight(string(d.Bytes()), "\x00")
 		}
 	}
+
 	return p, d.Err()
 }
 
@@ -218,6 +230,7 @@ func (p *Packet) Tuple() (Tuple, bool) {
 	if len(b) < 20 {
 		return Tuple{}, false
 	}
+
 	var t Tuple
 	var src, dst netip.Addr
 	switch b[0] >> 4 {
@@ -233,6 +246,7 @@ func (p *Packet) Tuple() (Tuple, bool) {
 		if len(b) < 40 {
 			return Tuple{}, false
 		}
+
 		src, dst = netip.AddrFrom16([16]byte(b[8:24])), netip.AddrFrom16([16]byte(b[24:40]))
 		next := b[6]
 		b = b[40:]
@@ -240,6 +254,7 @@ func (p *Packet) Tuple() (Tuple, bool) {
 			if len(b) < 8 || next == 44 && binary.BigEndian.Uint16(b[2:])&0xfff8 != 0 {
 				return Tuple{}, false
 			}
+
 			n := 8
 			if next != 44 {
 				n += int(b[1]) * 8
@@ -247,12 +262,15 @@ func (p *Packet) Tuple() (Tuple, bool) {
 			if len(b) < n {
 				return Tuple{}, false
 			}
+
 			next, b = b[0], b[n:]
 		}
+
 		t.Proto = next
 	default:
 		return Tuple{}, false
 	}
+
 	var sport, dport uint16
 	switch t.Proto {
 	case TCP, UDP, SCTP:
@@ -269,6 +287,7 @@ func (p *Packet) Tuple() (Tuple, bool) {
 			t.ICMP.ID = binary.BigEndian.Uint16(b[4:])
 		}
 	}
+
 	t.Src, t.Dst = netip.AddrPortFrom(src, sport), netip.AddrPortFrom(dst, dport)
 	return t, true
 }

@@ -30,12 +30,15 @@ func (c *Conn) MarkRevoked(
 		if f.Mark&bit == mark {
 			continue
 		}
+
 		if err := c.SetMark(ctx, f.Orig, mark, bit); err != nil {
 			return marked, err
 		}
+
 		if mark != 0 {
 			marked++
 		}
 	}
+
 	return marked, nil
 }

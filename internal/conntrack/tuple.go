@@ -106,17 +106,21 @@ func (t Tuple) encode(e *netlink.AttributeEncoder, fields uint32) {
 				e.Bytes(v6, a.AsSlice())
 			}
 		}
+
 		if all || fields&filterSrc != 0 {
 			put(ctaIPv4Src, ctaIPv6Src, t.Src.Addr())
 		}
 		if all || fields&filterDst != 0 {
 			put(ctaIPv4Dst, ctaIPv6Dst, t.Dst.Addr())
 		}
+
 		return nil
 	})
+
 	if !all && fields&filterProto == 0 {
 		return
 	}
+
 	e.Nested(ctaTupleProto, func(e *netlink.AttributeEncoder) error {
 		e.Uint8(ctaProtoNum, t.Proto)
 		switch {
@@ -131,12 +135,14 @@ func (t Tuple) encode(e *netlink.AttributeEncoder, fields uint32) {
 			e.Uint8(ctaICMPv6Code, t.ICMP.Code)
 			return nil
 		}
+
 		if all || fields&filterSrcPort != 0 {
 			e.Uint16(ctaProtoSrc, t.Src.Port())
 		}
 		if all || fields&filterDstPort != 0 {
 			e.Uint16(ctaProtoDst, t.Dst.Port())
 		}
+
 		return nil
 	})
 }
@@ -158,10 +164,12 @@ func (t *Tuple) decode(d *netlink.AttributeDecoder) error {
 					default:
 						ok = true
 					}
+
 					if !ok {
 						return errors.New("conntrack: an address has a wrong length")
 					}
 				}
+
 				return d.Err()
 			})
 		case ctaTupleProto:
@@ -182,10 +190,12 @@ func (t *Tuple) decode(d *netlink.AttributeDecoder) error {
 						t.ICMP.Code = d.Uint8()
 					}
 				}
+
 				return d.Err()
 			})
 		}
 	}
+
 	t.Src, t.Dst = netip.AddrPortFrom(src, sport), netip.AddrPortFrom(dst, dport)
 	return d.Err()
 }
@@ -197,6 +207,7 @@ func decodeFlow(b []byte) (Flow, error) {
 	if err != nil {
 		return f, err
 	}
+
 	d.ByteOrder = binary.BigEndian
 	for d.Next() {
 		switch d.Type() {
@@ -214,5 +225,6 @@ func decodeFlow(b []byte) (Flow, error) {
 			f.ID = d.Uint32()
 		}
 	}
+
 	return f, d.Err()
 }

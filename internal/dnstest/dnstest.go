@@ -60,6 +60,7 @@ func (c specCluster) toServices() []clusterparts.Service {
 		svc := clusterparts.Service{
 			Namespace: s.NS, Name: s.Name, VIPs: s.IPs, Headless: s.Kind == "headless", ExternalName: s.External,
 		}
+
 		slices4 := &clusterparts.EndpointSlice{Namespace: s.NS, Name: s.Name + "-4", Service: s.Name}
 		slices6 := &clusterparts.EndpointSlice{Namespace: s.NS, Name: s.Name + "-6", Service: s.Name, IPv6: true}
 		for _, p := range s.Ports {
@@ -69,6 +70,7 @@ func (c specCluster) toServices() []clusterparts.Service {
 				sl.Ports = append(sl.Ports, clusterparts.EndpointPort{Name: p.Name, Protocol: proto, Port: p.Port})
 			}
 		}
+
 		for _, e := range s.Endpoints {
 			ready := e.Ready == nil || *e.Ready
 			ep := clusterparts.Endpoint{
@@ -83,9 +85,11 @@ func (c specCluster) toServices() []clusterparts.Service {
 				slices6.Endpoints = append(slices6.Endpoints, ep)
 			}
 		}
+
 		svc.Slices = []*clusterparts.EndpointSlice{slices4, slices6}
 		all = append(all, svc)
 	}
+
 	return all
 }
 
@@ -98,6 +102,7 @@ func CheckSpecification(
 	if err := json.Unmarshal(cases, &file); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, suite := range file.Suites {
 		var reverse []netip.Prefix
 		for _, z := range suite.Config.Zones[1:] {
@@ -116,14 +121,17 @@ func (c specCase) queryAndCheck(t *testing.T, server string) {
 	if c.EDNS != nil {
 		size = c.EDNS.Size
 	}
+
 	q.SetEdns0(size, false)
 	m, _, err := (&mdns.Client{Timeout: 10 * time.Second}).Exchange(q, server)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if got := mdns.RcodeToString[m.Rcode]; got != c.Rcode {
 		t.Errorf("%s, want %s", got, c.Rcode)
 	}
+
 	checkSection(t, "answer", c.Answer, m.Answer)
 	checkSection(t, "authority", c.NS, m.Ns)
 	if c.Extra != nil {
@@ -139,10 +147,12 @@ func checkSection(t *testing.T, section string, want []string, got []mdns.RR) {
 	if want == nil {
 		return
 	}
+
 	var lines []string
 	for _, rr := range got {
 		lines = append(lines, strings.Join(strings.Fields(rr.String()), " "))
 	}
+
 	left := slices.Clone(lines)
 	for _, w := range want {
 		i := slices.IndexFunc(left, func(l string) bool { return matchesPattern(w, l) })
@@ -152,6 +162,7 @@ func checkSection(t *testing.T, section string, want []string, got []mdns.RR) {
 		}
 		left = slices.Delete(left, i, i+1)
 	}
+
 	if len(left) > 0 {
 		t.Errorf("%s: also %q", section, left)
 	}
@@ -162,11 +173,13 @@ func matchesPattern(pattern, line string) bool {
 	if len(p) != len(l) {
 		return false
 	}
+
 	for i := range p {
 		if p[i] != "*" && p[i] != l[i] {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -175,14 +188,17 @@ func reversePrefix(zone string) netip.Prefix {
 	labels := mdns.SplitDomainName(zone)
 	digits := labels[:len(labels)-2]
 	slices.Reverse(digits)
+
 	if strings.HasSuffix(zone, ".in-addr.arpa.") {
 		text := strings.Join(append(digits, "0", "0", "0", "0")[:4], ".")
 		return netip.MustParsePrefix(fmt.Sprintf("%s/%d", text, 8*(len(labels)-2)))
 	}
+
 	hex := strings.Join(digits, "") + strings.Repeat("0", 32-len(digits))
 	var parts []string
 	for i := 0; i < 32; i += 4 {
 		parts = append(parts, hex[i:i+4])
 	}
+
 	return netip.MustParsePrefix(fmt.Sprintf("%s/%d", strings.Join(parts, ":"), 4*len(digits)))
 }

@@ -19,6 +19,7 @@ func TestCutApart(t *testing.T) {
 	s.must(err)
 	answering := make(chan struct{})
 	defer func() { server.Close(); <-answering }()
+
 	go func() {
 		defer close(answering)
 		var buf [8]byte
@@ -26,9 +27,11 @@ func TestCutApart(t *testing.T) {
 			_, _ = server.WriteTo(buf[:n], from)
 		}
 	}()
+
 	policy, err := netpolicy.Open(netpolicy.Config{NetNS: s.hosts["node"].Path(), Node: "node", Cut: true})
 	s.must(err)
 	defer policy.Close()
+
 	fence, err := zones.Open(zones.Config{NetNS: s.hosts["node"].Path(), Cut: true})
 	s.must(err)
 	defer fence.Close()
@@ -43,12 +46,14 @@ func TestCutApart(t *testing.T) {
 	s.must(err)
 	s.must(policy.Apply(t.Context(), lax))
 	s.must(fence.Apply(t.Context(), open))
+
 	flows := map[string]net.Conn{}
 	for _, from := range []string{"cron", "office"} { // policy forbids both, zones the second
 		flows[from], err = s.hosts[from].DialContext(t.Context(), "udp", addrs["web"][0].String()+":81")
 		s.must(err)
 		defer flows[from].Close()
 	}
+
 	expect := func(when string, want map[string]bool) {
 		t.Helper()
 		for from, c := range flows {
@@ -63,6 +68,7 @@ func TestCutApart(t *testing.T) {
 			}
 		}
 	}
+
 	expect("at first", map[string]bool{"cron": true, "office": true})
 	s.must(policy.Apply(t.Context(), strict))
 	s.must(fence.Apply(t.Context(), shut))

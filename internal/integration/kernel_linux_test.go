@@ -72,6 +72,7 @@ func policies() (*netpolicy.Policies, error) {
 		}
 		return s
 	}
+
 	w := netpolicy.World{Namespaces: []clusterparts.Namespace{{Name: "n"}}}
 	for _, name := range []string{"web", "client", "cron"} {
 		a := addrs[name]
@@ -83,10 +84,12 @@ func policies() (*netpolicy.Policies, error) {
 			Addrs:     a[:],
 		})
 	}
+
 	peers := []netpolicy.Peer{{Pods: app("client")}}
 	for _, a := range addrs["world"] {
 		peers = append(peers, netpolicy.Peer{Block: &netpolicy.Block{CIDR: netip.PrefixFrom(a, a.BitLen())}})
 	}
+
 	return netpolicy.New(w, netpolicy.Objects{
 		Policies: []netpolicy.NetworkPolicy{{Namespace: "n", Name: "web", PodSelector: app("web"),
 			Types: []netpolicy.Direction{netpolicy.Ingress}, Ingress: []netpolicy.Rule{{Peers: peers}}}},
@@ -101,6 +104,7 @@ func service() clusterparts.Service {
 		VIPs:      vips[:],
 		Ports:     []clusterparts.ServicePort{{Port: 80, NodePort: nodePort}},
 	}
+
 	for v, a := range addrs["web"] {
 		s.Slices = append(s.Slices, &clusterparts.EndpointSlice{
 			Namespace: "n",
@@ -111,6 +115,7 @@ func service() clusterparts.Service {
 			Endpoints: []clusterparts.Endpoint{{Addr: a, Node: "node", Ready: true, Serving: true}},
 		})
 	}
+
 	return s
 }
 
@@ -166,22 +171,27 @@ func newTestNode(t *testing.T) *testNode {
 		for _, x := range []*nstest.Host{h, s.hosts["node"]} {
 			x.SetSysctl("net.ipv6.conf.default.accept_dad", "0")
 		}
+
 		n.Link(s.hosts["node"], h, gateway(a[0]).String()+"/24", a[0].String()+"/24", gateway(a[1]).String()+"/64",
 			a[1].String()+"/64")
 		for _, via := range a {
 			h.Route("default", gateway(via).String())
 		}
+
 		s.hosts[name] = h
 	}
+
 	for _, via := range addrs["world"] { // there the node's own packets to a VIP would go
 		s.hosts["node"].Route("default", via.String())
 	}
+
 	// The host has a NAT rule of its own, as most do. Without any, the kernel drops a direct connection to web from a
 	// port that the client has just used through the VIP: both have the same reply tuple, and only NAT picks another
 	// port.
 	own, err := nft.Open(nft.Config{NetNS: s.hosts["node"].Path(), Table: "own"})
 	s.must(err)
 	defer own.Close()
+
 	_, err = own.Sync(t.Context(), &nft.Plan{
 		Table:  "own",
 		Chains: []nft.Chain{{Name: "nat", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT}},
@@ -191,11 +201,13 @@ func newTestNode(t *testing.T) *testNode {
 	s.must(err)
 	var wg sync.WaitGroup
 	t.Cleanup(func() { l.Close(); wg.Wait() })
+
 	wg.Go(func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
 			c.Close()
 		}
 	})
+
 	return s
 }
 
@@ -213,12 +225,15 @@ func (s *testNode) connects(from, by string, v int, timeout time.Duration) bool 
 		"vip":       netip.AddrPortFrom(vips[v], 80),
 		"node port": netip.AddrPortFrom(gateway(addrs["world"][v]), nodePort),
 	}[by]
+
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	c, err := s.hosts[from].DialContext(ctx, "tcp", to.String())
 	if err == nil {
 		c.Close()
 	}
+
 	return err == nil
 }
 
@@ -228,10 +243,12 @@ func (s *testNode) allowed(from, by string, v int, fw *zones.Firewall, rules *ne
 	if by == "node port" {
 		port = nodePort
 	}
+
 	p := zones.Packet{In: from, Out: "web", Src: addrs[from][v], Dst: addrs["web"][v], Port: port}
 	if from == "node" {
 		p.In = ""
 	}
+
 	flow := netpolicy.Flow{Src: netip.AddrPortFrom(addrs[from][v], 1), Dst: netip.AddrPortFrom(addrs["web"][v], 80)}
 	return (by == "address" || s.inForce[nft.ProxyTable]) && (!s.inForce[nft.ZonesTable] || fw.Allowed(p).Allow()) &&
 		(!s.inForce[nft.PolicyTable] || from == "node" || rules.Allowed(flow).Allow)
@@ -243,6 +260,7 @@ func (s *testNode) checkConnectivity(when string) {
 	s.must(err)
 	rules, err := policies()
 	s.must(err)
+
 	var wg sync.WaitGroup
 	for from := range s.hosts {
 		for _, by := range []string{"address", "vip", "node port"} {
@@ -250,6 +268,7 @@ func (s *testNode) checkConnectivity(when string) {
 				if from == "web" {
 					continue
 				}
+
 				wg.Go(func() {
 					want, timeout := s.allowed(from, by, v, fw, rules), 100*time.Millisecond
 					if want {
@@ -262,6 +281,7 @@ func (s *testNode) checkConnectivity(when string) {
 			}
 		}
 	}
+
 	wg.Wait()
 }
 
@@ -279,8 +299,10 @@ func (s *testNode) changePart(what, part string, do func()) {
 				s.must(err)
 			}
 		}
+
 		return all
 	}
+
 	before := read()
 	do()
 	for table, now := range read() {
@@ -292,6 +314,7 @@ func (s *testNode) changePart(what, part string, do func()) {
 			s.Errorf("%s %s changed %s:\n%s", what, part, table, d)
 		}
 	}
+
 	s.checkConnectivity(what + " " + part)
 }
 
@@ -314,10 +337,12 @@ func (s *testNode) startPart(part string) *partProcess {
 	out, err := p.cmd.StdoutPipe()
 	s.must(err)
 	s.must(p.cmd.Start())
+
 	line := make([]byte, 6)
 	if _, err := io.ReadFull(out, line); err != nil || string(line) != "ready\n" {
 		s.Errorf("%s says %q, %v", part, line, err)
 	}
+
 	return p
 }
 
@@ -329,18 +354,22 @@ func TestOneHost(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		fmt.Println("ready")
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
+
 		return
 	}
+
 	a, b, c := nft.ProxyTable, nft.PolicyTable, nft.ZonesTable
 	orders := [][]string{{a, b, c}, {a, c, b}, {b, a, c}, {b, c, a}, {c, a, b}, {c, b, a}}
 	for seed := range scale.Seeds(t, 1) { // below scale 1, a random subset of the orders runs
 		rand.New(rand.NewPCG(seed, 0)).Shuffle(len(orders), reflect.Swapper(orders))
 	}
+
 	for _, order := range orders[:min(scale.N(len(orders)), len(orders))] {
 		t.Run(strings.ReplaceAll(strings.Join(order, ","), "clusterparts-", ""), func(t *testing.T) {
 			leak.Check(t)
@@ -348,8 +377,10 @@ func TestOneHost(t *testing.T) {
 			s.checkConnectivity("before all")
 			var wg sync.WaitGroup
 			defer wg.Wait()
+
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
+
 			// flood tries one connection again and again, until its function is called.
 			flood := func(from string, want bool, timeout time.Duration) (stop func()) {
 				ctx, end := context.WithCancel(ctx)
@@ -363,8 +394,10 @@ func TestOneHost(t *testing.T) {
 						}
 					}
 				})
+
 				return func() { end(); <-done }
 			}
+
 			flood("client", true, time.Minute)
 			running, floods := map[string]*partProcess{}, map[string]func(){}
 			for _, part := range order {
@@ -377,6 +410,7 @@ func TestOneHost(t *testing.T) {
 					floods[part] = flood(from, false, 5*time.Millisecond)
 				}
 			}
+
 			for _, part := range slices.Concat(order[1:], order[:1]) {
 				s.changePart("killing", part, func() {
 					running[part].cmd.Process.Kill()
@@ -385,10 +419,12 @@ func TestOneHost(t *testing.T) {
 				})
 				s.changePart("starting again", part, func() { running[part] = s.startPart(part) })
 			}
+
 			for _, part := range order {
 				if floods[part] != nil {
 					floods[part]()
 				}
+
 				s.changePart("removing", part, func() {
 					running[part].in.Close()
 					if err := running[part].cmd.Wait(); err != nil {

@@ -27,6 +27,7 @@ func (s *testNode) startResolvers(e *netpolicy.Enforcer) {
 	world, node := s.hosts["world"], s.hosts["node"]
 	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "example."})
 	s.must(err)
+
 	for i := range lookups {
 		s.must(zone.Set(fmt.Sprintf("x%d.names", i), dns.Record{
 			Type: "A",
@@ -34,17 +35,21 @@ func (s *testNode) startResolvers(e *netpolicy.Enforcer) {
 			TTL:  time.Minute,
 		}))
 	}
+
 	s.must(zone.Sync(0))
 	far, err := dns.Open(dns.Config{
 		Listen:  []string{addrs["world"][0].String() + ":53"},
 		Routes:  map[string]dns.Source{"example.": zone},
 		Network: world,
 	})
+
 	s.must(err)
 	s.Cleanup(func() { far.Close() })
+
 	forwarder, err := dns.NewForwarder(dns.ForwardConfig{Upstreams: far.Addrs(), Network: node})
 	s.must(err)
 	s.Cleanup(func() { forwarder.Close() })
+
 	near, err := dns.Open(dns.Config{
 		Listen: []string{gateway(addrs["client"][0]).String() + ":53"}, Network: node,
 		Routes: map[string]dns.Source{".": forwarder}, Recursion: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")},
@@ -52,6 +57,7 @@ func (s *testNode) startResolvers(e *netpolicy.Enforcer) {
 			return e.Resolved(ctx, name, addrs, ttl)
 		},
 	})
+
 	s.must(err)
 	s.Cleanup(func() { near.Close() })
 }
@@ -67,6 +73,7 @@ func TestNamesOpenBeforeTheAnswer(t *testing.T) {
 	s.must(err)
 	var wg sync.WaitGroup
 	t.Cleanup(func() { l.Close(); wg.Wait() })
+
 	wg.Go(func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
 			c.Close()
@@ -76,6 +83,7 @@ func TestNamesOpenBeforeTheAnswer(t *testing.T) {
 	e, err := netpolicy.Open(netpolicy.Config{NetNS: s.hosts["node"].Path(), Node: "node", OnClose: netpolicy.Remove})
 	s.must(err)
 	t.Cleanup(func() { e.Close() })
+
 	all := new(clusterparts.Selector)
 	policies, err := netpolicy.New(netpolicy.World{
 		Namespaces: []clusterparts.Namespace{{Name: "n"}},
@@ -93,6 +101,7 @@ func TestNamesOpenBeforeTheAnswer(t *testing.T) {
 				}},
 		},
 	})
+
 	s.must(err)
 	s.must(e.Apply(t.Context(), policies))
 	s.startResolvers(e)
@@ -104,20 +113,25 @@ func TestNamesOpenBeforeTheAnswer(t *testing.T) {
 		}
 		return err
 	}
+
 	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
+
 	if connect(short, address(0)) == nil {
 		t.Error("an address is open whose name nobody has asked for")
 	}
+
 	denied := func() uint64 {
 		c, err := e.Counters(t.Context())
 		s.must(err)
 		return c.Egress.Denied.Packets
 	}
+
 	before := denied()
 	ask := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return client.DialContext(ctx, network, gateway(addrs["client"][0]).String()+":53")
 	}}
+
 	var clients sync.WaitGroup
 	const each = 8
 	for first := range each {
@@ -135,6 +149,7 @@ func TestNamesOpenBeforeTheAnswer(t *testing.T) {
 			}
 		})
 	}
+
 	clients.Wait()
 	if n := denied() - before; n != 0 { // a client sends again what was dropped, and only takes longer
 		t.Errorf("%d packets were refused", n)

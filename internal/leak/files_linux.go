@@ -14,10 +14,12 @@ func openFiles() map[string]bool {
 		return out
 	}
 	defer func() { _ = dir.Close() }()
+
 	names, err := dir.Readdirnames(-1)
 	if err != nil {
 		return out
 	}
+
 	for _, n := range names {
 		to, err := os.Readlink("/proc/self/fd/" + n)
 		if err != nil || strings.HasPrefix(to, "anon_inode:[event") ||
@@ -26,5 +28,6 @@ func openFiles() map[string]bool {
 		}
 		out[n+" "+to] = true
 	}
+
 	return out
 }

@@ -57,10 +57,12 @@ func Run(m interface{ Run() int }, lists ...List) int {
 	if code != 0 {
 		return code // a failed test may leave anything
 	}
+
 	if left := awaitCleanup(before, cleanupTimeout, lists); left != "" {
 		fmt.Fprintf(os.Stderr, "FAIL: the tests left behind:\n%s", left)
 		return 1
 	}
+
 	return 0
 }
 
@@ -76,6 +78,7 @@ func takeSnapshot(lists []List) snapshot {
 	for _, g := range all {
 		s.goroutines[g.id] = true
 	}
+
 	for i, list := range lists {
 		s.lists[i] = map[string]bool{}
 		names, err := list()
@@ -86,6 +89,7 @@ func takeSnapshot(lists []List) snapshot {
 			s.lists[i][n] = true
 		}
 	}
+
 	return s
 }
 
@@ -95,8 +99,10 @@ func awaitCleanup(before snapshot, timeout time.Duration, lists []List) string {
 		synctest.Wait()
 		return describeLeaks(before, lists)
 	}
+
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	for wait, end := time.Millisecond, time.Now().Add(timeout); ; wait = min(2*wait, 100*time.Millisecond) {
 		<-pause.C
 		out := describeLeaks(before, lists)
@@ -118,22 +124,27 @@ func describeLeaks(before snapshot, lists []List) string {
 			fmt.Fprintf(&b, "%s\n\n", g.stack)
 		}
 	}
+
 	for _, f := range addedKeys(before.files, openFiles()) {
 		fmt.Fprintf(&b, "file descriptor %s\n", f)
 	}
+
 	for i, list := range lists {
 		names, err := list()
 		if err != nil {
 			fmt.Fprintf(&b, "listing: %v\n", err)
 		}
+
 		now := map[string]bool{}
 		for _, n := range names {
 			now[n] = true
 		}
+
 		for _, n := range addedKeys(before.lists[i], now) {
 			fmt.Fprintf(&b, "%s\n", n)
 		}
 	}
+
 	return b.String()
 }
 
@@ -169,6 +180,7 @@ func (g goroutine) belongsToRuntime() bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -183,14 +195,17 @@ func listGoroutines() (self goroutine, all []goroutine) {
 		}
 		buf = make([]byte, 2*len(buf))
 	}
+
 	for _, s := range bytes.Split(bytes.TrimSpace(buf), []byte("\n\n")) {
 		if g, ok := parseGoroutine(string(s)); ok {
 			all = append(all, g)
 		}
 	}
+
 	if len(all) > 0 {
 		self = all[0] // the caller's comes first
 	}
+
 	return self, all
 }
 
@@ -201,11 +216,13 @@ func parseGoroutine(stack string) (goroutine, bool) {
 	if !ok {
 		return goroutine{}, false
 	}
+
 	num, rest, _ := strings.Cut(head, " ")
 	id, err := strconv.Atoi(num)
 	if err != nil {
 		return goroutine{}, false
 	}
+
 	g := goroutine{id: id, stack: stack}
 	if i := strings.LastIndex(rest, "]"); i > 0 {
 		for _, attr := range strings.Split(rest[:i], ",") {
@@ -215,5 +232,6 @@ func parseGoroutine(stack string) (goroutine, bool) {
 			}
 		}
 	}
+
 	return g, true
 }

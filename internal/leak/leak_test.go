@@ -31,10 +31,12 @@ func (s *spy) end() string {
 func TestNothingLeft(t *testing.T) {
 	s := &spy{TB: t}
 	Check(s)
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	done := make(chan bool)
 	go func() { // ends only while the check waits
 		<-done
@@ -42,6 +44,7 @@ func TestNothingLeft(t *testing.T) {
 		<-timer.C
 		l.Close()
 	}()
+
 	close(done)
 	if said := s.end(); said != "" {
 		t.Error(said)
@@ -63,11 +66,13 @@ func TestFileAndEntryLeft(t *testing.T) {
 	s := &spy{TB: t}
 	names := []string{"table a"}
 	checkWithin(s, 50*time.Millisecond, []List{func() ([]string, error) { return names, nil }})
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	names = append(names, "table b")
 	said := s.end()
 	if runtime.GOOS == "linux" && !strings.Contains(said, "socket:[") {
@@ -85,13 +90,16 @@ func TestInBubble(t *testing.T) {
 		stop := make(chan bool)
 		start := time.Now()
 		go func() { <-stop }()
+
 		said := s.end()
 		if !strings.Contains(said, "TestInBubble") {
 			t.Errorf("said %q", said)
 		}
+
 		if d := time.Since(start); d != 0 {
 			t.Errorf("the check let %v pass in the bubble", d)
 		}
+
 		close(stop)
 		s = &spy{TB: t}
 		Check(s)

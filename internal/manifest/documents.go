@@ -31,6 +31,7 @@ func Parse(name string, text []byte, toJSON YAMLConverter, checkKind func(TypeMe
 			yield(Located{}, &SourceError{name, Fault{Reason: err.Error()}})
 			return
 		}
+
 		for d := range splitDocuments(text) {
 			for v, err := range d.jsonValues(toJSON) {
 				source := fmt.Sprintf("%s:%d", name, v.line)
@@ -67,11 +68,13 @@ func (d document) yieldObjects(source string, checkKind func(TypeMeta) string, y
 			return false
 		}
 	}
+
 	for _, f := range faults {
 		if !yield(Located{}, &SourceError{source, f}) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -93,14 +96,17 @@ func splitDocuments(text []byte) iter.Seq[document] {
 			if (begins || ends) && !yield(newDocument(text[start:end], first)) {
 				return
 			}
+
 			switch {
 			case begins && len(bytes.TrimSpace(line[3:])) > 0: // "--- {kind: Pod}" is content
 				first, start = n, end
 			case begins, ends, line[0] == '%' && len(bytes.TrimSpace(text[start:end])) == 0: // or a directive
 				first, start = n+1, end+len(line)
 			}
+
 			end += len(line)
 		}
+
 		yield(newDocument(text[start:], first))
 	}
 }
@@ -135,8 +141,10 @@ func (d document) yieldJSON(yield func(document, error) bool) bool {
 			nil)
 		return true
 	}
+
 	var all []document
 	var v json.RawMessage
+
 	dec := json.NewDecoder(bytes.NewReader(d.text))
 	line, counted := d.line, 0
 	for {
@@ -147,15 +155,18 @@ func (d document) yieldJSON(yield func(document, error) bool) bool {
 		if err != nil {
 			return false
 		}
+
 		start := int(dec.InputOffset()) - len(v)
 		line, counted = line+bytes.Count(d.text[counted:start], []byte("\n")), start
 		all = append(all, document{text: shortenWholeNumbers(d.text[start:dec.InputOffset()]), line: line})
 	}
+
 	for _, v := range all {
 		if !yield(splitJSONList(v), nil) {
 			break
 		}
 	}
+
 	return true
 }
 
@@ -170,10 +181,12 @@ func (d document) yieldYAML(toJSON YAMLConverter, yield func(document, error) bo
 		yield(document{envelope, first, items}, nil)
 		return
 	}
+
 	text, before := d.text, 0
 	if d.line > 1 { // the parser gives no number to its first line
 		text, before = append([]byte("\n"), text...), d.line-2
 	}
+
 	b, err := toJSON(text)
 	if err != nil {
 		// Multiple errors come as indented lines below a heading.
@@ -187,8 +200,10 @@ func (d document) yieldYAML(toJSON YAMLConverter, yield func(document, error) bo
 				return
 			}
 		}
+
 		return
 	}
+
 	if string(b) != "null" {
 		yield(document{text: b, line: first}, nil)
 	}

@@ -20,6 +20,7 @@ func TestWholeNumbersInJSON(t *testing.T) {
 			}
 		}
 	}
+
 	var into struct{ N int }
 	if faults := fmt.Sprint(Decode([]byte(`{"N":2.0}`), &into)); !strings.Contains(faults, "2.0") {
 		t.Errorf("the fault hides what is wrong: %s", faults)
@@ -33,10 +34,12 @@ func TestFaultyDocumentsCostLinearTime(t *testing.T) {
 		parsed += len(document)
 		return yaml.YAMLToJSONStrict(document)
 	}
+
 	var errs []string
 	for _, err := range Parse("f", []byte(text), counting, anyKind) {
 		errs = append(errs, err.Error())
 	}
+
 	if parsed > 2*len(text) {
 		t.Errorf("%d bytes were parsed for %d", parsed, len(text))
 	}

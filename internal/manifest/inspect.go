@@ -23,12 +23,14 @@ func findAllFaults(data []byte, into any) []Fault {
 	if err != nil {
 		return []Fault{{Reason: err.Error()}}
 	}
+
 	var in inspector
 	for _, dup := range dups {
 		if fe := k8sjson.FieldError(nil); errors.As(dup, &fe) {
 			in.faults.Addf(fe.FieldPath(), "duplicate field")
 		}
 	}
+
 	in.inspectValue("", doc, reflect.TypeOf(into).Elem())
 	if rest, err := json.Marshal(doc); err == nil {
 		clean := reflect.New(reflect.TypeOf(into).Elem())
@@ -36,6 +38,7 @@ func findAllFaults(data []byte, into any) []Fault {
 			reflect.ValueOf(into).Elem().Set(clean.Elem())
 		}
 	}
+
 	sorting.Stable(in.faults, func(a, b Fault) int { return strings.Compare(a.Path, b.Path) })
 	return in.faults
 }
@@ -56,9 +59,11 @@ func (in *inspector) inspectValue(path string, v any, t reflect.Type) (ok bool) 
 	if t.Kind() == reflect.Pointer {
 		return in.inspectValue(path, v, t.Elem())
 	}
+
 	if p := reflect.PointerTo(t); p.Implements(jsonType) || p.Implements(textType) {
 		return in.inspectUnmarshaler(path, v, t)
 	}
+
 	switch t.Kind() {
 	case reflect.Struct:
 		obj, ok := expectType[map[string]any](in, path, v, "an object")
@@ -106,6 +111,7 @@ func (in *inspector) inspectValue(path string, v any, t reflect.Type) (ok bool) 
 	default:
 		return true
 	}
+
 	return ok
 }
 
@@ -149,6 +155,7 @@ func (in *inspector) inspectUnmarshaler(path string, v any, t reflect.Type) bool
 	if err == nil {
 		err = json.Unmarshal(data, reflect.New(t).Interface())
 	}
+
 	var inner interface{ Faults() []Fault }
 	if errors.As(err, &inner) {
 		for _, f := range inner.Faults() {
@@ -157,12 +164,14 @@ func (in *inspector) inspectUnmarshaler(path string, v any, t reflect.Type) bool
 	} else if err != nil {
 		in.faults.Addf(path, "is %s: %s", describeJSONValue(v), strings.TrimPrefix(err.Error(), "json: "))
 	}
+
 	return err == nil
 }
 
 func (in *inspector) inspectStruct(path string, obj map[string]any, t reflect.Type) {
 	known := map[string]reflect.Type{}
 	collectJSONFields(t, known)
+
 	absent := slices.DeleteFunc(slices.Sorted(maps.Keys(known)), func(name string) bool { return obj[name] != nil })
 	for _, k := range slices.Sorted(maps.Keys(obj)) {
 		ft, ok := known[k]
@@ -207,6 +216,7 @@ func collectJSONFields(t reflect.Type, into map[string]reflect.Type) {
 			}
 		}
 	}
+
 	for _, inner := range embedded {
 		collectJSONFields(inner, into)
 	}

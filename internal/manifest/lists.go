@@ -32,16 +32,19 @@ func splitJSONList(d document) document {
 	if !bytes.Contains(d.text, []byte(`"items"`)) || !seekItems(dec) {
 		return d
 	}
+
 	list, start := document{line: d.line}, int(dec.InputOffset())
 	end := start
 	for item := json.RawMessage(nil); dec.More() && dec.Decode(&item) == nil; {
 		end = int(dec.InputOffset())
 		list.items = append(list.items, d.text[end-len(item):end])
 	}
+
 	list.text = slices.Concat(d.text[:start], d.text[end:])
 	if !isList(list.text) {
 		return d
 	}
+
 	return list
 }
 
@@ -51,11 +54,13 @@ func seekItems(dec *json.Decoder) bool {
 		token, err := dec.Token()
 		return err == nil && token == want
 	}
+
 	for ok := nextIs(json.Delim('{')); ok && dec.More(); ok = dec.Decode(new(json.RawMessage)) == nil {
 		if nextIs("items") {
 			return nextIs(json.Delim('['))
 		}
 	}
+
 	return false
 }
 
@@ -64,15 +69,18 @@ func seekItems(dec *json.Decoder) bool {
 func convertYAMLList(text []byte, toJSON YAMLConverter) (envelope []byte, items [][]byte, ok bool) {
 	const key = "\nitems:\n"
 	head, rest, _ := bytes.Cut(text, []byte(key))
+
 	items, tail := cutBlockSequence(rest)
 	if len(items) == 0 {
 		return nil, nil, false
 	}
+
 	envelope, err := toJSON(slices.Concat(head, []byte("\nitems: []\n"), tail))
 	// The head alone does not parse if the key is inside a quoted string.
 	if _, open := toJSON(head); err != nil || open != nil || !isList(envelope) {
 		return nil, nil, false
 	}
+
 	for i, item := range items {
 		list, err := toJSON(slices.Concat([]byte(key), item))
 		items[i] = bytes.TrimSuffix(bytes.TrimPrefix(list, []byte(`{"items":[`)), []byte("]}"))
@@ -80,6 +88,7 @@ func convertYAMLList(text []byte, toJSON YAMLConverter) (envelope []byte, items 
 			return nil, nil, false
 		}
 	}
+
 	return envelope, items, true
 }
 
@@ -97,10 +106,12 @@ func cutBlockSequence(text []byte) (entries [][]byte, rest []byte) {
 		case depth == 0 || indent < 0:
 			return entries, text[end:]
 		}
+
 		end += len(line)
 		if indent >= 0 {
 			entries[len(entries)-1] = text[start:end]
 		}
 	}
+
 	return entries, nil
 }

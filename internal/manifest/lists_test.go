@@ -24,6 +24,7 @@ func TestSplitLists(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for d, err := range newDocument([]byte(text), 1).jsonValues(yaml.YAMLToJSONStrict) {
 			split, once := fmt.Sprint(d.listObjects()), fmt.Sprint(Objects(whole))
 			if err != nil || split != once || len(d.items) != want {

@@ -28,13 +28,16 @@ func Decode(data []byte, into any) []Fault {
 	if err := requireObject(data); err != nil {
 		return []Fault{*err}
 	}
+
 	strict, err := k8sjson.UnmarshalStrict(data, into)
 	if err == nil && len(strict) == 0 {
 		return nil
 	}
+
 	if fault := syntaxFault(err); fault != nil {
 		return []Fault{*fault}
 	}
+
 	// The decoder stops its strict checks at the first value of a wrong type, so a second pass finds all faults.
 	faults := findAllFaults(data, into)
 	if len(faults) == 0 {
@@ -43,6 +46,7 @@ func Decode(data []byte, into any) []Fault {
 		}
 		faults = []Fault{{Reason: err.Error()}}
 	}
+
 	return faults
 }
 
@@ -78,10 +82,12 @@ func Kind(data []byte) (TypeMeta, []Fault) {
 	if err := requireObject(data); err != nil {
 		return t, []Fault{*err}
 	}
+
 	err := k8sjson.UnmarshalCaseSensitivePreserveInts(data, &t)
 	if fault := syntaxFault(err); fault != nil {
 		return t, []Fault{*fault}
 	}
+
 	if err != nil {
 		var m map[string]any
 		_ = k8sjson.UnmarshalCaseSensitivePreserveInts(data, &m)
@@ -90,6 +96,7 @@ func Kind(data []byte) (TypeMeta, []Fault) {
 		in.inspectValue("kind", m["kind"], reflect.TypeFor[string]())
 		return t, in.faults
 	}
+
 	return t, nil
 }
 
@@ -143,6 +150,7 @@ func Objects(data []byte) ([]Object, []Fault) {
 	if !strings.HasSuffix(t.Kind, "List") {
 		return []Object{{TypeMeta: t, Data: data}}, nil
 	}
+
 	var list struct {
 		TypeMeta
 		Metadata struct {
@@ -154,6 +162,7 @@ func Objects(data []byte) ([]Object, []Fault) {
 		} `json:"metadata"`
 		Items []json.RawMessage `json:"items"`
 	}
+
 	faults = Decode(data, &list) // faults of the list must not hide faults of its items
 	all, itemFaults := ListItems(t, list.Items)
 	return all, append(faults, itemFaults...)
@@ -169,6 +178,7 @@ func ListItems[Item ~[]byte](t TypeMeta, items []Item) (all []Object, faults []F
 		for _, f := range fs {
 			faults = append(faults, f.Under(at))
 		}
+
 		for _, o := range objects {
 			o.Path = at + pathSuffix(o.Path)
 			if o.TypeMeta == (TypeMeta{}) && of != "" {
@@ -177,6 +187,7 @@ func ListItems[Item ~[]byte](t TypeMeta, items []Item) (all []Object, faults []F
 			all = append(all, o)
 		}
 	}
+
 	return all, faults
 }
 

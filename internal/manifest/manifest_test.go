@@ -70,6 +70,7 @@ spec.weight: -1 is out of range: must be from 0 and fit 8 bits`},
 		t.Run(c.name, func(t *testing.T) {
 			var d doc
 			got := formatFaults(Decode([]byte(c.in), &d))
+
 			g, w := strings.Split(got, "\n"), strings.Split(c.want, "\n")
 			same := slices.EqualFunc(g, w, func(g, w string) bool {
 				if p, any := strings.CutSuffix(w, "Time.UnmarshalJSON: *"); any {
@@ -77,6 +78,7 @@ spec.weight: -1 is out of range: must be from 0 and fit 8 bits`},
 				}
 				return g == w
 			})
+
 			if !same {
 				t.Errorf("got\n%s\nwant\n%s", got, c.want)
 			}
@@ -90,16 +92,19 @@ func TestDecodeValues(t *testing.T) {
 		"spec":{"ports":[{"port":80,"targetPort":"web"},{"port":81,"targetPort":8081}]}}`), &d); fs != nil {
 		t.Fatal(formatFaults(fs))
 	}
+
 	m := d.Metadata
 	if m.Name != "n" || m.Namespace != "ns" || m.UID != "u" || m.Labels["a"] != "b" ||
 		m.DeletionTimestamp.Year() != 2026 {
 		t.Errorf("metadata: %+v", m)
 	}
+
 	p := d.Spec.Ports
 	if *p[0].Target != (IntOrString{Name: "web"}) || *p[1].Target != (IntOrString{Int: 8081, IsInt: true}) ||
 		p[1].Port != 81 {
 		t.Errorf("ports: %+v", p)
 	}
+
 	for i, want := range []string{`"web"`, `8081`} {
 		if got, err := json.Marshal(p[i].Target); err != nil || string(got) != want {
 			t.Errorf("target %d written as %s, %v", i, got, err)
@@ -120,6 +125,7 @@ func TestKind(t *testing.T) {
 			t.Errorf("Kind(%s) = %q, want %q", in, got, want)
 		}
 	}
+
 	for _, c := range []struct {
 		t    TypeMeta
 		want string
@@ -163,6 +169,7 @@ func TestObjects(t *testing.T) {
 			for _, o := range objs {
 				s = append(s, fmt.Sprintf("%s %s @%s", o.APIVersion, o.Kind, o.Path))
 			}
+
 			got := strings.Join(s, ", ")
 			if fs != nil {
 				got += "! " + formatFaults(fs)
@@ -185,6 +192,7 @@ func FuzzDecode(f *testing.F) {
 	} {
 		f.Add([]byte(s))
 	}
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var d doc
 		faults := Decode(data, &d)
@@ -193,9 +201,11 @@ func FuzzDecode(f *testing.F) {
 				t.Errorf("%q: a fault without a reason: %+v", data, fault)
 			}
 		}
+
 		if faults == nil && !json.Valid(data) {
 			t.Errorf("%q is not JSON", data)
 		}
+
 		_, _ = Objects(data)
 	})
 }

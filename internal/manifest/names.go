@@ -71,12 +71,14 @@ func LabelKey(s string) string {
 			return "prefix " + why
 		}
 	}
+
 	switch {
 	case len(name) > 63:
 		return "name must be no more than 63 characters"
 	case !consistsOf(name, isAlphanumeric, "-_."):
 		return "name must consist of letters, digits, '-', '_' and '.', and start and end with a letter or digit"
 	}
+
 	return ""
 }
 
@@ -103,6 +105,7 @@ func PortName(s string) string {
 	case strings.IndexFunc(s, func(r rune) bool { return r < 0x80 && isLowerLetter(byte(r)) }) < 0:
 		return "must contain a letter"
 	}
+
 	return ""
 }
 

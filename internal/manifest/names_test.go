@@ -13,6 +13,7 @@ import (
 func TestNamesAgainstExpressions(t *testing.T) {
 	const label, name = `[a-z0-9]([-a-z0-9]*[a-z0-9])?`, `([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]`
 	re := func(s string) *regexp.Regexp { return regexp.MustCompile(`\A(?:` + s + `)\z`) }
+
 	labelRE, l1035RE, subRE := re(label), re(`[a-z]([-a-z0-9]*[a-z0-9])?`), re(label+`(\.`+label+`)*`)
 	nameRE, valueRE, portRE := re(name), re(`(`+name+`)?`), re(`[-a-z0-9]+`)
 	rules := []struct {
@@ -35,6 +36,7 @@ func TestNamesAgainstExpressions(t *testing.T) {
 				!strings.HasPrefix(s, "-") && !strings.HasSuffix(s, "-") && !strings.Contains(s, "--")
 		}},
 	}
+
 	const alphabet = "abz09AZ-_./ é\n"
 	cases := []string{
 		"", "a", "A", "-", "a-", "-a", "a.b", "a..b", ".a", "a.", "a/b", "/b", "a/", "a/b/c", "A/b", "a--b", "0",
@@ -44,6 +46,7 @@ func TestNamesAgainstExpressions(t *testing.T) {
 	for _, n := range []int{15, 16, 62, 63, 64, 252, 253, 254} {
 		cases = append(cases, strings.Repeat("a", n), strings.Repeat("a", n)+"/x", "x/"+strings.Repeat("a", n))
 	}
+
 	for seed := range scale.Seeds(t, 50000) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		b := make([]byte, rnd.IntN(8))
@@ -52,6 +55,7 @@ func TestNamesAgainstExpressions(t *testing.T) {
 		}
 		cases = append(cases, string(b))
 	}
+
 	for _, r := range rules {
 		good := 0
 		for _, s := range cases {
@@ -61,6 +65,7 @@ func TestNamesAgainstExpressions(t *testing.T) {
 				good++
 			}
 		}
+
 		if good < 5 {
 			t.Errorf("%s: only %d of %d cases are valid", r.name, good, len(cases))
 		}

@@ -29,9 +29,11 @@ func shortenWholeNumbers(data []byte) []byte {
 			i = end - 1
 		}
 	}
+
 	if out == nil {
 		return data
 	}
+
 	return append(out, data[copied:]...)
 }
 

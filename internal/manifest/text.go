@@ -18,6 +18,7 @@ func DecodeText(text []byte) ([]byte, error) {
 			return nil, err
 		}
 	}
+
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))
 	// A mark at the start of a later line comes from files that were concatenated.
 	for _, lineEnd := range []string{"\r\n", "\r", "\n\ufeff"} {
@@ -25,6 +26,7 @@ func DecodeText(text []byte) ([]byte, error) {
 			text = bytes.ReplaceAll(text, []byte(lineEnd), []byte("\n"))
 		}
 	}
+
 	return text, nil
 }
 
@@ -53,8 +55,10 @@ func decodeUTF16(text []byte, order binary.ByteOrder) ([]byte, error) {
 		}
 		decoded, text = utf8.AppendRune(decoded, r), text[size:]
 	}
+
 	if len(text) > 0 {
 		return nil, fmt.Errorf("line %d: neither UTF-8 nor valid UTF-16", 1+bytes.Count(decoded, []byte("\n")))
 	}
+
 	return decoded, nil
 }

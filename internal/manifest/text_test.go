@@ -24,6 +24,7 @@ func FuzzDecodeText(f *testing.F) {
 		if !utf8.ValidString(clean) || strings.ContainsAny(clean, "\r\x00\ufeff") {
 			return
 		}
+
 		clean = "#" + clean
 		for _, text := range []string{
 			clean,

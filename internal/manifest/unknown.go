@@ -52,9 +52,11 @@ func dropPaths(value any, path string, unwanted map[string]Fault) (dropped []Fau
 				dropped = append(dropped, f)
 			}
 		}
+
 		for name, field := range value {
 			dropped = append(dropped, dropPaths(field, childPath(path, name), unwanted)...)
 		}
 	}
+
 	return dropped
 }

@@ -20,12 +20,14 @@ func (d *deadline) setTime(at time.Time) {
 	if at.IsZero() {
 		return
 	}
+
 	wait := time.Until(at)
 	if wait <= 0 {
 		d.passed = true
 		d.cond.Broadcast()
 		return
 	}
+
 	v := d.version
 	d.timer = time.AfterFunc(wait, func() {
 		d.mu.Lock()

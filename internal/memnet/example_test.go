@@ -19,14 +19,17 @@ func Example() {
 	if err != nil {
 		panic(err)
 	}
+
 	c, err := a.DialContext(ctx, "tcp", "b:80")
 	if err != nil {
 		panic(err)
 	}
+
 	s, err := l.Accept()
 	if err != nil {
 		panic(err)
 	}
+
 	n.Partition([]string{"a"}, []string{"b"})
 	fmt.Fprint(c, "hello")
 	c.Close()

@@ -60,19 +60,24 @@ func (h *Host) Pause() {
 func (h *Host) Resume() {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
+
 	if !h.paused {
 		return
 	}
+
 	h.paused = false
 	h.net.topologyChanged()
 	out, in := h.out, h.in
 	h.out, h.in = nil, nil
+
 	for _, f := range append(in, out...) {
 		f()
 	}
+
 	for _, l := range h.listeners {
 		l.cond.Broadcast()
 	}
+
 	for _, s := range h.sockets {
 		s.cond.Broadcast()
 	}
@@ -104,12 +109,15 @@ func (h *Host) closeSockets(err error) {
 	for _, l := range h.listeners {
 		l.closeLocked()
 	}
+
 	for _, s := range h.sockets {
 		s.closeLocked()
 	}
+
 	for d := range h.dials {
 		d.finish(nil, err)
 	}
+
 	for _, p := range h.net.sortedPairs() {
 		for _, c := range p.ends {
 			if c.host == h {
@@ -125,16 +133,20 @@ func (h *Host) Listen(ctx context.Context, network, address string) (net.Listene
 	if !strings.HasPrefix(network, "tcp") {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: net.UnknownNetworkError(network)}
 	}
+
 	ap, err := h.resolveAddr(network, address, false)
 	if err != nil {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
 	}
+
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
+
 	ap, err = bindAddr(ctx, h, ap, h.listeners)
 	if err != nil {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
 	}
+
 	return newListener(h, ap), nil
 }
 
@@ -143,16 +155,20 @@ func (h *Host) ListenPacket(ctx context.Context, network, address string) (net.P
 	if !strings.HasPrefix(network, "udp") {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: net.UnknownNetworkError(network)}
 	}
+
 	ap, err := h.resolveAddr(network, address, false)
 	if err != nil {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
 	}
+
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
+
 	ap, err = bindAddr(ctx, h, ap, h.sockets)
 	if err != nil {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
 	}
+
 	return newSocket(h, ap, netip.AddrPort{}), nil
 }
 
@@ -163,6 +179,7 @@ func (h *Host) DialContext(ctx context.Context, network, address string) (net.Co
 	if !tcp && !strings.HasPrefix(network, "udp") {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: net.UnknownNetworkError(network)}
 	}
+
 	to, err := h.resolveAddr(network, address, true)
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
@@ -170,12 +187,15 @@ func (h *Host) DialContext(ctx context.Context, network, address string) (net.Co
 	if tcp {
 		return h.dialStream(ctx, network, to)
 	}
+
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
+
 	from, err := bindAddr(ctx, h, netip.AddrPortFrom(h.sourceAddr(to.Addr()), 0), h.sockets)
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Addr: net.UDPAddrFromAddrPort(to), Err: err}
 	}
+
 	return newSocket(h, from, to), nil
 }
 
@@ -213,17 +233,20 @@ func bindAddr[T any](
 	case !a.IsUnspecified() && h.lookupHost(a) != h:
 		return ap, os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)
 	}
+
 	if ap.Port() != 0 {
 		if addrInUse(bound, ap) {
 			return ap, os.NewSyscallError("bind", syscall.EADDRINUSE)
 		}
 		return ap, nil
 	}
+
 	for range lastPort - firstPort + 1 {
 		if p := netip.AddrPortFrom(a, h.nextPort()); !addrInUse(bound, p) {
 			return p, nil
 		}
 	}
+
 	return ap, os.NewSyscallError("bind", syscall.EADDRINUSE)
 }
 
@@ -242,11 +265,13 @@ func addrInUse[T any](m map[netip.AddrPort]T, ap netip.AddrPort) bool {
 		_, ok := lookupBinding(m, ap)
 		return ok
 	}
+
 	for have := range m {
 		if have.Port() == ap.Port() {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -268,10 +293,12 @@ func (h *Host) resolveAddr(network, address string, dial bool) (netip.AddrPort, 
 	if err != nil {
 		return netip.AddrPort{}, err
 	}
+
 	port, err := strconv.ParseUint(service, 10, 16)
 	if err != nil {
 		return netip.AddrPort{}, &net.AddrError{Err: "invalid port", Addr: address}
 	}
+
 	six := strings.HasSuffix(network, "6")
 	a, err := netip.ParseAddr(name)
 	switch {
@@ -290,23 +317,28 @@ func (h *Host) resolveAddr(network, address string, dial bool) (netip.AddrPort, 
 		h.net.mu.Lock()
 		peer := h.net.hosts[name]
 		h.net.mu.Unlock()
+
 		if peer == nil {
 			return netip.AddrPort{}, &net.DNSError{Err: "no such host", Name: name, IsNotFound: true}
 		}
+
 		a = peer.addr
 		if six {
 			a = peer.addr6
 		}
 	}
+
 	if dial && a.IsUnspecified() {
 		a = h.addr
 		if six {
 			a = h.addr6
 		}
 	}
+
 	if strings.HasSuffix(network, "4") && !a.Is4() || six && a.Is4() {
 		return netip.AddrPort{}, &net.AddrError{Err: "no suitable address", Addr: address}
 	}
+
 	return netip.AddrPortFrom(a, uint16(port)), nil
 }
 

@@ -44,6 +44,7 @@ func shareGroup(a, b []int) bool {
 	if len(a) == 0 && len(b) == 0 {
 		return true
 	}
+
 	for _, x := range a {
 		for _, y := range b {
 			if x == y {
@@ -51,6 +52,7 @@ func shareGroup(a, b []int) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -76,12 +78,14 @@ func (l *link) drawSegmentDelay() time.Duration {
 	if q.Jitter <= 0 && q.Loss <= 0 {
 		return q.Latency
 	}
+
 	r := l.newRand(1, l.segments)
 	d := q.Latency + drawJitter(r, q.Jitter)
 	for again := rto; r.Float64() < q.Loss && d < time.Minute; again = min(2*again, maxRTO) {
 		l.from.net.stats.Retransmits++
 		d += again
 	}
+
 	return d
 }
 
@@ -105,6 +109,7 @@ func (l *link) drawPacketArrivals(now time.Duration) (at [2]time.Duration, times
 	if q == (Link{}) {
 		return [2]time.Duration{now}, 1
 	}
+
 	r := l.newRand(0, l.packets)
 	lost, twice, late := r.Float64() < q.Loss, r.Float64() < q.Duplicate, r.Float64() < q.Reorder
 	d := now + q.Latency + drawJitter(r, q.Jitter)
@@ -113,15 +118,18 @@ func (l *link) drawPacketArrivals(now time.Duration) (at [2]time.Duration, times
 	if lost {
 		return at, 0
 	}
+
 	if late {
 		d += behind
 	} else {
 		d = max(d, l.lastArrival)
 		l.lastArrival = d
 	}
+
 	if twice {
 		return [2]time.Duration{d, d + again}, 2
 	}
+
 	return [2]time.Duration{d}, 1
 }
 

@@ -30,6 +30,7 @@ func newListener(h *Host, ap netip.AddrPort) *listener {
 func (l *listener) Accept() (net.Conn, error) {
 	l.host.net.mu.Lock()
 	defer l.host.net.mu.Unlock()
+
 	for {
 		switch {
 		case l.closed:
@@ -41,6 +42,7 @@ func (l *listener) Accept() (net.Conn, error) {
 			l.backlog = l.backlog[1:]
 			return c, nil
 		}
+
 		l.cond.Wait()
 	}
 }
@@ -107,6 +109,7 @@ func (h *Host) dialStream(ctx context.Context, network string, to netip.AddrPort
 		retryDelay: synRTO,
 		done:       make(chan struct{}),
 	}
+
 	h.dials[d] = true
 	n.stats.Dials++
 	switch {
@@ -119,12 +122,14 @@ func (h *Host) dialStream(ctx context.Context, network string, to netip.AddrPort
 	default:
 		d.sendSYN()
 	}
+
 	ended := d.ended
 	n.mu.Unlock()
 
 	if !ended {
 		timer := time.NewTimer(n.cfg.DialTimeout)
 		defer timer.Stop()
+
 		var err error
 		select {
 		case <-d.done:
@@ -133,10 +138,12 @@ func (h *Host) dialStream(ctx context.Context, network string, to netip.AddrPort
 		case <-timer.C:
 			err = os.NewSyscallError("connect", syscall.ETIMEDOUT)
 		}
+
 		n.mu.Lock()
 		d.finish(nil, err) // no effect if the dial has finished
 		n.mu.Unlock()
 	}
+
 	if d.err != nil {
 		return nil, &net.OpError{
 			Op:     "dial",
@@ -146,6 +153,7 @@ func (h *Host) dialStream(ctx context.Context, network string, to netip.AddrPort
 			Err:    d.err,
 		}
 	}
+
 	return d.conn, nil
 }
 
@@ -167,10 +175,12 @@ func (d *dial) sendSYN() {
 	if d.ended {
 		return
 	}
+
 	n := d.host.net
 	if peer := d.host.lookupHost(d.to.Addr()); peer != nil {
 		d.sendHandshakeSegment(n.linkBetween(d.host, peer), func() { d.receiveSYN(peer) })
 	}
+
 	if !d.ended {
 		n.scheduleEvent(n.elapsed()+d.retryDelay, d.sendSYN)
 		d.retryDelay = min(2*d.retryDelay, maxRTO)
@@ -182,6 +192,7 @@ func (d *dial) sendHandshakeSegment(l *link, arrive func()) {
 	if !l.isOpen() {
 		return
 	}
+
 	lost, delay := l.drawHandshakeLoss()
 	switch {
 	case lost:
@@ -209,9 +220,11 @@ func (d *dial) receiveSYN(peer *Host) {
 		case len(l.backlog) >= d.host.net.cfg.Backlog:
 			return
 		}
+
 		d.pair = newPair(d.host, peer, d.from, d.to)
 		l.backlog = append(l.backlog, d.pair.ends[1])
 		l.cond.Broadcast()
 	}
+
 	d.sendHandshakeSegment(back, func() { d.finish(d.pair.ends[0], nil) })
 }

@@ -34,11 +34,13 @@ func newGossip(h *memnet.Host) (*gossip, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	pc, err := h.ListenPacket(context.Background(), "udp", ":7946")
 	if err != nil {
 		l.Close()
 		return nil, err
 	}
+
 	g := &gossip{
 		host:    h,
 		l:       l,
@@ -47,6 +49,7 @@ func newGossip(h *memnet.Host) (*gossip, error) {
 		streams: make(chan net.Conn),
 		stop:    make(chan struct{}),
 	}
+
 	g.wg.Go(g.accept)
 	g.wg.Go(g.read)
 	return g, nil
@@ -73,6 +76,7 @@ func (g *gossip) read() {
 		if err != nil {
 			return
 		}
+
 		select {
 		case g.packets <- &memberlist.Packet{Buf: buf[:k], From: from, Timestamp: time.Now()}:
 		case <-g.stop:
@@ -124,19 +128,24 @@ func TestMemberlistRunsOnIt(t *testing.T) {
 					if err != nil {
 						t.Fatal(err)
 					}
+
 					c := memberlist.DefaultLANConfig()
 					c.Name, c.Transport, c.Logger = fmt.Sprintf("m%d", i), g, log.New(io.Discard, "", 0)
+
 					m, err := memberlist.Create(c)
 					if err != nil {
 						t.Fatal(err)
 					}
+
 					nodes = append(nodes, m)
 				}
+
 				for _, m := range nodes[1:] {
 					if _, err := m.Join([]string{nodes[0].LocalNode().Address()}); err != nil {
 						t.Fatal(err)
 					}
 				}
+
 				all := func(ms []*memberlist.Memberlist, want int) func() bool {
 					return func() bool {
 						for _, m := range ms {
@@ -147,6 +156,7 @@ func TestMemberlistRunsOnIt(t *testing.T) {
 						return true
 					}
 				}
+
 				eventually(t, "all know all", time.Minute, all(nodes, 5))
 				n.Host("m4").Crash(memnet.Silent)
 				eventually(t, "all know that m4 is gone", 2*time.Minute, all(nodes[:4], 4))
@@ -156,12 +166,14 @@ func TestMemberlistRunsOnIt(t *testing.T) {
 				if _, err := nodes[0].Join([]string{nodes[2].LocalNode().Address()}); err != nil {
 					t.Fatal(err)
 				}
+
 				eventually(t, "one again", 2*time.Minute, all(nodes[:4], 4))
 				for _, m := range nodes {
 					if err := m.Shutdown(); err != nil {
 						t.Error(err)
 					}
 				}
+
 				n.Close()
 				time.Sleep(time.Minute) // memberlist's Shutdown does not wait for running probes
 			})

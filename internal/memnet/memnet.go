@@ -126,8 +126,10 @@ func (n *Net) ensureHost(name string) *Host {
 			dials:     map[*dial]bool{},
 			port:      firstPort,
 		}
+
 		n.hosts[name], n.byAddr[h.addr], n.byAddr[h.addr6] = h, h, h
 	}
+
 	return h
 }
 
@@ -154,6 +156,7 @@ func (n *Net) SetLinks(q Link) {
 func (n *Net) Partition(groups ...[]string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	n.group = map[*Host][]int{}
 	for i, g := range groups {
 		for _, name := range g {
@@ -161,6 +164,7 @@ func (n *Net) Partition(groups ...[]string) {
 			n.group[h] = append(n.group[h], i)
 		}
 	}
+
 	n.topologyChanged()
 }
 
@@ -210,6 +214,7 @@ func (n *Net) Close() error {
 		}
 	}
 	n.mu.Unlock()
+
 	n.timerRunning.Wait()
 	return nil
 }
@@ -284,10 +289,12 @@ func (n *Net) runDueEvents() {
 	defer n.timerRunning.Done()
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	n.timer = nil
 	for now := n.elapsed(); len(n.events) > 0 && n.events[0].at <= now; {
 		heap.Pop(&n.events).(event).run()
 	}
+
 	if len(n.events) > 0 {
 		n.armTimer()
 	}

@@ -79,18 +79,22 @@ func TestLatency(t *testing.T) {
 		there, back := 10*time.Millisecond, 90*time.Millisecond
 		n.SetLink("a", "b", memnet.Link{Latency: there})
 		n.SetLink("b", "a", memnet.Link{Latency: back})
+
 		var ca, cb net.Conn
 		if d := took(func() { ca, cb = connect(t, n.Host("a"), n.Host("b")) }); d != there+back {
 			t.Errorf("connecting took %v, want the way there and back", d)
 		}
+
 		write(t, ca, "to b")
 		if d := took(func() { read(t, cb, "to b") }); d != there {
 			t.Errorf("a to b took %v, want %v", d, there)
 		}
+
 		write(t, cb, "to a")
 		if d := took(func() { read(t, ca, "to a") }); d != back {
 			t.Errorf("b to a took %v, want %v", d, back)
 		}
+
 		n.SetLinks(memnet.Link{Latency: time.Second})
 		write(t, ca, "slow")
 		if d := took(func() { read(t, cb, "slow") }); d != time.Second {
@@ -108,6 +112,7 @@ func TestStreamsAreCompleteAndInOrder(t *testing.T) {
 		ca, cb := connect(t, n.Host("a"), n.Host("b"))
 		sent := make([]byte, 300_000)
 		rand.NewChaCha8([32]byte{}).Read(sent)
+
 		go func() {
 			sizes := rand.New(rand.NewPCG(3, 0))
 			for b := sent; len(b) > 0; {
@@ -119,10 +124,12 @@ func TestStreamsAreCompleteAndInOrder(t *testing.T) {
 			}
 			ca.Close()
 		}()
+
 		got, err := io.ReadAll(cb)
 		if err != nil || !bytes.Equal(got, sent) {
 			t.Errorf("read %d bytes, %v; equal: %v", len(got), err, bytes.Equal(got, sent))
 		}
+
 		cb.Close()
 		if s := n.Stats(); s.Retransmits == 0 || s.StreamBytes != uint64(len(sent)) || s.Streams != 1 {
 			t.Errorf("stats %+v", s)
@@ -139,11 +146,13 @@ func TestStreamsUnderFaults(t *testing.T) {
 		for i := range faults {
 			faults[i] = rnd.IntN(10)
 		}
+
 		window := []int{1, 100, 0}[rnd.IntN(3)]
 		synctest.Test(t, func(t *testing.T) {
 			leak.Check(t)
 			n := memnet.New(memnet.Config{Seed: seed, Window: window})
 			defer n.Close()
+
 			a, b := n.Host("a"), n.Host("b")
 			ca, cb := connect(t, a, b)
 			n.SetLinks(memnet.Link{Latency: time.Millisecond, Jitter: 5 * time.Millisecond, Loss: 0.1})
@@ -152,6 +161,7 @@ func TestStreamsUnderFaults(t *testing.T) {
 				sent, got  []byte
 				werr, rerr error
 			}
+
 			var ways [2]way
 			for i, ends := range [][2]net.Conn{{ca, cb}, {cb, ca}} {
 				wg.Go(func() {
@@ -166,10 +176,13 @@ func TestStreamsUnderFaults(t *testing.T) {
 						}
 						time.Sleep(10 * time.Millisecond)
 					}
+
 					w.werr = ends[0].(interface{ CloseWrite() error }).CloseWrite()
 				})
+
 				wg.Go(func() { ways[i].got, ways[i].rerr = io.ReadAll(ends[1]) })
 			}
+
 			failed := false
 			for _, f := range faults {
 				time.Sleep(20 * time.Millisecond)
@@ -201,14 +214,17 @@ func TestStreamsUnderFaults(t *testing.T) {
 					}
 				}
 			}
+
 			n.Heal()
 			a.Resume()
 			b.Resume()
 			b.Restart()
+
 			d := took(wg.Wait)
 			if d > 2*time.Minute {
 				t.Errorf("the end came after %v", d)
 			}
+
 			for i, w := range ways {
 				if !bytes.HasPrefix(w.sent, w.got) {
 					t.Errorf("way %d: read what was not written: %q of %q", i, w.got, w.sent)
@@ -217,9 +233,11 @@ func TestStreamsUnderFaults(t *testing.T) {
 					t.Errorf("way %d: read %d of %d bytes, %v and %v", i, len(w.got), len(w.sent), w.werr, w.rerr)
 				}
 			}
+
 			ca.Close()
 			cb.Close()
 		})
+
 		if t.Failed() {
 			t.Fatalf("seed %d, window %d, faults %d", seed, window, faults)
 		}
@@ -251,6 +269,7 @@ func TestGroups(t *testing.T) {
 			}
 			defer l.Close()
 		}
+
 		n.Partition([]string{"a", "b"}, []string{"b", "c"}) // b is in both, d and e in neither
 		for _, x := range names {
 			for _, y := range names {
@@ -277,6 +296,7 @@ func TestSilence(t *testing.T) {
 		"paused":        func(n *memnet.Net) { n.Host("b").Pause() },
 		"crashed":       func(n *memnet.Net) { n.Host("b").Crash(memnet.Silent) },
 	}
+
 	uses := map[string]func(c net.Conn) error{
 		"read":  func(c net.Conn) error { _, err := c.Read(make([]byte, 1)); return err },
 		"write": func(c net.Conn) error { _, err := c.Write(make([]byte, 1<<20)); return err },
@@ -308,6 +328,7 @@ func TestCrash(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			write(t, cb, "last words")
 			n.Host("b").Crash(memnet.Reset)
 			_, err = cb.Read(make([]byte, 1))
@@ -317,6 +338,7 @@ func TestCrash(t *testing.T) {
 			read(t, ca, "last words")
 			_, err = ca.Read(make([]byte, 1))
 			fails(t, "reading from the crashed host", err, syscall.ECONNRESET)
+
 			l, err = n.Host("b").Listen(t.Context(), "tcp", ":9")
 			if err != nil {
 				t.Errorf("listening after the crash: %v", err)
@@ -325,6 +347,7 @@ func TestCrash(t *testing.T) {
 			}
 		})
 	})
+
 	t.Run("silent", func(t *testing.T) {
 		bubble(t, memnet.Config{}, func(t *testing.T, n *memnet.Net) {
 			a, b := n.Host("a"), n.Host("b")
@@ -339,6 +362,7 @@ func TestCrash(t *testing.T) {
 			if d := took(func() { _, err = a.DialContext(t.Context(), "tcp", "b:9") }); d != 10*time.Second {
 				t.Errorf("dialling the dead took %v", d)
 			}
+
 			fails(t, "dialling the dead", err, syscall.ETIMEDOUT)
 			b.Restart()
 			_, err = a.DialContext(t.Context(), "tcp", "b:9")
@@ -348,6 +372,7 @@ func TestCrash(t *testing.T) {
 			fails(t, "reading from the restarted", err, syscall.ECONNRESET)
 		})
 	})
+
 	t.Run("dial under way", func(t *testing.T) {
 		bubble(t, memnet.Config{Link: memnet.Link{Latency: time.Second}}, func(t *testing.T, n *memnet.Net) {
 			n.Host("b")
@@ -362,22 +387,27 @@ func TestPause(t *testing.T) {
 	bubble(t, memnet.Config{}, func(t *testing.T, n *memnet.Net) {
 		a, b := n.Host("a"), n.Host("b")
 		ca, cb := connect(t, a, b)
+
 		pa, err := a.ListenPacket(t.Context(), "udp", ":5")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		pb, err := b.ListenPacket(t.Context(), "udp", ":5")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		write(t, ca, "before ")
 		b.Pause()
 		write(t, ca, "while ")
 		write(t, cb, "from the paused")
+
 		for _, s := range []string{"1", "2"} {
 			pa.WriteTo([]byte(s), pb.LocalAddr())
 			pb.WriteTo([]byte(s), pa.LocalAddr())
 		}
+
 		deadline := time.Now().Add(time.Second)
 		for what, c := range map[string]interface {
 			SetReadDeadline(time.Time) error
@@ -388,10 +418,12 @@ func TestPause(t *testing.T) {
 			fails(t, "reading "+what+" during the pause", err, os.ErrDeadlineExceeded)
 			c.SetReadDeadline(time.Time{})
 		}
+
 		time.AfterFunc(time.Second, b.Resume)
 		if d := took(func() { read(t, cb, "before while ") }); d != time.Second {
 			t.Errorf("the pause took %v", d)
 		}
+
 		read(t, ca, "from the paused")
 		for _, s := range []string{"1", "2"} {
 			read(t, pa.(net.Conn), s)
@@ -405,15 +437,19 @@ func TestDial(t *testing.T) {
 		a, b := n.Host("a"), n.Host("b")
 		_, err := a.DialContext(t.Context(), "tcp", "b:1")
 		fails(t, "nobody listens", err, syscall.ECONNREFUSED)
+
 		var dns *net.DNSError
 		if _, err = a.DialContext(t.Context(), "tcp", "nobody:1"); !errors.As(err, &dns) || !dns.IsNotFound {
 			t.Errorf("an unknown name: %v", err)
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
+
 		if d := took(func() { _, err = a.DialContext(ctx, "tcp", "10.9.9.9:1") }); d != 3*time.Second {
 			t.Errorf("an address that nobody has: took %v", d)
 		}
+
 		fails(t, "an address that nobody has", err, context.DeadlineExceeded)
 		_, err = a.DialContext(ctx, "tcp", "b:1")
 		fails(t, "a context that has ended", err, context.DeadlineExceeded)
@@ -424,17 +460,21 @@ func TestDial(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		first, err := a.DialContext(t.Context(), "tcp", "b:1")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_, err = a.DialContext(t.Context(), "tcp", "b:1")
 		fails(t, "a full backlog", err, syscall.ETIMEDOUT)
 		time.AfterFunc(2*time.Second, func() { l.Accept() })
+
 		second, err := a.DialContext(t.Context(), "tcp", "b:1")
 		if err != nil {
 			t.Fatalf("a backlog that empties: %v", err)
 		}
+
 		l.Close()
 		_, err = second.Read(make([]byte, 1))
 		fails(t, "a connection not accepted before its listener closed", err, syscall.ECONNRESET)
@@ -449,14 +489,17 @@ func TestDial(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		n.Cut("b", "a")
 		_, err = a.DialContext(t.Context(), "tcp", "b:1")
 		fails(t, "no way back", err, syscall.ETIMEDOUT)
 		n.Heal()
+
 		c, err := l.Accept()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_, err = c.Read(make([]byte, 1))
 		fails(t, "reading from who gave up", err, syscall.ECONNRESET)
 	})
@@ -474,6 +517,7 @@ func TestWindow(t *testing.T) {
 		if k != 1000 {
 			t.Errorf("%d bytes went, the window is 1000", k)
 		}
+
 		ca.SetWriteDeadline(time.Time{})
 		done := make(chan error, 1)
 		go func() { _, err := ca.Write(make([]byte, 4000)); done <- err }()
@@ -483,6 +527,7 @@ func TestWindow(t *testing.T) {
 		if err := <-done; err != nil {
 			t.Errorf("writing what is read: %v", err)
 		}
+
 		go func() { _, err := ca.Write(make([]byte, 4000)); done <- err }()
 		time.Sleep(time.Second)
 		cb.Close()
@@ -498,18 +543,21 @@ func TestCloses(t *testing.T) {
 		if err := ca.(interface{ CloseWrite() error }).CloseWrite(); err != nil {
 			t.Error(err)
 		}
+
 		_, err := ca.Write([]byte("more"))
 		fails(t, "writing after CloseWrite", err, syscall.EPIPE)
 		read(t, cb, "all")
 		if _, err := cb.Read(make([]byte, 1)); !bareEOF(err) {
 			t.Errorf("reading after the peer's CloseWrite: %v, want bare io.EOF", err)
 		}
+
 		write(t, cb, "answer")
 		cb.Close()
 		read(t, ca, "answer")
 		if _, err := ca.Read(make([]byte, 1)); !bareEOF(err) {
 			t.Errorf("reading after the peer's Close: %v, want bare io.EOF", err)
 		}
+
 		ca.Close()
 		fails(t, "closing again", ca.Close(), net.ErrClosed)
 		fails(t, "a deadline for the closed", ca.SetDeadline(time.Now()), net.ErrClosed)
@@ -537,14 +585,17 @@ func TestNetClose(t *testing.T) {
 		a, b := n.Host("a"), n.Host("b")
 		ca, cb := connect(t, a, b)
 		n.SetLinks(memnet.Link{Latency: time.Second})
+
 		l, err := a.Listen(t.Context(), "tcp", ":1")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		p, err := a.ListenPacket(t.Context(), "udp", ":1")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var wg sync.WaitGroup
 		for what, f := range map[string]func() error{
 			"read":     func() error { _, err := ca.Read(make([]byte, 1)); return err },
@@ -555,10 +606,12 @@ func TestNetClose(t *testing.T) {
 		} {
 			wg.Go(func() { fails(t, what, f(), net.ErrClosed) })
 		}
+
 		synctest.Wait()
 		if d := took(func() { n.Close(); wg.Wait() }); d != 0 {
 			t.Errorf("took %v", d)
 		}
+
 		n.Close()
 		_, err = a.Listen(t.Context(), "tcp", ":1")
 		fails(t, "listening on a closed network", err, net.ErrClosed)
@@ -571,11 +624,13 @@ func TestAddresses(t *testing.T) {
 	ctx := t.Context()
 	n := memnet.New(memnet.Config{DialTimeout: time.Millisecond})
 	defer n.Close()
+
 	a, b := n.Host("a"), n.Host("b")
 	if a.Addr().String() != "10.77.0.1" || b.Addr().String() != "10.77.0.2" || b.Addr6().String() != "fd77::2" ||
 		n.Host("a") != a {
 		t.Errorf("hosts %v %v", a, b)
 	}
+
 	listen := func(h *memnet.Host, network, address string) (string, error) {
 		if strings.HasPrefix(network, "udp") {
 			p, err := h.ListenPacket(ctx, network, address)
@@ -585,13 +640,16 @@ func TestAddresses(t *testing.T) {
 			t.Cleanup(func() { p.Close() })
 			return p.LocalAddr().String(), nil
 		}
+
 		l, err := h.Listen(ctx, network, address)
 		if err != nil {
 			return "", err
 		}
 		t.Cleanup(func() { l.Close() })
+
 		return l.Addr().String(), nil
 	}
+
 	for _, c := range []struct {
 		network, address string
 		shown            string
@@ -615,11 +673,13 @@ func TestAddresses(t *testing.T) {
 			t.Errorf("listen %s %s: %s, %v; want %s, %v", c.network, c.address, got, err, c.shown, c.err)
 		}
 	}
+
 	for _, bad := range []string{"", "a", "a:http", "a:70000", "nobody:1"} {
 		if got, err := listen(a, "tcp", bad); err == nil {
 			t.Errorf("listen on %q: %s", bad, got)
 		}
 	}
+
 	for _, bad := range []string{"unix", "ip", ""} {
 		if _, err := a.Listen(ctx, bad, ":1"); err == nil {
 			t.Errorf("listen on network %q", bad)
@@ -631,6 +691,7 @@ func TestAddresses(t *testing.T) {
 			t.Errorf("dial on network %q", bad)
 		}
 	}
+
 	for _, c := range []struct {
 		from             *memnet.Host
 		network, address string
@@ -653,11 +714,13 @@ func TestAddresses(t *testing.T) {
 			}
 			continue
 		}
+
 		local, _, _ := net.SplitHostPort(conn.LocalAddr().String())
 		if local != c.local || conn.RemoteAddr().String() != c.remote {
 			t.Errorf("dial %s %s: %s to %s, want %s to %s",
 				c.network, c.address, local, conn.RemoteAddr(), c.local, c.remote)
 		}
+
 		conn.Close()
 	}
 }
@@ -668,22 +731,27 @@ func TestHTTP(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			io.Copy(w, r.Body)
 		})}
+
 		served := make(chan error, 1)
 		go func() { served <- srv.Serve(l) }()
 		tr := &http.Transport{DialContext: n.Host("client").DialContext}
 		body := strings.Repeat("x", 1<<20)
+
 		resp, err := (&http.Client{Transport: tr}).Post("http://server/", "text/plain", strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
 		if err != nil || string(got) != body {
 			t.Errorf("got %d bytes, %v", len(got), err)
 		}
+
 		tr.CloseIdleConnections()
 		if err := srv.Shutdown(t.Context()); err != nil {
 			t.Error(err)
@@ -697,16 +765,19 @@ func TestHTTP(t *testing.T) {
 func BenchmarkStream(b *testing.B) {
 	n := memnet.New(memnet.Config{})
 	defer n.Close()
+
 	ca, cb := connect(b, n.Host("a"), n.Host("b"))
 	done := make(chan struct{})
 	go func() { defer close(done); io.Copy(io.Discard, cb) }()
 	buf := make([]byte, 16<<10)
 	b.SetBytes(int64(len(buf)))
+
 	for b.Loop() {
 		if _, err := ca.Write(buf); err != nil {
 			b.Fatal(err)
 		}
 	}
+
 	ca.Close()
 	<-done
 }

@@ -40,6 +40,7 @@ func newSocket(h *Host, ap, remote netip.AddrPort) *socket {
 func (s *socket) readPacket(b []byte) (int, netip.AddrPort, error) {
 	s.host.net.mu.Lock()
 	defer s.host.net.mu.Unlock()
+
 	for {
 		switch {
 		case s.closed:
@@ -56,6 +57,7 @@ func (s *socket) readPacket(b []byte) (int, netip.AddrPort, error) {
 			s.queue = s.queue[1:]
 			return copy(b, p.data), p.from, nil
 		}
+
 		s.cond.Wait()
 	}
 }
@@ -64,6 +66,7 @@ func (s *socket) writePacket(b []byte, to netip.AddrPort) (int, error) {
 	n := s.host.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	to = netip.AddrPortFrom(to.Addr().Unmap(), to.Port())
 	switch {
 	case s.closed:
@@ -78,18 +81,22 @@ func (s *socket) writePacket(b []byte, to netip.AddrPort) (int, error) {
 		s.refused = false
 		return 0, s.opError("write", os.NewSyscallError("write", syscall.ECONNREFUSED))
 	}
+
 	n.stats.Packets++
 	n.stats.PacketBytes += uint64(len(b))
+
 	from := s.bound
 	if from.Addr().IsUnspecified() {
 		from = netip.AddrPortFrom(s.host.sourceAddr(to.Addr()), from.Port())
 	}
+
 	p := packet{append([]byte(nil), b...), from}
 	send := func() { s.host.sendPacket(p, to) }
 	if s.host.paused {
 		s.host.out = s.host.queueUntilResume(s.host.out, send)
 		return len(b), nil
 	}
+
 	send()
 	return len(b), nil
 }
@@ -110,8 +117,10 @@ func (h *Host) sendPacket(p packet, to netip.AddrPort) {
 		n.stats.Blocked++
 		return
 	}
+
 	l := n.linkBetween(h, peer)
 	now := n.elapsed()
+
 	at, times := l.drawPacketArrivals(now)
 	switch {
 	case l.isSevered():
@@ -123,6 +132,7 @@ func (h *Host) sendPacket(p packet, to netip.AddrPort) {
 	case times == 2:
 		n.stats.Duplicated++
 	}
+
 	for _, at := range at[:times] {
 		if at <= now {
 			peer.deliverPacket(l, p, to)
@@ -138,10 +148,12 @@ func (h *Host) deliverPacket(l *link, p packet, to netip.AddrPort) {
 		n.stats.Blocked++
 		return
 	}
+
 	if h.paused {
 		h.in = h.queueUntilResume(h.in, func() { h.deliverPacket(l, p, to) })
 		return
 	}
+
 	s, ok := lookupBinding(h.sockets, to)
 	switch {
 	case !ok:
@@ -164,6 +176,7 @@ func (h *Host) sendPortUnreachable(peer *Host, at, to netip.AddrPort) {
 	if s, ok := lookupBinding(peer.sockets, at); !ok || s.remote != to || !back.isOpen() {
 		return
 	}
+
 	n.scheduleEvent(n.elapsed()+back.quality().Latency, func() {
 		if s, ok := lookupBinding(peer.sockets, at); ok && s.remote == to && !back.isSevered() {
 			s.refused = true

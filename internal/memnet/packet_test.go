@@ -36,9 +36,11 @@ func drain(t testing.TB, p net.PacketConn) (got []string) {
 			p.SetReadDeadline(time.Time{})
 			return got
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got = append(got, string(buf[:k]))
 	}
 }
@@ -50,22 +52,28 @@ func TestPackets(t *testing.T) {
 		if _, err := pa.WriteTo([]byte("hello"), pb.LocalAddr()); err != nil {
 			t.Fatal(err)
 		}
+
 		buf := make([]byte, 3)
 		var k int
 		var from net.Addr
+
 		var err error
 		if d := took(func() { k, from, err = pb.ReadFrom(buf) }); d != time.Second {
 			t.Errorf("took %v", d)
 		}
+
 		if err != nil || string(buf[:k]) != "hel" || from.String() != "10.77.0.1:5" {
 			t.Errorf("read %q from %v, %v; a buffer too short cuts the packet", buf[:k], from, err)
 		}
+
 		for i := range 5 {
 			pa.WriteTo(fmt.Append(nil, i), pb.LocalAddr())
 		}
+
 		if got := drain(t, pb); !slices.Equal(got, []string{"0", "1", "2"}) {
 			t.Errorf("of 5 packets a queue of 3 held %q", got)
 		}
+
 		_, err = pa.WriteTo(make([]byte, 65508), pb.LocalAddr())
 		fails(t, "a packet too long", err, syscall.EMSGSIZE)
 		if _, err = pa.WriteTo([]byte("x"), &net.TCPAddr{}); err == nil {
@@ -74,6 +82,7 @@ func TestPackets(t *testing.T) {
 		if _, err = pa.WriteTo([]byte("x"), nil); err == nil {
 			t.Error("a packet to nil went")
 		}
+
 		_, err = packets(t, a, "127.0.0.1:9").WriteTo([]byte("x"), pb.LocalAddr())
 		fails(t, "a packet from loopback to elsewhere", err, syscall.EINVAL)
 
@@ -81,11 +90,13 @@ func TestPackets(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		write(t, c, "hi")
 		_, from, err = pb.ReadFrom(buf)
 		if err != nil || from.String() != c.LocalAddr().String() {
 			t.Errorf("from %v, %v", from, err)
 		}
+
 		_, err = c.(net.PacketConn).WriteTo([]byte("x"), pb.LocalAddr())
 		fails(t, "WriteTo on a connected socket", err, net.ErrWriteToConnected)
 		packets(t, b, ":6").WriteTo([]byte("not for you"), c.LocalAddr())
@@ -113,6 +124,7 @@ func TestCutDropsPackets(t *testing.T) {
 			pa.WriteTo([]byte(s), pb.LocalAddr())
 			pb.WriteTo([]byte(s), pa.LocalAddr())
 		}
+
 		say("under way at the cut")
 		time.Sleep(500 * time.Millisecond)
 		n.Cut("a", "b")
@@ -123,6 +135,7 @@ func TestCutDropsPackets(t *testing.T) {
 		if got := drain(t, pb); !slices.Equal(got, []string{"after the cut"}) {
 			t.Errorf("the way that was cut: %q", got)
 		}
+
 		if got := drain(t, pa); len(got) != 3 {
 			t.Errorf("the other way: %q", got)
 		}
@@ -139,6 +152,7 @@ func fates(t *testing.T, seed uint64, names [2]string, link memnet.Link, others 
 					net.UDPAddrFromAddrPort(addrPort(n.Host(names[1]), 5)))
 			}
 		}
+
 		pa, pb := packets(t, n.Host(names[0]), ":5"), packets(t, n.Host(names[1]), ":5")
 		for i := range 2000 {
 			pa.WriteTo(fmt.Append(nil, i), pb.LocalAddr())
@@ -146,8 +160,10 @@ func fates(t *testing.T, seed uint64, names [2]string, link memnet.Link, others 
 				time.Sleep(time.Millisecond)
 			}
 		}
+
 		got = slices.DeleteFunc(drain(t, pb), func(s string) bool { return s == "x" })
 	})
+
 	return got
 }
 
@@ -161,10 +177,12 @@ func TestChance(t *testing.T) {
 			t.Errorf("%s: %.3f, want about %.3f", what, got, want)
 		}
 	}
+
 	lost := fates(t, 1, names, memnet.Link{Loss: 0.3}, false)
 	near("lost", 1-float64(len(lost))/2000, 0.3)
 	twice := fates(t, 1, names, memnet.Link{Duplicate: 0.3}, false)
 	near("duplicated", float64(len(twice))/2000-1, 0.3)
+
 	inOrder := func(got []string) (inversions int) {
 		last := -1
 		for _, s := range got {
@@ -175,16 +193,20 @@ func TestChance(t *testing.T) {
 			}
 			last = max(last, i)
 		}
+
 		return inversions
 	}
+
 	jittered := fates(t, 1, names, memnet.Link{Latency: time.Millisecond, Jitter: 20 * time.Millisecond}, false)
 	if k := inOrder(jittered); k != 0 || len(jittered) != 2000 {
 		t.Errorf("jitter alone: %d of %d packets out of order", k, len(jittered))
 	}
+
 	mixed := fates(t, 1, names, memnet.Link{Latency: time.Millisecond, Reorder: 0.3}, false)
 	if len(mixed) != 2000 {
 		t.Errorf("reordering lost or doubled: %d packets of 2000", len(mixed))
 	}
+
 	near("overtaken", float64(inOrder(mixed))/2000, 0.3)
 
 	all := memnet.Link{Latency: time.Millisecond, Jitter: time.Millisecond, Loss: 0.1, Duplicate: 0.1, Reorder: 0.1}
@@ -195,6 +217,7 @@ func TestChance(t *testing.T) {
 	if other := strings.Join(fates(t, 2, names, all, false), ","); other == first {
 		t.Error("another seed decided the same")
 	}
+
 	if other := strings.Join(fates(t, 1, [2]string{"a", "c"}, all, false), ","); other == first {
 		t.Error("another link decided the same")
 	}

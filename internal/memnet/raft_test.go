@@ -66,6 +66,7 @@ func startRaft(t *testing.T, n *memnet.Net, names ...string) []*raftNode {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		conf.Servers = append(conf.Servers, raft.Server{
 			ID:      raft.ServerID(name),
 			Address: raft.ServerAddress(l.Addr().String()),
@@ -78,20 +79,25 @@ func startRaft(t *testing.T, n *memnet.Net, names ...string) []*raftNode {
 			}),
 		})
 	}
+
 	for _, x := range nodes {
 		c := raft.DefaultConfig()
 		c.LocalID, c.Logger = raft.ServerID(x.name), hclog.NewNullLogger()
 		store := raft.NewInmemStore()
+
 		snaps := raft.NewInmemSnapshotStore()
 		if err := raft.BootstrapCluster(c, store, store, snaps, x.transport, conf); err != nil {
 			t.Fatal(err)
 		}
+
 		r, err := raft.NewRaft(c, x.fsm, store, store, snaps, x.transport)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		x.Raft = r
 	}
+
 	return nodes
 }
 
@@ -148,10 +154,12 @@ func TestRaftRunsOnIt(t *testing.T) {
 				eventually(t, "the old leader has stepped down", time.Minute, func() bool {
 					return first.State() != raft.Leader
 				})
+
 				eventually(t, "a leader among the others", time.Minute, func() bool {
 					second = leader(rest...)
 					return second != nil
 				})
+
 				if err := put(second, "two"); err != nil {
 					t.Fatal(err)
 				}
@@ -172,18 +180,22 @@ func TestRaftRunsOnIt(t *testing.T) {
 					first = leader(nodes...)
 					return first != nil
 				})
+
 				n.Host(first.name).Crash(memnet.Silent)
 				rest = slices.DeleteFunc(slices.Clone(nodes), func(x *raftNode) bool { return x == first })
 				eventually(t, "a leader after the crash", time.Minute, func() bool {
 					second = leader(rest...)
 					return second != nil
 				})
+
 				if err := put(second, "three"); err != nil {
 					t.Fatal(err)
 				}
+
 				for _, x := range nodes {
 					x.stop(t)
 				}
+
 				if err := n.Close(); err != nil {
 					t.Error(err)
 				}

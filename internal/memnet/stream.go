@@ -36,12 +36,14 @@ func (f *flow) sendSegment(s segment) {
 		f.queue = append(f.queue, s)
 		return
 	}
+
 	now := n.elapsed()
 	f.last = max(f.last, now+f.link.drawSegmentDelay())
 	if len(f.queue) == 0 && f.last <= now {
 		f.to.receiveSegment(s)
 		return
 	}
+
 	s.at = f.last
 	f.queue = append(f.queue, s)
 	f.scheduleArrival()
@@ -59,19 +61,24 @@ func (f *flow) deliverDueSegments() {
 	if f.stalled {
 		return
 	}
+
 	for now := f.link.from.net.elapsed(); len(f.queue) > 0 && f.queue[0].at <= now; {
 		if f.link.isSevered() || f.link.to.paused {
 			f.stalled = true
 			return
 		}
+
 		s := f.queue[0]
 		f.queue[0] = segment{}
+
 		f.queue = f.queue[1:]
 		if len(f.queue) == 0 {
 			f.queue = nil
 		}
+
 		f.to.receiveSegment(s)
 	}
+
 	f.scheduleArrival()
 }
 
@@ -80,12 +87,14 @@ func (f *flow) resumeIfOpen() {
 	if !f.stalled || !f.link.isOpen() {
 		return
 	}
+
 	f.stalled = false
 	f.last = f.link.from.net.elapsed()
 	for i := range f.queue {
 		f.last = max(f.last, f.link.from.net.elapsed()+f.link.drawSegmentDelay())
 		f.queue[i].at = f.last
 	}
+
 	f.scheduleArrival()
 }
 
@@ -106,6 +115,7 @@ func newPair(a, b *Host, aAddr, bAddr netip.AddrPort) *pair {
 	ca := &conn{net: n, pair: p, host: a, local: aAddr, remote: bAddr}
 	cb := &conn{net: n, pair: p, host: b, local: bAddr, remote: aAddr}
 	ab, ba := n.linkBetween(a, b), n.linkBetween(b, a)
+
 	ca.data, ca.credits = flow{link: ab, to: cb}, flow{link: ab, to: cb}
 	cb.data, cb.credits = flow{link: ba, to: ca}, flow{link: ba, to: ca}
 	for _, c := range []*conn{ca, cb} {
@@ -113,6 +123,7 @@ func newPair(a, b *Host, aAddr, bAddr netip.AddrPort) *pair {
 		c.readDeadline = deadline{mu: &n.mu, cond: &c.canRead}
 		c.writeDeadline = deadline{mu: &n.mu, cond: &c.canWrite}
 	}
+
 	p.ends = [2]*conn{ca, cb}
 	n.pairs[p] = true
 	n.stats.Streams++
@@ -130,10 +141,12 @@ func (p *pair) recheckLinks() {
 			c.canRead.Broadcast()
 		}
 	}
+
 	off := !a.data.link.isOpen() || !b.data.link.isOpen() || a.vanished || b.vanished
 	if off == p.cutOff {
 		return
 	}
+
 	p.cutOff = off
 	p.version++
 	if v := p.version; off {
@@ -232,12 +245,14 @@ func (c *conn) crash() {
 	if c.closed {
 		return
 	}
+
 	c.markClosed()
 	if c.host.down || c.net.closed {
 		c.vanished = true
 		c.data.queue, c.credits.queue = segmentsOnWire(c.data), segmentsOnWire(c.credits)
 		return
 	}
+
 	c.sendRST()
 }
 
@@ -262,8 +277,10 @@ func (c *conn) Read(b []byte) (int, error) {
 	if len(b) == 0 {
 		return 0, nil
 	}
+
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
+
 	for {
 		switch {
 		case c.closed:
@@ -278,6 +295,7 @@ func (c *conn) Read(b []byte) (int, error) {
 		case c.eof:
 			return 0, io.EOF
 		}
+
 		c.canRead.Wait()
 	}
 }
@@ -293,17 +311,20 @@ func (c *conn) readBuffered(b []byte) int {
 			c.buf = nil
 		}
 	}
+
 	c.unacknowledged += k
 	if c.unacknowledged >= (c.net.cfg.Window+3)/4 {
 		c.credits.sendSegment(segment{credit: c.unacknowledged})
 		c.unacknowledged = 0
 	}
+
 	return k
 }
 
 func (c *conn) Write(b []byte) (int, error) {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
+
 	sent := 0
 	for {
 		switch room := c.net.cfg.Window - c.inflight; {
@@ -328,6 +349,7 @@ func (c *conn) Write(b []byte) (int, error) {
 			}
 			continue
 		}
+
 		c.canWrite.Wait()
 	}
 }
@@ -336,6 +358,7 @@ func (c *conn) Write(b []byte) (int, error) {
 func (c *conn) CloseWrite() error {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
+
 	switch {
 	case c.closed:
 		return c.opError("close", net.ErrClosed)
@@ -346,6 +369,7 @@ func (c *conn) CloseWrite() error {
 		c.data.sendSegment(segment{fin: true})
 		c.canWrite.Broadcast()
 	}
+
 	return nil
 }
 
@@ -353,11 +377,14 @@ func (c *conn) CloseWrite() error {
 func (c *conn) Close() error {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
+
 	if c.closed {
 		return c.opError("close", net.ErrClosed)
 	}
+
 	unread := c.off < len(c.buf)
 	c.markClosed()
+
 	c.buf = nil
 	switch {
 	case c.err != nil:
@@ -367,6 +394,7 @@ func (c *conn) Close() error {
 		c.ended = true
 		c.data.sendSegment(segment{fin: true})
 	}
+
 	return nil
 }
 

@@ -20,23 +20,28 @@ func connect(t testing.TB, a, b *memnet.Host) (net.Conn, net.Conn) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	type result struct {
 		c   net.Conn
 		err error
 	}
+
 	accepted := make(chan result, 1)
 	go func() {
 		c, err := l.Accept()
 		accepted <- result{c, err}
 	}()
+
 	c1, err := a.DialContext(context.Background(), "tcp", l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r := <-accepted
 	if r.err != nil {
 		t.Fatal(r.err)
 	}
+
 	return c1, r.c
 }
 

@@ -24,10 +24,12 @@ func (ns *NS) DialContext(ctx context.Context, network, address string) (c net.C
 	if to.Addr().Zone() == "" {
 		return (&net.Dialer{Control: ns.replaceSocket}).DialContext(ctx, network, address)
 	}
+
 	err = ns.Do(func() (err error) { // the zone names an interface of the namespace
 		c, err = (&net.Dialer{}).DialContext(ctx, network, address)
 		return err
 	})
+
 	return c, err
 }
 
@@ -41,21 +43,26 @@ func (ns *NS) replaceSocket(network, _ string, c syscall.RawConn) error {
 	if strings.HasPrefix(network, "udp") {
 		kind = unix.SOCK_DGRAM
 	}
+
 	fd := -1
 	err := ns.visitBriefly(func() (err error) {
 		fd, err = unix.Socket(family, kind|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 		return os.NewSyscallError("socket", err)
 	})
+
 	if err != nil {
 		return fmt.Errorf("netns: entering: %w", err)
 	}
 	defer unix.Close(fd)
+
 	if kind == unix.SOCK_DGRAM {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 1) // as package net does
 	}
+
 	controlErr := c.Control(func(own uintptr) {
 		err = os.NewSyscallError("dup3", unix.Dup3(fd, int(own), unix.O_CLOEXEC))
 	})
+
 	return errors.Join(controlErr, err)
 }
 
@@ -69,20 +76,25 @@ func (ns *NS) visitBriefly(f func() error) error {
 			done <- ns.visitBriefly(f)
 			return
 		}
+
 		home, err := unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			runtime.UnlockOSThread()
 			done <- os.NewSyscallError("open /proc/thread-self/ns/net", err)
 			return
 		}
+
 		if err = ns.enterOnThread(); err == nil {
 			err = f()
 		}
+
 		if unix.Setns(home, unix.CLONE_NEWNET) == nil {
 			runtime.UnlockOSThread()
 		}
+
 		unix.Close(home)
 		done <- err
 	}()
+
 	return <-done
 }

@@ -35,20 +35,25 @@ func New() (*NS, error) {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return os.NewSyscallError("unshare", err)
 		}
+
 		// Link-local addresses are usable at once, too. A kernel without IPv6, or a /proc that may not be written,
 		// has no need of it, or has to live with a second's delay.
 		for _, s := range []string{"accept_dad", "dad_transmits"} {
 			_ = os.WriteFile("/proc/sys/net/ipv6/conf/default/"+s, []byte("0"), 0)
 		}
+
 		ns, err = openThreadNamespace()
 		return err
 	})
+
 	if err != nil {
 		return nil, fmt.Errorf("netns: making a namespace: %w", err)
 	}
+
 	if err := ns.Up("lo"); err != nil {
 		return nil, errors.Join(err, ns.Close())
 	}
+
 	return ns, nil
 }
 
@@ -76,9 +81,11 @@ func Open(path string) (ns *NS, err error) {
 			return err
 		})
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("netns: opening %s: %w", path, err)
 	}
+
 	return ns, nil
 }
 
@@ -87,14 +94,17 @@ func openThreadNamespace() (*NS, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("open /proc/thread-self/ns/net", err)
 	}
+
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
 		return nil, errors.Join(os.NewSyscallError("fstat", err), unix.Close(fd))
 	}
+
 	route, err := rtnetlink.Dial("")
 	if err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
+
 	_ = route.SetOption(netlink.GetStrictCheck, true) // without it, listing some routes only takes longer
 	return &NS{id: st.Ino, fd: fd, route: route}, nil
 }
@@ -159,13 +169,16 @@ func onDisposableThread(f func() error) error {
 			exited = false
 			return
 		}
+
 		err = f()
 		exited = false
 	}()
+
 	<-done
 	if exited {
 		runtime.Goexit()
 	}
+
 	return err
 }
 
@@ -209,9 +222,11 @@ func Veth(a *NS, aName string, b *NS, bName string) error {
 		})
 		_ = unix.Close(peer)
 	}
+
 	if err != nil {
 		return fmt.Errorf("netns: making veth %s to %s: %w", aName, bName, err)
 	}
+
 	return errors.Join(a.Up(aName), b.Up(bName))
 }
 
@@ -221,11 +236,13 @@ func (ns *NS) Bridge(name string, ports ...string) error {
 	if err != nil {
 		return fmt.Errorf("netns: making bridge %s: %w", name, err)
 	}
+
 	for _, p := range ports {
 		if err := ns.Enslave(p, name); err != nil {
 			return err
 		}
 	}
+
 	return ns.Up(name)
 }
 
@@ -345,8 +362,10 @@ func (ns *NS) withLink(name, doing string, f func(*rtnetlink.Conn, rtnetlink.Lin
 		}
 		return f(c, l)
 	})
+
 	if err != nil {
 		return fmt.Errorf("netns: %s %s: %w", doing, name, err)
 	}
+
 	return nil
 }

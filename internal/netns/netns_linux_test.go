@@ -44,6 +44,7 @@ func TestMain(m *testing.M) {
 			}
 		}
 	}
+
 	leak.Main(m)
 }
 
@@ -53,17 +54,20 @@ func child() int {
 		fmt.Println(err)
 		return 98
 	}
+
 	ifs, err := net.Interfaces()
 	if err != nil || len(ifs) != 1 || ifs[0].Name != "lo" || ifs[0].Flags&net.FlagUp == 0 {
 		fmt.Println("interfaces", ifs, err)
 		return 97
 	}
+
 	in := bufio.NewReader(os.Stdin)
 	line, err := in.ReadString('\n')
 	if err != nil {
 		fmt.Println(err)
 		return 96
 	}
+
 	var arg int
 	fmt.Sscanf(line, "exit %d", &arg)
 	switch strings.TrimSpace(line) {
@@ -80,6 +84,7 @@ func child() int {
 		fmt.Println(os.Getpid())
 		select {}
 	}
+
 	fmt.Printf("uid %d, args %q\n", os.Getuid(), os.Args[1:])
 	return arg
 }
@@ -100,11 +105,13 @@ func newNS(t *testing.T) *netns.NS {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		if err := ns.Close(); err != nil {
 			t.Error(err)
 		}
 	})
+
 	return ns
 }
 
@@ -124,6 +131,7 @@ func TestDo(t *testing.T) {
 	ns := newNS(t)
 	home := current(t)
 	want := fmt.Sprintf("net:[%d]", ns.ID())
+
 	var got string
 	if err := ns.Do(func() error { got = current(t); return nil }); err != nil || got != want || got == home {
 		t.Errorf("Do ran in %s, %v; want %s, from %s", got, err, want, home)
@@ -134,12 +142,14 @@ func TestDo(t *testing.T) {
 	if err := ns.Do(func() error { return io.ErrNoProgress }); !errors.Is(err, io.ErrNoProgress) {
 		t.Errorf("Do returned %v, not its function's error", err)
 	}
+
 	after := make(chan bool)
 	go func() {
 		defer close(after)
 		ns.Do(func() error { runtime.Goexit(); return nil })
 		t.Error("Do returned though its function ended the goroutine")
 	}()
+
 	<-after
 
 	// No thread remains in the namespace, where it could run unrelated goroutines.
@@ -152,19 +162,23 @@ func TestDo(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	eventually(t, "no thread in the namespace", func() bool {
 		tasks, err := os.ReadDir("/proc/self/task")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, task := range tasks {
 			if s, _ := os.Readlink("/proc/self/task/" + task.Name() + "/ns/net"); s == want {
 				return false
 			}
 		}
+
 		return true
 	})
+
 	if s, err := os.Readlink("/proc/self/ns/net"); err != nil || s != home {
 		t.Errorf("the process moved to %s, %v", s, err)
 	}
@@ -189,6 +203,7 @@ func TestClosed(t *testing.T) {
 	ns.Close()
 	ns.Close()
 	_, lerr := ns.Listen(t.Context(), "tcp", ":0")
+
 	_, perr := ns.ListenPacket(t.Context(), "udp", ":0")
 	_, derr := ns.DialContext(t.Context(), "tcp", "127.0.0.1:1")
 	for what, err := range map[string]error{
@@ -206,12 +221,14 @@ func TestNetwork(t *testing.T) {
 	require(t)
 	leak.Check(t)
 	a, b := newNS(t), newNS(t)
+
 	try := func(errs ...error) {
 		t.Helper()
 		if err := errors.Join(errs...); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	prefix := netip.MustParsePrefix
 	try(netns.Veth(a, "toB", b, "toA"),
 		a.AddAddr("toB", prefix("10.1.0.1/24")), b.AddAddr("toA", prefix("10.1.0.2/24")),
@@ -219,6 +236,7 @@ func TestNetwork(t *testing.T) {
 		b.AddAddr("lo", prefix("10.96.0.1/32")), a.AddRoute(prefix("10.96.0.0/12"), netip.MustParseAddr("10.1.0.2")),
 		a.AddRouteDev(prefix("10.97.0.0/16"), "toB"), a.AddRoute(prefix("::/0"), netip.MustParseAddr("fd01::2")),
 	)
+
 	for _, address := range []string{"10.1.0.2:0", "[fd01::2]:0", "10.96.0.1:0"} {
 		l, err := b.Listen(t.Context(), "tcp", address)
 		try(err)
@@ -230,37 +248,45 @@ func TestNetwork(t *testing.T) {
 		if got, err := io.ReadAll(c); string(got) != "hello" || err != nil {
 			t.Errorf("%s: %q, %v", address, got, err)
 		}
+
 		if left, err := b.Sockets(); err != nil || len(left) != 1 {
 			t.Errorf("b has sockets %q, %v; want the listener", left, err)
 		}
+
 		c.Close()
 		l.Close()
 
 		p, err := b.ListenPacket(t.Context(), "udp", address)
 		try(err)
+
 		c, err = a.DialContext(t.Context(), "udp", p.LocalAddr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		io.WriteString(c, "packet")
 		buf := make([]byte, 100)
 		p.SetReadDeadline(time.Now().Add(10 * time.Second))
 		if k, _, err := p.ReadFrom(buf); string(buf[:k]) != "packet" || err != nil {
 			t.Errorf("%s: %q, %v", address, buf[:k], err)
 		}
+
 		c.Close()
 		p.Close()
 	}
+
 	if left, err := b.Sockets(); err != nil || len(left) != 0 {
 		t.Errorf("b still has sockets %q, %v", left, err)
 	}
 	if _, err := a.DialContext(t.Context(), "tcp", "localhost:1"); err == nil {
 		t.Error("a name was dialled")
 	}
+
 	_, err := b.Listen(t.Context(), "tcp", "10.1.0.1:0")
 	if !errors.Is(err, unix.EADDRNOTAVAIL) {
 		t.Errorf("listening on another's address: %v", err)
 	}
+
 	try(a.RemoveAddr("toB", prefix("10.1.0.1/24")), a.Down("toB"), a.RemoveLink("toB"))
 	if err := b.Up("toA"); err == nil {
 		t.Error("the pair of a removed interface is still there")
@@ -270,6 +296,7 @@ func TestNetwork(t *testing.T) {
 func TestSysctl(t *testing.T) {
 	require(t)
 	leak.Check(t)
+
 	a, b := newNS(t), newNS(t)
 	if err := a.Sysctl("net.ipv4.ip_forward", "1"); err != nil {
 		t.Fatal(err)
@@ -277,6 +304,7 @@ func TestSysctl(t *testing.T) {
 	if err := a.Sysctl("net/ipv4/conf/lo/rp_filter", "0"); err != nil {
 		t.Fatal(err)
 	}
+
 	for ns, want := range map[*netns.NS]string{a: "1\n", b: "0\n"} {
 		ns.Do(func() error {
 			if got, err := os.ReadFile("/proc/sys/net/ipv4/ip_forward"); string(got) != want || err != nil {
@@ -285,6 +313,7 @@ func TestSysctl(t *testing.T) {
 			return nil
 		})
 	}
+
 	if err := a.Sysctl("net.ipv4.no_such", "1"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("an unknown parameter: %v", err)
 	}
@@ -293,6 +322,7 @@ func TestSysctl(t *testing.T) {
 func TestBridge(t *testing.T) {
 	require(t)
 	leak.Check(t)
+
 	sw := newNS(t)
 	var hosts []*netns.NS
 	for i := range 3 {
@@ -304,6 +334,7 @@ func TestBridge(t *testing.T) {
 		}
 		hosts = append(hosts, h)
 	}
+
 	if err := sw.Bridge("br0", "p0", "p1"); err != nil {
 		t.Fatal(err)
 	}
@@ -313,6 +344,7 @@ func TestBridge(t *testing.T) {
 	if err := sw.Enslave("none", "br0"); err == nil {
 		t.Error("an interface that does not exist was joined")
 	}
+
 	for i, h := range hosts {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		_, err := h.DialContext(ctx, "tcp", fmt.Sprintf("10.0.0.%d:1", (i+1)%3+1))
@@ -328,13 +360,16 @@ func program(t *testing.T, uid uint32, input string, args ...string) *exec.Cmd {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	t.Cleanup(cancel)
+
 	cmd := exec.CommandContext(ctx, "/proc/self/exe", args...)
 	cmd.Env = append(os.Environ(), "NETNS_TEST=parent")
 	cmd.Dir = "/"
+
 	cmd.Stdin = strings.NewReader(input)
 	if uid != uint32(os.Getuid()) {
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
 	}
+
 	return cmd
 }
 
@@ -360,6 +395,7 @@ func TestReexec(t *testing.T) {
 			} else if want := fmt.Sprintf("uid 0, args %q\n", []string{"-x", "a b"}); code != 0 || string(out) != want {
 				t.Errorf("exit code %d, output %q, want %q", code, out, want)
 			}
+
 			for input, want := range map[string]int{"exit 7\n": 7, "die\n": 128 + 9, "": 96} {
 				if _, err := program(t, uid, input).Output(); exitCode(t, err) != want {
 					t.Errorf("%q: %v, want exit code %d", input, err, want)
@@ -371,13 +407,16 @@ func TestReexec(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
 			}
+
 			lines := bufio.NewReader(stdout)
 			if s, err := lines.ReadString('\n'); s != "ready\n" {
 				t.Errorf("the child said %q, %v", s, err)
 			}
+
 			cmd.Process.Signal(syscall.SIGTERM)
 			if s, err := lines.ReadString('\n'); s != "got terminated\n" {
 				t.Errorf("the child said %q, %v", s, err)
@@ -392,19 +431,23 @@ func TestReexec(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
 			}
+
 			var pid int
 			if _, err := fmt.Fscan(stdout, &pid); err != nil {
 				t.Error(err)
 			}
+
 			cmd.Process.Kill()
 			stdout.(*os.File).SetReadDeadline(time.Now().Add(10 * time.Second))
 			if rest, err := io.ReadAll(stdout); len(rest) != 0 || err != nil { // ends when the child does
 				t.Errorf("the child lives on: %q, %v", rest, err)
 				syscall.Kill(pid, syscall.SIGKILL)
 			}
+
 			cmd.Wait()
 		})
 	}
@@ -419,6 +462,7 @@ func exitCode(t *testing.T, err error) int {
 	case errors.As(err, &exit):
 		return exit.ExitCode()
 	}
+
 	t.Fatal(err)
 	return -1
 }
@@ -430,6 +474,7 @@ func TestDialLeavesThreadsAtHome(t *testing.T) {
 		t.Skip(err)
 	}
 	defer ns.Close()
+
 	for _, address := range []string{"127.0.0.1:9", "[::1]:9"} {
 		c, err := ns.DialContext(t.Context(), "udp", address)
 		if err != nil {
@@ -437,9 +482,11 @@ func TestDialLeavesThreadsAtHome(t *testing.T) {
 		}
 		defer c.Close()
 	}
+
 	if open, err := ns.Sockets(); len(open) != 2 {
 		t.Errorf("the namespace has the sockets %q, %v", open, err)
 	}
+
 	for limit := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
 		// Those that were thrown away take a moment to end.
 		threads, _ := filepath.Glob("/proc/self/task/*/ns/net")

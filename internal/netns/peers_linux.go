@@ -18,6 +18,7 @@ func (ns *NS) PeerID(path string) int {
 		return -1
 	}
 	defer unix.Close(fd)
+
 	var id int
 	if err := ns.WithRouteSocket(func(c *rtnetlink.Conn) (err error) {
 		id, err = c.NamespaceID(fd)
@@ -25,6 +26,7 @@ func (ns *NS) PeerID(path string) int {
 	}); err != nil {
 		return -1
 	}
+
 	return id
 }
 
@@ -36,6 +38,7 @@ func (ns *NS) FindPeers(thorough bool) map[int]string {
 	if thorough {
 		patterns = append(patterns, "/proc/[0-9]*/fd/*", "/proc/[0-9]*/task/*/ns/net")
 	}
+
 	peers, found := map[int]string{}, map[string]bool{}
 	for _, pattern := range patterns {
 		paths, _ := filepath.Glob(pattern) // it skips what it cannot read
@@ -44,13 +47,16 @@ func (ns *NS) FindPeers(thorough bool) map[int]string {
 			if found[target] || !strings.HasPrefix(target, "net:[") {
 				continue
 			}
+
 			id := ns.PeerID(path)
 			if id >= 0 {
 				peers[id] = path
 			}
+
 			still, _ := os.Readlink(path)
 			found[target] = still == target // otherwise its holder has just gone, and another may have it too
 		}
 	}
+
 	return peers
 }

@@ -34,6 +34,7 @@ func Reexec(env ...string) (code int, err error) {
 	cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
 	cmd.Args[0] = os.Args[0]
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+
 	cmd.Env = append(os.Environ(), env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET, Pdeathsig: unix.SIGKILL}
 	if Permitted() != nil {
@@ -45,14 +46,18 @@ func Reexec(env ...string) (code int, err error) {
 	signals := make(chan os.Signal, 16)
 	signal.Notify(signals, unix.SIGINT, unix.SIGTERM, unix.SIGHUP, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2)
 	defer signal.Stop(signals)
+
 	runtime.LockOSThread() // Pdeathsig looks at the thread
 	defer runtime.UnlockOSThread()
+
 	if err := cmd.Start(); err != nil {
 		return 0, fmt.Errorf("netns: running %s in a namespace: %w", os.Args[0], err)
 	}
+
 	// A terminal sends its signals to the child too.
 	_, terr := unix.IoctlGetTermios(0, unix.TCGETS)
 	tty := terr == nil
+
 	ended := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -67,18 +72,22 @@ func Reexec(env ...string) (code int, err error) {
 			}
 		}
 	})
+
 	err = cmd.Wait()
 	close(ended)
 	wg.Wait()
+
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
 		if st, ok := exit.Sys().(syscall.WaitStatus); ok && st.Signaled() {
 			return 128 + int(st.Signal()), nil
 		}
 		return exit.ExitCode(), nil
 	}
+
 	if err != nil {
 		return 0, fmt.Errorf("netns: waiting for %s: %w", os.Args[0], err)
 	}
+
 	return 0, nil
 }
 

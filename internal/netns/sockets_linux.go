@@ -12,6 +12,7 @@ func (ns *NS) Sockets() (out []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	err = ns.Do(func() error {
 		for _, table := range []struct {
 			name  string
@@ -24,6 +25,7 @@ func (ns *NS) Sockets() (out []string, err error) {
 			if err != nil {
 				return err
 			}
+
 			lines := strings.Split(string(b), "\n")
 			for _, l := range lines[1:] {
 				if f := strings.Fields(l); len(f) > table.inode && own[f[table.inode]] {
@@ -31,8 +33,10 @@ func (ns *NS) Sockets() (out []string, err error) {
 				}
 			}
 		}
+
 		return nil
 	})
+
 	return out, err
 }
 
@@ -43,10 +47,12 @@ func ownSockets() (map[string]bool, error) {
 		return nil, err
 	}
 	defer func() { _ = dir.Close() }()
+
 	names, err := dir.Readdirnames(-1)
 	if err != nil {
 		return nil, err
 	}
+
 	out := map[string]bool{}
 	for _, n := range names {
 		to, err := os.Readlink("/proc/self/fd/" + n)
@@ -54,5 +60,6 @@ func ownSockets() (map[string]bool, error) {
 			out[strings.TrimSuffix(inode, "]")] = true
 		}
 	}
+
 	return out, nil
 }

@@ -17,16 +17,20 @@ import (
 func (c *Conn) Apply(ctx context.Context, d *Delta, fullPlan func() *Plan) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+
 	if d.Empty() {
 		return nil
 	}
+
 	err := c.applyInStages(ctx, d, fullPlan)
 	if err != nil {
 		c.layoutKnown = false
 	}
+
 	return err
 }
 
@@ -41,9 +45,11 @@ func (c *Conn) applyInStages(ctx context.Context, d *Delta, fullPlan func() *Pla
 		}
 		return c.wakeTable()
 	}
+
 	if err := c.ensureLayout(ctx); err != nil {
 		return err
 	}
+
 	if len(c.leftovers) > 0 {
 		if err := c.deleteLeftovers(ctx); err != nil {
 			return err
@@ -52,9 +58,11 @@ func (c *Conn) applyInStages(ctx context.Context, d *Delta, fullPlan func() *Pla
 	if d.Rebuild {
 		return c.switchGeneration(ctx, fullPlan())
 	}
+
 	if d.Steps != nil {
 		return c.applySteps(context.WithoutCancel(ctx), d, fullPlan)
 	}
+
 	if early, rest := d.splitAddFirst(); early != nil {
 		gen := c.gen
 		err := c.applyTransaction(ctx, early, fullPlan)
@@ -66,11 +74,13 @@ func (c *Conn) applyInStages(ctx context.Context, d *Delta, fullPlan func() *Pla
 		}
 		d = rest
 	}
+
 	gen := c.gen
 	d, last := d.splitDeleteLast()
 	if err := c.applyChainsFirst(ctx, d, fullPlan); err != nil || last == nil || c.gen != gen {
 		return err
 	}
+
 	// The change is in force, so it is too late to cancel.
 	return c.applyTransaction(context.WithoutCancel(ctx), last, fullPlan)
 }
@@ -87,6 +97,7 @@ func (c *Conn) applySteps(ctx context.Context, d *Delta, fullPlan func() *Plan) 
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -96,13 +107,16 @@ func (c *Conn) applyChainsFirst(ctx context.Context, d *Delta, fullPlan func() *
 	if first == nil {
 		return c.applyTransaction(ctx, d, fullPlan)
 	}
+
 	if err := c.applyTransaction(ctx, first, fullPlan); err != nil {
 		return err
 	}
+
 	err := c.applyTransaction(ctx, rest, fullPlan)
 	if err != nil {
 		c.removeStaged(first) // no packet has seen it
 	}
+
 	return err
 }
 
@@ -112,12 +126,15 @@ func (c *Conn) removeStaged(first *Delta) {
 	for i := range first.AddChains {
 		t.delRule(t.kernelName(first.AddChains[i].Name), 0)
 	}
+
 	for i := range first.AddChains {
 		t.delChain(t.kernelName(first.AddChains[i].Name))
 	}
+
 	for i := range first.AddSets {
 		t.delSet(t.kernelName(first.AddSets[i].Name))
 	}
+
 	_ = c.sendBatch(t, "undoing a partial change")
 }
 
@@ -127,13 +144,16 @@ func (c *Conn) applyTransaction(ctx context.Context, d *Delta, fullPlan func() *
 			c.unversioned[d.AddChains[i].Name] = true
 		}
 	}
+
 	for i := range d.AddSets {
 		if d.AddSets[i].Dynamic {
 			c.unversioned[d.AddSets[i].Name] = true
 		}
 	}
+
 	t := c.newBatch(c.gen)
 	t.buf = c.sendBuf[:0]
+
 	handles := map[string]map[string]uint64{}
 	var handleErr error
 	t.addDelta(d, func(chain, id string) uint64 {
@@ -145,6 +165,7 @@ func (c *Conn) applyTransaction(ctx context.Context, d *Delta, fullPlan func() *
 				handles[chain][rules[i].ID] = rules[i].Handle
 			}
 		}
+
 		h := handles[chain][id]
 		if h == 0 && handleErr == nil {
 			handleErr = &Error{
@@ -153,30 +174,37 @@ func (c *Conn) applyTransaction(ctx context.Context, d *Delta, fullPlan func() *
 				Err: syscall.ENOENT,
 			}
 		}
+
 		return h
 	})
+
 	if handleErr != nil {
 		return handleErr
 	}
+
 	if d.EpochMap != nil {
 		t.flushSet(d.EpochMap)
 		c.epoch++
 		t.addElementMessages(msgNewElem, d.EpochMap, epochElements(c.epoch))
 	}
+
 	if len(t.buf)+20 > c.maxSend {
 		return c.switchGeneration(ctx, fullPlan())
 	}
 	if cap(t.buf) <= 1<<20 {
 		c.sendBuf = t.buf
 	}
+
 	if err := c.sendBatch(t, "applying to "+c.cfg.Table); errors.Is(err, syscall.ENFILE) { // a set is full
 		return c.growSets(ctx, fullPlan())
 	} else if err != nil {
 		return err
 	}
+
 	for _, s := range append(slices.Clone(d.DelSets), d.DelChains...) {
 		delete(c.unversioned, s)
 	}
+
 	return nil
 }
 
@@ -189,19 +217,23 @@ func (c *Conn) Sync(ctx context.Context, want *Plan) (*Delta, error) {
 func (c *Conn) syncToPlan(ctx context.Context, want *Plan, byGeneration bool) (*Delta, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	have, err := c.readTable(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	d := Diff(have, want)
 	if d.Empty() {
 		return d, c.deleteLeftovers(ctx)
 	}
+
 	change := *d
 	change.Rebuild = d.Rebuild || byGeneration || d.escapesEpoch()
 	if err := c.applyInStages(ctx, &change, func() *Plan { return want }); err != nil {
 		c.layoutKnown = false
 		return nil, err
 	}
+
 	return d, nil
 }

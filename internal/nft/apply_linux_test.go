@@ -49,10 +49,12 @@ func expectTable(t *testing.T, c *Conn, p *Plan) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if d := Diff(got, p); !d.Empty() {
 		s := d.String()
 		t.Fatalf("the kernel is not as planned; it would take\n%s", s[:min(len(s), 2000)])
 	}
+
 	for i := range p.Sets { // all that was read, not only what Diff looks at
 		a, b := *got.Set(p.Sets[i].Name), p.Sets[i]
 		a.Name, b.Name = "", ""
@@ -80,12 +82,15 @@ func expectNoLeftovers(t *testing.T, c *Conn, p *Plan) {
 			t.Fatal(err)
 		}
 	}
+
 	for i := range p.Chains {
 		delete(got, "chain "+c.newBatch(c.gen).kernelName(p.Chains[i].Name))
 	}
+
 	for i := range p.Sets {
 		delete(got, "set "+c.newBatch(c.gen).kernelName(p.Sets[i].Name))
 	}
+
 	if len(got) > 0 {
 		t.Errorf("left over: %v", got)
 	}
@@ -98,6 +103,7 @@ func TestKernelSync(t *testing.T) {
 		c := openConn(t, h, Config{MaxSend: most})
 		mustSync(t, c, samplePlan(50))
 		expectTable(t, c, samplePlan(50))
+
 		for seed := range scale.Seeds(t, 60) {
 			r := rand.New(rand.NewPCG(2, seed))
 			p := randomPlan(r)
@@ -107,24 +113,29 @@ func TestKernelSync(t *testing.T) {
 			if r.IntN(4) == 0 { // as another process would
 				c = openConn(t, h, Config{MaxSend: most})
 			}
+
 			have, err := c.Read(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if d := Diff(have, p); r.IntN(2) == 0 {
 				err = c.Apply(t.Context(), d, func() *Plan { return p })
 			} else {
 				_, err = c.Sync(t.Context(), p)
 			}
+
 			if err != nil {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
+
 			expectTable(t, c, p)
 			expectNoLeftovers(t, c, p)
 			if d := mustSync(t, c, p); !d.Empty() {
 				t.Fatalf("seed %d: a second Sync changed\n%v", seed, d)
 			}
 		}
+
 		if err := c.DeleteTable(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -147,6 +158,7 @@ func TestKernelErrors(t *testing.T) {
 	c := openConn(t, h, Config{})
 	p := samplePlan(5)
 	mustSync(t, c, p)
+
 	services := p.Set("services")
 	for _, f := range []struct {
 		name string
@@ -171,6 +183,7 @@ func TestKernelErrors(t *testing.T) {
 		}
 		expectTable(t, c, p)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for name, err := range map[string]error{
@@ -184,6 +197,7 @@ func TestKernelErrors(t *testing.T) {
 			t.Errorf("%s with a ctx that ended: %v", name, err)
 		}
 	}
+
 	c.Close()
 	if _, err := c.Read(t.Context()); err == nil {
 		t.Error("Read of a closed Conn gives no error")
@@ -217,6 +231,7 @@ func TestKernelLimits(t *testing.T) {
 		}}},
 		Chains: []Chain{{Name: "out", Type: Filter, Hook: Output}},
 	}
+
 	for port := uint16(7); port < 10; port++ {
 		p.Chains[0].Rules = append(p.Chains[0].Rules, Rule{
 			ID: fmt.Sprint(port),
@@ -231,6 +246,7 @@ func TestKernelLimits(t *testing.T) {
 			},
 		})
 	}
+
 	mustSync(t, c, p)
 	began := time.Now()
 	h.Do(func() error {
@@ -244,13 +260,16 @@ func TestKernelLimits(t *testing.T) {
 				u.Write([]byte("x"))
 			}
 		}
+
 		return nil
 	})
+
 	lasted := uint64(time.Since(began)/time.Second) + 1
 	got, err := c.Read(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for i, most := range []uint64{10, 20, 200} {
 		if n := got.Chains[0].Rules[i].Packets; n < most || n > most*(1+lasted) || n > 200 {
 			t.Errorf("%d packets, limit %d, in %d s", n, most, lasted)
@@ -274,14 +293,17 @@ func TestKernelEpochs(t *testing.T) {
 				{ID: "same", Exprs: append(MatchSameEpoch("turns", R0), Count, Accept)},
 				{ID: "other", Exprs: []Expr{Count, Drop}}}}},
 		}
+
 		for i := range n {
 			p.Sets[1].Elements = append(p.Sets[1].Elements, Element{
 				Key: string(Bytes(nil).Mark(uint32(i)).Port(80)),
 				End: string(Bytes(nil).Mark(uint32(i)).Port(uint16(90 + n))),
 			})
 		}
+
 		return p
 	}
+
 	c := openConn(t, h, Config{})
 	seen := map[string]bool{}
 	turned := func(should bool) {
@@ -295,6 +317,7 @@ func TestKernelEpochs(t *testing.T) {
 		}
 		seen[es[0].Key] = true
 	}
+
 	mustSync(t, c, plan(1))
 	turned(true)
 	for n := range 4 { // the remaining ranges change their bounds, so old and new ones overlap
@@ -304,9 +327,11 @@ func TestKernelEpochs(t *testing.T) {
 		mustSync(t, c, plan(n))
 		turned(false)
 	}
+
 	if err := c.Apply(t.Context(), Diff(plan(3), plan(0)), nil); err != nil {
 		t.Fatal(err)
 	}
+
 	turned(true)
 	h.Ruleset()
 }

@@ -68,9 +68,11 @@ func eachAttr(b []byte, f func(typ uint16, data []byte)) error {
 		f(binary.NativeEndian.Uint16(b[2:])&0x3fff, b[4:n])
 		b = b[min(alignedLen(n), len(b)):]
 	}
+
 	if len(b) != 0 {
 		return errTruncated
 	}
+
 	return nil
 }
 
@@ -85,6 +87,7 @@ func findAttr(b []byte, path ...uint16) []byte {
 			}
 		})
 	}
+
 	return b
 }
 

@@ -71,10 +71,12 @@ func (t *batch) addRawMessage(typ, flags uint16, family byte, res uint16, body f
 	at := len(t.buf)
 	t.lastOffset = at
 	b := append(t.buf, make([]byte, 16)...)
+
 	b = append(b, family, 0, byte(res>>8), byte(res))
 	if body != nil {
 		b = body(b)
 	}
+
 	binary.NativeEndian.PutUint32(b[at:], uint32(len(b)-at))
 	binary.NativeEndian.PutUint16(b[at+4:], typ)
 	binary.NativeEndian.PutUint16(b[at+6:], flags)
@@ -113,14 +115,17 @@ func (t *batch) addChain(c *Chain) {
 		if !c.isBase() {
 			return b
 		}
+
 		b = appendNested(b, unix.NFTA_CHAIN_HOOK, func(b []byte) []byte {
 			b = appendU32(b, unix.NFTA_HOOK_HOOKNUM, uint32(c.Hook))
 			return appendU32(b, unix.NFTA_HOOK_PRIORITY, uint32(c.Priority))
 		})
+
 		policy := uint32(codeAccept)
 		if c.DropByDefault {
 			policy = codeDrop
 		}
+
 		b = appendU32(b, unix.NFTA_CHAIN_POLICY, policy)
 		return appendString(b, unix.NFTA_CHAIN_TYPE, string(c.Type))
 	})
@@ -145,18 +150,21 @@ func (t *batch) addRule(chain string, r *Rule, before uint64) {
 	if before == 0 {
 		flags |= unix.NLM_F_APPEND
 	}
+
 	t.addMessage(msgNewRule, flags, func(b []byte) []byte {
 		b = appendString(b, unix.NFTA_RULE_TABLE, t.table)
 		b = appendString(b, unix.NFTA_RULE_CHAIN, chain)
 		if before != 0 {
 			b = appendU64(b, unix.NFTA_RULE_POSITION, before)
 		}
+
 		b = appendNested(b, unix.NFTA_RULE_EXPRESSIONS, func(b []byte) []byte {
 			for _, e := range r.Exprs {
 				b = t.appendExpr(b, unix.NFTA_LIST_ELEM, e)
 			}
 			return b
 		})
+
 		c := r.ID + " " + r.exprDigest() + " g" + strconv.Itoa(int(t.gen))
 		// A comment, as nft writes it.
 		return appendAttr(b, unix.NFTA_RULE_USERDATA,
@@ -197,11 +205,13 @@ func (t *batch) addSet(s *Set) {
 				flags |= bit
 			}
 		}
+
 		name := t.kernelName(s.Name)
 		b = appendString(b, unix.NFTA_SET_TABLE, t.table)
 		b = appendString(b, unix.NFTA_SET_NAME, name)
 		b = appendU32(b, unix.NFTA_SET_FLAGS, flags)
 		b = appendU32(b, unix.NFTA_SET_KEY_TYPE, datatypeID(s.Key))
+
 		b = appendU32(b, unix.NFTA_SET_KEY_LEN, uint32(kernelLen(s.Key)))
 		b = appendU32(b, unix.NFTA_SET_ID, setID(name))
 		if s.isVerdictMap() {
@@ -211,14 +221,17 @@ func (t *batch) addSet(s *Set) {
 			b = appendU32(b, unix.NFTA_SET_DATA_TYPE, datatypeID(s.Data))
 			b = appendU32(b, unix.NFTA_SET_DATA_LEN, uint32(kernelLen(s.Data)))
 		}
+
 		if s.Timeout != 0 {
 			b = appendU64(b, unix.NFTA_SET_TIMEOUT, uint64(s.Timeout.Milliseconds()))
 		}
+
 		if size := s.kernelSize(); size != 0 || s.Interval && len(s.Key) > 1 {
 			b = appendNested(b, unix.NFTA_SET_DESC, func(b []byte) []byte {
 				if size != 0 {
 					b = appendU32(b, unix.NFTA_SET_DESC_SIZE, size)
 				}
+
 				if s.Interval && len(s.Key) > 1 {
 					b = appendNested(b, nftables.NFTA_SET_DESC_CONCAT, func(b []byte) []byte {
 						for _, f := range s.Key {
@@ -229,9 +242,11 @@ func (t *batch) addSet(s *Set) {
 						return b
 					})
 				}
+
 				return b
 			})
 		}
+
 		// The byte order in which nft prints and sorts keys and data: 1 host order, 2 network order.
 		b = appendAttr(b, unix.NFTA_SET_USERDATA,
 			appendUserData(appendUserData(nil, 0, listingByteOrder(s.Key)), 1, listingByteOrder(s.Data)))
@@ -240,6 +255,7 @@ func (t *batch) addSet(s *Set) {
 		} else if s.Limits {
 			b = t.appendExpr(b, attrSetExpr, elementLimit(U32(1)))
 		}
+
 		return b
 	})
 }
@@ -294,11 +310,13 @@ func (t *batch) addElementMessage(typ uint16, s *Set, es []Element) []Element {
 	if typ == msgNewElem {
 		flags = unix.NLM_F_CREATE | unix.NLM_F_EXCL // an element that exists already is drift, and must be reported
 	}
+
 	name := t.kernelName(s.Name)
 	maxBytes := maxElementListBytes
 	if t.maxListBytes > 0 {
 		maxBytes = t.maxListBytes
 	}
+
 	n := 0
 	t.addMessage(typ, flags, func(b []byte) []byte {
 		b = appendString(b, unix.NFTA_SET_ELEM_LIST_TABLE, t.table)
@@ -313,6 +331,7 @@ func (t *batch) addElementMessage(typ uint16, s *Set, es []Element) []Element {
 			return b
 		})
 	})
+
 	return es[n:]
 }
 
@@ -327,6 +346,7 @@ func (t *batch) appendElement(b []byte, s *Set, e *Element, del bool) []byte {
 		if del {
 			return b
 		}
+
 		if s.isVerdictMap() {
 			b = appendNested(b, unix.NFTA_SET_ELEM_DATA, func(b []byte) []byte { return t.appendVerdict(b, e.Verdict) })
 		} else if s.Data != nil {
@@ -334,9 +354,11 @@ func (t *batch) appendElement(b []byte, s *Set, e *Element, del bool) []byte {
 		} else if s.Limits {
 			b = t.appendExpr(b, unix.NFTA_SET_ELEM_EXPR, elementLimit(e.Data))
 		}
+
 		if e.Timeout != 0 {
 			b = appendU64(b, unix.NFTA_SET_ELEM_TIMEOUT, uint64(e.Timeout.Milliseconds()))
 		}
+
 		if s.Counter && e.Packets > 0 {
 			b = appendNested(b, unix.NFTA_SET_ELEM_EXPR, func(b []byte) []byte {
 				return appendRawExpr(b, "counter", func(b []byte) []byte {
@@ -345,8 +367,10 @@ func (t *batch) appendElement(b []byte, s *Set, e *Element, del bool) []byte {
 				})
 			})
 		}
+
 		return b
 	})
+
 	if s.Interval && !ranges { // an interval of one field is two elements: its start, and the first key after it
 		if after, ok := successorKey(e.lastKey()[:w]); ok {
 			b = appendNested(b, unix.NFTA_LIST_ELEM, func(b []byte) []byte {
@@ -355,6 +379,7 @@ func (t *batch) appendElement(b []byte, s *Set, e *Element, del bool) []byte {
 			})
 		}
 	}
+
 	return b
 }
 
@@ -386,18 +411,23 @@ func (t *batch) addDelta(d *Delta, handle func(chain, id string) uint64) {
 	if d.NewTable {
 		t.addTable()
 	}
+
 	for i := range d.AddSets {
 		t.addSet(&d.AddSets[i])
 	}
+
 	for i := range d.AddChains {
 		t.addChain(&d.AddChains[i])
 	}
+
 	for _, r := range d.DelRules {
 		t.delRule(t.kernelName(r.Chain), handle(r.Chain, r.ID))
 	}
+
 	for i := range d.Elements {
 		t.addElementMessages(msgDelElem, d.Elements[i].Set, d.Elements[i].Del)
 	}
+
 	for i := range d.AddRules {
 		r := &d.AddRules[i]
 		var before uint64
@@ -406,13 +436,16 @@ func (t *batch) addDelta(d *Delta, handle func(chain, id string) uint64) {
 		}
 		t.addRule(t.kernelName(r.Chain), &r.Rule, before)
 	}
+
 	// Elements come after rules: the kernel walks a whole map for each chain that starts to use it.
 	for i := range d.Elements {
 		t.addElementMessages(msgNewElem, d.Elements[i].Set, d.Elements[i].Add)
 	}
+
 	for _, c := range d.DelChains {
 		t.delChain(t.kernelName(c))
 	}
+
 	for _, s := range d.DelSets {
 		t.delSet(t.kernelName(s))
 	}

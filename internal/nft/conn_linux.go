@@ -51,6 +51,7 @@ func Open(cfg Config) (*Conn, error) {
 			Reason: "must be 1 to 100 letters, digits, '-', '_'",
 		}
 	}
+
 	var fd int
 	if cfg.NetNS != "" {
 		f, err := os.Open(cfg.NetNS)
@@ -60,10 +61,12 @@ func Open(cfg Config) (*Conn, error) {
 		defer f.Close()
 		fd = int(f.Fd())
 	}
+
 	c, err := dialConn(cfg, fd)
 	if err != nil {
 		return nil, err
 	}
+
 	c.reader, err = dialConn(cfg, fd)
 	if err == nil && cfg.Exclusive {
 		c.lock, err = lockTable(cfg, fd)
@@ -71,6 +74,7 @@ func Open(cfg Config) (*Conn, error) {
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
+
 	return c, nil
 }
 
@@ -81,11 +85,13 @@ func dialConn(cfg Config, netns int) (*Conn, error) {
 	if err != nil {
 		return nil, wrapErrno("opening a socket", err)
 	}
+
 	c := &Conn{cfg: cfg, lib: lib, nl: nl, recvBuf: make([]byte, 1<<16), epoch: rand.Uint32()}
 	if err := c.configureSocket(); err != nil {
 		nl.Close()
 		return nil, wrapErrno("setting up a socket", err)
 	}
+
 	return c, nil
 }
 
@@ -93,19 +99,23 @@ func (c *Conn) configureSocket() error {
 	// For an ordinary user, net.core.wmem_max and rmem_max cap these.
 	_ = c.nl.SetWriteBuffer(64 << 20)
 	_ = c.nl.SetReadBuffer(8 << 20)
+
 	n, err := c.nl.WriteBuffer()
 	if err != nil {
 		return err
 	}
+
 	c.maxSend = n - 64
 	if c.cfg.MaxSend > 0 {
 		c.maxSend = min(c.maxSend, c.cfg.MaxSend)
 	}
+
 	for _, o := range []netlink.ConnOption{netlink.CapAcknowledge, netlink.ExtendedAcknowledge} {
 		if err := c.nl.SetOption(o, true); err != nil {
 			return err
 		}
 	}
+
 	c.raw, err = c.nl.SyscallConn()
 	return err
 }
@@ -139,15 +149,18 @@ func Available(netns string) error {
 		return err
 	}
 	defer c.Close()
+
 	t := c.newBatch(0)
 	t.addTable()
 	t.addChain(&Chain{Name: "in", Type: Nat, Hook: Prerouting, Priority: PriorityDNAT})
 	t.addChain(&Chain{Name: "out", Type: Nat, Hook: Postrouting, Priority: PrioritySNAT})
+
 	for chain, last := range map[string]Expr{"in": IPv4.DNAT(R0, R1), "out": Masquerade} {
 		// Each needs its own kernel module.
 		t.addRule(chain, &Rule{ID: "try", Exprs: append(IPv4.Match(), IPv4.SrcAddr(R0), SrcPort(R1), RandomBelow(2, R2),
 			JenkinsHash(R0, 4, 0, 2, R2), SrcAddrType(R2), LoadCt(CtState, R2), last)}, 0)
 	}
+
 	t.delTable()
 	return c.sendBatch(t, "trying nftables")
 }
@@ -170,10 +183,12 @@ func (c *Conn) sendBatch(t *batch, op string) error {
 	if t.messages == 0 {
 		return nil
 	}
+
 	last := t.messages - 1
 	if err := c.writeSocket(t.finish()); err != nil {
 		return wrapErrno(op, err)
 	}
+
 	var failure error
 	err := c.receiveMessages(func(typ, _ uint16, seq uint32, body []byte) bool {
 		if typ != unix.NLMSG_ERROR || len(body) < 4 {
@@ -185,13 +200,16 @@ func (c *Conn) sendBatch(t *batch, op string) error {
 		}
 		return seq != last
 	})
+
 	if failure == nil {
 		failure = err
 	}
+
 	if failure != nil {
 		c.drainSocket()
 		return failure
 	}
+
 	return nil
 }
 
@@ -213,9 +231,11 @@ func (c *Conn) receiveMessages(f func(typ, flags uint16, seq uint32, body []byte
 			n, _, err = unix.Recvfrom(int(fd), c.recvBuf, unix.MSG_DONTWAIT)
 			return !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EINTR)
 		})
+
 		if err = cmp.Or(rerr, err); err != nil {
 			return wrapErrno("receiving", err)
 		}
+
 		for b := c.recvBuf[:n]; len(b) >= 16 && more; {
 			l := int(binary.NativeEndian.Uint32(b))
 			if l < 16 || l > len(b) {
@@ -226,6 +246,7 @@ func (c *Conn) receiveMessages(f func(typ, flags uint16, seq uint32, body []byte
 			b = b[min(alignedLen(l), len(b)):]
 		}
 	}
+
 	return nil
 }
 
@@ -256,6 +277,7 @@ func (t *batch) describeFailure(seq uint32, body []byte) string {
 		msgNewElem:  "new elements",
 		msgDelElem:  "delete elements",
 	}
+
 	s := ""
 	for b, i := t.buf, uint32(0); len(b) >= 20; i++ {
 		l := int(binary.NativeEndian.Uint32(b))
@@ -270,10 +292,13 @@ func (t *batch) describeFailure(seq uint32, body []byte) string {
 					names = append(names, n)
 				}
 			})
+
 			s = strings.TrimSpace(s + " " + strings.Join(names, " "))
 		}
+
 		b = b[l:]
 	}
+
 	// With NETLINK_CAP_ACK the body is the errno, the header of the failed message, and attributes.
 	if len(body) > 20 {
 		_ = eachAttr(body[20:], func(a uint16, d []byte) {
@@ -282,5 +307,6 @@ func (t *batch) describeFailure(seq uint32, body []byte) string {
 			}
 		})
 	}
+
 	return s
 }

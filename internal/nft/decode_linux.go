@@ -34,9 +34,11 @@ func decodeChain(b []byte) (table string, c Chain, err error) {
 			c.Type = ChainType(decodeString(d))
 		}
 	})
+
 	if c.Type == Regular {
 		c.DropByDefault = false
 	}
+
 	return table, c, err
 }
 
@@ -75,14 +77,17 @@ func decodeRule(b []byte) (r kernelRule, err error) {
 				}
 				d = d[2+int(d[1]):]
 			}
+
 			if !marked {
 				r.gen = -1
 			}
 		}
 	})
+
 	if r.gen < 0 {
 		r.markForeign()
 	}
+
 	return r, err
 }
 
@@ -115,6 +120,7 @@ func decodeCounter(b []byte) (packets, bytes uint64, err error) {
 			}
 		}))
 	}
+
 	return packets, bytes, err
 }
 
@@ -151,6 +157,7 @@ func decodeSet(b []byte) (table string, s Set, err error) {
 			keepFirstError(&err, e)
 		}
 	})
+
 	s.Key = fieldsOfDatatype(keyMagic)
 	if isMap {
 		s.Data = fieldsOfDatatype(dataMagic)
@@ -158,6 +165,7 @@ func decodeSet(b []byte) (table string, s Set, err error) {
 			s.Data = []Type{TypeVerdict}
 		}
 	}
+
 	return table, s, err
 }
 
@@ -171,6 +179,7 @@ func fieldsOfDatatype(m uint32) []Type {
 		}
 		out = append(out, Type(i))
 	}
+
 	slices.Reverse(out)
 	return out
 }
@@ -186,6 +195,7 @@ func decodeElements(b []byte, s *Set) (out []kernelElement, err error) {
 		if typ != unix.NFTA_SET_ELEM_LIST_ELEMENTS {
 			return
 		}
+
 		keepFirstError(&err, eachAttr(d, func(_ uint16, d []byte) {
 			p, e := decodeElement(d, s)
 			if n := paddedLen(s.Key); e == nil && s.Key != nil && (len(p.Key) != n || p.End != "" && len(p.End) != n) {
@@ -197,6 +207,7 @@ func decodeElements(b []byte, s *Set) (out []kernelElement, err error) {
 			}
 		}))
 	})
+
 	return out, err
 }
 
@@ -240,6 +251,7 @@ func decodeElement(b []byte, s *Set) (p kernelElement, err error) {
 			var e error
 			p.Packets, p.Bytes, e = decodeCounter(d)
 			keepFirstError(&err, e)
+
 			if s.Limits {
 				_, data, _ := decodeExpr(d)
 				keepFirstError(&err, eachAttr(data, func(typ uint16, d []byte) {
@@ -250,12 +262,14 @@ func decodeElement(b []byte, s *Set) (p kernelElement, err error) {
 			}
 		}
 	})
+
 	if p.Timeout == s.Timeout {
 		p.Timeout = 0
 	}
 	if p.End == p.Key {
 		p.End = ""
 	}
+
 	return p, err
 }
 
@@ -271,6 +285,7 @@ func mergeIntervalEnds(s *Set, ps []kernelElement) []Element {
 		SortElements(out)
 		return out
 	}
+
 	sorting.Func(ps, func(a, b kernelElement) int {
 		if c := strings.Compare(a.Key, b.Key); c != 0 {
 			return c
@@ -282,6 +297,7 @@ func mergeIntervalEnds(s *Set, ps []kernelElement) []Element {
 		}
 		return 1
 	})
+
 	w := kernelLen(s.Key)
 	open := false
 	for i := range ps {
@@ -295,14 +311,17 @@ func mergeIntervalEnds(s *Set, ps []kernelElement) []Element {
 			}
 			continue
 		}
+
 		out, open = append(out, ps[i].Element), true
 	}
+
 	if open {
 		e := &out[len(out)-1]
 		if last := paddedString([]byte(strings.Repeat("\xff", w))); last != e.Key {
 			e.End = last
 		}
 	}
+
 	return out
 }
 

@@ -108,9 +108,11 @@ func (d *Delta) splitNewChains() (first, rest *Delta) {
 			ahead[d.AddChains[i].Name] = true
 		}
 	}
+
 	if d.NewTable || len(ahead) == 0 {
 		return nil, d
 	}
+
 	f, r := Delta{Table: d.Table, AddSets: d.AddSets}, *d
 	r.AddSets, r.AddChains, r.AddRules = nil, nil, nil
 	for i := range d.AddChains {
@@ -120,6 +122,7 @@ func (d *Delta) splitNewChains() (first, rest *Delta) {
 			r.AddChains = append(r.AddChains, d.AddChains[i])
 		}
 	}
+
 	for i := range d.AddRules {
 		if ahead[d.AddRules[i].Chain] {
 			f.AddRules = append(f.AddRules, d.AddRules[i])
@@ -127,6 +130,7 @@ func (d *Delta) splitNewChains() (first, rest *Delta) {
 			r.AddRules = append(r.AddRules, d.AddRules[i])
 		}
 	}
+
 	return &f, &r
 }
 
@@ -145,9 +149,11 @@ func (d *Delta) splitAddFirst() (first, rest *Delta) {
 			r.Elements = append(r.Elements, e)
 		}
 	}
+
 	if d.NewTable || f.Empty() {
 		return nil, d
 	}
+
 	return &f, &r
 }
 
@@ -162,9 +168,11 @@ func (d *Delta) splitDeleteLast() (rest, last *Delta) {
 			r.Elements = append(r.Elements, e)
 		}
 	}
+
 	if l.Empty() {
 		return d, nil
 	}
+
 	return &r, &l
 }
 
@@ -184,6 +192,7 @@ func Diff(old, new *Plan) *Delta {
 	if old == nil {
 		old = &Plan{}
 	}
+
 	for i := range new.Sets {
 		s := &new.Sets[i]
 		o := old.Set(s.Name)
@@ -205,6 +214,7 @@ func Diff(old, new *Plan) *Delta {
 			}
 		}
 	}
+
 	for i := range old.Sets {
 		if o := &old.Sets[i]; new.Set(o.Name) == nil {
 			d.DelSets = append(d.DelSets, o.Name)
@@ -214,6 +224,7 @@ func Diff(old, new *Plan) *Delta {
 			}
 		}
 	}
+
 	for i := range new.Chains {
 		c := &new.Chains[i]
 		o := old.Chain(c.Name)
@@ -221,6 +232,7 @@ func Diff(old, new *Plan) *Delta {
 			d.Rebuild = true
 			continue
 		}
+
 		var was []Rule
 		if o == nil {
 			shape := *c
@@ -229,14 +241,17 @@ func Diff(old, new *Plan) *Delta {
 		} else {
 			was = o.Rules
 		}
+
 		d.diffRules(c.Name, was, c.Rules)
 	}
+
 	for i := range old.Chains {
 		if o := &old.Chains[i]; new.Chain(o.Name) == nil {
 			d.diffRules(o.Name, o.Rules, nil)
 			d.DelChains = append(d.DelChains, o.Name)
 		}
 	}
+
 	return d
 }
 
@@ -256,6 +271,7 @@ func DiffElements(old, new []Element) (del, add []Element) {
 			old, new = old[1:], new[1:]
 		}
 	}
+
 	return appendRemaining(del, old), appendRemaining(add, new)
 }
 
@@ -273,11 +289,13 @@ func (d *Delta) diffRules(chain string, old, new []Rule) {
 	if slices.Equal(oldKeys, newKeys) {
 		return
 	}
+
 	n, m := len(old), len(new)
 	lcs := make([][]int, n+1) // length of the longest common subsequence of old[i:] and new[j:]
 	for i := range lcs {
 		lcs[i] = make([]int, m+1)
 	}
+
 	for i := n - 1; i >= 0; i-- {
 		for j := m - 1; j >= 0; j-- {
 			if oldKeys[i] == newKeys[j] {
@@ -287,6 +305,7 @@ func (d *Delta) diffRules(chain string, old, new []Rule) {
 			}
 		}
 	}
+
 	first := len(d.AddRules) // the first added rule whose Before is not known yet
 	for i, j := 0, 0; i < n || j < m; {
 		switch {

@@ -20,9 +20,11 @@ func TestDiff(t *testing.T) {
 				t.Fatal(seed, err)
 			}
 		}
+
 		if d := Diff(old, old); !d.Empty() {
 			t.Fatalf("seed %d: a plan differs from itself:\n%v", seed, d)
 		}
+
 		d := Diff(old, new)
 		if e := Diff(sortNames(old), sortNames(new)); !d.Equal(e) || !e.Equal(d) {
 			t.Fatalf("seed %d: the order of names counts:\n%v\n%v", seed, d, e)
@@ -30,13 +32,16 @@ func TestDiff(t *testing.T) {
 		if e := Diff(old, samplePlan(3)); d.Equal(e) && d.String() != e.String() {
 			t.Fatalf("seed %d: these are not equal:\n%v\n%v", seed, d, e)
 		}
+
 		got, err := applyToModel(old, d)
 		if err != nil {
 			t.Fatalf("seed %d: %v\n%v", seed, err, d)
 		}
+
 		if left := Diff(got, new); !left.Empty() || got.String() != sortNames(new).String() {
 			t.Fatalf("seed %d: after the delta\n%v\nthere is left\n%v", seed, d, left)
 		}
+
 		if d.Empty() != (sortNames(old).String() == sortNames(new).String()) {
 			t.Fatalf("seed %d: Empty is %v", seed, d.Empty())
 		}
@@ -49,10 +54,12 @@ func TestSplitNewChains(t *testing.T) {
 	for seed := range scale.Seeds(t, 1000) {
 		r := rand.New(rand.NewPCG(6, seed))
 		old, new := randomPlan(r), randomPlan(r)
+
 		first, rest := Diff(old, new).splitNewChains()
 		if slices.ContainsFunc(rest.AddChains, func(c Chain) bool { return !c.isBase() }) {
 			t.Fatalf("seed %d: a new chain comes with what leads to it:\n%v", seed, rest)
 		}
+
 		got := old
 		for _, d := range []*Delta{first, rest} {
 			if d == nil {
@@ -64,22 +71,27 @@ func TestSplitNewChains(t *testing.T) {
 				t.Fatalf("seed %d: %v\n%v", seed, err, d)
 			}
 		}
+
 		if d := Diff(got, new); !d.Empty() {
 			t.Fatalf("seed %d: after both parts there is left\n%v", seed, d)
 		}
+
 		if first == nil {
 			continue
 		}
+
 		splits++
 		for _, x := range first.AddRules {
 			if old.Chain(x.Chain) != nil {
 				t.Fatalf("seed %d: a rule of a chain that is in use goes ahead", seed)
 			}
 		}
+
 		if len(first.Elements)+len(first.DelRules)+len(first.DelChains)+len(first.DelSets) > 0 {
 			t.Fatalf("seed %d: this can be noticed:\n%v", seed, first)
 		}
 	}
+
 	if splits == 0 && scale.N(1000) >= 100 {
 		t.Error("nothing was split")
 	}
@@ -97,8 +109,10 @@ func TestSplitAddFirst(t *testing.T) {
 				p.Sets[i].Elements = append(p.Sets[i].Elements, Element{Key: k + "\x00\x00\x00"})
 			}
 		}
+
 		return p
 	}
+
 	first, rest := Diff(early("a", "b"), early("b", "c")).splitAddFirst()
 	if first == nil || len(first.Elements) != 1 || first.Elements[0].Set.Name != "soon" ||
 		len(first.Elements[0].Del) != 0 || len(first.Elements[0].Add) != 1 {
@@ -108,11 +122,13 @@ func TestSplitAddFirst(t *testing.T) {
 		len(rest.Elements[1].Add) != 0 || len(rest.Elements[1].Del) != 1 {
 		t.Errorf("rest %v", rest)
 	}
+
 	rest, last := rest.splitDeleteLast()
 	if last == nil || len(last.Elements) != 1 || last.Elements[0].Set.Name != "soon" || len(rest.Elements) != 1 ||
 		rest.Elements[0].Set.Name != "late" {
 		t.Errorf("rest %v, last %v", rest, last)
 	}
+
 	for _, d := range []*Delta{
 		Diff(nil, early("a")),
 		Diff(early("a", "b"), early("a")),
@@ -132,6 +148,7 @@ func TestDiffKeepsRules(t *testing.T) {
 		}
 		return rs
 	}
+
 	for _, c := range []struct {
 		old, new string
 		changes  int
@@ -166,9 +183,11 @@ func applyToModel(p *Plan, d *Delta) (*Plan, error) {
 	for i := range q.Chains {
 		q.Chains[i].Rules = slices.Clone(q.Chains[i].Rules)
 	}
+
 	at := func(c *Chain, id string) int {
 		return slices.IndexFunc(c.Rules, func(r Rule) bool { return r.ID == id })
 	}
+
 	for _, x := range d.DelRules {
 		c := q.Chain(x.Chain)
 		i := at(c, x.ID)
@@ -177,6 +196,7 @@ func applyToModel(p *Plan, d *Delta) (*Plan, error) {
 		}
 		c.Rules = slices.Delete(c.Rules, i, i+1)
 	}
+
 	for _, x := range d.AddRules {
 		c := q.Chain(x.Chain)
 		i := len(c.Rules)
@@ -188,6 +208,7 @@ func applyToModel(p *Plan, d *Delta) (*Plan, error) {
 		}
 		c.Rules = slices.Insert(c.Rules, i, x.Rule)
 	}
+
 	for _, x := range d.Elements {
 		s := q.Set(x.Set.Name)
 		s.Elements = slices.Clone(s.Elements)
@@ -198,22 +219,27 @@ func applyToModel(p *Plan, d *Delta) (*Plan, error) {
 			}
 			s.Elements = slices.Delete(s.Elements, i, i+1)
 		}
+
 		for _, e := range x.Add {
 			if slices.ContainsFunc(s.Elements, func(f Element) bool { return f.Key == e.Key && f.End == e.End }) {
 				return nil, fmt.Errorf("element %s is in %s already", s.formatElement(&e), s.Name)
 			}
 			s.Elements = append(s.Elements, e)
 		}
+
 		SortElements(s.Elements)
 	}
+
 	for _, n := range d.DelChains {
 		if len(q.Chain(n).Rules) > 0 {
 			return nil, fmt.Errorf("chain %s is not empty", n)
 		}
 		q.Chains = slices.DeleteFunc(q.Chains, func(c Chain) bool { return c.Name == n })
 	}
+
 	for _, n := range d.DelSets {
 		q.Sets = slices.DeleteFunc(q.Sets, func(s Set) bool { return s.Name == n })
 	}
+
 	return sortNames(q), nil
 }

@@ -13,6 +13,7 @@ func TestMissingModule(t *testing.T) {
 	if !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "nft_numgen") {
 		t.Error(err)
 	}
+
 	if err := error(&Error{
 		Op:  "applying",
 		At:  "delete elements test",

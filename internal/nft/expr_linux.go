@@ -90,6 +90,7 @@ func encodeExpr(e Expr, kernelName func(string) string) ([]byte, error) {
 	case *Limit:
 		return cachedEncoding(*e, func() Expr { return e })
 	}
+
 	return marshalCanonical(e)
 }
 
@@ -123,9 +124,11 @@ const maxCachedEncodings = 4096
 func cachedEncoding[K comparable](key K, build func() Expr) ([]byte, error) {
 	encodingCache.Lock()
 	defer encodingCache.Unlock()
+
 	if b, ok := encodingCache.byValue[key]; ok {
 		return b, nil
 	}
+
 	b, err := marshalCanonical(build())
 	if err != nil {
 		return nil, err
@@ -133,6 +136,7 @@ func cachedEncoding[K comparable](key K, build func() Expr) ([]byte, error) {
 	if len(encodingCache.byValue) >= maxCachedEncodings {
 		clear(encodingCache.byValue)
 	}
+
 	encodingCache.byValue[key] = b
 	return b, nil
 }
@@ -143,14 +147,17 @@ func marshalCanonical(e Expr) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	name, data, err := decodeExpr(b)
 	if err != nil {
 		return nil, err
 	}
+
 	attrs, err := netlink.UnmarshalAttributes(data)
 	if err != nil {
 		return nil, err
 	}
+
 	return appendRawExpr(make([]byte, 0, len(b)), name, func(b []byte) []byte {
 		for _, a := range canonicalAttrs(e, correctAttrs(e, attrs)) {
 			b = appendAttr(b, a.Type, a.Data)
@@ -196,6 +203,7 @@ func canonicalAttrs(e Expr, attrs []netlink.Attribute) []netlink.Attribute {
 		}
 		position = func(a netlink.Attribute) int { return slices.Index(order, a.Type) }
 	}
+
 	sorting.Stable(attrs, func(a, b netlink.Attribute) int { return cmp.Compare(position(a), position(b)) })
 	return slices.DeleteFunc(attrs, func(a netlink.Attribute) bool {
 		return slices.Contains(omitIfZero, a.Type) && len(bytes.Trim(a.Data, "\x00")) == 0

@@ -13,6 +13,7 @@ func TestExpressionsAsReleased(t *testing.T) {
 	if binary.NativeEndian.Uint16([]byte{1, 0}) != 1 {
 		t.Skip("the digests are those of a little-endian machine")
 	}
+
 	for _, c := range []struct {
 		expr         Expr
 		digest, text string

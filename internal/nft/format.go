@@ -21,10 +21,12 @@ func (p *Plan) String() string {
 		if s.Data != nil {
 			kind = "map"
 		}
+
 		fmt.Fprintf(&b, "  %s %s: %s", kind, s.Name, formatTypes(s.Key))
 		if s.Data != nil {
 			fmt.Fprintf(&b, " -> %s", formatTypes(s.Data))
 		}
+
 		for _, f := range []struct {
 			on   bool
 			name string
@@ -36,17 +38,20 @@ func (p *Plan) String() string {
 				b.WriteString(" " + f.name)
 			}
 		}
+
 		if s.Timeout != 0 {
 			fmt.Fprintf(&b, " timeout %v", s.Timeout)
 		}
 		if s.Size != 0 {
 			fmt.Fprintf(&b, " size %d", s.Size)
 		}
+
 		b.WriteByte('\n')
 		for j := range s.Elements {
 			b.WriteString("    " + s.formatElement(&s.Elements[j]) + "\n")
 		}
 	}
+
 	for i := range p.Chains {
 		c := &p.Chains[i]
 		fmt.Fprintf(&b, "  chain %s", c.Name)
@@ -56,11 +61,13 @@ func (p *Plan) String() string {
 				b.WriteString(" drop")
 			}
 		}
+
 		b.WriteByte('\n')
 		for j := range c.Rules {
 			b.WriteString("    " + c.Rules[j].String() + "\n")
 		}
 	}
+
 	return b.String()
 }
 
@@ -83,10 +90,12 @@ func (s *Set) formatElement(e *Element) string {
 	if s.Interval && len(s.Key) > 1 {
 		order = binary.BigEndian
 	}
+
 	b.WriteString(formatFieldsInOrder(order, s.Key, e.Key))
 	if e.End != "" && e.End != e.Key {
 		b.WriteString(" to " + formatFieldsInOrder(order, s.Key, e.End))
 	}
+
 	if e.Verdict != nil {
 		b.WriteString(" : " + FormatExpr(e.Verdict))
 	} else if s.Data != nil {
@@ -94,9 +103,11 @@ func (s *Set) formatElement(e *Element) string {
 	} else if s.Limits {
 		b.WriteString(" " + FormatExpr(elementLimit(e.Data)))
 	}
+
 	if e.Timeout != 0 {
 		fmt.Fprintf(&b, " timeout %v", e.Timeout)
 	}
+
 	return b.String()
 }
 
@@ -120,15 +131,19 @@ func (d *Delta) String() string {
 	if d.Rebuild {
 		b.WriteString("! rebuild\n")
 	}
+
 	for i := range d.AddSets {
 		fmt.Fprintf(&b, "+ set %s\n", d.AddSets[i].Name)
 	}
+
 	for i := range d.AddChains {
 		fmt.Fprintf(&b, "+ chain %s\n", d.AddChains[i].Name)
 	}
+
 	for _, r := range d.DelRules {
 		fmt.Fprintf(&b, "- rule %s %s\n", r.Chain, r.ID)
 	}
+
 	for i := range d.Elements {
 		e := &d.Elements[i]
 		for j := range e.Del {
@@ -138,6 +153,7 @@ func (d *Delta) String() string {
 			fmt.Fprintf(&b, "+ %s %s\n", e.Set.Name, e.Set.formatElement(&e.Add[j]))
 		}
 	}
+
 	for i := range d.AddRules {
 		r := &d.AddRules[i]
 		fmt.Fprintf(&b, "+ rule %s %v", r.Chain, &r.Rule)
@@ -146,12 +162,15 @@ func (d *Delta) String() string {
 		}
 		b.WriteByte('\n')
 	}
+
 	for _, c := range d.DelChains {
 		fmt.Fprintf(&b, "- chain %s\n", c)
 	}
+
 	for _, s := range d.DelSets {
 		fmt.Fprintf(&b, "- set %s\n", s)
 	}
+
 	return b.String()
 }
 
@@ -175,11 +194,13 @@ func formatFieldsInOrder(order binary.ByteOrder, fields []Type, s string) string
 	if len(s) != paddedLen(fields) {
 		return "0x" + hex.EncodeToString([]byte(s))
 	}
+
 	var out []string
 	for _, t := range fields {
 		n := typeInfos[t].len
 		f := s[:n]
 		s = s[alignedLen(n):]
+
 		switch t {
 		case TypeIPv4, TypeIPv6:
 			a, _ := netip.AddrFromSlice([]byte(f))
@@ -211,6 +232,7 @@ func formatFieldsInOrder(order binary.ByteOrder, fields []Type, s string) string
 			out = append(out, "0x"+hex.EncodeToString([]byte(f)))
 		}
 	}
+
 	return strings.Join(out, " . ")
 }
 
@@ -275,6 +297,7 @@ func FormatExpr(e Expr) string {
 		}
 		return formatTransfer("fib daddr type", e.Register, false)
 	}
+
 	return fmt.Sprintf("%#v", e)
 }
 
@@ -337,6 +360,7 @@ func formatLookup(e *Lookup) string {
 	case e.DestRegister == regVerdict:
 		return fmt.Sprintf("%s[%s] -> verdict", e.SetName, key)
 	}
+
 	return fmt.Sprintf("%s[%s] -> %s", e.SetName, key, RegOf(e.DestRegister))
 }
 

@@ -18,6 +18,7 @@ func (c *Conn) deleteLeftovers(ctx context.Context) error {
 			chains = append(chains, name)
 		}
 	}
+
 	for _, step := range []struct {
 		names []string
 		del   func(t *batch, name string)
@@ -33,10 +34,12 @@ func (c *Conn) deleteLeftovers(ctx context.Context) error {
 				return err
 			}
 		}
+
 		if err := c.flushBatch(ctx, t, true); err != nil {
 			return err
 		}
 	}
+
 	c.leftovers = nil
 	return nil
 }
@@ -65,16 +68,19 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 			return err
 		}
 	}
+
 	gen := 1 - c.gen
 	if old == nil {
 		gen = 0
 	}
+
 	unversioned, fits := map[string]bool{}, true
 	for i := range p.Chains {
 		if p.Chains[i].isBase() {
 			unversioned[p.Chains[i].Name] = true
 		}
 	}
+
 	for i := range p.Sets {
 		s := &p.Sets[i]
 		if !s.Dynamic {
@@ -84,6 +90,7 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 		o := old.Set(s.Name)
 		fits = fits && (o == nil || o.sameDefinition(s))
 	}
+
 	p, err = c.carryOverCounters(ctx, old, p)
 	if err != nil {
 		return err
@@ -91,6 +98,7 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 	if !fits {
 		return c.replaceTable(ctx, p, unversioned)
 	}
+
 	t := c.newBatch(gen)
 	t.unversioned = unversioned
 	if err := c.loadGeneration(ctx, t, old, p); err != nil {
@@ -113,18 +121,22 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 			t.delChain(o.Name)
 		}
 	}
+
 	for i := range p.Chains {
 		n := &p.Chains[i]
 		if !n.isBase() {
 			continue
 		}
+
 		if o := old.Chain(n.Name); o == nil || !n.sameDefinition(o) {
 			t.addChain(n)
 		}
+
 		for j := range n.Rules {
 			t.addRule(n.Name, &n.Rules[j], 0)
 		}
 	}
+
 	if old != nil {
 		for i := range old.Sets {
 			if o := &old.Sets[i]; !o.Dynamic || p.Set(o.Name) == nil {
@@ -132,6 +144,7 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 			}
 		}
 	}
+
 	if len(t.buf)+20 > c.maxSend {
 		return &Error{
 			Op:  "loading " + c.cfg.Table,
@@ -139,20 +152,25 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 			Err: syscall.EMSGSIZE,
 		}
 	}
+
 	if err := c.sendBatch(t, "switching "+c.cfg.Table); err != nil {
 		return err
 	}
+
 	c.gen, c.unversioned = gen, unversioned
 	c.leftovers, c.leftoverIsSet = append(gone, goneSets...), map[string]bool{}
 	for _, s := range goneSets {
 		c.leftoverIsSet[s] = true
 	}
+
 	if len(c.leftovers) == 0 || !waitForPacketsInFlight() {
 		return nil // the next change deletes any leftovers
 	}
+
 	if err := c.deleteLeftovers(ctx); err != nil {
 		c.layoutKnown = false // the switch succeeded; the next change tries again
 	}
+
 	return nil
 }
 
@@ -165,6 +183,7 @@ func (c *Conn) replaceTable(ctx context.Context, p *Plan, unversioned map[string
 	t.unversioned = unversioned
 	t.delTable()
 	t.addDelta(Diff(nil, p), nil)
+
 	if len(t.buf)+20 > c.maxSend {
 		t = c.newBatch(0)
 		t.delTable()
@@ -173,6 +192,7 @@ func (c *Conn) replaceTable(ctx context.Context, p *Plan, unversioned map[string
 		}
 		return c.switchGeneration(ctx, p)
 	}
+
 	return c.sendBatch(t, "replacing "+c.cfg.Table)
 }
 
@@ -185,10 +205,12 @@ func (c *Conn) carryOverCounters(ctx context.Context, old, p *Plan) (*Plan, erro
 		if o := old.Set(s.Name); !s.Counter || s.Dynamic || o == nil || !slices.Equal(o.Key, s.Key) {
 			continue
 		}
+
 		counted, err := c.readElements(ctx, s)
 		if err != nil {
 			return nil, err
 		}
+
 		s.Elements = slices.Clone(s.Elements)
 		for j := range s.Elements {
 			e := &s.Elements[j]
@@ -197,6 +219,7 @@ func (c *Conn) carryOverCounters(ctx context.Context, old, p *Plan) (*Plan, erro
 			}
 		}
 	}
+
 	return &counting, nil
 }
 
@@ -221,6 +244,7 @@ func (c *Conn) loadGeneration(ctx context.Context, t *batch, old *Plan, p *Plan)
 	if old == nil {
 		t.addTable()
 	}
+
 	for i := range p.Sets {
 		s := &p.Sets[i]
 		if s.Dynamic && old.Set(s.Name) != nil {
@@ -231,6 +255,7 @@ func (c *Conn) loadGeneration(ctx context.Context, t *batch, old *Plan, p *Plan)
 			return err
 		}
 	}
+
 	for i := range p.Chains {
 		if p.Chains[i].isBase() {
 			continue
@@ -240,6 +265,7 @@ func (c *Conn) loadGeneration(ctx context.Context, t *batch, old *Plan, p *Plan)
 			return err
 		}
 	}
+
 	for i := range p.Chains {
 		if p.Chains[i].isBase() {
 			continue
@@ -251,6 +277,7 @@ func (c *Conn) loadGeneration(ctx context.Context, t *batch, old *Plan, p *Plan)
 			}
 		}
 	}
+
 	// Elements come after rules: the kernel walks a whole map for each chain that starts to use it.
 	for i := range p.Sets {
 		if p.Sets[i].Dynamic {
@@ -263,5 +290,6 @@ func (c *Conn) loadGeneration(ctx context.Context, t *batch, old *Plan, p *Plan)
 			}
 		}
 	}
+
 	return nil
 }

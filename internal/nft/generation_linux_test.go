@@ -39,10 +39,12 @@ func TestKernelNoBaseRule(t *testing.T) {
 	if err := c.Apply(t.Context(), &Delta{Rebuild: true}, func() *Plan { return samplePlan(50) }); err != nil {
 		t.Fatal(err)
 	}
+
 	p, err := c.Read(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range p.Chains {
 		for p.Chains[i].isBase() && len(p.Chains[i].Rules) > 0 { // one after the other, which fits
 			next := *p
@@ -54,9 +56,11 @@ func TestKernelNoBaseRule(t *testing.T) {
 			p = &next
 		}
 	}
+
 	if c.gen != 1 {
 		t.Fatal("the second generation has gone")
 	}
+
 	expectTable(t, c, p)
 }
 
@@ -82,6 +86,7 @@ func TestKernelInterruptedLoad(t *testing.T) {
 	new.Chains = append(new.Chains, Chain{Name: "mod-4", Rules: new.Chains[3].Rules})
 	first := openConn(t, h, Config{MaxSend: 6000})
 	mustSync(t, first, old)
+
 	cuts := 0
 	for n := 1; ; n++ {
 		c := openConn(t, h, Config{MaxSend: 6000})
@@ -89,8 +94,10 @@ func TestKernelInterruptedLoad(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ctx := &countdown{Context: t.Context()}
 		ctx.n.Store(int64(n))
+
 		err = c.Apply(ctx, Diff(have, new), func() *Plan { return new })
 		if err == nil {
 			break
@@ -98,21 +105,27 @@ func TestKernelInterruptedLoad(t *testing.T) {
 		if !errors.Is(err, context.Canceled) {
 			t.Fatal(err)
 		}
+
 		if _, err := c.ReadLayout(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		got, err := openConn(t, h, Config{}).Read(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if d := Diff(got, old); !d.Empty() {
 			t.Fatalf("cut off after %d looks at ctx, the old is no longer in force:\n%v", n, d)
 		}
+
 		cuts++
 	}
+
 	if cuts < 10 {
 		t.Errorf("it was cut off only %d times", cuts)
 	}
+
 	c := openConn(t, h, Config{})
 	mustSync(t, c, new)
 	expectTable(t, c, new)
@@ -132,6 +145,7 @@ func TestKernelNoGap(t *testing.T) {
 				Data: U32(1),
 			})
 		}
+
 		p.Sets[0].Elements = append(p.Sets[0].Elements, Element{
 			Key:  string(Bytes(nil).Addr(addrFromInt(127 << 24)).Proto(17).Port(9)),
 			Data: U32(1),
@@ -143,10 +157,12 @@ func TestKernelNoGap(t *testing.T) {
 		}
 		return p
 	}
+
 	c := open(8000)
 	mustSync(t, c, plan(0, 600))
 	var stop atomic.Bool
 	var sent atomic.Int64
+
 	var failed int
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -156,30 +172,36 @@ func TestKernelNoGap(t *testing.T) {
 				return err
 			}
 			defer u.Close()
+
 			for !stop.Load() {
 				if _, err := u.Write([]byte("x")); errors.Is(err, syscall.EPERM) { // dropped on the way out
 					failed++
 				}
 				sent.Add(1)
 			}
+
 			return nil
 		})
 	})
+
 	n := 0
 	for end := time.Now().Add(time.Minute); n < max(5, scale.N(60)) ||
 		sent.Load() < int64(n) && time.Now().Before(end); n++ {
 		mustSync(t, c, plan(n%2*1000, 600))
 	}
+
 	stop.Store(true)
 	wg.Wait()
 	if failed > 0 || sent.Load() < int64(n) {
 		t.Errorf("%d of %d packets were dropped in %d switches", failed, sent.Load(), n)
 	}
+
 	t.Logf("%d packets, %d switches", sent.Load(), n)
 	// Negative control: without the element, the packets are dropped.
 	p := plan(0, 10)
 	p.Sets[0].Elements = p.Sets[0].Elements[:10]
 	mustSync(t, c, p)
+
 	h.Do(func() error {
 		u, err := net.Dial("udp", "127.0.0.0:9")
 		if err != nil {
@@ -207,6 +229,7 @@ func TestKernelDynamicReshaped(t *testing.T) {
 		if d := mustSync(t, c, samplePlan(60)); !d.Empty() {
 			t.Errorf("a second Sync changed\n%v", d)
 		}
+
 		if err := c.DeleteTable(t.Context()); err != nil {
 			t.Fatal(err)
 		}

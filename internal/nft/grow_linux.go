@@ -12,6 +12,7 @@ func (c *Conn) growSets(ctx context.Context, p *Plan) error {
 	if err != nil {
 		return err
 	}
+
 	counting := *p
 	counting.Chains = slices.Clone(p.Chains)
 	for _, was := range old.chainsOrNil() {
@@ -19,6 +20,7 @@ func (c *Conn) growSets(ctx context.Context, p *Plan) error {
 			chain.Rules = withRuleCounts(chain.Rules, was.Rules)
 		}
 	}
+
 	return c.switchGeneration(ctx, &counting)
 }
 
@@ -34,5 +36,6 @@ func withRuleCounts(rules, counted []Rule) []Rule {
 			r.Exprs[at] = &Counter{Packets: counted[from].Packets, Bytes: counted[from].Bytes}
 		}
 	}
+
 	return rules
 }

@@ -89,6 +89,7 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 	addf := func(name, format string, args ...any) {
 		problems = append(problems, hostProblem{name, fmt.Sprintf(format, args...)})
 	}
+
 	if parseKernelRelease(h.release).OlderThan(n.Kernel) {
 		addf("kernel", "Linux %s is older than %d.%d, and may ignore parts of the rules",
 			h.release, n.Kernel[0], n.Kernel[1])
@@ -97,12 +98,14 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 		addf("ranges",
 			"Linux %s lacks the fix for CVE-2024-57947, so it may refuse rules with ranges, or apply them to other packets; update it", h.release)
 	}
+
 	used := [2]bool{n.IPv4 || !n.IPv6, n.IPv6}
 	for i, name := range forwardingSysctls {
 		if n.Forwarding && used[i] && h.forwardingOff[i] {
 			addf(name, "is 0, so no packet is forwarded; set it to 1")
 		}
 	}
+
 	for _, c := range h.drops {
 		if n.Forwarding && (used[0] && c.families[0] || used[1] && c.families[1]) {
 			addf("forward chain",
@@ -110,15 +113,18 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 				c.name)
 		}
 	}
+
 	for _, c := range h.inputDrops {
 		if used[0] && c.families[0] || used[1] && c.families[1] {
 			addf("input chain", "%s drops what it does not accept itself, %s", c.name, n.Input)
 		}
 	}
+
 	for _, b := range h.bridges {
 		if n.HasPodIn != nil && len(b.networks) > 0 && !slices.ContainsFunc(b.networks, n.HasPodIn) {
 			continue
 		}
+
 		for i, name := range bridgeFilterSysctls {
 			if n.BridgeFilter && used[i] && !b.filtered[i] {
 				addf(name,
@@ -126,11 +132,13 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 					b.name)
 			}
 		}
+
 		if n.Hairpin && b.withoutHairpin {
 			addf("hairpin",
 				"is off on a port of bridge %s, whose pod cannot reach itself through a service; turn it on", b.name)
 		}
 	}
+
 	if h.conntrackMax > 0 && 100*int64(h.conntrackCount) >= conntrackWarnPercent*int64(h.conntrackMax) {
 		addf(conntrackMaxSysctl,
 			"at least %d%% of its %d entries are in use, and a full table drops new connections; raise it",
@@ -139,5 +147,6 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 	if h.unread != nil {
 		addf("unchecked", "%s", strings.ReplaceAll(h.unread.Error(), "\n", "; "))
 	}
+
 	return problems
 }

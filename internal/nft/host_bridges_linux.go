@@ -16,10 +16,12 @@ func readBridges() (bridges []bridgeFacts, err error) {
 		return nil, err
 	}
 	defer c.Close()
+
 	links, _, err := c.Links()
 	if err != nil {
 		return nil, err
 	}
+
 	hairpins := map[uint32][]bool{} // of the ports, by the index of their bridge
 	for _, l := range links {
 		if kind := linkKind(l); l.Master != 0 && (kind == "veth" || kind == "tun") {
@@ -27,15 +29,18 @@ func readBridges() (bridges []bridgeFacts, err error) {
 				hasLinkOption(l, unix.IFLA_INFO_SLAVE_DATA, unix.IFLA_BRPORT_MODE))
 		}
 	}
+
 	if len(hairpins) == 0 {
 		return nil, nil
 	}
+
 	networks, err := readLinkNetworks(c)
 	for _, l := range links {
 		ports := hairpins[l.Index]
 		if linkKind(l) != "bridge" || len(ports) == 0 {
 			continue
 		}
+
 		promiscuous := l.Flags&unix.IFF_PROMISC != 0 // the kubelet's alternative to hairpin
 		bridges = append(bridges, bridgeFacts{
 			name:     l.Name,
@@ -45,6 +50,7 @@ func readBridges() (bridges []bridgeFacts, err error) {
 			withoutHairpin: !promiscuous && slices.Contains(ports, false),
 		})
 	}
+
 	return bridges, err
 }
 

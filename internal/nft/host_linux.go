@@ -44,12 +44,15 @@ func (h *hostFacts) readSettings() error {
 		}
 		return -1
 	}
+
 	h.conntrackCount, h.conntrackMax = sysctl("net.netfilter.nf_conntrack_count"), sysctl(conntrackMaxSysctl)
 	var err error
+
 	h.bridges, err = readBridges()
 	if err != nil {
 		errs = append(errs, fmt.Errorf("listing bridges: %w", err))
 	}
+
 	for i := range IPFamilies {
 		h.forwardingOff[i] = sysctl(forwardingSysctls[i]) == 0
 		all := sysctl(bridgeFilterSysctls[i])
@@ -57,6 +60,7 @@ func (h *hostFacts) readSettings() error {
 			h.bridges[j].filtered[i] = all > 0 || all == 0 && h.bridges[j].filtered[i]
 		}
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -71,6 +75,7 @@ func runInNetNS(netns *os.File, f func() error) error {
 		}
 		done <- err
 	}()
+
 	return <-done
 }
 
@@ -80,14 +85,17 @@ func visitNetNS(netns *os.File, f func() error) (restored bool, err error) {
 		return true, err
 	}
 	defer own.Close()
+
 	from, fromErr := own.Stat()
 	to, toErr := netns.Stat()
 	if fromErr == nil && toErr == nil && os.SameFile(from, to) {
 		return true, f()
 	}
+
 	if err := unix.Setns(int(netns.Fd()), unix.CLONE_NEWNET); err != nil {
 		return true, fmt.Errorf("entering the network namespace: %w", err)
 	}
+
 	err = f()
 	return unix.Setns(int(own.Fd()), unix.CLONE_NEWNET) == nil, err
 }
@@ -109,13 +117,16 @@ var tableFamilies = [...]tableFamily{
 func (c *Conn) findDroppingChains(ctx context.Context, hook Hook, marks []string) (found []droppingChain, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, f := range tableFamilies {
 		chains, err := dumpUntilStable(ctx, false, slices.Equal, func() ([]baseChain, bool, error) {
 			return c.listBaseChains(f, hook)
 		})
+
 		if err != nil {
 			return found, err
 		}
+
 		for _, ch := range chains {
 			drops, err := c.dropsUnmatched(f, ch)
 			if drops && err == nil && len(marks) > 0 {
@@ -129,6 +140,7 @@ func (c *Conn) findDroppingChains(ctx context.Context, hook Hook, marks []string
 			}
 		}
 	}
+
 	return found, nil
 }
 
@@ -141,6 +153,7 @@ func (c *Conn) lacksMarks(f tableFamily, base baseChain, marks []string) (bool, 
 			marked[chain] = marked[chain] || slices.ContainsFunc(marks, func(mark string) bool {
 				return strings.Contains(string(exprs), mark)
 			})
+
 			return eachAttr(exprs, func(_ uint16, e []byte) {
 				if decodeString(findAttr(e, unix.NFTA_EXPR_NAME)) == "immediate" {
 					to := findAttr(e, unix.NFTA_EXPR_DATA, unix.NFTA_IMMEDIATE_DATA, unix.NFTA_DATA_VERDICT,
@@ -149,6 +162,7 @@ func (c *Conn) lacksMarks(f tableFamily, base baseChain, marks []string) (bool, 
 				}
 			})
 		})
+
 	for todo := []string{base.name}; len(todo) > 0; todo = todo[1:] {
 		if marked[todo[0]] {
 			return false, err
@@ -156,6 +170,7 @@ func (c *Conn) lacksMarks(f tableFamily, base baseChain, marks []string) (bool, 
 		todo = append(todo, jumps[todo[0]]...)
 		delete(jumps, todo[0])
 	}
+
 	return true, err
 }
 
@@ -174,6 +189,7 @@ func (c *Conn) listBaseChains(f tableFamily, hook Hook) (chains []baseChain, int
 	}); err != nil {
 		return nil, false, err
 	}
+
 	interrupted, err = c.requestFamilyDump(f.number, msgGetChain, nil, func(b []byte) error {
 		table, ch, err := decodeChain(b)
 		own := f.number == unix.NFPROTO_INET && table == c.cfg.Table
@@ -182,6 +198,7 @@ func (c *Conn) listBaseChains(f tableFamily, hook Hook) (chains []baseChain, int
 		}
 		return err
 	})
+
 	return chains, interrupted, err
 }
 
@@ -201,6 +218,7 @@ func (c *Conn) dropsUnmatched(f tableFamily, ch baseChain) (bool, error) {
 		}
 		return err
 	})
+
 	return drops, err
 }
 
@@ -223,5 +241,6 @@ func unconditionalVerdict(exprs []byte) (drops, final bool) {
 			conditional = true
 		}
 	})
+
 	return drops, final && !conditional && err == nil
 }

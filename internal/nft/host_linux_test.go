@@ -29,11 +29,13 @@ func watchedOwner(t *testing.T, h *nstest.Host, cfg OwnerConfig, needs *HostNeed
 func expectHostWarnings(t *testing.T, o *Owner, want ...string) {
 	t.Helper()
 	o.CheckHost()
+
 	n, text := o.HostWarnings()
 	ok := n == len(want)
 	for _, w := range want {
 		ok = ok && strings.Contains(text, w)
 	}
+
 	if !ok {
 		t.Errorf("warnings %q, want %q", text, want)
 	}
@@ -50,12 +52,14 @@ func TestHostForwardingIsWatchedByFamily(t *testing.T) {
 	}, &HostNeeds{Forwarding: true})
 	expectHostWarnings(t, o)
 	h.SetSysctl(forwardingSysctls[0], "0")
+
 	for n, end := 0, time.Now().Add(30*time.Second); n == 0; n, _ = o.HostWarnings() {
 		<-time.After(10 * time.Millisecond)
 		if time.Now().After(end) {
 			t.Fatal("the change was not noticed")
 		}
 	}
+
 	expectHostWarnings(t, o, "net.ipv4.ip_forward: is 0")
 	h.SetSysctl(forwardingSysctls[0], "1")
 	expectHostWarnings(t, o)
@@ -63,6 +67,7 @@ func TestHostForwardingIsWatchedByFamily(t *testing.T) {
 	if strings.Count(log.String(), "WARN") != 1 || strings.Count(log.String(), "is gone") != 1 {
 		t.Errorf("want one warning and its end:\n%s", &log)
 	}
+
 	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, &HostNeeds{Forwarding: true, IPv6: true}),
 		forwardingSysctls[1])
 }
@@ -80,6 +85,7 @@ table inet asleep { flags dormant; chain c { HOOK policy drop; }; }
 table ip6 unused { chain c { HOOK policy drop; }; }
 table ip local { chain c { type filter hook input priority 0; policy drop; }; }
 `, "HOOK", "type filter hook forward priority 0;"))
+
 	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, &HostNeeds{Forwarding: true}), "ip filter FORWARD",
 		"inet firewalld last")
 }
@@ -93,6 +99,7 @@ table ip closed { chain in { HOOK policy drop; tcp dport 22 accept; }; }
 table inet opened { chain user { iifname "cpod*" accept; }; chain in { HOOK policy drop; jump user; }; chain on { type filter hook forward priority 0; policy drop; }; }
 table inet open { chain in { HOOK tcp dport 23 drop; }; }
 `, "HOOK", "type filter hook input priority 0;"))
+
 	needs := &HostNeeds{Forwarding: true, Input: "so beware", Marks: []string{"cpod"}}
 	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, needs),
 		"input chain: ip closed in drops what it does not accept itself, so beware", "forward chain: inet opened on")
@@ -118,6 +125,7 @@ func TestHostBridges(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
+
 	expectHostWarnings(t, o, "bridge-nf-call-iptables")
 	if hasModule {
 		h.SetSysctl(bridgeFilterSysctls[0], "1")
@@ -157,16 +165,19 @@ func TestKernelMatchesRanges(t *testing.T) {
 func TestTryPlan(t *testing.T) {
 	t.Parallel()
 	h := nstest.New(t).Host("node")
+
 	p := samplePlan(10_000)
 	if err := TryPlan(h.Path(), p); err != nil {
 		t.Fatal(err)
 	}
+
 	// No kernel masquerades in a chain that the input hook leads to.
 	p.Chain("mod-3").Rules[1].Exprs = []Expr{Masquerade}
 	_, err := OpenOwner(OwnerConfig{NetNS: h.Path(), Table: "test", Trial: p})
 	if !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), kernelRelease()) {
 		t.Errorf("a rule in the wrong hook: %v", err)
 	}
+
 	if left := h.Ruleset(); left != "" {
 		t.Errorf("left behind:\n%s", left)
 	}

@@ -19,9 +19,11 @@ func mismatchesRanges(netns string) bool {
 		}
 		set.Elements = append(set.Elements, Element{Key: at(first), End: at(last)})
 	}
+
 	for class := range uint32(30) {
 		add(class, 1, 65534) // 30 prefixes
 	}
+
 	add(30, 10, 11)
 	add(30, 20, 21)
 	err := TryPlan(netns, &Plan{Sets: []Set{set}})

@@ -34,19 +34,24 @@ type hostWatch struct {
 func (o *Owner) WatchHost(needs func() HostNeeds) {
 	w := &o.host
 	w.needs, w.conn = needs, o.Conn.ConcurrentReader()
+
 	w.netns, w.openErr = os.Open(cmp.Or(o.cfg.NetNS, threadNetNS))
 	if w.openErr == nil {
 		o.AddCloser(w.netns)
 	}
+
 	w.mismatchesRanges = needs().Ranges && RunningKernel().OlderThan(rangesFixedIn) && mismatchesRanges(o.cfg.NetNS)
 	o.CheckHost()
+
 	every := hostCheckEvery
 	if o.cfg.VerifyEvery > 0 {
 		every = min(every, o.cfg.VerifyEvery)
 	}
+
 	o.calls.Go(func() {
 		tick := time.NewTicker(every)
 		defer tick.Stop()
+
 		for {
 			select {
 			case <-tick.C:
@@ -67,13 +72,16 @@ func (o *Owner) CheckHost() {
 		return
 	}
 	defer end()
+
 	w := &o.host
 	w.checking.Lock()
 	defer w.checking.Unlock()
+
 	needs, facts := w.needs(), &hostFacts{unread: w.openErr}
 	if w.openErr == nil {
 		facts = w.conn.readHostFacts(ctx, w.netns, &needs)
 	}
+
 	facts.mismatchesRanges = w.mismatchesRanges
 	if ctx.Err() == nil {
 		o.recordHostProblems(needs.findProblems(facts))
@@ -85,11 +93,13 @@ func (o *Owner) recordHostProblems(found []hostProblem) {
 	before := o.host.problems
 	o.host.problems = found
 	o.host.mu.Unlock()
+
 	for _, p := range found {
 		if !slices.Contains(before, p) {
 			o.Log.Warn("the host lacks what the rules need", "by", o.cfg.Component, "check", p.name, "problem", p.text)
 		}
 	}
+
 	for _, p := range before {
 		if !slices.Contains(found, p) {
 			o.Log.Info("a problem of the host is gone", "by", o.cfg.Component, "check", p.name)

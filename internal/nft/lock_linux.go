@@ -24,9 +24,11 @@ func lockTable(cfg Config, netns int) (io.Closer, error) {
 	if errors.Is(err, syscall.EINVAL) { // the kernel has no nflog
 		return lockAbstractSocket(name, netns)
 	}
+
 	if errors.Is(err, conntrack.ErrGroupInUse) {
 		return nil, fmt.Errorf("nft: table %s: %w", cfg.Table, ErrInUse)
 	}
+
 	return nil, wrapErrno("locking the table", err)
 }
 
@@ -38,6 +40,7 @@ func lockAbstractSocket(name string, netns int) (io.Closer, error) {
 	if err != nil {
 		return nil, wrapErrno("locking the table", err)
 	}
+
 	if err := s.Bind(&unix.SockaddrUnix{Name: "@" + name}); err != nil {
 		s.Close()
 		if errors.Is(err, syscall.EADDRINUSE) {
@@ -45,5 +48,6 @@ func lockAbstractSocket(name string, netns int) (io.Closer, error) {
 		}
 		return nil, wrapErrno("locking the table", err)
 	}
+
 	return s, nil
 }

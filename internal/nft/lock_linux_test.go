@@ -16,11 +16,13 @@ func TestKernelExclusive(t *testing.T) {
 	if _, err := Open(Config{NetNS: h.Path(), Table: "test", Exclusive: true}); !errors.Is(err, ErrInUse) {
 		t.Errorf("a second one: %v", err)
 	}
+
 	openConn(t, h, Config{}) // without Exclusive the lock is not checked
 	other, err := Open(Config{NetNS: h.Path(), Table: "other", Exclusive: true})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	other.Close()
 	c.Close()
 	openConn(t, h, Config{Exclusive: true})
@@ -35,15 +37,19 @@ func TestKernelLockNeedsPrivilege(t *testing.T) {
 			return err
 		}
 		defer s.Close()
+
 		c, err := Open(Config{Table: "test", Exclusive: true})
 		if err != nil {
 			return err
 		}
+
 		return c.Close()
 	})
+
 	if err != nil {
 		t.Error("a local user has taken a name:", err)
 	}
+
 	err = h.Do(func() error { // on a disposable thread, because it drops capabilities
 		hdr := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 		var none [2]unix.CapUserData
@@ -55,6 +61,7 @@ func TestKernelLockNeedsPrivilege(t *testing.T) {
 		}
 		return nil
 	})
+
 	if err != nil {
 		t.Error(err)
 	}
@@ -68,6 +75,7 @@ func TestKernelPermission(t *testing.T) {
 	if p, err := openConn(t, h, Config{}).Read(t.Context()); p != nil || err != nil {
 		t.Errorf("Available left something: %v %v", p, err)
 	}
+
 	done := make(chan error)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so that the unprivileged thread exits
@@ -75,6 +83,7 @@ func TestKernelPermission(t *testing.T) {
 			if err := unix.Setns(mustFD(t, h.Path()), unix.CLONE_NEWNET); err != nil {
 				return err
 			}
+
 			hdr := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 			var none [2]unix.CapUserData
 			if err := unix.Capset(&hdr, &none[0]); err != nil {
@@ -83,9 +92,11 @@ func TestKernelPermission(t *testing.T) {
 			if err := Available(""); !errors.Is(err, os.ErrPermission) {
 				t.Errorf("without the right: %v", err)
 			}
+
 			return nil
 		}()
 	}()
+
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}

@@ -21,6 +21,7 @@ func compareGolden(t *testing.T, file, got string) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -93,11 +94,13 @@ func samplePlan(n int) *Plan {
 				{ID: "back", Exprs: []Expr{Return}},
 			}},
 		}}
+
 	for i := range n {
 		p.Sets[0].Elements = append(p.Sets[0].Elements, Element{
 			Key:  serviceKey(netip.AddrFrom4([4]byte{10, 100, byte(i >> 8), byte(i)}).String(), 80),
 			Data: U32(3),
 		})
 	}
+
 	return p
 }

@@ -47,6 +47,7 @@ func (c *OwnerConfig) Validate(addFault func(path, format string, args ...any)) 
 	if c.VerifyEvery > 0 && c.VerifyEvery < time.Second {
 		addFault("VerifyEvery", "%v is below 1 s", c.VerifyEvery)
 	}
+
 	if c.NetNS != "" {
 		if _, err := os.Stat(c.NetNS); err != nil {
 			addFault("NetNS", "no network namespace: %v", err)
@@ -88,18 +89,22 @@ func OpenOwner(cfg OwnerConfig) (*Owner, error) {
 	if cfg.Trial == nil {
 		return openWithoutTrial(cfg)
 	}
+
 	trial, err := openForTrial(cfg.NetNS)
 	if err != nil {
 		return nil, err
 	}
+
 	var o *Owner
 	if err = trial.tryPlan(cfg.Trial); err == nil {
 		o, err = openWithoutTrial(cfg)
 	}
+
 	if err != nil {
 		trial.Close()
 		return nil, err
 	}
+
 	o.AddCloser(trial) // closing it now would wait some 15 ms for the kernel to free the trial's table
 	return o, nil
 }
@@ -110,6 +115,7 @@ func openWithoutTrial(cfg OwnerConfig) (*Owner, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	o := &Owner{
 		Conn:      conn,
 		Log:       cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
@@ -118,6 +124,7 @@ func openWithoutTrial(cfg OwnerConfig) (*Owner, error) {
 		done:      make(chan struct{}),
 		lock:      make(chan struct{}, 1),
 	}
+
 	o.lifetime, o.cancel = context.WithCancelCause(context.Background())
 	if cfg.Conntrack {
 		o.Conntrack, err = conntrack.Open(conntrack.Config{NetNS: cfg.NetNS})
@@ -126,6 +133,7 @@ func openWithoutTrial(cfg OwnerConfig) (*Owner, error) {
 		}
 		o.AddCloser(o.Conntrack)
 	}
+
 	return o, nil
 }
 
@@ -149,24 +157,30 @@ func (o *Owner) releaseTable(remove bool) error {
 	wasClosed, closers := o.closed, o.closers
 	o.closed = true
 	o.mu.Unlock()
+
 	if wasClosed {
 		<-o.done
 		return nil
 	}
 	defer close(o.done)
+
 	o.cancel(o.errClosed)
 	o.Revision.Close(o.errClosed)
 	o.calls.Wait()
+
 	var errs []error
 	if remove {
 		errs = append(errs, o.Conn.DeleteTable(context.Background()))
 	}
+
 	for _, c := range slices.Backward(closers) {
 		errs = append(errs, c.Close())
 	}
+
 	if err := errors.Join(append(errs, o.Conn.Close())...); err != nil {
 		return fmt.Errorf("%s: closing: %w", o.cfg.Component, err)
 	}
+
 	return nil
 }
 
@@ -216,12 +230,15 @@ func (o *Owner) Do(ctx context.Context, f func(context.Context) error) error {
 		return err
 	}
 	defer end()
+
 	if err := o.Lock(ctx); err != nil {
 		return err
 	}
 	defer o.Unlock()
+
 	if err := f(ctx); err != nil {
 		return cmp.Or(context.Cause(ctx), err)
 	}
+
 	return nil
 }

@@ -34,6 +34,7 @@ func TestOwnerUpdate(t *testing.T) {
 		}
 		expectTable(t, other, samplePlan(n))
 	}
+
 	growTo := func(n int) *Delta { return Diff(samplePlan(n-1), samplePlan(n)) }
 	update(nil, 1, false)
 	update(growTo(2), 2, false)
@@ -65,6 +66,7 @@ func TestOwnerRestoresFlushedTable(t *testing.T) {
 		repaired <- r.Repaired
 		return err
 	})
+
 	select {
 	case ok := <-repaired:
 		if !ok {
@@ -73,6 +75,7 @@ func TestOwnerRestoresFlushedTable(t *testing.T) {
 	case <-time.After(time.Minute):
 		t.Fatal("the table was not restored")
 	}
+
 	expectTable(t, o.Conn, samplePlan(1))
 }
 
@@ -83,17 +86,20 @@ func TestOwnerClose(t *testing.T) {
 	if err := openOwner(t, h, OwnerConfig{RemoveOnClose: true}).Abort(io.EOF); !errors.Is(err, io.EOF) {
 		t.Errorf("Abort: %v", err)
 	}
+
 	for _, remove := range []bool{false, true} {
 		o := openOwner(t, h, OwnerConfig{RemoveOnClose: remove, Conntrack: true})
 		if _, err := OpenOwner(o.cfg); !errors.Is(err, ErrInUse) {
 			t.Errorf("a second owner: %v", err)
 		}
+
 		closed := make(chan error)
 		err := o.Do(t.Context(), func(ctx context.Context) error {
 			go func() { closed <- o.Close() }()
 			<-ctx.Done()
 			return ctx.Err()
 		})
+
 		if closeErr := <-closed; closeErr != nil || !errors.Is(err, clusterparts.ErrClosed) || o.Err() == nil {
 			t.Errorf("Close: %v; the call in progress: %v; Err: %v", closeErr, err, o.Err())
 		}
@@ -109,14 +115,17 @@ func TestOwnerCancelledChangeNeedsNoSync(t *testing.T) {
 	mustSync(t, o.Conn, samplePlan(1))
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
+
 	grow, want := Diff(samplePlan(1), samplePlan(2)), func() *Plan { return samplePlan(2) }
 	for _, d := range []*Delta{grow, nil} {
 		if _, err := o.Update(cancelled, d, want); !errors.Is(err, context.Canceled) || o.NeedsSync() {
 			t.Errorf("cancelled: %v, NeedsSync %v", err, o.NeedsSync())
 		}
 	}
+
 	if r, err := o.Update(t.Context(), grow, want); err != nil || r.Delta != grow {
 		t.Errorf("the next change: %+v, %v", r, err)
 	}
+
 	expectTable(t, o.Conn, want())
 }

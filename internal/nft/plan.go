@@ -173,18 +173,21 @@ func SortElements(es []Element) {
 		head uint64
 		at   int
 	}
+
 	places := make([]place, len(es))
 	for i := range es {
 		var head [8]byte
 		copy(head[:], es[i].Key)
 		places[i] = place{binary.BigEndian.Uint64(head[:]), i}
 	}
+
 	slices.SortFunc(places, func(a, b place) int {
 		if a.head != b.head {
 			return cmp.Compare(a.head, b.head)
 		}
 		return compareElements(es[a.at], es[b.at])
 	})
+
 	for i := range places { // apply the permutation cycle by cycle
 		first, to := es[i], i
 		for from := places[i].at; from != i; from = places[to].at {

@@ -68,6 +68,7 @@ func randomPlan(r *rand.Rand) *Plan {
 		}
 		p.Chains = append(p.Chains, c)
 	}
+
 	sets := []Set{
 		{Name: "plain", Key: []Type{TypeIPv4, TypePort}},
 		{Name: "map", Key: []Type{TypeMark}, Data: []Type{TypeIPv4, TypePort}},
@@ -79,14 +80,17 @@ func randomPlan(r *rand.Rand) *Plan {
 		{Name: "timed", Key: []Type{TypeIfName}, Timeouts: true},
 		{Name: "rates", Key: []Type{TypeMark}, Limits: true},
 	}
+
 	for _, s := range sets {
 		if r.IntN(5) == 0 {
 			continue
 		}
+
 		n := r.IntN(12)
 		for range n {
 			s.Elements = append(s.Elements, randomElement(r, p, &s))
 		}
+
 		SortElements(s.Elements)
 		s.Elements = slices.CompactFunc(s.Elements, func(a, b Element) bool { return a.Key == b.Key })
 		if s.Interval { // no two may overlap
@@ -98,8 +102,10 @@ func randomPlan(r *rand.Rand) *Plan {
 			}
 			s.Elements = apart
 		}
+
 		p.Sets = append(p.Sets, s)
 	}
+
 	for i := range p.Chains {
 		c := &p.Chains[i]
 		for _, j := range r.Perm(6)[:r.IntN(6)] {
@@ -113,6 +119,7 @@ func randomPlan(r *rand.Rand) *Plan {
 			c.Rules = append(c.Rules, rule)
 		}
 	}
+
 	return p
 }
 
@@ -127,8 +134,10 @@ func randomElement(r *rand.Rand, p *Plan, s *Set) Element {
 			}
 			b = append(b, one...)
 		}
+
 		return string(b)
 	}
+
 	e := Element{Key: field(s.Key)}
 	if s.Interval && r.IntN(2) == 0 {
 		e.End = field(s.Key)
@@ -136,6 +145,7 @@ func randomElement(r *rand.Rand, p *Plan, s *Set) Element {
 			e.End = ""
 		}
 	}
+
 	if s.isVerdictMap() {
 		e.Verdict = []*Verdict{Accept, Drop, Return}[r.IntN(3)]
 		for i := range p.Chains {
@@ -148,9 +158,11 @@ func randomElement(r *rand.Rand, p *Plan, s *Set) Element {
 	} else if s.Limits {
 		e.Data = U32(1 + uint32(r.IntN(5)))
 	}
+
 	if s.Timeouts && r.IntN(2) == 0 {
 		e.Timeout = 3600e9
 	}
+
 	return e
 }
 
@@ -166,6 +178,7 @@ func TestSortElements(t *testing.T) {
 			}
 			es[i].Key = string(key)
 		}
+
 		want := slices.SortedFunc(slices.Values(es), compareElements)
 		SortElements(es)
 		if !slices.EqualFunc(es, want, func(a, b Element) bool { return compareElements(a, b) == 0 }) {

@@ -24,14 +24,17 @@ func (c *Conn) requestFamilyDump(
 	t.addRawMessage(typ, unix.NLM_F_REQUEST|unix.NLM_F_DUMP, family, 0, func(b []byte) []byte {
 		return append(b, body...)
 	})
+
 	if err := c.writeSocket(t.buf); err != nil {
 		return false, wrapErrno("reading", err)
 	}
+
 	var failure error
 	err = c.receiveMessages(func(mt, fl uint16, _ uint32, body []byte) bool {
 		if fl&unix.NLM_F_DUMP_INTR != 0 {
 			interrupted = true
 		}
+
 		switch {
 		case mt == unix.NLMSG_DONE:
 			if len(body) >= 4 && int32(binary.NativeEndian.Uint32(body)) < 0 {
@@ -48,14 +51,17 @@ func (c *Conn) requestFamilyDump(
 		case len(body) >= 4 && failure == nil:
 			failure = f(body[4:])
 		}
+
 		return true
 	})
+
 	if err == nil {
 		err = failure
 	}
 	if errors.Is(err, syscall.EINTR) {
 		return true, nil
 	}
+
 	return interrupted, err
 }
 
@@ -70,6 +76,7 @@ func dumpUntilStable[T any](
 		if err := ctx.Err(); err != nil {
 			return before, err
 		}
+
 		v, interrupted, err := dump()
 		if err != nil {
 			return v, err
@@ -77,8 +84,10 @@ func dumpUntilStable[T any](
 		if !interrupted && !twice || i > 0 && same(before, v) {
 			return v, nil
 		}
+
 		before = v
 	}
+
 	return before, ErrInterrupted
 }
 
@@ -90,11 +99,13 @@ func (c *Conn) readLayout(ctx context.Context) (*Plan, error) {
 	if !exists {
 		return nil, err
 	}
+
 	p, err := c.readObjects(ctx)
 	if err != nil {
 		c.layoutKnown = false
 		return nil, err
 	}
+
 	p.Dormant = dormant
 	return p, nil
 }
@@ -112,9 +123,11 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 		})
 		return out, interrupted, err
 	})
+
 	if err != nil {
 		return nil, err
 	}
+
 	sets, err := dumpUntilStable(ctx, false, func(a, b []Set) bool {
 		return slices.EqualFunc(a, b, func(x, y Set) bool { return x.sameDefinition(&y) })
 	}, func() (out []Set, interrupted bool, err error) {
@@ -128,9 +141,11 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 			})
 		return out, interrupted, err
 	})
+
 	if err != nil {
 		return nil, err
 	}
+
 	rules, err := c.readRules(ctx, "")
 	if err != nil {
 		return nil, err
@@ -142,15 +157,18 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 			base[chains[i].Name] = true
 		}
 	}
+
 	genKnown := false
 	for i := range rules {
 		if r := &rules[i]; base[r.chain] && r.gen >= 0 {
 			c.gen, genKnown = uint8(r.gen), true
 		}
 	}
+
 	if !genKnown {
 		c.gen = inferGeneration(chains, sets, base)
 	}
+
 	p := &Plan{Table: c.cfg.Table}
 	for i := range sets {
 		if s := &sets[i]; s.Dynamic {
@@ -163,6 +181,7 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 		}
 		p.Sets = append(p.Sets, sets[i])
 	}
+
 	for i := range chains {
 		ch := chains[i]
 		kernel := ch.Name
@@ -174,13 +193,16 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 			c.leftovers = append(c.leftovers, kernel)
 			continue
 		}
+
 		for j := range rules {
 			if rules[j].chain == kernel {
 				ch.Rules = append(ch.Rules, rules[j].Rule)
 			}
 		}
+
 		p.Chains = append(p.Chains, ch)
 	}
+
 	return p, nil
 }
 
@@ -194,15 +216,18 @@ func inferGeneration(chains []Chain, sets []Set, base map[string]bool) uint8 {
 			of[gen] = true
 		}
 	}
+
 	for i := range sets {
 		if !sets[i].Dynamic {
 			_, gen := splitGeneration(sets[i].Name)
 			of[gen] = true
 		}
 	}
+
 	if of[1] && !of[0] {
 		return 1
 	}
+
 	return 0
 }
 
@@ -215,6 +240,7 @@ func (c *Conn) readRules(ctx context.Context, chain string) ([]kernelRule, error
 		if chain != "" {
 			body = appendString(body, unix.NFTA_RULE_CHAIN, chain)
 		}
+
 		interrupted, err = c.requestDump(msgGetRule, body, func(b []byte) error {
 			r, err := decodeRule(b)
 			if err == nil && r.table == c.cfg.Table {
@@ -222,6 +248,7 @@ func (c *Conn) readRules(ctx context.Context, chain string) ([]kernelRule, error
 			}
 			return err
 		})
+
 		return out, interrupted, err
 	})
 }
@@ -247,6 +274,7 @@ func (c *Conn) readTable(ctx context.Context) (*Plan, error) {
 	if err != nil || p == nil {
 		return nil, err
 	}
+
 	for i := range p.Sets {
 		s := &p.Sets[i]
 		if s.Dynamic {
@@ -257,6 +285,7 @@ func (c *Conn) readTable(ctx context.Context) (*Plan, error) {
 			return nil, err
 		}
 	}
+
 	return p, nil
 }
 
@@ -307,6 +336,7 @@ func (c *Conn) readElements(ctx context.Context, s *Set) ([]Element, error) {
 		})
 		return out, interrupted && c.reader != nil, err
 	})
+
 	if err != nil {
 		return nil, err
 	}
@@ -317,10 +347,12 @@ func (c *Conn) readElements(ctx context.Context, s *Set) ([]Element, error) {
 			}
 		}
 	}
+
 	es := mergeIntervalEnds(s, ps)
 	if c.reader == nil { // a hash table that is being resized repeats elements
 		es = slices.CompactFunc(es, func(a, b Element) bool { return compareElements(a, b) == 0 })
 	}
+
 	return es, nil
 }
 
@@ -341,23 +373,28 @@ func (c *Conn) Drifted(ctx context.Context, want func() (*Plan, error)) (bool, e
 		if have == nil || failure != nil {
 			return true, nil
 		}
+
 		d := Diff(have, plan)
 		if d.Empty() {
 			return false, nil
 		}
+
 		plan, err = want()
 		if plan == nil {
 			break
 		}
+
 		seen := intersectSorted(d.Lines(), Diff(have, plan).Lines())
 		if i > 0 {
 			seen = intersectSorted(seen, persistent)
 		}
+
 		persistent = seen
 		if len(persistent) == 0 {
 			return false, nil
 		}
 	}
+
 	return plan != nil, err
 }
 

@@ -37,10 +37,12 @@ func (o *Owner) Update(ctx context.Context, d *Delta, want func() *Plan) (Result
 			return Result{}, rejected
 		}
 	}
+
 	d, err := o.syncTable(ctx, want())
 	if err != nil {
 		return Result{}, err
 	}
+
 	return o.finishSync(d, o.drifted || rejected != nil, rejected), nil
 }
 
@@ -83,6 +85,7 @@ func (o *Owner) finishSync(d *Delta, repaired bool, rejected error) Result {
 		}
 		o.Log.Warn("nftables table was changed by another program, and has been repaired", attrs...)
 	}
+
 	return Result{Delta: d, Repaired: repaired}
 }
 
@@ -114,12 +117,14 @@ func (o *Owner) StartRepairLoop(repair func(context.Context) error) {
 	if o.cfg.VerifyEvery < 0 {
 		return
 	}
+
 	conn, ctx := o.Conn, o.lifetime
 	o.calls.Go(func() {
 		verify := time.NewTicker(cmp.Or(o.cfg.VerifyEvery, defaultVerifyEvery))
 		presence := time.NewTicker(presenceCheckEvery)
 		defer verify.Stop()
 		defer presence.Stop()
+
 		for {
 			select {
 			case <-verify.C:
@@ -130,6 +135,7 @@ func (o *Owner) StartRepairLoop(repair func(context.Context) error) {
 			case <-ctx.Done():
 				return
 			}
+
 			if err := repair(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, clusterparts.ErrClosed) {
 				o.Log.Error("nftables table could not be verified",
 					"by", o.cfg.Component, "table", o.cfg.Table, "error", err)

@@ -38,12 +38,14 @@ func (c *Conn) queryTable() (exists, dormant bool, err error) {
 		table, err = c.lib.ListTableOfFamily(c.cfg.Table, nftables.TableFamilyINet)
 		return err
 	})
+
 	if errors.Is(err, syscall.ENOENT) {
 		return false, false, nil
 	}
 	if err != nil {
 		return false, false, err
 	}
+
 	// The flags are in network order, but v0.3.0 decodes them in host order. Accept both, in case that is fixed.
 	return true, (table.Flags|bits.ReverseBytes32(table.Flags))&unix.NFT_TABLE_F_DORMANT != 0, nil
 }
@@ -69,13 +71,16 @@ func (c *Conn) TableMissing(ctx context.Context) (bool, error) {
 func (c *Conn) DeleteTable(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+
 	c.layoutKnown = false
 	c.lib.DelTable(c.libraryTable())
 	if err := c.callLibrary("deleting "+c.cfg.Table, c.lib.Flush); err != nil && !errors.Is(err, syscall.ENOENT) {
 		return err
 	}
+
 	return nil
 }

@@ -35,15 +35,18 @@ func (c *Conn) tryPlan(p *Plan) error {
 		d.NewTable = false
 		defer func() { _ = c.DeleteTable(context.Background()) }() // a child that is being started may share the socket
 	}
+
 	t := c.newBatch(0)
 	t.checkOnly = true
 	t.addDelta(d, nil)
+
 	err := c.sendBatch(t, "trying the rules")
 	for _, refusal := range []syscall.Errno{syscall.EOPNOTSUPP, syscall.ENOENT, syscall.EINVAL, syscall.ERANGE} {
 		if errors.Is(err, refusal) {
 			return fmt.Errorf("%w: %w on Linux %s", err, errors.ErrUnsupported, kernelRelease())
 		}
 	}
+
 	return err
 }
 
@@ -65,6 +68,7 @@ func (p *Plan) withoutRepetition() *Plan {
 	for i, s := range p.Sets {
 		small.Sets[i].Elements = s.Elements[:min(len(s.Elements), maxElements)]
 	}
+
 	seen := map[string]bool{}
 	for i, c := range p.Chains {
 		small.Chains[i].Rules = slices.DeleteFunc(slices.Clone(c.Rules), func(r Rule) bool {
@@ -77,8 +81,10 @@ func (p *Plan) withoutRepetition() *Plan {
 				}
 				seen[key] = true
 			}
+
 			return len(seen) == before && !c.isBase()
 		})
 	}
+
 	return small
 }

@@ -14,6 +14,7 @@ func (p *Plan) Validate() error {
 	if !ValidTableName(p.Table) {
 		faults.Addf("Table", "must be 1 to 100 letters, digits, '-', '_'")
 	}
+
 	sets, chains := map[string]*Set{}, map[string]*Chain{}
 	for i := range p.Sets {
 		s := &p.Sets[i]
@@ -21,21 +22,25 @@ func (p *Plan) Validate() error {
 		if !validObjectName(s.Name) || sets[s.Name] != nil {
 			faults.Addf(path, "names are 1 to 100 letters, digits, '-', '_', and unique")
 		}
+
 		sets[s.Name] = s
 		if len(s.Key) == 0 || !allTypes(s.Key, func(t Type) bool { return t.isKnown() && t != TypeVerdict }) ||
 			len(s.Key) > 5 {
 			faults.Addf(path+".Key", "must be 1 to 5 fields")
 			continue
 		}
+
 		if !allTypes(s.Data, func(t Type) bool {
 			return t.isKnown()
 		}) || slices.Contains(s.Data, TypeVerdict) && !s.isVerdictMap() {
 			faults.Addf(path+".Data", "must be fields of known types, or TypeVerdict alone")
 			continue
 		}
+
 		if s.Dynamic && s.Size == 0 {
 			faults.Addf(path+".Size", "a dynamic set must have one")
 		}
+
 		for j := range s.Elements {
 			e := &s.Elements[j]
 			switch {
@@ -52,6 +57,7 @@ func (p *Plan) Validate() error {
 			}
 		}
 	}
+
 	for i := range p.Chains {
 		c := &p.Chains[i]
 		if !validObjectName(c.Name) || chains[c.Name] != nil {
@@ -59,21 +65,25 @@ func (p *Plan) Validate() error {
 		}
 		chains[c.Name] = c
 	}
+
 	for name, s := range sets { // batch.unversioned does not tell sets from chains
 		if c := chains[name]; c != nil && (s.Dynamic || c.isBase()) {
 			faults.Addf("Sets["+name+"]", "a chain has this name too")
 		}
 	}
+
 	target := func(path string, v *Verdict) {
 		if v != nil && v.Chain != "" && (chains[v.Chain] == nil || chains[v.Chain].isBase()) {
 			faults.Addf(path, "no regular chain %q", v.Chain)
 		}
 	}
+
 	for i := range p.Sets {
 		for j := range p.Sets[i].Elements {
 			target("Sets["+p.Sets[i].Name+"]", p.Sets[i].Elements[j].Verdict)
 		}
 	}
+
 	for i := range p.Chains {
 		ids := map[string]bool{}
 		for _, r := range p.Chains[i].Rules {
@@ -81,6 +91,7 @@ func (p *Plan) Validate() error {
 			if r.ID == "" || len(r.ID) > 200 || strings.ContainsAny(r.ID, " #\x00") || ids[r.ID] {
 				faults.Addf(path, "IDs are 1 to 200 bytes without space or '#', and unique in a chain")
 			}
+
 			ids[r.ID] = true
 			for _, e := range r.Exprs {
 				switch e := e.(type) {
@@ -100,6 +111,7 @@ func (p *Plan) Validate() error {
 			}
 		}
 	}
+
 	return faults.Err()
 }
 

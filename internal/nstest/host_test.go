@@ -50,6 +50,7 @@ func TestSocketLeftOpen(t *testing.T) {
 	leak.Check(t)
 	Require(t)
 	s := &spy{TB: t}
+
 	h := New(s).Host("a")
 	for _, network := range []string{"tcp4", "tcp6"} {
 		l, err := h.Listen(t.Context(), network, ":80")
@@ -58,11 +59,13 @@ func TestSocketLeftOpen(t *testing.T) {
 		}
 		defer l.Close()
 	}
+
 	p, err := h.ListenPacket(t.Context(), "udp", ":53")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer p.Close()
+
 	said := s.end()
 	if strings.Count(said, "left open: tcp ") != 1 || strings.Count(said, "left open: tcp6 ") != 1 ||
 		strings.Count(said, "left open: udp") != 1 {

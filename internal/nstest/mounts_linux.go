@@ -20,19 +20,23 @@ func WithOwnMounts(t *testing.T, test func()) {
 		test()
 		return
 	}
+
 	var out strings.Builder
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.v", "-test.run=^"+regexp.QuoteMeta(t.Name())+"$",
 		"-test.timeout="+flag.Lookup("test.timeout").Value.String())
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), mountsEnv+"="+t.Name()), &out, &out
+
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		t.Skip("no mount namespace can be made here:", err)
 	}
+
 	switch err := cmd.Wait(); {
 	case err != nil:
 		t.Fatalf("%v\n%s", err, &out)
 	case strings.Contains(out.String(), "--- SKIP: "+t.Name()+" "):
 		t.Skip(&out)
 	}
+
 	t.Log(&out)
 }

@@ -39,18 +39,21 @@ func Run(m *testing.M) int {
 			return code
 		}
 	}
+
 	if os.Getenv(childEnv) != "" && namespaceError() == nil {
 		if err := netns.Loopback(); err != nil {
 			fmt.Fprintln(os.Stderr, "FAIL:", err)
 			return 1
 		}
 	}
+
 	// Kernel tests mostly wait, so more of them can overlap than there are cores. The command line, parsed later,
 	// overrides this.
 	if err := flag.Set("test.parallel", "16"); err != nil {
 		fmt.Fprintln(os.Stderr, "FAIL:", err)
 		return 1
 	}
+
 	return leak.Run(m)
 }
 
@@ -100,13 +103,16 @@ func (n *Net) Host(name string) *Host {
 	if h := n.hosts[name]; h != nil {
 		return h
 	}
+
 	ns, err := netns.New()
 	if err != nil {
 		n.t.Fatal(err)
 	}
+
 	h := &Host{NS: ns, Name: name, net: n}
 	n.hosts[name] = h
 	n.t.Cleanup(h.closeAndCheckLeaks)
+
 	return h
 }
 
@@ -143,12 +149,14 @@ func (n *Net) Link(a, b *Host, addrs ...string) {
 	if err := netns.Veth(a.NS, aName, b.NS, bName); err != nil {
 		n.t.Fatal(err)
 	}
+
 	if a.isSwitch {
 		a.must(a.Enslave(aName, bridge))
 	}
 	if b.isSwitch {
 		b.must(b.Enslave(bName, bridge))
 	}
+
 	for i, s := range addrs {
 		switch {
 		case s == "":
@@ -187,16 +195,19 @@ func (h *Host) Route(dst, via string) {
 	if err != nil {
 		h.net.t.Fatal(err)
 	}
+
 	if dst == "default" {
 		dst = "0.0.0.0/0"
 		if gw.Is6() {
 			dst = "::/0"
 		}
 	}
+
 	p, err := netip.ParsePrefix(dst)
 	if err != nil {
 		h.net.t.Fatal(err)
 	}
+
 	h.must(h.AddRoute(p, gw))
 }
 
@@ -217,18 +228,22 @@ func (h *Host) must(err error) {
 func (h *Host) closeAndCheckLeaks() {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	for end := time.Now().Add(closeTimeout); ; pause.Reset(5 * time.Millisecond) {
 		<-pause.C
 		left, err := h.Sockets()
 		if err == nil && len(left) > 0 && time.Now().Before(end) {
 			continue
 		}
+
 		for _, s := range left {
 			h.net.t.Errorf("host %s: left open: %s", h.Name, s)
 		}
+
 		if err = errors.Join(err, h.Close()); err != nil {
 			h.net.t.Errorf("host %s: %v", h.Name, err)
 		}
+
 		return
 	}
 }

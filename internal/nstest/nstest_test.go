@@ -20,6 +20,7 @@ func echo(t *testing.T, h *nstest.Host, address string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -40,11 +41,13 @@ func ask(t *testing.T, h *nstest.Host, address string) (string, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
+
 	c, err := h.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
+
 	s, err := bufio.NewReader(c).ReadString('\n')
 	return s, err
 }
@@ -56,6 +59,7 @@ func TestTwoHosts(t *testing.T) {
 	n.Link(a, b, "10.0.0.1/24", "10.0.0.2/24", "fd00::1/64", "fd00::2/64")
 	echo(t, b, "10.0.0.2:80")
 	echo(t, b, "[fd00::2]:80")
+
 	for address, want := range map[string]string{"10.0.0.2:80": "10.0.0.1\n", "[fd00::2]:80": "fd00::1\n"} {
 		if got, err := ask(t, a, address); got != want || err != nil {
 			t.Errorf("%s says %q, %v; want %q", address, got, err, want)
@@ -74,14 +78,17 @@ func TestRouterAndSwitch(t *testing.T) {
 	n.Link(a, sw, "10.0.0.1/24", "fd00::1/64")
 	n.Link(b, sw, "10.0.0.2/24", "fd00::2/64")
 	n.Link(r, far, "10.9.0.1/24", "10.9.0.2/24", "fd09::1/64", "fd09::2/64")
+
 	for _, h := range []*nstest.Host{a, b} {
 		h.Route("default", "10.0.0.254")
 		h.Route("default", "fd00::fe")
 	}
+
 	far.Route("10.0.0.0/24", "10.9.0.1")
 	far.Route("fd00::/64", "fd09::1")
 	echo(t, b, ":80")
 	echo(t, far, ":80")
+
 	for address, want := range map[string]string{
 		"10.0.0.2:80":  "10.0.0.1\n",
 		"[fd00::2]:80": "fd00::1\n",

@@ -19,6 +19,7 @@ func (h *Host) Ruleset() string {
 		}
 		h.net.t.Skip("there is no nft here to list rules with")
 	}
+
 	saved := h.runNft("", "list", "ruleset")
 	if intervalLookup.MatchString(saved) && h.hasL4ProtoBug() {
 		h.net.t.Log("this nft and kernel cannot load meta l4proto in the key of an interval set: using ct protocol, as docs/operations/nftables.md says")
@@ -26,9 +27,11 @@ func (h *Host) Ruleset() string {
 			return strings.ReplaceAll(rule, "meta l4proto .", "ct protocol .")
 		})
 	}
+
 	for _, before := range []string{"", "flush ruleset\n"} {
 		h.runNft(before+saved, "-c", "-f", "-")
 	}
+
 	return saved
 }
 
@@ -48,12 +51,14 @@ func (h *Host) runNft(input string, args ...string) string {
 		failed = c.Run()
 		return nil
 	}))
+
 	if failed != nil && strings.Contains(errs.String(), "Message too long") && !isHostRoot() {
 		h.net.t.Skip("nft sends a ruleset in one piece, for which an ordinary user's socket has no room; root runs this test too")
 	}
 	if failed != nil {
 		h.net.t.Errorf("nft %s: %v\n%s", strings.Join(args, " "), failed, &errs)
 	}
+
 	return out.String()
 }
 
@@ -80,6 +85,7 @@ func (h *Host) hasL4ProtoBug() bool {
 	chain c { meta l4proto . th dport @s accept; }
 }
 `
+
 	l4ProtoBug.once.Do(func() {
 		l4ProtoBug.present = h.Do(func() error {
 			c := exec.Command("nft", "-c", "-f", "-")
@@ -87,5 +93,6 @@ func (h *Host) hasL4ProtoBug() bool {
 			return c.Run()
 		}) != nil
 	})
+
 	return l4ProtoBug.present
 }

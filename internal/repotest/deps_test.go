@@ -68,10 +68,12 @@ func golist(t *testing.T, args ...string) []listed {
 	cmd.Env = append(os.Environ(), "GOOS=linux", "GOARCH=amd64", "CGO_ENABLED=0")
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
+
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("go list %v: %v\n%s", args, err, &stderr)
 	}
+
 	var all []listed
 	for dec := json.NewDecoder(bytes.NewReader(out)); dec.More(); {
 		var p listed
@@ -80,6 +82,7 @@ func golist(t *testing.T, args ...string) []listed {
 		}
 		all = append(all, p)
 	}
+
 	return all
 }
 
@@ -97,6 +100,7 @@ func modulesOf(t *testing.T, graph map[string]listed, pkgs ...string) []string {
 			}
 		}
 	}
+
 	return slices.Sorted(maps.Keys(set))
 }
 
@@ -106,6 +110,7 @@ func TestLinkedModules(t *testing.T) {
 	for _, p := range golist(t, "-deps", "./...") {
 		graph[p.ImportPath] = p
 	}
+
 	var all []string
 	for p, limit := range linked {
 		pkg := strings.TrimSuffix(module+"/"+p, "/")
@@ -114,9 +119,11 @@ func TestLinkedModules(t *testing.T) {
 			t.Errorf("%s links %d modules, at most %d: %v", pkg, len(got), limit, got)
 		}
 	}
+
 	if got := modulesOf(t, graph, all...); len(got) > linkedTogether {
 		t.Errorf("all packages link %d modules, at most %d: %v", len(got), linkedTogether, got)
 	}
+
 	for p, limit := range linkedAbove {
 		if got := modulesOf(t, graph, module+"/"+p); len(got) > limit {
 			t.Errorf("%s links %d modules, at most %d: %v", p, len(got), limit, got)
@@ -147,6 +154,7 @@ func TestPartsImportNoneOfEachOther(t *testing.T) {
 		if strings.HasPrefix(rel, "examples/") {
 			continue
 		}
+
 		for _, i := range p.Imports {
 			switch of := part(i); {
 			case isAboveParts(i) && !isAboveParts(p.ImportPath):
@@ -196,6 +204,7 @@ var parseSources = sync.OnceValues(func() (all []source, err error) {
 		if err != nil {
 			return err
 		}
+
 		name := d.Name()
 		if d.IsDir() {
 			if path != "." {
@@ -208,20 +217,25 @@ var parseSources = sync.OnceValues(func() (all []source, err error) {
 			}
 			return nil
 		}
+
 		if !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
 			return nil
 		}
+
 		text, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
+
 		f, err := parser.ParseFile(sourcePositions, path, text, parser.ParseComments|parser.SkipObjectResolution)
 		if err != nil {
 			return err
 		}
+
 		all = append(all, source{rel: filepath.ToSlash(path), dir: filepath.ToSlash(filepath.Dir(path)), file: f})
 		return nil
 	})
+
 	return all, err
 })
 
@@ -241,17 +255,20 @@ func TestLibraryLeavesItsHostAlone(t *testing.T) {
 		if exempt || strings.HasPrefix(s.rel, "examples/") {
 			continue
 		}
+
 		names := imports(s.file)
 		for name, path := range names {
 			if path == "flag" {
 				t.Errorf("%s imports flag (as %s)", s.rel, name)
 			}
 		}
+
 		for _, d := range s.file.Decls {
 			if f, ok := d.(*ast.FuncDecl); ok && f.Name.Name == "init" && f.Recv == nil {
 				t.Errorf("%s: init", fset.Position(f.Pos()))
 			}
 		}
+
 		ast.Inspect(s.file, func(n ast.Node) bool {
 			sel, ok := n.(*ast.SelectorExpr)
 			if !ok {
@@ -275,12 +292,15 @@ func imports(f *ast.File) map[string]string {
 			rest := strings.TrimSuffix(path, "/"+name)
 			name = rest[strings.LastIndex(rest, "/")+1:]
 		}
+
 		name = strings.TrimPrefix(name, "go-")
 		if i.Name != nil {
 			name = i.Name.Name
 		}
+
 		names[name] = path
 	}
+
 	return names
 }
 
@@ -292,28 +312,34 @@ func TestNoDependencyInTheAPI(t *testing.T) {
 			strings.HasSuffix(s.dir, "adapter") {
 			continue
 		}
+
 		names := imports(s.file)
 		check := func(what string, n ast.Node) {
 			if n == nil {
 				return
 			}
+
 			ast.Inspect(n, func(n ast.Node) bool {
 				sel, ok := n.(*ast.SelectorExpr)
 				if !ok {
 					return true
 				}
+
 				x, ok := sel.X.(*ast.Ident)
 				if !ok {
 					return true
 				}
+
 				path := names[x.Name]
 				first, _, _ := strings.Cut(path, "/")
 				if strings.Contains(first, ".") && path != module && !strings.HasPrefix(path, module+"/") {
 					t.Errorf("%s: %s shows %s.%s of %s", fset.Position(n.Pos()), what, x.Name, sel.Sel.Name, path)
 				}
+
 				return true
 			})
 		}
+
 		for _, d := range s.file.Decls {
 			exportedParts(d, check)
 		}
@@ -350,6 +376,7 @@ func exportedType(spec *ast.TypeSpec, check func(what string, n ast.Node)) {
 		check("type "+spec.Name.Name, spec.Type)
 		return
 	}
+
 	for _, f := range st.Fields.List {
 		if len(f.Names) == 0 || slices.ContainsFunc(f.Names, (*ast.Ident).IsExported) {
 			check("type "+spec.Name.Name, f.Type)
@@ -377,11 +404,13 @@ func TestEveryPackageExplainsItself(t *testing.T) {
 		dirs[s.dir] = true
 		docs[s.dir] = docs[s.dir] || s.file.Doc != nil
 	}
+
 	for dir := range dirs {
 		if !docs[dir] {
 			t.Errorf("package %s has no package comment", dir)
 		}
 	}
+
 	for _, p := range parts {
 		for _, f := range []string{"doc.go", "DESIGN.md", "example_test.go"} {
 			if _, err := os.Stat(filepath.Join(p, f)); err != nil {
@@ -398,11 +427,13 @@ func TestDependenciesAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	mod, err := os.Open("go.mod")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer mod.Close()
+
 	direct := map[string]bool{}
 	for sc := bufio.NewScanner(mod); sc.Scan(); {
 		line := strings.TrimPrefix(strings.TrimSpace(sc.Text()), "require ")
@@ -415,6 +446,7 @@ func TestDependenciesAreExplained(t *testing.T) {
 		}
 		direct[path] = true
 	}
+
 	for l := range strings.Lines(string(text)) {
 		if rest, ok := strings.CutPrefix(l, "| `"); ok {
 			if path, _, _ := strings.Cut(rest, "`"); !direct[path] {
@@ -436,17 +468,21 @@ func TestNoHalfMerge(t *testing.T) {
 		case !d.Type().IsRegular():
 			return nil
 		}
+
 		text, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
+
 		for _, mark := range []string{"<<<<<<<", ">>>>>>>"} {
 			if bytes.HasPrefix(text, []byte(mark+" ")) || bytes.Contains(text, []byte("\n"+mark+" ")) {
 				t.Errorf("%s has a line that begins with %s", path, mark)
 			}
 		}
+
 		return nil
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}

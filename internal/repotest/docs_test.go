@@ -31,17 +31,21 @@ func readDocs(t *testing.T) (pages map[string]string, fileNames map[string]bool)
 		if d.IsDir() && (d.Name() == ".git" || d.Name() == ".peers") { // .peers holds other projects
 			return fs.SkipDir
 		}
+
 		fileNames[d.Name()] = true
 		if !strings.HasSuffix(path, ".md") {
 			return nil
 		}
+
 		text, err := os.ReadFile(path)
 		pages[path] = string(text)
 		return err
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return pages, fileNames
 }
 
@@ -57,6 +61,7 @@ func anchorsOf(page string) (anchors []string) {
 		}
 		anchors = append(anchors, anchor)
 	}
+
 	return anchors
 }
 
@@ -79,11 +84,13 @@ func TestDocsLinksResolve(t *testing.T) {
 			if file != "" {
 				target = filepath.Join(filepath.Dir(page), file)
 			}
+
 			info, err := os.Stat(target)
 			if err != nil {
 				t.Errorf("%s links to %s, which does not exist", page, file)
 				continue
 			}
+
 			if info.IsDir() {
 				target = filepath.Join(target, "README.md")
 			}

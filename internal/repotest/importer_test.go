@@ -30,10 +30,12 @@ func TestImporterCompilesLittle(t *testing.T) {
 			"/cluster\"\n\nfunc main() { cluster.Open(cluster.Config{}) }\n"
 		limit = 4_800_000
 	)
+
 	source := filepath.Join(t.TempDir(), "main.go")
 	if err := os.WriteFile(source, []byte(program), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	object := runGoTool(t, "list", "-export", "-f", "{{.Export}}", source)
 	info, err := os.Stat(object)
 	if err != nil {

@@ -17,18 +17,22 @@ func TestReadmeProgram(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	blocks := regexp.MustCompile("(?s)```go\n(.*?package main\n.*?)```.*?It prints .*?`(.*?)`").FindSubmatch(readme)
 	if blocks == nil {
 		t.Fatal("README.md has no program with its output")
 	}
+
 	root, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "main.go"), blocks[1], 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	var out []byte
 	for _, args := range [][]string{{"mod", "init", "example.com/readme"}, {"work", "init", ".", root}, {"run", "."}} {
 		var stderr strings.Builder
@@ -40,6 +44,7 @@ func TestReadmeProgram(t *testing.T) {
 			t.Fatalf("go %v: %v\n%s", args, err, &stderr)
 		}
 	}
+
 	if got, want := strings.TrimSpace(string(out)), string(blocks[2]); !strings.HasSuffix(got, "\n"+want) {
 		t.Errorf("the program prints %q, the README says %q", got, want)
 	}

@@ -95,10 +95,12 @@ func TestRoomsOfClusterImportDownwards(t *testing.T) {
 		if slices.Contains(addons, first) || "cluster/"+room == benchProgram || room == "internal/sitetest" {
 			continue
 		}
+
 		allowed, known := rooms[room]
 		if isBelow && !known {
 			t.Errorf("%s is not among the rooms", p.ImportPath)
 		}
+
 		exception, hasNoStore := withoutStore[strings.TrimPrefix(room, "internal/")]
 		for _, i := range p.Imports {
 			other, isRoom := strings.CutPrefix(i, below)

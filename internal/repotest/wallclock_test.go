@@ -46,16 +46,19 @@ func wallClockReads(dir string) (found []string, files int, err error) {
 		if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 			return err
 		}
+
 		f, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)
 		if err != nil {
 			return err
 		}
+
 		files++
 		for _, decl := range f.Decls {
 			where := filepath.Base(path)
 			if fn, ok := decl.(*ast.FuncDecl); ok {
 				where = fn.Name.Name
 			}
+
 			ast.Inspect(decl, func(n ast.Node) bool {
 				if sel, ok := n.(*ast.SelectorExpr); ok && slices.Contains(wallClockMethods, sel.Sel.Name) {
 					if of, ok := sel.X.(*ast.Ident); !ok || of.Name != "math" {
@@ -65,7 +68,9 @@ func wallClockReads(dir string) (found []string, files int, err error) {
 				return true
 			})
 		}
+
 		return nil
 	})
+
 	return found, files, err
 }

@@ -44,6 +44,7 @@ func Forever(ctx context.Context, maxWait time.Duration, loop func(context.Conte
 		if time.Since(began) > maxWait {
 			backoff.Reset()
 		}
+
 		failed(cmp.Or(err, errReturned))
 		if !Sleep(ctx, backoff.Next()) {
 			return

@@ -35,6 +35,7 @@ func expectFiles(t *testing.T, want ...string) {
 		}
 		return err
 	}))
+
 	if !slices.Equal(got, want) {
 		t.Errorf("%q are left; want %q", got, want)
 	}
@@ -59,11 +60,13 @@ func TestRemoveLeavesMounts(t *testing.T) {
 			unix.Mount("data/rows", "pod/file", "", unix.MS_BIND, ""),
 			unix.Mount("tmpfs", "pod/memory", "tmpfs", 0, ""))
 		write(t, "pod/memory/kept")
+
 		for _, path := range []string{"pod", "pod/a/bound", "pod/memory", "pod/file"} {
 			if err := rmtree.Remove(path); !errors.Is(err, rmtree.ErrMounted) {
 				t.Errorf("%s: %v", path, err)
 			}
 		}
+
 		expectFiles(t, "data/rows", "pod/a/bound/rows", "pod/file", "pod/memory/kept")
 		check(t, unix.Unmount("pod/a/bound", 0), unix.Unmount("pod/file", 0), unix.Unmount("pod/memory", 0),
 			rmtree.Remove("pod"))

@@ -29,12 +29,14 @@ func removeAt(parent int, name, path string) error {
 			err = asDir
 		}
 	}
+
 	if errors.Is(err, unix.ENOTEMPTY) || errors.Is(err, unix.EEXIST) {
 		if err := removeContent(parent, name, path); err != nil {
 			return err
 		}
 		err = unlink(parent, name, unix.AT_REMOVEDIR)
 	}
+
 	return describe(path, err)
 }
 
@@ -43,15 +45,19 @@ func removeContent(parent int, name, path string) error {
 	for errors.Is(err, unix.EINTR) {
 		fd, err = openDirectory(parent, name)
 	}
+
 	if err != nil {
 		return describe(path, err)
 	}
+
 	dir := os.NewFile(uintptr(fd), path)
 	defer dir.Close()
+
 	names, err := dir.Readdirnames(0) // all at once, since removing may reorder the rest
 	for _, name := range names {
 		err = cmp.Or(err, removeAt(fd, name, filepath.Join(path, name)))
 	}
+
 	return err
 }
 

@@ -48,12 +48,14 @@ func (c *Conn) AddVeth(v Veth) error {
 		}
 		return b
 	}
+
 	peer := end(v.PeerName)
 	if v.PeerThread != 0 {
 		peer = appendUint32(peer, unix.IFLA_NET_NS_PID, uint32(v.PeerThread))
 	} else if v.PeerNamespace != nil {
 		peer = appendUint32(peer, unix.IFLA_NET_NS_FD, uint32(*v.PeerNamespace))
 	}
+
 	const vethInfoPeer = 1 // VETH_INFO_PEER
 	return c.addLink(end(v.Name), "veth", appendAttribute(nil, vethInfoPeer, peer))
 }
@@ -125,11 +127,13 @@ func (c *Conn) AddAddr(a Addr) error {
 		last := binary.BigEndian.Uint32(ip.AsSlice()) | math.MaxUint32>>bits
 		request = appendAttribute(request, unix.IFA_BROADCAST, binary.BigEndian.AppendUint32(nil, last))
 	}
+
 	if a.Flags&unix.IFA_F_DEPRECATED != 0 { // the kernel derives this flag from a preferred lifetime of 0
 		lifetimes := make([]byte, unix.SizeofIfaCacheinfo)
 		binary.NativeEndian.PutUint32(lifetimes[4:], math.MaxUint32) // the valid one
 		request = appendAttribute(request, unix.IFA_CACHEINFO, lifetimes)
 	}
+
 	return c.change(unix.RTM_NEWADDR, netlink.Create|netlink.Excl, request)
 }
 
@@ -159,17 +163,21 @@ func appendTunnel(b []byte, t Tunnel) []byte {
 	if !t.Dst.IsValid() {
 		return b
 	}
+
 	const withChecksum = 1 // TUNNEL_CSUM
 	encap := appendAttribute(appendAttribute(nil, tunnelID, binary.BigEndian.AppendUint64(nil, t.ID)), tunnelDst,
 		t.Dst.AsSlice())
+
 	encap = appendAttribute(encap, tunnelFlags, []byte{0, withChecksum})
 	if t.Src.IsValid() {
 		encap = appendAttribute(encap, tunnelSrc, t.Src.AsSlice())
 	}
+
 	kind := uint16(encapIPv6)
 	if t.Dst.Is4() {
 		kind = encapIPv4
 	}
+
 	return appendAttribute(appendAttribute(b, rtaEncapType, binary.NativeEndian.AppendUint16(nil, kind)),
 		rtaEncap|unix.NLA_F_NESTED, encap)
 }
@@ -201,9 +209,11 @@ func routeRequest(r Route, scope byte) []byte {
 	if r.OnLink {
 		flags = unix.RTNH_F_ONLINK
 	}
+
 	b := []byte{
 		byte(familyOf(r.Dst.Addr())), byte(r.Dst.Bits()), 0, 0, unix.RT_TABLE_MAIN, r.Protocol, scope, byte(r.Type),
 	}
+
 	b = appendAttribute(binary.NativeEndian.AppendUint32(b, flags), unix.RTA_DST, r.Dst.Addr().AsSlice())
 	if r.Gateway.IsValid() {
 		b = appendAttribute(b, unix.RTA_GATEWAY, r.Gateway.AsSlice())
@@ -214,6 +224,7 @@ func routeRequest(r Route, scope byte) []byte {
 	if r.Metric != 0 {
 		b = appendUint32(b, unix.RTA_PRIORITY, r.Metric)
 	}
+
 	return b
 }
 
@@ -224,15 +235,18 @@ func (c *Conn) NamespaceID(fd int) (int, error) {
 	if err != nil {
 		return -1, err
 	}
+
 	attrs, err := attributesAfter(header, reply)
 	if err != nil {
 		return -1, err
 	}
+
 	id := -1
 	for attrs.Next() {
 		if attrs.Type() == unix.NETNSA_NSID {
 			id = int(attrs.Int32())
 		}
 	}
+
 	return id, attrs.Err()
 }

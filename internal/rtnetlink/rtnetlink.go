@@ -130,6 +130,7 @@ func parseTunnel(encap []byte) (t Tunnel) {
 			t.Src = addr
 		}
 	}
+
 	return t
 }
 
@@ -148,15 +149,18 @@ func Dial(netns string, groups ...uint32) (*Conn, error) {
 		defer f.Close()
 		cfg.NetNS = int(f.Fd())
 	}
+
 	nl, err := netlink.Dial(netlinkRoute, &cfg)
 	if err != nil {
 		return nil, fmt.Errorf("opening a route socket: %w", err)
 	}
+
 	for _, group := range groups {
 		if err := nl.JoinGroup(group); err != nil {
 			return nil, errors.Join(fmt.Errorf("joining route netlink group %d: %w", group, err), nl.Close())
 		}
 	}
+
 	return &Conn{nl}, nil
 }
 
@@ -217,6 +221,7 @@ func (c *Conn) get(kind netlink.HeaderType, request []byte) ([]byte, error) {
 	if len(replies) != 1 {
 		return nil, fmt.Errorf("%d replies to one route netlink request", len(replies))
 	}
+
 	return replies[0].Data, nil
 }
 
@@ -230,6 +235,7 @@ func dump[T any](
 	if err != nil {
 		return nil, false, err
 	}
+
 	all, complete = make([]T, 0, len(replies)), true
 	for _, m := range replies {
 		complete = complete && m.Header.Flags&netlink.DumpInterrupted == 0
@@ -242,6 +248,7 @@ func dump[T any](
 		}
 		all = append(all, object)
 	}
+
 	return all, complete, nil
 }
 
@@ -273,11 +280,13 @@ func parseLink(msg []byte) (Link, error) {
 	if err != nil {
 		return Link{}, err
 	}
+
 	l := Link{
 		Type:  binary.NativeEndian.Uint16(msg[2:]),
 		Index: binary.NativeEndian.Uint32(msg[4:]),
 		Flags: binary.NativeEndian.Uint32(msg[8:]),
 	}
+
 	l.PeerNamespace = -1
 	for attrs.Next() {
 		switch attrs.Type() {
@@ -301,6 +310,7 @@ func parseLink(msg []byte) (Link, error) {
 			l.Info = attrs.Bytes()
 		}
 	}
+
 	return l, attrs.Err()
 }
 
@@ -310,6 +320,7 @@ func ParseAddr(msg []byte) (Addr, error) {
 	if err != nil {
 		return Addr{}, err
 	}
+
 	a := Addr{Flags: uint32(msg[2]), Scope: msg[3], Link: binary.NativeEndian.Uint32(msg[4:])}
 	for attrs.Next() {
 		switch attrs.Type() {
@@ -322,9 +333,11 @@ func ParseAddr(msg []byte) (Addr, error) {
 			a.Prefix = netip.PrefixFrom(ip, int(msg[1]))
 		}
 	}
+
 	if !a.Local.IsValid() {
 		a.Local = a.Prefix.Addr()
 	}
+
 	return a, attrs.Err()
 }
 
@@ -334,12 +347,15 @@ func ParseRoute(msg []byte) (Route, error) {
 	if err != nil {
 		return Route{}, err
 	}
+
 	r := Route{Type: RouteType(msg[RouteTypeOffset]), Protocol: msg[5], Main: msg[4] == tableMain}
 	r.OnLink = binary.NativeEndian.Uint32(msg[8:])&nextHopOnLink != 0
+
 	dst := netip.IPv4Unspecified() // a default route has no attribute for it
 	if Family(msg[0]) == IPv6 {
 		dst = netip.IPv6Unspecified()
 	}
+
 	var encap []byte
 	isTunnel := false
 	for attrs.Next() {
@@ -358,9 +374,11 @@ func ParseRoute(msg []byte) (Route, error) {
 			isTunnel = attrs.Uint16() == encapIPv4 || attrs.Uint16() == encapIPv6
 		}
 	}
+
 	if isTunnel {
 		r.Tunnel = parseTunnel(encap)
 	}
+
 	r.Dst = netip.PrefixFrom(dst, int(msg[1]))
 	return r, attrs.Err()
 }

@@ -30,6 +30,7 @@ func openVeth(t *testing.T) (*nstest.Host, *rtnetlink.Conn, rtnetlink.Link) {
 	c, err := rtnetlink.Dial(host.Path())
 	check(t, err)
 	t.Cleanup(func() { c.Close() })
+
 	check(t, c.AddVeth(rtnetlink.Veth{Name: "a", PeerName: "b", MTU: 1400, HardwareAddr: []byte{2, 0, 0, 0, 0, 7}}))
 	var l rtnetlink.Link
 	for _, name := range []string{"b", "a"} {
@@ -37,6 +38,7 @@ func openVeth(t *testing.T) (*nstest.Host, *rtnetlink.Conn, rtnetlink.Link) {
 		check(t, err, c.OmitLinkLocalAddr(l.Index), c.SetAlias(l.Index, "end "+name),
 			c.SetLinkFlag(l.Index, unix.IFF_UP, true))
 	}
+
 	return host, c, l
 }
 
@@ -58,6 +60,7 @@ func TestLinks(t *testing.T) {
 	check(t, err, c.SetMaster(a.Index, bridge.Index))
 	links, _, err := c.Links()
 	check(t, err)
+
 	var ours, oracle []string
 	for _, l := range links {
 		if l.Alias != "" {
@@ -65,6 +68,7 @@ func TestLinks(t *testing.T) {
 				l.Name, l.Alias, l.MTU, l.HardwareAddr, l.Flags&unix.IFF_UP != 0, l.Master == bridge.Index))
 		}
 	}
+
 	check(t, host.WithNetlink(func(h *netlink.Handle) error {
 		links, err := h.LinkList()
 		for _, link := range links {
@@ -75,6 +79,7 @@ func TestLinks(t *testing.T) {
 		}
 		return err
 	}))
+
 	expect(t, ours, oracle, `a "end a" 1400 020000000007 true true`, `b "end b" 1400 020000000007 true false`)
 	check(t, c.DeleteLink("a"))
 	if _, err := c.Link("b"); !errors.Is(err, unix.ENODEV) {
@@ -98,9 +103,11 @@ func TestAddrs(t *testing.T) {
 			Local:  netip.MustParseAddr("10.3.0.1"),
 		}),
 		c.AddAddr(rtnetlink.Addr{Link: a.Index, Prefix: netip.MustParsePrefix("fd01::1/128"), Flags: flags}))
+
 	if err := c.AddAddr(first); !errors.Is(err, unix.EEXIST) {
 		t.Errorf("adding an address again: %v, want EEXIST", err)
 	}
+
 	read := func() (ours, oracle []string, listed []rtnetlink.Addr) {
 		all, _, err := c.Addrs(rtnetlink.AnyFamily)
 		for _, x := range all {
@@ -109,6 +116,7 @@ func TestAddrs(t *testing.T) {
 				listed = append(listed, x)
 			}
 		}
+
 		check(t, err, host.WithNetlink(func(h *netlink.Handle) error {
 			all, err := h.AddrList(nil, netlink.FAMILY_ALL)
 			for _, x := range all {
@@ -118,10 +126,13 @@ func TestAddrs(t *testing.T) {
 			}
 			return err
 		}))
+
 		return ours, oracle, listed
 	}
+
 	ours, oracle, listed := read()
 	expect(t, ours, oracle, "10.1.0.1/24 0 0x0", "10.2.0.1/32 254 0x0", "10.3.0.1/32 0 0x0", "fd01::1/128 0 0x222")
+
 	r, err := c.LookUpRoute(netip.MustParseAddr("10.1.0.255"))
 	if err != nil || r.Type != rtnetlink.Broadcast || r.Link != a.Index {
 		t.Errorf("the route to the broadcast address: %+v, %v", r, err)
@@ -129,9 +140,11 @@ func TestAddrs(t *testing.T) {
 	if !c.HasIPv6Addr(netip.MustParseAddr("fd01::1")) || c.HasIPv6Addr(netip.MustParseAddr("fd01::2")) {
 		t.Error("HasIPv6Addr does not tell the address from its neighbour")
 	}
+
 	for _, x := range listed {
 		check(t, c.DeleteAddr(x))
 	}
+
 	ours, oracle, _ = read()
 	expect(t, ours, oracle)
 }
@@ -149,16 +162,19 @@ func TestRoutes(t *testing.T) {
 		r.Protocol, r.Metric = protocol, 2000
 		check(t, c.ReplaceRoute(r))
 	}
+
 	// Of another protocol.
 	check(t, c.ReplaceRoute(rtnetlink.Route{Dst: netip.MustParsePrefix("10.9.0.0/16"), Link: a.Index}))
 	read := func() (ours, oracle []string, listed []rtnetlink.Route) {
 		v4, _, err4 := c.Routes(rtnetlink.IPv4, 0, protocol)
 		v6, _, err6 := c.Routes(rtnetlink.IPv6, 0, protocol)
+
 		listed = append(v4, v6...)
 		for _, r := range listed {
 			ours = append(ours, fmt.Sprintf("%v %d %x %d %v",
 				r.Dst, r.Type, r.Gateway.AsSlice(), r.Metric, r.Main && r.Link == a.Index))
 		}
+
 		check(t, err4, err6, host.WithNetlink(func(h *netlink.Handle) error {
 			all, err := h.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Protocol: protocol},
 				netlink.RT_FILTER_PROTOCOL)
@@ -168,14 +184,18 @@ func TestRoutes(t *testing.T) {
 			}
 			return err
 		}))
+
 		return ours, oracle, listed
 	}
+
 	ours, oracle, listed := read()
 	expect(t, ours, oracle, "10.1.0.0/16 1  2000 true", "0.0.0.0/0 1 a9fe0001 2000 true",
 		"::/0 1 fe800000000000000000000000000001 2000 true", "fd02::/64 7  2000 false")
+
 	for _, r := range listed {
 		check(t, c.DeleteRoute(r))
 	}
+
 	ours, oracle, _ = read()
 	expect(t, ours, oracle)
 }

@@ -30,6 +30,7 @@ func parseNeighbour(msg []byte) (Neighbour, error) {
 	if err != nil {
 		return Neighbour{}, err
 	}
+
 	n := Neighbour{
 		Link:      binary.NativeEndian.Uint32(msg[4:]),
 		Permanent: binary.NativeEndian.Uint16(msg[8:])&unix.NUD_PERMANENT != 0,
@@ -42,5 +43,6 @@ func parseNeighbour(msg []byte) (Neighbour, error) {
 			n.HardwareAddr = attrs.Bytes()
 		}
 	}
+
 	return n, attrs.Err()
 }

@@ -53,6 +53,7 @@ func TestPinnedSeedsComeFirst(t *testing.T) {
 	if err := os.CopyFS(".", fstest.MapFS{pinsFile: {Data: []byte(pins)}}); err != nil {
 		t.Fatal(err)
 	}
+
 	for env, want := range map[string][]uint64{"": {77, defaultSeed}, "42": {42, 43}} {
 		t.Run("seed="+env, func(t *testing.T) {
 			t.Setenv(SeedEnv, env)
@@ -61,6 +62,7 @@ func TestPinnedSeedsComeFirst(t *testing.T) {
 			}
 		})
 	}
+
 	if seeds, err := parsePins("TestX\n", "TestY"); err == nil {
 		t.Errorf("a line without a seed gives %v", seeds)
 	}
@@ -72,6 +74,7 @@ func TestRaceSample(t *testing.T) {
 	if raceDetector && Factor() < 1 {
 		want = []int{2, 6}
 	}
+
 	var got []int
 	isSampled := RaceSample(t, 4)
 	for i := range 8 {
@@ -79,6 +82,7 @@ func TestRaceSample(t *testing.T) {
 			got = append(got, i)
 		}
 	}
+
 	if !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}

@@ -35,6 +35,7 @@ func Seeds(t testing.TB, n int) iter.Seq[uint64] {
 			t.Fatalf("%s: %v", pinsFile, err)
 		}
 	}
+
 	first, count := firstSeed(t), uint64(N(n))
 	var suspect uint64 // the last seed that was drawn before a failure
 	t.Cleanup(func() {
@@ -43,6 +44,7 @@ func Seeds(t testing.TB, n int) iter.Seq[uint64] {
 				count, SeedEnv, first, Env, Factor(), suspect)
 		}
 	})
+
 	return func(yield func(uint64) bool) {
 		draw := func(seed uint64) bool {
 			if !t.Failed() {
@@ -50,11 +52,13 @@ func Seeds(t testing.TB, n int) iter.Seq[uint64] {
 			}
 			return yield(seed)
 		}
+
 		for _, seed := range pinned {
 			if !draw(seed) {
 				return
 			}
 		}
+
 		for i := range count {
 			if !draw(first + i) {
 				return
@@ -69,10 +73,12 @@ func firstSeed(t testing.TB) uint64 {
 	if s == "" {
 		return defaultSeed
 	}
+
 	first, err := strconv.ParseUint(s, 10, 64)
 	if err != nil {
 		t.Fatalf("%s: %v", SeedEnv, err)
 	}
+
 	return first
 }
 
@@ -83,6 +89,7 @@ func parsePins(text, test string) (seeds []uint64, err error) {
 		if strings.TrimSpace(line) == "" {
 			continue
 		}
+
 		name, number, _ := strings.Cut(line, " ")
 		seed, err := strconv.ParseUint(strings.TrimSpace(number), 10, 64)
 		if err != nil {
@@ -92,5 +99,6 @@ func parsePins(text, test string) (seeds []uint64, err error) {
 			seeds = append(seeds, seed)
 		}
 	}
+
 	return seeds, nil
 }

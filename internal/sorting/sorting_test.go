@@ -16,10 +16,12 @@ func TestSameOrderAsSlices(t *testing.T) {
 		for i := range n {
 			input = append(input, pair{r.IntN(10), i})
 		}
+
 		if got, want := Collect(slices.Values(input), byKey), slices.SortedFunc(slices.Values(input),
 			byKey); !slices.Equal(got, want) {
 			t.Fatalf("Collect gives %v, want %v", got, want)
 		}
+
 		want := slices.SortedStableFunc(slices.Values(input), byKey)
 		Stable(input, byKey)
 		if !slices.Equal(input, want) {

@@ -84,6 +84,7 @@ func (s *packetConnSocket) Read() ([]Message, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	m := &s.messages[0]
 	m.Data, m.Reply, m.addr, m.From = s.buf[:n], nil, from, netip.AddrPort{}
 	if u, ok := from.(*net.UDPAddr); ok {
@@ -91,6 +92,7 @@ func (s *packetConnSocket) Read() ([]Message, error) {
 	} else if ap, err := netip.ParseAddrPort(from.String()); err == nil {
 		m.From = ap
 	}
+
 	m.From = netip.AddrPortFrom(m.From.Addr().Unmap().WithZone(""), m.From.Port())
 	return s.messages[:], nil
 }

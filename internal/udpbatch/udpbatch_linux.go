@@ -92,13 +92,17 @@ func listenMmsg(
 				}
 				continue
 			}
+
 			pc.Close()
 		}
+
 		for _, s := range all {
 			s.Close()
 		}
+
 		return nil, err
 	}
+
 	return all, nil
 }
 
@@ -124,6 +128,7 @@ func newMmsgSocket(pc *net.UDPConn, dataLen, room int) (*mmsgSocket, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &mmsgSocket{
 		UDPConn:  pc,
 		raw:      raw,
@@ -132,11 +137,13 @@ func newMmsgSocket(pc *net.UDPConn, dataLen, room int) (*mmsgSocket, error) {
 		out:      make([]mmsghdr, batchLen),
 		names:    make([][nameLen]byte, batchLen),
 	}
+
 	s.read, s.write = s.recvmmsg, s.sendmmsg
 	pc.SetReadBuffer(recvBufferLen) //nolint:errcheck // best effort
 	if setSockoptInt(raw, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, sendBufferLen) != nil {
 		pc.SetWriteBuffer(sendBufferLen) //nolint:errcheck // best effort
 	}
+
 	if pc.LocalAddr().(*net.UDPAddr).IP.IsUnspecified() {
 		s.controls = make([][controlLen]byte, batchLen)
 		if setSockoptInt(raw, unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1) != nil { // an IPv4 socket
@@ -145,6 +152,7 @@ func newMmsgSocket(pc *net.UDPConn, dataLen, room int) (*mmsgSocket, error) {
 			}
 		}
 	}
+
 	requests, rooms := make([]byte, batchLen*dataLen), make([]byte, batchLen*room)
 	iovecs := make([]unix.Iovec, 2*batchLen)
 	for i := range s.in {
@@ -157,6 +165,7 @@ func newMmsgSocket(pc *net.UDPConn, dataLen, room int) (*mmsgSocket, error) {
 		s.out[i].SetIovlen(1)
 		s.in[i].Name = &s.names[i][0]
 	}
+
 	s.yielder = netpoll.NewYielder()
 	return s, nil
 }
@@ -174,17 +183,21 @@ func (s *mmsgSocket) Read() ([]Message, error) {
 			s.in[i].SetControllen(controlLen)
 		}
 	}
+
 	if s.sinceYield >= batchLen {
 		s.sinceYield = 0
 		s.yielder.Yield()
 	}
+
 	s.got, s.readErr = 0, nil
 	if err := s.raw.Read(s.read); err != nil {
 		return nil, err
 	}
+
 	if s.readErr != nil {
 		return nil, s.readErr
 	}
+
 	for i := range s.got {
 		m, h := &s.messages[i], &s.in[i]
 		m.Data, m.Reply = m.Data[:min(int(h.n), cap(m.Data))], nil
@@ -194,6 +207,7 @@ func (s *mmsgSocket) Read() ([]Message, error) {
 			clearInterfaceIndex(m.control)
 		}
 	}
+
 	return s.messages[:s.got], nil
 }
 
@@ -213,6 +227,7 @@ func (s *mmsgSocket) recvmmsg(fd uintptr) bool {
 	default:
 		s.readErr = os.NewSyscallError("recvmmsg", errno)
 	}
+
 	return true
 }
 
@@ -223,16 +238,20 @@ func (s *mmsgSocket) Write() {
 		if len(m.Reply) == 0 {
 			continue
 		}
+
 		h := &s.out[n]
 		h.Iov.Base = &m.Reply[0]
 		h.Iov.SetLen(len(m.Reply))
+
 		h.Name, h.Namelen = s.in[i].Name, s.in[i].Namelen
 		if len(m.control) > 0 {
 			h.Control = &m.control[0]
 			h.SetControllen(len(m.control))
 		}
+
 		n++
 	}
+
 	for s.got, s.sent = n, 0; s.sent < s.got; {
 		if s.raw.Write(s.write) != nil {
 			return // closed
@@ -252,6 +271,7 @@ func (s *mmsgSocket) sendmmsg(fd uintptr) bool {
 	default:
 		s.sent++ // the first one cannot be sent: it is lost
 	}
+
 	return true
 }
 
@@ -282,10 +302,12 @@ func (s *mmsgSocket) Send(to ReturnPath, reply []byte) error {
 	iovec.SetLen(len(reply))
 	h := unix.Msghdr{Name: &to.name[0], Namelen: uint32(to.nName), Iov: &iovec}
 	h.SetIovlen(1)
+
 	if to.nControl > 0 {
 		h.Control = &to.control[0]
 		h.SetControllen(to.nControl)
 	}
+
 	var errno syscall.Errno
 	if err := s.raw.Write(func(fd uintptr) bool {
 		_, _, errno = unix.Syscall(unix.SYS_SENDMSG, fd, uintptr(unsafe.Pointer(&h)), 0)
@@ -293,8 +315,10 @@ func (s *mmsgSocket) Send(to ReturnPath, reply []byte) error {
 	}); err != nil {
 		return err
 	}
+
 	if errno != 0 {
 		return os.NewSyscallError("sendmsg", errno)
 	}
+
 	return nil
 }

@@ -20,6 +20,7 @@ func echo(t *testing.T, s Socket, wg *sync.WaitGroup) {
 			if err != nil {
 				return
 			}
+
 			for i := range messages {
 				m := &messages[i]
 				reply := append(m.Room[:0], fmt.Sprintf("%s %v", m.Data, m.From)...)
@@ -27,6 +28,7 @@ func echo(t *testing.T, s Socket, wg *sync.WaitGroup) {
 					m.Reply = reply
 					continue
 				}
+
 				to, reply := m.ReturnPath(), bytes.Clone(reply)
 				wg.Go(func() {
 					if err := s.Send(to, reply); err != nil {
@@ -34,6 +36,7 @@ func echo(t *testing.T, s Socket, wg *sync.WaitGroup) {
 					}
 				})
 			}
+
 			s.Write()
 		}
 	})
@@ -46,15 +49,18 @@ func ask(t *testing.T, to, text string) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(10 * time.Second))
 	if _, err := c.Write([]byte(text)); err != nil {
 		t.Fatal(err)
 	}
+
 	buf := make([]byte, 5000)
 	n, err := c.Read(buf)
 	if err != nil {
 		t.Fatalf("to %s: %v", to, err)
 	}
+
 	if want := fmt.Sprintf("%s %v", text[:min(len(text), requestLen)], c.LocalAddr()); string(buf[:n]) != want {
 		t.Errorf("to %s: %q, want %q", to, buf[:n], want)
 	}
@@ -67,10 +73,12 @@ func TestListen(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var wg sync.WaitGroup
 		for _, s := range sockets {
 			echo(t, s, &wg)
 		}
+
 		_, port, _ := net.SplitHostPort(sockets[0].(interface{ LocalAddr() net.Addr }).LocalAddr().String())
 		to := map[string][]string{"127.0.0.1:0": {"127.0.0.1"}, "[::1]:0": {"::1"}}[address]
 		if to == nil {
@@ -79,6 +87,7 @@ func TestListen(t *testing.T) {
 				to = append(to, "127.0.0.2", "127.7.7.7")
 			}
 		}
+
 		for _, host := range to {
 			for range 5 {
 				ask(t, net.JoinHostPort(host, port), "now")
@@ -86,14 +95,17 @@ func TestListen(t *testing.T) {
 			}
 			ask(t, net.JoinHostPort(host, port), string(make([]byte, 2500)))
 		}
+
 		for _, s := range sockets {
 			s.Close()
 		}
+
 		wg.Wait()
 		if _, err := sockets[0].Read(); err == nil {
 			t.Error("a closed socket reads")
 		}
 	}
+
 	if _, err := Listen(t.Context(), "192.0.2.1:0", 2, 100); err == nil {
 		t.Error("listens on somebody else's address")
 	}
@@ -105,10 +117,12 @@ func TestFromPacketConn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var wg sync.WaitGroup
 	for range 2 {
 		echo(t, FromPacketConn(pc, 3000), &wg)
 	}
+
 	ask(t, pc.LocalAddr().String(), "now")
 	ask(t, pc.LocalAddr().String(), "later")
 	pc.Close()
@@ -121,19 +135,23 @@ func TestNoAllocations(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := sockets[0]
 	defer s.Close()
+
 	_, port, _ := net.SplitHostPort(s.(interface{ LocalAddr() net.Addr }).LocalAddr().String())
 	c, err := net.Dial("udp", "127.0.0.1:"+port)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	buf := make([]byte, 100)
 	n := testing.AllocsPerRun(100, func() {
 		for range 5 {
 			c.Write(buf[:1])
 		}
+
 		for got := 0; got < 5; {
 			messages, err := s.Read()
 			if err != nil {
@@ -145,12 +163,14 @@ func TestNoAllocations(t *testing.T) {
 			s.Write()
 			got += len(messages)
 		}
+
 		for range 5 {
 			if _, err := c.Read(buf); err != nil {
 				t.Fatal(err)
 			}
 		}
 	})
+
 	if runtime.GOOS == "linux" && n > 0 {
 		t.Errorf("%v allocations", n)
 	}

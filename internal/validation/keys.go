@@ -12,6 +12,7 @@ func NameFromKey(kind, key string, namespace, name *string) error {
 		}
 		*field = want
 	}
+
 	switch first, rest, ok := strings.Cut(key, "/"); {
 	case namespace == nil:
 		fill("name", name, key)
@@ -21,5 +22,6 @@ func NameFromKey(kind, key string, namespace, name *string) error {
 		fill("namespace", namespace, first)
 		fill("name", name, rest)
 	}
+
 	return errs.Err()
 }

@@ -27,12 +27,14 @@ func (r *Rejections) Record(object string, err error) error {
 		delete(r.reasons, object)
 		return nil
 	}
+
 	r.total++
 	if reason := err.Error(); r.reasons[object] != reason {
 		r.reasons[object] = reason
 		r.log.Warn(r.message, "object", object,
 			"error", err) //nolint:sloglint // each caller of NewRejections passes a constant
 	}
+
 	return err
 }
 

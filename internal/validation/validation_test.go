@@ -15,13 +15,16 @@ func TestFieldErrors(t *testing.T) {
 	if err := e.Err(); err != nil {
 		t.Fatalf("nothing is wrong, and yet: %v", err)
 	}
+
 	e.Check("spec.type", "unknown")
 	e.Addf("spec.ports[0].port", "%d is not between 1 and 65535", 0)
 	err := e.Err()
+
 	var first *clusterparts.FieldError
 	if !errors.As(err, &first) || first.Path != "spec.type" {
 		t.Errorf("the first fault is %+v", first)
 	}
+
 	want := "Service default/web: spec.type: unknown\nService default/web: spec.ports[0].port: 0 is not between 1 and 65535"
 	if err.Error() != want {
 		t.Errorf("got %q\nwant %q", err, want)
@@ -31,6 +34,7 @@ func TestFieldErrors(t *testing.T) {
 func TestRejectionsLogEachReasonOnce(t *testing.T) {
 	var logged strings.Builder
 	r := NewRejections(slog.New(slog.NewTextHandler(&logged, nil)), "value rejected")
+
 	lines := func() int { return strings.Count(logged.String(), "value rejected") }
 	bad, worse := errors.New("bad"), errors.New("worse")
 	for i, step := range []struct {
@@ -50,6 +54,7 @@ func TestRejectionsLogEachReasonOnce(t *testing.T) {
 				i, lines(), r.Total(), step.lines, step.total)
 		}
 	}
+
 	r.Forget("a")
 	r.Retain(func(object string) bool { return object != "b" })
 	if r.Len() != 0 {

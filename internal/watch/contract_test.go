@@ -22,6 +22,7 @@ func TestProducer(t *testing.T) {
 			Close:  func() { s.Close(nil) },
 		}
 	}
+
 	t.Run("real", func(t *testing.T) { watchtest.Producer(t, open) })
 	t.Run("virtual", func(t *testing.T) { watchtest.ProducerVirtual(t, open) })
 }

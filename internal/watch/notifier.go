@@ -51,6 +51,7 @@ func (t *Notifier[T]) deliverQueued() {
 			continue
 		case <-t.closing:
 		}
+
 		select {
 		case x := <-t.queue:
 			t.call(x)

@@ -59,13 +59,16 @@ func (r *Revision) Wait(ctx context.Context, rev uint64) error {
 			r.mu.Unlock()
 			return nil
 		}
+
 		if r.err != nil {
 			defer r.mu.Unlock()
 			return r.err
 		}
+
 		if r.changed == nil {
 			r.changed = make(chan struct{})
 		}
+
 		changed := r.changed
 		r.mu.Unlock()
 		select {

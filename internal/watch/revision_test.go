@@ -15,6 +15,7 @@ func TestWait(t *testing.T) {
 		var mu sync.Mutex
 		ctx, cancel := context.WithCancelCause(t.Context())
 		closed, stopped := errors.New("closed"), errors.New("stopped")
+
 		wait := func(ctx context.Context, rev uint64) {
 			go func() {
 				err := r.Wait(ctx, rev)
@@ -23,6 +24,7 @@ func TestWait(t *testing.T) {
 				got[rev] = err
 			}()
 		}
+
 		expect := func(n int, rev uint64, err error) {
 			t.Helper()
 			synctest.Wait()
@@ -32,6 +34,7 @@ func TestWait(t *testing.T) {
 				t.Fatalf("want %d answers, for %d %v: %v", n, rev, err, got)
 			}
 		}
+
 		wait(t.Context(), 0)
 		wait(t.Context(), 5)
 		wait(ctx, 6)
@@ -40,6 +43,7 @@ func TestWait(t *testing.T) {
 		if len(got) != 0 {
 			t.Fatalf("reached before Set: %v", got)
 		}
+
 		r.Set(0)
 		expect(1, 0, nil)
 		r.Set(5)
@@ -48,6 +52,7 @@ func TestWait(t *testing.T) {
 		if rev, synced := r.Get(); rev != 5 || !synced {
 			t.Fatalf("reached %d, %v", rev, synced)
 		}
+
 		cancel(stopped)
 		expect(3, 6, stopped)
 		r.Close(closed)

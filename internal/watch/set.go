@@ -59,6 +59,7 @@ func (n *node[T]) insertBefore(at *node[T]) {
 func (s *Set[T]) Put(key string, v T, rev uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	n := s.keys[key]
 	if n == nil {
 		if s.keys == nil {
@@ -69,10 +70,12 @@ func (s *Set[T]) Put(key string, v T, rev uint64) {
 	} else {
 		n.unlink()
 	}
+
 	if n.deleted { // createdSeq stays: a watcher may still know the key from before its deletion
 		s.tombstones--
 		n.deleted = false
 	}
+
 	n.value = v
 	s.appendChange(n, rev)
 }
@@ -81,15 +84,18 @@ func (s *Set[T]) Put(key string, v T, rev uint64) {
 func (s *Set[T]) Delete(key string, rev uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	n := s.keys[key]
 	if n == nil || n.deleted {
 		return
 	}
+
 	n.unlink()
 	if s.watchers == 0 {
 		delete(s.keys, key)
 		return
 	}
+
 	var zero T
 	n.value, n.deleted, n.unseen = zero, true, s.watchers
 	s.tombstones++
@@ -159,12 +165,14 @@ func (s *Set[T]) Len() int {
 func (s *Set[T]) Close(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.err != nil {
 		return
 	}
 	if err == nil {
 		err = clusterparts.ErrClosed
 	}
+
 	s.err = err
 	s.closed.Store(true)
 	s.wakeWatchers()
@@ -175,20 +183,24 @@ func (s *Set[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], err
 	return func(yield func(clusterparts.Event[T], error) bool) {
 		w := s.addWatcher()
 		defer w.removeCursor()
+
 		for {
 			wake, err := w.fillBatch()
 			if err == nil {
 				err = ctx.Err()
 			}
+
 			if err != nil {
 				yield(clusterparts.Event[T]{}, err)
 				return
 			}
+
 			for i := range w.batch {
 				if err := ctx.Err(); err != nil {
 					yield(clusterparts.Event[T]{}, err)
 					return
 				}
+
 				if s.closed.Load() {
 					break // fillBatch returns the error
 				}
@@ -196,6 +208,7 @@ func (s *Set[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], err
 					return
 				}
 			}
+
 			if wake != nil {
 				select {
 				case <-wake:
@@ -268,6 +281,7 @@ func (w *watcher[T]) fillBatch() (wake <-chan struct{}, err error) {
 	s := w.set
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	clear(w.batch) // releases the delivered values
 	w.batch = w.batch[:0]
 	if cap(w.batch) > 2*batchSize {
@@ -276,11 +290,14 @@ func (w *watcher[T]) fillBatch() (wake <-chan struct{}, err error) {
 	if w.caughtUp {
 		w.goal = s.seq
 	}
+
 	if s.err != nil {
 		return nil, s.err
 	}
+
 	n := w.cursor.next
 	w.cursor.unlink()
+
 	full, last := false, w.seen
 	for n != &s.ring {
 		full = n.seq != 0 && n.seq <= w.goal && len(w.batch) >= batchSize
@@ -292,12 +309,14 @@ func (w *watcher[T]) fillBatch() (wake <-chan struct{}, err error) {
 		last = max(last, n.seq)
 		n = next
 	}
+
 	w.seen = last
 	w.cursor.insertBefore(n)
 	w.caughtUp = !full
 	if full {
 		return nil, nil
 	}
+
 	if s.synced && (!w.syncedSent || s.rev > w.rev) {
 		op := clusterparts.Progress
 		if !w.syncedSent {
@@ -306,12 +325,14 @@ func (w *watcher[T]) fillBatch() (wake <-chan struct{}, err error) {
 		w.syncedSent, w.rev = true, s.rev
 		w.batch = append(w.batch, clusterparts.Event[T]{Op: op, Revision: s.rev})
 	}
+
 	if len(w.batch) > 0 {
 		return nil, nil
 	}
 	if s.wake == nil {
 		s.wake = make(chan struct{})
 	}
+
 	return s.wake, nil
 }
 
@@ -319,6 +340,7 @@ func (w *watcher[T]) appendEvent(n *node[T]) {
 	if n.seq == 0 { // another watcher
 		return
 	}
+
 	switch {
 	case !n.deleted:
 		w.batch = append(w.batch, clusterparts.Event[T]{
@@ -330,5 +352,6 @@ func (w *watcher[T]) appendEvent(n *node[T]) {
 	case n.createdSeq <= w.seen: // otherwise it was created and deleted before this watcher saw it
 		w.batch = append(w.batch, clusterparts.Event[T]{Op: clusterparts.Delete, Key: n.key, Revision: n.rev})
 	}
+
 	w.releaseTombstone(n)
 }

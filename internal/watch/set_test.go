@@ -46,6 +46,7 @@ func formatEvent(ev cp.Event[int]) string {
 	case cp.Progress:
 		return fmt.Sprintf("progress@%d", ev.Revision)
 	}
+
 	return fmt.Sprint("op ", ev.Op)
 }
 
@@ -61,6 +62,7 @@ func TestWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var s Set[int]
+
 		var r eventRecorder
 		expect := func(want string) {
 			t.Helper()
@@ -69,6 +71,7 @@ func TestWatch(t *testing.T) {
 				t.Errorf("got %q, want %q", got, want)
 			}
 		}
+
 		s.Put("a", 1, 1)
 		s.Put("b", 1, 2)
 		s.Put("a", 2, 3)
@@ -93,15 +96,18 @@ func TestWatch(t *testing.T) {
 		if rev, ok := s.Synced(); rev != 5 || !ok {
 			t.Errorf("Synced() = %d, %v", rev, ok)
 		}
+
 		if s.Len() != 2 {
 			t.Errorf("Len() = %d", s.Len())
 		}
+
 		if v, ok := s.Get("a"); v != 2 || !ok {
 			t.Errorf("Get(a) = %d, %v", v, ok)
 		}
 		if _, ok := s.Get("b"); ok {
 			t.Error("b is still there")
 		}
+
 		cancel()
 		expect("")
 		if !errors.Is(r.end, context.Canceled) {
@@ -116,11 +122,13 @@ func TestSlowWatcher(t *testing.T) {
 	s.Put("old", 1, 0)
 	s.Put("gone", 1, 0)
 	s.Sync(0)
+
 	var got []string
 	for ev, err := range s.Watch(t.Context()) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got = append(got, formatEvent(ev))
 		switch len(got) {
 		case 3: // Synced; the changes below precede the next read
@@ -135,10 +143,12 @@ func TestSlowWatcher(t *testing.T) {
 			goto done
 		}
 	}
+
 done:
 	if got, want := strings.Join(got, " "), "old=1@0 gone=1@0 synced@0 busy=999@999 -gone@0 last=1@0"; got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
+
 	if s.watchers != 0 || s.tombstones != 0 || len(s.keys) != 3 {
 		t.Errorf("%d watchers, %d deleted keys, %d keys kept after break", s.watchers, s.tombstones, len(s.keys))
 	}
@@ -151,6 +161,7 @@ func TestSnapshotIsWholeUnderChange(t *testing.T) {
 	for i := range n {
 		s.Put(fmt.Sprint(i), 0, 0)
 	}
+
 	s.Sync(1)
 	seen := map[string]bool{}
 	i := 0
@@ -161,6 +172,7 @@ func TestSnapshotIsWholeUnderChange(t *testing.T) {
 		if ev.Op == cp.Synced {
 			break
 		}
+
 		seen[ev.Key] = true
 		s.Put(fmt.Sprint(n-1-i%n), i, 0) // the writer always keeps pace with the reader
 		i++
@@ -168,6 +180,7 @@ func TestSnapshotIsWholeUnderChange(t *testing.T) {
 			t.Fatal("no Synced")
 		}
 	}
+
 	if len(seen) != n {
 		t.Errorf("%d of %d keys before Synced", len(seen), n)
 	}
@@ -177,21 +190,25 @@ func TestClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s Set[int]
 		boom := errors.New("boom")
+
 		rs := make([]eventRecorder, 3)
 		var wg sync.WaitGroup
 		for i := range 2 {
 			wg.Go(func() { rs[i].run(t.Context(), &s) })
 		}
+
 		synctest.Wait()
 		s.Close(boom)
 		s.Close(nil)
 		rs[2].run(t.Context(), &s)
 		wg.Wait()
+
 		for i := range rs {
 			if !errors.Is(rs[i].end, boom) {
 				t.Errorf("watch %d ended with %v", i, rs[i].end)
 			}
 		}
+
 		var other Set[int]
 		other.Close(nil)
 		for _, err := range other.Watch(t.Context()) {
@@ -208,6 +225,7 @@ func TestCloseInTheMiddle(t *testing.T) {
 	for i := range 10 {
 		s.Put(fmt.Sprint(i), i, 0)
 	}
+
 	s.Sync(0)
 	events, end := 0, error(nil)
 	for _, err := range s.Watch(t.Context()) {
@@ -217,6 +235,7 @@ func TestCloseInTheMiddle(t *testing.T) {
 			s.Close(nil)
 		}
 	}
+
 	if events != 1 || !errors.Is(end, cp.ErrClosed) {
 		t.Errorf("%d events, then %v", events, end)
 	}
@@ -228,6 +247,7 @@ func TestAgainstMap(t *testing.T) {
 	for seed := range scale.Seeds(t, 30) {
 		var s Set[int]
 		ctx, cancel := context.WithCancel(t.Context())
+
 		var writers, readers sync.WaitGroup
 		for w := range uint64(3) {
 			writers.Go(func() {
@@ -242,6 +262,7 @@ func TestAgainstMap(t *testing.T) {
 				}
 			})
 		}
+
 		const last = 1 << 40
 		have := make([]map[string]int, 4)
 		for r := range have {
@@ -254,6 +275,7 @@ func TestAgainstMap(t *testing.T) {
 						t.Error(err)
 						return
 					}
+
 					switch ev.Op {
 					case cp.Put:
 						m[ev.Key] = ev.Value
@@ -265,6 +287,7 @@ func TestAgainstMap(t *testing.T) {
 							return
 						}
 					}
+
 					n++
 					if r == 0 && rnd.IntN(500) == 0 {
 						return // stops watching early
@@ -272,13 +295,16 @@ func TestAgainstMap(t *testing.T) {
 				}
 			})
 		}
+
 		for i := range uint64(10) {
 			s.Sync(i)
 		}
+
 		writers.Wait()
 		s.Sync(last)
 		readers.Wait()
 		cancel()
+
 		want := map[string]int{}
 		for ev := range s.Watch(t.Context()) {
 			if ev.Op == cp.Synced {
@@ -286,11 +312,13 @@ func TestAgainstMap(t *testing.T) {
 			}
 			want[ev.Key] = ev.Value
 		}
+
 		for r, m := range have {
 			if m != nil && !maps.Equal(m, want) {
 				t.Fatalf("seed %d: reader %d has %d keys, want %d", seed, r, len(m), len(want))
 			}
 		}
+
 		if s.tombstones != 0 || s.watchers != 0 || s.Len() != len(s.keys) || len(s.keys) != len(want) {
 			t.Fatalf("seed %d: %d deleted keys kept, %d watchers, %d keys of %d",
 				seed, s.tombstones, s.watchers, len(s.keys), len(want))
@@ -308,6 +336,7 @@ func TestListInOrder(t *testing.T) {
 		if i := slices.Index(order, k); i >= 0 {
 			order = slices.Delete(order, i, i+1)
 		}
+
 		if rnd.IntN(4) == 0 {
 			s.Delete(k, 0)
 		} else {
@@ -315,6 +344,7 @@ func TestListInOrder(t *testing.T) {
 			s.Put(k, 0, 0)
 		}
 	}
+
 	s.Sync(0)
 	var got []string
 	for ev := range s.Watch(t.Context()) {
@@ -323,6 +353,7 @@ func TestListInOrder(t *testing.T) {
 		}
 		got = append(got, ev.Key)
 	}
+
 	if !slices.Equal(got, order) {
 		t.Errorf("got  %v\nwant %v", got, order)
 	}
@@ -336,6 +367,7 @@ func BenchmarkPut(b *testing.B) {
 			for i := range keys {
 				keys[i] = fmt.Sprint(i)
 			}
+
 			ctx, cancel := context.WithCancel(b.Context())
 			var wg sync.WaitGroup
 			for range watchers {
@@ -344,10 +376,12 @@ func BenchmarkPut(b *testing.B) {
 					}
 				})
 			}
+
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
 				s.Put(keys[i%len(keys)], i, uint64(i))
 			}
+
 			cancel()
 			wg.Wait()
 		})

@@ -167,14 +167,17 @@ func testAppliesChanges(t *testing.T, c Consuming) {
 			c.setValue(w, s, i, i+1)
 		}
 	}
+
 	f := c.startFollow(t)
 	c.syncSources()
 	c.awaitValues(t, w)
+
 	for s := range c.Sources {
 		c.setValue(w, s, 0, 100)
 		c.deleteValue(w, s, 1)
 		c.setValue(w, s, 5, 7)
 	}
+
 	c.syncSources()
 	c.awaitValues(t, w)
 	f.cancelAndCheck(t)
@@ -187,10 +190,12 @@ func testSyncedWaitsForAllSources(t *testing.T, c Consuming) {
 	if c.Synced == nil {
 		t.Skip("it does not say whether it is synced")
 	}
+
 	w := expectedValues{}
 	for s := range c.Sources {
 		c.setValue(w, s, 0, 1)
 	}
+
 	f := c.startFollow(t)
 	for _, s := range c.Sources {
 		time.Sleep(10 * time.Millisecond) // a wrong Synced would be there by now, or the test is the weaker
@@ -199,12 +204,14 @@ func testSyncedWaitsForAllSources(t *testing.T, c Consuming) {
 		}
 		s.Sync()
 	}
+
 	pollUntil(t, func() string {
 		if !c.Synced() {
 			return "not synced"
 		}
 		return ""
 	})
+
 	c.awaitValues(t, w)
 	f.cancelAndCheck(t)
 }
@@ -216,31 +223,37 @@ func testNoDeleteBeforeSynced(t *testing.T, c Consuming) {
 			c.setValue(w, s, i, i+1)
 		}
 	}
+
 	f := c.startFollow(t)
 	c.syncSources()
 	c.awaitValues(t, w)
 	f.cancelAndCheck(t)
 	late := len(c.Sources) - 1
 	c.Sources[late].Unsync()
+
 	for s := range c.Sources {
 		c.Sources[s].Delete(0) // gone while nobody followed: missing in the snapshot
 	}
+
 	f = c.startFollow(t)
 	for s := range c.Sources[:late] {
 		c.setValue(w, s, 4, 9)
 		c.Sources[s].Delete(1) // gone while the last one is unsynced: a Delete
 	}
+
 	c.awaitValues(t, w) // the new ones come, and nothing goes
 	time.Sleep(10 * time.Millisecond)
 	if why := c.describeMismatch(w); why != "" {
 		t.Errorf("before all are synced: %s", why)
 	}
+
 	for s := range c.Sources {
 		delete(w, [2]int{s, 0})
 		if s < late {
 			delete(w, [2]int{s, 1})
 		}
 	}
+
 	c.syncSources()
 	c.awaitValues(t, w)
 	f.cancelAndCheck(t)
@@ -253,6 +266,7 @@ func testFollowAgainRepairs(t *testing.T, c Consuming) {
 			c.setValue(w, s, i, i+1)
 		}
 	}
+
 	c.syncSources()
 	for round := range 4 {
 		f := c.startFollow(t)
@@ -266,13 +280,16 @@ func testFollowAgainRepairs(t *testing.T, c Consuming) {
 				t.Errorf("Follow returned %v, want %v", err, lost)
 			}
 		}
+
 		for s := range c.Sources {
 			c.deleteValue(w, s, round)
 			c.setValue(w, s, round+1, 100+round)
 			c.setValue(w, s, round+6, 200+round)
 		}
+
 		c.syncSources()
 	}
+
 	f := c.startFollow(t)
 	c.awaitValues(t, w)
 	f.cancelAndCheck(t)
@@ -285,12 +302,14 @@ func testSourceErrorEndsFollow(t *testing.T, c Consuming) {
 		c.Sources[s].Set(0, 1)
 		c.Sources[s].Sync()
 	}
+
 	pollUntil(t, func() string {
 		if _, have := c.Has(0, 0); !have {
 			return "nothing has come"
 		}
 		return ""
 	})
+
 	c.Sources[0].Fail(boom)
 	if err := f.awaitReturn(t); !errors.Is(err, boom) {
 		t.Errorf("Follow returned %v, want %v", err, boom)
@@ -301,6 +320,7 @@ func testRejectedValueStopsNothing(t *testing.T, c Consuming) {
 	if c.Bad == 0 {
 		t.Skip("it refuses nothing")
 	}
+
 	w := expectedValues{}
 	c.setValue(w, 0, 0, 1)
 	c.Sources[0].Set(1, c.Bad) // in the snapshot, and never good
@@ -327,9 +347,11 @@ func testResetKeepsValues(t *testing.T, c Consuming) {
 			c.setValue(w, s, i, i+1)
 		}
 	}
+
 	c.syncSources()
 	f := c.startFollow(t)
 	c.awaitValues(t, w)
+
 	for s := range c.Sources {
 		c.Sources[s].Reset()
 		delete(w, [2]int{s, 0})
@@ -337,6 +359,7 @@ func testResetKeepsValues(t *testing.T, c Consuming) {
 		c.setValue(w, s, 7, 8)
 		c.awaitValues(t, w)
 	}
+
 	f.cancelAndCheck(t)
 }
 
@@ -361,6 +384,7 @@ func testRandomFaults(t *testing.T, c Consuming) {
 			if rnd.IntN(4) > 0 {
 				continue
 			}
+
 			if rnd.IntN(2) == 0 {
 				f.cancelAndCheck(t)
 			} else {
@@ -369,14 +393,17 @@ func testRandomFaults(t *testing.T, c Consuming) {
 					t.Fatal("Follow returned nil after a fault")
 				}
 			}
+
 			if rnd.IntN(2) == 0 {
 				c.Sources[s].Unsync()
 			}
+
 			f = c.startFollow(t)
 		default:
 			c.setValue(w, s, i, n)
 		}
 	}
+
 	c.syncSources()
 	c.awaitValues(t, w)
 	f.cancelAndCheck(t)

@@ -149,11 +149,13 @@ func testSnapshot[T any](t *testing.T, m *model[T]) {
 	for i := range 10 {
 		m.setValue(i, i+1)
 	}
+
 	m.deleteValue(3)
 	m.setValue(4, 100)
 	m.markSynced()
 	r := startReader(t, m.Watch)
 	m.awaitView(r)
+
 	seq := m.Watch(t.Context()) // one sequence, ranged over twice, is two watches
 	for range 2 {
 		v := NewView[T]()
@@ -166,10 +168,12 @@ func testSnapshot[T any](t *testing.T, m *model[T]) {
 				break
 			}
 		}
+
 		if !m.matchesView(v) {
 			t.Errorf("the snapshot has %v, want %v", slices.Sorted(maps.Keys(v.Have)), m.want)
 		}
 	}
+
 	r.cancelWatch()
 	r.checkContract()
 	if n := countEvents(r.events, clusterparts.Synced); n != 1+countEvents(r.events, clusterparts.Reset) {
@@ -190,13 +194,16 @@ func testSyncedWaitsForSync[T any](t *testing.T, m *model[T]) {
 	if m.Sync == nil {
 		t.Skip("the producer is always synced")
 	}
+
 	r := startReader(t, m.Watch)
 	for i := range 5 {
 		m.setValue(i, i+1)
 	}
+
 	m.deleteValue(0)
 	early := startReader(t, m.Watch)
 	time.Sleep(20 * time.Millisecond) // a wrong Synced would be there by now, or the test is the weaker
+
 	for _, r := range []*reader[T]{r, early} {
 		r.mu.Lock()
 		if r.view.Synced {
@@ -204,6 +211,7 @@ func testSyncedWaitsForSync[T any](t *testing.T, m *model[T]) {
 		}
 		r.mu.Unlock()
 	}
+
 	m.markSynced()
 	m.awaitView(r)
 	m.awaitView(early)
@@ -216,6 +224,7 @@ func testChangesInOrder[T any](t *testing.T, m *model[T]) {
 	m.markSynced()
 	r := startReader(t, m.Watch)
 	r.awaitSynced()
+
 	for n := 2; n < 40; n++ {
 		i := n % 7
 		switch n % 5 {
@@ -226,8 +235,10 @@ func testChangesInOrder[T any](t *testing.T, m *model[T]) {
 		}
 		m.awaitView(r) // one by one, so that nothing may be left out
 	}
+
 	r.cancelWatch()
 	r.checkContract()
+
 	last := 0
 	for _, ev := range r.events {
 		if ev.Op != clusterparts.Put {
@@ -246,16 +257,20 @@ func testRevisions[T any](t *testing.T, m *model[T]) {
 	m.markSynced()
 	r := startReader(t, m.Watch)
 	r.awaitSynced()
+
 	for n := 1; n < 20; n++ {
 		m.setValue(n%3, n)
 		m.markSynced()
 	}
+
 	m.deleteValue(0)
 	m.markSynced()
 	m.awaitView(r)
+
 	r.awaitCondition("the revision of the last change", func(v *View[T], _ []clusterparts.Event[T]) bool {
 		return v.Revision >= v.newest
 	})
+
 	r.cancelWatch()
 	r.checkContract()
 }
@@ -267,12 +282,14 @@ func testSlowConsumer[T any](t *testing.T, m *model[T]) {
 	m.markSynced()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
+
 	v := NewView[T]()
 	busy := false
 	for ev, err := range m.Watch(ctx) {
 		if err != nil {
 			t.Fatalf("%v; have %v, want %v", err, slices.Sorted(maps.Keys(v.Have)), m.want)
 		}
+
 		v.Take(ev)
 		if v.Synced && !busy {
 			busy = true
@@ -284,10 +301,12 @@ func testSlowConsumer[T any](t *testing.T, m *model[T]) {
 			m.setValue(1, 5000)
 			m.markSynced()
 		}
+
 		if busy && m.matchesView(v) {
 			break
 		}
 	}
+
 	for _, f := range v.faults {
 		t.Error(f)
 	}
@@ -305,10 +324,12 @@ func testCancelEndsWatch[T any](t *testing.T, m *model[T]) {
 	unsynced.checkFinalError(context.Canceled)
 	ctx, cancel := context.WithDeadline(context.Background(), time.Now().Add(-time.Second))
 	defer cancel()
+
 	var last error
 	for _, err := range m.Watch(ctx) {
 		last = err
 	}
+
 	if !errors.Is(last, context.DeadlineExceeded) {
 		t.Errorf("with a ctx that has ended it ends in %v", last)
 	}
@@ -318,12 +339,14 @@ func testCloseEndsWatch[T any](t *testing.T, m *model[T]) {
 	if m.Close == nil {
 		t.Skip("it cannot be closed")
 	}
+
 	m.setValue(0, 1)
 	early := startReader(t, m.Watch)
 	m.markSynced()
 	r := startReader(t, m.Watch)
 	r.awaitSynced()
 	m.Close()
+
 	late := startReader(t, m.Watch)
 	for _, r := range []*reader[T]{early, r, late} {
 		r.checkFinalError(clusterparts.ErrClosed)
@@ -359,6 +382,7 @@ func testBreakFreesWatch[T any](t *testing.T, m *model[T]) {
 	other.awaitSynced()
 	ctx, cancel := context.WithCancel(context.Background()) // ends after the count
 	defer cancel()
+
 	left := LeftBehind(t, func() {
 		for stop := 1; stop <= 4; stop++ { // in the snapshot, at Synced, and later
 			n := 0
@@ -375,9 +399,11 @@ func testBreakFreesWatch[T any](t *testing.T, m *model[T]) {
 			}
 		}
 	})
+
 	if left != "" {
 		t.Errorf("after breaking off: %s", left)
 	}
+
 	m.setValue(3, 99)
 	m.markSynced()
 	m.awaitView(other)
@@ -388,12 +414,15 @@ func testReset[T any](t *testing.T, m *model[T]) {
 	if m.Reset == nil {
 		t.Skip("it sends no Reset")
 	}
+
 	for i := range 5 {
 		m.setValue(i, i+1)
 	}
+
 	m.markSynced()
 	r := startReader(t, m.Watch)
 	r.awaitSynced()
+
 	for n := range 3 {
 		m.Reset()
 		m.setValue(n, 100+n)
@@ -401,6 +430,7 @@ func testReset[T any](t *testing.T, m *model[T]) {
 		m.markSynced()
 		m.awaitView(r)
 	}
+
 	r.cancelWatch()
 	r.checkContract()
 }
@@ -435,6 +465,7 @@ func testRandomWatches[T any](t *testing.T, m *model[T]) {
 			m.setValue(i, n)
 		}
 	}
+
 	readers = append(readers, startReader(t, m.Watch))
 	m.markSynced()
 	for _, r := range readers {

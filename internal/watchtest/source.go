@@ -129,6 +129,7 @@ func (s *Source[T]) sendSyncedOrProgress(w *eventQueue[T]) {
 	if s.store != nil {
 		rev = s.store.rev.Load()
 	}
+
 	switch {
 	case !w.syncedSent:
 		w.syncedSent = true
@@ -136,6 +137,7 @@ func (s *Source[T]) sendSyncedOrProgress(w *eventQueue[T]) {
 	case rev > w.reached:
 		w.enqueueEvent(clusterparts.Event[T]{Op: clusterparts.Progress, Revision: rev})
 	}
+
 	w.reached = rev
 }
 
@@ -181,6 +183,7 @@ func (s *Source[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], 
 	return func(yield func(clusterparts.Event[T], error) bool) {
 		w := s.registerWatch()
 		defer s.unregisterWatch(w)
+
 		for {
 			events, err := s.dequeueEvents(w)
 			for _, ev := range events {
@@ -191,13 +194,16 @@ func (s *Source[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], 
 					return
 				}
 			}
+
 			if err == nil {
 				err = ctx.Err()
 			}
+
 			if err != nil {
 				yield(clusterparts.Event[T]{}, err)
 				return
 			}
+
 			select {
 			case <-w.wake:
 			case <-ctx.Done():
@@ -209,12 +215,14 @@ func (s *Source[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], 
 func (s *Source[T]) registerWatch() *eventQueue[T] {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	w := &eventQueue[T]{wake: make(chan struct{}, 1), err: s.fail}
 	s.fail = nil
 	s.sendSnapshot(w)
 	if s.synced {
 		s.sendSyncedOrProgress(w)
 	}
+
 	s.watches[w] = true
 	return w
 }

@@ -46,11 +46,13 @@ func (v *View[T]) Take(ev clusterparts.Event[T]) {
 		if v.snapshot == nil {
 			v.recordViolation("Synced without a snapshot")
 		}
+
 		for k := range v.Have {
 			if !v.snapshot[k] {
 				delete(v.Have, k)
 			}
 		}
+
 		v.Synced, v.snapshot = true, nil
 		v.checkRevision(ev)
 	case clusterparts.Progress:
@@ -58,6 +60,7 @@ func (v *View[T]) Take(ev clusterparts.Event[T]) {
 			v.checkRevision(ev)
 		}
 	}
+
 	if (ev.Op == clusterparts.Synced || ev.Op == clusterparts.Reset || ev.Op == clusterparts.Progress) && ev.Key != "" {
 		v.recordViolation("%v with the key %q", ev.Op, ev.Key)
 	}
@@ -70,6 +73,7 @@ func (v *View[T]) checkChange(ev clusterparts.Event[T]) {
 	if v.snapshot == nil {
 		v.newest = max(v.newest, ev.Revision)
 	}
+
 	if ev.Op == clusterparts.Put {
 		if v.snapshot == nil {
 			if ev.Revision < v.written[ev.Key] {
@@ -77,12 +81,15 @@ func (v *View[T]) checkChange(ev clusterparts.Event[T]) {
 			}
 			v.written[ev.Key] = ev.Revision
 		}
+
 		v.Have[ev.Key] = ev.Value
 		if v.snapshot != nil {
 			v.snapshot[ev.Key] = true
 		}
+
 		return
 	}
+
 	delete(v.Have, ev.Key)
 	delete(v.snapshot, ev.Key)
 }
@@ -126,12 +133,14 @@ func startReader[T any](t *testing.T, w clusterparts.Watch[T]) *reader[T] {
 		}
 	}()
 	t.Cleanup(r.cancelWatch)
+
 	return r
 }
 
 func (r *reader[T]) recordEvent(ev clusterparts.Event[T], err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	switch {
 	case len(r.errs) > 0:
 		r.after++
@@ -141,6 +150,7 @@ func (r *reader[T]) recordEvent(ev clusterparts.Event[T], err error) {
 		r.events = append(r.events, ev)
 		r.view.Take(ev)
 	}
+
 	close(r.changed)
 	r.changed = make(chan struct{})
 }
@@ -171,9 +181,11 @@ func (r *reader[T]) awaitCondition(what string, cond func(v *View[T], events []c
 		state := fmt.Sprintf("%d events, synced %v, revision %d, keys %v, errors %v",
 			len(r.events), r.view.Synced, r.view.Revision, slices.Sorted(maps.Keys(r.view.Have)), r.errs)
 		r.mu.Unlock()
+
 		if ok {
 			return
 		}
+
 		select {
 		case <-changed:
 		case <-r.done:

@@ -70,9 +70,11 @@ func Empty(t testing.TB, opts ...Option) *Cluster {
 	for _, f := range opts {
 		f(c)
 	}
+
 	c.loss = c.link.Loss
 	c.net = memnet.New(memnet.Config{Seed: uint64(c.seed), Link: c.link})
 	t.Cleanup(c.closeMembers)
+
 	return c
 }
 
@@ -96,6 +98,7 @@ func (c *Cluster) Add(mod func(*membership.Config)) *membership.Members {
 	m := &member{host: c.net.Host(fmt.Sprint("n", c.hosts))}
 	c.hosts++
 	c.mu.Unlock()
+
 	m.cfg = membership.Config{
 		Name: m.host.Name(), Cluster: "test", Network: m.host, Listen: netip.AddrPortFrom(m.host.Addr(), port).String(),
 		Preset: membership.Local, RejoinInterval: time.Second,
@@ -105,15 +108,18 @@ func (c *Cluster) Add(mod func(*membership.Config)) *membership.Members {
 			f(&m.cfg)
 		}
 	}
+
 	c.mu.Lock()
 	taken := c.members[m.cfg.Name] != nil
 	if !taken {
 		c.members[m.cfg.Name] = m
 	}
 	c.mu.Unlock()
+
 	if taken {
 		c.t.Fatalf("there is a member %q already", m.cfg.Name)
 	}
+
 	return c.startMember(m)
 }
 
@@ -121,6 +127,7 @@ func (c *Cluster) Add(mod func(*membership.Config)) *membership.Members {
 func (c *Cluster) startMember(m *member) *membership.Members {
 	c.t.Helper()
 	c.mu.Lock()
+
 	cfg := m.cfg
 	if cfg.Seeds == nil && cfg.SeedsFunc == nil {
 		for _, o := range c.members {
@@ -130,13 +137,16 @@ func (c *Cluster) startMember(m *member) *membership.Members {
 		}
 	}
 	c.mu.Unlock()
+
 	m.host.Restart()
 	run, err := membership.Open(cfg)
 	if err != nil {
 		c.t.Fatalf("opening %s: %v", cfg.Name, err)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	m.instance = run
 	return run
 }
@@ -233,12 +243,14 @@ func (c *Cluster) WaitConverged() {
 		for _, m := range all {
 			want = append(want, m.Self())
 		}
+
 		for _, m := range all {
 			seen := slices.DeleteFunc(m.All(), func(x membership.Member) bool { return !x.State.Up() })
 			if !m.Stats().Synced || !slices.EqualFunc(seen, want, sameMemberState) {
 				return false
 			}
 		}
+
 		return true
 	})
 }
@@ -321,6 +333,7 @@ func (c *Cluster) setMemberPaused(name string, paused bool) {
 	m := c.mustFindMember(name)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	m.paused = paused
 	if paused {
 		m.host.Pause()
@@ -338,6 +351,7 @@ func (c *Cluster) Crash(name string) {
 	m.paused = false
 	run := m.instance
 	c.mu.Unlock()
+
 	if run != nil {
 		_ = run.Close()
 	}

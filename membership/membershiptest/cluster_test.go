@@ -19,6 +19,7 @@ func TestCluster(t *testing.T) {
 	leak.Check(t) // for the subtests in real time, which mostly wait and so run all at once
 	var inRealTime sync.WaitGroup
 	defer inRealTime.Wait()
+
 	for what, f := range map[string]func(t *testing.T, c *membershiptest.Cluster){
 		"partition": func(t *testing.T, c *membershiptest.Cluster) {
 			c.Partition([]string{"n0", "n1"}, []string{"n2"})
@@ -57,10 +58,12 @@ func TestCluster(t *testing.T) {
 			if c.Member("n2") != nil || len(c.Members()) != 2 || len(c.Names()) != 3 {
 				t.Error("it is up, or unknown")
 			}
+
 			c.WaitConverged()
 			if !all(c, "n2", membership.Failed) {
 				t.Error("it is not noticed")
 			}
+
 			if now := c.Restart("n2").Self(); now.Boot == was.Boot || now.Addr != was.Addr {
 				t.Errorf("%+v, was %+v", now, was)
 			}
@@ -96,12 +99,14 @@ func TestCluster(t *testing.T) {
 				c.Until("three members are alive", func() bool { return m.Stats().Alive == 3 })
 			}
 		}
+
 		t.Run(what+", virtual", func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				leak.Check(t)
 				test(t)
 			})
 		})
+
 		if !testing.Short() {
 			inRealTime.Go(func() { t.Run(what+", real", test) })
 		}
@@ -125,9 +130,11 @@ func TestAdd(t *testing.T) {
 		if n := c.Add(nil).Self().Name; n != "n2" {
 			t.Error(n)
 		}
+
 		c.WaitConverged()
 		c.Add(func(cfg *membership.Config) { cfg.Name, cfg.Seeds = "apart", []string{} })
 		time.Sleep(time.Minute)
+
 		for _, m := range c.Members() {
 			want := 3
 			if m.Self().Name == "apart" {
@@ -161,9 +168,11 @@ func TestFaults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		spy := new(tester)
 		defer spy.end()
+
 		c := membershiptest.New(spy, 2)
 		c.Partition([]string{"n0"})
 		c.Until("n1 fails", func() bool { return all(c, "n1", membership.Failed) })
+
 		for want, f := range map[string]func(){
 			`no member "n7"`:         func() { c.Cut("n0", "n7") },
 			`a member "n1" already`:  func() { c.Add(func(cfg *membership.Config) { cfg.Name = "n1" }) },

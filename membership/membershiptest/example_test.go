@@ -55,9 +55,11 @@ func ExampleCluster_Partition() {
 	c.Until("both sides have noticed", func() bool {
 		return c.Member("n0").Stats().Failed == 1 && c.Member("n2").Stats().Failed == 2
 	})
+
 	for _, m := range c.Member("n2").All() {
 		fmt.Println(m.Name, m.State)
 	}
+
 	c.Heal()
 	c.WaitConverged()
 	fmt.Println(c.Member("n2").Stats().Alive, "alive")
@@ -80,6 +82,7 @@ func ExampleCluster_Add() {
 			cfg.Attributes.Labels = clusterparts.Labels{clusterparts.LabelZone: zone}
 		})
 	}
+
 	c.WaitConverged()
 	for _, m := range c.Member("db-north").All() {
 		fmt.Println(m.Name, m.Attributes.Labels[clusterparts.LabelZone])

@@ -33,10 +33,12 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		if e.fw == nil {
 			return nil
 		}
+
 		table, err := e.owner.Conn.ReadLayout(ctx)
 		if err != nil || table.Set(setOutcomes) == nil || table.Set(setLate) == nil {
 			return err
 		}
+
 		for i := range table.Chains {
 			for _, r := range table.Chains[i].Rules {
 				name, _, _ := strings.Cut(r.ID, "-")
@@ -52,6 +54,7 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 				}
 			}
 		}
+
 		all.Rules = make([]Count, len(e.fw.def.Rules))
 		outcomes := e.fw.Compile(e.table).outcomes
 		for _, set := range []string{setOutcomes, setLate} {
@@ -59,6 +62,7 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 			if err != nil {
 				return err
 			}
+
 			for _, x := range elements {
 				c := &all.NoRule
 				if rule, ours := outcomes[numberIn(x.Key)]; !ours {
@@ -69,10 +73,13 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 				c.addTraffic(x.Packets, x.Bytes)
 			}
 		}
+
 		return nil
 	})
+
 	if err != nil {
 		return Counters{}, fmt.Errorf("netpolicy/zones: reading counters: %w", err)
 	}
+
 	return all, nil
 }

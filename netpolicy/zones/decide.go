@@ -34,6 +34,7 @@ func (p *Packet) protoPortKey() uint32 {
 	case !p.protocolAsPort().hasPorts():
 		return spans[0].first
 	}
+
 	return spans[0].first | uint32(p.Port)
 }
 
@@ -70,12 +71,14 @@ func (d Decision) String() string {
 	} else {
 		s += string(d.Why)
 	}
+
 	if d.Target.IsValid() {
 		s += ", forwarded to " + d.Target.String()
 	}
 	if d.Masquerade {
 		s += ", masqueraded"
 	}
+
 	return s
 }
 
@@ -99,6 +102,7 @@ func (fw *Firewall) Allowed(p Packet) Decision {
 			d.Why = Nowhere
 			return d
 		}
+
 		from = fw.zoneOfEnd(p.Src, p.In)
 		d.From = fw.def.zoneName(from)
 		if !fw.def.mayArriveVia(from, via) {
@@ -106,6 +110,7 @@ func (fw *Firewall) Allowed(p Packet) Decision {
 			return d
 		}
 	}
+
 	if p.Out != "" {
 		to = fw.zoneOfEnd(p.Dst, p.Out)
 	} else if r := fw.matchingForward(d.From, &p); r != nil {
@@ -115,17 +120,20 @@ func (fw *Firewall) Allowed(p Packet) Decision {
 			to = fw.zoneOfAddr(r.Target.Addr())
 		}
 	}
+
 	d.From, d.To = fw.def.zoneName(from), fw.def.zoneName(to)
 	if to == none {
 		d.Why = Nowhere
 		return d
 	}
+
 	c := fw.pairs[from][to]
 	if i := fw.firstMatchingRule(c, p.protoPortKey()); i != none {
 		d.Action, d.Why, d.Rule = fw.def.Rules[i].Action, ByRule, &fw.def.Rules[i]
 	} else {
 		d.Action, d.Why = c.defaultAction, NoRule
 	}
+
 	d.Masquerade = c.masquerade && d.Allow()
 	return d
 }
@@ -148,22 +156,26 @@ func (fw *Firewall) matchingForward(from string, p *Packet) *Rule {
 func (fw *Firewall) Explain(p Packet) string {
 	d := fw.Allowed(p)
 	var b strings.Builder
+
 	asked := p.protocolAsPort()
 	if asked.hasPorts() {
 		asked.First = p.Port
 	}
+
 	fmt.Fprintf(&b, "%s from %s to %s: %s\n", asked, describeEnd(p.Src, p.In), describeEnd(p.Dst, p.Out), d.Action)
 	dst := p.Dst
 	if d.Target.IsValid() {
 		dst = d.Target.Addr()
 		fmt.Fprintf(&b, "  forwarded to %s\n", d.Target)
 	}
+
 	if d.From != "" {
 		fmt.Fprintf(&b, "  from %s: %s\n", d.From, fw.explainMembership(d.From, p.Src, p.In))
 	}
 	if d.To != "" {
 		fmt.Fprintf(&b, "  to %s: %s\n", d.To, fw.explainMembership(d.To, dst, p.Out))
 	}
+
 	switch d.Why {
 	case Own:
 		b.WriteString("  this machine always reaches itself\n")
@@ -180,9 +192,11 @@ func (fw *Firewall) Explain(p Packet) string {
 	case NoRule:
 		b.WriteString("  no rule speaks of it\n")
 	}
+
 	if d.Masquerade {
 		b.WriteString("  its source becomes this machine's\n")
 	}
+
 	return b.String()
 }
 
@@ -210,5 +224,6 @@ func (fw *Firewall) explainMembership(zone string, a netip.Addr, via string) str
 	case via == "":
 		return "as the rule says"
 	}
+
 	return "behind " + via
 }

@@ -32,11 +32,13 @@ func newReferenceFirewall(text string, pods []clusterparts.Pod) *referenceFirewa
 			*into = append(*into, words)
 		}
 	}
+
 	for _, p := range pods {
 		for _, a := range p.Addrs {
 			t.pods[a] = "pods:app=" + p.Labels["app"]
 		}
 	}
+
 	return t
 }
 
@@ -56,9 +58,11 @@ func (t *referenceFirewall) zone(a netip.Addr, via string) string {
 			}
 		}
 	}
+
 	if best == "" {
 		return t.behind(via)
 	}
+
 	return best
 }
 
@@ -100,6 +104,7 @@ func covered(what []string, p Packet) bool {
 		name, ports, some := strings.Cut(w, "/")
 		first, last, isRange := strings.Cut(ports, "-")
 		a, _ := strconv.Atoi(first)
+
 		b, _ := strconv.Atoi(last)
 		if !isRange {
 			b = a
@@ -109,6 +114,7 @@ func covered(what []string, p Packet) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -117,6 +123,7 @@ func (t *referenceFirewall) decide(p Packet) string {
 	if p.In == "" && p.Out == "" {
 		return "accept"
 	}
+
 	if p.In != "" {
 		via := t.behind(p.In)
 		from = t.zone(p.Src, p.In)
@@ -124,6 +131,7 @@ func (t *referenceFirewall) decide(p Packet) string {
 			return "drop"
 		}
 	}
+
 	matches := func(r []string, i int, zone string) bool { return r[i] == "any" || r[i] == zone }
 	if p.Out != "" {
 		to = t.zone(p.Dst, p.Out)
@@ -136,6 +144,7 @@ func (t *referenceFirewall) decide(p Packet) string {
 				asked, _ := strconv.Atoi(first)
 				base, _ := strconv.Atoi(target[strings.LastIndex(target, ":")+1:])
 				sent = fmt.Sprint(" to ", int(p.Port)-asked+base)
+
 				to = r[1]
 				if to != "host" {
 					if by := t.zone(netip.MustParseAddrPort(target).Addr(), "nowhere"); by != "" {
@@ -145,15 +154,18 @@ func (t *referenceFirewall) decide(p Packet) string {
 			}
 		}
 	}
+
 	if to == "" {
 		return "drop" + sent
 	}
+
 	masquerade := ""
 	for _, r := range t.rules {
 		if r[2] == "masquerade" && matches(r, 0, from) && matches(r, 1, to) && to != "host" {
 			masquerade = " masquerade"
 		}
 	}
+
 	for _, r := range t.rules {
 		if matches(r, 0, from) && matches(r, 1, to) && covered(r[3:], p) {
 			switch r[2] {
@@ -164,9 +176,11 @@ func (t *referenceFirewall) decide(p Packet) string {
 			}
 		}
 	}
+
 	if t.trust(from) < t.trust(to) {
 		return "drop" + sent
 	}
+
 	return "reject" + sent
 }
 
@@ -187,11 +201,13 @@ func (p firewallGenerator) random(t testing.TB, r *rand.Rand) (*Firewall, string
 		names[i] = fmt.Sprint("z", i)
 		zones[i] = fmt.Sprint(names[i], " ", r.IntN(4)*10)
 	}
+
 	for _, m := range slices.Concat(p.interfaces, p.prefixes) {
 		if r.IntN(5) > 0 {
 			zones[r.IntN(len(zones))] += " " + m
 		}
 	}
+
 	for i := range zones {
 		for r.IntN(3) == 0 {
 			zones[i] += " within:" + pick(r, names)
@@ -200,6 +216,7 @@ func (p firewallGenerator) random(t testing.TB, r *rand.Rand) (*Firewall, string
 			zones[i] += " pods:app=" + strconv.Itoa(i)
 		}
 	}
+
 	lines := slices.Concat([]string{"zone trust members"}, zones, []string{"from to action what"})
 	ends := append(names, "host", "any")
 	for range r.IntN(15) {
@@ -223,18 +240,22 @@ func (p firewallGenerator) random(t testing.TB, r *rand.Rand) (*Firewall, string
 				line += " " + pick(r, p.ports)
 			}
 		}
+
 		lines = append(lines, line)
 	}
+
 	for {
 		text := strings.Join(lines, "\n") + "\n"
 		fw, err := Parse(text)
 		if err == nil {
 			return fw, text
 		}
+
 		joined, ok := err.(interface{ Unwrap() []error })
 		if !ok {
 			t.Fatalf("%v\n%s", err, text)
 		}
+
 		for _, err := range joined.Unwrap() {
 			var f *clusterparts.FieldError
 			var n int
@@ -268,16 +289,19 @@ func TestAllowedMatchesReference(t *testing.T) {
 		},
 		apps: 2,
 	}
+
 	interfaces := []string{"", "", "wan", "dmz", "lan", "veth1", "wan", "dmz", "lan", "other"}
 	addrs := []string{
 		"10.1.2.3", "10.1.2.4", "10.1.9.9", "10.200.0.1", "192.0.2.1", "255.255.255.255", "2001:db8:1::9",
 		"2001:db8::1", "fe80::1", "::",
 	}
+
 	protocols := []clusterparts.Protocol{"TCP", "TCP", "TCP", "TCP", "UDP", "SCTP", Ping, ICMP, "GRE", "ESP"}
 	seen := map[string]int{}
 	for seed := range scale.Seeds(t, 500) {
 		r := rand.New(rand.NewPCG(9, seed))
 		fw, text := all.random(t, r)
+
 		var pods []clusterparts.Pod
 		for i := range r.IntN(4) {
 			pods = append(pods, clusterparts.Pod{
@@ -287,6 +311,7 @@ func TestAllowedMatchesReference(t *testing.T) {
 				Labels:    clusterparts.Labels{"app": fmt.Sprint(r.IntN(3))},
 			})
 		}
+
 		fw, naive := fw.With(pods...), newReferenceFirewall(text, pods)
 		for range 400 {
 			p := Packet{
@@ -299,22 +324,26 @@ func TestAllowedMatchesReference(t *testing.T) {
 			if (Port{Protocol: p.Protocol}).hasPorts() {
 				p.Port = []uint16{22, 53, 80, 80, 80, 90, 91, 65535}[r.IntN(8)]
 			}
+
 			d := fw.Allowed(p)
 			got := string(d.Action)
 			if d.Masquerade {
 				got += " masquerade"
 			}
+
 			seen[got+" "+string(d.Why)]++
 			if d.Target.IsValid() {
 				seen["forward "+got]++
 				got += fmt.Sprint(" to ", d.Target.Port())
 			}
+
 			if want := naive.decide(p); got != want {
 				t.Fatalf("seed %d: %+v: %v, and read plainly: %s\n%s%v\n%s",
 					seed, p, d, want, fw.Explain(p), pods, text)
 			}
 		}
 	}
+
 	for _, want := range []string{
 		"accept rule", "accept masquerade rule", "drop rule", "reject rule", "drop no rule", "reject no rule",
 		"drop spoofed", "drop nowhere", "accept own", "forward accept", "forward drop",

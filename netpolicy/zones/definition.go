@@ -60,6 +60,7 @@ func (m *definition) canonicalCopy() definition {
 		z := &c.Zones[i]
 		z.Interfaces, z.Prefixes, z.Within = cloneOrNil(z.Interfaces), cloneOrNil(z.Prefixes), cloneOrNil(z.Within)
 	}
+
 	for i := range c.Rules {
 		ports := cloneOrNil(c.Rules[i].Ports)
 		for j := range ports {
@@ -67,6 +68,7 @@ func (m *definition) canonicalCopy() definition {
 		}
 		c.Rules[i].Ports = ports
 	}
+
 	return c
 }
 

@@ -102,23 +102,28 @@ func Open(cfg Config) (*Enforcer, error) {
 		VerifyEvery:      cfg.VerifyEvery,
 		Logger:           cfg.Logger,
 	}
+
 	f := validation.FieldErrors{Object: "zones.Config"}
 	c.Validate(f.Addf)
 	if cfg.OnClose > Remove {
 		f.Addf("OnClose", "%d is neither Keep nor Remove", cfg.OnClose)
 	}
+
 	if err := f.Err(); err != nil {
 		return nil, err
 	}
+
 	trial, err := Parse(trialFirewall)
 	if err != nil {
 		return nil, err
 	}
+
 	c.Trial = &trial.Compile(c.Table).table
 	owner, err := nft.OpenOwner(c)
 	if err != nil {
 		return nil, fmt.Errorf("netpolicy/zones: opening: %w", err)
 	}
+
 	e := &Enforcer{owner: owner, table: c.Table, pods: newPodIndex(), needs: new(new(definition).hostNeeds())}
 	if cfg.Cut {
 		e.routes, err = rtnetlink.Dial(cfg.NetNS)
@@ -127,6 +132,7 @@ func Open(cfg Config) (*Enforcer, error) {
 		}
 		owner.AddCloser(e.routes)
 	}
+
 	owner.WatchHost(e.currentHostNeeds)
 	owner.StartRepairLoop(e.repairFirewall)
 	return e, nil
@@ -163,20 +169,24 @@ func (e *Enforcer) Apply(ctx context.Context, fw *Firewall) error {
 			return fmt.Errorf("netpolicy/zones: waiting for pods: %w", err)
 		}
 	}
+
 	return e.owner.Do(ctx, func(ctx context.Context) error {
 		old, d := e.fw, (*nft.Delta)(nil)
 		if old != nil {
 			d = generationDelta(e.desiredPlan(), e.planOf(fw))
 		}
+
 		e.fw = fw
 		if err := e.updateKernel(ctx, d); err != nil {
 			e.fw = old
 			return err
 		}
+
 		e.mu.Lock()
 		e.stats.Zones, e.stats.Rules = len(fw.def.Zones), len(fw.def.Rules)
 		e.needs = new(fw.def.hostNeeds())
 		e.mu.Unlock()
+
 		e.owner.CheckHost()
 		return e.revokeIfPending(ctx)
 	})
@@ -198,17 +208,21 @@ func (e *Enforcer) updateKernel(ctx context.Context, d *nft.Delta) error {
 func (e *Enforcer) recordUpdate(r nft.Result, err error) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	if err != nil {
 		e.stats.Failures++
 		return fmt.Errorf("netpolicy/zones: applying: %w", err)
 	}
+
 	if !r.Delta.Empty() {
 		e.stats.Commits++
 		e.revokePending = true
 	}
+
 	if r.Repaired {
 		e.stats.Repairs++
 	}
+
 	return nil
 }
 
@@ -230,9 +244,11 @@ func (e *Enforcer) SetPod(p clusterparts.Pod) error {
 			f.Addf(fmt.Sprintf("status.podIPs[%d]", i), "%s is not a valid pod address", a)
 		}
 	}
+
 	if err := f.Err(); err != nil {
 		return err
 	}
+
 	return e.applyPodChange(p.Key(), p.Addrs, func() { e.pods.indexPod(p) })
 }
 
@@ -249,8 +265,10 @@ func (e *Enforcer) applyPodChange(key string, addrs []netip.Addr, change func())
 			change()
 			return nil
 		}
+
 		before := e.podElements(addrs)
 		change()
+
 		after := e.podElements(addrs)
 		d := &nft.Delta{Table: e.table}
 		for i := range nft.IPFamilies {
@@ -258,11 +276,13 @@ func (e *Enforcer) applyPodChange(key string, addrs []netip.Addr, change func())
 				d.Elements = append(d.Elements, nft.ElementDelta{Set: &after[i], Del: del, Add: add})
 			}
 		}
+
 		if !d.Empty() || e.owner.NeedsSync() {
 			if err := e.updateKernel(ctx, d); err != nil {
 				return err
 			}
 		}
+
 		return e.revokeIfPending(ctx)
 	})
 }
@@ -279,12 +299,14 @@ func (e *Enforcer) podElements(addrs []netip.Addr) (sets [2]nft.Set) {
 		}
 		seen[a] = true
 	}
+
 	for i, f := range nft.IPFamilies {
 		shape := podSet(f)
 		shape.Elements = sets[i].Elements
 		nft.SortElements(shape.Elements)
 		sets[i] = shape
 	}
+
 	return sets
 }
 
@@ -318,15 +340,19 @@ func (e *Enforcer) Verify(ctx context.Context) ([]Drift, error) {
 		if e.fw == nil {
 			return nil
 		}
+
 		lines, err := e.owner.Verify(ctx, e.desiredPlan())
 		if err != nil {
 			return fmt.Errorf("netpolicy/zones: verifying: %w", err)
 		}
+
 		for _, line := range lines {
 			found = append(found, Drift{What: line})
 		}
+
 		return nil
 	})
+
 	return found, err
 }
 

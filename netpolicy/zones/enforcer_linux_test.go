@@ -35,6 +35,7 @@ func TestEnforcerFollows(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { e.Close() })
+
 		pods := watchtest.NewSource(&watchtest.Store{}, func(i, n int) clusterparts.Pod {
 			p := clusterparts.Pod{
 				Namespace: "n",
@@ -45,8 +46,10 @@ func TestEnforcerFollows(t *testing.T) {
 			if n < 0 {
 				p.Addrs = []netip.Addr{{}}
 			}
+
 			return p
 		})
+
 		in := clusterparts.In(pods.Watch, e.SetPod, e.DeletePod)
 		return watchtest.Consuming{
 			Sources: []watchtest.Feeder{pods},
@@ -79,11 +82,13 @@ zones.Config: OnClose: 7 is neither Keep nor Remove`
 func TestKernelRepairs(t *testing.T) {
 	leak.Check(t)
 	ns := nstest.New(t).Router("a").Path()
+
 	e, err := Open(Config{NetNS: ns, VerifyEvery: time.Second})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer e.Close()
+
 	if err := e.Apply(t.Context(), nil); !errors.As(err, new(*clusterparts.FieldError)) {
 		t.Errorf("no firewall: %v", err)
 	}
@@ -93,11 +98,13 @@ func TestKernelRepairs(t *testing.T) {
 	if s := e.Stats(); s != (Stats{Zones: 5, Rules: 13, Commits: 1}) || e.Err() != nil {
 		t.Errorf("%+v, %v", s, e.Err())
 	}
+
 	other, err := nft.Open(nft.Config{NetNS: ns, Table: nft.ZonesTable})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer other.Close()
+
 	var ports *nft.Set
 	if have, err := other.Read(t.Context()); err != nil {
 		t.Fatal(err)
@@ -107,19 +114,23 @@ func TestKernelRepairs(t *testing.T) {
 			t.Fatal("no ports")
 		}
 	}
+
 	err = other.Apply(t.Context(),
 		&nft.Delta{Table: nft.ZonesTable, Elements: []nft.ElementDelta{{Set: ports, Del: ports.Elements}}}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for end := time.Now().Add(answerTimeout); e.Stats().Repairs == 0; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("not repaired")
 		}
 	}
+
 	if d, err := e.Verify(t.Context()); len(d) > 0 || err != nil {
 		t.Errorf("after the repair: %v, %v", d, err)
 	}
+
 	e.Close()
 	<-e.Done()
 	if !errors.Is(e.Err(), clusterparts.ErrClosed) {
@@ -135,13 +146,16 @@ func TestKernelKilled(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := e.Apply(t.Context(), mustParse(t, tableA)); err != nil {
 			t.Fatal(err)
 		}
+
 		fmt.Println("ready")
 		_, _ = io.Copy(io.Discard, os.Stdin) // until it is killed
 		return
 	}
+
 	t.Parallel()
 	s := newSite(t)
 	ns := s.hosts["a"].Path()
@@ -154,10 +168,12 @@ func TestKernelKilled(t *testing.T) {
 		out, err := child.StdoutPipe()
 		s.must(err)
 		s.must(child.Start())
+
 		line := make([]byte, 6)
 		if _, err := io.ReadFull(out, line); err != nil || string(line) != "ready\n" {
 			t.Errorf("the child says %q, %v", line, err)
 		}
+
 		return func() {
 			_ = child.Process.Kill()
 			if err := child.Wait(); err == nil {
@@ -166,12 +182,15 @@ func TestKernelKilled(t *testing.T) {
 			in.Close()
 		}
 	}
+
 	kill := start()
 
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	var tries [2]atomic.Int64
 	flood := func(i int, to string, port uint16, want Action, timeout time.Duration) {
 		wg.Go(func() {
@@ -185,10 +204,12 @@ func TestKernelKilled(t *testing.T) {
 			}
 		})
 	}
+
 	flood(0, "web", 80, Accept, answerTimeout)
 	for range 5 {
 		flood(1, "inside", 22, Drop, 5*time.Millisecond)
 	}
+
 	more := func() {
 		t.Helper()
 		a, b := tries[0].Load(), tries[1].Load()
@@ -199,10 +220,12 @@ func TestKernelKilled(t *testing.T) {
 			}
 		}
 	}
+
 	more()
 	if _, err := Open(Config{NetNS: ns}); !errors.Is(err, ErrInUse) {
 		t.Errorf("beside another process: %v", err)
 	}
+
 	kill()
 	more()
 	kill = start()
@@ -210,9 +233,11 @@ func TestKernelKilled(t *testing.T) {
 	kill()
 	e := s.enforce("a", mustParse(t, tableA))
 	more()
+
 	for i := range 20 { // other rules for others
 		s.must(e.Apply(t.Context(), parseWithRules(t, tableA, fmt.Sprintf("external bastion accept tcp/%d", 1000+i))))
 	}
+
 	more()
 	if n := e.Stats().Repairs; n != 0 {
 		t.Errorf("%d repairs", n)
@@ -224,6 +249,7 @@ func TestKernelLinkLocalICMPv6(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	e := s.enforce("a", mustParse(t, tableA))
+
 	s.must(s.hosts["world"].Do(func() error {
 		for _, typ := range []byte{130, 135, 143} {
 			c, err := (&net.Dialer{}).DialContext(t.Context(), "ip6:ipv6-icmp", s.addrs["inside"][1].String())
@@ -235,8 +261,10 @@ func TestKernelLinkLocalICMPv6(t *testing.T) {
 				return err
 			}
 		}
+
 		return nil
 	}))
+
 	for end := time.Now().Add(answerTimeout); ; time.Sleep(time.Millisecond) {
 		c, err := e.Counters(t.Context())
 		s.must(err)
@@ -256,15 +284,18 @@ func TestKernelLimitAndLog(t *testing.T) {
 	log, err := conntrack.OpenLog(conntrack.LogConfig{NetNS: s.hosts["a"].Path(), Group: nft.LogGroup})
 	s.must(err)
 	defer log.Close()
+
 	e := s.enforce("a", parseWithRules(t, strings.Replace(tableA, "tcp/80 tcp/8080 ping", "ping", 1),
 		"external perimeter accept tcp/80 limit:2/s log", "external internal reject all log"))
 	s.expectFlow("world", clusterparts.TCP, "web", 80, Accept, "world") // two of them
+
 	var wg sync.WaitGroup
 	for range 20 {
 		wg.Go(func() {
 			s.probeFlow("world", clusterparts.TCP, netip.AddrPortFrom(s.addrs["web"][0], 80), 100*time.Millisecond)
 		})
 	}
+
 	wg.Wait()
 	s.expectFlow("world", clusterparts.TCP, "inside", 80, Reject, "")
 	c, err := e.Counters(t.Context())
@@ -272,6 +303,7 @@ func TestKernelLimitAndLog(t *testing.T) {
 	if c.Limited.Packets == 0 {
 		t.Errorf("nothing beyond the limit: %+v", c)
 	}
+
 	seen := map[string]int{}
 	for seen["zones reject"] < 2 {
 		ctx, cancel := context.WithTimeout(t.Context(), answerTimeout)
@@ -282,6 +314,7 @@ func TestKernelLimitAndLog(t *testing.T) {
 			seen[p.Prefix]++
 		}
 	}
+
 	if n := seen["zones accept"]; n < 2 || n > 20 {
 		t.Errorf("logged: %v", seen)
 	}
@@ -312,11 +345,13 @@ from       to         action  what
 external   servers    accept  udp/80 udp/81
 `),
 	}
+
 	s.must(e.Apply(t.Context(), tables[0]))
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	var passed atomic.Int64
 	for i := range 20 {
 		wg.Go(func() {
@@ -324,11 +359,13 @@ external   servers    accept  udp/80 udp/81
 			if !allowed {
 				to = "bastion"
 			}
+
 			for n := 0; ctx.Err() == nil; n++ {
 				timeout := answerTimeout
 				if !allowed {
 					timeout = time.Millisecond
 				}
+
 				if got := s.probeOnce(netip.AddrPortFrom(s.addrs[to][n%2], 80), timeout); got != allowed {
 					t.Errorf("first packet %d to %s: answered: %v", n, to, got)
 					cancel()
@@ -339,6 +376,7 @@ external   servers    accept  udp/80 udp/81
 			}
 		})
 	}
+
 	for i := 0; ctx.Err() == nil && (i < scale.N(30) || passed.Load() < int64(scale.N(1000))); i++ {
 		s.must(e.Apply(t.Context(), tables[i%2]))
 		p := clusterparts.Pod{Name: "bastion", Labels: clusterparts.Labels{"app": "bastion"}}
@@ -348,6 +386,7 @@ external   servers    accept  udp/80 udp/81
 		}
 		s.must(e.SetPod(p))
 	}
+
 	cancel()
 	t.Logf("%d first packets passed", passed.Load())
 }
@@ -376,11 +415,13 @@ func TestKernelPods(t *testing.T) {
 	applied := make(chan error)
 	go func() { applied <- e.Apply(t.Context(), z) }()
 	s.must(e.SetPod(pod))
+
 	select {
 	case err := <-applied:
 		t.Fatalf("applied before the pods are known: %v", err)
 	case <-time.After(200 * time.Millisecond): // too short a wait only weakens the test
 	}
+
 	s.must(e.Sync(1))
 	s.must(<-applied)
 	s.expectFlow("web", clusterparts.TCP, "inside", 80, Accept, "web")
@@ -400,8 +441,10 @@ func TestKernelPods(t *testing.T) {
 	if d, err := e.Verify(t.Context()); len(d) > 0 || err != nil {
 		t.Errorf("drift after single changes: %v, %v", d, err)
 	}
+
 	s.must(e.DeletePod("n/other"))
 	s.expectFlow("world", clusterparts.TCP, "web", 80, Accept, "world")
+
 	err := e.SetPod(clusterparts.Pod{Name: "x", Addrs: make([]netip.Addr, 1)})
 	if !errors.As(err, new(*clusterparts.FieldError)) {
 		t.Errorf("a pod with an address that is none: %v", err)
@@ -417,14 +460,17 @@ func TestKernelAdopts(t *testing.T) {
 	if _, err := Open(cfg); !errors.Is(err, ErrInUse) {
 		t.Errorf("a second Enforcer: %v", err)
 	}
+
 	s.expectFlow("world", clusterparts.TCP, "web", 80, Accept, "world")
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
+
 	for range 20 { // so that some of the calls get the lock
 		if err := e.Apply(cancelled, mustParse(t, tableB)); !errors.Is(err, context.Canceled) {
 			t.Errorf("cancelled: %v", err)
 		}
 	}
+
 	// Applies the desired state.
 	s.must(e.SetPod(clusterparts.Pod{Name: "x", Addrs: []netip.Addr{netip.MustParseAddr("10.2.0.77")}}))
 	before, err := e.Counters(t.Context())
@@ -433,12 +479,14 @@ func TestKernelAdopts(t *testing.T) {
 	if err := e.Apply(t.Context(), mustParse(t, tableA)); !errors.Is(err, clusterparts.ErrClosed) {
 		t.Errorf("after Close: %v", err)
 	}
+
 	s.expectFlow("web", clusterparts.TCP, "inside", 80, Drop, "") // still guarded
 
 	cfg.OnClose = Remove
 	e, err = Open(cfg)
 	s.must(err)
 	defer e.Close()
+
 	z := mustParse(t, tableA+"external perimeter accept tcp/81\n")
 	s.must(e.Apply(t.Context(), z))
 	after, err := e.Counters(t.Context())
@@ -451,14 +499,17 @@ func TestKernelAdopts(t *testing.T) {
 	other, err := nft.Open(nft.Config{NetNS: cfg.NetNS, Table: nft.ZonesTable})
 	s.must(err)
 	defer other.Close()
+
 	s.must(other.DeleteTable(t.Context()))
 	if d, err := e.Verify(t.Context()); len(d) == 0 || err != nil {
 		t.Errorf("the table is gone: %v, %v", d, err)
 	}
+
 	s.must(e.Apply(t.Context(), z))
 	if d, err := e.Verify(t.Context()); len(d) > 0 || err != nil {
 		t.Errorf("after the repair: %v, %v", d, err)
 	}
+
 	s.must(e.Close())
 	if p, err := other.Read(t.Context()); p != nil || err != nil {
 		t.Errorf("left after Remove: %v, %v", p, err)
@@ -477,20 +528,25 @@ func TestKernelChangeLoadsGeneration(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer e.Close()
+
 		for _, rule := range []string{"external host accept tcp/1", "external host accept tcp/2"} {
 			if err := e.Apply(t.Context(), parseWithRules(t, tableA, rule)); err != nil {
 				t.Fatal(err)
 			}
+
 			table, err := e.owner.Conn.ReadLayout(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			handle := table.Chain("forward").Rules[0].Handle
 			if handle == lastHandle {
 				t.Errorf("process %d applied %q in place", process, rule)
 			}
+
 			lastHandle = handle
 		}
+
 		e.Close()
 	}
 }

@@ -31,6 +31,7 @@ func Example() {
 		fmt.Println(err)
 		return
 	}
+
 	world := netip.MustParseAddr("203.0.113.7")
 	bastion := netip.MustParseAddr("10.2.0.9")
 	inside := netip.MustParseAddr("10.1.0.7")
@@ -58,12 +59,14 @@ func ExampleFirewall_Explain() {
 		fmt.Println(err)
 		return
 	}
+
 	fmt.Print(fw.Explain(zones.Packet{
 		In:   "eth0",
 		Src:  netip.MustParseAddr("203.0.113.7"),
 		Dst:  netip.MustParseAddr("198.51.100.1"),
 		Port: 8443,
 	}))
+
 	fmt.Print(fw.Explain(zones.Packet{
 		In:       "lan",
 		Out:      "dmz",
@@ -90,6 +93,7 @@ func ExampleNew() {
 		fmt.Println(err)
 		return
 	}
+
 	fw, err := zones.New([]zones.Zone{
 		{Name: "external", Interfaces: []string{"eth0"}},
 		{Name: "pods", Trust: 50, Interfaces: []string{"veth*"}},
@@ -102,6 +106,7 @@ func ExampleNew() {
 		fmt.Println(err)
 		return
 	}
+
 	fmt.Print(fw)
 	// Output:
 	// zone      trust  members

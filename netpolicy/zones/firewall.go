@@ -45,6 +45,7 @@ func buildFirewall(m definition) *Firewall {
 	for i := range m.Rules {
 		fw.spans = append(fw.spans, m.Rules[i].keySpans())
 	}
+
 	var prefixes [2][]zonePrefix
 	for i := range m.Zones {
 		for _, p := range m.Zones[i].Prefixes {
@@ -52,6 +53,7 @@ func buildFirewall(m definition) *Firewall {
 			prefixes[f] = append(prefixes[f], zonePrefix{p, i + 1})
 		}
 	}
+
 	fw.prefixes = [2][]addrSegment{segmentPrefixes(prefixes[0]), segmentPrefixes(prefixes[1])}
 	classes := map[string]*pairClass{}
 	for from := range len(m.Zones) + 1 {
@@ -65,6 +67,7 @@ func buildFirewall(m definition) *Firewall {
 		}
 		fw.pairs = append(fw.pairs, row)
 	}
+
 	return fw
 }
 
@@ -88,9 +91,11 @@ func (fw *Firewall) UnmarshalJSON(data []byte) error {
 			f.Faults[i].Path = strings.ToLower(f.Faults[i].Path)
 		}
 	}
+
 	if err := f.Err(); err != nil {
 		return err
 	}
+
 	*fw = *buildFirewall(m.canonicalCopy())
 	return nil
 }
@@ -100,12 +105,14 @@ func (m *definition) classOfPair(from, to int) *pairClass {
 	if m.trustLevel(from) < m.trustLevel(to) {
 		c.defaultAction = Drop
 	}
+
 	var text strings.Builder
 	for i := range m.Rules {
 		r := &m.Rules[i]
 		if r.From != Any && r.From != m.zoneName(from) || r.To != Any && r.To != m.zoneName(to) {
 			continue
 		}
+
 		switch r.Action {
 		case Masquerade:
 			c.masquerade = to != 0
@@ -114,6 +121,7 @@ func (m *definition) classOfPair(from, to int) *pairClass {
 			fmt.Fprintln(&text, r)
 		}
 	}
+
 	fmt.Fprint(&text, c.defaultAction, c.masquerade)
 	c.signature = text.String()
 	return c
@@ -157,9 +165,11 @@ func (fw *Firewall) zoneOfAddr(a netip.Addr) int {
 	if zone := fw.pods[a]; zone > 0 {
 		return zone
 	}
+
 	if !a.IsValid() {
 		return none
 	}
+
 	segments := fw.prefixes[nft.FamilyOf(a).Index]
 	i, found := slices.BinarySearchFunc(segments, a, func(p addrSegment, a netip.Addr) int { return p.from.Compare(a) })
 	if !found {
@@ -168,6 +178,7 @@ func (fw *Firewall) zoneOfAddr(a netip.Addr) int {
 	if i < 0 {
 		return none
 	}
+
 	return segments[i].zone
 }
 

@@ -92,19 +92,23 @@ func TestTextRoundTrip(t *testing.T) {
 	if got := fw.String(); got != sample {
 		t.Errorf("printed:\n%s\nread:\n%s", got, sample)
 	}
+
 	loose := "# a comment\n\n" + strings.ReplaceAll(strings.ReplaceAll(sample, "  ", "\t"), "eth0", "eth0 # the world")
 	again, err := New(fw.Zones(), fw.Rules())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	data, err := json.Marshal(fw)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var read Firewall
 	if err := json.Unmarshal(data, &read); err != nil {
 		t.Fatalf("%v: %s", err, data)
 	}
+
 	for how, got := range map[string]*Firewall{
 		"parsed loosely": mustParse(t, loose),
 		"made in Go":     again,
@@ -114,15 +118,18 @@ func TestTextRoundTrip(t *testing.T) {
 			t.Errorf("%s:\n%s", how, got)
 		}
 	}
+
 	a, err := New([]Zone{{Name: "a", Interfaces: []string{"a"}, Within: []string{}}}, []Rule{
 		{From: "a", To: Host, Action: Accept, Ports: []Port{{First: 80, Last: 80}}},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if b := mustParse(t, a.String()); !reflect.DeepEqual(a, b) {
 		t.Errorf("%+v is not %+v", a.def, b.def)
 	}
+
 	a.Rules()[0].Ports[0].First, a.Zones()[0].Interfaces[0] = 81, "b"
 	if got := a.String(); strings.Contains(got, "81") || strings.Contains(got, " b") {
 		t.Errorf("changed from outside: %s", got)
@@ -183,6 +190,7 @@ func TestParseErrors(t *testing.T) {
 			t.Errorf("%q: %T", c.text, err)
 		}
 	}
+
 	for _, fine := range []string{ // valid input that resembles the errors above
 		"a pods forward tcp/80 to:10.0.0.1:80", "a host forward tcp/80 to:10.0.0.1:80",
 		"b a forward tcp/80 to:10.0.0.1:80\nb a forward udp/80 to:10.0.0.2:80\na a forward tcp/80 to:10.0.0.2:80",
@@ -198,6 +206,7 @@ func TestFieldErrors(t *testing.T) {
 		{Name: "a", Prefixes: []netip.Prefix{{}, netip.MustParsePrefix("::ffff:10.0.0.0/104")}, Within: []string{"a"}},
 	},
 		[]Rule{{From: "a", To: Host, Action: Accept, Ports: []Port{{}, {Protocol: "X"}}}})
+
 	const want = `zones.Firewall: Zones[0].Prefixes[0]: not an address with a prefix length, such as 10.0.0.0/8 or 2001:db8::/64
 zones.Firewall: Zones[0].Prefixes[1]: ::ffff:10.0.0.0/104 is an IPv4-mapped IPv6 prefix
 zones.Firewall: Zones[0].Within[0]: "a" is not another zone with interfaces
@@ -205,6 +214,7 @@ zones.Firewall: Rules[0].Ports[1]: "X" is not a supported protocol`
 	if err == nil || err.Error() != want {
 		t.Errorf("%v\nnot\n%s", err, want)
 	}
+
 	for data, want := range map[string]string{
 		`{"zones":[{"name":"a","interfaces":["a"],"truts":1}]}`:                                                           `zones.Firewall: zones[0].truts: `,
 		`{"zones":[{"name":"a","interfaces":["lo"]}]}`:                                                                    `zones.Firewall: zones[0].interfaces[0]: "lo": the loopback interface belongs to host`,
@@ -233,18 +243,22 @@ func TestPlan(t *testing.T) {
 	if err := p.table.Validate(); err != nil {
 		t.Fatal(err)
 	}
+
 	if *update {
 		if err := os.WriteFile(file, []byte(p.String()), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if got := p.String(); got != string(want) {
 		t.Errorf("%s differs (go test -update writes it):\n%s", file, got)
 	}
+
 	small := mustParse(t, "zone trust members\na 0 eth0").Compile("")
 	if a, b := len(small.table.Chains), len(p.table.Chains); b-a != 4+1 {
 		t.Errorf("%d chains for one zone, %d for five and a limit", a, b)
@@ -257,6 +271,7 @@ func FuzzParse(f *testing.F) {
 	f.Add(tableA)
 	f.Add(tableB)
 	f.Add("zone trust members\na -5 eth0 0.0.0.0/0 ::/0 pods:\nfrom to action what\nany any masquerade all\n")
+
 	f.Fuzz(func(t *testing.T, text string) {
 		fw, err := Parse(text)
 		if err != nil {
@@ -265,10 +280,12 @@ func FuzzParse(f *testing.F) {
 			}
 			return
 		}
+
 		again, err := Parse(fw.String())
 		if err != nil || !reflect.DeepEqual(again, fw) {
 			t.Errorf("printed as\n%s\nand then %v:\n%s", fw, err, again)
 		}
+
 		data, err := json.Marshal(fw)
 		read := new(Firewall)
 		if err := errors.Join(err, json.Unmarshal(data, read)); err != nil || !reflect.DeepEqual(read, fw) {
@@ -277,6 +294,7 @@ func FuzzParse(f *testing.F) {
 		if err := fw.Compile("").table.Validate(); err != nil {
 			t.Errorf("%v\n%s", err, fw)
 		}
+
 		_ = fw.Explain(Packet{In: "eth0", Out: "lan", Src: netip.MustParseAddr("10.0.0.1")})
 	})
 }

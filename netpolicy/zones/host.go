@@ -32,11 +32,13 @@ func (m *definition) hostNeeds() nft.HostNeeds {
 			families[nft.FamilyOf(r.Target.Addr()).Index] = true
 		}
 	}
+
 	for _, z := range m.Zones {
 		for _, p := range z.Prefixes {
 			families[nft.FamilyOf(p.Addr()).Index] = true
 		}
 	}
+
 	needs.IPv4, needs.IPv6 = families[0], families[1]
 	needs.BridgeFilter = slices.ContainsFunc(m.Zones, func(z Zone) bool { return z.Pods != nil })
 	return needs

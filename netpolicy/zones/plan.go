@@ -53,12 +53,15 @@ func (n *hashedNumbers) numberFor(text string) uint32 {
 	if x, ok := n.byText[text]; ok {
 		return x
 	}
+
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(text))
+
 	x := h.Sum32()
 	for x == 0 || n.taken[x] {
 		x++
 	}
+
 	n.byText[text], n.taken[x] = x, true
 	return x
 }
@@ -95,16 +98,19 @@ func (fw *Firewall) Compile(table string) *Plan {
 		s := p.table.Set(set)
 		s.Elements = append(s.Elements, e)
 	}
+
 	number := fw.def.zoneNumbers()
 	for a, zone := range fw.pods {
 		add(setPods+nft.FamilyOf(a).Suffix, podElement(a, number[zone]))
 	}
+
 	for i, f := range nft.IPFamilies {
 		for k, from := range fw.prefixes[i] {
 			to := lastAddrInPrefix(netip.PrefixFrom(from.from, 0))
 			if k+1 < len(fw.prefixes[i]) {
 				to = fw.prefixes[i][k+1].from.Prev()
 			}
+
 			if from.zone != none {
 				add(setPrefixes+f.Suffix, nft.Element{
 					Key:  string(nft.Bytes(nil).Addr(from.from)),
@@ -114,6 +120,7 @@ func (fw *Firewall) Compile(table string) *Plan {
 			}
 		}
 	}
+
 	classes, outcomes := newHashedNumbers(), newHashedNumbers()
 	classOf := func(c *pairClass) uint32 {
 		known := len(classes.byText)
@@ -121,29 +128,35 @@ func (fw *Firewall) Compile(table string) *Plan {
 		if len(classes.byText) == known {
 			return n
 		}
+
 		for _, piece := range fw.flattenClass(c) {
 			outcome := p.addOutcome(outcomes, fw, c, piece.rule)
 			for _, b := range piece.splitByProtocol() {
 				add(setPorts, b.intervalElement(n, nft.U32(outcome)))
 			}
 		}
+
 		return n
 	}
+
 	for from, row := range fw.pairs {
 		name := fw.def.zoneName(from)
 		to := nft.Set{Name: setClasses + name, Key: []nft.Type{nft.TypePriority}, Data: []nft.Type{nft.TypePriority}}
 		for i, c := range row {
 			to.Elements = append(to.Elements, nft.Element{Key: string(numberKey(number[i])), Data: nft.U32(classOf(c))})
 		}
+
 		p.table.Sets = append(p.table.Sets, to)
 		if from == 0 {
 			continue
 		}
+
 		chain := fromZoneChain("from-"+name, name, "judged")
 		p.table.Chains = append(p.table.Chains, chain)
 		for _, i := range fw.def.Zones[from-1].Interfaces {
 			add(setInterfaces, interfaceElement(nil, i, nft.Element{Data: nft.U32(number[from])}))
 		}
+
 		for via := range fw.def.Zones {
 			if !fw.def.mayArriveVia(from, via+1) {
 				continue
@@ -156,6 +169,7 @@ func (fw *Firewall) Compile(table string) *Plan {
 			}
 		}
 	}
+
 	for i := range fw.def.Rules {
 		if r := &fw.def.Rules[i]; r.Action == Forward {
 			for from := 1; from < len(number); from++ {
@@ -165,9 +179,11 @@ func (fw *Firewall) Compile(table string) *Plan {
 			}
 		}
 	}
+
 	for i := range p.table.Sets {
 		nft.SortElements(p.table.Sets[i].Elements)
 	}
+
 	return p
 }
 
@@ -180,6 +196,7 @@ func (p *Plan) addPortForward(zone uint32, s span, target netip.AddrPort) {
 		kept.Elements = append(kept.Elements, s.intervalElement(zone, string(to())))
 		return
 	}
+
 	shifted := p.table.Set(setShifted + family)
 	for n := range s.last - s.first + 1 {
 		shifted.Elements = append(shifted.Elements, nft.Element{
@@ -225,6 +242,7 @@ func (fw *Firewall) flattenClass(c *pairClass) []decidedSpan {
 			edges = append(edges, s.first, s.last+1)
 		}
 	}
+
 	slices.Sort(edges)
 	edges = slices.Compact(edges)
 	var all []decidedSpan
@@ -236,6 +254,7 @@ func (fw *Firewall) flattenClass(c *pairClass) []decidedSpan {
 		if first > last { // the edge past the last key
 			break
 		}
+
 		rule := fw.firstMatchingRule(c, first)
 		if n := len(all); n > 0 && all[n-1].rule == rule {
 			all[n-1].last = last
@@ -243,6 +262,7 @@ func (fw *Firewall) flattenClass(c *pairClass) []decidedSpan {
 			all = append(all, decidedSpan{span{first, last}, rule})
 		}
 	}
+
 	return all
 }
 
@@ -254,10 +274,12 @@ func (s span) splitByProtocol() []span {
 		boxes = append(boxes, span{s.first, s.first | ports})
 		s.first = s.first | ports + 1
 	}
+
 	if s.last&ports != ports && s.first>>16 != s.last>>16 { // whole protocols, then the beginning of the last one
 		boxes = append(boxes, span{s.first, s.last&^ports - 1})
 		s.first = s.last &^ ports
 	}
+
 	return append(boxes, s)
 }
 
@@ -270,16 +292,19 @@ func (p *Plan) addOutcome(outcomes *hashedNumbers, fw *Firewall, c *pairClass, r
 		r = fw.def.Rules[rule]
 		text = r.String()
 	}
+
 	action := r.Action
 	if action == Accept && c.masquerade {
 		action = Masquerade
 		text += " " + string(Masquerade)
 	}
+
 	known := len(outcomes.byText)
 	n := outcomes.numberFor(text)
 	if len(outcomes.byText) == known {
 		return n
 	}
+
 	p.outcomes[n] = rule
 	does := func(a Action) *nft.Verdict {
 		if r.Log {
@@ -287,10 +312,12 @@ func (p *Plan) addOutcome(outcomes *hashedNumbers, fw *Firewall, c *pairClass, r
 		}
 		return actionVerdicts[a]
 	}
+
 	verdict, late := does(action), does(action)
 	if action == Reject {
 		late = does(Drop)
 	}
+
 	if r.Limit > 0 {
 		limit := fmt.Sprintf("limit-%d", n)
 		p.table.Chains = append(p.table.Chains, nft.Chain{Name: limit, Rules: []nft.Rule{
@@ -299,10 +326,12 @@ func (p *Plan) addOutcome(outcomes *hashedNumbers, fw *Firewall, c *pairClass, r
 		}})
 		verdict, late = nft.Goto(limit), nft.Goto(limit)
 	}
+
 	for set, v := range map[string]*nft.Verdict{setOutcomes: verdict, setLate: late} {
 		s := p.table.Set(set)
 		s.Elements = append(s.Elements, nft.Element{Key: string(numberKey(n)), Verdict: v})
 	}
+
 	return n
 }
 
@@ -318,6 +347,7 @@ func commonSets() []nft.Set {
 		{Name: setOutcomes, Key: number, Data: []nft.Type{nft.TypeVerdict}, Counter: true},
 		{Name: setLate, Key: number, Data: []nft.Type{nft.TypeVerdict}, Counter: true},
 	}
+
 	for _, f := range nft.IPFamilies {
 		sets = append(sets, podSet(f),
 			nft.Set{Name: setPrefixes + f.Suffix, Key: []nft.Type{f.AddrType}, Data: number, Interval: true},
@@ -333,6 +363,7 @@ func commonSets() []nft.Set {
 				Data: []nft.Type{f.AddrType, nft.TypePort},
 			})
 	}
+
 	return sets
 }
 

@@ -30,24 +30,28 @@ func (r *podIndex) zoneOfOwner(m *definition, a netip.Addr) int {
 func (r *podIndex) indexPod(p clusterparts.Pod) {
 	key := p.Key()
 	had := r.pods[key].Addrs
+
 	addrs := make([]netip.Addr, 0, len(p.Addrs))
 	if !p.Finished && !p.HostNetwork {
 		for _, a := range p.Addrs {
 			addrs = append(addrs, a.Unmap())
 		}
 	}
+
 	p.Addrs = addrs
 	for _, a := range had {
 		if r.owners[a] == key && !slices.Contains(addrs, a) {
 			delete(r.owners, a)
 		}
 	}
+
 	for _, a := range addrs {
 		if _, taken := r.owners[a]; !taken || !slices.Contains(had, a) {
 			// A late update of the previous owner does not take it back.
 			r.owners[a] = key
 		}
 	}
+
 	r.pods[key] = p
 }
 

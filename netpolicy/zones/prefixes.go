@@ -30,6 +30,7 @@ func segmentPrefixes(claims []zonePrefix) []addrSegment {
 		if len(open) > 0 {
 			p.zone = open[len(open)-1].zone
 		}
+
 		if n := len(segments); n > 0 && segments[n-1].from == from {
 			segments = segments[:n-1]
 		}
@@ -37,6 +38,7 @@ func segmentPrefixes(claims []zonePrefix) []addrSegment {
 			segments = append(segments, p)
 		}
 	}
+
 	leave := func(until netip.Addr) { // the zero address closes all
 		for len(open) > 0 && !open[len(open)-1].prefix.Contains(until) {
 			after := lastAddrInPrefix(open[len(open)-1].prefix).Next()
@@ -46,11 +48,13 @@ func segmentPrefixes(claims []zonePrefix) []addrSegment {
 			}
 		}
 	}
+
 	for _, c := range claims {
 		leave(c.prefix.Addr())
 		open = append(open, c)
 		put(c.prefix.Addr())
 	}
+
 	leave(netip.Addr{})
 	return segments
 }

@@ -15,13 +15,16 @@ func (e *Enforcer) revokeIfPending(ctx context.Context) error {
 	if !e.revokePending || e.owner.Conntrack == nil {
 		return nil
 	}
+
 	marked, err := e.markForbiddenFlows(ctx)
 	e.mu.Lock()
 	e.stats.Cut += marked
 	e.mu.Unlock()
+
 	if err != nil {
 		return fmt.Errorf("netpolicy/zones: cutting flows: %w", err)
 	}
+
 	e.revokePending = false
 	return nil
 }
@@ -31,10 +34,12 @@ func (e *Enforcer) markForbiddenFlows(ctx context.Context) (marked uint64, err e
 	if err != nil {
 		return 0, err
 	}
+
 	to, err := cachedRouteLookup(e.routes)
 	if err != nil {
 		return 0, err
 	}
+
 	fw := e.fw.withPodIndex(e.pods)
 	return e.owner.Conntrack.MarkRevoked(ctx, flows, nft.MarkZonesRevoked, func(f conntrack.Flow) bool {
 		return fw.forbidsFlow(f, to)
@@ -47,6 +52,7 @@ func (e *Enforcer) markForbiddenFlows(ctx context.Context) (marked uint64, err e
 func (fw *Firewall) forbidsFlow(f conntrack.Flow, to func(netip.Addr) route) bool {
 	src, dst := f.Orig.Src.Addr(), f.Reply.Src.Addr()
 	there, back := to(dst), to(src)
+
 	from, into := 0, 0
 	if back.kind != addrLocal {
 		from = fw.zoneOfEnd(src, back.via)
@@ -57,9 +63,11 @@ func (fw *Firewall) forbidsFlow(f conntrack.Flow, to func(netip.Addr) route) boo
 	if !there.known || !back.known || from == 0 && into == 0 {
 		return false
 	}
+
 	if from == none || into == none {
 		return true
 	}
+
 	port := uint32(f.Orig.Dst.Port()) | uint32(f.Orig.ICMP.Type)<<8 | uint32(f.Orig.ICMP.Code)
 	rule := fw.firstMatchingRule(fw.pairs[from][into], uint32(f.Orig.Proto)<<16|port)
 	return rule == none || fw.def.Rules[rule].Action != Accept

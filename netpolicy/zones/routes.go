@@ -30,10 +30,12 @@ func cachedRouteLookup(c *rtnetlink.Conn) (func(netip.Addr) route, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listing interfaces: %w", err)
 	}
+
 	names := map[uint32]string{}
 	for _, l := range links {
 		names[l.Index] = l.Name
 	}
+
 	asked := map[netip.Addr]route{}
 	return func(a netip.Addr) route {
 		w, ok := asked[a]
@@ -50,6 +52,7 @@ func queryRoute(c *rtnetlink.Conn, a netip.Addr, linkNames map[uint32]string) ro
 	if err != nil {
 		return route{}
 	}
+
 	w := route{via: linkNames[r.Link], known: true}
 	switch r.Type {
 	case rtnetlink.Unicast:
@@ -61,5 +64,6 @@ func queryRoute(c *rtnetlink.Conn, a netip.Addr, linkNames map[uint32]string) ro
 	default:
 		return route{}
 	}
+
 	return w
 }

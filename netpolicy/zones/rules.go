@@ -61,6 +61,7 @@ func zoneLookupRules(
 			})
 		}
 	}
+
 	return append(rules, nft.Rule{
 		ID:    setInterfaces,
 		Exprs: append(lookupAndCarry(setInterfaces, nft.LoadMeta(iface, rKey)), then...),
@@ -91,10 +92,12 @@ func outcomeChain(name, verdicts string) nft.Chain {
 				[]nft.Expr{loadCarried, nft.VerdictMap(verdicts, rKey)}),
 		})
 	}
+
 	// nft can load a key with "ct original proto-dst" only after a protocol match
 	for _, p := range []byte{nft.ProtoTCP, nft.ProtoUDP, nft.ProtoSCTP, nft.ProtoICMP, nft.ProtoICMPv6} {
 		addRule(fmt.Sprint("protocol-", p), nft.MatchProto(p), nft.LoadCt(nft.CtDstPort, rKey+2))
 	}
+
 	addRule("other", nil, nft.DstPort(rKey+2)) // any value will do: rules cover other protocols whole
 	c.Rules = append(c.Rules, dropNoZone)
 	return c
@@ -104,6 +107,7 @@ func outcomeChain(name, verdicts string) nft.Chain {
 func commonChains() []nft.Chain {
 	notLocal := []nft.Expr{nft.DstAddrType(rFound), nft.Compare(nft.Ne, rFound, nft.U32(nft.AddrLocal))}
 	own := nft.Rule{ID: "own", Exprs: append(nft.MatchLocal(nft.DstAddrType), nft.Accept)}
+
 	// The first packet of a connection from this machine that another program has translated.
 	translated := slices.Concat(nft.MatchCtBits(nft.CtState, nft.StateNew),
 		nft.MatchCtBits(nft.CtStatus, nft.StatusDNAT))
@@ -159,12 +163,14 @@ func commonChains() []nft.Chain {
 			sourceZoneRules(nft.Goto("forwards"))...)},
 		{Name: "forwards", Rules: portForwardRules()},
 	}
+
 	for _, a := range []Action{Accept, Masquerade, Drop, Reject} {
 		all = append(all, nft.Chain{Name: logChainName(a), Rules: []nft.Rule{
 			nft.LogRule("zones " + string(a)),
 			{ID: "then", Exprs: []nft.Expr{actionVerdicts[a]}},
 		}})
 	}
+
 	return all
 }
 
@@ -181,6 +187,7 @@ func filterBaseChain(name string, hook nft.Hook, own []nft.Rule, rules ...nft.Ru
 			matchByte(nft.LoadPayload(nft.NetworkHeader, 7, 1, nft.R0), nft.Eq, hops), matchByte(typ, nft.Ge, first),
 			matchByte(typ, nft.Le, last), []nft.Expr{nft.Accept})}
 	}
+
 	return nft.Chain{
 		Name:          name,
 		Type:          nft.Filter,
@@ -234,6 +241,7 @@ func portForwardRules() []nft.Rule {
 			Exprs: slices.Concat(f.Match(), carriedIntervalKey(nft.LoadMeta(nft.L4Proto, rKey+1), nft.DstPort(rKey+2)),
 				[]nft.Expr{nft.MapGet(setForward+f.Suffix, rKey, to), f.DNATAddr(to)}),
 		})
+
 		for _, p := range []byte{nft.ProtoTCP, nft.ProtoUDP, nft.ProtoSCTP} {
 			// nft accepts port translation only after a protocol match.
 			rules = append(rules, nft.Rule{
@@ -246,5 +254,6 @@ func portForwardRules() []nft.Rule {
 			})
 		}
 	}
+
 	return rules
 }

@@ -25,6 +25,7 @@ func (s *site) expected(
 		if z[h.gateway] == nil {
 			continue
 		}
+
 		d := z[h.gateway].Allowed(Packet{
 			In:       h.in,
 			Out:      h.out,
@@ -33,21 +34,25 @@ func (s *site) expected(
 			Protocol: proto,
 			Port:     port,
 		})
+
 		why += fmt.Sprintf("; %s: %v", h.gateway, d)
 		if d.Action == Reject && (proto == Ping || proto == clusterparts.UDP && h.in == "") {
 			return "", Drop, why // neither a ping nor a local UDP sender sees the rejection
 		} else if !d.Allow() {
 			return "", d.Action, why
 		}
+
 		if d.Target.IsValid() {
 			h.out = s.towards(h.gateway, d.Target.Addr())
 		}
+
 		if d.Masquerade {
 			src = s.addrOn(h.gateway, h.out, v)
 		} else if d.Target.IsValid() && h.in == h.out {
 			return "", Drop, why + ", whose answer takes another way"
 		}
 	}
+
 	return src.String(), Accept, why
 }
 
@@ -63,6 +68,7 @@ func TestKernelAllFlows(t *testing.T) {
 	if count[Accept] < 20 || count[Drop] < 20 || count[Reject] < 20 {
 		t.Errorf("too few of a kind: %v", count)
 	}
+
 	for _, h := range []struct {
 		from, to string
 		proto    clusterparts.Protocol
@@ -95,6 +101,7 @@ func (s *site) compareAllFlows(z map[string]*Firewall) map[Action]int {
 			if from == to {
 				continue
 			}
+
 			for v := range 2 {
 				for _, proto := range []clusterparts.Protocol{clusterparts.TCP, clusterparts.UDP, Ping} {
 					for i, port := range ports {
@@ -103,12 +110,15 @@ func (s *site) compareAllFlows(z map[string]*Firewall) map[Action]int {
 						} else if proto == Ping {
 							port = 0
 						}
+
 						src, want, why := s.expected(z, from, to, v, proto, port)
 						count[want]++
+
 						timeout := answerTimeout
 						if want == Drop {
 							timeout = 200 * time.Millisecond
 						}
+
 						slots <- struct{}{}
 						wg.Go(func() {
 							defer func() { <-slots }()
@@ -123,6 +133,7 @@ func (s *site) compareAllFlows(z map[string]*Firewall) map[Action]int {
 			}
 		}
 	}
+
 	wg.Wait()
 	return count
 }
@@ -138,18 +149,22 @@ func TestKernelRandom(t *testing.T) {
 		ports:      []string{"tcp/80", "tcp/22", "udp/80", "tcp/20-90", "tcp", "udp", "ping", "icmp"},
 		apps:       2,
 	}
+
 	for v, net := range []string{"/24", "/64"} {
 		for _, n := range networks {
 			p.prefixes = append(p.prefixes, []string{n.v4, n.v6}[v]+[]string{"0", ""}[v]+net)
 		}
+
 		for _, h := range []string{"bastion", "inside", "far"} {
 			p.prefixes = append(p.prefixes, s.addrs[h][v].String())
 		}
+
 		p.forwards = append(p.forwards, "tcp/20-30 to:"+netip.AddrPortFrom(s.addrs["web"][v], 20).String(),
 			"udp/70-90 to:"+netip.AddrPortFrom(s.addrs["inside"][v], 12).String(),
 			"tcp/80 to:"+netip.AddrPortFrom(s.addrs["web"][v], 22).String(),
 			"udp/80 to:"+netip.AddrPortFrom(s.addrs["inside"][v], 80).String())
 	}
+
 	count := map[Action]int{}
 	for seed := range scale.Seeds(t, 6) {
 		r := rand.New(rand.NewPCG(10, seed))
@@ -161,6 +176,7 @@ func TestKernelRandom(t *testing.T) {
 		}) {
 			fw, text = p.random(t, r)
 		}
+
 		var pods []clusterparts.Pod
 		for _, name := range []string{"web", "inside", "world"} {
 			addrs := s.addrs[name]
@@ -170,26 +186,32 @@ func TestKernelRandom(t *testing.T) {
 				Addrs:     addrs[:],
 				Labels:    clusterparts.Labels{"app": fmt.Sprint(r.IntN(4))},
 			}
+
 			pods = append(pods, pod)
 			if r.IntN(2) == 0 { // before or after the zones
 				s.must(e.SetPod(pod))
 			}
 		}
+
 		s.must(e.Apply(t.Context(), fw))
 		for _, pod := range pods {
 			s.must(e.SetPod(pod))
 		}
+
 		if d, err := e.Verify(t.Context()); len(d) > 0 || err != nil {
 			t.Errorf("seed %d: drift: %v, %v", seed, d, err)
 		}
+
 		s.flushConntrack("a")
 		for a, n := range s.compareAllFlows(map[string]*Firewall{"a": fw.With(pods...)}) {
 			count[a] += n
 		}
+
 		if t.Failed() {
 			t.Fatalf("seed %d\n%s%v", seed, text, pods)
 		}
 	}
+
 	t.Logf("flows: %v", count)
 }
 
@@ -241,11 +263,13 @@ func TestKernelForwardRange(t *testing.T) {
 	s := newSite(t)
 	s.serve("web", 8000, 8050, 8099, 9000, 9099)
 	s.serve("a", 8100) // between both ranges
+
 	table, web := strings.Split(tableA, "external   perimeter  forward")[0], s.addrs["web"]
 	for _, a := range web {
 		table += fmt.Sprintf("external perimeter forward tcp/8000-8099 to:%s\nexternal perimeter forward udp/8000-8099 to:%[1]s\nexternal perimeter forward tcp/8101-8200 to:%s\n",
 			netip.AddrPortFrom(a, 8000), netip.AddrPortFrom(a, 9000))
 	}
+
 	e := s.enforce("a", parseWithRules(t, table, "external any accept tcp/8000-8300 udp/8000-8300"))
 	for _, c := range []struct {
 		port uint16
@@ -256,6 +280,7 @@ func TestKernelForwardRange(t *testing.T) {
 	} {
 		s.expectFlow("world", clusterparts.TCP, "a", c.port, c.tcp, "")
 	}
+
 	s.expectFlow("world", clusterparts.UDP, "a", 8099, Accept, "world")
 	s.expectFlow("inside", clusterparts.TCP, "a", 8050, Reject, "") // of another zone
 	if d, err := e.Verify(t.Context()); err != nil || len(d) > 0 {
@@ -279,9 +304,11 @@ func (s *site) publish(on string, hook nft.Hook, port uint16, to string, toPort 
 			f.DNAT(at, at+f.Words),
 		})})
 	}
+
 	other, err := nft.Open(nft.Config{NetNS: s.hosts[on].Path(), Table: "other"})
 	s.must(err)
 	s.t.Cleanup(func() { other.Close() })
+
 	_, err = other.Sync(s.t.Context(), &nft.Plan{
 		Table:  "other",
 		Chains: []nft.Chain{{Name: "publish", Type: nft.Nat, Hook: hook, Priority: nft.PriorityDNAT, Rules: rules}},
@@ -300,6 +327,7 @@ external  0      wan
 internal  100    lan
 from      to        action  what
 `
+
 	e := s.enforce("a", parseWithRules(t, table, "host external accept all"))
 	s.publish("a", nft.Output, 2222, "inside", 22)
 	s.expectFlow("a", clusterparts.TCP, "world", 2222, Drop, "")
@@ -315,9 +343,11 @@ func TestKernelSpoofed(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	e := s.enforce("a", mustParse(t, tableA))
+
 	for _, prefix := range []string{"10.1.0.66/32", "fd00:1::66/128", "10.9.9.9/32"} {
 		s.hosts["world"].Addr("lo", prefix)
 	}
+
 	s.must(s.hosts["world"].Sysctl("net.ipv4.conf.all.rp_filter", "0"))
 	send := func(from, to string) {
 		s.must(s.hosts["world"].Do(func() error {
@@ -331,6 +361,7 @@ func TestKernelSpoofed(t *testing.T) {
 			return err
 		}))
 	}
+
 	arrived := make(chan string, 10)
 	for _, at := range []string{"10.2.0.5:99", "[fd00:2::5]:99"} {
 		u, err := s.hosts["web"].ListenPacket(t.Context(), "udp", at)
@@ -343,6 +374,7 @@ func TestKernelSpoofed(t *testing.T) {
 			}
 		}()
 	}
+
 	s.must(e.Apply(t.Context(), parseWithRules(t, tableA, "internal perimeter accept udp/99",
 		"external perimeter accept udp/99")))
 	send("10.1.0.66:1", "10.2.0.5:99")
@@ -351,11 +383,13 @@ func TestKernelSpoofed(t *testing.T) {
 	if from := <-arrived; from != "10.9.9.9" {
 		t.Errorf("%s came through", from)
 	}
+
 	c, err := e.Counters(t.Context())
 	for end := time.Now().Add(answerTimeout); err == nil && c.Spoofed.Packets < 2 &&
 		time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		c, err = e.Counters(t.Context()) // the IPv6 packet may still wait for neighbour discovery
 	}
+
 	if c.Spoofed.Packets != 2 || err != nil || c.Rules[len(c.Rules)-1].Packets != 1 {
 		t.Errorf("%+v, %v", c, err)
 	}
@@ -381,29 +415,35 @@ func TestKernelListing(t *testing.T) {
 		Addrs:     bastion[:],
 		Labels:    clusterparts.Labels{"app": "shop"},
 	}
+
 	s.must(e.SetPod(pod))
 	s.must(e.Sync(1))
 	s.must(e.Apply(t.Context(), fw))
 	saved := s.hosts["a"].Ruleset()
 	s.hosts["a"].Nft("flush ruleset\n" + saved)
 	s.flushConntrack("a")
+
 	count := s.compareAllFlows(map[string]*Firewall{"a": fw.With(pod)})
 	if count[Accept] < 20 || count[Drop] < 20 || count[Reject] < 20 {
 		t.Errorf("too few of a kind: %v", count)
 	}
+
 	s.expectFlow("world", clusterparts.TCP, "a", 8080, Accept, "world")
 	s.expectFlow("world", clusterparts.UDP, "a", 8001, Accept, "world")
 	s.expectFlow("far", clusterparts.TCP, "a", 8080, Drop, "")
 	if t.Failed() {
 		t.Log(saved)
 	}
+
 	if d, err := e.Verify(t.Context()); err != nil || len(d) == 0 {
 		t.Errorf("what nft has loaded is taken for ours: %v", err)
 	}
+
 	s.must(e.Apply(t.Context(), fw))
 	if d, err := e.Verify(t.Context()); err != nil || len(d) > 0 {
 		t.Errorf("after Apply: drift %v, %v", d, err)
 	}
+
 	s.expectFlow("world", clusterparts.TCP, "web", 80, Accept, "world")
 	s.expectFlow("world", clusterparts.TCP, "inside", 22, Drop, "")
 }

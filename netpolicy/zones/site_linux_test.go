@@ -60,6 +60,7 @@ var siteSlots = make(chan struct{}, 4)
 func newSite(t testing.TB) *site {
 	siteSlots <- struct{}{}
 	t.Cleanup(func() { <-siteSlots })
+
 	n := nstest.New(t)
 	s := &site{t: t, net: n, hosts: map[string]*nstest.Host{}, addrs: map[string][2]netip.Addr{}}
 	s.hosts["a"], s.hosts["b"] = n.Router("a"), n.Router("b")
@@ -67,6 +68,7 @@ func newSite(t testing.TB) *site {
 		s.hosts[g].SetSysctl("net.ipv4.icmp_ratemask", "0")
 		s.hosts[g].SetSysctl("net.ipv6.icmp.ratelimit", "0")
 	}
+
 	for _, w := range networks {
 		cable := n.Switch(w.name)
 		join := func(name string, i int) {
@@ -81,9 +83,11 @@ func newSite(t testing.TB) *site {
 				}
 			}
 		}
+
 		for name, i := range w.gateways {
 			join(name, i)
 		}
+
 		for name, i := range w.hosts {
 			join(name, i)
 			if w.name != "wan" {
@@ -92,6 +96,7 @@ func newSite(t testing.TB) *site {
 			}
 		}
 	}
+
 	for _, r := range []struct{ host, net, via string }{
 		{"a", "3", "2"}, {"b", "1", "1"}, {"b", "2", "1"}, {"world", "1", "1"}, {"world", "2", "1"},
 		{"world", "3", "2"},
@@ -99,9 +104,11 @@ func newSite(t testing.TB) *site {
 		s.hosts[r.host].Route("10."+r.net+".0.0/24", "198.51.100."+r.via)
 		s.hosts[r.host].Route("fd00:"+r.net+"::/64", "2001:db8::"+r.via)
 	}
+
 	for name := range s.hosts {
 		s.serve(name, ports...)
 	}
+
 	return s
 }
 
@@ -117,16 +124,19 @@ func (s *site) serve(name string, ports ...uint16) {
 	s.t.Helper()
 	var wg sync.WaitGroup
 	s.t.Cleanup(wg.Wait)
+
 	for i := range 2 * len(ports) {
 		at := netip.AddrPortFrom(s.addrs[name][i%2], ports[i/2]).String()
 		l, err := s.hosts[name].Listen(context.Background(), "tcp", at)
 		s.must(err)
+
 		wg.Go(func() {
 			for {
 				c, err := l.Accept()
 				if err != nil {
 					return
 				}
+
 				_, _ = c.Write([]byte(hostOf(c.RemoteAddr())))
 				wg.Go(func() {
 					// Until the client closes or the test ends: a client that was cut off cannot signal a close.
@@ -139,6 +149,7 @@ func (s *site) serve(name string, ports ...uint16) {
 				})
 			}
 		})
+
 		u, err := s.hosts[name].ListenPacket(context.Background(), "udp", at)
 		s.must(err)
 		wg.Go(func() {
@@ -167,16 +178,20 @@ func (s *site) probeFlow(
 ) (string, Action) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	if proto == Ping {
 		return "", s.ping(ctx, from, to.Addr())
 	}
+
 	c, err := s.hosts[from].DialContext(ctx, strings.ToLower(string(proto)), to.String())
 	if err != nil {
 		return "", refusal(err)
 	}
 	defer c.Close()
+
 	end, _ := ctx.Deadline()
 	_ = c.SetDeadline(end)
+
 	var buf [64]byte
 	for {
 		if proto == clusterparts.UDP {
@@ -185,6 +200,7 @@ func (s *site) probeFlow(
 			}
 			_ = c.SetReadDeadline(time.Now().Add(min(time.Until(end), 200*time.Millisecond)))
 		}
+
 		n, err := c.Read(buf[:])
 		if err == nil {
 			return string(buf[:n]), Accept
@@ -209,6 +225,7 @@ func (s *site) ping(ctx context.Context, from string, to netip.Addr) Action {
 	if to.Is6() {
 		network, request, reply = "ip6:ipv6-icmp", 128, 129
 	}
+
 	var c net.Conn
 	if err := s.hosts[from].Do(func() (err error) {
 		c, err = (&net.Dialer{}).DialContext(ctx, network, to.String())
@@ -217,26 +234,32 @@ func (s *site) ping(ctx context.Context, from string, to netip.Addr) Action {
 		return refusal(err)
 	}
 	defer c.Close()
+
 	pings.Lock()
 	pings.id++
 	id := pings.id
 	pings.Unlock()
+
 	m := []byte{request, 0, 0, 0, byte(id >> 8), byte(id), 0, 1}
 	if to.Is4() { // the kernel computes the ICMPv6 checksum
 		sum := uint32(request)<<8 + uint32(id) + 1
 		binary.BigEndian.PutUint16(m[2:], ^uint16(sum+sum>>16))
 	}
+
 	if _, err := c.Write(m); err != nil {
 		return refusal(err)
 	}
+
 	end, _ := ctx.Deadline()
 	_ = c.SetReadDeadline(end)
+
 	var buf [256]byte
 	for {
 		n, err := c.Read(buf[:])
 		if err != nil {
 			return Drop
 		}
+
 		got := buf[:n]
 		if to.Is4() && len(got) >= 28 && got[0]>>4 == 4 {
 			got = got[20:]
@@ -259,6 +282,7 @@ func (s *site) flushConntrack(gateway string) {
 	c, err := conntrack.Open(conntrack.Config{NetNS: s.hosts[gateway].Path()})
 	s.must(err)
 	defer c.Close()
+
 	for _, ipv6 := range []bool{false, true} {
 		flows, err := c.Flows(s.t.Context(), conntrack.Filter{IPv6: ipv6})
 		s.must(err)
@@ -272,14 +296,17 @@ func (s *site) enforce(gateway string, fw *Firewall) *Enforcer {
 	s.t.Helper()
 	e, err := Open(Config{NetNS: s.hosts[gateway].Path()})
 	s.must(err)
+
 	s.t.Cleanup(func() {
 		if err := e.Close(); err != nil {
 			s.t.Error(err)
 		}
 	})
+
 	if fw != nil {
 		s.must(e.Apply(s.t.Context(), fw))
 	}
+
 	return e
 }
 
@@ -306,12 +333,14 @@ func (s *site) gatewaysBetween(from, to string) []hop {
 	if from == "a" || from == "b" {
 		src = from
 	}
+
 	if to == "a" || to == "b" {
 		dst = to
 	}
 	if src == dst {
 		return []hop{{src, networkOf(from), networkOf(to)}}
 	}
+
 	var hops []hop
 	if src != "" {
 		hops = append(hops, hop{src, networkOf(from), "wan"})
@@ -319,6 +348,7 @@ func (s *site) gatewaysBetween(from, to string) []hop {
 	if dst != "" {
 		hops = append(hops, hop{dst, "wan", networkOf(to)})
 	}
+
 	return hops
 }
 

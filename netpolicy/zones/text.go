@@ -31,11 +31,13 @@ func (fw *Firewall) String() string {
 		}
 		_ = w.Flush() // to memory
 	}
+
 	table(zoneHeader, len(fw.def.Zones), func(i int) []string { return fw.def.Zones[i].tableColumns() })
 	if len(fw.def.Rules) > 0 {
 		b.WriteByte('\n')
 		table(ruleHeader, len(fw.def.Rules), func(i int) []string { return fw.def.Rules[i].tableColumns() })
 	}
+
 	return b.String()
 }
 
@@ -44,12 +46,15 @@ func (z *Zone) tableColumns() []string {
 	for _, p := range z.Prefixes {
 		members = append(members, prefixText(p))
 	}
+
 	for _, o := range z.Within {
 		members = append(members, "within:"+o)
 	}
+
 	if z.Pods != nil {
 		members = append(members, "pods:"+z.Pods.String())
 	}
+
 	return []string{z.Name, strconv.Itoa(z.Trust), strings.Join(members, " ")}
 }
 
@@ -69,6 +74,7 @@ func (r *Rule) tableColumns() []string {
 	for _, p := range r.Ports {
 		what = append(what, p.String())
 	}
+
 	if len(r.Ports) == 0 {
 		what = append(what, "all")
 	}
@@ -78,9 +84,11 @@ func (r *Rule) tableColumns() []string {
 	if r.Log {
 		what = append(what, "log")
 	}
+
 	if r.Target.IsValid() {
 		what = append(what, "to:"+r.Target.String())
 	}
+
 	return []string{r.From, r.To, string(r.Action), strings.Join(what, " ")}
 }
 
@@ -114,12 +122,14 @@ func Parse(text string) (*Firewall, error) {
 			p.parseLine(n, line)
 		}
 	}
+
 	for _, f := range p.def.validate().Faults {
 		entry, field, _ := strings.Cut(f.Path, ".")
 		if n := p.lineOf[entry]; !p.malformed[n] { // further faults of a malformed line would mislead
 			p.addLineFault(n, columnOfField(field), f.Reason)
 		}
 	}
+
 	if len(p.faults) > 0 {
 		sorting.Stable(p.faults, func(a, b lineFault) int { return a.line - b.line })
 		errs := make([]error, len(p.faults))
@@ -130,8 +140,10 @@ func Parse(text string) (*Firewall, error) {
 			}
 			errs[i] = &clusterparts.FieldError{Object: object, Path: f.Path, Reason: f.Reason}
 		}
+
 		return nil, errors.Join(errs...)
 	}
+
 	return buildFirewall(p.def.canonicalCopy()), nil
 }
 
@@ -146,6 +158,7 @@ func columnOfField(field string) string {
 	case "Ports", "Limit", "Log", "Target":
 		return ruleHeader[3]
 	}
+
 	return strings.ToLower(field)
 }
 
@@ -192,15 +205,18 @@ func (p *parser) parseZoneRow(n int, words []string, line string) {
 	z := Zone{Name: words[0]}
 	p.lineOf[fmt.Sprintf("Zones[%d]", len(p.def.Zones))] = n
 	defer func() { p.def.Zones = append(p.def.Zones, z) }() // even a malformed zone, because rules refer to it
+
 	if len(words) < 2 {
 		p.addSyntaxFault(n, "trust", "is missing")
 		return
 	}
+
 	var err error
 	z.Trust, err = strconv.Atoi(words[1])
 	if err != nil {
 		p.addSyntaxFault(n, "trust", fmt.Sprintf("%q is not an integer", words[1]))
 	}
+
 	for _, w := range words[2:] {
 		if within, ok := strings.CutPrefix(w, "within:"); ok {
 			z.Within = append(z.Within, within)
@@ -241,6 +257,7 @@ func (p *parser) parseRuleRow(n int, words []string, _ string) {
 			p.addSyntaxFault(n, "what", "must begin with ports, or with all instead of them")
 		}
 	}
+
 	p.def.Rules = append(p.def.Rules, r)
 }
 
@@ -270,5 +287,6 @@ func (r *Rule) parseOption(i int, w string) string {
 		}
 		r.Ports = append(r.Ports, port)
 	}
+
 	return ""
 }

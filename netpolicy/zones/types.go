@@ -154,6 +154,7 @@ func (p Port) invalidReason() string {
 	case p.First == 0 || p.Last != 0 && p.Last < p.First:
 		return fmt.Sprintf("%d-%d is not a port range", p.First, p.Last)
 	}
+
 	return ""
 }
 
@@ -183,12 +184,15 @@ func (p *Port) UnmarshalText(text []byte) error {
 		b, _ := strconv.ParseUint(last, 10, 16)
 		q.First, q.Last = uint16(a), uint16(b)
 	}
+
 	if why := q.invalidReason(); why != "" {
 		return errors.New(why)
 	}
+
 	if q.String() != string(text) {
 		return fmt.Errorf("%q must be written as in tcp/80, udp/8000-8100, tcp, icmp or ping", text)
 	}
+
 	*p = q
 	return nil
 }

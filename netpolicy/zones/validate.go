@@ -19,13 +19,16 @@ func (m *definition) validate() *validation.FieldErrors {
 	if len(m.Zones) == 0 {
 		f.Add("Zones", "at least one zone is required: without any, all traffic is dropped")
 	}
+
 	taken := claimedMembers{prefixes: map[netip.Prefix]string{}}
 	for i := range m.Zones {
 		m.checkZone(f, i, &taken)
 	}
+
 	for i := range m.Rules {
 		m.checkZoneRule(f, i)
 	}
+
 	return f
 }
 
@@ -48,22 +51,27 @@ func (m *definition) checkZone(f *validation.FieldErrors, i int, taken *claimedM
 	case slices.ContainsFunc(before, func(o Zone) bool { return o.Name == z.Name }):
 		f.Addf(at+"Name", "duplicate zone %s", z.Name)
 	}
+
 	if len(z.Interfaces)+len(z.Prefixes) == 0 && z.Pods == nil {
 		f.Addf(at+"Name", "zone %s has neither interfaces nor prefixes nor pods", z.Name)
 	}
+
 	for j, name := range z.Interfaces {
 		path := fmt.Sprintf("%sInterfaces[%d]", at, j)
 		if why := checkInterface(name); why != "" {
 			f.Addf(path, "%q: %s", name, why)
 			continue
 		}
+
 		for _, o := range taken.interfaces {
 			if interfaceMatches(o[0], name) || interfaceMatches(name, o[0]) {
 				f.Addf(path, "%s of zone %s and %s of zone %s are the same interface", name, z.Name, o[0], o[1])
 			}
 		}
+
 		taken.interfaces = append(taken.interfaces, [2]string{name, z.Name})
 	}
+
 	for j, p := range z.Prefixes {
 		path := fmt.Sprintf("%sPrefixes[%d]", at, j)
 		if why := checkZonePrefix(p); why != "" {
@@ -75,11 +83,13 @@ func (m *definition) checkZone(f *validation.FieldErrors, i int, taken *claimedM
 		}
 		taken.prefixes[p] = z.Name
 	}
+
 	for _, o := range before {
 		if z.Pods != nil && z.Pods.Equal(o.Pods) {
 			f.Addf(at+"Pods", "zone %s and zone %s select the same pods", z.Name, o.Name)
 		}
 	}
+
 	for j, name := range z.Within {
 		if k := m.zoneIndex(name); k < 1 || k == i+1 || len(m.Zones[k-1].Interfaces) == 0 {
 			f.Addf(fmt.Sprintf("%sWithin[%d]", at, j), "%q is not another zone with interfaces", name)
@@ -97,6 +107,7 @@ func checkInterface(name string) string {
 	case name == "lo":
 		return "the loopback interface belongs to host"
 	}
+
 	return ""
 }
 
@@ -126,17 +137,21 @@ func (m *definition) checkZoneRule(f *validation.FieldErrors, i int) {
 	} else if from > 0 && len(m.Zones[from-1].Interfaces)+len(m.Zones[from-1].Within) == 0 {
 		f.Addf(at+"From", "nothing can come from zone %s: it has no interfaces and is not within another zone", r.From)
 	}
+
 	if m.zoneIndex(r.To) < 0 && r.To != Any {
 		f.Addf(at+"To", "there is no zone %q", r.To)
 	}
+
 	for j, p := range r.Ports {
 		if why := p.invalidReason(); why != "" {
 			f.Add(fmt.Sprintf("%sPorts[%d]", at, j), why)
 		}
 	}
+
 	if r.Target.IsValid() && r.Action != Forward {
 		f.Add(at+"Target", "is valid only with forward")
 	}
+
 	switch r.Action {
 	case Accept:
 	case Drop, Reject:
@@ -163,27 +178,33 @@ func (m *definition) checkForward(f *validation.FieldErrors, i int) {
 	if r.From == Host {
 		f.Add(at+"From", "connections from host cannot be forwarded")
 	}
+
 	if len(r.Ports) != 1 || r.Ports[0].First == 0 {
 		f.Add(at+"Ports", "must be one port or one range of ports")
 		return
 	}
+
 	a := r.Target.Addr()
 	if !r.Target.IsValid() || r.Target.Port() == 0 || a.Is4In6() || a.Zone() != "" {
 		f.Add(at+"Target", "must be an address and a port, such as 10.0.0.1:80 or [2001:db8::1]:80")
 		return
 	}
+
 	// A pod's address may be in another zone's prefix.
 	in, _ := m.longestPrefix(a)
 	if to := m.zoneIndex(r.To); r.To == Any || to > 0 && in != none && in != to && m.Zones[to-1].Pods == nil {
 		f.Addf(at+"To", "must be the zone of %s", a)
 	}
+
 	if r.Ports[0].invalidReason() != "" { // reported already
 		return
 	}
+
 	mine := r.keySpans()[0]
 	if last := uint32(r.Target.Port()) + mine.last - mine.first; last > 0xffff {
 		f.Addf(at+"Target", "%s would go up to port %d", r.Ports[0], last)
 	}
+
 	for j := range m.Rules[:i] {
 		o := &m.Rules[j]
 		if o.Action != Forward || len(o.Ports) != 1 || o.Ports[0].invalidReason() != "" ||
@@ -191,6 +212,7 @@ func (m *definition) checkForward(f *validation.FieldErrors, i int) {
 			o.From != r.From && o.From != Any && r.From != Any {
 			continue
 		}
+
 		if other := o.keySpans()[0]; other.first <= mine.last && mine.first <= other.last {
 			f.Addf(at+"Ports", "%s from %s goes to %s, and %s from %s to %s",
 				r.Ports[0], r.From, r.Target, o.Ports[0], o.From, o.Target)

@@ -35,6 +35,7 @@ func listSeries(families []*dto.MetricFamily) (lines []string) {
 				m.GetGauge().GetValue()+m.GetCounter().GetValue(), f.GetHelp()))
 		}
 	}
+
 	slices.Sort(lines)
 	return lines
 }
@@ -49,21 +50,26 @@ func compareMetrics(t *testing.T, n *cluster.Node) string {
 	if expfmt.ResponseFormat(w.Header()).FormatType() != expfmt.TypeTextPlain {
 		t.Errorf("Prometheus does not know the format %v", w.Header())
 	}
+
 	parser := expfmt.NewTextParser(model.LegacyValidation)
 	parsed, err := parser.TextToMetricFamilies(w.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(prom.Collector("cluster", n.Stats))
+
 	gathered, err := registry.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	served, collected := listSeries(slices.Collect(maps.Values(parsed))), listSeries(gathered)
 	if !slices.Equal(served, collected) {
 		t.Errorf("%s serves\n%s\nand prom collects\n%s", n.Name(), served, collected)
 	}
+
 	return strings.Join(served, "")
 }
 
@@ -82,11 +88,13 @@ func TestHandlerServesWhatPromCollects(t *testing.T) {
 				}
 			},
 		})
+
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer time.Sleep(time.Minute) // the timers of raft and memberlist run out
 		defer c.Close()
+
 		time.Sleep(time.Second)
 
 		leader := c.Node(c.Node("n1").Leader())
@@ -98,9 +106,11 @@ func TestHandlerServesWhatPromCollects(t *testing.T) {
 				t.Errorf("no series of %s in\n%s", part, series)
 			}
 		}
+
 		if series := compareMetrics(t, c.Node("n4")); strings.Contains(series, "cluster_store_") {
 			t.Errorf("a node without a store has\n%s", series)
 		}
+
 		c.Partition(leader.Name())
 		time.Sleep(time.Minute)
 		compareMetrics(t, leader)
@@ -121,12 +131,14 @@ func TestClusterMetricsFollowConventions(t *testing.T) {
 			value.Set(reflect.New(field.Type.Elem()))
 		}
 	}
+
 	stats.Store.Waiting, stats.Proxy.HostWarnings = "free text", "free text"
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(prom.Collector("cluster", func() cluster.Stats { return stats }))
 	if problems, err := testutil.GatherAndLint(registry); err != nil || len(problems) > 0 {
 		t.Errorf("%v: %v", err, problems)
 	}
+
 	families, _ := registry.Gather()
 	series := strings.Join(listSeries(families), "")
 	if strings.Contains(series, "free text") || !strings.Contains(series, "cluster_enforcer_commits_total") {

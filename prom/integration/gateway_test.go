@@ -23,20 +23,24 @@ func TestGatewayHasRequestsErrorsAndDurationsByRoute(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		g, err := gateway.Open(gateway.Config{Routes: routes})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer g.Close()
+
 		registry := prometheus.NewPedanticRegistry()
 		registry.MustRegister(prom.Collector("gateway", g.Stats)) // before any route has statistics
 		for _, path := range []string{"/", "/", "/broken"} {
 			g.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", path, nil))
 		}
+
 		gathered, err := registry.Gather()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		series := "\n" + strings.Join(listSeries(gathered), "")
 		for _, want := range []string{
 			"gateway_ready map[] GAUGE 1",

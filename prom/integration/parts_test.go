@@ -53,6 +53,7 @@ func TestParts(t *testing.T) {
 			t.Errorf("%s has %d metrics", name, n)
 		}
 	}
+
 	if err := testutil.GatherAndCompare(r, strings.NewReader(`
 # HELP dns_forwarder_upstreams_asked_total Field Asked of the Stats of dns_forwarder.
 # TYPE dns_forwarder_upstreams_asked_total counter
@@ -60,10 +61,12 @@ dns_forwarder_upstreams_asked_total{upstream="10.0.0.53:53"} 7
 `), "dns_forwarder_upstreams_asked_total"); err != nil {
 		t.Error(err)
 	}
+
 	problems, err := testutil.GatherAndLint(r)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, p := range problems {
 		t.Errorf("%s: %s", p.Metric, p.Text)
 	}

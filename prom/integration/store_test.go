@@ -24,12 +24,14 @@ func Example_store() {
 		return
 	}
 	defer os.RemoveAll(dir)
+
 	store, err := raftstore.Open(raftstore.Config{Name: "n1", Dir: dir, BootstrapExpect: 1})
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
 	defer store.Close()
+
 	if _, err := store.Put(context.Background(), "greeting", []byte("hello")); err != nil {
 		fmt.Println(err)
 		return
@@ -48,6 +50,7 @@ func Example_store() {
 		return
 	}
 	defer resp.Body.Close()
+
 	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
 		for _, m := range []string{
 			"raftstore_keys ", "raftstore_leading ", "raftstore_revision ", "raftstore_refused_certificates_total ",

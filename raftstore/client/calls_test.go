@@ -92,6 +92,7 @@ func (r randomCalls) txn(depth int) (t raftstore.Txn) {
 	for range r.IntN(3) {
 		t.If = append(t.If, r.condition())
 	}
+
 	for range r.IntN(4) {
 		op := oneOf(r,
 			raftstore.Op{Kind: raftstore.GetKey, Key: r.key(), At: oneOf(r, 0, r.revision())},
@@ -108,9 +109,11 @@ func (r randomCalls) txn(depth int) (t raftstore.Txn) {
 		if depth < 2 && r.sometimes() {
 			op = raftstore.Op{Kind: raftstore.Nested, Txn: new(r.txn(depth + 1))}
 		}
+
 		branch := oneOf(r, &t.Then, &t.Else)
 		*branch = append(*branch, op)
 	}
+
 	return t
 }
 
@@ -123,6 +126,7 @@ func (r randomCalls) nextCall(ctx context.Context) func(calls) []any {
 	write := oneOf(r, nil, nil, nil, []raftstore.WriteOption{
 		oneOf(r, raftstore.If(r.condition()), raftstore.IfAbsent(), raftstore.OnLease(lease)),
 	})
+
 	all := func(results ...any) []any { return results }
 	put := func(s calls) []any { return all(s.Put(ctx, key, value, write...)) }
 	return oneOf(r, put, put, put, put,
@@ -156,6 +160,7 @@ func (r randomCalls) nextCall(ctx context.Context) func(calls) []any {
 					break
 				}
 			}
+
 			return results
 		},
 		func(s calls) (results []any) {
@@ -180,6 +185,7 @@ func describeError(err error) string {
 	} {
 		text += fmt.Sprint(" ", errors.Is(err, kind))
 	}
+
 	notFound, _ := errors.AsType[*raftstore.NotFoundError](err)
 	conflict, _ := errors.AsType[*raftstore.ConflictError](err)
 	compacted, _ := errors.AsType[*raftstore.CompactedError](err)
@@ -193,6 +199,7 @@ func TestClientAnswersAsTheStoreDoes(t *testing.T) {
 			c, direct := l.connectTo("n0"), raftstoretest.New(l.T, 1).Any()
 			must(c.Put(l.ctx, "a", nil))
 			must(direct.Put(l.ctx, "a", nil))
+
 			rng := rand.New(rand.NewPCG(seed, 0))
 			for step := range scale.ForRace(3000, 600) {
 				call := randomCalls{rng, direct.Revision()}.nextCall(l.ctx)
@@ -204,6 +211,7 @@ func TestClientAnswersAsTheStoreDoes(t *testing.T) {
 						}
 					}
 				}
+
 				if !reflect.DeepEqual(results[0], results[1]) {
 					l.Fatalf("step %d:\nclient %#v\nstore  %#v", step, results[0], results[1])
 				}
@@ -218,18 +226,22 @@ func TestRepliesLargerThanTheWindow(t *testing.T) {
 		for i := range 3 {
 			must(c.Put(l.ctx, fmt.Sprint(i), value))
 		}
+
 		page := must(c.Query(l.ctx, raftstore.Query{}))
 		if len(page.KVs) != 3 || !bytes.Equal(page.KVs[2].Value, value) {
 			l.Errorf("got %d keys", len(page.KVs))
 		}
+
 		var backup bytes.Buffer
 		if info := must(c.Backup(l.ctx, &backup)); info.Keys != 3 ||
 			must(raftstore.VerifyBackup(&backup)).Revision != info.Revision {
 			l.Errorf("backup: %+v", info)
 		}
+
 		for _, size := range []int{1 << 20, 5 << 20} { // refused by the node, and by the client
 			l.expectError("put", errorOf(c.Put(l.ctx, "k", make([]byte, size))), raftstore.ErrTooLarge)
 		}
+
 		if moves := c.Stats().Moves; moves != 0 {
 			l.Errorf("the connection was replaced %d times", moves)
 		}
@@ -264,10 +276,12 @@ func TestUpdateTriesAgainAfterAConflictOrCompaction(t *testing.T) {
 					l.check(l.Any().Compact(l.ctx, rev))
 				}
 			}
+
 			tx.Get("other") // its error is ignored
 			tx.Put("copy", first.Value)
 			return nil
 		}))
+
 		if got := must(c.Get(l.ctx, "copy")); tries != 3 || string(got.Value) != "theirs" {
 			l.Errorf("%q after %d tries", got.Value, tries)
 		}
@@ -295,6 +309,7 @@ func TestTableAndCacheOnAClient(t *testing.T) {
 		must(scores.Put(l.ctx, "ann", 1))
 		cache := must(table.OpenCache(l.ctx, scores))
 		defer cache.Close()
+
 		l.Kill(server)
 		time.Sleep(time.Second)
 		must(scores.Update(l.ctx, "ann", func(n *int) error { *n++; return nil }))
@@ -327,6 +342,7 @@ func TestOpenNamesEachBadField(t *testing.T) {
 		Timeout: 2,
 		TLS:     &tls.Config{},
 	})
+
 	for _, path := range []string{
 		"Servers[1]", "Cluster", "Timeout", "TLS: has no RootCAs", "TLS: has no certificate",
 	} {
@@ -334,6 +350,7 @@ func TestOpenNamesEachBadField(t *testing.T) {
 			t.Errorf("%s is not named in %v", path, err)
 		}
 	}
+
 	if _, err := client.Open(client.Config{}); err == nil {
 		t.Error("it opens without servers")
 	}
@@ -352,15 +369,18 @@ func TestCloseEndsAllCalls(t *testing.T) {
 				return err
 			},
 		}
+
 		errs := make(chan error)
 		for _, wait := range waiting {
 			go func() { errs <- wait() }()
 		}
+
 		time.Sleep(time.Second)
 		c.Close()
 		for range waiting {
 			l.expectError("a call that waited", <-errs, clusterparts.ErrClosed)
 		}
+
 		l.expectError("the lock", held.Err(), clusterparts.ErrClosed)
 		l.expectError("a later call", errorOf(c.Put(l.ctx, "k", nil)), clusterparts.ErrClosed)
 		l.Until("the node has let go", func() bool { s := l.Any().Stats(); return s.Clients == 0 && s.Watchers == 0 })

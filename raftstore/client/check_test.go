@@ -35,6 +35,7 @@ func TestCheckHoldsOnANodeThatLags(t *testing.T) {
 			Learner: true,
 		}, raftstore.OpenOptions{CheckClients: refuseWhileClosed}))
 		defer node.Close()
+
 		l.Cut("app", "n0")
 		c := l.openClient(client.Config{Servers: []string{addr}})
 		must(c.Put(l.ctx, "k", []byte("public")))

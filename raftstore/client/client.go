@@ -63,13 +63,16 @@ func (c *Config) setDefaults() error {
 	if len(c.Servers) == 0 {
 		faults.Add("Servers", "is required")
 	}
+
 	c.Servers = slices.Clone(c.Servers)
 	for i, addr := range c.Servers {
 		faults.Check(fmt.Sprintf("Servers[%d]", i), rpc.CheckHostPort(addr))
 	}
+
 	if len(c.Cluster) > 63 {
 		faults.Add("Cluster", "is longer than 63 bytes")
 	}
+
 	if t := c.TLS; t != nil && t.GetConfigForClient == nil {
 		if t.RootCAs == nil {
 			faults.Add("TLS", "has no RootCAs; the system's roots would admit any public certificate")
@@ -78,6 +81,7 @@ func (c *Config) setDefaults() error {
 			faults.Add("TLS", "has no certificate")
 		}
 	}
+
 	c.Timeout = cmp.Or(c.Timeout, 2*time.Second)
 	if c.Timeout < 50*time.Millisecond || c.Timeout > time.Minute {
 		faults.Addf("Timeout", "is %v; must be 50ms to 1m", c.Timeout)
@@ -85,6 +89,7 @@ func (c *Config) setDefaults() error {
 	if c.Network == nil {
 		c.Network = clusterparts.SystemNetwork{}
 	}
+
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return faults.Err()
 }

@@ -38,6 +38,7 @@ func TestWatchLockAndLeaseOutlastTheirServer(t *testing.T) {
 		if !isSampled(i) {
 			continue
 		}
+
 		fail := serverFaults[name]
 		t.Run(name, func(t *testing.T) {
 			inLab(t, 3, func(l *lab) {
@@ -46,6 +47,7 @@ func TestWatchLockAndLeaseOutlastTheirServer(t *testing.T) {
 				held := must(c.Campaign(l.ctx, "l", []byte("first"), raftstore.HoldTTL(8*time.Second)))
 				successor := make(chan *raftstore.Held)
 				go func() { successor <- must(c.Lock(l.ctx, "l", raftstore.HoldTTL(8*time.Second))) }()
+
 				const writes = 100
 				go func() {
 					for i := range writes {
@@ -56,6 +58,7 @@ func TestWatchLockAndLeaseOutlastTheirServer(t *testing.T) {
 						must(writer.Put(l.ctx, "k", nil))
 					}
 				}()
+
 				version := uint64(0)
 				for event, err := range c.Watch(l.ctx, raftstore.Range{Prefix: "k"}) {
 					l.check(err)
@@ -68,9 +71,11 @@ func TestWatchLockAndLeaseOutlastTheirServer(t *testing.T) {
 						break
 					}
 				}
+
 				if stats := c.Stats(); stats.Server == server || stats.Moves != 1 {
 					l.Errorf("%+v", stats)
 				}
+
 				l.check(held.Proclaim(l.ctx, []byte("still")))
 				for leader, err := range c.Observe(l.ctx, "l") {
 					if err != nil || leader.Token != held.Token() || string(leader.Value) != "still" {
@@ -78,6 +83,7 @@ func TestWatchLockAndLeaseOutlastTheirServer(t *testing.T) {
 					}
 					break
 				}
+
 				l.expectError("TryLock", errorOf(c.TryLock(l.ctx, "l")), raftstore.ErrHeld)
 				l.check(held.Release(l.ctx))
 				if next := <-successor; next.Token() <= held.Token() {
@@ -118,6 +124,7 @@ func TestWriteThatWasNotProposedGoesElsewhere(t *testing.T) {
 		if errors.Is(err, raftstore.ErrUnknownOutcome) {
 			l.Error(err)
 		}
+
 		must(c.Put(l.ctx, "k", nil))
 		l.Heal()
 		time.Sleep(5 * time.Second)
@@ -132,9 +139,11 @@ func TestRollingShutdownFailsNoWrite(t *testing.T) {
 		c := l.connectTo("n0")
 		ctx, stop := context.WithCancel(l.ctx)
 		var writers sync.WaitGroup
+
 		for _, name := range l.Names() {
 			l.Delay("app", name, 10*time.Millisecond) // so that writes are under way
 		}
+
 		for i := range 3 {
 			writers.Go(func() {
 				for version := uint64(1); ctx.Err() == nil; version++ {
@@ -148,6 +157,7 @@ func TestRollingShutdownFailsNoWrite(t *testing.T) {
 				}
 			})
 		}
+
 		for range 3 {
 			time.Sleep(100 * time.Millisecond)
 			server := c.Stats().Server
@@ -157,6 +167,7 @@ func TestRollingShutdownFailsNoWrite(t *testing.T) {
 			l.Ready()
 			l.Until("it has a server", func() bool { return c.Stats().Ready })
 		}
+
 		stop()
 		writers.Wait()
 	})
@@ -170,10 +181,12 @@ func TestRangeGoesOnAtItsRevision(t *testing.T) {
 			for i := range 30 {
 				must(c.Put(l.ctx, fmt.Sprintf("%02d", i), make([]byte, 20_000)))
 			}
+
 			var got, want []string
 			for kv := range l.Leader().Range(l.ctx, keys) {
 				want = append(want, kv.Key)
 			}
+
 			for kv, err := range c.Range(l.ctx, keys) {
 				l.check(err)
 				if len(got) == 0 {
@@ -182,6 +195,7 @@ func TestRangeGoesOnAtItsRevision(t *testing.T) {
 				}
 				got = append(got, kv.Key)
 			}
+
 			if fmt.Sprint(got) != fmt.Sprint(want) {
 				l.Errorf("got %v, want %v", got, want)
 			}
@@ -216,12 +230,15 @@ func TestNearestServerIsFoundFromAnyOne(t *testing.T) {
 		} {
 			l.Delay("app", name, delay)
 		}
+
 		c, pinned := l.connectTo("n0"), l.openClient(client.Config{OnlyServers: true}, "n0")
 		time.Sleep(3 * time.Second)
+
 		stats := c.Stats()
 		if stats.Server != "n2" || stats.Known != 3 || stats.Moves != 1 || stats.Cluster != l.Any().Stats().Cluster {
 			l.Errorf("%+v", stats)
 		}
+
 		if stats := pinned.Stats(); stats.Server != "n0" || stats.Known != 1 {
 			l.Errorf("with OnlyServers: %+v", stats)
 		}
@@ -273,23 +290,28 @@ func TestClientKeepsToItsCluster(t *testing.T) {
 		watchers.Go(func() {
 			l.expectError("Watch", lastError(c.Watch(l.ctx, raftstore.Range{})), raftstore.ErrCluster)
 		})
+
 		watchers.Go(func() {
 			l.expectError("History", lastError(c.History(l.ctx, raftstore.Range{}, 1)), raftstore.ErrCluster)
 		})
+
 		watchers.Go(func() { l.expectError("Observe", lastError(c.Observe(l.ctx, "l")), raftstore.ErrCluster) })
 		lead := func(ctx context.Context, _ *raftstore.Held) error { <-ctx.Done(); return nil }
 		watchers.Go(func() {
 			l.expectError("Lead", c.Lead(l.ctx, "l", nil, lead, raftstore.HoldTTL(3*time.Second)), raftstore.ErrCluster)
 		})
+
 		time.Sleep(time.Second)
 		for _, name := range l.Names() { // the others stay down
 			l.Kill(name)
 		}
+
 		time.Sleep(time.Second)
 		successor := must(raftstore.Open(raftstore.Config{
 			Name: "n0", Dir: "data", FS: disk.New(), Network: l.Network("n0"), Listen: l.Addr("n0"), BootstrapExpect: 1,
 		}))
 		defer successor.Close()
+
 		l.expectError("a new cluster at the same address",
 			errorOf(c.Put(l.within(3*time.Second), "k", nil)), raftstore.ErrCluster)
 		began := time.Now()
@@ -306,15 +328,19 @@ func TestIdleClientCostsOneConnectionAndGoroutine(t *testing.T) {
 		time.Sleep(time.Second)
 		synctest.Wait()
 		before := runtime.NumGoroutine()
+
 		for range clients {
 			l.connectTo("n0")
 		}
+
 		time.Sleep(1100 * time.Millisecond)
 		synctest.Wait()
+
 		connections := 0
 		for _, s := range l.Stores() {
 			connections += s.Stats().Clients
 		}
+
 		// The nodes open a few connections of their own for the first reads.
 		if added := runtime.NumGoroutine() - before; connections != clients || added >= clients*(ownGoroutines+2) {
 			l.Errorf("%d clients have %d connections and %d goroutines", clients, connections, added)
@@ -330,11 +356,14 @@ func TestClientAtItsLimitStillMovesAndKeepsItsLock(t *testing.T) {
 		serverFaults["cut off from the others"](l, server)
 		var waiters sync.WaitGroup
 		defer waiters.Wait()
+
 		ctx, cancel := context.WithCancel(l.ctx)
 		defer cancel()
+
 		for range 34 {
 			waiters.Go(func() { c.Count(ctx, raftstore.Range{Prefix: value}, raftstore.MinRevision(1000)) })
 		}
+
 		time.Sleep(10 * time.Second)
 		if stats := c.Stats(); stats.Server == server || held.Err() != nil {
 			l.Errorf("%+v, %v", stats, held.Err())
@@ -348,15 +377,18 @@ func TestLockIsTakenAndReleasedWhileServersAreLost(t *testing.T) {
 			server := l.followerName()
 			c := l.connectTo(server)
 			l.Delay("app", server, 50*time.Millisecond)
+
 			cut := time.AfterFunc(time.Duration(25+50*step)*time.Millisecond, func() { l.Cut(server, "app") })
 			if step == 2 {
 				cut.Stop()
 			}
+
 			held := must(c.Lock(l.ctx, "l", raftstore.HoldTTL(20*time.Second)))
 			page := must(l.Leader().Query(l.ctx, raftstore.Query{}))
 			if len(page.KVs) != 1 || page.KVs[0].Create != held.Token() {
 				l.Errorf("step %d: token %d for %+v", step, held.Token(), page.KVs)
 			}
+
 			l.Cut(server, "app")
 			l.check(held.Release(l.ctx))
 		})
@@ -369,6 +401,7 @@ func TestHistoryNeverGoesBack(t *testing.T) {
 		ahead := l.othersThan(behind)
 		c := l.connectTo(ahead[0])
 		l.Partition(append(ahead, "app"), []string{behind})
+
 		written := must(c.Put(l.ctx, "k", nil))
 		for batch, err := range c.History(l.ctx, raftstore.Range{}, 1, raftstore.ProgressOn(ask)) {
 			l.check(err)
@@ -378,6 +411,7 @@ func TestHistoryNeverGoesBack(t *testing.T) {
 			if c.Stats().Server == behind {
 				break
 			}
+
 			l.Partition(ahead, []string{behind, "app"})
 			l.Until("it has moved", func() bool { return c.Stats().Server == behind })
 			ask <- struct{}{}

@@ -36,12 +36,14 @@ func (l *lab) openClient(cfg client.Config, seeds ...string) *client.Client {
 	for _, name := range seeds {
 		cfg.Servers = append(cfg.Servers, l.Addr(name))
 	}
+
 	cfg.Network = l.Network("app")
 	c, err := client.Open(cfg)
 	if err != nil {
 		l.Fatal(err)
 	}
 	l.Cleanup(func() { c.Close() })
+
 	return c
 }
 

@@ -68,6 +68,7 @@ func TestGuestIsCheckedForEachCall(t *testing.T) {
 				return allowOwn(ctx, t)
 			},
 		})
+
 		all := raftstore.Range{}
 		denied := map[string]error{
 			"Get":         errorOf(g.Get(l.ctx, "k")),
@@ -80,15 +81,19 @@ func TestGuestIsCheckedForEachCall(t *testing.T) {
 			"Lock":        errorOf(g.Lock(l.ctx, "l")),
 			"TryLock":     errorOf(g.TryLock(l.ctx, "l")),
 		}
+
 		for _, denied["Range"] = range g.Range(l.ctx, all) {
 			break
 		}
+
 		for _, denied["History"] = range g.History(l.ctx, all, 1) {
 			break
 		}
+
 		for call, err := range denied {
 			l.expectError(call, err, raftstore.ErrDenied)
 		}
+
 		must(g.Update(l.ctx, func(tx *raftstore.Tx) error { tx.Get("own/a"); tx.Put("own/a", nil); return nil }))
 		for event, err := range g.Watch(l.ctx, raftstore.Range{Prefix: "own/"}) {
 			switch {
@@ -103,6 +108,7 @@ func TestGuestIsCheckedForEachCall(t *testing.T) {
 			}
 		}
 	}
+
 	inLab(t, 1, test)
 	inSecuredLab(t, func(l *lab, _ *certs.Authority) { test(l) })
 }
@@ -136,6 +142,7 @@ func TestGuestHasOnlyKeysAndItsOwnLeases(t *testing.T) {
 				l.expectError(call, err, raftstore.ErrDenied)
 			}
 		}
+
 		held := must(g.Lock(l.ctx, "l"))
 		var granted atomic.Int32
 		var asking sync.WaitGroup
@@ -146,10 +153,12 @@ func TestGuestHasOnlyKeysAndItsOwnLeases(t *testing.T) {
 				}
 			})
 		}
+
 		asking.Wait()
 		if granted.Load() != 1 {
 			l.Errorf("%d leases besides the lock's", granted.Load())
 		}
+
 		time.Sleep(time.Minute)
 		must(g.Put(l.ctx, "k", nil, raftstore.If(held.Fence())))
 		l.check(held.Release(l.ctx))
@@ -164,6 +173,7 @@ func TestGuestLoadIsBounded(t *testing.T) {
 			var begun atomic.Int32
 			var writers sync.WaitGroup
 			proceed := make(chan struct{})
+
 			g := l.openGuest(raftstore.Guest{
 				Name:  "g",
 				Check: func(context.Context, raftstore.Txn) error { begun.Add(1); <-proceed; return nil },
@@ -171,13 +181,16 @@ func TestGuestLoadIsBounded(t *testing.T) {
 			for i := range 2 * want {
 				writers.Go(func() { must(g.Put(l.ctx, fmt.Sprint(size, i), make([]byte, size))) })
 			}
+
 			time.Sleep(110 * time.Millisecond)
 			if begun.Load() != want {
 				l.Errorf("%d calls of %d bytes run", begun.Load(), size)
 			}
+
 			close(proceed)
 			writers.Wait()
 		}
+
 		g, n := l.openGuest(raftstore.Guest{Name: "g", Check: allowAll}), 0
 		for _, conds := range [][]raftstore.Cond{
 			slices.Repeat([]raftstore.Cond{{Key: "k"}}, 1025),
@@ -185,6 +198,7 @@ func TestGuestLoadIsBounded(t *testing.T) {
 		} {
 			l.expectError("Txn", errorOf(g.Txn(l.ctx, raftstore.Txn{If: conds})), raftstore.ErrTooLarge)
 		}
+
 		for _, err := range g.Range(l.ctx, raftstore.Range{}) {
 			l.check(err)
 			if n == 0 {
@@ -192,6 +206,7 @@ func TestGuestLoadIsBounded(t *testing.T) {
 			}
 			n++
 		}
+
 		if n != 150 || g.Stats().Moves != 1 {
 			l.Errorf("a reader that stalls: %d keys, %+v", n, g.Stats())
 		}
@@ -212,6 +227,7 @@ func TestHowServeGuestEnds(t *testing.T) {
 			must(c.Read(make([]byte, 4096)))
 			return c, ended
 		}
+
 		for purpose, want := range map[byte]error{
 			'R': raftstore.ErrDenied,
 			'C': raftstore.ErrDenied,
@@ -221,10 +237,12 @@ func TestHowServeGuestEnds(t *testing.T) {
 			l.expectError(string(purpose), <-ended, want)
 			l.expectError("its connection", errorOf(c.Read(make([]byte, 1))), io.EOF)
 		}
+
 		if _, ended := l.dialAsGuest(l.ctx, raftstore.Guest{Name: "g"}); !errors.As(<-ended,
 			new(*clusterparts.FieldError)) {
 			l.Error("served without Check")
 		}
+
 		c, ended := greet(l.ctx, 'S')
 		l.check(errors.Join(c.Close(), <-ended))
 		_, ended = greet(l.ctx, 'S')
@@ -254,6 +272,7 @@ func FuzzGuest(f *testing.F) {
 	} {
 		f.Add([]byte(request), []byte("\x00\x00\x00\x00\x04\x01\x00\x00\x00\x00\x00\x00\x00"))
 	}
+
 	f.Fuzz(func(t *testing.T, request, frames []byte) {
 		inLab(t, 1, func(l *lab) {
 			const secret = "not for guests"
@@ -268,6 +287,7 @@ func FuzzGuest(f *testing.F) {
 			if strings.Contains(string(got), secret) && !strings.Contains(string(sent), secret) {
 				l.Errorf("it has read %q", got)
 			}
+
 			foreign := must(l.Any().Count(l.ctx, raftstore.Range{})) -
 				must(l.Any().Count(l.ctx, raftstore.Range{Prefix: "own/"}))
 			if foreign != 1 || must(l.Any().Get(l.ctx, "k")).Mod != rev || len(must(l.Any().LeaseKeys(l.ctx, 7))) != 1 {

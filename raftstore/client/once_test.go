@@ -25,6 +25,7 @@ func TestWriteWhoseReplyIsLostIsSettled(t *testing.T) {
 		before := must(c.Put(l.ctx, "swapped", []byte("old")))
 		ended := must(c.GrantLease(l.ctx, 0, time.Minute))
 		l.Cut(server, "app")
+
 		var writers sync.WaitGroup
 		for name, write := range map[string]func() (isRight bool, err error){
 			"Put": func() (bool, error) { return true, errorOf(c.Put(l.ctx, "new", nil, raftstore.IfAbsent())) },
@@ -57,6 +58,7 @@ func TestWriteWhoseReplyIsLostIsSettled(t *testing.T) {
 				}
 			})
 		}
+
 		writers.Wait()
 		if rev := l.Leader().Revision(); rev != before+3 || c.Stats().Server == server {
 			l.Errorf("%d revisions for three writes; %+v", rev-before, c.Stats())
@@ -77,6 +79,7 @@ func TestUpdateWhoseReplyIsLostRunsOnce(t *testing.T) {
 			l.Cut(server, "app")
 			return err
 		})
+
 		got := must(l.Leader().Get(l.ctx, "k"))
 		if err != nil || runs != 1 || rev != before+1 || string(got.Value) != "ab" || c.Stats().Server == server {
 			l.Errorf("%d runs give %q, %d revisions later, %v; %+v", runs, got.Value, rev-before, err, c.Stats())
@@ -112,8 +115,10 @@ func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 					l.Delay(name, other, 5*time.Millisecond)
 				}
 			}
+
 			clients := []*client.Client{l.connectTo("n0"), l.connectTo("n1")}
 			ctx, stop := context.WithCancel(l.ctx)
+
 			var writers sync.WaitGroup
 			var told [4][]string
 			for w := range told {
@@ -121,6 +126,7 @@ func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 					for i := 0; ctx.Err() == nil; i++ {
 						time.Sleep(time.Duration(w) * 3 * time.Millisecond) // the writers are not in step
 						value := fmt.Append(nil, w, "/", i)
+
 						r, err := clients[w%2].Txn(l.ctx, raftstore.Txn{
 							Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Value: value, Prev: true}},
 						})
@@ -128,19 +134,23 @@ func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 							l.Errorf("seed %d: %v", seed, err)
 							return
 						}
+
 						told[w] = append(told[w],
 							fmt.Sprintf("%d: %s after %s", r.Revision, value, r.Results[0].KVs[0].Value))
 					}
 				})
 			}
+
 			rng := rand.New(rand.NewPCG(seed, 0))
 			for range 6 {
 				l.Until("it has a server", func() bool { return clients[0].Stats().Ready })
 				time.Sleep(time.Duration(50+rng.IntN(200)) * time.Millisecond)
 				failServer(l, rng, clients[0].Stats().Server)
 			}
+
 			stop()
 			writers.Wait()
+
 			var stored []string
 			last := must(l.Leader().Get(l.ctx, "k")).Mod
 			for b, err := range l.Leader().History(l.ctx, raftstore.Range{}, first+1, raftstore.Prev()) {
@@ -152,6 +162,7 @@ func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 					break
 				}
 			}
+
 			all := slices.Concat(told[:]...)
 			slices.Sort(all)
 			slices.Sort(stored)
@@ -175,12 +186,15 @@ func failServer(l *lab, rng *rand.Rand, server string) {
 	case 1:
 		down = l.Names()
 	}
+
 	for _, name := range down {
 		[]func(string){l.Kill, l.Crash}[rng.IntN(2)](name)
 	}
+
 	time.Sleep(time.Duration(rng.IntN(1000)) * time.Millisecond)
 	for _, name := range down {
 		l.Restart(name)
 	}
+
 	l.Ready()
 }

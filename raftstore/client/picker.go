@@ -70,6 +70,7 @@ func (p *serverPicker) Current(ctx context.Context) (*rpc.Session, error) {
 		case ctx.Err() != nil:
 			return nil, p.explainFailures(ctx.Err())
 		}
+
 		select {
 		case <-c.replaced:
 		case <-ctx.Done():
@@ -91,14 +92,17 @@ func (p *serverPicker) currentStats() Stats {
 	known := len(p.knownAddresses())
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	stats := p.stats
 	if s := p.choice.Load().session; s == nil || isRetired(s) {
 		stats = Stats{Moves: stats.Moves}
 	}
+
 	stats.Known = known
 	if !p.cluster.IsZero() {
 		stats.Cluster = p.cluster.String()
 	}
+
 	return stats
 }
 
@@ -122,15 +126,18 @@ func (p *serverPicker) keepConnected() {
 			pause = backoff.Next()
 			continue
 		}
+
 		backoff.Reset()
 		for ; next != nil; next = p.watchServer(current) {
 			p.moveTo(next, current)
 			current, pause = next, time.Millisecond
 		}
+
 		if p.ctx.Err() == nil {
 			p.cfg.Logger.Warn("lost the server", "server", current.Server, "address", current.Addr)
 		}
 	}
+
 	if current != nil {
 		current.Close()
 	}
@@ -149,6 +156,7 @@ func (p *serverPicker) moveTo(next, old *server) {
 	if old != nil {
 		p.stats.Moves++
 	}
+
 	p.publishChoice(&choice{session: next.Session})
 	p.mu.Unlock()
 	p.cfg.Logger.Info("using a server", "server", next.Server, "address", next.Addr, "round_trip", next.roundTrip)
@@ -161,6 +169,7 @@ func (p *serverPicker) moveTo(next, old *server) {
 func (p *serverPicker) watchServer(current *server) *server {
 	ctx, cancel := context.WithCancel(p.ctx)
 	defer cancel()
+
 	p.goroutines.Go(func() {
 		select {
 		case <-current.Retired():
@@ -168,6 +177,7 @@ func (p *serverPicker) watchServer(current *server) *server {
 		case <-ctx.Done():
 		}
 	})
+
 	var nextSurvey time.Time
 	for pause := time.Duration(0); retry.Sleep(ctx, pause); pause = p.cfg.Timeout / 4 {
 		if !p.checkReady(ctx, current, p.cfg.Timeout/2) {
@@ -186,6 +196,7 @@ func (p *serverPicker) watchServer(current *server) *server {
 			other.close()
 		}
 	}
+
 	return nil
 }
 
@@ -200,10 +211,12 @@ func (p *serverPicker) checkReady(ctx context.Context, s *server, wait time.Dura
 		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil && s.Frames() > frames {
 			continue
 		}
+
 		isReady := err == nil && p.adoptStatus(status) == nil && status.IsReady
 		p.mu.Lock()
 		p.stats.Ready = isReady
 		p.mu.Unlock()
+
 		return isReady
 	}
 }

@@ -68,11 +68,13 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 	addrs = addrs[:min(len(addrs), maxProbes)]
 	probing, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
 	defer cancel()
+
 	type probe struct {
 		addr   string
 		server *server
 		err    error
 	}
+
 	probes := make(chan probe)
 	for _, addr := range addrs {
 		go func() { // joined below
@@ -80,6 +82,7 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 			probes <- probe{addr, s, err}
 		}()
 	}
+
 	failures, isOver := map[string]error{}, false
 	for range addrs {
 		switch got := <-probes; {
@@ -99,12 +102,15 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 			}
 		}
 	}
+
 	if best != nil {
 		failures = nil
 	}
+
 	p.mu.Lock()
 	p.failures = failures
 	p.mu.Unlock()
+
 	return best
 }
 
@@ -114,21 +120,25 @@ func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server,
 	if err != nil {
 		return nil, err
 	}
+
 	for i := 0; i < 2 && err == nil; i++ {
 		sent := time.Now()
 		s.status, err = s.AskStatus(ctx, 0)
 		s.roundTrip = min(s.roundTrip, time.Since(sent))
 	}
+
 	if err == nil {
 		s.status, err = s.AskStatus(ctx, p.cfg.Timeout/2)
 	}
 	if err == nil {
 		err = p.adoptStatus(s.status)
 	}
+
 	if err != nil {
 		s.Close()
 		return nil, err
 	}
+
 	return s, nil
 }
 
@@ -137,9 +147,11 @@ func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server,
 func (p *serverPicker) adoptStatus(status rpc.ServerStatus) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.cluster.IsZero() {
 		p.cluster = status.Cluster
 	}
+
 	if status.Cluster != p.cluster {
 		if status.Cluster.IsZero() {
 			return errors.New("it has not joined a cluster yet")
@@ -147,9 +159,11 @@ func (p *serverPicker) adoptStatus(status rpc.ServerStatus) error {
 		return fmt.Errorf("%w: its ID is %s, and this client began with %s",
 			raftstore.ErrCluster, status.Cluster, p.cluster)
 	}
+
 	if !p.cfg.OnlyServers && (status.IsReady || p.learned == nil) {
 		p.learned = status.Addrs
 	}
+
 	return nil
 }
 
@@ -158,17 +172,21 @@ func (p *serverPicker) DialLeader(ctx context.Context) (*rpc.Session, error) {
 	if _, err := p.Current(ctx); err != nil { // it has learned the members then
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
+
 	for pause := time.Duration(0); retry.Sleep(ctx, pause); pause = p.cfg.Timeout / 10 {
 		if s := p.findServer(ctx, onlyLeader); s != nil {
 			return s.Session, nil
 		}
 	}
+
 	if p.ctx.Err() != nil {
 		return nil, errClosed
 	}
+
 	return nil, fmt.Errorf("%w: %w", raftstore.ErrNoLeader, ctx.Err())
 }
 
@@ -176,6 +194,7 @@ func (p *serverPicker) DialLeader(ctx context.Context) (*rpc.Session, error) {
 func (p *serverPicker) explainFailures(err error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	var reasons []string
 	for _, addr := range slices.Sorted(maps.Keys(p.failures)) {
 		failure := p.failures[addr]
@@ -184,9 +203,11 @@ func (p *serverPicker) explainFailures(err error) error {
 			err = fmt.Errorf("%w%.0w", err, failure) // only for errors.Is
 		}
 	}
+
 	if len(reasons) == 0 {
 		return err
 	}
+
 	return fmt.Errorf("%w; %s", err, strings.Join(reasons, "; "))
 }
 
@@ -225,8 +246,10 @@ func (p *serverPicker) replacedCluster() error {
 		}
 	}
 	p.mu.Unlock()
+
 	if asked == 0 || foreign < asked {
 		return nil
 	}
+
 	return p.explainFailures(errReplaced)
 }

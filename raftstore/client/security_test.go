@@ -30,6 +30,7 @@ func inSecuredLab(t *testing.T, test func(*lab, *certs.Authority)) {
 		if ca == nil {
 			ca = newAuthority() // in virtual time
 		}
+
 		cfg.TLS, cfg.Permissions = issueTLS(ca, cfg.Name), raftstore.Permissions{
 			{Name: "n0", Write: []string{""}},
 			{Name: "n1", Write: []string{"edge/"}},
@@ -69,17 +70,21 @@ func TestPermissionsHoldForEachCall(t *testing.T) {
 			"Forget":             app.Forget(l.ctx, "n0"),
 			"TransferLeadership": app.TransferLeadership(l.ctx, ""),
 		}
+
 		_, denied["Grant"] = l.openClient(client.Config{TLS: issueTLS(ca, "reader")}, "n0").Grant(l.ctx, time.Hour)
 		_, _, denied["Hash"] = app.Hash(l.ctx, 0)
 		for _, denied["Range"] = range app.Range(l.ctx, all) {
 			break
 		}
+
 		for _, denied["Watch"] = range app.Watch(l.ctx, all) {
 			break
 		}
+
 		for _, denied["History"] = range app.History(l.ctx, all, 1) {
 			break
 		}
+
 		for call, err := range denied {
 			l.expectError(call, err, raftstore.ErrDenied)
 		}
@@ -132,21 +137,26 @@ func TestWhoIsRefused(t *testing.T) {
 func FuzzRequest(f *testing.F) {
 	store := must(raftstore.Open(raftstore.Config{Name: "n", Dir: "data", FS: disk.New(), BootstrapExpect: 1}))
 	f.Cleanup(func() { store.Close() })
+
 	dialer := rpc.Dialer{Network: clusterparts.SystemNetwork{}}
 	session := must(dialer.Dial(f.Context(), store.AdvertisedHost()))
 	f.Cleanup(session.Close)
+
 	for call := range byte(28) {
 		f.Add([]byte{call})
 		f.Add([]byte{call, 0, 0, 1, 'k', 0})
 	}
+
 	f.Add([]byte("\x07\x00\x01\x02\x01k\x00\x00\x01\x01v\x00\x00\x00\x00\x00\x00"))
 	f.Fuzz(func(t *testing.T, request []byte) {
 		if len(request) == 0 {
 			return
 		}
+
 		call := must(session.Start(request, false))
 		defer call.Close()
 		defer time.AfterFunc(5*time.Millisecond, call.Cancel).Stop() // some calls wait
+
 		for isLast := false; !isLast; {
 			var err error
 			_, isLast, err = call.Receive(t.Context())
@@ -154,6 +164,7 @@ func FuzzRequest(f *testing.F) {
 				t.Fatal(err)
 			}
 		}
+
 		if err := store.Err(); err != nil {
 			t.Fatal(err)
 		}

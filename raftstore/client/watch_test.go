@@ -21,12 +21,14 @@ func TestWatchContract(t *testing.T) {
 	watchtest.ProducerVirtual(t, func(t *testing.T) watchtest.Producing[raftstore.KV] {
 		l := &lab{t, raftstoretest.New(t, 1), context.Background()}
 		c := l.connectTo("n0")
+
 		// The suite counts goroutines at once, while those of a stream come and go with the network's delay. So one
 		// stream stays.
 		go func() {
 			for range c.Watch(l.ctx, raftstore.Range{Prefix: "k"}) {
 			}
 		}()
+
 		time.Sleep(time.Millisecond)
 		return watchtest.Producing[raftstore.KV]{
 			Watch: func(ctx context.Context) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
@@ -46,6 +48,7 @@ func TestWatchersShareAStreamUntilOneFallsBehind(t *testing.T) {
 		const watchers, writes = 10, 40
 		c, resume := l.connectTo("n0"), make(chan struct{})
 		var quick, slow sync.WaitGroup
+
 		follow := func(stalls bool) {
 			version := uint64(0)
 			for batch, err := range c.History(l.ctx, raftstore.Range{}, 2) {
@@ -59,6 +62,7 @@ func TestWatchersShareAStreamUntilOneFallsBehind(t *testing.T) {
 						<-resume
 					}
 				}
+
 				if err != nil {
 					l.Error(err)
 				}
@@ -67,17 +71,21 @@ func TestWatchersShareAStreamUntilOneFallsBehind(t *testing.T) {
 				}
 			}
 		}
+
 		slow.Go(func() { follow(true) })
 		for range watchers {
 			quick.Go(func() { follow(false) })
 		}
+
 		time.Sleep(time.Second)
 		if streams := l.Any().Stats().Watchers; streams != 1 {
 			l.Errorf("the node serves %d streams", streams)
 		}
+
 		for range writes {
 			must(c.Put(l.ctx, "k", make([]byte, 50_000)))
 		}
+
 		quick.Wait()
 		close(resume)
 		slow.Wait()
@@ -90,12 +98,15 @@ func TestStalledWatchHoldsUpNoCallAndIsResetAfterCompaction(t *testing.T) {
 		c := l.connectTo("n0")
 		next, stop := iter.Pull2(c.Watch(l.ctx, raftstore.Range{}))
 		defer stop()
+
 		next()
 		last := must(c.Put(l.ctx, "k", nil))
 		next()
+
 		for range 40 { // more than the client and the server buffer
 			last = must(c.Put(l.ctx, "k", make([]byte, 50_000)))
 		}
+
 		l.check(c.Compact(l.ctx, last))
 		var events []string
 		for event, err, _ := next(); event.Op != clusterparts.Synced; event, err, _ = next() {
@@ -104,9 +115,11 @@ func TestStalledWatchHoldsUpNoCallAndIsResetAfterCompaction(t *testing.T) {
 				events = append(events, fmt.Sprint(event.Op, event.Value.Version))
 			}
 		}
+
 		if fmt.Sprint(events) != "[Reset 0 Put 41]" {
 			l.Error(events)
 		}
+
 		for _, err := range c.History(l.ctx, raftstore.Range{}, 2) {
 			if compacted, ok := errors.AsType[*raftstore.CompactedError](err); !ok || compacted.Oldest != last {
 				l.Error(err)
@@ -120,6 +133,7 @@ func TestHistoryReportsProgressOnRequest(t *testing.T) {
 		c, ask := l.connectTo("n0"), make(chan struct{}, 1)
 		now := must(c.Put(l.ctx, "k", nil))
 		ask <- struct{}{}
+
 		for batch, err := range c.History(l.within(50*time.Millisecond), raftstore.Range{}, now+10,
 			raftstore.ProgressOn(ask)) {
 			if err != nil || batch.Revision != now || batch.Changes != nil {
@@ -135,6 +149,7 @@ func TestManyWatchersAreWokenOnceForSeveralWrites(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		const watchers, puts = 300, 40
 		c := l.connectTo("n0")
+
 		var wakeUps atomic.Int64
 		var running sync.WaitGroup
 		for range watchers {
@@ -149,15 +164,18 @@ func TestManyWatchersAreWokenOnceForSeveralWrites(t *testing.T) {
 				}
 			})
 		}
+
 		time.Sleep(time.Second)
 		for range puts {
 			must(l.Any().Put(l.ctx, "k", nil))
 			time.Sleep(time.Millisecond)
 		}
+
 		running.Wait()
 		if wakeUps.Load() > watchers*puts/2 {
 			l.Errorf("%d wake-ups for %d events", wakeUps.Load(), watchers*puts)
 		}
+
 		l.Log(wakeUps.Load(), "wake-ups")
 	})
 }

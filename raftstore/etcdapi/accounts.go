@@ -57,6 +57,7 @@ func (a *accounts) rightsOf(user string) *rights {
 			}
 		}
 	}
+
 	r.read, r.write = mergeRanges(r.read), mergeRanges(r.write)
 	return r
 }
@@ -69,6 +70,7 @@ func (r *rights) mayRun(t *raftstore.Txn) bool {
 	if r.isRoot {
 		return true
 	}
+
 	isDenied := func(op raftstore.Op) bool {
 		keys := singleKey(op.Key)
 		if op.Query != nil {
@@ -76,14 +78,17 @@ func (r *rights) mayRun(t *raftstore.Txn) bool {
 		} else if op.Range != nil {
 			keys = *op.Range
 		}
+
 		switch op.Kind {
 		case raftstore.Nested:
 			return !r.mayRun(op.Txn)
 		case raftstore.GetKey:
 			return !r.mayRead(keys)
 		}
+
 		return !r.mayWrite(keys) || op.Prev && !r.mayRead(keys)
 	}
+
 	return !slices.ContainsFunc(t.If, func(c raftstore.Cond) bool { return !r.mayRead(*c.Range) }) &&
 		!slices.ContainsFunc(t.Then, isDenied) && !slices.ContainsFunc(t.Else, isDenied)
 }
@@ -141,6 +146,7 @@ func (s *Server) localPolicy() (*policy, error) {
 	if cache.checkedAt.Load() >= now {
 		return cache.current.Load(), nil
 	}
+
 	var revision raftstore.Revision
 	for kv, err := range s.store.Range(s.ctx, accountsRange, raftstore.Local()) {
 		if errors.As(err, new(*raftstore.CompactedError)) {
@@ -150,11 +156,13 @@ func (s *Server) localPolicy() (*policy, error) {
 		}
 		revision = kv.Mod
 	}
+
 	if p := cache.current.Load(); p == nil || p.revision != revision {
 		if err := s.loadPolicy(revision); err != nil {
 			return nil, err
 		}
 	}
+
 	cache.checkedAt.Store(now)
 	return cache.current.Load(), nil
 }
@@ -162,19 +170,23 @@ func (s *Server) localPolicy() (*policy, error) {
 func (s *Server) loadPolicy(wanted raftstore.Revision) error {
 	s.policies.loading.Lock()
 	defer s.policies.loading.Unlock()
+
 	if p := s.policies.current.Load(); p != nil && p.revision == wanted {
 		return nil
 	}
+
 	a, revision, err := readRow[accounts](s.ctx, s.store, accountsKey, raftstore.Local())
 	if err != nil {
 		return err
 	}
+
 	p := &policy{a, revision, map[string]*rights{}}
 	for name, user := range a.Users {
 		if user != nil {
 			p.rights[name] = a.rightsOf(name)
 		}
 	}
+
 	s.policies.current.Store(p)
 	return nil
 }

@@ -85,14 +85,17 @@ func (s *admittedStream) SendMsg(message any) error {
 	if err != nil {
 		return err
 	}
+
 	isCurrent, err := s.admission.verdict(p)
 	if !isCurrent {
 		r, _ := s.server.identify(s.ctx, p, s.admission.hasPassed()) // no rights is a loss only if it had some
 		s.admission.record(p, r)
 		_, err = s.admission.verdict(p)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	return s.ServerStream.SendMsg(message)
 }

@@ -24,6 +24,7 @@ var revisionsService = grpc.ServiceDesc{
 			if err := decode(request); err != nil {
 				return nil, err
 			}
+
 			return intercept(ctx, request, &grpc.UnaryServerInfo{FullMethod: AdvanceRevisionMethod},
 				func(ctx context.Context, _ any) (any, error) {
 					s := service.(kvService)

@@ -29,11 +29,13 @@ func newUserTable(all raftstore.Permissions) userTable {
 	if all == nil {
 		return nil
 	}
+
 	users := userTable{}
 	for _, p := range all {
 		own := append(users[p.Name].permissions, p)
 		users[p.Name] = user{own, own.Check([]string{p.Name}, writeAllKeys) == nil}
 	}
+
 	delete(users, "") // that is a client without a certificate
 	return users
 }
@@ -46,16 +48,20 @@ func (s *Server) checkPermissions(ctx context.Context, t *raftstore.Txn) error {
 	if s.isUnrestricted(ctx) {
 		return nil
 	}
+
 	name := userOf(ctx)
 	u, isKnown := s.users[name]
+
 	err := raftstore.ErrDenied
 	if isKnown {
 		err = u.permissions.Check([]string{name}, *t)
 	}
+
 	if errors.Is(err, raftstore.ErrDenied) {
 		s.denials.Add(1)
 		s.cfg.Logger.Debug("denied a request", "user", name, "error", err)
 	}
+
 	return err
 }
 
@@ -64,6 +70,7 @@ func (s *Server) identify(ctx context.Context, p *policy, isAdmitted bool) (*rig
 	if !p.Enabled {
 		return everybody, nil
 	}
+
 	name := userOf(ctx)
 	if token := tokenOf(ctx); token != "" {
 		user, issued, isValid := p.verifyToken(token)
@@ -72,12 +79,14 @@ func (s *Server) identify(ctx context.Context, p *policy, isAdmitted bool) (*rig
 		}
 		name = user
 	}
+
 	switch {
 	case name == "":
 		return nil, rpctypes.ErrGRPCUserEmpty
 	case p.rights[name] == nil:
 		return nil, rpctypes.ErrGRPCPermissionDenied
 	}
+
 	return p.rights[name], nil
 }
 
@@ -86,12 +95,14 @@ func (s *Server) checkRights(ctx context.Context, suffice func(*rights) bool) (*
 	if err != nil {
 		return nil, nil, err
 	}
+
 	call := admissionOf(ctx)
 	r, err := s.identify(ctx, p, call.hasPassed())
 	call.record(p, r)
 	if err == nil && !suffice(r) {
 		err = rpctypes.ErrGRPCPermissionDenied
 	}
+
 	return p, r, err
 }
 
@@ -114,10 +125,12 @@ func (s *Server) authorizeRights(ctx context.Context, suffice func(*rights) bool
 			p, r, err = s.checkRights(ctx, suffice)
 		}
 	}
+
 	if err != nil && p != nil {
 		s.denials.Add(1)
 		s.cfg.Logger.Debug("denied a request", "error", err)
 	}
+
 	return p, r, err
 }
 
@@ -128,9 +141,11 @@ func (s *Server) authorizeTxn(ctx context.Context, t *raftstore.Txn) (*policy, e
 	if err != nil || r.isRoot && s.isUnrestricted(ctx) {
 		return p, err
 	}
+
 	if err := s.checkPermissions(ctx, t); err != nil {
 		return nil, err
 	}
+
 	leases := map[raftstore.LeaseID]bool{}
 	collectLeases(t, leases)
 	for id := range leases {
@@ -138,6 +153,7 @@ func (s *Server) authorizeTxn(ctx context.Context, t *raftstore.Txn) (*policy, e
 			return nil, err
 		}
 	}
+
 	return p, nil
 }
 
@@ -207,16 +223,20 @@ func (s *Server) authorizeLease(ctx context.Context, id raftstore.LeaseID, kind 
 	if err != nil || r.isRoot && s.isUnrestricted(ctx) {
 		return err
 	}
+
 	if err := s.checkPermissions(ctx, &raftstore.Txn{}); err != nil {
 		return err
 	}
+
 	keys, err := s.store.LeaseKeys(ctx, id)
 	if errors.Is(err, raftstore.ErrNoLease) {
 		return nil // the request says so in its own way
 	}
+
 	for i := 0; i < len(keys) && err == nil; i++ {
 		_, err = s.authorizeTxn(ctx, &raftstore.Txn{Then: []raftstore.Op{{Kind: kind, Key: keys[i]}}})
 	}
+
 	return err
 }
 

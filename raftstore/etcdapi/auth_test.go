@@ -28,12 +28,14 @@ func TestPermissionsByCommonName(t *testing.T) {
 				RootCAs: ca.Pool(), ClientCAs: ca.Pool(), ClientAuth: tls.VerifyClientCertIfGiven,
 			}
 		}
+
 		s := l.serve("n0", etcdapi.Config{TLS: issue("n0"), Permissions: raftstore.Permissions{
 			{Name: "admin", Write: []string{""}},
 			{Name: "app", Write: []string{"app/"}},
 			{Name: "app", Read: []string{"config/"}},
 			{Name: "", Write: []string{""}},
 		}})
+
 		admin, app, secret := l.dial(s, issue("admin")), l.dial(s, issue("app", "admin")), []byte("secret")
 		lease := must(admin.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60})).ID
 		must(admin.Put(l.ctx, &pb.PutRequest{Key: secret, Lease: lease}))
@@ -66,6 +68,7 @@ func TestPermissionsByCommonName(t *testing.T) {
 		} {
 			l.expectError(what, err, rpctypes.ErrGRPCPermissionDenied)
 		}
+
 		watch := must(app.Watch(l.ctx))
 		watch.Send(createRequest(&pb.WatchCreateRequest{RangeEnd: []byte{0}}))
 		if got := must(watch.Recv()); !got.Canceled || !strings.Contains(got.CancelReason, "permission denied") {
@@ -79,11 +82,13 @@ func TestPermissionsByCommonName(t *testing.T) {
 					return l.Network("app").DialContext(ctx, network, addr)
 				},
 			}
+
 			response := must((&http.Client{Transport: transport}).Post("https://"+s.Addr().String()+"/v3/kv/range",
 				"", strings.NewReader(`{"key":"c2VjcmV0"}`)))
 			if body, _ := io.ReadAll(response.Body); response.StatusCode != want {
 				l.Errorf("%s in JSON: %s %s", name, response.Status, body)
 			}
+
 			response.Body.Close()
 		}
 	})

@@ -20,15 +20,18 @@ func BenchmarkPut(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer s.Close()
+
 	requests := make([]*pb.PutRequest, 100_000)
 	for i := range requests {
 		requests[i] = &pb.PutRequest{Key: fmt.Appendf(nil, "key/%08d", i*7919%len(requests)), Value: make([]byte, 100)}
 	}
+
 	run := func(name string, put func(*pb.PutRequest) error) {
 		b.Run(name, func(b *testing.B) {
 			var next atomic.Int64
 			b.ReportAllocs()
 			b.SetParallelism(64)
+
 			b.RunParallel(func(loop *testing.PB) {
 				for loop.Next() {
 					if err := put(requests[int(next.Add(1))%len(requests)]); err != nil {
@@ -38,14 +41,17 @@ func BenchmarkPut(b *testing.B) {
 			})
 		})
 	}
+
 	run("store", func(r *pb.PutRequest) error {
 		_, err := s.store.Put(b.Context(), string(r.Key), r.Value)
 		return err
 	})
+
 	info := &grpc.UnaryServerInfo{FullMethod: pb.KV_Put_FullMethodName}
 	handle := func(ctx context.Context, r any) (any, error) {
 		return kvService{Server: s}.Put(ctx, r.(*pb.PutRequest))
 	}
+
 	run("server", func(r *pb.PutRequest) error {
 		_, err := s.interceptRequest(b.Context(), r, info, handle)
 		return err

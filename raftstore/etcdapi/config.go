@@ -96,13 +96,16 @@ func (c *Config) setDefaults() error {
 			Reason: fmt.Sprintf(format, args...),
 		})
 	}
+
 	if c.Store == nil {
 		refuse("Store", "is required")
 	}
+
 	c.Listen = cmp.Or(c.Listen, "127.0.0.1:2379")
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
 		refuse("Listen", "is %q; must be host:port", c.Listen)
 	}
+
 	c.Listeners = slices.Clone(c.Listeners)
 	for i, l := range c.Listeners {
 		if _, _, err := net.SplitHostPort(l.Addr); err != nil {
@@ -112,6 +115,7 @@ func (c *Config) setDefaults() error {
 			refuse(fmt.Sprintf("Listeners[%d].TLS", i), "has no certificate")
 		}
 	}
+
 	c.ClientURLs = maps.Clone(c.ClientURLs)
 	for _, name := range slices.Sorted(maps.Keys(c.ClientURLs)) {
 		u, err := url.Parse(c.ClientURLs[name])
@@ -119,6 +123,7 @@ func (c *Config) setDefaults() error {
 			refuse("ClientURLs["+name+"]", "is %q; must be like https://host:port", c.ClientURLs[name])
 		}
 	}
+
 	isChosenLater := c.TLS != nil && c.TLS.GetConfigForClient != nil
 	if lacksCertificate(c.TLS) {
 		refuse("TLS", "has no certificate")
@@ -127,27 +132,33 @@ func (c *Config) setDefaults() error {
 		(c.TLS == nil || c.TLS.ClientCAs == nil || c.TLS.ClientAuth < tls.VerifyClientCertIfGiven) {
 		refuse("Permissions", "need TLS with ClientCAs, and a ClientAuth that verifies certificates")
 	}
+
 	c.PasswordCost = cmp.Or(c.PasswordCost, bcrypt.DefaultCost)
 	if c.PasswordCost < bcrypt.MinCost || c.PasswordCost > bcrypt.MaxCost {
 		refuse("PasswordCost", "is %d; must be %d to %d", c.PasswordCost, bcrypt.MinCost, bcrypt.MaxCost)
 	}
+
 	c.TokenTTL = cmp.Or(c.TokenTTL, 5*time.Minute)
 	if c.TokenTTL < time.Second {
 		refuse("TokenTTL", "is %v; must be at least 1s", c.TokenTTL)
 	}
+
 	const most = raftstore.MaxTxnLimit - encodingSlack
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 1536<<10)
 	if c.MaxRequestBytes < 1<<10 || c.MaxRequestBytes > most {
 		refuse("MaxRequestBytes", "is %d; must be 1024 to %d", c.MaxRequestBytes, most)
 	}
+
 	c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128)
 	if c.MaxTxnOps < 1 || c.MaxTxnOps > maxTxnParts {
 		refuse("MaxTxnOps", "is %d; must be 1 to %d", c.MaxTxnOps, maxTxnParts)
 	}
+
 	c.RequestTimeout = cmp.Or(c.RequestTimeout, 7*time.Second)
 	if c.RequestTimeout < 10*time.Millisecond {
 		refuse("RequestTimeout", "is %v; must be at least 10ms", c.RequestTimeout)
 	}
+
 	c.ProgressInterval = cmp.Or(c.ProgressInterval, 10*time.Minute)
 	if c.ProgressInterval < 100*time.Millisecond {
 		refuse("ProgressInterval", "is %v; must be at least 100ms", c.ProgressInterval)
@@ -155,6 +166,7 @@ func (c *Config) setDefaults() error {
 	if c.Network == nil {
 		c.Network = clusterparts.SystemNetwork{}
 	}
+
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return errors.Join(faults...)
 }

@@ -67,12 +67,14 @@ func (l *lab) dial(s *etcdapi.Server, cfg *tls.Config) *etcdClient {
 	if cfg != nil {
 		security = credentials.NewTLS(cfg)
 	}
+
 	conn := must(grpc.NewClient("passthrough:///"+s.Addr().String(), grpc.WithTransportCredentials(security),
 		grpc.WithStaticStreamWindowSize(64<<10), // what the client does not read stays on the server
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			return l.Network("app").DialContext(ctx, "tcp", addr)
 		})))
 	l.Cleanup(func() { conn.Close() })
+
 	return &etcdClient{
 		pb.NewKVClient(conn),
 		pb.NewWatchClient(conn),

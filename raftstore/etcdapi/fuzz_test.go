@@ -32,8 +32,10 @@ func FuzzRequest(f *testing.F) {
 		HeartbeatTimeout: time.Minute,
 	}))
 	f.Cleanup(func() { store.Close() })
+
 	server := must(etcdapi.Open(etcdapi.Config{Store: store, Listen: "127.0.0.1:0", RequestTimeout: time.Hour}))
 	f.Cleanup(func() { server.Close() })
+
 	conn := must(grpc.NewClient(server.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials())))
 	f.Cleanup(func() { conn.Close() })
 
@@ -42,6 +44,7 @@ func FuzzRequest(f *testing.F) {
 		"Cluster/MemberRemove"}
 	missing := putOp("missing")
 	missing.GetRequestPut().IgnoreValue = true
+
 	for i, seed := range []proto.Message{
 		&pb.TxnRequest{
 			Compare: []*pb.Compare{{Key: []byte("a")}},
@@ -60,11 +63,13 @@ func FuzzRequest(f *testing.F) {
 	} {
 		f.Add(uint8(i), must(proto.Marshal(seed)))
 	}
+
 	f.Fuzz(func(t *testing.T, index uint8, raw []byte) {
 		request, method := &emptypb.Empty{}, methods[int(index)%len(methods)]
 		request.ProtoReflect().SetUnknown(raw)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		before := store.Revision()
 		stream := must(conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true},
 			"/etcdserverpb."+method))
@@ -72,6 +77,7 @@ func FuzzRequest(f *testing.F) {
 		if method == "Watch/Watch" { // not each request is answered
 			stream.SendMsg(createRequest(&pb.WatchCreateRequest{}))
 		}
+
 		stream.CloseSend()
 		err := stream.RecvMsg(&emptypb.Empty{})
 		if status.Code(err) == codes.Unknown || err != nil && store.Revision() != before {

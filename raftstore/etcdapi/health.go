@@ -21,8 +21,10 @@ func (s *Server) handleMonitoring(mux *http.ServeMux) {
 		w.Header().Set("Content-Type", "application/json")
 		fmt.Fprintf(w, `{"etcdserver":%q,"etcdcluster":%q,"storage":%[2]q}`, Version, clusterVersion)
 	})
+
 	mux.HandleFunc("GET /metrics", s.serveMetrics)
 	mux.HandleFunc("GET /health", s.serveHealth)
+
 	// A node whose state differs from the others' stops.
 	isRunning := func(context.Context) error { return s.store.Err() }
 	for path, checks := range map[string][]healthCheck{
@@ -34,6 +36,7 @@ func (s *Server) handleMonitoring(mux *http.ServeMux) {
 			mux.HandleFunc("GET "+path+"/"+c.name, s.newChecksHandler(c))
 		}
 	}
+
 	// A learner serves everything, so this is no part of /readyz.
 	mux.HandleFunc("GET /readyz/non_learner",
 		s.newChecksHandler(healthCheck{"non_learner", func(context.Context) error {
@@ -48,14 +51,17 @@ func (s *Server) checkServing(context.Context) error {
 	if s.isDraining.Load() {
 		return errors.New("the server is stopping")
 	}
+
 	select {
 	case <-s.joined:
 		return nil
 	default:
 	}
+
 	if s.hasLeader() { // joined is about to be closed, or linearizable_read says why not
 		return nil
 	}
+
 	return errors.New("the node has not reached a leader yet")
 }
 
@@ -74,6 +80,7 @@ func (s *Server) newChecksHandler(checks ...healthCheck) http.HandlerFunc {
 		if query.Get("serializable") == "true" {
 			query.Add("exclude", "linearizable_read")
 		}
+
 		var report strings.Builder
 		for _, c := range checks {
 			if slices.Contains(query["exclude"], c.name) {
@@ -86,6 +93,7 @@ func (s *Server) newChecksHandler(checks ...healthCheck) http.HandlerFunc {
 				fmt.Fprintf(&report, "[+]%s ok\n", c.name)
 			}
 		}
+
 		switch {
 		case hasFailed:
 			http.Error(w, report.String(), http.StatusServiceUnavailable)
@@ -105,11 +113,13 @@ func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
 	case query.Get("serializable") != "true" && s.checkLeader(r.Context()) != nil:
 		reason = "RAFT NO LEADER"
 	}
+
 	if reason == "" {
 		s.metrics.healthy.Add(1)
 	} else {
 		s.metrics.unhealthy.Add(1)
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
+
 	fmt.Fprintf(w, `{"health":"%t","reason":%q}`, reason == "", reason)
 }

@@ -26,23 +26,28 @@ func (s *Server) interceptRequest(
 	counters := s.metrics.methods[info.FullMethod]
 	began := counters.countStart()
 	defer func() { counters.countEnd(began, err) }()
+
 	waits := info.FullMethod == lockMethod || info.FullMethod == campaignMethod
 	if !waits {
 		s.inFlight.Add(1)
 		defer s.inFlight.Add(-1)
 	}
+
 	if s.isDraining.Load() {
 		return nil, s.finishRequest(ctx, rpctypes.ErrGRPCStopped)
 	}
 	if !s.hasLeader() && requiresLeader(ctx) {
 		return nil, s.finishRequest(ctx, rpctypes.ErrGRPCNoLeader)
 	}
+
 	if waits {
 		response, err := handle(withAdmission(ctx), request)
 		return response, s.finishRequest(ctx, err)
 	}
+
 	limited, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
+
 	response, err := handle(limited, request)
 	return response, s.finishRequest(ctx, err)
 }
@@ -60,23 +65,29 @@ func (s *Server) interceptStream(
 func (s *Server) serveStream(service any, stream grpc.ServerStream, handle grpc.StreamHandler) error {
 	s.streams.Add(1)
 	defer s.streams.Add(-1)
+
 	if !requiresLeader(stream.Context()) {
 		return s.finishRequest(stream.Context(), handle(service, stream))
 	}
+
 	// A new stream has the grace of a running one. Those of a dead leader all come here during the election.
 	if s.status.Load().isPastGrace && !s.hasLeader() {
 		return s.finishRequest(stream.Context(), rpctypes.ErrGRPCNoLeader)
 	}
+
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
+
 	led := s.status.Load().led
 	defer context.AfterFunc(led, cancel)()
+
 	err := handle(service, streamWithContext{stream, ctx})
 	if err != nil && s.ctx.Err() != nil {
 		err = rpctypes.ErrGRPCStopped // after "no leader" a client would give up instead of going on with another node
 	} else if err != nil && led.Err() != nil {
 		err = rpctypes.ErrGRPCNoLeader
 	}
+
 	return s.finishRequest(stream.Context(), err)
 }
 
@@ -104,6 +115,7 @@ func receiveInBackground[T any](ctx context.Context, s *Server, receive func() (
 			}
 		}
 	})
+
 	return requests
 }
 
@@ -149,17 +161,20 @@ func (s *Server) toEtcdError(err error) error {
 	if _, isStatus := status.FromError(err); isStatus {
 		return err
 	}
+
 	for _, e := range etcdErrors {
 		if errors.Is(err, e.ours) {
 			return e.theirs
 		}
 	}
+
 	switch {
 	case errors.As(err, new(*raftstore.CompactedError)):
 		return rpctypes.ErrGRPCCompacted
 	case errors.As(err, new(*clusterparts.FieldError)):
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
+
 	s.cfg.Logger.Warn("a request failed", "error", err)
 	return status.Error(codes.Unknown, err.Error())
 }

@@ -87,10 +87,12 @@ func (s *Server) newJSONGateway() http.Handler {
 			}
 		}
 	}
+
 	for description, service := range s.services {
 		if description == &healthpb.Health_ServiceDesc { // it has a Watch too
 			continue
 		}
+
 		for _, method := range description.Methods {
 			route(method.MethodName, func(stream *jsonStream) error {
 				response, err := method.Handler(service, stream.ctx, stream.receiveOnlyRequest, s.interceptRequest)
@@ -100,6 +102,7 @@ func (s *Server) newJSONGateway() http.Handler {
 				return stream.writeMessage("", response.(proto.Message))
 			})
 		}
+
 		for _, method := range description.Streams {
 			info := &grpc.StreamServerInfo{FullMethod: "/" + description.ServiceName + "/" + method.StreamName}
 			route(method.StreamName, func(stream *jsonStream) error {
@@ -110,9 +113,11 @@ func (s *Server) newJSONGateway() http.Handler {
 			})
 		}
 	}
+
 	monitoring := http.NewServeMux()
 	s.handleMonitoring(monitoring)
 	s.handleMonitoring(mux)
+
 	whole := http.NewCrossOriginProtection().Handler(mux) // a web page must not be able to write to a store on loopback
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if clientOf(r.Context()).isMonitor {
@@ -145,6 +150,7 @@ func newJSONStream(w http.ResponseWriter, r *http.Request, maxMessageBytes int) 
 		rpctypes.TokenFieldNameGRPC:       r.Header.Values("Grpc-Metadata-" + rpctypes.TokenFieldNameGRPC),
 		rpctypes.TokenFieldNameSwagger:    r.Header.Values("Authorization"),
 	})
+
 	s.decoder = json.NewDecoder(s.body)
 	w.Header().Set("Content-Type", "application/json")
 	return s
@@ -158,16 +164,19 @@ func (s *jsonStream) stopReading() { _ = s.control.SetReadDeadline(time.Now()) }
 func (s *jsonStream) RecvMsg(message any) error {
 	var text json.RawMessage
 	s.body.N = s.maxBytes
+
 	err := s.decoder.Decode(&text)
 	if err == nil {
 		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(text, message.(proto.Message))
 	}
+
 	switch {
 	case err != nil && s.body.N == 0:
 		return rpctypes.ErrGRPCRequestTooLarge
 	case err != nil && !errors.Is(err, io.EOF):
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
+
 	return err
 }
 
@@ -208,15 +217,18 @@ func (s *jsonStream) encode(field string, message proto.Message) ([]byte, error)
 		s.encoders <- struct{}{}
 		defer func() { <-s.encoders }()
 	}
+
 	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(message)
 	line, end := bytes.NewBuffer(make([]byte, 0, len(text)+len(field)+8)), ""
 	if field != "" {
 		line.WriteString(`{"` + field + `":`)
 		end = "}\n"
 	}
+
 	if err == nil {
 		err = json.Compact(line, text) // protojson adds spaces at random
 	}
+
 	return append(line.Bytes(), end...), err
 }
 

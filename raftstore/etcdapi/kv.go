@@ -57,6 +57,7 @@ func toQuery(r *pb.RangeRequest) (raftstore.Query, error) {
 	order, isOrder := sortOrders[r.SortOrder]
 	q := raftstore.Query{Range: toRange(r.Key, r.RangeEnd), By: by, Order: order, CountOnly: r.CountOnly}
 	q.Limit, q.KeysOnly = int(min(max(r.Limit, 0), math.MaxInt32)), r.KeysOnly
+
 	q.MinMod, q.MaxMod = toBounds(r.MinModRevision, r.MaxModRevision)
 	q.MinCreate, q.MaxCreate = toBounds(r.MinCreateRevision, r.MaxCreateRevision)
 	switch {
@@ -65,6 +66,7 @@ func toQuery(r *pb.RangeRequest) (raftstore.Query, error) {
 	case !isTarget || !isOrder:
 		return q, rpctypes.ErrGRPCInvalidSortOption
 	}
+
 	return q, nil
 }
 
@@ -107,6 +109,7 @@ func toRangeResponse(
 	for i := range kvs {
 		response.Kvs[i] = toRangeKeyValue(r, &kvs[i])
 	}
+
 	return response
 }
 
@@ -115,6 +118,7 @@ func (s kvService) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	if err != nil {
 		return nil, err
 	}
+
 	var opts []raftstore.ReadOption
 	if r.Serializable || r.Revision > 0 {
 		opts, _, err = s.chooseRevision(ctx, r)
@@ -122,6 +126,7 @@ func (s kvService) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 			return nil, err
 		}
 	}
+
 	page, err := s.store.Query(ctx, q, opts...)
 	if err == nil { // the read has brought the replica up to date, with its users and roles
 		_, _, err = s.authorizeRights(ctx, func(r *rights) bool { return r.mayRead(q.Range) })
@@ -129,6 +134,7 @@ func (s kvService) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	if err != nil {
 		return nil, err
 	}
+
 	return toRangeResponse(r, s.newHeader(page.Revision), page.KVs, page.Count, page.More), nil
 }
 
@@ -149,9 +155,11 @@ func (s kvService) chooseRevision(
 	if r.Serializable {
 		await = s.awaitJoined
 	}
+
 	if err := await(ctx); err != nil {
 		return nil, 0, err
 	}
+
 	now := s.store.Revision()
 	switch {
 	case r.Revision > int64(now):
@@ -159,6 +167,7 @@ func (s kvService) chooseRevision(
 	case r.Revision > 0:
 		return []raftstore.ReadOption{raftstore.AtRevision(uint64(r.Revision))}, now, nil
 	}
+
 	return []raftstore.ReadOption{raftstore.Local()}, now, nil
 }
 
@@ -178,8 +187,10 @@ func (s kvService) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 	case q.MinMod|q.MaxMod|q.MinCreate|q.MaxCreate != 0:
 		return status.Error(codes.Unimplemented, "RangeStream does not support revision filters")
 	}
+
 	limited, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
+
 	if q.By != raftstore.ByKey { // etcd lets this one sort order pass, which needs all keys at once
 		whole, err := s.Range(limited, r)
 		if err != nil {
@@ -187,6 +198,7 @@ func (s kvService) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 		}
 		return stream.Send(&pb.RangeStreamResponse{RangeResponse: whole})
 	}
+
 	opts, now, err := s.chooseRevision(limited, r)
 	if err != nil {
 		return err
@@ -194,12 +206,14 @@ func (s kvService) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 	if r.Revision <= 0 {
 		opts = []raftstore.ReadOption{raftstore.AtRevision(now)}
 	}
+
 	limit, chunk, size, count := q.Limit, &pb.RangeResponse{}, 0, 0
 	q.Limit, q.KeysOnly = 0, q.KeysOnly || q.CountOnly
 	for kv, err := range s.store.Range(ctx, q.Range, opts...) {
 		if err != nil {
 			return err
 		}
+
 		if q.CountOnly || count == limit && limit > 0 {
 			count, err = s.store.Count(ctx, q.Range, opts...)
 			if err != nil {
@@ -208,15 +222,18 @@ func (s kvService) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 			chunk.More = !q.CountOnly
 			break
 		}
+
 		if size >= streamChunkBytes {
 			if err := stream.Send(&pb.RangeStreamResponse{RangeResponse: chunk}); err != nil {
 				return err
 			}
 			chunk, size = &pb.RangeResponse{}, 0
 		}
+
 		chunk.Kvs = append(chunk.Kvs, toRangeKeyValue(r, &kv))
 		size, count = size+len(kv.Key)+len(kv.Value)+32, count+1
 	}
+
 	chunk.Header, chunk.Count = s.newHeader(now), int64(count)
 	return stream.Send(&pb.RangeStreamResponse{RangeResponse: chunk})
 }
@@ -236,10 +253,12 @@ func (s kvService) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, 
 	if err != nil {
 		return nil, err
 	}
+
 	result, err := s.runTxn(ctx, raftstore.Txn{Then: []raftstore.Op{op}})
 	if err != nil {
 		return nil, err
 	}
+
 	return toPutResponse(s.newHeader(result.Revision), &result.Results[0]), nil
 }
 
@@ -251,10 +270,12 @@ func (s kvService) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*
 	if err != nil {
 		return nil, err
 	}
+
 	result, err := s.runTxn(ctx, raftstore.Txn{Then: []raftstore.Op{op}})
 	if err != nil {
 		return nil, err
 	}
+
 	return toDeleteResponse(s.newHeader(result.Revision), &result.Results[0]), nil
 }
 
@@ -266,10 +287,12 @@ func (s kvService) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	if err != nil {
 		return nil, err
 	}
+
 	run, restore := s.runTxn, spareReplacedKeys(t)
 	if isSerializable(r) {
 		run = s.runLocalTxn
 	}
+
 	result, err := run(ctx, *t)
 	if errors.As(err, new(*clusterparts.FieldError)) { // convertTxn has checked all else that the store refuses
 		err = rpctypes.ErrGRPCDuplicateKey
@@ -277,6 +300,7 @@ func (s kvService) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	if err != nil {
 		return nil, err
 	}
+
 	restore(&result)
 	response := newTxnResponder(r, &result).toTxnResponse(r, &result)
 	response.Header = s.newHeader(result.Revision)

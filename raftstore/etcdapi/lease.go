@@ -27,19 +27,23 @@ func (s leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	if r.TTL > maxLeaseSeconds {
 		return nil, rpctypes.ErrGRPCLeaseTTLTooLarge
 	}
+
 	if err := s.awaitJoined(ctx); err != nil {
 		return nil, err
 	}
 	if err := s.authorizeUser(ctx); err != nil {
 		return nil, err
 	}
+
 	if isFull(s.store.Stats()) { // leases take memory, and the quota does not count them
 		return nil, rpctypes.ErrGRPCNoSpace
 	}
+
 	lease, err := s.store.GrantLease(ctx, raftstore.LeaseID(r.ID), time.Duration(max(r.TTL, 1))*time.Second)
 	if err != nil {
 		return nil, err
 	}
+
 	return &pb.LeaseGrantResponse{Header: s.currentHeader(), ID: int64(lease.ID), TTL: wholeSeconds(lease.TTL)}, nil
 }
 
@@ -53,6 +57,7 @@ func (s leaseService) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 	if err := s.store.Revoke(ctx, raftstore.LeaseID(r.ID)); err != nil {
 		return nil, err
 	}
+
 	return &pb.LeaseRevokeResponse{Header: s.currentHeader()}, nil
 }
 
@@ -70,6 +75,7 @@ func (s leaseService) LeaseKeepAlive(
 	}
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
+
 	requests := receiveInBackground(ctx, s.Server, stream.Recv)
 	var pending []chan renewal
 	for requests != nil || len(pending) > 0 {
@@ -81,6 +87,7 @@ func (s leaseService) LeaseKeepAlive(
 		if len(pending) == keepAlivesInFlight {
 			next = nil
 		}
+
 		select {
 		case got := <-next:
 			if errors.Is(got.err, io.EOF) {
@@ -89,6 +96,7 @@ func (s leaseService) LeaseKeepAlive(
 			} else if got.err != nil {
 				return got.err
 			}
+
 			renewed := make(chan renewal, 1)
 			pending = append(pending, renewed)
 			s.goroutines.Go(func() {
@@ -107,6 +115,7 @@ func (s leaseService) LeaseKeepAlive(
 			return ctx.Err()
 		}
 	}
+
 	return nil
 }
 
@@ -114,12 +123,14 @@ func (s leaseService) LeaseKeepAlive(
 func (s leaseService) renewLease(ctx context.Context, id raftstore.LeaseID) (*pb.LeaseKeepAliveResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
+
 	if err := s.awaitJoined(ctx); err != nil {
 		return nil, err
 	}
 	if err := s.authorizeLease(ctx, id, raftstore.DeleteKey); err != nil {
 		return nil, err
 	}
+
 	// The revision is from before the renewal, so that a client cannot take a lease for alive at one where it was
 	// revoked.
 	response := &pb.LeaseKeepAliveResponse{Header: s.currentHeader(), ID: int64(id)}
@@ -129,6 +140,7 @@ func (s leaseService) renewLease(ctx context.Context, id raftstore.LeaseID) (*pb
 	case !errors.Is(err, raftstore.ErrNoLease):
 		return nil, err
 	}
+
 	return response, nil
 }
 
@@ -143,6 +155,7 @@ func (s leaseService) LeaseTimeToLive(
 	if err := s.authorizeUser(ctx); err != nil {
 		return nil, err
 	}
+
 	lease, err := s.store.TimeToLive(ctx, id)
 	var keys []string
 	if err == nil && r.Keys {
@@ -151,6 +164,7 @@ func (s leaseService) LeaseTimeToLive(
 	if errors.Is(err, raftstore.ErrNoLease) {
 		return &pb.LeaseTimeToLiveResponse{Header: s.currentHeader(), ID: r.ID, TTL: -1}, nil
 	}
+
 	response := &pb.LeaseTimeToLiveResponse{
 		Header: s.currentHeader(), ID: r.ID, TTL: int64(lease.Left / time.Second), GrantedTTL: wholeSeconds(lease.TTL),
 	}
@@ -158,6 +172,7 @@ func (s leaseService) LeaseTimeToLive(
 		response.Keys = append(response.Keys, []byte(keys[i]))
 		err = s.authorizeRead(ctx, toRange(response.Keys[i], nil))
 	}
+
 	return response, err
 }
 
@@ -166,14 +181,17 @@ func (s leaseService) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 	if err := s.checkPermissions(ctx, &readAllKeys); err != nil {
 		return nil, err
 	}
+
 	ids, err := s.store.Leases(ctx)
 	if err == nil {
 		err = s.authorizeUser(ctx)
 	}
+
 	response := &pb.LeaseLeasesResponse{Header: s.currentHeader()}
 	for i := 0; i < len(ids) && err == nil; i++ {
 		response.Leases = append(response.Leases, &pb.LeaseStatus{ID: int64(ids[i])})
 		err = s.authorizeLease(ctx, ids[i], raftstore.GetKey)
 	}
+
 	return response, err
 }

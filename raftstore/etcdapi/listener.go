@@ -39,15 +39,19 @@ func bindListeners(cfg *Config) (bound []boundListener, err error) {
 			closeListeners(bound)
 			return nil, fmt.Errorf("etcdapi: %w: %w", raftstore.ErrListen, err)
 		}
+
 		if a, err := netip.ParseAddrPort(l.Addr().String()); err == nil {
 			l.addr = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
 		}
+
 		if wanted.TLS == nil && !wanted.MonitoringOnly && l.addr.IsValid() && !l.addr.Addr().IsLoopback() {
 			cfg.Logger.Warn("serving etcd's API without TLS: anyone who can reach this address can read and write everything, unless there are passwords, which can be read on the way",
 				"address", l.addr)
 		}
+
 		bound = append(bound, l)
 	}
+
 	return bound, nil
 }
 
@@ -68,6 +72,7 @@ func (s *Server) acceptConnections(listener boundListener, forRPC, forWeb *connQ
 			}
 			continue
 		}
+
 		s.goroutines.Go(func() {
 			conn, err := s.identifyConnection(raw, tlsConfig)
 			switch {
@@ -91,6 +96,7 @@ func preferHTTP1(base *tls.Config) *tls.Config {
 	if base == nil {
 		return nil
 	}
+
 	c := base.Clone()
 	c.NextProtos = []string{"http/1.1", "h2"}
 	if choose := c.GetConfigForClient; choose != nil {
@@ -99,6 +105,7 @@ func preferHTTP1(base *tls.Config) *tls.Config {
 			return preferHTTP1(chosen), err
 		}
 	}
+
 	return c
 }
 
@@ -123,12 +130,14 @@ func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clien
 	ctx, cancel := context.WithTimeout(s.ctx, handshakeTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })()
+
 	c := &clientConn{
 		Conn:   raw,
 		raw:    raw,
 		from:   &clientAddr{Addr: raw.RemoteAddr()},
 		unread: make([]byte, len(http2Preface)),
 	}
+
 	if tlsConfig != nil {
 		secured := tls.Server(raw, tlsConfig)
 		if err := secured.HandshakeContext(ctx); err != nil {
@@ -139,9 +148,11 @@ func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clien
 		}
 		c.Conn = secured
 	}
+
 	if _, err := io.ReadFull(c.Conn, c.unread); err != nil {
 		return nil, err
 	}
+
 	s.connections.Add(1)
 	// gRPC would wait for one that has not finished its preface.
 	forget := context.AfterFunc(s.ctx, func() { _ = raw.Close() })
@@ -149,6 +160,7 @@ func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clien
 		forget()
 		s.connections.Add(-1)
 	})
+
 	return c, nil
 }
 
@@ -161,9 +173,11 @@ func (c *clientConn) Read(p []byte) (n int, err error) {
 		n = copy(p, c.unread)
 		c.unread = c.unread[n:]
 	}
+
 	if c.metrics != nil {
 		c.metrics.receivedBytes.Add(uint64(n))
 	}
+
 	return n, err
 }
 

@@ -38,8 +38,10 @@ func (s lockService) describe() (lock, election *grpc.ServiceDesc, err error) {
 	if err := errors.Join(lockErr, electionErr); err != nil {
 		return nil, nil, fmt.Errorf("etcdapi: describing the services for locks: %w", err)
 	}
+
 	type methods = map[string]func(context.Context, message, message) error
 	lock = describeService("v3lockpb.Lock", forLock, methods{"Lock": s.lock, "Unlock": s.unlock})
+
 	election = describeService("v3electionpb.Election", forElection, methods{
 		"Campaign": s.campaign, "Proclaim": s.proclaim, "Leader": s.leader, "Resign": s.resign,
 	})
@@ -49,6 +51,7 @@ func (s lockService) describe() (lock, election *grpc.ServiceDesc, err error) {
 			if err := stream.RecvMsg(request.fields.Interface()); err != nil {
 				return err
 			}
+
 			return s.observe(stream.Context(), request.bytes("name"),
 				func(header *pb.ResponseHeader, kv *mvccpb.KeyValue) error {
 					response := newMessage(forElection, "LeaderResponse")
@@ -58,6 +61,7 @@ func (s lockService) describe() (lock, election *grpc.ServiceDesc, err error) {
 				})
 		}},
 	}
+
 	return lock, election, nil
 }
 
@@ -88,6 +92,7 @@ func (s lockService) campaign(ctx context.Context, request, response message) er
 		leader.set("rev", own.CreateRevision)
 		leader.set("lease", own.Lease)
 	}
+
 	return err
 }
 
@@ -95,9 +100,11 @@ func (s lockService) proclaim(ctx context.Context, request, response message) er
 	if !request.has("leader") {
 		return errMissingLeaderKey
 	}
+
 	leader := request.nested("leader")
 	put := &pb.PutRequest{Key: leader.bytes("key"), Value: request.bytes("value"), Lease: leader.number("lease")}
 	put.IgnoreLease = put.Lease == 0 // or the key would outlive its holder
+
 	result, err := s.kv.Txn(ctx, ifCreatedAt(put.Key, leader.number("rev"), putRequestOp(put)))
 	switch {
 	case err != nil:
@@ -105,6 +112,7 @@ func (s lockService) proclaim(ctx context.Context, request, response message) er
 	case !result.Succeeded:
 		return errNotElected
 	}
+
 	response.set("header", result.Header)
 	return nil
 }
@@ -129,6 +137,7 @@ func (s lockService) leader(ctx context.Context, request, response message) erro
 	case len(first.Kvs) == 0:
 		return errNobodyElected
 	}
+
 	response.set("header", first.Header)
 	response.set("kv", first.Kvs[0])
 	return nil
@@ -174,12 +183,14 @@ func (s lockService) acquire(
 		forget := context.AfterFunc(s.kv.ctx, cancel)
 		return detached, func() { forget(); cancel() }
 	}
+
 	joining, cancel := detach()
 	own, isWaiting, err := s.joinQueue(joining, name, lease, value, setsValue)
 	cancel()
 	if err != nil {
 		return nil, nil, err
 	}
+
 	// A holder that asks again does not lose the lock by giving up.
 	header, err := s.awaitTurn(ctx, name, own, &isWaiting)
 	if err != nil && isWaiting && s.kv.ctx.Err() == nil {
@@ -187,6 +198,7 @@ func (s lockService) acquire(
 		defer cancel()
 		_, _ = s.leaveQueue(leaving, own.Key, own.CreateRevision) // or it ends with its lease
 	}
+
 	return own, header, err
 }
 
@@ -202,9 +214,11 @@ func (s lockService) joinQueue(
 		}
 		lease = granted.ID
 	}
+
 	key := fmt.Appendf(nil, "%s/%x", name, lease)
 	put := putRequestOp(&pb.PutRequest{Key: key, Value: value, Lease: lease})
 	get := rangeRequestOp(&pb.RangeRequest{Key: key})
+
 	join := ifCreatedAt(key, 0, put, get)
 	join.Failure = []*pb.RequestOp{get}
 	if setsValue {
@@ -217,10 +231,12 @@ func (s lockService) joinQueue(
 		update := &pb.TxnRequest{Compare: []*pb.Compare{differs}, Success: []*pb.RequestOp{put}}
 		join.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: update}}, get}
 	}
+
 	result, err := s.kv.Txn(ctx, join)
 	if err != nil {
 		return nil, false, err
 	}
+
 	return result.Responses[len(result.Responses)-1].GetResponseRange().Kvs[0], result.Succeeded, nil
 }
 
@@ -230,6 +246,7 @@ func (s lockService) awaitTurn(
 ) (*pb.ResponseHeader, error) {
 	justAhead := firstInQueue(name)
 	justAhead.SortOrder = pb.RangeRequest_DESCEND
+
 	justAhead.MaxCreateRevision = own.CreateRevision - 1
 	justAhead.KeysOnly = true
 	for {
@@ -237,6 +254,7 @@ func (s lockService) awaitTurn(
 		if err != nil {
 			return nil, err
 		}
+
 		// That read has brought the replica up to date, and a key that is still there was there then.
 		isQueued, err := s.kv.store.Holds(ctx,
 			[]raftstore.Cond{{Key: string(own.Key), Field: raftstore.Create, Number: uint64(own.CreateRevision)}},
@@ -251,6 +269,7 @@ func (s lockService) awaitTurn(
 		case len(queue.Kvs) == 0:
 			return queue.Header, nil
 		}
+
 		*isWaiting = true
 		for batch, err := range s.kv.store.History(ctx, toRange(queue.Kvs[0].Key, nil), uint64(queue.Header.Revision)+1,
 			raftstore.NoPuts()) {
@@ -278,6 +297,7 @@ func (s lockService) observe(
 		if at > 0 {
 			queue.Header.Revision = int64(at)
 		}
+
 		previous := leader
 		leader = nil
 		if len(queue.Kvs) > 0 {
@@ -286,8 +306,10 @@ func (s lockService) observe(
 				err = send(queue.Header, leader)
 			}
 		}
+
 		return uint64(queue.Header.Revision), err
 	}
+
 	follow := func(from raftstore.Revision) error {
 		for batch, err := range s.kv.store.History(ctx, toRange(first.Key, first.RangeEnd), from) {
 			for _, c := range batch.Changes {
@@ -300,8 +322,10 @@ func (s lockService) observe(
 				return err
 			}
 		}
+
 		return ctx.Err()
 	}
+
 	for {
 		now, err := look(0)
 		if err == nil {

@@ -44,6 +44,7 @@ func describeMessages(pkg string, messages map[string]string) (protoreflect.Mess
 	for _, imported := range []proto.Message{&pb.ResponseHeader{}, &mvccpb.KeyValue{}} {
 		file.Dependency = append(file.Dependency, imported.ProtoReflect().Descriptor().ParentFile().Path())
 	}
+
 	for name, fields := range messages {
 		described := &descriptorpb.DescriptorProto{Name: &name}
 		for i, text := range strings.Fields(fields) {
@@ -57,14 +58,18 @@ func describeMessages(pkg string, messages map[string]string) (protoreflect.Mess
 			default:
 				field.Type, field.TypeName = descriptorpb.FieldDescriptorProto_TYPE_MESSAGE.Enum(), new("."+kind)
 			}
+
 			described.Field = append(described.Field, field)
 		}
+
 		file.MessageType = append(file.MessageType, described)
 	}
+
 	described, err := protodesc.NewFile(file, protoregistry.GlobalFiles)
 	if err != nil {
 		return nil, err
 	}
+
 	return described.Messages(), nil
 }
 
@@ -114,7 +119,9 @@ func describeService(
 				return response.fields.Interface(), serve(ctx, request, response)
 			})
 		}
+
 		service.Methods = append(service.Methods, grpc.MethodDesc{MethodName: method, Handler: handle})
 	}
+
 	return service
 }

@@ -30,9 +30,11 @@ func TestLockIsHeldInTurn(t *testing.T) {
 					answer <- string(must(io.ReadAll(response.Body)))
 				}
 			}()
+
 			time.Sleep(2 * time.Second)
 			return answer
 		}
+
 		expectQueue := func(want string) {
 			l.Helper()
 			time.Sleep(time.Second)
@@ -44,6 +46,7 @@ func TestLockIsHeldInTurn(t *testing.T) {
 				l.Errorf("the queue is %q, want %q", got, want)
 			}
 		}
+
 		impatient, giveUp := context.WithCancel(l.ctx)
 		first, _, expired, last := lock(l.ctx, 10), lock(impatient, 11), lock(l.ctx, 12), lock(l.ctx, 13)
 		expectQueue("a/a a/b a/c a/d ")
@@ -53,6 +56,7 @@ func TestLockIsHeldInTurn(t *testing.T) {
 		if !strings.Contains(<-first, `"key":"YS9h"`) || len(last) > 0 {
 			l.Error("the first does not hold the lock alone")
 		}
+
 		l.expectAnswer(s.Addr(), "/v3/lock/unlock", "", `{"key":"YS9h"}`, `^200 `)
 		a, b := <-expired, <-last
 		if !strings.Contains(a, "session is expired") || !strings.Contains(b, `"key":"YS9k"`) {
@@ -79,16 +83,19 @@ func TestElectionIsObserved(t *testing.T) {
 			`"leader":{[^}]*}`)[0]
 		observed := must(l.request(l.ctx, s.Addr(), "/v3/election/observe", "", name))
 		defer observed.Body.Close()
+
 		elected := make(chan []string)
 		go func() {
 			elected <- l.expectAnswer(s.Addr(), "/v3/election/campaign", "", `{"name":"Yg==","value":"Mw=="}`, `^200 `)
 		}()
+
 		time.Sleep(time.Second)
 		l.expectAnswer(s.Addr(), "/v3/election/proclaim", "", `{`+leader+`,"value":"Mg=="}`, `^200 `)
 		l.expectAnswer(s.Addr(), "/v3/election/leader", "", name, `"value":"Mg=="`)
 		l.expectAnswer(s.Addr(), "/v3/election/resign", "", `{`+leader+`}`, `^200 `)
 		<-elected
 		l.expectAnswer(s.Addr(), "/v3/election/proclaim", "", `{`+leader+`}`, `election: not leader`)
+
 		lines := bufio.NewScanner(observed.Body)
 		for _, value := range []string{"MQ==", "Mg==", "Mw=="} {
 			lines.Scan()

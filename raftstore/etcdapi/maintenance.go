@@ -21,6 +21,7 @@ func (s maintenanceService) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	if err := s.authorizeUser(ctx); err != nil {
 		return nil, err
 	}
+
 	stats := s.store.Stats()
 	response := &pb.StatusResponse{
 		Header:           s.newHeader(stats.Revision),
@@ -39,9 +40,11 @@ func (s maintenanceService) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	if stats.Leader == "" {
 		response.Errors = append(response.Errors, rpctypes.ErrNoLeader.Error())
 	}
+
 	for _, alarm := range alarmsOf(stats) {
 		response.Errors = append(response.Errors, alarm.String())
 	}
+
 	return response, nil
 }
 
@@ -63,16 +66,20 @@ func (s maintenanceService) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	if r.Action != pb.AlarmRequest_GET {
 		authorize = s.authorizeRoot
 	}
+
 	if err := authorize(ctx); err != nil {
 		return nil, err
 	}
+
 	if r.Action == pb.AlarmRequest_ACTIVATE {
 		return nil, notOffered("alarms cannot be raised from outside")
 	}
+
 	response := &pb.AlarmResponse{Header: s.currentHeader()}
 	if r.Action == pb.AlarmRequest_GET && r.Alarm != pb.AlarmType_CORRUPT {
 		response.Alarms = alarmsOf(s.store.Stats())
 	}
+
 	return response, nil
 }
 
@@ -93,6 +100,7 @@ func (s maintenanceService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	if err := s.authorizeInspection(ctx); err != nil {
 		return nil, err
 	}
+
 	stats := s.store.Stats()
 	at := stats.Revision // so that a node without a leader can be compared too
 	if r.Revision > int64(at) {
@@ -100,6 +108,7 @@ func (s maintenanceService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	} else if r.Revision > 0 {
 		at = uint64(r.Revision)
 	}
+
 	hash, _, err := s.store.Hash(ctx, at)
 	response := &pb.HashKVResponse{
 		Header:          s.newHeader(stats.Revision),
@@ -110,6 +119,7 @@ func (s maintenanceService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	if stats.Oldest == 0 {
 		response.CompactRevision = -1
 	}
+
 	return response, err
 }
 
@@ -131,6 +141,7 @@ func (s maintenanceService) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 			err = s.store.WaitReady(ctx) // a client that asks next finds the new leader
 		}
 	}
+
 	return &pb.MoveLeaderResponse{Header: s.currentHeader()}, err
 }
 

@@ -65,11 +65,14 @@ func (s *Server) listMembers(ctx context.Context) (members []*pb.Member) {
 			member.PeerURLs = a.PeerURLs
 			delete(announced, p.Host)
 		}
+
 		members = append(members, member)
 	}
+
 	for _, host := range slices.Sorted(maps.Keys(announced)) {
 		members = append(members, announced[host].toMember())
 	}
+
 	return members
 }
 
@@ -90,9 +93,11 @@ func hostOfPeerURLs(urls []string) (host string, err error) {
 		}
 		host = cmp.Or(host, u.Host)
 	}
+
 	if host == "" {
 		return "", rpctypes.ErrGRPCMemberBadURLs
 	}
+
 	return host, nil
 }
 
@@ -101,20 +106,25 @@ func (s *Server) clientURLsOf(p raftstore.Peer) []string {
 	if url, ok := s.cfg.ClientURLs[p.Name]; ok {
 		return []string{url}
 	}
+
 	host, _, _ := net.SplitHostPort(p.Host)
 	ownHost, _, _ := net.SplitHostPort(s.store.AdvertisedHost())
+
 	isSelf := numericID(p.Name) == s.status.Load().member
 	if !isSelf && host == ownHost {
 		return nil
 	}
+
 	addr := s.Addr()
 	if isSelf && addr.IsValid() && !addr.Addr().IsUnspecified() {
 		host = addr.Addr().String()
 	}
+
 	scheme := "http://"
 	if s.cfg.TLS != nil {
 		scheme = "https://"
 	}
+
 	return []string{scheme + net.JoinHostPort(host, strconv.Itoa(int(addr.Port())))}
 }
 
@@ -124,17 +134,20 @@ func (s *Server) findMemberToChange(ctx context.Context, id uint64) (raftstore.P
 	if err := s.authorizeAdministrator(ctx); err != nil {
 		return raftstore.Peer{}, err
 	}
+
 	announced := s.localAnnouncements(ctx)
 	for _, p := range s.store.Peers() {
 		if a, ok := announced[p.Host]; numericID(p.Name) == id || ok && a.ID == id {
 			return p, nil
 		}
 	}
+
 	for host, a := range announced {
 		if a.ID == id {
 			return raftstore.Peer{Host: host}, errNotStarted
 		}
 	}
+
 	return raftstore.Peer{}, rpctypes.ErrGRPCMemberNotFound
 }
 
@@ -157,12 +170,14 @@ func (s clusterService) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequ
 			return nil
 		})
 	}
+
 	if member.Name != "" && (err == nil || errors.Is(err, raftstore.ErrQuota)) {
 		err = s.store.Forget(ctx, member.Name)
 	}
 	if errors.Is(err, raftstore.ErrNoMajority) && len(s.store.Peers()) == 1 {
 		err = rpctypes.ErrGRPCMemberNotEnoughStarted
 	}
+
 	return &pb.MemberRemoveResponse{Header: s.newHeader(0), Members: s.listMembers(ctx)}, err
 }
 
@@ -177,8 +192,10 @@ func (s clusterService) MemberPromote(
 	} else if err == nil && !member.Learner && !s.localAnnouncements(ctx)[member.Host].IsLearner {
 		return nil, rpctypes.ErrGRPCMemberNotLearner
 	}
+
 	tick := time.NewTicker(statusInterval)
 	defer tick.Stop()
+
 	for err == nil && member.Learner {
 		select {
 		case <-tick.C:
@@ -190,6 +207,7 @@ func (s clusterService) MemberPromote(
 			err = rpctypes.ErrGRPCLearnerNotReady
 		}
 	}
+
 	return &pb.MemberPromoteResponse{Header: s.newHeader(0), Members: s.listMembers(ctx)}, err
 }
 
@@ -202,6 +220,7 @@ func (s clusterService) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 	if err != nil {
 		return nil, err
 	}
+
 	added := announcement{ID: rand.Uint64() | 1<<63, PeerURLs: r.PeerURLs, IsLearner: r.IsLearner}
 	err = updateRow(ctx, s.store, membersKey, func(announced *announcements) error {
 		_, exists := (*announced)[host]
@@ -214,6 +233,7 @@ func (s clusterService) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 		(*announced)[host] = added
 		return nil
 	})
+
 	return &pb.MemberAddResponse{Header: s.newHeader(0), Member: added.toMember(), Members: s.listMembers(ctx)}, err
 }
 
@@ -223,6 +243,7 @@ func (s clusterService) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequ
 	if err != nil {
 		return nil, err
 	}
+
 	member, err := s.findMemberToChange(ctx, r.ID)
 	switch {
 	case err != nil && !errors.Is(err, errNotStarted):
@@ -232,5 +253,6 @@ func (s clusterService) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequ
 			"a member's address is not set from outside: restart the member at the new one, and it tells the others",
 		)
 	}
+
 	return &pb.MemberUpdateResponse{Header: s.newHeader(0), Members: s.listMembers(ctx)}, nil
 }

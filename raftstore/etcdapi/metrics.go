@@ -49,9 +49,11 @@ func (m *serverMetrics) addService(service *grpc.ServiceDesc) {
 		labels := fmt.Sprintf("grpc_method=%q,grpc_service=%q,grpc_type=%q", method, service.ServiceName, kind)
 		m.methods["/"+service.ServiceName+"/"+method] = &methodMetrics{labels: labels}
 	}
+
 	for _, method := range service.Methods {
 		add(method.MethodName, "unary")
 	}
+
 	for _, method := range service.Streams {
 		if method.ClientStreams {
 			add(method.StreamName, "bidi_stream")
@@ -119,6 +121,7 @@ func (s *Server) serveMetrics(w http.ResponseWriter, _ *http.Request) {
 	if node.Quota > 0 { // alerts divide by it
 		e.addMetric("etcd_server_quota_backend_bytes", gauge, node.Quota, "The size above which puts are refused.")
 	}
+
 	e.addMetric("etcd_mvcc_db_total_size_in_bytes", gauge, node.Size,
 		"Keys, values and history, as they count against the quota.")
 	e.addMetric("etcd_mvcc_db_total_size_in_use_in_bytes", gauge, node.Size,
@@ -146,10 +149,12 @@ func (e *exposition) addMethods(byName map[string]*methodMetrics) {
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		methods = append(methods, byName[name])
 	}
+
 	e.beginFamily("grpc_server_started_total", "counter", "Calls that have begun, in gRPC or JSON.")
 	for _, m := range methods {
 		fmt.Fprintf(e, "grpc_server_started_total{%s} %d\n", m.labels, m.started.Load())
 	}
+
 	e.beginFamily("grpc_server_handled_total", "counter", "Calls that have ended.")
 	for _, m := range methods {
 		for code := range m.handled {
@@ -159,6 +164,7 @@ func (e *exposition) addMethods(byName map[string]*methodMetrics) {
 			}
 		}
 	}
+
 	e.beginFamily("grpc_server_handling_seconds", "histogram", "The time that they took.")
 	for _, m := range methods {
 		if m.started.Load() == 0 {
@@ -183,9 +189,11 @@ func (e *exposition) addHistogram(name, labels string, l raftstore.Latencies) {
 		}
 		fmt.Fprintf(e, "%s_bucket{%s} %d\n", name, strings.TrimPrefix(labels+`,le="`+bound+`"`, ","), count)
 	}
+
 	if labels != "" {
 		labels = "{" + labels + "}"
 	}
+
 	fmt.Fprintf(e, "%s_sum%s %g\n%[1]s_count%[2]s %[4]d\n", name, labels, l.Sum.Seconds(), count)
 }
 
@@ -202,9 +210,11 @@ func (e *exposition) addDiskAndPeers(stats raftstore.IOStats) {
 			fmt.Fprintf(e, "%s{%s=\"%x\"} %d\n", family, label, numericID(name), value(stats.Peers[name]))
 		}
 	}
+
 	addCounter("etcd_network_peer_sent_bytes_total", "To", "Bytes to a peer.", func(p raftstore.PeerTraffic) uint64 {
 		return p.SentBytes
 	})
+
 	addCounter("etcd_network_peer_received_bytes_total", "From", "Bytes from a peer.",
 		func(p raftstore.PeerTraffic) uint64 { return p.ReceivedBytes })
 	addCounter("etcd_network_peer_sent_failures_total", "To",
@@ -212,6 +222,7 @@ func (e *exposition) addDiskAndPeers(stats raftstore.IOStats) {
 		func(p raftstore.PeerTraffic) uint64 { return p.Failures })
 	const roundTrip = "etcd_network_peer_round_trip_time_seconds"
 	e.beginFamily(roundTrip, "histogram", "Round trips between the leader and a follower.")
+
 	for _, name := range names {
 		e.addHistogram(roundTrip, fmt.Sprintf(`To="%x"`, numericID(name)), stats.Peers[name].RoundTrips)
 	}
@@ -230,6 +241,7 @@ func (e *exposition) addProcess() {
 		n, err := strconv.ParseFloat(fields[skipped], 64)
 		return n, err == nil
 	}
+
 	const ticksPerSecond = 100 // USER_HZ, on every architecture that Go supports
 	if user, ok := numberAfter("/proc/self/stat", ")", 11); ok {
 		system, _ := numberAfter("/proc/self/stat", ")", 12)
@@ -240,6 +252,7 @@ func (e *exposition) addProcess() {
 				"When the process began, since 1970.")
 		}
 	}
+
 	if kibibytes, ok := numberAfter("/proc/self/status", "\nVmRSS:", 0); ok {
 		e.addMetric("process_resident_memory_bytes", "gauge", kibibytes*1024, "Resident memory.")
 	}

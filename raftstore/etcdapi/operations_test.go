@@ -76,11 +76,13 @@ func TestProbesAndMetricsOnAPortOfTheirOwn(t *testing.T) {
 			`etcd_disk_wal_fsync_duration_seconds_bucket{le="0.001"} [1-9]\d*`,
 			`etcd_disk_wal_fsync_duration_seconds_count [1-9]\d*`,
 		}
+
 		members := must(c.MemberList(l.ctx, &pb.MemberListRequest{})).Members
 		peer := members[1]
 		if l.Leader() == l.Node("n2") { // followers do not talk to each other
 			peer = members[2]
 		}
+
 		time.Sleep(time.Second)
 		for _, line := range []string{
 			`sent_bytes_total{To="%x"} [1-9]\d+`, `received_bytes_total{From="%x"} [1-9]\d+`,
@@ -90,16 +92,19 @@ func TestProbesAndMetricsOnAPortOfTheirOwn(t *testing.T) {
 		} {
 			wanted = append(wanted, "etcd_network_peer_"+fmt.Sprintf(line, peer.ID))
 		}
+
 		if runtime.GOOS == "linux" {
 			wanted = append(wanted, `process_resident_memory_bytes [1-9].*`, `process_max_fds [1-9].*`,
 				`process_start_time_seconds 1\..*e\+09`)
 		}
+
 		page := l.expectAnswer(probes, "/metrics", "", "", `(?s)^200 (.*)`)[1]
 		for _, line := range wanted {
 			if !regexp.MustCompile("\n" + line + "\n").MatchString(page) {
 				l.Errorf("no line %s", line)
 			}
 		}
+
 		if strings.Contains(page, "quota_backend") {
 			l.Error("a quota of 0 makes etcd's alerts fire")
 		}
@@ -120,15 +125,18 @@ func TestSnapshotIsABackupThatClientsAccept(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		c := l.connectTo("n0")
 		must(c.Put(l.ctx, &pb.PutRequest{Key: []byte("a"), Value: make([]byte, 100_000)}))
+
 		var file []byte
 		stream := must(c.Snapshot(l.ctx, &pb.SnapshotRequest{}))
 		for part, err := stream.Recv(); !errors.Is(err, io.EOF); part, err = stream.Recv() {
 			file = append(file, must(part, err).Blob...)
 		}
+
 		end := len(file) - sha256.Size
 		if end%512 != 0 || sha256.Sum256(file[:end]) != [sha256.Size]byte(file[end:]) {
 			l.Error("the checksum is not as etcd's")
 		}
+
 		verify := func(file []byte) (raftstore.BackupInfo, error) {
 			backup, err := etcdapi.BackupInSnapshot(bytes.NewReader(file), int64(len(file)))
 			if err != nil {
@@ -136,14 +144,17 @@ func TestSnapshotIsABackupThatClientsAccept(t *testing.T) {
 			}
 			return raftstore.VerifyBackup(backup)
 		}
+
 		var plain bytes.Buffer
 		must(l.Any().Backup(l.ctx, &plain))
 		if a, b := must(verify(file)), must(verify(plain.Bytes())); a.Revision != 2 || b.Revision != 2 || a.Keys != 1 {
 			l.Error(a, b)
 		}
+
 		if errorOf(verify(file[:len(file)-512])) == nil {
 			l.Error("a truncated file passes")
 		}
+
 		ofEtcd := slices.Concat(make([]byte, 16), []byte("\xed\xda\x0c\xed"), make([]byte, 4096+sha256.Size-20))
 		l.expectError("etcd's", errorOf(verify(ofEtcd)), etcdapi.ErrEtcdSnapshot)
 	})
@@ -154,6 +165,7 @@ func TestMemberIsListedFromItsAnnouncementOn(t *testing.T) {
 		c := l.connectTo("n0")
 		l.Partition([]string{"n0", "app"}, []string{"n1"})
 		urls := []string{"http://" + l.Addr(l.Add(nil))}
+
 		expectSecond := func(want string) {
 			l.Helper()
 			got := ""
@@ -164,6 +176,7 @@ func TestMemberIsListedFromItsAnnouncementOn(t *testing.T) {
 				l.Errorf("got %s, want %s", got, want)
 			}
 		}
+
 		mistaken := must(c.MemberAdd(l.ctx, &pb.MemberAddRequest{PeerURLs: []string{"http://typo:1"}})).Member.ID
 		must(c.MemberRemove(l.ctx, &pb.MemberRemoveRequest{ID: mistaken}))
 		id := must(c.MemberAdd(l.ctx, &pb.MemberAddRequest{PeerURLs: urls})).Member.ID
@@ -202,10 +215,12 @@ func TestSerializableTxnNeedsNoLeader(t *testing.T) {
 		must(c.Put(l.ctx, &pb.PutRequest{Key: key}))
 		l.Partition([]string{"app", "n0"})
 		read := &pb.RangeRequest{Key: key, Serializable: true}
+
 		txn := &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}, Failure: []*pb.RequestOp{rangeOp(read)}}
 		if got := must(c.Txn(l.ctx, txn)); got.Succeeded || got.Responses[0].GetResponseRange().Count != 1 {
 			l.Error(got)
 		}
+
 		read.Serializable = false
 		l.expectError("a linearizable one", errorOf(c.Txn(l.ctx, txn)), rpctypes.ErrGRPCTimeout)
 	})
@@ -226,6 +241,7 @@ func TestTxnReplacesAllKeys(t *testing.T) {
 				rangeOp(&pb.RangeRequest{Key: all, RangeEnd: all}),
 			},
 		}))
+
 		deleted, left := got.Responses[0].GetResponseDeleteRange(), got.Responses[3].GetResponseRange().Kvs
 		if deleted.Deleted != 4 || len(deleted.PrevKvs) != 4 || len(left) != 2 ||
 			string(left[0].Key)+string(left[1].Key) != "bc" || got.Header.Revision != 3 {

@@ -39,18 +39,22 @@ func readRow[T any](
 	for errors.As(err, new(*raftstore.CompactedError)) { // a compaction has overtaken the read
 		kv, err = store.Get(ctx, key, opts...)
 	}
+
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return &r.Value, 0, nil
 	} else if err != nil {
 		return nil, 0, err
 	}
+
 	if err = json.Unmarshal(kv.Value, &r); err == nil && r.Version != rowVersion {
 		err = fmt.Errorf("%w: it has version %d, and this program reads %d",
 			raftstore.ErrVersion, r.Version, rowVersion)
 	}
+
 	if err != nil {
 		return nil, 0, fmt.Errorf("etcdapi: reading the row of %s: %w", key[len(reservedFrom):], err)
 	}
+
 	return &r.Value, kv.Mod, nil
 }
 
@@ -61,10 +65,12 @@ func updateRow[T any](ctx context.Context, store *raftstore.Store, key string, c
 		if err != nil {
 			return err
 		}
+
 		before, beforeErr := json.Marshal(row[*T]{rowVersion, value})
 		if err := change(value); err != nil {
 			return err
 		}
+
 		after, afterErr := json.Marshal(row[*T]{rowVersion, value})
 		if err := errors.Join(beforeErr, afterErr); err != nil || string(after) == string(before) {
 			return err

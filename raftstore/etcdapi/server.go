@@ -63,6 +63,7 @@ func Open(cfg Config) (*Server, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
+
 	s := &Server{
 		cfg:    cfg,
 		store:  cfg.Store,
@@ -70,6 +71,7 @@ func Open(cfg Config) (*Server, error) {
 		done:   make(chan struct{}),
 		health: health.NewServer(),
 	}
+
 	s.joined, s.hashingTurns = make(chan struct{}), make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1))
 	err := errors.Join(s.addServices(), cfg.Store.RaiseTxnLimit(cfg.MaxRequestBytes+encodingSlack))
 	if err == nil {
@@ -78,6 +80,7 @@ func Open(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.refreshStatus()
 	go s.serveUntilStopped() // Close waits for it
@@ -90,16 +93,19 @@ func (s *Server) addServices() error {
 	if err != nil {
 		return err
 	}
+
 	s.services = map[*grpc.ServiceDesc]any{
 		&pb.KV_ServiceDesc: kvService{Server: s}, &pb.Watch_ServiceDesc: watchService{Server: s},
 		&pb.Lease_ServiceDesc: leaseService{Server: s}, &pb.Cluster_ServiceDesc: clusterService{Server: s},
 		&pb.Maintenance_ServiceDesc: maintenanceService{Server: s}, &pb.Auth_ServiceDesc: authService{Server: s},
 		&revisionsService: kvService{Server: s}, lock: locks, election: locks, &healthpb.Health_ServiceDesc: s.health,
 	}
+
 	s.metrics.methods = map[string]*methodMetrics{}
 	for description := range s.services {
 		s.metrics.addService(description)
 	}
+
 	return nil
 }
 
@@ -116,9 +122,11 @@ func (s *Server) serveUntilStopped() {
 			PermitWithoutStream: true,
 		}),
 	)
+
 	for description, service := range s.services {
 		rpc.RegisterService(description, service)
 	}
+
 	web := &http.Server{
 		Handler: s.newJSONGateway(), ReadHeaderTimeout: handshakeTimeout, IdleTimeout: 2 * time.Minute,
 		BaseContext: func(net.Listener) context.Context { return s.ctx }, ConnContext: contextWithPeer,
@@ -131,9 +139,11 @@ func (s *Server) serveUntilStopped() {
 		},
 		ErrorLog: slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelDebug),
 	}
+
 	forRPC, forWeb := newConnQueue(s.ctx, s.listeners[0].Addr()), newConnQueue(s.ctx, s.listeners[0].Addr())
 	s.goroutines.Go(func() { _ = rpc.Serve(forRPC) }) // a queue fails only when the server stops
 	s.goroutines.Go(func() { _ = web.Serve(forWeb) })
+
 	for _, listener := range s.listeners {
 		s.goroutines.Go(func() { s.acceptConnections(listener, forRPC, forWeb) })
 	}
@@ -170,6 +180,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 	}
+
 	return s.Close()
 }
 

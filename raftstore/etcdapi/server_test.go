@@ -38,6 +38,7 @@ func TestOpenNamesEachBadField(t *testing.T) {
 		TokenTTL:         5,
 		Listeners:        []etcdapi.Listener{{TLS: &tls.Config{}}},
 	})
+
 	for _, path := range []string{
 		"Store", "Listen", "ClientURLs[n]", "TLS", "Permissions", "MaxTxnOps", "RequestTimeout", "ProgressInterval",
 		"PasswordCost", "TokenTTL",
@@ -57,8 +58,10 @@ func TestServerStopsWithItsStoreAndLeavesNothing(t *testing.T) {
 		l.expectError("a second server", err, raftstore.ErrListen)
 		silent := must(l.Network("app").DialContext(l.ctx, "tcp", s.Addr().String()))
 		defer silent.Close()
+
 		halfOpen := must(l.Network("app").DialContext(l.ctx, "tcp", s.Addr().String()))
 		defer halfOpen.Close()
+
 		io.WriteString(halfOpen, "PRI * HTTP/2.0\r\n")
 		watch := must(l.dial(s, nil).Watch(metadata.AppendToOutgoingContext(l.ctx, "hasleader", "true")))
 		watch.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("k")}))
@@ -66,6 +69,7 @@ func TestServerStopsWithItsStoreAndLeavesNothing(t *testing.T) {
 		if stats := s.Stats(); stats.Connections != 2 || stats.Streams != 1 || stats.Watches != 1 || s.Err() != nil {
 			l.Errorf("%+v, %v", stats, s.Err())
 		}
+
 		began := time.Now()
 		l.Stop("n0")
 		<-s.Done()
@@ -73,6 +77,7 @@ func TestServerStopsWithItsStoreAndLeavesNothing(t *testing.T) {
 		if stats := s.Stats(); stats.Connections+stats.Streams+stats.Watches > 0 || time.Since(began) > time.Second {
 			l.Errorf("after %v: %+v", time.Since(began), stats)
 		}
+
 		if err := errorOf(watch.Recv()); status.Code(err) != codes.Unavailable ||
 			errors.Is(err, rpctypes.ErrGRPCNoLeader) {
 			l.Errorf("the watch ended with %v, after which clients do not go on", err)
@@ -98,10 +103,12 @@ func TestWithoutALeader(t *testing.T) {
 		required := metadata.AppendToOutgoingContext(l.ctx, "hasleader", "true")
 		must(c.Put(required, &pb.PutRequest{Key: key}))
 		watch := must(c.Watch(required))
+
 		got := must(health.Check(l.ctx, &healthpb.HealthCheckRequest{})).Status
 		if got != healthpb.HealthCheckResponse_SERVING {
 			l.Error(got)
 		}
+
 		l.Partition([]string{"app", "n0"})
 		l.expectError("a watch that requires one", errorOf(watch.Recv()), rpctypes.ErrGRPCNoLeader)
 		l.expectError("a new one", errorOf(must(c.Watch(required)).Recv()), rpctypes.ErrGRPCNoLeader)
@@ -113,6 +120,7 @@ func TestWithoutALeader(t *testing.T) {
 		if got := must(c.Range(l.ctx, &pb.RangeRequest{Key: key, Serializable: true})); got.Count != 1 {
 			l.Error(got)
 		}
+
 		if got := must(health.Check(l.ctx,
 			&healthpb.HealthCheckRequest{})).Status; got != healthpb.HealthCheckResponse_NOT_SERVING {
 			l.Error(got)
@@ -121,6 +129,7 @@ func TestWithoutALeader(t *testing.T) {
 			!slices.Contains(got.Errors, "etcdserver: no leader") {
 			l.Error(got)
 		}
+
 		l.Heal()
 		l.Ready()
 		watch = must(c.Watch(required))
@@ -149,6 +158,7 @@ func TestLimitsOfTheStoreAreNamedAndApplyNothing(t *testing.T) {
 		for range 9 {
 			deep = nestedOp(deep)
 		}
+
 		// After the put.
 		large, openEnded := putOp("large"), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte{0}}
 		large.GetRequestPut().Value = make([]byte, 1536<<10)
@@ -164,6 +174,7 @@ func TestLimitsOfTheStoreAreNamedAndApplyNothing(t *testing.T) {
 				l.Errorf("got %v, want %s", err, want)
 			}
 		}
+
 		if rev := l.Any().Revision(); rev != 1 {
 			l.Errorf("the revision is %d", rev)
 		}
@@ -175,16 +186,19 @@ func TestRangeStreamSendsParts(t *testing.T) {
 		for i := range 12 {
 			must(l.Any().Put(l.ctx, fmt.Sprintf("%02d", i), make([]byte, 100_000)))
 		}
+
 		stream := must(l.connectTo("n0").RangeStream(l.ctx, &pb.RangeRequest{
 			Key:      []byte{0},
 			RangeEnd: []byte{0},
 			Limit:    11,
 		}))
+
 		var parts []string
 		for part, err := stream.Recv(); !errors.Is(err, io.EOF); part, err = stream.Recv() {
 			r := must(part, err).RangeResponse
 			parts = append(parts, fmt.Sprint(len(r.Kvs), r.Count, r.More, r.Header.GetRevision()))
 		}
+
 		if got := strings.Join(parts, ", "); got != "6 0 false 0, 5 12 true 13" {
 			l.Error(got)
 		}
@@ -196,11 +210,13 @@ func TestRangeStreamSortsByATargetWithoutAnOrder(t *testing.T) {
 		for _, key := range []string{"b", "c", "a"} {
 			must(l.Any().Put(l.ctx, key, nil))
 		}
+
 		stream := must(l.connectTo("n0").RangeStream(l.ctx, &pb.RangeRequest{
 			Key:        []byte{0},
 			RangeEnd:   []byte{0},
 			SortTarget: pb.RangeRequest_MOD,
 		}))
+
 		r := must(stream.Recv()).RangeResponse
 		if r.Count != 3 || fmt.Sprintf("%s%s%s", r.Kvs[0].Key, r.Kvs[1].Key, r.Kvs[2].Key) != "bca" {
 			l.Error(r)
@@ -223,16 +239,19 @@ func TestKeepAlivesAreAnsweredInOrderAndSideBySide(t *testing.T) {
 		c := l.connectTo(follower)
 		must(c.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{ID: 7, TTL: 60}))
 		l.Delay(follower, l.Leader().Stats().Name, 10*time.Millisecond)
+
 		stream, began := must(c.LeaseKeepAlive(l.ctx)), time.Now()
 		for id := range int64(300) {
 			stream.Send(&pb.LeaseKeepAliveRequest{ID: id})
 		}
+
 		stream.CloseSend()
 		for id := range int64(300) {
 			if got := must(stream.Recv()); got.ID != id || (got.TTL == 60) != (id == 7) {
 				l.Fatalf("answer %d: %v", id, got)
 			}
 		}
+
 		l.expectError("the end", errorOf(stream.Recv()), io.EOF)
 		if time.Since(began) > 300*time.Millisecond {
 			l.Errorf("it took %v", time.Since(began))
@@ -250,6 +269,7 @@ func TestMembers(t *testing.T) {
 		l.Add(nil)
 		l.Add(nil) // the number of voters stays odd
 		l.Ready()
+
 		ids := map[string]uint64{}
 		for _, m := range must(c.MemberList(l.ctx, &pb.MemberListRequest{Linearizable: true})).Members {
 			want := "http://" + strings.Replace(l.Addr(m.Name), ":7000", ":2379", 1)
@@ -261,10 +281,12 @@ func TestMembers(t *testing.T) {
 				l.Error(m)
 			}
 		}
+
 		got := must(c.Status(l.ctx, &pb.StatusRequest{}))
 		if got.Leader != ids[leader] || got.Header.MemberId != ids[leader] {
 			l.Error(got)
 		}
+
 		l.expectError("to a learner", errorOf(c.MoveLeader(l.ctx, &pb.MoveLeaderRequest{TargetID: ids["n3"]})),
 			rpctypes.ErrGRPCBadLeaderTransferee)
 		l.expectError("a voter", errorOf(c.MemberPromote(l.ctx, &pb.MemberPromoteRequest{ID: ids[follower]})),
@@ -273,15 +295,18 @@ func TestMembers(t *testing.T) {
 			&pb.MemberPromoteRequest{ID: ids["n3"]})).Members; members[3].IsLearner {
 			l.Error(members)
 		}
+
 		if members := must(c.MemberRemove(l.ctx, &pb.MemberRemoveRequest{ID: ids["n3"]})).Members; len(members) != 4 {
 			l.Error(members)
 		}
+
 		l.expectError("again", errorOf(c.MemberRemove(l.ctx, &pb.MemberRemoveRequest{ID: ids["n3"]})),
 			rpctypes.ErrGRPCMemberNotFound)
 		must(c.MoveLeader(l.ctx, &pb.MoveLeaderRequest{TargetID: ids[follower]}))
 		if got := must(c.Status(l.ctx, &pb.StatusRequest{})); got.Leader != ids[follower] {
 			l.Error(got)
 		}
+
 		l.expectError("at a follower", errorOf(c.MoveLeader(l.ctx, &pb.MoveLeaderRequest{TargetID: ids[leader]})),
 			rpctypes.ErrGRPCNotLeader)
 	})
@@ -293,10 +318,12 @@ func TestAlarmLastsWhilePutsAreRefused(t *testing.T) {
 		l.Until("the quota is in force", func() bool { return l.Any().Stats().Quota > 0 })
 		must(c.Put(l.ctx, &pb.PutRequest{Key: []byte("a"), Value: make([]byte, 200_000)}))
 		l.expectError("a put", errorOf(c.Put(l.ctx, &pb.PutRequest{Key: []byte("b")})), rpctypes.ErrGRPCNoSpace)
+
 		got := must(c.Alarm(l.ctx, &pb.AlarmRequest{})).Alarms
 		if len(got) != 1 || got[0].Alarm != pb.AlarmType_NOSPACE {
 			l.Error(got)
 		}
+
 		must(c.DeleteRange(l.ctx, &pb.DeleteRangeRequest{Key: []byte("a")}))
 		if got := must(c.Alarm(l.ctx, &pb.AlarmRequest{})).Alarms; len(got) != 0 {
 			l.Error(got)
@@ -317,6 +344,7 @@ func TestWhatIsNotOfferedSaysWhy(t *testing.T) {
 				l.Errorf("got %v, want %s", err, want)
 			}
 		}
+
 		var header metadata.MD
 		must(c.Defragment(l.ctx, &pb.DefragmentRequest{}, grpc.Header(&header)))
 		if !strings.Contains(fmt.Sprint(header), "nothing was done") {

@@ -30,18 +30,22 @@ func (s maintenanceService) Snapshot(
 	if err := s.authorizeAdministrator(stream.Context()); err != nil {
 		return err
 	}
+
 	sum, chunks := sha256.New(), &snapshotSender{stream: stream, header: s.currentHeader()}
 	buffer := bufio.NewWriterSize(io.MultiWriter(sum, chunks), snapshotChunkBytes)
 	if _, err := s.store.Backup(stream.Context(), buffer); err != nil {
 		return err
 	}
+
 	length := chunks.sent + int64(buffer.Buffered())
 	footer := make([]byte, -(length+snapshotFooterBytes)&(snapshotSectorBytes-1))
+
 	// Flush has the error.
 	_, _ = buffer.Write(binary.BigEndian.AppendUint64(append(footer, snapshotMagic...), uint64(length)))
 	if err := buffer.Flush(); err != nil {
 		return err
 	}
+
 	_, err := chunks.Write(sum.Sum(nil))
 	return err
 }
@@ -76,9 +80,11 @@ func BackupInSnapshot(file io.ReaderAt, size int64) (io.Reader, error) {
 	if size%snapshotSectorBytes != sha256.Size || size < snapshotSectorBytes {
 		return io.NewSectionReader(file, 0, size), nil
 	}
+
 	var head [20]byte
 	var footer [snapshotFooterBytes]byte
 	_, headErr := file.ReadAt(head[:], 0)
+
 	_, footerErr := file.ReadAt(footer[:], size-sha256.Size-snapshotFooterBytes)
 	const boltMagic = 0xED0CDAED
 	switch length := binary.BigEndian.Uint64(footer[len(snapshotMagic):]); {
@@ -89,5 +95,6 @@ func BackupInSnapshot(file io.ReaderAt, size int64) (io.Reader, error) {
 	case binary.LittleEndian.Uint32(head[16:]) == boltMagic:
 		return nil, ErrEtcdSnapshot
 	}
+
 	return io.NewSectionReader(file, 0, size), nil
 }

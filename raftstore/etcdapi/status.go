@@ -43,6 +43,7 @@ func numericID(name string) uint64 {
 func (s *Server) followStore() {
 	tick := time.NewTicker(statusInterval)
 	defer tick.Stop()
+
 	for lastLed := time.Now(); ; {
 		select {
 		case now := <-tick.C:
@@ -75,11 +76,13 @@ func (s *Server) refreshStatus() *nodeStatus {
 		term:      stats.Term,
 		hasLeader: stats.Leader != "",
 	}
+
 	s.noteChanges(status, stats)
 	serving := healthpb.HealthCheckResponse_NOT_SERVING
 	if status.hasLeader {
 		serving = healthpb.HealthCheckResponse_SERVING
 	}
+
 	s.health.SetServingStatus("", serving)
 	if old := s.status.Load(); old == nil {
 		s.renewLeadContext(*status, false)
@@ -87,6 +90,7 @@ func (s *Server) refreshStatus() *nodeStatus {
 		status.led, status.endLead, status.isPastGrace = old.led, old.endLead, old.isPastGrace && !status.hasLeader
 		s.status.Store(status)
 	}
+
 	return status
 }
 
@@ -98,6 +102,7 @@ func (s *Server) noteChanges(next *nodeStatus, stats raftstore.Stats) {
 		next.ledTerm = next.term
 		s.metrics.leaderChanges.Add(1)
 	}
+
 	next.isFull = isFull(stats)
 	if next.isFull && !old.isFull {
 		s.cfg.Logger.Warn("alarm NOSPACE: puts and new leases are refused until there is space",
@@ -115,8 +120,10 @@ func (s *Server) awaitJoined(ctx context.Context) error {
 		return nil
 	default:
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
+
 	select {
 	case <-s.joined:
 		return nil
@@ -140,6 +147,7 @@ func (s *Server) newHeader(rev raftstore.Revision) *pb.ResponseHeader {
 		stats := s.store.Stats()
 		header.ClusterId, header.RaftTerm = numericID(stats.Cluster), stats.Term
 	}
+
 	return header
 }
 

@@ -58,17 +58,20 @@ type tokenUses struct {
 func (u *tokenUses) renew(token string, issued time.Time, ttl time.Duration) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	now := time.Now()
 	if now.Sub(u.sweptAt) > ttl {
 		maps.DeleteFunc(u.last, func(_ string, used time.Time) bool { return now.Sub(used) > ttl })
 		u.sweptAt = now
 	}
+
 	if now.Sub(issued) > ttl && now.Sub(u.last[token]) > ttl {
 		return false
 	}
 	if u.last == nil {
 		u.last = map[string]time.Time{}
 	}
+
 	u.last[token] = now
 	return true
 }

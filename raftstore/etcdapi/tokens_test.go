@@ -11,6 +11,7 @@ func FuzzToken(f *testing.F) {
 	f.Add(issued)
 	f.Add(issued + "\n")
 	f.Add(issued[:50])
+
 	f.Fuzz(func(t *testing.T, token string) {
 		if user, _, isValid := a.verifyToken(token); isValid != (token == issued) {
 			t.Errorf("%q, of %q: %t", token, user, isValid)

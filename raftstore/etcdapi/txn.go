@@ -36,6 +36,7 @@ func (c *txnConverter) convertTxn(r *pb.TxnRequest, maxOps, depth int) (_ *rafts
 	case depth > maxTxnDepth:
 		return nil, errNestedTooDeep
 	}
+
 	t := &raftstore.Txn{If: make([]raftstore.Cond, len(r.GetCompare()))}
 	for i, compare := range r.GetCompare() {
 		t.If[i], err = toCondition(compare)
@@ -43,10 +44,12 @@ func (c *txnConverter) convertTxn(r *pb.TxnRequest, maxOps, depth int) (_ *rafts
 			return nil, err
 		}
 	}
+
 	t.Then, err = c.convertOps(r.GetSuccess(), maxOps-used, depth)
 	if err == nil {
 		t.Else, err = c.convertOps(r.GetFailure(), maxOps-used, depth)
 	}
+
 	return t, err
 }
 
@@ -71,10 +74,12 @@ func (c *txnConverter) convertOps(requests []*pb.RequestOp, maxNestedOps, depth 
 		default:
 			err = rpctypes.ErrGRPCKeyNotFound // etcd's answer to an empty operation
 		}
+
 		if err != nil {
 			return nil, err
 		}
 	}
+
 	return ops, nil
 }
 
@@ -88,6 +93,7 @@ func toCondition(c *pb.Compare) (raftstore.Cond, error) {
 	if len(c.GetKey()) == 0 {
 		return raftstore.Cond{}, rpctypes.ErrGRPCEmptyKey
 	}
+
 	is, isKnown := comparisons[c.Result]
 	cond := raftstore.Cond{Range: new(toRange(c.Key, c.RangeEnd)), Is: is}
 	switch c.Target {
@@ -104,9 +110,11 @@ func toCondition(c *pb.Compare) (raftstore.Cond, error) {
 	default:
 		isKnown = false
 	}
+
 	if !isKnown {
 		return cond, errUnknownCompare
 	}
+
 	return cond, nil
 }
 
@@ -123,6 +131,7 @@ func toPutOp(r *pb.PutRequest) (op raftstore.Op, err error) {
 	case string(r.Key) >= reservedFrom:
 		return op, errReservedKey
 	}
+
 	return raftstore.Op{
 		Kind: raftstore.PutKey, Key: string(r.Key), Value: r.Value, Lease: raftstore.LeaseID(r.Lease),
 		Prev: r.PrevKv, Keep: r.IgnoreValue, KeepLease: r.IgnoreLease,
@@ -190,6 +199,7 @@ func (t *txnResponder) toTxnResponse(r *pb.TxnRequest, result *raftstore.TxnResu
 		if isWrite(op, own) {
 			t.current = t.before + 1
 		}
+
 		header := &pb.ResponseHeader{Revision: int64(t.current)}
 		switch r := op.Request.(type) {
 		case *pb.RequestOp_RequestRange:
@@ -203,7 +213,9 @@ func (t *txnResponder) toTxnResponse(r *pb.TxnRequest, result *raftstore.TxnResu
 		case *pb.RequestOp_RequestTxn:
 			out.Response = &pb.ResponseOp_ResponseTxn{ResponseTxn: t.toTxnResponse(r.RequestTxn, own.Txn)}
 		}
+
 		response.Responses = append(response.Responses, out)
 	}
+
 	return response
 }

@@ -23,6 +23,7 @@ func (s kvService) runLocalTxn(ctx context.Context, t raftstore.Txn) (raftstore.
 	if err := s.awaitJoined(ctx); err != nil {
 		return raftstore.TxnResult{}, err
 	}
+
 	for {
 		now := s.store.Revision()
 		if _, err := s.authorizeTxn(ctx, &t); err != nil {
@@ -43,10 +44,12 @@ func (s kvService) readAtRevision(
 	if err != nil {
 		return result, err
 	}
+
 	ops := t.Then
 	if !result.Succeeded {
 		ops = t.Else
 	}
+
 	for _, op := range ops {
 		if op.At > now {
 			return result, raftstore.ErrFuture
@@ -57,5 +60,6 @@ func (s kvService) readAtRevision(
 		}
 		result.Results = append(result.Results, raftstore.OpResult{KVs: page.KVs, Count: page.Count, More: page.More})
 	}
+
 	return result, nil
 }

@@ -16,6 +16,7 @@ func (s kvService) runTxn(ctx context.Context, t raftstore.Txn) (raftstore.TxnRe
 		if err != nil {
 			return raftstore.TxnResult{}, err
 		}
+
 		unchanged := []raftstore.Cond{{Key: accountsKey, Field: raftstore.Mod, Number: p.revision}}
 		if len(t.If)+len(t.Else) == 0 {
 			result, err := s.store.Txn(ctx, raftstore.Txn{If: unchanged, Then: t.Then})
@@ -24,11 +25,13 @@ func (s kvService) runTxn(ctx context.Context, t raftstore.Txn) (raftstore.TxnRe
 			}
 			continue
 		}
+
 		// Nesting t under the condition would cost it a level. A read of the future fails the whole transaction
 		// instead.
 		guard := []raftstore.Op{{Kind: raftstore.Nested, Txn: &raftstore.Txn{
 			If: unchanged, Else: []raftstore.Op{{Kind: raftstore.GetKey, Key: accountsKey, At: math.MaxInt64}},
 		}}}
+
 		result, err := s.store.Txn(ctx, raftstore.Txn{
 			If:   t.If,
 			Then: slices.Concat(guard, t.Then),
@@ -37,9 +40,11 @@ func (s kvService) runTxn(ctx context.Context, t raftstore.Txn) (raftstore.TxnRe
 		if err == nil {
 			result.Results = result.Results[1:]
 		}
+
 		if !errors.Is(err, raftstore.ErrFuture) {
 			return result, err
 		}
+
 		if now, policyErr := s.localPolicy(); policyErr != nil || now.revision == p.revision {
 			return result, err
 		}
@@ -70,15 +75,18 @@ func spareInBranch(ops []raftstore.Op) (replaced []int) {
 		if deletion.Kind != raftstore.DeleteKey || deletion.Range.To != reservedFrom {
 			continue
 		}
+
 		var spared []string
 		for j := i + 1; j < len(ops) && ops[j].Kind == raftstore.PutKey; j++ {
 			if put := &ops[j]; put.Key >= deletion.Range.From && !put.Keep && !put.KeepLease {
 				spared, put.Prev = append(spared, put.Key), false
 			}
 		}
+
 		if spared == nil {
 			continue
 		}
+
 		slices.Sort(spared)
 		from := deletion.Range.From
 		parts := []raftstore.Op{
@@ -93,7 +101,9 @@ func spareInBranch(ops []raftstore.Op) (replaced []int) {
 			}
 			from = key + "\x00"
 		}
+
 		ops[i], replaced = raftstore.Op{Kind: raftstore.Nested, Txn: &raftstore.Txn{Then: parts}}, append(replaced, i)
 	}
+
 	return replaced
 }

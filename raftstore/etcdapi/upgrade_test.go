@@ -18,20 +18,24 @@ func TestAuthenticationWaitsForTheLastOldNode(t *testing.T) {
 	const versionWithoutUsers = 2
 	newest := maxEntryVersionOf
 	defer func() { maxEntryVersionOf = newest }()
+
 	maxEntryVersionOf = func(node string) uint16 {
 		if node == "n2" {
 			return versionWithoutUsers
 		}
 		return newest(node)
 	}
+
 	inLab(t, 3, func(l *lab) {
 		c := l.connectTo("n0")
 		l.addUsers(c)
 		enable := func() error { return errorOf(c.AuthEnable(l.ctx, &pb.AuthEnableRequest{})) }
+
 		err := enable()
 		if status.Code(err) != codes.FailedPrecondition || must(c.AuthStatus(l.ctx, &pb.AuthStatusRequest{})).Enabled {
 			l.Errorf("beside an old node: %v", err)
 		}
+
 		l.Stop("n2")
 		maxEntryVersionOf = newest
 		l.Restart("n2")

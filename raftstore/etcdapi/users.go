@@ -54,6 +54,7 @@ func (s authService) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	if err != nil {
 		return nil, err
 	}
+
 	user := p.Users[r.Name]
 	switch {
 	case !p.Enabled:
@@ -61,6 +62,7 @@ func (s authService) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	case user != nil && user.NoPassword:
 		return nil, errNoPassword
 	}
+
 	isRight := false
 	err = s.withHashingTurn(ctx, func() {
 		if user == nil { // it takes as long, so that the time does not tell who exists
@@ -69,14 +71,17 @@ func (s authService) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 			isRight = bcrypt.CompareHashAndPassword(user.Hash, []byte(r.Password)) == nil
 		}
 	})
+
 	if err != nil {
 		return nil, err
 	}
+
 	if !isRight {
 		s.denials.Add(1)
 		s.cfg.Logger.Info("refused a password", "user", r.Name[:min(len(r.Name), 100)])
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}
+
 	return &pb.AuthenticateResponse{Header: s.currentHeader(), Token: p.newToken(r.Name, time.Now())}, nil
 }
 
@@ -97,6 +102,7 @@ func (s authService) hashPassword(ctx context.Context, password, hashed string) 
 	if err := s.authorizeAdministrator(ctx); err != nil {
 		return nil, err
 	}
+
 	if hashed != "" {
 		hash, err = base64.StdEncoding.DecodeString(hashed)
 		if err == nil {
@@ -107,12 +113,15 @@ func (s authService) hashPassword(ctx context.Context, password, hashed string) 
 		}
 		return hash, nil
 	}
+
 	turnErr := s.withHashingTurn(ctx, func() {
 		hash, err = bcrypt.GenerateFromPassword([]byte(password), s.cfg.PasswordCost)
 	})
+
 	if errors.Is(err, bcrypt.ErrPasswordTooLong) {
 		return nil, errPasswordTooLong
 	}
+
 	return hash, errors.Join(turnErr, err)
 }
 
@@ -122,14 +131,17 @@ func (s authService) changeAccounts(ctx context.Context, change func(*accounts) 
 		if err := s.authorizeLocalAdministrator(ctx); err != nil {
 			return err
 		}
+
 		if a.Users == nil {
 			a.Users = map[string]*account{}
 		}
 		if a.Roles == nil {
 			a.Roles = map[string][]grant{}
 		}
+
 		return change(a)
 	})
+
 	return s.currentHeader(), err
 }
 
@@ -160,12 +172,14 @@ func (s authService) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*
 	if err := s.authorizeAdministrator(ctx); err != nil {
 		return nil, err
 	}
+
 	// This changes nothing, and fails exactly while the cluster has a node from before users and roles.
 	if err := s.store.AdvanceRevision(ctx, 0); errors.Is(err, raftstore.ErrVersion) {
 		return nil, errOlderNodes
 	} else if err != nil {
 		return nil, err
 	}
+
 	header, err := s.changeAccounts(ctx, func(a *accounts) error {
 		switch {
 		case a.Users[root] == nil:
@@ -176,8 +190,10 @@ func (s authService) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*
 			a.Enabled, a.TokenKey = true, make([]byte, 32)
 			_, _ = rand.Read(a.TokenKey) // it never fails
 		}
+
 		return nil
 	})
+
 	return &pb.AuthEnableResponse{Header: header}, err
 }
 
@@ -197,6 +213,7 @@ func (s authService) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (_ *
 			return nil, err
 		}
 	}
+
 	header, err := s.changeAccounts(ctx, func(a *accounts) error {
 		switch {
 		case r.Name == "":
@@ -207,6 +224,7 @@ func (s authService) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (_ *
 		a.Users[r.Name] = added
 		return nil
 	})
+
 	return &pb.AuthUserAddResponse{Header: header}, err
 }
 
@@ -232,12 +250,14 @@ func (s authService) UserChangePassword(
 			return nil, err
 		}
 	}
+
 	header, err := s.changeUser(ctx, r.Name, func(_ *accounts, user *account) error {
 		if !user.NoPassword {
 			user.Hash = hash
 		}
 		return nil
 	})
+
 	return &pb.AuthUserChangePasswordResponse{Header: header}, err
 }
 
@@ -253,6 +273,7 @@ func (s authService) UserGrantRole(
 		}
 		return nil
 	})
+
 	return &pb.AuthUserGrantRoleResponse{Header: header}, err
 }
 
@@ -276,6 +297,7 @@ func (s authService) UserRevokeRole(
 		}
 		return nil
 	})
+
 	return &pb.AuthUserRevokeRoleResponse{Header: header}, err
 }
 
@@ -309,6 +331,7 @@ func (s authService) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb
 		a.Roles[r.Name] = nil
 		return nil
 	})
+
 	return &pb.AuthRoleAddResponse{Header: header}, err
 }
 
@@ -320,12 +343,15 @@ func (s authService) RoleDelete(ctx context.Context, r *pb.AuthRoleDeleteRequest
 		case !exists:
 			return rpctypes.ErrGRPCRoleNotFound
 		}
+
 		delete(a.Roles, r.Role)
 		for _, user := range a.Users {
 			user.revokeRole(r.Role)
 		}
+
 		return nil
 	})
+
 	return &pb.AuthRoleDeleteResponse{Header: header}, err
 }
 
@@ -350,13 +376,16 @@ func (s authService) RoleGrantPermission(
 		case !exists:
 			return rpctypes.ErrGRPCRoleNotFound
 		}
+
 		if i, hasRange := slices.BinarySearchFunc(grants, added, compareRanges); hasRange {
 			grants[i] = added
 		} else {
 			a.Roles[r.Name] = slices.Insert(grants, i, added)
 		}
+
 		return nil
 	})
+
 	return &pb.AuthRoleGrantPermissionResponse{Header: header}, err
 }
 
@@ -372,9 +401,11 @@ func (s authService) RoleRevokePermission(
 		case !hasRange:
 			return rpctypes.ErrGRPCPermissionNotGranted
 		}
+
 		a.Roles[r.Role] = slices.Delete(grants, i, i+1)
 		return nil
 	})
+
 	return &pb.AuthRoleRevokePermissionResponse{Header: header}, err
 }
 
@@ -382,19 +413,23 @@ func (s authService) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb
 	p, err := s.readAccounts(ctx, func(p *policy, user string) bool {
 		return slices.Contains(p.Users[user].Roles, r.Role)
 	})
+
 	if err != nil {
 		return nil, err
 	}
+
 	grants, exists := p.Roles[r.Role]
 	if !exists {
 		return nil, rpctypes.ErrGRPCRoleNotFound
 	} else if r.Role == root {
 		grants = []grant{{Type: authpb.Permission_READWRITE, End: []byte{0}}}
 	}
+
 	response := &pb.AuthRoleGetResponse{Header: s.currentHeader()}
 	for _, g := range grants {
 		response.Perm = append(response.Perm, &authpb.Permission{PermType: g.Type, Key: g.Key, RangeEnd: g.End})
 	}
+
 	return response, nil
 }
 

@@ -29,6 +29,7 @@ func (l *lab) addUsers(c *etcdClient) {
 		permission := &authpb.Permission{PermType: kind, Key: []byte(prefix + "/"), RangeEnd: []byte(prefix + "0")}
 		must(c.RoleGrantPermission(l.ctx, &pb.AuthRoleGrantPermissionRequest{Name: "app", Perm: permission}))
 	}
+
 	for _, name := range []string{"root", "app"} {
 		must(c.UserAdd(l.ctx, &pb.AuthUserAddRequest{Name: name, Password: name}))
 		must(c.UserGrantRole(l.ctx, &pb.AuthUserGrantRoleRequest{User: name, Role: name}))
@@ -113,17 +114,20 @@ func TestRolesGuardEveryPath(t *testing.T) {
 			} {
 				l.expectError(what, err, want)
 			}
+
 			watch := must(c.Watch(ctx))
 			watch.Send(createRequest(&pb.WatchCreateRequest{Key: secret}))
 			if got := must(watch.Recv()); !got.Canceled || got.CancelReason != want.Error() {
 				l.Error(got)
 			}
+
 			const leader = `{"key":"c2VjcmV0","name":"c2VjcmV0","leader":{"key":"c2VjcmV0"}}` // secret
 			for _, path := range strings.Fields("kv/range lock/lock lock/unlock election/campaign election/proclaim election/leader election/observe election/resign") {
 				l.expectAnswer(s.Addr(), "/v3/"+path, tokenIn(ctx), leader,
 					`^40[013] .*`+status.Convert(want).Message())
 			}
 		}
+
 		l.expectError("Status", errorOf(c.Status(l.ctx, &pb.StatusRequest{})), rpctypes.ErrGRPCUserEmpty)
 		l.expectError("LeaseGrant", errorOf(c.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60})),
 			rpctypes.ErrGRPCUserEmpty)
@@ -139,6 +143,7 @@ func TestRowsOfUsersAreOutOfReach(t *testing.T) {
 		must(l.Any().Get(l.ctx, string(row)))
 		watch := must(c.Watch(root))
 		watch.Send(createRequest(&pb.WatchCreateRequest{Key: all, RangeEnd: all, StartRevision: 1}))
+
 		for _, r := range []*pb.RangeRequest{
 			{Key: all, RangeEnd: all},
 			{Key: row},
@@ -152,9 +157,11 @@ func TestRowsOfUsersAreOutOfReach(t *testing.T) {
 				l.Errorf("%v has reached the row", r)
 			}
 		}
+
 		if err := errorOf(c.Put(root, &pb.PutRequest{Key: row})); status.Code(err) != codes.InvalidArgument {
 			l.Error(err)
 		}
+
 		must(c.Put(root, &pb.PutRequest{Key: row[:63]}))
 		must(watch.Recv())
 		if got := must(watch.Recv()).Events; len(got) != 1 || len(got[0].Kv.Key) != 63 {
@@ -169,6 +176,7 @@ func TestLaggingNodeGoesByTheNewestRoles(t *testing.T) {
 		c, lagging, key := l.connectTo(leader), l.connectTo(follower), []byte("app/a")
 		root, app := l.enableUsers(c)
 		l.Delay(leader, follower, 50*time.Millisecond)
+
 		for what, call := range map[string]func() error{
 			"Put":   func() error { return errorOf(lagging.Put(app, &pb.PutRequest{Key: key})) },
 			"Txn":   func() error { return errorOf(lagging.Txn(app, &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}})) },
@@ -191,6 +199,7 @@ func TestWatchEndsWithItsRight(t *testing.T) {
 			must(watch.Recv())
 			return watch
 		}
+
 		anonymous := open(l.ctx)
 		root, app := l.enableUsers(c)
 		watch := open(app)
@@ -199,6 +208,7 @@ func TestWatchEndsWithItsRight(t *testing.T) {
 		must(watch.Recv())
 		must(c.RoleDelete(root, &pb.AuthRoleDeleteRequest{Role: "app"}))
 		must(c.Put(root, &pb.PutRequest{Key: key}))
+
 		for _, w := range []pb.Watch_WatchClient{anonymous, watch} {
 			if got, err := w.Recv(); status.Code(err) != codes.Unavailable {
 				l.Error(got, err)
@@ -212,6 +222,7 @@ func TestTokenEndsWhenIdleOrWithItsPassword(t *testing.T) {
 		c := l.dial(l.serve("n0", etcdapi.Config{TokenTTL: 2 * time.Second}), nil)
 		root, app := l.enableUsers(c)
 		use := func(ctx context.Context) error { return errorOf(c.Status(ctx, &pb.StatusRequest{})) }
+
 		watch := must(c.Watch(app))
 		create := func(i int) {
 			watch.Send(createRequest(&pb.WatchCreateRequest{Key: fmt.Append(nil, "app/", i)}))
@@ -219,11 +230,13 @@ func TestTokenEndsWhenIdleOrWithItsPassword(t *testing.T) {
 				l.Error(got)
 			}
 		}
+
 		create(1)
 		for range 4 {
 			time.Sleep(time.Second)
 			l.expectError("in use", use(root), nil)
 		}
+
 		l.expectError("idle", use(app), rpctypes.ErrGRPCInvalidAuthToken)
 		create(2) // a stream has no way to send another token
 		app = l.logIn(c, "app")

@@ -58,6 +58,7 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	if err := s.awaitJoined(stream.Context()); err != nil {
 		return err
 	}
+
 	w := &watchStream{
 		server: s.Server, watches: map[int64]*watch{}, newestReaders: map[selection]*reader{},
 		queue: newResponseQueue(), turn: make(chan struct{}, 1),
@@ -70,6 +71,7 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	w.mu.Lock()
 	w.changed.Broadcast()
 	w.mu.Unlock()
+
 	w.running.Wait()
 	s.watches.Add(-int64(len(w.watches)))
 	return context.Cause(w.ctx)
@@ -80,6 +82,7 @@ func (w *watchStream) handleRequests(requests <-chan received[pb.WatchRequest]) 
 	tick := time.NewTicker(w.server.cfg.ProgressInterval)
 	defer tick.Stop()
 	defer w.withRoom(w.endBarrier)
+
 	for {
 		select {
 		case got := <-requests:
@@ -115,6 +118,7 @@ func (w *watchStream) createWatch(r *pb.WatchCreateRequest) {
 	if len(r.Key) == 0 {
 		r.Key = []byte{0}
 	}
+
 	keys, refusal := toRange(r.Key, r.RangeEnd), ""
 	switch denial := w.server.authorizeRead(w.ctx, keys); {
 	case r.StartRevision < 0:
@@ -124,11 +128,13 @@ func (w *watchStream) createWatch(r *pb.WatchCreateRequest) {
 	case keys.To != "" && keys.To <= keys.From:
 		refusal = "mvcc: watcher range is empty"
 	}
+
 	w.withRoom(func() {
 		header := w.server.currentHeader()
 		if refusal == "" && r.WatchId != 0 && w.watches[r.WatchId] != nil {
 			refusal = "mvcc: duplicate watch ID provided on the WatchStream"
 		}
+
 		if refusal != "" {
 			w.queue.addResponse(&pb.WatchResponse{
 				Header:       header,
@@ -139,16 +145,19 @@ func (w *watchStream) createWatch(r *pb.WatchCreateRequest) {
 			})
 			return
 		}
+
 		added := &watch{
 			id:      w.chooseID(r.WatchId),
 			request: r,
 			from:    uint64(cmp.Or(r.StartRevision, header.Revision+1)),
 			isIdle:  true,
 		}
+
 		if w.barrier != nil { // its revision might be wrong for this watch
 			w.endBarrier()
 			defer w.beginBarrier()
 		}
+
 		w.watches[added.id] = added
 		w.queue.addResponse(&pb.WatchResponse{Header: header, WatchId: added.id, Created: true})
 		w.server.watches.Add(1)
@@ -173,6 +182,7 @@ func (w *watchStream) cancelWatch(ended *watch, oldest raftstore.Revision) {
 	if ended == nil {
 		return
 	}
+
 	w.server.watches.Add(-1)
 	delete(w.watches, ended.id)
 	w.queue.addResponse(&pb.WatchResponse{
@@ -181,5 +191,6 @@ func (w *watchStream) cancelWatch(ended *watch, oldest raftstore.Revision) {
 		Canceled:        true,
 		CompactRevision: int64(oldest),
 	})
+
 	w.detachReader(ended)
 }

@@ -28,6 +28,7 @@ func (w *watchStream) beginBarrier() {
 		w.barrier.isAskedAgain = true
 		return
 	}
+
 	b := &progressBarrier{revision: w.server.store.Revision(), behind: map[*reader]bool{}}
 	for _, own := range w.watches {
 		if uint64(own.request.StartRevision) > b.revision {
@@ -38,9 +39,11 @@ func (w *watchStream) beginBarrier() {
 			r.askStoreForProgress()
 		}
 	}
+
 	if len(w.watches) == 0 {
 		return
 	}
+
 	w.barrier = b
 	b.timeout = time.AfterFunc(barrierTimeout, func() {
 		w.mu.Lock()
@@ -49,6 +52,7 @@ func (w *watchStream) beginBarrier() {
 			w.endBarrier()
 		}
 	})
+
 	w.passBarrier(nil)
 }
 
@@ -58,13 +62,16 @@ func (w *watchStream) passBarrier(r *reader) {
 	if b == nil {
 		return
 	}
+
 	delete(b.behind, r)
 	if len(b.behind) > 0 {
 		return
 	}
+
 	for _, own := range w.watches {
 		own.growing = nil // later events must come after the answer
 	}
+
 	w.queue.addResponse(&pb.WatchResponse{Header: w.server.newHeader(b.revision), WatchId: noWatchID})
 	w.endBarrier()
 	if b.isAskedAgain {

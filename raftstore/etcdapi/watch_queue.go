@@ -81,17 +81,21 @@ func (q *responseQueue) addEvents(w *watch, header *pb.ResponseHeader, events []
 func (w *watchStream) takeResponse(sentBytes int) (response *pb.WatchResponse, bytes int, mayBeCut bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	q := &w.queue
 	q.bytes -= sentBytes
 	if q.isFull && q.bytes <= maxQueuedBytes/2 {
 		q.isFull = false
 		w.changed.Broadcast()
 	}
+
 	if len(q.responses) == 0 {
 		return nil, 0, false
 	}
+
 	oldest := q.responses[0]
 	q.responses[0], q.responses = nil, q.responses[1:]
+
 	// Its watch must not keep the events alive.
 	response, oldest.WatchResponse, oldest.isTaken = oldest.WatchResponse, nil, true
 	return response, oldest.bytes, oldest.mayBeCut
@@ -114,6 +118,7 @@ func (w *watchStream) sendResponses(send func(*pb.WatchResponse) error) (err err
 			err = send(response)
 		}
 	}
+
 	return err
 }
 
@@ -136,6 +141,7 @@ func sendFragments(whole *pb.WatchResponse, send func(*pb.WatchResponse) error) 
 		for ; n < len(events) && size+eventSize(events[n]) <= maxFragmentBytes; n++ {
 			size += eventSize(events[n])
 		}
+
 		err := send(&pb.WatchResponse{
 			Header:   whole.Header,
 			WatchId:  whole.WatchId,
@@ -145,7 +151,9 @@ func sendFragments(whole *pb.WatchResponse, send func(*pb.WatchResponse) error) 
 		if err != nil {
 			return err
 		}
+
 		events = events[n:]
 	}
+
 	return nil
 }

@@ -49,6 +49,7 @@ func (w *watchStream) attachReader(added *watch, keys raftstore.Range, isFromPas
 		slices.Contains(filters, pb.WatchCreateRequest_NOPUT),
 		slices.Contains(filters, pb.WatchCreateRequest_NODELETE),
 	}
+
 	r := w.newestReaders[selected]
 	if r == nil || isFromPast || r.queuedThrough >= added.from || added.from-r.queuedThrough > maxReaderLag {
 		ctx, cancel := context.WithCancel(w.ctx)
@@ -61,6 +62,7 @@ func (w *watchStream) attachReader(added *watch, keys raftstore.Range, isFromPas
 		w.newestReaders[selected] = r
 		w.running.Go(func() { w.followHistory(ctx, r, added.from) })
 	}
+
 	added.reader, r.watches = r, append(r.watches, added)
 }
 
@@ -71,10 +73,12 @@ func (w *watchStream) detachReader(ended *watch) {
 	if len(r.watches) > 0 {
 		return
 	}
+
 	r.cancel()
 	if w.newestReaders[r.selection] == r {
 		delete(w.newestReaders, r.selection)
 	}
+
 	w.passBarrier(r)
 	w.changed.Broadcast()
 }
@@ -92,11 +96,13 @@ func (w *watchStream) followHistory(ctx context.Context, r *reader, from raftsto
 	if r.selection.noDeletes {
 		opts = append(opts, raftstore.NoDeletes())
 	}
+
 	for hasTurn := false; ; hasTurn = true {
 		from = w.queueHistory(ctx, r, w.server.store.History(ctx, r.selection.keys, from, opts...), hasTurn)
 		if from == 0 {
 			return
 		}
+
 		w.awaitBarrier(ctx, r, from)
 		select {
 		case w.turn <- struct{}{}:
@@ -131,14 +137,17 @@ func (w *watchStream) queueHistory(
 		} else if ctx.Err() == nil {
 			w.fail(err)
 		}
+
 		if hasTurn {
 			<-w.turn
 		}
+
 		hasTurn = false
 		if again != 0 {
 			break
 		}
 	}
+
 	return again
 }
 
@@ -153,9 +162,11 @@ func (w *watchStream) cancelCompacted(r *reader, oldest raftstore.Revision) (fro
 			from = min(from, own.from)
 		}
 	}
+
 	if len(r.watches) == 0 {
 		return 0
 	}
+
 	r.queuedThrough = from - 1
 	return from
 }
@@ -164,6 +175,7 @@ func (w *watchStream) queueBatch(ctx context.Context, r *reader, batch raftstore
 	events, size := toEvents(batch.Changes)
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	isLarge := size > largeBatchBytes // it must not take the room that the reader with the turn has waited for
 	for ctx.Err() == nil && (w.isBeyondBarrier(r, batch.Revision) ||
 		!hasTurn && (w.queue.isFull || isLarge && len(w.turn) > 0)) {
@@ -175,9 +187,11 @@ func (w *watchStream) queueBatch(ctx context.Context, r *reader, batch raftstore
 		}
 		w.changed.Wait()
 	}
+
 	if ctx.Err() != nil {
 		return false
 	}
+
 	header := w.server.newHeader(batch.Revision)
 	for _, own := range r.watches {
 		switch {
@@ -191,10 +205,12 @@ func (w *watchStream) queueBatch(ctx context.Context, r *reader, batch raftstore
 			w.queue.addResponse(&pb.WatchResponse{Header: header, WatchId: own.id})
 		}
 	}
+
 	r.queuedThrough = max(r.queuedThrough, batch.Revision)
 	if w.barrier != nil && r.queuedThrough >= w.barrier.revision {
 		w.passBarrier(r)
 	}
+
 	return false
 }
 
@@ -210,6 +226,7 @@ func toEvents(changes []raftstore.Change) (events []*mvccpb.Event, size int) {
 		}
 		events, size = append(events, event), size+eventSize(event)
 	}
+
 	return events, size
 }
 

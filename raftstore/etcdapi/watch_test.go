@@ -27,11 +27,13 @@ func TestProgressSpeaksForAllWatchesOfAStream(t *testing.T) {
 		for range history - 1 {
 			must(l.Any().Put(l.ctx, "k", value))
 		}
+
 		stream := must(l.connectTo("n0").Watch(l.ctx))
 		through := map[int64]int64{1: 1, 2: history - 1, 3: 200}
 		for id, rev := range through {
 			stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: rev + 1, WatchId: id}))
 		}
+
 		go func() {
 			for range last - history {
 				stream.Send(progressRequest)
@@ -40,6 +42,7 @@ func TestProgressSpeaksForAllWatchesOfAStream(t *testing.T) {
 			}
 			stream.Send(progressRequest)
 		}()
+
 		for progress := int64(0); progress < last; {
 			response := must(stream.Recv())
 			for _, event := range response.Events {
@@ -49,6 +52,7 @@ func TestProgressSpeaksForAllWatchesOfAStream(t *testing.T) {
 						response.WatchId, event.Kv.ModRevision, through[response.WatchId])
 				}
 			}
+
 			if response.WatchId == -1 {
 				progress = response.Header.Revision
 				if through[1] != progress || through[2] != progress || through[3] != progress {
@@ -68,10 +72,12 @@ func TestIdleWatchIsNotifiedIfItHasAsked(t *testing.T) {
 			ProgressNotify: true,
 			StartRevision:  100,
 		}))
+
 		stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("k"), ProgressNotify: true}))
 		stream.Send(progressRequest) // not answered, because one watch has not begun
 		began := time.Now()
 		time.AfterFunc(500*time.Millisecond, func() { l.Any().Put(l.ctx, "k", nil); l.Any().Put(l.ctx, "other", nil) })
+
 		var got []string
 		for len(got) < 3 {
 			if r := must(stream.Recv()); !r.Created {
@@ -79,6 +85,7 @@ func TestIdleWatchIsNotifiedIfItHasAsked(t *testing.T) {
 					r.Header.Revision, len(r.Events)))
 			}
 		}
+
 		if got := strings.Join(got, ", "); got != "500ms 2 2 1, 2s 2 3 0, 3s 2 3 0" {
 			l.Error(got)
 		}
@@ -90,6 +97,7 @@ func TestOnlyAWatchThatAsksGetsFragments(t *testing.T) {
 		for i := range 3 {
 			must(l.Any().Put(l.ctx, fmt.Sprint("k", i), make([]byte, 600_000)))
 		}
+
 		_, rev, _ := l.Any().DeleteRange(l.ctx, raftstore.Range{})
 		c := l.connectTo("n0")
 		for asks, want := range map[bool]string{true: "[1 true 1 true 1 false]", false: "[3 false]"} {
@@ -100,11 +108,13 @@ func TestOnlyAWatchThatAsksGetsFragments(t *testing.T) {
 				PrevKv:        true,
 				Fragment:      asks,
 			}))
+
 			var got []any
 			for r := must(stream.Recv()); r.Created || r.Fragment; {
 				r = must(stream.Recv())
 				got = append(got, len(r.Events), r.Fragment)
 			}
+
 			if fmt.Sprint(got) != want {
 				l.Errorf("got %v, want %s", got, want)
 			}
@@ -119,10 +129,12 @@ func TestEventsOfATransactionComeInItsOrder(t *testing.T) {
 		stream := must(c.Watch(l.ctx))
 		stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("z"), StartRevision: 1}))
 		must(stream.Recv())
+
 		got := ""
 		for _, event := range must(stream.Recv()).Events {
 			got += string(event.Kv.Key)
 		}
+
 		if got != "cab" {
 			l.Error(got)
 		}
@@ -138,6 +150,7 @@ func TestClientThatDoesNotReadCostsBoundedMemoryAndMissesNothing(t *testing.T) {
 			for range c.puts {
 				must(l.Any().Put(l.ctx, "k", make([]byte, c.valueBytes)))
 			}
+
 			client := l.connectTo("n0")
 			must(client.Range(l.ctx, &pb.RangeRequest{Key: []byte("other")}))
 			liveHeap := func() int {
@@ -148,6 +161,7 @@ func TestClientThatDoesNotReadCostsBoundedMemoryAndMissesNothing(t *testing.T) {
 				runtime.ReadMemStats(&m)
 				return int(m.HeapAlloc)
 			}
+
 			before := liveHeap()
 			streams := make([]pb.Watch_WatchClient, c.streams)
 			for i := range streams {
@@ -159,12 +173,14 @@ func TestClientThatDoesNotReadCostsBoundedMemoryAndMissesNothing(t *testing.T) {
 					}))
 				}
 			}
+
 			// This includes what the client has buffered, and each watch's own state.
 			grown := (liveHeap() - before) / c.streams
 			l.Logf("%s: %d KiB for each stream", name, grown>>10)
 			if grown > 2<<20 {
 				l.Error("that is too much")
 			}
+
 			for _, stream := range streams {
 				versions := map[int64]int64{}
 				for events := 0; events < c.watches*c.puts; {
@@ -188,16 +204,19 @@ func TestWatchThatIsFarBehindStarvesNoOther(t *testing.T) {
 		for range backlog {
 			must(l.Any().Put(l.ctx, "busy", make([]byte, 50_000)))
 		}
+
 		stream := must(l.connectTo("n0").Watch(l.ctx))
 		stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("quiet"), WatchId: 1}))
 		stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("busy"), WatchId: 2, StartRevision: 1}))
 		time.Sleep(time.Second)
 		must(l.Any().Put(l.ctx, "quiet", nil))
+
 		before := 0
 		for r := must(stream.Recv()); r.Created || r.WatchId == 2; r = must(stream.Recv()) {
 			before += len(r.Events)
 			time.Sleep(time.Millisecond) // a slow client
 		}
+
 		if before > backlog/3 {
 			l.Errorf("the event came after %d of the other watch", before)
 		}
@@ -218,6 +237,7 @@ func TestWatchThatIsOpenedDuringAnElectionOutlastsIt(t *testing.T) {
 		if _, err := stream.Recv(); err != nil {
 			l.Fatal(err)
 		}
+
 		l.Heal()
 		time.Sleep(5 * time.Second)
 		must(c.Put(l.ctx, &pb.PutRequest{Key: []byte("k")}))
@@ -235,16 +255,19 @@ func TestBurstOfResponsesLetsTheNextEventsJoin(t *testing.T) {
 			stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("k")}))
 			must(stream.Recv())
 		}
+
 		go func() {
 			for range puts {
 				time.Sleep(time.Millisecond)
 				l.Any().Put(l.ctx, "k", nil)
 			}
 		}()
+
 		began, responses := time.Now(), 0
 		for events := 0; events < watches*puts; responses++ {
 			events += len(must(stream.Recv()).Events)
 		}
+
 		if took := time.Since(began); responses > watches*puts/2 || took > 50*time.Millisecond {
 			l.Errorf("%d responses in %v", responses, took)
 		}
@@ -255,21 +278,25 @@ func TestWatchesThatShareAReaderBeginAndEndAlone(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		stream, key := must(l.connectTo("n0").Watch(l.ctx)), []byte("k")
 		put := func(size int) int64 { return int64(must(l.Any().Put(l.ctx, "k", make([]byte, size)))) }
+
 		first := put(0) + 1
 		for id, from := range []int64{0, 0, first + 1, first + 20} {
 			stream.Send(createRequest(&pb.WatchCreateRequest{Key: key, WatchId: int64(id + 1), StartRevision: from}))
 			must(stream.Recv())
 		}
+
 		stream.Send(&pb.WatchRequest{
 			RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: 1}},
 		})
 		if r := must(stream.Recv()); !r.Canceled || l.Any().Stats().Watchers > 2 { // the server may watch its own rows
 			l.Errorf("%v; %d calls of History", r, l.Any().Stats().Watchers)
 		}
+
 		for range 20 { // the client does not read, so the reader falls behind
 			time.Sleep(time.Millisecond)
 			put(200_000)
 		}
+
 		l.Any().Compact(l.ctx, uint64(put(0)))
 		got := map[int64]string{}
 		for got[4] == "" {
@@ -280,6 +307,7 @@ func TestWatchesThatShareAReaderBeginAndEndAlone(t *testing.T) {
 				got[r.WatchId] += fmt.Sprint(", compacted at ", r.CompactRevision-first)
 			}
 		}
+
 		if want := "map[2:from 0, compacted at 20 3:from 1, compacted at 20 4:from 20]"; fmt.Sprint(got) != want {
 			l.Error(got)
 		}

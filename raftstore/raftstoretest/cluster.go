@@ -87,6 +87,7 @@ func Empty(t testing.TB, opts ...Option) *Cluster {
 	for _, f := range opts {
 		f(c)
 	}
+
 	c.net = memnet.New(memnet.Config{
 		Seed:        c.rng.Uint64(),
 		Link:        memnet.Link{Latency: 100 * time.Microsecond, Jitter: 100 * time.Microsecond},
@@ -97,6 +98,7 @@ func Empty(t testing.TB, opts ...Option) *Cluster {
 		t.TempDir() // registers the removal first, so that it runs after the nodes are closed
 	}
 	t.Cleanup(c.closeAllNodes)
+
 	return c
 }
 
@@ -116,6 +118,7 @@ func (c *Cluster) Add(mod func(*raftstore.Config)) string {
 	c.t.Helper()
 	c.mu.Lock()
 	name := fmt.Sprint("n", len(c.nodes))
+
 	m := &member{name: name, host: c.net.Host(name), port: port}
 	m.cfg = raftstore.Config{
 		Name:    name,
@@ -126,12 +129,14 @@ func (c *Cluster) Add(mod func(*raftstore.Config)) string {
 	for _, o := range c.nodes {
 		m.cfg.Join = append(m.cfg.Join, fmt.Sprintf("%s:%d", o.host.Addr(), port))
 	}
+
 	slices.Sort(m.cfg.Join)
 	c.newDisk(m)
 	c.configure(&m.cfg)
 	if mod != nil {
 		mod(&m.cfg)
 	}
+
 	c.nodes[name] = m
 	c.mu.Unlock()
 	c.Restart(name)
@@ -228,6 +233,7 @@ func (c *Cluster) Ready() {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), Patience)
 	defer cancel()
+
 	for _, n := range c.Names() {
 		if s := c.Node(n); s != nil {
 			if err := s.WaitReady(ctx); err != nil {
@@ -264,6 +270,7 @@ func (c *Cluster) Leader() *raftstore.Store {
 		}
 		return lead != nil
 	})
+
 	return lead
 }
 
@@ -365,16 +372,19 @@ func (c *Cluster) abortNode(name string, end func(*disk.Disk) *disk.Disk) {
 	c.mu.Lock()
 	d, real := m.disk, m.realDisk
 	c.mu.Unlock()
+
 	// Detach the disk first, so that Close cannot write to it.
 	if real != nil {
 		real = real.Kill()
 	} else {
 		d = end(d)
 	}
+
 	c.Resume(name)
 	if s != nil {
 		_ = s.Close()
 	}
+
 	c.mu.Lock()
 	m.disk, m.realDisk = d, real
 	c.mu.Unlock()
@@ -434,6 +444,7 @@ func (c *Cluster) TryRestart(name string) error {
 		c.mu.Lock()
 		slow, fail, held := m.slow, m.fail, m.resumed
 		c.mu.Unlock()
+
 		if held != nil {
 			<-held
 		}
@@ -443,8 +454,10 @@ func (c *Cluster) TryRestart(name string) error {
 		if fail != nil && op.Kind.Changes() && op.Kind != disk.Mkdir {
 			return disk.Fault{Err: fail}
 		}
+
 		return disk.Fault{}
 	}
+
 	c.mu.Lock()
 	cfg := m.cfg
 	if m.realDisk != nil {
@@ -455,15 +468,19 @@ func (c *Cluster) TryRestart(name string) error {
 		cfg.FS = m.disk
 	}
 	c.mu.Unlock()
+
 	s, err := raftstore.Open(cfg)
 	if err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if m.store != nil {
 		return errors.Join(errors.New("the node is already running"), s.Close())
 	}
+
 	m.store = s
 	return nil
 }
@@ -479,5 +496,6 @@ func (c *Cluster) Peers() clusterparts.Watch[raftstore.Peer] {
 		}
 		ps = append(ps, p)
 	}
+
 	return clusterparts.Of(raftstore.Peer.Key, ps...)
 }

@@ -42,6 +42,7 @@ func injectEveryFault(t *testing.T, opts ...raftstoretest.Option) {
 	if _, err := c.Any().Put(ctx, "k", nil); err != nil {
 		t.Fatal(err)
 	}
+
 	name := c.Follower().Stats().Name
 	var rest []string
 	for _, n := range c.Names() {
@@ -49,31 +50,38 @@ func injectEveryFault(t *testing.T, opts ...raftstoretest.Option) {
 			rest = append(rest, n)
 		}
 	}
+
 	broken := func(what string) {
 		t.Helper()
 		if err := get(c.Node(name), 500*time.Millisecond); !errors.Is(err, raftstore.ErrNoLeader) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
+
 	repaired := func(what string) {
 		t.Helper()
 		if err := get(c.Node(name), raftstoretest.Patience); err != nil {
 			t.Errorf("after %s: %v", what, err)
 		}
 	}
+
 	c.Partition([]string{name}, rest)
 	broken("a partition")
 	c.Heal()
 	repaired("a partition")
+
 	for _, n := range rest {
 		c.Cut(name, n)
 	}
+
 	broken("a cut")
 	c.Heal()
 	repaired("a cut")
+
 	for _, n := range rest {
 		c.Delay(n, name, time.Second)
 	}
+
 	broken("a delay")
 	c.Heal()
 	repaired("a delay")
@@ -81,6 +89,7 @@ func injectEveryFault(t *testing.T, opts ...raftstoretest.Option) {
 	broken("a pause")
 	c.Resume(name)
 	repaired("a pause")
+
 	for what, end := range map[string]func(string){"a crash": c.Crash, "a kill": c.Kill, "a stop": c.Stop} {
 		end(name)
 		if c.Node(name) != nil || len(c.Stores()) != 2 {
@@ -89,16 +98,19 @@ func injectEveryFault(t *testing.T, opts ...raftstoretest.Option) {
 		c.Restart(name)
 		repaired(what)
 	}
+
 	c.SlowDisk(name, 20*time.Millisecond)
 	begin := time.Now()
 	if _, err := c.Node(name).Put(ctx, "k", nil); err != nil || time.Since(begin) < 20*time.Millisecond {
 		t.Errorf("a slow disk: %v after %v", err, time.Since(begin)) // a write returns only once the node has stored it
 	}
+
 	c.SlowDisk(name, 0)
 	c.FailDisk(name, syscall.EIO)
 	if _, err := c.Node(rest[0]).Put(ctx, "k", nil); err != nil { // the failing node may have become the leader
 		t.Fatal(err)
 	}
+
 	<-c.Node(name).Done()
 	c.FailDisk(name, nil)
 	c.Stop(name)
@@ -106,12 +118,14 @@ func injectEveryFault(t *testing.T, opts ...raftstoretest.Option) {
 	if d := c.Disk(name); d != nil && d.Used() != 0 {
 		t.Error("a wiped disk")
 	}
+
 	c.Move(name)
 	c.Restart(name)
 	repaired("all that")
 	if n := c.Add(nil); n != "n3" {
 		t.Error(n)
 	}
+
 	c.Ready()
 	n := 0
 	for ev, err := range c.Peers()(ctx) {
@@ -120,6 +134,7 @@ func injectEveryFault(t *testing.T, opts ...raftstoretest.Option) {
 		}
 		n++
 	}
+
 	if n != 4 {
 		t.Error(fmt.Sprint(n, " peers"))
 	}

@@ -20,10 +20,12 @@ func Example() {
 		if _, err := old.Put(t.Context(), "k", []byte("v")); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Crash(old.Stats().Name)
 		if kv, err := c.Any().Get(t.Context(), "k"); err != nil || string(kv.Value) != "v" {
 			t.Errorf("%s, %v", kv.Value, err)
 		}
+
 		c.Restart(old.Stats().Name)
 	})
 }
@@ -36,11 +38,14 @@ func ExampleCluster_Cut() {
 		for _, other := range []string{"n1", "n2"} {
 			c.Cut(other, "n0")
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // virtual time, so no real wait
 		defer cancel()
+
 		if _, err := c.Node("n0").Get(ctx, "k"); !errors.Is(err, raftstore.ErrNoLeader) {
 			t.Error(err)
 		}
+
 		c.Heal()
 		c.Ready()
 	})

@@ -51,16 +51,19 @@ func BenchmarkThousandRows(b *testing.B) {
 		}
 		store.rows = append(store.rows, raftstore.KV{Key: fmt.Sprint("/rows/", i), Value: value, Mod: 1})
 	}
+
 	ctx := b.Context()
 	rows := table.NewOn(store, "/rows/", table.Index[benchRow]{
 		Name: "node",
 		Keys: func(r benchRow) []string { return []string{r.Node} },
 	})
+
 	cache, err := table.OpenCache(ctx, rows)
 	if err != nil {
 		b.Fatal(err)
 	}
 	defer cache.Close()
+
 	run := func(name string, f func() bool) {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
@@ -71,6 +74,7 @@ func BenchmarkThousandRows(b *testing.B) {
 			}
 		})
 	}
+
 	run("Get", func() bool { _, err := rows.Get(ctx, "0"); return err == nil })
 	run("Put", func() bool { _, err := rows.Put(ctx, "0", benchRow{Name: "web-0"}); return err == nil })
 	run("OpenCache", func() bool { c, err := table.OpenCache(ctx, rows); return err == nil && c.Close() == nil })

@@ -42,6 +42,7 @@ func GetPacked[T any](c *Cache[T], key string) (row Row[func() T], ok bool) {
 	if e == nil {
 		return row, false
 	}
+
 	row.Value, ok = e.Value.(func() T)
 	if !ok {
 		row.Value = func() (v T) {
@@ -49,6 +50,7 @@ func GetPacked[T any](c *Cache[T], key string) (row Row[func() T], ok bool) {
 			return v
 		}
 	}
+
 	row.Key, row.Revision = e.Key, e.Revision
 	return row, true
 }

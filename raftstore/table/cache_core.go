@@ -73,16 +73,19 @@ func (c *cacheCore) open(ctx context.Context, t *tableCore) error {
 	if t.err != nil {
 		return t.err
 	}
+
 	run, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	c.table, c.cancel, c.feed = t, cancel, new(watch.Set[any])
 	c.progress, c.done = make(chan struct{}, 1), make(chan struct{})
 	for range t.indexes {
 		c.indexes = append(c.indexes, map[string]*bucket{})
 	}
+
 	c.wg.Go(func() { c.stopFollowing(c.followTable(run)) })
 	if err := c.reached.Wait(ctx, 0); err != nil {
 		return errors.Join(fmt.Errorf("table: opening cache of %s: %w", t.prefix, err), c.close())
 	}
+
 	return nil
 }
 
@@ -95,6 +98,7 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		switch key := strings.TrimPrefix(ev.Key, c.table.prefix); ev.Op {
 		case clusterparts.Put:
 			sum := maphash.Bytes(sumSeed, ev.Value.Value)
@@ -123,6 +127,7 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 			}
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -142,12 +147,14 @@ func (c *cacheCore) indexRow(row Row[any], sum uint64) change {
 	if len(c.values) >= 1024 { // a new piece: the changes would keep alive each array that append has outgrown
 		c.values = make([]indexValue, 0, 1024+len(c.indexes))
 	}
+
 	first := len(c.values)
 	for i, ix := range c.table.indexes {
 		for _, v := range c.table.indexValuesOf(ix, row, &c.scratch) {
 			c.values = append(c.values, indexValue{i, v})
 		}
 	}
+
 	return change{&entry{Row: row, sum: sum}, c.values[first:]}
 }
 
@@ -171,19 +178,23 @@ func (c *cacheCore) applyRevision(changes []change, rev raftstore.Revision) {
 	if len(c.rows) == 0 {
 		c.rows = make(map[string]*entry, len(changes))
 	}
+
 	for _, e := range changes {
 		if old := c.rows[e.Key]; old != nil {
 			c.removeFromIndexes(old)
 			e.Key = old.Key // the feed and its watchers have that copy
 		}
+
 		if e.Value == nil {
 			delete(c.rows, e.Key)
 			continue
 		}
+
 		c.rows[e.Key] = e.entry
 		c.addToIndexes(e)
 	}
 	c.mu.Unlock()
+
 	for _, e := range changes {
 		if e.Value == nil {
 			c.feed.Delete(e.Key, e.Revision)
@@ -191,6 +202,7 @@ func (c *cacheCore) applyRevision(changes []change, rev raftstore.Revision) {
 			c.feed.Put(e.Key, e.Value, e.Revision)
 		}
 	}
+
 	clear(changes) // drop the references to the values
 	c.feed.Sync(rev)
 	c.reached.Set(rev)

@@ -44,6 +44,7 @@ func TestCacheWatchContract(t *testing.T) {
 		p.Close = func() { c.Close() }
 		return p
 	}
+
 	t.Run("real", func(t *testing.T) { watchtest.Producer(t, open) })
 	t.Run("virtual", func(t *testing.T) { watchtest.ProducerVirtual(t, open) })
 }

@@ -47,9 +47,11 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer cache.Close()
+
 	if err := cache.WaitRevision(ctx, rev); err != nil {
 		log.Fatal(err)
 	}
+
 	for _, row := range cache.By("node", "n1") {
 		fmt.Println(row.Key, row.Value.Players)
 	}
@@ -60,12 +62,14 @@ func ExampleReconcile() {
 	ctx, cancel := context.WithCancel(context.Background())
 	store := openStore()
 	defer store.Close()
+
 	rooms := table.New(store, "/rooms/", byNode)
 	cache, err := table.OpenCache(ctx, rooms)
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer cache.Close()
+
 	if _, err := rooms.Put(ctx, "42", Room{Node: "n1"}); err != nil {
 		log.Fatal(err)
 	}
@@ -79,6 +83,7 @@ func ExampleReconcile() {
 		cancel()
 		return 0, nil
 	}, table.ReconcileConfig{})
+
 	fmt.Println(err)
 	// Output:
 	// room 42 runs on n1

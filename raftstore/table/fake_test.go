@@ -66,11 +66,13 @@ func (f *fake) Range(_ context.Context, r raftstore.Range, _ ...raftstore.ReadOp
 		f.mu.Lock()
 		kvs, err := f.snapshot(r.Prefix), f.err
 		f.mu.Unlock()
+
 		for _, kv := range kvs {
 			if !yield(kv, nil) {
 				return
 			}
 		}
+
 		if err != nil {
 			yield(raftstore.KV{}, err)
 		}
@@ -91,6 +93,7 @@ func (f *fake) Put(
 			Revision: f.rev,
 		})
 	})
+
 	return rev, nil
 }
 
@@ -105,8 +108,10 @@ func (f *fake) Delete(_ context.Context, key string, _ ...raftstore.WriteOption)
 				Revision: f.rev,
 			})
 		}
+
 		rev = f.rev
 	})
+
 	return rev, nil
 }
 
@@ -123,6 +128,7 @@ func (f *fake) Watch(
 		f.mu.Lock()
 		resets := f.resets - 1
 		f.mu.Unlock()
+
 		for first, at := true, 0; ; first = false {
 			var out []clusterparts.Event[raftstore.KV]
 			f.mu.Lock()
@@ -131,6 +137,7 @@ func (f *fake) Watch(
 				if !first {
 					out = append(out, clusterparts.Event[raftstore.KV]{Op: clusterparts.Reset})
 				}
+
 				for _, kv := range f.snapshot(r.Prefix) {
 					out = append(out, clusterparts.Event[raftstore.KV]{
 						Op:       clusterparts.Put,
@@ -139,8 +146,10 @@ func (f *fake) Watch(
 						Revision: kv.Mod,
 					})
 				}
+
 				out = append(out, clusterparts.Event[raftstore.KV]{Op: clusterparts.Synced, Revision: f.rev})
 			}
+
 			for ; at < len(f.events); at++ {
 				if ev := f.events[at]; strings.HasPrefix(ev.Key, r.Prefix) {
 					out = append(out, ev)
@@ -150,6 +159,7 @@ func (f *fake) Watch(
 					Revision: f.events[at].Revision,
 				})
 			}
+
 			wake, err := f.wake, f.err
 			f.mu.Unlock()
 			for _, ev := range out {
@@ -157,13 +167,16 @@ func (f *fake) Watch(
 					return
 				}
 			}
+
 			if err == nil {
 				err = ctx.Err()
 			}
+
 			if err != nil {
 				yield(clusterparts.Event[raftstore.KV]{}, err)
 				return
 			}
+
 			if len(out) == 0 {
 				select {
 				case <-wake:

@@ -37,6 +37,7 @@ func newWorkQueue(cfg ReconcileConfig) *workQueue {
 func (q *workQueue) markChanged(key string, now time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	it := q.keys[key]
 	switch {
 	case it == nil:
@@ -49,6 +50,7 @@ func (q *workQueue) markChanged(key string, now time.Time) {
 		at, _ := q.due.At(key)
 		q.due.Set(key, q.dueAfterChange(it, at, now))
 	}
+
 	chans.Signal(q.wake)
 }
 
@@ -69,6 +71,7 @@ func (q *workQueue) dueAfterChange(it *keyState, at, now time.Time) time.Time {
 func (q *workQueue) takeDueKey(now time.Time) (key string, ok bool, wait time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	key, at, ok := q.due.First()
 	if !ok {
 		return "", false, 0
@@ -78,15 +81,18 @@ func (q *workQueue) takeDueKey(now time.Time) (key string, ok bool, wait time.Du
 			at = free
 		}
 	}
+
 	if wait := at.Sub(now); wait > 0 {
 		return "", false, wait
 	}
+
 	if q.cfg.Rate > 0 {
 		if q.spent.Before(now) {
 			q.spent = now
 		}
 		q.spent = q.spent.Add(time.Second / time.Duration(q.cfg.Rate))
 	}
+
 	q.due.Remove(key)
 	q.keys[key].working = true
 	return key, true, 0
@@ -96,6 +102,7 @@ func (q *workQueue) takeDueKey(now time.Time) (key string, ok bool, wait time.Du
 func (q *workQueue) finishKey(key string, after time.Duration, err error, exists bool, now time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	it := q.keys[key]
 	at := now
 	switch {
@@ -112,9 +119,11 @@ func (q *workQueue) finishKey(key string, after time.Duration, err error, exists
 		delete(q.keys, key)
 		return
 	}
+
 	if it.dirty {
 		at = q.dueAfterChange(it, at, now)
 	}
+
 	it.working, it.dirty = false, false
 	q.due.Set(key, at)
 	chans.Signal(q.wake)
@@ -130,6 +139,7 @@ func (q *workQueue) backoffAfter(failures int) time.Duration {
 func (q *workQueue) dispatchKeys(ctx context.Context, work chan<- string) {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
+
 	for {
 		key, ok, wait := q.takeDueKey(time.Now())
 		if ok {
@@ -140,9 +150,11 @@ func (q *workQueue) dispatchKeys(ctx context.Context, work chan<- string) {
 				return
 			}
 		}
+
 		if wait == 0 {
 			wait = time.Hour
 		}
+
 		timer.Reset(wait)
 		select {
 		case <-q.wake:

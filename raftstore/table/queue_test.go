@@ -30,24 +30,29 @@ func TestReconcileResync(t *testing.T) {
 				calls[key] = append(calls[key], time.Now())
 				return 0, nil
 			})
+
 		for i := range 20 {
 			r.table.Put(t.Context(), fmt.Sprint(i), pod{})
 		}
+
 		r.table.Put(t.Context(), "gone", pod{})
 		time.Sleep(time.Minute)
 		r.table.Delete(t.Context(), "gone")
 		time.Sleep(time.Hour)
 		mu.Lock()
 		defer mu.Unlock()
+
 		if n := len(calls["gone"]); n != 2 {
 			t.Errorf("a row that is gone was looked at %d times", n)
 		}
+
 		second := map[time.Time]bool{}
 		for i := range 20 {
 			got := calls[fmt.Sprint(i)]
 			if len(got) < 6 || len(got) > 8 {
 				t.Fatalf("%d calls in an hour", len(got))
 			}
+
 			second[got[1]] = true
 			for j := range got[1:] {
 				if gap := got[j+1].Sub(got[j]); gap < 9*time.Minute || gap > 10*time.Minute {
@@ -55,10 +60,12 @@ func TestReconcileResync(t *testing.T) {
 				}
 			}
 		}
+
 		if len(second) < 10 {
 			t.Error("they come back together")
 		}
 		mu.Unlock()
+
 		r.end(t)
 		mu.Lock()
 	})
@@ -77,15 +84,18 @@ func TestReconcileRate(t *testing.T) {
 				calls = append(calls, time.Now())
 				return 0, nil
 			})
+
 		time.Sleep(time.Minute) // the burst is capped at one second's worth
 		for i := range rows {
 			r.table.Put(t.Context(), fmt.Sprint(i), pod{})
 		}
+
 		time.Sleep(time.Minute)
 		r.end(t)
 		if len(calls) != rows {
 			t.Fatalf("%d calls", len(calls))
 		}
+
 		for i, at := range calls {
 			in := 0
 			for _, o := range calls[i:] {
@@ -97,6 +107,7 @@ func TestReconcileRate(t *testing.T) {
 				t.Fatalf("%d calls in the second after %d", in, i)
 			}
 		}
+
 		if took := calls[rows-1].Sub(calls[0]); took < 8*time.Second || took > 10*time.Second {
 			t.Errorf("%d calls took %v", rows, took)
 		}
@@ -117,12 +128,14 @@ func TestReconcilePanic(t *testing.T) {
 			good.Add(1)
 			return 0, nil
 		})
+
 		r.table.Put(t.Context(), "bad", pod{})
 		r.table.Put(t.Context(), "good", pod{})
 		time.Sleep(time.Minute)
 		if bad.Load() != 3 || good.Load() != 1 {
 			t.Errorf("%d and %d calls", bad.Load(), good.Load())
 		}
+
 		r.end(t)
 	})
 }
@@ -132,6 +145,7 @@ func TestBackoffOfEachKey(t *testing.T) {
 	q := newWorkQueue(ReconcileConfig{MinBackoff: time.Second, MaxBackoff: time.Hour})
 	now := time.Unix(0, 0)
 	fail := errors.New("no")
+
 	wait := func(key string) time.Duration {
 		t.Helper()
 		at, ok := q.due.At(key)
@@ -140,6 +154,7 @@ func TestBackoffOfEachKey(t *testing.T) {
 		}
 		return at.Sub(now)
 	}
+
 	run := func(key string, err error) {
 		t.Helper()
 		for {
@@ -154,18 +169,22 @@ func TestBackoffOfEachKey(t *testing.T) {
 			}
 		}
 	}
+
 	for range 8 {
 		q.markChanged("a", now)
 		run("a", fail)
 	}
+
 	if w := wait("a"); w < 64*time.Second || w > 128*time.Second {
 		t.Errorf("after 8 failures it waits %v", w)
 	}
+
 	q.markChanged("b", now)
 	run("b", fail)
 	if w := wait("b"); w > time.Second {
 		t.Errorf("another key waits %v", w)
 	}
+
 	run("a", nil)
 	q.markChanged("a", now)
 	run("a", fail)
@@ -183,9 +202,11 @@ func TestReconcileAlso(t *testing.T) {
 			pods, nodes := NewOn[pod](f, "/pods/", byNode), NewOn[string](f, "/nodes/")
 			c := must[*Cache[pod]](t)(OpenCache(t.Context(), pods))
 			defer c.Close()
+
 			ctx, cancel := context.WithCancel(t.Context())
 			var mu sync.Mutex
 			seen := map[string]string{} // by pod: the state of its node when last reconciled
+
 			state := map[string]string{}
 			done := make(chan error, 1)
 			go func() {
@@ -211,6 +232,7 @@ func TestReconcileAlso(t *testing.T) {
 					}),
 				}})
 			}()
+
 			want, at := map[string]string{}, map[string]string{}
 			for i := range 60 {
 				key, node := fmt.Sprint("p", rng.Intn(6)), fmt.Sprint("n", rng.Intn(3))
@@ -227,8 +249,10 @@ func TestReconcileAlso(t *testing.T) {
 					nodes.Put(t.Context(), node, fmt.Sprint(i))
 					want[node] = fmt.Sprint(i)
 				}
+
 				time.Sleep(time.Duration(rng.Intn(3)) * time.Millisecond)
 			}
+
 			time.Sleep(time.Minute)
 			mu.Lock()
 			for key, node := range at {
@@ -238,10 +262,12 @@ func TestReconcileAlso(t *testing.T) {
 				}
 			}
 			mu.Unlock()
+
 			cancel()
 			if err := <-done; err != nil {
 				t.Error(err)
 			}
+
 			// If one source stops, Reconcile stops.
 			mine := errors.New("mine")
 			err := Reconcile(t.Context(), c, func(context.Context, string) (time.Duration, error) {
@@ -252,6 +278,7 @@ func TestReconcileAlso(t *testing.T) {
 					return mine
 				}},
 			})
+
 			if !errors.Is(err, mine) {
 				t.Error(err)
 			}
@@ -266,6 +293,7 @@ func TestMapped(t *testing.T) {
 		tab := NewOn[string](f, "/t/")
 		var mu sync.Mutex
 		var due []string
+
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() {
@@ -275,6 +303,7 @@ func TestMapped(t *testing.T) {
 				mu.Unlock()
 			})
 		}()
+
 		expect := func(want ...string) {
 			t.Helper()
 			synctest.Wait()
@@ -286,6 +315,7 @@ func TestMapped(t *testing.T) {
 			}
 			due = nil
 		}
+
 		tab.Put(ctx, "a", "x")
 		expect("x")
 		tab.Put(ctx, "a", "y")
@@ -316,17 +346,20 @@ func TestReconcileHeld(t *testing.T) {
 			var wg sync.WaitGroup
 			var mu sync.Mutex
 			type stamp struct{ Wanted, Done int }
+
 			wrote := map[string]raftstore.Revision{} // by the most recent leader
 			work := func(
 				ctx context.Context, held *raftstore.Held, name string, tab *Table[stamp], cache *Cache[stamp],
 			) error {
 				mu.Lock()
 				terms++
+
 				known := map[string]raftstore.Revision{}
 				for k, r := range wrote {
 					known[k] = r
 				}
 				mu.Unlock()
+
 				return Reconcile(ctx, cache, func(ctx context.Context, key string) (time.Duration, error) {
 					row, ok := cache.Get(key)
 					if ok && row.Revision < known[key] {
@@ -336,8 +369,10 @@ func TestReconcileHeld(t *testing.T) {
 					if !ok || row.Value.Done == row.Value.Wanted {
 						return 0, nil
 					}
+
 					op, stop := context.WithTimeout(ctx, 3*time.Second)
 					defer stop()
+
 					row.Value.Done++
 					rev, err := tab.Put(op, key, row.Value, raftstore.If(held.Fence()),
 						raftstore.IfRevision(row.Revision))
@@ -346,9 +381,11 @@ func TestReconcileHeld(t *testing.T) {
 						wrote[key] = max(wrote[key], rev)
 						mu.Unlock()
 					}
+
 					return 0, err
 				}, ReconcileConfig{Workers: 2, Held: held, Resync: 5 * time.Second})
 			}
+
 			for _, name := range c.Names() {
 				s := c.Node(name)
 				tab := New[stamp](s, "/rows/")
@@ -357,8 +394,10 @@ func TestReconcileHeld(t *testing.T) {
 					time.Sleep(50 * time.Millisecond) // a cache that lags
 					return json.Unmarshal(b, v)
 				}
+
 				cache := must[*Cache[stamp]](t)(OpenCache(ctx, tab))
 				defer cache.Close()
+
 				wg.Go(func() {
 					for run.Err() == nil { // lead for a while, then step down
 						err := s.Lead(run, "worker", []byte(name),
@@ -373,16 +412,19 @@ func TestReconcileHeld(t *testing.T) {
 					}
 				})
 			}
+
 			writer := New[stamp](c.Any(), "/rows/")
 			for i := range 4 {
 				rev := must[raftstore.Revision](t)
 				rev(writer.Put(ctx, fmt.Sprint(i), stamp{Wanted: 100 + i}))
 			}
+
 			for range 4 {
 				time.Sleep(time.Duration(rng.Intn(5000)) * time.Millisecond)
 				c.Partition([]string{c.Names()[rng.Intn(3)]})
 				time.Sleep(time.Duration(rng.Intn(15000)) * time.Millisecond)
 				c.Heal()
+
 				for i := range 4 {
 					op, stop := context.WithTimeout(ctx, 20*time.Second)
 					_, err := writer.Update(op, fmt.Sprint(i), func(s *stamp) error { s.Wanted += 3; return nil })
@@ -392,6 +434,7 @@ func TestReconcileHeld(t *testing.T) {
 					stop()
 				}
 			}
+
 			isReconciled := func() bool {
 				for row, err := range writer.All(ctx) {
 					if err != nil || row.Value.Done != row.Value.Wanted {
@@ -400,21 +443,25 @@ func TestReconcileHeld(t *testing.T) {
 				}
 				return true
 			}
+
 			for range 24 { // two minutes; an idle cluster is not free, so below scale 1 only as long as there is work
 				time.Sleep(5 * time.Second)
 				if scale.Factor() < 1 && isReconciled() {
 					break
 				}
 			}
+
 			for row, err := range writer.All(ctx) {
 				if err != nil || row.Value.Done != row.Value.Wanted {
 					t.Errorf("seed %d: %+v, %v", seed, row, err)
 				}
 			}
+
 			cancel()
 			wg.Wait()
 		})
 	}
+
 	if terms < 3 {
 		t.Errorf("%d terms", terms)
 	}
@@ -425,12 +472,14 @@ func TestReconcileHeldEnds(t *testing.T) {
 	s, ctx := oneNode(t)
 	c := must[*Cache[pod]](t)(OpenCache(ctx, New[pod](s, "/pods/")))
 	defer c.Close()
+
 	f := func(context.Context, string) (time.Duration, error) { return 0, nil }
 	for _, want := range []error{nil, raftstore.ErrLost} {
 		h, err := s.Lock(ctx, "l")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ended := make(chan error, 1)
 		go func() { ended <- Reconcile(ctx, c, f, ReconcileConfig{Held: h}) }()
 		if want == nil {
@@ -438,9 +487,11 @@ func TestReconcileHeldEnds(t *testing.T) {
 		} else {
 			_, err = s.Delete(ctx, h.Fence().Key)
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := <-ended; !errors.Is(err, want) {
 			t.Errorf("%v, want %v", err, want)
 		}

@@ -51,9 +51,11 @@ func (c *ReconcileConfig) setDefaults() error {
 	if c.MaxBackoff == 0 {
 		c.MaxBackoff = max(time.Minute, c.MinBackoff)
 	}
+
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	errs := validation.FieldErrors{Object: "table.ReconcileConfig"}
 	if c.Workers < 1 || c.Workers > 1024 {
 		errs.Addf("Workers", "is %d; must be 1 to 1024", c.Workers)
@@ -64,17 +66,20 @@ func (c *ReconcileConfig) setDefaults() error {
 	if c.MaxBackoff < c.MinBackoff || c.MaxBackoff > 24*time.Hour {
 		errs.Addf("MaxBackoff", "is %v; must be at least MinBackoff, %v, at most 24h", c.MaxBackoff, c.MinBackoff)
 	}
+
 	if c.Resync != 0 && c.Resync < time.Second {
 		errs.Addf("Resync", "is %v; must be 0, or at least 1s", c.Resync)
 	}
 	if c.Rate < 0 || c.Rate > 1_000_000 {
 		errs.Addf("Rate", "is %d; must be 0 to 1,000,000", c.Rate)
 	}
+
 	for i, f := range c.Also {
 		if f == nil {
 			errs.Add(fmt.Sprintf("Also[%d]", i), "is nil")
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -112,6 +117,7 @@ func (c *cacheCore) reconcile(
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel(nil)
+
 	if cfg.Held != nil {
 		wg.Go(func() {
 			select {
@@ -120,10 +126,12 @@ func (c *cacheCore) reconcile(
 			case <-run.Done():
 			}
 		})
+
 		if err := c.waitRevision(run, cfg.Held.Since()); err != nil {
 			return reconcileResult(ctx, run, err)
 		}
 	}
+
 	q := newWorkQueue(cfg)
 	due := func(key string) { q.markChanged(key, time.Now()) }
 	for _, also := range cfg.Also {
@@ -135,6 +143,7 @@ func (c *cacheCore) reconcile(
 			cancel(stopCause{err}) // no effect if run has already ended
 		})
 	}
+
 	work := make(chan string)
 	for range cfg.Workers {
 		wg.Go(func() {
@@ -152,6 +161,7 @@ func (c *cacheCore) reconcile(
 			}
 		})
 	}
+
 	wg.Go(func() { q.dispatchKeys(run, work) })
 	for ev, err := range c.feed.Watch(run) {
 		if err != nil {
@@ -161,6 +171,7 @@ func (c *cacheCore) reconcile(
 			due(ev.Key)
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -217,6 +228,7 @@ func Mapped[U any](
 			}
 			m.apply(ev.Op, ev.Key, now)
 		}
+
 		return clusterparts.ErrWatchEnded
 	}
 }
@@ -256,9 +268,11 @@ func (m *keyMapping) change(key string, now []string) {
 			m.due(k)
 		}
 	}
+
 	for _, k := range now {
 		m.due(k)
 	}
+
 	delete(m.had, key)
 	if len(now) > 0 {
 		m.had[key] = slices.Clone(now)

@@ -31,6 +31,7 @@ func reconcile(
 	r := &reconcileRun{f: newFake(), done: make(chan error, 1)}
 	r.table = NewOn(r.f, "/pods/", byNode)
 	r.cache = must[*Cache[pod]](t)(OpenCache(t.Context(), r.table))
+
 	ctx, cancel := context.WithCancel(t.Context())
 	r.cancel = cancel
 	go func() {
@@ -38,6 +39,7 @@ func reconcile(
 			return f(ctx, r.cache, key)
 		}, cfg)
 	}()
+
 	return r
 }
 
@@ -54,6 +56,7 @@ func TestReconcileBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		var calls []time.Duration
+
 		broken := true
 		var mu sync.Mutex
 		r := reconcile(t, ReconcileConfig{MinBackoff: time.Second, MaxBackoff: 8 * time.Second},
@@ -66,14 +69,17 @@ func TestReconcileBackoff(t *testing.T) {
 				}
 				return time.Minute, nil
 			})
+
 		called := func() []time.Duration {
 			synctest.Wait()
 			mu.Lock()
 			defer mu.Unlock()
 			return slices.Clone(calls)
 		}
+
 		r.table.Put(t.Context(), "a", pod{})
 		time.Sleep(100 * time.Second)
+
 		got := called()
 		for i, max := range []time.Duration{0, 1, 2, 4, 8, 8, 8, 8} {
 			if i == 0 {
@@ -83,29 +89,35 @@ func TestReconcileBackoff(t *testing.T) {
 				t.Errorf("wait %d was %v, want %d to %d s", i, gap, max/2, max)
 			}
 		}
+
 		// A change is retried within the minimum back-off, but not immediately: the function itself may have caused it.
 		n := len(got)
 		changed := time.Since(start)
 		mu.Lock()
 		broken = false
 		mu.Unlock()
+
 		r.table.Put(t.Context(), "a", pod{Image: "2"})
 		time.Sleep(time.Second)
+
 		got = called()
 		if len(got) != n+1 || got[n]-changed > time.Second {
 			t.Fatalf("changed at %v, called at %v", changed, got[n:])
 		}
+
 		// After a success that requests a requeue, the next call comes a minute later, unless the row changes.
 		time.Sleep(61 * time.Second)
 		got = called()
 		if len(got) != n+2 || got[n+1]-got[n] != time.Minute {
 			t.Fatalf("called at %v", got[n:])
 		}
+
 		r.table.Put(t.Context(), "a", pod{Image: "3"})
 		got = called()
 		if len(got) != n+3 || got[n+2] != time.Since(start) {
 			t.Errorf("called at %v, now %v", got[n:], time.Since(start))
 		}
+
 		r.end(t)
 	})
 }
@@ -117,11 +129,13 @@ func TestReconcileConverges(t *testing.T) {
 			rng := rand.New(rand.NewSource(int64(seed)))
 			var mu sync.Mutex
 			world, busy := map[string]string{}, map[string]bool{}
+
 			chance := func(n int) int {
 				mu.Lock()
 				defer mu.Unlock()
 				return rng.Intn(n)
 			}
+
 			r := reconcile(t, ReconcileConfig{
 				Workers:    4,
 				MinBackoff: 10 * time.Millisecond,
@@ -130,6 +144,7 @@ func TestReconcileConverges(t *testing.T) {
 				if busy[key] {
 					t.Errorf("%s is in two hands", key)
 				}
+
 				busy[key] = true
 				mu.Unlock()
 				defer func() {
@@ -137,6 +152,7 @@ func TestReconcileConverges(t *testing.T) {
 					defer mu.Unlock()
 					busy[key] = false
 				}()
+
 				row, ok := c.Get(key)
 				pause := time.NewTimer(time.Duration(chance(20)) * time.Millisecond)
 				select {
@@ -144,18 +160,23 @@ func TestReconcileConverges(t *testing.T) {
 				case <-ctx.Done():
 					return 0, ctx.Err()
 				}
+
 				if chance(4) == 0 {
 					return 0, errors.New("bad luck")
 				}
+
 				mu.Lock()
 				defer mu.Unlock()
+
 				if ok {
 					world[key] = row.Value.Image
 				} else {
 					delete(world, key)
 				}
+
 				return 0, nil
 			})
+
 			want := map[string]string{}
 			for i := range 100 {
 				key := fmt.Sprint(chance(8))
@@ -168,11 +189,13 @@ func TestReconcileConverges(t *testing.T) {
 				}
 				time.Sleep(time.Duration(chance(10)) * time.Millisecond)
 			}
+
 			time.Sleep(10 * time.Minute)
 			synctest.Wait()
 			if fmt.Sprint(world) != fmt.Sprint(want) {
 				t.Errorf("seed %d: the world is %v, want %v", seed, world, want)
 			}
+
 			r.end(t)
 		})
 	}

@@ -27,6 +27,7 @@ func TestCacheShowsRevisions(t *testing.T) {
 		const rows = 5
 		s := c.Leader()
 		name := c.Follower().Stats().Name
+
 		place := func(tx *raftstore.Tx, tab *Table[pod], marked int) error {
 			for i := range rows {
 				p := pod{Node: "plain"}
@@ -37,8 +38,10 @@ func TestCacheShowsRevisions(t *testing.T) {
 					return err
 				}
 			}
+
 			return nil
 		}
+
 		tab := New(s, "/pods/", byNode)
 		move := func(to int) {
 			t.Helper()
@@ -46,6 +49,7 @@ func TestCacheShowsRevisions(t *testing.T) {
 				t.Error(err)
 			}
 		}
+
 		move(0)
 		// The index function runs in the middle of each revision, and inspects the cache from there.
 		var looked atomic.Int32
@@ -59,14 +63,18 @@ func TestCacheShowsRevisions(t *testing.T) {
 						marked++
 					}
 				}
+
 				if by := cache.By("node", "marked"); marked != 1 || len(by) != 1 {
 					t.Errorf("%d rows are marked, %d in the index", marked, len(by))
 				}
 			}
+
 			return nil
 		}}
+
 		cache := must[*Cache[pod]](t)(OpenCache(ctx, New(c.Node(name), "/pods/", byNode, looking)))
 		defer cache.Close()
+
 		shared.Store(cache)
 		for i := range 40 {
 			move(i % rows)
@@ -81,6 +89,7 @@ func TestCacheShowsRevisions(t *testing.T) {
 				}
 			}
 		}
+
 		if looked.Load() < 100 {
 			t.Errorf("looked %d times", looked.Load())
 		}
@@ -94,6 +103,7 @@ func TestTx(t *testing.T) {
 	rev := must[raftstore.Revision](t)
 	rev(from.Put(ctx, "a", counter{100}))
 	rev(to.Put(ctx, "a", counter{0}))
+
 	var wg sync.WaitGroup
 	for range 4 {
 		wg.Go(func() {
@@ -105,17 +115,20 @@ func TestTx(t *testing.T) {
 					y.Value.N++
 					return errors.Join(err1, err2, from.PutTx(tx, "a", x.Value), to.PutTx(tx, "a", y.Value))
 				})
+
 				if err != nil {
 					t.Error(err)
 				}
 			}
 		})
 	}
+
 	wg.Wait()
 	x, y := must[Row[counter]](t)(from.Get(ctx, "a")), must[Row[counter]](t)(to.Get(ctx, "a"))
 	if x.Value.N != 20 || y.Value.N != 80 || x.Revision != y.Revision {
 		t.Error(x, y)
 	}
+
 	_, err := s.Update(ctx, func(tx *raftstore.Tx) error {
 		if err := from.DeleteTx(tx, "a"); err != nil {
 			return err
@@ -125,9 +138,11 @@ func TestTx(t *testing.T) {
 		}
 		return errors.Join(from.DeleteTx(tx, ""), from.PutTx(tx, "", counter{}))
 	})
+
 	if !errors.As(err, new(*clusterparts.FieldError)) {
 		t.Error(err)
 	}
+
 	if _, err := from.Get(ctx, "a"); err != nil {
 		t.Errorf("a transaction with an error has written: %v", err)
 	}
@@ -144,6 +159,7 @@ func TestCodecPanics(t *testing.T) {
 	if _, err := tab.Get(t.Context(), "a"); !errors.As(err, new(*DecodeError)) {
 		t.Error(err)
 	}
+
 	n := 0
 	for row, err := range tab.All(t.Context()) {
 		n++
@@ -151,6 +167,7 @@ func TestCodecPanics(t *testing.T) {
 			t.Error(row, err)
 		}
 	}
+
 	if n != 1 || tab.Stats().Undecodable != 1 {
 		t.Error(n, tab.Stats())
 	}
@@ -165,15 +182,18 @@ func TestIndexPanics(t *testing.T) {
 			"all",
 			func(room) []string { return []string{""} },
 		})
+
 	var log bytes.Buffer
 	tab.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	tab.Put(t.Context(), "a", room{})
 	tab.Put(t.Context(), "b", room{Owner: &ann})
 	c := must[*Cache[room]](t)(OpenCache(t.Context(), tab))
 	defer c.Close()
+
 	if all, anns := c.By("all", ""), c.By("owner", "ann"); len(all) != 2 || len(anns) != 1 || anns[0].Key != "b" {
 		t.Error(all, anns)
 	}
+
 	if !strings.Contains(log.String(), "/rooms/a") {
 		t.Errorf("log: %s", &log)
 	}
@@ -185,6 +205,7 @@ func TestAlsoPanics(t *testing.T) {
 	tab.Put(t.Context(), "a", "")
 	c := must[*Cache[string]](t)(OpenCache(t.Context(), tab))
 	defer c.Close()
+
 	err := Reconcile(t.Context(), c, func(context.Context, string) (time.Duration, error) {
 		return 0, nil
 	}, ReconcileConfig{
@@ -192,6 +213,7 @@ func TestAlsoPanics(t *testing.T) {
 			return []string{v[1:2]}
 		})},
 	})
+
 	if err == nil || !strings.Contains(err.Error(), "panic") {
 		t.Error(err)
 	}

@@ -18,6 +18,7 @@ import (
 func oneNode(t *testing.T) (*raftstore.Store, context.Context) {
 	t.Helper()
 	leak.Check(t)
+
 	s, err := raftstore.Open(raftstore.Config{
 		Name:             "a",
 		Dir:              "data",
@@ -28,6 +29,7 @@ func oneNode(t *testing.T) (*raftstore.Store, context.Context) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	t.Cleanup(func() {
 		cancel()
@@ -35,6 +37,7 @@ func oneNode(t *testing.T) (*raftstore.Store, context.Context) {
 			t.Error(err)
 		}
 	})
+
 	return s, ctx
 }
 
@@ -43,15 +46,18 @@ type counter struct{ N int }
 func TestUpdate(t *testing.T) {
 	s, ctx := oneNode(t)
 	counters := New[counter](s, "/counters/")
+
 	add := func(c *counter) error { c.N++; return nil }
 	if _, err := counters.Update(ctx, "a", add); !errors.Is(err, raftstore.ErrNotFound) {
 		t.Errorf("updating what is not there: %v", err)
 	}
+
 	rev := must[raftstore.Revision](t)
 	rev(counters.Put(ctx, "a", counter{}, raftstore.IfAbsent()))
 	if _, err := counters.Put(ctx, "a", counter{9}, raftstore.IfAbsent()); !errors.Is(err, raftstore.ErrConflict) {
 		t.Errorf("created twice: %v", err)
 	}
+
 	const workers, each = 4, 25
 	var wg sync.WaitGroup
 	for range workers {
@@ -63,6 +69,7 @@ func TestUpdate(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	row := must[Row[counter]](t)(counters.Get(ctx, "a"))
 	if row.Value.N != workers*each {
@@ -78,11 +85,13 @@ func TestUpdate(t *testing.T) {
 	if again := must[Row[counter]](t)(counters.Get(ctx, "a")); again != row {
 		t.Errorf("%+v, was %+v", again, row)
 	}
+
 	// A fence that does not hold.
 	if _, err := counters.Update(ctx, "a", add, raftstore.If(raftstore.Exists("/lock"))); !errors.Is(err,
 		raftstore.ErrConflict) {
 		t.Error(err)
 	}
+
 	// The update applies only if the row is unchanged, and is not retried.
 	tries := 0
 	count := func(c *counter) error { tries++; return add(c) }
@@ -95,20 +104,24 @@ func TestUpdate(t *testing.T) {
 			t.Error(err)
 		}
 	}
+
 	rev(counters.Update(ctx, "a", count, raftstore.IfRevision(row.Revision)))
 	if got := must[Row[counter]](t)(counters.Get(ctx, "a")); tries != 4 || got.Value.N != row.Value.N+1 {
 		t.Errorf("%d tries, %+v", tries, got)
 	}
+
 	// The row keeps its lease.
 	lease, err := s.Grant(ctx, time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	rev(counters.Put(ctx, "b", counter{}, raftstore.OnLease(lease.ID())))
 	rev(counters.Update(ctx, "b", add))
 	if kv, err := s.Get(ctx, "/counters/b"); err != nil || kv.Lease != lease.ID() {
 		t.Error(kv, err)
 	}
+
 	rev(s.Put(ctx, "/counters/c", []byte("?")))
 	if _, err := counters.Update(ctx, "c", add); !errors.As(err, new(*DecodeError)) {
 		t.Error(err)
@@ -123,9 +136,11 @@ func TestCacheOnStore(t *testing.T) {
 	rev(pods.Put(ctx, "a", pod{Node: "n1"}))
 	c := must[*Cache[pod]](t)(OpenCache(ctx, pods))
 	defer c.Close()
+
 	if row, ok := c.Get("a"); !ok || row.Value.Node != "n1" {
 		t.Fatal(row, ok)
 	}
+
 	for i := range 200 {
 		node := []string{"n1", "n2"}[i%2]
 		r := rev(pods.Put(ctx, "a", pod{Node: node}))
@@ -136,6 +151,7 @@ func TestCacheOnStore(t *testing.T) {
 			t.Fatalf("%d: %+v", i, rows)
 		}
 	}
+
 	r := rev(s.Put(ctx, "/elsewhere", nil)) // Progress advances the cache past writes outside its table
 	if err := c.WaitRevision(ctx, r); err != nil {
 		t.Fatal(err)
@@ -143,6 +159,7 @@ func TestCacheOnStore(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	<-c.Done()
 	if c.Err() == nil || c.Len() != 1 {
 		t.Error(c.Err(), c.Len())
@@ -157,6 +174,7 @@ func TestCacheRequestsProgress(t *testing.T) {
 		s := raftstoretest.New(t, 1).Any()
 		c := must[*Cache[pod]](t)(OpenCache(ctx, New(s, "/pods/", byNode)))
 		defer c.Close()
+
 		for range 20 {
 			r := must[raftstore.Revision](t)(s.Put(ctx, "/elsewhere", nil))
 			began := time.Now()
@@ -176,6 +194,7 @@ func TestReconcileWhileLeading(t *testing.T) {
 	pods := New(s, "/pods/", byNode)
 	c := must[*Cache[pod]](t)(OpenCache(ctx, pods))
 	defer c.Close()
+
 	run, cancel := context.WithCancel(ctx)
 	led := make(chan error, 1)
 	var fence raftstore.Cond
@@ -189,16 +208,19 @@ func TestReconcileWhileLeading(t *testing.T) {
 			}, ReconcileConfig{})
 		})
 	}()
+
 	var last raftstore.Revision
 	for _, key := range []string{"a", "b", "c"} {
 		last = must[raftstore.Revision](t)(pods.Put(ctx, key, pod{Image: key}))
 	}
+
 	for placed := 0; placed < 3; placed = len(c.By("node", "n1")) {
 		last++
 		if err := c.WaitRevision(ctx, last); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	cancel()
 	if err := <-led; err != nil {
 		t.Error(err)
@@ -213,6 +235,7 @@ func TestAdmit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, s := t.Context(), raftstoretest.New(t, 1).Any()
 		type row struct{ Wanted, Allotted int }
+
 		rows, errOdd := New[row](s, "/rows/"), errors.New("odd")
 		rows.Admit = func(tx *raftstore.Tx, key string, old, v *row) error {
 			switch {
@@ -227,8 +250,10 @@ func TestAdmit(t *testing.T) {
 			default:
 				v.Allotted = old.Allotted
 			}
+
 			return nil
 		}
+
 		expect := func(_ raftstore.Revision, err error) func(error, row, int) {
 			return func(wantErr error, want row, claims int) {
 				t.Helper()
@@ -239,6 +264,7 @@ func TestAdmit(t *testing.T) {
 				}
 			}
 		}
+
 		expect(rows.Put(ctx, "a", row{Wanted: 2}))(nil, row{2, 7}, 1)
 		expect(rows.Put(ctx, "a", row{Wanted: 4, Allotted: 1}))(nil, row{4, 7}, 1)
 		expect(rows.Put(ctx, "a", row{Wanted: 5}))(errOdd, row{4, 7}, 1)

@@ -108,6 +108,7 @@ func NewOn[T any](s Store, prefix string, indexes ...Index[T]) *Table[T] {
 			erased[i].keys = indexKeys[T](ix.Keys)
 		}
 	}
+
 	t.core.init(s, prefix, (*valuesOf[T])(t), erased)
 	return t
 }

@@ -31,10 +31,12 @@ type tableCore struct {
 func (t *tableCore) init(s Store, prefix string, values valueType, indexes []index) {
 	t.store, t.prefix, t.values, t.indexes = s, prefix, values, indexes
 	t.undecodable = map[string]raftstore.Revision{}
+
 	errs := validation.FieldErrors{Object: "table.New"}
 	if !strings.HasSuffix(prefix, "/") {
 		errs.Addf("prefix", "is %q; must end in \"/\"", prefix)
 	}
+
 	names := map[string]bool{}
 	for i, ix := range indexes {
 		if ix.name == "" || names[ix.name] {
@@ -45,6 +47,7 @@ func (t *tableCore) init(s Store, prefix string, values valueType, indexes []ind
 		}
 		names[ix.name] = true
 	}
+
 	t.err = errs.Err()
 }
 
@@ -66,12 +69,14 @@ func (t *tableCore) encodeValue(key string, v any) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("table: encoding %q: %w", t.prefix+key, err)
 	}
+
 	if s := t.values.settings(); s.encodes && !s.decodes { // a table that only writes; its readers have the decoder
 		return b, nil
 	}
 	if _, err := t.decodeValue(bytes.Clone(b)); err != nil { // a decoder may work in place
 		return nil, fmt.Errorf("%w: %q: %w", ErrUndecodable, t.prefix+key, err)
 	}
+
 	return b, nil
 }
 
@@ -92,10 +97,12 @@ func (t *tableCore) decodeRowWith(decode func(valueType, []byte) (any, error), k
 	if err != nil {
 		err = &DecodeError{Key: kv.Key, Revision: kv.Mod, Err: err}
 	}
+
 	t.recordDecodeResult(kv.Key, kv.Mod, err)
 	if err != nil {
 		return Row[any]{}, err
 	}
+
 	return Row[any]{Key: strings.TrimPrefix(kv.Key, t.prefix), Value: v, Revision: kv.Mod}, nil
 }
 
@@ -122,6 +129,7 @@ func (t *tableCore) recordDecodeResult(key string, rev raftstore.Revision, err e
 		delete(t.undecodable, key)
 	}
 	t.mu.Unlock()
+
 	if log := t.values.settings().logger; fresh && log != nil {
 		log.Warn("value does not decode and was left out", "key", key, "revision", rev, "error", err)
 	}
@@ -154,6 +162,7 @@ func (t *tableCore) admitWrite(tx *raftstore.Tx, key string, v any) error {
 	if !t.values.settings().admits {
 		return nil
 	}
+
 	var old Row[any]
 	switch kv, err := tx.Get(t.prefix + key); {
 	case err == nil:
@@ -161,6 +170,7 @@ func (t *tableCore) admitWrite(tx *raftstore.Tx, key string, v any) error {
 	case !errors.Is(err, raftstore.ErrNotFound):
 		return err
 	}
+
 	return t.values.admit(tx, key, old.Value, v)
 }
 
@@ -170,13 +180,16 @@ func (t *tableCore) put(
 	if err := t.checkRowKey(key); err != nil {
 		return 0, err
 	}
+
 	if t.values.settings().admits { // Admit may change the value, so each attempt gets a copy
 		return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.putTx(tx, key, t.values.copy(v), opts) })
 	}
+
 	b, err := t.encodeValue(key, v)
 	if err != nil {
 		return 0, err
 	}
+
 	return t.store.Put(ctx, t.prefix+key, b, opts...)
 }
 
@@ -187,10 +200,12 @@ func (t *tableCore) putTx(tx *raftstore.Tx, key string, v any, opts []raftstore.
 	if err := t.admitWrite(tx, key, v); err != nil {
 		return err
 	}
+
 	b, err := t.encodeValue(key, v)
 	if err == nil {
 		tx.Put(t.prefix+key, b, opts...)
 	}
+
 	return err
 }
 
@@ -208,19 +223,23 @@ func (t *tableCore) updateTx(tx *raftstore.Tx, key string, f any, opts []raftsto
 	if err := t.checkRowKey(key); err != nil {
 		return err
 	}
+
 	kv, err := tx.Get(t.prefix + key)
 	if err != nil {
 		return err
 	}
+
 	b, err := t.modifyValue(kv, func(v any) error {
 		if err := t.values.modify(v, f); err != nil {
 			return err
 		}
 		return t.admitWrite(tx, key, v)
 	})
+
 	if err == nil && (len(opts) > 0 || !bytes.Equal(b, kv.Value)) {
 		tx.Put(t.prefix+key, b, append([]raftstore.WriteOption{raftstore.OnLease(kv.Lease)}, opts...)...)
 	}
+
 	return err
 }
 
@@ -230,6 +249,7 @@ func (t *tableCore) modifyValue(kv raftstore.KV, f func(any) error) ([]byte, err
 	if err != nil {
 		return nil, err
 	}
+
 	var known []byte
 	if !t.values.settings().encodes {
 		known, err = t.values.encode(row.Value)
@@ -237,13 +257,16 @@ func (t *tableCore) modifyValue(kv raftstore.KV, f func(any) error) ([]byte, err
 			return nil, fmt.Errorf("table: encoding %q: %w", kv.Key, err)
 		}
 	}
+
 	if err := f(row.Value); err != nil {
 		return nil, err
 	}
+
 	updated, err := t.encodeValue(row.Key, row.Value)
 	if err != nil || known == nil {
 		return updated, err
 	}
+
 	return t.keepUnknownMembers(kv.Value, known, updated)
 }
 
@@ -251,9 +274,11 @@ func (t *tableCore) delete(ctx context.Context, key string, opts []raftstore.Wri
 	if err := t.checkRowKey(key); err != nil {
 		return 0, err
 	}
+
 	if !t.values.settings().admits {
 		return t.store.Delete(ctx, t.prefix+key, opts...)
 	}
+
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		if err := t.admitWrite(tx, key, nil); err != nil {
 			return err
@@ -280,6 +305,7 @@ func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption, yield 
 		t.values.yieldRow(yield, Row[any]{}, t.err)
 		return
 	}
+
 	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: t.prefix}, opts...) {
 		if err != nil {
 			t.values.yieldRow(yield, Row[any]{}, err)
@@ -306,6 +332,7 @@ func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Eve
 		yield(clusterparts.Event[any]{}, t.err)
 		return
 	}
+
 	good := map[string]Row[any]{}
 	var seen map[string]bool // the keys of a snapshot that is under way, after a Reset
 	for ev, err := range t.store.Watch(ctx, raftstore.Range{Prefix: t.prefix}) {
@@ -313,6 +340,7 @@ func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Eve
 			yield(clusterparts.Event[any]{}, err)
 			return
 		}
+
 		out := clusterparts.Event[any]{Op: ev.Op, Key: strings.TrimPrefix(ev.Key, t.prefix), Revision: ev.Revision}
 		switch ev.Op {
 		case clusterparts.Put:
@@ -325,6 +353,7 @@ func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Eve
 				}
 				row = last
 			}
+
 			good[out.Key] = row
 			out.Value, out.Revision = row.Value, row.Revision
 			if seen != nil {
@@ -347,6 +376,7 @@ func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Eve
 			}
 			seen = nil
 		}
+
 		if !yield(out, nil) {
 			return
 		}

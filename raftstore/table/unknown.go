@@ -25,11 +25,13 @@ func (t *tableCore) keepUnknownMembers(stored, known, updated []byte) ([]byte, e
 	case bytes.Equal(stored, known):
 		return updated, nil
 	}
+
 	merged := parseJSONTree(updated)
 	members := findUnknownMembers(parseJSONTree(stored), parseJSONTree(known), merged)
 	if len(members) == 0 {
 		return updated, nil
 	}
+
 	want := t.knownPartOf(merged)
 	if !t.addIfIgnored(merged, want, members...) {
 		// T reads some of them, under a former name perhaps, and they would undo the update.
@@ -37,6 +39,7 @@ func (t *tableCore) keepUnknownMembers(stored, known, updated []byte) ([]byte, e
 			t.addIfIgnored(merged, want, m)
 		}
 	}
+
 	return json.Marshal(merged)
 }
 
@@ -45,12 +48,15 @@ func (t *tableCore) addIfIgnored(tree, want any, members ...unknownMember) bool 
 	for _, m := range members {
 		m.object[m.name] = m.value
 	}
+
 	if reflect.DeepEqual(t.knownPartOf(tree), want) {
 		return true
 	}
+
 	for _, m := range members {
 		delete(m.object, m.name)
 	}
+
 	return false
 }
 
@@ -60,14 +66,17 @@ func (t *tableCore) knownPartOf(tree any) any {
 	if err != nil {
 		return nil
 	}
+
 	v, err := t.decodeValue(b)
 	if err != nil {
 		return nil
 	}
+
 	b, err = t.values.encode(v)
 	if err != nil {
 		return nil
 	}
+
 	return parseJSONTree(b)
 }
 
@@ -103,6 +112,7 @@ func findUnknownMembers(stored, known, updated any) (found []unknownMember) {
 			}
 		}
 	}
+
 	return found
 }
 
@@ -128,6 +138,7 @@ func pairElements(before, after []any) []int {
 			pairs[i], taken[i] = i, true
 		}
 	}
+
 	for _, identify := range []func(any) string{canonicalJSON, elementName} {
 		free := map[string][]int{}
 		for j, element := range before {
@@ -136,6 +147,7 @@ func pairElements(before, after []any) []int {
 				free[id] = append(free[id], j)
 			}
 		}
+
 		for i, element := range after {
 			if id := identify(element); pairs[i] < 0 && len(free[id]) > 0 {
 				pairs[i], free[id] = free[id][0], free[id][1:]
@@ -143,6 +155,7 @@ func pairElements(before, after []any) []int {
 			}
 		}
 	}
+
 	return pairs
 }
 

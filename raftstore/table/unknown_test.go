@@ -67,6 +67,7 @@ func TestWritesRefuseUndecodableValues(t *testing.T) {
 	rows, bad := New[value](s, "/t/"), value{time.Second}
 	rev := must[raftstore.Revision](t)(rows.Put(ctx, "k", value{}))
 	_, put := rows.Put(ctx, "k", bad)
+
 	_, update := rows.Update(ctx, "k", func(v *value) error { *v = bad; return nil })
 	_, putTx := s.Update(ctx, func(tx *raftstore.Tx) error { return rows.PutTx(tx, "k", bad) })
 	for i, err := range []error{put, update, putTx} {
@@ -74,6 +75,7 @@ func TestWritesRefuseUndecodableValues(t *testing.T) {
 			t.Errorf("write %d: %v", i, err)
 		}
 	}
+
 	if s.Revision() != rev || rows.Stats() != (Stats{}) {
 		t.Errorf("revision %d after %d, %+v", s.Revision(), rev, rows.Stats())
 	}

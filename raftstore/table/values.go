@@ -64,13 +64,16 @@ func (t *valuesOf[T]) decodeForCache(b []byte) (any, error) {
 		}
 		return unpack, err
 	}
+
 	if t.Codec.DecodePacked == nil {
 		return t.decode(b)
 	}
+
 	unpack, err := t.Codec.DecodePacked(b)
 	if unpack == nil && err == nil {
 		err = errNoUnpack
 	}
+
 	return unpack, err
 }
 
@@ -142,11 +145,13 @@ func typedEntries[T any](entries []*entry) []Row[T] {
 	if entries == nil {
 		return nil
 	}
+
 	rows := make([]Row[T], len(entries))
 	for i, e := range entries {
 		row := &rows[i]
 		row.Key, row.Revision = e.Key, e.Revision
 		unpackValue(e.Value, &row.Value, nil)
 	}
+
 	return rows
 }

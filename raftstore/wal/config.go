@@ -35,6 +35,7 @@ func (c *Config) setDefaults() error {
 	if c.ids == nil {
 		c.ids = randomFileID
 	}
+
 	if c.SegmentBytes == 0 {
 		c.SegmentBytes = 64 << 20
 	}
@@ -44,11 +45,13 @@ func (c *Config) setDefaults() error {
 	if c.CacheBytes == 0 {
 		c.CacheBytes = 16 << 20
 	}
+
 	if c.CacheBytes > 1<<30 {
 		errs.Addf("CacheBytes", "is %d; must be at most 1073741824 (1 GiB)", c.CacheBytes)
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	return errs.Err()
 }

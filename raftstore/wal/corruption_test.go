@@ -31,6 +31,7 @@ func logImage(t testing.TB, clean bool) *image {
 	rng := rand.New(rand.NewSource(1))
 	d := disk.New()
 	m := newModel()
+
 	im := &image{files: map[string][]byte{}, model: m}
 	next := uint64(1)
 	for i := range 3 {
@@ -45,6 +46,7 @@ func logImage(t testing.TB, clean bool) *image {
 			}
 			s.model(m)
 		}
+
 		next += 4
 		im.ends = append(im.ends, l.End())
 		if i < 2 || clean {
@@ -57,15 +59,18 @@ func logImage(t testing.TB, clean bool) *image {
 			_ = l.Close() // its disk is gone
 		}
 	}
+
 	for _, name := range d.Names() {
 		im.files[name], _ = d.ReadFile(name)
 		if strings.HasSuffix(name, ".wal") {
 			im.names = append(im.names, name)
 		}
 	}
+
 	if len(im.names) != 3 {
 		t.Fatalf("made %v", im.names)
 	}
+
 	return im
 }
 
@@ -80,6 +85,7 @@ func (im *image) openWith(changed map[string][]byte) (*disk.Disk, *wal.Log, erro
 			d.WriteFile(name, b)
 		}
 	}
+
 	l, err := wal.Open(config(d))
 	return d, l, err
 }
@@ -96,6 +102,7 @@ func TestFlippedBytes(t *testing.T) {
 			for at := int64(0); at < min(end+2*wal.MarkSize, int64(len(good))); at += step {
 				spoilt := bytes.Clone(good)
 				spoilt[at] ^= 1 << (at % 8)
+
 				d, l, err := im.openWith(map[string][]byte{name: spoilt})
 				if err == nil {
 					diff := diffWithModel(l, im.model)
@@ -107,6 +114,7 @@ func TestFlippedBytes(t *testing.T) {
 					}
 					continue
 				}
+
 				ce := (*wal.CorruptError)(nil)
 				if !errors.As(err, &ce) && !errors.Is(err, wal.ErrVersion) {
 					t.Fatalf("segment %d, byte %d: %v", i, at, err)
@@ -126,6 +134,7 @@ func TestFlippedBytes(t *testing.T) {
 func TestFilesMissingSwappedStale(t *testing.T) {
 	im := logImage(t, true)
 	other := logImage(t, true)
+
 	a, b, c := im.names[0], im.names[1], im.names[2]
 	cut := func(name string, n int64) []byte { return im.files[name][:n:n] }
 	for what, changed := range map[string]map[string][]byte{
@@ -152,21 +161,26 @@ func TestFilesMissingSwappedStale(t *testing.T) {
 			closeLog(t, l)
 			continue
 		}
+
 		if ce := (*wal.CorruptError)(nil); !errors.As(err, &ce) {
 			t.Errorf("%s: %v", what, err)
 		}
+
 		if d.OpenFiles() != 0 {
 			t.Errorf("%s: %d files left open", what, d.OpenFiles())
 		}
 	}
+
 	// An interrupted truncation is not reported as a gap.
 	d, l, err := im.openWith(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := errors.Join(l.TruncateFront(im.model.last()), l.Close()); err != nil {
 		t.Fatal(err)
 	}
+
 	d.WriteFile(a, im.files[a])
 	m := im.model.clone()
 	frontStep(m.last()).model(m)
@@ -189,6 +203,7 @@ func testSectors(t *testing.T, clean bool) {
 	const sector = 512
 	rng := rand.New(rand.NewSource(1))
 	d := disk.New()
+
 	m := newModel()
 	im := &image{files: map[string][]byte{}, model: m}
 	for i := range uint64(3) { // a segment for each Open
@@ -200,6 +215,7 @@ func testSectors(t *testing.T, clean bool) {
 			}
 			s.model(m)
 		}
+
 		im.ends = append(im.ends, l.End())
 		if i < 2 || clean {
 			closeLog(t, l)
@@ -211,6 +227,7 @@ func testSectors(t *testing.T, clean bool) {
 			_ = l.Close() // its disk is gone
 		}
 	}
+
 	torn := m.clone()
 	torn.recs = torn.recs[:len(torn.recs)-3]
 	for _, name := range d.Names() {
@@ -219,6 +236,7 @@ func testSectors(t *testing.T, clean bool) {
 			im.names = append(im.names, name)
 		}
 	}
+
 	refused := 0
 	try := func(what string, end bool, changed map[string][]byte) {
 		t.Helper()
@@ -230,11 +248,14 @@ func testSectors(t *testing.T, clean bool) {
 			refused++
 			return
 		}
+
 		if diff := diffWithModel(l, m); diff != "" && (clean || !end || diffWithModel(l, torn) != "") {
 			t.Errorf("%s: opened; %s", what, diff)
 		}
+
 		closeLog(t, l)
 	}
+
 	at := func(b []byte, i int64) []byte { return b[i*sector : min((i+1)*sector, int64(len(b)))] }
 	for n, name := range im.names {
 		good := im.files[name]
@@ -244,19 +265,23 @@ func testSectors(t *testing.T, clean bool) {
 			lost := bytes.Clone(good)
 			clear(at(lost, i))
 			try(fmt.Sprintf("segment %d: sector %d lost", n, i), end, map[string][]byte{name: lost})
+
 			for j := range used {
 				if i == j {
 					continue
 				}
+
 				stale := bytes.Clone(good)
 				copy(at(stale, i), at(good, j))
 				try(fmt.Sprintf("segment %d: sector %d in place of %d", n, j, i), end, map[string][]byte{name: stale})
+
 				if j > i {
 					copy(at(stale, j), at(good, i))
 					try(fmt.Sprintf("segment %d: sectors %d and %d swapped", n, i, j), end || n == 2 && j == used-1,
 						map[string][]byte{name: stale})
 				}
 			}
+
 			for o, other := range im.names {
 				if src := im.files[other]; o != n && (i+1)*sector <= int64(len(src)) {
 					mixed := bytes.Clone(good)
@@ -267,6 +292,7 @@ func testSectors(t *testing.T, clean bool) {
 			}
 		}
 	}
+
 	t.Log(refused, "refused")
 	if refused < 100 {
 		t.Errorf("only %d were refused", refused)
@@ -285,16 +311,19 @@ func TestTornOrCorrupt(t *testing.T) {
 
 	torn := bytes.Clone(good)
 	clear(torn[end-8 : end+wal.MarkSize]) // as if neither the end nor the mark had reached the disk
+
 	_, l, err := im.openWith(map[string][]byte{name: torn})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if diff := diffWithModel(l, before); diff != "" {
 		t.Error(diff)
 	}
 	if r := l.Report(); len(r.Cut) != 1 || r.Cut[0].File != name || r.Segments != 3 || r.Records != len(before.recs) {
 		t.Errorf("reported %+v", r)
 	}
+
 	closeLog(t, l)
 
 	rotten := bytes.Clone(good)
@@ -311,6 +340,7 @@ func TestCorruptionWhileOpen(t *testing.T) {
 	cfg.CacheBytes = -1
 	l := open(t, cfg)
 	defer closeLog(t, l)
+
 	marker := []byte("find me in the file")
 	if err := l.Append([]wal.Record{
 		{Index: 5, Data: []byte("a")},
@@ -319,21 +349,26 @@ func TestCorruptionWhileOpen(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
+
 	name := d.Names()[0]
 	b, _ := d.ReadFile(name)
+
 	f, err := d.Open(name)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	at := int64(bytes.Index(b, marker))
 	if _, err := f.WriteAt([]byte("F"), at); err != nil {
 		t.Fatal(err)
 	}
+
 	ce := (*wal.CorruptError)(nil)
 	if _, err := l.Get(6); !errors.As(err, &ce) || ce.File != name || ce.Offset > at {
 		t.Errorf("a spoilt record: %v", err)
 	}
+
 	for _, i := range []uint64{5, 7} {
 		if _, err := l.Get(i); err != nil {
 			t.Error(err)
@@ -347,6 +382,7 @@ func TestMarked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := disk.New()
 		l := open(t, config(d))
+
 		var marks atomic.Int64
 		d.Intercept(func(op disk.Op) disk.Fault {
 			if op.Kind == disk.Write {
@@ -354,31 +390,38 @@ func TestMarked(t *testing.T) {
 			}
 			return disk.Fault{}
 		})
+
 		for i := range uint64(100) {
 			if err := l.Append([]wal.Record{{Index: i + 1, Term: 1, Data: []byte("acknowledged")}}); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Millisecond)
 		}
+
 		if marks.Load() > 0 {
 			t.Errorf("%d marks between batches", marks.Load())
 		}
+
 		time.Sleep(20 * time.Millisecond)
 		if marks.Load() != 1 {
 			t.Errorf("%d marks after a rest", marks.Load())
 		}
+
 		time.Sleep(time.Second)
 		if marks.Load() != 1 {
 			t.Errorf("%d marks in a log that rests", marks.Load())
 		}
+
 		end := l.End()
 		d = d.Kill()
 		_ = l.Close() // its disk is gone
 		name := wal.SegmentPath("data/log", 1)
+
 		b, err := d.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		clear(b[end-8 : end])
 		d.WriteFile(name, b)
 		if _, err := wal.Open(config(d)); !errors.As(err, new(*wal.CorruptError)) {

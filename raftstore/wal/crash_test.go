@@ -24,11 +24,13 @@ func runSteps(d *disk.Disk, steps []step) (before, after *model, failed string, 
 	if err != nil {
 		return before, before, "open", err
 	}
+
 	defer func() {
 		if l != nil {
 			l.Close()
 		}
 	}()
+
 	for i, s := range steps {
 		after = before.clone()
 		s.model(after)
@@ -42,6 +44,7 @@ func runSteps(d *disk.Disk, steps []step) (before, after *model, failed string, 
 			}
 			return before, after, s.name, nil
 		}
+
 		before = after
 		if i%9 == 8 {
 			if err := l.Close(); err != nil {
@@ -53,6 +56,7 @@ func runSteps(d *disk.Disk, steps []step) (before, after *model, failed string, 
 			}
 		}
 	}
+
 	return before, before, "", nil
 }
 
@@ -64,6 +68,7 @@ func reopen(t *testing.T, d *disk.Disk, want ...*model) *model {
 		t.Fatalf("opening after the crash: %v", err)
 	}
 	defer closeLog(t, l)
+
 	var diffs []string
 	for _, m := range want {
 		diff := diffWithModel(l, m)
@@ -72,6 +77,7 @@ func reopen(t *testing.T, d *disk.Disk, want ...*model) *model {
 		}
 		diffs = append(diffs, diff)
 	}
+
 	t.Fatalf("neither what was before the call nor what would be after it: %q", diffs)
 	return nil
 }
@@ -81,10 +87,12 @@ func checkStillWritable(t *testing.T, d *disk.Disk, m *model, rng *rand.Rand) {
 	t.Helper()
 	m = m.clone()
 	l := open(t, config(d))
+
 	next := m.last() + 1
 	if m.last() == 0 {
 		next = max(m.next, 1)
 	}
+
 	for _, s := range []step{
 		appendStep(records(rng, next, 3, 200)...),
 		stableStep("term", "9"),
@@ -96,6 +104,7 @@ func checkStillWritable(t *testing.T, d *disk.Disk, m *model, rng *rand.Rand) {
 			t.Fatalf("%s after the crash: %v", s.name, err)
 		}
 	}
+
 	closeLog(t, l)
 	reopen(t, d, m)
 }
@@ -111,6 +120,7 @@ func diskFailingAtCall(n int64, ft disk.Fault) (d *disk.Disk, hit *atomic.Pointe
 		}
 		return disk.Fault{}
 	})
+
 	return d, hit
 }
 
@@ -122,6 +132,7 @@ func describeCall(doing string, op *disk.Op) string {
 		}
 		return path.Base(s)
 	}
+
 	doing = strings.TrimRight(doing, "0123456789 ")
 	if strings.HasPrefix(doing, "append") {
 		doing = "append"
@@ -129,6 +140,7 @@ func describeCall(doing string, op *disk.Op) string {
 	if op.To != "" {
 		return fmt.Sprint(doing, ": ", op.Kind, " ", name(op.Name), " to ", name(op.To))
 	}
+
 	return fmt.Sprint(doing, ": ", op.Kind, " ", name(op.Name))
 }
 
@@ -152,32 +164,40 @@ func TestPowerLostAtEveryCall(t *testing.T) {
 		if !isSampled(int(n)) {
 			continue
 		}
+
 		for seed := range seeds {
 			rng := rand.New(rand.NewSource(int64(seed)))
 			d, hit := diskFailingAtCall(n, disk.Fault{Err: disk.ErrPowerLost})
+
 			before, after, failed, err := runSteps(d, script(rng))
 			if err != nil && hit.Load() == nil {
 				t.Fatal(err)
 			}
+
 			if hit.Load() == nil && seed == 0 {
 				t.Logf("%d calls", n-1)
 				if n < 100 {
 					t.Errorf("the script makes only %d calls", n-1)
 				}
+
 				for _, k := range requiredCrashPoints {
 					if met[k] == 0 && scale.ForRace(seeds, 1) > 1 {
 						// A single seed may or may not find the spare segment ready.
 						t.Errorf("the power was never lost in: %s; only in %v", k, met)
 					}
 				}
+
 				return
 			}
+
 			if op := hit.Load(); op != nil {
 				met[describeCall(failed, op)]++
 			}
+
 			if d.OpenFiles() != 0 {
 				t.Fatalf("call %d, %v: %d files left open", n, hit.Load(), d.OpenFiles())
 			}
+
 			var survived *disk.Disk
 			switch seed {
 			case 0:
@@ -187,9 +207,11 @@ func TestPowerLostAtEveryCall(t *testing.T) {
 			default:
 				survived = d.Crash(rng)
 			}
+
 			ok := t.Run("", func(t *testing.T) {
 				checkStillWritable(t, survived, reopen(t, survived, before, after), rng)
 			})
+
 			if !ok {
 				t.Fatalf("call %d (%v), seed %d, during %q", n, hit.Load(), seed, failed)
 			}
@@ -207,12 +229,14 @@ func TestErrorAtEveryCall(t *testing.T) {
 		{Err: syscall.EIO},
 		{Err: syscall.ENOSPC, Bytes: 100},
 	}
+
 	spare := 0
 	isSampled := scale.RaceSample(t, 4)
 	for n := int64(1); ; n++ {
 		if !isSampled(int(n)) {
 			continue
 		}
+
 		hits := 0
 		for i, mode := range modes[:min(len(modes), scale.N(len(modes)))] {
 			rng := rand.New(rand.NewSource(n))
@@ -221,6 +245,7 @@ func TestErrorAtEveryCall(t *testing.T) {
 			if hit.Load() == nil {
 				continue
 			}
+
 			hits++
 			if err != nil && failed != "open" {
 				t.Fatalf("call %d (%v): %s: %v", n, hit.Load(), failed, err)
@@ -231,6 +256,7 @@ func TestErrorAtEveryCall(t *testing.T) {
 			if d.OpenFiles() != 0 {
 				t.Fatalf("call %d, %v: %d files left open", n, hit.Load(), d.OpenFiles())
 			}
+
 			d.Intercept(nil)
 			ok := t.Run("", func(t *testing.T) {
 				seen := reopen(t, d, before, after) // the machine is still up
@@ -238,10 +264,12 @@ func TestErrorAtEveryCall(t *testing.T) {
 				reopen(t, d, seen)
 				checkStillWritable(t, d, seen, rng)
 			})
+
 			if !ok {
 				t.Fatalf("call %d (%v), mode %d, during %q", n, hit.Load(), i, failed)
 			}
 		}
+
 		if hits == 0 {
 			t.Logf("%d calls, %d of them for a spare segment", n-1, spare)
 			return
@@ -285,6 +313,7 @@ func TestTornAtEveryByte(t *testing.T) {
 							}
 							return
 						}
+
 						writes = nth
 						if cut >= size {
 							break
@@ -305,6 +334,7 @@ func tearWrite(t *testing.T, last func(next uint64) step, recycled bool, nth int
 	t.Helper()
 	rng := rand.New(rand.NewSource(1))
 	d := disk.New()
+
 	l := open(t, config(d))
 	m := newModel()
 	do := func(s step) {
@@ -314,6 +344,7 @@ func tearWrite(t *testing.T, last func(next uint64) step, recycled bool, nth int
 		}
 		s.model(m)
 	}
+
 	next := uint64(1)
 	if recycled {
 		for l.Stats().Recycled == 0 {
@@ -324,10 +355,12 @@ func tearWrite(t *testing.T, last func(next uint64) step, recycled bool, nth int
 			do(frontStep(next - 1))
 		}
 	}
+
 	do(appendStep(wal.Record{Index: next, Term: 1, Data: data(rng, 9000)}))
 	do(appendStep(records(rng, next+1, 2, 50)...))
 	s := last(next + 3)
 	writes := 0
+
 	var off int64
 	name := ""
 	d.Intercept(func(op disk.Op) disk.Fault {
@@ -340,19 +373,23 @@ func tearWrite(t *testing.T, last func(next uint64) step, recycled bool, nth int
 		}
 		return disk.Fault{}
 	})
+
 	err := s.log(l)
 	if size == 0 {
 		l.Close()
 		return 0
 	}
+
 	if !errors.Is(err, wal.ErrStorage) || !errors.Is(err, syscall.EIO) {
 		t.Fatalf("%s on a failing disk: %v", s.name, err)
 	}
+
 	d.Intercept(nil)
 	l.Close()
 	d = d.Crash(nil)
 	after := m.clone()
 	s.model(after)
+
 	switch {
 	case cut >= size && (reports || nth == 3): // the whole batch
 		reopen(t, d, after)
@@ -361,10 +398,12 @@ func tearWrite(t *testing.T, last func(next uint64) step, recycled bool, nth int
 		reopen(t, d, m, after)
 		return size
 	}
+
 	l = open(t, config(d))
 	if diff := diffWithModel(l, m); diff != "" {
 		t.Fatalf("write %d cut at byte %d of %d: %s", nth, cut, size, diff)
 	}
+
 	// The write starts with a 40-byte mark; a tear within it leaves no trace of a record.
 	cuts := l.Report().Cut
 	want := cut > 44 && !recycled && reports
@@ -374,10 +413,12 @@ func tearWrite(t *testing.T, last func(next uint64) step, recycled bool, nth int
 	if cut == 0 && len(cuts) != 0 {
 		t.Fatalf("nothing was torn, reported %+v", cuts)
 	}
+
 	closeLog(t, l)
 	if cut%16 == 0 {
 		checkStillWritable(t, d, m, rng)
 	}
+
 	return size
 }
 
@@ -387,6 +428,7 @@ func TestFull(t *testing.T) {
 	d.SetCapacity(300 << 10)
 	l := open(t, config(d))
 	rng := rand.New(rand.NewSource(1))
+
 	m := newModel()
 	var err error
 	for i := uint64(1); err == nil; i++ {
@@ -395,12 +437,14 @@ func TestFull(t *testing.T) {
 			s.model(m)
 		}
 	}
+
 	if !errors.Is(err, wal.ErrStorage) || !errors.Is(err, disk.ErrFull) {
 		t.Fatalf("a full disk: %v", err)
 	}
 	if l.Stats().SpareFailures == 0 {
 		t.Error("the full disk was not met by the spare segment first")
 	}
+
 	l.Close()
 	d.SetCapacity(0)
 	checkStillWritable(t, d, reopen(t, d, m), rng)
@@ -414,6 +458,7 @@ func TestNearlyFullDiskGetsSmallSegments(t *testing.T) {
 	cfg.SegmentBytes = 64 << 20
 	l := open(t, cfg)
 	defer l.Close()
+
 	for i := range uint64(50) { // the segments of 1 and 2 MiB hold about 30
 		if err := appendStep(wal.Record{Index: i + 1, Term: 1, Data: make([]byte, 100<<10)}).log(l); err != nil {
 			t.Fatalf("record %d, with %d bytes in use: %v", i, d.Used(), err)

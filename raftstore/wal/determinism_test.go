@@ -22,6 +22,7 @@ func TestFilesAreDeterministic(t *testing.T) {
 	if testing.Short() {
 		n = 1
 	}
+
 	for seed := range scale.Seeds(t, n) {
 		var disks [2]*disk.Disk
 		for i := range disks {
@@ -29,13 +30,16 @@ func TestFilesAreDeterministic(t *testing.T) {
 				disks[i] = runRandomScript(t, rand.New(rand.NewSource(int64(seed))))
 			})
 		}
+
 		segments := func(d *disk.Disk) []string { // ignores segments that are still being prepared
 			return slices.DeleteFunc(d.Names(), func(s string) bool { return !strings.HasSuffix(s, ".wal") })
 		}
+
 		names := segments(disks[0])
 		if !slices.Equal(names, segments(disks[1])) {
 			t.Fatalf("seed %d: %q and %q", seed, names, segments(disks[1]))
 		}
+
 		for _, name := range names {
 			a, _ := disks[0].ReadFile(name)
 			b, _ := disks[1].ReadFile(name)
@@ -53,6 +57,7 @@ func runRandomScript(t *testing.T, rng *rand.Rand) *disk.Disk {
 	var l *wal.Log
 	start := func() { l = open(t, config(d).WithIDs(rng.Uint64)) }
 	start()
+
 	for range 60 {
 		var s step
 		switch k := rng.Intn(20); {
@@ -76,14 +81,18 @@ func runRandomScript(t *testing.T, rng *rand.Rand) *disk.Disk {
 			start()
 			continue
 		}
+
 		if err := s.log(l); err != nil {
 			t.Fatalf("%s: %v", s.name, err)
 		}
+
 		s.model(m)
 	}
+
 	if diff := diffWithModel(l, m); diff != "" {
 		t.Error(diff)
 	}
+
 	closeLog(t, l)
 	return d
 }

@@ -28,6 +28,7 @@ const (
 func BuildSegment(batches ...[]Rec) []byte {
 	h := segmentHeader{log: 0x1111, seq: 1, id: 0x2222}
 	buf := h.encode()
+
 	b := batch{buf: buf, base: 0, seed: checksumSeed(h.id), sum: le.Uint32(buf[60:])}
 	for i, recs := range batches {
 		if i > 0 {
@@ -39,6 +40,7 @@ func BuildSegment(batches ...[]Rec) []byte {
 		}
 		b.addCommitRecord()
 	}
+
 	b.addRecord(rawRecord{kind: kindMark})
 	return b.buf
 }

@@ -60,6 +60,7 @@ func (h *segmentHeader) encode() []byte {
 	if h.recycled {
 		b[12] = 1
 	}
+
 	le.PutUint64(b[16:], h.log)
 	le.PutUint64(b[24:], h.seq)
 	le.PutUint64(b[32:], h.id)
@@ -76,14 +77,17 @@ func decodeSegmentHeader(b []byte, file string) (h segmentHeader, sum uint32, er
 	if len(b) < segmentHeaderSize || string(b[:8]) != magic {
 		return h, 0, &CorruptError{File: file, Reason: "this is not a log segment"}
 	}
+
 	if m := le.Uint16(b[8:]); m != major { // before the checksum: another version may put it elsewhere
 		return h, 0, fmt.Errorf("%w: %s has version %d.%d, this program reads %d.x",
 			ErrVersion, file, m, le.Uint16(b[10:]), major)
 	}
+
 	sum = le.Uint32(b[60:])
 	if crc32.Checksum(b[:60], castagnoli) != sum {
 		return h, 0, &CorruptError{File: file, Reason: "the header's checksum is wrong"}
 	}
+
 	return segmentHeader{
 		log: le.Uint64(b[16:]), seq: le.Uint64(b[24:]), id: le.Uint64(b[32:]), prevID: le.Uint64(b[40:]),
 		prevEnd: le.Uint32(b[48:]), prevSum: le.Uint32(b[52:]), recycled: b[12]&1 != 0,
@@ -149,14 +153,17 @@ func decodeRawRecord(b []byte, off int64, seed uint32) (r rawRecord, size int, o
 	if len(b) < recordHeaderSize || le.Uint32(b[8:]) != uint32(off/8) || !hasRecordKind(b) {
 		return r, 0, false
 	}
+
 	n, ext := int64(le.Uint32(b[12:])), int64(le.Uint32(b[16:]))
 	if ext > n || n > int64(len(b)-recordHeaderSize) {
 		return r, 0, false
 	}
+
 	size = recordHeaderSize + alignTo8(int(n))
 	if size > len(b) || crc32.Update(seed, castagnoli, b[4:size]) != le.Uint32(b) {
 		return r, 0, false
 	}
+
 	body := b[recordHeaderSize : recordHeaderSize+n : recordHeaderSize+n]
 	return rawRecord{
 		sum:   le.Uint32(b),

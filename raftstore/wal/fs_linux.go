@@ -14,6 +14,7 @@ func (f osFile) WriteSync(p []byte, off int64) error {
 	if err != nil {
 		return err
 	}
+
 	var werr error
 	if err := conn.Write(func(fd uintptr) bool {
 		werr = writeSync(int(fd), p, off)
@@ -21,12 +22,14 @@ func (f osFile) WriteSync(p []byte, off int64) error {
 	}); err != nil {
 		return err
 	}
+
 	if errors.Is(werr, unix.EOPNOTSUPP) || errors.Is(werr, unix.ENOSYS) || errors.Is(werr, unix.EINVAL) {
 		if _, err := f.WriteAt(p, off); err != nil {
 			return err
 		}
 		return os.NewSyscallError("fdatasync", unix.Fdatasync(int(f.Fd())))
 	}
+
 	return os.NewSyscallError("pwritev2", werr)
 }
 
@@ -43,6 +46,7 @@ func writeSync(fd int, p []byte, off int64) error {
 			p, off = p[n:], off+int64(n)
 		}
 	}
+
 	return nil
 }
 

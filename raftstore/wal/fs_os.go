@@ -25,12 +25,14 @@ func (f osFS) MkdirAll(dir string) error {
 		}
 		err = os.Mkdir(dir, 0o700)
 	}
+
 	if err != nil {
 		if fi, serr := os.Stat(dir); serr == nil && fi.IsDir() {
 			return nil
 		}
 		return err
 	}
+
 	return syncDir(filepath.Dir(dir))
 }
 
@@ -39,12 +41,14 @@ func (osFS) List(dir string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var names []string
 	for _, e := range entries {
 		if e.Type().IsRegular() {
 			names = append(names, e.Name())
 		}
 	}
+
 	return names, nil
 }
 
@@ -79,9 +83,11 @@ func (l osLock) Check() error {
 	if err != nil {
 		return nil //nolint:nilerr // inconclusive; the next use of the directory reports a real fault
 	}
+
 	if was, err := l.Stat(); err != nil || !os.SameFile(was, now) {
 		return fmt.Errorf("wal: the directory was replaced while in use: %s is another file now", l.Name())
 	}
+
 	return nil
 }
 

@@ -42,15 +42,19 @@ func removeFile(name string) error {
 		return os.Remove(name) // needs no write permission on the file
 	}
 	defer func() { _ = f.Close() }() // the file is being deleted
+
 	if err := os.Remove(name); err != nil {
 		return err
 	}
+
 	var st unix.Stat_t
 	if unix.Fstat(int(f.Fd()), &st) != nil || st.Nlink > 0 {
 		return nil // another hard link exists, a backup's for example
 	}
+
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	for size, step := st.Size, max(piece, st.Size/pieces); size > step; {
 		size -= step
 		began := time.Now()
@@ -60,5 +64,6 @@ func removeFile(name string) error {
 		pause.Reset(time.Since(began))
 		<-pause.C
 	}
+
 	return nil
 }

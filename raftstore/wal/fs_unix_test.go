@@ -20,20 +20,24 @@ func TestRemove(t *testing.T) {
 		if err := os.WriteFile(name, contents, 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		open, err := os.Open(name)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := OS().Remove(name); err != nil {
 			t.Error(err)
 		}
 		if fi, err := open.Stat(); err != nil || fi.Size() > 4<<20 {
 			t.Errorf("%v, %v", fi.Size(), err)
 		}
+
 		err = errors.Join(open.Close(), os.WriteFile(name, contents, 0o600), os.Link(name, other), OS().Remove(name))
 		if err != nil {
 			t.Error(err)
 		}
+
 		if got, err := os.ReadFile(other); err != nil || !bytes.Equal(got, contents) {
 			t.Errorf("%d bytes, %v", len(got), err)
 		}
@@ -41,6 +45,7 @@ func TestRemove(t *testing.T) {
 			t.Error(err)
 		}
 	}
+
 	if err := OS().Remove(name); !errors.Is(err, fs.ErrNotExist) {
 		t.Error(err)
 	}

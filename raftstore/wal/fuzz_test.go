@@ -16,10 +16,12 @@ func checkSalvage(t *testing.T, segment []byte, from uint64) {
 	d, path := disk.New(), wal.SegmentPath("data/log", 1)
 	d.WriteFile(path, bytes.Clone(segment))
 	s, err := wal.Salvage(config(d), from)
+
 	after, _ := d.ReadFile(path)
 	if err != nil && !errors.Is(err, wal.ErrVersion) || !bytes.Equal(after, segment) || d.OpenFiles() != 0 {
 		t.Fatalf("Salvage failed, changed the segment or left files open (%d): %v", d.OpenFiles(), err)
 	}
+
 	previous := from - 1
 	for i, r := range append(s.Records, s.Stranded...) {
 		if r.Index <= previous || r.Index > s.Last || i < len(s.Records) && r.Index != previous+1 {
@@ -38,6 +40,7 @@ func replay(t *testing.T, b []byte) {
 	checkSalvage(t, damaged, 2)
 	d := disk.New()
 	d.WriteFile(wal.SegmentPath("data/log", 1), b)
+
 	l, err := wal.Open(config(d))
 	if err != nil {
 		if d.OpenFiles() != 0 {
@@ -45,6 +48,7 @@ func replay(t *testing.T, b []byte) {
 		}
 		return
 	}
+
 	m := newModel()
 	m.first = l.First()
 	if m.first > 0 {
@@ -59,6 +63,7 @@ func replay(t *testing.T, b []byte) {
 			m.recs = append(m.recs, r)
 		}
 	}
+
 	closeLog(t, l)
 	reopen(t, d, m)
 }
@@ -77,6 +82,7 @@ func FuzzReplaySound(f *testing.F) {
 	f.Add([]byte{1, 0, 1, 1, 0, 0, 1, 0, 0, 1, 0, 0}) // an entry with index 0
 	f.Add([]byte{9, 0, 5, 7, 8, 0, 0, 1, 8, 7, 2, 2})
 	f.Add([]byte{5, 0, 9, 0, 0, 0, 0, 0, 1, 0, 9, 2, 2, 7, 3, 0, 9, 0, 0, 0})
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		head := wal.Rec{Kind: wal.KindHead, A: make([]byte, 8)}
 		batches := [][]wal.Rec{{head}}
@@ -92,12 +98,14 @@ func FuzzReplaySound(f *testing.F) {
 			if b[4]&0x40 != 0 {
 				r.Index = binary.LittleEndian.Uint64([]byte{b[2], b[3], b[2], b[3], 0xff, 0xff, 0xff, 0xff})
 			}
+
 			if last := len(batches) - 1; b[5]&0x80 == 0 {
 				batches[last] = append(batches[last], r)
 			} else {
 				batches = append(batches, []wal.Rec{r})
 			}
 		}
+
 		replay(t, wal.BuildSegment(batches...))
 	})
 }

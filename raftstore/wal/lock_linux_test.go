@@ -13,11 +13,13 @@ func TestLockEndsAtCloseDespiteForkedChild(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		copyOfChild, err := syscall.Dup(int(lock.(osLock).Fd()))
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer syscall.Close(copyOfChild)
+
 		lock.Close()
 	}
 }

@@ -97,22 +97,26 @@ func Open(cfg Config) (*Log, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
+
 	l := &Log{
 		cfg: cfg, fs: cfg.FS,
 		writer: make(chan struct{}, 1), remover: make(chan struct{}, 1),
 		wrote: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
 		state: state{stable: map[string][]byte{}},
 	}
+
 	l.writer <- struct{}{}
 	l.remover <- struct{}{}
 	if err := l.openDirectory(); err != nil {
 		_ = l.closeFiles()
 		return nil, fmt.Errorf("wal: opening %s: %w", cfg.Dir, err)
 	}
+
 	l.wg.Go(l.runMarkLoop)
 	for _, c := range l.report.Cut {
 		cfg.Logger.Warn("discarded a torn write left by a crash", "file", c.File, "offset", c.Offset, "bytes", c.Bytes)
 	}
+
 	return l, nil
 }
 
@@ -145,11 +149,13 @@ func (l *Log) Stable(key string) (value []byte, ok bool) {
 func (l *Log) Stats() Stats {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
+
 	s := l.stats
 	s.First, s.Last, s.Segments = l.first, l.last, len(l.segs)
 	for _, g := range l.segs {
 		s.SegmentBytes += g.size
 	}
+
 	s.CacheHits, s.DiskReads = l.hits.Load(), l.diskReads.Load()
 	s.CachedRecords, s.CachedBytes = len(l.cache), l.cached
 	return s
@@ -190,6 +196,7 @@ func (l *Log) RecordType(index uint64) (typ uint8, ok bool) {
 func (l *Log) locateRecord(index uint64) (*segment, location, Record, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
+
 	if l.fault != nil {
 		return nil, location{}, Record{}, l.fault
 	}
@@ -197,10 +204,12 @@ func (l *Log) locateRecord(index uint64) (*segment, location, Record, error) {
 		return nil, location{}, Record{}, fmt.Errorf("%w: index %d, the log holds %d to %d",
 			ErrNotFound, index, l.first, l.last)
 	}
+
 	if back := l.last - index; back < uint64(len(l.cache)) {
 		l.hits.Add(1)
 		return nil, location{}, l.cache[len(l.cache)-1-int(back)], nil
 	}
+
 	l.diskReads.Add(1)
 	at := l.locs[index-l.first]
 	g := l.segmentBySeq(at.seq)
@@ -215,6 +224,7 @@ func (l *Log) Append(records []Record) error {
 	if len(records) == 0 {
 		return nil
 	}
+
 	size := int64(0)
 	for i := range records {
 		if records[i].Index != records[0].Index+uint64(i) || badIndex(records[i].Index) {
@@ -223,16 +233,20 @@ func (l *Log) Append(records []Record) error {
 		}
 		size += records[i].encodedSize() + 8
 	}
+
 	if size > maxBatch {
 		return fmt.Errorf("%w: %d bytes", ErrTooLarge, size)
 	}
+
 	if err := l.acquireWriter(); err != nil {
 		return err
 	}
 	defer l.releaseWriter()
+
 	if want := l.expectedIndex(); want != 0 && records[0].Index != want { // only the writer changes this
 		return fmt.Errorf("wal: append: index %d, expected %d", records[0].Index, want)
 	}
+
 	locs := make([]location, len(records))
 	return l.commitBatch("append", size, func(b *batch) {
 		for i := range records {
@@ -246,6 +260,7 @@ func (l *Log) Append(records []Record) error {
 				a:     r.Data,
 				b:     r.Extensions,
 			})
+
 			locs[i] = location{
 				seq:  l.activeSegment().seq,
 				off:  off,
@@ -265,10 +280,12 @@ func (l *Log) SetStable(key string, value []byte) error {
 	if len(key)+len(value) > 64<<10 {
 		return fmt.Errorf("%w: stable value %q has %d bytes, at most 65536 with its key", ErrTooLarge, key, len(value))
 	}
+
 	if err := l.acquireWriter(); err != nil {
 		return err
 	}
 	defer l.releaseWriter()
+
 	value = bytes.Clone(value)
 	return l.commitBatch("set stable", recordHeaderSize+int64(len(key)+len(value)), func(b *batch) {
 		b.addRecord(rawRecord{kind: kindStable, a: []byte(key), b: value})
@@ -300,25 +317,31 @@ func (l *Log) Reset(next uint64) error {
 func (l *Log) writeTruncation(doing string, r rawRecord, changes func() bool) error {
 	<-l.remover
 	defer func() { l.remover <- struct{}{} }()
+
 	dead, err := func() ([]*segment, error) {
 		if err := l.acquireWriter(); err != nil {
 			return nil, err
 		}
 		defer l.releaseWriter()
+
 		if !changes() {
 			return nil, nil
 		}
+
 		var dead []*segment
 		err := l.commitBatch(doing, recordHeaderSize, func(b *batch) { b.addRecord(r) }, func() {
 			l.applyTruncation(&r)
 			l.trimCache()
 			dead = l.takeObsoleteSegments()
 		})
+
 		return dead, err
 	}()
+
 	if err != nil {
 		return err
 	}
+
 	return l.removeSegments(dead) // appends go on meanwhile
 }
 
@@ -335,12 +358,14 @@ func (l *Log) cacheRecords(records []Record) {
 	for i := range records {
 		l.cached += records[i].encodedSize()
 	}
+
 	l.cache = append(l.cache, records...)
 	drop := 0
 	for ; drop < len(l.cache) && l.cached > l.cfg.CacheBytes; drop++ {
 		l.cached -= l.cache[drop].encodedSize()
 		l.cache[drop] = Record{}
 	}
+
 	l.cache = l.cache[drop:]
 }
 
@@ -396,20 +421,25 @@ func (l *Log) failPermanently(doing string, err error) error {
 func (l *Log) Close() error {
 	<-l.remover
 	defer func() { l.remover <- struct{}{} }()
+
 	<-l.writer
 	defer l.releaseWriter()
+
 	select {
 	case <-l.closing:
 		return nil
 	default:
 	}
+
 	close(l.closing)
 	l.wg.Wait()
+
 	var err error
 	if l.Err() == nil {
 		// Durable marks distinguish corruption of the last batch from a torn write, even after a power loss.
 		err = l.activeSegment().file.WriteSync(l.encodeClosingMarks(), l.end)
 	}
+
 	l.mu.Lock()
 	if l.fault == nil {
 		l.fault = fmt.Errorf("wal: %w", clusterparts.ErrClosed)
@@ -417,11 +447,13 @@ func (l *Log) Close() error {
 	} else {
 		l.fault = fmt.Errorf("wal: %w after: %w", clusterparts.ErrClosed, l.fault)
 	}
+
 	segs := l.segs
 	l.mu.Unlock()
 	for _, g := range segs {
 		g.readers.Wait()
 	}
+
 	return errors.Join(err, l.closeFiles())
 }
 

@@ -26,6 +26,7 @@ func TestRealDisk(t *testing.T) {
 	checkLeaks(t)
 	cfg := wal.Config{Dir: filepath.Join(t.TempDir(), "a", "b"), SegmentBytes: 64 << 10, CacheBytes: -1}
 	rng := rand.New(rand.NewSource(1))
+
 	m := newModel()
 	l := open(t, cfg)
 	for i, s := range script(rng) {
@@ -38,17 +39,20 @@ func TestRealDisk(t *testing.T) {
 			l = open(t, cfg)
 		}
 	}
+
 	if diff := diffWithModel(l, m); diff != "" {
 		t.Error(diff)
 	}
 	if _, err := wal.Open(cfg); !errors.Is(err, wal.ErrLocked) {
 		t.Errorf("opened twice: %v", err)
 	}
+
 	closeLog(t, l)
 	l = open(t, cfg)
 	if diff := diffWithModel(l, m); diff != "" {
 		t.Error(diff)
 	}
+
 	closeLog(t, l)
 }
 
@@ -60,9 +64,11 @@ func TestOpenRefuses(t *testing.T) {
 			t.Errorf("%v does not name %s", err, path)
 		}
 	}
+
 	if fe := (*clusterparts.FieldError)(nil); !errors.As(err, &fe) || fe.Object != "wal.Config" {
 		t.Error(err)
 	}
+
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -81,18 +87,21 @@ func TestRefusesAndCloses(t *testing.T) {
 	if l.First() != 0 || l.Last() != 0 {
 		t.Error(l.First(), l.Last())
 	}
+
 	ok := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	refused := func(err error) {
 		t.Helper()
 		if err == nil || errors.Is(err, wal.ErrStorage) {
 			t.Errorf("got %v", err)
 		}
 	}
+
 	ok(l.Append(nil))
 	refused(l.Append([]wal.Record{{Index: 0}}))
 	refused(l.Append([]wal.Record{{Index: 1}, {Index: 3}}))
@@ -107,10 +116,12 @@ func TestRefusesAndCloses(t *testing.T) {
 	if err := l.SetStable("k", make([]byte, 1<<20)); !errors.Is(err, wal.ErrTooLarge) {
 		t.Error(err)
 	}
+
 	ok(l.SetStable("k", nil))
 	if v, is := l.Stable("k"); !is || len(v) != 0 {
 		t.Error(v, is)
 	}
+
 	batches := l.Stats().Batches
 	ok(l.TruncateFront(10))
 	ok(l.TruncateBack(10))
@@ -120,9 +131,11 @@ func TestRefusesAndCloses(t *testing.T) {
 	if l.Err() != nil {
 		t.Error(l.Err())
 	}
+
 	ok(l.Close())
 	ok(l.Close())
 	<-l.Done()
+
 	for _, err := range []error{
 		l.Err(),
 		l.Append([]wal.Record{{Index: 11}}),
@@ -135,9 +148,11 @@ func TestRefusesAndCloses(t *testing.T) {
 			t.Error(err)
 		}
 	}
+
 	if _, err := l.Get(10); !errors.Is(err, clusterparts.ErrClosed) {
 		t.Error(err)
 	}
+
 	if d.OpenFiles() != 0 {
 		t.Errorf("%d files left open", d.OpenFiles())
 	}
@@ -149,6 +164,7 @@ func TestCache(t *testing.T) {
 	cfg.CacheBytes = 1000
 	l := open(t, cfg)
 	defer closeLog(t, l)
+
 	rng := rand.New(rand.NewSource(1))
 	m := newModel()
 	for i := range 30 {
@@ -162,13 +178,16 @@ func TestCache(t *testing.T) {
 			t.Fatalf("%+v", st)
 		}
 	}
+
 	if diff := diffWithModel(l, m); diff != "" {
 		t.Fatal(diff)
 	}
+
 	st := l.Stats()
 	if st.CacheHits != uint64(st.CachedRecords) || st.CacheHits+st.DiskReads != 150 {
 		t.Errorf("%+v", st)
 	}
+
 	for _, s := range []step{
 		backStep(148),
 		frontStep(147),
@@ -180,6 +199,7 @@ func TestCache(t *testing.T) {
 		if err := s.log(l); err != nil {
 			t.Fatal(err)
 		}
+
 		s.model(m)
 		if diff := diffWithModel(l, m); diff != "" {
 			t.Fatalf("after %s: %s", s.name, diff)
@@ -199,6 +219,7 @@ func TestRecycles(t *testing.T) {
 		if err := l.Append(records(rng, i+1, 1, 8000)); err != nil {
 			t.Fatal(err)
 		}
+
 		if i%50 == 49 {
 			if err := l.TruncateFront(i - 20); err != nil {
 				t.Fatal(err)
@@ -208,9 +229,11 @@ func TestRecycles(t *testing.T) {
 			t.Fatalf("%d bytes on disk at record %d", d.Used(), i)
 		}
 	}
+
 	if st := l.Stats(); st.Recycled < 2 || st.Segments > 8 {
 		t.Errorf("%+v", st)
 	}
+
 	closeLog(t, l)
 }
 
@@ -218,6 +241,7 @@ func TestRecycles(t *testing.T) {
 func TestConcurrent(t *testing.T) {
 	d := disk.New()
 	l := open(t, config(d))
+
 	var wg sync.WaitGroup
 	stop := make(chan struct{})
 	for g := range 3 {
@@ -229,24 +253,29 @@ func TestConcurrent(t *testing.T) {
 					return
 				default:
 				}
+
 				first, last := l.First(), l.Last()
 				if last == 0 {
 					continue
 				}
+
 				i := first + uint64(rng.Int63n(int64(last-first+1)))
 				r, err := l.Get(i)
 				if err != nil && !errors.Is(err, wal.ErrNotFound) {
 					t.Error(err)
 					return
 				}
+
 				if err == nil && (r.Index != i || !bytes.Equal(r.Data, fmt.Appendf(nil, "%05000d", i))) {
 					t.Errorf("record %d is %d", i, r.Index)
 				}
+
 				_, _ = l.Stable("n")
 				_ = l.Stats()
 			}
 		})
 	}
+
 	wg.Go(func() {
 		for i := range 100 {
 			if err := l.SetStable("n", fmt.Append(nil, i)); err != nil {
@@ -259,16 +288,19 @@ func TestConcurrent(t *testing.T) {
 			}
 		}
 	})
+
 	for i := uint64(1); i <= 300; i++ {
 		if err := l.Append([]wal.Record{{Index: i, Data: fmt.Appendf(nil, "%05000d", i)}}); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	close(stop)
 	wg.Wait()
 	closeLog(t, l)
 	l = open(t, config(d))
 	defer closeLog(t, l)
+
 	if v, _ := l.Stable("n"); l.Last() != 300 || string(v) != "99" {
 		t.Errorf("last %d, n %s", l.Last(), v)
 	}
@@ -282,6 +314,7 @@ func TestModel(t *testing.T) {
 		cfg.CacheBytes = rapid.SampledFrom([]int64{-1, 3000, 1 << 20}).Draw(t, "cache")
 		m := newModel()
 		rng := rand.New(rand.NewSource(rapid.Int64().Draw(t, "seed")))
+
 		var l *wal.Log
 		start := func() {
 			cfg.FS = d
@@ -291,17 +324,21 @@ func TestModel(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		start()
 		defer func() { l.Close() }()
+
 		do := func(s step) {
 			if err := s.log(l); err != nil {
 				t.Fatalf("%s: %v", s.name, err)
 			}
 			s.model(m)
 		}
+
 		index := func(t *rapid.T) uint64 {
 			return rapid.Uint64Range(max(m.firstIndex(), 2)-2, m.last()+2).Draw(t, "index")
 		}
+
 		t.Repeat(map[string]func(*rapid.T){
 			"": func(t *rapid.T) {
 				if diff := diffWithModel(l, m); diff != "" {
@@ -376,6 +413,7 @@ func TestGolden(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(name)
 	if err != nil {
 		t.Fatal(err)
@@ -383,6 +421,7 @@ func TestGolden(t *testing.T) {
 	if !bytes.Equal(golden(), want) {
 		t.Errorf("the format changed:\n%x\n%x", golden(), want)
 	}
+
 	d := disk.New()
 	d.WriteFile(wal.SegmentPath("data/log", 1), want)
 	reopen(t, d, &model{

@@ -120,6 +120,7 @@ func diffWithModel(l *wal.Log, m *model) string {
 	if l.First() != m.firstIndex() || l.Last() != m.last() {
 		return fmt.Sprintf("holds %d to %d, want %d to %d", l.First(), l.Last(), m.firstIndex(), m.last())
 	}
+
 	for _, want := range m.recs {
 		got, err := l.Get(want.Index)
 		if err != nil {
@@ -130,6 +131,7 @@ func diffWithModel(l *wal.Log, m *model) string {
 			return fmt.Sprintf("record %d is %.80v, want %.80v", want.Index, got, want)
 		}
 	}
+
 	for _, i := range []uint64{0, m.firstIndex() - 1, m.last() + 1} {
 		if i != 0 && i >= m.firstIndex() && i <= m.last() {
 			continue
@@ -138,14 +140,17 @@ func diffWithModel(l *wal.Log, m *model) string {
 			return fmt.Sprintf("Get(%d) of %d to %d: %v", i, m.firstIndex(), m.last(), err)
 		}
 	}
+
 	for k, v := range m.stable {
 		if got, ok := l.Stable(k); !ok || string(got) != v {
 			return fmt.Sprintf("stable %q is %.40q, want %.40q", k, got, v)
 		}
 	}
+
 	if _, ok := l.Stable("no such key"); ok {
 		return "a stable key that nobody set"
 	}
+
 	return ""
 }
 
@@ -169,6 +174,7 @@ func records(rng *rand.Rand, from uint64, n, size int) []wal.Record {
 			recs[i].Extensions = data(rng, 1+rng.Intn(20))
 		}
 	}
+
 	return recs
 }
 
@@ -200,26 +206,32 @@ func script(rng *rand.Rand) []step {
 		steps = append(steps, appendStep(records(rng, next, n, size)...))
 		next += uint64(n)
 	}
+
 	steps = append(steps, stableStep("term", "1"), stableStep("vote", "a"))
 	add(1, 10)
 	steps = append(steps, markStep())
 	add(3, 5000)
 	steps = append(steps, stableStep("term", "2"))
+
 	for range 4 {
 		add(8, 6000)
 	}
+
 	steps = append(steps, backStep(next-5))
 	next -= 4
 	add(2, 100)
 	steps = append(steps, frontStep(next-10), stableStep("vote", "b"))
+
 	for range 5 {
 		add(8, 6000)
 	}
+
 	steps = append(steps, frontStep(next-3))
 	for range 4 { // into a recycled segment
 		add(4, 8000)
 		steps = append(steps, markStep())
 	}
+
 	steps = append(steps, resetStep(next+100), stableStep("term", "3"))
 	next += 100
 	add(2, 50000) // larger than a segment

@@ -16,6 +16,7 @@ const markAfter = 10 * time.Millisecond
 func (l *Log) runMarkLoop() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+
 	<-timer.C
 	for {
 		select {
@@ -23,6 +24,7 @@ func (l *Log) runMarkLoop() {
 		case <-l.closing:
 			return
 		}
+
 		for idle := false; !idle; {
 			timer.Reset(markAfter)
 			select {
@@ -30,17 +32,20 @@ func (l *Log) runMarkLoop() {
 			case <-l.closing:
 				return
 			}
+
 			select {
 			case <-l.wrote: // meanwhile
 			default:
 				idle = true
 			}
 		}
+
 		select {
 		case <-l.writer:
 		case <-l.closing:
 			return
 		}
+
 		_ = l.writeMark() // the next write returns the error
 		l.releaseWriter()
 	}
@@ -66,6 +71,7 @@ func (l *Log) encodeClosingMarks() []byte {
 	if far+recordHeaderSize > l.activeSegment().size {
 		return b
 	}
+
 	b = append(b, make([]byte, far-l.end-int64(len(b)))...)
 	return appendRawRecord(b, l.end, l.activeSegment().seed, &rawRecord{
 		kind:  kindMark,

@@ -22,6 +22,7 @@ func runAppendingChild(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	for {
 		i := l.Last() + 1
 		if err := l.Append([]wal.Record{{Index: i, Data: make([]byte, i%3000)}}); err != nil {
@@ -30,6 +31,7 @@ func runAppendingChild(dir string) error {
 		if _, err := fmt.Println(i); err != nil {
 			return err
 		}
+
 		if i%100 == 0 {
 			if err := l.TruncateFront(i - 50); err != nil {
 				return err
@@ -45,13 +47,16 @@ func TestKilledProcess(t *testing.T) {
 		cmd := exec.Command(os.Args[0], "-test.run=^$")
 		cmd.Env = append(os.Environ(), childDir+"="+dir)
 		cmd.Stderr = os.Stderr
+
 		out, err := cmd.StdoutPipe()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
+
 		var said uint64
 		lines := bufio.NewScanner(out)
 		for n := 0; lines.Scan(); n++ {
@@ -60,6 +65,7 @@ func TestKilledProcess(t *testing.T) {
 				t.Errorf("the child said %q", lines.Text())
 				break
 			}
+
 			said = i
 			if n == 150 {
 				if err := cmd.Process.Kill(); err != nil {
@@ -67,16 +73,19 @@ func TestKilledProcess(t *testing.T) {
 				}
 			}
 		}
+
 		_ = cmd.Wait()
 		l := open(t, wal.Config{Dir: dir, SegmentBytes: 64 << 10})
 		if last := l.Last(); said < 150 || last < said || last > said+1 {
 			t.Errorf("the log ends at %d, the child said %d", last, said)
 		}
+
 		for i := l.First(); i <= l.Last(); i++ {
 			if r, err := l.Get(i); err != nil || len(r.Data) != int(i%3000) {
 				t.Fatalf("record %d: %v", i, err)
 			}
 		}
+
 		closeLog(t, l)
 	}
 }

@@ -67,20 +67,24 @@ func (l *Log) openDirectory() (err error) {
 	if err := l.fs.MkdirAll(dir); err != nil {
 		return err
 	}
+
 	l.lock, err = l.fs.Lock(filepath.Join(dir, lockName))
 	if err != nil {
 		return err
 	}
+
 	names, err := l.fs.List(dir)
 	if err != nil {
 		return err
 	}
+
 	var seqs []uint64
 	var leftover []string // segments that a truncation had begun to remove
 	for _, name := range names {
 		if name == spareName {
 			leftover = append(leftover, name)
 		}
+
 		if seq, ok := parseSegmentName(name); ok { // sorted by name is sorted by number
 			if len(seqs) > 0 && seqs[len(seqs)-1]+1 != seq {
 				for _, s := range seqs {
@@ -91,31 +95,38 @@ func (l *Log) openDirectory() (err error) {
 			seqs = append(seqs, seq)
 		}
 	}
+
 	last, err := l.replaySegments(seqs)
 	if err != nil {
 		return err
 	}
+
 	for _, name := range leftover { // only now has replay shown that the log is complete without them
 		if err := l.fs.Remove(filepath.Join(dir, name)); err != nil {
 			return err
 		}
 	}
+
 	if len(seqs) == 0 {
 		l.id = l.cfg.ids()
 	}
+
 	l.nextSegmentSize = min(firstSegmentSize, l.cfg.SegmentBytes)
 	if err := l.rotateSegment(0); err != nil {
 		return err
 	}
+
 	if last != nil { // it will not be written again, so free its unused space
 		if err := last.file.Truncate(last.size); err != nil {
 			return err
 		}
 	}
+
 	l.report.Segments, l.report.Records = len(seqs), len(l.locs)
 	if err := l.fs.SyncDir(dir); err != nil {
 		return err
 	}
+
 	return l.removeSegments(l.takeObsoleteSegments())
 }
 
@@ -130,16 +141,19 @@ func (l *Log) replaySegments(seqs []uint64) (last *segment, err error) {
 		if err != nil {
 			return nil, err
 		}
+
 		l.segs = append(l.segs, g)
 		buf, err = readSegmentFile(g.file, buf)
 		if err != nil {
 			return nil, fmt.Errorf("reading %s: %w", g.name, err)
 		}
+
 		g.size = int64(len(buf))
 		h, hsum, err := decodeSegmentHeader(buf, g.name)
 		if err != nil {
 			return nil, err
 		}
+
 		g.id, g.seed = h.id, checksumSeed(h.id)
 		switch {
 		case h.seq != seq:
@@ -151,35 +165,43 @@ func (l *Log) replaySegments(seqs []uint64) (last *segment, err error) {
 		case h.prevID != prev.id:
 			return nil, g.corruptAt(0, "it does not continue segment %d", prev.seq)
 		}
+
 		if i == len(seqs)-1 && g.size < h.size { // only older segments are ever truncated
 			return nil, g.corruptAt(g.size, "the file ends here, but was created with %d bytes", h.size)
 		}
+
 		if i > 0 { // this segment says where the one before it ends
 			before := l.segs[i-1]
 			if end := int64(h.prevEnd) * 8; l.end != end || sum != h.prevSum {
 				return nil, before.corruptAt(l.end, "unreadable, though records follow up to offset %d", end)
 			}
 		}
+
 		prev = h
 		begin, err := l.replaySegment(g, buf, hsum, i == 0)
 		if err != nil {
 			return nil, err
 		}
+
 		sum = l.sum
 		if i < len(seqs)-1 {
 			continue
 		}
+
 		if err := l.checkTail(g, &h, buf); err != nil {
 			return nil, err
 		}
+
 		// After a process crash or a failed sync, the last batch may be only in the page cache. Earlier batches were
 		// synced before it was written.
 		if err := g.file.WriteSync(buf[begin:l.end], begin); err != nil {
 			return nil, err
 		}
+
 		g.size = l.end + recordHeaderSize // the seal
 		last = g
 	}
+
 	if last != nil && l.last != 0 && uint64(len(l.locs)) != l.last-l.first+1 {
 		missing := filepath.Join(l.cfg.Dir, segmentName(seqs[0]-1))
 		return nil, &CorruptError{
@@ -187,6 +209,7 @@ func (l *Log) replaySegments(seqs []uint64) (last *segment, err error) {
 			Reason: fmt.Sprintf("the segment is missing; it held records from %d on", l.first),
 		}
 	}
+
 	return last, nil
 }
 
@@ -201,10 +224,12 @@ func readSegmentFile(f File, buf []byte) ([]byte, error) {
 	if int64(cap(buf)) < size {
 		buf = make([]byte, size)
 	}
+
 	buf = buf[:size]
 	if size == 0 {
 		return buf, nil
 	}
+
 	_, err = f.ReadAt(buf, 0)
 	return buf, err
 }
@@ -218,18 +243,22 @@ func (l *Log) replaySegment(g *segment, b []byte, sum uint32, oldest bool) (begi
 		if err != nil {
 			return 0, err
 		}
+
 		if end == 0 {
 			if n == 0 { // a segment gets its name only with its first batch in it
 				return 0, g.corruptAt(segmentHeaderSize, "the segment's first batch is unreadable")
 			}
 			return begin, nil
 		}
+
 		if (recs[0].kind == kindHead) != (n == 0) {
 			return 0, g.corruptAt(l.end, "the head record is missing or misplaced")
 		}
+
 		if err := l.replayBatch(g, recs, oldest); err != nil {
 			return 0, err
 		}
+
 		begin, l.end, l.sum = l.end, end, sum
 	}
 }
@@ -254,25 +283,30 @@ func readBatch(
 		off, sum = off+int64(size), r.sum
 		return p, true
 	}
+
 	if marked {
 		if p, ok := next(); !ok || p.kind != kindMark {
 			return 0, 0, nil, nil
 		}
 	}
+
 	start := off
 	for {
 		p, ok := next()
 		if !ok {
 			return 0, 0, nil, nil
 		}
+
 		if p.kind != kindCommit {
 			recs = append(recs, p)
 			continue
 		}
+
 		if len(p.a) != 16 || le.Uint64(p.a) != uint64(start) || le.Uint64(p.a[8:]) != uint64(len(recs)) ||
 			len(recs) == 0 {
 			return 0, 0, nil, g.corruptAt(p.off, "the commit record does not match its batch")
 		}
+
 		return off, sum, recs, nil
 	}
 }
@@ -307,6 +341,7 @@ func (l *Log) replayBatch(g *segment, recs []locatedRecord, oldest bool) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -319,11 +354,13 @@ func (l *Log) checkTail(g *segment, h *segmentHeader, b []byte) error {
 		if !hasRecordKind(b[off:]) {
 			continue
 		}
+
 		place := int64(le.Uint32(b[off+8:])) * 8 // the offset that the record claims
 		r, size, ok := decodeRawRecord(b[off:], place, g.seed)
 		if !ok {
 			continue
 		}
+
 		switch {
 		case place != off: // no crash does that
 			return g.corruptAt(l.end, "unreadable, and the record for offset %d is at %d", place, off)
@@ -342,6 +379,7 @@ func (l *Log) checkTail(g *segment, h *segmentHeader, b []byte) error {
 			reach = off + int64(size)
 		}
 	}
+
 	if !h.recycled { // unwritten space is all zeros
 		end := max(reach, lengthWithoutZeros(b[:used]))
 		mark := appendRawRecord(nil, l.end, g.seed, &rawRecord{kind: kindMark, prev: l.sum})
@@ -349,9 +387,11 @@ func (l *Log) checkTail(g *segment, h *segmentHeader, b []byte) error {
 			reach = max(reach, end)
 		}
 	}
+
 	if reach > l.end {
 		l.report.Cut = append(l.report.Cut, Cut{File: g.name, Offset: l.end, Bytes: reach - l.end})
 	}
+
 	return nil
 }
 

@@ -45,12 +45,14 @@ func (s *salvager) scanDirectory(fs FS, dir string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
+
 	names, err := fs.List(dir)
 	for _, name := range names {
 		if seq, ok := parseSegmentName(name); ok && err == nil {
 			err = s.scanSegment(fs, filepath.Join(dir, name), seq)
 		}
 	}
+
 	return err
 }
 
@@ -59,10 +61,12 @@ func (s *salvager) scanSegment(fs FS, name string, seq uint64) error {
 	if err != nil {
 		return err
 	}
+
 	b, err := readSegmentFile(f, nil)
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
+
 	h, sum, err := decodeSegmentHeader(b, name)
 	switch {
 	case errors.Is(err, ErrVersion):
@@ -74,6 +78,7 @@ func (s *salvager) scanSegment(fs FS, name string, seq uint64) error {
 		s.gap = true
 		s.scanRecords(b, checksumSeed(le.Uint64(b[32:])), 0)
 	}
+
 	return nil
 }
 
@@ -84,6 +89,7 @@ func (s *salvager) scanRecords(b []byte, seed, sum uint32) {
 			off += 8
 			continue
 		}
+
 		s.gap = s.gap || r.prev != sum
 		off, sum = off+size, r.sum
 		switch r.kind {

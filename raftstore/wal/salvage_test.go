@@ -14,12 +14,14 @@ func TestSalvage(t *testing.T) {
 	appendNamed := func(l *wal.Log, index, term uint64) error {
 		return l.Append([]wal.Record{{Index: index, Term: term, Data: fmt.Appendf(nil, "<%d/%d>", index, term)}})
 	}
+
 	names := func(records []wal.Record) (s string) {
 		for _, r := range records {
 			s += string(r.Data)
 		}
 		return s
 	}
+
 	for _, c := range []struct {
 		name, first, last string // the damage reaches from the text first to the text last
 		from              uint64
@@ -37,14 +39,17 @@ func TestSalvage(t *testing.T) {
 		l := open(t, cfg)
 		err := errors.Join(appendNamed(l, 1, 1), l.SetStable("early", nil), appendNamed(l, 2, 1), appendNamed(l, 3, 1),
 			l.SetStable("later", nil), l.TruncateBack(2), appendNamed(l, 3, 2), appendNamed(l, 4, 2), l.Close())
+
 		l = open(t, cfg)
 		if err := errors.Join(err, appendNamed(l, 5, 3), l.Close()); err != nil {
 			t.Fatal(err)
 		}
+
 		b, _ := d.ReadFile(wal.SegmentPath(cfg.Dir, 1))
 		clear(b[bytes.Index(b, []byte(c.first)) : bytes.Index(b, []byte(c.last))+1])
 		d.WriteFile(wal.SegmentPath(cfg.Dir, 1), b)
 		s, err := wal.Salvage(cfg, c.from)
+
 		got := names(s.Records) + " " + names(s.Stranded)
 		if err != nil || got != c.want || s.Last != 5 || d.OpenFiles() != 0 {
 			t.Errorf("%s: %q up to %d, %v; want %q", c.name, got, s.Last, err, c.want)

@@ -38,8 +38,10 @@ func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func
 			return l.failPermanently(doing, err)
 		}
 	}
+
 	g := l.activeSegment()
 	b := batch{buf: l.buf[:0], base: l.end, seed: g.seed, sum: l.sum}
+
 	// Identical to a mark that is already there, so a torn write cannot damage it.
 	b.addRecord(rawRecord{kind: kindMark})
 	b.begin()
@@ -48,9 +50,11 @@ func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func
 	if cap(b.buf) <= 4<<20 {
 		l.buf = b.buf
 	}
+
 	if err := g.file.WriteSync(b.buf, l.end); err != nil {
 		return l.failPermanently(doing, err)
 	}
+
 	l.end += int64(len(b.buf))
 	l.sum = b.sum
 	l.mu.Lock()
@@ -58,10 +62,12 @@ func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func
 	l.stats.Bytes += uint64(len(b.buf))
 	done()
 	l.mu.Unlock()
+
 	chans.Signal(l.wrote)
 	if l.spareReady == nil && l.end > g.size/2 {
 		l.prepareSpare()
 	}
+
 	return nil
 }
 
@@ -90,6 +96,7 @@ func (l *Log) rotateSegment(size int64) error {
 			prevSum: l.sum,
 		}
 	}
+
 	h := segmentHeader{
 		log:     l.id,
 		seq:     prev.seq + 1,
@@ -98,6 +105,7 @@ func (l *Log) rotateSegment(size int64) error {
 		prevEnd: prev.prevEnd,
 		prevSum: prev.prevSum,
 	}
+
 	g := &segment{seq: h.seq, id: h.id, seed: checksumSeed(h.id), name: filepath.Join(l.cfg.Dir, segmentName(h.seq))}
 
 	batchSize := size
@@ -112,12 +120,14 @@ func (l *Log) rotateSegment(size int64) error {
 			size = l.segmentSizeFor(batchSize)
 			err = makeSpare(l.fs, l.cfg.Dir, size, l.closing)
 		}
+
 		if err != nil {
 			return err
 		}
 	} else {
 		size = have
 	}
+
 	l.recycled = false
 	g.size, h.size = size, size
 
@@ -125,15 +135,19 @@ func (l *Log) rotateSegment(size int64) error {
 	b := batch{base: segmentHeaderSize, seed: g.seed, sum: le.Uint32(enc[60:])}
 	b.begin()
 	b.addRecord(rawRecord{kind: kindHead, index: l.first, term: l.last, a: le.AppendUint64(nil, l.next)})
+
 	for _, k := range slices.Sorted(maps.Keys(l.stable)) {
 		b.addRecord(rawRecord{kind: kindStable, a: []byte(k), b: l.stable[k]})
 	}
+
 	b.addCommitRecord()
 	path := filepath.Join(l.cfg.Dir, spareName)
+
 	f, err := l.fs.Open(path)
 	if err != nil {
 		return err
 	}
+
 	if err := errors.Join(f.WriteSync(append(enc, b.buf...), 0), f.Close()); err != nil {
 		return err
 	}
@@ -143,10 +157,12 @@ func (l *Log) rotateSegment(size int64) error {
 	if err := l.fs.SyncDir(l.cfg.Dir); err != nil {
 		return err
 	}
+
 	g.file, err = l.fs.Open(g.name)
 	if err != nil {
 		return err
 	}
+
 	if len(l.segs) > 0 {
 		old := l.activeSegment()
 		seal := appendRawRecord(nil, l.end, old.seed, &rawRecord{kind: kindSeal, prev: l.sum, index: g.seq, term: g.id})
@@ -154,12 +170,14 @@ func (l *Log) rotateSegment(size int64) error {
 			return errors.Join(err, g.file.Close())
 		}
 	}
+
 	l.mu.Lock()
 	l.segs = append(l.segs, g)
 	if h.recycled {
 		l.stats.Recycled++
 	}
 	l.mu.Unlock()
+
 	l.end, l.sum = segmentHeaderSize+int64(len(b.buf)), b.sum
 	l.nextSegmentSize = min(2*l.nextSegmentSize, l.cfg.SegmentBytes)
 	l.marked = l.end // the first batch cannot be torn, so it needs no mark
@@ -184,18 +202,22 @@ func (l *Log) removeSegments(dead []*segment) error {
 	if len(dead) == 0 {
 		return nil
 	}
+
 	var errs []error
 	for _, g := range dead {
 		g.readers.Wait()
 		errs = append(errs, g.file.Close())
 	}
+
 	if err := errors.Join(errs...); err != nil {
 		return l.failPermanently("close segments", err)
 	}
+
 	recycled, ready, err := l.pickRecycledSegment(dead)
 	if err != nil {
 		return err
 	}
+
 	for _, g := range dead {
 		if g == recycled {
 			err = l.fs.Rename(g.name, filepath.Join(l.cfg.Dir, spareName))
@@ -206,18 +228,21 @@ func (l *Log) removeSegments(dead []*segment) error {
 			break
 		}
 	}
+
 	if err == nil {
 		err = l.fs.SyncDir(l.cfg.Dir)
 	}
 	if err != nil {
 		err = l.failPermanently("remove segments", err)
 	}
+
 	if recycled != nil { // only after SyncDir: a crash must not restore the old name on new contents
 		if err != nil {
 			recycled.size = 0
 		}
 		ready <- recycled.size
 	}
+
 	return err
 }
 

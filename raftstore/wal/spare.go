@@ -19,18 +19,22 @@ func (l *Log) Reserve(records int, bytes int64) error {
 	if size > maxBatch {
 		return fmt.Errorf("%w: %d records of %d bytes", ErrTooLarge, records, bytes)
 	}
+
 	if err := l.acquireWriter(); err != nil {
 		return err
 	}
 	defer l.releaseWriter()
+
 	if l.fitsActiveSegment(size) {
 		return nil
 	}
+
 	err := l.ensureSpare(l.segmentSizeFor(size))
 	if err != nil && l.nextSegmentSize > firstSegmentSize { // a small segment may still fit
 		l.nextSegmentSize = firstSegmentSize
 		err = l.ensureSpare(l.segmentSizeFor(size))
 	}
+
 	return err
 }
 
@@ -45,6 +49,7 @@ func (l *Log) ensureSpare(size int64) error {
 		}
 		have = size
 	}
+
 	l.spareReady = make(chan int64, 1)
 	l.spareReady <- have
 	return nil
@@ -75,6 +80,7 @@ func (l *Log) prepareSpare() {
 				l.cfg.Logger.Warn("preallocating the next segment failed", "error", err)
 			}
 		}
+
 		pending <- size
 	})
 }
@@ -95,9 +101,11 @@ func makeSpare(fs FS, dir string, size int64, closing <-chan struct{}) error {
 	if err != nil {
 		return err
 	}
+
 	zero := zeros[:min(size, int64(len(zeros)))]
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	<-pause.C
 	for off := int64(0); off < size && err == nil; off += int64(len(zero)) {
 		select {
@@ -106,6 +114,7 @@ func makeSpare(fs FS, dir string, size int64, closing <-chan struct{}) error {
 		default:
 			_, err = f.WriteAt(zero[:min(int64(len(zero)), size-off)], off)
 		}
+
 		if err == nil && (off+int64(len(zero)))%sparePiece == 0 {
 			began := time.Now()
 			err = f.Sync()
@@ -116,9 +125,11 @@ func makeSpare(fs FS, dir string, size int64, closing <-chan struct{}) error {
 			}
 		}
 	}
+
 	if err == nil {
 		err = f.Sync()
 	}
+
 	return errors.Join(err, f.Close())
 }
 
@@ -129,9 +140,11 @@ func (l *Log) pickRecycledSegment(dead []*segment) (recycled *segment, ready cha
 		return nil, nil, err
 	}
 	defer l.releaseWriter()
+
 	if l.spareReady != nil {
 		return nil, nil, nil
 	}
+
 	for _, g := range slices.Backward(dead) {
 		if g.size >= l.nextSegmentSize {
 			c := make(chan int64, 1)
@@ -139,5 +152,6 @@ func (l *Log) pickRecycledSegment(dead []*segment) (recycled *segment, ready cha
 			return g, c, nil
 		}
 	}
+
 	return nil, nil, nil
 }

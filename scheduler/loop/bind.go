@@ -32,9 +32,11 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 		}
 		batch = append(batch, ref)
 	}
+
 	if len(batch) == 0 {
 		return nil, false, nil
 	}
+
 	plan := l.state.Plan(batch, scheduler.PlanOptions{Preempt: l.cfg.Preempt, Now: now})
 	dropped, err := l.state.Commit(plan)
 	if err != nil { // not expected: the plan comes from this State
@@ -44,9 +46,11 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 		}
 	}
 	defer func() { l.queue.Event(l.state.Changed()) }() // the new bindings may satisfy the affinity of waiting pods
+
 	for _, c := range plan.Volumes {
 		l.unprovided[c.Claim] = c
 	}
+
 	for _, e := range plan.Evict {
 		l.victims[e.Pod] = fmt.Sprintf("%s needs its place", e.For)
 		if e.For == (scheduler.PodRef{}) {
@@ -54,10 +58,12 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 		}
 		l.wakeScheduler()
 	}
+
 	out := map[scheduler.PodRef]bool{}
 	for _, d := range dropped {
 		out[d.Pod] = true
 	}
+
 	handled := map[scheduler.PodRef]bool{}
 	for _, b := range plan.Bind {
 		handled[b.Pod] = true
@@ -65,17 +71,21 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 			l.queue.Retry(b.Pod, now)
 			continue
 		}
+
 		l.assumed[b.Pod] = assumption{node: b.Node}
 		delete(l.unreported, b.Pod)
 		l.calls++
+
 		bound := binding{Placement: b}
 		for _, name := range l.seen[b.Pod].Claims {
 			if c, owed := l.unprovided[b.Pod.Namespace+"/"+name]; owed {
 				bound.volumes = append(bound.volumes, c)
 			}
 		}
+
 		binds = append(binds, bound)
 	}
+
 	for ref, why := range plan.Unplaced {
 		handled[ref] = true
 		l.queue.Failed(ref, why, now)
@@ -84,11 +94,13 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 			chans.Signal(l.diagnosesReady)
 		}
 	}
+
 	for _, ref := range batch {
 		if !handled[ref] { // no longer pending
 			l.queue.Delete(ref)
 		}
 	}
+
 	return binds, true, err
 }
 
@@ -101,6 +113,7 @@ func (l *loop) bindPod(ctx context.Context, b binding) {
 			}
 		}
 	}
+
 	if err == nil {
 		err = l.cfg.Bind(ctx, b.Placement)
 	}
@@ -110,19 +123,23 @@ func (l *loop) bindPod(ctx context.Context, b binding) {
 	if err != nil {
 		l.cfg.Logger.Warn("pod not bound", "pod", b.Pod.String(), "node", b.Node, "error", err)
 	}
+
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	a, assumed := l.assumed[b.Pod]
 	if !assumed || a.node != b.Node || !a.deadline.IsZero() {
 		return // already confirmed by the watch, or deleted
 	}
+
 	if err == nil {
 		l.assumed[b.Pod] = assumption{node: b.Node, deadline: now.Add(l.cfg.ConfirmWithin)}
 		l.expireBy(now.Add(l.cfg.ConfirmWithin))
 		l.queue.Done(b.Pod)
 		return
 	}
+
 	delete(l.assumed, b.Pod)
 	l.state.Unbind(b.Placement)
 	l.queue.Retry(b.Pod, now)
@@ -143,6 +160,7 @@ func (l *loop) expireAssumptions(now time.Time) (expired []scheduler.Placement) 
 	if l.nextExpiry.IsZero() || now.Before(l.nextExpiry) {
 		return nil
 	}
+
 	l.nextExpiry = time.Time{}
 	for ref, a := range l.assumed {
 		if a.deadline.IsZero() || now.Before(a.deadline) {
@@ -153,6 +171,7 @@ func (l *loop) expireAssumptions(now time.Time) (expired []scheduler.Placement) 
 		expired = append(expired, scheduler.Placement{Pod: ref, Node: a.node})
 		_ = l.storeObservedPod(l.seen[ref], true, false) // this value has been accepted before
 	}
+
 	return expired
 }
 

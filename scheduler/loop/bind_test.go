@@ -27,26 +27,32 @@ func TestFailedBindReleasesResources(t *testing.T) {
 			}
 			return nil
 		}
+
 		c.putNode("n", 1)
 		c.putPod("a", 1)
 		c.markSynced()
+
 		runLoop(t, c.config(), func() {
 			advanceTime(50 * time.Millisecond)
 			if c.bindCount() != 1 || c.nodeOf("a") != "" {
 				t.Fatalf("%d binds, a on %q", c.bindCount(), c.nodeOf("a"))
 			}
+
 			c.putPod("b", 1) // a's resources are free again
 			advanceTime(time.Millisecond)
 			if c.nodeOf("b") != "n" {
 				t.Errorf("b is on %q; the room of a failed bind was not given back", c.nodeOf("b"))
 			}
+
 			c.mu.Lock()
 			fail = false
 			c.mu.Unlock()
+
 			advanceTime(time.Minute)
 			if got := c.pendingReason("a"); got != "0/1 nodes: 1 too little cpu" {
 				t.Errorf("a pends because of %q", got)
 			}
+
 			before := c.bindCount()
 			c.pods.Delete("d/b", 0)
 			advanceTime(time.Minute)
@@ -64,6 +70,7 @@ func TestUnconfirmedBindExpires(t *testing.T) {
 		c.putNode("n", 1)
 		c.putPod("a", 1)
 		c.markSynced()
+
 		cfg := c.config()
 		runLoop(t, cfg, func() {
 			advanceTime(9 * time.Second)
@@ -74,6 +81,7 @@ func TestUnconfirmedBindExpires(t *testing.T) {
 			if c.bindCount() != 1 {
 				t.Fatalf("%d binds", c.bindCount())
 			}
+
 			advanceTime(time.Second)
 			if c.bindCount() != 2 {
 				t.Errorf("%d binds after the time to confirm was over", c.bindCount())
@@ -89,6 +97,7 @@ func TestSlowBindDelaysNoOtherPod(t *testing.T) {
 		c.putNode("n", 10)
 		c.putPod("slow", 1)
 		c.markSynced()
+
 		cfg := c.config()
 		release := make(chan struct{})
 		cfg.Bind = func(ctx context.Context, b scheduler.Placement) error {
@@ -97,6 +106,7 @@ func TestSlowBindDelaysNoOtherPod(t *testing.T) {
 			}
 			return c.doBind(ctx, b)
 		}
+
 		runLoop(t, cfg, func() {
 			advanceTime(time.Second)
 			c.putPod("quick", 1)
@@ -104,6 +114,7 @@ func TestSlowBindDelaysNoOtherPod(t *testing.T) {
 			if c.nodeOf("quick") != "n" {
 				t.Error("a slow Bind held up another pod")
 			}
+
 			close(release)
 			advanceTime(time.Second)
 			if c.nodeOf("slow") != "n" {
@@ -119,12 +130,15 @@ func TestWorkers(t *testing.T) {
 		leak.Check(t)
 		c := &fakeCluster{}
 		c.putNode("n", 100)
+
 		for i := range 20 {
 			c.putPod(fmt.Sprint("p", i), 1)
 		}
+
 		c.markSynced()
 		cfg := c.config()
 		cfg.Workers = 3
+
 		var mu sync.Mutex
 		running, most := 0, 0
 		cfg.Bind = func(ctx context.Context, b scheduler.Placement) error {
@@ -138,6 +152,7 @@ func TestWorkers(t *testing.T) {
 			mu.Unlock()
 			return c.doBind(ctx, b)
 		}
+
 		runLoop(t, cfg, func() {
 			advanceTime(10 * time.Second)
 			if most != 3 || c.bindCount() != 20 {
@@ -153,9 +168,11 @@ func TestGangWithFailedBind(t *testing.T) {
 		leak.Check(t)
 		c := &fakeCluster{}
 		var gangs watch.Set[scheduler.Gang]
+
 		for i := range 2 {
 			c.putNode(fmt.Sprint("n", i), 1)
 		}
+
 		gangs.Put("d/a", scheduler.Gang{Namespace: "d", Name: "a", Min: 2}, 0)
 		for i := range 2 {
 			p := scheduler.Pod{
@@ -166,8 +183,10 @@ func TestGangWithFailedBind(t *testing.T) {
 			}
 			c.pods.Put(p.Key(), p, 0)
 		}
+
 		gangs.Sync(0)
 		c.markSynced()
+
 		failed := false
 		c.bind = func(b scheduler.Placement) error {
 			if b.Pod.Name == "a1" && !failed { // its node is being removed
@@ -177,6 +196,7 @@ func TestGangWithFailedBind(t *testing.T) {
 			}
 			return nil
 		}
+
 		cfg := c.config()
 		cfg.Gangs, cfg.Preempt = gangs.Watch, scheduler.PreemptLower
 		runLoop(t, cfg, func() {
@@ -200,6 +220,7 @@ func TestProvide(t *testing.T) {
 		classes.Sync(0)
 		claims.Sync(0)
 		c.putNode("n1", 2)
+
 		for _, name := range []string{"a", "b"} {
 			p := scheduler.Pod{
 				Namespace: "d",
@@ -209,9 +230,11 @@ func TestProvide(t *testing.T) {
 			}
 			c.pods.Put(p.Key(), p, 0)
 		}
+
 		c.markSynced()
 		cfg := c.config()
 		cfg.Claims, cfg.StorageClasses = claims.Watch, classes.Watch
+
 		var told []scheduler.VolumeChoice
 		var mu sync.Mutex
 		cfg.Provide = func(_ context.Context, chosen []scheduler.VolumeChoice) error {
@@ -223,6 +246,7 @@ func TestProvide(t *testing.T) {
 			}
 			return nil
 		}
+
 		runLoop(t, cfg, func() {
 			advanceTime(time.Minute)
 			want := scheduler.VolumeChoice{Claim: "d/x", Node: "n1"}

@@ -98,12 +98,14 @@ func (cfg *Config) defaultAndValidate() error {
 	if cfg.Bind == nil {
 		errs.Add("Bind", "required")
 	}
+
 	switch {
 	case cfg.Preempt != "" && cfg.Preempt != scheduler.PreemptLower && cfg.Preempt != scheduler.PreemptWithinBudget:
 		errs.Addf("Preempt", "%q is not Lower or WithinBudget", cfg.Preempt)
 	case cfg.Preempt != "" && cfg.Evict == nil:
 		errs.Add("Preempt", "needs Evict")
 	}
+
 	if cfg.StorageClasses != nil && cfg.Provide == nil {
 		errs.Add("Provide", "required with StorageClasses")
 	}
@@ -113,6 +115,7 @@ func (cfg *Config) defaultAndValidate() error {
 	if cfg.LostAfter < time.Millisecond || cfg.LostAfter > 24*time.Hour && cfg.LostAfter != Never {
 		errs.Addf("LostAfter", "%v is not between 1ms and 24h", cfg.LostAfter)
 	}
+
 	if cfg.Workers == 0 {
 		cfg.Workers = 16
 	}
@@ -122,6 +125,7 @@ func (cfg *Config) defaultAndValidate() error {
 	if cfg.ConfirmWithin == 0 {
 		cfg.ConfirmWithin = 10 * time.Second
 	}
+
 	if cfg.Workers < 1 || cfg.Workers > 1024 {
 		errs.Addf("Workers", "%d is not between 1 and 1024", cfg.Workers)
 	}
@@ -131,11 +135,13 @@ func (cfg *Config) defaultAndValidate() error {
 	if cfg.ConfirmWithin < 100*time.Millisecond || cfg.ConfirmWithin > time.Hour {
 		errs.Addf("ConfirmWithin", "%v is not between 100ms and 1h", cfg.ConfirmWithin)
 	}
+
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	if cfg.State != nil && cfg.State.Version() > 0 {
 		errs.Add("State", "not new")
 	}
+
 	return errs.Err()
 }

@@ -21,6 +21,7 @@ func (l *loop) collectEvictions(now time.Time) (out []eviction) {
 	if l.cfg.Evict == nil {
 		return nil
 	}
+
 	add := func(ref scheduler.PodRef, why func(node string) string) {
 		at, evicted := l.evictRetryAt[ref]
 		_, assumed := l.assumed[ref]
@@ -32,6 +33,7 @@ func (l *loop) collectEvictions(now time.Time) (out []eviction) {
 		l.calls++
 		out = append(out, eviction{ref, p.Node, why(p.Node)})
 	}
+
 	l.nextEviction = time.Time{}
 	later := func(at time.Time) bool {
 		if at.After(now) && (l.nextEviction.IsZero() || at.Before(l.nextEviction)) {
@@ -39,31 +41,37 @@ func (l *loop) collectEvictions(now time.Time) (out []eviction) {
 		}
 		return at.After(now)
 	}
+
 	gone := map[string]time.Time{}
 	for _, ref := range l.listLostPods() {
 		p, _ := l.state.Pod(ref)
 		if l.presentNodes[p.Node] {
 			continue
 		}
+
 		since, known := l.missingSince[p.Node]
 		if !known {
 			since = now
 		}
+
 		gone[p.Node] = since
 		if !later(since.Add(l.cfg.LostAfter)) {
 			add(ref, func(node string) string { return "node " + node + " is gone" })
 		}
 	}
+
 	l.missingSince = gone
 	for ref, why := range l.victims {
 		add(ref, func(string) string { return why })
 	}
+
 	for _, d := range l.state.Evictions(now) {
 		if later(d.At) {
 			break
 		}
 		add(d.Pod, func(node string) string { return "node " + node + " has a taint that it does not tolerate" })
 	}
+
 	return out
 }
 
@@ -80,13 +88,16 @@ func (l *loop) evictPod(ctx context.Context, e eviction) {
 	if ctx.Err() != nil {
 		return
 	}
+
 	again := time.Now().Add(l.cfg.ConfirmWithin) // retry if the watch does not report the eviction
 	if err != nil {
 		l.cfg.Logger.Warn("pod not evicted", "pod", ref.String(), "node", e.node, "error", err)
 		again = time.Now().Add(evictRetryDelay)
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if _, still := l.evictRetryAt[ref]; still {
 		l.evictRetryAt[ref] = again
 	}

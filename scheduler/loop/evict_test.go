@@ -20,6 +20,7 @@ func TestPreempts(t *testing.T) {
 		c.putNode("n1", 2)
 		c.putPod("old", 2)
 		c.markSynced()
+
 		cfg := c.config()
 		cfg.Preempt = scheduler.PreemptLower
 		runLoop(t, cfg, func() {
@@ -27,11 +28,13 @@ func TestPreempts(t *testing.T) {
 			vip := scheduler.Pod{Namespace: "d", Name: "vip", Priority: 5, Requests: scheduler.Resources{"cpu": 1}}
 			c.pods.Put(vip.Key(), vip, 0)
 			advanceTime(time.Second)
+
 			got := c.evicted()
 			if len(got) != 1 || got[0] != "old: d/vip needs its place" || c.nodeOf("vip") != "n1" ||
 				c.nodeOf("old") != "" {
 				t.Errorf("evicted %q, vip on %q, old on %q", got, c.nodeOf("vip"), c.nodeOf("old"))
 			}
+
 			c.pods.Delete("d/vip", 0)
 			advanceTime(time.Minute)
 			if c.nodeOf("old") != "n1" || len(c.evicted()) != 1 {
@@ -54,8 +57,10 @@ func TestTaintEvicts(t *testing.T) {
 			Name:        "a",
 			Tolerations: []scheduler.Toleration{{Key: "down", Operator: scheduler.OpExists, Seconds: &minute}},
 		}
+
 		c.pods.Put(p.Key(), p, 0)
 		c.markSynced()
+
 		cfg := c.config()
 		cfg.Quotas = quotas.Watch
 		runLoop(t, cfg, func() {
@@ -63,17 +68,20 @@ func TestTaintEvicts(t *testing.T) {
 			if c.bindCount() != 0 {
 				t.Error("bound before the quotas are known")
 			}
+
 			quotas.Put("d/q", scheduler.Quota{Namespace: "d", Name: "q", Hard: scheduler.Resources{"pods": 0}}, 0)
 			quotas.Sync(0)
 			advanceTime(time.Minute)
 			if c.pendingReason("a") != "0/1 nodes: 1 quota of pods used up" {
 				t.Errorf("a pends because of %q", c.pendingReason("a"))
 			}
+
 			quotas.Delete("d/q", 0)
 			advanceTime(time.Minute)
 			if c.nodeOf("a") != "n1" {
 				t.Fatalf("a is on %q", c.nodeOf("a"))
 			}
+
 			c.nodes.Put("n1", scheduler.Node{
 				Name:   "n1",
 				Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoExecute, Added: time.Now()}},
@@ -83,6 +91,7 @@ func TestTaintEvicts(t *testing.T) {
 			if len(c.evicted()) != 0 {
 				t.Errorf("evicted early: %q", c.evicted())
 			}
+
 			advanceTime(2 * time.Second)
 			got := c.evicted()
 			if len(got) != 1 || got[0] != "a: node n1 has a taint that it does not tolerate" || c.nodeOf("a") == "" {
@@ -98,9 +107,11 @@ func TestLostNodeEvicts(t *testing.T) {
 		c := &fakeCluster{}
 		c.putNode("n1", 2)
 		c.putNode("n2", 2)
+
 		for _, p := range []string{"a", "b", "c"} {
 			c.putPod(p, 1)
 		}
+
 		c.markSynced()
 		cfg := c.config()
 		cfg.Evict = func(ctx context.Context, ref scheduler.PodRef, why string) error {
@@ -109,30 +120,36 @@ func TestLostNodeEvicts(t *testing.T) {
 			}
 			return c.doEvict(ctx, ref, why)
 		}
+
 		runLoop(t, cfg, func() {
 			advanceTime(time.Second)
 			if a, b := c.nodeOf("a"), c.nodeOf("b"); a != "n1" || b != "n1" || c.nodeOf("c") != "n2" {
 				t.Fatalf("a on %s, b on %s, c on %s", a, b, c.nodeOf("c"))
 			}
+
 			c.nodes.Delete("n1", 0)
 			advanceTime(39 * time.Second)
 			if got := c.evicted(); len(got) > 0 {
 				t.Errorf("evicted %q while the node may come back", got)
 			}
+
 			advanceTime(2 * time.Second)
 			got := strings.Join(c.evicted(), "; ")
 			if got != "a: node n1 is gone; b: node n1 is gone" && got != "b: node n1 is gone; a: node n1 is gone" {
 				t.Errorf("evicted %q", got)
 			}
+
 			n2 := 0
 			for _, p := range []string{"a", "b"} {
 				if c.nodeOf(p) == "n2" {
 					n2++
 				}
 			}
+
 			if n2 != 1 {
 				t.Errorf("%d of the two evicted are on n2, which has room for one", n2)
 			}
+
 			c.putNode("n3", 1)
 			advanceTime(20 * time.Second)
 			if c.nodeOf("a") == "" || c.nodeOf("b") == "" {
@@ -157,6 +174,7 @@ func TestTaintWithoutTime(t *testing.T) {
 			Name:        "a",
 			Tolerations: []scheduler.Toleration{{Key: "down", Operator: scheduler.OpExists, Seconds: &minute}},
 		}
+
 		c.pods.Put(p.Key(), p, 0)
 		c.markSynced()
 		runLoop(t, c.config(), func() {
@@ -171,6 +189,7 @@ func TestTaintWithoutTime(t *testing.T) {
 					t.Fatalf("evicted %q too early", got)
 				}
 			}
+
 			advanceTime(3 * time.Second)
 			if len(c.evicted()) != 1 {
 				t.Errorf("evicted %q after a minute", c.evicted())
@@ -190,6 +209,7 @@ func TestVictimsThatStay(t *testing.T) {
 			p := scheduler.Pod{Namespace: "d", Name: "old" + n, Node: "n" + n, Requests: scheduler.Resources{"cpu": 2}}
 			c.pods.Put(p.Key(), p, 0)
 		}
+
 		c.putNode("n3", 4)
 		for name, priority := range map[string]int32{"top": 9, "low": 0} {
 			p := scheduler.Pod{
@@ -201,6 +221,7 @@ func TestVictimsThatStay(t *testing.T) {
 			}
 			c.pods.Put(p.Key(), p, 0)
 		}
+
 		c.markSynced()
 		cfg := c.config()
 		cfg.Preempt = scheduler.PreemptLower
@@ -214,16 +235,19 @@ func TestVictimsThatStay(t *testing.T) {
 			}
 			return nil
 		}
+
 		runLoop(t, cfg, func() {
 			advanceTime(time.Second)
 			for name, cpu := range map[string]int64{"vip": 1, "big": 4} {
 				p := scheduler.Pod{Namespace: "d", Name: name, Priority: 5, Requests: scheduler.Resources{"cpu": cpu}}
 				c.pods.Put(p.Key(), p, 0)
 			}
+
 			advanceTime(time.Hour)
 			if c.nodeOf("vip") != "n2" {
 				t.Errorf("vip is on %q", c.nodeOf("vip"))
 			}
+
 			c.pods.Delete("d/top", 0)
 			advanceTime(time.Minute)
 			if c.nodeOf("big") != "n3" {

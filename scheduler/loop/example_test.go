@@ -13,6 +13,7 @@ import (
 func ExampleRun() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
 	err := loop.Run(ctx, loop.Config{
 		Nodes: clusterparts.Of(scheduler.Node.Key,
 			scheduler.Node{Name: "n1", Allocatable: scheduler.Resources{"cpu": 1000}},
@@ -25,6 +26,7 @@ func ExampleRun() {
 			return nil
 		},
 	})
+
 	fmt.Println(err)
 	// Output:
 	// shop/web goes to n2

@@ -59,6 +59,7 @@ func (l *loop) onNodeSet(n scheduler.Node) error {
 	l.mu.Lock()
 	l.presentNodes[n.Name] = true
 	l.mu.Unlock()
+
 	n.Taints = slices.Clone(n.Taints)
 	for i := range n.Taints {
 		if t := &n.Taints[i]; t.Effect == scheduler.NoExecute && t.Added.IsZero() {
@@ -70,10 +71,12 @@ func (l *loop) onNodeSet(n scheduler.Node) error {
 			}
 		}
 	}
+
 	l.taints[n.Name] = n.Taints
 	if len(n.Taints) == 0 {
 		delete(l.taints, n.Name)
 	}
+
 	err := l.state.SetNode(n)
 	stored, _ := l.state.Node(n.Name)
 	return l.requeueAfterChange(l.recordOutcome("node "+n.Key(), stored.Unread, err))
@@ -112,11 +115,13 @@ func (l *loop) onPodSet(p scheduler.Pod) error {
 	if p.Node == "" && !l.names.isResponsibleFor(&p) {
 		return l.onPodDeleted(p.Key()) // in the State, it would be placed with its gang
 	}
+
 	l.mu.Lock()
 	err := l.setPodLocked(p)
 	if _, wasUnbound := l.seen[p.Ref()]; err != nil && p.Node == "" && !wasUnbound {
 		l.forgetPod(p.Ref()) // its last valid value would hold a node that it has left, and be evicted again and again
 	}
+
 	stored, _ := l.state.Pod(p.Ref())
 	l.mu.Unlock()
 	return l.requeueAfterChange(l.recordOutcome("pod "+p.Key(), stored.Unread, err))
@@ -129,6 +134,7 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 	if !had && (p.Node == "" || len(l.victims)+len(l.evictRetryAt) > 0) { // otherwise it is not needed
 		old, had = l.state.Pod(ref)
 	}
+
 	retry := had && p.Node == "" && !p.SameDemand(&old)
 	a, assumed := l.assumed[ref]
 	if assumed && p.Node == "" && p.Validate() == nil { // a stale value, or an update of another field
@@ -140,13 +146,16 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 		l.seen[ref] = p
 		return nil
 	}
+
 	if err := l.storeObservedPod(p, retry, p.Node == a.node); err != nil {
 		return err
 	}
+
 	delete(l.seen, ref)
 	if p.Node == "" {
 		l.seen[ref] = p
 	}
+
 	delete(l.assumed, ref)
 	if p.Node != old.Node || p.Terminating {
 		delete(l.victims, ref)
@@ -154,6 +163,7 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 	if p.Node != old.Node {
 		delete(l.evictRetryAt, ref)
 	}
+
 	return nil
 }
 
@@ -163,6 +173,7 @@ func (l *loop) storeObservedPod(p scheduler.Pod, retry, ours bool) error {
 	if err := l.state.SetPod(p); err != nil {
 		return err
 	}
+
 	switch {
 	case p.Node == "" && !p.Finished && !p.Terminating:
 		l.queue.Add(p.Ref(), p.Priority, retry)
@@ -171,9 +182,11 @@ func (l *loop) storeObservedPod(p scheduler.Pod, retry, ours bool) error {
 	default:
 		l.queue.Delete(p.Ref()) // not placed by this loop, so its wakeup passes to another pod
 	}
+
 	if p.Node != "" || p.Finished || p.Terminating {
 		delete(l.unreported, p.Ref())
 	}
+
 	return nil
 }
 

@@ -44,20 +44,24 @@ func (c *fakeCluster) config() Config {
 func (c *fakeCluster) doBind(_ context.Context, b scheduler.Placement) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.binds++
 	if c.bind != nil {
 		if err := c.bind(b); err != nil {
 			return err
 		}
 	}
+
 	p, ok := c.pods.Get(b.Pod.String())
 	if !ok || p.Node != "" {
 		return fmt.Errorf("pod %s: gone or bound to %q", b.Pod, p.Node)
 	}
+
 	p.Node = b.Node
 	if !c.hidden {
 		c.pods.Put(p.Key(), p, 0)
 	}
+
 	return nil
 }
 

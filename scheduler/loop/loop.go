@@ -26,16 +26,20 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	var followErr error
 	l.wg.Go(func() {
 		followErr = clusterparts.Follow(ctx, l.markInputsSynced, l.watchedInputs()...)
 		cancel(followErr)
 	})
+
 	if cfg.Pending != nil {
 		l.wg.Go(func() { l.runPendingReporter(ctx) })
 	}
+
 	l.runScheduler(ctx)
 	l.wg.Wait()
 	return followErr
@@ -75,6 +79,7 @@ type loop struct {
 func newLoop(cfg Config) (*loop, error) {
 	err := cfg.defaultAndValidate()
 	state, stateErr := scheduler.New(cfg.Scheduler)
+
 	queue, queueErr := scheduler.NewQueue(cfg.Queue)
 	if stateErr != nil || queueErr != nil {
 		err = errors.Join(err, stateErr, queueErr)
@@ -85,6 +90,7 @@ func newLoop(cfg Config) (*loop, error) {
 	if cfg.State != nil {
 		state = cfg.State
 	}
+
 	return &loop{
 		cfg:         cfg,
 		state:       state,
@@ -113,11 +119,13 @@ func (l *loop) wakeScheduler() { chans.Signal(l.wake) }
 func (l *loop) runScheduler(ctx context.Context) {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
+
 	for ctx.Err() == nil {
 		again, after := l.scheduleOnce(ctx)
 		if again {
 			continue
 		}
+
 		timer.Reset(after)
 		select {
 		case <-l.wake:
@@ -136,6 +144,7 @@ func (l *loop) scheduleOnce(ctx context.Context) (again bool, after time.Duratio
 		l.mu.Unlock()
 		return false, time.Hour
 	}
+
 	expired := l.expireAssumptions(now)
 	evictions := l.collectEvictions(now)
 	binds, more, err := l.planBatch(now)
@@ -145,15 +154,19 @@ func (l *loop) scheduleOnce(ctx context.Context) (again bool, after time.Duratio
 	for _, b := range expired {
 		l.cfg.Logger.Warn("binding not confirmed", "pod", b.Pod.String(), "node", b.Node)
 	}
+
 	if err != nil {
 		l.cfg.Logger.Error("plan not committed", "error", err)
 	}
+
 	for _, p := range evictions {
 		l.startWorker(ctx, func() { l.evictPod(ctx, p) })
 	}
+
 	for _, b := range binds {
 		l.startWorker(ctx, func() { l.bindPod(ctx, b) })
 	}
+
 	return more, after
 }
 
@@ -165,14 +178,17 @@ func (l *loop) runPendingReporter(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+
 		l.mu.Lock()
 		refs := slices.Collect(maps.Keys(l.unreported))
 		l.mu.Unlock()
+
 		for _, ref := range refs {
 			l.mu.Lock()
 			why, still := l.unreported[ref] // it may have been replaced or removed by now
 			delete(l.unreported, ref)
 			l.mu.Unlock()
+
 			if ctx.Err() != nil {
 				return
 			}
@@ -192,9 +208,11 @@ func (l *loop) startWorker(ctx context.Context, f func()) {
 			<-l.workerSlots
 		case <-ctx.Done():
 		}
+
 		l.mu.Lock()
 		l.calls--
 		l.mu.Unlock()
+
 		l.wakeScheduler()
 	})
 }
@@ -207,9 +225,11 @@ func (l *loop) timeUntilNextWork(now time.Time) time.Duration {
 			next = t
 		}
 	}
+
 	if at, ok := l.queue.NextWake(now); ok && l.calls < l.cfg.Batch { // otherwise a finishing worker wakes the loop
 		sooner(at)
 	}
+
 	sooner(l.nextExpiry)
 	sooner(l.nextEviction)
 	for _, at := range l.evictRetryAt {
@@ -217,5 +237,6 @@ func (l *loop) timeUntilNextWork(now time.Time) time.Duration {
 			sooner(at)
 		}
 	}
+
 	return max(next.Sub(now), 0)
 }

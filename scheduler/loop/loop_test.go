@@ -27,11 +27,13 @@ func TestPlansNothingBeforeSync(t *testing.T) {
 		p := scheduler.Pod{Namespace: "d", Name: "lost", Node: "n2"}
 		c.pods.Put(p.Key(), p, 0)
 		c.pods.Sync(0)
+
 		runLoop(t, c.config(), func() {
 			advanceTime(time.Hour)
 			if c.bindCount() != 0 || len(c.evicted()) != 0 {
 				t.Fatalf("%d binds and %v evicted before the nodes are synced", c.bindCount(), c.evicted())
 			}
+
 			c.putNode("n2", 0) // it is there after all
 			c.nodes.Sync(0)
 			advanceTime(time.Second)
@@ -47,11 +49,13 @@ func TestEndsWithItsInputs(t *testing.T) {
 		leak.Check(t)
 		c := &fakeCluster{}
 		c.markSynced()
+
 		boom := errors.New("boom")
 		go func() {
 			time.Sleep(time.Second)
 			c.nodes.Close(boom)
 		}()
+
 		if err := Run(t.Context(), c.config()); !errors.Is(err, boom) {
 			t.Errorf("Run: %v", err)
 		}
@@ -82,10 +86,12 @@ func TestInvalidValueIsLoggedAndCounted(t *testing.T) {
 		cfg := c.config()
 		cfg.Logger = slog.New(slog.NewTextHandler(&out, nil))
 		var err error
+
 		cfg.State, err = scheduler.New(scheduler.Config{})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		runLoop(t, cfg, func() {
 			advanceTime(time.Second)
 			said := func(object string, lines int, refused uint64) {
@@ -98,6 +104,7 @@ func TestInvalidValueIsLoggedAndCounted(t *testing.T) {
 					t.Errorf("%d refusals counted, want %d", got, refused)
 				}
 			}
+
 			said("node n", 0, 0)
 			c.putNode("n", -1)
 			said("node n", 1, 1)
@@ -122,6 +129,7 @@ func TestInvalidValueIsLoggedAndCounted(t *testing.T) {
 			if !strings.Contains(out.String(), "level=WARN") || !strings.Contains(out.String(), "-1 is not between") {
 				t.Errorf("lines do not say why:\n%s", out.String())
 			}
+
 			c.putNode("m", 9)
 			c.putPod("r", 5)
 			advanceTime(time.Second)
@@ -143,6 +151,7 @@ func TestSlowPendingDoesNotBlockLoop(t *testing.T) {
 		c.markSynced()
 		cfg := c.config()
 		release := make(chan struct{})
+
 		var told []string
 		busy := false
 		cfg.Pending = func(p scheduler.PodRef, why scheduler.Diagnosis) {
@@ -154,12 +163,14 @@ func TestSlowPendingDoesNotBlockLoop(t *testing.T) {
 			<-release
 			busy = false
 		}
+
 		cfg.Bind = func(ctx context.Context, b scheduler.Placement) error {
 			if b.Pod.Name == "binding" {
 				<-ctx.Done()
 			}
 			return c.doBind(ctx, b)
 		}
+
 		runLoop(t, cfg, func() {
 			advanceTime(time.Second)
 			c.putPod("stays", 8)
@@ -184,9 +195,11 @@ func TestSlowPendingDoesNotBlockLoop(t *testing.T) {
 			if c.nodeOf("placed") != "m" {
 				t.Errorf("placed is on %q while Pending is busy", c.nodeOf("placed"))
 			}
+
 			if got := strings.Join(told, "; "); got != "first: 0/1 nodes: 1 too small in cpu" {
 				t.Fatalf("told %q while the first call is under way", got)
 			}
+
 			told = nil
 			close(release)
 			advanceTime(time.Second)
@@ -215,11 +228,13 @@ func TestRunWaitsForPending(t *testing.T) {
 		advanceTime(time.Second)
 		cancel()
 		advanceTime(time.Second)
+
 		select {
 		case <-ended:
 			t.Error("Run left Pending behind")
 		default:
 		}
+
 		close(release)
 		if err := <-ended; err != nil || calls != 1 {
 			t.Errorf("Run: %v after %d calls", err, calls)
@@ -235,6 +250,7 @@ func TestDeletedPodIsForgotten(t *testing.T) {
 		c := &fakeCluster{}
 		c.putPod("a", 1)
 		c.markSynced()
+
 		runLoop(t, c.config(), func() {
 			advanceTime(time.Second)
 			c.pods.Delete("d/a", 0)
@@ -244,9 +260,11 @@ func TestDeletedPodIsForgotten(t *testing.T) {
 			if c.bindCount() != 0 {
 				t.Errorf("%d binds of a pod that is gone", c.bindCount())
 			}
+
 			c.mu.Lock()
 			c.hidden = true
 			c.mu.Unlock()
+
 			c.putPod("b", 1)
 			advanceTime(time.Second)
 			c.pods.Delete("d/b", 0)
@@ -264,10 +282,12 @@ func TestDeletedPodIsForgotten(t *testing.T) {
 func TestStateMustBeNew(t *testing.T) {
 	c := &fakeCluster{}
 	cfg := c.config()
+
 	cfg.State, _ = scheduler.New(scheduler.Config{})
 	if err := cfg.State.SetNode(scheduler.Node{Name: "n"}); err != nil {
 		t.Fatal(err)
 	}
+
 	var fault *clusterparts.FieldError
 	if err := Run(t.Context(), cfg); !errors.As(err, &fault) || fault.Path != "State" {
 		t.Errorf("Run: %v", err)
@@ -281,30 +301,36 @@ func TestRandomChanges(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			leak.Check(t)
 			r := rand.New(rand.NewSource(int64(seed)))
+
 			c := &fakeCluster{}
 			quiet := false
 			c.bind = func(b scheduler.Placement) error {
 				if !quiet && r.Intn(4) == 0 {
 					return errors.New("no luck")
 				}
+
 				n, ok := c.nodes.Get(b.Node)
 				if !ok {
 					return errors.New("no such node")
 				}
+
 				used := int64(0)
 				for i := range 30 {
 					if p, ok := c.pods.Get(fmt.Sprint("d/p", i)); ok && p.Node == b.Node {
 						used += p.Requests["cpu"]
 					}
 				}
+
 				if p, _ := c.pods.Get(b.Pod.String()); used+p.Requests["cpu"] > n.Allocatable["cpu"] && !quiet {
 					return errors.New("the store refuses: it knows something that the loop does not yet")
 				} else if used+p.Requests["cpu"] > n.Allocatable["cpu"] {
 					t.Errorf("seed %d: %s with %d of %d gets %s with %d",
 						seed, b.Node, used, n.Allocatable["cpu"], b.Pod, p.Requests["cpu"])
 				}
+
 				return nil
 			}
+
 			c.markSynced()
 			runLoop(t, c.config(), func() {
 				for range 150 {
@@ -326,14 +352,17 @@ func TestRandomChanges(t *testing.T) {
 							c.putPod(fmt.Sprint("p", i), int64(1+r.Intn(3)))
 						}
 					}
+
 					wait := time.Duration(r.Intn(300)) * time.Millisecond
 					c.mu.Unlock()
 					advanceTime(wait)
 				}
+
 				advanceTime(time.Minute)
 				c.mu.Lock()
 				quiet = true
 				c.mu.Unlock()
+
 				advanceTime(time.Minute)
 				free := map[string]int64{}
 				for i := range 5 {
@@ -341,6 +370,7 @@ func TestRandomChanges(t *testing.T) {
 						free[n.Name] = n.Allocatable["cpu"]
 					}
 				}
+
 				pending := map[string]int64{}
 				for i := range 30 {
 					p, ok := c.pods.Get(fmt.Sprint("d/p", i))
@@ -355,6 +385,7 @@ func TestRandomChanges(t *testing.T) {
 						free[p.Node] -= p.Requests["cpu"]
 					}
 				}
+
 				for pod, need := range pending {
 					for node, have := range free {
 						if need <= have {

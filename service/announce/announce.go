@@ -111,11 +111,13 @@ func (c *Config) checkFields() error {
 			errs.Add(fmt.Sprintf("Interfaces[%d]", i), "must be an interface's name, of 1 to 15 bytes")
 		}
 	}
+
 	if c.NetNS != "" {
 		if _, err := os.Stat(c.NetNS); err != nil {
 			errs.Add("NetNS", "no network namespace: "+err.Error())
 		}
 	}
+
 	return errs.Err()
 }
 
@@ -126,11 +128,13 @@ func startAnnouncer(cfg Config, src transport) (*Announcer, error) {
 		received:     make(chan message, 64),
 		linksChanged: make(chan struct{}, 1),
 	}
+
 	a.ctx, a.cancel = context.WithCancelCause(context.Background())
 	log := cfg.Logger
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
+
 	notices := watch.NewNotifier(cfg.Notify, 64)
 	s := &speaker{
 		linkLayer: src, interfaces: slices.Clone(cfg.Interfaces), log: log, notify: notices.Send,
@@ -140,11 +144,13 @@ func startAnnouncer(cfg Config, src transport) (*Announcer, error) {
 		notices.Close()
 		return nil, errors.Join(fmt.Errorf("announce: reading interfaces: %w", err), src.close())
 	}
+
 	var wg sync.WaitGroup
 	wg.Go(func() { a.runSpeaker(s) })
 	for _, ipv6 := range []bool{false, true} {
 		wg.Go(func() { a.receiveLoop(src, ipv6) })
 	}
+
 	wg.Go(func() { a.watchLinks(src) })
 	go func() { // Close waits for it
 		<-a.ctx.Done()
@@ -156,6 +162,7 @@ func startAnnouncer(cfg Config, src transport) (*Announcer, error) {
 		}
 		close(a.done)
 	}()
+
 	return a, nil
 }
 
@@ -168,6 +175,7 @@ func (a *Announcer) runSpeaker(s *speaker) {
 	repeat, delay := time.NewTimer(0), time.NewTimer(0)
 	defer repeat.Stop()
 	defer delay.Stop()
+
 	var changed <-chan struct{} // a.linksChanged, or nil during linkRefreshDelay
 	failing := false
 	for {
@@ -175,6 +183,7 @@ func (a *Announcer) runSpeaker(s *speaker) {
 		if at := s.nextRepeat(); !at.IsZero() {
 			repeat.Reset(time.Until(at))
 		}
+
 		select {
 		case <-a.ctx.Done():
 			return
@@ -218,6 +227,7 @@ func (a *Announcer) receiveLoop(src transport, ipv6 bool) {
 			a.cancel(fmt.Errorf("announce: listening to neighbours: %w", err)) // no effect after Close
 			return
 		}
+
 		select {
 		case a.received <- m:
 		case <-a.ctx.Done():
@@ -255,9 +265,11 @@ func (a *Announcer) Set(ctx context.Context, addrs []netip.Addr) error {
 		}
 		o.addrs = append(o.addrs, addr)
 	}
+
 	if err := ctx.Err(); err != nil {
 		return context.Cause(ctx)
 	}
+
 	select {
 	case a.setRequests <- o:
 		<-o.done // the speaker never blocks
@@ -266,11 +278,13 @@ func (a *Announcer) Set(ctx context.Context, addrs []netip.Addr) error {
 	case <-a.ctx.Done():
 		return context.Cause(a.ctx)
 	}
+
 	for i, addr := range addrs {
 		if why := o.unusable[addr]; why != "" {
 			reject(i, why)
 		}
 	}
+
 	return errs.Err()
 }
 

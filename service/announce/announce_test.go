@@ -76,6 +76,7 @@ func (f *fakeTransport) drainSent(t *testing.T) map[string]int {
 	synctest.Wait()
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	n := map[string]int{}
 	for _, p := range f.sent {
 		m, ok := parseARP(p.data)
@@ -87,6 +88,7 @@ func (f *fakeTransport) drainSent(t *testing.T) map[string]int {
 		}
 		n[m.claimed.String()+" "+m.from.String()]++
 	}
+
 	f.sent = nil
 	return n
 }
@@ -96,6 +98,7 @@ func (f *fakeTransport) receiveMessage(ipv6 bool) (message, error) {
 		<-f.closed
 		return message{}, net.ErrClosed
 	}
+
 	select {
 	case m := <-f.incoming:
 		return m, nil
@@ -155,17 +158,20 @@ func TestAnnouncements(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		one, two := eth(1, "one", 1, "10.0.0.0/24", "fd00::/64"), eth(2, "two", 2, "10.1.0.0/24")
 		f := newFake(one, two)
+
 		a, err := startAnnouncer(Config{}, f)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer a.Close()
+
 		set := func(all ...string) {
 			t.Helper()
 			if err := a.Set(t.Context(), addrs(all...)); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		time.Sleep(time.Minute)
 		expect(t, "without an address", f.drainSent(t), nil)
 
@@ -175,15 +181,18 @@ func TestAnnouncements(t *testing.T) {
 			"fd00::5" + mac1:  1,
 			"10.1.0.5" + mac2: 2,
 		})
+
 		time.Sleep(time.Minute)
 		expect(t, "repeated", f.drainSent(t), map[string]int{
 			"10.0.0.5" + mac1: 8,
 			"fd00::5" + mac1:  4,
 			"10.1.0.5" + mac2: 8,
 		})
+
 		if s := a.Stats(); s.Addrs != 4 || s.Silent != 1 || s.Interfaces != 2 || s.Announced != 15 {
 			t.Errorf("%+v", s)
 		}
+
 		set("10.0.0.5", "fd00::5", "10.1.0.5", "192.0.2.5")
 		time.Sleep(time.Minute)
 		expect(t, "the same again", f.drainSent(t), nil)
@@ -214,6 +223,7 @@ func TestAnnouncements(t *testing.T) {
 		f.mu.Lock()
 		f.all, f.fault = []link{one, two}, nil // it keeps retrying
 		f.mu.Unlock()
+
 		time.Sleep(time.Minute)
 		expect(t, "up again", f.drainSent(t), map[string]int{"10.0.0.5" + mac1: 10})
 		if len(f.members) != 0 {
@@ -229,6 +239,7 @@ func TestNoPacketAfterRemoval(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var wg sync.WaitGroup
 	for range 4 {
 		wg.Go(func() {
@@ -246,11 +257,13 @@ func TestNoPacketAfterRemoval(t *testing.T) {
 			}
 		})
 	}
+
 	count := func() int {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		return len(f.sent)
 	}
+
 	for range scale.N(2000) {
 		if err := a.Set(t.Context(), addrs("10.0.0.5")); err != nil {
 			t.Fatal(err)
@@ -258,22 +271,27 @@ func TestNoPacketAfterRemoval(t *testing.T) {
 		if err := a.Set(t.Context(), nil); err != nil {
 			t.Fatal(err)
 		}
+
 		n := count()
 		for range 10 {
 			if _, err := a.Stats(), a.Set(t.Context(), nil); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if m := count(); m != n {
 			t.Fatalf("%d packets after Set", m-n)
 		}
 	}
+
 	if err := a.Set(t.Context(), addrs("10.0.0.5")); err != nil {
 		t.Fatal(err)
 	}
+
 	for a.Stats().Answered == 0 { // requests must be in flight for the rest to mean anything
 		time.Sleep(time.Millisecond)
 	}
+
 	a.Close()
 	n := count()
 	wg.Wait()
@@ -287,18 +305,22 @@ func TestRequestsAndConflicts(t *testing.T) {
 		f := newFake(eth(1, "one", 1, "10.0.0.0/24", "fd00::/64"), eth(2, "two", 2, "10.0.0.0/24"),
 			eth(3, "other", 3, "10.3.0.0/24"))
 		var reported []Conflict
+
 		a, err := startAnnouncer(Config{Notify: func(c Conflict) { reported = append(reported, c) }}, f)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer a.Close()
+
 		all := addrs("10.0.0.5", "fd00::5", "10.0.0.9", "::")
 		ours, ours6, other, nobody := all[0], all[1], all[2], all[3]
 		if err := a.Set(t.Context(), all[:2]); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Minute)
 		f.drainSent(t)
+
 		far := mac{2, 0xff}
 		for _, c := range []struct {
 			what      string
@@ -320,6 +342,7 @@ func TestRequestsAndConflicts(t *testing.T) {
 			before := a.Stats().Conflicts
 			f.incoming <- c.in
 			synctest.Wait()
+
 			to := far
 			if c.in.ip == nobody { // the sender has no address yet
 				to = mac{0x33, 0x33, 0, 0, 0, 1}
@@ -327,18 +350,22 @@ func TestRequestsAndConflicts(t *testing.T) {
 			if len(f.sent) > 0 && f.sent[0].to != to {
 				t.Errorf("%s: told %s, want %s", c.what, f.sent[0].to, to)
 			}
+
 			said := f.drainSent(t)
 			if len(said) > 1 || c.said == "" && len(said) > 0 || c.said != "" && said[c.said] != 1 {
 				t.Errorf("%s: said %v, want %q", c.what, said, c.said)
 			}
+
 			if n := a.Stats().Conflicts - before; n != uint64(c.conflicts) {
 				t.Errorf("%s: %d conflicts", c.what, n)
 			}
 		}
+
 		if len(reported) != 1 || reported[0].Addr != ours || reported[0].Interface != "one" ||
 			reported[0].MAC.String() != far.String() {
 			t.Errorf("told %v", reported)
 		}
+
 		time.Sleep(11 * time.Second)
 		f.incoming <- message{link: 1, from: far, ip: ours, claimed: ours}
 		synctest.Wait()
@@ -357,6 +384,7 @@ func TestFault(t *testing.T) {
 	if a.Err() != nil {
 		t.Error(a.Err())
 	}
+
 	broken := errors.New("broken")
 	f.changed <- broken
 	<-a.Done()
@@ -366,6 +394,7 @@ func TestFault(t *testing.T) {
 	if err := a.Set(t.Context(), nil); !errors.Is(err, broken) {
 		t.Error(err)
 	}
+
 	if err := a.Close(); err != nil {
 		t.Error(err)
 	}
@@ -387,24 +416,30 @@ func TestMisuse(t *testing.T) {
 	if _, err := Open(Config{NetNS: "/nowhere"}); !errors.As(err, &field) || field.Path != "NetNS" {
 		t.Error(err)
 	}
+
 	a, err := startAnnouncer(Config{}, newFake(eth(1, "one", 1, "10.0.0.0/24")))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all := append(addrs("10.0.0.5", "127.0.0.1", "fe80::1", "::ffff:10.0.0.6", "224.0.0.1", "0.0.0.0"), netip.Addr{})
 	err = a.Set(t.Context(), all)
+
 	joined, ok := err.(interface{ Unwrap() []error })
 	if !ok || len(joined.Unwrap()) != len(all)-1 || !errors.As(err, &field) || field.Path != "addrs[1]" {
 		t.Error(err)
 	}
+
 	if n := a.Stats().Addrs; n != 1 {
 		t.Errorf("%d addresses, want the good one", n)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := a.Set(ctx, nil); !errors.Is(err, context.Canceled) || a.Stats().Addrs != 1 {
 		t.Error(err)
 	}
+
 	var wg sync.WaitGroup
 	for range 3 {
 		wg.Go(func() {
@@ -413,6 +448,7 @@ func TestMisuse(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	if err := a.Set(t.Context(), nil); !errors.Is(err, clusterparts.ErrClosed) ||
 		!errors.Is(a.Err(), clusterparts.ErrClosed) {
@@ -430,6 +466,7 @@ func TestUnjoinedGroupsAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer a.Close()
+
 	for _, all := range [][]netip.Addr{addrs("fd00::5", "fd00::6"), nil} {
 		if err := a.Set(t.Context(), all); err != nil || a.Stats().Unjoined != len(all) {
 			t.Errorf("%v: %+v, %v", all, a.Stats(), err)

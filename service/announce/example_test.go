@@ -16,11 +16,13 @@ func Example() {
 			return err
 		}
 		defer a.Close()
+
 		return store.Lead(ctx, "/announce/"+addr.String(), nil, func(ctx context.Context, _ *raftstore.Held) error {
 			defer a.Set(context.WithoutCancel(ctx), nil)
 			if err := a.Set(ctx, []netip.Addr{addr}); err != nil {
 				return err
 			}
+
 			select {
 			case <-ctx.Done(): // leadership was lost, or the program is exiting
 				return nil
@@ -29,6 +31,7 @@ func Example() {
 			}
 		})
 	}
+
 	_ = agent
 	// Output:
 }

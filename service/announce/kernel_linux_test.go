@@ -51,28 +51,34 @@ func newLab(t *testing.T) *lab {
 		client: n.Host("client"),
 		nodes:  [2]*nstest.Host{n.Router("node0"), n.Router("node1")},
 	}
+
 	n.Link(l.lan, l.client, "10.9.0.9/24", "fd09::9/64")
 	for _, f := range []string{"ipv4", "ipv6"} { // resolution fails after three probes
 		l.client.SetSysctl("net."+f+".neigh.lan.retrans_time_ms", "200")
 	}
+
 	for i, h := range l.nodes {
 		n.Link(l.lan, h, fmt.Sprintf("10.9.0.%d/24", i+1), fmt.Sprintf("fd09::%d/64", i+1))
 	}
+
 	return l
 }
 
 func (l *lab) open(h *nstest.Host, cfg Config) *Announcer {
 	l.t.Helper()
 	cfg.NetNS = h.Path()
+
 	a, err := Open(cfg)
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	l.t.Cleanup(func() {
 		if err := a.Close(); err != nil {
 			l.t.Error(err)
 		}
 	})
+
 	return a
 }
 
@@ -111,6 +117,7 @@ func (l *lab) neighbourEntry(a netip.Addr) (mac string, state int) {
 		}
 		return err
 	})
+
 	return mac, state
 }
 
@@ -138,11 +145,13 @@ func (l *lab) resolveMAC(a netip.Addr) (mac string) {
 		l.t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.Write([]byte("x"))
 	waitFor(l.t, "an answer, or none", func() bool {
 		_, state := l.neighbourEntry(a)
 		return state != unix.NUD_NONE && state&unix.NUD_INCOMPLETE == 0
 	})
+
 	return l.cachedMAC(a)
 }
 
@@ -176,18 +185,22 @@ func TestKernelAnswers(t *testing.T) {
 			t.Fatalf("%s answers for %s before there is an announcer", mac, a)
 		}
 	}
+
 	l.flushNeighbours()
 	a := l.open(l.nodes[0], Config{})
 	idle := l.open(l.nodes[1], Config{})
 	l.set(a, vips...)
+
 	for _, v := range vips {
 		l.waitResolved(v, l.mac(l.nodes[0]))
 	}
+
 	waitFor(t, "both answers are counted", func() bool { return a.Stats().Answered >= 2 }) // after they are sent
 	s := a.Stats()
 	if s.Addrs != 2 || s.Silent != 0 || s.Interfaces != 1 || s.Announced < 2 || s.Conflicts+s.Unsent > 0 {
 		t.Errorf("%+v", s)
 	}
+
 	if s := idle.Stats(); s != (Stats{}) {
 		t.Errorf("the other node: %+v", s)
 	}
@@ -206,8 +219,10 @@ func TestKernelAnswers(t *testing.T) {
 				return err
 			}
 		}
+
 		return nil
 	})
+
 	waitFor(t, "an answer to unicast questions", func() bool { return a.Stats().Answered >= before+2 })
 
 	l.set(a, vip6)
@@ -215,10 +230,12 @@ func TestKernelAnswers(t *testing.T) {
 	if mac := l.resolveMAC(vip4); mac != "" {
 		t.Errorf("%s answers for %s, which was taken away", mac, vip4)
 	}
+
 	l.waitResolved(vip6, l.mac(l.nodes[0]))
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	l.flushNeighbours()
 	for _, v := range vips {
 		if mac := l.resolveMAC(v); mac != "" {
@@ -238,15 +255,18 @@ func TestKernelGroups(t *testing.T) {
 		})
 		return n
 	}
+
 	a := l.open(l.nodes[0], Config{})
 	l.set(a, vip6, netip.MustParseAddr("fd09::1:0:100")) // both have the same group
 	if n := groups(); n != 1 {
 		t.Errorf("in %d groups, want 1", n)
 	}
+
 	l.set(a, vip6)
 	if n := groups(); n != 1 {
 		t.Errorf("in %d groups after one of two addresses went, want 1", n)
 	}
+
 	l.set(a)
 	if n := groups(); n != 0 {
 		t.Errorf("in %d groups without an address", n)
@@ -270,6 +290,7 @@ func TestKernelDuplicateAddressDetection(t *testing.T) {
 			IPNet: &net.IPNet{IP: vip6.AsSlice(), Mask: net.CIDRMask(64, 128)},
 		})
 	})
+
 	waitFor(t, "the client finds that "+vip6.String()+" is taken", func() (failed bool) {
 		l.do(l.client, func() error {
 			all, err := netlink.AddrList(l.link(l.client), netlink.FAMILY_V6)
@@ -286,11 +307,13 @@ func TestKernelDuplicateAddressDetection(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer probe.close()
+
 	me := mac(l.link(l.client).Attrs().HardwareAddr)
 	question := encodeARP(arpRequest, me, netip.IPv4Unspecified(), mac{}, vip4)
 	if err := probe.sendPacket(packet{l.link(l.client).Attrs().Index, broadcastMAC, false, question}); err != nil {
 		t.Fatal(err)
 	}
+
 	for {
 		m, err := probe.receiveMessage(false)
 		if err != nil {
@@ -311,20 +334,24 @@ func TestKernelConflict(t *testing.T) {
 	b := l.open(l.nodes[1], Config{})
 	l.set(a, vips...)
 	l.set(b, vips...)
+
 	for range vips {
 		c := <-reported
 		if !slices.Contains(vips, c.Addr) || c.Interface != "lan" || c.MAC.String() != l.mac(l.nodes[1]) {
 			t.Errorf("%+v", c)
 		}
 	}
+
 	waitFor(t, "counted", func() bool { return a.Stats().Conflicts >= 3 })
 	l.set(a)
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if len(reported) > 0 {
 		t.Errorf("told more than once: %+v", <-reported)
 	}
+
 	if n := strings.Count(log.String(), "claims the address"); n != 2 {
 		t.Errorf("%d lines, want 2:\n%s", n, &log)
 	}
@@ -335,9 +362,11 @@ func TestKernelLinks(t *testing.T) {
 	node := l.nodes[0]
 	a := l.open(node, Config{Interfaces: []string{"lan", "later"}})
 	l.set(a, vips...)
+
 	knows := func(mac string) func() bool {
 		return func() bool { return l.cachedMAC(vip4) == mac && l.cachedMAC(vip6) == mac }
 	}
+
 	for _, v := range vips {
 		l.waitResolved(v, l.mac(node))
 	}
@@ -351,24 +380,28 @@ func TestKernelLinks(t *testing.T) {
 	if err := node.Down("lan"); err != nil {
 		t.Fatal(err)
 	}
+
 	waitFor(t, "both addresses are silent", func() bool { return a.Stats().Silent == 2 })
 	hw[5]++
 	l.do(node, func() error { return netlink.LinkSetHardwareAddr(l.link(node), hw) })
 	if err := node.Up("lan"); err != nil {
 		t.Fatal(err)
 	}
+
 	waitFor(t, "the client hears of it when the link is up", knows(hw.String()))
 
 	// The interface is replaced while the Announcer runs.
 	if err := node.RemoveLink("lan"); err != nil {
 		t.Fatal(err)
 	}
+
 	waitFor(t, "both addresses are silent", func() bool { return a.Stats().Silent == 2 })
 	l.net.Link(l.lan, l.net.Host("far"))
 	l.net.Link(l.lan, node)
 	waitFor(t, "the new interface answers", func() bool { return a.Stats().Silent == 0 })
 	waitFor(t, "the client hears of it", knows(l.mac(node)))
 	l.flushNeighbours()
+
 	for _, v := range vips {
 		l.waitResolved(v, l.mac(node))
 	}
@@ -383,6 +416,7 @@ func TestKernelLocalAddresses(t *testing.T) {
 		if err == nil {
 			return nil
 		}
+
 		for _, e := range err.(interface{ Unwrap() []error }).Unwrap() {
 			var f *clusterparts.FieldError
 			if !errors.As(e, &f) {
@@ -390,8 +424,10 @@ func TestKernelLocalAddresses(t *testing.T) {
 			}
 			paths = append(paths, f.Path)
 		}
+
 		return paths
 	}
+
 	all := append(addrs("10.9.0.1", "10.9.0.0", "10.9.0.255", "fd09::1", "fd09::"), vips...)
 	err := a.Set(t.Context(), all)
 	if got := fields(err); !slices.Equal(got, []string{"addrs[0]", "addrs[1]", "addrs[2]", "addrs[3]", "addrs[4]"}) {
@@ -400,6 +436,7 @@ func TestKernelLocalAddresses(t *testing.T) {
 	if s := a.Stats(); s.Addrs != 7 || s.Silent != 5 {
 		t.Errorf("%+v", s)
 	}
+
 	for _, v := range vips {
 		l.waitResolved(v, l.mac(l.nodes[0]))
 	}
@@ -410,6 +447,7 @@ func TestKernelLocalAddresses(t *testing.T) {
 	if err := a.Set(t.Context(), vips); !slices.Equal(fields(err), []string{"addrs[0]"}) {
 		t.Errorf("an address that was put on the interface: %v", err)
 	}
+
 	l.do(l.nodes[0], func() error { return netlink.AddrDel(l.link(l.nodes[0]), net4) })
 	waitFor(t, "it answers again", func() bool { return a.Stats().Silent == 0 })
 	l.flushNeighbours()
@@ -427,14 +465,17 @@ func TestKernelLocalAddresses(t *testing.T) {
 			return netlink.AddrAdd(lo, net4)
 		})
 	}
+
 	l.set(a)
 	l.flushNeighbours()
 	if mac := l.resolveMAC(vip4); mac != "" {
 		t.Errorf("%s answers for an address on loopback", mac)
 	}
+
 	l.set(a, vip4)
 	l.flushNeighbours()
 	l.waitResolved(vip4, l.mac(l.nodes[0]))
+
 	// Another node may still send from the address, on connections that predate a move. Its neighbour requests are not
 	// conflicts.
 	l.do(l.nodes[1], func() error {
@@ -446,9 +487,11 @@ func TestKernelLocalAddresses(t *testing.T) {
 			return err
 		}
 		defer c.Close()
+
 		_, err = c.Write([]byte("x"))
 		return err
 	})
+
 	l.flushNeighbours()
 	l.waitResolved(vip4, l.mac(l.nodes[0])) // by now it has received the other node's request
 	if s := a.Stats(); s.Conflicts > 0 {
@@ -467,19 +510,23 @@ func TestKernelMove(t *testing.T) {
 		pod.Route("default", fmt.Sprintf("10.10.%d.1", i))
 		pod.Route("default", fmt.Sprintf("fd10:%d::1", i))
 		l.serve(pod, fmt.Sprint(i))
+
 		p, err := proxy.Open(proxy.Config{Mode: proxy.NFTables, NetNS: node.Path()})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer p.Close()
+
 		if err := p.Apply(t.Context(), []clusterparts.Service{{
 			Namespace: "default", Name: "web", LoadBalancerIPs: vips, Ports: []clusterparts.ServicePort{{Port: 80}},
 			Slices: []*clusterparts.EndpointSlice{slice(at4), slice(at6)},
 		}}); err != nil {
 			t.Fatal(err)
 		}
+
 		as[i] = l.open(node, Config{})
 	}
+
 	l.set(as[0], vips...)
 
 	// Every connection started after a move must reach the new node immediately. One that is being established during
@@ -490,6 +537,7 @@ func TestKernelMove(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop.Store(true)
+
 	for _, v := range vips {
 		wg.Go(func() {
 			for !stop.Load() {
@@ -497,12 +545,14 @@ func TestKernelMove(t *testing.T) {
 				got, err := l.fetch(v)
 				settled := began%2 == 0 && moves.Load() == began
 				connects.Add(1)
+
 				if !settled {
 					if err != nil {
 						broken.Add(1)
 					}
 					continue
 				}
+
 				if want := fmt.Sprint(began / 2 % 2); err != nil || got != want {
 					t.Errorf("after %d moves: %s: node %q answers, want %s: %v", began/2, v, got, want, err)
 					return
@@ -510,6 +560,7 @@ func TestKernelMove(t *testing.T) {
 			}
 		})
 	}
+
 	const n = 20
 	late := 0
 	for i := 1; i <= n; i++ {
@@ -519,19 +570,24 @@ func TestKernelMove(t *testing.T) {
 		l.set(as[(i+1)%2]) // the old one stops
 		l.set(as[i%2], vips...)
 		said := as[i%2].Stats().Announced
+
 		for _, v := range vips { // a busy machine may take a moment to deliver what was sent
 			waitFor(t, "the client's cache changes", func() bool { return l.cachedMAC(v) == l.mac(l.nodes[i%2]) })
 		}
+
 		if as[i%2].Stats().Announced != said {
 			late++
 		}
+
 		moves.Add(1)
 	}
+
 	seen := connects.Load()
 	waitFor(t, "connects go on", func() bool { return connects.Load() > seen+20 || t.Failed() })
 	if late > n/4 {
 		t.Errorf("%d of %d moves took more than the first announcement", late, n)
 	}
+
 	t.Logf("%d connects over %d moves, %d broken while an address moved", connects.Load(), n, broken.Load())
 }
 
@@ -554,6 +610,7 @@ func (l *lab) serve(h *nstest.Host, word string) {
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for c, err := s.Accept(); err == nil; c, err = s.Accept() {
@@ -580,6 +637,7 @@ func TestOpenRefused(t *testing.T) {
 	if _, err := Open(Config{NetNS: "/proc/self/ns/uts"}); !errors.Is(err, syscall.EINVAL) {
 		t.Errorf("no network namespace: %v", err)
 	}
+
 	done := make(chan error)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread with altered capabilities exits
@@ -592,6 +650,7 @@ func TestOpenRefused(t *testing.T) {
 		_, err := Open(Config{})
 		done <- err
 	}()
+
 	if err := <-done; !errors.Is(err, os.ErrPermission) {
 		t.Errorf("without a capability: %v", err)
 	}

@@ -64,6 +64,7 @@ func parseARP(b []byte) (m message, ok bool) {
 	if len(b) < arpLen || [6]byte(b) != [6]byte{0, 1, 8, 0, 6, 4} {
 		return m, false
 	}
+
 	op := binary.BigEndian.Uint16(b[6:])
 	m.from, m.ip = mac(b[8:]), netip.AddrFrom4([4]byte(b[14:]))
 	target := netip.AddrFrom4([4]byte(b[24:]))
@@ -73,6 +74,7 @@ func parseARP(b []byte) (m message, ok bool) {
 	if op == arpRequest && target != m.ip { // else it is an announcement
 		m.target = target
 	}
+
 	return m, op == arpRequest || op == arpReply
 }
 
@@ -117,9 +119,11 @@ func icmpv6Checksum(ip []byte) uint16 {
 			s += uint32(part[0]) << 8
 		}
 	}
+
 	for s > 0xffff {
 		s = s>>16 + s&0xffff
 	}
+
 	return uint16(s)
 }
 
@@ -129,17 +133,21 @@ func parseND(b []byte, from mac) (m message, ok bool) {
 	if len(b) < ipLen+ndLen || b[0]>>4 != 6 || b[6] != icmpv6 || b[7] != 255 {
 		return m, false
 	}
+
 	n := int(binary.BigEndian.Uint16(b[4:]))
 	if n < ndLen || len(b) < ipLen+n {
 		return m, false
 	}
+
 	b = b[:ipLen+n]
 	icmp := b[ipLen:]
 	target := netip.AddrFrom16([16]byte(icmp[8:]))
+
 	m.ip = netip.AddrFrom16([16]byte(b[8:]))
 	if icmp[1] != 0 || target.IsMulticast() || m.ip.IsMulticast() || icmpv6Checksum(b) != 0xffff {
 		return m, false
 	}
+
 	m.from = from
 	want := byte(1) // the option with the sender's link-layer address
 	switch icmp[0] {
@@ -150,6 +158,7 @@ func parseND(b []byte, from mac) (m message, ok bool) {
 	default:
 		return m, false
 	}
+
 	for opts := icmp[ndLen:]; len(opts) > 0; {
 		if len(opts) < 8 || opts[1] == 0 || len(opts) < 8*int(opts[1]) {
 			return m, false
@@ -159,5 +168,6 @@ func parseND(b []byte, from mac) (m message, ok bool) {
 		}
 		opts = opts[8*int(opts[1]):]
 	}
+
 	return m, true
 }

@@ -84,6 +84,7 @@ func (s *speaker) setAddrs(addrs []netip.Addr, now time.Time) {
 	for _, a := range addrs {
 		s.addrs[a] = true
 	}
+
 	s.reconcileBindings(now)
 	for a := range s.lastConflict {
 		if !s.addrs[a] {
@@ -98,15 +99,18 @@ func (s *speaker) refreshLinks(now time.Time) error {
 	if err != nil {
 		return err
 	}
+
 	before := s.links
 	s.links = map[int]link{}
 	for _, l := range all {
 		s.links[l.index] = l
 	}
+
 	// A link that has lost its carrier may be on another switch port, so its addresses count as new.
 	maps.DeleteFunc(s.bindings, func(p linkAddr, _ mac) bool {
 		return before[p.link].carrierChanges != s.links[p.link].carrierChanges
 	})
+
 	s.reconcileBindings(now)
 	return nil
 }
@@ -133,6 +137,7 @@ func (s *speaker) unusableReason(a netip.Addr) string {
 		if l.active && slices.Contains(l.addrs, a) {
 			return "is a local address, on " + l.name
 		}
+
 		for _, p := range l.networks {
 			switch {
 			case p.Addr().BitLen()-p.Bits() < 2 || !p.Contains(a):
@@ -144,6 +149,7 @@ func (s *speaker) unusableReason(a netip.Addr) string {
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -157,6 +163,7 @@ func (s *speaker) reconcileBindings(now time.Time) {
 		if why != "" {
 			s.unusable[a] = why
 		}
+
 		for _, l := range s.links {
 			if why != "" || !l.active || !s.answersOn(&l, a) {
 				continue
@@ -167,11 +174,13 @@ func (s *speaker) reconcileBindings(now time.Time) {
 				groups[linkAddr{solicitedNodeGroup(a), l.index}] = true
 			}
 		}
+
 		if silent[a] && !s.silent[a] {
 			s.log.Warn("announce: no interface answers for the address now",
 				"address", a, "reason", cmp.Or(why, s.noInterfaceReason()))
 		}
 	}
+
 	s.silent = silent
 	s.stats.Addrs, s.stats.Silent, s.stats.Interfaces = len(s.addrs), len(silent), len(used)
 
@@ -181,6 +190,7 @@ func (s *speaker) reconcileBindings(now time.Time) {
 			delete(s.groups, g)
 		}
 	}
+
 	var missing int
 	var why error
 	for g := range groups {
@@ -193,6 +203,7 @@ func (s *speaker) reconcileBindings(now time.Time) {
 		}
 		s.groups[g] = true
 	}
+
 	s.stats.Unjoined = missing
 	if why != nil {
 		s.log.Warn("announce: neighbours may not find some IPv6 addresses: their groups cannot be joined",
@@ -205,11 +216,13 @@ func (s *speaker) reconcileBindings(now time.Time) {
 			fresh = append(fresh, p)
 		}
 	}
+
 	sorting.Func(fresh, linkAddr.compare)
 	s.repeats = slices.DeleteFunc(s.repeats, func(a announcement) bool {
 		m, still := bindings[a.linkAddr]
 		return !still || m != s.bindings[a.linkAddr]
 	})
+
 	s.bindings = bindings
 	for _, p := range fresh {
 		s.sendAnnouncement(announcement{p, announceCount, now})
@@ -250,6 +263,7 @@ func (s *speaker) sendAnnouncement(a announcement) {
 		s.sendPacket(packet{a.link, broadcastMAC, false, encodeARP(arpRequest, from, a.addr, mac{}, a.addr)})
 		s.sendPacket(packet{a.link, broadcastMAC, false, encodeARP(arpReply, from, a.addr, from, a.addr)})
 	}
+
 	s.stats.Announced++
 	a.left--
 	if a.left > 0 {
@@ -263,10 +277,12 @@ func (s *speaker) handleMessage(m message, now time.Time) {
 	if _, ours := s.bindings[linkAddr{m.claimed, m.link}]; ours && !s.isLocalMAC(m.from) {
 		s.reportConflict(m, now)
 	}
+
 	from, ours := s.bindings[linkAddr{m.target, m.link}]
 	if !ours {
 		return
 	}
+
 	p := packet{m.link, m.from, m.target.Is6(), nil}
 	switch {
 	case !p.ipv6:
@@ -276,6 +292,7 @@ func (s *speaker) handleMessage(m message, now time.Time) {
 	default:
 		p.data = encodeAdvertisement(flagSolicited|flagOverride, from, m.target, m.ip)
 	}
+
 	s.sendPacket(p)
 	s.stats.Answered++
 }

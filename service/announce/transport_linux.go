@@ -47,29 +47,35 @@ func (s *socketTransport) openSockets(netns string) (err error) {
 		defer f.Close()
 		fd = int(f.Fd())
 	}
+
 	s.arp, err = s.openPacketSocket(fd, unix.ETH_P_ARP, nil)
 	if err != nil {
 		return err
 	}
+
 	s.nd, err = s.openPacketSocket(fd, unix.ETH_P_IPV6, neighbourDiscoveryFilter())
 	if err != nil {
 		return err
 	}
+
 	s.groups, err = socket.Socket(unix.AF_INET6, unix.SOCK_DGRAM, 0, "announce", &socket.Config{NetNS: fd})
 	if err == nil {
 		s.files = append(s.files, s.groups)
 	} else if !errors.Is(err, unix.EAFNOSUPPORT) {
 		return err
 	}
+
 	s.rtnl, err = rtnetlink.Dial(netns)
 	if err != nil {
 		return err
 	}
+
 	s.files = append(s.files, s.rtnl)
 	s.events, err = rtnetlink.Dial(netns, unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR)
 	if err != nil {
 		return err
 	}
+
 	s.files = append(s.files, s.events)
 	return nil
 }
@@ -80,6 +86,7 @@ func (s *socketTransport) openPacketSocket(netns int, proto uint16, filter []bpf
 	if err != nil {
 		return nil, err
 	}
+
 	s.files = append(s.files, c)
 	_ = c.SetWriteBuffer(4 << 20) // many addresses may be announced at once
 	if filter != nil {
@@ -87,6 +94,7 @@ func (s *socketTransport) openPacketSocket(netns int, proto uint16, filter []bpf
 			return nil, err
 		}
 	}
+
 	return c, c.Bind(&unix.SockaddrLinklayer{Protocol: toNetworkOrder(proto)})
 }
 
@@ -104,6 +112,7 @@ func neighbourDiscoveryFilter() []bpf.RawInstruction {
 	if err != nil {
 		return nil // cannot happen: the program is constant
 	}
+
 	return p
 }
 
@@ -125,22 +134,26 @@ func (s *socketTransport) receiveMessage(ipv6 bool) (message, error) {
 	if ipv6 {
 		c = s.nd
 	}
+
 	b := make([]byte, 1500)
 	for {
 		n, from, err := c.Recvfrom(context.Background(), b, 0)
 		if err != nil {
 			return message{}, err
 		}
+
 		ll, ok := from.(*unix.SockaddrLinklayer)
 		if !ok || ll.Halen != 6 || ll.Pkttype == unix.PACKET_OTHERHOST || ll.Pkttype == unix.PACKET_OUTGOING {
 			continue
 		}
+
 		var m message
 		if ipv6 {
 			m, ok = parseND(b[:n], mac(ll.Addr[:]))
 		} else {
 			m, ok = parseARP(b[:n])
 		}
+
 		if ok {
 			m.link = ll.Ifindex
 			return m, nil
@@ -154,11 +167,13 @@ func (s *socketTransport) sendPacket(p packet) error {
 	if p.ipv6 {
 		c, to.Protocol = s.nd, toNetworkOrder(unix.ETH_P_IPV6)
 	}
+
 	copy(to.Addr[:], p.to[:])
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return err
 	}
+
 	var sent error
 	err = raw.Control(func(fd uintptr) { sent = unix.Sendto(int(fd), p.data, unix.MSG_DONTWAIT, to) })
 	return errors.Join(err, sent)
@@ -177,10 +192,12 @@ func (s *socketTransport) setMembership(opt int, group netip.Addr, link int) err
 	if s.groups == nil {
 		return fmt.Errorf("no IPv6 in the kernel: %w", errors.ErrUnsupported)
 	}
+
 	raw, err := s.groups.SyscallConn()
 	if err != nil {
 		return err
 	}
+
 	var set error
 	err = raw.Control(func(fd uintptr) {
 		set = unix.SetsockoptIPv6Mreq(int(fd), unix.IPPROTO_IPV6, opt, &unix.IPv6Mreq{
@@ -188,6 +205,7 @@ func (s *socketTransport) setMembership(opt int, group netip.Addr, link int) err
 			Interface: uint32(link),
 		})
 	})
+
 	return errors.Join(err, os.NewSyscallError("setsockopt", set))
 }
 
@@ -215,10 +233,12 @@ func (s *socketTransport) dumpLinks() (all []link, complete bool, err error) {
 	if err != nil {
 		return nil, false, err
 	}
+
 	addrs, allAddrs, err := s.rtnl.Addrs(rtnetlink.AnyFamily)
 	if err != nil {
 		return nil, false, err
 	}
+
 	at := map[uint32]int{}
 	for i, from := range links {
 		const running = unix.IFF_UP | unix.IFF_RUNNING
@@ -229,6 +249,7 @@ func (s *socketTransport) dumpLinks() (all []link, complete bool, err error) {
 		}
 		all, at[from.Index] = append(all, l), i
 	}
+
 	for _, a := range addrs {
 		if i, ok := at[a.Link]; ok && a.Local.IsValid() {
 			all[i].addrs = append(all[i].addrs, a.Local)
@@ -237,5 +258,6 @@ func (s *socketTransport) dumpLinks() (all []link, complete bool, err error) {
 			}
 		}
 	}
+
 	return all, allLinks && allAddrs, nil
 }

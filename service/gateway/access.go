@@ -86,26 +86,31 @@ func (c *compiler) compileAccess(spec *Access) *access {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Access", noIndex)
+
 	a := &access{Access: *spec, external: c.compileExternalAuth(spec.External)}
 	a.Deny, a.Allow, a.Unlimited =
 		c.checkRanges("Deny", a.Deny), c.checkRanges("Allow", a.Allow), c.checkRanges("Unlimited", a.Unlimited)
 	a.Passwords, a.External = maps.Clone(a.Passwords), nil
 	checkQuantity(c, "InFlight", a.InFlight)
+
 	for _, user := range slices.Sorted(maps.Keys(a.Passwords)) {
 		a.decoyHash = a.Passwords[user]
 		if strings.Contains(user, ":") || !isPasswordHash(a.decoyHash) {
 			c.Add("Passwords["+user+"]", "must be "+hashFormats+`, of a user without ":" in the name`)
 		}
 	}
+
 	if !isHeaderValue(a.Realm) {
 		c.Add("Realm", "must not contain control characters")
 	}
+
 	if check := spec.Certificate; check != nil {
 		a.Certificate, a.subject = new(*check), c.compileSearch("Certificate.Subject", check.Subject)
 		checkQuantity(c, "Certificate.Intermediates", check.Intermediates)
 		c.checkURLTemplate("Certificate.ErrorPage", check.ErrorPage)
 		a.described = c.compileTemplateHeaders("Certificate.Headers", check.Headers)
 	}
+
 	return a
 }
 
@@ -146,6 +151,7 @@ func (a *access) checkClient(x *exchange) *refusal {
 	if a == nil {
 		return nil
 	}
+
 	if a.HTTPSOnly && x.scheme != "https" {
 		if x.host == "" {
 			return errBadHost
@@ -153,12 +159,15 @@ func (a *access) checkClient(x *exchange) *refusal {
 		x.response.addHeader("Location", "https://"+bracketIPv6(x.host)+x.path+x.queryAfter("?"))
 		return errPlainText
 	}
+
 	if refused := a.checkCertificate(x); refused != nil {
 		return refused
 	}
+
 	if !a.admitsAddress(x.client) && (!a.SatisfyAny || !a.asksForCredentials()) {
 		return errAddressDenied
 	}
+
 	if a.InFlight > 0 && !a.isUnlimited(x.client) {
 		key := inFlightKey{cmp.Or(a.InFlightName, "route "+x.route.name), addressKey(x.client)}
 		if !x.gateway.limitTables.inFlight.tryAdd(key, a.InFlight) {
@@ -166,6 +175,7 @@ func (a *access) checkClient(x *exchange) *refusal {
 		}
 		x.countedAs = &key
 	}
+
 	return nil
 }
 
@@ -181,12 +191,14 @@ func (a *access) checkCertificate(x *exchange) *refusal {
 	if check == nil {
 		return nil
 	}
+
 	intermediates := 0 // those that were sent: a verified chain has no others
 	for _, c := range chain[min(1, len(chain)):] {
 		if !bytes.Equal(c.RawSubject, c.RawIssuer) {
 			intermediates++
 		}
 	}
+
 	isValid := x.clientCertificate() != nil && (check.Intermediates == 0 || intermediates <= check.Intermediates)
 	switch {
 	case isValid, len(chain) == 0 && check.Optional, len(chain) > 0 && check.Unverified:
@@ -196,9 +208,11 @@ func (a *access) checkCertificate(x *exchange) *refusal {
 	default:
 		return errNoClientCert
 	}
+
 	if a.subject != nil && (len(chain) == 0 || !a.subject.MatchString(formatName(chain[0].RawSubject))) {
 		return errSubjectDenied
 	}
+
 	a.described.applyTo(x.request.Header, x)
 	return nil
 }
@@ -208,12 +222,14 @@ func (a *access) checkCredentials(x *exchange) *refusal {
 	if a == nil || !a.asksForCredentials() {
 		return nil
 	}
+
 	isAdmitted := a.SatisfyAny && len(a.Allow) > 0 && a.admitsAddress(x.client)
 	var refused *refusal
 	if !isAdmitted && a.Passwords != nil {
 		refused = a.checkPassword(x)
 		isAdmitted = a.SatisfyAny && refused == nil
 	}
+
 	lacksPassword := refused != nil
 	if isAdmitted {
 		a.external.removeTrustedHeaders(x.request.Header)
@@ -224,6 +240,7 @@ func (a *access) checkCredentials(x *exchange) *refusal {
 			refused = answer
 		}
 	}
+
 	switch {
 	case refused == nil:
 	case x.ctx.Err() != nil:
@@ -231,6 +248,7 @@ func (a *access) checkCredentials(x *exchange) *refusal {
 	case lacksPassword && refused.status == http.StatusUnauthorized:
 		x.response.addHeader("Www-Authenticate", "Basic realm="+strconv.Quote(cmp.Or(a.Realm, "restricted")))
 	}
+
 	return refused
 }
 
@@ -265,12 +283,14 @@ type inFlightTable struct {
 func (t *inFlightTable) tryAdd(key inFlightKey, limit int) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.counts[key] >= limit {
 		return false
 	}
 	if t.counts == nil {
 		t.counts = map[inFlightKey]int{}
 	}
+
 	t.counts[key]++
 	return true
 }

@@ -49,6 +49,7 @@ func TestAccessByAddress(t *testing.T) {
 			Deny:  parseRanges("192.0.2.128/25"),
 		}
 		l.serveBehindProxy(route)
+
 		for from, want := range map[string]string{
 			"192.0.2.1":               "in",
 			"::ffff:192.0.2.1":        "in",
@@ -60,6 +61,7 @@ func TestAccessByAddress(t *testing.T) {
 		} {
 			expect(l, from, l.get("/", "X-Forwarded-For: "+from).verdict(), want)
 		}
+
 		expect(l, "preflight", l.send("OPTIONS", "/", "", "Origin: http://a",
 			"Access-Control-Request-Method: PUT").verdict(), "403")
 		l.client = l.newClient("stranger")
@@ -91,6 +93,7 @@ func TestHashesOfHtpasswd(t *testing.T) {
 				{Name: "nobody", Matches: under("/nobody"), Backends: to(backend.addr), Access: &gateway.Access{Passwords: map[string]string{}}},
 			},
 		})
+
 		for user, password := range map[string]string{
 			"apache": "correct horse battery staple",
 			"crypt":  "pw",
@@ -103,6 +106,7 @@ func TestHashesOfHtpasswd(t *testing.T) {
 			expect(l, "a stranger with the password of "+user, l.get("/", loginAs("stranger", password)).verdict(),
 				"401")
 		}
+
 		expectHeaders(l, l.get("/").Header, `Www-Authenticate: Basic realm="office"`)
 		expect(l, "consumer", l.get("/auth", loginAs("crypt", "correct horse battery staple")).verdict(), "in")
 		expect(l, "a user is no consumer", l.get("/auth", loginAs("crypt", "pw")).verdict(), "401")
@@ -121,6 +125,7 @@ func (l *lab) startAuthService() *gateway.ExternalAuth {
 		w.Header().Set("Www-Authenticate", "Bearer")
 		w.WriteHeader(status)
 	})
+
 	return &gateway.ExternalAuth{
 		Headers: []string{"x-user", "X-Role"},
 		Backend: gateway.Backend{Addrs: []string{addr}, Rewrite: &gateway.Rewrite{
@@ -147,6 +152,7 @@ func TestExternalAuth(t *testing.T) {
 				Backends: to(backend.addr),
 				Access:   &gateway.Access{External: &down},
 			})
+
 		for verdict, want := range map[string]string{
 			"401": "401",
 			"403": "403",
@@ -156,6 +162,7 @@ func TestExternalAuth(t *testing.T) {
 		} {
 			expect(l, verdict, l.get("/", "Verdict: "+verdict).verdict(), want)
 		}
+
 		expectHeaders(l, l.get("/").Header, "Www-Authenticate: Bearer", "X-User: ")
 		expectHeaders(l, l.get("/page?a=1&b").Header, "Location: https://login/?rd=%2Fpage%3Fa%3D1%26b",
 			"Set-Cookie: session=new")
@@ -179,6 +186,7 @@ func TestSatisfyAnyOrAll(t *testing.T) {
 		one.SatisfyAny = true
 		l.serveBehindProxy(gateway.Route{Name: "all", Backends: to(backend.addr), Access: &all},
 			gateway.Route{Name: "any", Matches: under("/any"), Backends: to(backend.addr), Access: &one})
+
 		for set := range 8 {
 			headers := []string{"X-Role: admin"}
 			for bit, header := range []string{"X-Forwarded-For: 192.0.2.1", loginAs("sha", "pw"), "Verdict: 200"} {
@@ -186,6 +194,7 @@ func TestSatisfyAnyOrAll(t *testing.T) {
 					headers = append(headers, header)
 				}
 			}
+
 			expect(l, fmt.Sprint("all of ", headers), l.get("/", headers...).verdict() == "in", set == 7)
 			expect(l, fmt.Sprint("any of ", headers), l.get("/any", headers...).verdict() == "in", set != 0)
 			if set != 0 {
@@ -205,6 +214,7 @@ func TestRequestsInFlightByAddress(t *testing.T) {
 				io.WriteString(w, "in")
 			}),
 		})
+
 		for from, want := range map[string]string{"192.0.2.1": "429 in 429", "192.0.2.9": "in in in"} {
 			done := make(chan string)
 			go func() { done <- l.get("/", "X-Forwarded-For: "+from).verdict() }()
@@ -223,12 +233,14 @@ func TestPrefixesOfCharactersAndPatterns(t *testing.T) {
 			route.Hosts = []string{host}
 			return route
 		}
+
 		l.serve(saying("root"), saying("/a", gateway.Match{Prefix: "/a"}),
 			saying("/a/b", gateway.Match{Prefix: "/a/b"}),
 			saying("^/adm", gateway.Match{Start: "/adm"}), saying("^/admin", gateway.Match{Start: "/admin"}),
 			saying("^/a/", gateway.Match{Start: "/a/"}), saying("^/a/b", gateway.Match{Start: "/a/b"}),
 			onHost("re", saying("first", gateway.Match{Pattern: "(?i)^/über/x$"})),
 			onHost("re", saying("second", gateway.Match{Pattern: "^/", Headers: []gateway.ValueMatch{{Name: "A"}}})))
+
 		for path, want := range map[string]string{
 			"/ad":                      "root",
 			"/admx":                    "^/adm",
@@ -259,9 +271,11 @@ func TestTemplatesInRewritesAndRedirects(t *testing.T) {
 				Rewrite:  &gateway.Rewrite{Target: target, Headers: &gateway.TemplateHeaders{"X-Group": "$1"}},
 			}
 		}
+
 		l.serve(rewriting("^/app(/|$)(.*)", "/$2$is_args$args"), rewriting("^/static(.*)", "/files/$1"),
 			rewriting("^/q/(.*)", "index.php?page=${1}&h=$http_x_a$more_args"),
 			gateway.Route{Name: "moved", Redirect: &gateway.Redirect{URL: "https://new.$host$request_uri"}})
+
 		for path, want := range map[string]string{
 			"/app":                    "/",
 			"/app/a/b?c=%20":          "/a/b?c=%20",
@@ -272,11 +286,13 @@ func TestTemplatesInRewritesAndRedirects(t *testing.T) {
 			expect(l, path, l.get(path, "X-A: 1 2").verdict(), "in")
 			expect(l, path, backend.last(l).RequestURI, want)
 		}
+
 		l.get("/static%0DA:b", "X_Group: forged")
 		expectHeaders(l, backend.last(l).Header, "X-Group: %0DA:b", "X_group: ")
 		for _, path := range []string{"/static../key", "/static%2E%2E/key", "/static..;/key"} {
 			expect(l, path, l.get(path).verdict(), "400")
 		}
+
 		expectHeaders(l, l.get("/old?a").Header, "Location: https://new.shop.test/old?a")
 	})
 }
@@ -319,13 +335,16 @@ func FuzzTemplate(f *testing.F) {
 				t.Errorf("%q became %q", target, r.URL)
 			}
 		})
+
 		routes, err := gateway.NewRoutes(gateway.Spec{Routes: []gateway.Route{route}})
 		request, requestErr := http.NewRequest("GET", "http://a/"+target, http.NoBody)
 		if err != nil || requestErr != nil {
 			return
 		}
+
 		g := must(gateway.Open(gateway.Config{Routes: routes}))
 		defer g.Close()
+
 		w := httptest.NewRecorder()
 		g.ServeHTTP(w, request)
 		if w.Code == http.StatusInternalServerError {
@@ -340,6 +359,7 @@ func TestTrailersCannotPoseAsTheHeadersOfACheck(t *testing.T) {
 			io.Copy(io.Discard, r.Body)
 			fmt.Fprint(w, r.Trailer)
 		})
+
 		guarded := route(gateway.Route{}, backend)
 		guarded.Access = &gateway.Access{
 			External: &gateway.ExternalAuth{Backend: guarded.Backends[0], Headers: []string{"X-User"}},
@@ -348,11 +368,13 @@ func TestTrailersCannotPoseAsTheHeadersOfACheck(t *testing.T) {
 				Headers:  gateway.TemplateHeaders{"Subject": "$ssl_client_s_dn"},
 			},
 		}
+
 		l.serve(guarded)
 		request := must(http.NewRequest("POST", "http://shop.test/", io.MultiReader(strings.NewReader("upload"))))
 		request.Trailer = http.Header{"Sum": {"1"}, "X-User": {"root"}, "X_user": {"root"}, "Subject": {"CN=root"}}
 		response := must(l.client.Do(request))
 		defer response.Body.Close()
+
 		expect(l, "trailers", string(must(io.ReadAll(response.Body))), "map[Sum:[1]]")
 	})
 }

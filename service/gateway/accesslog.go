@@ -34,9 +34,11 @@ func (a logAttrs) addOutcome(
 	if backend != nil {
 		a = a.addText("backend", backend.name)
 	}
+
 	if tries > 1 {
 		a = append(a, slog.Int("tries", tries))
 	}
+
 	return a.addText("endpoint", endpoint).addText("error", reason)
 }
 
@@ -61,6 +63,7 @@ func (x *exchange) logRequest(o outcome) {
 	if query != "" {
 		target += "?" + query
 	}
+
 	var room [21]slog.Attr
 	attrs := logAttrs(room[:0]).addText("client", x.clientText()).addText("method", r.Method).addText("host", r.Host).
 		addText("target", target).addText("protocol", r.Proto)
@@ -69,6 +72,7 @@ func (x *exchange) logRequest(o outcome) {
 		addText("trace_id", traceID(firstValue(r.Header, "Traceparent"))).addText("request_id",
 		firstValue(r.Header, "X-Request-Id")).
 		addText("referer", firstValue(r.Header, "Referer")).addText("user_agent", firstValue(r.Header, "User-Agent"))
+
 	x.gateway.writeAccessLog(x.start, "request", attrs)
 }
 
@@ -118,8 +122,10 @@ func (h *combinedHandler) Handle(_ context.Context, record slog.Record) error {
 	if record.Message != "request" {
 		return nil
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.line = h.line[:0]
 	appendField := func(before, key string) {
 		value := ""
@@ -131,6 +137,7 @@ func (h *combinedHandler) Handle(_ context.Context, record slog.Record) error {
 		})
 		h.line = appendEscaped(append(h.line, before...), cmp.Or(value, "-"), key == "referer" || key == "user_agent")
 	}
+
 	appendField("", "client")
 	appendField(" - ", "consumer")
 	h.line = record.Time.AppendFormat(h.line, " [02/Jan/2006:15:04:05 -0700] ")

@@ -23,6 +23,7 @@ func TestAccessLogTellsWhoAskedWhatAndWhoAnswered(t *testing.T) {
 			w.WriteHeader(http.StatusCreated)
 			io.WriteString(w, "done")
 		})
+
 		l.open(gateway.Config{AccessLog: log.newLogger()}, gateway.Spec{
 			Consumers: withKeys("ann"),
 			Routes: []gateway.Route{
@@ -30,6 +31,7 @@ func TestAccessLogTellsWhoAskedWhatAndWhoAnswered(t *testing.T) {
 				{Name: "broken", Matches: under("/broken"), Backends: []gateway.Backend{{Invalid: "no grant"}}},
 			},
 		})
+
 		start := time.Now()
 		l.send("POST", "/api/%7e?q", "order", "Key: ann", someTraceparent, "Referer: r", "User-Agent: u",
 			"X-Request-Id: 7")
@@ -59,10 +61,12 @@ func TestAccessLogTellsWhoAskedWhatAndWhoAnswered(t *testing.T) {
 			"referer":    "r",
 			"user_agent": "u",
 		}))
+
 		var refusals []any
 		for _, r := range records[1:] {
 			refusals = append(refusals, []any{r["status"], r["route"], r["error"]})
 		}
+
 		expect(l, "refusals", fmt.Sprint(refusals),
 			"[[500 broken invalid backend: no grant] [401 api no credentials] [404 <nil> no route]]")
 	})
@@ -82,14 +86,17 @@ func TestAccessLogNeverHasAPIKeys(t *testing.T) {
 				},
 			},
 		})
+
 		for _, target := range []string{"/api?key=ann&q", "/api?key=wrong&q", "/misspelt?key=ann&q"} {
 			l.get(target)
 			synctest.Wait()
 		}
+
 		var targets []any
 		for _, r := range log.recordsOf("request") {
 			targets = append(targets, r["target"])
 		}
+
 		expect(l, "targets", fmt.Sprint(targets), "[/api?q /api?q /misspelt?q]")
 	})
 }
@@ -137,10 +144,12 @@ func TestUnmatchedRequestsLeaveATraceButCannotFloodTheLog(t *testing.T) {
 		expect(l, "answers", l.tallyVerdicts(50, "/lost?secret")["404"], 50)
 		time.Sleep(time.Second)
 		l.get("/a/../b")
+
 		var got []any
 		for _, r := range log.recordsOf("no route taken") {
 			got = append(got, []any{r["target"], r["reason"], r["count"]})
 		}
+
 		expect(l, "log", fmt.Sprint(got),
 			"[[shop.test/lost no route 1] [shop.test/a/../b the path has a dot segment or NUL 51]]")
 		expect(l, "Unmatched", l.gateway.Stats().Unmatched, 51)
@@ -151,11 +160,13 @@ func TestOnlyAValidTraceContextIsPassedOn(t *testing.T) {
 	inLab(t, func(l *lab) {
 		web := l.startWitness("web")
 		l.serve(gateway.Route{Name: "r", Backends: to(web.addr)})
+
 		const trace, span = "-0af7651916cd43dd8448eb211c80319c", "-b7ad6b7169203331"
 		for _, parent := range []string{"00" + trace + span + "-01", "01" + trace + span + "-00-more"} {
 			l.get("/", "Traceparent: "+parent, "Tracestate: a=1", "Tracestate: b=2", "Baggage: c=3")
 			expectHeaders(l, web.last(l).Header, "Traceparent: "+parent, "Tracestate: a=1|b=2", "Baggage: c=3")
 		}
+
 		for _, parent := range []string{
 			"",
 			"00" + trace + span,
@@ -168,6 +179,7 @@ func TestOnlyAValidTraceContextIsPassedOn(t *testing.T) {
 			l.get("/", "Traceparent: "+parent, "Tracestate: a=1")
 			expectHeaders(l, web.last(l).Header, "Traceparent: ", "Tracestate: ")
 		}
+
 		l.get("/", someTraceparent, someTraceparent)
 		expectHeaders(l, web.last(l).Header, "Traceparent: ")
 	})

@@ -60,10 +60,12 @@ func (c *compiler) compileAggregate(spec *Aggregate, matches []Match) *aggregate
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Aggregate", noIndex)
+
 	checkQuantity(c, "MaxBytes", spec.MaxBytes)
 	if len(spec.Parts) == 0 {
 		c.Add("Parts", "must not be empty")
 	}
+
 	a, keys := &aggregate{maxBytes: min(cmp.Or(spec.MaxBytes, 1<<20), math.MaxInt64-1)}, map[string]bool{}
 	for i := range spec.Parts {
 		p, faults := &spec.Parts[i], len(c.Faults)
@@ -71,15 +73,18 @@ func (c *compiler) compileAggregate(spec *Aggregate, matches []Match) *aggregate
 		if p.Backend.ResponseHeaders != nil {
 			c.Add("ResponseHeaders", "has no effect: the headers of a part's response are not passed on")
 		}
+
 		c.prefixFaults(faults, "Backend", noIndex)
 		checkQuantity(c, "Timeout", p.Timeout)
 		if p.Key != "" && (keys[p.Key] || !isToken(p.Key)) {
 			c.Add("Key", "must be unique, and without spaces and separators")
 		}
+
 		keys[p.Key] = true
 		a.parts = append(a.parts, part{p.Key, cmp.Or(p.Key, strconv.Itoa(i)), b, p.Timeout, p.Optional})
 		c.prefixFaults(faults, "Parts", i)
 	}
+
 	return a
 }
 
@@ -93,8 +98,10 @@ func (a *aggregate) serve(x *exchange) *refusal {
 			return &refusal{http.StatusRequestEntityTooLarge, "the body exceeds Limits.ReplayBytes"}
 		}
 	}
+
 	ctx, cancel := context.WithCancelCause(x.ctx)
 	defer cancel(nil)
+
 	results, failures := make([]jsonObject, len(a.parts)), make([]*refusal, len(a.parts))
 	var running sync.WaitGroup
 	for i := range a.parts {
@@ -107,16 +114,19 @@ func (a *aggregate) serve(x *exchange) *refusal {
 			if failure == nil {
 				return
 			}
+
 			failures[i] = (&refusal{failure.status, "part " + p.label}).withCause(failure)
 			if !p.optional {
 				cancel(&refusal{statusCancelled, failures[i].reason})
 			}
 		})
 	}
+
 	running.Wait()
 	if x.ctx.Err() != nil && refusalOfContext(x.ctx) == errClientGone {
 		return errClientGone
 	}
+
 	return a.sendMerged(x, results, failures)
 }
 
@@ -132,15 +142,18 @@ func (x *exchange) newPartCall(p *part) (*call, *refusal) {
 	} {
 		delete(header, name)
 	}
+
 	header["Accept"] = []string{"application/json"}
 	c, refused := x.newCall(&p.backend, header)
 	if refused != nil {
 		return nil, refused
 	}
+
 	c.upgrade = ""
 	if c.method == http.MethodHead {
 		c.method = http.MethodGet
 	}
+
 	return c, nil
 }
 
@@ -153,16 +166,19 @@ func (p *part) fetch(ctx context.Context, c *call, maxBytes int64) (jsonObject, 
 		})
 		defer cancel()
 	}
+
 	a, refused := c.sendWithRetries(ctx)
 	if refused != nil {
 		return nil, refused
 	}
 	defer a.Close()
+
 	if a.StatusCode >= 400 && a.StatusCode < 500 {
 		return nil, &refusal{a.StatusCode, "status " + strconv.Itoa(a.StatusCode)}
 	} else if a.StatusCode >= 300 {
 		return nil, errBadResponse.withCause(fmt.Errorf("status %d", a.StatusCode))
 	}
+
 	text, err := io.ReadAll(io.LimitReader(a, maxBytes+1))
 	switch {
 	case err != nil:
@@ -172,6 +188,7 @@ func (p *part) fetch(ctx context.Context, c *call, maxBytes int64) (jsonObject, 
 	case len(bytes.TrimSpace(text)) == 0:
 		text = []byte("null")
 	}
+
 	members := jsonObject{}
 	if p.key == "" {
 		err = json.Unmarshal(text, &members)
@@ -181,9 +198,11 @@ func (p *part) fetch(ctx context.Context, c *call, maxBytes int64) (jsonObject, 
 			err = errors.New("it is not JSON")
 		}
 	}
+
 	if err != nil {
 		return nil, errBadResponse.withCause(err)
 	}
+
 	return members, nil
 }
 
@@ -203,9 +222,11 @@ func (a *aggregate) sendMerged(x *exchange, results []jsonObject, failures []*re
 			}
 		}
 	}
+
 	if len(missing) == len(a.parts) {
 		return failures[0]
 	}
+
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
@@ -215,14 +236,18 @@ func (a *aggregate) sendMerged(x *exchange, results []jsonObject, failures []*re
 	if limit := x.route.maxResponseBody; limit > 0 && int64(text.Len()) > limit {
 		return errResponseTooLarge
 	}
+
 	h := x.out.Header()
 	h["Content-Type"], h["Content-Length"] = []string{"application/json"}, []string{strconv.Itoa(text.Len())}
+
 	h["Cache-Control"] = []string{"no-store"}
 	if len(missing) > 0 {
 		h[HeaderFailedParts] = missing
 	}
+
 	if _, err := x.out.Write(text.Bytes()); err != nil {
 		return refusalOfContext(x.ctx)
 	}
+
 	return nil
 }

@@ -21,6 +21,7 @@ func (l *lab) startParts() func(key string, status int, text string) gateway.Par
 		if status == 0 {
 			wait = time.Hour
 		}
+
 		select {
 		case <-time.After(wait):
 			w.WriteHeader(status)
@@ -28,6 +29,7 @@ func (l *lab) startParts() func(key string, status int, text string) gateway.Par
 		case <-r.Context().Done():
 		}
 	})
+
 	return func(key string, status int, text string) gateway.Part {
 		headers := &gateway.HeaderChanges{Set: map[string]string{"Status": strconv.Itoa(status), "Text": text}}
 		return gateway.Part{Key: key, Backend: gateway.Backend{Addrs: []string{addr}, RequestHeaders: headers}}
@@ -41,6 +43,7 @@ func TestAggregateFollowsItsPolicyForPartialFailure(t *testing.T) {
 		good, hangs, limited := part("a", 200, "1"), part("b", 0, ""), part("b", 0, "")
 		limited.Timeout = 3 * time.Second
 		l.serve()
+
 		for _, c := range []struct {
 			want  string // the verdict, the failed parts and the time
 			parts []gateway.Part
@@ -71,6 +74,7 @@ func TestAggregateFollowsItsPolicyForPartialFailure(t *testing.T) {
 				got.StatusCode == http.StatusOK)
 			expect(l, "in flight after "+c.want, l.endpointAt(good.Backend.Addrs[0]).InFlight, 0)
 		}
+
 		expect(l, "failures that the endpoint is blamed for: its timeouts",
 			l.endpointAt(good.Backend.Addrs[0]).Failures, 2)
 	})
@@ -83,12 +87,14 @@ func TestEachPartGetsTheRequestAtItsOwnPath(t *testing.T) {
 				"X-Consumer: ann")
 			fmt.Fprintf(w, `"%s %s %s"`, r.Method, r.RequestURI, must(io.ReadAll(r.Body)))
 		})
+
 		at := func(key string) gateway.Part {
 			return gateway.Part{
 				Key:     key,
 				Backend: gateway.Backend{Addrs: []string{addr}, Rewrite: &gateway.Rewrite{Prefix: "/" + key}},
 			}
 		}
+
 		l.open(gateway.Config{Limits: gateway.Limits{ReplayBytes: 4}}, gateway.Spec{
 			Consumers: withKeys("ann"),
 			Routes: []gateway.Route{{
@@ -96,6 +102,7 @@ func TestEachPartGetsTheRequestAtItsOwnPath(t *testing.T) {
 				Aggregate: &gateway.Aggregate{Parts: []gateway.Part{at("user"), at("cart")}, MaxBytes: math.MaxInt64},
 			}},
 		})
+
 		headers := []string{"Key: ann", "Accept: text/html", "Accept-Encoding: gzip", `If-None-Match: "1"`}
 		got := l.send("POST", "/page/7?q", "body", headers...)
 		expect(l, "result", got.text, `{"cart":"POST /cart/7?q body","user":"POST /user/7?q body"}`+"\n")

@@ -95,6 +95,7 @@ func (c *compiler) compileAuth(spec *Auth) *auth {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Auth", noIndex)
+
 	a := &auth{Auth: *spec, jwt: c.compileJWT(spec.JWT)}
 	a.JWT, a.Consumers, a.Scopes, a.Claims =
 		nil, slices.Clone(a.Consumers), slices.Clone(a.Scopes), map[string][]string{}
@@ -104,6 +105,7 @@ func (c *compiler) compileAuth(spec *Auth) *auth {
 			c.Add("Claims["+name+"]", "needs JWT, and at least one value")
 		}
 	}
+
 	if a.APIKeyHeader != "" {
 		a.APIKeyHeader = c.checkChangeableHeader("APIKeyHeader", a.APIKeyHeader)
 	}
@@ -113,6 +115,7 @@ func (c *compiler) compileAuth(spec *Auth) *auth {
 	if !isHeaderValue(a.Realm) {
 		c.Add("Realm", "must not contain control characters")
 	}
+
 	for i, isSet := range [...]bool{
 		a.jwt != nil,
 		a.Basic,
@@ -123,9 +126,11 @@ func (c *compiler) compileAuth(spec *Auth) *auth {
 			a.challenges = append(a.challenges, scheme+" realm="+strconv.Quote(cmp.Or(a.Realm, "restricted")))
 		}
 	}
+
 	if len(a.challenges) == 0 && (a.Authorize == nil || len(a.Consumers)+len(a.Scopes) > 0) {
 		c.Add("", "must have JWT, Basic, an API key or ClientCertificate, or else only Authorize")
 	}
+
 	return a
 }
 
@@ -137,6 +142,7 @@ func (a *auth) checkAccess(x *exchange) ([]limit, *refusal) {
 			if x.ctx.Err() != nil {
 				return nil, refusalOfContext(x.ctx)
 			}
+
 			for i, challenge := range a.challenges {
 				if i == 0 && a.jwt != nil && hasBearerToken(x.request) {
 					// RFC 6750 section 3.1; clients then get a new one.
@@ -144,28 +150,35 @@ func (a *auth) checkAccess(x *exchange) ([]limit, *refusal) {
 				}
 				x.response.addHeader("Www-Authenticate", challenge)
 			}
+
 			return nil, refused
 		}
 	}
+
 	x.identity = who
 	if refused := a.checkRequirements(x, who); refused != nil {
 		return nil, refused
 	}
+
 	if a.jwt != nil {
 		a.jwt.setClaimHeaders(x.request.Header, who.Claims)
 	}
+
 	if a.Authorize == nil {
 		a.removeCredentials(x.request)
 	} else if refused := a.askAuthorizer(x, who); refused != nil {
 		return nil, refused
 	}
+
 	if who.Consumer != "" {
 		x.request.Header[HeaderConsumer] = []string{who.Consumer}
 	}
+
 	if known := x.snapshot.consumers.byName[who.Consumer]; known != nil {
 		x.isListed = true
 		return known.limits, nil
 	}
+
 	return nil, nil
 }
 
@@ -186,6 +199,7 @@ func (a *auth) authenticateClient(x *exchange, who *Identity) *refusal {
 	if a.jwt != nil && hasBearerToken(r) {
 		return a.jwt.verifyToken(x, strings.TrimSpace(firstValue(r.Header, "Authorization")[len(bearer):]), who)
 	}
+
 	var known *consumer
 	refused := errNoCredentials
 	if user, password, ok := r.BasicAuth(); ok && a.Basic {
@@ -196,6 +210,7 @@ func (a *auth) authenticateClient(x *exchange, who *Identity) *refusal {
 		} else {
 			known = nil
 		}
+
 		if !x.gateway.passwords.isPasswordOf(x.ctx, user, hash, password) {
 			known = nil
 		}
@@ -204,9 +219,11 @@ func (a *auth) authenticateClient(x *exchange, who *Identity) *refusal {
 	} else if cert := x.clientCertificate(); cert != nil && a.ClientCertificate {
 		refused, known = errUnknownSubject, index.findByCertificate(cert)
 	}
+
 	if known == nil {
 		return refused
 	}
+
 	who.Consumer, who.Scopes = known.name, known.scopes
 	return nil
 }
@@ -258,6 +275,7 @@ func (a *auth) checkRequirements(x *exchange, who *Identity) *refusal {
 	if len(a.Consumers) > 0 && !slices.Contains(a.Consumers, who.Consumer) {
 		return &refusal{http.StatusForbidden, "the consumer is not among those of the route"}
 	}
+
 	for _, scope := range a.Scopes {
 		if !slices.Contains(who.Scopes, scope) {
 			if who.Claims != nil { // RFC 6750 section 3.1; with JWT, the first challenge is that for a token
@@ -267,6 +285,7 @@ func (a *auth) checkRequirements(x *exchange, who *Identity) *refusal {
 			return &refusal{http.StatusForbidden, "the scope " + scope + " is missing"}
 		}
 	}
+
 	for name, wanted := range a.Claims {
 		if !slices.ContainsFunc(claimValues(who.Claims, name), func(value string) bool {
 			return slices.Contains(wanted, value)
@@ -274,18 +293,21 @@ func (a *auth) checkRequirements(x *exchange, who *Identity) *refusal {
 			return &refusal{http.StatusForbidden, "the claim " + name + " does not fit"}
 		}
 	}
+
 	return nil
 }
 
 func (a *auth) askAuthorizer(x *exchange, who *Identity) *refusal {
 	r := x.request.WithContext(x.ctx)
 	r.Body = http.NoBody
+
 	decision, err := a.Authorize(r, *who)
 	if x.ctx.Err() != nil {
 		return refusalOfContext(x.ctx)
 	} else if err != nil {
 		return errAuthorizer.withCause(err)
 	}
+
 	a.removeCredentials(x.request) // before the decision's headers, which may be the backend's credentials
 	x.addDecidedHeaders(decision.ResponseHeader)
 	if decision.Allow {
@@ -298,13 +320,16 @@ func (a *auth) askAuthorizer(x *exchange, who *Identity) *refusal {
 				r.Header[name] = slices.Clone(values)
 			}
 		}
+
 		who.Consumer = cmp.Or(decision.Consumer, who.Consumer)
 		return nil
 	}
+
 	x.addDecidedHeaders(decision.Header)
 	if decision.Status < 300 || decision.Status > 599 {
 		decision.Status = http.StatusForbidden
 	}
+
 	return &refusal{decision.Status, "denied by Authorize"}
 }
 

@@ -51,6 +51,7 @@ func TestAPIKeyNamesTheConsumerAndGoesNoFurther(t *testing.T) {
 				MaxRequestBody: 1,
 			}, {Name: "public", Matches: under("/public"), Backends: to(web.addr)}},
 		}
+
 		l.open(gateway.Config{AccessLog: log.newLogger()}, spec)
 		for _, request := range [][2]string{
 			{"/?a&b", "X-Api-Key: secret1"},
@@ -61,6 +62,7 @@ func TestAPIKeyNamesTheConsumerAndGoesNoFurther(t *testing.T) {
 			expect(l, "target at the backend", web.last(l).RequestURI, "/?a&b")
 			expectHeaders(l, web.last(l).Header, "X-Api-Key: ", "X-Consumer: ann")
 		}
+
 		for _, header := range []string{
 			"X-Api-Key: ",
 			"X-Api-Key: secret",
@@ -69,6 +71,7 @@ func TestAPIKeyNamesTheConsumerAndGoesNoFurther(t *testing.T) {
 		} {
 			expect(l, header, l.get("/", header).verdict(), "401")
 		}
+
 		expect(l, "refused before Auth", l.send("POST", "/?key=secret1", "too long").verdict(), "413")
 		spec.Consumers[0].APIKeys = spec.Consumers[0].APIKeys[1:]
 		l.setSpec(spec)
@@ -93,14 +96,17 @@ func TestPasswordIsThatOfTheUserAndTheCurrentRoutes(t *testing.T) {
 				{Name: "r", Backends: to(web.addr), Auth: &gateway.Auth{Basic: true, Realm: `the "shop"`}},
 			},
 		}
+
 		l.open(gateway.Config{}, spec)
 		expect(l, "right", l.listVerdicts(2, "/", basicHeader("ann", "a:1")), "web web")
 		expectHeaders(l, web.last(l).Header, "Authorization: ", "X-Consumer: ann")
+
 		for _, wrong := range [][2]string{
 			{"ann", "b"}, {"ann", ""}, {"bob", "a:1"}, {"nobody", "b"}, {"keys", "b"}, {"keys", ""}, {"", ""},
 		} {
 			expect(l, fmt.Sprint(wrong), l.listVerdicts(2, "/", basicHeader(wrong[0], wrong[1])), "401 401")
 		}
+
 		expectHeaders(l, l.get("/").Header, `Www-Authenticate: Basic realm="the \"shop\""`)
 		spec.Consumers[0].PasswordHash = hashPassword("new")
 		l.setSpec(spec)
@@ -117,6 +123,7 @@ func TestClientCertificateNamesTheConsumerOnlyIfItIsVerified(t *testing.T) {
 			expect(l, "error", err, nil)
 			return []tls.Certificate{must(tls.X509KeyPair(cert, key))}
 		}
+
 		authority, _, _ := trusted.PEM()
 		l.open(gateway.Config{}, gateway.Spec{
 			Listeners: []gateway.Listener{{Addr: ":443", TLS: &gateway.ServerTLS{
@@ -128,6 +135,7 @@ func TestClientCertificateNamesTheConsumerOnlyIfItIsVerified(t *testing.T) {
 				guardedBy(&gateway.Auth{APIKeyHeader: "Key"}, "keys", under("/keys")...),
 			},
 		})
+
 		verdictWith := func(path string, certificates []tls.Certificate) string {
 			l.client = &http.Client{Transport: &http.Transport{
 				DialContext: func(context.Context, string, string) (net.Conn, error) {
@@ -138,6 +146,7 @@ func TestClientCertificateNamesTheConsumerOnlyIfItIsVerified(t *testing.T) {
 			}}
 			return l.get("https://shop.test" + path).verdict()
 		}
+
 		expect(l, "hers", verdictWith("/", issueBy(trusted, "ann.test", time.Hour)), "ann [] true")
 		expect(l, "on a route for keys", verdictWith("/keys", issueBy(trusted, "ann.test", time.Hour)), "401")
 		expect(l, "no consumer's", verdictWith("/", issueBy(trusted, "ann", time.Hour)), "401")
@@ -162,6 +171,7 @@ func TestRouteAdmitsOnlyItsConsumersWithItsScopes(t *testing.T) {
 			{Name: "r", Handler: handler, Auth: &gateway.Auth{APIKeyHeader: "Key", Consumers: []string{"ann", "bob"}, Scopes: []string{"read", "write"}}},
 			{Name: "public", Matches: under("/public"), Handler: handler},
 		}})
+
 		for key, want := range map[string]string{
 			"ann":   "ann [write read] true",
 			"bob":   "403",
@@ -170,6 +180,7 @@ func TestRouteAdmitsOnlyItsConsumersWithItsScopes(t *testing.T) {
 		} {
 			expect(l, key, l.get("/", "Key: "+key).verdict(), want)
 		}
+
 		expect(l, "without Auth", l.get("/public", "Key: ann").verdict(), " [] false")
 	})
 }
@@ -194,17 +205,21 @@ func TestAuthorizeHasTheLastWord(t *testing.T) {
 				<-r.Context().Done()
 				return gateway.Decision{}, r.Context().Err()
 			}
+
 			return gateway.Decision{Status: http.StatusOK}, nil
 		}
+
 		l.open(gateway.Config{}, gateway.Spec{Consumers: withKeys("ann"), Routes: []gateway.Route{{
 			Name:     "r",
 			Backends: to(web.addr),
 			Auth:     &gateway.Auth{APIKeyHeader: "Key", Authorize: authorize},
 			Timeouts: gateway.Timeouts{Request: time.Second},
 		}}})
+
 		for path, want := range map[string]int{"/deny": 403, "/login": 302, "/fail": 503, "/panic": 500, "/hang": 504} {
 			expect(l, path, l.get(path, "Key: ann").text, http.StatusText(want)+"\n")
 		}
+
 		expectHeaders(l, l.get("/login", "Key: ann").Header, "Location: /form")
 		expect(l, "without a key", l.get("/allow").verdict(), "401")
 		expect(l, "requests at the backend", web.count(), 0)
@@ -222,6 +237,7 @@ func TestDecisionRenewsASession(t *testing.T) {
 				ResponseHeader: http.Header{"set-cookie": {"a=1", "b=2"}, "Content-Length": {"9"}},
 			}, nil
 		}
+
 		l.serve(gateway.Route{
 			Name: "all",
 			Auth: &gateway.Auth{Authorize: renew},
@@ -229,6 +245,7 @@ func TestDecisionRenewsASession(t *testing.T) {
 				w.Header().Set("Set-Cookie", "own="+r.Header.Get("Set-Cookie"))
 			})),
 		})
+
 		expectHeaders(l, l.get("/").Header, "Set-Cookie: own=|a=1|b=2", "Content-Length: 0")
 		expectHeaders(l, l.get("/denied").Header, "Set-Cookie: a=1|b=2")
 	})

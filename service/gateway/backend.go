@@ -75,14 +75,17 @@ func (s backendSet) pickByWeight() *backend {
 	if len(s) == 1 {
 		return &s[0]
 	}
+
 	total := int64(0)
 	for _, b := range s {
 		total += int64(b.weight)
 	}
+
 	i := 0
 	for n := rand.Int64N(total); n >= int64(s[i].weight); i++ {
 		n -= int64(s[i].weight)
 	}
+
 	return &s[i]
 }
 
@@ -134,6 +137,7 @@ func (s *upstreamSpec) describeBackend() string {
 	case s.portName != "":
 		return s.service + ":" + s.portName
 	}
+
 	return s.service
 }
 
@@ -143,6 +147,7 @@ func (s *upstreamSpec) portOf(service *clusterparts.Service) *clusterparts.Servi
 	if s.isUDP {
 		protocol = clusterparts.UDP
 	}
+
 	var found *clusterparts.ServicePort
 	for i := range service.Ports {
 		p := &service.Ports[i]
@@ -155,6 +160,7 @@ func (s *upstreamSpec) portOf(service *clusterparts.Service) *clusterparts.Servi
 		}
 		found = p
 	}
+
 	return found
 }
 
@@ -176,6 +182,7 @@ func (c *compiler) compileStreamBackends(specs []Backend, isUDP bool) backendSet
 			spec.FastCGI != nil {
 			c.Add("", "Protocol, FastCGI, headers and Rewrite are for HTTP routes only")
 		}
+
 		b := spec.Balance
 		if b != nil && (b.HashBy.Header != "" || b.HashBy.Cookie != "" || b.HashBy.Consumer ||
 			b.HashBy.Template != "") {
@@ -184,6 +191,7 @@ func (c *compiler) compileStreamBackends(specs []Backend, isUDP bool) backendSet
 		if isUDP && (spec.TLS != nil || spec.Check != nil && spec.Check.Port == 0) {
 			c.Add("", "a UDP backend has no TLS, and its Check needs a TCP Port")
 		}
+
 		return c.compileBackend(spec, nil, isUDP)
 	})
 }
@@ -194,6 +202,7 @@ func (c *compiler) compileBackendList(specs []Backend, compile func(*Backend) ba
 	for i := range specs {
 		hasWeights = hasWeights || specs[i].Weight != 0
 	}
+
 	set := c.backendBuffer[:0]
 	for i := range specs {
 		faults := len(c.Faults)
@@ -203,6 +212,7 @@ func (c *compiler) compileBackendList(specs []Backend, compile func(*Backend) ba
 		}
 		c.prefixFaults(faults, "Backends", i)
 	}
+
 	c.backendBuffer = set
 	return set
 }
@@ -211,23 +221,27 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 	if spec.Weight < 0 || spec.Weight > 1_000_000 {
 		c.Add("Weight", "must be 0 to 1,000,000")
 	}
+
 	b := backend{weight: uint32(spec.Weight)}
 	if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil || spec.FastCGI != nil {
 		b.changes = new(c.compileChanges(spec.RequestHeaders, spec.ResponseHeaders, spec.Rewrite, matches))
 		b.changes.fastCGI = c.compileFastCGI(spec)
 	}
+
 	if len(c.Faults) > 0 || isUDP || c.lastBackend == nil || !spec.hasSameUpstream(c.lastBackend) {
 		c.checkBackendTarget(spec)
 		settings := c.plainSettings
 		if !spec.isPlain() || isUDP {
 			settings = c.compileSettings(spec, isUDP)
 		}
+
 		c.lastBackend, c.lastUpstream = spec, c.numberUpstream(servicePort{spec.Service, spec.PortName, spec.Port},
 			settings)
 		if isUDP {
 			c.lastBackend = nil
 		}
 	}
+
 	b.upstream, c.routes.upstreamUses = c.lastUpstream, append(c.routes.upstreamUses, c.lastUpstream)
 	return b
 }
@@ -250,6 +264,7 @@ func (c *compiler) compileSettings(spec *Backend, isUDP bool) *upstreamSettings 
 	if spec.Protocol != "" && spec.Protocol != HTTP1 && spec.Protocol != HTTP2 {
 		c.Addf("Protocol", "must be %q or %q", HTTP1, HTTP2)
 	}
+
 	s := &upstreamSettings{
 		comparableSettings: comparableSettings{
 			addrs:    strings.Join(spec.Addrs, " "),
@@ -265,9 +280,11 @@ func (c *compiler) compileSettings(spec *Backend, isUDP bool) *upstreamSettings 
 	if s.tls != nil {
 		s.tlsID = s.tls.id
 	}
+
 	if len(c.Faults) == 0 { // a NaN would never be found again, and so never be freed
 		s.handle = unique.Make(s.comparableSettings)
 	}
+
 	return s
 }
 
@@ -285,6 +302,7 @@ func (c *compiler) numberUpstream(target servicePort, settings *upstreamSettings
 		}
 		c.upstreamIndex[key] = index
 	}
+
 	return index
 }
 
@@ -299,6 +317,7 @@ func (c *compiler) checkBackendTarget(spec *Backend) {
 	case hasAddrs && (spec.Port != 0 || spec.PortName != ""):
 		c.Add("Port", "is for a Service; each of Addrs has its own")
 	}
+
 	for i, addr := range spec.Addrs {
 		host, port, err := net.SplitHostPort(addr)
 		number, portErr := strconv.ParseUint(port, 10, 16)

@@ -20,10 +20,12 @@ func TestBackendsGetTheirWeightsShares(t *testing.T) {
 			Matches:  under("/equal"),
 			Backends: []gateway.Backend{{Addrs: addrs[:1]}, {Addrs: addrs[1:]}},
 		})
+
 		counts := l.tallyVerdicts(1000, "/")
 		for verdict, chance := range map[string]float64{"a": 0.6, "c": 0.2, "500": 0.1, "503": 0.1} {
 			expectShare(l, verdict, counts[verdict], 1000, chance)
 		}
+
 		expect(l, "requests for weight 0", counts["b"], 0)
 		expectShare(l, "without weights", l.tallyVerdicts(600, "/equal")["a"], 600, 0.5)
 	})
@@ -38,11 +40,13 @@ func TestCanaryByHeaderOrCookieAndThenASwitch(t *testing.T) {
 				Backends: []gateway.Backend{{Addrs: addrs[:1], Weight: blue}, {Addrs: addrs[1:], Weight: green}},
 			}
 		}
+
 		l.serve(split(1, 0), gateway.Route{
 			Name:     "canary",
 			Backends: to(addrs[1]),
 			Matches:  []gateway.Match{{Headers: valueIs("Canary", "yes")}, {Cookies: valueIs("canary", "yes")}},
 		})
+
 		expect(l, "others", l.tallyVerdicts(30, "/", "Canary: no")["blue"], 30)
 		expect(l, "by header", l.get("/", "Canary: yes").verdict(), "green")
 		expect(l, "by cookie", l.get("/", "Cookie: a=b; canary=yes").verdict(), "green")

@@ -54,12 +54,15 @@ func (c *compiler) compileBalance(spec *Balance) Balance {
 		spec = &Balance{}
 	}
 	defer c.prefixFaults(len(c.Faults), "Balance", noIndex)
+
 	b := *spec
 	b.HashBy, b.HashLoad = c.compileRequestKey("HashBy", b.HashBy), cmp.Or(b.HashLoad, 1.25)
+
 	hasKey := b.HashBy != RequestKey{}
 	if hasKey {
 		b.Algorithm = cmp.Or(b.Algorithm, ConsistentHash)
 	}
+
 	b.Algorithm = cmp.Or(b.Algorithm, LeastRequests)
 	switch {
 	case b.Algorithm != LeastRequests && b.Algorithm != RoundRobin && b.Algorithm != ConsistentHash:
@@ -67,12 +70,14 @@ func (c *compiler) compileBalance(spec *Balance) Balance {
 	case hasKey != (b.Algorithm == ConsistentHash):
 		c.Add("HashBy", "must be set for ConsistentHash, and only for it")
 	}
+
 	if !(b.HashLoad >= 1) {
 		c.Add("HashLoad", "must be at least 1")
 	}
 	if b.HashSubset < 0 || b.HashSubset > 100 || b.HashSubset > 0 && !hasKey {
 		c.Add("HashSubset", "must be 0 to 100, and needs HashBy")
 	}
+
 	checkQuantity(c, "SlowStart", b.SlowStart)
 	checkQuantity(c, "MaxInFlight", b.MaxInFlight)
 	return b
@@ -119,14 +124,17 @@ func (u *upstream) publishUsable() {
 		case u.balance.ZoneFirst && e.isSameZone:
 			group = near
 		}
+
 		groups[group] = append(groups[group], member{endpoint: e, share: uint64(e.weight), since: e.usableSince})
 	}
+
 	set := &endpointSet{}
 	for _, members := range groups {
 		if len(members) > 0 {
 			set.tiers = append(set.tiers, newTier(members))
 		}
 	}
+
 	set.byToken = sync.OnceValue(func() map[string]*endpoint {
 		tokens := map[string]*endpoint{}
 		for _, m := range slices.Concat(groups[near], groups[healthy], forSessions) {
@@ -134,6 +142,7 @@ func (u *upstream) publishUsable() {
 		}
 		return tokens
 	})
+
 	u.usable.Store(set)
 }
 
@@ -144,9 +153,11 @@ func newTier(members []member) tier {
 		t.total += members[i].share
 		members[i].upTo = t.total
 	}
+
 	for t.stride = t.total*618/1000 + 1; greatestCommonDivisor(t.stride, t.total) != 1; {
 		t.stride++
 	}
+
 	return t
 }
 
@@ -166,6 +177,7 @@ func (u *upstream) acquireEndpoint(key uint64, tried []*endpoint) (*endpoint, *r
 		if e := u.chooseIn(t, key, tried); e != nil && !slices.Contains(tried, e) && e.tryAcquire() {
 			return e, nil
 		}
+
 		for e := t.leastLoaded(tried); e != nil; e = t.leastLoaded(tried) {
 			// Another request may be first to take the room.
 			if e.tryAcquire() {
@@ -173,12 +185,14 @@ func (u *upstream) acquireEndpoint(key uint64, tried []*endpoint) (*endpoint, *r
 			}
 		}
 	}
+
 	switch {
 	case u.invalid != "":
 		return nil, &refusal{errNoBackend.status, "invalid backend: " + u.invalid}
 	case len(set.tiers) == 0:
 		return nil, cmp.Or(u.whyEmpty.Load(), errNoEndpoint)
 	}
+
 	return nil, errEndpointsFull
 }
 
@@ -196,15 +210,18 @@ func (u *upstream) chooseIn(t *tier, key uint64, tried []*endpoint) *endpoint {
 	case u.balance.Algorithm == RoundRobin:
 		return u.drawMember(t, func() uint64 { return u.turn.Add(1) % t.total * t.stride }).endpoint
 	}
+
 	a, b := u.drawMember(t, rand.Uint64), u.drawMember(t, rand.Uint64)
 	for range 3 { // two draws of the same endpoint are no choice
 		if a == b {
 			b = u.drawMember(t, rand.Uint64)
 		}
 	}
+
 	if b.isLessLoadedThan(a) {
 		return b.endpoint
 	}
+
 	return a.endpoint
 }
 
@@ -252,6 +269,7 @@ func (u *upstream) chooseByHash(t *tier, key uint64, tried []*endpoint) (best *e
 			best, bestScore = m.endpoint, score
 		}
 	}
+
 	return best
 }
 
@@ -269,9 +287,11 @@ func (t *tier) leastLoaded(tried []*endpoint) *endpoint {
 			best = m
 		}
 	}
+
 	if best == nil {
 		return nil
 	}
+
 	return best.endpoint
 }
 

@@ -36,10 +36,12 @@ func (l *lab) serveFleet(balance gateway.Balance, names string) *fleet {
 		})
 		f.endpoints[name] = &clusterparts.Endpoint{Addr: netip.MustParseAddrPort(addr).Addr(), Ready: true}
 	}
+
 	l.open(gateway.Config{Zone: "here"}, gateway.Spec{Routes: []gateway.Route{{
 		Name: "r", Backends: []gateway.Backend{{Service: "shop/web", Balance: &balance}},
 	}}})
 	l.Cleanup(f.releaseAll)
+
 	return f
 }
 
@@ -48,6 +50,7 @@ func (f *fleet) listEndpoints(names string) {
 	for name := range strings.FieldsSeq(names) {
 		slice.Endpoints = append(slice.Endpoints, *f.endpoints[name])
 	}
+
 	expect(f, "error", f.gateway.SetService(clusterparts.Service{
 		Namespace: "shop",
 		Name:      "web",
@@ -98,6 +101,7 @@ func TestRoundRobinIsExactAndInterleavesWeights(t *testing.T) {
 		for range 3 {
 			expect(l, "a round", fmt.Sprint(l.tallyVerdicts(3, "/")), "map[a:1 b:1 c:1]")
 		}
+
 		f.endpoints["a"].Weight, f.endpoints["b"].Weight, f.endpoints["c"].Weight = 50, 30, 20
 		f.listEndpoints("a b c")
 		round := l.listVerdicts(100, "/")
@@ -132,6 +136,7 @@ func TestConsistentHashMovesOnlyTheKeysThatItMust(t *testing.T) {
 			}
 			return owners
 		}
+
 		four, five, withoutA, moved := placeKeys("a b c d"), placeKeys("e d c b a"), placeKeys("b c d e"), 0
 		for i := range n {
 			if five[i] != four[i] {
@@ -142,6 +147,7 @@ func TestConsistentHashMovesOnlyTheKeysThatItMust(t *testing.T) {
 				expect(l, "where a key comes from when an endpoint goes", five[i], "a")
 			}
 		}
+
 		expectShare(l, "moved keys", moved, n, 0.2)
 		expect(l, "endpoints for requests without the key", len(l.tallyVerdicts(120, "/")), 4)
 		f.endpoints["a"].Weight = 4
@@ -175,9 +181,11 @@ func TestHotKeySpillsOverAtItsBound(t *testing.T) {
 		expect(l, "a few requests at home", f.stateOf(home).InFlight, 8)
 		f.holdRequests(56, "User: hot")
 		expect(l, "at home, of 64", f.stateOf(home).InFlight, 64/4*5/4)
+
 		for name := range f.endpoints {
 			expect(l, name+" is within the bound", f.stateOf(name).InFlight <= 20, true)
 		}
+
 		f.releaseAll()
 		expect(l, "afterwards", l.get("/", "User: hot").verdict(), home)
 	})
@@ -205,6 +213,7 @@ func TestMaxInFlightFillsEachEndpointAndThenRefuses(t *testing.T) {
 		for range 15 { // at once, so that they compete for the room
 			f.holders.Go(func() { expect(l, "status", l.get("/hold").StatusCode, http.StatusOK) })
 		}
+
 		expect(l, "in flight", fmt.Sprint(f.stateOf("a").InFlight, f.stateOf("b").InFlight, f.stateOf("c").InFlight),
 			"5 5 5")
 		expect(l, "one more", l.get("/").verdict(), "503")
@@ -220,11 +229,13 @@ func TestNewEndpointStartsSlowly(t *testing.T) {
 		f.listEndpoints("old")
 		f.listEndpoints("old new")
 		expectShare(l, "at first", l.tallyVerdicts(400, "/")["new"], 400, 0.1/1.1)
+
 		// The new one gets a tenth of the old one's, and those for which all five draws give it.
 		f.holdRequests(100)
 		if n := f.stateOf("new").InFlight; n > 14 {
 			l.Errorf("under load the new endpoint has %d of 100 requests", n)
 		}
+
 		f.releaseAll()
 		time.Sleep(time.Minute)
 		expectShare(l, "in the end", l.tallyVerdicts(400, "/")["new"], 400, 0.5)

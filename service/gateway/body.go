@@ -39,6 +39,7 @@ func newRequestBody(x *exchange) *requestBody {
 	if r.ContentLength == 0 || r.Body == nil {
 		return nil
 	}
+
 	b := &requestBody{
 		source: r.Body, length: r.ContentLength, limit: x.route.maxRequestBody, capacity: x.gateway.limits.ReplayBytes,
 		isPaced: !x.isGRPC, trailer: r.Trailer, watchdog: &x.watchdog,
@@ -46,6 +47,7 @@ func newRequestBody(x *exchange) *requestBody {
 	if b.length > int64(b.capacity) {
 		b.capacity = 0
 	}
+
 	if len(r.Trailer) > 0 {
 		b.trailerNames = r.Trailer.Clone()
 		isProtected := func(name string) bool { return isGatewayHeader(name) || x.route.vouchesFor(name) }
@@ -54,6 +56,7 @@ func newRequestBody(x *exchange) *requestBody {
 		})
 		b.length = -1 // only chunks can be followed by trailers
 	}
+
 	return b
 }
 
@@ -108,11 +111,13 @@ func (b *requestBody) close() {
 	if b == nil {
 		return
 	}
+
 	b.mu.Lock()
 	if b.err == nil {
 		b.err = errBodyClosed
 	}
 	b.mu.Unlock()
+
 	if b.watchdog.interruptRead() {
 		b.reading.Lock()
 		defer b.reading.Unlock()
@@ -133,11 +138,14 @@ func (r *bodyReader) Read(p []byte) (int, error) {
 	if n, err := r.readKept(p, false); n > 0 || err != nil {
 		return n, err
 	}
+
 	b.reading.Lock()
 	defer b.reading.Unlock()
+
 	if n, err := r.readKept(p, true); n > 0 || err != nil { // another reader was first
 		return n, err
 	}
+
 	n, err := b.source.Read(p)
 	b.watchdog.endRead(n, b.isPaced && err == nil)
 	return r.keepBytes(p[:n], err)
@@ -149,6 +157,7 @@ func (r *bodyReader) readKept(p []byte, willRead bool) (int, error) {
 	b := r.body
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	switch {
 	case r.offset < int64(len(b.kept)):
 		n := copy(p, b.kept[r.offset:])
@@ -159,6 +168,7 @@ func (r *bodyReader) readKept(p []byte, willRead bool) (int, error) {
 	case b.err == nil && willRead:
 		b.watchdog.beginRead()
 	}
+
 	return 0, b.err
 }
 
@@ -167,30 +177,36 @@ func (r *bodyReader) keepBytes(p []byte, err error) (int, error) {
 	b := r.body
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.err != nil {
 		return 0, b.err
 	}
+
 	var refused *refusal
 	if b.limit > 0 && b.read+int64(len(p)) > b.limit {
 		refused = errRequestTooLarge
 	} else if err != nil && err != io.EOF { //nolint:errorlint // as above
 		refused = errBadUpload.withCause(err)
 	}
+
 	if refused != nil {
 		b.err = refused
 		b.watchdog.abortRequest(refused)
 		return 0, refused
 	}
+
 	b.read += int64(len(p))
 	if b.read <= int64(b.capacity) {
 		b.kept = append(b.kept, p...)
 	} else {
 		b.kept = nil
 	}
+
 	r.offset = b.read
 	if err == nil && b.read == b.length {
 		err = io.EOF // HTTP/2 tells it only with the next read
 	}
+
 	b.err = err
 	return len(p), err
 }

@@ -59,9 +59,11 @@ func (x *exchange) maybeBufferBody() (refused *refusal) {
 	if x.route.bufferRequestBody == 0 || body == nil || body.length >= 0 || x.isGRPC || x.route.redirect != nil {
 		return nil
 	}
+
 	delete(x.request.Header, "Expect") // the first read answers it
 	buffer := copyBuffers.Get().(*copyBuffer)
 	defer copyBuffers.Put(buffer)
+
 	length := int64(0)
 	for from := body.newReader(); !body.isComplete(); {
 		earlier := body.kept // nobody else has the body yet
@@ -69,6 +71,7 @@ func (x *exchange) maybeBufferBody() (refused *refusal) {
 		if err != nil && err != io.EOF { //nolint:errorlint // io.Reader returns it as it is
 			return refusalOfContext(x.ctx)
 		}
+
 		length += int64(n)
 		if length > min(x.route.bufferRequestBody, g.limits.BufferedBytes) {
 			return errLengthRequired
@@ -76,12 +79,14 @@ func (x *exchange) maybeBufferBody() (refused *refusal) {
 		if body.canReplay() {
 			continue
 		}
+
 		if x.bodyFile == nil {
 			x.bodyFile, refused = g.newBodyFile()
 			if refused != nil {
 				return refused
 			}
 		}
+
 		for _, piece := range [...][]byte{earlier, buffer[:n]} {
 			refused = x.bodyFile.appendBytes(piece)
 			if refused != nil {
@@ -89,6 +94,7 @@ func (x *exchange) maybeBufferBody() (refused *refusal) {
 			}
 		}
 	}
+
 	body.length, body.trailerNames = length, nil
 	if x.bodyFile != nil {
 		x.body = &requestBody{
@@ -97,5 +103,6 @@ func (x *exchange) maybeBufferBody() (refused *refusal) {
 			watchdog: &x.watchdog,
 		}
 	}
+
 	return nil
 }

@@ -40,6 +40,7 @@ func TestBufferedBodyArrivesWithItsLength(t *testing.T) {
 				{Name: "own", Matches: under("/own"), BufferRequestBody: 200_000, Handler: http.HandlerFunc(echoAsCGI)},
 			},
 		})
+
 		text := strings.Repeat("0123456", 30_000)
 		for _, size := range []int{0, 5, 64 << 10, 64<<10 + 1, 200_000} {
 			for _, path := range []string{"/", "/own"} {
@@ -47,6 +48,7 @@ func TestBufferedBodyArrivesWithItsLength(t *testing.T) {
 				expect(l, fmt.Sprint(size, " bytes to ", path), got == fmt.Sprint(size, " ", text[:size]), true)
 			}
 		}
+
 		expect(l, "beyond the bound", l.putWithoutLength("/", text[:200_001]), "411")
 		expect(l, "beyond the bound, with a length", l.send("PUT", "/", text).StatusCode, http.StatusOK)
 		expect(l, "beyond MaxRequestBody", l.putWithoutLength("/short", text[:11]), "413")
@@ -62,6 +64,7 @@ func TestBufferedBodiesShareABound(t *testing.T) {
 				{Name: "all", BufferRequestBody: 1 << 40, Backends: to(l.startNamed("a")...)},
 			},
 		})
+
 		text := strings.Repeat("x", 100_000)
 		expect(l, "without the directory", l.putWithoutLength("/", text), "503")
 		expect(l, "making it", os.Mkdir(dir, 0o700), nil)

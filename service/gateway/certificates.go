@@ -33,19 +33,23 @@ func (c *compiler) compileCertificates(spec *ServerTLS) certificateSet {
 			s.byName.put(name, append(others, cert))
 		}
 	}
+
 	for _, host := range slices.Sorted(maps.Keys(spec.HostCertificates)) {
 		path := "HostCertificates[" + host + "]"
 		pattern := c.checkHostPattern(path, noIndex, host)
 		if len(spec.HostCertificates[host]) == 0 {
 			c.Add(path, "must have a certificate")
 		}
+
 		bound, _ := s.byHost.get(pattern)
 		for i, cert := range spec.HostCertificates[host] {
 			c.checkCertificate(element(path, i), &cert)
 			bound = append(bound, &cert)
 		}
+
 		s.byHost.put(pattern, bound)
 	}
+
 	return s
 }
 
@@ -62,11 +66,13 @@ func (s *certificateSet) chooseFor(
 			bound = certs
 		}
 	}
+
 	for _, cert := range bound {
 		if cert.Leaf.VerifyHostname(name) == nil {
 			covering = append(covering, cert)
 		}
 	}
+
 	if covering == nil {
 		for certs, severalLabels := range s.byName.lookUp(name) {
 			if !severalLabels {
@@ -77,6 +83,7 @@ func (s *certificateSet) chooseFor(
 	if covering != nil {
 		return bestCertificate(hello, covering), nil
 	}
+
 	err := errNoCertificate
 	if ask != nil {
 		var cert *tls.Certificate
@@ -85,12 +92,14 @@ func (s *certificateSet) chooseFor(
 			return cert, nil
 		}
 	}
+
 	switch {
 	case bound != nil:
 		return bound[0], nil
 	case len(s.unbound) > 0:
 		return &s.unbound[0], nil
 	}
+
 	return nil, err
 }
 
@@ -109,5 +118,6 @@ func bestCertificate(hello *tls.ClientHelloInfo, certs []*tls.Certificate) *tls.
 			usable = i
 		}
 	}
+
 	return certs[max(0, usable)]
 }

@@ -15,6 +15,7 @@ func TestHostGetsItsOwnCertificateAndAValidOneWins(t *testing.T) {
 			cert, key, _ := a.Issue(label, life, names...)
 			return must(tls.X509KeyPair(cert, key))
 		}
+
 		server := &gateway.ServerTLS{
 			Certificates: []tls.Certificate{
 				issue("old", time.Hour, "*.shop.test", "api.shop.test"),
@@ -28,6 +29,7 @@ func TestHostGetsItsOwnCertificateAndAValidOneWins(t *testing.T) {
 				"odd.test":       {issue("wrong", time.Hour)},
 			},
 		}
+
 		l.open(gateway.Config{}, gateway.Spec{Listeners: []gateway.Listener{httpsOn443("", server)}})
 		for later := range 2 {
 			for asked, want := range map[string][2]string{
@@ -43,8 +45,10 @@ func TestHostGetsItsOwnCertificateAndAValidOneWins(t *testing.T) {
 			} {
 				expect(l, "certificate for "+asked, l.servedName(asked), want[later])
 			}
+
 			time.Sleep(2 * time.Hour)
 		}
+
 		server.Certificates = nil
 		l.setSpec(gateway.Spec{Listeners: []gateway.Listener{httpsOn443("", server)}})
 		expect(l, "with only bound ones", l.servedName("ours.shop.test")+"|"+l.servedName("www.shop.test"), "ours-new|")

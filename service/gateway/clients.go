@@ -114,9 +114,11 @@ func (s *clientSet) admitClient(c *clientConn, limits *Limits) bool {
 	c.setIdle(true)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.isClosed {
 		return false
 	}
+
 	if len(s.open) >= limits.Connections {
 		s.dropped.Add(1)
 		victim := s.findLongIdle(limits.Idle)
@@ -126,9 +128,11 @@ func (s *clientSet) admitClient(c *clientConn, limits *Limits) bool {
 		delete(s.open, victim)
 		victim.Conn.Close()
 	}
+
 	if s.open == nil {
 		s.open = map[*clientConn]struct{}{}
 	}
+
 	s.open[c] = struct{}{}
 	s.accepted.Add(1)
 	return true
@@ -147,11 +151,13 @@ func (s *clientSet) findLongIdle(tunnelSilence time.Duration) *clientConn {
 		} else if t := c.tunnel.Load(); t != nil && t.silentFor() >= tunnelSilence {
 			silentTunnel, tunnelSilence = c, t.silentFor()
 		}
+
 		seen++
 		if idle == evictionSample || seen == evictionSample*evictionSample {
 			break
 		}
 	}
+
 	return cmp.Or(oldest, silentTunnel)
 }
 
@@ -181,9 +187,11 @@ func (s *clientSet) waitUntilEmpty(ctx context.Context) {
 		s.mu.Unlock()
 		return
 	}
+
 	if s.emptied == nil {
 		s.emptied = make(chan struct{})
 	}
+
 	emptied := s.emptied
 	s.mu.Unlock()
 	select {

@@ -22,6 +22,7 @@ func TestSlowClientsAreDropped(t *testing.T) {
 			},
 			Routes: []gateway.Route{{Name: "all", Backends: to(l.startNamed("a")...)}},
 		})
+
 		const settings, longHeaders = "\x00\x00\x00\x04\x00\x00\x00\x00\x00", "\x00\x10\x00\x01\x04\x00\x00\x00\x01"
 		var clients sync.WaitGroup
 		for _, c := range []struct {
@@ -44,11 +45,13 @@ func TestSlowClientsAreDropped(t *testing.T) {
 				}
 				w.Close()
 			})
+
 			clients.Go(func() {
 				w.hearAll()
 				l.expectElapsed(c.what, start, c.after)
 			})
 		}
+
 		clients.Wait()
 	})
 }
@@ -67,9 +70,11 @@ func TestHugeHeadersAreRefused(t *testing.T) {
 			f.sendFrame(frameContinuation, 0, 1, field) == nil; {
 			sent += len(field)
 		}
+
 		if sent > 1<<20 {
 			l.Errorf("%d bytes of HTTP/2 headers were taken", sent)
 		}
+
 		expect(l, "requests at the backend", l.gateway.Endpoints()[0].Requests, 1)
 	})
 }
@@ -84,6 +89,7 @@ func TestIdleConnectionsMakeWayAndBusyOnesDoNot(t *testing.T) {
 				})),
 			},
 		}})
+
 		var busy []*wire
 		for range 10 {
 			for range 20 {
@@ -93,10 +99,12 @@ func TestIdleConnectionsMakeWayAndBusyOnesDoNot(t *testing.T) {
 			busy = append(busy, l.dialWire("80").say(plainGet))
 			expect(l, "connections", l.settledStats().Connections, 10)
 		}
+
 		expect(l, "when all are busy", l.dialWire("80").say(plainGet).hearReply().StatusCode, 0)
 		for _, w := range busy {
 			expect(l, "status beside the flood", w.hearReply().StatusCode, http.StatusOK)
 		}
+
 		expect(l, "dropped", l.settledStats().Dropped, 201)
 	})
 }
@@ -140,6 +148,7 @@ func TestRapidResetEndsTheConnection(t *testing.T) {
 			expect(l, "another client", l.get("/").StatusCode, http.StatusOK)
 		})
 	}
+
 	inLab(t, func(l *lab) {
 		hanging, f := l.serveHangingBackend(gateway.Limits{Streams: 10}), l.dialFrames()
 		for i := uint32(0); i < 20_000 && f.sendGet(2*i+1, "/hang") == nil; i++ {

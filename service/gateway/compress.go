@@ -34,17 +34,20 @@ func (c *compiler) compileCompression(spec *Compression) *compression {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Compression", noIndex)
+
 	all := &compression{MinBytes: cmp.Or(spec.MinBytes, 1024), Level: cmp.Or(spec.Level, 4)}
 	checkQuantity(c, "MinBytes", all.MinBytes)
 	if all.Level < gzip.BestSpeed || all.Level > gzip.BestCompression {
 		c.Add("Level", "must be 1 to 9")
 	}
+
 	for i, name := range spec.Types {
 		if major, minor, _ := strings.Cut(name, "/"); !isToken(major) || !isToken(minor) {
 			c.Addf(element("Types", i), `%q must be "type/subtype" or "type/*"`, name)
 		}
 		all.Types = append(all.Types, strings.ToLower(name))
 	}
+
 	return all
 }
 
@@ -54,10 +57,12 @@ func (c *compression) coversType(contentType string) bool {
 	if c.Types != nil {
 		return slices.Contains(c.Types, major+"/"+minor) || slices.Contains(c.Types, major+"/*")
 	}
+
 	format := minor[strings.LastIndexByte(minor, '+')+1:]
 	if major == "text" {
 		return minor != "event-stream"
 	}
+
 	return !strings.HasPrefix(minor, "grpc") && slices.Contains([]string{"json", "xml", "javascript", "wasm"}, format)
 }
 
@@ -103,29 +108,35 @@ func (w *compressWriter) startCompression(status int) {
 		hasHeaderElement(h["Cache-Control"], "no-transform") {
 		return
 	}
+
 	// A 304 must have the ETag and Vary of the response that it confirms (RFC 9110 section 15.4.5), and seldom says its
 	// type.
 	isNotModified := status == http.StatusNotModified
 	if !w.compression.coversType(firstValue(h, "Content-Type")) && (!isNotModified || len(h["Content-Type"]) > 0) {
 		return
 	}
+
 	addVary(h, "Accept-Encoding")
 	if isNotModified && w.isAccepted && !hasHeaderElement(x.request.Header["If-None-Match"], firstValue(h, "Etag")) {
 		weakenETag(h)
 	}
+
 	length := announcedLength(h)
 	if !w.isAccepted || x.request.Method == http.MethodHead || length >= 0 && length < w.compression.MinBytes ||
 		status == http.StatusNoContent || status == http.StatusPartialContent || isNotModified {
 		return
 	}
+
 	if x.gateway.compressors.Add(1) > maxCompressors {
 		x.gateway.compressors.Add(-1)
 		return
 	}
+
 	w.gzip, _ = gzipWriters[w.compression.Level].Get().(*gzip.Writer)
 	if w.gzip == nil {
 		w.gzip, _ = gzip.NewWriterLevel(nil, w.compression.Level) // the level is checked
 	}
+
 	w.gzip.Reset(w.ResponseWriter)
 	h["Content-Encoding"] = []string{"gzip"}
 	delete(h, "Content-Length")
@@ -167,6 +178,7 @@ func (w *compressWriter) endCompression() {
 	if !x.isBroken && w.gzip.Close() != nil {
 		x.failRequest(cmp.Or(x.response.refused, errClientGone))
 	}
+
 	w.gzip.Reset(nil)
 	gzipWriters[w.compression.Level].Put(w.gzip)
 	x.gateway.compressors.Add(-1)

@@ -24,9 +24,11 @@ func TestCompressesOnlyWhatMayBeCompressed(t *testing.T) {
 			}
 			io.WriteString(w, page)
 		})
+
 		with := func(name string, c gateway.Compression) gateway.Route {
 			return gateway.Route{Name: name, Matches: under(name), Backends: to(addr), Compression: &c}
 		}
+
 		l.serve(with("/", gateway.Compression{}), with("/long", gateway.Compression{MinBytes: 1025}),
 			with("/images", gateway.Compression{Types: []string{"Image/*"}, Level: 1}))
 		for _, c := range []struct {
@@ -60,6 +62,7 @@ func TestCompressesOnlyWhatMayBeCompressed(t *testing.T) {
 			}
 			expect(l, fmt.Sprint(c, " arrives whole"), got.text == page, true)
 		}
+
 		expectHeaders(l, l.get("/").Header, "Vary: Accept-Encoding")
 		for range scale.ForRace(130, 2) { // more than may be compressed at once
 			expectHeaders(l, l.get("/images", "Accept-Encoding: gzip", "Answer: Content-Type: image/bmp").Header,
@@ -80,10 +83,12 @@ func TestCompressedStreamIsNotHeldBackNorEndedCleanlyWhenItBreaks(t *testing.T) 
 				panic(http.ErrAbortHandler)
 			})),
 		})
+
 		request, start := must(http.NewRequest("GET", "http://shop.test/", nil)), time.Now()
 		request.Header.Set("Accept-Encoding", "gzip")
 		response := must(l.client.Do(request))
 		defer response.Body.Close()
+
 		text, first := must(gzip.NewReader(response.Body)), make([]byte, 5)
 		must(io.ReadFull(text, first))
 		expect(l, "first piece", fmt.Sprint(string(first), " after ", time.Since(start)), "first after 0s")
@@ -103,6 +108,7 @@ func TestNotModifiedHasTheTagAndVaryOfItsResponse(t *testing.T) {
 					strings.NewReader(strings.Repeat("x", len(r.URL.Path)*500)))
 			})),
 		})
+
 		for _, path := range []string{"/", "/long"} {
 			for _, accepts := range []string{"Accept-Encoding: gzip", "Accept-Encoding: br"} {
 				tag := l.get(path, accepts).Header.Get("Etag")

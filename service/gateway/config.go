@@ -161,9 +161,11 @@ func checkConfig(cfg *Config) (Limits, error) {
 			faults.Add(element("TrustedProxies", i), "must be a valid prefix")
 		}
 	}
+
 	if n := len(cfg.CookieKey); n > 0 && n < 16 {
 		faults.Add("CookieKey", "must have at least 16 bytes")
 	}
+
 	checkHeaderSpellings(faults, cfg.HeaderSpellings)
 	l := cfg.Limits
 	defaultLimit(faults, "Connections", &l.Connections, 20_000)
@@ -175,6 +177,7 @@ func checkConfig(cfg *Config) (Limits, error) {
 	if l.StreamWindow > 0 && l.StreamWindow < 64<<10 || l.StreamWindow > 2<<20 {
 		faults.Add("Limits.StreamWindow", "must be 64 KiB to 2 MiB")
 	}
+
 	defaultLimit(faults, "KeepAlive", &l.KeepAlive, 75*time.Second)
 	defaultLimit(faults, "Idle", &l.Idle, time.Minute)
 	defaultLimit(faults, "UploadRate", &l.UploadRate, 256)

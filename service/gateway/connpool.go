@@ -35,16 +35,19 @@ func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response
 	if p.endpoint.upstream.usesHTTP2(req) {
 		return p.acquireHTTP2Pool().roundTrip(ctx, req)
 	}
+
 	if conn := req.login.takeConn(p); conn != nil {
 		if response, delivered, err := conn.roundTrip(ctx, req); !errors.Is(err, errStaleConn) {
 			return response, delivered, err
 		}
 	}
+
 	for conn := p.takeIdleConn(); conn != nil; conn = p.takeIdleConn() {
 		if hasExpired(conn.expires) {
 			conn.closeSocket()
 			continue
 		}
+
 		response, delivered, err := conn.roundTrip(ctx, req)
 		if delivered == sentOnOldConn {
 			p.closeIdleConns(time.Now())
@@ -53,10 +56,12 @@ func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response
 			return response, delivered, err
 		}
 	}
+
 	socket, secured, err := p.endpoint.dial(ctx, nil, "http/1.1")
 	if err != nil {
 		return nil, notSent, err
 	}
+
 	return newHTTP1Conn(p, socket, secured).roundTrip(ctx, req)
 }
 
@@ -68,10 +73,12 @@ func (e *endpoint) dial(
 	u := e.upstream
 	ctx, cancel := context.WithTimeout(ctx, u.gateway.limits.Connect)
 	defer cancel()
+
 	network := "tcp"
 	if u.isUDP {
 		network = "udp"
 	}
+
 	socket, err = u.gateway.network.DialContext(ctx, network, e.addr)
 	if err != nil {
 		return nil, nil, err
@@ -82,14 +89,17 @@ func (e *endpoint) dial(
 			return nil, nil, err
 		}
 	}
+
 	if u.tls == nil {
 		return socket, socket, nil
 	}
+
 	client := u.tls.newClient(socket, e.addr, protocols)
 	if err := client.HandshakeContext(ctx); err != nil {
 		socket.Close()
 		return nil, nil, fmt.Errorf("TLS with %s: %w", e.addr, err)
 	}
+
 	return socket, client, nil
 }
 
@@ -117,10 +127,12 @@ func (p *connPool) putIdleConn(conn *http1Conn) {
 	conn.idleSince = time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.endpoint.gone.Err() != nil {
 		conn.closeSocket()
 		return
 	}
+
 	p.idle = append(p.idle, conn)
 	if p.reaper == nil {
 		p.reaper = time.AfterFunc(p.keepAlive(), func() { p.closeIdleConns(time.Now().Add(-p.keepAlive())) })
@@ -135,10 +147,12 @@ func (p *connPool) keepAlive() time.Duration {
 func (p *connPool) closeIdleConns(since time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	old := 0
 	for ; old < len(p.idle) && !p.idle[old].idleSince.After(since); old++ {
 		p.idle[old].closeSocket()
 	}
+
 	p.idle = slices.Delete(p.idle, 0, old)
 	if len(p.idle) > 0 {
 		p.reaper.Reset(time.Until(p.idle[0].idleSince.Add(p.keepAlive())))
@@ -163,13 +177,16 @@ func (p *connPool) closeUnused() {
 func (p *connPool) acquireHTTP2Pool() *http2Pool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.http2 != nil && hasExpired(p.http2.expires) {
 		p.http2.release()
 		p.http2 = nil
 	}
+
 	if p.http2 == nil {
 		p.http2 = newHTTP2Pool(p.endpoint)
 	}
+
 	p.http2.users.Add(1)
 	return p.http2
 }

@@ -53,8 +53,10 @@ func TestConnectionsToANameHaveAGreatestAge(t *testing.T) {
 			}
 			io.WriteString(w, "old")
 		})))
+
 		l.gateway = must(gateway.Open(gateway.Config{Network: network}))
 		defer l.gateway.Close()
+
 		l.setSpec(gateway.Spec{Routes: []gateway.Route{route(gateway.Route{}, "api.test:80")}})
 		long := l.beginRequest("GET", "/long", nil)
 		askFor := func(seconds int) (last string) {
@@ -64,6 +66,7 @@ func TestConnectionsToANameHaveAGreatestAge(t *testing.T) {
 			}
 			return last
 		}
+
 		askFor(1)
 		network.addr.Store(&l.startNamed("new")[0])
 		expect(l, "after 29 s", askFor(29), "old")

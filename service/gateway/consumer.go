@@ -66,6 +66,7 @@ func (c *compiler) compileConsumer(i int, spec *Consumer) {
 	if !isConsumerName(spec.Name) || index.byName[spec.Name] != nil {
 		c.Add("Name", "is required, and must be unique and without control characters or spaces around it")
 	}
+
 	index.byName[spec.Name] = who
 	for i, key := range spec.APIKeys {
 		if hash, ok := hashOfAPIKey(key); !ok {
@@ -76,18 +77,21 @@ func (c *compiler) compileConsumer(i int, spec *Consumer) {
 			index.byKey[hash] = who
 		}
 	}
+
 	for i, name := range spec.CertificateNames {
 		if name == "" || index.byCertificate[name] != nil {
 			c.Add(element("CertificateNames", i), "must not be empty, nor given twice")
 		}
 		index.byCertificate[name] = who
 	}
+
 	if spec.PasswordHash != "" {
 		if !isPasswordHash(spec.PasswordHash) || strings.Contains(spec.Name, ":") {
 			c.Add("PasswordHash", "must be "+hashFormats+`, of a consumer without ":" in its name`)
 		}
 		index.decoyHash = spec.PasswordHash
 	}
+
 	who.limits = c.compileLimits(limitOwner{name: "consumer " + spec.Name, isConsumer: true}, spec.RateLimits,
 		spec.Quotas)
 }
@@ -111,11 +115,13 @@ func (index *consumerIndex) findByCertificate(cert *x509.Certificate) *consumer 
 	for _, uri := range cert.URIs {
 		names = append(names, uri.String())
 	}
+
 	for _, name := range slices.Concat(names, cert.DNSNames, cert.EmailAddresses, []string{cert.Subject.CommonName}) {
 		if who := index.byCertificate[name]; who != nil {
 			return who
 		}
 	}
+
 	return nil
 }
 
@@ -144,20 +150,25 @@ func (p *passwordChecker) isPasswordOf(ctx context.Context, user, hash, password
 	if p.wasAccepted(key) {
 		return true
 	}
+
 	select {
 	case p.slots <- struct{}{}:
 		defer func() { <-p.slots }()
 	case <-ctx.Done():
 		return false
 	}
+
 	if !p.wasAccepted(key) && !matchesHash(hash, password) {
 		return false
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if len(p.accepted) >= maxAcceptedPasswords {
 		clear(p.accepted)
 	}
+
 	p.accepted[key] = true
 	return true
 }

@@ -51,12 +51,14 @@ func (c *compiler) compileCORS(spec *CORS) *cors {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "CORS", noIndex)
+
 	checkQuantity(c, "MaxAge", spec.MaxAge)
 	all := &cors{
 		methods: c.joinTokens("Methods", spec.Methods), headers: c.joinTokens("Headers", spec.Headers),
 		expose: c.joinTokens("ExposeHeaders", spec.ExposeHeaders), credentials: spec.Credentials,
 		maxAge: formatSeconds(cmp.Or(spec.MaxAge, 5*time.Second)), oneLabel: spec.OneLabelWildcards,
 	}
+
 	for i, pattern := range spec.Origins {
 		switch o, ok := parseOrigin(pattern); {
 		case pattern == "*":
@@ -68,6 +70,7 @@ func (c *compiler) compileCORS(spec *CORS) *cors {
 				`%q must be "*" or "scheme://host[:port]", where the host may begin with "*."`, pattern)
 		}
 	}
+
 	return all
 }
 
@@ -92,6 +95,7 @@ func (c *cors) allowsOrigin(text string) bool {
 	if text == "" || c.anyOrigin {
 		return text != ""
 	}
+
 	o, ok := parseOrigin(text)
 	return ok && slices.ContainsFunc(c.origins, func(pattern origin) bool {
 		suffix, isWildcard := strings.CutPrefix(pattern.host, "*")
@@ -114,15 +118,18 @@ func (c *cors) setHeaders(h http.Header, origin string, preflight http.Header) {
 			delete(h, name)
 		}
 	}
+
 	addVary(h, "Origin")
 	if !c.allowsOrigin(origin) {
 		return
 	}
+
 	set := func(name, value string) {
 		if value != "" {
 			h["Access-Control-"+name] = []string{value}
 		}
 	}
+
 	set("Allow-Origin", origin)
 	set("Expose-Headers", c.expose)
 	if c.credentials {
@@ -131,6 +138,7 @@ func (c *cors) setHeaders(h http.Header, origin string, preflight http.Header) {
 	if preflight == nil {
 		return
 	}
+
 	// A literal asterisk would not cover requests with credentials, nor the header Authorization.
 	allowedOrAsked := func(allowed, askedIn string) string {
 		if allowed != "*" {
@@ -139,6 +147,7 @@ func (c *cors) setHeaders(h http.Header, origin string, preflight http.Header) {
 		addVary(h, askedIn)
 		return strings.Join(preflight[askedIn], ", ")
 	}
+
 	set("Allow-Methods", allowedOrAsked(c.methods, "Access-Control-Request-Method"))
 	set("Allow-Headers", allowedOrAsked(c.headers, "Access-Control-Request-Headers"))
 	set("Max-Age", c.maxAge)

@@ -13,10 +13,12 @@ func TestOnlyListedOriginsMayRead(t *testing.T) {
 		addr := l.startBackend("web", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Access-Control-Allow-Origin", "*")
 		})
+
 		l.serve(gateway.Route{Name: "r", Backends: to(addr), CORS: &gateway.CORS{
 			Origins:       []string{"https://App.test", "https://*.shop.test:443", "http://[::1]:3000"},
 			ExposeHeaders: []string{"A", "B"},
 		}})
+
 		for _, origin := range []string{
 			"https://app.test", "https://a.shop.test", "https://a.b.shop.test", "http://[::1]:3000",
 		} {
@@ -24,6 +26,7 @@ func TestOnlyListedOriginsMayRead(t *testing.T) {
 				"Vary: Origin",
 				"Access-Control-Expose-Headers: A, B", "Access-Control-Allow-Credentials: ", "Access-Control-Max-Age: ")
 		}
+
 		for _, origin := range []string{
 			"", "null", "http://app.test", "https://app.test:444", "https://app.test.other.test", "https://shop.test",
 			"https://myshop.test",
@@ -47,6 +50,7 @@ func TestPreflightIsAnsweredBeforeAuth(t *testing.T) {
 			Credentials: true,
 			MaxAge:      time.Hour,
 		}})
+
 		const allow = "Access-Control-Allow-"
 		preflight := func(path, origin string, want ...string) {
 			got := l.send("OPTIONS", path, "", "Origin: "+origin, "Access-Control-Request-Method: DELETE",
@@ -54,6 +58,7 @@ func TestPreflightIsAnsweredBeforeAuth(t *testing.T) {
 			expect(l, "status", got.StatusCode, http.StatusNoContent)
 			expectHeaders(l, got.Header, want...)
 		}
+
 		preflight("/", "https://app.test", allow+"Origin: https://app.test", allow+"Methods: PUT, PATCH",
 			allow+"Headers: Key", "Access-Control-Max-Age: 5")
 		preflight("/", "https://other.test", allow+"Origin: ", allow+"Methods: ")

@@ -23,19 +23,23 @@ func (c *compiler) compileDeprecation(spec *Deprecation) http.Header {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Deprecation", noIndex)
+
 	h := http.Header{}
 	if !spec.Since.IsZero() {
 		h.Set("Deprecation", "@"+strconv.FormatInt(spec.Since.Unix(), 10))
 	}
+
 	if !spec.Sunset.IsZero() {
 		h.Set("Sunset", spec.Sunset.UTC().Format(http.TimeFormat))
 		if spec.Sunset.Before(spec.Since) {
 			c.Add("Sunset", "must not be before Since")
 		}
 	}
+
 	if len(h) == 0 {
 		c.Add("", "must have Since or Sunset")
 	}
+
 	addLink := func(field, target, relation string) {
 		if _, err := url.Parse(target); err != nil || strings.ContainsAny(target, "<> ") || !isHeaderValue(target) {
 			c.Add(field, "must be a URL")
@@ -43,6 +47,7 @@ func (c *compiler) compileDeprecation(spec *Deprecation) http.Header {
 			h.Add("Link", "<"+target+`>; rel="`+relation+`"`)
 		}
 	}
+
 	addLink("Link", spec.Link, "deprecation")
 	addLink("Successor", spec.Successor, "successor-version")
 	return h

@@ -37,14 +37,17 @@ func (c *compiler) compileErrorPages(spec *ErrorPages) *errorPages {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "ErrorPages", noIndex)
+
 	if len(spec.Statuses) == 0 {
 		c.Add("Statuses", "must not be empty")
 	}
+
 	for i, status := range spec.Statuses {
 		if status < 400 || status > 599 {
 			c.Add(element("Statuses", i), "must be 400 to 599")
 		}
 	}
+
 	pages := &errorPages{statuses: slices.Clone(spec.Statuses), keepBackends: spec.KeepBackends}
 	if spec.Backend != nil {
 		defer c.prefixFaults(len(c.Faults), "Backend", noIndex)
@@ -52,12 +55,15 @@ func (c *compiler) compileErrorPages(spec *ErrorPages) *errorPages {
 		if rewrite.Prefix != "" || service.FastCGI != nil {
 			c.Add("", "Rewrite.Prefix and FastCGI are not for ErrorPages")
 		}
+
 		service.Rewrite = &rewrite
 		if rewrite.Prefix == "" && rewrite.Target == "" {
 			rewrite.Path = cmp.Or(rewrite.Path, "/")
 		}
+
 		pages.backend = new(c.compileBackend(&service, nil, false))
 	}
+
 	return pages
 }
 
@@ -75,6 +81,7 @@ func (x *exchange) replaceAnswer(a *answer) {
 			x.response.addHeader("Www-Authenticate", challenge)
 		}
 	}
+
 	a.Close()
 	if !x.trySendErrorPage(status) {
 		x.sendStatusText(status)
@@ -96,26 +103,32 @@ func (x *exchange) trySendErrorPage(status int) bool {
 	if b == nil {
 		return false
 	}
+
 	ctx, ok := x.watchdog.watchAnew(x.ctx)
 	if !ok || x.gateway.ctx.Err() != nil {
 		return false
 	}
+
 	x.ctx = ctx
 	x.applyTimeouts()
+
 	c, refused := x.newCall(b, x.headerForErrorPage(status))
 	if refused != nil {
 		return false
 	}
+
 	c.body, c.upgrade, c.retry = nil, "", nil
 	a, refused := c.sendWithRetries(x.ctx)
 	if refused != nil {
 		return false
 	}
 	defer a.Close()
+
 	x.response.backendChanges = b.changes.response
 	if refused := x.relayAnswer(a); refused != nil && x.response.status != 0 {
 		x.reason, x.isBroken = refused.reason, true
 	}
+
 	return x.response.status != 0
 }
 
@@ -132,6 +145,7 @@ func (x *exchange) headerForErrorPage(status int) http.Header {
 	if x.client.IsValid() {
 		own["X-Forwarded-For"] = x.client.String()
 	}
+
 	isRemoved := func(name string) bool {
 		switch name {
 		case "Expect", "Range", "If-Range", "If-Match", "If-None-Match", "If-Modified-Since", "If-Unmodified-Since":
@@ -141,6 +155,7 @@ func (x *exchange) headerForErrorPage(status int) http.Header {
 		_, isOwn := own[name]
 		return isOwn || x.route.vouchesFor(name)
 	}
+
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return isRemoved(name) || isDisguised(name, isRemoved) })
 	x.route.access.removePassword(h)
 	for name, value := range own {
@@ -148,5 +163,6 @@ func (x *exchange) headerForErrorPage(status int) http.Header {
 			h[name] = []string{value}
 		}
 	}
+
 	return h
 }

@@ -34,6 +34,7 @@ func TestErrorPagesReplaceTheBackendsAnswersAndTheGatewaysOwn(t *testing.T) {
 			w.WriteHeader(must(strconv.Atoi(r.URL.Query().Get("s"))))
 			io.WriteString(w, "own")
 		}))
+
 		statuses := []int{401, 403, 404, 503, 504}
 		pages := &gateway.ErrorPages{Statuses: statuses, Backend: l.startPages()}
 		l.serve(
@@ -64,6 +65,7 @@ func TestErrorPagesReplaceTheBackendsAnswersAndTheGatewaysOwn(t *testing.T) {
 			gateway.Route{Name: "dead", Matches: under("/dead"), Backends: app,
 				ErrorPages: &gateway.ErrorPages{Statuses: statuses, Backend: &gateway.Backend{Service: "a/b"}}},
 		)
+
 		for target, want := range map[string]string{
 			"/a?s=200":    "200 own",
 			"/a?s=500":    "500 own",
@@ -77,10 +79,12 @@ func TestErrorPagesReplaceTheBackendsAnswersAndTheGatewaysOwn(t *testing.T) {
 			got := l.send("POST", target, "order")
 			expect(l, target, fmt.Sprint(got.StatusCode, " ", got.text), want)
 		}
+
 		for _, target := range []string{"/a?hang&s=200", "/timed?hang&s=200"} {
 			got := l.get(target)
 			expect(l, target, fmt.Sprint(got.StatusCode, " ", got.text), "504 GET /?hang&s=200 for "+target)
 		}
+
 		got := l.get("/a?s=401")
 		expect(l, "headers that stay", got.Header.Get("Www-Authenticate")+got.Header.Get("Trace"), "Basic")
 	})
@@ -95,6 +99,7 @@ func TestServiceOfErrorPagesGetsNoForgedHeaderAndNoSecretOfABackend(t *testing.T
 		l.serve(gateway.Route{Name: "app", Backends: app, ErrorPages: errorPages},
 			gateway.Route{Name: "guarded", Matches: under("/guarded"), Backends: app, ErrorPages: errorPages,
 				Access: &gateway.Access{External: &gateway.ExternalAuth{Backend: app[0], Headers: []string{"User"}}}})
+
 		for _, target := range []string{"/", "/guarded"} {
 			got := l.get(target, "Accept: text/html", "X_Code: 200", "Range: bytes=1-", "User: root")
 			expect(l, "the page's own status", got.StatusCode, 200)
@@ -119,6 +124,7 @@ func TestFallbackAnswersOnlyForABackendWithoutEndpoints(t *testing.T) {
 				Fallback: &to(spare.addr)[0],
 			}
 		}
+
 		l.serve(route("empty", gateway.Backend{Service: "a/b"}), route("alive", to(l.startNamed("alive")...)[0]),
 			route("dead", to("dead:8080")[0]), route("invalid", gateway.Backend{Invalid: "guarded"}))
 		expect(l, "answer", l.send("POST", "/empty/a?b", "order").text, "spare")

@@ -26,6 +26,7 @@ func (c storeCounter) Add(ctx context.Context, key string, delta int64, expires 
 		{Kind: raftstore.GetKey, Key: keys[1]},
 		{Kind: raftstore.GetKey, Key: keys[-1]},
 	}}
+
 	result, err := c.store.Txn(ctx, count)
 	if errors.Is(err, raftstore.ErrNoLease) { // nothing was counted
 		const margin = time.Minute // for gateways whose clocks are behind
@@ -35,9 +36,11 @@ func (c storeCounter) Add(ctx context.Context, key string, delta int64, expires 
 		}
 		result, err = c.store.Txn(ctx, count)
 	}
+
 	if err != nil {
 		return 0, err
 	}
+
 	return versionOf(result.Results[1]) - versionOf(result.Results[2]), nil
 }
 
@@ -72,6 +75,7 @@ func ExampleCounter() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	var gateways [2]*gateway.Gateway
 	for i := range gateways {
 		gateways[i], err = gateway.Open(gateway.Config{Routes: routes, Counter: storeCounter{store}})

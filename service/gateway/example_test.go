@@ -28,10 +28,12 @@ func printPage(url string) {
 		log.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	fmt.Print(response.StatusCode, " ", string(text))
 }
 
@@ -56,6 +58,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	g, err := gateway.Open(gateway.Config{Routes: routes})
 	if err != nil {
 		log.Fatal(err)
@@ -79,6 +82,7 @@ func ExampleGateway_Follow() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	labels := clusterparts.Labels{"app": "web"}
 	tracker.SetService(clusterparts.Service{
 		Namespace: "shop",
@@ -86,6 +90,7 @@ func ExampleGateway_Follow() {
 		Selector:  labels,
 		Ports:     []clusterparts.ServicePort{{Port: 80, TargetPort: pod.Port()}},
 	})
+
 	tracker.SetPod(clusterparts.Pod{
 		Namespace: "shop",
 		Name:      "web-0",
@@ -94,6 +99,7 @@ func ExampleGateway_Follow() {
 		Addrs:     []netip.Addr{pod.Addr()},
 		Ready:     true,
 	})
+
 	tracker.Sync(0)
 
 	routes, err := gateway.NewRoutes(gateway.Spec{
@@ -103,11 +109,13 @@ func ExampleGateway_Follow() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	g, err := gateway.Open(gateway.Config{Routes: routes})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer g.Close()
+
 	printPage("http://" + g.Addr().String() + "/")
 
 	ctx, cancel := context.WithCancel(context.Background())
@@ -143,6 +151,7 @@ func ExampleAuth() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	g, err := gateway.Open(gateway.Config{Routes: routes})
 	if err != nil {
 		log.Fatal(err)
@@ -172,6 +181,7 @@ func ExampleAuth() {
 func ExampleRoutes_Explain() {
 	stable, canary := []gateway.Backend{{Service: "shop/api"}}, []gateway.Backend{{Service: "shop/api-canary"}}
 	optedIn := []gateway.ValueMatch{{Name: "canary", Value: "yes"}}
+
 	routes, err := gateway.NewRoutes(gateway.Spec{
 		Listeners: []gateway.Listener{{Name: "web", Addr: ":80"}},
 		Routes: []gateway.Route{
@@ -183,6 +193,7 @@ func ExampleRoutes_Explain() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	fmt.Println(routes.Explain(httptest.NewRequest("GET", "http://shop.example.com/api/orders", nil)))
 	fmt.Println(routes.Explain(httptest.NewRequest("GET", "http://shop.example.com/apis", nil)))
 	// Output:

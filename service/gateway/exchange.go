@@ -58,6 +58,7 @@ func (g *Gateway) serveRequest(w http.ResponseWriter, r *http.Request, conn *cli
 		http.Error(w, http.StatusText(errShuttingDown.status), errShuttingDown.status)
 		return
 	}
+
 	g.counters.inFlight.Add(1)
 	x := &exchange{
 		gateway:  g,
@@ -67,21 +68,26 @@ func (g *Gateway) serveRequest(w http.ResponseWriter, r *http.Request, conn *cli
 		start:    time.Now(),
 		path:     rawPath(r.URL),
 	}
+
 	x.response = responseWriter{ResponseWriter: w, exchange: x}
 	x.out = &x.response
+
 	x.ctx = x.watchdog.startWatching(r.Context(), w, x.start)
 	if conn == nil {
 		defer context.AfterFunc(g.ctx, func() { x.watchdog.abortRequest(errShuttingDown) })()
 	}
+
 	x.answerRequest()
 	x.endEncoders()
 	x.body.close()
 	x.bodyFile.discard()
 	x.finishResponse()
+
 	if x.tunnel != nil {
 		x.handOverToTunnel()
 		return
 	}
+
 	x.record()
 	if x.isBroken && r.Context().Value(http.ServerContextKey) != nil {
 		panic(http.ErrAbortHandler) // the only way to tell the client that the response is incomplete
@@ -94,6 +100,7 @@ func (x *exchange) answerRequest() {
 	if refused == nil {
 		refused = x.serveRoute()
 	}
+
 	if refused != nil {
 		if x.response.status == 0 {
 			x.maybeRefundQuotas(refused.status)
@@ -152,18 +159,22 @@ func (x *exchange) matchRoute() (refused *refusal) {
 	x.host = normalizeHost(r.Host)
 	x.isGRPC = r.ProtoMajor == 2 && r.Method == http.MethodPost && isGRPCType(firstValue(r.Header, "Content-Type"))
 	x.cleanHeaders()
+
 	refused = checkRequestLine(r, x.path)
 	if refused != nil {
 		return refused
 	}
+
 	x.listener, refused = x.findListener()
 	if refused != nil {
 		return refused
 	}
+
 	x.matcher, refused = x.findMatcher()
 	if refused != nil {
 		return refused
 	}
+
 	x.route = &x.matcher.route
 	x.state = x.gateway.stateOfRoute(x.snapshot, x.route)
 	return nil
@@ -183,10 +194,12 @@ func (x *exchange) findListener() (*listener, *refusal) {
 	if x.conn != nil {
 		x.snapshot, p = x.conn.socket.currentRoutes()
 	}
+
 	var l *listener
 	if p != nil {
 		l = p.listenerFor(x.host)
 	}
+
 	switch {
 	case l == nil:
 		return nil, errNoListener
@@ -199,6 +212,7 @@ func (x *exchange) findListener() (*listener, *refusal) {
 		x.out.Header().Set("Connection", "close")
 		return nil, errMisdirected
 	}
+
 	return l, nil
 }
 
@@ -212,14 +226,17 @@ func (x *exchange) serveRoute() *refusal {
 	if route.cors != nil {
 		x.response.origin = firstValue(r.Header, "Origin")
 	}
+
 	if refused := route.access.checkClient(x); refused != nil {
 		return refused
 	}
+
 	if route.cors != nil && isPreflight(r) {
 		x.response.preflight = r.Header
 		x.out.WriteHeader(http.StatusNoContent)
 		return nil
 	}
+
 	if route.compression != nil {
 		route.compression.maybeCompress(x)
 	}
@@ -229,20 +246,24 @@ func (x *exchange) serveRoute() *refusal {
 	if route.maxRequestBody > 0 && r.ContentLength > route.maxRequestBody {
 		return errRequestTooLarge
 	}
+
 	x.addForwardedHeaders()
 	if refused := x.admitRequest(); refused != nil {
 		return refused
 	}
+
 	if route.fault != nil {
 		if refused := route.fault.inject(x); refused != nil {
 			return refused
 		}
 	}
+
 	route.changes.request.applyTo(r.Header)
 	x.body = newRequestBody(x)
 	if refused := x.maybeBufferBody(); refused != nil {
 		return refused
 	}
+
 	if len(route.mirrors) > 0 && x.upgrade == "" {
 		if x.body == nil {
 			x.sendMirrors(r.Header)
@@ -250,6 +271,7 @@ func (x *exchange) serveRoute() *refusal {
 			defer x.sendMirrors(r.Header.Clone()) // without what the backend's changes will add
 		}
 	}
+
 	switch {
 	case route.redirect != nil:
 		route.redirect.send(x)
@@ -259,6 +281,7 @@ func (x *exchange) serveRoute() *refusal {
 	case route.handler != nil:
 		return x.serveHandler()
 	}
+
 	return x.forwardRequest()
 }
 
@@ -269,9 +292,11 @@ func (x *exchange) admitRequest() *refusal {
 			return refused
 		}
 	}
+
 	if refused := x.route.access.checkCredentials(x); refused != nil {
 		return refused
 	}
+
 	var plan []limit
 	if x.route.auth != nil {
 		var refused *refusal
@@ -280,6 +305,7 @@ func (x *exchange) admitRequest() *refusal {
 			return refused
 		}
 	}
+
 	x.route.access.removePassword(x.request.Header)
 	return x.applyLimits(x.route.laterLimits, plan)
 }
@@ -295,25 +321,30 @@ func (x *exchange) serveHandler() *refusal {
 		setRawPath(&u, out.path)
 		r.URL, r.Host, u.RawQuery = &u, out.host, out.query
 	}
+
 	if x.upgrade != "" {
 		r.Header["Connection"], r.Header["Upgrade"] = []string{"Upgrade"}, []string{x.upgrade}
 	}
+
 	if x.body != nil {
 		r.Body = x.body.newReader()
 		if x.body.length >= 0 {
 			r.ContentLength, r.TransferEncoding = x.body.length, nil
 		}
 	}
+
 	x.route.handler.ServeHTTP(handlerWriter{x.out}, r)
 	if x.response.refused != nil {
 		return x.response.refused
 	}
+
 	if x.response.status == 0 {
 		if x.ctx.Err() != nil {
 			return refusalOfContext(x.ctx)
 		}
 		x.out.WriteHeader(http.StatusOK)
 	}
+
 	return nil
 }
 
@@ -328,6 +359,7 @@ func (x *exchange) clientCertificate() *x509.Certificate {
 	case len(state.VerifiedChains) > 0:
 		return state.PeerCertificates[0]
 	}
+
 	return nil
 }
 
@@ -342,26 +374,31 @@ func (x *exchange) consumerName() string {
 func (x *exchange) record() {
 	g := x.gateway
 	defer g.requests.leave()
+
 	g.counters.inFlight.Add(-1)
 	if x.countedAs != nil {
 		g.limitTables.inFlight.release(*x.countedAs)
 	}
+
 	o := outcome{
 		status:   x.response.loggedStatus(),
 		duration: time.Since(x.start),
 		received: x.body.bytesRead(),
 		sent:     x.response.written,
 	}
+
 	o.failed = o.status >= 500 || x.isBroken && x.reason != errClientGone.reason ||
 		isGRPCServerError(x.response.grpcStatus)
 	if x.tunnel != nil {
 		o.received, o.sent = x.tunnel.received.Load(), x.tunnel.sent.Load()
 	}
+
 	if x.state == nil {
 		g.recordUnmatched(x.host+x.path, x.client, x.reason)
 	} else {
 		x.state.countOutcome(o)
 	}
+
 	if x.identity != nil && x.identity.Consumer != "" {
 		g.usage.meterRequest(usageKey{x.identity.Consumer, x.state.name}, x.isListed, o, x.response.refusedWith != 0)
 	}

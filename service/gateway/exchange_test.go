@@ -34,6 +34,7 @@ func (l *lab) serveGuardedBackend() *tappedBackend {
 		w.in = bufio.NewReader(io.TeeReader(w.Conn, raw))
 		answerEach("HTTP/1.1 204 No Content\r\n\r\n")(w)
 	})
+
 	forbid := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
 	l.serve(gateway.Route{Name: "admin", Matches: []gateway.Match{{Prefix: "/admin"}}, Handler: forbid}, gateway.Route{
 		Name:     "all",
@@ -57,6 +58,7 @@ func (tap *tappedBackend) readStrictly(l *lab) (requests []string) {
 	l.settledStats()
 	tap.mu.Lock()
 	defer tap.mu.Unlock()
+
 	for _, conn := range tap.conns {
 		for rest := conn.String(); rest != ""; {
 			request, err := cutStrictRequest(&rest)
@@ -68,6 +70,7 @@ func (tap *tappedBackend) readStrictly(l *lab) (requests []string) {
 			requests = append(requests, request)
 		}
 	}
+
 	return requests
 }
 
@@ -80,6 +83,7 @@ func cutStrictRequest(rest *string) (request string, err error) {
 		}
 		return line
 	}
+
 	nextBytes := func(n int) (text string) {
 		if n > len(*rest) {
 			n, err = len(*rest), io.ErrUnexpectedEOF
@@ -87,6 +91,7 @@ func cutStrictRequest(rest *string) (request string, err error) {
 		text, *rest = (*rest)[:n], (*rest)[n:]
 		return text
 	}
+
 	nextFields := func() (map[string][]string, error) {
 		fields := map[string][]string{}
 		for line := nextLine(); line != ""; line = nextLine() {
@@ -97,27 +102,33 @@ func cutStrictRequest(rest *string) (request string, err error) {
 			name := strings.ReplaceAll(strings.ToLower(parts[1]), "_", "-")
 			fields[name] = append(fields[name], parts[2])
 		}
+
 		return fields, err
 	}
+
 	first := strictRequestLine.FindStringSubmatch(nextLine())
 	if first == nil {
 		return "", fmt.Errorf("bad request line")
 	}
+
 	rawPath, _, _ := strings.Cut(first[1], "?")
 	decoded, _ := url.PathUnescape(rawPath)
 	if resolved := path.Clean(strings.ReplaceAll(decoded, `\`, "/")); strings.HasPrefix(resolved+"/", "/admin/") {
 		return "", fmt.Errorf("a way to /admin")
 	}
+
 	h, fault := nextFields()
 	if fault != nil {
 		return "", fault
 	}
+
 	lengths, encodings := h["content-length"], h["transfer-encoding"]
 	if len(h["host"]) != 1 || !strictHost.MatchString(h["host"][0]) || len(lengths)+len(encodings) > 1 ||
 		h["http2-settings"] != nil ||
 		strings.EqualFold(strings.Join(h["upgrade"], ""), "h2c") {
 		return "", fmt.Errorf("ambiguous headers")
 	}
+
 	body, size := "", 0
 	if lengths != nil {
 		fmt.Sscan(lengths[0], &size)
@@ -126,11 +137,13 @@ func cutStrictRequest(rest *string) (request string, err error) {
 		}
 		body = nextBytes(size)
 	}
+
 	for encodings != nil && err == nil {
 		line := nextLine()
 		if err == nil && (encodings[0] != "chunked" || !strictChunkSize.MatchString(line)) {
 			return "", fmt.Errorf("bad chunk")
 		}
+
 		fmt.Sscanf(line, "%x", &size)
 		if size == 0 {
 			if trailer, fault := nextFields(); fault != nil {
@@ -141,11 +154,13 @@ func cutStrictRequest(rest *string) (request string, err error) {
 			}
 			break
 		}
+
 		body += nextBytes(size)
 		if nextLine() != "" {
 			return "", fmt.Errorf("bad end of a chunk")
 		}
 	}
+
 	method, _, _ := strings.Cut(first[0], " ")
 	return strings.TrimSpace(strings.Join([]string{method, h["host"][0], first[1], body}, " ")), err
 }
@@ -228,6 +243,7 @@ func FuzzRequestSmuggling(f *testing.F) {
 	for _, c := range ambiguousRequests {
 		f.Add(c.text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		inLab(t, func(l *lab) {
 			tap := l.serveGuardedBackend()
@@ -287,6 +303,7 @@ func FuzzHTTP2Downgrade(f *testing.F) {
 	for _, c := range downgradedRequests {
 		f.Add(c.method, c.authority, c.path, c.name, c.value, c.body)
 	}
+
 	f.Fuzz(func(t *testing.T, method, authority, path, name, value, body string) {
 		inLab(t, func(l *lab) {
 			tap := l.serveGuardedBackend()
@@ -301,6 +318,7 @@ func TestIsNoOpenProxy(t *testing.T) {
 		inside := l.startWireBackend("inside", func(*wire) {
 			l.Error("the gateway has connected to a host that a client named")
 		})
+
 		l.serve(gateway.Route{Name: "shop", Hosts: []string{"shop.test"}, Backends: to(l.startNamed("shop")...)})
 		for text, status := range map[string]int{
 			"GET http://" + inside + "/ HTTP/1.1\r\nHost: shop.test\r\n\r\n": 404,
@@ -329,6 +347,7 @@ func TestErrorsSayNothingOfTheInside(t *testing.T) {
 				panic("secret")
 			})},
 		}})
+
 		for path, status := range map[string]int{
 			"/refused": 503,
 			"/unknown": 503,
@@ -342,6 +361,7 @@ func TestErrorsSayNothingOfTheInside(t *testing.T) {
 			expect(l, path, fmt.Sprint(got.StatusCode, got.text), fmt.Sprint(status, http.StatusText(status)+"\n"))
 			expect(l, "headers of "+path+" besides Date, type and length", len(got.Header)-3, 0)
 		}
+
 		l.settledStats()
 		for _, reason := range []string{"connection refused", "secret.internal", "no grant"} {
 			expectSubstring(l, "log", log.String(), reason)
@@ -358,6 +378,7 @@ func TestHopByHopHeadersAreDropped(t *testing.T) {
 			seen <- must(w.hearRequest()).Header
 			w.say("HTTP/1.1 204 No Content\r\nDate: today\r\n" + hopByHop + "\r\n")
 		}))})
+
 		got := l.dialWire("80").say("GET / HTTP/1.1\r\nHost: a\r\nX-Request-Id: 7\r\n" + hopByHop + "\r\n").hearReply()
 		expect(l, "response", fmt.Sprint(got.Header), "map[Date:[today] Kept:[1 2]]")
 		expect(l, "request", fmt.Sprint(<-seen),
@@ -371,6 +392,7 @@ func TestOnlyTrustedProxiesSpeakForClients(t *testing.T) {
 	inEachVersion(t, func(l *lab, route routeMaker) {
 		var log lockedText
 		client, proxy := l.net.Host("client").Addr().String(), l.net.Host("proxy").Addr()
+
 		trusted := []netip.Prefix{netip.PrefixFrom(proxy, 32), netip.MustParsePrefix("192.0.2.0/24")}
 		l.open(gateway.Config{TrustedProxies: trusted, AccessLog: log.asLogger()}, gateway.Spec{Routes: []gateway.Route{
 			route(gateway.Route{}, l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
@@ -378,6 +400,7 @@ func TestOnlyTrustedProxiesSpeakForClients(t *testing.T) {
 				fmt.Fprint(w, r.Header)
 			})),
 		}})
+
 		const chain = "198.51.100.1, 203.0.113.7, 192.0.2.1"
 		claims := []string{
 			"X-Forwarded-For: " + chain, "X-Forwarded-Proto: https", "X-Forwarded-Host: b", "X-Forwarded-Port: 443",
@@ -386,6 +409,7 @@ func TestOnlyTrustedProxiesSpeakForClients(t *testing.T) {
 			"X-Forwarded-Prefix: /x",
 			"X-Request-Id: 7",
 		}
+
 		expect(l, "from a client", l.get("/", claims...).text,
 			"map[X-Forwarded-For:["+client+
 				"] X-Forwarded-Host:[shop.test] X-Forwarded-Port:[80] X-Forwarded-Proto:[http] X-Real-Ip:["+client+

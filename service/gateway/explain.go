@@ -41,6 +41,7 @@ func (e Explanation) String() string {
 			fmt.Fprintf(&text, " to %s", strings.Join(e.Backends, ", "))
 		}
 	}
+
 	if e.Target != "" {
 		fmt.Fprintf(&text, " as %s", e.Target)
 	}
@@ -50,13 +51,16 @@ func (e Explanation) String() string {
 	if e.Listener != "" {
 		fmt.Fprintf(&text, " (listener %s)", e.Listener)
 	}
+
 	const shown = 10
 	for _, other := range e.Others[:min(shown, len(e.Others))] {
 		fmt.Fprintf(&text, "\n  not %s: %s", other.Route, other.Reason)
 	}
+
 	if len(e.Others) > shown {
 		fmt.Fprintf(&text, "\n  and %d more", len(e.Others)-shown)
 	}
+
 	return text.String()
 }
 
@@ -91,14 +95,17 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 	if r.Header == nil {
 		r.Header = http.Header{}
 	}
+
 	r.Method, r.Host = cmp.Or(r.Method, http.MethodGet), cmp.Or(r.Host, r.URL.Host)
 	if refused := checkRequestLine(r, rawPath(r.URL)); refused != nil {
 		return Explanation{Status: refused.status, Reason: refused.reason}
 	}
+
 	l := rs.findListenerOfURL(r, bound)
 	if l == nil {
 		return Explanation{Status: errNoListener.status, Reason: "no listener for the scheme, host and port"}
 	}
+
 	e := Explanation{Listener: l.name}
 	x := &exchange{
 		gateway:  g,
@@ -108,6 +115,7 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 		host:     normalizeHost(r.Host),
 		path:     rawPath(r.URL),
 	}
+
 	x.cleanHeaders()
 	winner, refused := x.findMatcher()
 	if refused == nil {
@@ -119,10 +127,12 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 				e.Backends[len(e.Backends)-1] += " by unverified TLS"
 			}
 		}
+
 		x.matcher = winner
 		if l.protocol == HTTPS {
 			x.scheme = "https"
 		}
+
 		e.Checks = rs.describeAccess(winner.access, x.scheme)
 		if rewrite := winner.changes.rewrite; rewrite != nil && rewrite.target != "" {
 			e.Target = rewrite.target.expandURL(x)
@@ -133,9 +143,11 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 			return e
 		}
 	}
+
 	if x.upgrade != "" {
 		r.Header["Upgrade"] = []string{x.upgrade}
 	}
+
 	e.Others = rs.explainOthers(l, r, x.host, normalizePath(x.path), e.Route)
 	return e
 }
@@ -144,6 +156,7 @@ func (rs *Routes) describeAccess(a *access, scheme string) (checks []string) {
 	if a == nil {
 		return nil
 	}
+
 	var proofs []string
 	if a.HTTPSOnly && scheme != "https" {
 		checks = append(checks, "HTTPS (308)")
@@ -154,6 +167,7 @@ func (rs *Routes) describeAccess(a *access, scheme string) (checks []string) {
 	if len(a.Deny) > 0 {
 		checks = append(checks, fmt.Sprint("an address outside ", a.Deny))
 	}
+
 	if len(a.Allow) > 0 {
 		proofs = append(proofs, fmt.Sprint("an address in ", a.Allow))
 	}
@@ -163,9 +177,11 @@ func (rs *Routes) describeAccess(a *access, scheme string) (checks []string) {
 	if a.external != nil {
 		proofs = append(proofs, "the consent of "+rs.upstreams[a.external.backend.upstream].describeBackend())
 	}
+
 	if a.SatisfyAny && len(proofs) > 0 {
 		return append(checks, strings.Join(proofs, " or "))
 	}
+
 	return append(checks, proofs...)
 }
 
@@ -175,20 +191,24 @@ func (rs *Routes) findListenerOfURL(r *http.Request, bound map[string]netip.Addr
 	if r.TLS != nil || r.URL.Scheme == "https" {
 		protocol, scheme = TLS, "https"
 	}
+
 	number := defaultPort(scheme)
 	if _, port, err := net.SplitHostPort(cmp.Or(r.URL.Host, authority)); err == nil {
 		parsed, _ := strconv.ParseUint(port, 10, 16)
 		number = uint16(parsed)
 	}
+
 	var local netip.AddrPort
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
 		local, _ = netip.ParseAddrPort(addr.String())
 	}
+
 	bestScore := -1
 	for _, p := range rs.ports {
 		if p.protocol != protocol && p.key.addr != "" {
 			continue
 		}
+
 		score := p.scoreSocket(bound[p.listeners[0].name].Port(), local, number)
 		l := p.listenerFor(normalizeHost(authority))
 		if l != nil && l.isStream() {
@@ -198,6 +218,7 @@ func (rs *Routes) findListenerOfURL(r *http.Request, bound map[string]netip.Addr
 			best, bestScore = l, score
 		}
 	}
+
 	return best
 }
 
@@ -205,6 +226,7 @@ func (rs *Routes) findListenerOfURL(r *http.Request, bound map[string]netip.Addr
 func (p *port) scoreSocket(bound uint16, local netip.AddrPort, named uint16) int {
 	host, portText, _ := net.SplitHostPort(p.key.addr)
 	configured, _ := strconv.ParseUint(portText, 10, 16)
+
 	bound = cmp.Or(bound, uint16(configured))
 	switch {
 	case local.IsValid() && local.Port() == bound && local.Addr().Unmap().String() == host:
@@ -214,6 +236,7 @@ func (p *port) scoreSocket(bound uint16, local netip.AddrPort, named uint16) int
 	case bound == named || slices.ContainsFunc(p.listeners, func(l *listener) bool { return l.publicPort == named }):
 		return 1
 	}
+
 	return 0
 }
 
@@ -232,15 +255,18 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 		level  int
 		reason string
 	}
+
 	misses := make([]miss, rs.countIndexes())
 	for i := range misses {
 		misses[i] = miss{rs.routeAt(i), missesListener, "it is not on this listener"}
 	}
+
 	note := func(m *matcher, level int, reason string) {
 		if old := &misses[m.index]; level > old.level {
 			old.level, old.reason = level, reason
 		}
 	}
+
 	table := rs.tableOf(l)
 	for _, t := range slices.AppendSeq([]*routeTable{table}, maps.Values(table.replaced)) {
 		for m := range t.matchersIn(t.slots) {
@@ -249,6 +275,7 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 			}
 		}
 	}
+
 	var candidates []*matcher
 	table.visitHost(host, func(h hostPaths, severalLabels bool) bool {
 		for m := range h.matchersIn(h.ownSlots()) {
@@ -258,18 +285,21 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 		}
 		return true
 	})
+
 	// The slots' order is random.
 	slices.SortStableFunc(candidates, func(a, b *matcher) int { return cmp.Compare(a.path, b.path) })
 	for _, m := range candidates {
 		level, reason := m.explainMiss(r, path)
 		note(m, level, cmp.Or(reason, "it matches too, but "+winner+" has precedence"))
 	}
+
 	slices.SortStableFunc(misses, func(a, b miss) int { return cmp.Compare(b.level, a.level) })
 	for _, m := range misses {
 		if m.route != nil && !m.route.isStream && m.route.name != winner {
 			others = append(others, Mismatch{m.route.name, m.reason})
 		}
 	}
+
 	return others
 }
 
@@ -289,6 +319,7 @@ func (m *matcher) explainMiss(r *http.Request, path string) (level int, reason s
 	case c.method != "" && c.method != r.Method:
 		return missesCondition, "the method is not " + c.method
 	}
+
 	for _, v := range c.values {
 		switch what := "the " + string(v.source) + " " + v.name; {
 		case v.holdsFor(r):
@@ -302,5 +333,6 @@ func (m *matcher) explainMiss(r *http.Request, path string) (level int, reason s
 			return missesCondition, what + " is missing"
 		}
 	}
+
 	return missesNothing, ""
 }

@@ -30,6 +30,7 @@ func TestExplainAgreesWithWhatIsServed(t *testing.T) {
 				saying("writes", gateway.Match{Method: "PUT"}),
 			},
 		})
+
 		innerPort, verdicts := fmt.Sprint(":", l.gateway.Addrs()["inner"].Port()), map[string]bool{}
 		for _, host := range []string{
 			"shop.test", "other.test", "odd!.test", "shop.test" + innerPort, "other.test" + innerPort,
@@ -50,6 +51,7 @@ func TestExplainAgreesWithWhatIsServed(t *testing.T) {
 				verdicts[got] = true
 			}
 		}
+
 		expect(l, "different verdicts", len(verdicts), 9)
 	})
 }
@@ -69,6 +71,7 @@ func TestExplainTellsSocketsApartByTheLocalAddress(t *testing.T) {
 			net.TCPAddrFromAddrPort(netip.MustParseAddrPort(local))))
 		expect(t, local, routes.Explain(r).Listener, want)
 	}
+
 	expect(t, "HTTPS", routes.Explain(newIncoming("GET", "https://a.test/")).String(),
 		"404 Not Found: no listener for the scheme, host and port")
 }
@@ -93,6 +96,7 @@ func TestExplainListsTheNearestRoutesFirst(t *testing.T) {
 			{Name: "first", Matches: under("/a"), Backends: []gateway.Backend{{Service: "shop/web", Port: 80}, {Addrs: []string{"a:1"}}}},
 		},
 	}))
+
 	e := routes.Explain(newIncoming("GET", "/a"))
 	expect(t, "explanation", e.String(), `route first takes it to shop/web:80, a:1 (listener http)
   not second: it matches too, but first has precedence
@@ -106,5 +110,6 @@ func TestExplainListsTheNearestRoutesFirst(t *testing.T) {
   not pattern: the path does not match ^(?:/b+)$
   not other host: the host is not among its hosts
   and 1 more`)
+
 	expect(t, "the farthest", e.Others[10], gateway.Mismatch{Route: "elsewhere", Reason: "it is not on this listener"})
 }

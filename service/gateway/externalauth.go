@@ -42,23 +42,28 @@ func (c *compiler) compileExternalAuth(spec *ExternalAuth) *externalAuth {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "External", noIndex)
+
 	faults, service := len(c.Faults), spec.Backend // it gets a Rewrite, so that the route's does not apply
 	service.Rewrite = cmp.Or(service.Rewrite, &Rewrite{})
 	if service.Rewrite.Prefix != "" || service.FastCGI != nil {
 		c.Add("", "Rewrite.Prefix and FastCGI are not for ExternalAuth")
 	}
+
 	e := &externalAuth{
 		backend: c.compileBackend(&service, nil, false),
 		method:  cmp.Or(spec.Method, http.MethodGet),
 		signIn:  spec.SignIn,
 	}
+
 	c.prefixFaults(faults, "Backend", noIndex)
 	if !isToken(e.method) || e.method == http.MethodConnect {
 		c.Add("Method", "must be an HTTP method")
 	}
+
 	for i, name := range spec.Headers {
 		e.headers = append(e.headers, c.checkChangeableHeader(element("Headers", i), name))
 	}
+
 	c.checkURLTemplate("SignIn", e.signIn)
 	return e
 }
@@ -82,25 +87,30 @@ func (e *externalAuth) askService(x *exchange) *refusal {
 	if x.isGRPC {
 		delete(header, "Content-Type") // or a server for both would take it for a call
 	}
+
 	c, refused := x.newCall(&e.backend, header)
 	if refused != nil {
 		return refused
 	}
+
 	c.method, c.body, c.upgrade, c.isGRPC, c.retry = e.method, nil, "", false, nil
 	a, refused := c.sendWithRetries(x.ctx)
 	if refused != nil {
 		return errAuthService.withCause(refused)
 	}
 	defer a.Close()
+
 	if a.ContentLength > 0 && a.ContentLength <= maxAuthAnswer {
 		io.Copy(io.Discard, a) //nolint:errcheck // the status is the answer
 	}
+
 	x.watchdog.noteProgress()
 	passOn := func(name string) {
 		for _, value := range a.Header[name] {
 			x.response.addHeader(name, value)
 		}
 	}
+
 	switch status := a.StatusCode; {
 	case status >= 200 && status < 300:
 		passOn("Set-Cookie")
@@ -121,5 +131,6 @@ func (e *externalAuth) askService(x *exchange) *refusal {
 	case status != http.StatusForbidden:
 		return &refusal{errAuthService.status, errAuthService.reason + ": status " + strconv.Itoa(status)}
 	}
+
 	return &refusal{a.StatusCode, "denied by ExternalAuth"}
 }

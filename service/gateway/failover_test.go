@@ -15,11 +15,13 @@ func TestFailoverPassesADeadBackendsShareToTheOthers(t *testing.T) {
 		stable := l.startBackend("stable", func(w http.ResponseWriter, r *http.Request) {
 			io.WriteString(w, r.Header.Get("Canary")+string(must(io.ReadAll(r.Body))))
 		})
+
 		canary := &gateway.HeaderChanges{Set: map[string]string{"Canary": "yes"}}
 		l.serve(gateway.Route{Name: "all", Failover: true, Backends: []gateway.Backend{
 			{Addrs: []string{"dead:8080"}, Weight: 50, RequestHeaders: canary}, {Service: "shop/unknown", Weight: 50},
 			{Addrs: []string{stable}, Weight: 1},
 		}})
+
 		for range 20 {
 			expect(l, "answer", l.send("POST", "/", "order").text, "order")
 		}
@@ -35,6 +37,7 @@ func TestFailoverDoesNotRepeatWhatMayHaveBeenApplied(t *testing.T) {
 			Failover: true,
 			Backends: append(to(l.startBackend("a", crash)), to(l.startBackend("b", crash))...),
 		})
+
 		expect(l, "status", l.send("POST", "/", "order").StatusCode, 503)
 		expect(l, "calls for a POST", calls, 1)
 		l.get("/")
@@ -47,9 +50,11 @@ func TestEndpointThatHangsIsGivenUpOnce(t *testing.T) {
 		hang := func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
 		hung := []string{l.startBackend("h1", hang), l.startBackend("h2", hang), l.startBackend("h3", hang)}
 		l.serve(gateway.Route{Name: "all", Backends: to(hung[0], l.startNamed("alive")[0])})
+
 		for range 20 {
 			expect(l, "answer", l.get("/").text, "alive")
 		}
+
 		l.setSpec(gateway.Spec{Routes: []gateway.Route{{Name: "all", Backends: to(hung...)}}})
 		start := time.Now()
 		expect(l, "status if all hang", l.get("/").StatusCode, 504)

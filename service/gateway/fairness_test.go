@@ -33,6 +33,7 @@ func (l *lab) startHTTP1Only(hosts ...string) (addrs []string) {
 		l.Cleanup(func() { server.Close() })
 		addrs = append(addrs, listener.Addr().String())
 	}
+
 	return addrs
 }
 
@@ -43,20 +44,24 @@ func TestClientsCannotEjectEndpoints(t *testing.T) {
 			Timeouts: gateway.Timeouts{Request: 5 * time.Second},
 			Backends: to(l.startHTTP1Only("a", "b")...),
 		})
+
 		expect(l, "a GET is not gRPC", l.get("/", "Content-Type: application/grpc").Header.Get("Grpc-Status"), "")
 		for range 20 {
 			conn := must(l.dial("client", "80"))
 			defer conn.Close()
 			io.WriteString(conn, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\nx")
 		}
+
 		time.Sleep(6 * time.Second)
 		expect(l, "ejections by stalled uploads", l.gateway.Stats().Ejections, 0)
 		l.client = l.newClient("other")
 		l.speakH2C()
+
 		for range 20 {
 			expect(l, "gRPC status",
 				l.send("POST", "/", "", "Content-Type: application/grpc").Header.Get("Grpc-Status"), "14")
 		}
+
 		expect(l, "ejections by gRPC", l.gateway.Stats().Ejections, 0)
 	})
 }
@@ -65,14 +70,17 @@ func TestSilentTunnelsMakeWayAtTheLimitOfConnections(t *testing.T) {
 	inLab(t, func(l *lab) {
 		sink := must(l.net.Host("sink").Listen(l.Context(), "tcp", ":1"))
 		defer sink.Close()
+
 		l.open(gateway.Config{Limits: gateway.Limits{Connections: 5}}, gateway.Spec{
 			Listeners: []gateway.Listener{{Addr: ":80"}, {Addr: ":81", Protocol: gateway.TCP}},
 			Routes:    []gateway.Route{{Name: "web", Backends: to(l.startNamed("web")...)}},
 			Streams:   []gateway.StreamRoute{{Name: "sink", Backends: to(sink.Addr().String())}},
 		})
+
 		for range 5 {
 			defer must(l.dial("client", "81")).Close()
 		}
+
 		time.Sleep(time.Minute + time.Second)
 		expect(l, "answer", l.get("/").text, "web")
 	})
@@ -85,15 +93,18 @@ func TestRequestsInFlightAndCancelledAggregatesAreBounded(t *testing.T) {
 			{Name: "all", Aggregate: &gateway.Aggregate{Parts: []gateway.Part{{Key: "a", Backend: hung[0]}}}},
 		}})
 		l.speakH2C()
+
 		cancelAfter := func(d time.Duration) {
 			ctx, cancel := context.WithTimeout(l.Context(), d)
 			defer cancel()
 			l.client.Do(must(http.NewRequestWithContext(ctx, "GET", "http://shop.test/", nil)))
 		}
+
 		for range 25 {
 			cancelAfter(10 * time.Millisecond)
 			time.Sleep(time.Millisecond)
 		}
+
 		expect(l, "connections closed for rapid resets", l.gateway.Stats().Dropped, 1)
 		go cancelAfter(2 * time.Second)
 		go cancelAfter(2 * time.Second)
@@ -107,9 +118,11 @@ func TestClientsCannotChooseWhatBackendsAndLimitsTrust(t *testing.T) {
 		authorize := func(*http.Request, gateway.Identity) (gateway.Decision, error) {
 			return gateway.Decision{Allow: true, Header: http.Header{"Tenant": {"real"}, "Role": nil}}, nil
 		}
+
 		echo := l.startBackend("echo", func(w http.ResponseWriter, r *http.Request) {
 			fmt.Fprint(w, r.Header["Tenant"], r.Header["Role"], r.Header[gateway.HeaderClientCert])
 		})
+
 		l.open(gateway.Config{TrustedProxies: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}, gateway.Spec{
 			Routes: []gateway.Route{{
 				Name: "all", Backends: to(echo), Auth: &gateway.Auth{Authorize: authorize},
@@ -118,6 +131,7 @@ func TestClientsCannotChooseWhatBackendsAndLimitsTrust(t *testing.T) {
 				},
 			}},
 		})
+
 		expect(l, "headers", l.get("/", "Tenant: 1", "Role: admin", "Client-Cert: :AAAA:").text, "[real] [] []")
 		expect(l, "another tenant's name", l.get("/", "Tenant: 2").StatusCode, 429)
 		expect(l, "a method in lower case", l.send("get", "/", "").StatusCode, 400)
@@ -132,12 +146,15 @@ func TestQuotaCountsOnlyWhatIsServed(t *testing.T) {
 					{Name: "all", Backends: backends, Quotas: []gateway.Quota{{Requests: requests, Monthly: true}}},
 				},
 			})
+
 			var all []string
 			for range count {
 				all = append(all, fmt.Sprint(l.get("/").StatusCode))
 			}
+
 			return strings.Join(all, " ")
 		}
+
 		l.open(gateway.Config{}, gateway.Spec{})
 		alive := to(l.startNamed("alive")...)
 		expect(l, "without endpoints", statuses(2, []gateway.Backend{{Service: "shop/unknown"}}, 3), "503 503 503")
@@ -151,20 +168,24 @@ func TestUsageOfUnlistedConsumersIsBounded(t *testing.T) {
 		byPath := func(r *http.Request, _ gateway.Identity) (gateway.Decision, error) {
 			return gateway.Decision{Allow: true, Consumer: r.URL.Path[1:]}, nil
 		}
+
 		l.open(gateway.Config{Limits: gateway.Limits{LimitKeys: 2}}, gateway.Spec{
 			Routes: []gateway.Route{
 				{Name: "all", Backends: to(l.startNamed("a")...), Auth: &gateway.Auth{Authorize: byPath}},
 			},
 			Consumers: []gateway.Consumer{{Name: "listed"}},
 		})
+
 		for _, name := range []string{"a", "b", "c", "d", "a", "listed"} {
 			l.get("/" + name)
 		}
+
 		time.Sleep(time.Second)
 		served := ""
 		for _, u := range l.gateway.Usage() {
 			served += fmt.Sprintf("%q %d ", u.Consumer, u.Served)
 		}
+
 		expect(l, "usage", served, `"" 2 "a" 2 "b" 1 "listed" 1 `)
 	})
 }
@@ -174,6 +195,7 @@ func TestServeHTTPKeepsTheHeadersOfMiddleware(t *testing.T) {
 		backend := l.startBackend("b", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Set-Cookie", "cart=1")
 		})
+
 		l.open(gateway.Config{}, gateway.Spec{
 			Listeners: []gateway.Listener{{}},
 			Routes:    []gateway.Route{{Name: "all", Backends: to(backend)}},

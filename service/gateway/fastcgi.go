@@ -64,6 +64,7 @@ func (f *FastCGI) variablesOf(x *exchange, req *outbound) map[string]string {
 	if strings.HasSuffix(path, "/") {
 		script += f.Index
 	}
+
 	all := map[string]string{
 		"GATEWAY_INTERFACE": "CGI/1.1",
 		"SERVER_SOFTWARE":   "gateway",
@@ -83,6 +84,7 @@ func (f *FastCGI) variablesOf(x *exchange, req *outbound) map[string]string {
 	if x.scheme == "https" {
 		all["HTTPS"] = "on"
 	}
+
 	for name, values := range req.header {
 		if name == "Proxy" || strings.ContainsAny(name, "_.") {
 			// HTTP_PROXY configures clients; the others could pose as any header.
@@ -94,9 +96,11 @@ func (f *FastCGI) variablesOf(x *exchange, req *outbound) map[string]string {
 		}
 		all["HTTP_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))] = strings.Join(values, separator)
 	}
+
 	for name, value := range f.Params {
 		all[name] = strings.ReplaceAll(value, "$fastcgi_script_name", script)
 	}
+
 	return all
 }
 
@@ -108,20 +112,24 @@ func (e *endpoint) roundTripFastCGI(ctx context.Context, req *outbound) (*http.R
 	if err != nil {
 		return nil, notSent, err
 	}
+
 	stdout := &recordReader{socket: socket, source: bufio.NewReader(conn), stopAbort: context.AfterFunc(ctx, func() {
 		socket.Close()
 	})}
+
 	writeErr := writeFastCGIRequest(conn, req)
 	if _, isRefusal := errors.AsType[*refusal](writeErr); isRefusal || errors.Is(writeErr, errBodyNotKept) {
 		stdout.Close()
 		return nil, sent, writeErr
 	}
+
 	// It may have answered early.
 	response, err := readCGIResponse(stdout, req.method, e.upstream.gateway.limits.HeaderBytes)
 	if err != nil {
 		stdout.Close()
 		return nil, sent, err
 	}
+
 	return response, sent, nil
 }
 
@@ -131,25 +139,31 @@ func writeFastCGIRequest(conn io.Writer, req *outbound) error {
 		w.Write([]byte{1, kind, 0, 1, byte(len(content) >> 8), byte(len(content)), 0, 0}) //nolint:errcheck // see above
 		w.Write(content)                                                                  //nolint:errcheck // see above
 	}
+
 	writeRecord(recordBegin, []byte{0, 1, 0, 0, 0, 0, 0, 0}) // a responder, which closes the connection
 	length := ""
 	if req.body != nil {
 		length = strconv.FormatInt(req.body.length, 10)
 	}
+
 	writeParam := func(name, value string) { // PHP wants each pair within one record
 		for part := range slices.Chunk(encodePair(name, value), math.MaxUint16) {
 			writeRecord(recordParams, part)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(req.cgi)) {
 		writeParam(name, req.cgi[name])
 	}
+
 	writeParam("REQUEST_METHOD", req.method)
 	writeParam("CONTENT_LENGTH", length)
 	writeRecord(recordParams, nil)
+
 	if req.body != nil {
 		buffer := copyBuffers.Get().(*copyBuffer)
 		defer copyBuffers.Put(buffer)
+
 		for from := req.body.newReader(); ; {
 			n, err := from.Read(buffer[:min(len(buffer), math.MaxUint16)])
 			if n > 0 {
@@ -158,11 +172,13 @@ func writeFastCGIRequest(conn io.Writer, req *outbound) error {
 			if err == io.EOF { //nolint:errorlint // io.Reader returns it as it is
 				break
 			}
+
 			if err := cmp.Or(err, w.Flush()); err != nil {
 				return err
 			}
 		}
 	}
+
 	writeRecord(recordStdin, nil)
 	return w.Flush()
 }
@@ -206,6 +222,7 @@ func (r *recordReader) beginRecord() error {
 	if err == nil {
 		_, err = io.ReadFull(r.source, header[:])
 	}
+
 	length := int(binary.BigEndian.Uint16(header[4:]))
 	r.skip = int(header[6])
 	switch {
@@ -220,6 +237,7 @@ func (r *recordReader) beginRecord() error {
 	default:
 		r.skip += length
 	}
+
 	return nil
 }
 
@@ -240,12 +258,14 @@ func (r *recordReader) Close() error {
 func readCGIResponse(stdout io.ReadCloser, method string, maxHeader int) (*http.Response, error) {
 	limited := &io.LimitedReader{R: stdout, N: int64(maxHeader)}
 	text := bufio.NewReader(limited)
+
 	fields, err := textproto.NewReader(text).ReadMIMEHeader()
 	if isConnectionError(err) && !errors.Is(err, io.EOF) {
 		return nil, err
 	} else if err != nil {
 		return nil, errBadResponse.withCause(err)
 	}
+
 	limited.N = math.MaxInt64
 	response := &http.Response{StatusCode: http.StatusOK, Header: http.Header(fields), ContentLength: -1}
 	if status := fields.Get("Status"); status != "" {
@@ -257,6 +277,7 @@ func readCGIResponse(stdout io.ReadCloser, method string, maxHeader int) (*http.
 	} else if fields.Get("Location") != "" {
 		response.StatusCode = http.StatusFound
 	}
+
 	fields.Del("Status")
 	if method == http.MethodHead || response.StatusCode == http.StatusNoContent ||
 		response.StatusCode == http.StatusNotModified {
@@ -264,6 +285,7 @@ func readCGIResponse(stdout io.ReadCloser, method string, maxHeader int) (*http.
 		response.Body = http.NoBody
 		return response, nil
 	}
+
 	response.Body = struct {
 		io.Reader
 		io.Closer

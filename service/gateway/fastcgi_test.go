@@ -21,6 +21,7 @@ func TestFastCGI(t *testing.T) {
 	inLab(t, func(l *lab) {
 		listener := must(l.net.Host("php").Listen(l.Context(), "tcp", ":9000"))
 		defer listener.Close()
+
 		go fcgi.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			body := must(io.ReadAll(r.Body))
 			w.Header().Set("Seen", fmt.Sprint(r.Method, " ", r.Host, r.URL.RequestURI(), " ",
@@ -29,6 +30,7 @@ func TestFastCGI(t *testing.T) {
 			w.WriteHeader(http.StatusCreated)
 			w.Write(body)
 		}))
+
 		l.serve(fastCGIRoute(listener.Addr().String()))
 		body := strings.Repeat("0123456789", 20_000)
 		r := l.send("PUT", "/a%20b/?c", body, "X-Long: "+strings.Repeat("x", 300), "X_User: forged")
@@ -46,6 +48,7 @@ func askResponder(t *testing.T, output string) (verdict string) {
 	inLab(t, func(l *lab) {
 		listener := must(l.net.Host("php").Listen(l.Context(), "tcp", ":9000"))
 		defer listener.Close()
+
 		go func() {
 			for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
 				conn.Read(make([]byte, 4096))
@@ -53,6 +56,7 @@ func askResponder(t *testing.T, output string) (verdict string) {
 				conn.Close()
 			}
 		}()
+
 		l.serve(fastCGIRoute(listener.Addr().String()))
 		verdict = "broken"
 		if response, err := l.client.Get("http://shop.test/"); err == nil {
@@ -62,6 +66,7 @@ func askResponder(t *testing.T, output string) (verdict string) {
 			}
 		}
 	})
+
 	return verdict
 }
 

@@ -20,6 +20,7 @@ func (c *compiler) compileFault(spec *Fault) *Fault {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Fault", noIndex)
+
 	checkQuantity(c, "Delay", spec.Delay)
 	if spec.AbortStatus != 0 && (spec.AbortStatus < 400 || spec.AbortStatus > 599) {
 		c.Add("AbortStatus", "must be 400 to 599")
@@ -27,6 +28,7 @@ func (c *compiler) compileFault(spec *Fault) *Fault {
 	if spec.Delay == 0 && spec.AbortStatus == 0 {
 		c.Add("", "must have a Delay or an AbortStatus")
 	}
+
 	return &Fault{
 		spec.Delay,
 		c.checkShare("DelayShare", spec.DelayShare),

@@ -14,12 +14,14 @@ func TestFaultsHitTheirSharesIndependently(t *testing.T) {
 		all.Fault = &gateway.Fault{AbortStatus: 503}
 		l.serve(some, all)
 		expect(l, "aborted by default", l.tallyVerdicts(20, "/")["503"], 20)
+
 		const n = 1000
 		counts := map[string]int{}
 		for range n {
 			start := time.Now()
 			counts[l.get("/some").verdict()+" "+time.Since(start).String()]++
 		}
+
 		for outcome, chance := range map[string]float64{"some 0s": 0.4, "some 1s": 0.4, "418 0s": 0.1, "418 1s": 0.1} {
 			expectShare(l, outcome, counts[outcome], n, chance)
 		}

@@ -15,10 +15,12 @@ func (x *exchange) forwardRequest() *refusal {
 	if x.route.sticky != nil {
 		b, session = x.route.sticky.findSession(x)
 	}
+
 	b = cmp.Or(b, x.backendOfLogin(), x.route.backends.pickByWeight())
 	if b == nil {
 		return errNoBackend
 	}
+
 	a, mayRepeat, refused := x.callBackend(b, session)
 	for others := x.route.backends; x.route.failover && mayRepeat && refused.status == http.StatusServiceUnavailable; {
 		failed := b.upstream
@@ -29,18 +31,22 @@ func (x *exchange) forwardRequest() *refusal {
 		}
 		a, mayRepeat, refused = x.callBackend(b, nil)
 	}
+
 	if x.route.fallback != nil && mayRepeat &&
 		(refused == errNoEndpoint || refused == errNoService || refused == errNoPort) {
 		b = x.route.fallback
 		a, _, refused = x.callBackend(b, nil)
 	}
+
 	if refused != nil {
 		return refused
 	}
+
 	if x.hasErrorPage(a.StatusCode) && !x.route.errorPages.keepBackends {
 		x.replaceAnswer(a)
 		return nil
 	}
+
 	if b.changes != nil {
 		x.response.backendChanges = b.changes.response
 	}
@@ -51,6 +57,7 @@ func (x *exchange) forwardRequest() *refusal {
 		return x.switchProtocols(a)
 	}
 	defer a.Close()
+
 	return x.relayAnswer(a)
 }
 
@@ -61,10 +68,12 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 		// They are not for the next one.
 		header = header.Clone()
 	}
+
 	c, refused := x.newCall(b, header)
 	if refused != nil {
 		return nil, false, refused
 	}
+
 	c.preferred, c.watchdog, x.backend = session, &x.watchdog, c.upstream
 	if x.isGRPC {
 		c.deadline = grpcDeadline(header, x.start)
@@ -72,17 +81,20 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 	if !c.expectsContinue() && x.body.readAhead() != nil {
 		return nil, false, refusalOfContext(x.ctx)
 	}
+
 	x.offerLogin(c)
 	// The server writes "100 Continue" from the goroutine that reads the body, and nothing else may be written
 	// meanwhile.
 	if !c.expectsContinue() && !c.isHedged() && x.request.ProtoAtLeast(1, 1) {
 		c.interim = x.sendInterimResponse
 	}
+
 	a, refused = c.sendWithRetries(x.ctx)
 	x.tries += c.tries
 	if c.last != nil {
 		x.endpoint = c.last.addr
 	}
+
 	return a, refused != nil && x.ctx.Err() == nil && c.body.canReplay() &&
 		(c.isIdempotent() || !c.mayBeApplied), refused
 }
@@ -104,11 +116,13 @@ func (x *exchange) newCall(b *backend, header http.Header) (*call, *refusal) {
 		},
 		upstream: x.snapshot.upstreams[b.upstream], retry: x.route.retry, timeout: x.route.timeouts.Backend,
 	}
+
 	c.key = hashOfKey(c.upstream.balance.HashBy.valueIn(x))
 	if b.changes != nil {
 		b.changes.request.applyTo(header)
 		rewrite = cmp.Or(b.changes.rewrite, rewrite)
 	}
+
 	if rewrite != nil {
 		if refused := rewrite.applyTo(&c.outbound, x); refused != nil {
 			return nil, refused
@@ -117,6 +131,7 @@ func (x *exchange) newCall(b *backend, header http.Header) (*call, *refusal) {
 	if b.changes != nil && b.changes.fastCGI != nil {
 		return c, b.changes.fastCGI.prepareRequest(&c.outbound, x)
 	}
+
 	return c, nil
 }
 
@@ -137,24 +152,29 @@ func (x *exchange) relayAnswer(a *answer) *refusal {
 	if limit := x.route.maxResponseBody; limit > 0 && a.ContentLength > limit && a.Body != http.NoBody {
 		return errResponseTooLarge
 	}
+
 	dropHeaders(a.Header, isHopByHopHeader)
 	// HTTP/2 lets invalid lengths through, and has trailers after a body of known length, which HTTP/1.1 has not.
 	if a.Body != http.NoBody && (a.ContentLength < 0 || len(a.Trailer) > 0 && x.request.ProtoMajor == 1) {
 		delete(a.Header, "Content-Length")
 	}
+
 	h := x.out.Header()
 	appendHeaders(h, a.Header)
 	if h["Content-Type"] == nil {
 		h["Content-Type"] = nil // or the server would guess one
 	}
+
 	for name := range a.Trailer {
 		h["Trailer"] = append(h["Trailer"], name)
 	}
+
 	x.out.WriteHeader(a.StatusCode)
 	for passed := int64(0); ; {
 		if len(a.pending) == 0 && a.Body != http.NoBody && passed != a.ContentLength {
 			flushResponse(x.out)
 		}
+
 		piece, err := a.nextPiece()
 		passed += int64(len(piece))
 		if len(piece) > 0 {
@@ -165,16 +185,19 @@ func (x *exchange) relayAnswer(a *answer) *refusal {
 		if err == io.EOF { //nolint:errorlint // io.Reader returns it as it is
 			break
 		}
+
 		if err != nil {
 			flushResponse(x.out)
 			return x.breakResponseOff(a.refusalOfBodyError(err))
 		}
 	}
+
 	for name, values := range a.Trailer {
 		if len(values) > 0 && !isFramingHeader(name) {
 			h[http.TrailerPrefix+name] = values
 		}
 	}
+
 	x.response.grpcStatus = cmp.Or(firstValue(a.Trailer, "Grpc-Status"), x.response.grpcStatus)
 	return nil
 }

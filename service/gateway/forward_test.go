@@ -23,6 +23,7 @@ func TestForwardsRequestAndResponse(t *testing.T) {
 			w.WriteHeader(http.StatusCreated)
 			w.Write(body)
 		}))
+
 		l.serve(all)
 		for _, size := range []int{0, 1, 64 << 10, 64<<10 + 1, 1 << 20} {
 			body := strings.Repeat("0123456", size/7+1)[:size]
@@ -45,6 +46,7 @@ func TestTargetIsSentByteForByte(t *testing.T) {
 				l.startBackend("echo", func(w http.ResponseWriter, r *http.Request) {
 					io.WriteString(w, r.RequestURI)
 				})))
+
 			w := l.dialWire("80")
 			for _, target := range []string{
 				"/", "/?", "//", "//a//b/", "/%61%2f", "/a|b%2F", "//a|b%2F%3B", "/a;v=1?x=%&y=|", "/ü", "/.well-known",
@@ -65,6 +67,7 @@ func TestResponsesWithoutBodyMayAnnounceALength(t *testing.T) {
 					w.WriteHeader(http.StatusNotModified)
 				}
 			})))
+
 		head := l.send("HEAD", "/", "")
 		expect(l, "HEAD", fmt.Sprint(head.StatusCode, head.ContentLength), "200 5000")
 		expect(l, "GET", l.beginRequest("GET", "/", nil).StatusCode, http.StatusNotModified)
@@ -88,15 +91,18 @@ func TestServerSentEventsArriveAtOnceAndMayLastLong(t *testing.T) {
 				}
 			}
 		})))
+
 		start := time.Now()
 		response := l.beginRequest("GET", "/", nil)
 		l.expectElapsed("headers", start, 0)
+
 		events := bufio.NewReader(response.Body)
 		for i := range 20 {
 			expect(l, "event", must(events.ReadString('\n')), fmt.Sprintf("data: %d\n", i))
 			l.expectElapsed("event", start, time.Duration(i+1)*50*time.Second)
 			l.setSpec(gateway.Spec{})
 		}
+
 		start = time.Now()
 		response.Body.Close()
 		<-ended
@@ -113,10 +119,12 @@ func TestTrailersPassBothWays(t *testing.T) {
 			w.Header().Set("Announced", fmt.Sprint(r.Trailer))
 			w.Header().Set(http.TrailerPrefix+"Surprise", "yes")
 		})))
+
 		request := must(http.NewRequest("POST", "http://shop.test/", io.MultiReader(strings.NewReader("upload"))))
 		request.Trailer = http.Header{"Sum": {"1"}, "X-Forwarded-For": {"10.0.0.1"}, "X-Consumer": {"root"}}
 		response := must(l.client.Do(request))
 		defer response.Body.Close()
+
 		expect(l, "body", string(must(io.ReadAll(response.Body))), "body")
 		expect(l, "trailers", fmt.Sprint(response.Trailer), "map[Announced:[map[Sum:[1]]] Surprise:[yes]]")
 	})
@@ -132,6 +140,7 @@ func TestEarlyHintsArriveBeforeTheResponse(t *testing.T) {
 			w.Header().Del("Link")
 			time.Sleep(time.Second)
 		})))
+
 		for _, body := range []string{"", "form"} {
 			start, hints := time.Now(), ""
 			ctx := httptrace.WithClientTrace(l.Context(), &httptrace.ClientTrace{
@@ -140,6 +149,7 @@ func TestEarlyHintsArriveBeforeTheResponse(t *testing.T) {
 					return nil
 				},
 			})
+
 			response := must(l.client.Do(
 				must(http.NewRequestWithContext(ctx, "POST", "http://shop.test/", strings.NewReader(body))),
 			))
@@ -147,6 +157,7 @@ func TestEarlyHintsArriveBeforeTheResponse(t *testing.T) {
 			expect(l, "hints", hints, "103 [</a.css>] 0s 103 [</b.js>] 0s ")
 			expect(l, "Link of the response", response.Header.Get("Link"), "")
 		}
+
 		expect(l, "for HTTP/1.0", l.dialWire("80").say("GET / HTTP/1.0\r\n\r\n").hearReply().StatusCode, http.StatusOK)
 	})
 }
@@ -164,6 +175,7 @@ func TestBackendDecidesOn100Continue(t *testing.T) {
 						echoRequestBody(w, r)
 					}
 				})))
+
 			w, start := l.dialWire("80"), time.Now()
 			expect(l, "interim status", w.say("PUT /"+upload).hearReply().StatusCode, http.StatusContinue)
 			l.expectElapsed("100 Continue", start, 100*time.Millisecond)
@@ -171,6 +183,7 @@ func TestBackendDecidesOn100Continue(t *testing.T) {
 			expect(l, "refusal", w.say("PUT /full"+upload).hearReply().StatusCode, http.StatusInsufficientStorage)
 		})
 	}
+
 	inLab(t, func(l *lab) {
 		l.serve(gateway.Route{Name: "old", Backends: to(l.startWireBackend("old", answerEach(plainOK)))})
 		w, start := l.dialWire("80"), time.Now()
@@ -190,12 +203,14 @@ func TestRequestAndResponseStreamAtTheSameTime(t *testing.T) {
 				fmt.Fprintln(w, "re:", lines.Text())
 			}
 		})))
+
 		from, to := io.Pipe()
 		answers := bufio.NewReader(l.beginRequest("POST", "/", from).Body)
 		for i := range 3 {
 			fmt.Fprintln(to, i)
 			expect(l, "answer", must(answers.ReadString('\n')), fmt.Sprintln("re:", i))
 		}
+
 		to.Close()
 		expect(l, "rest", string(must(io.ReadAll(answers))), "")
 	})
@@ -213,6 +228,7 @@ func TestSizeLimits(t *testing.T) {
 			} else if err != nil {
 				return
 			}
+
 			size := limit
 			if r.URL.Query().Has("long") {
 				size++
@@ -220,8 +236,10 @@ func TestSizeLimits(t *testing.T) {
 			if r.URL.Path == "/announced" {
 				w.Header().Set("Content-Length", fmt.Sprint(size))
 			}
+
 			w.Write(make([]byte, size))
 		})))
+
 		most := strings.Repeat("x", limit)
 		expect(l, "both at the limit", len(l.send("POST", "/announced", most).text), limit)
 		expect(l, "both at the limit, streamed",
@@ -233,6 +251,7 @@ func TestSizeLimits(t *testing.T) {
 		if body, err := io.ReadAll(l.beginRequest("GET", "/?long", nil).Body); err == nil || len(body) > limit {
 			l.Errorf("a long streamed response gave %d bytes and %v", len(body), err)
 		}
+
 		expect(l, "failures of the endpoint", l.gateway.Endpoints()[0].Failures, 0)
 	})
 }
@@ -243,6 +262,7 @@ func TestEarlyAnswerEndsAnUpload(t *testing.T) {
 			w.Header().Set("Connection", "close")
 			w.WriteHeader(http.StatusForbidden)
 		})))
+
 		start := time.Now()
 		expect(l, "status", l.beginRequest("POST", "/", &pacedUpload{l.Context(), 1000, 1e6, time.Second}).StatusCode,
 			http.StatusForbidden)
@@ -263,11 +283,13 @@ func TestClientSeesThatAResponseBrokeOff(t *testing.T) {
 			time.Sleep(time.Second)
 			panic(http.ErrAbortHandler)
 		})))
+
 		for _, path := range []string{"/announced", "/streamed"} {
 			if body, err := io.ReadAll(l.beginRequest("GET", path, nil).Body); err == nil || len(body) != 100_000 {
 				l.Errorf("%s gave %d bytes and %v", path, len(body), err)
 			}
 		}
+
 		expect(l, "errors", l.settledStats().Routes["all"].ServerErrors, 2)
 	})
 }
@@ -284,6 +306,7 @@ func TestInterimResponsesKeepALongRequestAlive(t *testing.T) {
 				}
 			})),
 		}})
+
 		interims := 0
 		ctx := httptrace.WithClientTrace(l.Context(), &httptrace.ClientTrace{
 			Got1xxResponse: func(int, textproto.MIMEHeader) error {
@@ -291,6 +314,7 @@ func TestInterimResponsesKeepALongRequestAlive(t *testing.T) {
 				return nil
 			},
 		})
+
 		response := must(l.client.Do(must(http.NewRequestWithContext(ctx, "POST", "http://shop.test/", nil))))
 		response.Body.Close()
 		expect(l, "status and interim responses", fmt.Sprint(response.StatusCode, interims), "200 80")
@@ -309,6 +333,7 @@ func TestResponseWithALengthIsNotHeldBack(t *testing.T) {
 				fmt.Fprint(w, i)
 			}
 		})))
+
 		for range 2 {
 			start := time.Now()
 			body := bufio.NewReader(l.beginRequest("GET", "/", nil).Body)
@@ -318,6 +343,7 @@ func TestResponseWithALengthIsNotHeldBack(t *testing.T) {
 				l.expectElapsed("a byte", start, time.Duration(i+1)*time.Second)
 			}
 		}
+
 		l.beginRequest("GET", "/", nil).Body.Close()
 		time.Sleep(3 * time.Second)
 		expect(l, "in flight after the client has left", l.settledStats().InFlight, 0)

@@ -77,6 +77,7 @@ func (x *exchange) findPeer() (peer *peerAddr) {
 	if x.conn != nil {
 		peer = x.conn.peer.Load()
 	}
+
 	if peer == nil {
 		addr := parseAddr(x.request.RemoteAddr)
 		peer = (&peerAddr{addr, addr.String()})
@@ -84,6 +85,7 @@ func (x *exchange) findPeer() (peer *peerAddr) {
 			x.conn.peer.Store(peer)
 		}
 	}
+
 	return peer
 }
 
@@ -99,26 +101,32 @@ func (x *exchange) clientText() string {
 func (x *exchange) cleanHeaders() {
 	g, r := x.gateway, x.request
 	x.peer = x.findPeer()
+
 	x.client, x.scheme = x.peer.Addr, "http"
 	if r.TLS != nil {
 		x.scheme = "https"
 	}
+
 	x.isPeerProxy, x.upgrade = g.isTrustedProxy(x.client), requestedUpgrade(r)
 	wantsTrailers := hasHeaderElement(r.Header["Te"], "trailers")
 	if x.isPeerProxy {
 		x.believeProxy()
 	}
+
 	dropHeaders(r.Header, func(name string) bool {
 		return isFramingHeader(name) || isIdentityHeader(name) || !x.isPeerProxy && isProxyHeader(name) ||
 			isDisguised(name, isGatewayHeader)
 	})
+
 	if wantsTrailers { // gRPC servers insist on it
 		r.Header["Te"] = []string{"trailers"}
 	}
+
 	delete(r.Header, "Proxy") // CGI makes HTTP_PROXY of it, where HTTP clients look for their proxy (httpoxy)
 	if id := r.Header["X-Request-Id"]; id != nil && (len(id) > 1 || id[0] == "" || len(id[0]) > maxRequestIDBytes) {
 		delete(r.Header, "X-Request-Id")
 	}
+
 	if parent := r.Header["Traceparent"]; parent != nil && (len(parent) > 1 || traceID(parent[0]) == "") {
 		delete(r.Header, "Traceparent")
 		delete(r.Header, "Tracestate")
@@ -133,14 +141,17 @@ func (x *exchange) publicPort() uint16 {
 			return uint16(port)
 		}
 	}
+
 	isBehindProxy := x.isPeerProxy && h["X-Forwarded-Proto"] != nil
 	if x.listener.publicPort != 0 && !isBehindProxy {
 		return x.listener.publicPort
 	}
+
 	host := x.request.Host
 	if port, err := strconv.ParseUint(host[strings.LastIndexByte(host, ':')+1:], 10, 16); err == nil {
 		return uint16(port)
 	}
+
 	return defaultPort(x.scheme)
 }
 
@@ -151,19 +162,23 @@ func (x *exchange) addForwardedHeaders() {
 	if peer.IsValid() {
 		hops = x.peer.text
 	}
+
 	client = hops
 	if x.client != peer {
 		client = x.client.String()
 	}
+
 	if earlier := r.Header["X-Forwarded-For"]; len(earlier) > 0 {
 		hops = strings.Join(earlier, ", ") + ", " + hops
 	}
+
 	if r.Header["Forwarded"] != nil {
 		extendForwarded(r, peer)
 	}
 	if r.Header["X-Request-Id"] == nil {
 		id = newRequestID()
 	}
+
 	values := []string{hops, x.scheme, r.Host, strconv.Itoa(int(x.publicPort())), client, id}
 	for i, name := range [...]string{
 		"X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "X-Real-Ip", "X-Request-Id",
@@ -172,6 +187,7 @@ func (x *exchange) addForwardedHeaders() {
 			r.Header[name] = values[i : i+1 : i+1]
 		}
 	}
+
 	if cert := x.clientCertificate(); cert != nil {
 		r.Header[HeaderClientCert] = []string{":" + base64.StdEncoding.EncodeToString(cert.Raw) + ":"}
 	}
@@ -197,14 +213,17 @@ func traceID(parent string) string {
 		parent[:2] == "ff" {
 		return ""
 	}
+
 	for i := range length {
 		isDash := i == 2 || i == 35 || i == 52
 		if isDash != (parent[i] == '-') || !isDash && strings.IndexByte("0123456789abcdef", parent[i]) < 0 {
 			return ""
 		}
 	}
+
 	if strings.Trim(parent[3:35], "0") == "" || strings.Trim(parent[36:52], "0") == "" {
 		return ""
 	}
+
 	return parent[3:35]
 }

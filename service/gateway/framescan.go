@@ -21,9 +21,11 @@ func (s *frameScanner) scanFrames(
 				s.filled, s.left = 0, payloadSize(s.header[:headerSize])
 			}
 		}
+
 		if ended != nil && s.isBetweenFrames() {
 			ended(p[n-1])
 		}
+
 		p = p[n:]
 	}
 }

@@ -87,6 +87,7 @@ func Open(cfg Config) (*Gateway, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	g := &Gateway{
 		limits: limits, node: cfg.Node, zone: cfg.Zone, trustedProxies: slices.Clone(cfg.TrustedProxies),
 		forwardedOnly: cfg.ForwardedOnly, tempDir: cfg.TempDir, spellings: newHeaderSpellings(cfg.HeaderSpellings),
@@ -97,12 +98,14 @@ func Open(cfg Config) (*Gateway, error) {
 	if g.network == nil {
 		g.network = clusterparts.SystemNetwork{}
 	}
+
 	if len(g.cookieKey) == 0 {
 		g.cookieKey = []byte(rand.Text())
 	}
 	if cfg.AccessLog != nil {
 		g.accessLog = cfg.AccessLog.Handler()
 	}
+
 	g.tlsConfig = &tls.Config{GetConfigForClient: g.configForClient}
 	g.rejected = validation.NewRejections(g.log, "service refused")
 	g.usage.maxEntries = limits.LimitKeys
@@ -118,6 +121,7 @@ func Open(cfg Config) (*Gateway, error) {
 			return nil, err
 		}
 	}
+
 	return g, nil
 }
 
@@ -132,25 +136,32 @@ func (g *Gateway) SetRoutes(routes *Routes) error {
 	if err := g.checkRoutesFit(routes); err != nil {
 		return err
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	if g.draining.Err() != nil {
 		return errClosed
 	}
+
 	opened, err := g.bindSockets(routes)
 	if err != nil {
 		return err
 	}
+
 	pace := &pacer{resumed: time.Now()}
 	defer pace.stopPacing()
+
 	next := newSnapshot(routes)
 	unused := g.adoptUpstreams(next, pace)
 	previous := g.swapSnapshot(next)
 	g.switchSockets(next, opened)
+
 	for _, u := range unused {
 		pace.stepAndMaybePause()
 		u.retire()
 	}
+
 	g.handOverStates(previous, next, pace)
 	g.logNewWarnings(previous.Routes, routes)
 	g.keySets.retainSources(routes.keySets)
@@ -165,6 +176,7 @@ func (g *Gateway) checkRoutesFit(routes *Routes) error {
 		faults.Add("", "must not be nil")
 		return faults.Err()
 	}
+
 	for _, p := range routes.ports {
 		for _, l := range p.listeners {
 			if l.tls != nil && l.tls.certificates.isEmpty && g.getCertificate == nil {
@@ -175,6 +187,7 @@ func (g *Gateway) checkRoutesFit(routes *Routes) error {
 			}
 		}
 	}
+
 	return faults.Err()
 }
 
@@ -230,10 +243,12 @@ func (g *Gateway) Ready() bool {
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	defer context.AfterFunc(ctx, g.stop)()
 	defer time.AfterFunc(g.limits.Drain, g.stop).Stop()
+
 	g.mu.Lock()
 	g.drain()
 	g.closeSockets()
 	g.mu.Unlock()
+
 	g.clients.waitUntilEmpty(g.ctx)
 	g.requests.closeAndWait()
 	err := ctx.Err()
@@ -248,9 +263,11 @@ func (g *Gateway) Close() error {
 		g.stop()
 		g.mu.Lock()
 		g.closeSockets()
+
 		for _, u := range g.upstreams {
 			u.retire()
 		}
+
 		g.upstreams, g.byService = nil, nil
 		g.mu.Unlock()
 		g.requests.closeAndWait()
@@ -258,6 +275,7 @@ func (g *Gateway) Close() error {
 		g.clients.waitUntilEmpty(context.Background())
 		close(g.done)
 	})
+
 	return nil
 }
 

@@ -30,6 +30,7 @@ func TestSetRoutesChangesAllOrNothing(t *testing.T) {
 		host := l.net.Host("gateway")
 		must(host.Listen(l.Context(), "tcp", ":82"))
 		must(host.Listen(l.Context(), "tcp", "127.0.0.1:80"))
+
 		specOn := func(backend string, addrs ...string) (spec gateway.Spec) {
 			for _, addr := range addrs {
 				spec.Listeners = append(spec.Listeners, gateway.Listener{Name: "on " + addr, Addr: addr})
@@ -37,8 +38,10 @@ func TestSetRoutesChangesAllOrNothing(t *testing.T) {
 			spec.Routes = []gateway.Route{{Name: "all", Backends: to(backend)}}
 			return spec
 		}
+
 		own, backends := host.Addr().String(), l.startNamed("old", "new")
 		l.open(gateway.Config{}, specOn(backends[0], own+":80"))
+
 		before := l.gateway.Routes()
 		for _, addrs := range [][]string{{":81", ":82"}, {":81", ":80"}} {
 			// For the second, the old socket has to make way first.
@@ -52,6 +55,7 @@ func TestSetRoutesChangesAllOrNothing(t *testing.T) {
 			_, err = l.dial("client", "81")
 			expect(l, "port 81 is closed", err != nil, true)
 		}
+
 		for _, spec := range []gateway.Spec{
 			{Listeners: []gateway.Listener{{Addr: ":81", ProxyProtocol: true}}},
 			{Listeners: []gateway.Listener{{Addr: ":81", TLS: &gateway.ServerTLS{}}}},
@@ -59,6 +63,7 @@ func TestSetRoutesChangesAllOrNothing(t *testing.T) {
 			_, ok := errors.AsType[*clusterparts.FieldError](l.gateway.SetRoutes(must(gateway.NewRoutes(spec))))
 			expect(l, "a FieldError for what Config lacks", ok, true)
 		}
+
 		_, err := gateway.Open(gateway.Config{
 			Network: host,
 			Routes:  must(gateway.NewRoutes(specOn(backends[0], ":81", ":82"))),
@@ -100,6 +105,7 @@ func (l *lab) setPods(firstReady int, hosts ...string) {
 		Service:   "web",
 		Ports:     []clusterparts.EndpointPort{{Port: 8080}},
 	}
+
 	for i, host := range hosts {
 		slice.Endpoints = append(slice.Endpoints,
 			clusterparts.Endpoint{
@@ -109,6 +115,7 @@ func (l *lab) setPods(firstReady int, hosts ...string) {
 				Terminating: i < firstReady,
 			})
 	}
+
 	if err := l.gateway.SetService(clusterparts.Service{
 		Namespace: "shop", Name: "web", VIPs: []netip.Addr{netip.MustParseAddr("10.96.0.1")},
 		Ports: []clusterparts.ServicePort{{Port: 80}}, Slices: []*clusterparts.EndpointSlice{slice},
@@ -127,15 +134,18 @@ func TestEndpointThatGoesFinishesWhatItHas(t *testing.T) {
 				time.Sleep(30 * time.Second)
 			}
 		})
+
 		all := route(gateway.Route{})
 		all.Backends[0].Service = "shop/web"
 		l.serve(all)
 		l.setPods(0, "old")
 		long := l.beginRequest("POST", "/", nil)
 		l.setPods(1, "old", "new")
+
 		for range 4 {
 			expect(l, "a new request", l.get("/").text, "new")
 		}
+
 		time.Sleep(time.Minute)
 		l.setPods(0, "new")
 		l.setSpec(gateway.Spec{})
@@ -162,19 +172,23 @@ func TestRollingChangeOfAllEndpointsAndRoutesFailsNoRequest(t *testing.T) {
 					echoRequestBody(w, r)
 				}),
 			}
+
 			server.Protocols.SetHTTP1(true)
 			server.Protocols.SetUnencryptedHTTP2(true)
 			go server.Serve(must(l.net.Host(host).Listen(l.Context(), "tcp", ":8080")))
 			servers[host] = server
 			l.Cleanup(func() { server.Close() })
+
 			return host
 		}
+
 		setRoutes := func(i int) {
 			r := route(gateway.Route{Name: fmt.Sprint("v", i)})
 			// Other settings have other connections.
 			r.Backends[0].Service, r.Backends[0].Balance.MaxInFlight = "shop/web", 1000+i/2
 			l.setSpec(gateway.Spec{Routes: []gateway.Route{r}})
 		}
+
 		l.serve()
 		setRoutes(0)
 		pods := []string{startPod(0), startPod(1)}
@@ -189,6 +203,7 @@ func TestRollingChangeOfAllEndpointsAndRoutesFailsNoRequest(t *testing.T) {
 				}
 			})
 		}
+
 		clients.Go(func() {
 			for first := l.dialWebSocket("/ws"); !isOver.Load(); {
 				fresh := l.dialWebSocket("/ws")
@@ -197,6 +212,7 @@ func TestRollingChangeOfAllEndpointsAndRoutesFailsNoRequest(t *testing.T) {
 				fresh.Close()
 			}
 		})
+
 		for i := range 4 + scale.N(20) {
 			time.Sleep(37 * time.Millisecond)
 			pods = append(pods, startPod(i+2))
@@ -207,6 +223,7 @@ func TestRollingChangeOfAllEndpointsAndRoutesFailsNoRequest(t *testing.T) {
 			pods = pods[1:]
 			l.setPods(0, pods...)
 		}
+
 		isOver.Store(true)
 		clients.Wait()
 		if applied.Load() != answered.Load() || answered.Load() < 80 {
@@ -246,10 +263,12 @@ func (l *lab) openBusyGateway() *busyGateway {
 			)
 		},
 	}
+
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	go server.Serve(listener)
 	l.Cleanup(func() { server.Close() })
+
 	web, echo, dns := listener.Addr().String(), l.startWireBackend("echo", echoWire), l.startDatagramBackend("dns")
 	synctest.Wait()
 	leak.Check(l.T)
@@ -267,6 +286,7 @@ func (l *lab) openBusyGateway() *busyGateway {
 			{Name: "udp", Listeners: []string{"udp"}, Backends: to(dns)},
 		},
 	})
+
 	b.request = l.dialWire("80").say("GET /slow HTTP/1.1\r\nHost: one\r\n\r\n")
 	b.upload = l.dialWire("80").say("PUT / HTTP/1.1\r\nHost: two\r\nContent-Length: 100000\r\n\r\nx")
 	b.stream = l.dialWire("5432")
@@ -354,10 +374,12 @@ func TestServeHTTPUnderTheApplicationsServer(t *testing.T) {
 				echoRequestBody(w, r)
 			}
 		})
+
 		l.open(gateway.Config{}, gateway.Spec{
 			Listeners: []gateway.Listener{{}},
 			Routes:    []gateway.Route{route(gateway.Route{}, backend)},
 		})
+
 		server := &http.Server{
 			Protocols: new(http.Protocols),
 			Handler: http.StripPrefix("/app", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -366,6 +388,7 @@ func TestServeHTTPUnderTheApplicationsServer(t *testing.T) {
 				expect(l, "the request afterwards", fmt.Sprint(r.Header, r.URL, r.Host), before)
 			})),
 		}
+
 		server.Protocols.SetHTTP1(true)
 		server.Protocols.SetUnencryptedHTTP2(true)
 		go server.Serve(must(l.net.Host("gateway").Listen(l.Context(), "tcp", ":80")))
@@ -398,6 +421,7 @@ func TestTenThousandReloadsLeaveHeapAndGoroutinesFlat(t *testing.T) {
 				echoWebSocket.ServeHTTP(w, r)
 			}
 		}), newTestAuthority("ca").serverFor("a")
+
 		l.serve(gateway.Route{Name: "chat", Backends: to(addr)})
 		ws := l.dialWebSocket("/ws")
 		reload := func(from, count int) (heap, goroutines int) {
@@ -406,6 +430,7 @@ func TestTenThousandReloadsLeaveHeapAndGoroutinesFlat(t *testing.T) {
 				if i%20 == 0 {
 					changing.Protocol, changing.Check = gateway.HTTP2, &gateway.HealthCheck{Path: "/"}
 				}
+
 				l.setSpec(gateway.Spec{
 					Listeners: []gateway.Listener{{Addr: ":80"}, {Addr: fmt.Sprint(":", 1000+i/10), TLS: server}},
 					Routes: []gateway.Route{
@@ -413,18 +438,22 @@ func TestTenThousandReloadsLeaveHeapAndGoroutinesFlat(t *testing.T) {
 						{Name: "chat", Backends: to(addr)},
 					},
 				})
+
 				if i%10 == 0 {
 					expect(l, "status", l.get("/").StatusCode, http.StatusOK)
 				}
 			}
+
 			time.Sleep(7 * time.Minute) // net/http keeps a closed HTTP/2 connection until its timers have run out
 			return heapInUse(), runtime.NumGoroutine()
 		}
+
 		heap, goroutines := reload(0, 500)
 		laterHeap, laterGoroutines := reload(500, scale.ForRace(10_000, 2000))
 		if laterHeap > heap+256<<10 || laterGoroutines > goroutines+2 {
 			l.Errorf("%d bytes and %d goroutines have become %d and %d", heap, goroutines, laterHeap, laterGoroutines)
 		}
+
 		expect(l, "echo", isEchoed(ws, "x"), true)
 	})
 }

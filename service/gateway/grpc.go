@@ -44,6 +44,7 @@ func grpcCodeOf(status int) string {
 	case http.StatusRequestEntityTooLarge, http.StatusTooManyRequests:
 		return "8" // ResourceExhausted
 	}
+
 	return "14" // Unavailable
 }
 
@@ -53,14 +54,17 @@ func grpcDeadline(h http.Header, start time.Time) time.Time {
 	if timeout == "" {
 		return time.Time{}
 	}
+
 	units := [...]time.Duration{
 		time.Hour, time.Minute, time.Second, time.Millisecond, time.Microsecond, time.Nanosecond,
 	}
 	unit := strings.IndexByte("HMSmun", timeout[len(timeout)-1])
+
 	count, err := strconv.ParseUint(timeout[:len(timeout)-1], 10, 63)
 	if unit < 0 || err != nil || time.Duration(count) > math.MaxInt64/units[unit] {
 		return time.Time{}
 	}
+
 	return start.Add(time.Duration(count) * units[unit])
 }
 
@@ -75,6 +79,7 @@ func maybeTranslateGRPCWeb(x *exchange) {
 	if x.request.Method != http.MethodPost {
 		return
 	}
+
 	r := *x.request // the server still looks at the body of its own
 	w := &grpcWebWriter{ResponseWriter: x.out, mediaType: grpcType + "-web"}
 	suffix, ok := cutMediaType(firstValue(r.Header, "Content-Type"), w.mediaType)
@@ -88,9 +93,11 @@ func maybeTranslateGRPCWeb(x *exchange) {
 			r.Body, r.ContentLength = io.NopCloser(&base64Reader{text: bufio.NewReader(r.Body)}), -1
 		}
 	}
+
 	r.Header["Content-Type"], r.Header["Te"] = []string{grpcType + suffix}, []string{"trailers"}
 	x.request, x.out, x.isGRPC = &r, w, true
 	x.applyTimeouts()
+
 	x.encoders = append(x.encoders, func() {
 		if !w.messages.isBetweenFrames() { // the trailers would be taken for the rest of the message
 			x.reason, x.isBroken = cmp.Or(x.reason, "the response ends within a message"), true
@@ -115,17 +122,21 @@ func (r *base64Reader) Read(p []byte) (n int, err error) {
 			if n > 0 && r.text.Buffered() < len(letters) { // do not wait with something in hand
 				break
 			}
+
 			if _, err := io.ReadFull(r.text, letters[:]); err != nil {
 				return n, err
 			}
+
 			r.decoded, err = base64.StdEncoding.AppendDecode(r.group[:0], letters[:])
 			if err != nil {
 				return n, err
 			}
 		}
+
 		copied := copy(p[n:], r.decoded)
 		n, r.decoded = n+copied, r.decoded[copied:]
 	}
+
 	return n, nil
 }
 
@@ -156,6 +167,7 @@ func (w *grpcWebWriter) WriteHeader(status int) {
 			delete(h, "Content-Length")
 		}
 	}
+
 	w.ResponseWriter.WriteHeader(status)
 }
 
@@ -167,9 +179,11 @@ func (w *grpcWebWriter) Write(p []byte) (int, error) {
 	if !w.isText || !w.isGRPC {
 		return w.ResponseWriter.Write(p)
 	}
+
 	if _, err := w.ResponseWriter.Write(base64.StdEncoding.AppendEncode(nil, p)); err != nil {
 		return 0, err
 	}
+
 	return len(p), nil
 }
 
@@ -186,6 +200,7 @@ func (w *grpcWebWriter) writeTrailers() {
 	if !w.isGRPC {
 		return
 	}
+
 	h, frame := w.Header(), make([]byte, grpcPrefixSize)
 	for _, key := range slices.Sorted(maps.Keys(h)) {
 		name, isTrailer := strings.CutPrefix(key, http.TrailerPrefix)
@@ -197,6 +212,7 @@ func (w *grpcWebWriter) writeTrailers() {
 		}
 		delete(h, key)
 	}
+
 	if len(frame) > grpcPrefixSize {
 		frame[0] = trailerFlag
 		binary.BigEndian.PutUint32(frame[1:], uint32(len(frame)-grpcPrefixSize))

@@ -24,21 +24,26 @@ func (l *lab) startGRPCEcho() string {
 		if err != nil {
 			return
 		}
+
 		expect(l, "request", fmt.Sprint(r.Proto, r.Header["Content-Type"], r.Header["Te"]),
 			"HTTP/2.0[application/grpc+proto] [trailers]")
 		w.Header().Set("Content-Type", "application/grpc+proto")
+
 		if r.URL.Path == "/missing" {
 			w.Header().Set("Grpc-Status", "5")
 			return
 		}
+
 		for _, piece := range [][]byte{body[:1], body[1:]} {
 			w.Write(piece)
 			w.(http.Flusher).Flush()
 			time.Sleep(time.Second)
 		}
+
 		if r.URL.Path == "/dies" {
 			panic(http.ErrAbortHandler)
 		}
+
 		w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
 	})
 }
@@ -55,6 +60,7 @@ func TestGRPCGetsEveryOutcomeAsAStatus(t *testing.T) {
 				Backends: to(l.startBackend("slow", l.hangUntilEnd)),
 			},
 		)
+
 		for target, want := range map[string]string{ // in the header, and in the trailer
 			"/echo": "[] [0]", "/missing": "[5] []", "/dies": "[] [14]",
 			"http://dead.test/": "[14] []", "http://slow.test/": "[4] []", "http://other.test/": "[12] []",
@@ -63,6 +69,7 @@ func TestGRPCGetsEveryOutcomeAsAStatus(t *testing.T) {
 			expect(l, target, fmt.Sprint(got.StatusCode, got.Header["Grpc-Status"], got.Trailer["Grpc-Status"]),
 				"200 "+want)
 		}
+
 		expect(l, "errors", l.settledStats().Routes["echo"].ServerErrors, 1)
 	})
 }
@@ -82,21 +89,25 @@ func TestGRPCWebIsTranslated(t *testing.T) {
 				if isHTTP2 {
 					l.useH2C()
 				}
+
 				l.serve(gateway.Route{Name: "echo", GRPCWeb: true, Backends: to(l.startGRPCEcho())})
 				contentType := "application/grpc-" + form + "+proto"
 				first := grpcFrame(0, "hi")
 				second := grpcFrame(0, strings.Repeat("x", 5000))
+
 				encode, decode := func(s string) string { return s }, func(s string) string { return s }
 				if form == "web-text" {
 					encode = func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 					decode = decodePaddedGroups
 				}
+
 				call := func(path, body string) reply {
 					got := l.send("POST", path, body, "Content-Type: "+contentType)
 					expect(l, "type and trailers",
 						fmt.Sprint(got.Header["Content-Type"], len(got.Trailer)), "["+contentType+"] 0")
 					return got
 				}
+
 				expect(l, "messages and trailers", decode(call("/echo", encode(first)+encode(second)).text),
 					first+second+grpcFrame(0x80, "grpc-status: 0\r\n"))
 				missing := call("/missing", encode(first))
@@ -131,6 +142,7 @@ func TestGRPCCallThatIsResetAtItsDeadlineHasExceededIt(t *testing.T) {
 				panic(http.ErrAbortHandler)
 			})),
 		})
+
 		for timeout, want := range map[string]string{
 			"2S":        "4",
 			"1999m":     "4",

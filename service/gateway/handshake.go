@@ -18,12 +18,14 @@ import (
 func (c *clientConn) serveClient() {
 	g := c.socket.gateway
 	routes, p := c.socket.currentRoutes()
+
 	var l *listener
 	var conn net.Conn
 	err := retry.CatchPanic(func() (err error) { // Config.GetCertificate is the application's
 		l, conn, err = c.shakeHands(p)
 		return err
 	})
+
 	switch {
 	case err != nil:
 		g.counters.handshakesFailed.Add(1)
@@ -45,6 +47,7 @@ func (c *clientConn) shakeHands(p *port) (*listener, net.Conn, error) {
 	if err := c.SetDeadline(time.Now().Add(g.limits.Handshake)); err != nil {
 		return nil, nil, err
 	}
+
 	if p.proxyProtocol {
 		if err := c.readProxyHeader(); err != nil {
 			return nil, nil, fmt.Errorf("PROXY protocol: %w", err)
@@ -53,22 +56,27 @@ func (c *clientConn) shakeHands(p *port) (*listener, net.Conn, error) {
 	if p.protocol != TLS {
 		return p.listeners[0], c, c.SetDeadline(time.Time{})
 	}
+
 	if err := c.peekServerName(); err != nil {
 		return nil, nil, err
 	}
+
 	l := p.listenerFor(c.serverName)
 	if l == nil {
 		g.recordUnmatched(c.serverName, parseAddr(c.remote.String()), errNoListener.reason)
 		return nil, nil, nil
 	}
+
 	if l.tls == nil {
 		return l, c, c.SetDeadline(time.Time{})
 	}
+
 	c.tls = l.tls
 	secured := tls.Server(c, g.tlsConfig)
 	if err := secured.HandshakeContext(g.ctx); err != nil || isACMEChallenge(secured) {
 		return nil, nil, err
 	}
+
 	return l, secured, c.SetDeadline(time.Time{})
 }
 
@@ -81,16 +89,20 @@ func (c *clientConn) readProxyHeader() error {
 	if !c.socket.gateway.isTrustedProxy(parseAddr(c.remote.String())) {
 		return errors.New("the peer is not in Config.TrustedProxies")
 	}
+
 	reader := bufio.NewReaderSize(c.Conn, 512)
 	awaitProxyLine(reader)
+
 	header, err := proxyproto.Read(reader)
 	if err != nil {
 		return err
 	}
+
 	c.unread = bufferedBytes(reader)
 	if source, destination, ok := header.TCPAddrs(); ok && header.Command.IsProxy() {
 		c.remote, c.local = source, destination
 	}
+
 	return nil
 }
 
@@ -128,15 +140,18 @@ func (c *clientConn) peekServerName() error {
 			return nil, errHelloSeen
 		},
 	}).Handshake()
+
 	if errors.Is(err, errHelloSeen) {
 		c.unread = append(seen.Bytes(), c.unread...)
 		return nil
 	}
+
 	header, isNotTLS := errors.AsType[tls.RecordHeaderError](err)
 	if first := header.RecordHeader[0]; isNotTLS && header.Conn != nil && 'A' <= first && first <= 'Z' {
 		// Of an HTTP method.
 		io.WriteString(c, "HTTP/1.0 400 Bad Request\r\n\r\nThis port expects TLS.\n") //nolint:errcheck // a courtesy
 	}
+
 	return err
 }
 

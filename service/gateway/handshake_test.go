@@ -65,12 +65,14 @@ func TestPROXYProtocolNamesTheClient(t *testing.T) {
 				}))},
 			},
 		})
+
 		for header, client := range proxyHeaders {
 			inPieces := l.dialWire("80")
 			for i := range min(len(header), 60) {
 				inPieces.say(header[i : i+1])
 				time.Sleep(time.Millisecond)
 			}
+
 			for how, got := range map[string]reply{
 				"at once":   l.dialWire("80").say(header + plainGet).hearReply(),
 				"in pieces": inPieces.say(header[min(len(header), 60):] + plainGet).hearReply(),
@@ -82,6 +84,7 @@ func TestPROXYProtocolNamesTheClient(t *testing.T) {
 				expect(l, fmt.Sprintf("client of %.50q %s", header, how), got.text, client)
 			}
 		}
+
 		forged := l.dialWire("80").say(proxyHeaderV1 + "GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n")
 		expect(l, "the client's own claim", forged.hearReply().text, "192.0.2.1")
 		stranger := newWire(must(l.dial("stranger", "80")))
@@ -120,32 +123,39 @@ func FuzzPROXYProtocol(f *testing.F) {
 	for header := range proxyHeaders {
 		f.Add(header + "data")
 	}
+
 	f.Add("PROXY TCP6 ::ffff:192.0.2.1 2001:db8::2 1000 443\r\ndata")
 	f.Add("PROXY TCP6 2001:db8::2 ::ffff:192.0.2.1 1000 443\r\ndata")
 	f.Add("PROXY TCP6 fe80::1%a ::1 1000 443\r\ndata")
+
 	f.Fuzz(func(t *testing.T, text string) {
 		inLab(t, func(l *lab) {
 			l.relayWithPROXY(1)
 			text = text[:min(len(text), 100_000)]
+
 			got := l.dialWire("5432").say(text).closeWrite().hearAll()
 			if got == "" {
 				expect(l, "failed handshakes", l.settledStats().HandshakesFailed, 1)
 				return
 			}
+
 			header, rest, _ := strings.Cut(got, "\r\n")
 			var family, source, destination string
 			var ports [2]uint16
+
 			_, err := fmt.Sscanf(header, "PROXY TCP%s %s %s %d %d",
 				&family, &source, &destination, &ports[0], &ports[1])
 			if err != nil {
 				l.Fatalf("%q: %v", header, err)
 			}
+
 			for _, text := range []string{source, destination} {
 				addr, err := netip.ParseAddr(text)
 				if err != nil || addr.Is4() != (family == "4") || addr.Zone() != "" {
 					l.Fatalf("%q has a bad address", header)
 				}
 			}
+
 			if !strings.HasSuffix(text, rest) || len(text)-len(rest) < len("PROXY UNKNOWN\r\n") {
 				l.Fatalf("the backend has got %q", got)
 			}

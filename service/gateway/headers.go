@@ -47,6 +47,7 @@ func (c *compiler) compileHeaderValues(field string, values map[string]string) h
 		}
 		h[canonical] = []string{values[name]}
 	}
+
 	return h
 }
 
@@ -71,12 +72,15 @@ func (c *headerChanges) applyTo(h http.Header) {
 	if c == nil {
 		return
 	}
+
 	for _, name := range c.remove {
 		delete(h, name)
 	}
+
 	for name, values := range c.set {
 		h[name] = []string{values[0]} // a copy, since handlers of the application may write to it
 	}
+
 	for name, values := range c.add {
 		h[name] = append(slices.Clip(h[name]), values[0])
 	}
@@ -164,6 +168,7 @@ func dropHeaders(h http.Header, isDropped func(name string) bool) {
 			h.Del(name)
 		}
 	}
+
 	for name := range h {
 		if isDropped(name) {
 			delete(h, name)

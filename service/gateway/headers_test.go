@@ -17,11 +17,13 @@ func TestHeadersAreRemovedThenSetThenAddedByRouteThenBackend(t *testing.T) {
 				w.Header().Add(header[:1], header[3:])
 			}
 		})
+
 		ofRoute := &gateway.HeaderChanges{
 			Remove: []string{"a", "b"},
 			Set:    map[string]string{"b": "set", "d": "set"},
 			Add:    map[string]string{"b": "added", "c": "added"},
 		}
+
 		ofBackend := &gateway.HeaderChanges{
 			Set: map[string]string{"d": "backend"},
 			Add: map[string]string{"c": "backend"},
@@ -30,6 +32,7 @@ func TestHeadersAreRemovedThenSetThenAddedByRouteThenBackend(t *testing.T) {
 			Name: "r", RequestHeaders: ofRoute, ResponseHeaders: ofRoute,
 			Backends: []gateway.Backend{{Addrs: []string{addr}, RequestHeaders: ofBackend, ResponseHeaders: ofBackend}},
 		})
+
 		for range 2 {
 			expectHeaders(l, l.get("/", sent...).Header, want...)
 		}
@@ -46,6 +49,7 @@ func TestResponseHeadersAlsoApplyToTheGatewaysOwnAnswers(t *testing.T) {
 				ResponseHeaders: strict,
 				Redirect:        &gateway.Redirect{Path: "/"},
 			})
+
 		for path, want := range map[string]string{"/": "500", "/moved": "302"} {
 			got := l.get(path)
 			expect(l, path, got.verdict(), want)

@@ -50,6 +50,7 @@ func (c *compiler) compileHealthCheck(spec *HealthCheck) HealthCheck {
 		return HealthCheck{}
 	}
 	defer c.prefixFaults(len(c.Faults), "Check", noIndex)
+
 	h := *spec
 	if path, query, _ := strings.Cut(h.Path, "?"); h.Path != "" {
 		h.Path = c.checkPath("Path", path)
@@ -57,9 +58,11 @@ func (c *compiler) compileHealthCheck(spec *HealthCheck) HealthCheck {
 			h.Path += "?" + c.checkQuery("Path", query)
 		}
 	}
+
 	if h.Host != "" && (!isAuthority(h.Host) || h.Path == "") {
 		c.Add("Host", `must be "host" or "host:port", and needs a Path`)
 	}
+
 	checkQuantity(c, "Interval", h.Interval)
 	checkQuantity(c, "Timeout", h.Timeout)
 	checkQuantity(c, "Failures", h.Failures)
@@ -82,9 +85,11 @@ func (c *compiler) compileEjection(spec *Ejection) Ejection {
 		spec = &Ejection{}
 	}
 	defer c.prefixFaults(len(c.Faults), "Ejection", noIndex)
+
 	if spec.Failures < -1 {
 		c.Add("Failures", "must be at least -1")
 	}
+
 	checkQuantity(c, "Duration", spec.Duration)
 	e := *spec
 	e.Failures, e.Duration, e.MaxShare =
@@ -126,6 +131,7 @@ func (e *endpoint) countFailure(reason string, isOutage bool) {
 	e.failed.Add(1)
 	inARow := e.failuresInARow.Add(1)
 	u.mu.Lock()
+
 	e.lastError = reason
 	if isOutage {
 		e.outages++
@@ -133,17 +139,20 @@ func (e *endpoint) countFailure(reason string, isOutage bool) {
 			u.publishUsable()
 		}
 	}
+
 	isDue := u.ejection.Failures >= 0 && inARow >= int64(u.ejection.Failures) &&
 		(u.balance.Algorithm != ConsistentHash || !e.keepsSessions())
 	if !isDue || e.isEjected || e.gone.Err() != nil || !u.mayEjectAnother() {
 		u.mu.Unlock()
 		return
 	}
+
 	e.isEjected, e.ejections = true, min(e.ejections+1, 10)
 	duration := time.Duration(e.ejections) * u.ejection.Duration
 	e.readmission = time.AfterFunc(duration, func() { e.changeHealth(func() { e.isEjected = false }) })
 	u.publishUsable()
 	u.mu.Unlock()
+
 	u.gateway.counters.ejections.Add(1)
 	u.gateway.log.Warn("endpoint ejected", "backend", u.name, "endpoint", e.addr, "for", duration, "error", reason)
 }
@@ -159,6 +168,7 @@ func (u *upstream) mayEjectAnother() bool {
 			}
 		}
 	}
+
 	return float64(ejected+1) <= u.ejection.MaxShare*float64(all)
 }
 
@@ -174,16 +184,19 @@ func (e *endpoint) changeHealth(change func()) {
 func (e *endpoint) runHealthChecks() {
 	u := e.upstream
 	isUnhealthy, against := false, 0 // results in a row that contradict the state
+
 	// The first wait is random, so that the checks of many endpoints spread out.
 	for wait := rand.N(u.check.Interval) + 1; ; wait = u.check.Interval {
 		err := e.checkHealth()
 		if e.gone.Err() != nil {
 			return
 		}
+
 		against++
 		if (err != nil) == isUnhealthy {
 			against = 0
 		}
+
 		switch {
 		case !isUnhealthy && against >= u.check.Failures:
 			isUnhealthy, against = true, 0
@@ -194,6 +207,7 @@ func (e *endpoint) runHealthChecks() {
 			e.changeHealth(func() { e.isUnhealthy = false })
 			u.gateway.log.Info("endpoint healthy", "backend", u.name, "endpoint", e.addr)
 		}
+
 		if !retry.Sleep(e.gone, wait) {
 			return
 		}
@@ -205,11 +219,13 @@ func (e *endpoint) checkHealth() error {
 	u := e.upstream
 	ctx, cancel := context.WithTimeout(e.gone, u.check.Timeout)
 	defer cancel()
+
 	probe := &endpoint{upstream: u, addr: e.addr, gone: ctx}
 	if u.check.Port != 0 {
 		host, _, _ := net.SplitHostPort(e.addr)
 		probe.addr = net.JoinHostPort(host, strconv.Itoa(int(u.check.Port)))
 	}
+
 	if u.check.Path == "" {
 		conn, err := u.gateway.network.DialContext(ctx, "tcp", probe.addr)
 		if err == nil {
@@ -217,14 +233,17 @@ func (e *endpoint) checkHealth() error {
 		}
 		return err
 	}
+
 	if u.isUDP { // its check is over TCP all the same
 		probe.upstream = &upstream{
 			upstreamSpec: upstreamSpec{upstreamSettings: &upstreamSettings{}},
 			gateway:      u.gateway,
 		}
 	}
+
 	probe.conns.endpoint, probe.conns.isProbe = probe, true
 	defer probe.conns.closeUnused()
+
 	path, query, hasQuery := strings.Cut(u.check.Path, "?")
 	response, _, err := probe.conns.roundTrip(ctx, &outbound{
 		method: http.MethodGet, host: cmp.Or(u.check.Host, probe.addr), path: path, query: query, hasQuery: hasQuery,
@@ -233,9 +252,11 @@ func (e *endpoint) checkHealth() error {
 	if err != nil {
 		return err
 	}
+
 	response.Body.Close()
 	if response.StatusCode >= 400 {
 		return fmt.Errorf("status %d", response.StatusCode)
 	}
+
 	return nil
 }

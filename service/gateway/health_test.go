@@ -31,6 +31,7 @@ func (l *lab) startPatient(host string, status int64) *patient {
 		w.WriteHeader(int(p.status.Load()))
 		io.WriteString(w, host)
 	})
+
 	return p
 }
 
@@ -52,9 +53,11 @@ func TestChecksTakeAnEndpointOutAndBringItBack(t *testing.T) {
 				Protocol: protocol,
 				Check:    &gateway.HealthCheck{Path: "/ready", Failures: 3},
 			}}}}}
+
 			l.open(gateway.Config{Logger: log.newLogger()}, spec)
 			time.Sleep(10 * time.Second)
 			synctest.Wait()
+
 			checkAs := func(status, checks int64, isUnhealthy bool) {
 				l.Helper()
 				a.status.Store(status)
@@ -62,6 +65,7 @@ func TestChecksTakeAnEndpointOutAndBringItBack(t *testing.T) {
 				expect(l, fmt.Sprint("unhealthy after ", checks, " times ", status), l.endpointAt(a.addr).Unhealthy,
 					isUnhealthy)
 			}
+
 			checkAs(404, 2, false)
 			checkAs(302, 1, false)
 			checkAs(404, 2, false)
@@ -105,6 +109,7 @@ func TestCheckAsksWhatItIsToldTo(t *testing.T) {
 				Check: &gateway.HealthCheck{Path: "/ready?deep=1", Host: "probe.test", Port: 8080},
 			}}}},
 		})
+
 		time.Sleep(20 * time.Second)
 		got := web.last(l)
 		expect(l, "check", got.Method+" "+got.Host+got.RequestURI, "GET probe.test/ready?deep=1")
@@ -135,6 +140,7 @@ func TestFailingEndpointIsEjectedForLongerEachTime(t *testing.T) {
 			time.Sleep(time.Second)
 			expect(l, "ejected at the end", l.endpointAt(bad.addr).Ejected, false)
 		}
+
 		expectEjection(5, 10*time.Second)
 		expectEjection(1, 20*time.Second)
 		bad.status.Store(200)
@@ -171,12 +177,15 @@ func TestEjectionKeepsItsFloor(t *testing.T) {
 			for i := range c.endpoints {
 				all = append(all, l.startPatient(fmt.Sprint("web", i), c.status))
 			}
+
 			l.serve(inTurns(&c.ejection, all...))
 			l.tallyVerdicts(50, "/")
 			expect(l, fmt.Sprintf("ejections with %+v", c), l.gateway.Stats().Ejections, uint64(c.ejected))
+
 			for _, p := range all {
 				p.status.Store(200)
 			}
+
 			expect(l, "status once they work", l.get("/").StatusCode, http.StatusOK)
 		})
 	}
@@ -194,12 +203,14 @@ func TestStatusesEndNoSessionsByDefault(t *testing.T) {
 						io.WriteString(w, name)
 					})
 				}
+
 				route := gateway.Route{Name: "r", Backends: to(pod("a"), pod("b")), Sticky: &gateway.StickyCookie{}}
 				route.Backends[0].Ejection = (&gateway.Ejection{EndSessions: endSessions})
 				if byHash {
 					route.Sticky = nil
 					route.Backends[0].Balance = &gateway.Balance{HashBy: gateway.RequestKey{Address: true}}
 				}
+
 				l.serve(route)
 				first := l.get("/")
 				cookie := "Cookie: " + first.Header.Get("Set-Cookie")

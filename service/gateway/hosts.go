@@ -48,6 +48,7 @@ func (x *hostIndex[T]) lookUp(host string) iter.Seq2[T, bool] {
 		if v, ok := x.exact.get(host); ok && !yield(v, false) {
 			return
 		}
+
 		for i := max(1, len(host)-x.longestSuffix); i < len(host); i++ {
 			if host[i] != '.' {
 				continue
@@ -56,6 +57,7 @@ func (x *hostIndex[T]) lookUp(host string) iter.Seq2[T, bool] {
 				return
 			}
 		}
+
 		if x.hasAny {
 			yield(x.anyHost, false)
 		}
@@ -68,13 +70,16 @@ func normalizeHost(host string) string {
 	if isNormalHost(host) {
 		return host
 	}
+
 	end := byte(':')
 	if strings.HasPrefix(host, "[") {
 		host, end = host[1:], ']'
 	}
+
 	if i := strings.IndexByte(host, end); i >= 0 {
 		host = host[:i]
 	}
+
 	return strings.ToLower(strings.TrimRight(host, "."))
 }
 
@@ -121,6 +126,7 @@ func (c *compiler) numberHost(index int, pattern string) int32 {
 	if pattern == rs.hostPatterns[all.last] && all.last != 0 { // the routes of a host mostly stand together
 		return all.last
 	}
+
 	number, known := all.numbers.get(pattern)
 	if !known {
 		faults := len(c.Faults)
@@ -128,12 +134,14 @@ func (c *compiler) numberHost(index int, pattern string) int32 {
 		if len(c.Faults) > faults {
 			return 0
 		}
+
 		number, known = all.numbers.get(normal)
 		if !known {
 			number, rs.hostPatterns = int32(len(rs.hostPatterns)), append(rs.hostPatterns, normal)
 			all.numbers.put(normal, number)
 		}
 	}
+
 	all.last = number
 	return number
 }

@@ -88,27 +88,33 @@ func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 	body := &http1Body{conn: c}
 	body.abortWith(ctx, req.watchdog)
 	c.hasLogin = c.hasLogin || req.logsIn()
+
 	var mayContinue chan bool
 	if req.expectsContinue() && !req.body.isBuffered() {
 		mayContinue = make(chan bool, 1)
 	}
+
 	if !c.sendUnlessStale(func() bool { return c.beginRequest(req, body, mayContinue) }) {
 		body.Close()
 		return nil, notSent, errStaleConn
 	}
+
 	response, delivered, err := c.readResponse(req, mayContinue)
 	isSwitched := err == nil && response.StatusCode == http.StatusSwitchingProtocols
 	signalContinue(mayContinue, isSwitched)
 	if isSwitched {
 		err = body.awaitRequestWritten(ctx) // the new protocol begins after the body
 	}
+
 	if err != nil {
 		body.Close()
 		return nil, delivered, err
 	}
+
 	if c.hasLogin {
 		body.login = req.slotAfter(response)
 	}
+
 	body.source, body.isBroken = response.Body, body.isBroken || response.Close
 	switch {
 	case isSwitched:
@@ -119,6 +125,7 @@ func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 	default:
 		response.Body = body
 	}
+
 	return response, sent, nil
 }
 
@@ -129,6 +136,7 @@ func (c *http1Conn) beginRequest(req *outbound, response *http1Body, mayContinue
 		response.isBroken = c.writeRequest(req, nil) != nil
 		return !response.isBroken
 	}
+
 	written := make(chan error, 1)
 	response.written = written
 	c.pool.endpoint.upstream.gateway.work.Go(func() {
@@ -138,6 +146,7 @@ func (c *http1Conn) beginRequest(req *outbound, response *http1Body, mayContinue
 			c.closeSocket()
 		}
 	})
+
 	return true
 }
 
@@ -159,10 +168,12 @@ func (c *http1Conn) readResponse(req *outbound, mayContinue chan bool) (*http.Re
 		}
 		return nil, sent, err
 	}
+
 	var asked *http.Request // only its method matters to the parser
 	if req.method == http.MethodHead {
 		asked = headRequest
 	}
+
 	for interims := (interimRate{}); ; c.limited.N = headerBytes {
 		response, err := c.readHead(asked)
 		switch {
@@ -200,10 +211,12 @@ func (c *http1Conn) readHead(asked *http.Request) (*http.Response, error) {
 		copied = bytes.NewBuffer(bytes.Clone(head))
 		c.limited.R = io.TeeReader(c.conn, copied)
 	}
+
 	response, err := http.ReadResponse(c.reader, asked)
 	if copied != nil {
 		head, c.limited.R = copied.Bytes(), c.conn
 	}
+
 	if err == nil && response.Close && response.Header["Connection"] == nil {
 		_, fields, _ := bytes.Cut(head, []byte("\n"))
 		h, _ := textproto.NewReader(bufio.NewReaderSize(bytes.NewReader(fields), 256)).ReadMIMEHeader()
@@ -211,6 +224,7 @@ func (c *http1Conn) readHead(asked *http.Request) (*http.Response, error) {
 			response.Header["Connection"] = h["Connection"]
 		}
 	}
+
 	return response, err
 }
 
@@ -231,20 +245,24 @@ func (c *http1Conn) writeRequest(req *outbound, mayContinue chan bool) error {
 		w.Reset(nil)
 		requestWriters.Put(w)
 	}()
+
 	write := func(parts ...string) {
 		for _, part := range parts {
 			w.WriteString(part)
 		}
 	}
+
 	write(req.method, " ", req.path)
 	if req.hasQuery {
 		write("?", escapeSpaces(req.query))
 	}
+
 	write(" HTTP/1.1\r\nHost: ", cmp.Or(req.host, c.pool.endpoint.addr), "\r\n")
 	c.pool.endpoint.upstream.gateway.spellings.writeHeader(w, req.header)
 	if req.upgrade != "" {
 		write("Connection: Upgrade\r\nUpgrade: ", req.upgrade, "\r\n")
 	}
+
 	switch {
 	case req.body != nil && req.body.length < 0:
 		write("Transfer-Encoding: chunked\r\n")
@@ -256,6 +274,7 @@ func (c *http1Conn) writeRequest(req *outbound, mayContinue chan bool) error {
 	case req.method == http.MethodPost || req.method == http.MethodPut || req.method == http.MethodPatch:
 		write("Content-Length: 0\r\n")
 	}
+
 	write("\r\n")
 	if req.body == nil {
 		return w.Flush()
@@ -265,9 +284,11 @@ func (c *http1Conn) writeRequest(req *outbound, mayContinue chan bool) error {
 			return err
 		}
 	}
+
 	if mayContinue != nil && !waitForContinue(mayContinue) {
 		return errBodyNotWanted
 	}
+
 	return writeBody(w, req.body)
 }
 
@@ -288,10 +309,12 @@ func waitForContinue(mayContinue chan bool) bool {
 func writeBody(w *bufio.Writer, body *requestBody) error {
 	buffer := copyBuffers.Get().(*copyBuffer)
 	defer copyBuffers.Put(buffer)
+
 	var to io.Writer = w
 	if body.length < 0 {
 		to = httputil.NewChunkedWriter(w)
 	}
+
 	for from := body.newReader(); ; {
 		n, err := from.Read(buffer[:])
 		to.Write(buffer[:n])
@@ -302,11 +325,13 @@ func writeBody(w *bufio.Writer, body *requestBody) error {
 			return err
 		}
 	}
+
 	if body.length < 0 {
 		w.WriteString("0\r\n")
 		body.passedTrailer().Write(w)
 		w.WriteString("\r\n")
 	}
+
 	return w.Flush()
 }
 
@@ -353,6 +378,7 @@ func (b *http1Body) readBefore(p []byte, deadline time.Time) (int, error) {
 	if c == nil || c.reader.Buffered() > 0 || c.conn.SetReadDeadline(deadline) != nil {
 		return b.Read(p)
 	}
+
 	n, err := b.source.Read(p)
 	if c.conn.SetReadDeadline(time.Time{}) != nil {
 		b.isBroken = true
@@ -360,6 +386,7 @@ func (b *http1Body) readBefore(p []byte, deadline time.Time) (int, error) {
 	if err == io.EOF { //nolint:errorlint // as above
 		b.releaseConn(true)
 	}
+
 	return n, err
 }
 
@@ -375,6 +402,7 @@ func (b *http1Body) releaseConn(isComplete bool) {
 	if c == nil {
 		return
 	}
+
 	b.conn = nil
 	switch {
 	case !b.stopAbort(c) || !isComplete || b.isBroken || !b.isRequestWritten() || c.hasReadAhead():

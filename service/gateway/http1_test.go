@@ -34,6 +34,7 @@ func TestInvalidResponsesAreNotPassedOn(t *testing.T) {
 				w.hearRequest()
 				w.say(text)
 			})
+
 			l.serve(gateway.Route{Name: "all", Backends: to(broken)})
 			got := l.get("/")
 			expect(l, fmt.Sprintf("%.60q", text), fmt.Sprint(got.StatusCode, " ", got.text),
@@ -41,6 +42,7 @@ func TestInvalidResponsesAreNotPassedOn(t *testing.T) {
 			l.setSpec(gateway.Spec{
 				Routes: []gateway.Route{{Name: "all", Backends: to(broken, l.startNamed("good")[0])}},
 			})
+
 			for range 4 {
 				expect(l, "beside a good endpoint", l.get("/").text, "good")
 			}
@@ -86,6 +88,7 @@ func TestBytesBeyondAResponseNeverReachAnotherClient(t *testing.T) {
 					if hasTLS {
 						w = newWire(tls.Server(w.Conn, config))
 					}
+
 					for _, err := w.hearRequest(); err == nil; _, err = w.hearRequest() {
 						for _, piece := range pieces {
 							if piece == "pause" {
@@ -96,12 +99,15 @@ func TestBytesBeyondAResponseNeverReachAnotherClient(t *testing.T) {
 						}
 					}
 				})}}
+
 				if hasTLS {
 					backend.TLS = &gateway.BackendTLS{ServerName: "a.test", RootCAs: authority.pem}
 				}
+
 				l.open(gateway.Config{}, gateway.Spec{
 					Routes: []gateway.Route{{Name: "all", Backends: []gateway.Backend{backend}}},
 				})
+
 				for range 3 {
 					got := l.send("POST", "/", "")
 					expect(l, fmt.Sprint("case ", i, ", TLS ", hasTLS), got.StatusCode == 200 && got.text != "stray",
@@ -120,6 +126,7 @@ func TestBytesBeyondAResponseInTLSNeverReachAnotherClient(t *testing.T) {
 		Certificates: []tls.Certificate{authority.issueFor("a.test")}, DynamicRecordSizingDisabled: true,
 	}))
 	defer listener.Close()
+
 	var conns atomic.Int64
 	long := "HTTP/1.1 200 OK\r\nContent-Length: 12000\r\n\r\n" + strings.Repeat("x", 12000)
 	go serveWires(listener, func(w *wire) {
@@ -128,15 +135,18 @@ func TestBytesBeyondAResponseInTLSNeverReachAnotherClient(t *testing.T) {
 			w.say(long + map[string]string{"/sloppy": plainOK}[r.URL.Path])
 		}
 	})
+
 	g := openOnLoopback(t, gateway.Spec{Routes: []gateway.Route{{Name: "all", Backends: []gateway.Backend{{
 		Addrs: []string{listener.Addr().String()},
 		TLS:   &gateway.BackendTLS{ServerName: "a.test", RootCAs: authority.pem},
 	}}}}})
 	w := newWire(must(net.Dial("tcp", g.Addr().String())))
 	defer w.Close()
+
 	for _, path := range []string{"/", "/", "/sloppy", "/", "/"} {
 		expect(t, "length", len(w.say("GET "+path+" HTTP/1.1\r\nHost: a\r\n\r\n").hearReply().text), 12000)
 	}
+
 	expect(t, "connections", conns.Load(), 2)
 }
 
@@ -145,12 +155,14 @@ func openOnLoopback(t *testing.T, spec gateway.Spec) *gateway.Gateway {
 	if spec.Listeners == nil {
 		spec.Listeners = []gateway.Listener{{Name: "http", Addr: "127.0.0.1:0"}}
 	}
+
 	const long = 5 * time.Minute // however busy the machine is
 	g := must(gateway.Open(gateway.Config{
 		Routes: must(gateway.NewRoutes(spec)),
 		Limits: gateway.Limits{Connect: long, Handshake: long, BackendKeepAlive: long},
 	}))
 	t.Cleanup(func() { g.Close() })
+
 	return g
 }
 
@@ -162,15 +174,18 @@ func TestConnectionsToBackendsAreReusedAndEnded(t *testing.T) {
 			answerEach(plainOK)(w)
 			closed.Add(1)
 		}))})
+
 		expectConns := func(what, want string) {
 			l.Helper()
 			l.settledStats()
 			expect(l, "opened and closed "+what, fmt.Sprint(opened.Load(), closed.Load()), want)
 		}
+
 		for range 5 {
 			l.send("POST", "/", "body")
 			time.Sleep(3 * time.Second)
 		}
+
 		expectConns("in use", "1 0")
 		time.Sleep(2 * time.Second)
 		expectConns("after BackendKeepAlive", "1 1")
@@ -187,13 +202,16 @@ func TestBackendMayCloseIdleConnections(t *testing.T) {
 			w.say(plainOK).SetReadDeadline(time.Now().Add(time.Second))
 			w.hearRequest() // the close crosses this one
 		}))})
+
 		for range 3 {
 			expect(l, "POST after the close", l.send("POST", "/", "").text, "ok")
 			time.Sleep(2 * time.Second)
 		}
+
 		for range 3 {
 			expect(l, "GET during the close", l.get("/").text, "ok")
 		}
+
 		expect(l, "failures of the endpoint", l.gateway.Endpoints()[0].Failures, 0)
 	})
 }

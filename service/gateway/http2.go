@@ -48,11 +48,13 @@ func newHTTP2Pool(e *endpoint) *http2Pool {
 		MaxResponseHeaderBytes: int64(e.upstream.gateway.limits.HeaderBytes),
 		HTTP2:                  &http.HTTP2Config{MaxReceiveBufferPerStream: e.upstream.gateway.limits.StreamWindow},
 	}
+
 	// The transport does not stop these timers, so they keep a closed connection in memory until they run out.
 	if !e.conns.isProbe {
 		p.transport.IdleConnTimeout = 90 * time.Second
 		p.transport.HTTP2.SendPingTimeout = 6 * time.Minute // gRPC servers hang up on more than one in 5 minutes
 	}
+
 	return p
 }
 
@@ -61,13 +63,16 @@ func (p *http2Pool) dialSocket(context.Context, string, string) (net.Conn, error
 	if err != nil {
 		return nil, err
 	}
+
 	if secured, ok := conn.(*tls.Conn); ok && secured.ConnectionState().NegotiatedProtocol != "h2" {
 		socket.Close()
 		return nil, errors.New("the endpoint does not offer HTTP/2")
 	}
+
 	s := &http2Socket{Conn: conn, socket: socket, pool: p, stopClose: context.AfterFunc(p.ctx, func() {
 		socket.Close()
 	})}
+
 	s.reader = bufio.NewReaderSize(conn, 16)
 	s.settled, s.settle = context.WithCancel(context.Background())
 	s.awaitPreface = sync.OnceValue(func() error {
@@ -78,6 +83,7 @@ func (p *http2Pool) dialSocket(context.Context, string, string) (net.Conn, error
 		}
 		return err
 	})
+
 	return s, nil
 }
 
@@ -120,12 +126,14 @@ func (s *http2Socket) Read(p []byte) (int, error) {
 	if err := s.awaitPreface(); err != nil {
 		return 0, err
 	}
+
 	n, err := s.reader.Read(p)
 	s.frames.scanFrames(p[:n], headerSize, http2PayloadSize, func(last byte) {
 		if s.frames.header[3] == resetStream && last == protocolError {
 			s.pool.protocolErrors.Add(1)
 		}
 	})
+
 	return n, err
 }
 
@@ -162,6 +170,7 @@ func (p *http2Pool) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 	t := &http2Try{pool: p, protocolErrors: p.protocolErrors.Load(), interim: req.interim, watchdog: req.watchdog}
 	response, err := p.transport.RoundTrip(p.newRequest(t.traceRequest(ctx), req))
 	t.interims.closeAndWait()
+
 	if err != nil {
 		if t.isStopped {
 			err = errNotRepeated
@@ -169,6 +178,7 @@ func (p *http2Pool) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 		p.release()
 		return nil, t.deliveryAfter(ctx, err), err
 	}
+
 	response.Body = &http2ResponseBody{source: response.Body, pool: p}
 	switch status := response.StatusCode; {
 	case status < 200 || status > 999:
@@ -178,6 +188,7 @@ func (p *http2Pool) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 		response.Body.Close() // it would miss the bytes of a Content-Length
 		response.Body = http.NoBody
 	}
+
 	return response, sent, nil
 }
 
@@ -195,15 +206,18 @@ func (p *http2Pool) newRequest(ctx context.Context, req *outbound) *http.Request
 	if strings.HasPrefix(req.path, "//") {
 		target.Opaque = "//" + host + req.path
 	}
+
 	// The transport may read the header after it has returned, and adds a User-Agent where the key is missing.
 	r := (&http.Request{Method: req.method, URL: target, Host: host, Header: maps.Clone(req.header)}).WithContext(ctx)
 	if r.Header["User-Agent"] == nil {
 		r.Header["User-Agent"] = nil
 	}
+
 	if req.body != nil && req.body.length != 0 {
 		r.Body, r.ContentLength = newHTTP2Body(req.body, r, &p.endpoint.upstream.gateway.work), req.body.length
 		r.GetBody = func() (io.ReadCloser, error) { return nil, errNotRepeated }
 	}
+
 	return r
 }
 
@@ -233,6 +247,7 @@ func (t *http2Try) traceRequest(ctx context.Context) context.Context {
 			cancel(errNotRepeated)
 		}
 	}
+
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		GetConn: stopRepeat,
 		GotConn: func(info httptrace.GotConnInfo) {
@@ -256,10 +271,12 @@ func (t *http2Try) queueInterim(status int, header textproto.MIMEHeader) error {
 	if status <= http.StatusSwitchingProtocols {
 		return nil
 	}
+
 	t.watchdog.noteProgress()
 	if t.interim == nil {
 		return nil
 	}
+
 	t.waiting.Add(1)
 	previous, done := t.lastInterim, make(chan struct{})
 	t.lastInterim = done
@@ -271,6 +288,7 @@ func (t *http2Try) queueInterim(status int, header textproto.MIMEHeader) error {
 		}
 		t.interim(&http.Response{StatusCode: status, Header: http.Header(header)})
 	})
+
 	return nil
 }
 
@@ -289,6 +307,7 @@ func (t *http2Try) deliveryAfter(ctx context.Context, err error) delivery {
 	case t.isReused && isConnectionError(err):
 		return sentOnOldConn
 	}
+
 	return sent
 }
 
@@ -304,9 +323,11 @@ func newHTTP2Body(body *requestBody, r *http.Request, work *workGroup) io.ReadCl
 		r.Trailer = body.passedTrailer()
 		return body.newReader()
 	}
+
 	trailer := body.announcedTrailer()
 	r.Trailer = trailer
 	from, to := io.Pipe()
+
 	// Only the first read starts it, since that makes the server send "100 Continue".
 	return &http2Body{from, sync.OnceFunc(func() {
 		work.tryGo(func() {

@@ -18,6 +18,7 @@ func TestHTTP2WaitsForServerPreface(t *testing.T) {
 			inLab(t, func(l *lab) {
 				mute := must(l.net.Host("mute").Listen(l.Context(), "tcp", ":8080"))
 				defer mute.Close()
+
 				received := make(chan []byte, 1)
 				go func() {
 					conn, err := mute.Accept()
@@ -30,13 +31,16 @@ func TestHTTP2WaitsForServerPreface(t *testing.T) {
 					all, _ := io.ReadAll(conn)
 					received <- all
 				}()
+
 				l.serve(gateway.Route{Name: "orders", Backends: []gateway.Backend{{
 					Addrs: append(l.startNamed("live"), mute.Addr().String()), Protocol: gateway.HTTP2,
 					Balance: &gateway.Balance{Algorithm: gateway.RoundRobin},
 				}}})
+
 				for range 2 {
 					expect(l, "answer", l.send(http.MethodPost, "/", "one order").text, "live")
 				}
+
 				expect(l, "the mute endpoint got the request", bytes.Contains(<-received, []byte("one order")), false)
 			})
 		})

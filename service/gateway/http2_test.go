@@ -27,6 +27,7 @@ func (l *lab) serveFrameBackend(answer func(f *frameWire, stream uint32, n int64
 			}
 		}
 	})))
+
 	return &count
 }
 
@@ -46,6 +47,7 @@ func TestRequestThatHTTP2HasNotProcessedIsSentAgain(t *testing.T) {
 						decline(f, stream)
 					}
 				})
+
 				l.get("/")
 				what := fmt.Sprintf(" of POST %q after %s", body, name)
 				expect(l, "status"+what, l.send("POST", "/", body).StatusCode, http.StatusOK)
@@ -82,9 +84,11 @@ func TestHTTP2ConnectionThatBreaksIsReplaced(t *testing.T) {
 			}
 			f.sendHeaders(stream, flagEndStream, ":status", "200")
 		})
+
 		for range 3 {
 			expect(l, "GET", l.get("/").StatusCode, http.StatusOK)
 		}
+
 		expect(l, "POST", l.send("POST", "/", "").StatusCode, http.StatusServiceUnavailable)
 	})
 }
@@ -100,16 +104,19 @@ func TestInvalidHTTP2ResponsesAreNotPassedOn(t *testing.T) {
 					}
 				}
 			})
+
 			w := l.dialWire("80").say(plainGet)
 			got := w.hearReply()
 			for got.StatusCode == http.StatusEarlyHints {
 				got = w.hearReply()
 			}
+
 			if got.StatusCode != http.StatusBadGateway && got.StatusCode != http.StatusServiceUnavailable {
 				l.Errorf("status %s gave %d", status, got.StatusCode)
 			}
 		})
 	}
+
 	inLab(t, func(l *lab) {
 		l.serveFrameBackend(func(f *frameWire, stream uint32, _ int64) {
 			f.sendHeaders(stream, 0, ":status", "200", "content-length", "1", "content-length", "2")
@@ -117,6 +124,7 @@ func TestInvalidHTTP2ResponsesAreNotPassedOn(t *testing.T) {
 		})
 		expect(l, "two lengths", l.get("/").text, "ok")
 	})
+
 	inLab(t, func(l *lab) {
 		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startWireBackend("old", answerEach(plainOK))))
 		expect(l, "a backend without HTTP/2", l.get("/").StatusCode, http.StatusServiceUnavailable)
@@ -129,6 +137,7 @@ func TestRequestWaitsForTheSettingsOfItsHTTP2Connection(t *testing.T) {
 			w.hearBytes(len(http2Preface))
 			w.say("\x00") // an empty SETTINGS frame, in two parts
 			time.Sleep(time.Second)
+
 			f := &frameWire{w.say("\x00\x00\x04\x00\x00\x00\x00\x00"), hpack.NewDecoder(4096, nil)}
 			status := "400"
 			for frame := range f.hearFrames {
@@ -139,6 +148,7 @@ func TestRequestWaitsForTheSettingsOfItsHTTP2Connection(t *testing.T) {
 				}
 			}
 		})))
+
 		expect(l, "status", l.get("/").StatusCode, http.StatusOK)
 	})
 }
@@ -168,22 +178,27 @@ func sendBurstToNarrowBackend(t *testing.T, body string) {
 		listener := must(l.net.Host("narrow").Listen(l.Context(), "tcp", ":8080"))
 		server := &http.Server{Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{MaxConcurrentStreams: 5}}
 		server.Protocols.SetUnencryptedHTTP2(true)
+
 		server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			time.Sleep(time.Second)
 			echoRequestBody(w, r)
 		})
+
 		go server.Serve(listener)
 		defer server.Close()
+
 		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, listener.Addr().String()))
 		l.net.SetLink("narrow", "gateway", memnet.Link{Latency: time.Millisecond})
 		var clients sync.WaitGroup
 		start := time.Now()
+
 		for range 40 {
 			clients.Go(func() {
 				r := l.send("POST", "/", body)
 				expect(l, "answer", fmt.Sprint(r.StatusCode, " ", r.text), "200 "+body)
 			})
 		}
+
 		clients.Wait()
 		expect(l, "whole seconds", time.Since(start).Truncate(time.Second), time.Second)
 	})

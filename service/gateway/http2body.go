@@ -25,9 +25,11 @@ func (b *http2ResponseBody) Read(p []byte) (int, error) {
 		b.rest = b.rest[n:]
 		return n, nil
 	}
+
 	if b.err != nil {
 		return 0, b.err
 	}
+
 	return b.source.Read(p)
 }
 
@@ -36,6 +38,7 @@ func (b *http2ResponseBody) readBefore(p []byte, deadline time.Time) (int, error
 		if b.buffer == nil {
 			b.buffer = copyBuffers.Get().(*copyBuffer)
 		}
+
 		done := make(chan struct{})
 		b.reading = done
 		go func() {
@@ -44,6 +47,7 @@ func (b *http2ResponseBody) readBefore(p []byte, deadline time.Time) (int, error
 			b.rest, b.err = b.buffer[:n], err
 		}()
 	}
+
 	if b.reading != nil {
 		timer := time.NewTimer(time.Until(deadline))
 		defer timer.Stop()
@@ -53,6 +57,7 @@ func (b *http2ResponseBody) readBefore(p []byte, deadline time.Time) (int, error
 			return 0, os.ErrDeadlineExceeded
 		}
 	}
+
 	return b.Read(p)
 }
 
@@ -67,11 +72,13 @@ func (b *http2ResponseBody) Close() error {
 	if b.pool == nil {
 		return nil
 	}
+
 	err := b.source.Close() // it ends a read
 	b.awaitRead()
 	if b.buffer != nil {
 		copyBuffers.Put(b.buffer)
 	}
+
 	b.pool.release()
 	b.pool, b.buffer, b.rest = nil, nil, nil
 	return err

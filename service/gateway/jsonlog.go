@@ -37,6 +37,7 @@ func (l *lineWriter) Write(p []byte) (int, error) {
 func (h *jsonHandler) tryWriteLine(start time.Time, message string, attrs logAttrs) bool {
 	h.out.mu.Lock()
 	defer h.out.mu.Unlock()
+
 	line := start.AppendFormat(append(h.out.line[:0], `{"time":"`...), time.RFC3339Nano)
 	line = append(append(append(line, `","level":"INFO","msg":"`...), message...), '"')
 	for i := range attrs {
@@ -54,6 +55,7 @@ func (h *jsonHandler) tryWriteLine(start time.Time, message string, attrs logAtt
 			line = append(append(append(line, '"'), text...), '"')
 		}
 	}
+
 	h.out.line = append(line, "}\n"...)
 	h.out.w.Write(h.out.line) //nolint:errcheck // as in slog.Logger, there is nobody to tell
 	return true

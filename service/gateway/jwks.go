@@ -53,6 +53,7 @@ func (g *Gateway) fetchedKeys(ctx context.Context, v *jwtVerifier, keyID string)
 	all := &g.keySets
 	all.mu.Lock()
 	defer all.mu.Unlock()
+
 	set := all.bySource[v.source]
 	if set == nil {
 		set = new(keySet)
@@ -61,14 +62,17 @@ func (g *Gateway) fetchedKeys(ctx context.Context, v *jwtVerifier, keyID string)
 		}
 		all.bySource[v.source] = set
 	}
+
 	isKnown := slices.ContainsFunc(set.keys, func(k jose.JSONWebKey) bool {
 		return keyID == "" || k.KeyID == "" || k.KeyID == keyID
 	})
+
 	age := time.Since(set.fetchedAt)
 	if (!isKnown || age >= keySetMaxAge) && set.fetching == nil && time.Since(set.triedAt) >= keySetInterval {
 		set.fetching = make(chan struct{})
 		g.work.Go(func() { g.renewKeySet(set, v) })
 	}
+
 	if fetching := set.fetching; fetching != nil && (!isKnown || age >= 2*keySetMaxAge && set.err == nil) {
 		all.mu.Unlock()
 		select {
@@ -77,9 +81,11 @@ func (g *Gateway) fetchedKeys(ctx context.Context, v *jwtVerifier, keyID string)
 		}
 		all.mu.Lock()
 	}
+
 	if set.keys == nil {
 		return nil, errors.Join(set.err, ctx.Err())
 	}
+
 	return set.keys, nil
 }
 
@@ -91,12 +97,15 @@ func (g *Gateway) renewKeySet(set *keySet, v *jwtVerifier) {
 	if err != nil && g.ctx.Err() == nil {
 		g.log.Warn("fetching keys failed", "url", v.source.url, "error", err)
 	}
+
 	g.keySets.mu.Lock()
 	defer g.keySets.mu.Unlock()
+
 	set.triedAt, set.err = time.Now(), err
 	if err == nil {
 		set.keys, set.fetchedAt, set.remarks = keys, set.triedAt, remarks
 	}
+
 	close(set.fetching)
 	set.fetching = nil
 }
@@ -104,10 +113,12 @@ func (g *Gateway) renewKeySet(set *keySet, v *jwtVerifier) {
 func (g *Gateway) downloadKeySet(v *jwtVerifier) (keys []jose.JSONWebKey, remarks string, err error) {
 	ctx, cancel := context.WithTimeout(g.ctx, keySetTimeout)
 	defer cancel()
+
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, v.source.url, nil)
 	if err != nil {
 		return nil, "", err
 	}
+
 	// Redirects are not followed: the keys come from where the configuration says.
 	transport := &http.Transport{
 		DialContext:       g.network.DialContext,
@@ -115,18 +126,22 @@ func (g *Gateway) downloadKeySet(v *jwtVerifier) (keys []jose.JSONWebKey, remark
 		DisableKeepAlives: true,
 	}
 	defer transport.CloseIdleConnections() // it also ends a dial
+
 	response, err := transport.RoundTrip(request)
 	if err != nil {
 		return nil, "", err
 	}
 	defer response.Body.Close()
+
 	if response.StatusCode != http.StatusOK {
 		return nil, "", fmt.Errorf("status %d", response.StatusCode)
 	}
+
 	text, err := io.ReadAll(io.LimitReader(response.Body, keySetMaxBytes))
 	if err != nil {
 		return nil, "", err
 	}
+
 	return parseKeySet(text, false)
 }
 
@@ -140,6 +155,7 @@ func parseKeySet(text []byte, withSecrets bool) (keys []jose.JSONWebKey, remarks
 	if err := json.Unmarshal(text, &set); err != nil && len(set.Keys) == 0 { // a member that is no object is left nil
 		return nil, "", fmt.Errorf("not a JSON Web Key Set: %w", err)
 	}
+
 	var all []string
 	for i, members := range set.Keys {
 		remark := func(what string) {
@@ -147,12 +163,15 @@ func parseKeySet(text []byte, withSecrets bool) (keys []jose.JSONWebKey, remarks
 				all = append(all, fmt.Sprintf("key %d (kid %.64q) %.200s", i, id, what))
 			}
 		}
+
 		if !isForVerifying(members) {
 			continue
 		}
+
 		if padded := trimPadding(members); padded != nil {
 			remark(`has "=" at the end of ` + strings.Join(padded, ", ") + ", which RFC 7515 forbids and is ignored")
 		}
+
 		var key jose.JSONWebKey
 		encoded, _ := json.Marshal(members) // it has been JSON
 		if err := key.UnmarshalJSON(encoded); err != nil {
@@ -167,9 +186,11 @@ func parseKeySet(text []byte, withSecrets bool) (keys []jose.JSONWebKey, remarks
 			keys = append(keys, key)
 		}
 	}
+
 	if len(keys) == 0 {
 		return nil, "", errors.New(strings.Join(append([]string{"the set has no key for signatures"}, all...), "; "))
 	}
+
 	return keys, strings.Join(all, "; "), nil
 }
 

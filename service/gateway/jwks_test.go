@@ -32,11 +32,13 @@ func (l *lab) serveWithIssuer() *tokenIssuer {
 			<-r.Context().Done()
 		}
 	})
+
 	issuer.route = guardedBy(&gateway.Auth{
 		JWT: &gateway.JWT{Issuer: "issuer", Audiences: []string{"shop"}, KeysURL: "http://" + addr + "/keys"},
 	}, "in")
 	l.serve(issuer.route)
 	l.Cleanup(func() { time.Sleep(time.Second) })
+
 	return issuer
 }
 
@@ -46,10 +48,12 @@ func TestIssuersKeysRotate(t *testing.T) {
 	inLab(t, func(l *lab) {
 		issuer, first, second := l.serveWithIssuer(), newTokenKey("1"), newTokenKey("2")
 		issuer.publishKeys(first)
+
 		var clients sync.WaitGroup
 		for range 10 {
 			clients.Go(func() { expect(l, "first key", l.get("/", first.bearer(nil)).verdict(), "in") })
 		}
+
 		clients.Wait()
 		l.setSpec(gateway.Spec{Routes: []gateway.Route{issuer.route}})
 		expect(l, "made-up key", l.tallyVerdicts(10, "/", newTokenKey("x").bearer(nil))["401"], 10)
@@ -79,6 +83,7 @@ func TestLastGoodKeysOutlastTheirIssuer(t *testing.T) {
 		issuer.publishKeys(key)
 		time.Sleep(10 * time.Second)
 		expect(l, "issuer up", l.get("/", key.bearer(nil)).verdict(), "in")
+
 		for _, keys := range []*[]byte{nil, new([]byte("<html>")), nil} {
 			issuer.keys.Store(keys)
 			time.Sleep(6 * time.Minute)
@@ -87,6 +92,7 @@ func TestLastGoodKeysOutlastTheirIssuer(t *testing.T) {
 			expect(l, "wait", time.Since(start), 0)
 			synctest.Wait()
 		}
+
 		expect(l, "fetches", issuer.fetches.Load(), 5)
 	})
 }
@@ -106,16 +112,19 @@ func TestFaultyKeysAreNamedAndPaddingIsForgiven(t *testing.T) {
 		with := func(k tokenKey, members string) string {
 			return "{" + members + "," + string(must(k.Public().MarshalJSON()))[1:]
 		}
+
 		issuer := l.serveWithIssuer()
 		l.gateway.Close()
 		l.open(gateway.Config{Logger: log.newLogger()}, gateway.Spec{Routes: []gateway.Route{issuer.route}})
 		issuer.keys.Store(new([]byte(`{"keys": [7,` + with(broken, `"x5t": "?"`) + "," +
 			with(wrapping, `"key_ops": ["wrapKey"]`) + "," +
 			with(padded, `"key_ops": ["verify"], "x5t": "`+strings.Repeat("A", 27)+`="`) + "]}")))
+
 		for _, key := range []tokenKey{padded, broken, wrapping} {
 			expect(l, "a token of "+key.KeyID, l.get("/", key.bearer(nil)).verdict() == "in", key.KeyID == "padded")
 			time.Sleep(time.Minute)
 		}
+
 		records := log.recordsOf("the issuer has faulty keys")
 		expect(l, "lines", len(records), 1)
 		expectSubstring(l, "log", records[0]["reason"].(string),

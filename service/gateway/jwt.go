@@ -72,6 +72,7 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "JWT", noIndex)
+
 	v := &jwtVerifier{
 		expected:      jwt.Expected{Issuer: spec.Issuer, AnyAudience: slices.Clone(spec.Audiences)},
 		leeway:        cmp.Or(spec.Leeway, time.Minute),
@@ -81,12 +82,14 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 		source:        keySetSource{spec.KeysURL, string(spec.RootCAs)},
 		rootCAs:       c.parseAuthorities("RootCAs", spec.RootCAs),
 	}
+
 	if spec.Issuer == "" {
 		c.Add("Issuer", "is required")
 	}
 	if len(spec.Audiences) == 0 && !spec.NoAudience || slices.Contains(spec.Audiences, "") {
 		c.Add("Audiences", "is required without NoAudience, and none may be empty")
 	}
+
 	checkQuantity(c, "Leeway", spec.Leeway)
 	for _, claim := range slices.Sorted(maps.Keys(spec.ClaimHeaders)) {
 		path := "ClaimHeaders[" + claim + "]"
@@ -96,6 +99,7 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 		}
 		v.claimOfHeader[name] = claim
 	}
+
 	switch u, err := url.Parse(spec.KeysURL); {
 	case (spec.KeysURL == "") == (len(spec.Keys) == 0):
 		c.Add("", "must have either KeysURL or Keys")
@@ -109,6 +113,7 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 	default:
 		c.routes.keySets[v.source] = true
 	}
+
 	return v
 }
 
@@ -119,6 +124,7 @@ func (v *jwtVerifier) verifyToken(x *exchange, token string, who *Identity) *ref
 		// The library's error would put part of it into the log.
 		return errBadToken.withCause(errors.New("it is not a signed JWT"))
 	}
+
 	keys := v.keys
 	if keys == nil {
 		keys, err = x.gateway.fetchedKeys(x.ctx, v, signed.Signatures[0].Header.KeyID)
@@ -126,14 +132,17 @@ func (v *jwtVerifier) verifyToken(x *exchange, token string, who *Identity) *ref
 			return errNoKeys.withCause(err)
 		}
 	}
+
 	claims, err := v.verifyClaims(signed, keys)
 	if err != nil {
 		return errBadToken.withCause(err)
 	}
+
 	names := claimValues(claims, v.consumerClaim)
 	if len(names) == 1 && isConsumerName(names[0]) {
 		who.Consumer = names[0]
 	}
+
 	who.Claims = claims
 	who.Scopes = strings.Fields(strings.Join(slices.Concat(claimValues(claims, "scope"), claimValues(claims, "scp")),
 		" "))
@@ -156,21 +165,26 @@ func (v *jwtVerifier) verifyClaims(
 	}) {
 		return nil, errors.New("no key fits its signature")
 	}
+
 	decoder := json.NewDecoder(bytes.NewReader(payload))
 	decoder.UseNumber()
+
 	var registered jwt.Claims // encoding/json ignores case, and would take a claim "AUD" for the audience
 	if err := errors.Join(decoder.Decode(&claims), exactjson.Unmarshal(payload, &registered)); err != nil {
 		return nil, err
 	}
+
 	if registered.Expiry == nil {
 		return nil, errors.New("it has no expiry")
 	}
+
 	expected := v.expected.WithTime(time.Now())
 	if v.noAudience && len(registered.Audience) == 0 {
 		expected.AnyAudience = nil
 	} else if len(expected.AnyAudience) == 0 { // the library would accept any
 		return nil, jwt.ErrInvalidAudience
 	}
+
 	return claims, registered.ValidateWithLeeway(expected, v.leeway)
 }
 
@@ -181,12 +195,14 @@ func claimValues(claims map[string]any, name string) (values []string) {
 	if !isList {
 		list = []any{claim}
 	}
+
 	for _, item := range list {
 		switch item.(type) {
 		case string, json.Number, bool:
 			values = append(values, fmt.Sprint(item))
 		}
 	}
+
 	return values
 }
 
@@ -206,6 +222,7 @@ func (v *jwtVerifier) setClaimHeaders(h http.Header, claims map[string]any) {
 	if len(v.claimOfHeader) == 0 {
 		return
 	}
+
 	isClaimHeader := func(name string) bool { return v.claimOfHeader[name] != "" }
 	dropHeaders(h, func(name string) bool { return isClaimHeader(name) || isDisguised(name, isClaimHeader) })
 	for name, claim := range v.claimOfHeader {

@@ -67,6 +67,7 @@ func TestTokensMustBeValidAndMeantForTheRoute(t *testing.T) {
 	inLab(t, func(l *lab) {
 		key := newTokenKey("k")
 		l.serve(guardedBy(&gateway.Auth{JWT: key.staticJWT()}, "in"))
+
 		in := func(d time.Duration) int64 { return time.Now().Add(d).Unix() }
 		for want, all := range map[string][]tokenClaims{
 			"in": {nil, {"aud": []string{"other", "shop"}}, {"exp": in(-59 * time.Second)}, {"nbf": in(59 * time.Second)}, {"sub": nil}},
@@ -88,6 +89,7 @@ func TestTokensMustBeValidAndMeantForTheRoute(t *testing.T) {
 				expect(l, string(must(json.Marshal(claims))), l.get("/", key.bearer(claims)).verdict(), want)
 			}
 		}
+
 		header := key.bearer(nil)
 		expect(l, "scheme in lower case", l.get("/", strings.Replace(header, "Bearer", "bearer", 1)).verdict(), "in")
 		expect(l, "two headers", l.get("/", header, "Authorization: Bearer other").verdict(), "401")
@@ -110,6 +112,7 @@ func TestForgedTokensAreRefused(t *testing.T) {
 		forEncryption := newTokenKey("enc")
 		forEncryption.Use = "enc"
 		l.serve(guardedBy(&gateway.Auth{JWT: key.staticJWT(curve, secret, forEncryption)}, "in"))
+
 		for _, k := range []tokenKey{key, curve, secret} {
 			expect(l, string(k.algorithm), l.get("/", k.bearer(nil)).verdict(), "in")
 		}
@@ -118,6 +121,7 @@ func TestForgedTokensAreRefused(t *testing.T) {
 		asSecret := func(secret []byte) string {
 			return tokenKey{jose.JSONWebKey{Key: secret, KeyID: "rsa"}, jose.HS256}.bearer(nil)
 		}
+
 		genuine := strings.Split(key.bearer(nil), ".")
 		other := strings.Split(key.bearer(tokenClaims{"sub": "root"}), ".")
 		for what, header := range map[string]string{
@@ -146,6 +150,7 @@ func TestScopesAndClaimsAreRequired(t *testing.T) {
 				"realm.roles": {"admin", "owner"}, "https://shop.test/level": {"10000000000000001", "true"},
 			}}, "in"),
 		)
+
 		const level = "https://shop.test/level"
 		owner := tokenClaims{"roles": []string{"user", "owner"}}
 		for _, c := range []struct {
@@ -178,6 +183,7 @@ func TestBackendGetsOnlyVerifiedClaims(t *testing.T) {
 				{Name: "r", Backends: to(web.addr), Auth: &gateway.Auth{JWT: tokens, APIKeyHeader: "Key"}},
 			},
 		})
+
 		forged := []string{"X-Groups: root", "X-Email: root", "X_email: root", "X-Consumer: root"}
 		header := key.bearer(tokenClaims{"azp": "app", "groups": []string{"a", "b"}})
 		l.get("/", append(forged, header)...)

@@ -67,6 +67,7 @@ func (l *lab) setSpec(spec gateway.Spec) {
 	if spec.Listeners == nil {
 		spec.Listeners = []gateway.Listener{{Name: "http", Addr: ":80"}}
 	}
+
 	routes, err := gateway.NewRoutes(spec)
 	if err == nil {
 		err = l.gateway.SetRoutes(routes)
@@ -113,6 +114,7 @@ func (l *lab) newClient(host string) *http.Client {
 		return l.dial(host, port)
 	}
 	l.Cleanup(transport.CloseIdleConnections)
+
 	return &http.Client{
 		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -131,20 +133,24 @@ func (l *lab) send(method, target, body string, headers ...string) reply {
 	if strings.HasPrefix(target, "/") {
 		target = "http://shop.test" + target
 	}
+
 	request := must(http.NewRequest(method, target, strings.NewReader(body)))
 	for _, header := range headers {
 		name, value, _ := strings.Cut(header, ": ")
 		request.Header.Add(name, value)
 	}
+
 	response, err := l.client.Do(request)
 	if err != nil {
 		l.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		l.Fatalf("%s %s: status %d, then %v", method, target, response.StatusCode, err)
 	}
+
 	return reply{response, string(text)}
 }
 

@@ -63,6 +63,7 @@ func (t *limitTable) takeToken(l *limit, key string, maxKeys int) allowance {
 	capacity := time.Duration(l.burst) * interval
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	now := time.Since(t.epoch)
 	// It exceeds the capacity only if the limit has been changed.
 	used := min(capacity, max(0, t.entries[hash].until-now))
@@ -70,6 +71,7 @@ func (t *limitTable) takeToken(l *limit, key string, maxKeys int) allowance {
 		t.storeEntry(hash, limitEntry{until: now + used}, now, maxKeys)
 		return allowance{limit: l.requests, reset: used, retryAfter: used + interval - capacity}
 	}
+
 	used += interval
 	t.storeEntry(hash, limitEntry{until: now + used}, now, maxKeys)
 	return allowance{limit: l.requests, remaining: int64((capacity - used) / interval), reset: used}
@@ -80,10 +82,12 @@ func (t *limitTable) countInWindow(key string, delta int64, end time.Time, maxKe
 	hash, until := maphash.String(t.seed, key), end.Sub(t.epoch)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	entry := t.entries[hash]
 	if entry.until < until {
 		entry = limitEntry{until: until}
 	}
+
 	entry.count = max(0, entry.count+delta)
 	t.storeEntry(hash, entry, time.Now().Round(0).Sub(t.epoch), maxKeys)
 	return entry.count
@@ -107,15 +111,18 @@ func (t *limitTable) storeEntry(hash uint64, entry limitEntry, now time.Duration
 				break
 			}
 		}
+
 		if len(t.entries) >= maxKeys {
 			delete(t.entries, victim)
 		}
+
 		// A map never shrinks, and a sample of one that is nearly empty walks through all of its room.
 		t.peak = max(t.peak, len(t.entries))
 		if t.peak > 8*max(evictionSample, len(t.entries)) {
 			t.entries, t.peak = maps.Collect(maps.All(t.entries)), len(t.entries)
 		}
 	}
+
 	t.entries[hash] = entry
 	if expires := t.epoch.Add(entry.until); expires.After(t.latest) {
 		t.latest = expires

@@ -62,17 +62,20 @@ func (c *compiler) compileListener(i int, spec *Listener) {
 			l.protocol = HTTPS
 		}
 	}
+
 	c.checkListenerProtocol(spec, l.protocol)
 	l.tls = c.compileServerTLS(spec.TLS, l.protocol)
 	if c.routes.listeners[l.name] != nil {
 		c.Addf("Name", "another listener is called %q", l.name)
 	}
+
 	c.routes.listeners[l.name] = l
 	if l.isStream() {
 		c.streamListeners = append(c.streamListeners, l)
 	} else {
 		c.httpListeners = append(c.httpListeners, l)
 	}
+
 	c.joinPort(l, spec)
 }
 
@@ -83,6 +86,7 @@ func (c *compiler) checkListenerProtocol(spec *Listener, protocol Protocol) {
 		c.Add("Protocol", "must be HTTP, HTTPS, TLS, TCP or UDP")
 		return
 	}
+
 	if spec.TLS == nil && protocol == HTTPS {
 		c.Add("TLS", "is required for HTTPS")
 	}
@@ -92,6 +96,7 @@ func (c *compiler) checkListenerProtocol(spec *Listener, protocol Protocol) {
 	if spec.Host != "" && (protocol == TCP || protocol == UDP) {
 		c.Addf("Host", "is not for %s", protocol)
 	}
+
 	if spec.Addr == "" && protocol != HTTP {
 		c.Addf("Addr", "is required for %s", protocol)
 	}
@@ -106,6 +111,7 @@ func (c *compiler) joinPort(l *listener, spec *Listener) {
 	if protocol == HTTPS {
 		protocol = TLS
 	}
+
 	key := portKey{isUDP: protocol == UDP}
 	if spec.Addr != "" {
 		addr, number, ok := parseListenAddr(spec.Addr)
@@ -113,6 +119,7 @@ func (c *compiler) joinPort(l *listener, spec *Listener) {
 			c.Add("Addr", `must be "ip:port" or ":port"`)
 			return
 		}
+
 		key.addr, l.publicPort = addr, cmp.Or(l.publicPort, number)
 		if number == 0 {
 			key.owner = string(protocol)
@@ -121,15 +128,18 @@ func (c *compiler) joinPort(l *listener, spec *Listener) {
 			}
 		}
 	}
+
 	p := c.routes.portByKey[key]
 	if p == nil {
 		p = &port{key: key, protocol: protocol, proxyProtocol: spec.ProxyProtocol}
 		c.routes.portByKey[key], c.routes.ports = p, append(c.routes.ports, p)
 	}
+
 	host := ""
 	if spec.Host != "" {
 		host = c.checkHostPattern("Host", noIndex, spec.Host)
 	}
+
 	switch other, isTaken := p.byHost.get(host); {
 	case p.protocol != protocol:
 		c.Addf("Protocol", "%s cannot share its address with listener %q, which has %s",
@@ -139,6 +149,7 @@ func (c *compiler) joinPort(l *listener, spec *Listener) {
 	case isTaken:
 		c.Addf("Addr", "listener %q has the same address and host", other.name)
 	}
+
 	p.byHost.put(host, l)
 	l.port, p.listeners = p, append(p.listeners, l)
 }
@@ -149,10 +160,12 @@ func parseListenAddr(addr string) (canonical string, port uint16, ok bool) {
 	if err != nil {
 		return "", 0, false
 	}
+
 	number, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil {
 		return "", 0, false
 	}
+
 	if host != "" {
 		ip, err := netip.ParseAddr(host)
 		if err != nil {
@@ -163,5 +176,6 @@ func parseListenAddr(addr string) (canonical string, port uint16, ok bool) {
 			host = "" // Go listens on both families for each way to write it
 		}
 	}
+
 	return net.JoinHostPort(host, strconv.FormatUint(number, 10)), uint16(number), true
 }

@@ -29,6 +29,7 @@ func NewLogBuffer(w io.Writer) *LogBuffer { return &LogBuffer{w: w} }
 func (b *LogBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	b.lines = append(b.lines, p...)
 	if len(b.lines) >= logBufferSize {
 		b.writeLines()
@@ -39,6 +40,7 @@ func (b *LogBuffer) Write(p []byte) (int, error) {
 			b.writeLines()
 		})
 	}
+
 	return len(p), nil
 }
 
@@ -57,11 +59,14 @@ func (b *LogBuffer) writeLines() {
 		b.timer.Stop()
 		b.timer = nil
 	}
+
 	if len(b.lines) == 0 {
 		return
 	}
+
 	if _, err := b.w.Write(b.lines); err != nil {
 		b.err = err
 	}
+
 	b.lines = b.lines[:0]
 }

@@ -29,6 +29,7 @@ func TestLogBufferWritesWholeLinesBySizeAndByTime(t *testing.T) {
 		for range 70 {
 			fmt.Fprintln(buffer, strings.Repeat("x", 999))
 		}
+
 		expect(t, "by size", fmt.Sprint(<-sizes, time.Since(start)), "66000 0s")
 		expect(t, "by time", fmt.Sprint(<-sizes, time.Since(start)), "4000 100ms")
 		fmt.Fprintln(buffer)

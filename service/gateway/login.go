@@ -68,8 +68,10 @@ func (s *loginSlot) keepConn(conn *http1Conn) {
 		conn.closeSocket()
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.dropConn()
 	s.conn, s.stopClose = conn, context.AfterFunc(conn.pool.endpoint.gone, conn.closeSocket)
 	if s.isClosed {
@@ -98,6 +100,7 @@ func (x *exchange) backendOfLogin() *backend {
 	if x.conn == nil || len(x.route.backends) < 2 {
 		return nil
 	}
+
 	if e := x.conn.login.endpoint(); e != nil {
 		for i, b := range x.route.backends {
 			if x.snapshot.upstreams[b.upstream] == e.upstream {
@@ -105,6 +108,7 @@ func (x *exchange) backendOfLogin() *backend {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -115,6 +119,7 @@ func (x *exchange) offerLogin(c *call) {
 	if x.conn == nil || c.isHedged() || c.isClientShared && !c.logsIn() {
 		return
 	}
+
 	c.login = &x.conn.login
 	if e := c.login.endpoint(); e != nil && c.preferred == nil {
 		for _, t := range c.upstream.usable.Load().tiers {

@@ -15,12 +15,14 @@ func (l *lab) startNTLMBackend(host string, open *atomic.Int64) string {
 	return l.startWireBackend(host, func(w *wire) {
 		open.Add(1)
 		defer open.Add(-1)
+
 		user, isChallenged := "", false
 		for r, err := w.hearRequest(); err == nil; r, err = w.hearRequest() {
 			_, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 			if isChallenged && token != "hello" {
 				user = token
 			}
+
 			isChallenged = token == "hello"
 			if isChallenged {
 				w.say("HTTP/1.1 401 \r\nWww-Authenticate: NTLM challenge\r\nContent-Length: 0\r\n\r\n")
@@ -47,20 +49,24 @@ func TestLoginOfAConnectionBelongsToItsClient(t *testing.T) {
 			} else if client == "HTTP/2" {
 				l.useH2C()
 			}
+
 			l.open(cfg, gateway.Spec{Routes: []gateway.Route{{Name: "all", Backends: []gateway.Backend{
 				{Addrs: []string{l.startNTLMBackend("a", &open), l.startNTLMBackend("b", &open)}},
 				{Addrs: []string{l.startNTLMBackend("c", &open)}},
 			}}}})
+
 			for _, scheme := range []string{"NTLM", "negotiate", "NTLM", "Negotiate"} {
 				expect(l, client+" begins", l.get("/", "Authorization: "+scheme+" hello").verdict(), "401")
 				expect(l, client+" logs in", l.get("/", "Authorization: "+scheme+" admin").verdict(), "admin")
 			}
+
 			expect(l, client+" afterwards", l.listVerdicts(3, "/"), afterwards)
 			stranger := l.dialWire("80")
 			for range 20 {
 				expect(l, "a stranger beside "+client, stranger.say(plainGet).hearReply().StatusCode,
 					http.StatusUnauthorized)
 			}
+
 			l.settledStats()
 			before := open.Load()
 			l.client.CloseIdleConnections()

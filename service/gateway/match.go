@@ -107,9 +107,11 @@ func (c *compiler) compileMatchers(hosts []string, oneLabel bool, matches []Matc
 	for i, host := range hosts {
 		rs.hostNumbers = append(rs.hostNumbers, c.numberHost(i, host))
 	}
+
 	if len(hosts) == 0 {
 		rs.hostNumbers = append(rs.hostNumbers, 0)
 	}
+
 	for i := range max(1, len(matches)) {
 		s := selector{kind: anyPath, oneLabel: oneLabel}
 		if i < len(matches) {
@@ -117,6 +119,7 @@ func (c *compiler) compileMatchers(hosts []string, oneLabel bool, matches []Matc
 		}
 		rs.matchers.appendItem(matcher{selector: c.shareSelector(s)})
 	}
+
 	c.ownMatchers = int32(rs.matchers.length)
 }
 
@@ -182,6 +185,7 @@ func (c *compiler) compileMatch(i int, spec *Match, m *selector) {
 			m.kind, m.finalSlash = prefixPath, strings.HasSuffix(spec.Prefix, "/")
 		}
 	}
+
 	if m.kind != regexpPath && start == "" && spec.Method == "" && spec.MediaType == "" &&
 		len(spec.Headers)+len(spec.Query)+len(spec.Cookies) == 0 {
 		return
@@ -189,10 +193,12 @@ func (c *compiler) compileMatch(i int, spec *Match, m *selector) {
 	if spec.Method != "" && (!isToken(spec.Method) || spec.Method != strings.ToUpper(spec.Method)) {
 		c.Add("Method", "must be an HTTP method in upper case")
 	}
+
 	all := &conditions{path: c.compileRegexp("Regexp", spec.Regexp), method: spec.Method, start: start}
 	all.pattern = c.compileSearch("Pattern", spec.Pattern)
 	c.compileValueMatches(all, "Headers", inHeader, spec.Headers)
 	c.compileValueMatches(all, "Cookies", inCookie, spec.Cookies)
+
 	if spec.MediaType != "" {
 		name, parameters, err := mime.ParseMediaType(spec.MediaType)
 		if err != nil || !strings.Contains(name, "/") {
@@ -200,6 +206,7 @@ func (c *compiler) compileMatch(i int, spec *Match, m *selector) {
 		}
 		all.values = append(all.values, valueCondition{source: inAccept, name: name, parameters: parameters})
 	}
+
 	all.inHead = len(all.values)
 	c.compileValueMatches(all, "Query", inQuery, spec.Query)
 	m.conditions = all
@@ -219,18 +226,21 @@ func (c *compiler) compileValueMatches(into *conditions, field string, source va
 			value:   spec.Value,
 			pattern: c.compileRegexp("Regexp", spec.Regexp),
 		}
+
 		if spec.Name == "" || source != inQuery && !isToken(spec.Name) {
 			c.Addf("Name", "must be the name of a %s", source)
 		}
 		if spec.Value != "" && spec.Regexp != "" {
 			c.Add("Regexp", "cannot be combined with Value")
 		}
+
 		if source == inHeader {
 			v.name = http.CanonicalHeaderKey(v.name)
 			if isIdentityHeader(v.name) || isFramingHeader(v.name) && v.name != "Upgrade" {
 				c.Addf("Name", "the header %s is removed before routes are matched", v.name)
 			}
 		}
+
 		into.values = append(into.values, v)
 		c.prefixFaults(faults, field, i)
 	}
@@ -241,6 +251,7 @@ func (c *compiler) compileRegexp(field, expr string) *regexp.Regexp {
 	if expr == "" {
 		return nil
 	}
+
 	re, err := regexp.Compile(expr) // alone first: "a)|(b" would be valid inside the group
 	if err == nil {
 		re, err = regexp.Compile("^(?:" + expr + ")$")
@@ -248,6 +259,7 @@ func (c *compiler) compileRegexp(field, expr string) *regexp.Regexp {
 	if err != nil {
 		c.Add(field, err.Error())
 	}
+
 	return re
 }
 
@@ -304,11 +316,13 @@ func (c *conditions) holdFor(r *http.Request, path string) bool {
 	if !strings.HasPrefix(path, c.start) || c.pattern != nil && !c.pattern.MatchString(decodePath(path)) {
 		return false
 	}
+
 	for i := range c.values {
 		if !c.values[i].holdsFor(r) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -325,9 +339,11 @@ func (v *valueCondition) holdsFor(r *http.Request) bool {
 	case inAccept:
 		return acceptsMediaType(r.Header, v.name, v.parameters)
 	}
+
 	if v.pattern != nil {
 		return found && v.pattern.MatchString(value)
 	}
+
 	return found && (v.value == "" || v.value == value)
 }
 
@@ -376,13 +392,16 @@ offers:
 		if err != nil || offered != name || isZeroQuality(has["q"]) {
 			continue
 		}
+
 		for key, value := range parameters {
 			if has[key] != value {
 				continue offers
 			}
 		}
+
 		return true
 	}
+
 	return false
 }
 

@@ -66,6 +66,7 @@ func TestEachKindOfMatch(t *testing.T) {
 func TestPrecedenceIsThatOfTheGatewayAPI(t *testing.T) {
 	two := []gateway.ValueMatch{{Name: "a"}, {Name: "b"}}
 	at := func(host string) gateway.Route { return gateway.Route{Hosts: []string{host}} }
+
 	ranked := []gateway.Route{at("a.shop.test"), at("*.shop.test"), at("*.test")}
 	for _, m := range []gateway.Match{
 		{Path: "/a/b"},
@@ -84,9 +85,11 @@ func TestPrecedenceIsThatOfTheGatewayAPI(t *testing.T) {
 	} {
 		ranked = append(ranked, gateway.Route{Matches: []gateway.Match{m}})
 	}
+
 	for i := range ranked {
 		ranked[i].Name = fmt.Sprint(i)
 	}
+
 	request := newIncoming("GET", "http://A.shop.test.:8080/a/b?a&b", "A: 1", "B: 1", "Cookie: a=1")
 	for i := range ranked {
 		reversed := slices.Clone(ranked[i:])
@@ -103,6 +106,7 @@ func TestHostsChooseListenerAndRoute(t *testing.T) {
 		r.Listeners, r.Hosts = []string{listener}, hosts
 		return r
 	}
+
 	ingress := on(saying("one label"), "rest", "*.one.test")
 	ingress.OneLabelWildcards = true
 	g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(gateway.Spec{
@@ -117,6 +121,7 @@ func TestHostsChooseListenerAndRoute(t *testing.T) {
 		},
 	}))}))
 	defer g.Close()
+
 	for target, want := range map[string]string{
 		"a.shop.test/only":     "exact",
 		"A.SHOP.test.:81/only": "exact",
@@ -161,10 +166,12 @@ func matchNaively(routes []gateway.Route, r *http.Request) (winner string) {
 		if len(matches) == 0 {
 			matches = []gateway.Match{{}}
 		}
+
 		for _, m := range matches {
 			if hostRank < 0 || !holdsNaively(m, r) {
 				continue
 			}
+
 			kind, length := 0, 0
 			switch {
 			case m.Path != "":
@@ -174,6 +181,7 @@ func matchNaively(routes []gateway.Route, r *http.Request) (winner string) {
 			case m.Regexp != "":
 				kind = 1
 			}
+
 			rank := []int{
 				hostRank,
 				kind,
@@ -187,6 +195,7 @@ func matchNaively(routes []gateway.Route, r *http.Request) (winner string) {
 			}
 		}
 	}
+
 	return winner
 }
 
@@ -194,6 +203,7 @@ func rankHostNaively(route gateway.Route, host string) int {
 	if len(route.Hosts) == 0 {
 		return 0
 	}
+
 	rank := -1
 	for _, pattern := range route.Hosts {
 		labels, fits := strings.CutSuffix(host, pattern[1:])
@@ -203,6 +213,7 @@ func rankHostNaively(route gateway.Route, host string) int {
 			rank = max(rank, len(pattern))
 		}
 	}
+
 	return rank
 }
 
@@ -219,13 +230,16 @@ func holdsNaively(m gateway.Match, r *http.Request) bool {
 	for _, v := range m.Headers {
 		holds = holds && r.Header.Get(v.Name) == v.Value
 	}
+
 	for _, v := range m.Query {
 		holds = holds && r.URL.Query().Get(v.Name) == v.Value
 	}
+
 	for _, v := range m.Cookies {
 		cookie, err := r.Cookie(v.Name)
 		holds = holds && err == nil && cookie.Value == v.Value
 	}
+
 	return holds
 }
 
@@ -260,6 +274,7 @@ func (roll routeDice) rollRoute(name string) gateway.Route {
 	for range roll(3) {
 		route.Hosts = append(route.Hosts, roll.pick("", "*.")+roll.rollHost())
 	}
+
 	for range roll(4) {
 		m := gateway.Match{Method: roll.pick("", "", "", "GET", "PUT"), MediaType: roll.pick("", "", "", "", "a/b")}
 		m.Headers, m.Query, m.Cookies = roll.rollValues(), roll.rollValues(), roll.rollValues()
@@ -271,8 +286,10 @@ func (roll routeDice) rollRoute(name string) gateway.Route {
 		case 4:
 			m.Regexp = roll.pick("/a.*", ".*/b")
 		}
+
 		route.Matches = append(route.Matches, m)
 	}
+
 	return route
 }
 
@@ -281,6 +298,7 @@ func compareWithNaiveMatcher(t *testing.T, roll routeDice, requests int) {
 	for i := range all {
 		all[i] = roll.rollRoute(fmt.Sprint("route ", i))
 	}
+
 	routes := must(gateway.NewRoutes(gateway.Spec{Routes: all}))
 	for range requests {
 		r := must(http.NewRequest(roll.pick("GET", "PUT"),
@@ -291,14 +309,17 @@ func compareWithNaiveMatcher(t *testing.T, roll routeDice, requests int) {
 			"Cookie": {roll.pick("x=1", "x=2; y=1")},
 			"Accept": {roll.pick("c/d", "c/d, a/b")},
 		}
+
 		want := matchNaively(all, r)
 		if got, _ := routes.Match("", r); got != want {
 			t.Fatalf("%s %s %v: got %q, want %q among\n%+v", r.Method, r.URL, r.Header, got, want, all)
 		}
+
 		e := routes.Explain(r)
 		if e.Route != want || len(e.Others) != len(all)-min(1, len(want)) {
 			t.Fatalf("%s %s: want %q and all others, got %v", r.Method, r.URL, want, e)
 		}
+
 		for _, other := range e.Others {
 			i := slices.IndexFunc(all, func(route gateway.Route) bool { return route.Name == other.Route })
 			wouldMatch := matchNaively(all[i:i+1], r) != ""
@@ -319,6 +340,7 @@ func FuzzMatch(f *testing.F) {
 	f.Add(
 		[]byte("\x05 the bytes are the dice that make routes, and then the requests that are matched against these routes, one by one"),
 	)
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		next := 0
 		compareWithNaiveMatcher(t, func(n int) int {

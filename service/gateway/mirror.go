@@ -43,12 +43,14 @@ func (x *exchange) sendMirrors(header http.Header) {
 		if rand.Float64() >= m.share {
 			continue
 		}
+
 		c, refused := x.newCall(&m.backend, header.Clone())
 		if g.mirrors.Add(1) > int64(g.limits.Mirrors) || !x.body.isBuffered() || refused != nil {
 			g.mirrors.Add(-1)
 			g.counters.mirrorsDropped.Add(1)
 			continue
 		}
+
 		c.retry, c.timeout = &Retry{Attempts: -1}, mirrorTimeout
 		g.counters.mirrored.Add(1)
 		g.work.Go(func() {

@@ -29,6 +29,7 @@ func TestMirrorGetsTheRequestButNotWhatIsMeantForTheBackend(t *testing.T) {
 		set := func(name string) *gateway.HeaderChanges {
 			return &gateway.HeaderChanges{Set: map[string]string{name: "1"}}
 		}
+
 		l.open(gateway.Config{Limits: gateway.Limits{ReplayBytes: 10}}, gateway.Spec{Routes: []gateway.Route{{
 			Name:           "r",
 			RequestHeaders: set("Route"),
@@ -37,6 +38,7 @@ func TestMirrorGetsTheRequestButNotWhatIsMeantForTheBackend(t *testing.T) {
 				{Backend: gateway.Backend{Addrs: []string{copies.addr}, RequestHeaders: set("Copy")}},
 			},
 		}}})
+
 		for _, body := range []string{"", "ten bytes."} {
 			l.send("POST", "/p?q", body)
 			got := copies.last(l)
@@ -44,6 +46,7 @@ func TestMirrorGetsTheRequestButNotWhatIsMeantForTheBackend(t *testing.T) {
 			expectHeaders(l, got.Header, "Route: 1", "Copy: 1", "Secret: ")
 			expectHeaders(l, web.last(l).Header, "Route: 1", "Copy: ", "Secret: 1")
 		}
+
 		l.send("POST", "/", strings.Repeat("x", 11))
 		expect(l, "length of a long body", len(web.last(l).text), 11)
 		expect(l, "copies", copies.count(), 2)
@@ -61,6 +64,7 @@ func TestMirrorThatHangsDelaysNothingAndIsBounded(t *testing.T) {
 				}))[0],
 			},
 		}
+
 		l.open(gateway.Config{Limits: gateway.Limits{Mirrors: 3}}, gateway.Spec{Routes: []gateway.Route{route}})
 		for round := uint64(1); round <= 2; round++ {
 			start := time.Now()

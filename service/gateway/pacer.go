@@ -28,6 +28,7 @@ func (p *pacer) stepAndMaybePause() {
 	if p.yielder == nil {
 		p.yielder = netpoll.NewYielder()
 	}
+
 	paused := time.Now()
 	p.yielder.Yield()
 	p.resumed = time.Now()

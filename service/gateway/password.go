@@ -47,6 +47,7 @@ func matchesHash(hash, password string) bool {
 	default:
 		return bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) == nil
 	}
+
 	return subtle.ConstantTimeCompare([]byte(computed), []byte(hash)) == 1
 }
 
@@ -67,6 +68,7 @@ func md5Crypt(magic, salt, password string) string {
 	for left := len(password); left > 0; left -= md5.Size {
 		input = append(input, sum[:min(left, md5.Size)]...)
 	}
+
 	for bits := len(password); bits > 0; bits >>= 1 {
 		if bits&1 == 1 {
 			input = append(input, 0)
@@ -74,12 +76,14 @@ func md5Crypt(magic, salt, password string) string {
 			input = append(input, password[0])
 		}
 	}
+
 	sum = md5.Sum(input)
 	for round := range 1000 {
 		first, last := sum[:], []byte(password)
 		if round%2 == 1 {
 			first, last = last, first
 		}
+
 		input = append(input[:0], first...)
 		if round%3 != 0 {
 			input = append(input, salt...)
@@ -87,8 +91,10 @@ func md5Crypt(magic, salt, password string) string {
 		if round%7 != 0 {
 			input = append(input, password...)
 		}
+
 		sum = md5.Sum(append(input, last...))
 	}
+
 	hash := []byte(magic + salt + "$")
 	for _, group := range [][]int{{0, 6, 12}, {1, 7, 13}, {2, 8, 14}, {3, 9, 15}, {4, 10, 5}, {11}} {
 		bits := 0
@@ -99,5 +105,6 @@ func md5Crypt(magic, salt, password string) string {
 			hash, bits = append(hash, cryptDigits[bits&63]), bits>>6
 		}
 	}
+
 	return string(hash)
 }

@@ -19,9 +19,11 @@ func rawPath(u *url.URL) string {
 			return u.RawPath
 		}
 	}
+
 	if u.Path == "" {
 		return "/"
 	}
+
 	return u.EscapedPath()
 }
 
@@ -82,6 +84,7 @@ func normalizePath(raw string) string {
 		}
 		raw = raw[length:]
 	}
+
 	return normal.String()
 }
 
@@ -156,15 +159,18 @@ func (c *compiler) checkPath(field, path string) string {
 		c.Add(field, `must begin with "/"`)
 		return "/"
 	}
+
 	if isPlainPath(path) {
 		return path
 	}
+
 	normal := normalizePath(path)
 	if strings.ContainsAny(path, "?#") {
 		c.Add(field, `must not contain "?" or "#"`)
 	} else if isUnsafePath(normal) {
 		c.Add(field, `must not contain the segments "." and "..", or NUL`)
 	}
+
 	return normal
 }
 

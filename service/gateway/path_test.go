@@ -50,6 +50,7 @@ func FuzzPath(f *testing.F) {
 	} {
 		f.Add(seed)
 	}
+
 	routes := must(gateway.NewRoutes(gateway.Spec{Routes: guardedPaths(nil)}))
 	parameters, guarded := regexp.MustCompile(";[^/]*"), regexp.MustCompile("^((/api)?/admin(/|$)|/metrics$)")
 	f.Fuzz(func(t *testing.T, target string) {
@@ -57,9 +58,11 @@ func FuzzPath(f *testing.F) {
 		if err != nil || target[0] != '/' || strings.ContainsAny(target, "? ") {
 			return
 		}
+
 		if name, _ := routes.Match("", &http.Request{Method: "GET", URL: u}); name != "public" {
 			return
 		}
+
 		withoutParameters, _ := url.PathUnescape(parameters.ReplaceAllString(target, ""))
 		for _, reading := range []string{u.Path, strings.ReplaceAll(u.Path, `\`, "/"), withoutParameters} {
 			if guarded.MatchString(path.Clean(reading+"x")) ||
@@ -76,6 +79,7 @@ func TestPathsWithTwoReadingsPassWhereTheRouteMakesNoDifference(t *testing.T) {
 		anywhere := func() *gateway.Access {
 			return &gateway.Access{Allow: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}
 		}
+
 		l.serve()
 		for _, c := range []struct {
 			what, want string
@@ -98,6 +102,7 @@ func TestPathsWithTwoReadingsPassWhereTheRouteMakesNoDifference(t *testing.T) {
 				Backends: web,
 				Matches:  []gateway.Match{{Regexp: "/projects/[^/]+/files"}, {Prefix: "/api"}},
 			}
+
 			c.change(&rest, &api)
 			l.setSpec(gateway.Spec{Routes: []gateway.Route{rest, api}})
 			for _, target := range []string{"/projects/group%2Fapp/files", "//api/users", "/api;jsessionid=1"} {

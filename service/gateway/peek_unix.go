@@ -33,5 +33,6 @@ func (p *socketPeeker) sendIfQuiet(send func() (awaitAnswer bool)) (isSent bool)
 		isSent = err == syscall.EAGAIN                                      //nolint:errorlint // a bare Errno
 		return !isSent || !send()
 	})
+
 	return isSent
 }

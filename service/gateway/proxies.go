@@ -23,9 +23,11 @@ func (x *exchange) believeProxy() {
 			}
 		}
 	}
+
 	if h["X-Forwarded-For"] == nil && h["Forwarded"] != nil {
 		x.translateForwarded()
 	}
+
 	// From the right, up to the first address that is not a trusted proxy's. What stands further left is that client's
 	// own claim.
 	hops := 0
@@ -36,9 +38,11 @@ func (x *exchange) believeProxy() {
 		}
 		x.client, hops = addr, hops+1
 	}
+
 	if h["X-Forwarded-For"] != nil || h["Forwarded"] != nil {
 		delete(h, "X-Real-Ip") // it may be the client's too
 	}
+
 	// Where each proxy has added its own, that of the one which the client has connected to counts.
 	if schemes := slices.Collect(headerElements(h["X-Forwarded-Proto"])); len(schemes) > 0 {
 		if scheme := httpScheme(schemes[max(0, len(schemes)-max(1, hops))]); scheme != "" {
@@ -78,6 +82,7 @@ func (x *exchange) translateForwarded() {
 				host = value
 			}
 		}
+
 		if addr.IsValid() {
 			hops = append(hops, addr.String())
 		}
@@ -85,6 +90,7 @@ func (x *exchange) translateForwarded() {
 			break
 		}
 	}
+
 	slices.Reverse(hops)
 	if len(hops) > 0 {
 		h["X-Forwarded-For"] = []string{strings.Join(hops, ", ")}
@@ -134,12 +140,15 @@ func extendForwarded(r *http.Request, peer netip.Addr) {
 	} else if peer.Is6() {
 		node = `"[` + node + `]"`
 	}
+
 	if r.TLS != nil {
 		scheme = "https"
 	}
+
 	element := "for=" + node + ";proto=" + scheme
 	if r.Host != "" {
 		element += `;host="` + r.Host + `"` // checkRequestLine has left nothing to escape
 	}
+
 	r.Header["Forwarded"] = []string{strings.Join(r.Header["Forwarded"], ", ") + ", " + element}
 }

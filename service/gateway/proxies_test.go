@@ -52,6 +52,7 @@ func TestEachRequestHasAnIDAndNoProxyHeader(t *testing.T) {
 	inLab(t, func(l *lab) {
 		backend := l.startWitness("a")
 		l.serve(gateway.Route{Name: "all", Backends: to(backend.addr)})
+
 		ids := map[string]bool{}
 		for _, header := range []string{"A: b", "Proxy: other.test", "X-Request-Id: " + strings.Repeat("x", 201)} {
 			l.get("/", header)
@@ -60,6 +61,7 @@ func TestEachRequestHasAnIDAndNoProxyHeader(t *testing.T) {
 			expect(l, "length of the ID", len(got.Get("X-Request-Id")), 32)
 			expectHeaders(l, got, "Proxy: ")
 		}
+
 		expect(l, "different IDs", len(ids), 3)
 	})
 }

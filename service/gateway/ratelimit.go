@@ -90,14 +90,17 @@ func (c *compiler) compileLimits(owner limitOwner, rates []RateLimit, quotas []Q
 			per:      cmp.Or(spec.Per, time.Second),
 			burst:    cmp.Or(spec.Burst, spec.Requests),
 		}
+
 		checkQuantity(c, "Per", spec.Per)
 		checkQuantity(c, "Burst", spec.Burst)
 		if float64(l.burst)*float64(l.per) > float64(l.requests)*float64(maxLimitPeriod) && l.requests > 0 {
 			c.Add("", "the bucket must fill within ten years")
 		}
+
 		all = c.appendLimit(all, l, spec.Name, owner)
 		c.prefixFaults(faults, "RateLimits", i)
 	}
+
 	for i, spec := range quotas {
 		faults := len(c.Faults)
 		l := limit{
@@ -113,9 +116,11 @@ func (c *compiler) compileLimits(owner limitOwner, rates []RateLimit, quotas []Q
 		} else if spec.Monthly || spec.Per < time.Second || spec.Per > maxLimitPeriod {
 			c.Add("Per", "must be 1 s to ten years, or else Monthly must be set")
 		}
+
 		all = c.appendLimit(all, l, spec.Name, owner)
 		c.prefixFaults(faults, "Quotas", i)
 	}
+
 	slices.SortStableFunc(all[len(rates):], func(a, b limit) int { return cmp.Compare(a.per, b.per) })
 	return all
 }
@@ -126,6 +131,7 @@ func (c *compiler) appendLimit(all []limit, l limit, name string, owner limitOwn
 	if l.requests < 1 {
 		c.Add("Requests", "must be at least 1")
 	}
+
 	l.by = c.compileRequestKey("By", l.by)
 	switch {
 	case owner.isConsumer && l.by != RequestKey{} && l.by != RequestKey{Consumer: true}:
@@ -135,11 +141,13 @@ func (c *compiler) appendLimit(all []limit, l limit, name string, owner limitOwn
 	case l.by.Consumer && !owner.hasAuth:
 		c.Add("By.Consumer", "needs a route with Auth")
 	}
+
 	kind, period := l.kind(), l.per.String()
 	l.name = name
 	if l.isMonthly {
 		period = "month"
 	}
+
 	if name == "" {
 		l.id = kind + "/" + owner.name + "/" + l.by.String() + "/" + period
 	} else {
@@ -149,9 +157,11 @@ func (c *compiler) appendLimit(all []limit, l limit, name string, owner limitOwn
 		}
 		c.namedLimits[kind+name] = l
 	}
+
 	if slices.ContainsFunc(all, func(other limit) bool { return other.id == l.id }) {
 		c.Add("", "an earlier limit has the same name, key and period")
 	}
+
 	return append(all, l)
 }
 
@@ -181,6 +191,7 @@ func (x *exchange) applyLimits(a, b []limit) *refusal {
 		}
 		*next = (*next)[1:]
 	}
+
 	return nil
 }
 
@@ -197,6 +208,7 @@ func (x *exchange) applyLimit(l *limit) *refusal {
 	if key == "" && l.by != (RequestKey{}) {
 		key = "\n" + addressKey(x.client) // no header can claim this key
 	}
+
 	var left allowance
 	refused := errRateLimited
 	if l.isQuota {
@@ -211,10 +223,12 @@ func (x *exchange) applyLimit(l *limit) *refusal {
 			}
 			return errCounter.withCause(err)
 		}
+
 		refused = errQuotaExceeded
 	} else {
 		left = g.limitTables.tableOf(l).takeToken(l, key, g.limits.LimitKeys)
 	}
+
 	tightest := &x.response.allowance
 	if tightest.limit == 0 || left.remaining < tightest.remaining || left.retryAfter > 0 {
 		*tightest = left
@@ -222,6 +236,7 @@ func (x *exchange) applyLimit(l *limit) *refusal {
 	if left.retryAfter == 0 {
 		return nil
 	}
+
 	return refused
 }
 
@@ -237,12 +252,15 @@ func (g *Gateway) addToQuota(ctx context.Context, c quotaCharge, delta int64) (i
 	if g.counter == nil {
 		return g.limitTables.tableOf(l).countInWindow(key, delta, c.end, g.limits.LimitKeys), nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, counterTimeout)
 	defer cancel()
+
 	if l.by.Header != "" || l.by.Cookie != "" || len(key) > 256 || key != "" && key[0] == '\n' {
 		// A secret, or unwieldy.
 		key = fmt.Sprintf("%.16x", sha256.Sum256([]byte(key)))
 	}
+
 	return g.counter.Add(ctx, l.id+"/"+strconv.FormatInt(c.end.UnixMilli(), 10)+"/"+key, delta, c.end)
 }
 
@@ -252,6 +270,7 @@ func (x *exchange) maybeRefundQuotas(status int) {
 		status != http.StatusServiceUnavailable {
 		return
 	}
+
 	for _, charge := range x.charges {
 		if !time.Now().Before(charge.end) {
 			continue
@@ -269,14 +288,17 @@ func (x *exchange) countForQuota(l *limit, key string) (left allowance, err erro
 		year, month, _ := now.UTC().Date()
 		end = time.Date(year, month+1, 1, 0, 0, 0, 0, time.UTC)
 	}
+
 	count, err := x.gateway.addToQuota(x.ctx, quotaCharge{l, key, end}, 1)
 	if err == nil {
 		x.charges = append(x.charges, quotaCharge{l, key, end})
 	}
+
 	left = (allowance{limit: l.requests, remaining: max(0, l.requests-count), reset: end.Sub(now)})
 	if count > l.requests {
 		left.retryAfter = left.reset
 	}
+
 	return left, err
 }
 

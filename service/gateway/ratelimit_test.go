@@ -39,11 +39,13 @@ func TestBucketAllowsItsBurstAndThenItsRate(t *testing.T) {
 		expectHeaders(l, l.get("/").Header, "Ratelimit-Remaining: 0", "Ratelimit-Reset: 27", "Retry-After: 7")
 		time.Sleep(7 * time.Second)
 		expect(l, "after Retry-After", l.listVerdicts(2, "/"), "ok 429")
+
 		passed := 0
 		for range 120 {
 			time.Sleep(time.Second)
 			passed += l.tallyVerdicts(1, "/")["ok"]
 		}
+
 		expect(l, "in two minutes of asking", passed, 12)
 		time.Sleep(time.Hour)
 		expect(l, "after a rest", l.listVerdicts(4, "/"), "ok ok ok 429")
@@ -92,6 +94,7 @@ func TestClientCannotChooseAKeyThatIsNotItsToChoose(t *testing.T) {
 		byClaim.Auth.JWT.ClaimHeaders = map[string]string{"team": "X-Team"}
 		byHost.Name, byHost.Matches = "host", under("/host")
 		l.serve(limitedBy(hourly(1, gateway.RequestKey{Address: true})), byClaim, byHost)
+
 		for i, want := range []string{"ok", "429"} {
 			expect(l, "address", l.get("/", fmt.Sprint("X-Forwarded-For: 192.0.2.", i)).verdict(), want)
 			expect(l, "claim", l.get("/claim", key.bearer(tokenClaims{"team": "a"}),
@@ -110,6 +113,7 @@ func TestConsumersPlanCountsOnAllRoutesAndOnlyForIt(t *testing.T) {
 		a.RateLimits = hourly(2, gateway.RequestKey{Consumer: true})
 		l.open(gateway.Config{}, gateway.Spec{Consumers: consumers, Routes: []gateway.Route{a, guardedBy(auth, "b")}})
 		expect(l, "a stranger", l.listVerdicts(3, "/a"), "401 401 401")
+
 		for _, key := range []string{"Key: ann", "Key: bob"} {
 			expect(l, key, l.listVerdicts(4, "/a", key)+", "+l.listVerdicts(2, "/b", key), "a a 429 429, b 429")
 		}
@@ -171,6 +175,7 @@ func TestCountsOutlastChangesOfRoutes(t *testing.T) {
 				Routes: []gateway.Route{a, b, limitedBy(nil, gateway.Quota{Requests: quota, Per: time.Hour})},
 			}
 		}
+
 		l.open(gateway.Config{}, spec(2))
 		expect(l, "at first", l.get("/a").verdict()+" "+l.listVerdicts(2, "/"), "a ok ok")
 		l.setSpec(gateway.Spec{})
@@ -192,15 +197,18 @@ func TestFloodOfKeysDoesNotFreeAHeavyUser(t *testing.T) {
 			l.open(gateway.Config{Limits: gateway.Limits{LimitKeys: 20}}, gateway.Spec{Routes: []gateway.Route{route}})
 			expect(l, "at first", l.listVerdicts(2, "/", "User: heavy"), "ok ok")
 			remembered := 0
+
 			for i := range 100 {
 				l.get("/", fmt.Sprint("User: ", i))
 			}
+
 			expect(l, "after the flood", l.get("/", "User: heavy").verdict(), "429")
 			for i := range 100 {
 				if l.get("/", fmt.Sprint("User: ", i)).Header.Get("Ratelimit-Remaining") == "0" {
 					remembered++
 				}
 			}
+
 			expect(l, "fewer keys are remembered than LimitKeys", remembered < 20, true)
 		})
 	}
@@ -225,6 +233,7 @@ func countPassed(n int, header string, gateways ...*gateway.Gateway) int64 {
 			}
 		})
 	}
+
 	clients.Wait()
 	return passed.Load()
 }
@@ -238,6 +247,7 @@ func TestLimitsAreExactUnderConcurrencyAndSharedByACounter(t *testing.T) {
 			count, _ := counts.LoadOrStore(key, new(atomic.Int64))
 			return count.(*atomic.Int64).Add(delta), nil
 		})
+
 		openWith := func(counter gateway.Counter, route gateway.Route) *gateway.Gateway {
 			g := must(gateway.Open(gateway.Config{
 				Counter: counter,
@@ -246,6 +256,7 @@ func TestLimitsAreExactUnderConcurrencyAndSharedByACounter(t *testing.T) {
 			l.Cleanup(func() { g.Close() })
 			return g
 		}
+
 		by := gateway.RequestKey{Header: "Key"}
 		quota := limitedBy(nil, gateway.Quota{Requests: 30, Per: time.Hour, By: by})
 		expect(l, "a bucket", countPassed(100, "Key: secret", openWith(nil, limitedBy(hourly(30, by)))), 30)
@@ -292,15 +303,18 @@ func TestExamplesCounterIsExactUnderContentionAndLeavesNoKeys(t *testing.T) {
 			defer g.Close()
 			gateways = append(gateways, g)
 		}
+
 		countKeys := func() int { return must(cluster.Leader().Count(t.Context(), raftstore.Range{Prefix: "quotas/"})) }
 		for window := range 2 {
 			time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute)))
 			expect(t, "passed", countPassed(150, "A: b", gateways...), 50)
 			expect(t, "keys", countKeys(), 2*(window+1))
 		}
+
 		for _, g := range gateways {
 			expect(t, "QuotaErrors", g.Stats().QuotaErrors, 0)
 		}
+
 		time.Sleep(2*time.Minute + 5*time.Second)
 		expect(t, "keys after their windows", countKeys(), 0)
 	})
@@ -317,6 +331,7 @@ func TestEqualLimitsWithoutANameCountApart(t *testing.T) {
 			gateway.Route{Name: "c", Matches: under("/c"), Backends: backends, Quotas: quotas},
 			gateway.Route{Name: "d", Matches: under("/d"), Backends: backends, Quotas: quotas},
 		)
+
 		for _, path := range []string{"/a", "/b", "/c", "/d"} {
 			expect(l, path, l.listVerdicts(2, path), "web 429")
 		}
@@ -328,12 +343,14 @@ func TestClientsBehindNAT64CountApart(t *testing.T) {
 		route := saying("in")
 		route.RateLimits = []gateway.RateLimit{{By: gateway.RequestKey{Address: true}, Requests: 1, Per: time.Hour}}
 		l.open(l.trustClientAsProxy(), gateway.Spec{Routes: []gateway.Route{route}})
+
 		got := ""
 		for _, client := range []string{
 			"64:ff9b::192.0.2.1", "64:ff9b::192.0.2.2", "192.0.2.1", "64:ff9b:1::1", "64:ff9b:1::2",
 		} {
 			got += l.get("/", "X-Forwarded-For: "+client).verdict() + " "
 		}
+
 		expect(l, "verdicts", got, "in in 429 in in ")
 	})
 }

@@ -35,19 +35,24 @@ func clientProgram(t *testing.T, name string) func(input string, args ...string)
 	case err != nil:
 		t.Skip(err)
 	}
+
 	dir := must(os.MkdirTemp("", name)) // the path of Chromium's socket in it must be short
 	t.Cleanup(func() { os.RemoveAll(dir) })
+
 	return func(input string, args ...string) string {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 		defer cancel()
+
 		cmd := exec.CommandContext(ctx, program, args...)
 		cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir, "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH")} // and no proxy
 		cmd.Stdin, cmd.WaitDelay = strings.NewReader(input), 10*time.Second
+
 		output, err := cmd.CombinedOutput()
 		if err != nil {
 			return fmt.Sprintf("%s\nfailed: %v", output, err)
 		}
+
 		return string(output)
 	}
 }
@@ -80,6 +85,7 @@ func openLoopbackShop(t *testing.T) *loopbackShop {
 		}
 	}))
 	t.Cleanup(backend.Close)
+
 	s := &loopbackShop{authority: newTestAuthority("ca"), caFile: filepath.Join(t.TempDir(), "ca.pem")}
 	os.WriteFile(s.caFile, s.authority.pem, 0o600)
 	mutual := s.authority.serverFor("mutual.shop.test")
@@ -92,6 +98,7 @@ func openLoopbackShop(t *testing.T) *loopbackShop {
 		},
 		Routes: []gateway.Route{{Name: "all", Backends: to(backend.Listener.Addr().String())}},
 	})
+
 	s.plain, s.https = s.Addrs()["http"].String(), s.Addrs()["https"].String()
 	return s
 }
@@ -110,10 +117,12 @@ func TestCurlAsClient(t *testing.T) {
 			"%{http_version}", c.origin)
 		expect(t, c.option+" "+scheme, got, scheme+" got 300000 bytes, certificate false;"+c.want)
 	}
+
 	put := func(path string) string {
 		return curl(upload, "-sSi", "-T", "-", "-H", "Expect: 100-continue",
 			"--expect100-timeout", "600", "http://"+s.plain+path)
 	}
+
 	accepted := put("/file")
 	expectSubstring(t, "Expect", accepted, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK")
 	expectSubstring(t, "Expect", accepted, "got 300000 bytes")
@@ -128,6 +137,7 @@ func TestNghttpAsClient(t *testing.T) {
 	} {
 		expectSubstring(t, "frames", frames, want)
 	}
+
 	for _, args := range [][]string{{"https://" + s.https}, {"http://" + s.plain}, {"--h1", "http://" + s.plain}} {
 		expectSubstring(t, fmt.Sprint(args), h2load("", append(args, "-n200", "-c4", "-m8")...),
 			"status codes: 200 2xx")
@@ -142,12 +152,14 @@ func TestOpenSSLAsClient(t *testing.T) {
 			Type:  "PRIVATE KEY",
 			Bytes: must(x509.MarshalPKCS8PrivateKey(alice.PrivateKey)),
 		})...), 0o600)
+
 	ask := func(host string, args ...string) string {
 		return openssl("GET / HTTP/1.0\r\nHost: "+host+"\r\n\r\n", append([]string{
 			"s_client", "-quiet", "-connect", s.https, "-servername", host, "-CAfile", s.caFile, "-verify_hostname",
 			host, "-verify_return_error",
 		}, args...)...)
 	}
+
 	for _, version := range []string{"-tls1_2", "-tls1_3"} {
 		expectSubstring(t, version, ask("shop.test", version, "-alpn", "http/1.1"),
 			"https got 0 bytes, certificate false;")
@@ -176,6 +188,7 @@ func TestWebSocketClientOverTLS(t *testing.T) {
 func TestChromiumSharesAConnectionAndRecoversFrom421(t *testing.T) {
 	chromium := clientProgram(t, "chromium")
 	server := newTestAuthority("ca").serverFor("*.shop.test")
+
 	var mu sync.Mutex
 	peers := map[string]string{}
 	g := openOnLoopback(t, gateway.Spec{
@@ -187,6 +200,7 @@ func TestChromiumSharesAConnectionAndRecoversFrom421(t *testing.T) {
 			host, port, _ := strings.Cut(r.Host, ".shop.test")
 			mu.Lock()
 			defer mu.Unlock()
+
 			switch r.URL.Path {
 			case "/": // each script adds the next, so that they are fetched one after the other
 				fmt.Fprintf(w, `<!doctype html><body><script src="//img.shop.test%s/a.js"></script>`, port)
@@ -197,9 +211,11 @@ func TestChromiumSharesAConnectionAndRecoversFrom421(t *testing.T) {
 			default:
 				return
 			}
+
 			peers[host] = r.Proto + " " + r.TLS.ServerName + " " + r.RemoteAddr
 		})}},
 	})
+
 	key := sha256.Sum256(server.Certificates[0].Leaf.RawSubjectPublicKeyInfo)
 	args := []string{
 		"--headless",
@@ -221,9 +237,11 @@ func TestChromiumSharesAConnectionAndRecoversFrom421(t *testing.T) {
 	if os.Geteuid() == 0 { // it refuses to start otherwise
 		args = append(args, "--no-sandbox")
 	}
+
 	expectSubstring(t, "page", chromium("", args...), "paid 42")
 	mu.Lock()
 	defer mu.Unlock()
+
 	expectSubstring(t, "connection for www", peers["www"], "HTTP/2.0 www.shop.test")
 	expect(t, "connection for img", peers["img"], peers["www"])
 	expectSubstring(t, "connection for pay", peers["pay"], "HTTP/2.0 pay.shop.test")

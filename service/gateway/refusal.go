@@ -79,6 +79,7 @@ func (x *exchange) sendRefusal(r *refusal) {
 		x.out.WriteHeader(http.StatusOK)
 		return
 	}
+
 	x.sendStatusText(r.status)
 }
 

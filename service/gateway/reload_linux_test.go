@@ -28,13 +28,16 @@ func waitsDuring(work func()) (waits []time.Duration) {
 		work()
 		isDone.Store(true)
 	}()
+
 	yielder := netpoll.NewYielder()
 	defer yielder.Close()
+
 	for !isDone.Load() {
 		before := processCPUTime()
 		yielder.Yield()
 		waits = append(waits, processCPUTime()-before)
 	}
+
 	return waits
 }
 
@@ -50,9 +53,11 @@ func BenchmarkWaitDuringReload(b *testing.B) {
 		b.Run(c.name, func(b *testing.B) {
 			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 			defer debug.SetGCPercent(debug.SetGCPercent(-1))
+
 			spec := tenantsSpec(10_000)
 			g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(spec))}))
 			defer g.Close()
+
 			var waits []time.Duration
 			var compiling, setting time.Duration
 			for b.Loop() {
@@ -64,6 +69,7 @@ func BenchmarkWaitDuringReload(b *testing.B) {
 						spec.Routes[i].Name += "+"
 					}
 				}
+
 				runtime.GC()
 				waits = append(waits, waitsDuring(func() {
 					if c.collects {
@@ -76,6 +82,7 @@ func BenchmarkWaitDuringReload(b *testing.B) {
 					compiling, setting = compiling+compiled-start, setting+processCPUTime()-compiled
 				})...)
 			}
+
 			// A request comes at any moment, and waits for the rest of the stretch in which that falls.
 			slices.Sort(waits)
 			p99, _ := slices.BinarySearchFunc(waits, 0, func(limit time.Duration, _ int) int {
@@ -85,6 +92,7 @@ func BenchmarkWaitDuringReload(b *testing.B) {
 				}
 				return int((compiling+setting)/100 - beyond)
 			})
+
 			b.ReportMetric(0, "ns/op")
 			b.ReportMetric(compiling.Seconds()*1e3/float64(b.N), "cpu-ms/NewRoutes")
 			b.ReportMetric(setting.Seconds()*1e3/float64(b.N), "cpu-ms/SetRoutes")

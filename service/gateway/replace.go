@@ -24,6 +24,7 @@ import (
 func (rs *Routes) Replace(removed []string, added []Route) (*Routes, error) {
 	next, c := new(*rs), newCompiler("gateway.Routes", len(added))
 	defer c.stopPacing()
+
 	next.edits, next.upstreams = rs.cloneEdits(), slices.Clone(rs.upstreams)
 	r := replacement{
 		compiler: c,
@@ -33,6 +34,7 @@ func (rs *Routes) Replace(removed []string, added []Route) (*Routes, error) {
 		places:   map[int32]int{},
 		byHost:   map[string]map[*listener][]matcher{},
 	}
+
 	for i, name := range removed {
 		if index, exists := rs.findRoute(name, -1); !exists || rs.routeAt(index).isStream {
 			c.Addf(element("removed", i), "there is no HTTP route called %q", name)
@@ -40,14 +42,17 @@ func (rs *Routes) Replace(removed []string, added []Route) (*Routes, error) {
 			r.removeRoute(int32(index))
 		}
 	}
+
 	r.compileAdded(added)
 	if err := c.Err(); err != nil {
 		return nil, err
 	}
+
 	r.rebuildHosts()
 	if c.Err() != nil {
 		return nil, c.Err()
 	}
+
 	r.dropUnusedUpstreams()
 	return next, nil
 }
@@ -83,6 +88,7 @@ func (rs *Routes) cloneEdits() *routeEdits {
 			laterUpstreams: maps.Clone(e.laterUpstreams),
 		}
 	}
+
 	e := &routeEdits{
 		routes:         map[int32]*addedRoute{},
 		byName:         map[string]int32{},
@@ -94,6 +100,7 @@ func (rs *Routes) cloneEdits() *routeEdits {
 	for i, u := range rs.upstreams {
 		e.firstUpstreams[u.upstreamKey] = int32(i)
 	}
+
 	return e
 }
 
@@ -120,6 +127,7 @@ func (r *replacement) removeRoute(index int32) {
 	if r.isGone[index] {
 		return
 	}
+
 	e := r.next.edits
 	var hosts []string
 	if route := e.routes[index]; route != nil {
@@ -127,9 +135,11 @@ func (r *replacement) removeRoute(index int32) {
 	} else {
 		hosts = r.old.patternsOf(index)
 	}
+
 	for _, host := range hosts {
 		r.byHost[host] = nil
 	}
+
 	delete(e.byName, r.old.routeAt(int(index)).name)
 	r.isGone[index], e.routes[index], e.free = true, nil, append(e.free, index)
 }
@@ -138,11 +148,13 @@ func (r *replacement) compileAdded(added []Route) {
 	own, next, e := r.routes, r.next, r.next.edits
 	own.listeners, own.consumers, own.keyParameters = next.listeners, next.consumers, slices.Clip(next.keyParameters)
 	maps.Copy(own.keySets, next.keySets)
+
 	for _, l := range next.listeners {
 		if !l.isStream() {
 			r.httpListeners = append(r.httpListeners, l)
 		}
 	}
+
 	r.placeUpstream = r.placeAmongOld
 	r.recallNamedLimits(added)
 	for i := range added {
@@ -151,15 +163,18 @@ func (r *replacement) compileAdded(added []Route) {
 		if _, isTaken := next.findRoute(spec.Name, -1); isTaken && spec.Name != "" {
 			r.Addf(element("added", i)+".Name", "another route is called %q", spec.Name)
 		}
+
 		route := &addedRoute{*own.routeAt(i), own.patternsOf(int32(i)), slices.Clone(own.upstreamsOf(int32(i)))}
 		if last := len(e.free) - 1; last >= 0 {
 			route.index, e.free = e.free[last], e.free[:last]
 		} else {
 			route.index, e.indexes = int32(e.indexes), e.indexes+1
 		}
+
 		e.routes[route.index], e.byName[route.name], r.places[route.index] = route, route.index, i
 		r.noteMatchers(route, int32(i), spec.Listeners)
 	}
+
 	next.keyParameters, next.keySets = own.keyParameters, own.keySets
 }
 
@@ -168,6 +183,7 @@ func (r *replacement) noteMatchers(route *addedRoute, i int32, listeners []strin
 		if r.byHost[host] == nil {
 			r.byHost[host] = map[*listener][]matcher{}
 		}
+
 		for _, l := range r.httpListeners {
 			if len(listeners) > 0 && !slices.Contains(listeners, l.name) {
 				continue
@@ -193,10 +209,12 @@ func (r *replacement) recallNamedLimits(added []Route) {
 			isWanted[q.Name] = true
 		}
 	}
+
 	delete(isWanted, "")
 	if len(isWanted) == 0 {
 		return
 	}
+
 	recall := func(limits []limit) {
 		for i := range limits {
 			if l := &limits[i]; isWanted[l.name] {
@@ -204,9 +222,11 @@ func (r *replacement) recallNamedLimits(added []Route) {
 			}
 		}
 	}
+
 	for _, who := range r.next.consumers.byName {
 		recall(who.limits)
 	}
+
 	for i := range r.next.countIndexes() {
 		r.stepAndMaybePause()
 		if route := r.next.routeAt(i); route != nil {
@@ -226,12 +246,14 @@ func (r *replacement) placeAmongOld(u *upstreamSpec) int32 {
 	if known && all[index] != nil && all[index].upstreamKey == u.upstreamKey {
 		return index
 	}
+
 	if gap := slices.Index(all[r.filled:], nil); gap >= 0 {
 		index = int32(r.filled + gap)
 		all[index] = u
 	} else {
 		index, r.next.upstreams = int32(len(all)), append(all, u)
 	}
+
 	r.filled = int(index) + 1
 	e.laterUpstreams[u.upstreamKey] = index
 	return index
@@ -245,6 +267,7 @@ func (r *replacement) dropUnusedUpstreams() {
 			users[u] += delta
 		}
 	}
+
 	count(next.upstreamUses, 1)
 	for index, route := range next.edits.routes {
 		if int(index) < len(next.firstMatchers) {
@@ -254,6 +277,7 @@ func (r *replacement) dropUnusedUpstreams() {
 			count(route.upstreams, 1)
 		}
 	}
+
 	for i, u := range next.upstreams {
 		if users[i] == 0 && u != nil {
 			delete(next.edits.laterUpstreams, u.upstreamKey)
@@ -274,6 +298,7 @@ func (r *replacement) rebuildHosts() {
 			if had+len(added[l]) == 0 {
 				continue
 			}
+
 			isSame := len(all) == had && len(added[l]) == 0
 			all = append(all, added[l]...)
 			table := r.buildHostTable(host, all) // also for its warnings
@@ -281,6 +306,7 @@ func (r *replacement) rebuildHosts() {
 			if isSame {
 				continue
 			}
+
 			t := r.next.tableOf(l)
 			if t == old {
 				t = new(*old)
@@ -290,15 +316,18 @@ func (r *replacement) rebuildHosts() {
 				}
 				r.next.edits.tables[l] = t
 			}
+
 			t.replaceHost(host, table)
 		}
 	}
+
 	for _, w := range r.old.warnings {
 		index, _ := r.old.findRoute(w.Route, -1)
 		if _, isRebuilt := r.byHost[w.host]; !r.isGone[int32(index)] && (w.Winner == "" || !isRebuilt) {
 			r.routes.warnings = append(r.routes.warnings, w)
 		}
 	}
+
 	r.next.warnings = r.sortedWarnings()
 }
 
@@ -309,10 +338,12 @@ func (r *replacement) refuseLostPlaces(sorted []matcher) {
 		if i == 0 || compareWithoutIndex(winner, m) != 0 {
 			winner = m
 		}
+
 		place, isAdded := r.places[m.index]
 		if _, winnerIsAdded := r.places[winner.index]; !isAdded || winnerIsAdded {
 			continue
 		}
+
 		if _, existed := r.old.findRoute(m.name, -1); existed {
 			r.Addf(element("added", place), "ties with route %q; remove and add that one too, in the right order",
 				winner.name)
@@ -333,8 +364,10 @@ func (c *compiler) buildHostTable(host string, all []matcher) *routeTable {
 		c.stepAndMaybePause()
 		return compareWithoutIndex(a, b)
 	})
+
 	t := &routeTable{slots: make([]uint32, len(all)+len(all)/3+1), indexMask: maskFor(len(all) + 1)}
 	t.matchers.appendItem(matcher{})
+
 	paths := pathTable{to: uint32(len(t.slots))}
 	for i, m := range slices.Backward(all) {
 		c.stepAndMaybePause()
@@ -342,10 +375,12 @@ func (c *compiler) buildHostTable(host string, all []matcher) *routeTable {
 		if i+1 < len(all) && all[i+1].path == m.path {
 			next = &all[i+1]
 		}
+
 		if m.next != next {
 			all[i].selector = new(*m.selector) // it is shared
 			all[i].next = next
 		}
+
 		if i == 0 || all[i-1].path != m.path {
 			slot, tag := t.findSlot(paths, m.path)
 			*slot, t.longest = tag|uint32(t.matchers.length), max(t.longest, len(m.path))
@@ -353,6 +388,7 @@ func (c *compiler) buildHostTable(host string, all []matcher) *routeTable {
 			c.warnOfHiddenGuards(host, t.matchers.appendItem(all[i]))
 		}
 	}
+
 	t.byHost.put("", paths)
 	return t
 }

@@ -29,6 +29,7 @@ func randomRoute(random *rand.Rand) gateway.Route {
 	for range random.IntN(3) {
 		r.Hosts = append(r.Hosts, pickOne(random, "a.x", "A.x", "b.x", "*.x", "c.b.x", "*.b.x"))
 	}
+
 	for range random.IntN(3) {
 		r.Matches = append(r.Matches, pickOne(random, gateway.Match{Prefix: "/p"}, gateway.Match{Prefix: "/p/"},
 			gateway.Match{Path: "/p"},
@@ -36,12 +37,14 @@ func randomRoute(random *rand.Rand) gateway.Route {
 			gateway.Match{Start: "/p"},
 			gateway.Match{Pattern: "^/p"}, gateway.Match{Pattern: "^/"}))
 	}
+
 	for range 1 + random.IntN(2) {
 		r.Backends = append(r.Backends, gateway.Backend{
 			Addrs:  []string{fmt.Sprint("b:", 1+random.IntN(20))},
 			Weight: random.IntN(2),
 		})
 	}
+
 	other := gateway.Backend{Addrs: []string{fmt.Sprint("b:", 1+random.IntN(30))}}
 	switch random.IntN(10) {
 	case 2:
@@ -59,6 +62,7 @@ func randomRoute(random *rand.Rand) gateway.Route {
 		r.Auth.Consumers = pickOne(random, nil, []string{"ann"}, []string{"bob"})
 		r.Access, r.Backends, r.Handler = nil, nil, saying(r.Name).Handler
 	}
+
 	return r
 }
 
@@ -79,6 +83,7 @@ func describeGateway(g *gateway.Gateway, bearer string) string {
 			}
 		}
 	}
+
 	return strings.Join(lines, "\n")
 }
 
@@ -104,12 +109,14 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 				Streams:   []gateway.StreamRoute{{Name: "stream", Backends: to("b:1")}},
 				Consumers: withKeys("ann", "bob"),
 			}
+
 			for range random.IntN(20) {
 				spec.Routes = append(spec.Routes, randomRoute(random))
 				if !isValid(spec) {
 					spec.Routes = spec.Routes[:len(spec.Routes)-1]
 				}
 			}
+
 			edited := must(gateway.Open(gateway.Config{
 				Network: l.net.Host("edited"),
 				Routes:  must(gateway.NewRoutes(spec)),
@@ -117,6 +124,7 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 			whole := must(gateway.Open(gateway.Config{Network: l.net.Host("whole")}))
 			defer edited.Close()
 			defer whole.Close()
+
 			for step := range 20 {
 				next, removed, added := spec, []string(nil), []gateway.Route(nil)
 				next.Routes = slices.DeleteFunc(slices.Clone(spec.Routes), func(r gateway.Route) bool {
@@ -125,16 +133,20 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 					}
 					return slices.Contains(removed, r.Name)
 				})
+
 				for range random.IntN(4) {
 					added = append(added, randomRoute(random))
 				}
+
 				next.Routes = append(next.Routes, added...)
 				before := describeGateway(edited, bearer)
 				got, err := edited.Routes().Replace(removed, added)
 				want, wantErr := gateway.NewRoutes(next)
+
 				isBack := slices.ContainsFunc(added, func(r gateway.Route) bool {
 					return slices.Contains(removed, r.Name)
 				})
+
 				if isBack && strings.Contains(fmt.Sprint(err), "ties with route") {
 					wantErr = err
 				}
@@ -145,6 +157,7 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 				if err != nil {
 					continue
 				}
+
 				spec = next
 				edited.SetRoutes(got)
 				whole.SetRoutes(want)
@@ -165,6 +178,7 @@ func TestReplaceNamesItsFaults(t *testing.T) {
 	spec := tenantsSpec(1)
 	spec.Listeners = []gateway.Listener{{}, {Addr: ":1", Protocol: gateway.TCP}}
 	spec.Streams = []gateway.StreamRoute{{Name: "stream"}}
+
 	_, err := must(gateway.NewRoutes(spec)).Replace([]string{"nothing", "stream"}, []gateway.Route{
 		spec.Routes[0],
 		{Name: "x", Hosts: []string{"/"}},
@@ -192,12 +206,14 @@ func TestFirstPatternOfARouteWins(t *testing.T) {
 		fmt.Fprint(w, r.URL.Path)
 	}))
 	defer backend.Close()
+
 	all := []gateway.Route{{
 		Name:     "r",
 		Matches:  []gateway.Match{{Pattern: "^/a/(.*)"}, {Pattern: "^/(.*)"}},
 		Rewrite:  &gateway.Rewrite{Target: "/$1"},
 		Backends: []gateway.Backend{{Addrs: []string{backend.Listener.Addr().String()}}},
 	}}
+
 	routes := must(gateway.NewRoutes(gateway.Spec{Routes: all}))
 	for _, routes := range []*gateway.Routes{routes, must(routes.Replace([]string{"r"}, all))} {
 		g, answer := must(gateway.Open(gateway.Config{Routes: routes})), httptest.NewRecorder()
@@ -211,9 +227,11 @@ func TestReplaceKeepsStatisticsAndCopiesLittle(t *testing.T) {
 	spec := tenantsSpec(1000)
 	g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(spec))}))
 	defer g.Close()
+
 	for _, r := range spec.Routes[:3] {
 		g.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "http://"+r.Hosts[0]+r.Matches[0].Prefix, nil))
 	}
+
 	g.SetRoutes(must(g.Routes().Replace([]string{spec.Routes[0].Name}, nil)))
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -222,6 +240,7 @@ func TestReplaceKeepsStatisticsAndCopiesLittle(t *testing.T) {
 	if perRoute := (after.TotalAlloc - before.TotalAlloc) / uint64(len(spec.Routes)); perRoute > 16 {
 		t.Errorf("one change allocates %d bytes for each route", perRoute)
 	}
+
 	stats := g.Stats().Routes
 	expect(t, "requests", fmt.Sprint(len(stats), stats[spec.Routes[1].Name].Requests,
 		stats[spec.Routes[2].Name].Requests), "2 1 1")

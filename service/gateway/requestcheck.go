@@ -15,6 +15,7 @@ func checkRequestLine(r *http.Request, path string) *refusal {
 			return errBadHost
 		}
 	}
+
 	delete(r.Header, "Host")
 	switch {
 	case r.Method == http.MethodConnect:
@@ -26,6 +27,7 @@ func checkRequestLine(r *http.Request, path string) *refusal {
 	case r.URL.Opaque != "" || strings.Contains(path, "#") || strings.Contains(r.URL.RawQuery, "#"):
 		return errNotAPath
 	}
+
 	return nil
 }
 
@@ -37,14 +39,17 @@ func isRequestHost(host string) bool {
 		}
 		host = host[:i]
 	}
+
 	if len(host) > 2 && host[0] == '[' && host[len(host)-1] == ']' {
 		addr, err := netip.ParseAddr(host[1 : len(host)-1])
 		return err == nil && addr.Is6() && addr.Zone() == ""
 	}
+
 	for i := range len(host) {
 		if b := host[i]; (b|0x20 < 'a' || b|0x20 > 'z') && (b < '0' || b > '9') && b != '-' && b != '.' && b != '_' {
 			return false
 		}
 	}
+
 	return true
 }

@@ -23,9 +23,11 @@ func (c *compiler) compileRequestKey(field string, k RequestKey) RequestKey {
 			count++
 		}
 	}
+
 	if count > 1 {
 		c.Add(field, "must have at most one of Address, Consumer, Header, Cookie and Template")
 	}
+
 	c.checkTemplate(field+".Template", k.Template)
 	if k.Header != "" {
 		k.Header = c.checkHeaderName(field+".Header", k.Header)
@@ -33,6 +35,7 @@ func (c *compiler) compileRequestKey(field string, k RequestKey) RequestKey {
 	if k.Cookie != "" && !isToken(k.Cookie) {
 		c.Add(field+".Cookie", "must be the name of a cookie")
 	}
+
 	return k
 }
 
@@ -54,6 +57,7 @@ func (k RequestKey) valueIn(x *exchange) (value string) {
 	case k.Template != "":
 		value = k.Template.expandText(x)
 	}
+
 	return value
 }
 
@@ -91,5 +95,6 @@ func (k RequestKey) String() string {
 	case k.Cookie != "":
 		return "cookie " + k.Cookie
 	}
+
 	return cmp.Or(string(k.Template), "all")
 }

@@ -38,19 +38,23 @@ func (w *responseWriter) addHeader(name, value string) {
 func (w *responseWriter) completeHeader(h http.Header) {
 	appendHeaders(h, w.extra)
 	w.allowance.setLimitHeaders(h)
+
 	route := w.exchange.route
 	if route == nil {
 		return
 	}
+
 	for name, values := range route.deprecation {
 		if name != "Link" {
 			delete(h, name)
 		}
 		h[name] = append(slices.Clip(h[name]), values...)
 	}
+
 	if route.cors != nil {
 		route.cors.setHeaders(h, w.origin, w.preflight)
 	}
+
 	route.changes.response.applyTo(h)
 	w.backendChanges.applyTo(h)
 }
@@ -59,11 +63,13 @@ func (w *responseWriter) WriteHeader(status int) {
 	if w.status != 0 {
 		return
 	}
+
 	if status >= 200 || status == http.StatusSwitchingProtocols {
 		w.status = status
 		h := w.Header()
 		w.completeHeader(h)
 		w.grpcStatus = firstValue(h, "Grpc-Status")
+
 		// Otherwise the server would first read the rest of the body, without a limit and away from the backend.
 		if x := w.exchange; x.request.ProtoMajor == 1 && x.hasUnreadBody() {
 			h["Connection"] = []string{"close"}
@@ -72,6 +78,7 @@ func (w *responseWriter) WriteHeader(status int) {
 			x.gateway.spellings.respell(h)
 		}
 	}
+
 	w.ResponseWriter.WriteHeader(status)
 }
 
@@ -83,6 +90,7 @@ func (w *responseWriter) Write(p []byte) (int, error) {
 		w.refused = errResponseTooLarge
 		return 0, w.refused
 	}
+
 	x.watchdog.setWriting(true)
 	n, err := w.ResponseWriter.Write(p)
 	x.watchdog.setWriting(false)

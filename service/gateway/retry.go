@@ -44,17 +44,20 @@ func (c *compiler) compileRetry(spec *Retry) *Retry {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Retry", noIndex)
+
 	r := *spec
 	r.Attempts, r.Statuses, r.Budget =
 		cmp.Or(r.Attempts, 2), slices.Clone(r.Statuses), c.checkShare("Budget", cmp.Or(r.Budget, 0.2))
 	if r.Attempts < -1 {
 		c.Add("Attempts", "must be at least -1")
 	}
+
 	for i, status := range r.Statuses {
 		if status < 400 || status > 599 {
 			c.Add(element("Statuses", i), "must be 400 to 599")
 		}
 	}
+
 	checkQuantity(c, "Backoff", r.Backoff)
 	checkQuantity(c, "Hedge", r.Hedge)
 	return &r
@@ -124,10 +127,12 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 	if c.retry != nil {
 		c.upstream.budget.depositShare(c.retry.Budget)
 	}
+
 	e, refused := c.acquireUntriedEndpoint()
 	if refused != nil {
 		return nil, refused
 	}
+
 	for {
 		var result tryResult
 		c.countTry(e)
@@ -136,10 +141,12 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 		} else {
 			result = c.tryEndpoint(ctx, e)
 		}
+
 		c.last, c.mayBeApplied = result.endpoint, c.mayBeApplied || result.delivery.mayBeApplied()
 		if !c.isFailure(result) || ctx.Err() != nil {
 			return result.answer, result.refused
 		}
+
 		e = c.acquireRetryEndpoint(result)
 		if e == nil {
 			return result.answer, result.refused
@@ -147,6 +154,7 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 		if result.answer != nil {
 			result.answer.Close()
 		}
+
 		if result.delivery.mayBeApplied() && c.retry != nil && c.retry.Backoff > 0 &&
 			!retry.Sleep(ctx, c.backoffTime()) {
 			e.release()
@@ -188,6 +196,7 @@ func (c *call) acquireRetryEndpoint(failed tryResult) *endpoint {
 	if !c.body.canReplay() || failed.delivery.mayBeApplied() && !c.isIdempotent() {
 		return nil
 	}
+
 	// The end of a connection says nothing of its endpoint, unless it happens again and again.
 	switch {
 	case failed.delivery == declined && c.declines < maxDeclines:
@@ -197,10 +206,12 @@ func (c *call) acquireRetryEndpoint(failed tryResult) *endpoint {
 	default:
 		c.tried = append(c.tried, failed.endpoint)
 	}
+
 	if !failed.delivery.mayBeApplied() || c.retry == nil {
 		e, _ := c.acquireUntriedEndpoint()
 		return e
 	}
+
 	return c.acquireWithinBudget()
 }
 
@@ -210,15 +221,18 @@ func (c *call) acquireWithinBudget() *endpoint {
 	if c.retries >= c.retry.Attempts {
 		return nil
 	}
+
 	if !u.budget.tryWithdraw() {
 		u.gateway.counters.retriesDenied.Add(1)
 		return nil
 	}
+
 	c.retries++
 	e, _ := c.acquireUntriedEndpoint()
 	if e == nil {
 		e, _ = u.acquireEndpoint(c.key, nil)
 	}
+
 	return e
 }
 
@@ -228,6 +242,7 @@ func (c *call) raceTries(ctx context.Context, first *endpoint) (result tryResult
 	results := make(chan tryResult)
 	won, declareWinner := context.WithCancel(context.Background())
 	defer declareWinner()
+
 	running := 0
 	startTry := func(e *endpoint) {
 		running, c.tried = running+1, append(c.tried, e)
@@ -239,9 +254,11 @@ func (c *call) raceTries(ctx context.Context, first *endpoint) (result tryResult
 			results <- r
 		}()
 	}
+
 	startTry(first)
 	hedge := time.NewTicker(c.retry.Hedge)
 	defer hedge.Stop()
+
 	for running > 0 {
 		select {
 		case <-hedge.C:
@@ -265,5 +282,6 @@ func (c *call) raceTries(ctx context.Context, first *endpoint) (result tryResult
 			}
 		}
 	}
+
 	return result
 }

@@ -20,12 +20,14 @@ func TestAnyRequestPassesEndpointsThatCannotBeReached(t *testing.T) {
 		refusing, silent := l.closedAddr("refusing"), l.closedAddr("silent")
 		l.net.Host("silent").Crash(memnet.Silent)
 		l.serve(route(gateway.Route{}, refusing, silent, l.startBackend("echo", echoRequestBody)))
+
 		for _, size := range []int{0, 10, 200_000} {
 			for range 3 {
 				got := l.send("POST", "/", strings.Repeat("x", size))
 				expect(l, "status and length", fmt.Sprint(got.StatusCode, len(got.text)), fmt.Sprint(200, size))
 			}
 		}
+
 		l.setSpec(gateway.Spec{Routes: []gateway.Route{route(gateway.Route{}, refusing, silent)}})
 		start := time.Now()
 		expect(l, "without a live one", l.get("/").StatusCode, http.StatusServiceUnavailable)
@@ -43,6 +45,7 @@ func TestRequestThatMayHaveBeenAppliedIsRepeatedOnlyIfAllowed(t *testing.T) {
 			}
 			w.Write(body)
 		}
+
 		a, b := l.startBackend("a", dieInTheFirst), l.startBackend("b", dieInTheFirst)
 		l.serve()
 		for _, c := range []struct {
@@ -62,10 +65,12 @@ func TestRequestThatMayHaveBeenAppliedIsRepeatedOnlyIfAllowed(t *testing.T) {
 					l.get("/warm")
 					l.get("/warm")
 				}
+
 				tries.Store(0)
 				what, body := fmt.Sprint(c, isReused), strings.Repeat("x", c.size)
 				got := l.send(c.method, "/", body, "Idempotency-Key: 1")
 				expect(l, "tries of "+what, tries.Load(), c.tries)
+
 				if c.tries == 1 {
 					expect(l, what, got.StatusCode, http.StatusServiceUnavailable)
 				} else {
@@ -89,6 +94,7 @@ func TestEveryTryCountsAndTheLastAnswerIsPassedOn(t *testing.T) {
 				w.WriteHeader(http.StatusTeapot)
 			}
 		})
+
 		l.serve(route(gateway.Route{Retry: &gateway.Retry{Attempts: 3, Statuses: []int{500}, Backoff: time.Second}},
 			addr))
 		start := time.Now()
@@ -96,6 +102,7 @@ func TestEveryTryCountsAndTheLastAnswerIsPassedOn(t *testing.T) {
 		if took := time.Since(start); took < 7*time.Second || took > 11*time.Second {
 			l.Errorf("waits of 1, 2 and 4 s with jitter took %v", took)
 		}
+
 		tries.Store(0)
 		expect(l, "status on a reused connection", l.get("/reset").StatusCode, http.StatusServiceUnavailable)
 		expect(l, "tries", tries.Swap(0), 4)
@@ -116,12 +123,15 @@ func TestBudgetKeepsRetriesFromMultiplyingAnOverload(t *testing.T) {
 				w.WriteHeader(http.StatusServiceUnavailable)
 			})),
 		})
+
 		for range 300 {
 			l.get("/")
 		}
+
 		if retries := tries.Swap(0) - 300; retries < 155 || retries > 165 || l.gateway.Stats().RetriesDenied == 0 {
 			l.Errorf("%d retries, want the reserve of 100 and a fifth of 300", retries)
 		}
+
 		time.Sleep(time.Second)
 		l.get("/")
 		expect(l, "tries a second later", tries.Load(), 3)
@@ -140,11 +150,13 @@ func TestHedgingTakesTheFirstAnswerAndEndsTheOthers(t *testing.T) {
 				case <-time.After(10 * time.Second):
 				}
 			}
+
 			w.Write(body)
 			w.(http.Flusher).Flush()
 			time.Sleep(time.Second)
 			io.WriteString(w, " end")
 		}
+
 		l.serve(route(gateway.Route{Retry: &gateway.Retry{Hedge: time.Second}}, l.startBackend("a", slowFirst),
 			l.startBackend("b", slowFirst)))
 		start := time.Now()
@@ -152,9 +164,11 @@ func TestHedgingTakesTheFirstAnswerAndEndsTheOthers(t *testing.T) {
 		l.expectElapsed("the answer", start, 2*time.Second)
 		expect(l, "tries and cancelled ones", fmt.Sprint(tries.Swap(0), cancelled.Load()), "2 1")
 		l.settledStats()
+
 		for _, e := range l.gateway.Endpoints() {
 			expect(l, "requests, failures, in flight", fmt.Sprint(e.Requests, e.Failures, e.InFlight), "1 0 0")
 		}
+
 		l.send("POST", "/", "body")
 		expect(l, "tries of a POST", tries.Load(), 1)
 	})
@@ -175,6 +189,7 @@ func TestIdempotentRequestsNeverFailWhileOneEndpointLives(t *testing.T) {
 				w.Write(body[len(body)/2:])
 			}))
 		}
+
 		l.serve(route(gateway.Route{Timeouts: gateway.Timeouts{Backend: time.Second}}, addrs...))
 		var clients sync.WaitGroup
 		for i := range 12 {
@@ -186,10 +201,12 @@ func TestIdempotentRequestsNeverFailWhileOneEndpointLives(t *testing.T) {
 				}
 			})
 		}
+
 		for i, mode := range [endpoints - 1]memnet.CrashMode{memnet.Reset, memnet.Reset, memnet.Silent} {
 			time.Sleep(33 * time.Millisecond)
 			l.net.Host(fmt.Sprint("e", i)).Crash(mode)
 		}
+
 		clients.Wait()
 		if l.gateway.Stats().Retries == 0 {
 			l.Error("no request was hit")

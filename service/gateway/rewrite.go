@@ -68,11 +68,13 @@ func (c *compiler) compileChanges(request, response *HeaderChanges, spec *Rewrit
 		if spec.Host != "" && !isAuthority(spec.Host) {
 			c.Add("Host", `must be "host" or "host:port"`)
 		}
+
 		all.rewrite = &rewrite{
 			host:       spec.Host,
 			pathChange: c.compilePathChange(spec.Path, spec.Prefix, matches),
 			target:     spec.Target,
 		}
+
 		c.checkURLTemplate("Target", spec.Target)
 		if spec.Target != "" && spec.Path+spec.Prefix != "" {
 			c.Add("Target", "cannot be combined with Path or Prefix")
@@ -81,6 +83,7 @@ func (c *compiler) compileChanges(request, response *HeaderChanges, spec *Rewrit
 			all.rewrite.headers = c.compileTemplateHeaders("Headers", *spec.Headers)
 		}
 	}
+
 	return all
 }
 
@@ -96,6 +99,7 @@ func (r *rewrite) applyTo(out *outbound, x *exchange) *refusal {
 			return errDotSegment
 		}
 	}
+
 	r.headers.applyTo(out.header, x)
 	return nil
 }
@@ -117,6 +121,7 @@ func (c *compiler) compilePathChange(path, prefix string, matches []Match) (chan
 	if prefix == "" {
 		return change
 	}
+
 	change.prefix = c.checkPath("Prefix", prefix)
 	if path != "" {
 		c.Add("Prefix", "cannot be combined with Path")
@@ -124,6 +129,7 @@ func (c *compiler) compilePathChange(path, prefix string, matches []Match) (chan
 	if slices.ContainsFunc(matches, func(m Match) bool { return m.Prefix == "" && m.countPaths() > 0 }) {
 		c.Add("Prefix", "needs a route that matches only by Prefix")
 	}
+
 	return change
 }
 
@@ -140,6 +146,7 @@ func (c *compiler) compileRedirect(spec *Redirect, matches []Match) *redirect {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Redirect", noIndex)
+
 	r := &redirect{*spec, c.compilePathChange(spec.Path, spec.Prefix, matches)}
 	r.Status = cmp.Or(r.Status, http.StatusFound)
 	if !slices.Contains([]int{301, 302, 303, 307, 308}, r.Status) {
@@ -148,13 +155,16 @@ func (c *compiler) compileRedirect(spec *Redirect, matches []Match) *redirect {
 	if r.Scheme != "" && r.Scheme != "http" && r.Scheme != "https" {
 		c.Add("Scheme", `must be "http" or "https"`)
 	}
+
 	if r.Host != "" && !isHostName(strings.ToLower(r.Host)) {
 		c.Add("Host", "must be a host name without a port")
 	}
+
 	c.checkURLTemplate("URL", r.URL)
 	if r.URL != "" && *spec != (Redirect{Status: spec.Status, URL: spec.URL}) {
 		c.Add("URL", "cannot be combined with other fields than Status")
 	}
+
 	return r
 }
 
@@ -171,22 +181,27 @@ func (r *redirect) send(x *exchange) {
 		x.out.WriteHeader(r.Status)
 		return
 	}
+
 	scheme, host, port := cmp.Or(r.Scheme, x.scheme), cmp.Or(r.Host, x.host), r.Port
 	if host == "" {
 		x.sendRefusal(&refusal{http.StatusBadRequest, "the request names no host to redirect to"})
 		return
 	}
+
 	if port == 0 && r.Scheme == "" {
 		port = x.publicPort()
 	}
+
 	host = bracketIPv6(host)
 	if port != 0 && port != defaultPort(scheme) {
 		host += ":" + strconv.Itoa(int(port))
 	}
+
 	location := scheme + "://" + host + r.change.changePath(x.path, x.matcher)
 	if query := x.request.URL.RawQuery; query != "" {
 		location += "?" + query
 	}
+
 	x.out.Header()["Location"] = []string{location}
 	x.out.WriteHeader(r.Status)
 }

@@ -14,6 +14,7 @@ func TestPrefixIsReplacedAndTheRestStaysAsItCame(t *testing.T) {
 	inLab(t, func(l *lab) {
 		web := l.startWitness("web")
 		l.serve()
+
 		own := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.RequestURI()) })
 		for _, c := range [][4]string{ // the prefix, its replacement, the request, and what becomes of it
 			{"/foo", "/xyz", "/foo/bar", "/xyz/bar"},
@@ -51,6 +52,7 @@ func TestBackendsRewriteReplacesTheRoutes(t *testing.T) {
 			Name: "backend", Matches: under("/b"), Rewrite: rewrite,
 			Backends: []gateway.Backend{{Addrs: []string{web.addr}, Rewrite: &gateway.Rewrite{Prefix: "/c"}}},
 		})
+
 		for path, want := range map[string]string{"/a/x?q": "inner.test:81/fixed?q", "/b/x": "shop.test/c/x"} {
 			l.get(path)
 			got := web.last(l)

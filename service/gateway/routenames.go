@@ -29,9 +29,11 @@ func (rs *Routes) findRoute(name string, guess int) (index int, ok bool) {
 			return int(index), true
 		}
 	}
+
 	if len(rs.firstMatchers) == 0 {
 		return 0, false
 	}
+
 	slot, _ := rs.findName(name)
 	index = int(*slot&rs.names.indexMask) - 1
 	return index, *slot != 0 && rs.isRouteAt(index, name)

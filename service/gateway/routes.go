@@ -124,18 +124,22 @@ type policy struct {
 func NewRoutes(spec Spec) (*Routes, error) {
 	c := newCompiler("gateway.Spec", len(spec.Routes)+len(spec.Streams))
 	defer c.stopPacing()
+
 	c.compileListeners(spec.Listeners)
 	c.compileConsumers(spec.Consumers)
 	for i := range spec.Routes {
 		c.compileRoute("Routes", i, &spec.Routes[i])
 	}
+
 	for i := range spec.Streams {
 		c.compileStreamRoute(i, &spec.Streams[i])
 	}
+
 	c.indexRouteNames(len(spec.Routes))
 	if err := c.Err(); err != nil {
 		return nil, err
 	}
+
 	c.buildRouteTables()
 	c.routes.warnings = c.sortedWarnings()
 	return c.routes, nil
@@ -161,6 +165,7 @@ func newCompiler(object string, routes int) *compiler {
 		plainPolicy:   &policy{},
 		pacer:         pacer{resumed: time.Now()},
 	}
+
 	c.routes.matchers.appendItem(matcher{})
 	c.plainSettings = c.compileSettings(&Backend{}, false)
 	return c
@@ -283,6 +288,7 @@ func (c *compiler) compileRoute(field string, i int, spec *Route) {
 	r := c.newRoute(spec.Name)
 	c.attachRoute(&r, spec.Listeners)
 	c.compileMatchers(spec.Hosts, spec.OneLabelWildcards, spec.Matches)
+
 	backends, p := c.compileBackends(spec.Backends, spec.Matches), c.plainPolicy
 	switch {
 	case !spec.hasPolicy():
@@ -293,6 +299,7 @@ func (c *compiler) compileRoute(field string, i int, spec *Route) {
 		p = c.compilePolicy(spec)
 		c.lastRoute, c.lastPolicy, c.lastUses = spec, p, c.routes.upstreamUses[uses:]
 	}
+
 	c.finishRoute(&r, backends, p)
 	c.warnOfUnknownConsumers(&r)
 }
@@ -362,11 +369,13 @@ func (c *compiler) compilePolicy(spec *Route) *policy {
 		maxResponseBody:   spec.MaxResponseBody,
 		bufferRequestBody: spec.BufferRequestBody,
 	}
+
 	for i, quota := range spec.Quotas {
 		if p.auth.removesHeader(http.CanonicalHeaderKey(quota.By.Header)) {
 			c.Add(element("Quotas", i)+".By.Header", "is removed by Auth before quotas count; use By.Consumer")
 		}
 	}
+
 	for _, l := range c.compileLimits(limitOwner{name: "route " + spec.Name, hasAuth: spec.Auth != nil},
 		spec.RateLimits, spec.Quotas) {
 		// A request that is refused must not use up a quota, and a client must not choose a key that Auth will replace.
@@ -377,6 +386,7 @@ func (c *compiler) compilePolicy(spec *Route) *policy {
 			p.clientLimits = append(p.clientLimits, l)
 		}
 	}
+
 	return p
 }
 
@@ -392,6 +402,7 @@ func (c *compiler) checkOneAnswer(spec *Route) {
 			first = name
 		}
 	}
+
 	if spec.Redirect != nil && spec.Rewrite != nil {
 		c.Add("Rewrite", "cannot be combined with Redirect")
 	}
@@ -406,6 +417,7 @@ func (c *compiler) compileStreamRoute(i int, spec *StreamRoute) {
 	if spec.ProxyProtocol < 0 || spec.ProxyProtocol > 2 {
 		c.Add("ProxyProtocol", "must be 1 or 2")
 	}
+
 	c.compileMatchers(spec.Hosts, false, nil)
 	listeners := c.attachRoute(&r, spec.Listeners)
 	isUDP := len(listeners) > 0 && listeners[0].protocol == UDP
@@ -419,6 +431,7 @@ func (c *compiler) compileStreamRoute(i int, spec *StreamRoute) {
 			c.Add("ProxyProtocol", "is not for UDP")
 		}
 	}
+
 	c.finishRoute(&r, c.compileStreamBackends(spec.Backends, isUDP), p)
 }
 
@@ -428,6 +441,7 @@ func (c *compiler) attachRoute(r *route, names []string) (streamListeners []*lis
 	if r.isStream {
 		kind, suitable, protocols = 1, c.streamListeners, "TLS, TCP or UDP"
 	}
+
 	if len(names) == 0 {
 		if len(suitable) == 0 {
 			c.Addf("Listeners", "there is no %s listener", protocols)
@@ -435,18 +449,22 @@ func (c *compiler) attachRoute(r *route, names []string) (streamListeners []*lis
 		c.unattached[kind] = append(c.unattached[kind], r.index)
 		return suitable
 	}
+
 	for i, name := range names {
 		l := c.routes.listeners[name]
 		if l == nil || l.isStream() != r.isStream {
 			c.Addf(element("Listeners", i), "there is no %s listener called %q", protocols, name)
 			continue
 		}
+
 		if others := c.attached[l]; len(others) == 0 || others[len(others)-1] != r.index {
 			c.attached[l] = append(others, r.index)
 		}
+
 		if r.isStream {
 			streamListeners = append(streamListeners, l)
 		}
 	}
+
 	return streamListeners
 }

@@ -13,6 +13,7 @@ func forEachSetting[T any](t *testing.T, others []string, check func(field strin
 		if slices.Contains(others, field.Name) {
 			continue
 		}
+
 		v := new(T)
 		target := reflect.ValueOf(v).Elem().FieldByIndex(field.Index)
 		if target.Kind() == reflect.Struct {
@@ -23,6 +24,7 @@ func forEachSetting[T any](t *testing.T, others []string, check func(field strin
 			}
 			continue
 		}
+
 		setNonZero(t, target)
 		check(field.Name, v)
 	}

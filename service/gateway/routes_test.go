@@ -24,10 +24,12 @@ func faultyPaths(t testing.TB, err error) (paths []string) {
 	if err == nil {
 		return nil
 	}
+
 	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // the list itself is checked
 	if !ok {
 		t.Fatalf("%v is not a list of errors", err)
 	}
+
 	for _, err := range joined.Unwrap() {
 		field, ok := errors.AsType[*clusterparts.FieldError](err)
 		if !ok || field.Reason == "" {
@@ -35,6 +37,7 @@ func faultyPaths(t testing.TB, err error) (paths []string) {
 		}
 		paths = append(paths, field.Path)
 	}
+
 	slices.Sort(paths)
 	return paths
 }
@@ -214,6 +217,7 @@ func TestNewRoutesChecksTheSpecAsAWhole(t *testing.T) {
 			{Name: " bob", RateLimits: []gateway.RateLimit{{Requests: 1, By: gateway.RequestKey{Address: true}}}},
 		},
 	})
+
 	expect(t, "routes", routes, nil)
 	expectFaults(t, err, "", `Listeners[1].Name Listeners[1].Addr Listeners[2].Protocol Listeners[3].Host Listeners[3].ProxyProtocol
 		Listeners[4].TLS Listeners[4].Addr Listeners[5].Protocol Routes[1].Name Routes[1].RateLimits[0].Name Routes[2].Name Routes[2].Listeners[0]
@@ -240,6 +244,7 @@ func fillAtRandom(r *rand.Rand, v reflect.Value, share float64) {
 		"?", "http://a",
 		"sha256:", "GET", "HTTP", "HTTPS", "TLS", "TCP", "UDP",
 	}
+
 	switch v.Kind() {
 	case reflect.Struct:
 		for i := range v.NumField() {
@@ -294,6 +299,7 @@ func TestEachAcceptedRouteCanBeServed(t *testing.T) {
 	inLab(t, func(l *lab) {
 		var log logBook
 		l.open(gateway.Config{Logger: log.newLogger()}, gateway.Spec{})
+
 		backends, served := to(l.startNamed("a", "b")...), 0
 		for seed := range scale.Seeds(t, scale.ForRace(20_000, 3000)) {
 			r, route := rand.New(rand.NewPCG(seed, 0)), gateway.Route{}
@@ -305,6 +311,7 @@ func TestEachAcceptedRouteCanBeServed(t *testing.T) {
 			route.Mirrors = nil
 			route.Redirect = nil
 			route.Aggregate = nil
+
 			routes, err := gateway.NewRoutes(gateway.Spec{
 				Listeners: []gateway.Listener{{Addr: ":80"}},
 				Routes:    []gateway.Route{route},
@@ -317,6 +324,7 @@ func TestEachAcceptedRouteCanBeServed(t *testing.T) {
 				}
 			}
 		}
+
 		if panics := log.recordsOf("panic in a request"); len(panics) > 0 || served == 0 {
 			l.Errorf("%d served, and these panics: %v", served, panics)
 		}
@@ -344,6 +352,7 @@ func wipeValue(v reflect.Value) {
 		}
 		v.Clear()
 	}
+
 	if v.CanSet() {
 		v.SetZero()
 	}
@@ -359,6 +368,7 @@ func TestRoutesOutlastChangesOfTheirSpec(t *testing.T) {
 				Remove: []string{"Gone"},
 			}
 		}
+
 		tokens := key.staticJWT()
 		tokens.ClaimHeaders = map[string]string{"role": "Role"}
 		spec := gateway.Spec{
@@ -391,6 +401,7 @@ func TestRoutesOutlastChangesOfTheirSpec(t *testing.T) {
 				Redirect: &gateway.Redirect{Host: "new.test"},
 			}},
 		}
+
 		l.open(gateway.Config{}, spec)
 		wipeValue(reflect.ValueOf(&spec).Elem())
 

@@ -29,21 +29,26 @@ func (g *Gateway) stateOfRoute(routes *snapshot, r *route) *routeState {
 	if state := routes.states[r.index].Load(); state != nil {
 		return state
 	}
+
 	g.handover.mu.Lock()
 	defer g.handover.mu.Unlock()
+
 	current, index, exists := g.snapshot.Load(), int(r.index), true
 	if current != routes {
 		index, exists = current.findRoute(r.name, index)
 	}
+
 	var state *routeState
 	if exists {
 		state = current.states[index].Load()
 	}
+
 	if previous := g.handover.previous; state == nil && previous != nil {
 		if i, existed := previous.findRoute(r.name, index); existed {
 			state = previous.states[i].Load()
 		}
 	}
+
 	if state == nil {
 		state = &routeState{name: r.name}
 		state.gone, state.remove = context.WithCancel(context.Background())
@@ -51,9 +56,11 @@ func (g *Gateway) stateOfRoute(routes *snapshot, r *route) *routeState {
 			state.remove()
 		}
 	}
+
 	if exists {
 		current.states[index].Store(state)
 	}
+
 	return state
 }
 
@@ -74,6 +81,7 @@ func (g *Gateway) handOverStates(previous, next *snapshot, pace *pacer) {
 		if state == nil {
 			continue
 		}
+
 		pace.stepAndMaybePause()
 		if index, stays := next.findRoute(previous.routeAt(i).name, i+shift); stays {
 			next.states[index].Store(state)
@@ -82,7 +90,9 @@ func (g *Gateway) handOverStates(previous, next *snapshot, pace *pacer) {
 			state.remove()
 		}
 	}
+
 	g.handover.mu.Lock()
 	defer g.handover.mu.Unlock()
+
 	g.handover.previous = nil
 }

@@ -17,11 +17,13 @@ func TestRequestsNeedNotWaitForTheHandoverOfStates(t *testing.T) {
 		}
 		return newSnapshot(routes)
 	}
+
 	g := &Gateway{}
 	stateIn := func(s *snapshot, name string) *routeState {
 		i, _ := s.findRoute(name, 0)
 		return g.stateOfRoute(s, s.routeAt(i))
 	}
+
 	old, next := snapshotOf("gone asked quiet late missed"), snapshotOf("new late quiet asked")
 	g.snapshot.Store(old)
 	want := map[string]*routeState{"asked": stateIn(old, "asked"), "quiet": stateIn(old, "quiet")}

@@ -44,11 +44,13 @@ func (t *routeTable) findRoute(r *http.Request, host, path string) (found *match
 		})
 		return found
 	}
+
 	for paths, severalLabels := range t.byHost.lookUp(host) {
 		if m := t.findMatcher(paths, r, path, severalLabels); m != nil {
 			return m
 		}
 	}
+
 	return nil
 }
 
@@ -57,6 +59,7 @@ func (t *routeTable) findMatcher(paths pathTable, r *http.Request, path string, 
 	if end > t.longest {
 		end = strings.LastIndexByte(path[:t.longest+1], '/')
 	}
+
 	for ; end >= 0; end = strings.LastIndexByte(path[:end], '/') {
 		if paths.lengths&(1<<(uint(end)%32)) == 0 {
 			continue
@@ -68,6 +71,7 @@ func (t *routeTable) findMatcher(paths pathTable, r *http.Request, path string, 
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -118,13 +122,16 @@ func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refu
 			return nil, errDotSegment
 		}
 	}
+
 	if path[0] != '/' {
 		return nil, errNotAPath
 	}
+
 	m := t.findRoute(r, host, path)
 	if m == nil {
 		return nil, errNoRoute
 	}
+
 	if !isPlain { // what a matcher spells out is meant as it is written, so only the rest has other readings
 		for _, rest := range lenientForms(path[len(m.path):]) {
 			if other := t.findRoute(r, host, m.path+rest); other != nil && !m.isInterchangeable(&other.route) {
@@ -132,6 +139,7 @@ func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refu
 			}
 		}
 	}
+
 	return m, nil
 }
 
@@ -141,6 +149,7 @@ func (r *route) isInterchangeable(other *route) bool {
 	if r.index == other.index {
 		return true
 	}
+
 	var policies [2]policy
 	for i, r := range [...]*route{r, other} {
 		p := *r.policy
@@ -153,6 +162,7 @@ func (r *route) isInterchangeable(other *route) bool {
 		p.changes.response, p.compression, p.deprecation, p.mirrors = nil, nil, nil, nil
 		policies[i] = p
 	}
+
 	return reflect.DeepEqual(r.backends, other.backends) && reflect.DeepEqual(policies[0], policies[1])
 }
 
@@ -173,6 +183,7 @@ func (c *compiler) buildRouteTables() {
 			}
 		}
 	}
+
 	for _, l := range c.routes.listeners {
 		l.table.matchers = c.routes.matchers // it has grown meanwhile
 	}
@@ -185,6 +196,7 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 		slot *uint32
 		host int32
 	}
+
 	rivals := map[place][]matcher{} // the others with the slot's host and path
 	for _, route := range routes {
 		c.stepAndMaybePause()
@@ -202,12 +214,14 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 			}
 		}
 	}
+
 	for p, others := range rivals {
 		c.stepAndMaybePause()
 		first := c.routes.matchers.appendItem(chainByPrecedence(slices.Insert(others, 0, *t.matcherAt(*p.slot))))
 		*p.slot = *p.slot&^t.indexMask | uint32(c.routes.matchers.length-1)
 		c.warnOfHiddenGuards(c.routes.hostPatterns[p.host], first)
 	}
+
 	t.byHost.exact.reserveRoom(len(usedHosts))
 	var copies strings.Builder // of the hosts, which then lie together in memory
 	for _, host := range usedHosts {
@@ -221,6 +235,7 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 		t.byHost.put(copies.String()[copies.Len()-len(pattern):], byHost[host])
 		byHost[host] = pathTable{}
 	}
+
 	return t
 }
 
@@ -237,12 +252,14 @@ func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []in
 			c.pathTables[host].to += uint32(to - from)
 		}
 	}
+
 	total := uint32(0)
 	for _, host := range usedHosts {
 		count := c.pathTables[host].to
 		c.pathTables[host] = pathTable{from: total, to: total + count + count/3 + 1}
 		total = c.pathTables[host].to
 	}
+
 	t.slots = make([]uint32, total)
 	t.indexMask = maskFor(c.routes.matchers.length + int(total)) // each slot may need a chain of its own
 	return usedHosts

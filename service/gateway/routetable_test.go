@@ -25,6 +25,7 @@ func tenantsSpec(hosts int) (spec gateway.Spec) {
 			})
 		}
 	}
+
 	return spec
 }
 
@@ -37,6 +38,7 @@ func TestMatchDoesNotAllocate(t *testing.T) {
 			Method: "GET", Headers: valueIs("V", "1"), Query: valueIs("q", "1"), Cookies: valueIs("c", "1"),
 		}},
 	})
+
 	routes := must(gateway.NewRoutes(spec))
 	for path, want := range map[string]string{
 		"/api/v1/resource-7/42": "tenant-3/route-7",
@@ -53,15 +55,18 @@ func TestReloadAllocatesNoObjectForEachRouteHostOrBackend(t *testing.T) {
 	spec := tenantsSpec(1000)
 	g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(spec))}))
 	defer g.Close()
+
 	var routes [2]*gateway.Routes
 	compiling := testing.AllocsPerRun(1, func() {
 		spec.Routes[5000].Name += "+"
 		routes[0], routes[1] = routes[1], must(gateway.NewRoutes(spec))
 	})
+
 	setting := testing.AllocsPerRun(2, func() {
 		routes[0], routes[1] = routes[1], routes[0]
 		g.SetRoutes(routes[0])
 	})
+
 	if compiling > 300 || setting > 30 {
 		t.Errorf("%v allocations to compile 10,000 routes of 1,000 hosts and backends, and %v to set them",
 			compiling, setting)
@@ -74,6 +79,7 @@ func TestReloadAllocatesLittleForEachRoute(t *testing.T) {
 	spec := tenantsSpec(1000)
 	g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(spec))}))
 	defer g.Close()
+
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	expect(t, "error", g.SetRoutes(must(gateway.NewRoutes(spec))), nil)
@@ -87,12 +93,14 @@ func TestReloadAllocatesLittleForEachRoute(t *testing.T) {
 func BenchmarkMatch(b *testing.B) {
 	spec := tenantsSpec(10_000)
 	routes := must(gateway.NewRoutes(spec))
+
 	var targets [][2]string
 	for _, i := range rand.Perm(len(spec.Routes)) {
 		host, path := spec.Routes[i].Hosts[0], spec.Routes[i].Matches[0].Prefix
 		target := host + path + "/42"
 		targets = append(targets, [2]string{target[:len(host)], target[len(host):]})
 	}
+
 	r := &http.Request{Method: "GET", URL: &url.URL{}}
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
@@ -108,6 +116,7 @@ func BenchmarkReload(b *testing.B) {
 	spec := tenantsSpec(10_000)
 	g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(spec))}))
 	defer g.Close()
+
 	for h := range 10_000 {
 		slice := &clusterparts.EndpointSlice{Ports: []clusterparts.EndpointPort{{Port: 8080}}}
 		for i := range 3 {
@@ -116,6 +125,7 @@ func BenchmarkReload(b *testing.B) {
 				Ready: true,
 			})
 		}
+
 		expect(b, "error", g.SetService(clusterparts.Service{
 			Namespace: fmt.Sprint("tenant-", h),
 			Name:      "web",
@@ -123,9 +133,11 @@ func BenchmarkReload(b *testing.B) {
 			Slices:    []*clusterparts.EndpointSlice{slice},
 		}), nil)
 	}
+
 	b.ReportAllocs()
 	for b.Loop() {
 		expect(b, "error", g.SetRoutes(must(gateway.NewRoutes(spec))), nil)
 	}
+
 	expect(b, "endpoints", len(g.Endpoints()), 30_000)
 }

@@ -20,16 +20,20 @@ func (g *Gateway) SetService(s clusterparts.Service) error {
 	err := s.Validate()
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	if g.ctx.Err() != nil {
 		return errClosed
 	}
+
 	if err := g.rejected.Record("Service "+s.Key(), err); err != nil {
 		return err
 	}
+
 	g.services[s.Key()] = &s
 	for _, u := range g.byService[s.Key()] {
 		u.applyService(&s)
 	}
+
 	return nil
 }
 
@@ -37,14 +41,17 @@ func (g *Gateway) SetService(s clusterparts.Service) error {
 func (g *Gateway) DeleteService(key string) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	if g.ctx.Err() != nil {
 		return errClosed
 	}
+
 	g.rejected.Forget("Service " + key)
 	delete(g.services, key)
 	for _, u := range g.byService[key] {
 		u.applyService(nil)
 	}
+
 	return nil
 }
 
@@ -65,12 +72,15 @@ func (g *Gateway) adoptUpstreams(next *snapshot, pace *pacer) (unused []*upstrea
 	if g.upstreams == nil {
 		g.upstreams, g.byService = map[upstreamKey]*upstream{}, map[string][]*upstream{}
 	}
+
 	previous := g.snapshot.Load()
 	next.upstreams = make([]*upstream, len(next.Routes.upstreams))
+
 	// After Routes.Replace nearly all are the same, and are then not even looked at.
 	before, after := previous.Routes.upstreams, next.Routes.upstreams
 	isSame := func(i int) bool { return i < len(before) && i < len(after) && before[i] == after[i] }
 	copy(next.upstreams, previous.upstreams)
+
 	for i, spec := range after {
 		if isSame(i) {
 			continue
@@ -82,6 +92,7 @@ func (g *Gateway) adoptUpstreams(next *snapshot, pace *pacer) (unused []*upstrea
 			next.upstreams[i].isAdopted = true
 		}
 	}
+
 	for i, u := range previous.upstreams {
 		if u == nil || isSame(i) {
 			continue
@@ -92,11 +103,13 @@ func (g *Gateway) adoptUpstreams(next *snapshot, pace *pacer) (unused []*upstrea
 			g.forgetUpstream(u)
 		}
 	}
+
 	for i, u := range next.upstreams {
 		if u != nil && !isSame(i) {
 			u.isAdopted = false
 		}
 	}
+
 	return unused
 }
 
@@ -105,6 +118,7 @@ func (g *Gateway) findOrAddUpstream(spec *upstreamSpec, previous []*upstream, pl
 		// Most keep their place.
 		return previous[place]
 	}
+
 	u := g.upstreams[spec.upstreamKey]
 	if u == nil {
 		u = g.newUpstream(spec)
@@ -113,6 +127,7 @@ func (g *Gateway) findOrAddUpstream(spec *upstreamSpec, previous []*upstream, pl
 			g.byService[spec.service] = append(g.byService[spec.service], u)
 		}
 	}
+
 	return u
 }
 

@@ -23,10 +23,12 @@ func (l *lab) followTracker(s clusterparts.Service) *service.Tracker {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- l.gateway.Follow(ctx, tracker.Watch) }()
+
 	l.Cleanup(func() {
 		cancel()
 		expect(l, "result of Follow", <-done, nil)
 	})
+
 	return tracker
 }
 
@@ -43,12 +45,14 @@ func TestRequestsFollowTheTrackersPods(t *testing.T) {
 		tracker := l.followTracker(clusterparts.Service{
 			Ports: []clusterparts.ServicePort{{Port: 80, TargetPort: 8080}},
 		})
+
 		answersAfter := func(what string, err error, want string) {
 			l.Helper()
 			expect(l, what, err, nil)
 			synctest.Wait()
 			expect(l, what, fmt.Sprint(l.tallyVerdicts(20, "/")), "map["+want+":20]")
 		}
+
 		a, b := l.webPod("a"), l.webPod("b")
 		answersAfter("before the first sync", tracker.SetPod(a), "503")
 		expect(l, "ready", l.gateway.Ready(), false)
@@ -82,19 +86,23 @@ func TestServicePortChoosesEndpointsFamilyAndProtocol(t *testing.T) {
 			l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
 				io.WriteString(w, fmt.Sprint(r.Proto, " ", r.Context().Value(http.LocalAddrContextKey)))
 			})
+
 			l.serve()
 			tracker, pod := l.followTracker(clusterparts.Service{Families: families, Ports: []clusterparts.ServicePort{
 				{Name: "dns", Port: 80, TargetPort: 53, Protocol: clusterparts.UDP},
 				{Name: "web", Port: 80, TargetPort: 8080},
 				{Name: "rpc", Port: 81, TargetName: "own", AppProtocol: "kubernetes.io/h2c"},
 			}}), l.webPod("a")
+
 			pod.Ports = []clusterparts.PodPort{{Name: "own", Port: 8080}}
 			expect(l, "error", errors.Join(tracker.SetPod(pod), tracker.Sync(1)), nil)
 			synctest.Wait()
+
 			addr := netip.AddrPortFrom(pod.Addrs[0], 8080).String()
 			if families[0] == clusterparts.IPv6 {
 				addr = netip.AddrPortFrom(pod.Addrs[1], 8080).String()
 			}
+
 			for _, c := range []struct {
 				backend gateway.Backend
 				want    string
@@ -124,6 +132,7 @@ func TestRefusedServiceLeavesTheLastGoodOne(t *testing.T) {
 			Name:      "web",
 			Ports:     []clusterparts.ServicePort{{Port: 0, TargetPort: 1}},
 		})
+
 		expectFaults(l, err, "", "spec.ports[0].port")
 		expect(l, "answer", l.get("/").verdict(), "a")
 		expect(l, "RefusedServices", l.gateway.Stats().RefusedServices, 1)

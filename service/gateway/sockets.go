@@ -68,33 +68,40 @@ func (g *Gateway) bindSockets(routes *Routes) ([]*socket, error) {
 		if p.key.addr == "" || g.sockets[p.key] != nil {
 			continue
 		}
+
 		before := len(inTheWay)
 		for key, s := range g.sockets {
 			if routes.portByKey[key] == nil && s.overlapsWith(p.key) {
 				inTheWay = append(inTheWay, s)
 			}
 		}
+
 		if len(inTheWay) > before {
 			taken = append(taken, p)
 		} else {
 			free = append(free, p)
 		}
 	}
+
 	opened, err := g.bindAllOrNone(free)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, s := range inTheWay {
 		s.closeSocket()
 		delete(g.sockets, s.key)
 	}
+
 	more, err := g.bindAllOrNone(taken)
 	if err == nil {
 		return append(opened, more...), nil
 	}
+
 	for _, s := range opened {
 		s.closeSocket()
 	}
+
 	current := g.snapshot.Load()
 	restored, restoreErr := g.bindSockets(current.Routes)
 	g.switchSockets(current, restored)
@@ -115,18 +122,23 @@ func (g *Gateway) bindAllOrNone(ports []*port) (opened []*socket, err error) {
 			opened = append(opened, s)
 			continue
 		}
+
 		failed := &ListenError{Addr: p.key.addr, Err: bindErr}
 		for _, l := range p.listeners {
 			failed.Listeners = append(failed.Listeners, l.name)
 		}
+
 		err = errors.Join(err, failed)
 	}
+
 	if err == nil {
 		return opened, nil
 	}
+
 	for _, s := range opened {
 		s.closeSocket()
 	}
+
 	return nil, err
 }
 
@@ -146,6 +158,7 @@ func (g *Gateway) bindSocket(key portKey) (s *socket, err error) {
 		}
 		local = s.listener.Addr()
 	}
+
 	s.addr, _ = netip.ParseAddrPort(local.String())
 	s.closed, s.cancel = context.WithCancel(context.Background())
 	return s, nil
@@ -172,14 +185,17 @@ func (g *Gateway) switchSockets(current *snapshot, opened []*socket) {
 		s.closeSocket()
 		delete(g.sockets, key)
 	}
+
 	for _, s := range opened {
 		s.last.Store(current)
 		g.sockets[s.key] = s
 		g.log.Info("listening", "addr", s.addr, "protocol", current.portByKey[s.key].protocol)
+
 		if s.key.isUDP {
 			g.work.Go(s.relayDatagrams)
 			continue
 		}
+
 		s.server, s.accepted, s.retired = g.newHTTPServer(), make(chan net.Conn), make(chan struct{})
 		g.work.Go(s.acceptClients)
 		g.work.Go(s.serveHTTPClients)
@@ -211,6 +227,7 @@ func (s *socket) pauseAfterError(err error, sampler *logSampler) bool {
 func (s *socket) acceptClients() {
 	g := s.gateway
 	defer s.retireServer()
+
 	var sampler logSampler
 	for {
 		conn, err := s.listener.Accept()
@@ -220,11 +237,13 @@ func (s *socket) acceptClients() {
 			}
 			continue
 		}
+
 		c := &clientConn{Conn: conn, socket: s, remote: conn.RemoteAddr(), local: conn.LocalAddr()}
 		if !g.clients.admitClient(c, &g.limits) {
 			conn.Close()
 			continue
 		}
+
 		if _, p := s.currentRoutes(); p.protocol == HTTP && !p.proxyProtocol {
 			s.passToServer(c)
 		} else {
@@ -298,6 +317,7 @@ func (g *Gateway) newHTTPServer() *http.Server {
 	protocols.SetHTTP1(true)
 	protocols.SetHTTP2(true)
 	protocols.SetUnencryptedHTTP2(true)
+
 	return &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			g.serveRequest(w, r, r.Context().Value(clientConnKey{}).(*clientConn))

@@ -44,6 +44,7 @@ func (all headerSpellings) writeHeader(w io.StringWriter, h http.Header) {
 			names = append(names, name)
 		}
 	}
+
 	slices.Sort(names)
 	for _, name := range names {
 		values := h[name]
@@ -52,6 +53,7 @@ func (all headerSpellings) writeHeader(w io.StringWriter, h http.Header) {
 				name = s.spelt
 			}
 		}
+
 		for _, value := range values {
 			if strings.IndexByte(value, '\n') >= 0 || strings.IndexByte(value, '\r') >= 0 {
 				value = lineEndsAsSpaces.Replace(value)

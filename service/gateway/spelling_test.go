@@ -18,6 +18,7 @@ func TestHeadersAreSpeltAsConfigured(t *testing.T) {
 			heads <- head
 			w.say("HTTP/1.1 204 \r\netag: 1\r\nDate: today\r\n\r\n")
 		})
+
 		l.open(gateway.Config{HeaderSpellings: []string{"X-API-Key", "ETag", "date"}}, gateway.Spec{
 			Routes: []gateway.Route{{Name: "all", Backends: to(backend)}},
 		})
@@ -30,6 +31,7 @@ func TestHeadersAreSpeltAsConfigured(t *testing.T) {
 		expectSubstring(l, "request", head, "\r\nX-API-Key: 1\r\nX-API-Key: 2\r\n")
 		expect(l, "copies", strings.Count(strings.ToLower(head), "soapaction"), 1)
 	})
+
 	_, err := gateway.Open(gateway.Config{
 		HeaderSpellings: []string{"content-length"},
 		Limits:          gateway.Limits{StreamWindow: 1},

@@ -83,15 +83,18 @@ func (g *Gateway) Stats() Stats {
 		QuotaErrors:      c.counterErrors.Load(),
 		Routes:           map[string]RouteStats{},
 	}
+
 	g.mu.Lock()
 	s.Services, s.RefusedServices = len(g.services), g.rejected.Len()
 	states := g.snapshot.Load().states // under the lock, no reload is still handing them over
 	g.mu.Unlock()
+
 	for i := range states {
 		if state := states[i].Load(); state != nil {
 			s.Routes[state.name] = state.readStats()
 		}
 	}
+
 	return s
 }
 
@@ -112,6 +115,7 @@ func (s *routeState) countOutcome(o outcome) {
 	s.duration.Add(int64(o.duration))
 	s.received.Add(uint64(o.received))
 	s.sent.Add(uint64(o.sent))
+
 	if o.failed {
 		s.serverErrors.Add(1)
 	} else if o.status >= 400 {
@@ -128,6 +132,7 @@ func (s *routeState) readStats() RouteStats {
 		Duration:       time.Duration(s.duration.Load() & math.MaxInt64),
 		DurationBucket: make(map[string]uint64, len(s.buckets)),
 	}
+
 	for i := range s.buckets {
 		bound := "+Inf"
 		if i < len(durationBuckets) {
@@ -136,5 +141,6 @@ func (s *routeState) readStats() RouteStats {
 		stats.Requests += s.buckets[i].Load()
 		stats.DurationBucket[bound] = stats.Requests
 	}
+
 	return stats
 }

@@ -23,6 +23,7 @@ func TestRouteHasItsStatisticsAsLongAsItsNameLasts(t *testing.T) {
 			})),
 			Timeouts: gateway.Timeouts{Idle: time.Hour},
 		}
+
 		other := saying("other", under("/other")...)
 		l.serve(api, other, saying("unused", under("/unused")...))
 		l.send("POST", "/200", "12345", "Wait: 10ms")
@@ -35,12 +36,14 @@ func TestRouteHasItsStatisticsAsLongAsItsNameLasts(t *testing.T) {
 		stats := l.gateway.Stats()
 		expect(l, "used, all, in flight",
 			fmt.Sprint(len(stats.Routes), stats.ConfiguredRoutes, stats.InFlight), "2 2 0")
+
 		got := stats.Routes["api"]
 		for bound, want := range map[string]uint64{"0.005": 0, "0.01": 1, "0.025": 2, "60": 2, "+Inf": 3} {
 			if n, ok := got.DurationBucket[bound]; !ok || n != want {
 				l.Errorf("bucket %s of %v: want %d", bound, got.DurationBucket, want)
 			}
 		}
+
 		got.Duration, got.DurationBucket = got.Duration.Round(time.Millisecond), nil
 		expect(l, "statistics", fmt.Sprint(got), fmt.Sprint(gateway.RouteStats{
 			Requests:      3,
@@ -50,6 +53,7 @@ func TestRouteHasItsStatisticsAsLongAsItsNameLasts(t *testing.T) {
 			BytesSent:     9,
 			Duration:      2*time.Minute + 20*time.Millisecond,
 		}))
+
 		l.setSpec(gateway.Spec{Routes: []gateway.Route{other}})
 		expect(l, "routes after one has gone", len(l.gateway.Stats().Routes), 1)
 	})

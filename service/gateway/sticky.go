@@ -29,11 +29,13 @@ func (c *compiler) compileSticky(spec *StickyCookie) *StickyCookie {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Sticky", noIndex)
+
 	s := *spec
 	s.Name = cmp.Or(s.Name, "gateway-session")
 	if !isToken(s.Name) {
 		c.Add("Name", "must be the name of a cookie")
 	}
+
 	s.Path, s.SameSite = cmp.Or(s.Path, "/"), cmp.Or(s.SameSite, http.SameSiteLaxMode)
 	if (&http.Cookie{Name: "a", Path: s.Path}).Valid() != nil {
 		c.Add("Path", "must be the path of a cookie")
@@ -41,10 +43,12 @@ func (c *compiler) compileSticky(spec *StickyCookie) *StickyCookie {
 	if (&http.Cookie{Name: "a", Domain: s.Domain}).Valid() != nil {
 		c.Add("Domain", "must be a domain name")
 	}
+
 	checkQuantity(c, "Lifetime", s.Lifetime)
 	if s.Persistent && s.Lifetime == 0 {
 		c.Add("Persistent", "needs a Lifetime")
 	}
+
 	return &s
 }
 
@@ -63,12 +67,14 @@ func (s *StickyCookie) findSession(x *exchange) (*backend, *endpoint) {
 	if until, _ := strconv.ParseInt(expiry, 10, 64); !found || s.Lifetime > 0 && until <= x.start.Unix() {
 		return nil, nil
 	}
+
 	for i := range x.route.backends {
 		b := &x.route.backends[i]
 		if e := x.snapshot.upstreams[b.upstream].usable.Load().byToken()[token]; e != nil {
 			return b, e
 		}
 	}
+
 	return nil, nil
 }
 
@@ -84,9 +90,11 @@ func (s *StickyCookie) startSession(x *exchange, e *endpoint) string {
 	if s.Lifetime > 0 {
 		cookie.Value += "." + strconv.FormatInt(x.start.Add(s.Lifetime).Unix(), 10)
 	}
+
 	if s.Persistent {
 		cookie.MaxAge = int((s.Lifetime-1)/time.Second + 1)
 	}
+
 	return cookie.String()
 }
 

@@ -28,6 +28,7 @@ func TestSessionStaysWithItsEndpointWhateverElseChanges(t *testing.T) {
 				Routes: []gateway.Route{{Name: "r", Backends: backends, Sticky: &gateway.StickyCookie{}}},
 			}
 		}
+
 		l.open(cfg, sticky(gateway.Backend{Addrs: addrs[:2]}, gateway.Backend{Addrs: addrs[2:]}))
 		first := l.get("/")
 		session, own := sessionOf(l, first), slices.Index(names, first.text)
@@ -73,6 +74,7 @@ func TestSessionEndsWithItsLifetime(t *testing.T) {
 			Backends: to(l.startNamed("a")...),
 			Sticky:   &gateway.StickyCookie{Name: "s", Lifetime: time.Minute, Persistent: true},
 		})
+
 		first := l.get("/")
 		session := sessionOf(l, first)
 		expect(l, "Max-Age", first.Cookies()[0].MaxAge, 60)

@@ -32,17 +32,21 @@ func (s *stream) connect(
 	if m == nil {
 		return nil, nil, nil, errNoRoute
 	}
+
 	r := &m.route
 	s.state = s.gateway.stateOfRoute(routes, r)
+
 	b := r.backends.pickByWeight()
 	if b == nil {
 		return nil, nil, nil, errNoBackend
 	}
+
 	s.backend = routes.upstreams[b.upstream]
 	var key uint64
 	if s.backend.balance.HashBy.Address {
 		key = hashOfKey(addressKey(s.client))
 	}
+
 	var tried []*endpoint
 	var failure *refusal
 	for s.gateway.ctx.Err() == nil {
@@ -50,15 +54,18 @@ func (s *stream) connect(
 		if refused != nil {
 			return nil, nil, nil, cmp.Or(failure, refused)
 		}
+
 		s.endpoint, s.tries, tried = e.addr, s.tries+1, append(tried, e)
 		socket, conn, err := e.dial(s.gateway.ctx, greeting(r))
 		if err == nil {
 			return r, e, &upgradedConn{Conn: conn, socket: socket}, nil
 		}
+
 		failure = errUnreachable.withCause(err)
 		e.recordFailure(failure.reason)
 		e.release()
 	}
+
 	return nil, nil, nil, errShuttingDown
 }
 
@@ -68,6 +75,7 @@ func (g *Gateway) relayStream(routes *snapshot, l *listener, c *clientConn, conn
 		c.Close()
 		return
 	}
+
 	s := &stream{
 		gateway:    g,
 		protocol:   l.protocol,
@@ -79,12 +87,14 @@ func (g *Gateway) relayStream(routes *snapshot, l *listener, c *clientConn, conn
 	r, e, backend, refused := s.connect(routes, l, func(r *route) []byte {
 		return formatProxyHeader(r.proxyProtocol, c)
 	})
+
 	if refused != nil {
 		c.Close()
 		s.record(outcome{failed: true}, refused.reason)
 		g.requests.leave()
 		return
 	}
+
 	e.recordSuccess()
 	t := &tunnel{client: &upgradedConn{Conn: conn, socket: c}, backend: backend, endpoint: e, idle: g.tunnelIdle(r)}
 	g.startTunnel(t, func(reason string) {

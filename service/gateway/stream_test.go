@@ -35,12 +35,14 @@ func TestTCPPassesHalfCloseBothWays(t *testing.T) {
 			time.Sleep(time.Minute)
 			fmt.Fprint(w, n)
 		})
+
 		greeting := l.startWireBackend("greeting", func(w *wire) { heard <- w.say("hello").closeWrite().hearAll() })
 		l.open(gateway.Config{}, tcpOn5432(gateway.StreamRoute{Backends: to(l.closedAddr("dead"), counting)}))
 		for _, size := range []int{0, 1023, 1024, 1 << 20} {
 			expect(l, "answer after the client's end",
 				l.dialWire("5432").say(strings.Repeat("x", size)).closeWrite().hearAll(), fmt.Sprint(size))
 		}
+
 		l.setSpec(tcpOn5432(gateway.StreamRoute{Backends: to(greeting)}))
 		w := l.dialWire("5432")
 		expect(l, "greeting", w.hearAll(), "hello")
@@ -60,11 +62,13 @@ func TestTCPEndsWhenIdleOrWithoutABackend(t *testing.T) {
 			Backends: to(l.startWireBackend("echo", echoWire)),
 			Idle:     time.Minute,
 		}))
+
 		w := l.dialWire("5432")
 		for range 5 {
 			time.Sleep(59 * time.Second)
 			expect(l, "echo", w.say("x").hearBytes(1), "x")
 		}
+
 		start := time.Now()
 		w.hearAll()
 		l.expectElapsed("the end", start, time.Minute)
@@ -93,6 +97,7 @@ func TestTLSIsPassedThroughOrTerminatedByServerName(t *testing.T) {
 				echoWire(newWire(tls.Server(w.Conn, config)).say(host))
 			}))
 		}
+
 		plain := l.startWireBackend("plain", func(w *wire) { w.say("got " + w.hearAll()) })
 		l.open(gateway.Config{}, gateway.Spec{
 			Listeners: []gateway.Listener{
@@ -107,10 +112,12 @@ func TestTLSIsPassedThroughOrTerminatedByServerName(t *testing.T) {
 				{Name: "db", Listeners: []string{"ended"}, Backends: to(plain)},
 			},
 		})
+
 		longHello := []string{"own"} // in two records
 		for range 100 {
 			longHello = append(longHello, strings.Repeat("x", 200))
 		}
+
 		for _, host := range []string{"a", "b"} {
 			w := l.dialTLSWire(&tls.Config{
 				ServerName: host + ".raw.test",
@@ -122,6 +129,7 @@ func TestTLSIsPassedThroughOrTerminatedByServerName(t *testing.T) {
 			time.Sleep(time.Minute) // beyond Limits.Handshake
 			expect(l, "passed through", w.say("!").hearBytes(2), host+"!")
 		}
+
 		expect(l, "without a route", l.servedName("c.raw.test")+l.servedName("other.test")+l.servedName(""), "")
 		expect(l, "terminated", l.dialTLSWire(&tls.Config{
 			ServerName: "db.test",

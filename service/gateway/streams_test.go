@@ -33,9 +33,11 @@ func TestUploadsThatWaitHoldUpNoOther(t *testing.T) {
 		l.get("/")
 		ctx, cancel := context.WithCancel(l.Context())
 		defer cancel()
+
 		for range streams - 1 {
 			go l.client.Do(must(http.NewRequestWithContext(ctx, "POST", "http://shop.test/busy", new(endlessBody))))
 		}
+
 		time.Sleep(time.Second)
 		start := time.Now()
 		expect(l, "answer", l.send("POST", "/", "x").text, "x")
@@ -53,10 +55,12 @@ func TestLeavingAnAnsweredStreamIsNoRapidReset(t *testing.T) {
 				l.hangUntilEnd(w, r)
 			}))},
 		}})
+
 		for range 30 {
 			l.beginRequest("GET", "/", nil).Body.Close()
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		expect(l, "accepted and dropped", fmt.Sprint(l.gateway.Stats().Accepted, l.gateway.Stats().Dropped), "1 0")
 	})
 }

@@ -69,9 +69,11 @@ func findVariable(name string) (variable, bool) {
 	if v, known := variables[name]; known {
 		return v, true
 	}
+
 	if len(name) == 1 && '1' <= name[0] && name[0] <= '9' {
 		return variable{decoded, func(x *exchange) string { return x.matchedGroup(int(name[0] - '0')) }}, true
 	}
+
 	switch family, member, _ := strings.Cut(name, "_"); {
 	case member == "":
 	case family == "arg":
@@ -90,6 +92,7 @@ func findVariable(name string) (variable, bool) {
 			return value
 		}}, true
 	}
+
 	return variable{}, false
 }
 
@@ -109,6 +112,7 @@ func (t Template) cutVariable() (text, name string, rest Template, found bool) {
 		end = len(after) -
 			len(strings.TrimLeft(after, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"))
 	}
+
 	return text, after[:end], Template(after[end:]), found
 }
 
@@ -139,12 +143,14 @@ func (c *compiler) compileTemplateHeaders(field string, spec TemplateHeaders) Te
 	if len(spec) == 0 {
 		return nil
 	}
+
 	all := TemplateHeaders{}
 	for _, name := range slices.Sorted(maps.Keys(spec)) {
 		path := field + "[" + name + "]"
 		c.checkTemplate(path, spec[name])
 		all[c.checkChangeableHeader(path, name)] = spec[name]
 	}
+
 	return all
 }
 
@@ -153,12 +159,14 @@ func (t TemplateHeaders) applyTo(h http.Header, x *exchange) {
 	if t == nil {
 		return
 	}
+
 	values := make(http.Header, len(t))
 	for name, template := range t {
 		if value := template.expandText(x); value != "" {
 			values[name] = []string{value}
 		}
 	}
+
 	isSet := func(name string) bool { _, ok := t[name]; return ok }
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return isSet(name) || isDisguised(name, isSet) })
 	maps.Copy(h, values)
@@ -178,6 +186,7 @@ func (t Template) expand(x *exchange, isURL bool) string {
 		if !found {
 			return result.String()
 		}
+
 		v, _ := findVariable(name) // checkTemplate has found it
 		switch value := v.valueIn(x); {
 		case v.encoding == encoded || v.encoding == freeText && !isURL:
@@ -187,6 +196,7 @@ func (t Template) expand(x *exchange, isURL bool) string {
 		default:
 			result.WriteString(escapePath(value))
 		}
+
 		t = rest
 	}
 }
@@ -264,6 +274,7 @@ func formatName(der []byte) string {
 	if _, err := asn1.Unmarshal(der, &name); err != nil {
 		return ""
 	}
+
 	var text strings.Builder
 	for _, b := range []byte(name.String()) {
 		if b < ' ' || b == 0x7f {
@@ -272,5 +283,6 @@ func formatName(der []byte) string {
 			text.WriteByte(b)
 		}
 	}
+
 	return text.String()
 }

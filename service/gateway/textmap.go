@@ -55,6 +55,7 @@ func (m *textMap[T]) put(key string, v T) bool {
 	if 3*(m.used+1) > 2*len(m.slots) {
 		m.reserveRoom(2*m.used + 1)
 	}
+
 	hash := hashForSlot(key)
 	s := m.findSlot(key, hash)
 	isNew := s.hash == 0
@@ -62,6 +63,7 @@ func (m *textMap[T]) put(key string, v T) bool {
 	if isNew {
 		m.used++
 	}
+
 	return isNew
 }
 

@@ -36,6 +36,7 @@ func TestRaisingOneTimeoutLowersNoOther(t *testing.T) {
 					}
 				})),
 			})
+
 			l.useH2C()
 			for contentType, want := range map[string]time.Duration{
 				"text/plain":           c.request,
@@ -46,6 +47,7 @@ func TestRaisingOneTimeoutLowersNoOther(t *testing.T) {
 				l.send("POST", "/", "", "Content-Type: "+contentType)
 				l.expectElapsed(fmt.Sprint(c.timeouts, " the end of ", contentType), start, want)
 			}
+
 			start := time.Now()
 			io.ReadAll(l.dialWebSocket("/socket"))
 			l.expectElapsed(fmt.Sprint(c.timeouts, " the end of a WebSocket"), start, c.tunnel)
@@ -68,6 +70,7 @@ func TestTimeoutsCanBeLifted(t *testing.T) {
 					echoRequestBody(w, r)
 				})),
 			}}})
+
 			upload := io.MultiReader(strings.NewReader("a"), &pacedUpload{l.Context(), 1, 1, 2000 * time.Hour})
 			got := l.beginRequest("POST", "/", upload)
 			expect(l, "status and length", fmt.Sprint(got.StatusCode, len(must(io.ReadAll(got.Body)))), "200 2")

@@ -40,21 +40,25 @@ func (c *compiler) compileServerTLS(spec *ServerTLS, protocol Protocol) *serverT
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "TLS", noIndex)
+
 	s := &serverTLS{config: &tls.Config{MinVersion: tls.VersionTLS12}, certificates: c.compileCertificates(spec)}
 	if protocol == HTTPS {
 		s.config.NextProtos = []string{"h2", "http/1.1"}
 	}
+
 	if len(spec.ClientCAs) == 0 {
 		if spec.ClientOptional {
 			c.Add("ClientOptional", "needs ClientCAs")
 		}
 		return s
 	}
+
 	s.config.ClientCAs = c.parseAuthorities("ClientCAs", spec.ClientCAs)
 	s.config.ClientAuth = tls.RequireAndVerifyClientCert
 	if spec.ClientOptional {
 		s.config.ClientAuth = tls.RequestClientCert
 	}
+
 	s.clientPolicy = fmt.Sprint(sha256.Sum256(spec.ClientCAs), spec.ClientOptional)
 	return s
 }
@@ -65,6 +69,7 @@ func (c *compiler) checkCertificate(path string, cert *tls.Certificate) bool {
 		c.Add(path, "must have a certificate and its private key")
 		return false
 	}
+
 	if cert.Leaf == nil {
 		var err error
 		cert.Leaf, err = x509.ParseCertificate(cert.Certificate[0])
@@ -73,6 +78,7 @@ func (c *compiler) checkCertificate(path string, cert *tls.Certificate) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -141,21 +147,26 @@ func (c *compiler) compileBackendTLS(spec *BackendTLS) *backendTLS {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "TLS", noIndex)
+
 	config := &tls.Config{
 		MinVersion: tls.VersionTLS12,
 		ServerName: spec.ServerName,
 		RootCAs:    c.parseAuthorities("RootCAs", spec.RootCAs),
 	}
+
 	if spec.ServerName != "" && !isHostName(strings.ToLower(spec.ServerName)) {
 		c.Add("ServerName", "must be a host name")
 	}
+
 	config.InsecureSkipVerify = spec.InsecureSkipVerify
 	if spec.InsecureSkipVerify && len(spec.RootCAs)+len(spec.SubjectAltNames) > 0 {
 		c.Add("InsecureSkipVerify", "cannot be combined with RootCAs or SubjectAltNames")
 	}
+
 	id := sha256.New()
 	fmt.Fprintf(id, "%q %q %x %t",
 		spec.ServerName, spec.SubjectAltNames, sha256.Sum256(spec.RootCAs), spec.InsecureSkipVerify)
+
 	if spec.Certificate != nil {
 		cert := *spec.Certificate
 		c.checkCertificate("Certificate", &cert)
@@ -163,6 +174,7 @@ func (c *compiler) compileBackendTLS(spec *BackendTLS) *backendTLS {
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil }
 		fmt.Fprintf(id, " %x", cert.Certificate)
 	}
+
 	if names := slices.Clone(spec.SubjectAltNames); len(names) > 0 {
 		if i := slices.Index(names, ""); i >= 0 {
 			c.Add(element("SubjectAltNames", i), "must not be empty")
@@ -172,6 +184,7 @@ func (c *compiler) compileBackendTLS(spec *BackendTLS) *backendTLS {
 			return verifyAltNames(state.PeerCertificates, config.RootCAs, names)
 		}
 	}
+
 	return &backendTLS{id: string(id.Sum(nil)), config: config}
 }
 
@@ -179,6 +192,7 @@ func verifyAltNames(chain []*x509.Certificate, roots *x509.CertPool, names []str
 	if err := verifyChain(chain, roots, x509.ExtKeyUsageServerAuth); err != nil {
 		return err
 	}
+
 	for _, name := range names {
 		if chain[0].VerifyHostname(name) == nil || slices.ContainsFunc(chain[0].URIs, func(u *url.URL) bool {
 			return u.String() == name
@@ -186,6 +200,7 @@ func verifyAltNames(chain []*x509.Certificate, roots *x509.CertPool, names []str
 			return nil
 		}
 	}
+
 	return fmt.Errorf("the certificate has none of the names %q", names)
 }
 

@@ -64,6 +64,7 @@ func TestCertificateIsChosenByServerNameAndReloaded(t *testing.T) {
 				}))},
 			},
 		}
+
 		l.open(gateway.Config{}, spec)
 		for asked, want := range map[string]string{
 			"api.shop.test": "api.shop.test", "API.shop.test": "api.shop.test", "www.shop.test": "*.shop.test",
@@ -71,6 +72,7 @@ func TestCertificateIsChosenByServerNameAndReloaded(t *testing.T) {
 		} {
 			expect(l, "certificate for "+asked, l.servedName(asked), want)
 		}
+
 		l.clientTransport().TLSClientConfig, l.clientTransport().ForceAttemptHTTP2 =
 			&tls.Config{RootCAs: old.Pool()}, true
 		got := l.get("https://api.shop.test/")
@@ -100,6 +102,7 @@ func TestGetCertificateServesOtherNamesAndACME(t *testing.T) {
 		authority := newTestAuthority("ca")
 		guarded := authority.serverFor("own.test")
 		guarded.ClientCAs = authority.pem
+
 		get := func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			switch {
 			case slices.Contains(hello.SupportedProtos, "acme-tls/1"):
@@ -111,11 +114,13 @@ func TestGetCertificateServesOtherNamesAndACME(t *testing.T) {
 			}
 			return new(authority.issueFor("managed.test")), nil
 		}
+
 		routes := []gateway.Route{{Name: "all", Backends: to(l.startNamed("a")...)}}
 		l.open(gateway.Config{GetCertificate: get}, gateway.Spec{
 			Listeners: []gateway.Listener{httpsOn443("", guarded)},
 			Routes:    routes,
 		})
+
 		for asked, want := range map[string]string{
 			"own.test":     "own.test",
 			"panic.test":   "",
@@ -124,6 +129,7 @@ func TestGetCertificateServesOtherNamesAndACME(t *testing.T) {
 		} {
 			expect(l, "certificate for "+asked, l.servedName(asked), want)
 		}
+
 		expect(l, "challenge", l.servedName("own.test", "acme-tls/1"), "challenge.test")
 		challenge := &tls.Config{ServerName: "own.test", InsecureSkipVerify: true, NextProtos: []string{"acme-tls/1"}}
 		w := l.dialTLSWire(challenge)
@@ -153,6 +159,7 @@ func TestMutualTLSWithClients(t *testing.T) {
 					ClientOptional: isOptional,
 				}
 			}
+
 			spec := gateway.Spec{
 				Listeners: []gateway.Listener{
 					httpsOn443("strict.a.test", guardedBy(ours, false)),
@@ -166,6 +173,7 @@ func TestMutualTLSWithClients(t *testing.T) {
 					}))},
 				},
 			}
+
 			l.open(gateway.Config{}, spec)
 			dial := func(name string, cert tls.Certificate, sessions tls.ClientSessionCache) *wire {
 				return l.dialTLSWire(&tls.Config{
@@ -178,6 +186,7 @@ func TestMutualTLSWithClients(t *testing.T) {
 					},
 				})
 			}
+
 			asAlice := ":" + base64.StdEncoding.EncodeToString(alice.Certificate[0]) + ":"
 			for i, c := range []struct {
 				name   string
@@ -199,6 +208,7 @@ func TestMutualTLSWithClients(t *testing.T) {
 					expect(l, fmt.Sprint("header ", i), got.text, c.header)
 				}
 			}
+
 			for _, name := range []string{"open", "optional", "other"} {
 				session := &lastSession{}
 				expect(l, "Host of another listener",
@@ -242,6 +252,7 @@ func TestMisdirectedOnlyIfAnotherListenerFitsBetter(t *testing.T) {
 				},
 			},
 		})
+
 		for serverName, statuses := range map[string]map[string]int{
 			"one.a.test": {"one.a.test": 200, "two.a.test:443": 200, "three.a.test": 404, "b.test": 404, "own.a.test": 421, "raw.a.test": 421},
 			"own.a.test": {"own.a.test": 200, "one.a.test": 421, "b.test": 404},
@@ -261,6 +272,7 @@ func TestTLSToBackendsIsVerifiedUnlessThatIsWaived(t *testing.T) {
 			ours, theirs := newTestAuthority("ours"), newTestAuthority("theirs")
 			own, host := ours.issueFor("gateway"), l.net.Host("secure")
 			listener := must(host.Listen(l.Context(), "tcp", ":8443"))
+
 			server := &http.Server{
 				TLSConfig: &tls.Config{
 					Certificates: []tls.Certificate{ours.issueFor("db.test", host.Addr().String())},
@@ -271,8 +283,10 @@ func TestTLSToBackendsIsVerifiedUnlessThatIsWaived(t *testing.T) {
 				}),
 				ErrorLog: discardedLog,
 			}
+
 			go server.ServeTLS(listener, "", "")
 			defer server.Close()
+
 			l.serve()
 			const refused = "Service Unavailable\n"
 			version := string(protocol[:6])

@@ -72,14 +72,17 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		a.ctx = c.watchdog.beginTryToGiveUp(ctx)
 		defer c.watchdog.endTryToGiveUp()
 	}
+
 	isUsualProtocol := c.upstream.usesHTTP2(&c.outbound) == c.upstream.usesHTTP2(&outbound{})
 	response, delivered, err := e.conns.roundTrip(a.ctx, &c.outbound)
+
 	// A backend that dies early in a short response can still be replaced. A long or slow one is not held back, and
 	// neither is one that may be waiting for more of the request.
 	a.Response = response
 	if err == nil && a.ContentLength > 0 && a.Body != http.NoBody && c.body.isComplete() {
 		err = a.readAheadInBody(c.watchdog, c.readAheadTime())
 	}
+
 	if err == nil {
 		if !isUsualProtocol && !e.speaksBoth.Load() { // a store would take the cache line from other cores each time
 			e.speaksBoth.Store(true)
@@ -91,6 +94,7 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		}
 		return tryResult{endpoint: e, answer: a, delivery: sent}
 	}
+
 	refused := a.refusalOfError(err)
 	// Clients must not be able to eject endpoints: by stalling an upload, or by asking for a protocol that these never
 	// had.
@@ -99,6 +103,7 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	if (delivered == notSent || delivered == sent) && !isClientsFault {
 		a.blameEndpoint(refused)
 	}
+
 	a.Close()
 	return tryResult{endpoint: e, refused: refused, delivery: delivered}
 }
@@ -175,6 +180,7 @@ func (a *answer) readAheadInBody(watchdog *watchdog, patience time.Duration) err
 	if !ok {
 		return nil
 	}
+
 	a.buffer = borrowBuffer(a.ContentLength)
 	wanted, deadline := int(min(a.ContentLength, int64(len(copyBuffer{})))), time.Now().Add(patience)
 	for len(a.pending) < wanted {
@@ -187,6 +193,7 @@ func (a *answer) readAheadInBody(watchdog *watchdog, patience time.Duration) err
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -196,12 +203,14 @@ func (a *answer) nextPiece() (piece []byte, err error) {
 		piece, a.pending = a.pending, nil
 		return piece, nil
 	}
+
 	if a.Body == http.NoBody {
 		return nil, io.EOF
 	}
 	if a.buffer == nil {
 		a.buffer = borrowBuffer(a.ContentLength)
 	}
+
 	n, err := a.Body.Read(a.buffer)
 	return a.buffer[:n], err
 }
@@ -227,5 +236,6 @@ func (a *answer) Close() {
 	if a.cancel != nil {
 		a.cancel()
 	}
+
 	a.endpoint.release()
 }

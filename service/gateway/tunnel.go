@@ -43,14 +43,17 @@ func (g *Gateway) startTunnel(t *tunnel, ended func(reason string), owners ...co
 	g.counters.tunnels.Add(1)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	t.start, t.idleTimer = time.Now(), time.AfterFunc(t.idle, t.closeIfIdle)
 	if c, ok := t.client.socket.(*clientConn); ok {
 		c.tunnel.Store(t)
 	}
+
 	t.stops = append(t.stops, context.AfterFunc(g.ctx, func() { t.close(errShuttingDown.reason) }))
 	for _, owner := range append(owners, t.endpoint.gone, g.draining) {
 		t.stops = append(t.stops, context.AfterFunc(owner, func() { t.closeAfterDrain(g.limits.Drain) }))
 	}
+
 	relay := func(to, from *upgradedConn, count *atomic.Int64) {
 		if t.copyDirection(to, from, count) != nil || closeWrite(to.Conn) != nil {
 			t.close("")
@@ -62,6 +65,7 @@ func (g *Gateway) startTunnel(t *tunnel, ended func(reason string), owners ...co
 			ended(t.reason)
 		}
 	}
+
 	g.work.Go(func() { relay(t.backend, t.client, &t.received) })
 	g.work.Go(func() { relay(t.client, t.backend, &t.sent) })
 }
@@ -74,6 +78,7 @@ const idleBufferSize = 1 << 10
 func (t *tunnel) copyDirection(to, from *upgradedConn, count *atomic.Int64) error {
 	small := make([]byte, idleBufferSize)
 	var large *copyBuffer
+
 	var readErr error
 	piece, isBusy := from.unread, false
 	for from.unread = nil; ; {
@@ -85,21 +90,25 @@ func (t *tunnel) copyDirection(to, from *upgradedConn, count *atomic.Int64) erro
 			}
 			t.lastActive.Store(int64(time.Since(t.start)))
 		}
+
 		if isBusy && large == nil {
 			large = copyBuffers.Get().(*copyBuffer)
 		} else if !isBusy && large != nil {
 			copyBuffers.Put(large)
 			large = nil
 		}
+
 		if readErr == io.EOF { //nolint:errorlint // io.Reader returns it as it is
 			return nil
 		} else if readErr != nil {
 			return readErr
 		}
+
 		piece = small
 		if large != nil {
 			piece = large[:]
 		}
+
 		var n int
 		n, readErr = from.Read(piece)
 		piece, isBusy = piece[:n], n == len(piece)
@@ -133,9 +142,11 @@ func (t *tunnel) closeAfterDrain(drain time.Duration) {
 func (t *tunnel) close(reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.isClosed {
 		return
 	}
+
 	t.isClosed, t.reason = true, reason
 	t.client.Close()
 	t.backend.Close()
@@ -143,6 +154,7 @@ func (t *tunnel) close(reason string) {
 	if t.drainTimer != nil {
 		t.drainTimer.Stop()
 	}
+
 	for _, stop := range t.stops {
 		stop()
 	}

@@ -60,20 +60,24 @@ func (s *socket) relayDatagrams() {
 func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 	all.mu.Lock()
 	defer all.mu.Unlock()
+
 	g, client := s.gateway, m.From
 	if session := all.byClient[client]; session != nil && session.ctx.Err() == nil {
 		return session
 	}
+
 	if len(all.byClient) >= g.limits.UDPSessions {
 		all.evictLongSilent()
 		g.clients.dropped.Add(1)
 	}
+
 	routes, p := s.currentRoutes()
 	l := p.listeners[0]
 	session := &udpSession{
 		stream:  stream{gateway: g, protocol: UDP, listener: l.name, client: client.Addr(), start: time.Now()},
 		replyTo: m.ReturnPath(),
 	}
+
 	session.ctx, session.end = context.WithCancel(s.closed)
 	all.byClient[client] = session
 	g.work.Go(func() {
@@ -85,6 +89,7 @@ func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 			delete(all.byClient, client)
 		}
 	})
+
 	return session
 }
 
@@ -100,6 +105,7 @@ func (all *udpSessions) evictLongSilent() {
 			break
 		}
 	}
+
 	all.byClient[victim].end()
 	delete(all.byClient, victim)
 }
@@ -117,6 +123,7 @@ func (u *udpSession) sendToBackend(datagram []byte) {
 	u.countDatagram(&u.received, len(datagram))
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	if u.conn == nil {
 		if len(u.waiting) < maxWaitingDatagrams {
 			u.waiting = append(u.waiting, bytes.Clone(datagram))
@@ -137,22 +144,26 @@ func (u *udpSession) run(s *socket, routes *snapshot, l *listener) {
 	defer context.AfterFunc(e.gone, u.end)()
 	defer context.AfterFunc(u.state.gone, u.end)()
 	defer context.AfterFunc(u.ctx, func() { conn.Close() })()
+
 	var err error
 	u.mu.Lock()
 	for _, datagram := range u.waiting {
 		_, writeErr := conn.Write(datagram)
 		err = cmp.Or(err, writeErr)
 	}
+
 	u.conn, u.waiting = conn, nil
 	u.mu.Unlock()
 	if err == nil {
 		err = u.relayReplies(s, e, cmp.Or(r.timeouts.Idle, u.gateway.limits.UDPIdle))
 	}
+
 	reason := ""
 	if err != nil && u.ctx.Err() == nil {
 		reason = errUnreachable.withCause(err).reason
 		e.recordFailure(reason)
 	}
+
 	u.record(outcome{failed: reason != "", received: u.received.Load(), sent: u.sent.Load()}, reason)
 }
 
@@ -162,19 +173,23 @@ var datagramBuffers = sync.Pool{New: func() any { return new([maxDatagramSize]by
 func (u *udpSession) relayReplies(s *socket, e *endpoint, idle time.Duration) error {
 	buffer := datagramBuffers.Get().(*[maxDatagramSize]byte)
 	defer datagramBuffers.Put(buffer)
+
 	for u.silentFor() < idle {
 		if err := u.conn.SetReadDeadline(time.Now().Add(idle - u.silentFor())); err != nil {
 			return err
 		}
+
 		n, err := u.conn.Read(buffer[:])
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			continue
 		} else if err != nil {
 			return err
 		}
+
 		e.recordSuccess()
 		u.countDatagram(&u.sent, n)
 		s.packets.Send(u.replyTo, buffer[:n]) //nolint:errcheck // UDP may lose it
 	}
+
 	return nil
 }

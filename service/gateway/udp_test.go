@@ -47,10 +47,12 @@ func udpSessionOf(t testing.TB, conn net.Conn, datagram string) string {
 	conn.SetDeadline(time.Now().Add(time.Minute))
 	conn.Write([]byte(datagram))
 	n, _ := conn.Read(buffer)
+
 	session := string(buffer[:n])
 	if n, err := conn.Read(buffer); session != "" && (err != nil || string(buffer[:n]) != datagram) {
 		t.Errorf("%d bytes came back as %d, %v", len(datagram), n, err)
 	}
+
 	return session
 }
 
@@ -63,14 +65,18 @@ func TestUDPDatagramsStayWhole(t *testing.T) {
 				udpSessionOf(l, l.dialDatagrams(), strings.Repeat("x", size)) != "", true)
 		}
 	})
+
 	backend := must(net.ListenPacket("udp", "127.0.0.1:0"))
 	defer backend.Close()
+
 	go answerDatagrams(backend)
 	conn := must(net.Dial("udp", openOnLoopback(t, udpOn("127.0.0.1:0", backend.LocalAddr().String())).Addr().String()))
 	defer conn.Close()
+
 	if runtime.GOOS != "linux" { // the loopback of others carries less
 		sizes = sizes[:4]
 	}
+
 	for _, size := range sizes {
 		expect(t, fmt.Sprint("answer on loopback to ", size), udpSessionOf(t, conn, strings.Repeat("x", size)) != "",
 			true)
@@ -84,11 +90,13 @@ func TestUDPSessionKeepsItsEndpointUntilIdleOrGone(t *testing.T) {
 		one, two := l.dialDatagrams(), l.dialDatagrams()
 		first, second := udpSessionOf(l, one, "1"), udpSessionOf(l, two, "2")
 		expect(l, "two clients share a session", first == second, false)
+
 		for range 5 {
 			time.Sleep(100 * time.Second)
 			l.setSpec(udpOn(":53", a, b))
 			expect(l, "session in use", udpSessionOf(l, one, "1"), first)
 		}
+
 		expect(l, "ended sessions", l.settledStats().Routes["dns"].Requests, 1)
 		expect(l, "the idle session is still there", udpSessionOf(l, two, "2") == second, false)
 
@@ -118,6 +126,7 @@ func TestUDPSessionsAreBounded(t *testing.T) {
 			time.Sleep(time.Millisecond)
 			expect(l, "the busy session", udpSessionOf(l, regular, "x"), session)
 		}
+
 		expect(l, "dropped", l.settledStats().Dropped, 43)
 		expect(l, "sockets", l.gateway.Endpoints()[0].InFlight, 8)
 	})

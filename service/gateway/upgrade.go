@@ -18,6 +18,7 @@ func requestedUpgrade(r *http.Request) string {
 		!hasHeaderElement(r.Header["Connection"], "upgrade") {
 		return ""
 	}
+
 	return strings.Join(slices.DeleteFunc(slices.Collect(headerElements(r.Header["Upgrade"])),
 		func(protocol string) bool {
 			name, _, _ := strings.Cut(strings.ToLower(protocol), "/")
@@ -38,9 +39,11 @@ func (x *exchange) switchProtocols(a *answer) *refusal {
 		a.Close()
 		return (&refusal{http.StatusNotImplemented, "the server cannot hand over the connection"}).withCause(err)
 	}
+
 	if a.cancel != nil {
 		a.cancel()
 	}
+
 	h, protocol := a.Header, a.Header["Upgrade"]
 	dropHeaders(h, isFramingHeader)
 	x.response.completeHeader(h)
@@ -74,11 +77,13 @@ func (x *exchange) handOverToTunnel() {
 	if x.conn != nil {
 		owners = append(owners, x.conn.socket.closed)
 	}
+
 	x.snapshot = nil
 	x.listener = nil
 	x.matcher = nil
 	x.route = nil
 	x.response.ResponseWriter = nil
+
 	x.out = nil
 	x.encoders = nil
 	g.startTunnel(x.tunnel, func(reason string) {

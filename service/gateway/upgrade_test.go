@@ -38,6 +38,7 @@ func TestWebSocketOutlivesChangesOfRoutesUpToTheDrainLimit(t *testing.T) {
 			Timeouts: gateway.Timeouts{Request: time.Second, Backend: time.Second},
 		}
 		l.serve()
+
 		for what, next := range map[string]gateway.Spec{
 			"route":    {Routes: []gateway.Route{{Name: "other", Backends: to(a)}}},
 			"endpoint": {Routes: []gateway.Route{{Name: "chat", Backends: to(b)}}},
@@ -55,6 +56,7 @@ func TestWebSocketOutlivesChangesOfRoutesUpToTheDrainLimit(t *testing.T) {
 				time.Sleep(50 * time.Minute)
 				expect(l, "echo", isEchoed(ws, strings.Repeat("x", 1+i*40_000)), true)
 			}
+
 			l.setSpec(next)
 			start := time.Now()
 			time.Sleep(4 * time.Minute)
@@ -77,6 +79,7 @@ func TestAnyUpgradeKeepsTheBytesThatCameWithIt(t *testing.T) {
 				echoWire(w.say("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: OWN/1\r\nAsked: " +
 					asked + "\r\n\r\nhello "))
 			})))
+
 		w := l.dialWire("80").say(upgradeToOwn + "early ")
 		got := w.hearReply()
 		expect(l, "response", fmt.Sprint(got.StatusCode, got.Header),
@@ -128,10 +131,12 @@ func TestIdleTunnelsHoldNoLargeBuffers(t *testing.T) {
 		l.open(gateway.Config{}, tcpOn5432(gateway.StreamRoute{Backends: to(l.startWireBackend("echo", func(w *wire) {
 			w.say(w.hearBytes(len(message))).hearAll()
 		}))}))
+
 		before := heapInUse()
 		for range count {
 			l.dialWire("5432").say(message).hearBytes(len(message))
 		}
+
 		l.settledStats()
 		if each := (heapInUse() - before) / count; each > 48<<10 {
 			l.Errorf("%d bytes for each, with the client, the backend and the network", each)
@@ -155,6 +160,7 @@ func TestUpgradeMayHaveABody(t *testing.T) {
 				body, _ := io.ReadAll(r.Body)
 				echoWire(w.say(fmt.Sprint(string(body) == c.body)))
 			}))})
+
 			w := l.dialWire("80").say(head + c.first)
 			time.Sleep(time.Second)
 			expect(l, "status", w.say(c.later+" early").hearReply().StatusCode, http.StatusSwitchingProtocols)

@@ -64,14 +64,17 @@ func (g *Gateway) newUpstream(spec *upstreamSpec) *upstream {
 	if spec.invalid != "" {
 		return u
 	}
+
 	if spec.service != "" {
 		u.applyService(g.services[spec.service])
 		return u
 	}
+
 	targets := map[string]endpointTarget{}
 	for addr := range strings.FieldsSeq(spec.addrs) {
 		targets[addr] = endpointTarget{weight: 1}
 	}
+
 	u.setEndpoints(targets, nil)
 	return u
 }
@@ -82,6 +85,7 @@ func (u *upstream) applyService(s *clusterparts.Service) {
 	if s != nil {
 		port = u.portOf(s)
 	}
+
 	switch {
 	case s == nil:
 		u.whyEmpty.Store(errNoService)
@@ -90,23 +94,28 @@ func (u *upstream) applyService(s *clusterparts.Service) {
 	default:
 		u.whyEmpty.Store(nil)
 	}
+
 	if port == nil {
 		u.setEndpoints(nil, nil)
 		return
 	}
+
 	u.wantsHTTP2.Store(slices.Contains([]string{"kubernetes.io/h2c", "h2c", "http2", "grpc"}, port.AppProtocol))
 	g := u.gateway
+
 	// A pod with two families counts once, in the service's primary family.
 	ipv6 := len(s.Families) > 0 && s.Families[0] == clusterparts.IPv6
 	chosen, _ := s.For(port.Name, ipv6, g.node, g.zone, clusterparts.FromInside)
 	if len(chosen) == 0 {
 		chosen, _ = s.For(port.Name, !ipv6, g.node, g.zone, clusterparts.FromInside)
 	}
+
 	targets := make(map[string]endpointTarget, len(chosen))
 	for _, t := range chosen {
 		addr := netip.AddrPortFrom(t.Addr, t.Port).String()
 		targets[addr] = endpointTarget{weight: uint32(max(1, t.Weight)), isSameZone: g.zone != "" && t.Zone == g.zone}
 	}
+
 	u.setEndpoints(targets, sync.OnceValue(func() map[string]bool { return listedAddrs(s, port.Name) }))
 }
 
@@ -124,6 +133,7 @@ func listedAddrs(s *clusterparts.Service, portName string) map[string]bool {
 			}
 		}
 	}
+
 	return listed
 }
 
@@ -132,6 +142,7 @@ func listedAddrs(s *clusterparts.Service, portName string) map[string]bool {
 func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func() map[string]bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	hadEndpoints := len(u.endpoints) > 0
 	var removed []*endpoint
 	for addr, e := range u.endpoints {
@@ -144,6 +155,7 @@ func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func()
 			delete(u.endpoints, addr)
 		}
 	}
+
 	for addr, target := range targets {
 		e := u.endpoints[addr]
 		if e == nil {
@@ -154,6 +166,7 @@ func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func()
 		}
 		e.endpointTarget = target
 	}
+
 	u.publishUsable()
 	for _, e := range removed {
 		e.retire()
@@ -167,10 +180,12 @@ func (u *upstream) addEndpoint(addr string) *endpoint {
 	if u.endpoints == nil {
 		u.endpoints = map[string]*endpoint{}
 	}
+
 	u.endpoints[addr] = e
 	if u.check.Interval > 0 {
 		u.gateway.work.Go(e.runHealthChecks)
 	}
+
 	return e
 }
 
@@ -201,6 +216,7 @@ func (e *endpoint) tryAcquire() bool {
 			break
 		}
 	}
+
 	e.upstream.inFlight.Add(1)
 	e.requests.Add(1)
 	return true
@@ -236,6 +252,7 @@ func (g *Gateway) Endpoints() []EndpointState {
 		if u == nil {
 			continue
 		}
+
 		u.mu.Lock()
 		for _, e := range u.endpoints {
 			all = append(all, EndpointState{
@@ -253,8 +270,10 @@ func (g *Gateway) Endpoints() []EndpointState {
 		}
 		u.mu.Unlock()
 	}
+
 	slices.SortStableFunc(all, func(a, b EndpointState) int {
 		return cmp.Or(cmp.Compare(a.Backend, b.Backend), cmp.Compare(a.Addr, b.Addr))
 	})
+
 	return all
 }

@@ -30,9 +30,11 @@ type usageTable struct {
 func (t *usageTable) meterRequest(key usageKey, isListed bool, o outcome, isRefused bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.entries[key] == nil && !isListed && len(t.entries) >= t.maxEntries {
 		key.consumer = ""
 	}
+
 	u := t.entries[key]
 	if u == nil {
 		u = (&Usage{Consumer: key.consumer, Route: key.route})
@@ -41,6 +43,7 @@ func (t *usageTable) meterRequest(key usageKey, isListed bool, o outcome, isRefu
 		}
 		t.entries[key] = u
 	}
+
 	switch {
 	case o.failed:
 		u.Failed++
@@ -49,6 +52,7 @@ func (t *usageTable) meterRequest(key usageKey, isListed bool, o outcome, isRefu
 	default:
 		u.Served++
 	}
+
 	u.BytesReceived += uint64(o.received)
 	u.BytesSent += uint64(o.sent)
 }
@@ -59,13 +63,16 @@ func (t *usageTable) listUsage(startAfresh bool) []Usage {
 	for _, u := range t.entries {
 		all = append(all, *u)
 	}
+
 	if startAfresh {
 		t.entries = nil
 	}
 	t.mu.Unlock()
+
 	slices.SortFunc(all, func(a, b Usage) int {
 		return cmp.Or(cmp.Compare(a.Consumer, b.Consumer), cmp.Compare(a.Route, b.Route))
 	})
+
 	return all
 }
 

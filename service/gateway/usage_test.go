@@ -21,10 +21,12 @@ func TestUsageTellsServedFromFailedAndRefused(t *testing.T) {
 				RateLimits: hourly(3, gateway.RequestKey{Consumer: true}),
 			},
 		}})
+
 		for _, status := range []int64{200, 404, 500, 200} {
 			web.status.Store(status)
 			l.send("POST", "/", "12345", "Key: ann")
 		}
+
 		l.get("/", "Key: bob")
 		l.get("/", "Key: nobody")
 		l.setSpec(gateway.Spec{})
@@ -45,6 +47,7 @@ func TestEachRequestIsBilledOnceAcrossReloads(t *testing.T) {
 		route := guardedBy(&gateway.Auth{APIKeyHeader: "Key"}, strings.Repeat("v", i+1))
 		versions[i] = must(gateway.NewRoutes(gateway.Spec{Consumers: withKeys("ann"), Routes: []gateway.Route{route}}))
 	}
+
 	g := must(gateway.Open(gateway.Config{Routes: versions[0]}))
 	var billed, passed int64
 	bill := func() {
@@ -52,6 +55,7 @@ func TestEachRequestIsBilledOnceAcrossReloads(t *testing.T) {
 			billed += int64(u.Served)
 		}
 	}
+
 	var clients sync.WaitGroup
 	for i := range 100 {
 		clients.Go(func() { passed += countPassed(20, "Key: ann", g) })
@@ -62,6 +66,7 @@ func TestEachRequestIsBilledOnceAcrossReloads(t *testing.T) {
 		}
 		clients.Wait()
 	}
+
 	g.Close()
 	bill()
 	expect(t, "passed and billed", [2]int64{passed, billed}, [2]int64{2000, 2000})

@@ -74,13 +74,16 @@ func (c *compiler) warnOfHiddenGuards(host string, first *matcher) {
 	for m := first.next; m != nil && !hasGuard; m = m.next {
 		hasGuard = m.isGuarded()
 	}
+
 	if !hasGuard {
 		return
 	}
+
 	type demand struct {
 		kind       pathKind
 		conditions string
 	}
+
 	winners := map[demand]*matcher{}
 	for m := first; m != nil; m = m.next {
 		own := demand{m.kind, m.conditions.describe()}
@@ -103,6 +106,7 @@ func (c *conditions) describe() string {
 	if c == nil {
 		return ""
 	}
+
 	var all []string
 	if c.path != nil {
 		all = append(all, "path "+c.path.String())
@@ -113,9 +117,11 @@ func (c *conditions) describe() string {
 	if c.start != "" {
 		all = append(all, "start "+c.start)
 	}
+
 	if c.method != "" {
 		all = append(all, "method "+c.method)
 	}
+
 	for _, v := range c.values {
 		text := string(v.source) + " " + v.name
 		switch {
@@ -126,8 +132,10 @@ func (c *conditions) describe() string {
 		case len(v.parameters) > 0:
 			text += fmt.Sprint(" ", v.parameters)
 		}
+
 		all = append(all, text)
 	}
+
 	slices.Sort(all)
 	return " with " + strings.Join(all, ", ")
 }

@@ -35,9 +35,11 @@ func TestWarningsNameGuardsThatAreNeverAsked(t *testing.T) {
 		for _, w := range must(gateway.NewRoutes(spec)).Warnings() {
 			got = append(got, w.Winner+" "+w.String())
 		}
+
 		if c.want != "" {
 			c.want = "open route guarded: its guard is never asked for " + c.want + ": route open takes those requests"
 		}
+
 		expect(t, "warnings", strings.Join(got, "\n"), c.want)
 	}
 }
@@ -51,6 +53,7 @@ func TestConsumerThatIsNobodysIsLoggedOnce(t *testing.T) {
 			guardedBy(&gateway.Auth{JWT: newTokenKey("k").staticJWT(), Consumers: names},
 				"tokens", under("/tokens")...),
 		}}
+
 		l.open(gateway.Config{Logger: log.newLogger()}, spec)
 		l.setSpec(spec)
 		expect(l, "lines", len(log.recordsOf("doubtful route")), 1)

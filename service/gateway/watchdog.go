@@ -79,11 +79,14 @@ func (w *watchdog) adoptConn(ctx context.Context, c *http1Conn) (stop func() boo
 	if w == nil {
 		return nil
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.backend != nil || ctx != w.ctx && ctx != w.firstTry || ctx.Err() != nil {
 		return nil
 	}
+
 	w.backend, w.backendCtx = c, ctx
 	return context.AfterFunc(w.parent, w.followParent)
 }
@@ -115,9 +118,11 @@ func (w *watchdog) setTimeouts(t Timeouts, limits *Limits) {
 func (w *watchdog) watchAnew(old context.Context) (ctx context.Context, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.client == nil {
 		return nil, false
 	}
+
 	ctx = old
 	if old.Err() != nil {
 		if why := refusalOfContext(old); why != errIdle && why != errRequestTimeout {
@@ -128,6 +133,7 @@ func (w *watchdog) watchAnew(old context.Context) (ctx context.Context, ok bool)
 		ctx, w.cancel = context.WithCancelCause(w.parent)
 		w.ctx = ctx
 	}
+
 	w.start = time.Now()
 	return ctx, true
 }
@@ -137,6 +143,7 @@ func (w *watchdog) nextDeadline() time.Duration { return min(w.idleAt, cmp.Or(w.
 func (w *watchdog) checkDeadlines() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	switch now := time.Since(w.start); {
 	case w.client == nil:
 	case now < w.nextDeadline():
@@ -267,9 +274,11 @@ func (w *watchdog) stopWatching() {
 func (w *watchdog) setLastDeadlines(idle time.Duration, hasUnreadBody bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.client == nil {
 		return
 	}
+
 	now := time.Now()
 	http.NewResponseController(w.client).
 		SetWriteDeadline(now.Add(idle)) //nolint:errcheck // another server has its own timeouts

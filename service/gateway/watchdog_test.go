@@ -15,6 +15,7 @@ func TestTimeoutsEndABackendThatHangs(t *testing.T) {
 		a, b := l.startBackend("a", l.hangUntilEnd), l.startBackend("b", l.hangUntilEnd)
 		var log lockedText
 		l.open(gateway.Config{AccessLog: log.asLogger()}, gateway.Spec{})
+
 		for _, c := range []struct {
 			method   string
 			timeouts gateway.Timeouts
@@ -50,6 +51,7 @@ func TestResponseThatMovesIsNotIdle(t *testing.T) {
 				w.(http.Flusher).Flush()
 			}
 		})
+
 		l.serve(route(gateway.Route{}, addr))
 		expect(l, "with a length", l.get("/announced").text, "slow")
 		expect(l, "without", l.get("/").text, "slow")
@@ -80,6 +82,7 @@ func TestUploadThatMovesHasNoLimitAndOneThatCrawlsGets408(t *testing.T) {
 		if took := time.Since(start); took < 110*time.Second || took > 125*time.Second {
 			l.Errorf("it fell behind by a minute after %v", took)
 		}
+
 		w := l.dialWire("80")
 		start = time.Now()
 		expect(l, "a short body that stops",
@@ -102,6 +105,7 @@ func TestClientThatDoesNotReadIsDropped(t *testing.T) {
 				}
 			}
 		})))
+
 		start := time.Now()
 		l.beginRequest("GET", "/endless", nil)
 		time.Sleep(time.Second)
@@ -109,6 +113,7 @@ func TestClientThatDoesNotReadIsDropped(t *testing.T) {
 		if total := <-written; total > 10<<20 { // two windows of HTTP/2, one of them the client's
 			l.Errorf("%d bytes were taken from the backend", total)
 		}
+
 		l.expectElapsed("the end", start, time.Minute)
 		expect(l, "in flight", l.settledStats().InFlight, 0)
 		expect(l, "failures of the endpoint", l.gateway.Endpoints()[0].Failures, 0)
@@ -140,6 +145,7 @@ func TestFinishedHTTP2StreamsLeaveNoTimers(t *testing.T) {
 				}
 			})),
 		})
+
 		f := l.dialFrames()
 		for i := range uint32(90) {
 			f.sendGet(2*i+1, []string{"/", "/?body", "/hang"}[i%3])
@@ -148,6 +154,7 @@ func TestFinishedHTTP2StreamsLeaveNoTimers(t *testing.T) {
 				f.sendReset(2*i+1, codeCancel)
 			}
 		}
+
 		for frame := range f.hearFrames {
 			if frame.kind == frameReset {
 				l.Fatalf("stream %d was reset after its end", frame.stream)

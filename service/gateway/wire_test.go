@@ -70,11 +70,13 @@ func (l *lab) beginRequest(method, path string, body io.Reader, headers ...strin
 		name, value, _ := strings.Cut(header, ": ")
 		request.Header.Add(name, value)
 	}
+
 	response, err := l.client.Do(request)
 	if err != nil {
 		l.Fatal(err)
 	}
 	l.Cleanup(func() { response.Body.Close() })
+
 	return response
 }
 
@@ -115,6 +117,7 @@ func (u *pacedUpload) Read(p []byte) (int, error) {
 	if u.count < 0 {
 		return 0, io.EOF
 	}
+
 	select {
 	case <-time.After(u.pause):
 		return min(u.size, len(p)), nil
@@ -263,6 +266,7 @@ func (f *frameWire) hearFrames(yield func(http2Frame) bool) {
 		if len(h) < 9 {
 			return
 		}
+
 		frame := http2Frame{kind: h[3], flags: h[4], stream: binary.BigEndian.Uint32(h[5:])}
 		frame.payload = []byte(f.hearBytes(int(binary.BigEndian.Uint32(h) >> 8)))
 		if frame.kind == frameHeaders {

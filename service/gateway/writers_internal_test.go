@@ -12,6 +12,7 @@ func FuzzJSONHandlerWritesAsSlog(f *testing.F) {
 	for _, text := range []string{"/a?b=<c>&d", `"`, `\`, "\n", "\x7f", "\xff", "é\u2028"} {
 		f.Add(text, int64(1500))
 	}
+
 	f.Fuzz(func(t *testing.T, text string, n int64) {
 		var got, want strings.Builder
 		start := time.Unix(1e9, n%1e9).In(time.FixedZone("", 5400))
@@ -24,6 +25,7 @@ func FuzzJSONHandlerWritesAsSlog(f *testing.F) {
 			g.accessLog = h.WithAttrs([]slog.Attr{slog.String("node", "a")})
 			g.writeAccessLog(start, "request", attrs)
 		}
+
 		if got.String() != want.String() {
 			t.Errorf("got\n%swant\n%s", &got, &want)
 		}
@@ -35,6 +37,7 @@ func FuzzHeaderIsWrittenAsByNetHTTP(f *testing.F) {
 		f.Add(text, text)
 		f.Add("M", text)
 	}
+
 	f.Fuzz(func(t *testing.T, name, value string) {
 		var got, want strings.Builder
 		h := http.Header{"Z": {"1", "2"}, "A": nil, name: {value, "3"}}

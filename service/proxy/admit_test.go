@@ -21,6 +21,7 @@ func TestUserspaceAdmitEnds(t *testing.T) {
 		leak.Check(t)
 		n, vip := newMemNetwork(t)
 		ep := netip.AddrPortFrom(n.Host("backend").Addr(), 80)
+
 		waiting, ended := make(chan struct{}, 9), make(chan struct{}, 9)
 		p := openUser(t, Config{Network: n.Host("proxy"), Admit: func(ctx context.Context, _ Flow) error {
 			waiting <- struct{}{}
@@ -28,22 +29,27 @@ func TestUserspaceAdmitEnds(t *testing.T) {
 			ended <- struct{}{}
 			return context.Cause(ctx)
 		}})
+
 		begin := func(network string) net.Conn {
 			t.Helper()
 			c, err := n.Host("client").DialContext(t.Context(), network, vip+":80")
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if _, err := c.Write([]byte("question")); err != nil {
 				t.Fatal(err)
 			}
+
 			<-waiting
 			time.Sleep(time.Second)
 			if len(ended) > 0 {
 				t.Fatal("Admit's ctx ended while the client waits")
 			}
+
 			return c
 		}
+
 		wantEnd := func(what string) {
 			t.Helper()
 			select {
@@ -51,11 +57,13 @@ func TestUserspaceAdmitEnds(t *testing.T) {
 			case <-time.After(2 * udpIdleTimeout):
 				t.Errorf("Admit still waits after %s", what)
 			}
+
 			synctest.Wait()
 			if k := p.Stats().Connections; k != 0 {
 				t.Errorf("%d connections after %s", k, what)
 			}
 		}
+
 		tcp, udp := serviceAt(vip, 80, "", ep), serviceAt(vip, 80, clusterparts.UDP, ep)
 		udp.Name = "dns"
 		mustSet(t, p, tcp)
@@ -70,16 +78,19 @@ func TestUserspaceAdmitEnds(t *testing.T) {
 		if st := p.Stats(); st.Denied != 0 {
 			t.Errorf("a client that went was counted as denied: %+v", st)
 		}
+
 		c := begin("udp")
 		if err := p.Delete(t.Context(), udp.Key()); err != nil {
 			t.Fatal(err)
 		}
+
 		select {
 		case <-ended:
 		case <-time.After(time.Second):
 			t.Error("Admit still waits after the service went")
 			<-ended
 		}
+
 		c.Close()
 		mustSet(t, p, udp)
 		c = begin("udp")
@@ -89,6 +100,7 @@ func TestUserspaceAdmitEnds(t *testing.T) {
 		if err := p.Close(); err != nil { // waits for all goroutines
 			t.Fatal(err)
 		}
+
 		one.Close()
 		two.Close()
 		n.Close()
@@ -112,10 +124,12 @@ func TestUserspaceReadAhead(t *testing.T) {
 				listen = ":80"
 				s = serviceAt(vip, 80, "")
 			}
+
 			l, err := server.Listen(t.Context(), "tcp", listen)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
@@ -124,10 +138,12 @@ func TestUserspaceReadAhead(t *testing.T) {
 					if err != nil {
 						return
 					}
+
 					b, err := io.ReadAll(c)
 					if err == nil {
 						_, err = c.Write(b)
 					}
+
 					c.Close()
 					if err != nil {
 						t.Error(err)
@@ -135,10 +151,12 @@ func TestUserspaceReadAhead(t *testing.T) {
 				}
 			}()
 			defer func() { l.Close(); <-done }()
+
 			s = serviceAt(s.VIPs[0].String(), s.Ports[0].Port, "", unmappedAddrPort(l.Addr()))
 			decide := make(chan struct{})
 			p := openUser(t, Config{Network: proxy, Admit: func(context.Context, Flow) error { <-decide; return nil }})
 			mustSet(t, p, s)
+
 			for _, size := range []int{0, 1, readAheadLimit - 1, readAheadLimit, 3*readAheadLimit + 1, 1 << 20} {
 				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 				c, err := client.DialContext(ctx, "tcp", netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port).String())
@@ -146,26 +164,32 @@ func TestUserspaceReadAhead(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				c.SetDeadline(time.Now().Add(20 * time.Second))
 				sent := make([]byte, size)
 				for i := range sent {
 					sent[i] = byte(i * 7 / 5)
 				}
+
 				wrote := make(chan error, 1)
 				go func() {
 					_, err := c.Write(sent)
 					wrote <- errors.Join(err, halfClose(c))
 				}()
+
 				decide <- struct{}{}
 				got, err := io.ReadAll(bufio.NewReader(c))
 				if err != nil || string(got) != string(sent) {
 					t.Errorf("%d bytes sent, %d came back: %v", size, len(got), err)
 				}
+
 				if err := <-wrote; err != nil {
 					t.Error(err)
 				}
+
 				c.Close()
 			}
+
 			p.Close()
 		})
 	}
@@ -179,29 +203,36 @@ func TestUserspaceClientLeaves(t *testing.T) {
 		n, vip := newMemNetwork(t)
 		dead := n.Host("dead")
 		dead.Pause()
+
 		var silent []netip.AddrPort
 		for i := range 40 {
 			silent = append(silent, netip.AddrPortFrom(dead.Addr(), uint16(80+i)))
 		}
+
 		p := openUser(t, Config{Network: n.Host("proxy")})
 		mustSet(t, p, serviceAt(vip, 80, "", silent...))
+
 		c, err := n.Host("client").DialContext(t.Context(), "tcp", vip+":80")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(halfCloseGrace + time.Second)
 		if k := p.Stats().Connections; k != 1 {
 			t.Errorf("%d connections while the client waits", k)
 		}
+
 		c.Close()
 		time.Sleep(halfCloseGrace - time.Second)
 		if k := p.Stats().Connections; k != 1 {
 			t.Errorf("%d connections soon after the client ended its sending", k)
 		}
+
 		time.Sleep(2 * time.Second)
 		if s := p.Stats(); s.Connections != 0 || s.Failed != 1 {
 			t.Errorf("after the client left: %+v", s)
 		}
+
 		p.Close()
 		n.Close()
 	})

@@ -41,9 +41,11 @@ func (a *affinityTable) lastEndpoint(client netip.Addr, now time.Time) (netip.Ad
 func (a *affinityTable) rememberEndpoint(client netip.Addr, to netip.AddrPort, now time.Time, timeout time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if a.entries == nil {
 		a.entries = map[netip.Addr]affinityEntry{}
 	}
+
 	if _, has := a.entries[client]; !has && len(a.entries) >= maxAffinityClients {
 		looked := 0
 		for k, v := range a.entries { // prefer an expired entry among the first few
@@ -54,6 +56,7 @@ func (a *affinityTable) rememberEndpoint(client netip.Addr, to netip.AddrPort, n
 			}
 		}
 	}
+
 	a.entries[client] = affinityEntry{to, now.Add(timeout)}
 }
 

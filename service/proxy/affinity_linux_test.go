@@ -39,10 +39,12 @@ func (l *lab) endpointFor(client netip.Addr, network, addr string) string {
 		conn, err = (&net.Dialer{LocalAddr: sourceBindAddr(network, client)}).DialContext(ctx, network, addr)
 		return err
 	})
+
 	if err != nil {
 		l.t.Fatalf("%s to %s %s: %v", client, network, addr, err)
 	}
 	defer conn.Close()
+
 	conn.SetDeadline(time.Now().Add(labTimeout))
 	var b []byte
 	if network == "tcp" {
@@ -53,9 +55,11 @@ func (l *lab) endpointFor(client netip.Addr, network, addr string) string {
 		n, err = conn.Read(b)
 		b = b[:n]
 	}
+
 	if err != nil {
 		l.t.Fatalf("%s to %s %s: %v", client, network, addr, err)
 	}
+
 	server, _, _ := strings.Cut(string(b), " ")
 	return server
 }
@@ -68,10 +72,12 @@ func TestKernelAffinity(t *testing.T) {
 		Node:    "here",
 		Inside:  []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16"), netip.MustParsePrefix("fd10::/16")},
 	}
+
 	p := l.open(cfg)
 	for i := range l.endpoints { // external clients get fewer endpoints
 		l.endpoints[i].Node, l.endpoints6[i].Node = "here", "here"
 	}
+
 	l.endpoints[2].Node, l.endpoints6[2].Node = "there", "there"
 	s := web(append(l.endpoints, l.endpoints6...)...)
 	s.Affinity = time.Hour
@@ -91,6 +97,7 @@ func TestKernelAffinity(t *testing.T) {
 		{clients, "tcp", "203.0.113.7:80"},
 		{clients6, "tcp", "[2001:db8::7]:80"},
 	}
+
 	home := map[string]string{}
 	stay := func(why string, places ...place) {
 		t.Helper()
@@ -107,13 +114,16 @@ func TestKernelAffinity(t *testing.T) {
 						t.Fatalf("%s: %s is at %s, was at %s", why, key, got, home[key])
 					}
 				}
+
 				seen[home[key]] = true
 			}
+
 			if len(seen) < 2 && why == "affinity" {
 				t.Errorf("all clients of %s are at %v", at.addr, seen)
 			}
 		}
 	}
+
 	stay("affinity", places...)
 
 	if err := p.Close(); err != nil {
@@ -127,6 +137,7 @@ func TestKernelAffinity(t *testing.T) {
 	gone := s
 	gone.Slices = web(append(l.endpoints[1:], l.endpoints6[1:]...)...).Slices
 	l.set(p, gone)
+
 	moved := 0
 	for key, at := range home {
 		if at == l.endpoints[0].Addr.String() || at == l.endpoints6[0].Addr.String() {
@@ -134,15 +145,18 @@ func TestKernelAffinity(t *testing.T) {
 			moved++
 		}
 	}
+
 	if moved == 0 {
 		t.Fatal("nobody was at the first endpoint")
 	}
+
 	stay("one endpoint less", places...)
 	for key, at := range home {
 		if at == l.endpoints[0].Addr.String() || at == l.endpoints6[0].Addr.String() {
 			t.Errorf("%s is at an endpoint that is gone", key)
 		}
 	}
+
 	l.set(p, s)
 	stay("the endpoint is back", places...)
 
@@ -158,6 +172,7 @@ func TestKernelAffinity(t *testing.T) {
 		}
 		t.Errorf("%s: a client keeps its endpoint", why)
 	}
+
 	s.Affinity = time.Second
 	l.set(p, s)
 	free("after a pause", 1200*time.Millisecond)
@@ -167,9 +182,11 @@ func TestKernelAffinity(t *testing.T) {
 	if d, err := p.Verify(t.Context()); err != nil || len(d) > 0 {
 		t.Errorf("drift %v, %v", d, err)
 	}
+
 	if st := p.Stats(); st.Forgotten != 0 || st.Repairs != 0 {
 		t.Errorf("stats %+v", st)
 	}
+
 	l.apply(p)
 	for _, set := range l.table(nft.ProxyTable).Sets {
 		if len(set.Elements) > 0 && !slices.Contains([]string{"classes", "keepers", "inside4", "inside6"}, set.Name) {
@@ -185,6 +202,7 @@ func TestKernelAffinityFull(t *testing.T) {
 	s := web(append(l.endpoints, l.endpoints6...)...)
 	s.Affinity = time.Hour
 	l.apply(p, s)
+
 	k := p.plane.(*nftablesPlane)
 	size, batch := rules.MaxAffinityEntries, 1<<17
 	if scale.Factor() < 1 { // filling the real map takes seconds, so install the same table with a small one
@@ -196,6 +214,7 @@ func TestKernelAffinityFull(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	set := l.table(nft.ProxyTable).Set("affinity4")
 	from := time.Now()
 	for at := 0; at < size; at += batch {
@@ -207,17 +226,20 @@ func TestKernelAffinityFull(t *testing.T) {
 				Data: strings.Repeat("\x00", 16),
 			})
 		}
+
 		err := k.owner.Conn.Apply(t.Context(), &nft.Delta{Table: nft.ProxyTable, Elements: []nft.ElementDelta{e}}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	t.Log("filled in", time.Since(from))
 	for range 10 {
 		if _, _, err := askTCP(l.client, vip4); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if _, err := p.Counters(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -231,6 +253,7 @@ func TestKernelByClient(t *testing.T) {
 	l := newLab(t, 3)
 	clients, clients6 := l.addClientAddrs(60)
 	p := l.open(Config{Extra: func(*clusterparts.Service) Extra { return Extra{ByClient: true} }})
+
 	at := func() map[string]string {
 		t.Helper()
 		got := map[string]string{}
@@ -242,6 +265,7 @@ func TestKernelByClient(t *testing.T) {
 		}
 		return got
 	}
+
 	var before map[string]string
 	for i, n := range []int{2, 2, 3, 2} {
 		l.apply(p, web(slices.Concat(l.endpoints[:n], l.endpoints6[:n])...))
@@ -255,11 +279,14 @@ func TestKernelByClient(t *testing.T) {
 				t.Errorf("step %d: %s went from %s to %s, and neither changed", i, c, was, e)
 			}
 		}
+
 		if len(count) != 2*n {
 			t.Errorf("step %d: clients are at %v", i, count)
 		}
+
 		before = now
 	}
+
 	if st := p.Stats(); st.Imbalance > 0.01 {
 		t.Errorf("imbalance %v", st.Imbalance)
 	}

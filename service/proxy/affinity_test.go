@@ -35,6 +35,7 @@ func TestUserspaceAffinity(t *testing.T) {
 			s.Affinity = keep
 			return s
 		}
+
 		who := func(client string) string {
 			t.Helper()
 			l, err := readGreeting(n.Host(client), vip+":80")
@@ -43,6 +44,7 @@ func TestUserspaceAffinity(t *testing.T) {
 			}
 			return l[:1]
 		}
+
 		const keep = time.Minute
 		mustSet(t, p, service(keep, eps...))
 		stays := func(client, want, why string) {
@@ -53,6 +55,7 @@ func TestUserspaceAffinity(t *testing.T) {
 				}
 			}
 		}
+
 		homes, names := map[string]string{}, map[string]bool{}
 		for i := range 20 { // each client has its own
 			c := fmt.Sprint("client", i)
@@ -60,20 +63,24 @@ func TestUserspaceAffinity(t *testing.T) {
 			names[homes[c]] = true
 			stays(c, homes[c], "affinity")
 		}
+
 		if len(names) < 3 {
 			t.Errorf("20 clients are at %d endpoints", len(names))
 		}
+
 		// Refreshed by new connections.
 		const c = "client0"
 		for range 3 {
 			time.Sleep(keep * 3 / 4)
 			stays(c, homes[c], "refreshed")
 		}
+
 		// An open connection does not refresh it.
 		open, err := n.Host(c).DialContext(t.Context(), "tcp", vip+":80")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		r := bufio.NewReader(open)
 		for left := keep + time.Second; left > 0; left -= 10 * time.Second {
 			fmt.Fprintln(open, "still here")
@@ -82,14 +89,17 @@ func TestUserspaceAffinity(t *testing.T) {
 			}
 			time.Sleep(10 * time.Second)
 		}
+
 		moved := false
 		for range 40 {
 			moved = moved || who(c) != homes[c]
 			time.Sleep(keep)
 		}
+
 		if !moved {
 			t.Error("a client keeps its endpoint for ever")
 		}
+
 		open.Close()
 
 		// A client that moved when its endpoint was removed does not return when the endpoint does.
@@ -97,10 +107,12 @@ func TestUserspaceAffinity(t *testing.T) {
 		i := int(first[0] - '0')
 		others := append(append([]netip.AddrPort{}, eps[:i]...), eps[i+1:]...)
 		mustSet(t, p, service(keep, others...))
+
 		second := who(c)
 		if second == first {
 			t.Fatalf("%s is gone, and serves", first)
 		}
+
 		mustSet(t, p, service(keep, eps...))
 		stays(c, second, "the gone endpoint is back")
 
@@ -110,9 +122,11 @@ func TestUserspaceAffinity(t *testing.T) {
 		for range 50 {
 			names[who(c)] = true
 		}
+
 		if len(names) < 3 {
 			t.Errorf("without affinity: only %v", names)
 		}
+
 		p.Close()
 		n.Close()
 	})
@@ -123,6 +137,7 @@ func TestUserspaceAffinityUDP(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leak.Check(t)
 		n, vip := newMemNetwork(t)
+
 		var eps []netip.AddrPort
 		done := make(chan struct{}, 3)
 		for i := range 3 {
@@ -131,6 +146,7 @@ func TestUserspaceAffinityUDP(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			eps = append(eps, netip.AddrPortFrom(h.Addr(), 53))
 			go func() {
 				defer func() { done <- struct{}{} }()
@@ -145,16 +161,19 @@ func TestUserspaceAffinityUDP(t *testing.T) {
 			}()
 			defer func() { c.Close(); <-done }()
 		}
+
 		p := openUser(t, Config{Network: n.Host("proxy")})
 		s := serviceAt(vip, 53, clusterparts.UDP, eps...)
 		s.Affinity = time.Minute
 		mustSet(t, p, s)
+
 		var first string
 		for range 30 {
 			c, err := n.Host("client").DialContext(t.Context(), "udp", vip+":53")
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			got, err := exchange(c)
 			c.Close()
 			if err != nil {
@@ -163,10 +182,12 @@ func TestUserspaceAffinityUDP(t *testing.T) {
 			if first == "" {
 				first = got
 			}
+
 			if got != first {
 				t.Fatalf("flows at %s and at %s", first, got)
 			}
 		}
+
 		p.Close()
 	})
 }

@@ -45,19 +45,23 @@ func (p *nftablesPlane) scheduleAttemptCleanup(old, new []*frontendLayout) {
 	c := &p.attempts
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for i, o := range old {
 		if n := new[i]; n != nil && len(c.removed) > 0 {
 			for _, t := range n.targets {
 				delete(c.removed, translation{ipProtocolNumber(n.proto), n.addr, t.addr})
 			}
 		}
+
 		if o == nil || o.proto == clusterparts.UDP {
 			continue
 		}
+
 		for _, a := range o.slots {
 			if new[i].hasTarget(a) || p.rules.frontends[frontendKey{o.proto, o.addr, !o.outside}].hasTarget(a) {
 				continue
 			}
+
 			if c.removed == nil {
 				ctx, end, err := p.owner.BeginCall(context.Background())
 				if err != nil {
@@ -66,6 +70,7 @@ func (p *nftablesPlane) scheduleAttemptCleanup(old, new []*frontendLayout) {
 				c.removed = map[translation]time.Time{}
 				go p.runAttemptCleanup(ctx, p.owner.Conntrack, end)
 			}
+
 			c.removed[translation{ipProtocolNumber(o.proto), o.addr, a}] = time.Now()
 		}
 	}
@@ -91,6 +96,7 @@ func (p *nftablesPlane) runAttemptCleanup(ctx context.Context, ct *conntrack.Con
 func (c *attemptCleanup) takeDue(until time.Time) (due map[translation]bool, more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	due = map[translation]bool{}
 	maps.DeleteFunc(c.removed, func(t translation, at time.Time) bool {
 		if !at.After(until) {
@@ -98,9 +104,11 @@ func (c *attemptCleanup) takeDue(until time.Time) (due map[translation]bool, mor
 		}
 		return due[t]
 	})
+
 	if len(c.removed) == 0 {
 		c.removed = nil
 	}
+
 	return due, c.removed != nil
 }
 
@@ -114,11 +122,13 @@ func deleteAttempts(ctx context.Context, ct *conntrack.Conn, due map[translation
 			StatusMask: conntrack.DNAT | conntrack.SeenReply,
 		}] = true
 	}
+
 	for filter := range filters {
 		all, err := ct.Flows(ctx, filter)
 		if err != nil {
 			return n, err
 		}
+
 		for _, f := range all {
 			if !due[translation{f.Orig.Proto, f.Orig.Dst, f.Reply.Src}] {
 				continue
@@ -129,5 +139,6 @@ func deleteAttempts(ctx context.Context, ct *conntrack.Conn, due map[translation
 			n++
 		}
 	}
+
 	return n, nil
 }

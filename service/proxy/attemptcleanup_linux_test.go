@@ -27,6 +27,7 @@ func TestKernelUnansweredFlowsGoWithTheirEndpoint(t *testing.T) {
 			return err
 		})
 	}
+
 	first := []clusterparts.Endpoint{l.endpoints[0], l.endpoints6[0]}
 	l.set(p, web(first...))
 	for i, vip := range []string{vip4, vip6} {
@@ -34,6 +35,7 @@ func TestKernelUnansweredFlowsGoWithTheirEndpoint(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	l.pods[0].Ruleset() // skips without nft
 	l.pods[0].Nft("table inet dead { chain c { type filter hook input priority 0; tcp flags syn drop; }; }")
 	for i, vip := range []string{vip4, vip6} {
@@ -41,8 +43,10 @@ func TestKernelUnansweredFlowsGoWithTheirEndpoint(t *testing.T) {
 			t.Fatal("a dead endpoint answers")
 		}
 	}
+
 	l.set(p, web(l.endpoints[1], l.endpoints6[1]))
 	waitUntil(t, "the attempts are deleted", func() bool { return p.Stats().FlowsDeleted == 2 })
+
 	answered, err := p.plane.(*nftablesPlane).owner.Conntrack.Flows(t.Context(), conntrack.Filter{
 		Status:     conntrack.DNAT,
 		StatusMask: conntrack.DNAT,
@@ -50,6 +54,7 @@ func TestKernelUnansweredFlowsGoWithTheirEndpoint(t *testing.T) {
 	if err != nil || len(answered) != 1 || answered[0].Orig.Src.Port() != 40010 {
 		t.Errorf("the flows that are left: %+v, %v", answered, err)
 	}
+
 	for i, vip := range []string{vip4, vip6} {
 		if err := dialFrom(40000+i, vip, labTimeout); err != nil {
 			t.Error(err)

@@ -75,15 +75,18 @@ func (c *targetSet) pickTarget(client netip.Addr, tried []bool) int {
 	if c.byClient {
 		return c.pickByClient(client, tried)
 	}
+
 	left := c.total
 	for i, t := range tried {
 		if t {
 			left -= targetWeight(&c.targets[i])
 		}
 	}
+
 	if left <= 0 {
 		return -1
 	}
+
 	n := rand.IntN(left)
 	for i := range c.targets {
 		if tried[i] {
@@ -94,6 +97,7 @@ func (c *targetSet) pickTarget(client netip.Addr, tried []bool) int {
 			return i
 		}
 	}
+
 	return -1
 }
 
@@ -153,6 +157,7 @@ func (d *endpointDialer) dialService(
 		if next < 0 {
 			next = c.pickTarget(client.Addr(), tried)
 		}
+
 		for ; next >= 0; next = c.pickTarget(client.Addr(), tried) {
 			tried[next] = true
 			to := &c.targets[next]
@@ -160,6 +165,7 @@ func (d *endpointDialer) dialService(
 				last = fmt.Errorf("%s: %w", to.addr, errProxyLoop)
 				continue
 			}
+
 			if d.admit != nil {
 				err := d.admit(ctx, Flow{
 					Protocol: r.proto,
@@ -172,11 +178,13 @@ func (d *endpointDialer) dialService(
 				if err != nil && ctx.Err() != nil {
 					return nil, to.addr, fmt.Errorf("proxy: asking Admit for %s of %s: %w", to.addr, r.service, err)
 				}
+
 				if err != nil {
 					return nil, to.addr, fmt.Errorf("%w: %s to %s of %s: %w",
 						ErrDenied, client, to.addr, r.service, err)
 				}
 			}
+
 			othersLeft := !again && slices.Contains(tried, false)
 			conn, err := d.dialEndpoint(ctx, attemptTimeout(ctx, othersLeft), r.proto, client.Addr(), to.addr)
 			if err == nil {
@@ -185,21 +193,26 @@ func (d *endpointDialer) dialService(
 				}
 				return conn, to.addr, nil
 			}
+
 			last = err
 			timedOut = timedOut || othersLeft &&
 				(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded))
 			if ctx.Err() != nil {
 				return nil, to.addr, fmt.Errorf("proxy: dialing %s of %s: %w", to.addr, r.service, err)
 			}
+
 			d.retried()
 		}
+
 		if newer := r.targets(); newer != c || timedOut && !again {
 			c, again = newer, newer == c
 			continue
 		}
+
 		if last != nil {
 			return nil, netip.AddrPort{}, fmt.Errorf("proxy: dialing %s: no endpoint answers: %w", r.service, last)
 		}
+
 		return nil, netip.AddrPort{}, fmt.Errorf("%w: %s", ErrNoEndpoints, r.service)
 	}
 }
@@ -209,10 +222,12 @@ func (d *endpointDialer) dialEndpoint(
 ) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	network := "tcp"
 	if proto == clusterparts.UDP {
 		network = "udp"
 	}
+
 	_, system := d.net.(clusterparts.SystemNetwork)
 	if system && d.fromClientAddr && client.IsValid() && client.Is4() == to.Addr().Is4() {
 		conn, err := (&net.Dialer{LocalAddr: sourceBindAddr(network, client)}).DialContext(ctx, network, to.String())
@@ -221,6 +236,7 @@ func (d *endpointDialer) dialEndpoint(
 			return conn, err
 		}
 	}
+
 	return d.net.DialContext(ctx, network, to.String())
 }
 

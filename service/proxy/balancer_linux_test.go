@@ -19,10 +19,12 @@ func (l *lab) countAnswers(addr string, n int) map[string]int {
 func TestKernelWeights(t *testing.T) {
 	l := newLab(t, 3)
 	p := l.open(Config{})
+
 	weights := []int{1, 2, 5}
 	for i, w := range weights {
 		l.endpoints[i].Weight, l.endpoints6[i].Weight = uint8(w), uint8(w)
 	}
+
 	l.apply(p, web(append(l.endpoints, l.endpoints6...)...))
 	const n = 800
 	for addr, es := range map[string][]clusterparts.Endpoint{vip4: l.endpoints, vip6: l.endpoints6} {
@@ -62,6 +64,7 @@ func TestKernelHints(t *testing.T) {
 				}
 			}
 		}
+
 		l.set(p, web(slices.Concat(l.endpoints[c.gone:], l.endpoints6[c.gone:])...))
 		for addr, es := range map[string][]clusterparts.Endpoint{vip4: l.endpoints, vip6: l.endpoints6} {
 			got := l.countAnswers(addr, 40)

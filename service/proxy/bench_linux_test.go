@@ -18,12 +18,14 @@ func numberedService(i, endpoints int) clusterparts.Service {
 		VIPs:      []netip.Addr{netip.AddrFrom4([4]byte{10, 100 + byte(i>>16), byte(i >> 8), byte(i)})},
 		Ports:     []clusterparts.ServicePort{{Port: 80, TargetPort: port}},
 	}
+
 	sl := &clusterparts.EndpointSlice{
 		Namespace: "default",
 		Name:      s.Name,
 		Service:   s.Name,
 		Ports:     []clusterparts.EndpointPort{{Port: port}},
 	}
+
 	for j := range endpoints {
 		n := i*endpoints + j
 		sl.Endpoints = append(sl.Endpoints, clusterparts.Endpoint{
@@ -33,6 +35,7 @@ func numberedService(i, endpoints int) clusterparts.Service {
 			Node:    fmt.Sprint("node-", n%100),
 		})
 	}
+
 	s.Slices = []*clusterparts.EndpointSlice{sl}
 	return s
 }
@@ -44,6 +47,7 @@ func BenchmarkKernel(b *testing.B) {
 		for i := range all {
 			all[i] = numberedService(i, 3)
 		}
+
 		open := func(b *testing.B) *Proxy {
 			p, err := Open(Config{Mode: NFTables, NetNS: nstest.New(b).Host("node").Path(), Node: "node-1"})
 			if err != nil {
@@ -52,6 +56,7 @@ func BenchmarkKernel(b *testing.B) {
 			b.Cleanup(func() { p.Close() })
 			return p
 		}
+
 		b.Run(fmt.Sprint("full/", n), func(b *testing.B) {
 			p := open(b)
 			for b.Loop() {
@@ -59,14 +64,17 @@ func BenchmarkKernel(b *testing.B) {
 				if err := p.Apply(b.Context(), all); err != nil {
 					b.Fatal(err)
 				}
+
 				b.ReportMetric(float64(time.Since(begin).Milliseconds()), "ms/full")
 				b.StopTimer()
 				if err := p.Apply(b.Context(), nil); err != nil {
 					b.Fatal(err)
 				}
+
 				b.StartTimer()
 			}
 		})
+
 		for _, c := range []struct {
 			name string
 			do   func(i int) clusterparts.Service
@@ -84,6 +92,7 @@ func BenchmarkKernel(b *testing.B) {
 				if err := p.Apply(b.Context(), all); err != nil {
 					b.Fatal(err)
 				}
+
 				i := 0
 				for b.Loop() {
 					if err := p.Set(b.Context(), c.do(i)); err != nil {
@@ -93,11 +102,13 @@ func BenchmarkKernel(b *testing.B) {
 				}
 			})
 		}
+
 		b.Run(fmt.Sprint("thousand/", n), func(b *testing.B) { // an endpoint each of 1,000 services, in one Set
 			p := open(b)
 			if err := p.Apply(b.Context(), all); err != nil {
 				b.Fatal(err)
 			}
+
 			var many [2][]clusterparts.Service
 			for i := range 1_000 {
 				for g := range many {
@@ -106,6 +117,7 @@ func BenchmarkKernel(b *testing.B) {
 					many[g] = append(many[g], s)
 				}
 			}
+
 			b.ReportAllocs()
 			i := 0
 			for b.Loop() {

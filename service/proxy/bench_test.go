@@ -16,11 +16,13 @@ func BenchmarkPorts(b *testing.B) {
 			Node:      "node-1",
 			NodeAddrs: []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")},
 		}
+
 		s := clusterparts.Service{
 			Namespace: "default",
 			Name:      "web",
 			VIPs:      []netip.Addr{netip.MustParseAddr("10.96.0.1")},
 		}
+
 		sl := &clusterparts.EndpointSlice{Namespace: "default", Name: "web", Service: "web"}
 		for i := range 3 {
 			sl.Endpoints = append(sl.Endpoints, clusterparts.Endpoint{
@@ -30,11 +32,13 @@ func BenchmarkPorts(b *testing.B) {
 				Node:    "node-1",
 			})
 		}
+
 		for i := range ports {
 			name, number := fmt.Sprint("port-", i), uint16(1+i)
 			s.Ports = append(s.Ports, clusterparts.ServicePort{Name: name, Port: number, NodePort: 30_000 + number})
 			sl.Ports = append(sl.Ports, clusterparts.EndpointPort{Name: name, Port: number})
 		}
+
 		s.Slices = []*clusterparts.EndpointSlice{sl}
 		b.Run(fmt.Sprint(ports), func(b *testing.B) {
 			t := newServiceTable()
@@ -47,6 +51,7 @@ func BenchmarkPorts(b *testing.B) {
 				}
 				t.markApplied()
 			}
+
 			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*ports), "ns/port")
 		})
 	}

@@ -44,10 +44,12 @@ func TestKernelRandom(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		r, have := rand.New(rand.NewPCG(5, slices.Collect(scale.Seeds(t, 1))[0])), map[string]clusterparts.Service{}
 		if err := p.Apply(t.Context(), nil); err != nil {
 			t.Fatal(err)
 		}
+
 		fmt.Println("ready")
 		for {
 			if err := applyRandomChange(t.Context(), r, p, have); err != nil {
@@ -55,6 +57,7 @@ func TestKernelRandom(t *testing.T) {
 			}
 		}
 	}
+
 	nstest.Require(t)
 	for seed := range scale.Seeds(t, 3) {
 		r := rand.New(rand.NewPCG(6, seed))
@@ -64,17 +67,21 @@ func TestKernelRandom(t *testing.T) {
 			node.Path()[strings.LastIndex(node.Path(), "/")+1:]))
 		child.Env = append(child.Env, fmt.Sprint(scale.SeedEnv, "=", seed))
 		child.Stderr = os.Stderr
+
 		out, err := child.StdoutPipe()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := child.Start(); err != nil {
 			t.Fatal(err)
 		}
+
 		line := make([]byte, 6)
 		if _, err := io.ReadFull(out, line); err != nil || string(line) != "ready\n" {
 			t.Errorf("the child says %q, %v", line, err)
 		}
+
 		time.Sleep(time.Duration(100+r.IntN(200)) * time.Millisecond)
 		child.Process.Kill()
 		child.Wait()
@@ -87,6 +94,7 @@ func TestKernelRandom(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		have := map[string]clusterparts.Service{}
 		right := func(when string) {
 			t.Helper()
@@ -94,17 +102,21 @@ func TestKernelRandom(t *testing.T) {
 				t.Fatalf("seed %d, %s: drift %v, %v", seed, when, d, err)
 			}
 		}
+
 		for i := range 20 {
 			s := randomService(r, i)
 			have[s.Key()] = s
 		}
+
 		var all []clusterparts.Service
 		for _, s := range have {
 			all = append(all, s)
 		}
+
 		if err := p.Apply(t.Context(), all); err != nil {
 			t.Fatal(err)
 		}
+
 		right("taken over")
 		for i := range scaledDown(300) {
 			if err := applyRandomChange(t.Context(), r, p, have); err != nil {
@@ -114,6 +126,7 @@ func TestKernelRandom(t *testing.T) {
 				right(fmt.Sprint("change ", i))
 			}
 		}
+
 		right("at the end")
 		if n := p.Stats().Repairs; n != 0 {
 			t.Errorf("seed %d: %d repairs, though nobody else changed the table", seed, n)
@@ -138,6 +151,7 @@ func (l *lab) newLongConns() *longConns {
 			if err != nil {
 				l.t.Fatal(err)
 			}
+
 			var wg sync.WaitGroup
 			wg.Go(func() {
 				for {
@@ -154,12 +168,14 @@ func (l *lab) newLongConns() *longConns {
 			l.t.Cleanup(func() { echo.Close(); wg.Wait() })
 		}
 	}
+
 	c := &longConns{lab: l, addrs: [2]string{"10.96.0.7:80", "[fd96::7]:80"}}
 	l.t.Cleanup(func() {
 		for _, conn := range c.conns {
 			conn.Close()
 		}
 	})
+
 	return c
 }
 
@@ -183,12 +199,14 @@ func (c *longConns) connectMore() {
 		if len(c.conns) >= 60 {
 			return
 		}
+
 		ctx, cancel := context.WithTimeout(c.t.Context(), labTimeout)
 		conn, err := c.client.DialContext(ctx, "tcp", a)
 		cancel()
 		if err != nil {
 			c.t.Fatal(err)
 		}
+
 		c.conns = append(c.conns, conn)
 	}
 }
@@ -216,6 +234,7 @@ func TestKernelRollout(t *testing.T) {
 	long := l.newLongConns()
 	l.apply(p, web(both(0)...), long.service(both(0)...))
 	tcp := l.probe(vip4, vip6)
+
 	stop, asked := make(chan struct{}), new([2]atomic.Int64)
 	var wg sync.WaitGroup
 	for i, addr := range []string{"10.96.0.1:53", "[fd96::1]:53"} {
@@ -227,41 +246,49 @@ func TestKernelRollout(t *testing.T) {
 					return
 				default:
 				}
+
 				c := lasting
 				if asked[i].Load()%2 == 0 {
 					c = dialUDP(t, l.client, addr)
 				}
+
 				// A reply in flight is lost when its flow is deleted, so the client retries.
 				if _, err := askUDPWithin(c, time.Second); err != nil {
 					if _, err := askUDP(t, c); err != nil {
 						t.Errorf("%s: %v", addr, err)
 					}
 				}
+
 				if c != lasting {
 					c.Close()
 				}
 			}
 		})
 	}
+
 	rounds := 0
 	set := func(es ...clusterparts.Endpoint) {
 		if err := p.Set(t.Context(), web(es...), long.service(es...)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	end := time.Now().Add(time.Duration(scaledDown(2000)) * time.Millisecond)
 	for ; time.Now().Before(end) || rounds < 5 || asked[0].Load() < 2 || asked[1].Load() < 2; rounds++ {
 		long.connectMore()
 		old, next := both(rounds%3), both((rounds+1)%3)
 		set(slices.Concat(old, next)...)
+
 		for i := range old {
 			old[i].Ready, old[i].Terminating = false, true
 		}
+
 		set(slices.Concat(old, next)...)
 		time.Sleep(10 * time.Millisecond) // let it finish pending requests
 		set(next...)
 		long.echoAll()
 	}
+
 	close(stop)
 	wg.Wait()
 	tcp.end(l)
@@ -281,15 +308,18 @@ func TestKernelFullSize(t *testing.T) {
 		}
 		return append(out, mustFrontends(t, "", "", web(append(l.endpoints, l.endpoints6...)...))...)
 	}
+
 	c, err := nft.Open(nft.Config{NetNS: l.node.Path(), Table: nft.ProxyTable, MaxSend: 200 << 10})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	_, err = c.Sync(t.Context(), buildRuleset(nft.ProxyTable, addrRanges{}, fs(10), noSlots).buildPlan())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	d := l.probe(vip4, vip6)
 	plan := buildRuleset(nft.ProxyTable, addrRanges{}, fs(size), noSlots).buildPlan()
 	cut := 0
@@ -297,6 +327,7 @@ func TestKernelFullSize(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), after)
 		_, err := c.Sync(ctx, plan)
 		cancel()
+
 		if errors.Is(err, context.DeadlineExceeded) {
 			cut++
 			if n := len(l.table(nft.ProxyTable).Set("ports4").Elements); n != 12 {
@@ -308,12 +339,15 @@ func TestKernelFullSize(t *testing.T) {
 			break
 		}
 	}
+
 	if cut == 0 {
 		t.Error("never cut off")
 	}
+
 	if n := len(l.table(nft.ProxyTable).Set("ports4").Elements); n != size+2 {
 		t.Errorf("%d frontends, want %d", n, size+2)
 	}
+
 	d.end(l)
 }
 
@@ -328,6 +362,7 @@ func TestKernelCountersSurviveChanges(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, c := range cs {
 			// The kernel counts first packets, which are occasionally retransmitted.
 			if c.Addr.String() == vip4 && (c.Connections < asked || c.Connections > asked+asked/10) {
@@ -335,6 +370,7 @@ func TestKernelCountersSurviveChanges(t *testing.T) {
 			}
 		}
 	}
+
 	ask := func(endpoints int) {
 		t.Helper()
 		l.set(p, web(l.endpoints[:endpoints]...))
@@ -346,13 +382,16 @@ func TestKernelCountersSurviveChanges(t *testing.T) {
 		}
 		check(fmt.Sprint(endpoints, " endpoints"))
 	}
+
 	l.apply(p, web(l.endpoints[:1]...))
 	for _, n := range []int{1, 3, 2, 1, 3} {
 		ask(n)
 	}
+
 	if err := p.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	p = l.open(Config{})
 	l.apply(p, web(l.endpoints[:2]...))
 	check("after a restart")
@@ -366,14 +405,17 @@ func TestKernelChange(t *testing.T) {
 		append(l.endpoints[:1:1], l.endpoints6[:1]...), append(l.endpoints[:3:3], l.endpoints6[:3]...),
 		append(l.endpoints[1:3:3], l.endpoints6[1:3]...),
 	}
+
 	web := func(es ...clusterparts.Endpoint) clusterparts.Service {
 		s := web(es...)
 		s.Ports = s.Ports[:1] // UDP would need a slow conntrack scan
 		return s
 	}
+
 	l.apply(p, web(all[0]...))
 	d := l.probe(vip4, vip6)
 	n := 0
+
 	// A phase lasts for some time, and on a busy machine until it has had enough changes and connects.
 	newPhase := func() func() bool {
 		end, changes, connects := time.Now().Add(time.Duration(scaledDown(1000))*time.Millisecond), n+6, d.ok.Load()+50
@@ -381,12 +423,15 @@ func TestKernelChange(t *testing.T) {
 			return time.Now().Before(end) || n < changes || d.ok.Load() < connects && d.failed.Load() == 0
 		}
 	}
+
 	for running := newPhase(); running(); n++ {
 		l.set(p, web(all[n%3]...))
 	}
+
 	for running := newPhase(); running(); n++ {
 		l.apply(p, web(all[n%3]...)) // unused chains are deleted each time
 	}
+
 	for running := newPhase(); running(); n++ {
 		es := slices.Clone(all[n%3])
 		for i := range es {
@@ -394,6 +439,7 @@ func TestKernelChange(t *testing.T) {
 		}
 		l.set(p, web(es...))
 	}
+
 	d.end(l)
 	t.Logf("%d changes", n)
 	if r := p.Stats().Repairs; r != 0 {

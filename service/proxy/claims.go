@@ -75,12 +75,14 @@ func (c *claimSet) electOwner(
 		if owner != nil {
 			all = append([]*serviceEntry{owner}, rivals...)
 		}
+
 		best, least := 0, rank(k, all[0])
 		for i := 1; i < len(all); i++ {
 			if n := rank(k, all[i]); n < least {
 				best, least = i, n
 			}
 		}
+
 		if winner := all[best]; winner != owner {
 			for _, s := range []*serviceEntry{owner, winner} {
 				if s != nil && !slices.Contains(touched, s) {
@@ -90,6 +92,7 @@ func (c *claimSet) electOwner(
 			owner, rivals = winner, slices.Delete(slices.Clone(all), best, best+1)
 		}
 	}
+
 	c.storeClaim(k, owner, rivals)
 	return touched
 }

@@ -20,10 +20,12 @@ func TestClaims(t *testing.T) {
 		for range 30 {
 			owner := maps.Clone(c.owners)
 			rivals := maps.Clone(c.rivals)
+
 			before := map[frontendKey]map[*serviceEntry]bool{}
 			for k, who := range wants {
 				before[k] = maps.Clone(who)
 			}
+
 			c.beginChange()
 			for range r.IntN(4) {
 				k := frontendKey{addr: netip.AddrPortFrom(netip.IPv6Loopback(), uint16(r.IntN(3)))}
@@ -33,6 +35,7 @@ func TestClaims(t *testing.T) {
 				if wants[k] == nil {
 					wants[k] = map[*serviceEntry]bool{}
 				}
+
 				if r.IntN(2) == 0 {
 					touched = c.addClaim(k, s, rank, []*serviceEntry{s})
 					wants[k][s] = true
@@ -40,12 +43,14 @@ func TestClaims(t *testing.T) {
 					touched = c.removeClaim(k, s, rank, []*serviceEntry{s})
 					delete(wants[k], s)
 				}
+
 				now := c.owners[k]
 				if now != had && (had != nil && !slices.Contains(touched, had) ||
 					now != nil && !slices.Contains(touched, now)) {
 					t.Fatalf("seed %d: %v went from %p to %p, touched are %v", seed, k, had, now, touched)
 				}
 			}
+
 			for k, who := range wants {
 				o := c.owners[k]
 				for s := range who {
@@ -57,6 +62,7 @@ func TestClaims(t *testing.T) {
 					t.Fatalf("seed %d: %p has %v, which nobody wants", seed, o, k)
 				}
 			}
+
 			if r.IntN(3) == 0 {
 				c.rollBackChange()
 				if !maps.Equal(c.owners, owner) || !maps.EqualFunc(c.rivals, rivals, slices.Equal) {

@@ -147,6 +147,7 @@ func (c Config) validate() error {
 	if c.OnClose > Keep {
 		errs.Add("OnClose", "must be Remove or Keep")
 	}
+
 	for _, f := range [...]struct {
 		path   string
 		given  bool
@@ -162,11 +163,13 @@ func (c Config) validate() error {
 			errs.Add(f.path, f.reason)
 		}
 	}
+
 	if c.Mode != Userspace && c.NetNS != "" {
 		if _, err := os.Stat(c.NetNS); err != nil {
 			errs.Add("NetNS", "no network namespace: "+err.Error())
 		}
 	}
+
 	for i, a := range c.NodeAddrs {
 		if !a.IsValid() || a.IsUnspecified() || a.IsMulticast() || a.Zone() != "" {
 			errs.Add(fmt.Sprintf("NodeAddrs[%d]", i), "must be a unicast address")
@@ -174,6 +177,7 @@ func (c Config) validate() error {
 			errs.Add(fmt.Sprintf("NodeAddrs[%d]", i), "a loopback address in a NetNS needs its Network")
 		}
 	}
+
 	for name, list := range map[string][]netip.Prefix{"External": c.External, "Inside": c.Inside, "VIPs": c.VIPs} {
 		for i, p := range list {
 			if !p.IsValid() {
@@ -181,11 +185,13 @@ func (c Config) validate() error {
 			}
 		}
 	}
+
 	if c.VerifyEvery > 0 && c.VerifyEvery < time.Second {
 		errs.Add("VerifyEvery", fmt.Sprintf("%v is below 1 s", c.VerifyEvery))
 	}
 	if c.Table != "" && !nft.ValidTableName(c.Table) {
 		errs.Add("Table", "must be 1 to 100 letters, digits, '-' and '_'")
 	}
+
 	return errs.Err()
 }

@@ -19,6 +19,7 @@ func TestProxyFollows(t *testing.T) {
 			s.Ports[0].Port = uint16(max(n, 0)) // 0 is refused
 			return s
 		})
+
 		p, f := openFake(t, Config{})
 		return watchtest.Consuming{
 			Sources: []watchtest.Feeder{services},
@@ -26,6 +27,7 @@ func TestProxyFollows(t *testing.T) {
 			Has: func(_, i int) (n int, have bool) {
 				f.mu.Lock()
 				defer f.mu.Unlock()
+
 				for k := range f.have {
 					if k.addr.Addr() == vip(i) {
 						if have {
@@ -34,6 +36,7 @@ func TestProxyFollows(t *testing.T) {
 						n, have = int(k.addr.Port()), true
 					}
 				}
+
 				return n, have
 			},
 			Synced: func() bool { return p.Stats().Synced },
@@ -54,8 +57,10 @@ func TestDialerFollows(t *testing.T) {
 			if n < 0 {
 				s.Affinity = time.Millisecond
 			}
+
 			return s
 		})
+
 		d := newDialer(t, DialerConfig{})
 		in := clusterparts.In(services.Watch, d.SetService, d.DeleteService)
 		return watchtest.Consuming{

@@ -105,6 +105,7 @@ func compareFrontendKeys(a, b frontendKey) int {
 	if c := a.addr.Compare(b.addr); c != 0 {
 		return c
 	}
+
 	switch {
 	case a.proto < b.proto:
 		return -1
@@ -115,6 +116,7 @@ func compareFrontendKeys(a, b frontendKey) int {
 	case b.outside:
 		return -1
 	}
+
 	return 1
 }
 

@@ -100,6 +100,7 @@ func (l *portAffinities) tableForPort(port string) *affinityTable {
 func (s *serviceVersion) targetsFor(k targetSetKey, node, zone string) *targetSet {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	c := s.targetSets[k]
 	if c == nil {
 		var l []target
@@ -112,9 +113,11 @@ func (s *serviceVersion) targetsFor(k targetSetKey, node, zone string) *targetSe
 				l = append(l, convertTargets(use, ipv6, s.service.Namespace, node)...)
 			}
 		}
+
 		c = newTargetSet(l)
 		s.targetSets[k] = c
 	}
+
 	return c
 }
 
@@ -129,16 +132,19 @@ func NewDialer(cfg DialerConfig) (*Dialer, error) {
 			Reason: "must be a domain name",
 		}
 	}
+
 	d := &Dialer{
 		cfg:      cfg,
 		synced:   make(chan struct{}),
 		services: map[string]*serviceVersion{},
 		vips:     map[netip.Addr][]string{},
 	}
+
 	d.dialer = endpointDialer{net: cfg.Network, admit: cfg.Admit, retried: func() { d.retried.Add(1) }}
 	if cfg.Network == nil {
 		d.dialer.net = clusterparts.SystemNetwork{}
 	}
+
 	return d, nil
 }
 
@@ -179,22 +185,27 @@ func (d *Dialer) SetService(s clusterparts.Service) error {
 		d.refused.Add(1)
 		return err
 	}
+
 	key := s.Key()
 	n := &serviceVersion{
 		service:    s,
 		affinities: &portAffinities{port: map[string]*affinityTable{}},
 		targetSets: map[targetSetKey]*targetSet{},
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if old := d.services[key]; old != nil {
 		n.affinities = old.affinities
 		d.unindexVIPs(key, old)
 	}
+
 	d.services[key] = n
 	for _, a := range s.VIPs {
 		d.vips[a] = append(d.vips[a], key)
 	}
+
 	return nil
 }
 
@@ -240,16 +251,19 @@ func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.
 	default:
 		return nil, fmt.Errorf("proxy: dialing %s: %w", address, net.UnknownNetworkError(network))
 	}
+
 	switch network[len(network)-1] {
 	case '4':
 		want.v6 = false
 	case '6':
 		want.v4 = false
 	}
+
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, fmt.Errorf("proxy: dialing %s: %w", address, err)
 	}
+
 	select {
 	case <-d.synced:
 	default:
@@ -259,6 +273,7 @@ func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.
 			return nil, fmt.Errorf("proxy: dialing %s, its services are not known yet: %w", address, context.Cause(ctx))
 		}
 	}
+
 	r, host, err := d.fetchAndResolveRoute(ctx, host, port, proto, want)
 	if r == nil && err == nil {
 		conn, err := d.dialer.net.DialContext(ctx, network, net.JoinHostPort(host, port))
@@ -267,9 +282,11 @@ func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.
 		}
 		return conn, nil
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("proxy: dialing %s: %w", address, err)
 	}
+
 	d.dials.Add(1)
 	conn, _, err := d.dialer.dialService(ctx, r, netip.AddrPortFrom(d.cfg.Client, 0))
 	switch {
@@ -278,6 +295,7 @@ func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.
 	case err != nil:
 		d.failed.Add(1)
 	}
+
 	return conn, err
 }
 
@@ -291,10 +309,12 @@ func (d *Dialer) fetchAndResolveRoute(
 		if r != nil || d.cfg.Fetch == nil {
 			return r, unknown, err
 		}
+
 		namespace := d.namespaceOf(unknown)
 		if namespace == "" || slices.Contains(asked, namespace) {
 			return nil, unknown, err
 		}
+
 		asked = append(asked, namespace)
 		// Look again even after nil, because a fetch may have ended since the lookup.
 		if fetched := d.cfg.Fetch(namespace); fetched != nil {
@@ -327,6 +347,7 @@ func (d *Dialer) resolveRoute(
 ) (r *route, plain string, err error) {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
+
 	if a, err := netip.ParseAddr(host); err == nil {
 		a = a.Unmap()
 		for _, key := range d.vips[a] {
@@ -334,11 +355,14 @@ func (d *Dialer) resolveRoute(
 				return d.newServiceRoute(key, p, targetSetKey{v4: a.Is4(), v6: a.Is6()}), "", nil
 			}
 		}
+
 		if len(d.vips[a]) > 0 {
 			return nil, "", fmt.Errorf("%w: %s %s of that address", ErrNoService, proto, port)
 		}
+
 		return nil, host, nil
 	}
+
 	for range 8 { // aliases may form a cycle
 		key, hostname, certain := d.parseServiceName(host)
 		s := d.services[key]
@@ -351,13 +375,16 @@ func (d *Dialer) resolveRoute(
 			host = s.service.ExternalName
 			continue
 		}
+
 		p := findServicePort(&s.service, port, proto)
 		if p == nil {
 			return nil, "", fmt.Errorf("%w: %s has no %s port %s", ErrNoService, key, proto, port)
 		}
+
 		want.hostname = hostname
 		return d.newServiceRoute(key, p, want), "", nil
 	}
+
 	return nil, "", fmt.Errorf("%w: too many aliases, the last one of %s", ErrNoService, host)
 }
 
@@ -402,6 +429,7 @@ func findServicePort(s *clusterparts.Service, port string, proto clusterparts.Pr
 func (d *Dialer) newServiceRoute(key string, p *clusterparts.ServicePort, want targetSetKey) *route {
 	s := d.services[key]
 	want.port = p.Name
+
 	r := &route{
 		service:  key,
 		proto:    cmp.Or(p.Protocol, clusterparts.TCP),
@@ -411,6 +439,7 @@ func (d *Dialer) newServiceRoute(key string, p *clusterparts.ServicePort, want t
 	if len(s.service.VIPs) > 0 {
 		r.vip = netip.AddrPortFrom(s.service.VIPs[0], p.Port)
 	}
+
 	r.targets = func() *targetSet {
 		d.mu.RLock()
 		now := d.services[key]
@@ -420,6 +449,7 @@ func (d *Dialer) newServiceRoute(key string, p *clusterparts.ServicePort, want t
 		}
 		return now.targetsFor(want, d.cfg.Node, d.cfg.Zone)
 	}
+
 	return r
 }
 

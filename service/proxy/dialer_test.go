@@ -33,6 +33,7 @@ func TestDialerNames(t *testing.T) {
 		leak.Check(t)
 		n := memnet.New(memnet.Config{})
 		defer n.Close()
+
 		b := serveTCP(t, n.Host("backend"), "backend", ":8080")
 		plain := serveTCP(t, n.Host("plain"), "plain", ":80")
 		ep := netip.AddrPortFrom(n.Host("backend").Addr(), 8080)
@@ -42,16 +43,20 @@ func TestDialerNames(t *testing.T) {
 		first := serveTCP(t, n.Host("first"), "first", ":8080")
 		set := serviceAt("10.96.0.12", 80, "", ep, netip.AddrPortFrom(n.Host("first").Addr(), 8080))
 		set.Name, set.Slices[1].Endpoints[0].Hostname = "set", "set-0"
+
 		alias := func(name, of string) clusterparts.Service {
 			return clusterparts.Service{Namespace: "default", Name: name, ExternalName: of}
 		}
+
 		d := newDialer(t, DialerConfig{Network: n.Host("client")})
 
 		early, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		if _, err := d.DialContext(early, "tcp", "web.default:80"); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("before the services are known: %v", err)
 		}
+
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() {
@@ -59,6 +64,7 @@ func TestDialerNames(t *testing.T) {
 				alias("in", "out.default.svc"),
 				alias("other", "web.default.svc.cluster.local."), alias("circle", "circle.default")))
 		}()
+
 		for addr, want := range map[string]string{
 			"web.default:80":                      "backend",
 			"web.default:http":                    "backend",
@@ -77,13 +83,16 @@ func TestDialerNames(t *testing.T) {
 				t.Errorf("%s: %v", addr, err)
 				continue
 			}
+
 			buf := make([]byte, 100)
 			k, _ := c.Read(buf)
 			if !strings.HasPrefix(string(buf[:k]), want+" ") {
 				t.Errorf("%s: %q, want %s", addr, buf[:k], want)
 			}
+
 			c.Close()
 		}
+
 		for addr, want := range map[string]error{
 			"web.default:81":           ErrNoService,
 			"web.default:https":        ErrNoService,
@@ -99,6 +108,7 @@ func TestDialerNames(t *testing.T) {
 				t.Errorf("%s: %v, want %v", addr, err, want)
 			}
 		}
+
 		if _, err := d.DialContext(t.Context(), "tcp6", "web.default:80"); !errors.Is(err, ErrNoEndpoints) {
 			t.Errorf("tcp6 to a service of IPv4 endpoints: %v", err)
 		}
@@ -108,6 +118,7 @@ func TestDialerNames(t *testing.T) {
 		if _, err := d.DialContext(t.Context(), "tcp", "web.default"); err == nil {
 			t.Error("an address without a port was taken")
 		}
+
 		stop()
 		if err := <-done; err != nil {
 			t.Errorf("Follow: %v", err)
@@ -118,6 +129,7 @@ func TestDialerNames(t *testing.T) {
 		if _, err := d.DialContext(t.Context(), "tcp", "web.default.svc:80"); !errors.Is(err, ErrNoService) {
 			t.Errorf("a deleted service: %v", err)
 		}
+
 		b.stop()
 		plain.stop()
 		first.stop()
@@ -129,6 +141,7 @@ func TestDialerAffinityAndAdmit(t *testing.T) {
 		leak.Check(t)
 		n := memnet.New(memnet.Config{})
 		defer n.Close()
+
 		var eps []netip.AddrPort
 		for i := range 5 {
 			name := fmt.Sprint("b", i)
@@ -136,8 +149,10 @@ func TestDialerAffinityAndAdmit(t *testing.T) {
 			defer b.stop()
 			eps = append(eps, netip.AddrPortFrom(n.Host(name).Addr(), 80))
 		}
+
 		s := serviceAt("10.96.0.10", 80, "", eps...)
 		s.Affinity = time.Hour
+
 		deny := false
 		d := newDialer(t, DialerConfig{
 			Network: n.Host("client"),
@@ -152,9 +167,11 @@ func TestDialerAffinityAndAdmit(t *testing.T) {
 				return nil
 			},
 		})
+
 		if err := d.SetService(s); err != nil {
 			t.Fatal(err)
 		}
+
 		d.Sync(0)
 		who := func() string {
 			t.Helper()
@@ -165,25 +182,30 @@ func TestDialerAffinityAndAdmit(t *testing.T) {
 			defer c.Close()
 			return unmappedAddrPort(c.RemoteAddr()).String()
 		}
+
 		first := who()
 		for range 20 {
 			if got := who(); got != first {
 				t.Fatalf("with affinity, %s and then %s", first, got)
 			}
 		}
+
 		seen := map[string]bool{}
 		for range 40 {
 			time.Sleep(2 * time.Hour)
 			seen[who()] = true
 		}
+
 		if len(seen) < 3 {
 			t.Errorf("after affinity was over, always %v", seen)
 		}
+
 		deny = true
 		_, err := d.DialContext(t.Context(), "tcp", "web.default:80")
 		if !errors.Is(err, ErrDenied) || !errors.Is(err, io.ErrClosedPipe) {
 			t.Errorf("denied: %v", err)
 		}
+
 		if st := d.Stats(); st != (DialerStats{Services: 1, Dials: 62, Denied: 1}) {
 			t.Errorf("%+v", st)
 		}
@@ -196,18 +218,22 @@ func TestDialerFailsOverWithinDeadline(t *testing.T) {
 		leak.Check(t)
 		n := memnet.New(memnet.Config{})
 		defer n.Close()
+
 		var eps []netip.AddrPort
 		for _, name := range []string{"dead", "gone", "alive"} {
 			b := serveTCP(t, n.Host(name), name, ":80")
 			defer b.stop()
 			eps = append(eps, netip.AddrPortFrom(n.Host(name).Addr(), 80))
 		}
+
 		n.Host("dead").Pause()
 		n.Host("gone").Pause()
+
 		d := newDialer(t, DialerConfig{Network: n.Host("client")})
 		if err := errors.Join(d.SetService(serviceAt("10.96.0.10", 80, "", eps...)), d.Sync(0)); err != nil {
 			t.Fatal(err)
 		}
+
 		for i := range 40 {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Duration(1+i%10)*time.Second)
 			c, err := d.DialContext(ctx, "tcp", "web.default:80")
@@ -217,15 +243,18 @@ func TestDialerFailsOverWithinDeadline(t *testing.T) {
 			}
 			c.Close()
 		}
+
 		if d.Stats().Retried < 10 {
 			t.Errorf("%+v", d.Stats())
 		}
+
 		// A slow endpoint is abandoned for others, but retried if they refuse.
 		n.SetLink("client", "alive", memnet.Link{Latency: 2 * time.Second})
 		err := d.SetService(serviceAt("10.96.0.10", 80, "", eps[2], netip.AddrPortFrom(n.Host("empty").Addr(), 80)))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for range 10 {
 			c, err := d.DialContext(t.Context(), "tcp", "web.default:80")
 			if err != nil {
@@ -243,22 +272,27 @@ func TestDialerInHTTP(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		io.WriteString(w, r.Host)
 	})}
+
 	done := make(chan struct{})
 	go func() { srv.Serve(l); close(done) }()
 	defer func() { srv.Close(); <-done }()
+
 	d := newDialer(t, DialerConfig{})
 	d.SetService(serviceAt("10.96.0.10", 80, "", unmappedAddrPort(l.Addr())))
 	d.Sync(0)
 	tr := &http.Transport{DialContext: d.DialContext}
 	defer tr.CloseIdleConnections()
+
 	resp, err := (&http.Client{Transport: tr}).Get("http://web.default.svc/")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+
 	if b, _ := io.ReadAll(resp.Body); string(b) != "web.default.svc" {
 		t.Errorf("%q", b)
 	}
@@ -273,30 +307,38 @@ func TestDialerHTTP2(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		s := &http.Server{
 			Protocols: new(http.Protocols),
 			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				fmt.Fprint(w, name, " ", r.Proto, " ", r.Host)
 			}),
 		}
+
 		s.Protocols.SetUnencryptedHTTP2(true)
 		var wg sync.WaitGroup
 		wg.Go(func() { s.Serve(l) })
 		t.Cleanup(func() { s.Close(); wg.Wait() })
+
 		return s, unmappedAddrPort(l.Addr())
 	}
+
 	first, a := serve("first")
 	_, b := serve("second")
+
 	d, err := NewDialer(DialerConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := errors.Join(d.SetService(serviceAt("10.96.0.10", 80, clusterparts.TCP, a)), d.Sync(0)); err != nil {
 		t.Fatal(err)
 	}
+
 	transport := &http.Transport{DialContext: d.DialContext, Protocols: new(http.Protocols)}
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	defer transport.CloseIdleConnections()
+
 	client := http.Client{Transport: transport, Timeout: 20 * time.Second}
 	ask := func(want string) {
 		t.Helper()
@@ -311,18 +353,22 @@ func TestDialerHTTP2(t *testing.T) {
 				t.Errorf("%q answers, want %s: %v", text, want, err)
 			}
 		}
+
 		once() // the Transport begins a connection for each request while it has none
 		var wg sync.WaitGroup
 		for range 20 {
 			wg.Go(once)
 		}
+
 		wg.Wait()
 	}
+
 	ask("first")
 	dials := d.Stats().Dials
 	if err := d.SetService(serviceAt("10.96.0.10", 80, clusterparts.TCP, b)); err != nil {
 		t.Fatal(err)
 	}
+
 	ask("first") // the existing connection is still served
 	if n := d.Stats().Dials; n != dials {
 		t.Errorf("%d connections more for an endpoint that lives", n-dials)
@@ -330,6 +376,7 @@ func TestDialerHTTP2(t *testing.T) {
 	if err := first.Shutdown(t.Context()); err != nil { // it sends GOAWAY
 		t.Fatal(err)
 	}
+
 	ask("second")
 }
 
@@ -340,16 +387,19 @@ func ExampleDialer() {
 		panic(err)
 	}
 	defer backend.Close()
+
 	go func() {
 		if c, err := backend.Accept(); err == nil {
 			io.WriteString(c, "hello from a pod")
 			c.Close()
 		}
 	}()
+
 	d, err := NewDialer(DialerConfig{})
 	if err != nil {
 		panic(err)
 	}
+
 	// In a cluster: go d.Follow(ctx, tracker.Watch)
 	d.SetService(serviceAt("10.96.0.10", 80, clusterparts.TCP, unmappedAddrPort(backend.Addr())))
 	d.Sync(0)
@@ -383,17 +433,20 @@ func TestDialerFetch(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := memnet.New(memnet.Config{})
 				defer n.Close()
+
 				l, err := n.Host("backend").Listen(t.Context(), "tcp", ":80")
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer l.Close()
+
 				s := serviceAt("10.96.0.10", 80, "", netip.AddrPortFrom(n.Host("backend").Addr(), 80))
 				s.Slices[0].Endpoints[0].Hostname = "web-0"
 				services := map[string]clusterparts.Service{
 					"default": s,
 					"bank":    {Namespace: "bank", Name: "alias", ExternalName: "web.default.svc"},
 				}
+
 				var d *Dialer
 				var fetched []string
 				d = newDialer(t, DialerConfig{Network: n.Host("client"), Fetch: func(namespace string) <-chan struct{} {
@@ -405,6 +458,7 @@ func TestDialerFetch(t *testing.T) {
 							t.Error(err)
 						}
 					}
+
 					switch {
 					case namespace == "stuck":
 					case justFetched:
@@ -413,13 +467,17 @@ func TestDialerFetch(t *testing.T) {
 					default:
 						time.AfterFunc(time.Second, load)
 					}
+
 					return done
 				}})
+
 				if err := d.Sync(0); err != nil {
 					t.Fatal(err)
 				}
+
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
+
 				conn, err := d.DialContext(ctx, "tcp", c.host+":80")
 				if err == nil {
 					conn.Close()

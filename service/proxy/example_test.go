@@ -15,12 +15,14 @@ import (
 func Example() {
 	endpoint, _ := net.Listen("tcp", "127.0.0.1:0")
 	defer endpoint.Close()
+
 	go func() {
 		for c, err := endpoint.Accept(); err == nil; c, err = endpoint.Accept() {
 			fmt.Fprint(c, "hello")
 			c.Close()
 		}
 	}()
+
 	to := netip.MustParseAddrPort(endpoint.Addr().String())
 	free, _ := net.Listen("tcp", "127.0.0.1:0")
 	vip := netip.MustParseAddrPort(free.Addr().String())
@@ -32,6 +34,7 @@ func Example() {
 		return
 	}
 	defer p.Close()
+
 	err = p.Apply(context.Background(), []clusterparts.Service{{
 		Namespace: "default", Name: "web",
 		VIPs:  []netip.Addr{vip.Addr()},
@@ -42,6 +45,7 @@ func Example() {
 			Endpoints: []clusterparts.Endpoint{{Addr: to.Addr(), Ready: true, Serving: true}},
 		}},
 	}})
+
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -71,6 +75,7 @@ func ExampleProxy_Follow() {
 		defer p.Close()
 		return p.Follow(ctx, services)
 	}
+
 	_ = agent
 	// Output:
 }

@@ -23,6 +23,7 @@ func TestRendezvous(t *testing.T) {
 			weight: weight,
 		})
 	}
+
 	less := &targetSet{byClient: true, targets: c.targets[:4]}
 	const n = 80_000
 	got := make([]int, 5)
@@ -34,6 +35,7 @@ func TestRendezvous(t *testing.T) {
 			t.Fatalf("%v went from %d to %d when 4 went", client, at, now)
 		}
 	}
+
 	for i, k := range got {
 		want := n * float64(c.targets[i].weight) / 8
 		if math.Abs(float64(k)-want) > 5*math.Sqrt(want) {
@@ -52,11 +54,13 @@ func TestUserspaceByClient(t *testing.T) {
 			eps = append(eps, netip.AddrPortFrom(n.Host(fmt.Sprint("backend", i)).Addr(),
 				unmappedAddrPort(b.Addr()).Port()))
 		}
+
 		p := openUser(t, Config{
 			Network: n.Host("proxy"),
 			Extra:   func(*clusterparts.Service) Extra { return Extra{ByClient: true} },
 		})
 		mustSet(t, p, serviceAt(vip, 80, "", eps...))
+
 		seen := map[string]bool{}
 		for i := range 30 {
 			first := ""
@@ -72,11 +76,14 @@ func TestUserspaceByClient(t *testing.T) {
 					t.Fatalf("client %d is at %s, was at %s", i, l[:1], first)
 				}
 			}
+
 			seen[first] = true
 		}
+
 		if len(seen) < 3 {
 			t.Errorf("30 clients are at %v", seen)
 		}
+
 		p.Close()
 		n.Close()
 	})
@@ -86,10 +93,12 @@ func TestUserspaceByClient(t *testing.T) {
 func TestUserspaceProxyProtocol(t *testing.T) {
 	leakCheck(t)
 	n, vip := newMemNetwork(t)
+
 	l, err := n.Host("backend").Listen(t.Context(), "tcp", ":80")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b := &backend{Listener: &proxyproto.Listener{Listener: l}}
 	b.wg.Go(func() {
 		for {
@@ -102,12 +111,14 @@ func TestUserspaceProxyProtocol(t *testing.T) {
 		}
 	})
 	t.Cleanup(b.stop)
+
 	p := openUser(t, Config{
 		Network: n.Host("proxy"),
 		Extra:   func(s *clusterparts.Service) Extra { return Extra{ProxyProtocol: s.Name == "web"} },
 	})
 	mustSet(t, p, serviceAt(vip, 80, "", netip.AddrPortFrom(n.Host("backend").Addr(), 80)))
 	got, err := readGreeting(n.Host("client"), vip+":80")
+
 	var client, asked string
 	if _, scan := fmt.Sscan(got, &client, &asked); scan != nil || err != nil {
 		t.Fatal(got, err)

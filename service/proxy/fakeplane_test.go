@@ -33,6 +33,7 @@ type fakePlane struct {
 func (f *fakePlane) applyChange(ctx context.Context, c change) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.block != nil {
 		f.mu.Unlock()
 		select {
@@ -44,10 +45,12 @@ func (f *fakePlane) applyChange(ctx context.Context, c change) error {
 			return context.Cause(ctx)
 		}
 	}
+
 	if err := f.fail; err != nil {
 		f.fail = nil
 		return err
 	}
+
 	next := maps.Clone(f.have)
 	for _, k := range c.removed {
 		if _, ok := next[k]; !ok {
@@ -55,25 +58,30 @@ func (f *fakePlane) applyChange(ctx context.Context, c change) error {
 		}
 		delete(next, k)
 	}
+
 	for _, x := range c.set {
 		if o, ok := next[x.frontendKey]; ok && o.equal(&x) {
 			f.t.Errorf("%v is set to what it is", x.frontendKey)
 		}
 		next[x.frontendKey] = x
 	}
+
 	whole := c.all()
 	if len(whole) != len(next) {
 		f.t.Errorf("after the change there are %d frontends, and should be %d", len(next), len(whole))
 	}
+
 	for i := range whole {
 		if o := next[whole[i].frontendKey]; !o.equal(&whole[i]) {
 			f.t.Errorf("after the change there is %+v, and should be %+v", o, whole[i])
 		}
 	}
+
 	f.have, f.least = next, min(f.least, len(next))
 	if c.fullSync {
 		f.syncs++
 	}
+
 	return nil
 }
 
@@ -107,6 +115,7 @@ func wantApplied(t *testing.T, p *Proxy, f *fakePlane) {
 	if len(all) != len(f.have) {
 		t.Errorf("%d frontends are said to be applied, %d were", len(all), len(f.have))
 	}
+
 	for i := range all {
 		if o := f.have[all[i].frontendKey]; !o.equal(&all[i]) {
 			t.Errorf("%+v is said to be applied, %+v was", all[i], o)
@@ -141,10 +150,12 @@ func openFake(t *testing.T, cfg Config) (*Proxy, *fakePlane) {
 		f.cfg = cfg
 		return f, nil
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { p.Close() })
+
 	return p, f
 }
 

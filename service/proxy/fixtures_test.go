@@ -27,6 +27,7 @@ func web(endpoints ...clusterparts.Endpoint) clusterparts.Service {
 			{Name: "dns", Port: 53, TargetPort: port, Protocol: clusterparts.UDP},
 		},
 	}
+
 	for _, v6 := range []bool{false, true} {
 		sl := &clusterparts.EndpointSlice{
 			Namespace: "default",
@@ -37,13 +38,16 @@ func web(endpoints ...clusterparts.Endpoint) clusterparts.Service {
 				{Name: "http", Port: port}, {Name: "dns", Port: port, Protocol: clusterparts.UDP},
 			},
 		}
+
 		for _, e := range endpoints {
 			if e.Addr.Is6() == v6 {
 				sl.Endpoints = append(sl.Endpoints, e)
 			}
 		}
+
 		s.Slices = append(s.Slices, sl)
 	}
+
 	return s
 }
 
@@ -74,6 +78,7 @@ func mustFrontends(t testing.TB, node, zone string, all ...clusterparts.Service)
 		}
 		out = append(out, fs...)
 	}
+
 	return sortFrontends(out)
 }
 
@@ -81,10 +86,12 @@ func mustFrontends(t testing.TB, node, zone string, all ...clusterparts.Service)
 func randomService(r *rand.Rand, i int) clusterparts.Service {
 	s := clusterparts.Service{Namespace: "default", Name: fmt.Sprint("svc-", i)}
 	protos := []clusterparts.Protocol{"", clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP}
+
 	s.VIPs = append(s.VIPs, netip.AddrFrom4([4]byte{10, 96, 0, byte(i)}))
 	if r.IntN(2) == 0 {
 		s.VIPs = append(s.VIPs, netip.MustParseAddr(fmt.Sprintf("fd96::%d", i)))
 	}
+
 	s.InternalPolicy = []clusterparts.TrafficPolicy{"", clusterparts.PolicyLocal, clusterparts.PolicyCluster}[r.IntN(3)]
 	for j := range 1 + r.IntN(3) {
 		s.Ports = append(s.Ports, clusterparts.ServicePort{
@@ -96,10 +103,12 @@ func randomService(r *rand.Rand, i int) clusterparts.Service {
 			s.Ports[j].NodePort = uint16(30000 + 10*i + j)
 		}
 	}
+
 	s.ExternalPolicy = []clusterparts.TrafficPolicy{"", clusterparts.PolicyLocal}[r.IntN(2)]
 	if r.IntN(3) == 0 {
 		s.ExternalIPs = []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(i)}), netip.MustParseAddr("8.8.8.8")}
 	}
+
 	if r.IntN(3) == 0 {
 		s.LoadBalancerIPs = []netip.Addr{
 			netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}),
@@ -112,9 +121,11 @@ func randomService(r *rand.Rand, i int) clusterparts.Service {
 				))
 		}
 	}
+
 	if r.IntN(3) == 0 {
 		s.Affinity = []time.Duration{time.Minute, time.Hour}[r.IntN(2)]
 	}
+
 	for k := range r.IntN(5) {
 		sl := &clusterparts.EndpointSlice{
 			Namespace: "default",
@@ -122,6 +133,7 @@ func randomService(r *rand.Rand, i int) clusterparts.Service {
 			Name:      fmt.Sprint(s.Name, "-", k),
 			IPv6:      r.IntN(2) == 0,
 		}
+
 		for _, p := range s.Ports {
 			if r.IntN(5) > 0 {
 				sl.Ports = append(sl.Ports, clusterparts.EndpointPort{
@@ -131,6 +143,7 @@ func randomService(r *rand.Rand, i int) clusterparts.Service {
 				})
 			}
 		}
+
 		for range r.IntN(6) {
 			e := clusterparts.Endpoint{
 				Addr:   netip.AddrFrom4([4]byte{10, 0, byte(k), byte(r.IntN(9))}),
@@ -141,15 +154,20 @@ func randomService(r *rand.Rand, i int) clusterparts.Service {
 			if sl.IPv6 {
 				e.Addr = netip.MustParseAddr(fmt.Sprintf("fd00:%d::%d", k, r.IntN(9)))
 			}
+
 			e.Serving = r.IntN(4) > 0
 			e.Terminating = r.IntN(4) == 0
+
 			e.Ready = e.Serving && !e.Terminating
 			if slices.ContainsFunc(sl.Endpoints, func(o clusterparts.Endpoint) bool { return o.Addr == e.Addr }) {
 				continue
 			}
+
 			sl.Endpoints = append(sl.Endpoints, e)
 		}
+
 		s.Slices = append(s.Slices, sl)
 	}
+
 	return s
 }

@@ -16,9 +16,11 @@ func (p *Proxy) Follow(ctx context.Context, watch clusterparts.Watch[clusterpart
 		return cmp.Or(p.checkWritable(), ErrFollowing)
 	}
 	defer p.following.Store(false)
+
 	followCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(p.ctx, func() { cancel(context.Cause(p.ctx)) })()
+
 	snapshot := map[string]bool{} // keys of the initial snapshot; nil once it is applied
 	err := clusterparts.Follow(followCtx, func(rev uint64) error {
 		if snapshot != nil {
@@ -40,12 +42,14 @@ func (p *Proxy) Follow(ctx context.Context, watch clusterparts.Watch[clusterpart
 			delete(snapshot, key)
 			return p.deleteService(followCtx, key, snapshot != nil)
 		}))
+
 	switch {
 	case ctx.Err() != nil:
 		return nil
 	case p.ctx.Err() != nil:
 		return context.Cause(p.ctx)
 	}
+
 	return err
 }
 
@@ -56,17 +60,20 @@ func (p *Proxy) applySnapshot(ctx context.Context, snapshot map[string]bool) err
 		return err
 	}
 	defer unlock()
+
 	for key := range p.table.services {
 		if !snapshot[key] {
 			p.table.putService(key, nil, true)
 			p.serviceRemoved(key)
 		}
 	}
+
 	c := p.table.changeToTable(&p.table)
 	c.fullSync = true
 	if err := p.applyToPlane(ctx, c); err != nil {
 		return fmt.Errorf("proxy: applying the first snapshot: %w", err)
 	}
+
 	p.table.markApplied()
 	p.deferring = false
 	p.updateStats(func(s *Stats) { s.Changes++ })

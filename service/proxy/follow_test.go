@@ -27,6 +27,7 @@ func TestFollow(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		src := newServiceSource()
 		src.Put("default/a", namedService("a", "10.96.0.1"), 1)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -42,13 +43,16 @@ func TestFollow(t *testing.T) {
 		if err := p.WaitRevision(t.Context(), 2); err != nil {
 			t.Fatal(err)
 		}
+
 		wantNames(t, f, "a", "b") // the snapshot is complete
 		if err := p.Follow(t.Context(), src.Watch); !errors.Is(err, ErrFollowing) {
 			t.Errorf("a second Follow: %v", err)
 		}
+
 		if f.syncs != 2 {
 			t.Errorf("%d syncs, want 2", f.syncs)
 		}
+
 		bad := namedService("b", "0.0.0.0")
 		src.Put("default/b", bad, 3)
 		src.Put("default/c", namedService("c", "10.96.0.4"), 4)
@@ -57,10 +61,12 @@ func TestFollow(t *testing.T) {
 		if err := p.WaitRevision(t.Context(), 5); err != nil {
 			t.Fatal(err)
 		}
+
 		wantNames(t, f, "b", "c")
 		if s := p.Stats(); s.Revision != 5 || s.Refused != 1 {
 			t.Errorf("stats %+v", s)
 		}
+
 		cancel()
 		wg.Wait()
 		if ended != nil {
@@ -81,6 +87,7 @@ func TestFollowEnds(t *testing.T) {
 		if err := p.Follow(t.Context(), src.Watch); !errors.Is(err, fault) {
 			t.Errorf("Follow: %v", err)
 		}
+
 		wantNames(t, f)
 		var wg sync.WaitGroup
 		wg.Go(func() {
@@ -88,15 +95,18 @@ func TestFollowEnds(t *testing.T) {
 				t.Errorf("Follow of a closed Proxy: %v", err)
 			}
 		})
+
 		wg.Go(func() {
 			if err := p.WaitRevision(t.Context(), 9); !errors.Is(err, clusterparts.ErrClosed) {
 				t.Errorf("WaitRevision of a closed Proxy: %v", err)
 			}
 		})
+
 		synctest.Wait()
 		wantNames(t, f, "a")
 		p.Close()
 		wg.Wait()
+
 		// A watch that fails.
 		p, _ = openFake(t, Config{})
 		err := p.Follow(t.Context(), func(context.Context) iter.Seq2[clusterparts.Event[clusterparts.Service], error] {
@@ -104,6 +114,7 @@ func TestFollowEnds(t *testing.T) {
 				yield(clusterparts.Event[clusterparts.Service]{}, fault)
 			}
 		})
+
 		if !errors.Is(err, fault) {
 			t.Errorf("Follow of a watch that fails: %v", err)
 		}
@@ -121,10 +132,12 @@ func TestClosedWhileFollowing(t *testing.T) {
 				<-end
 			}
 		}
+
 		var wg sync.WaitGroup
 		wg.Go(func() { p.Follow(t.Context(), watch) })
 		synctest.Wait()
 		p.Close()
+
 		for what, err := range map[string]error{
 			"Set": p.Set(t.Context(), namedService("a", "10.96.0.1")), "Delete": p.Delete(t.Context(), "default/a"),
 			"Apply": p.Apply(t.Context(), nil), "Follow": p.Follow(t.Context(), watch),
@@ -133,6 +146,7 @@ func TestClosedWhileFollowing(t *testing.T) {
 				t.Errorf("%s after Close: %v", what, err)
 			}
 		}
+
 		close(end)
 		wg.Wait()
 	})
@@ -147,6 +161,7 @@ func TestFollowAgain(t *testing.T) {
 			for j, n := range all {
 				src.Put("default/"+n, namedService(n, fmt.Sprintf("10.96.%d.%d", j, n[0])), 0)
 			}
+
 			src.Sync(0)
 			ctx, cancel := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
@@ -155,10 +170,12 @@ func TestFollowAgain(t *testing.T) {
 					t.Error(err)
 				}
 			})
+
 			synctest.Wait()
 			if got := f.names(); !slices.Equal(got, all) {
 				t.Errorf("%d: the plane has %v, want %v", i, got, all)
 			}
+
 			cancel()
 			wg.Wait()
 		}
@@ -171,9 +188,11 @@ func TestSetAfterHalfSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := openFake(t, Config{})
 		defer p.Close()
+
 		if err := p.Apply(t.Context(), []clusterparts.Service{namedService("a", "10.96.0.1")}); err != nil {
 			t.Fatal(err)
 		}
+
 		src := newServiceSource()
 		src.Put("default/a", namedService("a", "10.96.0.2"), 1)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -185,6 +204,7 @@ func TestSetAfterHalfSnapshot(t *testing.T) {
 		if err := p.Set(t.Context(), namedService("b", "10.96.0.1")); err != nil {
 			t.Fatal(err)
 		}
+
 		wantNames(t, f, "a", "b")
 		wantApplied(t, p, f)
 	})

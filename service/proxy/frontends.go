@@ -18,6 +18,7 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 	bad := func(reason, format string, args ...any) {
 		faults = append(faults, serviceFieldError(service, fmt.Sprintf(format, args...), reason))
 	}
+
 	if s.Name == "" {
 		bad("must not be empty", "metadata.name")
 	}
@@ -27,6 +28,7 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 	if hasOtherProxy(s) {
 		return buildForeignFrontends(s, cfg), faults
 	}
+
 	for j, p := range s.Ports {
 		if ipProtocolNumber(cmp.Or(p.Protocol, clusterparts.TCP)) == 0 {
 			bad("must be TCP, UDP or SCTP", "spec.ports[%d].protocol", j)
@@ -35,18 +37,22 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 			bad("must be 1 to 65535", "spec.ports[%d].port", j)
 		}
 	}
+
 	sources, err := s.EffectiveSourceRanges()
 	if err != nil {
 		faults = append(faults, err)
 	}
+
 	for i, p := range sources {
 		if !p.IsValid() || p.Addr().Is4In6() { // it would leave its family open to all
 			bad("must be an IPv4 or IPv6 prefix", "spec.loadBalancerSourceRanges[%d]", i)
 		}
 	}
+
 	if len(faults) > 0 {
 		return nil, faults
 	}
+
 	extra, taken := cfg.extraFor(s), map[frontendKey]bool{}
 	for _, at := range servedAddrs(s, cfg, sources) {
 		if a := at.addr; !a.IsValid() || a.IsUnspecified() || a.IsMulticast() || a.Zone() != "" {
@@ -56,20 +62,24 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 			bad(reason, "%s", at.field)
 			continue
 		}
+
 		for j, p := range s.Ports {
 			number := p.Port
 			if at.node {
 				number = p.NodePort
 			}
+
 			key := frontendKey{proto: cmp.Or(p.Protocol, clusterparts.TCP), addr: netip.AddrPortFrom(at.addr, number)}
 			seen := taken[key]
 			if number == 0 || seen && at.published {
 				continue // no node port, or an address that the service lists twice
 			}
+
 			if seen {
 				bad("another port of the service has the same address, protocol and number", "spec.ports[%d]", j)
 				continue
 			}
+
 			taken[key] = true
 			f := frontend{
 				frontendKey:   key,
@@ -82,10 +92,12 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 				byClient:      extra.ByClient,
 				proxyProtocol: extra.ProxyProtocol && key.proto == clusterparts.TCP && cfg.Mode == Userspace,
 			}
+
 			if !at.published {
 				out = append(out, f.withTargets(s, cfg, clusterparts.ToVIP))
 				continue
 			}
+
 			out = append(out, f.withTargets(s, cfg, clusterparts.FromInside))
 			if s.ExternalPolicy == clusterparts.PolicyLocal && !key.isLoopback() {
 				f.outside = true
@@ -93,6 +105,7 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 			}
 		}
 	}
+
 	return sortFrontends(out), faults
 }
 
@@ -114,6 +127,7 @@ func buildForeignFrontends(s *clusterparts.Service, cfg *Config) (out []frontend
 			}
 		}
 	}
+
 	return slices.CompactFunc(sortFrontends(out), func(a, b frontend) bool { return a.frontendKey == b.frontendKey })
 }
 
@@ -143,6 +157,7 @@ func servedAddrs(s *clusterparts.Service, cfg *Config, sources []netip.Prefix) (
 	for i, a := range s.VIPs {
 		all = append(all, serviceAddr{addr: a.Unmap(), field: "spec.clusterIPs[" + strconv.Itoa(i) + "]"})
 	}
+
 	for i, a := range s.LoadBalancerIPs {
 		if isSpecialAddr(a) {
 			continue
@@ -154,6 +169,7 @@ func servedAddrs(s *clusterparts.Service, cfg *Config, sources []netip.Prefix) (
 			sources:   disjointPrefixes(sources, a.Unmap().Is6()),
 		})
 	}
+
 	for i, a := range s.ExternalIPs {
 		if inAnyPrefix(cfg.External, a.Unmap()) && !isSpecialAddr(a) {
 			all = append(all, serviceAddr{
@@ -163,9 +179,11 @@ func servedAddrs(s *clusterparts.Service, cfg *Config, sources []netip.Prefix) (
 			})
 		}
 	}
+
 	for _, a := range cfg.NodeAddrs {
 		all = append(all, serviceAddr{addr: a.Unmap(), field: "spec.ports[*].nodePort", published: true, node: true})
 	}
+
 	return all
 }
 
@@ -213,6 +231,7 @@ func (f frontend) withTargets(s *clusterparts.Service, cfg *Config, from cluster
 		anywhere.InternalPolicy, anywhere.ExternalPolicy = clusterparts.PolicyCluster, clusterparts.PolicyCluster
 		s = &anywhere
 	}
+
 	use, none := s.For(f.port, ipv6, cfg.Node, cfg.Zone, from)
 	f.verdict, f.targets = none, convertTargets(use, ipv6, s.Namespace, cfg.Node)
 	if len(f.targets) > 0 {
@@ -220,9 +239,11 @@ func (f frontend) withTargets(s *clusterparts.Service, cfg *Config, from cluster
 	} else if f.verdict == clusterparts.Serve {
 		f.verdict = clusterparts.Reject
 	}
+
 	if f.proto == clusterparts.UDP {
 		f.serving = servingEndpoints(s, f.port, ipv6)
 	}
+
 	return f
 }
 
@@ -231,6 +252,7 @@ func unservedFields(s *clusterparts.Service, cfg *Config) (fields []string) {
 	if s.Headless || s.ExternalName != "" || hasOtherProxy(s) {
 		return nil
 	}
+
 	for _, f := range [...]struct {
 		name   string
 		wanted bool
@@ -247,6 +269,7 @@ func unservedFields(s *clusterparts.Service, cfg *Config) (fields []string) {
 			fields = append(fields, f.name)
 		}
 	}
+
 	return fields
 }
 
@@ -257,6 +280,7 @@ func convertTargets(use []clusterparts.Target, ipv6 bool, namespace, node string
 		if !a.IsValid() || a.Is6() != ipv6 || t.Port == 0 {
 			continue // unreachable, as in a slice of the wrong family
 		}
+
 		n := target{
 			addr: netip.AddrPortFrom(a.WithZone(""), t.Port), weight: min(max(t.Weight, 1), 100),
 			local: node == "" || t.Node == "" || t.Node == node,
@@ -264,8 +288,10 @@ func convertTargets(use []clusterparts.Target, ipv6 bool, namespace, node string
 		if t.Pod != "" {
 			n.pod = namespace + "/" + t.Pod
 		}
+
 		out = append(out, n)
 	}
+
 	slices.SortStableFunc(out, func(a, b target) int { return a.addr.Compare(b.addr) })
 	return slices.CompactFunc(out, func(a, b target) bool { return a.addr == b.addr })
 }
@@ -279,6 +305,7 @@ func servingEndpoints(s *clusterparts.Service, port string, ipv6 bool) []netip.A
 		if sl.IPv6 != ipv6 {
 			continue
 		}
+
 		for _, p := range sl.Ports {
 			if p.Name != port || cmp.Or(p.Protocol, clusterparts.TCP) != clusterparts.UDP {
 				continue
@@ -290,6 +317,7 @@ func servingEndpoints(s *clusterparts.Service, port string, ipv6 bool) []netip.A
 			}
 		}
 	}
+
 	sorting.Func(out, netip.AddrPort.Compare)
 	return slices.Compact(out)
 }

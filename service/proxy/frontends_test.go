@@ -17,9 +17,11 @@ func TestServiceOfAnotherProxyIsLeftAlone(t *testing.T) {
 			t.Errorf("with labels %v: %d frontends, %v", labels, len(f.have), err)
 		}
 	}
+
 	cfg := nodeConfig("here", "")
 	s.Labels = clusterparts.Labels{clusterparts.LabelServiceProxyName: "x"}
 	s.ExternalPolicy = clusterparts.PolicyLocal
+
 	s.HealthCheckNodePort = 30081
 	if servesHealthCheck(&s, &cfg) || unservedFields(&s, &cfg) != nil {
 		t.Error("its health check is not left alone")
@@ -29,10 +31,12 @@ func TestServiceOfAnotherProxyIsLeftAlone(t *testing.T) {
 func TestSourceRangesByFamily(t *testing.T) {
 	s := namedService("a", "10.96.0.1")
 	s.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("203.0.113.5"), netip.MustParseAddr("2001:db8::5")}
+
 	s.Annotations = map[string]string{clusterparts.AnnotationSourceRanges: "10.9.0.0/24"}
 	if fs := mustFrontends(t, "", "", s); fmt.Sprint(fs[1].sources) != "[10.9.0.0/24]" || fs[2].sources != nil {
 		t.Errorf("IPv4: %v, IPv6: %v", fs[1].sources, fs[2].sources)
 	}
+
 	s.Annotations[clusterparts.AnnotationSourceRanges] = "x"
 	for _, s.SourceRanges = range [][]netip.Prefix{nil, {netip.MustParsePrefix("::ffff:10.0.0.0/104")}} {
 		if fs, faults := buildFrontends(&s, &Config{}); len(fs) > 0 || len(faults) == 0 {

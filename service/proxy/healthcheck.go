@@ -60,10 +60,12 @@ func (c *healthCheck) stop() {
 func (c *healthCheck) track(s io.Closer) (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.sockets[&s] = true
 	if c.ctx.Err() != nil {
 		s.Close()
 	}
+
 	return func() {
 		s.Close()
 		c.mu.Lock()
@@ -76,14 +78,17 @@ func (c *healthCheck) track(s io.Closer) (release func()) {
 func (h *healthChecks) set(s *clusterparts.Service) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.checks == nil {
 		h.checks = map[string]*healthCheck{}
 	}
+
 	c := h.checks[s.Key()]
 	if c != nil && c.port != s.HealthCheckNodePort {
 		c.stop()
 		c = nil
 	}
+
 	if c == nil && !h.closed {
 		c = &healthCheck{
 			service: clusterparts.Service{Namespace: s.Namespace, Name: s.Name},
@@ -93,6 +98,7 @@ func (h *healthChecks) set(s *clusterparts.Service) {
 		h.checks[s.Key()] = c
 		h.startServer(c)
 	}
+
 	if c != nil {
 		for family, n := range countLocalEndpoints(s, h.cfg.Node) {
 			c.local[family].Store(n)
@@ -154,9 +160,11 @@ func (h *healthChecks) serveOrRetry(c *healthCheck, at string, l net.Listener, e
 			h.cfg.Logger.Warn("proxy: cannot serve the health check, retrying",
 				"service", c.service.Key(), "address", at, "error", err)
 		}
+
 		if !retry.Sleep(c.ctx, time.Second) {
 			return
 		}
+
 		l, err = h.listenAt(c.ctx, at)
 	}
 }
@@ -192,6 +200,7 @@ func (c *healthCheck) serveConn(conn net.Conn) {
 		if _, err := in.Peek(1); err != nil {
 			return
 		}
+
 		request, err := http.ReadRequest(in)
 		if err == nil {
 			_, err = io.Copy(io.Discard, request.Body)
@@ -199,10 +208,12 @@ func (c *healthCheck) serveConn(conn net.Conn) {
 		if errors.Is(err, os.ErrDeadlineExceeded) { // the time for an answer is over too
 			return
 		}
+
 		response := &http.Response{StatusCode: http.StatusBadRequest, ProtoMajor: 1, ProtoMinor: 1, Close: true}
 		if err == nil {
 			response = c.answer(request, conn.LocalAddr())
 		}
+
 		out := bufio.NewWriter(conn) // some balancers read only the first packet
 		if response.Write(out) != nil || out.Flush() != nil || response.Close {
 			return
@@ -224,9 +235,11 @@ func countLocalEndpoints(s *clusterparts.Service, node string) (count [2]int64) 
 			}
 		}
 	}
+
 	for a := range here {
 		count[familyIndex(a)]++
 	}
+
 	return count
 }
 
@@ -252,6 +265,7 @@ func (c *healthCheck) answer(request *http.Request, at net.Addr) *http.Response 
 		"localEndpoints":      n,
 		"serviceProxyHealthy": healthy,
 	})
+
 	response := &http.Response{
 		StatusCode:    http.StatusOK,
 		ProtoMajor:    1,
@@ -269,6 +283,7 @@ func (c *healthCheck) answer(request *http.Request, at net.Addr) *http.Response 
 	if n == 0 || !healthy {
 		response.StatusCode = http.StatusServiceUnavailable
 	}
+
 	return response
 }
 

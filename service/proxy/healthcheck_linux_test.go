@@ -23,10 +23,12 @@ func TestKernelHealthPorts(t *testing.T) {
 		s.HealthCheckNodePort = port
 		return s
 	}
+
 	other, err := l.node.Listen(t.Context(), "tcp", "10.9.0.1:30081")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client := http.Client{Transport: &http.Transport{DialContext: l.client.DialContext, DisableKeepAlives: true}}
 	answers := func(port, name string) {
 		t.Helper()
@@ -39,11 +41,13 @@ func TestKernelHealthPorts(t *testing.T) {
 					return
 				}
 			}
+
 			if time.Now().After(end) {
 				t.Fatalf("%s never answers at %s: %v", name, port, err)
 			}
 		}
 	}
+
 	l.set(p, of("a", 1, 30081))
 	l.set(p, of("b", 2, 30082))
 	answers("30082", "b")
@@ -67,6 +71,7 @@ func TestKernelHealthWithoutNode(t *testing.T) {
 	if _, _, err := askTCP(l.client, "203.0.113.7:80"); err != nil {
 		t.Error(err)
 	}
+
 	l.wantHealth(
 		`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`,
 	)
@@ -80,10 +85,12 @@ func TestKernelHealthByFamily(t *testing.T) {
 		Network:   l.node,
 	})
 	s := web(l.endpoints...)
+
 	s.ExternalPolicy, s.HealthCheckNodePort = clusterparts.PolicyLocal, 30081
 	if err := p.setServices(t.Context(), []clusterparts.Service{s}, true); err != nil {
 		t.Fatal(err)
 	}
+
 	const rest = `,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":`
 	l.wantHealth(`503 Service Unavailable {"localEndpoints":1` + rest + "false}")
 	l.apply(p, s)
@@ -100,11 +107,13 @@ func (l *lab) wantHealth(want string) {
 func (l *lab) wantHealthAt(host, want string) {
 	l.t.Helper()
 	web := http.Client{Transport: &http.Transport{DialContext: l.client.DialContext, DisableKeepAlives: true}}
+
 	r, err := web.Get("http://" + host + ":30081/healthz")
 	if err != nil {
 		l.t.Fatal(err)
 	}
 	defer r.Body.Close()
+
 	if body, err := io.ReadAll(r.Body); r.Status+" "+strings.TrimSpace(string(body)) != want || err != nil {
 		l.t.Errorf("%s %s, want %s", r.Status, body, want)
 	}

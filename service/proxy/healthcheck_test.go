@@ -48,11 +48,13 @@ func TestHealthCheckConnections(t *testing.T) {
 				wg.Go(func() { _, _ = io.WriteString(client, tc.sent) }) // the server may close before it has read all
 				reply, err := io.ReadAll(client)
 				wg.Wait()
+
 				got := regexp.MustCompile(`HTTP/1[^\r]*`).FindAllString(string(reply), -1)
 				if err != nil || !slices.Equal(got, tc.want) ||
 					strings.Count(string(reply), "localEndpoints") != tc.bodies {
 					t.Errorf("got %q, %v; want %q with %d bodies", reply, err, tc.want, tc.bodies)
 				}
+
 				if open := time.Since(began); open != tc.open || len(c.sockets) != 0 {
 					t.Errorf("open for %v, want %v; %d sockets are left", open, tc.open, len(c.sockets))
 				}
@@ -66,14 +68,17 @@ func TestHealthCheckCountsEndpointsThatServeAPort(t *testing.T) {
 	if got := countLocalEndpoints(&s, ""); got != [2]int64{1, 1} {
 		t.Errorf("with ports: %v", got)
 	}
+
 	s.Slices[0].Ports, s.Slices[1].Ports[0].Name, s.Slices[1].Ports[1].Protocol = nil, "other", ""
 	if got := countLocalEndpoints(&s, ""); got != [2]int64{} {
 		t.Errorf("without a port of the service: %v", got)
 	}
+
 	c := &healthCheck{failing: new(atomic.Bool)}
 	c.local[0].Store(countLocalEndpoints(&s, "")[0])
 	response := c.answer(&http.Request{}, ipv4Conn{}.LocalAddr())
 	defer response.Body.Close()
+
 	body, _ := io.ReadAll(response.Body)
 	if response.StatusCode != http.StatusServiceUnavailable || !strings.Contains(string(body), `"localEndpoints":0`) {
 		t.Errorf("the answer is %d %s", response.StatusCode, body)

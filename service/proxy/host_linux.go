@@ -31,6 +31,7 @@ func buildTrialPlan(cfg *Config) *nft.Plan {
 			fs = append(fs, f)
 		}
 	}
+
 	return buildRuleset(cfg.Table, addrRanges{cfg.Inside, cfg.VIPs}, fs, noSlots).buildPlan()
 }
 
@@ -39,6 +40,7 @@ func (p *nftablesPlane) startHostChecks(cfg *Config) {
 	for _, prefix := range slices.Concat(cfg.Inside, cfg.VIPs) {
 		p.usedFamilies[familyIndex(prefix.Addr())].Store(true)
 	}
+
 	p.owner.WatchHost(func() nft.HostNeeds {
 		return nft.HostNeeds{
 			Kernel: leastKernel, IPv4: p.usedFamilies[0].Load(), IPv6: p.usedFamilies[1].Load(),

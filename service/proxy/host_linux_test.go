@@ -12,10 +12,12 @@ func TestKernelHostWarnings(t *testing.T) {
 	l := newLab(t, 0)
 	l.node.SetSysctl("net.ipv4.ip_forward", "0")
 	l.node.SetSysctl("net.ipv6.conf.all.forwarding", "0")
+
 	p := l.open(Config{})
 	if s := p.Stats(); s.HostProblems != 1 || !strings.Contains(s.HostWarnings, "net.ipv4.ip_forward") {
 		t.Errorf("after Open: %d, %q", s.HostProblems, s.HostWarnings)
 	}
+
 	l.node.SetSysctl("net.ipv4.ip_forward", "1")
 	l.set(p, web())
 	if s := p.Stats(); s.HostProblems != 1 || !strings.Contains(s.HostWarnings, "net.ipv6.conf.all.forwarding") {
@@ -32,15 +34,18 @@ func TestKernelAutoAfterFailedTrial(t *testing.T) {
 			return nil, errors.Join(errors.New("trial"), nft.TryPlan(cfg.NetNS, plan))
 		})
 	}
+
 	if _, err := openWithFallback(Config{Table: "t", NetNS: l.node.Path()}, failTrial); !errors.Is(err,
 		errors.ErrUnsupported) {
 		t.Errorf("with a NetNS: %v", err)
 	}
+
 	l.open(Config{})
 	err := l.node.Do(func() error {
 		if _, err := Open(Config{}); !errors.Is(err, ErrInUse) {
 			t.Errorf("a table in use is no reason to fall back: %v", err)
 		}
+
 		p, err := openWithFallback(Config{Table: "t"}, failTrial)
 		if err != nil {
 			return err
@@ -48,8 +53,10 @@ func TestKernelAutoAfterFailedTrial(t *testing.T) {
 		if p.Mode() != Userspace {
 			t.Errorf("the mode is %v", p.Mode())
 		}
+
 		return p.Close()
 	})
+
 	if err != nil {
 		t.Error(err)
 	}

@@ -55,6 +55,7 @@ func (m *machine) find(set string, r uint32) (*nft.Element, bool) {
 		datum, ok := m.kept[set+key]
 		return &nft.Element{Data: datum}, ok
 	}
+
 	if s.Interval { // each key field must lie within its range
 		for i := range s.Elements {
 			e, in, at := &s.Elements[i], true, 0
@@ -67,8 +68,10 @@ func (m *machine) find(set string, r uint32) (*nft.Element, bool) {
 				return e, true
 			}
 		}
+
 		return nil, false
 	}
+
 	i, ok := slices.BinarySearchFunc(s.Elements, key, func(e nft.Element, k string) int {
 		if e.Key < k {
 			return -1
@@ -77,9 +80,11 @@ func (m *machine) find(set string, r uint32) (*nft.Element, bool) {
 		}
 		return 0
 	})
+
 	if !ok {
 		return nil, false
 	}
+
 	return &s.Elements[i], true
 }
 
@@ -103,6 +108,7 @@ func (m *machine) run(chain string) {
 					panic(verdict)
 				}
 			}
+
 			if m.end != "" {
 				return
 			}
@@ -207,6 +213,7 @@ func (m *machine) step(e nft.Expr) (goOn bool, v *nft.Verdict) {
 	default:
 		panic(fmt.Sprintf("%T", e))
 	}
+
 	return true, v
 }
 
@@ -232,17 +239,21 @@ func outcomesFrom(src netip.Addr, p *nft.Plan, chain string, proto uint8, dst ne
 			}
 			return i % after / uint32([]int{1, 3}[draws-2]) % n
 		}}
+
 		m.run(chain)
 		step := uint32(1)
 		if draws == 1 {
 			step = after
 		}
+
 		if m.nat.IsValid() {
 			got[m.nat.String()] += int(step)
 		} else {
 			got[m.end] += int(step)
 		}
+
 		i += step
 	}
+
 	return got
 }

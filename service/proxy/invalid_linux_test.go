@@ -20,19 +20,23 @@ func TestKernelInvalid(t *testing.T) {
 		l := newLab(t, 1)
 		l.checkInvalidIsDropped(Config{Node: "here"}, l.client, l.client)
 	})
+
 	t.Run("the node is the client", func(t *testing.T) {
 		l := newLab(t, 1)
 		l.checkInvalidIsDropped(Config{Node: "here"}, l.node, l.node)
 	})
+
 	t.Run("masqueraded", func(t *testing.T) {
 		l := newLab(t, 1)
 		l.checkInvalidIsDropped(Config{Node: "other", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}},
 			l.client, l.node)
 	})
+
 	t.Run("the node is the client of a remote endpoint", func(t *testing.T) {
 		l := newLab(t, 1)
 		l.checkInvalidIsDropped(Config{Node: "other"}, l.node, nil)
 	})
+
 	t.Run("masqueraded to an endpoint outside the pod networks", func(t *testing.T) {
 		l := newLab(t, 1)
 		l.checkInvalidIsDropped(Config{Node: "other", Inside: []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}},
@@ -84,11 +88,13 @@ func sendACK(t *testing.T, raw net.PacketConn, from, to netip.AddrPort, seq, ack
 	binary.BigEndian.PutUint16(b[2:], to.Port())
 	binary.BigEndian.PutUint32(b[4:], seq)
 	binary.BigEndian.PutUint32(b[8:], ack)
+
 	sum := 0
 	for word := range slices.Chunk(slices.Concat(from.Addr().AsSlice(), to.Addr().AsSlice(), []byte{0, 6, 0, 20}, b),
 		2) {
 		sum += int(binary.BigEndian.Uint16(word))
 	}
+
 	binary.BigEndian.PutUint16(b[16:], ^uint16(sum%0xffff))
 	if _, err := raw.WriteTo(b, &net.IPAddr{IP: to.Addr().AsSlice()}); err != nil {
 		t.Fatal(err)
@@ -102,20 +108,24 @@ func (l *lab) checkInvalidIsDropped(cfg Config, origin, peer *nstest.Host) {
 	l.endpoints[0].Node = "here"
 	l.apply(p, web(l.endpoints...))
 	at := netip.AddrPortFrom(l.endpoints[0].Addr, port+1)
+
 	listener, err := l.pods[0].Listen(t.Context(), "tcp", at.String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	s := web(l.endpoints...)
 	s.Slices[0].Ports[0].Port = at.Port()
 	l.set(p, s)
 	raw := listenRawTCP(t, l.pods[0])
+
 	client, err := origin.DialContext(t.Context(), "tcp", vip4)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	server, err := listener.Accept()
 	if err != nil {
 		t.Fatal(err)
@@ -126,20 +136,25 @@ func (l *lab) checkInvalidIsDropped(cfg Config, origin, peer *nstest.Host) {
 	if peer != nil {
 		seen = listenRawTCP(t, peer)
 	}
+
 	clientSeq, serverSeq := awaitSegment(t, raw, at.Port(), flagACK)
 	sendACK(t, raw, at, unmappedAddrPort(server.RemoteAddr()), serverSeq+1<<30, clientSeq)
+
 	// Once a later, valid packet arrives, the invalid one has been processed.
 	if _, err := server.Write([]byte("after")); err != nil {
 		t.Fatal(err)
 	}
+
 	b := make([]byte, 5)
 	client.SetDeadline(time.Now().Add(labTimeout))
 	if _, err := io.ReadFull(client, b); err != nil {
 		t.Fatal("the connection is broken:", err)
 	}
+
 	if seen == nil {
 		return
 	}
+
 	seen.SetDeadline(time.Now().Add(200 * time.Millisecond))
 	for {
 		n, from, err := seen.ReadFrom(make([]byte, 100))

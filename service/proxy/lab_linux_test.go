@@ -72,6 +72,7 @@ func (l *lab) addPods(n *nstest.Net, pods int) *lab {
 	l.client.Route("default", "fd09::1")
 	l.node.Route("default", "10.9.0.2") // the node's own connections need a route to a VIP, whichever
 	l.node.Route("default", "fd09::2")
+
 	// Redirects sent while there are no rules would exhaust the node's ICMP rate limit.
 	l.node.SetSysctl("net.ipv4.icmp_ratelimit", "0")
 	l.node.SetSysctl("net.ipv6.icmp.ratelimit", "0")
@@ -87,6 +88,7 @@ func (l *lab) addPods(n *nstest.Net, pods int) *lab {
 		l.serve(p, a4)
 		l.serve(p, a6)
 	}
+
 	// Resolve neighbours now, because the first packets to each may be lost regardless of the rules.
 	for _, e := range slices.Concat(l.endpoints, l.endpoints6) {
 		for _, from := range []*nstest.Host{l.client, l.node} {
@@ -95,6 +97,7 @@ func (l *lab) addPods(n *nstest.Net, pods int) *lab {
 			}
 		}
 	}
+
 	return l
 }
 
@@ -102,14 +105,17 @@ func (l *lab) addPods(n *nstest.Net, pods int) *lab {
 func (l *lab) serve(h *nstest.Host, a string) {
 	l.t.Helper()
 	at := netip.AddrPortFrom(netip.MustParseAddr(a), port).String()
+
 	tcp, err := h.Listen(l.t.Context(), "tcp", at)
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	udp, err := h.ListenPacket(l.t.Context(), "udp", at)
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for {
@@ -121,6 +127,7 @@ func (l *lab) serve(h *nstest.Host, a string) {
 			c.Close()
 		}
 	})
+
 	wg.Go(func() {
 		b := make([]byte, 100)
 		for {
@@ -140,16 +147,19 @@ func ipOf(a net.Addr) netip.Addr { return netip.MustParseAddrPort(a.String()).Ad
 func askTCP(h clusterparts.Network, addr string) (server, saw string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), labTimeout)
 	defer cancel()
+
 	c, err := h.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return "", "", err
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(labTimeout))
 	b, err := io.ReadAll(c)
 	if err != nil {
 		return "", "", err
 	}
+
 	server, saw, _ = strings.Cut(string(b), " ")
 	return server, saw, nil
 }
@@ -167,6 +177,7 @@ func (l *lab) askRepeatedly(from *nstest.Host, addr string, n int, f func(server
 		}
 		return nil
 	})
+
 	if err != nil {
 		l.t.Fatalf("%s to %s: %v", from.Name, addr, err)
 	}
@@ -175,15 +186,18 @@ func (l *lab) askRepeatedly(from *nstest.Host, addr string, n int, f func(server
 func (l *lab) open(cfg Config) *Proxy {
 	l.t.Helper()
 	cfg.Mode, cfg.NetNS = NFTables, l.node.Path()
+
 	p, err := Open(cfg)
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	l.t.Cleanup(func() {
 		if err := p.Close(); err != nil {
 			l.t.Error(err)
 		}
 	})
+
 	return p
 }
 
@@ -209,10 +223,12 @@ func (l *lab) table(name string) *nft.Plan {
 		l.t.Fatal(err)
 	}
 	defer c.Close()
+
 	p, err := c.Read(l.t.Context())
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	return p
 }
 
@@ -254,6 +270,7 @@ type prober struct {
 func (l *lab) probe(addrs ...string) *prober {
 	d := &prober{errs: map[string]int{}}
 	l.t.Cleanup(func() { d.stop.Store(true); d.wg.Wait() })
+
 	for _, a := range addrs {
 		d.wg.Go(func() {
 			// All dials happen on one thread, in the client's namespace.
@@ -267,17 +284,21 @@ func (l *lab) probe(addrs ...string) *prober {
 						d.mu.Unlock()
 						continue
 					}
+
 					d.ok.Add(1)
 					if retransmitted(c.(*net.TCPConn)) {
 						d.late.Add(1)
 					}
+
 					c.(*net.TCPConn).SetLinger(0)
 					c.Close()
 				}
+
 				return nil
 			})
 		})
 	}
+
 	return d
 }
 
@@ -287,11 +308,13 @@ func (d *prober) end(l *lab) {
 	waitUntil(l.t, "a connect", func() bool { return d.ok.Load()+d.failed.Load() > 0 })
 	d.stop.Store(true)
 	d.wg.Wait()
+
 	ok, late, failed := d.ok.Load(), d.late.Load(), d.failed.Load()
 	if failed > 0 || late > 3 || ok == 0 {
 		l.t.Errorf("of %d connects %d failed, %d were late: %v",
 			ok+failed, failed, late, slices.Sorted(maps.Keys(d.errs)))
 	}
+
 	l.t.Logf("%d connects, %d late", ok, late)
 	for _, c := range l.table(nft.ProxyTable).Chains {
 		for _, r := range c.Rules {
@@ -325,9 +348,11 @@ func kernelBefore(t *testing.T, major, minor int) bool {
 	if err := unix.Uname(&u); err != nil {
 		t.Fatal(err)
 	}
+
 	var a, b int
 	if _, err := fmt.Sscanf(unix.ByteSliceToString(u.Release[:]), "%d.%d", &a, &b); err != nil {
 		t.Fatal(err)
 	}
+
 	return a < major || a == major && b < minor
 }

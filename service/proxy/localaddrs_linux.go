@@ -53,13 +53,16 @@ func (c *localAddrs) openRouteSockets(netns string) (err error) {
 	if err != nil {
 		return err
 	}
+
 	if err = c.nl.SetOption(netlink.GetStrictCheck, true); err != nil { // otherwise dumps ignore the route type
 		return err
 	}
+
 	c.events, err = rtnetlink.Dial(netns)
 	if err != nil {
 		return err
 	}
+
 	// Filter out other routes, which may change many times a second on a router.
 	// BPF loads are big-endian.
 	newAddr := binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, unix.RTM_NEWADDR))
@@ -75,14 +78,17 @@ func (c *localAddrs) openRouteSockets(netns string) (err error) {
 	if err == nil {
 		err = c.events.SetBPF(filter)
 	}
+
 	for _, group := range []uint32{unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE, unix.RTNLGRP_IPV6_IFADDR} {
 		if err == nil {
 			err = c.events.JoinGroup(group)
 		}
 	}
+
 	if err == nil {
 		c.raw, err = c.events.SyscallConn()
 	}
+
 	return err
 }
 
@@ -141,10 +147,12 @@ func (c *localAddrs) drainEvents() {
 func (c *localAddrs) listCandidates() {
 	c.candidates, c.lengths = map[netip.Prefix]bool{}, [129]bool{}
 	c.addCandidate(limitedBroadcast)
+
 	addrs, _, failed := c.nl.Addrs(rtnetlink.IPv6)
 	for _, a := range addrs {
 		c.addCandidateAddr(a)
 	}
+
 	for t := firstLocalType; t <= lastLocalType && failed == nil; t++ {
 		for _, family := range []rtnetlink.Family{rtnetlink.IPv4, rtnetlink.IPv6} {
 			routes, _, err := c.nl.Routes(family, t, 0)
@@ -154,6 +162,7 @@ func (c *localAddrs) listCandidates() {
 			}
 		}
 	}
+
 	c.listed = len(c.candidates)
 	if failed != nil {
 		c.candidates = nil
@@ -188,6 +197,7 @@ func (c *localAddrs) isCandidate(a netip.Addr) bool {
 	if c.candidates == nil {
 		return true
 	}
+
 	for bits, any := range c.lengths[:a.BitLen()+1] {
 		if !any {
 			continue
@@ -196,6 +206,7 @@ func (c *localAddrs) isCandidate(a netip.Addr) bool {
 			return true
 		}
 	}
+
 	return false
 }
 

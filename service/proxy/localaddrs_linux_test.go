@@ -26,40 +26,48 @@ func TestLocalAddrs(t *testing.T) {
 	n.Link(h, n.Host("other"))
 	h.Addr("lo", "10.9.0.1/24")
 	h.Route("default", "10.9.0.1")
+
 	c, err := openLocalAddrs(h.Path())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	check := func(addr string, want bool) {
 		t.Helper()
 		if got := c.localAddrChecker()(netip.MustParseAddr(addr)); got != want {
 			t.Errorf("%s is the machine's own: %v", addr, got)
 		}
 	}
+
 	for _, a := range []string{"10.9.0.1", "127.1.2.3", "255.255.255.255", "::1"} {
 		check(a, true)
 	}
+
 	for _, a := range []string{"10.9.1.1", "198.51.100.1", "fd09::1"} {
 		check(a, false)
 	}
+
 	h.Addr("lo", "10.9.1.1/32")
 	h.Addr("lo", "fd09::1/128")
 	check("10.9.1.1", true)
 	if c.listed == 0 || len(c.candidates) == c.listed {
 		t.Errorf("%d prefixes, %d of them listed", len(c.candidates), c.listed)
 	}
+
 	for end := time.Now().
 		Add(labTimeout); !c.localAddrChecker()(netip.MustParseAddr("fd09::1")); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) { // the kernel adds it a moment later
 			t.Fatal("fd09::1 never becomes the machine's own")
 		}
 	}
+
 	for i := range 200 { // for most there is a route a moment later
 		addr := fmt.Sprintf("fd09::2:%d", i)
 		addTentativeAddr(t, h, "other", addr)
 		check(addr, true)
 	}
+
 	known := len(c.candidates)
 	h.Route("10.20.0.0/16", "10.9.0.1")
 	check("10.20.0.1", false)
@@ -91,6 +99,7 @@ func addTentativeAddr(t *testing.T, h *nstest.Host, link, addr string) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	var index int
 	err = h.Do(func() error {
 		i, err := net.InterfaceByName(link)
@@ -99,11 +108,14 @@ func addTentativeAddr(t *testing.T, h *nstest.Host, link, addr string) {
 		}
 		return err
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	e := netlink.NewAttributeEncoder()
 	e.Bytes(unix.IFA_ADDRESS, netip.MustParseAddr(addr).AsSlice())
+
 	attrs, err := e.Encode()
 	if err == nil {
 		_, err = c.nl.Execute(netlink.Message{
@@ -114,6 +126,7 @@ func addTentativeAddr(t *testing.T, h *nstest.Host, link, addr string) {
 			Data: append(binary.NativeEndian.AppendUint32([]byte{unix.AF_INET6, 64, 0, 0}, uint32(index)), attrs...),
 		})
 	}
+
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -124,6 +137,7 @@ func TestKernelOwnAddress(t *testing.T) {
 	l := newLab(t, 1)
 	l.serve(l.node, "10.9.0.1")
 	l.serve(l.node, "127.0.0.1")
+
 	p := l.open(Config{})
 	for _, a := range []string{"10.9.0.1", "127.0.0.1", "10.9.0.255", "fd09::1", "::1"} {
 		s := web(l.endpoints...)
@@ -133,11 +147,13 @@ func TestKernelOwnAddress(t *testing.T) {
 			t.Errorf("%s: %v, want a FieldError for spec.clusterIPs[1]", a, err)
 		}
 	}
+
 	for _, at := range []string{"10.9.0.1:8080", "127.0.0.1:8080"} {
 		if _, _, err := askTCP(l.node, at); err != nil {
 			t.Errorf("what the node has at %s: %v", at, err)
 		}
 	}
+
 	l.set(p, web(l.endpoints...)) // covered only by the default route, so not local
 
 	var many []clusterparts.Service
@@ -146,9 +162,11 @@ func TestKernelOwnAddress(t *testing.T) {
 		s.Name, s.VIPs = fmt.Sprintf("s%02d", i), []netip.Addr{netip.AddrFrom4([4]byte{10, 96, 1, byte(i)})}
 		many = append(many, s)
 	}
+
 	for i, a := range []string{"10.9.0.1", "10.9.0.255", "fd09::1"} {
 		many[40+i].VIPs = []netip.Addr{netip.MustParseAddr(a)}
 	}
+
 	for name, err := range map[string]error{"Set": p.Set(t.Context(), many...), "Apply": p.Apply(t.Context(), many)} {
 		for _, s := range many {
 			own := !netip.MustParsePrefix("10.96.0.0/16").Contains(s.VIPs[0])
@@ -163,6 +181,7 @@ func TestKernelVIPBecomesLocal(t *testing.T) {
 	l := newLab(t, 0)
 	p := l.open(Config{})
 	l.apply(p, namedService("a", "10.96.0.1"), namedService("b", "10.96.0.2"))
+
 	for i, a := range []string{"10.96.0.1", "10.96.0.2"} { // the second is known only from an event
 		l.node.Addr("lo", a+"/32")
 		l.serve(l.node, a)

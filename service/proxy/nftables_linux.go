@@ -51,19 +51,23 @@ func openNFTables(cfg Config, lock lockFunc) (dataPlane, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	p := &nftablesPlane{
 		owner:   owner,
 		rules:   newRuleset(cfg.Table, addrRanges{cfg.Inside, cfg.VIPs}),
 		cleanup: udpCleanup{},
 	}
+
 	p.local, err = openLocalAddrs(cfg.NetNS)
 	if err != nil {
 		return nil, owner.Abort(err)
 	}
+
 	owner.AddCloser(p.local)
 	if err := p.adoptOrCreateTable(context.Background()); err != nil {
 		return nil, owner.Abort(err)
 	}
+
 	p.startHostChecks(&cfg)
 	owner.StartRepairLoop(func(ctx context.Context) error { return p.repairDrift(ctx, lock) })
 	return p, nil
@@ -77,24 +81,29 @@ func (p *nftablesPlane) adoptOrCreateTable(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if have == nil {
 		_, err := p.owner.Update(ctx, nil, p.rules.buildPlan)
 		return err
 	}
+
 	p.otherLayout, p.adopted = !p.rules.adoptTable(have), map[frontendKey][]netip.AddrPort{}
 	for k, l := range p.rules.frontends {
 		p.adopted[k] = l.slots
 	}
+
 	p.owner.Log.Info("proxy: adopting an existing table", "table", p.rules.table, "frontends", len(p.adopted))
 	if p.otherLayout {
 		return nil
 	}
+
 	// Update everything that belongs to no frontend.
 	if err := p.owner.Conn.Apply(ctx, nft.Diff(have, p.rules.buildPlan()), p.rules.buildPlan); err != nil {
 		p.owner.Log.Warn("proxy: cannot update the adopted table, deferring changes until the first complete snapshot",
 			"error", err)
 		p.otherLayout = true
 	}
+
 	return nil
 }
 
@@ -109,6 +118,7 @@ func (p *nftablesPlane) applyChange(ctx context.Context, c change) error {
 	if p.adopted != nil {
 		c = p.withoutRemovals(c)
 	}
+
 	if d := p.rules.sweepUnusedClasses(); d != nil {
 		// Sweep before the change: afterwards, a packet may just have read the class of a chain that became unused. If
 		// this fails the table has drifted, which the change or an Apply repairs.
@@ -116,8 +126,10 @@ func (p *nftablesPlane) applyChange(ctx context.Context, c change) error {
 			p.owner.Log.Debug("proxy: cannot remove unused chains", "error", err)
 		}
 	}
+
 	s := p.rules.prepareUpdate(c)
 	resync := p.owner.NeedsSync() // a full sync may restore missing rules without counting as a repair
+
 	result, err := p.owner.Update(ctx, s.delta, func() *nft.Plan { return p.rules.withUpdate(s).buildPlan() })
 	if err != nil {
 		return err
@@ -125,6 +137,7 @@ func (p *nftablesPlane) applyChange(ctx context.Context, c change) error {
 	if result.Repaired || resync {
 		p.scheduleAllUDP(p.rules)
 	}
+
 	p.rules.commitUpdate(s)
 	p.cleanUpUDP(ctx, s.old, s.new)
 	p.scheduleAttemptCleanup(s.old, s.new)
@@ -132,6 +145,7 @@ func (p *nftablesPlane) applyChange(ctx context.Context, c change) error {
 	if result.Repaired {
 		p.repairs.Add(1)
 	}
+
 	return nil
 }
 
@@ -148,18 +162,22 @@ func (p *nftablesPlane) withoutRemovals(c change) (out change) {
 		if f.claimKey() == kept {
 			continue
 		}
+
 		out.set = append(out.set, *f)
 		outside := f.frontendKey
+
 		outside.outside = true
 		if !f.outside && isAdopted(outside) && (i+1 == len(c.set) || c.set[i+1].frontendKey != outside) {
 			out.removed = append(out.removed, outside) // external clients are now served like all others
 		}
 	}
+
 	for _, k := range c.removed {
 		if _, left := p.adopted[k]; !left {
 			out.removed = append(out.removed, k)
 		}
 	}
+
 	return out
 }
 
@@ -185,29 +203,35 @@ func (p *nftablesPlane) syncTable(ctx context.Context, c change) error {
 			next.classes[c] += 0
 		}
 	}
+
 	want := next.buildPlan()
 	result, err := p.owner.Update(ctx, nil, func() *nft.Plan { return want })
 	if err != nil {
 		return err
 	}
+
 	drifted := result.Repaired
 	if d := result.Delta; !drifted && p.adopted == nil && !d.Empty() && !d.Equal(nft.Diff(p.rules.buildPlan(), want)) {
 		drifted = true // the kernel needed another delta than the ruleset
 		p.owner.Log.Warn("nftables table was changed by another program, and has been repaired",
 			"by", "proxy", "table", p.rules.table)
 	}
+
 	if drifted {
 		p.scheduleAllUDP(next)
 	}
+
 	var was, is []*frontendLayout
 	for k, l := range next.frontends {
 		was, is = append(was, p.rules.frontends[k]), append(is, l)
 	}
+
 	for k, l := range p.rules.frontends {
 		if next.frontends[k] == nil {
 			was, is = append(was, l), append(is, nil)
 		}
 	}
+
 	p.rules, p.adopted, p.otherLayout = next, nil, false
 	p.cleanUpUDP(ctx, was, is)
 	p.scheduleAttemptCleanup(was, is)
@@ -215,6 +239,7 @@ func (p *nftablesPlane) syncTable(ctx context.Context, c change) error {
 	if drifted {
 		p.repairs.Add(1)
 	}
+
 	return nil
 }
 
@@ -226,25 +251,31 @@ func (p *nftablesPlane) repairDrift(ctx context.Context, lock lockFunc) error {
 		if err != nil {
 			return nil, err
 		}
+
 		snapshot, known := p.rules.withUpdate(rulesetUpdate{}), !p.otherLayout
 		unlock()
 		if known {
 			return snapshot.buildPlan(), nil
 		}
+
 		return nil, nil
 	})
+
 	if !drifted || err != nil {
 		return errors.Join(err, p.readAffinityOverflow(ctx))
 	}
+
 	ctx, unlock, err := lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
+
 	result, err := p.owner.Repair(ctx, p.rules.buildPlan())
 	if err != nil || !result.Repaired {
 		return err
 	}
+
 	p.scheduleAllUDP(p.rules)
 	p.cleanUpUDP(ctx, nil, nil)
 	p.repairs.Add(1)
@@ -269,6 +300,7 @@ func (p *nftablesPlane) readAffinityOverflow(ctx context.Context) error {
 	if err != nil || have == nil {
 		return err
 	}
+
 	n := uint64(0)
 	for i := range have.Chains {
 		for _, r := range have.Chains[i].Rules {
@@ -277,14 +309,17 @@ func (p *nftablesPlane) readAffinityOverflow(ctx context.Context) error {
 			}
 		}
 	}
+
 	p.mu.Lock()
 	shouldLog := n > p.affinityOverflow
 	p.affinityOverflow = n
 	p.mu.Unlock()
+
 	if shouldLog {
 		p.owner.Log.Warn("proxy: the affinity map is full, new clients get no session affinity",
 			"connections", n, "limit", rules.MaxAffinityEntries)
 	}
+
 	return nil
 }
 
@@ -294,26 +329,31 @@ func (p *nftablesPlane) findDrift(ctx context.Context, all []frontend) ([]Drift,
 	if err != nil {
 		return nil, err
 	}
+
 	want := buildRuleset(p.rules.table, p.rules.ranges, all, p.rules.slotsOf)
 	if p.adopted == nil {
 		want.keepClasses(p.rules)
 	}
+
 	var out []Drift
 	for _, line := range nft.Diff(have, want.buildPlan()).Lines() {
 		out = append(out, Drift{What: line})
 	}
+
 	return out, nil
 }
 
 func (p *nftablesPlane) publishSizes() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.slots, p.moduli, p.imbalance = p.rules.slots, 0, 0
 	for c, n := range p.rules.classes {
 		if n > 0 && c.N&rules.RecordsAffinity == 0 {
 			p.moduli++
 		}
 	}
+
 	for _, e := range p.rules.imbalance {
 		p.imbalance = max(p.imbalance, e)
 	}

@@ -68,15 +68,18 @@ func Open(cfg Config) (*Proxy, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+
 	if cfg.Table == "" {
 		cfg.Table = nft.ProxyTable
 	}
+
 	switch cfg.Mode {
 	case NFTables:
 		return openInKernel(cfg)
 	case Userspace:
 		return openWithPlane(cfg, Userspace, openUserspace)
 	}
+
 	return openWithFallback(cfg, openInKernel)
 }
 
@@ -90,12 +93,14 @@ func openWithFallback(cfg Config, openKernel func(Config) (*Proxy, error)) (*Pro
 		}
 		why = err
 	}
+
 	if cfg.NetNS != "" { // a userspace proxy would listen in the wrong namespace
 		return nil, fmt.Errorf("proxy: %w", why)
 	}
 	if cfg.Logger != nil {
 		cfg.Logger.Info("proxy: nftables is unavailable, relaying connections in userspace", "reason", why)
 	}
+
 	return openWithPlane(cfg, Userspace, openUserspace)
 }
 
@@ -116,19 +121,23 @@ func openWithPlane(cfg Config, mode Mode, openPlane func(Config, lockFunc) (data
 		unserved:   map[string]string{},
 		rejections: validation.NewRejections(cfg.Logger, "proxy: service rejected in whole or in part"),
 	}
+
 	p.health.cfg = &p.cfg
 	p.ctx, p.cancel = context.WithCancelCause(context.Background())
 	p.changeLock <- struct{}{}
+
 	var err error
 	p.plane, err = openPlane(cfg, p.lockChanges)
 	if err != nil {
 		p.cancel(err)
 		return nil, fmt.Errorf("proxy: opening in %v mode: %w", mode, err)
 	}
+
 	p.table.wasAdopted = p.plane.wasAdopted
 	if cfg.withholdsLocalVIPs() {
 		p.vipWatch.Go(p.watchLocalVIPs)
 	}
+
 	return p, nil
 }
 
@@ -156,10 +165,12 @@ func (p *Proxy) Close() error {
 	first := !p.closing
 	p.closing = true
 	p.mu.Unlock()
+
 	if !first {
 		<-p.done
 		return p.closeErr
 	}
+
 	p.cancel(errClosed)
 	p.reached.Close(errClosed)
 	<-p.changeLock // the holder returns soon, because its ctx is cancelled
@@ -175,6 +186,7 @@ func (p *Proxy) lockChanges(ctx context.Context) (_ context.Context, unlock func
 	if err := p.ctx.Err(); err != nil {
 		return nil, nil, context.Cause(p.ctx)
 	}
+
 	select {
 	case <-p.changeLock:
 	case <-ctx.Done():
@@ -182,6 +194,7 @@ func (p *Proxy) lockChanges(ctx context.Context) (_ context.Context, unlock func
 	case <-p.ctx.Done():
 		return nil, nil, context.Cause(p.ctx)
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	unhook := context.AfterFunc(p.ctx, func() { cancel(context.Cause(p.ctx)) })
 	return ctx, func() {

@@ -26,6 +26,7 @@ import (
 func TestSetSeveral(t *testing.T) {
 	leak.Check(t)
 	p, f := openFake(t, Config{})
+
 	ctx := t.Context()
 	if err := p.Set(ctx, namedService("a", "10.96.0.1"), namedService("b", "10.96.0.2"),
 		namedService("c", "10.96.0.3")); err != nil {
@@ -34,6 +35,7 @@ func TestSetSeveral(t *testing.T) {
 	if n := p.Stats().Changes; n != 1 {
 		t.Errorf("%d changes, want 1", n)
 	}
+
 	has := func(want string) {
 		t.Helper()
 		got := ""
@@ -45,22 +47,26 @@ func TestSetSeveral(t *testing.T) {
 			t.Errorf("the plane has %q, want %q", got, want)
 		}
 	}
+
 	no := errors.New("no")
 	f.fail = no
 	if err := p.Set(ctx, namedService("a", "10.96.0.9"), namedService("a", "10.96.0.8"),
 		namedService("d", "10.96.0.1")); !errors.Is(err, no) {
 		t.Error("the plane's error is lost")
 	}
+
 	has("10.96.0.1 a 10.96.0.2 b 10.96.0.3 c ")
 	err := p.Set(ctx, namedService("a", "10.96.0.4"), namedService("b", "0.0.0.0"), namedService("c", "10.96.0.1"),
 		namedService("e", "10.96.0.2"))
 	if !isRejection(err) || strings.Count(err.Error(), "\n") != 1 {
 		t.Errorf("b and e are to be refused: %v", err)
 	}
+
 	has("10.96.0.1 c 10.96.0.2 b 10.96.0.4 a ")
 	if err := p.Delete(ctx, "default/b"); err != nil { // e waits for it
 		t.Fatal(err)
 	}
+
 	has("10.96.0.1 c 10.96.0.2 e 10.96.0.4 a ")
 }
 
@@ -68,12 +74,14 @@ func TestSetDeleteApply(t *testing.T) {
 	leak.Check(t)
 	p, f := openFake(t, Config{})
 	ctx := t.Context()
+
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	must(p.Set(ctx, namedService("a", "10.96.0.1")))
 	must(p.Set(ctx, namedService("a", "10.96.0.1"))) // unchanged: fakePlane would reject a redundant update
 	must(p.Set(ctx, namedService("b", "10.96.0.2")))
@@ -90,21 +98,25 @@ func TestSetDeleteApply(t *testing.T) {
 	must(p.Delete(ctx, "default/b"))
 	must(p.Delete(ctx, "default/never"))
 	wantNames(t, f, "a")
+
 	s := p.Stats()
 	if s.Services != 3 || s.Fronts != 1 || s.Slots != 7 || s.Synced || s.Mode != NFTables || s.Changes != 4 {
 		t.Errorf("stats %+v", s)
 	}
+
 	must(p.Apply(ctx, []clusterparts.Service{namedService("x", "10.96.0.1"), namedService("a", "10.96.0.3")}))
 	wantNames(t, f, "a", "x")
 	must(p.WaitRevision(ctx, 0))
 	if s := p.Stats(); !s.Synced || f.syncs != 1 {
 		t.Errorf("after Apply: %+v, %d syncs", s, f.syncs)
 	}
+
 	cs, err := p.Counters(ctx)
 	if err != nil || len(cs) != 2 || cs[0].Service != "default/x" || cs[0].Connections != 80 ||
 		cs[1].Addr.String() != "10.96.0.3:80" {
 		t.Errorf("counters %+v, %v", cs, err)
 	}
+
 	if d, err := p.Verify(ctx); err != nil || len(d) != 1 {
 		t.Errorf("drift %v, %v", d, err)
 	}
@@ -120,23 +132,28 @@ func TestPlaneFails(t *testing.T) {
 	if err := p.Set(ctx, namedService("a", "10.96.0.1")); !errors.Is(err, fault) {
 		t.Fatal(err)
 	}
+
 	wantNames(t, f)
 	if err := p.Set(ctx, namedService("a", "10.96.0.1")); err != nil {
 		t.Fatal(err)
 	}
+
 	f.fail = fault
 	if err := p.Delete(ctx, "default/a"); !errors.Is(err, fault) {
 		t.Fatal(err)
 	}
+
 	wantNames(t, f, "a")
 	f.fail = fault
 	if err := p.Apply(ctx, []clusterparts.Service{namedService("b", "10.96.0.1")}); !errors.Is(err, fault) {
 		t.Fatal(err)
 	}
+
 	wantNames(t, f, "a")
 	if err := p.Apply(ctx, []clusterparts.Service{namedService("b", "10.96.0.1")}); err != nil {
 		t.Fatal(err)
 	}
+
 	wantNames(t, f, "b")
 }
 
@@ -145,10 +162,12 @@ func TestRefused(t *testing.T) {
 	leak.Check(t)
 	var log bytes.Buffer
 	p, f := openFake(t, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+
 	ctx := t.Context()
 	if err := p.Set(ctx, namedService("a", "10.96.0.1")); err != nil {
 		t.Fatal(err)
 	}
+
 	for i, spoil := range []func(*clusterparts.Service){
 		func(s *clusterparts.Service) { s.VIPs = append(s.VIPs, netip.Addr{}) },
 		func(s *clusterparts.Service) { s.VIPs[0] = netip.MustParseAddr("0.0.0.0") },
@@ -169,15 +188,19 @@ func TestRefused(t *testing.T) {
 				t.Errorf("%d: %v, want a FieldError", i, err)
 			}
 		}
+
 		if _, ok := f.have[frontendKey{proto: clusterparts.TCP, addr: netip.MustParseAddrPort("10.96.0.1:80")}]; !ok {
 			t.Errorf("%d: the last good value is gone", i)
 		}
+
 		other := namedService("b", "10.96.0.9")
 		if err := p.Apply(ctx, []clusterparts.Service{s, other}); err == nil {
 			t.Errorf("%d: Apply takes it", i)
 		}
+
 		wantNames(t, f, "a", "b")
 	}
+
 	if n := p.Stats().Refused; n != 21 {
 		t.Errorf("%d refused, want 21", n)
 	}
@@ -198,10 +221,12 @@ func TestRandomCalls(t *testing.T) {
 			if r.IntN(8) == 0 {
 				f.fail = errors.New("no")
 			}
+
 			taken := false
 			for n, v := range want {
 				taken = taken || v == vip && n != name
 			}
+
 			var err error
 			switch r.IntN(4) {
 			case 0:
@@ -217,6 +242,7 @@ func TestRandomCalls(t *testing.T) {
 						all, next[n] = append(all, namedService(n, v)), v
 					}
 				}
+
 				if err = p.Apply(t.Context(), all); err == nil {
 					want = next
 				}
@@ -228,15 +254,18 @@ func TestRandomCalls(t *testing.T) {
 					want[name] = vip
 				}
 			}
+
 			f.fail = nil
 			got := map[string]string{}
 			for k, x := range f.have {
 				got[strings.TrimPrefix(x.service, "default/")] = k.addr.Addr().String()
 			}
+
 			if !maps.Equal(got, want) {
 				t.Fatalf("seed %d: the plane has %v, want %v (%v)", seed, got, want, err)
 			}
 		}
+
 		p.Close()
 	}
 }
@@ -248,6 +277,7 @@ func TestClose(t *testing.T) {
 			if err := p.Err(); err != nil {
 				t.Errorf("Err before Close: %v", err)
 			}
+
 			f.block = make(chan struct{})
 			var wg sync.WaitGroup
 			for range 3 { // one in the data plane, two queued
@@ -258,6 +288,7 @@ func TestClose(t *testing.T) {
 					}
 				})
 			}
+
 			ctx, cancel := context.WithCancel(t.Context())
 			synctest.Wait()
 			wg.Go(func() {
@@ -265,9 +296,11 @@ func TestClose(t *testing.T) {
 					t.Errorf("Set whose ctx ended: %v", err)
 				}
 			})
+
 			synctest.Wait()
 			cancel()
 			synctest.Wait()
+
 			for range 3 {
 				wg.Go(func() {
 					if err := p.Close(); err != nil {
@@ -275,14 +308,17 @@ func TestClose(t *testing.T) {
 					}
 				})
 			}
+
 			wg.Wait()
 			<-p.Done()
 			if err := p.Err(); !errors.Is(err, clusterparts.ErrClosed) {
 				t.Errorf("Err: %v", err)
 			}
+
 			if f.kept == nil || *f.kept != (keep == Keep) {
 				t.Errorf("the plane was told to keep: %v", f.kept)
 			}
+
 			for name, err := range map[string]error{
 				"Set":    p.Set(t.Context(), namedService("a", "10.96.0.1")),
 				"Delete": p.Delete(t.Context(), "x"),
@@ -293,6 +329,7 @@ func TestClose(t *testing.T) {
 					t.Errorf("%s after Close: %v", name, err)
 				}
 			}
+
 			_ = p.Stats()
 		}
 	})
@@ -329,10 +366,12 @@ func TestConfig(t *testing.T) {
 				}
 			}
 		}
+
 		if !slices.Equal(got, c.paths) {
 			t.Errorf("%+v: faults at %v, want %v (%v)", c.cfg, got, c.paths, err)
 		}
 	}
+
 	fault := errors.New("no")
 	_, err := openWithPlane(Config{}, NFTables, func(Config, lockFunc) (dataPlane, error) { return nil, fault })
 	if !errors.Is(err, fault) {
@@ -369,6 +408,7 @@ func TestVIPsOfOthers(t *testing.T) {
 		p, f := openFake(t, Config{VIPs: c.ranges})
 		f.ours = netip.MustParseAddr("192.0.2.1")
 		s := namedService("a", c.vip)
+
 		s.VIPs = append([]netip.Addr{netip.MustParseAddr("10.96.0.1")}, s.VIPs...)
 		s.Ports = append(s.Ports, clusterparts.ServicePort{Name: "b", Port: 81})
 		for _, err := range []error{p.Set(t.Context(), s), p.Apply(t.Context(), []clusterparts.Service{s})} {
@@ -380,6 +420,7 @@ func TestVIPsOfOthers(t *testing.T) {
 				t.Errorf("%s with the ranges %v: %v, want one FieldError for spec.clusterIPs[1]", c.vip, c.ranges, err)
 			}
 		}
+
 		if n := len(f.have); c.fits != (n == 4) || !c.fits && (n > 0) != (c.vip == f.ours.String()) {
 			// A local VIP is withheld alone.
 			t.Errorf("%s with the ranges %v: %d frontends", c.vip, c.ranges, n)
@@ -392,6 +433,7 @@ func TestVIPTakesNoLoadBalancerAddress(t *testing.T) {
 	leak.Check(t)
 	p, f := openFake(t, Config{VIPs: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16")}})
 	a := namedService("a", "10.96.0.1")
+
 	a.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("203.0.113.7")}
 	if err := p.Set(t.Context(), a); err != nil {
 		t.Fatal(err)
@@ -399,6 +441,7 @@ func TestVIPTakesNoLoadBalancerAddress(t *testing.T) {
 	if err := p.Set(t.Context(), namedService("thief", "203.0.113.7")); !isRejection(err) {
 		t.Errorf("taken: %v", err)
 	}
+
 	wantNames(t, f, "a")
 }
 
@@ -408,6 +451,7 @@ func TestUnserved(t *testing.T) {
 		var log strings.Builder
 		p, _ := openFake(t, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		defer p.Close()
+
 		expect := func(services int, lines ...string) {
 			t.Helper()
 			if n := p.Stats().Unserved; n != services {
@@ -416,19 +460,23 @@ func TestUnserved(t *testing.T) {
 			if k := strings.Count(log.String(), "is not served"); k != len(lines) {
 				t.Errorf("%d lines, want %d:\n%s", k, len(lines), log.String())
 			}
+
 			for _, want := range lines {
 				if !strings.Contains(log.String(), want) {
 					t.Errorf("not logged: %s\n%s", want, log.String())
 				}
 			}
+
 			log.Reset()
 		}
+
 		set := func(s clusterparts.Service) {
 			t.Helper()
 			if err := p.Set(t.Context(), s); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		plain, a := namedService("plain", "10.96.0.1"), namedService("a", "10.96.0.2")
 		a.Affinity = time.Minute
 		set(plain)
@@ -447,27 +495,33 @@ func TestUnserved(t *testing.T) {
 		expect(1, `fields="spec.externalIPs, spec.healthCheckNodePort, spec.ports[].nodePort"`)
 		b := a
 		b.Name, b.VIPs = "b", []netip.Addr{netip.MustParseAddr("10.96.0.3")}
+
 		b.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("192.0.2.2")}
 		if err := p.Apply(t.Context(), []clusterparts.Service{a, b, plain}); err != nil {
 			t.Fatal(err)
 		}
+
 		expect(2, "service=default/b")
 		bad := b
 		bad.VIPs = []netip.Addr{{}}
+
 		bad.ExternalIPs = nil
 		if err := p.Set(t.Context(), bad); err == nil {
 			t.Fatal("taken")
 		}
+
 		expect(2) // the last good value stays
 		if err := p.Delete(t.Context(), a.Key()); err != nil {
 			t.Fatal(err)
 		}
+
 		expect(1)
 		set(a)
 		expect(2, "service=default/a")
 		if err := p.Apply(t.Context(), []clusterparts.Service{a, plain}); err != nil {
 			t.Fatal(err)
 		}
+
 		expect(1)
 		src := newServiceSource()
 		src.Put("default/b", b, 1)

@@ -31,10 +31,12 @@ func TestUserspacePublished(t *testing.T) {
 	for i := range l.endpoints {
 		l.endpoints[i].Node = "there"
 	}
+
 	l.endpoints[0].Node = "here"
 	for _, a := range []string{"10.96.0.1/32", "198.51.100.7/32", "198.51.100.8/32", "203.0.113.7/32"} {
 		l.node.Addr("lo", a)
 	}
+
 	p, err := Open(Config{
 		Mode:      Userspace,
 		Network:   l.node,
@@ -47,33 +49,40 @@ func TestUserspacePublished(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.Close()
+
 	s := web(l.endpoints...)
 	s.Ports[0].NodePort = 30080
+
 	// The second is not allowed.
 	s.ExternalIPs = []netip.Addr{netip.MustParseAddr("198.51.100.7"), netip.MustParseAddr("198.51.100.8")}
 	s.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("203.0.113.7"), netip.MustParseAddr("203.0.113.8")}
 	l.set(p, s)
+
 	check := func(from *nstest.Host, addr string, want int) {
 		t.Helper()
 		if got := l.answers(from, addr); len(got) != want || got["10.10.0.2"] == "" {
 			t.Errorf("%s to %s: %v, want %d", from.Name, addr, got, want)
 		}
 	}
+
 	published := []string{"198.51.100.7:80", "203.0.113.7:80", "10.9.0.1:30080"}
 	for _, a := range append(published, vip4) {
 		for _, from := range []*nstest.Host{l.client, l.pods[0], l.node} {
 			check(from, a, 3)
 		}
 	}
+
 	check(l.node, "127.0.0.1:30080", 3)
 	if _, _, err := askTCP(l.client, "198.51.100.8:80"); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("an external address that is not allowed: %v", err)
 	}
+
 	// fd96::1 and 203.0.113.8, with two ports each, are not the node's.
 	d, err := p.Verify(t.Context())
 	if err != nil || len(d) != 4 || d[1].What != "+ listen TCP 203.0.113.8:80: this machine does not have the address" {
 		t.Errorf("drift %v, %v", d, err)
 	}
+
 	if st := p.Stats(); st.Missing != 4 || st.Unserved != 1 {
 		t.Errorf("%+v", st)
 	}
@@ -83,11 +92,13 @@ func TestUserspacePublished(t *testing.T) {
 	l.wantHealth(
 		`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`,
 	)
+
 	for _, a := range published {
 		check(l.client, a, 1)
 		check(l.pods[0], a, 3)
 		check(l.node, a, 3)
 	}
+
 	check(l.client, vip4, 3)
 	udp := func(from *nstest.Host) map[string]bool {
 		t.Helper()
@@ -102,33 +113,40 @@ func TestUserspacePublished(t *testing.T) {
 			}
 			c.Close()
 		}
+
 		return got
 	}
+
 	if out, in := udp(l.client), udp(l.pods[0]); len(out) != 1 || !out["10.10.0.2"] || len(in) != 3 {
 		t.Errorf("UDP from outside: %v, from a pod: %v", out, in)
 	}
 
 	s.SourceRanges, s.Affinity = []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}, time.Hour
 	l.set(p, s)
+
 	denied, dropped := p.Stats().Denied, p.Stats().Dropped
 	if _, _, err := askTCP(l.client, "203.0.113.7:80"); !errors.Is(err, syscall.ECONNRESET) ||
 		p.Stats().Denied != denied+1 {
 		t.Errorf("from where nobody may come: %v, %+v", err, p.Stats())
 	}
+
 	c, err := l.client.DialContext(t.Context(), "udp", "203.0.113.7:53")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	c.Write([]byte("x"))
 	for end := time.Now().Add(labTimeout); p.Stats().Dropped == dropped; time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("a packet from where nobody may come is not dropped")
 		}
 	}
+
 	if got := l.answers(l.pods[1], "203.0.113.7:80"); len(got) != 1 {
 		t.Errorf("with affinity %v answered", got)
 	}
+
 	check(l.client, "198.51.100.7:80", 1)
 
 	s.ExternalPolicy, s.HealthCheckNodePort, s.SourceRanges, s.Affinity = clusterparts.PolicyCluster, 0, nil, 0
@@ -136,6 +154,7 @@ func TestUserspacePublished(t *testing.T) {
 	for _, a := range published {
 		check(l.client, a, 3)
 	}
+
 	if err := p.Delete(t.Context(), s.Key()); err != nil {
 		t.Fatal(err)
 	}
@@ -158,14 +177,17 @@ func TestKernelPublished(t *testing.T) {
 			netip.IPv6Loopback(),
 		},
 	}
+
 	cfg.Network = l.node
 	p := l.open(cfg)
 	for i := range l.endpoints {
 		l.endpoints[i].Node, l.endpoints6[i].Node = "there", "there"
 	}
+
 	l.endpoints[0].Node, l.endpoints6[0].Node = "here", "here"
 	s := web(slices.Concat(l.endpoints, l.endpoints6)...)
 	s.Ports[0].NodePort = 30080
+
 	// The second is the client's.
 	s.ExternalIPs = []netip.Addr{netip.MustParseAddr("198.51.100.7"), netip.MustParseAddr("10.9.0.2")}
 	s.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("203.0.113.7"), netip.MustParseAddr("2001:db8::7")}
@@ -178,6 +200,7 @@ func TestKernelPublished(t *testing.T) {
 			t.Errorf("%s to %s: %v, want %v", from.Name, addr, got, want)
 		}
 	}
+
 	v4 := []string{"198.51.100.7:80", "203.0.113.7:80", "10.9.0.1:30080"}
 	v6 := []string{"[2001:db8::7]:80", "[fd09::1]:30080"}
 	for _, a := range v4 { // masqueraded if the endpoint is on another node
@@ -186,35 +209,42 @@ func TestKernelPublished(t *testing.T) {
 			"10.10.1.2": "10.10.1.1",
 			"10.10.2.2": "10.10.2.1",
 		})
+
 		check(l.pods[0], a, map[string]string{
 			"10.10.0.2": "10.10.0.1",
 			"10.10.1.2": "10.10.1.1",
 			"10.10.2.2": "10.10.2.1",
 		})
+
 		check(l.node, a, map[string]string{
 			"10.10.0.2": "10.10.0.1",
 			"10.10.1.2": "10.10.1.1",
 			"10.10.2.2": "10.10.2.1",
 		})
 	}
+
 	for _, a := range v6 {
 		check(l.client, a, map[string]string{"fd10::2": "fd09::2", "fd10:1::2": "fd10:1::1", "fd10:2::2": "fd10:2::1"})
 	}
+
 	check(l.client, vip4, map[string]string{
 		"10.10.0.2": "10.9.0.2",
 		"10.10.1.2": "10.10.1.1",
 		"10.10.2.2": "10.10.2.1",
 	})
+
 	check(l.pods[0], vip4, map[string]string{
 		"10.10.0.2": "10.10.0.1",
 		"10.10.1.2": "10.10.0.2",
 		"10.10.2.2": "10.10.0.2",
 	})
+
 	for _, a := range []string{"127.0.0.1:30080", "[::1]:30080"} { // in userspace
 		if got := ask(l.node, a); len(got) != 3 {
 			t.Errorf("%s: %v answered", a, got)
 		}
 	}
+
 	if b, err := os.ReadFile("/proc/sys/net/ipv4/conf/all/route_localnet"); err != nil || string(b) != "0\n" {
 		t.Errorf("route_localnet is %q, %v", b, err)
 	}
@@ -227,6 +257,7 @@ func TestKernelPublished(t *testing.T) {
 	l.wantHealth(
 		`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`,
 	)
+
 	for _, a := range v4 {
 		check(l.client, a, map[string]string{"10.10.0.2": "10.9.0.2"})
 		check(l.pods[0], a, map[string]string{
@@ -235,6 +266,7 @@ func TestKernelPublished(t *testing.T) {
 			"10.10.2.2": "10.10.2.1",
 		})
 	}
+
 	for _, a := range v6 {
 		check(l.client, a, map[string]string{"fd10::2": "fd09::2"})
 	}
@@ -255,6 +287,7 @@ func TestKernelPublished(t *testing.T) {
 			t.Errorf("%s: %v, %v, want silence", addr, c, err)
 		}
 	}
+
 	silent(l.client, "203.0.113.7:80")
 	check(l.client, "[2001:db8::7]:80", map[string]string{"fd10::2": "fd09::2"}) // its family has no ranges
 	silent(l.node, "203.0.113.7:80")                                             // its address is in no source range
@@ -262,6 +295,7 @@ func TestKernelPublished(t *testing.T) {
 	if got := ask(l.pods[0], "203.0.113.7:80"); len(got) != 3 {
 		t.Errorf("from a range that may: %v", got)
 	}
+
 	s.SourceRanges = append(s.SourceRanges, netip.MustParsePrefix("10.9.0.2/32"))
 	l.set(p, s)
 	check(l.client, "203.0.113.7:80", map[string]string{"10.10.0.2": "10.9.0.2"})
@@ -269,17 +303,21 @@ func TestKernelPublished(t *testing.T) {
 	if d, err := p.Verify(t.Context()); err != nil || len(d) > 0 {
 		t.Errorf("drift %v, %v", d, err)
 	}
+
 	cs, err := p.Counters(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	i := slices.IndexFunc(cs, func(c Counter) bool { return c.Addr.String() == "203.0.113.7:80" })
 	if i < 0 || cs[i].Connections < 200 {
 		t.Errorf("counters %+v", cs)
 	}
+
 	if err := p.Delete(t.Context(), s.Key()); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, set := range l.table(nft.ProxyTable).Sets {
 		if len(set.Elements) > 0 && set.Name != "classes" && set.Name != "inside4" && set.Name != "inside6" {
 			t.Errorf("left after Delete: %s: %v", set.Name, set.Elements)

@@ -40,10 +40,12 @@ func (l *lab) deleteElements(s *nft.Set, which func(nft.Element) bool) {
 		l.t.Fatal(err)
 	}
 	defer c.Close()
+
 	es, err := c.ConcurrentReader().ReadElements(l.t.Context(), s)
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	gone := slices.DeleteFunc(es, func(e nft.Element) bool { return !which(e) })
 	err = c.Apply(l.t.Context(), &nft.Delta{Table: nft.ProxyTable, Elements: []nft.ElementDelta{{Set: s, Del: gone}}},
 		nil)
@@ -67,6 +69,7 @@ func TestKernelVerifyEvery(t *testing.T) {
 	s := web(append(l.endpoints, l.endpoints6...)...)
 	l.set(p, s)
 	want := l.table(nft.ProxyTable)
+
 	for i, addr := range []string{"10.96.0.1:53", "[fd96::1]:53"} {
 		l.flush()
 		c := dialUDP(t, l.client, addr)
@@ -76,17 +79,21 @@ func TestKernelVerifyEvery(t *testing.T) {
 			t.Errorf("%s, a flow that began while there was no table: %v", addr, err)
 		}
 	}
+
 	if d := nft.Diff(l.table(nft.ProxyTable), want); !d.Empty() {
 		t.Errorf("to what it was before it lacks\n%v", d)
 	}
+
 	for _, vip := range []string{vip4, vip6} {
 		if _, _, err := askTCP(l.client, vip); err != nil {
 			t.Errorf("%s: %v", vip, err)
 		}
 	}
+
 	if err := p.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	if p.Stats().Repairs != 3 {
 		t.Errorf("%d repairs, want 3", p.Stats().Repairs)
 	}
@@ -101,6 +108,7 @@ func TestKernelVerifyEvery(t *testing.T) {
 	if d := nft.Diff(before, l.table(nft.ProxyTable)); !d.Empty() || p.Stats().Repairs != 0 {
 		t.Errorf("a table that was taken over is %v of what it was, %+v", d, p.Stats())
 	}
+
 	l.set(p, s)
 	l.deleteElements(&rules.Sets[rules.V4][rules.SetServices], func(nft.Element) bool { return true })
 	l.waitRepairs(p, 1)
@@ -111,16 +119,19 @@ func TestKernelVerifyEvery(t *testing.T) {
 func TestKernelCheckWhileChanging(t *testing.T) {
 	l := &lab{t: t, node: nstest.New(t).Host("node")}
 	p := l.open(Config{VerifyEvery: -1})
+
 	all := make([]clusterparts.Service, 2000)
 	for i := range all {
 		all[i] = numberedService(i, 3)
 	}
+
 	l.apply(p, all...)
 	var sets atomic.Int64
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	wg.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			s, other := numberedService(i%1000, 3+i%3), numberedService(2000+i, 1)
@@ -129,12 +140,15 @@ func TestKernelCheckWhileChanging(t *testing.T) {
 					12 + byte(j), byte(i >> 16), byte(i >> 8), byte(i),
 				})
 			}
+
 			if err := cmp.Or(p.Set(ctx, s, other), p.Delete(ctx, other.Key())); err != nil && ctx.Err() == nil {
 				t.Error(err)
 			}
+
 			sets.Add(1)
 		}
 	})
+
 	meanwhile := func(what string, f func() error) {
 		t.Helper()
 		for range 20 { // on a busy machine other goroutines may not have run yet
@@ -146,8 +160,10 @@ func TestKernelCheckWhileChanging(t *testing.T) {
 				return
 			}
 		}
+
 		t.Errorf("%s: no changes went on meanwhile", what)
 	}
+
 	held := 0 // to mend
 	check := func() error {
 		takes := 0
@@ -159,19 +175,24 @@ func TestKernelCheckWhileChanging(t *testing.T) {
 				}
 				return p.lockChanges(ctx)
 			})
+
 		return err
 	}
+
 	for range 3 {
 		meanwhile("a check", check)
 		meanwhile("Counters", func() error { _, err := p.Counters(t.Context()); return err })
 	}
+
 	if n := p.Stats().Repairs; n != 0 || held > 1 { // a dump of a changing table may miss the same element three times
 		t.Errorf("%d repairs, held up %d times, where nobody else changed anything", n, held)
 	}
+
 	still := string(all[1500].VIPs[0].AsSlice()) // nobody changes this one
 	l.deleteElements(&rules.Sets[rules.V4][rules.SetServices], func(e nft.Element) bool {
 		return strings.HasPrefix(e.Key, still)
 	})
+
 	if err := check(); err != nil {
 		t.Fatal(err)
 	}
@@ -187,6 +208,7 @@ func TestKernelTampered(t *testing.T) {
 	l.apply(p, web(l.endpoints...))
 	comment := regexp.MustCompile(`comment "choose4 [^"]*"`).FindString(l.node.Ruleset())
 	rules := l.table(nft.ProxyTable).Chain("prerouting").Rules
+
 	choose := rules[slices.IndexFunc(rules, func(r nft.Rule) bool { return r.ID == "choose4" })]
 	for name, script := range map[string]string{
 		"dormant":  "add table inet clusterparts-proxy { flags dormant; }",
@@ -210,6 +232,7 @@ func TestKernelRepair(t *testing.T) {
 	p := l.open(Config{})
 	s := web(append(l.endpoints, l.endpoints6...)...)
 	l.apply(p, s)
+
 	spoil := func(d *nft.Delta) {
 		t.Helper()
 		c, err := nft.Open(nft.Config{NetNS: l.node.Path(), Table: nft.ProxyTable})
@@ -217,11 +240,13 @@ func TestKernelRepair(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		d.Table = nft.ProxyTable
 		if err := c.Apply(t.Context(), d, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	tab := l.table(nft.ProxyTable)
 	services := tab.Set("services4")
 	for i, d := range []*nft.Delta{
@@ -234,6 +259,7 @@ func TestKernelRepair(t *testing.T) {
 		if ds, err := p.Verify(t.Context()); err != nil || len(ds) != 1 {
 			t.Errorf("%d: drift %v, %v", i, ds, err)
 		}
+
 		l.apply(p, s)
 		if ds, err := p.Verify(t.Context()); err != nil || len(ds) != 0 {
 			t.Errorf("%d: after repair: drift %v, %v", i, ds, err)
@@ -245,21 +271,25 @@ func TestKernelRepair(t *testing.T) {
 			t.Errorf("%d: %d repairs", i, n)
 		}
 	}
+
 	// An update that runs into drift repairs it.
 	spoil(&nft.Delta{Elements: []nft.ElementDelta{{Set: services, Del: services.Elements[:1]}}})
 	l.set(p, web())
 	if ds, err := p.Verify(t.Context()); err != nil || len(ds) != 0 {
 		t.Errorf("after a change that fell over drift: %v, %v", ds, err)
 	}
+
 	// Delete the whole table.
 	c, err := nft.Open(nft.Config{NetNS: l.node.Path(), Table: nft.ProxyTable})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	if err := c.DeleteTable(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	l.set(p, s)
 	if _, _, err := askTCP(l.client, vip4); err != nil {
 		t.Error(err)
@@ -279,6 +309,7 @@ func TestKernelRepairAppliesNoPartialSnapshot(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	wg.Go(func() { p.Follow(ctx, src.Watch) })
 	waitUntil(t, "the new service is collected", func() bool { return p.Stats().Services == 3 })
 	l.deleteElements(before.Set("vips4"), func(nft.Element) bool { return true })
@@ -286,14 +317,17 @@ func TestKernelRepairAppliesNoPartialSnapshot(t *testing.T) {
 	if d := nft.Diff(before, l.table(nft.ProxyTable)); !d.Empty() {
 		t.Errorf("the repair changed the table:\n%v", d)
 	}
+
 	src.Sync(2)
 	if err := p.WaitRevision(ctx, 2); err != nil {
 		t.Fatal(err)
 	}
+
 	var vips []byte
 	for _, e := range l.table(nft.ProxyTable).Set("vips4").Elements {
 		vips = append(vips, e.Key[3])
 	}
+
 	slices.Sort(vips)
 	if !slices.Equal(vips, []byte{1, 3}) {
 		t.Errorf("after Synced the VIPs end in %v, want 1 and 3", vips)

@@ -27,6 +27,7 @@ func TestAdopt(t *testing.T) {
 	for seed := range scale.Seeds(t, 50) {
 		r := rand.New(rand.NewPCG(5, seed))
 		in := addrRanges{inside: podNetworks}
+
 		services := map[int]clusterparts.Service{}
 		tab := newServiceTable()
 		set := func(i int) {
@@ -34,20 +35,25 @@ func TestAdopt(t *testing.T) {
 			services[i] = s
 			tab.putService(s.Key(), mustFrontends(t, "node-9", "zone-1", s), false)
 		}
+
 		for i := range 5 {
 			set(i)
 		}
+
 		left := buildRuleset("t", in, tab.allFrontends(), noSlots).buildPlan()
 		p := nftablesPlane{rules: newRuleset("t", in), adopted: map[frontendKey][]netip.AddrPort{}}
 		if !p.rules.adoptTable(left) {
 			t.Fatalf("seed %d: not taken for what it is", seed)
 		}
+
 		if a, b := p.rules.buildPlan().String(), left.String(); a != b {
 			t.Fatalf("seed %d: adopted was\n%s\nwant\n%s", seed, a, b)
 		}
+
 		for k, l := range p.rules.frontends {
 			p.adopted[k] = l.slots
 		}
+
 		kernel := mapsOf(t, left)
 		tab = newServiceTable()
 		whole := true // nothing was kept for want of endpoints
@@ -74,20 +80,24 @@ func TestKernelSetAfterRestart(t *testing.T) {
 	other := web(l.endpoints[2])
 	other.Name, other.VIPs = "other", []netip.Addr{netip.MustParseAddr("10.96.0.2")}
 	l.apply(p, web(l.endpoints[0]), other)
+
 	answers := func(vip, want string) {
 		t.Helper()
 		if got := l.answers(l.client, vip); len(got) != 1 || got[want] == "" {
 			t.Errorf("%s: %v answered, want %s", vip, got, want)
 		}
 	}
+
 	for i, many := range []int{0, 3000} {
 		if err := p.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		p = l.open(Config{OnClose: Keep})
 		k := p.plane.(*nftablesPlane)
 		k.owner.Conn.Close()
 		var err error
+
 		k.owner.Conn, err = nft.Open(nft.Config{
 			NetNS:     l.node.Path(),
 			Table:     nft.ProxyTable,
@@ -97,13 +107,16 @@ func TestKernelSetAfterRestart(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		all := []clusterparts.Service{web(l.endpoints[1-i])}
 		for j := range many { // more than one transaction takes: a new generation
 			all = append(all, numberedService(j, 3))
 		}
+
 		if err := p.Set(t.Context(), all...); err != nil {
 			t.Fatal(err)
 		}
+
 		answers(vip4, l.endpoints[1-i].Addr.String())
 		answers("10.96.0.2:80", l.endpoints[2].Addr.String()) // never set in this process
 	}
@@ -122,6 +135,7 @@ func TestKernelRestart(t *testing.T) {
 	other.Name, other.VIPs = "other", []netip.Addr{netip.MustParseAddr("10.96.0.2")}
 	p := l.open(Config{OnClose: Keep})
 	l.apply(p, s, other)
+
 	handles := func() map[string]uint64 {
 		m := map[string]uint64{}
 		for _, c := range l.table(nft.ProxyTable).Chains {
@@ -131,6 +145,7 @@ func TestKernelRestart(t *testing.T) {
 		}
 		return m
 	}
+
 	before := handles()
 	d := l.probe(vip4, vip6, "10.96.0.2:80")
 	for i := range 6 {
@@ -143,15 +158,18 @@ func TestKernelRestart(t *testing.T) {
 			k.owner.Conn.Close()
 			k.owner.Conntrack.Close()
 		}
+
 		p = l.open(Config{OnClose: Keep})
 		l.set(p, web()) // nothing is removed before the first complete snapshot
 		l.set(p, other)
 		if err := p.Delete(t.Context(), "default/other"); err != nil {
 			t.Fatal(err)
 		}
+
 		if len(l.table(nft.ProxyTable).Set("ports4").Elements) != 4 {
 			t.Fatal("something went before Synced")
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() {
@@ -159,20 +177,24 @@ func TestKernelRestart(t *testing.T) {
 				t.Error(err)
 			}
 		})
+
 		if err := p.WaitRevision(t.Context(), 0); err != nil {
 			t.Fatal(err)
 		}
 		if after := handles(); !maps.Equal(before, after) {
 			t.Errorf("rules changed:\n%v\n%v", before, after)
 		}
+
 		cancel()
 		wg.Wait()
 	}
+
 	d.end(l)
 	l.apply(p, s) // a service missing from the snapshot is removed
 	if n := len(l.table(nft.ProxyTable).Set("ports4").Elements); n != 2 {
 		t.Errorf("%d frontends left, want 2", n)
 	}
+
 	p.Close()
 	p = l.open(Config{})
 	p.Close()
@@ -191,11 +213,13 @@ func TestKernelKilled(t *testing.T) {
 		s.Ports = s.Ports[:1]
 		return []clusterparts.Service{s}
 	}
+
 	if ns := os.Getenv("PROXY_CHILD"); ns != "" {
 		p, err := Open(Config{Mode: NFTables, NetNS: ns})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for i := 0; ; i++ {
 			if err := p.Apply(t.Context(), services(i)); err != nil {
 				t.Fatal(err)
@@ -205,6 +229,7 @@ func TestKernelKilled(t *testing.T) {
 			}
 		}
 	}
+
 	l := newSerialLab(t, 2)
 	var d *prober
 	for range 4 {
@@ -212,13 +237,16 @@ func TestKernelKilled(t *testing.T) {
 		child.Env = append(os.Environ(), fmt.Sprintf("PROXY_CHILD=/proc/%d/fd/%s", os.Getpid(),
 			l.node.Path()[strings.LastIndex(l.node.Path(), "/")+1:]))
 		child.Stderr = os.Stderr
+
 		out, err := child.StdoutPipe()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := child.Start(); err != nil {
 			t.Fatal(err)
 		}
+
 		line := make([]byte, 6)
 		_, err = io.ReadFull(out, line)
 		if err == nil && d == nil {
@@ -227,9 +255,11 @@ func TestKernelKilled(t *testing.T) {
 		if err != nil || string(line) != "ready\n" {
 			t.Errorf("the child says %q, %v", line, err)
 		}
+
 		if _, err := Open(Config{Mode: NFTables, NetNS: l.node.Path()}); !errors.Is(err, ErrInUse) {
 			t.Errorf("beside another process: %v", err)
 		}
+
 		time.Sleep(50 * time.Millisecond)
 		child.Process.Kill()
 		child.Wait()
@@ -237,12 +267,14 @@ func TestKernelKilled(t *testing.T) {
 			return
 		}
 	}
+
 	p := l.open(Config{})
 	time.Sleep(50 * time.Millisecond) // traffic uses the leftover rules
 	l.apply(p, services(1)...)
 	if ds, err := p.Verify(t.Context()); err != nil || len(ds) > 0 {
 		t.Errorf("drift %v, %v", ds, err)
 	}
+
 	d.end(l)
 }
 
@@ -253,6 +285,7 @@ func TestKernelRestartKeepsOwner(t *testing.T) {
 	a.Name, b.Name = "a", "b"
 	p := l.open(Config{OnClose: Keep})
 	l.set(p, b)
+
 	for i, start := range []func() error{
 		func() error { return errors.Join(p.Set(t.Context(), a), p.Set(t.Context(), b)) },
 		func() error { return p.Apply(t.Context(), []clusterparts.Service{a, b}) },
@@ -275,6 +308,7 @@ func TestKernelRestartKeepsOwner(t *testing.T) {
 		if err := p.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		p = l.open(Config{OnClose: Keep})
 	}
 }

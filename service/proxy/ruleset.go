@@ -52,6 +52,7 @@ func (r *ruleset) replaceFrontend(o, n *frontendLayout) {
 			delete(r.imbalance, o.frontendKey)
 		}
 	}
+
 	if n != nil {
 		r.addReferences(n, 1)
 		r.frontends[n.frontendKey] = n
@@ -59,9 +60,11 @@ func (r *ruleset) replaceFrontend(o, n *frontendLayout) {
 			r.imbalance[n.frontendKey] = n.imbalance
 		}
 	}
+
 	if n == nil {
 		delete(r.frontends, o.frontendKey)
 	}
+
 	if a, by := r.vipRefChange(o, n); by != 0 {
 		addRefCount(r.vips, a, by)
 	}
@@ -79,6 +82,7 @@ func (r *ruleset) vipRefChange(o, n *frontendLayout) (a netip.Addr, by int) {
 	if inAnyPrefix(r.ranges.virtual, a) {
 		by = 0
 	}
+
 	return a, by
 }
 
@@ -104,10 +108,12 @@ func (r *ruleset) buildPlan() *nft.Plan {
 		sets[f] = p.Sets[at : at+n]
 		at += n
 	}
+
 	put := func(f *rules.Family, set int, e nft.Element) {
 		s := &sets[f][set]
 		s.Elements = append(s.Elements, e)
 	}
+
 	// This is close to the order of the encoded keys, which speeds up the sort below.
 	for _, l := range slices.SortedFunc(maps.Values(r.frontends), func(a, b *frontendLayout) int {
 		return compareFrontendKeys(a.frontendKey, b.frontendKey)
@@ -115,12 +121,15 @@ func (r *ruleset) buildPlan() *nft.Plan {
 		f := l.ruleFamily()
 		l.forEachElement(func(set int, e nft.Element) { put(f, set, e) })
 	}
+
 	for a := range r.vips {
 		put(rules.FamilyOf(a), rules.SetVIPs, nft.Element{Key: string(nft.Bytes(nil).Addr(a))})
 	}
+
 	for a := range r.hairpin {
 		put(rules.FamilyOf(a), rules.SetHairpin, nft.Element{Key: string(nft.Bytes(nil).Addr(a).Addr(a))})
 	}
+
 	for set, all := range map[int][]netip.Prefix{
 		rules.SetInside:    r.ranges.inside,
 		rules.SetVIPRanges: r.ranges.virtual,
@@ -132,14 +141,17 @@ func (r *ruleset) buildPlan() *nft.Plan {
 			})
 		}
 	}
+
 	for _, c := range sorting.Collect(maps.Keys(r.classes), compareClasses) {
 		p.Chains = append(p.Chains, c.Chain())
 		s := p.Set(c.VerdictMapName())
 		s.Elements = append(s.Elements, c.Element())
 	}
+
 	for i := range p.Sets {
 		nft.SortElements(p.Sets[i].Elements)
 	}
+
 	return p
 }
 
@@ -158,6 +170,7 @@ func Rules(cfg Config, services []clusterparts.Service) (string, error) {
 	if err := cfg.validate(); err != nil {
 		return "", err
 	}
+
 	t, rejections := newServiceTable(), []error(nil)
 	for _, s := range sorting.Collect(slices.Values(services), func(a, b clusterparts.Service) int {
 		return cmp.Compare(a.Key(), b.Key())
@@ -168,9 +181,11 @@ func Rules(cfg Config, services []clusterparts.Service) (string, error) {
 			t.putService(s.Key(), fs, false)
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(t.services)) {
 		rejections = append(rejections, t.conflictErrors(t.services[key])...)
 	}
+
 	r := buildRuleset(cmp.Or(cfg.Table, nft.ProxyTable), addrRanges{cfg.Inside, cfg.VIPs},
 		loopbackFrontends(t.allFrontends(), false), noSlots)
 	return r.buildPlan().String(), errors.Join(rejections...)

@@ -20,9 +20,11 @@ func (r *ruleset) adoptTable(p *nft.Plan) bool {
 			want.Sets[i].Elements = s.Elements
 		}
 	}
+
 	if d := nft.Diff(p, want); d.Rebuild || len(d.AddSets)+len(d.AddChains)+len(d.AddRules) > 0 {
 		return false
 	}
+
 	// It is unknown which frontends need these elements, so each gets a reference that lasts until the first full sync.
 	for _, f := range []*rules.Family{rules.V4, rules.V6} {
 		n := 4 * int(f.Words)
@@ -33,6 +35,7 @@ func (r *ruleset) adoptTable(p *nft.Plan) bool {
 			}
 		}
 	}
+
 	for _, e := range slices.Concat(p.Set("classes").Elements, p.Set("keepers").Elements) {
 		number, n := rules.ClassOf(binary.NativeEndian.Uint32([]byte(e.Key[len(e.Key)-4:])))
 		for _, f := range rules.Families {
@@ -41,6 +44,7 @@ func (r *ruleset) adoptTable(p *nft.Plan) bool {
 			}
 		}
 	}
+
 	return true
 }
 
@@ -53,6 +57,7 @@ func (r *ruleset) adoptFrontends(p *nft.Plan) {
 			if s == nil || f.Base == nil && set == rules.SetHairpin {
 				continue
 			}
+
 			for _, e := range s.Elements {
 				k, ok := decodeFrontendKey(f, e.Key)
 				switch set {
@@ -61,9 +66,11 @@ func (r *ruleset) adoptFrontends(p *nft.Plan) {
 				case rules.SetEndpointsByID:
 					k, ok = endpointIDs[f.Suffix+e.Key]
 				}
+
 				if !ok {
 					continue
 				}
+
 				l := r.frontends[k]
 				if l == nil {
 					// Its serving endpoints are unknown. The invalid entry is in no later list, so its UDP flows will
@@ -74,10 +81,12 @@ func (r *ruleset) adoptFrontends(p *nft.Plan) {
 					}
 					r.frontends[k] = l
 				}
+
 				l.adopted = append(l.adopted, element{set, nft.Element{Key: e.Key, End: e.End, Data: e.Data}})
 			}
 		}
 	}
+
 	for _, l := range r.frontends {
 		r.slots += len(l.slots)
 	}
@@ -91,6 +100,7 @@ func decodeSlots(p *nft.Plan) map[frontendKey][]netip.AddrPort {
 		if services == nil || slots == nil || !slices.Equal(services.Data, rules.Sets[f][rules.SetServices].Data) {
 			continue // written by another release
 		}
+
 		addr := 4 * int(f.Words)
 		keyLen, dataLen := addr+8, addr+4
 		for i := range services.Elements {
@@ -104,6 +114,7 @@ func decodeSlots(p *nft.Plan) map[frontendKey][]netip.AddrPort {
 				out[k] = all
 			}
 		}
+
 		for i := range slots.Elements {
 			e := &slots.Elements[i]
 			if k, ok := decodeFrontendKey(f, e.Key); ok && len(e.Key) == keyLen+4 && len(e.Data) == dataLen {
@@ -113,6 +124,7 @@ func decodeSlots(p *nft.Plan) map[frontendKey][]netip.AddrPort {
 			}
 		}
 	}
+
 	return out
 }
 
@@ -129,6 +141,7 @@ func decodeFrontendKey(f *rules.Family, s string) (frontendKey, bool) {
 	if len(s) < n+8 {
 		return frontendKey{}, false
 	}
+
 	a, _ := netip.AddrFromSlice([]byte(s[:n]))
 	k := frontendKey{outside: f.Base != nil, addr: netip.AddrPortFrom(a, uint16(s[n+4])<<8|uint16(s[n+5]))}
 	for _, p := range []clusterparts.Protocol{clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP} {
@@ -136,6 +149,7 @@ func decodeFrontendKey(f *rules.Family, s string) (frontendKey, bool) {
 			k.proto = p
 		}
 	}
+
 	return k, k.proto != ""
 }
 

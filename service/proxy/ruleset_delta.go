@@ -28,11 +28,13 @@ func (r *ruleset) prepareUpdate(c change) rulesetUpdate {
 		}
 		s.old, s.new = append(s.old, o), append(s.new, layOutFrontend(c.set[i], slots))
 	}
+
 	for _, k := range c.removed {
 		if o := r.frontends[k]; o != nil {
 			s.old, s.new = append(s.old, o), append(s.new, nil)
 		}
 	}
+
 	s.delta = r.buildDelta(&s)
 	return s
 }
@@ -57,16 +59,19 @@ func diffElements(old, new []element) (removed, added []element) {
 	if slices.Equal(old, new) {
 		return nil, nil
 	}
+
 	was := make(map[element]bool, len(old))
 	for _, e := range old {
 		was[e] = true
 	}
+
 	for _, e := range new {
 		if !was[e] {
 			added = append(added, e)
 		}
 		delete(was, e)
 	}
+
 	return slices.DeleteFunc(slices.Clone(old), func(e element) bool { return !was[e] }), added
 }
 
@@ -78,6 +83,7 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 		*rules.Family
 		i int
 	}
+
 	changes := map[set]*nft.ElementDelta{}
 	at := func(f *rules.Family, i int) *nft.ElementDelta {
 		e := changes[set{f, i}]
@@ -90,8 +96,10 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 			}
 			changes[set{f, i}] = e
 		}
+
 		return e
 	}
+
 	del := func(f *rules.Family, i int, e nft.Element) { c := at(f, i); c.Del = append(c.Del, e) }
 	put := func(f *rules.Family, i int, e nft.Element) { c := at(f, i); c.Add = append(c.Add, e) }
 	vips, hairpin, classes := map[netip.Addr]int{}, map[netip.Addr]int{}, map[rules.Class]bool{}
@@ -101,22 +109,28 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 		if l == nil {
 			l = o
 		}
+
 		f, k := l.ruleFamily(), l.encodedKey()
 		key := string(k)
+
 		elementsOf, compareAll := (*frontendLayout).optionElements, o.isIrregular() || n.isIrregular()
 		if compareAll {
 			elementsOf = (*frontendLayout).allElements
 		}
+
 		removed, added := diffElements(elementsOf(o), elementsOf(n))
 		for _, e := range removed {
 			del(f, e.set, e.Element)
 		}
+
 		for _, e := range added {
 			put(f, e.set, e.Element)
 		}
+
 		if a, by := r.vipRefChange(o, n); by != 0 {
 			vips[a] += by
 		}
+
 		var was, is []netip.AddrPort
 		switch {
 		case compareAll:
@@ -125,6 +139,7 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 		case n == nil:
 			del(f, rules.SetPorts, nft.Element{Key: key})
 		}
+
 		if before, after := o.dispatchElement(key), n.dispatchElement(key); before != after && !compareAll {
 			if before != noElement {
 				del(f, before.set, before.Element)
@@ -133,14 +148,17 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 				put(f, after.set, after.Element)
 			}
 		}
+
 		if o != nil {
 			was = o.slots
 			o.forEachLocalEndpoint(func(a netip.Addr) { hairpin[a]-- })
 		}
+
 		if n != nil {
 			is = n.slots
 			n.forEachLocalEndpoint(func(a netip.Addr) { hairpin[a]++ })
 		}
+
 		for j := 0; j < max(len(was), len(is)) && !compareAll; j++ {
 			had, has := j < len(was) && j >= o.inlineSlots(), j < len(is) && j >= n.inlineSlots()
 			if had && has && was[j] == is[j] {
@@ -153,15 +171,18 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 				put(f, rules.SetSlots, slotElement(k, j, is[j]))
 			}
 		}
+
 		if n == nil {
 			continue
 		}
+
 		n.forEachClass(func(c rules.Class) {
 			if _, there := r.classes[c]; !there {
 				classes[c] = true
 			}
 		})
 	}
+
 	counted := func(changed, there map[netip.Addr]int, i int, key func(netip.Addr) nft.Bytes) {
 		for a, n := range changed {
 			switch e := (nft.Element{Key: string(key(a))}); {
@@ -172,10 +193,12 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 			}
 		}
 	}
+
 	counted(vips, r.vips, rules.SetVIPs, func(a netip.Addr) nft.Bytes { return nft.Bytes(nil).Addr(a) })
 	counted(hairpin, r.hairpin, rules.SetHairpin, func(a netip.Addr) nft.Bytes {
 		return nft.Bytes(nil).Addr(a).Addr(a)
 	})
+
 	for _, f := range rules.Families {
 		for i := range rules.Sets[f] {
 			if e := changes[set{f, i}]; e != nil {
@@ -183,6 +206,7 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 			}
 		}
 	}
+
 	if len(classes) > 0 {
 		verdicts := newVerdictDeltas(r.table)
 		for _, c := range sorting.Collect(maps.Keys(classes), compareClasses) {
@@ -194,8 +218,10 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 			d.AddChains = append(d.AddChains, ch)
 			verdicts[c.VerdictMapName()].Add = append(verdicts[c.VerdictMapName()].Add, c.Element())
 		}
+
 		d.Elements = append(d.Elements, nonEmptyDeltas(verdicts)...)
 	}
+
 	return d
 }
 
@@ -228,9 +254,11 @@ func (r *ruleset) sweepUnusedClasses() *nft.Delta {
 			unused = append(unused, c)
 		}
 	}
+
 	if len(unused) <= maxUnusedClasses {
 		return nil
 	}
+
 	sorting.Func(unused, compareClasses)
 	d := &nft.Delta{Table: r.table}
 	verdicts := newVerdictDeltas(r.table)
@@ -239,6 +267,7 @@ func (r *ruleset) sweepUnusedClasses() *nft.Delta {
 		d.DelChains = append(d.DelChains, c.Name())
 		delete(r.classes, c)
 	}
+
 	d.Elements = nonEmptyDeltas(verdicts)
 	return d
 }

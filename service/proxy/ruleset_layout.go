@@ -26,21 +26,25 @@ func layOutFrontend(f frontend, old []netip.AddrPort) *frontendLayout {
 	if len(f.targets) == 0 {
 		return l
 	}
+
 	if f.byClient {
 		l.slots, l.imbalance = hashedSlots(old, f.targets)
 		l.class = rules.ByClient
 	} else {
 		l.slots, l.imbalance = randomSlots(old, f.targets)
 	}
+
 	if f.affinity > 0 {
 		l.class |= rules.Sticky
 	}
+
 	l.class |= uint32(len(l.slots))
 	if slices.ContainsFunc(l.slots[:min(l.inlineSlots(), len(l.slots))], func(a netip.AddrPort) bool {
 		return a.Port() != l.slots[0].Port()
 	}) {
 		l.class |= rules.MixedPorts
 	}
+
 	return l
 }
 
@@ -77,6 +81,7 @@ func (l *frontendLayout) optionElements() (all []element) {
 	if l == nil || l.affinity == 0 && !l.outside && !l.published {
 		return nil
 	}
+
 	key := string(l.encodedKey())
 	if l.affinity > 0 {
 		for i := range l.targets {
@@ -92,9 +97,11 @@ func (l *frontendLayout) optionElements() (all []element) {
 				})
 		}
 	}
+
 	if l.outside {
 		return append(all, element{rules.SetExternal, nft.Element{Key: key}})
 	}
+
 	if l.affinity > 0 {
 		sum := sha256.Sum256([]byte(key))
 		all = append(all, element{
@@ -102,18 +109,21 @@ func (l *frontendLayout) optionElements() (all []element) {
 			nft.Element{Key: key, Data: nft.U32(l.ruleFamily().Class(l.affinityClass()).ID()) + string(sum[:8])},
 		})
 	}
+
 	if l.published {
 		all = append(all, element{rules.SetPublished, nft.Element{Key: key}})
 	}
 	if l.sources != nil {
 		all = append(all, element{rules.SetSourceRestricted, nft.Element{Key: key}})
 	}
+
 	for _, p := range l.sources {
 		all = append(all, element{
 			rules.SetSourceRanges,
 			nft.Element{Key: string(l.encodedKey().Addr(p.Addr())), End: string(l.encodedKey().Addr(lastAddrOf(p)))},
 		})
 	}
+
 	return all
 }
 
@@ -135,6 +145,7 @@ func (l *frontendLayout) dispatchElement(key string) element {
 	if l == nil || len(l.slots) == 0 && l.verdict == clusterparts.Drop {
 		return noElement
 	}
+
 	e := element{rules.SetRefused, nft.Element{Key: key}}
 	if n := len(l.slots); n > 0 {
 		data := nft.Bytes(make([]byte, 0, 56)).Mark(l.ruleFamily().Class(l.class).ID())
@@ -144,6 +155,7 @@ func (l *frontendLayout) dispatchElement(key string) element {
 		}
 		e.set, e.Data = rules.SetServices, string(data)
 	}
+
 	return e
 }
 
@@ -155,19 +167,23 @@ func (l *frontendLayout) forEachElement(put func(set int, e nft.Element)) {
 		}
 		return
 	}
+
 	if l.foreign {
 		put(rules.SetForeign, nft.Element{Key: string(l.encodedKey())})
 		return
 	}
+
 	for _, e := range l.optionElements() {
 		put(e.set, e.Element)
 	}
+
 	k := l.encodedKey()
 	key := string(k)
 	put(rules.SetPorts, nft.Element{Key: key})
 	if e := l.dispatchElement(key); e != noElement {
 		put(e.set, e.Element)
 	}
+
 	for i := l.inlineSlots(); i < len(l.slots); i++ {
 		put(rules.SetSlots, slotElement(k, i, l.slots[i]))
 	}

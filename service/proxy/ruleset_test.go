@@ -26,6 +26,7 @@ func golden(t *testing.T, file, got string) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -59,21 +60,26 @@ func checkVIPs(t *testing.T, seed uint64, p *nft.Plan, node, zone string, all []
 				if port.Protocol == "" {
 					proto = 6
 				}
+
 				use, none := s.For(port.Name, vip.Is6(), node, zone, clusterparts.ToVIP)
 				want := map[string]int{}
 				total := 0
+
 				for _, u := range use {
 					want[netip.AddrPortFrom(u.Addr, u.Port).String()] = int(max(1, u.Weight))
 				}
+
 				for _, n := range want {
 					total += n
 				}
+
 				for _, chain := range []string{"prerouting", "output"} {
 					got := outcomes(p, chain, proto, netip.AddrPortFrom(vip, port.Port))
 					draws := 0
 					for _, n := range got {
 						draws += n
 					}
+
 					switch {
 					case len(want) == 0 && none == clusterparts.Drop:
 						want["drop"], total = 1, 1
@@ -82,16 +88,19 @@ func checkVIPs(t *testing.T, seed uint64, p *nft.Plan, node, zone string, all []
 					case len(want) == 0:
 						want["unreachable"], total = 1, 1
 					}
+
 					for to, n := range want {
 						if got[to]*total != n*draws {
 							t.Fatalf("seed %d: %v %v: got %v, want shares %v\n%v", seed, vip, port, got, want, p)
 						}
 					}
+
 					if len(got) != len(want) {
 						t.Fatalf("seed %d: %v %v: got %v, want shares %v", seed, vip, port, got, want)
 					}
 				}
 			}
+
 			// No other port, no other protocol.
 			for _, other := range []struct {
 				proto uint8
@@ -104,6 +113,7 @@ func checkVIPs(t *testing.T, seed uint64, p *nft.Plan, node, zone string, all []
 			}
 		}
 	}
+
 	for _, a := range []string{"10.96.1.1:80", "[fd97::1]:80"} {
 		if got := outcomes(p, "prerouting", 6, netip.MustParseAddrPort(a)); !maps.Equal(got, map[string]int{"": 1}) {
 			t.Fatalf("seed %d: a packet to nobody's address: %v", seed, got)
@@ -133,13 +143,16 @@ func checkPublished(t *testing.T, seed uint64, p *nft.Plan, node, zone string, s
 					if src.Is6() != a.Is6() {
 						continue
 					}
+
 					may := !slices.ContainsFunc(ranges, func(p netip.Prefix) bool {
 						return p.Addr().Is6() == src.Is6()
 					}) || inAnyPrefix(ranges, src)
+
 					got, want := outcomesFrom(src, p, "prerouting", proto, dst), map[string]bool{}
 					for _, u := range use {
 						want[netip.AddrPortFrom(u.Addr, u.Port).String()] = true
 					}
+
 					switch {
 					case !may:
 						want = map[string]bool{"drop": true}
@@ -151,6 +164,7 @@ func checkPublished(t *testing.T, seed uint64, p *nft.Plan, node, zone string, s
 					default:
 						want["unreachable"] = true
 					}
+
 					if !maps.EqualFunc(got, want, func(int, bool) bool { return true }) {
 						t.Fatalf("seed %d: %v to %v %v, for %v: got %v, want %v\n%v",
 							seed, src, dst, port.Protocol, ranges, got, want, p)
@@ -158,14 +172,17 @@ func checkPublished(t *testing.T, seed uint64, p *nft.Plan, node, zone string, s
 				}
 			}
 		}
+
 		for _, a := range s.LoadBalancerIPs {
 			try(a, port.Port, s.SourceRanges)
 		}
+
 		for _, a := range s.ExternalIPs {
 			if inAnyPrefix(cfg.External, a) {
 				try(a, port.Port, nil)
 			}
 		}
+
 		for _, a := range cfg.NodeAddrs {
 			if port.NodePort != 0 {
 				try(a, port.NodePort, nil)
@@ -187,11 +204,13 @@ func (c *affinityClients) check(t *testing.T, seed uint64, p *nft.Plan, node, zo
 	if s.Affinity == 0 {
 		return
 	}
+
 	open := *p // allow all sources; checkPublished tests source ranges
 	open.Sets = slices.Clone(p.Sets)
 	for _, f := range []*rules.Family{rules.V4, rules.V6} {
 		open.Set("ranged" + f.Suffix).Elements = nil
 	}
+
 	p = &open
 	try := func(src string, a netip.Addr, port clusterparts.ServicePort, from clusterparts.Origin) {
 		t.Helper()
@@ -200,14 +219,17 @@ func (c *affinityClients) check(t *testing.T, seed uint64, p *nft.Plan, node, zo
 		for _, u := range use {
 			may[netip.AddrPortFrom(u.Addr, u.Port).String()] = true
 		}
+
 		if len(may) == 0 {
 			return
 		}
+
 		proto, asked := max(ipProtocolNumber(port.Protocol), 6), netip.AddrPortFrom(a, port.Port)
 		front := fmt.Sprint(src, proto, asked)
 		if last := c.last[front]; may[last] {
 			may = map[string]bool{last: true}
 		}
+
 		packet := func(i uint32, kept map[string]string) *machine {
 			return &machine{
 				plan:   p,
@@ -220,18 +242,21 @@ func (c *affinityClients) check(t *testing.T, seed uint64, p *nft.Plan, node, zo
 				random: func(n uint32) uint32 { return i % n },
 			}
 		}
+
 		got := map[string]bool{}
 		for i := range uint32(30) {
 			m := packet(i, maps.Clone(c.kept))
 			m.run("prerouting")
 			got[m.nat.String()] = true
 		}
+
 		for to := range got {
 			if !may[to] || len(may) == 1 && len(got) > 1 {
 				t.Fatalf("seed %d: %s to %v, was at %q: got %v, want %v\n%v",
 					seed, src, asked, c.last[front], got, may, p)
 			}
 		}
+
 		m := packet(7, c.kept)
 		m.run("prerouting")
 		after := packet(0, c.kept)
@@ -239,6 +264,7 @@ func (c *affinityClients) check(t *testing.T, seed uint64, p *nft.Plan, node, zo
 		after.run("remember")
 		c.last[front] = m.nat.String()
 	}
+
 	for _, port := range s.Ports {
 		for _, a := range s.VIPs {
 			try(map[bool]string{false: "10.9.9.9", true: "fd09::9"}[a.Is6()], a, port, clusterparts.ToVIP)
@@ -256,13 +282,16 @@ func TestPlanAgainstFor(t *testing.T) {
 	for seed := range scale.Seeds(t, scale.ForRace(50, 10)) {
 		r := rand.New(rand.NewPCG(3, seed))
 		node, zone := []string{"node-9", "node-0"}[r.IntN(2)], []string{"", "zone-1"}[r.IntN(2)]
+
 		in := addrRanges{inside: podNetworks}
 		if r.IntN(2) == 0 {
 			in.virtual = []netip.Prefix{netip.MustParsePrefix("10.96.0.0/24"), netip.MustParsePrefix("fd96::/112")}
 		}
+
 		rules := newRuleset("t", in)
 		kernel := mapsOf(t, rules.buildPlan())
 		tab := newServiceTable()
+
 		have := map[int]clusterparts.Service{}
 		crowd := affinityClients{map[string]string{}, map[string]string{}}
 		for range 12 {
@@ -275,6 +304,7 @@ func TestPlanAgainstFor(t *testing.T) {
 				have[i] = s
 				fs = mustFrontends(t, node, zone, s)
 			}
+
 			tab.putService(s.Key(), fs, false)
 			c := tab.pendingChange()
 			st := rules.prepareUpdate(c)
@@ -283,18 +313,22 @@ func TestPlanAgainstFor(t *testing.T) {
 			whole := rules.withUpdate(st).buildPlan()
 			rules.commitUpdate(st)
 			tab.markApplied()
+
 			got := tab.allFrontends()
 			if !slices.EqualFunc(got, want, func(a, b frontend) bool { return a.equal(&b) }) {
 				t.Fatalf("seed %d: whole says %v, then there is %v", seed, want, got)
 			}
+
 			p := rules.buildPlan()
 			if err := p.Validate(); err != nil {
 				t.Fatal(seed, err)
 			}
+
 			kernel.equal(t, seed, p)
 			if a, b := p.String(), whole.String(); a != b {
 				t.Fatalf("seed %d: the plan for a new generation is\n%s\nwant\n%s", seed, b, a)
 			}
+
 			checkVIPs(t, seed, p, node, zone, slices.Collect(maps.Values(have)))
 			for _, a := range in.virtual { // the last address of the range is unused
 				got := outcomes(p, "output", 6, netip.AddrPortFrom(lastAddrOf(a), 80))
@@ -302,20 +336,25 @@ func TestPlanAgainstFor(t *testing.T) {
 					t.Fatalf("seed %d: a packet to an address that no service has: %v", seed, got)
 				}
 			}
+
 			for _, s := range have {
 				crowd.check(t, seed, p, node, zone, &s)
 			}
+
 			// A fresh plan differs only in slot order and unused chains.
 			fresh := buildRuleset("t", in, tab.allFrontends(), func(k frontendKey) []netip.AddrPort {
 				return rules.frontends[k].slots
 			})
+
 			fresh.keepClasses(rules)
 			if a, b := p.String(), fresh.buildPlan().String(); a != b {
 				t.Fatalf("seed %d: step by step\n%s\nat once\n%s", seed, a, b)
 			}
+
 			if rules.slots != fresh.slots {
 				t.Fatalf("seed %d: %d slots counted, want %d", seed, rules.slots, fresh.slots)
 			}
+
 			// Decoding the plan yields the same slots.
 			left := decodeSlots(p)
 			for k, l := range rules.frontends {
@@ -353,6 +392,7 @@ func (m elements) apply(t *testing.T, seed uint64, d *nft.Delta) {
 			}
 			delete(m[x.Set.Name], e.Key)
 		}
+
 		for _, e := range x.Add {
 			if _, ok := m[x.Set.Name][e.Key]; ok {
 				t.Fatalf("seed %d: %s has %+v already", seed, x.Set.Name, e)
@@ -376,6 +416,7 @@ func TestNodeUnknown(t *testing.T) {
 	s := web(endpoint("10.0.0.1"))
 	s.InternalPolicy = clusterparts.PolicyLocal
 	s.ExternalPolicy = clusterparts.PolicyLocal
+
 	s.ExternalIPs = []netip.Addr{netip.MustParseAddr("198.51.100.7")}
 	s.Slices[0].Endpoints[0].Node = "there"
 	for _, f := range mustFrontends(t, "", "", s) {
@@ -391,11 +432,13 @@ func TestDeltaIsSmall(t *testing.T) {
 	for i := range es {
 		es[i] = endpoint(fmt.Sprintf("10.0.0.%d", i+1))
 	}
+
 	s := func(es []clusterparts.Endpoint) []frontend {
 		s := web(es...)
 		s.Ports = s.Ports[:1]
 		return mustFrontends(t, "here", "", s)[:1]
 	}
+
 	rules := buildRuleset("t", addrRanges{}, s(es), noSlots)
 	for _, c := range []struct {
 		name     string
@@ -414,9 +457,11 @@ func TestDeltaIsSmall(t *testing.T) {
 				n += len(e.Del) + len(e.Add)
 			}
 		}
+
 		if n != c.elements {
 			t.Errorf("%s: %d elements, want %d:\n%v", c.name, n, c.elements, st.delta)
 		}
+
 		rules.commitUpdate(st)
 	}
 }
@@ -428,12 +473,14 @@ func TestAdoptsTableOfEarlierRelease(t *testing.T) {
 	old.Chains = slices.DeleteFunc(old.Chains, func(c nft.Chain) bool {
 		return c.Name == rules.InvalidInputChain || c.Name == "invalid-reset"
 	})
+
 	old.Sets = slices.DeleteFunc(old.Sets, func(s nft.Set) bool { return s.Name == "foreign4" || s.Name == "foreign6" })
 	for i, c := range old.Chains {
 		old.Chains[i].Rules = slices.DeleteFunc(c.Rules, func(r nft.Rule) bool {
 			return r.ID == "foreign4" || r.ID == "foreign6"
 		})
 	}
+
 	if !newRuleset(nft.ProxyTable, addrRanges{inside: podNetworks[:1]}).adoptTable(old) {
 		t.Error("it counts as another layout")
 	}

@@ -107,27 +107,32 @@ func (t *serviceTable) putService(key string, wanted []frontend, deleted bool) *
 		}
 		e = &serviceEntry{key: key, deleted: true}
 	}
+
 	t.undoLog = append(t.undoLog, serviceUndo{e, e.wanted, e.deleted})
 	old, touched := e.wanted, []*serviceEntry{e}
 	e.wanted, e.deleted = wanted, deleted
 	t.indexEntry(e)
+
 	for i := range old {
 		if k := old[i].claimKey(); findFrontend(wanted, k) == nil {
 			touched = t.claims.removeClaim(k, e, t.rankClaim, touched)
 		}
 	}
+
 	for i := range wanted {
 		k := wanted[i].claimKey()
 		if f := findFrontend(old, k); f == nil || f.published != wanted[i].published {
 			touched = t.claims.addClaim(k, e, t.rankClaim, touched)
 		}
 	}
+
 	for _, e := range touched {
 		t.updateOwnedFrontends(e)
 		if !e.dirty {
 			e.dirty, t.dirty = true, append(t.dirty, e)
 		}
 	}
+
 	return e
 }
 
@@ -174,12 +179,14 @@ func (t *serviceTable) conflictErrors(e *serviceEntry) (faults []error) {
 	if len(e.owned) == len(e.wanted) {
 		return nil
 	}
+
 	for i := range e.wanted {
 		if f := &e.wanted[i]; !f.outside && t.ownedByOther(e, f.frontendKey) {
 			reason := fmt.Sprintf("%v %v belongs to service %s", f.addr, f.proto, t.claims.owners[f.frontendKey].key)
 			faults = append(faults, serviceFieldError(e.key, f.field, reason))
 		}
 	}
+
 	return faults
 }
 
@@ -214,6 +221,7 @@ func (c *change) addFrontendDiff(old, new []frontend) {
 		case k > 0 || !old[0].equal(&new[0]):
 			c.set = append(c.set, new[0])
 		}
+
 		if k <= 0 {
 			old = old[1:]
 		}
@@ -221,9 +229,11 @@ func (c *change) addFrontendDiff(old, new []frontend) {
 			new = new[1:]
 		}
 	}
+
 	for i := range old {
 		c.removed = append(c.removed, old[i].frontendKey)
 	}
+
 	c.set = append(c.set, new...)
 }
 

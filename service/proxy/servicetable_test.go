@@ -25,6 +25,7 @@ func TestFailedDeleteKeepsOwner(t *testing.T) {
 	if err := p.Set(t.Context(), b); !isRejection(err) {
 		t.Fatalf("b has a's address: %v", err)
 	}
+
 	no := errors.New("no")
 	f.fail = no
 	if err := p.Delete(t.Context(), a.Key()); !errors.Is(err, no) {
@@ -33,10 +34,12 @@ func TestFailedDeleteKeepsOwner(t *testing.T) {
 	if err := p.Set(t.Context(), b); !isRejection(err) {
 		t.Errorf("b has a's address, which was not deleted: %v", err)
 	}
+
 	wantNames(t, f, "a")
 	if err := p.Delete(t.Context(), a.Key()); err != nil {
 		t.Fatal(err)
 	}
+
 	wantNames(t, f, "b")
 	wantApplied(t, p, f)
 }
@@ -48,6 +51,7 @@ func TestAddressOwnership(t *testing.T) {
 	for seed := range scale.Seeds(t, 600) {
 		r := rand.New(rand.NewPCG(9, seed))
 		p, f := openFake(t, Config{External: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}})
+
 		m := claimModel{r: r, want: map[string]clusterparts.Service{}}
 		held := false
 		for range 25 {
@@ -55,6 +59,7 @@ func TestAddressOwnership(t *testing.T) {
 			if r.IntN(5) == 0 {
 				f.fail = no
 			}
+
 			next, err := maps.Clone(m.want), error(nil)
 			deferred := r.IntN(6) == 0
 			switch r.IntN(5) {
@@ -69,12 +74,14 @@ func TestAddressOwnership(t *testing.T) {
 			default:
 				err = p.setServices(t.Context(), m.services(next, 1+r.IntN(3)), deferred)
 			}
+
 			if err != nil && !isRejection(err) && !errors.Is(err, no) {
 				t.Fatal(err)
 			}
 			if !errors.Is(err, no) {
 				m.want, held = next, deferred || held && f.fail != nil // a no-op does not reach the data plane
 			}
+
 			wantApplied(t, p, f)
 			if !held {
 				m.check(t, f)
@@ -83,6 +90,7 @@ func TestAddressOwnership(t *testing.T) {
 				t.Fatalf("seed %d", seed)
 			}
 		}
+
 		p.Close()
 	}
 }
@@ -105,11 +113,14 @@ func (m *claimModel) services(all map[string]clusterparts.Service, n int) (out [
 				*to = append(*to, netip.AddrFrom4([4]byte{10, 96, 0, byte(m.r.IntN(4))}))
 			}
 		}
+
 		if m.r.IntN(2) == 0 {
 			s.ExternalPolicy = clusterparts.PolicyLocal
 		}
+
 		all[s.Key()], out = s, append(out, s)
 	}
+
 	return out
 }
 
@@ -126,6 +137,7 @@ func (m *claimModel) check(t *testing.T, f *fakePlane) {
 			}
 		}
 	}
+
 	served := map[netip.Addr]bool{}
 	for k, x := range f.have {
 		a := k.addr.Addr()
@@ -137,6 +149,7 @@ func (m *claimModel) check(t *testing.T, f *fakePlane) {
 			t.Errorf("%v is served for %s, others there for %q", k, x.service, inside.service)
 		}
 	}
+
 	if len(served) != len(wanted) {
 		t.Errorf("served are %v, wanted %v", served, wanted)
 	}
@@ -147,12 +160,15 @@ func TestAddressConflict(t *testing.T) {
 	leak.Check(t)
 	p, f := openFake(t, Config{})
 	ctx := t.Context()
+
 	owner := func() string {
 		return f.have[frontendKey{proto: clusterparts.TCP, addr: netip.MustParseAddrPort("10.96.0.1:80")}].service
 	}
+
 	if err := p.Set(ctx, namedService("b", "10.96.0.1")); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, n := range []string{"a", "c"} {
 		var fe *clusterparts.FieldError
 		err := p.Set(ctx, namedService(n, "10.96.0.1"))
@@ -160,6 +176,7 @@ func TestAddressConflict(t *testing.T) {
 			t.Errorf("%s: %v, want a FieldError that names b", n, err)
 		}
 	}
+
 	for range 2 {
 		err := p.Apply(ctx, []clusterparts.Service{
 			namedService("a", "10.96.0.1"),
@@ -169,22 +186,28 @@ func TestAddressConflict(t *testing.T) {
 		if !isRejection(err) {
 			t.Errorf("Apply: %v", err)
 		}
+
 		if owner() != "default/b" {
 			t.Errorf("Apply gave it to %s", owner())
 		}
 	}
+
 	if err := p.Set(ctx, namedService("b", "10.96.0.2")); err != nil { // it moves
 		t.Fatal(err)
 	}
+
 	if owner() != "default/a" {
 		t.Errorf("after b let go it is %q's", owner())
 	}
+
 	if err := p.Delete(ctx, "default/a"); err != nil {
 		t.Fatal(err)
 	}
+
 	if owner() != "default/c" {
 		t.Errorf("after a went it is %q's", owner())
 	}
+
 	if err := p.Set(ctx, namedService("a", "10.96.0.1")); !isRejection(err) {
 		t.Error(err)
 	}
@@ -194,6 +217,7 @@ func TestAddressConflict(t *testing.T) {
 	if err := p.Delete(ctx, "default/c"); err != nil {
 		t.Fatal(err)
 	}
+
 	if owner() != "" {
 		t.Errorf("nobody wants it, and it is %s's", owner())
 	}
@@ -208,11 +232,13 @@ func TestVIPsComeFirst(t *testing.T) {
 		NodeAddrs: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
 	})
 	ctx := t.Context()
+
 	owner := func(a string) string {
 		return strings.TrimPrefix(
 			f.have[frontendKey{proto: clusterparts.TCP, addr: netip.MustParseAddrPort(a)}].service, "default/",
 		)
 	}
+
 	thief, web := namedService("a", "10.96.0.2"), namedService("web", "10.96.0.1")
 	thief.ExternalIPs = web.VIPs
 	for i, set := range []func() error{
@@ -228,9 +254,11 @@ func TestVIPsComeFirst(t *testing.T) {
 			t.Errorf("%d: web's VIP is %q's, a's is %q's", i, owner("10.96.0.1:80"), owner("10.96.0.2:80"))
 		}
 	}
+
 	if err := p.Delete(ctx, "default/web"); err != nil || owner("10.96.0.1:80") != "a" {
 		t.Errorf("once it is no VIP it is %q's, %v", owner("10.96.0.1:80"), err)
 	}
+
 	// Two services exchange their node ports.
 	x, y := namedService("x", "10.96.0.3"), namedService("y", "10.96.0.4")
 	for i := range uint16(3) {

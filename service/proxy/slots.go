@@ -36,11 +36,13 @@ func slotCounts(ts []target) (counts []int, imbalance float64) {
 	if len(ts) == 0 {
 		return nil, 0
 	}
+
 	sum, g := 0, 0
 	for _, t := range ts {
 		sum += int(t.weight)
 		g = gcd(g, int(t.weight))
 	}
+
 	most := max(maxRandomSlots, len(ts))
 	if sum/g <= most {
 		counts = make([]int, len(ts))
@@ -49,6 +51,7 @@ func slotCounts(ts []target) (counts []int, imbalance float64) {
 		}
 		return counts, 0
 	}
+
 	imbalance = math.Inf(1)
 	for n := 256; n <= most; n *= 2 {
 		c, e := largestRemainder(ts, sum, n)
@@ -59,9 +62,11 @@ func slotCounts(ts []target) (counts []int, imbalance float64) {
 			return counts, imbalance
 		}
 	}
+
 	if c, e := largestRemainder(ts, sum, most); e < imbalance {
 		counts, imbalance = c, e
 	}
+
 	return counts, imbalance
 }
 
@@ -77,6 +82,7 @@ func largestRemainder(ts []target, sum, n int) (counts []int, imbalance float64)
 	if n < len(ts) {
 		return nil, math.Inf(1)
 	}
+
 	counts = make([]int, len(ts))
 	order := make([]int, len(ts))
 	left := n
@@ -85,6 +91,7 @@ func largestRemainder(ts []target, sum, n int) (counts []int, imbalance float64)
 		counts[i] = max(1, n*int(t.weight)/sum)
 		left -= counts[i]
 	}
+
 	// over is by how much a target has more than its share, in units of 1/sum slots.
 	over := func(i int) int { return counts[i]*sum - n*int(ts[i].weight) }
 	slices.SortFunc(order, func(a, b int) int { return cmp.Or(cmp.Compare(over(a), over(b)), cmp.Compare(a, b)) })
@@ -92,16 +99,19 @@ func largestRemainder(ts []target, sum, n int) (counts []int, imbalance float64)
 		counts[order[i%len(order)]]++
 		left--
 	}
+
 	for i := len(order) - 1; left < 0; i = (i - 1 + len(order)) % len(order) { // light targets were rounded up to one
 		if counts[order[i]] > 1 {
 			counts[order[i]]--
 			left++
 		}
 	}
+
 	for i, t := range ts {
 		ideal := float64(t.weight) / float64(sum)
 		imbalance = max(imbalance, math.Abs(float64(counts[i])/float64(n)/ideal-1))
 	}
+
 	return counts, imbalance
 }
 
@@ -142,6 +152,7 @@ func fillSlots(old []netip.AddrPort, ts []target, counts []int) []netip.AddrPort
 	for _, n := range counts {
 		total += n
 	}
+
 	out := make([]netip.AddrPort, total)
 	for i := range min(len(old), total) {
 		at, there := slices.BinarySearchFunc(ts, old[i], func(t target, a netip.AddrPort) int {
@@ -152,6 +163,7 @@ func fillSlots(old []netip.AddrPort, ts []target, counts []int) []netip.AddrPort
 			out[i] = old[i]
 		}
 	}
+
 	next := 0
 	for i := range out {
 		if out[i].IsValid() {
@@ -163,5 +175,6 @@ func fillSlots(old []netip.AddrPort, ts []target, counts []int) []netip.AddrPort
 		counts[next]--
 		out[i] = ts[next].addr
 	}
+
 	return out
 }

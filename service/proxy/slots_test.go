@@ -19,6 +19,7 @@ func TestSlotCounts(t *testing.T) {
 		}
 		return out
 	}
+
 	for _, c := range []struct {
 		weights []uint8
 		want    []int
@@ -30,6 +31,7 @@ func TestSlotCounts(t *testing.T) {
 			t.Errorf("%v: %v, %v, want %v", c.weights, got, e, c.want)
 		}
 	}
+
 	for seed := range scale.Seeds(t, 300) {
 		r := rand.New(rand.NewPCG(4, seed))
 		weights := make([]uint8, 1+r.IntN(200))
@@ -37,6 +39,7 @@ func TestSlotCounts(t *testing.T) {
 		for i := range weights {
 			weights[i] = uint8(1 + r.IntN(heaviest))
 		}
+
 		in := ts(weights...)
 		counts, imbalance := slotCounts(in)
 		total, sum := 0, 0
@@ -47,30 +50,37 @@ func TestSlotCounts(t *testing.T) {
 				t.Fatalf("seed %d: a target gets nothing", seed)
 			}
 		}
+
 		if total > maxRandomSlots || sum <= maxRandomSlots && imbalance != 0 {
 			t.Fatalf("seed %d: %d slots, imbalance %v, for weights of %d", seed, total, imbalance, sum)
 		}
+
 		worst := 0.0
 		for i := range counts {
 			d := float64(counts[i])/float64(total)*float64(sum)/float64(weights[i]) - 1
 			worst = max(worst, d, -d)
 		}
+
 		if d := worst - imbalance; d > 1e-9 || d < -1e-9 {
 			t.Fatalf("seed %d: imbalance is said to be %v and is %v", seed, imbalance, worst)
 		}
+
 		// An ordinary mix is even enough.
 		if heaviest <= 10 && imbalance > toleratedImbalance {
 			t.Fatalf("seed %d: imbalance %v of %v", seed, imbalance, weights)
 		}
+
 		old := fillSlots(nil, in, slices.Clone(counts))
 		if again := fillSlots(old, in, counts); !slices.Equal(old, again) {
 			t.Fatalf("seed %d: slots move though nothing changed", seed)
 		}
 	}
+
 	equal := make([]uint8, 5000)
 	for i := range equal {
 		equal[i] = 1
 	}
+
 	if counts, e := slotCounts(ts(equal...)); len(counts) != 5000 || e != 0 {
 		t.Errorf("5,000 endpoints: %d counts, imbalance %v", len(counts), e)
 	}

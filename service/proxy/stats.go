@@ -75,12 +75,15 @@ func (p *Proxy) Counters(ctx context.Context) ([]Counter, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	lists := p.table.frontendsByService()
 	unlock()
+
 	n, err := p.plane.readCounters(ctx)
 	if err != nil {
 		return nil, cmp.Or(context.Cause(p.ctx), fmt.Errorf("proxy: reading counters: %w", err))
 	}
+
 	var out []Counter
 	for _, f := range sortFrontends(slices.Concat(lists...)) {
 		if f.foreign {
@@ -92,6 +95,7 @@ func (p *Proxy) Counters(ctx context.Context) ([]Counter, error) {
 		}
 		out = append(out, Counter{f.service, f.port, f.proto, f.addr, n[f.frontendKey]})
 	}
+
 	return out, nil
 }
 
@@ -104,10 +108,12 @@ func (p *Proxy) Verify(ctx context.Context) ([]Drift, error) {
 		return nil, err
 	}
 	defer unlock()
+
 	d, err := p.plane.findDrift(ctx, p.table.allFrontends())
 	if err != nil {
 		return nil, fmt.Errorf("proxy: verifying: %w", err)
 	}
+
 	return d, nil
 }
 
@@ -145,13 +151,16 @@ func (p *Proxy) Problems() []Problem {
 			Reason:  fmt.Sprintf("its VIP %v is an address of this machine", withheld[0].addr.Addr()),
 		})
 	}
+
 	for key, fields := range p.unserved {
 		all = append(all, Problem{Service: key, Reason: "the proxy is not set up for " + fields})
 	}
 	p.mu.Unlock()
+
 	sorting.Func(all, func(a, b Problem) int {
 		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Reason, b.Reason))
 	})
+
 	return all
 }
 

@@ -35,6 +35,7 @@ func (s udpCleanup) conntrackFilters() (all []conntrack.Filter) {
 			if f.Proto == 0 {
 				f.Proto, f.Dst = conntrack.UDP, a
 			}
+
 			addr, port := f.Dst.Addr(), f.Dst.Port()
 			if addr != a.Addr() {
 				addr = netip.Addr{}
@@ -42,12 +43,15 @@ func (s udpCleanup) conntrackFilters() (all []conntrack.Filter) {
 			if port != a.Port() {
 				port = 0
 			}
+
 			f.Dst = netip.AddrPortFrom(addr, port)
 		}
+
 		if f.Proto != 0 {
 			all = append(all, f)
 		}
 	}
+
 	return all
 }
 
@@ -58,11 +62,13 @@ func (s udpCleanup) deleteStaleFlows(
 ) (n uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, conntrackTimeout)
 	defer cancel()
+
 	for _, filter := range s.conntrackFilters() {
 		all, err := ct.Flows(ctx, filter)
 		if err != nil {
 			return n, err
 		}
+
 		for _, f := range all {
 			if _, suspect := s[f.Orig.Dst]; !suspect {
 				continue
@@ -73,9 +79,11 @@ func (s udpCleanup) deleteStaleFlows(
 			if err := ct.Delete(ctx, f); err != nil {
 				return n, err
 			}
+
 			n++
 		}
 	}
+
 	clear(s)
 	return n, nil
 }
@@ -105,6 +113,7 @@ func (p *nftablesPlane) cleanUpUDP(ctx context.Context, old, new []*frontendLayo
 			p.cleanup.scheduleAddr(n.addr)
 		}
 	}
+
 	// The rules have changed already, so finish even if ctx is cancelled.
 	n, err := p.cleanup.deleteStaleFlows(context.WithoutCancel(ctx), p.owner.Conntrack,
 		func(a netip.AddrPort) []netip.AddrPort {
@@ -113,6 +122,7 @@ func (p *nftablesPlane) cleanUpUDP(ctx context.Context, old, new []*frontendLayo
 			}
 			return nil
 		})
+
 	p.flowsDeleted.Add(n)
 	if err != nil { // retried with the next change
 		p.owner.Log.Warn("proxy: cannot delete stale UDP flows", "error", err)

@@ -25,13 +25,16 @@ func TestKernelUDP(t *testing.T) {
 				t.Fatalf("%s: %q answered, want %s: %v", addr, got, want.Addr, err)
 			}
 		}
+
 		c.Write([]byte("before the rules: this makes an entry that is not translated"))
 		l.set(p, web(es[0]))
 		expect(es[0])
 		l.set(p, web(es...))
+
 		for range 20 {
 			expect(es[0]) // a flow keeps its endpoint while that is serving
 		}
+
 		terminating := es[0]
 		terminating.Ready, terminating.Terminating = false, true
 		third := es[1] // a dummy: removing it triggers a cleanup, which must spare flows to serving endpoints
@@ -46,12 +49,14 @@ func TestKernelUDP(t *testing.T) {
 		if _, err := askUDP(t, c); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("%s: without endpoints: %v, want refused", addr, err)
 		}
+
 		l.set(p, web(es[0]))
 		expect(es[0])
 		if err := p.Delete(t.Context(), "default/web"); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if n := p.Stats().FlowsDeleted; n < 4 {
 		t.Errorf("%d flows ended", n)
 	}
@@ -64,18 +69,22 @@ func TestKernelUDPCleanupRetried(t *testing.T) {
 	p := l.open(Config{})
 	k := p.plane.(*nftablesPlane)
 	l.set(p, web(l.endpoints[0]))
+
 	gone := dialUDP(t, l.client, "10.96.0.1:53")
 	if got, err := askUDP(t, gone); got != "10.10.0.2" {
 		t.Fatalf("%q answers, %v", got, err)
 	}
+
 	k.owner.Conntrack.Close()
 	l.set(p, web(l.endpoints[1])) // flows cannot be listed now
 	l.set(p, web(l.endpoints[1], l.endpoints[2]))
 	var err error
+
 	k.owner.Conntrack, err = conntrack.Open(conntrack.Config{NetNS: l.node.Path()})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	k.owner.AddCloser(k.owner.Conntrack)
 	flows := map[string]net.Conn{} // by endpoint
 	for range 100 {
@@ -89,6 +98,7 @@ func TestKernelUDPCleanupRetried(t *testing.T) {
 			}
 		}
 	}
+
 	other := web(l.endpoints[0])
 	other.Name, other.VIPs = "other", []netip.Addr{netip.MustParseAddr("10.96.0.9")}
 	l.set(p, other)
@@ -119,9 +129,11 @@ func TestConntrackFilters(t *testing.T) {
 		for _, a := range c.suspects {
 			s.scheduleAddr(at(a))
 		}
+
 		for i := range c.want {
 			c.want[i].Proto = conntrack.UDP
 		}
+
 		if got := s.conntrackFilters(); !slices.Equal(got, c.want) {
 			t.Errorf("%v: %+v, want %+v", c.suspects, got, c.want)
 		}

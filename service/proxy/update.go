@@ -51,14 +51,17 @@ func (p *Proxy) setServices(ctx context.Context, services []clusterparts.Service
 		return err
 	}
 	defer unlock()
+
 	var rejections []error
 	type known struct {
 		*clusterparts.Service
 		*serviceEntry
 		withheld []frontend
 	}
+
 	accepted := make([]known, 0, len(services))
 	p.table.beginChange()
+
 	isLocal := p.plane.localAddrChecker()
 	for i := range services {
 		s := &services[i]
@@ -71,14 +74,17 @@ func (p *Proxy) setServices(ctx context.Context, services []clusterparts.Service
 		fs, withheld := p.withholdLocalVIPs(fs, isLocal)
 		accepted = append(accepted, known{s, p.table.putService(key, fs, false), withheld})
 	}
+
 	if len(accepted) == 0 {
 		return errors.Join(rejections...)
 	}
+
 	if err := p.commitPending(ctx, deferred); err != nil {
 		rejections = append(rejections, fmt.Errorf("proxy: setting %d services, %s first: %w",
 			len(accepted), accepted[0].key, err))
 		return errors.Join(rejections...)
 	}
+
 	for _, t := range accepted {
 		if err := p.recordRejection(t.key, p.table.addrErrors(t.serviceEntry, t.withheld)); err != nil {
 			rejections = append(rejections, err)
@@ -86,6 +92,7 @@ func (p *Proxy) setServices(ctx context.Context, services []clusterparts.Service
 		p.serviceApplied(t.Service)
 		p.setWithheld(t.key, t.withheld)
 	}
+
 	return errors.Join(rejections...)
 }
 
@@ -95,12 +102,14 @@ func (p *Proxy) deleteService(ctx context.Context, key string, deferred bool) er
 		return err
 	}
 	defer unlock()
+
 	p.rejections.Forget("Service " + key)
 	p.table.beginChange()
 	p.table.putService(key, nil, true)
 	if err := p.commitPending(ctx, deferred); err != nil {
 		return fmt.Errorf("proxy: deleting service %s: %w", key, err)
 	}
+
 	p.serviceRemoved(key)
 	return nil
 }
@@ -116,6 +125,7 @@ func (p *Proxy) commitPending(ctx context.Context, deferred bool) error {
 		}
 		return nil
 	}
+
 	if c := p.table.pendingChange(); len(c.set)+len(c.removed) > 0 {
 		if err := p.applyToPlane(ctx, c); err != nil {
 			p.table.rollBackChange()
@@ -123,6 +133,7 @@ func (p *Proxy) commitPending(ctx context.Context, deferred bool) error {
 		}
 		p.updateStats(func(s *Stats) { s.Changes++ })
 	}
+
 	p.table.markApplied()
 	return nil
 }
@@ -143,19 +154,23 @@ func (p *Proxy) Apply(ctx context.Context, all []clusterparts.Service) error {
 	if err := p.checkWritable(); err != nil {
 		return err
 	}
+
 	ctx, unlock, err := p.lockChanges(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
+
 	last := map[string]*clusterparts.Service{}
 	for i := range all {
 		last[all[i].Key()] = &all[i]
 	}
+
 	next := newServiceTable()
 	next.wasAdopted, next.previousOwners = p.plane.wasAdopted, p.table.claims.owners
 	var rejections []error
 	var accepted []*clusterparts.Service
+
 	withheld := map[string][]frontend{}
 	isLocal := p.plane.localAddrChecker()
 	for _, key := range slices.Sorted(maps.Keys(last)) {
@@ -172,30 +187,37 @@ func (p *Proxy) Apply(ctx context.Context, all []clusterparts.Service) error {
 			}
 			fs = p.table.services[key].wanted
 		}
+
 		next.putService(key, fs, false)
 	}
+
 	for _, s := range accepted {
 		if err := p.recordRejection(s.Key(), next.addrErrors(next.services[s.Key()], withheld[s.Key()])); err != nil {
 			rejections = append(rejections, err)
 		}
 	}
+
 	c := p.table.changeToTable(&next)
 	c.fullSync = true
 	if err := p.applyToPlane(ctx, c); err != nil {
 		return errors.Join(append(rejections, fmt.Errorf("proxy: applying %d services: %w", len(all), err))...)
 	}
+
 	for key := range p.table.services {
 		if !next.hasService(key) {
 			p.serviceRemoved(key)
 		}
 	}
+
 	next.previousOwners = nil
 	p.table, p.deferring = next, false
 	p.table.markApplied()
+
 	for _, s := range accepted {
 		p.serviceApplied(s)
 		p.setWithheld(s.Key(), withheld[s.Key()])
 	}
+
 	p.updateStats(func(s *Stats) { s.Changes++ })
 	p.publishSizes()
 	p.reached.Set(0)
@@ -219,15 +241,18 @@ func (p *Proxy) serviceApplied(s *clusterparts.Service) {
 	} else {
 		p.health.remove(s.Key())
 	}
+
 	parts := strings.Join(unservedFields(s, &p.cfg), ", ")
 	p.mu.Lock()
 	shouldLog := parts != "" && p.unserved[s.Key()] != parts
+
 	if parts == "" {
 		delete(p.unserved, s.Key())
 	} else {
 		p.unserved[s.Key()] = parts
 	}
 	p.mu.Unlock()
+
 	if shouldLog {
 		p.log.Warn("proxy: a part of the service is not served", "service", s.Key(), "fields", parts)
 	}

@@ -78,6 +78,7 @@ func newUserspace(cfg Config) *userspacePlane {
 	if u.network == nil {
 		u.network = clusterparts.SystemNetwork{}
 	}
+
 	u.dialer = endpointDialer{
 		net:            u.network,
 		admit:          cfg.Admit,
@@ -85,6 +86,7 @@ func newUserspace(cfg Config) *userspacePlane {
 		retried:        func() { u.retried.Add(1) },
 		listensOn:      u.listensOn,
 	}
+
 	u.ctx, u.cancel = context.WithCancel(context.Background())
 	return u
 }
@@ -101,12 +103,14 @@ func (u *userspacePlane) applyChange(ctx context.Context, c change) error {
 	if c.fullSync {
 		gone = slices.Concat(gone, u.listenersNotIn(c.all()))
 	}
+
 	var fresh []*listener
 	for i := range c.set {
 		f := &c.set[i]
 		state := &listenerState{*f, newTargetSet(f.targets)}
 		state.targets.byClient = f.byClient
 		u.mu.Lock()
+
 		e := u.listeners[f.claimKey()]
 		if e == nil { // the main frontend precedes its external variant
 			e = &listener{key: f.claimKey()}
@@ -114,6 +118,7 @@ func (u *userspacePlane) applyChange(ctx context.Context, c change) error {
 			u.listeners[e.key], fresh = e, append(fresh, e)
 			u.missing++
 		}
+
 		udp := e.udp
 		u.mu.Unlock()
 		if f.outside {
@@ -121,34 +126,42 @@ func (u *userspacePlane) applyChange(ctx context.Context, c change) error {
 		} else {
 			e.state.Store(state)
 		}
+
 		if udp != nil {
 			udp.closeStaleSessions(f.serving)
 		}
 	}
+
 	for _, e := range fresh {
 		if err := u.startListening(ctx, e); err != nil {
 			u.log.Warn("proxy: cannot listen, trying again",
 				"service", e.state.Load().frontend.service, "address", e.key.addr, "error", err)
 		}
 	}
+
 	for _, k := range gone {
 		u.removeFrontend(k)
 	}
+
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	if u.closed {
 		return clusterparts.ErrClosed
 	}
+
 	if u.missing > 0 && !u.retrying {
 		u.retrying = true
 		u.wg.Go(u.retryListeners)
 	}
+
 	return nil
 }
 
 func (u *userspacePlane) listenersNotIn(all []frontend) (gone []frontendKey) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	for k := range u.listeners {
 		_, in := slices.BinarySearchFunc(all, k, func(f frontend, k frontendKey) int {
 			return compareFrontendKeys(f.frontendKey, k)
@@ -157,6 +170,7 @@ func (u *userspacePlane) listenersNotIn(all []frontend) (gone []frontendKey) {
 			gone = append(gone, k)
 		}
 	}
+
 	return gone
 }
 
@@ -166,16 +180,19 @@ func (u *userspacePlane) removeFrontend(k frontendKey) {
 	if e != nil && k.outside {
 		e.outside.Store(nil)
 	}
+
 	if e == nil || k.outside {
 		u.mu.Unlock()
 		return
 	}
+
 	delete(u.listeners, k)
 	sock, udp := e.sock, e.udp
 	if sock == nil {
 		u.missing--
 	}
 	u.mu.Unlock()
+
 	if sock != nil {
 		u.closeTracked(sock)
 	}
@@ -189,23 +206,27 @@ func (u *userspacePlane) retryListeners() {
 	for wait := listenRetryInterval; u.sleepUnlessClosed(wait); {
 		began := time.Now()
 		u.mu.Lock()
+
 		var todo []*listener
 		for _, e := range u.listeners {
 			if e.sock == nil {
 				todo = append(todo, e)
 			}
 		}
+
 		if len(todo) == 0 {
 			u.retrying = false
 			u.mu.Unlock()
 			return
 		}
 		u.mu.Unlock()
+
 		for _, e := range todo {
 			if err := u.startListening(u.ctx, e); err == nil {
 				u.log.Info("proxy: listening now", "service", e.state.Load().frontend.service, "address", e.key.addr)
 			}
 		}
+
 		wait = max(listenRetryInterval, 20*time.Since(began))
 	}
 }
@@ -254,6 +275,7 @@ func (e *listener) allowsSource(client netip.Addr) bool {
 func (u *userspacePlane) startListening(ctx context.Context, e *listener) error {
 	sock, udp, serve, err := u.openFrontendSocket(ctx, e)
 	u.mu.Lock()
+
 	late := u.closed || u.listeners[e.key] != e || e.sock != nil
 	if !late {
 		e.listenErr = err
@@ -265,12 +287,14 @@ func (u *userspacePlane) startListening(ctx context.Context, e *listener) error 
 		}
 	}
 	u.mu.Unlock()
+
 	switch {
 	case !late:
 		return err
 	case err == nil:
 		sock.Close()
 	}
+
 	return nil
 }
 
@@ -286,6 +310,7 @@ func (u *userspacePlane) openFrontendSocket(
 		udp = &udpSocket{plane: u, listener: e, conn: c, sessions: map[netip.AddrPort]*udpSession{}}
 		return c, udp, udp.readClientPackets, err
 	}
+
 	return nil, nil, nil, fmt.Errorf("only TCP and UDP can be relayed in userspace: %w", errors.ErrUnsupported)
 }
 
@@ -341,6 +366,7 @@ func unmappedAddrPort(a net.Addr) netip.AddrPort {
 	default:
 		ap, _ = netip.ParseAddrPort(a.String()) // the zero value where it has none
 	}
+
 	return netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port())
 }
 
@@ -359,6 +385,7 @@ func (u *userspacePlane) readCounters(context.Context) (map[frontendKey]uint64, 
 func (u *userspacePlane) findDrift(_ context.Context, all []frontend) ([]Drift, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	var l []Drift
 	for i := range all {
 		k, why := all[i].frontendKey, ""
@@ -370,23 +397,28 @@ func (u *userspacePlane) findDrift(_ context.Context, all []frontend) ([]Drift, 
 		case e != nil && e.listenErr != nil:
 			why = ": " + e.listenErr.Error()
 		}
+
 		l = append(l, Drift{What: fmt.Sprintf("+ listen %s%s", k, why), Protocol: k.proto, Addr: k.addr})
 	}
+
 	return l, nil
 }
 
 func (u *userspacePlane) listProblems() (all []Problem) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
 	if u.missing == 0 {
 		return nil
 	}
+
 	for k, e := range u.listeners {
 		if e.listenErr != nil {
 			reason := fmt.Sprintf("cannot listen on %s: %s", k, explainListenError(e.listenErr))
 			all = append(all, Problem{e.state.Load().frontend.service, reason, k.proto, k.addr, e.listenErr})
 		}
 	}
+
 	return all
 }
 
@@ -430,10 +462,12 @@ func (u *userspacePlane) close() error {
 		open = append(open, c)
 	}
 	u.mu.Unlock()
+
 	u.cancel()
 	for _, c := range open {
 		c.Close()
 	}
+
 	u.wg.Wait()
 	return nil
 }

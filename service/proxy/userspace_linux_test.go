@@ -17,10 +17,12 @@ func TestUserspaceClientResets(t *testing.T) {
 	l.node.Addr("lo", "10.96.0.1/32")
 	l.client.SetSysctl("net.ipv4.ip_forward", "0")
 	p := openUser(t, Config{Network: l.node})
+
 	var es []clusterparts.Endpoint
 	for i := range 40 { // routed to the client host, which drops their packets
 		es = append(es, endpoint(netip.AddrFrom4([4]byte{10, 200, 0, byte(i + 1)}).String()))
 	}
+
 	l.set(p, web(es...))
 	for range 20 {
 		c, err := l.client.DialContext(t.Context(), "tcp", vip4)
@@ -30,12 +32,14 @@ func TestUserspaceClientResets(t *testing.T) {
 		c.(*net.TCPConn).SetLinger(0)
 		c.Close()
 	}
+
 	for end := time.Now().Add(40 * dialTimeout / 4); p.Stats().Accepted < 20 ||
 		p.Stats().Connections > 0; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%d connections are still open", p.Stats().Connections)
 		}
 	}
+
 	if s := p.Stats(); s.Failed != 20 {
 		t.Errorf("stats %+v", s)
 	}
@@ -45,6 +49,7 @@ func TestUserspaceClientResets(t *testing.T) {
 func TestUserspaceUDPWaiting(t *testing.T) {
 	l := newLab(t, 1)
 	l.node.Addr("lo", "10.96.0.1/32")
+
 	decide := make(chan struct{})
 	p := openUser(t, Config{Network: l.node, Admit: func(ctx context.Context, _ Flow) error {
 		select {
@@ -54,6 +59,7 @@ func TestUserspaceUDPWaiting(t *testing.T) {
 			return ctx.Err()
 		}
 	}})
+
 	l.set(p, web(l.endpoints...))
 	c := dialUDP(t, l.client, "10.96.0.1:53")
 	packet := make([]byte, 60_000)
@@ -64,20 +70,25 @@ func TestUserspaceUDPWaiting(t *testing.T) {
 			return
 		}
 	}
+
 	k := p.plane.(*userspacePlane)
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	for _, e := range k.listeners {
 		if e.udp == nil {
 			continue
 		}
+
 		e.udp.mu.Lock()
 		defer e.udp.mu.Unlock()
+
 		for _, s := range e.udp.sessions {
 			if n := len(s.out); n != 2 {
 				t.Errorf("%d packets of 60,000 bytes wait, want 2", n)
 			}
 		}
 	}
+
 	close(decide)
 }

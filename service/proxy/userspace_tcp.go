@@ -28,11 +28,13 @@ func (u *userspacePlane) acceptClients(e *listener, l net.Listener) {
 			}
 			continue
 		}
+
 		backoff.Reset()
 		if !u.trackConn(c) {
 			c.Close()
 			return
 		}
+
 		u.connections.Add(1) // first, so that no connection looks finished before its goroutine has run
 		e.accepted.Add(1)
 		u.accepted.Add(1)
@@ -44,21 +46,25 @@ func (u *userspacePlane) acceptClients(e *listener, l net.Listener) {
 func (u *userspacePlane) relayTCP(e *listener, client net.Conn) {
 	defer u.connections.Add(-1)
 	defer u.closeTracked(client)
+
 	from := unmappedAddrPort(client.RemoteAddr())
 	if !e.allowsSource(from.Addr()) {
 		u.countFailure(fmt.Errorf("%w: %s to %s: not in the service's source ranges", ErrDenied, from, e.key))
 		resetConn(client)
 		return
 	}
+
 	d := u.dialer
 	after := clientWatchDelay
 	if d.admit != nil {
 		after = 0
 	}
+
 	ctx, w := watchClient(u.ctx, client, after)
 	if d.admit != nil {
 		d.admit = w.wrapAdmit(d.admit)
 	}
+
 	endpoint, _, err := d.dialService(ctx, u.routeForClient(e, from.Addr()), from)
 	sent := w.stopWatching()
 	if err != nil {
@@ -66,11 +72,13 @@ func (u *userspacePlane) relayTCP(e *listener, client net.Conn) {
 		resetConn(client)
 		return
 	}
+
 	if !u.trackConn(endpoint) {
 		endpoint.Close()
 		return
 	}
 	defer u.closeTracked(endpoint)
+
 	if e.state.Load().frontend.proxyProtocol {
 		header, err := proxyproto.HeaderProxyFromAddrs(2, client.RemoteAddr(), client.LocalAddr()).Format()
 		if err != nil {
@@ -80,6 +88,7 @@ func (u *userspacePlane) relayTCP(e *listener, client net.Conn) {
 		}
 		sent = append(header, sent...)
 	}
+
 	relayConns(client, endpoint, sent)
 }
 
@@ -132,14 +141,17 @@ func (w *clientWatcher) readAhead() {
 		if err == nil {
 			continue
 		}
+
 		w.cancelAdmit(errClientGone)
 		if errors.Is(err, io.EOF) {
 			w.graceTimer = time.AfterFunc(halfCloseGrace, func() { w.cancelDial(errClientGone) })
 		} else {
 			w.cancelDial(errClientGone)
 		}
+
 		break
 	}
+
 	w.sent = buf[:n]
 }
 
@@ -168,6 +180,7 @@ func (w *clientWatcher) stopWatching() []byte {
 			w.graceTimer.Stop()
 		}
 	}
+
 	w.cancelAdmit(nil)
 	w.cancelDial(nil)
 	return w.sent
@@ -188,11 +201,13 @@ func relayConns(a, b net.Conn, sent []byte) {
 		if err == nil {
 			err = halfClose(to)
 		}
+
 		if err != nil {
 			resetConn(a)
 			resetConn(b)
 		}
 	}
+
 	wg.Go(func() { one(a, b, nil) })
 	one(b, a, sent)
 	wg.Wait()

@@ -38,6 +38,7 @@ func serveTCP(t *testing.T, n clusterparts.Network, name, addr string) *backend 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b := &backend{Listener: l}
 	b.wg.Go(func() {
 		for {
@@ -53,6 +54,7 @@ func serveTCP(t *testing.T, n clusterparts.Network, name, addr string) *backend 
 		}
 	})
 	t.Cleanup(b.stop)
+
 	return b
 }
 
@@ -72,6 +74,7 @@ func serviceAt(vip string, port uint16, proto clusterparts.Protocol, eps ...neti
 		Selector:  clusterparts.Labels{"app": "web"},
 		Ports:     []clusterparts.ServicePort{{Name: "http", Protocol: proto, Port: port}},
 	}
+
 	for i, e := range eps {
 		s.Slices = append(s.Slices, &clusterparts.EndpointSlice{
 			Namespace: "default",
@@ -83,6 +86,7 @@ func serviceAt(vip string, port uint16, proto clusterparts.Protocol, eps ...neti
 			},
 		})
 	}
+
 	return s
 }
 
@@ -108,11 +112,13 @@ func mustSet(t *testing.T, p *Proxy, s clusterparts.Service) {
 func readGreeting(n clusterparts.Network, addr string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
+
 	c, err := n.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(20 * time.Second))
 	l, err := bufio.NewReader(c).ReadString('\n')
 	return strings.TrimSpace(l), err
@@ -143,10 +149,12 @@ func freePort(t *testing.T) uint16 {
 func TestUserspaceAvoidsLoops(t *testing.T) {
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
+
 	ports := []uint16{freePort(t), freePort(t), freePort(t)}
 	at := func(i int) netip.AddrPort {
 		return netip.AddrPortFrom(netip.MustParseAddr(fmt.Sprintf("127.9.7.%d", i+1)), ports[i])
 	}
+
 	real := serveTCP(t, sys, "r", "127.0.0.2:0").endpoint()
 	p := openUser(t, Config{})
 	for i, eps := range [][]netip.AddrPort{{at(0)}, {at(2)}, {at(1), real}} { // itself, and two that lead to each other
@@ -154,11 +162,13 @@ func TestUserspaceAvoidsLoops(t *testing.T) {
 		s.Name = fmt.Sprint("loop", i)
 		mustSet(t, p, s)
 	}
+
 	for i, answered := range []bool{false, false, true} {
 		if l, err := readGreeting(sys, at(i).String()); (err == nil) != answered {
 			t.Errorf("service %d: %q %v", i, l, err)
 		}
 	}
+
 	if st := p.Stats(); st.Accepted != 3 {
 		t.Errorf("3 connections became %d", st.Accepted)
 	}
@@ -171,11 +181,13 @@ func TestUserspaceBalancesAndHalfCloses(t *testing.T) {
 	for i := range 3 {
 		eps = append(eps, serveTCP(t, sys, fmt.Sprint(i), fmt.Sprintf("127.0.0.%d:0", i+2)).endpoint())
 	}
+
 	s := serviceAt("127.9.0.1", freePort(t), "", eps...)
 	s.Slices[2].Endpoints[0].Weight = 2
 	p := openUser(t, Config{})
 	mustSet(t, p, s)
 	vip := netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port).String()
+
 	count := map[byte]int{}
 	const n = 800
 	for range n {
@@ -185,6 +197,7 @@ func TestUserspaceBalancesAndHalfCloses(t *testing.T) {
 		}
 		count[l[0]]++
 	}
+
 	for name, share := range map[byte]float64{'0': 0.25, '1': 0.25, '2': 0.5} {
 		got, want := float64(count[name]), share*n
 		if sigma := math.Sqrt(want * (1 - share)); math.Abs(got-want) > 6*sigma {
@@ -197,11 +210,13 @@ func TestUserspaceBalancesAndHalfCloses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	big := bytes.Repeat([]byte("0123456789abcdef"), 1<<16)
 	go func() {
 		c.Write(big)
 		c.(*net.TCPConn).CloseWrite()
 	}()
+
 	all, err := io.ReadAll(c)
 	if _, echo, _ := bytes.Cut(all, []byte("\n")); err != nil || !bytes.Equal(echo, big) {
 		t.Errorf("after sending all and closing that way: %d bytes back of %d, %v", len(echo), len(big), err)
@@ -220,16 +235,19 @@ func TestUserspaceTriesAnotherEndpoint(t *testing.T) {
 	p := openUser(t, Config{})
 	s := serviceAt("127.9.0.2", freePort(t), "", gone.endpoint(), b.endpoint())
 	mustSet(t, p, s)
+
 	vip := netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port).String()
 	for range 20 {
 		if l, err := readGreeting(sys, vip); err != nil || !strings.HasPrefix(l, "alive") {
 			t.Fatalf("%q, %v", l, err)
 		}
 	}
+
 	mustSet(t, p, serviceAt("127.9.0.2", s.Ports[0].Port, "")) // no endpoints
 	if _, err := readGreeting(sys, vip); !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("without endpoints: %v", err)
 	}
+
 	mustSet(t, p, s)
 	if l, err := readGreeting(sys, vip); err != nil || !strings.HasPrefix(l, "alive") {
 		t.Errorf("with endpoints again: %q, %v", l, err)
@@ -242,6 +260,7 @@ func TestUserspaceAsksAdmit(t *testing.T) {
 	b := serveTCP(t, sys, "b", "127.0.0.2:0")
 	s := serviceAt("127.9.0.3", freePort(t), "", b.endpoint())
 	vip := netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port)
+
 	var seen atomic.Pointer[Flow]
 	p := openUser(t, Config{Admit: func(_ context.Context, f Flow) error {
 		seen.Store(&f)
@@ -250,23 +269,28 @@ func TestUserspaceAsksAdmit(t *testing.T) {
 		}
 		return nil
 	}})
+
 	mustSet(t, p, s)
 	if _, err := readGreeting(sys, vip.String()); err != nil {
 		t.Errorf("allowed client: %v", err)
 	}
+
 	f := seen.Load()
 	if f.Endpoint != b.endpoint() || f.VIP != vip || f.Service != "default/web" || f.Pod != "default/p0" ||
 		f.Protocol != clusterparts.TCP || f.Client.Addr() != netip.MustParseAddr("127.0.0.1") {
 		t.Errorf("asked about %+v", *f)
 	}
+
 	c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 66)}}).Dial("tcp", vip.String())
 	if err == nil {
 		defer c.Close()
 		_, err = c.Read(make([]byte, 1))
 	}
+
 	if !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("denied client: %v", err)
 	}
+
 	if st := p.Stats(); st.Denied != 1 {
 		t.Errorf("%d denied", st.Denied)
 	}
@@ -276,18 +300,22 @@ func TestUserspaceClientAddress(t *testing.T) {
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
 	b := serveTCP(t, sys, "b", "127.0.0.2:0")
+
 	s := serviceAt("127.9.0.6", freePort(t), "", b.endpoint())
 	for own, want := range map[bool]string{true: "b 127.0.0.66\n", false: "b 127.0.0.1\n"} {
 		p := openUser(t, Config{ClientAddress: own})
 		mustSet(t, p, s)
+
 		c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 66)}}).Dial("tcp",
 			netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port).String())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if l, err := bufio.NewReader(c).ReadString('\n'); err != nil || l != want {
 			t.Errorf("ClientAddress %v: the endpoint saw %q, want %q (%v)", own, l, want, err)
 		}
+
 		c.Close()
 		p.Close()
 	}
@@ -301,11 +329,13 @@ func TestUserspaceServiceGoes(t *testing.T) {
 	vip := netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port).String()
 	p := openUser(t, Config{})
 	mustSet(t, p, s)
+
 	c, err := net.Dial("tcp", vip)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	r := bufio.NewReader(c)
 	if _, err := r.ReadString('\n'); err != nil {
 		t.Fatal(err)
@@ -316,10 +346,12 @@ func TestUserspaceServiceGoes(t *testing.T) {
 	if _, err := readGreeting(sys, vip); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("after the service went: %v", err)
 	}
+
 	fmt.Fprintln(c, "still here")
 	if l, err := r.ReadString('\n'); err != nil || l != "still here\n" {
 		t.Errorf("an open connection, after the service went: %q, %v", l, err)
 	}
+
 	p.Close()
 	if _, err := r.ReadString('\n'); err == nil {
 		t.Error("a connection lives on after Close")
@@ -337,12 +369,15 @@ func TestUserspaceRollingChange(t *testing.T) {
 	vip := netip.AddrPortFrom(netip.MustParseAddr("127.9.0.5"), port).String()
 	dead := serveTCP(t, sys, "dead", "127.0.0.99:0")
 	dead.stop()
+
 	var eps []netip.AddrPort
 	for i := range 10 {
 		eps = append(eps, serveTCP(t, sys, fmt.Sprint(i), fmt.Sprintf("127.0.0.%d:0", i+2)).endpoint())
 	}
+
 	mustSet(t, p, serviceAt("127.9.0.5", port, "", eps[0], dead.endpoint()))
 	stop := make(chan struct{})
+
 	var wg sync.WaitGroup
 	var connects, failed atomic.Int64
 	for range 3 {
@@ -360,10 +395,12 @@ func TestUserspaceRollingChange(t *testing.T) {
 			}
 		})
 	}
+
 	changes := 0
 	for ; connects.Load() < int64(scale.N(1000)); changes++ {
 		mustSet(t, p, serviceAt("127.9.0.5", port, "", eps[changes%10], dead.endpoint()))
 	}
+
 	close(stop)
 	wg.Wait()
 	t.Logf("%d connects over %d changes, %d failed", connects.Load(), changes, failed.Load())
@@ -382,6 +419,7 @@ func TestUserspaceUDP(t *testing.T) {
 		n, vip := newMemNetwork(t)
 		var wg sync.WaitGroup
 		defer wg.Wait()
+
 		var eps []netip.AddrPort
 		var socks []net.PacketConn
 		for i := range 3 {
@@ -391,6 +429,7 @@ func TestUserspaceUDP(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer c.Close()
+
 			socks = append(socks, c)
 			eps = append(eps, netip.AddrPortFrom(h.Addr(), 53))
 			wg.Go(func() {
@@ -404,37 +443,46 @@ func TestUserspaceUDP(t *testing.T) {
 				}
 			})
 		}
+
 		p := openUser(t, Config{Network: n.Host("proxy")})
 		mustSet(t, p, serviceAt(vip, 53, clusterparts.UDP, eps[:2]...))
+
 		client, err := n.Host("client").DialContext(t.Context(), "udp", vip+":53")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer client.Close()
+
 		askUDP := func() byte {
 			t.Helper()
 			if _, err := client.Write([]byte("q")); err != nil {
 				t.Fatal(err)
 			}
+
 			client.SetReadDeadline(time.Now().Add(time.Second))
 			buf := make([]byte, 10)
+
 			k, err := client.Read(buf)
 			if err != nil || string(buf[1:k]) != "q" {
 				t.Fatalf("%q, %v", buf[:k], err)
 			}
+
 			return buf[0]
 		}
+
 		first := askUDP()
 		for range 20 {
 			if got := askUDP(); got != first {
 				t.Fatalf("one client, answers of %c and %c", first, got)
 			}
 		}
+
 		// Its endpoint stops serving: the next packet reaches another.
 		mustSet(t, p, serviceAt(vip, 53, clusterparts.UDP, eps[2]))
 		if got := askUDP(); got != '2' {
 			t.Errorf("answer of %c, which no longer serves", got)
 		}
+
 		// It terminates but still serves: the session stays.
 		s := serviceAt(vip, 53, clusterparts.UDP, eps[2], eps[0])
 		s.Slices[0].Endpoints[0].Ready, s.Slices[0].Endpoints[0].Terminating = false, true
@@ -445,6 +493,7 @@ func TestUserspaceUDP(t *testing.T) {
 		if st := p.Stats(); st.Connections != 1 || st.Accepted != 2 {
 			t.Errorf("%+v", st)
 		}
+
 		time.Sleep(udpIdleTimeout / 2)
 		askUDP()
 		time.Sleep(udpIdleTimeout / 2)
@@ -452,6 +501,7 @@ func TestUserspaceUDP(t *testing.T) {
 		if st := p.Stats(); st.Connections != 1 {
 			t.Errorf("an active session ended: %+v", st)
 		}
+
 		time.Sleep(udpIdleTimeout)
 		synctest.Wait()
 		if st := p.Stats(); st.Connections != 0 {
@@ -460,9 +510,11 @@ func TestUserspaceUDP(t *testing.T) {
 		if got := askUDP(); got != '0' {
 			t.Errorf("after an idle session: answer of %c", got)
 		}
+
 		for _, c := range socks {
 			c.Close()
 		}
+
 		p.Close()
 	})
 }
@@ -473,14 +525,17 @@ func TestUserspaceListensLater(t *testing.T) {
 		leak.Check(t)
 		n, vip := newMemNetwork(t)
 		host := n.Host("proxy")
+
 		taken, err := host.Listen(t.Context(), "tcp", ":80")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		b := serveTCP(t, n.Host("backend"), "b", ":8080")
 		ep := netip.AddrPortFrom(n.Host("backend").Addr(), 8080)
 		one, two := serviceAt(vip, 80, "", ep), serviceAt(vip, 81, "", ep)
 		two.Name = "other"
+
 		p := openUser(t, Config{Network: host})
 		if err := p.Apply(t.Context(), []clusterparts.Service{one, two}); err != nil {
 			t.Fatal(err)
@@ -491,14 +546,17 @@ func TestUserspaceListensLater(t *testing.T) {
 		if n := p.Stats().Missing; n != 1 {
 			t.Errorf("%d frontends missing, want 1", n)
 		}
+
 		if d, err := p.Verify(t.Context()); err != nil || len(d) != 1 || !strings.Contains(d[0].What, vip+":80") {
 			t.Errorf("drift %v, %v", d, err)
 		}
+
 		got := p.Problems()
 		if len(got) != 1 || got[0].Service != one.Key() ||
 			!strings.Contains(got[0].Reason, vip+":80: another program has the port") {
 			t.Errorf("problems %v", got)
 		}
+
 		taken.Close()
 		time.Sleep(2 * listenRetryInterval)
 		if got := p.Problems(); len(got) != 0 {
@@ -507,6 +565,7 @@ func TestUserspaceListensLater(t *testing.T) {
 		if l, err := readGreeting(n.Host("client"), vip+":80"); err != nil {
 			t.Errorf("after the address was free: %q, %v", l, err)
 		}
+
 		if d, err := p.Verify(t.Context()); err != nil || len(d) != 0 {
 			t.Errorf("drift %v, %v", d, err)
 		}
@@ -516,6 +575,7 @@ func TestUserspaceListensLater(t *testing.T) {
 		if _, err := readGreeting(n.Host("client"), vip+":81"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("after Apply of nothing: %v", err)
 		}
+
 		p.Close()
 		b.stop()
 	})
@@ -539,18 +599,22 @@ func TestUserspaceManyMissing(t *testing.T) {
 		leak.Check(t)
 		n := &slowNetwork{}
 		p := openUser(t, Config{Network: n})
+
 		var all []clusterparts.Service
 		for i := range 20 {
 			all = append(all, namedService(fmt.Sprint("s", i), fmt.Sprintf("10.96.0.%d", i+1)))
 		}
+
 		if err := p.Apply(t.Context(), all); err != nil {
 			t.Fatal(err)
 		}
+
 		n.asked.Store(0)
 		time.Sleep(time.Hour)
 		if tries := n.asked.Load(); tries < 20*80 || tries > 20*90 { // a round takes 2 s
 			t.Errorf("%d tries in an hour", tries)
 		}
+
 		p.Close()
 	})
 }
@@ -566,6 +630,7 @@ func TestUserspaceSilentEndpoint(t *testing.T) {
 		p := openUser(t, Config{Network: n.Host("proxy")})
 		mustSet(t, p, serviceAt(vip, 80, "", netip.AddrPortFrom(n.Host("dead").Addr(), 80),
 			netip.AddrPortFrom(n.Host("alive").Addr(), 80)))
+
 		for range 10 {
 			start := time.Now()
 			l, err := readGreeting(n.Host("client"), vip+":80")
@@ -576,6 +641,7 @@ func TestUserspaceSilentEndpoint(t *testing.T) {
 				t.Errorf("took %v", d)
 			}
 		}
+
 		p.Close()
 		b.stop()
 		n.Close()
@@ -594,19 +660,23 @@ func TestUserspaceCounts(t *testing.T) {
 		if l, err := readGreeting(n.Host("client"), vip+":80"); err == nil {
 			t.Errorf("a dead endpoint says %q", l)
 		}
+
 		if s := p.Stats(); s.Failed != 1 || s.Retried != 1 || s.Dropped != 0 {
 			t.Errorf("after a connection to a dead endpoint: %+v", s)
 		}
+
 		sink, err := n.Host("backend").ListenPacket(t.Context(), "udp", ":53")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer sink.Close()
+
 		s := serviceAt(vip, 53, clusterparts.UDP, netip.AddrPortFrom(n.Host("backend").Addr(), 53))
 		s.Name = "dns"
 		mustSet(t, p, s)
 		const more = 5
 		var clients []net.Conn
+
 		say := func(c net.Conn) {
 			t.Helper()
 			if _, err := c.Write([]byte("q")); err != nil {
@@ -614,6 +684,7 @@ func TestUserspaceCounts(t *testing.T) {
 			}
 			time.Sleep(udpEvictAfter / maxUDPSessions / 2) // the socket's buffer is not what is tested
 		}
+
 		begin := func() {
 			t.Helper()
 			c, err := n.Host("client").DialContext(context.Background(), "udp", vip+":53")
@@ -623,33 +694,40 @@ func TestUserspaceCounts(t *testing.T) {
 			clients = append(clients, c)
 			say(c)
 		}
+
 		defer func() {
 			for _, c := range clients {
 				c.Close()
 			}
 		}()
+
 		for range maxUDPSessions + more {
 			begin()
 		}
+
 		time.Sleep(udpEvictAfter)
 		synctest.Wait()
 		if s := p.Stats(); s.Connections != maxUDPSessions || s.Dropped != more {
 			t.Errorf("%d UDP clients: %+v, want %d dropped", maxUDPSessions+more, s, more)
 		}
+
 		// Idle sessions are evicted for new ones.
 		for range more {
 			say(clients[0])
 			begin()
 		}
+
 		time.Sleep(udpEvictAfter)
 		synctest.Wait()
 		if s := p.Stats(); s.Connections != maxUDPSessions || s.Dropped != more || s.Accepted != 1+maxUDPSessions+more {
 			t.Errorf("after %d clients more: %+v", more, s)
 		}
+
 		p.Close()
 		if k := strings.Count(log.String(), "too many UDP clients"); k != 1 {
 			t.Errorf("logged %d times:\n%s", k, log.String())
 		}
+
 		n.Close()
 	})
 }
@@ -668,6 +746,7 @@ func TestUserspaceNamesAPortThatNeedsPrivilege(t *testing.T) {
 		if err := p.Apply(t.Context(), []clusterparts.Service{s}); err != nil {
 			t.Fatal(err)
 		}
+
 		got := p.Problems()
 		if len(got) != 1 || got[0].Service != s.Key() ||
 			!strings.Contains(got[0].Reason, vip+":80: the port needs root") {

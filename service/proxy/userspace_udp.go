@@ -56,14 +56,17 @@ func (d *udpSocket) readClientPackets() {
 			if errors.Is(err, net.ErrClosed) || d.plane.ctx.Err() != nil {
 				return
 			}
+
 			// An ICMP error for an earlier reply, or a shortage of memory. The socket is still usable.
 			d.plane.log.Debug("proxy: reading packets",
 				"service", d.listener.state.Load().frontend.service, "error", err)
 			if !d.plane.sleepUnlessClosed(time.Millisecond) {
 				return
 			}
+
 			continue
 		}
+
 		if s := d.sessionForClient(from); s == nil || !s.enqueuePacket(buf[:n]) {
 			d.plane.dropped.Add(1)
 		}
@@ -98,15 +101,18 @@ func (d *udpSocket) findOrStartSession(from net.Addr) (_ *udpSession, shouldLog 
 	client := unmappedAddrPort(from)
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	s := d.sessions[client]
 	if s == nil {
 		if !d.listener.allowsSource(client.Addr()) {
 			return nil, false
 		}
+
 		if len(d.sessions) >= maxUDPSessions && !d.evictIdleSession() {
 			shouldLog, d.full = !d.full, true
 			return nil, shouldLog
 		}
+
 		ctx, end := context.WithCancel(d.plane.ctx)
 		s = &udpSession{client: client, raw: from, out: make(chan []byte, maxUDPQueuePackets), cancel: end}
 		s.markActive() // before relaySession reads it
@@ -115,6 +121,7 @@ func (d *udpSocket) findOrStartSession(from net.Addr) (_ *udpSession, shouldLog 
 		d.plane.accepted.Add(1)
 		d.plane.wg.Go(func() { d.relaySession(ctx, s) })
 	}
+
 	s.markActive()
 	return s, false
 }
@@ -128,9 +135,11 @@ func (d *udpSocket) evictIdleSession() bool {
 			oldest = s
 		}
 	}
+
 	if oldest.idleTime() < udpEvictAfter {
 		return false
 	}
+
 	delete(d.sessions, oldest.client)
 	oldest.cancel()
 	return true
@@ -153,30 +162,37 @@ func (d *udpSocket) relaySession(ctx context.Context, s *udpSession) {
 	d.plane.sessions.Add(1)
 	defer d.plane.sessions.Add(-1)
 	defer d.removeSession(s)
+
 	// If Admit takes longer, the client has given up; its next packet starts a new session.
 	dialCtx, cancel := context.WithTimeout(ctx, udpIdleTimeout)
 	conn, to, err := d.plane.dialer.dialService(dialCtx, d.plane.routeForClient(d.listener, s.client.Addr()), s.client)
 	cancel()
+
 	if err != nil {
 		d.plane.countFailure(err)
 		return
 	}
+
 	if !d.plane.trackConn(conn) {
 		conn.Close()
 		return
 	}
 	defer d.plane.closeTracked(conn)
+
 	s.to.Store(&to)
 	if !slices.Contains(d.listener.state.Load().frontend.serving, to) { // removed while dialing
 		return
 	}
+
 	var back sync.WaitGroup
 	defer back.Wait()
 	defer conn.Close() // stops relayReplies
+
 	back.Go(func() {
 		defer s.cancel()
 		d.relayReplies(s, conn)
 	})
+
 	for {
 		select {
 		case p := <-s.out:
@@ -197,6 +213,7 @@ func (d *udpSocket) relayReplies(s *udpSession, conn net.Conn) {
 		if conn.SetReadDeadline(time.Now().Add(udpIdleTimeout-s.idleTime())) != nil {
 			return
 		}
+
 		n, err := conn.Read(buf)
 		if errors.Is(err, os.ErrDeadlineExceeded) && s.idleTime() < udpIdleTimeout {
 			continue
@@ -204,6 +221,7 @@ func (d *udpSocket) relayReplies(s *udpSession, conn net.Conn) {
 		if err != nil {
 			return
 		}
+
 		s.markActive()
 		if _, err := d.conn.WriteTo(buf[:n], s.raw); errors.Is(err, net.ErrClosed) {
 			return
@@ -215,6 +233,7 @@ func (d *udpSocket) relayReplies(s *udpSession, conn net.Conn) {
 func (d *udpSocket) closeStaleSessions(serving []netip.AddrPort) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	for client, s := range d.sessions {
 		to := s.to.Load()
 		if to == nil {

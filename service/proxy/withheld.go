@@ -37,9 +37,11 @@ func splitLocalVIPs(fs []frontend, isLocal func(netip.Addr) bool) (served, withh
 			withheld = append(withheld, *f)
 		}
 	}
+
 	if withheld == nil {
 		return fs, nil
 	}
+
 	return slices.DeleteFunc(slices.Clone(fs), func(f frontend) bool {
 		return findFrontend(withheld, f.frontendKey) != nil
 	}), withheld
@@ -62,12 +64,15 @@ func (p *Proxy) setWithheld(key string, withheld []frontend) {
 	if len(withheld)+len(p.withheld) == 0 {
 		return
 	}
+
 	p.mu.Lock() // for Problems, which reads without the change lock
 	defer p.mu.Unlock()
+
 	p.withheld[key] = withheld
 	if len(withheld) == 0 {
 		delete(p.withheld, key)
 	}
+
 	p.stats.Withheld = len(p.withheld)
 }
 
@@ -80,19 +85,23 @@ func (p *Proxy) watchLocalVIPs() {
 			return
 		case <-time.After(localVIPCheckInterval):
 		}
+
 		_, unlock, err := p.lockChanges(p.ctx)
 		if err != nil {
 			return
 		}
+
 		keys, version := maps.Keys(p.withheld), p.plane.localAddrsVersion()
 		if version != checked {
 			keys = maps.Keys(p.table.services)
 		}
+
 		if err = p.applyVIPSplits(p.findChangedVIPSplits(keys)); err == nil {
 			checked = version
 		} else if !failing && p.ctx.Err() == nil {
 			p.log.Warn("proxy: cannot follow a change of the local addresses, retrying", "error", err)
 		}
+
 		failing = err != nil
 		unlock()
 	}
@@ -114,6 +123,7 @@ func (p *Proxy) findChangedVIPSplits(keys iter.Seq[string]) map[string]vipSplit 
 			changed[key] = vipSplit{served, withheld}
 		}
 	}
+
 	return changed
 }
 
@@ -122,13 +132,16 @@ func (p *Proxy) applyVIPSplits(splits map[string]vipSplit) error {
 	if len(splits) == 0 {
 		return nil
 	}
+
 	p.table.beginChange()
 	for _, key := range slices.Sorted(maps.Keys(splits)) {
 		p.table.putService(key, splits[key].served, false)
 	}
+
 	if err := p.commitPending(p.ctx, p.deferring); err != nil {
 		return err
 	}
+
 	for key, s := range splits {
 		if len(s.withheld) < len(p.withheld[key]) {
 			p.log.Info("proxy: a withheld VIP is no longer a local address", "service", key)
@@ -136,5 +149,6 @@ func (p *Proxy) applyVIPSplits(splits map[string]vipSplit) error {
 		p.setWithheld(key, s.withheld)
 		_ = p.recordRejection(key, p.table.addrErrors(p.table.services[key], s.withheld)) // logs it
 	}
+
 	return nil
 }

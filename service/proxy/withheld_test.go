@@ -15,6 +15,7 @@ func TestLocalVIPIsWithheldUntilFree(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			p, f := openFake(t, Config{})
 			s := namedService("dns", "10.96.0.10")
+
 			s.LoadBalancerIPs, f.ours = []netip.Addr{netip.MustParseAddr("203.0.113.5")}, s.VIPs[0]
 			check := func(frontends, withheld int) {
 				t.Helper()
@@ -27,6 +28,7 @@ func TestLocalVIPIsWithheldUntilFree(t *testing.T) {
 						how, len(f.have), p.Stats(), frontends, withheld)
 				}
 			}
+
 			before, after, withheld := 1, 2, 1
 			switch how {
 			case "Set":
@@ -43,10 +45,12 @@ func TestLocalVIPIsWithheldUntilFree(t *testing.T) {
 				p.Delete(t.Context(), s.Key())
 				before, after, withheld = 0, 0, 0
 			}
+
 			check(before, withheld)
 			_, unlock, _ := p.lockChanges(t.Context())
 			f.ours, f.fail = netip.Addr{}, errors.New("the first attempt fails")
 			unlock()
+
 			check(after, 0)
 		})
 	}
@@ -57,10 +61,12 @@ func TestServedVIPIsWithheldWhileLocal(t *testing.T) {
 		p, f := openFake(t, Config{})
 		s := web()
 		p.Set(t.Context(), s)
+
 		for _, local := range []netip.Addr{s.VIPs[0], s.VIPs[1], {}} {
 			_, unlock, _ := p.lockChanges(t.Context())
 			f.ours, f.oursVersion, f.fail = local, f.oursVersion+1, errors.New("the first attempt fails")
 			unlock()
+
 			time.Sleep(time.Minute)
 			_, unlock, _ = p.lockChanges(t.Context())
 			for _, a := range s.VIPs {

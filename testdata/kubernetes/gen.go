@@ -34,6 +34,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: gen fields|selectors")
 		os.Exit(2)
 	}
+
 	enc := json.NewEncoder(os.Stdout)
 	if err := enc.Encode(v); err != nil {
 		panic(err)
@@ -82,6 +83,7 @@ func fields() map[string][]string {
 		slices.Sort(names)
 		out[t.Name()] = names
 	}
+
 	return out
 }
 
@@ -114,6 +116,7 @@ func selectors() any {
 	}
 	r := rand.New(rand.NewSource(1))
 	seen := map[string]bool{}
+
 	var out []answer
 	good := 0
 	for len(out) < 4000 {
@@ -121,14 +124,17 @@ func selectors() any {
 		for range 1 + r.Intn(7) {
 			s += parts[r.Intn(len(parts))]
 		}
+
 		if seen[s] {
 			continue
 		}
+
 		seen[s] = true
 		sel, err := labels.Parse(s)
 		if err != nil && len(out)-good > 2500 {
 			continue
 		}
+
 		a := answer{Selector: s, OK: err == nil}
 		if err == nil {
 			good++
@@ -138,7 +144,9 @@ func selectors() any {
 				}
 			}
 		}
+
 		out = append(out, a)
 	}
+
 	return map[string]any{"Sets": sets, "Answers": out}
 }

@@ -48,6 +48,7 @@ func TestInstall(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	bin := t.TempDir()
 	t.Setenv("GOBIN", bin)
 	for _, program := range []string{"raftstore/etcdapi/etcdkv", "examples/orchestrator"} {
@@ -84,6 +85,7 @@ func useEmptyModuleCache(t *testing.T) {
 		run(t, filepath.Join(root, dir), "go", "list", "-deps", "./...") // fills the usual cache
 		run(t, filepath.Join(root, dir), "go", "mod", "graph")
 	}
+
 	for name, value := range map[string]string{
 		"GOPROXY":    "file://" + run(t, root, "go", "env", "GOMODCACHE") + "/cache/download",
 		"GOMODCACHE": t.TempDir(),

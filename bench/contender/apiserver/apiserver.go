@@ -39,10 +39,12 @@ func TimeStart(start StartServers) contender.Work {
 			if err != nil {
 				return 0, err
 			}
+
 			addrs, stop, err := start(ctx, dir)
 			if err != nil {
 				return 0, err
 			}
+
 			took, err := timeAPIServer(ctx, dir, addrs)
 			return took.Seconds(), errors.Join(err, stop())
 		})
@@ -55,26 +57,31 @@ func timeAPIServer(ctx context.Context, dir string, addrs []string) (time.Durati
 	if err != nil {
 		return 0, err
 	}
+
 	if err := errors.Join(listener.Close(), writeNewKey(keyFile)); err != nil {
 		return 0, err
 	}
+
 	command := exec.Command(Path, "--etcd-servers=http://"+strings.Join(addrs, ",http://"), "--cert-dir="+dir,
 		"--bind-address=127.0.0.1",
 		"--advertise-address=192.0.2.1", "--secure-port="+strconv.Itoa(listener.Addr().(*net.TCPAddr).Port),
 		"--service-cluster-ip-range=10.0.0.0/24", "--authorization-mode=RBAC",
 		"--service-account-issuer=https://issuer.test",
 		"--service-account-key-file="+keyFile, "--service-account-signing-key-file="+keyFile)
+
 	var log bytes.Buffer
 	command.Stderr = &log
 	began := time.Now()
 	if err := command.Start(); err != nil {
 		return 0, err
 	}
+
 	isReady, took := awaitReadiness(ctx, "https://"+listener.Addr().String()+"/readyz"), time.Since(began)
 	_, _ = command.Process.Kill(), command.Wait()
 	if !isReady {
 		return 0, fmt.Errorf("kube-apiserver has not become ready: %s", log.Bytes()[max(log.Len()-1000, 0):])
 	}
+
 	return took, nil
 }
 
@@ -83,6 +90,7 @@ func awaitReadiness(ctx context.Context, url string) bool {
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, // it makes its own certificate
 	}}
 	defer client.CloseIdleConnections()
+
 	for end := time.Now().Add(time.Minute); ctx.Err() == nil &&
 		time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		response, err := client.Get(url)
@@ -90,6 +98,7 @@ func awaitReadiness(ctx context.Context, url string) bool {
 			return true
 		}
 	}
+
 	return false
 }
 

@@ -25,9 +25,11 @@ func main() {
 			"usage: gossip ours|memberlist|serf life|moved|cut|paused-8|paused-32 FILE MEMBERS SEED")
 		os.Exit(2)
 	}
+
 	args := os.Args
 	os.Args = os.Args[:1] // the rest is not for the testing package
 	every := func(string, string) (bool, error) { return true, nil }
+
 	// A synctest bubble needs a test around it.
 	testing.Main(every, []testing.InternalTest{{Name: "story", F: func(t *testing.T) {
 		if err := run(t, openers[args[1]], scenarios[args[2]], args[3], args[4], args[5]); err != nil {
@@ -44,6 +46,7 @@ func run(t *testing.T, open opener, tell func(*scenario, int), file, members, se
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		link := memnet.Link{Latency: 200 * time.Microsecond, Jitter: 600 * time.Microsecond}
 		s := &scenario{
@@ -52,6 +55,7 @@ func run(t *testing.T, open opener, tell func(*scenario, int), file, members, se
 		}
 		debug.SetGCPercent(400) // a third of the time
 		tell(s, n)
+
 		text, err := json.Marshal(contender.Figures{Gossip: s.figures})
 		if err == nil {
 			err = os.WriteFile(file, text, 0o600)
@@ -59,8 +63,10 @@ func run(t *testing.T, open opener, tell func(*scenario, int), file, members, se
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		os.Exit(0)
 	})
+
 	return nil
 }
 

@@ -24,15 +24,18 @@ func openMemberlist(h *host, name string, seeds []string, value string, failed f
 	if err != nil {
 		return nil, err
 	}
+
 	told := &metaDelegate{value: value}
 	cfg.Delegate = told
 	if failed != nil {
 		cfg.Events = leaveDelegate(failed)
 	}
+
 	m, err := memberlist.Create(cfg)
 	if err != nil {
 		return nil, err
 	}
+
 	return memberlistNode{m, told, keepJoining(func() bool {
 		_, err := m.Join(seeds)
 		return err == nil && m.NumMembers() > 1
@@ -45,6 +48,7 @@ func memberlistConfig(h *host, name string) (*memberlist.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	cfg := memberlist.DefaultLANConfig()
 	cfg.Name, cfg.Transport = name, t
 	cfg.BindAddr, cfg.BindPort, cfg.AdvertisePort = h.Addr().String(), 7946, 7946
@@ -70,6 +74,7 @@ func keepJoining(join func() bool) (stop func()) {
 			}
 		}
 	}()
+
 	return func() {
 		cancel()
 		<-done
@@ -155,16 +160,20 @@ func newMemoryTransport(h *host) (*memoryTransport, error) {
 		streams: make(chan net.Conn),
 		ended:   make(chan struct{}),
 	}
+
 	addr := h.Addr().String() + ":7946"
 	var err error
+
 	w.tcp, err = h.Listen(context.Background(), "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
+
 	w.udp, err = h.ListenPacket(context.Background(), "udp", addr)
 	if err != nil {
 		return nil, err
 	}
+
 	w.wg.Go(func() {
 		for {
 			c, err := w.tcp.Accept()
@@ -178,6 +187,7 @@ func newMemoryTransport(h *host) (*memoryTransport, error) {
 			}
 		}
 	})
+
 	w.wg.Go(func() {
 		for {
 			b := make([]byte, 64<<10)
@@ -191,6 +201,7 @@ func newMemoryTransport(h *host) (*memoryTransport, error) {
 			}
 		}
 	})
+
 	return w, nil
 }
 

@@ -119,9 +119,11 @@ func (s *scenario) runLifecycle(n int) {
 	x := s.addMember("x", "x", "new", s.memberAddress(1), nil)
 	s.timeUntil("join", func(m member) bool { return m.aliveCount() == n+1 && m.hasValue("x", "new") })
 	waitToSettle()
+
 	s.timeCallUntil(func() error { return x.advertise("changed") }, "update", func(m member) bool {
 		return m.hasValue("x", "changed")
 	})
+
 	delete(s.members, "x")
 	s.timeCallUntil(x.leave, "leave", s.seesMembers(n))
 	s.crash(7)
@@ -132,6 +134,7 @@ func (s *scenario) runLifecycle(n int) {
 func (s *scenario) measureIdle() {
 	const seconds = 720                               // at least two full state syncs in a large cluster
 	defer debug.SetGCPercent(debug.SetGCPercent(100)) // as in a user's program
+
 	n := float64(len(s.members))
 	runtime.GC()
 	var m runtime.MemStats
@@ -198,6 +201,7 @@ func (s *scenario) runPauses(n, sick int) {
 			}
 		}
 	})
+
 	began.Store(true)
 	end := time.Now().Add(2 * time.Minute)
 	for i := range sick {
@@ -212,10 +216,12 @@ func (s *scenario) runPauses(n, sick int) {
 			}
 		}()
 	}
+
 	time.Sleep(time.Until(end) + 30*time.Second)
 	if rightly.Load() == 0 {
 		s.t.Fatal("nobody showed a stalled member as failed")
 	}
+
 	s.figures["victims"], s.figures["victims of the well"] = float64(victims.Load()), float64(byWell.Load())
 	s.figures["rightly"] = float64(rightly.Load())
 }

@@ -18,10 +18,12 @@ func openSerf(h *host, name string, seeds []string, value string, failed func(st
 	cfg.NodeName, cfg.Tags = name, map[string]string{label: value}
 	cfg.Logger = log.New(io.Discard, "", 0)
 	var err error
+
 	cfg.MemberlistConfig, err = memberlistConfig(h, name)
 	if err != nil {
 		return nil, err
 	}
+
 	if failed != nil {
 		events := make(chan serf.Event, 1024)
 		cfg.EventCh = events
@@ -35,10 +37,12 @@ func openSerf(h *host, name string, seeds []string, value string, failed func(st
 			}
 		}()
 	}
+
 	s, err := serf.Create(cfg)
 	if err != nil {
 		return nil, err
 	}
+
 	return serfNode{s, keepJoining(func() bool {
 		_, err := s.Join(seeds, true)
 		return err == nil && s.NumNodes() > 1

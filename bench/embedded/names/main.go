@@ -42,11 +42,13 @@ func serverWorkload(serve func(address string) (stop func() error, err error), u
 		if err != nil {
 			return f, err
 		}
+
 		runtime.GC()
 		fmt.Println(used())
 		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 			fmt.Println(used())
 		}
+
 		return f, stop()
 	}
 }
@@ -86,13 +88,16 @@ func serveOurs(address string) (func() error, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var all []clusterparts.Service
 	for i := range services {
 		all = append(all, service(i))
 	}
+
 	if err := zone.Apply(all); err != nil {
 		return nil, err
 	}
+
 	srv, err := dns.Open(dns.Config{
 		Listen: []string{address}, Routes: map[string]dns.Source{"cluster.local.": zone}, RateLimit: 1_000_000,
 		Clients: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("127.0.0.0/8")},
@@ -100,6 +105,7 @@ func serveOurs(address string) (func() error, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return srv.Close, nil
 }
 
@@ -109,11 +115,13 @@ func serveCache(ctx context.Context, args []string) (contender.Figures, error) {
 	if err != nil {
 		return contender.Figures{}, err
 	}
+
 	return serverWorkload(func(address string) (func() error, error) {
 		forwarder, err := dns.NewForwarder(dns.ForwardConfig{Upstreams: []netip.AddrPort{upstream}})
 		if err != nil {
 			return nil, err
 		}
+
 		local := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("127.0.0.0/8")}
 		srv, err := dns.Open(dns.Config{
 			Listen:    []string{address},
@@ -125,6 +133,7 @@ func serveCache(ctx context.Context, args []string) (contender.Figures, error) {
 		if err != nil {
 			return nil, errors.Join(err, forwarder.Close())
 		}
+
 		return func() error { return errors.Join(srv.Close(), forwarder.Close()) }, nil
 	}, cpuMicros)(ctx, args)
 }
@@ -135,6 +144,7 @@ func serveMiekg(address string) (func() error, error) {
 	header := func(name string, rtype uint16) mdns.RR_Header {
 		return mdns.RR_Header{Name: name, Rrtype: rtype, Class: mdns.ClassINET, Ttl: 5}
 	}
+
 	for i := range services {
 		s := service(i)
 		name := s.Name + "." + s.Namespace + ".svc.cluster.local."
@@ -145,16 +155,19 @@ func serveMiekg(address string) (func() error, error) {
 		}
 		table[port] = []mdns.RR{&mdns.SRV{Hdr: header(port, mdns.TypeSRV), Weight: 100, Port: 80, Target: name}}
 	}
+
 	soa := &mdns.SOA{
 		Hdr:    header("cluster.local.", mdns.TypeSOA),
 		Ns:     "ns.dns.cluster.local.",
 		Mbox:   "hostmaster.cluster.local.",
 		Minttl: 5,
 	}
+
 	pc, err := net.ListenPacket("udp", address)
 	if err != nil {
 		return nil, err
 	}
+
 	started, served := make(chan struct{}), make(chan error, 1)
 	srv := &mdns.Server{
 		PacketConn:        pc,
@@ -171,12 +184,15 @@ func serveMiekg(address string) (func() error, error) {
 					m.Extra = append(m.Extra, table[srv.Target]...)
 				}
 			}
+
 			if !ok {
 				m.Rcode, m.Ns = mdns.RcodeNameError, []mdns.RR{soa}
 			}
+
 			w.WriteMsg(m) //nolint:errcheck // the client counts what arrives
 		}),
 	}
+
 	go func() { served <- srv.ActivateAndServe() }()
 	select {
 	case <-started:
@@ -193,11 +209,13 @@ func serveConstant(ctx context.Context, args []string) (contender.Figures, error
 	if err != nil {
 		return contender.Figures{}, err
 	}
+
 	return serverWorkload(func(address string) (func() error, error) {
 		sockets, err := udpbatch.Listen(ctx, address, 1, 0)
 		if err != nil {
 			return nil, err
 		}
+
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
@@ -212,6 +230,7 @@ func serveConstant(ctx context.Context, args []string) (contender.Figures, error
 				sockets[0].Write()
 			}
 		}()
+
 		return func() error {
 			err := sockets[0].Close()
 			<-ended

@@ -99,6 +99,7 @@ func newSpec(s settings, version int) gateway.Spec {
 			})
 		}
 	}
+
 	return spec
 }
 
@@ -109,11 +110,13 @@ func withGateway(s settings, use func(*gateway.Gateway) error) error {
 	if err != nil {
 		return err
 	}
+
 	log, err := os.Create(s.accessLog)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+
 	g, err := gateway.Open(gateway.Config{
 		Routes:    routes,
 		AccessLog: slog.New(gateway.NewJSONHandler(gateway.NewLogBuffer(log))),
@@ -121,6 +124,7 @@ func withGateway(s settings, use func(*gateway.Gateway) error) error {
 	if err != nil {
 		return err
 	}
+
 	return errors.Join(use(g), g.Close())
 }
 
@@ -167,18 +171,22 @@ func serveByCycles(s settings) error {
 			if turn == 0 {
 				return 0, nil
 			}
+
 			collected, end := context.WithTimeout(context.Background(), longestCycle)
 			defer end()
+
 			runtime.AddCleanup(new(*byte), func(end context.CancelFunc) { end() }, end)
 			for ; turn%2 == 1 && collected.Err() == nil; reloads++ {
 				if err := reload(g); err != nil {
 					return 0, err
 				}
 			}
+
 			<-collected.Done()
 			if errors.Is(collected.Err(), context.DeadlineExceeded) {
 				return 0, fmt.Errorf("no garbage collection within %v", longestCycle)
 			}
+
 			return reloads, nil
 		})
 	})
@@ -193,6 +201,7 @@ func newMatchPass(s settings, distinct int) (pass func() error, matches float64,
 	if err != nil {
 		return nil, 0, err
 	}
+
 	type question struct{ host, path, route string }
 	var questions []question
 	order := rand.Perm(len(spec.Routes))
@@ -200,6 +209,7 @@ func newMatchPass(s settings, distinct int) (pass func() error, matches float64,
 		r := spec.Routes[order[i%distinct]]
 		questions = append(questions, question{strings.Clone(r.Hosts[0]), r.Matches[0].Prefix + "items/42", r.Name})
 	}
+
 	request := &http.Request{Method: http.MethodGet, URL: &url.URL{}, Header: http.Header{}}
 	return func() error {
 		for _, q := range questions {
@@ -218,6 +228,7 @@ func timeMatches(s settings, distinct int) error {
 	if err != nil {
 		return err
 	}
+
 	runtime.GC()
 	return runTurns(func() (float64, error) {
 		start := time.Now()
@@ -231,6 +242,7 @@ func countMatchAllocations(s settings) error {
 	if err != nil {
 		return err
 	}
+
 	runtime.GC()
 	return runTurns(func() (float64, error) {
 		var before, after runtime.MemStats
@@ -261,6 +273,7 @@ func serveBare(s settings) error {
 	if err != nil {
 		return err
 	}
+
 	var requests atomic.Uint64
 	server := &http.Server{Handler: &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
@@ -270,6 +283,7 @@ func serveBare(s settings) error {
 		Transport:  &http.Transport{MaxIdleConnsPerHost: 256, DisableCompression: true},
 		BufferPool: &bufferPool{},
 	}}
+
 	go server.Serve(l) //nolint:errcheck // ends with Close
 	return errors.Join(runTurns(releaseGarbage), server.Close())
 }

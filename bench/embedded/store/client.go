@@ -23,6 +23,7 @@ func startWithClient(ctx context.Context, dir string) (*cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c.client, err = client.Open(client.Config{
 		Servers:     []string{c.call.AdvertisedHost()},
 		OnlyServers: true,
@@ -31,6 +32,7 @@ func startWithClient(ctx context.Context, dir string) (*cluster, error) {
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
+
 	return c, nil
 }
 

@@ -29,5 +29,6 @@ func startSingleNode(_ context.Context, dir string, index int, peers, _ []string
 	if err != nil {
 		return nil, err
 	}
+
 	return singleNode{s}, nil
 }

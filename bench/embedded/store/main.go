@@ -88,8 +88,10 @@ func startAndAwaitLeader(ctx context.Context, dir string, lead bool) (*cluster, 
 	if err != nil {
 		return nil, err
 	}
+
 	tick := time.NewTicker(10 * time.Millisecond) // the leader may have changed while we looked
 	defer tick.Stop()
+
 	for c.call = nil; c.call == nil || c.other == nil; {
 		c.call, c.other = nil, nil
 		for _, s := range c.stores {
@@ -102,8 +104,10 @@ func startAndAwaitLeader(ctx context.Context, dir string, lead bool) (*cluster, 
 				c.other = s
 			}
 		}
+
 		<-tick.C
 	}
+
 	return c, nil
 }
 
@@ -123,6 +127,7 @@ func (c *cluster) See(ctx context.Context) (<-chan string, error) {
 			}
 		}
 	})
+
 	select {
 	case <-synced:
 		return keys, nil
@@ -146,6 +151,7 @@ func (c *cluster) Watch(ctx context.Context, prefix string, saw func([]byte)) er
 			}
 		}
 	})
+
 	return <-synced
 }
 
@@ -184,6 +190,7 @@ func (c *cluster) Close() (err error) {
 func start(dir string) (*cluster, error) {
 	var stores []*raftstore.Store
 	var join []string
+
 	// SETUP
 	for i := range 3 {
 		store, err := raftstore.Open(raftstore.Config{Name: fmt.Sprint("n", i), Dir: filepath.Join(dir, fmt.Sprint(i)),
@@ -193,6 +200,7 @@ func start(dir string) (*cluster, error) {
 		}
 		stores, join = append(stores, store), append(join, store.Addr().String())
 	}
+
 	// END
 	return &cluster{stores: stores, call: stores[0]}, nil
 }

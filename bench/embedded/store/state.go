@@ -33,6 +33,7 @@ func (c *cluster) Range(ctx context.Context, from, to string, limit int) (n int,
 		}
 		n++
 	}
+
 	return n, nil
 }
 
@@ -43,6 +44,7 @@ func (c *cluster) Snapshot(ctx context.Context, _ string, begun func()) error {
 	for _, s := range c.stores {
 		before[s] = s.Stats()
 	}
+
 	log := before[c.call].LogBytes
 	chunk := make([]byte, 256<<10)
 	for i := 0; ; i++ {
@@ -55,9 +57,11 @@ func (c *cluster) Snapshot(ctx context.Context, _ string, begun func()) error {
 			return err
 		}
 	}
+
 	begun()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
+
 	for _, s := range c.stores {
 		for s.Stats().Snapshots == before[s].Snapshots {
 			select {
@@ -67,6 +71,7 @@ func (c *cluster) Snapshot(ctx context.Context, _ string, begun func()) error {
 			}
 		}
 	}
+
 	return nil
 }
 

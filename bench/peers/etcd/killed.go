@@ -23,20 +23,24 @@ func one(_ context.Context, dir string, index int, peers, clients []string) (con
 	for i, p := range peers {
 		initial = append(initial, fmt.Sprintf("n%d=http://%s", i, p))
 	}
+
 	cfg := embed.NewConfig()
 	cfg.Name, cfg.Dir, cfg.LogLevel, cfg.LogOutputs = fmt.Sprint("n", index), dir, "panic", []string{"stderr"}
 	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = []url.URL{at(peers[index])}, []url.URL{at(peers[index])}
 	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = []url.URL{at(clients[index])}, []url.URL{at(clients[index])}
 	cfg.InitialCluster = strings.Join(initial, ",")
+
 	node, err := embed.StartEtcd(cfg)
 	if err != nil {
 		return nil, err
 	}
+
 	client, err := clientv3.New(clientv3.Config{Endpoints: []string{"http://" + clients[index]}})
 	if err != nil {
 		node.Close()
 		return nil, err
 	}
+
 	return &single{node, client}, nil
 }
 

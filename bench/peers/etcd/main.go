@@ -148,10 +148,12 @@ func (c *cluster) connect(after int) error {
 func (c *cluster) See(ctx context.Context) (<-chan string, error) {
 	keys := make(chan string, 16)
 	cl := v3client.New(c.nodes[(c.lead+follower)%len(c.nodes)].Server)
+
 	events := cl.Watch(ctx, "seen/", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 	if r := <-events; !r.Created {
 		return nil, errors.Join(errors.New("the watch was not made"), r.Err())
 	}
+
 	c.wg.Go(func() {
 		defer close(keys)
 		for r := range events {
@@ -161,6 +163,7 @@ func (c *cluster) See(ctx context.Context) (<-chan string, error) {
 		}
 		_ = cl.Close() // the error only reports that it is closed
 	})
+
 	return keys, nil
 }
 
@@ -170,6 +173,7 @@ func (c *cluster) Watch(ctx context.Context, prefix string, saw func([]byte)) er
 	if r := <-events; !r.Created {
 		return errors.Join(errors.New("the watch was not made"), r.Err())
 	}
+
 	c.wg.Go(func() {
 		for r := range events {
 			for _, e := range r.Events {
@@ -177,6 +181,7 @@ func (c *cluster) Watch(ctx context.Context, prefix string, saw func([]byte)) er
 			}
 		}
 	})
+
 	return nil
 }
 
@@ -234,25 +239,31 @@ func start(ctx context.Context, dir, logLevel string) (*cluster, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		q, err := address(dir, "client", i)
 		if err != nil {
 			return nil, err
 		}
+
 		peers[i], clients[i] = p, q
 		initial += fmt.Sprintf(",n%d=%s", i, p.String())
 	}
+
 	for i := range 3 {
 		cfg := embed.NewConfig()
 		cfg.Name, cfg.Dir, cfg.LogLevel = fmt.Sprint("n", i), filepath.Join(dir, fmt.Sprint("n", i)), logLevel
 		cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = peers[i:i+1], peers[i:i+1]
 		cfg.ListenClientUrls, cfg.AdvertiseClientUrls = clients[i:i+1], clients[i:i+1]
 		cfg.InitialCluster = initial[1:]
+
 		node, err := embed.StartEtcd(cfg)
 		if err != nil {
 			return nil, err
 		}
+
 		c.nodes = append(c.nodes, node)
 	}
+
 	// END
 	c.urls = clients
 	for i, n := range c.nodes {
@@ -265,9 +276,11 @@ func start(ctx context.Context, dir, logLevel string) (*cluster, error) {
 			c.lead = i
 		}
 	}
+
 	if c.lead < 0 {
 		return nil, errors.New("no node leads")
 	}
+
 	return c, nil
 }
 
@@ -277,10 +290,12 @@ func address(dir, what string, node int) (url.URL, error) {
 	if host, err := os.ReadFile(file); err == nil {
 		return url.URL{Scheme: "http", Host: string(host)}, nil
 	}
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return url.URL{}, err
 	}
+
 	u := url.URL{Scheme: "http", Host: l.Addr().String()}
 	return u, errors.Join(l.Close(), os.MkdirAll(dir, 0o700), os.WriteFile(file, []byte(u.Host), 0o600))
 }

@@ -38,12 +38,14 @@ func (c *cluster) PutAll(ctx context.Context, keys []string, value []byte) error
 	for _, k := range keys {
 		ops = append(ops, clientv3.OpPut(k, string(value)))
 	}
+
 	var err error
 	for range 10 { // requests time out after 7 s
 		if _, err = c.client().Txn(ctx).Then(ops...).Commit(); err == nil {
 			break
 		}
 	}
+
 	return err
 }
 
@@ -52,15 +54,18 @@ func (c *cluster) Range(ctx context.Context, from, to string, limit int) (int, e
 	if to != "" {
 		end = clientv3.WithRange(to)
 	}
+
 	r, err := c.client().Get(ctx, from, end, clientv3.WithLimit(int64(limit)))
 	if err != nil {
 		return 0, err
 	}
+
 	for _, kv := range r.Kvs {
 		if len(kv.Value) != 256 {
 			return 0, fmt.Errorf("a value of %d bytes", len(kv.Value))
 		}
 	}
+
 	return len(r.Kvs), nil
 }
 
@@ -72,16 +77,19 @@ func (c *cluster) Snapshot(ctx context.Context, dir string, begun func()) error 
 		return err
 	}
 	defer r.Close() //nolint:errcheck // it has been read
+
 	f, err := os.Create(filepath.Join(dir, "backup"))
 	if err != nil {
 		return err
 	}
+
 	if _, err := io.Copy(f, r); err != nil {
 		return err
 	}
 	if err := f.Sync(); err != nil {
 		return err
 	}
+
 	return f.Close()
 }
 

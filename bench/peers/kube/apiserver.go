@@ -44,6 +44,7 @@ func newAPIServer() *apiServer {
 	must(appsdefaults.RegisterDefaults(s.defaults))
 	must(batchdefaults.RegisterDefaults(s.defaults))
 	must(autoscalingdefaults.RegisterDefaults(s.defaults))
+
 	serve := clienttesting.ObjectReaction(s)
 	s.client.PrependReactor("*", "*", func(a clienttesting.Action) (bool, runtime.Object, error) {
 		if a.GetResource().Resource == "events" {
@@ -55,6 +56,7 @@ func newAPIServer() *apiServer {
 		defer func() { s.afterRequest() }()
 		return serve(a)
 	})
+
 	return s
 }
 
@@ -86,6 +88,7 @@ func (s *apiServer) Create(
 	if m.GetName() == "" {
 		m.SetName(m.GetGenerateName() + serial)
 	}
+
 	m.SetUID(types.UID(fmt.Sprintf("uid-%06s", serial)))
 	m.SetResourceVersion(serial)
 	m.SetGeneration(1)
@@ -93,6 +96,7 @@ func (s *apiServer) Create(
 	if p, ok := o.(*v1.Pod); ok {
 		p.Status.Phase = v1.PodPending
 	}
+
 	s.applyDefaults(o)
 	return s.ObjectTracker.Create(r, o, ns)
 }
@@ -121,15 +125,18 @@ func (s *apiServer) Update(
 	if err != nil {
 		return err
 	}
+
 	stored := old.(metav1.Object)
 	if version := m.GetResourceVersion(); version != "" && version != stored.GetResourceVersion() {
 		return apierrors.NewConflict(r.GroupResource(), m.GetName(),
 			fmt.Errorf("it is no longer at version %s", version))
 	}
+
 	m.SetUID(stored.GetUID())
 	m.SetResourceVersion(stored.GetResourceVersion())
 	m.SetGeneration(stored.GetGeneration())
 	m.SetCreationTimestamp(stored.GetCreationTimestamp())
+
 	if spec := structField(old, "Spec"); spec.IsValid() && s.ofStatus {
 		structField(o, "Spec").Set(spec)
 	} else if spec.IsValid() {
@@ -139,12 +146,15 @@ func (s *apiServer) Update(
 			m.SetGeneration(m.GetGeneration() + 1)
 		}
 	}
+
 	if equality.Semantic.DeepEqual(old, o) {
 		return nil
 	}
+
 	if p, ok := o.(*v1.Pod); ok && p.DeletionTimestamp != nil && isRemovable(p) {
 		s.afterRequest = func() { must(s.ObjectTracker.Delete(r, ns, p.Name)) }
 	}
+
 	m.SetResourceVersion(s.nextSerial())
 	return s.ObjectTracker.Update(r, o, ns)
 }
@@ -160,6 +170,7 @@ func (s *apiServer) Delete(r schema.GroupVersionResource, ns, name string, _ ...
 		p.ResourceVersion, p.Status.Conditions = s.nextSerial(), nil // its kubelet no longer calls it ready
 		return s.ObjectTracker.Update(r, p, ns)
 	}
+
 	return s.ObjectTracker.Delete(r, ns, name)
 }
 

@@ -47,10 +47,12 @@ func cluster(seed uint64) (objects []runtime.Object) {
 				Labels: map[string]string{v1.LabelMetadataName: name, "team": one(d, "red", "blue")},
 			}})
 	}
+
 	disks := d.chance(25)
 	if disks {
 		objects = append(objects, d.storage()...)
 	}
+
 	count := 1 + d.IntN(6)
 	for i := range count {
 		objects = append(objects, d.node(i))
@@ -70,27 +72,33 @@ func cluster(seed uint64) (objects []runtime.Object) {
 			})
 		}
 	}
+
 	taken := map[string]bool{} // host ports and claims in use; any claim may be limited to one pod
 	take := func(key string) bool {
 		was := taken[key]
 		taken[key] = true
 		return was
 	}
+
 	for range d.IntN(3 * count) {
 		p := d.pod(disks)
 		p.Spec.NodeName, p.Status.Phase = fmt.Sprint("n", d.IntN(count)), v1.PodRunning
 		p.Spec.Volumes = slices.DeleteFunc(p.Spec.Volumes, func(v v1.Volume) bool {
 			return take(p.Namespace + "/" + v.PersistentVolumeClaim.ClaimName)
 		})
+
 		p.Spec.Containers[0].Ports = slices.DeleteFunc(p.Spec.Containers[0].Ports, func(c v1.ContainerPort) bool {
 			return take(fmt.Sprint(p.Spec.NodeName, c.ContainerPort))
 		})
+
 		p.Status.StartTime = &metav1.Time{Time: time.Date(2026, 1, 1, 0, 0, d.pods, 0, time.UTC)}
 		if d.chance(10) {
 			p.DeletionTimestamp = &metav1.Time{Time: time.Date(2026, 1, 2, 0, 0, 0, 0, time.UTC)}
 		}
+
 		objects = append(objects, p)
 	}
+
 	for i := range d.IntN(3) {
 		objects = append(objects, &policy.PodDisruptionBudget{
 			TypeMeta:   metav1.TypeMeta{APIVersion: "policy/v1", Kind: "PodDisruptionBudget"},
@@ -104,6 +112,7 @@ func cluster(seed uint64) (objects []runtime.Object) {
 			},
 		})
 	}
+
 	for range 1 + d.IntN(4) {
 		p := d.pod(disks)
 		p.Status.Phase, p.Spec.Priority = v1.PodPending, new(one[int32](d, 0, 10, 20, 30))
@@ -112,6 +121,7 @@ func cluster(seed uint64) (objects []runtime.Object) {
 		}
 		objects = append(objects, p)
 	}
+
 	return objects
 }
 
@@ -124,12 +134,14 @@ func (d *draw) node(i int) *v1.Node {
 	if d.chance(85) {
 		n.Labels[v1.LabelTopologyZone] = one(d, "a", "b", "c")
 	}
+
 	if d.chance(60) {
 		n.Labels["disk"] = one(d, "ssd", "hdd")
 	}
 	if d.chance(60) {
 		n.Labels["cores"] = one(d, "2", "4", "8", "many")
 	}
+
 	n.Status.Allocatable = v1.ResourceList{
 		v1.ResourceCPU:    resource.MustParse(one(d, "2", "2500m", "4", "6")),
 		v1.ResourceMemory: resource.MustParse(one(d, "3Gi", "4Gi", "8G")),
@@ -138,6 +150,7 @@ func (d *draw) node(i int) *v1.Node {
 	if d.chance(30) {
 		n.Status.Allocatable["example.com/gpu"] = resource.MustParse(one(d, "0", "1", "2"))
 	}
+
 	for range max(0, d.IntN(8)-5) {
 		t := v1.Taint{
 			Key:    one(d, "k", "l"),
@@ -148,6 +161,7 @@ func (d *draw) node(i int) *v1.Node {
 			n.Spec.Taints = append(n.Spec.Taints, t)
 		}
 	}
+
 	if d.chance(10) { // as the node controller does it
 		n.Spec.Unschedulable = true
 		n.Spec.Taints = append(n.Spec.Taints, v1.Taint{
@@ -155,6 +169,7 @@ func (d *draw) node(i int) *v1.Node {
 			Effect: v1.TaintEffectNoSchedule,
 		})
 	}
+
 	return n
 }
 
@@ -173,17 +188,20 @@ func (d *draw) pod(disks bool) *v1.Pod {
 	if d.chance(90) {
 		p.Labels["app"] = one(d, "a", "b")
 	}
+
 	if d.chance(50) {
 		p.Labels["tier"] = one(d, "x", "y")
 	}
 	if d.chance(30) {
 		p.Labels["version"], p.Labels["track"] = one(d, "1", "2"), one(d, "1", "2")
 	}
+
 	s := &p.Spec
 	s.Priority = new(one[int32](d, -10, 0, 0, 5, 10, 20))
 	if d.chance(10) {
 		s.PreemptionPolicy = new(v1.PreemptNever)
 	}
+
 	for i := range 1 + d.IntN(2) {
 		s.Containers = append(s.Containers, v1.Container{
 			Name:      fmt.Sprint("c", i),
@@ -191,6 +209,7 @@ func (d *draw) pod(disks bool) *v1.Pod {
 			Resources: d.resources(),
 		})
 	}
+
 	if d.chance(20) {
 		init := v1.Container{Name: "init", Image: "i", Resources: d.resources()}
 		if d.chance(40) {
@@ -202,6 +221,7 @@ func (d *draw) pod(disks bool) *v1.Pod {
 			Resources: d.resources(),
 		})
 	}
+
 	if d.chance(10) {
 		s.Resources = &v1.ResourceRequirements{
 			Requests: v1.ResourceList{
@@ -210,9 +230,11 @@ func (d *draw) pod(disks bool) *v1.Pod {
 			},
 		}
 	}
+
 	if d.chance(10) {
 		s.Overhead = v1.ResourceList{v1.ResourceCPU: resource.MustParse("250m")}
 	}
+
 	d.ports(s)
 	d.tolerations(s)
 	d.where(s)
@@ -227,6 +249,7 @@ func (d *draw) pod(disks bool) *v1.Pod {
 			})
 		}
 	}
+
 	return p
 }
 
@@ -242,16 +265,20 @@ func (d *draw) resources() (r v1.ResourceRequirements) {
 		if d.chance(7) {
 			l["example.com/gpu"] = resource.MustParse("1")
 		}
+
 		return l
 	}
+
 	if d.chance(10) { // the request defaults to the limit
 		r.Limits = list()
 		return r
 	}
+
 	r.Requests = list()
 	if n, has := r.Requests["example.com/gpu"]; has {
 		r.Limits = v1.ResourceList{"example.com/gpu": n}
 	}
+
 	return r
 }
 
@@ -259,6 +286,7 @@ func (d *draw) ports(s *v1.PodSpec) {
 	if !d.chance(20) {
 		return
 	}
+
 	port := v1.ContainerPort{ContainerPort: one[int32](d, 80, 81), Protocol: one(d, "", v1.ProtocolTCP, v1.ProtocolUDP)}
 	s.HostNetwork = d.chance(30)
 	if s.HostNetwork && d.chance(50) {
@@ -266,6 +294,7 @@ func (d *draw) ports(s *v1.PodSpec) {
 	} else if !s.HostNetwork {
 		port.HostPort, port.HostIP = port.ContainerPort, one(d, "", "0.0.0.0", "10.0.0.1", "10.0.0.2")
 	}
+
 	s.Containers[0].Ports = append(s.Containers[0].Ports, port)
 }
 
@@ -281,8 +310,10 @@ func (d *draw) tolerations(s *v1.PodSpec) {
 		} else if d.chance(20) {
 			t.Key = ""
 		}
+
 		s.Tolerations = append(s.Tolerations, t)
 	}
+
 	if d.chance(10) {
 		s.Tolerations = append(s.Tolerations, v1.Toleration{
 			Key:      v1.TaintNodeUnschedulable,
@@ -296,6 +327,7 @@ func (d *draw) where(s *v1.PodSpec) {
 	if d.chance(10) {
 		s.NodeSelector = map[string]string{"disk": one(d, "ssd", "hdd")}
 	}
+
 	s.Affinity = &v1.Affinity{}
 	if d.chance(15) {
 		s.Affinity.NodeAffinity = &v1.NodeAffinity{RequiredDuringSchedulingIgnoredDuringExecution: &v1.NodeSelector{}}
@@ -304,6 +336,7 @@ func (d *draw) where(s *v1.PodSpec) {
 			*terms = append(*terms, d.nodeTerm())
 		}
 	}
+
 	if d.chance(10) {
 		s.Affinity.PodAffinity = &v1.PodAffinity{}
 		for range 1 + d.IntN(4)/3 {
@@ -312,6 +345,7 @@ func (d *draw) where(s *v1.PodSpec) {
 			)
 		}
 	}
+
 	if d.chance(12) {
 		s.Affinity.PodAntiAffinity = &v1.PodAntiAffinity{}
 		for range 1 + d.IntN(4)/3 {
@@ -320,9 +354,11 @@ func (d *draw) where(s *v1.PodSpec) {
 			)
 		}
 	}
+
 	if *s.Affinity == (v1.Affinity{}) {
 		s.Affinity = nil
 	}
+
 	keys := []string{v1.LabelTopologyZone, v1.LabelHostname}
 	for _, key := range keys[:max(0, d.IntN(10)-7)] { // one of a kind each
 		c := v1.TopologySpreadConstraint{
@@ -337,6 +373,7 @@ func (d *draw) where(s *v1.PodSpec) {
 		if c.LabelSelector != nil && d.chance(20) {
 			c.MatchLabelKeys = []string{"version", "track"}[:1+d.IntN(2)]
 		}
+
 		s.TopologySpreadConstraints = append(s.TopologySpreadConstraints, c)
 	}
 }
@@ -348,14 +385,17 @@ func (d *draw) nodeTerm() (t v1.NodeSelectorTerm) {
 			Operator: one(d, v1.NodeSelectorOpIn, v1.NodeSelectorOpNotIn, v1.NodeSelectorOpExists,
 				v1.NodeSelectorOpDoesNotExist, v1.NodeSelectorOpGt, v1.NodeSelectorOpLt),
 		}
+
 		switch r.Operator {
 		case v1.NodeSelectorOpIn, v1.NodeSelectorOpNotIn:
 			r.Values = one(d, []string{"a"}, []string{"a", "b"}, []string{"ssd"}, []string{"4", "c"})
 		case v1.NodeSelectorOpGt, v1.NodeSelectorOpLt:
 			r.Values = []string{one(d, "0", "3", "8")}
 		}
+
 		t.MatchExpressions = append(t.MatchExpressions, r)
 	}
+
 	if d.chance(15) {
 		t.MatchFields = []v1.NodeSelectorRequirement{
 			{
@@ -365,6 +405,7 @@ func (d *draw) nodeTerm() (t v1.NodeSelectorTerm) {
 			},
 		}
 	}
+
 	return t
 }
 
@@ -376,6 +417,7 @@ func (d *draw) podTerm() v1.PodAffinityTerm {
 	if d.chance(20) {
 		t.Namespaces = []string{one(d, namespaces...)}
 	}
+
 	if d.chance(25) {
 		t.NamespaceSelector = one(d, &metav1.LabelSelector{},
 			&metav1.LabelSelector{MatchLabels: map[string]string{"team": "red"}},
@@ -385,9 +427,11 @@ func (d *draw) podTerm() v1.PodAffinityTerm {
 				},
 			})
 	}
+
 	if t.LabelSelector != nil && d.chance(15) { // keys that the selector does not name
 		t.MatchLabelKeys, t.MismatchLabelKeys = []string{"version"}, []string{"track"}[:d.IntN(2)]
 	}
+
 	return t
 }
 

@@ -42,12 +42,14 @@ func (s *scenario) startControllers(ctx context.Context) {
 	core, apps, batch := known.Core().V1(), known.Apps().V1(), known.Batch().V1()
 	mapper := meta.NewDefaultRESTMapper([]schema.GroupVersion{{Group: "apps", Version: "v1"}})
 	mapper.Add(schema.GroupVersionKind{Group: "apps", Version: "v1", Kind: "Deployment"}, meta.RESTScopeNamespace)
+
 	budgets := func() runnable {
 		return disruption.NewDisruptionController(ctx, core.Pods(), known.Policy().V1().PodDisruptionBudgets(),
 			core.ReplicationControllers(), apps.ReplicaSets(), apps.Deployments(), apps.StatefulSets(), client, mapper,
 			s.scaleClient(ctx),
 			client.Discovery())
 	}
+
 	var all []runnable
 	switch s.kind {
 	case "Deployment":
@@ -71,6 +73,7 @@ func (s *scenario) startControllers(ctx context.Context) {
 		all = append(all, mustGet(job.NewController(ctx, client, core.Pods(), batch.Jobs(), nil, nil)),
 			mustGet(cronjob.NewControllerV2(ctx, batch.Jobs(), batch.CronJobs(), client)))
 	}
+
 	known.Start(ctx.Done())
 	for _, c := range all {
 		go c.Run(ctx, 1)
@@ -107,9 +110,11 @@ func (s *scenario) scaleClient(ctx context.Context) *scalefake.FakeScaleClient {
 			d.Spec.Replicas = &update.GetObject().(*autoscaling.Scale).Spec.Replicas
 			d, err = deployments.Update(ctx, d, metav1.UpdateOptions{})
 		}
+
 		if err != nil {
 			return true, nil, err
 		}
+
 		return true, &autoscaling.Scale{
 			ObjectMeta: metav1.ObjectMeta{Namespace: d.Namespace, Name: d.Name},
 			Spec:       autoscaling.ScaleSpec{Replicas: *d.Spec.Replicas},
@@ -119,6 +124,7 @@ func (s *scenario) scaleClient(ctx context.Context) *scalefake.FakeScaleClient {
 			},
 		}, nil
 	})
+
 	return c
 }
 
@@ -133,9 +139,11 @@ func (s *scenario) podMetrics(metric string, scale int64) (metrics.PodMetricsInf
 			all[p.Name] = metrics.PodMetric{Timestamp: time.Now(), Value: value * scale}
 		}
 	}
+
 	if len(all) == 0 {
 		return nil, time.Time{}, errNoMetric
 	}
+
 	return all, time.Now(), nil
 }
 

@@ -40,8 +40,10 @@ func judge(out io.Writer, seed uint64) error {
 		Objects  []runtime.Object `json:"objects"`
 		Verdicts []verdict        `json:"verdicts"`
 	}{Seed: seed, Objects: written}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
 	stored := make([]runtime.Object, len(written))
 	for i, o := range written {
 		stored[i] = o.DeepCopyObject()
@@ -49,10 +51,12 @@ func judge(out io.Writer, seed uint64) error {
 			store(p)
 		}
 	}
+
 	k, err := start(ctx, 100, stored...)
 	if err != nil {
 		return err
 	}
+
 	for _, o := range stored {
 		if p, is := o.(*v1.Pod); is && p.Spec.NodeName == "" {
 			v, err := k.judge(ctx, p, stored)
@@ -62,6 +66,7 @@ func judge(out io.Writer, seed uint64) error {
 			line.Verdicts = append(line.Verdicts, v)
 		}
 	}
+
 	return json.NewEncoder(out).Encode(line)
 }
 
@@ -81,9 +86,11 @@ func store(p *v1.Pod) {
 			}
 		}
 	}
+
 	for _, c := range p.Spec.TopologySpreadConstraints {
 		merge(c.LabelSelector, c.MatchLabelKeys, metav1.LabelSelectorOpIn)
 	}
+
 	var terms []v1.PodAffinityTerm
 	if a := p.Spec.Affinity; a != nil && a.PodAffinity != nil {
 		terms = append(terms, a.PodAffinity.RequiredDuringSchedulingIgnoredDuringExecution...)
@@ -91,6 +98,7 @@ func store(p *v1.Pod) {
 	if a := p.Spec.Affinity; a != nil && a.PodAntiAffinity != nil {
 		terms = append(terms, a.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution...)
 	}
+
 	for _, t := range terms {
 		merge(t.LabelSelector, t.MatchLabelKeys, metav1.LabelSelectorOpIn)
 		merge(t.LabelSelector, t.MismatchLabelKeys, metav1.LabelSelectorOpNotIn)
@@ -103,10 +111,12 @@ func (k *kube) judge(ctx context.Context, p *v1.Pod, objects []runtime.Object) (
 	if err := k.Cache.UpdateSnapshot(klog.FromContext(ctx), k.snapshot); err != nil {
 		return v, err
 	}
+
 	all, err := k.snapshot.NodeInfos().List()
 	if err != nil {
 		return v, err
 	}
+
 	f, state := k.Profiles[v1.DefaultSchedulerName], framework.NewCycleState()
 	only, status, _ := f.RunPreFilterPlugins(ctx, state, p)
 	var may []fwk.NodeInfo // that preemption could help
@@ -119,6 +129,7 @@ func (k *kube) judge(ctx context.Context, p *v1.Pod, objects []runtime.Object) (
 			}
 			s = f.RunFilterPluginsWithNominatedPods(ctx, state, p, n)
 		}
+
 		switch {
 		case s.IsSuccess():
 			v.Feasible = append(v.Feasible, name)
@@ -128,12 +139,15 @@ func (k *kube) judge(ctx context.Context, p *v1.Pod, objects []runtime.Object) (
 		case s.Code() == fwk.Unschedulable:
 			may = append(may, n)
 		}
+
 		v.Refused[name] = s.Plugin()
 	}
+
 	slices.Sort(v.Feasible)
 	if len(v.Feasible) > 0 || len(may) == 0 {
 		return v, nil
 	}
+
 	return v, k.preempt(ctx, f, state, p, may, objects, &v)
 }
 
@@ -153,23 +167,28 @@ func (k *kube) preempt(
 	if err != nil {
 		return err
 	}
+
 	if eligible, _ := pl.PodEligibleToPreemptOthers(ctx, p, nil); !eligible {
 		return nil
 	}
+
 	var budgets []*policy.PodDisruptionBudget
 	for _, o := range objects {
 		if b, is := o.(*policy.PodDisruptionBudget); is {
 			budgets = append(budgets, b)
 		}
 	}
+
 	candidates, _, err := pl.Evaluator.DryRunPreemption(ctx, state, p, may, budgets, 0, 1000)
 	if err != nil || len(candidates) == 0 {
 		return err
 	}
+
 	v.Preempts, v.Victims = pl.Evaluator.SelectCandidate(ctx, candidates).Name(), map[string][]string{}
 	for _, c := range candidates {
 		v.Victims[c.Name()] = names(c.Victims())
 	}
+
 	return nil
 }
 

@@ -40,6 +40,7 @@ func main() {
 	if len(os.Args) == 4 && os.Args[1] == "workloads" {
 		printWorkloads(os.Args[2], os.Args[3])
 	}
+
 	ask := map[string]func(io.Writer, uint64) error{"judge": judge, "worlds": worlds, "policies": policies}
 	if len(os.Args) == 4 && ask[os.Args[1]] != nil {
 		if err := each(os.Args[2], os.Args[3], ask[os.Args[1]]); err != nil {
@@ -48,6 +49,7 @@ func main() {
 		}
 		return
 	}
+
 	contender.Main(map[string]contender.Work{"place": place, "proxy": proxy, "tracked": tracked, "life": life})
 }
 
@@ -57,14 +59,17 @@ func each(count, seed string, ask func(io.Writer, uint64) error) error {
 	if err != nil {
 		return err
 	}
+
 	from, err := strconv.ParseUint(seed, 10, 64)
 	if err != nil {
 		return err
 	}
+
 	// A scheduler mostly waits for its informers, so run several concurrently.
 	lines := make([]bytes.Buffer, n)
 	var all errgroup.Group
 	all.SetLimit(16)
+
 	for i := range lines {
 		all.Go(func() error {
 			seed := from + uint64(i)
@@ -74,14 +79,17 @@ func each(count, seed string, ask func(io.Writer, uint64) error) error {
 			return nil
 		})
 	}
+
 	if err := all.Wait(); err != nil {
 		return err
 	}
+
 	for i := range lines {
 		if _, err := lines[i].WriteTo(os.Stdout); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -98,11 +106,13 @@ func start(ctx context.Context, percent int32, objects ...runtime.Object) (*kube
 	k := &kube{snapshot: cache.NewEmptySnapshot()}
 	silent := func(string) events.EventRecorderLogger { return &events.FakeRecorder{} }
 	var err error
+
 	k.Scheduler, err = scheduler.New(ctx, client, known, nil, profile.RecorderFactory(silent),
 		scheduler.WithNodeInfoSnapshot(k.snapshot), scheduler.WithPercentageOfNodesToScore(&percent))
 	if err != nil {
 		return nil, err
 	}
+
 	known.Start(ctx.Done())
 	known.WaitForCacheSync(ctx.Done())
 	return k, k.WaitForHandlersSync(ctx)

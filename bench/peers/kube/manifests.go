@@ -45,13 +45,16 @@ func validate(manifest []byte) []string {
 		}
 		return []string{"!kind"}
 	}
+
 	n := o.(*networking.NetworkPolicy)
 	if n.Namespace == "" {
 		n.Namespace = v1.NamespaceDefault // as kubectl does
 	}
+
 	for _, err := range validation.ValidateNetworkPolicy(n, validation.ValidationOptionsForNetworking(n, nil)) {
 		found[err.Field] = true
 	}
+
 	return slices.Sorted(maps.Keys(found))
 }
 
@@ -61,6 +64,7 @@ func (d *draw) manifest(n *networkingv1.NetworkPolicy) json.RawMessage {
 	if err != nil {
 		panic(err)
 	}
+
 	empty := func(o object, lists ...string) {
 		for _, k := range lists {
 			if o[k] == nil && d.chance(25) {
@@ -68,6 +72,7 @@ func (d *draw) manifest(n *networkingv1.NetworkPolicy) json.RawMessage {
 			}
 		}
 	}
+
 	return edit(text, func(doc object) {
 		spec := doc["spec"].(object)
 		for _, list := range []string{"ingress", "egress"} {
@@ -96,11 +101,13 @@ func edit(manifest json.RawMessage, change func(object)) json.RawMessage {
 	if err := json.Unmarshal(manifest, &doc); err != nil {
 		panic(err) // the input always comes from Marshal
 	}
+
 	change(doc)
 	text, err := json.Marshal(doc)
 	if err != nil {
 		panic(err)
 	}
+
 	return bytes.ReplaceAll(text, []byte(twice), nil)
 }
 
@@ -183,6 +190,7 @@ func values() map[string][]any {
 		object{"a": nil},
 		object{"a": 1},
 	}
+
 	peers := []any{
 		object{},
 		[]any{},
@@ -190,11 +198,13 @@ func values() map[string][]any {
 		object{"ipBlock": object{"cidr": "10.0.0.0/8"}, "podSelector": object{}},
 		object{"ports": []any{object{"port": 80}}},
 	}
+
 	cidrs := []any{
 		"10.0.0.0/8", "0.0.0.0/0", "::/0", "fd00::/8", "FD00::/8", "fd00:0::/16", "10.0.0.1/8", "fd00::1/64",
 		"010.0.0.0/8", "10.0.0.0/08", "::ffff:10.0.0.0/104", "::ffff:10.0.0.0/8", "10.0.0.0", "10.0.0.0/33",
 		" 10.0.0.0/8", "10.0/8", "fe80::%1/64", "",
 	}
+
 	return map[string][]any{
 		"apiVersion":       {"v1", "networking.k8s.io/v1beta1", "networking.k8s.io/V1", ""},
 		"kind":             {"networkpolicy", "NetworkPolicies", ""},

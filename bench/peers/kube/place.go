@@ -25,20 +25,25 @@ func place(ctx context.Context, args []string) (contender.Figures, error) {
 	if len(args) != 4 {
 		return contender.Figures{}, errors.New("want KIND PERCENT DURATION DIR")
 	}
+
 	kind := args[0]
 	percent, err1 := strconv.ParseInt(args[1], 10, 32)
+
 	d, err2 := time.ParseDuration(args[2])
 	if err := errors.Join(err1, err2); err != nil {
 		return contender.Figures{}, err
 	}
+
 	k, err := start(ctx, int32(percent))
 	if err != nil {
 		return contender.Figures{}, err
 	}
+
 	log := klog.FromContext(ctx)
 	for i := range nodes {
 		k.Cache.AddNode(log, node(i, 0))
 	}
+
 	next, r := 0, rand.New(rand.NewSource(1))
 	var placed []*v1.Pod
 	return contender.Figures{}, contender.Turns(func() (float64, error) {
@@ -57,15 +62,19 @@ func place(ctx context.Context, args []string) (contender.Figures, error) {
 					placed = placed[:len(placed)-1]
 				}
 			}
+
 			k.SchedulingQueue.Add(ctx, pod(contender.PlacePodOf(kind, next)))
 			next++
 			apart += time.Since(away)
+
 			p, err := k.one(ctx)
 			if err != nil {
 				return 0, err
 			}
+
 			placed = append(placed, p)
 		}
+
 		return float64(done) / (time.Since(from) - apart).Seconds(), nil
 	})
 }
@@ -77,18 +86,22 @@ func (k *kube) one(ctx context.Context) (*v1.Pod, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	info, ok := e.(*framework.QueuedPodInfo)
 	if !ok {
 		return nil, fmt.Errorf("the queue has a %T", e)
 	}
+
 	if err := k.Cache.UpdateSnapshot(log, k.snapshot); err != nil {
 		return nil, err
 	}
+
 	res, err := k.SchedulePod(ctx, k.Profiles[v1.DefaultSchedulerName], framework.NewCycleState(), info)
 	k.SchedulingQueue.Done(info.Pod.UID)
 	if err != nil {
 		return nil, err
 	}
+
 	info.Pod.Spec.NodeName = res.SuggestedHost
 	return info.Pod, k.Cache.AssumePod(log, info.Pod)
 }
@@ -101,6 +114,7 @@ func node(i, version int) *v1.Node {
 		v1.ResourceMemory: *resource.NewQuantity(n.Memory, resource.BinarySI),
 		v1.ResourcePods:   *resource.NewQuantity(110, resource.DecimalSI),
 	}
+
 	node := &v1.Node{ObjectMeta: metav1.ObjectMeta{Name: n.Name, UID: types.UID(n.Name),
 		Labels: map[string]string{
 			v1.LabelHostname:     n.Name,
@@ -112,6 +126,7 @@ func node(i, version int) *v1.Node {
 	if n.Taint {
 		node.Spec.Taints = []v1.Taint{{Key: "dedicated", Value: "x", Effect: v1.TaintEffectNoSchedule}}
 	}
+
 	return node
 }
 
@@ -135,6 +150,7 @@ func pod(p contender.PlacePod) *v1.Pod {
 			},
 		},
 	}
+
 	pod.Spec.Affinity = &v1.Affinity{}
 	if p.Disk != "" {
 		pod.Spec.Affinity.NodeAffinity = &v1.NodeAffinity{
@@ -144,6 +160,7 @@ func pod(p contender.PlacePod) *v1.Pod {
 				}}}},
 		}
 	}
+
 	if p.Tolerates {
 		pod.Spec.Tolerations = []v1.Toleration{{Key: "dedicated", Operator: v1.TolerationOpExists}}
 	}
@@ -152,6 +169,7 @@ func pod(p contender.PlacePod) *v1.Pod {
 			{MaxSkew: 5, TopologyKey: v1.LabelTopologyZone, WhenUnsatisfiable: v1.DoNotSchedule, LabelSelector: same},
 		}
 	}
+
 	if p.Apart {
 		pod.Spec.Affinity.PodAntiAffinity = &v1.PodAntiAffinity{
 			RequiredDuringSchedulingIgnoredDuringExecution: []v1.PodAffinityTerm{
@@ -159,5 +177,6 @@ func pod(p contender.PlacePod) *v1.Pod {
 			},
 		}
 	}
+
 	return pod
 }

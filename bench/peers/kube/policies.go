@@ -30,6 +30,7 @@ func policies(out io.Writer, seed uint64) error {
 		Manifest json.RawMessage `json:"manifest"`
 		Faults   []string        `json:"faults"`
 	}{Seed: seed, Objects: p.objects, Ends: p.ends, Ports: p.ports, Answers: p.cyclonus()}
+
 	for _, n := range p.policies {
 		line.Manifest = p.manifest(n)
 		if faults := validate(line.Manifest); faults != nil {
@@ -37,6 +38,7 @@ func policies(out io.Writer, seed uint64) error {
 		}
 		line.Objects = append(line.Objects, line.Manifest)
 	}
+
 	line.Manifest = p.spoil(line.Manifest)
 	line.Faults = validate(line.Manifest)
 	return json.NewEncoder(out).Encode(line)
@@ -64,6 +66,7 @@ func newPolicing(seed uint64) *policing {
 		spaces: map[string]*v1.Namespace{},
 		pods:   map[netip.Addr]*v1.Pod{},
 	}
+
 	for _, name := range namespaces {
 		n := &v1.Namespace{
 			TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Namespace"},
@@ -72,9 +75,11 @@ func newPolicing(seed uint64) *policing {
 		n.Labels[v1.LabelMetadataName] = name
 		p.spaces[name], p.objects = n, append(p.objects, n)
 	}
+
 	for i := range 3 + p.IntN(4) {
 		p.objects = append(p.objects, p.newPod(i+1))
 	}
+
 	p.ends = append(p.ends, netip.MustParseAddr("10.0.1.1"), netip.MustParseAddr("192.0.2.1"),
 		netip.MustParseAddr("fd01::1"))
 	p.ports = []port{{v1.ProtocolTCP, one[int32](p.draw, 53, 80)}, {v1.ProtocolTCP, one[int32](p.draw, 81, 82, 8080)},
@@ -82,6 +87,7 @@ func newPolicing(seed uint64) *policing {
 	for i := range 1 + p.IntN(5) {
 		p.policies = append(p.policies, p.policy(fmt.Sprint("policy", i)))
 	}
+
 	return p
 }
 
@@ -105,11 +111,13 @@ func (p *policing) newPod(i int) *v1.Pod {
 			Labels:    p.labels(),
 		},
 	}
+
 	addrs := []string{fmt.Sprint("10.0.0.", i), fmt.Sprint("fd00::", i)}
 	for _, a := range one(p.draw, addrs, addrs, addrs[:1], addrs[1:]) {
 		end := netip.MustParseAddr(a)
 		p.ends, p.pods[end], pod.Status.PodIPs = append(p.ends, end), pod, append(pod.Status.PodIPs, v1.PodIP{IP: a})
 	}
+
 	pod.Status.PodIP = pod.Status.PodIPs[0].IP
 	var c v1.Container
 	if p.chance(60) {
@@ -119,6 +127,7 @@ func (p *policing) newPod(i int) *v1.Pod {
 			Protocol:      one(p.draw, "", v1.ProtocolTCP, v1.ProtocolUDP),
 		})
 	}
+
 	if p.chance(60) {
 		c.Ports = append(c.Ports, v1.ContainerPort{
 			Name:          "dns",
@@ -126,6 +135,7 @@ func (p *policing) newPod(i int) *v1.Pod {
 			Protocol:      one(p.draw, v1.ProtocolTCP, v1.ProtocolUDP),
 		})
 	}
+
 	pod.Spec.Containers = []v1.Container{c}
 	return pod
 }
@@ -135,6 +145,7 @@ func (p *policing) policy(name string) *networking.NetworkPolicy {
 		TypeMeta:   metav1.TypeMeta{APIVersion: "networking.k8s.io/v1", Kind: "NetworkPolicy"},
 		ObjectMeta: metav1.ObjectMeta{Namespace: one(p.draw, namespaces...), Name: name},
 	}
+
 	n.Spec.PodSelector = *p.matching()
 	n.Spec.PolicyTypes = one(p.draw, nil, []networking.PolicyType{"Ingress"}, []networking.PolicyType{"Egress"},
 		[]networking.PolicyType{"Egress", "Ingress"})
@@ -144,12 +155,14 @@ func (p *policing) policy(name string) *networking.NetworkPolicy {
 			From:  p.peers(),
 		})
 	}
+
 	for range p.IntN(3) {
 		n.Spec.Egress = append(n.Spec.Egress, networking.NetworkPolicyEgressRule{
 			Ports: p.allowedPorts(),
 			To:    p.peers(),
 		})
 	}
+
 	return n
 }
 
@@ -173,6 +186,7 @@ func (p *policing) matching() *metav1.LabelSelector {
 			s.MatchExpressions = append(s.MatchExpressions, metav1.LabelSelectorRequirement{Key: k, Operator: op})
 		}
 	}
+
 	return s
 }
 
@@ -187,8 +201,10 @@ func (p *policing) allowedPorts() (ports []networking.NetworkPolicyPort) {
 		} else if p.chance(60) {
 			q.Port = new(intstr.FromString(one(p.draw, "web", "dns")))
 		}
+
 		ports = append(ports, q)
 	}
+
 	return ports
 }
 
@@ -208,8 +224,10 @@ func (p *policing) peers() (peers []networking.NetworkPolicyPeer) {
 		case 4:
 			q.IPBlock = p.block()
 		}
+
 		peers = append(peers, q)
 	}
+
 	return peers
 }
 
@@ -219,6 +237,7 @@ func (p *policing) block() *networking.IPBlock {
 		return netip.PrefixFrom(addr,
 			min(addr.BitLen(), max(least, addr.BitLen()-one(p.draw, 0, 1, 2, 3, 8, 16, 128)))).Masked()
 	}
+
 	cidr := near(one(p.draw, p.ends...), 0)
 	b := &networking.IPBlock{CIDR: cidr.String()}
 	for range p.IntN(3) {
@@ -227,6 +246,7 @@ func (p *policing) block() *networking.IPBlock {
 			b.Except = append(b.Except, hole.String())
 		}
 	}
+
 	return b
 }
 
@@ -238,14 +258,18 @@ func (p *policing) cyclonus() string {
 		n = n.DeepCopy()
 		setDefaults(n)
 		around(&n.Spec.PodSelector)
+
 		for _, r := range n.Spec.Ingress {
 			aroundPeers(r.From)
 		}
+
 		for _, r := range n.Spec.Egress {
 			aroundPeers(r.To)
 		}
+
 		rules = append(rules, n)
 	}
+
 	m := matcher.BuildNetworkPolicies(false, rules)
 	var answers []byte
 	for _, src := range p.ends {
@@ -253,6 +277,7 @@ func (p *policing) cyclonus() string {
 			if src.Is4() != dst.Is4() || src == dst {
 				continue
 			}
+
 			for _, q := range p.ports {
 				t := &matcher.Traffic{
 					Source:           p.end(src),
@@ -261,6 +286,7 @@ func (p *policing) cyclonus() string {
 					ResolvedPortName: p.portName(dst, q),
 					Protocol:         q.Protocol,
 				}
+
 				r, answer := m.IsTrafficAllowed(t), byte('0')
 				if r.Egress.IsAllowed() {
 					answer++
@@ -268,10 +294,12 @@ func (p *policing) cyclonus() string {
 				if r.Ingress.IsAllowed() {
 					answer += 2
 				}
+
 				answers = append(answers, answer)
 			}
 		}
 	}
+
 	return string(answers)
 }
 
@@ -310,6 +338,7 @@ func around(s *metav1.LabelSelector) {
 	if s == nil {
 		return
 	}
+
 	for _, k := range slices.Sorted(maps.Keys(s.MatchLabels)) {
 		if s.MatchLabels[k] == "" {
 			delete(s.MatchLabels, k)
@@ -320,6 +349,7 @@ func around(s *metav1.LabelSelector) {
 			})
 		}
 	}
+
 	for i, r := range s.MatchExpressions {
 		if r.Operator == metav1.LabelSelectorOpNotIn {
 			s.MatchExpressions[i].Key += shadow

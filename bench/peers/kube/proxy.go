@@ -29,27 +29,32 @@ func proxy(ctx context.Context, args []string) (f contender.Figures, err error) 
 	if len(args) != 1 {
 		return f, errors.New("want SERVICES")
 	}
+
 	n, err := strconv.Atoi(args[0])
 	if err != nil {
 		return f, err
 	}
+
 	metrics.RegisterMetrics("nftables")
 	bit := int32(14)
 	cfg := &config.KubeProxyConfiguration{Mode: "nftables", SyncPeriod: metav1.Duration{Duration: 30 * time.Second},
 		MinSyncPeriod: metav1.Duration{Duration: time.Second}}
 	cfg.NFTables.MasqueradeBit = &bit
+
 	p, err := nftables.NewProxier(ctx, cfg, v1.IPv4Protocol, proxyutil.NewNoOpLocalDetector(),
 		"node-1", net.ParseIP("127.0.0.1"),
 		events.NewFakeRecorder(10), nil, false)
 	if err != nil {
 		return f, err
 	}
+
 	now := make([]*discovery.EndpointSlice, n)
 	for i := range n {
 		p.OnServiceAdd(service(i))
 		now[i] = slice(i, 0)
 		p.OnEndpointSliceAdd(now[i])
 	}
+
 	p.OnEndpointSlicesSynced()
 	f.DataPlane.FullMS = timed(p.OnServiceSynced)
 	change := func(i, generation int) {
@@ -57,14 +62,17 @@ func proxy(ctx context.Context, args []string) (f contender.Figures, err error) 
 		now[i] = slice(i, generation)
 		p.OnEndpointSliceUpdate(old, now[i])
 	}
+
 	const changes = 15
 	var took []float64
 	for i := range changes {
 		change(i*(n/changes), 1)
 		took = append(took, timed(p.OnEndpointSlicesSynced))
 	}
+
 	slices.Sort(took)
 	f.DataPlane.ChangeMS = took[len(took)/2]
+
 	took = nil
 	for generation := range contender.ManyChanges {
 		for i := range min(1000, n-1) {
@@ -72,6 +80,7 @@ func proxy(ctx context.Context, args []string) (f contender.Figures, err error) 
 		}
 		took = append(took, timed(p.OnEndpointSlicesSynced))
 	}
+
 	slices.Sort(took)
 	f.DataPlane.ChangesMS = took[len(took)/2]
 	return f, nil
@@ -109,6 +118,7 @@ func slice(i, generation int) *discovery.EndpointSlice {
 		Name:      fmt.Sprint("s", i),
 		Labels:    map[string]string{discovery.LabelServiceName: fmt.Sprint("s", i)},
 	}
+
 	s := &discovery.EndpointSlice{ObjectMeta: meta, AddressType: discovery.AddressTypeIPv4,
 		Ports: []discovery.EndpointPort{{Name: &name, Port: &port, Protocol: &proto}}}
 	at := contender.ServiceEndpoint
@@ -116,5 +126,6 @@ func slice(i, generation int) *discovery.EndpointSlice {
 		s.Endpoints = append(s.Endpoints, discovery.Endpoint{Addresses: []string{a.String()}, NodeName: &node,
 			Conditions: discovery.EndpointConditions{Ready: &yes, Serving: &yes}})
 	}
+
 	return s
 }

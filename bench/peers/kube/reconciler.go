@@ -31,6 +31,7 @@ const controller = "endpointslice-controller.k8s.io"
 func (w *world) storeService(s *v1.Service) *v1.Service {
 	s = s.DeepCopy()
 	defaults.SetObjectDefaults_Service(s)
+
 	sp := &s.Spec
 	if len(sp.ClusterIPs) == 0 {
 		sp.ClusterIPs = []string{sp.ClusterIP}
@@ -38,12 +39,14 @@ func (w *world) storeService(s *v1.Service) *v1.Service {
 	if len(sp.IPFamilies) > 0 {
 		return s
 	}
+
 	// Mirrors defaultOnReadIPFamilies of k8s.io/kubernetes/pkg/registry/core/service/storage; importing it would pull
 	// in the whole API server.
 	both := []v1.IPFamily{v1.IPv4Protocol, v1.IPv6Protocol}
 	if w.primary == v1.IPv6Protocol {
 		slices.Reverse(both)
 	}
+
 	switch {
 	case sp.ClusterIP != v1.ClusterIPNone:
 		for _, ip := range sp.ClusterIPs {
@@ -58,6 +61,7 @@ func (w *world) storeService(s *v1.Service) *v1.Service {
 	default:
 		sp.IPFamilies = both[:1]
 	}
+
 	return s
 }
 
@@ -77,8 +81,10 @@ func (w *world) reconcile() error {
 			return err
 		}
 	}
+
 	topology := topologycache.NewTopologyCache()
 	topology.SetNodes(klog.Background(), nodes)
+
 	r := endpointslice.NewReconciler(written{world: w}, listers.NewNodeLister(known), w.max,
 		util.NewEndpointSliceTracker(), topology,
 		&record.FakeRecorder{}, controller, endpointslice.WithPreferSameTrafficDistributionEnabled(true))
@@ -86,23 +92,27 @@ func (w *world) reconcile() error {
 		if s.Spec.Selector == nil {
 			continue
 		}
+
 		var pods []*v1.Pod
 		for _, p := range w.pods {
 			if p.Namespace == s.Namespace && labels.SelectorFromSet(s.Spec.Selector).Matches(labels.Set(p.Labels)) {
 				pods = append(pods, p)
 			}
 		}
+
 		var there []*discovery.EndpointSlice
 		for _, sl := range w.slices {
 			if sl.Labels[discovery.LabelServiceName] == s.Name {
 				there = append(there, sl)
 			}
 		}
+
 		err := r.Reconcile(klog.Background(), s, pods, there, time.Time{})
 		if err != nil && !strings.Contains(err.Error(), "Not Found") {
 			return err // a pod on an unknown node is skipped until the node appears
 		}
 	}
+
 	return nil
 }
 
@@ -146,16 +156,20 @@ func (w *world) uses() map[string][]string {
 		if n := w.nodes[node]; n != nil {
 			topology = n.Labels
 		}
+
 		for _, family := range []v1.IPFamily{v1.IPv4Protocol, v1.IPv6Protocol} {
 			services, endpoints := proxies.ServicePortMap{}, proxies.EndpointsMap{}
 			changedServices := proxies.NewServiceChangeTracker(family, nil, nil)
 			changedEndpoints := proxies.NewEndpointsChangeTracker(family, node, nil, nil)
+
 			for _, s := range w.services {
 				changedServices.Update(nil, s)
 			}
+
 			for _, s := range slices.Concat(slices.Collect(maps.Values(w.slices)), w.byHand) {
 				changedEndpoints.EndpointSliceUpdate(s, false)
 			}
+
 			services.Update(changedServices)
 			endpoints.Update(changedEndpoints)
 			for name, port := range services {
@@ -164,6 +178,7 @@ func (w *world) uses() map[string][]string {
 			}
 		}
 	}
+
 	return all
 }
 
@@ -177,21 +192,26 @@ func choice(all []proxies.Endpoint, port proxies.ServicePort, node string, topol
 		if onlyLocal {
 			use = local
 		}
+
 		switch {
 		case !anywhere:
 			return "reject"
 		case len(use) == 0:
 			return "drop"
 		}
+
 		var at []string
 		for _, e := range use {
 			at = append(at, e.String())
 		}
+
 		slices.Sort(at)
 		return strings.Join(at, " ")
 	}
+
 	if !port.ExternallyAccessible() {
 		return []string{to(port.InternalPolicyLocal())}
 	}
+
 	return []string{to(port.InternalPolicyLocal()), to(port.ExternalPolicyLocal()), to(false)}
 }

@@ -55,13 +55,16 @@ func tracked(_ context.Context, args []string) (f contender.Figures, err error) 
 	if len(args) != 2 {
 		return f, errors.New("want SERVICES PODS")
 	}
+
 	services, err1 := strconv.Atoi(args[0])
 	each, err2 := strconv.Atoi(args[1])
 	if err := errors.Join(err1, err2); err != nil {
 		return f, err
 	}
+
 	metrics.RegisterMetrics()
 	before := contender.HeapMB()
+
 	r := newReconciled()
 	all, pods := make([]*v1.Service, services), make([][]*v1.Pod, services)
 	for i := range all {
@@ -73,8 +76,10 @@ func tracked(_ context.Context, args []string) (f contender.Figures, err error) 
 			return f, err
 		}
 	}
+
 	f.Tracking.HeapMB = contender.HeapMB() - before
 	const changes = 100
+
 	r.writes = 0
 	var took []float64
 	for i := range changes {
@@ -87,6 +92,7 @@ func tracked(_ context.Context, args []string) (f contender.Figures, err error) 
 		}
 		took = append(took, float64(time.Since(from).Nanoseconds())/1000)
 	}
+
 	slices.Sort(took)
 	f.Tracking.ChangeUS, f.Tracking.Writes = took[len(took)/2], float64(r.writes)/changes
 	sent, err := endpoints(all[0], pods[0]).Marshal()
@@ -103,6 +109,7 @@ func endpoints(
 	ports := []v1.EndpointPort{
 		{Port: contender.ServiceTarget, Protocol: v1.ProtocolTCP},
 	} //nolint:staticcheck // as above
+
 	set := v1.EndpointSubset{
 		Ports: ports,
 	} //nolint:staticcheck // as above
@@ -115,6 +122,7 @@ func endpoints(
 			set.NotReadyAddresses = append(set.NotReadyAddresses, a)
 		}
 	}
+
 	return &v1.Endpoints{
 		TypeMeta:   metav1.TypeMeta{Kind: "Endpoints", APIVersion: "v1"}, //nolint:staticcheck // as above
 		ObjectMeta: metav1.ObjectMeta{Namespace: s.Namespace, Name: s.Name},
@@ -128,12 +136,15 @@ func life(_ context.Context, args []string) (f contender.Figures, err error) {
 	if len(args) != 3 {
 		return f, errors.New("want SEED PODS CHANGES")
 	}
+
 	seed, err1 := strconv.ParseUint(args[0], 10, 64)
 	count, err2 := strconv.Atoi(args[1])
+
 	changes, err3 := strconv.Atoi(args[2])
 	if err := errors.Join(err1, err2, err3); err != nil {
 		return f, err
 	}
+
 	metrics.RegisterMetrics()
 	const runs = 3
 	for range runs {
@@ -141,6 +152,7 @@ func life(_ context.Context, args []string) (f contender.Figures, err error) {
 		for i := range count {
 			pods[i] = trackedPod(s.Name, contender.TrackedPod{Number: i, Ready: true})
 		}
+
 		writes := 0
 		for i, p := range append([]contender.TrackedPod{{Number: 0, Ready: true}},
 			contender.PodLife(seed, count, changes)...) {
@@ -148,19 +160,24 @@ func life(_ context.Context, args []string) (f contender.Figures, err error) {
 			if p.Gone {
 				delete(pods, p.Number)
 			}
+
 			list := make([]*v1.Pod, 0, len(pods))
 			for _, p := range pods {
 				list = append(list, p)
 			}
+
 			if err := r.reconcile(s, list); err != nil {
 				return f, err
 			}
+
 			if i == 0 { // the initial slices
 				writes = r.writes
 			}
 		}
+
 		f.Tracking.Writes += float64(r.writes-writes) / runs
 	}
+
 	return f, nil
 }
 
@@ -187,6 +204,7 @@ func trackedPod(app string, p contender.TrackedPod) *v1.Pod {
 	if p.Ready {
 		ready = v1.ConditionTrue
 	}
+
 	pod := &v1.Pod{
 		ObjectMeta: metav1.ObjectMeta{
 			Namespace: "default",
@@ -201,6 +219,7 @@ func trackedPod(app string, p contender.TrackedPod) *v1.Pod {
 	if p.Terminating {
 		pod.DeletionTimestamp = &metav1.Time{Time: time.Unix(1, 0)}
 	}
+
 	return pod
 }
 

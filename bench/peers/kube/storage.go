@@ -23,6 +23,7 @@ func (d *draw) storage() (objects []runtime.Object) {
 			VolumeBindingMode: &mode,
 		}
 	}
+
 	made := class("made", driver, storage.VolumeBindingWaitForFirstConsumer)
 	if d.chance(50) {
 		made.AllowedTopologies = []v1.TopologySelectorTerm{
@@ -33,6 +34,7 @@ func (d *draw) storage() (objects []runtime.Object) {
 			},
 		}
 	}
+
 	objects = append(objects, made, class("there", "kubernetes.io/no-provisioner",
 		storage.VolumeBindingWaitForFirstConsumer), class("now", driver, storage.VolumeBindingImmediate))
 	for i := range d.IntN(5) {
@@ -41,11 +43,13 @@ func (d *draw) storage() (objects []runtime.Object) {
 		v.Spec.Capacity[v1.ResourceStorage] = resource.MustParse(fmt.Sprint(1+i, "Gi"))
 		objects = append(objects, v)
 	}
+
 	for _, ns := range namespaces {
 		for i := range 6 {
 			if d.chance(8) {
 				continue // pods still refer to it
 			}
+
 			c := &v1.PersistentVolumeClaim{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "PersistentVolumeClaim"},
 				ObjectMeta: metav1.ObjectMeta{Namespace: ns, Name: fmt.Sprint(ns, "-", i)},
 				Spec: v1.PersistentVolumeClaimSpec{
@@ -57,6 +61,7 @@ func (d *draw) storage() (objects []runtime.Object) {
 					},
 				},
 				Status: v1.PersistentVolumeClaimStatus{Phase: v1.ClaimPending}}
+
 			c.UID = types.UID(ns + c.Name)
 			c.Spec.StorageClassName = new(one(d, "made", "there", "there", "now"))
 			if *c.Spec.StorageClassName != "now" && d.chance(60) || *c.Spec.StorageClassName == "now" && d.chance(90) {
@@ -68,13 +73,16 @@ func (d *draw) storage() (objects []runtime.Object) {
 					Name:      c.Name,
 					UID:       c.UID,
 				}
+
 				c.Spec.VolumeName, c.Status.Phase = v.Name, v1.ClaimBound
 				c.Annotations = map[string]string{"pv.kubernetes.io/bind-completed": "yes"}
 				objects = append(objects, v)
 			}
+
 			objects = append(objects, c)
 		}
 	}
+
 	return objects
 }
 
@@ -94,6 +102,7 @@ func (d *draw) volume(name, class string) *v1.PersistentVolume {
 		},
 		Status: v1.PersistentVolumeStatus{Phase: v1.VolumeAvailable},
 	}
+
 	switch d.IntN(4) {
 	case 0:
 		v.Labels = map[string]string{v1.LabelTopologyZone: one(d, "a", "b", "a__b")}
@@ -109,5 +118,6 @@ func (d *draw) volume(name, class string) *v1.PersistentVolume {
 				}}}},
 		}
 	}
+
 	return v
 }

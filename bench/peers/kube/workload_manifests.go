@@ -24,22 +24,27 @@ func (s *scenario) applyManifest(apiVersion, kind string, metadata, spec object)
 		"metadata":   metadata,
 		"spec":       spec,
 	})))
+
 	o, gvk, err := scheme.Codecs.UniversalDeserializer().Decode(data, nil, nil)
 	must(err)
 	resource, _ := meta.UnsafeGuessKindToResource(*gvk)
+
 	namespace := metav1.NamespaceDefault
 	if kind == "Node" {
 		namespace = ""
 	}
+
 	stored, err := s.api.client.Invokes(clienttesting.NewCreateAction(resource, namespace, o), nil)
 	if apierrors.IsAlreadyExists(err) {
 		stored, err = s.api.client.Invokes(clienttesting.NewUpdateAction(resource, namespace, o), nil)
 	}
+
 	must(err)
 	if s.exported {
 		stored.GetObjectKind().SetGroupVersionKind(*gvk)
 		data = mustGet(json.Marshal(stored))
 	}
+
 	s.step.Apply = append(s.step.Apply, data)
 }
 
@@ -75,15 +80,18 @@ func (s *scenario) setImage(version int) {
 func (s *scenario) createWorkload() {
 	s.podSpec = object{}
 	s.setImage(1)
+
 	s.spec = object{"template": object{"metadata": object{"labels": workloadLabels}, "spec": s.podSpec}}
 	switch s.kind {
 	case "Deployment":
 		s.spec["replicas"], s.spec["progressDeadlineSeconds"] = s.oneOf(nil, 2, 3, 5, 10), s.oneOf(100, 100_000)
 		s.spec["revisionHistoryLimit"] = s.oneOf(nil, nil, nil, nil, 0, 1)
+
 		surge, unavailable := s.oneOf(nil, 0, 1, 3, "30%", "100%"), s.oneOf(nil, 0, 1, 2, "10%", "50%", "100%")
 		if surge == 0 && unavailable == 0 {
 			surge = 1
 		}
+
 		rolling := object{"rollingUpdate": object{"maxSurge": surge, "maxUnavailable": unavailable}}
 		s.spec["strategy"] = s.oneOf(nil, rolling, rolling, rolling, rolling, object{"type": "Recreate"})
 		if strategy, _ := s.spec["strategy"].(object); strategy["type"] == "Recreate" {
@@ -115,6 +123,7 @@ func (s *scenario) createWorkload() {
 		s.createJob()
 		return
 	}
+
 	s.spec["selector"], s.spec["minReadySeconds"] = object{"matchLabels": workloadLabels}, s.oneOf(nil, nil, 40)
 	s.applyWorkload()
 	if s.kind != "DaemonSet" && s.spec["revisionHistoryLimit"] == nil {
@@ -155,6 +164,7 @@ func (s *scenario) createJob() {
 			s.spec["completionMode"] = s.oneOf(nil, "Indexed")
 		}
 	}
+
 	s.applyWorkload()
 }
 
@@ -197,6 +207,7 @@ func (s *scenario) changeWorkload() {
 	default:
 		s.setImage(1 + s.IntN(4))
 	}
+
 	s.applyWorkload()
 }
 
@@ -209,11 +220,13 @@ func (s *scenario) surgesBesideUnavailableNode() bool {
 			byNode[nodeOf(&p)] = append(byNode[nodeOf(&p)], s.describePod(&p))
 		}
 	}
+
 	var surges, unavailable bool
 	for _, pods := range byNode {
 		surges = surges || len(pods) > 1
 		unavailable = unavailable || len(pods) == 1 && !strings.HasSuffix(pods[0], "available")
 	}
+
 	return surges && unavailable
 }
 
@@ -232,6 +245,7 @@ func (s *scenario) changeNode(name string) {
 		}
 		return
 	}
+
 	taint := func(key string, effect v1.TaintEffect) any { return []object{{"key": key, "effect": effect}} }
 	taints := s.oneOf(nil, nil, nil, nil, taint("special", v1.TaintEffectNoSchedule),
 		taint("special", v1.TaintEffectNoExecute),
@@ -251,17 +265,20 @@ func (s *scenario) createAutoscaler() {
 		{"type": "External", "external": object{"metric": object{"name": "queue"}, "target": target("AverageValue", "averageValue", "50")}},
 		{"type": "External", "external": object{"metric": object{"name": "delay"}, "target": target("Value", "value", "128")}},
 	}
+
 	s.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	metrics, fewest := all[:1+s.IntN(2)], s.oneOf(nil, 2)
 	if slices.ContainsFunc(metrics, func(m object) bool { return m["type"] == "External" }) {
 		fewest = s.oneOf(nil, 0, 0)
 	}
+
 	// Both directions have the same longest period. Otherwise Kubernetes forgets changes that the longer one still
 	// needs.
 	longest := one(s.draw, 15, 60, 100)
 	policy := func(kind string, value, period int) object {
 		return object{"type": kind, "value": value, "periodSeconds": period}
 	}
+
 	rules := func() object {
 		policies := s.oneOf([]object{policy("Pods", 1, longest)},
 			[]object{policy("Percent", 50, longest), policy("Pods", 2, 15)},
@@ -269,12 +286,14 @@ func (s *scenario) createAutoscaler() {
 		if longest == 15 {
 			policies = s.oneOf(nil, policies)
 		}
+
 		return object{
 			"stabilizationWindowSeconds": s.oneOf(nil, 0, 0, 45, 100), "tolerance": s.oneOf(nil, nil, "0", "0.25"),
 			"selectPolicy": s.oneOf(nil, nil, nil, nil, "Min", "Min", "Disabled"),
 			"policies":     policies,
 		}
 	}
+
 	s.applyManifest("autoscaling/v2", "HorizontalPodAutoscaler", object{"name": workloadName}, object{
 		"scaleTargetRef": object{"apiVersion": "apps/v1", "kind": s.kind, "name": workloadName},
 		"minReplicas":    fewest,

@@ -35,6 +35,7 @@ func (s *scenario) describePod(p *v1.Pod) string {
 	case "CronJob":
 		place = p.OwnerReferences[0].Name
 	}
+
 	minReady, _ := s.spec["minReadySeconds"].(int)
 	state := "running"
 	switch {
@@ -47,9 +48,11 @@ func (s *scenario) describePod(p *v1.Pod) string {
 	case isReady(p):
 		state = "ready"
 	}
+
 	for _, c := range p.Status.ContainerStatuses {
 		state += strings.Repeat("+", int(c.RestartCount))
 	}
+
 	return place + " " + p.Spec.Containers[0].Image + " " + state
 }
 
@@ -62,6 +65,7 @@ func (s *scenario) observeState() {
 			step.Pods, stopping[p.Name] = append(step.Pods, s.describePod(&p)), p.DeletionTimestamp != nil
 		}
 	}
+
 	slices.Sort(step.Pods)
 	note := func(format string, args ...any) { step.Status = append(step.Status, fmt.Sprintf(format, args...)) }
 	const counts = "replicas %d, active %d, updated %d, ready %d, available %d"
@@ -73,9 +77,11 @@ func (s *scenario) observeState() {
 		state := describeRollout(d)
 		note("%s", state)
 		sets := mustGet(client.AppsV1().ReplicaSets("").List(s.ctx, metav1.ListOptions{})).Items
+
 		revision := func(r apps.ReplicaSet) int {
 			return mustGet(strconv.Atoi(r.Annotations[deploymentutil.RevisionAnnotation]))
 		}
+
 		slices.SortFunc(sets, func(a, b apps.ReplicaSet) int { return revision(a) - revision(b) })
 		for _, r := range sets {
 			// With Recreate, a template gets its revision only when the old pods are gone.
@@ -88,6 +94,7 @@ func (s *scenario) observeState() {
 		set := mustGet(client.AppsV1().StatefulSets(metav1.NamespaceDefault).Get(s.ctx, workloadName, get))
 		note("replicas %d, ready %d, available %d",
 			*set.Spec.Replicas, set.Status.ReadyReplicas, set.Status.AvailableReplicas)
+
 		for _, c := range mustGet(client.CoreV1().PersistentVolumeClaims("").List(s.ctx, metav1.ListOptions{})).Items {
 			// Kubernetes deletes a claim only with its pod, and keeps one whose pod was missing at the time.
 			_, hasPod := stopping[strings.TrimPrefix(c.Name, "data-")]
@@ -101,12 +108,15 @@ func (s *scenario) observeState() {
 		note("replicas %d", mustGet(client.AppsV1().DaemonSets(metav1.NamespaceDefault).Get(s.ctx, workloadName,
 			get)).Status.DesiredNumberScheduled)
 	}
+
 	for _, j := range mustGet(client.BatchV1().Jobs("").List(s.ctx, metav1.ListOptions{})).Items {
 		note("job %s: %s", j.Name, describeJob(&j))
 	}
+
 	for _, b := range mustGet(client.PolicyV1().PodDisruptionBudgets("").List(s.ctx, metav1.ListOptions{})).Items {
 		note("disruptions %d", b.Status.DisruptionsAllowed)
 	}
+
 	slices.Sort(step.Status)
 }
 
@@ -128,8 +138,10 @@ func (s *scenario) overlooksRollout() bool {
 	if s.spec["progressDeadlineSeconds"] != 100 {
 		return false
 	}
+
 	client := s.api.client.AppsV1()
 	d := mustGet(client.Deployments(metav1.NamespaceDefault).Get(s.ctx, workloadName, metav1.GetOptions{}))
+
 	progress := deploymentutil.GetDeploymentCondition(d.Status, apps.DeploymentProgressing)
 	return progress != nil && progress.Reason == deploymentutil.NewRSAvailableReason &&
 		slices.ContainsFunc(mustGet(client.ReplicaSets("").List(s.ctx, metav1.ListOptions{})).Items,
@@ -157,6 +169,7 @@ func describeJob(j *batch.Job) string {
 			return c.Type == t && c.Status == v1.ConditionTrue
 		})
 	}
+
 	state := "Progressing"
 	switch {
 	case holds(batch.JobFailed):
@@ -168,5 +181,6 @@ func describeJob(j *batch.Job) string {
 	case holds(batch.JobSuspended):
 		state = "Paused"
 	}
+
 	return fmt.Sprintf("%s, succeeded %d, failed %d", state, j.Status.Succeeded, j.Status.Failed)
 }

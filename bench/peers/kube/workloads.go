@@ -73,10 +73,12 @@ func printWorkloads(count, seed string) {
 	debug.SetGCPercent(800)
 	utilruntime.ErrorHandlers = nil // they sleep
 	watch.DefaultChanSize = 10_000
+
 	for _, kind := range []string{"DaemonSet", "HPA", "Job", "ReplicaSet", "StatefulSet"} {
 		// They need versions on deletions.
 		must(feature.DefaultMutableFeatureGate.SetFromMap(map[string]bool{"StaleControllerConsistency" + kind: false}))
 	}
+
 	os.Args = os.Args[:1]
 	testing.Main(func(string, string) (bool, error) {
 		return true, nil
@@ -93,6 +95,7 @@ func printWorkloads(count, seed string) {
 func playScenario(seed uint64) (steps []*workloadStep) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
 	kinds := []string{
 		"Deployment", "Deployment", "Deployment", "StatefulSet", "StatefulSet", "DaemonSet", "Job", "CronJob",
 	}
@@ -103,8 +106,10 @@ func playScenario(seed uint64) (steps []*workloadStep) {
 		kind:       kinds[seed%8],
 		autoscaled: seed%8 == 0,
 	}
+
 	s.exported = s.chance(30)
 	s.startControllers(ctx)
+
 	at := time.Now().Truncate(time.Minute).Add(time.Minute + firstStep)
 	intended := false // a difference from Plan has come up, which ends the scenario
 	play := func(at time.Time, act func()) {
@@ -114,15 +119,18 @@ func playScenario(seed uint64) (steps []*workloadStep) {
 		intended = intended || s.updatesAroundUnwantedNode()
 		s.passTime(settlingTime)
 		s.observeState()
+
 		intended = intended || s.updatesAroundUnwantedNode() || s.overlooksRollout() || s.settlesEarly()
 		if !intended {
 			steps = append(steps, s.step)
 		}
 	}
+
 	play(at, s.createWorkload)
 	if s.autoscaled { // its evaluations, every 15 s from now, must not coincide with steps
 		play(at.Add(7*time.Second), s.createAutoscaler)
 	}
+
 	for len(steps) < 30 && !intended {
 		if s.kind == "DaemonSet" && s.spec["minReadySeconds"] != nil {
 			// Shows which nodes it has chosen at random meanwhile.
@@ -133,6 +141,7 @@ func playScenario(seed uint64) (steps []*workloadStep) {
 		at = at.Add(stepPeriod)
 		play(at, s.actAtRandom)
 	}
+
 	return steps
 }
 
@@ -150,6 +159,7 @@ func (s *scenario) passTime(d time.Duration) {
 		s.resyncObject(policy.SchemeGroupVersion.WithResource("poddisruptionbudgets"))
 		d = 500 * time.Millisecond
 	}
+
 	time.Sleep(d)
 	synctest.Wait()
 }
@@ -167,6 +177,7 @@ func (s *scenario) updatesAroundUnwantedNode() bool {
 	if err != nil || set.Spec.UpdateStrategy.Type == apps.OnDeleteDaemonSetStrategyType {
 		return false
 	}
+
 	var rolls, unwanted bool
 	for _, p := range s.listPods() {
 		rolls = rolls || p.Spec.Containers[0].Image != set.Spec.Template.Spec.Containers[0].Image
@@ -175,6 +186,7 @@ func (s *scenario) updatesAroundUnwantedNode() bool {
 			unwanted = unwanted || !wanted
 		}
 	}
+
 	return rolls && unwanted
 }
 
@@ -200,16 +212,19 @@ func (s *scenario) changePods() {
 	if s.spec["progressDeadlineSeconds"] == 100 { // whether a replaced pod counts as progress is a race in Kubernetes
 		events = events[:len(events)-2]
 	}
+
 	if s.autoscaled {
 		// Whether such a pod's cpu counts depends on its age, and which pods are left is a matter of chance.
 		events = slices.DeleteFunc(events, func(e string) bool { return e == "unready" })
 	}
+
 	if s.kind == "Job" || s.kind == "CronJob" { // Kubernetes counts a deleted pod as failed
 		events = []string{"ready", "ready", "ready", "start", "stop", "stop", "succeed", "succeed", "fail"}
 		if s.podSpec["restartPolicy"] == "OnFailure" {
 			events[len(events)-1] = "restart"
 		}
 	}
+
 	pods := s.listPods()
 	slices.SortStableFunc(pods, func(a, b v1.Pod) int { return strings.Compare(s.describePod(&a), s.describePod(&b)) })
 	for try := 0; try < 10 && len(s.step.To) == 0; try++ {
@@ -220,6 +235,7 @@ func (s *scenario) changePods() {
 			"start":   60,
 			"succeed": 50,
 		}[s.step.Event]
+
 		for _, p := range pods {
 			now, err := s.api.client.CoreV1().Pods(p.Namespace).Get(s.ctx, p.Name, metav1.GetOptions{})
 			if err == nil && canHappen(s.step.Event, now) && s.chance(max(share, 25)) {
@@ -245,6 +261,7 @@ func canHappen(event string, p *v1.Pod) bool {
 	case event == "unready":
 		return isReady(p)
 	}
+
 	return running && event != "stop"
 }
 
@@ -254,10 +271,12 @@ func (s *scenario) makeHappen(event string, p *v1.Pod) {
 		must(pods.Delete(s.ctx, p.Name, metav1.DeleteOptions{}))
 		return
 	}
+
 	if p.Spec.NodeName == "" {
 		p.Spec.NodeName, p.Status.StartTime = nodeOf(p), &p.CreationTimestamp
 		p.Status.ContainerStatuses = []v1.ContainerStatus{{Name: "c"}}
 	}
+
 	p.Status.Phase = v1.PodRunning
 	ready := v1.PodCondition{Type: v1.PodReady, Status: v1.ConditionFalse, LastTransitionTime: now}
 	switch container := &p.Status.ContainerStatuses[0]; event {
@@ -274,8 +293,10 @@ func (s *scenario) makeHappen(event string, p *v1.Pod) {
 			p.Status.Phase, container.State.Terminated.ExitCode = v1.PodSucceeded, 0
 		}
 	}
+
 	p.Status.Conditions = []v1.PodCondition{ready}
 	p.ResourceVersion = s.api.nextSerial()
+
 	// spec and status at once.
 	must(s.api.ObjectTracker.Update(v1.SchemeGroupVersion.WithResource("pods"), p, p.Namespace))
 }
@@ -287,9 +308,11 @@ func (s *scenario) collectGarbage() {
 	for _, j := range mustGet(client.BatchV1().Jobs("").List(s.ctx, metav1.ListOptions{})).Items {
 		exists[string(j.UID)] = true
 	}
+
 	for _, n := range mustGet(core.Nodes().List(s.ctx, metav1.ListOptions{})).Items {
 		exists[n.Name] = true
 	}
+
 	for _, p := range s.listPods() {
 		exists[string(p.UID)] = true
 		owner := p.OwnerReferences[0]
@@ -300,6 +323,7 @@ func (s *scenario) collectGarbage() {
 			must(core.Pods(p.Namespace).Delete(s.ctx, p.Name, metav1.DeleteOptions{}))
 		}
 	}
+
 	for _, c := range mustGet(core.PersistentVolumeClaims("").List(s.ctx, metav1.ListOptions{})).Items {
 		if len(c.OwnerReferences) > 0 && c.OwnerReferences[0].Kind == "Pod" &&
 			!exists[string(c.OwnerReferences[0].UID)] {

@@ -39,6 +39,7 @@ func worlds(out io.Writer, seed uint64) error {
 		Steps  []step  `json:"steps"`
 		Writes float64 `json:"writes"` // slice writes after the first step; a mean, because they depend on map order
 	}{Seed: seed}
+
 	const runs = 5
 	for range runs {
 		w := newWorld(seed)
@@ -50,9 +51,11 @@ func worlds(out io.Writer, seed uint64) error {
 			if err := w.reconcile(); err != nil {
 				return err
 			}
+
 			if i > 0 {
 				line.Writes += float64(w.writes - from)
 			}
+
 			after := w.groups()
 			s.Slices = map[string]map[string][]string{}
 			for key, groups := range after {
@@ -60,13 +63,16 @@ func worlds(out io.Writer, seed uint64) error {
 					s.Slices[key] = groups
 				}
 			}
+
 			before = after
 			if i%4 == 0 {
 				s.Uses = w.uses()
 			}
+
 			line.Steps = append(line.Steps, s)
 		}
 	}
+
 	line.Writes /= runs
 	return json.NewEncoder(out).Encode(line)
 }
@@ -95,10 +101,12 @@ func newWorld(seed uint64) *world {
 		nodes:    map[string]*v1.Node{},
 		slices:   map[string]*discovery.EndpointSlice{},
 	}
+
 	w.max = one[int32](w.draw, 1, 2, 3, 4, 100)
 	if w.chance(15) {
 		w.primary = v1.IPv6Protocol
 	}
+
 	return w
 }
 
@@ -109,17 +117,22 @@ func (w *world) change(first bool) (s step) {
 		for i := range 2 + w.IntN(3) {
 			set(w.setNode(i))
 		}
+
 		for i := range 1 + w.IntN(2) {
 			set(w.setService(i))
 		}
+
 		for range 2 + w.IntN(12) {
 			set(w.newPod())
 		}
+
 		if w.chance(20) {
 			set(w.handmade())
 		}
+
 		return s
 	}
+
 	pods := slices.Sorted(maps.Keys(w.pods))
 	switch n := w.IntN(20); {
 	case n < 2:
@@ -139,6 +152,7 @@ func (w *world) change(first bool) (s step) {
 	default:
 		set(w.changePod(one(w.draw, pods...)))
 	}
+
 	return s
 }
 
@@ -166,6 +180,7 @@ func (w *world) handmade() *discovery.EndpointSlice {
 		AddressType: discovery.AddressTypeIPv4,
 		Ports:       []discovery.EndpointPort{{Name: new("http"), Protocol: new(v1.ProtocolTCP), Port: new(int32(99))}},
 	}
+
 	for i := range 1 + w.IntN(3) {
 		e := discovery.Endpoint{
 			Addresses: []string{fmt.Sprint("192.0.2.", i+1)},
@@ -176,14 +191,17 @@ func (w *world) handmade() *discovery.EndpointSlice {
 			Serving:     some(w.draw, 50, w.chance(60)),
 			Terminating: some(w.draw, 50, w.chance(50)),
 		}
+
 		if w.chance(70) {
 			e.Hints = &discovery.EndpointHints{ForZones: []discovery.ForZone{{Name: "a"}, {Name: "b"}}[w.IntN(3):]}
 			if w.chance(50) {
 				e.Hints.ForNodes = []discovery.ForNode{{Name: one(w.draw, "n0", "n1")}}
 			}
 		}
+
 		s.Endpoints = append(s.Endpoints, e)
 	}
+
 	w.byHand = append(w.byHand, s)
 	return s
 }
@@ -209,6 +227,7 @@ func (w *world) setService(i int) *v1.Service {
 			ExternalIPs:    o.ExternalIPs,
 		}
 	}
+
 	if w.chance(30) {
 		s.Labels = map[string]string{"team": one(w.draw, "x", "y")}
 	}
@@ -216,6 +235,7 @@ func (w *world) setService(i int) *v1.Service {
 		// No node reports its capacity, so no hints are assigned.
 		s.Annotations = map[string]string{v1.AnnotationTopologyMode: "Auto"}
 	}
+
 	sp := &s.Spec
 	sp.Selector = map[string]string{"app": one(w.draw, "a", "b")}
 	if w.chance(20) {
@@ -224,15 +244,18 @@ func (w *world) setService(i int) *v1.Service {
 	if old != nil && old.Spec.Selector == nil || old == nil && w.chance(7) {
 		sp.Selector = nil
 	}
+
 	sp.PublishNotReadyAddresses = w.chance(15)
 	sp.TrafficDistribution = some(w.draw, 50, one(w.draw, v1.ServiceTrafficDistributionPreferClose,
 		v1.ServiceTrafficDistributionPreferSameZone, v1.ServiceTrafficDistributionPreferSameNode))
+
 	sp.InternalTrafficPolicy = some(w.draw, 50,
 		one(w.draw, v1.ServiceInternalTrafficPolicyCluster, v1.ServiceInternalTrafficPolicyLocal))
 	if sp.Type == v1.ServiceTypeNodePort || len(sp.ExternalIPs) > 0 {
 		sp.ExternalTrafficPolicy = one(w.draw, "", v1.ServiceExternalTrafficPolicyCluster,
 			v1.ServiceExternalTrafficPolicyLocal)
 	}
+
 	ports := []v1.ServicePort{
 		{Name: "http", Port: 80, TargetPort: one(w.draw, intstr.IntOrString{}, intstr.FromInt32(8080), intstr.FromString("http"), intstr.FromString("http")), AppProtocol: some(w.draw, 10, "h2c")},
 		{Name: "dns", Port: 53, Protocol: v1.ProtocolUDP, TargetPort: intstr.FromString("dns")},
@@ -246,11 +269,13 @@ func (w *world) setService(i int) *v1.Service {
 	case w.chance(10) && sp.ClusterIP == v1.ClusterIPNone:
 		sp.Ports = nil
 	}
+
 	if sp.Type == v1.ServiceTypeNodePort {
 		for j := range sp.Ports {
 			sp.Ports[j].NodePort = 30000 + 100*int32(i) + sp.Ports[j].Port
 		}
 	}
+
 	w.services["shop/"+name] = w.storeService(s)
 	return s
 }
@@ -261,10 +286,12 @@ func (w *world) reach(sp *v1.ServiceSpec, i int) {
 		v1.IPv4Protocol: fmt.Sprint("10.96.0.", i+1),
 		v1.IPv6Protocol: fmt.Sprint("fd00:96::", i+1),
 	}
+
 	other := v1.IPv6Protocol
 	if w.primary == other {
 		other = v1.IPv4Protocol
 	}
+
 	families := one(w.draw, []v1.IPFamily{w.primary}, []v1.IPFamily{w.primary}, []v1.IPFamily{other},
 		[]v1.IPFamily{w.primary, other})
 	if w.chance(30) {
@@ -280,9 +307,11 @@ func (w *world) reach(sp *v1.ServiceSpec, i int) {
 			sp.ExternalIPs = []string{ips[families[0]] + "9"}
 		}
 	}
+
 	if len(families) == 2 {
 		sp.IPFamilyPolicy = new(v1.IPFamilyPolicyRequireDualStack)
 	}
+
 	switch headless := sp.ClusterIP == v1.ClusterIPNone; {
 	case headless && w.primary == v1.IPv6Protocol, w.chance(60):
 		// A headless service without pods does not reveal the primary family.
@@ -295,6 +324,7 @@ func (w *world) reach(sp *v1.ServiceSpec, i int) {
 func (w *world) newPod() *v1.Pod {
 	w.draw.pods++
 	name := fmt.Sprint("p", w.draw.pods)
+
 	p := &v1.Pod{
 		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"},
 		ObjectMeta: metav1.ObjectMeta{
@@ -306,14 +336,17 @@ func (w *world) newPod() *v1.Pod {
 	if w.chance(5) {
 		p.Namespace = "lab" // a namespace without services
 	}
+
 	if w.chance(70) {
 		p.Labels["tier"] = one(w.draw, "x", "y")
 	}
+
 	p.Spec.NodeName = one(w.draw, "n0", "n0", "n1", "n1", "n2", "n3")
 	c := v1.Container{Name: "c"}
 	if w.chance(80) {
 		c.Ports = append(c.Ports, v1.ContainerPort{Name: "http", ContainerPort: one[int32](w.draw, 8000, 8000, 8001)})
 	}
+
 	if w.chance(60) {
 		c.Ports = append(c.Ports, v1.ContainerPort{
 			Name:          "dns",
@@ -321,6 +354,7 @@ func (w *world) newPod() *v1.Pod {
 			Protocol:      one(w.draw, v1.ProtocolUDP, v1.ProtocolUDP, v1.ProtocolTCP),
 		})
 	}
+
 	p.Spec.Containers = []v1.Container{c}
 	if w.chance(5) {
 		p.Spec.InitContainers = []v1.Container{
@@ -331,9 +365,11 @@ func (w *world) newPod() *v1.Pod {
 			},
 		}
 	}
+
 	if w.chance(15) {
 		p.Spec.Hostname, p.Spec.Subdomain = name, one(w.draw, "s0", "s1")
 	}
+
 	w.status(p)
 	w.storePod(p)
 	return p
@@ -351,6 +387,7 @@ func (w *world) status(p *v1.Pod) {
 		p.Status.Phase = v1.PodPending
 		return
 	}
+
 	w.addrs++
 	four, six := fmt.Sprint("10.0.0.", w.addrs), fmt.Sprint("fd00::", w.addrs)
 	for _, name := range slices.Sorted(maps.Keys(w.pods)) { // a terminating pod's address may be reused
@@ -361,10 +398,12 @@ func (w *world) status(p *v1.Pod) {
 			return
 		}
 	}
+
 	ips := []v1.PodIP{{IP: four}, {IP: six}}
 	if w.primary == v1.IPv6Protocol {
 		slices.Reverse(ips)
 	}
+
 	p.Status.PodIP = ips[0].IP
 	if w.chance(50) {
 		p.Status.PodIPs = ips
@@ -400,6 +439,7 @@ func (w *world) changePod(key string) *v1.Pod {
 	default:
 		p.Labels["app"] = one(w.draw, "a", "b")
 	}
+
 	w.storePod(p)
 	return p
 }
@@ -412,9 +452,11 @@ func text(e *discovery.Endpoint) string {
 			t = append(t, what+*v)
 		}
 	}
+
 	say("on ", e.NodeName)
 	say("in ", e.Zone)
 	say("called ", e.Hostname)
+
 	for _, c := range []struct {
 		name string
 		is   *bool
@@ -423,6 +465,7 @@ func text(e *discovery.Endpoint) string {
 			t = append(t, c.name)
 		}
 	}
+
 	if e.Hints != nil {
 		for _, n := range e.Hints.ForNodes {
 			t = append(t, "for node "+n.Name)
@@ -431,6 +474,7 @@ func text(e *discovery.Endpoint) string {
 			t = append(t, "for zone "+z.Name)
 		}
 	}
+
 	return strings.Join(t, ", ")
 }
 
@@ -447,6 +491,7 @@ func (w *world) groups() map[string]map[string][]string {
 			}
 			ports = append(ports, t)
 		}
+
 		slices.Sort(ports)
 		group := string(s.AddressType) + ": " + strings.Join(ports, ", ")
 		for _, l := range slices.Sorted(maps.Keys(s.Labels)) {
@@ -454,16 +499,20 @@ func (w *world) groups() map[string]map[string][]string {
 				group += "; " + l + "=" + s.Labels[l]
 			}
 		}
+
 		key := s.Namespace + "/" + s.Labels[discovery.LabelServiceName]
 		if all[key] == nil {
 			all[key] = map[string][]string{}
 		}
+
 		endpoints := append([]string{}, all[key][group]...)
 		for i := range s.Endpoints {
 			endpoints = append(endpoints, text(&s.Endpoints[i]))
 		}
+
 		slices.Sort(endpoints)
 		all[key][group] = endpoints
 	}
+
 	return all
 }

@@ -78,11 +78,13 @@ func Start(t testing.TB, cfg Config) *Env {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		if err := env.Close(); err != nil {
 			t.Error(err)
 		}
 	})
+
 	return env
 }
 
@@ -118,15 +120,19 @@ func openEnv(cfg Config, log *slog.Logger) (*Env, error) {
 			Reason: fmt.Sprintf("is %d; must be 1 to 100", cfg.Nodes),
 		}
 	}
+
 	objects, err := readManifests(cfg.Manifests)
 	if err != nil {
 		return nil, fmt.Errorf("apitest: %w", err)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
+
 	p := &parts{network: &network{memory: memnet.New(memnet.Config{Backlog: 1024}), isReal: cfg.Listen != ""}}
 	p.closers = append(p.closers, p.network.close)
 	env := &Env{serveWebhooks: func(h http.Handler) { p.network.webhooks.Store(&h) }, close: sync.OnceValue(p.close)}
+
 	env.Webhooks, err = p.redirectWebhooks(ctx, objects)
 	if err == nil {
 		err = p.openCluster(ctx, cfg, log, env)
@@ -137,6 +143,7 @@ func openEnv(cfg Config, log *slog.Logger) (*Env, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("apitest: %w", err), env.Close())
 	}
+
 	return env, nil
 }
 
@@ -160,6 +167,7 @@ func (p *parts) openCluster(ctx context.Context, cfg Config, log *slog.Logger, e
 		RunImage: pods.runPod,
 		Open:     func(*cluster.Node) (cluster.Attachment, error) { return cluster.Attachment{}, nil },
 	}
+
 	nodes, err := cluster.Local(ctx, cluster.LocalConfig{Nodes: cfg.Nodes, InMemory: true,
 		Node: cluster.Config{
 			Addons:     []cluster.Addon{images},
@@ -177,9 +185,11 @@ func (p *parts) openCluster(ctx context.Context, cfg Config, log *slog.Logger, e
 			}
 		},
 	})
+
 	if err != nil {
 		return err
 	}
+
 	p.closers = append(p.closers, nodes.Close)
 	server, err := apiserver.Open(apiserver.Config{
 		Node:    nodes.Node("n1"),
@@ -191,10 +201,12 @@ func (p *parts) openCluster(ctx context.Context, cfg Config, log *slog.Logger, e
 	if err != nil {
 		return err
 	}
+
 	p.closers = append(p.closers, server.Close)
 	if err := server.WaitReady(ctx); err != nil {
 		return err
 	}
+
 	kubeconfig, err := server.Kubeconfig(ctx, apiserver.User{Name: "admin", Groups: []string{"system:masters"}},
 		365*24*time.Hour)
 	if err == nil {
@@ -203,10 +215,12 @@ func (p *parts) openCluster(ctx context.Context, cfg Config, log *slog.Logger, e
 	if err != nil {
 		return err
 	}
+
 	env.REST.QPS, env.Kubeconfig = -1, kubeconfig
 	if cfg.Listen == "" {
 		env.REST.Host, env.REST.Dial, env.Kubeconfig = "https://localhost"+apiAddr, p.network.dialAPI, nil
 	}
+
 	return nil
 }
 

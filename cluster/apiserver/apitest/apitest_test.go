@@ -98,6 +98,7 @@ func TestContainersAreFunctions(t *testing.T) {
 				fmt.Fscan(conn, &code)
 				return code
 			}
+
 			l, err := c.Listen("http")
 			for err == nil {
 				var conn net.Conn
@@ -108,8 +109,10 @@ func TestContainersAreFunctions(t *testing.T) {
 					conn.Close()
 				}
 			}
+
 			return err
 		}})
+
 		pods := open(t, env, "pods.v1.")
 		open(t, env, "configmaps.v1.").
 			create(`{apiVersion: v1, kind: ConfigMap, metadata: {name: code}, data: {first: "4", second: "2"}}`)
@@ -180,17 +183,21 @@ func TestRealAddresses(t *testing.T) {
 	manifests, temp := writeManifests(t, rooms), t.TempDir()
 	t.Setenv("TMPDIR", temp)
 	env := apitest.Start(t, apitest.Config{Manifests: manifests, Listen: "127.0.0.1:0", Nodes: 2})
+
 	l, err := net.Listen("tcp", fmt.Sprint(env.Webhooks.Host, ":", env.Webhooks.Port))
 	if err != nil {
 		t.Skip("another program has taken the free port: ", err)
 	}
+
 	server := &http.Server{Handler: http.HandlerFunc(refuseAll)}
 	defer server.Close()
+
 	go server.ServeTLS(l, env.Webhooks.CertDir+"/tls.crt", env.Webhooks.CertDir+"/tls.key")
 	env.REST, err = clientcmd.RESTConfigFromKubeConfig(env.Kubeconfig)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	expectWebhook(t, env)
 	env.Close()
 	if left, _ := os.ReadDir(temp); len(left) > 0 {

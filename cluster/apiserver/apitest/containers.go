@@ -66,14 +66,17 @@ func (all *containers) runPod(ctx context.Context, pod runner.Running) error {
 		if err != nil || ctx.Err() != nil {
 			return err
 		}
+
 		c.Completes = cmp.Or(pod.Restart, workload.Always) != workload.Always
 		if i := slices.IndexFunc(pod.Init, func(init workload.Container) bool { return init.Name == c.Name }); i >= 0 {
 			c.Completes = !pod.Init[i].Sidecar
 		}
+
 		r.Agent.Started(nil)
 		if all.run == nil {
 			return Pretend(ctx, c)
 		}
+
 		return all.run(ctx, c)
 	})
 }
@@ -105,16 +108,20 @@ func describeContainer(r runner.Running) (Container, error) {
 		Listen:    r.Listen,
 		Dial:      r.Network.DialContext,
 	}
+
 	for _, m := range r.Mounts {
 		c.Mounts[m.Path] = filepath.Join(r.VolumeDir(m.Volume), m.SubPath)
 	}
+
 	env, err := r.Environ(nil)
 	if err != nil {
 		return c, err
 	}
+
 	for _, pair := range env.Entries() {
 		name, value, _ := strings.Cut(pair, "=")
 		c.Env[name] = value
 	}
+
 	return c, nil
 }

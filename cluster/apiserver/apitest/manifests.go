@@ -59,6 +59,7 @@ func readManifests(paths []string) (all []manifest, _ error) {
 				}
 			}
 		}
+
 		for _, file := range files {
 			found, err := readManifestFile(file)
 			all = append(all, found...)
@@ -66,6 +67,7 @@ func readManifests(paths []string) (all []manifest, _ error) {
 				return nil, err
 			}
 		}
+
 		if len(all) == before {
 			return nil, &clusterparts.FieldError{
 				Object: "apitest.Config",
@@ -74,6 +76,7 @@ func readManifests(paths []string) (all []manifest, _ error) {
 			}
 		}
 	}
+
 	slices.SortStableFunc(all, func(a, b manifest) int { return a.rank() - b.rank() })
 	return all, nil
 }
@@ -84,6 +87,7 @@ func readManifestFile(file string) (all []manifest, _ error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	for documents := utilyaml.NewYAMLOrJSONDecoder(transform.NewReader(f, unicode.BOMOverride(transform.Nop)),
 		4096); ; {
 		var data json.RawMessage
@@ -92,11 +96,13 @@ func readManifestFile(file string) (all []manifest, _ error) {
 		} else if err != nil {
 			return nil, fmt.Errorf("%s: %w", file, err)
 		}
+
 		document, _ := kube.Decode(data) // what is no object has no kind
 		items := []any{document.Object}
 		if strings.HasSuffix(document.GetKind(), "List") && document.IsList() {
 			items = kube.Field[[]any](document, "items")
 		}
+
 		for _, item := range items {
 			members, _ := item.(map[string]any)
 			o := (&kube.Object{Object: members})
@@ -112,12 +118,14 @@ func applyManifests(ctx context.Context, config *rest.Config, all []manifest, lo
 	if err != nil {
 		return err
 	}
+
 	for _, m := range all {
 		a := applier{client, config.Host, log.With("file", m.file)}
 		if err := a.applyObject(ctx, m.Object); err != nil {
 			return fmt.Errorf("%s: %s %s: %w", m.file, m.GetKind(), m.GetName(), err)
 		}
 	}
+
 	return nil
 }
 
@@ -133,10 +141,12 @@ func (a applier) applyObject(ctx context.Context, o *kube.Object) error {
 	if o.GroupVersionKind().Group == "" {
 		at = "/api/" + o.GetAPIVersion()
 	}
+
 	var served metav1.APIResourceList
 	if err := a.callAPI(ctx, "GET", at, nil, &served); err != nil {
 		return err
 	}
+
 	i := slices.IndexFunc(served.APIResources, func(r metav1.APIResource) bool { return r.Kind == o.GetKind() })
 	if i < 0 {
 		return fmt.Errorf("%s has no such kind", o.GetAPIVersion())
@@ -149,6 +159,7 @@ func (a applier) applyObject(ctx context.Context, o *kube.Object) error {
 			return err
 		}
 	}
+
 	return a.callAPI(ctx, "POST", path.Join(at, served.APIResources[i].Name)+"?fieldManager=apitest",
 		kube.Encode(o.Object), &struct{}{})
 }
@@ -158,17 +169,21 @@ func (a applier) callAPI(ctx context.Context, method, at string, body []byte, in
 	if err != nil {
 		return err
 	}
+
 	response, err := a.client.Do(request)
 	if err != nil {
 		return err
 	}
 	defer response.Body.Close()
+
 	for _, text := range response.Header.Values("Warning") {
 		a.log.Warn("the API warns of a manifest", "warning", strings.TrimPrefix(text, "299 - "))
 	}
+
 	if response.StatusCode < 300 {
 		return json.NewDecoder(response.Body).Decode(into)
 	}
+
 	refusal := &apierrors.StatusError{}
 	return cmp.Or[error](json.NewDecoder(response.Body).Decode(&refusal.ErrStatus), refusal)
 }

@@ -69,27 +69,33 @@ func (p *parts) redirectWebhooks(ctx context.Context, objects []manifest) (serve
 	if len(clients) == 0 {
 		return server, nil
 	}
+
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return server, err
 	}
+
 	free.Close()
 	p.network.webhookHost, server.Host, server.Port = free.Addr().String(), "127.0.0.1", free.Addr().(*net.TCPAddr).Port
+
 	server.CertDir, err = os.MkdirTemp("", "apitest")
 	if err != nil {
 		return server, err
 	}
+
 	p.closers = append(p.closers, func() error { return os.RemoveAll(server.CertDir) })
 	authority, pair, err := writeCertificate(server)
 	if err != nil {
 		return server, err
 	}
+
 	for _, client := range clients {
 		path := kube.Field[string](client, "service", "path")
 		clear(client.Object)
 		client.Object["url"], client.Object["caBundle"] =
 			"https://"+p.network.webhookHost+path, base64.StdEncoding.EncodeToString(authority)
 	}
+
 	return server, p.serveInMemory(ctx, pair)
 }
 
@@ -102,6 +108,7 @@ func findWebhookServices(objects []manifest) (clients []*kube.Object) {
 		} else if o.isWebhookConfiguration() {
 			hooks = kube.Field[[]any](o.Object, "webhooks")
 		}
+
 		for _, hook := range hooks {
 			members, _ := hook.(map[string]any)
 			if client, _ := members["clientConfig"].(map[string]any); client["service"] != nil {
@@ -109,6 +116,7 @@ func findWebhookServices(objects []manifest) (clients []*kube.Object) {
 			}
 		}
 	}
+
 	return clients
 }
 
@@ -118,6 +126,7 @@ func writeCertificate(server WebhookServer) (authorityPEM []byte, pair tls.Certi
 	if err != nil {
 		return nil, pair, err
 	}
+
 	authorityPEM, _, err1 := authority.PEM()
 	cert, key, err2 := authority.Issue("localhost", life, server.Host)
 	pair, err3 := tls.X509KeyPair(cert, key)
@@ -131,13 +140,16 @@ func (p *parts) serveInMemory(ctx context.Context, pair tls.Certificate) error {
 	if err != nil {
 		return err
 	}
+
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		(*p.network.webhooks.Load()).ServeHTTP(w, r)
 	})}
+
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		_ = server.Serve(tls.NewListener(listener, &tls.Config{Certificates: []tls.Certificate{pair}}))
 	}) // until Close
+
 	p.closers = append(p.closers, func() error { defer serving.Wait(); return server.Close() })
 	return nil
 }

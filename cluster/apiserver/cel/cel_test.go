@@ -46,6 +46,7 @@ func TestMatchConditions(t *testing.T) {
 			clientConfig: {service: {namespace: default, name: missing}}, rules: [{operations: [CREATE], apiGroups: [""], apiVersions: [v1], resources: [configmaps]}],
 			matchConditions: [{name: a, expression: "` + expression + `"}, {name: b, expression: "request.name != 'skipped' && oldObject == null"}]}]}`
 	}
+
 	servertest.Run(t, withRules, func(_ *testing.T, c *servertest.Cluster) {
 		c.Refused(422, "compilation failed", "POST", hooks, hookWith("1 +"))
 		c.Refused(422, "bool", "POST", hooks, hookWith("1"))

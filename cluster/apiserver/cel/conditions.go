@@ -25,6 +25,7 @@ func (engine) CompileConditions(expressions ...string) (rules.Conditions, error)
 	if err != nil {
 		return nil, err
 	}
+
 	all := make(conditions, len(expressions))
 	for i, text := range expressions {
 		tree, issues := env.Compile(text)
@@ -33,11 +34,13 @@ func (engine) CompileConditions(expressions ...string) (rules.Conditions, error)
 		} else if !tree.OutputType().IsAssignableType(celgo.BoolType) {
 			return nil, errNoBool
 		}
+
 		all[i], err = env.Program(tree, celgo.InterruptCheckFrequency(limits.CheckFrequency))
 		if err != nil {
 			return nil, err
 		}
 	}
+
 	return all.evaluate, nil
 }
 
@@ -53,6 +56,7 @@ func (all conditions) evaluate(ctx context.Context, variables map[string]any) (_
 		if cost > limits.RuntimeCELCostBudgetMatchConditions {
 			return false, errors.New("together they exceed the limit of cost")
 		}
+
 		if err != nil {
 			failure = err
 		} else if holds, isBool := value.Value().(bool); !isBool {
@@ -61,5 +65,6 @@ func (all conditions) evaluate(ctx context.Context, variables map[string]any) (_
 			return false, nil
 		}
 	}
+
 	return failure == nil, failure
 }

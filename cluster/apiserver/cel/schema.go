@@ -35,6 +35,7 @@ func (engine) CompileSchema(s *structural.Structural) rules.Validator {
 			opts = append(opts, schemacel.WithRatcheting(common.NewCorrelatedObject(c.New.Object, old,
 				&model.Structural{Structural: s})))
 		}
+
 		ctx = warning.WithWarningRecorder(ctx, recorder{c.Warnings})
 		errs, _ := validator.Validate(ctx, nil, s, c.New.Object, old, limits.RuntimeCELCostBudget, opts...)
 		return errs
@@ -80,13 +81,16 @@ func (c *schemaCheck) checkTree(s *structural.Structural, at place) {
 	if len(s.XValidations) > 0 {
 		c.checkRules(s, at)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(s.Properties)) {
 		c.checkTree(new(s.Properties[name]), at.enter(at.path.Child("properties").Key(name), new(int64(1))))
 	}
+
 	bounds := cmp.Or(s.ValueValidation, &structural.ValueValidation{})
 	if more := s.AdditionalProperties; more != nil && more.Structural != nil {
 		c.checkTree(more.Structural, at.enter(at.path.Child("additionalProperties"), bounds.MaxProperties))
 	}
+
 	if s.Items != nil {
 		at.hasOld = at.hasOld && s.XListType != nil && *s.XListType == "map"
 		c.checkTree(s.Items, at.enter(at.path.Child("items"), bounds.MaxItems))
@@ -96,11 +100,13 @@ func (c *schemaCheck) checkTree(s *structural.Structural, at place) {
 func (c *schemaCheck) checkRules(s *structural.Structural, at place) {
 	list := at.path.Child("x-kubernetes-validations")
 	self := model.SchemaDeclType(s, s == c.root || s.XEmbeddedResource)
+
 	results, err := schemacel.Compile(s, self, limits.PerCallLimit, baseEnvironment(),
 		schemacel.NewExpressionsEnvLoader())
 	if err != nil {
 		c.errs = append(c.errs, field.Forbidden(list, err.Error()))
 	}
+
 	for i, compiled := range results {
 		rule, path := s.XValidations[i], list.Index(i)
 		switch {
@@ -118,9 +124,11 @@ func (c *schemaCheck) checkRules(s *structural.Structural, at place) {
 			c.errs = append(c.errs, field.Invalid(path.Child("fieldPath"), rule.FieldPath,
 				"must lead to a field of the schema"))
 		}
+
 		if at.isUnbounded {
 			at.count = float64(compiled.MaxCardinality)
 		}
+
 		ofRule, ofMessage := float64(compiled.MaxCost)*at.count, float64(compiled.MessageExpressionMaxCost)
 		c.limitCost(path.Child("rule"), ofRule, maxRuleCost)
 		c.limitCost(path.Child("messageExpression"), ofMessage, maxRuleCost)

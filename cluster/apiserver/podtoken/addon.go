@@ -44,6 +44,7 @@ func Addon() cluster.Addon {
 			attached.ServeWorker = g.serveWorker
 			k.ask = func(ctx context.Context, q request) (grant, error) { return g.answerNode(ctx, n.Name(), q) }
 		}
+
 		return attached, nil
 	}}
 }

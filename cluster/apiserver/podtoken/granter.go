@@ -39,25 +39,30 @@ func (s granter) answerNode(ctx context.Context, node string, q request) (g gran
 	if err != nil || q.Pod == "" {
 		return g, err
 	}
+
 	var p workload.Pod
 	if _, err := s.readRow(ctx, schema.Pods+q.Pod, &p); err != nil || p.Status.Node != node ||
 		p.Status.Placement != q.Placement || p.Finished() {
 		return g, errors.New("the server knows no such pod on this node")
 	}
+
 	a, err := s.Current(ctx)
 	if err != nil {
 		return g, err
 	}
+
 	var service clusterparts.Service
 	if _, err := s.readRow(ctx, schema.Services+"default/kubernetes", &service); err != nil {
 		return g, fmt.Errorf("the service default/kubernetes: %w", err)
 	} else if len(service.VIPs) > 0 && len(service.Ports) > 0 {
 		g.Service = netip.AddrPortFrom(service.VIPs[0], service.Ports[0].Port)
 	}
+
 	holder, isMounted, err := s.findHolder(ctx, &p)
 	if err != nil {
 		return g, err
 	}
+
 	files := p.API.Files
 	if isMounted {
 		g.Mount = findMounted(&p)
@@ -69,6 +74,7 @@ func (s granter) answerNode(ctx context.Context, node string, q request) (g gran
 			}
 		}
 	}
+
 	err = s.addFiles(ctx, &g, holder, files)
 	return g, err
 }
@@ -97,6 +103,7 @@ func (s granter) readEpoch(ctx context.Context) (string, error) {
 			newest, rows = max(newest, kv.Mod), rows+1
 		}
 	}
+
 	return fmt.Sprint(newest, rows), nil
 }
 
@@ -118,11 +125,13 @@ func (s granter) findHolder(ctx context.Context, p *workload.Pod) (_ authn.Holde
 	}
 	key := p.Namespace + "/" + cmp.Or(p.ServiceAccount, "default")
 	row, err := s.readRow(ctx, authn.Accounts+key, &account)
+
 	isMounted = *cmp.Or(p.API.MountToken, account.Mount, new(true)) &&
 		(p.API.MountToken != nil || !s.hasDeclinedEarlier(ctx, p))
 	if err != nil && (isMounted || slices.ContainsFunc(p.API.Files, isToken)) {
 		return authn.Holder{}, false, fmt.Errorf("the ServiceAccount %s: %w", key, err)
 	}
+
 	node, err := s.Store.Get(ctx, schema.Nodes+p.Status.Node, raftstore.Local())
 	return authn.Holder{
 		Namespace: p.Namespace,
@@ -152,12 +161,15 @@ func (s granter) addFiles(ctx context.Context, g *grant, holder authn.Holder, fi
 		} else {
 			text, err = s.joinBundles(ctx, f)
 		}
+
 		size += len(text)
 		if err != nil || size > maxGrantBytes {
 			return cmp.Or(err, errors.New("its tokens and trust bundles have more than 4 MiB"))
 		}
+
 		*into = append(*into, podfiles.Supplied{Volume: f.Volume, Path: f.Path, Mode: f.Mode, Data: []byte(text)})
 	}
+
 	return nil
 }
 
@@ -174,6 +186,7 @@ func (s granter) joinBundles(ctx context.Context, f workload.APIFile) (string, e
 		if err = cmp.Or(err, json.Unmarshal(kv.Value, &row)); err != nil {
 			return "", err
 		}
+
 		if kv.Key == bundlesPrefix+f.Bundle ||
 			row.Object.Spec.SignerName == f.Signer && f.Selector.Matches(row.Metadata.Labels) {
 			for block, rest := pem.Decode(
@@ -183,9 +196,11 @@ func (s granter) joinBundles(ctx context.Context, f workload.APIFile) (string, e
 			}
 		}
 	}
+
 	slices.Sort(blocks)
 	if blocks == nil && !f.Optional {
 		return "", fmt.Errorf("there is no ClusterTrustBundle for %s", cmp.Or(f.Bundle, f.Signer))
 	}
+
 	return strings.Join(slices.Compact(blocks), ""), nil
 }

@@ -51,6 +51,7 @@ func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) 
 	held := &heldGrant{request: request{r.Key(), r.Status.Placement}, file: filepath.Join(r.PodStateDir, grantFile)}
 	var g grant
 	saved, _ := os.ReadFile(held.file)
+
 	hasRun := json.Unmarshal(saved, &g) == nil
 	g.Epoch = ""
 	switch { // the age of its tokens is not known
@@ -68,22 +69,27 @@ func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) 
 			return err
 		}
 	}
+
 	if files := slices.Concat(g.Files, g.Tokens); len(files) > 0 {
 		held.update, err = podfiles.Supply(ctx, r, files)
 		if err != nil {
 			return err
 		}
 	}
+
 	describeAPI(r, g)
 	if err := held.recordGrant(g); err != nil && !hasRun {
 		return err
 	}
+
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	k.pods[r.Key()] = held
 	if held.update == nil {
 		delete(k.pods, r.Key())
 	}
+
 	return nil
 }
 
@@ -102,14 +108,17 @@ func (h *heldGrant) recordGrant(g grant) error {
 	if g.RenewIn > 0 {
 		h.due = time.Now().Round(0).Add(g.RenewIn) // by the wall clock, which goes on while a machine sleeps
 	}
+
 	g.Epoch, g.Tokens = "", slices.Clone(g.Tokens)
 	for i := range g.Tokens {
 		g.Tokens[i].Data = nil
 	}
+
 	data := kube.Encode(g)
 	if saved, _ := os.ReadFile(h.file); bytes.Equal(saved, data) {
 		return nil
 	}
+
 	return os.WriteFile(h.file, data, 0o600)
 }
 
@@ -121,6 +130,7 @@ func describeAPI(r *runner.Running, g grant) {
 			return r.Sourced[name] != "" && len(sources) > 0 ||
 				slices.ContainsFunc(sources, func(s workload.EnvSource) bool { return s.Name == name })
 		})
+
 		maps.Copy(all, *env)
 		*env = all
 		if g.Mount != "" && !slices.ContainsFunc(*mounts, func(m workload.Mount) bool {
@@ -133,6 +143,7 @@ func describeAPI(r *runner.Running, g grant) {
 			})
 		}
 	}
+
 	describe(&r.Env, r.EnvFrom, &r.Mounts)
 	r.Init, r.Containers = slices.Clone(r.Init), slices.Clone(r.Containers)
 	for _, list := range [][]workload.Container{r.Init, r.Containers} {
@@ -140,6 +151,7 @@ func describeAPI(r *runner.Running, g grant) {
 			describe(&list[i].Env, list[i].EnvFrom, &list[i].Mounts)
 		}
 	}
+
 	if _, has := r.Pod.Volume(Volume); !has && r.VolumeDirs[g.Mount] != "" {
 		// Processes and functions know it only by this name.
 		r.Pod.Volumes, r.VolumeDirs =
@@ -173,13 +185,16 @@ func (k *keeper) renewGrants(ctx context.Context) error {
 		k.mu.Lock()
 		all := slices.Collect(maps.Values(k.pods))
 		k.mu.Unlock()
+
 		if len(all) == 0 {
 			continue
 		}
+
 		now, err := k.ask(ctx, request{})
 		if err != nil { // the node itself reports that it has no server
 			continue
 		}
+
 		for _, held := range all {
 			if held.epoch == now.Epoch && (held.due.IsZero() || time.Now().Before(held.due)) {
 				continue
@@ -188,6 +203,7 @@ func (k *keeper) renewGrants(ctx context.Context) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -196,12 +212,15 @@ func (k *keeper) renewGrant(ctx context.Context, held *heldGrant) error {
 	if err != nil {
 		return err
 	}
+
 	if g.Mount != held.mount { // its account has changed its mind, and mounts change only with a restart
 		isMounted := func(s podfiles.Supplied) bool { return s.Volume == Volume }
 		g.Mount, g.Files, g.Tokens = "", slices.DeleteFunc(g.Files, isMounted), slices.DeleteFunc(g.Tokens, isMounted)
 	}
+
 	if err := held.update(ctx, slices.Concat(g.Files, g.Tokens)); err != nil {
 		return err
 	}
+
 	return held.recordGrant(g)
 }

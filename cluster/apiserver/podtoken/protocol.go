@@ -42,18 +42,22 @@ func askServer(
 ) (g grant, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+
 	c, err := dial(ctx, "", schema.TokenAddon)
 	if err != nil {
 		return g, err
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
+
 	if err = json.NewEncoder(c).Encode(q); err == nil {
 		err = json.NewDecoder(c).Decode(&g)
 	}
+
 	if g.Refusal != "" {
 		err = errors.New(g.Refusal)
 	}
+
 	return g, err
 }
 
@@ -61,13 +65,16 @@ func (s granter) serveWorker(ctx context.Context, worker string, c net.Conn) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
+
 	var q request
 	if json.NewDecoder(io.LimitReader(c, maxRequestBytes)).Decode(&q) != nil {
 		return
 	}
+
 	g, err := s.answerNode(ctx, worker, q)
 	if err != nil {
 		g = grant{Refusal: err.Error()}
 	}
+
 	_ = json.NewEncoder(c).Encode(g) // the worker asks again
 }

@@ -46,9 +46,11 @@ func (s *Store) FromBinary(ctx context.Context, name, program string, o BinaryOp
 			err = errors.Join(err, fieldError("image.BinaryOptions", fmt.Sprintf("Env[%d]", i), "must be NAME=value"))
 		}
 	}
+
 	if err != nil {
 		return Image{}, err
 	}
+
 	err = s.call(ctx, "making "+parsed.String(), func(ctx context.Context) error {
 		return s.withSpool(func(sp *spool) error {
 			manifest, err := sp.addProgram(ctx, program, o)
@@ -62,6 +64,7 @@ func (s *Store) FromBinary(ctx context.Context, name, program string, o BinaryOp
 			return err
 		})
 	})
+
 	return img, err
 }
 
@@ -75,15 +78,18 @@ func (sp *spool) addProgram(ctx context.Context, program string, o BinaryOptions
 	} else if err := sp.store.makeRoom(ctx, info.Size()); err != nil {
 		return oci.Descriptor{}, err
 	}
+
 	file, err := os.Open(program)
 	if err != nil {
 		return oci.Descriptor{}, err
 	}
 	defer file.Close()
+
 	architecture, err := inspectProgram(file, o.Files)
 	if err != nil {
 		return oci.Descriptor{}, err
 	}
+
 	entrypoint := path.Join(programDir, filepath.Base(program))
 	config := oci.Image{
 		Platform: oci.Platform{OS: "linux", Architecture: architecture},
@@ -92,6 +98,7 @@ func (sp *spool) addProgram(ctx context.Context, program string, o BinaryOptions
 			Entrypoint: []string{entrypoint}, Cmd: o.Cmd, Env: o.Env, User: cmp.Or(o.User, "65532:65532"),
 		},
 	}
+
 	var layers []oci.Descriptor
 	left := allowance{
 		sp.store.cfg.MaxImageBytes,
@@ -110,16 +117,20 @@ func (sp *spool) addProgram(ctx context.Context, program string, o BinaryOptions
 			}
 			return errors.Join(entries.Close(), packed.Close())
 		})
+
 		if err != nil {
 			return oci.Descriptor{}, err
 		}
+
 		blob.MediaType = oci.MediaTypeImageLayerGzip
 		layers, config.RootFS.DiffIDs = append(layers, blob), append(config.RootFS.DiffIDs, diffID.Digest())
 	}
+
 	configBlob, err := sp.addJSON(config)
 	if err != nil {
 		return oci.Descriptor{}, err
 	}
+
 	return sp.addManifest(configBlob, layers)
 }
 
@@ -129,6 +140,7 @@ func inspectProgram(program io.ReaderAt, files fs.FS) (architecture string, err 
 	if err != nil {
 		return "", fieldError("image", "program", "is not a program for Linux (ELF); build it with GOOS=linux")
 	}
+
 	for _, segment := range header.Progs {
 		if segment.Type != elf.PT_INTERP {
 			continue
@@ -140,6 +152,7 @@ func inspectProgram(program io.ReaderAt, files fs.FS) (architecture string, err 
 				fmt.Sprintf("needs /%s, which is not in Files; build it with CGO_ENABLED=0", printable(loader)))
 		}
 	}
+
 	architectures := map[elf.Machine]string{
 		elf.EM_X86_64:    "amd64",
 		elf.EM_386:       "386",
@@ -150,6 +163,7 @@ func inspectProgram(program io.ReaderAt, files fs.FS) (architecture string, err 
 		elf.EM_S390:      "s390x",
 		elf.EM_LOONGARCH: "loong64",
 	}
+
 	return cmp.Or(architectures[header.Machine], header.Machine.String()), nil
 }
 
@@ -166,6 +180,7 @@ func hasRegularFile(files fs.FS, name string) bool {
 		}
 		name = path.Clean(target)[1:]
 	}
+
 	return false
 }
 
@@ -189,6 +204,7 @@ func (w layerWriter) addBase(files fs.FS) error {
 			return fmt.Errorf("BinaryOptions.Files: %w", err)
 		}
 	}
+
 	return w.entries.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: "tmp/", Mode: 0o1777})
 }
 
@@ -212,14 +228,17 @@ func (w layerWriter) addEntry(files fs.FS, name string, entry fs.DirEntry) error
 		return fieldError("image.BinaryOptions",
 			"Files", fmt.Sprintf("has %q, which is no directory, regular file or symbolic link", name))
 	}
+
 	file, err := files.Open(name)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
+
 	if info.Mode()&0o111 != 0 {
 		return w.addFile(name, file, 0o755)
 	}
+
 	return w.addFile(name, file, 0o644)
 }
 
@@ -234,5 +253,6 @@ func (w layerWriter) addFile(name string, file fs.File, mode int64) error {
 	if err == nil {
 		_, err = io.Copy(w.entries, contextReader{w.ctx, file})
 	}
+
 	return err
 }

@@ -153,6 +153,7 @@ func (c *catalog) setLayer(dir string, state layerState) {
 func (c *catalog) find(name imageName, credentials []Credential) (r *record, release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	r = c.names[name]
 	if name.digest != "" {
 		for n, other := range c.names {
@@ -163,9 +164,11 @@ func (c *catalog) find(name imageName, credentials []Credential) (r *record, rel
 			}
 		}
 	}
+
 	if r == nil {
 		return nil, func() {}
 	}
+
 	return r, c.addHolds(r.contents.paths())
 }
 
@@ -173,12 +176,15 @@ func (c *catalog) find(name imageName, credentials []Credential) (r *record, rel
 func (c *catalog) setName(r *record) error {
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
+
 	c.mu.Lock()
 	old := c.names[r.name]
 	c.mu.Unlock()
+
 	if old != nil && old.Imported && !r.Imported {
 		return nil
 	}
+
 	r.inherit(old)
 	data, _ := json.Marshal(r) // these cannot fail
 	if oldData, _ := json.Marshal(old); bytes.Equal(data, oldData) {
@@ -187,6 +193,7 @@ func (c *catalog) setName(r *record) error {
 	if err := c.dir.writeFile(namePath(r.name), data); err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	c.names[r.name] = r
 	c.count(r.contents.paths(), 1)
@@ -194,6 +201,7 @@ func (c *catalog) setName(r *record) error {
 		c.count(old.contents.paths(), -1)
 	}
 	c.mu.Unlock()
+
 	return c.dir.sync(namesDir) // before the old image's files can go
 }
 
@@ -213,6 +221,7 @@ func (c *catalog) removeOldest() (name string, paths []string, err error) {
 		name = oldest.Name
 		return oldest
 	})
+
 	return name, paths, err
 }
 
@@ -225,9 +234,11 @@ func (c *catalog) collectable() []*record {
 			isKept[manifest] = true
 		}
 	}
+
 	for _, r := range c.names {
 		isKept[r.Manifest] = isKept[r.Manifest] || r.Imported || time.Since(r.lastUsed) < minImageAge
 	}
+
 	return slices.DeleteFunc(slices.Collect(maps.Values(c.names)), func(r *record) bool { return isKept[r.Manifest] })
 }
 
@@ -246,17 +257,22 @@ func (c *catalog) collectableBytes() (total int64) {
 func (c *catalog) removeChosen(choose func() *record) ([]string, error) {
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
+
 	c.mu.Lock()
 	r := choose()
 	c.mu.Unlock()
+
 	if r == nil {
 		return nil, ErrNotFound
 	}
+
 	if err := errors.Join(c.dir.removeFile(namePath(r.name)), c.dir.sync(namesDir)); err != nil {
 		return nil, err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	delete(c.names, r.name)
 	c.count(r.contents.paths(), -1)
 	return r.contents.paths(), nil
@@ -267,12 +283,14 @@ func (c *catalog) removeChosen(choose func() *record) ([]string, error) {
 func (c *catalog) use(r *record, lease string) (Image, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if lease != "" && c.leases[lease][r.Manifest] == nil {
 		if err := os.WriteFile(c.dir.abs(leasePath(lease, r.Manifest)), nil, 0o600); err != nil {
 			return Image{}, err
 		}
 		c.addLease(lease, r.contents)
 	}
+
 	c.touch(r.Manifest)
 	r.lastUsed = time.Now()
 	return c.image(r), nil
@@ -301,6 +319,7 @@ func (c *catalog) touch(manifest digest.Digest) {
 func (c *catalog) release(lease string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for manifest, image := range c.leases[lease] {
 		if err := c.dir.removeFile(leasePath(lease, manifest)); err != nil {
 			return err
@@ -309,6 +328,7 @@ func (c *catalog) release(lease string) error {
 		c.count(image.paths(), -1)
 		c.touch(manifest)
 	}
+
 	delete(c.leases, lease)
 	return nil
 }
@@ -332,15 +352,18 @@ func (c *catalog) list() (images []Image) {
 func (c *catalog) stats() Stats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	stats, counted := Stats{Images: len(c.names), Leases: len(c.leases)}, map[string]bool{}
 	for _, r := range c.names {
 		stats.Bytes += c.bytesOf(r.contents, counted)
 	}
+
 	for _, images := range c.leases {
 		for _, image := range images {
 			stats.Bytes += c.bytesOf(image, counted)
 		}
 	}
+
 	return stats
 }
 
@@ -351,9 +374,11 @@ func (c *catalog) bytesOf(image *contents, counted map[string]bool) (total int64
 			counted[key], total = true, total+bytes
 		}
 	}
+
 	for _, l := range image.layers {
 		add(l.blob.Digest.String(), l.blob.Size)
 		add(l.dir, c.layers[l.dir].bytes)
 	}
+
 	return total
 }

@@ -17,6 +17,7 @@ func loadCatalog(dir directory, cfg *settings) (*catalog, error) {
 	if err := dir.checkXattrs(cfg.owners); err != nil {
 		return nil, err
 	}
+
 	l := catalogLoader{cfg: cfg, images: map[digest.Digest]*contents{}, catalog: &catalog{
 		dir:       dir,
 		userXattr: cfg.owners.isUserNamespace(),
@@ -25,6 +26,7 @@ func loadCatalog(dir directory, cfg *settings) (*catalog, error) {
 		layers:    map[string]layerState{},
 		holds:     map[string]int{},
 	}}
+
 	for sub, load := range map[string]func(path string) error{
 		namesDir:  l.loadName,
 		leasesDir: l.loadLease,
@@ -34,6 +36,7 @@ func loadCatalog(dir directory, cfg *settings) (*catalog, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		for _, path := range paths {
 			err := load(path)
 			if isDamage(err) {
@@ -45,6 +48,7 @@ func loadCatalog(dir directory, cfg *settings) (*catalog, error) {
 			}
 		}
 	}
+
 	return l.catalog, nil
 }
 
@@ -59,21 +63,26 @@ func (l *catalogLoader) loadName(path string) error {
 	if err != nil {
 		return err
 	}
+
 	data, err := os.ReadFile(l.dir.abs(path))
 	if err != nil {
 		return err
 	}
+
 	r := &record{lastUsed: info.ModTime()}
 	if err = json.Unmarshal(data, r); err == nil {
 		r.name, err = parseName(r.Name)
 	}
+
 	if err != nil || namePath(r.name) != path {
 		return invalidf("the record cannot be read")
 	}
+
 	r.contents, err = l.loadContents(r.Manifest)
 	if err != nil {
 		return fmt.Errorf("%s: %w", r.Name, err)
 	}
+
 	l.names[r.name] = r
 	l.count(r.contents.paths(), 1)
 	return nil
@@ -87,14 +96,17 @@ func (l *catalogLoader) loadLease(path string) error {
 	if id.Validate() != nil {
 		return invalidf("it is no lease")
 	}
+
 	image, err := l.loadContents(id)
 	if isDamage(err) { // a container may run on it
 		l.cfg.Logger.Warn("no layer is deleted until a damaged image is released", "lease", lease, "error", err)
 		image, err = &contents{manifest: id}, nil
 	}
+
 	if err == nil {
 		l.addLease(lease, image)
 	}
+
 	return err
 }
 
@@ -110,18 +122,22 @@ func (l *catalogLoader) loadContents(id digest.Digest) (*contents, error) {
 	if image := l.images[id]; image != nil {
 		return image, nil
 	}
+
 	manifest, err := l.readBlob(id)
 	if err != nil {
 		return nil, err
 	}
+
 	doc, err := parseDocument(manifest)
 	if err != nil || doc.Config == nil {
 		return nil, invalidf("%s is no manifest", id)
 	}
+
 	config, err := l.readBlob(doc.Config.Digest)
 	if err != nil {
 		return nil, err
 	}
+
 	l.images[id], _, err = l.cfg.describe(id, doc, config)
 	return l.images[id], err
 }

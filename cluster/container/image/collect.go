@@ -28,6 +28,7 @@ func (u diskUsage) reaches(percent int) bool {
 func (s *Store) collectRegularly() {
 	tick := time.NewTicker(collectInterval)
 	defer tick.Stop()
+
 	for {
 		if err := s.collect(s.life, 0); err != nil && s.life.Err() == nil {
 			s.cfg.Logger.Warn("collecting images failed", "error", err)
@@ -70,14 +71,17 @@ func (s *Store) collect(ctx context.Context, needed int64) error {
 		if err != nil {
 			return err
 		}
+
 		isFilling := s.cfg.CollectFrom < 100 && usage.reaches(s.cfg.CollectFrom)
 		if !isFilling && usage.available >= needed {
 			return s.deleteLeftovers(ctx, maxLeftoverAge)
 		}
+
 		age := minImageAge
 		if usage.available < needed {
 			age = 0
 		}
+
 		for err = s.deleteLeftovers(ctx, age); err == nil; err = s.deleteOldestImage(ctx) {
 			usage, err = readDiskUsage(string(s.dir))
 			if err != nil || usage.available >= needed && (!isFilling || !usage.reaches(s.cfg.CollectTo)) {
@@ -87,9 +91,11 @@ func (s *Store) collect(ctx context.Context, needed int64) error {
 				return fmt.Errorf("%w: the image needs %d bytes, and at most %d can be had", ErrDiskFull, needed, most)
 			}
 		}
+
 		if errors.Is(err, ErrNotFound) { // no image is left to remove
 			return nil
 		}
+
 		return err
 	})
 }
@@ -114,10 +120,12 @@ func (s *Store) deleteLeftovers(ctx context.Context, age time.Duration) error {
 		}
 		unused = append(unused, slices.DeleteFunc(paths, s.catalog.isHeld)...)
 	}
+
 	firstSeen := time.Now()
 	if s.unusedSince == nil { // after a restart. The oldest may belong to the same long pull as the newest.
 		firstSeen = s.dir.lastChange(unused)
 	}
+
 	unusedSince := map[string]time.Time{}
 	for _, path := range unused {
 		unusedSince[path] = cmp.Or(s.unusedSince[path], firstSeen)
@@ -125,6 +133,7 @@ func (s *Store) deleteLeftovers(ctx context.Context, age time.Duration) error {
 			old = append(old, path)
 		}
 	}
+
 	s.unusedSince = unusedSince
 	return s.deleteUnused(ctx, old)
 }
@@ -136,6 +145,7 @@ func (s *Store) deleteUnused(ctx context.Context, paths []string) error {
 		if ctx.Err() != nil || s.locks.TryLock(path) != nil {
 			continue // it is in use, or being deleted
 		}
+
 		switch {
 		case !s.catalog.giveUp(path):
 		case strings.HasPrefix(path, layersDir+"/"):
@@ -143,7 +153,9 @@ func (s *Store) deleteUnused(ctx context.Context, paths []string) error {
 		default:
 			errs = append(errs, os.RemoveAll(s.dir.abs(path)))
 		}
+
 		s.locks.Unlock(path)
 	}
+
 	return errors.Join(append(errs, ctx.Err())...)
 }

@@ -87,20 +87,24 @@ func (c Config) check() (settings, error) {
 	if c.MaxImageBytes < 0 || c.MaxImageBytes > 1<<50 {
 		refuse("MaxImageBytes", "must be 0 to 2^50")
 	}
+
 	if c.MaxExpansion < -1 || c.MaxExpansion > 1e6 {
 		refuse("MaxExpansion", "must be -1 to 1000000")
 	}
+
 	if c.CollectFrom < 1 || c.CollectFrom > 100 {
 		refuse("CollectFrom", "must be 1 to 100 percent")
 	} else if c.CollectTo < 1 || c.CollectTo > c.CollectFrom {
 		refuse("CollectTo", "must be 1 to CollectFrom percent")
 	}
+
 	if c.Platform != "" {
 		s.platform, err = platforms.Parse(c.Platform)
 		if err != nil || s.platform.OS != "linux" {
 			refuse("Platform", "must be like linux/"+runtime.GOARCH)
 		}
 	}
+
 	s.Platform = platforms.Format(platforms.Normalize(s.platform))
 	const notRegistry = "must be a registry as in an image's name, like docker.io or registry.example:5000"
 	for i, host := range c.PlainHTTP {
@@ -108,10 +112,12 @@ func (c Config) check() (settings, error) {
 			refuse(fmt.Sprintf("PlainHTTP[%d]", i), notRegistry)
 		}
 	}
+
 	for _, host := range slices.Sorted(maps.Keys(c.Mirrors)) {
 		if host != "*" && !isRegistry(host) {
 			refuse(fmt.Sprintf("Mirrors[%q]", host), notRegistry)
 		}
+
 		s.mirrors[host] = nil // an empty entry is an exception from "*"
 		for i, text := range c.Mirrors[host] {
 			u, err := url.Parse(text)
@@ -123,6 +129,7 @@ func (c Config) check() (settings, error) {
 			s.mirrors[host] = append(s.mirrors[host], u)
 		}
 	}
+
 	return s, errors.Join(errs...)
 }
 

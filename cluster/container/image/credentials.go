@@ -47,16 +47,19 @@ func ParsePullSecret(data []byte) ([]Credential, error) {
 	if len(data) > maxBytes {
 		return nil, fieldError(object, "", "is larger than 1 MiB")
 	}
+
 	var entries map[string]json.RawMessage
 	err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\ufeff")), &entries)
 	if auths, isNested := entries["auths"]; isNested {
 		entries = nil
 		err = json.Unmarshal(auths, &entries)
 	}
+
 	if err != nil {
 		return nil, fieldError(object, "",
 			`must be JSON like {"auths": {"registry.example": {"username": "…", "password": "…"}}}`)
 	}
+
 	var list []Credential
 	for _, registry := range slices.Sorted(maps.Keys(entries)) {
 		var entry struct{ Username, Password, Auth, IdentityToken string }
@@ -64,6 +67,7 @@ func ParsePullSecret(data []byte) ([]Credential, error) {
 			return nil, fieldError(object, fmt.Sprintf("auths[%q]", printable(registry)),
 				"must be an object with a username and a password, or auth")
 		}
+
 		if entry.Auth != "" {
 			pair, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(entry.Auth, "=\r\n "))
 			var isPair bool
@@ -73,10 +77,12 @@ func ParsePullSecret(data []byte) ([]Credential, error) {
 					"must be username:password in base64")
 			}
 		}
+
 		if entry.Password != "" || entry.IdentityToken != "" {
 			list = append(list, Credential{registry, entry.Username, entry.Password, entry.IdentityToken})
 		}
 	}
+
 	return list, nil
 }
 
@@ -136,10 +142,12 @@ func (s *settings) machineLogin(ctx context.Context, host string) (login auth.Cr
 	if s.DockerConfig == "" {
 		return login, nil
 	}
+
 	file, err := credentials.NewStore(s.DockerConfig, credentials.StoreOptions{})
 	if err == nil {
 		login, err = credentials.Credential(file)(ctx, host)
 	}
+
 	switch {
 	case err == nil || ctx.Err() != nil:
 		return login, err
@@ -147,5 +155,6 @@ func (s *settings) machineLogin(ctx context.Context, host string) (login auth.Cr
 		return login, fmt.Errorf("%w: the entry for %s in %s is malformed, or its credential helper has failed",
 			ErrDenied, host, s.DockerConfig)
 	}
+
 	return login, fmt.Errorf("%w: %w", ErrDenied, err)
 }

@@ -43,6 +43,7 @@ func tokenLogin(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 			`Bearer realm="https://`+r.Host+`/token",service="test",scope="repository:app:pull"`)
 		w.WriteHeader(http.StatusUnauthorized)
 	}
+
 	return nil
 }
 
@@ -69,12 +70,14 @@ func TestPrivateImageIsServedOnlyToAcceptedCredentials(t *testing.T) {
 				wantSaying(w, w.pull(s, "origin.test/app:1",
 					as(stranger, image.Credential{Registry: "origin.test", IdentityToken: "expired"}, ann)), "private")
 				s.Close()
+
 				s = w.open(image.Config{})
 				for _, name := range []string{"origin.test/app:1", "origin.test/app@" + manifest.Digest.String()} {
 					wantError(w, w.pullError(s, name, plainly), image.ErrDenied)
 					wantError(w, w.pullError(s, name, as(stranger)), image.ErrDenied, "as ann")
 					wantError(w, w.pullError(s, name, never), image.ErrDenied)
 				}
+
 				// Knowing the digest is not enough, even with a registry of one's own.
 				w.addRegistry("own.test").pushManifest("app:1", indexOf(manifest))
 				wantError(w, w.pullError(s, "own.test/app:1", plainly), image.ErrNotFound)
@@ -108,6 +111,7 @@ func TestTokenIsRenewedDuringAPull(t *testing.T) {
 			}
 			return afterBytes(400_000, hang)(w, r)
 		})
+
 		wantSaying(w, w.pull(w.open(image.Config{}),
 			"origin.test/app:1", as(image.Credential{Registry: "origin.test", IdentityToken: secret})), text)
 	})
@@ -118,6 +122,7 @@ func TestCredentialGoesOnlyWhereItBelongs(t *testing.T) {
 		d, mirror, storage := saying("private"), w.addRegistry("mirror.test"), w.addRegistry("storage.test")
 		w.origin.push("app:1", d)
 		storage.push("app:1", d)
+
 		for _, other := range []*registry{mirror, storage} {
 			other.setIntercept(func(rw http.ResponseWriter, r *http.Request) http.ResponseWriter {
 				if r.Header.Get("Authorization") != "" {
@@ -129,6 +134,7 @@ func TestCredentialGoesOnlyWhereItBelongs(t *testing.T) {
 				return rw
 			})
 		}
+
 		w.origin.setIntercept(func(rw http.ResponseWriter, r *http.Request) http.ResponseWriter {
 			rw = basicLogin(rw, r)
 			if rw != nil && strings.Contains(r.URL.Path, "/blobs/") {
@@ -138,6 +144,7 @@ func TestCredentialGoesOnlyWhereItBelongs(t *testing.T) {
 			}
 			return rw
 		})
+
 		s := w.open(image.Config{Mirrors: map[string][]string{"origin.test": {"https://mirror.test"}}})
 		wantSaying(w, w.pull(s, "origin.test/app:1", as(ann)), "private")
 
@@ -159,6 +166,7 @@ func TestCredentialCoversAsInKubernetes(t *testing.T) {
 			r.push("team/app:1", saying("x"))
 			r.setIntercept(basicLogin)
 		}
+
 		for _, c := range []struct {
 			registry, name string
 			isCovered      bool
@@ -194,12 +202,14 @@ func TestDockerConfig(t *testing.T) {
 		[]byte("#!/bin/sh\nread host\n[ $host = origin.test ] && echo '{\"Username\":\"u\",\"Secret\":\""+secret+
 			"\"}'\n"), 0o755))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+
 	inWorld(t, "16m", func(w *world) {
 		path := w.disk + "/config.json"
 		s := w.open(image.Config{DockerConfig: path})
 		w.origin.push("app:1", saying("x"))
 		w.origin.setIntercept(tokenLogin)
 		wantError(w, w.pullError(s, "origin.test/app:1", plainly), image.ErrDenied)
+
 		for config, says := range map[string]string{
 			`{"auths": {"origin.test": {"auth": "` + inBase64("u:"+secret) + `"}}}`: "",
 			`{"credHelpers": {"origin.test": "test"}}`:                              "",
@@ -214,6 +224,7 @@ func TestDockerConfig(t *testing.T) {
 				w.Errorf("%s: %v", config, err)
 			}
 		}
+
 		w.pull(s, "origin.test/app:1", never) // what the machine has pulled, everybody may use
 	})
 }
@@ -230,6 +241,7 @@ func TestParsePullSecret(t *testing.T) {
 			t.Errorf("%s: %v, %v", text, got, err)
 		}
 	}
+
 	for _, text := range []string{
 		"",
 		secret,
@@ -243,6 +255,7 @@ func TestParsePullSecret(t *testing.T) {
 			t.Errorf("%.80s: %v", text, err)
 		}
 	}
+
 	var printed strings.Builder
 	fmt.Fprintf(&printed, "%v %#v %+v", want, want, image.PullOptions{Credentials: want})
 	slog.New(slog.NewJSONHandler(&printed, nil)).Info("pulling", "as", want)

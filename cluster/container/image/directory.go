@@ -58,18 +58,22 @@ func (d directory) claim() (*os.File, error) {
 		return nil, fieldError("image.Config", "Dir",
 			"lies on an overlayfs, which cannot hold layers; in a container, use a volume")
 	}
+
 	lock, err := storedir.Claim(string(d), format, "image.Config")
 	if err != nil {
 		return nil, err
 	}
+
 	err = os.RemoveAll(d.abs(tempDir))
 	for _, sub := range []string{namesDir, leasesDir, blobsDir, layersDir, partialDir, tempDir, emptyDir} {
 		err = cmp.Or(err, os.MkdirAll(d.abs(sub), 0o700))
 	}
+
 	if err = cmp.Or(err, os.Chmod(d.abs(emptyDir), 0o755), d.sync("")); err != nil {
 		storedir.Unlock(lock)
 		return nil, err
 	}
+
 	return lock, nil
 }
 
@@ -80,19 +84,23 @@ func (d directory) checkXattrs(owners idMaps) error {
 	if hasXattr(d.abs(layersDir), name) {
 		return nil
 	}
+
 	layers, err := d.list(layersDir)
 	for i := 0; i < len(layers) && err == nil; i++ {
 		err = d.removeFile(layers[i] + "/size")
 	}
+
 	if err != nil {
 		return err
 	}
+
 	if err := setXattr(d.abs(layersDir), name); err != nil {
 		return fmt.Errorf(
 			"layers need a file system with the attributes %s*, and CAP_SYS_ADMIN or a user namespace: %w",
 			owners.xattrClass(), err,
 		)
 	}
+
 	return nil
 }
 
@@ -136,12 +144,15 @@ func (d directory) writeFile(path string, data []byte) error {
 		return err
 	}
 	defer temp.Close()
+
 	if _, err = temp.Write(data); err == nil {
 		err = d.moveInto(path, temp)
 	}
+
 	if err != nil {
 		_ = os.Remove(temp.Name()) // else Open does
 	}
+
 	return err
 }
 

@@ -53,6 +53,7 @@ func repeat(
 		if err != nil && watched.Err() != nil {
 			err = context.Cause(watched)
 		}
+
 		cancel(nil)
 		if hasAdvanced {
 			failed = 0
@@ -60,6 +61,7 @@ func repeat(
 		if err == nil || isFinal(err) || errors.As(err, new(*fs.PathError)) || failed == attempts {
 			return err
 		}
+
 		select {
 		case <-time.After(firstPause << failed):
 		case <-ctx.Done():
@@ -91,23 +93,28 @@ func (r *repository) storeBlob(ctx context.Context, blob oci.Descriptor) error {
 		if dir.fileSize(blobPath(blob.Digest)) >= 0 { // another call was first
 			return nil
 		}
+
 		file, err := os.OpenFile(dir.abs(partial), os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o600)
 		if err != nil {
 			return err
 		}
 		defer file.Close()
+
 		d := &download{from: r, blob: blob, file: file, digester: blob.Digest.Algorithm().Digester()}
 		if r.peers != nil && r.peers.Find != nil {
 			var done func(bool)
 			d.peers, done = r.peers.Find(ctx, blobshare.Blob{Host: r.host, Digest: blob.Digest.String()})
 			defer func() { done(dir.fileSize(blobPath(blob.Digest)) >= 0) }()
 		}
+
 		if err = d.run(ctx); err == nil {
 			return dir.moveInto(blobPath(blob.Digest), file)
 		}
+
 		if errors.Is(err, ErrInvalid) || d.size == 0 {
 			err = errors.Join(err, dir.removeFile(partial))
 		}
+
 		return err
 	})
 }
@@ -128,9 +135,11 @@ func (d *download) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	if err := d.askPeers(ctx); err != nil {
 		return err
 	}
+
 	d.reached = d.size
 	if d.size > 0 { // what a crash has left, or a peer has sent, may be damaged, and that is not the registry's fault
 		if err := d.complete(ctx); !errors.Is(err, ErrInvalid) {
@@ -141,6 +150,7 @@ func (d *download) run(ctx context.Context) (err error) {
 		}
 		d.reached = 0
 	}
+
 	return d.complete(ctx)
 }
 
@@ -164,6 +174,7 @@ func (d *download) attempt(ctx context.Context, watch *stallWatch) (hasAdvanced 
 	if d.size > 0 {
 		header.Set("Range", fmt.Sprintf("bytes=%d-", d.size))
 	}
+
 	response, err := d.from.send(ctx, http.MethodGet, "blobs/"+d.blob.Digest.String(), header)
 	if errors.Is(err, errRangeRefused) {
 		return false, errors.Join(err, d.startOver())
@@ -171,6 +182,7 @@ func (d *download) attempt(ctx context.Context, watch *stallWatch) (hasAdvanced 
 		return false, err
 	}
 	defer response.Body.Close()
+
 	switch isPart := response.StatusCode == http.StatusPartialContent; {
 	case isPart && !strings.HasPrefix(response.Header.Get("Content-Range"), fmt.Sprintf("bytes %d-", d.size)):
 		return false, errors.Join(fmt.Errorf("%s sends another range than was asked for", d.from.host), d.startOver())
@@ -181,15 +193,18 @@ func (d *download) attempt(ctx context.Context, watch *stallWatch) (hasAdvanced 
 			return false, err
 		}
 	}
+
 	_, err = io.CopyBuffer(d, io.TeeReader(io.LimitReader(response.Body, d.blob.Size-d.size+1), watch),
 		make([]byte, 256<<10))
 	if d.size >= d.blob.Size {
 		return true, nil
 	}
+
 	hasAdvanced, d.reached = d.size >= d.reached+stallBytes, max(d.reached, d.size)
 	if err == nil {
 		err = io.ErrUnexpectedEOF
 	}
+
 	return hasAdvanced, fmt.Errorf("%s, after %d of %d bytes: %w", d.from.host, d.size, d.blob.Size, err)
 }
 

@@ -42,6 +42,7 @@ func (f *entryFilter) admit(h *tar.Header) (bool, error) {
 	if h.Typeflag == tar.TypeLink && leavesRoot(h.Linkname) {
 		return false, invalidf("the hard link %q to %q leaves the root", h.Name, h.Linkname)
 	}
+
 	xattrs, xattrBytes := map[string]string{}, 0
 	for key, value := range h.PAXRecords {
 		// overlayfs would follow its own to other files. The library drops trusted.*.
@@ -49,18 +50,22 @@ func (f *entryFilter) admit(h *tar.Header) (bool, error) {
 			xattrs[strings.Clone(key)], xattrBytes = strings.Clone(value), xattrBytes+len(key)+len(value)+8
 		}
 	}
+
 	if xattrBytes > maxXattrBytes {
 		return false, tooLargef("%s has more than %d bytes of extended attributes", printable(h.Name), maxXattrBytes)
 	}
 	if f.disk.take(h.Size) != nil || f.disk.take(headerBytes+directoryBytes*f.countNewDirectories(h)) != nil {
 		return false, f.disk.exceeded
 	}
+
 	if err := f.memory.take(int64(headerBytes + 2*len(h.Name) + len(h.Linkname) + xattrBytes)); err != nil {
 		return false, err
 	}
+
 	if h.Typeflag == tar.TypeGNUSparse { // the reader fills its holes
 		h.Typeflag = tar.TypeReg
 	}
+
 	// The library keeps headers, and any string of one may be part of a megabyte of records.
 	*h = tar.Header{
 		Typeflag:   h.Typeflag,
@@ -74,6 +79,7 @@ func (f *entryFilter) admit(h *tar.Header) (bool, error) {
 		AccessTime: h.AccessTime,
 		PAXRecords: xattrs,
 	}
+
 	// A runtime makes the devices that a container may have.
 	isDevice := h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock
 	return !isDevice || strings.HasPrefix(path.Base(h.Name), whiteoutPrefix), nil
@@ -85,10 +91,12 @@ func (f *entryFilter) countNewDirectories(h *tar.Header) int64 {
 	if h.Typeflag != tar.TypeDir {
 		parent = path.Dir(h.Name) + "/"
 	}
+
 	shared := 0
 	for shared < min(len(parent), len(f.lastParent)) && parent[shared] == f.lastParent[shared] {
 		shared++
 	}
+
 	f.lastParent = parent
 	return int64(strings.Count(parent[shared:], "/"))
 }

@@ -55,6 +55,7 @@ func printable(text string) string {
 	if len(text) > limit {
 		text = text[:limit/2] + "…" + text[len(text)-limit/2:]
 	}
+
 	return strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {
 			return r

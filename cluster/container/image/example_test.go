@@ -27,6 +27,7 @@ func Example() {
 		log.Print(err)
 		return
 	}
+
 	fmt.Println("mount", img.Layers, "and run", img.Entrypoint)
 }
 

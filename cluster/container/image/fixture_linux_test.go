@@ -95,11 +95,13 @@ func newDraft(layers ...[]byte) *draft {
 		config: oci.Image{Platform: oci.Platform{OS: "linux", Architecture: runtime.GOARCH}},
 	}
 	d.config.RootFS.Type = "layers"
+
 	d.manifest = oci.Manifest{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: oci.MediaTypeImageManifest}
 	d.manifest.Config.MediaType = oci.MediaTypeImageConfig
 	for _, plain := range layers {
 		d.addLayer(plain, gzipped(plain))
 	}
+
 	return d
 }
 
@@ -201,22 +203,26 @@ func (r *registry) ServeHTTP(direct http.ResponseWriter, request *http.Request) 
 	r.requests = append(r.requests, request.Method+" "+request.URL.RequestURI())
 	data, intercept := r.files[strings.TrimPrefix(request.URL.Path, "/v2/")], r.intercept
 	r.mu.Unlock()
+
 	var w http.ResponseWriter = writerFunc{direct, func(p []byte) (int, error) {
 		r.mu.Lock()
 		r.sent += len(p)
 		r.mu.Unlock()
 		return direct.Write(p)
 	}}
+
 	if intercept != nil {
 		w = intercept(w, request)
 		if w == nil {
 			return
 		}
 	}
+
 	if data == nil {
 		http.Error(w, `{"errors":[{"code":"MANIFEST_UNKNOWN","message":"no such\nthing"}]}`, http.StatusNotFound)
 		return
 	}
+
 	w.Header().Set("Docker-Content-Digest", sha(data))
 	http.ServeContent(w, request, "", time.Time{}, bytes.NewReader(data))
 }
@@ -256,6 +262,7 @@ func slowly(piece int, pause time.Duration) func(http.ResponseWriter, *http.Requ
 					return 0, r.Context().Err()
 				}
 			}
+
 			return len(p), nil
 		}}
 	}
@@ -281,8 +288,10 @@ func inWorld(t *testing.T, diskSize string, test func(*world)) {
 			}
 			return nil, fmt.Errorf("no host %s", name)
 		}
+
 		w.transport = &http.Transport{DialContext: dial, DialTLSContext: dial} // TLS is in TestRealRegistry
 		t.Cleanup(func() { w.transport.CloseIdleConnections(); w.net.Close() })
+
 		w.dir, w.origin = w.disk+"/images", w.addRegistry("origin.test")
 		test(w)
 	})

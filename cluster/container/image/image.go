@@ -53,11 +53,14 @@ func (c *catalog) image(r *record) Image {
 		Volumes:    slices.Sorted(maps.Keys(run.Volumes)),
 		Labels:     maps.Clone(run.Labels),
 	}
+
 	for _, l := range r.contents.layers {
 		img.Layers = append(img.Layers, c.dir.abs(l.dir+"/fs"))
 	}
+
 	if img.Layers == nil {
 		img.Layers = []string{c.dir.abs(emptyDir)}
 	}
+
 	return img
 }

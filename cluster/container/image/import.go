@@ -45,23 +45,28 @@ func (s *Store) Import(ctx context.Context, archive io.Reader, o ImportOptions) 
 			return nil, err
 		}
 	}
+
 	err = s.call(ctx, "importing an archive", func(ctx context.Context) error {
 		return s.withSpool(func(sp *spool) error {
 			a := &spooledArchive{spool: sp, byPath: map[string]oci.Descriptor{}, links: map[string]string{}}
 			if err := a.read(ctx, archive); err != nil {
 				return err
 			}
+
 			entries, err := a.listImages(ctx)
 			if err != nil {
 				return err
 			}
+
 			list, err := nameImages(entries, o.Name)
 			if err == nil {
 				images, err = sp.importAll(ctx, list)
 			}
+
 			return err
 		})
 	})
+
 	return images, err
 }
 
@@ -95,6 +100,7 @@ func (a *spooledArchive) read(ctx context.Context, archive io.Reader) error {
 		defer plain.Close()
 		err = a.readEntries(ctx, tar.NewReader(contextReader{ctx, plain}), in)
 	}
+
 	switch {
 	case in.err != nil:
 		return in.err
@@ -103,6 +109,7 @@ func (a *spooledArchive) read(ctx context.Context, archive io.Reader) error {
 	case errors.Is(err, io.ErrUnexpectedEOF):
 		return invalidf("the archive is cut short after %d bytes", in.bytes)
 	}
+
 	return invalidf("it is not a tar file, plain or compressed with gzip or zstd: %v", err)
 }
 
@@ -122,6 +129,7 @@ func (a *spooledArchive) readEntries(ctx context.Context, entries *tar.Reader, i
 			}
 		}
 	}
+
 	for range maxArchiveEntries {
 		h, err := entries.Next()
 		switch {
@@ -134,6 +142,7 @@ func (a *spooledArchive) readEntries(ctx context.Context, entries *tar.Reader, i
 		case len(h.Name)+len(h.Linkname) > 1024:
 			return invalidf("the archive has a path of %d bytes", len(h.Name)+len(h.Linkname))
 		}
+
 		switch name := path.Join("/", h.Name); h.Typeflag {
 		case tar.TypeSymlink:
 			a.links[name] = path.Join(path.Dir(name), h.Linkname)
@@ -143,16 +152,19 @@ func (a *spooledArchive) readEntries(ctx context.Context, entries *tar.Reader, i
 			if err := a.store.makeRoom(ctx, h.Size); err != nil {
 				return err
 			}
+
 			algorithm := digest.Algorithm(path.Base(path.Dir(name))) // blobs/sha512/…
 			if !algorithm.Available() {
 				algorithm = digest.Canonical
 			}
+
 			a.byPath[name], err = a.add(algorithm, copyEntry)
 			if err != nil {
 				return err
 			}
 		}
 	}
+
 	return tooLargef("the archive has more than %d entries", maxArchiveEntries)
 }
 
@@ -172,12 +184,14 @@ func (a *spooledArchive) readJSON(ctx context.Context, name string, into any) er
 	if err != nil {
 		return err
 	}
+
 	data, err := a.readDocument(ctx, d, false)
 	if err == nil {
 		if json.Unmarshal(data, into) != nil {
 			return invalidf(`%s is neither as "docker save" writes it nor as in an OCI layout`, name)
 		}
 	}
+
 	return err
 }
 
@@ -203,6 +217,7 @@ func (a *spooledArchive) listLayout(ctx context.Context) (entries []archiveEntry
 	if err := a.readJSON(ctx, oci.ImageIndexFile, &index); err != nil {
 		return nil, err
 	}
+
 	byPlatform := map[string][]oci.Descriptor{} // by name
 	for _, d := range index.Manifests {
 		name := d.Annotations["io.containerd.image.name"]
@@ -210,6 +225,7 @@ func (a *spooledArchive) listLayout(ctx context.Context) (entries []archiveEntry
 			// Else it is only a tag.
 			name = ref
 		}
+
 		switch {
 		case name == "" && (d.ArtifactType != "" || d.Annotations["io.containerd.manifest.subject"] != ""):
 			// A signature.
@@ -219,6 +235,7 @@ func (a *spooledArchive) listLayout(ctx context.Context) (entries []archiveEntry
 			entries = append(entries, archiveEntry{d, name})
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(byPlatform)) {
 		d, err := a.store.cfg.chooseManifest(byPlatform[name])
 		if err != nil {
@@ -226,6 +243,7 @@ func (a *spooledArchive) listLayout(ctx context.Context) (entries []archiveEntry
 		}
 		entries = append(entries, archiveEntry{d, name})
 	}
+
 	return entries, nil
 }
 
@@ -237,15 +255,18 @@ func (a *spooledArchive) listDockerArchive(ctx context.Context) (entries []archi
 	if err := a.readJSON(ctx, "manifest.json", &images); err != nil {
 		return nil, err
 	}
+
 	for _, image := range images {
 		if len(entries) > maxArchiveNames || len(image.Layers) > maxLayers {
 			return nil, tooLargef("the archive has more than %d names, or an image of more than %d layers",
 				maxArchiveNames, maxLayers)
 		}
+
 		config, err := a.lookUp(image.Config)
 		if err != nil {
 			return nil, err
 		}
+
 		layers := make([]oci.Descriptor, len(image.Layers))
 		for i, name := range image.Layers {
 			layers[i], err = a.lookUp(name)
@@ -254,6 +275,7 @@ func (a *spooledArchive) listDockerArchive(ctx context.Context) (entries []archi
 			}
 			layers[i].MediaType = oci.MediaTypeImageLayer
 		}
+
 		manifest, err := a.addManifest(config, layers)
 		if err != nil {
 			return nil, err
@@ -261,10 +283,12 @@ func (a *spooledArchive) listDockerArchive(ctx context.Context) (entries []archi
 		if len(image.RepoTags) == 0 {
 			image.RepoTags = []string{""}
 		}
+
 		for _, name := range image.RepoTags {
 			entries = append(entries, archiveEntry{manifest, name})
 		}
 	}
+
 	return entries, nil
 }
 
@@ -284,6 +308,7 @@ func nameImages(entries []archiveEntry, override string) (list []namedManifest, 
 		}
 		entries = []archiveEntry{{entries[0].manifest, override}}
 	}
+
 	for _, e := range entries {
 		if e.name == "" {
 			return nil, fieldError("image.ImportOptions", "Name",
@@ -295,5 +320,6 @@ func nameImages(entries []archiveEntry, override string) (list []namedManifest, 
 		}
 		list = append(list, namedManifest{name, e.manifest})
 	}
+
 	return list, nil
 }

@@ -33,6 +33,7 @@ func layoutEntries(drafts map[string]*draft) (entries []entry) {
 			entries = append(entries, file("./blobs/sha256/"+id.Encoded(), string(data)))
 		}
 	}
+
 	return append(entries, file("index.json", string(indexOf(manifests...))))
 }
 
@@ -65,11 +66,13 @@ func TestImport(t *testing.T) {
 				w.origin.push("app:1", saying("pulled"))
 				w.pull(s, "origin.test/app:1", plainly)
 				w.origin.takeRequests()
+
 				images := must(s.Import(w.Context(), iotest.HalfReader(bytes.NewReader(archive)),
 					image.ImportOptions{}))
 				if len(images) != 2 || !images[0].Imported {
 					w.Fatalf("%+v", images)
 				}
+
 				must(s.Import(w.Context(), bytes.NewReader(archive), image.ImportOptions{Name: "origin.test/other:3"}))
 				w.wantNames(s, "app:1", "app:2", "other:3")
 				wantSaying(w, w.pull(s, "origin.test/app:1", always), "saved")
@@ -90,6 +93,7 @@ func TestImportChoosesAmongPlatformsOfOneName(t *testing.T) {
 			m.Platform = &d.config.Platform
 			entries, manifests = append(entries, layoutEntries(map[string]*draft{"": d})...), append(manifests, m)
 		}
+
 		archive := bytes.NewReader(tarOf(append(entries, file("index.json", string(indexOf(manifests...))))...))
 		s := w.open(image.Config{Platform: "linux/riscv64"})
 		wantSaying(w, must(s.Import(w.Context(), archive, image.ImportOptions{Name: "origin.test/app"}))[0], "riscv64")
@@ -107,6 +111,7 @@ func TestOddArchivesLeaveNothing(t *testing.T) {
 			wantEmpty(w, w.dir)
 			return err
 		}
+
 		of := func(entries ...entry) io.Reader { return bytes.NewReader(tarOf(entries...)) }
 		wantError(w, try(strings.NewReader(""), ""), image.ErrInvalid, "neither index.json")
 		wantError(w, try(strings.NewReader(noise(1, 1000)), ""), image.ErrInvalid, "not a tar file")
@@ -140,11 +145,13 @@ func fuzzImport(f *testing.F, toArchive func([]byte) io.Reader) {
 		if err == nil {
 			err = s.Remove(t.Context(), "app")
 		}
+
 		isTyped := func(typed error) bool { return errors.Is(err, typed) }
 		if !slices.ContainsFunc([]error{nil, image.ErrInvalid, image.ErrTooLarge, image.ErrPlatform}, isTyped) &&
 			!errors.As(err, new(*clusterparts.FieldError)) {
 			t.Error(err)
 		}
+
 		wantEmpty(t, dir)
 	})
 }
@@ -167,18 +174,22 @@ func TestFromBinary(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it builds a program")
 	}
+
 	disk := newDisk(t, "64m")
 	build := exec.Command("go", "build", "-ldflags=-s -w", "-o", disk+"/hello", "./testdata/hello")
+
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
+
 	s := open(t, image.Config{Dir: disk + "/images"})
 	o := image.BinaryOptions{Cmd: []string{"/etc/link"}, Files: fstest.MapFS{
 		"etc/greeting": {Data: []byte("hello"), Mode: 0o600},
 		"etc/link":     {Data: []byte("greeting"), Mode: fs.ModeSymlink},
 	}}
 	img := must(s.FromBinary(t.Context(), "hello", disk+"/hello", o))
+
 	var out []byte
 	var err error
 	withRoot(t, img, func(root string) {
@@ -189,10 +200,12 @@ func TestFromBinary(t *testing.T) {
 		}
 		out, err = run.CombinedOutput()
 	})
+
 	if string(out) != "hello" || err != nil || img.User != "65532:65532" ||
 		img.Name != "docker.io/library/hello:latest" {
 		t.Errorf("%+v printed %q: %v", img, out, err)
 	}
+
 	if again := must(s.FromBinary(t.Context(), "again", disk+"/hello", o)); again.Digest != img.Digest {
 		t.Errorf("the same input gives %s and %s", img.Digest, again.Digest)
 	}
@@ -201,9 +214,11 @@ func TestFromBinary(t *testing.T) {
 		_, err := s.FromBinary(t.Context(), "bad", program, o)
 		return err
 	}
+
 	for _, program := range []string{"/bin/sh", "testdata/hello/main.go", "testdata"} {
 		wantField(t, try(s, program, image.BinaryOptions{}), "program")
 	}
+
 	wantError(t, try(s, disk+"/missing", o), fs.ErrNotExist)
 	wantField(t, try(s, disk+"/hello", image.BinaryOptions{Env: []string{"A"}}), "Env[0]")
 	wantField(t, try(s, disk+"/hello", image.BinaryOptions{Files: fstest.MapFS{".wh.x": {}}}), "Files")

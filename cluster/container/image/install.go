@@ -29,11 +29,13 @@ func (s *Store) holding(ctx context.Context, paths []string, f func() error) err
 		defer s.catalog.hold(paths...)()
 		return f()
 	}()
+
 	if errors.Is(err, ErrInvalid) || errors.Is(err, ErrTooLarge) || storedir.IsDiskFull(err) {
 		if err := s.deleteUnused(ctx, paths); err != nil && ctx.Err() == nil {
 			s.cfg.Logger.Warn("deleting a refused image failed", "error", err)
 		}
 	}
+
 	return err
 }
 
@@ -43,15 +45,19 @@ func (s *Store) install(ctx context.Context, from source, image resolved, report
 	if from == nil && s.catalog.isWhole(image.contents) {
 		return nil
 	}
+
 	in := &installation{Store: s, from: from, image: image}
 	var running sync.WaitGroup
 	defer running.Wait()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // report may panic
+
 	done := make(chan error, 1)
 	running.Go(func() { done <- in.run(ctx) })
 	tick := time.NewTicker(progressInterval)
 	defer tick.Stop()
+
 	for {
 		select {
 		case err := <-done:
@@ -83,6 +89,7 @@ func (in *installation) progress() Progress {
 			p.Layers++
 		}
 	}
+
 	return p
 }
 
@@ -103,6 +110,7 @@ func (in *installation) run(ctx context.Context) error {
 	if err := in.makeRoom(ctx, in.neededBytes()); err != nil {
 		return err
 	}
+
 	err := in.fetchAndUnpack(ctx)
 	if storedir.IsDiskFull(err) && in.freeMore(ctx, 4*in.image.packedBytes()) {
 		// Only unpacking tells how much room it takes.
@@ -111,6 +119,7 @@ func (in *installation) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for id, data := range in.image.documents {
 		err := in.locks.With(ctx, blobPath(id), func() error {
 			if stored, _ := os.ReadFile(in.dir.abs(blobPath(id))); bytes.Equal(stored, data) {
@@ -122,6 +131,7 @@ func (in *installation) run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	return in.syncAndMark(ctx)
 }
 
@@ -129,13 +139,16 @@ func (in *installation) run(ctx context.Context) error {
 func (in *installation) fetchAndUnpack(ctx context.Context) error {
 	var fetchers sync.WaitGroup
 	defer fetchers.Wait()
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	layers := in.image.layers
 	arrived := make([]chan struct{}, len(layers))
 	for i := range arrived {
 		arrived[i] = make(chan struct{})
 	}
+
 	var next atomic.Int64
 	for range parallelDownloads {
 		fetchers.Go(func() {
@@ -148,6 +161,7 @@ func (in *installation) fetchAndUnpack(ctx context.Context) error {
 			}
 		})
 	}
+
 	var verified, unpacked int64 // only blobs that have arrived, each once, earn room to unpack in
 	isCounted := map[digest.Digest]bool{}
 	for i, l := range layers {
@@ -156,9 +170,11 @@ func (in *installation) fetchAndUnpack(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
+
 		if !isCounted[l.blob.Digest] {
 			isCounted[l.blob.Digest], verified = true, verified+l.blob.Size
 		}
+
 		left := in.cfg.unpackAllowance(verified, in.image.packedBytes())
 		left.bytes -= unpacked
 		size, err := in.unpackOnce(ctx, layers[:i+1], left)
@@ -168,8 +184,10 @@ func (in *installation) fetchAndUnpack(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("layer %d: %w", i+1, err)
 		}
+
 		unpacked += size
 	}
+
 	return nil
 }
 
@@ -178,6 +196,7 @@ func (in *installation) fetch(ctx context.Context, blob oci.Descriptor) error {
 	if err := in.locks.With(ctx, path, func() error { size = in.dir.fileSize(path); return nil }); err != nil {
 		return err
 	}
+
 	switch {
 	case size == blob.Size:
 		return nil
@@ -186,6 +205,7 @@ func (in *installation) fetch(ctx context.Context, blob oci.Descriptor) error {
 	case in.from == nil:
 		return errBlobMissing
 	}
+
 	return in.from.storeBlob(ctx, blob)
 }
 
@@ -197,13 +217,16 @@ func (in *installation) unpackOnce(ctx context.Context, layers []layer, left all
 			size = state.bytes
 			return nil
 		}
+
 		size, err = unpackLayer(ctx, in.dir, layers, in.cfg.owners, left)
 		if err != nil {
 			return errors.Join(err, in.dir.removeLayer(l.dir))
 		}
+
 		in.catalog.setLayer(l.dir, layerState{bytes: size})
 		return nil
 	})
+
 	return size, err
 }
 
@@ -212,9 +235,11 @@ func (in *installation) syncAndMark(ctx context.Context) error {
 	if in.catalog.isWhole(in.image.contents) {
 		return in.dir.sync(blobsDir)
 	}
+
 	if err := syncFileSystem(string(in.dir)); err != nil {
 		return err
 	}
+
 	for _, l := range in.image.layers {
 		err := in.locks.With(ctx, l.dir, func() error {
 			state, _ := in.catalog.layer(l.dir)
@@ -225,9 +250,11 @@ func (in *installation) syncAndMark(ctx context.Context) error {
 			in.catalog.setLayer(l.dir, layerState{state.bytes, err == nil})
 			return err
 		})
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -32,6 +32,7 @@ func TestMain(m *testing.M) {
 		cmd.Args[0] = os.Args[0]
 		cmd.Env = append(os.Environ(), isolatedEnv+"=1")
 		cmd.Stdout = os.Stdout
+
 		cmd.Stderr = os.Stderr
 		cmd.SysProcAttr = &syscall.SysProcAttr{
 			Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET,
@@ -42,6 +43,7 @@ func TestMain(m *testing.M) {
 			cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 			cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
 		}
+
 		isolationError = cmd.Start()
 		if isolationError == nil {
 			cmd.Wait()
@@ -50,6 +52,7 @@ func TestMain(m *testing.M) {
 	} else {
 		isolationError = netns.Loopback()
 	}
+
 	leak.Main(m)
 }
 
@@ -77,9 +80,11 @@ func newDisk(t testing.TB, size string) string {
 	} else if isolationError != nil {
 		t.Skip("no namespace can be made here:", isolationError)
 	}
+
 	dir := t.TempDir()
 	check(unix.Mount("tmpfs", dir, "tmpfs", 0, "size="+size))
 	t.Cleanup(func() { check(unix.Unmount(dir, unix.MNT_DETACH)) })
+
 	return dir
 }
 
@@ -124,10 +129,12 @@ func listTree(root string) (lines []string) {
 		if err != nil || path == root {
 			return err
 		}
+
 		line := path[len(root)+1:] + " " + info.Mode().String()
 		if stat := info.Sys().(*syscall.Stat_t); stat.Uid != 0 || stat.Gid != 0 {
 			line += fmt.Sprintf(" %d:%d", stat.Uid, stat.Gid)
 		}
+
 		switch {
 		case info.Mode().IsRegular() && info.Size() > 100:
 			line += " " + sha(must(os.ReadFile(path)))
@@ -136,9 +143,11 @@ func listTree(root string) (lines []string) {
 		case info.Mode().Type() == fs.ModeSymlink:
 			line += " " + must(os.Readlink(path))
 		}
+
 		lines = append(lines, line)
 		return nil
 	}))
+
 	return lines
 }
 

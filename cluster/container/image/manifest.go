@@ -53,6 +53,7 @@ func parseDocument(data []byte) (doc document, err error) {
 		// With both, two programs could see different images behind one digest.
 		return doc, invalidf("the manifest must have either a configuration or a list of manifests")
 	}
+
 	return doc, nil
 }
 
@@ -127,27 +128,32 @@ func (s *settings) resolve(ctx context.Context, from source, id digest.Digest, m
 		if depth == maxIndexDepth {
 			return resolved{}, invalidf("indexes are nested more than %d deep", maxIndexDepth)
 		}
+
 		var next oci.Descriptor
 		next, err = s.chooseManifest(doc.Manifests)
 		if err != nil {
 			break
 		}
+
 		manifest, err = from.readDocument(ctx, next, true)
 		if err == nil {
 			id, isChosen = next.Digest, next.Platform != nil
 			doc, err = parseDocument(manifest)
 		}
 	}
+
 	if err == nil {
 		err = s.checkManifest(doc)
 	}
 	if err != nil {
 		return resolved{}, err
 	}
+
 	config, err := from.readDocument(ctx, *doc.Config, false)
 	if err != nil {
 		return resolved{}, err
 	}
+
 	c, platform, err := s.describe(id, doc, config)
 	if err != nil {
 		return resolved{}, err
@@ -155,6 +161,7 @@ func (s *settings) resolve(ctx context.Context, from source, id digest.Digest, m
 	if !isChosen && platform.Architecture != "" && !s.canRun(platform) {
 		return resolved{}, s.platformError([]string{platforms.Format(platform)})
 	}
+
 	return resolved{c, map[digest.Digest][]byte{id: manifest, c.config: config}}, nil
 }
 
@@ -179,9 +186,11 @@ func (s *settings) chooseManifest(entries []oci.Descriptor) (oci.Descriptor, err
 			best = e
 		}
 	}
+
 	if best == nil {
 		return oci.Descriptor{}, s.platformError(others)
 	}
+
 	return *best, checkDescriptor("a manifest", *best, maxDocumentBytes)
 }
 
@@ -199,6 +208,7 @@ func (s *settings) checkManifest(doc document) error {
 	if len(doc.Layers) > maxLayers {
 		return tooLargef("it has %d layers, and %d are allowed", len(doc.Layers), maxLayers)
 	}
+
 	var total int64
 	for i, d := range doc.Layers {
 		if err := checkDescriptor(fmt.Sprint("layer ", i+1), d, 1<<50); err != nil {
@@ -209,9 +219,11 @@ func (s *settings) checkManifest(doc document) error {
 		}
 		total += d.Size
 	}
+
 	if total > s.MaxImageBytes {
 		return tooLargef("its layers have %d bytes, and Config.MaxImageBytes is %d", total, s.MaxImageBytes)
 	}
+
 	return checkDescriptor("the configuration", *doc.Config, maxDocumentBytes)
 }
 
@@ -225,10 +237,12 @@ func (s *settings) describe(id digest.Digest, doc document, configJSON []byte) (
 	if err := json.Unmarshal(configJSON, &config); err != nil {
 		return nil, oci.Platform{}, invalidf("the configuration: %v", err)
 	}
+
 	if len(config.RootFS.DiffIDs) != len(doc.Layers) {
 		return nil, oci.Platform{}, invalidf("the manifest has %d layers, and the configuration %d",
 			len(doc.Layers), len(config.RootFS.DiffIDs))
 	}
+
 	c := &contents{manifest: id, config: doc.Config.Digest, run: config.Config}
 	// What a layer unpacks to depends on the layers below it, and on who its owners are on this machine. With both
 	// digests in the key, a layer is shared only where they were checked against each other.
@@ -244,5 +258,6 @@ func (s *settings) describe(id digest.Digest, doc document, configJSON []byte) (
 			layersDir + "/" + base64.RawURLEncoding.EncodeToString(chain[:16]),
 		})
 	}
+
 	return c, config.Platform, nil
 }

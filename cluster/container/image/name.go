@@ -23,11 +23,13 @@ func parseName(text string) (imageName, error) {
 	if len(text) > maxLength {
 		return imageName{}, fieldError("image", "name", fmt.Sprintf("is longer than %d bytes", maxLength))
 	}
+
 	ref, err := reference.ParseDockerRef(text)
 	if err != nil {
 		return imageName{}, fieldError("image", "name", fmt.Sprintf("%q is not like registry.example/team/app:1.2: %s",
 			text, printable(err.Error())))
 	}
+
 	name := imageName{registry: reference.Domain(ref), repository: reference.Path(ref)}
 	switch ref := ref.(type) {
 	case reference.Digested:
@@ -35,6 +37,7 @@ func parseName(text string) (imageName, error) {
 	case reference.Tagged:
 		name.tag = ref.Tag()
 	}
+
 	return name, nil
 }
 

@@ -35,6 +35,7 @@ func (s sharedStore) CopyBlob(ctx context.Context, w io.Writer, b blobshare.Blob
 		if id.Validate() != nil || offset < 0 {
 			return ErrNotFound
 		}
+
 		copyRest := func(path string) error {
 			file, err := os.Open(s.dir.abs(path))
 			if err != nil {
@@ -45,17 +46,21 @@ func (s sharedStore) CopyBlob(ctx context.Context, w io.Writer, b blobshare.Blob
 			offset += n
 			return err
 		}
+
 		for partial := partialPath(b.Host, id); ; {
 			downloading := s.locks.Busy(partial) // first, since the blob is in place before the lock is free
 			if err := copyRest(blobPath(id)); !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
+
 			if downloading == nil {
 				return ErrNotFound
 			}
+
 			if err := copyRest(partial); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
+
 			select {
 			case <-downloading:
 			case <-time.After(followInterval):
@@ -71,6 +76,7 @@ func (d *download) askPeers(ctx context.Context) error {
 	if len(d.peers) == 0 || d.size >= d.blob.Size || !d.from.offersBlob(ctx, d.blob.Digest) {
 		return nil
 	}
+
 	for _, peer := range d.peers {
 		err := repeat(ctx, 1, func(ctx context.Context, watch *stallWatch) (bool, error) {
 			body, err := d.from.peers.Open(ctx, peer, blobshare.Blob{Host: d.from.host, Digest: d.blob.Digest.String()},
@@ -83,15 +89,18 @@ func (d *download) askPeers(ctx context.Context) error {
 				make([]byte, 256<<10))
 			return false, err
 		})
+
 		if d.size == d.blob.Size {
 			return nil
 		}
 		if ctx.Err() != nil || storedir.IsDiskFull(err) {
 			return err
 		}
+
 		d.from.store.cfg.Logger.Warn("a peer has not sent a whole layer",
 			"peer", peer, "layer", d.blob.Digest, "error", err)
 	}
+
 	return nil
 }
 
@@ -114,16 +123,20 @@ func (s sharedStore) Export(
 	if err != nil {
 		return nil, err
 	}
+
 	err = s.call(ctx, "exporting "+parsed.String(), func(ctx context.Context) error {
 		r, release := s.catalog.find(parsed, nil)
 		defer release()
+
 		if r == nil {
 			return fmt.Errorf("%w in the store", ErrNotFound)
 		}
+
 		blobs := map[digest.Digest]bool{r.contents.config: true}
 		for _, l := range r.contents.layers {
 			blobs[l.blob.Digest] = true
 		}
+
 		for id := range blobs {
 			file, err := os.Open(s.dir.abs(blobPath(id)))
 			if err != nil {
@@ -133,8 +146,10 @@ func (s sharedStore) Export(
 				return err
 			}
 		}
+
 		manifest, err = os.ReadFile(s.dir.abs(blobPath(r.contents.manifest)))
 		return err
 	})
+
 	return manifest, err
 }

@@ -33,6 +33,7 @@ func TestChild(t *testing.T) {
 	if !isChild {
 		return
 	}
+
 	s := open(t, image.Config{Dir: dir})
 	for {
 		fmt.Println("pulling")
@@ -49,9 +50,11 @@ func TestKilledAtAnyTime(t *testing.T) {
 		name := fmt.Sprintf("n%03d", i)
 		many, want = append(many, file(name, "x")), append(want, name+" -rw-r--r-- x")
 	}
+
 	origin.push("app:1", newDraft(tarOf(file("a", noise(1, megabyte))), tarOf(many...), tarOf(hardLink("b", "a"))))
 	server := httptest.NewServer(origin)
 	defer server.Close()
+
 	name := server.Listener.Addr().String() + "/app:1"
 
 	rounds := scale.N(200)
@@ -63,6 +66,7 @@ func TestKilledAtAnyTime(t *testing.T) {
 		must(output.ReadString('\n'))
 		start := time.Now()
 		must(output.ReadString('\n'))
+
 		// The kills are spread over one cycle.
 		time.Sleep(time.Since(start) * time.Duration(round) / time.Duration(rounds))
 		child.Process.Kill()
@@ -85,6 +89,7 @@ func TestSparseFileOfGNUTar(t *testing.T) {
 	_, err := open(t, image.Config{Dir: disk + "/limited"}).Import(t.Context(), layoutOf(d, "app:1"),
 		image.ImportOptions{})
 	wantError(t, err, image.ErrTooLarge)
+
 	img := must(open(t, image.Config{
 		Dir:          disk + "/images",
 		MaxExpansion: -1,
@@ -100,25 +105,30 @@ func TestPowerCutAfterAPull(t *testing.T) {
 	if isUserNamespace() {
 		t.Skip("only the real root may mount ext4")
 	}
+
 	if _, err := os.Stat("/dev/loop-control"); err != nil {
 		t.Skip("loop devices are not installed:", err) // in these words it fails the gate in CI
 	}
+
 	run := func(program string, args ...string) {
 		if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v: %s", program, err, out)
 		}
 	}
+
 	mount := func(name string) string {
 		check(os.Mkdir(disk+"/"+name, 0o700))
 		run("mount", "-o", "loop", disk+"/"+name+".img", disk+"/"+name)
 		t.Cleanup(func() { check(syscall.Unmount(disk+"/"+name, syscall.MNT_DETACH)) })
 		return disk + "/" + name
 	}
+
 	run(mkfs, "-q", disk+"/before.img", "16m")
 	text, origin := noise(1, megabyte), &registry{}
 	origin.push("app:1", saying(text))
 	server := httptest.NewServer(origin)
 	defer server.Close()
+
 	name := server.Listener.Addr().String() + "/app:1"
 	must(open(t, image.Config{Dir: mount("before")}).Pull(t.Context(), name, plainly))
 	run("cp", disk+"/before.img", disk+"/after.img")
@@ -155,8 +165,10 @@ func startDockerRegistry(t *testing.T, dir string) (address string, roots *x509.
 			fmt.Appendf(nil, "version: 0.1\nstorage: {filesystem: {rootdirectory: data}}\n"+
 				"auth: {htpasswd: {realm: test, path: htpasswd}}\nhttp: {addr: %q, tls: {certificate: ca.crt, key: key.pem}}\n",
 				address), 0o600)))
+
 	var output bytes.Buffer
 	server := exec.Command(lookPath(t, "docker-registry"), "serve", "registry.yaml")
+
 	server.Dir, server.Stderr, server.SysProcAttr = dir, &output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	started, ended := make(chan error), make(chan struct{})
 	go func() {
@@ -165,8 +177,10 @@ func startDockerRegistry(t *testing.T, dir string) (address string, roots *x509.
 		server.Wait()
 		close(ended)
 	}()
+
 	check(<-started)
 	t.Cleanup(func() { server.Process.Kill(); <-ended })
+
 	for ; !chans.IsClosed(ended); time.Sleep(10 * time.Millisecond) {
 		if c, err := net.Dial("tcp", address); err == nil {
 			c.Close()
@@ -175,6 +189,7 @@ func startDockerRegistry(t *testing.T, dir string) (address string, roots *x509.
 			return address, roots
 		}
 	}
+
 	t.Fatal(output.String())
 	return
 }
@@ -189,14 +204,17 @@ func TestRealRegistryAndArchives(t *testing.T) {
 			"--insecure-policy", "--tmpdir", disk, "copy", "--dest-cert-dir", disk, "--dest-creds", "ann:" + secret,
 		}, args...)
 		cmd := exec.CommandContext(t.Context(), program, args...)
+
 		// Else root gets a cache in /var/lib.
 		cmd.Env = append(os.Environ(), "XDG_DATA_HOME="+disk, "_CONTAINERS_ROOTLESS_UID=1")
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("skopeo %q: %v\n%s", args, err, out)
 		}
 	}
+
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true}
 	defer transport.CloseIdleConnections()
+
 	s := open(t, image.Config{Dir: disk + "/images", Transport: transport})
 	login := as(image.Credential{Registry: address, Username: "ann", Password: secret})
 
@@ -212,6 +230,7 @@ func TestRealRegistryAndArchives(t *testing.T) {
 		first, second := tarOf(file("text", text), file("gone", "")), tarOf(file(".wh.gone", ""), file("text", text))
 		check(os.WriteFile(disk+"/in.tar", tarOf(append(layoutEntries(map[string]*draft{"1": newDraft(first, second)}),
 			file("oci-layout", `{"imageLayoutVersion":"1.0.0"}`))...), 0o600))
+
 		if c.to == "docker://" {
 			skopeo(c.flag, "oci-archive:"+disk+"/in.tar", c.to+name)
 			_, err := s.Pull(t.Context(), name, plainly)
@@ -220,6 +239,7 @@ func TestRealRegistryAndArchives(t *testing.T) {
 			skopeo(c.flag, "oci-archive:"+disk+"/in.tar", c.to+disk+"/"+text+".tar:"+name)
 			must(s.Import(t.Context(), bytes.NewReader(must(os.ReadFile(disk+"/"+text+".tar"))), image.ImportOptions{}))
 		}
+
 		wantSaying(t, must(s.Pull(t.Context(), name, login)), text)
 	}
 

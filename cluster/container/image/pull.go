@@ -69,10 +69,12 @@ func (s *Store) Pull(ctx context.Context, name string, o PullOptions) (img Image
 	if err != nil {
 		return Image{}, err
 	}
+
 	err = s.call(ctx, "pulling "+parsed.String(), func(ctx context.Context) (err error) {
 		img, err = (&pull{Store: s, PullOptions: o, name: parsed}).run(ctx)
 		return err
 	})
+
 	return img, err
 }
 
@@ -88,12 +90,14 @@ func (p *pull) run(ctx context.Context) (Image, error) {
 	var release func()
 	p.present, release = p.catalog.find(p.name, p.Credentials)
 	defer release()
+
 	if r := p.present; r != nil && r.Platform != p.cfg.Platform {
 		if r.Imported {
 			return Image{}, p.cfg.platformError([]string{r.Platform})
 		}
 		p.present = nil
 	}
+
 	switch r := p.present; {
 	case r != nil && (r.Imported || p.Policy != Always && r.admits(p.Credentials)):
 		img, err := p.usePresent(ctx, r)
@@ -106,11 +110,13 @@ func (p *pull) run(ctx context.Context) (Image, error) {
 	case p.Policy == Never:
 		return Image{}, fmt.Errorf("%w in the store, and the policy is Never", ErrNotFound)
 	}
+
 	p.pulls.Add(1)
 	img, err := p.askMirrorsAndRegistry(ctx)
 	if err != nil {
 		p.failedPulls.Add(1)
 	}
+
 	return img, err
 }
 
@@ -130,6 +136,7 @@ func (p *pull) askMirrorsAndRegistry(ctx context.Context) (img Image, err error)
 			{host: peers.Registry, repository: p.name.repository, isPlain: true, transport: peers.Transport},
 		}
 	}
+
 	for _, at := range endpoints {
 		img, err = p.askWithEachCredential(ctx, at)
 		if err == nil || ctx.Err() != nil || storedir.IsDiskFull(err) {
@@ -139,6 +146,7 @@ func (p *pull) askMirrorsAndRegistry(ctx context.Context) (img Image, err error)
 			p.cfg.Logger.Warn("a mirror has failed", "mirror", at.host, "image", p.name.String(), "error", err)
 		}
 	}
+
 	return img, err
 }
 
@@ -153,10 +161,12 @@ func (p *pull) askWithEachCredential(ctx context.Context, at endpoint) (Image, e
 			first = fmt.Errorf("as %s: %w", printable(c.Username), err)
 		}
 	}
+
 	img, err := p.ask(ctx, p.openRepository(at, p.cfg.machineLogin), nil)
 	if first != nil && errors.Is(err, ErrDenied) {
 		err = first
 	}
+
 	return img, err
 }
 
@@ -170,25 +180,30 @@ func (p *pull) ask(ctx context.Context, from *repository, accepted []string) (im
 		img, err = p.catalog.use(r, p.Lease)
 		return err
 	}
+
 	// Registries count a GET of a manifest against their limit of pulls, and a HEAD not.
 	if old := p.present; old != nil && p.catalog.isWhole(old.contents) {
 		if from.headManifest(ctx, p.name.tagOrDigest()) == old.Digest {
 			return img, finish(p.cfg.newRecord(p.name, old.Digest, old.contents))
 		}
 	}
+
 	id, manifest, err := from.readNamedManifest(ctx, p.name)
 	if err != nil {
 		return img, err
 	}
+
 	image, err := p.cfg.resolve(ctx, from, id, manifest)
 	if err != nil {
 		return img, err
 	}
+
 	err = p.holding(ctx, append(image.paths(), from.partialPaths(image.contents)...), func() error {
 		if err := p.install(ctx, from, image, p.Progress); err != nil {
 			return err
 		}
 		return finish(p.cfg.newRecord(p.name, id, image.contents))
 	})
+
 	return img, err
 }

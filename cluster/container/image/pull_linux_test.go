@@ -32,6 +32,7 @@ func TestPullUnpacksEachCompression(t *testing.T) {
 			Volumes:    map[string]struct{}{"/z": {}, "/data": {}},
 			Labels:     map[string]string{"k": "v"},
 		}
+
 		manifest := w.addRegistry("registry-1.docker.io").push("library/app:latest", d)
 		img := w.pull(w.open(image.Config{}), "app", plainly)
 		wantTree(w, img, "a -rw-r--r-- gzip", "b -rw-r--r-- zstd", "c -rw-r--r-- plain")
@@ -75,6 +76,7 @@ func TestPolicies(t *testing.T) {
 			wantSaying(w, w.pull(s, name, plainly), "first")
 			wantSaying(w, w.pull(s, name, never), "first")
 		}
+
 		w.wantRequests(w.origin)
 		w.pull(s, "origin.test/app:1", always)
 		w.wantRequests(w.origin, "HEAD /v2/app/manifests/1")
@@ -115,21 +117,25 @@ func TestPlatformIsChosen(t *testing.T) {
 				m.Platform = &d.config.Platform
 				manifests = append(manifests, m)
 			}
+
 			inner := indexOf(manifests...)
 			outer := indexOf(oci.Descriptor{
 				MediaType: oci.MediaTypeImageIndex,
 				Digest:    newDraft().addBlob("", inner).Digest,
 				Size:      int64(len(inner)),
 			})
+
 			w.origin.pushManifest("app:inner", inner)
 			w.origin.pushManifest("app:1", outer)
 			s := w.open(image.Config{Platform: platform})
 			wantError(w, w.pullError(s, "origin.test/app:windowsamd64", plainly), image.ErrPlatform, "windows/amd64")
+
 			if want == "" {
 				wantError(w, w.pullError(s, "origin.test/app:1", plainly), image.ErrPlatform, "wanted linux/s390x",
 					"linux/arm/v7")
 				return
 			}
+
 			s.Close()
 			other := w.open(image.Config{Platform: "linux/386"})
 			wantSaying(w, w.pull(other, "origin.test/app:1", plainly), "386")
@@ -181,6 +187,7 @@ func TestHabitsOfRegistriesAndBuilders(t *testing.T) {
 		m := w.origin.push("app:0", d)
 		m.Platform = &oci.Platform{OS: "linux", Architecture: "riscv64"}
 		w.origin.pushManifest("app:1", indexOf(m))
+
 		w.origin.setIntercept(func(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 			if r.Method == http.MethodHead {
 				w.WriteHeader(http.StatusMethodNotAllowed)
@@ -188,6 +195,7 @@ func TestHabitsOfRegistriesAndBuilders(t *testing.T) {
 			}
 			return w
 		})
+
 		w.pull(s, "origin.test/app:1", always)
 		wantSaying(w, w.pull(s, "origin.test/app:1", always), "x")
 	})
@@ -232,14 +240,17 @@ func TestPullGivesUpWithoutProgress(t *testing.T) {
 				text, s, start := noise(1, megabyte), w.open(image.Config{}), time.Now()
 				w.origin.push("app:1", saying(text))
 				w.origin.setIntercept(c.intercept)
+
 				err := w.pullError(s, "origin.test/app:1", plainly)
 				if err == nil || !strings.Contains(err.Error(), c.says) || time.Since(start) > 5*time.Minute {
 					w.Fatalf("after %v: %v", time.Since(start), err)
 				}
+
 				w.origin.setIntercept(func(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 					r.Header.Del("Range")
 					return w
 				})
+
 				wantSaying(w, w.pull(s, "origin.test/app:1", plainly), text)
 			})
 		})
@@ -269,18 +280,22 @@ func TestPullsShareADownloadAndOutliveEachOther(t *testing.T) {
 	inWorld(t, "16m", func(w *world) {
 		base, s := tarOf(file("base", noise(1, megabyte))), w.open(image.Config{})
 		w.origin.setIntercept(slowly(32<<10, 100*time.Millisecond))
+
 		names := []string{"a:1", "b:1", "c:1", "d:1"}
 		for _, name := range names {
 			w.origin.push(name, newDraft(base, tarOf(file("name", name))))
 		}
+
 		var pulls sync.WaitGroup
 		impatient, cancel := context.WithTimeout(w.Context(), 2*time.Second)
 		defer cancel()
+
 		pulls.Go(func() {
 			if _, err := s.Pull(impatient, "origin.test/a:1", plainly); !errors.Is(err, context.DeadlineExceeded) {
 				w.Errorf("the first pull: %v", err)
 			}
 		})
+
 		time.Sleep(time.Second)
 		for _, name := range slices.Repeat(names, 2) {
 			pulls.Go(func() {
@@ -289,6 +304,7 @@ func TestPullsShareADownloadAndOutliveEachOther(t *testing.T) {
 				}
 			})
 		}
+
 		pulls.Wait()
 		w.wantNames(s, names...)
 		if sent := w.origin.sentBytes(); sent > megabyte*11/10 {
@@ -328,6 +344,7 @@ func TestProgress(t *testing.T) {
 		if len(seen) < 5 || seen[2].String() != "0.5 of 1.0 MB downloaded, 1 of 2 layers unpacked" {
 			w.Fatalf("%v", seen)
 		}
+
 		for i, p := range seen[1:] {
 			if p.Bytes <= seen[i].Bytes || p.Bytes > p.TotalBytes {
 				w.Errorf("%v follows %v", p, seen[i])

@@ -44,6 +44,7 @@ func (s *settings) endpoints(name imageName) (list []endpoint) {
 	if !hasEntry {
 		mirrors = s.mirrors["*"]
 	}
+
 	for _, u := range mirrors {
 		below := strings.TrimPrefix(strings.TrimPrefix(u.Path+"/", "/v2/"), "/")
 		list = append(list, endpoint{
@@ -54,6 +55,7 @@ func (s *settings) endpoints(name imageName) (list []endpoint) {
 			nil,
 		})
 	}
+
 	origin := endpoint{
 		host:       name.registry,
 		repository: name.repository,
@@ -62,6 +64,7 @@ func (s *settings) endpoints(name imageName) (list []endpoint) {
 	if origin.host == dockerHub {
 		origin.host = dockerHubHost
 	}
+
 	return append(list, origin)
 }
 
@@ -85,6 +88,7 @@ func (s *Store) openRepository(at endpoint, login auth.CredentialFunc) *reposito
 	if at.transport != nil {
 		transport, peers = at.transport, nil
 	}
+
 	return &repository{endpoint: at, store: s, peers: peers, client: &auth.Client{
 		Client:     &http.Client{Transport: transport},
 		Credential: login,
@@ -103,10 +107,12 @@ func (r *repository) send(ctx context.Context, method, resource string, header h
 	if r.mirrorOf != "" {
 		u.RawQuery = url.Values{"ns": {r.mirrorOf}}.Encode()
 	}
+
 	request, err := http.NewRequestWithContext(ctx, method, u.String(), nil)
 	if err != nil {
 		return nil, err
 	}
+
 	request.Header = header
 	response, err := r.client.Do(request)
 	switch {
@@ -119,6 +125,7 @@ func (r *repository) send(ctx context.Context, method, resource string, header h
 		return response, nil
 	}
 	defer response.Body.Close()
+
 	var body struct{ Errors errcode.Errors }
 	_ = json.NewDecoder(io.LimitReader(response.Body, 8<<10)).Decode(&body) // it only adds words
 	return nil, r.refusal(response.StatusCode, body.Errors)
@@ -132,9 +139,11 @@ func (r *repository) explain(err error) error {
 		}
 		return r.refusal(ofToken.StatusCode, ofToken.Errors)
 	}
+
 	if ofRequest, ok := errors.AsType[*url.Error](err); ok {
 		err = ofRequest.Err
 	}
+
 	switch {
 	case errors.Is(err, auth.ErrBasicCredentialNotFound):
 		return fmt.Errorf(
@@ -146,6 +155,7 @@ func (r *repository) explain(err error) error {
 	case errors.Is(err, http.ErrSchemeMismatch):
 		return fmt.Errorf("%s speaks no TLS; Config.PlainHTTP would allow that: %w", r.host, err)
 	}
+
 	return fmt.Errorf("%s: %w", r.host, err)
 }
 
@@ -156,6 +166,7 @@ func (r *repository) refusal(status int, reasons errcode.Errors) error {
 	if len(reasons) > 0 {
 		answer += ": " + printable(reasons[0].Message)
 	}
+
 	switch status {
 	case http.StatusUnauthorized, http.StatusForbidden:
 		return fmt.Errorf("%w: %s", ErrDenied, answer)
@@ -164,6 +175,7 @@ func (r *repository) refusal(status int, reasons errcode.Errors) error {
 	case http.StatusRequestedRangeNotSatisfiable:
 		return fmt.Errorf("%w: %s", errRangeRefused, answer)
 	}
+
 	return errors.New(answer)
 }
 
@@ -173,20 +185,24 @@ func (r *repository) fetchDocument(ctx context.Context, resource string) (data [
 	if r.mirrorOf != "" {
 		attempts = 1
 	}
+
 	err = repeat(ctx, attempts, func(ctx context.Context, watch *stallWatch) (bool, error) {
 		response, err := r.send(ctx, http.MethodGet, resource, http.Header{"Accept": {manifestTypes}})
 		if err != nil {
 			return false, err
 		}
 		defer response.Body.Close()
+
 		if response.ContentLength <= maxDocumentBytes {
 			data, err = io.ReadAll(io.LimitReader(io.TeeReader(response.Body, watch), maxDocumentBytes+1))
 		}
 		if max(response.ContentLength, int64(len(data))) > maxDocumentBytes {
 			return false, tooLargef("%s has more than %d bytes", resource, maxDocumentBytes)
 		}
+
 		return false, err
 	})
+
 	return data, err
 }
 

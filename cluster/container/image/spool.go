@@ -47,12 +47,15 @@ func (sp *spool) add(algorithm digest.Algorithm, write func(io.Writer) error) (o
 	if err != nil {
 		return oci.Descriptor{}, err
 	}
+
 	digester := algorithm.Digester()
 	err = write(io.MultiWriter(file, digester.Hash()))
+
 	size, seekErr := file.Seek(0, io.SeekCurrent)
 	if err := errors.Join(err, seekErr, file.Close()); err != nil {
 		return oci.Descriptor{}, err
 	}
+
 	sp.files[digester.Digest()] = spooledFile{file.Name(), size}
 	return oci.Descriptor{Digest: digester.Digest(), Size: size}, nil
 }
@@ -95,15 +98,18 @@ func (sp *spool) arrivedBytes(blob digest.Digest) int64 { return sp.files[blob].
 func (sp *spool) storeBlob(_ context.Context, d oci.Descriptor) error {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
+
 	path, err := sp.find(d)
 	if err != nil || sp.store.dir.fileSize(blobPath(d.Digest)) >= 0 {
 		return err
 	}
+
 	file, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
+
 	return sp.store.dir.moveInto(blobPath(d.Digest), file)
 }
 
@@ -125,22 +131,27 @@ func (sp *spool) importAll(ctx context.Context, list []namedManifest) (images []
 		if found[m.manifest.Digest].contents != nil {
 			continue
 		}
+
 		manifest, err := sp.readDocument(ctx, m.manifest, true)
 		if err != nil {
 			return nil, err
 		}
+
 		found[m.manifest.Digest], err = s.cfg.resolve(ctx, sp, m.manifest.Digest, manifest)
 		if err != nil {
 			return nil, err
 		}
+
 		paths = append(paths, found[m.manifest.Digest].paths()...)
 	}
+
 	err = s.holding(ctx, paths, func() error {
 		for _, image := range found {
 			if err := s.install(ctx, sp, image, nil); err != nil {
 				return err
 			}
 		}
+
 		for _, m := range list {
 			r := s.cfg.newRecord(m.name, m.manifest.Digest, found[m.manifest.Digest].contents)
 			r.Imported = true
@@ -150,7 +161,9 @@ func (sp *spool) importAll(ctx context.Context, list []namedManifest) (images []
 			img, _ := s.catalog.use(r, "") // only a lease can fail
 			images = append(images, img)
 		}
+
 		return nil
 	})
+
 	return images, err
 }

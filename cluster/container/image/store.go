@@ -59,20 +59,24 @@ func Open(config Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Store{cfg: cfg, dir: directory(cfg.Dir), done: make(chan struct{})}
 	s.cfg.owners, err = readIDMaps()
 	if err == nil {
 		s.lock, err = s.dir.claim()
 	}
+
 	if err == nil {
 		s.catalog, err = loadCatalog(s.dir, &s.cfg)
 		if err != nil {
 			storedir.Unlock(s.lock)
 		}
 	}
+
 	if err != nil {
 		return nil, callError("opening "+cfg.Dir, err)
 	}
+
 	if cfg.Transport == nil {
 		// Or a new request would reuse a dead connection.
 		s.ownTransport = &http.Transport{
@@ -84,8 +88,10 @@ func Open(config Config) (*Store, error) {
 			MaxResponseHeaderBytes: 64 << 10,
 			HTTP2:                  &http.HTTP2Config{SendPingTimeout: stallTime / 2, PingTimeout: stallTime / 3},
 		}
+
 		s.cfg.Transport = s.ownTransport
 	}
+
 	s.registryAccess = blobshare.To(sharedStore{s})
 	s.life, s.stop = context.WithCancelCause(context.Background())
 	s.calls.Go(s.collectRegularly)
@@ -105,6 +111,7 @@ func (s *Store) Close() error {
 		storedir.Unlock(s.lock)
 		close(s.done)
 	})
+
 	return nil
 }
 
@@ -133,12 +140,15 @@ func (s *Store) call(ctx context.Context, doing string, body func(context.Contex
 		defer s.calls.Done()
 	}
 	s.startMu.Unlock()
+
 	if err != nil {
 		return callError(doing, err)
 	}
+
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
+
 	switch err = body(inner); {
 	case err == nil:
 		return nil
@@ -148,6 +158,7 @@ func (s *Store) call(ctx context.Context, doing string, body func(context.Contex
 	case inner.Err() != nil:
 		err = s.Err()
 	}
+
 	return callError(doing, err)
 }
 

@@ -42,6 +42,7 @@ func TestBadArguments(t *testing.T) {
 			_, err := image.Open(cfg)
 			wantField(w, err, path)
 		}
+
 		s := w.open(image.Config{})
 		for _, name := range []string{
 			"",
@@ -56,6 +57,7 @@ func TestBadArguments(t *testing.T) {
 			wantField(w, w.pullError(s, name, plainly), "name")
 			wantField(w, s.Remove(w.Context(), name), "name")
 		}
+
 		wantField(w, w.pullError(s, "origin.test/app", image.PullOptions{Policy: "always"}), "Policy")
 		wantField(w, w.pullError(s, "origin.test/app", image.PullOptions{Lease: "../x"}), "Lease")
 		wantField(w, s.Release(""), "lease")
@@ -86,12 +88,14 @@ func TestOpenAndClose(t *testing.T) {
 		} {
 			wantError(w, err, clusterparts.ErrClosed)
 		}
+
 		if !isUserNamespace() {
 			check(os.Chown(w.dir+"/format", 1000, 1000))
 			_, err = image.Open(image.Config{Dir: w.dir})
 			wantField(w, err, "Dir")
 			check(os.Chown(w.dir+"/format", 0, 0))
 		}
+
 		check(os.WriteFile(w.dir+"/format", []byte("clusterparts images 2\n"), 0o600))
 		_, err = image.Open(image.Config{Dir: w.dir})
 		wantError(w, err, image.ErrVersion, "images 2")
@@ -125,10 +129,12 @@ func TestRemoveKeepsWhatIsShared(t *testing.T) {
 		s, base := w.open(image.Config{}), tarOf(file("base", "x"))
 		w.origin.push("a:1", newDraft(base, tarOf(file("a", "x"))))
 		w.origin.push("b:1", newDraft(base, tarOf(file("b", "x"))))
+
 		a, b := w.pull(s, "origin.test/a:1", plainly), w.pull(s, "origin.test/b:1", plainly)
 		if a.Layers[0] != b.Layers[0] || s.Stats().Bytes >= a.Bytes+b.Bytes {
 			w.Errorf("nothing is shared: %v, %v", a, b)
 		}
+
 		check(s.Remove(w.Context(), a.Name))
 		wantTree(w, b, "b -rw-r--r-- x", "base -rw-r--r-- x")
 		check(s.Remove(w.Context(), b.Name))
@@ -221,6 +227,7 @@ func TestDiskFillsAtEachStepOfAPull(t *testing.T) {
 		w.origin.push("app:1", newDraft(tarOf(file("a", noise(1, 20_000))),
 			tarOf(file("b", strings.Repeat("b", 20_000)), hardLink("c", "a"))))
 		w.fill("filler", megabyte)
+
 		// That works on a full disk.
 		w.pull(s, "origin.test/kept:1", image.PullOptions{Policy: image.Always, Lease: "other"})
 		check(s.Release("other"))
@@ -235,6 +242,7 @@ func TestDiskFillsAtEachStepOfAPull(t *testing.T) {
 			}
 			check(os.Truncate(w.disk+"/filler", must(os.Stat(w.disk+"/filler")).Size()-4096))
 		}
+
 		w.fill("rest", megabyte)
 		s.Close()
 		check(w.open(image.Config{}).Remove(w.Context(), "origin.test/app:1"))
@@ -262,10 +270,12 @@ func TestDamageIsMended(t *testing.T) {
 					path := storedFiles(w.dir)[i]
 					check(damage(path))
 					s = w.open(image.Config{})
+
 					if strings.Contains(path, "/blobs/") && name == "removed" {
 						time.Sleep(2 * time.Hour)
 						wantSaying(w, running, "x")
 					}
+
 					w.pull(s, "origin.test/app:1", plainly)
 					s.Close()
 					wantSaying(w, w.pull(w.open(image.Config{}), "origin.test/app:1", never), "x")
@@ -323,6 +333,7 @@ func TestPullBesideRemove(t *testing.T) {
 				}
 			})
 		}
+
 		callers.Wait()
 		time.Sleep(2 * time.Hour)
 		wantEmpty(w, w.dir)
@@ -354,6 +365,7 @@ func TestFormat1Opens(t *testing.T) {
 		img := w.pull(s, "origin.test/private:1", as(ann))
 		wantSaying(w, img, "private")
 		w.wantRequests(w.origin)
+
 		// Containers that outlive an upgrade have their layers mounted from here.
 		got := filepath.Base(filepath.Dir(img.Layers[0]))
 		if !isUserNamespace() && got != "bncdBTvna8WPJguLq_CFww" || !slices.Equal(s.Leases(), []string{"pod"}) {

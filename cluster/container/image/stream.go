@@ -26,6 +26,7 @@ func decompress(r io.Reader) (io.ReadCloser, error) {
 		}
 		return d.IOReadCloser(), nil
 	}
+
 	return io.NopCloser(buffered), nil
 }
 

@@ -15,6 +15,7 @@ func readIDMaps() (idMaps, error) {
 			"%w: unpacking needs root, or the root of a user namespace (unshare --map-root-user)", os.ErrPermission,
 		)
 	}
+
 	var texts [2]string
 	for i, path := range []string{"/proc/self/uid_map", "/proc/self/gid_map"} {
 		text, err := os.ReadFile(path)
@@ -26,6 +27,7 @@ func readIDMaps() (idMaps, error) {
 		}
 		texts[i] = string(text)
 	}
+
 	return parseIDMaps(texts[0], texts[1]), nil
 }
 

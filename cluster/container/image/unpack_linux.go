@@ -48,6 +48,7 @@ func unpackLayer(
 	for _, below := range layers[:len(layers)-1] {
 		u.lower = append(u.lower, dir.abs(below.dir+"/fs"))
 	}
+
 	for _, unpack := range []func(context.Context) (int64, error){u.unpackAlone, u.unpackOnOverlay} {
 		if err := errors.Join(dir.removeLayer(l.dir), os.MkdirAll(u.root, 0o700), os.Chmod(u.root, 0o755)); err != nil {
 			return 0, err
@@ -57,15 +58,18 @@ func unpackLayer(
 			break
 		}
 	}
+
 	if err == nil {
 		err = left.take(bytes)
 	}
+
 	return bytes, err
 }
 
 func (u *unpacker) unpackAlone(ctx context.Context) (int64, error) {
 	parents := slices.Clone(u.lower) // where a directory that is only implied gets its mode and owner from
 	slices.Reverse(parents)
+
 	marks := newWhiteoutMarker(u.root, parents)
 	err := overlay.OnThread(func() error {
 		err := u.apply(ctx, u.root, archive.WithParents(parents), archive.WithConvertWhiteout(marks.convert))
@@ -76,9 +80,11 @@ func (u *unpacker) unpackAlone(ctx context.Context) (int64, error) {
 		}
 		return blameLayer(err, u.root)
 	})
+
 	if err != nil {
 		return 0, err
 	}
+
 	return measureTree(u.root, func(dir string) error { return marks.setOpaque(dir, u.owners) })
 }
 
@@ -87,16 +93,19 @@ func (u *unpacker) unpackOnOverlay(ctx context.Context) (int64, error) {
 	if err := errors.Join(os.Mkdir(work, 0o700), os.Mkdir(merged, 0o700)); err != nil {
 		return 0, err
 	}
+
 	stack := overlay.Stack{Layers: u.lower, Upper: u.root, Work: work, UserXattrs: u.owners.isUserNamespace()}
 	err := stack.With(merged, func() error {
 		return blameLayer(u.apply(ctx, merged, archive.WithConvertWhiteout(newWrittenPaths().applyWhiteout)), merged)
 	})
+
 	if err == nil {
 		err = errors.Join(os.RemoveAll(work), os.Remove(merged))
 	}
 	if err != nil {
 		return 0, err
 	}
+
 	return measureTree(u.root, func(string) error { return nil })
 }
 
@@ -117,14 +126,17 @@ func (u *unpacker) apply(ctx context.Context, root string, options ...archive.Ap
 		return err
 	}
 	defer file.Close()
+
 	plain, err := decompress(file)
 	if err != nil {
 		return err
 	}
 	defer plain.Close()
+
 	// The stream has an allowance of its own, for what is no entry: padding, and whatever follows the end.
 	digester, streamLeft := u.diffID.Algorithm().Digester(), u.left
 	stream := contextReader{ctx, io.TeeReader(plain, io.MultiWriter(&streamLeft, digester.Hash()))}
+
 	// The library would warn the program's global logger of attributes that it drops.
 	quiet := log.WithLogger(ctx, logrus.NewEntry(&logrus.Logger{Level: logrus.PanicLevel}))
 	_, err = archive.Apply(quiet, root, stream,
@@ -132,12 +144,15 @@ func (u *unpacker) apply(ctx context.Context, root string, options ...archive.Ap
 	if err != nil {
 		return err
 	}
+
 	if _, err := io.Copy(io.Discard, stream); err != nil {
 		return err
 	}
+
 	if digester.Digest() != u.diffID { // the right digest is not told: the blob may be another caller's
 		return invalidf("it does not unpack to %s, as the configuration says", u.diffID)
 	}
+
 	return nil
 }
 
@@ -147,13 +162,16 @@ func measureTree(root string, visit func(dir string) error) (bytes int64, err er
 		if err != nil {
 			return err
 		}
+
 		stat := info.Sys().(*syscall.Stat_t) //nolint:errcheck // on Linux it is
 		if info.IsDir() {
 			bytes += stat.Blocks * 512
 			return visit(path)
 		}
+
 		bytes += stat.Blocks * 512 / max(int64(stat.Nlink), 1)
 		return nil
 	})
+
 	return bytes, err
 }

@@ -92,17 +92,20 @@ func TestOwnersAndAttributes(t *testing.T) {
 			"SCHILY.xattr.user.overlay.redirect":    "/y",
 			"SCHILY.xattr.trusted.overlay.redirect": "/y",
 		}
+
 		img := w.unpack(w.open(image.Config{}), tarOf(home), tarOf(tool))
 		if isUserNamespace() {
 			wantTree(w, img, "home drwx------", "home/tool urwxr-xr-x x")
 		} else {
 			wantTree(w, img, "home drwx------ 999:998", "home/tool urwxr-xr-x 5:0 x")
 		}
+
 		names := make([]byte, 1024)
 		names = names[:must(unix.Llistxattr(img.Layers[1]+"/home/tool", names))]
 		if bytes.Contains(names, []byte("overlay")) {
 			w.Errorf("attributes: %q", names)
 		}
+
 		if mode := must(os.Stat(w.dir)).Mode(); mode != fs.ModeDir|0o700 {
 			w.Errorf("others can reach a setuid program: the directory has mode %v", mode)
 		}
@@ -131,9 +134,11 @@ func randomLayer(random *rand.Rand, tree map[string]byte) []byte {
 		})
 		return append(paths, "")[random.IntN(len(paths)+1)]
 	}
+
 	empty := func(dir string) {
 		maps.DeleteFunc(tree, func(p string, _ byte) bool { return strings.HasPrefix(p, dir+"/") })
 	}
+
 	for range random.IntN(3) {
 		if p := pick(0); p != "" && tree[p] == tar.TypeDir && random.IntN(2) == 0 {
 			entries = append(entries, file(p+"/.wh..wh..opq", ""))
@@ -144,6 +149,7 @@ func randomLayer(random *rand.Rand, tree map[string]byte) []byte {
 			delete(tree, p)
 		}
 	}
+
 	written := map[string]bool{} // a layer has each path once
 	for range random.IntN(8) {
 		p, target := path.Join(pick(tar.TypeDir), string(rune('a'+random.IntN(3)))), pick(tar.TypeReg)
@@ -157,15 +163,19 @@ func randomLayer(random *rand.Rand, tree map[string]byte) []byte {
 		if written[p] || e.Typeflag == tar.TypeLink && (target == "" || strings.HasPrefix(target+"/", p+"/")) {
 			continue
 		}
+
 		for above := p; above != "."; above = path.Dir(above) {
 			written[above] = true
 		}
+
 		tree[p] = e.Typeflag
 		if e.Typeflag != tar.TypeDir {
 			empty(p)
 		}
+
 		entries = append(entries, e)
 	}
+
 	return tarOf(entries...)
 }
 
@@ -176,16 +186,19 @@ func TestOverlayEqualsLayersAppliedInTurn(t *testing.T) {
 		for seed := range scale.Seeds(w, 1000) {
 			random, tree, flat := rand.New(rand.NewPCG(seed, 0)), map[string]byte{}, fmt.Sprint(w.disk, "/flat", seed)
 			check(os.Mkdir(flat, 0o755))
+
 			var layers [][]byte
 			for range 6 {
 				layers = append(layers, randomLayer(random, tree))
 				must(archive.Apply(w.Context(), flat, bytes.NewReader(layers[len(layers)-1])))
 			}
+
 			img := w.unpack(s, layers...)
 			img.Name = fmt.Sprint("seed ", seed)
 			wantTree(w, img, listTree(flat)...)
 			check(errors.Join(os.RemoveAll(flat), s.Remove(w.Context(), "origin.test/app:1")))
 		}
+
 		wantEmpty(w, w.dir)
 	})
 }
@@ -194,6 +207,7 @@ func TestSymbolicLinksLeadNowhereOutside(t *testing.T) {
 	inWorld(t, "16m", func(w *world) {
 		outside, s := w.disk+"/outside", w.open(image.Config{})
 		check(errors.Join(os.Mkdir(outside, 0o755), os.WriteFile(outside+"/old", []byte("kept"), 0o600)))
+
 		before := listTree(outside)
 		for _, target := range []string{outside, "../../../../outside"} {
 			for _, e := range []entry{
@@ -223,13 +237,16 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 	above := func(layer []byte) func(*registry) {
 		return func(r *registry) { r.push("app:1", newDraft(good, layer)) }
 	}
+
 	changed := func(change func(*draft)) func(*registry) {
 		return func(r *registry) { d := newDraft(good, tarOf(file("f", "x"))); change(d); r.push("app:1", d) }
 	}
+
 	manifest := func(text string) func(*registry) { return func(r *registry) { r.pushManifest("app:1", []byte(text)) } }
 	bomb := func(plain func() []byte) func(*registry) {
 		return func(r *registry) { p := plain(); r.push("app:1", newDraft().addLayer(p, zstdPacked(p))) }
 	}
+
 	for name, c := range map[string]struct {
 		push func(*registry)
 		want error
@@ -306,6 +323,7 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 					strings.Contains(err.Error(), w.dir) {
 					w.Errorf("not fit for a status: %q", err)
 				}
+
 				wantEmpty(w, w.dir)
 				if top := must(os.ReadDir(w.disk)); len(top) != 1 {
 					w.Errorf("beside the store: %v", top)

@@ -27,12 +27,15 @@ func (w writtenPaths) note(path string) (hidden string, isOpaque bool) {
 	if base == opaqueWhiteout {
 		return dir, true
 	}
+
 	if name, isWhiteout := strings.CutPrefix(base, whiteoutPrefix); isWhiteout {
 		return filepath.Join(dir, name), false
 	}
+
 	for ; !w.paths[path]; path = filepath.Dir(path) {
 		w.paths[path] = true
 	}
+
 	return "", false
 }
 
@@ -105,6 +108,7 @@ func (m *whiteoutMarker) convert(h *tar.Header, path string) (bool, error) {
 		}
 		m.checked[path] = true
 	}
+
 	return hidden == "", nil
 }
 
@@ -120,6 +124,7 @@ func (m *whiteoutMarker) leadsThroughLowerLink(path string) bool {
 			}
 		}
 	}
+
 	return false
 }
 

@@ -60,6 +60,7 @@ func (r *Registry) addCopy(ctx context.Context, repository string, id digest.Dig
 	if err := storedir.Sync(r.dir.join(blobsDir)); err != nil {
 		return err
 	}
+
 	_, err := r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		row, err := r.blobs.GetTx(tx, id.String())
 		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
@@ -70,6 +71,7 @@ func (r *Registry) addCopy(ctx context.Context, repository string, id digest.Dig
 			size, including(b.Holders, r.node.Name()), including(b.Repositories, repository)
 		return r.blobs.PutTx(tx, id.String(), b)
 	})
+
 	return err
 }
 
@@ -79,23 +81,28 @@ func (r *Registry) mountBlob(ctx context.Context, repository string, id digest.D
 	if err != nil {
 		return err
 	}
+
 	blob, err := r.openBlob(ctx, id, known.Value) // the client will not send it, so some node must have it
 	if err != nil {
 		return err
 	}
+
 	blob.Close()
 	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		row, err := r.blobs.GetTx(tx, id.String())
 		if err != nil {
 			return err
 		}
+
 		b := row.Value
 		if len(b.Repositories) == 0 || from != "" && !slices.Contains(b.Repositories, from) {
 			return unknownBlob(id)
 		}
+
 		b.Repositories = including(b.Repositories, repository)
 		return r.blobs.PutTx(tx, id.String(), b)
 	})
+
 	return err
 }
 
@@ -105,17 +112,20 @@ func (r *Registry) getBlob(w http.ResponseWriter, q request) error {
 	if err != nil {
 		return err
 	}
+
 	row, err := r.blobs.Get(q.Context(), id.String())
 	if errors.Is(err, raftstore.ErrNotFound) || err == nil && !slices.Contains(row.Value.Repositories, q.repository) {
 		return unknownBlob(id)
 	} else if err != nil {
 		return err
 	}
+
 	blob, err := r.openBlob(q.Context(), id, row.Value)
 	if err != nil {
 		return err
 	}
 	defer blob.Close()
+
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Docker-Content-Digest", id.String())
 	http.ServeContent(w, q.Request, "", time.Time{}, blob)
@@ -127,6 +137,7 @@ func (r *Registry) deleteBlob(w http.ResponseWriter, q request) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = r.blobs.Update(q.Context(), id.String(), func(b *blobRow) error {
 		if !slices.Contains(b.Repositories, q.repository) {
 			return raftstore.ErrNotFound
@@ -134,11 +145,13 @@ func (r *Registry) deleteBlob(w http.ResponseWriter, q request) error {
 		b.Repositories = without(b.Repositories, q.repository)
 		return nil
 	})
+
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return unknownBlob(id)
 	} else if err == nil {
 		w.WriteHeader(http.StatusAccepted)
 	}
+
 	return err
 }
 
@@ -150,13 +163,16 @@ func (r *Registry) openBlob(ctx context.Context, id digest.Digest, b blobRow) (i
 			return file, nil
 		}
 	}
+
 	nodes, err := r.readNodes(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	others := nodes.keeping(without(b.Holders, r.node.Name()))
 	up, lacking := nodes.up(others), 0
 	rand.Shuffle(len(up), func(i, j int) { up[i], up[j] = up[j], up[i] })
+
 	open := func(holder string, offset int64) (io.ReadCloser, error) { return r.openCopy(ctx, holder, id, offset) }
 	err = fmt.Errorf("%w: no holder that is up gives %s", ErrUnavailable, id)
 	for i, holder := range up {
@@ -170,9 +186,11 @@ func (r *Registry) openBlob(ctx context.Context, id digest.Digest, b blobRow) (i
 			err = fmt.Errorf("%w; %w", err, failure)
 		}
 	}
+
 	if lacking == len(others) {
 		return nil, unknownBlob(id)
 	}
+
 	return nil, err
 }
 
@@ -192,6 +210,7 @@ func (b *remoteBlob) Read(p []byte) (n int, err error) {
 		if b.body == nil {
 			b.body, err = b.open(b.holders[0], b.offset)
 		}
+
 		if b.body != nil {
 			n, err = b.body.Read(p)
 			if n > 0 || err == nil {
@@ -199,9 +218,11 @@ func (b *remoteBlob) Read(p []byte) (n int, err error) {
 				return n, nil
 			}
 		}
+
 		b.Close()
 		b.holders = b.holders[1:]
 	}
+
 	return 0, io.EOF
 }
 

@@ -40,6 +40,7 @@ func TestSkopeo(t *testing.T) {
 	if _, err := exec.LookPath("skopeo"); err != nil {
 		t.Skip(err)
 	}
+
 	s, p, in, out := newSite(t, 3, nil), newPicture(3<<20), t.TempDir(), t.TempDir()
 	for name, data := range map[string][]byte{
 		"manifest.json":                      p.manifest,
@@ -48,12 +49,14 @@ func TestSkopeo(t *testing.T) {
 	} {
 		check(os.WriteFile(filepath.Join(in, name), data, 0o600))
 	}
+
 	remote := "docker://" + s.listen() + "/app:1"
 	skopeo := func(login, from, to string) (string, error) {
 		return runTool(t, nil, "skopeo", "--insecure-policy", "copy", "--preserve-digests", "--src-tls-verify=false",
 			"--dest-tls-verify=false",
 			"--src-creds", login, "--dest-creds", login, from, to)
 	}
+
 	if text, err := skopeo("ci:wrong", "dir:"+in, remote); err == nil {
 		t.Fatal("a wrong password has pushed:", text)
 	}
@@ -63,6 +66,7 @@ func TestSkopeo(t *testing.T) {
 	if text, err := skopeo("reader:other", remote, "dir:"+out); err != nil {
 		t.Fatal(err, text)
 	}
+
 	must(os.Stat(filepath.Join(out, digest.FromBytes(p.layer).Encoded())))
 	s.members["n2"].expectPull(app, p)
 }
@@ -73,6 +77,7 @@ func TestConformance(t *testing.T) {
 	if suite == "" {
 		t.Skip("CLUSTERPARTS_OCI_CONFORMANCE does not name the suite's program")
 	}
+
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			text, err := runTool(t, []string{
@@ -85,10 +90,12 @@ func TestConformance(t *testing.T) {
 				"OCI_API_MANIFESTS_DIGEST_HEADER=true",
 				"OCI_API_MANIFESTS_TAG_PARAM=true",
 			}, suite)
+
 			_, summary, hasPassed := strings.Cut(text, "OCI Conformance Result: Pass")
 			if err != nil || !hasPassed {
 				t.Fatal(err, text)
 			}
+
 			t.Log(summary)
 		})
 	}

@@ -56,6 +56,7 @@ func (u User) MarshalText() ([]byte, error) { return []byte(u.Name), nil }
 func (c Config) check() (Config, error) {
 	errs := validation.FieldErrors{Object: "registry.Config"}
 	c.MaxBlobBytes, c.CollectAfter = cmp.Or(c.MaxBlobBytes, 16<<30), cmp.Or(c.CollectAfter, time.Hour)
+
 	c.Logger, c.Users = cmp.Or(c.Logger, slog.New(slog.DiscardHandler)), slices.Clone(c.Users)
 	if c.Dir == "" {
 		errs.Add("Dir", "is required")
@@ -66,6 +67,7 @@ func (c Config) check() (Config, error) {
 	if c.CollectAfter < time.Second {
 		errs.Add("CollectAfter", "must be at least 1 s")
 	}
+
 	for i, u := range c.Users {
 		if u.Name == "" || strings.Contains(u.Name, ":") {
 			errs.Add(fmt.Sprintf("Users[%d].Name", i), "is required, and must have no colon")
@@ -74,6 +76,7 @@ func (c Config) check() (Config, error) {
 			errs.Add(fmt.Sprintf("Users[%d].Password", i), "is required")
 		}
 	}
+
 	return c, errs.Err()
 }
 

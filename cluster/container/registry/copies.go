@@ -27,6 +27,7 @@ const (
 func (r *Registry) replicateAll(ctx context.Context, ids []digest.Digest) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	var running sync.WaitGroup
 	for worker := range parallelBlobs {
 		running.Go(func() {
@@ -42,6 +43,7 @@ func (r *Registry) replicateAll(ctx context.Context, ids []digest.Digest) error 
 			}
 		})
 	}
+
 	running.Wait()
 	return context.Cause(ctx)
 }
@@ -53,22 +55,27 @@ func (r *Registry) replicate(ctx context.Context, id digest.Digest) error {
 	if err != nil {
 		return err
 	}
+
 	nodes, err := r.readNodes(ctx)
 	if err != nil {
 		return err
 	}
+
 	places := nodes.rank(id, row.Value.Holders)
 	var failures []error
 	for missing := max(min(wantedCopies, len(places)), 1); missing > 0; {
 		if len(places) == 0 {
 			return fmt.Errorf("%w to keep %s: %w", ErrUnavailable, id, errors.Join(failures...))
 		}
+
 		asked := places[:min(missing, len(places))]
 		places = places[len(asked):]
+
 		results := make(chan error)
 		for _, name := range asked {
 			go func() { results <- r.askToCopy(ctx, name, id) }()
 		}
+
 		for range asked {
 			if err := <-results; err != nil {
 				failures = append(failures, err)
@@ -76,10 +83,12 @@ func (r *Registry) replicate(ctx context.Context, id digest.Digest) error {
 				missing--
 			}
 		}
+
 		if errors.Is(errors.Join(failures...), errNoCopy) { // waiting would not bring it back
 			return fmt.Errorf("%w: %w", errNoCopy, missingReference(id))
 		}
 	}
+
 	return nil
 }
 
@@ -100,14 +109,17 @@ func (r *Registry) copyBlob(ctx context.Context, id digest.Digest) error {
 	if err != nil {
 		return err
 	}
+
 	b := row.Value
 	if slices.Contains(b.Holders, r.node.Name()) && r.dir.hasBlob(id, b.Size) {
 		return nil
 	}
+
 	nodes, err := r.readNodes(ctx)
 	if err != nil {
 		return err
 	}
+
 	others, lacking := nodes.keeping(without(b.Holders, r.node.Name())), 0
 	err = ErrUnavailable
 	for _, holder := range nodes.up(others) {
@@ -118,18 +130,22 @@ func (r *Registry) copyBlob(ctx context.Context, id digest.Digest) error {
 		} else if errors.Is(failure, errNoCopy) {
 			lacking++
 		}
+
 		if failure == nil {
 			r.copied.Add(1)
 			return nil
 		} else if storedir.IsDiskFull(failure) {
 			return failure
 		}
+
 		// A refusal of the holder's bytes is not the client's fault.
 		err = fmt.Errorf("%w; from %s: %s", err, holder, failure.Error())
 	}
+
 	if lacking == len(others) {
 		return errNoCopy
 	}
+
 	return err
 }
 
@@ -153,6 +169,7 @@ func (r *Registry) getCopy(w http.ResponseWriter, req *http.Request) error {
 	if err != nil {
 		return err
 	}
+
 	file, err := os.Open(r.dir.blobPath(id))
 	if errors.Is(err, os.ErrNotExist) {
 		return unknownBlob(id)
@@ -160,6 +177,7 @@ func (r *Registry) getCopy(w http.ResponseWriter, req *http.Request) error {
 		return err
 	}
 	defer file.Close()
+
 	_, _ = io.Copy(w, io.NewSectionReader(file, askedOffset(req), 1<<62)) // the reader knows the size
 	return nil
 }

@@ -53,12 +53,14 @@ func (d directory) claim() (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	err = errors.Join(os.RemoveAll(d.join(uploadsDir)), os.Mkdir(d.join(uploadsDir), 0o700),
 		os.MkdirAll(d.join(blobsDir), 0o700), storedir.Sync(string(d)))
 	if err != nil {
 		storedir.Unlock(lock)
 		return nil, err
 	}
+
 	return lock, nil
 }
 
@@ -68,14 +70,17 @@ func (d directory) receive(id digest.Digest, body io.Reader, maxBytes int64) (pa
 	if err != nil {
 		return "", 0, err
 	}
+
 	digester := id.Algorithm().Digester()
 	size, err = copyAtMost(io.MultiWriter(file, digester.Hash()), body, maxBytes)
 	if err == nil {
 		err = checkDigest(id, digester.Digest())
 	}
+
 	if err = errors.Join(err, file.Close()); err != nil {
 		return "", 0, errors.Join(err, os.Remove(file.Name()))
 	}
+
 	return file.Name(), size, nil
 }
 

@@ -44,6 +44,7 @@ func (e *refusal) Unwrap() error {
 	case http.StatusMisdirectedRequest:
 		return cluster.ErrNoStore
 	}
+
 	return nil
 }
 
@@ -66,6 +67,7 @@ func (r *Registry) writeError(w http.ResponseWriter, req *http.Request, err erro
 				"method", req.Method, "path", req.URL.Path, "error", err)
 		}
 	}
+
 	writeJSON(w, answer.status, "application/json", map[string]any{"errors": []*refusal{answer}})
 }
 

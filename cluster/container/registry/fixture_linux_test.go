@@ -44,6 +44,7 @@ func TestMain(m *testing.M) {
 		cmd.Args[0] = os.Args[0]
 		cmd.Env = append(os.Environ(), isolatedEnv+"=1")
 		cmd.Stdout = os.Stdout
+
 		cmd.Stderr = os.Stderr
 		cmd.SysProcAttr = &syscall.SysProcAttr{
 			Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET,
@@ -54,6 +55,7 @@ func TestMain(m *testing.M) {
 			cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 			cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
 		}
+
 		isolationError = cmd.Start()
 		if isolationError == nil {
 			cmd.Wait()
@@ -62,6 +64,7 @@ func TestMain(m *testing.M) {
 	} else {
 		isolationError = netns.Loopback()
 	}
+
 	leak.Main(m)
 }
 
@@ -83,9 +86,11 @@ func newDisk(t *testing.T, size string) string {
 	} else if isolationError != nil {
 		t.Skip("no namespace can be made here:", isolationError)
 	}
+
 	dir := t.TempDir()
 	check(unix.Mount("tmpfs", dir, "tmpfs", 0, "size="+size))
 	t.Cleanup(func() { check(unix.Unmount(dir, unix.MNT_DETACH)) })
+
 	return dir
 }
 
@@ -123,12 +128,14 @@ func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTrip
 			images: must(image.Open(image.Config{Dir: t.TempDir(), Transport: outside})),
 		}
 		t.Cleanup(func() { m.images.Close() })
+
 		if i < nodes {
 			s.members[fmt.Sprint("n", i+1)] = m
 		} else {
 			s.members[fmt.Sprint("w", i+1-nodes)] = m
 		}
 	}
+
 	s.LocalCluster = must(cluster.Local(t.Context(), cluster.LocalConfig{
 		Nodes:    nodes,
 		Workers:  workers,
@@ -146,6 +153,7 @@ func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTrip
 					{Name: "ci", Password: "secret"}, {Name: "reader", Password: "other", ReadOnly: true},
 				},
 			}))
+
 			c.Addons = []cluster.Addon{m.Addon()}
 			if workers > 0 {
 				c.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
@@ -153,6 +161,7 @@ func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTrip
 		},
 	}))
 	t.Cleanup(func() { check(s.Close()) })
+
 	return s
 }
 
@@ -221,15 +230,18 @@ func newPicture(size int) picture {
 		Platform: oci.Platform{OS: "linux", Architecture: runtime.GOARCH},
 		RootFS:   oci.RootFS{Type: "layers", DiffIDs: []digest.Digest{digest.FromBytes(p.layer)}},
 	}))
+
 	describe := func(kind string, data []byte) oci.Descriptor {
 		return oci.Descriptor{MediaType: kind, Digest: digest.FromBytes(data), Size: int64(len(data))}
 	}
+
 	p.manifest = must(json.Marshal(oci.Manifest{
 		Versioned: specs.Versioned{SchemaVersion: 2},
 		MediaType: oci.MediaTypeImageManifest,
 		Config:    describe(oci.MediaTypeImageConfig, p.config),
 		Layers:    []oci.Descriptor{describe(oci.MediaTypeImageLayer, p.layer)},
 	}))
+
 	return p
 }
 

@@ -73,6 +73,7 @@ func (r *Registry) handle(serve func(http.ResponseWriter, *http.Request) error) 
 			inner.Body = io.NopCloser(client)
 			return serve(client, inner)
 		})
+
 		if err != nil {
 			r.writeError(w, req, err)
 		}
@@ -137,14 +138,17 @@ func (r *Registry) route(w http.ResponseWriter, req *http.Request) error {
 		writeJSON(w, http.StatusOK, "application/json", struct{}{})
 		return nil
 	}
+
 	parts := routePattern.FindStringSubmatch(req.URL.Path)
 	if parts == nil || parts[2] == "tags" && parts[3] != "list" {
 		return refuse(http.StatusNotFound, "UNSUPPORTED", "there is no such endpoint")
 	}
+
 	q := request{req, parts[1], parts[3]}
 	if !isRepository(q.repository) {
 		return refuse(http.StatusBadRequest, "NAME_INVALID", "%.100q is not like team/app", q.repository)
 	}
+
 	switch req.Method + " " + parts[2] {
 	case "GET blobs", "HEAD blobs":
 		return r.getBlob(w, q)
@@ -165,5 +169,6 @@ func (r *Registry) route(w http.ResponseWriter, req *http.Request) error {
 	case "GET referrers":
 		return r.listReferrers(w, q)
 	}
+
 	return refuse(http.StatusMethodNotAllowed, "UNSUPPORTED", "this endpoint has no such method")
 }

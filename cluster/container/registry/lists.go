@@ -20,6 +20,7 @@ func (r *Registry) listTags(w http.ResponseWriter, q request) (err error) {
 			return refuse(http.StatusBadRequest, "UNSUPPORTED", "n must be a number from 0")
 		}
 	}
+
 	tags := []string{}
 	for row, err := range r.tagsOf(q.repository).All(q.Context()) {
 		if err != nil {
@@ -28,6 +29,7 @@ func (r *Registry) listTags(w http.ResponseWriter, q request) (err error) {
 		if row.Key <= query.Get("last") {
 			continue
 		}
+
 		if len(tags) == limit {
 			if limit > 0 {
 				w.Header().Set("Link", fmt.Sprintf(`<%s?n=%d&last=%s>; rel="next"`,
@@ -35,8 +37,10 @@ func (r *Registry) listTags(w http.ResponseWriter, q request) (err error) {
 			}
 			break
 		}
+
 		tags = append(tags, row.Key)
 	}
+
 	writeJSON(w, http.StatusOK, "application/json", map[string]any{"name": q.repository, "tags": tags})
 	return nil
 }
@@ -46,24 +50,29 @@ func (r *Registry) listReferrers(w http.ResponseWriter, q request) error {
 	if err != nil {
 		return err
 	}
+
 	wanted := q.URL.Query().Get("artifactType")
 	index := oci.Index{
 		Versioned: specs.Versioned{SchemaVersion: 2},
 		MediaType: oci.MediaTypeImageIndex,
 		Manifests: []oci.Descriptor{},
 	}
+
 	for row, err := range r.manifestsOf(q.repository).All(q.Context()) {
 		if err != nil {
 			return err
 		}
+
 		id := digest.Digest(row.Key)
 		if row.Value.Subject != subject || id.Validate() != nil {
 			continue
 		}
+
 		data, err := r.readManifest(q.Context(), id)
 		if err != nil {
 			return err
 		}
+
 		m, err := parseManifest(row.Value.MediaType, data)
 		if err != nil {
 			return err
@@ -71,6 +80,7 @@ func (r *Registry) listReferrers(w http.ResponseWriter, q request) error {
 		if m.Config != nil {
 			m.ArtifactType = cmp.Or(m.ArtifactType, m.Config.MediaType)
 		}
+
 		if wanted == "" || wanted == m.ArtifactType {
 			index.Manifests = append(index.Manifests, oci.Descriptor{
 				MediaType:    m.MediaType,
@@ -81,9 +91,11 @@ func (r *Registry) listReferrers(w http.ResponseWriter, q request) error {
 			})
 		}
 	}
+
 	if wanted != "" {
 		w.Header().Set("Oci-Filters-Applied", "artifactType")
 	}
+
 	writeJSON(w, http.StatusOK, oci.MediaTypeImageIndex, index)
 	return nil
 }

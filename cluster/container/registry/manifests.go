@@ -59,24 +59,29 @@ func parseManifest(contentType string, data []byte) (m manifest, err error) {
 	case len(m.Layers)+len(m.Manifests) > maxReferences:
 		return m, invalidManifest("it names more than %d layers or manifests", maxReferences)
 	}
+
 	usual := oci.MediaTypeImageManifest
 	if m.Config == nil {
 		usual = oci.MediaTypeImageIndex
 	}
+
 	m.MediaType = cmp.Or(m.MediaType, contentType, usual)
 	if !strings.HasPrefix(m.MediaType, "application/") || !strings.HasSuffix(m.MediaType, "json") ||
 		len(m.MediaType) > 255 {
 		return m, invalidManifest("%.100q is not the media type of a manifest", m.MediaType)
 	}
+
 	all := m.references()
 	if m.Subject != nil {
 		all = append(all, *m.Subject)
 	}
+
 	for _, d := range all {
 		if d.Digest.Validate() != nil {
 			return m, invalidManifest("%.150q is no digest", d.Digest)
 		}
 	}
+
 	return m, nil
 }
 
@@ -96,6 +101,7 @@ func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 		return refuse(http.StatusRequestEntityTooLarge, "MANIFEST_INVALID", "a manifest may have %d bytes",
 			maxManifestBytes)
 	}
+
 	id, asked := digest.FromBytes(data), q.URL.Query()["tag"]
 	tags := slices.Clone(asked)
 	if !strings.Contains(q.reference, ":") {
@@ -106,12 +112,14 @@ func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 			return err
 		}
 	}
+
 	if len(tags) > maxReferences || slices.ContainsFunc(tags, func(tag string) bool {
 		return !tagPattern.MatchString(tag)
 	}) {
 		return invalidManifest("there may be %d tags, each of 1 to 128 letters, digits, dots, dashes and underscores",
 			maxReferences)
 	}
+
 	subject, err := r.storeManifest(q.Context(), q.repository, id, tags, q.Header.Get("Content-Type"), data)
 	if err != nil {
 		return err
@@ -119,6 +127,7 @@ func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 	if subject != "" {
 		w.Header().Set("Oci-Subject", subject.String())
 	}
+
 	w.Header()["Oci-Tag"] = asked
 	return answerCreated(w, q, "manifests", id)
 }
@@ -134,11 +143,13 @@ func (r *Registry) storeManifest(
 	if m.Subject != nil {
 		subject = m.Subject.Digest
 	}
+
 	var blobs []digest.Digest
 	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
 		blobs, err = r.useReferences(tx, repository, m)
 		return err
 	})
+
 	if err == nil {
 		err = r.storeBlob(ctx, "", id, bytes.NewReader(data), maxManifestBytes)
 	}
@@ -148,24 +159,30 @@ func (r *Registry) storeManifest(
 	if err != nil {
 		return "", err
 	}
+
 	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		if _, err := r.useReferences(tx, repository, m); err != nil {
 			return err
 		}
+
 		own, err := r.blobs.GetTx(tx, id.String())
 		if err != nil {
 			return err
 		}
+
 		err = errors.Join(r.blobs.PutTx(tx, own.Key, own.Value),
 			r.manifests.PutTx(tx, manifestKey(repository, id), manifestRow{m.MediaType, append(blobs, id), subject}))
 		for _, tag := range tags {
 			err = errors.Join(err, r.tags.PutTx(tx, tagKey(repository, tag), id))
 		}
+
 		return err
 	})
+
 	if err == nil {
 		r.pushes.Add(1)
 	}
+
 	return subject, err
 }
 
@@ -179,6 +196,7 @@ func (r *Registry) useReferences(tx *raftstore.Tx, repository string, m manifest
 		} else if err == nil && !slices.Contains(row.Value.Repositories, repository) {
 			err = raftstore.ErrNotFound
 		}
+
 		switch isMissing := errors.Is(err, raftstore.ErrNotFound); {
 		case isMissing && len(d.URLs) > 0: // a layer that may not be distributed
 		case isMissing:
@@ -194,6 +212,7 @@ func (r *Registry) useReferences(tx *raftstore.Tx, repository string, m manifest
 			}
 		}
 	}
+
 	return blobs, nil
 }
 
@@ -220,14 +239,17 @@ func (r *Registry) getManifest(w http.ResponseWriter, q request) error {
 	if err != nil {
 		return err
 	}
+
 	row, err := r.manifests.Get(q.Context(), manifestKey(q.repository, id))
 	if err != nil {
 		return orUnknownManifest(err)
 	}
+
 	data, err := r.readManifest(q.Context(), id)
 	if err != nil {
 		return err
 	}
+
 	w.Header().Set("Content-Type", row.Value.MediaType)
 	w.Header().Set("Content-Length", strconv.Itoa(len(data)))
 	w.Header().Set("Docker-Content-Digest", id.String())
@@ -240,15 +262,18 @@ func (r *Registry) readManifest(ctx context.Context, id digest.Digest) ([]byte, 
 	if err != nil {
 		return nil, orUnknownManifest(err)
 	}
+
 	blob, err := r.openBlob(ctx, id, row.Value)
 	if err != nil {
 		return nil, err
 	}
 	defer blob.Close()
+
 	data, err := io.ReadAll(io.LimitReader(blob, maxManifestBytes))
 	if err == nil && id.Algorithm().FromBytes(data) != id {
 		err = fmt.Errorf("a copy of %s is damaged", id)
 	}
+
 	return data, err
 }
 
@@ -258,23 +283,29 @@ func (r *Registry) deleteManifest(w http.ResponseWriter, q request) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = r.node.Store.Update(q.Context(), func(tx *raftstore.Tx) error {
 		if q.reference != id.String() {
 			return r.tags.DeleteTx(tx, tagKey(q.repository, q.reference))
 		}
+
 		if _, err := r.manifests.GetTx(tx, manifestKey(q.repository, id)); err != nil {
 			return orUnknownManifest(err)
 		}
+
 		for kv := range tx.Range(raftstore.Range{Prefix: r.tagsOf(q.repository).Prefix()}) {
 			var tagged digest.Digest
 			if json.Unmarshal(kv.Value, &tagged) == nil && tagged == id {
 				tx.Delete(kv.Key)
 			}
 		}
+
 		return r.manifests.DeleteTx(tx, manifestKey(q.repository, id))
 	})
+
 	if err == nil {
 		w.WriteHeader(http.StatusAccepted)
 	}
+
 	return err
 }

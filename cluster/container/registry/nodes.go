@@ -45,6 +45,7 @@ func (r *Registry) openServerCache(ctx context.Context) error {
 	if r.servers.rows != nil {
 		return nil
 	}
+
 	nodes := table.New(r.node.Store, r.node.Nodes.Prefix(), table.Index[nodeInfo]{
 		Name: serversIndex,
 		Keys: func(n nodeInfo) []string {
@@ -54,16 +55,19 @@ func (r *Registry) openServerCache(ctx context.Context) error {
 			return []string{serversIndex}
 		},
 	})
+
 	nodes.Codec.Decode = func(data []byte, n *nodeInfo) error {
 		var row state.NodeInfo
 		err := json.Unmarshal(data, &row)
 		*n = nodeInfo{row.Status.State, row.AllLabels()[clusterparts.LabelZone], row.Status.Worker}
 		return err
 	}
+
 	rows, err := table.OpenCache(ctx, nodes)
 	if err == nil {
 		r.servers.rows = rows
 	}
+
 	return err
 }
 
@@ -72,13 +76,16 @@ func (r *Registry) readNodes(ctx context.Context) (nodeSet, error) {
 	if err := r.servers.opening.With(ctx, "", func() error { return r.openServerCache(ctx) }); err != nil {
 		return nil, err
 	}
+
 	rows, nodes := r.servers.rows.(*table.Cache[nodeInfo]), nodeSet{}
 	if err := rows.WaitRevision(ctx, r.node.Store.Revision()); err != nil {
 		return nil, err
 	}
+
 	for _, row := range rows.By(serversIndex, serversIndex) {
 		nodes[row.Key] = row.Value
 	}
+
 	return nodes, nil
 }
 
@@ -107,11 +114,13 @@ func (s nodeSet) rank(id digest.Digest, holders []string) []string {
 	for _, name := range ranked {
 		zones[s[name].zone] = true
 	}
+
 	for _, name := range s.up(s.names()) {
 		if !slices.Contains(holders, name) {
 			weights[name] = new(sha256.Sum256([]byte(id.String() + name)))[:]
 		}
 	}
+
 	var rest []string
 	for _, name := range slices.SortedFunc(maps.Keys(weights), func(a, b string) int {
 		return bytes.Compare(weights[a], weights[b])
@@ -122,5 +131,6 @@ func (s nodeSet) rank(id digest.Digest, holders []string) []string {
 			zones[zone], ranked = true, append(ranked, name)
 		}
 	}
+
 	return append(ranked, rest...)
 }

@@ -27,6 +27,7 @@ func (r *Registry) peerHandler() http.Handler {
 	mux.Handle("GET /copies/{digest}", r.handle(r.getCopy))
 	mux.Handle("PUT /copies/{digest}", r.handle(r.putCopy))
 	mux.Handle("GET /layers/{digest}/{host}", r.handle(r.getLayer))
+
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		if req.Context().Value(workerKey{}) != nil {
 			r.handle(r.routeForWorker)(w, req)
@@ -59,12 +60,14 @@ func newPeers(node *cluster.Node, handler http.Handler) *peers {
 		IdleTimeout:       clientTimeout,
 		ErrorLog:          discardedLog(),
 	}
+
 	p.transport = &http.Transport{
 		DialContext:         p.dial,
 		DisableCompression:  true,
 		MaxIdleConnsPerHost: parallelBlobs,
 		IdleConnTimeout:     clientTimeout / 2,
 	}
+
 	return p
 }
 
@@ -78,6 +81,7 @@ func (p *peers) serve() {
 			conns.Done()
 		}
 	}
+
 	_ = p.server.Serve(p) // its error is that of close
 	conns.Wait()
 }
@@ -130,16 +134,20 @@ func (p *peers) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	defer context.AfterFunc(p.life, cancel)()
+
 	if p.node.Store == nil {
 		return p.node.DialAddon(ctx, ownServer, addonName)
 	}
+
 	c, err := p.node.DialAddon(ctx, string(name), addonName)
 	if err != nil || string(name) == p.node.Name() {
 		return c, err
 	}
+
 	open, closed := context.WithCancel(p.life)
 	var watching sync.WaitGroup
 	watching.Go(func() {
@@ -151,6 +159,7 @@ func (p *peers) dial(ctx context.Context, _, address string) (net.Conn, error) {
 			}
 		}
 	})
+
 	return watchedConn{c, func() { closed(); watching.Wait() }}, nil
 }
 
@@ -174,6 +183,7 @@ func (p *peers) ask(ctx context.Context, node, method, path string, offset int64
 	if err != nil {
 		return nil, err
 	}
+
 	response, err := p.to(node).RoundTrip(req)
 	if err != nil {
 		return nil, fmt.Errorf("node %s: %w", node, err)
@@ -181,6 +191,7 @@ func (p *peers) ask(ctx context.Context, node, method, path string, offset int64
 	if response.StatusCode == http.StatusOK {
 		return response.Body, nil
 	}
+
 	response.Body.Close()
 	if response.StatusCode == http.StatusInsufficientStorage {
 		return nil, fmt.Errorf("node %s: %w", node, image.ErrDiskFull)
@@ -188,6 +199,7 @@ func (p *peers) ask(ctx context.Context, node, method, path string, offset int64
 	if response.StatusCode == http.StatusNotFound {
 		return nil, fmt.Errorf("node %s: %w", node, errNoCopy)
 	}
+
 	return nil, fmt.Errorf("node %s answers %s", node, response.Status)
 }
 

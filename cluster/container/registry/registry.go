@@ -74,11 +74,13 @@ func Open(config Config) (*Registry, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	r := &Registry{cfg: cfg, dir: directory(cfg.Dir), done: make(chan struct{})}
 	r.lock, err = r.dir.claim()
 	if err != nil {
 		return nil, fmt.Errorf("registry: opening %s: %w", cfg.Dir, err)
 	}
+
 	r.life, r.stop = context.WithCancelCause(context.Background())
 	return r, nil
 }
@@ -91,6 +93,7 @@ func (r *Registry) Addon() cluster.Addon { return cluster.Addon{Name: addonName,
 func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 	r.startMu.Lock()
 	defer r.startMu.Unlock()
+
 	switch {
 	case r.Err() != nil:
 		return cluster.Attachment{}, r.Err()
@@ -106,6 +109,7 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 		}
 		return cluster.Attachment{Stats: func() any { return r.Stats() }, Close: r.Close}, nil
 	}
+
 	r.node, r.tables, r.peers = node, newTables(node.Store), newPeers(node, r.peerHandler())
 	r.calls.Go(r.peers.serve)
 	r.isAttached.Store(true)
@@ -117,6 +121,7 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 			Open:      r.openLayer,
 		})
 	}
+
 	return cluster.Attachment{
 		Run:         r.sweepRegularly,
 		Serve:       r.peers.accept,
@@ -132,17 +137,20 @@ func (r *Registry) Close() error {
 		r.startMu.Lock()
 		r.stop(clusterparts.ErrClosed)
 		r.startMu.Unlock()
+
 		if r.isAttached.Load() {
 			if r.cfg.Images != nil {
 				blobshare.Of(r.cfg.Images).SetPeers(nil)
 			}
 			r.peers.close()
 		}
+
 		r.calls.Wait()
 		r.servers.close()
 		storedir.Unlock(r.lock)
 		close(r.done)
 	})
+
 	return nil
 }
 
@@ -169,20 +177,25 @@ func (r *Registry) call(ctx context.Context, body func(context.Context) error) e
 	} else if err == nil && r.node.Store == nil {
 		err = errOnWorker
 	}
+
 	if err == nil {
 		r.calls.Add(1)
 		defer r.calls.Done()
 	}
 	r.startMu.Unlock()
+
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(r.life, cancel)()
+
 	if err = body(ctx); err != nil && r.Err() != nil {
 		return r.Err()
 	}
+
 	return err
 }
 
@@ -197,6 +210,7 @@ func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, er
 	if !hasTag {
 		tag = "latest"
 	}
+
 	if !isRepository(repository) || !tagPattern.MatchString(tag) {
 		return "", &clusterparts.FieldError{
 			Object: "registry",
@@ -207,6 +221,7 @@ func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, er
 	if r.cfg.Images == nil {
 		return "", &clusterparts.FieldError{Object: "registry.Config", Path: "Images", Reason: "is required for Push"}
 	}
+
 	err = r.call(ctx, func(ctx context.Context) error {
 		data, err := blobshare.Of(r.cfg.Images).Export(ctx, name,
 			func(ctx context.Context, id string, blob io.Reader) error {
@@ -215,19 +230,23 @@ func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, er
 				}
 				return r.storeBlob(ctx, repository, digest.Digest(id), blob, r.cfg.MaxBlobBytes)
 			})
+
 		if err != nil {
 			return err
 		}
+
 		id := digest.FromBytes(data)
 		pinned = Host + "/" + repository + "@" + id.String()
 		_, err = r.storeManifest(ctx, repository, id, []string{tag}, "", data)
 		return err
 	})
+
 	if storedir.IsDiskFull(err) && !errors.Is(err, image.ErrDiskFull) {
 		err = fmt.Errorf("%w: %w", image.ErrDiskFull, err)
 	}
 	if err != nil {
 		return "", fmt.Errorf("registry: pushing %s: %w", to, err)
 	}
+
 	return pinned, nil
 }

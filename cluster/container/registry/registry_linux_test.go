@@ -34,11 +34,13 @@ func TestPushSurvivesItsNode(t *testing.T) {
 				}
 			}
 		}
+
 		expectCopies("after the push")
 		check(s.Node("n1").Close())
 		for _, n := range s.Nodes() {
 			s.members[n.Name()].expectPull(app, p)
 		}
+
 		time.Sleep(20 * time.Second)
 		expectCopies("after the loss of a node")
 		must(s.Start("n1"))
@@ -60,6 +62,7 @@ func TestPushWhileANodeIsCutOff(t *testing.T) {
 		if holders := s.holders(p.layer); !slices.Equal(holders, []string{"n1", "n2"}) {
 			t.Fatal("holders:", holders)
 		}
+
 		s.Heal()
 		time.Sleep(30 * time.Second)
 		if holders := s.holders(p.layer); len(holders) != 3 {
@@ -84,12 +87,14 @@ func TestCollection(t *testing.T) {
 		m.expect(201, "PUT", "/v2/app/manifests/3", late.manifest)
 		time.Sleep(90 * time.Second)
 		m.expect(404, "GET", upload, nil)
+
 		for name, m := range s.members {
 			blobs, uploads := m.files("blobs"), m.files("uploads")
 			if blobs != 6 || uploads != 0 || m.Stats().Blobs != 6 {
 				t.Errorf("%s has %d blobs and %d uploads: %+v", name, blobs, uploads, m.Stats())
 			}
 		}
+
 		m.expectPull(app, kept)
 		m.expectPull(registry.Host+"/app:3", late)
 	})
@@ -138,6 +143,7 @@ func TestBadPushesLeaveNothing(t *testing.T) {
 		if n := m.files("blobs") + m.files("uploads"); n != 0 {
 			t.Errorf("%d files are left", n)
 		}
+
 		m.push("1", p)
 		m.expect(400, "PUT", "/v2/app/manifests/"+wrong, p.manifest)
 		m.expect(400, "PUT", "/v2/other/manifests/1", p.manifest)
@@ -154,10 +160,12 @@ func TestLargestManifest(t *testing.T) {
 			parts = append(parts, fmt.Sprintf(`{"digest":%q,"size":%d}`, digest.FromBytes(blob), len(blob)))
 			tags = append(tags, fmt.Sprint("tag=", i))
 		}
+
 		manifest := func(layers []string) []byte {
 			return fmt.Appendf(nil, `{"schemaVersion":2,"config":%s,"layers":[%s]}`, parts[0],
 				strings.Join(layers, ","))
 		}
+
 		m.expect(201, "PUT", "/v2/app/manifests/last?"+strings.Join(tags[:499], "&"), manifest(parts[1:]))
 		m.expect(400, "PUT", "/v2/app/manifests/1", manifest(parts))
 		m.expect(202, "DELETE", "/v2/app/manifests/"+digest.FromBytes(manifest(parts[1:])).String(), nil)
@@ -181,6 +189,7 @@ func TestFullDisk(t *testing.T) {
 		if full.files("uploads") != 0 {
 			t.Error("uploads are left")
 		}
+
 		check(os.Remove(ballast))
 		m.push("1", p)
 		full.expectPull(app, p)
@@ -199,9 +208,11 @@ func TestPushFromGo(t *testing.T) {
 		if _, err := m.Push(t.Context(), "missing", "app"); !errors.Is(err, image.ErrNotFound) {
 			t.Error("a missing image:", err)
 		}
+
 		if _, err := m.Push(t.Context(), app, "App:1"); !errors.As(err, new(*clusterparts.FieldError)) {
 			t.Error("a bad name:", err)
 		}
+
 		check(s.Node("n1").Close())
 		if _, err := m.Push(t.Context(), app, "app"); !errors.Is(err, clusterparts.ErrClosed) {
 			t.Error("after Close:", err)
@@ -215,11 +226,13 @@ func TestOpen(t *testing.T) {
 	if _, err := registry.Open(registry.Config{Dir: dir}); !errors.Is(err, image.ErrLocked) {
 		t.Error("a second Open:", err)
 	}
+
 	check(r.Close())
 	check(os.WriteFile(dir+"/format", []byte("clusterparts registry 2\n"), 0o600))
 	if _, err := registry.Open(registry.Config{Dir: dir}); !errors.Is(err, image.ErrVersion) {
 		t.Error("a later format:", err)
 	}
+
 	for field, cfg := range map[string]registry.Config{
 		"Dir":               {Dir: filepath.Dir(dir)},
 		"Users[0].Password": {Dir: dir, Users: []registry.User{{Name: "a"}}},
@@ -238,6 +251,7 @@ func TestReadFromAnotherHolder(t *testing.T) {
 		s.members["n1"].push("1", p)
 		check(os.Remove(s.members["n1"].path(p.layer)))
 		check(os.Truncate(s.members["n2"].path(p.layer), 1000))
+
 		for range 16 { // the holders are asked in any order
 			got := s.members["n1"].expect(200, "GET", "/v2/app/blobs/"+digest.FromBytes(p.layer).String(), nil)
 			if !bytes.Equal(got.Body.Bytes(), p.layer) {
@@ -254,6 +268,7 @@ func TestBlobThatEveryHolderLacks(t *testing.T) {
 		m, layer := s.members["n1"], digest.FromBytes(p.layer).String()
 		m.push("1", p)
 		m.expectPull(app, p)
+
 		emptyDisks := func() {
 			for _, blob := range [][]byte{p.layer, p.config, p.manifest} {
 				for _, name := range s.holders(blob) {
@@ -261,23 +276,28 @@ func TestBlobThatEveryHolderLacks(t *testing.T) {
 				}
 			}
 		}
+
 		emptyDisks()
 		for _, m := range s.members {
 			m.expect(404, "HEAD", "/v2/app/blobs/"+layer, nil)
 			m.expect(404, "GET", "/v2/app/manifests/1", nil)
 			m.expect(202, "POST", "/v2/other/blobs/uploads/?from=app&mount="+layer, nil)
 		}
+
 		for _, m := range s.members {
 			m.expect(400, "PUT", "/v2/app/manifests/1", p.manifest)
 		}
+
 		must(m.Push(t.Context(), app, "app:1"))
 		if holders := s.holders(p.layer); len(holders) != 3 {
 			t.Error("holders after the push:", holders)
 		}
+
 		for _, m := range s.members {
 			m.expect(200, "HEAD", "/v2/app/blobs/"+layer, nil)
 			m.expect(201, "POST", "/v2/other/blobs/uploads/?from=app&mount="+layer, nil)
 		}
+
 		emptyDisks()
 		time.Sleep(30 * time.Second) // for the sweeps
 		for name, m := range s.members {

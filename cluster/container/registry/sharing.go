@@ -33,9 +33,11 @@ func (r *Registry) findSources(ctx context.Context, b blobshare.Blob) (sources [
 		sources = without(live, self)
 		return append(slices.Clone(sources[max(len(sources)-maxSources+1, 0):]), self)
 	})
+
 	if err != nil && ctx.Err() == nil {
 		r.cfg.Logger.Warn("finding the nodes that have a layer has failed", "layer", b.Digest, "error", err)
 	}
+
 	slices.Reverse(sources)
 	return sources[:min(len(sources), maxAskedSources)], func(isStored bool) {
 		if !isStored && ctx.Err() == nil { // a cancelled pull must not wait
@@ -49,22 +51,27 @@ func (r *Registry) findSources(ctx context.Context, b blobshare.Blob) (sources [
 func (r *Registry) changeSources(ctx context.Context, b blobshare.Blob, change func(live []string) []string) error {
 	ctx, cancel := context.WithTimeout(ctx, sourcesTimeout)
 	defer cancel()
+
 	return r.call(ctx, func(ctx context.Context) error {
 		_, err := r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 			row, err := r.sources.GetTx(tx, sourcesKey(b))
 			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 				return err
 			}
+
 			nodes, err := r.readNodes(ctx)
 			if err != nil {
 				return err
 			}
+
 			absent := slices.DeleteFunc(nodes.keeping(without(row.Value.Nodes, r.node.Name())), nodes.isUp)
 			if list := append(absent, change(nodes.up(row.Value.Nodes))...); len(list) > 0 {
 				return r.sources.PutTx(tx, sourcesKey(b), sourcesRow{list})
 			}
+
 			return r.sources.DeleteTx(tx, sourcesKey(b))
 		})
+
 		return err
 	})
 }
@@ -76,11 +83,13 @@ func (r *Registry) sweepSources(ctx context.Context, nodes nodeSet, collects boo
 		if err != nil {
 			return err
 		}
+
 		var b blobshare.Blob
 		b.Digest, b.Host, _ = strings.Cut(row.Key, "@")
 		isGone := func(name string) bool {
 			return name == r.node.Name() && (r.cfg.Images == nil || !blobshare.Of(r.cfg.Images).HasBlob(b))
 		}
+
 		if slices.ContainsFunc(row.Value.Nodes, isGone) || collects && len(nodes.keeping(row.Value.Nodes)) == 0 {
 			err := r.changeSources(ctx, b, func(live []string) []string { return slices.DeleteFunc(live, isGone) })
 			if err != nil {
@@ -88,6 +97,7 @@ func (r *Registry) sweepSources(ctx context.Context, nodes nodeSet, collects boo
 			}
 		}
 	}
+
 	return nil
 }
 

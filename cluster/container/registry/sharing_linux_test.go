@@ -44,6 +44,7 @@ func (o *origin) RoundTrip(req *http.Request) (*http.Response, error) {
 	default:
 		http.ServeContent(w, req, "", time.Time{}, bytes.NewReader(data))
 	}
+
 	response := w.Result()
 	response.Request, response.Body = req, slowBody{response.Body, o, req}
 	return response, nil
@@ -82,6 +83,7 @@ func TestFiveNodesPullOnce(t *testing.T) {
 		for _, name := range []string{"n1", "n2", "n3", "n4"} {
 			pulls.Go(func() { s.members[name].expectPull(outsideApp, o.picture) })
 		}
+
 		pulls.Wait()
 		time.Sleep(30 * time.Second)
 		s.members["n5"].expectPull(outsideApp, o.picture)
@@ -99,13 +101,16 @@ func TestFirstDownloadGivesUp(t *testing.T) {
 				var pulls sync.WaitGroup
 				pulls.Go(func() { s.members["n5"].images.Pull(ctx, outsideApp, image.PullOptions{}) })
 				time.Sleep(500 * time.Millisecond)
+
 				for _, name := range []string{"n1", "n2", "n3", "n4"} {
 					pulls.Go(func() { s.members[name].expectPull(outsideApp, o.picture) })
 				}
+
 				time.Sleep(time.Second)
 				if how == "cut off" {
 					s.Partition("n5")
 				}
+
 				cancel()
 				pulls.Wait()
 				o.expectSent(t, 1.2)
@@ -147,12 +152,14 @@ func TestPrivateLayerNeedsTheOriginsConsent(t *testing.T) {
 		o := &origin{picture: newPicture(1 << 20), isPrivate: true}
 		s, login := newSite(t, 2, o), image.Credential{Registry: "origin.test", Username: "a", Password: "secret"}
 		s.members["n1"].expectPull(outsideApp, o.picture, login)
+
 		for _, name := range []string{outsideApp, "origin.test/stranger/app:1", "stranger.test/team/app:1"} {
 			_, err := s.members["n2"].images.Pull(t.Context(), name, image.PullOptions{})
 			if !errors.Is(err, image.ErrDenied) && !errors.Is(err, image.ErrNotFound) {
 				t.Errorf("%s without a login: %v", name, err)
 			}
 		}
+
 		s.members["n2"].expectPull(outsideApp, o.picture, login)
 		o.expectSent(t, 1.2)
 	})

@@ -47,6 +47,7 @@ func (r *Registry) sweepRegularly(ctx context.Context) error {
 			r.cfg.Logger.Warn("a sweep of the registry has failed", "error", err)
 		}
 	}
+
 	return nil
 }
 
@@ -62,6 +63,7 @@ func (s *sweeper) sweep(ctx context.Context) error {
 			rows[id] = row
 		}
 	}
+
 	isNamed := map[digest.Digest]bool{}
 	for row, err := range s.manifests.All(ctx) {
 		if err != nil {
@@ -71,15 +73,18 @@ func (s *sweeper) sweep(ctx context.Context) error {
 			isNamed[id] = true
 		}
 	}
+
 	nodes, err := s.readNodes(ctx)
 	if err != nil {
 		return err
 	}
+
 	// Every deletion has a condition, so it does no harm if two nodes take themselves for the first.
 	collects := slices.Index(nodes.up(nodes.names()), s.node.Name()) == 0
 	if collects && s.manifests.Stats().Undecodable == 0 {
 		err = s.collectRows(ctx, rows, isNamed)
 	}
+
 	return errors.Join(err, s.sweepFiles(ctx, nodes, rows), s.repair(ctx, nodes, rows, isNamed),
 		s.sweepSources(ctx, nodes, collects))
 }
@@ -100,6 +105,7 @@ func (s *sweeper) collectRows(
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -119,6 +125,7 @@ func (s *sweeper) sweepFiles(ctx context.Context, nodes nodeSet, rows map[digest
 	if err != nil {
 		return err
 	}
+
 	before := s.stray
 	s.stray = map[digest.Digest]time.Time{}
 	for _, id := range files {
@@ -127,6 +134,7 @@ func (s *sweeper) sweepFiles(ctx context.Context, nodes nodeSet, rows map[digest
 			err = errors.Join(err, s.dropCopy(ctx, nodes, id))
 		}
 	}
+
 	var count, bytes int64
 	for id, row := range rows {
 		switch {
@@ -137,6 +145,7 @@ func (s *sweeper) sweepFiles(ctx context.Context, nodes nodeSet, rows map[digest
 			err = errors.Join(err, s.dropCopy(ctx, nodes, id))
 		}
 	}
+
 	s.blobCount.Store(count)
 	s.blobBytes.Store(bytes)
 	return err
@@ -163,14 +172,17 @@ func (s *sweeper) dropLockedCopy(ctx context.Context, nodes nodeSet, id digest.D
 		}
 		return nil
 	})
+
 	if err != nil && !errors.Is(err, raftstore.ErrNotFound) || isNeeded {
 		return err
 	}
+
 	if err = os.Remove(s.dir.blobPath(id)); err == nil {
 		s.collected.Add(1)
 	} else if !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 
@@ -185,6 +197,7 @@ func (s *sweeper) repair(
 			lacking = append(lacking, id)
 		}
 	}
+
 	s.lacking.Store(int64(len(lacking)))
 	for _, id := range lacking {
 		if slices.Index(nodes.up(rows[id].Value.Holders), s.node.Name()) == 0 && ctx.Err() == nil {
@@ -193,5 +206,6 @@ func (s *sweeper) repair(
 			}
 		}
 	}
+
 	return err
 }

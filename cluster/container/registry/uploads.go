@@ -39,12 +39,14 @@ type uploads struct {
 func (s *uploads) add(u *upload) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if len(s.byID) >= maxUploads {
 		return refuse(http.StatusTooManyRequests, "TOOMANYREQUESTS", "this node has %d unfinished uploads", maxUploads)
 	}
 	if s.byID == nil {
 		s.byID = map[string]*upload{}
 	}
+
 	s.byID[u.id] = u
 	return nil
 }
@@ -52,6 +54,7 @@ func (s *uploads) add(u *upload) error {
 func (s *uploads) take(repository, id string) (*upload, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	u := s.byID[id]
 	if u == nil || u.repository != repository {
 		return nil, errUnknownUpload
@@ -59,6 +62,7 @@ func (s *uploads) take(repository, id string) (*upload, error) {
 	if u.isBusy {
 		return nil, refuse(http.StatusConflict, "BLOB_UPLOAD_INVALID", "another request is writing to this upload")
 	}
+
 	u.isBusy = true
 	return u, nil
 }
@@ -84,6 +88,7 @@ func (s *uploads) removeStale(age time.Duration) {
 		}
 	}
 	s.mu.Unlock()
+
 	for _, u := range stale {
 		s.release(u)
 	}
@@ -95,6 +100,7 @@ func (r *Registry) startUpload(w http.ResponseWriter, q request) error {
 		r.mountBlob(q.Context(), q.repository, id, query.Get("from")) == nil {
 		return answerCreated(w, q, "blobs", id)
 	}
+
 	if query.Has("digest") {
 		id, err := parseDigest(query.Get("digest"))
 		if err == nil {
@@ -105,6 +111,7 @@ func (r *Registry) startUpload(w http.ResponseWriter, q request) error {
 		}
 		return answerCreated(w, q, "blobs", id)
 	}
+
 	name := rand.Text()
 	u := &upload{
 		id: fmt.Sprintf("%x-%s", r.node.Name(), name), repository: q.repository, path: r.dir.join(uploadsDir, name),
@@ -114,6 +121,7 @@ func (r *Registry) startUpload(w http.ResponseWriter, q request) error {
 	if err := r.uploads.add(u); err != nil {
 		return err
 	}
+
 	w.WriteHeader(http.StatusAccepted)
 	return nil
 }
@@ -140,11 +148,13 @@ func (r *Registry) continueUpload(w http.ResponseWriter, q request) error {
 	if string(owner) != r.node.Name() {
 		return r.forwardUpload(w, q, string(owner))
 	}
+
 	u, err := r.uploads.take(q.repository, q.reference)
 	if err != nil {
 		return err
 	}
 	defer r.uploads.release(u)
+
 	switch q.Method {
 	case http.MethodPut:
 		return r.finishUpload(w, q, u)
@@ -160,6 +170,7 @@ func (r *Registry) continueUpload(w http.ResponseWriter, q request) error {
 	default:
 		u.describe(w, q)
 	}
+
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
@@ -173,11 +184,13 @@ func (r *Registry) forwardUpload(w http.ResponseWriter, q request, owner string)
 	if !nodes.isUp(owner) {
 		return errUnknownUpload
 	}
+
 	proxy := httputil.ReverseProxy{
 		Transport: r.peers.to(owner), ErrorLog: discardedLog(),
 		Rewrite:      func(p *httputil.ProxyRequest) { p.Out.Header.Del("Authorization") },
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, failure error) { err = failure },
 	}
+
 	clear(w.Header()) // the owner sets the same
 	proxy.ServeHTTP(w, q.Request)
 	return err
@@ -193,10 +206,12 @@ func (u *upload) appendChunk(q request, maxBytes int64) error {
 				"the range must begin at %d, and be as long as the body", u.size)
 		}
 	}
+
 	file, err := os.OpenFile(u.path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return err
 	}
+
 	n, err := copyAtMost(io.MultiWriter(file, u.digester.Hash()), q.Body, maxBytes-u.size)
 	u.size, err = u.size+n, errors.Join(err, file.Close())
 	u.isOver = u.size > maxBytes || errors.As(err, new(*os.PathError))
@@ -211,6 +226,7 @@ func (r *Registry) finishUpload(w http.ResponseWriter, q request, u *upload) err
 	if err != nil {
 		return err
 	}
+
 	u.isOver = true
 	if err := u.verify(id); err != nil {
 		return err
@@ -218,6 +234,7 @@ func (r *Registry) finishUpload(w http.ResponseWriter, q request, u *upload) err
 	if err := r.commitBlob(q.Context(), q.repository, id, u.path, u.size); err != nil {
 		return err
 	}
+
 	return answerCreated(w, q, "blobs", id)
 }
 
@@ -225,14 +242,17 @@ func (u *upload) verify(id digest.Digest) error {
 	if id.Algorithm() == digest.Canonical {
 		return checkDigest(id, u.digester.Digest())
 	}
+
 	file, err := os.Open(u.path)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
+
 	actual, err := id.Algorithm().FromReader(file)
 	if err != nil {
 		return err
 	}
+
 	return checkDigest(id, actual)
 }

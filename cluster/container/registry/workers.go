@@ -69,6 +69,7 @@ func (r *Registry) routeForWorker(w http.ResponseWriter, req *http.Request) erro
 			return r.route(w, req)
 		}
 	}
+
 	r.denied.Add(1)
 	return refuse(http.StatusForbidden, "DENIED", "a worker may only pull, from the repositories that its pods name")
 }
@@ -89,5 +90,6 @@ func (t serverTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 			}
 		}
 	}
+
 	return t.to(Host).RoundTrip(req)
 }

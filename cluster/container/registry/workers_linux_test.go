@@ -29,11 +29,13 @@ func TestWorkerPullsOnlyWhatItsPodsName(t *testing.T) {
 				NodeSelector: clusterparts.Labels{clusterparts.LabelHostname: worker},
 			}))
 		}
+
 		time.Sleep(30 * time.Second)
 		holders := s.holders(p.layer)
 		if !slices.Equal(holders, []string{"n1", "n2"}) || s.members["n1"].Stats().Lacking > 0 {
 			t.Errorf("the layer is on %v: %+v", holders, s.members["n1"].Stats())
 		}
+
 		s.members["w1"].expectPull(app, p)
 		if _, err := s.members["w2"].images.Pull(t.Context(), app, image.PullOptions{}); !errors.Is(err,
 			image.ErrDenied) {
@@ -42,6 +44,7 @@ func TestWorkerPullsOnlyWhatItsPodsName(t *testing.T) {
 		if _, err := s.members["w1"].Push(t.Context(), app, "app:2"); !errors.Is(err, cluster.ErrNoStore) {
 			t.Errorf("Push on a worker: %v", err)
 		}
+
 		s.members["w1"].expect(421, "GET", "/v2/app/manifests/1", nil)
 
 		expect := func(status int, worker, pod, request string) {
@@ -53,11 +56,13 @@ func TestWorkerPullsOnlyWhatItsPodsName(t *testing.T) {
 				t.Errorf("%s by %s: %d; want %d", request, worker, got, status)
 			}
 		}
+
 		layer := digest.FromBytes(p.layer).String()
 		expect(200, "w1", "w1", "GET /v2/app/manifests/1")
 		expect(403, "w2", "w1", "GET /v2/app/manifests/1")
 		expect(403, "w2", "w2", "GET /v2/app/manifests/1")
 		expect(404, "w2", "w2", "GET /v2/app/other/blobs/"+layer)
+
 		for _, request := range []string{
 			"DELETE /v2/app/manifests/1",
 			"PUT /v2/app/manifests/1",
@@ -70,6 +75,7 @@ func TestWorkerPullsOnlyWhatItsPodsName(t *testing.T) {
 		} {
 			expect(403, "w1", "w1", request)
 		}
+
 		must(s.Node("n1").Pods.Delete(t.Context(), "default/w1"))
 		time.Sleep(10 * time.Second)
 		expect(403, "w1", "w1", "GET /v2/app/manifests/1")

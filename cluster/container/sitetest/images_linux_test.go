@@ -42,18 +42,21 @@ func (s *site) pushImages() {
 		Entrypoint: []string{"sh", "-c", startPostgres, "postgres"},
 		StopSignal: "SIGINT",
 	}, postgres, installed)
+
 	s.push(s.machines[1], "redis:1", v1.ImageConfig{
 		Env:        []string{path},
 		Entrypoint: []string{"redis-server"},
 		User:       "nobody",
 	},
 		s.unpackPackages("redis"), installed)
+
 	s.push(s.machines[2], "nginx:1", v1.ImageConfig{
 		Env:        []string{path},
 		Cmd:        []string{"nginx", "-g", "daemon off;"},
 		StopSignal: "SIGQUIT",
 	},
 		s.unpackPackages("nginx"), installed)
+
 	for i, version := range []string{"1", "2"} {
 		dir := s.TempDir()
 		s.run(exec.Command("env", "CGO_ENABLED=0", "go", "build", "-ldflags=-s -X main.version="+version, "-o", dir,

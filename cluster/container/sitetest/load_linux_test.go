@@ -37,10 +37,13 @@ func (s *site) newVisitor(protocol string, addrs ...string) visitor {
 				}
 				c.Close()
 			}
+
 			errs = errors.Join(errs, err)
 		}
+
 		return nil, errs
 	}
+
 	return visitor{&http.Transport{DialTLSContext: dial, ForceAttemptHTTP2: true}}
 }
 
@@ -50,10 +53,12 @@ func (v visitor) ask(ctx context.Context, method, path string) (string, http.Hea
 		return "", nil, err
 	}
 	defer response.Body.Close()
+
 	text, err := io.ReadAll(response.Body)
 	if err == nil && response.StatusCode != http.StatusOK {
 		err = fmt.Errorf("%s: %s", response.Status, text)
 	}
+
 	return string(text), response.Header, err
 }
 
@@ -78,6 +83,7 @@ func (s *site) underLoad(name string, placed *orders, addrs []string, do func())
 	s.Helper()
 	var wg sync.WaitGroup
 	var requests, failures atomic.Int64
+
 	var ended atomic.Bool
 	slowest := make([]time.Duration, 6)
 	for i := range slowest {
@@ -94,23 +100,27 @@ func (s *site) underLoad(name string, placed *orders, addrs []string, do func())
 				} else {
 					_, err = placed.place(ctx, v)
 				}
+
 				cancel()
 				if err != nil && failures.Add(1) <= 10 {
 					s.Errorf("%s: at %s, request %d of visitor %d has failed: %v",
 						name, began.Format("15:04:05.000"), turn, i, err)
 				}
+
 				requests.Add(1)
 				slowest[i] = max(slowest[i], time.Since(began))
 				time.Sleep(5 * time.Millisecond)
 			}
 		})
 	}
+
 	awaitRequests := func() {
 		want := requests.Load() + 300
 		s.eventually("the visitors are served", func(context.Context) error {
 			return expect(requests.Load() >= want, "%d requests are missing", want-requests.Load())
 		})
 	}
+
 	defer func() {
 		s.Helper()
 		ended.Store(true)
@@ -118,6 +128,7 @@ func (s *site) underLoad(name string, placed *orders, addrs []string, do func())
 		s.Logf("%s: %d requests, %d failed; each visitor's slowest: %v",
 			name, requests.Load(), failures.Load(), slowest)
 	}()
+
 	awaitRequests()
 	s.step(name, do)
 	awaitRequests()

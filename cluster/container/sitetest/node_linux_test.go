@@ -55,6 +55,7 @@ func runNode(name, addr, dir string) error {
 		Users:  []registry.User{pusher},
 		Logger: logger,
 	}))
+
 	n := must(cluster.Open(cluster.Config{
 		Name:            name,
 		Dir:             dir + "/node",
@@ -74,6 +75,7 @@ func runNode(name, addr, dir string) error {
 	if n.WaitReady(stopping) == nil {
 		go func() { log.Fatal(http.ListenAndServeTLS(":5000", dir+"/node.crt", dir+"/node.key", images)) }()
 	}
+
 	select {
 	case <-n.Done():
 		return n.Err()

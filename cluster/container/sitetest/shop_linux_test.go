@@ -19,10 +19,12 @@ func TestShop(t *testing.T) {
 	balanced := []string{balancedAddr}
 	v := s.newVisitor("http/1.1", balanced...)
 	v.DisableKeepAlives = true
+
 	change := func(replacements ...string) {
 		manifests = strings.NewReplacer(replacements...).Replace(manifests)
 		s.apply(manifests)
 	}
+
 	checkOrders := func() {
 		t.Helper()
 		var stored string
@@ -43,6 +45,7 @@ func TestShop(t *testing.T) {
 		s.apply(manifests)
 		s.awaitPages(v, "Welcome")
 	})
+
 	if user := s.exec("db-0", "id", "-un"); user != "postgres" {
 		t.Errorf("the database runs as %q", user)
 	}
@@ -59,15 +62,18 @@ func TestShop(t *testing.T) {
 		change("Welcome", "Sale")
 		s.awaitPages(v, "Sale")
 	})
+
 	// Connections to the balanced address break when it moves, so these visitors know the machines' own.
 	s.underLoad("a restart of each node's program", placed, machineAddrs, func() {
 		for _, m := range s.machines {
 			s.restartNode(m)
 		}
 	})
+
 	if after := s.awaitSettledPods(); !maps.Equal(after, before) {
 		t.Errorf("the pods and their processes have changed from %v to %v", before, after)
 	}
+
 	checkOrders()
 	for name := range before {
 		if strings.HasPrefix(name, "redis-") {
@@ -89,6 +95,7 @@ func TestShop(t *testing.T) {
 		})
 		checkOrders()
 	})
+
 	s.underLoad("orders after the kill", placed, balanced, func() {})
 
 	for _, machines := range [][]*machine{{home}, s.machines} {
@@ -101,8 +108,10 @@ func TestShop(t *testing.T) {
 			checkOrders()
 			s.awaitPages(v, "Sale")
 		})
+
 		s.underLoad("orders after the reboot", placed, balanced, func() {})
 	}
+
 	checkOrders()
 
 	s.step("deleting it all", func() {
@@ -140,6 +149,7 @@ func (s *site) countPrograms() map[string][]int {
 			}
 		}
 	}
+
 	return found
 }
 
@@ -156,6 +166,7 @@ func (s *site) awaitSettledPods() (all map[string]string) {
 			}
 			all["the processes of "+name] = fmt.Sprint(slices.Sorted(slices.Values(running[name])))
 		}
+
 		pods := 0
 		for row, err := range s.Pods.All(ctx) {
 			p := row.Value
@@ -165,7 +176,9 @@ func (s *site) awaitSettledPods() (all map[string]string) {
 			all[p.Name] = fmt.Sprint(p.Status.Restarts, p.Status.Addrs)
 			pods++
 		}
+
 		return expect(pods == 7, "there are %d pods", pods)
 	})
+
 	return all
 }

@@ -49,6 +49,7 @@ func newSite(t *testing.T) *site {
 	if os.Getenv(packagesEnv) == "" {
 		t.Skip("it takes minutes; set " + packagesEnv + ", as doc.go says")
 	}
+
 	s := &site{T: t, dir: t.TempDir(), authority: must(certs.NewAuthority("site", time.Hour)), hub: must(netns.New())}
 	s.log = must(os.OpenFile(s.dir+"/log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600))
 	s.must(s.hub.Bridge("br0"))
@@ -60,6 +61,7 @@ func newSite(t *testing.T) *site {
 		RootCAs: s.authority.Pool(), Certificates: []tls.Certificate{must(tls.X509KeyPair(s.issue("operator")))},
 	}}))
 	t.Cleanup(s.dismantle)
+
 	for i, addr := range machineAddrs {
 		m := &machine{name: fmt.Sprint("n", i+1), addr: addr}
 		m.dir = filepath.Join(s.dir, m.name)
@@ -68,6 +70,7 @@ func newSite(t *testing.T) *site {
 		s.writeFile(m.dir+"/node.key", key)
 		s.machines = append(s.machines, m)
 	}
+
 	s.boot(s.machines...)
 	return s
 }
@@ -87,10 +90,12 @@ func (s *site) dismantle() {
 func (s *site) describePods() {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
+
 	for row, err := range s.Pods.All(ctx) {
 		if err != nil {
 			return
 		}
+
 		s.Logf("%s: %+v, exit %+v", row.Key, row.Value.Status, row.Value.Status.Exit)
 		for _, c := range row.Value.AllContainers() {
 			if log, err := s.Logs(ctx, row.Key, state.LogOptions{Container: c.Name, Tail: 10}); err == nil {
@@ -202,6 +207,7 @@ func (s *site) apply(manifests string) {
 	s.Helper()
 	ctx, cancel := context.WithTimeout(s.Context(), patience)
 	defer cancel()
+
 	_, applied, err := s.Apply(ctx, []byte(manifests))
 	s.must(err)
 	for _, o := range applied {
@@ -209,6 +215,7 @@ func (s *site) apply(manifests string) {
 			s.Fatalf("%s has unread fields: %v", o.Key, o.Unread)
 		}
 	}
+
 	for _, o := range applied {
 		switch o.Kind {
 		case "Deployment", "StatefulSet":

@@ -100,6 +100,7 @@ func New(cfg Config) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	a := &Agent{
 		cfg:     cfg,
 		pods:    mirror.New(cfg.Pods),
@@ -107,6 +108,7 @@ func New(cfg Config) (*Agent, error) {
 		workers: map[string]*worker{},
 		records: records,
 	}
+
 	a.runs = &podrun.Node{
 		Network:      cfg.Dial,
 		GoneBy:       a.goneBy,
@@ -114,6 +116,7 @@ func New(cfg Config) (*Agent, error) {
 		Logger:       cfg.Logger,
 		Guards:       cfg.Guards,
 	}
+
 	a.ctx, a.detach = context.WithCancelCause(context.Background())
 	a.open, a.close = context.WithCancel(context.Background())
 	return a, nil
@@ -143,6 +146,7 @@ func (a *Agent) Start(prefixes []netip.Prefix) {
 		a.mu.Unlock()
 		return
 	}
+
 	a.started, a.addresses = true, a.cfg.Network.NewAddresses(prefixes)
 	keys := slices.Collect(maps.Keys(a.records))
 	for key, p := range a.records { // before any new pod can take an address
@@ -150,6 +154,7 @@ func (a *Agent) Start(prefixes []netip.Prefix) {
 			a.addresses.Reserve(key, p.Status)
 		}
 	}
+
 	for key, row := range a.pods.All() {
 		keys = append(keys, key)
 		if !row.Value.Finished() {
@@ -157,6 +162,7 @@ func (a *Agent) Start(prefixes []netip.Prefix) {
 		}
 	}
 	a.mu.Unlock()
+
 	slices.Sort(keys)
 	for _, key := range keys {
 		a.reconsiderPod(key)
@@ -169,18 +175,22 @@ func (a *Agent) UsesClaim(ctx context.Context, c workload.Claim) bool {
 	if a.pods.CatchUp(ctx, 0) != nil {
 		return true
 	}
+
 	var pods []*workload.Pod
 	for _, row := range a.pods.All() {
 		pods = append(pods, row.Value)
 	}
+
 	a.mu.Lock()
 	knows := a.started && a.ctx.Err() == nil
 	pods = slices.AppendSeq(pods, maps.Values(a.records))
 	workers := slices.Collect(maps.Values(a.workers))
 	a.mu.Unlock()
+
 	for _, w := range workers {
 		pods = append(pods, w.currentPod())
 	}
+
 	return !knows || slices.ContainsFunc(pods, func(p *workload.Pod) bool {
 		return p != nil && p.Namespace == c.Namespace && slices.Contains(p.Claims, c.Name) && !p.Finished()
 	})
@@ -198,9 +208,11 @@ func (a *Agent) reconsiderPod(key string) {
 		go w.work()
 	}
 	a.mu.Unlock()
+
 	if row, here := a.pods.Get(key); here && len(row.Value.Volumes) > 0 {
 		a.cfg.Files.Relabel(row.Value)
 	}
+
 	if w != nil {
 		w.reconsider()
 	}
@@ -223,12 +235,15 @@ func (a *Agent) listWorkers() []*worker {
 func (a *Agent) retireWorker(w *worker) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	if a.ctx.Err() == nil && w.hasWork() {
 		return false
 	}
+
 	delete(a.workers, w.key)
 	if w.record != nil && (w.mayRun || w.record.Finished()) {
 		a.records[w.key] = w.record
 	}
+
 	return true
 }

@@ -97,10 +97,12 @@ func startAgent(t *testing.T, f *feed, reports agent.Reports) (a *agent.Agent, d
 		Logs:            &podlog.Logs{Root: dirs},
 		Logger:          slog.New(slog.DiscardHandler),
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(a.Close)
+
 	go a.Follow(t.Context())
 	a.Start([]netip.Prefix{prefix})
 	return a, dirs, running
@@ -117,6 +119,7 @@ func TestAgentRunsAPodFromAWatchAlone(t *testing.T) {
 		if s := f.pod.Status; !running.Load() || !s.Ready || !prefix.Contains(s.Addrs[0]) || dirs.Count() != 1 {
 			t.Fatalf("it is placed, and has the status %+v", s)
 		}
+
 		f.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Stop = workload.Delete })
 		synctest.Wait()
 		if s := f.pod.Status; running.Load() || s.Node != "" || dirs.Count() != 0 {
@@ -130,11 +133,13 @@ func TestRunningPodHasOnlyTheGoroutineOfItsRunner(t *testing.T) {
 		f := &feed{pod: workload.Pod{Namespace: "default", Name: "p"}}
 		f.pod.Liveness = &workload.Probe{}
 		startAgent(t, f, f)
+
 		count := func() int {
 			synctest.Wait()
 			stacks := make([]byte, 1<<20)
 			return bytes.Count(stacks[:runtime.Stack(stacks, true)], []byte("synctest bubble"))
 		}
+
 		before := count()
 		f.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Node, s.Placement = "w1", 1 })
 		time.Sleep(time.Minute)
@@ -176,6 +181,7 @@ func TestLateReportDoesNotUndoAnEviction(t *testing.T) {
 		time.Sleep(10 * time.Millisecond) // until the first probe
 		synctest.Wait()
 		f.hold.Store(true)
+
 		// As the leader may; the agent corrects it.
 		f.feed.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Ready = false })
 		synctest.Wait()

@@ -33,14 +33,17 @@ func (w *worker) amendments() string {
 	if !here {
 		return ""
 	}
+
 	p := row.Value
 	text := p.Image
 	for _, c := range slices.Concat(p.Init, p.Containers, p.Debug) {
 		text += " " + c.Image
 	}
+
 	if slices.ContainsFunc(p.Mounts, func(m workload.Mount) bool { return m.SubPathExpr != "" }) {
 		text += fmt.Sprint(p.Labels, p.Annotations)
 	}
+
 	return text
 }
 
@@ -54,10 +57,12 @@ func (s *runSupervisor) obeyAmendments() {
 	if row == nil || s.stopping {
 		return
 	}
+
 	for ; s.debugged < len(row.Debug); s.debugged++ {
 		spec := row.Debug[s.debugged]
 		s.beside.Go(func() { s.runDebug(spec) })
 	}
+
 	if s.imagesDue == nil {
 		s.imagesDue = time.After(imageDelay)
 	}
@@ -72,9 +77,11 @@ func (s *runSupervisor) followImages() {
 	if row == nil || s.stopping {
 		return
 	}
+
 	s.mu.Lock()
 	g := s.group
 	s.mu.Unlock()
+
 	if g != nil {
 		g.noteImages()
 	} else if row.Image != s.record.Image && (!needsGroup(row) || !s.agent.cfg.RunsImages) {

@@ -48,6 +48,7 @@ func newContainer(g *group, spec workload.Container, isInit bool, record contain
 	if g.worker.agent.cfg.Pretends {
 		spec.PostStart, spec.PreStop = nil, nil
 	}
+
 	record.Done = record.Done && record.Exit != nil
 	c := &container{
 		Container: spec,
@@ -57,6 +58,7 @@ func newContainer(g *group, spec workload.Container, isInit bool, record contain
 		up:        make(chan struct{}),
 		ended:     make(chan struct{}),
 	}
+
 	c.amended = make(chan struct{}, 1)
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
 	c.begin, c.markUp = sync.OnceFunc(func() { go c.keepRunning() }), sync.OnceFunc(func() { close(c.up) })
@@ -87,6 +89,7 @@ func (c *container) say(message string) {
 func (c *container) keepRunning() {
 	defer close(c.ended)
 	defer c.markUp()
+
 	g := c.group
 	for backoff := restartBackoff(&g.r.Pod); !c.record.Done && (c.ctx.Err() == nil || c.record.Live); {
 		began := time.Now()
@@ -94,6 +97,7 @@ func (c *container) keepRunning() {
 		if c.detached {
 			return
 		}
+
 		g.save(func() { c.noteEnd(exit, err) })
 		if time.Since(began) > forgetRestartsAfter {
 			backoff.Reset()
@@ -127,18 +131,22 @@ func (c *container) describe() (r runner.Running, err error) {
 	w := c.group.worker
 	r = c.group.r
 	r.Pod, r.Resumed = r.Only(c.Container), c.record.Live
+
 	r.Image = c.wantedImage()
 	if r.Resumed {
 		r.Image = cmp.Or(c.record.Image, r.Image)
 	}
+
 	r.Status.Restarts = c.record.Restarts
 	r.Status.Ready = c.status.Ready
+
 	r.Status.Exit = c.record.Exit
 	r.Status.Containers = nil
 	if c.Name != c.group.r.MainName() {
 		r.StateDir = w.agent.cfg.Logs.Dir(w.key, c.Name)
 		err = os.MkdirAll(r.StateDir, 0o755)
 	}
+
 	if err == nil {
 		err = awaitSources(c.ctx, c.say, func(ctx context.Context) error {
 			return w.agent.cfg.Files.SetVariables(ctx, &r)
@@ -147,6 +155,7 @@ func (c *container) describe() (r runner.Running, err error) {
 	if c.ctx.Err() != nil {
 		err = nil
 	}
+
 	return r, err
 }
 
@@ -157,12 +166,14 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, stop := context.WithCancelCause(context.Background())
 	killed, kill := context.WithCancel(context.Background())
 	r.Kill = killed.Done()
 	if c.ctx.Err() != nil { // only a leftover is to be stopped
 		stop(context.Cause(c.ctx))
 	}
+
 	log := a.cfg.Logs.ContainerWriter(&g.r.Pod, c.Name)
 	run := g.outer.BeginContainer(ctx, &r, log)
 	run.OnEnforces = func(names []string) { c.changeStatus(func(s *workload.PodStatus) { s.Unenforced = names }) }
@@ -179,6 +190,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	_, call := bindRunner(g.run, r)
 	beside.Go(func() { ended <- call(ctx) })
 	var failure error
+
 	var grace <-chan time.Time
 	failed := unhealthy // nil once it stops
 	beginStop := func(cause error) {
@@ -193,6 +205,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 			stop(cause)
 		})
 	}
+
 	for stopping, podKilled, over := c.ctx.Done(), g.r.Kill, false; !over; {
 		select {
 		case err = <-ended:
@@ -219,16 +232,19 @@ func (c *container) runOnce() (*workload.Exit, error) {
 			kill()
 		}
 	}
+
 	stopped := grace != nil || ctx.Err() != nil
 	c.detached = errors.Is(context.Cause(ctx), runner.ErrNodeClosed) && errors.Is(err, runner.ErrDetached)
 	stopWatching()
 	stop(nil)
 	kill()
 	beside.Wait()
+
 	refused := isRefusal(err)
 	if !stopped && !refused || failure != nil && !c.detached {
 		log.MarkEndOfRun()
 	}
+
 	exit := describeExit(err, failure)
 	exit.TerminationMessage = run.TerminationMessage(exit.Code != 0)
 	run.End()
@@ -236,6 +252,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	exit.Started = cmp.Or(c.status.Started, run.Since())
 	c.run, c.running = nil, c.running && c.detached
 	g.mu.Unlock()
+
 	switch {
 	case stopped && failure == nil:
 		if chans.IsClosed(g.r.Kill) { // it must not start again before the group has come to stop it
@@ -245,6 +262,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	case refused:
 		return nil, err
 	}
+
 	return exit, nil
 }
 
@@ -256,11 +274,13 @@ func (c *container) watch(
 	if !run.AwaitStart(ctx) {
 		return
 	}
+
 	hooked := false
 	g.update(func() {
 		c.running, c.status.Message, hooked = true, "", c.record.Hooked
 		c.status.Started, c.status.Reason = cmp.Or(c.status.Started, run.Since()), ""
 	})
+
 	if c.PostStart != nil && !hooked {
 		if err := runHook(ctx, r, run, c.PostStart); err != nil {
 			if ctx.Err() == nil {
@@ -270,12 +290,14 @@ func (c *container) watch(
 		}
 		g.save(func() { c.record.Hooked = true })
 	}
+
 	if c.isInit && !c.Sidecar {
 		return
 	}
 	if !c.Sidecar {
 		c.markUp()
 	}
+
 	p := &prober{
 		r:            new(r),
 		run:          run,
@@ -283,11 +305,13 @@ func (c *container) watch(
 		afterStartup: c.markUp,
 		fallback:     g.worker.agent.cfg.Probe,
 	}
+
 	p.pretends = g.worker.agent.cfg.Pretends
 	p.r.Init, p.r.Containers = g.r.Init, g.r.Containers
 	if c.Name != g.r.MainName() { // the node's probe leaves out their ports
 		p.fallback = func(context.Context, runner.Running) error { return nil }
 	}
+
 	p.probe(ctx, wg, func(err error) { unhealthy <- err })
 }
 

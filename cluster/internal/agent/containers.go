@@ -97,6 +97,7 @@ func (w *worker) newGroup(
 		run:      run,
 		cause:    func() error { return cmp.Or(context.Cause(ctx), context.Canceled) },
 	}
+
 	var saved groupRecord
 	data, err := os.ReadFile(filepath.Join(r.StateDir, groupRecordFile))
 	if err != nil || json.Unmarshal(data, &saved) != nil {
@@ -105,6 +106,7 @@ func (w *worker) newGroup(
 			saved.Containers[s.Name] = containerRecord{Restarts: s.Restarts, Exit: s.Exit}
 		}
 	}
+
 	// An older record has only the kernel's id.
 	rebooted := outer.RepeatsInit() || !strings.HasPrefix(bootID(), saved.Boot)
 	for i, spec := range r.AllContainers() {
@@ -114,13 +116,16 @@ func (w *worker) newGroup(
 			c.record.Done = false // what it has prepared may be gone
 			w.forgetRun(c.Name)
 		}
+
 		c.resumes = c.record.Live && !rebooted
 		j := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == spec.Name })
 		if j >= 0 && c.resumes {
 			c.status.Ready, c.status.Started = r.Status.Containers[j].Ready && r.Resumed, r.Status.Containers[j].Started
 		}
+
 		g.containers = append(g.containers, c)
 	}
+
 	return g
 }
 
@@ -133,11 +138,13 @@ func (g *group) runAll(ctx context.Context) error {
 			c.begin()
 		}
 	}
+
 	if g.startInOrder(ctx) {
 		for _, c := range g.containers[len(g.r.Init):] {
 			await(ctx, c.ended)
 		}
 	}
+
 	g.stopInOrder()
 	var failed error
 	for _, c := range g.containers {
@@ -148,6 +155,7 @@ func (g *group) runAll(ctx context.Context) error {
 			failed = &containerError{c.Name, *c.record.Exit}
 		}
 	}
+
 	return failed
 }
 
@@ -166,6 +174,7 @@ func (g *group) startInOrder(ctx context.Context) bool {
 		if ctx.Err() != nil {
 			return false
 		}
+
 		c.begin()
 		switch {
 		case c.isInit && !c.Sidecar:
@@ -176,6 +185,7 @@ func (g *group) startInOrder(ctx context.Context) bool {
 			await(ctx, c.up)
 		}
 	}
+
 	return true
 }
 
@@ -191,6 +201,7 @@ func (g *group) stopInOrder() {
 			others.Go(func() { c.stopAndWait(cause) })
 		}
 	}
+
 	others.Wait()
 	for _, c := range slices.Backward(sidecars) {
 		c.stopAndWait(cause)
@@ -205,10 +216,12 @@ func (g *group) save(change func()) {
 		if g.isDebug {
 			return
 		}
+
 		saved := groupRecord{Boot: bootID(), Containers: map[string]containerRecord{}}
 		for _, c := range g.containers {
 			saved.Containers[c.Name] = c.record
 		}
+
 		data, _ := json.Marshal(saved) // plain fields
 		if err := atomicfile.Write(filepath.Join(g.r.StateDir, groupRecordFile), data); err != nil {
 			g.worker.log.Warn("the state of a pod's containers is not recorded", "pod", g.worker.key, "error", err)
@@ -220,15 +233,18 @@ func (g *group) save(change func()) {
 func (g *group) update(change func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	change()
 	sum := workload.PodStatus{Ready: true}
 	for _, c := range g.containers {
 		c.addTo(&sum)
 	}
+
 	if g.isDebug {
 		g.worker.reportDebug(sum.Containers[0])
 		return
 	}
+
 	main := sum.Containers[len(g.r.Init)]
 	slices.Sort(sum.Unenforced)
 	g.worker.changeStatus(func(s *workload.PodStatus) {
@@ -256,16 +272,20 @@ func (c *container) addTo(sum *workload.PodStatus) {
 		Started:  c.status.Started,
 		Reason:   c.status.Reason,
 	}
+
 	sum.Containers, sum.Restarts, sum.Unenforced =
 		append(sum.Containers, s), sum.Restarts+s.Restarts, append(sum.Unenforced, c.status.Unenforced...)
+
 	prepared := c.isInit && c.record.Done && s.Exit.Code == 0
 	if s.Exit != nil && !prepared && (sum.Exit == nil || s.Exit.Time.After(sum.Exit.Time)) {
 		sum.Exit = s.Exit
 	}
+
 	sum.Ready = sum.Ready && (s.Ready || prepared)
 	if !c.isInit && (s.Running || s.Exit != nil) {
 		sum.Phase = workload.Running
 	}
+
 	switch {
 	case sum.Message != "":
 	case s.Message != "" && len(c.group.containers) == 1:

@@ -18,6 +18,7 @@ func (s *runSupervisor) runDebug(spec workload.Container) {
 	if i >= 0 && begun[i].Exit != nil {
 		return
 	}
+
 	for wait := (retry.Backoff{First: headStart, Max: time.Minute}); s.current.ContainerRunner() == nil; {
 		if time.Since(s.current.Since()) > imageHeadStart {
 			s.reportDebug(workload.ContainerStatus{
@@ -30,6 +31,7 @@ func (s *runSupervisor) runDebug(spec workload.Container) {
 			return
 		}
 	}
+
 	g := &group{
 		worker:  s.worker,
 		r:       *s.current.Running(),
@@ -37,6 +39,7 @@ func (s *runSupervisor) runDebug(spec workload.Container) {
 		run:     s.current.ContainerRunner(),
 		isDebug: true,
 	}
+
 	g.r.Restart, g.r.Kill, g.cause = workload.Never, s.ctx.Done(), func() error { return context.Canceled }
 	c := newContainer(g, spec, false, containerRecord{Live: i >= 0 && begun[i].Running})
 	g.containers = []*container{c}
@@ -51,6 +54,7 @@ func (s *runSupervisor) runDebug(spec workload.Container) {
 	c.begin()
 	await(s.ctx, c.ended)
 	c.stopAndWait(context.Canceled)
+
 	g.update(func() {
 		c.record.Exit = cmp.Or(c.record.Exit, &workload.Exit{
 			Code:    137,
@@ -58,8 +62,10 @@ func (s *runSupervisor) runDebug(spec workload.Container) {
 			Time:    now(),
 		})
 	})
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delete(s.debug, spec.Name)
 }
 

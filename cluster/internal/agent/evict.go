@@ -37,19 +37,24 @@ func (a *Agent) Evictable() (pods []pressure.Pod) {
 		}
 	}
 	a.mu.Unlock()
+
 	for _, w := range a.listWorkers() {
 		w.mu.Lock()
 		p, run := w.pod, w.run
 		w.mu.Unlock()
+
 		if p == nil || p.Finished() || w.isEvicted(p) {
 			continue
 		}
+
 		pod := pressure.Pod{Pod: p, Dir: a.cfg.Dirs.Of(w.key), Volumes: a.cfg.Volumes(p), Usage: unmeasured}
 		if run != nil {
 			pod.Usage = run.Usage
 		}
+
 		pods = append(pods, pod)
 	}
+
 	return pods
 }
 
@@ -66,21 +71,26 @@ func (a *Agent) EvictForRoom(ctx context.Context, p *workload.Pod, why string) {
 		}
 	}
 	a.mu.Unlock()
+
 	if w == nil || p.Finished() {
 		a.removeFiles(p.Key(), work+".discarded")
 		return
 	}
+
 	e := &eviction{placement: p.Status.Placement, freed: make(chan struct{})}
 	e.why, e.markFreed = "node "+a.cfg.Node+" is short of room, and "+why, sync.OnceFunc(func() { close(e.freed) })
 	w.mu.Lock()
+
 	current := w.pod != nil && w.pod.Status.Placement == p.Status.Placement
 	if current {
 		w.eviction.Store(e)
 	}
 	w.mu.Unlock()
+
 	if !current {
 		return
 	}
+
 	a.evictions.Add(1)
 	w.reconsider()
 	select {
@@ -117,6 +127,7 @@ func (w *worker) obeyEviction(p *workload.Pod) {
 	if w.mayRun || !w.undo(p, whenStopped) { // first, since the directory may have a mount in it
 		return
 	}
+
 	w.agent.removeFiles(w.key, w.agent.cfg.Dirs.Work(w.key))
 	e.markFreed()
 	if p.Restart != workload.Never || w.record == nil {
@@ -126,6 +137,7 @@ func (w *worker) obeyEviction(p *workload.Pod) {
 		w.moveAway(ctx, p, e.why, func(s *workload.PodStatus) { s.Evictions++ })
 		return
 	}
+
 	w.recordEnd(workload.Failed, &workload.Exit{
 		Code:    137,
 		Reason:  "Evicted",
@@ -149,11 +161,13 @@ func (w *worker) delayEvicted(ctx context.Context, r *runner.Running) error {
 	if r.Status.Evictions <= 0 || len(r.Status.Addrs) > 0 {
 		return nil
 	}
+
 	delay := min(10*time.Second<<min(r.Status.Evictions-1, 5), 5*time.Minute)
 	w.changeStatus(func(s *workload.PodStatus) {
 		s.Message = fmt.Sprintf("it waits %v, since it was evicted for using too much disk or memory (eviction %d)",
 			delay, s.Evictions)
 	})
+
 	retry.Sleep(ctx, delay)
 	return nil
 }

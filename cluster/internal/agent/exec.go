@@ -30,6 +30,7 @@ func (a *Agent) findRun(key string, placement uint64, container string) (*podrun
 	a.mu.Lock()
 	w := a.workers[key]
 	a.mu.Unlock()
+
 	if w != nil {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -37,6 +38,7 @@ func (a *Agent) findRun(key string, placement uint64, container string) (*podrun
 			return w.run, cmp.Or(w.debug[container], w.group), nil
 		}
 	}
+
 	return nil, nil, fmt.Errorf("%w: %s", schema.ErrNotRunning, key)
 }
 
@@ -52,9 +54,11 @@ func (a *Agent) Exec(ctx context.Context, key string, placement uint64, containe
 	if run == nil || run.IsStarting() || run.Pod().MainName() != container {
 		return fmt.Errorf("%w: container %s of %s", schema.ErrNotRunning, container, key)
 	}
+
 	if len(e.Command) == 0 {
 		return run.Attach(ctx, e)
 	}
+
 	e.Command = escapeReferences(e.Command)
 	return run.Exec(ctx, e)
 }
@@ -65,6 +69,7 @@ func (a *Agent) DialPod(ctx context.Context, key string, placement uint64, port 
 	if err != nil {
 		return nil, err
 	}
+
 	r := run.Running()
 	if r.NetNS != "" && !r.HostNetwork {
 		for _, localhost := range []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()} {
@@ -73,11 +78,13 @@ func (a *Agent) DialPod(ctx context.Context, key string, placement uint64, port 
 			}
 		}
 	}
+
 	addr := r.Addr(strconv.Itoa(int(port)))
 	if !addr.IsValid() && r.NetNS == "" { // the port could be that of anything on the machine
 		return nil, errors.New("the pod has no network namespace, and does not declare that port")
 	} else if !addr.IsValid() {
 		addr = netip.AddrPortFrom(r.Status.Addrs[0], port)
 	}
+
 	return run.DialAsNode(ctx, addr)
 }

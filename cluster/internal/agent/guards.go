@@ -20,6 +20,7 @@ func (w *worker) reportRefusal(refusal error) {
 	if w.currentStatus().Message != message {
 		w.log.Warn("pod cannot start", "pod", w.key, "error", refusal)
 	}
+
 	w.changeStatus(func(s *workload.PodStatus) {
 		s.Phase = workload.Starting
 		s.Ready = false

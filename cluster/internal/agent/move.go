@@ -58,13 +58,16 @@ func (w *worker) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Du
 		retry.Sleep(ctx, pause)
 		return
 	}
+
 	if tried.failingSince.IsZero() {
 		tried.failingSince = time.Now()
 	}
+
 	patience, status := cfg.Timings.Failover, w.currentStatus()
 	if slices.Contains(status.Unfit, cfg.Node) || len(status.Unfit) >= MaxUnfit {
 		patience = max(patience, settledAfter)
 	}
+
 	switch left := patience - time.Since(tried.failingSince); {
 	case left > 0:
 		retry.Sleep(ctx, min(pause, left))
@@ -88,6 +91,7 @@ func (w *worker) noteRun(run *podrun.Run) {
 	if run == nil {
 		return
 	}
+
 	w.attempts.run = run
 	if s := w.currentStatus(); s.Evictions > 0 || len(s.Unfit) > 0 {
 		w.attempts.settle = time.AfterFunc(settledAfter, func() {
@@ -103,6 +107,7 @@ func (w *worker) leaveOldAddress(ctx context.Context, r *runner.Running) error {
 	if w.agent.cfg.SharedAddrs == nil || len(r.Status.Addrs) == 0 {
 		return nil
 	}
+
 	now := w.agent.cfg.SharedAddrs()
 	for i, addr := range r.Status.Addrs {
 		knowsFamily := slices.ContainsFunc(now, func(a netip.Addr) bool { return a.Is4() == addr.Is4() })
@@ -111,6 +116,7 @@ func (w *worker) leaveOldAddress(ctx context.Context, r *runner.Running) error {
 				func(*workload.PodStatus) {})
 		}
 	}
+
 	return nil
 }
 

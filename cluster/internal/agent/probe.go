@@ -49,6 +49,7 @@ func (w *worker) probePod(
 		began:        time.Now(),
 		pretends:     w.agent.cfg.Pretends,
 	}
+
 	p.changeStatus = func(change func(*workload.PodStatus)) {
 		w.changeStatus(func(s *workload.PodStatus) {
 			if ctx.Err() == nil { // a group may have taken over
@@ -56,11 +57,13 @@ func (w *worker) probePod(
 			}
 		})
 	}
+
 	wg.Go(func() { // a pod that is ready at once saves this write
 		if r.Status.Started.IsZero() && retry.Sleep(ctx, time.Second) && (!run.IsStarting() || run.AwaitStart(ctx)) {
 			p.changeStatus(p.noteStart)
 		}
 	})
+
 	wg.Go(func() {
 		wait := headStart
 		if w.agent.cfg.RunsImages && r.Image != "" {
@@ -72,6 +75,7 @@ func (w *worker) probePod(
 		if run.IsStarting() && run.AwaitStart(ctx) { // the pull of an image is not the program's time to start
 			p.began = time.Now()
 		}
+
 		p.probe(ctx, wg, unhealthy)
 	})
 }
@@ -86,6 +90,7 @@ func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy func(e
 	if p.began.IsZero() {
 		p.began = time.Now()
 	}
+
 	if r.Resumed && r.Status.Ready { // Run may have found it again, or started it anew
 		err := p.check(ctx, readiness)
 		if err == nil && r.Liveness != nil {
@@ -97,6 +102,7 @@ func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy func(e
 		p.serving = err == nil
 		p.reportReadiness(p.serving, err, 0)
 	}
+
 	if r.Startup != nil && !p.serving {
 		if err := p.awaitStartup(ctx); err != nil {
 			if ctx.Err() == nil {
@@ -105,10 +111,12 @@ func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy func(e
 			return
 		}
 	}
+
 	p.afterStartup()
 	if r.Liveness != nil {
 		wg.Go(func() { p.followLiveness(ctx, wg, unhealthy) })
 	}
+
 	p.followReadiness(ctx, wg, readiness)
 }
 
@@ -152,6 +160,7 @@ func (p *prober) awaitStartup(ctx context.Context) error {
 	if !p.awaitDelay(ctx, probe) {
 		return ctx.Err()
 	}
+
 	for from := time.Now(); ; {
 		err := p.check(ctx, probe)
 		if err == nil || time.Since(from)/probePeriod(probe) >= time.Duration(probeFailures(probe)) ||
@@ -166,10 +175,12 @@ func (p *prober) followLiveness(ctx context.Context, wg *sync.WaitGroup, unhealt
 	if !p.awaitDelay(ctx, probe) {
 		return
 	}
+
 	var first time.Duration
 	if probe.Delay == 0 { // the process has only just been started
 		first = probePeriod(probe)
 	}
+
 	newRepeater(ctx, wg, func(loop *repeater) {
 		if err := p.check(ctx, probe); err == nil {
 			failures = 0
@@ -181,6 +192,7 @@ func (p *prober) followLiveness(ctx context.Context, wg *sync.WaitGroup, unhealt
 				return
 			}
 		}
+
 		loop.pause(probePeriod(probe), nil)
 	}).pause(first, nil)
 }
@@ -198,6 +210,7 @@ func (p *prober) followReadiness(ctx context.Context, wg *sync.WaitGroup, probe 
 	if !p.awaitDelay(ctx, probe) {
 		return
 	}
+
 	c := &readinessChecks{probe: probe, from: time.Now(), ready: p.serving, passed: p.serving}
 	round := func(loop *repeater) {
 		p.checkReadiness(ctx, c)
@@ -206,10 +219,12 @@ func (p *prober) followReadiness(ctx context.Context, wg *sync.WaitGroup, probe 
 		}
 		loop.pause(probePeriod(probe), c.lateHold)
 	}
+
 	loop := newRepeater(ctx, wg, round)
 	if !p.serving {
 		p.run.OnHold(loop.hurry)
 	}
+
 	round(loop)
 }
 
@@ -219,24 +234,29 @@ func (p *prober) checkReadiness(ctx context.Context, c *readinessChecks) {
 		c.ready, c.passed, c.streak = false, false, 0
 		p.reportReadiness(false, nil, 0)
 	}
+
 	c.lateHold = p.run.Held()
 	if p.serving || chans.IsClosed(c.lateHold) {
 		c.lateHold = nil
 	}
+
 	err := p.check(ctx, c.probe)
 	if ctx.Err() != nil {
 		return
 	}
+
 	needed := cmp.Or(c.probe.Successes, 1)
 	if c.ready {
 		needed = probeFailures(c.probe)
 	}
+
 	c.streak++
 	if c.ready == (err == nil) {
 		c.streak = 0
 	} else if c.streak >= needed {
 		c.ready, c.streak = !c.ready, 0
 	}
+
 	c.passed = c.passed || err == nil
 	p.reportReadiness(c.ready, err, time.Since(c.from))
 }

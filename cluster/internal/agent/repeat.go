@@ -31,6 +31,7 @@ func newRepeater(ctx context.Context, wg *sync.WaitGroup, round func(*repeater))
 			round(r)
 		}
 	})
+
 	r.timer.Stop()
 	context.AfterFunc(ctx, r.hurry)
 	return r

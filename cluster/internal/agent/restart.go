@@ -24,10 +24,12 @@ func (w *worker) recordFailure() bool {
 	if !here || row.Value.Status.Stop != workload.Fail || w.record == nil || w.mayRun {
 		return false
 	}
+
 	s := w.currentStatus()
 	if s.Exit == nil || s.Exit.Time.Before(s.ReadySince) { // its last run did not end by itself
 		s.Exit = &workload.Exit{Code: 1, Message: "it was stopped: " + row.Value.Status.Message, Time: time.Now().UTC()}
 	}
+
 	w.recordEnd(workload.Failed, s.Exit)
 	return true
 }

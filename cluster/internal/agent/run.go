@@ -71,25 +71,30 @@ func (w *worker) beginRun(
 		probing = ctx
 		w.offerGroup(run, stopProbing)
 	}
+
 	if w.judgePlacement(p) != keepRunning { // only a leftover is to be stopped, so Run must not start one
 		s.beginStop(context.Canceled)
 		s.obeyVerdict()
 	}
+
 	if dirs := w.agent.cfg.Dirs; p.AtMostOne && s.stopping && dirs.HasStopped(w.key) {
 		// Its replacement may run, and a function need not look at its context.
 		call = func(context.Context) error { return nil }
 	} else if p.AtMostOne {
 		dirs.MarkStopped(w.key, false)
 	}
+
 	needsLook := s.stopping || s.isAmended()
 	s.beside.Go(func() {
 		w.probePod(probing, &s.beside, r, run, s.reportUnhealthy) // from here, so that Run loses none of its head start
 		s.ended <- call(s.ctx)
 		s.wake()
 	})
+
 	if needsLook {
 		s.wake()
 	}
+
 	return s
 }
 
@@ -127,6 +132,7 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	if w.group == nil && (!s.stopping || s.failure != nil) { // a group marks the runs of its containers
 		s.output.MarkEndOfRun()
 	}
+
 	exit = describeExit(err, s.failure)
 	exit.Started, exit.TerminationMessage =
 		cmp.Or(w.currentStatus().Started, s.current.Since()), s.current.TerminationMessage(exit.Code != 0)
@@ -134,11 +140,13 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 		own := w.group.containers[0].record.Exit // the status lists no single container
 		exit.Started, exit.TerminationMessage = own.Started, own.TerminationMessage
 	}
+
 	s.current.End()
 	w.setRun(nil)
 	if s.placed.AtMostOne {
 		w.agent.cfg.Dirs.MarkStopped(w.key, true)
 	}
+
 	w.mayRun = closing && errors.Is(err, runner.ErrDetached)
 	if s.stopping && s.failure == nil {
 		if !w.mayRun {
@@ -146,9 +154,11 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 		}
 		return nil, nil
 	}
+
 	if isRefusal(err) {
 		return nil, err
 	}
+
 	return exit, nil
 }
 
@@ -157,6 +167,7 @@ func (w *worker) offerGroup(outer *podrun.Run, stopProbing func()) {
 	if !needsGroup(outer.Pod()) {
 		return
 	}
+
 	outer.Containers = func(
 		ctx context.Context, r runner.Running, run func(context.Context, runner.Running) error,
 	) error {
@@ -242,6 +253,7 @@ func (s *runSupervisor) obeyVerdict() {
 	case v == stopInOrder:
 		s.withdraw()
 	}
+
 	if s.stopping {
 		s.limitGrace()
 	}
@@ -267,6 +279,7 @@ func (s *runSupervisor) beginStop(cause error) {
 func (w *worker) awaitWithdrawal(ctx context.Context, p *workload.Pod) {
 	row, _ := w.agent.pods.Get(w.key)
 	_ = w.agent.cfg.WaitSettled(ctx, row.Revision, w.key, true) // it fails only when ctx ends
+
 	delay := p.StopDelay
 	if len(p.Ports) > 0 && w.currentStatus().Ready {
 		delay = cmp.Or(delay, defaultStopDelay)
@@ -274,6 +287,7 @@ func (w *worker) awaitWithdrawal(ctx context.Context, p *workload.Pod) {
 	if row.Value != nil && row.Value.Status.Grace > 0 {
 		delay = min(delay, row.Value.Status.Grace)
 	}
+
 	retry.Sleep(ctx, delay)
 }
 
@@ -283,13 +297,16 @@ func describeExit(err, probeFailure error) *workload.Exit {
 	if err = cmp.Or(err, probeFailure); err == nil {
 		return exit
 	}
+
 	exit.Code, exit.Message = 1, events.Shorten(cmp.Or(probeFailure, err).Error())
 	if explained := interface{ ExitReason() string }(nil); errors.As(err, &explained) {
 		exit.Reason = events.Shorten(explained.ExitReason())
 	}
+
 	if errors.Is(probeFailure, errNewImage) {
 		exit.Reason = reasonNewImage
 	}
+
 	if coded := interface{ ExitCode() int }(nil); errors.As(err, &coded) && coded.ExitCode() > 0 {
 		exit.Code = coded.ExitCode()
 	} else if ended, isProcess := errors.AsType[*exec.ExitError](err); isProcess && ended.ProcessState != nil {
@@ -297,5 +314,6 @@ func describeExit(err, probeFailure error) *workload.Exit {
 			exit.Code = 128 + int(status.Signal())
 		}
 	}
+
 	return exit
 }

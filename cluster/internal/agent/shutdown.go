@@ -31,6 +31,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 	a.mu.Lock()
 	a.detach(runner.ErrNodeClosed)
 	a.mu.Unlock()
+
 	var g errgroup.Group
 	for _, w := range workers {
 		g.Go(func() error {
@@ -39,15 +40,18 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 			case <-ctx.Done():
 				return ctx.Err()
 			}
+
 			if w.record == nil || w.mayRun || w.record.Finished() {
 				return nil
 			}
 			if !w.undo(w.record, whenStopped) { // it has not detached
 				return fmt.Errorf("cluster: pod %s stays on the node, since a step is not undone", w.key)
 			}
+
 			return a.release(ctx, w.record, "node "+a.cfg.Node+" has shut down")
 		})
 	}
+
 	return errors.Join(err, g.Wait())
 }
 
@@ -78,16 +82,20 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*worker) bool) error 
 		if !here || !chosen(w) {
 			continue
 		}
+
 		g.Go(func() error {
 			writing, stop := context.WithTimeout(ctx, 2*a.cfg.Timings.Lease)
 			defer stop()
+
 			if err := a.cfg.Reports.Evict(writing, row.Value, "node "+a.cfg.Node+" shuts down"); err != nil {
 				return err
 			}
+
 			// The majority may be lost meanwhile, as when all nodes are shut down at once.
 			ctx, cancel := context.WithTimeout(ctx,
 				row.Value.GracePeriod()+row.Value.StopDelay+2*a.cfg.Timings.Failover)
 			defer cancel()
+
 			select {
 			case <-w.done:
 				return nil
@@ -96,6 +104,7 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*worker) bool) error 
 			}
 		})
 	}
+
 	return g.Wait()
 }
 
@@ -114,6 +123,7 @@ func (a *Agent) Clear() error {
 	if len(killed)+len(a.added) == 0 {
 		return nil
 	}
+
 	records, err := a.cfg.Dirs.Load(a.cfg.Logger)
 	for key, p := range records {
 		var undoErr error
@@ -122,12 +132,14 @@ func (a *Agent) Clear() error {
 				undoErr = retry.CatchPanic(func() error { return s.Undo(context.Background(), *p) })
 			}
 		}
+
 		if undoErr != nil {
 			err = errors.Join(err, fmt.Errorf("cluster: undoing a step of pod %s: %w", key, undoErr))
 		} else if killed[key] != nil && !p.Finished() {
 			_ = a.cfg.Dirs.Remove(key) // if it stays, the next node finds the pod gone
 		}
 	}
+
 	return err
 }
 
@@ -136,13 +148,16 @@ func (a *Agent) killDetached() map[string]*workload.Pod {
 	records := a.records
 	a.records = nil
 	a.mu.Unlock()
+
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
+
 	var wg sync.WaitGroup
 	for _, p := range records {
 		if p.Finished() {
 			continue
 		}
+
 		wg.Go(func() {
 			r, call := bindRunner(a.cfg.Run, *a.describe(p))
 			r.Resumed, r.Kill = true, ctx.Done()
@@ -153,6 +168,7 @@ func (a *Agent) killDetached() map[string]*workload.Pod {
 			a.cfg.Files.Release(p)
 		})
 	}
+
 	wg.Wait()
 	return records
 }

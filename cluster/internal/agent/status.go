@@ -40,10 +40,12 @@ func CopyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 	to.Debug = from.Debug
 	to.Started = from.Started
 	to.Reason = from.Reason
+
 	to.Ready, to.ReadySince = from.Ready, from.ReadySince
 	if to.Stop == "" { // otherwise the message says why it stops
 		to.Message = from.Message
 	}
+
 	to.Evictions, to.Unfit = from.Evictions, from.Unfit
 }
 
@@ -52,14 +54,17 @@ func (w *worker) rowLags() bool {
 	if w.pod == nil || w.agent.cfg.LeaseEnd().IsZero() { // without a lease the leader's word on readiness stands
 		return false
 	}
+
 	row, here := w.agent.pods.Get(w.key)
 	if !here || row.Value.Status.Placement != w.pod.Status.Placement || row.Value.Finished() {
 		return false
 	}
+
 	stored := &row.Value.Status
 	if stored.Stop != "" && w.status.Phase != workload.Succeeded && w.status.Phase != workload.Failed {
 		return false // its release follows
 	}
+
 	return !hasNodeFields(stored, &w.status)
 }
 
@@ -93,19 +98,23 @@ func (w *worker) reportStatus() {
 		alive := wait == 0 && ctx.Err() == nil || retry.Sleep(ctx, wait)
 		w.mu.Lock()
 		p := w.pod
+
 		// A server of an earlier version drops the fields that it does not know, so the row may lag for good.
 		w.reporting = alive && (wait > 0 || !w.reported) && w.rowLags()
 		w.reported = true
 		lags := w.reporting
 		w.mu.Unlock()
+
 		if !lags {
 			return
 		}
+
 		err := w.report(ctx, p)
 		if err == nil || errors.Is(err, workload.ErrMoved) {
 			backoff.Reset()
 			wait, err = 0, w.agent.pods.CatchUp(ctx, 0)
 		}
+
 		if err != nil && ctx.Err() == nil {
 			wait = backoff.Next()
 			w.log.Warn("the status of a pod is not stored", "pod", w.key, "error", err)
@@ -125,5 +134,6 @@ func (a *Agent) ListMisjudged() (pods []mirror.Row[workload.Pod]) {
 			pods = append(pods, mirror.Row[workload.Pod]{Value: p, Revision: row.Revision})
 		}
 	}
+
 	return pods
 }

@@ -23,6 +23,7 @@ func TestEachFieldThatIsCopiedIsCompared(t *testing.T) {
 		default:
 			v.Set(reflect.ValueOf(1).Convert(v.Type()))
 		}
+
 		for _, stored := range []workload.PodStatus{{}, {Stop: workload.Move}} {
 			wanted := stored
 			CopyNodeFields(&wanted, known)

@@ -59,6 +59,7 @@ func (w *worker) prepare(ctx context.Context, p *workload.Pod) (*runner.Running,
 			return r, err
 		}
 	}
+
 	return r, nil
 }
 
@@ -93,9 +94,11 @@ func (w *worker) describe(p *workload.Pod) *runner.Running {
 			current.Image, current.Debug = row.Value.Image, row.Value.Debug
 		}
 	}
+
 	if w.mayRun { // those of the containers that are to be found again
 		current.Image, current.Init, current.Containers = w.record.Image, w.record.Init, w.record.Containers
 	}
+
 	current.Status = w.currentStatus()
 	r := w.agent.describe(&current)
 	r.Resumed = w.mayRun
@@ -107,6 +110,7 @@ func (w *worker) announceAddresses(ctx context.Context, r *runner.Running) (err 
 	if w.record != nil {
 		return nil
 	}
+
 	assigned := r.Status
 	if len(assigned.Addrs) == 0 {
 		assigned, err = w.agent.addresses.Assign(ctx, &r.Pod)
@@ -114,13 +118,16 @@ func (w *worker) announceAddresses(ctx context.Context, r *runner.Running) (err 
 			return err
 		}
 	}
+
 	w.changeStatus(func(s *workload.PodStatus) {
 		s.Addrs, s.Ports, s.Phase, s.Ready, s.Message = assigned.Addrs, assigned.Ports, workload.Starting, false, ""
 	})
+
 	rev, err := w.awaitRow(ctx, func(row *workload.Pod) bool { return len(row.Status.Addrs) > 0 })
 	if err == nil {
 		err = w.agent.cfg.WaitSettled(ctx, rev, w.key, false)
 	}
+
 	*r = *w.describe(&r.Pod) // only now are its claims sure to be known
 	return err
 }
@@ -162,6 +169,7 @@ func (w *worker) makeVolumes(ctx context.Context, r *runner.Running) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -180,10 +188,12 @@ func awaitSources(ctx context.Context, say func(string), read func(context.Conte
 		if wait, waits := errors.AsType[*podfiles.WaitError](err); waits && ctx.Err() == nil {
 			why = wait.Error()
 		}
+
 		if why != said {
 			said = why
 			say(why)
 		}
+
 		if why == "" || !retry.Sleep(ctx, 250*time.Millisecond) {
 			return err
 		}
@@ -204,12 +214,14 @@ func (w *worker) connect(_ context.Context, r *runner.Running) (err error) {
 			return fmt.Errorf("connecting its namespace: %w", err)
 		}
 	}
+
 	if w.link != nil {
 		r.Network, r.NetNS = network.Sockets(r.Status.Addrs, w.link), w.link.Path()
 	}
 	if w.link != nil || network.ResolvesOnLoopback(&r.Pod) {
 		r.DNS = network.DNSOf(&r.Pod)
 	}
+
 	return nil
 }
 

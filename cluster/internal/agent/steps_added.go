@@ -24,6 +24,7 @@ func (a *Agent) AddStep(s runner.Step) {
 	if s.Undo != nil {
 		added.undo = func(w *worker, p *workload.Pod) error { return w.undoAdded(s, *p) }
 	}
+
 	a.steps, a.added = append(a.steps, added), append(a.added, s)
 }
 
@@ -34,14 +35,17 @@ func (w *worker) prepareAdded(ctx context.Context, s runner.Step, r *runner.Runn
 		defer close(said)
 		w.changeStatus(func(s *workload.PodStatus) { s.Message = waiting })
 	})
+
 	err := w.callStep(s, func() error { return s.Prepare(podfiles.NewContext(ctx, w.agent.cfg.Files), r) })
 	if !slow.Stop() {
 		<-said
 		w.changeStatus(func(s *workload.PodStatus) { s.Message = "" })
 	}
+
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.Name, err)
 	}
+
 	return nil
 }
 

@@ -22,5 +22,6 @@ func (a *Agent) Measure() map[string]Measurement {
 			all[w.key] = Measurement{u, p.Status.Placement}
 		}
 	}
+
 	return all
 }

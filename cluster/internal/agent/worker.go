@@ -68,6 +68,7 @@ func newWorker(a *Agent, key string, record *workload.Pod) *worker {
 	if !w.mayRun {
 		close(w.resumed)
 	}
+
 	return w
 }
 
@@ -96,6 +97,7 @@ func (w *worker) judgePlacement(p *workload.Pod) verdict {
 	case p.AtMostOne && w.agent.cfg.LeaseEnd().IsZero():
 		return suspend
 	}
+
 	return keepRunning
 }
 
@@ -132,9 +134,11 @@ func (w *worker) cancelAtOtherVerdict(p *workload.Pod, v verdict, cancel func())
 			cancel()
 		}
 	}
+
 	w.mu.Lock()
 	w.interrupt = check
 	w.mu.Unlock()
+
 	check()
 }
 
@@ -150,12 +154,14 @@ func (w *worker) endsWithNode() bool {
 	w.mu.Lock()
 	p, run := w.pod, w.run
 	w.mu.Unlock()
+
 	switch {
 	case p == nil || p.AtMostOne || p.Status.Stop != "":
 		return true
 	case run == nil: // one that has not been resumed yet, as when a step fails, may well be running
 		return chans.IsClosed(w.resumed)
 	}
+
 	return !run.MayDetach()
 }
 
@@ -168,10 +174,12 @@ func (w *worker) hasWork() bool {
 	if !here {
 		return false
 	}
+
 	p := row.Value
 	if p.Status.Held && p.Status.Placement == 0 { // only its row is left
 		return false
 	}
+
 	return !p.Finished() || p.Status.Stop == workload.Move ||
 		p.Status.Stop == workload.Delete && p.Origin.Kind != workload.Job
 }
@@ -189,11 +197,14 @@ func (w *worker) work() {
 				return
 			}
 		}
+
 		w.beginPlacement(nil)
 	}
+
 	if w.record != nil && !w.mayRun { // the node stops, and the next run makes them again
 		w.agent.cfg.Files.Release(w.record)
 	}
+
 	w.closeLink()
 	close(w.done)
 	w.agent.wg.Done()
@@ -242,10 +253,12 @@ func (w *worker) followPlacement(p *workload.Pod) (handedOver bool) {
 			cancel()
 			continue
 		}
+
 		if w.attemptRun(p) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -269,11 +282,13 @@ func (w *worker) attemptRun(p *workload.Pod) (handedOver bool) {
 		cancel()
 		return false
 	}
+
 	r, call := bindRunner(w.agent.cfg.Run, *r)
 	if isFirst {
 		p = w.keepOneCopy(r)
 		w.cancelAtOtherVerdict(p, keepRunning, cancel)
 	}
+
 	s := w.beginRun(p, r, call, func(exit *workload.Exit, refusal error) {
 		if refusal != nil {
 			w.reportRefusal(refusal)
@@ -281,12 +296,14 @@ func (w *worker) attemptRun(p *workload.Pod) (handedOver bool) {
 		if refusal != nil || exit != nil && w.noteExit(p, exit) {
 			w.backOff(ctx, p, began)
 		}
+
 		cancel()
 		if !w.followPlacement(p) {
 			w.beginPlacement(nil)
 			w.work()
 		}
 	})
+
 	context.AfterFunc(ctx, s.wake)
 	return true
 }
@@ -327,6 +344,7 @@ func (w *worker) noteExit(p *workload.Pod, exit *workload.Exit) bool {
 		})
 		return true
 	}
+
 	w.recordEnd(phase, exit)
 	return false
 }
@@ -361,15 +379,18 @@ func (w *worker) stopLeftover(p *workload.Pod) {
 	if !w.mayRun {
 		return
 	}
+
 	if w.judgePlacement(p) == stopInOrder && !w.mustDieNow(p) {
 		ctx, cancel := w.whileVerdict(p, stopInOrder)
 		w.awaitWithdrawal(ctx, p)
 		cancel()
 	}
+
 	r := w.describe(p)
 	if err := w.connect(context.Background(), r); err != nil {
 		w.log.Warn("pod is stopped without its namespace", "pod", w.key, "error", err)
 	}
+
 	r, call := bindRunner(w.agent.cfg.Run, *r)
 	stopped := make(chan struct{})
 	w.beginRun(p, r, call, func(*workload.Exit, error) { close(stopped) }).wake() // it starts nothing
@@ -382,16 +403,20 @@ func (w *worker) finishPlacement(p *workload.Pod) {
 		if !w.undo(p, whenStopped) {
 			return
 		}
+
 		end := w.record.Status
 		w.changeStatus(func(s *workload.PodStatus) {
 			s.Phase, s.Ready, s.Exit, s.Message, s.Started, s.Reason = end.Phase, false, end.Exit, "", time.Time{}, ""
 		})
+
 		finished := func(row *workload.Pod) bool { return row.Finished() || row.Status.Placement != p.Status.Placement }
 		if _, err := w.awaitRow(w.agent.ctx, finished); err != nil {
 			return
 		}
+
 		w.undo(p, whenFinished)
 	}
+
 	if w.judgePlacement(p) == stopInOrder {
 		w.releasePlacement(p)
 	}
@@ -403,6 +428,7 @@ func (w *worker) releasePlacement(p *workload.Pod) {
 	if w.mayRun || !w.undo(p, whenStopped) {
 		return // it has detached, or the agent stops
 	}
+
 	for wait := (retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}); ; {
 		rev, err := w.agent.cfg.Reports.Release(ctx, p, "")
 		if err == nil {
@@ -414,6 +440,7 @@ func (w *worker) releasePlacement(p *workload.Pod) {
 		}
 		w.log.Warn("the end of a pod is not stored", "pod", w.key, "error", err)
 	}
+
 	if w.judgePlacement(p) == stopMoved {
 		w.clearPlacement(p)
 	}

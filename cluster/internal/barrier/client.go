@@ -79,11 +79,14 @@ func (b *Client) WaitSettled(ctx context.Context, rev uint64) error {
 	if err := b.cfg.WaitLocally(ctx, rev); err != nil {
 		return err
 	}
+
 	limited, cancel := context.WithTimeout(ctx, b.cfg.Patience)
 	defer cancel()
+
 	if b.settled.Wait(limited, rev) != nil && ctx.Err() == nil {
 		b.cfg.Logger.Warn("no leader has confirmed that all nodes know of a pod's change; going on", "revision", rev)
 	}
+
 	return ctx.Err()
 }
 
@@ -109,15 +112,18 @@ func (b *Client) Reconnect() {
 func (b *Client) TalkTo(ctx context.Context, hub string, addr netip.AddrPort) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	b.mu.Lock()
 	b.disconnect = cancel
 	b.mu.Unlock()
+
 	g, ctx := errgroup.WithContext(ctx)
 	c, err := b.cfg.Peers.Dial(ctx, hub, addr, Request, true)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	var asked watch.Revision
 	g.Go(func() error {
 		for {
@@ -130,6 +136,7 @@ func (b *Client) TalkTo(ctx context.Context, hub string, addr netip.AddrPort) er
 			b.everywhere.Set(news.Everywhere)
 		}
 	})
+
 	g.Go(func() error {
 		for rev := uint64(0); ; b.updateProgress(progress{Reached: rev}) {
 			if err := asked.Wait(ctx, rev+1); err != nil {
@@ -141,14 +148,17 @@ func (b *Client) TalkTo(ctx context.Context, hub string, addr netip.AddrPort) er
 			}
 		}
 	})
+
 	g.Go(func() error {
 		for {
 			b.mu.Lock()
 			state := b.state
 			b.mu.Unlock()
+
 			if err := c.SendLine(state); err != nil {
 				return err
 			}
+
 			select {
 			case <-b.changed:
 			case <-ctx.Done():
@@ -156,5 +166,6 @@ func (b *Client) TalkTo(ctx context.Context, hub string, addr netip.AddrPort) er
 			}
 		}
 	})
+
 	return g.Wait()
 }

@@ -56,9 +56,11 @@ func NewHub(name string, patience time.Duration, log *slog.Logger) *Hub {
 func (h *Hub) SetNodeUp(name string, up bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if name == h.name || h.up[name] == up {
 		return
 	}
+
 	if up {
 		h.up[name] = true
 		if len(h.pending) > 0 && h.reached[name] < h.state.Ask {
@@ -66,6 +68,7 @@ func (h *Hub) SetNodeUp(name string, up bool) {
 		}
 		return
 	}
+
 	delete(h.up, name)
 	delete(h.pending, name)
 	delete(h.lagging, name)
@@ -84,6 +87,7 @@ func (h *Hub) serveNode(c *peer.Conn, from string) error {
 	defer wg.Wait()
 	defer c.SetDeadline(time.Unix(1, 0)) //nolint:errcheck // it only frees a blocked writer
 	defer h.replacePeer(from, node, nil)
+
 	wg.Go(func() {
 		for range node.changed {
 			h.mu.Lock()
@@ -94,6 +98,7 @@ func (h *Hub) serveNode(c *peer.Conn, from string) error {
 			}
 		}
 	})
+
 	for {
 		var r progress
 		if err := c.ReceiveLine(&r); err != nil {
@@ -107,6 +112,7 @@ func (h *Hub) serveNode(c *peer.Conn, from string) error {
 func (h *Hub) replacePeer(name string, ended, fresh *hubPeer) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	current := h.peers[name]
 	if fresh != nil {
 		h.peers[name] = fresh
@@ -116,11 +122,13 @@ func (h *Hub) replacePeer(name string, ended, fresh *hubPeer) {
 		delete(h.reached, name) // it may have restarted
 		return
 	}
+
 	close(ended.changed)
 	if current == ended {
 		delete(h.peers, name)
 		delete(h.reached, name)
 	}
+
 	if len(h.peers) == 0 && h.timer != nil { // another node leads now, or this one closes
 		h.timer.Stop()
 		clear(h.pending)
@@ -132,16 +140,20 @@ func (h *Hub) replacePeer(name string, ended, fresh *hubPeer) {
 func (h *Hub) noteProgress(from string, node *hubPeer, r progress) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.peers[from] != node {
 		return
 	}
+
 	node.want, h.wanted, h.reached[from] = r.Want, max(h.wanted, r.Want), r.Reached
 	if r.Reached >= h.state.Ask {
 		delete(h.pending, from)
 	}
+
 	if missed, ok := h.lagging[from]; ok && r.Reached >= missed {
 		delete(h.lagging, from)
 	}
+
 	h.advanceRounds()
 	h.notifyPeer(node)
 }
@@ -153,6 +165,7 @@ func (h *Hub) advanceRounds() {
 		for name := range h.up {
 			everywhere = min(everywhere, h.reached[name])
 		}
+
 		h.state.Settled, h.state.Everywhere = h.state.Ask, max(h.state.Everywhere, everywhere)
 		if h.timer != nil {
 			h.timer.Stop()
@@ -163,6 +176,7 @@ func (h *Hub) advanceRounds() {
 		if h.state == before {
 			return
 		}
+
 		for _, node := range h.peers {
 			h.notifyPeer(node)
 		}
@@ -193,6 +207,7 @@ func (h *Hub) abandonRound(ask uint64) {
 		h.advanceRounds()
 	}
 	h.mu.Unlock()
+
 	if len(late) > 0 {
 		h.log.Warn("pods start and stop without waiting for nodes that lag behind", "nodes", late, "revision", ask)
 	}

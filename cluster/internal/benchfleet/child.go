@@ -145,14 +145,17 @@ func (f *fleet) startChild(name string, gcPercent int) (*child, error) {
 		return nil, err
 	}
 	defer output.Close()
+
 	cmd := exec.Command("/proc/self/exe", childArgument)
 	cmd.Args[0], cmd.Env, cmd.Stderr = "benchfleet-"+name, append(os.Environ(), fmt.Sprint("GOGC=", gcPercent)), output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	in, err1 := cmd.StdinPipe()
+
 	out, err2 := cmd.StdoutPipe()
 	if err := errors.Join(err1, err2, cmd.Start()); err != nil {
 		return nil, err
 	}
+
 	c := &child{
 		name:     name,
 		process:  cmd.Process,
@@ -160,6 +163,7 @@ func (f *fleet) startChild(name string, gcPercent int) (*child, error) {
 		patience: f.Patience,
 		ended:    make(chan struct{}),
 	}
+
 	go func() {
 		defer close(c.ended)
 		if err := cmd.Wait(); !c.isKilled.Load() {
@@ -168,6 +172,7 @@ func (f *fleet) startChild(name string, gcPercent int) (*child, error) {
 			f.abort(fmt.Errorf("%s has ended: %w", name, err))
 		}
 	}()
+
 	return c, nil
 }
 
@@ -184,6 +189,7 @@ func killAll(children []*child) {
 func ask[T any](ctx context.Context, c *child, method string, argument any) (zero T, err error) {
 	ctx, cancel := context.WithTimeout(ctx, c.patience+5*time.Second) // the child's own error says more
 	defer cancel()
+
 	var result T
 	select {
 	case call := <-c.client.Go(method, argument, &result, nil).Done:
@@ -193,6 +199,7 @@ func ask[T any](ctx context.Context, c *child, method string, argument any) (zer
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
+
 	return zero, fmt.Errorf("%s of %s: %w", method, c.name, err)
 }
 

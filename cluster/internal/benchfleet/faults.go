@@ -21,6 +21,7 @@ func (f *fleet) stallWorker(ctx context.Context) (figures, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	stalled := f.hostsOf(stalling)[0]
 	timeStarts := func() (millis []float64, err error) {
 		for began := time.Now(); len(millis) < 20 && err == nil && time.Since(began) < f.Failover/5; {
@@ -32,6 +33,7 @@ func (f *fleet) stallWorker(ctx context.Context) (figures, error) {
 		slices.Sort(millis)
 		return millis, err
 	}
+
 	before, err1 := timeStarts()
 	err2 := stalled.process.Signal(syscall.SIGSTOP)
 	during, err3 := timeStarts()
@@ -71,6 +73,7 @@ func (f *fleet) killServers(ctx context.Context, choose func(leader *child) []*c
 	if err != nil {
 		return nil, err
 	}
+
 	began := time.Now()
 	killAll(choose(leader))
 	if len(f.liveServers()) == 0 {
@@ -78,14 +81,17 @@ func (f *fleet) killServers(ctx context.Context, choose func(leader *child) []*c
 			return nil, err
 		}
 	}
+
 	if err := f.await(ctx, func() error { _, _, err := f.findLeader(ctx); return err }); err != nil {
 		return nil, err
 	}
+
 	got := figures{"secondsToLeader": time.Since(began).Seconds()}
 	for led := time.Now(); time.Since(led) < f.Failover*2/3 && retry.Sleep(ctx, time.Second); {
 		// Each lease that is to end has ended then.
 		f.showProgress(ctx, "watching")
 	}
+
 	err = f.awaitLeases(ctx) // a worker without one stays Up for a while
 	got["secondsToLeases"] = time.Since(began).Seconds()
 	err = errors.Join(err, f.settle(ctx), f.countHarm(ctx, before.Store.Revision, got))
@@ -120,17 +126,21 @@ func (f *fleet) killWorkers(ctx context.Context) (figures, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	retry.Sleep(ctx, f.Failover/2) // with a lease, that outlasts the leader's patience after the step before
 	dead := f.hostsOf(doomed)
 	defer killAll(dead)
+
 	got := figures{"pods": f.sum(ctx, "Workers.Running", dead), "limitSeconds": 2 * f.Failover.Seconds()}
 	f.hosts, f.alive = slices.DeleteFunc(f.hosts, func(h host) bool { return h.kind == doomed }), f.alive-f.Workers/10
 	began := time.Now()
+
 	for _, c := range dead {
 		if err := c.process.Signal(syscall.SIGSTOP); err != nil {
 			return nil, fmt.Errorf("stopping %s: %w", c.name, err)
 		}
 	}
+
 	err = f.settle(ctx)
 	got["seconds"] = time.Since(began).Seconds()
 	return got, errors.Join(err, f.countHarm(ctx, before.Store.Revision, got))

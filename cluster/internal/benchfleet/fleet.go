@@ -48,30 +48,37 @@ func (f *fleet) startProcesses(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	f.workerDir, err = os.MkdirTemp(f.WorkerDir, "benchfleet")
 	if err != nil {
 		return err
 	}
+
 	f.logDir = cmp.Or(f.Profiles, f.serverDir)
 	if err := errors.Join(os.MkdirAll(f.logDir, 0o755), f.startHosts()); err != nil {
 		return err
 	}
+
 	f.emptyHost, err = ask[float64](ctx, f.hosts[0].child, "Process.Live", None(false))
 	if err != nil {
 		return err
 	}
+
 	var dirs []string
 	for i := range f.Servers {
 		dirs = append(dirs, filepath.Join(f.serverDir, fmt.Sprint("s", i+1), "credentials"))
 	}
+
 	if _, err := credentials.Found(dirs...); err != nil { // servers that join by token would vote only after a while
 		return err
 	}
+
 	for i := range f.Servers {
 		c, err := f.startChild(fmt.Sprint("s", i+1), f.ServerGC)
 		if err != nil {
 			return err
 		}
+
 		f.servers = append(f.servers, c)
 		// Outgoing connections have another address, so none takes the port while the server restarts.
 		addr, err := ask[string](ctx, c, "Server.Open", Opening{
@@ -81,11 +88,13 @@ func (f *fleet) startProcesses(ctx context.Context) (err error) {
 			Listen:   fmt.Sprintf("127.0.7.%d:0", i+1),
 			Join:     f.addrs,
 		})
+
 		f.addrs = append(f.addrs, addr)
 		if err != nil {
 			return err
 		}
 	}
+
 	_, _, err = f.settledLeader(ctx)
 	return err
 }
@@ -97,6 +106,7 @@ func (f *fleet) startHosts() error {
 		{kind: doomed, workers: f.Workers / 10},
 		{kind: plain, workers: f.Workers - f.Workers/10 - sampledWorkers - 1},
 	}
+
 	for _, k := range kinds {
 		for i := 0; i*f.PerProcess < k.workers; i++ {
 			c, err := f.startChild(fmt.Sprint(k.kind, i+1), f.WorkerGC)
@@ -106,6 +116,7 @@ func (f *fleet) startHosts() error {
 			f.hosts = append(f.hosts, host{c, k.kind, min(f.PerProcess, k.workers-i*f.PerProcess)})
 		}
 	}
+
 	return nil
 }
 
@@ -130,10 +141,12 @@ func (f *fleet) reviveServers(ctx context.Context) error {
 		if !old.isKilled.Load() {
 			continue
 		}
+
 		c, err := f.startChild(old.name, f.ServerGC)
 		if err != nil {
 			return errors.Join(err, g.Wait())
 		}
+
 		f.servers[i] = c
 		g.Go(func() error {
 			f.callProfiler(ctx, "Process.BeginProfiles", c)
@@ -147,6 +160,7 @@ func (f *fleet) reviveServers(ctx context.Context) error {
 			return err
 		})
 	}
+
 	return g.Wait()
 }
 
@@ -213,6 +227,7 @@ func (f *fleet) showProgress(ctx context.Context, what string) {
 	if time.Since(f.lastProgress) < 10*time.Second {
 		return
 	}
+
 	f.lastProgress = time.Now()
 	servers, hosts := f.liveServers(), f.hostsOf("")
 	down, _ := f.countDown(ctx, 0) // the step reports it
@@ -230,6 +245,7 @@ func (f *fleet) await(ctx context.Context, check func() error) error {
 		if err == nil || time.Since(began) > f.Patience {
 			return err
 		}
+
 		pause := min(max(20*time.Millisecond, time.Since(f.stepBegan)/100, 2*time.Since(asked)), 250*time.Millisecond)
 		f.showProgress(ctx, err.Error())
 		if !retry.Sleep(ctx, pause) {
@@ -257,6 +273,7 @@ func (f *fleet) countDown(ctx context.Context, after raftstore.Revision) (int, e
 		}
 		names = append(names, s.WereDown...)
 	}
+
 	slices.Sort(names)
 	return len(slices.Compact(names)), nil
 }
@@ -268,6 +285,7 @@ func (f *fleet) settle(ctx context.Context) error {
 		if running := f.countRunning(ctx); running != f.podsPut {
 			return fmt.Errorf("%d of %d pods run", running, f.podsPut)
 		}
+
 		leader, s, err := f.findLeader(ctx)
 		if err != nil {
 			return err
@@ -275,10 +293,12 @@ func (f *fleet) settle(ctx context.Context) error {
 		if s.Up != f.alive || s.Store.Voters != f.Servers {
 			return fmt.Errorf("%d of %d workers are up, and %d servers vote", s.Up, f.alive, s.Store.Voters)
 		}
+
 		c, err := ask[Census](ctx, leader, "Server.CountPods", raftstore.Revision(0))
 		if err == nil && (c.Ready != f.podsPut || c.Pods != f.podsPut) {
 			err = fmt.Errorf("%d of %d pods are ready; want %d", c.Ready, c.Pods, f.podsPut)
 		}
+
 		return err
 	})
 }

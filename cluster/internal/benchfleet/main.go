@@ -60,6 +60,7 @@ func main() {
 		serveParent()
 		return
 	}
+
 	var s Settings
 	flag.IntVar(&s.Servers, "servers", 3, "1, 3 or 5")
 	flag.IntVar(&s.Workers, "workers", 100, "40 to 19,000")
@@ -92,45 +93,57 @@ func run(s Settings, wanted []string) (err error) {
 		s.Pods%s.Replicas != 0 || s.Pods > 180*s.Workers || s.Ahead < s.Replicas {
 		return errors.New("a size is out of range: see -h")
 	}
+
 	for _, name := range wanted {
 		if !slices.ContainsFunc(steps, func(s step) bool { return s.name == name }) {
 			return fmt.Errorf("there is no step %q", name)
 		}
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
+
 	go guardMemory(ctx, abort)
 	f := &fleet{Settings: s, abort: abort, step: "start", lastProgress: time.Now()}
 	defer func() { err = errors.Join(err, f.close()) }()
+
 	log.Printf("%d servers, %d workers, %d pods", s.Servers, s.Workers, s.Pods)
 	if err := f.startProcesses(ctx); err != nil {
 		return err
 	}
+
 	for i, step := range steps {
 		if i >= 2 && !slices.Contains(wanted, step.name) {
 			continue
 		}
+
 		f.beginProfiles(ctx, step.name)
 		got, err := step.take(f, ctx)
 		err = cmp.Or(err, context.Cause(ctx))
+
 		for name, figure := range got {
 			if figure != math.Trunc(figure) {
 				got[name], _ = strconv.ParseFloat(fmt.Sprintf("%.4g", figure), 64)
 			}
 		}
+
 		result := map[string]any{"step": step.name, "figures": got}
 		if err != nil {
 			result["error"] = err.Error()
 		}
+
 		if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
 			return err
 		}
+
 		f.endProfiles(ctx)
 		if ctx.Err() != nil || err != nil && i == 0 {
 			return cmp.Or(err, context.Cause(ctx))
 		}
 	}
+
 	return nil
 }

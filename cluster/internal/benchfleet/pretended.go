@@ -42,10 +42,12 @@ func (w *Workers) openPretended(ctx context.Context, cfg cluster.Config) error {
 	p, forever, timings := &pretendedWorker{Workers: w}, context.Background(), timing.For(cfg.Failover)
 	token, err1 := trust.ParseToken(cfg.Token)
 	network, err2 := cfg.PodNetwork.Complete()
+
 	journal, err3 := feed.OpenJournal("", &p.share, false)
 	if err := errors.Join(err1, err2, err3, os.MkdirAll(cfg.Dir, 0o700)); err != nil {
 		return err
 	}
+
 	key, err := credentials.OpenWorker(credentials.Config{
 		Dir:      cfg.Dir,
 		Cluster:  "cluster",
@@ -57,21 +59,25 @@ func (w *Workers) openPretended(ctx context.Context, cfg cluster.Config) error {
 	if err != nil {
 		return err
 	}
+
 	agreed := schema.Agreed{
 		Version:  schema.Version,
 		Mode:     string(network.Mode),
 		NodeBits: network.NodeBits,
 		Services: network.Services,
 	}
+
 	p.uplink = uplink.New(uplink.Config{
 		Hello: workerapi.Hello{Name: cfg.Name, Failover: cfg.Failover, Settings: agreed, Pods: network.Pods},
 		Join:  cfg.Join, Network: clusterparts.SystemNetwork{}, Credentials: key, Share: &p.share, Journal: journal,
 		WaitLocally: p.share.WaitRevision, ServeRequest: func(context.Context, net.Conn) {}, Logger: cfg.Logger,
 	})
+
 	var following sync.Once
 	addr, ready := netip.MustParseAddr("127.0.0.1"), make(chan struct{})
 	attributes := cluster.NodeAttributes{Addrs: []netip.Addr{addr}, Labels: cfg.Labels, Resources: cfg.Resources}
 	go func() { log.Fatal(p.uplink.Run(forever)) }()
+
 	go heartbeat.New(heartbeat.Config{
 		Registry:     p.uplink,
 		Replica:      p.uplink,
@@ -90,6 +96,7 @@ func (w *Workers) openPretended(ctx context.Context, cfg cluster.Config) error {
 			retry.Forever(ctx, timings.Lease, loop, func(err error) { log.Print(cfg.Name, ": ", err) })
 		},
 	}).Run(forever)
+
 	select {
 	case <-ready:
 		return nil
@@ -107,6 +114,7 @@ func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {
 		if err == nil && ev.Op == clusterparts.Put {
 			err = json.Unmarshal(ev.Value.Value, &row)
 		}
+
 		switch i := slices.Index(holders, ev.Key); {
 		case err != nil:
 			log.Fatal(err)
@@ -120,8 +128,10 @@ func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {
 				}
 				holders[i] = ev.Key
 			}
+
 			pod, addr := &workload.Pod{Status: row.Status}, prefix.Addr().As4()
 			addr[3] += byte(2 + i)
+
 			pod.Namespace, pod.Name, _ = strings.Cut(ev.Key[len(pods):], "/")
 			pod.Status.Addrs = []netip.Addr{netip.AddrFrom4(addr)}
 			go func() {
@@ -131,11 +141,13 @@ func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {
 				}
 			}()
 		}
+
 		before := len(ready)
 		delete(ready, ev.Key)
 		if row.Status.Ready {
 			ready[ev.Key] = true
 		}
+
 		p.running.Add(int64(len(ready) - before))
 	}
 }
@@ -153,5 +165,6 @@ func (p *pretendedWorker) advancePod(ctx context.Context, pod *workload.Pod, rev
 		}
 		next.Phase, next.Ready, next.ReadySince = workload.Running, true, time.Now().UTC()
 	}
+
 	return p.uplink.Report(ctx, pod, func(s *workload.PodStatus) { *s = next })
 }

@@ -44,17 +44,20 @@ func (s *Server) Open(o Opening, addr *string) (err error) {
 		// As Kubernetes does, so that each worker gets its share.
 		p.Scheduler.Scheduler.Objective = scheduler.LeastAllocated
 	}
+
 	cfg.Controllers = []workload.Controller{workload.ControllerFunc(func(ctx context.Context, env *workload.Env) error {
 		s.env.Store(env)
 		<-ctx.Done()
 		s.env.Store(nil)
 		return nil
 	})}
+
 	s.settings, s.isUp, s.lastDown = o.Settings, map[string]bool{}, map[string]raftstore.Revision{}
 	s.node, err = cluster.Open(cfg)
 	if err != nil {
 		return err
 	}
+
 	go s.followWorkers()
 	*addr = s.node.Addr().String()
 	return nil
@@ -76,6 +79,7 @@ func (s *Server) followWorkers() {
 		if err != nil {
 			log.Fatal(errors.Join(err, s.node.Err()))
 		}
+
 		if status := ev.Value.Status; ev.Op == clusterparts.Put && status.Worker {
 			s.mu.Lock()
 			s.isUp[ev.Key] = status.State == cluster.Up
@@ -108,6 +112,7 @@ func (s *Server) Status(after raftstore.Revision, status *Status) error {
 	*status = Status{Leads: s.env.Load() != nil, Store: s.node.Store.Stats()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for name, isUp := range s.isUp {
 		if isUp {
 			status.Up++
@@ -116,6 +121,7 @@ func (s *Server) Status(after raftstore.Revision, status *Status) error {
 			status.WereDown = append(status.WereDown, name)
 		}
 	}
+
 	return nil
 }
 
@@ -141,10 +147,12 @@ func (s *Server) CountPods(after raftstore.Revision, c *Census) error {
 	if env == nil {
 		return errors.New("it does not lead")
 	}
+
 	for ev, err := range env.PodCache.Watch(context.Background()) { // All would unpack them all at once
 		if ev.Op != clusterparts.Put {
 			return err
 		}
+
 		status := &ev.Value.Status
 		c.Pods++
 		if status.Ready {
@@ -154,6 +162,7 @@ func (s *Server) CountPods(after raftstore.Revision, c *Census) error {
 			c.Moved++
 		}
 	}
+
 	return nil
 }
 
@@ -191,6 +200,7 @@ type Sets struct {
 func (s *Server) WriteSets(sets Sets, _ *None) error {
 	ctx, cancel := s.settings.bePatient()
 	defer cancel()
+
 	var g errgroup.Group
 	g.SetLimit(32)
 	for i := sets.From; i < sets.To; i++ {
@@ -202,6 +212,7 @@ func (s *Server) WriteSets(sets Sets, _ *None) error {
 			return err
 		})
 	}
+
 	return g.Wait()
 }
 
@@ -210,11 +221,13 @@ func (s *Server) writeSet(ctx context.Context, sets Sets, i int) error {
 	if sets.Churn {
 		key, pod.NodeSelector = "churn-"+key, clusterparts.Labels{labelKind: plain}
 	}
+
 	if sets.Delete {
 		_, err1 := s.node.Sets.Delete(ctx, key)
 		_, err2 := s.node.Services.Delete(ctx, key)
 		return errors.Join(err1, err2)
 	}
+
 	_, err1 := s.node.Services.Put(ctx, key, clusterparts.Service{
 		Selector: pod.Labels,
 		Ports:    []clusterparts.ServicePort{{Port: 8080}},
@@ -230,23 +243,29 @@ func (s *Server) TimeStart(follower string, took *time.Duration) error {
 	if env == nil {
 		return errors.New("it does not lead")
 	}
+
 	theirs := env.PodCache.By(workload.ByNode, follower)
 	if len(theirs) == 0 {
 		return fmt.Errorf("%s has no pod", follower)
 	}
+
 	ctx, cancel := s.settings.bePatient()
 	defer cancel()
+
 	began, pod := time.Now(), newPod(theirs[0].Value.Labels["app"])
 	key := fmt.Sprint(theirs[0].Value.Namespace, "/timed-", began.UnixNano())
+
 	pod.NodeSelector = clusterparts.Labels{labelKind: plain}
 	if _, err := s.node.Pods.Put(ctx, key, pod); err != nil {
 		return err
 	}
+
 	for retry.Sleep(ctx, time.Millisecond) {
 		if row, ok := env.PodCache.Get(key); ok && row.Value.Status.Ready {
 			break
 		}
 	}
+
 	*took = time.Since(began)
 	_, err := s.node.Pods.Delete(ctx, key)
 	return err

@@ -23,9 +23,11 @@ func (f *fleet) joinWorkers(ctx context.Context) (figures, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	began, cpu := time.Now(), f.sum(ctx, "Process.CPU", f.servers)
 	limited, cancel := context.WithTimeout(ctx, f.Limit)
 	defer cancel()
+
 	g, limited := errgroup.WithContext(limited)
 	g.SetLimit(128)
 	for _, h := range f.hosts {
@@ -39,19 +41,23 @@ func (f *fleet) joinWorkers(ctx context.Context) (figures, error) {
 				Kind:     h.kind,
 				Zone:     fmt.Sprint("zone", i%3),
 			}
+
 			o.Pretend = f.alive >= f.Workers-f.Pretended
 			g.Go(func() error {
 				_, err := ask[None](limited, h.child, "Workers.Open", o)
 				return err
 			})
+
 			f.alive++
 			f.showProgress(ctx, fmt.Sprintf("%d of %d workers", f.alive, f.Workers))
 		}
 	}
+
 	f.alive, err = f.Workers, g.Wait()
 	if err == nil {
 		err = f.settle(ctx)
 	}
+
 	got := figures{
 		"seconds":                   time.Since(began).Seconds(),
 		"serversCPUMillisPerWorker": 1000 * (f.sum(ctx, "Process.CPU", f.servers) - cpu) / float64(f.Workers),
@@ -71,6 +77,7 @@ func (f *fleet) measureMemory(ctx context.Context, got figures) error {
 			got["serverBytes"], got["serverOffHeapBytes"] = live+offHeap, offHeap
 		}
 	}
+
 	got["bareWorkerBytes"] = (f.sum(ctx, "Process.Live", f.hostsOf(doomed)) - f.emptyHost) / float64(f.Workers/10)
 	got["bareWorkerStackBytes"] = f.sum(ctx, "Process.Stacks", f.hostsOf(doomed)) / float64(f.Workers/10)
 	got["serverStackBytes"] = slices.Max(f.read(ctx, "Process.Stacks", f.servers))
@@ -81,6 +88,7 @@ func (f *fleet) measureMemory(ctx context.Context, got figures) error {
 func (f *fleet) fillWithPods(ctx context.Context) (figures, error) {
 	before, workersBefore := f.read(ctx, "Process.CPU", f.servers), f.sum(ctx, "Process.CPU", f.hostsOf(""))
 	began := time.Now()
+
 	err := f.putSets(ctx, f.Pods/f.Replicas, false)
 	if err == nil {
 		err = f.settle(ctx)
@@ -88,6 +96,7 @@ func (f *fleet) fillWithPods(ctx context.Context) (figures, error) {
 	if err != nil || f.podsPut == 0 {
 		return figures{"pods": float64(f.podsPut)}, errors.Join(errors.New("the cluster is not full"), err)
 	}
+
 	seconds, pods := time.Since(began).Seconds(), float64(f.podsPut)
 	got := figures{"seconds": seconds, "pods": pods, "podsPerSecond": pods / seconds}
 	for i, after := range f.read(ctx, "Process.CPU", f.servers) {
@@ -95,6 +104,7 @@ func (f *fleet) fillWithPods(ctx context.Context) (figures, error) {
 		got["serversCPUMillisPerPod"] += millis
 		got["busiestCPUMillisPerPod"] = max(got["busiestCPUMillisPerPod"], millis)
 	}
+
 	got["workersCPUMillisPerPod"] = 1000 * (f.sum(ctx, "Process.CPU", f.hostsOf("")) - workersBefore) / pods
 	down, err := f.countDown(ctx, 0)
 	err = errors.Join(err, f.measureMemory(ctx, got))
@@ -111,6 +121,7 @@ func (f *fleet) putSets(ctx context.Context, count int, churn bool) error {
 		at      time.Time
 		running int
 	}
+
 	var recent []sample
 	sets := Sets{Churn: churn}
 	for began := time.Now(); sets.From < count &&
@@ -120,23 +131,28 @@ func (f *fleet) putSets(ctx context.Context, count int, churn bool) error {
 			recent = append(slices.DeleteFunc(recent, func(s sample) bool {
 				return time.Since(s.at) > 2*time.Second
 			}), sample{time.Now(), running})
+
 			window := min(max(running-recent[0].running, 500, 2*f.Replicas), f.Ahead)
 			room, progress := window-(f.podsPut-running), fmt.Sprintf("%d of %d pods run", running, f.Pods)
 			f.showProgress(ctx, progress)
 			if room < max(f.Replicas, window/10) {
 				return errors.New(progress)
 			}
+
 			sets.To = min(sets.From+room/f.Replicas, count)
 			return nil
 		})
+
 		if err == nil {
 			_, err = ask[None](ctx, f.servers[0], "Server.WriteSets", sets)
 		}
 		if err != nil {
 			return err
 		}
+
 		f.podsPut += (sets.To - sets.From) * f.Replicas
 	}
+
 	return nil
 }
 
@@ -146,6 +162,7 @@ func (f *fleet) measureWorkerCost(ctx context.Context) (figures, error) {
 	if _, _, err := f.settledLeader(ctx); err != nil {
 		return nil, err
 	}
+
 	const idleSeconds = 5
 	sample, workers := f.hostsOf(sampled), float64(sampledWorkers)
 	servers, hosts := f.sum(ctx, "Process.CPU", f.servers), f.sum(ctx, "Process.CPU", f.hostsOf(""))

@@ -33,15 +33,18 @@ func (w *Workers) Open(o Opening, _ *None) error {
 	cfg.Resources = scheduler.Resources{"cpu": room * podCPU, "memory": room * podMemory}
 	ctx, cancel := o.bePatient()
 	defer cancel()
+
 	if o.Pretend {
 		return w.openPretended(ctx, cfg)
 	}
+
 	cfg.Run = func(ctx context.Context, _ cluster.Running) error {
 		w.running.Add(1)
 		defer w.running.Add(-1)
 		<-ctx.Done()
 		return nil
 	}
+
 	cfg.Probe = func(context.Context, cluster.Running) error { return nil }
 	cfg.Tune = func(p *cluster.Parts) {
 		p.Pressure = nil
@@ -50,13 +53,16 @@ func (w *Workers) Open(o Opening, _ *None) error {
 		}
 		p.Proxy.Network = freePortNetwork{}
 	}
+
 	if o.Kind == sampled {
 		cfg.Network, cfg.PodNetwork.Network = countingNetwork{received: &w.received}, clusterparts.SystemNetwork{}
 	}
+
 	n, err := cluster.Open(cfg)
 	if err != nil {
 		return err
 	}
+
 	return n.WaitReady(ctx)
 }
 

@@ -42,8 +42,10 @@ func Start(t testing.TB) *Browser {
 	case err != nil:
 		t.Skip("install chromium to test the page: ", err)
 	}
+
 	dir, err := os.MkdirTemp("", "chromium") // the path of a socket in it must be short
 	check(t, err)
+
 	cmd := exec.Command(program, "--headless", "--remote-debugging-pipe", "--user-data-dir="+dir, "--disable-gpu",
 		"--disable-quic",
 		"--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync",
@@ -52,6 +54,7 @@ func Start(t testing.TB) *Browser {
 	if os.Geteuid() == 0 { // it refuses to start otherwise
 		cmd.Args = append(cmd.Args, "--no-sandbox")
 	}
+
 	theirCommands, commands, err := os.Pipe()
 	check(t, err)
 	replies, theirReplies, err := os.Pipe()
@@ -62,6 +65,7 @@ func Start(t testing.TB) *Browser {
 	check(t, cmd.Start())
 	theirCommands.Close()
 	theirReplies.Close()
+
 	t.Cleanup(func() {
 		commands.Close() // which ends it
 		replies.Close()
@@ -87,14 +91,17 @@ func Start(t testing.TB) *Browser {
 func (b *Browser) Call(method string, result any, pairs ...any) {
 	b.t.Helper()
 	b.lastID++
+
 	params := map[string]any{}
 	for i := 0; i < len(pairs); i += 2 {
 		params[pairs[i].(string)] = pairs[i+1]
 	}
+
 	command := map[string]any{"id": b.lastID, "method": method, "params": params}
 	if b.session != "" {
 		command["sessionId"] = b.session
 	}
+
 	must(b.commands.Write(append(must(json.Marshal(command))(b.t), 0)))(b.t)
 	_ = b.replies.SetReadDeadline(time.Now().Add(patience))
 	for {
@@ -103,12 +110,14 @@ func (b *Browser) Call(method string, result any, pairs ...any) {
 			Method                string
 			Params, Result, Error json.RawMessage
 		}
+
 		data := must(b.reader.ReadBytes(0))(b.t)
 		check(b.t, json.Unmarshal(data[:len(data)-1], &message))
 		switch message.Method {
 		case "Runtime.exceptionThrown", "Runtime.consoleAPICalled", "Log.entryAdded":
 			b.Problems = append(b.Problems, string(message.Params))
 		}
+
 		if message.ID != b.lastID {
 			continue
 		}
@@ -118,6 +127,7 @@ func (b *Browser) Call(method string, result any, pairs ...any) {
 		if result != nil {
 			check(b.t, json.Unmarshal(message.Result, result))
 		}
+
 		return
 	}
 }

@@ -47,14 +47,17 @@ func (r Replica) admitWorker(ctx context.Context, tokenID string, q request) (an
 	} else if _, hasOtherRole := grants[tokenID]; hasOtherRole {
 		return answer{}, trust.ErrUnknown
 	}
+
 	var refusal error
 	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		refusal = r.admitWorkerTx(tx, tokenID, q)
 		return refusal
 	})
+
 	if err != nil {
 		return answer{}, cmp.Or(refusal, errNoMajority)
 	}
+
 	a, _ := r.snapshot()
 	return answer{Worker: &savedWorker{Authority: trust.PublicKey(a.Key), Cluster: r.Store.Stats().Cluster}}, nil
 }
@@ -64,11 +67,13 @@ func (r Replica) admitWorkerTx(tx *raftstore.Tx, tokenID string, q request) erro
 	if err == nil {
 		err = r.checkNode(token.Grant, q)
 	}
+
 	if err != nil {
 		return err
 	} else if why := manifest.DNSSubdomain(q.Name); why != "" {
 		return &clusterparts.FieldError{Path: "Name", Reason: why}
 	}
+
 	key := trust.WorkerGrant{
 		ID:    trust.KeyID(q.Key),
 		Grant: trust.Grant{Role: trust.Worker, Name: q.Name, JoinedWith: tokenID, Created: time.Now().UTC()},
@@ -76,18 +81,22 @@ func (r Replica) admitWorkerTx(tx *raftstore.Tx, tokenID string, q request) erro
 	if _, err := trust.ReadWorkerGrant(tx.Get, key.StoreKey(), key.ID); !errors.Is(err, trust.ErrUnknown) {
 		return err // nil if it has not got the answer to an earlier request
 	}
+
 	// The request does not prove that key. With another's, revoking this worker would shut that one out.
 	if !ed25519.Verify(q.Key, q.signedText(), q.Signature) {
 		return errors.New("the request is not signed with its key")
 	}
+
 	err = cmp.Or(schema.CheckVersions(schema.ReadServersTx(tx, r.Store.Peers()...)),
 		r.checkWorkerNameTx(tx, token, q.Name))
 	if err != nil {
 		return err
 	}
+
 	if _, err := tx.Get(schema.HasWorkers); err != nil {
 		tx.Put(schema.HasWorkers, nil)
 	}
+
 	key.PutTx(tx)
 	return r.describeWorkerTx(tx, token, q.Name)
 }
@@ -97,6 +106,7 @@ func (r Replica) checkWorkerNameTx(tx *raftstore.Tx, token trust.WorkerGrant, na
 	_, grants := r.snapshot()
 	row, _ := table.New[state.NodeInfo](r.Store, schema.Nodes).GetTx(tx, name)
 	_, noKey := tx.Get(schema.WorkerKeys + name)
+
 	// One that only watches has no row.
 	isPeer := slices.ContainsFunc(r.Store.Peers(), func(p raftstore.Peer) bool { return p.Name == name })
 	reason := ""
@@ -108,6 +118,7 @@ func (r Replica) checkWorkerNameTx(tx *raftstore.Tx, token trust.WorkerGrant, na
 	default:
 		return nil
 	}
+
 	return &clusterparts.FieldError{Path: "Name", Reason: reason}
 }
 
@@ -119,6 +130,7 @@ func (r Replica) describeWorkerTx(tx *raftstore.Tx, token trust.WorkerGrant, nam
 	} else if err := json.Unmarshal(token.Node, &given); err != nil {
 		return err
 	}
+
 	rows := table.New[state.NodeInfo](r.Store, schema.Nodes)
 	row, _ := rows.GetTx(tx, name)
 	i := row.Value
@@ -155,5 +167,6 @@ func (r Replica) DropWorkerTokens(ctx context.Context) error {
 			}
 		}
 	}
+
 	return nil
 }

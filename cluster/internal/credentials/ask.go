@@ -38,12 +38,14 @@ type asker struct {
 func (a asker) ask(ctx context.Context, addr string) (reply answer, err error) {
 	ctx, cancel := context.WithTimeout(ctx, a.patience)
 	defer cancel()
+
 	raw, err := a.dial(ctx, addr)
 	if err != nil {
 		return reply, err
 	}
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
+
 	c, err := a.proveKey(raw)
 	if err == nil {
 		err = json.NewEncoder(c).Encode(a.request)
@@ -51,6 +53,7 @@ func (a asker) ask(ctx context.Context, addr string) (reply answer, err error) {
 	if err == nil {
 		err = receiveLine(c, maxAnswerBytes, &reply)
 	}
+
 	switch {
 	case errors.Is(err, trust.ErrOtherCluster):
 		return reply, err
@@ -59,6 +62,7 @@ func (a asker) ask(ctx context.Context, addr string) (reply answer, err error) {
 	case err != nil:
 		return reply, fmt.Errorf("it is no server with credentials: %w", err)
 	}
+
 	return reply, reply.err()
 }
 
@@ -82,18 +86,22 @@ func (a asker) verifyServer(s tls.ConnectionState) error {
 	if role, _ := trust.Describe(leaf); known < 0 || role != trust.Server {
 		return trust.ErrOtherCluster
 	}
+
 	opts := x509.VerifyOptions{
 		Roots:         x509.NewCertPool(),
 		Intermediates: x509.NewCertPool(),
 		CurrentTime:   leaf.NotBefore,
 	}
+
 	opts.Roots.AddCert(chain[known])
 	for _, c := range chain[:known] {
 		opts.Intermediates.AddCert(c)
 	}
+
 	if _, err := leaf.Verify(opts); err != nil {
 		return fmt.Errorf("%w: %w", trust.ErrOtherCluster, err)
 	}
+
 	return nil
 }
 
@@ -115,8 +123,10 @@ func (a asker) askSome(ctx context.Context, addrs []string, accept func(answer) 
 		reply answer
 		err   error
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	addrs = slices.Compact(slices.Sorted(slices.Values(addrs)))
 	asked, results := rand.Perm(len(addrs))[:min(len(addrs), maxAsked)], make(chan result)
 	for _, i := range asked {
@@ -125,6 +135,7 @@ func (a asker) askSome(ctx context.Context, addrs []string, accept func(answer) 
 			results <- result{addrs[i], reply, err}
 		}()
 	}
+
 	failures := map[string]error{}
 	for range asked {
 		r := <-results
@@ -138,9 +149,11 @@ func (a asker) askSome(ctx context.Context, addrs []string, accept func(answer) 
 			cancel()
 		}
 	}
+
 	if len(failures) < len(asked) {
 		return nil
 	}
+
 	return summarizeFailures(failures, len(addrs))
 }
 
@@ -159,6 +172,7 @@ func summarizeFailures(byAddr map[string]error, servers int) error {
 		}
 		reasons = append(reasons, err.Error())
 	}
+
 	return errors.New(cmp.Or(strings.Join(reasons, "; "), "it knows of no other server"))
 }
 

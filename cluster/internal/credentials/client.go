@@ -38,10 +38,12 @@ func (c *Client) acceptAnswer(reply answer) error {
 	if len(reply.Client) != 2 {
 		return errors.New("its answer has no certificate")
 	}
+
 	root, authority, err := trust.Lineage(reply.Client[1:]).Current()
 	if err != nil {
 		return err
 	}
+
 	config := &tls.Config{
 		Certificates: []tls.Certificate{{Certificate: reply.Client[:1], PrivateKey: c.asker.key}},
 		RootCAs:      x509.NewCertPool(),
@@ -67,6 +69,7 @@ func (c *Client) TLS(ctx context.Context) *tls.Config {
 				return nil, fmt.Errorf("renewing the certificate: %w", err)
 			}
 		}
+
 		return c.latest.Load().config, nil
 	}}
 }

@@ -28,6 +28,7 @@ func (k *Keeper) TLS() *tls.Config {
 		if err != nil {
 			return nil, err
 		}
+
 		return &tls.Config{
 			Certificates: []tls.Certificate{own.Certificate}, RootCAs: own.roots,
 			VerifyConnection: func(s tls.ConnectionState) error {
@@ -42,16 +43,19 @@ func (k *Keeper) TLS() *tls.Config {
 func (k *Keeper) currentCertificate() (issuedCertificate, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	a, now := k.authority, time.Now().Round(0)
 	if age := now.Sub(k.issued.at); k.issued.by == a && age >= 0 && age < trust.CertificateLife/2 {
 		return k.issued, nil
 	}
+
 	next := issuedCertificate{
 		Certificate: tls.Certificate{PrivateKey: k.key},
 		by:          a,
 		roots:       x509.NewCertPool(),
 		at:          now,
 	}
+
 	var leaf []byte
 	var err error
 	if a == nil {
@@ -60,9 +64,11 @@ func (k *Keeper) currentCertificate() (issuedCertificate, error) {
 		leaf, err = a.Issue(trust.Server, k.cfg.Node, trust.PublicKey(k.key), now)
 		next.roots.AddCert(a.Certificate)
 	}
+
 	if err != nil {
 		return issuedCertificate{}, fmt.Errorf("cluster: issuing the node's certificate: %w", err)
 	}
+
 	next.Certificate.Certificate = [][]byte{leaf}
 	k.issued = next
 	return next, nil
@@ -72,22 +78,27 @@ func (k *Keeper) currentCertificate() (issuedCertificate, error) {
 func (k *Keeper) admitPeer(c net.Conn, leaf *x509.Certificate) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	role, id := trust.Describe(leaf)
 	if role != trust.Server && role != trust.Client { // a later version's may be trusted less
 		return fmt.Errorf("cluster: the certificate has the unknown role %.40q", role)
 	}
+
 	if _, known := k.grants[id]; !known && role == trust.Client { // its certificate outlives the grant of its token
 		return trust.ErrUnknown
 	}
 	if err := k.checkPeer(id, leaf); err != nil {
 		return err
 	}
+
 	if c == nil {
 		return nil
 	}
+
 	if tracked := k.connections[keyOf(c)]; tracked != nil {
 		tracked.peerID, tracked.peer = id, leaf
 	}
+
 	return nil
 }
 
@@ -148,6 +159,7 @@ func (k *Keeper) closeForbiddenConnections() {
 		}
 	}
 	k.mu.Unlock()
+
 	for _, c := range forbidden {
 		c.Close()
 	}

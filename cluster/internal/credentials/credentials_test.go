@@ -59,11 +59,13 @@ func TestFormat1Opens(t *testing.T) {
 	read := func(name string) []byte { return must(os.ReadFile(filepath.Join(dir, name))) }
 	a, grants := must(openKeeper(dir)).snapshot()
 	token := must(trust.ParseToken(string(read("token"))))
+
 	_, first, _ := a.Lineage[:1].Current()
 	if len(a.Lineage) != 2 || len(grants) != 3 || !grants["forgotten"].Revoked || grants[token.ID()].Name != "ops" ||
 		!first.Equal(token.Authority) {
 		t.Errorf("%d generations; %+v", len(a.Lineage), grants)
 	}
+
 	stored := trust.DecodeAuthority(read("row.json")).Unlock(keyring.FromSeed(make([]byte, keyring.SeedSize)))
 	if stored == nil || !stored.Key.Equal(a.Key) {
 		t.Error("the row does not have the authority")
@@ -84,6 +86,7 @@ func TestADamagedOrLaterFileIsRefused(t *testing.T) {
 			t.Errorf("%d bytes: %v", len(bad), err)
 		}
 	}
+
 	must(0, os.WriteFile(path, []byte(`{"version": 2, "lineage": 7}`), 0o600))
 	if _, err := openKeeper(dir); !errors.Is(err, raftstore.ErrVersion) {
 		t.Error(err)
@@ -103,6 +106,7 @@ func TestAServersCertificateAlwaysHasHalfItsLifeLeft(t *testing.T) {
 			}
 			time.Sleep(24 * time.Hour)
 		}
+
 		if len(issued) != 9 {
 			t.Errorf("%d certificates in a year", len(issued))
 		}
@@ -117,6 +121,7 @@ func TestAClientsCertificateCountsOnlyWithItsToken(t *testing.T) {
 		k.learn(nil, trust.Grants{
 			trust.KeyID(key): {Role: trust.Client, Name: "ops", Token: true, Expires: time.Now().Add(time.Hour)},
 		})
+
 		for day := range 90 {
 			k.learn(nil, nil)
 			if (k.admitPeer(nil, leaf) == nil) != (day == 0) {
@@ -133,12 +138,14 @@ func connect(t testing.TB, serve func(net.Conn)) Dialer {
 	host := network.Host("server")
 	l := must(host.Listen(context.Background(), "tcp", host.Addr().String()+":1"))
 	t.Cleanup(func() { network.Close() })
+
 	go func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
 			serve(c)
 			c.Close()
 		}
 	}()
+
 	return func(ctx context.Context, _ string) (net.Conn, error) {
 		return host.DialContext(ctx, "tcp", l.Addr().String())
 	}
@@ -149,6 +156,7 @@ func TestATokenIsProvedOnlyToAServerOfItsAuthority(t *testing.T) {
 	issue := func(a *trust.Authority, role trust.Role) []byte {
 		return must(a.Issue(role, "n1", trust.PublicKey(key), time.Now()))
 	}
+
 	for name, c := range map[string]struct {
 		chain  [][]byte
 		proved bool
@@ -167,6 +175,7 @@ func TestATokenIsProvedOnlyToAServerOfItsAuthority(t *testing.T) {
 			_ = s.Handshake()
 			seen <- len(s.ConnectionState().PeerCertificates)
 		})
+
 		_, err := asker{
 			dial:      dial,
 			patience:  time.Minute,
@@ -187,17 +196,20 @@ func FuzzRequest(f *testing.F) {
 	})
 	f.Add(must(json.Marshal(request{Cluster: "cluster", Name: "n1", Key: make([]byte, ed25519.PublicKeySize)})))
 	f.Add([]byte(`{"worker": true}`))
+
 	f.Fuzz(func(t *testing.T, line []byte) {
 		var q request
 		if json.Unmarshal(line, &q) != nil {
 			return
 		}
+
 		reply, err := r.answerRequest(t.Context(), key, q)
 		if q.Worker && errors.Is(err, trust.ErrUnknown) {
 			return
 		} else if err != nil || reply.Server != nil {
 			t.Fatal(err, len(reply.Server))
 		}
+
 		leaf := must(x509.ParseCertificate(reply.Client[0]))
 		role, _ := trust.Describe(leaf)
 		if role != trust.Client || leaf.Subject.CommonName != "ops" || !key.Equal(leaf.PublicKey) ||
@@ -214,6 +226,7 @@ func FuzzAnswer(f *testing.F) {
 		Client: [][]byte{nil, a.Certificate.Raw},
 	})))
 	f.Add([]byte(`{"refusal": "revoked", "field": "Name", "client": []}`))
+
 	f.Fuzz(func(t *testing.T, line []byte) {
 		var reply answer
 		if json.Unmarshal(line, &reply) != nil || reply.err() != nil {

@@ -42,9 +42,11 @@ func Found(dirs ...string) (*trust.Authority, error) {
 			err = saveAuthority(dir, a, nil)
 		}
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("cluster: making an authority: %w", err)
 	}
+
 	return a, nil
 }
 
@@ -76,10 +78,12 @@ func loadAuthority(dir string) (*trust.Authority, trust.Grants, error) {
 	} else if err != nil {
 		return nil, nil, err
 	}
+
 	a, grants, err := decodeAuthority(data)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%s: %w", path, err)
 	}
+
 	return a, grants, nil
 }
 
@@ -92,6 +96,7 @@ func decodeAuthority(data []byte) (*trust.Authority, trust.Grants, error) {
 		return nil, nil, fmt.Errorf("it has format version %d, and this program reads %d: %w",
 			saved.Version, fileVersion, raftstore.ErrVersion)
 	}
+
 	a, err := trust.OpenAuthority(saved.Lineage, saved.Seed)
 	return a, saved.Grants, err
 }

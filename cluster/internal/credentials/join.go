@@ -18,6 +18,7 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 		patience: r.cfg.Patience,
 		request:  request{Cluster: r.cfg.Cluster, Name: r.cfg.Node, Key: trust.PublicKey(r.key)},
 	}
+
 	if !r.HasJoined() {
 		a.authority, a.key = r.cfg.Token.Authority, r.cfg.Token.Key
 		if err := a.presentToken(ctx, servers, r.acceptAnswer, r.noteRefusal); err != nil {
@@ -28,18 +29,21 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 		}
 		r.noteRefusal(nil)
 	}
+
 	a.key = r.key
 	for refusedBefore := uint64(0); ; {
 		store := r.Store.Stats()
 		r.mu.Lock()
 		current, isBehind := r.authority, r.isBehind
 		r.mu.Unlock()
+
 		var err error
 		if isBehind || store.Waiting != "" || store.RefusedCertificates > refusedBefore {
 			// The last for a node that is restored, and so alone.
 			_, a.authority, _ = current.Lineage.Current() // it has been read before
 			err = a.askSome(ctx, servers(ctx), r.acceptAnswer)
 		}
+
 		refusedBefore = store.RefusedCertificates
 		switch {
 		case errors.Is(err, trust.ErrRevoked):
@@ -49,6 +53,7 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 		default: // the store says better who cannot be reached
 			r.noteRefusal(nil)
 		}
+
 		if !retry.Sleep(ctx, r.cfg.Patience/4) {
 			return
 		}
@@ -65,11 +70,13 @@ func (k *Keeper) Retire(ctx context.Context, dial Dialer, servers []string) erro
 		key:       k.key,
 		needsOne:  true,
 	}
+
 	a.request.Retire = true
 	err := a.askSome(ctx, servers, func(answer) error { return nil })
 	if err != nil && !errors.Is(err, trust.ErrRevoked) {
 		return fmt.Errorf("cluster: the node's key is not revoked, so Forget it on another node: %w", err)
 	}
+
 	return nil
 }
 
@@ -93,6 +100,7 @@ func (k *Keeper) acceptAnswer(reply answer) error {
 			return fmt.Errorf("saving its answer: %w", err)
 		}
 	}
+
 	k.learn(a, grants)
 	return nil
 }

@@ -65,6 +65,7 @@ func Open(cfg Config) (*Keeper, error) {
 		grants:      trust.Grants{},
 		connections: map[connectionKey]*trackedConn{},
 	}
+
 	a, grants, err := loadAuthority(cfg.Dir)
 	if err == nil {
 		err = k.openKey()
@@ -72,15 +73,18 @@ func Open(cfg Config) (*Keeper, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cluster: reading the node's credentials: %w", err)
 	}
+
 	if own, known := grants[k.id]; known && own.Name != cfg.Node {
 		return nil, errRenamed(cfg, own.Name)
 	}
+
 	if a != nil {
 		k.authority = a
 		k.grants.Merge(grants, time.Now())
 		close(k.joined)
 		k.learn(nil, nil)
 	}
+
 	return k, nil
 }
 
@@ -154,6 +158,7 @@ func (k *Keeper) learn(a *trust.Authority, grants trust.Grants) {
 			clear(k.grants)
 		}
 	}
+
 	now := time.Now()
 	changed = k.grants.Merge(grants, now) || changed
 	if !k.cfg.OnlyWorkers {
@@ -162,6 +167,7 @@ func (k *Keeper) learn(a *trust.Authority, grants trust.Grants) {
 		changed = changed || k.grants[k.id].Revoked // for Save
 	}
 	k.mu.Unlock()
+
 	if changed {
 		chans.Signal(k.unsaved)
 		chans.Signal(k.unsent)
@@ -186,14 +192,17 @@ func (k *Keeper) Save(ctx context.Context) error {
 			}
 			continue
 		}
+
 		a, grants := k.snapshot()
 		if a == nil { // learn signals again when there is one
 			continue
 		}
+
 		err := saveAuthority(k.cfg.Dir, a, grants)
 		if grants[k.id].Revoked {
 			k.cfg.Fatal(fmt.Errorf("%w: the key of %s: %w", trust.ErrRevoked, k.cfg.Node, raftstore.ErrRemoved))
 		}
+
 		if err != nil {
 			chans.Signal(k.unsaved)
 			return fmt.Errorf("cluster: saving the node's credentials: %w", err)

@@ -73,11 +73,13 @@ func refuse(err error) answer {
 	if server, ok := errors.AsType[schema.EarlierServerError](err); ok {
 		return answer{Earlier: server}
 	}
+
 	for word, known := range refusals {
 		if errors.Is(err, known) {
 			return answer{Refusal: word}
 		}
 	}
+
 	return answer{Detail: err.Error()}
 }
 
@@ -92,5 +94,6 @@ func (a answer) err() error {
 	case a.Refusal != "" || a.Detail != "":
 		return fmt.Errorf("it refuses: %s", cmp.Or(a.Detail, a.Refusal))
 	}
+
 	return nil
 }

@@ -38,17 +38,21 @@ func (r Replica) serveConnection(ctx context.Context, raw net.Conn) {
 	defer cancel()
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
+
 	var q request
 	c, key, err := r.proveAuthority(raw)
 	if err != nil || receiveLine(c, maxRequestBytes, &q) != nil {
 		return
 	}
+
 	asking, cancel := context.WithTimeout(ctx, r.cfg.Patience/2) // so that the asker hears why
 	defer cancel()
+
 	reply, err := r.answerRequest(asking, key, q)
 	if err != nil {
 		reply = refuse(err)
 	}
+
 	_ = json.NewEncoder(c).Encode(reply) // the asker tries again
 }
 
@@ -58,9 +62,11 @@ func (k *Keeper) proveAuthority(raw net.Conn) (*tls.Conn, ed25519.PublicKey, err
 	if err != nil || own.by == nil {
 		return nil, nil, cmp.Or(err, trust.ErrNoAuthority)
 	}
+
 	generations := slices.Clone(own.by.Lineage[max(0, len(own.by.Lineage)-1-maxGenerations):])
 	slices.Reverse(generations)
 	own.Certificate.Certificate = slices.Concat(own.Certificate.Certificate, generations)
+
 	c := tls.Server(raw, &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		Certificates:           []tls.Certificate{own.Certificate},
@@ -70,6 +76,7 @@ func (k *Keeper) proveAuthority(raw net.Conn) (*tls.Conn, ed25519.PublicKey, err
 	if err := c.Handshake(); err != nil {
 		return nil, nil, err
 	}
+
 	key, _ := c.ConnectionState().PeerCertificates[0].PublicKey.(ed25519.PublicKey)
 	return c, key, nil
 }
@@ -85,6 +92,7 @@ func (r Replica) answerRequest(ctx context.Context, key ed25519.PublicKey, q req
 			Reason: "is not for a worker; the servers and clients of this cluster need TLS instead",
 		}
 	}
+
 	g, err := r.findGrant(ctx, trust.KeyID(key))
 	if err == nil {
 		err = g.Check(time.Now())
@@ -92,6 +100,7 @@ func (r Replica) answerRequest(ctx context.Context, key ed25519.PublicKey, q req
 	if err != nil {
 		return answer{}, err
 	}
+
 	switch {
 	case q.Retire && !g.Token:
 		_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
@@ -107,15 +116,19 @@ func (r Replica) answerRequest(ctx context.Context, key ed25519.PublicKey, q req
 		if err = r.checkNode(g, q); err == nil && g.Token {
 			err = r.admitNode(ctx, trust.KeyID(key), q)
 		}
+
 		if err != nil {
 			return answer{}, err
 		}
+
 		a, grants := r.snapshot()
 		if grants[trust.KeyID(key)].Revoked { // meanwhile, and perhaps before a rotation
 			return answer{}, trust.ErrRevoked
 		}
+
 		return answer{Server: encodeAuthority(a, grants)}, nil
 	}
+
 	return answer{}, fmt.Errorf("this version does not know the role %.40q", g.Role)
 }
 
@@ -123,9 +136,11 @@ func (r Replica) findGrant(ctx context.Context, id string) (trust.Grant, error) 
 	r.mu.Lock()
 	g, known := r.grants[id]
 	r.mu.Unlock()
+
 	if known {
 		return g, nil
 	}
+
 	kv, err := r.Store.Get(ctx, schema.Grants+id) // it may be newer than this replica
 	switch {
 	case errors.Is(err, raftstore.ErrNotFound):
@@ -133,6 +148,7 @@ func (r Replica) findGrant(ctx context.Context, id string) (trust.Grant, error) 
 	case err != nil:
 		return g, errNoMajority
 	}
+
 	g = trust.DecodeGrant(kv.Value)
 	r.learn(nil, trust.Grants{id: g})
 	return g, nil
@@ -156,6 +172,7 @@ func (r Replica) checkNode(g trust.Grant, q request) error {
 	case q.Name == "" || len(q.Name) > 63 || len(q.Key) != ed25519.PublicKeySize:
 		return errors.New("the request has no valid name and key")
 	}
+
 	return nil
 }
 
@@ -170,22 +187,27 @@ func (r Replica) admitNode(ctx context.Context, tokenID string, q request) error
 		if err != nil {
 			return err
 		}
+
 		admitted, err = trust.ReadGrantTx(tx, id)
 		if errors.Is(err, trust.ErrUnknown) {
 			admitted = trust.Grant{Role: trust.Server, Name: q.Name, JoinedWith: tokenID, Created: time.Now().UTC()}
 			trust.PutGrantTx(tx, id, admitted)
 			return nil
 		}
+
 		if err == nil { // it has not got the answer to an earlier request
 			err = admitted.Check(time.Now())
 		}
 		if err == nil {
 			err = r.checkNode(admitted, q)
 		}
+
 		return err
 	})
+
 	if err == nil {
 		r.learn(nil, trust.Grants{id: admitted})
 	}
+
 	return err
 }

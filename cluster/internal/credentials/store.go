@@ -29,12 +29,14 @@ func (r Replica) Follow(ctx context.Context) error {
 			return err
 		}
 	}
+
 	var stored trust.StoredAuthority
 	news, isSynced, isNew := trust.Grants{}, false, true
 	for ev, err := range r.Store.Watch(ctx, raftstore.Range{Prefix: schema.Trust}, raftstore.ProgressOn(r.ask)) {
 		if err != nil {
 			return err
 		}
+
 		switch id, isGrant := strings.CutPrefix(ev.Key, schema.Grants); {
 		case ev.Key == schema.Authority:
 			stored = trust.DecodeAuthority(ev.Value.Value)
@@ -51,8 +53,10 @@ func (r Replica) Follow(ctx context.Context) error {
 			isSynced, isNew = true, false
 			r.reached.Set(ev.Revision)
 		}
+
 		isNew = isNew || ev.Key != ""
 	}
+
 	return nil
 }
 
@@ -80,6 +84,7 @@ func (r Replica) Publish(ctx context.Context) error {
 	} else if !r.HasJoined() {
 		return nil
 	}
+
 	var replaced bool
 	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		a, grants := r.snapshot()
@@ -93,21 +98,26 @@ func (r Replica) Publish(ctx context.Context) error {
 				trust.PutGrantTx(tx, id, g)
 			}
 		}
+
 		for id, g := range stored {
 			if g.IsObsolete(now) {
 				tx.Delete(schema.Grants + id)
 			}
 		}
+
 		replaced = r.publishAuthorityTx(tx, a)
 		if replaced {
 			delete(stored, r.id)
 			trust.RevokeTx(tx, stored)
 		}
+
 		return nil
 	})
+
 	if err == nil && replaced {
 		r.cfg.Logger.Warn("the store's authority is replaced by this node's, which has no key for it; the earlier tokens and keys are revoked")
 	}
+
 	return err
 }
 
@@ -115,6 +125,7 @@ func (r Replica) Publish(ctx context.Context) error {
 func (r Replica) publishAuthorityTx(tx *raftstore.Tx, a *trust.Authority) bool {
 	stored := trust.ReadAuthorityTx(tx)
 	isOurs := a.Lineage.Extends(stored.Lineage)
+
 	isLater := stored.Lineage.Extends(a.Lineage)
 	isLocked := stored.Unlock(r.SecretKey) == nil
 	switch {
@@ -130,6 +141,7 @@ func (r Replica) publishAuthorityTx(tx *raftstore.Tx, a *trust.Authority) bool {
 		trust.PutAuthorityTx(tx, a, r.SecretKey, nil)
 		return !isOurs && !a.Lineage.Extends(stored.Lineage[:1])
 	}
+
 	return false
 }
 
@@ -169,5 +181,6 @@ func (r Replica) revokeServer(ctx context.Context, name, keep string) error {
 		}
 		return nil
 	})
+
 	return err
 }

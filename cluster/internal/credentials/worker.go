@@ -57,10 +57,12 @@ func OpenWorker(cfg Config) (_ *Worker, err error) {
 			cfg.Dir, err,
 		)
 	}
+
 	data, err := os.ReadFile(path)
 	if err == nil {
 		err = json.Unmarshal(data, &w.saved)
 	}
+
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 	case w.saved.Version > fileVersion:
@@ -75,6 +77,7 @@ func OpenWorker(cfg Config) (_ *Worker, err error) {
 	case w.saved.Name != cfg.Node:
 		return nil, errRenamed(cfg, w.saved.Name)
 	}
+
 	return w, nil
 }
 
@@ -95,18 +98,22 @@ func (w *Worker) Join(
 	if w.cfg.Token == nil {
 		return fmt.Errorf("%w, and there is no Config.Token", trust.ErrUnknown)
 	}
+
 	q := request{Cluster: w.cfg.Cluster, Name: w.cfg.Node, Key: trust.PublicKey(w.key), Worker: true}
 	q.Signature = ed25519.Sign(w.key, q.signedText())
+
 	a := asker{dial: dial, patience: w.cfg.Patience, authority: w.cfg.Token.Authority, key: w.cfg.Token.Key, request: q}
 	if known := w.knownAuthority(); known != nil { // that of the token may have been rotated away since
 		a.authority = known
 	}
+
 	accept := func(reply answer) error {
 		if reply.Worker == nil {
 			return errors.New("it knows nothing of workers")
 		}
 		return w.Remember(reply.Worker.Authority, reply.Worker.Cluster)
 	}
+
 	// Thousands may join at once, so one server is tried before all are asked.
 	if all := servers(ctx); len(all) > 1 && a.askSome(ctx, all[rand.IntN(len(all)):][:1], accept) == nil {
 		return nil
@@ -114,6 +121,7 @@ func (w *Worker) Join(
 	if err := a.presentToken(ctx, servers, accept, failed); err != nil {
 		return fmt.Errorf("cluster: joining with Config.Token: %w", err)
 	}
+
 	return nil
 }
 
@@ -122,14 +130,17 @@ func (w *Worker) Join(
 func (w *Worker) Remember(authority ed25519.PublicKey, cluster string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if len(authority) != ed25519.PublicKeySize || authority.Equal(w.saved.Authority) && cluster == w.saved.Cluster {
 		return nil
 	}
+
 	next := savedWorker{fileVersion, w.cfg.Node, authority, cluster, w.ID()}
 	data, _ := json.Marshal(next) // plain fields
 	if err := keyring.WriteSynced(filepath.Join(w.cfg.Dir, workerFile), data); err != nil {
 		return fmt.Errorf("cluster: saving the node's credentials: %w", err)
 	}
+
 	w.saved = next
 	return nil
 }

@@ -33,6 +33,7 @@ func TestAWorkersFormat1Opens(t *testing.T) {
 	if !IsWorker(cfg.Dir) || w.Cluster() == "" || !w.knownAuthority().Equal(cfg.Token.Authority) {
 		t.Errorf("%+v", w.saved)
 	}
+
 	var rows map[string]json.RawMessage
 	must(0, json.Unmarshal(must(os.ReadFile(filepath.Join(cfg.Dir, "rows.json"))), &rows))
 	get := func(key string) (raftstore.KV, error) {
@@ -41,16 +42,19 @@ func TestAWorkersFormat1Opens(t *testing.T) {
 		}
 		return raftstore.KV{Value: rows[key]}, nil
 	}
+
 	if g, err := trust.ReadWorkerGrant(get, schema.WorkerKeys+"w1", w.ID()); err != nil || g.Name != "w1" ||
 		g.JoinedWith != token {
 		t.Errorf("the key: %+v, %v", g, err)
 	}
+
 	var given state.NodeInfo
 	g, err := trust.ReadWorkerGrant(get, schema.WorkerTokens+token, token)
 	if !errors.Is(err, trust.ErrExpired) || g.Expires.Sub(g.Created) != 24*time.Hour ||
 		json.Unmarshal(g.Node, &given) != nil || given.Labels["site"] != "a" || len(given.Taints) != 1 {
 		t.Errorf("the token: %+v, %v", g, err)
 	}
+
 	var n1 schema.Server
 	must(0, json.Unmarshal(rows[schema.Servers+"n1"], &n1))
 	if n1.ID == "" || n1.Session != 1 || !n1.TLS ||
@@ -64,6 +68,7 @@ func TestAWorkersDamagedLaterOrForeignFileIsRefused(t *testing.T) {
 	if _, err := OpenWorker(Config{Dir: cfg.Dir, Node: "w2"}); !errors.As(err, new(*clusterparts.FieldError)) {
 		t.Errorf("under another name: %v", err)
 	}
+
 	path := filepath.Join(cfg.Dir, workerFile)
 	for text, isLater := range map[string]bool{
 		"":                               false,
@@ -87,6 +92,7 @@ func TestATokenDoesNotLeadAWorkerBackToAnEarlierAuthority(t *testing.T) {
 	must(0, w.Remember(trust.PublicKey(must(trust.NewAuthority(a)).Key), "store"))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	dial := connect(t, func(c net.Conn) { _, _, _ = old.SecureWorker(c) })
 	err := w.Join(ctx, dial, func(context.Context) []string { return []string{"old"} }, func(error) { cancel() })
 	if !errors.Is(err, trust.ErrOtherCluster) {

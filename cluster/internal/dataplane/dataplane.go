@@ -75,12 +75,14 @@ func (p *Planes) Start(
 		// The inputs remember their keys.
 		keepRunning(name, func(ctx context.Context) error { return clusterparts.Follow(ctx, sync, inputs...) })
 	}
+
 	f := &feeder{
 		Planes: p,
 		pods:   make(map[string]seenPod, w.PodCount),
 		traits: unique.Make(podTraits{}),
 		nodes:  map[string]state.NodeInfo{},
 	}
+
 	follow("tables", f.syncTables, f.tableInputs(w)...)
 	if p.Policy != nil {
 		f := &policyFeeder{
@@ -91,6 +93,7 @@ func (p *Planes) Start(
 		}
 		follow("policies", f.syncPolicies, f.tableInputs(ctx, w)...)
 	}
+
 	if p.Endpoints != nil {
 		follow("names", f.syncNames, clusterparts.In(p.Endpoints.Watch, f.setServiceNames, f.deleteServiceNames))
 	}
@@ -114,9 +117,11 @@ func (p *Planes) WaitRevision(ctx context.Context, rev uint64) error {
 	if err == nil && p.Proxy != nil {
 		err = p.Proxy.WaitRevision(ctx, rev)
 	}
+
 	if err == nil && p.Enforcer != nil {
 		err = p.Enforcer.WaitRevision(ctx, rev)
 	}
+
 	return err
 }
 

@@ -40,10 +40,12 @@ func (f *feeder) rememberPod(key string, p *workload.Pod) (old podTraits) {
 	if f.traits.Value() != traits {
 		f.traits = unique.Make(traits)
 	}
+
 	if seen, had := f.pods[key]; had {
 		old = seen.traits.Value()
 		old.Placement = seen.placement
 	}
+
 	f.pods[key] = seenPod{p.Status.Placement, f.traits}
 	return old
 }
@@ -61,6 +63,7 @@ func (f *feeder) tableInputs(w Watches) []clusterparts.Input {
 			clusterparts.In(w.Services, setService, f.Endpoints.DeleteService),
 			clusterparts.In(w.Slices, f.Endpoints.SetSlice, f.Endpoints.DeleteSlice))
 	}
+
 	return inputs
 }
 
@@ -76,15 +79,18 @@ func (f *feeder) feedPod(key string, p *workload.Pod) error {
 	} else if len(p.HostPorts) > 0 || old.hasHostPorts {
 		f.Routes.SetPod(key, p)
 	}
+
 	if f.recordsEventsOf(p.Status.Node) {
 		f.Events.RecordPod(key, old.PodState, p)
 	}
+
 	switch {
 	case len(p.Status.Addrs) > 0:
 		return f.setNetworkPod(podForNetwork(p, f.Mode))
 	case old.hasAddrs:
 		return f.deleteNetworkPod(key)
 	}
+
 	return nil
 }
 
@@ -124,12 +130,14 @@ func (f *feeder) feedNode(i state.NodeInfo) (err error) {
 	if f.recordsEventsOf(i.Name) {
 		f.Events.RecordNode(f.nodes[i.Name], i)
 	}
+
 	f.nodes[i.Name] = i
 	f.SeeNode(i.Name, i.Status)
 	f.Routes.SetNode(i.Name, i.Status)
 	if f.Endpoints != nil {
 		err = f.Endpoints.SetNode(i.ForNetwork())
 	}
+
 	return err
 }
 
@@ -138,11 +146,13 @@ func (f *feeder) withdrawNode(name string) (err error) {
 	if f.recordsEventsOf(name) {
 		f.Events.Record(state.Event{Object: "node " + name, Reason: "Removed"})
 	}
+
 	f.SeeNode(name, state.NodeStatus{})
 	f.Routes.SetNode(name, state.NodeStatus{})
 	if f.Endpoints != nil {
 		err = f.Endpoints.DeleteNode(name)
 	}
+
 	return err
 }
 

@@ -41,12 +41,14 @@ func (f *policyFeeder) feedPod(key string, p *workload.Pod) (err error) {
 			err = f.refreshNamespace(p.Namespace)
 		}
 	}
+
 	switch {
 	case len(p.Status.Addrs) > 0:
 		return errors.Join(err, f.Policy.SetPod(podForNetwork(p, f.Mode)))
 	case hadAddrs:
 		return f.Policy.DeletePod(key)
 	}
+
 	return err
 }
 
@@ -55,13 +57,16 @@ func (f *policyFeeder) withdrawPod(key string) error {
 	if _, had := f.hasAddrs[key]; !had {
 		return err
 	}
+
 	delete(f.hasAddrs, key)
 	namespace, _, _ := strings.Cut(key, "/")
 	f.podsIn[namespace]--
+
 	if f.podsIn[namespace] == 0 {
 		delete(f.podsIn, namespace)
 		return errors.Join(err, f.refreshNamespace(namespace))
 	}
+
 	return err
 }
 
@@ -87,6 +92,7 @@ func (f *policyFeeder) refreshNamespace(name string) error {
 			Labels: clusterparts.Labels{clusterparts.LabelNamespaceName: name},
 		})
 	}
+
 	return f.Policy.DeleteNamespace(name)
 }
 

@@ -45,6 +45,7 @@ func yieldPodChanges(
 	for key := range known {
 		stale[key] = true
 	}
+
 	send := func(key string, p *workload.Pod) bool {
 		delete(stale, key)
 		if p != nil {
@@ -54,6 +55,7 @@ func yieldPodChanges(
 		}
 		return yield(clusterparts.Event[podChange]{Op: clusterparts.Put, Value: podChange{key, p}}, nil)
 	}
+
 	for ev, err := range events {
 		if err == nil && (ev.Op == clusterparts.Put || ev.Op == clusterparts.Delete) {
 			if !send(ev.Key, ev.Value) {
@@ -61,6 +63,7 @@ func yieldPodChanges(
 			}
 			continue
 		}
+
 		if err == nil && ev.Op == clusterparts.Synced {
 			for key := range stale {
 				if !send(key, nil) {
@@ -69,6 +72,7 @@ func yieldPodChanges(
 			}
 			stale = nil
 		}
+
 		if !yield(clusterparts.Event[podChange]{Op: ev.Op, Revision: ev.Revision}, err) {
 			return
 		}

@@ -25,9 +25,11 @@ func TestFollowingAgainRepairsThePods(t *testing.T) {
 			t.Errorf("%v, %v; want %v", fed, err, want)
 		}
 	}
+
 	for _, name := range []string{"gone", "misnamed", "stays"} {
 		pods.Put("a/"+name, &workload.Pod{Namespace: "a", Name: name}, 1)
 	}
+
 	pods.Sync(1)
 	expect("a/gone", "a/misnamed", "a/stays")
 	pods.Delete("a/gone", 2)

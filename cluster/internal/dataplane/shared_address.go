@@ -18,6 +18,7 @@ func podForNetwork(p *workload.Pod, mode state.NetworkMode) clusterparts.Pod {
 		out.HostNetwork = p.HostNetwork && mode == state.Namespaces
 		return out
 	}
+
 	out.HostNetwork, out.Ports = true, nil
 	for i, port := range p.Ports[:min(len(p.Ports), len(p.Status.Ports))] {
 		for _, name := range []string{port.Name, portAlias(port.Port, port.Protocol)} {
@@ -30,6 +31,7 @@ func podForNetwork(p *workload.Pod, mode state.NetworkMode) clusterparts.Pod {
 			}
 		}
 	}
+
 	return out
 }
 
@@ -43,11 +45,13 @@ func serviceForNetwork(s clusterparts.Service, mode state.NetworkMode) clusterpa
 	if mode != state.SharedAddress || len(s.Selector) == 0 {
 		return s
 	}
+
 	s.Ports = slices.Clone(s.Ports)
 	for i := range s.Ports {
 		if p := &s.Ports[i]; p.TargetName == "" {
 			p.TargetName, p.TargetPort = portAlias(cmp.Or(p.TargetPort, p.Port), p.Protocol), 0
 		}
 	}
+
 	return s
 }

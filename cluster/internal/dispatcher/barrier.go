@@ -27,6 +27,7 @@ func (s *session) settleChange(ctx context.Context, c feed.Change) (none workera
 	if err != nil {
 		return none, err
 	}
+
 	switch p := x.Pod(c.Pod); {
 	case c.Pod == "":
 		if err = s.budget.takeTokens(ctx, costOfRound); err == nil {
@@ -37,9 +38,11 @@ func (s *session) settleChange(ctx context.Context, c feed.Change) (none workera
 	default:
 		err = s.cfg.Barrier.WaitSettled(ctx, c.Revision)
 	}
+
 	if err != nil {
 		return none, err
 	}
+
 	return none, s.WaitWorkers(ctx, c)
 }
 
@@ -73,12 +76,14 @@ func (d *Dispatcher) WaitWorkers(ctx context.Context, c feed.Change) error {
 				d.policiesSettled.Set(c.Revision)
 			}
 		}
+
 		if err == nil {
 			return nil
 		} else if !retry.Sleep(ctx, d.cfg.Timings.Heartbeat/4) {
 			return context.Cause(ctx)
 		}
 	}
+
 	return nil
 }
 
@@ -88,10 +93,12 @@ func (d *Dispatcher) waitWorkersOf(ctx context.Context, x *feed.Index, server st
 	if server == d.cfg.Server {
 		return x.WaitConfirmed(ctx, c)
 	}
+
 	asking, cancel := context.WithCancel(ctx)
 	var checking sync.WaitGroup
 	defer checking.Wait()
 	defer cancel()
+
 	checking.Go(func() {
 		for retry.Sleep(asking, d.cfg.Timings.Heartbeat) {
 			if !x.HasWorkers(server) {
@@ -99,9 +106,11 @@ func (d *Dispatcher) waitWorkersOf(ctx context.Context, x *feed.Index, server st
 			}
 		}
 	})
+
 	if err := d.otherServers.askServer(asking, server, x.Node(server).Status.Addr, c); x.HasWorkers(server) {
 		return err
 	}
+
 	return context.Cause(ctx)
 }
 
@@ -119,6 +128,7 @@ func (d *Dispatcher) AcceptBarrier(string, json.RawMessage) (func(context.Contex
 			}
 			return none, x.WaitConfirmed(ctx, c)
 		})
+
 	answer := func(ctx context.Context, request []byte) []byte { return handlers.Answer(ctx, d, request) }
 	return func(ctx context.Context, c *peer.Conn) error {
 		return link.New(c, link.Config{Idle: 2 * d.otherServers.idle, Answer: answer, MaxCalls: 1 << 16}).Run(ctx)
@@ -143,10 +153,12 @@ func (s *serverLinks) askServer(ctx context.Context, server string, addr netip.A
 	if err != nil {
 		return err
 	}
+
 	if _, err = workerapi.Settle.Call(ctx, l.Call, c); ctx.Err() != nil {
 		// It may be dead without knowing it; the other calls are repeated.
 		l.End(ctx.Err())
 	}
+
 	return err
 }
 
@@ -154,18 +166,23 @@ func (s *serverLinks) findLink(ctx context.Context, server string, addr netip.Ad
 	s.mu.Lock()
 	l := s.links[server]
 	s.mu.Unlock()
+
 	if l != nil && !chans.IsClosed(l.Done()) {
 		return l, nil
 	}
+
 	c, err := s.peers.DialWithin(ctx, s.life, server, addr, BarrierRequest, true)
 	if err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.life.Err() != nil { // which closes c
 		return nil, s.life.Err()
 	}
+
 	l = link.New(c, link.Config{Dialer: true, Idle: s.idle})
 	s.links[server] = l
 	s.running.Go(func() { _ = l.Run(s.life) }) // its calls have the error

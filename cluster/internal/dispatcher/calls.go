@@ -81,6 +81,7 @@ func (s *session) addNamespace(ctx context.Context, name string) (raftstore.Revi
 	if why := manifest.DNSLabel(name); why != "" {
 		return 0, &clusterparts.FieldError{Object: "Namespace", Path: "name", Reason: why}
 	}
+
 	f, err := s.feed.Await(ctx)
 	if err == nil {
 		_, err = s.awaitIndex(ctx, s.cfg.Store.Revision())
@@ -88,8 +89,10 @@ func (s *session) addNamespace(ctx context.Context, name string) (raftstore.Revi
 	if err != nil {
 		return 0, err
 	}
+
 	if hasServices, err := f.AddNamespace(name); !hasServices {
 		return 0, err
 	}
+
 	return s.promiseRevision(s.signLease(ctx, true))
 }

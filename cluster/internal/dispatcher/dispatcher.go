@@ -79,6 +79,7 @@ func New(ctx context.Context, cfg Config) *Dispatcher {
 		defer cancel()
 		_, _ = cfg.Store.Get(ctx, schema.Settings) // without a majority a few get in, and are told so
 	}
+
 	return &Dispatcher{
 		cfg:      cfg,
 		opened:   time.Now(),
@@ -105,11 +106,13 @@ func (d *Dispatcher) Serve(ctx context.Context, l net.Listener) {
 	var wg sync.WaitGroup
 	defer d.otherServers.awaitEnd()
 	defer wg.Wait()
+
 	for {
 		c, err := l.Accept()
 		if err != nil {
 			return
 		}
+
 		wg.Go(func() {
 			defer c.Close()
 			if err := retry.CatchPanic(func() error { return d.serveWorker(ctx, c) }); ctx.Err() == nil {
@@ -128,6 +131,7 @@ func (d *Dispatcher) FollowStore(ctx context.Context, pods *table.Cache[*workloa
 			break
 		}
 	}
+
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return d.followKeys(ctx) })
 	g.Go(func() error {
@@ -139,10 +143,12 @@ func (d *Dispatcher) FollowStore(ctx context.Context, pods *table.Cache[*workloa
 			Pods:    pods,
 			Secrets: d.cfg.Tables.Secrets,
 		}
+
 		// A dead worker has lost its lease by then, even across an election.
 		cfg.Patience = d.cfg.Timings.WorkerLease() + d.cfg.Timings.Lease
 		return retry.CatchPanic(func() error { return feed.Follow(ctx, cfg, d.index.Set) })
 	})
+
 	return g.Wait()
 }
 
@@ -153,6 +159,7 @@ func (d *Dispatcher) followKeys(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		name := strings.TrimPrefix(ev.Key, schema.WorkerKeys)
 		d.mu.Lock()
 		s := d.sessions[name]
@@ -160,10 +167,12 @@ func (d *Dispatcher) followKeys(ctx context.Context) error {
 			delete(d.accounts, name)
 		}
 		d.mu.Unlock()
+
 		if s != nil {
 			_ = s.checkKey(ctx) // it ends the session
 		}
 	}
+
 	return nil
 }
 

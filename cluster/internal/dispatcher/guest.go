@@ -39,10 +39,12 @@ func (s *session) checkGuestTxn(ctx context.Context, t raftstore.Txn) (err error
 	if err != nil {
 		return err
 	}
+
 	x, err := s.awaitIndex(ctx, s.cfg.Store.Revision())
 	if err != nil {
 		return err
 	}
+
 	if node := x.Node(s.worker); s.cfg.Permissions != nil {
 		node.Name, node.Status = s.worker, state.NodeStatus{} // that is the worker's own word
 		err = retry.CatchPanic(func() error {
@@ -50,14 +52,17 @@ func (s *session) checkGuestTxn(ctx context.Context, t raftstore.Txn) (err error
 			return nil
 		})
 	}
+
 	if err == nil {
 		err = g.checkTxn(ctx, &t)
 	}
+
 	for s.budget.takeTokens(ctx, max(g.cost+g.reads/readsPerToken, 1)) != nil { // an error would be a denial
 		if !retry.Sleep(ctx, s.budget.patience) {
 			return ctx.Err()
 		}
 	}
+
 	return err
 }
 
@@ -73,11 +78,13 @@ func (g *guestCheck) checkTxn(ctx context.Context, t *raftstore.Txn) error {
 			return err
 		}
 	}
+
 	for _, op := range slices.Concat(t.Then, t.Else) {
 		if err := g.checkOp(ctx, t, op); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -94,6 +101,7 @@ func (g *guestCheck) checkOp(ctx context.Context, t *raftstore.Txn, op raftstore
 	case op.Kind != raftstore.GetKey:
 		g.cost += 1 + len(op.Value)/bytesPerToken
 	}
+
 	err := g.granted.Check([]string{g.worker}, raftstore.Txn{Then: []raftstore.Op{op}})
 	if err != nil && isOneKey && g.checkStorageWrite(ctx, t, op) == nil {
 		return nil
@@ -101,5 +109,6 @@ func (g *guestCheck) checkOp(ctx context.Context, t *raftstore.Txn, op raftstore
 		return fmt.Errorf("%s; see cluster.WorkerRules.Permissions",
 			strings.TrimPrefix(err.Error(), raftstore.ErrDenied.Error()+": "))
 	}
+
 	return err
 }

@@ -27,14 +27,17 @@ var errTooMany = fmt.Errorf("%w: it is asked too often", workerapi.ErrUnavailabl
 func (p *pacer) takeTokens(ctx context.Context, n int) error {
 	p.mu.Lock()
 	now := time.Now()
+
 	wait := max(p.paidAt.Sub(now), -p.burst)
 	if wait <= p.patience {
 		p.paidAt = now.Add(wait + time.Duration(n)*p.interval)
 	}
 	p.mu.Unlock()
+
 	if wait > p.patience || wait > 0 && !retry.Sleep(ctx, wait) {
 		return errTooMany
 	}
+
 	return nil
 }
 
@@ -58,10 +61,12 @@ func (t *turnstile) awaitTurn(ctx context.Context) error {
 	case <-time.After(t.patience):
 		return errTooMany
 	}
+
 	t.passed++
 	if t.passed%handshakesPerRound == 0 {
 		t.awaitRound(ctx)
 	}
+
 	return nil
 }
 
@@ -103,12 +108,15 @@ const maxResources = 64
 func (a *account) noteResources(offered map[string]int64) bool {
 	a.resourcesMu.Lock()
 	defer a.resourcesMu.Unlock()
+
 	all := maps.Clone(a.resources)
 	for name := range offered {
 		all[name] = true
 	}
+
 	if len(all) <= maxResources {
 		a.resources = all
 	}
+
 	return len(all) <= maxResources
 }

@@ -17,6 +17,7 @@ func TestHandshakesKeepPaceWithTheStore(t *testing.T) {
 				patience:   2500 * time.Millisecond,
 				turn:       make(chan struct{}, 1),
 			}
+
 			var passed atomic.Int32
 			var wg sync.WaitGroup
 			for range 1000 {
@@ -26,6 +27,7 @@ func TestHandshakesKeepPaceWithTheStore(t *testing.T) {
 					}
 				})
 			}
+
 			wg.Wait()
 			if passed.Load() != want {
 				t.Errorf("with rounds of %v, %d workers got in; want %d", round, passed.Load(), want)

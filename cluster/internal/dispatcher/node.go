@@ -27,9 +27,11 @@ func (s *session) registerNode(ctx context.Context, r heartbeat.Registration) (b
 	if err != nil {
 		return began, err
 	}
+
 	if _, err := (state.PodNetwork{Mode: s.cfg.Network.Mode, VXLAN: r.VXLAN}).Complete(); err != nil {
 		return began, err
 	}
+
 	r.Addr = netip.AddrPortFrom(r.Attributes.Addrs[0], 0)
 	began, err = s.row.Register(ctx, r)
 	_, err = s.promiseRevision(began.Revision, err)
@@ -40,19 +42,23 @@ func (s *session) renewLease(ctx context.Context, lease raftstore.LeaseID) (time
 	if err := s.checkKey(ctx); err != nil { // a revocation that comes back after a restore leaves its row as it is
 		return 0, err
 	}
+
 	// The replica has all that was before the Hello.
 	kv, err := s.cfg.Store.Get(ctx, schema.Leases+s.worker, raftstore.Local())
 	if errors.Is(err, raftstore.ErrNotFound) || err == nil && kv.Lease != lease {
 		return 0, raftstore.ErrNoLease
 	}
+
 	tick := s.row.Timings.Heartbeat / 10 // the renewals of one tick share a round of the store's
 	retry.Sleep(ctx, tick-time.Since(s.opened)%tick)
 	renewed, err := s.cfg.Store.KeepAlive(ctx, kv.Lease)
 	s.dismissIfUnserved()
+
 	isOverdue := time.Since(s.began) > s.cfg.Timings.Failover // or barriers would wait for its former server for ever
 	if err == nil && len(kv.Value) > 0 && string(kv.Value) != s.cfg.Server && (s.hasCaughtUp.Load() || isOverdue) {
 		_, _ = s.signLease(ctx, false) // the next renewal tries again
 	}
+
 	return renewed.Left, err
 }
 
@@ -97,6 +103,7 @@ func (s *session) vetAttributes(ctx context.Context, a state.NodeAttributes) (st
 	} else if !s.noteResources(a.Resources) {
 		errs.Addf("Resources", "must have at most %d names, with those that the worker has had before", maxResources)
 	}
+
 	for _, addr := range a.Addrs {
 		if slices.ContainsFunc(slices.Concat(s.cfg.Network.Pods, s.cfg.Network.Services), func(p netip.Prefix) bool {
 			return p.Contains(addr)
@@ -108,6 +115,7 @@ func (s *session) vetAttributes(ctx context.Context, a state.NodeAttributes) (st
 			errs.Addf("Advertise", "is %v, which means something else on other machines", addr)
 		}
 	}
+
 	var refused []string
 	for _, key := range slices.Sorted(maps.Keys(a.Labels)) {
 		if s.isProtected(key) {
@@ -115,6 +123,7 @@ func (s *session) vetAttributes(ctx context.Context, a state.NodeAttributes) (st
 			delete(a.Labels, key)
 		}
 	}
+
 	if len(refused) > 0 {
 		warnings := map[string]string{}
 		maps.Copy(warnings, a.Warnings)
@@ -122,6 +131,7 @@ func (s *session) vetAttributes(ctx context.Context, a state.NodeAttributes) (st
 		warnings[state.LabelsRefused] = events.Shorten("only an operator or a token can give it " +
 			strings.Join(refused, ", "))
 	}
+
 	return a, errs.Err()
 }
 
@@ -140,6 +150,7 @@ func (d *Dispatcher) isProtected(key string) bool {
 			return strings.HasSuffix("."+domain, "."+parent)
 		})
 	}
+
 	describes := slices.Contains(describingLabels, key) || isUnder("node.kubernetes.io", "kubelet.kubernetes.io") ||
 		strings.HasPrefix(key, workload.LabelCSIDriver)
 	return isUnder("kubernetes.io", "k8s.io", "clusterparts.github.io") && !describes ||

@@ -27,13 +27,16 @@ func (s *session) findPlacement(ctx context.Context, q workerapi.Placement) (*wo
 	if _, err := s.feed.Await(ctx); err != nil { // before that, the worker may know more than the index
 		return nil, err
 	}
+
 	x, err := s.index.Await(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	if p := x.Pod(q.Pod); p != nil && p.Status.Node == s.worker && p.Status.Placement == q.Status.Placement {
 		return p, nil
 	}
+
 	return nil, workload.ErrMoved
 }
 
@@ -64,6 +67,7 @@ func (s *session) reportPod(ctx context.Context, q workerapi.Placement) (raftsto
 		if err != nil {
 			return 0, err
 		}
+
 		return s.cfg.Tables.Pods.Report(ctx, p, func(stored *workload.PodStatus) {
 			if stored.Phase != workload.Succeeded && stored.Phase != workload.Failed { // its Job may have counted it
 				agent.CopyNodeFields(stored, q.Status)
@@ -106,6 +110,7 @@ func checkPodStatus(p *workload.Pod, s *workload.PodStatus, node state.NodeStatu
 		}
 		return !slices.ContainsFunc(node.Prefixes, func(own netip.Prefix) bool { return own.Contains(addr) })
 	}
+
 	// The machine may have come back with other addresses.
 	n := len(s.Addrs)
 	if !slices.Equal(s.Addrs, p.Status.Addrs) &&
@@ -117,6 +122,7 @@ func checkPodStatus(p *workload.Pod, s *workload.PodStatus, node state.NodeStatu
 	}, s.Phase) {
 		errs.Add("Phase", "is unknown")
 	}
+
 	if len(s.Ports) > len(p.Ports) || len(s.Containers) > 1+len(p.Init)+len(p.Containers) ||
 		len(s.Debug) > len(p.Debug) {
 		errs.Add("Ports", "and Containers must be those of the pod")
@@ -125,6 +131,7 @@ func checkPodStatus(p *workload.Pod, s *workload.PodStatus, node state.NodeStatu
 		// The next node goes on counting.
 		errs.Add("Restarts", "and Evictions must be counts")
 	}
+
 	if len(s.Unfit) > agent.MaxUnfit || slices.ContainsFunc(s.Unfit, func(name string) bool {
 		return name != p.Status.Node && !slices.Contains(p.Status.Unfit, name)
 	}) {
@@ -133,9 +140,11 @@ func checkPodStatus(p *workload.Pod, s *workload.PodStatus, node state.NodeStatu
 	if countTextBytes(s) > maxTextBytes*(1+len(s.Containers)+len(s.Debug)) {
 		errs.Add("Message", "and the other texts are too long")
 	}
+
 	if s.Ready && !node.State.HasLease() {
 		errs.Add("Ready", "needs a node that has its lease")
 	}
+
 	return errs.Err()
 }
 
@@ -179,11 +188,13 @@ func (s *session) checkMetricName(ctx context.Context, p *workload.Pod, metric s
 			}
 			known, _, _ = strings.Cut(kv.Key[len(prefix):], "|")
 		}
+
 		next.From = prefix + known + "|\xff"
 		if known == metric {
 			return nil
 		}
 	}
+
 	return &clusterparts.FieldError{
 		Object: "Reading of " + p.Owner,
 		Path:   "metric",

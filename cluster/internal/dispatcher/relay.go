@@ -27,10 +27,12 @@ func (d *Dispatcher) DialWorker(ctx context.Context, worker string) (net.Conn, e
 		}
 		return d.cfg.Peers.Dial(ctx, server, row.Value.Status.Addr, RelayRequest, worker)
 	}
+
 	s, err := d.findSession(worker)
 	if err != nil {
 		return nil, err
 	}
+
 	return s.link.Open(workerapi.Request), nil
 }
 

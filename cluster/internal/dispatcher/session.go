@@ -61,8 +61,10 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 	} else if err := d.handshakes.takeTokens(ctx, 1); err != nil {
 		return err
 	}
+
 	_ = raw.SetDeadline(time.Now().Add(greetingTimeout))
 	var hello workerapi.Hello
+
 	c, keyID, err := d.cfg.Secure(raw)
 	if err == nil {
 		err = workerapi.Receive(c, &hello)
@@ -70,6 +72,7 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 	if err != nil {
 		return err
 	}
+
 	refusal := d.checkHello(ctx, hello, keyID)
 	welcome := workerapi.Welcome{
 		Version: workerapi.Version,
@@ -80,12 +83,15 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 	if err := cmp.Or(workerapi.Send(c, welcome), refusal); err != nil {
 		return err
 	}
+
 	_ = raw.SetDeadline(time.Time{})
 	s := d.newSession(c, hello, keyID)
 	defer d.removeSession(s)
+
 	if err := s.checkKey(ctx); err != nil { // followKeys did not know of the session yet
 		return err
 	}
+
 	return s.link.Run(ctx)
 }
 
@@ -93,6 +99,7 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 func (d *Dispatcher) checkHello(ctx context.Context, hello workerapi.Hello, keyID string) error {
 	ctx, cancel := context.WithTimeout(ctx, min(d.cfg.Timings.Lease/3, greetingTimeout/2))
 	defer cancel()
+
 	settings, err := d.cfg.Store.Get(ctx, schema.Settings)
 	if err != nil {
 		return fmt.Errorf("%w: it cannot reach a majority", workerapi.ErrUnavailable)
@@ -101,14 +108,17 @@ func (d *Dispatcher) checkHello(ctx context.Context, hello workerapi.Hello, keyI
 	} else if err := d.readKey(ctx, hello.Name, keyID); err != nil {
 		return err
 	}
+
 	errs := validation.FieldErrors{Object: "cluster.Config"}
 	if most := max(d.cfg.Timings.Failover, 5*time.Minute); hello.Failover < 2*time.Second || hello.Failover > most {
 		// Forget waits for it.
 		errs.Addf("Failover", "is %v; must be 2s to %v for a worker of these servers", hello.Failover, most)
 	}
+
 	if !slices.Equal(hello.Pods, d.cfg.Network.Pods) {
 		errs.Addf("PodNetwork.Pods", "is %v; the server %s has %v", hello.Pods, d.cfg.Server, d.cfg.Network.Pods)
 	}
+
 	return cmp.Or(hello.Settings.Check(settings.Value), errs.Err())
 }
 
@@ -136,10 +146,12 @@ func (s *session) checkKey(ctx context.Context) error {
 	if err == nil && kv.Mod == s.goodKeyRow.Load() && errors.Is(noRevocation, raftstore.ErrNotFound) {
 		return nil
 	}
+
 	if err := s.readKey(ctx, s.worker, s.row.Credential); err != nil {
 		s.link.End(err)
 		return err
 	}
+
 	s.goodKeyRow.Store(kv.Mod)
 	return nil
 }
@@ -159,14 +171,17 @@ func (d *Dispatcher) newSession(c net.Conn, hello workerapi.Hello, keyID string)
 		Accept:     s.serveStream,
 		MaxStreams: maxStreams,
 	})
+
 	d.mu.Lock()
 	earlier := d.sessions[s.worker]
 	s.account = cmp.Or(d.accounts[s.worker], newAccount(cfg.Timings))
 	d.sessions[s.worker], d.accounts[s.worker] = s, s.account
 	d.mu.Unlock()
+
 	if earlier != nil {
 		earlier.link.End(errors.New("the worker has connected again"))
 	}
+
 	return s
 }
 
@@ -201,12 +216,14 @@ func (s *session) serveFeed(ctx context.Context, c net.Conn) error {
 		return err
 	}
 	defer f.Close()
+
 	s.feed.Set(f)
 	promised, _ := s.promised.Get()
 	f.Promise(promised)
 	var confirming sync.WaitGroup
 	defer confirming.Wait()
 	defer c.Close()
+
 	confirming.Go(func() { s.link.End(s.receiveProgress(ctx, c, f)) })
 	for {
 		u, err := f.Next(ctx)
@@ -227,15 +244,18 @@ func (s *session) subscribeWorker(ctx context.Context, c net.Conn) (*feed.Feed, 
 	} else if len(q.Namespaces) > feed.MaxNamespaces {
 		return nil, errors.New("the worker asks for too many namespaces")
 	}
+
 	for !s.cfg.IsUp() {
 		if !retry.Sleep(ctx, s.cfg.Timings.Heartbeat/4) {
 			return nil, ctx.Err()
 		}
 	}
+
 	x, err := s.awaitIndex(ctx, max(q.Revision, s.cfg.Store.Revision()))
 	if err != nil {
 		return nil, err
 	}
+
 	f := x.Subscribe(s.worker, q.Interest, q.Digest)
 	_ = s.budget.takeTokens(ctx, f.Unsent()/100) // its next calls pay for a large share
 	return f, nil
@@ -254,10 +274,12 @@ func (s *session) receiveProgress(ctx context.Context, c net.Conn, f *feed.Feed)
 		if _, err := io.ReadFull(c, number); err != nil {
 			return err
 		}
+
 		f.Confirm(binary.BigEndian.Uint64(number))
 		if !s.hasCaughtUp.Swap(true) {
 			_, _ = s.signLease(ctx, false) // each renewal tries again
 		}
+
 		if err := s.upkeep.takeTokens(ctx, 1); err != nil {
 			return err
 		}

@@ -28,15 +28,19 @@ func (d *Duty) Run(
 ) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	done := make(chan struct{})
 	defer close(done)
+
 	d.mu.Lock()
 	ended := d.ended
 	d.cancel, d.done = cancel, done
 	d.mu.Unlock()
+
 	if ended {
 		return
 	}
+
 	retry.Forever(ctx, maxWait, loop, func(err error) {
 		if !errors.Is(err, clusterparts.ErrClosed) {
 			log.Warn("loop failed and is started again", "loop", what, "error", err)
@@ -50,9 +54,11 @@ func (d *Duty) End(ctx context.Context) error {
 	cancel, done := d.cancel, d.done
 	d.ended = true
 	d.mu.Unlock()
+
 	if done == nil {
 		return nil
 	}
+
 	cancel(errEnded)
 	select {
 	case <-done:
@@ -81,6 +87,7 @@ func WithLease(
 	if err != nil {
 		return err
 	}
+
 	leased, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -90,12 +97,15 @@ func WithLease(
 		case <-leased.Done():
 		}
 	})
+
 	cancel(retry.CatchPanic(func() error { return f(leased, lease.ID()) }))
 	wg.Wait()
 	if ctx.Err() != nil && !errors.Is(context.Cause(ctx), errEnded) {
 		return ctx.Err()
 	}
+
 	revoking, stop := context.WithTimeout(context.WithoutCancel(ctx), ttl)
 	defer stop()
+
 	return errors.Join(context.Cause(leased), lease.Revoke(revoking))
 }

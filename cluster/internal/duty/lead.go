@@ -25,6 +25,7 @@ func Lead(
 	if err != nil {
 		return err
 	}
+
 	term, cancel := context.WithCancelCause(ctx)
 	watched := make(chan struct{})
 	go func() {
@@ -35,18 +36,22 @@ func Lead(
 		case <-term.Done():
 		}
 	}()
+
 	cancel(retry.CatchPanic(func() error { return f(term, held) }))
 	<-watched
 
 	resigning, stop := context.WithTimeout(context.WithoutCancel(ctx), ttl)
 	defer stop()
+
 	defer context.AfterFunc(ctx, func() {
 		if !errors.Is(context.Cause(ctx), errEnded) && retry.Sleep(resigning, resignTime) {
 			stop()
 		}
 	})()
+
 	if held.Err() == nil {
 		_ = held.Release(resigning) // else its lease runs out
 	}
+
 	return context.Cause(term)
 }

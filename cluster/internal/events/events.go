@@ -47,15 +47,18 @@ func (l *Log) Record(e state.Event) {
 	e.Time = time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if len(l.ring) < maxEvents {
 		l.ring = append(l.ring, e)
 	} else {
 		l.ring[l.total%maxEvents] = e
 	}
+
 	l.total++
 	if e.Warning {
 		l.warnings++
 	}
+
 	if l.changed != nil {
 		close(l.changed)
 		l.changed = nil
@@ -75,6 +78,7 @@ func (l *Log) Follow(ctx context.Context, yield func(state.Event) bool) error {
 			return nil
 		}
 	}
+
 	return context.Cause(ctx)
 }
 
@@ -83,13 +87,16 @@ func (l *Log) Follow(ctx context.Context, yield func(state.Event) bool) error {
 func (l *Log) takeEvent(next *uint64) (_ state.Event, changed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if n := max(*next, l.total-uint64(len(l.ring))); n < l.total {
 		*next = n + 1
 		return l.ring[n%maxEvents], nil
 	}
+
 	if l.changed == nil {
 		l.changed = make(chan struct{})
 	}
+
 	return state.Event{}, l.changed
 }
 
@@ -127,10 +134,12 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 		l.Record(state.Event{Object: "pod " + key, Reason: "Deleted"})
 		return
 	}
+
 	record := func(e state.Event) {
 		e.Object, e.UID = "pod "+key, p.UID()
 		l.Record(e)
 	}
+
 	s := &p.Status
 	isPlaced := s.Node != "" && s.Placement != before.Placement
 	if isPlaced {
@@ -139,6 +148,7 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 	if StateOf(p).Started && (isPlaced || !before.Started) {
 		record(state.Event{Reason: "Started", Message: "on " + s.Node})
 	}
+
 	e := state.Event{Message: s.Message}
 	switch {
 	case p.Finished() && s.Phase != before.Phase && s.Exit != nil:
@@ -161,6 +171,7 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 	default:
 		e.Reason, e.Warning = "NotReady", true
 	}
+
 	record(e)
 }
 
@@ -184,6 +195,7 @@ func (l *Log) RecordNode(old, i state.NodeInfo) {
 	default:
 		return
 	}
+
 	l.Record(e)
 }
 
@@ -223,9 +235,11 @@ func (h *warningRecorder) Handle(ctx context.Context, r slog.Record) error {
 		}
 		h.events.Record(state.Event{Reason: "Warning", Message: Shorten(text.String()), Warning: true})
 	}
+
 	if !h.Handler.Enabled(ctx, r.Level) {
 		return nil
 	}
+
 	return h.Handler.Handle(ctx, r)
 }
 

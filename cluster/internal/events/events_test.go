@@ -28,6 +28,7 @@ func TestFollowSkipsWhatTheRingHasLost(t *testing.T) {
 			l.Record(state.Event{Message: strconv.Itoa(i)})
 		}
 	}
+
 	record(0, 1)
 	var got []string
 	err := l.Follow(t.Context(), func(e state.Event) bool {
@@ -40,6 +41,7 @@ func TestFollowSkipsWhatTheRingHasLost(t *testing.T) {
 		}
 		return e.Message != "1500"
 	})
+
 	if err != nil || len(got) != 1002 || got[1] != "500" {
 		t.Errorf("%d events, from %q: %v", len(got), got[:2], err)
 	}

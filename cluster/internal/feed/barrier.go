@@ -25,14 +25,17 @@ var errGone = errors.New("the worker has another server, or no lease")
 func (f *Feed) Confirm(rev uint64) {
 	f.index.mu.Lock()
 	defer f.index.mu.Unlock()
+
 	before, _ := f.reached.Get()
 	rev = min(rev, f.sent)
 	f.reached.Set(rev)
+
 	if rev >= f.touchedAt {
 		f.behindSince = time.Time{}
 	} else if rev > before {
 		f.behindSince = time.Now()
 	}
+
 	f.isUnknown = false
 	if rev >= f.policyAt {
 		delete(f.index.behindOnPolicy, f.Subscription)
@@ -52,20 +55,24 @@ func (x *Index) WaitConfirmed(ctx context.Context, c Change) error {
 	if err := x.WaitRevision(ctx, c.Revision); err != nil {
 		return err
 	}
+
 	for _, w := range x.listAwaited(c) {
 		limited, cancel := context.WithDeadline(ctx, w.deadline)
 		_ = w.reached.Wait(limited, w.revision) // otherwise it has gone, or lags
 		cancel()
 	}
+
 	if chans.IsClosed(x.ended) {
 		return ErrEnded
 	}
+
 	return context.Cause(ctx)
 }
 
 func (x *Index) listAwaited(c Change) (all []awaited) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	add := func(s *Subscription, touchedAt uint64) {
 		if s.isUnknown && s.feed == nil { // its first update will be later than that
 			touchedAt = c.Revision
@@ -76,18 +83,22 @@ func (x *Index) listAwaited(c Change) (all []awaited) {
 			all = append(all, awaited{s, min(touchedAt, c.Revision), s.behindSince.Add(x.cfg.Patience)})
 		}
 	}
+
 	concerned := maps.Values(x.subscriptions)
 	if c.Pod != "" {
 		concerned = maps.Keys(x.holdersOfPod(c))
 	}
+
 	for s := range concerned {
 		add(s, s.touchedAt)
 	}
+
 	for s := range x.behindOnPolicy { // a policy that denies a pod need not name it
 		if s.isUnknown || !c.Stops {
 			add(s, s.policyAt)
 		}
 	}
+
 	return all
 }
 
@@ -106,16 +117,19 @@ func (x *Index) holdersOfPod(c Change) map[*Subscription]int32 {
 func (x *Index) DescribePolicies(podKey string) (isNamed bool, changedAt uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	p := x.pods[schema.Pods+podKey]
 	if p == nil {
 		return false, x.policyRev
 	}
+
 	if id := p.identity; id.namedAsOf != x.policyRev {
 		id.isNamed, id.namedAsOf = false, x.policyRev
 		for _, policy := range x.eachPolicy {
 			id.isNamed = id.isNamed || x.namesIdentity(policy, id)
 		}
 	}
+
 	return p.identity.isNamed, x.policyRev
 }
 

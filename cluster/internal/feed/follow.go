@@ -36,6 +36,7 @@ func Follow(ctx context.Context, cfg Config, loaded func(*Index)) error {
 	x := newIndex(cfg)
 	defer close(x.ended)
 	defer x.reached.Close(ErrEnded)
+
 	written := map[string]uint64{} // the revision of each key's last put, or 0
 	for ev, err := range cfg.Store.Watch(ctx, raftstore.Range{Prefix: workload.Prefix, KeysOnly: true},
 		raftstore.ProgressOn(x.progress)) {
@@ -62,6 +63,7 @@ func Follow(ctx context.Context, cfg Config, loaded func(*Index)) error {
 			written = map[string]uint64{}
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -75,6 +77,7 @@ func (x *Index) readChanges(ctx context.Context, written map[string]uint64, rev 
 			changes = append(changes, change{key: key})
 			continue
 		}
+
 		if table == schema.Pods {
 			if err := x.cfg.Pods.WaitRevision(ctx, mod); err != nil {
 				return nil, err
@@ -84,14 +87,17 @@ func (x *Index) readChanges(ctx context.Context, written map[string]uint64, rev 
 				continue
 			}
 		}
+
 		kv, err := x.cfg.Store.Get(ctx, key, raftstore.AtRevision(rev))
 		if err != nil {
 			return nil, err
 		}
+
 		if value, err := decode(kv.Value); err == nil {
 			changes = append(changes, change{key, value})
 		}
 	}
+
 	return changes, nil
 }
 
@@ -113,14 +119,17 @@ func (x *Index) readStored(ctx context.Context, key string, rev uint64) (Row, er
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return Row{Key: key}, nil
 	}
+
 	name, isSecret := strings.CutPrefix(key, schema.Secrets)
 	if err != nil || !isSecret {
 		return Row{key, kv.Value, kv.Mod}, err
 	}
+
 	secret, err := x.cfg.Secrets.Get(ctx, name, raftstore.AtRevision(rev))
 	if errors.Is(err, state.ErrSecretLocked) || errors.As(err, new(*table.DecodeError)) {
 		return Row{key, []byte(lockedSecret), kv.Mod}, nil
 	}
+
 	opened, _ := json.Marshal(map[string]state.Secret{"opened": secret.Value}) // plain fields
 	return Row{key, opened, kv.Mod}, err
 }

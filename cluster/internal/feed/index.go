@@ -114,15 +114,18 @@ type change struct {
 func (x *Index) applyChanges(changes []change, rev uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	x.revision = rev
 	for _, c := range changes {
 		x.applyChange(c)
 	}
+
 	x.refreshStaleTopics()
 	x.wakeTouched(x.policyRev == rev)
 	for s := range x.wanting {
 		x.wakeIfWanted(s)
 	}
+
 	x.reached.Set(rev)
 }
 
@@ -133,6 +136,7 @@ func (x *Index) applyChange(c change) {
 		x.setPod(c.key, p)
 		return
 	}
+
 	x.touchHolders(topicID{oneRow, c.key}, c.key)
 	namespace, _, _ := strings.Cut(name, "/")
 	switch table {
@@ -165,6 +169,7 @@ func (x *Index) applyChange(c change) {
 		x.replaceRow(c)
 		x.placeStorage(c.key, true)
 	}
+
 	switch c.key {
 	case schema.Authority:
 		x.authority, _ = c.value.([]byte)
@@ -224,6 +229,7 @@ func (x *Index) setNode(name string, i *state.NodeInfo) {
 	was, now, oldAddr := cmp.Or(x.nodes[name], &node{}), &node{}, x.servers[name]
 	delete(x.nodes, name)
 	delete(x.servers, name)
+
 	if i != nil {
 		now = (&node{*i, cutDownNode(i), was.since})
 		if was.Status.State.HasLease() || was.since.IsZero() {
@@ -234,10 +240,12 @@ func (x *Index) setNode(name string, i *state.NodeInfo) {
 			x.servers[name] = i.Status.Addr
 		}
 	}
+
 	if !bytes.Equal(was.encoded, now.encoded) {
 		x.touchHolders(topicID{oneNode, name}, schema.Nodes+name)
 		x.touchHolders(topicID{kind: allNodes}, schema.Nodes+name)
 	}
+
 	if oldAddr != x.servers[name] {
 		x.touchHolders(topicID{oneRow, ServersKey}, ServersKey)
 	}

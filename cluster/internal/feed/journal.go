@@ -54,12 +54,14 @@ func OpenJournal(path string, share *Share, keepSecrets bool) (*Journal, error) 
 		return nil, fmt.Errorf("cluster: %w", err)
 	}
 	defer f.Close()
+
 	r := bufio.NewReader(f)
 	line, _ := r.ReadBytes('\n')
 	if err = json.Unmarshal(line, &j.header); j.header.Version > journalVersion {
 		return nil, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w",
 			path, j.header.Version, journalVersion, raftstore.ErrVersion)
 	}
+
 	for err == nil {
 		if _, end := r.Peek(1); errors.Is(end, io.EOF) {
 			return j, nil
@@ -70,6 +72,7 @@ func OpenJournal(path string, share *Share, keepSecrets bool) (*Journal, error) 
 			share.Apply(u)
 		}
 	}
+
 	j.WasCutShort = true
 	return j, nil
 }
@@ -122,9 +125,11 @@ func (j *Journal) writeUpdate(u Update) {
 	if j.share.Revision() > 0 {
 		data = append(j.encodeForDisk(j.share.Whole()), data...)
 	}
+
 	j.header.Version = journalVersion
 	line, _ := json.Marshal(j.header) // plain fields
 	j.room = max(2*len(data), 1<<20)
+
 	j.failure = keyring.WriteSynced(j.path, slices.Concat(line, []byte("\n"), data))
 	if j.failure != nil {
 		j.room = 0

@@ -45,20 +45,24 @@ func TestAJournalStaysSmallAndRecoversFromItsDisk(t *testing.T) {
 	path := filepath.Join(dir, "share")
 	j := must(OpenJournal(path, s, false))
 	j.ChangeHeader(func(h *JournalHeader) { h.Cluster, h.Namespaces = "c", []string{"shop"} })
+
 	for i := range 100 {
 		j.Apply(Update{
 			Revision: 1,
 			Rows:     []Row{{"/cluster/config/maps/a/m", bytes.Repeat([]byte{byte(i)}, 64<<10), 1}},
 		})
 	}
+
 	if size := must(os.Stat(path)).Size(); size > 2<<20 {
 		t.Errorf("it has %d bytes", size)
 	}
+
 	must(0, os.RemoveAll(dir))
 	j.Apply(sampleUpdates[0])
 	if j.Repair() == nil || s.Revision() != 5 {
 		t.Errorf("without its directory: %v, at revision %d", j.Repair(), s.Revision())
 	}
+
 	must(0, errors.Join(os.Mkdir(dir, 0o700), j.Repair()))
 	j.Apply(sampleUpdates[1])
 	expectSample(t, path)
@@ -68,13 +72,16 @@ func FuzzReadUpdate(f *testing.F) {
 	for _, u := range sampleUpdates {
 		f.Add(u.Encode()[updateHeader:])
 	}
+
 	f.Fuzz(func(t *testing.T, body []byte) {
 		header := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(nil, uint32(len(body))),
 			crc32.ChecksumIEEE(body))
+
 		u, _, err := ReadUpdate(bytes.NewReader(append(header, body...)))
 		if err != nil {
 			return
 		}
+
 		new(Share).Apply(u)
 		if again, _, err := ReadUpdate(bytes.NewReader(u.Encode())); err != nil || !reflect.DeepEqual(again, u) {
 			t.Errorf("%+v becomes %+v, %v", u, again, err)

@@ -79,6 +79,7 @@ func (w *world) changePod() {
 	i := w.IntN(15)
 	key := fmt.Sprintf("%s/p%d", namespaces[i%3], i)
 	row, _ := w.tables.Pods.Get(w.ctx, key)
+
 	p := row.Value
 	p.Namespace, p.Name, _ = strings.Cut(key, "/")
 	switch {
@@ -94,11 +95,13 @@ func (w *world) changePod() {
 		p.Init = []workload.Container{{EnvFrom: []workload.EnvSource{{Secret: pick(w, names...)}}}}
 		p.Volumes = []workload.Volume{{Files: []workload.FileSource{{ConfigMap: pick(w, names...)}}}}
 	}
+
 	p.Status.Addrs, p.Status.Ready, p.Status.Restarts = nil, w.IntN(2) == 0, w.IntN(9)
 	p.Status.Phase = pick(w, workload.Running, workload.Running, workload.Running, workload.Failed)
 	if p.Status.Node != "" && w.IntN(5) > 0 {
 		p.Status.Addrs = []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)})}
 	}
+
 	w.putOrDelete(schema.Pods+key, p)
 }
 
@@ -185,6 +188,7 @@ func (w *world) reconnect(n *testWorker) {
 	if n.feed != nil {
 		n.feed.Close()
 	}
+
 	if n.share == nil || w.IntN(3) == 0 {
 		if info, err := os.Stat(n.path); err == nil && w.IntN(2) == 0 {
 			os.Truncate(n.path, w.Int64N(info.Size()+1))
@@ -193,6 +197,7 @@ func (w *world) reconnect(n *testWorker) {
 		n.journal = must(OpenJournal(n.path, n.share, false))
 		n.interest = Interest{w.IntN(4) > 0, w.IntN(4) > 0, pick(w, nil, nil, []string{"a"}, []string{AllNamespaces})}
 	}
+
 	n.feed = pick(w, w.indexes[:]...).Subscribe(n.name, n.interest, n.share.Digest())
 }
 
@@ -221,10 +226,12 @@ func TestAShareEqualsWhatAServerComputes(t *testing.T) {
 				ctx:   t.Context(),
 				store: raftstoretest.New(t, 1).Any(),
 			}
+
 			w.mode = []state.NetworkMode{state.Namespaces, state.Loopback}[seed%2]
 			w.tables = state.NewTables(state.Config{Store: w.store, SecretKey: make([]byte, 32)})
 			pods := must(w.tables.Pods.OpenCache(w.ctx))
 			defer pods.Close()
+
 			w.indexes[0], _ = w.startIndex("0", pods)
 			w.indexes[1], _ = w.startIndex("1", pods)
 			var workers []*testWorker
@@ -232,22 +239,27 @@ func TestAShareEqualsWhatAServerComputes(t *testing.T) {
 				workers = append(workers, &testWorker{name: name, path: filepath.Join(dir, name)})
 				w.reconnect(workers[len(workers)-1])
 			}
+
 			for step := 0; step < 150 && !t.Failed(); step++ {
 				for range 1 + w.IntN(6) {
 					w.changeRow()
 				}
+
 				n := pick(w, workers...)
 				if w.IntN(8) == 0 {
 					w.receive(n.feed) // and lost
 					w.reconnect(n)
 				}
+
 				if u, ok := w.receive(n.feed); ok {
 					n.journal.Apply(u)
 				}
+
 				fresh, stop := w.startIndex("new", pods)
 				w.expectShare(n, fresh)
 				stop()
 			}
+
 			w.expectNothingLeft(workers)
 		})
 	}
@@ -260,6 +272,7 @@ func (w *world) expectShare(n *testWorker, fresh *Index) {
 	if !reflect.DeepEqual(want.Whole().Rows, n.share.Whole().Rows) {
 		w.Fatalf("%s has\n%s\nwant\n%s", n.name, must(json.Marshal(n.share.Whole())), must(json.Marshal(want.Whole())))
 	}
+
 	own := w.listOwnKeys(n.name)
 	for kv := range w.store.Range(w.ctx, raftstore.Range{}) {
 		has, err := n.share.Get(w.ctx, kv.Key)
@@ -271,6 +284,7 @@ func (w *world) expectShare(n *testWorker, fresh *Index) {
 			w.Errorf("%s has %q of %s; it is its own: %v", n.name, has.Value, kv.Key, own[kv.Key])
 		}
 	}
+
 	w.expectEndpoints(n)
 	if n.interest.Policies {
 		w.expectVerdicts(n)
@@ -301,16 +315,19 @@ func (w *world) listOwnKeys(node string) map[string]bool {
 			own[schema.Claims+p.Namespace+"/"+strings.Join(p.Claims, "")] = true
 		}
 	}
+
 	for key, c := range readAll[workload.Claim](w, w.store, schema.Claims) {
 		if own[key] || c.Status.Node == node {
 			own[key], own[schema.Volumes+c.Status.Volume] = true, true
 		}
 	}
+
 	for key, v := range readAll[workload.PersistentVolume](w, w.store, schema.Volumes) {
 		if own[key] || v.Node == node {
 			own[key], own[schema.Secrets+v.Secrets["node-stage"]] = true, true
 		}
 	}
+
 	return own
 }
 
@@ -322,11 +339,13 @@ func (w *world) expectEndpoints(n *testWorker) {
 			scope = append(scope, p.Namespace)
 		}
 	}
+
 	for key, s := range readAll[clusterparts.Service](w, w.store, schema.Services) {
 		isInScope := slices.Contains(scope, s.Namespace) || slices.Contains(scope, AllNamespaces)
 		if _, err := n.share.Get(w.ctx, key); isInScope != (err == nil) {
 			w.Errorf("%s, with the scope %v, has %s: %v", n.name, scope, key, err)
 		}
+
 		for key, p := range all {
 			isEndpoint := isInScope && p.Namespace == s.Namespace && maps.Equal(p.Labels, s.Selector) &&
 				p.Status.Addrs != nil && !p.Finished()
@@ -345,15 +364,19 @@ func (w *world) loadPolicies(from rowSource) *netpolicy.Policies {
 			Labels: readAll[clusterparts.Namespace](w, from, schema.Namespaces)[schema.Namespaces+name].Labels,
 		}))
 	}
+
 	for _, p := range readAll[workload.Pod](w, from, schema.Pods) {
 		must(0, t.SetPod(p.ForNetwork()))
 	}
+
 	for _, p := range readAll[netpolicy.NetworkPolicy](w, from, schema.Policies) {
 		must(0, t.SetPolicy(p))
 	}
+
 	for _, p := range readAll[netpolicy.ClusterPolicy](w, from, schema.ClusterPolicies) {
 		must(0, t.SetClusterPolicy(p))
 	}
+
 	must(0, t.Sync(1))
 	return t.Policies()
 }
@@ -365,12 +388,14 @@ func (w *world) expectVerdicts(n *testWorker) {
 	part := w.loadPolicies(n.share)
 	pods := readAll[workload.Pod](w, w.store, schema.Pods)
 	maps.DeleteFunc(pods, func(_ string, p workload.Pod) bool { return p.Status.Addrs == nil || p.Finished() })
+
 	for _, from := range pods {
 		for _, to := range pods {
 			flow := netpolicy.Flow{
 				Src: netip.AddrPortFrom(from.Status.Addrs[0], 0),
 				Dst: netip.AddrPortFrom(to.Status.Addrs[0], 80),
 			}
+
 			want, got := whole.Allowed(flow), part.Allowed(flow)
 			if from.Status.Node == n.name && got.Egress.Why != want.Egress.Why ||
 				to.Status.Node == n.name && got.Ingress.Why != want.Ingress.Why ||
@@ -385,6 +410,7 @@ func (w *world) expectNothingLeft(workers []*testWorker) {
 	for _, n := range workers {
 		n.feed.Close()
 	}
+
 	_, rev, err := w.store.DeleteRange(w.ctx, raftstore.Range{Prefix: workload.Prefix})
 	for _, x := range w.indexes {
 		must(0, x.WaitRevision(w.ctx, must(rev, err)))

@@ -54,6 +54,7 @@ func readPod(p *workload.Pod) any {
 	if p.HostnameInDNS {
 		spec.hostname = p.Hostname
 	}
+
 	listNamedRows(p, func(key string) { spec.names = append(spec.names, key) })
 	return &pod{
 		podSpec:   spec,
@@ -75,19 +76,23 @@ func listNamedRows(p *workload.Pod, visit func(key string)) {
 			}
 		}
 	}
+
 	visitEnv := func(sources []workload.EnvSource) {
 		for _, from := range sources {
 			visitNames(schema.ConfigMaps, from.ConfigMap)
 			visitNames(schema.Secrets, from.Secret)
 		}
 	}
+
 	visit(templateKey(p))
 	visitNames(schema.Claims, p.Claims...)
 	visitNames(schema.Secrets, p.PullSecrets...)
 	visitEnv(p.EnvFrom)
+
 	for _, c := range slices.Concat(p.Init, p.Containers, p.Debug) {
 		visitEnv(c.EnvFrom)
 	}
+
 	for _, v := range p.Volumes {
 		for _, from := range v.Files {
 			visitNames(schema.ConfigMaps, from.ConfigMap)
@@ -131,8 +136,10 @@ func (p *pod) cutDown() []byte {
 				Stop:  p.stop,
 			},
 		})
+
 		p.encoded = &encoded
 	}
+
 	return *p.encoded
 }
 
@@ -149,17 +156,20 @@ func (x *Index) setPod(key string, now *pod) {
 		}
 		return
 	}
+
 	if p != nil {
 		x.placePod(p, false)
 		if now != nil && len(x.policies) > 0 && !maps.Equal(p.labels, now.labels) {
 			x.policyRev = x.revision
 		}
 	}
+
 	if now != nil {
 		namespace, _, _ := strings.Cut(key[len(schema.Pods):], "/")
 		now.key, now.podSpec = key, x.internSpec(namespace, now.podSpec)
 		x.placePod(now, true)
 	}
+
 	if p != nil && len(p.identity.pods) == 0 {
 		delete(x.identities, p.identity.name)
 		x.placeIdentity(p.identity, false)
@@ -173,6 +183,7 @@ func (x *Index) placePod(p *pod, isThere bool) {
 		delete(x.pods, p.key)
 		delete(p.identity.pods, p)
 	}
+
 	members := topicID{membersOf, p.identity.name}
 	x.podsOn.setMember(p.node, p, isThere)
 	x.markStale(topicID{ownRows, p.node}, topicID{ownServices, p.node}, topicID{ownPolicies, p.node}, members)
@@ -188,15 +199,18 @@ func (x *Index) internSpec(namespace string, spec *podSpec) *podSpec {
 	for _, key := range slices.Sorted(maps.Keys(spec.labels)) {
 		text = append(append(append(append(text, 0), key...), 0), spec.labels[key]...)
 	}
+
 	id := x.identities[string(text)]
 	if id == nil {
 		id = &identity{name: string(text), namespace: namespace, labels: spec.labels, pods: set[*pod]{}}
 		x.identities[id.name] = id
 		x.placeIdentity(id, true)
 	}
+
 	if id.latest == nil || !id.latest.equalsSpec(spec) {
 		id.latest, spec.identity = spec, id
 	}
+
 	return id.latest
 }
 
@@ -205,6 +219,7 @@ func (x *Index) placeIdentity(id *identity, isThere bool) {
 	if len(x.topics) == 0 { // as while the index is loaded
 		return
 	}
+
 	if x.topics[topicID{servicesIn, id.namespace}] != nil {
 		for key := range x.services[id.namespace] {
 			if s, ok := x.rows[key].(selector); ok && s.pods.Matches(id.labels) {
@@ -212,6 +227,7 @@ func (x *Index) placeIdentity(id *identity, isThere bool) {
 			}
 		}
 	}
+
 	x.markPoliciesStale(func(p *policy) bool { return x.namesIdentity(p, id) })
 }
 

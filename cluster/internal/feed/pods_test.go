@@ -18,9 +18,11 @@ func TestAnotherNodesPodKeepsItsNameInDNS(t *testing.T) {
 			HostnameInDNS: inDNS,
 			Status:        workload.PodStatus{Node: "n"},
 		}
+
 		p := readPod(&whole).(*pod)
 		p.key, p.podSpec = whole.Key(), x.internSpec("default", p.podSpec)
 		var sent workload.Pod
+
 		err := json.Unmarshal(p.cutDown(), &sent)
 		if got, want := sent.ForNetwork().Hostname, whole.ForNetwork().Hostname; err != nil || got != want {
 			t.Errorf("a worker knows it as %q, and a server as %q: %v", got, want, err)

@@ -77,11 +77,13 @@ func readVolume(v *workload.PersistentVolume) any {
 	for _, a := range v.Status.Attachments {
 		s.nodes = append(s.nodes, a.Node)
 	}
+
 	for use, secret := range v.Secrets {
 		if strings.HasPrefix(use, "node-") {
 			s.names = append(s.names, schema.Secrets+secret)
 		}
 	}
+
 	return s
 }
 

@@ -33,10 +33,12 @@ func readNetworkPolicy(in *netpolicy.NetworkPolicy) any {
 				p.peers = append(p.peers, selector{in.Namespace, peer.Namespaces, peer.Pods})
 			}
 		}
+
 		if byAddress && i >= len(in.Ingress) {
 			p.addOwnersOfPorts(rule.Ports)
 		}
 	}
+
 	return p
 }
 
@@ -52,6 +54,7 @@ func readClusterPolicy(in *netpolicy.ClusterPolicy) any {
 			}
 		}
 	}
+
 	return p
 }
 
@@ -91,6 +94,7 @@ func (x *Index) listSelected(s selector, as topicKind, need func(topicKind, stri
 	if s.namespaces == nil {
 		candidates = sets[*identity]{s.namespace: x.inhabitant[s.namespace]}
 	}
+
 	for namespace, identities := range candidates {
 		if !x.selectsNamespace(s, namespace) {
 			continue

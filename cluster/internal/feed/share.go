@@ -37,6 +37,7 @@ const endOfUpdate = ""
 func (s *Share) Apply(u Update) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, r := range append(s.listVanished(&u), u.Rows...) {
 		if len(r.Value) == 0 {
 			s.rows.Delete(r.Key)
@@ -47,6 +48,7 @@ func (s *Share) Apply(u Update) {
 			s.changes.Put(r.Key, kv, kv.Mod)
 		}
 	}
+
 	s.updates++
 	s.changes.Put(endOfUpdate, raftstore.KV{}, u.Revision)
 	s.changes.Sync(s.updates)
@@ -58,15 +60,18 @@ func (s *Share) listVanished(u *Update) (deletions []Row) {
 	if u.Replaced == 0 {
 		return nil
 	}
+
 	kept := map[string]bool{}
 	for _, r := range u.Rows {
 		kept[r.Key] = true
 	}
+
 	for key := range s.rows.Scan {
 		if u.replacesKey(key) && !kept[key] {
 			deletions = append(deletions, Row{Key: key})
 		}
 	}
+
 	return deletions
 }
 
@@ -130,6 +135,7 @@ func (s *Share) Range(
 			yield(raftstore.KV{}, err)
 			return
 		}
+
 		var found []raftstore.KV
 		s.mu.RLock()
 		s.rows.Ascend(max(r.Prefix, r.From), func(key string, _ Row) bool {
@@ -139,9 +145,11 @@ func (s *Share) Range(
 			return isInRange(r, key) && (r.Reverse || len(found) != r.Limit)
 		})
 		s.mu.RUnlock()
+
 		if r.Reverse {
 			slices.Reverse(found)
 		}
+
 		for i, kv := range found {
 			if r.Limit > 0 && i == r.Limit || !yield(copyValue(r, kv), nil) {
 				return
@@ -178,6 +186,7 @@ func (s *Share) Watch(
 			case !isInRange(r, ev.Key):
 				continue
 			}
+
 			ev.Value = copyValue(r, ev.Value)
 			if !yield(ev, err) {
 				return

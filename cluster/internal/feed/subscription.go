@@ -61,10 +61,12 @@ var errReplaced = errors.New("cluster: the worker has connected again")
 func (x *Index) Subscribe(worker string, interest Interest, known Digest) *Feed {
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	s := x.ensureSubscription(worker)
 	if s.feed != nil {
 		chans.Signal(s.feed.news)
 	}
+
 	s.releaseRoots()
 	s.feed = &Feed{Subscription: s, known: &known, news: make(chan struct{}, 1), dirty: set[string]{}}
 	s.holdRoot(ownRows, worker)
@@ -74,15 +76,18 @@ func (x *Index) Subscribe(worker string, interest Interest, known Digest) *Feed 
 	if interest.Policies && x.cfg.Mode == state.Loopback {
 		s.holdRoot(allPolicies, "")
 	}
+
 	if interest.Policies {
 		s.holdRoot(ownPolicies, worker)
 	}
 	if interest.Services {
 		s.holdRoot(ownServices, worker)
 	}
+
 	for _, namespace := range interest.Namespaces {
 		s.holdRoot(servicesIn, namespace)
 	}
+
 	x.wakeTouched(false)
 	s.behindFrom = 0
 	return s.feed
@@ -131,6 +136,7 @@ func (x *Index) wakeTouched(byPolicy bool) {
 			chans.Signal(s.feed.news)
 		}
 	}
+
 	x.touched = set[*Subscription]{}
 }
 
@@ -151,6 +157,7 @@ func (x *Index) setServerOf(worker, server string) {
 		x.serverOf[worker] = server
 		x.workersOf.setMember(server, worker, true)
 	}
+
 	if s := x.subscriptions[worker]; s != nil {
 		x.dropIfGone(s)
 	} else if server == x.cfg.Server {
@@ -192,6 +199,7 @@ func (f *Feed) Next(ctx context.Context) (u Update, err error) {
 			err = context.Cause(ctx)
 		}
 	}
+
 	for _, key := range stored {
 		row, err := f.index.readStored(ctx, key, u.Revision)
 		u.Rows = append(u.Rows, row)
@@ -199,10 +207,12 @@ func (f *Feed) Next(ctx context.Context) (u Update, err error) {
 			return u, err
 		}
 	}
+
 	if f.known != nil {
 		u.omitKnown(f.known)
 		f.known = nil
 	}
+
 	return u, err
 }
 
@@ -211,11 +221,13 @@ func (f *Feed) takeDirtyRows() (u Update, stored []string, err error) {
 	x := f.index
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	if f.feed != f {
 		return u, nil, errReplaced
 	} else if len(f.dirty) == 0 && (f.wanted <= f.sent || f.wanted > x.revision) {
 		return u, nil, nil
 	}
+
 	for key := range f.dirty {
 		if isStored, cutDown := x.findRow(f.Subscription, key); isStored {
 			stored = append(stored, key)
@@ -223,6 +235,7 @@ func (f *Feed) takeDirtyRows() (u Update, stored []string, err error) {
 			u.Rows = append(u.Rows, Row{Key: key, Value: cutDown})
 		}
 	}
+
 	f.dirty, f.sent, u.Revision = set[string]{}, x.revision, x.revision
 	return u, stored, nil
 }
@@ -232,6 +245,7 @@ func (f *Feed) Promise(rev uint64) {
 	x := f.index
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	f.wanted = max(f.wanted, rev)
 	if f.wanted > x.revision {
 		x.wanting[f.Subscription] = struct{}{}
@@ -246,6 +260,7 @@ func (f *Feed) AddNamespace(name string) (hasServices bool, err error) {
 	x := f.index
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	if f.feed != f {
 		return false, errReplaced
 	} else if len(x.services[name]) == 0 {
@@ -253,6 +268,7 @@ func (f *Feed) AddNamespace(name string) (hasServices bool, err error) {
 	} else if len(f.roots) >= 2*MaxNamespaces {
 		return false, fmt.Errorf("%w: the worker has asked for too many namespaces", raftstore.ErrDenied)
 	}
+
 	f.holdRoot(servicesIn, name)
 	x.wakeTouched(false)
 	return true, nil

@@ -50,9 +50,11 @@ func (x *Index) listNeeds(id topicID, need func(topicKind, string)) {
 		needRow(schema.Settings)
 		needRow(ServersKey)
 		needRow(schema.Nodes + id.name)
+
 		for key := range x.storageOn[id.name] {
 			needRow(key)
 		}
+
 		for p := range x.runningOn(id.name) {
 			for _, key := range p.names {
 				needRow(key)
@@ -171,6 +173,7 @@ func (x *Index) findRow(s *Subscription, key string) (isStored bool, cutDown []b
 		(x.isHeld(s, topicID{kind: allNodes}) || x.isHeld(s, topicID{oneNode, name})):
 		return false, x.nodes[name].encoded
 	}
+
 	return false, nil
 }
 
@@ -233,10 +236,12 @@ func (x *Index) releaseTopic(s *Subscription, t *topic) {
 	if t.holders[s] > 0 {
 		return
 	}
+
 	x.listKeys(t.topicID, s.touchKey)
 	for needed := range t.needs {
 		x.releaseTopic(s, needed)
 	}
+
 	delete(t.holders, s)
 	if len(t.holders) == 0 {
 		delete(x.topics, t.topicID)

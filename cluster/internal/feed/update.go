@@ -46,11 +46,13 @@ func (u *Update) omitKnown(known *Digest) {
 	for _, r := range u.Rows {
 		whole.addRow(r)
 	}
+
 	for i := range whole {
 		if whole[i] != known[i] {
 			u.Replaced |= 1 << i
 		}
 	}
+
 	u.Rows = slices.DeleteFunc(u.Rows, func(r Row) bool { return !u.replacesKey(r.Key) })
 }
 
@@ -70,10 +72,12 @@ func (u *Update) Encode() []byte {
 	for _, r := range u.Rows {
 		size += len(r.Key) + len(r.Value) + 16
 	}
+
 	b := binary.AppendUvarint(binary.AppendUvarint(make([]byte, updateHeader, size), u.Revision), u.Replaced)
 	for _, r := range u.Rows {
 		b = appendRow(b, r)
 	}
+
 	binary.BigEndian.PutUint32(b, uint32(len(b)-updateHeader))
 	binary.BigEndian.PutUint32(b[4:], crc32.ChecksumIEEE(b[updateHeader:]))
 	return b
@@ -88,24 +92,29 @@ func ReadUpdate(r io.Reader) (u Update, size int, err error) {
 	if _, err := io.ReadFull(r, header[:]); err != nil {
 		return u, 0, err
 	}
+
 	length := int64(binary.BigEndian.Uint32(header[:]))
 	body := bytes.NewBuffer(make([]byte, 0, min(length, 1<<20)+bytes.MinRead))
 	if _, err := io.CopyN(body, r, length); err != nil {
 		return u, 0, err
 	}
+
 	size, isWhole := updateHeader+body.Len(), crc32.ChecksumIEEE(body.Bytes()) == binary.BigEndian.Uint32(header[4:])
 	number := func() uint64 {
 		n, err := binary.ReadUvarint(body)
 		isWhole = isWhole && err == nil
 		return n
 	}
+
 	// If it is cut short, so is the number that follows.
 	field := func() []byte { return body.Next(int(min(number(), math.MaxInt32))) }
 	for u.Revision, u.Replaced = number(), number(); isWhole && body.Len() > 0; {
 		u.Rows = append(u.Rows, Row{string(field()), bytes.Clone(field()), number()})
 	}
+
 	if !isWhole {
 		return Update{}, 0, errDamaged
 	}
+
 	return u, size, nil
 }

@@ -11,6 +11,7 @@ func (h *Heartbeat) followGossip(ctx context.Context) error {
 	if h.cfg.Members == nil {
 		return nil
 	}
+
 	for ev, err := range h.cfg.Members.Watch(ctx) {
 		if err != nil { // the row keeps the last attributes
 			break
@@ -21,6 +22,7 @@ func (h *Heartbeat) followGossip(ctx context.Context) error {
 			}
 		}
 	}
+
 	return nil
 }
 

@@ -91,6 +91,7 @@ func (h *Heartbeat) Run(ctx context.Context) {
 	sessions, stop := context.WithCancel(ctx)
 	defer stop()
 	defer context.AfterFunc(h.sessions, stop)()
+
 	h.cfg.Repeat(sessions, "heartbeat", h.runSession)
 	close(h.stopped)
 	select {
@@ -98,6 +99,7 @@ func (h *Heartbeat) Run(ctx context.Context) {
 		_ = h.renewLease(ctx, lease) // if that fails, it runs out
 	case <-ctx.Done():
 	}
+
 	<-ctx.Done()
 	h.extendLease(time.Time{})
 }
@@ -149,29 +151,35 @@ func (h *Heartbeat) setUp(up bool, err error) {
 func (h *Heartbeat) runSession(parent context.Context) (err error) {
 	ctx, end := context.WithCancelCause(parent)
 	defer end(nil)
+
 	defer func() {
 		if parent.Err() == nil { // otherwise the node shuts down, and the lease still covers its pods
 			h.setUp(false, err)
 		}
 	}()
+
 	if err := h.cfg.Replica.WaitReady(ctx); err != nil {
 		return err
 	}
+
 	if !h.prepared {
 		if err := h.cfg.BeforeJoin(ctx); err != nil {
 			return err
 		}
 		h.prepared = true
 	}
+
 	if h.behind { // with a lease the node would keep pods that it cannot run
 		if err := h.cfg.WaitLocally(ctx, h.cfg.Replica.Revision()); err != nil {
 			return err
 		}
 	}
+
 	began := time.Now()
 	s, err := h.cfg.Registry.Register(ctx, Registration{
 		h.cfg.Addr, h.cfg.RunsPods, h.cfg.VXLAN, h.cfg.Attributes(), h.Session() != 0,
 	})
+
 	_, contradicts := errors.AsType[*clusterparts.FieldError](err)
 	if contradicts || errors.Is(err, raftstore.ErrVersion) || errors.Is(err, raftstore.ErrRemoved) {
 		h.cfg.Fatal(err)
@@ -179,12 +187,15 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	h.mu.Lock()
 	h.session, h.endSession = s.Number, end
 	h.mu.Unlock()
+
 	h.extendLease(began.Add(s.Lease.Left))
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return h.renewLease(ctx, s.Lease) })
+
 	g.Go(func() error {
 		if err := h.joinCluster(ctx, s); err != nil {
 			return err
@@ -192,6 +203,7 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		g.Go(func() error { return h.followGossip(ctx) })
 		return h.followAttributes(ctx)
 	})
+
 	return cmp.Or(g.Wait(), context.Cause(ctx))
 }
 
@@ -201,15 +213,18 @@ func (h *Heartbeat) renewLease(ctx context.Context, lease raftstore.LeaseInfo) e
 		h.mu.Lock()
 		deadline := h.validUntil
 		h.mu.Unlock()
+
 		left, err := h.cfg.Registry.Renew(ctx, lease.ID, deadline)
 		if err != nil {
 			return fmt.Errorf("cluster: renewing the node's lease: %w", err)
 		}
+
 		h.extendLease(began.Add(left))
 		if !time.Now().Before(deadline) { // it had lived on, which the node could not know
 			h.cfg.LeaseChanged()
 		}
 	}
+
 	return nil
 }
 
@@ -217,20 +232,24 @@ func (h *Heartbeat) renewLease(ctx context.Context, lease raftstore.LeaseInfo) e
 func (h *Heartbeat) joinCluster(ctx context.Context, s Session) error {
 	catchUp, cancel := context.WithTimeout(ctx, h.cfg.Timings.Restart)
 	defer cancel()
+
 	err := h.cfg.WaitLocally(catchUp, s.Revision)
 	h.behind = err != nil && ctx.Err() == nil
 	if err != nil {
 		return fmt.Errorf("cluster: catching up: %w", err)
 	}
+
 	h.cfg.CaughtUp(s)
 	rev, err := h.cfg.Registry.SetUp(ctx, s.Number)
 	if err != nil {
 		return err
 	}
+
 	h.setUp(true, nil)
 	if err := h.cfg.WaitLocally(ctx, rev); err != nil {
 		return err
 	}
+
 	h.cfg.Ready()
 	return nil
 }
@@ -257,14 +276,17 @@ func (h *Heartbeat) AnnounceAbsence(ctx context.Context) error {
 	// The last nodes of a cluster to stop have no majority.
 	ctx, cancel := context.WithTimeout(ctx, 2*h.cfg.Timings.Lease)
 	defer cancel()
+
 	h.stop()
 	<-h.stopped
+
 	began := time.Now()
 	lease, err := h.cfg.Registry.SetAway(ctx, h.Session())
 	if err == nil && lease.ID != 0 {
 		h.extendLease(began.Add(lease.TTL))
 		h.away <- lease
 	}
+
 	return err
 }
 

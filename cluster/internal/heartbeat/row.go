@@ -88,20 +88,25 @@ func (r *Row) Register(ctx context.Context, node Registration) (s Session, err e
 	if r.Server != "" {
 		ttl = r.Timings.WorkerLease()
 	}
+
 	s.Lease, err = r.Store.GrantLease(ctx, 0, ttl)
 	if err != nil {
 		return s, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, s.Lease.TTL)
 	defer cancel()
+
 	s.Revision, err = r.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		status, err := r.registerTx(tx, node, s.Lease.ID)
 		s.Number, s.Prefixes = status.Session, status.Prefixes
 		return err
 	})
+
 	if errors.Is(err, errNameTaken) {
 		err = errors.Join(err, r.markReplaced(ctx))
 	}
+
 	return s, err
 }
 
@@ -111,16 +116,19 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 	if err != nil {
 		return state.NodeStatus{}, err
 	}
+
 	row, err := rows.GetTx(tx, name)
 	if err != nil {
 		if err := rows.PutTx(tx, name, state.NodeInfo{Name: name}); err != nil {
 			return state.NodeStatus{}, err
 		}
 	}
+
 	old := row.Value.Status
 	if node.Rejoins && old.ID != id {
 		return old, errRowRemoved
 	}
+
 	isSameNode := old.ID == id || old.Worker && old.ID == r.WasWorker // both are "" after a demotion
 	// Whoever wrote the row cannot be in this cluster.
 	restored := old.Cluster != "" && old.Cluster != store.Cluster
@@ -128,6 +136,7 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		return old, fmt.Errorf("%w: %s is %s at %v with another directory, and is replaced once it is Lost",
 			errNameTaken, name, old.State, old.Addr)
 	}
+
 	s := state.NodeStatus{
 		State:      state.Starting,
 		Since:      time.Now().UTC(),
@@ -144,6 +153,7 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		VXLAN:      node.VXLAN,
 		Worker:     r.Server != "",
 	}
+
 	if s.RunsPods || s.VXLAN.Mode != "" || node.Attributes.Tunnel != "" {
 		// The answers of pods come through a tunnel only to an address among theirs.
 		s.Prefixes, err = ipam.AllocatePrefixes(tx, r.Pods, r.Settings.NodeBits, name, old.Prefixes)
@@ -151,11 +161,13 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 			return s, err
 		}
 	}
+
 	if !s.Worker && (r.TLS || r.Credential != "") {
 		schema.Server{ID: id, Session: s.Session, TLS: r.TLS, SecretKey: r.SecretKey}.PutTx(tx, name)
 	} else if old.Worker && old.ID == "" { // it was demoted
 		tx.Delete(schema.Servers + name)
 	}
+
 	tx.Put(schema.Leases+name, []byte(r.Server), raftstore.OnLease(lease))
 	return s, rows.UpdateTx(tx, name, func(i *state.NodeInfo) error {
 		i.Status = s
@@ -181,6 +193,7 @@ func putAttributes(i *state.NodeInfo, a state.NodeAttributes) error {
 	if !i.Status.Worker || len(a.Taints) == 0 {
 		return nil
 	}
+
 	i.Taints, i.Status.Taints = schema.AddTaints(i.Taints, a.Taints), nil
 	if len(i.Taints) > maxWorkerTaints {
 		return &clusterparts.FieldError{
@@ -189,6 +202,7 @@ func putAttributes(i *state.NodeInfo, a state.NodeAttributes) error {
 			Reason: fmt.Sprintf("would give the worker's row more than %d", maxWorkerTaints),
 		}
 	}
+
 	return nil
 }
 
@@ -223,6 +237,7 @@ func (r *Row) changeRowTx(tx *raftstore.Tx, session uint64, change func(*state.N
 			return err
 		}
 	}
+
 	return r.unguardedRows().UpdateTx(tx, r.Node, func(i *state.NodeInfo) error {
 		if s := i.Status; s.Session != session || !s.State.HasLease() || s.Credential != r.Credential {
 			return errSessionOver
@@ -253,11 +268,13 @@ func (r *Row) SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo,
 	if err != nil {
 		return lease, err
 	}
+
 	first := false // of several calls at once
 	_, err = r.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		if _, err := tx.Get(schema.Leases + r.Node); err != nil {
 			return errSessionOver
 		}
+
 		return r.changeRowTx(tx, session, func(i *state.NodeInfo) error {
 			first = i.Status.State != state.Away
 			if first {
@@ -267,9 +284,11 @@ func (r *Row) SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo,
 			return nil
 		})
 	})
+
 	if err != nil || !first {
 		return raftstore.LeaseInfo{}, err
 	}
+
 	return lease, nil
 }
 
@@ -285,6 +304,7 @@ func (r *Row) Remove(ctx context.Context, session uint64) error {
 		tx.Delete(schema.Servers + r.Node)
 		return r.Nodes.DeleteTx(tx, r.Node)
 	})
+
 	return err
 }
 

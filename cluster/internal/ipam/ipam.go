@@ -27,6 +27,7 @@ func claimAddresses(
 			_ = pool.SetClaim(*c) // it refuses those of other pools
 		}
 	}
+
 	// Reading all claims conflicts with every other allocation, so it is for a range that is nearly full: at 90 %, one
 	// allocation in 850 needs it.
 	const guesses = 64
@@ -36,16 +37,19 @@ func claimAddresses(
 				learn(kv)
 			}
 		}
+
 		claims, withdraw, err := propose()
 		if err != nil {
 			return err
 		}
+
 		var taken []raftstore.KV
 		for _, c := range claims {
 			if kv, err := tx.Get(schema.Addresses + c.Key()); err == nil {
 				taken = append(taken, kv)
 			}
 		}
+
 		if len(taken) == 0 {
 			for _, c := range claims {
 				data, _ := json.Marshal(c) // it has only plain fields
@@ -53,11 +57,13 @@ func claimAddresses(
 			}
 			return nil
 		}
+
 		withdraw()
 		for _, kv := range taken {
 			learn(kv)
 		}
 	}
+
 	return fmt.Errorf("cluster: a claim under %s cannot be read: %w", schema.Addresses, service.ErrTaken)
 }
 
@@ -70,17 +76,20 @@ func AdmitService(
 		if old != nil {
 			held = service.ServiceClaims(*old)
 		}
+
 		if s != nil {
 			if err := allocateService(tx, ranges, key, old, s); err != nil {
 				return err
 			}
 			kept = service.ServiceClaims(*s)
 		}
+
 		for _, c := range held {
 			if !slices.Contains(kept, c) {
 				tx.Delete(schema.Addresses + c.Key())
 			}
 		}
+
 		return nil
 	}
 }
@@ -89,10 +98,12 @@ func allocateService(tx *raftstore.Tx, ranges []netip.Prefix, key string, old, s
 	if err := validation.NameFromKey("Service", key, &s.Namespace, &s.Name); err != nil {
 		return err
 	}
+
 	pool, err := service.NewPool(service.PoolConfig{Prefixes: ranges, Ports: nodePorts})
 	if err != nil {
 		return err
 	}
+
 	allocator, wanted := service.Allocator{ClusterIPs: pool}, *s
 	allocate := func() (*service.Allocation, error) { return allocator.Create(wanted) }
 	if old != nil {
@@ -101,18 +112,22 @@ func allocateService(tx *raftstore.Tx, ranges []netip.Prefix, key string, old, s
 		}
 		allocate = func() (*service.Allocation, error) { return allocator.Update(*old, wanted) }
 	}
+
 	return claimAddresses(tx, pool, func() ([]service.Claim, func(), error) {
 		a, err := allocate()
 		if err != nil {
 			return nil, nil, err
 		}
+
 		endsBalancing := old != nil && a.Service.EffectiveType() != clusterparts.TypeLoadBalancer &&
 			slices.Equal(old.LoadBalancerIPs, wanted.LoadBalancerIPs)
+
 		*s = a.Service
 		if len(wanted.LoadBalancerIPs) > 0 && !endsBalancing {
 			// Without the addon loadbalancer nobody else would set them.
 			s.LoadBalancerIPs = wanted.LoadBalancerIPs
 		}
+
 		return a.Taken, a.Rollback, s.Validate()
 	})
 }
@@ -126,6 +141,7 @@ func AllocatePrefixes(
 			prefixes = append(prefixes, held[i])
 			continue
 		}
+
 		pool, err := service.NewPool(service.PoolConfig{
 			Prefixes:   []netip.Prefix{podRange},
 			PrefixBits: podRange.Addr().BitLen() - nodeBits,
@@ -133,20 +149,25 @@ func AllocatePrefixes(
 		if err != nil {
 			return nil, err
 		}
+
 		var c service.Claim
 		err = claimAddresses(tx, pool, func() (_ []service.Claim, _ func(), err error) {
 			c.Owner = node
 			c.Prefix, err = pool.TakePrefix(node)
 			return []service.Claim{c}, func() { pool.FreeClaim(c) }, err
 		})
+
 		if err != nil {
 			return nil, fmt.Errorf("cluster: taking a prefix for the pods from %v: %w", podRange, err)
 		}
+
 		prefixes = append(prefixes, c.Prefix)
 	}
+
 	ReleasePrefixes(tx, slices.DeleteFunc(slices.Clone(held), func(p netip.Prefix) bool {
 		return slices.Contains(prefixes, p)
 	}))
+
 	return prefixes, nil
 }
 

@@ -105,10 +105,12 @@ func (r *Ring) Add(nodes []string) error {
 	if err != nil {
 		return err
 	}
+
 	key := Key{Public: PrivateKey{private}.Public(), Copies: map[string][]byte{}}
 	if !key.addCopies(PrivateKey{private}, nodes) {
 		return errors.New("cluster: no node has a key for Secrets: none has joined, or all run an earlier version")
 	}
+
 	r.Keys = append(r.Keys, key)
 	return nil
 }
@@ -119,14 +121,17 @@ func (r Ring) Unlock(public string, node PrivateKey) (PrivateKey, error) {
 	if i < 0 {
 		return PrivateKey{}, ErrLocked
 	}
+
 	raw, err := node.Open(r.Keys[i].purpose(), r.Keys[i].Copies[node.Public()])
 	if err != nil {
 		return PrivateKey{}, ErrLocked
 	}
+
 	private, err := kem().NewPrivateKey(raw)
 	if err != nil {
 		return PrivateKey{}, ErrLocked
 	}
+
 	return PrivateKey{private}, nil
 }
 
@@ -153,5 +158,6 @@ func (k Key) addCopies(private PrivateKey, nodes []string) (added bool) {
 			k.Copies[node], added = sealed, true
 		}
 	}
+
 	return added
 }

@@ -35,12 +35,14 @@ func (r *Ring) NodesTx(tx *raftstore.Tx, own PrivateKey) (keys []string) {
 	if own.Public() != "" {
 		rows = schema.ServerRowsTx(tx)
 	}
+
 	for kv := range rows {
 		var row nodeRow
 		if json.Unmarshal(kv.Value, &row) == nil && row.Status.SecretKey != "" {
 			keys, r.Nodes = append(keys, row.Status.SecretKey), append(r.Nodes, kv.Key[len(schema.Nodes):])
 		}
 	}
+
 	return keys
 }
 
@@ -52,9 +54,11 @@ func (r Ring) IsHeldTx(tx *raftstore.Tx) bool {
 		return json.Unmarshal(kv.Value, &row) == nil && row.Status.State != "Lost" &&
 			r.Current().Copies[row.Status.SecretKey] != nil
 	}
+
 	if slices.ContainsFunc(r.Nodes, holds) {
 		return true
 	}
+
 	r.NodesTx(tx, PrivateKey{})
 	return slices.ContainsFunc(r.Nodes, holds)
 }
@@ -83,9 +87,11 @@ func LoadSeed(path string) ([]byte, error) {
 	case err == nil && len(seed) != SeedSize:
 		err = fmt.Errorf("%s %w: it has %d bytes, not %d", path, ErrBadFile, len(seed), SeedSize)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	return seed, nil
 }
 
@@ -95,6 +101,7 @@ func WriteSynced(path string, data []byte) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(data)
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return errors.Join(err, os.Remove(f.Name()))
@@ -102,9 +109,11 @@ func WriteSynced(path string, data []byte) error {
 	if err := os.Rename(f.Name(), path); err != nil {
 		return err
 	}
+
 	if dir, err := os.Open(filepath.Dir(path)); err == nil {
 		_ = dir.Sync() // Windows cannot
 		dir.Close()
 	}
+
 	return nil
 }

@@ -49,16 +49,19 @@ func (c *awayController) Run(ctx context.Context, env *workload.Env) error {
 		row, _ := c.view.Nodes.Get(name)
 		s := row.Value.Status
 		mu.Lock()
+
 		if s.State != state.Away {
 			delete(absences, name)
 		} else if a := absences[name]; a == nil || a.session != s.Session {
 			absences[name] = &absence{s.Session, map[string]bool{}, map[string]int{}}
 		}
+
 		a := absences[name]
 		mu.Unlock()
 		if a == nil {
 			return 0, nil
 		}
+
 		lease := timing.For(cmp.Or(s.Failover, c.cfg.Timings.Failover)).Lease
 		unchanged := raftstore.If(env.Held.Fence(), raftstore.Cond{Key: schema.Nodes + name, Number: row.Revision})
 		var g errgroup.Group
@@ -73,8 +76,10 @@ func (c *awayController) Run(ctx context.Context, env *workload.Env) error {
 				return err
 			})
 		}
+
 		return lease / 9, g.Wait()
 	}
+
 	return table.Reconcile(ctx, c.view.Nodes, reconcile, table.ReconcileConfig{
 		Held: env.Held, Workers: 16, MinBackoff: 10 * time.Millisecond, MaxBackoff: time.Second, Logger: env.Logger,
 	})
@@ -90,15 +95,18 @@ func (c *awayController) findDeadPods(
 	c.probes.start(ctx, &wg, c.cfg.Network, node.Status.Addr, timeout, func(err error) {
 		machineLives = !isSilence(err)
 	})
+
 	for i, row := range rows {
 		if to, ok := firstTCPPort(row.Value); ok && row.Value.Status.Ready {
 			c.probes.start(ctx, &wg, c.cfg.PodNetwork, to, timeout, func(err error) { answers[i] = err == nil })
 		}
 	}
+
 	wg.Wait()
 	if ctx.Err() != nil {
 		return nil
 	}
+
 	for i, row := range rows {
 		switch key := row.Key; {
 		case answers[i]:
@@ -112,6 +120,7 @@ func (c *awayController) findDeadPods(
 			}
 		}
 	}
+
 	return dead
 }
 
@@ -163,15 +172,18 @@ func (p *prober) start(
 	case <-ctx.Done():
 		return
 	}
+
 	p.mu.Lock()
 	now := time.Now()
 	wait := max(p.next.Sub(now), 0)
 	p.next = now.Add(wait + time.Second/maxProbesPerSecond)
 	p.mu.Unlock()
+
 	if !retry.Sleep(ctx, wait) {
 		<-p.inFlight
 		return
 	}
+
 	wg.Go(func() {
 		defer func() { <-p.inFlight }()
 		ctx, cancel := context.WithTimeout(ctx, timeout)

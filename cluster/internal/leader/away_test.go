@@ -41,6 +41,7 @@ func (d *countedDials) DialContext(ctx context.Context, _, addr string) (net.Con
 	d.inFlight++
 	d.mostInFlight = max(d.mostInFlight, d.inFlight)
 	d.mu.Unlock()
+
 	defer func() { d.mu.Lock(); d.inFlight--; d.mu.Unlock() }()
 	select {
 	case <-time.After(d.delay):
@@ -63,9 +64,11 @@ func TestProbesOfManyAbsentNodesAreBounded(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+
 				network := memnet.New(memnet.Config{})
 				defer time.Sleep(time.Minute) // the timers of raft run out
 				defer network.Close()
+
 				host := network.Host("a")
 				store, err := raftstore.Open(raftstore.Config{
 					Name:            "a",
@@ -75,8 +78,10 @@ func TestProbesOfManyAbsentNodesAreBounded(t *testing.T) {
 					Network:         host,
 					Listen:          host.Addr().String() + ":7000",
 				})
+
 				check(err)
 				defer store.Close()
+
 				tables := state.NewTables(state.Config{Store: store})
 				nodeRows := table.New[state.NodeInfo](store, schema.Nodes)
 				podRows := table.New[workload.Pod](store, tables.Pods.Prefix())
@@ -97,10 +102,13 @@ func TestProbesOfManyAbsentNodesAreBounded(t *testing.T) {
 							p.Status = workload.PodStatus{Node: node.Name, Ready: true, Addrs: []netip.Addr{at(i)}}
 							err = errors.Join(err, podRows.PutTx(tx, p.Key(), p))
 						}
+
 						return err
 					})
+
 					check(err)
 				}
+
 				v, err := view.Open(t.Context(), store, &tables)
 				check(err)
 				defer v.Close()
@@ -111,8 +119,10 @@ func TestProbesOfManyAbsentNodesAreBounded(t *testing.T) {
 					v,
 					newProber(),
 				}
+
 				ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second+5*delay)
 				defer cancel()
+
 				_ = store.Lead(ctx, schema.Leader, nil, func(ctx context.Context, held *raftstore.Held) error {
 					// The counts show whether it has led.
 					return c.Run(ctx, &workload.Env{
@@ -125,15 +135,18 @@ func TestProbesOfManyAbsentNodesAreBounded(t *testing.T) {
 				for _, count := range dials.bySecond {
 					busiest = max(busiest, count)
 				}
+
 				for _, count := range dials.byAddr {
 					fewest = min(fewest, count)
 				}
+
 				if busiest > 1000 || dials.mostInFlight > 1024 {
 					t.Errorf("%d probes in a second, and %d at once", busiest, dials.mostInFlight)
 				}
 				if len(dials.byAddr) != nodes*(podsPerNode+1) || fewest < awayFailures {
 					t.Errorf("%d addresses were probed, one of them %d times", len(dials.byAddr), fewest)
 				}
+
 				for _, row := range v.Pods.All() {
 					if !row.Value.Status.Ready {
 						t.Fatalf("%s answers, and is not ready", row.Key)

@@ -65,6 +65,7 @@ func (c *census) follow(ctx context.Context, nodes clusterparts.Watch[state.Node
 			c.reached.Set(ev.Revision)
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -74,17 +75,20 @@ func (c *census) countNode(name string, i *state.NodeInfo) {
 	n := countedNode{i.AllLabels()[clusterparts.LabelZone], s.State, s.Session, s.RunsPods, s.Worker}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	old := c.nodes[name]
 	c.nodes[name] = n
 	if n.state == "" {
 		delete(c.nodes, name)
 	}
+
 	c.total = c.total.with(old, -1).with(n, 1)
 	c.countInZone(old, -1)
 	c.countInZone(n, 1)
 	c.noteOutage(old.zone)
 	c.noteOutage(n.zone)
 	stopped := n.state != old.state && (n.state == state.Away || n.state == state.Down)
+
 	restarted := n.session > old.session
 	if !s.Worker && old.state != "" && (stopped || restarted) {
 		c.disturbed = time.Now()
@@ -139,13 +143,16 @@ func (c *census) checkBrake(node string, failover time.Duration) string {
 	const format = "%d of the %d nodes that run pods%s are down at once; Drain or Forget those that are really gone"
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if t := c.total; t.down >= 2 && 2*t.down > t.all {
 		return fmt.Sprintf(format, t.down, t.all, "")
 	}
+
 	n := c.nodes[node]
 	since, isOut := c.outages[n.zone]
 	if t := c.zones[n.zone]; n.isWorker && isOut && t.down < t.all && time.Since(since) < maxZoneBrake*failover {
 		return fmt.Sprintf(format, t.down, t.all, " in zone "+n.zone)
 	}
+
 	return ""
 }

@@ -99,23 +99,27 @@ func (e *Election) Observe(ctx context.Context, during func(term context.Context
 	var wg sync.WaitGroup
 	leave := func() {}
 	defer func() { leave(); wg.Wait() }()
+
 	for elected, err := range e.cfg.Store.Observe(ctx, schema.Leader) {
 		leave()
 		wg.Wait()
 		if err != nil {
 			return err
 		}
+
 		var c Candidate
 		_ = json.Unmarshal(elected.Value, &c) // without a leader there is no value
 		e.mu.Lock()
 		e.leader = c.Name
 		e.mu.Unlock()
+
 		if c.Name != "" {
 			term, cancel := context.WithCancel(ctx)
 			leave = cancel
 			wg.Go(func() { during(term, c) })
 		}
 	}
+
 	return nil
 }
 
@@ -123,15 +127,19 @@ func (e *Election) Observe(ctx context.Context, during func(term context.Context
 func (e *Election) Campaign(ctx context.Context, v *view.View) {
 	ctx, withdraw := context.WithCancel(ctx)
 	defer withdraw()
+
 	gone := make(chan struct{})
 	defer close(gone)
+
 	e.mu.Lock()
 	resigned := e.resigned
 	e.withdraw, e.gone = withdraw, gone
 	e.mu.Unlock()
+
 	if resigned {
 		return
 	}
+
 	self, _ := json.Marshal(e.cfg.Self) // plain fields
 	controllers := append([]workload.Controller{
 		&nodeController{e.cfg.Timings.Failover, v},
@@ -140,6 +148,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 	if e.cfg.Scheduler != nil {
 		controllers = append(controllers, schedulerController{e, v})
 	}
+
 	lead := func(ctx context.Context, held *raftstore.Held) error {
 		return workload.Run(ctx, workload.Config{
 			ForkScheduler: e.forkScheduler,
@@ -159,6 +168,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 			}),
 		})
 	}
+
 	e.cfg.Repeat(ctx, "leader", func(ctx context.Context) error {
 		return e.cfg.Store.Lead(ctx, schema.Leader, self, lead, raftstore.HoldTTL(e.cfg.Timings.Lease))
 	})
@@ -170,6 +180,7 @@ func (e *Election) Resign(ctx context.Context) {
 	withdraw, gone := e.withdraw, e.gone
 	e.resigned = true
 	e.mu.Unlock()
+
 	if withdraw != nil {
 		withdraw()
 		select {

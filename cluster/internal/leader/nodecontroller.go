@@ -62,6 +62,7 @@ func (c *nodeController) Run(ctx context.Context, env *workload.Env) error {
 		census:         newCensus(),
 		down:           map[string]downtime{},
 	}
+
 	leases := table.New[struct{}](env.Store, schema.Leases)
 	leases.Codec.Decode = func([]byte, *struct{}) error { return nil }
 	return table.Reconcile(ctx, c.view.Nodes, r.reconcileNode, table.ReconcileConfig{
@@ -90,6 +91,7 @@ func (r *nodeReconciler) watchPods(ctx context.Context, due func(string)) error 
 			}
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -97,15 +99,18 @@ func (r *nodeReconciler) watchPods(ctx context.Context, due func(string)) error 
 func (r *nodeReconciler) noteDowntime(row table.Row[state.NodeInfo], change func(*downtime)) downtime {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	s := &row.Value.Status
 	d, known := r.down[row.Key]
 	if !known || d.session != s.Session {
 		d = downtime{session: s.Session, id: s.ID, cluster: s.Cluster}
 	}
+
 	change(&d)
 	if !s.State.HasLease() {
 		d.lastSeen = row.Revision
 	}
+
 	r.down[row.Key] = d
 	return d
 }
@@ -136,6 +141,7 @@ func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after 
 		}
 		row, known = r.view.Nodes.Get(name)
 	}
+
 	// Each write depends on the row being the one that it was decided on. A node that comes back changes its row.
 	unchanged := raftstore.If(r.env.Held.Fence(), raftstore.Cond{Key: schema.Nodes + name, Number: row.Revision})
 	switch s := row.Value.Status; {
@@ -152,9 +158,11 @@ func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after 
 			err = r.releaseClaims(ctx, name, unchanged)
 		}
 	}
+
 	if errors.Is(err, raftstore.ErrConflict) {
 		return 10 * time.Millisecond, nil
 	}
+
 	return after, err
 }
 
@@ -180,12 +188,15 @@ func (r *nodeReconciler) watchLiveNode(
 		},
 			unchanged, raftstore.If(raftstore.Absent(lease)))
 	}
+
 	if err := r.endDowntime(ctx, row, unchanged); err != nil {
 		return 0, err
 	}
+
 	if !row.Value.Status.RunsPods { // an earlier node process on that node did
 		return 0, r.releasePods(ctx, name, "no longer runs pods", LeavesOnDrain, unchanged)
 	}
+
 	after, message := time.Duration(0), ""
 	if row.Value.IsDraining() {
 		for _, pod := range r.view.Pods.By(workload.ByNode, name) {
@@ -200,9 +211,11 @@ func (r *nodeReconciler) watchLiveNode(
 			}
 		}
 	}
+
 	if message == row.Value.Status.Message {
 		return after, nil
 	}
+
 	return after, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.Message = message }, unchanged)
 }
 
@@ -222,9 +235,11 @@ func (r *nodeReconciler) endDowntime(
 	r.mu.Lock()
 	d, was := r.down[row.Key]
 	r.mu.Unlock()
+
 	if !d.missed.IsZero() {
 		r.census.noteReturn(r.failover)
 	}
+
 	if s := &row.Value.Status; was && s.ID != d.id && s.Cluster == d.cluster { // a restore changes both
 		err = r.eachPodOn(row.Key, func(p *workload.Pod) (err error) {
 			if p.StayOnNode && LeavesOnDrain(p) && p.Status.Placement < d.lastSeen {
@@ -234,9 +249,11 @@ func (r *nodeReconciler) endDowntime(
 			return err
 		})
 	}
+
 	if err == nil {
 		r.forgetDowntime(row.Key)
 	}
+
 	return err
 }
 
@@ -252,6 +269,7 @@ func (r *nodeReconciler) awaitLoss(
 ) (time.Duration, error) {
 	name, s := row.Key, row.Value.Status
 	wait := timing.For(cmp.Or(s.Failover, r.failover)).Lost // its own, since its AtMostOne pods stop by that
+
 	brake := ""
 	if !row.Value.Draining && !s.Replaced { // an operator or its successor says that it is really gone
 		if err := r.awaitCensus(ctx, row); err != nil {
@@ -259,6 +277,7 @@ func (r *nodeReconciler) awaitLoss(
 		}
 		brake = r.census.checkBrake(name, r.failover)
 	}
+
 	d := r.noteDowntime(row, func(d *downtime) {
 		if d.since.IsZero() || s.Braked { // once the brake opens, the last nodes get time to come back too
 			d.since = time.Now()
@@ -280,6 +299,7 @@ func (r *nodeReconciler) awaitLoss(
 		}, unchanged)
 		return err
 	})
+
 	switch left := wait - time.Since(d.since); {
 	case err != nil:
 		return 0, err
@@ -294,6 +314,7 @@ func (r *nodeReconciler) awaitLoss(
 	case left > 0:
 		return left, nil
 	}
+
 	return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.State, s.Replaced = state.Lost, false },
 		unchanged)
 }
@@ -328,9 +349,11 @@ func (r *nodeReconciler) releaseClaims(ctx context.Context, node string, unchang
 			noted = true
 		}
 	}
+
 	if !noted {
 		return nil
 	}
+
 	return r.dropOldNotes(ctx)
 }
 
@@ -346,6 +369,7 @@ func (r *nodeReconciler) dropOldNotes(ctx context.Context) error {
 		}
 		notes = append(notes, raftstore.Cond{Key: kv.Key, Number: kv.Mod})
 	}
+
 	sorting.Func(notes, func(a, b raftstore.Cond) int { return cmp.Compare(a.Number, b.Number) })
 	for _, note := range notes[:max(0, len(notes)-maxNotes)] {
 		_, err := r.env.Store.Delete(ctx, note.Key, raftstore.If(r.env.Held.Fence(), note))
@@ -353,6 +377,7 @@ func (r *nodeReconciler) dropOldNotes(ctx context.Context) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -368,5 +393,6 @@ func (r *nodeReconciler) eachPodOn(node string, f func(*workload.Pod) error) err
 			return nil
 		})
 	}
+
 	return g.Wait()
 }

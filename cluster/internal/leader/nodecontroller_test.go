@@ -36,11 +36,13 @@ func pretend(t *testing.T, test func(*pretended)) {
 		p := &pretended{T: t, store: raftstoretest.New(t, 1).Leader()}
 		p.Tables = state.NewTables(state.Config{Store: p.store})
 		var err error
+
 		p.view, err = view.Open(t.Context(), p.store, &p.Tables)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer p.view.Close()
+
 		e := NewElection(Config{
 			Store: p.store, Timings: timing.For(failover), Scheduler: &loop.Config{},
 			Repeat: func(ctx context.Context, _ string, loop func(context.Context) error) { _ = loop(ctx) },
@@ -48,6 +50,7 @@ func pretend(t *testing.T, test func(*pretended)) {
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		defer e.Resign(t.Context())
+
 		wg.Go(func() { e.Campaign(t.Context(), p.view) })
 		test(p)
 	})
@@ -69,6 +72,7 @@ func (p *pretended) join(name, id, zone string) {
 		RunsPods: true,
 		Worker:   name[0] == 'w',
 	}
+
 	s.Labels, s.Resources = clusterparts.Labels{clusterparts.LabelZone: zone}, map[string]int64{"pods": 10}
 	p.wrote(p.store.Put(p.Context(), schema.Leases+name, nil))
 	p.wrote(table.New[state.NodeInfo](p.store, schema.Nodes).Put(p.Context(), name,
@@ -101,16 +105,20 @@ func TestPodStaysOnItsNodeUntilThatIsGivenUp(t *testing.T) {
 				p.join("a", "1", "")
 				p.wrote(p.Pods.Put(p.Context(), "default/stays", workload.Pod{StayOnNode: true}))
 				p.wrote(p.Pods.Put(p.Context(), "default/moves", workload.Pod{}))
+
 				before := p.podAfter(time.Second, "stays")
 				hasStayed := func(s workload.PodStatus) bool {
 					return s.Node == "a" && s.Placement == before.Placement && s.Stop == ""
 				}
+
 				p.join("b", "1", "")
 				p.endLease("a")
+
 				s := p.podAfter(3*failover, "stays")
 				if !hasStayed(s) || p.status("a").State != state.Lost || p.podAfter(0, "moves").Node != "b" {
 					p.Fatalf("%+v on %+v", s, p.status("a"))
 				}
+
 				end(p)
 				if s := p.podAfter(time.Second, "stays"); hasStayed(s) != (name == "back") {
 					p.Errorf("%+v", s)
@@ -131,6 +139,7 @@ func TestBrakeCountsByZone(t *testing.T) {
 					}
 				}
 			}
+
 			each(func(name, zone string, _ rune) { p.join(name, "1", zone) })
 			time.Sleep(failover) // the grace after an election
 			each(func(name, _ string, fate rune) {
@@ -139,6 +148,7 @@ func TestBrakeCountsByZone(t *testing.T) {
 					p.endLease(name)
 				}
 			})
+
 			time.Sleep(failover / 2)
 			each(func(name, _ string, fate rune) {
 				if s := p.status(name); s.Braked != (fate == 'B') || (s.State == state.Lost) != (fate == 'L') {
@@ -155,16 +165,19 @@ func TestBrakeOfAZoneHoldsOnlyWorkersAndEnds(t *testing.T) {
 			p.join(fmt.Sprint("w", i), "1", "a")
 			p.join(fmt.Sprint("n", i), "1", "b")
 		}
+
 		p.join("s", "1", "a")
 		time.Sleep(failover)
 		for _, name := range []string{"w0", "w1", "w2", "w3", "s"} {
 			p.endLease(name)
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		time.Sleep(9 * failover)
 		if !p.status("w0").Braked || p.status("s").State != state.Lost {
 			p.Errorf("the worker: %+v; the server: %+v", p.status("w0"), p.status("s"))
 		}
+
 		time.Sleep(2 * failover)
 		if p.status("w0").State != state.Lost {
 			p.Errorf("in the end: %+v", p.status("w0"))
@@ -177,15 +190,19 @@ func TestWorkersGetTimeToFindAnotherServer(t *testing.T) {
 		expectGrace := func(after string, want time.Duration, meanwhile func()) {
 			p.join("w", "1", "")
 			p.endLease("w")
+
 			began := time.Now()
 			for ; p.status("w").State == state.Up && time.Since(began) < 10*failover; time.Sleep(time.Second) {
 				meanwhile()
 			}
+
 			if took := time.Since(began); (took - want).Abs() > 2*time.Second {
 				p.Errorf("after %s the worker is Down in %v, want %v", after, took, want)
 			}
+
 			time.Sleep(failover)
 		}
+
 		p.join("s", "1", "")
 		expectGrace("an election", failover, func() {})
 		expectGrace("nothing", 0, func() {})
@@ -195,11 +212,13 @@ func TestWorkersGetTimeToFindAnotherServer(t *testing.T) {
 		expectGrace("a server's death", failover, func() {})
 		p.join("s", "1", "")
 		expectGrace("restarts without end", maxGraces*failover, func() { p.join("s", "1", "") })
+
 		bringBackAnother := func() {
 			p.endLease("w2")
 			time.Sleep(100 * time.Millisecond)
 			p.join("w2", "1", "")
 		}
+
 		p.join("w2", "1", "")
 		p.join("s", "1", "")
 		expectGrace("a restart, while others come back", maxGraces*failover, bringBackAnother)

@@ -31,23 +31,28 @@ type schedulerController struct {
 func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err error) {
 	e, v, cfg := c.election, c.view, *c.election.cfg.Scheduler
 	cfg.Scheduler.Filter = refuseClosedNodes(cfg.Scheduler.Filter)
+
 	cfg.State, err = scheduler.New(cfg.Scheduler)
 	if err != nil { // each term begins with an empty one
 		return err
 	}
+
 	e.setSchedulerState(cfg.State)
 	defer e.setSchedulerState(nil)
+
 	rev := env.Store.Revision()
 	if err := errors.Join(v.Nodes.WaitRevision(ctx, rev), v.Claims.WaitRevision(ctx, rev),
 		v.Pods.WaitRevision(ctx, rev)); err != nil {
 		return err
 	}
+
 	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill. Its
 	// pods are the node controller's business.
 	cfg.LostAfter, cfg.ConfirmWithin = loop.Never, cmp.Or(cfg.ConfirmWithin, min(e.cfg.Timings.Lease, 10*time.Second))
 	nodes := fillInput(&cfg.Nodes, v.Nodes, func(i state.NodeInfo) (scheduler.Node, bool) {
 		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
 	})
+
 	pods := watchPodsLast(v.Pods.Watch, nodes, fillStorage(&cfg, v, env))
 	fillWatch(&cfg.Pods, convertPods(pods))
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
@@ -63,6 +68,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 			return err
 		}
 	}
+
 	bind, clusterID := cfg.Bind, env.Store.Stats().Cluster
 	cfg.Bind = func(ctx context.Context, to scheduler.Placement) error {
 		if err := c.checkNewClaims(to.Pod, clusterID); err != nil {
@@ -71,11 +77,13 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 		}
 		return bind(ctx, to)
 	}
+
 	if cfg.Evict == nil {
 		cfg.Evict = func(ctx context.Context, pod scheduler.PodRef, why string) error {
 			return c.evictFromLiveNode(ctx, env, pod.String(), why)
 		}
 	}
+
 	pending := cfg.Pending
 	cfg.Pending = func(pod scheduler.PodRef, why scheduler.Diagnosis) {
 		c.explainPending(ctx, env, pod, c.describeDiagnosis(ctx, env, pod, why))
@@ -83,6 +91,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 			pending(pod, why)
 		}
 	}
+
 	return loop.Run(ctx, cfg)
 }
 
@@ -155,17 +164,20 @@ func avoidUnfitNodes(p *workload.Pod) scheduler.Pod {
 	if len(p.Status.Unfit) == 0 || out.Node != "" {
 		return out
 	}
+
 	others := clusterparts.Requirement{
 		Key:      clusterparts.LabelHostname,
 		Operator: clusterparts.OpNotIn,
 		Values:   p.Status.Unfit,
 	}
+
 	out.PreferNodes = []scheduler.PreferredNodes{
 		{Weight: 100, Term: scheduler.NodeTerm{Labels: []clusterparts.Requirement{others}}},
 	}
 	out.PreferPods, out.Spread = nil, slices.DeleteFunc(slices.Clone(out.Spread), func(s scheduler.Spread) bool {
 		return s.Soft
 	})
+
 	return out
 }
 
@@ -175,6 +187,7 @@ func (c schedulerController) describeDiagnosis(
 	if why.Nodes > 0 || c.election.cfg.Scheduler.Nodes != nil {
 		return cmp.Or(c.describeClaimFault(ctx, env, pod), why.String())
 	}
+
 	text := "no node runs pods: none has Config.Run"
 	for _, row := range c.view.Nodes.All() {
 		switch s := row.Value.Status; {
@@ -184,6 +197,7 @@ func (c schedulerController) describeDiagnosis(
 			text = "all nodes that run pods are down"
 		}
 	}
+
 	return text
 }
 
@@ -193,6 +207,7 @@ func (c schedulerController) describeClaimFault(ctx context.Context, env *worklo
 	if !ok {
 		return ""
 	}
+
 	for _, name := range row.Value.Claims {
 		key := row.Value.Namespace + "/" + name
 		switch claim, exists := c.view.Claims.Get(key); {
@@ -208,6 +223,7 @@ func (c schedulerController) describeClaimFault(ctx context.Context, env *worklo
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -218,6 +234,7 @@ func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID stri
 	if !ok {
 		return nil
 	}
+
 	for _, name := range row.Value.Claims {
 		key := row.Value.Namespace + "/" + name
 		claim, _ := c.view.Claims.Get(key)
@@ -225,6 +242,7 @@ func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID stri
 			claim.Value.Status.Node != "" && !claim.Value.Status.Adopted {
 			continue
 		}
+
 		for _, node := range c.view.Nodes.All() {
 			if s := node.Value.Status; s.RunsPods && s.Cluster != "" && s.Cluster != clusterID {
 				return fmt.Errorf("it waits for node %s, which may have data of the claim %s from before the restore: open that node, or Forget it",
@@ -232,6 +250,7 @@ func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID stri
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -256,6 +275,7 @@ func fillInputFrom[U any](
 	if *field != nil {
 		return func(context.Context, raftstore.Revision) error { return nil }
 	}
+
 	var delivered watch.Revision
 	*field = func(ctx context.Context) iter.Seq2[clusterparts.Event[U], error] {
 		return func(yield func(clusterparts.Event[U], error) bool) {
@@ -269,6 +289,7 @@ func fillInputFrom[U any](
 			}
 		}
 	}
+
 	return func(ctx context.Context, rev raftstore.Revision) error {
 		return errors.Join(awaitSource(ctx, rev), delivered.Wait(ctx, rev))
 	}
@@ -320,6 +341,7 @@ func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[sche
 					}
 					out.Op = clusterparts.Delete
 				}
+
 				if !yield(out, err) {
 					return
 				}

@@ -28,6 +28,7 @@ func fillStorage(cfg *loop.Config, v *view.View, env *workload.Env) awaitInput {
 			cfg.Provide = func(context.Context, []scheduler.VolumeChoice) error { return nil }
 		}
 	}
+
 	claims := fillInput(&cfg.Claims, v.Claims, claimForScheduler)
 	volumes := fillInputFrom(&cfg.Volumes, clusterparts.Merge(
 		rekey(clusterparts.Map(v.Claims.Watch, directoryForScheduler), directoryName),
@@ -35,6 +36,7 @@ func fillStorage(cfg *loop.Config, v *view.View, env *workload.Env) awaitInput {
 	), func(ctx context.Context, rev raftstore.Revision) error {
 		return errors.Join(v.Claims.WaitRevision(ctx, rev), v.Volumes.WaitRevision(ctx, rev))
 	})
+
 	return func(ctx context.Context, rev raftstore.Revision) error {
 		return errors.Join(claims(ctx, rev), volumes(ctx, rev))
 	}
@@ -77,6 +79,7 @@ func claimForScheduler(c workload.Claim) (scheduler.Claim, bool) {
 			out.Selector, _ = clusterparts.ParseSelector(c.Selector) // the claim is valid
 		}
 	}
+
 	return out, !c.Status.Deleting
 }
 
@@ -107,13 +110,16 @@ func (c schedulerController) describeMissingDriver(
 		class, _ := env.StorageClasses.Get(ctx, claim.Status.Class, raftstore.Local())
 		driver = class.Value.ForScheduler().Driver
 	}
+
 	if !(workload.PersistentVolume{Driver: driver}).IsCSI() {
 		return ""
 	}
+
 	for _, row := range c.view.Nodes.All() {
 		if _, has := row.Value.AllLabels()[workload.LabelCSIDriver+driver]; has {
 			return ""
 		}
 	}
+
 	return "no node has the CSI driver " + driver
 }

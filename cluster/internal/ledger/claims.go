@@ -22,11 +22,13 @@ func (l Ledger) listDeleted(ctx context.Context, cluster string) (map[string]uin
 		if !l.IsTrusted && len(deleted) == volume.MaxKeys { // what fits into a reply
 			break
 		}
+
 		key := kv.Key[len(prefix):]
 		row, err := l.claimRows().Get(ctx, key)
 		if ignoreUnreadable(err) != nil {
 			return nil, err
 		}
+
 		// If the claim is on this node, an earlier version has handed the directory out, or the row is still there.
 		if row.Value.Status.Node != l.Node && string(kv.Value) == cluster {
 			deleted[key] = kv.Mod
@@ -34,6 +36,7 @@ func (l Ledger) listDeleted(ctx context.Context, cluster string) (map[string]uin
 			return nil, err
 		}
 	}
+
 	return deleted, nil
 }
 
@@ -55,11 +58,13 @@ func (l Ledger) adoptClaims(ctx context.Context, keys []string) (warnings []volu
 		if !l.IsTrusted && !isRestored {
 			return nil
 		}
+
 		for _, key := range keys {
 			namespace, name, _ := strings.Cut(key, "/")
 			if err := (workload.Claim{Namespace: namespace, Name: name}).Validate(); err != nil {
 				return err
 			}
+
 			row, unread := claims.GetTx(tx, key)
 			c, nodes, warning := row.Value, nodesWithDirectory(row.Value.Status), volume.Warning{Claim: key}
 			switch {
@@ -78,10 +83,13 @@ func (l Ledger) adoptClaims(ctx context.Context, keys []string) (warnings []volu
 			default:
 				continue
 			}
+
 			warnings, err = append(warnings, warning), errors.Join(err, claims.PutTx(tx, key, c))
 		}
+
 		return err
 	})
+
 	return warnings, err
 }
 

@@ -55,18 +55,22 @@ func (l Ledger) Survey(ctx context.Context) (s volume.Survey, err error) {
 	}); err != nil {
 		return s, err
 	}
+
 	s.Cluster = l.Store.Stats().Cluster
 	s.Deleted, err = l.listDeleted(ctx, s.Cluster)
 	if err != nil {
 		return s, err
 	}
+
 	s.Rivals, err = l.listRivals(ctx)
 	if err != nil || !isRestored {
 		return s, err
 	}
+
 	s.Attached, err = findRows(ctx, l.Store, schema.Volumes, `"`+l.Node+`"`, func(v workload.PersistentVolume) bool {
 		return v.Status.Attachment(l.Node) != nil
 	})
+
 	return s, err
 }
 
@@ -85,6 +89,7 @@ func findRows[T any](
 			keys = append(keys, kv.Key[len(prefix):])
 		}
 	}
+
 	return keys, nil
 }
 
@@ -93,6 +98,7 @@ func (l Ledger) Enter(ctx context.Context, f volume.Finding) (warnings []volume.
 	if len(f.Keys) > volume.MaxKeys {
 		return nil, fmt.Errorf("a finding has %d keys, and may have %d", len(f.Keys), volume.MaxKeys)
 	}
+
 	var enter func(context.Context, string) error
 	switch f.Kind {
 	case volume.Recorded:
@@ -108,11 +114,13 @@ func (l Ledger) Enter(ctx context.Context, f volume.Finding) (warnings []volume.
 	default:
 		return nil, fmt.Errorf("a finding has the unknown kind %.40q", f.Kind)
 	}
+
 	for _, key := range f.Keys {
 		if err := enter(ctx, key); ignoreUnreadable(err) != nil {
 			return nil, err
 		}
 	}
+
 	return nil, nil
 }
 

@@ -93,11 +93,13 @@ func TestWorkerWritesOnlyItsReports(t *testing.T) {
 			if err := l.CheckWrite(t.Context(), w); (err == nil) != c.isAllowed {
 				t.Errorf("%s: %v", name, err)
 			}
+
 			manifest := w
 			manifest.Op.Key = schema.ObjectKey(c.key)
 			if err := l.CheckWrite(t.Context(), manifest); (err == nil) != (c.isAllowed && c.row == "") {
 				t.Errorf("%s, of the manifest: %v", name, err)
 			}
+
 			for _, cond := range []raftstore.Cond{
 				{Key: "k", Number: rev},
 				{Key: c.key},
@@ -110,9 +112,11 @@ func TestWorkerWritesOnlyItsReports(t *testing.T) {
 					t.Errorf("%s is allowed if %+v", name, cond)
 				}
 			}
+
 			if err := l.CheckWrite(t.Context(), writeOver(c.key, c.row, rev-1)); err != nil {
 				t.Errorf("%s, over a row that has changed, gets no conflict: %v", name, err)
 			}
+
 			w = writeOver(c.key, c.row, rev-1)
 			w.In.Else = []raftstore.Op{w.Op}
 			if l.CheckWrite(t.Context(), w) == nil {
@@ -126,6 +130,7 @@ func FuzzVolumeReport(f *testing.F) {
 	for _, c := range writes {
 		f.Add([]byte(c.old), []byte(c.row))
 	}
+
 	l := Ledger{Node: "w"}
 	closedPart := func(row []byte) string {
 		var v workload.PersistentVolume
@@ -134,6 +139,7 @@ func FuzzVolumeReport(f *testing.F) {
 		v.Status = workload.VolumeStatus{Phase: v.Status.Phase, Claim: v.Status.Claim}
 		return string(encodeRow([]any{v, other}))
 	}
+
 	f.Fuzz(func(t *testing.T, old, row []byte) {
 		err := compareRows(old, raftstore.Op{
 			Kind:  raftstore.PutKey,
@@ -153,6 +159,7 @@ func TestWorkerIsBelievedOnlyAfterARestore(t *testing.T) {
 		v.Size = 1
 		return volume.Finding{Kind: volume.Recorded, Record: volume.Record{Volume: v}}
 	}
+
 	findings := []struct {
 		volume.Finding
 		counts bool
@@ -167,6 +174,7 @@ func TestWorkerIsBelievedOnlyAfterARestore(t *testing.T) {
 		{record(workload.PersistentVolume{Name: "unmade", Driver: "disks", Status: bound}), false},
 		{record(workload.PersistentVolume{Name: "v", Driver: "disks", Handle: "h", Status: bound}), true},
 	}
+
 	forWorker(t, func(t *testing.T, l Ledger) {
 		must(l.Store.Put(t.Context(), volumeKey, []byte(unused)))
 		must(l.Store.Put(t.Context(), schema.Volumes+"unmade", []byte(with(unused, `"handle":"h",`, ""))))

@@ -18,12 +18,14 @@ func (l Ledger) restoreVolume(ctx context.Context, r volume.Record, boot string)
 		what, err = l.restoreVolumeTx(tx, r, boot)
 		return err
 	})
+
 	if errors.Is(err, errNotBelieved) {
 		what, err = volume.RowRefused, nil
 	}
 	if err != nil || what == "" {
 		return nil, ignoreUnreadable(err)
 	}
+
 	return []volume.Warning{{What: what}}, nil
 }
 
@@ -36,6 +38,7 @@ func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) 
 	if !l.IsTrusted && (!l.isRowFromBackupTx(tx) || !isPlausible(known)) {
 		return "", errNotBelieved
 	}
+
 	if _, err := tx.Get(schema.Volumes + known.Name); errors.Is(err, raftstore.ErrNotFound) {
 		// A CSI volume could name any disk and any Secret. One without a claim would take the next that fits.
 		phase := known.Status.Phase
@@ -48,10 +51,12 @@ func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) 
 		}
 		warning = volume.RowRestored
 	}
+
 	err = l.volumeRows().UpdateTx(tx, known.Name, func(v *workload.PersistentVolume) error {
 		if v.Driver != known.Driver || v.Handle != known.Handle && v.Handle != "" || !v.IsCSI() && v.Node != l.Node {
 			return nil
 		}
+
 		// Only its handle shows that a worker has had a volume which the backup has elsewhere.
 		if !l.IsTrusted && v.IsCSI() &&
 			(v.Handle == "" && v.Status.Attachment(l.Node) == nil || !l.mayUseNodeID(v.Status, r.Attachment().NodeID)) {
@@ -60,9 +65,11 @@ func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) 
 		if v.Status.Phase == workload.VolumeDeleting {
 			warning = volume.RowKept
 		}
+
 		mergeRecord(v, r, l.Node, boot)
 		return nil
 	})
+
 	return warning, err
 }
 
@@ -83,6 +90,7 @@ func mergeRecord(v *workload.PersistentVolume, r volume.Record, node, boot strin
 	if s.Phase == workload.VolumeDeleting {
 		s.Phase, v.DeleteWithClaim = workload.VolumeReleased, false
 	}
+
 	v.DeleteWithClaim = v.DeleteWithClaim && r.Volume.DeleteWithClaim && (s.Claim == "" || !isOfAnother)
 	switch {
 	case s.Phase == workload.VolumeBound || !isOfAnother:
@@ -91,9 +99,11 @@ func mergeRecord(v *workload.PersistentVolume, r volume.Record, node, boot strin
 	case known.Phase == workload.VolumeReleased:
 		s.Phase, s.Claim = workload.VolumeReleased, known.Claim
 	}
+
 	if !v.IsCSI() {
 		return
 	}
+
 	// Only a mount that the backup knows of is trusted. For any other the driver is asked again, once the other nodes
 	// have let go.
 	mounted, stored := r.Attachment(), s.Attachment(node)

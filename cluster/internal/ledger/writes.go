@@ -45,12 +45,14 @@ func (l Ledger) judgeWrite(ctx context.Context, w Write) error {
 		// Else runs without the conditions.
 		return errNotOwn
 	}
+
 	key, isManifest := strings.CutPrefix(w.Op.Key, schema.Objects)
 	isClaim, isDeletion := strings.HasPrefix(key, schema.Claims), w.Op.Kind == raftstore.DeleteKey
 	if !isClaim && !strings.HasPrefix(key, schema.Volumes) || isManifest && !isDeletion || w.Op.Lease != 0 ||
 		w.Op.Keep {
 		return errNotOwn
 	}
+
 	old, isDoomed, err := l.readReplaced(ctx, key, w.In.If)
 	switch {
 	case err != nil || isDoomed: // the worker gets its conflict, and tries again
@@ -58,6 +60,7 @@ func (l Ledger) judgeWrite(ctx context.Context, w Write) error {
 	case isClaim:
 		return compareRows(old, w.Op, l.mayReleaseClaim, l.takeClaimReport)
 	}
+
 	return compareRows(old, w.Op, l.mayReleaseVolume,
 		func(v *workload.PersistentVolume, asked workload.PersistentVolume) bool {
 			return l.takeVolumeReport(v, asked.Status, w.UsesClaim)
@@ -71,9 +74,11 @@ func (l Ledger) readReplaced(
 	i := slices.IndexFunc(conds, func(c raftstore.Cond) bool {
 		return c.Key == key && c.Field == raftstore.Mod && c.Is == raftstore.Equal && c.Number != 0
 	})
+
 	if i < 0 {
 		return nil, false, errors.New("the write does not depend on the revision of the row")
 	}
+
 	page, err := l.Store.Query(ctx, raftstore.Query{Range: raftstore.Range{From: key, To: key + "\x00"}})
 	switch {
 	case err != nil:
@@ -83,6 +88,7 @@ func (l Ledger) readReplaced(
 	case len(page.KVs) == 0 || page.KVs[0].Mod != conds[i].Number:
 		return nil, true, nil
 	}
+
 	return page.KVs[0].Value, false, nil
 }
 
@@ -93,26 +99,31 @@ func compareRows[T any](old []byte, op raftstore.Op, mayRelease func(T) bool, ta
 	if json.Unmarshal(old, &row) != nil {
 		return errNotOwn
 	}
+
 	if op.Kind == raftstore.DeleteKey {
 		if !mayRelease(row) {
 			return errNotOwn
 		}
 		return nil
 	}
+
 	known := encodeRow(row)
 	if len(op.Value) > len(old)+maxGrowth || json.Unmarshal(op.Value, &asked) != nil || !take(&row, asked) {
 		return errNotOwn
 	}
+
 	allowed := encodeRow(row)
 	if bytes.Equal(old, known) && bytes.Equal(op.Value, allowed) {
 		return nil
 	}
+
 	// A later version has written members that this one drops. They stay as they are.
 	if bytes.Equal(old, known) || !bytes.Equal(encodeRow(asked), allowed) ||
 		!slices.Equal(listUnknown(old, known), listUnknown(op.Value, allowed)) ||
 		len(op.Value)-len(allowed) > len(old)-len(known) {
 		return errNotOwn
 	}
+
 	return nil
 }
 
@@ -134,12 +145,14 @@ func listUnknown(stored, known []byte) (members []string) {
 				members = append(members, fmt.Sprintf("%s.%q=%s", path, name, encodeRow(value)))
 			}
 		}
+
 		list, _ := stored.([]any)
 		knownList, _ := known.([]any)
 		for i := range min(len(list), len(knownList)) {
 			walk(fmt.Sprint(path, ".", i), list[i], knownList[i])
 		}
 	}
+
 	var trees [2]any
 	_, _ = json.Unmarshal(stored, &trees[0]), json.Unmarshal(known, &trees[1]) // both were decoded before
 	walk("", trees[0], trees[1])
@@ -171,14 +184,17 @@ func (l Ledger) takeVolumeReport(
 	if len(asked.Message) <= maxMessage {
 		s.Message = asked.Message
 	}
+
 	if l.stores(*v) {
 		s.Size = min(max(asked.Size, 0), 1<<60)
 		return true
 	}
+
 	own, wanted := s.Attachment(l.Node), asked.Attachment(l.Node)
 	if !v.IsCSI() || wanted == nil {
 		return false
 	}
+
 	if own == nil { // its pod was placed while its last attachment ended
 		if s.Phase != workload.VolumeBound || v.IsExclusive() && len(s.Attachments) > 0 || !usesClaim(s.Claim) {
 			return false
@@ -186,9 +202,11 @@ func (l Ledger) takeVolumeReport(
 		s.Attachments = append(s.Attachments, workload.VolumeAttachment{Node: l.Node, Since: wanted.Since})
 		own = s.Attachment(l.Node)
 	}
+
 	if own.Attached && s.DeviceSize > 0 && asked.DeviceSize == 0 { // it has grown the file system
 		s.Size, s.DeviceSize = s.DeviceSize, 0
 	}
+
 	switch {
 	case !wanted.InUse:
 		own.InUse = false
@@ -198,6 +216,7 @@ func (l Ledger) takeVolumeReport(
 		}
 		own.InUse, own.Revocable = true, own.Revocable || !own.Attached && !own.InUse
 	}
+
 	return true
 }
 

@@ -117,12 +117,14 @@ func (l *Link) Call(ctx context.Context, request []byte) ([]byte, error) {
 	if len(request) > MaxCall {
 		return nil, fmt.Errorf("the request has %d bytes; it must have at most %d", len(request), MaxCall)
 	}
+
 	replied := make(chan []byte, 1)
 	l.mu.Lock()
 	id := l.nextID()
 	l.calls[id] = replied
 	l.queueFrame(frameCall, id, request)
 	l.mu.Unlock()
+
 	select {
 	case reply, served := <-replied:
 		if !served {
@@ -182,6 +184,7 @@ func (l *Link) writeFrames() {
 	for {
 		l.mu.Lock()
 		frames := l.out
+
 		l.out, l.isWriting = nil, len(frames) > 0
 		if len(frames) >= streamsYieldAt {
 			for _, s := range l.streams {
@@ -189,6 +192,7 @@ func (l *Link) writeFrames() {
 			}
 		}
 		l.mu.Unlock()
+
 		if len(frames) == 0 {
 			return
 		} else if _, err := l.conn.Write(frames); err != nil {
@@ -204,10 +208,12 @@ func (l *Link) readFrames() error {
 		if _, err := io.ReadFull(l.conn, header); err != nil {
 			return err
 		}
+
 		size := binary.BigEndian.Uint32(header[5:])
 		if size > MaxCall {
 			return errProtocol
 		}
+
 		body := make([]byte, size)
 		if _, err := io.ReadFull(l.conn, body); err != nil {
 			return err
@@ -222,6 +228,7 @@ func (l *Link) readFrames() error {
 func (l *Link) receiveFrame(kind byte, id uint32, body []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	switch replied, s := l.calls[id], l.streams[id]; {
 	case len(l.out) > maxUnsent, kind == frameOpen && (s != nil || id%2 == l.lastID%2):
 		return errProtocol
@@ -238,6 +245,7 @@ func (l *Link) receiveFrame(kind byte, id uint32, body []byte) error {
 	case s != nil:
 		return s.takeFrame(kind, body)
 	}
+
 	return nil
 }
 
@@ -247,6 +255,7 @@ func (l *Link) serveCall(id uint32, request []byte) {
 		l.queueFrame(frameBusy, id, nil)
 		return
 	}
+
 	l.servedCalls, l.servedBytes = l.servedCalls+1, l.servedBytes+len(request)
 	l.goServe(func() {
 		growStack(0)
@@ -264,6 +273,7 @@ func (l *Link) serveStream(id uint32, name string) {
 		l.queueFrame(frameClose, id, nil)
 		return
 	}
+
 	l.servedStreams++
 	s := l.addStream(id)
 	l.goServe(func() {

@@ -48,6 +48,7 @@ func TestAStalledStreamHoldsUpNothing(t *testing.T) {
 		if n, err := stalled.Write(sent); n != window || !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("%d bytes are on their way: %v", n, err)
 		}
+
 		go echo.Write(sent)
 		if got, err := io.ReadAll(io.LimitReader(echo, int64(len(sent)))); !bytes.Equal(got, sent) {
 			t.Errorf("%d of %d bytes have come back: %v", len(got), len(sent), err)
@@ -55,6 +56,7 @@ func TestAStalledStreamHoldsUpNothing(t *testing.T) {
 		if _, err := l.Open("third").Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 			t.Errorf("a stream beyond the limit: %v", err)
 		}
+
 		for _, want := range []error{nil, ErrBusy} {
 			go l.Call(t.Context(), []byte("stall"))
 			synctest.Wait()
@@ -62,6 +64,7 @@ func TestAStalledStreamHoldsUpNothing(t *testing.T) {
 				t.Errorf("a call: %v, want %v", err, want)
 			}
 		}
+
 		if _, err := echo.Read(make([]byte, 1)); !errors.Is(err, ErrBroken) {
 			t.Errorf("after a silence: %v", err)
 		}
@@ -101,6 +104,7 @@ func FuzzFrames(f *testing.F) {
 		encodeFrame(frameCredit, 1, "\xff\x01"), encodeFrame(frameClose, 1, "")))
 	f.Add(slices.Concat(encodeFrame(frameCall, 1, "stall"), encodeFrame(frameCall, 1, "x"),
 		encodeFrame(frameReply, 2, "x"), encodeFrame(frameBusy, 2, "")))
+
 	f.Fuzz(func(t *testing.T, frames []byte) {
 		synctest.Test(t, func(t *testing.T) { // which fails if a goroutine is left
 			c, ended := serveEcho(t)

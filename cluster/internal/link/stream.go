@@ -49,6 +49,7 @@ func (s *stream) takeFrame(kind byte, body []byte) error {
 	case frameClose:
 		s.closedThere = true
 	}
+
 	s.wakeWaiters()
 	return nil
 }
@@ -77,9 +78,11 @@ func (s *stream) awaitReadiness(deadline *time.Time, isReady func() bool) error 
 		case !deadline.IsZero():
 			expired = time.After(time.Until(*deadline))
 		}
+
 		if s.changed == nil {
 			s.changed = make(chan struct{})
 		}
+
 		changed := s.changed
 		l.mu.Unlock()
 		select {
@@ -87,6 +90,7 @@ func (s *stream) awaitReadiness(deadline *time.Time, isReady func() bool) error 
 		case <-expired:
 		case <-l.ctx.Done():
 		}
+
 		l.mu.Lock()
 	}
 }
@@ -94,21 +98,25 @@ func (s *stream) awaitReadiness(deadline *time.Time, isReady func() bool) error 
 func (s *stream) Read(b []byte) (int, error) {
 	s.link.mu.Lock()
 	defer s.link.mu.Unlock()
+
 	if err := s.awaitReadiness(&s.readBy, func() bool { return len(s.in) > 0 }); err != nil {
 		return 0, err
 	} else if len(s.in) == 0 {
 		return 0, io.EOF
 	}
+
 	n := copy(b, s.in)
 	s.in = s.in[n:]
 	if len(s.in) == 0 {
 		s.in = nil // an idle stream holds no buffer
 	}
+
 	s.uncredited += n
 	if s.uncredited >= window/4 {
 		s.link.queueFrame(frameCredit, s.id, binary.AppendUvarint(nil, uint64(s.uncredited)))
 		s.uncredited = 0
 	}
+
 	return n, nil
 }
 
@@ -116,19 +124,23 @@ func (s *stream) Write(b []byte) (written int, err error) {
 	l := s.link
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for written < len(b) {
 		err := s.awaitReadiness(&s.writeBy, func() bool {
 			return s.credit > 0 && len(l.out) < streamsYieldAt && l.ctx.Err() == nil
 		})
+
 		if err != nil {
 			return written, err
 		} else if s.closedThere {
 			return written, io.ErrClosedPipe
 		}
+
 		n := min(len(b)-written, s.credit, maxData)
 		l.queueFrame(frameData, s.id, b[written:written+n])
 		written, s.credit = written+n, s.credit-n
 	}
+
 	return written, nil
 }
 

@@ -48,6 +48,7 @@ func (m *Mirror[T]) Follow(ctx context.Context, changed func(key string)) error 
 		if err != nil {
 			return err
 		}
+
 		switch ev.Op {
 		case clusterparts.Put, clusterparts.Delete:
 			delete(unconfirmed, ev.Key)
@@ -69,6 +70,7 @@ func (m *Mirror[T]) Follow(ctx context.Context, changed func(key string)) error 
 			}
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 

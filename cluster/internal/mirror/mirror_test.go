@@ -27,12 +27,15 @@ func TestMirrorDropsWhatASnapshotLacks(t *testing.T) {
 			yield(event{}, io.EOF)
 		}
 	}})
+
 	put := func(key string, rev uint64) event {
 		return event{Op: clusterparts.Put, Key: key, Value: 1, Revision: rev}
 	}
+
 	mark := func(op clusterparts.Op, rev uint64) event { return event{Op: op, Revision: rev} }
 	ended, end := context.WithCancel(t.Context())
 	end()
+
 	for i, c := range []struct {
 		script          []event
 		keys, changed   string
@@ -57,6 +60,7 @@ func TestMirrorDropsWhatASnapshotLacks(t *testing.T) {
 		if err := m.Follow(t.Context(), func(key string) { changed = append(changed, key) }); !errors.Is(err, io.EOF) {
 			t.Fatal(err)
 		}
+
 		keys := strings.Join(slices.Sorted(maps.Keys(m.All())), "")
 		if keys != c.keys || strings.Join(changed, "") != c.changed || m.Latest() != c.latest {
 			t.Errorf("%d: it has %q up to %d, and has reported %q", i, keys, m.Latest(), changed)

@@ -91,6 +91,7 @@ func (s *snapshot) describeDetail(q query) *pageDetail {
 			}
 		}
 	}
+
 	switch isMissing := d.Pod == nil && d.Set == nil && d.Node == nil; {
 	case isMissing && q.hasLogin:
 		d.Unavailable = "There is no such " + q.kind + " among those that your roles and the chosen namespace show."
@@ -101,6 +102,7 @@ func (s *snapshot) describeDetail(q query) *pageDetail {
 			d.Labels = append(d.Labels, clipText(key+"="+labels[key]))
 		}
 	}
+
 	return d
 }
 
@@ -124,6 +126,7 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 			return formatServicePort(clusterparts.ServicePort{Name: p.Name, Protocol: p.Protocol, Port: p.Port})
 		}),
 	}
+
 	all := pod.AllContainers()
 	for i, c := range all[:min(len(all), maxShownInView)] {
 		item, exit := pageContainer{Name: c.Name, State: p.state, Restarts: pod.Status.Restarts}, pod.Status.Exit
@@ -135,6 +138,7 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 			item.Message = clipText(s.Message)
 			exit = s.Exit
 		}
+
 		switch {
 		case c.Sidecar:
 			item.Role = "sidecar"
@@ -143,6 +147,7 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 		case i == len(pod.Init):
 			item.Role = "main"
 		}
+
 		if exit != nil {
 			item.Exit = &pageExit{
 				Code:    exit.Code,
@@ -151,14 +156,17 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 				Time:    exit.Time,
 			}
 		}
+
 		if hasLogin {
 			item.Image = clipText(c.Image)
 			if exit != nil {
 				item.Exit.Output = clipText(exit.TerminationMessage)
 			}
 		}
+
 		d.Containers = append(d.Containers, item)
 	}
+
 	return d
 }
 
@@ -175,5 +183,6 @@ func summarizeContainerState(s *workload.ContainerStatus) string {
 	case s.Exit.Code == 0:
 		return "Succeeded"
 	}
+
 	return "Failed"
 }

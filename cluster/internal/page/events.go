@@ -11,13 +11,16 @@ func (s *snapshot) describeEvents(q query) pageList[state.Event] {
 	if !q.mayList(eventResource) {
 		return forbiddenList[state.Event]()
 	}
+
 	objects := s.objectsInView(q)
 	all := keepIf(s.events, func(e *state.Event) bool { return (q.kind == "" || objects[e.Object]) && q.showsEvent(e) })
 	shown := all[max(len(all)-maxShownEvents, 0):]
 	slices.Reverse(shown)
+
 	for i := range shown {
 		shown[i].Message = clipText(shown[i].Message)
 	}
+
 	return newPageList(len(all), shown)
 }
 

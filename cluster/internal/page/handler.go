@@ -107,6 +107,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !Admit(w, r) {
 		return
 	}
+
 	switch name := strings.TrimPrefix(r.URL.Path, "/"); name { // a stripped prefix may include the slash
 	case "":
 		ServeIndex(w, r, nil)
@@ -164,6 +165,7 @@ func (h *Handler) serveState(w http.ResponseWriter, r *http.Request, s scope) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
+
 	switch body, err := h.states.encodeState(r.Context(), h.node, q); {
 	case errors.Is(err, errTooManyFilters):
 		w.Header().Set("Retry-After", "1")

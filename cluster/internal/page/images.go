@@ -29,21 +29,25 @@ func countImages(pods []listedPod) map[imageKey]*pageImage {
 				images = append(images, containers[i].Image)
 			}
 		}
+
 		for i, image := range images {
 			if image == "" || p.state == "Failed" || p.state == "Succeeded" || slices.Contains(images[:i], image) {
 				continue
 			}
+
 			count := counts[imageKey{p.Namespace, image}]
 			if count == nil {
 				count = &pageImage{}
 				counts[imageKey{p.Namespace, image}] = count
 			}
+
 			count.Pods++
 			if p.state == "Ready" {
 				count.Ready++
 			}
 		}
 	}
+
 	return counts
 }
 
@@ -52,12 +56,14 @@ func (s *snapshot) describeImages(q query) pageList[pageImage] {
 	if !q.hasLogin || !q.mayList(podResource) {
 		return forbiddenList[pageImage]()
 	}
+
 	sums := map[string]pageImage{}
 	for key, count := range s.images {
 		if sum := sums[key.image]; q.covers(key.namespace) {
 			sums[key.image] = pageImage{clipText(key.image), sum.Pods + count.Pods, sum.Ready + count.Ready}
 		}
 	}
+
 	all := slices.Collect(maps.Values(sums))
 	sorting.Func(all, func(a, b pageImage) int { return strings.Compare(a.Name, b.Name) })
 	return newPageList(len(all), keepUrgent(all, maxShownImages, func(i pageImage) bool { return i.Ready < i.Pods }))

@@ -61,16 +61,19 @@ func (n *sources) listNodes(v *view.View, peers []pagePeer) []*pageNode {
 		}
 		return byName[name]
 	}
+
 	nodeNamed(n.Node).Addr = formatNodeAddr(n.Addr)
 	if v != nil {
 		for _, row := range v.Nodes.All() {
 			nodeNamed(row.Key).addRow(&row.Value)
 		}
 	}
+
 	for _, p := range peers {
 		node := nodeNamed(p.Name)
 		node.Store, node.Addr = p.Role, cmp.Or(node.Addr, p.Addr)
 	}
+
 	if n.Members != nil {
 		for _, m := range n.Members.All() {
 			if m.State != membership.Left || byName[m.Name] != nil {
@@ -78,6 +81,7 @@ func (n *sources) listNodes(v *view.View, peers []pagePeer) []*pageNode {
 			}
 		}
 	}
+
 	return slices.SortedFunc(maps.Values(byName), func(a, b *pageNode) int { return compareNames(a.Name, b.Name) })
 }
 
@@ -85,13 +89,16 @@ func (s *snapshot) describeNodes(q query) pageList[pageNode] {
 	if !q.mayListAll(nodeResource) {
 		return forbiddenList[pageNode]()
 	}
+
 	matching := slices.Clone(s.nodes)
 	for word := range strings.FieldsSeq(strings.ToLower(q.nodeFilter)) {
 		matching = slices.DeleteFunc(matching, func(node *pageNode) bool { return !node.matchesWord(word) })
 	}
+
 	shown := keepUrgent(matching, maxShownNodes, func(node *pageNode) bool {
 		return node.Name == s.Node || node.needsAttention()
 	})
+
 	list := newPageList(len(matching), s.fillNodes(q, shown))
 	list.Total, list.Filter, list.States = len(s.nodes), q.nodeFilter, map[string]int{}
 	for _, node := range s.nodes {
@@ -99,6 +106,7 @@ func (s *snapshot) describeNodes(q query) pageList[pageNode] {
 			list.States[string(node.State)]++
 		}
 	}
+
 	return list
 }
 
@@ -114,11 +122,13 @@ func (s *snapshot) fillNodes(q query, nodes []*pageNode) (items []pageNode) {
 	for _, node := range nodes {
 		podsOn[node.Name] = nil
 	}
+
 	for i := 0; showsPods && i < len(s.pods); i++ {
 		if pods, isShown := podsOn[s.pods[i].node]; isShown {
 			podsOn[s.pods[i].node] = append(pods, &s.pods[i])
 		}
 	}
+
 	for _, node := range nodes {
 		item := *node
 		item.addPods(podsOn[node.Name], min(maxTilesPerNode, maxShownTiles/len(nodes)))
@@ -129,8 +139,10 @@ func (s *snapshot) fillNodes(q query, nodes []*pageNode) (items []pageNode) {
 		if !q.mayListAll(anyResource) {
 			item.Store, item.Gossip, item.Warnings = "", "", nil
 		}
+
 		items = append(items, item)
 	}
+
 	return items
 }
 
@@ -153,6 +165,7 @@ func (node *pageNode) addRow(i *state.NodeInfo) {
 	node.Taints = clipDetails(slices.Concat(i.Taints, s.Taints), scheduler.Taint.String)
 	node.Conditions = formatConditions(s.Conditions)
 	node.Warnings, node.Worker = formatConditions(s.Warnings), s.Worker
+
 	node.offered = s.Resources
 	if s.Addr.IsValid() {
 		node.Addr = formatNodeAddr(s.Addr)
@@ -197,16 +210,19 @@ func (node *pageNode) addPods(pods []*listedPod, maxTiles int) {
 		if len(tiles) < maxTiles {
 			tiles = append(tiles, pageTile{p.key, p.state})
 		}
+
 		p := p.whole()
 		if p.Finished() {
 			continue
 		}
+
 		requested[scheduler.ResourcePods]++
 		requested[p.Share.Resource] += float64(p.Share.Milli) / 1000
 		for name, amount := range p.Requests {
 			requested[name] += float64(amount)
 		}
 	}
+
 	// A tile keeps its place as its state changes.
 	sorting.Func(tiles, func(a, b pageTile) int { return compareNames(a.Key, b.Key) })
 	node.Pods = newPageList(len(pods), tiles)

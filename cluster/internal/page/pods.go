@@ -42,6 +42,7 @@ func summarizePodState(s *workload.PodStatus) string {
 	case s.Message != "":
 		return "NotReady"
 	}
+
 	return "Starting"
 }
 
@@ -77,9 +78,11 @@ func listPods(v *view.View) []listedPod {
 	for _, row := range rows {
 		next[slices.Index(shownPodStates[:], summarizePodState(&row.Value.Status))+1]++
 	}
+
 	for i := range shownPodStates {
 		next[i+1] += next[i]
 	}
+
 	all := make([]listedPod, len(rows))
 	for _, row := range rows {
 		state := summarizePodState(&row.Value.Status)
@@ -91,14 +94,17 @@ func listPods(v *view.View) []listedPod {
 			node:  row.Value.Status.Node,
 			set:   clipText(setNameOfPod(row.Value)),
 		}
+
 		p.isRunning = row.Value.Status.Phase == workload.Running
 		p.hasMessage = row.Value.Status.Message != "" || state == "Failed"
 		if packed, _ := table.GetPacked(v.Pods, row.Key); packed.Revision == row.Revision {
 			p.unpack = packed.Value
 		}
+
 		all[next[i]] = p
 		next[i]++
 	}
+
 	return all
 }
 
@@ -108,6 +114,7 @@ func (s *snapshot) describePods(q query) (pageList[pagePod], *pageLoad) {
 	} else if s.unloaded != "" {
 		return unavailableList[pagePod](s.unloaded), nil
 	}
+
 	list := pageList[pagePod]{States: map[string]int{}, Filter: q.filter, Items: []pagePod{}}
 	words, measured := strings.Fields(strings.ToLower(q.filter)), sample{nodes: map[string]bool{}}
 	for i := range s.pods {
@@ -115,11 +122,13 @@ func (s *snapshot) describePods(q query) (pageList[pagePod], *pageLoad) {
 		if !q.selectsPod(p) {
 			continue
 		}
+
 		list.Total++
 		list.States[p.state]++
 		if slices.ContainsFunc(words, func(word string) bool { return !p.matchesWord(word) }) {
 			continue
 		}
+
 		measured.offer(p)
 		if len(list.Items) == maxShownPods {
 			list.Omitted++
@@ -127,9 +136,11 @@ func (s *snapshot) describePods(q query) (pageList[pagePod], *pageLoad) {
 			list.Items = append(list.Items, p.describe())
 		}
 	}
+
 	if !q.mayList(usageResource) {
 		return list, nil
 	}
+
 	return list, measured.measure(s.sources, list.Items)
 }
 
@@ -156,6 +167,7 @@ func (p *listedPod) matchesWord(word string) bool {
 	case field == "state":
 		return strings.EqualFold(p.state, value)
 	}
+
 	has := func(text string) bool { return strings.Contains(strings.ToLower(text), word) }
 	if has(p.key) || has(p.node) || has(p.state) || has(p.set) {
 		return true
@@ -164,6 +176,7 @@ func (p *listedPod) matchesWord(word string) bool {
 		// It is in no address either, so the pod stays packed.
 		return false
 	}
+
 	item := p.describe()
 	return has(item.Message) || slices.ContainsFunc(item.Addrs, func(a netip.Addr) bool { return has(a.String()) })
 }

@@ -23,15 +23,18 @@ func parseQuery(values url.Values, s scope) (query, error) {
 				name, maxFilterBytes, maxFilterWords)
 		}
 	}
+
 	q := query{
 		scope:      s,
 		filter:     strings.TrimSpace(values.Get("filter")),
 		nodeFilter: strings.TrimSpace(values.Get("nodes")),
 	}
+
 	q.kind, q.name, _ = strings.Cut(values.Get("view"), "/")
 	if values.Get("view") != "" && (q.name == "" || !slices.Contains([]string{"pod", "set", "node"}, q.kind)) {
 		return query{}, errors.New("view: must be pod/NAMESPACE/NAME, set/NAME or node/NAME")
 	}
+
 	return q, nil
 }
 

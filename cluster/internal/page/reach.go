@@ -57,6 +57,7 @@ func (c *reachCache) describeReach(n *sources, v *view.View) (r pageReach) {
 	if v == nil {
 		return pageReach{Unavailable: n.explainMissingView()}
 	}
+
 	switch _, synced := n.Loaded(); {
 	case n.Network.Mode == state.SharedAddress:
 		r.Unavailable = "Every pod may reach every pod."
@@ -67,11 +68,13 @@ func (c *reachCache) describeReach(n *sources, v *view.View) (r pageReach) {
 	default:
 		r = c.refreshTable(n, v)
 	}
+
 	r.Policies = v.Policies.Len() + v.ClusterPolicies.Len()
 	r.Enforced, r.Enforcement = n.describeEnforcement()
 	if n.Enforcer != nil {
 		r.Warnings = clipText(n.Enforcer.Stats().HostWarnings)
 	}
+
 	return r
 }
 
@@ -86,6 +89,7 @@ func (c *reachCache) refreshTable(n *sources, v *view.View) pageReach {
 		c.policies, c.computed, c.table = p, began, n.tabulatePolicies(v, p)
 		c.expires = time.Now().Add(2 * pausePerWork * time.Since(began))
 	}
+
 	return c.table
 }
 
@@ -97,6 +101,7 @@ func (n *sources) describeEnforcement() (how, text string) {
 	if n.ProxyChecks {
 		checked = append(checked, "to a service's address")
 	}
+
 	switch {
 	case n.Network.Mode == state.SharedAddress:
 		return "no", "Pods share their node's address, so policies cannot tell them apart, and are refused."
@@ -108,6 +113,7 @@ func (n *sources) describeEnforcement() (how, text string) {
 	case n.Policy == nil || len(checked) == 0:
 		return "no", "This node does not enforce the policies."
 	}
+
 	return "userspace", "This node checks connections " + strings.Join(checked, " and ") +
 		". A process that dials a pod's address by itself gets around that."
 }
@@ -119,6 +125,7 @@ func (n *sources) tabulatePolicies(v *view.View, p *netpolicy.Policies) (r pageR
 			Unavailable: "The policies tell too many kinds of pods apart for a table. Node.Policy can explain single flows.",
 		}
 	}
+
 	matrix := p.Matrix()
 	var indexed struct { // only the JSON form says which groups a flow joins
 		Flows []struct {
@@ -127,14 +134,17 @@ func (n *sources) tabulatePolicies(v *view.View, p *netpolicy.Policies) (r pageR
 			Family   int
 		}
 	}
+
 	data, err := matrix.MarshalJSON()
 	if err = cmp.Or(err, json.Unmarshal(data, &indexed)); err != nil {
 		return pageReach{Unavailable: clipText(err.Error())}
 	}
+
 	groups, place := n.nameGroups(v, matrix.Groups)
 	if !slices.ContainsFunc(groups, func(g pageGroup) bool { return g.Pods > 0 }) {
 		return pageReach{Unavailable: "No pod has an address."}
 	}
+
 	r.Groups, r.Omitted = groups[:min(len(groups), maxShownGroups)], max(len(groups)-maxShownGroups, 0)
 	allowed := map[[2]int][]string{}
 	for _, flows := range indexed.Flows {
@@ -148,6 +158,7 @@ func (n *sources) tabulatePolicies(v *view.View, p *netpolicy.Policies) (r pageR
 			}
 		}
 	}
+
 	for i, from := range r.Groups {
 		row := make([]pageCell, len(r.Groups))
 		for k, to := range r.Groups {
@@ -161,8 +172,10 @@ func (n *sources) tabulatePolicies(v *view.View, p *netpolicy.Policies) (r pageR
 				row[k] = pageCell{Allows: "some", Ports: clipDetails(ports, clipText)}
 			}
 		}
+
 		r.Cells = append(r.Cells, row)
 	}
+
 	return r
 }
 
@@ -193,6 +206,7 @@ func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageG
 			setSizes[set]++
 		}
 	}
+
 	for i, ends := range all {
 		var names []string
 		pods := 0
@@ -208,13 +222,16 @@ func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageG
 				names = append(names, fmt.Sprintf("%s (%d of %d)", set, len(keys), setSizes[set]))
 			}
 		}
+
 		names = append(names, n.nameAddresses(ends.Addresses())...)
 		if len(names) == 0 {
 			place = append(place, -1)
 			continue
 		}
+
 		place, groups = append(place, len(groups)), append(groups, pageGroup{clipDetails(names, clipText), pods})
 	}
+
 	return groups, place
 }
 
@@ -239,5 +256,6 @@ func (n *sources) nameAddresses(all []netpolicy.Range) (names []string) {
 			names = append(names, "other IPv6 addresses")
 		}
 	}
+
 	return names
 }

@@ -32,6 +32,7 @@ func newPageRoute(kind, key string, hosts, services []string, generation int64, 
 			return name == ""
 		}), clipText)
 	}
+
 	r := pageRoute{
 		Kind:     kind,
 		Key:      key,
@@ -45,6 +46,7 @@ func newPageRoute(kind, key string, hosts, services []string, generation int64, 
 	} else if status.Serving {
 		r.State = "Served"
 	}
+
 	return r
 }
 
@@ -52,6 +54,7 @@ func (n *sources) listRoutes() (list pageList[pageRoute]) {
 	if why := n.explainMissingReplica("routes"); why != "" {
 		return unavailableList[pageRoute](why)
 	}
+
 	for row, err := range n.Tables.Routes.All(n.ctx, raftstore.Local()) {
 		if err != nil {
 			return unavailableList[pageRoute](err.Error())
@@ -62,6 +65,7 @@ func (n *sources) listRoutes() (list pageList[pageRoute]) {
 		}
 		list.Items = append(list.Items, newPageRoute("Route", row.Key, r.Hosts, services, r.Generation, r.Status))
 	}
+
 	for row, err := range n.Tables.RouteObjects.All(n.ctx, raftstore.Local()) {
 		if err != nil {
 			return unavailableList[pageRoute](err.Error())
@@ -72,6 +76,7 @@ func (n *sources) listRoutes() (list pageList[pageRoute]) {
 				newPageRoute(o.Kind, o.Namespace+"/"+o.Name, hosts, services, o.Generation, o.Status))
 		}
 	}
+
 	return list
 }
 
@@ -87,6 +92,7 @@ func readRouteSpec(data json.RawMessage) (hosts, services []string) {
 			BackendRefs []struct{ Name string }
 		}
 	}
+
 	_ = json.Unmarshal(data, &spec) // its table has checked it
 	hosts, services = spec.Hostnames, []string{spec.DefaultBackend.Service.Name}
 	for _, rule := range spec.Rules {
@@ -98,6 +104,7 @@ func readRouteSpec(data json.RawMessage) (hosts, services []string) {
 			services = append(services, ref.Name)
 		}
 	}
+
 	return hosts, services
 }
 
@@ -108,21 +115,25 @@ func (s *snapshot) describeRoutes(q query) (_ pageList[pageRoute], total *Traffi
 	} else if s.routes.Unavailable != "" {
 		return s.routes, nil
 	}
+
 	all := keepIf(s.routes.Items, func(r *pageRoute) bool {
 		return q.mayList(routeResources[r.Kind]) && q.covers(r.Key)
 	})
+
 	for i := range all {
 		r := &all[i]
 		r.Problems = clipDetails(r.Problems, clipText)
 		if !q.hasLogin { // they may quote annotations
 			r.Problems = nil
 		}
+
 		if s.traffic != nil {
 			r.Traffic, total = new(s.traffic[r.Kind+"/"+r.Key]), cmp.Or(total, &Traffic{})
 			total.Requests += r.Traffic.Requests
 			total.Errors += r.Traffic.Errors
 		}
 	}
+
 	return newPageList(len(all), keepUrgent(all, maxShownRoutes, func(r pageRoute) bool {
 		return r.State != "Served" || len(r.Problems) > 0
 	})), total

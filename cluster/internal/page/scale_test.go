@@ -45,6 +45,7 @@ func largeCluster(t testing.TB, nodes, pods int) Sources {
 						Ready:   true,
 					},
 				}
+
 				put(tables.Pods.Prefix()+p.Key(), p)
 				if i%100 == 0 {
 					put(workload.Statuses(store).Prefix()+p.Owner, workload.Status{
@@ -53,6 +54,7 @@ func largeCluster(t testing.TB, nodes, pods int) Sources {
 						Replicas: 100,
 					})
 				}
+
 				if i < nodes {
 					node := state.NodeInfo{
 						Name:   p.Status.Node,
@@ -62,17 +64,21 @@ func largeCluster(t testing.TB, nodes, pods int) Sources {
 					put(tables.Nodes.Prefix()+node.Name, node)
 				}
 			}
+
 			return nil
 		})
+
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	v, err := view.Open(t.Context(), store, &tables)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { v.Close() })
+
 	return Sources{
 		Node:          "n1",
 		Store:         store,
@@ -96,11 +102,13 @@ func TestEveryNodeCanBeFoundAndFewAreAsked(t *testing.T) {
 			}
 			return nil
 		}
+
 		s := n.takeSnapshot(n.View())
 		p := s.describeState(query{nodeFilter: "w499"})
 		if len(p.Nodes.Items) != 1 || p.Load.Running != 1000 || len(asked) != maxMeasuredNodes {
 			t.Errorf("%d nodes are found, and %d asked: %+v", len(p.Nodes.Items), len(asked), p.Load)
 		}
+
 		if p := s.describeState(query{kind: "node", name: "w499"}); p.Detail.Node == nil || p.Pods.Total != 2 ||
 			!asked["w499"] {
 			t.Errorf("%+v", p)
@@ -119,6 +127,7 @@ func BenchmarkTenThousandNodes(b *testing.B) {
 			h.node.takeSnapshot(h.node.View())
 		}
 	})
+
 	for name, q := range map[string]query{
 		"overview": {},
 		"filter":   {filter: "app2999"},
@@ -133,6 +142,7 @@ func BenchmarkTenThousandNodes(b *testing.B) {
 			b.ReportMetric(float64(len(body)), "bytes")
 		})
 	}
+
 	b.Run("drawing", func(b *testing.B) {
 		browser, server := browsertest.Start(b), httptest.NewServer(h)
 		defer server.Close()

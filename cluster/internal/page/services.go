@@ -42,12 +42,15 @@ func (n *sources) listServices(v *view.View) []pageService {
 			}
 		}
 	}
+
 	var all []pageService
 	var unserved map[string]string
+
 	var unreachable []string
 	if n.Endpoints != nil {
 		unserved, unreachable = n.UnservedServices(), n.UnreachableNodes()
 	}
+
 	for _, row := range v.Services.All() {
 		s := &row.Value
 		item := pageService{
@@ -61,9 +64,11 @@ func (n *sources) listServices(v *view.View) []pageService {
 		if endpoints, ok := tracked[row.Key]; ok && s.ExternalName == "" {
 			item.Endpoints = countEndpoints(endpoints)
 		}
+
 		item.Problem = clipText(cmp.Or(unserved[row.Key], describeUnreachable(tracked[row.Key], unreachable)))
 		all = append(all, item)
 	}
+
 	return all
 }
 
@@ -73,6 +78,7 @@ func (s *snapshot) describeServices(q query) pageList[pageService] {
 	} else if s.unloaded != "" {
 		return unavailableList[pageService](s.unloaded)
 	}
+
 	all, states := keepIf(s.services, func(item *pageService) bool { return q.covers(item.Key) }), map[string]int{}
 	for i := range all {
 		item := &all[i]
@@ -82,12 +88,14 @@ func (s *snapshot) describeServices(q query) pageList[pageService] {
 		if !q.mayListAll(anyResource) { // it may name nodes, and other services
 			item.Problem = ""
 		}
+
 		if item.isUnserved() {
 			states["Unserved"]++
 		} else if item.Endpoints != nil {
 			states["Served"]++
 		}
 	}
+
 	list := newPageList(len(all), keepUrgent(all, maxShownServices, pageService.isUnserved))
 	list.States = states
 	return list
@@ -108,6 +116,7 @@ func describeUnreachable(all []*clusterparts.EndpointSlice, nodes []string) stri
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -137,9 +146,11 @@ func countEndpoints(all []*clusterparts.EndpointSlice) *pageEndpoints {
 				}
 			}
 		}
+
 		if total > most.Total {
 			most = pageEndpoints{Total: total, Ready: len(ready), Addrs: clipDetails(ready, netip.Addr.String)}
 		}
 	}
+
 	return &most
 }

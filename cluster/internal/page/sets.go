@@ -74,12 +74,14 @@ func (n *sources) listSets() pageList[pageSet] {
 	if why := n.explainMissingReplica("sets"); why != "" {
 		return unavailableList[pageSet](why)
 	}
+
 	var troubled, others []pageSet
 	oldest := map[pageObject]raftstore.Revision{}
 	for row, err := range workload.Statuses(n.Store).All(n.ctx, raftstore.Local()) {
 		if err != nil {
 			return unavailableList[pageSet](err.Error())
 		}
+
 		s := row.Value
 		set := pageSet{
 			Name:      clipText(setNameOfOwner(row.Key)),
@@ -100,19 +102,23 @@ func (n *sources) listSets() pageList[pageSet] {
 		if len(s.Templates) > 0 {
 			set.Revision = s.Templates[len(s.Templates)-1].Number
 		}
+
 		if set.Trouble {
 			troubled = append(troubled, set)
 		} else {
 			others = append(others, set)
 		}
+
 		oldest[set.Object] = min(cmp.Or(oldest[set.Object], s.Created), s.Created)
 	}
+
 	all := slices.Concat(troubled, others)
 	for i := range all {
 		if all[i].created != oldest[all[i].Object] { // of a Set and a manifest with one name, the API has the older
 			all[i].Object = pageObject{}
 		}
 	}
+
 	return pageList[pageSet]{Items: all}
 }
 
@@ -139,13 +145,16 @@ func (s *snapshot) describeSets(q query) pageList[pageSet] {
 	} else if s.sets.Unavailable != "" {
 		return s.sets
 	}
+
 	all := s.visibleSets(q)
 	list := newPageList(len(all), keepUrgent(all, maxShownSets, func(s pageSet) bool {
 		return s.Trouble || s.State != workload.Complete
 	}))
+
 	list.States = map[string]int{}
 	for i := range all {
 		list.States[string(all[i].State)]++
 	}
+
 	return list
 }

@@ -33,25 +33,30 @@ func (n *sources) takeSnapshot(v *view.View) *snapshot {
 		Time: time.Now().UTC(), Cluster: n.Cluster, Node: n.Node, Network: n.Network.Mode, Leader: n.Leader(),
 		Ready: health.Unready == "", Waiting: clipText(health.Unready), CaughtUp: health.Waiting == "",
 	}}
+
 	var peers []pagePeer
 	if n.Store != nil {
 		s.common.Store, peers = describeStore(n.Store)
 	}
+
 	s.nodes = n.listNodes(v, peers)
 	if v == nil {
 		s.unloaded = n.explainMissingView()
 		s.sets, s.routes = unavailableList[pageSet](s.unloaded), unavailableList[pageRoute](s.unloaded)
 		return s
 	}
+
 	s.pods = listPods(v)
 	s.sets = n.listSets()
 	s.services = n.listServices(v)
 	s.routes = n.listRoutes()
 	s.volumes = listVolumes(v)
+
 	s.images = countImages(s.pods)
 	if len(s.routes.Items) > 0 {
 		s.traffic = n.Traffic()
 	}
+
 	packPods(s.pods)
 	return s
 }
@@ -61,21 +66,25 @@ func (s *snapshot) describeState(q query) pageState {
 	if !q.mayListAll(anyResource) {
 		p.Store, p.Leader, p.Waiting, p.Restricted = nil, "", "", true
 	}
+
 	p.Pods, p.Load = s.describePods(q)
 	p.Events = s.describeEvents(q)
 	if q.kind != "" {
 		p.Detail = s.describeDetail(q)
 		return p
 	}
+
 	p.Nodes = s.describeNodes(q)
 	p.Sets = s.describeSets(q)
 	p.Services = s.describeServices(q)
 	p.Volumes = s.describeVolumes(q)
 	p.Images = s.describeImages(q)
 	p.Routes, p.Traffic = s.describeRoutes(q)
+
 	p.Reach = s.reach
 	if slices.ContainsFunc(reachResources, func(resource string) bool { return !q.mayListAll(resource) }) {
 		p.Reach = pageReach{Unavailable: notPermitted, Forbidden: true}
 	}
+
 	return p
 }

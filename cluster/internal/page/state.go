@@ -129,6 +129,7 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, q query) ([]by
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+
 	if !time.Now().Before(c.expires) {
 		v := n.View()
 		n.catchUp(v)
@@ -139,9 +140,11 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, q query) ([]by
 		c.latest.reach, c.latest.common.Refresh = reach, pause.Seconds()
 		c.encoded, c.expires = map[string]map[string][]byte{}, time.Now().Add(pause)
 	}
+
 	if c.encoded[q.user] == nil {
 		c.encoded[q.user] = map[string][]byte{query{scope: q.scope}.key(): nil} // the overview always has a place
 	}
+
 	encoded, key := c.encoded[q.user], q.key()
 	switch body, known := encoded[key]; {
 	case body != nil:
@@ -149,10 +152,12 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, q query) ([]by
 	case !known && len(encoded) > maxFilters:
 		return nil, errTooManyFilters
 	}
+
 	body, err := json.Marshal(c.latest.describeState(q))
 	if err != nil {
 		return nil, fmt.Errorf("cluster: encoding the state: %w", err)
 	}
+
 	encoded[key] = append(body, '\n')
 	return encoded[key], nil
 }
@@ -190,6 +195,7 @@ func describeStore(store *raftstore.Store) (*pageStore, []pagePeer) {
 		}
 		peers = append(peers, pagePeer{Name: p.Name, Addr: p.Host, Role: role})
 	}
+
 	sorting.Func(peers, func(a, b pagePeer) int { return compareNames(a.Name, b.Name) })
 	shown := keepUrgent(peers, maxShownPeers, func(p pagePeer) bool { return p.Role != "learner" })
 	return &pageStore{
@@ -214,6 +220,7 @@ func keepUrgent[T any](all []T, limit int, isUrgent func(T) bool) (kept []T) {
 			spare--
 		}
 	}
+
 	for _, item := range all {
 		if len(kept) == limit {
 			break
@@ -224,6 +231,7 @@ func keepUrgent[T any](all []T, limit int, isUrgent func(T) bool) (kept []T) {
 			kept, spare = append(kept, item), spare-1
 		}
 	}
+
 	return kept
 }
 

@@ -17,11 +17,13 @@ func TestStateWaitsForTheEndpointsButNotForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := raftstoretest.New(t, 1).Leader()
 		tables := state.NewTables(state.Config{Store: store})
+
 		v, err := view.Open(t.Context(), store, &tables)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer v.Close()
+
 		for lag, want := range map[time.Duration]time.Duration{time.Second: time.Second, time.Hour: maxCatchUp} {
 			written, _ := store.Put(t.Context(), "/key", nil)
 			n := &sources{ctx: t.Context(), Sources: Sources{
@@ -39,6 +41,7 @@ func TestStateWaitsForTheEndpointsButNotForEver(t *testing.T) {
 					return ctx.Err()
 				},
 			}}
+
 			began, states := time.Now(), stateCache{turn: make(chan struct{}, 1)}
 			_, err := states.encodeState(t.Context(), n, query{})
 			if err != nil || time.Since(began).Round(100*time.Millisecond) != want {
@@ -56,11 +59,13 @@ func TestStateOfAWorker(t *testing.T) {
 			[]byte(`{"name":"w1","status":{"addr":"127.0.0.9:0","worker":true}}`)); err != nil {
 			t.Fatal(err)
 		}
+
 		v, err := view.Open(t.Context(), store, &tables)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer v.Close()
+
 		n := &sources{ctx: t.Context(), Sources: Sources{
 			Node:   "w1",
 			View:   func() *view.View { return v },
@@ -69,6 +74,7 @@ func TestStateOfAWorker(t *testing.T) {
 			Health: func() Health { return Health{} },
 			Events: func() []state.Event { return nil },
 		}}
+
 		states := stateCache{turn: make(chan struct{}, 1)}
 		if body, err := states.encodeState(t.Context(), n, query{}); err != nil ||
 			!strings.Contains(string(body), `"addr":"127.0.0.9","worker":true`) {

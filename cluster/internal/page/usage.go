@@ -39,6 +39,7 @@ func (s *sample) measure(n *sources, items []pagePod) *pageLoad {
 	if len(s.pods) == 0 {
 		return nil
 	}
+
 	usage := n.Usage(s.pods)
 	for i := range items {
 		if u, known := usage[items[i].Key]; known {
@@ -48,10 +49,12 @@ func (s *sample) measure(n *sources, items []pagePod) *pageLoad {
 			}
 		}
 	}
+
 	load := &pageLoad{Measured: len(usage), Running: s.running}
 	for _, u := range usage {
 		load.CPU += u.CPU
 		load.Memory += u.Memory
 	}
+
 	return load
 }

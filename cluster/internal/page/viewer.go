@@ -72,14 +72,17 @@ func (v Viewer) scope() scope {
 		here:       map[string]bool{},
 		everywhere: map[string]bool{},
 	}
+
 	namespaced := []string{podResource, eventResource, serviceResource, endpointResource, claimResource, usageResource}
 	for _, resource := range slices.AppendSeq(slices.AppendSeq(namespaced, maps.Values(setResources)),
 		maps.Values(routeResources)) {
 		s.here[resource] = v.MayList(resource, v.Namespace)
 	}
+
 	for _, resource := range append([]string{eventResource, volumeResource, anyResource}, reachResources...) {
 		s.everywhere[resource] = v.MayList(resource, "")
 	}
+
 	return s
 }
 

@@ -33,13 +33,16 @@ func listVolumes(v *view.View) (all []pageVolume) {
 		if item.Class == workload.NoClass {
 			item.Class = ""
 		}
+
 		if s.Deleting {
 			item.State = string(workload.VolumeDeleting)
 		} else if c.Shared || s.Node != "" || s.Volume != "" {
 			item.State = string(workload.VolumeBound)
 		}
+
 		all = append(all, item)
 	}
+
 	for _, row := range v.Volumes.All() {
 		if p, s := &row.Value, &row.Value.Status; s.Phase != workload.VolumeBound || s.Message != "" {
 			phase := cmp.Or(s.Phase, workload.VolumeAvailable)
@@ -53,6 +56,7 @@ func listVolumes(v *view.View) (all []pageVolume) {
 			})
 		}
 	}
+
 	return all
 }
 
@@ -62,9 +66,11 @@ func (s *snapshot) describeVolumes(q query) pageList[pageVolume] {
 	} else if s.unloaded != "" {
 		return unavailableList[pageVolume](s.unloaded)
 	}
+
 	all := keepIf(s.volumes, func(v *pageVolume) bool {
 		return v.Claim != "" && q.covers(v.Claim) || q.showsGlobal(volumeResource)
 	})
+
 	return newPageList(len(all), keepUrgent(all, maxShownVolumes, func(v pageVolume) bool {
 		return v.State == "Pending" || v.Message != ""
 	}))

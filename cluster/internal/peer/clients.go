@@ -26,11 +26,13 @@ func (e *Endpoint) acceptClient(
 	if secure, ok := c.Conn.(*tls.Conn); ok {
 		names = certs.Names(secure.ConnectionState().PeerCertificates[0])
 	}
+
 	for name, args := range request {
 		if handle := e.Clients[name]; handle != nil {
 			return func(ctx context.Context, c *Conn) error { return handle(ctx, c, names, args) }, nil
 		}
 	}
+
 	return nil, ErrUnknownRequest
 }
 
@@ -40,10 +42,12 @@ func AskAsClient(ctx context.Context, raw net.Conn, secure *tls.Config, name str
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	c, e := newConn(raw, func() { stop(); raw.Close() }), Endpoint{TLS: secure}
 	var answer reply
+
 	_, err := raw.Write([]byte{byte(Requests)})
 	if err == nil {
 		answer, err = e.greet(c, "", map[string]any{"client": map[string]any{name: args}})
 	}
+
 	switch conn, _ := c.Conn.(*tls.Conn); {
 	case err != nil:
 	case answer.Error != "":
@@ -53,9 +57,11 @@ func AskAsClient(ctx context.Context, raw net.Conn, secure *tls.Config, name str
 	default:
 		err = e.checkCertificateName(c, answer.Node)
 	}
+
 	if err != nil {
 		c.Close()
 		return nil, err
 	}
+
 	return c, nil
 }

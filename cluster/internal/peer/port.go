@@ -69,6 +69,7 @@ func Listen(network clusterparts.Network, listen string, guard Guard) (p *Port, 
 			return nil, fmt.Errorf("cluster: listening on %s: %w", listen, err)
 		}
 	}
+
 	for _, proto := range []Protocol{Store, Gossip, Credentials, Requests, Workers} {
 		p.listeners[proto] = &protocolListener{
 			addr:   p.listener.Addr(),
@@ -76,6 +77,7 @@ func Listen(network clusterparts.Network, listen string, guard Guard) (p *Port, 
 			closed: make(chan struct{}),
 		}
 	}
+
 	p.wg.Go(p.sortConnections)
 	return p, nil
 }
@@ -85,10 +87,12 @@ func (p *Port) bind(listen string) error {
 	if err != nil {
 		return err
 	}
+
 	bound, err := netip.ParseAddrPort(l.Addr().String())
 	if literal, parseErr := netip.ParseAddrPort(listen); parseErr == nil { // Go reports 0.0.0.0 as [::]
 		bound = netip.AddrPortFrom(literal.Addr(), bound.Port())
 	}
+
 	var packets net.PacketConn
 	if err == nil {
 		packets, err = p.network.ListenPacket(p.ctx, "udp", bound.String())
@@ -96,6 +100,7 @@ func (p *Port) bind(listen string) error {
 	if err != nil {
 		return errors.Join(err, l.Close())
 	}
+
 	p.listener, p.packets, p.addr = l, packets, netip.AddrPortFrom(bound.Addr().Unmap(), bound.Port())
 	return nil
 }
@@ -112,12 +117,14 @@ func (p *Port) sortConnections() {
 		if p.guard != nil {
 			c = p.guard.Track(c)
 		}
+
 		p.mu.Lock()
 		waiting := p.unsorted.PushBack(c)
 		if p.unsorted.Len() > maxUnsorted {
 			p.unsorted.Remove(p.unsorted.Front()).(net.Conn).Close()
 		}
 		p.mu.Unlock()
+
 		p.wg.Go(func() {
 			stop := context.AfterFunc(p.ctx, func() { c.Close() })
 			handedOver := p.handOver(c)
@@ -139,11 +146,13 @@ func (p *Port) handOver(c net.Conn) bool {
 	if _, err := io.ReadFull(c, first[:]); err != nil {
 		return false
 	}
+
 	_ = c.SetReadDeadline(time.Time{})
 	to := p.listeners[Protocol(first[0])]
 	if to == nil || Protocol(first[0]) == Store {
 		to, c = p.listeners[Store], &replayingConn{Conn: c, pending: first[:]}
 	}
+
 	select {
 	case to.conns <- c:
 		return true
@@ -238,13 +247,16 @@ func (n protocolNetwork) DialContext(ctx context.Context, network, address strin
 	} else if guard == nil {
 		return Dial(ctx, n.port.network, n.proto, address)
 	}
+
 	if err := guard.AwaitJoined(ctx); err != nil {
 		return nil, err
 	}
+
 	c, err := Dial(ctx, n.port.network, n.proto, address)
 	if err != nil {
 		return nil, err
 	}
+
 	return guard.Track(c), nil
 }
 
@@ -281,6 +293,7 @@ func ResolveAll(ctx context.Context, network clusterparts.Network, hostPorts []s
 			addrs = append(addrs, net.JoinHostPort(host, port))
 		}
 	}
+
 	return addrs
 }
 

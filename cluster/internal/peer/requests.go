@@ -76,9 +76,11 @@ func (c *Conn) Join(ctx context.Context, other net.Conn, accept func() error) er
 	var back sync.WaitGroup
 	defer back.Wait()
 	defer other.Close()
+
 	if err := accept(); err != nil {
 		return err
 	}
+
 	back.Go(func() { _, _ = io.Copy(c, other); c.Close() })
 	_, err := io.Copy(other, c)
 	return err
@@ -118,15 +120,18 @@ func (e *Endpoint) ServeConnection(ctx context.Context, raw net.Conn, handlers m
 	closeRaw := func() { raw.Close() }
 	defer closeRaw()
 	defer context.AfterFunc(ctx, closeRaw)()
+
 	c := newConn(raw, closeRaw)
 	if e.TLS != nil {
 		c = newConn(tls.Server(raw, certs.Mutual(e.TLS)), closeRaw)
 	}
+
 	var request json.RawMessage
 	_ = c.SetDeadline(time.Now().Add(greetingTimeout))
 	if c.ReceiveLine(&request) != nil {
 		return
 	}
+
 	var accepted reply
 	serve, err := e.acceptRequest(c, request, handlers, &accepted)
 	if err != nil {
@@ -145,21 +150,26 @@ func (e *Endpoint) acceptRequest(
 	if err := cmp.Or(json.Unmarshal(request, &head), json.Unmarshal(request, &members)); err != nil {
 		return nil, err
 	}
+
 	if head.Client != nil {
 		accepted.Node = e.Node
 		return e.acceptClient(c, head.Client)
 	}
+
 	if head.Cluster != e.Cluster || head.To != e.Node {
 		return nil, errors.New("this is another node, or another cluster")
 	}
+
 	if err := e.checkCertificateName(c, head.From); err != nil {
 		return nil, err
 	}
+
 	for name, args := range members {
 		if handle := handlers[name]; handle != nil {
 			return handle(head.From, args)
 		}
 	}
+
 	return nil, ErrUnknownRequest
 }
 
@@ -180,20 +190,25 @@ func (e *Endpoint) Dial(ctx context.Context, to string, addr netip.AddrPort, nam
 	if e.Relay != nil && addr.Port() == 0 {
 		e = &Endpoint{Cluster: e.Cluster, Node: e.Node, Relay: e.Relay}
 	}
+
 	raw, err := e.connect(ctx, to, addr)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: connecting to %s: %w", to, err)
 	}
+
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	c := newConn(raw, func() { stop(); raw.Close() })
+
 	answer, err := e.greet(c, to, map[string]any{"cluster": e.Cluster, "from": e.Node, "to": to, name: args})
 	if err == nil && answer.Error != "" {
 		err = errors.New(answer.Error)
 	}
+
 	if err != nil {
 		c.Close()
 		return nil, fmt.Errorf("cluster: asking %s: %w", to, err)
 	}
+
 	return c, nil
 }
 
@@ -203,14 +218,17 @@ func (e *Endpoint) DialWithin(
 ) (*Conn, error) {
 	life, end := context.WithCancel(life)
 	stop := context.AfterFunc(ctx, end)
+
 	c, err := e.Dial(life, to, addr, name, args)
 	if !stop() {
 		err = fmt.Errorf("cluster: connecting to %s: %w", to, context.Cause(ctx))
 	}
+
 	if err != nil {
 		end()
 		return nil, err
 	}
+
 	closeRaw := c.close
 	c.close = func() { closeRaw(); end() }
 	return c, nil
@@ -220,6 +238,7 @@ func (e *Endpoint) connect(ctx context.Context, to string, addr netip.AddrPort) 
 	if e.Port == nil {
 		return e.Relay(ctx, to)
 	}
+
 	if to == e.Node { // behind NAT a node may not reach its advertised address
 		client, server := net.Pipe()
 		select {
@@ -231,8 +250,10 @@ func (e *Endpoint) connect(ctx context.Context, to string, addr netip.AddrPort) 
 			return nil, context.Cause(ctx)
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, e.DialTimeout)
 	defer cancel()
+
 	return e.Port.Network(Requests).DialContext(ctx, "tcp", addr.String())
 }
 
@@ -244,13 +265,16 @@ func (e *Endpoint) greet(c *Conn, to string, request any) (answer reply, err err
 		if err != nil {
 			return answer, err
 		}
+
 		secure := tls.Client(c.Conn, cfg)
 		if err := secure.Handshake(); err != nil {
 			return answer, err
 		}
+
 		c.Conn = secure
 		c.reader.Reset(secure)
 	}
+
 	if to != "" {
 		err = e.checkCertificateName(c, to)
 	}
@@ -260,6 +284,7 @@ func (e *Endpoint) greet(c *Conn, to string, request any) (answer reply, err err
 	if err == nil {
 		err = c.ReceiveLine(&answer)
 	}
+
 	_ = c.SetDeadline(time.Time{})
 	return answer, err
 }

@@ -18,15 +18,18 @@ func TestRequestsOnTheWire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := memnet.New(memnet.Config{})
 		defer network.Close()
+
 		host := network.Host("n1")
 		port, err := Listen(host, netip.AddrPortFrom(host.Addr(), 7000).String(), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer port.Close()
+
 		echo := func(from string, args json.RawMessage) (func(context.Context, *Conn) error, error) {
 			return func(_ context.Context, c *Conn) error { return c.SendLine([]any{from, args}) }, nil
 		}
+
 		e := &Endpoint{Port: port, Cluster: "c", Node: "n1", DialTimeout: time.Second}
 		go e.Serve(t.Context(), map[string]Handler{"barrier": echo, "logs": echo})
 		for request, want := range map[string]string{

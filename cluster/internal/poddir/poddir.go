@@ -93,6 +93,7 @@ func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cluster: %w", err)
 	}
+
 	pods := map[string]*workload.Pod{}
 	for _, entry := range entries {
 		dir := filepath.Join(string(r), entry.Name())
@@ -100,6 +101,7 @@ func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 		if err != nil && entry.IsDir() && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("cluster: %w", err)
 		}
+
 		var found record
 		err = json.Unmarshal(data, &found)
 		switch {
@@ -113,5 +115,6 @@ func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 			_ = rmtree.Remove(dir) // what stays is in nobody's way
 		}
 	}
+
 	return pods, nil
 }

@@ -87,15 +87,18 @@ func Validate(podKey string, o state.ExecOptions) error {
 	if manifest.DNSLabel(namespace) != "" || manifest.DNSSubdomain(name) != "" {
 		errs.Addf("podKey", "is %.80q; must be a pod's namespace/name", podKey)
 	}
+
 	for i, word := range o.Command {
 		size += len(word) + 1
 		if strings.Contains(word, "\x00") {
 			errs.Add(fmt.Sprintf("Command[%d]", i), "must not contain NUL")
 		}
 	}
+
 	if size > maxCommand {
 		errs.Addf("Command", "has %d bytes; must have at most %d", size, maxCommand)
 	}
+
 	return errs.Err()
 }
 
@@ -124,10 +127,12 @@ func (l *link) receive() (kind byte, data []byte, err error) {
 	if _, err := io.ReadFull(l.conn, head[:]); err != nil {
 		return 0, nil, err
 	}
+
 	size := binary.BigEndian.Uint32(head[1:])
 	if size > maxFrame {
 		return 0, nil, fmt.Errorf("a frame has %d bytes", size)
 	}
+
 	data = make([]byte, size)
 	_, err = io.ReadFull(l.conn, data)
 	return head[0], data, err
@@ -159,17 +164,21 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 	var beside sync.WaitGroup
 	defer beside.Wait()
 	defer c.Close()
+
 	calling, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(calling, func() { c.Close() })()
+
 	l, s := &link{conn: c}, start{Container: o.Container, Stdin: o.Stdin != nil, TTY: o.TTY}
 	for _, word := range o.Command {
 		s.Command = append(s.Command, []byte(word))
 	}
+
 	if l.sendJSON(kindStart, s) == nil { // otherwise the read fails too
 		beside.Go(func() { l.keepAlive(calling) })
 		beside.Go(func() { l.sendSizes(calling, o.Resize) })
 	}
+
 	// Other input is only held back by the connection, so that it does not depend on the output being read.
 	var unread chan struct{}
 	if o.TTY {
@@ -178,6 +187,7 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 	if o.Stdin != nil {
 		go l.sendInput(calling, o.Stdin, unread, cancel) // nothing can end its Read
 	}
+
 	for {
 		kind, data, err := l.receive()
 		switch to := map[byte]io.Writer{kindStdout: o.Stdout, kindStderr: o.Stderr}[kind]; {
@@ -208,6 +218,7 @@ func (l *link) sendInput(ctx context.Context, input io.Reader, unread chan<- str
 				return
 			}
 		}
+
 		switch {
 		case n > 0 && l.send(kindStdin, buffer[:n]) != nil: // the command has ended
 			return
@@ -246,6 +257,7 @@ func decodeResult(data []byte) error {
 	case kinds[r.Kind] != nil:
 		return fmt.Errorf("%s%.0w", r.Error, kinds[r.Kind]) // only for errors.Is
 	}
+
 	return errors.New(r.Error)
 }
 
@@ -253,16 +265,19 @@ func describeResult(err error) (r result) {
 	if err == nil {
 		return r
 	}
+
 	r.Error = cmp.Or(err.Error(), "it has failed")
 	r.Field, _ = errors.AsType[*clusterparts.FieldError](err)
 	if coded := interface{ ExitCode() int }(nil); errors.As(err, &coded) {
 		r.Code = max(coded.ExitCode(), 0)
 	}
+
 	for name, kind := range kinds {
 		if errors.Is(err, kind) {
 			r.Kind = name
 		}
 	}
+
 	return r
 }
 
@@ -271,16 +286,21 @@ func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.Exec
 	var beside sync.WaitGroup
 	defer beside.Wait()
 	defer c.Close()
+
 	l := &link{conn: c}
 	var s start
+
 	kind, data, err := l.receive()
 	if err = cmp.Or(err, json.Unmarshal(data, &s)); err != nil || kind != kindStart {
 		return cmp.Or(err, errors.New("the first frame has no command"))
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	input, toInput := io.Pipe()
 	sizes := make(chan workload.TerminalSize, 1)
+
 	o := state.ExecOptions{
 		Container: s.Container,
 		Stdout:    frameWriter{l, kindStdout},
@@ -291,13 +311,16 @@ func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.Exec
 	for _, word := range s.Command {
 		o.Command = append(o.Command, string(word))
 	}
+
 	if s.Stdin {
 		o.Stdin = input
 	}
+
 	gone := make(chan struct{})
 	beside.Go(func() { l.keepAlive(ctx); cancel() }) // it notices the end while the input is not read
 	queue := make(chan []byte, window+1)             // and the end
 	beside.Go(func() { l.passInput(queue, toInput, s.TTY) })
+
 	beside.Go(func() {
 		l.receiveInput(queue, sizes)
 		cancel()
@@ -306,13 +329,16 @@ func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.Exec
 		close(queue)
 		close(gone)
 	})
+
 	err = run(ctx, o)
 	input.Close()
 	err = l.sendJSON(kindResult, describeResult(err))
+
 	select { // to close with input unread would reset the connection, and could lose the result
 	case <-gone:
 	case <-time.After(patience):
 	}
+
 	return err
 }
 

@@ -41,12 +41,15 @@ func TestResizePassesUnreadInput(t *testing.T) {
 			case <-time.After(time.Minute):
 				t.Error("the size has not arrived")
 			}
+
 			_, err := io.Copy(o.Stdout, o.Stdin)
 			return err
 		}
+
 		sizes := make(chan workload.TerminalSize, 1)
 		time.AfterFunc(time.Second/2, func() { sizes <- want }) // by then all input that can be is on its way
 		var output bytes.Buffer
+
 		o := state.ExecOptions{TTY: true, Stdin: bytes.NewReader(input), Stdout: &output, Resize: sizes}
 		if err := remotely(remotely(command))(t.Context(), o); err != nil || !bytes.Equal(output.Bytes(), input) {
 			// A client, its node, the pod's.

@@ -25,5 +25,6 @@ func PrepareHostPath(v workload.Volume) error {
 	case err == nil && v.HostPathType != "" && info.Mode().Type() != hostPathTypes[v.HostPathType]:
 		return fmt.Errorf("%s is not of the type %s", v.HostPath, v.HostPathType)
 	}
+
 	return err
 }

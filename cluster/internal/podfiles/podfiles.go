@@ -76,6 +76,7 @@ func (f *Files) Prepare(ctx context.Context, r *runner.Running) (err error) {
 	if len(p.Volumes) > 0 {
 		r.VolumeDirs = map[string]string{}
 	}
+
 	hasFiles := false
 	for _, v := range p.Volumes {
 		dir, err := f.makeVolume(p, v)
@@ -87,15 +88,18 @@ func (f *Files) Prepare(ctx context.Context, r *runner.Running) (err error) {
 			r.VolumeDirs[v.Name] = dir
 		}
 	}
+
 	if hasFiles {
 		if err := f.writeVolumes(ctx, f.follow(p, r.VolumeDirs), r.Resumed); err != nil {
 			return err
 		}
 	}
+
 	r.PullConfigs = f.readPullConfigs(ctx, p)
 	if len(p.Init) > 0 && f.cfg.Isolates(p) { // each container gets its own, and an init container may make the source
 		return nil
 	}
+
 	return f.SetVariables(ctx, r)
 }
 
@@ -105,10 +109,12 @@ func (f *Files) SetVariables(ctx context.Context, r *runner.Running) (err error)
 	if len(r.EnvFrom) == 0 {
 		return nil
 	}
+
 	dir, err := f.privateDir(&r.Pod, true)
 	if err != nil {
 		return err
 	}
+
 	last := filepath.Join(dir, r.MainName()+".env")
 	r.Sourced, err = f.readVariables(ctx, &r.Pod)
 	if err == nil {
@@ -119,14 +125,17 @@ func (f *Files) SetVariables(ctx context.Context, r *runner.Running) (err error)
 		data, _ := json.Marshal(values)
 		return atomicfile.Write(last, data)
 	}
+
 	var values map[string][]byte
 	if data, _ := os.ReadFile(last); !r.Resumed || json.Unmarshal(data, &values) != nil {
 		return err
 	}
+
 	r.Sourced = map[string]string{}
 	for name, value := range values {
 		r.Sourced[name] = string(value)
 	}
+
 	return nil
 }
 
@@ -138,13 +147,16 @@ func (f *Files) makeVolume(p *workload.Pod, v workload.Volume) (string, error) {
 	case v.HostPath != "":
 		return v.HostPath, PrepareHostPath(v)
 	}
+
 	dir, err := f.privateDir(p, slices.ContainsFunc(v.Files, func(s workload.FileSource) bool {
 		return s.Secret != ""
 	}))
+
 	dir = filepath.Join(dir, v.Name)
 	if err == nil && len(v.Files) == 0 {
 		err = makeDir(dir, 0o777) // its containers may have different users
 	}
+
 	return dir, err
 }
 
@@ -155,10 +167,12 @@ func (f *Files) follow(p *workload.Pod, dirs map[string]string) *followedPod {
 		followed = &followedPod{}
 		f.followed[p.Key()] = followed
 	}
+
 	followed.pod = p
 	f.mu.Unlock()
 	followed.writing.Lock()
 	defer followed.writing.Unlock()
+
 	followed.dirs = dirs
 	return followed
 }
@@ -167,10 +181,12 @@ func (f *Files) follow(p *workload.Pod, dirs map[string]string) *followedPod {
 func (f *Files) writeVolumes(ctx context.Context, followed *followedPod, keepOld bool) (failed error) {
 	followed.writing.Lock()
 	defer followed.writing.Unlock()
+
 	f.mu.Lock()
 	p := followed.pod
 	followed.stale = false
 	f.mu.Unlock()
+
 	for _, v := range p.Volumes {
 		dir := followed.dirs[v.Name]
 		supplied, isSupplied := followed.supplied[v.Name]
@@ -179,6 +195,7 @@ func (f *Files) writeVolumes(ctx context.Context, followed *followedPod, keepOld
 		} else if len(v.Files) == 0 || dir == "" {
 			continue
 		}
+
 		files, err := f.readFiles(ctx, p, v)
 		if err == nil {
 			maps.Copy(files, supplied.files)
@@ -188,10 +205,12 @@ func (f *Files) writeVolumes(ctx context.Context, followed *followedPod, keepOld
 		} else if _, missing := os.Lstat(filepath.Join(dir, dataLink)); keepOld && missing == nil {
 			continue
 		}
+
 		if failed == nil {
 			failed = err
 		}
 	}
+
 	return failed
 }
 
@@ -199,6 +218,7 @@ func (f *Files) writeVolumes(ctx context.Context, followed *followedPod, keepOld
 func (f *Files) Changed(ref Ref) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	for _, followed := range f.followed {
 		for _, v := range followed.pod.Volumes {
 			uses := func(s workload.FileSource) bool { return refOf(followed.pod, s.ConfigMap, s.Secret) == ref }
@@ -214,11 +234,13 @@ func (f *Files) Changed(ref Ref) {
 func (f *Files) Relabel(row *workload.Pod) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	followed := f.followed[row.Key()]
 	if followed == nil || followed.pod.Status.Placement != row.Status.Placement ||
 		maps.Equal(followed.pod.Labels, row.Labels) && maps.Equal(followed.pod.Annotations, row.Annotations) {
 		return
 	}
+
 	p := *followed.pod
 	p.Labels, p.Annotations = row.Labels, row.Annotations
 	followed.pod, followed.stale = &p, true
@@ -235,11 +257,13 @@ func (f *Files) Run(ctx context.Context) error {
 		case <-f.wake:
 		case <-again:
 		}
+
 		again = nil
 		f.mu.Lock()
 		stale := maps.Clone(f.followed)
 		maps.DeleteFunc(stale, func(_ string, followed *followedPod) bool { return !followed.stale })
 		f.mu.Unlock()
+
 		for key, followed := range stale {
 			err := f.writeVolumes(ctx, followed, true)
 			if _, waits := errors.AsType[*WaitError](err); err != nil && !waits {
@@ -258,14 +282,17 @@ func (f *Files) Release(p *workload.Pod) {
 	followed := f.followed[p.Key()]
 	delete(f.followed, p.Key())
 	f.mu.Unlock()
+
 	if followed != nil {
 		followed.writing.Lock()
 		followed.dirs = nil
 		followed.writing.Unlock()
 	}
+
 	if len(p.Volumes)+len(p.EnvFrom)+len(p.Init)+len(p.Containers) == 0 && !f.cfg.HasSupplier {
 		return
 	}
+
 	if err := f.removeSecretDir(p); err != nil {
 		f.cfg.Logger.Warn("the Secrets of a pod are not removed", "pod", p.Key(), "error", err)
 	}

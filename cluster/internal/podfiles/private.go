@@ -38,14 +38,17 @@ func (f *Files) privateDir(p *workload.Pod, secret bool) (string, error) {
 	if f.cfg.Isolates(p) { // the name would show in its list of mounts
 		mode = 0o700
 	}
+
 	f.naming.Lock()
 	defer f.naming.Unlock()
+
 	if err := makeDir(outer, mode); err != nil {
 		return "", err
 	}
 	if info, err := os.Lstat(outer); err != nil || !info.IsDir() || !isOwn(info) {
 		return "", errors.Join(err, fmt.Errorf("%s is not a directory of the node's user", outer))
 	}
+
 	entries, err := os.ReadDir(outer)
 	if err != nil {
 		return "", err
@@ -53,6 +56,7 @@ func (f *Files) privateDir(p *workload.Pod, secret bool) (string, error) {
 	if len(entries) > 0 {
 		return filepath.Join(outer, entries[0].Name()), nil
 	}
+
 	dir := filepath.Join(outer, rand.Text())
 	return dir, makeDir(dir, 0o755)
 }

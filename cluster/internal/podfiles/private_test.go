@@ -19,6 +19,7 @@ func TestContainersThatStartTogetherShareOneDirectory(t *testing.T) {
 		if err := os.MkdirAll(f.cfg.Dirs.Of(p.Key()), 0o755); err != nil {
 			t.Fatal(err)
 		}
+
 		dirs := make([]string, 4)
 		var wg sync.WaitGroup
 		for i := range dirs {
@@ -30,6 +31,7 @@ func TestContainersThatStartTogetherShareOneDirectory(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		if len(slices.Compact(slices.Clone(dirs))) != 1 {
 			t.Fatalf("a pod has the directories %q", dirs)

@@ -53,12 +53,14 @@ func (f *Files) readValues(ctx context.Context, ref Ref, key string, optional bo
 			what, err = "the key "+key+" of "+what, ErrMissing
 		}
 	}
+
 	switch {
 	case optional && errors.Is(err, ErrMissing):
 		return nil, nil
 	case err != nil:
 		return nil, &WaitError{what, err}
 	}
+
 	return values, nil
 }
 
@@ -70,11 +72,13 @@ func (f *Files) readVariables(ctx context.Context, p *workload.Pod) (map[string]
 			variables[s.Name] = f.readField(p, s.Field, s.Divisor, p.Limits)
 			continue
 		}
+
 		ref := refOf(p, s.ConfigMap, s.Secret)
 		values, err := f.readValues(ctx, ref, s.Key, s.Optional)
 		if err != nil {
 			return nil, err
 		}
+
 		for key, value := range values {
 			if slices.Contains(value, 0) {
 				return nil, &WaitError{
@@ -82,6 +86,7 @@ func (f *Files) readVariables(ctx context.Context, p *workload.Pod) (map[string]
 					errors.New("a variable cannot have a NUL"),
 				}
 			}
+
 			if s.Key == "" {
 				variables[s.Name+key] = string(value)
 			} else {
@@ -89,6 +94,7 @@ func (f *Files) readVariables(ctx context.Context, p *workload.Pod) (map[string]
 			}
 		}
 	}
+
 	return variables, nil
 }
 
@@ -105,19 +111,23 @@ func (f *Files) readFiles(ctx context.Context, p *workload.Pod, v workload.Volum
 		if p.Security.FSGroup != nil {
 			mode |= 0o440
 		}
+
 		if s.Field != "" {
 			c, _ := p.FindContainer(s.Container)
 			files[path.Clean(s.Path)] = file{[]byte(f.readField(p, s.Field, s.Divisor, c.Limits)), mode}
 			continue
 		}
+
 		values, err := f.readValues(ctx, refOf(p, s.ConfigMap, s.Secret), s.Key, s.Optional)
 		if err != nil {
 			return nil, err
 		}
+
 		for key, value := range values {
 			files[path.Clean(cmp.Or(s.Path, key))] = file{value, mode}
 		}
 	}
+
 	return files, nil
 }
 
@@ -142,6 +152,7 @@ func (f *Files) readField(p *workload.Pod, field string, divisor int64, limits m
 	case "requests":
 		return divideUp(p.Requests[resource], resource, divisor)
 	}
+
 	field, key, hasKey := strings.Cut(strings.TrimSuffix(field, "']"), "['")
 	entries, isMap := map[string]map[string]string{
 		"metadata.labels":      p.Labels,
@@ -156,6 +167,7 @@ func (f *Files) readField(p *workload.Pod, field string, divisor int64, limits m
 		}
 		return strings.Join(lines, "\n")
 	}
+
 	switch field {
 	case "metadata.name":
 		return p.Name
@@ -168,10 +180,12 @@ func (f *Files) readField(p *workload.Pod, field string, divisor int64, limits m
 	case "spec.serviceAccountName":
 		return cmp.Or(p.ServiceAccount, "default")
 	}
+
 	addrs := p.Status.Addrs
 	if strings.HasPrefix(field, "status.host") {
 		addrs = f.cfg.Machine().Addrs
 	}
+
 	return joinAddrs(addrs, strings.HasSuffix(field, "s"))
 }
 

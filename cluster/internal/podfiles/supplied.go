@@ -45,14 +45,17 @@ func Supply(
 	if !isStep {
 		return nil, errors.New("files can be supplied only in a step of a node")
 	}
+
 	p := new(r.Pod)
 	root, err := f.privateDir(p, true)
 	if err != nil {
 		return nil, err
 	}
+
 	p.Volumes, r.Pod.Volumes = slices.Clone(p.Volumes), slices.Clone(p.Volumes)
 	dirs := map[string]string{}
 	maps.Copy(dirs, r.VolumeDirs)
+
 	for _, s := range all {
 		i := slices.IndexFunc(p.Volumes, func(v workload.Volume) bool { return v.Name == s.Volume })
 		if added := (workload.Volume{Name: s.Volume}); i < 0 {
@@ -62,6 +65,7 @@ func Supply(
 		shown.Files = append(slices.Clip(shown.Files), workload.FileSource{Path: s.Path})
 		dirs[s.Volume] = filepath.Join(root, s.Volume+".supplied")
 	}
+
 	r.VolumeDirs = dirs
 	followed := f.follow(p, dirs)
 	write := func(ctx context.Context, all []Supplied, keepOld bool) error {
@@ -70,6 +74,7 @@ func Supply(
 		followed.writing.Unlock()
 		return f.writeVolumes(ctx, followed, keepOld)
 	}
+
 	return func(ctx context.Context, all []Supplied) error { return write(ctx, all, true) }, write(ctx, all, r.Resumed)
 }
 
@@ -79,6 +84,7 @@ func sortSupplied(p *workload.Pod, dirs map[string]string, all []Supplied) map[s
 		if volumes[s.Volume].files == nil {
 			volumes[s.Volume] = suppliedVolume{dirs[s.Volume], map[string]file{}}
 		}
+
 		mode := *cmp.Or(s.Mode, new(0o644))
 		if p.Security.FSGroup != nil {
 			mode |= 0o440
@@ -86,7 +92,9 @@ func sortSupplied(p *workload.Pod, dirs map[string]string, all []Supplied) map[s
 		if s.Data == nil {
 			s.Data, _ = os.ReadFile(filepath.Join(dirs[s.Volume], s.Path)) // a reboot has taken it
 		}
+
 		volumes[s.Volume].files[path.Clean(s.Path)] = file{s.Data, mode}
 	}
+
 	return volumes
 }

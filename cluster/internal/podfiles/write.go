@@ -23,11 +23,13 @@ func writeFiles(dir string, files map[string]file, group *int) error {
 	if err := makeDir(dir, 0o755); err != nil {
 		return err
 	}
+
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+
 	version := nameVersion(files)
 	if current, _ := root.Readlink(dataLink); current != version || !isIntact(root, version, files) {
 		const newLink = dataLink + "_tmp"
@@ -39,6 +41,7 @@ func writeFiles(dir string, files map[string]file, group *int) error {
 			return errors.Join(err, root.RemoveAll(version))
 		}
 	}
+
 	wanted := map[string]bool{dataLink: true, version: true}
 	for name := range files {
 		top, _, _ := strings.Cut(name, "/")
@@ -47,6 +50,7 @@ func writeFiles(dir string, files map[string]file, group *int) error {
 			return err
 		}
 	}
+
 	entries, err := fs.ReadDir(root.FS(), ".")
 	for _, entry := range entries {
 		// A runtime makes a directory here for a volume that is mounted within this one. Removing it would undo that
@@ -56,6 +60,7 @@ func writeFiles(dir string, files map[string]file, group *int) error {
 			err = errors.Join(err, root.RemoveAll(entry.Name()))
 		}
 	}
+
 	return err
 }
 
@@ -83,6 +88,7 @@ func writeVersion(root *os.Root, version string, files map[string]file, group *i
 	if err := cmp.Or(root.Mkdir(version, 0o755), root.Chmod(version, 0o755)); err != nil {
 		return err
 	}
+
 	for name, f := range files {
 		name = path.Join(version, name)
 		err := cmp.Or(root.MkdirAll(path.Dir(name), 0o755), root.WriteFile(name, f.data, 0o600),
@@ -90,6 +96,7 @@ func writeVersion(root *os.Root, version string, files map[string]file, group *i
 		for dir := path.Dir(name); dir != version && err == nil; dir = path.Dir(dir) {
 			err = root.Chmod(dir, 0o755)
 		}
+
 		if err != nil {
 			return err
 		}
@@ -97,6 +104,7 @@ func writeVersion(root *os.Root, version string, files map[string]file, group *i
 			_ = root.Lchown(name, -1, *group) // a node that may not cannot give the pod that group either
 		}
 	}
+
 	return nil
 }
 

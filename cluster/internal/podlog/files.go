@@ -111,6 +111,7 @@ func (r *Logs) Dir(key, container string) string {
 func (r *Logs) openLog(ref logRef, writer bool) *Handle {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	l := r.open[ref]
 	if l == nil {
 		l = (&podLog{logs: r, ref: ref, dir: r.Dir(ref.key, ref.container)})
@@ -119,10 +120,12 @@ func (r *Logs) openLog(ref logRef, writer bool) *Handle {
 		}
 		r.open[ref] = l
 	}
+
 	l.users++
 	if writer {
 		l.writers++
 	}
+
 	return &Handle{podLog: l, writer: writer}
 }
 
@@ -130,9 +133,11 @@ func (r *Logs) openLog(ref logRef, writer bool) *Handle {
 func (h *Handle) Close() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.closed {
 		return nil
 	}
+
 	h.closed = true
 	r := h.logs
 	r.mu.Lock()
@@ -140,14 +145,17 @@ func (h *Handle) Close() error {
 	if h.writer {
 		h.writers--
 	}
+
 	last := h.users == 0
 	if last {
 		delete(r.open, h.ref)
 	}
 	r.mu.Unlock()
+
 	if last && h.file != nil {
 		return h.file.Close()
 	}
+
 	return nil
 }
 
@@ -160,16 +168,20 @@ func (l *podLog) hasWriters() bool {
 func (h *Handle) Write(b []byte) (int, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.closed {
 		return 0, fs.ErrClosed
 	}
+
 	if err := h.loadFiles(os.O_CREATE); err != nil {
 		return 0, err
 	}
+
 	if time.Since(h.markedAt) >= MarkInterval {
 		h.markedAt = time.Now()
 		_ = h.rotateLocked(true) // the next call reports it
 	}
+
 	written, err := h.file.Write(b)
 	return written, cmp.Or(err, h.rotateLocked(false))
 }
@@ -193,16 +205,19 @@ func (l *podLog) loadFiles(flag int) error {
 	if l.file != nil {
 		return nil
 	}
+
 	file, err := os.OpenFile(filepath.Join(l.dir, logFile), os.O_RDWR|os.O_APPEND|flag, 0o600)
 	if err != nil {
 		return err
 	}
+
 	_ = lockFile(file, true) // without locks, no other process rotates
 	l.layout, err = readLayout(l.dir)
 	unlockFile(file)
 	if err != nil {
 		return errors.Join(err, file.Close())
 	}
+
 	l.file = file
 	return nil
 }
@@ -212,6 +227,7 @@ func readLayout(dir string) (l layout, err error) {
 	if err != nil {
 		return l, err
 	}
+
 	for _, entry := range entries {
 		suffix, isSegment := strings.CutPrefix(entry.Name(), logFile+".")
 		if start, err := strconv.ParseUint(suffix, 10, 62); isSegment && err == nil {
@@ -221,11 +237,13 @@ func readLayout(dir string) (l layout, err error) {
 			}
 		}
 	}
+
 	sorting.Func(l.segments, func(a, b segment) int { return cmp.Compare(a.start, b.start) })
 	text, _ := os.ReadFile(filepath.Join(dir, originFile)) // without it there is no hole
 	if origin, err := strconv.ParseUint(string(text), 10, 62); err == nil && int64(origin) < l.base {
 		l.base, l.hole = int64(origin), l.base-int64(origin)
 	}
+
 	return l, nil
 }
 
@@ -254,10 +272,12 @@ func (l *podLog) cutHead(size int64) error {
 			return err
 		}
 	}
+
 	err := punchHead(l.file, l.hole+size)
 	if err == nil {
 		l.hole += size
 	}
+
 	return err
 }
 
@@ -295,27 +315,33 @@ func (l *podLog) moveSurplus() error {
 	if err != nil {
 		return err
 	}
+
 	l.markedEnd, _ = l.base+info.Size(), l.addMark(info)
 	if info.Size()-l.hole <= limit {
 		return nil
 	}
+
 	size, block, start := limit, blockSize(info), l.base+l.hole
 	if block <= limit { // the kernel frees only whole blocks, and never the last byte
 		size -= limit % block
 	}
+
 	count := (info.Size() - l.hole - 1) / size // many, if the node process was away
 	var added []segment
 	for i := max(count-int64(keep), 0); i < count && err == nil; i++ {
 		added = append(added, segment{start + i*size, start + (i+1)*size})
 		err = l.copySegment(added[len(added)-1])
 	}
+
 	if err == nil && (block > limit || l.cutHead(count*size) != nil) {
 		err = l.moveRestToSegment(&added[len(added)-1])
 	}
+
 	if err != nil {
 		l.removeSegments(added)
 		return err
 	}
+
 	l.segments = append(l.segments, added...)
 	surplus := max(len(l.segments)-keep, 0)
 	l.removeSegments(l.segments[:surplus])
@@ -335,10 +361,12 @@ func (l *podLog) copySegment(s segment) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = io.CopyN(f, io.NewSectionReader(l.file, s.start-l.base, s.end-s.start), s.end-s.start)
 	if err = errors.Join(err, f.Close()); err != nil {
 		return errors.Join(err, os.Remove(temporary))
 	}
+
 	return os.Rename(temporary, l.segmentPath(s))
 }
 
@@ -350,16 +378,19 @@ func (l *podLog) moveRestToSegment(s *segment) error {
 		return err
 	}
 	defer f.Close()
+
 	// The bound is for a process that writes faster than this copies.
 	copied, err := io.Copy(f, io.NewSectionReader(l.file, s.end-l.base, 4*l.logs.FileSize))
 	s.end += copied
 	if err != nil {
 		return err
 	}
+
 	if err := os.Truncate(l.file.Name(), 0); err != nil {
 		// By name, since Windows does not truncate through a handle that appends.
 		return err
 	}
+
 	l.base, l.hole = s.end, 0
 	l.forgetOrigin()
 	return nil
@@ -369,19 +400,23 @@ func (l *podLog) moveRestToSegment(s *segment) error {
 func (l *podLog) bounds() (start, end int64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.file == nil && !l.logs.Root.Holds(l.ref.key, l.ref.placement) {
 		return 0, 0, nil
 	}
+
 	if err := l.loadFiles(0); errors.Is(err, fs.ErrNotExist) {
 		return 0, 0, nil
 	} else if err != nil {
 		return 0, 0, err
 	}
 	defer l.lockFiles()()
+
 	info, err := l.statFile()
 	if err != nil {
 		return 0, 0, err
 	}
+
 	return l.start(), l.base + info.Size(), nil
 }
 
@@ -390,27 +425,32 @@ func (l *podLog) bounds() (start, end int64, err error) {
 func (l *podLog) readFrom(offset int64, buffer []byte) (data []byte, at int64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.file == nil {
 		return nil, offset, nil
 	}
 	defer l.lockFiles()()
+
 	for _, s := range l.segments {
 		at = max(offset, s.start)
 		if at >= s.end {
 			continue
 		}
+
 		f, err := os.Open(l.segmentPath(s))
 		if errors.Is(err, fs.ErrNotExist) { // the pod has left the node
 			continue
 		} else if err != nil {
 			return nil, at, err
 		}
+
 		data, err = readSome(f, buffer, at-s.start)
 		f.Close()
 		if len(data) > 0 || err != nil {
 			return data, at, err
 		}
 	}
+
 	at = max(offset, l.base+l.hole)
 	data, err = readSome(l.file, buffer, at-l.base)
 	return data, at, err
@@ -437,13 +477,16 @@ func (l *podLog) findTail(lines int, start, end int64, buffer []byte) (int64, er
 			}
 			chunk = chunk[:len(chunk)+len(data)]
 		}
+
 		for i := bytes.LastIndexByte(chunk, '\n'); i >= 0; i = bytes.LastIndexByte(chunk[:i], '\n') {
 			lines--
 			if lines == 0 {
 				return from + int64(i) + 1, nil
 			}
 		}
+
 		end = from
 	}
+
 	return 0, nil
 }

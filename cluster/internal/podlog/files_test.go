@@ -53,10 +53,12 @@ func checkRotationUnderAWriter(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer out.Close()
+
 	out.Write(make([]byte, 8<<10))
 	if collapseHead(out, 4<<10) != nil && punchHead(out, 4<<10) != nil {
 		t.Skip("the file system cannot free a range")
 	}
+
 	out.Truncate(0)
 	var want bytes.Buffer
 	done := make(chan struct{})
@@ -68,18 +70,22 @@ func checkRotationUnderAWriter(t *testing.T) {
 			out.Write(line)
 		}
 	}()
+
 	for more := true; more; {
 		more = !chans.IsClosed(done)
 		if log.Rotate() != nil {
 			t.Error("the rotation failed")
 		}
 	}
+
 	if got := readWholeLog(t, log); !bytes.Equal(got, want.Bytes()) || len(log.segments) != want.Len()/(8<<10) {
 		t.Errorf("%d of %d bytes are in %d segments", len(got), want.Len(), len(log.segments))
 	}
+
 	log.Close() // as the next node process finds it
 	log = log.logs.openLog(log.ref, true)
 	defer log.Close()
+
 	for range 2 {
 		more := bytes.Repeat([]byte("again\n"), 2000)
 		want.Write(more)
@@ -88,6 +94,7 @@ func checkRotationUnderAWriter(t *testing.T) {
 			t.Errorf("opened again, it has %d of %d bytes", len(readWholeLog(t, log)), want.Len())
 		}
 	}
+
 	out.Truncate(0)
 	log.Write([]byte("truncated\n"))
 	if !bytes.HasSuffix(readWholeLog(t, log), []byte("truncated\n")) {
@@ -106,11 +113,14 @@ func TestRotationByTruncation(t *testing.T) {
 		}
 		want = append(want, line...)
 	}
+
 	log.Close()
 	log = log.logs.openLog(log.ref, true)
 	defer log.Close()
+
 	log.Write([]byte("again\n"))
 	files, _ := os.ReadDir(log.dir)
+
 	got := readWholeLog(t, log)
 	if len(files) != 4+1 || len(got) < 300 || !bytes.HasSuffix(append(want, "again\n"...), got) {
 		t.Errorf("%d files have %q", len(files), got)

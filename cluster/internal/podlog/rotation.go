@@ -27,15 +27,18 @@ func (r Rotation) Try() error {
 		return err
 	}
 	defer file.Close()
+
 	if err := lockFile(file, false); err != nil {
 		return err
 	}
 	defer unlockFile(file)
+
 	l := &podLog{logs: &Logs{FileSize: r.FileSize, Files: r.Files}, dir: r.Dir, file: file}
 	l.layout, err = readLayout(r.Dir)
 	if err != nil {
 		return err
 	}
+
 	return l.moveSurplus()
 }
 
@@ -50,6 +53,7 @@ func (l *podLog) lockFiles() (unlock func()) {
 			l.layout = found
 		}
 	}
+
 	return func() { unlockFile(l.file) }
 }
 

@@ -38,6 +38,7 @@ func TestReaderFollowsTheRotationsOfAWriter(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer out.Close()
+
 		var want, got []byte
 		done := make(chan struct{})
 		go func() {
@@ -48,6 +49,7 @@ func TestReaderFollowsTheRotationsOfAWriter(t *testing.T) {
 				writeAndRotate(t, out, log.Rotation(), line)
 			}
 		}()
+
 		for buffer := make([]byte, 700); ; {
 			last := chans.IsClosed(done)
 			data, at, err := log.readFrom(int64(len(got)), buffer)
@@ -59,6 +61,7 @@ func TestReaderFollowsTheRotationsOfAWriter(t *testing.T) {
 				break
 			}
 		}
+
 		<-done
 		if !bytes.Equal(got, want) {
 			t.Errorf("%d of %d bytes were read, or other ones", len(got), len(want))
@@ -74,6 +77,7 @@ func TestNodeFindsTheEndAfterAWriterHasDroppedSegments(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer out.Close()
+
 		var all []byte
 		for round, lines := range []int{50, 9, 100, 1} {
 			for i := range lines {
@@ -81,6 +85,7 @@ func TestNodeFindsTheEndAfterAWriterHasDroppedSegments(t *testing.T) {
 				all = append(all, line...)
 				writeAndRotate(t, out, log.Rotation(), line)
 			}
+
 			start, end, err := log.bounds()
 			if err != nil || end != int64(len(all)) || end-start < 16<<10 || end-start > 28<<10 ||
 				!bytes.Equal(readWholeLog(t, log), all[start:]) {

@@ -31,6 +31,7 @@ func (s *Server) Accept(_ string, args json.RawMessage) (func(context.Context, *
 	if err := r.Validate(); err != nil {
 		return nil, err
 	}
+
 	return func(ctx context.Context, c *peer.Conn) error {
 		ctx, cancel := context.WithCancel(ctx)
 		var watcher sync.WaitGroup
@@ -40,8 +41,10 @@ func (s *Server) Accept(_ string, args json.RawMessage) (func(context.Context, *
 		})
 		defer watcher.Wait()
 		defer c.SetReadDeadline(time.Now()) //nolint:errcheck // it fails only if the Read has ended too
+
 		log := s.Logs.openLog(logRef{r.Pod, r.Placement, r.Container}, false)
 		defer log.Close()
+
 		out := sender{
 			Server:   s,
 			conn:     c,
@@ -53,6 +56,7 @@ func (s *Server) Accept(_ string, args json.RawMessage) (func(context.Context, *
 		if err := out.sendLog(ctx); err != nil {
 			return errors.Join(err, c.SendLine(frame{Error: events.Shorten(err.Error())}))
 		}
+
 		return c.SendLine(frame{End: true})
 	}, nil
 }
@@ -83,9 +87,11 @@ func (s *sender) sendLog(ctx context.Context) error {
 			from, until = s.log.lastRun()
 			start, end = max(start, from), min(end, until)
 		}
+
 		if err == nil && first && s.request.Tail > 0 {
 			s.offset, err = s.log.findTail(s.request.Tail, start, end, s.buffer)
 		}
+
 		s.offset = max(s.offset, min(from, end))
 		if err == nil {
 			err = s.sendUpTo(end)
@@ -93,6 +99,7 @@ func (s *sender) sendLog(ctx context.Context) error {
 		if err != nil || last {
 			return err
 		}
+
 		if time.Since(s.lastSent) >= s.KeepAlive {
 			if err := s.sendFrame(nil); err != nil {
 				return err
@@ -110,11 +117,13 @@ func (s *sender) sendUpTo(end int64) error {
 		s.offset, s.skipping, s.mark = s.log.base, false, mark{}
 		s.log.mu.Unlock()
 	}
+
 	for s.offset < end {
 		data, at, err := s.log.readFrom(s.offset, s.buffer[:min(int64(len(s.buffer)), end-s.offset)])
 		if err != nil || len(data) == 0 {
 			return err
 		}
+
 		s.skipping, s.offset = s.skipping || at > s.offset, at+int64(len(data))
 		if s.skipping {
 			i := bytes.IndexByte(data, '\n')
@@ -126,13 +135,16 @@ func (s *sender) sendUpTo(end int64) error {
 				data = data[1:]
 			}
 		}
+
 		if s.request.Timestamps {
 			data = s.stampLines(data)
 		}
+
 		if err := s.sendFrame(data); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 

@@ -45,12 +45,14 @@ func (r Query) Validate() error {
 	if r.Tail < 0 {
 		errs.Addf("Tail", "is %d; must not be negative", r.Tail)
 	}
+
 	if r.Container != "" {
 		errs.Check("Container", manifest.DNSLabel(r.Container))
 	}
 	if r.Previous && r.Follow {
 		errs.Add("Previous", "excludes Follow")
 	}
+
 	return errs.Err()
 }
 
@@ -76,6 +78,7 @@ func Read(
 	if err != nil {
 		return nil, err
 	}
+
 	return &stream{
 		conn:     c,
 		pod:      q.Pod,
@@ -109,17 +112,22 @@ func (s *stream) Read(b []byte) (int, error) {
 		case next.End:
 			s.err = io.EOF
 		}
+
 		s.left = next.Bytes
 	}
+
 	if s.err != nil {
 		return 0, s.err
 	}
+
 	_ = s.conn.SetReadDeadline(time.Now().Add(s.patience))
 	n, err := s.conn.Read(b[:min(len(b), s.left)])
+
 	s.left -= n
 	if err != nil {
 		s.err = s.explainBreak(err.Error())
 	}
+
 	return n, s.err
 }
 

@@ -48,22 +48,27 @@ func (l *podLog) addMark(log fs.FileInfo) error {
 	if err != nil {
 		return err
 	}
+
 	info, err := f.Stat()
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
+
 	end, at := l.base+log.Size(), info.Size()-info.Size()%markBytes // a full disk may have torn the last
 	var b [markBytes]byte
 	if _, _ = f.ReadAt(b[:], at-markBytes); decodeMark(b[:]).end > end { // a process has truncated the log
 		at, err = 0, f.Truncate(0)
 	}
+
 	if err == nil && decodeMark(b[:]).end != end {
 		_, err = f.WriteAt(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(end)),
 			uint64(log.ModTime().UnixNano())), at)
 	}
+
 	if err = errors.Join(err, f.Close()); err == nil && at >= l.logs.FileSize/4 {
 		return l.thinMarks()
 	}
+
 	return err
 }
 
@@ -75,15 +80,18 @@ func (l *podLog) thinMarks() error {
 	if err != nil {
 		return err
 	}
+
 	marks := slices.DeleteFunc(slices.Collect(slices.Chunk(data, markBytes)), func(b []byte) bool {
 		return len(b) < markBytes || decodeMark(b).end <= l.start()
 	})
+
 	var kept []byte
 	for i, b := range marks {
 		if len(marks)*markBytes <= len(data)/2 || (len(marks)-i)%2 == 1 {
 			kept = append(kept, b...)
 		}
 	}
+
 	return atomicfile.Write(path, kept)
 }
 
@@ -92,6 +100,7 @@ func (l *podLog) markOf(offset int64) mark {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	defer l.lockFiles()()
+
 	if f, err := os.Open(filepath.Join(l.dir, timesFile)); err == nil {
 		defer f.Close()
 		if info, err := f.Stat(); err == nil && l.isInPlace() {
@@ -100,9 +109,11 @@ func (l *podLog) markOf(offset int64) mark {
 			}
 		}
 	}
+
 	if info, err := l.file.Stat(); err == nil {
 		return mark{l.base + info.Size(), info.ModTime().UnixNano()}
 	}
+
 	return mark{}
 }
 
@@ -118,5 +129,6 @@ func (s *sender) stampLines(data []byte) (stamped []byte) {
 		}
 		stamped, at, begins = append(stamped, line...), at+int64(len(line)), true
 	}
+
 	return stamped
 }

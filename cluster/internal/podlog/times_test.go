@@ -34,9 +34,11 @@ func TestLinesKeepTheirTimesAcrossRotations(t *testing.T) {
 			log.Rotate()
 		}
 	}
+
 	_, end, _ := log.bounds()
 	all := readWholeLog(t, log)
 	s := sender{log: log.podLog, offset: end, unfinished: true} // the first line is not whole
+
 	lines := strings.Split(strings.TrimSuffix(string(s.stampLines(all)), "\n"), "\n")[1:]
 	for i, line := range lines {
 		second := 500 - len(lines) + i
@@ -53,9 +55,11 @@ func TestMarksOfShortLinesStayFew(t *testing.T) {
 		writeAt(t, log, second, "\n")
 		log.Rotate()
 	}
+
 	if info, err := os.Stat(filepath.Join(log.dir, timesFile)); err != nil || info.Size() > 1<<10+markBytes {
 		t.Errorf("the marks: %v, %v", info, err)
 	}
+
 	for offset := range int64(500) {
 		if second := log.markOf(offset).nanoseconds / 1e9; second < offset || offset >= 490 && second > offset+1 {
 			t.Errorf("the line of second %d has the time %d", offset, second)

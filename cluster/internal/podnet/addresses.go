@@ -46,6 +46,7 @@ func newAddresses(cfg *Config, prefixes []netip.Prefix) *Addresses {
 	if network.Mode == state.SharedAddress {
 		a.first, a.last = int(network.Ports[0]), int(network.Ports[1])
 	}
+
 	// So that a restart does not begin with the slots that were just freed.
 	a.next = a.first + rand.IntN(a.last-a.first+1)
 	return a
@@ -108,6 +109,7 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 	if a.cfg.Mode == state.Namespaces && p.HostNetwork {
 		return workload.PodStatus{Addrs: a.cfg.MachineAddrs()}, nil
 	}
+
 	if a.cfg.Mode != state.SharedAddress {
 		slot, err := a.takeSlot(ctx, p.Key())
 		for _, prefix := range a.prefixes {
@@ -115,6 +117,7 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 		}
 		return s, err
 	}
+
 	s.Addrs = a.cfg.MachineAddrs()
 	for _, port := range p.Ports {
 		number := port.Port
@@ -127,8 +130,10 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 				return s, err
 			}
 		}
+
 		s.Ports = append(s.Ports, number)
 	}
+
 	return s, nil
 }
 
@@ -148,6 +153,7 @@ func (a *Addresses) takePort(
 		}
 		a.Free(key, workload.PodStatus{Ports: []uint16{uint16(slot)}}, 0)
 	}
+
 	return 0, fmt.Errorf("%w: %w", errNoAddress, busy)
 }
 
@@ -161,10 +167,12 @@ func tryListening(
 		}
 		return c.Close()
 	}
+
 	l, err := network.Listen(ctx, "tcp", at.String())
 	if err != nil {
 		return err
 	}
+
 	return l.Close()
 }
 
@@ -178,6 +186,7 @@ func (a *Addresses) takeSlot(ctx context.Context, key string) (int, error) {
 		if usableAt == 0 {
 			return 0, errNoAddress
 		}
+
 		if err := a.cfg.Barrier.WaitEverywhere(ctx, usableAt); err != nil {
 			return 0, err
 		}
@@ -188,11 +197,13 @@ func (a *Addresses) takeSlot(ctx context.Context, key string) (int, error) {
 func (a *Addresses) takeUsableSlot(key string, known uint64) (slot int, usableAt uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for range a.last - a.first + 1 {
 		slot, a.next = a.next, a.next+1
 		if a.next > a.last {
 			a.next = a.first
 		}
+
 		switch freed := a.freedAt[slot]; {
 		case a.owners[slot] != "":
 		case freed <= known:
@@ -203,5 +214,6 @@ func (a *Addresses) takeUsableSlot(key string, known uint64) (slot int, usableAt
 			usableAt = freed
 		}
 	}
+
 	return 0, usableAt
 }

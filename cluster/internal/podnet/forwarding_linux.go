@@ -63,8 +63,10 @@ func (p *podNamespaces) findForwardingOff() (off guardedFamilies, err error) {
 			off[i] = string(now) == "0\n"
 			p.guarded[i] = p.guarded[i] || off[i]
 		}
+
 		return nil
 	})
+
 	return off, err
 }
 
@@ -77,9 +79,11 @@ func (p *podNamespaces) enableForwarding(off guardedFamilies) error {
 		}
 		return c.SetAlias(link.Index, p.guarded.alias())
 	})
+
 	if err != nil || off == (guardedFamilies{}) {
 		return err
 	}
+
 	return p.machine.Do(func() (err error) {
 		if off[nft.IPv6.Index] {
 			// A router ignores router advertisements unless accept_ra is 2, and the machine would lose its default
@@ -91,11 +95,13 @@ func (p *podNamespaces) enableForwarding(off guardedFamilies) error {
 				}
 			}
 		}
+
 		for i, path := range forwardingPaths {
 			if off[i] {
 				err = errors.Join(err, replaceSetting(path, "0", "1"))
 			}
 		}
+
 		return err
 	})
 }
@@ -107,11 +113,13 @@ func restoreForwarding(links []rtnetlink.Link) (err error) {
 	if i < 0 || slices.ContainsFunc(listBridges(links), func(b bridge) bool { return b.inner }) {
 		return nil
 	}
+
 	for family, turnedOn := range parseGuardedFamilies(links[i].Alias) {
 		if turnedOn {
 			err = errors.Join(err, replaceSetting(forwardingPaths[family], "1", "0"))
 		}
 	}
+
 	return err
 }
 
@@ -148,9 +156,11 @@ func planForwardingGuard(podRanges []netip.Prefix, guarded guardedFamilies, brid
 	accept := func(id string, matches ...[]nft.Expr) {
 		chain.Rules = append(chain.Rules, nft.Rule{ID: id, Exprs: append(nft.Concat(matches...), nft.Accept)})
 	}
+
 	accept("known", nft.MatchCtBits(nft.CtState, nft.StateEstablished|nft.StateRelated))
 	accept("from-pod", []nft.Expr{nft.LoadMeta(nft.IIfName, nft.R0), nft.Compare(nft.Eq, nft.R0, podLinkPrefix)})
 	accept("translated", nft.MatchCtBits(nft.CtStatus, nft.StatusDNAT))
+
 	for _, b := range bridges {
 		if b.inner {
 			accept("from-bridge-"+b.name, matchLink(nft.IIfName, b.name))
@@ -159,6 +169,7 @@ func planForwardingGuard(podRanges []netip.Prefix, guarded guardedFamilies, brid
 			accept("within-bridge-"+b.name, matchLink(nft.IIfName, b.name), matchLink(nft.OIfName, b.name))
 		}
 	}
+
 	for _, pods := range podRanges {
 		if f := nft.FamilyOf(pods.Addr()); guarded[f.Index] {
 			accept("to-pod"+f.Suffix, f.Match(), comparePrefix(f.DstAddr, nft.Eq, pods))
@@ -168,5 +179,6 @@ func planForwardingGuard(podRanges []netip.Prefix, guarded guardedFamilies, brid
 			})
 		}
 	}
+
 	return chain
 }

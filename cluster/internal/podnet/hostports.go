@@ -53,6 +53,7 @@ func listHostPorts(p *workload.Pod, own ...uint16) (ports []hostPort) {
 			}
 		}
 	}
+
 	return ports
 }
 
@@ -63,10 +64,12 @@ func findTarget(p *workload.Pod, host uint16, protocol clusterparts.Protocol) ui
 			return m.Pod
 		}
 	}
+
 	for _, own := range p.Ports {
 		if own.Port == host && cmp.Or(own.Protocol, clusterparts.TCP) == protocol {
 			return host
 		}
 	}
+
 	return 0
 }

@@ -22,15 +22,18 @@ func planHostPorts(ports []hostPort) []nft.Chain {
 		match := nft.Concat(f.Match(), nft.MatchProto(h.proto), []nft.Expr{
 			nft.DstPort(nft.R0), nft.Compare(nft.Eq, nft.R0, string(binary.BigEndian.AppendUint16(nil, h.port))),
 		}, nft.MatchLocal(nft.DstAddrType))
+
 		loopback := netip.MustParsePrefix("::1/128")
 		if h.pod.Is4() {
 			loopback = netip.MustParsePrefix("127.0.0.0/8")
 		}
+
 		match = nft.Concat(match, comparePrefix(f.DstAddr, nft.Ne, loopback),
 			comparePrefix(f.DstAddr, nft.Ne, hostPrefix(ResolverAddr(h.pod))))
 		if h.at.IsValid() {
 			match = append(match, comparePrefix(f.DstAddr, nft.Eq, hostPrefix(h.at))...)
 		}
+
 		match = append(match, nft.LoadData(nft.R0, pod),
 			nft.LoadData(f.Words, string(binary.BigEndian.AppendUint16(nil, h.to))))
 		forward = append(forward, nft.Rule{ID: fmt.Sprint("port-", i), Exprs: append(match, f.DNAT(nft.R0, f.Words))})
@@ -44,6 +47,7 @@ func planHostPorts(ports []hostPort) []nft.Chain {
 			})})
 		}
 	}
+
 	return []nft.Chain{
 		{Name: "host-ports", Type: nft.Nat, Hook: nft.Prerouting, Priority: nft.PriorityForward, Rules: forward},
 		{Name: "host-ports-here", Type: nft.Nat, Hook: nft.Output, Priority: nft.PriorityForward, Rules: forward},
@@ -60,11 +64,13 @@ func (p *podNamespaces) deleteStaleHostFlows(now []hostPort, machine []rtnetlink
 		if h.proto != nft.ProtoUDP || wanted && slices.Contains(p.forwarded, h) {
 			continue
 		}
+
 		flows, listErr := p.rules.Conntrack.Flows(ctx, conntrack.Filter{
 			IPv6:  h.pod.Is6(),
 			Proto: h.proto,
 			Dst:   netip.AddrPortFrom(h.at, h.port),
 		})
+
 		err = errors.Join(err, listErr)
 		for _, f := range flows {
 			to, reached := f.Orig.Dst.Addr(), f.Reply.Src.Addr()
@@ -74,8 +80,10 @@ func (p *podNamespaces) deleteStaleHostFlows(now []hostPort, machine []rtnetlink
 			}
 		}
 	}
+
 	if err == nil {
 		p.forwarded = now
 	}
+
 	return err
 }

@@ -17,21 +17,25 @@ func (p *podNamespaces) relayLoopbackPorts(all []hostPort) (err error) {
 	ports := slices.DeleteFunc(slices.Clone(all), func(h hostPort) bool {
 		return !h.at.IsLoopback() || h.proto == nft.ProtoSCTP
 	})
+
 	if slices.Equal(ports, p.relayed) {
 		return nil
 	}
+
 	if p.relay == nil {
 		p.relay, err = proxy.Open(proxy.Config{Mode: proxy.Userspace, Network: p.network.Network, Logger: p.log})
 		if err != nil {
 			return err
 		}
 	}
+
 	var services []clusterparts.Service
 	for _, h := range ports {
 		protocol := clusterparts.TCP
 		if h.proto == nft.ProtoUDP {
 			protocol = clusterparts.UDP
 		}
+
 		name := fmt.Sprintf("at-%x-%d-%d", h.at.AsSlice(), h.proto, h.port)
 		services = append(services, clusterparts.Service{
 			Namespace: "host-ports", Name: name, VIPs: []netip.Addr{h.at},
@@ -43,9 +47,11 @@ func (p *podNamespaces) relayLoopbackPorts(all []hostPort) (err error) {
 			}},
 		})
 	}
+
 	if err := p.relay.Apply(context.Background(), services); err != nil {
 		return err
 	}
+
 	p.relayed = ports
 	return nil
 }

@@ -55,6 +55,7 @@ func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool) (ns *netns.NS
 	if len(addrs) == 0 {
 		return nil, errNoAddress
 	}
+
 	name := podLinkName(addrs)
 	if mayRun {
 		ns, err = p.adoptNamespace(addrs)
@@ -62,21 +63,27 @@ func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool) (ns *netns.NS
 			return ns, err
 		}
 	}
+
 	if err := removeLink(p.machine, name); err != nil { // that of a former pod, whose namespace lingers
 		return nil, err
 	}
+
 	ns, err = netns.New()
 	if err != nil {
 		return nil, err
 	}
+
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()
+
 	if p.carrier.exists() && !p.hasRules {
 		return nil, errors.Join(errNoCarrierRules, ns.Close())
 	}
+
 	if err := p.connectPod(attachedPod{ns, addrs}); err != nil {
 		return nil, errors.Join(err, ns.Close())
 	}
+
 	p.attached[name] = attachedPod{ns, addrs}
 	return ns, nil
 }
@@ -89,23 +96,28 @@ func (p *podNamespaces) adoptNamespace(addrs []netip.Addr) (*netns.NS, error) {
 		link, err = c.Link(podLinkName(addrs))
 		return err
 	})
+
 	if isLinkMissing(err) || err == nil && (link.Alias != podLinkAlias(addrs) || link.PeerNamespace < 0) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()
+
 	id := link.PeerNamespace
 	for search := range 3 { // what an earlier search has found, then a quick search, then a thorough one
 		if search > 0 {
 			p.survivors = p.machine.FindPeers(search > 1)
 		}
+
 		path, found := p.survivors[id]
 		if !found || p.machine.PeerID(path) != id {
 			continue
 		}
+
 		ns, err := netns.Open(path)
 		switch {
 		case err == nil && p.machine.PeerID(ns.Path()) == id:
@@ -117,6 +129,7 @@ func (p *podNamespaces) adoptNamespace(addrs []netip.Addr) (*netns.NS, error) {
 			return nil, err
 		}
 	}
+
 	return nil, nil
 }
 
@@ -129,19 +142,23 @@ func (p *podNamespaces) connectPod(pod attachedPod) error {
 		MTU:          p.mtu,
 		HardwareAddr: append([]byte{0x02, 0x63}, b[12:]...),
 	}
+
 	// The caller's descriptor may be closed meanwhile, and its number given to another file; a thread in the namespace
 	// cannot err.
 	err := pod.ns.Do(func() error {
 		veth.PeerThread = unix.Gettid()
 		return p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return c.AddVeth(veth) })
 	})
+
 	if err != nil {
 		return fmt.Errorf("making the link %s: %w", name, err)
 	}
+
 	err = p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return raiseLink(c, name) })
 	if err == nil {
 		err = pod.ns.WithRouteSocket(func(c *rtnetlink.Conn) error { return configurePodInterface(c, pod.addrs) })
 	}
+
 	if err == nil {
 		err = p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
 			link, err := c.Link(name)
@@ -155,9 +172,11 @@ func (p *podNamespaces) connectPod(pod attachedPod) error {
 			return errors.Join(err, c.SetAlias(link.Index, podLinkAlias(pod.addrs)))
 		})
 	}
+
 	if err != nil {
 		return fmt.Errorf("setting up the link %s: %w", name, errors.Join(err, removeLink(p.machine, name)))
 	}
+
 	return nil
 }
 
@@ -166,9 +185,11 @@ func configurePodInterface(c *rtnetlink.Conn, addrs []netip.Addr) error {
 	if err != nil {
 		return err
 	}
+
 	if err := errors.Join(raiseLink(c, podInterface), awaitCarrier(c, podInterface)); err != nil {
 		return err
 	}
+
 	for _, addr := range addrs {
 		// Nobody is asked for the gateway's hardware address. Without one, each peer would take an entry in the
 		// neighbour table.
@@ -180,17 +201,21 @@ func configurePodInterface(c *rtnetlink.Conn, addrs []netip.Addr) error {
 		if addr.Is4() {
 			route.Gateway, route.OnLink = ResolverAddr(addr), true
 		}
+
 		if err := errors.Join(c.AddAddr(hostAddr(link, addr)), c.ReplaceRoute(route)); err != nil {
 			return err
 		}
+
 		err := awaitKernel(addr.String(), func() (bool, error) { // IPv6 adds the local route in the background
 			found, err := c.LookUpRoute(addr)
 			return found.Type == rtnetlink.Local, err
 		})
+
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -205,6 +230,7 @@ func awaitCarrier(c *rtnetlink.Conn, name string) error {
 func awaitKernel(what string, ready func() (bool, error)) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
+
 	for wait := (retry.Backoff{First: 50 * time.Microsecond, Max: 20 * time.Millisecond}); ; {
 		if ok, err := ready(); ok || err != nil {
 			return err
@@ -222,6 +248,7 @@ func (p *podNamespaces) detachPod(addrs []netip.Addr) error {
 	p.kernelMu.Lock()
 	delete(p.attached, name)
 	p.kernelMu.Unlock()
+
 	errs, ctx := []error{removeLink(p.machine, name)}, context.Background()
 	for _, addr := range addrs {
 		flows, err := p.rules.Conntrack.Flows(ctx, conntrack.Filter{IPv6: addr.Is6()})
@@ -232,5 +259,6 @@ func (p *podNamespaces) detachPod(addrs []netip.Addr) error {
 			}
 		}
 	}
+
 	return errors.Join(errs...)
 }

@@ -70,6 +70,7 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 	} else if err != nil {
 		return nil, err
 	}
+
 	p := &podNamespaces{
 		network:    network,
 		carrier:    &cfg.carrier,
@@ -84,11 +85,13 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 		pending:    map[string]knownNode{},
 		complaints: map[unroutedNode]bool{},
 	}
+
 	var err error
 	p.machine, err = openMachine(network.NetNS)
 	if err != nil {
 		return nil, err
 	}
+
 	p.rules, err = nft.OpenOwner(nft.OwnerConfig{
 		Component: "cluster",
 		NetNS:     p.machine.Path(),
@@ -100,6 +103,7 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 	if err != nil {
 		return nil, errors.Join(err, p.machine.Close())
 	}
+
 	noRules, _ := p.rules.Conn.TableMissing(context.Background())
 	if err := p.prepareMachine(noRules, ownResolver); err != nil {
 		unused, closeErr := p.closeSockets()
@@ -108,6 +112,7 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 		}
 		return nil, errors.Join(err, closeErr)
 	}
+
 	p.rules.WatchHost(p.hostNeeds)
 	p.rules.StartRepairLoop(p.repairPodRules)
 	return p, nil
@@ -119,6 +124,7 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 			return err
 		}
 	}
+
 	var links []rtnetlink.Link
 	err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
 		link, created, err := p.ensureNodeLink(c)
@@ -128,17 +134,21 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 		}
 		return err
 	})
+
 	if err != nil {
 		return err
 	}
+
 	if err := p.prepareTunnel(links); err != nil {
 		return err
 	}
+
 	off, err := p.findForwardingOff()
 	if err != nil || off == (guardedFamilies{}) {
 		// The rules of the previous node process stay until all nodes are known.
 		return err
 	}
+
 	err = p.updatePodRules(&podRules{
 		carried: hasLink(links, CarrierLink),
 		guarded: p.guarded,
@@ -147,6 +157,7 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 	if err != nil {
 		return err
 	}
+
 	return p.enableForwarding(off)
 }
 
@@ -183,6 +194,7 @@ func openMachine(path string) (*netns.NS, error) {
 func (p *podNamespaces) closeSockets() (unused bool, err error) {
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()
+
 	p.closed = true
 	if p.anchor != nil {
 		err = errors.Join(removeLink(p.machine, resolverLink), p.anchor.Close())
@@ -190,6 +202,7 @@ func (p *podNamespaces) closeSockets() (unused bool, err error) {
 	if p.relay != nil {
 		err = errors.Join(err, p.relay.Close())
 	}
+
 	return p.unused, errors.Join(err, p.rules.Close(), p.machine.Close())
 }
 
@@ -205,14 +218,17 @@ func (p *podNamespaces) ensureNodeLink(c *rtnetlink.Conn) (link rtnetlink.Link, 
 	if err == nil && !link.Sends {
 		err = errors.Join(raiseLink(c, nodeLink+"-peer"), raiseLink(c, nodeLink))
 	}
+
 	for _, pods := range p.network.Pods {
 		if err == nil && p.anchor == nil {
 			err = ignoreErrno(c.AddAddr(resolverAddr(link, pods)), unix.EEXIST)
 		}
 	}
+
 	if err != nil {
 		return link, created, fmt.Errorf("setting up the link %s: %w", nodeLink, err)
 	}
+
 	return link, created, nil
 }
 
@@ -230,6 +246,7 @@ func (p *podNamespaces) siblingAddrs(addr netip.Addr) (siblings []netip.Addr) {
 		all, err = listAddrs(c)
 		return err
 	})
+
 	uplink := findLinkOfAddr(all, addr)
 	for _, a := range all {
 		const unfit = unix.IFA_F_TEMPORARY | unix.IFA_F_DEPRECATED | unix.IFA_F_DADFAILED
@@ -237,6 +254,7 @@ func (p *podNamespaces) siblingAddrs(addr netip.Addr) (siblings []netip.Addr) {
 			siblings = append(siblings, other)
 		}
 	}
+
 	return siblings
 }
 
@@ -255,6 +273,7 @@ func removePodNetwork(path string, tables []Table) error {
 		return err
 	}
 	defer machine.Close()
+
 	var links []rtnetlink.Link
 	err = machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
 		routes, err := listOwnRoutes(c)
@@ -265,15 +284,18 @@ func removePodNetwork(path string, tables []Table) error {
 		links, linkErr = listCompletely(c.Links)
 		return errors.Join(err, linkErr)
 	})
+
 	err = errors.Join(err, machine.Do(func() error { return restoreForwarding(links) }))
 	for _, l := range links {
 		if name := l.Name; isOwnLink(name) {
 			err = errors.Join(err, removeLink(machine, name))
 		}
 	}
+
 	for _, t := range append([]Table{{path, podRulesTable}}, tables...) {
 		err = errors.Join(err, removeTable(t.NetNS, t.Name))
 	}
+
 	return err
 }
 

@@ -44,12 +44,14 @@ func raiseLink(c *rtnetlink.Conn, name string) error {
 	if err != nil {
 		return err
 	}
+
 	withoutIPv6 := []unix.Errno{unix.EAFNOSUPPORT, unix.EOPNOTSUPP}
 	err = errors.Join(c.SetLinkFlag(link.Index, unix.IFF_NOARP, true),
 		ignoreErrno(c.OmitLinkLocalAddr(link.Index), withoutIPv6...))
 	if err != nil {
 		return err
 	}
+
 	return c.SetLinkFlag(link.Index, unix.IFF_UP, true)
 }
 
@@ -125,10 +127,12 @@ func ownRoute(dst netip.Prefix, to routeTarget) rtnetlink.Route {
 		Protocol: ownRouteProtocol,
 		Metric:   ownRouteMetric,
 	}
+
 	r.Tunnel, r.OnLink = to.tunnel, to.tunnel.Dst.IsValid() && to.gateway.Is4()
 	if to == (routeTarget{}) {
 		r.Type = unix.RTN_UNREACHABLE
 	}
+
 	return r
 }
 

@@ -79,6 +79,7 @@ func (p *podNamespaces) countAddrs(l *layout, name string, node knownNode, delta
 	case !isOther || !node.Worker:
 		l.rules.direct.count(node.Addrs, delta)
 	}
+
 	if node.VXLAN.Mode != "" && node.VXLAN.Port == p.network.VXLAN.Port { // any other does not hold its pods back
 		l.rules.tunnelEnds.count(node.Addrs, delta)
 	}
@@ -95,16 +96,20 @@ func (p *podNamespaces) updateWorkers(l *layout, before map[string]knownNode) er
 		p.planRoutesTo(want, l, name, p.nodes[name])
 		carried = append(carried, carriedNode(name, p.nodes[name]))
 	}
+
 	if err := p.updatePodRules(&l.rules); err != nil {
 		return err
 	}
+
 	if p.carrier.exists() {
 		return p.carrier.Apply(carried, false)
 	}
+
 	var have []rtnetlink.Route
 	for prefix, to := range old.routes {
 		have = append(have, ownRoute(prefix, to))
 	}
+
 	return p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
 		err := changeNeighbours(c, l.vxlan, old.neighbours, want.neighbours)
 		return errors.Join(err, p.changeRoutes(c, have, want))
@@ -120,6 +125,7 @@ func (p *podNamespaces) changeRoutes(c *rtnetlink.Conn, have []rtnetlink.Route, 
 			err = errors.Join(err, deleteRoute(c, r))
 		}
 	}
+
 	for dst, to := range want.routes {
 		switch refusal := replaceRoute(c, dst, to); {
 		case refusal == nil:
@@ -135,6 +141,7 @@ func (p *podNamespaces) changeRoutes(c *rtnetlink.Conn, have []rtnetlink.Route, 
 			err = errors.Join(err, fmt.Errorf("routing %v: %w", dst, refusal))
 		}
 	}
+
 	for u := range want.unrouted {
 		if !p.complaints[u] {
 			p.log.Warn("no route to the pods of a node; they are reached only with PodNetwork.VXLAN, or if the network routes their prefix",
@@ -142,6 +149,7 @@ func (p *podNamespaces) changeRoutes(c *rtnetlink.Conn, have []rtnetlink.Route, 
 		}
 		p.complaints[u] = true
 	}
+
 	return err
 }
 
@@ -157,6 +165,7 @@ func (s *addrSet) count(addrs []netip.Addr, delta int) {
 	if s.counts == nil {
 		s.counts = map[netip.Addr]int{}
 	}
+
 	for _, addr := range addrs {
 		s.counts[addr] += delta
 		if s.counts[addr] == 0 {
@@ -177,6 +186,7 @@ func (s *addrSet) inFamily(name string, f *nft.IPFamily) nft.Set {
 			i, found := slices.BinarySearchFunc(rest, key, func(e nft.Element, key string) int {
 				return strings.Compare(e.Key, key)
 			})
+
 			merged, rest = append(merged, rest[:i]...), rest[i:]
 			if found {
 				rest = rest[1:]
@@ -185,7 +195,9 @@ func (s *addrSet) inFamily(name string, f *nft.IPFamily) nft.Set {
 				merged = append(merged, nft.Element{Key: key})
 			}
 		}
+
 		s.touched[f.Index], s.elements[f.Index] = nil, append(merged, rest...)
 	}
+
 	return nft.Set{Name: name + f.Suffix, Key: []nft.Type{f.AddrType}, Elements: s.elements[f.Index]}
 }

@@ -91,10 +91,12 @@ func Open(cfg Config) (_ *Network, err error) {
 		}
 		return n, nil
 	}
+
 	n.resolvers = findResolvers(cfg.DNSListen, cfg.Pods)
 	ownResolver := !slices.ContainsFunc(cfg.Pods, func(pods netip.Prefix) bool {
 		return !slices.Contains(n.resolvers, ResolverAddr(pods.Addr()))
 	})
+
 	n.namespaces, err = openPodNamespaces(&n.cfg, ownResolver)
 	if err == nil {
 		if err = n.writeResolvConf(); err != nil {
@@ -104,6 +106,7 @@ func Open(cfg Config) (_ *Network, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("cluster: PodNetwork.Mode Namespaces: %w", err)
 	}
+
 	return n, nil
 }
 
@@ -167,13 +170,16 @@ func (n *Network) SetNode(name string, s state.NodeStatus) {
 	if isOtherWorker && n.namespaces != nil {
 		node.Addrs = n.plausibleAddrs(s.Addrs)
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	old := n.nodes[name]
 	n.nodes[name] = node
 	if s.State == "" {
 		delete(n.nodes, name)
 	}
+
 	sameWay, sameState := old.sameWay(node), old.Up == node.Up
 	n.routed = n.routed && sameWay
 	n.chosen = n.chosen && sameWay && sameState
@@ -194,6 +200,7 @@ func (n *Network) plausibleAddrs(claimed []netip.Addr) (addrs []netip.Addr) {
 			addrs = append(addrs, addr)
 		}
 	}
+
 	return addrs
 }
 

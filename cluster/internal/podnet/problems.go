@@ -55,11 +55,13 @@ func (n *Network) CheckReach(ctx context.Context) error {
 				n.recordReach(prefix, err == nil || errors.Is(err, syscall.ECONNREFUSED))
 			})
 		}
+
 		wg.Wait()
 		if !retry.Sleep(ctx, reachInterval) {
 			break
 		}
 	}
+
 	<-ctx.Done()
 	return nil
 }
@@ -68,21 +70,25 @@ func (n *Network) CheckReach(ctx context.Context) error {
 func (n *Network) takeDueProbes() map[netip.Prefix]netip.AddrPort {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if !n.chosen && n.routed { // or a probe would take the default route
 		n.reached, n.chosen = n.chooseProbed(), true
 	}
+
 	var due []netip.Prefix
 	for prefix, r := range n.reached {
 		if r.due.Before(time.Now()) {
 			due = append(due, prefix)
 		}
 	}
+
 	sorting.Func(due, func(a, b netip.Prefix) int { return n.reached[a].due.Compare(n.reached[b].due) })
 	probes := map[netip.Prefix]netip.AddrPort{}
 	for _, prefix := range due[:min(len(due), reachBatch)] {
 		port := cmp.Or(n.nodes[n.reached[prefix].node].Port, reachWorkerPort) // one that firewalls let in
 		probes[prefix] = netip.AddrPortFrom(addrOfSlot(prefix, 1), port)
 	}
+
 	return probes
 }
 
@@ -93,6 +99,7 @@ func (n *Network) chooseProbed() map[netip.Prefix]reach {
 		name     string
 		distance uint64
 	}
+
 	place := func(name string) uint64 { sum := sha256.Sum256([]byte(name)); return binary.BigEndian.Uint64(sum[:]) }
 	own, nearest := place(n.cfg.Node), map[bool][]follower{} // by whether they are workers
 	for name, node := range n.nodes {
@@ -104,6 +111,7 @@ func (n *Network) chooseProbed() map[netip.Prefix]reach {
 			nearest[node.Worker] = slices.Insert(list[:min(len(list), reachFanOut-1)], i, follower{name, distance})
 		}
 	}
+
 	probed := map[netip.Prefix]reach{}
 	for _, f := range append(nearest[false], nearest[true]...) {
 		for _, prefix := range n.nodes[f.name].Prefixes {
@@ -113,12 +121,14 @@ func (n *Network) chooseProbed() map[netip.Prefix]reach {
 			}
 		}
 	}
+
 	return probed
 }
 
 func (n *Network) recordReach(prefix netip.Prefix, answered bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	switch r := n.reached[prefix]; {
 	case answered:
 		n.reached[prefix] = reach{r.node, 0, time.Now().Add(reachRecheck)}
@@ -157,6 +167,7 @@ func (n *Network) ExplainUnserved(ctx context.Context, problems []proxy.Problem)
 	reasons, shared := map[string]string{}, len(problems) > 0 && n.sharesMachine()
 	// A node listens on single addresses. Where a spare one has the port free, no program listens on all of them.
 	hash := crc32.ChecksumIEEE([]byte(n.cfg.Node))
+
 	spare := netip.AddrFrom4([4]byte{127, 254, byte(hash >> 8), byte(hash)})
 	for _, p := range problems {
 		if shared && errors.Is(p.Err, syscall.EADDRINUSE) &&
@@ -166,6 +177,7 @@ func (n *Network) ExplainUnserved(ctx context.Context, problems []proxy.Problem)
 		}
 		reasons[p.Service] = cmp.Or(reasons[p.Service], p.Reason)
 	}
+
 	return reasons
 }
 

@@ -17,6 +17,7 @@ func TestAddressOfAnotherNodeIsNoProblem(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux has all of 127.0.0.0/8")
 	}
+
 	n, err := Open(Config{
 		Node:       "n1",
 		PodNetwork: state.PodNetwork{Mode: state.Loopback, Network: clusterparts.SystemNetwork{}},
@@ -24,17 +25,20 @@ func TestAddressOfAnotherNodeIsNoProblem(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	problems := []proxy.Problem{
 		{Service: "a/b", Reason: "taken", Addr: netip.MustParseAddrPort(l.Addr().String()), Err: syscall.EADDRINUSE},
 	}
 	if got := n.ExplainUnserved(t.Context(), problems); got["a/b"] != "taken" {
 		t.Errorf("alone on the machine: %q", got)
 	}
+
 	n.SetNode("n2", state.NodeStatus{State: state.Up})
 	if got := n.ExplainUnserved(t.Context(), problems); len(got) > 0 {
 		t.Errorf("beside another node: %q", got)

@@ -61,17 +61,20 @@ func addResolver(d runner.DNS, own workload.Resolver) runner.DNS {
 	if own.Only {
 		d = runner.DNS{}
 	}
+
 	d.Servers, d.Search = slices.Clip(d.Servers), slices.Concat(d.Search, own.Search)
 	for _, server := range own.Servers {
 		addr, _ := netip.ParseAddr(server) // the pod has been validated
 		d.Servers = append(d.Servers, addr)
 	}
+
 	nameOf := func(option string) string { name, _, _ := strings.Cut(option, ":"); return name }
 	for _, option := range own.Options {
 		d.Options = append(slices.DeleteFunc(d.Options, func(other string) bool {
 			return nameOf(other) == nameOf(option)
 		}), option)
 	}
+
 	return d
 }
 
@@ -102,6 +105,7 @@ func findResolvers(listens []string, podRanges []netip.Prefix) (servers []netip.
 			}
 		}
 	}
+
 	return servers
 }
 
@@ -124,12 +128,14 @@ func (n *Network) writeResolvConf() error {
 	if text == nil {
 		return n.removeResolvConf()
 	}
+
 	if old, _ := os.ReadFile(path); bytes.Equal(old, text) {
 		return nil
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
+
 	return os.WriteFile(path, text, 0o644) // in place, since running pods may have it mounted
 }
 

@@ -36,13 +36,16 @@ func (p *podNamespaces) openResolverLink() (err error) {
 			return err
 		}
 	}
+
 	if err := removeLink(p.machine, resolverLink); err != nil { // that of a former process, whose namespace lingers
 		return err
 	}
+
 	err = p.anchor.Do(func() error {
 		veth := rtnetlink.Veth{Name: resolverLink, PeerName: podInterface, PeerThread: unix.Gettid()}
 		return p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return c.AddVeth(veth) })
 	})
+
 	if err == nil {
 		err = errors.Join(
 			p.anchor.WithRouteSocket(func(c *rtnetlink.Conn) error { return raiseLink(c, podInterface) }),
@@ -51,6 +54,7 @@ func (p *podNamespaces) openResolverLink() (err error) {
 	if err != nil {
 		return fmt.Errorf("setting up the link %s: %w", resolverLink, err)
 	}
+
 	return nil
 }
 
@@ -69,11 +73,13 @@ func (p *podNamespaces) reconcileResolver() error {
 	if p.anchor == nil {
 		return nil
 	}
+
 	reconcile := func(c *rtnetlink.Conn) error {
 		link, err := c.Link(resolverLink)
 		if err == nil && link.Flags&unix.IFF_UP == 0 {
 			err = raiseLink(c, resolverLink)
 		}
+
 		for _, pods := range p.network.Pods {
 			switch addr := resolverAddr(link, pods); {
 			case err != nil:
@@ -84,14 +90,17 @@ func (p *podNamespaces) reconcileResolver() error {
 				err = ignoreErrno(c.DeleteAddr(addr), unix.EADDRNOTAVAIL)
 			}
 		}
+
 		return err
 	}
+
 	err := p.machine.WithRouteSocket(reconcile)
 	if isLinkMissing(err) {
 		if err = p.openResolverLink(); err == nil {
 			err = p.machine.WithRouteSocket(reconcile)
 		}
 	}
+
 	return err
 }
 
@@ -116,6 +125,7 @@ func (p *podNamespaces) chooseStandIn(
 	if p.carrier.exists() {
 		return far
 	}
+
 	for _, name := range p.listStandIns() {
 		var way routeTarget
 		for _, prefix := range p.nodes[name].Prefixes {
@@ -123,15 +133,18 @@ func (p *podNamespaces) chooseStandIn(
 				way = routes[prefix]
 			}
 		}
+
 		addr := addrInFamily(p.nodes[name].Addrs, pods.Addr().Is4())
 		isNeighbour := func(a rtnetlink.Addr) bool {
 			return a.Local != addr && a.Prefix.Contains(addr) && !addr.IsLoopback()
 		}
+
 		if way.tunnel.Dst.IsValid() { // the answer would come through the tunnel
 			far = cmp.Or(far, way)
 		} else if slices.ContainsFunc(addrs, isNeighbour) {
 			return routeTarget{gateway: addr}
 		}
 	}
+
 	return far
 }

@@ -14,6 +14,7 @@ func TestAPodsOwnResolver(t *testing.T) {
 		Search:  []string{"own"},
 		Options: []string{"rotate", "ndots:2"},
 	}
+
 	for only, want := range map[bool]string{
 		false: "nameserver 10.0.0.1\nnameserver 10.0.0.2\nsearch a.svc.c svc.c c own\noptions rotate ndots:2\n",
 		true:  "nameserver 10.0.0.2\nsearch own\noptions rotate ndots:2\n",

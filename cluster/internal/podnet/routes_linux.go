@@ -41,6 +41,7 @@ func (p *podNamespaces) setHostPorts(key string, ports []hostPort) {
 func (p *podNamespaces) syncRoutes() {
 	p.mu.Lock()
 	whole := p.changed || !p.synced
+
 	p.changed, p.synced = false, true
 	due := whole || len(p.noted) > 0
 	if due {
@@ -48,6 +49,7 @@ func (p *podNamespaces) syncRoutes() {
 		p.noted = map[string]knownNode{}
 	}
 	p.mu.Unlock()
+
 	if due && p.updateKernel(whole) != nil {
 		chans.Signal(p.drifted) // maintainRoutes tries again, and reports
 	}
@@ -61,21 +63,26 @@ func (p *podNamespaces) maintainRoutes(ctx context.Context) error {
 			unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE)
 		return err
 	})
+
 	if err != nil {
 		return fmt.Errorf("cluster: watching links and routes: %w", err)
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer events.Close()
+
 	deaf := make(chan error, 1)
 	wg.Go(func() { deaf <- p.noteKernelEvents(events) })
 	const checkEvery = 30 * time.Second // settings such as forwarding cause none of these events
 	check := time.NewTicker(checkEvery)
 	defer check.Stop()
+
 	for {
 		if err := p.updateKernel(true); err != nil {
 			return fmt.Errorf("cluster: %w", err)
 		}
+
 		select {
 		case <-p.drifted:
 		case <-check.C:
@@ -83,6 +90,7 @@ func (p *podNamespaces) maintainRoutes(ctx context.Context) error {
 			return fmt.Errorf("cluster: watching links and routes: %w", err)
 		case <-ctx.Done():
 		}
+
 		if !retry.Sleep(ctx, p.gatherTime()) {
 			return nil
 		}
@@ -101,6 +109,7 @@ func (p *podNamespaces) noteKernelEvents(events *rtnetlink.Conn) error {
 	if err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { ownSocket = c.PID(); return nil }); err != nil {
 		return err
 	}
+
 	matters := func(m netlink.Message) bool { // the routes of a routing daemon do not, and may change all the time
 		const protocolOffset = 5 // in rtmsg
 		isRoute := (m.Header.Type == unix.RTM_NEWROUTE || m.Header.Type == unix.RTM_DELROUTE) &&
@@ -108,6 +117,7 @@ func (p *podNamespaces) noteKernelEvents(events *rtnetlink.Conn) error {
 		return !isRoute || m.Header.PID != ownSocket &&
 			(m.Data[protocolOffset] == ownRouteProtocol || m.Data[protocolOffset] <= unix.RTPROT_STATIC)
 	}
+
 	for {
 		messages, err := events.Receive()
 		if err != nil && !errors.Is(err, unix.ENOBUFS) {
@@ -124,14 +134,17 @@ func (p *podNamespaces) noteKernelEvents(events *rtnetlink.Conn) error {
 func (p *podNamespaces) updateKernel(whole bool) (err error) {
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()
+
 	p.mu.Lock()
 	pending, synced := p.pending, p.synced
+
 	p.pending = map[string]knownNode{}
 	var ports []hostPort
 	for _, key := range slices.Sorted(maps.Keys(p.hostPorts)) {
 		ports = append(ports, p.hostPorts[key]...)
 	}
 	p.mu.Unlock()
+
 	before := make(map[string]knownNode, len(pending))
 	for name, node := range pending {
 		old, existed := p.nodes[name]
@@ -143,6 +156,7 @@ func (p *podNamespaces) updateKernel(whole bool) (err error) {
 		// Servers stand in, and relay.
 		whole = whole || name == p.nodeName || existed && !old.Worker || exists && !node.Worker
 	}
+
 	switch {
 	case !synced || p.closed:
 	case whole || p.layout == nil:
@@ -151,9 +165,11 @@ func (p *podNamespaces) updateKernel(whole bool) (err error) {
 	case len(before) > 0:
 		err = p.updateWorkers(p.layout, before)
 	}
+
 	if err != nil {
 		p.layout = nil
 	}
+
 	return err
 }
 
@@ -169,43 +185,52 @@ func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 		}
 		return err
 	})
+
 	if err == nil && !p.carrier.exists() && hasLink(links, CarrierLink) { // before its rules go
 		err = removeLink(p.machine, CarrierLink)
 	}
 	if err != nil {
 		return err
 	}
+
 	off, offErr := p.findForwardingOff()
 	for _, a := range addrs {
 		l.networks = append(l.networks, netip.PrefixFrom(a.Local, a.Prefix.Bits()))
 	}
+
 	// Its row may be missing, or that of its last start.
 	l.self = knownNode{Addrs: p.nodes[p.nodeName].Addrs, VXLAN: p.network.VXLAN}
 	if len(l.self.Addrs) == 0 {
 		l.self.Addrs = []netip.Addr{p.nodeAddr}
 	}
+
 	l.rules = podRules{carried: p.carrier.exists(), hostPorts: ports, guarded: p.guarded, bridges: listBridges(links)}
 	for name, node := range p.nodes {
 		p.countAddrs(l, name, node, +1)
 	}
+
 	err = p.updatePodRules(&l.rules)
 	p.hasRules = err == nil
 	if p.hasRules {
 		err = errors.Join(p.enableForwarding(off), p.deleteStaleHostFlows(ports, addrs), p.relayLoopbackPorts(ports))
 	}
+
 	errs := []error{offErr, err, p.reconcileResolver()}
 	errs = append(errs, p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
 		return p.reconcileLinksAndRoutes(c, links, l)
 	}))
+
 	lost := maps.Clone(p.attached)
 	for _, link := range links {
 		delete(lost, link.Name)
 	}
+
 	for _, pod := range lost { // somebody has deleted its link
 		if err := p.connectPod(pod); !errors.Is(err, os.ErrClosed) {
 			errs = append(errs, err)
 		}
 	}
+
 	return errors.Join(errs...)
 }
 
@@ -214,10 +239,12 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 	if err != nil {
 		return err
 	}
+
 	addrs, err := listAddrs(c)
 	if err != nil {
 		return err
 	}
+
 	self := p.nodes[p.nodeName]
 	p.mtu = podMTU(p.network, p.carrier, uplinkMTU(links, findLinkOfAddr(addrs, p.nodeAddr)), self.Addrs)
 	errs := []error{p.reconcileNodeAddrs(c, own, addrs, self.Prefixes)}
@@ -230,13 +257,16 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 	for name, node := range p.nodes {
 		p.planRoutesTo(want, l, name, node)
 	}
+
 	for _, vips := range p.network.Services {
 		// The machine's own packets need a route before the proxy's rules see them.
 		want.routes[vips] = routeTarget{link: own.Index}
 	}
+
 	for _, pods := range p.network.Pods { // the machine's own address wins over this route
 		want.routes[hostPrefix(ResolverAddr(pods.Addr()))] = p.chooseStandIn(want.routes, addrs, pods)
 	}
+
 	for _, link := range links {
 		podAddrs := addrsOfPodLink(link)
 		if len(podAddrs) > 0 && link.Flags&unix.IFF_UP == 0 {
@@ -246,16 +276,19 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 			want.routes[hostPrefix(addr)] = routeTarget{link: link.Index}
 		}
 	}
+
 	if p.carrier.exists() {
 		errs = append(errs, p.routeThroughCarrier(c, addrs, want.routes))
 	} else if l.vxlan != 0 {
 		errs = append(errs, reconcileNeighbours(c, l.vxlan, want.neighbours))
 	}
+
 	have, err := listOwnRoutes(c)
 	if err == nil {
 		err = p.changeRoutes(c, have, want)
 		p.complaints = want.unrouted
 	}
+
 	return errors.Join(append(errs, err)...)
 }
 
@@ -278,6 +311,7 @@ func (p *podNamespaces) reconcileNodeAddrs(
 	for _, prefix := range prefixes {
 		missing[addrOfSlot(prefix, 1)] = true
 	}
+
 	for _, a := range all {
 		switch addr := a.Local; {
 		case a.Link != link.Index || addr == ResolverAddr(addr) && p.anchor == nil:
@@ -287,8 +321,10 @@ func (p *podNamespaces) reconcileNodeAddrs(
 			err = errors.Join(err, ignoreErrno(c.DeleteAddr(a), unix.EADDRNOTAVAIL))
 		}
 	}
+
 	for addr := range missing {
 		err = errors.Join(err, c.AddAddr(hostAddr(link, addr)))
 	}
+
 	return err
 }

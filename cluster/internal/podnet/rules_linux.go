@@ -41,6 +41,7 @@ func planPodRules(network *state.PodNetwork, in *podRules) *nft.Plan {
 	if in.guarded != (guardedFamilies{}) {
 		plan.Chains = append(plan.Chains, planForwardingGuard(network.Pods, in.guarded, in.bridges))
 	}
+
 	if len(in.hostPorts) > 0 {
 		plan.Chains = append(plan.Chains, planHostPorts(in.hostPorts)...)
 	}
@@ -50,9 +51,11 @@ func planPodRules(network *state.PodNetwork, in *podRules) *nft.Plan {
 	if in.carried {
 		planCarrierRules(plan, network)
 	}
+
 	if network.Masquerade || network.VXLAN.Mode != "" || in.carried {
 		planMasquerade(plan, network, in)
 	}
+
 	return plan
 }
 
@@ -64,6 +67,7 @@ func planMasquerade(plan *nft.Plan, network *state.PodNetwork, in *podRules) {
 	for _, pods := range network.Pods {
 		f := nft.FamilyOf(pods.Addr())
 		direct := in.direct.inFamily("nodes", f)
+
 		plan.Sets = append(plan.Sets, direct)
 		match := []nft.Expr{f.DstAddr(nft.R0), nft.NotInSet(direct.Name, nft.R0)}
 		if !network.Masquerade {
@@ -71,11 +75,13 @@ func planMasquerade(plan *nft.Plan, network *state.PodNetwork, in *podRules) {
 			plan.Sets = append(plan.Sets, tunnelled)
 			match = append(match, f.DstAddr(nft.R0), nft.InSet(tunnelled.Name, nft.R0))
 		}
+
 		leaving.Rules = append(leaving.Rules, nft.Rule{ID: "masquerade" + f.Suffix, Exprs: slices.Concat(
 			f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods), match,
 			[]nft.Expr{nft.Masquerade},
 		)})
 	}
+
 	plan.Chains = append(plan.Chains, leaving)
 }
 
@@ -99,9 +105,11 @@ func (p *podNamespaces) updatePodRules(in *podRules) error {
 				return nil
 			}
 		}
+
 		if _, err := p.rules.Update(ctx, delta, func() *nft.Plan { return want }); err != nil {
 			return fmt.Errorf("writing the rules of the pod network: %w", err)
 		}
+
 		p.plan = want
 		return nil
 	})

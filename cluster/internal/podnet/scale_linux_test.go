@@ -58,11 +58,14 @@ func openAmong(t testing.TB, nodes int) *Network {
 		ResolvConf: filepath.Join(t.TempDir(), "resolv.conf"),
 		Logger:     slog.New(slog.DiscardHandler),
 	})
+
 	check(t, err)
 	t.Cleanup(func() { check(t, n.Close()) })
+
 	for i := range nodes {
 		n.SetNode(fmt.Sprint("n", i), statusOf(i))
 	}
+
 	n.Sync()
 	check(t, n.namespaces.updateKernel(true))
 	return n
@@ -75,14 +78,17 @@ func describeWays(t *testing.T, p *podNamespaces) (lines []string) {
 		for _, r := range routes {
 			lines = append(lines, fmt.Sprint(r))
 		}
+
 		neighbours, err := listCompletely(c.Neighbours)
 		for _, n := range neighbours {
 			if n.Permanent {
 				lines = append(lines, fmt.Sprint(n))
 			}
 		}
+
 		return err
 	}))
+
 	rules, err := p.rules.Conn.Read(t.Context())
 	check(t, err)
 	for _, set := range rules.Sets {
@@ -90,6 +96,7 @@ func describeWays(t *testing.T, p *podNamespaces) (lines []string) {
 			lines = append(lines, fmt.Sprintf("%s %x", set.Name, e.Key))
 		}
 	}
+
 	slices.Sort(lines)
 	return lines
 }
@@ -100,6 +107,7 @@ func TestWorkersChangeOnlyTheirOwnWays(t *testing.T) {
 	const steady = 210
 	n, random := openAmong(t, steady), rand.New(rand.NewPCG(1, 2))
 	p, first := n.namespaces, describeWays(t, n.namespaces)
+
 	claims := []netip.Addr{{}}
 	for _, text := range []string{
 		"0.0.0.0", "127.0.0.1", "192.168.0.255", "224.0.0.1", "10.128.1.5", "10.96.0.1", "::ffff:192.168.0.2",
@@ -107,9 +115,11 @@ func TestWorkersChangeOnlyTheirOwnWays(t *testing.T) {
 	} {
 		claims = append(claims, netip.MustParseAddr(text))
 	}
+
 	for _, i := range []int{0, 1, 5, 6, 205, 300, 301} {
 		claims = append(claims, statusOf(i).Addrs...)
 	}
+
 	for range 30 {
 		for kept := p.layout; random.IntN(10) > 0; {
 			i := steady + random.IntN(5)
@@ -118,21 +128,25 @@ func TestWorkersChangeOnlyTheirOwnWays(t *testing.T) {
 			for range random.IntN(5) {
 				s.Addrs = append(s.Addrs, claims[random.IntN(len(claims))])
 			}
+
 			s.VXLAN = []state.VXLAN{{}, crossSubnet, {Mode: state.VXLANAlways, Port: 4789}}[random.IntN(3)]
 			if random.IntN(5) == 0 {
 				s = state.NodeStatus{}
 			}
+
 			n.SetNode(fmt.Sprint("n", i), s)
 			n.Sync()
 			if p.layout != kept {
 				t.Fatalf("everything is reconciled for %+v: %v", s, p.updateKernel(true))
 			}
 		}
+
 		got := describeWays(t, p)
 		check(t, p.updateKernel(true))
 		if want := describeWays(t, p); !slices.Equal(got, want) {
 			t.Fatalf("missing %q, left over %q", without(want, got), without(got, want))
 		}
+
 		lost, direct := without(first, got), p.layout.rules.direct.inFamily("", nft.IPv4).Elements
 		if len(lost) > 0 || len(direct) != 3 {
 			t.Fatalf("the others have lost %q; %d addresses are exempt from translation", lost, len(direct))
@@ -153,6 +167,7 @@ func TestLostNeighbourIsRepaired(t *testing.T) {
 	check(t, p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
 		return c.DeleteNeighbour(p.layout.vxlan, tunnelGateway("n200", statusOf(200).Prefixes[1]))
 	}))
+
 	lost := without(want, describeWays(t, p))
 	check(t, p.updateKernel(true))
 	if len(lost) != 1 || !slices.Equal(describeWays(t, p), want) {
@@ -166,6 +181,7 @@ func TestEachNodeProbesFewAndIsProbed(t *testing.T) {
 	for i := range nodes {
 		n.SetNode(fmt.Sprint("n", i), statusOf(i))
 	}
+
 	n.Sync()
 	for name := range n.nodes {
 		n.cfg.Node, n.reached, n.chosen = name, nil, false
@@ -177,6 +193,7 @@ func TestEachNodeProbesFewAndIsProbed(t *testing.T) {
 				}
 			}
 		}
+
 		for i, other := range n.Unreachable() {
 			probers[other]++
 			if i >= reachFanOut+3 {
@@ -184,6 +201,7 @@ func TestEachNodeProbesFewAndIsProbed(t *testing.T) {
 			}
 		}
 	}
+
 	for name, node := range n.nodes {
 		if count := probers[name]; count < reachFanOut || node.Worker && count > reachFanOut+3 {
 			t.Errorf("%s is probed by %d nodes", name, count)
@@ -199,6 +217,7 @@ func BenchmarkRoutes(b *testing.B) {
 		check(b, unix.Getrusage(unix.RUSAGE_SELF, &u))
 		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 	}
+
 	for _, nodes := range []int{300, 10_000} {
 		n := openAmong(b, nodes)
 		measure := func(name string, step func(int)) {
@@ -210,6 +229,7 @@ func BenchmarkRoutes(b *testing.B) {
 				b.ReportMetric(float64(cpuTime()-start)/1e6/float64(b.N), "cpu-ms/op")
 			})
 		}
+
 		measure("change", func(i int) { n.SetNode("new", []state.NodeStatus{statusOf(nodes), {}}[i%2]); n.Sync() })
 		measure("repair", func(int) { check(b, n.namespaces.updateKernel(true)) })
 	}

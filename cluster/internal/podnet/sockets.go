@@ -98,25 +98,31 @@ func (c callerNetwork) DialContext(ctx context.Context, network, address string)
 	if pod == nil {
 		return c.pods.cfg.Network.DialContext(ctx, network, address)
 	}
+
 	target, err := netip.ParseAddrPort(address)
 	if err != nil {
 		return pod.dialName(ctx, network, address)
 	}
+
 	udp, protocol := strings.HasPrefix(network, "udp"), clusterparts.TCP
 	if udp {
 		protocol = clusterparts.UDP
 	}
+
 	if err := c.pods.Admit(ctx, proxy.Flow{Endpoint: target, Protocol: protocol}); err != nil {
 		return nil, err
 	}
+
 	source := pod.sourceFor(target.Addr())
 	if !isSystem(pod.base) || !source.IsLoopback() || !target.Addr().IsLoopback() {
 		return pod.base.DialContext(ctx, network, address)
 	}
+
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: source.AsSlice()}}
 	if udp {
 		dialer.LocalAddr = &net.UDPAddr{IP: source.AsSlice()}
 	}
+
 	return dialer.DialContext(ctx, network, address)
 }
 
@@ -126,10 +132,12 @@ func (s *podSockets) dialName(ctx context.Context, network, address string) (c n
 	if err != nil || !isSystem(s.base) && s.pods.namespaces == nil { // such a network has its own names
 		return s.base.DialContext(ctx, network, address)
 	}
+
 	number, err := net.DefaultResolver.LookupPort(ctx, network, port)
 	if err != nil {
 		return nil, err
 	}
+
 	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	for _, a := range addrs {
 		c, err = (callerNetwork{s.pods}).DialContext(ctx, network,
@@ -138,6 +146,7 @@ func (s *podSockets) dialName(ctx context.Context, network, address string) (c n
 			break
 		}
 	}
+
 	return c, err
 }
 

@@ -20,14 +20,17 @@ func planTunnel(self, node knownNode, machine []netip.Prefix) (_ tunnel, ok bool
 	if self.VXLAN.Mode == "" || node.VXLAN.Mode == "" || node.VXLAN.Port != self.VXLAN.Port {
 		return tunnel{}, false
 	}
+
 	isDirect := func(prefix netip.Prefix) bool {
 		gateway := addrInFamily(node.Addrs, prefix.Addr().Is4())
 		return addrInFamily(self.Addrs, prefix.Addr().Is4()).IsValid() &&
 			slices.ContainsFunc(machine, func(p netip.Prefix) bool { return p.Contains(gateway) })
 	}
+
 	if self.VXLAN.Mode != state.VXLANAlways && node.VXLAN.Mode != state.VXLANAlways && all(node.Prefixes, isDirect) {
 		return tunnel{}, false
 	}
+
 	for _, is4 := range []bool{true, false} { // IPv4 wins: its header is shorter
 		t := (tunnel{addrInFamily(self.Addrs, is4), addrInFamily(node.Addrs, is4)})
 		if t.local.IsValid() && t.remote.IsValid() {
@@ -37,6 +40,7 @@ func planTunnel(self, node knownNode, machine []netip.Prefix) (_ tunnel, ok bool
 			return t, true
 		}
 	}
+
 	return tunnel{}, false
 }
 
@@ -77,6 +81,7 @@ func podMTU(network *state.PodNetwork, carrier *Carrier, uplink uint32, own []ne
 	if network.MTU != 0 {
 		uplink = uint32(network.MTU)
 	}
+
 	switch {
 	case carrier.exists():
 		return max(uplink, leastForIPv6+carrier.Overhead) - carrier.Overhead
@@ -85,5 +90,6 @@ func podMTU(network *state.PodNetwork, carrier *Carrier, uplink uint32, own []ne
 	case addrInFamily(own, false).IsValid():
 		return max(uplink, leastForIPv6+headers6) - headers6
 	}
+
 	return max(uplink, leastForIPv6+headers4) - headers4
 }

@@ -34,9 +34,11 @@ func (p *podNamespaces) prepareTunnel(links []rtnetlink.Link) (err error) {
 			err = removeLink(p.machine, tunnelLink)
 		}
 	}
+
 	if err != nil || vxlan.Mode == "" {
 		return err
 	}
+
 	return p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { _, err := p.ensureTunnelLink(c); return err })
 }
 
@@ -52,12 +54,14 @@ func (p *podNamespaces) ensureTunnelLink(c *rtnetlink.Conn) (link rtnetlink.Link
 			err = c.SetAlias(link.Index, tunnelAlias(port))
 		}
 	}
+
 	if err != nil {
 		return link, fmt.Errorf(
 			"making the link %s, which needs the kernel's module vxlan and no other such link on UDP port %d: %w",
 			tunnelLink, port, err,
 		)
 	}
+
 	return link, nil
 }
 
@@ -84,6 +88,7 @@ func (p *podNamespaces) raiseGuardedLink(c *rtnetlink.Conn, link rtnetlink.Link,
 	if err != nil {
 		return err
 	}
+
 	return p.reconcileNodeAddrs(c, link, addrs, p.nodes[p.nodeName].Prefixes)
 }
 
@@ -105,11 +110,13 @@ func changeNeighbours(c *rtnetlink.Conn, link uint32, have, want map[netip.Addr]
 			err = errors.Join(err, ignoreErrno(c.DeleteNeighbour(link, gateway), unix.ENOENT, unix.ENODEV))
 		}
 	}
+
 	for gateway, mac := range want {
 		if have[gateway] != mac {
 			err = errors.Join(err, ignoreErrno(c.ReplaceNeighbour(link, gateway, mac[:]), unix.ENODEV))
 		}
 	}
+
 	return err
 }
 
@@ -120,6 +127,7 @@ func planTunnelRules(plan *nft.Plan, network *state.PodNetwork, ends *addrSet) {
 		return append(nft.MatchProto(unix.IPPROTO_UDP), load(nft.R0),
 			nft.Compare(nft.Eq, nft.R0, nft.U16(network.VXLAN.Port)))
 	}
+
 	in := nft.Chain{Name: "tunnel-in", Type: nft.Filter, Hook: nft.Input, Priority: nft.PriorityPolicy}
 	out := nft.Chain{Name: "tunnel-out", Type: nft.Filter, Hook: nft.Forward, Priority: nft.PriorityPolicy}
 	for _, f := range []*nft.IPFamily{nft.IPv4, nft.IPv6} {
@@ -134,6 +142,7 @@ func planTunnelRules(plan *nft.Plan, network *state.PodNetwork, ends *addrSet) {
 			},
 		)})
 	}
+
 	for _, pods := range network.Pods {
 		f := nft.FamilyOf(pods.Addr())
 		leaves := slices.Concat(f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods),
@@ -148,5 +157,6 @@ func planTunnelRules(plan *nft.Plan, network *state.PodNetwork, ends *addrSet) {
 				Exprs: slices.Concat(leaves, matchPort(nft.SrcPort), []nft.Expr{nft.Count, nft.Drop}),
 			})
 	}
+
 	plan.Chains = append(plan.Chains, in, out)
 }

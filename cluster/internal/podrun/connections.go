@@ -21,20 +21,25 @@ type connections struct {
 func (cs *connections) add(c net.Conn) (net.Conn, error) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
+
 	if cs.ended {
 		c.Close()
 		return nil, net.ErrClosed
 	}
+
 	if cs.open == nil {
 		cs.open = map[net.Conn]struct{}{}
 	}
+
 	if len(cs.open) >= cs.sweepAt {
 		maps.DeleteFunc(cs.open, func(c net.Conn, _ struct{}) bool { return isClosedSocket(c) })
 		cs.sweepAt = 2*len(cs.open) + 64
 	}
+
 	if _, isSocket := c.(*net.TCPConn); !isSocket {
 		c = &trackedConn{c, cs}
 	}
+
 	cs.open[c] = struct{}{}
 	return c, nil
 }

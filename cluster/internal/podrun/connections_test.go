@@ -13,6 +13,7 @@ func TestSocketsKeepTheirTypeAndAreForgottenOnceClosed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	var cs connections
 	connect := func() (client, server net.Conn) {
 		client, err := new(net.Dialer).DialContext(t.Context(), "tcp", l.Addr().String())
@@ -22,21 +23,27 @@ func TestSocketsKeepTheirTypeAndAreForgottenOnceClosed(t *testing.T) {
 		if err == nil {
 			server, err = cs.add(server)
 		}
+
 		if _, isSocket := server.(*net.TCPConn); !isSocket {
 			t.Fatalf("%T, %v", server, err)
 		}
+
 		return client, server
 	}
+
 	kept, _ := connect()
 	defer kept.Close()
+
 	for range 200 {
 		client, server := connect()
 		client.Close()
 		server.Close()
 	}
+
 	if len(cs.open) > 70 {
 		t.Errorf("it remembers %d connections for one that is open", len(cs.open))
 	}
+
 	cs.closeAll()
 	if _, err := kept.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 		t.Errorf("the open one: %v", err)

@@ -23,6 +23,7 @@ func (r *Run) Enforces(guards, limits []string) error {
 		asked = append(asked, workload.GuardRuntimeClass)
 		slices.Sort(asked)
 	}
+
 	var refused, unenforced []string
 	for _, name := range asked {
 		switch {
@@ -33,21 +34,25 @@ func (r *Run) Enforces(guards, limits []string) error {
 			refused = append(refused, name)
 		}
 	}
+
 	if len(refused) > 0 {
 		return &runner.GuardError{Guards: refused}
 	}
 	if len(asked) == 0 {
 		unenforced = r.warnOfUnreadGuards()
 	}
+
 	for name, limit := range r.Pod().Limits {
 		if limit > 0 && !slices.Contains(limits, name) {
 			unenforced = append(unenforced, "limits."+name)
 		}
 	}
+
 	slices.Sort(unenforced)
 	if r.OnEnforces != nil {
 		r.OnEnforces(unenforced)
 	}
+
 	return nil
 }
 
@@ -56,11 +61,13 @@ func (r *Run) warnOfUnreadGuards() []string {
 	if r.node.Guards.Written == nil || r.parent != nil { // the version that reads containers reads guards too
 		return nil
 	}
+
 	unread := r.node.Guards.Written(r.ctx, *r.Pod())
 	if len(unread) > 0 {
 		r.WarnOnce("guards of "+cmp.Or(r.Pod().Owner, r.key),
 			"a pod runs without the guards of its manifest; its replacement needs them enforced or waived",
 			"pod", r.key, "guards", unread)
 	}
+
 	return unread
 }

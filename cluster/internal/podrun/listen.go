@@ -13,18 +13,22 @@ import (
 func (r *Run) ListenOnPort(network clusterparts.Network, index int, address string) (net.Listener, error) {
 	r.mu.Lock() // held across the call, so that no probe connects between the two steps
 	defer r.mu.Unlock()
+
 	l, err := network.Listen(r.ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
+
 	r.listening[index], r.endsWithNode = true, true
 	chans.Signal(r.listens)
 	own := &listener{Listener: l, run: r, port: index}
 	context.AfterFunc(r.ctx, func() { own.Close() })
+
 	r.listeners = append(r.listeners, own)
 	if len(r.listeners) == 1 && !chans.IsClosed(r.closing) {
 		r.beside.Go(r.cutConnectionsAtKill)
 	}
+
 	return own, nil
 }
 

@@ -88,11 +88,13 @@ func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle)
 		started:   make(chan struct{}),
 		closing:   make(chan struct{}),
 	}
+
 	run.since.Store(time.Now().Unix())
 	r.Agent, r.Logger, r.Log = run, n.Logger, log
 	if r.Resumed && log.HasFile() {
 		run.startRotating()
 	}
+
 	return run
 }
 
@@ -161,9 +163,11 @@ func (r *Run) End() {
 	listeners := r.listeners
 	close(r.closing)
 	r.mu.Unlock()
+
 	for _, l := range listeners {
 		l.Close()
 	}
+
 	r.accepted.closeAll()
 	r.beside.Wait()
 	r.log.Close()
@@ -198,11 +202,13 @@ func (r *Run) IsStarting() bool { return chans.IsClosed(r.held) && !chans.IsClos
 func (r *Run) Started(exec runner.ExecFunc) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.exec = exec
 	if !chans.IsClosed(r.started) {
 		r.since.Store(time.Now().Unix())
 		close(r.started)
 	}
+
 	if r.waiting {
 		r.waiting = false
 		r.OnWaits("")
@@ -282,16 +288,19 @@ func (r *Run) startRotating() {
 func (r *Run) keepRotating() {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
+
 	for more, failing := true, false; more; {
 		select {
 		case <-ticker.C:
 		case <-r.closing: // once more at the end, for a process that lives less than a second
 			more = false
 		}
+
 		err := r.log.Rotate()
 		if err != nil && !failing {
 			r.node.Logger.Warn("the log of a pod is not rotated", "pod", r.key, "error", err)
 		}
+
 		failing = err != nil
 	}
 }

@@ -22,21 +22,26 @@ func (r *Run) Probe(
 	if r.IsStarting() && !r.AwaitStart(ctx) {
 		return ctx.Err()
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.Timeout, time.Second))
 	defer cancel()
+
 	switch {
 	case p.TCP || p.HTTP != "":
 		return checkPort(ctx, pod, p)
 	case len(p.Command) == 0:
 		return retry.CatchPanic(func() error { return fallback(ctx, *pod) })
 	}
+
 	r.AwaitStart(ctx)
 	r.mu.Lock()
 	exec := r.exec
 	r.mu.Unlock()
+
 	if exec == nil {
 		return errors.New("a probe's Command needs a runner that executes commands, such as cluster.Processes, and a pod that has started")
 	}
+
 	return retry.CatchPanic(func() error { return exec(ctx, runner.Exec{Command: p.Command}) })
 }
 
@@ -67,10 +72,12 @@ func (r *Run) callWhileRunning(ctx context.Context, f runner.ExecFunc, e runner.
 	if f == nil {
 		return fmt.Errorf("cluster: the pod's runner does not %s: %w", what, errors.ErrUnsupported)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	defer cancel()
+
 	watcher.Go(func() {
 		select {
 		case <-r.closing:
@@ -79,6 +86,7 @@ func (r *Run) callWhileRunning(ctx context.Context, f runner.ExecFunc, e runner.
 		case <-ctx.Done():
 		}
 	})
+
 	return retry.CatchPanic(func() error { return f(ctx, e) })
 }
 

@@ -18,11 +18,14 @@ func (r *Run) Usage() (u runner.Usage) {
 	r.mu.Lock()
 	measure := r.measure
 	r.mu.Unlock()
+
 	if measure == nil || chans.IsClosed(r.closing) {
 		return u
 	}
+
 	if err := retry.CatchPanic(func() error { u = measure(); return nil }); err != nil {
 		r.WarnOnce("usage", "a pod is not measured", "pod", r.key, "error", err)
 	}
+
 	return u
 }

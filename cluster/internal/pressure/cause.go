@@ -62,14 +62,17 @@ func (s *shortage) findVictim(
 		if e.beyond <= s.trifle() {
 			continue
 		}
+
 		all, freeable = append(all, e), freeable+e.used
 		if largest == nil || e.beyond > largest.beyond {
 			largest = e
 		}
 	}
+
 	if largest == nil || s.free >= s.least/2 && s.free+freeable < s.least {
 		return nil
 	}
+
 	first := largest
 	for _, e := range all {
 		if e.goesBefore(largest) {
@@ -79,16 +82,19 @@ func (s *shortage) findVictim(
 			first = e
 		}
 	}
+
 	spared := map[placement]int64{placementOf(largest.Pod): largest.used}
 	for _, p := range pods {
 		if used, ok := s.spared[placementOf(p.Pod)]; ok {
 			spared[placementOf(p.Pod)] = used
 		}
 	}
+
 	s.spared = spared
 	if s.free+freeableBefore < s.least || largest.used-spared[placementOf(largest.Pod)] > s.trifle() {
 		first = largest
 	}
+
 	return &cause{first.Pod, explain(first.used)}
 }
 
@@ -124,16 +130,19 @@ func (m *Monitor) findGrowingClaims(ctx context.Context, pods []Pod) (found *cau
 	if m.disk.free < m.disk.trifle() {
 		largest = 0
 	}
+
 	for _, p := range pods {
 		var size int64
 		for _, dir := range p.Volumes {
 			bytes, _ := m.measureTree(ctx, dir)
 			size += bytes
 		}
+
 		first, known := before[p.Key()]
 		if !known {
 			first = size
 		}
+
 		// A claim can fill the disk between two measurements. It was no larger before than all that was on the disk.
 		first = min(first, size, m.usedBeforeShortage)
 		m.claimsAtFirst[p.Key()] = first
@@ -141,6 +150,7 @@ func (m *Monitor) findGrowingClaims(ctx context.Context, pods []Pod) (found *cau
 			largest, found = size-first, &cause{p.Pod, "its claims grew by another " + formatBytes(size-first)}
 		}
 	}
+
 	return found
 }
 
@@ -150,6 +160,7 @@ func (m *Monitor) measureTree(ctx context.Context, dir string) (bytes, files int
 	if err != nil {
 		return 0, 0
 	}
+
 	disk, _ := inspectFile(root)
 	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
 		var info fs.FileInfo
@@ -159,12 +170,15 @@ func (m *Monitor) measureTree(ctx context.Context, dir string) (bytes, files int
 		if info == nil {
 			return ctx.Err()
 		}
+
 		if device, size := inspectFile(info); device == disk {
 			bytes, files = bytes+size, files+1
 		} else if entry.IsDir() {
 			return filepath.SkipDir
 		}
+
 		return ctx.Err()
 	})
+
 	return bytes, files
 }

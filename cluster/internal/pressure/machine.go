@@ -27,6 +27,7 @@ func measureMemory(read func(path string) string) (room Room) {
 	if free := numberAfter(meminfo, "MemAvailable:"); free >= 0 {
 		room.MemoryBytes, room.MemoryFreeBytes = numberAfter(meminfo, "MemTotal:")<<10, free<<10
 	}
+
 	for _, c := range []struct{ dir, limit, used, active, inactive string }{
 		{"/sys/fs/cgroup/", "memory.max", "memory.current", "active_file", "inactive_file"},
 		{"/sys/fs/cgroup/memory/", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_active_file", "total_inactive_file"},
@@ -37,6 +38,7 @@ func measureMemory(read func(path string) string) (room Room) {
 			room.MemoryBytes, room.MemoryFreeBytes = limit, min(room.MemoryFreeBytes, max(limit-used, 0))
 		}
 	}
+
 	return room
 }
 

@@ -87,11 +87,13 @@ func New(cfg Config) *Monitor {
 		full:               make(chan struct{}, 1),
 		usedBeforeShortage: math.MaxInt64,
 	}
+
 	room := cfg.Measure()
 	m.room.Store(&room)
 	if room.DiskBytes > 0 && room.DiskFreeBytes < releaseStep {
 		m.reserve.release(releaseStep)
 	}
+
 	return m
 }
 
@@ -102,11 +104,13 @@ func (m *Monitor) Room() Room { return *m.room.Load() }
 func (m *Monitor) Run(ctx context.Context) error {
 	ticker := time.NewTicker(period)
 	defer ticker.Stop()
+
 	for ctx.Err() == nil {
 		m.measure()
 		if m.evictCause(ctx) {
 			continue
 		}
+
 		select {
 		case <-ticker.C:
 		case <-m.full: // the reserve is going, so a search is worth its cost
@@ -116,6 +120,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 	}
+
 	return nil
 }
 
@@ -126,20 +131,25 @@ func (m *Monitor) measure() {
 	m.room.Store(&room)
 	disk, inodes := cmp.Or(m.cfg.Disk, min(room.DiskBytes/10, 1<<30)), min(room.Inodes/20, 50_000)
 	memory := cmp.Or(m.cfg.Memory, min(room.MemoryBytes/20, 512<<20))
+
 	m.disk.observe(room.DiskBytes, room.DiskFreeBytes, disk, m.cfg.Hold, func() string {
 		return formatBytes(disk) + " free on its disk"
 	})
+
 	m.inodes.observe(room.Inodes, room.InodesFree, inodes, m.cfg.Hold, func() string {
 		return fmt.Sprint(inodes, " inodes free on its disk")
 	})
+
 	m.memory.observe(room.MemoryBytes, room.MemoryFreeBytes, memory, m.cfg.Hold, func() string {
 		return formatBytes(memory) + " of memory free"
 	})
+
 	m.cfg.ReportDisk(cmp.Or(m.disk.reason, m.inodes.reason))
 	m.cfg.ReportMemory(m.memory.reason)
 	if m.disk.reason == "" {
 		m.claimsAtFirst = nil
 	}
+
 	if size := cmp.Or(m.cfg.Reserve, min(room.DiskBytes/10, 128<<20)); !m.disk.isAcute() {
 		m.usedBeforeShortage = room.DiskBytes - room.DiskFreeBytes
 		m.reserve.fill(size, room.DiskFreeBytes-2*disk) // so that it does not cause a shortage itself
@@ -151,6 +161,7 @@ func (s *shortage) observe(size, free, least int64, hold time.Duration, describe
 	if size <= 0 { // it is unknown
 		least = 0
 	}
+
 	s.free, s.least = max(free, 0), least
 	switch {
 	case s.isAcute():
@@ -175,20 +186,24 @@ func (m *Monitor) evictCause(ctx context.Context) bool {
 		if !r.isAcute() || began.Before(r.nextSearch) {
 			continue
 		}
+
 		found := r.find(ctx, m.cfg.Pods())
 		r.fruitless = found == nil
 		if r.fruitless || ctx.Err() != nil { // the shortage may last for days, and a search reads all directories
 			r.nextSearch = time.Now().Add(10 * time.Since(began))
 			continue
 		}
+
 		m.cfg.Logger.Warn("pod is evicted", "pod", found.pod.Key(), "reason", found.why)
 		ctx, cancel := context.WithTimeout(ctx, evictPatience)
 		m.cfg.Evict(ctx, found.pod, found.why)
 		cancel()
+
 		// What has been freed may take a moment to show, and a second pod must not go for the same shortage.
 		r.nextSearch = time.Now().Add(period / 2)
 		return true
 	}
+
 	return false
 }
 

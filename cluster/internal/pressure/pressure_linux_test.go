@@ -43,6 +43,7 @@ func TestStoreDrawsOnTheReserve(t *testing.T) {
 	if reserveIn(dir).size() == 0 {
 		t.Skip("the file system cannot allocate")
 	}
+
 	cfg := Config{
 		Dir:          dir,
 		Measure:      func() Room { return room },
@@ -50,17 +51,20 @@ func TestStoreDrawsOnTheReserve(t *testing.T) {
 		ReportMemory: func(string) {},
 		Logger:       slog.New(slog.DiscardHandler),
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		m := New(cfg)
 		m.measure()
 		if m.reserve.size() != size {
 			t.Fatalf("the reserve has %d bytes", m.reserve.size())
 		}
+
 		room.DiskFreeBytes = 0
 		m = New(cfg)
 		if m.reserve.size() != size-releaseStep {
 			t.Errorf("opened on a full disk, the reserve has %d bytes", m.reserve.size())
 		}
+
 		f, err := m.Guard(t.Context(), fullDisk{
 			wal.OS(),
 			func() int64 { return size - m.reserve.size() },
@@ -69,24 +73,29 @@ func TestStoreDrawsOnTheReserve(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer f.Close()
+
 		if _, err := f.WriteAt(make([]byte, size/4), 0); err != nil || m.reserve.size() < size/4 || len(m.full) != 1 {
 			t.Errorf("%v, with %d bytes left", err, m.reserve.size())
 		}
+
 		began := time.Now()
 		if _, err := f.WriteAt([]byte{1}, size); !errors.Is(err, syscall.ENOSPC) || m.reserve.size() != 0 ||
 			time.Since(began) != 2*time.Second {
 			t.Errorf("beyond the reserve: %v after %v", err, time.Since(began))
 		}
+
 		m.measure()
 		if m.reserve.size() != 0 {
 			t.Error("the reserve takes room during a shortage")
 		}
+
 		room.DiskFreeBytes = room.DiskBytes
 		m.measure()
 		if m.reserve.size() != size {
 			t.Errorf("afterwards the reserve has %d bytes", m.reserve.size())
 		}
 	})
+
 	if err := RemoveReserve(dir); err != nil || reserveIn(dir).size() != 0 {
 		t.Error(err)
 	}
@@ -97,10 +106,12 @@ func TestMemoryOfAContainer(t *testing.T) {
 		"/proc/meminfo":             "MemTotal: 8000 kB\nMemFree: 10 kB\nMemAvailable: 4000 kB\n",
 		"/sys/fs/cgroup/memory.max": "max\n",
 	}
+
 	read := func(path string) string { return files[path] }
 	if got := measureMemory(read); got != (Room{MemoryBytes: 8000 << 10, MemoryFreeBytes: 4000 << 10}) {
 		t.Errorf("without a limit: %+v", got)
 	}
+
 	files["/sys/fs/cgroup/memory.max"], files["/sys/fs/cgroup/memory.current"] = "1000\n", "900\n"
 	files["/sys/fs/cgroup/memory.stat"] = "anon 600\ninactive_file 200\nactive_file 100\n"
 	if got := measureMemory(read); got != (Room{MemoryBytes: 1000, MemoryFreeBytes: 400}) {
@@ -122,6 +133,7 @@ func TestReserveOutlastsAProgramThatTakesAllThatIsFree(t *testing.T) {
 	if reserveIn(dir).size() != size {
 		t.Skip("the file system cannot allocate")
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		m, reserved := New(Config{Dir: dir, Measure: func() Room { return Room{} }}), int64(size)
 		f, err := m.Guard(t.Context(), fullDisk{
@@ -132,6 +144,7 @@ func TestReserveOutlastsAProgramThatTakesAllThatIsFree(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer f.Close()
+
 		for i := range writes {
 			if _, err := f.WriteAt(make([]byte, 1<<10), 0); err != nil {
 				t.Fatalf("write %d: %v", i, err)

@@ -75,10 +75,12 @@ func (m *Monitor) Guard(ctx context.Context, inner wal.FS) wal.FS {
 			if !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
 				return err
 			}
+
 			m.wake()
 			if m.reserve.release(int64(bytes) + step) {
 				continue
 			}
+
 			pauses++
 			if pauses > patience || !retry.Sleep(ctx, pause) {
 				return err

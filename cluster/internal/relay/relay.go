@@ -72,26 +72,32 @@ func Serve(ctx context.Context, c *peer.Conn, open func(context.Context) (io.Rea
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer c.Close()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	out := &sender{conn: c}
 	wg.Go(func() { // the client sends nothing more, so this returns when it has gone
 		_, _ = c.Read(make([]byte, 1))
 		cancel()
 	})
+
 	wg.Go(func() {
 		for retry.Sleep(ctx, keepAlive) {
 			_ = out.send(frame{}, nil) // the Read fails too
 		}
 	})
+
 	stream, err := open(ctx)
 	if err == nil {
 		defer stream.Close()
 		err = out.send(frame{Open: true}, nil)
 	}
+
 	if err == nil {
 		_, err = io.Copy(out, stream)
 	}
+
 	return out.send(describeEnd(err), nil)
 }
 
@@ -99,6 +105,7 @@ func describeEnd(err error) frame {
 	if err == nil {
 		return frame{Error: io.EOF.Error(), Kind: kindEnd}
 	}
+
 	text := err.Error()
 	f := frame{Error: text[:min(len(text), maxText)]}
 	for _, kind := range kinds {
@@ -106,6 +113,7 @@ func describeEnd(err error) frame {
 			f.Kind = kind.name
 		}
 	}
+
 	return f
 }
 
@@ -158,10 +166,12 @@ func (s *stream) receiveFrame() {
 		s.err = s.explainBreak(err.Error())
 		return
 	}
+
 	s.open, s.left = s.open || f.Open, f.Bytes
 	if f.Error == "" {
 		return
 	}
+
 	switch {
 	case f.Kind == kindEnd:
 		s.err = io.EOF
@@ -170,6 +180,7 @@ func (s *stream) receiveFrame() {
 	default:
 		s.err = errors.New(f.Error)
 	}
+
 	s.err = cmp.Or(f.knownError(), s.err)
 }
 
@@ -187,15 +198,19 @@ func (s *stream) Read(b []byte) (int, error) {
 	for s.err == nil && s.left <= 0 {
 		s.receiveFrame()
 	}
+
 	if s.err != nil {
 		return 0, s.err
 	}
+
 	_ = s.conn.SetReadDeadline(time.Now().Add(patience))
 	n, err := s.conn.Read(b[:min(len(b), s.left)])
+
 	s.left -= n
 	if err != nil {
 		s.err = s.explainBreak(err.Error())
 	}
+
 	return n, s.err
 }
 

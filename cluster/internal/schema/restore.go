@@ -18,10 +18,12 @@ func (r *Rejoining) AwaitedNode(ctx context.Context, store *raftstore.Store) (st
 	if r.over.Load() {
 		return "", nil
 	}
+
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: Nodes}) {
 		if err != nil {
 			return "", err
 		}
+
 		var row struct {
 			Status struct {
 				Cluster  string `json:"cluster"`
@@ -33,6 +35,7 @@ func (r *Rejoining) AwaitedNode(ctx context.Context, store *raftstore.Store) (st
 			return kv.Key[len(Nodes):], nil
 		}
 	}
+
 	r.over.Store(true)
 	return "", nil
 }

@@ -41,12 +41,14 @@ func ServerRowsTx(tx *raftstore.Tx) iter.Seq[raftstore.KV] {
 	if _, err := tx.Get(HasWorkers); err != nil {
 		return tx.Range(raftstore.Range{Prefix: Nodes})
 	}
+
 	var rows []raftstore.KV
 	for kv := range tx.Range(raftstore.Range{Prefix: Servers}) {
 		if row, err := tx.Get(Nodes + strings.TrimPrefix(kv.Key, Servers)); err == nil {
 			rows = append(rows, row)
 		}
 	}
+
 	return slices.Values(rows)
 }
 
@@ -60,6 +62,7 @@ func ReadServersTx(tx *raftstore.Tx, peers ...raftstore.Peer) (all []ServerState
 			rows = append(rows, kv)
 		}
 	}
+
 	for _, kv := range rows {
 		var row struct {
 			Status struct {
@@ -71,6 +74,7 @@ func ReadServersTx(tx *raftstore.Tx, peers ...raftstore.Peer) (all []ServerState
 		if json.Unmarshal(kv.Value, &row) != nil || row.Status.State == "" || row.Status.Worker {
 			continue
 		}
+
 		s := ServerState{Name: strings.TrimPrefix(kv.Key, Nodes), State: row.Status.State}
 		own, _ := tx.Get(Servers + s.Name)
 		if json.Unmarshal(own.Value, &s.Server) == nil && s.ID == row.Status.ID && s.Session == row.Status.Session {
@@ -78,8 +82,10 @@ func ReadServersTx(tx *raftstore.Tx, peers ...raftstore.Peer) (all []ServerState
 		} else {
 			s.IsEarlier = true
 		}
+
 		all = append(all, s)
 	}
+
 	return all
 }
 

@@ -65,6 +65,7 @@ func (s nodeSpec) config(log io.Writer) cluster.Config {
 	if configure != nil {
 		configure(&cfg, s.Option)
 	}
+
 	return cfg
 }
 
@@ -77,6 +78,7 @@ func runNode(args []string) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return err
 	}
+
 	// A power cut would leave the pods' behind; whoever may not do this can make none.
 	_ = unix.Unmount("/sys/fs/cgroup", unix.MNT_DETACH)
 	err := errors.Join(
@@ -85,6 +87,7 @@ func runNode(args []string) error {
 		unix.Mount(spec.Dir+".boot", "/proc/sys/kernel/random/boot_id", "", unix.MS_BIND, ""))
 	ctx, cancel := context.WithTimeout(context.Background(), guestLimit)
 	defer cancel()
+
 	var node *cluster.Node
 	for lines := bufio.NewScanner(os.Stdin); err == nil && lines.Scan(); fmt.Println(err == nil) {
 		var command string
@@ -104,6 +107,7 @@ func runNode(args []string) error {
 			err = node.Leave(ctx)
 		}
 	}
+
 	return err
 }
 
@@ -115,11 +119,13 @@ func runPod(args []string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, to := range args[1:] {
 		if _, err := datagrams.WriteToUDPAddrPort([]byte(name), netip.MustParseAddrPort(to)); err != nil {
 			return err
 		}
 	}
+
 	var mu sync.Mutex
 	var greetings []string
 	go func() {
@@ -130,33 +136,41 @@ func runPod(args []string) error {
 			mu.Unlock()
 		}
 	}()
+
 	fmt.Println("this is", name)
 	_ = os.Remove(args[0]) // that of an earlier run
 	control, controlErr := net.Listen("unix", args[0])
 	service, err := net.Listen("tcp", fmt.Sprint(":", Port))
+
 	link, linkErr := net.InterfaceByName("eth0")
 	if err = errors.Join(err, controlErr, linkErr); err != nil {
 		return err
 	}
+
 	go serve(control, func(c net.Conn) {
 		var r request
 		if json.NewDecoder(c).Decode(&r) != nil {
 			return
 		}
+
 		a := answer{MTU: link.MTU}
 		if r.To != "" {
 			a.Text = r.fetch(new(net.Dialer).DialContext)
 		}
+
 		mu.Lock()
 		a.Greetings = greetings
 		mu.Unlock()
+
 		_ = json.NewEncoder(c).Encode(a) // the test notices
 	})
+
 	serve(service, func(c net.Conn) {
 		client, _, _ := net.SplitHostPort(c.RemoteAddr().String())
 		fmt.Fprintln(c, name, client)
 		_, _ = io.Copy(c, c) // the client notices
 	})
+
 	return nil
 }
 
@@ -183,18 +197,22 @@ const notConnected = "not connected: "
 func (r request) fetch(dial func(ctx context.Context, network, address string) (net.Conn, error)) string {
 	ctx, cancel := context.WithTimeout(context.Background(), r.Patience)
 	defer cancel()
+
 	c, err := dial(ctx, "tcp", r.To)
 	if err != nil {
 		return notConnected + err.Error()
 	}
 	defer c.Close()
+
 	sent, in := bytes.Repeat([]byte("0123456789"), 3000), bufio.NewReader(c)
 	deadlineErr := c.SetDeadline(time.Now().Add(time.Minute))
 	_, writeErr := c.Write(sent)
 	line, lineErr := in.ReadString('\n')
+
 	got, err := io.ReadAll(io.LimitReader(in, int64(len(sent))))
 	if err = errors.Join(deadlineErr, writeErr, lineErr, err); err != nil || !bytes.Equal(got, sent) {
 		return fmt.Sprintf("%d of %d bytes came back: %v", len(got), len(sent), err)
 	}
+
 	return strings.TrimSpace(line)
 }

@@ -35,10 +35,12 @@ func (m *Machine) StartPod(key string, greeted ...*Pod) *Pod {
 	s := m.site
 	s.Helper()
 	p := &Pod{Key: key, Name: path.Base(key), site: s}
+
 	command := []string{s.program(), podArg, p.socket()}
 	for _, other := range greeted {
 		command = append(command, other.Targets()...)
 	}
+
 	_, err := s.Server.Pods.Put(s.Ctx, key, workload.Pod{
 		Labels:       clusterparts.Labels{"app": strings.TrimRight(p.Name, "0123456789")},
 		NodeSelector: clusterparts.Labels{clusterparts.LabelHostname: m.Node},
@@ -47,6 +49,7 @@ func (m *Machine) StartPod(key string, greeted ...*Pod) *Pod {
 		StopDelay:    time.Millisecond,
 		StayOnNode:   true,
 	})
+
 	s.Must(err)
 	s.Eventually(func() error {
 		row, err := s.Server.Pods.Get(s.Ctx, key)
@@ -56,6 +59,7 @@ func (m *Machine) StartPod(key string, greeted ...*Pod) *Pod {
 		}
 		return err
 	})
+
 	s.Stored(s.Server.Store.Revision(), nil)
 	return p
 }
@@ -80,6 +84,7 @@ func (p *Pod) Expose() clusterparts.Service {
 		FamilyPolicy: clusterparts.PreferDualStack,
 		Ports:        []clusterparts.ServicePort{{Name: "echo", Port: Port, TargetPort: Port}},
 	}))
+
 	row, err := s.Server.Services.Get(s.Ctx, p.Key)
 	s.Must(err)
 	return row.Value
@@ -113,6 +118,7 @@ func (p *Pod) ask(r request) (a answer) {
 		defer c.Close()
 		return errors.Join(json.NewEncoder(c).Encode(r), json.NewDecoder(c).Decode(&a))
 	})
+
 	return a
 }
 
@@ -187,6 +193,7 @@ func (p *Pod) ExpectLogsAndExec() {
 		}
 		return nil
 	})
+
 	var out strings.Builder
 	err := s.Server.Exec(s.Ctx, p.Key, cluster.ExecOptions{
 		Command: []string{"sh", "-c", "cat; echo $POD_IP"},

@@ -52,9 +52,11 @@ func New(t *testing.T, families []netip.Prefix, network cluster.PodNetwork, opti
 	if _, err := os.Stat("/etc/resolv.conf"); err != nil {
 		t.Skip("there is no file to mount a pod's resolv.conf on:", err)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(),
 		map[bool]time.Duration{false: limit, true: guestLimit}[testing.Short()])
 	t.Cleanup(cancel)
+
 	network.Mode = cluster.Namespaces
 	s := &Site{
 		T:        t,
@@ -64,17 +66,20 @@ func New(t *testing.T, families []netip.Prefix, network cluster.PodNetwork, opti
 		network:  network,
 		subnets:  map[*nstest.Host]int{},
 	}
+
 	var err error
 	s.dir, err = os.MkdirTemp("", "site") // t.TempDir is too long for a socket
 	s.Must(err)
 	s.log, err = os.OpenFile(filepath.Join(s.dir, "log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	s.Must(err)
+
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(s.Logged())
 		}
 		s.Must(errors.Join(s.log.Close(), os.RemoveAll(s.dir)))
 	})
+
 	s.Router = s.newHost("cloud", s.net.Router)
 	s.Router.Ruleset() // skips without nft
 	s.Router.Nft(fmt.Sprintf(`table inet cloud {
@@ -82,9 +87,11 @@ func New(t *testing.T, families []netip.Prefix, network cluster.PodNetwork, opti
 		chain watch { type filter hook prerouting priority 0; ip daddr %v counter name plain; ip6 daddr %v counter name plain; }
 		chain sources { type filter hook prerouting priority 1; fib daddr type unicast fib saddr . iif oif missing drop; }
 	}`, IPv4[0], IPv6[0]))
+
 	s.First = s.Machine("s1", s.Router, option)
 	s.OpenServer()
 	t.Cleanup(func() { s.Must(s.Server.Close()) })
+
 	return s
 }
 
@@ -189,6 +196,7 @@ func (s *Site) Machine(name string, router *nstest.Host, option string) *Machine
 		m.Addrs = append(m.Addrs,
 			netip.MustParseAddr(fmt.Sprintf(formats[family.Addr().BitLen()/128], s.subnets[router])))
 	}
+
 	m.plugIn(name)
 	return m
 }
@@ -227,6 +235,7 @@ func (m *Machine) spec() nodeSpec {
 	if m.Node[0] == 's' {
 		spec.Listen, spec.Learner = listen(m), true
 	}
+
 	return spec
 }
 
@@ -246,9 +255,11 @@ func (s *Site) Join(machines ...*Machine) {
 		s.Must(err)
 		m.boot()
 	}
+
 	for _, m := range machines {
 		m.Call(WaitReady)
 	}
+
 	s.Stored(s.Server.Store.Revision(), nil)
 }
 
@@ -267,6 +278,7 @@ func (m *Machine) boot() {
 	s.Must(m.Do(c.Start))
 	m.process = c
 	s.Cleanup(m.powerOff)
+
 	m.Call(Open)
 }
 

@@ -26,14 +26,17 @@ func (l Lineage) Current() (*x509.Certificate, ed25519.PublicKey, error) {
 	if len(l) == 0 {
 		return nil, nil, errors.New("the authority has no certificate")
 	}
+
 	cert, err := x509.ParseCertificate(l[len(l)-1])
 	if err != nil {
 		return nil, nil, fmt.Errorf("reading the authority's certificate: %w", err)
 	}
+
 	key, ok := cert.PublicKey.(ed25519.PublicKey)
 	if !ok {
 		return nil, nil, errors.New("the authority's key is of an unknown kind")
 	}
+
 	return cert, key, nil
 }
 
@@ -75,10 +78,12 @@ func NewAuthority(previous *Authority) (*Authority, error) {
 	if previous == nil {
 		previous = &Authority{Certificate: template, Key: key}
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, template, previous.Certificate, key.Public(), previous.Key)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: making an authority: %w", err)
 	}
+
 	return OpenAuthority(append(slices.Clip(previous.Lineage), der), key.Seed())
 }
 

@@ -63,11 +63,13 @@ func (all Grants) Merge(others Grants, now time.Time) (changed bool) {
 			all[id], changed = g, true
 		}
 	}
+
 	for id, g := range all {
 		if g.IsObsolete(now) {
 			delete(all, id)
 			changed = true
 		}
 	}
+
 	return changed
 }

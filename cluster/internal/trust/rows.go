@@ -48,12 +48,14 @@ func PutAuthorityTx(tx *raftstore.Tx, a *Authority, writer keyring.PrivateKey, k
 	for node := range kept {
 		nodes = append(nodes, node)
 	}
+
 	for kv := range schema.ServerRowsTx(tx) {
 		var row struct{ Status struct{ SecretKey string } }
 		if json.Unmarshal(kv.Value, &row) == nil && grants.HasServer(strings.TrimPrefix(kv.Key, schema.Nodes)) {
 			nodes = append(nodes, row.Status.SecretKey)
 		}
 	}
+
 	s := StoredAuthority{Lineage: a.Lineage}
 	s.addCopies(a, nodes)
 	s.putTx(tx)
@@ -63,6 +65,7 @@ func (s *StoredAuthority) addCopies(a *Authority, nodes []string) (added bool) {
 	if s.Copies == nil {
 		s.Copies = map[string][]byte{}
 	}
+
 	for _, node := range nodes {
 		if s.Copies[node] != nil {
 			continue
@@ -72,6 +75,7 @@ func (s *StoredAuthority) addCopies(a *Authority, nodes []string) (added bool) {
 			s.Copies[node], added = sealed, true
 		}
 	}
+
 	return added
 }
 

@@ -64,11 +64,13 @@ func ParseToken(text string) (Token, error) {
 	if len(text) > maxTokenBytes {
 		return Token{}, errors.New("is too long for a token")
 	}
+
 	text = strings.Trim(text, "\ufeff \t\r\n")
 	rest, isToken := strings.CutPrefix(text, tokenPrefix)
 	if !isToken {
 		return Token{}, errors.New(`is no token: those begin with "` + tokenPrefix + `"`)
 	}
+
 	role, encoded, _ := strings.Cut(rest, ".")
 	if body, _ := base64.RawURLEncoding.DecodeString(encoded); len(body) >= ed25519.PublicKeySize+ed25519.SeedSize {
 		authority, seed := body[:ed25519.PublicKeySize], body[ed25519.PublicKeySize:][:ed25519.SeedSize]
@@ -76,6 +78,7 @@ func ParseToken(text string) (Token, error) {
 			return t, nil
 		}
 	}
+
 	return Token{}, errors.New("is cut short or mistyped")
 }
 

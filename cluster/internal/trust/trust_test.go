@@ -21,10 +21,12 @@ func FuzzParseToken(f *testing.F) {
 func TestEachSlipInATokenIsNoticed(t *testing.T) {
 	token := NewToken(Client, PublicKey(NewKey()))
 	text := token.Encode()
+
 	read, err := ParseToken("\ufeff " + text + "\r\n")
 	if err != nil || read.Role != Client || !read.Key.Equal(token.Key) || !read.Authority.Equal(token.Authority) {
 		t.Fatal(read.Role, err)
 	}
+
 	for i := range text {
 		for _, slip := range []string{text[:i], text[:i] + string(text[i]^1) + text[i+1:]} {
 			if _, err := ParseToken(slip); err == nil {
@@ -41,6 +43,7 @@ func TestGrantsMergeInAnyOrder(t *testing.T) {
 		"b":   {Role: Server},
 		"old": {Token: true, Expires: now.Add(-2 * expiredTokensKept)},
 	}
+
 	revoked := Grants{"a": {Role: Server, Revoked: true}}
 	for _, order := range [][]Grants{{live, revoked}, {revoked, live}} {
 		all := Grants{}

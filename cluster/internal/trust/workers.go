@@ -28,12 +28,14 @@ func ReadWorkerGrant(get Getter, key, id string) (g WorkerGrant, err error) {
 	if kv, err := get(schema.Grants + id); err == nil && DecodeGrant(kv.Value).Revoked {
 		return g, ErrRevoked
 	}
+
 	kv, err := get(key)
 	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return g, err
 	} else if json.Unmarshal(kv.Value, &g) != nil || g.ID != id {
 		return g, ErrUnknown
 	}
+
 	return g, g.Check(time.Now())
 }
 
@@ -61,6 +63,7 @@ func (g WorkerGrant) RevokeTx(tx *raftstore.Tx) {
 			CloseTunnelsTx(tx, g.Name)
 		}
 	}
+
 	g.Revoked = true
 	PutGrantTx(tx, g.ID, g.Grant)
 }
@@ -88,6 +91,7 @@ func CloseTunnelsTx(tx *raftstore.Tx, name string) {
 	if string(status["worker"]) != "true" || status["tunnel"] == nil && status["vxlan"] == nil {
 		return
 	}
+
 	delete(status, "tunnel")
 	delete(status, "vxlan")
 	row["status"], _ = json.Marshal(status) // it was JSON

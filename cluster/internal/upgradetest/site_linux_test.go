@@ -58,11 +58,13 @@ func newSite(t *testing.T, number int) *site {
 	if s.programs == "" {
 		t.Skip("testdata/run builds the nodes and runs it")
 	}
+
 	s.pods = fmt.Sprintf("127.%d.0.0/16", number)
 	s.check(os.Symlink(filepath.Join(s.programs, "d18717c"), filepath.Join(s.dir, "pod")))
 	for i, name := range slices.Concat(servers, workers) {
 		s.nodes[name] = &node{host: fmt.Sprintf("127.0.%d.%d", number, i+1)}
 	}
+
 	t.Cleanup(func() {
 		s.stopLoad()
 		for name := range s.nodes {
@@ -72,6 +74,7 @@ func newSite(t *testing.T, number int) *site {
 			}
 		}
 	})
+
 	return s
 }
 
@@ -108,12 +111,14 @@ func (s *site) certifyServers() {
 	root, _, err := ca.PEM()
 	s.check(err)
 	s.writeFile("ca.crt", root)
+
 	for _, name := range servers {
 		cert, key, err := ca.Issue(name, 24*time.Hour)
 		s.check(err)
 		s.writeFile(name+".crt", cert)
 		s.writeFile(name+".key", key)
 	}
+
 	s.certs = s.dir
 }
 
@@ -126,6 +131,7 @@ func (s *site) startNode(name, version string, more config) {
 			certDir = s.certs
 		}
 	}
+
 	cfg := config{
 		"Name":       name,
 		"Dir":        filepath.Join(s.dir, name),
@@ -133,12 +139,14 @@ func (s *site) startNode(name, version string, more config) {
 		"Join":       join,
 		"PodNetwork": config{"Pods": []string{s.pods}},
 	}
+
 	maps.Copy(cfg, more)
 	text, err := json.Marshal(cfg)
 	s.check(err)
 	log, err := os.OpenFile(filepath.Join(s.dir, name+".log"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	s.check(err)
 	defer log.Close()
+
 	n.process = exec.Command(filepath.Join(s.programs, version), string(text), n.host+":7001", certDir)
 	n.process.Dir, n.process.Stderr = s.dir, log
 	s.check(n.process.Start())
@@ -184,10 +192,12 @@ func (s *site) call(name, path string) (string, error) {
 		return "", err
 	}
 	defer r.Body.Close()
+
 	body, err := io.ReadAll(r.Body)
 	if r.StatusCode != http.StatusOK {
 		err = fmt.Errorf("%s on %s: %s", path, name, body)
 	}
+
 	return string(body), err
 }
 
@@ -213,6 +223,7 @@ func (s *site) startLoad() {
 				}
 			}
 		}
+
 		wg.Go(func() { repeat(func() error { return s.sendRequest(name) }) })
 		if slices.Contains(servers, name) {
 			wg.Go(func() { repeat(func() error { return s.sendWrite(name) }) })
@@ -265,5 +276,6 @@ func (s *site) expectNothingLost() {
 			}
 		}
 	}
+
 	s.t.Logf("%d requests, %d writes", s.requests.Load(), s.writes.Load())
 }

@@ -26,10 +26,12 @@ func TestAPlainClusterIsUpgradedGetsAnAuthorityAndTakesWorkers(t *testing.T) {
 	s.startNode("n1", "current", config{"Token": "new"})
 	const file = "/credentials/authority.json"
 	s.await("n1 has an authority", func() bool { return s.readFile("n1"+file) != "" })
+
 	for _, name := range servers[1:] {
 		s.writeFile(name+file, []byte(s.readFile("n1"+file)))
 		s.startNode(name, "current", nil)
 	}
+
 	s.awaitReady(servers...)
 	s.addWorkers()
 }
@@ -58,6 +60,7 @@ func (s *site) upgradeServers(refusal string) {
 	s.await("three nodes vote", func() bool { return s.mustCall("n1", "voters") == "3" })
 	s.mustCall("n1", "scale?6")
 	s.startLoad()
+
 	for _, name := range servers {
 		s.expectPods(6, servers)
 		if name == "n3" {
@@ -66,11 +69,13 @@ func (s *site) upgradeServers(refusal string) {
 				s.t.Errorf("a worker's token before the last upgrade: %v", err)
 			}
 		}
+
 		s.shutDownNode(name)
 		s.awaitLoad()
 		s.startNode(name, "current", nil)
 		s.awaitReady(name)
 	}
+
 	s.expectPods(6, servers)
 }
 
@@ -90,6 +95,7 @@ func (s *site) addWorkers() {
 func (s *site) expectPods(count int, nodes []string) {
 	s.t.Helper()
 	s.awaitLoad()
+
 	starts := slices.Collect(strings.Lines(s.readFile("starts")))
 	for _, node := range nodes {
 		if len(starts) != count || !slices.ContainsFunc(starts, func(line string) bool {
@@ -97,6 +103,7 @@ func (s *site) expectPods(count int, nodes []string) {
 		}) {
 			s.t.Fatalf("these pods have started: %q; want %d, some on %s", starts, count, node)
 		}
+
 		silent := slices.Clone(starts)
 		s.await("all pods answer through "+node, func() bool {
 			answer := s.mustCall(node, "request")

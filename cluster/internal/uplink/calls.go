@@ -62,6 +62,7 @@ func (c *connection) leaveIfSilent(patience time.Duration) (hasAnswered func()) 
 	if patience == 0 {
 		return func() {}
 	}
+
 	answered, answer := context.WithCancel(context.Background())
 	silence := time.AfterFunc(patience, func() {
 		for limit := time.Now().Add(2 * patience); ; {
@@ -74,6 +75,7 @@ func (c *connection) leaveIfSilent(patience time.Duration) (hasAnswered func()) 
 			}
 		}
 	})
+
 	return func() { silence.Stop(); answer() }
 }
 
@@ -94,6 +96,7 @@ func (u *Uplink) DialAddon(ctx context.Context, addon string) (stream net.Conn, 
 	err := u.repeatCall(ctx, func(c *connection) error {
 		s := c.Open(workerapi.Addon + addon[:min(len(addon), 64)])
 		stop := context.AfterFunc(ctx, func() { s.Close() })
+
 		var refusal *workerapi.Failure
 		err := workerapi.Receive(s, &refusal)
 		switch {
@@ -107,9 +110,11 @@ func (u *Uplink) DialAddon(ctx context.Context, addon string) (stream net.Conn, 
 			stream = s
 			return nil
 		}
+
 		s.Close()
 		return err
 	})
+
 	return stream, err
 }
 

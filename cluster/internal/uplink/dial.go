@@ -53,14 +53,17 @@ func (u *Uplink) connectToServer(ctx context.Context) (*connection, error) {
 	if err != nil {
 		return c, err
 	}
+
 	u.shunned[nearest.addr] = true
 	defer context.AfterFunc(ctx, func() { nearest.Close() })()
+
 	_ = nearest.SetDeadline(time.Now().Add(u.timings.Lease))
 	secure, err := u.greetServer(nearest.Conn, &c.Welcome)
 	if err != nil {
 		nearest.Close()
 		return c, fmt.Errorf("%s: %w", nearest.addr, err)
 	}
+
 	_ = nearest.SetDeadline(time.Time{})
 	u.shunned = map[string]bool{nearest.addr: true} // for when this connection has failed
 	accept := func(ctx context.Context, name string, s net.Conn) {
@@ -68,6 +71,7 @@ func (u *Uplink) connectToServer(ctx context.Context) (*connection, error) {
 			u.cfg.ServeRequest(ctx, s)
 		}
 	}
+
 	c.Link = link.New(secure, link.Config{Dialer: true, Idle: u.timings.Restart, Accept: accept, MaxStreams: 1024})
 	return c, nil
 }
@@ -76,6 +80,7 @@ func (u *Uplink) greetServer(raw net.Conn, welcome *workerapi.Welcome) (secure n
 	if _, err = raw.Write([]byte{byte(peer.Workers)}); err == nil {
 		secure, err = u.cfg.Credentials.Secure(raw)
 	}
+
 	if err == nil {
 		err = workerapi.Send(secure, u.cfg.Hello)
 	}
@@ -85,6 +90,7 @@ func (u *Uplink) greetServer(raw net.Conn, welcome *workerapi.Welcome) (secure n
 	if err == nil && welcome.Failure != nil {
 		err = welcome.Failure
 	}
+
 	return secure, err
 }
 
@@ -102,8 +108,10 @@ func (u *Uplink) dialNearest(ctx context.Context) (dialed, error) {
 	if len(addrs) == 0 {
 		addrs, u.shunned = all, map[string]bool{}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, min(u.timings.Lease/2, 10*time.Second))
 	defer cancel()
+
 	began, chosen, results := time.Now(), rand.Perm(len(addrs))[:min(len(addrs), maxDialed)], make(chan dialed)
 	for _, i := range chosen {
 		go func() {
@@ -111,6 +119,7 @@ func (u *Uplink) dialNearest(ctx context.Context) (dialed, error) {
 			results <- dialed{c, addrs[i], err}
 		}()
 	}
+
 	var near []dialed
 	var failures []string
 	for range chosen {
@@ -124,13 +133,16 @@ func (u *Uplink) dialNearest(ctx context.Context) (dialed, error) {
 			}
 		}
 	}
+
 	if len(near) == 0 {
 		clear(u.shunned)
 		return dialed{}, errors.New(strings.Join(failures, "; "))
 	}
+
 	rand.Shuffle(len(near), func(i, j int) { near[i], near[j] = near[j], near[i] })
 	for _, other := range near[1:] {
 		other.Close()
 	}
+
 	return near[0], nil
 }

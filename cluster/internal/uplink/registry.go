@@ -23,6 +23,7 @@ func (u *Uplink) Register(ctx context.Context, r heartbeat.Registration) (s hear
 		s.Lease.Left += waited
 		return err
 	})
+
 	u.promised.Set(s.Revision)
 	return s, err
 }
@@ -44,6 +45,7 @@ func (u *Uplink) Renew(
 		left += waited
 		return err
 	})
+
 	return left, err
 }
 

@@ -48,13 +48,16 @@ func (u *Uplink) Fetch(namespace string) <-chan struct{} {
 	if c == nil || slices.Contains(configured, feed.AllNamespaces) || slices.Contains(configured, namespace) {
 		return nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if fetched := s.fetching[namespace]; fetched != nil && !chans.IsClosed(fetched) {
 		return fetched
 	} else if fetched != nil || s.fetching == nil || len(s.fetching) >= maxFetching || u.hasServices(namespace) {
 		return nil
 	}
+
 	fetched := make(chan struct{})
 	s.fetching[namespace] = fetched
 	s.running.Go(func() {
@@ -65,6 +68,7 @@ func (u *Uplink) Fetch(namespace string) <-chan struct{} {
 		defer s.mu.Unlock()
 		delete(s.fetching, namespace)
 	})
+
 	return fetched
 }
 
@@ -72,6 +76,7 @@ func (u *Uplink) Fetch(namespace string) <-chan struct{} {
 func (u *Uplink) fetchNamespace(c *connection, namespace string) {
 	ctx, cancel := context.WithTimeout(u.life, u.timings.Failover/5)
 	defer cancel()
+
 	rev, err := u.notePromise(workerapi.AddNamespace.Call(ctx, c.Call, namespace))
 	if errors.Is(err, raftstore.ErrDenied) { // the next subscription lacks the oldest
 		c.End(err)
@@ -87,6 +92,7 @@ func (u *Uplink) hasServices(namespace string) bool {
 	if u.cfg.Share.Revision() == 0 {
 		return false
 	}
+
 	for _, err := range u.cfg.Share.Range(u.life, raftstore.Range{
 		Prefix:   schema.Services + namespace + "/",
 		Limit:    1,
@@ -94,5 +100,6 @@ func (u *Uplink) hasServices(namespace string) bool {
 	}) {
 		return err == nil
 	}
+
 	return false
 }

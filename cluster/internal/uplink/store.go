@@ -37,6 +37,7 @@ func NewStore(u *Uplink) *Store {
 		s.opened.Store(c)
 		return c
 	})
+
 	return s
 }
 

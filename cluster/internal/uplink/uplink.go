@@ -88,6 +88,7 @@ func New(cfg Config) *Uplink {
 		slots:   make(chan struct{}, 256),
 		shunned: map[string]bool{},
 	}
+
 	u.cfg.Hello.Version = workerapi.Version
 	u.life, u.end = context.WithCancelCause(context.Background())
 	u.scope.fetching = map[string]chan struct{}{}
@@ -100,6 +101,7 @@ func (u *Uplink) Run(ctx context.Context) (fault error) {
 	if u.cfg.Credentials.Cluster() == "" {
 		fault = u.presentToken(ctx)
 	}
+
 	// The longest pause is within the lease that a new leader gives. A shorter one has thousands crowd the servers
 	// while those load.
 	for pause := (retry.Backoff{
@@ -113,6 +115,7 @@ func (u *Uplink) Run(ctx context.Context) (fault error) {
 		} else if u.cfg.CutOff != nil {
 			u.cfg.CutOff()
 		}
+
 		fault = u.judgeFailure(ctx, c, err)
 		if c.Link != nil && time.Since(began) > u.timings.Lease {
 			pause.Reset()
@@ -122,9 +125,11 @@ func (u *Uplink) Run(ctx context.Context) (fault error) {
 			break
 		}
 	}
+
 	if ctx.Err() != nil || u.isLeaving.Load() && errors.Is(fault, trust.ErrRevoked) {
 		return nil
 	}
+
 	return fault
 }
 
@@ -156,6 +161,7 @@ func (u *Uplink) judgeFailure(ctx context.Context, c *connection, err error) err
 	case errors.Is(err, raftstore.ErrVersion), errors.As(err, new(*clusterparts.FieldError)):
 		return err
 	}
+
 	u.noteFailure(err)
 	return nil
 }
@@ -174,6 +180,7 @@ func (u *Uplink) useConnection(ctx context.Context, c *connection) error {
 		}
 		u.cfg.Journal.ChangeHeader(func(h *feed.JournalHeader) { h.Cluster = c.Cluster })
 	}
+
 	u.cfg.Logger.Info("the worker has a server", "server", c.Server)
 	u.lastFailure.Store(nil)
 	u.connects.Add(1)
@@ -182,11 +189,13 @@ func (u *Uplink) useConnection(ctx context.Context, c *connection) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+
 	stream := c.Open(workerapi.Feed)
 	wg.Go(func() { c.End(u.followFeed(c, stream, &applied)) })
 	wg.Go(func() { c.End(u.confirmProgress(ctx, stream, &applied)) })
 	u.current.Set(c)
 	defer u.current.Set(nil)
+
 	return fmt.Errorf("%s: %w", c.Server, c.Run(ctx))
 }
 
@@ -196,11 +205,13 @@ func (u *Uplink) followFeed(c *connection, stream net.Conn, applied *watch.Revis
 	if err := workerapi.Send(stream, q); err != nil {
 		return err
 	}
+
 	for isFirst := true; ; isFirst = false {
 		update, size, err := feed.ReadUpdate(stream)
 		if err != nil {
 			return err
 		}
+
 		c.fedAt.Store(new(time.Now()))
 		u.received.Add(uint64(size))
 		u.cfg.Journal.Apply(update)
@@ -209,6 +220,7 @@ func (u *Uplink) followFeed(c *connection, stream net.Conn, applied *watch.Revis
 				u.cfg.Logger.Warn("the worker has not saved what it knows of its servers", "error", err)
 			}
 		}
+
 		u.fed.Set(update.Revision)
 		applied.Set(update.Revision)
 	}
@@ -226,6 +238,7 @@ func (u *Uplink) confirmProgress(ctx context.Context, stream net.Conn, applied *
 			err = nil
 		}
 	}
+
 	return err
 }
 

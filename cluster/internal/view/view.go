@@ -38,14 +38,17 @@ type anyCache interface {
 func Open(ctx context.Context, store table.Store, t *state.Tables) (v *View, err error) {
 	v = &View{}
 	pods := t.Pods
+
 	replica, isServer := store.(*raftstore.Store)
 	if isServer { // so that one core decodes the pods while another replays the log, or the store waits for a leader
 		pods = workload.NewTablesOn(localWatches{replica}, pods.Logger).Pods
 	}
+
 	v.Pods, err = pods.OpenCache(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	v.caches = append(v.caches, v.Pods)
 	err = errors.Join(
 		addCache(ctx, v, &v.Claims, t.Claims.Table), addCache(ctx, v, &v.Nodes, t.Nodes),
@@ -56,10 +59,12 @@ func Open(ctx context.Context, store table.Store, t *state.Tables) (v *View, err
 	if err == nil && isServer { // the other snapshots are linearizable
 		err = v.Pods.WaitRevision(ctx, v.Claims.Revision())
 	}
+
 	if err != nil {
 		v.Close()
 		return nil, err
 	}
+
 	return v, nil
 }
 

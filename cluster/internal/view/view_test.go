@@ -18,17 +18,20 @@ func TestOpenHasThePodsThatTheReplicaLacked(t *testing.T) {
 				c.Cut(leader.Stats().Leader, name)
 			}
 		}
+
 		tables := state.NewTables(state.Config{Store: behind})
 		if _, err := leader.Put(t.Context(), tables.Pods.Prefix()+"a/p",
 			[]byte(`{"namespace":"a","name":"p"}`)); err != nil {
 			t.Fatal(err)
 		}
+
 		time.AfterFunc(100*time.Millisecond, c.Heal)
 		v, err := Open(t.Context(), behind, &tables)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer v.Close()
+
 		if v.Pods.Len() != 1 {
 			t.Error("the pod is missing")
 		}

@@ -37,10 +37,12 @@ func allocate(f *os.File, size int64) error {
 	if err := errors.Join(unix.Fstatfs(int(f.Fd()), &disk), unix.Fstat(int(f.Fd()), &file)); err != nil {
 		return err
 	}
+
 	// A call that fails keeps what it has got, and would fill the disk of the node's store.
 	if lacking := size - file.Blocks*512; lacking > 0 && uint64(lacking) > disk.Bavail*uint64(disk.Bsize) {
 		return fmt.Errorf("allocating %d bytes: %w", size, unix.ENOSPC)
 	}
+
 	return os.NewSyscallError("fallocate", unix.Fallocate(int(f.Fd()), 0, 0, size))
 }
 
@@ -61,9 +63,11 @@ func runTool(ctx context.Context, name string, args ...string) error {
 			return fmt.Errorf("%s is missing: install e2fsprogs", name)
 		}
 	}
+
 	if out, err := exec.CommandContext(ctx, path, args...).CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w: %s", name, err, bytes.TrimSpace(out))
 	}
+
 	return nil
 }
 
@@ -74,11 +78,13 @@ func (l local) replaceImage(size int64, fill func(f *os.File) error) error {
 		return err
 	}
 	defer rmtree.Remove(l.join("new")) //nolint:errcheck // else the next attempt does
+
 	f, err := os.CreateTemp(l.join("new"), "image")
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	if err := allocate(f, size); err != nil {
 		return err
 	}
@@ -88,9 +94,11 @@ func (l local) replaceImage(size int64, fill func(f *os.File) error) error {
 	if err := cmp.Or(allocate(f, size), f.Sync()); err != nil { // the tools make holes
 		return err
 	}
+
 	if err := os.Rename(f.Name(), l.image()); err != nil {
 		return err
 	}
+
 	syncParents(l.image())
 	return nil
 }
@@ -100,6 +108,7 @@ func (l local) makeImage(ctx context.Context, size int64) error {
 	if err != nil {
 		return fmt.Errorf("a volume with an enforced size needs root: %w", err)
 	}
+
 	control.Close()
 	return l.replaceImage(imageSize(size), func(f *os.File) error {
 		content := l.join("new", "content")
@@ -120,29 +129,35 @@ func (l local) growImage(ctx context.Context, size int64) error {
 	if l.isMounted() {
 		return l.growMounted(size)
 	}
+
 	old, err := l.lockImage()
 	if err != nil {
 		return err
 	}
 	defer old.Close()
+
 	info, err := old.Stat()
 	if err != nil {
 		return err
 	}
+
 	// An image that is larger already is left from growth that has failed half-way, so its file system may not be.
 	return l.replaceImage(max(size, info.Size()), func(f *os.File) (err error) {
 		for err == nil {
 			_, err = io.CopyN(f, old, 64<<20)
 			err = cmp.Or(ctx.Err(), err)
 		}
+
 		if !errors.Is(err, io.EOF) {
 			return err
 		}
+
 		err = runTool(ctx, "e2fsck", "-fp", f.Name())
 		if exit, ended := errors.AsType[*exec.ExitError](err); err != nil && (!ended || exit.ExitCode() != 1) {
 			// 1: it has repaired.
 			return err
 		}
+
 		return runTool(ctx, "resize2fs", f.Name())
 	})
 }
@@ -153,35 +168,42 @@ func (l local) growMounted(size int64) error {
 		return err
 	}
 	defer top.Close()
+
 	image, err := os.OpenFile(l.image(), os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer image.Close()
+
 	info, err := image.Stat()
 	if err != nil {
 		return err
 	}
+
 	size = max(size, info.Size())
 	if !mayResize() {
 		return fmt.Errorf("%w, since the node lacks CAP_SYS_RESOURCE", errImageInUse)
 	}
+
 	device, err := findLoop(image)
 	if err != nil {
 		return err
 	}
 	defer device.Close()
+
 	if err := cmp.Or(allocate(image, size), image.Sync()); err != nil {
 		return err
 	}
 	if err := unix.IoctlSetInt(int(device.Fd()), unix.LOOP_SET_CAPACITY, 0); err != nil {
 		return os.NewSyscallError("LOOP_SET_CAPACITY", err)
 	}
+
 	blocks := uint64(size / blockSize)
 	_, _, errno := unix.Syscall(unix.SYS_IOCTL, top.Fd(), ext4ResizeFS, uintptr(unsafe.Pointer(&blocks)))
 	if errno != 0 {
 		return fmt.Errorf("%w, since the kernel refuses: %w", errImageInUse, errno)
 	}
+
 	return os.NewSyscallError("syncfs", unix.Syncfs(int(top.Fd())))
 }
 
@@ -198,13 +220,16 @@ func (l local) lockImage() (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
 		return f, nil
 	}
+
 	f.Close()
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		return nil, errImageInUse
 	}
+
 	return nil, os.NewSyscallError("flock", err)
 }
 
@@ -217,20 +242,24 @@ func (l local) mount() error {
 	if l.isMounted() {
 		return nil
 	}
+
 	device, err := l.openDevice()
 	if err != nil {
 		return err
 	}
 	defer device.Close()
+
 	if err := os.MkdirAll(l.mountPoint(), 0o755); err != nil {
 		return err
 	}
+
 	// Zeroing inode tables in the background would make holes in the image. Writing on after an error would spread the
 	// damage.
 	err = unix.Mount(device.Name(), l.mountPoint(), "ext4", unix.MS_NODEV, "noinit_itable,errors=remount-ro")
 	if err != nil {
 		return &fs.PathError{Op: "mount", Path: l.image(), Err: err}
 	}
+
 	return nil
 }
 
@@ -243,14 +272,17 @@ func (l local) openDevice() (*os.File, error) {
 		}
 		return attachLoop(image)
 	}
+
 	if !errors.Is(err, errImageInUse) {
 		return nil, err
 	}
+
 	image, err = os.Open(l.image())
 	if err != nil {
 		return nil, err
 	}
 	defer image.Close()
+
 	return findLoop(image)
 }
 

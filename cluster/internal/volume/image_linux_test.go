@@ -89,10 +89,12 @@ func TestImageHasOneDeviceAndOutlivesItsMount(t *testing.T) {
 		if _, err := os.Stat(l.data()); err == nil {
 			t.Error("the volume stays mounted without a pod")
 		}
+
 		check(t, n.start("c", 32*mib))
 		if count := n.countDevices(); count != 1 || l.notedSize() != 16*mib {
 			t.Errorf("an image in use has %d devices, and %d bytes", count, l.notedSize())
 		}
+
 		check(t, held.Close(), unix.Unmount(l.mountPoint(), 0)) // a reboot, which leaves the note of pod c
 		n.awaitNoDevice(t)
 		check(t, n.start("c", 32*mib))
@@ -102,6 +104,7 @@ func TestImageHasOneDeviceAndOutlivesItsMount(t *testing.T) {
 		if string(text) != "kept" || image.Blocks*512 < image.Size {
 			t.Errorf("it has %q, and %d of %d bytes allocated", text, image.Blocks*512, image.Size)
 		}
+
 		check(t, n.stop("c"), l.remove(n.driver().Pods))
 		n.awaitNoDevice(t)
 	})
@@ -116,15 +119,18 @@ func TestMain(m *testing.M) {
 	if n == "" {
 		os.Exit(m.Run())
 	}
+
 	fmt.Println()
 	for err := error(nil); err == nil; {
 		size := max(n.volume().notedSize(), 16*mib) + mib
 		if err = n.start("a", size); err == nil {
 			err = os.WriteFile(filepath.Join(n.volume().data(), fmt.Sprint(size)), nil, 0o600)
 		}
+
 		if err == nil {
 			fmt.Println(size)
 		}
+
 		if err = errors.Join(err, n.stop("a")); err != nil {
 			fmt.Println(err)
 		}
@@ -139,6 +145,7 @@ func TestImageSurvivesAKillAtAnyStep(t *testing.T) {
 			cmd.Env = append(os.Environ(), cycleEnv+"="+string(n))
 			out, err := cmd.StdoutPipe()
 			check(t, err, cmd.Start())
+
 			lines := bufio.NewScanner(out)
 			for range 1 + round/12 { // the later rounds get further, however slow the machine is
 				lines.Scan()
@@ -146,19 +153,23 @@ func TestImageSurvivesAKillAtAnyStep(t *testing.T) {
 					stored = append(stored, lines.Text())
 				}
 			}
+
 			time.Sleep(time.Duration(round%12*(round%12)) * time.Millisecond)
 			cmd.Process.Kill()
 			for lines.Scan() {
 				stored = append(stored, lines.Text())
 			}
+
 			cmd.Wait()
 		}
+
 		check(t, n.start("a", 16*mib))
 		for _, name := range stored {
 			_, notSize := strconv.Atoi(name)
 			_, err := os.Stat(filepath.Join(n.volume().data(), name))
 			check(t, notSize, err)
 		}
+
 		check(t, n.stop("a"))
 		n.awaitNoDevice(t)
 		check(t, runTool(t.Context(), "e2fsck", "-fn", n.volume().image()))
@@ -177,6 +188,7 @@ func TestImageGrowsWhileItIsMounted(t *testing.T) {
 	if !mayResize() {
 		t.Skip("the kernel grows a mounted file system only with CAP_SYS_RESOURCE")
 	}
+
 	withLoopDevices(t, func() {
 		n := node(t.TempDir())
 		l := n.volume()
@@ -186,6 +198,7 @@ func TestImageGrowsWhileItIsMounted(t *testing.T) {
 		if _, err := rows.Write(make([]byte, 20*mib)); !errors.Is(err, unix.ENOSPC) {
 			t.Errorf("20 MiB in 16: %v", err)
 		}
+
 		for _, size := range []int64{48*mib + 1, 160 * mib} { // within the first block group, and beyond it
 			check(t, n.driver().grow(t.Context(), l, workload.PersistentVolume{
 				Driver: workload.LoopDriver,
@@ -197,6 +210,7 @@ func TestImageGrowsWhileItIsMounted(t *testing.T) {
 				t.Errorf("of %d bytes it has %d", size, l.capacity(t))
 			}
 		}
+
 		check(t, rows.Close(), n.stop("a"))
 		n.awaitNoDevice(t)
 		check(t, runTool(t.Context(), "e2fsck", "-fn", l.image()))
@@ -209,11 +223,13 @@ func TestImageThatGrewHalfWayHasTheSizeThatIsNoted(t *testing.T) {
 		l := n.volume()
 		check(t, n.start("a", 16*mib), n.stop("a"))
 		n.awaitNoDevice(t)
+
 		// The kernel has refused 64, and some was taken back.
 		check(t, os.Truncate(l.image(), 64*mib), n.start("a", 48*mib))
 		if l.capacity(t) < 36*mib {
 			t.Errorf("of %d bytes it has %d", l.notedSize(), l.capacity(t))
 		}
+
 		check(t, n.stop("a"))
 	})
 }
@@ -224,11 +240,13 @@ func TestImageOnAFullDisk(t *testing.T) {
 		l, filler := n.volume(), filepath.Join(string(n), "filler")
 		check(t, unix.Mount("tmpfs", string(n), "tmpfs", 0, "size=40m"))
 		defer unix.Unmount(string(n), unix.MNT_DETACH)
+
 		fill := func() {
 			if err := os.WriteFile(filler, make([]byte, 40*mib), 0o600); !errors.Is(err, unix.ENOSPC) {
 				t.Fatalf("the disk is not full: %v", err)
 			}
 		}
+
 		check(t, n.start("a", 16*mib), n.stop("a"))
 		n.awaitNoDevice(t)
 		fill()
@@ -250,10 +268,12 @@ func TestImageOnAFullDisk(t *testing.T) {
 		if !errors.Is(n.start("a", 16*mib), unix.ENOSPC) {
 			t.Error("an image without its room is mounted")
 		}
+
 		check(t, os.Remove(filler), n.start("a", 16*mib))
 		if text, _ := os.ReadFile(filepath.Join(l.data(), "rows")); string(text) != strings.Repeat("row\n", 2*mib) {
 			t.Errorf("it has %d bytes of its rows", len(text))
 		}
+
 		check(t, n.stop("a"))
 	})
 }

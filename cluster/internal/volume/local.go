@@ -67,11 +67,13 @@ func (l local) remove(pods poddir.Root) error {
 	if l.hasUsers(pods) {
 		return errors.New("a pod still uses it")
 	}
+
 	if err := l.unmount(); err != nil {
 		return err
 	}
 	if err := l.removeRecord(); err != nil { // first, so that no restore takes what is left for the volume
 		return err
 	}
+
 	return rmtree.Remove(string(l))
 }

@@ -19,19 +19,23 @@ func attachLoop(image *os.File) (*os.File, error) {
 		return nil, err
 	}
 	defer control.Close()
+
 	config := unix.LoopConfig{Fd: uint32(image.Fd()), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
 	for tries := 100; ; tries-- {
 		number, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
 		if err != nil {
 			return nil, os.NewSyscallError("LOOP_CTL_GET_FREE", err)
 		}
+
 		device, err := os.OpenFile(fmt.Sprint("/dev/loop", number), os.O_RDWR, 0)
 		if err != nil {
 			return nil, err
 		}
+
 		if err = unix.IoctlLoopConfigure(int(device.Fd()), &config); err == nil {
 			return device, nil
 		}
+
 		device.Close()
 		if !errors.Is(err, unix.EBUSY) || tries == 0 { // EBUSY: another has been quicker
 			return nil, os.NewSyscallError("LOOP_CONFIGURE", err)
@@ -45,6 +49,7 @@ func findLoop(image *os.File) (*os.File, error) {
 	if err := unix.Fstat(int(image.Fd()), &stat); err != nil {
 		return nil, os.NewSyscallError("fstat", err)
 	}
+
 	attached, _ := filepath.Glob("/sys/block/loop*/loop") // the pattern is valid
 	for _, dir := range attached {
 		device, err := os.Open("/dev/" + filepath.Base(filepath.Dir(dir)))
@@ -57,5 +62,6 @@ func findLoop(image *os.File) (*os.File, error) {
 		}
 		device.Close()
 	}
+
 	return nil, fmt.Errorf("%s is in use, but by no loop device", image.Name())
 }

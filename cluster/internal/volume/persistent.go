@@ -104,6 +104,7 @@ func (v *Volumes) LastStep() runner.Step {
 					pv.Name, pv.Driver)
 			}
 		}
+
 		return nil
 	}}
 }
@@ -123,10 +124,12 @@ func (s *persistent) prepare(ctx context.Context, r *runner.Running) error {
 		} else if s.dirOf(v) != "" {
 			err = s.withLocal(ctx, v.Handle, func(l local) error { return s.open(ctx, l, v, r.Key()) })
 		}
+
 		if err != nil {
 			return fmt.Errorf("volume %s: %w", v.Name, err)
 		}
 	}
+
 	return nil
 }
 
@@ -134,12 +137,15 @@ func (s *persistent) open(ctx context.Context, l local, v workload.PersistentVol
 	if err := s.create(ctx, l, v); err != nil {
 		return err
 	}
+
 	if !l.hasUsers(s.Pods) {
 		_ = s.grow(ctx, l, v) // the pod runs with the old size, and tend reports why
 	}
+
 	if err := l.addUser(pod); err != nil || v.Driver != workload.LoopDriver {
 		return err
 	}
+
 	return l.mount()
 }
 
@@ -149,22 +155,27 @@ func (s *persistent) create(ctx context.Context, l local, v workload.PersistentV
 	if v.Driver == workload.LoopDriver {
 		content = l.image()
 	}
+
 	switch _, err := os.Stat(content); {
 	case !errors.Is(err, fs.ErrNotExist):
 		return err
 	case v.Status.Size > 0:
 		return fmt.Errorf("it has lost its data: bring %s back on node %s, or delete the claim", content, s.Node)
 	}
+
 	if err := os.MkdirAll(l.mountPoint(), 0o755); err != nil {
 		return err
 	}
+
 	syncParents(string(l))
 	if v.Driver != workload.LoopDriver {
 		return makeDurably(content)
 	}
+
 	if err := l.makeImage(ctx, v.Size); err != nil {
 		return err
 	}
+
 	return l.noteSize(v.Size)
 }
 
@@ -183,11 +194,13 @@ func (s *persistent) undo(ctx context.Context, p workload.Pod) (err error) {
 	if len(p.Claims) == 0 {
 		return nil
 	}
+
 	entries, _ := os.ReadDir(s.Dir) // there may be none
 	for _, entry := range entries {
 		if !s.local(entry.Name()).isUsedBy(p.Key()) {
 			continue
 		}
+
 		err = errors.Join(err, s.withLocal(ctx, entry.Name(), func(l local) error {
 			if !l.hasUsers(s.Pods, p.Key()) {
 				if err := l.unmount(); err != nil {
@@ -197,6 +210,7 @@ func (s *persistent) undo(ctx context.Context, p workload.Pod) (err error) {
 			return l.removeUser(p.Key())
 		}))
 	}
+
 	return err
 }
 
@@ -204,8 +218,10 @@ func (s *persistent) undo(ctx context.Context, p workload.Pod) (err error) {
 func (s *persistent) run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	return s.own.Follow(ctx, func(name string) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -221,22 +237,27 @@ func (s *persistent) tendWhileDue(ctx context.Context, name string) {
 	case <-s.started:
 	case <-ctx.Done():
 	}
+
 	wait := retry.Backoff{First: 50 * time.Millisecond, Max: 10 * time.Second}
 	for failed := false; ; {
 		s.mu.Lock()
 		due := (s.due[name] || failed) && ctx.Err() == nil
+
 		s.due[name] = false
 		if !due {
 			delete(s.due, name)
 		}
 		s.mu.Unlock()
+
 		if !due {
 			return
 		}
+
 		row, exists := s.own.Get(name)
 		if !exists {
 			s.forgetStrays()
 		}
+
 		failed = isBuiltIn(row.Value) && s.tend(ctx, row.Value) != nil
 		if failed {
 			retry.Sleep(ctx, wait.Next())
@@ -253,22 +274,27 @@ func (s *persistent) tend(ctx context.Context, v workload.PersistentVolume) erro
 			}
 			return s.Release(ctx, v.Name)
 		}
+
 		if err := s.create(ctx, l, v); err != nil {
 			return err
 		}
+
 		err := errors.Join(WriteRecord(string(l), Record{Cluster: s.cluster, Volume: v}), s.grow(ctx, l, v))
 		size = v.Size
 		if v.Driver == workload.LoopDriver {
 			size = max(l.notedSize(), v.Status.Size)
 		}
+
 		return err
 	})
+
 	if err != nil {
 		message = fmt.Sprintf("%.300s", err)
 	}
 	if size == v.Status.Size && message == v.Status.Message || ctx.Err() != nil {
 		return err
 	}
+
 	return errors.Join(err, s.Report(ctx, v.Name, func(s *workload.VolumeStatus) { s.Size, s.Message = size, message }))
 }
 
@@ -281,6 +307,7 @@ func (s *persistent) forgetStrays() (dirs []string) {
 		if known[entry.Name()] {
 			continue
 		}
+
 		_ = s.withLocal(context.Background(), entry.Name(), func(l local) error {
 			// A record that stays is tried again at the next start.
 			dirs = append(dirs, string(l))
@@ -290,6 +317,7 @@ func (s *persistent) forgetStrays() (dirs []string) {
 			return l.removeRecord()
 		})
 	}
+
 	return dirs
 }
 

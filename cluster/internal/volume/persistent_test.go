@@ -19,6 +19,7 @@ func TestVolumesThatOthersUseAreMarked(t *testing.T) {
 		}
 		return v
 	}
+
 	for name, c := range map[string]struct {
 		volume workload.PersistentVolume
 		marked bool

@@ -23,6 +23,7 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 		if !here {
 			continue
 		}
+
 		dir := v.dirOf(row.Value)
 		switch _, err = os.Stat(dir); {
 		case !errors.Is(err, fs.ErrNotExist):
@@ -33,10 +34,12 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 			err = makeDurably(dir)
 			chans.Signal(v.unmarked)
 		}
+
 		if err != nil {
 			return "", err
 		}
 	}
+
 	return "", nil
 }
 
@@ -76,6 +79,7 @@ func (v *Volumes) markProvisioned(ctx context.Context) {
 			return
 		case <-v.unmarked:
 		}
+
 		for key, row := range v.claims.All() {
 			if s := row.Value.Status; s.Provisioned || s.Deleting {
 				continue
@@ -83,6 +87,7 @@ func (v *Volumes) markProvisioned(ctx context.Context) {
 			if _, err := os.Stat(v.dirOf(row.Value)); err != nil {
 				continue
 			}
+
 			if err := v.cfg.MarkProvisioned(ctx, key, row.Revision); err != nil && ctx.Err() == nil {
 				v.cfg.Logger.Warn("the directory of a claim is not noted", "claim", key, "error", err)
 				retry.Sleep(ctx, time.Second)

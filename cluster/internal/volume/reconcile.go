@@ -72,17 +72,20 @@ func (v *Volumes) Reconcile(ctx context.Context, l Ledger, csiDir string) error 
 	if err != nil {
 		return err
 	}
+
 	recorded, err := v.enterRecords(ctx, l, s.Cluster,
 		slices.Concat(listEntries(v.persistent.Dir), listEntries(csiDir)))
 	if err != nil {
 		return err
 	}
+
 	var moved []string
 	for key, rev := range s.Deleted {
 		if v.setAside(key, rev) {
 			moved = append(moved, key)
 		}
 	}
+
 	for _, f := range []Finding{
 		{Kind: Unmounted, Keys: slices.DeleteFunc(s.Attached, func(name string) bool { return recorded[name] })},
 		{Kind: MovedAside, Keys: moved},
@@ -97,9 +100,11 @@ func (v *Volumes) Reconcile(ctx context.Context, l Ledger, csiDir string) error 
 			}
 		}
 	}
+
 	if len(s.Deleted) == MaxKeys && len(moved) > 0 { // there may be more
 		return v.Reconcile(ctx, l, csiDir)
 	}
+
 	return nil
 }
 
@@ -114,19 +119,23 @@ func (v *Volumes) enterRecords(
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			v.cfg.Logger.Warn("the record of a volume cannot be read", "dir", dir, "error", err)
 		}
+
 		isCopy := !r.Volume.IsCSI() && r.Volume.Handle != filepath.Base(dir) // that an operator has made
 		recorded[r.Volume.Name] = true
 		if err != nil || isCopy || r.Cluster == cluster {
 			continue
 		}
+
 		if err := v.enterFinding(ctx, l, Finding{Kind: Recorded, Record: r, Boot: bootid.Read()}); err != nil {
 			return nil, fmt.Errorf("cluster: restoring the row of volume %s: %w", r.Volume.Name, err)
 		}
+
 		r.Cluster = cluster
 		if err := WriteRecord(dir, r); err != nil { // the next start repeats this
 			v.cfg.Logger.Warn("the record of a volume is not written", "dir", dir, "error", err)
 		}
 	}
+
 	return recorded, nil
 }
 
@@ -143,6 +152,7 @@ func (v *Volumes) enterFinding(ctx context.Context, l Ledger, f Finding) error {
 	if err != nil {
 		return err
 	}
+
 	log, known := v.cfg.Logger, f.Record.Volume
 	for _, w := range warnings {
 		switch w.What {
@@ -165,5 +175,6 @@ func (v *Volumes) enterFinding(ctx context.Context, l Ledger, f Finding) error {
 				"volume", known.Name, "claim", known.Status.Claim, "driver", known.Driver, "handle", known.Handle)
 		}
 	}
+
 	return nil
 }

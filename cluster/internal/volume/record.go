@@ -41,6 +41,7 @@ func ReadRecord(dir string) (r Record, err error) {
 	if err != nil {
 		return r, err
 	}
+
 	switch err := json.Unmarshal(data, &r); {
 	case r.Version > recordVersion:
 		return Record{}, fmt.Errorf("%s has format version %d, and this program reads %d",
@@ -48,6 +49,7 @@ func ReadRecord(dir string) (r Record, err error) {
 	case err != nil || r.Volume.Name == "":
 		return Record{}, fs.ErrNotExist
 	}
+
 	return r, nil
 }
 

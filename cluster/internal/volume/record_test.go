@@ -21,16 +21,19 @@ func TestRecordsOfEachVersion(t *testing.T) {
 		}
 		return ReadRecord(dir)
 	}
+
 	r, err := read(recordOfVersion1)
 	if err != nil || r.Cluster != "c" || r.Boot != "b" || r.Volume.Handle != "h" ||
 		r.Volume.Status.Claim != "default/a" || r.Attachment().Since != 7 {
 		t.Errorf("%+v, %v", r, err)
 	}
+
 	for _, damaged := range []string{"", "{}", recordOfVersion1[:40]} {
 		if _, err := read(damaged); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("%q: %v", damaged, err)
 		}
 	}
+
 	if _, err := read(`{"version":2,"volume":[]}`); err == nil || !strings.Contains(err.Error(), "version 2") {
 		t.Errorf("a later version: %v", err)
 	}

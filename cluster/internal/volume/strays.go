@@ -43,10 +43,12 @@ func (v *Volumes) setAside(key string, rev uint64) bool {
 	if _, err := os.Lstat(dir); errors.Is(err, fs.ErrNotExist) {
 		return true
 	}
+
 	err := os.MkdirAll(filepath.Dir(aside), 0o755)
 	if err == nil {
 		err = os.Rename(dir, aside)
 	}
+
 	if err != nil {
 		v.cfg.Logger.Warn(
 			"the directory of a deleted claim is in the way: remove it, or a new claim of that name gets its data",
@@ -54,6 +56,7 @@ func (v *Volumes) setAside(key string, rev uint64) bool {
 		)
 		return false
 	}
+
 	syncParents(dir)
 	v.cfg.Logger.Warn("the directory of a claim that was deleted without this node is set aside",
 		"claim", key, "dir", aside)
@@ -67,6 +70,7 @@ func (v *Volumes) Start(cluster string) {
 	for _, dir := range v.persistent.forgetStrays() {
 		v.cfg.Logger.Warn("a directory belongs to no volume on this node, and is kept", "dir", dir)
 	}
+
 	for _, key := range v.listDirectories() {
 		if _, here := v.claims.Get(key); !here {
 			v.cfg.Logger.Warn("a directory belongs to no claim on this node, and is kept",

@@ -70,6 +70,7 @@ func (v *Volumes) Dirs(p *workload.Pod) (dirs map[string]string) {
 		} else if pv, bound := v.persistent.OfClaim(key); bound {
 			dir = v.persistent.dirOf(pv)
 		}
+
 		if dir != "" {
 			if dirs == nil {
 				dirs = map[string]string{}
@@ -77,6 +78,7 @@ func (v *Volumes) Dirs(p *workload.Pod) (dirs map[string]string) {
 			dirs[name] = dir
 		}
 	}
+
 	return dirs
 }
 
@@ -87,8 +89,10 @@ func (v *Volumes) dirOf(c workload.Claim) string { return v.dirOfKey(c.Key()) }
 func (v *Volumes) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	wg.Go(func() { v.markProvisioned(ctx) })
 	return v.claims.Follow(ctx, func(key string) {
 		if row, here := v.claims.Get(key); here && !row.Value.Status.Provisioned {
@@ -108,14 +112,17 @@ func (v *Volumes) removeWhileDeleted(ctx context.Context, key string) {
 	for {
 		v.mu.Lock()
 		row, _ := v.claims.Get(key)
+
 		due := row.Value.Status.Deleting && ctx.Err() == nil
 		if !due {
 			delete(v.removing, key)
 		}
 		v.mu.Unlock()
+
 		if !due {
 			return
 		}
+
 		v.remove(ctx, row.Value)
 		_ = v.claims.CatchUp(ctx, 0) // it fails only when the node stops
 	}
@@ -126,13 +133,16 @@ func (v *Volumes) remove(ctx context.Context, c workload.Claim) {
 		if v.cfg.InUse(ctx, c) {
 			continue
 		}
+
 		// Before the node joined, it may have called off a deletion that came out of a backup.
 		if v.claims.CatchUp(ctx, 0) != nil {
 			continue
 		}
+
 		if row, _ := v.claims.Get(c.Key()); !row.Value.Status.Deleting {
 			return
 		}
+
 		err := rmtree.Remove(v.dirOf(c))
 		if err == nil {
 			err = v.cfg.Release(ctx, c.Key())
@@ -140,6 +150,7 @@ func (v *Volumes) remove(ctx context.Context, c workload.Claim) {
 		if err == nil {
 			return
 		}
+
 		if ctx.Err() == nil {
 			v.cfg.Logger.Warn("claim not removed", "claim", c.Key(), "error", err)
 			retry.Sleep(ctx, time.Minute)

@@ -25,21 +25,26 @@ func CheckAttributes(a state.NodeAttributes) error {
 			len(data), maxAttributeBytes, maxTunnelBytes)
 		return errs.Err()
 	}
+
 	if data, _ := json.Marshal(a.Labels); len(data) > maxLabelBytes {
 		errs.Addf("Labels", "have %d bytes; must have at most %d", len(data), maxLabelBytes)
 	}
+
 	isUnusable := func(a netip.Addr) bool {
 		return !a.IsValid() || a.IsUnspecified() || a.IsMulticast() || a.Is4In6() || a.Zone() != ""
 	}
+
 	n := len(a.Addrs)
 	if n == 0 || n > 2 || n == 2 && a.Addrs[0].Is4() == a.Addrs[1].Is4() || slices.ContainsFunc(a.Addrs, isUnusable) {
 		errs.Addf("Advertise", "is %v; must be a machine's address, and at most one of the other family", a.Addrs)
 	}
+
 	errs.AddErrors("", scheduler.Node{
 		Name:        "node",
 		Labels:      a.Labels,
 		Allocatable: a.Resources,
 		Taints:      a.Taints,
 	}.Validate())
+
 	return errs.Err()
 }

@@ -48,6 +48,7 @@ func Describe(err error) *Failure {
 	if err == nil {
 		return nil
 	}
+
 	f := &Failure{Text: events.Shorten(err.Error())}
 	if fault, ok := errors.AsType[*clusterparts.FieldError](err); ok {
 		f.Field = &clusterparts.FieldError{
@@ -56,11 +57,13 @@ func Describe(err error) *Failure {
 			Reason: events.Shorten(fault.Reason),
 		}
 	}
+
 	for _, kind := range slices.Backward(kinds) {
 		if slices.ContainsFunc(kind.errs, func(known error) bool { return errors.Is(err, known) }) {
 			f.Kind = kind.name
 		}
 	}
+
 	return f
 }
 

@@ -121,9 +121,11 @@ func (m Method[Args, Result]) Call(ctx context.Context, call Caller, args Args) 
 	if err == nil {
 		err = json.Unmarshal(data, &r)
 	}
+
 	if err == nil && r.Failure != nil {
 		err = r.Failure
 	}
+
 	return r.Result, err
 }
 
@@ -153,6 +155,7 @@ func (h Handlers[C]) Answer(ctx context.Context, c C, request []byte) []byte {
 	} else {
 		r.Result = result
 	}
+
 	data, _ := json.Marshal(r) // plain fields
 	return data
 }
@@ -174,9 +177,11 @@ func Receive(r io.Reader, message any) error {
 	} else if size > link.MaxCall {
 		return fmt.Errorf("cluster: a message has %d bytes; it must have at most %d", size, link.MaxCall)
 	}
+
 	data, err := io.ReadAll(io.LimitReader(r, int64(size)))
 	if err != nil {
 		return err
 	}
+
 	return json.Unmarshal(data, message)
 }

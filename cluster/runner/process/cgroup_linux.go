@@ -35,10 +35,12 @@ func (s *processRun) createCgroup() (group cgroup, limits []string, err error) {
 	if parent == "" {
 		return s.makePlainCgroup(own), nil, nil
 	}
+
 	limits, err = prepareParentCgroup(cgroupfs.Dir(parent), own)
 	if err == nil {
 		group, err = s.makeCgroup(parent, "")
 	}
+
 	if err != nil && s.Cgroup != "" {
 		return "", nil, &clusterparts.FieldError{
 			Object: "cluster.Processes",
@@ -46,14 +48,17 @@ func (s *processRun) createCgroup() (group cgroup, limits []string, err error) {
 			Reason: "cannot be used: " + err.Error(),
 		}
 	}
+
 	if err != nil {
 		s.warnUnenforced(nil, err.Error())
 		return s.makePlainCgroup(own), nil, nil
 	}
+
 	s.warnUnenforced(limits, "the cgroup "+parent+" has no controller for it")
 	if err := group.applyLimits(s.pod.Limits, s.pod.Requests, limits); err != nil {
 		return "", nil, errors.Join(fmt.Errorf("cluster: setting the pod's limits: %w", err), group.destroy())
 	}
+
 	return group, limits, nil
 }
 
@@ -111,12 +116,14 @@ func (c cgroup) startWithin(cmd *exec.Cmd) (within bool, err error) {
 				ExtraFiles:  cmd.ExtraFiles,
 				SysProcAttr: &attributes,
 			}
+
 			if attempt.Start() == nil {
 				cmd.Process = attempt.Process
 				return true, nil
 			}
 		}
 	}
+
 	return false, startCommand(cmd)
 }
 
@@ -138,9 +145,11 @@ func (c cgroup) applyLimits(limits, requests map[string]int64, controllers []str
 	if bytes := limits["memory"]; bytes > 0 {
 		settings["memory.max"], settings["memory.swap.max"] = fmt.Sprint(bytes), "0"
 	}
+
 	if count := limits["pids"]; count > 0 {
 		settings["pids.max"] = fmt.Sprint(min(count, cgroupfs.MaxPIDs))
 	}
+
 	for _, file := range slices.Sorted(maps.Keys(settings)) {
 		if controller, _, _ := strings.Cut(file, "."); slices.Contains(controllers, controller) {
 			err := c.dir().Write(file, settings[file])
@@ -150,6 +159,7 @@ func (c cgroup) applyLimits(limits, requests map[string]int64, controllers []str
 			}
 		}
 	}
+
 	return nil
 }
 

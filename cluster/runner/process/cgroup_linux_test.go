@@ -20,17 +20,21 @@ func makeTestCgroup(t *testing.T, controllers ...string) string {
 		if unix.Statfs(root, &info) != nil || info.Type != unix.CGROUP2_SUPER_MAGIC {
 			continue
 		}
+
 		dir, err := os.MkdirTemp(root, "clusterparts-test")
 		if err != nil {
 			t.Skip(err)
 		}
 		t.Cleanup(func() { check(t, os.Remove(dir)) }) // it fails if the cgroup of a pod is left
+
 		offered := strings.Fields(string(must(os.ReadFile(dir + "/cgroup.controllers"))(t)))
 		if slices.ContainsFunc(controllers, func(name string) bool { return !slices.Contains(offered, name) }) {
 			t.Skipf("%s offers only the controllers %v; .ci/old-kernel runs this test", root, offered)
 		}
+
 		return dir
 	}
+
 	t.Skip("no cgroup of version 2 is mounted")
 	return ""
 }
@@ -42,10 +46,12 @@ func TestCgroupCatchesDaemons(t *testing.T) {
 	const daemon = `setsid sh -c 'echo $$ >>$SHARED/$POD_NAME; exec sleep 600' & until [ -s $SHARED/$POD_NAME ]; do sleep 0.01; done;`
 	h.putPod("ends", shellJob(daemon+"grep ^0:: /proc/self/cgroup"))
 	h.awaitExit("ends")
+
 	log := h.readLog("ends")
 	if isProcessAlive(h.awaitPIDs("ends", 1)[0]) || !strings.Contains(log, filepath.Base(parent)+"/default_ends_") {
 		t.Errorf("its daemon lives on, or it ran in another cgroup: %q", log)
 	}
+
 	h.putPod("adopted", shellPod(daemon+"exec sleep 600"))
 	pid := h.awaitPIDs("adopted", 1)[0]
 	check(t, h.n.Close())
@@ -83,12 +89,14 @@ func TestCgroupEnforcesLimits(t *testing.T) {
 	if h.readLog("reader") != "50000 100000\n25\n67108864\n20\n" {
 		t.Errorf("its settings are %q", h.readLog("reader"))
 	}
+
 	hog := shellJob(`head -c 200000000 /dev/zero | tail -n 1 >/dev/null; echo survived`)
 	hog.Limits = map[string]int64{"memory": 16 << 20}
 	h.putPod("hog", hog)
 	if exit := h.awaitExit("hog"); exit.Code != 137 || !strings.HasPrefix(exit.Message, "OOMKilled") {
 		t.Errorf("it ended with %+v", exit)
 	}
+
 	forker := shellJob(`for i in 1 2 3 4 5 6 7 8; do sleep 600 & done`)
 	forker.Limits = map[string]int64{"pids": 4}
 	h.putPod("forker", forker)
@@ -104,10 +112,12 @@ func TestCgroupIsMadeForLimitsByDefault(t *testing.T) {
 		t.Cleanup(func() { root.Close() })
 		check(t, unix.Flock(int(root.Fd()), unix.LOCK_EX))
 	}
+
 	if _, err := os.Stat(parent); filepath.Dir(makeTestCgroup(t, "pids")) != filepath.Dir(parent) || err == nil {
 		t.Skip("the default cgroup cannot be made, or is another's")
 	}
 	t.Cleanup(func() { check(t, os.Remove(parent)) })
+
 	h := startLocalProcesses(t, cluster.LocalConfig{})
 	for name, limits := range map[string]map[string]int64{"limited": {"pids": 10}, "free": nil} {
 		job := shellJob("cat /proc/self/cgroup")
@@ -126,6 +136,7 @@ func TestUnenforcedLimitsAreNamedOnce(t *testing.T) {
 	if unix.Access("/sys/fs/cgroup/cgroup.procs", unix.W_OK) == nil { // the default would make a cgroup that stays
 		processes.Cgroup = makeTestCgroup(t)
 	}
+
 	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: processes.Run}})
 	for i := range 2 {
 		job := shellJob("true")
@@ -136,9 +147,11 @@ func TestUnenforcedLimitsAreNamedOnce(t *testing.T) {
 			t.Errorf("it ended with %+v, and ran without %q", s.Exit, s.Unenforced)
 		}
 	}
+
 	named := slices.DeleteFunc(h.n.Events(), func(e cluster.Event) bool {
 		return !strings.Contains(e.Message, "not enforced")
 	})
+
 	if len(named) != 1 || !strings.Contains(named[0].Message, "limit=tokens") {
 		t.Errorf("the log says %v", named)
 	}

@@ -39,6 +39,7 @@ func prepareParentCgroup(dir, own cgroupfs.Dir) (controllers []string, err error
 			return nil, err
 		}
 	}
+
 	isNodes := func(c cgroupfs.Dir) bool { return c == own || c == own.PodsUnit() || isDelegated(c) }
 	if dir != defaultCgroup && !above.IsRoot() && len(parent.Words("cgroup.controllers")) == 0 && isNodes(above) &&
 		above.Vacate() == nil {
@@ -47,9 +48,11 @@ func prepareParentCgroup(dir, own cgroupfs.Dir) (controllers []string, err error
 	if parent.HasProcesses() && !isNodes(parent) {
 		return nil, fmt.Errorf("%s has processes of its own", dir)
 	}
+
 	if err := parent.Vacate(); err != nil {
 		return nil, err
 	}
+
 	return enableControllers(parent), nil
 }
 

@@ -25,22 +25,27 @@ func (p *Runner) buildCommand(r runner.Running, command []string) (*exec.Cmd, er
 	if err != nil {
 		return nil, err
 	}
+
 	args, err := env.Expand(command)
 	if err != nil {
 		return nil, err
 	}
+
 	cmd := &exec.Cmd{Path: args[0], Args: args, Env: env.Entries(), Dir: r.WorkDir, SysProcAttr: &syscall.SysProcAttr{}}
 	cmd.SysProcAttr.Credential = credentialOf(r.Security)
 	if !filepath.IsAbs(cmd.Dir) {
 		cmd.Dir = filepath.Join(r.Dir, r.WorkDir)
 	}
+
 	if err := p.configureCommand(cmd, r); err != nil {
 		return nil, err
 	}
+
 	cmd.SysProcAttr.Setsid, cmd.SysProcAttr.Setpgid = true, false
 	if cmd.SysProcAttr.Chroot != "" { // the paths mean something else there
 		return cmd, nil
 	}
+
 	if info, err := os.Stat(cmd.Dir); err != nil || !info.IsDir() {
 		return nil, &clusterparts.FieldError{
 			Object: "Pod " + r.Key(),
@@ -48,20 +53,24 @@ func (p *Runner) buildCommand(r runner.Running, command []string) (*exec.Cmd, er
 			Reason: fmt.Sprintf("is %q; must be a directory", cmd.Dir),
 		}
 	}
+
 	path := ""
 	for _, entry := range cmd.Env {
 		if value, ok := strings.CutPrefix(entry, "PATH="); ok {
 			path = value
 		}
 	}
+
 	name, written := cmd.Path, command[0]
 	if name != args[0] { // Configure has named another
 		written = name
 	}
+
 	cmd.Path, err = findProgram(name, path, cmd.Dir)
 	if err != nil {
 		return nil, describeMissingProgram(err, written, name, path, cmd.Dir)
 	}
+
 	return cmd, nil
 }
 
@@ -71,6 +80,7 @@ func describeMissingProgram(err error, written, name, path, dir string) error {
 	if errors.Is(err, fs.ErrPermission) {
 		return &exitError{126, fmt.Errorf("cluster: %s cannot be executed: %w", written, fs.ErrPermission)}
 	}
+
 	where := ""
 	switch {
 	case filepath.IsAbs(name):
@@ -81,9 +91,11 @@ func describeMissingProgram(err error, written, name, path, dir string) error {
 	default:
 		where = " in the pod's PATH"
 	}
+
 	if strings.Contains(written, " ") {
 		where += " (each argument is an element of Command)"
 	}
+
 	return &exitError{127, fmt.Errorf("cluster: there is no program %q%s: %w", written, where, fs.ErrNotExist)}
 }
 
@@ -91,10 +103,12 @@ func (p *Runner) configureCommand(cmd *exec.Cmd, r runner.Running) error {
 	if p.Configure == nil {
 		return nil
 	}
+
 	program := cmd.Path
 	if err := retry.CatchPanic(func() error { return p.Configure(cmd, r) }); err != nil {
 		return fmt.Errorf("cluster: Runner.Configure: %w", err)
 	}
+
 	isFile := func(w io.Writer) bool { _, ok := w.(*os.File); return ok || w == nil }
 	if len(cmd.Args) == 0 || len(cmd.ExtraFiles) > 0 || cmd.Stdin != nil || !isFile(cmd.Stdout) || !isFile(cmd.Stderr) {
 		return &clusterparts.FieldError{
@@ -103,12 +117,14 @@ func (p *Runner) configureCommand(cmd *exec.Cmd, r runner.Running) error {
 			Reason: "must leave Args, must set no ExtraFiles or Stdin, and only files as output",
 		}
 	}
+
 	if cmd.Path == program { // a wrapper may have been put in front of Args alone
 		cmd.Path = cmd.Args[0]
 	}
 	if cmd.Env == nil { // which would stand for the environment of the node process
 		cmd.Env = []string{}
 	}
+
 	cmd.Dir, cmd.SysProcAttr = cmp.Or(cmd.Dir, r.Dir), cmp.Or(cmd.SysProcAttr, &syscall.SysProcAttr{})
 	return nil
 }
@@ -122,11 +138,13 @@ func findProgram(name, path, dir string) (string, error) {
 			candidates = append(candidates, filepath.Join(entry, name))
 		}
 	}
+
 	failure := &exitError{127, fmt.Errorf("cluster: there is no program %q%s: %w", name, where, fs.ErrNotExist)}
 	for _, file := range candidates {
 		if !filepath.IsAbs(file) {
 			file = filepath.Join(dir, file)
 		}
+
 		info, err := os.Stat(file)
 		if err == nil && !info.IsDir() && info.Mode()&0o111 != 0 {
 			return file, nil
@@ -135,6 +153,7 @@ func findProgram(name, path, dir string) (string, error) {
 			failure = &exitError{126, fmt.Errorf("cluster: %s cannot be executed: %w", file, fs.ErrPermission)}
 		}
 	}
+
 	return "", failure
 }
 

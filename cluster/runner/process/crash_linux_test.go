@@ -40,12 +40,14 @@ func (p nodeProgram) config() cluster.Config {
 				16<<10, 3, min(parts.Store.HeartbeatTimeout, 500*time.Millisecond)
 		},
 	}
+
 	if p.Join != "" {
 		cfg.Join, cfg.Learner = []string{p.Join}, true
 	}
 	if os.Getenv("CLUSTERPARTS_LOG") != "" {
 		cfg.Logger = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("node", p.Name)
 	}
+
 	return cfg
 }
 
@@ -55,11 +57,13 @@ func serveAsNode(args []string) error {
 	if err := json.Unmarshal([]byte(args[0]), &program); err != nil {
 		return err
 	}
+
 	if program.Subreaper {
 		if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 			return err
 		}
 	}
+
 	cfg := program.config()
 	cfg.Run = func(ctx context.Context, r cluster.Running) error {
 		dieAt := func(step string) {
@@ -71,10 +75,12 @@ func serveAsNode(args []string) error {
 		defer dieAt("returned")
 		return cluster.Processes{EndWithNode: program.EndWithNode}.AfterStep(dieAt).Run(ctx, r)
 	}
+
 	n, err := cluster.Open(cfg)
 	if err != nil {
 		return err
 	}
+
 	io.Copy(io.Discard, os.Stdin)
 	return n.Close()
 }
@@ -104,6 +110,7 @@ func (h *realTime) openRealNodes(program nodeProgram) nodeProgram {
 			h.n, program.Join = n, n.Addr().String()
 		}
 	}
+
 	program.Name, program.Dir, program.Listen = "victim", h.t.TempDir(), randomLoopbackAddr()+":7000"
 	return program
 }
@@ -114,11 +121,13 @@ func (h *realTime) removeAllPods() {
 	if h.t.Failed() {
 		return
 	}
+
 	ctx := h.limited()
 	for row, err := range h.n.Sets.All(ctx) {
 		check(h.t, err)
 		must(h.n.Sets.Delete(ctx, row.Key))(h.t)
 	}
+
 	h.eventually("all pods are gone", func() (gone bool) {
 		gone = true
 		for row, err := range h.n.Pods.All(ctx) {
@@ -176,6 +185,7 @@ func TestProcessesSurviveKillOfTheirNode(t *testing.T) {
 	t.Parallel()
 	h := startCrashTest(t, nodeProgram{Failover: noFailover})
 	defer h.removeAllPods()
+
 	h.rollOut("default/web", webProcesses(t, 3, "v1"))
 	askPods := func() (answers []string) {
 		for _, p := range must(h.n.Sets.Pods(h.limited(), "default/web"))(t) {
@@ -184,22 +194,26 @@ func TestProcessesSurviveKillOfTheirNode(t *testing.T) {
 		}
 		return answers
 	}
+
 	const waits = `echo $$ >>$SHARED/$POD_NAME; until [ -e $SHARED/go-$POD_NAME ]; do sleep 0.02; done;`
 	h.putPod("ends-meanwhile", shellJob(waits+`seq 50000; exit 9`))
 	h.putPod("ends-later", shellJob(waits+`exit 11`))
 	h.putPod("deleted",
 		shellPod(`echo $$ >>$SHARED/deleted; trap 'echo TERM >$SHARED/signal; exit' TERM; sleep 600 & wait`))
 	h.putPod("moved", shellPod(`echo $$ >>$SHARED/moved; exec sleep 600`))
+
 	pids := map[string]int{}
 	for _, name := range []string{"ends-meanwhile", "ends-later", "deleted", "moved"} {
 		pids[name] = h.awaitPIDs(name, 1)[0]
 	}
+
 	before := askPods()
 
 	h.killVictim()
 	if away := askPods(); len(before) != 3 || !slices.Equal(away, before) {
 		t.Errorf("without the node's program %q answer; before, %q", away, before)
 	}
+
 	h.touchShared("go-ends-meanwhile")
 	h.awaitDeath(pids["ends-meanwhile"])
 	h.deletePod("deleted")
@@ -215,15 +229,18 @@ func TestProcessesSurviveKillOfTheirNode(t *testing.T) {
 	if !isProcessAlive(copies[1]) || !slices.Equal(h.sharedLines("signal"), []string{"TERM"}) {
 		t.Errorf("the new copy lives: %v; the deleted pod got %q", isProcessAlive(copies[1]), h.sharedLines("signal"))
 	}
+
 	h.touchShared("go-ends-later")
 	for name, code := range map[string]int{"ends-meanwhile": 9, "ends-later": 11} {
 		if exit, runs := h.awaitExit(name), h.sharedLines(name); exit.Code != code || len(runs) != 1 {
 			t.Errorf("%s ended with %+v after the runs %v", name, exit, runs)
 		}
 	}
+
 	if after := askPods(); !slices.Equal(after, before) {
 		t.Errorf("after the restart %q answer; before, %q", after, before)
 	}
+
 	log := h.readLog("ends-meanwhile") // it had outgrown its three files of 16 KiB
 	if first, last := expectSequence(t, log); last != 50000 || len(log) > 48<<10 || len(log) < 31<<10 {
 		t.Errorf("its log has %d bytes, the lines %d to %d", len(log), first, last)
@@ -235,6 +252,7 @@ func TestKillOfTheNodeAtEachStep(t *testing.T) {
 	t.Parallel()
 	h := startCrashTest(t, nodeProgram{Failover: noFailover})
 	defer h.removeAllPods()
+
 	for _, atMostOne := range []bool{false, true} {
 		for _, step := range []string{
 			"prepared", "forked", "identified", "recorded", "armed", "released", "ended", "returned",
@@ -247,14 +265,17 @@ func TestKillOfTheNodeAtEachStep(t *testing.T) {
 			if step != "released" { // so that a process which slips the gate is counted
 				h.touchShared("go-" + name)
 			}
+
 			h.putPod(name, job)
 			h.awaitDeath(h.victim.Process.Pid)
 			h.killVictim()
 			h.startVictim()
+
 			if step == "released" {
 				h.awaitReady(name)
 				h.touchShared("go-" + name)
 			}
+
 			exit := h.awaitExit(name)
 			h.eventually("no process is left", func() bool { return len(processesUnder(h.program.Dir)) == 0 })
 			if runs := h.sharedLines(name); exit.Code != 5 || len(runs) != 1 {
@@ -268,6 +289,7 @@ func TestWholePodDiesWithItsNode(t *testing.T) {
 	t.Parallel()
 	h := startCrashTest(t, nodeProgram{Failover: noFailover, EndWithNode: true})
 	defer h.removeAllPods()
+
 	const script = `trap '' TERM; sleep 600 & echo $! >>$SHARED/$POD_NAME; echo $$ >>$SHARED/$POD_NAME; wait`
 	plain, leader := shellJob(script), shellJob(script)
 	leader.Command = append([]string{"setsid"}, leader.Command...) // it leaves the group of its shim
@@ -302,9 +324,11 @@ func (h *realTime) awaitHolder(wanted func(node string) bool) (node string, pid 
 		fmt.Sscan(starts[len(starts)-1], &node, &pid)
 		return wanted(node) && isProcessAlive(pid)
 	})
+
 	if overlap := h.sharedLines("overlap"); len(overlap) > 0 {
 		h.t.Fatalf("a second copy has started on %v; starts: %q", overlap, h.sharedLines("starts"))
 	}
+
 	return node, pid
 }
 
@@ -316,6 +340,7 @@ func TestAtMostOneProcessWhenItsNodeIsKilledOrStopped(t *testing.T) {
 			const failover = 4 * time.Second
 			h := startCrashTest(t, nodeProgram{Failover: failover})
 			defer h.logEventsOnFailure()
+
 			h.putPod("only", lockingPod())
 			h.eventually("a copy lives longer than one lease, since its watchdog is fed", func() bool {
 				_, pid := h.awaitHolder(func(node string) bool { return node == "victim" })
@@ -324,10 +349,12 @@ func TestAtMostOneProcessWhenItsNodeIsKilledOrStopped(t *testing.T) {
 				}
 				return isProcessAlive(pid)
 			})
+
 			check(t, h.victim.Process.Signal(signal))
 			check(t, h.n.Uncordon(h.limited(), "n2"))
 			h.awaitHolder(func(node string) bool { return node == "n2" })
 			check(t, h.n.Cordon(h.limited(), "victim"))
+
 			if signal == syscall.SIGSTOP {
 				check(t, h.victim.Process.Signal(syscall.SIGCONT))
 				h.awaitNewSession()
@@ -335,9 +362,11 @@ func TestAtMostOneProcessWhenItsNodeIsKilledOrStopped(t *testing.T) {
 				h.killVictim()
 				h.startVictim()
 			}
+
 			h.eventually("the victim has cleared the pod away", func() bool {
 				return len(must(os.ReadDir(filepath.Join(h.program.Dir, "pods")))(t)) == 0
 			})
+
 			h.awaitHolder(func(node string) bool { return node == "n2" })
 		})
 	}
@@ -351,6 +380,7 @@ func TestProcessesShareTheirNodesAddress(t *testing.T) {
 		Network:  cluster.PodNetwork{Mode: cluster.SharedAddress, Services: privateLoopback().Services},
 	})
 	defer h.removeAllPods()
+
 	h.rollOut("default/web", webProcesses(t, 4, "v1"))
 	var pages []string
 	for _, p := range must(h.n.Sets.Pods(h.limited(), "default/web"))(t) {
@@ -360,16 +390,19 @@ func TestProcessesShareTheirNodesAddress(t *testing.T) {
 		}
 		pages = append(pages, must(fetchPage(dialDirectly, fmt.Sprint(node, ":", p.Status.Ports[0])))(t))
 	}
+
 	slices.Sort(pages)
 	if len(slices.Compact(pages)) != 4 {
 		t.Fatalf("the four pods answer with %q", pages)
 	}
+
 	service := webService()
 	service.Ports = []clusterparts.ServicePort{
 		{Name: "by-name", Port: 8001, TargetName: "http"},
 		{Name: "by-number", Port: 8002, TargetPort: 8080},
 	}
 	check(t, h.n.WaitRevision(h.limited(), must(h.n.Services.Put(h.limited(), "default/web", service))(t)))
+
 	vip := must(h.n.Services.Get(h.limited(), "default/web"))(t).Value.VIPs[0].String()
 	for _, address := range []string{vip + ":8001", vip + ":8002", "web.default:by-name", "web.default:8002"} {
 		dial, unseen := dialDirectly, slices.Clone(pages)
@@ -389,6 +422,7 @@ func TestNodeThatAdoptsOrphansLeavesNoZombies(t *testing.T) {
 	t.Parallel()
 	h := startCrashTest(t, nodeProgram{Failover: noFailover, Subreaper: true})
 	defer h.removeAllPods()
+
 	children := func() (pids []int) {
 		stats, _ := filepath.Glob("/proc/[0-9]*")
 		for _, dir := range stats {
@@ -399,6 +433,7 @@ func TestNodeThatAdoptsOrphansLeavesNoZombies(t *testing.T) {
 		}
 		return pids
 	}
+
 	p := shellJob(`(sh -c 'echo $$ >>$SHARED/orphan' &); setsid sleep 600 & exec sleep 600`)
 	p.AtMostOne = true
 	p.Readiness = &workload.Probe{
@@ -406,9 +441,11 @@ func TestNodeThatAdoptsOrphansLeavesNoZombies(t *testing.T) {
 		Timeout: 200 * time.Millisecond,
 	}
 	h.putPod("p", p)
+
 	for _, pid := range []int{h.awaitPIDs("orphan", 1)[0], h.awaitPIDs("probes", 1)[0]} {
 		h.eventually("an orphan of a running pod is reaped", func() bool { return len(processStat(pid)) == 0 })
 	}
+
 	h.deletePod("p")
 	h.awaitRemoval("p")
 	if len(children()) > 0 {

@@ -18,9 +18,11 @@ func (p *Runner) buildEnvironment(r runner.Running) (runner.Environment, error) 
 		name, value, _ := strings.Cut(entry, "=")
 		base[name] = value
 	}
+
 	if name := hostnameOf(r); name != "" {
 		base["HOSTNAME"] = name
 	}
+
 	maps.Copy(base, r.PodVariables())
 	return r.Environ(base)
 }

@@ -18,9 +18,11 @@ func TestManifestsOwnVariableLeavesTheFieldOfItsName(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pod.Status.Node = "n1"
 	env, err := new(Runner).buildEnvironment(runner.Running{Pod: pod})
 	entries := slices.DeleteFunc(env.Entries(), func(e string) bool { return strings.HasPrefix(e, "PATH=") })
+
 	got, want := strings.Join(entries, " "), "HOME= MACHINE=n1 NODE_NAME=a POD_NAME=on-n1 POD_NAMESPACE=default"
 	if err != nil || got != want {
 		t.Errorf("%s, %v; want %s", got, err, want)

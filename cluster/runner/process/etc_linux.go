@@ -24,17 +24,21 @@ func ownFiles(r runner.Running) map[string][]byte {
 		if r.Service != "" && len(r.DNS.Search) > 0 {
 			names = r.Name + "." + r.Service + "." + r.DNS.Search[0] + " " + name
 		}
+
 		var hosts []byte
 		for _, addr := range r.Status.Addrs {
 			hosts = fmt.Appendln(hosts, addr, names)
 		}
+
 		machines, _ := os.ReadFile("/etc/hosts") // it may have none
 		files["hostname"], files["hosts"] = []byte(name+"\n"), append(hosts, machines...)
 	}
+
 	if text := r.DNS.ResolvConf(); text != nil {
 		machines, _ := os.ReadFile("/etc/nsswitch.conf")
 		files["resolv.conf"], files["nsswitch.conf"] = text, askOnlyDNS(string(machines))
 	}
+
 	return files
 }
 
@@ -59,9 +63,11 @@ func mountOwnEtc(files map[string][]byte, scratch string) error {
 	if err != nil {
 		return err
 	}
+
 	if err := mountEmpty(scratch, "mode=755,size=16m"); err != nil {
 		return err
 	}
+
 	mirror := func(source, name string) error {
 		target := filepath.Join(scratch, name)
 		if err := os.Mkdir(target, 0o755); err != nil {
@@ -69,6 +75,7 @@ func mountOwnEtc(files map[string][]byte, scratch string) error {
 		}
 		return bind(source, target)
 	}
+
 	err = mirror("/etc", machineEtc)
 	for _, entry := range entries {
 		name := entry.Name()
@@ -85,13 +92,16 @@ func mountOwnEtc(files map[string][]byte, scratch string) error {
 			err = os.Symlink(target, filepath.Join(scratch, name))
 		}
 	}
+
 	for name, text := range files {
 		path := filepath.Join(scratch, name)
 		err = errors.Join(err, os.WriteFile(path, text, 0o644), os.Chmod(path, 0o644)) // whatever the umask
 	}
+
 	if err != nil {
 		return err
 	}
+
 	return mount(scratch, "/etc", "", unix.MS_MOVE, "")
 }
 

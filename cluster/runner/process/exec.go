@@ -24,28 +24,34 @@ func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) err
 	if e.Stdin == nil && e.Stdout == nil && e.Stderr == nil {
 		return s.runProbe(ctx, p, e.Command)
 	}
+
 	cmd, err := s.buildCommand(s.pod, e.Command)
 	if err != nil {
 		return err
 	}
+
 	stdin, toStdin, stdinErr := os.Pipe()
 	fromStdout, stdout, stdoutErr := openOutput(machineUser(cmd))
 	fromStderr, stderr, stderrErr := openOutput(machineUser(cmd))
 	defer closeFiles(toStdin, fromStdout, fromStderr)
+
 	if err = cmp.Or(stdinErr, stdoutErr, stderrErr); err == nil {
 		cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, stdout, stderr
 		err = s.startProbe(p, cmd)
 	}
+
 	closeFiles(stdin, stdout, stderr)
 	if err != nil {
 		return errors.New(s.hideValues(err.Error(), s.pod))
 	}
+
 	go func() { // nothing can end its Read
 		if e.Stdin != nil {
 			_, _ = io.Copy(toStdin, e.Stdin) // the command need not read it all
 		}
 		toStdin.Close()
 	}()
+
 	var copiers sync.WaitGroup
 	copiers.Go(func() { copyOutput(e.Stdout, fromStdout) })
 	copiers.Go(func() { copyOutput(e.Stderr, fromStderr) })
@@ -56,10 +62,12 @@ func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) err
 	if err != nil || state.Success() {
 		return err
 	}
+
 	code := state.ExitCode()
 	if status, known := state.Sys().(syscall.WaitStatus); known && status.Signaled() {
 		code = 128 + int(status.Signal())
 	}
+
 	return &exitError{code, cmp.Or(ctx.Err(), fmt.Errorf("exit status %d", code))}
 }
 
@@ -71,12 +79,14 @@ func copyOutput(to io.Writer, from *os.File) {
 	if to == nil {
 		to = io.Discard
 	}
+
 	_, err := io.Copy(to, from)
 	if raw, rawErr := from.SyscallConn(); errors.Is(err, os.ErrDeadlineExceeded) && rawErr == nil {
 		rest, n := make([]byte, 1<<20), 0 // the most that a pipe holds
 		_ = raw.Control(func(fd uintptr) { n, _ = syscall.Read(int(fd), rest) })
 		_, _ = to.Write(rest[:max(n, 0)]) // the caller has gone if it fails
 	}
+
 	from.Close() // a command whose output is refused gets SIGPIPE
 }
 

@@ -36,6 +36,7 @@ func init() {
 		"as-node":    serveAsNode,
 		"as-service": serveAsService,
 	}
+
 	if len(os.Args) > 1 && roles[os.Args[1]] != nil {
 		if err := roles[os.Args[1]](os.Args[2:]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -50,10 +51,12 @@ func init() {
 func serveAsWebPod(args []string) error {
 	terminated := make(chan os.Signal, 1)
 	signal.Notify(terminated, syscall.SIGTERM)
+
 	l, err := net.Listen("tcp", net.JoinHostPort(os.Getenv("POD_IP"), os.Getenv("PORT")))
 	if err != nil {
 		return err
 	}
+
 	go func() {
 		<-terminated
 		if c, err := net.Dial("tcp", l.Addr().String()); err == nil { // it comes after all that wait to be accepted
@@ -61,13 +64,16 @@ func serveAsWebPod(args []string) error {
 			io.Copy(io.Discard, c)
 		}
 	}()
+
 	var handlers sync.WaitGroup
 	defer handlers.Wait()
+
 	for {
 		c, err := l.Accept()
 		if err != nil {
 			return nil
 		}
+
 		handlers.Go(func() {
 			defer c.Close()
 			if request, err := http.ReadRequest(bufio.NewReader(c)); err == nil && request.URL.Path == "/last" {
@@ -159,15 +165,18 @@ func startLocalProcesses(t *testing.T, cfg cluster.LocalConfig) localProcesses {
 	if cfg.Node.PodNetwork.Mode == "" {
 		cfg.Node.PodNetwork = privateLoopback()
 	}
+
 	if os.Getenv("CLUSTERPARTS_LOG") != "" {
 		cfg.Node.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 	}
+
 	c := must(cluster.Local(h.limited(), cfg))(t)
 	h.n = c.Node("n1")
 	t.Cleanup(func() {
 		h.logEventsOnFailure()
 		check(t, c.Close())
 	})
+
 	return localProcesses{h, c}
 }
 
@@ -304,11 +313,13 @@ func fetchPage(dial func(context.Context, string, string) (net.Conn, error), add
 			return dial(ctx, network, address)
 		},
 	}}
+
 	response, err := client.Get("http://web/")
 	if err != nil {
 		return "", err
 	}
 	defer response.Body.Close()
+
 	page, err := io.ReadAll(response.Body)
 	return string(page), err
 }
@@ -360,5 +371,6 @@ func expectSequence(t *testing.T, text string) (first, last int) {
 			first = number
 		}
 	}
+
 	return first, last
 }

@@ -22,6 +22,7 @@ func TestVariablesDoNotSteerTheShell(t *testing.T) {
 		if _, err := os.Stat(shell); err != nil || os.Symlink(shell, link) != nil {
 			continue
 		}
+
 		for _, byEnv := range []bool{false, envExpands()} {
 			cmd := &exec.Cmd{
 				Path:        envProgram,
@@ -32,6 +33,7 @@ func TestVariablesDoNotSteerTheShell(t *testing.T) {
 			if err := wrapInShim(cmd, true, "", func() bool { return byEnv }); err != nil {
 				t.Fatal(err)
 			}
+
 			cmd.Path, cmd.Args[0], cmd.Args[2] = link, "sh", strings.ReplaceAll(cmd.Args[2], "/bin/sh", link)
 			gate, opener, _ := os.Pipe()
 			lifeline, holder, _ := os.Pipe()
@@ -39,13 +41,16 @@ func TestVariablesDoNotSteerTheShell(t *testing.T) {
 			cmd.ExtraFiles = []*os.File{gate, null, null, null, lifeline}
 			time.AfterFunc(100*time.Millisecond, func() { opener.WriteString("\n") })
 			out, _ := cmd.Output() // it kills itself
+
 			for _, f := range []*os.File{gate, opener, lifeline, holder, null} {
 				f.Close()
 			}
+
 			got := slices.DeleteFunc(strings.Split(string(out), "\n"), func(entry string) bool {
 				return entry == "" || strings.HasPrefix(entry, "PWD=") || strings.HasPrefix(entry, "PATH=") ||
 					strings.HasPrefix(entry, "_=")
 			})
+
 			slices.Sort(got)
 			if !slices.Equal(got, want) {
 				t.Errorf("%s, by env %v: %q", shell, byEnv, got)
@@ -60,8 +65,10 @@ func TestCopierOutlastsAFullDisk(t *testing.T) {
 		t.Skip(err)
 	}
 	defer full.Close()
+
 	cmd := exec.Command("/bin/sh", "-c", copierScript, "copier", "cat")
 	output := strings.NewReader(strings.Repeat("line\n", 100_000))
+
 	cmd.Stdin, cmd.Stdout = output, full
 	if err := cmd.Run(); err != nil || output.Len() > 0 {
 		t.Errorf("it has ended with %v, and left %d bytes unread", err, output.Len())

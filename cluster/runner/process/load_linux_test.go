@@ -21,6 +21,7 @@ func TestAtMostOneProcessAcrossCuts(t *testing.T) {
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{Nodes: 3, Node: cluster.Config{Failover: 3 * time.Second}})
 	h.putPod("only", lockingPod())
+
 	node, _ := h.awaitHolder(func(string) bool { return true })
 	for range min(scale.N(30), 150) {
 		cut := node
@@ -28,11 +29,13 @@ func TestAtMostOneProcessAcrossCuts(t *testing.T) {
 		h.Partition(cut)
 		h.awaitHolder(func(node string) bool { return node != cut })
 		h.Heal()
+
 		ctx := h.limited()
 		h.eventually("the node is back", func() bool {
 			row, _ := h.n.Nodes.Get(ctx, cut)
 			return row.Value.Status.State == cluster.Up
 		})
+
 		node, _ = h.awaitHolder(func(string) bool { return true })
 	}
 }
@@ -50,6 +53,7 @@ func TestRollingUpdateOfProcessesLosesNoRequest(t *testing.T) {
 	var mu sync.Mutex
 	var failures []error
 	answers, sent, stop, began := map[string]int{}, 0, make(chan struct{}), time.Now()
+
 	rate := time.Duration(min(scale.N(500), 500))
 	inFlight := make(chan struct{}, 256) // so that a stalled machine does not run out of descriptors
 	requests.Go(func() {
@@ -59,6 +63,7 @@ func TestRollingUpdateOfProcessesLosesNoRequest(t *testing.T) {
 				return
 			case <-time.After(time.Until(began.Add(time.Duration(sent) * time.Second / rate))):
 			}
+
 			inFlight <- struct{}{}
 			requests.Go(func() {
 				page, err := fetchPage(dialDirectly, address)
@@ -73,8 +78,10 @@ func TestRollingUpdateOfProcessesLosesNoRequest(t *testing.T) {
 			})
 		}
 	})
+
 	stopLoad := sync.OnceFunc(func() { close(stop); requests.Wait() })
 	defer stopLoad()
+
 	updates := min(scale.N(20), 200)
 	for i := range updates {
 		version := fmt.Sprint("v", i+1)
@@ -86,6 +93,7 @@ func TestRollingUpdateOfProcessesLosesNoRequest(t *testing.T) {
 			return len(pods) == 3 && answers[version] > 0
 		})
 	}
+
 	stopLoad()
 	t.Logf("%d updates under %d requests in %v", updates, sent, time.Since(began).Round(time.Millisecond))
 	if len(failures) > 0 {
@@ -99,8 +107,10 @@ func TestProcessesAsOrdinaryUser(t *testing.T) {
 	if !canChangeUser() {
 		t.Skip("the other tests run as an ordinary user already")
 	}
+
 	dir := must(os.MkdirTemp("", "nobody"))(t) // the parents of the binary and of t.TempDir are closed to others
 	defer os.RemoveAll(dir)
+
 	binary := filepath.Join(dir, "cluster.test")
 	check(t, os.Chmod(dir, 0o777|os.ModeSticky))
 	check(t, exec.Command("install", "-m", "755", testBinary(t), binary).Run())
@@ -110,6 +120,7 @@ func TestProcessesAsOrdinaryUser(t *testing.T) {
 	}
 	cmd := exec.CommandContext(t.Context(), binary, "-test.v", "-test.run", "^("+strings.Join(tests, "|")+")$")
 	cmd.Dir, cmd.Env = dir, []string{"TMPDIR=" + dir, "PATH=/usr/bin:/bin"}
+
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	if out, err := cmd.CombinedOutput(); err != nil || strings.Count(string(out), "--- PASS") != len(tests) {
 		t.Errorf("%v\n%s", err, out)

@@ -79,6 +79,7 @@ func revealDirectories(user *syscall.Credential, dirs []string) error {
 		defer unix.Close(fd)
 		sources[dir] = "/proc/self/fd/" + strconv.Itoa(fd)
 	}
+
 	for _, dir := range dirs {
 		if closed := findClosedParent(user, dir); closed != "" {
 			if err := mountEmpty(closed, "mode=755,size=64k"); err != nil {
@@ -86,6 +87,7 @@ func revealDirectories(user *syscall.Credential, dirs []string) error {
 			}
 		}
 	}
+
 	for _, dir := range dirs {
 		if _, err := os.Stat(dir); err == nil {
 			continue
@@ -97,6 +99,7 @@ func revealDirectories(user *syscall.Credential, dirs []string) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -122,9 +125,11 @@ func protectFiles(r runner.Running) error {
 			return err
 		}
 	}
+
 	if !r.Security.ReadOnlyRoot {
 		return nil
 	}
+
 	copies := map[string]int{} // of their mounts, as they are now
 	for _, dir := range writable {
 		fd, err := unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
@@ -134,10 +139,12 @@ func protectFiles(r runner.Running) error {
 		defer unix.Close(fd)
 		copies[dir] = fd
 	}
+
 	// A container has a /dev/shm of its own, which semaphores need.
 	if err := errors.Join(makeReadOnly("/"), ignoreNotExist(mountEmpty("/dev/shm", "mode=1777,size=64m"))); err != nil {
 		return err
 	}
+
 	for dir, fd := range copies {
 		_ = os.MkdirAll(dir, 0o755) // it is there, unless it was in /dev/shm
 		err := unix.MoveMount(fd, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS)
@@ -145,5 +152,6 @@ func protectFiles(r runner.Running) error {
 			return pathError("move_mount", dir, err)
 		}
 	}
+
 	return nil
 }

@@ -46,31 +46,38 @@ func startInPod(cmd *exec.Cmd, r runner.Running, group cgroup, shim processID) (
 			hidden = dirs
 		}
 	}
+
 	if r.Hostname != "" && !mayMount() {
 		r.Agent.WarnOnce("hostname", "pods have the machine's host name, since the node lacks CAP_SYS_ADMIN",
 			"pod", r.Key())
 	}
+
 	protects := (s.ReadOnlyRoot || len(s.ReadOnlyClaims) > 0) && mayMountReadOnly()
 	mounts := protects || hidden != nil || len(r.DNS.Servers) > 0 || hostnameOf(r) != ""
 	if !mounts && r.NetNS == "" && user == nil && !s.NoNewPrivileges && !limitsCapabilities(s) {
 		return group.startWithin(cmd)
 	}
+
 	cmd.SysProcAttr.Pdeathsig = 0 // it would come when the thread ends
 	err = onDisposableThread(func() error {
 		if err := enterNetwork(r.NetNS); err != nil {
 			return fmt.Errorf("cluster: entering the pod's namespace: %w", err)
 		}
+
 		if mounts && (shim.PID == 0 || !joinNamespaces(shim)) {
 			if err := makeNamespaces(r, user, hidden, protects); err != nil {
 				return fmt.Errorf("cluster: making the pod's mounts: %w", err)
 			}
 		}
+
 		if err := dropPrivileges(s, user != nil); err != nil {
 			return fmt.Errorf("cluster: dropping the pod's privileges: %w", err)
 		}
+
 		inCgroup, err = group.startWithin(cmd)
 		return err
 	})
+
 	return inCgroup, err
 }
 
@@ -78,14 +85,17 @@ func enterNetwork(path string) error {
 	if path == "" {
 		return nil
 	}
+
 	target, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer target.Close()
+
 	if err := unix.Setns(int(target.Fd()), unix.CLONE_NEWNET); err != nil {
 		return os.NewSyscallError("setns", err)
 	}
+
 	// The ports are all the pod's, so it needs no privilege for the low ones. Container runtimes do the same.
 	// Without it a pod is told so when it binds.
 	_ = os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0)
@@ -104,6 +114,7 @@ func joinNamespaces(id processID) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -111,6 +122,7 @@ func makeNamespaces(r runner.Running, user *syscall.Credential, hidden []string,
 	if err := unshareMounts(); err != nil {
 		return err
 	}
+
 	if name := hostnameOf(r); name != "" {
 		if err := unix.Unshare(unix.CLONE_NEWUTS); err != nil {
 			return os.NewSyscallError("unshare", err)
@@ -119,11 +131,13 @@ func makeNamespaces(r runner.Running, user *syscall.Credential, hidden []string,
 			return os.NewSyscallError("sethostname", err)
 		}
 	}
+
 	if files := ownFiles(r); len(files) > 0 {
 		if err := mountOwnEtc(files, r.Dir); err != nil {
 			return err
 		}
 	}
+
 	if len(r.DNS.Servers) > 0 {
 		if err := hideResolvers(); err != nil {
 			return err
@@ -134,8 +148,10 @@ func makeNamespaces(r runner.Running, user *syscall.Credential, hidden []string,
 			return err
 		}
 	}
+
 	if protects {
 		return protectFiles(r)
 	}
+
 	return nil
 }

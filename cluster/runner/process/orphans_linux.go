@@ -16,18 +16,22 @@ func killOrphans(node, dir string) (killed []string) {
 		if session, _ := unix.Getsid(pid); session != pid {
 			continue
 		}
+
 		// A node in a container may have the same name and the same path.
 		if namespace, _ := os.Readlink(procPath(pid, "ns/pid")); namespace != ownNamespace {
 			continue
 		}
+
 		pod, container, group := identifyShim(pid, node, dir)
 		if pod == "" {
 			continue
 		}
+
 		record, err := readProcessRecord(filepath.Join(dir, pod, container))
 		if err != nil || record != nil && record.Shim.PID == pid {
 			continue
 		}
+
 		leaders := []int{pid}
 		// The program may lead a session of its own.
 		children, _ := os.ReadFile(procPath(pid, "task/"+strconv.Itoa(pid)+"/children"))
@@ -36,6 +40,7 @@ func killOrphans(node, dir string) (killed []string) {
 				leaders = append(leaders, child)
 			}
 		}
+
 		repeatUntilGone(func() bool { return killSessions(leaders) })
 		repeatUntilGone(func() bool { return group.destroy() != nil })
 		_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // after a Close and an Open it is this program's child
@@ -43,6 +48,7 @@ func killOrphans(node, dir string) (killed []string) {
 			killed = append(killed, pod)
 		}
 	}
+
 	return killed
 }
 
@@ -55,6 +61,7 @@ func identifyShim(pid int, node, dir string) (pod, container string, group cgrou
 	if !slices.Contains(env, "NODE_NAME="+node) {
 		return "", "", ""
 	}
+
 	parent, _ := filepath.EvalSymlinks(filepath.Dir(dir))
 	for _, target := range listOpenFiles(pid) {
 		switch in, name := filepath.Split(strings.TrimSuffix(target, deletedSuffix)); name {
@@ -65,6 +72,7 @@ func identifyShim(pid int, node, dir string) (pod, container string, group cgrou
 			if above := filepath.Dir(in); filepath.Base(above) == containersDir {
 				in, within = filepath.Dir(above), filepath.Join(containersDir, filepath.Base(in))
 			}
+
 			name = filepath.Base(in)
 			home := "HOME=" + filepath.Join(dir, name) + "/"
 			if in == filepath.Join(parent, filepath.Base(dir), name) ||
@@ -74,5 +82,6 @@ func identifyShim(pid int, node, dir string) (pod, container string, group cgrou
 			}
 		}
 	}
+
 	return pod, container, group
 }

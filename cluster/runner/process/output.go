@@ -34,20 +34,24 @@ func (s *processRun) startCopier(p *process, output *os.File) error {
 	if err != nil {
 		return err
 	}
+
 	log, err := s.pod.Agent.OpenLog()
 	if err != nil {
 		return fmt.Errorf("cluster: opening the pod's log: %w", err)
 	}
 	defer log.Close()
+
 	cmd := exec.Command("/bin/sh", "-c", copierScript, "copier", cat)
 	cmd.Dir = s.pod.StateDir
 	cmd.Env = []string{}
 	cmd.Stdin = output
 	cmd.Stdout = log
+
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := startCommand(cmd); err != nil {
 		return err
 	}
+
 	p.Copier = releaseProcess(cmd)
 	return nil
 }
@@ -66,5 +70,6 @@ func (p *process) awaitCopier() {
 		}
 		retry.Sleep(context.Background(), wait.Next())
 	}
+
 	p.Copier.reap()
 }

@@ -23,21 +23,25 @@ func giveDirectories(r runner.Running, user *syscall.Credential) error {
 	if user == nil {
 		return nil
 	}
+
 	// A runner.Step may have named any directory of the machine, whose owner stays.
 	isNodes := func(dir string) bool {
 		return strings.HasPrefix(dir, filepath.Dir(filepath.Dir(cmp.Or(r.PodStateDir, r.StateDir)))+"/")
 	}
+
 	err := giveTree(r.Dir, user, isNodes(r.Dir), nil)
 	for claim, dir := range r.Volumes {
 		if !slices.Contains(r.KeepPermissions, claim) && !isReadOnlyClaim(r, claim) {
 			err = errors.Join(err, giveTree(dir, user, isNodes(dir), r.Security.FSGroup))
 		}
 	}
+
 	if errors.Is(err, fs.ErrPermission) { // the pod may not need them, or have access by other means
 		r.Agent.WarnOnce("chown", "the user of a pod does not get its directories", "pod", r.Key(), "error", err)
 	} else if err != nil {
 		return fmt.Errorf("cluster: giving the pod's directories to user %d: %w", user.Uid, err)
 	}
+
 	return nil
 }
 
@@ -48,15 +52,18 @@ func giveTree(dir string, user *syscall.Credential, mayGive bool, group *int) er
 	if !mayGive && group == nil {
 		return nil
 	}
+
 	top, err := os.Open(dir)
 	if err != nil {
 		return err
 	}
 	defer top.Close()
+
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(top.Fd()), &stat); err != nil {
 		return &fs.PathError{Op: "stat", Path: dir, Err: err}
 	}
+
 	g := gift{
 		user:     user,
 		group:    group,
@@ -66,6 +73,7 @@ func giveTree(dir string, user *syscall.Credential, mayGive bool, group *int) er
 	if g.changeOf(&stat) == ownershipOf(&stat) {
 		return nil
 	}
+
 	return g.apply(top)
 }
 
@@ -91,12 +99,14 @@ func (g gift) changeOf(stat *unix.Stat_t) ownership {
 	if g.takesOwn && o.user == os.Geteuid() {
 		o.user, o.group = int(g.user.Uid), int(g.user.Gid)
 	}
+
 	if g.group != nil {
 		o.group, o.mode = *g.group, o.mode|0o660
 		if stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 			o.mode |= 0o110 | unix.S_ISGID
 		}
 	}
+
 	return o
 }
 
@@ -105,12 +115,14 @@ func (g gift) apply(f *os.File) error {
 	if err := unix.Fstat(int(f.Fd()), &stat); err != nil || stat.Dev != g.top.Dev {
 		return err
 	}
+
 	isDir := stat.Mode&unix.S_IFMT == unix.S_IFDIR
 	if isDir {
 		if err := g.applyWithin(f); err != nil {
 			return err
 		}
 	}
+
 	want := g.changeOf(&stat)
 	if want == ownershipOf(&stat) {
 		return nil
@@ -118,6 +130,7 @@ func (g gift) apply(f *os.File) error {
 	if !isDir {
 		want.mode &^= unix.S_ISUID | unix.S_ISGID
 	}
+
 	return errors.Join(f.Chown(want.user, want.group),
 		os.NewSyscallError("fchmod", unix.Fchmod(int(f.Fd()), want.mode)))
 }
@@ -127,10 +140,12 @@ func (g gift) applyWithin(dir *os.File) error {
 	if err != nil {
 		return err
 	}
+
 	for _, entry := range entries {
 		if !entry.IsDir() && !entry.Type().IsRegular() {
 			continue
 		}
+
 		path := filepath.Join(dir.Name(), entry.Name())
 		fd, err := unix.Openat(int(dir.Fd()), entry.Name(),
 			unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
@@ -139,11 +154,13 @@ func (g gift) applyWithin(dir *os.File) error {
 		} else if err != nil {
 			return &fs.PathError{Op: "open", Path: path, Err: err}
 		}
+
 		f := os.NewFile(uintptr(fd), path)
 		if err := errors.Join(g.apply(f), f.Close()); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -153,12 +170,14 @@ func isClosedTo(user *syscall.Credential, dir string) bool {
 	if user.Uid == 0 || unix.Stat(dir, &stat) != nil || hasACL(dir) {
 		return false
 	}
+
 	switch {
 	case stat.Uid == user.Uid:
 		return stat.Mode&0o100 == 0
 	case stat.Gid == user.Gid || slices.Contains(user.Groups, stat.Gid):
 		return stat.Mode&0o010 == 0
 	}
+
 	return stat.Mode&0o001 == 0
 }
 
@@ -181,8 +200,10 @@ func startCommand(cmd *exec.Cmd) error {
 				user.Uid, closed, err)
 		}
 	}
+
 	if err != nil {
 		return fmt.Errorf("cluster: starting a process in %s: %w", cmd.Dir, err)
 	}
+
 	return nil
 }

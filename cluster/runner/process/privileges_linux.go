@@ -54,12 +54,14 @@ func judgeConfinement(s workload.Security, judge func(guard string, holds bool, 
 	if !limitsCapabilities(s) {
 		return
 	}
+
 	mayDrop := hasCapability(unix.CAP_SETPCAP) || isUnprivileged()
 	if _, _, unknown := capability.Parse(s.DropCapabilities); len(unknown) > 0 {
 		judge(workload.GuardCapabilities, false, "a capability that it drops has an unknown name")
 	} else {
 		judge(workload.GuardCapabilities, mayDrop, "the node has capabilities, but not CAP_SETPCAP")
 	}
+
 	for _, guard := range []string{workload.GuardReadOnlyRoot, workload.GuardReadOnlyClaims} {
 		judge(guard, mayDrop && mayMountReadOnly(), "a read-only mount needs a node with CAP_SYS_ADMIN, and Linux 5.12")
 	}
@@ -81,6 +83,7 @@ func dropPrivileges(s workload.Security, changesUser bool) error {
 			}
 		}
 	}
+
 	if limited || changesUser { // this clears the ambient ones too
 		header, sets := readCapabilities()
 		sets[0].Inheritable, sets[1].Inheritable = 0, 0
@@ -88,9 +91,11 @@ func dropPrivileges(s workload.Security, changesUser bool) error {
 			return os.NewSyscallError("capset", err)
 		}
 	}
+
 	if s.NoNewPrivileges || len(s.DropCapabilities) > 0 && isUnprivileged() { // it has none, and so cannot gain any
 		return os.NewSyscallError("prctl", unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
 	}
+
 	return nil
 }
 
@@ -106,5 +111,6 @@ func onDisposableThread(f func() error) error {
 		defer runtime.UnlockOSThread() // the main thread cannot end; while it is locked, f gets another
 		result <- onDisposableThread(f)
 	}()
+
 	return <-result
 }

@@ -21,19 +21,23 @@ func (s *processRun) runProbe(ctx context.Context, p *process, command []string)
 	if err != nil {
 		return err
 	}
+
 	output, input, err := openOutput(machineUser(cmd))
 	if err != nil {
 		return err
 	}
 	defer output.Close()
+
 	cmd.Stdout, cmd.Stderr = input, input
 	err = s.startProbe(p, cmd)
 	input.Close()
 	if err != nil {
 		return errors.New(s.hideValues(err.Error(), s.pod))
 	}
+
 	head := make(chan string, 1)
 	go func() { head <- readHead(output) }()
+
 	state, err := p.awaitProbe(ctx, cmd)
 	if err == nil && !state.Success() {
 		err = &exec.ExitError{ProcessState: state}
@@ -41,14 +45,17 @@ func (s *processRun) runProbe(ctx context.Context, p *process, command []string)
 	} else {
 		output.Close()
 	}
+
 	text := strings.TrimSpace(<-head)
 	if err == nil {
 		return nil
 	}
+
 	text = s.hideValues(text, s.pod)
 	if text != "" {
 		return fmt.Errorf("%s: %w: %s", command[0], cmp.Or(ctx.Err(), err), text[:min(len(text), 512)])
 	}
+
 	return fmt.Errorf("%s: %w", command[0], cmp.Or(ctx.Err(), err))
 }
 
@@ -56,6 +63,7 @@ func (s *processRun) runProbe(ctx context.Context, p *process, command []string)
 func (s *processRun) startProbe(p *process, cmd *exec.Cmd) error {
 	p.probesMu.Lock()
 	defer p.probesMu.Unlock()
+
 	inCgroup, err := startInPod(cmd, s.pod, p.cgroup, p.Shim)
 	if err != nil {
 		return err
@@ -63,10 +71,12 @@ func (s *processRun) startProbe(p *process, cmd *exec.Cmd) error {
 	if p.probes == nil {
 		p.probes = map[int]bool{}
 	}
+
 	p.probes[cmd.Process.Pid] = true
 	if !inCgroup {
 		_ = p.cgroup.addProcess(cmd.Process.Pid) // it may have ended already
 	}
+
 	raiseOOMScore(cmd.Process.Pid, s.pod)
 	return nil
 }

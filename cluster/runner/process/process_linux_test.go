@@ -24,6 +24,7 @@ func TestProcessExitStatus(t *testing.T) {
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{})
 	h.touchShared("text")
+
 	for name, c := range map[string]struct {
 		pod     workload.Pod
 		code    int
@@ -67,18 +68,22 @@ func TestProcessEnvironment(t *testing.T) {
 			"log.level": "a b", "OPTIND": "x", "IFS": ":", "shim_go": "kept",
 		},
 	})
+
 	p := h.awaitPod("env", "finishes", workload.Pod.Finished)
 	got := map[string]string{}
 	for line := range strings.Lines(h.readLog("env")) {
 		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "=")
 		got[name] = value
 	}
+
 	if !strings.HasSuffix(got["HOME"], "/n1/pods/default_env/work") || got["PWD"] != got["HOME"] {
 		t.Errorf("HOME is %q, and it ran in %q", got["HOME"], got["PWD"])
 	}
+
 	maps.DeleteFunc(got, func(name, _ string) bool {
 		return slices.Contains([]string{"HOME", "PWD", "SHLVL", "_"}, name)
 	})
+
 	ip := p.Status.Addrs[0].String()
 	want := map[string]string{
 		"POD_NAME":        "env",
@@ -121,6 +126,7 @@ func TestProcessEnvironment(t *testing.T) {
 		Pod:      db,
 		Claims:   []workload.Claim{{Name: "raw-data"}},
 	})
+
 	h.eventually("it names its volume", func() bool {
 		return strings.HasSuffix(h.readLog("db-0"), "/claims/default_raw-data-db-0\n")
 	})
@@ -141,6 +147,7 @@ func TestProcessLeavesNothingBehind(t *testing.T) {
 			t.Errorf("%s: %v are alive after the pod's end", name, alive)
 		}
 	}
+
 	h.putPod("ends", shellJob(stragglers))
 	h.awaitExit("ends")
 	expectGone("ends")
@@ -177,10 +184,12 @@ func TestProcessIsRestartedWithBackoff(t *testing.T) {
 	began := time.Now()
 	h.putPod("flaky", p)
 	s := h.awaitPod("flaky", "finishes", workload.Pod.Finished).Status
+
 	took := time.Since(began)
 	if s.Phase != workload.Succeeded || s.Restarts != 3 || took < (100+200+400)*time.Millisecond {
 		t.Errorf("%v with %d restarts after %v", s.Phase, s.Restarts, took)
 	}
+
 	if log := h.readLog("flaky"); log != "out 1\nerr 1\nout 2\nerr 2\nout 3\nerr 3\nout 4\nerr 4\n" {
 		t.Errorf("its log is %q", log)
 	}
@@ -196,6 +205,7 @@ func TestExecProbes(t *testing.T) {
 		Timeout:  100 * time.Millisecond,
 		Failures: 1,
 	}
+
 	h.putPod("hangs", hangs)
 	if exit := h.awaitExit("hangs"); exit.Code != 143 || !strings.Contains(exit.Message, "liveness probe failed") {
 		t.Errorf("it ended with %+v", exit)
@@ -208,6 +218,7 @@ func TestExecProbes(t *testing.T) {
 		Timeout:  patience,
 		Failures: 1,
 	}
+
 	h.touchShared("ready")
 	h.putPod("probed", p)
 	since := h.awaitReady("probed").Status.ReadySince
@@ -234,6 +245,7 @@ func TestProcessesEndWithNode(t *testing.T) {
 	if isProcessAlive(first) {
 		t.Error("it outlives Close")
 	}
+
 	h.restartNode("n1")
 	h.awaitPIDs("pids", 2) // being stopped by its node is not the job's failure
 }
@@ -256,6 +268,7 @@ func TestForeignProcessIsNotAdopted(t *testing.T) {
 	check(t, foreign.Start())
 	defer foreign.Wait()
 	defer foreign.Process.Kill()
+
 	pid := func(pid int) string { return fmt.Sprintf(`"pid":%d,`, pid) }
 	text := strings.NewReplacer(pid(own), pid(foreign.Process.Pid), pid(shim),
 		pid(foreign.Process.Pid)).Replace(string(must(os.ReadFile(record))(t)))
@@ -263,6 +276,7 @@ func TestForeignProcessIsNotAdopted(t *testing.T) {
 	if strings.Count(text, pid(foreign.Process.Pid)) != 2 {
 		t.Fatalf("the record is %s", text)
 	}
+
 	h.restartNode("n1")
 	h.awaitPIDs("pids", 2)
 	h.deletePod("web")
@@ -286,11 +300,14 @@ func TestConfigureChangesTheCommand(t *testing.T) {
 		case "user":
 			cmd.Dir, cmd.SysProcAttr.Credential = "/", &syscall.Credential{Uid: nobody, Gid: nobody}
 		}
+
 		return nil
 	}
+
 	h := startLocalProcesses(t, cluster.LocalConfig{
 		Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run},
 	})
+
 	cases := map[string]string{
 		"wrapped": "exit status 3*: 19 yes",
 		"refused": "Configure: not here",
@@ -299,6 +316,7 @@ func TestConfigureChangesTheCommand(t *testing.T) {
 	if canChangeUser() {
 		cases["user"] = "exit status 3* 65534"
 	}
+
 	for name, want := range cases {
 		h.putPod(name, shellJob(`echo $(nice) $ADDED $(id -u); exit 3`))
 		got := h.awaitExit(name).Message + ": " + h.readLog(name)
@@ -321,6 +339,7 @@ func TestProcessesRefuseBadFields(t *testing.T) {
 	if !typed {
 		t.Error("a Running that no node has made is not refused")
 	}
+
 	plain := t.TempDir()
 	fields := map[string]cluster.Processes{
 		"env":      {Env: []string{"A=1", "B"}},
@@ -332,6 +351,7 @@ func TestProcessesRefuseBadFields(t *testing.T) {
 			return fields[r.Name].Run(ctx, r)
 		}},
 	})
+
 	for name, want := range map[string]string{
 		"env":      "Env[1]",
 		"relative": "Cgroup",
@@ -342,6 +362,7 @@ func TestProcessesRefuseBadFields(t *testing.T) {
 			t.Errorf("%s: %q; want %q", name, exit.Message, want)
 		}
 	}
+
 	if made := must(os.ReadDir(plain))(t); len(made) > 0 {
 		t.Errorf("it has made %v in a plain directory", made)
 	}
@@ -394,10 +415,12 @@ func TestStatusHasNoValueOfEnv(t *testing.T) {
 		if c.path != "" {
 			p.Env["PATH"] = c.path
 		}
+
 		if c.probe != nil {
 			p.Command = []string{"sleep", "600"}
 			p.Liveness = &workload.Probe{Command: c.probe, Period: time.Millisecond, Timeout: patience, Failures: 1}
 		}
+
 		h.putPod(name, p)
 		if got := h.awaitExit(name).Message; strings.Contains(got, "hunter") || !strings.Contains(got, c.want) {
 			t.Errorf("%s: %q; want %q", name, got, c.want)

@@ -30,6 +30,7 @@ func hasEndedChild() bool {
 func (p *process) reapOrphans(sessions []int) (more bool) {
 	p.probesMu.Lock()
 	defer p.probesMu.Unlock()
+
 	for _, pid := range listPIDs() {
 		session, _ := unix.Getsid(pid)
 		if pid == p.Shim.PID || p.probes[pid] || !slices.Contains(sessions, session) && !p.cgroup.hasMember(pid) {
@@ -38,6 +39,7 @@ func (p *process) reapOrphans(sessions []int) (more bool) {
 		_, err := unix.Wait4(pid, nil, unix.WNOHANG, nil)
 		more = more || !errors.Is(err, unix.ECHILD) || !inspectProcess(pid).ended
 	}
+
 	return more
 }
 
@@ -56,10 +58,12 @@ func killWriters(copier processID) {
 		target, _ := os.Readlink(procPath(pid, "fd/"+fd)) // it may be gone, or another user's
 		return target
 	}
+
 	pipe := descriptor(copier.PID, "0")
 	if !strings.HasPrefix(pipe, "pipe:") || !copier.isAlive() {
 		return
 	}
+
 	for _, pid := range listPIDs() {
 		if descriptor(pid, "1") == pipe || descriptor(pid, "2") == pipe {
 			id := processID{pid, inspectProcess(pid).start}

@@ -93,6 +93,7 @@ func readProcessRecord(dir string) (*processRecord, error) {
 	if err != nil {
 		return nil, ignoreNotExist(err)
 	}
+
 	var record processRecord
 	switch err := json.Unmarshal(data, &record); {
 	case record.Version > recordVersion:
@@ -102,6 +103,7 @@ func readProcessRecord(dir string) (*processRecord, error) {
 		record.Copier.Start != "" && record.Copier.PID <= 1:
 		return nil, nil
 	}
+
 	return &record, nil
 }
 
@@ -112,16 +114,19 @@ func remains(r runner.Running) bool {
 		if c.Name != r.MainName() {
 			dir = filepath.Join(dir, containersDir, c.Name)
 		}
+
 		i := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == c.Name })
 		if i >= 0 {
 			restarts = r.Status.Containers[i].Restarts
 		}
+
 		record, err := readProcessRecord(dir)
 		if err != nil || record != nil && (record.Shim.isAlive() || record.Main.isAlive() ||
 			record.Restarts >= restarts && readProcessStatus(dir).exited) {
 			return true
 		}
 	}
+
 	return false
 }
 

@@ -43,13 +43,16 @@ type process struct {
 func (p *Runner) runProcess(ctx context.Context, r runner.Running) error {
 	own := *p
 	own.services = r.ServiceVariables(ctx)
+
 	s := &processRun{Runner: &own, pod: r}
 	if s.isTethered() {
 		r.Agent.EndsWithNode()
 	}
+
 	if done, err := s.resumeProcess(ctx); done {
 		return err
 	}
+
 	for ctx.Err() == nil {
 		if r.AtMostOne && r.Agent.GoneBy().IsZero() { // either the lease comes back, or the node ends this run
 			retry.Sleep(ctx, 10*time.Millisecond)
@@ -60,6 +63,7 @@ func (p *Runner) runProcess(ctx context.Context, r runner.Running) error {
 		}
 		retry.Sleep(ctx, min(r.Lease/6, 500*time.Millisecond))
 	}
+
 	return nil
 }
 
@@ -89,11 +93,13 @@ func (s *processRun) resumeProcess(ctx context.Context) (done bool, err error) {
 	if err != nil {
 		return true, err
 	}
+
 	p := &process{cgroup: lastCgroup(s.pod.StateDir)}
 	if record == nil {
 		s.clearCgroup(p)
 		return false, nil
 	}
+
 	p.processRecord = *record
 	switch shimAlive := p.Shim.isAlive(); {
 	case shimAlive && !p.Tethered:
@@ -109,11 +115,13 @@ func (s *processRun) resumeProcess(ctx context.Context) (done bool, err error) {
 	default: // the session's number may be another's by now, but the cgroup is still the pod's
 		s.clearRemains(p, nil)
 	}
+
 	status := readProcessStatus(s.pod.StateDir)
 	reported := p.Restarts < s.pod.Status.Restarts || p.Restarts > s.pod.Status.Restarts && !s.pod.Resumed
 	if p.signalled || status.exited && !reported {
 		return true, s.concludeProcess(p, status)
 	}
+
 	return false, nil
 }
 
@@ -124,18 +132,22 @@ func (s *processRun) startAndSupervise(ctx context.Context) error {
 	}
 	defer p.fromShim.Close()
 	defer p.lifeline.Close()
+
 	if err != nil {
 		s.clearProcess(p)
 		return err
 	}
+
 	if err := s.superviseProcess(ctx, p); err != nil {
 		return err
 	}
+
 	status := readProcessStatus(s.pod.StateDir)
 	if s.pod.AtMostOne && !status.exited && !p.signalled && time.Until(p.armedUntil) < time.Millisecond {
 		s.pod.Logger.Warn("pod was killed by its watchdog, because the node process was stalled", "pod", s.pod.Key())
 		return errLeaseInDoubt
 	}
+
 	s.reachStep("ended")
 	return s.concludeProcess(p, status)
 }
@@ -146,8 +158,10 @@ func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
 	s.pod.MeasureWith(func() runner.Usage { return s.measure(p) })
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
+
 	helping, stopHelpers := context.WithCancel(context.Background())
 	defer stopHelpers()
+
 	ended := make(chan struct{})
 	helpers.Go(func() { p.awaitShim(helping); close(ended) })
 	if adoptsOrphans() {
@@ -160,6 +174,7 @@ func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
 		defer ticker.Stop()
 		feed = ticker.C
 	}
+
 	for stop, over := ctx.Done(), false; !over; {
 		kill := false
 		select {
@@ -173,16 +188,20 @@ func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
 		case <-s.pod.Kill:
 			kill = true
 		}
+
 		if !p.Tethered && !s.isTethered() && errors.Is(context.Cause(ctx), runner.ErrNodeClosed) {
 			// Even if it has just ended: the node would not record that any more, and the next node process will.
 			return runner.ErrDetached
 		}
+
 		if !over && !p.signalled && p.Main.isAlive() {
 			p.signalled = true
 			p.Main.sendSignal(syscall.SIGTERM)
 		}
+
 		over = over || kill
 	}
+
 	s.clearProcess(p)
 	return nil
 }
@@ -226,6 +245,7 @@ func (s *processRun) clearProcess(p *process) {
 	if main := inspectProcess(p.Main.PID); p.Main.PID > 1 && (main.start == "" || main.start == p.Main.Start) {
 		leaders = append(leaders, p.Main.PID)
 	}
+
 	if p.signalled || p.Main.isAlive() { // the shim first, or it would record the kill as the pod's own end
 		p.Shim.sendSignal(syscall.SIGKILL)
 	} else if p.Main.PID > 1 { // it is about to record the end
@@ -233,10 +253,12 @@ func (s *processRun) clearProcess(p *process) {
 		pollProcess(patience, p.Shim, time.Millisecond)
 		cancel()
 	}
+
 	p.Main.sendSignal(syscall.SIGKILL)
 	if !repeatUntilGone(func() bool { return killSessions(leaders) || p.Main.isAlive() || p.Shim.isAlive() }) {
 		s.pod.Logger.Warn("processes of a pod do not end after SIGKILL", "pod", s.pod.Key(), "session", p.Shim.PID)
 	}
+
 	s.clearRemains(p, leaders)
 }
 
@@ -277,6 +299,7 @@ func (s *processRun) concludeProcess(p *process, status processStatus) error {
 	if p.signalled {
 		err = removeProcessRecord(s.pod.StateDir)
 	}
+
 	const killed = 128 + int(syscall.SIGKILL)
 	switch signal := unix.SignalName(syscall.Signal(status.code - 128)); {
 	case status.exited && status.code == 0:
@@ -293,6 +316,7 @@ func (s *processRun) concludeProcess(p *process, status processStatus) error {
 	case status.code > 128 && signal != "":
 		return &exitError{status.code, fmt.Errorf("exit status %d (%s)", status.code, signal)}
 	}
+
 	// The log itself is not quoted, since the status is shown to more people.
 	return &exitError{status.code, fmt.Errorf("exit status %d; Node.Logs has its output", status.code)}
 }

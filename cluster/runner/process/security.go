@@ -21,6 +21,7 @@ func credentialOf(s workload.Security) *syscall.Credential {
 	if s.User == nil && s.Group == nil && s.FSGroup == nil && len(s.Groups) == 0 || !mayChangeUser() {
 		return nil
 	}
+
 	c := &syscall.Credential{Uid: uint32(os.Geteuid()), Gid: uint32(os.Getegid())}
 	if s.User != nil {
 		c.Uid, c.Gid = uint32(*s.User), primaryGroup(*s.User)
@@ -28,12 +29,15 @@ func credentialOf(s workload.Security) *syscall.Credential {
 	if s.Group != nil {
 		c.Gid = uint32(*s.Group)
 	}
+
 	for _, group := range s.Groups {
 		c.Groups = append(c.Groups, uint32(group))
 	}
+
 	if s.FSGroup != nil {
 		c.Groups = append(c.Groups, uint32(*s.FSGroup))
 	}
+
 	return c
 }
 
@@ -58,6 +62,7 @@ func declareGuards(cmd *exec.Cmd, r runner.Running, limits []string) error {
 	if c := cmd.SysProcAttr.Credential; c != nil {
 		user, group = int(c.Uid), int(c.Gid)
 	}
+
 	obstacles := map[string]string{} // of the guards that processes can have; "": none
 	judge := func(guard string, holds bool, otherwise string) {
 		obstacles[guard] = otherwise
@@ -65,17 +70,20 @@ func declareGuards(cmd *exec.Cmd, r runner.Running, limits []string) error {
 			obstacles[guard] = ""
 		}
 	}
+
 	const otherID = "it would run as %s %d, since the node is not root or Processes.Configure says so"
 	judge(workload.GuardUser, s.User != nil && *s.User == user, fmt.Sprintf(otherID, "user", user))
 	judge(workload.GuardGroup, s.Group != nil && *s.Group == group, fmt.Sprintf(otherID, "group", group))
 	judge(workload.GuardNonRoot, user != 0, "it would run as root; give it a user")
 	judgeConfinement(s, judge)
+
 	var enforced []string
 	for guard, obstacle := range obstacles {
 		if obstacle == "" {
 			enforced = append(enforced, guard)
 		}
 	}
+
 	err := r.Agent.Enforces(enforced, limits)
 	if refusal, ok := errors.AsType[*runner.GuardError](err); ok {
 		var reasons []string
@@ -85,6 +93,7 @@ func declareGuards(cmd *exec.Cmd, r runner.Running, limits []string) error {
 			}
 		}
 	}
+
 	return err
 }
 

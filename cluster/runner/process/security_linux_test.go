@@ -39,6 +39,7 @@ func (h *realTime) runWithClaim(name string, security workload.Security, script 
 		Pod:      p,
 		Claims:   []workload.Claim{{Name: "data"}},
 	})
+
 	want := must(os.ReadFile(
 		must(filepath.Glob(filepath.Join(filepath.Dir(h.dir), "*/n1/pods/default_"+name+"-0/work/out")))(h.t)[0],
 	))(h.t)
@@ -56,6 +57,7 @@ func TestPodRunsAsItsUser(t *testing.T) {
 		}
 		return nil
 	}
+
 	h := startLocalProcesses(t, cluster.LocalConfig{
 		Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run},
 	})
@@ -63,6 +65,7 @@ func TestPodRunsAsItsUser(t *testing.T) {
 	const script = `id -u; id -G; cd $VOLUME_DATA && echo >>sub/old; echo >>new; stat -c %u:%g . new sub/old; ls -A ../..; cd $HOME`
 	h.runWithClaim("db", workload.Security{},
 		`mkdir -p $VOLUME_DATA/sub; touch $VOLUME_DATA/sub/old; ln -sf $SHARED $VOLUME_DATA/link`)
+
 	for _, c := range []struct {
 		name     string
 		security workload.Security
@@ -76,6 +79,7 @@ func TestPodRunsAsItsUser(t *testing.T) {
 			t.Errorf("with %+v: %q, want %q", c.security, got, c.want)
 		}
 	}
+
 	if owner := must(os.Stat(h.dir))(t).Sys().(*syscall.Stat_t); owner.Uid != 0 || owner.Gid != 0 {
 		t.Errorf("the target of a link in the claim belongs to %d:%d", owner.Uid, owner.Gid)
 	}
@@ -88,6 +92,7 @@ func TestFSGroupLeavesAPathAlone(t *testing.T) {
 	check(t, os.WriteFile(dir+"/key", nil, 0o600))
 	volume := workload.PersistentVolume{Size: 1, Path: dir, Claim: "default/data-db-0"}
 	must(h.n.PersistentVolumes.Put(h.ctx, "keys", volume))(t)
+
 	got := h.runWithClaim("db", workload.Security{FSGroup: new(7)}, `stat -c '%g %a' $VOLUME_DATA/key`)
 	if got != "0 600" {
 		t.Errorf("the file's group and mode are %s", got)
@@ -100,6 +105,7 @@ func TestGuardsAreEnforced(t *testing.T) {
 	if unix.MountSetattr(-1, "", 0, &unix.MountAttr{}) == unix.ENOSYS { //nolint:errorlint // as the call returns it
 		t.Skip("it needs Linux 5.12")
 	}
+
 	h := startLocalProcesses(t, cluster.LocalConfig{})
 	const status = `awk '/CapEff|NoNewPrivs/ { print $2 }' /proc/self/status`
 	const writes = `mount -o remount,bind,rw $VOLUME_DATA; for d in HOME VOLUME_DATA SHARED; do eval touch \$$d/x && echo $d; done`
@@ -125,9 +131,11 @@ func (h *realTime) expectRefusal(name string, security workload.Security, parts 
 	p := shellJob("echo ran")
 	p.Security = security
 	h.putPod(name, p)
+
 	s := h.awaitPod(name, "is refused", func(p workload.Pod) bool {
 		return p.Finished() || strings.Contains(p.Status.Message, "cannot start")
 	}).Status
+
 	if s.Exit != nil || h.readLog(name) != "" || slices.ContainsFunc(parts, func(part string) bool {
 		return !strings.Contains(s.Message, part)
 	}) {
@@ -144,6 +152,7 @@ func TestGuardsThatAreNotEnforcedRefuse(t *testing.T) {
 		}
 		return nil
 	}
+
 	h := startLocalProcesses(t, cluster.LocalConfig{
 		Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run, Waive: []string{"sysctls"}},
 	})
@@ -161,11 +170,13 @@ func TestGuardsOfAnOrdinaryUser(t *testing.T) {
 	if os.Geteuid() == 0 {
 		return
 	}
+
 	h := startLocalProcesses(t, cluster.LocalConfig{})
 	h.expectRefusal("other", workload.Security{User: new(os.Geteuid() + 1), ReadOnlyRoot: true},
 		"readOnlyRootFilesystem, runAsUser", "CAP_SYS_ADMIN")
 	own := workload.Security{User: new(os.Geteuid()), NonRoot: true, DropCapabilities: []string{"ALL"}}
 	got := h.runWithClaim("own", own, "id -u; grep NoNewPrivs /proc/self/status")
+
 	want := fmt.Sprint(os.Geteuid(), " NoNewPrivs: 1")
 	if got != want {
 		t.Errorf("%q, want %q", got, want)
@@ -175,6 +186,7 @@ func TestGuardsOfAnOrdinaryUser(t *testing.T) {
 func TestHostnameOnRequest(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
+
 	h, machine := startLocalProcesses(t, cluster.LocalConfig{}), must(os.Hostname())(t)
 	for name, want := range map[string]string{"own": "own own own\n", "": machine + "\n"} {
 		p := shellJob(`echo $(uname -n) $HOSTNAME $(getent hosts own | awk '{ print $2 }')`)

@@ -99,9 +99,11 @@ func restoreByShell(entries []string) (command string, needsEnv bool) {
 			fmt.Fprintf(&passed, ` "$shim_env%d"`, i)
 		}
 	}
+
 	if passed.Len() == 0 {
 		return exported.String() + "exec", false
 	}
+
 	return exported.String() + "exec " + envProgram + unset.String() + " --" + passed.String(), true
 }
 
@@ -115,13 +117,16 @@ func wrapInShim(cmd *exec.Cmd, withWatchdog bool, sleep string, envExpands func(
 		cmd.Env = append([]string{"PWD=" + cmd.Dir}, cmd.Env...) // as a shell sets it; a later entry wins
 		run = restoreByEnv(cmd.Env)
 	}
+
 	for i, entry := range cmd.Env {
 		cmd.Env[i] = fmt.Sprintf("shim_env%d=%s", i, entry)
 	}
+
 	args := []string{"/bin/sh", "-c", fmt.Sprintf(shimScript, ""), "shim"}
 	if withWatchdog {
 		args = []string{"/bin/sh", "-c", fmt.Sprintf(shimScript, watchdogScript), "shim", sleep}
 	}
+
 	cmd.Path, cmd.Args = args[0], slices.Concat(args, []string{fmt.Sprintf(gateScript, run), "sh", cmd.Path},
 		cmd.Args[1:])
 	return nil

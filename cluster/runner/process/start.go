@@ -30,61 +30,74 @@ func (s *processRun) startProcess() (_ *process, err error) {
 	if err := cmp.Or(s.validateStart(s.pod), removeProcessRecord(s.pod.StateDir)); err != nil {
 		return nil, err
 	}
+
 	p := &process{
 		processRecord: processRecord{Version: recordVersion, Restarts: s.pod.Status.Restarts, Tethered: s.isTethered()},
 	}
+
 	cmd, err := s.buildCommand(s.pod, slices.Concat(s.pod.Command, s.pod.Args))
 	if err != nil {
 		return nil, err
 	}
+
 	var limits []string
 	p.cgroup, limits, err = s.createCgroup()
 	if err != nil {
 		return nil, err
 	}
+
 	if err = declareGuards(cmd, s.pod, limits); err == nil {
 		err = giveDirectories(s.pod, machineUser(cmd))
 	}
+
 	if err != nil {
 		_ = p.cgroup.destroy() // it is empty
 		return nil, err
 	}
+
 	s.reachStep("prepared")
 	gate, output, err := s.startShim(p, cmd)
 	if err != nil {
 		return nil, err
 	}
 	defer gate.Close()
+
 	err = s.startCopier(p, output)
 	output.Close()
 	if err != nil {
 		return p, err
 	}
+
 	s.reachStep("forked")
 	if err := p.learnMainPID(); err != nil {
 		return p, err
 	}
+
 	s.reachStep("identified")
 	if err := writeProcessRecord(s.pod.StateDir, &p.processRecord); err != nil {
 		return p, err
 	}
+
 	s.reachStep("recorded")
 	if !p.shimInCgroup {
 		if err := p.cgroup.addProcess(p.Main.PID); err != nil && !p.cgroup.isPlain() {
 			return p, err
 		}
 	}
+
 	raiseOOMScore(p.Main.PID, s.pod)
 	if p.Tethered {
 		if _, err := fmt.Fprintln(p.lifeline, p.Main.PID); err != nil {
 			return p, fmt.Errorf("cluster: starting the watchdog: %w", err)
 		}
 	}
+
 	// The lease is asked again after the watchdog is armed: a stall before that point would have made its time too
 	// long.
 	if s.pod.AtMostOne && (s.feedWatchdog(p) != nil || p.armedUntil.IsZero() || s.pod.Agent.GoneBy().IsZero()) {
 		return p, errLeaseInDoubt
 	}
+
 	s.reachStep("armed")
 	_, err = gate.WriteString("\n")
 	s.reachStep("released")
@@ -99,13 +112,16 @@ func (p *Runner) validateStart(r runner.Running) error {
 			errs.Add(fmt.Sprintf("Env[%d]", i), "must be NAME=value, without NUL")
 		}
 	}
+
 	if p.Cgroup != "" && !filepath.IsAbs(p.Cgroup) {
 		errs.Addf("Cgroup", "is %q; must be an absolute path", p.Cgroup)
 	}
+
 	if errs.Err() == nil && len(r.Command) == 0 {
 		errs = validation.FieldErrors{Object: "Pod " + r.Key()}
 		errs.Add("command", "is required by cluster.Processes")
 	}
+
 	return errs.Err()
 }
 
@@ -121,6 +137,7 @@ func (s *processRun) startShim(p *process, cmd *exec.Cmd) (gate, output *os.File
 			f.Close()
 		}
 	}()
+
 	sleep := ""
 	if s.pod.AtMostOne {
 		sleep, err = findProgram("sleep", defaultPath, "/")
@@ -128,33 +145,41 @@ func (s *processRun) startShim(p *process, cmd *exec.Cmd) (gate, output *os.File
 			return nil, nil, err
 		}
 	}
+
 	if err := wrapInShim(cmd, p.Tethered, sleep, envExpands); err != nil {
 		return nil, nil, err
 	}
+
 	cmd.Env = append(cmd.Env, "NODE_NAME="+s.pod.Status.Node) // by which a shim without a record is known
 	given = make([]*os.File, 6)                               // descriptors 3 to 7, and the output
 	var errs [6]error
 	given[0], gate, errs[0] = os.Pipe()
 	p.fromShim, given[1], errs[1] = os.Pipe()
 	given[2], errs[2] = createStatusFile(s.pod.StateDir)
+
 	given[3], errs[3] = p.cgroup.openKillFile()
 	if p.Tethered {
 		given[4], p.lifeline, errs[4] = os.Pipe()
 	}
+
 	output, given[5], errs[5] = openOutput(machineUser(cmd))
 	if err := errors.Join(errs[:]...); err != nil {
 		return gate, output, fmt.Errorf("cluster: starting a process: %w", err)
 	}
+
 	cmd.ExtraFiles, cmd.Stdout, cmd.Stderr =
 		given[:5], cmp.Or[io.Writer](cmd.Stdout, given[5]), cmp.Or[io.Writer](cmd.Stderr, given[5])
+
 	var group cgroup
 	if p.cgroup.isPlain() {
 		group = p.cgroup
 	}
+
 	p.shimInCgroup, err = startInPod(cmd, s.pod, group, processID{})
 	if err != nil {
 		return gate, output, err
 	}
+
 	p.Shim = releaseProcess(cmd)
 	return gate, output, nil
 }
@@ -165,14 +190,17 @@ func (p *process) learnMainPID() error {
 	if err != nil {
 		return errors.New("cluster: /bin/sh ended before it started the process")
 	}
+
 	// In a PID namespace the number would be that of some other process.
 	if session, _ := unix.Getsid(pid); session != p.Shim.PID {
 		return errors.New("cluster: the process has ended before its start, or is in another PID namespace")
 	}
+
 	p.Main = (processID{pid, inspectProcess(pid).start})
 	if p.Main.Start == "" || p.Shim.Start == "" {
 		return errors.New("cluster: the system does not tell when the process started, so it could not be found again")
 	}
+
 	return nil
 }
 
@@ -183,10 +211,12 @@ func (s *processRun) feedWatchdog(p *process) error {
 	if !deadline.After(p.armedUntil) || time.Until(p.armedUntil) > lease {
 		return nil
 	}
+
 	_ = p.lifeline.SetWriteDeadline(time.Now().Add(lease))
 	_, err := fmt.Fprintf(p.lifeline, "%.3f\n", max(time.Until(deadline), 0).Seconds())
 	if err == nil {
 		p.armedUntil = deadline
 	}
+
 	return err
 }

@@ -23,13 +23,16 @@ func inspectProcess(pid int) processState {
 	if pid <= 1 || errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
 		return processState{}
 	}
+
 	ps := exec.Command("/bin/ps", "-o", "state=", "-o", "lstart=", "-p", strconv.Itoa(pid))
 	ps.Env = []string{"LC_ALL=C", "TZ=UTC"}
 	out, _ := ps.Output() // it fails if there is no such process
+
 	words := strings.Fields(string(out))
 	if len(words) < 2 {
 		return processState{}
 	}
+
 	return processState{start: strings.Join(words[1:], " "), ended: words[0][0] == 'Z'}
 }
 

@@ -36,12 +36,14 @@ func killSessions(leaders []int) (found bool) {
 	for _, leader := range leaders {
 		_ = unix.Kill(-leader, unix.SIGKILL) // at one stroke, which no fork escapes
 	}
+
 	for _, pid := range listPIDs() {
 		session, err := unix.Getsid(pid)
 		if err == nil && slices.Contains(leaders, session) && !inspectProcess(pid).ended {
 			found = unix.Kill(pid, unix.SIGKILL) == nil || found
 		}
 	}
+
 	return found
 }
 
@@ -52,10 +54,12 @@ func awaitForeignProcess(ctx context.Context, id processID) {
 	if err != nil {
 		return
 	}
+
 	_ = unix.SetNonblock(fd, true) // if that fails, so does the Read
 	f := os.NewFile(uintptr(fd), "pidfd")
 	defer f.Close()
 	defer context.AfterFunc(ctx, func() { f.Close() })()
+
 	if raw, err := f.SyscallConn(); err == nil {
 		_ = raw.Read(func(uintptr) bool { return !id.isAlive() })
 	}
@@ -70,6 +74,7 @@ func raiseOOMScore(pid int, r runner.Running) {
 		own, _ := strconv.Atoi(string(bytes.TrimSpace(text)))
 		score = min(max(own, 0)+900, 1000)
 	}
+
 	err := os.WriteFile(procPath(pid, "oom_score_adj"), []byte(strconv.Itoa(score)), 0)
 	if err != nil && (processID{pid, inspectProcess(pid).start}).isAlive() {
 		r.Agent.WarnOnce("OOM score", "pods have the OOM score of the node", "pod", r.Key(), "error", err)

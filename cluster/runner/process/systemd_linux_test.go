@@ -24,6 +24,7 @@ import (
 func serveAsService(args []string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
+
 	n, err := cluster.Open(cluster.Config{
 		Name:   "n1",
 		Dir:    args[0] + "/node",
@@ -34,6 +35,7 @@ func serveAsService(args []string) error {
 		return err
 	}
 	defer n.Close()
+
 	lasting := shellPod(`echo $$ >>$SHARED/pids; while sleep 1; do echo $$; done`)
 	hog, hogKey := shellJob(`exec tail -n 1 /dev/zero`), fmt.Sprint("default/hog-", os.Getpid())
 	err = n.WaitReady(ctx)
@@ -43,6 +45,7 @@ func serveAsService(args []string) error {
 			_, err = n.Pods.Put(ctx, key, p)
 		}
 	}
+
 	for err == nil && retry.Sleep(ctx, 100*time.Millisecond) {
 		if row, _ := n.Pods.Get(ctx, hogKey); row.Value.Finished() {
 			status, _ := json.Marshal(row.Value.Status)
@@ -50,9 +53,11 @@ func serveAsService(args []string) error {
 			break
 		}
 	}
+
 	if err != nil {
 		return err
 	}
+
 	<-ctx.Done()
 	return n.Shutdown(context.Background())
 }
@@ -94,11 +99,13 @@ func TestUnitUnderSystemd(t *testing.T) {
 	h.run("systemctl", "start", "clusterparts")
 	h.expectLimitEnforced("at first")
 	pid := h.awaitPIDs("pids", 1)[0]
+
 	group := strings.TrimSpace(strings.TrimPrefix(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid)))(t)),
 		"0::"))
 	if !strings.HasPrefix(group, "/system.slice/clusterparts-pods.service/default_lasting_") {
 		t.Errorf("the pod is in %s", group)
 	}
+
 	h.run("systemctl", "set-property", "--runtime", "clusterparts-pods", "MemoryMax=90%")
 	logSize := func() int64 { return must(os.Stat(h.dir + "/node/pods/default_lasting/log"))(t).Size() }
 	for _, command := range [][]string{
@@ -114,9 +121,11 @@ func TestUnitUnderSystemd(t *testing.T) {
 		}
 		h.eventually("its log goes on", func() bool { return logSize() > size })
 	}
+
 	if all := must(os.ReadFile("/sys/fs/cgroup" + filepath.Dir(group) + "/memory.max"))(t); string(all) == "max\n" {
 		t.Error("the pods together have no limit")
 	}
+
 	h.run("systemctl", "stop", "clusterparts", "clusterparts-pods")
 	h.eventually("no process is left", func() bool { return len(processesUnder(h.dir)) == 0 })
 }

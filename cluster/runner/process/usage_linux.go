@@ -17,13 +17,16 @@ func (s *processRun) measure(p *process) (u runner.Usage) {
 	for _, pid := range p.cgroup.dir().PIDs() {
 		members[pid] = true
 	}
+
 	var dir unix.Stat_t
 	_ = unix.Stat(s.pod.StateDir, &dir) // without it no file is on its disk
+
 	counted := map[uint64]bool{}
 	for _, pid := range listPIDs() {
 		if session, _ := unix.Getsid(pid); !members[pid] && session != p.Shim.PID && session != p.Main.PID {
 			continue
 		}
+
 		u.Memory, u.CPU = u.Memory+measureMemory(pid), u.CPU+measureCPU(pid)
 		for descriptor, target := range listOpenFiles(pid) {
 			var f unix.Stat_t
@@ -33,6 +36,7 @@ func (s *processRun) measure(p *process) (u runner.Usage) {
 			}
 		}
 	}
+
 	return u
 }
 

@@ -14,6 +14,7 @@ func TestMemoryThatForksShareCountsOnce(t *testing.T) {
 	if text, _ := os.ReadFile("/proc/self/smaps_rollup"); !strings.Contains(string(text), "Pss_Anon:") {
 		t.Skip("this kernel does not tell a process's share")
 	}
+
 	// The shell holds 4 MB, and at each line of its input says so, first alone and then with eight forks.
 	cmd := exec.Command("/bin/sh", "-c", `exec 3<&0; x=$(printf %4000000s x); echo; read -r y
 		for i in 1 2 3 4 5 6 7 8; do read -r y <&3 & done; echo; wait`)
@@ -25,11 +26,13 @@ func TestMemoryThatForksShareCountsOnce(t *testing.T) {
 	}
 	defer cmd.Wait()
 	defer in.Close()
+
 	lines, id := bufio.NewScanner(out), processID{PID: cmd.Process.Pid}
 	measure := func() int64 {
 		lines.Scan()
 		return (&processRun{}).measure(&process{processRecord: processRecord{Shim: id, Main: id}}).Memory
 	}
+
 	alone := measure()
 	if _, err := in.Write([]byte("\n")); err != nil {
 		t.Fatal(err)
@@ -47,6 +50,7 @@ func TestProcessorTimeIncludesChildrenThatHaveEnded(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	bufio.NewScanner(out).Scan()
 	id := processID{PID: cmd.Process.Pid}
 	measured := (&processRun{}).measure(&process{processRecord: processRecord{Shim: id, Main: id}}).CPU
@@ -54,6 +58,7 @@ func TestProcessorTimeIncludesChildrenThatHaveEnded(t *testing.T) {
 	if err := cmd.Wait(); err != nil {
 		t.Fatal(err)
 	}
+
 	// Each of the four numbers is rounded down to a tick, and the shell's end takes a little.
 	used := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
 	if measured == 0 || (used-measured).Abs() > 50*time.Millisecond+used/10 {

@@ -52,6 +52,7 @@ func newPod(t *testing.T, cfg Config) *pod {
 		shared: sharedDir(t.TempDir()),
 		logs:   &podlog.Logs{Root: poddir.Root(t.TempDir()), FileSize: 1 << 20, Files: 2},
 	}
+
 	p.node = &podrun.Node{
 		Network: clusterparts.SystemNetwork{}, GoneBy: p.goneBy, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		ReportMetric: func(context.Context, workload.Pod, string, float64) error { return nil },
@@ -69,14 +70,17 @@ func newPod(t *testing.T, cfg Config) *pod {
 	if cfg.Adapt != nil {
 		cfg.Adapt(&p.row, string(p.shared))
 	}
+
 	p.check(os.Chmod(string(p.shared), 0o777)) // the pod may be another user's
 	p.check(p.logs.Root.Record(&p.row))
 	p.touch(fileRun)
+
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("the pod's log: %q", p.log())
 		}
 	})
+
 	return p
 }
 
@@ -91,6 +95,7 @@ func (p *pod) goneBy() time.Time {
 	if !lost {
 		p.promised = time.Now().Add(lease * 5 / 4)
 	}
+
 	promised := p.promised
 	p.mu.Unlock()
 	if stalled != nil {
@@ -99,6 +104,7 @@ func (p *pod) goneBy() time.Time {
 	if lost {
 		return time.Time{}
 	}
+
 	return promised
 }
 
@@ -151,6 +157,7 @@ func (p *pod) prepare(resumed bool) *call {
 		Network:     p.node.Network,
 		Lease:       lease,
 	}
+
 	c.agent = p.node.Begin(c.ctx, &c.running, p.logs.Writer(&p.row))
 	return c
 }
@@ -162,12 +169,14 @@ func (c *call) begin() *call {
 		defer c.agent.End()
 		c.err = retry.CatchPanic(func() error { return run(c.ctx, c.running) })
 	}()
+
 	c.pod.Cleanup(func() {
 		c.stop(context.Canceled)
 		c.kill()
 		_ = os.Remove(c.pod.shared.path(fileRun)) // an earlier cleanup may have
 		_ = c.wait()
 	})
+
 	return c
 }
 
@@ -209,13 +218,16 @@ func (p *pod) startAndDetach() {
 	if err := c.closeNode(); !errors.Is(err, runner.ErrDetached) {
 		p.Fatalf("the node is closed, and Run returns %v; want ErrDetached", err)
 	}
+
 	if !c.agent.MayDetach() {
 		p.Error("Run has said EndsWithNode, and then detaches")
 	}
+
 	p.awaitAlive("a detached pod runs on")
 	if p.shared.has(fileStopping) {
 		p.Error("a detached pod has been asked to stop")
 	}
+
 	p.reopen()
 }
 

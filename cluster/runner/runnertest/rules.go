@@ -62,6 +62,7 @@ func checkStop(p *pod) {
 	if c.hasReturned() {
 		p.Fatalf("Run has returned %v, and the pod has not been given the time to stop", c.err)
 	}
+
 	p.touch(fileSucceed)
 	p.expectAttached(c.wait())
 }
@@ -98,12 +99,15 @@ func checkExecProbes(p *pod) {
 	if c.probe(p.limited(), healthy) == nil {
 		p.Error("a probe's command has failed, and the ExecFunc returns nil")
 	}
+
 	p.touch(fileHealthy)
 	if err := c.probe(p.limited(), healthy); err != nil {
 		p.Fatalf("a probe's command has succeeded, and the result is: %v", err)
 	}
+
 	ctx, cancel := context.WithCancel(p.limited())
 	defer cancel()
+
 	result := make(chan error, 1)
 	endless := workload.Probe{
 		Command: p.shell(": >" + fileProbing + "; while [ -e " + fileProbing + " ]; do sleep 0.1; done"),
@@ -116,6 +120,7 @@ func checkExecProbes(p *pod) {
 	if <-result == nil {
 		p.Error("a probe's command was cut short, and the ExecFunc returns nil")
 	}
+
 	p.awaitAlive("the pod outlives its probes")
 }
 
@@ -144,9 +149,11 @@ func checkGuard(p *pod) {
 	if !spy.refused.Load() {
 		return
 	}
+
 	if p.shared.has(fileStarts) {
 		p.Fatal("Enforces has refused the pod, and it is started")
 	}
+
 	if _, isRefusal := errors.AsType[*runner.GuardError](c.err); !isRefusal {
 		p.Errorf("Enforces has refused the pod, and Run returns %v; want that error", c.err)
 	}
@@ -170,15 +177,18 @@ func checkDetachAndResume(p *pod) {
 	p.startAndDetach()
 	p.touch(fileLastWords)
 	p.awaitFile(fileSpoke, "a detached pod can write to its output")
+
 	c := p.prepare(true).begin()
 	if err := c.probe(p.limited(), workload.Probe{}); err != nil {
 		p.Errorf("Started must also be called for a pod that is found again: %v", err)
 	}
+
 	if p.cfg.Execs {
 		if err := c.probe(p.limited(), workload.Probe{Command: p.shell(":"), Timeout: p.cfg.Patience}); err != nil {
 			p.Errorf("the exec probe of a pod that was found again: %v", err)
 		}
 	}
+
 	p.awaitAlive("a pod that is found again runs on")
 	p.awaitLog(lastWords)
 	p.touch(fileFail)
@@ -206,6 +216,7 @@ func checkDetachAgain(p *pod) {
 			p.Fatalf("the node was closed before a Resumed call, and Run returns %v; want ErrDetached", err)
 		}
 	}
+
 	p.awaitAlive("a detached pod runs on")
 	p.expectStarts(1)
 	p.prepare(true).begin() // the test's end stops it, so that the runner clears up
@@ -276,6 +287,7 @@ func checkRenewal(p *pod) {
 		c := p.start()
 		starts, first := p.starts(), p.lastPromise()
 		time.Sleep(time.Until(first) + quietTime)
+
 		// A runner may start it again after the kill.
 		lives := !p.isQuiet() && p.starts() == starts && p.lastPromise().After(first)
 		c.stop(context.Canceled)

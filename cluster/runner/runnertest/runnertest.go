@@ -54,6 +54,7 @@ func Run(t *testing.T, cfg Config) {
 	if cfg.Run == nil || cfg.InProcess && cfg.Detaches || cfg.Patience < 0 {
 		t.Fatal("runnertest.Config: Run is required, InProcess excludes Detaches, and Patience must not be negative")
 	}
+
 	cfg.Patience = cmp.Or(cfg.Patience, 2*time.Minute)
 	for _, rule := range []struct {
 		name    string

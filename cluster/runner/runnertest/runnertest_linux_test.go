@@ -119,8 +119,10 @@ func TestEachRuleFindsItsFault(t *testing.T) {
 		})
 		return
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	for rule, broken := range brokenRunners {
 		wg.Go(func() {
 			var out []byte
@@ -132,6 +134,7 @@ func TestEachRuleFindsItsFault(t *testing.T) {
 					return
 				}
 			}
+
 			t.Errorf("%s does not say %q:\n%s",
 				rule, broken.says, bytes.ReplaceAll(out, []byte("FAIL"), []byte("fail")))
 		})

@@ -67,6 +67,7 @@ func Act(ctx context.Context, r runner.Running) error {
 	if shared == "" {
 		return errors.New("runnertest: this is not one of the tests' pods")
 	}
+
 	err := shared.appendLine(fileStarts)
 	fmt.Fprintf(r.Log, "%s\n%s\n", standardOutput, standardError)
 	for stop := ctx.Done(); err == nil && shared.has(fileRun); {
@@ -75,12 +76,14 @@ func Act(ctx context.Context, r runner.Running) error {
 			fmt.Fprintln(r.Log, lastWords)
 			err = shared.appendLine(fileSpoke)
 		}
+
 		if succeed {
 			break
 		}
 		if shared.has(fileFail) {
 			return exitCode(failureCode)
 		}
+
 		_ = os.Remove(shared.path(filePing)) // there may be none
 		select {
 		case <-stop:
@@ -90,6 +93,7 @@ func Act(ctx context.Context, r runner.Running) error {
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
+
 	return err
 }
 

@@ -22,6 +22,7 @@ func warmForwarder(tb testing.TB, n int) (*Forwarder, []Question) {
 		tb.Fatal(err)
 	}
 	tb.Cleanup(func() { f.Close() })
+
 	qs := make([]Question, n)
 	slots := make(chan struct{}, 32)
 	for i := range qs {
@@ -29,9 +30,11 @@ func warmForwarder(tb testing.TB, n int) (*Forwarder, []Question) {
 		slots <- struct{}{}
 		f.Resolve(qs[i], func([]byte) { <-slots })
 	}
+
 	for range cap(slots) {
 		slots <- struct{}{}
 	}
+
 	return f, qs
 }
 
@@ -41,6 +44,7 @@ func BenchmarkLookup(b *testing.B) {
 			f, qs := warmForwarder(b, names)
 			b.ReportAllocs()
 			b.ResetTimer()
+
 			b.RunParallel(func(pb *testing.PB) {
 				dst := make([]byte, 0, 512)
 				r := rand.New(rand.NewPCG(1, 2))
@@ -70,12 +74,14 @@ func BenchmarkResolveMiss(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer pc.Close()
+
 	go echo(pc.(*net.UDPConn))
 	f, err := New(Config{Upstreams: []netip.AddrPort{netip.MustParseAddrPort(pc.LocalAddr().String())}})
 	if err != nil {
 		b.Fatal(err)
 	}
 	defer f.Close()
+
 	q := question("0000000000000000.example.org.", mdns.TypeA)
 	slots := make(chan struct{}, 64)
 	var failed atomic.Int64
@@ -85,15 +91,18 @@ func BenchmarkResolveMiss(b *testing.B) {
 		}
 		<-slots
 	}
+
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
 		slots <- struct{}{}
 		copy(q.Name[1:], fmt.Appendf(nil, "%016x", i))
 		f.Resolve(q, done)
 	}
+
 	for range cap(slots) {
 		slots <- struct{}{}
 	}
+
 	if failed.Load() > 0 {
 		b.Errorf("%d failed", failed.Load())
 	}

@@ -71,6 +71,7 @@ func newAnswerCache(size int, maxStale time.Duration, prefetch int) *cache {
 		c.shards[i].entries = map[uint64]*cacheEntry{}
 		c.shards[i].size = size / len(c.shards)
 	}
+
 	return c
 }
 
@@ -97,25 +98,30 @@ func (s *shard) findEntry(key []byte, hash uint64) *cacheEntry {
 func (c *cache) lookupAnswer(dst, key []byte, now time.Duration) (reply []byte, found, prefetch bool) {
 	s, hash := c.shardFor(key)
 	s.mu.Lock()
+
 	e := s.findEntry(key, hash)
 	if e == nil || now >= e.expires && now >= e.staleUntil {
 		s.mu.Unlock()
 		return dst, false, false
 	}
+
 	e.visited = true
 	e.hits++
+
 	left := e.expires - now
 	if left > 0 {
 		s.hits++
 	} else {
 		s.stale++
 	}
+
 	prefetch = c.prefetch > 0 && int(e.hits) >= c.prefetch && now >= e.prefetchAt && left > 0 && !e.prefetched &&
 		!e.failure
 	if prefetch {
 		e.prefetched = true
 	}
 	s.mu.Unlock()
+
 	return e.appendReply(dst, left), true, prefetch
 }
 
@@ -124,17 +130,20 @@ func (c *cache) lookupAnswer(dst, key []byte, now time.Duration) (reply []byte, 
 func (c *cache) lookupStale(dst, key []byte, now, staleUntil time.Duration) ([]byte, bool) {
 	s, hash := c.shardFor(key)
 	s.mu.Lock()
+
 	e := s.findEntry(key, hash)
 	if e == nil || e.failure || now >= e.expires+c.maxStale {
 		s.mu.Unlock()
 		return dst, false
 	}
+
 	e.staleUntil = min(max(e.staleUntil, staleUntil), e.expires+c.maxStale)
 	left := e.expires - now
 	if left <= 0 {
 		s.stale++
 	}
 	s.mu.Unlock()
+
 	return e.appendReply(dst, left), true
 }
 
@@ -166,23 +175,29 @@ func (c *cache) storeFailure(key, msg []byte, now time.Duration) {
 func (c *cache) replaceEntry(key []byte, e *cacheEntry, msg []byte, ttls []uint16, keep bool) {
 	s, hash := c.shardFor(key)
 	e.hash, e.flags = hash, key[len(key)-1]
+
 	e.end = len(msg)
 	e.body = append(make([]byte, 0, len(msg)+2*len(ttls)), msg...)
 	for _, off := range ttls {
 		e.body = binary.BigEndian.AppendUint16(e.body, off)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if old := s.entries[hash]; old != nil {
 		e.visited = old.visited
 		s.unlinkEntry(old)
 	}
+
 	if !keep || e.sizeInBytes() > s.size {
 		return
 	}
+
 	for s.used+e.sizeInBytes() > s.size {
 		s.evictOne()
 	}
+
 	s.pushNewest(e)
 }
 
@@ -204,16 +219,19 @@ func (s *shard) unlinkEntry(e *cacheEntry) {
 	if s.hand == e {
 		s.hand = e.newer
 	}
+
 	if e.older == nil {
 		s.oldest = e.newer
 	} else {
 		e.older.newer = e.newer
 	}
+
 	if e.newer == nil {
 		s.newest = e.older
 	} else {
 		e.newer.older = e.older
 	}
+
 	delete(s.entries, e.hash)
 	s.used -= e.sizeInBytes()
 }
@@ -224,11 +242,13 @@ func (s *shard) evictOne() {
 		if e == nil {
 			e = s.oldest
 		}
+
 		s.hand = e.newer
 		if !e.visited {
 			s.unlinkEntry(e)
 			return
 		}
+
 		e.visited = false
 	}
 }

@@ -31,12 +31,14 @@ func TestCacheAgainstModel(t *testing.T) {
 		expires time.Duration
 		excused time.Duration
 	}
+
 	rapid.Check(t, func(t *rapid.T) {
 		const maxStale = time.Minute
 		size := rapid.IntRange(0, 20_000).Draw(t, "size")
 		c := newAnswerCache(size, maxStale, 3)
 		model := map[int]*kept{}
 		now := time.Duration(0)
+
 		check := func(n int, reply []byte, left time.Duration) {
 			m := model[n]
 			_, _, ttls := cacheFixture(n, 0)
@@ -48,6 +50,7 @@ func TestCacheAgainstModel(t *testing.T) {
 				t.Fatalf("%d: TTL %v with %v left", n, ttl, left)
 			}
 		}
+
 		t.Repeat(map[string]func(*rapid.T){
 			"store": func(t *rapid.T) {
 				n := rapid.IntRange(0, 40).Draw(t, "n")
@@ -63,29 +66,35 @@ func TestCacheAgainstModel(t *testing.T) {
 			"lookup": func(t *rapid.T) {
 				n := rapid.IntRange(0, 40).Draw(t, "n")
 				key, _, _ := cacheFixture(n, 0)
+
 				reply, ok, _ := c.lookupAnswer(nil, key, now)
 				if !ok {
 					return
 				}
+
 				left := staleTTL
 				if m := model[n]; m != nil && now < m.expires {
 					left = m.expires - now
 				} else if m != nil && now >= m.excused {
 					t.Fatalf("%d: given %v after its end", n, now-m.expires)
 				}
+
 				check(n, reply, left)
 			},
 			"stale": func(t *rapid.T) {
 				n := rapid.IntRange(0, 40).Draw(t, "n")
 				key, _, _ := cacheFixture(n, 0)
+
 				reply, ok := c.lookupStale(nil, key, now, now+staleTTL)
 				if !ok {
 					return
 				}
+
 				m := model[n]
 				if m == nil || now >= m.expires+maxStale {
 					t.Fatalf("%d: %+v is too old", n, m)
 				}
+
 				m.excused = now + staleTTL
 				check(n, reply, max(m.expires-now, staleTTL))
 			},
@@ -93,11 +102,13 @@ func TestCacheAgainstModel(t *testing.T) {
 			"": func(t *rapid.T) {
 				var s Stats
 				c.addStats(&s)
+
 				used := 0
 				for e := c.shards[0].oldest; e != nil; e = e.newer {
 					used += e.sizeInBytes()
 					s.Answers--
 				}
+
 				if s.Answers != 0 || used != s.Bytes || used > size {
 					t.Fatalf("%d bytes in the queue, %d counted, %d allowed; %d entries too many",
 						used, s.Bytes, size, s.Answers)
@@ -133,12 +144,14 @@ func TestCacheMemory(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return int(m.HeapAlloc)
 	}
+
 	before := heap()
 	c := newAnswerCache(size, 0, 0)
 	for n := range 50_000 {
 		key, msg, ttls := cacheFixture(n, 16)
 		c.storeAnswer(key, msg, ttls, time.Minute, 0)
 	}
+
 	var s Stats
 	c.addStats(&s)
 	grown := heap() - before
@@ -146,6 +159,7 @@ func TestCacheMemory(t *testing.T) {
 	if grown > size*11/10 || s.Answers < 25_000 {
 		t.Errorf("%d answers take %d bytes, want at least 25,000 in %d", s.Answers, grown, size)
 	}
+
 	runtime.KeepAlive(c)
 }
 
@@ -155,9 +169,11 @@ func TestEviction(t *testing.T) {
 	for seed := range scale.Seeds(t, 1) {
 		r = rand.New(rand.NewPCG(seed, 2))
 	}
+
 	names := rand.NewZipf(r, 1.1, 1, 20_000)
 	c := newAnswerCache(500*256, 0, 0)
 	var fifo []int
+
 	in := map[int]bool{}
 	hits, fifoHits := 0, 0
 	for i := range scale.N(200_000) {
@@ -165,23 +181,28 @@ func TestEviction(t *testing.T) {
 		if i%3 == 0 {
 			n = 1_000_000 + i
 		}
+
 		key, msg, ttls := cacheFixture(n, 16)
 		if _, ok, _ := c.lookupAnswer(nil, key, 0); ok {
 			hits++
 		} else {
 			c.storeAnswer(key, msg, ttls, time.Minute, 0)
 		}
+
 		if in[n] {
 			fifoHits++
 			continue
 		}
+
 		fifo = append(fifo, n)
 		if len(fifo) > len(c.shards[0].entries) {
 			delete(in, fifo[0])
 			fifo = fifo[1:]
 		}
+
 		in[n] = true
 	}
+
 	t.Logf("%d hits, %d in order of arrival", hits, fifoHits)
 	if hits*100 < fifoHits*110 {
 		t.Errorf("%d hits, want at least 10 %% more than %d", hits, fifoHits)

@@ -82,18 +82,22 @@ func TestErraticUpstreams(t *testing.T) {
 				Duplicate: 0.05,
 				Reorder:   0.1,
 			})
+
 			type asked struct {
 				name string
 				*result
 			}
+
 			var all []asked
 			for range 1000 {
 				name := fmt.Sprintf("%d.example.org.", rng.IntN(100))
 				all = append(all, asked{name, w.ask(question(name, mdns.TypeA))})
 				time.Sleep(time.Duration(rng.ExpFloat64() * float64(50*time.Millisecond)))
 			}
+
 			time.Sleep(w.f.cfg.Timeout)
 			synctest.Wait()
+
 			failed := 0
 			for _, a := range all {
 				switch {
@@ -105,6 +109,7 @@ func TestErraticUpstreams(t *testing.T) {
 					w.want(a.result, mdns.RcodeSuccess, addressOf(a.name))
 				}
 			}
+
 			time.Sleep(w.f.cfg.Timeout + time.Millisecond)
 			s := w.f.Stats()
 			if failed > 200/len(do) || s.InFlight > 0 {

@@ -44,6 +44,7 @@ func (c *Config) defaultAndValidate() error {
 	if n := len(c.Upstreams); n < 1 && c.ResolvConf == "" || n > maxUpstreams {
 		errs.Addf("Upstreams", "has %d entries, must have 1 to 16", n)
 	}
+
 	c.Upstreams = slices.Clone(c.Upstreams)
 	for i, u := range c.Upstreams {
 		path := fmt.Sprintf("Upstreams[%d]", i)
@@ -56,12 +57,15 @@ func (c *Config) defaultAndValidate() error {
 		case slices.Contains(c.Upstreams[:i], u):
 			errs.Addf(path, "%v is a duplicate", u)
 		}
+
 		c.Upstreams[i] = u
 	}
+
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Network == nil {
 		c.Network = clusterparts.SystemNetwork{}
 	}
+
 	defaultInRange(&errs, "Sockets", &c.Sockets, 4, 1, 64)
 	defaultInRange(&errs, "Timeout", &c.Timeout, 10*time.Second, 10*time.Millisecond, time.Minute)
 	defaultInRange(&errs, "MaxInFlight", &c.MaxInFlight, 4096, 1, 1<<15)

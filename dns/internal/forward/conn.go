@@ -48,10 +48,12 @@ func (uc *upstreamConn) registerExchange(x *exchange) bool {
 	if len(uc.pending) >= 1<<15 {
 		return false
 	}
+
 	x.id = uint16(rand.Uint32())
 	for uc.pending[x.id] != nil {
 		x.id = uint16(rand.Uint32())
 	}
+
 	binary.BigEndian.PutUint16(x.query, x.id)
 	x.conn, uc.pending[x.id] = uc, x
 	uc.used = true
@@ -62,10 +64,12 @@ func (uc *upstreamConn) registerExchange(x *exchange) bool {
 func (f *Forwarder) registerConn(u *upstream, conn net.Conn) *upstreamConn {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.closed || u.ctx.Err() != nil {
 		conn.Close()
 		return nil
 	}
+
 	uc := newUpstreamConn(conn)
 	uc.to = u
 	f.conns[uc] = struct{}{}

@@ -45,6 +45,7 @@ func TestPacketLossKeepsDNSSEC(t *testing.T) {
 		signed := question("b.example.org.", mdns.TypeA)
 		signed.DO = true
 		w.want(w.wait(w.ask(signed)), mdns.RcodeServerFailure)
+
 		for i, q := range w.ups[0].queries() {
 			if q.IsEdns0() == nil {
 				w.Errorf("query %d has no EDNS", i)

@@ -50,9 +50,11 @@ func replyTo(q *mdns.Msg, rcode int, rrs ...string) *mdns.Msg {
 			m.Answer = append(m.Answer, rr)
 		}
 	}
+
 	if opt := q.IsEdns0(); opt != nil {
 		m.SetEdns0(4096, opt.Do())
 	}
+
 	return m
 }
 
@@ -85,13 +87,16 @@ func listenBoth(t testing.TB, network clusterparts.Network, address string) (net
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		l, err := network.Listen(context.Background(), "tcp", pc.LocalAddr().String())
 		if err == nil {
 			return pc, l
 		}
+
 		pc.Close()
 		failed = err
 	}
+
 	t.Fatal(failed)
 	return nil, nil
 }
@@ -104,6 +109,7 @@ func newFakeUpstream(t testing.TB, network clusterparts.Network, address string,
 	var work sync.WaitGroup
 	var conns sync.Map
 	work.Go(func() { u.serveUDP(pc) })
+
 	work.Go(func() {
 		for {
 			c, err := l.Accept()
@@ -114,12 +120,14 @@ func newFakeUpstream(t testing.TB, network clusterparts.Network, address string,
 			work.Go(func() { u.serveTCP(c) })
 		}
 	})
+
 	t.Cleanup(func() {
 		pc.Close()
 		l.Close()
 		conns.Range(func(c, _ any) bool { c.(net.Conn).Close(); return true })
 		work.Wait()
 	})
+
 	return u
 }
 
@@ -141,10 +149,12 @@ func (u *fakeUpstream) serveTCP(c net.Conn) {
 		if _, err := io.ReadFull(c, length[:]); err != nil {
 			return
 		}
+
 		buf := make([]byte, binary.BigEndian.Uint16(length[:]))
 		if _, err := io.ReadFull(c, buf); err != nil {
 			return
 		}
+
 		u.handleQuery(buf, true, c.RemoteAddr(), func(b []byte) {
 			if b == nil {
 				c.Close()
@@ -196,18 +206,22 @@ func runTestbed(t *testing.T, cfg Config, do []func(query), test func(w *testbed
 	synctest.Test(t, func(t *testing.T) {
 		w := &testbed{T: t, net: memnet.New(memnet.Config{Link: memnet.Link{Latency: time.Millisecond / 2}})}
 		t.Cleanup(func() { w.net.Close() })
+
 		for i, do := range do {
 			u := newFakeUpstream(t, w.net.Host(string(rune('a'+i))), ":53", do)
 			w.ups = append(w.ups, u)
 			cfg.Upstreams = append(cfg.Upstreams, u.addr)
 		}
+
 		cfg.Network = w.net.Host("client")
 		f, err := New(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		w.f = f
 		t.Cleanup(func() { f.Close() })
+
 		test(w)
 	})
 }
@@ -246,6 +260,7 @@ func (w *testbed) ask(q Question) *result {
 		clear(b) // the callback owns b
 		r.ready <- struct{}{}
 	})
+
 	return r
 }
 
@@ -273,10 +288,12 @@ func (w *testbed) want(r *result, rcode int, rrs ...string) {
 		w.Error("no answer")
 		return
 	}
+
 	var got []string
 	for _, rr := range r.Answer {
 		got = append(got, strings.TrimPrefix(rr.String(), rr.Header().String()))
 	}
+
 	if r.Rcode != rcode || strings.Join(got, " ") != strings.Join(rrs, " ") {
 		w.Errorf("%s %v, want %s %v", mdns.RcodeToString[r.Rcode], got, mdns.RcodeToString[rcode], rrs)
 	}

@@ -55,6 +55,7 @@ func (f *Forwarder) startFlight(key []byte, now time.Duration) *flight {
 	f.flights[string(key)] = fl
 	f.running++
 	f.stats.Asked++
+
 	best := f.pickUpstream(fl, now)
 	for _, u := range f.upstreams {
 		if u != best && now >= u.nextProbe {
@@ -62,6 +63,7 @@ func (f *Forwarder) startFlight(key []byte, now time.Duration) *flight {
 			break
 		}
 	}
+
 	f.startExchange(fl, best, now)
 	return fl
 }
@@ -105,22 +107,27 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 	if !fl.useTCP && fl.triesTo(u) == udpTries && fl.unansweredTries(u) == udpTries {
 		x.overTCP, x.tcp = true, u.spareTCP
 	}
+
 	x.query = buildUpstreamQuery(fl.key, x.noEDNS, f.cfg.RandomCase)
 	fl.tries = append(fl.tries, x)
 	fl.outstanding++
 	u.noteQuery(now)
+
 	wait := u.hedgeDelay()
 	if x.overTCP {
 		wait *= 2 // connecting takes another round trip
 	} else if uc := u.pickSocket(); uc != nil {
 		uc.registerExchange(x)
 	}
+
 	if rounds := len(fl.tries) / len(f.upstreams); rounds > 0 {
 		wait = max(wait, retryDelay<<(rounds-1))
 	}
+
 	if len(fl.tries) >= maxTries {
 		wait = f.cfg.Timeout
 	}
+
 	fl.retryAt = now + wait
 	f.scheduleOpenFlight(fl, now)
 	return effects{send: fl.tries[len(fl.tries)-1:]}
@@ -162,6 +169,7 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 			fl.rcode = byte(r.rcode)
 		}
 	}
+
 	return f.failOver(fl, now)
 }
 
@@ -178,6 +186,7 @@ func (f *Forwarder) acceptAnswer(fl *flight, r *reply, now time.Duration) effect
 		ttl = min(max(ttl, f.cfg.MinTTL), high)
 		setTTLs(r.msg, r.ttls, uint32(ttl/time.Second))
 	}
+
 	f.cache.storeAnswer(fl.key, r.msg, r.ttls, ttl, now)
 	return f.finishFlight(fl, flightAnswered, r.msg)
 }
@@ -189,12 +198,15 @@ func (f *Forwarder) failOver(fl *flight, now time.Duration) effects {
 		f.lingerOrRelease(fl)
 		return effects{}
 	}
+
 	if u := f.pickUpstream(fl, now); fl.triesTo(u) == 0 && !f.closed {
 		return f.startExchange(fl, u, now)
 	}
+
 	if slices.ContainsFunc(fl.tries, func(x *exchange) bool { return !x.done && !x.to.isSilent(now) }) {
 		return effects{}
 	}
+
 	return f.finishStaleOrFail(fl, now, fl.rcode != 0 || fl.truncatedReply != nil)
 }
 
@@ -205,6 +217,7 @@ func (f *Forwarder) finishStaleOrFail(fl *flight, now time.Duration, must bool) 
 	if !ok && !must {
 		return effects{}
 	}
+
 	if !ok {
 		reply = fl.truncatedReply
 		if reply == nil {
@@ -213,6 +226,7 @@ func (f *Forwarder) finishStaleOrFail(fl *flight, now time.Duration, must bool) 
 		}
 		f.cache.storeFailure(fl.key, reply, now)
 	}
+
 	return f.finishFlight(fl, flightFailed, reply)
 }
 
@@ -263,10 +277,12 @@ func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
 			return e
 		}
 	}
+
 	if now < fl.retryAt {
 		f.scheduleOpenFlight(fl, now)
 		return effects{}
 	}
+
 	probes := f.probeForLoops(fl, now)
 	return effects{send: append(probes, f.startExchange(fl, f.pickUpstream(fl, now), now).send...)}
 }

@@ -34,11 +34,13 @@ func New(cfg Config) (*Forwarder, error) {
 	if err := cfg.defaultAndValidate(); err != nil {
 		return nil, err
 	}
+
 	file := resolvConf{cfg: &cfg}
 	addrs, err := file.readUpstreams()
 	if err != nil {
 		return nil, err
 	}
+
 	f := &Forwarder{
 		cfg: cfg, start: time.Now(), cache: newAnswerCache(cfg.CacheBytes, cfg.MaxStale, cfg.Prefetch),
 		conns: map[*upstreamConn]struct{}{}, flights: map[string]*flight{}, loopProbes: map[string]loopProbe{},
@@ -50,6 +52,7 @@ func New(cfg Config) (*Forwarder, error) {
 	if cfg.ResolvConf != "" {
 		f.work.Go(func() { f.followResolvConf(&file) })
 	}
+
 	return f, nil
 }
 
@@ -82,6 +85,7 @@ func (f *Forwarder) Resolve(q Question, done func(reply []byte)) {
 	if ok {
 		done(reply)
 	}
+
 	*buf = reply
 	replyBuffers.Put(buf)
 	if !ok {
@@ -99,6 +103,7 @@ func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 		done(buildFailure(key, rcodeServFail))
 		return
 	}
+
 	fl := f.flights[string(key)]
 	if f.closed || f.waiting >= f.cfg.MaxInFlight || fl == nil && f.running >= f.cfg.MaxInFlight {
 		f.stats.Refused++
@@ -106,6 +111,7 @@ func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 		f.shedQuery(key, now, done)
 		return
 	}
+
 	var send []*exchange
 	if fl == nil {
 		fl = f.startFlight(key, now)
@@ -113,11 +119,13 @@ func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 	} else {
 		f.stats.Joined++
 	}
+
 	if done != nil {
 		fl.waiters = append(fl.waiters, done)
 		f.waiting++
 	}
 	f.mu.Unlock()
+
 	f.runEffects(effects{send: send})
 }
 
@@ -138,14 +146,17 @@ func (f *Forwarder) runEffects(e effects) {
 	for _, x := range e.send {
 		f.sendExchange(x)
 	}
+
 	if len(e.waiters) == 0 {
 		return
 	}
+
 	buf := replyBuffers.Get().(*[]byte)
 	for _, done := range e.waiters {
 		*buf = append((*buf)[:0], e.reply...)
 		done(*buf)
 	}
+
 	replyBuffers.Put(buf)
 }
 
@@ -166,30 +177,37 @@ func (f *Forwarder) sendExchange(x *exchange) {
 func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 	wellFormed := r.parse(msg)
 	f.mu.Lock()
+
 	var x *exchange
 	if wellFormed {
 		x = uc.pending[r.messageID()]
 	}
+
 	if x == nil || !echoesQuestion(r.question, x.query, false) {
 		f.stats.Ignored++
 		f.mu.Unlock()
 		return
 	}
+
 	if f.cfg.RandomCase && !x.overTCP && !echoesQuestion(r.question, x.query, true) {
 		r.truncated, r.partial = true, false // possibly spoofed: retry over TCP
 	}
+
 	now := f.sinceStart()
 	uc.replied, uc.awaitingReply = true, false
 	if !x.overTCP || f.cfg.TLS != nil {
 		x.to.observeRTT(now - x.sent)
 	}
+
 	if !r.isFailure() || r.truncated {
 		x.to.noteAnswer(now)
 		x.noteEDNSSupport(now)
 	}
+
 	f.closeExchange(x)
 	e := f.processReply(x, r, now)
 	f.mu.Unlock()
+
 	f.runEffects(e)
 }
 
@@ -240,10 +258,12 @@ func (f *Forwarder) Close() error {
 			f.releaseFlight(fl)
 		}
 	}
+
 	f.timeline.timer.Stop()
 	f.mu.Unlock()
 	for _, e := range left {
 		f.runEffects(e)
 	}
+
 	return nil
 }

@@ -31,15 +31,18 @@ func TestResolve(t *testing.T) {
 		if r.took > 2*time.Millisecond {
 			w.Errorf("took %v", r.took)
 		}
+
 		if q := w.ups[0].queries(); len(q) != 1 || !q[0].RecursionDesired || q[0].IsEdns0().UDPSize() != udpSize {
 			w.Errorf("upstream got %v", q)
 		}
+
 		time.Sleep(10 * time.Second)
 		r = w.resolve("www.example.org.", mdns.TypeA)
 		w.want(r, mdns.RcodeSuccess, addr)
 		if r.took != 0 || r.Answer[0].Header().Ttl != 50 {
 			w.Errorf("from the cache after %v: %v", r.took, r.Answer)
 		}
+
 		time.Sleep(50 * time.Second)
 		w.resolve("www.example.org.", mdns.TypeA)
 		if q := w.ups[0].queries(); len(q) != 1 {
@@ -59,17 +62,21 @@ func TestSameQuestion(t *testing.T) {
 				all = append(all, w.ask(q))
 			}
 		}
+
 		for _, r := range all {
 			w.want(w.wait(r), mdns.RcodeSuccess, addr)
 		}
+
 		flags := map[[2]bool]int{}
 		for _, q := range w.ups[0].queries() {
 			flags[[2]bool{q.IsEdns0().Do(), q.CheckingDisabled}]++
 		}
+
 		want := fmt.Sprint(map[[2]bool]int{{}: 1, {true, false}: 1, {false, true}: 1, {true, true}: 1})
 		if fmt.Sprint(flags) != want {
 			w.Errorf("upstream got %v by DO and CD, want %v", flags, want)
 		}
+
 		if s := w.f.Stats(); s.Asked != 4 || s.Joined != 16 || s.InFlight != 0 {
 			w.Errorf("%+v", s)
 		}
@@ -98,6 +105,7 @@ func TestForgeries(t *testing.T) {
 		r.Question = slices.Clone(r.Question)
 		return pack(r)
 	}
+
 	const bad = " 60 IN A 203.0.113.66"
 	forgeries := map[string]func(q query) []byte{
 		"another ID": func(q query) []byte { m := q.Copy(); m.Id++; return lie(m, q.name()+bad) },
@@ -113,6 +121,7 @@ func TestForgeries(t *testing.T) {
 		"cut off":       func(q query) []byte { b := lie(q.Msg, q.name()+bad); return b[:len(b)-1-11] },
 		"a few bytes":   func(q query) []byte { return pack(q.Msg)[:3] },
 	}
+
 	for name, forge := range forgeries {
 		t.Run(name, func(t *testing.T) {
 			runTestbed(t, Config{}, []func(query){func(q query) {
@@ -126,6 +135,7 @@ func TestForgeries(t *testing.T) {
 			})
 		})
 	}
+
 	t.Run("another source", func(t *testing.T) {
 		runTestbed(t, Config{}, []func(query){silent, silent}, func(w *testbed) {
 			forger, err := w.net.Host("forger").ListenPacket(context.Background(), "udp", ":53")
@@ -133,10 +143,12 @@ func TestForgeries(t *testing.T) {
 				w.Fatal(err)
 			}
 			defer forger.Close()
+
 			w.ups[0].set(func(q query) {
 				forger.WriteTo(pack(replyTo(q.Msg, mdns.RcodeSuccess, q.name()+bad)),
 					net.UDPAddrFromAddrPort(netip.MustParseAddrPort(q.from)))
 			})
+
 			w.want(w.resolve("www.example.org.", mdns.TypeA), mdns.RcodeServerFailure)
 		})
 	})
@@ -151,6 +163,7 @@ func TestRandomCase(t *testing.T) {
 		if q := w.ups[0].queries(); len(q) != 1 || q[0].Question[0].Name == name || r.Question[0].Name != name {
 			w.Errorf("asked %v, and got %v", q, r.Question)
 		}
+
 		w.ups[0].set(func(q query) {
 			q.Question[0].Name = q.name()
 			if q.tcp {
@@ -159,6 +172,7 @@ func TestRandomCase(t *testing.T) {
 			}
 			q.fail(mdns.RcodeNameError)
 		})
+
 		w.want(w.resolve("x"+name, mdns.TypeA), mdns.RcodeSuccess, addr)
 	})
 }
@@ -173,6 +187,7 @@ func TestSourcePortRotation(t *testing.T) {
 		if !maps.Equal(before, w.f.sockets()) {
 			w.Error("unused sockets were replaced")
 		}
+
 		var rounds [2]map[string]bool
 		for i := range rounds {
 			rounds[i] = map[string]bool{}
@@ -180,18 +195,23 @@ func TestSourcePortRotation(t *testing.T) {
 			for j := range 100 {
 				all = append(all, w.ask(question(fmt.Sprintf("%d.%d.example.org.", i, j), mdns.TypeA)))
 			}
+
 			for _, r := range all {
 				w.want(w.wait(r), mdns.RcodeSuccess, addr)
 			}
+
 			got := w.ups[0].queries()
 			for _, q := range got {
 				rounds[i][q.from] = true
 			}
+
 			if len(got) != 100 || len(rounds[i]) != 4 {
 				w.Errorf("%d questions from %v", len(got), rounds[i])
 			}
+
 			time.Sleep(2 * socketLifetime)
 		}
+
 		for from := range rounds[1] {
 			if rounds[0][from] {
 				w.Errorf("%s is still in use", from)
@@ -209,6 +229,7 @@ func TestRetry(t *testing.T) {
 				answerWithAddr(q)
 			}
 		})
+
 		r := w.resolve("www.example.org.", mdns.TypeA)
 		w.want(r, mdns.RcodeSuccess, addr)
 		if r.took < 3*retryDelay || r.took > 3*retryDelay+10*time.Millisecond {
@@ -225,16 +246,19 @@ func TestHedge(t *testing.T) {
 		for i := range 50 {
 			w.resolve(fmt.Sprintf("%d.example.org.", i), mdns.TypeA)
 		}
+
 		w.ups[0].queries()
 		if n := len(w.ups[1].queries()); n > 2 {
 			w.Errorf("the slower one was asked %d times", n)
 		}
+
 		w.ups[0].set(func(q query) { time.AfterFunc(time.Second, func() { q.fail(mdns.RcodeNameError) }) })
 		r := w.resolve("www.example.org.", mdns.TypeA)
 		w.want(r, mdns.RcodeSuccess, addr)
 		if r.took > minHedgeDelay+10*time.Millisecond {
 			w.Errorf("took %v", r.took)
 		}
+
 		time.Sleep(2 * time.Second) // the late answer changes nothing
 		w.want(w.resolve("www.example.org.", mdns.TypeA), mdns.RcodeSuccess, addr)
 		if s := w.f.Stats(); s.InFlight != 0 {
@@ -256,6 +280,7 @@ func TestDeadUpstream(t *testing.T) {
 			}
 			return slow
 		}
+
 		ask(10)
 		w.ups[0].set(silent)
 		w.ups[0].queries()
@@ -265,9 +290,11 @@ func TestDeadUpstream(t *testing.T) {
 		if n := len(w.ups[0].queries()); n < 5 || n > 15 {
 			w.Errorf("it was asked %d times in a minute", n)
 		}
+
 		if s := w.f.Stats(); !s.Upstreams[0].Silent || s.Upstreams[1].Silent {
 			w.Errorf("%+v", s)
 		}
+
 		w.ups[0].set(answerWithAddr)
 		if n := ask(400); n > 0 || w.f.Stats().Upstreams[0].Silent {
 			w.Errorf("%d waited; %+v", n, w.f.Stats())
@@ -295,27 +322,32 @@ func TestTimeout(t *testing.T) {
 		for _, u := range w.ups {
 			u.set(func(q query) { time.AfterFunc(2*time.Second, func() { answerWithAddr(q) }) })
 		}
+
 		r := w.resolve("www.example.org.", mdns.TypeA)
 		w.want(r, mdns.RcodeServerFailure)
 		if r.took != 1800*time.Millisecond {
 			w.Errorf("took %v", r.took)
 		}
+
 		r = w.resolve("www.example.org.", mdns.TypeA)
 		w.want(r, mdns.RcodeServerFailure)
 		if r.took != 0 {
 			w.Errorf("the failure was forgotten: %v", r.took)
 		}
+
 		time.Sleep(300 * time.Millisecond) // the late replies have arrived by now
 		r = w.resolve("www.example.org.", mdns.TypeA)
 		w.want(r, mdns.RcodeSuccess, addr)
 		if r.took != 0 {
 			w.Errorf("took %v", r.took)
 		}
+
 		time.Sleep(4 * time.Second)
 		if s := w.f.Stats(); s.InFlight != 0 || s.Failed != 1 {
 			w.Errorf("%+v", s)
 		}
 	})
+
 	runTestbed(t, Config{}, []func(query){silent}, func(w *testbed) {
 		if r := w.resolve("www.example.org.", mdns.TypeA); r.took != 10*time.Second {
 			w.Errorf("by default, took %v", r.took)
@@ -336,15 +368,18 @@ func TestRefusals(t *testing.T) {
 			if rcode > 15 {
 				want = mdns.RcodeServerFailure
 			}
+
 			r := w.resolve("none.example.org.", mdns.TypeA)
 			w.want(r, want)
 			if r.took > 50*time.Millisecond {
 				w.Errorf("took %v", r.took)
 			}
+
 			w.resolve("none.example.org.", mdns.TypeA)
 			if n := len(w.ups[1].queries()); n != 2 {
 				w.Errorf("asked %d times", n)
 			}
+
 			time.Sleep(failureTTL)
 			w.resolve("none.example.org.", mdns.TypeA)
 			if n := len(w.ups[1].queries()); n != 1 {
@@ -386,6 +421,7 @@ func TestOptions(t *testing.T) {
 		m.IsEdns0().Option = []mdns.EDNS0{
 			&mdns.EDNS0_SUBNET{Code: mdns.EDNS0SUBNET, Family: 1, SourceNetmask: 24, Address: net.IP{10, 1, 2, 0}},
 		}
+
 		glue, _ := mdns.NewRR("ns.example.org. 60 IN A 192.0.2.9")
 		switch {
 		case strings.HasPrefix(q.name(), "before"):
@@ -393,6 +429,7 @@ func TestOptions(t *testing.T) {
 		case strings.HasPrefix(q.name(), "behind"):
 			m.Extra = append(m.Extra, glue)
 		}
+
 		q.send(pack(m))
 	}}, func(w *testbed) {
 		for name, extra := range map[string]int{"before": 1, "behind": 0, "alone": 0} {
@@ -416,6 +453,7 @@ func TestMaxInFlight(t *testing.T) {
 				w.Errorf("question %d: %v", i, r)
 			}
 		}
+
 		time.Sleep(staleDelay + time.Millisecond) // unanswered names make room long before Timeout
 		w.ups[0].set(answerWithAddr)
 		w.want(w.resolve("d.", mdns.TypeA), mdns.RcodeSuccess, addr)
@@ -431,22 +469,27 @@ func TestClose(t *testing.T) {
 		for i := range 20 {
 			all = append(all, w.ask(question(fmt.Sprintf("%d.example.org.", i/2), mdns.TypeA)))
 		}
+
 		time.Sleep(time.Millisecond)
 		w.ups[0].set(func(q query) {
 			if !q.tcp {
 				answerTooLongForUDP(q)
 			}
 		})
+
 		all = append(all, w.ask(question("long.example.org.", mdns.TypeA)))
 		time.Sleep(10 * time.Millisecond)
 		w.f.Close()
+
 		all = append(all, w.ask(question("after.example.org.", mdns.TypeA)))
 		for _, r := range all {
 			w.want(r, mdns.RcodeServerFailure)
 		}
+
 		if s := w.f.Stats(); s.InFlight != 0 {
 			w.Errorf("%+v", s)
 		}
+
 		synctest.Wait()
 		w.f.Close()
 	})
@@ -459,6 +502,7 @@ func TestConfig(t *testing.T) {
 		}
 		return out
 	}
+
 	good := up("127.0.0.1:53")
 	for want, cfg := range map[string]Config{
 		"Upstreams":      {},
@@ -493,13 +537,16 @@ func TestLoopback(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	nobody := netip.MustParseAddrPort(pc.LocalAddr().String())
 	defer pc.Close()
+
 	f, err := New(Config{Upstreams: []netip.AddrPort{nobody, u.addr}, CacheBytes: 50_000, Timeout: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	var work sync.WaitGroup
 	for g := range 8 {
 		work.Go(func() {
@@ -513,10 +560,12 @@ func TestLoopback(t *testing.T) {
 					}
 					close(done)
 				})
+
 				<-done
 			}
 		})
 	}
+
 	work.Wait()
 	if s := f.Stats(); s.Bytes > 50_000 || s.Hits == 0 {
 		t.Errorf("%+v", s)

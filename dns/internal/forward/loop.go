@@ -26,23 +26,28 @@ func (f *Forwarder) probeForLoops(fl *flight, now time.Duration) (send []*exchan
 	if fl.loopProbed || len(fl.waiters) < 2 || now < fl.start+retryDelay {
 		return nil
 	}
+
 	fl.loopProbed = true
 	for _, u := range f.upstreams {
 		if fl.unansweredTries(u) == 0 || now < u.nextLoopProbe && now >= u.loopsUntil {
 			continue
 		}
+
 		key := append(fmt.Appendf(nil, "\x10%016x", rand.Uint64()), fl.key...)
 		if len(key) > maxKey {
 			break
 		}
+
 		u.nextLoopProbe = now + loopMemory
 		f.loopProbes[string(firstLabel(key))] = loopProbe{fl, u}
+
 		// As a flight that only lingers, it is neither repeated nor cached.
 		probe := &flight{key: key, start: now, index: -1, useTCP: f.cfg.TLS != nil, state: flightAnswered}
 		f.running++
 		send = append(send, f.startExchange(probe, u, now).send...)
 		f.timeline.scheduleFlight(probe, now+staleDelay)
 	}
+
 	return send
 }
 
@@ -52,6 +57,7 @@ func (f *Forwarder) breakLoop(p loopProbe) {
 	f.mu.Lock()
 	now, fl := f.sinceStart(), p.suspect
 	known := now < p.to.loopsUntil
+
 	p.to.loopsUntil = now + loopMemory
 	var e effects
 	if fl.state == flightOpen {
@@ -64,10 +70,12 @@ func (f *Forwarder) breakLoop(p loopProbe) {
 		e = f.failOver(fl, now)
 	}
 	f.mu.Unlock()
+
 	if !known {
 		name, _, _ := mdns.UnpackDomainName(fl.key, 0)
 		f.cfg.Logger.Error("dns: forwarding loop: the upstream sends queries back to this server",
 			"upstream", p.to.addr, "name", name)
 	}
+
 	f.runEffects(e)
 }

@@ -71,6 +71,7 @@ func buildUpstreamQuery(key []byte, noEDNS, randomCase bool) []byte {
 	if noEDNS {
 		return msg
 	}
+
 	msg[11] = 1
 	do := key[len(key)-1] & flagDO << 7
 	return append(msg, 0, 0, typeOPT, udpSize>>8, udpSize&0xff, 0, 0, do, 0, 0, 0)
@@ -97,6 +98,7 @@ func echoesQuestion(question, query []byte, exact bool) bool {
 	if headerLen+len(question) > len(query) {
 		return false
 	}
+
 	asked := query[headerLen : headerLen+len(question)]
 	name := len(question) - 4
 	for i, c := range question {
@@ -104,6 +106,7 @@ func echoesQuestion(question, query []byte, exact bool) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -136,6 +139,7 @@ func (r *reply) parse(msg []byte) bool {
 	if len(msg) < headerLen || msg[2]>>3 != 0x10 { // QR, opcode QUERY
 		return false
 	}
+
 	switch n := binary.BigEndian.Uint16(msg[4:]); {
 	case n == 0 && isEDNSRejection(int(msg[3]&0xf)):
 		r.rcode = int(msg[3] & 0xf)
@@ -143,10 +147,12 @@ func (r *reply) parse(msg []byte) bool {
 	case n != 1:
 		return false
 	}
+
 	off, ok := skipName(msg, headerLen)
 	if !ok || off+4 > len(msg) {
 		return false
 	}
+
 	r.question = msg[headerLen : off+4]
 	r.rcode = int(msg[3] & 0xf)
 	r.truncated = msg[2]&0x02 != 0
@@ -155,6 +161,7 @@ func (r *reply) parse(msg []byte) bool {
 		r.truncated = r.truncated || len(msg) >= plainSize
 		return r.truncated
 	}
+
 	r.partial = r.truncated && r.answered
 	msg[2] = 0x81 | msg[2]&0x02 // not authoritative
 	msg[3] = msg[3]&0x3f | 0x80 // recursion is available; AD, CD and rcode stay
@@ -170,6 +177,7 @@ func (r *reply) parseSections(off int) bool {
 			if !ok {
 				return false
 			}
+
 			if rec.kind == typeOPT {
 				if section != sectionAdditional || cut > 0 {
 					return false
@@ -180,15 +188,19 @@ func (r *reply) parseSections(off int) bool {
 				cut = off
 				binary.BigEndian.PutUint16(msg[10:], i)
 			}
+
 			if cut == 0 {
 				r.noteRecord(section, rec)
 			}
+
 			off = rec.end
 		}
 	}
+
 	if cut > 0 {
 		off = cut
 	}
+
 	r.msg = msg[:off]
 	return true
 }
@@ -232,6 +244,7 @@ func Truncate(reply []byte, size int) []byte {
 	if len(reply) <= size || !ok {
 		return reply
 	}
+
 	off += 4
 	answers := binary.BigEndian.Uint16(reply[6:])
 	for section := sectionAnswer; section <= sectionAdditional; section++ {
@@ -241,14 +254,17 @@ func Truncate(reply []byte, size int) []byte {
 				off = rec.end
 				continue
 			}
+
 			if section == sectionAnswer || section == sectionAuthority && answers == 0 {
 				reply[2] |= 0x02
 			}
+
 			binary.BigEndian.PutUint16(reply[6+2*section:], i)
 			clear(reply[8+2*section : headerLen])
 			return reply[:off]
 		}
 	}
+
 	return reply[:off]
 }
 
@@ -292,5 +308,6 @@ func skipName(msg []byte, off int) (end int, ok bool) {
 			off += 1 + c
 		}
 	}
+
 	return 0, false
 }

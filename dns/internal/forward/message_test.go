@@ -36,33 +36,40 @@ func FuzzParse(f *testing.F) {
 	for _, s := range seeds() {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, msg []byte) {
 		var want, got mdns.Msg
 		valid := want.Unpack(msg) == nil
+
 		var r reply
 		if !r.parse(bytes.Clone(msg)) || r.truncated || r.question == nil || !valid {
 			return
 		}
+
 		if err := got.Unpack(r.msg); err != nil {
 			if slices.ContainsFunc(slices.Concat(want.Answer, want.Ns, want.Extra), mayContainNames) {
 				return
 			}
 			t.Fatalf("%v: %x of %x", err, r.msg, msg)
 		}
+
 		if got.Authoritative || !got.RecursionAvailable || len(got.Question) != 1 || got.IsEdns0() != nil {
 			t.Fatalf("%v", got)
 		}
+
 		for i, rr := range want.Extra {
 			if rr.Header().Rrtype == mdns.TypeOPT {
 				want.Extra = want.Extra[:i]
 				break
 			}
 		}
+
 		a := fmt.Sprint(want.Question, want.Answer, want.Ns, want.Extra)
 		b := fmt.Sprint(got.Question, got.Answer, got.Ns, got.Extra)
 		if a != b {
 			t.Fatalf("%s\nbecame\n%s", a, b)
 		}
+
 		if n := len(got.Answer) + len(got.Ns) + len(got.Extra); len(r.ttls) != n {
 			t.Fatalf("%d TTLs in %d records", len(r.ttls), n)
 		}
@@ -78,6 +85,7 @@ func TestTruncate(t *testing.T) {
 	for i := range 3 {
 		rrs = append(rrs, fmt.Sprintf("www.example.org. 60 IN A 192.0.2.%d", i))
 	}
+
 	glue, _ := mdns.NewRR("ns.example.org. 60 IN A 192.0.2.9")
 	for _, answers := range []int{0, 3} {
 		m := replyTo(q, mdns.RcodeSuccess, append(slices.Clone(rrs[:answers]), soa+"30")...)
@@ -89,8 +97,10 @@ func TestTruncate(t *testing.T) {
 			if err := got.Unpack(b); err != nil || len(b) > size {
 				t.Fatalf("%d of %d bytes: %v", len(b), size, err)
 			}
+
 			missing := len(got.Answer) < answers || answers == 0 && len(got.Ns) == 0
 			all := slices.Concat(m.Answer, m.Ns, m.Extra)
+
 			kept := slices.Concat(got.Answer, got.Ns, got.Extra)
 			if got.Truncated != missing || fmt.Sprint(kept) != fmt.Sprint(all[:len(kept)]) {
 				t.Errorf("%d bytes: %v", size, &got)
@@ -120,6 +130,7 @@ func FuzzReplies(f *testing.F) {
 			f.Add(a, b)
 		}
 	}
+
 	q := question("www.example.org.", mdns.TypeA)
 	f.Fuzz(func(t *testing.T, a, b []byte) {
 		fw := offlineForwarder(t)
@@ -130,6 +141,7 @@ func FuzzReplies(f *testing.F) {
 				t.Errorf("told %x", reply)
 			}
 		})
+
 		x := fw.timeline.flights[0].tries[0]
 		var r reply
 		for _, msg := range [][]byte{a, b} {
@@ -139,9 +151,11 @@ func FuzzReplies(f *testing.F) {
 			}
 			fw.receiveReply(x.conn, msg, &r)
 		}
+
 		if calls > 1 {
 			t.Errorf("%d answers", calls)
 		}
+
 		for i := range fw.cache.shards {
 			for e := fw.cache.shards[i].oldest; e != nil; e = e.newer {
 				if !bytes.Equal(e.body[headerLen:headerLen+len(q.Name)], q.Name) {

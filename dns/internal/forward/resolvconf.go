@@ -29,14 +29,17 @@ func (r *resolvConf) readUpstreams() ([]netip.AddrPort, error) {
 	if path == "" {
 		return r.cfg.Upstreams, nil
 	}
+
 	text, err := readResolvConf(path)
 	if err != nil {
 		return nil, resolvConfError(err.Error())
 	}
+
 	port := uint16(53)
 	if r.cfg.TLS != nil {
 		port = 853
 	}
+
 	addrs, skipped := appendNameServers(slices.Clone(r.cfg.Upstreams), text, port)
 	if len(addrs) == 0 {
 		return nil, resolvConfError(strings.Join(append([]string{path + " has no usable nameserver line"},
@@ -47,6 +50,7 @@ func (r *resolvConf) readUpstreams() ([]netip.AddrPort, error) {
 			r.cfg.Logger.Warn("dns: line of resolv.conf skipped", "file", path, "error", why)
 		}
 	}
+
 	r.text = text
 	return addrs, nil
 }
@@ -60,14 +64,17 @@ func readResolvConf(path string) (string, error) {
 		// A pipe would block Close.
 		return "", fmt.Errorf("%s is not a regular file of up to %d bytes", path, maxResolvConf)
 	}
+
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return "", err
 	}
+
 	text, err := manifest.DecodeText(data)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", path, err)
 	}
+
 	return string(text), nil
 }
 
@@ -81,15 +88,18 @@ func appendNameServers(addrs []netip.AddrPort, text string, port uint16) (all []
 		if comment := strings.IndexAny(line, "#;"); comment >= 0 {
 			line = line[:comment]
 		}
+
 		words := strings.Fields(line)
 		if len(words) == 0 || slices.Contains(stubKeywords, words[0]) {
 			continue
 		}
+
 		if words[0] != "nameserver" || len(words) == 1 {
 			skipped = append(skipped, fmt.Sprintf("line %d: %.60q is not of the form \"nameserver ADDRESS\"",
 				i+1, line))
 			continue
 		}
+
 		switch addr, ok := parseNameServer(words[1], port); {
 		case !ok:
 			skipped = append(skipped, fmt.Sprintf("line %d: %q is not a unicast address", i+1, words[1]))
@@ -99,10 +109,12 @@ func appendNameServers(addrs []netip.AddrPort, text string, port uint16) (all []
 		default:
 			addrs = append(addrs, addr)
 		}
+
 		if len(words) > 2 {
 			skipped = append(skipped, fmt.Sprintf("line %d: only the first address of a line counts", i+1))
 		}
 	}
+
 	return addrs, skipped
 }
 
@@ -112,6 +124,7 @@ func parseNameServer(word string, port uint16) (netip.AddrPort, bool) {
 	if withPort, err := netip.ParseAddrPort(word); err == nil {
 		a, port = withPort.Addr(), withPort.Port()
 	}
+
 	a = a.Unmap()
 	switch a {
 	case netip.IPv4Unspecified():
@@ -119,6 +132,7 @@ func parseNameServer(word string, port uint16) (netip.AddrPort, bool) {
 	case netip.IPv6Unspecified():
 		a = netip.IPv6Loopback()
 	}
+
 	return netip.AddrPortFrom(a, port), a.IsValid() && !a.IsMulticast() && port != 0
 }
 
@@ -130,6 +144,7 @@ func (f *Forwarder) followResolvConf(file *resolvConf) {
 		known := f.stats.ResolvConfFailed
 		f.stats.ResolvConfFailed = err != nil
 		f.mu.Unlock()
+
 		switch {
 		case err != nil && !known:
 			f.cfg.Logger.Warn("dns: keeping the previous upstreams", "error", err)

@@ -30,8 +30,10 @@ func TestParseResolvConf(t *testing.T) {
 			0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		text, err := readResolvConf(path)
 		addrs, skipped := appendNameServers(nil, text, 53)
+
 		got := fmt.Sprintf("%v %.6s", addrs, skipped)
 		if err != nil || got != "[192.0.2.1:53 [fe80::1%eth0]:53 127.0.0.1:5353] [line 7 line 8 line 9]" {
 			t.Errorf("%q: %s, %v", lineEnd, got, err)

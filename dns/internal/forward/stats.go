@@ -40,6 +40,7 @@ type UpstreamStats struct {
 func (f *Forwarder) Stats() Stats {
 	f.mu.Lock()
 	now := f.sinceStart()
+
 	s := f.stats
 	s.InFlight = f.running
 	for _, u := range f.upstreams {
@@ -49,6 +50,7 @@ func (f *Forwarder) Stats() Stats {
 		})
 	}
 	f.mu.Unlock()
+
 	f.cache.addStats(&s)
 	return s
 }

@@ -54,18 +54,22 @@ func (s *tcpClient) runTCPWriter() {
 func (s *tcpClient) dialUpstream() *upstreamConn {
 	ctx, cancel := context.WithTimeout(s.up.ctx, min(s.f.cfg.Timeout, tcpIdleTimeout))
 	defer cancel()
+
 	dial := s.f.cfg.Network.DialContext
 	if s.tls != nil {
 		dial = s.tls.dialTLS
 	}
+
 	conn, err := dial(ctx, "tcp", s.up.addr.String())
 	if err != nil {
 		return nil
 	}
+
 	uc := s.f.registerConn(s.up, conn)
 	if uc == nil {
 		return nil
 	}
+
 	extendIdleDeadline(uc)
 	select {
 	case s.conns <- uc:
@@ -83,17 +87,21 @@ func (s *tcpClient) writeQuery(uc *upstreamConn, x *exchange) bool {
 		defer s.f.mu.Unlock()
 		return x.done
 	}
+
 	first := !uc.awaitingReply
 	uc.awaitingReply = true
 	s.f.mu.Unlock()
+
 	if first {
 		extendIdleDeadline(uc)
 	}
+
 	frame := append(binary.BigEndian.AppendUint16(nil, uint16(len(x.query))), x.query...)
 	uc.conn.SetWriteDeadline(time.Now().Add(s.f.cfg.Timeout)) //nolint:errcheck // Write reports the error
 	if _, err := uc.conn.Write(frame); err != nil {
 		uc.conn.Close() // the reader handles the pending exchanges
 	}
+
 	return true
 }
 
@@ -125,13 +133,16 @@ func (s *tcpClient) readTCPReplies(uc *upstreamConn) {
 		if _, err := io.ReadFull(in, length[:]); err != nil {
 			return
 		}
+
 		n := int(binary.BigEndian.Uint16(length[:]))
 		if n > cap(buf) {
 			buf = make([]byte, n)
 		}
+
 		if _, err := io.ReadFull(in, buf[:n]); err != nil {
 			return
 		}
+
 		s.f.receiveReply(uc, buf[:n], &r)
 		extendIdleDeadline(uc)
 	}
@@ -147,9 +158,11 @@ func (s *tcpClient) resendOrFail(x *exchange) {
 		delete(x.conn.pending, x.id)
 	}
 	s.f.mu.Unlock()
+
 	if again && s.enqueueQuery(x) {
 		return
 	}
+
 	s.f.failExchange(x)
 }
 

@@ -44,14 +44,17 @@ func TestTruncated(t *testing.T) {
 		for i := range 20 {
 			all = append(all, w.ask(question(fmt.Sprintf("%d.example.org.", i), mdns.TypeTXT)))
 		}
+
 		for _, r := range all {
 			w.wantLong(w.wait(r))
 		}
+
 		w.wantLong(w.resolve("more.example.org.", mdns.TypeTXT))
 		w.wantLong(w.resolve("more.example.org.", mdns.TypeTXT))
 		if q := w.ups[0].queries(); len(q) != 42 || connections(q) != 1 {
 			w.Errorf("%d questions, %d connections", len(q), connections(q))
 		}
+
 		time.Sleep(2 * tcpIdleTimeout)
 		if n := len(w.f.sockets()); n != w.f.cfg.Sockets {
 			w.Errorf("%d sockets are open", n)
@@ -92,11 +95,13 @@ func TestClosedConnection(t *testing.T) {
 			}
 			answerTooLongForUDP(q)
 		})
+
 		r := w.resolve("b.example.org.", mdns.TypeTXT)
 		w.wantLong(r)
 		if r.took > 10*time.Millisecond {
 			w.Errorf("took %v", r.took)
 		}
+
 		if n := connections(w.ups[0].queries()); n != 2 {
 			w.Errorf("%d connections", n)
 		}
@@ -118,12 +123,14 @@ func TestTCPFaults(t *testing.T) {
 				}
 				answerTooLongForUDP(q)
 			}
+
 			runTestbed(t, Config{}, []func(query){faulty, faulty}, func(w *testbed) {
 				r := w.resolve("a.example.org.", mdns.TypeTXT)
 				w.want(r, mdns.RcodeServerFailure)
 				if r.took > w.f.cfg.Timeout {
 					w.Errorf("took %v", r.took)
 				}
+
 				w.ups[1].set(answerTooLongForUDP)
 				time.Sleep(2 * tcpIdleTimeout)
 				r = w.resolve("b.example.org.", mdns.TypeTXT)
@@ -160,6 +167,7 @@ func TestWithoutTCP(t *testing.T) {
 						w.Errorf("%d: after %v: %v", i, r.took, r.Msg)
 					}
 				}
+
 				w.ups[0].set(answerWithAddr)
 				time.Sleep(2 * failureTTL)
 				if r := w.resolve("many.example.org.", mdns.TypeA); r.Truncated {
@@ -180,6 +188,7 @@ func TestStalledConnection(t *testing.T) {
 				answerTooLongForUDP(q)
 			}
 		})
+
 		failed := 0
 		for i := range 10 {
 			if r := w.resolve(fmt.Sprintf("%d.example.org.", i), mdns.TypeTXT); r.Rcode != mdns.RcodeSuccess {
@@ -187,6 +196,7 @@ func TestStalledConnection(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
+
 		if failed > 3 {
 			w.Errorf("%d of 10 failed", failed)
 		}

@@ -69,6 +69,7 @@ func (f *Forwarder) runTimeline() {
 			return
 		case <-f.timeline.timer.C:
 		}
+
 		for more := true; more; {
 			var e effects
 			f.mu.Lock()

@@ -34,17 +34,21 @@ func (c *tlsClient) dialTLS(ctx context.Context, network, address string) (net.C
 	if c.failure != nil && c.f.sinceStart() < c.retryAt {
 		return nil, c.failure
 	}
+
 	raw, err := c.f.cfg.Network.DialContext(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
+
 	conn := tls.Client(raw, c.config)
 	err = conn.HandshakeContext(ctx)
 	c.noteHandshake(err)
+
 	if err != nil {
 		raw.Close()
 		return nil, err
 	}
+
 	return abruptTLSConn{conn}, nil
 }
 

@@ -15,6 +15,7 @@ func TestCacheTTL(t *testing.T) {
 		rcode int
 		rrs   []string
 	}
+
 	a, cname := "www.example.org. %d IN A "+addr, "www.example.org. %d IN CNAME a.example.org."
 	for _, c := range []struct {
 		name string
@@ -48,9 +49,11 @@ func TestCacheTTL(t *testing.T) {
 						}
 						return len(w.ups[0].queries())
 					}
+
 					if n := asked(); n != 1 {
 						w.Fatalf("asked %d times", n)
 					}
+
 					if c.want > 0 {
 						time.Sleep(c.want - 10*time.Millisecond)
 						if asked() != 0 {
@@ -58,6 +61,7 @@ func TestCacheTTL(t *testing.T) {
 						}
 						time.Sleep(10 * time.Millisecond)
 					}
+
 					if asked() != 1 {
 						w.Error("not asked again")
 					}
@@ -81,21 +85,25 @@ func TestStale(t *testing.T) {
 					if r.took < soonest || r.took > latest {
 						w.Errorf("took %v", r.took)
 					}
+
 					for _, rr := range r.Answer {
 						if rr.Header().Ttl > 30 {
 							w.Errorf("%v", rr)
 						}
 					}
 				}
+
 				w.resolve("www.example.org.", mdns.TypeA)
 				for _, u := range w.ups {
 					u.set(fail)
 				}
+
 				time.Sleep(61 * time.Second)
 				wait := 1800 * time.Millisecond
 				if name == "refusal" {
 					wait = 0
 				}
+
 				ask(wait, wait+5*time.Millisecond, 0, addr)
 				ask(0, 0, 0, addr)
 				time.Sleep(staleTTL)
@@ -108,13 +116,16 @@ func TestStale(t *testing.T) {
 				if r.took == 0 {
 					w.Error("not asked, though there was an upstream again")
 				}
+
 				for _, u := range w.ups {
 					u.set(fail)
 				}
+
 				time.Sleep(time.Hour + time.Minute)
 				if name == "silence" {
 					wait = 10 * time.Second
 				}
+
 				ask(wait, wait+5*time.Millisecond, mdns.RcodeServerFailure)
 			})
 		})
@@ -143,6 +154,7 @@ func TestPrefetch(t *testing.T) {
 			if i == 200 {
 				w.ups[0].set(func(q query) { q.fail(mdns.RcodeServerFailure) })
 			}
+
 			r := w.resolve("www.example.org.", mdns.TypeA)
 			w.want(r, mdns.RcodeSuccess, addr)
 			if r.took > 0 && i < 200 || r.took > 5*time.Millisecond {
@@ -152,10 +164,12 @@ func TestPrefetch(t *testing.T) {
 				w.resolve("rare.example.org.", mdns.TypeA)
 			}
 		}
+
 		seen := map[string]int{}
 		for _, q := range w.ups[0].queries() {
 			seen[q.name()]++
 		}
+
 		if n := seen["www.example.org."]; n < 5 || n > 8 || seen["rare.example.org."] != 1 {
 			w.Errorf("asked %v", seen)
 		}

@@ -62,6 +62,7 @@ func (s *udpSlot) readUDPReplies(uc *upstreamConn, buf []byte) (wait time.Durati
 			s.f.failExchange(x)
 		}
 	}()
+
 	var r reply
 	for wait := socketLifetime/2 + rand.N(socketLifetime); ; {
 		uc.conn.SetReadDeadline(time.Now().Add(wait)) //nolint:errcheck // Read reports the error
@@ -75,10 +76,12 @@ func (s *udpSlot) readUDPReplies(uc *upstreamConn, buf []byte) (wait time.Durati
 			}
 			s.f.receiveReply(uc, buf[:n], &r)
 		}
+
 		s.f.mu.Lock()
 		s.retiring = uc.used // an unused port is as secret as a new one
 		leave, pending := s.retiring, len(uc.pending)
 		s.f.mu.Unlock()
+
 		switch {
 		case leave && pending == 0:
 			return 0

@@ -19,6 +19,7 @@ func TestOversizedUDPReply(t *testing.T) {
 	for i := range 400 {
 		m.Answer = append(m.Answer, replyTo(m, 0, fmt.Sprintf("long.test. 60 A 10.0.%d.%d", i>>8, i&255)).Answer...)
 	}
+
 	for name, arrives := range map[string]int{"whole": 1 << 16, "cut on the way": 512, "fragments lost": 0} {
 		t.Run(name, func(t *testing.T) {
 			runTestbed(t, Config{}, []func(query){func(q query) {
@@ -68,6 +69,7 @@ func TestSourceAddressChanges(t *testing.T) {
 			w.Fatal(err)
 		}
 		defer f.Close()
+
 		w.f = f
 		w.want(w.resolve("www.example.org.", mdns.TypeA), mdns.RcodeSuccess, addr)
 	})

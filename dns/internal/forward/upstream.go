@@ -50,10 +50,12 @@ type upstream struct {
 func (f *Forwarder) newUpstream(addr netip.AddrPort) *upstream {
 	u := &upstream{addr: addr}
 	u.ctx, u.stop = context.WithCancel(f.ctx)
+
 	u.tcp = f.startTCPClient(u)
 	if f.cfg.TLS != nil {
 		return u
 	}
+
 	u.spareTCP = f.startTCPClient(u)
 	for range f.cfg.Sockets {
 		s := &udpSlot{f: f, up: u}
@@ -61,6 +63,7 @@ func (f *Forwarder) newUpstream(addr netip.AddrPort) *upstream {
 		uc := s.dialUDP() // now, so that the first query has a socket
 		f.work.Go(func() { s.rotateSockets(uc) })
 	}
+
 	return u
 }
 
@@ -76,19 +79,23 @@ func (f *Forwarder) setUpstreams(addrs []netip.AddrPort) (changed bool) {
 			next = append(next, f.newUpstream(addr))
 		}
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.upstreams = next
 	for _, u := range old {
 		if !slices.Contains(next, u) {
 			u.stop()
 		}
 	}
+
 	for uc := range f.conns {
 		if uc.to.ctx.Err() != nil {
 			uc.conn.Close()
 		}
 	}
+
 	return !slices.Equal(old, next)
 }
 
@@ -124,6 +131,7 @@ func (u *upstream) observeRTT(took time.Duration) {
 	default:
 		u.p95 -= u.p95 / 80
 	}
+
 	u.rtt += (took - u.rtt) / 8
 }
 
@@ -162,5 +170,6 @@ func (u *upstream) pickSocket() *upstreamConn {
 			return s.conn
 		}
 	}
+
 	return old
 }

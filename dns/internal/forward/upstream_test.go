@@ -25,6 +25,7 @@ func TestP95Estimate(t *testing.T) {
 				}
 				u.observeRTT(d)
 			}
+
 			if late < 60 || late > 240 {
 				t.Errorf("%s × %v: %d of 3000 were late", name, scale, late)
 			}

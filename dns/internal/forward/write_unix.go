@@ -11,13 +11,16 @@ func (uc *upstreamConn) writePacket(b []byte) error {
 		_, err := uc.conn.Write(b)
 		return err
 	}
+
 	var failed error
 	err := uc.raw.Write(func(fd uintptr) bool {
 		_, failed = syscall.Write(int(fd), b)
 		return true
 	})
+
 	if err != nil {
 		return err
 	}
+
 	return failed
 }

@@ -18,13 +18,16 @@ func TestWriteNeverWaits(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer syscall.Close(fds[1])
+
 	file := os.NewFile(uintptr(fds[0]), "")
 	conn, err := net.FileConn(file)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	file.Close()
 	defer conn.Close()
+
 	conn.SetWriteDeadline(time.Now().Add(15 * time.Second))
 	l := newUpstreamConn(conn)
 	for range 1 << 20 {
@@ -34,5 +37,6 @@ func TestWriteNeverWaits(t *testing.T) {
 			return
 		}
 	}
+
 	t.Error("the buffer takes everything")
 }

@@ -21,11 +21,13 @@ var echoTool = Tool{
 		f.SetOutput(stderr)
 		OutputFlag(f, &asJSON, "one object")
 		name := f.String("name", "", "a name")
+
 		ownArgs := 100
 		if args[0] == "lock" {
 			f.Bool("wait", false, "wait for the lock")
 			ownArgs = 2
 		}
+
 		switch err := ParseBeforeCommand(f, args, ownArgs); {
 		case errors.Is(err, flag.ErrHelp):
 		case err != nil:
@@ -34,6 +36,7 @@ var echoTool = Tool{
 		default:
 			fmt.Fprintf(stdout, "%v %q %v", asJSON, *name, f.Args())
 		}
+
 		return 0
 	},
 }
@@ -69,6 +72,7 @@ func TestCompletionInBash(t *testing.T) {
 	if _, err := exec.LookPath("bash"); err != nil {
 		t.Skip(err)
 	}
+
 	var script strings.Builder
 	echoTool.Run(t.Context(), []string{"completion", "bash"}, nil, &script, io.Discard)
 	for typed, want := range map[string]string{

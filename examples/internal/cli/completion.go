@@ -50,12 +50,15 @@ func (t Tool) printCompletion(ctx context.Context, shell string, w io.Writer) er
 	if !ok {
 		return fmt.Errorf("completion takes bash, zsh or fish, as in: source <(%s completion bash)", t.Name)
 	}
+
 	var branches strings.Builder
 	fmt.Fprintf(&branches, script.branch, "completion ", "bash zsh fish")
+
 	// Backwards, so that a subcommand is matched before its command.
 	for _, command := range slices.Backward(slices.Sorted(slices.Values(t.Commands))) {
 		fmt.Fprintf(&branches, script.branch, command+" ", t.wordsAfter(ctx, command+" "))
 	}
+
 	fmt.Fprintf(&branches, script.branch, "", t.wordsAfter(ctx, ""))
 	_, err := fmt.Fprintf(w, script.frame, t.Name, &branches)
 	return err
@@ -69,8 +72,10 @@ func (t Tool) wordsAfter(ctx context.Context, typed string) string {
 			words = append(words, rest)
 		}
 	}
+
 	for _, match := range usageFlag.FindAllStringSubmatch(t.commandUsage(ctx, typed), -1) {
 		words = append(words, match[1])
 	}
+
 	return strings.Join(words, " ")
 }

@@ -23,6 +23,7 @@ func ParseBeforeCommand(f *flag.FlagSet, args []string, ownArgs int) error {
 	err := f.Parse(flags)
 	f.Usage = usage
 	f.SetOutput(output)
+
 	switch {
 	case errors.Is(err, flag.ErrHelp):
 		f.Usage()
@@ -30,6 +31,7 @@ func ParseBeforeCommand(f *flag.FlagSet, args []string, ownArgs int) error {
 	case err != nil:
 		return fmt.Errorf("%w; -h lists the flags", err)
 	}
+
 	return f.Parse(append([]string{"--"}, positional...))
 }
 
@@ -48,6 +50,7 @@ func separateFlags(f *flag.FlagSet, args []string, ownArgs int) (flags, position
 			flags = append(flags, arg)
 		}
 	}
+
 	return flags, append(positional, args...)
 }
 

@@ -40,6 +40,7 @@ func (t Tool) Run(ctx context.Context, args []string, stdin io.Reader, stdout, s
 	if len(args) == 0 {
 		return t.Dispatch(ctx, args, stdin, stdout, stderr)
 	}
+
 	var err error
 	switch args[0] {
 	case "help", "-h", "-help", "--help":
@@ -51,10 +52,12 @@ func (t Tool) Run(ctx context.Context, args []string, stdin io.Reader, stdout, s
 	default:
 		return t.Dispatch(ctx, args, stdin, stdout, stderr)
 	}
+
 	if err != nil && !errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintf(stderr, "%s: %v\n", t.Name, err)
 		return exitUsage
 	}
+
 	return 0
 }
 
@@ -84,13 +87,16 @@ func (t Tool) printVersion(args []string, w io.Writer) error {
 	if err := Parse(f, args); err != nil {
 		return err
 	}
+
 	if f.NArg() > 0 {
 		return errors.New("version takes no arguments")
 	}
+
 	version, platform := "(devel)", runtime.GOOS+"/"+runtime.GOARCH
 	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
 		version = info.Main.Version
 	}
+
 	if asJSON {
 		return json.NewEncoder(w).Encode(map[string]string{
 			"name":     t.Name,
@@ -99,6 +105,7 @@ func (t Tool) printVersion(args []string, w io.Writer) error {
 			"platform": platform,
 		})
 	}
+
 	_, err := fmt.Fprintln(w, t.Name, version, runtime.Version(), platform)
 	return err
 }

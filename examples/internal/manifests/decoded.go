@@ -39,12 +39,14 @@ func (in *Input) decodeFiles() iter.Seq[decoded] {
 			} else if err == nil {
 				all = in.decodeFile(f)
 			}
+
 			for _, d := range all {
 				if !yield(d) {
 					return
 				}
 			}
 		}
+
 		in.files = kept
 	}
 }
@@ -65,7 +67,9 @@ func (in *Input) decodeFile(f file) (all []decoded) {
 				d.kind = obj.Kind + "." + group
 			}
 		}
+
 		all = append(all, d)
 	}
+
 	return all
 }

@@ -15,9 +15,11 @@ func TestOnlyChangedFilesAreDecodedAgain(t *testing.T) {
 		count++
 		return As[clusterparts.Service](o)
 	}}, nil, io.Discard)
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	in.KeepsFiles = true
 	for i, step := range []struct {
 		name, port               string
@@ -31,6 +33,7 @@ func TestOnlyChangedFilesAreDecodedAgain(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, step.name+".yaml"), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		count = 0
 		all, err := in.Read(t.Context(), false)
 		if err != nil || count != step.decoded || len(all) != step.objects || in.Faults() != step.faults ||

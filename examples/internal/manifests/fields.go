@@ -88,21 +88,25 @@ func (o Object) CheckFields() (ignored []string, err error) {
 	if s == nil {
 		return nil, nil
 	}
+
 	var doc map[string]any
 	if err := o.Decode(&doc); err != nil {
 		return nil, err
 	}
+
 	unknown := s.findUnknownFields("", doc)
 	metadata, _ := doc["metadata"].(map[string]any)
 	if uid, _ := metadata["uid"].(string); uid != "" {
 		return unknown, nil
 	}
+
 	name, _ := metadata["name"].(string)
 	var errs []error
 	for _, path := range unknown {
 		fault := &clusterparts.FieldError{Object: o.Kind + " " + name, Path: path, Reason: "unknown field"}
 		errs = append(errs, fmt.Errorf("%s: %w", o.Source, fault))
 	}
+
 	return nil, errors.Join(errs...)
 }
 
@@ -122,5 +126,6 @@ func (s schema) findUnknownFields(path string, value any) (unknown []string) {
 			}
 		}
 	}
+
 	return unknown
 }

@@ -57,10 +57,12 @@ func NewInput(program string, paths []string, kinds Kinds, stdin io.Reader, stde
 			return nil, err
 		}
 	}
+
 	in := &Input{program: program, paths: paths, kinds: kinds, stdin: newReplayedStdin(stdin), stderr: stderr}
 	if f, ok := stdin.(*os.File); ok && cli.IsTerminal(f) && (len(paths) == 0 || slices.Contains(paths, "-")) {
 		fmt.Fprintf(stderr, "%s: reading manifests from the terminal; end with Ctrl-D\n", program)
 	}
+
 	return in, nil
 }
 
@@ -97,6 +99,7 @@ func (in *Input) Read(ctx context.Context, careful bool) (map[string]clusterpart
 		defer close(done)
 		all, err = in.reloadManifests(careful)
 	}()
+
 	select {
 	case <-done:
 		return all, err
@@ -118,6 +121,7 @@ func (in *Input) reloadManifests(careful bool) (map[string]clusterparts.Keyed, e
 	case r.count == 0 && !unread && (careful || !first):
 		return nil, errors.New("there is nothing in the manifests")
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(r.others)) {
 		if r.objects[key] != nil {
 			places := slices.Insert(r.others[key], r.rank[key], r.from[key])
@@ -125,9 +129,11 @@ func (in *Input) reloadManifests(careful bool) (map[string]clusterparts.Keyed, e
 				key, strings.Join(places, " and in "), r.from[key]))
 		}
 	}
+
 	if unread || r.renamed {
 		in.keepMissingObjects(r.objects)
 	}
+
 	in.lastValid = r.objects
 	return in.lastValid, nil
 }
@@ -152,6 +158,7 @@ func (in *Input) readObjects() *reading {
 		others:  map[string][]string{},
 		rank:    map[string]int{},
 	}
+
 	for d := range in.decodeFiles() {
 		if d.isUnread {
 			r.unread = true
@@ -163,6 +170,7 @@ func (in *Input) readObjects() *reading {
 			}
 		}
 	}
+
 	return r
 }
 
@@ -172,10 +180,12 @@ func (in *Input) addObject(r *reading, d decoded) {
 		r.addVersion(d.kind+" "+d.value.Key(), d.value, d.source)
 		return
 	}
+
 	in.Fault(d.err)
 	in.invalid = append(in.invalid, d.value)
 	key, renamed := rejectedObjectKey(d.err)
 	last := in.lastValid[key]
+
 	r.renamed = r.renamed || renamed && last == nil
 	if r.addVersion(key, last, d.source) {
 		in.Fault(fmt.Errorf("%s: %s keeps its last valid version", d.source, key))
@@ -190,10 +200,12 @@ func (r *reading) addVersion(key string, v clusterparts.Keyed, source string) bo
 		}
 		return false
 	}
+
 	r.objects[key], r.from[key] = v, source
 	if n := len(r.others[key]); n > 0 {
 		r.rank[key] = n
 	}
+
 	return true
 }
 
@@ -205,6 +217,7 @@ func (in *Input) keepMissingObjects(all map[string]clusterparts.Keyed) {
 			all[key], missing = in.lastValid[key], append(missing, key)
 		}
 	}
+
 	if n := len(missing); n > 0 {
 		in.Fault(fmt.Errorf("missing objects are kept until all files can be read: %s",
 			strings.Join(missing[:min(n, 5)], ", ")+andMoreSuffix(n-5)))
@@ -235,9 +248,11 @@ func rejectedObjectKey(err error) (key string, renamed bool) {
 		}
 		return key, renamed
 	}
+
 	var refused *clusterparts.FieldError
 	if !errors.As(err, &refused) {
 		return "", true
 	}
+
 	return refused.Object, strings.HasPrefix(refused.Path, "metadata")
 }

@@ -36,13 +36,16 @@ func (o Object) LocateFaults(err error) error {
 	if err == nil {
 		return nil
 	}
+
 	faults := []error{err}
 	if many, ok := err.(interface{ Unwrap() []error }); ok {
 		faults = slices.Clone(many.Unwrap())
 	}
+
 	for i := range faults {
 		faults[i] = fmt.Errorf("%s: %w", o.Source, faults[i])
 	}
+
 	return errors.Join(faults...)
 }
 
@@ -58,6 +61,7 @@ func All(stdin io.Reader, paths ...string) iter.Seq2[Object, error] {
 				}
 				continue
 			}
+
 			for o, err := range Parse(f.name, f.text) {
 				if !yield(o, err) {
 					return
@@ -77,6 +81,7 @@ func readFiles(stdin io.Reader, paths []string) iter.Seq2[file, error] {
 	if len(paths) == 0 {
 		paths = []string{"-"}
 	}
+
 	return func(yield func(file, error) bool) {
 		for _, p := range paths {
 			if p == "-" {
@@ -89,10 +94,12 @@ func readFiles(stdin io.Reader, paths []string) iter.Seq2[file, error] {
 				}
 				continue
 			}
+
 			names, err := listManifestFiles(p)
 			if err != nil && !yield(file{}, err) {
 				return
 			}
+
 			for _, name := range names {
 				if text, err := os.ReadFile(name); !yield(file{name, text}, err) {
 					return
@@ -128,10 +135,12 @@ func listManifestFiles(p string) ([]string, error) {
 	if !st.IsDir() {
 		return []string{p}, nil
 	}
+
 	p, err = filepath.EvalSymlinks(p)
 	if err != nil { // WalkDir does not follow symbolic links
 		return nil, err
 	}
+
 	var files []string
 	var errs []error
 	err = filepath.WalkDir(p, func(name string, d fs.DirEntry, err error) error {
@@ -146,11 +155,14 @@ func listManifestFiles(p string) ([]string, error) {
 			slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(filepath.Ext(name))):
 			files = append(files, name)
 		}
+
 		return nil
 	})
+
 	if len(files) == 0 && err == nil && len(errs) == 0 {
 		err = fmt.Errorf("%s: no .yaml, .yml or .json file in it", p)
 	}
+
 	return files, errors.Join(append(errs, err)...)
 }
 

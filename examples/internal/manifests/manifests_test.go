@@ -25,14 +25,17 @@ func describeParsed(name, text string) (out []string) {
 			out = append(out, "error "+err.Error())
 			continue
 		}
+
 		var m struct {
 			Metadata struct{ Name string }
 		}
 		if err := json.Unmarshal(o.Data, &m); err != nil {
 			out = append(out, "no JSON: "+err.Error())
 		}
+
 		out = append(out, fmt.Sprintf("%s %s %s %s", o.APIVersion, o.Kind, m.Metadata.Name, o.Source))
 	}
+
 	return out
 }
 
@@ -107,9 +110,11 @@ func TestAll(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if l, err := net.Listen("unix", filepath.Join(dir, "socket.yaml")); err == nil { // not on every system
 		defer l.Close()
 	}
+
 	kinds := func(stdin string, paths ...string) (got []string, errs []error) {
 		for o, err := range All(strings.NewReader(stdin), paths...) {
 			if err != nil {
@@ -120,6 +125,7 @@ func TestAll(t *testing.T) {
 		}
 		return got, errs
 	}
+
 	for _, c := range []struct {
 		paths []string
 		want  string
@@ -137,9 +143,11 @@ func TestAll(t *testing.T) {
 			t.Errorf("%q: %q, %v; want %s and %d errors", c.paths, got, errs, c.want, c.errs)
 		}
 	}
+
 	if _, errs := kinds("", filepath.Join(dir, "none")); len(errs) != 1 || !errors.Is(errs[0], fs.ErrNotExist) {
 		t.Errorf("a file that is not there: %v", errs)
 	}
+
 	n := 0
 	for range All(strings.NewReader(""), dir, dir) {
 		n++
@@ -164,6 +172,7 @@ spec: {hostname: a_b}
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var p clusterparts.Pod
 		if err := o.Decode(&p); err != nil {
 			var fe *clusterparts.FieldError
@@ -172,8 +181,10 @@ spec: {hostname: a_b}
 			}
 			continue
 		}
+
 		got = append(got, p.Key())
 	}
+
 	if !slices.Equal(got, []string{"shop/web"}) {
 		t.Errorf("pods %q", got)
 	}
@@ -188,6 +199,7 @@ func TestFilesChanged(t *testing.T) {
 			got += now
 		}
 	}
+
 	if got != "12jl" {
 		t.Errorf("read at %s", got)
 	}
@@ -200,16 +212,19 @@ func FuzzParse(f *testing.F) {
 	} {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		lines := strings.Count(text, "\n") + 1
 		for o, err := range Parse("f", []byte(text)) {
 			if err != nil {
 				continue
 			}
+
 			var line int
 			if _, err := fmt.Sscanf(o.Source, "f:%d", &line); err != nil || line < 1 || line > lines {
 				t.Errorf("source %q of a text of %d lines", o.Source, lines)
 			}
+
 			if o.Kind == "" || !json.Valid(o.Data) {
 				t.Errorf("object %+v", o)
 			}

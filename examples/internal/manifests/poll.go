@@ -33,10 +33,12 @@ func (f *Files) shouldReload(now string) bool {
 		f.waits = 0
 		return false
 	}
+
 	f.waits++
 	if !written && f.waits < 10 {
 		return false
 	}
+
 	f.read, f.waits = now, 0
 	return true
 }
@@ -48,6 +50,7 @@ func fingerprintFiles(paths []string) string {
 		if to, err := filepath.EvalSymlinks(path); err == nil {
 			path = to
 		}
+
 		_ = filepath.WalkDir(path, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil {
 				return nil // its absence changes the fingerprint
@@ -58,5 +61,6 @@ func fingerprintFiles(paths []string) string {
 			return nil
 		})
 	}
+
 	return text.String()
 }

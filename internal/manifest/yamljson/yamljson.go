@@ -41,19 +41,23 @@ func NewConverter() func(document []byte) ([]byte, error) {
 func convert(document []byte) ([]byte, error) {
 	data, err := yaml.YAMLToJSONStrict(document)
 	duplicates, ok := errors.AsType[*goyaml.TypeError](err)
+
 	var written goyaml.MapSlice // it has no merged keys
 	if !ok || !bytes.Contains(document, []byte("<<")) || goyaml.Unmarshal(document, &written) != nil {
 		return data, err
 	}
+
 	twice := map[string]bool{}
 	findDuplicateKeys(written, twice)
 	if len(twice) == 0 {
 		return yaml.YAMLToJSON(document)
 	}
+
 	duplicates.Errors = slices.DeleteFunc(duplicates.Errors, func(line string) bool {
 		_, key, _ := strings.Cut(strings.TrimSuffix(line, " already set in map"), ": key ")
 		return !twice[key]
 	})
+
 	return nil, err
 }
 
@@ -111,16 +115,19 @@ func (v *lazyValue) spend(room *int, depth int) error {
 	if depth > maxDepth {
 		return fmt.Errorf("values are nested more than %d deep, or an anchor contains itself", maxDepth)
 	}
+
 	text, children, err := v.open()
 	*room -= len(text)
 	if err != nil {
 		return err
 	}
+
 	for _, child := range children {
 		if err := child.spend(room, depth+1); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -130,16 +137,19 @@ func (v *lazyValue) open() (text string, children []lazyValue, err error) {
 		_, mismatch := errors.AsType[*goyaml.TypeError](err)
 		return mismatch
 	}
+
 	if err = (*v.decode)(&text); !isOtherKind(err) {
 		return text, nil, err
 	}
 	if err = (*v.decode)(&children); !isOtherKind(err) {
 		return "", children, err
 	}
+
 	var members map[lazyValue]lazyValue
 	err = (*v.decode)(&members)
 	for key, value := range members {
 		children = append(children, key, value)
 	}
+
 	return "", children, err
 }

@@ -13,11 +13,13 @@ func DefaultAdvertiseAddr(ipv4 bool) netip.Addr {
 	if err != nil {
 		return best
 	}
+
 	for _, a := range addrs {
 		p, err := netip.ParsePrefix(a.String())
 		if err != nil {
 			continue
 		}
+
 		ip, r := p.Addr().Unmap(), 1
 		if !ip.IsGlobalUnicast() || ipv4 && !ip.Is4() {
 			continue
@@ -28,10 +30,12 @@ func DefaultAdvertiseAddr(ipv4 bool) netip.Addr {
 		if ip.IsPrivate() {
 			r += 2
 		}
+
 		if r > rank {
 			best, rank = ip, r
 		}
 	}
+
 	return best
 }
 
@@ -41,19 +45,23 @@ func OtherFamilyAddrs(a netip.Addr) []netip.Addr {
 	if a.IsLoopback() {
 		return nil
 	}
+
 	all, _ := net.InterfaceAddrs() // one dump, where the search below costs one for each interface
 	if other, local := pickOtherFamily(a, all); !local || other == nil {
 		return nil
 	}
+
 	interfaces, err := net.Interfaces()
 	if err != nil {
 		return nil
 	}
+
 	for _, i := range interfaces {
 		addrs, err := i.Addrs()
 		if err != nil {
 			continue
 		}
+
 		if other, ok := pickOtherFamily(a, addrs); ok {
 			if len(other) > 0 && other[0].Is6() {
 				other[0] = ReadReplacements().Lasting(other[0])
@@ -61,6 +69,7 @@ func OtherFamilyAddrs(a netip.Addr) []netip.Addr {
 			return other
 		}
 	}
+
 	return nil
 }
 
@@ -71,6 +80,7 @@ func pickOtherFamily(a netip.Addr, addrs []net.Addr) (other []netip.Addr, ok boo
 		if err != nil {
 			continue
 		}
+
 		ip := p.Addr().Unmap()
 		switch {
 		case ip == a:
@@ -80,6 +90,7 @@ func pickOtherFamily(a netip.Addr, addrs []net.Addr) (other []netip.Addr, ok boo
 			other = []netip.Addr{ip}
 		}
 	}
+
 	return other, ok
 }
 

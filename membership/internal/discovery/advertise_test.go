@@ -26,14 +26,17 @@ func TestPickOtherFamily(t *testing.T) {
 			}
 			addrs = append(addrs, &net.IPNet{IP: ip, Mask: ipNet.Mask})
 		}
+
 		got, there := pickOtherFamily(netip.MustParseAddr(c.a), addrs)
 		if there != c.there || len(got) != min(len(c.want), 1) || len(got) == 1 && got[0].String() != c.want {
 			t.Errorf("%s among %v: %v, %v", c.a, c.addrs, got, there)
 		}
 	}
+
 	if got := OtherFamilyAddrs(netip.MustParseAddr("127.0.0.1")); got != nil {
 		t.Errorf("beside loopback: %v", got)
 	}
+
 	// Any address found on this host must be of the other IP family.
 	if own := DefaultAdvertiseAddr(false); !own.IsLoopback() {
 		for _, a := range OtherFamilyAddrs(own) {

@@ -36,6 +36,7 @@ func parseReplacements(table string) Replacements {
 		link  string
 		flags uint64
 	}
+
 	var all []entry
 	for line := range strings.Lines(table) {
 		if f := strings.Fields(line); len(f) == 6 {
@@ -46,11 +47,13 @@ func parseReplacements(table string) Replacements {
 			}
 		}
 	}
+
 	r := Replacements{}
 	for _, t := range all {
 		if t.flags&temporary == 0 {
 			continue
 		}
+
 		network := netip.PrefixFrom(t.addr, 64) // temporary addresses exist for no other length
 		for _, e := range all {
 			best, has := r[t.addr]
@@ -60,5 +63,6 @@ func parseReplacements(table string) Replacements {
 			}
 		}
 	}
+
 	return r
 }

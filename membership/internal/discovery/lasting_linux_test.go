@@ -19,6 +19,7 @@ func TestKernelsTemporaryAddressIsNotOffered(t *testing.T) {
 	host, lasting := n.Host("a"), netip.MustParseAddr("fd00::1")
 	n.Link(host, n.Host("wire"), "10.0.0.1/24", "10.0.0.2/24")
 	host.SetSysctl("net.ipv6.conf.wire.use_tempaddr", "2")
+
 	err := host.WithNetlink(func(h *netlink.Handle) error {
 		link, err := h.LinkByName("wire")
 		if err != nil {
@@ -28,9 +29,11 @@ func TestKernelsTemporaryAddressIsNotOffered(t *testing.T) {
 		addr.Flags = unix.IFA_F_MANAGETEMPADDR | unix.IFA_F_NODAD
 		return h.AddrAdd(link, addr)
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var replacements Replacements
 	var offered []netip.Addr
 	for end := time.Now().Add(time.Minute); len(replacements) == 0; time.Sleep(10 * time.Millisecond) {
@@ -43,6 +46,7 @@ func TestKernelsTemporaryAddressIsNotOffered(t *testing.T) {
 			t.Fatalf("no temporary address is found: %v", err)
 		}
 	}
+
 	if !slices.Equal(offered, []netip.Addr{lasting}) {
 		t.Errorf("%v is offered; the replacements are %v", offered, replacements)
 	}

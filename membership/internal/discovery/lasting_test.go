@@ -36,10 +36,12 @@ func (n sourceNetwork) Close() error { return nil }
 func TestTemporaryAddressesAreReplaced(t *testing.T) {
 	temporary, lasting := netip.MustParseAddr("fd00::aaaa:aaaa:aaaa:aaaa"), netip.MustParseAddr("fd00::5")
 	r := parseReplacements(ifInet6)
+
 	want := (Replacements{temporary: lasting, netip.MustParseAddr("fd00::bbbb:bbbb:bbbb:bbbb"): lasting})
 	if !maps.Equal(r, want) {
 		t.Fatalf("got %v, want %v", r, want)
 	}
+
 	routes := Routes{Network: sourceNetwork{source: temporary}, Replacements: r}
 	if got := routes.ChooseSource(t.Context(), netip.Addr{},
 		[]netip.AddrPort{netip.MustParseAddrPort("[fd00::9]:7946")}, nil); got != lasting {

@@ -40,17 +40,21 @@ func LockDir(dir string) (unlock func(), err error) {
 	if dir == "" {
 		return func() {}, nil
 	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("membership: opening directory: %w", err)
 	}
+
 	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("membership: opening directory: %w", err)
 	}
+
 	if err := lockExclusively(f); err != nil {
 		_ = f.Close()
 		return nil, fmt.Errorf("membership: locking %s: %w", dir, err)
 	}
+
 	return func() { unlockFile(f); _ = f.Close() }, nil
 }
 
@@ -60,6 +64,7 @@ func ReadPeers(dir, cluster string) ([]netip.AddrPort, error) {
 	if dir == "" {
 		return nil, nil
 	}
+
 	path := filepath.Join(dir, peersFile)
 	b, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -68,6 +73,7 @@ func ReadPeers(dir, cluster string) ([]netip.AddrPort, error) {
 	if err != nil {
 		return nil, fmt.Errorf("membership: reading peers: %w", err)
 	}
+
 	// The version is decoded alone, because another format may give the other fields other types.
 	var header struct {
 		Version int `json:"version"`
@@ -77,6 +83,7 @@ func ReadPeers(dir, cluster string) ([]netip.AddrPort, error) {
 			fmt.Errorf("%w: %s has version %d, and this program reads version %d; upgrade, or delete the file and join through seeds",
 				ErrDirVersion, path, header.Version, peersVersion)
 	}
+
 	var p peersDocument
 	if len(b) > maxPeersFile || json.Unmarshal(b, &p) != nil || p.Version != peersVersion {
 		return nil, fmt.Errorf("membership: %s is damaged", path)
@@ -84,6 +91,7 @@ func ReadPeers(dir, cluster string) ([]netip.AddrPort, error) {
 	if p.Cluster != cluster {
 		return nil, fmt.Errorf("membership: %s belongs to cluster %q", path, p.Cluster)
 	}
+
 	p.Addrs = slices.DeleteFunc(p.Addrs, func(a netip.AddrPort) bool { return !a.IsValid() || a.Port() == 0 })
 	return p.Addrs[:min(len(p.Addrs), MaxPeers)], nil
 }
@@ -94,11 +102,13 @@ func WritePeers(dir, cluster string, addrs []netip.AddrPort) error {
 	if err != nil {
 		return fmt.Errorf("membership: writing peers: %w", err)
 	}
+
 	path := filepath.Join(dir, peersFile)
 	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return fmt.Errorf("membership: writing peers: %w", err)
 	}
+
 	_, err = f.Write(b)
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return fmt.Errorf("membership: writing peers: %w", err)
@@ -106,5 +116,6 @@ func WritePeers(dir, cluster string, addrs []netip.AddrPort) error {
 	if err := os.Rename(path+".new", path); err != nil {
 		return fmt.Errorf("membership: writing peers: %w", err)
 	}
+
 	return nil
 }

@@ -33,6 +33,7 @@ func (r Routes) ChooseSource(ctx context.Context, current netip.Addr, seeds, pee
 		toPeers, _ := r.lookupSources(ctx, current, peers)
 		sources = append(sources, toPeers...)
 	}
+
 	if len(sources) == 0 {
 		sources = ownSeeds
 	}
@@ -42,6 +43,7 @@ func (r Routes) ChooseSource(ctx context.Context, current netip.Addr, seeds, pee
 	if slices.Contains(sources, current) {
 		return current
 	}
+
 	return cmp.Or(sources...)
 }
 
@@ -54,10 +56,12 @@ func (r Routes) lookupSources(
 		if r.IPv4Only && !to.Addr().Is4() {
 			continue
 		}
+
 		c, err := r.Network.DialContext(ctx, "udp", to.String())
 		if err != nil {
 			continue // no route
 		}
+
 		from := r.Replacements.Lasting(AddrPort(c.LocalAddr()).Addr())
 		_ = c.Close()
 		switch {
@@ -70,5 +74,6 @@ func (r Routes) lookupSources(
 			sources = append(sources, from)
 		}
 	}
+
 	return sources, local
 }

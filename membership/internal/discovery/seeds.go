@@ -22,13 +22,16 @@ func CheckSeed(seed string) error {
 	if strings.HasPrefix(seed, "_") && !strings.Contains(seed, ":") {
 		return nil
 	}
+
 	host, port, err := net.SplitHostPort(seed)
 	if err != nil || host == "" {
 		return errSeed
 	}
+
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return errSeed
 	}
+
 	return nil
 }
 
@@ -48,8 +51,10 @@ func resolveSeed(ctx context.Context, seed string) ([]netip.AddrPort, error) {
 	if err := CheckSeed(seed); err != nil {
 		return nil, fmt.Errorf("membership: seed %q: %w", seed, err)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
+
 	if !strings.HasPrefix(seed, "_") {
 		if addrs := LiteralSeeds([]string{seed}); addrs != nil {
 			return addrs, nil
@@ -58,16 +63,19 @@ func resolveSeed(ctx context.Context, seed string) ([]netip.AddrPort, error) {
 		n, _ := strconv.ParseUint(port, 10, 16) // both were checked
 		return lookupSeedHost(ctx, host, uint16(n))
 	}
+
 	_, srvs, err := net.DefaultResolver.LookupSRV(ctx, "", "", seed)
 	if err != nil {
 		return nil, fmt.Errorf("membership: seed: %w", err)
 	}
+
 	var all []netip.AddrPort
 	var errs []error
 	for _, s := range srvs { // a target that does not resolve must not hide the others
 		addrs, err := lookupSeedHost(ctx, s.Target, s.Port)
 		all, errs = append(all, addrs...), append(errs, err)
 	}
+
 	return all, errors.Join(errs...)
 }
 

@@ -27,36 +27,44 @@ func serve(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := &dns.Server{PacketConn: pc, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
 		m.Rcode = dns.RcodeNameError
 		if q.Question[0].Name == "silent.test." {
 			return
 		}
+
 		for _, line := range zone {
 			rr, err := dns.NewRR(line)
 			if err != nil {
 				t.Error(err)
 				return
 			}
+
 			if rr.Header().Name != q.Question[0].Name {
 				continue
 			}
+
 			m.Rcode = dns.RcodeSuccess
 			if rr.Header().Rrtype == q.Question[0].Qtype {
 				m.Answer = append(m.Answer, rr)
 			}
 		}
+
 		_ = w.WriteMsg(m)
 	})}
+
 	ended := make(chan error)
 	go func() { ended <- s.ActivateAndServe() }()
+
 	was := net.DefaultResolver
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		// An abandoned lookup may dial while the cleanup restores net.DefaultResolver, which a Dialer without a
 		// Resolver reads.
 		return (&net.Dialer{Resolver: was}).DialContext(ctx, "udp", pc.LocalAddr().String())
 	}}
+
 	t.Cleanup(func() {
 		net.DefaultResolver = was
 		_ = pc.Close()
@@ -87,6 +95,7 @@ func TestResolve(t *testing.T) {
 			t.Errorf("%q: %v, %v; want %v and %d faults", c.seeds, got, errs, c.want, c.faults)
 		}
 	}
+
 	// A busy machine may need more than the first limit. All are below the 5 s that one silent lookup takes.
 	var addrs []netip.AddrPort
 	var errs []error
@@ -102,6 +111,7 @@ func TestResolve(t *testing.T) {
 			break
 		}
 	}
+
 	if fmt.Sprint(addrs) != "[10.0.0.3:3]" || len(errs) != 2 {
 		t.Errorf("%v, %v", addrs, errs)
 	}

@@ -87,10 +87,12 @@ func NewAuthenticator(cfg *tls.Config, cluster, wire string, hooks Hooks) (*Auth
 	if cfg == nil {
 		return nil, nil
 	}
+
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, err
 	}
+
 	r := &Authenticator{
 		cluster:       cluster,
 		wire:          wire,
@@ -106,6 +108,7 @@ func NewAuthenticator(cfg *tls.Config, cluster, wire string, hooks Hooks) (*Auth
 	if _, err := r.renewProof(); err != nil {
 		return nil, err
 	}
+
 	r.known[wire] = &verifiedBoot{key: key.Public().(ed25519.PublicKey), since: time.Now()}
 	return r, nil
 }
@@ -124,6 +127,7 @@ func (r *Authenticator) currentCertificate() (*tls.Certificate, error) {
 	case len(c.Certificates) == 0:
 		return nil, errors.New("membership: there is no certificate")
 	}
+
 	return &c.Certificates[0], nil
 }
 
@@ -137,25 +141,31 @@ func (r *Authenticator) renewProof() (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
 	r.mu.Lock()
 	same := len(cert.Certificate) > 0 && bytes.Equal(cert.Certificate[0], r.leaf)
 	if !same {
 		r.proofSeq++
 	}
+
 	number := r.proofSeq
 	r.mu.Unlock()
 	if same {
 		return false, nil
 	}
+
 	proof, err := createProof(cert, r.cluster, r.wire, r.key.Public().(ed25519.PublicKey), number)
 	if err != nil {
 		return false, err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if number != r.proofSeq { // another goroutine has made a later one
 		return false, nil
 	}
+
 	r.proof, r.leaf = proof, cert.Certificate[0]
 	return true, nil
 }
@@ -184,11 +194,14 @@ func (r *Authenticator) renewAndPrune(now time.Time) {
 	r.mu.Lock()
 	due := now.Sub(r.certCheckedAt) >= renewInterval
 	r.mu.Unlock()
+
 	if !due {
 		return
 	}
+
 	r.followCertificate()
 	r.mu.Lock()
+
 	r.certCheckedAt = now
 	var old []string
 	for w, b := range r.known {
@@ -197,6 +210,7 @@ func (r *Authenticator) renewAndPrune(now time.Time) {
 		}
 	}
 	r.mu.Unlock()
+
 	old = slices.DeleteFunc(old, func(wire string) bool { known, _ := r.hooks.LookupBoot(wire); return known })
 	r.mu.Lock()
 	for _, w := range old {
@@ -211,19 +225,23 @@ func (r *Authenticator) acceptProof(wire string, proof []byte) bool {
 	if wire == r.wire {
 		return false
 	}
+
 	now := time.Now()
 	r.mu.Lock()
 	old := r.known[wire]
 	full := old == nil && len(r.known) >= maxKnown
 	r.mu.Unlock()
+
 	if full || old != nil && bytes.Equal(old.proof, proof) {
 		return false
 	}
+
 	cfg, err := certs.Dialling(r.tls, nil, memberNameOf(wire))
 	if err != nil {
 		r.hooks.CountDrop(packet.BadIdentity, err)
 		return false
 	}
+
 	key, nth, err := verifyProof(cfg, r.cluster, wire, proof)
 	if err != nil {
 		// Members relay proofs that have expired since they verified them. That is not counted; we ask the owner
@@ -233,25 +251,30 @@ func (r *Authenticator) acceptProof(wire string, proof []byte) bool {
 		}
 		return false
 	}
+
 	r.mu.Lock()
 	old = r.known[wire]
 	if old != nil && (!old.key.Equal(key) || nth <= old.proofSeq) {
 		r.mu.Unlock()
 		return false // a boot has one key; its certificate may be renewed
 	}
+
 	b := &verifiedBoot{key: key, proof: bytes.Clone(proof), proofSeq: nth, since: now}
 	if old != nil {
 		b.meta = old.meta
 	}
+
 	r.known[wire] = b
 	var waits []byte
 	if d := r.pending[wire]; d != nil && !d.proven {
 		d.proven, d.heardAt, waits = true, now, d.announcement
 	}
 	r.mu.Unlock()
+
 	if waits != nil {
 		r.hooks.Redeliver(waits)
 	}
+
 	return true
 }
 
@@ -259,6 +282,7 @@ func (r *Authenticator) acceptProof(wire string, proof []byte) bool {
 func (r *Authenticator) dueProofRequests(now time.Time) map[string]netip.AddrPort {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	var all map[string]netip.AddrPort
 	for w, d := range r.pending {
 		switch {
@@ -275,6 +299,7 @@ func (r *Authenticator) dueProofRequests(now time.Time) map[string]netip.AddrPor
 			all[memberNameOf(w)] = d.addr
 		}
 	}
+
 	return all
 }
 
@@ -283,13 +308,16 @@ func (r *Authenticator) RedeliveriesDone(now time.Time) bool {
 	if r == nil {
 		return true
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for _, d := range r.pending {
 		if d.proven && now.Sub(d.heardAt) < time.Second {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -306,23 +334,29 @@ func (r *Authenticator) verifySignature(by string, text, sig []byte) (known, ok 
 	id := sha256.Sum256(slices.Concat([]byte(by), []byte{0}, sig, text))
 	r.mu.Lock()
 	b := r.known[by]
+
 	_, cached := r.verified[id]
 	if !cached {
 		_, cached = r.verifiedBefore[id]
 	}
 	r.mu.Unlock()
+
 	if b == nil {
 		return false, false
 	}
+
 	if !cached && !ed25519.Verify(b.key, text, sig) {
 		r.hooks.CountDrop(packet.BadIdentity, errors.New("invalid signature for "+by))
 		return true, false
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if len(r.verified) >= max(minSignatureCache, len(r.known)) {
 		r.verified, r.verifiedBefore = map[[sha256.Size]byte]struct{}{}, r.verified
 	}
+
 	r.verified[id] = struct{}{}
 	return true, true
 }
@@ -346,16 +380,19 @@ func (r *Authenticator) VerifyAnnouncement(wire string, ip []byte, port uint16, 
 	if r == nil {
 		return true
 	}
+
 	if len(meta) < metaLen+SignatureLen {
 		r.hooks.CountDrop(packet.BadIdentity, errors.New("unsigned announcement for "+wire))
 		return false
 	}
+
 	a, _ := netip.AddrFromSlice(ip)
 	addr := netip.AddrPortFrom(a.Unmap(), port)
 	signedMeta, sig := meta[:len(meta)-SignatureLen], meta[len(meta)-SignatureLen:]
 	known, ok := r.verifySignature(wire, announcementSigningInput(addr, signedMeta), sig)
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if ok {
 		delete(r.pending, wire)
 		// Generation and revision only grow, so a replayed meta is ignored.
@@ -364,9 +401,11 @@ func (r *Authenticator) VerifyAnnouncement(wire string, ip []byte, port uint16, 
 			b.meta = bytes.Clone(signedMeta)
 		}
 	}
+
 	if known {
 		return ok
 	}
+
 	d := r.pending[wire]
 	if d == nil {
 		if len(r.pending) >= maxPendingBoots {
@@ -375,6 +414,7 @@ func (r *Authenticator) VerifyAnnouncement(wire string, ip []byte, port uint16, 
 		d = &pendingBoot{}
 		r.pending[wire] = d
 	}
+
 	d.addr, d.heardAt, d.announcement = addr, time.Now(), packet.EncodeAlive(wire, ip, port, meta, vsn)
 	return false
 }

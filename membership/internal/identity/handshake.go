@@ -34,16 +34,19 @@ func (r *Authenticator) ClientHandshake(ctx context.Context, c net.Conn, name st
 	if r == nil {
 		return c, nil
 	}
+
 	cfg, err := certs.Dialling(r.tls, c, memberNameOf(name))
 	if err != nil {
 		return nil, err
 	}
+
 	s := tls.Client(c, cfg)
 	peer, err := r.runTLSHandshake(ctx, s)
 	if err == nil && name != "" && !peer.Includes(name) {
 		err = fmt.Errorf("%w: %s presented the certificate of %q", ErrCertificate, memberNameOf(name), peer)
 		r.hooks.CountDrop(packet.BadIdentity, err)
 	}
+
 	return s, err
 }
 
@@ -67,6 +70,7 @@ func (r *Authenticator) runTLSHandshake(ctx context.Context, s *tls.Conn) (PeerN
 		}
 		return nil, err
 	}
+
 	r.followCertificate() // a peer that has accepted a new one may refuse the proof of the old
 	return append(PeerNames{}, certs.Names(s.ConnectionState().PeerCertificates[0])...), nil
 }

@@ -49,10 +49,12 @@ func tlsConfigFor(t *testing.T, trusts, by *certs.Authority, name string, life t
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: trusts.Pool()}
 }
 
@@ -60,6 +62,7 @@ func open(t *testing.T, cfg *tls.Config, wire string) *testMember {
 	t.Helper()
 	e := &testMember{alive: map[string]bool{}}
 	var err error
+
 	e.Authenticator, err = NewAuthenticator(cfg, "test", wire, Hooks{
 		CountDrop:  func(_ packet.DropReason, err error) { e.refused = append(e.refused, err) },
 		LookupBoot: func(wire string) (known, alive bool) { return !strings.HasPrefix(wire, "gone"), e.alive[wire] },
@@ -69,6 +72,7 @@ func open(t *testing.T, cfg *tls.Config, wire string) *testMember {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return e
 }
 
@@ -96,14 +100,17 @@ func TestProof(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	rsaKey, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, edKey, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	judge := open(t, tlsConfigFor(t, ca, ca, "judge", time.Hour), "judge~1")
 	for name, key := range map[string]crypto.Signer{"p384": p384, "rsa": rsaKey, "ed25519": edKey} {
 		own := &x509.Certificate{
@@ -111,14 +118,17 @@ func TestProof(t *testing.T) {
 			Subject:      pkix.Name{CommonName: name},
 			NotAfter:     time.Now().Add(time.Hour),
 		}
+
 		der, err := x509.CreateCertificate(rand.Reader, own, own, key.Public(), key)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		cert, err := x509.ParseCertificate(der)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		roots := x509.NewCertPool()
 		roots.AddCert(cert)
 		cfg := &tls.Config{
@@ -130,6 +140,7 @@ func TestProof(t *testing.T) {
 		if len(a.refused) > 0 || a.known[name+"~2"] == nil {
 			t.Errorf("%s: %v", name, a.refused)
 		}
+
 		judge.FilterMessage(b.Proof())
 		if judge.known[name+"~2"] != nil {
 			t.Errorf("%s: believed without its authority", name)
@@ -147,14 +158,17 @@ func TestProof(t *testing.T) {
 		if judge.known[x.wire] != nil {
 			t.Errorf("%s: believed", what)
 		}
+
 		if counted := len(judge.refused) > before; counted == (what == "expired") {
 			t.Errorf("%s: counted %v", what, counted) // honest members may relay expired proofs
 		} else if counted && !errors.Is(judge.refused[before], ErrCertificate) {
 			t.Error(judge.refused[before])
 		}
 	}
+
 	other := bytes.Replace(good.Proof(), []byte("good~1"), []byte("good~9"), 1)
 	judge.FilterMessage(other)
+
 	proof := good.Proof()
 	for i := range len(proof) {
 		bad := slices.Clone(proof)
@@ -162,9 +176,11 @@ func TestProof(t *testing.T) {
 		judge.FilterMessage(bad)
 		judge.FilterMessage(proof[:i])
 	}
+
 	if len(judge.known) != 1 {
 		t.Errorf("changed proofs were believed: %d", len(judge.known))
 	}
+
 	judge.FilterMessage(proof)
 	if judge.known["good~1"] == nil {
 		t.Error("the good one was not")
@@ -177,10 +193,12 @@ func TestVerifyAnnouncement(t *testing.T) {
 		ca := authority(t)
 		a := open(t, tlsConfigFor(t, ca, ca, "a", time.Hour), "a~1")
 		b := open(t, tlsConfigFor(t, ca, ca, "b", time.Hour), "b~1")
+
 		signedMeta := b.SignAnnouncement(at, meta(1, "x"))
 		if a.judge("b~1", at, signedMeta) || len(a.again) > 0 {
 			t.Error("believed before its proof came")
 		}
+
 		a.FilterMessage(b.Proof())
 		if len(a.again) != 1 || a.RedeliveriesDone(time.Now()) {
 			t.Errorf("it is not heard again (%d), or not waited for", len(a.again))
@@ -188,6 +206,7 @@ func TestVerifyAnnouncement(t *testing.T) {
 		if !a.judge("b~1", at, signedMeta) || !a.RedeliveriesDone(time.Now()) {
 			t.Error("not believed, or still waited for")
 		}
+
 		for what, ok := range map[string]bool{
 			"address": a.judge("b~1", netip.MustParseAddrPort("10.0.0.2:7946"), signedMeta),
 			"meta":    a.judge("b~1", at, append([]byte{2}, signedMeta[1:]...)),
@@ -197,6 +216,7 @@ func TestVerifyAnnouncement(t *testing.T) {
 				t.Errorf("with another %s: believed", what)
 			}
 		}
+
 		if len(a.refused) != 3 {
 			t.Error(a.refused)
 		}
@@ -205,6 +225,7 @@ func TestVerifyAnnouncement(t *testing.T) {
 		record := func(rev byte, text string) []byte {
 			return append(append(head(msgAttributes, "b~1"), 0, 0, 0, 0, 0, 0, 0, rev), text...)
 		}
+
 		if a.FilterMessage(record(1, "x")) == nil || a.FilterMessage(record(1, "y")) != nil ||
 			a.FilterMessage(record(2, "x")) != nil {
 			t.Error("other attributes than those announced")
@@ -223,6 +244,7 @@ func TestVerifyAnnouncement(t *testing.T) {
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		time.Sleep(2 * time.Second)
 		a.dueProofRequests(time.Now())
 		if asked < 3 || asked > 10 || len(a.pending) > 0 {
@@ -240,15 +262,18 @@ func TestIntents(t *testing.T) {
 	c := open(t, tlsConfigFor(t, ca, ca, "c", time.Hour), "c~1")
 	a.FilterMessage(b.Proof())
 	c.FilterMessage(a.Proof())
+
 	say := func(by *testMember, about string, what byte, seq uint64) []byte {
 		m := append(binary.BigEndian.AppendUint64(append(head(msgIntent, about), what), seq), 0, 0, 0, 9)
 		return append(m, by.SignMessage(m)...)
 	}
+
 	for what := byte(0); what < 4; what++ {
 		own, others := say(b, "b~1", what, 1), say(b, "d~1", what, 1)
 		if !bytes.Equal(a.FilterMessage(own), own) {
 			t.Errorf("%d: its own word is not believed", what)
 		}
+
 		heard := a.FilterMessage(others)
 		if (heard != nil) != (what == intentForget) {
 			t.Errorf("%d: said of another, heard %q", what, heard)
@@ -257,6 +282,7 @@ func TestIntents(t *testing.T) {
 			t.Error("it was not made a's own word")
 		}
 	}
+
 	older := say(b, "b~1", 1, 1)
 	older[len(head(msgIntent, "b~1"))+9+3]++ // its age
 	if a.FilterMessage(older) == nil {
@@ -265,6 +291,7 @@ func TestIntents(t *testing.T) {
 	if a.FilterMessage(say(b, "d~1", intentForget, maxForgetSeq)) != nil {
 		t.Error("somebody has the last word on another")
 	}
+
 	a.alive["d~1"] = true
 	if a.FilterMessage(say(b, "d~1", intentForget, 2)) != nil {
 		t.Error("who is alive was forgotten")
@@ -282,6 +309,7 @@ func TestRenewal(t *testing.T) {
 		a := open(t, &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 			return now, nil
 		}}, "a~1")
+
 		b := open(t, tlsConfigFor(t, ca, ca, "b", time.Hour), "b~1")
 		b.FilterMessage(a.Proof())
 		b.FilterMessage(open(t, tlsConfigFor(t, ca, ca, "gone", time.Hour), "gone~1").Proof())
@@ -291,18 +319,21 @@ func TestRenewal(t *testing.T) {
 		if len(a.told) > 0 {
 			t.Error("told what all know")
 		}
+
 		now = tlsConfigFor(t, ca, ca, "a", time.Hour)
 		time.Sleep(2 * time.Minute)
 		a.renewAndPrune(time.Now())
 		if len(a.told) != 1 || bytes.Equal(a.Proof(), old) {
 			t.Errorf("told %v", a.told)
 		}
+
 		b.told = nil
 		b.FilterMessage(a.Proof())
 		b.FilterMessage(old)
 		if !bytes.HasSuffix(a.Proof(), b.known["a~1"].proof) || len(b.told) != 1 {
 			t.Errorf("the old one holds, told %v", b.told)
 		}
+
 		b.renewAndPrune(time.Now())
 		if b.known["gone~1"] != nil || b.known["a~1"] == nil {
 			t.Error("who is gone is kept, or who is there is not")
@@ -316,14 +347,17 @@ func FuzzFilterMessage(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	cert, key, err := a.Issue("a", time.Hour)
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	r, err := NewAuthenticator(&tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: a.Pool()}, "test",
 		"a~1", Hooks{
 			CountDrop:  func(packet.DropReason, error) {},
@@ -333,9 +367,11 @@ func FuzzFilterMessage(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	for kind := range byte(6) {
 		f.Add(append(head(kind, "a~1"), make([]byte, 100)...))
 	}
+
 	f.Add(r.Proof())
 	f.Add([]byte{1, 0, 0, 0, 0, 2, 4, 9})
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -46,12 +46,14 @@ func (r *Authenticator) FilterMessage(b []byte) []byte {
 	if r == nil {
 		return b
 	}
+
 	r.mu.Lock()
 	relayOneIn := 1
 	if len(r.known) > 16 {
 		relayOneIn = 3 // reaches nearly all members; the rest request the proof
 	}
 	r.mu.Unlock()
+
 	return r.filterAndRelay(b, relayOneIn)
 }
 
@@ -61,6 +63,7 @@ func (r *Authenticator) filterAndRelay(b []byte, relayOneIn int) []byte {
 	if !ok {
 		return b // the caller counts it as malformed
 	}
+
 	good := false
 	switch b[0] {
 	case msgProof:
@@ -77,9 +80,11 @@ func (r *Authenticator) filterAndRelay(b []byte, relayOneIn int) []byte {
 	case msgCoordinate, msgVerdict: // a verdict does less than memberlist's dead message, which is unsigned too
 		good = true
 	}
+
 	if !good {
 		return nil
 	}
+
 	return b
 }
 
@@ -90,6 +95,7 @@ func (r *Authenticator) filterIntent(wire string, b, rest []byte) []byte {
 	if len(rest) < n {
 		return nil
 	}
+
 	by, text, sig := string(rest[n:]), b[:len(b)-len(rest)+1+8], rest[n-SignatureLen:n]
 	if by == "" || by == wire {
 		if !r.isSignedBy(wire, text, sig) {
@@ -97,13 +103,16 @@ func (r *Authenticator) filterIntent(wire string, b, rest []byte) []byte {
 		}
 		return b
 	}
+
 	if rest[0] != intentForget || binary.BigEndian.Uint64(rest[1:]) >= maxForgetSeq || !r.isSignedBy(by, text, sig) {
 		return nil
 	}
+
 	if _, alive := r.hooks.LookupBoot(wire); alive && wire != r.wire {
 		// A Forget of this member passes, so that we refute it.
 		return nil
 	}
+
 	b = b[:len(b)-len(rest)+1+8+ageLen]
 	return append(slices.Clip(b), r.SignMessage(b)...)
 }
@@ -115,6 +124,7 @@ func (r *Authenticator) FilterPushPull(state []byte) []byte {
 	if r == nil || !ok {
 		return state
 	}
+
 	var all [][]byte
 	for len(rest) > 0 {
 		if len(rest) < 4 || uint64(len(rest)) < 4+uint64(binary.BigEndian.Uint32(rest)) {
@@ -123,6 +133,7 @@ func (r *Authenticator) FilterPushPull(state []byte) []byte {
 		n := 4 + binary.BigEndian.Uint32(rest)
 		all, rest = append(all, rest[4:n]), rest[n:]
 	}
+
 	isProof := func(b []byte) bool { return len(b) > 0 && b[0] == msgProof }
 	for _, b := range all { // proofs first: the other messages depend on them
 		if isProof(b) {
@@ -133,6 +144,7 @@ func (r *Authenticator) FilterPushPull(state []byte) []byte {
 			r.filterAndRelay(b, relayOneIn)
 		}
 	}
+
 	good := bytes.Clone(state[:2+len(sender)])
 	for _, b := range all {
 		if isProof(b) {
@@ -143,6 +155,7 @@ func (r *Authenticator) FilterPushPull(state []byte) []byte {
 			good = appendFramed(good, b)
 		}
 	}
+
 	return good
 }
 
@@ -155,8 +168,10 @@ func (r *Authenticator) AppendProofs(state []byte, isNew bool) []byte {
 	if r == nil || !isNew {
 		return state
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	state = appendFramed(state, encodeProofMessage(r.wire, r.proof))
 	left := maxPushPullProofBytes
 	for w, b := range r.known {
@@ -165,6 +180,7 @@ func (r *Authenticator) AppendProofs(state []byte, isNew bool) []byte {
 			state = appendFramed(state, encodeProofMessage(w, b.proof))
 		}
 	}
+
 	return state
 }
 
@@ -197,10 +213,12 @@ func (r *Authenticator) SignMessage(b []byte) []byte {
 	if b[0] == msgIntent {
 		b = b[:len(b)-ageLen]
 	}
+
 	sig := r.signWithBootKey(b)
 	if wire != r.wire {
 		sig = append(sig, r.wire...)
 	}
+
 	return sig
 }
 
@@ -216,13 +234,16 @@ func (r *Authenticator) StripSignature(data []byte) []byte {
 func (r *Authenticator) matchesAnnouncement(wire string, rev, attributes []byte) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	b := r.known[wire]
 	if b == nil || len(b.meta) < metaLen {
 		return false
 	}
+
 	var hash [sha256.Size]byte
 	if len(attributes) > 0 {
 		hash = sha256.Sum256(attributes)
 	}
+
 	return bytes.Equal(rev, b.meta[revAt:hashAt]) && bytes.Equal(hash[:metaLen-hashAt], b.meta[hashAt:metaLen])
 }

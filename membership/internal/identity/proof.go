@@ -41,8 +41,10 @@ func createProof(cert *tls.Certificate, cluster, wire string, key ed25519.Public
 	if !ok || len(cert.Certificate) == 0 {
 		return nil, errors.New("membership: no certificate whose key can sign")
 	}
+
 	b := binary.BigEndian.AppendUint64(slices.Clone([]byte(key)), number)
 	text := proofSigningInput(cluster, wire, b)
+
 	opts := crypto.SignerOpts(crypto.SHA256)
 	switch signer.Public().(type) {
 	case ed25519.PublicKey:
@@ -50,17 +52,21 @@ func createProof(cert *tls.Certificate, cluster, wire string, key ed25519.Public
 	case *rsa.PublicKey:
 		opts = &rsa.PSSOptions{SaltLength: rsa.PSSSaltLengthEqualsHash, Hash: crypto.SHA256}
 	}
+
 	if opts.HashFunc() != 0 {
 		h := sha256.Sum256(text)
 		text = h[:]
 	}
+
 	sig, err := signer.Sign(rand.Reader, text, opts)
 	if err != nil {
 		return nil, fmt.Errorf("membership: signing with the certificate's key: %w", err)
 	}
+
 	for _, part := range append([][]byte{sig}, cert.Certificate...) {
 		b = append(binary.BigEndian.AppendUint16(b, uint16(len(part))), part...)
 	}
+
 	return b, nil
 }
 
@@ -72,9 +78,11 @@ func verifyProof(
 	bad := func(err error) (ed25519.PublicKey, uint64, error) {
 		return nil, 0, fmt.Errorf("%w: of %s: %w", ErrCertificate, wire, err)
 	}
+
 	if len(proof) < bindingLen {
 		return bad(errMalformed)
 	}
+
 	bound, rest := proof[:bindingLen], proof[bindingLen:]
 	var parts [][]byte
 	for len(rest) > 0 {
@@ -84,9 +92,11 @@ func verifyProof(
 		n := 2 + int(binary.BigEndian.Uint16(rest))
 		parts, rest = append(parts, rest[2:n]), rest[n:]
 	}
+
 	if len(parts) < 2 {
 		return bad(errMalformed)
 	}
+
 	var chain []*x509.Certificate
 	for _, der := range parts[1:] {
 		c, err := x509.ParseCertificate(der)
@@ -95,6 +105,7 @@ func verifyProof(
 		}
 		chain = append(chain, c)
 	}
+
 	if names := certs.Names(chain[0]); !slices.Contains(names, memberNameOf(wire)) {
 		return bad(fmt.Errorf("it was issued to %q", names))
 	}
@@ -105,6 +116,7 @@ func verifyProof(
 	}); err != nil {
 		return bad(err)
 	}
+
 	algorithm := x509.SHA256WithRSAPSS
 	switch chain[0].PublicKey.(type) {
 	case ed25519.PublicKey:
@@ -112,9 +124,11 @@ func verifyProof(
 	case *ecdsa.PublicKey:
 		algorithm = x509.ECDSAWithSHA256
 	}
+
 	if err := chain[0].CheckSignature(algorithm, proofSigningInput(cluster, wire, bound), parts[0]); err != nil {
 		return bad(err)
 	}
+
 	key = slices.Clone(bound[:ed25519.PublicKeySize])
 	return key, binary.BigEndian.Uint64(bound[ed25519.PublicKeySize:]), nil
 }

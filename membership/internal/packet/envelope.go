@@ -97,6 +97,7 @@ func (e *Envelope) matchHeader(magic byte, label []byte) (Envelope, Refusal) {
 	if sealed {
 		in.Keys = e.Keys.snapshotKeys()
 	}
+
 	switch {
 	case string(label) != e.Label:
 		return in, RefusedCluster
@@ -107,6 +108,7 @@ func (e *Envelope) matchHeader(magic byte, label []byte) (Envelope, Refusal) {
 	case !sealed && !e.Keys.AcceptsPlaintext():
 		return in, RefusedPlaintext
 	}
+
 	return in, notRefused
 }
 
@@ -141,10 +143,12 @@ func (e *Envelope) OpenPacket(p []byte) ([]byte, DropReason) {
 	if len(p) < headerLen || !isMagic(p[0]) {
 		return nil, Malformed
 	}
+
 	n := headerLen + int(p[2])
 	if len(p) < n {
 		return nil, Malformed
 	}
+
 	in, refusal := e.matchHeader(p[0], p[headerLen:n])
 	if refusal != notRefused {
 		return nil, refusal.DropReason()
@@ -152,6 +156,7 @@ func (e *Envelope) OpenPacket(p []byte) ([]byte, DropReason) {
 	if p[1] != KindGossip {
 		return nil, Malformed
 	}
+
 	b := bytes.Clone(p[n:])
 	if in.Keys != nil {
 		var ok bool
@@ -160,9 +165,11 @@ func (e *Envelope) OpenPacket(p []byte) ([]byte, DropReason) {
 			return nil, BadKey
 		}
 	}
+
 	if len(b) == 0 {
 		return nil, Malformed
 	}
+
 	return b, NotDropped
 }
 
@@ -173,16 +180,19 @@ func (e *Envelope) ReadHeader(r io.Reader) (in Envelope, kind byte, err error) {
 	if _, err := io.ReadFull(r, h); err != nil {
 		return in, 0, err
 	}
+
 	if h[0] == 22 && h[1] == 3 { // a TLS handshake record
 		return in, 0, RefusedIdentity
 	}
 	if !isMagic(h[0]) {
 		return in, 0, ErrRefused
 	}
+
 	label := make([]byte, h[2])
 	if _, err := io.ReadFull(r, label); err != nil {
 		return in, 0, err
 	}
+
 	in, refusal := e.matchHeader(h[0], label)
 	if refusal != notRefused {
 		return in, 0, refusal
@@ -190,6 +200,7 @@ func (e *Envelope) ReadHeader(r io.Reader) (in Envelope, kind byte, err error) {
 	if h[1] > KindSecret {
 		return in, 0, ErrRefused
 	}
+
 	return in, h[1], nil
 }
 
@@ -213,6 +224,7 @@ func (e *Envelope) SealStream(c net.Conn, kind byte, dialer bool, refused func()
 	if e.Keys == nil {
 		return c
 	}
+
 	s := &sealedConn{Conn: c, header: e.Header(kind), dialer: dialer, onBadFrame: refused, keys: e.Keys}
 	switch {
 	case kind != KindRequest:
@@ -223,6 +235,7 @@ func (e *Envelope) SealStream(c net.Conn, kind byte, dialer bool, refused func()
 		_, _ = c.Write(challenge)   // an error shows at the read
 		s.bindChallenge(challenge)
 	}
+
 	return s
 }
 
@@ -250,6 +263,7 @@ func incrementFrameNumber(extra []byte) {
 func (c *sealedConn) Write(b []byte) (n int, err error) {
 	c.wmu.Lock()
 	defer c.wmu.Unlock()
+
 	if c.out == nil { // the client of a request writes before it reads
 		challenge := make([]byte, challengeLen)
 		if _, err := io.ReadFull(c.Conn, challenge); err != nil {
@@ -257,6 +271,7 @@ func (c *sealedConn) Write(b []byte) (n int, err error) {
 		}
 		c.bindChallenge(challenge)
 	}
+
 	var buf []byte
 	for part := b; len(part) > 0; {
 		p := part[:min(len(part), maxFrame)]
@@ -265,40 +280,49 @@ func (c *sealedConn) Write(b []byte) (n int, err error) {
 		buf = c.keys.Seal(buf, p, c.out)
 		incrementFrameNumber(c.out)
 	}
+
 	if _, err := c.Conn.Write(buf); err != nil {
 		return 0, err
 	}
+
 	return len(b), nil
 }
 
 func (c *sealedConn) Read(b []byte) (int, error) {
 	c.rmu.Lock()
 	defer c.rmu.Unlock()
+
 	if len(b) == 0 {
 		return 0, nil
 	}
+
 	if len(c.rest) == 0 {
 		var l [4]byte
 		if _, err := io.ReadFull(c.Conn, l[:]); err != nil {
 			return 0, err
 		}
+
 		n := binary.BigEndian.Uint32(l[:])
 		if n <= gcmOverhead || n > maxFrame+gcmOverhead {
 			c.onBadFrame()
 			return 0, ErrRefused
 		}
+
 		sealed := make([]byte, n)
 		if _, err := io.ReadFull(c.Conn, sealed); err != nil {
 			return 0, err
 		}
+
 		plain, ok := c.keys.Open(sealed, c.in)
 		if !ok {
 			c.onBadFrame()
 			return 0, ErrRefused
 		}
+
 		incrementFrameNumber(c.in)
 		c.rest = plain
 	}
+
 	n := copy(b, c.rest)
 	c.rest = c.rest[n:]
 	return n, nil

@@ -15,10 +15,12 @@ func testKeys(t testing.TB, firsts ...byte) *Keyring {
 	for _, b := range firsts {
 		keys = append(keys, bytes.Repeat([]byte{b}, 32))
 	}
+
 	k, err := NewKeyring(keys)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return k
 }
 
@@ -28,6 +30,7 @@ func TestPacketEnvelope(t *testing.T) {
 	a := Envelope{"one", testKeys(t, 'a'), false}
 	b := Envelope{"one", testKeys(t, 'b'), false}
 	ab := Envelope{"one", testKeys(t, 'b', 'a'), false}
+
 	known, knownKey := Envelope{"one", nil, true}, Envelope{"one", testKeys(t, 'a'), true}
 	other, otherKey := Envelope{"two", nil, false}, Envelope{"two", testKeys(t, 'a'), false}
 	for _, c := range []struct {
@@ -62,6 +65,7 @@ func TestPacketEnvelope(t *testing.T) {
 			t.Errorf("%+v to %+v: %q, %d, want %d", c.from, c.to, got, f, c.want)
 		}
 	}
+
 	p := a.SealPacket([]byte("hello"))
 	for i := range p {
 		for bit := range 8 {
@@ -71,6 +75,7 @@ func TestPacketEnvelope(t *testing.T) {
 				t.Errorf("bit %d of byte %d flipped: opens as %q", bit, i, got)
 			}
 		}
+
 		if _, f := a.OpenPacket(p[:i]); f == NotDropped {
 			t.Errorf("cut at %d: opens", i)
 		}
@@ -82,6 +87,7 @@ func FuzzPacket(f *testing.F) {
 	f.Add(plain.SealPacket([]byte("hello")))
 	f.Add(sealed.SealPacket([]byte("hello")))
 	f.Add([]byte{magicPlain, 0, 255})
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if got, fault := plain.OpenPacket(b); fault == NotDropped && !bytes.Equal(plain.SealPacket(got), b) {
 			t.Errorf("%x opens as %x", b, got)
@@ -122,6 +128,7 @@ func TestSealedStream(t *testing.T) {
 	e := Envelope{"one", testKeys(t, 'a'), false}
 	var w recorder
 	dialer := e.SealStream(&w, KindGossip, true, func() {})
+
 	var frames [][]byte
 	var sent []byte
 	for _, n := range []int{1, 100, maxFrame, 3*maxFrame + 7} {
@@ -133,15 +140,18 @@ func TestSealedStream(t *testing.T) {
 		}
 		frames = append(frames, slices.Clone(w.out.Bytes()[before:]))
 	}
+
 	read := func(e Envelope, kind byte, dialer bool, b []byte) (got []byte, refused bool, err error) {
 		r := e.SealStream(&recorder{in: bytes.NewReader(b)}, kind, dialer, func() { refused = true })
 		got, err = io.ReadAll(r)
 		return got, refused, err
 	}
+
 	got, refused, err := read(e, KindGossip, false, w.out.Bytes())
 	if !bytes.Equal(got, sent) || refused || err != nil {
 		t.Fatalf("%d bytes, refused %v, %v", len(got), refused, err)
 	}
+
 	flipped := slices.Clone(frames[0])
 	flipped[len(flipped)-1] ^= 1
 	for what, b := range map[string][]byte{
@@ -157,6 +167,7 @@ func TestSealedStream(t *testing.T) {
 			t.Errorf("%s: %d bytes, refused %v, %v", what, len(got), refused, err)
 		}
 	}
+
 	for what, x := range map[string]struct {
 		e      Envelope
 		kind   byte
@@ -192,15 +203,18 @@ func TestRequestCannotBeReplayed(t *testing.T) {
 		n, _ := r.Read(b)
 		return string(b[:n]), refused
 	}
+
 	here, there := net.Pipe()
 	defer here.Close()
 	defer there.Close()
+
 	var sent bytes.Buffer
 	ended := make(chan error, 1)
 	go func() {
 		_, err := e.SealStream(tapped{here, &sent}, KindRequest, true, func() {}).Write([]byte("pay"))
 		ended <- err
 	}()
+
 	if got, refused := ask(there); got != "pay" || refused {
 		t.Fatalf("%q, refused %v", got, refused)
 	}
@@ -218,6 +232,7 @@ func FuzzSealedStream(f *testing.F) {
 	if _, err := e.SealStream(&w, KindGossip, true, func() {}).Write([]byte("hello")); err != nil {
 		f.Fatal(err)
 	}
+
 	f.Add(w.out.Bytes())
 	f.Add([]byte{255, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -16,22 +16,27 @@ func ExchangeKeys(c net.Conn, dialer bool) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	public, err := swapPublicKeys(c, own.PublicKey().Bytes(), dialer)
 	if err != nil {
 		return nil, err
 	}
+
 	secret, err := own.ECDH(public)
 	if err != nil {
 		return nil, err
 	}
+
 	key, err := hkdf.Key(sha256.New, secret, nil, "clusterparts/membership secret stream", 32)
 	if err != nil {
 		return nil, err
 	}
+
 	ring, err := NewKeyring([][]byte{key})
 	if err != nil {
 		return nil, err
 	}
+
 	return (&Envelope{Keys: ring}).SealStream(c, KindSecret, dialer, func() {}), nil
 }
 
@@ -47,8 +52,10 @@ func swapPublicKeys(c net.Conn, own []byte, dialer bool) (_ *ecdh.PublicKey, err
 	if err == nil && !dialer {
 		_, err = c.Write(own)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	return ecdh.X25519().NewPublicKey(theirs)
 }

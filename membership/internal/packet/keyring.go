@@ -53,14 +53,17 @@ func newCipherKey(key []byte) (cipherKey, error) {
 	if string(key) == Plaintext {
 		return cipherKey{key: []byte(Plaintext)}, nil
 	}
+
 	b, err := aes.NewCipher(key)
 	if err != nil {
 		return cipherKey{}, fmt.Errorf("%w: %w", ErrKey, err)
 	}
+
 	a, err := cipher.NewGCMWithRandomNonce(b)
 	if err != nil {
 		return cipherKey{}, fmt.Errorf("%w: %w", ErrKey, err)
 	}
+
 	return cipherKey{bytes.Clone(key), a}, nil
 }
 
@@ -69,6 +72,7 @@ func NewKeyring(keys [][]byte) (*Keyring, error) {
 	if len(keys) == 0 {
 		return nil, nil
 	}
+
 	all := make([]cipherKey, len(keys))
 	for i, key := range keys {
 		var err error
@@ -77,6 +81,7 @@ func NewKeyring(keys [][]byte) (*Keyring, error) {
 			return nil, err
 		}
 	}
+
 	k := &Keyring{}
 	k.keys.Store(&all)
 	return k, nil
@@ -169,6 +174,7 @@ func (k *Keyring) applyKeyOp(op KeyOp, key []byte, trusted bool) error {
 		default:
 			return fmt.Errorf("%w: unknown operation", ErrKey)
 		}
+
 		holdsKey := trusted || at >= 0 && (*old)[at].isCipher()
 		if !holdsKey && at != 0 && slices.ContainsFunc(*old, cipherKey.isCipher) { // at 0, the key is in use already
 			return fmt.Errorf("%w: the caller has not shown that it holds a key of this member", ErrKey)

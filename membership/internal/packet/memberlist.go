@@ -36,16 +36,20 @@ func ForEachMessage(p []byte, want func(kind byte) bool, f func(kind byte, m Mem
 		}
 		p = p[5:]
 	}
+
 	if len(p) == 0 {
 		return
 	}
+
 	if p[0] != compoundMsg {
 		visitMessage(p, want, f)
 		return
 	}
+
 	if len(p) < 2 || len(p) < 2+2*int(p[1]) {
 		return
 	}
+
 	lens, parts := p[2:2+2*int(p[1])], p[2+2*int(p[1]):]
 	for ; len(lens) > 0; lens = lens[2:] {
 		n := int(binary.BigEndian.Uint16(lens))
@@ -72,17 +76,20 @@ func decodeMsgpackFields(b []byte) (m MemberlistMessage, ok bool) {
 	if len(b) == 0 || b[0]&0xf0 != 0x80 {
 		return m, false
 	}
+
 	n := int(b[0] & 0x0f)
 	for b = b[1:]; n > 0; n-- {
 		key, _, rest, ok := readMsgpackValue(b)
 		if !ok {
 			return m, false
 		}
+
 		text, number, rest, ok := readMsgpackValue(rest)
 		b = rest
 		if !ok {
 			return m, false
 		}
+
 		switch string(key) {
 		case "SeqNo":
 			m.SeqNo = uint32(number)
@@ -94,6 +101,7 @@ func decodeMsgpackFields(b []byte) (m MemberlistMessage, ok bool) {
 			m.From = string(text)
 		}
 	}
+
 	return m, true
 }
 
@@ -102,6 +110,7 @@ func readMsgpackValue(b []byte) (text []byte, number uint64, rest []byte, ok boo
 	if len(b) == 0 {
 		return nil, 0, nil, false
 	}
+
 	kind, b := b[0], b[1:]
 	size, isText := 0, false // size of the integer that follows: a value or a string's length
 	switch {
@@ -120,12 +129,15 @@ func readMsgpackValue(b []byte) (text []byte, number uint64, rest []byte, ok boo
 	default:
 		return nil, 0, nil, false
 	}
+
 	if len(b) < size {
 		return nil, 0, nil, false
 	}
+
 	for _, c := range b[:size] {
 		number = number<<8 | uint64(c)
 	}
+
 	b = b[size:]
 	if !isText {
 		return nil, number, b, true
@@ -133,6 +145,7 @@ func readMsgpackValue(b []byte) (text []byte, number uint64, rest []byte, ok boo
 	if number > uint64(len(b)) {
 		return nil, 0, nil, false
 	}
+
 	return b[:number], 0, b[number:], true
 }
 

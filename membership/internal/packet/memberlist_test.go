@@ -18,12 +18,14 @@ func FuzzMsgpackFields(f *testing.F) {
 	for _, meta := range []int{0, 31, 32, 300} {
 		f.Add(alive(meta)[1:])
 	}
+
 	f.Add(EncodeAck(1 << 20)[1:])
 	f.Add(encodeMemberlistMessage(DeadMsg, struct {
 		Incarnation uint32
 		Node, From  string
 		Nothing     []byte
 	}{200, strings.Repeat("n", 200), "b", nil})[1:])
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, ok := decodeMsgpackFields(b)
 		if !ok {
@@ -46,6 +48,7 @@ func TestCompoundMessage(t *testing.T) {
 			t.Errorf("%+v", m)
 		}
 	})
+
 	if seen != 1 {
 		t.Errorf("%d messages", seen)
 	}

@@ -82,18 +82,22 @@ func (c *refusableConn) Read(b []byte) (int, error) {
 	if n == 0 && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) { // how older members refuse
 		return 0, fmt.Errorf("the peer hung up without an answer; its cluster name or encryption may differ: %w", err)
 	}
+
 	c.answered = n > 0
 	if n == 0 || b[0] != refusalPrefix[0] {
 		return n, err
 	}
+
 	var notice [len(refusalPrefix) + 1]byte
 	if _, err := io.ReadFull(c.Conn, notice[copy(notice[:], b[:n]):]); err != nil {
 		return 0, err
 	}
+
 	r := Refusal(notice[len(refusalPrefix)])
 	if string(notice[:len(refusalPrefix)]) != refusalPrefix || r == notRefused || int(r) >= len(refusals) {
 		return 0, ErrRefused
 	}
+
 	c.refused(r)
 	return 0, r
 }

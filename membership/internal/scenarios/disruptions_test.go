@@ -29,6 +29,7 @@ func (w *world) rotateKeys() {
 	operator := w.nodes[0]
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
+
 	// step retries f until all members have confirmed it.
 	step := func(what string, f func(context.Context, []byte) error, key []byte) {
 		victim := w.nodes[1+w.rng.IntN(len(w.nodes)-1)]
@@ -39,6 +40,7 @@ func (w *world) rotateKeys() {
 			if err == nil {
 				break
 			}
+
 			missing := (*membership.MissingError)(nil)
 			if !errors.As(err, &missing) || time.Since(begin) > 10*time.Minute {
 				w.t.Fatalf("%s: %v", what, err)
@@ -47,20 +49,24 @@ func (w *world) rotateKeys() {
 				w.open(victim)
 			}
 		}
+
 		if victim.run == nil {
 			w.open(victim)
 		}
 	}
+
 	for i := range scale.ForRace(2, 1) {
 		old, fresh := key(i), key(i+1)
 		step("add", operator.run.AddKey, fresh)
 		w.keys = [][]byte{old, fresh}
 		step("use", operator.run.UseKey, fresh)
 		w.keys = [][]byte{fresh, old}
+
 		step("remove", func(ctx context.Context, old []byte) error {
 			return errors.Join(operator.run.AddKey(ctx, fresh), operator.run.UseKey(ctx, fresh),
 				operator.run.RemoveKey(ctx, old))
 		}, old)
+
 		w.keys = [][]byte{fresh}
 	}
 }
@@ -82,8 +88,10 @@ func (w *world) runOtherCluster() {
 			w.t.Fatal(err)
 		}
 		defer m.Close()
+
 		all = append(all, m)
 	}
+
 	w.changeAttributes()
 	for _, m := range all {
 		for _, x := range m.All() {
@@ -93,6 +101,7 @@ func (w *world) runOtherCluster() {
 			}
 		}
 	}
+
 	w.awaitConvergence(5 * time.Second) // while the other cluster is running
 	if s := w.nodes[0].run.Stats(); s.OtherCluster == 0 {
 		w.t.Errorf("no stranger was refused: %+v", s)
@@ -108,10 +117,12 @@ func (w *world) damageDirs() {
 		cfg := membership.Config{Name: n.name}
 		w.edit(&cfg)
 		path := filepath.Join(cfg.Dir, "peers.json")
+
 		b, err := os.ReadFile(path)
 		if err != nil || len(b) < 20 {
 			w.t.Fatalf("%s has written %q, %v", n.name, b, err)
 		}
+
 		switch w.rng.IntN(5) {
 		case 0:
 			b = b[:w.rng.IntN(len(b))]
@@ -132,15 +143,18 @@ func (w *world) damageDirs() {
 		case 4:
 			b = []byte(`{"version":1,"cluster":"test","addrs":["10.77.0.200:1","255.255.255.255:65535","[::]:1"]}`)
 		}
+
 		w.note("the file of %s is %q", n.name, b)
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			w.t.Fatal(err)
 		}
+
 		w.open(n, func(cfg *membership.Config) {
 			if w.rng.IntN(2) == 0 {
 				cfg.Seeds = nil
 			}
 		})
+
 		w.wait(0, 10*time.Second)
 	}
 }
@@ -151,6 +165,7 @@ func (w *world) closeAnytime() {
 		n := w.add(fmt.Sprint("guest", i))
 		w.open(n)
 		var wg sync.WaitGroup
+
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		busy := []func(m *membership.Members) error{
 			func(m *membership.Members) error { return m.WaitReady(ctx, 100) },
@@ -174,10 +189,12 @@ func (w *world) closeAnytime() {
 			func(m *membership.Members) error { return m.Shutdown(ctx) },
 			func(m *membership.Members) error { return m.Close() },
 		}
+
 		for _, f := range busy {
 			d, m := randomDuration(w.rng, 2*time.Second), n.run.Members
 			wg.Go(func() { time.Sleep(d); _ = f(m) }) // any error is acceptable
 		}
+
 		time.Sleep(randomDuration(w.rng, 2*time.Second))
 		w.close(n)
 		wg.Wait()
@@ -198,6 +215,7 @@ func (w *world) restartWithClockJumps() {
 		}
 		return string(s)
 	}
+
 	for i, ahead := range []time.Duration{-20 * 365 * 24 * time.Hour, time.Minute, 30 * 365 * 24 * time.Hour} {
 		victim := victims[i]
 		w.stopRandomly(victim)
@@ -206,6 +224,7 @@ func (w *world) restartWithClockJumps() {
 		w.note("there was %s", wire)
 		meta := make([]byte, 30)
 		meta[0], meta[5] = 1, byte(10*i) // version, and the generation, which orders boots regardless of clocks
+
 		var told []byte
 		if err := codec.NewEncoderBytes(&told, &codec.MsgpackHandle{}).Encode(&struct {
 			Incarnation     uint32
@@ -215,6 +234,7 @@ func (w *world) restartWithClockJumps() {
 		}{1, wire, addr.AsSlice(), meta, []byte{1, 5, 2, 0, 0, 0}, 7946}); err != nil {
 			w.t.Fatal(err)
 		}
+
 		w.send(append([]byte{packet.AliveMsg}, told...))
 		time.Sleep(time.Second)
 		for _, n := range w.up() {
@@ -222,6 +242,7 @@ func (w *world) restartWithClockJumps() {
 				w.t.Errorf("%s does not know of %s: %s", n.name, wire, brief(x))
 			}
 		}
+
 		w.wait(0, 20*time.Second)
 		w.open(victim)
 		w.awaitConvergence(26 * time.Second) // includes 5 s of damping, after two failed boots
@@ -236,6 +257,7 @@ func (w *world) send(b []byte) {
 		w.t.Fatal(err)
 	}
 	defer p.Close()
+
 	e := packet.Envelope{Label: "test"}
 	for _, n := range w.up() {
 		if _, err := p.WriteTo(e.SealPacket(b), net.UDPAddrFromAddrPort(n.run.Addr())); err != nil {
@@ -252,9 +274,11 @@ func (w *world) sendMalformed() {
 		}
 		return all
 	}
+
 	time.Sleep(5 * time.Second) // until the members report that their views agree
 	before := views()
 	e := packet.Envelope{Label: "test"}
+
 	noise := func(most int) []byte {
 		b := make([]byte, w.rng.IntN(most))
 		for i := range b {
@@ -262,6 +286,7 @@ func (w *world) sendMalformed() {
 		}
 		return b
 	}
+
 	for range scale.ForRace(300, 30) {
 		b := noise(60_000)
 		if len(b) > 2 && w.rng.IntN(2) == 0 { // a membership message with random type and name length
@@ -270,6 +295,7 @@ func (w *world) sendMalformed() {
 		w.send(b)
 		time.Sleep(time.Millisecond)
 	}
+
 	enemy := w.net.Host("enemy")
 	for i := range scale.ForRace(150, 24) {
 		n := w.up()[i%len(w.nodes)]
@@ -282,6 +308,7 @@ func (w *world) sendMalformed() {
 		_, _ = c.Write(slices.Concat(body, noise(200_000))) // the receiver may close the connection
 		_ = c.Close()
 	}
+
 	time.Sleep(10 * time.Second)
 	if after := views(); !reflect.DeepEqual(before, after) {
 		w.t.Errorf("before: %+v\nafter: %+v", before, after)

@@ -72,6 +72,7 @@ func TestScenarios(t *testing.T) {
 	if testing.Short() {
 		n = 1
 	}
+
 	for _, s := range scenarios {
 		t.Run(s.name, func(t *testing.T) {
 			if s.long && scale.Factor() < 1 {
@@ -93,6 +94,7 @@ func (w *world) coldStart() {
 	for i := range 3 + w.rng.IntN(8) {
 		w.add(fmt.Sprint("n", i))
 	}
+
 	for _, n := range w.randomNodes(len(w.nodes)) {
 		w.open(n, func(cfg *membership.Config) {
 			cfg.Seeds = []string{
@@ -125,11 +127,13 @@ func (w *world) oneWay() {
 	k := 1 + w.rng.IntN(len(w.nodes)-1)
 	all := hosts(w.randomNodes(len(w.nodes)))
 	w.note("%v do not hear %v, who hear them", all[k:], all[:k])
+
 	for _, a := range all[:k] {
 		for _, b := range all[k:] {
 			w.net.Cut(a, b)
 		}
 	}
+
 	w.wait(time.Second, 2*time.Minute)
 	w.net.Heal()
 }
@@ -164,10 +168,12 @@ func (w *world) pause() {
 		for _, n := range victims {
 			w.net.Host(n.host).Pause()
 		}
+
 		w.wait(100*time.Millisecond, 30*time.Second)
 		for _, n := range victims {
 			w.net.Host(n.host).Resume()
 		}
+
 		w.wait(time.Second, 30*time.Second)
 	}
 }
@@ -235,6 +241,7 @@ func (w *world) combineFaults() {
 			}
 		},
 	}
+
 	w.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for _, f := range all[:3] {
 		f(w)

@@ -73,6 +73,7 @@ func (s scenario) play(t *testing.T, seed uint64) {
 			w.keys = [][]byte{key(0)}
 		}
 		defer w.net.Close()
+
 		defer func() {
 			if t.Failed() {
 				w.dumpHistory(seed)
@@ -81,29 +82,36 @@ func (s scenario) play(t *testing.T, seed uint64) {
 				w.close(n)
 			}
 		}()
+
 		w.edit = func(cfg *membership.Config) {
 			cfg.Preset, cfg.Keys = s.preset, w.keys
 			if s.dirs {
 				cfg.Dir = filepath.Join(dir, cfg.Name)
 			}
 		}
+
 		for i := range s.nodes {
 			w.open(w.add(fmt.Sprint("n", i)))
 		}
+
 		if s.nodes > 0 {
 			w.awaitConvergence(time.Minute)
 		}
+
 		w.note("-- now it begins")
 		if s.link != (memnet.Link{}) {
 			w.net.SetLinks(s.link)
 		}
+
 		s.do(w)
 		w.note("-- no more faults")
 		w.net.SetLinks(lan)
 		w.net.Heal()
+
 		for _, n := range w.nodes {
 			w.net.Host(n.host).Resume()
 		}
+
 		took := w.awaitConvergence(max(s.convergeWithin, 20*time.Second))
 		time.Sleep(shortened(time.Minute))
 		w.awaitConvergence(0)
@@ -111,6 +119,7 @@ func (s scenario) play(t *testing.T, seed uint64) {
 		if len(w.failed) > 0 && s.noFalseFailures {
 			t.Errorf("live members were thought to have failed: %s", strings.Join(w.failed, ", "))
 		}
+
 		t.Logf("all agreed after %v", took)
 	})
 }
@@ -148,18 +157,22 @@ func (w *world) open(n *node, edit ...func(*membership.Config)) {
 	w.t.Helper()
 	h := w.net.Host(n.host)
 	h.Restart()
+
 	cfg := membership.Config{Name: n.name, Cluster: "test", Listen: w.addr(n), Network: h}
 	up := w.up()
 	for _, o := range up[:min(len(up), 2)] {
 		cfg.Seeds = append(cfg.Seeds, w.addr(o))
 	}
+
 	for _, f := range append([]func(*membership.Config){w.edit}, edit...) {
 		f(&cfg)
 	}
+
 	m, err := membership.Open(cfg)
 	if err != nil {
 		w.t.Fatalf("opening %s: %v", n.name, err)
 	}
+
 	w.note("%s starts on %s as boot %s", n.name, n.host, m.Self().Boot)
 	n.run = &watched{Members: m, view: watchtest.NewView[membership.Member](), ended: make(chan struct{})}
 	go w.follow(n.name, n.run)
@@ -173,12 +186,14 @@ func (w *world) follow(name string, r *watched) {
 			r.end = err
 			return
 		}
+
 		x := ev.Value
 		if ev.Op == clusterparts.Put {
 			w.note("%s sees %s %v, boot %s, revision %d", name, x.Name, x.State, x.Boot, x.Revision)
 		} else {
 			w.note("%s: %v %s", name, ev.Op, ev.Key)
 		}
+
 		w.mu.Lock()
 		r.view.Take(ev)
 		if x.State == membership.Failed {
@@ -196,6 +211,7 @@ func (w *world) close(n *node) {
 	if err := r.Close(); err != nil || time.Since(began) > 100*time.Millisecond {
 		w.t.Errorf("%s: Close took %v and returned %v", n.name, time.Since(began), err)
 	}
+
 	<-r.ended
 	if !errors.Is(r.end, clusterparts.ErrClosed) {
 		w.t.Errorf("%s: its watch ended in %v", n.name, r.end)
@@ -213,6 +229,7 @@ func (w *world) crash(n *node) {
 func (w *world) stopRandomly(n *node) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
+
 	switch w.rng.IntN(4) {
 	case 0:
 		w.crash(n)
@@ -228,6 +245,7 @@ func (w *world) stopRandomly(n *node) {
 			w.t.Errorf("%s: Leave: %v", n.name, err)
 		}
 	}
+
 	w.close(n)
 }
 
@@ -256,6 +274,7 @@ func (w *world) wait(low, high time.Duration) {
 				w.t.Errorf("Set: %v", err)
 			}
 		}
+
 		time.Sleep(min(time.Until(end), time.Second+randomDuration(w.rng, 3*time.Second)))
 	}
 }
@@ -285,10 +304,12 @@ func (w *world) awaitConvergence(limit time.Duration) time.Duration {
 		if took >= limit {
 			w.t.Fatalf("after %v of quiet time: %s", limit, why)
 		}
+
 		pause := 20 * time.Millisecond
 		if scale.Factor() < 1 { // a damped member takes minutes, and comparing all views is not free
 			pause = min(max(pause, took/20), limit-took)
 		}
+
 		time.Sleep(pause)
 	}
 }
@@ -300,11 +321,13 @@ func (w *world) findDivergence() string {
 	for _, n := range w.up() {
 		live[n.name] = n.run.Self()
 	}
+
 	down := map[string]membership.Member{}
 	for _, n := range w.up() {
 		if !n.run.Stats().Synced {
 			return n.name + " is not synced"
 		}
+
 		seen := 0
 		for _, x := range n.run.All() {
 			want, is := live[x.Name]
@@ -316,14 +339,17 @@ func (w *world) findDivergence() string {
 					down[x.Name], want = x, x
 				}
 			}
+
 			if _, is := live[x.Name]; is != x.State.Up() || !same(x, want) {
 				return fmt.Sprintf("%s sees %s, which is, or is to others, %s", n.name, brief(x), brief(want))
 			}
 		}
+
 		if seen != len(live) {
 			return fmt.Sprintf("%s sees %d of %d members", n.name, seen, len(live))
 		}
 	}
+
 	return ""
 }
 
@@ -346,14 +372,17 @@ func (w *world) checkWatchReplays() {
 	synctest.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for _, n := range w.up() {
 		have := map[string]membership.Member{}
 		for _, x := range n.run.All() {
 			have[x.Name] = x
 		}
+
 		if !reflect.DeepEqual(have, n.run.view.Have) {
 			w.t.Errorf("%s: All is %+v, and its watch brought %+v", n.name, have, n.run.view.Have)
 		}
+
 		for _, f := range n.run.view.Faults() {
 			w.t.Errorf("%s: its watch: %s", n.name, f)
 		}

@@ -50,6 +50,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 			},
 		})
 	}
+
 	if t.InsidePods() {
 		base(ChainOutput, nft.Output)
 	} else {
@@ -59,6 +60,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 			all = append(all, sourceCheckChain())
 		}
 	}
+
 	base(ChainInput, nft.Input)
 	for _, ip := range nft.IPFamilies {
 		f := family{ip, check}
@@ -68,18 +70,22 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 			regular = append(regular, f.withMatch(nft.Concat(f.insidePodChains(out, in, t), egress, ingress))...)
 			continue
 		}
+
 		forward, input := nft.Chain{Name: ChainForward + f.Suffix}, nft.Chain{Name: ChainInput + f.Suffix}
 		if f.IPFamily == nft.IPv6 {
 			forward.Rules, input.Rules = []nft.Rule{acceptDiscovery}, []nft.Rule{acceptDiscovery}
 		}
+
 		if len(t.PodPrefixes) > 0 {
 			source, dest := f.podPrefixRule(chainSource, f.SrcAddr), f.podPrefixRule(chainDest, f.DstAddr)
 			forward.Rules, input.Rules = append(forward.Rules, source, dest), append(input.Rules, source)
 		}
+
 		attempts := attemptRules(t, out, in)
 		if f.IPFamily == nft.IPv6 {
 			attempts = slices.Insert(attempts, 1, f.fastPathRule())
 		}
+
 		forward.Rules, input.Rules = append(forward.Rules, attempts...), append(input.Rules, attemptRules(t, out)...)
 		known := []nft.Chain{
 			forward,
@@ -87,8 +93,10 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 			unknownAddrChain(chainSource, f, f.SrcAddr, nft.SrcAddrType, t),
 			unknownAddrChain(chainDest, f, f.DstAddr, nft.DstAddrType, t),
 		}
+
 		regular = append(regular, f.withMatch(nft.Concat(known, egress, ingress))...)
 	}
+
 	return append(all, regular...)
 }
 
@@ -114,8 +122,10 @@ func (f family) withMatch(chains []nft.Chain) []nft.Chain {
 				rules[j].Exprs = nft.Concat(f.Match(), r.Exprs)
 			}
 		}
+
 		chains[i].Rules = rules
 	}
+
 	return chains
 }
 
@@ -134,9 +144,11 @@ func attemptRules(t Target, directions ...nft.Rule) (rules []nft.Rule) {
 		}
 		rules = append(rules, nft.Rule{ID: "done" + id, Exprs: appendExprs(finishAttempt, nft.Accept)})
 	}
+
 	if t.DryRun {
 		return rules
 	}
+
 	return append(rules, nft.Rule{ID: "changing", Exprs: []nft.Expr{nft.Drop}})
 }
 
@@ -164,13 +176,16 @@ func establishedChain(name string, hook nft.Hook, t Target) nft.Chain {
 			Exprs: []nft.Expr{nft.LoadCt(nft.CtDirection, nft.R0), nft.Compare(nft.Eq, nft.R0, "\x01"), nft.Accept},
 		})
 	}
+
 	if t.DryRun {
 		c.Rules = append(c.Rules, nft.Rule{ID: nft.RevokedRuleID, Exprs: []nft.Expr{nft.Count, nft.Accept}})
 		return c
 	}
+
 	if t.InsidePods() {
 		c.Rules = append(c.Rules, acceptReset)
 	}
+
 	c.Rules = append(c.Rules, nft.RevokedFlowRules()...)
 	return c
 }

@@ -52,6 +52,7 @@ func CounterKindOf(chain, rule string) (CounterKind, Direction) {
 	if strings.HasPrefix(chain, directionName(Ingress)) {
 		d = Ingress
 	}
+
 	switch {
 	case strings.HasPrefix(rule, nft.RevokedRuleID):
 		return CountsRevoked, d
@@ -68,5 +69,6 @@ func CounterKindOf(chain, rule string) (CounterKind, Direction) {
 	case strings.HasPrefix(rule, ruleAllowed):
 		return CountsAllowed, d
 	}
+
 	return CountsNothing, d
 }

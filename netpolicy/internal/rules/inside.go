@@ -13,6 +13,7 @@ func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
 	const stranger = "stranger"
 	// The output hook still reports the interface from before the destination was translated.
 	local := nft.MatchLocal(nft.DstAddrType)
+
 	translated := nft.MatchCtBits(nft.CtStatus, nft.StatusDNAT)
 	untranslated := nft.MatchNoCtBits(nft.CtStatus, nft.StatusDNAT)
 	chain := func(name string, stays, redirected []nft.Expr, d Direction, evaluate nft.Rule) nft.Chain {
@@ -20,11 +21,13 @@ func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
 		if f.IPFamily == nft.IPv6 {
 			c.Rules = nft.Concat([]nft.Rule{acceptDiscovery}, acceptMLD)
 		}
+
 		c.Rules = append(c.Rules,
 			nft.Rule{ID: "stays", Exprs: append(nft.Concat(stays, untranslated), nft.Accept)},
 			// A pod that reaches itself through a service is subject to its policies.
 			nft.Rule{ID: "redirected", Exprs: append(nft.Concat(translated, redirected),
 				f.SrcAddr(rAddr), f.DstAddr(rAddr+f.Words), nft.NotInSet(SetSelf+f.Suffix, rAddr), nft.Accept)})
+
 		own := f.podAddr(d)
 		c.Rules = append(c.Rules, nft.Rule{ID: stranger, Exprs: []nft.Expr{own(rAddr), own(rAddr + f.Words),
 			nft.NotInSet(SetSelf+f.Suffix, rAddr), nft.Jump(stranger + f.Suffix)}})
@@ -34,9 +37,11 @@ func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
 				Exprs: []nft.Expr{f.SrcAddr(rAddr), nft.InSet(SetNode+f.Suffix, rAddr), nft.Accept},
 			})
 		}
+
 		c.Rules = append(c.Rules, attemptRules(t, evaluate)...)
 		return c
 	}
+
 	return []nft.Chain{
 		chain(ChainOutput, nft.MatchLoopback(nft.OIfName), local, Egress, out),
 		chain(ChainInput, nft.MatchLoopback(nft.IIfName), nft.MatchLoopback(nft.IIfName), Ingress, in),

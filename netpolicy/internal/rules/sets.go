@@ -43,6 +43,7 @@ func ClassSet(d Direction, t Tier) string {
 func Sets() []nft.Set {
 	var sets []nft.Set
 	mark := []nft.Type{nft.TypeMark}
+
 	key, data := []nft.Type{nft.TypeMark, nft.TypeMark}, []nft.Type{nft.TypeMark, nft.TypeMark, nft.TypeMark}
 	for _, f := range nft.IPFamilies {
 		addr := []nft.Type{f.AddrType}
@@ -52,6 +53,7 @@ func Sets() []nft.Set {
 			nft.Set{Name: SetSelf + f.Suffix, Key: []nft.Type{f.AddrType, f.AddrType}},
 			nft.Set{Name: SetPods + f.Suffix, Key: addr, Interval: true},
 			nft.Set{Name: SetNode + f.Suffix, Key: addr})
+
 		for d := range Directions {
 			for t := range Tiers {
 				sets = append(sets, nft.Set{
@@ -63,6 +65,7 @@ func Sets() []nft.Set {
 			}
 		}
 	}
+
 	return append(append(sets, limitSets()...),
 		nft.Set{Name: SetPairs, Key: key, Data: data, Presized: true},
 		nft.Set{Name: SetTiers, Key: key, Data: data},

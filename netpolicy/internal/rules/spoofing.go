@@ -38,6 +38,7 @@ func sourceCheckChain() nft.Chain {
 				Exprs: append(nft.MatchCtBits(nft.CtState, nft.StateEstablished|nft.StateRelated), nft.Accept),
 			}},
 	}
+
 	for _, ip := range nft.IPFamilies {
 		f := family{ip, InPrerouting}
 		if ip == nft.IPv6 {
@@ -48,6 +49,7 @@ func sourceCheckChain() nft.Chain {
 			Exprs: nft.Concat(f.Match(), f.matchLocalSource(), f.denySpoofed()),
 		})
 	}
+
 	return c
 }
 

@@ -43,6 +43,7 @@ func (f family) directionChains(d Direction, t Target) (enter nft.Rule, chains [
 	own := f.podAddr(d)
 	chain := func(what string) string { return directionName(d) + what + f.Suffix }
 	class := func(t Tier) []nft.Expr { return f.loadClass(d, t) }
+
 	to := func(t Tier, what string) nft.Rule {
 		return nft.Rule{
 			ID: chain("-" + what),
@@ -53,11 +54,13 @@ func (f family) directionChains(d Direction, t Target) (enter nft.Rule, chains [
 			},
 		}
 	}
+
 	denied := func(tier Tier, what string) nft.Chain {
 		return nft.Chain{Name: chain("-" + what + "-denied"), Rules: append([]nft.Rule{
 			{ID: "class", Exprs: appendExprs(class(tier), nft.InSet(SetDenied, rClass))}, // its element counts
 		}, denyRules(ruleDenied, directionName(d), t)...)}
 	}
+
 	const admin, policy, baseline = "admin", "policy", "baseline"
 	tiers := []nft.Rule{to(Admin, admin), to(Standard, policy), to(Baseline, baseline)}
 	chains = []nft.Chain{
@@ -66,6 +69,7 @@ func (f family) directionChains(d Direction, t Target) (enter nft.Rule, chains [
 		denied(Admin, admin), denied(Standard, policy), denied(Baseline, baseline),
 		{Name: chain(LogLimited), Rules: denyRules(ruleLimited, directionName(d)+LogLimited, t)},
 	}
+
 	chains = append(chains, f.orderedTierChains(d, admin, class(Admin), nft.Goto(chain("-next")))...)
 	chains = append(chains, f.orderedTierChains(d, baseline, class(Baseline), nft.Return)...)
 	if d == Ingress {
@@ -74,6 +78,7 @@ func (f family) directionChains(d Direction, t Target) (enter nft.Rule, chains [
 			Exprs: []nft.Expr{nft.Jump(chain(""))},
 		}, append(chains, nft.Chain{Name: chain(""), Rules: tiers})
 	}
+
 	enter = nft.Rule{ID: chain(""), Exprs: append(f.matchLocalSource(), nft.Jump(chain("")))}
 	if t.InsidePods() {
 		return enter, append(chains, nft.Chain{Name: chain(""), Rules: tiers})
@@ -81,6 +86,7 @@ func (f family) directionChains(d Direction, t Target) (enter nft.Rule, chains [
 	if f.sourceCheck == WithPolicies {
 		tiers = nft.Concat([]nft.Rule{{ID: "source", Exprs: f.denySpoofed()}}, tiers)
 	}
+
 	chains = append(chains, nft.Chain{Name: chain(""), Rules: tiers}, nft.Chain{
 		Name:  chainSpoofed + f.Suffix,
 		Rules: denyRules(ruleSpoofed, LogSpoofed, t),
@@ -152,6 +158,7 @@ func (f family) standardTierRules(d Direction, class []nft.Expr, denied string) 
 					nft.Return)})
 		}
 	}
+
 	rules = append(rules, nft.Rule{
 		ID:    SetSelf,
 		Exprs: []nft.Expr{f.SrcAddr(rAddr), f.DstAddr(rAddr + f.Words), nft.InSet(SetSelf+f.Suffix, rAddr), nft.Return},
@@ -160,6 +167,7 @@ func (f family) standardTierRules(d Direction, class []nft.Expr, denied string) 
 		rules = append(rules, rateLimitRules(appendExprs(class, o.ident...), o.name,
 			directionName(d)+LogLimited+f.Suffix)...)
 	}
+
 	return append(rules, nft.Rule{ID: "rest", Exprs: denyUnlessChanged(denied)})
 }
 
@@ -173,6 +181,7 @@ func (f family) orderedTierChains(d Direction, tier string, class []nft.Expr, ne
 	found := nft.MapGet(SetTiers, rIdent, rFound)
 	noEntry := []nft.Expr{nft.NotInSet(SetTierMatches, rIdent)}
 	passesAllPorts := []nft.Expr{nft.Mark(rPassed), found, nft.Compare(nft.Eq, rPassed, nft.U32(EveryPort))}
+
 	enter := nft.Chain{Name: chain(""), Rules: []nft.Rule{
 		{ID: "unspoken", Exprs: appendExprs(nft.Concat(class, anyPeer, noEntry, pod, noEntry), next)}}}
 	var chains []nft.Chain
@@ -180,15 +189,18 @@ func (f family) orderedTierChains(d Direction, tier string, class []nft.Expr, ne
 		if d == Ingress && o.name == peerBlock {
 			continue // ingress rules of these tiers name pods alone
 		}
+
 		loadKey := appendExprs(class, o.ident...)
 		rules := []nft.Rule{{ID: "next", Exprs: appendExprs(appendExprs(loadKey, passesAllPorts...), next)}}
 		if o.name == peerAny {
 			enter.Rules, rules = append(enter.Rules, rules...), nil
 		}
+
 		enter.Rules = append(enter.Rules, nft.Rule{
 			ID:    "as" + o.name,
 			Exprs: appendExprs(loadKey, found, nft.Goto(chain(o.name))),
 		})
+
 		passed := nft.Concat(loadKey, []nft.Expr{found}, nft.Move(rPassed, rPorts, nft.Mark))
 		for _, ports := range portLookups {
 			rules = append(rules,
@@ -202,11 +214,13 @@ func (f family) orderedTierChains(d Direction, tier string, class []nft.Expr, ne
 					Exprs: appendExprs(appendExprs(passed, matchPortSet(ports.name)...), next),
 				})
 		}
+
 		rules = append(rules, rateLimitRules(loadKey, "", directionName(d)+LogLimited+f.Suffix)...)
 		chains = append(chains, nft.Chain{
 			Name:  chain(o.name),
 			Rules: append(rules, nft.Rule{ID: "rest", Exprs: denyUnlessChanged(chain("-denied"))}),
 		})
 	}
+
 	return append(chains, enter)
 }

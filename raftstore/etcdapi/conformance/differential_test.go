@@ -43,6 +43,7 @@ func startPair(t *testing.T, seed uint64) *pair {
 		t.Cleanup(func() { conn.Close() })
 		return conn
 	}
+
 	return &pair{
 		t,
 		requests{rand.New(rand.NewPCG(seed, 0)), 1},
@@ -58,6 +59,7 @@ func sendCall(ctx context.Context, conn *grpc.ClientConn, c call) (proto.Message
 	if c.method != rangeStream && c.method != "Lease/LeaseKeepAlive" {
 		return merged, conn.Invoke(ctx, "/etcdserverpb."+c.method, c.request, merged)
 	}
+
 	stream := must(conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, "/etcdserverpb."+c.method))
 	stream.SendMsg(c.request)
 	for {
@@ -82,6 +84,7 @@ func normalizeResponse(response proto.Message) (revision int64) {
 	case *pb.LeaseLeasesResponse:
 		slices.SortFunc(r.Leases, func(a, b *pb.LeaseStatus) int { return cmp.Compare(a.ID, b.ID) })
 	}
+
 	header := response.(interface{ GetHeader() *pb.ResponseHeader }).GetHeader()
 	header.ClusterId, header.MemberId, header.RaftTerm = 0, 0, 0
 	return header.Revision
@@ -93,6 +96,7 @@ func (p *pair) compareCall(c call) {
 	var theirErr error
 	var sent sync.WaitGroup
 	sendToEtcd := func() { theirs, theirErr = sendCall(p.Context(), p.etcd, c) }
+
 	txn, _ := c.request.(*pb.TxnRequest)
 	isListed := txn != nil && (hasOverlookedOverlap(txn.Success) || hasOverlookedOverlap(txn.Failure))
 	if isListed && replacesKeys(txn) {
@@ -101,6 +105,7 @@ func (p *pair) compareCall(c call) {
 	} else if !isListed {
 		sent.Go(sendToEtcd)
 	}
+
 	ours, ourErr := sendCall(p.Context(), p.ours, c)
 	sent.Wait()
 	if isListed && errors.Is(ourErr, rpctypes.ErrGRPCDuplicateKey) {
@@ -109,6 +114,7 @@ func (p *pair) compareCall(c call) {
 	} else if isListed {
 		sendToEtcd()
 	}
+
 	if ourErr == nil && theirErr == nil {
 		normalizeResponse(theirs)
 		p.now = normalizeResponse(ours)
@@ -120,6 +126,7 @@ func (p *pair) compareCall(c call) {
 		p.outcomes[ourErr.Error()]++
 		return
 	}
+
 	p.Fatalf("%s %.9000v\nours: %.9000v, %v\netcd: %.9000v, %v", c.method, c.request, ours, ourErr, theirs, theirErr)
 }
 
@@ -147,6 +154,7 @@ func collectWrites(ops ...*pb.RequestOp) (puts []string, deletions []*pb.DeleteR
 			puts, deletions = append(puts, morePuts...), append(deletions, moreDeletions...)
 		}
 	}
+
 	return puts, deletions
 }
 
@@ -158,6 +166,7 @@ func hasOverlookedOverlap(ops []*pb.RequestOp) bool {
 		if hasOverlookedOverlap(t.GetSuccess()) || hasOverlookedOverlap(t.GetFailure()) {
 			return true
 		}
+
 		puts, _ := collectWrites(putter)
 		for j, deleter := range ops {
 			_, deletions := collectWrites(deleter)
@@ -171,6 +180,7 @@ func hasOverlookedOverlap(ops []*pb.RequestOp) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -186,9 +196,11 @@ func TestRequestsAreAnsweredAsByEtcd(t *testing.T) {
 			for range scale.ForRace(requestsPerSeed, 2000) {
 				p.compareCall(p.nextCall())
 			}
+
 			for _, outcome := range slices.Sorted(maps.Keys(p.outcomes)) {
 				t.Log(p.outcomes[outcome], outcome)
 			}
+
 			if len(p.outcomes) < scale.ForRace(26, 20) {
 				t.Errorf("only %d kinds of outcomes were met", len(p.outcomes))
 			}
@@ -210,6 +222,7 @@ func TestLargeValuesAreAnsweredAsByEtcd(t *testing.T) {
 		p.compareCall(call{"KV/Txn", txn, &pb.TxnResponse{}})
 		p.compareCall(call{"KV/Range", &pb.RangeRequest{Key: key}, &pb.RangeResponse{}})
 	}
+
 	if p.outcomes["KV/Put"] != 2 || p.outcomes[rpctypes.ErrGRPCRequestTooLarge.Error()] != 2 {
 		t.Error(p.outcomes)
 	}
@@ -223,6 +236,7 @@ func (log watchLog) addResponse(r *pb.WatchResponse) {
 	if r.Created || r.Canceled {
 		log[r.WatchId] = append(log[r.WatchId], fmt.Sprint(r.Created, r.Canceled, r.CompactRevision, r.CancelReason))
 	}
+
 	for events := r.Events; len(events) > 0; {
 		n := 1
 		for n < len(events) && events[n].Kv.ModRevision == events[0].Kv.ModRevision {
@@ -261,12 +275,14 @@ func openWatchSession(ctx context.Context, conn *grpc.ClientConn) *watchSession 
 		watchLog{},
 		map[int64]bool{},
 	}
+
 	go func() {
 		defer close(s.responses)
 		for r, err := s.stream.Recv(); err == nil; r, err = s.stream.Recv() {
 			s.responses <- r
 		}
 	}()
+
 	return s
 }
 
@@ -274,6 +290,7 @@ func openWatchSession(ctx context.Context, conn *grpc.ClientConn) *watchSession 
 func (s *watchSession) awaitProgress(revision int64) {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
+
 	for {
 		select {
 		case r := <-s.responses:
@@ -312,6 +329,7 @@ func TestWatchesSeeWhatEtcdsSee(t *testing.T) {
 func (p *pair) compareWatches() {
 	ctx, cancel := context.WithCancel(p.Context())
 	defer cancel()
+
 	ours, theirs := openWatchSession(ctx, p.ours), openWatchSession(ctx, p.etcd)
 	created := []*pb.WatchCreateRequest{{Key: []byte{0}, RangeEnd: []byte{0}, PrevKv: true}}
 	for i := range 12 {
@@ -321,15 +339,18 @@ func (p *pair) compareWatches() {
 			r.WatchId = int64(100 + i) // a compacted watch gives its ID back here, and in etcd only when it is canceled
 		}
 	}
+
 	for _, request := range created {
 		ours.createWatch(request)
 		theirs.createWatch(request)
 	}
+
 	for until := p.now + 40; p.now < until; {
 		if c := p.nextCall(); c.method != "KV/Compact" { // whether it overtakes a watch would depend on timing
 			p.compareCall(c)
 		}
 	}
+
 	ours.awaitProgress(p.now)
 	theirs.awaitProgress(p.now)
 	for id := range maps.Keys(theirs.log) {
@@ -338,6 +359,7 @@ func (p *pair) compareWatches() {
 				id, created, strings.Join(ours.log[id], "\n"), strings.Join(theirs.log[id], "\n"))
 		}
 	}
+
 	p.compareCall(call{
 		"KV/Compact",
 		&pb.CompactionRequest{Revision: p.now - 20, Physical: true},
@@ -348,6 +370,7 @@ func (p *pair) compareWatches() {
 func TestJSONGatewayAnswersAsEtcds(t *testing.T) {
 	t.Parallel()
 	ours, etcd := startOurs(t), startEtcd(t)
+
 	ofTheNode := regexp.MustCompile(`"(cluster_id|member_id|raft_term)":"\d+",?|\s`)
 	post := func(addr, path, body string) string {
 		response := must(http.Post("http://"+addr+"/v3/"+path, "application/json", strings.NewReader(body)))
@@ -360,6 +383,7 @@ func TestJSONGatewayAnswersAsEtcds(t *testing.T) {
 		}
 		return answer
 	}
+
 	for _, c := range [][2]string{
 		{"lease/grant", `{"TTL": 600, "ID": "7"}`},
 		{"lease/grant", `{"TTL": 600, "ID": 7}`},
@@ -395,6 +419,7 @@ func TestJSONGatewayAnswersAsEtcds(t *testing.T) {
 			t.Errorf("%s %s\nours: %s\netcd: %s", c[0], c[1], got, want)
 		}
 	}
+
 	for _, body := range []string{`{"key": 1}`, `{`, `{"key": "` + strings.Repeat("a", 5<<20) + `"}`} {
 		if got := post(ours, "kv/put", body); !strings.HasPrefix(got, `400 Bad Request{"code":3`) {
 			t.Errorf("%.20s: %s", body, got)

@@ -25,14 +25,17 @@ func expectOutput(t *testing.T, pattern, stdin, program string, args ...string) 
 	t.Helper()
 	command := exec.Command(program, args...)
 	command.Stdin = strings.NewReader(stdin)
+
 	out, err := command.CombinedOutput()
 	if err != nil {
 		out = fmt.Append(out, err)
 	}
+
 	match := regexp.MustCompile(pattern).FindStringSubmatch(string(out))
 	if match == nil {
 		t.Fatalf("%s %s:\n%s\nwant %s", program, args, out, pattern)
 	}
+
 	return match
 }
 
@@ -48,6 +51,7 @@ func TestEtcdctl(t *testing.T) {
 	t.Parallel()
 	etcdctl := findEtcdctl(t)
 	t.Log(expectOutput(t, `version: \S+`, "", etcdctl, "version")[0])
+
 	c := startProcessCluster(t)
 	arguments := func(line string) []string {
 		return append([]string{
@@ -57,6 +61,7 @@ func TestEtcdctl(t *testing.T) {
 			"--dial-timeout=1m",
 		}, strings.Fields(line)...)
 	}
+
 	expect := func(line, pattern string) []string {
 		t.Helper()
 		return expectOutput(t, pattern, "", etcdctl, arguments(line)...)
@@ -72,6 +77,7 @@ func TestEtcdctl(t *testing.T) {
 	holder.awaitOutput(t, "mutex/")
 	candidate.awaitOutput(t, "first")
 	successor := startProcess(t, etcdctl, arguments("lock mutex --ttl 600 echo taken")...)
+
 	eventually(t, "the successor waits", func() bool {
 		return must(c.etcd.Get(t.Context(), "mutex/", clientv3.WithPrefix())).Count == 2
 	})
@@ -96,6 +102,7 @@ func TestEtcdctl(t *testing.T) {
 	if successor.String() != "" {
 		t.Errorf("the lock is held twice: %s", successor)
 	}
+
 	holder.Process.Signal(os.Interrupt)
 	successor.awaitOutput(t, "taken")
 	successor.Wait()
@@ -104,10 +111,12 @@ func TestEtcdctl(t *testing.T) {
 	expect("endpoint health --cluster", `^(.* is healthy.*\n){3}$`)
 	expect("member list", `^(\w+, started, n\d, tcp://\S+, http://\S+, false\n){3}$`)
 	expect("endpoint status", `^(http://\S+, \w+, 3\.7\.3, .*\n){3}$`)
+
 	hashes := expect("endpoint hashkv --rev 7", `^\S+, (\d+).*\n\S+, (\d+).*\n\S+, (\d+).*\n$`)
 	if hashes[1] != hashes[2] || hashes[2] != hashes[3] {
 		t.Error(hashes[0])
 	}
+
 	expect("alarm list", `^$`)
 	expect("defrag", `^(Finished defragmenting .*\n){3}$`)
 	leader, ids := c.findLeader()
@@ -127,6 +136,7 @@ func TestCopyMovesKeysAndLeasesInAndOut(t *testing.T) {
 	source := connect(t, addrs[0])
 	lease := must(source.Grant(t.Context(), 600)).ID
 	must(source.Grant(t.Context(), 700))
+
 	for i := range 6 {
 		var puts []clientv3.Op
 		for j := range 100 {
@@ -135,12 +145,14 @@ func TestCopyMovesKeysAndLeasesInAndOut(t *testing.T) {
 		}
 		must(source.Txn(t.Context()).Then(puts...).Commit())
 	}
+
 	describe := func(etcd *clientv3.Client) (all string) {
 		for _, kv := range must(etcd.Get(t.Context(), "", clientv3.WithFromKey())).Kvs {
 			all += fmt.Sprintln(kv.Key, sha256.Sum256(kv.Value), kv.Lease)
 		}
 		return fmt.Sprint(all, must(etcd.TimeToLive(t.Context(), lease)).GrantedTTL)
 	}
+
 	must(source.Put(t.Context(), "large", strings.Repeat("v", 1500<<10)))
 	want := describe(source)
 	must(source.Put(t.Context(), strings.Repeat("long", 2000), ""))
@@ -150,11 +162,13 @@ func TestCopyMovesKeysAndLeasesInAndOut(t *testing.T) {
 		expectOutput(t, pattern, "", buildEtcdkv(),
 			append([]string{"copy", "-from", "http://" + addrs[from], "-to", "http://" + addrs[to]}, more...)...)
 	}
+
 	run(`^left out "long.*longer than 4096 bytes\ncopied 601 keys .* 2 leases.*\nnot copied: history.*\n.*\nexit status 3$`, 0, 1)
 	run(`^copied 601 keys .*\nnot copied: .*\n$`, 1, 2)
 	if describe(connect(t, addrs[2])) != want {
 		t.Error("the keys have changed on their way")
 	}
+
 	run(`has 601 keys and 2 leases; see -overwrite\nexit status 1$`, 1, 2)
 	run(`^copied 601 keys`, 1, 2, "-overwrite")
 	must(connect(t, addrs[1]).Delete(t.Context(), "\x000 0"))
@@ -168,11 +182,13 @@ func TestCopyReadsFromAnEtcdWithUsers(t *testing.T) {
 	from, to, ctx := startEtcd(t), startOurs(t), t.Context()
 	source := connect(t, from)
 	must(source.Put(ctx, "app/a", "1", clientv3.WithLease(must(source.Grant(ctx, 600)).ID)))
+
 	for _, name := range []string{"root", "app"} {
 		must(source.RoleAdd(ctx, name))
 		must(source.UserAdd(ctx, name, "old"))
 		must(source.UserGrantRole(ctx, name, name))
 	}
+
 	must(source.RoleGrantPermission(ctx, "app", "app/", "app0", clientv3.PermissionType(clientv3.PermRead)))
 	must(source.AuthEnable(ctx))
 	expectOutput(t, `^copied 1 keys .* 1 leases.*\n.*\ncopied 2 users and 2 roles.*\n$`, "", buildEtcdkv(),
@@ -188,6 +204,7 @@ func TestCopyReadsFromAnEtcdWithUsers(t *testing.T) {
 		Logger:    zap.NewNop(),
 	}))
 	defer app.Close()
+
 	_, err := app.Put(ctx, "app/a", "2")
 	if !errors.Is(err, rpctypes.ErrPermissionDenied) || must(app.Get(ctx, "app/a")).Count != 1 {
 		t.Error(err)
@@ -208,12 +225,15 @@ func TestReadme(t *testing.T) {
 			}
 		}
 	}
+
 	host := fmt.Sprintf("127.%d.%d.1", 1+rand.IntN(250), rand.IntN(250)) // the ports are fixed
 	script = strings.NewReplacer("127.0.0.1", host, "./etcdkv", buildEtcdkv()).Replace(script)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
+
 	shell := exec.CommandContext(ctx, "bash", "-c", "trap 'kill -9 $(jobs -p) 2> /dev/null' EXIT\n"+script)
 	shell.Dir, shell.Env = t.TempDir(), append(os.Environ(), "PATH="+filepath.Dir(findEtcdctl(t))+":"+os.Getenv("PATH"))
+
 	shell.Cancel = func() error { return shell.Process.Signal(syscall.SIGTERM) }
 	if got, err := shell.Output(); string(got) != want {
 		t.Errorf("%v; got\n%swant\n%s", err, got, want)

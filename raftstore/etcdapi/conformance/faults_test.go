@@ -46,17 +46,21 @@ func underFaults(
 	for _, name := range c.Names() {
 		c.serve(name)
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer stop()
+
 	for _, work := range workers(c) {
 		running.Go(func() { work(ctx) })
 	}
+
 	for _, fault := range c.rng.Perm(3) {
 		time.Sleep(time.Second)
 		c.injectFault(fault, c.Leader().Stats().Name)
 	}
+
 	time.Sleep(time.Second)
 	c.Until("enough has been done", isEnough)
 }
@@ -139,10 +143,12 @@ func throughEtcdAPI(etcd *clientv3.Client) wayIn {
 			}
 			return out, err
 		}
+
 		txn := etcd.Txn(ctx)
 		if op.expected > 0 {
 			txn = txn.If(clientv3.Compare(clientv3.Value("k"), "=", strconv.Itoa(op.expected)))
 		}
+
 		response, err := txn.Then(clientv3.OpPut("k", strconv.Itoa(op.value))).Commit()
 		return outcome{applied: err == nil && response.Succeeded, isUnknown: err != nil}, nil
 	}
@@ -157,16 +163,19 @@ func throughOwnClient(store *client.Client) wayIn {
 			}
 			return out, err
 		}
+
 		txn := raftstore.Txn{
 			Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Value: []byte(strconv.Itoa(op.value))}},
 		}
 		if op.expected > 0 {
 			txn.If = []raftstore.Cond{{Key: "k", Field: raftstore.Value, Bytes: []byte(strconv.Itoa(op.expected))}}
 		}
+
 		result, err := store.Txn(ctx, txn)
 		if errors.Is(err, raftstore.ErrUnknownOutcome) {
 			return outcome{isUnknown: true}, nil
 		}
+
 		return outcome{applied: result.Succeeded}, err
 	}
 }
@@ -185,11 +194,13 @@ func TestBothWaysInAreLinearizableTogether(t *testing.T) {
 				out, err := do(limited, op)
 				end := clock.Add(1)
 				cancel()
+
 				if out.isUnknown {
 					end = math.MaxInt64
 				} else if out.read > 0 {
 					lastRead = out.read
 				}
+
 				mu.Lock()
 				if err == nil {
 					history = append(history, porcupine.Operation{Input: op, Output: out, Call: call, Return: end})
@@ -197,6 +208,7 @@ func TestBothWaysInAreLinearizableTogether(t *testing.T) {
 				mu.Unlock()
 			}
 		}
+
 		start := func(c *faultyCluster) (workers []func(context.Context)) {
 			own := must(client.Open(client.Config{
 				Servers: []string{c.Addr("n0")},
@@ -204,17 +216,21 @@ func TestBothWaysInAreLinearizableTogether(t *testing.T) {
 				Timeout: 500 * time.Millisecond,
 			}))
 			c.t.Cleanup(func() { own.Close() })
+
 			ways := []wayIn{throughOwnClient(own)}
 			for _, node := range c.Names() {
 				ways = append(ways, throughEtcdAPI(c.connectTo(node)), throughEtcdAPI(c.connectTo(node)))
 			}
+
 			for i, way := range ways {
 				workers = append(workers, func(ctx context.Context) {
 					work(ctx, way, rand.New(rand.NewPCG(seed, uint64(i+1))))
 				})
 			}
+
 			return workers
 		}
+
 		isEnough := func() bool { mu.Lock(); defer mu.Unlock(); return len(history) > 300 }
 		synctest.Test(t, func(t *testing.T) { underFaults(t, seed, isEnough, start) })
 		if !porcupine.CheckOperations(register, history) {
@@ -232,41 +248,50 @@ func TestFencingKeepsTheMutexOfEtcdsClientExclusive(t *testing.T) {
 		increment := func(ctx context.Context, etcd *clientv3.Client, rng *rand.Rand) error {
 			ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 			defer cancel()
+
 			session, err := concurrency.NewSession(etcd, concurrency.WithTTL(2), concurrency.WithContext(ctx))
 			if err != nil {
 				return err
 			}
 			defer session.Close()
+
 			mutex := concurrency.NewMutex(session, "lock")
 			if err := mutex.Lock(ctx); err != nil {
 				return err
 			}
+
 			read, err := etcd.Get(ctx, "counter")
 			if err != nil {
 				return err
 			}
+
 			time.Sleep(time.Duration(rng.IntN(50)) * time.Millisecond)
 			if turns.Add(1)%5 == 3 && fenced.Load() == 0 {
 				session.Orphan()
 				time.Sleep(3 * time.Second)
 			}
+
 			count := int64(0)
 			if len(read.Kvs) > 0 {
 				count = read.Kvs[0].Version
 			}
+
 			response, err := etcd.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpPut("counter", fmt.Sprint(count+1)),
 				clientv3.OpGet("counter")).Commit()
 			if err != nil {
 				return err
 			}
+
 			added.Add(1)
 			if !response.Succeeded {
 				fenced.Add(1)
 			} else if kv := response.Responses[1].GetResponseRange().Kvs[0]; kv.Version != count+1 {
 				t.Errorf("seed %d: another holder has written between %d and %d", seed, count, kv.Version)
 			}
+
 			return nil
 		}
+
 		underFaults(t, seed, func() bool {
 			return added.Load() > 10 && fenced.Load() > 0
 		}, func(c *faultyCluster) (workers []func(context.Context)) {
@@ -280,8 +305,10 @@ func TestFencingKeepsTheMutexOfEtcdsClientExclusive(t *testing.T) {
 					}
 				})
 			}
+
 			return workers
 		})
+
 		t.Logf("seed %d: %d turns, of which %d were fenced off", seed, added.Load(), fenced.Load())
 	}
 }

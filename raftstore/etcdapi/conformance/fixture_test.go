@@ -32,6 +32,7 @@ func startEtcd(t *testing.T) string {
 	cfg.InitialCluster = cfg.InitialClusterFromName(cfg.Name)
 	etcd := must(embed.StartEtcd(cfg))
 	t.Cleanup(etcd.Close)
+
 	<-etcd.Server.ReadyNotify()
 	return etcd.Clients[0].Addr().String()
 }
@@ -46,6 +47,7 @@ func freeAddress() string {
 func startOurs(t *testing.T) string {
 	store := must(raftstore.Open(raftstore.Config{Name: "n", Dir: "data", FS: disk.New(), BootstrapExpect: 1}))
 	t.Cleanup(func() { store.Close() })
+
 	server := must(etcdapi.Open(etcdapi.Config{
 		Store:          store,
 		Listen:         "127.0.0.1:0",
@@ -53,6 +55,7 @@ func startOurs(t *testing.T) string {
 		PasswordCost:   4,
 	}))
 	t.Cleanup(func() { server.Close() })
+
 	return server.Addr().String()
 }
 

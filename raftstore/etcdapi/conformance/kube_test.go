@@ -28,6 +28,7 @@ func startAPIServer(t *testing.T, endpoints ...string) *apiServer {
 		path := filepath.Join(dir, name)
 		return must(path, os.WriteFile(path, content, 0o600))
 	}
+
 	caCert, _, _ := ca.PEM()
 	cert, key, err := ca.Issue("apiserver", time.Hour, "127.0.0.1")
 	certFile, keyFile := write("cert", cert), write("key", must(key, err))
@@ -44,12 +45,14 @@ func startAPIServer(t *testing.T, endpoints ...string) *apiServer {
 		"--service-account-key-file="+certFile, "--service-account-signing-key-file="+keyFile,
 		"--authorization-mode=RBAC",
 		"--token-auth-file="+write("tokens", []byte("token,admin,1,system:masters\n")))
+
 	eventually(t, "kube-apiserver is ready", func() bool {
 		if strings.Contains(s.String(), `"command failed"`) {
 			t.Fatal("kube-apiserver has ended")
 		}
 		return s.isReady()
 	})
+
 	s.readyAfter = time.Since(began)
 	return s
 }
@@ -69,6 +72,7 @@ func TestKubeAPIServerOutlastsTheLeader(t *testing.T) {
 	if os.Getenv(toolsEnv) == "" {
 		t.Skip("only by night, since kube-apiserver takes many minutes to compile: see " + toolsEnv)
 	}
+
 	c := startProcessCluster(t)
 	s, kubectl := startAPIServer(t, c.endpoints...), filepath.Join(os.Getenv(toolsEnv), "kubectl")
 	arguments := func(line string) []string {
@@ -78,21 +82,25 @@ func TestKubeAPIServerOutlastsTheLeader(t *testing.T) {
 		}
 		return append(connection, strings.Fields(line)...)
 	}
+
 	expect := func(line, stdin, pattern string) {
 		t.Helper()
 		expectOutput(t, pattern, stdin, kubectl, arguments(line)...)
 	}
+
 	expect("create deployment web --image web:1", "", `created\n$`)
 	watch := startProcess(t, kubectl, arguments("get deployments --watch --output-watch-events")...)
 	watch.awaitOutput(t, "ADDED")
 	expect("scale deployment web --replicas 3", "", `scaled\n$`)
 	watch.awaitOutput(t, "0/3")
+
 	var manifests string
 	for i := range 50 {
 		manifests += fmt.Sprintf(
 			"---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: c%d, labels: {app: web}}, data: {k: v}}\n", i,
 		)
 	}
+
 	expect("apply --server-side -f -", manifests, `^(configmap/c\d+ serverside-applied\n){50}$`)
 
 	leader, _ := c.findLeader()
@@ -105,6 +113,7 @@ func TestKubeAPIServerOutlastsTheLeader(t *testing.T) {
 	if time.Since(killed) > 10*time.Second {
 		t.Error("that is too late")
 	}
+
 	watch.awaitOutput(t, "0/5")
 	expect("delete deployment web", "", `deleted.*\n$`)
 	watch.awaitOutput(t, "DELETED")

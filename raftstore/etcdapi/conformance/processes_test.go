@@ -46,6 +46,7 @@ func startProcess(t *testing.T, program string, args ...string) *process {
 	if err := p.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		p.kill()
 		if t.Failed() {
@@ -53,6 +54,7 @@ func startProcess(t *testing.T, program string, args ...string) *process {
 			t.Logf("%s %s:\n%s", program, args, text[max(len(text)-4000, 0):])
 		}
 	})
+
 	return p
 }
 
@@ -101,9 +103,11 @@ func startProcessCluster(t *testing.T) *processCluster {
 	for range c.nodes {
 		c.peers, c.endpoints = append(c.peers, freeAddress()), append(c.endpoints, "http://"+freeAddress())
 	}
+
 	for i := range c.nodes {
 		c.startNode(i)
 	}
+
 	c.etcd = connect(t, c.endpoints...)
 	must(c.etcd.Get(t.Context(), "k"))
 	return c
@@ -132,5 +136,6 @@ func (c *processCluster) findLeader() (leader int, ids [3]uint64) {
 		}
 		return leader >= 0
 	})
+
 	return leader, ids
 }

@@ -41,14 +41,17 @@ func (r *requests) rangeRequest() *pb.RangeRequest {
 		KeysOnly:     r.oneIn(4),
 		CountOnly:    r.oneIn(8),
 	}
+
 	if r.oneIn(2) {
 		request.SortOrder = pb.RangeRequest_SortOrder(r.IntN(3))
 		request.SortTarget = pb.RangeRequest_SortTarget(r.IntN(5))
 	}
+
 	if r.oneIn(100) {
 		request.SortOrder = pb.RangeRequest_SortOrder(r.IntN(4))
 		request.SortTarget = pb.RangeRequest_SortTarget(r.IntN(7))
 	}
+
 	for _, bound := range []*int64{
 		&request.MinModRevision, &request.MaxModRevision, &request.MinCreateRevision, &request.MaxCreateRevision,
 	} {
@@ -56,6 +59,7 @@ func (r *requests) rangeRequest() *pb.RangeRequest {
 			*bound = oneOf(r, r.revision(), r.revision(), r.revision(), -1)
 		}
 	}
+
 	return request
 }
 
@@ -81,10 +85,12 @@ func (r *requests) comparison() *pb.Compare {
 		Result:   pb.Compare_CompareResult(r.IntN(4)),
 		Target:   pb.Compare_CompareTarget(r.IntN(5)),
 	}
+
 	operand, number := c.Target, oneOf(r, 0, 1, 2, -1, r.revision(), r.lease())
 	if r.oneIn(20) {
 		operand = pb.Compare_CompareTarget(r.IntN(6))
 	}
+
 	switch operand {
 	case pb.Compare_VERSION:
 		c.TargetUnion = &pb.Compare_Version{Version: number}
@@ -97,6 +103,7 @@ func (r *requests) comparison() *pb.Compare {
 	case pb.Compare_LEASE:
 		c.TargetUnion = &pb.Compare_Lease{Lease: number}
 	}
+
 	return c
 }
 
@@ -105,9 +112,11 @@ func (r *requests) txnRequest(depth int) *pb.TxnRequest {
 	if r.oneIn(200) {
 		comparisons = 125 + r.IntN(5) // around the limit, which nested transactions share
 	}
+
 	for range comparisons {
 		t.Compare = append(t.Compare, r.comparison())
 	}
+
 	for range r.IntN(6) {
 		op := &pb.RequestOp{}
 		switch n := r.IntN(1000); {
@@ -121,9 +130,11 @@ func (r *requests) txnRequest(depth int) *pb.TxnRequest {
 		default:
 			op.Request = &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r.deleteRequest()}
 		}
+
 		branch := oneOf(r, &t.Success, &t.Failure)
 		*branch = append(*branch, op)
 	}
+
 	return t
 }
 
@@ -133,6 +144,7 @@ func (r *requests) serializableTxnRequest() *pb.TxnRequest {
 		request.Serializable = true
 		return []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: request}}}
 	}
+
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{r.comparison(), r.comparison()}[r.IntN(2):],
 		Success: read(),
@@ -185,6 +197,7 @@ func (r *requests) nextCall() call {
 			&pb.LeaseTimeToLiveResponse{},
 		}
 	}
+
 	return call{"Lease/LeaseLeases", &pb.LeaseLeasesRequest{}, &pb.LeaseLeasesResponse{}}
 }
 

@@ -38,6 +38,7 @@ func (r *requests) nextUsersCall() call {
 			call{"KV/Txn", &pb.TxnRequest{Compare: []*pb.Compare{{Key: key, RangeEnd: end}}}, &pb.TxnResponse{}},
 		)
 	}
+
 	// etcd keeps a second grant for a range if another with its key comes first, so each key has one end.
 	permission := grant.request.(*pb.AuthRoleGrantPermissionRequest).Perm
 	permission.RangeEnd = map[string][]byte{"a": []byte("c"), "b": nil, "c": {0}}[string(key)]
@@ -92,9 +93,11 @@ func (known logins) answerAs(ctx context.Context, conn *grpc.ClientConn, user st
 		own = login{response.GetToken(), err}
 		known[[2]any{conn, user}] = own
 	}
+
 	if own.err == nil {
 		ctx = metadata.AppendToOutgoingContext(ctx, "token", own.token)
 	}
+
 	response, err := sendCall(ctx, conn, c)
 	fields := response.ProtoReflect()
 	fields.Clear(fields.Descriptor().Fields().ByName("header"))
@@ -108,6 +111,7 @@ func TestUsersAndRolesAreAsEtcds(t *testing.T) {
 		{"Auth/UserGrantRole", &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"}, &pb.AuthUserGrantRoleResponse{}},
 		{"Auth/AuthEnable", &pb.AuthEnableRequest{}, &pb.AuthEnableResponse{}},
 	}
+
 	for seed := range scale.Seeds(t, 10) {
 		p, known := startPair(t, seed), logins{}
 		for i := range scale.ForRace(1200, 300) {
@@ -115,6 +119,7 @@ func TestUsersAndRolesAreAsEtcds(t *testing.T) {
 			if i%100 < len(enabling) { // chance alone seldom gets there
 				c, user = enabling[i%100], "root"
 			}
+
 			ours, ourErrors := known.answerAs(t.Context(), p.ours, user, c)
 			theirs, theirErrors := known.answerAs(t.Context(), p.etcd, user, c)
 			p.outcomes[ourErrors]++
@@ -122,11 +127,13 @@ func TestUsersAndRolesAreAsEtcds(t *testing.T) {
 				t.Fatalf("%s: %s %v\nours: %v, %v\netcd: %v, %v",
 					user, c.method, c.request, ours, ourErrors, theirs, theirErrors)
 			}
+
 			if slices.Contains([]string{"Auth/AuthEnable", "Auth/AuthDisable", "Auth/UserAdd", "Auth/UserDelete"},
 				c.method) {
 				clear(known)
 			}
 		}
+
 		if len(p.outcomes) < scale.ForRace(15, 5) {
 			t.Errorf("too few kinds of outcomes: %v", p.outcomes)
 		}
@@ -141,10 +148,12 @@ func TestServicesExcludeTheLocksOfClientv3(t *testing.T) {
 	elections := v3electionpb.NewElectionClient(etcd.ActiveConnection())
 	session, lease := must(concurrency.NewSession(etcd)), int64(must(etcd.Grant(ctx, 600)).ID)
 	held := must(locks.Lock(ctx, &v3lockpb.LockRequest{Name: []byte("l"), Lease: lease}))
+
 	mutex := concurrency.NewMutex(session, "l")
 	if err := mutex.TryLock(ctx); err == nil || string(held.Key) != fmt.Sprintf("l/%x", lease) {
 		t.Errorf("clientv3 holds the lock beside %s", held.Key)
 	}
+
 	must(locks.Unlock(ctx, &v3lockpb.UnlockRequest{Key: held.Key}))
 	must(0, mutex.TryLock(ctx))
 
@@ -154,11 +163,13 @@ func TestServicesExcludeTheLocksOfClientv3(t *testing.T) {
 		Lease: lease,
 		Value: []byte("1"),
 	})).Leader
+
 	must(elections.Proclaim(ctx, &v3electionpb.ProclaimRequest{Leader: leader, Value: []byte("2")}))
 	kv := must(must(elections.Observe(ctx, name)).Recv()).Kv
 	if string(kv.Value) != "2" || kv.Lease != lease || kv.CreateRevision != leader.Rev {
 		t.Error(kv, leader)
 	}
+
 	must(elections.Resign(ctx, &v3electionpb.ResignRequest{Leader: leader}))
 	must(0, concurrency.NewElection(session, "e").Campaign(ctx, "3"))
 	if kv := must(elections.Leader(ctx, name)).Kv; string(kv.Value) != "3" {

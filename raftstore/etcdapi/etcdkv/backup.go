@@ -18,37 +18,46 @@ func backupCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) 
 	var cfg client.Config
 	listFlag(f, &cfg.Servers, "server", "`addresses` (-listen) of any nodes, comma-separated; required")
 	f.StringVar(&cfg.Cluster, "cluster", "", "`name` of the cluster, if it has one")
+
 	path := f.String("file", "", "the `file` to write; it appears only once it is whole")
 	files := addTLSFlags(f, "")
 	return func(ctx context.Context, stdout, _ io.Writer) (err error) {
 		if *path == "" {
 			return badFlag("-file", "is required")
 		}
+
 		cfg.TLS, err = files.loadMutual(nil)
 		if err != nil {
 			return err
 		}
+
 		store, err := client.Open(cfg)
 		if err != nil {
 			return err
 		}
 		defer store.Close() //nolint:errcheck // always nil
+
 		connecting, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
+
 		if err := store.WaitReady(connecting); err != nil {
 			return err
 		}
+
 		file, err := os.OpenFile(*path+".part", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 		if err != nil {
 			return err
 		}
+
 		info, err := store.Backup(ctx, file)
 		if err = errors.Join(err, file.Sync(), file.Close()); err == nil {
 			err = os.Rename(file.Name(), *path)
 		}
+
 		if err != nil {
 			return errors.Join(err, os.Remove(file.Name()))
 		}
+
 		return printBackup(stdout, info)
 	}
 }
@@ -56,6 +65,7 @@ func backupCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) 
 func restoreCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
 	var node raftstore.Config
 	addNodeFlags(f, &node)
+
 	path := f.String("file", "", "the `file` from etcdkv backup, or from etcdctl snapshot save")
 	return func(_ context.Context, stdout, _ io.Writer) error {
 		file, err := os.Open(*path)
@@ -63,6 +73,7 @@ func restoreCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer)
 			return badFlag("-file", err.Error())
 		}
 		defer file.Close() //nolint:errcheck // it is only read
+
 		var backup io.Reader = file
 		stat, err := file.Stat()
 		if err == nil && stat.Mode().IsRegular() { // a pipe can only have a plain backup
@@ -71,11 +82,13 @@ func restoreCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer)
 		if err != nil {
 			return err
 		}
+
 		// Clients remember revisions, and would wait in silence for the store to reach them again.
 		info, err := raftstore.RestoreWith(node, backup, raftstore.RestoreOptions{AdvanceRevision: true})
 		if err != nil {
 			return err
 		}
+
 		return printBackup(stdout, info)
 	}
 }

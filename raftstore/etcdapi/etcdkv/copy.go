@@ -33,11 +33,13 @@ func copyCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) er
 			return err
 		}
 		defer source.conn.Close() //nolint:errcheck // nothing is buffered
+
 		destination, err := to.dial(ctx)
 		if err != nil {
 			return err
 		}
 		defer destination.conn.Close() //nolint:errcheck // nothing is buffered
+
 		return (&copier{source: source, destination: destination, overwrite: *overwrite, report: stdout}).copyAll(ctx)
 	}
 }
@@ -52,6 +54,7 @@ func (c *copier) checkDestination(ctx context.Context, source *pb.ResponseHeader
 	if err == nil {
 		leases, err = c.destination.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
 	}
+
 	switch {
 	case err != nil:
 		return fmt.Errorf("reading the destination: %w", err)
@@ -61,6 +64,7 @@ func (c *copier) checkDestination(ctx context.Context, source *pb.ResponseHeader
 	case !c.overwrite && (keys.Count > 0 || len(leases.Leases) > 0):
 		return fmt.Errorf("the destination has %d keys and %d leases; see -overwrite", keys.Count, len(leases.Leases))
 	}
+
 	return nil
 }
 
@@ -90,6 +94,7 @@ func (c *copier) copyAll(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("reading the source: %w", err)
 	}
+
 	if err := c.checkDestination(ctx, page.Header); err != nil {
 		return err
 	}
@@ -97,11 +102,13 @@ func (c *copier) copyAll(ctx context.Context) error {
 		return err
 	}
 	defer c.renewInBackground(ctx)()
+
 	if err := forEachSideBySide(leases.Leases, func(l *pb.LeaseStatus) error {
 		return c.copyLease(ctx, l.ID)
 	}); err != nil {
 		return err
 	}
+
 	revision := page.Header.Revision
 	for {
 		if err := forEachSideBySide(page.Kvs, func(kv *mvccpb.KeyValue) error {
@@ -109,9 +116,11 @@ func (c *copier) copyAll(ctx context.Context) error {
 		}); err != nil {
 			return err
 		}
+
 		if !page.More {
 			return errors.Join(c.summarizeCopy(ctx, revision), c.copyUsers(ctx))
 		}
+
 		next := append(page.Kvs[len(page.Kvs)-1].Key, 0)
 		page, err = c.source.Range(ctx, &pb.RangeRequest{
 			Key:      next,
@@ -149,6 +158,7 @@ func forEachSideBySide[T any](items []T, do func(T) error) error {
 			}
 		})
 	}
+
 	writers.Wait()
 	return cmp.Or(errs...)
 }
@@ -164,8 +174,10 @@ func (c *copier) copyLease(ctx context.Context, id int64) error {
 	if err != nil && !errors.Is(err, rpctypes.ErrGRPCLeaseExist) {
 		return fmt.Errorf("copying lease %x: %w", id, err)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.leases = append(c.leases, id)
 	return nil
 }
@@ -183,6 +195,7 @@ func (c *copier) renewInBackground(ctx context.Context) (stop func()) {
 			}
 		}
 	})
+
 	return func() { cancel(); renewer.Wait() }
 }
 
@@ -190,22 +203,28 @@ func (c *copier) renewLeases(ctx context.Context) error {
 	c.mu.Lock()
 	ids := c.leases
 	c.mu.Unlock()
+
 	var sender sync.WaitGroup
 	defer sender.Wait()
+
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	stream, err := c.destination.LeaseKeepAlive(c.destination.withToken(ctx))
 	if err != nil {
 		return err
 	}
+
 	sender.Go(func() {
 		for _, id := range ids {
 			_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: id}) // Recv has the error
 		}
 	})
+
 	for i := 0; i < len(ids) && err == nil; i++ {
 		_, err = stream.Recv()
 	}
+
 	return err
 }
 
@@ -213,6 +232,7 @@ func (c *copier) copyKey(ctx context.Context, kv *mvccpb.KeyValue) error {
 	_, err := c.destination.Put(ctx, &pb.PutRequest{Key: kv.Key, Value: kv.Value, Lease: kv.Lease})
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	switch code := status.Code(err); {
 	case err == nil:
 		c.keys++
@@ -223,30 +243,37 @@ func (c *copier) copyKey(ctx context.Context, kv *mvccpb.KeyValue) error {
 	default:
 		return fmt.Errorf("writing %.100q: %w", kv.Key, err)
 	}
+
 	return nil
 }
 
 func (c *copier) summarizeCopy(ctx context.Context, revision int64) error {
 	renewErr := c.renewLeases(ctx)
 	source, sourceErr := c.source.Range(ctx, &pb.RangeRequest{Key: firstKey})
+
 	destination, destinationErr := c.destination.Range(ctx, countAllKeys)
 	if err := errors.Join(renewErr, sourceErr, destinationErr); err != nil {
 		return fmt.Errorf("checking the copy: %w", err)
 	}
+
 	fmt.Fprintf(c.report, "copied %d keys of revision %d, and %d leases, which have begun anew with their whole TTL\n",
 		c.keys, revision, len(c.leases))
+
 	clients := "clients that remember revisions must restart"
 	if c.hasAdvanced {
 		clients = "the revisions are above the source's, so watches are told to read again"
 	}
+
 	fmt.Fprintln(c.report, "not copied: history, the keys' revisions and versions;", clients)
 	var differences []string
 	if c.leftOut > 0 {
 		differences = append(differences, fmt.Sprintf("%d keys were left out", c.leftOut))
 	}
+
 	if later := source.Header.Revision - revision; later > 0 {
 		differences = append(differences, fmt.Sprintf("the source has written %d revisions meanwhile", later))
 	}
+
 	if destination.Count != int64(c.keys) {
 		differences = append(differences, fmt.Sprintf("the destination has %d keys instead of %d",
 			destination.Count, c.keys))
@@ -254,5 +281,6 @@ func (c *copier) summarizeCopy(ctx context.Context, revision int64) error {
 	if differences != nil {
 		return fmt.Errorf("%w: %s", errDiffers, strings.Join(differences, "; "))
 	}
+
 	return nil
 }

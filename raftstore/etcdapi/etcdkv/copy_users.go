@@ -20,6 +20,7 @@ func (c *copier) copyUsers(ctx context.Context) error {
 	if err == nil {
 		users, err = c.source.UserList(ctx, &pb.AuthUserListRequest{})
 	}
+
 	switch code := status.Code(err); {
 	case code == codes.Unimplemented, err == nil && len(roles.Roles)+len(users.Users) == 0:
 		return nil
@@ -27,15 +28,19 @@ func (c *copier) copyUsers(ctx context.Context) error {
 		fmt.Fprintln(c.report, "not copied: users and roles, which only the role root can read")
 		return nil
 	}
+
 	for i := 0; err == nil && i < len(roles.Roles); i++ {
 		err = c.copyRole(ctx, roles.Roles[i])
 	}
+
 	for i := 0; err == nil && i < len(users.Users); i++ {
 		err = c.copyUser(ctx, users.Users[i])
 	}
+
 	if err != nil {
 		return fmt.Errorf("copying users and roles: %w", err)
 	}
+
 	fmt.Fprintf(c.report,
 		"copied %d users and %d roles, but no passwords; at the destination, run etcdctl user passwd for each, and then auth enable\n",
 		len(users.Users), len(roles.Roles))
@@ -47,10 +52,12 @@ func (c *copier) copyRole(ctx context.Context, name string) error {
 	if err == nil {
 		_, err = c.destination.RoleAdd(ctx, &pb.AuthRoleAddRequest{Name: name})
 	}
+
 	if errors.Is(err, rpctypes.ErrGRPCRoleAlreadyExist) {
 		fmt.Fprintf(c.report, "kept the destination's role %.100q\n", name)
 		return nil
 	}
+
 	for i := 0; err == nil && name != "root" && i < len(role.Perm); i++ {
 		if len(role.Perm[i].Key) == 0 { // etcd 3.4 has it for "from the first key"
 			role.Perm[i].Key = firstKey
@@ -60,6 +67,7 @@ func (c *copier) copyRole(ctx context.Context, name string) error {
 			Perm: role.Perm[i],
 		})
 	}
+
 	return err
 }
 
@@ -68,12 +76,15 @@ func (c *copier) copyUser(ctx context.Context, name string) error {
 	if err == nil {
 		_, err = c.destination.UserAdd(ctx, &pb.AuthUserAddRequest{Name: name, Password: rand.Text()})
 	}
+
 	if errors.Is(err, rpctypes.ErrGRPCUserAlreadyExist) {
 		fmt.Fprintf(c.report, "kept the destination's user %.100q\n", name)
 		return nil
 	}
+
 	for i := 0; err == nil && i < len(user.Roles); i++ {
 		_, err = c.destination.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: name, Role: user.Roles[i]})
 	}
+
 	return err
 }

@@ -53,6 +53,7 @@ func (e *endpointFlags) dial(ctx context.Context) (*etcd, error) {
 	if err != nil || u.Port() == "" || u.Scheme != "http" && u.Scheme != "https" {
 		return nil, badFlag("-"+e.name, fmt.Sprintf("is %q; must be like http://host:port", e.url))
 	}
+
 	security := insecure.NewCredentials()
 	if u.Scheme == "https" {
 		cfg, err := e.files.loadForEtcd()
@@ -63,6 +64,7 @@ func (e *endpointFlags) dial(ctx context.Context) (*etcd, error) {
 	} else if e.files.cert+e.files.key+e.files.ca != "" {
 		return nil, badFlag("-"+e.name, "must be https to use certificates")
 	}
+
 	server := &etcd{}
 	if name, password, hasPassword := strings.Cut(e.user, ":"); name != "" {
 		if !hasPassword {
@@ -70,23 +72,27 @@ func (e *endpointFlags) dial(ctx context.Context) (*etcd, error) {
 		}
 		server.login = &pb.AuthenticateRequest{Name: name, Password: password}
 	}
+
 	server.conn, err = grpc.NewClient(u.Host, grpc.WithTransportCredentials(security),
 		grpc.WithUnaryInterceptor(server.interceptCall),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 	if err != nil {
 		return nil, err
 	}
+
 	server.KVClient, server.LeaseClient, server.AuthClient =
 		pb.NewKVClient(server.conn), pb.NewLeaseClient(server.conn), pb.NewAuthClient(server.conn)
 	if err = server.logIn(ctx); err == nil {
 		_, err = server.Range(ctx, &pb.RangeRequest{Key: firstKey})
 	}
+
 	if errors.Is(err, rpctypes.ErrGRPCUserEmpty) {
 		err = fmt.Errorf("%w; see -%s-user", err, e.name)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("-%s: %w", e.name, err), server.conn.Close())
 	}
+
 	return server, nil
 }
 
@@ -94,12 +100,14 @@ func (e *etcd) logIn(ctx context.Context) error {
 	if e.login == nil {
 		return nil
 	}
+
 	response, err := e.Authenticate(ctx, e.login)
 	if err == nil {
 		e.token.Store(&response.Token)
 	} else if errors.Is(err, rpctypes.ErrGRPCAuthNotEnabled) {
 		return nil
 	}
+
 	return err
 }
 
@@ -121,14 +129,17 @@ func (e *etcd) interceptCall(
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	if method == pb.Auth_Authenticate_FullMethodName {
 		return call(ctx, method, request, reply, c, opts...)
 	}
+
 	err := call(e.withToken(ctx), method, request, reply, c, opts...)
 	if errors.Is(err, rpctypes.ErrGRPCInvalidAuthToken) || errors.Is(err, rpctypes.ErrGRPCAuthOldRevision) {
 		if err = e.logIn(ctx); err == nil {
 			err = call(e.withToken(ctx), method, request, reply, c, opts...)
 		}
 	}
+
 	return err
 }

@@ -62,10 +62,12 @@ func (s *etcdSettings) declareFlags(f *flag.FlagSet) {
 		"size in `bytes` above which puts are refused; 0: 2 GiB; negative: no limit")
 	f.IntVar(&s.api.MaxTxnOps, "max-txn-ops", 128, "most `operations` in a transaction")
 	f.IntVar(&s.api.MaxRequestBytes, "max-request-bytes", 1536<<10, "most `bytes` in a request")
+
 	for _, name := range []string{"watch-progress-notify-interval", "experimental-watch-progress-notify-interval"} {
 		f.DurationVar(&s.api.ProgressInterval, name, 10*time.Minute,
 			"`time` between the notifications of an idle watch")
 	}
+
 	f.IntVar(&s.api.PasswordCost, "bcrypt-cost", 10, "`cost` of the hashes of new passwords")
 	f.IntVar(&s.tokenSeconds, "auth-token-ttl", 300, "`seconds` after which a token that is not used ends")
 
@@ -90,6 +92,7 @@ func (s *etcdSettings) declareFlags(f *flag.FlagSet) {
 func etcdCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
 	var s etcdSettings
 	s.declareFlags(f)
+
 	foreign := declareForeignFlags(f)
 	wantsVersion := f.Bool("version", false, "print the version of etcd's API that is served")
 	return func(ctx context.Context, stdout, stderr io.Writer) error {
@@ -99,18 +102,22 @@ func etcdCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) er
 				etcdapi.Version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 			return err
 		}
+
 		unknown, err := setFromEnvironment(f)
 		ignored, refusal := judgeForeignFlags(foreign)
 		if err := errors.Join(err, refusal, s.configureLog(stderr)); err != nil {
 			return err
 		}
+
 		ignored = append(ignored, unknown...)
 		if len(ignored) > 0 {
 			s.node.Logger.Warn("these settings have no effect here", "settings", strings.Join(ignored, " "))
 		}
+
 		if err := errors.Join(s.configureStore(), s.configurePeers(), s.configureClients()); err != nil {
 			return err
 		}
+
 		return serveNode(ctx, s.node, s.api, stdout)
 	}
 }
@@ -124,6 +131,7 @@ func (s *etcdSettings) configureLog(stderr io.Writer) error {
 		"panic": slog.LevelError,
 		"fatal": slog.LevelError,
 	}[s.logLevel]
+
 	switch options := (&slog.HandlerOptions{Level: level}); {
 	case !isKnown:
 		return badFlag("--log-level", fmt.Sprintf("is %q; must be debug, info, warn or error", s.logLevel))
@@ -134,6 +142,7 @@ func (s *etcdSettings) configureLog(stderr io.Writer) error {
 	default:
 		return badFlag("--log-format", fmt.Sprintf("is %q; must be json or console", s.logFormat))
 	}
+
 	s.api.Logger = s.node.Logger
 	return nil
 }
@@ -141,15 +150,18 @@ func (s *etcdSettings) configureLog(stderr io.Writer) error {
 func (s *etcdSettings) configureStore() error {
 	s.node.Dir = cmp.Or(s.node.Dir, s.node.Name+".etcd")
 	s.node.Quota, s.node.HistoryBytes = max(cmp.Or(s.node.Quota, 2<<30), 0), 1<<30
+
 	// Raft waits up to twice as long.
 	s.node.HeartbeatTimeout = time.Duration(s.electionMilliseconds) * time.Millisecond / 2
 	if s.node.Cluster == defaultClusterToken {
 		s.node.Cluster = ""
 	}
+
 	if _, err := os.Stat(filepath.Join(s.node.Dir, "member", "snap")); err == nil {
 		return badFlag("--data-dir",
 			"has etcd's own data, which etcdkv cannot read; name an empty folder, and move the keys with etcdkv copy")
 	}
+
 	return nil
 }
 
@@ -165,13 +177,16 @@ func (s *etcdSettings) configurePeers() (err error) {
 		faults, wantsTLS = append(faults, err), wantsTLS || scheme == "https"
 		return hostPort
 	}
+
 	if len(splitList(s.peerURLs)) != 1 {
 		return badFlag("--listen-peer-urls", "must have one URL; 0.0.0.0 stands for all addresses")
 	}
+
 	s.node.Listen = hostOf("--listen-peer-urls", splitList(s.peerURLs)[0])
 	if urls := splitList(s.advertisedPeerURLs); len(urls) > 0 {
 		s.node.Advertise = hostOf("--initial-advertise-peer-urls", urls[0])
 	}
+
 	names := map[string]bool{}
 	for _, entry := range splitList(s.members) {
 		name, url, _ := strings.Cut(strings.TrimSpace(entry), "=")
@@ -182,9 +197,11 @@ func (s *etcdSettings) configurePeers() (err error) {
 			s.node.Join = append(s.node.Join, hostOf("--initial-cluster", url))
 		}
 	}
+
 	if host, port, _ := net.SplitHostPort(s.node.Listen); s.node.Advertise == "" && net.ParseIP(host).IsUnspecified() {
 		s.node.Advertise = net.JoinHostPort("127.0.0.1", port)
 	}
+
 	switch {
 	case len(names) > 0 && !names[s.node.Name]:
 		faults = append(faults, badFlag("--initial-cluster", fmt.Sprintf("does not have this node, %q", s.node.Name)))
@@ -194,12 +211,14 @@ func (s *etcdSettings) configurePeers() (err error) {
 		faults = append(faults, badFlag("--initial-cluster-state",
 			fmt.Sprintf("is %q; must be new or existing", s.state)))
 	}
+
 	if p := s.peers; p.cert != "" && p.key != "" && p.ca != "" {
 		s.node.TLS, err = p.loadMutual(s.node.Logger)
 	} else if wantsTLS || p.cert+p.key+p.ca != "" {
 		err = badFlag("--peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
 			"are all needed for TLS between peers, which is always mutual")
 	}
+
 	return errors.Join(append(faults, err)...)
 }
 
@@ -208,16 +227,20 @@ func (s *etcdSettings) configureClients() error {
 	if urls := splitList(s.advertisedClientURLs); len(urls) > 0 {
 		s.api.ClientURLs = map[string]string{s.node.Name: urls[0]}
 	}
+
 	if s.clients.namesUsers && s.clients.ca == "" {
 		return badFlag("--client-cert-auth", "needs --trusted-ca-file")
 	}
+
 	if err := s.chooseCiphers(); err != nil {
 		return err
 	}
+
 	secured, err := s.clients.load(s.node.Logger)
 	if err != nil {
 		return err
 	}
+
 	listeners, err := parseListeners("--listen-client-urls", splitList(s.clientURLs+","+s.httpURLs), secured, false)
 	monitors, monitorErr := parseListeners("--listen-metrics-urls", splitList(s.metricsURLs), secured, true)
 	switch {
@@ -228,6 +251,7 @@ func (s *etcdSettings) configureClients() error {
 	case secured != nil && !slices.ContainsFunc(listeners, hasTLS):
 		return badFlag("--cert-file", "would guard nothing, since --listen-client-urls has no https URL")
 	}
+
 	setListeners(&s.api, append(listeners, monitors...))
 	return nil
 }
@@ -235,10 +259,12 @@ func (s *etcdSettings) configureClients() error {
 func (s *etcdSettings) chooseCiphers() error {
 	versions := map[string]uint16{"": 0, "TLS1.2": tls.VersionTLS12, "TLS1.3": tls.VersionTLS13}
 	least, isLeastKnown := versions[s.minVersion]
+
 	most, isMostKnown := versions[s.maxVersion]
 	if !isLeastKnown || !isMostKnown || most != 0 && most < least {
 		return badFlag("--tls-min-version and --tls-max-version", "must be TLS1.2 or TLS1.3, in this order")
 	}
+
 	s.clients.minVersion, s.clients.maxVersion = least, most
 	known := slices.Concat(tls.CipherSuites(), tls.InsecureCipherSuites())
 	for _, name := range splitList(s.cipherSuites) {
@@ -250,6 +276,7 @@ func (s *etcdSettings) chooseCiphers() error {
 		}
 		s.clients.cipherSuites = append(s.clients.cipherSuites, known[i].ID)
 	}
+
 	return nil
 }
 

@@ -75,6 +75,7 @@ func declareForeignFlags(f *flag.FlagSet) (all []*foreignFlag) {
 			all = append(all, foreign)
 		}
 	}
+
 	return all
 }
 
@@ -88,6 +89,7 @@ func judgeForeignFlags(all []*foreignFlag) (ignored []string, err error) {
 			err = errors.Join(err, badFlag("--"+f.name, "is not supported: "+f.reason))
 		}
 	}
+
 	return ignored, err
 }
 
@@ -126,5 +128,6 @@ func setFromEnvironment(f *flag.FlagSet) (unknown []string, err error) {
 			err = errors.Join(err, badFlag(variable, "contradicts --"+name+"; set only one of them"))
 		}
 	}
+
 	return unknown, err
 }

@@ -58,15 +58,19 @@ func runCommand(ctx context.Context, args []string, stdout, stderr io.Writer) in
 		fmt.Fprint(stdout, usage)
 		return 0
 	}
+
 	if len(args) > 0 && strings.HasPrefix(args[0], "-") || len(args) == 0 && hasEtcdSettings() {
 		args = append([]string{"etcd"}, args...)
 	}
+
 	if len(args) == 0 || commands[args[0]] == nil {
 		fmt.Fprint(stderr, usage)
 		return 2
 	}
+
 	flags := flag.NewFlagSet("etcdkv "+args[0], flag.ContinueOnError)
 	flags.SetOutput(stderr)
+
 	run := commands[args[0]](flags)
 	err := flags.Parse(args[1:])
 	switch {
@@ -79,13 +83,16 @@ func runCommand(ctx context.Context, args []string, stdout, stderr io.Writer) in
 	default:
 		err = run(ctx, stdout, stderr)
 	}
+
 	if err == nil {
 		return 0
 	}
+
 	names := flagsOfFields
 	if args[0] == "etcd" {
 		names = etcdFlagsOfFields
 	}
+
 	fmt.Fprintln(stderr, "etcdkv:", names.Replace(err.Error()))
 	switch {
 	case errors.As(err, new(*clusterparts.FieldError)):
@@ -93,6 +100,7 @@ func runCommand(ctx context.Context, args []string, stdout, stderr io.Writer) in
 	case errors.Is(err, errDiffers):
 		return 3
 	}
+
 	return 1
 }
 

@@ -52,10 +52,12 @@ func startNode(t *testing.T, line string) (nodes, clients string) {
 		}
 	})
 	t.Cleanup(func() { cancel(); running.Wait() })
+
 	var name string
 	if _, err := fmt.Fscanf(stdout, "node %s nodes at %s etcd's API at %s\n", &name, &nodes, &clients); err != nil {
 		t.Fatal(err)
 	}
+
 	return strings.TrimSuffix(nodes, ","), clients
 }
 
@@ -63,6 +65,7 @@ func startNode(t *testing.T, line string) (nodes, clients string) {
 func post(cfg *tls.Config, url, body, want string) (line string) {
 	request := must(http.NewRequest(map[bool]string{true: "GET", false: "POST"}[body == ""], url,
 		strings.NewReader(body)))
+
 	response, err := (&http.Client{
 		Transport: &http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true},
 		Timeout:   time.Minute,
@@ -71,11 +74,13 @@ func post(cfg *tls.Config, url, body, want string) (line string) {
 		return err.Error()
 	}
 	defer response.Body.Close()
+
 	for buffer := make([]byte, 1<<16); err == nil && !strings.Contains(line, want); {
 		var n int
 		n, err = response.Body.Read(buffer)
 		line += string(buffer[:n])
 	}
+
 	return line
 }
 
@@ -125,9 +130,11 @@ func TestWrongArgumentsAreNamedByTheirFlag(t *testing.T) {
 	} {
 		expectRun(t, line, `^2 etcdkv: .*`+want)
 	}
+
 	if entries := must(os.ReadDir(".")); len(entries) != 1 {
 		t.Errorf("a refused start has left %v", entries)
 	}
+
 	t.Setenv("ETCD_VERSION", "3.5.0")
 	expectRun(t, "", `^2 usage`)
 	expectRun(t, "--version", `^0 etcd Version: 3\.\d+\.\d+\n`)
@@ -140,8 +147,10 @@ func TestUnitOfSystemdIsToldWhenTheClusterIsReady(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("systemd is Linux's")
 	}
+
 	socket := must(net.ListenUnixgram("unixgram", &net.UnixAddr{Name: fmt.Sprint("@etcdkv-test-", os.Getpid())}))
 	defer socket.Close()
+
 	a, b, probes := freeAddress(), freeAddress(), freeAddress()
 	t.Chdir(t.TempDir())
 	t.Setenv("NOTIFY_SOCKET", socket.LocalAddr().String())
@@ -156,6 +165,7 @@ func TestUnitOfSystemdIsToldWhenTheClusterIsReady(t *testing.T) {
 	if n, err := socket.Read(message); err == nil {
 		t.Errorf("%s, without a leader", message[:n])
 	}
+
 	startNode(t, "--name b --listen-peer-urls http://"+b)
 	socket.SetReadDeadline(time.Now().Add(time.Minute))
 	for range 2 {
@@ -163,6 +173,7 @@ func TestUnitOfSystemdIsToldWhenTheClusterIsReady(t *testing.T) {
 			t.Errorf("%s", got)
 		}
 	}
+
 	expectAnswer(t, nil, "http://"+clients+"/v3/maintenance/status", "{}", `"leader"`)
 	must(os.Stat("a.etcd"))
 }
@@ -182,6 +193,7 @@ func TestClientsHaveTLSOfTheirOwn(t *testing.T) {
 			RootCAs:              forClients.Pool(), MaxVersion: tls.VersionTLS12,
 		}
 	}
+
 	node := issue(forNodes, "n1")
 	root := issue(forClients, "root")
 	anonymous := &tls.Config{RootCAs: forClients.Pool(), MaxVersion: tls.VersionTLS12}
@@ -215,6 +227,7 @@ func TestWatchIsToldOfARestoreAndOfACopy(t *testing.T) {
 			anyPorts+"--listen-client-urls http://127.0.0.1:0 --data-dir "+filepath.Join(dir, name))
 		return nodes, "http://" + clients
 	}
+
 	const put, resume = `{"key":"YQ=="}`, `{"create_request":{"key":"YQ==","start_revision":4}}`
 	nodes, source := start("source")
 	expectAnswer(t, nil, source+"/v3/kv/put", put, `"revision":"2"`)
@@ -266,6 +279,7 @@ func TestPermitOpensThePortOfTheNodesToItsNames(t *testing.T) {
 	ca := must(certs.NewAuthority("all", time.Hour))
 	cert, key, err := ca.Issue("root", time.Hour, "127.0.0.1")
 	must(0, err)
+
 	authority, _, err := ca.PEM()
 	for name, text := range map[string][]byte{
 		"crt":    cert,
@@ -275,6 +289,7 @@ func TestPermitOpensThePortOfTheNodesToItsNames(t *testing.T) {
 	} {
 		must(0, os.WriteFile(name, text, 0o600))
 	}
+
 	const files = " -cert crt -key key -ca ca "
 	for flags, want := range map[string]string{
 		"-dir a":                `^1 .*authentication is enabled`,

@@ -68,6 +68,7 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 		if *verbose {
 			level = slog.LevelInfo
 		}
+
 		node.Logger = slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
 		if node.BootstrapExpect == -1 {
 			node.BootstrapExpect = 0
@@ -75,6 +76,7 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 				node.BootstrapExpect = 1
 			}
 		}
+
 		node.TLS, err = files.loadMutual(node.Logger)
 		if err == nil && *permit != "" {
 			node.Permissions, err = loadPermissions(*permit)
@@ -82,6 +84,7 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 		if err != nil {
 			return err
 		}
+
 		secured, err := clients.load(node.Logger)
 		if err != nil {
 			return err
@@ -92,20 +95,24 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 		if addresses == nil {
 			addresses = []string{"127.0.0.1:2379"}
 		}
+
 		listeners, err := parseListeners("-etcd", addresses, cmp.Or(secured, node.TLS), false)
 		more, monitorErr := parseListeners("-monitor", monitors, nil, true)
 		if err := errors.Join(err, monitorErr); err != nil {
 			return err
 		}
+
 		if secured != nil && !slices.ContainsFunc(listeners, hasTLS) {
 			return badFlag("-etcd-cert", "would guard nothing, since all addresses in -etcd begin with http://")
 		}
+
 		setListeners(&api, append(listeners, more...))
 		api.Permissions, api.Logger, api.ClientURLs = node.Permissions, node.Logger, map[string]string{}
 		for _, entry := range clientURLs {
 			name, url, _ := strings.Cut(entry, "=")
 			api.ClientURLs[name] = url
 		}
+
 		return serveNode(ctx, node, api, stdout)
 	}
 }
@@ -119,14 +126,17 @@ func parseListeners(
 		if err != nil {
 			return nil, err
 		}
+
 		listener := etcdapi.Listener{Addr: hostPort, TLS: secured, MonitoringOnly: monitoringOnly}
 		if scheme == "http" {
 			listener.TLS = nil
 		} else if scheme == "https" && secured == nil {
 			return nil, badFlag(flagName, fmt.Sprintf("has %s, but there is no certificate for it", address))
 		}
+
 		listeners = append(listeners, listener)
 	}
+
 	return listeners, nil
 }
 
@@ -138,6 +148,7 @@ func splitURL(flagName, address string) (scheme, hostPort string, err error) {
 	} else if scheme == "tcp" {
 		scheme = ""
 	}
+
 	host, port, err := net.SplitHostPort(hostPort)
 	if err != nil || strings.Contains(hostPort, "/") || scheme != "" && scheme != "http" && scheme != "https" {
 		return "", "", badFlag(flagName,
@@ -146,6 +157,7 @@ func splitURL(flagName, address string) (scheme, hostPort string, err error) {
 	if host == "localhost" {
 		hostPort = net.JoinHostPort("127.0.0.1", port)
 	}
+
 	return scheme, hostPort, nil
 }
 
@@ -172,31 +184,38 @@ func serveNode(ctx context.Context, node raftstore.Config, api etcdapi.Config, s
 			return fmt.Errorf("the address for etcd's API: %w", err)
 		}
 	}
+
 	var guard raftstore.OpenOptions
 	if node.Permissions == nil { // or else the operator has said who may do what on that port
 		guard.CheckClients = etcdapi.CheckStoreClients
 	}
+
 	api.Store, err = raftstore.OpenWith(node, guard)
 	if err != nil {
 		return err
 	}
+
 	server, err := etcdapi.Open(api)
 	if err != nil {
 		return errors.Join(err, api.Store.Close())
 	}
+
 	fmt.Fprintf(stdout, "node %s: nodes at %s, etcd's API at %s\n",
 		node.Name, api.Store.AdvertisedHost(), server.Addr())
 	if awaitReady(ctx, api.Store, node.Logger) {
 		notifySystemd("READY=1", node.Logger)
 	}
+
 	select {
 	case <-ctx.Done():
 	case <-server.Done():
 		err = server.Err()
 	}
+
 	notifySystemd("STOPPING=1", node.Logger)
 	bye, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
+
 	return errors.Join(err, server.Shutdown(bye), api.Store.Shutdown(bye))
 }
 
@@ -206,12 +225,14 @@ func notifySystemd(state string, log *slog.Logger) {
 	if socket == "" {
 		return
 	}
+
 	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err == nil {
 		_ = conn.SetWriteDeadline(time.Now().Add(5 * time.Second))
 		_, err = io.WriteString(conn, state)
 		err = errors.Join(err, conn.Close())
 	}
+
 	if err != nil {
 		log.Warn("systemd could not be notified", "state", state, "error", err)
 	}
@@ -238,11 +259,13 @@ func loadPermissions(file string) (raftstore.Permissions, error) {
 		decoder.DisallowUnknownFields()
 		err = decoder.Decode(&permissions)
 	}
+
 	if err == nil && permissions == nil {
 		err = errors.New("is null, which would permit everything")
 	}
 	if err != nil {
 		return nil, badFlag("-permit", fmt.Sprintf(`%v; it must be like [{"Name": "n1", "Write": [""]}]`, err))
 	}
+
 	return permissions, nil
 }

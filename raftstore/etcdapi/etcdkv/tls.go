@@ -52,18 +52,22 @@ func (c *clientTLS) load(log *slog.Logger) (*tls.Config, error) {
 	case c.cert == "" || c.key == "":
 		return nil, badFlag(c.certFlag, "and its key go together")
 	}
+
 	// It needs authorities, even where nobody is checked.
 	files, err := raftstore.LoadTLS(c.cert, c.key, cmp.Or(c.ca, c.cert), log)
 	if err != nil {
 		return nil, err
 	}
+
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		current, err := files.GetConfigForClient(hello)
 		if err != nil {
 			return nil, err
 		}
+
 		cfg := current.Clone()
 		cfg.MinVersion = cmp.Or(c.minVersion, tls.VersionTLS12)
+
 		cfg.MaxVersion = c.maxVersion
 		cfg.CipherSuites = c.cipherSuites
 		if c.ca == "" {
@@ -73,6 +77,7 @@ func (c *clientTLS) load(log *slog.Logger) (*tls.Config, error) {
 				return verifyClient(s, cfg.ClientCAs)
 			}
 		}
+
 		return cfg, nil
 	}}, nil
 }
@@ -86,6 +91,7 @@ func verifyClient(s tls.ConnectionState, authorities *x509.CertPool) error {
 	for _, c := range s.PeerCertificates[1:] { // RequireAnyClientCert has seen to the first
 		opts.Intermediates.AddCert(c)
 	}
+
 	_, err := s.PeerCertificates[0].Verify(opts)
 	return err
 }
@@ -101,6 +107,7 @@ func (t *tlsFlags) loadForEtcd() (*tls.Config, error) {
 		}
 		cfg.Certificates = []tls.Certificate{pair}
 	}
+
 	if t.ca != "" {
 		text, err := os.ReadFile(t.ca)
 		if err != nil {
@@ -111,5 +118,6 @@ func (t *tlsFlags) loadForEtcd() (*tls.Config, error) {
 			return nil, badFlag("-"+t.prefix+"ca", "has no certificate in PEM")
 		}
 	}
+
 	return cfg, nil
 }

@@ -34,6 +34,7 @@ func New(rules []Rule) Rules {
 	if rules == nil {
 		return Rules{}
 	}
+
 	by, clientOnly := map[string]access{}, map[string]bool{}
 	for _, r := range rules {
 		clientOnly[r.Name] = clientOnly[r.Name] || r.ClientOnly
@@ -42,14 +43,18 @@ func New(rules []Rule) Rules {
 			a.write = append(a.write, mvcc.PrefixSpan(p))
 			a.read = append(a.read, mvcc.PrefixSpan(p))
 		}
+
 		for _, p := range r.Read {
 			a.read = append(a.read, mvcc.PrefixSpan(p))
 		}
+
 		by[r.Name] = a
 	}
+
 	for name, a := range by {
 		by[name] = access{mergeSpans(a.read), mergeSpans(a.write)}
 	}
+
 	return Rules{by, clientOnly}
 }
 
@@ -86,6 +91,7 @@ func mergeSpans(spans []mvcc.Span) []mvcc.Span {
 			out[last].Hi = max(out[last].Hi, s.Hi)
 		}
 	}
+
 	return out
 }
 
@@ -113,15 +119,18 @@ func (r Rules) CheckTxn(names []string, t *mvcc.Txn, reads bool) string {
 	if r.byName == nil {
 		return ""
 	}
+
 	var a access
 	for _, n := range names {
 		a.read = append(a.read, r.byName[n].read...)
 		a.write = append(a.write, r.byName[n].write...)
 	}
+
 	a = access{mergeSpans(a.read), mergeSpans(a.write)}
 	if why := a.findDenial(t, reads); why != "" {
 		return fmt.Sprintf("%q may not %s", names, why)
 	}
+
 	return ""
 }
 
@@ -132,11 +141,13 @@ func (a access) findDenial(t *mvcc.Txn, reads bool) string {
 		}
 		return what + " " + formatSpan(s)
 	}
+
 	for i := range t.Conds {
 		if why := may("read", t.Conds[i].Span, a.read); reads && why != "" {
 			return why
 		}
 	}
+
 	for _, ops := range [][]mvcc.Op{t.Then, t.Else} {
 		for i := range ops {
 			o, why := &ops[i], ""
@@ -154,11 +165,13 @@ func (a access) findDenial(t *mvcc.Txn, reads bool) string {
 			default:
 				why = "run an unknown operation"
 			}
+
 			if why != "" {
 				return why
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -186,6 +199,7 @@ func (r Rules) CheckGroup(name string, group []byte, version uint16) (denied map
 			}
 		}
 	}
+
 	err = mvcc.CheckGroup(group, version, ask)
 	return denied, err
 }
@@ -214,9 +228,11 @@ func DecodeDenials(b []byte, kind error) map[int]error {
 			out[int(i)] = fmt.Errorf("%w: %s", kind, why)
 		}
 	}
+
 	if d.End() != nil {
 		return nil
 	}
+
 	return out
 }
 
@@ -226,6 +242,7 @@ func (r Rules) CheckRequest(name string, o mvcc.Request) string {
 	if r.CanWriteAll(name) {
 		return ""
 	}
+
 	switch o.Type {
 	case mvcc.Transaction:
 		return r.CheckTxn([]string{name}, o.Txn, false)
@@ -240,5 +257,6 @@ func (r Rules) CheckRequest(name string, o mvcc.Request) string {
 		}
 		return fmt.Sprintf("%q may not revoke another node's lease", name)
 	}
+
 	return fmt.Sprintf("%q may not do operation %d", name, o.Type)
 }

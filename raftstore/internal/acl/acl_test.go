@@ -27,6 +27,7 @@ var universe = func() (all []string) {
 		all = append(all, next...)
 		layer = next
 	}
+
 	return all
 }()
 
@@ -49,6 +50,7 @@ func span(rng *rand.Rand) mvcc.Span {
 	case 3:
 		return mvcc.PrefixSpan("")
 	}
+
 	return mvcc.Span{Lo: some(rng), Hi: some(rng)}
 }
 
@@ -61,9 +63,11 @@ func touched(t *mvcc.Txn, write, read map[string]bool) {
 			}
 		}
 	}
+
 	for _, c := range t.Conds {
 		mark(c.Span, read)
 	}
+
 	for _, o := range slices.Concat(t.Then, t.Else) {
 		switch o.Kind {
 		case mvcc.PutKey:
@@ -83,6 +87,7 @@ func txn(rng *rand.Rand, depth int) *mvcc.Txn {
 	for range rng.Intn(2) {
 		t.Conds = append(t.Conds, mvcc.Cond{Span: span(rng)})
 	}
+
 	for _, ops := range []*[]mvcc.Op{&t.Then, &t.Else} {
 		for range rng.Intn(3) {
 			o := mvcc.Op{Kind: mvcc.Kind(1 + rng.Intn(4)), Key: some(rng), Span: span(rng)}
@@ -95,6 +100,7 @@ func txn(rng *rand.Rand, depth int) *mvcc.Txn {
 			*ops = append(*ops, o)
 		}
 	}
+
 	return t
 }
 
@@ -113,9 +119,11 @@ func TestRules(t *testing.T) {
 			}
 			return out
 		}
+
 		for range rng.Intn(5) {
 			rules = append(rules, Rule{Name: string('x' + rune(rng.Intn(3))), Read: prefixes(), Write: prefixes()})
 		}
+
 		r := New(rules)
 		names := []string{"x", "y", "z", "w"}[:1+rng.Intn(3)]
 		may := func(key string, read bool) bool {
@@ -128,33 +136,41 @@ func TestRules(t *testing.T) {
 					return true
 				}
 			}
+
 			return false
 		}
+
 		for range 4 {
 			x := txn(rng, 0)
 			write, read := map[string]bool{}, map[string]bool{}
 			touched(x, write, read)
+
 			want := true
 			for k := range write {
 				want = want && may(k, false)
 			}
+
 			if got := r.CheckTxn(names, x, false) == ""; got != want {
 				t.Fatalf("seed %d: rules %+v, names %q, %+v: writing is permitted: %v, want %v",
 					seed, rules, names, x, got, want)
 			}
+
 			for k := range read {
 				want = want && may(k, true)
 			}
+
 			if got := r.CheckTxn(names, x, true) == ""; got != want {
 				t.Fatalf("seed %d: rules %+v, names %q, %+v: is permitted: %v, want %v",
 					seed, rules, names, x, got, want)
 			}
+
 			if want {
 				granted++
 			} else {
 				refused++
 			}
 		}
+
 		for _, name := range names {
 			all := slices.ContainsFunc(rules, func(r Rule) bool {
 				return r.Name == name && slices.Contains(r.Write, "")
@@ -165,6 +181,7 @@ func TestRules(t *testing.T) {
 			}
 		}
 	}
+
 	if granted < refused/20 || refused < granted/20 {
 		t.Errorf("%d were permitted, %d refused: that proves little", granted, refused)
 	}
@@ -208,15 +225,18 @@ func TestGroup(t *testing.T) {
 	} {
 		harmless := mvcc.EncodeTxn(&mvcc.Txn{})
 		group := append(append(append(mvcc.AppendGroup(nil, 1, 1, 3), harmless...), c.op...), harmless...)
+
 		denied, err := r.CheckGroup("edge", group, mvcc.EntryVersion)
 		if _, no := denied[1]; err != nil || no == c.ok || len(denied) > 1 {
 			t.Errorf("operation %d: %v, denied %v, want %v", i, err, denied, !c.ok)
 		}
+
 		told := DecodeDenials(AppendDenials(nil, denied), errors.ErrUnsupported)
 		if len(told) != len(denied) || len(told) == 1 &&
 			(!errors.Is(told[1], errors.ErrUnsupported) || !strings.Contains(told[1].Error(), denied[1])) {
 			t.Errorf("operation %d: told %v", i, told)
 		}
+
 		for _, name := range []string{"full", "nobody"} {
 			denied, err := r.CheckGroup(name, group, mvcc.EntryVersion)
 			if err != nil || (len(denied) == 0) != (name == "full") && c.ok == false {
@@ -224,6 +244,7 @@ func TestGroup(t *testing.T) {
 			}
 		}
 	}
+
 	if _, err := r.CheckGroup("edge", []byte("x"), mvcc.EntryVersion); err == nil {
 		t.Error("nonsense was taken for a group")
 	}

@@ -23,6 +23,7 @@ func (p *Planner) newDecision(v View) *decision {
 		p.term, p.termStart, p.lastSeen, p.unreachable =
 			v.Term, v.Now, map[datadir.NodeID]time.Time{}, map[datadir.NodeID]bool{}
 	}
+
 	p.ReachabilityChanges = nil
 	d := &decision{
 		Planner: p, View: v, reachable: map[datadir.NodeID]PeerStatus{v.Self.ID: v.Self},
@@ -31,6 +32,7 @@ func (p *Planner) newDecision(v View) *decision {
 	for _, n := range v.Self.Gone {
 		d.gone[n] = true
 	}
+
 	for _, c := range v.Statuses {
 		if c.Cluster != v.Self.Cluster || c.ID == v.Self.ID {
 			continue
@@ -42,6 +44,7 @@ func (p *Planner) newDecision(v View) *decision {
 			}
 		}
 	}
+
 	d.targetVoters = v.Self.Voters
 	in := map[datadir.NodeID]bool{}
 	for _, m := range v.Servers {
@@ -50,23 +53,28 @@ func (p *Planner) newDecision(v View) *decision {
 		if _, known := p.lastSeen[m.ID]; alive || !known {
 			p.lastSeen[m.ID] = v.Now
 		}
+
 		if silent := !alive && v.Now.Sub(p.lastSeen[m.ID]) >= p.UnreachableAfter; silent != p.unreachable[m.ID] {
 			p.unreachable[m.ID] = silent
 			p.ReachabilityChanges = append(p.ReachabilityChanges, ReachabilityChange{m.ID, silent})
 		}
+
 		if alive && m.Voter {
 			d.targetVoters = max(d.targetVoters, c.Voters) // while the settings differ, no server loses its vote
 		}
 	}
+
 	for id := range p.lastSeen {
 		if !in[id] {
 			delete(p.lastSeen, id)
 			delete(p.unreachable, id)
 		}
 	}
+
 	for _, m := range v.Servers {
 		d.leaving[m.ID] = d.removalReason(m)
 	}
+
 	p.NameConflicts = d.findNameConflicts()
 	return d
 }
@@ -88,11 +96,13 @@ func (d *decision) removalReason(m Server) string {
 	case slices.ContainsFunc(d.Servers, func(o Server) bool { return d.isReplacement(o, m) }):
 		return reasonReplaced
 	}
+
 	silent := d.Now.Sub(d.lastSeen[m.ID])
 	if !m.Voter && silent >= d.LearnerTimeout ||
 		m.Voter && d.DeadAfter > 0 && silent >= d.DeadAfter && !d.isVouchedFor(m.ID.Name()) {
 		return reasonDead
 	}
+
 	return ""
 }
 
@@ -151,6 +161,7 @@ func (d *decision) hasQuorumWithout(without datadir.NodeID) bool {
 			up++
 		}
 	}
+
 	return up > all/2
 }
 

@@ -24,8 +24,10 @@ func (d *decision) findNameConflicts() (conflicts []NameConflict) {
 		}
 		return 0
 	}
+
 	servers := slices.Clone(d.Servers) // Raft keeps them in the order in which they were added
 	sorting.Stable(servers, func(a, b Server) int { return rank(a) - rank(b) })
+
 	holders := map[string]Server{}
 	for _, m := range servers {
 		if _, alive := d.reachable[m.ID]; !alive || d.leaving[m.ID] != "" {
@@ -37,6 +39,7 @@ func (d *decision) findNameConflicts() (conflicts []NameConflict) {
 			holders[m.ID.Name()] = m
 		}
 	}
+
 	return conflicts
 }
 

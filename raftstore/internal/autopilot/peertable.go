@@ -79,6 +79,7 @@ func NewPeerTable() *PeerTable {
 func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, voters []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	me := c.ID.Name()
 	for name, h := range t.hints {
 		if h.Gone {
@@ -91,11 +92,13 @@ func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, voters []string) {
 		c.Learner = c.Learner || h.Learner && !h.Gone
 		c.Zone = h.Zone
 	}
+
 	for _, name := range voters {
 		if t.hints[name].Vouches() {
 			c.Vouched = append(c.Vouched, name)
 		}
 	}
+
 	slices.Sort(c.Gone)
 	c.Forgotten = slices.Sorted(maps.Keys(t.forgotten))
 }
@@ -105,26 +108,31 @@ func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, voters []string) {
 func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, ttl time.Duration) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	c.ReceivedAt = now
 	old, known := t.statuses[c.ID]
 	if !known && len(t.statuses) >= maxPeers {
 		return false
 	}
+
 	for _, id := range c.Forgotten {
 		if !c.Cluster.IsZero() { // then it is this node's cluster, or this node has none yet
 			t.markForgotten(id)
 		}
 	}
+
 	c.Forgotten = nil
 	if old.NameTaken {
 		c.NameTaken, c.Learner = true, true
 	}
+
 	if c.Applied+MaxLag >= applied {
 		c.CaughtUpSince = old.CaughtUpSince
 		if c.CaughtUpSince.IsZero() || now.Sub(old.ReceivedAt) > ttl {
 			c.CaughtUpSince = now
 		}
 	}
+
 	t.statuses[c.ID] = c
 	return !known || old.Cluster != c.Cluster || old.Addr != c.Addr || now.Sub(old.ReceivedAt) > ttl
 }
@@ -176,6 +184,7 @@ func (t *PeerTable) markForgotten(id datadir.NodeID) {
 func (t *PeerTable) RecentStatuses(now time.Time, ttl time.Duration) (out []PeerStatus) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	out = make([]PeerStatus, 0, len(t.statuses))
 	for id, c := range t.statuses {
 		switch age := now.Sub(c.ReceivedAt); {
@@ -185,6 +194,7 @@ func (t *PeerTable) RecentStatuses(now time.Time, ttl time.Duration) (out []Peer
 			out = append(out, c)
 		}
 	}
+
 	sorting.Func(out, func(a, b PeerStatus) int { return strings.Compare(string(a.ID), string(b.ID)) })
 	return out
 }
@@ -211,22 +221,27 @@ func (t *PeerTable) expireIndirectAddresses(now time.Time) {
 func (t *PeerTable) AnnounceTargets(addrs map[string]bool, except string) (out []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for _, h := range t.hints {
 		if h.Addr != "" && !h.Gone {
 			addrs[h.Addr] = true
 		}
 	}
+
 	for _, c := range t.statuses {
 		addrs[c.Addr] = true
 	}
+
 	for a := range t.indirectAddrs {
 		addrs[a] = true
 	}
+
 	for a := range addrs {
 		if a != except && len(out) < maxAnnounceTargets {
 			out = append(out, a)
 		}
 	}
+
 	return out
 }
 

@@ -105,6 +105,7 @@ func (p *Planner) NextStep(v View) (step Step, soon bool) {
 			return step, true
 		}
 	}
+
 	return Step{}, d.recheckSoon
 }
 

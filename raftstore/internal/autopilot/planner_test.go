@@ -42,6 +42,7 @@ func applyStep(servers []Server, s Step) []Server {
 	default:
 		servers[at].Addr, servers[at].Voter = s.Addr, s.Kind == AddVoter || servers[at].Voter
 	}
+
 	return servers
 }
 
@@ -62,8 +63,10 @@ func checkStepIsSafe(v View, s Step) string {
 	alive := func(i datadir.NodeID) bool {
 		return i == v.Self.ID || slices.ContainsFunc(v.Statuses, func(c PeerStatus) bool { return c.ID == i })
 	}
+
 	before, _ := countVoters(v.Servers, alive)
 	after := applyStep(v.Servers, s)
+
 	voters, up := countVoters(after, alive)
 	at := slices.IndexFunc(v.Servers, func(m Server) bool { return m.ID == s.ID })
 	switch {
@@ -82,6 +85,7 @@ func checkStepIsSafe(v View, s Step) string {
 	case s.Kind == Demote && voters < MinVoters:
 		return "too few voters are left"
 	}
+
 	return ""
 }
 
@@ -94,10 +98,12 @@ func TestEveryState(t *testing.T) {
 		learner
 		voter
 	)
+
 	type peer struct {
 		in                                  int
 		alive, gone, learn, fit, longSilent bool
 	}
+
 	var kinds []peer
 	for in := range 3 {
 		for b := range 32 {
@@ -109,6 +115,7 @@ func TestEveryState(t *testing.T) {
 			kinds = append(kinds, p)
 		}
 	}
+
 	states, steps := 0, map[Kind]int{}
 	rng, share := rand.New(rand.NewSource(int64(slices.Collect(scale.Seeds(t, 1))[0]))), scale.Factor()
 	me := testNodeID("a", 0)
@@ -117,6 +124,7 @@ func TestEveryState(t *testing.T) {
 		if same {
 			ids[1] = testNodeID("b", 2) // b lost its directory
 		}
+
 		for _, dead := range []time.Duration{0, time.Minute} {
 			for i := range kinds {
 				for j := range kinds {
@@ -127,6 +135,7 @@ func TestEveryState(t *testing.T) {
 						if same && kinds[i].gone != kinds[j].gone {
 							continue // Gone applies to a name
 						}
+
 						r := Planner{
 							Timing:      TimingFor(500*time.Millisecond, dead),
 							term:        1,
@@ -134,6 +143,7 @@ func TestEveryState(t *testing.T) {
 							lastSeen:    map[datadir.NodeID]time.Time{},
 							unreachable: map[datadir.NodeID]bool{},
 						}
+
 						now := start.Add(time.Hour)
 						v := View{
 							Now:     now,
@@ -142,6 +152,7 @@ func TestEveryState(t *testing.T) {
 							Servers: []Server{{me, "at " + string(me), true}},
 							Hints:   map[string]Hint{},
 						}
+
 						for n, x := range []int{i, j, k} {
 							p, c := kinds[x], healthyStatus(ids[n])
 							if p.in != out {
@@ -151,9 +162,11 @@ func TestEveryState(t *testing.T) {
 									r.lastSeen[c.ID] = start
 								}
 							}
+
 							if p.gone {
 								v.Self.Gone = append(v.Self.Gone, c.ID.Name())
 							}
+
 							c.Learner = p.learn
 							if p.learn {
 								v.Hints[c.ID.Name()] = Hint{Learner: true}
@@ -165,14 +178,17 @@ func TestEveryState(t *testing.T) {
 								v.Statuses = append(v.Statuses, c)
 							}
 						}
+
 						all, up := countVoters(v.Servers, func(i datadir.NodeID) bool {
 							return i == me || slices.ContainsFunc(v.Statuses, func(c PeerStatus) bool {
 								return c.ID == i
 							})
 						})
+
 						if up <= all/2 {
 							continue // nobody leads
 						}
+
 						states++
 						s, _ := r.NextStep(v)
 						steps[s.Kind]++
@@ -180,9 +196,11 @@ func TestEveryState(t *testing.T) {
 							t.Fatalf("%s: %v %s (%s) with %+v, contacts %+v, hints %+v",
 								bad, s.Kind, s.ID, s.Reason, v.Servers, v.Statuses, v.Hints)
 						}
+
 						if s.Kind == None || s.Kind == AddLearner || s.Kind == TransferLeadership {
 							continue
 						}
+
 						x := slices.Index(ids, s.ID)
 						p := kinds[[]int{i, j, k}[x]]
 						switch {
@@ -201,6 +219,7 @@ func TestEveryState(t *testing.T) {
 			}
 		}
 	}
+
 	t.Logf("%d states, %v", states, steps)
 	for k := None; k <= Remove; k++ {
 		if steps[k] == 0 && share >= 1 {
@@ -229,11 +248,13 @@ func (w *simulatedCluster) view() View {
 			v.Self.Gone = append(v.Self.Gone, n)
 		}
 	}
+
 	for i, c := range w.nodes {
 		if i != w.leader && !w.down[i] {
 			v.Statuses = append(v.Statuses, *c)
 		}
 	}
+
 	slices.SortFunc(v.Statuses, func(a, b PeerStatus) int { return compareIDs(a.ID, b.ID) })
 	return v
 }
@@ -251,6 +272,7 @@ func (w *simulatedCluster) elect() bool {
 	if up <= voters/2 {
 		return false
 	}
+
 	for _, m := range w.servers {
 		if m.Voter && w.nodes[m.ID] != nil && !w.down[m.ID] {
 			if m.ID == w.leader {
@@ -258,12 +280,14 @@ func (w *simulatedCluster) elect() bool {
 			}
 		}
 	}
+
 	for _, m := range w.servers {
 		if m.Voter && w.nodes[m.ID] != nil && !w.down[m.ID] {
 			w.leader, w.term = m.ID, w.term+1
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -274,14 +298,17 @@ func (w *simulatedCluster) step() (Step, string) {
 		r = &Planner{Timing: TimingFor(500*time.Millisecond, w.dead)}
 		w.rosters[w.leader] = r
 	}
+
 	v := w.view()
 	s, _ := r.NextStep(v)
 	if bad := checkStepIsSafe(v, s); bad != "" {
 		return s, bad
 	}
+
 	if s.Kind == TransferLeadership {
 		w.leader, w.term = s.ID, w.term+1
 	}
+
 	w.servers = applyStep(w.servers, s)
 	return s, ""
 }
@@ -302,6 +329,7 @@ func TestRandomHistories(t *testing.T) {
 		if rng.Intn(2) == 0 {
 			w.dead = time.Minute
 		}
+
 		boots := 0
 		birth := func(name string) datadir.NodeID {
 			boots++
@@ -311,10 +339,12 @@ func TestRandomHistories(t *testing.T) {
 			w.nodes[c.ID] = &c
 			return c.ID
 		}
+
 		for i := range 3 {
 			i := birth(fmt.Sprint("n", i))
 			w.servers = append(w.servers, Server{i, "at " + string(i), true})
 		}
+
 		w.leader = w.servers[0].ID
 		names := 3
 		for range 300 {
@@ -323,9 +353,11 @@ func TestRandomHistories(t *testing.T) {
 			for i := range w.nodes {
 				ids = append(ids, i)
 			}
+
 			slices.SortFunc(ids, compareIDs)
 			i := ids[rng.Intn(len(ids))]
 			c := w.nodes[i]
+
 			// A node fails only if a majority remains, because the planner could not prevent that loss.
 			mayFall := func() bool {
 				voters, up := countVoters(w.servers, func(o datadir.NodeID) bool {
@@ -333,6 +365,7 @@ func TestRandomHistories(t *testing.T) {
 				})
 				return up > voters/2
 			}
+
 			switch rng.Intn(14) {
 			case 0:
 				if names < 9 {
@@ -369,17 +402,21 @@ func TestRandomHistories(t *testing.T) {
 			case 10:
 				c.Addr = fmt.Sprint("moved ", rng.Int())
 			}
+
 			if !w.elect() {
 				t.Fatalf("seed %d: the majority is lost: %+v", seed, w.servers)
 			}
+
 			if s, bad := w.step(); bad != "" {
 				t.Fatalf("seed %d: %s: %v %s (%s) of %+v", seed, bad, s.Kind, s.ID, s.Reason, w.servers)
 			}
 		}
+
 		// No more faults.
 		for _, c := range w.nodes {
 			c.Degraded, c.CaughtUpSince = false, w.now
 		}
+
 		last := Step{}
 		quiet := 0
 		for range 400 {
@@ -387,19 +424,23 @@ func TestRandomHistories(t *testing.T) {
 			if !w.elect() {
 				t.Fatalf("seed %d: the majority is lost: %+v", seed, w.servers)
 			}
+
 			s, bad := w.step()
 			if bad != "" {
 				t.Fatalf("seed %d: %s: %v %s (%s) of %+v", seed, bad, s.Kind, s.ID, s.Reason, w.servers)
 			}
+
 			if s.Kind != None {
 				quiet, last = 0, s
 			} else {
 				quiet++
 			}
 		}
+
 		if quiet < 150 {
 			t.Fatalf("seed %d: no rest: %v %s (%s) of %+v", seed, last.Kind, last.ID, last.Reason, w.servers)
 		}
+
 		voters, up := countVoters(w.servers, func(i datadir.NodeID) bool { return w.nodes[i] != nil && !w.down[i] })
 		want := w.nodes[w.leader].Voters
 		usable := 0
@@ -407,19 +448,23 @@ func TestRandomHistories(t *testing.T) {
 			if h := w.hints[i.Name()]; !w.down[i] && !h.Gone && !h.Learner {
 				usable++
 			}
+
 			want = max(want, w.nodes[i].Voters)
 			known := slices.ContainsFunc(w.servers, func(m Server) bool { return m.ID == i })
 			holdsMajority := up-1 <= (voters-1)/2 && slices.ContainsFunc(w.servers, func(m Server) bool {
 				return m.ID == i && m.Voter
 			})
+
 			if h := w.hints[i.Name()]; !w.down[i] && known == h.Gone && i != w.leader && !holdsMajority {
 				t.Errorf("seed %d: %s is known %v, gone %v", seed, i, known, h.Gone)
 			}
 		}
+
 		_, willing := countVoters(w.servers, func(i datadir.NodeID) bool {
 			// The others stay until enough can replace them.
 			return w.nodes[i] != nil && !w.down[i] && w.hints[i.Name()] == Hint{}
 		})
+
 		if least := min(usable, want) - 1; voters < least || willing > max(want, 3)+1 {
 			t.Errorf("seed %d: %d voters, %d could vote, %d wanted: %+v", seed, voters, usable, want, w.servers)
 		}
@@ -440,6 +485,7 @@ func TestRules(t *testing.T) {
 		want   Kind
 		who    string
 	}
+
 	set := func(name string, f func(*PeerStatus)) func(*View, *Planner) {
 		return func(v *View, _ *Planner) {
 			if name == "a" {
@@ -452,6 +498,7 @@ func TestRules(t *testing.T) {
 			}
 		}
 	}
+
 	hint := func(name string, h Hint) func(*View, *Planner) {
 		return func(v *View, _ *Planner) {
 			v.Hints[name] = h
@@ -460,6 +507,7 @@ func TestRules(t *testing.T) {
 			}
 		}
 	}
+
 	both := func(fs ...func(*View, *Planner)) func(*View, *Planner) {
 		return func(v *View, r *Planner) {
 			for _, f := range fs {
@@ -467,6 +515,7 @@ func TestRules(t *testing.T) {
 			}
 		}
 	}
+
 	zones := func(of ...string) func(*View, *Planner) {
 		return func(v *View, _ *Planner) {
 			for i, z := range of {
@@ -474,6 +523,7 @@ func TestRules(t *testing.T) {
 			}
 		}
 	}
+
 	for _, c := range []c{
 		{name: "rest", voters: "abc"},
 		{name: "a fourth alone waits for a fifth", voters: "abc", others: "d"},
@@ -552,18 +602,22 @@ func TestRules(t *testing.T) {
 			lastSeen:    map[datadir.NodeID]time.Time{},
 			unreachable: map[datadir.NodeID]bool{},
 		}
+
 		v := View{Now: now, Term: 1, Hints: map[string]Hint{}}
 		for i, n := range names {
 			k := healthyStatus(testNodeID(n, i))
 			k.CaughtUpSince = start
+
 			k.Voters = 5
 			if c.wants > 0 {
 				k.Voters = c.wants
 			}
+
 			votes := slices.Contains([]byte(c.voters), n[0])
 			if !votes && !slices.Contains([]byte(c.others), n[0]) {
 				continue
 			}
+
 			v.Servers = append(v.Servers, Server{k.ID, k.Addr, votes})
 			r.lastSeen[k.ID] = start
 			switch {
@@ -573,13 +627,16 @@ func TestRules(t *testing.T) {
 				v.Statuses = append(v.Statuses, k)
 			}
 		}
+
 		if c.tweak != nil {
 			c.tweak(&v, r)
 		}
+
 		s, _ := r.NextStep(v)
 		if s.Kind != c.want || s.ID.Name() != c.who {
 			t.Errorf("%s: %v %q (%s), want %v %q", c.name, s.Kind, s.ID, s.Reason, c.want, c.who)
 		}
+
 		if bad := checkStepIsSafe(v, s); bad != "" {
 			t.Errorf("%s: %s", c.name, bad)
 		}
@@ -593,10 +650,12 @@ func TestReplaced(t *testing.T) {
 	b := healthyStatus(testNodeID("b", 1))
 	old := healthyStatus(testNodeID("c", 1))
 	fresh := healthyStatus(testNodeID("c", 2))
+
 	v := View{Now: start, Term: 1, Self: a, Statuses: []PeerStatus{b, fresh}}
 	for _, c := range []PeerStatus{a, b, old} {
 		v.Servers = append(v.Servers, Server{c.ID, c.Addr, true})
 	}
+
 	do := func(want Kind, who datadir.NodeID) {
 		t.Helper()
 		s, _ := r.NextStep(v)
@@ -605,6 +664,7 @@ func TestReplaced(t *testing.T) {
 		}
 		v.Servers = applyStep(v.Servers, s)
 	}
+
 	do(AddLearner, fresh.ID)
 	do(None, "")
 	v.Statuses[1].Learner = true // it comes back as a read replica: the old vote stays
@@ -640,14 +700,17 @@ func TestDuplicateDoesNotDisplaceLearner(t *testing.T) {
 	second.CaughtUpSince = start
 	v := View{Now: start.Add(time.Hour), Term: 1, Self: a, Statuses: []PeerStatus{second, first}}
 	v.Servers = []Server{{a.ID, a.Addr, true}, {first.ID, first.Addr, false}, {second.ID, second.Addr, false}}
+
 	s, _ := r.NextStep(v)
 	if s.Kind != None || !slices.Equal(r.NameConflicts, []NameConflict{{v.Servers[1], v.Servers[2]}}) {
 		t.Errorf("both run: %+v, %+v", s, r.NameConflicts)
 	}
+
 	table := NewPeerTable()
 	table.RecordStatus(second, v.Now, 0, time.Second)
 	table.MarkNameTaken(second.ID)
 	table.RecordStatus(second, v.Now, 0, time.Second) // as an older version announces itself
+
 	v.Statuses, v.Now = table.RecentStatuses(v.Now, time.Second), v.Now.Add(time.Minute)
 	if s, _ := r.NextStep(v); s.Kind != None {
 		t.Errorf("the first is away: %+v", s)

@@ -71,13 +71,16 @@ func (d *decision) planPromotion() Step {
 		}
 		eligible = append(eligible, m)
 	}
+
 	if len(eligible) == 0 {
 		return Step{}
 	}
+
 	zones := d.votersPerZone()
 	sorting.Stable(eligible, func(a, b Server) int {
 		return cmp.Or(cmp.Compare(d.votersInZoneOf(zones, a), d.votersInZoneOf(zones, b)), cmp.Compare(a.ID, b.ID))
 	})
+
 	best := eligible[0]
 	switch {
 	case stay < d.targetVoters && (stay%2 == 0 || stay == 1 || len(eligible) > 1):
@@ -89,6 +92,7 @@ func (d *decision) planPromotion() Step {
 			return Step{AddVoter, best.ID, best.Addr, "zone"}
 		}
 	}
+
 	return Step{}
 }
 
@@ -130,6 +134,7 @@ func (d *decision) planLeaderTransfer() Step {
 	default:
 		return Step{}
 	}
+
 	var best PeerStatus
 	for _, m := range d.currentVoters() {
 		c, alive := d.reachable[m.ID]
@@ -140,9 +145,11 @@ func (d *decision) planLeaderTransfer() Step {
 			best = c
 		}
 	}
+
 	if best.ID == "" {
 		return Step{}
 	}
+
 	return Step{Kind: TransferLeadership, ID: best.ID, Reason: why}
 }
 
@@ -154,10 +161,12 @@ func (d *decision) planDemotion() Step {
 			return Step{Kind: Demote, ID: m.ID, Reason: "to be a learner"}
 		}
 	}
+
 	if d.countRemainingVoters()-1 < max(d.targetVoters, MinVoters) ||
 		slices.ContainsFunc(voters, func(m Server) bool { return d.leaving[m.ID] != "" }) {
 		return Step{} // a pending removal reduces the voters anyway
 	}
+
 	zones := d.votersPerZone()
 	var worst Server
 	for _, m := range voters {
@@ -168,9 +177,11 @@ func (d *decision) planDemotion() Step {
 			worst = m
 		}
 	}
+
 	if worst.ID == "" {
 		return Step{}
 	}
+
 	return Step{Kind: Demote, ID: worst.ID, Reason: "one too many"}
 }
 
@@ -201,6 +212,7 @@ func (d *decision) planRemoval() Step {
 		}
 		return n
 	}
+
 	servers := slices.Clone(d.Servers)
 	sorting.Stable(servers, func(a, b Server) int { return cmp.Or(order(a)-order(b), cmp.Compare(a.ID, b.ID)) })
 	for _, m := range servers {
@@ -214,6 +226,7 @@ func (d *decision) planRemoval() Step {
 		}
 		return Step{Kind: Remove, ID: m.ID, Reason: why}
 	}
+
 	return Step{}
 }
 
@@ -228,12 +241,14 @@ func (d *decision) reserveVoterRemoval(m Server, why string) bool {
 	case why == reasonReplaced && !slices.ContainsFunc(voters, func(o Server) bool { return d.isReplacement(o, m) }):
 		return false // its successor does not vote yet
 	}
+
 	if !d.Now.Before(d.windowEnd) {
 		d.windowEnd, d.removalsLeft = d.Now.Add(d.RemovalWindow), max(1, (len(voters)-1)/2)
 	}
 	if d.removalsLeft == 0 {
 		return false
 	}
+
 	d.removalsLeft--
 	return true
 }

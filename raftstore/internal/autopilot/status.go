@@ -39,10 +39,12 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	f = appendStringList(f, c.Gone)
 	f = appendStringList(f, c.Vouched)
 	f = appendStringList(f, c.Forgotten)
+
 	f = codec.AppendUint(f, uint64(c.MaxEntryVersion))
 	if c.NameTaken {
 		f = codec.AppendBool(f, true)
 	}
+
 	return codec.AppendString(b, f)
 }
 
@@ -72,14 +74,17 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 	c.Gone = decodeStringList[string](f)
 	c.Vouched = decodeStringList[string](f)
 	c.Forgotten = decodeStringList[datadir.NodeID](f)
+
 	c.MaxEntryVersion = 1
 	if len(f.B) > 0 && f.Err == nil { // a node that omits the field supports version 1
 		c.MaxEntryVersion = uint16(min(f.Uint(), 1<<16-1))
 	}
+
 	c.NameTaken = len(f.B) > 0 && f.Bool()
 	if f.Err != nil || !c.ID.Valid() || c.Expect > datadir.MaxVoters || c.Voters > datadir.MaxVoters {
 		d.Fail()
 	}
+
 	return c
 }
 
@@ -91,6 +96,7 @@ func EncodeAnnouncement(c PeerStatus, members []string) []byte {
 		for _, m := range members {
 			member[m] = true
 		}
+
 		var first, rest []string
 		for _, n := range c.Gone {
 			if member[n] {
@@ -99,7 +105,9 @@ func EncodeAnnouncement(c PeerStatus, members []string) []byte {
 				rest = append(rest, n)
 			}
 		}
+
 		c.Gone = append(first, rest...)[:maxPeers]
 	}
+
 	return c.Append(nil)
 }

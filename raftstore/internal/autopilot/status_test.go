@@ -23,6 +23,7 @@ func TestGolden(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		want, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
@@ -30,8 +31,10 @@ func TestGolden(t *testing.T) {
 		if !bytes.Equal(got, want) {
 			t.Errorf("%s has changed", name)
 		}
+
 		return want
 	}
+
 	a, b := datadir.NodeID("a#0123456789abcdef"), datadir.NodeID("b#fedcba9876543210")
 	c := PeerStatus{
 		ID:              a,
@@ -48,25 +51,31 @@ func TestGolden(t *testing.T) {
 		Vouched:         []string{"y"},
 		Forgotten:       []datadir.NodeID{b},
 	}
+
 	d := &codec.Decoder{B: golden("contact.v1", c.Append(nil))}
 	if got := DecodePeerStatus(d); d.End() != nil || !reflect.DeepEqual(got, c) {
 		t.Errorf("%+v, %v", got, d.Err)
 	}
+
 	// Later versions may encode more fields, and earlier ones fewer.
 	whole := &codec.Decoder{B: c.Append(nil)}
 	body := whole.Blob()
 	more := c
 	more.NameTaken = true
+
 	whole = &codec.Decoder{B: more.Append(nil)}
 	if got := whole.Blob(); string(got) != string(body)+"\x01" {
 		t.Errorf("with NameTaken: %q", got)
 	}
+
 	d = &codec.Decoder{B: codec.AppendString(nil, append(bytes.Clone(body), "\x01more"...))}
 	if got := DecodePeerStatus(d); d.End() != nil || !reflect.DeepEqual(got, more) {
 		t.Errorf("more: %+v, %v", got, d.Err)
 	}
+
 	less := c
 	less.MaxEntryVersion = 1
+
 	d = &codec.Decoder{B: codec.AppendString(nil, body[:len(body)-1])}
 	if got := DecodePeerStatus(d); d.End() != nil || !reflect.DeepEqual(got, less) {
 		t.Errorf("less: %+v, %v", got, d.Err)

@@ -26,21 +26,25 @@ func (b *Bootstrapper) Announce() {
 			}
 		})
 	}
+
 	if leader != "" && b.RPC.PeerAddress(leader) != "" {
 		send(b.RPC.ClientFor(leader))
 		return
 	}
+
 	addrs := map[string]bool{}
 	for _, seed := range b.Join {
 		for _, a := range b.RPC.ExpandSeed(seed) {
 			addrs[a] = true
 		}
 	}
+
 	for _, id := range b.Node.Members() {
 		for _, a := range b.Node.Addresses(id) {
 			addrs[a] = true
 		}
 	}
+
 	for _, a := range b.Peers.AnnounceTargets(addrs, b.RPC.Advertise()) {
 		send(b.RPC.ClientAt(a))
 	}
@@ -55,28 +59,34 @@ func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rp
 		reply(rpc.Refused, []byte("malformed announcement"))
 		return
 	}
+
 	me := b.Node.OwnStatus()
 	if c.Cluster != me.Cluster && !c.Cluster.IsZero() && !me.Cluster.IsZero() {
 		reply(rpc.Refused, []byte("another cluster"))
 		return
 	}
+
 	leader, leads := b.Node.Leader()
 	if c.ID != me.ID && b.recordPeerStatus(c, me) && (leads || me.Cluster.IsZero()) {
 		b.OnChange() // only on change, or two nodes that wait for a third would wake each other for ever
 	}
+
 	msg := b.encodeOwnStatus(me)
 	leaderAddr := b.RPC.PeerAddress(leader)
 	if leads {
 		leaderAddr = b.RPC.Advertise()
 	}
+
 	msg = codec.AppendString(codec.AppendString(msg, string(leader)), leaderAddr)
 	out := slices.Contains(me.Gone, c.ID.Name()) || slices.Contains(me.Forgotten, c.ID)
 	msg = codec.AppendBool(msg, leads && out && !slices.Contains(b.Node.Members(), c.ID))
+
 	known := b.RecentPeers()
 	msg = codec.AppendUint(msg, uint64(len(known)))
 	for _, k := range known {
 		msg = codec.AppendString(msg, k.Addr)
 	}
+
 	reply(rpc.OK, msg)
 }
 
@@ -85,14 +95,17 @@ func (b *Bootstrapper) handleAnnounceReply(by datadir.NodeID, msg []byte) {
 	d := &codec.Decoder{B: msg}
 	c := autopilot.DecodePeerStatus(d)
 	leader, addr, removed := datadir.NodeID(d.Text()), d.Text(), d.Bool()
+
 	var peerAddrs []string
 	for range d.Count() {
 		peerAddrs = append(peerAddrs, d.Text())
 	}
+
 	me := b.Node.OwnStatus()
 	if d.End() != nil || c.ID == me.ID || c.ID != by {
 		return
 	}
+
 	b.recordPeerStatus(c, me)
 	if !b.MayVote(by.Name()) {
 		return // it has no say in membership
@@ -100,13 +113,16 @@ func (b *Bootstrapper) handleAnnounceReply(by datadir.NodeID, msg []byte) {
 	if leader != "" && leader != me.ID {
 		b.RPC.SetPeerAddress(leader, addr)
 	}
+
 	if removed {
 		b.Node.FailRemoved()
 		return
 	}
+
 	b.Peers.AddIndirectAddresses(time.Now(), slices.DeleteFunc(peerAddrs, func(a string) bool {
 		return a == me.Addr
 	})...)
+
 	if !c.Cluster.IsZero() {
 		if err := b.joinCluster(c.Cluster); err != nil {
 			b.Node.FailStorage(err)

@@ -59,11 +59,13 @@ func (b *Bootstrapper) WaitingFor() string {
 	if need == "" {
 		return ""
 	}
+
 	for _, obstacle := range []string{b.Peers.DescribeHintRefusals(), b.RPC.DescribeFailures()} {
 		if obstacle != "" {
 			need += "; " + obstacle
 		}
 	}
+
 	return need
 }
 
@@ -74,6 +76,7 @@ func (b *Bootstrapper) DescribeNeed() string {
 		return ""
 	default:
 	}
+
 	recent := b.RecentPeers()
 	if i := b.Identity.Get(); i.Cluster.IsZero() {
 		return waitingReason(i, b.Node.OwnStatus(), recent)
@@ -81,14 +84,17 @@ func (b *Bootstrapper) DescribeNeed() string {
 	if leader, _ := b.Node.Leader(); leader != "" {
 		return ""
 	}
+
 	if b.Node.IsDiskHanging() {
 		return "for its disk: a write to the log has not finished"
 	}
+
 	heard, voters := 0, b.Node.Voters()
 	if len(voters) == 0 {
 		return fmt.Sprintf("for a leader to add this node and to reach it at its advertised address, %s",
 			b.RPC.Advertise())
 	}
+
 	for _, id := range voters {
 		if id == b.Identity.Get().ID || slices.ContainsFunc(recent, func(c autopilot.PeerStatus) bool {
 			return c.ID == id
@@ -96,5 +102,6 @@ func (b *Bootstrapper) DescribeNeed() string {
 			heard++
 		}
 	}
+
 	return fmt.Sprintf("for a leader: %d of %d voters are reachable", heard, len(voters))
 }

@@ -14,12 +14,14 @@ func (b *Bootstrapper) TryFormCluster() error {
 	if self.Expect == 0 {
 		return nil
 	}
+
 	i := b.Identity.Get()
 	for _, c := range recent {
 		if !c.Cluster.IsZero() && (i.Proposal == nil || i.Proposal.Cluster == c.Cluster) {
 			return b.joinCluster(c.Cluster) // a cluster already exists
 		}
 	}
+
 	if isProposalOrphaned(i, self, recent, b.answersNow) {
 		return b.Identity.Update(func(now *datadir.Identity) {
 			if now.Cluster.IsZero() && now.Proposal == i.Proposal {
@@ -27,10 +29,12 @@ func (b *Bootstrapper) TryFormCluster() error {
 			}
 		})
 	}
+
 	p, existing := nextProposal(i, self, recent)
 	if p == nil {
 		return nil
 	}
+
 	if !existing {
 		stale := false
 		err := b.Identity.Update(func(now *datadir.Identity) {
@@ -39,11 +43,14 @@ func (b *Bootstrapper) TryFormCluster() error {
 				now.Proposal = p
 			}
 		})
+
 		if err != nil || stale {
 			return err
 		}
+
 		b.Logger.Debug("proposing a cluster", "cluster", p.Cluster.String(), "ballot", p.Ballot)
 	}
+
 	return b.proposeCluster(p)
 }
 
@@ -55,15 +62,19 @@ func (b *Bootstrapper) proposeCluster(p *datadir.Proposal) error {
 		b.RPC.SetPeerAddress(m.ID, m.Addr)
 		b.RPC.ClientFor(m.ID).Call(rpc.KindAccept, p.Append(nil), func(_ []byte, err error) { replies <- err })
 	}
+
 	if !b.awaitAllReplies(replies, len(others)) {
 		return nil // retried on the next tick
 	}
+
 	if err := b.commitProposal(p); err != nil {
 		return err
 	}
+
 	for _, m := range others {
 		b.RPC.ClientFor(m.ID).Call(rpc.KindCommit, p.Cluster[:], func(_ []byte, err error) { replies <- err })
 	}
+
 	b.awaitAllReplies(replies, len(others)) // a member that misses the commit learns of it from announcements
 	b.Node.Campaign()                       // the new cluster has no leader to wait for
 	return nil
@@ -73,6 +84,7 @@ func (b *Bootstrapper) proposeCluster(p *datadir.Proposal) error {
 func (b *Bootstrapper) awaitAllReplies(replies chan error, n int) bool {
 	timeout := time.NewTimer(b.Timeout)
 	defer timeout.Stop()
+
 	good := true
 	for range n {
 		select {
@@ -84,6 +96,7 @@ func (b *Bootstrapper) awaitAllReplies(replies chan error, n int) bool {
 			return false
 		}
 	}
+
 	return good
 }
 
@@ -95,6 +108,7 @@ func (b *Bootstrapper) HandleAccept(body []byte, reply rpc.ReplyFunc) {
 		reply(rpc.Refused, []byte("malformed proposal"))
 		return
 	}
+
 	self, recent := b.Node.OwnStatus(), b.RecentPeers()
 	refusal := ""
 	err := b.Identity.Update(func(i *datadir.Identity) {
@@ -103,6 +117,7 @@ func (b *Bootstrapper) HandleAccept(body []byte, reply rpc.ReplyFunc) {
 			i.Proposal = p
 		}
 	})
+
 	switch {
 	case err != nil:
 		b.Node.FailStorage(err)
@@ -132,6 +147,7 @@ func (b *Bootstrapper) HandleCommit(body []byte, reply rpc.ReplyFunc) {
 			return
 		}
 	}
+
 	reply(rpc.OK, nil)
 }
 
@@ -144,9 +160,11 @@ func (b *Bootstrapper) commitProposal(p *datadir.Proposal) error {
 			i.Cluster, i.Proposal = p.Cluster, p
 		}
 	})
+
 	if err != nil || !first {
 		return err
 	}
+
 	b.Logger.Info("forming a cluster", "cluster", p.Cluster.String(), "members", len(p.Members))
 	b.Node.BootstrapRaft(p)
 	b.OnChange()
@@ -160,12 +178,14 @@ func (b *Bootstrapper) joinCluster(id datadir.ClusterID) error {
 	if !i.Cluster.IsZero() {
 		return nil
 	}
+
 	if i.Proposal != nil {
 		if i.Proposal.Cluster == id {
 			return b.commitProposal(i.Proposal)
 		}
 		return nil
 	}
+
 	joined := false
 	err := b.Identity.Update(func(i *datadir.Identity) {
 		joined = i.Cluster.IsZero() && i.Proposal == nil
@@ -173,10 +193,12 @@ func (b *Bootstrapper) joinCluster(id datadir.ClusterID) error {
 			i.Cluster = id
 		}
 	})
+
 	if joined && err == nil {
 		b.Logger.Info("joining a cluster", "cluster", id.String())
 		b.OnChange()
 	}
+
 	return err
 }
 
@@ -186,11 +208,13 @@ func (b *Bootstrapper) answersNow(id datadir.NodeID) bool {
 	b.RPC.ClientFor(id).Call(rpc.KindTerm, nil, func(_ []byte, err error) { answer <- err })
 	timeout := time.NewTimer(b.Timeout)
 	defer timeout.Stop()
+
 	select {
 	case err := <-answer:
 		return err == nil
 	case <-timeout.C:
 	case <-b.Stop:
 	}
+
 	return false
 }

@@ -41,10 +41,12 @@ func nextProposal(
 	case members == nil || members[0].ID != self.ID:
 		return nil, false
 	}
+
 	p = &datadir.Proposal{Ballot: 1, Cluster: datadir.NewClusterID(), Members: members}
 	if old != nil {
 		p.Ballot = old.Ballot + 1
 	}
+
 	return p, false
 }
 
@@ -53,6 +55,7 @@ func initialMembers(self autopilot.PeerStatus, recent []autopilot.PeerStatus) []
 	if findExpectMismatch(self, recent) != nil {
 		return nil
 	}
+
 	by := map[string]autopilot.PeerStatus{}
 	for _, c := range recent {
 		if c.Expect != self.Expect || c.Learner || !c.Cluster.IsZero() {
@@ -63,14 +66,17 @@ func initialMembers(self autopilot.PeerStatus, recent []autopilot.PeerStatus) []
 		}
 		by[c.ID.Name()] = c
 	}
+
 	by[self.ID.Name()] = self
 	if self.Expect == 0 || len(by) < self.Expect {
 		return nil
 	}
+
 	var ms []datadir.Member
 	for _, c := range by {
 		ms = append(ms, datadir.Member{ID: c.ID, Addr: c.Addr})
 	}
+
 	sorting.Func(ms, func(a, b datadir.Member) int { return strings.Compare(a.ID.Name(), b.ID.Name()) })
 	return ms[:self.Expect]
 }
@@ -90,6 +96,7 @@ func waitingReason(i datadir.Identity, self autopilot.PeerStatus, recent []autop
 	if self.Expect == 0 {
 		return describeMissingCluster(recent)
 	}
+
 	if c := findExpectMismatch(self, recent); c != nil {
 		return fmt.Sprintf("for all to expect the same number of nodes: here it is %d, %s expects %d",
 			self.Expect, c.ID.Name(), c.Expect)
@@ -97,6 +104,7 @@ func waitingReason(i datadir.Identity, self autopilot.PeerStatus, recent []autop
 	if p := i.Proposal; p != nil && p.Members[0].ID != self.ID {
 		return fmt.Sprintf("for %s to complete the cluster that it has proposed", p.Members[0].ID.Name())
 	}
+
 	ms := initialMembers(self, recent)
 	if ms == nil {
 		return fmt.Sprintf("for %d nodes that expect %d: met, besides this one, %s",
@@ -105,13 +113,16 @@ func waitingReason(i datadir.Identity, self autopilot.PeerStatus, recent []autop
 	if ms[0].ID != self.ID {
 		return fmt.Sprintf("for %s to propose a cluster", ms[0].ID.Name())
 	}
+
 	var others []string
 	for _, m := range ms[1:] {
 		others = append(others, m.ID.Name())
 	}
+
 	if len(others) == 0 {
 		return "for itself to make a cluster of one"
 	}
+
 	return "for " + strings.Join(others, ", ") + " to accept a cluster"
 }
 
@@ -144,6 +155,7 @@ func describePeersMet(self autopilot.PeerStatus, recent []autopilot.PeerStatus) 
 			met, counted[name] = append(met, name), true
 		}
 	}
+
 	return cmp.Or(strings.Join(met, ", "), "none")
 }
 
@@ -157,24 +169,29 @@ func refusalReason(
 		}
 		return "belongs to a cluster"
 	}
+
 	if len(p.Members) != self.Expect || self.Learner {
 		return "expects another number of nodes"
 	}
 	if !slices.ContainsFunc(p.Members, func(m datadir.Member) bool { return m.ID == self.ID }) {
 		return "is not one of them"
 	}
+
 	q := i.Proposal
 	if q != nil && q.Cluster != p.Cluster && (q.Members[0].ID != p.Members[0].ID || q.Ballot >= p.Ballot) {
 		return "has accepted another proposal"
 	}
+
 	for _, c := range recent {
 		if !c.Cluster.IsZero() && c.Cluster != p.Cluster {
 			return "knows of a cluster"
 		}
 	}
+
 	if findExpectMismatch(self, recent) != nil {
 		return "knows of a node that expects another number"
 	}
+
 	return ""
 }
 
@@ -188,16 +205,19 @@ func isProposalOrphaned(
 	if p == nil || !i.Cluster.IsZero() || p.Members[0].ID == self.ID {
 		return false
 	}
+
 	by := map[string]autopilot.PeerStatus{}
 	for _, c := range recent {
 		if old, two := by[c.ID.Name()]; !two || c.ReceivedAt.After(old.ReceivedAt) {
 			by[c.ID.Name()] = c
 		}
 	}
+
 	proposer, ok := by[p.Members[0].ID.Name()]
 	if !ok || proposer.ID == p.Members[0].ID {
 		return false
 	}
+
 	return !slices.ContainsFunc(p.Members[1:], func(m datadir.Member) bool {
 		c, ok := by[m.ID.Name()]
 		return m.ID != self.ID && (!ok || !c.Cluster.IsZero())

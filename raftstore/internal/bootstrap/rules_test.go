@@ -23,6 +23,7 @@ func TestFormNeverForks(t *testing.T) {
 		self     autopilot.PeerStatus
 		contacts map[datadir.NodeID]autopilot.PeerStatus
 	}
+
 	type msg struct {
 		kind     string // hello, accept, accepted, commit
 		from, to int
@@ -31,11 +32,13 @@ func TestFormNeverForks(t *testing.T) {
 		c        autopilot.PeerStatus
 		ok       bool
 	}
+
 	formed, wiped := 0, 0
 	for seed := range scale.Seeds(t, 3000) {
 		rng := rand.New(rand.NewSource(int64(seed)))
 		expect := 2 + rng.Intn(3)
 		var now time.Time
+
 		boots := 0
 		recent := func(i int) *peer {
 			boots++
@@ -46,31 +49,38 @@ func TestFormNeverForks(t *testing.T) {
 				map[datadir.NodeID]autopilot.PeerStatus{},
 			}
 		}
+
 		ps := make([]*peer, expect+rng.Intn(2))
 		for i := range ps {
 			ps[i] = recent(i)
 		}
+
 		yes := make([]map[datadir.NodeID]bool, len(ps))    // answers to the proposer's present proposal
 		began := map[datadir.ClusterID]*datadir.Proposal{} // clusters that some node has bootstrapped
 		var net []msg
+
 		commit := func(i int, p *datadir.Proposal) {
 			if ps[i].Cluster.IsZero() {
 				ps[i].Cluster, ps[i].Proposal = p.Cluster, p
 				began[p.Cluster] = p
 			}
 		}
+
 		heard := func(i int) (out []autopilot.PeerStatus) {
 			for _, c := range ps[i].contacts {
 				out = append(out, c)
 			}
 			return out
 		}
+
 		isRunning := func(id datadir.NodeID) bool {
 			return slices.ContainsFunc(ps, func(p *peer) bool { return p.ID == id })
 		}
+
 		for step := range 400 {
 			now = now.Add(time.Second)
 			i := rng.Intn(len(ps))
+
 			me := ps[i]
 			me.self.Cluster = me.Cluster
 			switch k := rng.Intn(100); {
@@ -84,6 +94,7 @@ func TestFormNeverForks(t *testing.T) {
 				if isProposalOrphaned(me.Identity, me.self, heard(i), isRunning) {
 					me.Proposal = nil
 				}
+
 				p, made := nextProposal(me.Identity, me.self, heard(i))
 				if p == nil {
 					break
@@ -91,6 +102,7 @@ func TestFormNeverForks(t *testing.T) {
 				if !made {
 					me.Proposal = p
 				}
+
 				yes[i] = map[datadir.NodeID]bool{}
 				for _, m := range p.Members[1:] {
 					for j := range ps {
@@ -110,6 +122,7 @@ func TestFormNeverForks(t *testing.T) {
 				if len(net) == 0 {
 					break
 				}
+
 				n := rng.Intn(len(net))
 				m := net[n]
 				if rng.Intn(10) > 0 { // otherwise it is delivered again
@@ -118,6 +131,7 @@ func TestFormNeverForks(t *testing.T) {
 				if rng.Intn(10) == 0 { // lost
 					break
 				}
+
 				to := ps[m.to]
 				to.self.Cluster = to.Cluster
 				switch m.kind {
@@ -126,6 +140,7 @@ func TestFormNeverForks(t *testing.T) {
 					if old, ok := to.contacts[m.c.ID]; ok && !old.Cluster.IsZero() {
 						m.c.Cluster = old.Cluster // a late hello
 					}
+
 					to.contacts[m.c.ID] = m.c
 					if !m.c.Cluster.IsZero() && to.Cluster.IsZero() {
 						switch {
@@ -165,9 +180,11 @@ func TestFormNeverForks(t *testing.T) {
 					}
 				}
 			}
+
 			if len(began) > 1 && len(ps) == expect {
 				t.Fatalf("seed %d step %d: %d clusters began", seed, step, len(began))
 			}
+
 			of := map[datadir.NodeID]datadir.ClusterID{}
 			for id, p := range began {
 				for _, m := range p.Members {
@@ -178,8 +195,10 @@ func TestFormNeverForks(t *testing.T) {
 				}
 			}
 		}
+
 		formed += len(began)
 	}
+
 	t.Logf("%d formed, %d directories lost", formed, wiped)
 	if formed < scale.N(3000)/4 {
 		t.Errorf("only %d formed", formed)
@@ -191,6 +210,7 @@ func TestWaitingReasons(t *testing.T) {
 	who := func(name string, expect int) autopilot.PeerStatus {
 		return autopilot.PeerStatus{ID: datadir.NodeID(name + "#0123456789abcdef"), Addr: name + ":1", Expect: expect}
 	}
+
 	member := who("m", 3)
 	member.Cluster = datadir.NewClusterID()
 	a, b, c := who("a", 3), who("b", 3), who("c", 3)
@@ -199,6 +219,7 @@ func TestWaitingReasons(t *testing.T) {
 		Cluster: datadir.NewClusterID(),
 		Members: []datadir.Member{{ID: a.ID, Addr: a.Addr}, {ID: b.ID, Addr: b.Addr}, {ID: c.ID, Addr: c.Addr}},
 	}
+
 	for _, x := range []struct {
 		self  autopilot.PeerStatus
 		fresh []autopilot.PeerStatus
@@ -230,6 +251,7 @@ func TestWaitingReasons(t *testing.T) {
 		if (got != nil && !stand) != x.next {
 			t.Errorf("%s: proposes %v", x.self.ID, got)
 		}
+
 		if got := refusalReason(x.i, p, x.self, x.fresh); got != x.judge {
 			t.Errorf("%s: judges %q, want %q", x.self.ID, got, x.judge)
 		}
@@ -242,6 +264,7 @@ func TestWaitingReasons(t *testing.T) {
 func TestLateStatusOfAPredecessorOrphansNoProposal(t *testing.T) {
 	const proposer, other, self = datadir.NodeID("a#0000000000000001"), datadir.NodeID("a#0000000000000002"),
 		datadir.NodeID("b#0000000000000003")
+
 	accepted := datadir.Identity{
 		ID:       self,
 		Proposal: &datadir.Proposal{Members: []datadir.Member{{ID: proposer}, {ID: self}}},

@@ -67,6 +67,7 @@ const hashPause = 3 * time.Millisecond
 func (a *Checker) Run() {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	<-pause.C
 	throttle := func() error {
 		pause.Reset(hashPause)
@@ -77,6 +78,7 @@ func (a *Checker) Run() {
 			return errStopped
 		}
 	}
+
 	last := uint64(0)
 	for {
 		select {
@@ -84,18 +86,22 @@ func (a *Checker) Run() {
 		case <-a.cfg.Stop:
 			return
 		}
+
 		a.mu.Lock()
 		f, index := a.next, a.index
 		a.next = nil
 		a.mu.Unlock()
+
 		if f == nil {
 			continue
 		}
+
 		sum, err := f.Sum(throttle)
 		f.Release()
 		if err != nil {
 			return
 		}
+
 		r := Report{Index: index, Format: mvcc.StreamFormat, Sum: sum}
 		a.reports.Add(a.cfg.Self, r)
 		a.cfg.Broadcast(r.Append(nil))
@@ -113,13 +119,16 @@ func (a *Checker) actOnVerdict(index uint64, final bool) {
 			a.cfg.Self, index))
 		return
 	}
+
 	if v != NoMajority && len(others) == 0 {
 		return
 	}
+
 	a.mu.Lock()
 	logged := a.loggedIndex >= index
 	a.loggedIndex = max(a.loggedIndex, index)
 	a.mu.Unlock()
+
 	switch {
 	case logged:
 	case v == NoMajority:

@@ -54,12 +54,14 @@ type ReportSet struct {
 func (b *ReportSet) Add(id datadir.NodeID, r Report) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.rounds == nil {
 		b.rounds = map[uint64]map[datadir.NodeID]Report{}
 	}
 	if b.rounds[r.Index] == nil {
 		b.rounds[r.Index] = map[datadir.NodeID]Report{}
 	}
+
 	b.rounds[r.Index][id] = r
 	for len(b.rounds) > maxRounds {
 		delete(b.rounds, slices.Min(slices.Collect(maps.Keys(b.rounds))))
@@ -73,10 +75,12 @@ func (b *ReportSet) Evaluate(
 ) (v Verdict, others []datadir.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	own, ok := b.rounds[index][self]
 	if !ok {
 		return Unknown, nil
 	}
+
 	votes := map[[32]byte]int{}
 	pending := 0
 	for _, id := range voters {
@@ -87,6 +91,7 @@ func (b *ReportSet) Evaluate(
 			pending++
 		}
 	}
+
 	var sum [32]byte
 	most := 0
 	for s, n := range votes {
@@ -94,12 +99,14 @@ func (b *ReportSet) Evaluate(
 			sum, most = s, n
 		}
 	}
+
 	majority := most > len(voters)/2
 	for _, id := range voters {
 		if r, ok := b.rounds[index][id]; ok && r.Format == own.Format && (!majority || r.Sum != sum) {
 			others = append(others, id)
 		}
 	}
+
 	slices.SortFunc(others, func(a, b datadir.NodeID) int { return cmp.Compare(a, b) })
 	switch {
 	case majority && own.Sum != sum:
@@ -109,5 +116,6 @@ func (b *ReportSet) Evaluate(
 	case len(votes) > 1 && most+pending <= len(voters)/2:
 		return NoMajority, others
 	}
+
 	return Unknown, nil
 }

@@ -45,19 +45,24 @@ func TestEvaluate(t *testing.T) {
 				b.Add(id(i), report)
 			}
 		}
+
 		var voters []datadir.NodeID
 		for i := range c.voters {
 			voters = append(voters, id(i))
 		}
+
 		early, reported := b.Evaluate(7, id(c.self), voters, false)
 		late, others := b.Evaluate(7, id(c.self), voters, true)
+
 		got := fmt.Sprint(late, others)
 		if was := fmt.Sprint(early, reported); was != got {
 			got = was + " " + got
 		}
+
 		if got != c.want {
 			t.Errorf("%s of %s, for %d: %s, want %s", c.reports, c.voters, c.self, got, c.want)
 		}
+
 		if v, _ := b.Evaluate(8, id(c.self), voters, true); v != Unknown {
 			t.Errorf("another mark: %d", v)
 		}
@@ -69,9 +74,11 @@ func TestReportSetIsBounded(t *testing.T) {
 	for i := range uint64(100) {
 		b.Add("a", Report{Index: i})
 	}
+
 	if len(b.rounds) != maxRounds {
 		t.Errorf("%d marks", len(b.rounds))
 	}
+
 	if v, _ := b.Evaluate(99, "a", []datadir.NodeID{"a"}, false); v != Consistent {
 		t.Error("the newest is forgotten")
 	}

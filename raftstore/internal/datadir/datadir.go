@@ -62,14 +62,17 @@ func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, logger *slog.Log
 	if err := d.lockAndIdentify(fsys, dir, name, cluster); err != nil {
 		return err
 	}
+
 	d.Log, err = wal.Open(wal.Config{Dir: filepath.Join(dir, "wal"), FS: fsys, Logger: logger})
 	if err != nil {
 		return err
 	}
+
 	d.Snapshots, err = snapshots.Open(fsys, filepath.Join(dir, "snapshots"), logger)
 	if err != nil {
 		return err
 	}
+
 	return d.checkLogAgainstSnapshot()
 }
 
@@ -80,16 +83,19 @@ func (d *Dir) checkLogAgainstSnapshot() error {
 	if err != nil {
 		return err
 	}
+
 	var newest uint64
 	if len(metas) > 0 {
 		newest = metas[0].Index
 	}
+
 	l := d.Log
 	if d.Identity.Get().Cluster.IsZero() && (l.Last() != 0 || newest != 0) {
 		// The cluster ID is stored before any log entry, so this identity was just created and the original file is
 		// missing.
 		return errors.New("the directory has a log or snapshots, but its identity file \"node\" is missing; to let the node rejoin, remove the whole directory")
 	}
+
 	switch {
 	case l.Last() != 0 && l.Last() < newest:
 		// The node crashed after it received a snapshot and before it cleared the log.
@@ -99,13 +105,16 @@ func (d *Dir) checkLogAgainstSnapshot() error {
 	case l.First() > newest+1:
 		return fmt.Errorf("the log begins at %d, the newest snapshot ends at %d", l.First(), newest)
 	}
+
 	if d.Identity.Get().Recovering { // a damaged log may have been set aside
 		return nil
 	}
+
 	if _, ok := l.Stable(termKey); d.Identity.Get().LogStarted && !ok {
 		// A snapshot does not help: the node's votes are lost.
 		return errors.New("the log is missing; to let the node rejoin, remove the whole directory")
 	}
+
 	return nil
 }
 
@@ -142,10 +151,12 @@ func (d *Dir) BootstrapLog(cfg *raft.Config, logs *logstore.Store, t raft.Transp
 	if !errors.Is(err, raft.ErrCantBootstrap) {
 		return err
 	}
+
 	metas, err := d.Snapshots.List()
 	if err != nil || len(metas) > 0 || d.Log.Last() > 0 {
 		return err
 	}
+
 	// Raft refused because a term is stored. Either the node crashed between Raft's two writes (term, then entry), or
 	// it has voted since. The first entry is the same on all members.
 	return logs.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})

@@ -21,6 +21,7 @@ func TestGolden(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		want, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
@@ -28,15 +29,19 @@ func TestGolden(t *testing.T) {
 		if !bytes.Equal(got, want) {
 			t.Errorf("%s has changed", name)
 		}
+
 		return want
 	}
+
 	a, b := NodeID("a#0123456789abcdef"), NodeID("b#fedcba9876543210")
 	p := &Proposal{Ballot: 3, Cluster: ClusterID{1, 15: 2}, Members: []Member{{a, "10.0.0.1:7000"}, {b, "host:7001"}}}
 	i := Identity{ID: a, ClusterName: "cluster", Cluster: ClusterID{9}, Proposal: p, LogStarted: true, Recovering: true}
+
 	file := golden("node.v1", i.encodeFile())
 	if got, err := decodeIdentity(file); err != nil || !reflect.DeepEqual(got, i) {
 		t.Errorf("%+v, %v", got, err)
 	}
+
 	later := bytes.Clone(file)
 	later[len(identityMagic)-1] = 77
 	if _, err := decodeIdentity(later); !errors.Is(err, ErrVersion) || !strings.Contains(err.Error(), "77") {

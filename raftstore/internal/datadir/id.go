@@ -38,11 +38,13 @@ func CheckNodeName(s string) string {
 	if len(s) > 63 {
 		return "is longer than 63 bytes"
 	}
+
 	for _, c := range []byte(s) {
 		if c != '-' && c != '_' && c != '.' && (c < '0' || c > '9') && (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') {
 			return fmt.Sprintf("%q has something other than letters, digits, '-', '_' and '.'", s)
 		}
 	}
+
 	return ""
 }
 

@@ -39,16 +39,19 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 func (i *Identity) encodeFile() []byte {
 	b := codec.AppendString(codec.AppendString([]byte(identityMagic), string(i.ID)), i.ClusterName)
 	b = append(b, i.Cluster[:]...)
+
 	var flags byte
 	for bit, f := range []bool{i.LogStarted, i.Proposal != nil, i.Recovering} {
 		if f {
 			flags |= 1 << bit
 		}
 	}
+
 	b = append(b, flags)
 	if i.Proposal != nil {
 		b = i.Proposal.Append(b)
 	}
+
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
@@ -61,14 +64,17 @@ func decodeIdentity(b []byte) (Identity, error) {
 	if b[n-1] != identityMagic[n-1] {
 		return i, fmt.Errorf("%w: %d", ErrVersion, b[n-1])
 	}
+
 	body, sum := b[:len(b)-4], binary.LittleEndian.Uint32(b[len(b)-4:])
 	if crc32.Checksum(body, castagnoli) != sum {
 		return i, errors.New("checksum mismatch")
 	}
+
 	d := &codec.Decoder{B: body[n:]}
 	i.ID, i.ClusterName = NodeID(d.Text()), d.Text()
 	copy(i.Cluster[:], d.Bytes(16))
 	flags := d.Byte()
+
 	i.LogStarted, i.Recovering = flags&1 != 0, flags&4 != 0
 	if flags&2 != 0 {
 		i.Proposal = DecodeProposal(d)
@@ -76,12 +82,15 @@ func decodeIdentity(b []byte) (Identity, error) {
 	if flags > 7 {
 		d.Fail()
 	}
+
 	if err := d.End(); err != nil {
 		return i, err
 	}
+
 	if !i.ID.Valid() {
 		return i, fmt.Errorf("bad node ID %q", i.ID)
 	}
+
 	return i, nil
 }
 
@@ -106,16 +115,19 @@ func OpenIdentity(fsys wal.FS, dir, name, cluster string) (*IdentityFile, error)
 	if err != nil {
 		return nil, err
 	}
+
 	f.current, err = decodeIdentity(b)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", f.identityPath(), err)
 	}
+
 	if got := f.current.ID.Name(); got != name {
 		return nil, fmt.Errorf("%w: %q, not %q", ErrForeign, got, name)
 	}
 	if got := f.current.ClusterName; got != cluster {
 		return nil, fmt.Errorf("%w: its cluster is %q, not %q", ErrForeign, got, cluster)
 	}
+
 	return f, nil
 }
 
@@ -132,18 +144,22 @@ func (f *IdentityFile) Get() Identity {
 func (f *IdentityFile) Update(change func(*Identity)) error {
 	f.writeLock <- struct{}{}
 	defer func() { <-f.writeLock }()
+
 	old := f.Get()
 	next := old
 	change(&next)
 	if next == old {
 		return nil
 	}
+
 	if err := replaceFileDurably(f.fs, f.identityPath(), next.encodeFile()); err != nil {
 		return err
 	}
+
 	f.mu.Lock()
 	f.current = next
 	f.mu.Unlock()
+
 	return nil
 }
 
@@ -153,6 +169,7 @@ func readSmallFile(fsys wal.FS, name string) ([]byte, error) {
 		return nil, err
 	}
 	defer func() { _ = f.Close() }()
+
 	size, err := f.Size()
 	if err != nil {
 		return nil, err
@@ -160,10 +177,12 @@ func readSmallFile(fsys wal.FS, name string) ([]byte, error) {
 	if size > 1<<20 {
 		return nil, fmt.Errorf("%s: file too large (%d bytes)", name, size)
 	}
+
 	b := make([]byte, size)
 	if n, err := f.ReadAt(b, 0); err != nil && (!errors.Is(err, io.EOF) || int64(n) < size) {
 		return nil, err
 	}
+
 	return b, nil
 }
 
@@ -174,6 +193,7 @@ func replaceFileDurably(fsys wal.FS, name string, b []byte) error {
 	if err != nil {
 		return err
 	}
+
 	if _, err = f.WriteAt(b, 0); err == nil {
 		err = f.Sync()
 	}
@@ -183,5 +203,6 @@ func replaceFileDurably(fsys wal.FS, name string, b []byte) error {
 	if err := fsys.Rename(tmp, name); err != nil {
 		return err
 	}
+
 	return fsys.SyncDir(filepath.Dir(name))
 }

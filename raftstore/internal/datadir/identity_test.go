@@ -19,28 +19,34 @@ func TestIdentitySurvives(t *testing.T) {
 	if err := d.MkdirAll("dir"); err != nil {
 		t.Fatal(err)
 	}
+
 	f, err := OpenIdentity(d, "dir", "a", "c")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	id := f.Get().ID
 	if !id.Valid() || id.Name() != "a" {
 		t.Fatal(id)
 	}
+
 	p := &Proposal{Ballot: 3, Cluster: NewClusterID(), Members: []Member{{id, "x:1"}, {"b#0123456789abcdef", "y:2"}}}
 	if err := f.Update(func(i *Identity) { i.Cluster, i.Proposal, i.LogStarted = p.Cluster, p, true }); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, next := range map[string]*disk.Disk{"kill": d.Kill()} {
 		g, err := OpenIdentity(next, "dir", "a", "c")
 		if err != nil {
 			t.Fatal(name, err)
 		}
+
 		got := g.Get()
 		if got.ID != id || got.Cluster != p.Cluster || !got.LogStarted || got.Proposal.Ballot != 3 ||
 			!slices.Equal(got.Proposal.Members, p.Members) {
 			t.Errorf("%s: %+v", name, got)
 		}
+
 		if _, err := OpenIdentity(next, "dir", "b", "c"); !errors.Is(err, ErrForeign) {
 			t.Errorf("another name opens it: %v", err)
 		}
@@ -58,10 +64,12 @@ func TestIdentityCrash(t *testing.T) {
 		if err := d.MkdirAll("dir"); err != nil {
 			t.Fatal(err)
 		}
+
 		f, err := OpenIdentity(d, "dir", "a", "c")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		id, n := f.Get().ID, 0
 		d.Intercept(func(disk.Op) disk.Fault {
 			n++
@@ -70,14 +78,17 @@ func TestIdentityCrash(t *testing.T) {
 			}
 			return disk.Fault{}
 		})
+
 		err = f.Update(func(i *Identity) { i.LogStarted = true })
 		g, oerr := OpenIdentity(d.Crash(rng), "dir", "a", "c")
 		if oerr != nil {
 			t.Fatalf("crash at call %d: %v", at, oerr)
 		}
+
 		if got := g.Get(); got.ID != id || err == nil && !got.LogStarted {
 			t.Errorf("crash at call %d: %+v after %v", at, got, err)
 		}
+
 		if err != nil && f.Get().LogStarted {
 			t.Errorf("crash at call %d: seen before it was durable", at)
 		}
@@ -89,6 +100,7 @@ func TestDamagedIdentity(t *testing.T) {
 		ID:       "a#0123456789abcdef",
 		Proposal: &Proposal{Ballot: 1, Cluster: NewClusterID(), Members: []Member{{"a#0123456789abcdef", "x:1"}}},
 	}
+
 	good := i.encodeFile()
 	for k := range good {
 		bad := slices.Clone(good)
@@ -100,6 +112,7 @@ func TestDamagedIdentity(t *testing.T) {
 			t.Errorf("cut at %d", k)
 		}
 	}
+
 	newer := slices.Clone(good)
 	newer[len(identityMagic)-1]++
 	if _, err := decodeIdentity(newer); !errors.Is(err, ErrVersion) {
@@ -129,6 +142,7 @@ func FuzzProposal(f *testing.F) {
 		Cluster: NewClusterID(),
 		Members: []Member{{"a#0123456789abcdef", "x:1"}, {"b#0123456789abcdef", "y:1"}},
 	}
+
 	f.Add(p.Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		d := &codec.Decoder{B: b}

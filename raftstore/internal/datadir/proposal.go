@@ -37,10 +37,12 @@ func (p *Proposal) Append(b []byte) []byte {
 func DecodeProposal(d *codec.Decoder) *Proposal {
 	p := &Proposal{Ballot: d.Uint64()}
 	copy(p.Cluster[:], d.Bytes(16))
+
 	n := d.Count()
 	if n == 0 || n > MaxVoters || p.Cluster.IsZero() {
 		d.Fail()
 	}
+
 	for k := range n {
 		p.Members = append(p.Members, Member{NodeID(d.Text()), d.Text()})
 		if !p.Members[k].ID.Valid() || p.Members[k].Addr == "" ||
@@ -51,6 +53,7 @@ func DecodeProposal(d *codec.Decoder) *Proposal {
 			return p
 		}
 	}
+
 	return p
 }
 

@@ -24,23 +24,28 @@ type Contents struct {
 func (d *Dir) loadNewestSnapshot() (*Contents, error) {
 	i := d.Identity.Get()
 	c := &Contents{ID: i.ID, Cluster: i.Cluster, State: mvcc.New()}
+
 	metas, err := d.Snapshots.List()
 	if err != nil {
 		return nil, err
 	}
+
 	if len(metas) > 0 {
 		m := metas[0]
 		_, r, err := d.Snapshots.Open(m.ID)
 		if err != nil {
 			return nil, err
 		}
+
 		c.State, err = mvcc.Read(r, func() error { return nil })
 		if err := errors.Join(err, r.Close()); err != nil {
 			return nil, err
 		}
+
 		c.Index, c.Term = m.Index, m.Term
 		c.Voters = VoterIDs(m.Configuration)
 	}
+
 	return c, nil
 }
 
@@ -54,9 +59,11 @@ func (c *Contents) applyLogEntry(e wal.Record) (err error) {
 	case raft.LogConfiguration:
 		c.Voters, err = decodeVoters(e.Data)
 	}
+
 	if err != nil {
 		return fmt.Errorf("log entry %d: %w", e.Index, err)
 	}
+
 	c.State.SetApplied(e.Index, e.Term)
 	c.Index, c.Term = e.Index, e.Term
 	return nil
@@ -68,6 +75,7 @@ func (d *Dir) Replay() (*Contents, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for at := c.Index + 1; at <= d.Log.Last(); at++ {
 		e, err := d.Log.Get(at)
 		if err != nil {
@@ -77,9 +85,11 @@ func (d *Dir) Replay() (*Contents, error) {
 			return nil, err
 		}
 	}
+
 	if c.Cluster.IsZero() || c.Index == 0 {
 		return nil, fmt.Errorf("%w: the node belongs to no cluster yet", ErrNoStore)
 	}
+
 	return c, nil
 }
 
@@ -103,9 +113,11 @@ func (d *Dir) beginRecovery(c *Contents, addr string) error {
 			i.Proposal, i.LogStarted, i.Recovering = nil, true, true
 		}
 	})
+
 	if err != nil {
 		return err
 	}
+
 	i := d.Identity.Get()
 	c.ID, c.Cluster, c.Voters = i.ID, i.Cluster, []NodeID{i.ID}
 	return d.writeSingleVoterSnapshot(c.State, c.Index, c.Term, addr)
@@ -118,10 +130,12 @@ func (d *Dir) finishRecovery(c *Contents) error {
 			return err
 		}
 	}
+
 	if term, _ := d.Log.Stable(termKey); len(term) != 8 || binary.LittleEndian.Uint64(term) < c.Term {
 		if err := d.Log.SetStable(termKey, binary.LittleEndian.AppendUint64(nil, c.Term)); err != nil {
 			return err
 		}
 	}
+
 	return d.Identity.Update(func(i *Identity) { i.Recovering = false })
 }

@@ -26,23 +26,28 @@ func Restore(fsys wal.FS, dir, name, cluster string, logger *slog.Logger, st *mv
 	if len(names) > 0 {
 		return fmt.Errorf("%w: it has %q", ErrNotEmpty, names[0])
 	}
+
 	d, err := Open(fsys, dir, name, cluster, logger)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.Close()) }()
+
 	// A started log without a term counts as lost, so store the term before LogStarted.
 	if err := d.Log.SetStable(termKey, binary.LittleEndian.AppendUint64(nil, 1)); err != nil {
 		return err
 	}
+
 	err = d.Identity.Update(func(i *Identity) { i.Cluster, i.LogStarted, i.Recovering = NewClusterID(), true, true })
 	if err != nil {
 		return err
 	}
+
 	st.Rebase(1, 1)
 	if err := d.writeSingleVoterSnapshot(st, 1, 1, addr); err != nil {
 		return err
 	}
+
 	return d.Identity.Update(func(i *Identity) { i.Recovering = false })
 }
 
@@ -50,15 +55,18 @@ func Restore(fsys wal.FS, dir, name, cluster string, logger *slog.Logger, st *mv
 func (d *Dir) writeSingleVoterSnapshot(st *mvcc.State, index, term uint64, addr string) error {
 	id := d.Identity.Get().ID
 	conf := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(id), Address: RaftAddress(addr, id)}}}
+
 	sink, err := d.Snapshots.Create(raft.SnapshotVersionMax, index, term, conf, 1, nil)
 	if err != nil {
 		return err
 	}
+
 	frozen := st.Freeze()
 	err = frozen.Write(sink, func() error { return nil })
 	frozen.Release()
 	if err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
+
 	return sink.Close()
 }

@@ -36,9 +36,11 @@ func OpenDamaged(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (*
 	if err == nil {
 		err = d.replaySoundPart()
 	}
+
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
+
 	return d, nil
 }
 
@@ -47,24 +49,29 @@ func (d *DamagedDir) replaySoundPart() error {
 	if err != nil {
 		return err
 	}
+
 	log, err := wal.Salvage(d.log, c.Index+1)
 	if err != nil {
 		return err
 	}
+
 	for _, e := range log.Records {
 		if err := c.applyLogEntry(e); err != nil {
 			return err
 		}
 	}
+
 	if c.Index == 0 {
 		return fmt.Errorf("%w: nothing stands before the damage", ErrNoStore)
 	}
+
 	var keys []string
 	for _, e := range log.Stranded {
 		if raft.LogType(e.Type) == raft.LogCommand {
 			keys = mvcc.AppendWrittenKeys(keys, e.Data)
 		}
 	}
+
 	slices.Sort(keys)
 	d.Contents, d.DroppedEntries, d.DroppedKeys = c, max(log.Last, c.Index)-c.Index, slices.Compact(keys)
 	return nil
@@ -78,10 +85,12 @@ func (d *DamagedDir) Recover(addr string) (err error) {
 	if err := d.setSegmentsAside(); err != nil {
 		return err
 	}
+
 	d.dir.Log, err = wal.Open(d.log)
 	if err != nil {
 		return err
 	}
+
 	return d.dir.finishRecovery(d.Contents)
 }
 
@@ -92,6 +101,7 @@ func (d *DamagedDir) setSegmentsAside() error {
 	if err != nil {
 		return err
 	}
+
 	for _, name := range slices.Backward(names) {
 		if filepath.Ext(name) != ".wal" {
 			continue
@@ -103,6 +113,7 @@ func (d *DamagedDir) setSegmentsAside() error {
 		}
 		d.SetAside = append(d.SetAside, to)
 	}
+
 	return nil
 }
 

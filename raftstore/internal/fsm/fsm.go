@@ -107,6 +107,7 @@ func (m *FSM) publishView() {
 		m.retained = append(m.retained, old)
 	}
 	m.retainedMu.Unlock()
+
 	m.applied.Reached(v.Applied)
 	m.revs.Reached(v.Rev)
 	for _, ch := range []chan struct{}{m.WatchSignal, m.CommitSignal} {
@@ -132,11 +133,13 @@ func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 	var notifications []func()
 	session, nonce := m.Out.Session()
 	bytes := int64(0)
+
 	applyGroup := func(l *raft.Log, g mvcc.Group) error {
 		if g.Session != session && (g.Session != 0 || g.Seq != nonce) {
 			_, err := m.st.ApplyGroup(l.Index, l.Term, g, nil)
 			return err
 		}
+
 		outs := make([]mvcc.Outcome, len(g.Ops))
 		id, err := m.st.ApplyGroup(l.Index, l.Term, g, func(i int, o mvcc.Outcome) { outs[i] = o })
 		switch _, known := m.st.LastSequence(session); {
@@ -149,8 +152,10 @@ func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 		case !known:
 			notifications = append(notifications, func() { m.Out.SessionExpired(g.Session) })
 		}
+
 		return nil
 	}
+
 	for _, l := range logs {
 		if l.Type == raft.LogCommand {
 			bytes += int64(len(l.Data))
@@ -158,32 +163,40 @@ func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 				m.ops.Add(uint64(len(g.Ops)))
 				return applyGroup(l, g)
 			})
+
 			if err == nil {
 				err = m.checkEntryVersion(m.st)
 			}
+
 			if err != nil {
 				// Continuing would let this node's state diverge from that of its peers.
 				m.OnFault(fmt.Errorf("applying log entry %d: %w", l.Index, err))
 				runtime.Goexit()
 			}
 		}
+
 		m.st.SetApplied(l.Index, l.Term)
 	}
+
 	m.logBytes.Add(bytes)
 	m.entries.Add(uint64(len(logs)))
 	m.unpublished++
+
 	if len(notifications) > 0 || m.unpublished == maxUnpublished || !m.isCatchingUp(logs[len(logs)-1].Index) {
 		m.publishView()
 		if touched := m.st.TakeTouchedLeases(); len(touched) > 0 {
 			m.OnLeases(touched, false)
 		}
 	}
+
 	for _, f := range notifications {
 		f()
 	}
+
 	if f, index := m.st.TakeHashCheck(); f != nil {
 		m.OnHashCheck(f, index)
 	}
+
 	return make([]any, len(logs))
 }
 

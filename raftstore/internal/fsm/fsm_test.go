@@ -20,38 +20,46 @@ func TestPassed(t *testing.T) {
 		OnLeases:   func([]int64, bool) {},
 		OnFault:    func(err error) { t.Fatal(err) },
 	})
+
 	index := uint64(0)
 	apply := func(session, seq uint64, op []byte) {
 		index++
 		entry := mvcc.AppendGroup(mvcc.AppendEntry(nil, mvcc.EntryVersion), session, seq, min(1, len(op)))
 		m.ApplyBatch([]*raft.Log{{Index: index, Term: 1, Type: raft.LogCommand, Data: append(entry, op...)}})
 	}
+
 	apply(0, 1, nil) // opens session 1
 	put := func(key string) {
 		apply(1, index, mvcc.EncodeTxn(&mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: key}}}))
 	}
+
 	late := func(key string) *watch.Cursor { return m.Hub.NewCursor(mvcc.KeySpan(key), m.View().Rev, m.View) }
 	idle, busy := late("idle"), late("busy")
 	defer idle.Close()
 	defer busy.Close()
+
 	for i := range 5 {
 		put(fmt.Sprint(i))
 		put("busy")
 		put(fmt.Sprint(i))
 		apply(1, index, mvcc.EncodeCompact(m.View().Rev))
 	}
+
 	if n := len(m.retained); n != 5 {
 		t.Errorf("%d views were kept", n)
 	}
+
 	views := m.TakeViews()
 	if len(m.retained) != 0 || !slices.IsSortedFunc(views, func(a, b *mvcc.View) int {
 		return int(a.Rev) - int(b.Rev)
 	}) {
 		t.Error("not those that passed")
 	}
+
 	for _, v := range views {
 		m.Hub.Advance(v)
 	}
+
 	none := func(*mvcc.View, mvcc.Version) bool { t.Error("a change"); return false }
 	if tk := idle.Poll(false, none); tk.Oldest != 0 || tk.Rev != m.View().Rev {
 		t.Errorf("nobody wrote what it follows: %+v", tk)
@@ -69,8 +77,10 @@ func TestCatchesUp(t *testing.T) {
 		OnLeases:   func([]int64, bool) {},
 		OnFault:    func(err error) { t.Fatal(err) },
 	})
+
 	const all = 1000
 	m.RaftStarted(func() uint64 { return all })
+
 	views, last := 0, m.View()
 	for i := uint64(1); i <= all; i++ {
 		m.ApplyBatch([]*raft.Log{{Index: i, Term: 1, Type: raft.LogNoop}})
@@ -83,6 +93,7 @@ func TestCatchesUp(t *testing.T) {
 			t.Fatalf("after entry %d the view has %d", i, v.Applied)
 		}
 	}
+
 	if most := catchUpLag + all/maxUnpublished; views > most {
 		t.Errorf("%d views, want %d at most", views, most)
 	}

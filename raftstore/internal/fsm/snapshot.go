@@ -30,8 +30,10 @@ func (p *throttledWriter) Write(b []byte) (int, error) {
 	if err != nil || p.written < throttleEvery {
 		return n, err
 	}
+
 	rest := time.NewTimer(min(time.Since(p.began), maxThrottlePause))
 	defer rest.Stop()
+
 	<-rest.C
 	p.written, p.began = 0, time.Now()
 	return n, nil
@@ -70,6 +72,7 @@ func (m *FSM) Restore(r io.ReadCloser) error {
 	if err == nil {
 		err = m.checkEntryVersion(st)
 	}
+
 	m.restoreErr = err
 	if errors.Is(err, mvcc.ErrVersion) && m.committed.Load() != nil {
 		m.OnFault(fmt.Errorf("installing a snapshot: %w", err))
@@ -77,6 +80,7 @@ func (m *FSM) Restore(r io.ReadCloser) error {
 	if err != nil {
 		return err
 	}
+
 	m.st = st
 	m.restored.Add(1)
 	m.logBytes.Store(0)

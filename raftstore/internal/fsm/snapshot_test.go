@@ -45,6 +45,7 @@ func TestThrottledWriter(t *testing.T) {
 					t.Fatal(n, err)
 				}
 			}
+
 			if took := time.Since(began); took < c.want || took > c.want+c.want/8 {
 				t.Errorf("writes of %v: took %v, want %v", c.each, took, c.want)
 			}

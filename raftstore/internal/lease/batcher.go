@@ -40,20 +40,25 @@ func (c *callBatcher) Add(request Request) *Call {
 func (c *callBatcher) Next() (requests []Request, answered func([]Response, error)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if len(c.queue) == 0 || c.inFlight >= maxBatchesInFlight {
 		return nil, nil
 	}
+
 	calls := c.queue
 	c.queue = nil
 	c.inFlight++
+
 	requests = make([]Request, len(calls))
 	for i, call := range calls {
 		requests[i] = call.request
 	}
+
 	return requests, func(responses []Response, err error) {
 		c.mu.Lock()
 		c.inFlight--
 		c.mu.Unlock()
+
 		for i, call := range calls {
 			call.err = err
 			if err == nil {

@@ -39,6 +39,7 @@ func NewClock(term uint64, margin time.Duration, now time.Time, n int, leases it
 		if l.Left > 0 {
 			rest = l.Left
 		}
+
 		st := c.newLeaseTimer(now, l, rest)
 		c.leases[l.ID] = st
 		c.expiries.Add(l.ID, st.end)
@@ -46,6 +47,7 @@ func NewClock(term uint64, margin time.Duration, now time.Time, n int, leases it
 			c.checkpoints.Add(l.ID, now.Add(CheckpointInterval))
 		}
 	}
+
 	c.expiries.Init()
 	c.checkpoints.Init()
 	return c
@@ -103,6 +105,7 @@ func (c *Clock) Respond(
 		if !ok {
 			continue
 		}
+
 		st := c.ensureTracked(now, l)
 		switch {
 		case a.ReadOnly:
@@ -119,6 +122,7 @@ func (c *Clock) Respond(
 			responses[i] = Response{TTL: l.TTL, Left: l.TTL}
 		}
 	}
+
 	return responses, resets
 }
 
@@ -132,16 +136,19 @@ func (c *Clock) DueExpiries(
 		if !ok || !now.After(at) {
 			break
 		}
+
 		budget -= weigh(id, budget)
 		if budget < 0 && len(expired) > 0 {
 			break
 		}
+
 		st := c.leases[id]
 		st.expiring = true
 		c.leases[id] = st
 		c.expiries.Set(id, now.Add(retry))
 		expired = append(expired, mvcc.LeaseRef{ID: id, Serial: st.serial})
 	}
+
 	return expired
 }
 
@@ -153,12 +160,14 @@ func (c *Clock) DueCheckpoints(now time.Time, n int) (marks []mvcc.LeaseRef) {
 		if !ok || now.Before(at) {
 			break
 		}
+
 		st := c.leases[id]
 		left := st.end.Sub(now) - c.gracePeriod(st.ttl)
 		if st.expiring || left <= 0 {
 			c.checkpoints.Remove(id)
 			continue
 		}
+
 		st.checkpointing = true
 		c.leases[id] = st
 		if left > CheckpointInterval {
@@ -166,8 +175,10 @@ func (c *Clock) DueCheckpoints(now time.Time, n int) (marks []mvcc.LeaseRef) {
 		} else {
 			c.checkpoints.Remove(id) // too little remains to be worth another entry
 		}
+
 		marks = append(marks, mvcc.LeaseRef{ID: id, Serial: st.serial, Left: left})
 	}
+
 	return marks
 }
 

@@ -81,6 +81,7 @@ func (q *DeadlineQueue[K]) Remove(key K) {
 	if !ok {
 		return
 	}
+
 	last := len(q.heap) - 1
 	q.swapEntries(i, last)
 	q.heap[last] = deadlineEntry[K]{}
@@ -121,9 +122,11 @@ func (q *DeadlineQueue[K]) siftDown(i int) {
 				least = child
 			}
 		}
+
 		if least == i {
 			return
 		}
+
 		q.swapEntries(i, least)
 		i = least
 	}

@@ -14,12 +14,14 @@ func TestDeadlineQueue(t *testing.T) {
 	for seed := range scale.Seeds(t, 200) {
 		rng := rand.New(rand.NewSource(int64(seed)))
 		var q DeadlineQueue[int]
+
 		want := map[int]time.Time{}
 		some := func() time.Time { return begin.Add(time.Duration(rng.Intn(50)) * time.Second) }
 		for k := range rng.Intn(40) {
 			want[k] = some()
 			q.Add(k, want[k])
 		}
+
 		q.Init()
 		for range 300 {
 			k := rng.Intn(40)
@@ -36,6 +38,7 @@ func TestDeadlineQueue(t *testing.T) {
 				want[k] = some()
 				q.Set(k, want[k])
 			}
+
 			first, at, ok := q.First()
 			if ok != (len(want) > 0) || q.Len() != len(want) {
 				t.Fatalf("seed %d: %d keys, want %d", seed, q.Len(), len(want))
@@ -43,6 +46,7 @@ func TestDeadlineQueue(t *testing.T) {
 			if ok && !want[first].Equal(at) {
 				t.Fatalf("seed %d: %d is due at %v, want %v", seed, first, at, want[first])
 			}
+
 			for k, w := range want {
 				if w.Before(at) {
 					t.Fatalf("seed %d: %d comes first, but %d is due earlier", seed, first, k)

@@ -82,6 +82,7 @@ func (l *Leader) Respond(term uint64, now time.Time, q *Batch) (kick bool) {
 		q.Reply(nil, false)
 		return true // the clock may not have started yet
 	}
+
 	v := l.syncClock(now)
 	responses, resets := l.clock.Respond(now, q.Requests, v.Lease)
 	if len(resets) > 0 {
@@ -89,9 +90,11 @@ func (l *Leader) Respond(term uint64, now time.Time, q *Batch) (kick bool) {
 		l.waiting = append(l.waiting, q)
 	}
 	l.mu.Unlock()
+
 	if len(resets) > 0 {
 		return true
 	}
+
 	q.Reply(responses, true)
 	return false
 }
@@ -108,6 +111,7 @@ func (l *Leader) Tick(term uint64, now time.Time) (w Work) {
 	l.mu.Lock()
 	clock := l.clock
 	l.mu.Unlock()
+
 	switch {
 	case term == 0:
 		clock = nil
@@ -117,6 +121,7 @@ func (l *Leader) Tick(term uint64, now time.Time) (w Work) {
 		v := l.view()
 		clock = NewClock(term, l.margin, now, v.LeaseCount(), v.Leases) // without mu: there may be many leases
 	}
+
 	l.mu.Lock()
 	l.clock = clock
 	if clock == nil {
@@ -129,23 +134,28 @@ func (l *Leader) Tick(term uint64, now time.Time) (w Work) {
 		return w
 	}
 	defer l.mu.Unlock()
+
 	v := l.syncClock(now)
 	w.Expired = l.clock.DueExpiries(now, 8*l.margin, maxLeasesPerEntry, maxKeysPerEntry,
 		func(id int64, budget int) (n int) {
 			v.Attached(id, func(string) bool { n++; return n <= budget })
 			return n
 		})
+
 	if l.checkpointing { // one at a time, so that checkpoints cannot be reordered
 		return w
 	}
+
 	for len(l.waiting) > 0 && len(w.Checkpoints) < maxLeasesPerEntry {
 		w.waiting = append(w.waiting, l.waiting[0])
 		w.Checkpoints = append(w.Checkpoints, l.waiting[0].resets...)
 		l.waiting = l.waiting[1:]
 	}
+
 	if len(w.waiting) == 0 {
 		w.Checkpoints = l.clock.DueCheckpoints(now, maxLeasesPerEntry)
 	}
+
 	l.checkpointing = len(w.Checkpoints) > 0
 	return w
 }

@@ -51,6 +51,7 @@ func newSim(t *testing.T, seed, nodes int) *sim {
 	if id, err := s.state.ApplyGroup(1, 1, mvcc.Group{Seq: 1}, nil); id != 1 || err != nil {
 		t.Fatal(id, err)
 	}
+
 	view := func() *mvcc.View { return s.state.View() }
 	for i := range nodes {
 		s.nodes = append(s.nodes, &simNode{
@@ -60,6 +61,7 @@ func newSim(t *testing.T, seed, nodes int) *sim {
 			lead:  NewLeader(view, spare),
 		})
 	}
+
 	s.elect(s.nodes[0])
 	return s
 }
@@ -69,19 +71,23 @@ func (n *simNode) now() time.Time { return n.began.Add(time.Duration(float64(n.s
 func (s *sim) apply(op []byte) mvcc.Outcome {
 	s.t.Helper()
 	s.index++
+
 	var out mvcc.Outcome
 	entry := append(mvcc.AppendGroup(mvcc.AppendEntry(nil, mvcc.EntryVersion), 1, s.index, 1), op...)
 	err := mvcc.DecodeEntry(entry, mvcc.EntryVersion, func(g mvcc.Group) error {
 		_, err := s.state.ApplyGroup(s.index, s.term, g, func(_ int, o mvcc.Outcome) { out = o })
 		return err
 	})
+
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	ids := s.state.TakeTouchedLeases()
 	for _, n := range s.nodes {
 		n.lead.Touch(ids, false)
 	}
+
 	return out
 }
 
@@ -108,6 +114,7 @@ func (n *simNode) tick() {
 	if len(w.Expired) > 0 {
 		n.proposed = append(n.proposed, func() { n.s.apply(mvcc.EncodeExpire(term, w.Expired)) })
 	}
+
 	if len(w.Checkpoints) > 0 {
 		n.proposed = append(n.proposed, func() {
 			n.s.apply(mvcc.EncodeCheckpoint(term, w.Checkpoints))
@@ -156,15 +163,18 @@ func (s *sim) renewLeases(n *simNode) {
 	sent := n.now()
 	requests := n.renewer.DueRenewals(sent, time.Second)
 	s.pass(200 * time.Millisecond)
+
 	l := s.leader() // confirmed from here on
 	if len(requests) == 0 || l == nil || s.rng.Intn(4) == 0 {
 		return
 	}
+
 	term := l.term
 	if s.rng.Intn(8) == 0 { // deposed between the confirmation and the answer
 		s.elect(s.nodes[s.rng.Intn(len(s.nodes))])
 		s.pass(10 * time.Second)
 	}
+
 	lost := s.rng.Intn(8) == 0
 	l.lead.Respond(l.term, l.now(), &Batch{Term: term, Requests: requests, Reply: func(responses []Response, ok bool) {
 		if ok && !lost {
@@ -187,6 +197,7 @@ func (s *sim) left(id int64) (time.Duration, error) {
 			}
 		},
 	})
+
 	return left, err
 }
 
@@ -221,6 +232,7 @@ func TestNeverEarly(t *testing.T) {
 			default:
 				s.pass(step)
 			}
+
 			s.check()
 			s.state.View().Leases(func(l mvcc.Lease) bool {
 				if l.Left > 0 {
@@ -229,6 +241,7 @@ func TestNeverEarly(t *testing.T) {
 				return true
 			})
 		}
+
 		// From here on the leader is stable and no lease is renewed.
 		s.elect(s.nodes[0])
 		for range 40 {
@@ -237,10 +250,12 @@ func TestNeverEarly(t *testing.T) {
 			s.nodes[0].commit()
 			s.check()
 		}
+
 		if c := s.state.View().LeaseCount(); c != 0 {
 			t.Fatalf("seed %d: %d leases never end", seed, c)
 		}
 	}
+
 	if ends == 0 || marks == 0 {
 		t.Errorf("%d leases ended, %d times one had a checkpoint", ends, marks)
 	}
@@ -251,6 +266,7 @@ func TestCheckpointsEndLongLeases(t *testing.T) {
 	s := newSim(t, 1, 3)
 	const ttl = time.Hour
 	s.grant(s.nodes[1], 1, ttl)
+
 	for i := 0; s.state.View().LeaseCount() > 0; i++ {
 		s.elect(s.nodes[i%3])
 		for range 7 * 60 { // a leader lasts 7 minutes
@@ -258,11 +274,13 @@ func TestCheckpointsEndLongLeases(t *testing.T) {
 			s.leader().tick()
 			s.leader().commit()
 		}
+
 		if s.at > 2*ttl {
 			left, err := s.left(1)
 			t.Fatalf("after %v the lease still lives, %v are left (%v)", s.at, left, err)
 		}
 	}
+
 	if s.at < ttl {
 		t.Errorf("it ended after %v", s.at)
 	}
@@ -277,26 +295,32 @@ func TestRenewAfterCheckpoint(t *testing.T) {
 		s.leader().tick()
 		s.leader().commit()
 	}
+
 	if left, err := s.left(1); err != nil || left < 9*time.Minute || left > 11*time.Minute {
 		t.Fatal(left, err)
 	}
 	if l, _ := s.state.View().Lease(1); l.Left < 5*time.Minute || l.Left > 16*time.Minute {
 		t.Fatalf("the log says %v", l.Left)
 	}
+
 	var got []Response
 	l := s.leader()
+
 	q := &Batch{Term: s.term, Requests: []Request{{ID: 1}, {ID: 2}}, Reply: func(a []Response, ok bool) { got = a }}
 	if !l.lead.Respond(s.term, l.now(), q) || got != nil {
 		t.Fatal("it was answered before the log said so")
 	}
+
 	l.tick()
 	if got != nil {
 		t.Fatal("it was answered before the log said so")
 	}
+
 	l.commit()
 	if len(got) != 2 || got[0] != (Response{time.Hour, time.Hour}) || got[1] != (Response{}) {
 		t.Fatal(got)
 	}
+
 	s.elect(s.nodes[1])
 	if left, err := s.left(1); err != nil || left < 59*time.Minute {
 		t.Fatal(left, err)
@@ -311,6 +335,7 @@ func TestRenewDuringCheckpoint(t *testing.T) {
 	l.tick()
 	s.at += 30 * time.Minute
 	l.tick() // proposes that half an hour is left
+
 	answered := false
 	q := &Batch{
 		Term:     s.term,
@@ -320,6 +345,7 @@ func TestRenewDuringCheckpoint(t *testing.T) {
 	for l.lead.Respond(s.term, l.now(), q); !answered; l.tick() {
 		l.commit()
 	}
+
 	l.commit()
 	s.elect(s.nodes[1])
 	if left, err := s.left(1); err != nil || left < 59*time.Minute {
@@ -331,6 +357,7 @@ func TestRenewDuringCheckpoint(t *testing.T) {
 func TestAnswersOnlyAsLeader(t *testing.T) {
 	s := newSim(t, 1, 2)
 	s.grant(s.nodes[1], 1, time.Hour)
+
 	no := 0
 	q := func(term uint64) *Batch {
 		return &Batch{Term: term, Requests: []Request{{ID: 1}}, Reply: func(a []Response, ok bool) {
@@ -340,17 +367,20 @@ func TestAnswersOnlyAsLeader(t *testing.T) {
 			no++
 		}}
 	}
+
 	l := s.nodes[0]
 	l.lead.Respond(0, l.now(), q(s.term))               // no longer the leader
 	l.lead.Respond(s.term+1, l.now(), q(s.term))        // not in that term
 	l.lead.Respond(s.term+1, l.now(), q(s.term+1))      // its clock is from an earlier term
 	s.nodes[1].lead.Respond(s.term, l.now(), q(s.term)) // it has no clock
+
 	// A renewal that waits for a checkpoint is answered when leadership is lost.
 	for range 10 {
 		s.at += time.Minute
 		l.tick()
 		l.commit()
 	}
+
 	l.lead.Respond(s.term, l.now(), q(s.term))
 	l.lead.Tick(0, l.now())
 	if no != 5 {
@@ -376,14 +406,17 @@ func TestRestoredState(t *testing.T) {
 	if _, err := s.left(1); err == nil {
 		t.Error("a lease of the old state is known")
 	}
+
 	for _, id := range []int64{2, 3} {
 		if left, err := s.left(id); err != nil || left < 9*time.Second {
 			t.Errorf("lease %d: %v left, %v", id, left, err)
 		}
 	}
+
 	if len(l.proposed) > 0 {
 		t.Error("something is to end")
 	}
+
 	s.at += 11 * time.Second
 	l.tick()
 	if len(l.proposed) != 1 {
@@ -406,6 +439,7 @@ func TestFewKeysAtATime(t *testing.T) {
 			s.apply(mvcc.EncodeTxn(&tx))
 		}
 	}
+
 	s.nodes[0].tick()
 	s.at += time.Minute
 	for i, want := range []int{4, 3, 2, 0} { // leases that are left
@@ -415,6 +449,7 @@ func TestFewKeysAtATime(t *testing.T) {
 			t.Errorf("after %d entries %d leases are left, want %d", i+1, n, want)
 		}
 	}
+
 	if n := s.state.View().Keys; n != 0 {
 		t.Errorf("%d keys are left", n)
 	}
@@ -423,28 +458,34 @@ func TestFewKeysAtATime(t *testing.T) {
 func TestCallsAreBatched(t *testing.T) {
 	var c callBatcher
 	a, b := c.Add(Request{ID: 1}), c.Add(Request{ID: 2, ReadOnly: true})
+
 	requests, answered := c.Next()
 	if len(requests) != 2 || requests[1] != (Request{2, true}) {
 		t.Fatal(requests)
 	}
+
 	if requests, _ := c.Next(); requests != nil {
 		t.Fatal(requests)
 	}
+
 	third := c.Add(Request{ID: 3})
 	requests, failed := c.Next()
 	if len(requests) != 1 {
 		t.Fatal(requests)
 	}
+
 	last := c.Add(Request{ID: 4})
 	if requests, _ := c.Next(); requests != nil {
 		t.Fatal("a third is under way")
 	}
+
 	answered([]Response{{1, 1}, {2, 2}}, nil)
 	<-a.Done()
 	<-b.Done()
 	if got, err := b.Result(); got != (Response{2, 2}) || err != nil {
 		t.Error(got, err)
 	}
+
 	failed(nil, errNone)
 	<-third.Done()
 	if _, err := third.Result(); !errors.Is(err, errNone) {
@@ -453,6 +494,7 @@ func TestCallsAreBatched(t *testing.T) {
 	if requests, _ := c.Next(); len(requests) != 1 || requests[0].ID != 4 {
 		t.Error(requests)
 	}
+
 	select {
 	case <-last.Done():
 		t.Error("nobody asked")
@@ -470,6 +512,7 @@ func FuzzWire(f *testing.F) {
 				t.Fatal(retry, err)
 			}
 		}
+
 		for n := range 3 {
 			if responses, err := DecodeResponses(b, n); err == nil && len(responses) != n {
 				t.Fatal(responses)
@@ -487,6 +530,7 @@ func BenchmarkPromotion(b *testing.B) {
 			}
 		}
 	}
+
 	for b.Loop() {
 		NewClock(1, spare, time.Unix(0, 0), 100_000, leases)
 	}
@@ -501,6 +545,7 @@ func TestManyDueAtOnce(t *testing.T) {
 	for i := range int64(n) {
 		b.Add(math.MaxInt64-i, time.Minute, now, 0)
 	}
+
 	now = now.Add(30 * time.Second)
 	asked := map[int64]bool{}
 	for range 4 {
@@ -510,11 +555,14 @@ func TestManyDueAtOnce(t *testing.T) {
 			asked[a.ID] = true
 			responses[i] = Response{math.MaxInt64, math.MaxInt64}
 		}
+
 		if size := max(len(AppendRequests(nil, requests)), len(AppendResponses(nil, responses))); size > 2<<20 {
 			t.Errorf("%d bytes", size)
 		}
+
 		now = now.Add(time.Second)
 	}
+
 	if len(asked) != n {
 		t.Errorf("%d of %d leases were asked for", len(asked), n)
 	}

@@ -24,12 +24,14 @@ type ownedLease struct {
 func (b *Renewer) Add(id int64, ttl time.Duration, from time.Time, handle any) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.closed {
 		return false
 	}
 	if b.leases == nil {
 		b.leases = map[int64]ownedLease{}
 	}
+
 	b.leases[id] = ownedLease{handle, ttl}
 	b.scheduleRenewal(id, ttl, from)
 	return true
@@ -57,6 +59,7 @@ func (b *Renewer) forgetLease(id int64) {
 func (b *Renewer) TakeExpired(now time.Time) (expired []any, next time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for {
 		id, at, ok := b.expiries.First()
 		if !ok || now.Before(at) {
@@ -76,6 +79,7 @@ const MaxRenewalsPerMessage = 1 << 16
 func (b *Renewer) DueRenewals(now time.Time, retry time.Duration) (requests []Request) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for {
 		id, at, ok := b.renewals.First()
 		if !ok || now.Before(at) || len(requests) == MaxRenewalsPerMessage {
@@ -91,6 +95,7 @@ func (b *Renewer) DueRenewals(now time.Time, retry time.Duration) (requests []Re
 func (b *Renewer) HandleResponses(sent time.Time, requests []Request, responses []Response) (expired []any) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for i, a := range responses {
 		id := requests[i].ID
 		o, ok := b.leases[id]
@@ -103,6 +108,7 @@ func (b *Renewer) HandleResponses(sent time.Time, requests []Request, responses 
 			b.scheduleRenewal(id, o.ttl, sent)
 		}
 	}
+
 	return expired
 }
 

@@ -56,6 +56,7 @@ func (d *Router) SendBatch(requests []Request, done func([]Response, error)) {
 		}
 		done(responses, err)
 	})
+
 	if !sent {
 		d.respondAsLeader(requests, done)
 	}
@@ -68,12 +69,14 @@ func (d *Router) Handle(body []byte, permitted func(Request) bool, reply func(bo
 		reply(nil, codec.ErrMalformed)
 		return
 	}
+
 	for _, a := range requests {
 		if !permitted(a) {
 			reply(nil, ErrDenied)
 			return
 		}
 	}
+
 	d.respondAsLeader(requests, func(responses []Response, err error) {
 		if err != nil {
 			reply(nil, err)
@@ -93,10 +96,12 @@ func (d *Router) respondAsLeader(requests []Request, done func([]Response, error
 		}
 		done(responses, nil)
 	}}
+
 	if q.Term == 0 {
 		done(nil, ErrNotLeader)
 		return
 	}
+
 	d.Confirm(func(ok bool) {
 		if !ok {
 			done(nil, ErrNotLeader)

@@ -38,6 +38,7 @@ func DecodeRequests(b []byte) ([]Request, error) {
 			return nil, d.Err
 		}
 	}
+
 	return requests, d.End()
 }
 
@@ -57,9 +58,11 @@ func DecodeResponses(b []byte, n int) ([]Response, error) {
 		d.Fail()
 		return nil, d.Err
 	}
+
 	responses := make([]Response, 0, n)
 	for range n {
 		responses = append(responses, Response{time.Duration(d.Uint()), time.Duration(d.Uint())})
 	}
+
 	return responses, d.End()
 }

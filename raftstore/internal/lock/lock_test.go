@@ -22,6 +22,7 @@ func TestContenders(t *testing.T) {
 		if _, err := st.ApplyGroup(1, 1, mvcc.Group{Seq: 1}, nil); err != nil {
 			t.Fatal(err)
 		}
+
 		seq := uint64(0)
 		apply := func(op []byte) {
 			seq++
@@ -34,28 +35,35 @@ func TestContenders(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		const leases = 4
 		for i := range int64(leases) {
 			apply(mvcc.EncodeGrant(i+1, 1, "n"))
 		}
+
 		keys := []string{"l", "l/", "l/x", "l/m/" + Key("l", 1), Key("l/m", 1), Key("lm", 1)}
 		for i := range int64(leases) {
 			keys = append(keys, Key("l", i+1))
 		}
+
 		b := newHolderTracker("l")
 		b.Synced()
+
 		var waiting []Contender
 		for range 60 {
 			key, lease := keys[rng.Intn(len(keys))], int64(rng.Intn(leases+1))
 			if lease > 0 && rng.Intn(2) == 0 { // by chance alone, a queue of several contenders would be rare
 				key = Key("l", lease)
 			}
+
 			op := mvcc.Op{Kind: mvcc.PutKey, Key: key, Lease: lease, Value: fmt.Append(nil, rng.Intn(2))}
 			if rng.Intn(3) == 0 {
 				op = mvcc.Op{Kind: mvcc.DeleteKey, Span: mvcc.KeySpan(key)}
 			}
+
 			was := st.View().Rev
 			apply(mvcc.EncodeTxn(&mvcc.Txn{Then: []mvcc.Op{op}}))
+
 			v := st.View()
 			reset := rng.Intn(10) == 0
 			if reset {
@@ -75,6 +83,7 @@ func TestContenders(t *testing.T) {
 					b.Delete(key)
 				}
 			}
+
 			var want []Contender
 			first := mvcc.Version{}
 			for _, key := range keys {
@@ -87,24 +96,29 @@ func TestContenders(t *testing.T) {
 					first = k
 				}
 			}
+
 			got := Predecessors(v, "l", v.Rev+1)
 			slices.SortFunc(want, func(a, b Contender) int { return int(a.Token) - int(b.Token) })
 			if !slices.Equal(got, want) {
 				t.Fatalf("seed %d: %v, want %v", seed, got, want)
 			}
+
 			if token, value, _ := b.Holder(); token != first.Create() || string(value) != string(first.Value()) {
 				t.Fatalf("seed %d: %d %q leads, want %d %q", seed, token, value, first.Create(), first.Value())
 			}
 			if _, _, changed := b.Holder(); changed {
 				t.Fatal("changed without a change")
 			}
+
 			// A waiter proceeds exactly when all the contenders that it saw are gone.
 			if len(waiting) == 0 {
 				waiting = Predecessors(v, "l", v.Rev+1)
 			}
+
 			left := slices.DeleteFunc(slices.Clone(waiting), func(p Contender) bool {
 				return !slices.Contains(want, p)
 			})
+
 			waiting = TrimDeparted(v, waiting)
 			if (len(waiting) == 0) != (len(left) == 0) {
 				t.Fatalf("seed %d: %v are left, want %v", seed, waiting, left)

@@ -60,12 +60,14 @@ func (b *holderTracker) Holder() (token uint64, value []byte, changed bool) {
 	if b.next != nil {
 		return b.holder.token, b.holder.value, false
 	}
+
 	first := trackedContender{}
 	for _, s := range b.contenders {
 		if first.token == 0 || s.token < first.token {
 			first = s
 		}
 	}
+
 	changed = first.token != b.holder.token || !bytes.Equal(first.value, b.holder.value)
 	b.holder = first
 	return first.token, first.value, changed
@@ -87,6 +89,7 @@ func Observe[T any](
 			yield(0, nil, err)
 			return
 		}
+
 		switch ev.Op {
 		case clusterparts.Put:
 			lease, token, value := unpack(ev.Value)

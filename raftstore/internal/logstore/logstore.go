@@ -72,11 +72,13 @@ func countVoters(r *raft.Raft) (n int) {
 	if f.Error() != nil {
 		return 0
 	}
+
 	for _, m := range f.Configuration().Servers {
 		if m.Suffrage == raft.Voter {
 			n++
 		}
 	}
+
 	return n
 }
 
@@ -155,17 +157,21 @@ func (l *Store) GetLog(index uint64, out *raft.Log) error {
 		*out = raft.Log{Index: index, Type: raft.LogNoop}
 		return nil
 	}
+
 	if l.isSkippedCommand(index) {
 		*out = raft.Log{Index: index, Type: raft.LogCommand}
 		return nil
 	}
+
 	l.mu.RLock()
 	a := l.pending
 	l.mu.RUnlock()
+
 	if a != nil && index >= a.records[0].Index && index-a.records[0].Index < uint64(len(a.records)) {
 		*out = toRaftLog(&a.records[index-a.records[0].Index])
 		return nil
 	}
+
 	r, err := l.wal.Get(index)
 	if errors.Is(err, wal.ErrNotFound) {
 		return raft.ErrLogNotFound
@@ -173,6 +179,7 @@ func (l *Store) GetLog(index uint64, out *raft.Log) error {
 	if err != nil {
 		return l.exitOnFault(err)
 	}
+
 	*out = toRaftLog(&r)
 	return nil
 }
@@ -190,15 +197,18 @@ func (l *Store) StoreLogs(es []*raft.Log) error {
 	if err := l.awaitPendingBatch(); err != nil {
 		return err
 	}
+
 	if len(es) == 1 && l.isPlaceholder(es[0].Index) {
 		return nil
 	}
+
 	rs := make([]wal.Record, len(es))
 	commands := true
 	for i, e := range es {
 		rs[i] = wal.Record{Index: e.Index, Term: e.Term, Type: uint8(e.Type), Data: e.Data, Extensions: e.Extensions}
 		commands = commands && e.Type == raft.LogCommand
 	}
+
 	if commands && len(rs) > 0 && l.attached.Load() && l.needsFollowerAck() {
 		a := &pendingBatch{records: rs, done: make(chan struct{})}
 		l.mu.Lock()
@@ -207,9 +217,11 @@ func (l *Store) StoreLogs(es []*raft.Log) error {
 		l.wg.Go(func() { l.writePendingBatch(a) })
 		return nil
 	}
+
 	if err := l.appendTimed(rs); err != nil {
 		return l.exitOnFault(err)
 	}
+
 	return nil
 }
 
@@ -247,6 +259,7 @@ func (l *Store) DeleteRange(lo, hi uint64) error {
 	if err := l.WaitDurable(math.MaxUint64); err != nil {
 		return err
 	}
+
 	first, last := l.wal.First(), l.wal.Last()
 	var err error
 	switch {
@@ -261,9 +274,11 @@ func (l *Store) DeleteRange(lo, hi uint64) error {
 	default:
 		return fmt.Errorf("raftstore: deleting %d to %d from the middle of a log of %d to %d", lo, hi, first, last)
 	}
+
 	if err != nil && l.attached.Load() {
 		l.onFault(err)
 	}
+
 	return err
 }
 
@@ -272,16 +287,20 @@ func (l *Store) Set(key, value []byte) error {
 	if old, ok := l.wal.Stable(string(key)); ok && bytes.Equal(old, value) {
 		return nil
 	}
+
 	// In a later term this node acknowledges entries as a follower, so those that it wrote as leader must be durable.
 	if err := l.awaitPendingBatch(); err != nil {
 		return err
 	}
+
 	now := time.Now()
 	l.setStart.Store(&now)
 	defer l.setStart.Store(nil)
+
 	if err := l.wal.SetStable(string(key), value); err != nil {
 		return l.exitOnFault(err)
 	}
+
 	return nil
 }
 

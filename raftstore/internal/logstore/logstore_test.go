@@ -38,12 +38,14 @@ func makeEntries(from, to uint64) (out []*raft.Log) {
 			Extensions: []byte("x"),
 		})
 	}
+
 	return out
 }
 
 func TestLog(t *testing.T) {
 	l := openLogStore(t, disk.New(), func(err error) { t.Error(err) })
 	l.startFencing(func() bool { return false })
+
 	var got raft.Log
 	if err := l.GetLog(1, &got); !errors.Is(err, raft.ErrLogNotFound) {
 		t.Error(err)
@@ -54,15 +56,18 @@ func TestLog(t *testing.T) {
 	if err := l.StoreLog(makeEntries(21, 21)[0]); err != nil {
 		t.Fatal(err)
 	}
+
 	err := l.GetLog(7, &got)
 	if err != nil || got.Term != 2 || !bytes.Equal(got.Data, []byte{7}) || string(got.Extensions) != "x" {
 		t.Errorf("%+v, %v", got, err)
 	}
+
 	bounds := func() [2]uint64 {
 		a, _ := l.FirstIndex()
 		b, _ := l.LastIndex()
 		return [2]uint64{a, b}
 	}
+
 	for _, c := range []struct{ lo, hi, first, last uint64 }{
 		{1, 5, 6, 21}, {1, 5, 6, 21}, {19, 21, 6, 18}, {30, 40, 6, 18}, {3, 7, 8, 18}, {15, 99, 8, 14},
 	} {
@@ -70,6 +75,7 @@ func TestLog(t *testing.T) {
 			t.Errorf("deleting %d to %d: %v, %v", c.lo, c.hi, bounds(), err)
 		}
 	}
+
 	if err := l.DeleteRange(9, 10); err == nil {
 		t.Error("the middle was deleted")
 	}
@@ -79,6 +85,7 @@ func TestLog(t *testing.T) {
 	if err := l.StoreLogs(makeEntries(500, 501)); err != nil || bounds() != [2]uint64{500, 501} {
 		t.Error(bounds(), err)
 	}
+
 	if !l.IsMonotonic() {
 		t.Error("not monotonic")
 	}
@@ -95,6 +102,7 @@ func TestAsyncLeaderWrite(t *testing.T) {
 		if err := l.StoreLogs([]*raft.Log{{Index: 1, Term: 1, Type: raft.LogNoop}}); err != nil {
 			t.Fatal(err)
 		}
+
 		hold, held := make(chan struct{}), make(chan struct{}, 99)
 		d.Intercept(func(op disk.Op) disk.Fault {
 			if op.Kind == disk.WriteSync {
@@ -104,9 +112,11 @@ func TestAsyncLeaderWrite(t *testing.T) {
 			}
 			return disk.Fault{}
 		})
+
 		if err := l.StoreLogs(makeEntries(2, 5)); err != nil {
 			t.Fatal(err)
 		}
+
 		<-held
 		var got raft.Log
 		if err := l.GetLog(4, &got); err != nil || !bytes.Equal(got.Data, []byte{4}) {
@@ -115,6 +125,7 @@ func TestAsyncLeaderWrite(t *testing.T) {
 		if err := errors.Join(l.WaitDurable(1), l.GetLog(1, &got)); err != nil {
 			t.Error(err)
 		}
+
 		ended := make(chan string, 9)
 		go func() { ended <- fmt.Sprint("durable ", l.WaitDurable(2) == nil) }()
 		go func() {
@@ -123,11 +134,13 @@ func TestAsyncLeaderWrite(t *testing.T) {
 			_ = l.StoreLogs(makeEntries(6, 6))
 			ended <- "stored"
 		}()
+
 		select {
 		case what := <-ended:
 			t.Errorf("%s while the disk is held", what)
 		case <-time.After(10 * time.Millisecond):
 		}
+
 		close(hold)
 		want := []string{"durable true", "ended", "stored"}
 		if fault != nil {
@@ -136,14 +149,17 @@ func TestAsyncLeaderWrite(t *testing.T) {
 				t.Error(err)
 			}
 		}
+
 		var all []string
 		for range want {
 			all = append(all, <-ended)
 		}
+
 		slices.Sort(all)
 		if !slices.Equal(all, want) {
 			t.Errorf("with %v: %v, want %v", fault, all, want)
 		}
+
 		l.Wait()
 	}
 }
@@ -157,14 +173,17 @@ func TestStable(t *testing.T) {
 	if _, err := l.GetUint64([]byte("n")); err == nil || err.Error() != "not found" {
 		t.Error(err)
 	}
+
 	if err := errors.Join(l.Set([]byte("k"), []byte("v")), l.SetUint64([]byte("n"), 77)); err != nil {
 		t.Fatal(err)
 	}
+
 	v, err := l.Get([]byte("k"))
 	n, nerr := l.GetUint64([]byte("n"))
 	if string(v) != "v" || n != 77 || err != nil || nerr != nil {
 		t.Error(v, n, err, nerr)
 	}
+
 	writes := 0
 	d.Intercept(func(op disk.Op) disk.Fault {
 		if op.Kind.Changes() {
@@ -172,6 +191,7 @@ func TestStable(t *testing.T) {
 		}
 		return disk.Fault{}
 	})
+
 	if err := l.SetUint64([]byte("n"), 77); err != nil || writes > 0 {
 		t.Errorf("the same value was written %d times, %v", writes, err)
 	}
@@ -187,15 +207,18 @@ func TestFault(t *testing.T) {
 			d := disk.New()
 			var faults []error
 			l := openLogStore(t, d, func(err error) { faults = append(faults, err) })
+
 			d.Intercept(func(op disk.Op) disk.Fault {
 				if op.Kind.Changes() {
 					return disk.Fault{Err: syscall.EIO}
 				}
 				return disk.Fault{}
 			})
+
 			if live {
 				l.startFencing(func() bool { return false })
 			}
+
 			returned, deferred := false, make(chan struct{})
 			go func() {
 				defer close(deferred)
@@ -205,6 +228,7 @@ func TestFault(t *testing.T) {
 					t.Error(err)
 				}
 			}()
+
 			<-deferred
 			if returned == live || live && (len(faults) != 1 || !errors.Is(faults[0], syscall.EIO)) ||
 				!live && len(faults) > 0 {
@@ -212,13 +236,16 @@ func TestFault(t *testing.T) {
 			}
 		}
 	}
+
 	// DeleteRange reports the error and returns it, because a caller waits for its goroutine.
 	d := disk.New()
 	var faults []error
+
 	l := openLogStore(t, d, func(err error) { faults = append(faults, err) })
 	if err := l.StoreLogs(makeEntries(1, 9)); err != nil {
 		t.Fatal(err)
 	}
+
 	l.startFencing(func() bool { return false })
 	d.Intercept(func(disk.Op) disk.Fault { return disk.Fault{Err: syscall.EIO} })
 	if err := l.DeleteRange(1, 5); !errors.Is(err, syscall.EIO) || len(faults) != 1 {
@@ -232,6 +259,7 @@ func TestSkipCommands(t *testing.T) {
 	if err := l.StoreLogs(entries); err != nil {
 		t.Fatal(err)
 	}
+
 	for skip, want := range map[bool][]byte{true: {6, 8}, false: {5, 6, 7, 8}} {
 		l.SkipCommands(skip)
 		var got raft.Log
@@ -242,6 +270,7 @@ func TestSkipCommands(t *testing.T) {
 			}
 			read = append(read, got.Data...)
 		}
+
 		if err := l.GetLog(4, &got); !bytes.Equal(read, want) || !errors.Is(err, raft.ErrLogNotFound) {
 			t.Errorf("skip %v: read %v, and before the log %v", skip, read, err)
 		}

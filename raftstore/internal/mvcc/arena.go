@@ -53,16 +53,19 @@ func (a *arena) allocRecord(kind, n int, mod uint64) (ref, []byte) {
 	if u := &a.use[i]; u.used+n > u.size {
 		i = a.openChunk(kind, n)
 	}
+
 	u := &a.use[i]
 	at := u.used
 	u.used += n
 	u.live += n
 	u.newest = max(u.newest, mod)
+
 	a.live += n
 	if kind == newRecords {
 		a.adds++
 		a.added += n
 	}
+
 	return ref(i)<<32 | ref(at), a.table[i].mem[at : at+n : at+n]
 }
 
@@ -71,6 +74,7 @@ func (a *arena) openChunk(kind, n int) int {
 	size := max(n, min(max(a.size/4, a.mem.smallest), a.mem.largest))
 	size = (size + 4095) &^ 4095
 	old := a.open[kind]
+
 	t := slices.Clone(a.table)
 	var i int
 	if k := len(a.free); k > 0 {
@@ -81,12 +85,15 @@ func (a *arena) openChunk(kind, n int) int {
 		t = append(t, a.mem.allocChunk(size))
 		a.use = append(a.use, chunkUsage{})
 	}
+
 	a.use[i], a.open[kind] = chunkUsage{size: size}, i
 	a.table = t
+
 	a.size += size
 	if old != 0 && a.use[old].live == 0 {
 		a.releaseChunk(old)
 	}
+
 	return i
 }
 
@@ -120,5 +127,6 @@ func (a *arena) emptiestChunk(before uint64) int {
 			best, least = i, part
 		}
 	}
+
 	return best
 }

@@ -27,6 +27,7 @@ func checkArenaAccounting(t *testing.T, s *State) {
 	for _, r := range s.log {
 		pending[r] = true
 	}
+
 	live := make([]int, len(s.arena.use))
 	s.keys.tree.Scan(func(it item) bool {
 		key := s.versionAt(it.ref).Key()
@@ -40,8 +41,10 @@ func checkArenaAccounting(t *testing.T, s *State) {
 				break
 			}
 		}
+
 		return true
 	})
+
 	size, sum := 0, 0
 	for i, u := range s.arena.use {
 		if u.live != live[i] {
@@ -53,9 +56,11 @@ func checkArenaAccounting(t *testing.T, s *State) {
 		}
 		size, sum = size+u.size, sum+u.live
 	}
+
 	if size != s.arena.size || sum != s.arena.live {
 		t.Fatalf("the arena counts %d bytes, %d needed; there are %d and %d", s.arena.size, s.arena.live, size, sum)
 	}
+
 	n := 0
 	last := item{}
 	s.attached.tree.Scan(func(it item) bool {
@@ -63,13 +68,16 @@ func checkArenaAccounting(t *testing.T, s *State) {
 		if newest, r := s.newestVersion(v.Key()); r != it.ref || newest.Lease() != int64(it.rank) {
 			t.Fatalf("lease %d has %q, whose newest version is on %d", int64(it.rank), v.Key(), newest.Lease())
 		}
+
 		n++
 		if n > 1 && (last.rank > it.rank || last.rank == it.rank && s.versionAt(last.ref).compareKey(v) >= 0) {
 			t.Fatal("keys of leases are out of order")
 		}
+
 		last = it
 		return true
 	})
+
 	s.keys.tree.Scan(func(it item) bool {
 		if s.versionAt(it.ref).Lease() != 0 {
 			n--
@@ -79,6 +87,7 @@ func checkArenaAccounting(t *testing.T, s *State) {
 		}
 		return true
 	})
+
 	if n != 0 {
 		t.Fatalf("%d keys more are in the index of leases than are on leases", n)
 	}
@@ -103,6 +112,7 @@ func (h *pinnedView) check(t *testing.T, rng *rand.Rand) {
 		h.f.Release()
 		return
 	}
+
 	v := h.view
 	for _, rev := range []uint64{v.Rev, v.Floor, v.Floor + uint64(rng.Int63n(int64(v.Rev-v.Floor)+1))} {
 		m := h.revs[rev-1]
@@ -115,18 +125,22 @@ func (h *pinnedView) check(t *testing.T, rng *rand.Rand) {
 			}
 			return true
 		}
+
 		v.Walk(Span{Inf: true}, rev, rng.Intn(2) == 0, check)
 		if n != len(m) {
 			t.Fatalf("a view of %d has %d keys at %d, want %d", v.Rev, n, rev, len(m))
 		}
+
 		for k := range m {
 			check(v.Get(k, rev))
 		}
 	}
+
 	var got []string
 	for x := range v.Since(v.Floor - 1) {
 		got = append(got, fmt.Sprint(x.Mod(), x.Key(), string(x.Value()), string(v.Previous(x).Value())))
 	}
+
 	if !slices.Equal(got, h.want) {
 		t.Fatalf("a view of %d has another history", v.Rev)
 	}
@@ -138,6 +152,7 @@ func changes(revs []map[string]nkey, floor uint64) (out []string) {
 		was, is := revs[r-2], revs[r-1]
 		both := maps.Clone(was)
 		maps.Copy(both, is)
+
 		for _, k := range slices.Sorted(maps.Keys(both)) {
 			before := was[k].value
 			if r <= floor {
@@ -148,6 +163,7 @@ func changes(revs []map[string]nkey, floor uint64) (out []string) {
 			}
 		}
 	}
+
 	return out
 }
 
@@ -161,14 +177,17 @@ func TestReclaim(t *testing.T) {
 		s := newTestState(t)
 		s.maxHistoryChanges, s.maxHistoryBytes = 300, 100<<10
 		revs := []map[string]nkey{{}}
+
 		for id := range 3 {
 			runOne(t, s, 1, 1, uint64(1+id), EncodeGrant(int64(1+id), 1, ""))
 		}
+
 		var holds []pinnedView
 		common := strings.Repeat("k", rng.Intn(12))
 		for step := range 1500 {
 			m := maps.Clone(revs[len(revs)-1])
 			rev := uint64(len(revs) + 1)
+
 			var ops []Op
 			used := map[string]bool{}
 			for range 1 + rng.Intn(3) {
@@ -179,6 +198,7 @@ func TestReclaim(t *testing.T) {
 				if used[k] {
 					continue
 				}
+
 				used[k] = true
 				old, there := m[k]
 				if rng.Intn(4) == 0 {
@@ -186,10 +206,12 @@ func TestReclaim(t *testing.T) {
 					delete(m, k)
 					continue
 				}
+
 				size := rng.Intn(600)
 				if rng.Intn(50) == 0 {
 					size = rng.Intn(40 << 10) // more than a chunk
 				}
+
 				v := nkey{strings.Repeat(string(rune('a'+rng.Intn(26))), size), rev, rev, 1, int64(rng.Intn(6))}
 				if v.lease > 3 {
 					v.lease = 0
@@ -197,24 +219,29 @@ func TestReclaim(t *testing.T) {
 				if there {
 					v.create, v.count = old.create, old.count+1
 				}
+
 				m[k] = v
 				ops = append(ops, Op{Kind: PutKey, Key: k, Value: []byte(v.value), Lease: v.lease})
 			}
+
 			chunks := s.arena.table
 			out := runOne(t, s, 2, 1, uint64(10+step), EncodeTxn(&Txn{Then: ops}))
 			if out.Rev == rev {
 				revs = append(revs, m)
 			}
+
 			for i, c := range chunks {
 				if c != nil && s.arena.table[i] != c {
 					reclaimed++
 				}
 			}
+
 			if rng.Intn(100) == 0 {
 				runOne(t, s, 2, 1, uint64(10+step)<<20,
 					EncodeCompact(s.floor+uint64(rng.Int63n(int64(s.rev-s.floor)+1))))
 				s.sessions[1] = session{seq: uint64(10 + step)}
 			}
+
 			switch rng.Intn(60) {
 			case 0:
 				v := s.View()
@@ -236,9 +263,11 @@ func TestReclaim(t *testing.T) {
 				runtime.GC()
 			}
 		}
+
 		for i := range holds {
 			holds[i].check(t, rng)
 		}
+
 		checkArenaAccounting(t, s)
 		copied := throughSnapshot(t, s)
 		checkArenaAccounting(t, copied)
@@ -246,6 +275,7 @@ func TestReclaim(t *testing.T) {
 			t.Fatalf("seed %d: a snapshot's snapshot differs", seed)
 		}
 	}
+
 	if reclaimed < 50*scale.N(4) {
 		t.Errorf("only %d chunks were given back", reclaimed)
 	}
@@ -258,6 +288,7 @@ func TestConcurrentReaders(t *testing.T) {
 	var now atomic.Pointer[View]
 	var stop atomic.Bool
 	now.Store(s.View())
+
 	var wg sync.WaitGroup
 	for i := range 4 {
 		wg.Go(func() {
@@ -273,6 +304,7 @@ func TestConcurrentReaders(t *testing.T) {
 					}
 					return true
 				}
+
 				v.Walk(PrefixSpan("key"), v.Rev, i%2 == 0, check)
 				switch {
 				case n != v.Keys:
@@ -282,15 +314,18 @@ func TestConcurrentReaders(t *testing.T) {
 						check(x)
 					}
 				}
+
 				for x := range v.Since(v.Floor) {
 					if x.Exists() && !check(x) {
 						break
 					}
 				}
+
 				runtime.Gosched()
 			}
 		})
 	}
+
 	rng := rand.New(rand.NewSource(1))
 	for step := range scale.N(3000) {
 		key := fmt.Sprintf("key%03d", rng.Intn(200))
@@ -302,12 +337,14 @@ func TestConcurrentReaders(t *testing.T) {
 		if rng.Intn(5) == 0 {
 			op = Op{Kind: DeleteKey, Span: KeySpan(key)}
 		}
+
 		runOne(t, s, 2, 1, uint64(1+step), EncodeTxn(&Txn{Then: []Op{op}}))
 		now.Store(s.View())
 		if step%200 == 0 {
 			runtime.GC()
 		}
 	}
+
 	stop.Store(true)
 	wg.Wait()
 	checkArenaAccounting(t, s)
@@ -319,22 +356,27 @@ func TestFreed(t *testing.T) {
 	m := heap
 	m.smallest, m.largest = 4<<10, 4<<10
 	m.get = func(n int) ([]byte, func()) { return make([]byte, n), func() { freed.Add(1) } }
+
 	s := newState(m)
 	if _, err := s.ApplyGroup(1, 1, Group{Seq: 1}, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	put := func(seq uint64) {
 		runOne(t, s, 1, 1, seq, EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: "k", Value: make([]byte, 4000)}}}))
 	}
+
 	put(1)
 	kept := s.View().Get("k", s.rev)
 	put(2)
 	v := s.View()
+
 	for i := range uint64(50) {
 		put(3 + i)
 		runOne(t, s, 1, 1, 100+i, EncodeCompact(s.rev))
 		s.sessions[1] = session{seq: 3 + i}
 	}
+
 	settles := func(want int64) bool {
 		for end := time.Now().Add(time.Minute); time.Now().Before(end); {
 			runtime.GC()
@@ -345,26 +387,32 @@ func TestFreed(t *testing.T) {
 		}
 		return false
 	}
+
 	chunks := int64(0)
 	for _, c := range s.arena.table {
 		if c != nil {
 			chunks++
 		}
 	}
+
 	if !settles(52 - chunks - 2) {
 		t.Errorf("%d of 52 chunks were freed, %d are used", freed.Load(), chunks)
 	}
+
 	if n := freed.Load(); n > 52-chunks-2 {
 		t.Errorf("%d of 52 chunks were freed: one that a view holds is among them", n)
 	}
+
 	if !v.Get("k", v.Rev).Exists() || kept.Key() != "k" {
 		t.Error("a view has lost its key")
 	}
+
 	runtime.KeepAlive(v)
 	runtime.KeepAlive(kept)
 	if !settles(52 - chunks) {
 		t.Error("what a view has held is not freed")
 	}
+
 	runtime.KeepAlive(s)
 }
 
@@ -379,6 +427,7 @@ func TestRank(t *testing.T) {
 		if rapid.Bool().Draw(t, "under") {
 			b = common + b
 		}
+
 		x, y := keyRank(common, a), keyRank(common, []byte(b))
 		if a < b && x > y || a > b && x < y || a == b && x != y {
 			t.Fatalf("%q has rank %x, %q %x", a, x, b, y)

@@ -27,13 +27,16 @@ func benchState(b *testing.B) *bench {
 	if testing.Short() {
 		n /= 20
 	}
+
 	s := &bench{State: New(), value: make([]byte, 256)}
 	if _, err := s.ApplyGroup(1, 1, Group{Seq: 1}, nil); err != nil {
 		b.Fatal(err)
 	}
+
 	for i := 0; i < n; i += 512 {
 		s.put(b, min(512, n-i), func(j int) int { return i + j })
 	}
+
 	b.ResetTimer()
 	return s
 }
@@ -46,6 +49,7 @@ func (s *bench) put(b testing.TB, n int, key func(int) int) {
 		op := EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: benchKey(key(i)), Value: s.value}}})
 		ops[i] = op[lengthOf(op):]
 	}
+
 	_, err := s.ApplyGroup(s.seq, 1, Group{Version: EntryVersion, Session: 1, Seq: s.seq, Ops: ops}, nil)
 	if err != nil {
 		b.Fatal(err)
@@ -82,6 +86,7 @@ func BenchmarkGet(b *testing.B) {
 	for i := range names {
 		names[i] = benchKey(rand.Intn(v.Keys))
 	}
+
 	b.ResetTimer()
 	b.RunParallel(func(p *testing.PB) {
 		for i := rand.Intn(len(names)); p.Next(); i++ {
@@ -136,10 +141,12 @@ func BenchmarkWrite(b *testing.B) {
 func BenchmarkRead(b *testing.B) {
 	s := benchState(b)
 	var buf bytes.Buffer
+
 	f := s.Freeze()
 	if err := f.Write(&buf, func() error { return nil }); err != nil {
 		b.Fatal(err)
 	}
+
 	for b.Loop() {
 		t, err := Read(bytes.NewReader(buf.Bytes()), func() error { return nil })
 		if err != nil || t.live != s.live {

@@ -27,15 +27,18 @@ func (s *State) trimHistory() {
 	if s.overQuota() {
 		bytes = min(bytes, max(s.historyBytes-(s.quotaUsage()-s.quota), 0))
 	}
+
 	n, size := s.atFloor, s.historyBytes
 	if len(h)-n <= s.maxHistoryChanges && size <= bytes {
 		return
 	}
+
 	// Trim to three quarters, to amortize the cost.
 	for n < len(h) && (len(h)-n > s.maxHistoryChanges*3/4 || size > bytes*3/4) {
 		size -= s.versionAt(h[n]).accountedSize()
 		n++
 	}
+
 	if n > s.atFloor {
 		s.compactHistory(s.versionAt(h[n-1]).Mod())
 	}
@@ -56,6 +59,7 @@ func (s *State) compactHistory(rev uint64) {
 	if rev <= s.floor {
 		return
 	}
+
 	s.floor = rev
 	s.historyStart += s.atFloor
 	s.atFloor = 0
@@ -64,6 +68,7 @@ func (s *State) compactHistory(rev uint64) {
 		if v.Mod() > rev {
 			break
 		}
+
 		s.historyBytes -= v.accountedSize()
 		if v.Mod() < rev {
 			s.historyStart++

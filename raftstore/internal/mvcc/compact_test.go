@@ -24,6 +24,7 @@ func TestQuotaIsLeftByDeleting(t *testing.T) {
 	for seed := range scale.Seeds(t, 20) {
 		rng := rand.New(rand.NewSource(int64(seed)))
 		const quota = 30_000
+
 		s := newTestState(t)
 		seq := uint64(0)
 		run := func(op []byte) Outcome {
@@ -33,12 +34,15 @@ func TestQuotaIsLeftByDeleting(t *testing.T) {
 			if rng.Intn(20) == 0 {
 				s = throughSnapshot(t, s)
 			}
+
 			if v := s.View(); v.Size != recountQuotaUsage(v) {
 				t.Fatalf("seed %d, after %d: the size is %d, by a simple count %d",
 					seed, seq, v.Size, recountQuotaUsage(v))
 			}
+
 			return out
 		}
+
 		put := func(n, most int) Outcome {
 			ops := make([]Op, n)
 			for i := range ops {
@@ -46,6 +50,7 @@ func TestQuotaIsLeftByDeleting(t *testing.T) {
 			}
 			return run(EncodeTxn(&Txn{Then: ops}))
 		}
+
 		run(EncodeRaiseVersion(EntryVersion))
 		run(EncodeConfigure(Settings{Quota: quota, History: 1 << 30}))
 		for range 5 {
@@ -55,6 +60,7 @@ func TestQuotaIsLeftByDeleting(t *testing.T) {
 					put(1000, most) // far beyond it
 				}
 			}
+
 			run(EncodeTxn(&Txn{Then: []Op{{Kind: DeleteKey, Span: Span{Inf: true}}}}))
 			for n := range 50 {
 				if out := put(1, 100); out.Status != OK {
@@ -73,10 +79,12 @@ func TestQuotaWithinAGroup(t *testing.T) {
 	put := func(k string) []byte {
 		return EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: k, Value: make([]byte, 10_000)}}})
 	}
+
 	var ops [][]byte
 	for range 20 {
 		ops = append(ops, put("k"))
 	}
+
 	_, err := s.ApplyGroup(1, 1, Group{Version: EntryVersion, Session: 1, Seq: 1, Ops: func() (raw [][]byte) {
 		for _, op := range ops {
 			_, n := binary.Uvarint(op)
@@ -88,6 +96,7 @@ func TestQuotaWithinAGroup(t *testing.T) {
 			t.Errorf("put %d: %v", i, o.Status)
 		}
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}

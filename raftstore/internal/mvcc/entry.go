@@ -198,9 +198,11 @@ func decodeOperation(b []byte, version uint16, buf *opBuffer) (operation, error)
 			return o, codec.ErrMalformed
 		}
 	}
+
 	if o.kind.minEntryVersion() > version {
 		return o, fmt.Errorf("%w: operation of type %d in an entry of version %d", ErrVersion, o.kind, version)
 	}
+
 	switch o.kind {
 	case Transaction:
 		o.txn = decodeTxn(d, 0, buf)
@@ -240,6 +242,7 @@ func decodeOperation(b []byte, version uint16, buf *opBuffer) (operation, error)
 	default:
 		return o, fmt.Errorf("%w: operation of type %d", ErrVersion, o.kind)
 	}
+
 	return o, d.End()
 }
 
@@ -260,6 +263,7 @@ func decodeGroup(d *codec.Decoder, version uint16) Group {
 			break
 		}
 	}
+
 	return g
 }
 
@@ -278,9 +282,11 @@ func CheckGroup(b []byte, version uint16, visit func(i int, o Request)) error {
 	if err := d.End(); err != nil {
 		return err
 	}
+
 	if g.Session == 0 && len(g.Ops) > 0 {
 		return codec.ErrMalformed // without a session it could be applied twice
 	}
+
 	for i, op := range g.Ops {
 		o, err := decodeOperation(op, version, nil)
 		if err != nil {
@@ -290,6 +296,7 @@ func CheckGroup(b []byte, version uint16, visit func(i int, o Request)) error {
 			visit(i, Request{o.kind, o.owner, o.txn})
 		}
 	}
+
 	return nil
 }
 
@@ -300,6 +307,7 @@ func DecodeEntry(b []byte, highest uint16, f func(Group) error) error {
 	if d.Err == nil && (version < FirstVersion || version > highest) {
 		return fmt.Errorf("%w: log entry of version %d", ErrVersion, version)
 	}
+
 	for d.Err == nil && len(d.B) > 0 {
 		g := decodeGroup(d, version)
 		if d.Err != nil {
@@ -309,6 +317,7 @@ func DecodeEntry(b []byte, highest uint16, f func(Group) error) error {
 			return err
 		}
 	}
+
 	return d.End()
 }
 
@@ -337,5 +346,6 @@ func (t *Txn) appendWrittenKeys(keys []string) []string {
 			keys = o.Txn.appendWrittenKeys(keys)
 		}
 	}
+
 	return keys
 }

@@ -25,6 +25,7 @@ func golden(t *testing.T, name string, got []byte) []byte {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(name)
 	if err != nil {
 		t.Fatal(err)
@@ -32,6 +33,7 @@ func golden(t *testing.T, name string, got []byte) []byte {
 	if !bytes.Equal(got, want) {
 		t.Errorf("%s is written in another way: raise the version, and keep reading this one", name)
 	}
+
 	return want
 }
 
@@ -88,6 +90,7 @@ func everyOp(version uint16) [][]byte {
 	if version >= 2 {
 		ops = append(ops, EncodeConfigure(Settings{Quota: 1 << 30, History: 1 << 20}), EncodeHashCheck())
 	}
+
 	if version >= 3 {
 		ops = append(ops, EncodeAdvance(1000),
 			EncodeOnce(Ticket{Client: 1 << 60, Seq: 3, Oldest: 2, Since: 4}, EncodeTxn(&Txn{Then: []Op{
@@ -96,6 +99,7 @@ func everyOp(version uint16) [][]byte {
 				{Kind: Nested, Txn: &Txn{Then: []Op{{Kind: DeleteKey, Span: KeySpan("d")}}}},
 			}})))
 	}
+
 	return append(ops, EncodeRaiseVersion(version))
 }
 
@@ -108,22 +112,27 @@ func TestGolden(t *testing.T) {
 		for _, op := range ops {
 			entry = append(entry, op...)
 		}
+
 		s := newTestState(t)
 		var statuses []Status
 		err := DecodeEntry(golden(t, fmt.Sprintf("entry.v%d", version), entry), EntryVersion, func(g Group) error {
 			_, err := s.ApplyGroup(5, 1, g, func(_ int, o Outcome) { statuses = append(statuses, o.Status) })
 			return err
 		})
+
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for i, got := range statuses {
 			if want := map[int]Status{5: Conflict}[i]; got != want {
 				t.Errorf("version %d, operation %d: status %d, want %d", version, i, got, want)
 			}
 		}
+
 		s.SetApplied(5, 1)
 		stream := golden(t, fmt.Sprintf("state.v%d", version), dump(t, s))
+
 		again, err := Read(bytes.NewReader(stream), func() error { return nil })
 		if err != nil {
 			t.Fatal(err)
@@ -131,10 +140,12 @@ func TestGolden(t *testing.T) {
 		if !bytes.Equal(dump(t, again), stream) {
 			t.Error("the state that was read is another one")
 		}
+
 		// Another node may support only an older version.
 		if err := DecodeEntry(entry, version-1, func(Group) error { return nil }); !errors.Is(err, ErrVersion) {
 			t.Errorf("an entry of version %d for one who knows the one before: %v", version, err)
 		}
+
 		if version < EntryVersion {
 			next := map[uint16][]byte{1: EncodeHashCheck(), 2: EncodeOnce(Ticket{Seq: 1}, EncodeCompact(1))}[version]
 			later := append(AppendGroup(AppendEntry(nil, version), 1, 1, 1), next...)
@@ -147,16 +158,19 @@ func TestGolden(t *testing.T) {
 			}
 		}
 	}
+
 	// Data from a later release is rejected, or skipped if it is marked as optional.
 	s := newTestState(t)
 	stream := dump(t, s)
 	major := bytes.Clone(stream)
 	major[8]++
+
 	withRecord := func(kind byte) []byte {
 		end := len(stream) - 6
 		b := codec.AppendString(append(bytes.Clone(stream[:end]), kind), "later")
 		return appendEnd(b)
 	}
+
 	for what, c := range map[string]struct {
 		b    []byte
 		want error
@@ -169,6 +183,7 @@ func TestGolden(t *testing.T) {
 			t.Errorf("%s of a later version: %v", what, err)
 		}
 	}
+
 	for _, op := range [][]byte{{1, 0x7f}, EncodeRaiseVersion(EntryVersion + 1)} {
 		b := append(AppendGroup(AppendEntry(nil, EntryVersion), 1, 1, 1), op...)
 		if err := CheckGroup(b[2:], EntryVersion, nil); !errors.Is(err, ErrVersion) {
@@ -188,8 +203,10 @@ func TestUnknownVersion(t *testing.T) {
 		_, err := Read(bytes.NewReader(b), func() error { return nil })
 		return err
 	}
+
 	s := newTestState(t)
 	newerState := dump(t, s)
+
 	newerState[8] = 77
 	s.format = 77
 	for what, err := range map[string]error{

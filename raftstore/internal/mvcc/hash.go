@@ -26,6 +26,7 @@ func (f *Frozen) Sum(stop func() error) (sum [32]byte, err error) {
 func (v *View) Hash(rev uint64, stop func() error) (uint64, error) {
 	h := sha256.New()
 	var err error
+
 	n := 0
 	var b []byte
 	v.Walk(Span{Inf: true}, rev, false, func(ver Version) bool {
@@ -36,6 +37,7 @@ func (v *View) Hash(rev uint64, stop func() error) (uint64, error) {
 		b = hashVersion(h, b[:0], ver)
 		return err == nil
 	})
+
 	return binary.LittleEndian.Uint64(h.Sum(nil)), err
 }
 

@@ -75,6 +75,7 @@ func buildKeyIndex(t chunkTable, sorted []ref) index {
 	if n == 0 {
 		return index{}
 	}
+
 	x := index{prefix: commonPrefix(t.versionAt(sorted[n/20]).Key(), t.versionAt(sorted[n-1-n/20]).Key()), rankedAt: n}
 	x.tree = buildTree(sorted, func(refs []ref, ranks []uint64) {
 		t.prefetchRecords(refs)
@@ -82,6 +83,7 @@ func buildKeyIndex(t chunkTable, sorted []ref) index {
 			ranks[i] = keyRank(x.prefix, t.versionAt(r).rawKey())
 		}
 	})
+
 	runtime.KeepAlive(t)
 	return x
 }

@@ -29,20 +29,24 @@ func (r keyspace) walkSpan(sp Span, rev uint64, reverse bool, f func(Version) bo
 		v := r.visibleVersion(it.ref, rev)
 		return !v.Exists() || f(v)
 	}
+
 	if key, ok := sp.SingleKey(); ok {
 		if v := r.getAtRevision(key, rev); v.Exists() {
 			f(v)
 		}
 		return
 	}
+
 	// Ranks decide whether an item is in the span, except for items with the same rank as a bound.
 	lo, hi := keyRank(r.keys.prefix, sp.Lo), keyRank(r.keys.prefix, sp.Hi)
 	below := func(it item) bool {
 		return sp.Inf || it.rank < hi || it.rank == hi && r.table.versionAt(it.ref).In(Span{Hi: sp.Hi})
 	}
+
 	from := func(it item) bool {
 		return it.rank > lo || it.rank == lo && r.table.versionAt(it.ref).In(Span{Lo: sp.Lo, Inf: true})
 	}
+
 	switch {
 	case !reverse:
 		r.keys.tree.root.ascendFrom(&searchKey{r.table, lo, sp.Lo}, func(it item) bool {

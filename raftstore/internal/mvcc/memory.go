@@ -39,25 +39,30 @@ func (m *memory) allocChunk(n int) *chunk {
 func (m *memory) allocateAhead() (stop func()) {
 	get, size := m.get, m.largest
 	var preparing sync.WaitGroup
+
 	var next []byte
 	var freeNext func()
 	m.get = func(n int) (b []byte, free func()) {
 		if n != size {
 			return get(n)
 		}
+
 		preparing.Wait()
 		b, free = next, freeNext
 		if b == nil {
 			b, free = get(n)
 		}
+
 		preparing.Go(func() {
 			next, freeNext = get(size)
 			for page := 0; page < size; page += 4096 {
 				next[page] = 0
 			}
 		})
+
 		return b, free
 	}
+
 	return func() {
 		preparing.Wait()
 		m.get = get

@@ -44,18 +44,22 @@ func (n *naive) cond(c Cond) bool {
 		if !slices.Equal(ks, n.keys(old, c.Span)) {
 			return false
 		}
+
 		for r := c.Number; r < n.rev(); r++ { // each state in between
 			if !slices.Equal(ks, n.keys(n.revs[r], c.Span)) {
 				return false
 			}
 		}
+
 		for _, k := range ks {
 			if n.now()[k].mod > c.Number {
 				return false
 			}
 		}
+
 		return true
 	}
+
 	one := func(k nkey, there bool) bool {
 		cmp := 0
 		if c.Field == Value {
@@ -71,16 +75,20 @@ func (n *naive) cond(c Cond) bool {
 				cmp = 1
 			}
 		}
+
 		return map[Compare]bool{Equal: cmp == 0, NotEqual: cmp != 0, Less: cmp < 0, Greater: cmp > 0}[c.Is]
 	}
+
 	if len(ks) == 0 {
 		return one(nkey{}, false)
 	}
+
 	for _, k := range ks {
 		if !one(n.now()[k], true) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -104,6 +112,7 @@ func (n *naive) possible(t *Txn, floor uint64) Status {
 	if n.holds(t) {
 		ops = t.Then
 	}
+
 	for _, o := range ops {
 		_, there := n.now()[o.Key]
 		switch {
@@ -121,6 +130,7 @@ func (n *naive) possible(t *Txn, floor uint64) Status {
 			}
 		}
 	}
+
 	return OK
 }
 
@@ -131,6 +141,7 @@ func (n *naive) query(m map[string]nkey, o Op) (kvs []string, count int, more bo
 	if o.Flags&Reverse != 0 {
 		slices.Reverse(ks)
 	}
+
 	count = len(ks)
 	q := Query{}
 	if o.Query != nil {
@@ -139,23 +150,28 @@ func (n *naive) query(m map[string]nkey, o Op) (kvs []string, count int, more bo
 	if q.CountOnly {
 		return nil, count, false
 	}
+
 	filtered := q.MinMod+q.MaxMod+q.MinCreate+q.MaxCreate > 0
 	if q.Order == Unordered && !filtered && o.Limit > 0 && len(ks) > o.Limit+1 {
 		ks = ks[:o.Limit+1]
 	}
+
 	ks = slices.DeleteFunc(ks, func(k string) bool {
 		v := m[k]
 		return v.mod < q.MinMod || q.MaxMod > 0 && v.mod > q.MaxMod || v.create < q.MinCreate ||
 			q.MaxCreate > 0 && v.create > q.MaxCreate
 	})
+
 	order := q.Order
 	if order == Unordered && q.By != ByKey {
 		order = Ascending
 	}
+
 	less := func(i, j int) bool {
 		if order == Descending {
 			i, j = j, i
 		}
+
 		a, b := m[ks[i]], m[ks[j]]
 		switch q.By {
 		case ByKey:
@@ -170,15 +186,18 @@ func (n *naive) query(m map[string]nkey, o Op) (kvs []string, count int, more bo
 			return a.value < b.value
 		}
 	}
+
 	if order == Descending || order == Ascending && q.By != ByKey {
 		sort.Slice(ks, less)
 	}
 	if o.Limit > 0 && len(ks) > o.Limit {
 		ks, more = ks[:o.Limit], true
 	}
+
 	for _, k := range ks {
 		kvs = append(kvs, fmt.Sprint(k, m[k]))
 	}
+
 	return kvs, count, more
 }
 
@@ -199,6 +218,7 @@ func (x *ntxn) run(t *Txn) {
 	if h {
 		ops = t.Then
 	}
+
 	x.out = append(x.out, fmt.Sprint(h))
 	show := func(k string) { x.out = append(x.out, fmt.Sprint(k, x.cur[k])) }
 	for _, o := range ops {
@@ -208,6 +228,7 @@ func (x *ntxn) run(t *Txn) {
 			if there && o.Flags&Prev != 0 {
 				show(o.Key)
 			}
+
 			v := nkey{string(o.Value), x.n.rev() + 1, x.n.rev() + 1, 1, o.Lease}
 			if there {
 				v.create, v.count = old.create, old.count+1
@@ -218,6 +239,7 @@ func (x *ntxn) run(t *Txn) {
 			if o.Flags&KeepLease != 0 {
 				v.lease = old.lease
 			}
+
 			x.cur[o.Key], x.wrote = v, true
 		case DeleteKey:
 			ks := x.n.keys(x.cur, o.Span)
@@ -240,6 +262,7 @@ func (x *ntxn) run(t *Txn) {
 			x.run(o.Txn)
 		}
 	}
+
 	x.out = append(x.out, fmt.Sprint("at ", x.rev()))
 }
 
@@ -249,13 +272,16 @@ func flattenResult(t *Txn, r *Result, out []string) []string {
 	if r.Succeeded {
 		ops = t.Then
 	}
+
 	for i, o := range ops {
 		if o.Kind == GetKey {
 			out = append(out, fmt.Sprint(r.Ops[i].Count, r.Ops[i].More))
 		}
+
 		for _, v := range r.Ops[i].Read {
 			out = append(out, fmt.Sprint(v.Key(), nkey{string(v.Value()), v.Create(), v.Mod(), v.Count(), v.Lease()}))
 		}
+
 		if o.Kind == DeleteKey {
 			out = append(out, fmt.Sprint(r.Ops[i].Count))
 		}
@@ -263,6 +289,7 @@ func flattenResult(t *Txn, r *Result, out []string) []string {
 			out = flattenResult(o.Txn, r.Ops[i].Txn, out)
 		}
 	}
+
 	return append(out, fmt.Sprint("at ", r.Rev))
 }
 
@@ -305,8 +332,10 @@ func (s *script) txn(depth int, puts map[string]bool, dels *[]Span) *Txn {
 		default:
 			c.Number = uint64(s.rng.Int63n(int64(s.n.rev()) + 2))
 		}
+
 		t.Conds = append(t.Conds, c)
 	}
+
 	t.Then = s.ops(depth, puts, dels)
 	t.Else = s.ops(depth, puts, dels)
 	return t
@@ -321,6 +350,7 @@ func (s *script) ops(depth int, puts map[string]bool, dels *[]Span) (ops []Op) {
 			if s.rng.Intn(3) == 0 {
 				o.Lease = int64(s.rng.Intn(4))
 			}
+
 			switch s.rng.Intn(20) {
 			case 0, 1:
 				o.Flags, o.Value = o.Flags|Keep, nil
@@ -329,13 +359,16 @@ func (s *script) ops(depth int, puts map[string]bool, dels *[]Span) (ops []Op) {
 			case 3:
 				o.Flags, o.Lease, o.Value = o.Flags|KeepLease|Keep, 0, nil
 			}
+
 			clash := puts[o.Key]
 			for _, d := range *dels {
 				clash = clash || d.Contains(o.Key)
 			}
+
 			if clash {
 				continue
 			}
+
 			puts[o.Key] = true
 		case DeleteKey:
 			o.Span = s.span()
@@ -353,6 +386,7 @@ func (s *script) ops(depth int, puts map[string]bool, dels *[]Span) (ops []Op) {
 				o.Flags = byte(s.rng.Intn(2)) * Reverse
 				break
 			}
+
 			bound := func() uint64 { return uint64(s.rng.Int63n(int64(s.n.rev())+3)) * uint64(s.rng.Intn(2)) }
 			o.Query = &Query{
 				MinMod:    bound(),
@@ -366,6 +400,7 @@ func (s *script) ops(depth int, puts map[string]bool, dels *[]Span) (ops []Op) {
 			if s.rng.Intn(2) == 0 {
 				o.Query.MinMod, o.Query.MaxMod, o.Query.MinCreate, o.Query.MaxCreate = 0, 0, 0, 0
 			}
+
 			if s.rng.Intn(2) == 0 {
 				o.Query.At = s.n.rev() - uint64(s.rng.Int63n(int64(min(s.n.rev(), 6)))) + uint64(s.rng.Intn(30)/29)
 			}
@@ -375,8 +410,10 @@ func (s *script) ops(depth int, puts map[string]bool, dels *[]Span) (ops []Op) {
 			}
 			o.Txn = s.txn(depth+1, puts, dels)
 		}
+
 		ops = append(ops, o)
 	}
+
 	return ops
 }
 
@@ -388,6 +425,7 @@ func fixUnchanged(t *Txn, floor uint64) {
 			c.Number = max(c.Number, floor, 1)
 		}
 	}
+
 	for _, ops := range [][]Op{t.Then, t.Else} {
 		for i := range ops {
 			if ops[i].Kind == Nested {
@@ -401,6 +439,7 @@ func (n *naive) revoke(id int64) {
 	if !n.lease(id) {
 		return
 	}
+
 	delete(n.leases, id)
 	next, changed := map[string]nkey{}, false
 	for k, v := range n.now() {
@@ -410,6 +449,7 @@ func (n *naive) revoke(id int64) {
 		}
 		next[k] = v
 	}
+
 	if changed {
 		n.revs = append(n.revs, next)
 	}

@@ -49,24 +49,30 @@ func (t *tree) prefetchRanks(table chunkTable, ranks []uint64) {
 	var nodes [prefetchBatch]*treeNode
 	var at [prefetchBatch]int
 	var refs [prefetchBatch]ref
+
 	for j := range ranks {
 		nodes[j] = t.root
 	}
+
 	for {
 		prefetchNodes(nodes[:len(ranks)])
 		for j, rank := range ranks {
 			at[j] = max(nodes[j].countRanksBelow(rank+1)-1, 0)
 		}
+
 		if nodes[0].children == nil {
 			break
 		}
+
 		for j := range ranks {
 			nodes[j] = nodes[j].children[at[j]]
 		}
 	}
+
 	for j := range ranks {
 		refs[j] = nodes[j].refs[at[j]]
 	}
+
 	table.prefetchRecords(refs[:len(ranks)])
 }
 

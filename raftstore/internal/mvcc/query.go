@@ -65,6 +65,7 @@ func runQuery(q *Query, limit int, walk func(func(Version) bool)) (a QueryResult
 	if limit > 0 && limit < most && !q.needsFullScan() {
 		most = limit + 1
 	}
+
 	walk(func(v Version) bool {
 		a.Count++
 		if !q.CountOnly && len(a.Read) < most && q.passesFilters(v) {
@@ -72,10 +73,12 @@ func runQuery(q *Query, limit int, walk func(func(Version) bool)) (a QueryResult
 		}
 		return true
 	})
+
 	q.sortVersions(a.Read)
 	if limit > 0 && len(a.Read) > limit {
 		a.Read, a.More = a.Read[:limit], true
 	}
+
 	return a
 }
 
@@ -114,6 +117,7 @@ func (s sorter) Less(i, j int) bool {
 	case ByValue:
 		c = a.compareValueOf(b)
 	}
+
 	return c < 0
 }
 

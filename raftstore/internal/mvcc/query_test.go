@@ -15,6 +15,7 @@ func TestQueryAgainstNaive(t *testing.T) {
 		if _, err := s.ApplyGroup(1, 1, Group{Version: 1, Seq: 1}, nil); err != nil {
 			r.Fatal(err)
 		}
+
 		run := func(seq uint64, tx *Txn) (out Outcome) {
 			g := Group{Version: FirstVersion, Session: 1, Seq: seq}
 			op := EncodeTxn(tx)
@@ -24,26 +25,33 @@ func TestQueryAgainstNaive(t *testing.T) {
 					break
 				}
 			}
+
 			if _, err := s.ApplyGroup(seq, 1, g, func(_ int, o Outcome) { out = o }); err != nil || out.Status != OK {
 				r.Fatal(out.Status, err)
 			}
+
 			return out
 		}
+
 		puts := rapid.SliceOfN(rapid.IntRange(0, 19), 0, 50).Draw(r, "puts")
 		for i, k := range puts {
 			key, value := fmt.Sprintf("%c%d", 'a'+k%3, k), []byte(fmt.Sprint(k*7%5))
 			run(uint64(i+1), &Txn{Then: []Op{{Kind: PutKey, Key: key, Value: value}}})
+
 			next := map[string]nkey{}
 			for k, v := range n.now() {
 				next[k] = v
 			}
+
 			v := nkey{string(value), n.rev() + 1, n.rev() + 1, 1, 0}
 			if old, ok := next[key]; ok {
 				v.create, v.count = old.create, old.count+1
 			}
+
 			next[key] = v
 			n.revs = append(n.revs, next)
 		}
+
 		bound := rapid.OneOf(rapid.Just(uint64(0)), rapid.Uint64Range(0, n.rev()+2))
 		span := rapid.SampledFrom([]Span{
 			{Inf: true}, {Lo: "a1", Hi: "c"}, {Lo: "b", Inf: true}, PrefixSpan("a"), KeySpan("a0"), {Lo: "c", Hi: "a"},
@@ -67,13 +75,16 @@ func TestQueryAgainstNaive(t *testing.T) {
 			if rapid.Bool().Draw(r, "unfiltered") {
 				o.Query.MinMod, o.Query.MaxMod, o.Query.MinCreate, o.Query.MaxCreate = 0, 0, 0, 0
 			}
+
 			at := o.Query.At
 			if at == 0 {
 				at = n.rev()
 			}
+
 			kvs, count, more := n.query(n.revs[at-1], o)
 			// Ties in the sort order are broken as in etcd's algorithm, in the model too.
 			want := fmt.Sprint(count, more, kvs)
+
 			show := func(read []Version, count int, more bool) string {
 				var out []string
 				for _, v := range read {
@@ -83,10 +94,12 @@ func TestQueryAgainstNaive(t *testing.T) {
 				}
 				return fmt.Sprint(count, more, out)
 			}
+
 			res := run(uint64(len(puts)+i+1), &Txn{Then: []Op{o}}).Res.Ops[0]
 			if got := show(res.Read, res.Count, res.More); got != want {
 				r.Fatalf("%+v %+v:\n got %s\nwant %s", o.Span, *o.Query, got, want)
 			}
+
 			a := s.View().Query(o.Span, at, o.Limit, false, o.Query)
 			if got := show(a.Read, a.Count, a.More); got != want {
 				r.Fatalf("view, %+v %+v:\n got %s\nwant %s", o.Span, *o.Query, got, want)
@@ -116,10 +129,13 @@ func TestCheckAgainstNaive(t *testing.T) {
 					}
 				}
 			}
+
 			return out
 		}
+
 		draw = func(depth int) *Txn { return &Txn{Then: ops(depth), Else: ops(depth)} }
 		tx := draw(0)
+
 		// All writes that can happen together, for each choice of branches.
 		var ways func(t *Txn) [][]Op
 		ways = func(t *Txn) (all [][]Op) {
@@ -130,18 +146,23 @@ func TestCheckAgainstNaive(t *testing.T) {
 					if o.Kind == Nested {
 						one = ways(o.Txn)
 					}
+
 					var next [][]Op
 					for _, a := range sets {
 						for _, b := range one {
 							next = append(next, append(slices.Clone(a), b...))
 						}
 					}
+
 					sets = next
 				}
+
 				all = append(all, sets...)
 			}
+
 			return all
 		}
+
 		bad := false
 		for _, w := range ways(tx) {
 			for i := range w {
@@ -153,6 +174,7 @@ func TestCheckAgainstNaive(t *testing.T) {
 				}
 			}
 		}
+
 		said := false
 		tx.Check(1<<10, func(string, string) { said = true })
 		if bad != said {

@@ -52,9 +52,11 @@ func (s *State) applyOnce(index, term uint64, o *operation, wantResult bool) Out
 	if !isKnown {
 		c = &clientReceipts{forgotten: table.forgotten}
 	}
+
 	at, isRepeated := slices.BinarySearchFunc(c.receipts, t.Seq, func(r receipt, seq uint64) int {
 		return cmp.Compare(r.seq, seq)
 	})
+
 	switch {
 	case isRepeated && wantResult:
 		return decodeOutcome(c.receipts[at].outcome, o.txn)
@@ -63,20 +65,24 @@ func (s *State) applyOnce(index, term uint64, o *operation, wantResult bool) Out
 	case t.Seq < c.oldest || t.Since < c.forgotten:
 		return Outcome{Status: StaleTicket, Rev: s.rev}
 	}
+
 	out := s.applyOperation(index, term, o, true)
 	c.receipts = slices.Insert(c.receipts, at, receipt{seq: t.Seq})
 	before := c.bytes
 	c.confirm(t.Oldest, &at)
+
 	if size := out.Res.readBytes(); size == 0 || c.bytes+size <= maxKeptReads {
 		var buf [64]byte
 		c.receipts[at].outcome = string(appendOutcome(buf[:0], out))
 	}
+
 	c.index, c.bytes = index, c.bytes+c.receipts[at].size()
 	table.bytes += c.bytes - before
 	if !isKnown {
 		table.clients[t.Client] = c
 		table.bytes += clientOverhead
 	}
+
 	table.trim()
 	return out
 }
@@ -99,10 +105,12 @@ func (t *receiptTable) trim() {
 	if t.bytes <= maxReceiptBytes {
 		return
 	}
+
 	byAge := make([][2]uint64, 0, len(t.clients))
 	for id, c := range t.clients {
 		byAge = append(byAge, [2]uint64{c.index, id})
 	}
+
 	slices.SortFunc(byAge, func(a, b [2]uint64) int { return slices.Compare(a[:], b[:]) })
 	for ; t.bytes > maxReceiptBytes*3/4; byAge = byAge[1:] {
 		index, id := byAge[0][0], byAge[0][1]
@@ -133,6 +141,7 @@ func (t *receiptTable) appendTo(b []byte) []byte {
 			b = codec.AppendString(codec.AppendUint(b, r.seq), r.outcome)
 		}
 	}
+
 	return b
 }
 
@@ -149,6 +158,7 @@ func decodeReceipts(d *codec.Decoder) receiptTable {
 		}
 		t.clients[id], t.bytes = c, t.bytes+c.bytes+clientOverhead
 	}
+
 	return t
 }
 
@@ -157,6 +167,7 @@ func (r *Result) readBytes() (n int) {
 	if r == nil {
 		return 0
 	}
+
 	for i := range r.Ops {
 		for _, v := range r.Ops[i].Read {
 			n += v.arenaSize()
@@ -164,11 +175,13 @@ func (r *Result) readBytes() (n int) {
 				return n
 			}
 		}
+
 		n += r.Ops[i].Txn.readBytes()
 		if n > maxKeptReads {
 			return n
 		}
 	}
+
 	return n
 }
 
@@ -192,6 +205,7 @@ func appendResult(b []byte, r *Result) []byte {
 			b = appendResult(b, o.Txn)
 		}
 	}
+
 	return b
 }
 
@@ -206,9 +220,11 @@ func decodeOutcome(encoded string, t *Txn) Outcome {
 			d.Fail()
 		}
 	}
+
 	if d.End() != nil {
 		return Outcome{Status: ResultLost}
 	}
+
 	return o
 }
 
@@ -221,6 +237,7 @@ func decodeResult(d *codec.Decoder, t *Txn) *Result {
 			d.Fail()
 		}
 	}
+
 	r.Ops = make([]OpResult, len(ops))
 	for i := range ops {
 		o := &r.Ops[i]
@@ -232,5 +249,6 @@ func decodeResult(d *codec.Decoder, t *Txn) *Result {
 			o.Txn = decodeResult(d, ops[i].Txn)
 		}
 	}
+
 	return r
 }

@@ -43,12 +43,14 @@ func TestCopyGetsTheFirstOutcome(t *testing.T) {
 	if out := l.run(second, put("second")); out.Rev != 3 || string(out.Res.Ops[0].Read[0].Value()) != "first" {
 		t.Errorf("the copy: %+v", out)
 	}
+
 	if out := l.run(Ticket{Client: 1, Seq: 1}, put("first")); out.Status != StaleTicket {
 		t.Errorf("a copy of a confirmed write: %+v", out)
 	}
 	if out := l.run(second, put("a"), put("b")); out.Status != ResultLost {
 		t.Errorf("another write with a used ticket: %+v", out)
 	}
+
 	if l.s.rev != 4 {
 		t.Errorf("revision %d after three writes", l.s.rev)
 	}
@@ -64,12 +66,14 @@ func TestReceiptsAreBoundedAndNoCopyIsApplied(t *testing.T) {
 	if a, b := l.run(kept, write...), l.run(tooMuch, write...); a.Status != OK || b.Status != ResultLost {
 		t.Errorf("statuses %d and %d", a.Status, b.Status)
 	}
+
 	for client := range uint64(14) {
 		out := l.run(Ticket{Client: 2 + client, Seq: 1, Since: l.index}, write...)
 		if out.Status != OK || l.s.receipts.bytes > maxReceiptBytes {
 			t.Fatalf("status %d with %d bytes of receipts", out.Status, l.s.receipts.bytes)
 		}
 	}
+
 	l.reload()
 	for _, when := range []string{"forgotten", "known again"} {
 		if out := l.run(kept, write...); out.Status != StaleTicket {
@@ -90,6 +94,7 @@ func TestRunsAreNotHashed(t *testing.T) {
 		sum, err := s.Freeze().Sum(func() error { return nil })
 		sums[sum] += fmt.Sprint(s.liveVersion("a").Run(), err)
 	}
+
 	for _, runs := range sums {
 		if runs != "0 <nil>1 <nil>" {
 			t.Error(sums)

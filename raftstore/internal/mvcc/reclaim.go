@@ -33,10 +33,12 @@ func (s *State) purgeCompacted(most int) {
 		if i%prefetchBatch == 0 {
 			s.arena.table.prefetchPredecessors(s.log[i:min(i+prefetchBatch, n)])
 		}
+
 		v := s.versionAt(r)
 		if p := v.previousRef(); p != 0 {
 			s.arena.freeRecord(p, s.versionAt(p).arenaSize())
 		}
+
 		if !v.Exists() {
 			k := s.keys.positionOf(s.arena.table, v.Key())
 			if s.keys.tree.findRef(k) == r {
@@ -45,6 +47,7 @@ func (s *State) purgeCompacted(most int) {
 			}
 		}
 	}
+
 	s.log = s.log[n:]
 	s.historyStart -= n
 }
@@ -72,6 +75,7 @@ func (s *State) defragmentChunks(budget int) {
 			}
 			w.chunk, w.n, w.at = a.table[n], n, 0
 		}
+
 		used := a.use[w.n].used
 		for a.table[w.n] == w.chunk && w.at < used && budget > 0 {
 			v, r := Version{w.chunk, uint32(w.at)}, ref(w.n)<<32|ref(w.at)
@@ -80,12 +84,14 @@ func (s *State) defragmentChunks(budget int) {
 			w.at += n
 			budget -= n
 		}
+
 		if a.table[w.n] == w.chunk {
 			if w.at < used {
 				return
 			}
 			a.use[w.n].moved = true
 		}
+
 		w.chunk = nil
 	}
 }
@@ -96,6 +102,7 @@ func (s *State) relocateRecord(v Version, r ref, size int) {
 	if s.keys.tree.findRef(k) != r {
 		return
 	}
+
 	to, b := s.arena.allocRecord(movedRecords, size, v.Mod())
 	copy(b, v.c.mem[v.at:])
 	le.PutUint64(b[atPrevious:], 0) // the previous version has been purged
@@ -103,5 +110,6 @@ func (s *State) relocateRecord(v Version, r ref, size int) {
 	if id := v.Lease(); id != 0 {
 		s.attached.tree.setRef(leasePosition(s.arena.table, id, k.key), to)
 	}
+
 	s.arena.freeRecord(r, size)
 }

@@ -107,10 +107,12 @@ func (f *Frozen) Write(out io.Writer, stop func() error) error {
 func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) error {
 	crc := crc32.New(castagnoli)
 	w := bufio.NewWriterSize(io.MultiWriter(out, crc), 64<<10)
+
 	hdr := binary.LittleEndian.AppendUint16([]byte(stateMagic), stateMajor)
 	if _, err := w.Write(binary.LittleEndian.AppendUint16(hdr, stateMinor)); err != nil {
 		return err
 	}
+
 	var err error
 	var body, lenBuf []byte
 	record := func(kind byte) bool {
@@ -120,13 +122,16 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 		}
 		return err == nil
 	}
+
 	body = nil
 	for _, v := range f.head {
 		body = codec.AppendUint64(body, v)
 	}
+
 	if !record(recHead) {
 		return err
 	}
+
 	if f.settings[0] > FirstVersion {
 		body = body[:0]
 		for _, v := range f.settings {
@@ -136,6 +141,7 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 			return err
 		}
 	}
+
 	floor, n := f.head[1], 0
 	var chain []Version
 	f.keys.tree.Scan(func(it item) bool {
@@ -145,6 +151,7 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 				return false
 			}
 		}
+
 		chain = chain[:0]
 		for v := f.table.versionAt(it.ref); v != (Version{}); v = f.table.versionAt(v.previousRef()) {
 			if v.Mod() >= floor || v.Exists() { // a tombstone below the floor carries no information
@@ -154,9 +161,11 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 				break
 			}
 		}
+
 		if len(chain) == 0 {
 			return true
 		}
+
 		body, err = writeKey(w, body, chain)
 		if err != nil {
 			return false
@@ -164,21 +173,26 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 		if !withRuns || !slices.ContainsFunc(chain, func(v Version) bool { return v.Run() != 0 && v.Mod() >= floor }) {
 			return true
 		}
+
 		body = body[:0]
 		for _, v := range chain {
 			body = codec.AppendUint(body, uint64(v.Run()))
 		}
+
 		return record(recRuns)
 	})
+
 	runtime.KeepAlive(f.table)
 	if err != nil {
 		return err
 	}
+
 	f.leases.Scan(func(l Lease) bool {
 		body = codec.AppendUint64(codec.AppendUint64(body[:0], uint64(l.ID)), l.Serial)
 		body = codec.AppendString(codec.AppendUint64(codec.AppendUint64(body, uint64(l.TTL)), uint64(l.Left)), l.Owner)
 		return record(recLease)
 	})
+
 	for _, id := range slices.Sorted(maps.Keys(f.sessions)) {
 		if err != nil {
 			break
@@ -187,20 +201,25 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 		body = codec.AppendUint64(codec.AppendUint64(codec.AppendUint64(body[:0], id), o.seq), o.index)
 		record(recSession)
 	}
+
 	if err == nil && (len(f.receipts.clients) > 0 || f.receipts.forgotten > 0) {
 		body = f.receipts.appendTo(body[:0])
 		record(recReceipts)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	if err := w.Flush(); err != nil {
 		return err
 	}
+
 	body = binary.LittleEndian.AppendUint32(body[:0], crc.Sum32())
 	if !record(recEnd) {
 		return err
 	}
+
 	return w.Flush()
 }
 
@@ -215,6 +234,7 @@ func writeKey(w io.Writer, buf []byte, chain []Version) ([]byte, error) {
 		size += 16 + uvarintLen(v.Count()) + uvarintLen(uint64(v.Lease())) + uvarintLen(uint64(v.valueLen())) +
 			v.valueLen()
 	}
+
 	buf = codec.AppendUint(append(buf[:0], recKey), uint64(size))
 	buf = codec.AppendUint(codec.AppendString(buf, key), uint64(len(chain)))
 	for i, v := range slices.Backward(chain) {
@@ -228,6 +248,7 @@ func writeKey(w io.Writer, buf []byte, chain []Version) ([]byte, error) {
 			buf = buf[:0]
 		}
 	}
+
 	return buf, nil
 }
 
@@ -260,6 +281,7 @@ func (s *recordReader) fillBuffer(n int) error {
 			}
 			s.from, s.summed, s.end = 0, 0, copy(s.buf, rest)
 		}
+
 		k, err := s.in.Read(s.buf[s.end:])
 		s.end += k
 		if err != nil && s.end-s.from < n {
@@ -269,6 +291,7 @@ func (s *recordReader) fillBuffer(n int) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -317,6 +340,7 @@ func (s *recordReader) nextRecord() (kind byte, size int, err error) {
 	if err := s.fillBuffer(2); err != nil { // the size of the smallest record
 		return 0, 0, err
 	}
+
 	kind = s.buf[s.from]
 	for i := 2; ; i++ {
 		if s.buf[s.from+i-1] < 0x80 || i > binary.MaxVarintLen64 {
@@ -327,6 +351,7 @@ func (s *recordReader) nextRecord() (kind byte, size int, err error) {
 			s.from += i
 			return kind, int(size), nil
 		}
+
 		if err := s.fillBuffer(i + 1); err != nil {
 			return 0, 0, err
 		}
@@ -348,10 +373,12 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 	if string(head[:8]) != stateMagic {
 		return nil, fmt.Errorf("%w: no magic", ErrDamaged)
 	}
+
 	if v := binary.LittleEndian.Uint16(head[8:]); v != stateMajor {
 		return nil, fmt.Errorf("%w: state of version %d", ErrVersion, v)
 	}
 	defer s.arena.mem.allocateAhead()()
+
 	var sorted []ref // each key's newest record
 	for n := 0; ; n++ {
 		if n%1024 == 0 {
@@ -359,19 +386,23 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 				return nil, err
 			}
 		}
+
 		sum := uint32(0)
 		if err := in.fillBuffer(1); err == nil && in.buf[in.from] == recEnd {
 			sum = in.consumedChecksum()
 		}
+
 		kind, size, err := in.nextRecord()
 		body := recordBody{in: in, left: size}
 		body.need(1)
 		if kind != recKey {
 			body.need(uint64(size))
 		}
+
 		if err := cmp.Or(err, body.Err); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
+
 		d := &body.Decoder
 		switch {
 		case (kind == recHead) != (n == 0):
@@ -413,6 +444,7 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 		default:
 			return nil, fmt.Errorf("%w: state with records of type %d", ErrVersion, kind)
 		}
+
 		if err := d.End(); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
@@ -423,38 +455,46 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 func (s *State) readKey(d *recordBody, sorted []ref) []ref {
 	const maxNumbers = 16 + 3*binary.MaxVarintLen64 // bytes before a value
 	d.need(maxNumbers)
+
 	key := d.longBlob()
 	if d.left > 0 {
 		key = slices.Clone(key)
 	}
+
 	d.need(maxNumbers)
 	n := d.Uint()
+
 	var newest Version
 	var at ref
 	for range n {
 		d.need(maxNumbers)
 		create, mod, count, lease := d.Uint64(), d.Uint64(), d.Uint(), int64(d.Uint())
 		value := d.longBlob()
+
 		if d.Err != nil || count > maxCount || newest.Mod() >= mod || mod < s.floor && (at != 0 || count == 0) {
 			d.Fail()
 			return nil
 		}
+
 		r, b := s.arena.allocRecord(newRecords, recordSize(len(key), len(value)), mod)
 		putRecord(b, at, mod, create, count, lease, key, value)
 		at, newest = r, s.versionAt(r)
 		if mod >= s.floor {
 			s.log = append(s.log, r)
 		}
+
 		if mod == s.floor {
 			s.atFloor++
 		} else if mod > s.floor {
 			s.historyBytes += newest.accountedSize()
 		}
 	}
+
 	if at == 0 || d.left > 0 || len(sorted) > 0 && s.versionAt(sorted[len(sorted)-1]).compareKey(newest) >= 0 {
 		d.Fail()
 		return nil
 	}
+
 	if newest.Exists() {
 		s.live++
 		s.bytes += int64(newest.keyLen() + newest.valueLen())
@@ -462,9 +502,11 @@ func (s *State) readKey(d *recordBody, sorted []ref) []ref {
 			s.attached.tree.setRef(leasePosition(s.arena.table, id, string(key)), at)
 		}
 	}
+
 	if len(sorted) == cap(sorted) { // append would grow it by only a quarter
 		sorted = slices.Grow(sorted, len(sorted))
 	}
+
 	return append(sorted, at)
 }
 
@@ -486,13 +528,16 @@ func (s *State) finishRestore(sorted []ref) {
 		keyOrder int
 		ref      ref
 	}
+
 	changes := make([]change, len(s.log)) // so that comparisons need not load the records
 	for i, r := range s.log {
 		changes[i] = change{s.versionAt(r).Mod(), i, r}
 	}
+
 	slices.SortFunc(changes, func(a, b change) int { return cmp.Or(cmp.Compare(a.mod, b.mod), a.keyOrder-b.keyOrder) })
 	for i, c := range changes {
 		s.log[i] = c.ref
 	}
+
 	s.keys = buildKeyIndex(s.arena.table, sorted)
 }

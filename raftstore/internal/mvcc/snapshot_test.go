@@ -19,18 +19,22 @@ func TestFrozen(t *testing.T) {
 	for i := range uint64(20) {
 		runOne(t, s, i+1, 1, i+1, EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: "k", Value: []byte{byte(i)}}}}))
 	}
+
 	want := dump(t, s)
 	f := s.Freeze()
 	runOne(t, s, 21, 1, 21, EncodeTxn(&Txn{Then: []Op{{Kind: DeleteKey, Span: KeySpan("k")}}}))
 	runOne(t, s, 22, 1, 22, EncodeCompact(22))
+
 	var b bytes.Buffer
 	if err := f.Write(&b, func() error { return nil }); err != nil {
 		t.Fatal(err)
 	}
+
 	f.Release()
 	if !bytes.Equal(b.Bytes(), want) {
 		t.Error("the frozen state changed")
 	}
+
 	runOne(t, s, 23, 1, 23, EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: "k"}}}))
 	runOne(t, s, 24, 1, 24, EncodeCompact(23))
 	if s.historyStart != 0 {
@@ -45,6 +49,7 @@ func TestReadDamaged(t *testing.T) {
 		runOne(t, s, i+1, 1, i+1,
 			EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: fmt.Sprint("k", i%7), Value: []byte("value")}}}))
 	}
+
 	good := dump(t, s)
 	for i := range good {
 		for _, bad := range [][]byte{good[:i], append(append(slices.Clone(good[:i]), good[i]^0x40), good[i+1:]...)} {
@@ -84,6 +89,7 @@ func TestLongHistoryOfOneKeyIsNotBuffered(t *testing.T) {
 		put := Op{Kind: PutKey, Key: "k", Value: bytes.Repeat([]byte{byte(i)}, int(i*i*7919%100_000))}
 		runOne(t, s, 2+i, 1, 1+i, EncodeTxn(&Txn{Then: []Op{put}}))
 	}
+
 	allocated := func(f func()) int {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -91,16 +97,20 @@ func TestLongHistoryOfOneKeyIsNotBuffered(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		return int(after.TotalAlloc - before.TotalAlloc)
 	}
+
 	never, stream := func() error { return nil }, dump(t, s)
 	if n := allocated(func() { s.Freeze().Write(io.Discard, never) }); n > 2<<20 {
 		t.Errorf("writing %d bytes has allocated %d", len(stream), n)
 	}
+
 	var copied *State
 	var err error
+
 	n := allocated(func() { copied, err = readStateInto(newState(heap), bytes.NewReader(stream), never) })
 	if err != nil || n-copied.arena.size > 2<<20 || !bytes.Equal(dump(t, copied), stream) {
 		t.Errorf("reading %d bytes has allocated %d, or given another state: %v", len(stream), n, err)
 	}
+
 	for _, end := range []int{100_000, len(stream) / 2} {
 		if _, err := Read(bytes.NewReader(stream[:end]), never); !errors.Is(err, ErrDamaged) {
 			t.Errorf("cut off at %d: %v", end, err)

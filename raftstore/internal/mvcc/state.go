@@ -77,6 +77,7 @@ func newState(m memory) *State {
 		rev:      1,
 		format:   FirstVersion,
 	}
+
 	s.applySettings(Settings{History: defaultHistoryBytes})
 	return s
 }
@@ -158,9 +159,11 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 	} else if last, known := s.LastSequence(id); !known || seq <= last {
 		return 0, nil
 	}
+
 	s.sessions[id] = session{seq, index}
 	s.decoded = s.decoded[:0]
 	defer s.decodedOps.releaseOps()
+
 	for _, b := range g.Ops {
 		op, err := decodeOperation(b, g.Version, &s.decodedOps)
 		if err != nil {
@@ -169,6 +172,7 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 		s.decoded = append(s.decoded, op)
 	}
 	defer clear(s.decoded) // they refer to the entry's memory
+
 	s.prefetch.expectGroup(&s.keys, s.decoded)
 	for i := range s.decoded {
 		var out Outcome
@@ -181,6 +185,7 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 			done(i, out)
 		}
 	}
+
 	s.trimHistory()
 	s.reclaimMemory()
 	return id, nil
@@ -264,6 +269,7 @@ func (s *State) applyOperation(index, term uint64, o *operation, wantResult bool
 		}
 		s.hashCheck, s.hashCheckIndex = s.Freeze(), index
 	}
+
 	return Outcome{Rev: s.rev}
 }
 
@@ -285,12 +291,15 @@ func (s *State) revokeLease(id int64) {
 	if _, ok := s.leases.Delete(id); !ok {
 		return
 	}
+
 	s.touched = append(s.touched, id)
 	var keys []string
 	s.attached.walkLeaseKeys(s.arena.table, id, func(key string) bool { keys = append(keys, key); return true })
+
 	w := txnWriter{s: s, rev: s.rev + 1}
 	for _, k := range keys {
 		w.deleteKey(k)
 	}
+
 	s.rev = w.currentRevision()
 }

@@ -21,16 +21,19 @@ func TestAgainstNaive(t *testing.T) {
 	for seed := range scale.Seeds(t, 150) {
 		rng := rand.New(rand.NewSource(int64(seed)))
 		s, n := newTestState(t), newNaive()
+
 		sc := &script{rng: rng, n: n}
 		for i := range 3 + rng.Intn(8) {
 			sc.keys = append(sc.keys, fmt.Sprintf("%c%d", 'a'+i%3, i))
 		}
+
 		floor, index := uint64(0), uint64(0)
 		for step := range 60 {
 			index++
 			seq := uint64(step + 1)
 			var op []byte
 			var want []string
+
 			status := OK
 			term := uint64(1)
 			switch k := rng.Intn(12); {
@@ -58,12 +61,15 @@ func TestAgainstNaive(t *testing.T) {
 				if rng.Intn(4) == 0 {
 					l.Serial++ // another lease of that ID, before or after
 				}
+
 				mark := LeaseRef{id, l.Serial, time.Duration(rng.Intn(3)) * time.Second / 2}
 				op = EncodeExpire(1, []LeaseRef{mark})
+
 				end := rng.Intn(2) == 0
 				if !end {
 					op = EncodeCheckpoint(1, []LeaseRef{mark})
 				}
+
 				switch {
 				case rng.Intn(2) == 0:
 					term = 2 // proposed by another leader, so ignored
@@ -90,28 +96,34 @@ func TestAgainstNaive(t *testing.T) {
 				tx := sc.txn(0, map[string]bool{}, &dels)
 				fixUnchanged(tx, floor)
 				op = EncodeTxn(tx)
+
 				tx.Check(1<<20, func(path, reason string) {
 					t.Fatalf("seed %d step %d: %s %s", seed, step, path, reason)
 				})
+
 				rev := n.rev()
 				status = n.possible(tx, floor)
 				if status == Compacted {
 					rev = floor
 				}
+
 				if status == OK {
 					if !n.holds(tx) {
 						status = Conflict
 					}
+
 					x := &ntxn{n: n, cur: map[string]nkey{}}
 					for k, v := range n.now() {
 						x.cur[k] = v
 					}
+
 					x.run(tx)
 					want = x.out
 					if x.wrote {
 						n.revs = append(n.revs, x.cur)
 					}
 				}
+
 				got := runOne(t, s, index, term, seq, op)
 				if status == OK || status == Conflict {
 					rev = n.rev()
@@ -120,20 +132,25 @@ func TestAgainstNaive(t *testing.T) {
 					t.Fatalf("seed %d step %d: status %d at %d, want %d at %d",
 						seed, step, got.Status, got.Rev, status, rev)
 				}
+
 				if want != nil {
 					if f := flattenResult(tx, got.Res, nil); !slices.Equal(f, want) {
 						t.Fatalf("seed %d step %d:\n got %q\nwant %q", seed, step, f, want)
 					}
 				}
+
 				op = nil
 			}
+
 			if op != nil {
 				if got := runOne(t, s, index, term, seq, op); got.Status != status {
 					t.Fatalf("seed %d step %d: status %d, want %d", seed, step, got.Status, status)
 				}
 			}
+
 			compareWithNaive(t, seed, s, n, max(floor, 1))
 		}
+
 		copied := throughSnapshot(t, s)
 		compareWithNaive(t, seed, copied, n, max(floor, 1))
 		if a, b := dump(t, s), dump(t, copied); !bytes.Equal(a, b) {
@@ -168,9 +185,11 @@ func runOne(t *testing.T, s *State, index, term, seq uint64, op []byte) Outcome 
 		}
 		return err
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s.SetApplied(index, term)
 	return out
 }
@@ -182,49 +201,61 @@ func compareWithNaive(t *testing.T, seed uint64, s *State, n *naive, floor uint6
 		t.Fatalf("seed %d: revision %d floor %d keys %d, want %d %d %d",
 			seed, v.Rev, v.Floor, v.Keys, n.rev(), floor, len(n.now()))
 	}
+
 	size := int64(0)
 	for k, x := range n.now() {
 		size += int64(len(k) + len(x.value))
 	}
+
 	if v.Bytes != size {
 		t.Fatalf("seed %d: %d bytes, want %d", seed, v.Bytes, size)
 	}
+
 	leases := map[int64]Lease{}
 	v.Leases(func(l Lease) bool {
 		leases[l.ID] = l
 		var keys, want []string
 		v.Attached(l.ID, func(k string) bool { keys = append(keys, k); return true })
+
 		for _, k := range n.keys(n.now(), Span{Inf: true}) {
 			if n.now()[k].lease == l.ID {
 				want = append(want, k)
 			}
 		}
+
 		if !slices.Equal(keys, want) {
 			t.Fatalf("seed %d: lease %d has %q, want %q", seed, l.ID, keys, want)
 		}
+
 		return true
 	})
+
 	if !maps.Equal(leases, n.leases) {
 		t.Fatalf("seed %d: leases %v, want %v", seed, leases, n.leases)
 	}
+
 	for r := floor; r <= n.rev(); r++ {
 		var got, want []string
 		v.Walk(Span{Inf: true}, r, false, func(x Version) bool {
 			got = append(got, fmt.Sprint(x.Key(), nkey{string(x.Value()), x.Create(), x.Mod(), x.Count(), x.Lease()}))
 			return true
 		})
+
 		m := n.revs[r-1]
 		for _, k := range n.keys(m, Span{Inf: true}) {
 			want = append(want, fmt.Sprint(k, m[k]))
 		}
+
 		if !slices.Equal(got, want) {
 			t.Fatalf("seed %d at revision %d of %d:\n got %q\nwant %q", seed, r, n.rev(), got, want)
 		}
+
 		// Replaying the history from any revision yields the current state.
 		replay := map[string]uint64{}
 		for k, x := range m {
 			replay[k] = x.mod
 		}
+
 		last := r
 		for x := range v.Since(r) {
 			if x.Mod() < last || x.Mod() <= r {
@@ -237,21 +268,25 @@ func compareWithNaive(t *testing.T, seed uint64, s *State, n *naive, floor uint6
 				replay[x.Key()] = x.Mod()
 			}
 		}
+
 		if len(replay) != len(n.now()) {
 			t.Fatalf("seed %d: history since %d leads elsewhere", seed, r)
 		}
+
 		for k, mod := range replay {
 			if n.now()[k].mod != mod {
 				t.Fatalf("seed %d: history since %d leads elsewhere", seed, r)
 			}
 		}
 	}
+
 	// The history lists the changes of each revision, including the floor, in key order.
 	var changes, history []string
 	for r := max(floor, 2); r <= n.rev(); r++ {
 		was, is := n.revs[r-2], n.revs[r-1]
 		both := maps.Clone(was)
 		maps.Copy(both, is)
+
 		for _, k := range slices.Sorted(maps.Keys(both)) {
 			switch x, ok := is[k]; {
 			case !ok:
@@ -261,6 +296,7 @@ func compareWithNaive(t *testing.T, seed uint64, s *State, n *naive, floor uint6
 			}
 		}
 	}
+
 	for x := range v.Since(floor - 1) {
 		what := string(x.Value())
 		if !x.Exists() {
@@ -268,9 +304,11 @@ func compareWithNaive(t *testing.T, seed uint64, s *State, n *naive, floor uint6
 		}
 		history = append(history, fmt.Sprint(x.Mod(), x.Key(), what))
 	}
+
 	if !slices.Equal(changes, history) {
 		t.Fatalf("seed %d: the history since the floor %d is\n%q, want\n%q", seed, floor, history, changes)
 	}
+
 	if _, ok := v.Readable(floor); !ok {
 		t.Fatal("the floor cannot be read")
 	}
@@ -309,6 +347,7 @@ func TestDeterminism(t *testing.T) {
 			s.maxHistoryChanges, s.maxHistoryBytes = 100, 40<<10
 			return s
 		}
+
 		small(a)
 		small(b)
 		for range 3 {
@@ -318,6 +357,7 @@ func TestDeterminism(t *testing.T) {
 				}
 			}
 		}
+
 		for i := range uint64(400) {
 			var ops []byte
 			n := 1 + rng.Intn(3)
@@ -328,6 +368,7 @@ func TestDeterminism(t *testing.T) {
 				}
 				ops = append(ops, EncodeTxn(&Txn{Then: []Op{o, {Kind: PutKey, Key: "x"}}})...)
 			}
+
 			entry := append(AppendGroup(AppendEntry(nil, EntryVersion), 1+i%3, 1+i/3, n), ops...)
 			for _, s := range []*State{a, b} {
 				err := DecodeEntry(entry, EntryVersion, func(g Group) error {
@@ -339,10 +380,12 @@ func TestDeterminism(t *testing.T) {
 				}
 				s.SetApplied(i+1, 1)
 			}
+
 			if rng.Intn(50) == 0 {
 				b = small(throughSnapshot(t, b))
 			}
 		}
+
 		if a.floor == 1 {
 			t.Fatal("nothing was trimmed")
 		}
@@ -359,19 +402,23 @@ func TestVoidGroups(t *testing.T) {
 		t.Helper()
 		index++
 		id := uint64(0)
+
 		entry := append(AppendGroup(AppendEntry(nil, EntryVersion), session, seq, 1),
 			EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: "k"}}})...)
 		if session == 0 {
 			entry = AppendGroup(AppendEntry(nil, EntryVersion), 0, seq, 0)
 		}
+
 		if err := DecodeEntry(entry, EntryVersion, func(g Group) (err error) {
 			id, err = s.ApplyGroup(index, 1, g, nil)
 			return err
 		}); err != nil {
 			t.Fatal(err)
 		}
+
 		return id
 	}
+
 	for i, c := range []struct{ session, seq, want uint64 }{
 		{1, 1, 0}, {0, 99, 1}, {1, 1, 1}, {1, 1, 0}, {1, 3, 1}, {1, 2, 0}, {1, 3, 0}, {1, 4, 1}, {0, 99, 2}, {2, 7, 2},
 		{3, 1, 0},
@@ -380,14 +427,17 @@ func TestVoidGroups(t *testing.T) {
 			t.Errorf("%d: session %d group %d: %d, want %d", i, c.session, c.seq, got, c.want)
 		}
 	}
+
 	if s.rev != 5 {
 		t.Errorf("revision %d, want 5", s.rev)
 	}
+
 	for i := range uint64(maxSessions) {
 		if id := run(0, 1); id != 3+i {
 			t.Fatalf("session %d, want %d", id, 3+i)
 		}
 	}
+
 	if len(s.sessions) != maxSessions {
 		t.Errorf("%d sessions are remembered", len(s.sessions))
 	}
@@ -405,13 +455,16 @@ func FuzzEntry(f *testing.F) {
 		},
 		Else: []Op{{Kind: DeleteKey, Span: PrefixSpan("p"), Flags: Prev}},
 	})...))
+
 	f.Add(append(AppendGroup(AppendEntry(nil, EntryVersion), 1, 1, 5),
 		slices.Concat(EncodeBeginTerm(), EncodeGrant(1, 2, "n"), EncodeCheckpoint(1, []LeaseRef{{1, 1, 1}}),
 			EncodeExpire(1, []LeaseRef{{1, 1, 0}}), EncodeCompact(1))...))
+
 	for version := uint16(FirstVersion); version <= EntryVersion; version++ {
 		ops := everyOp(version)
 		f.Add(append(AppendGroup(AppendEntry(nil, version), 1, 1, len(ops)), slices.Concat(ops...)...))
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s := newTestStateIn(t, defaultMemory()) // testMemory is never released
 		_ = DecodeEntry(b, EntryVersion, func(g Group) error {
@@ -433,14 +486,17 @@ func TestConfigOperations(t *testing.T) {
 	if s.Version() != 2 || s.currentSettings() != want {
 		t.Fatal(s.Version(), s.currentSettings())
 	}
+
 	runOne(t, s, 3, 1, 3, EncodeHashCheck())
 	f, index := s.TakeHashCheck()
 	if f == nil || index != 3 {
 		t.Fatal(f, index)
 	}
+
 	if f, _ := s.TakeHashCheck(); f != nil {
 		t.Error("taken twice")
 	}
+
 	again := throughSnapshot(t, s)
 	if again.Version() != 2 || again.currentSettings() != want {
 		t.Error(again.Version(), again.currentSettings())

@@ -56,10 +56,12 @@ func (n *treeNode) countRanksBelow(rank uint64) int {
 		_, below := bits.Sub64(ranks[i], rank, 0)
 		count += int(below) * ranksPerLine
 	}
+
 	for _, r := range ranks[count:min(count+ranksPerLine-1, len(ranks))] {
 		_, below := bits.Sub64(r, rank, 0)
 		count += int(below)
 	}
+
 	return count
 }
 
@@ -70,6 +72,7 @@ func (n *treeNode) findFloor(k *searchKey) (i int, exact bool) {
 	for hi < n.len && n.ranks[hi] == k.rank {
 		hi++
 	}
+
 	for lo < hi {
 		mid := (lo + hi) / 2
 		switch k.table.versionAt(n.refs[mid]).compareKeyTo(k.key) {
@@ -81,6 +84,7 @@ func (n *treeNode) findFloor(k *searchKey) (i int, exact bool) {
 			hi = mid
 		}
 	}
+
 	return lo - 1, false
 }
 
@@ -96,6 +100,7 @@ func (t *tree) findRef(k searchKey) ref {
 		}
 		n = n.children[i]
 	}
+
 	return 0
 }
 
@@ -104,6 +109,7 @@ func (n *treeNode) ascendFrom(k *searchKey, f func(item) bool) bool {
 	if n == nil {
 		return true
 	}
+
 	i, exact := 0, true
 	if k != nil {
 		i, exact = n.findFloor(k)
@@ -111,11 +117,13 @@ func (n *treeNode) ascendFrom(k *searchKey, f func(item) bool) bool {
 	if !exact && (n.children == nil || i < 0) {
 		i++
 	}
+
 	for ; i < n.len; i, k = i+1, nil {
 		if n.children == nil && !f(n.itemAt(i)) || n.children != nil && !n.children[i].ascendFrom(k, f) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -124,15 +132,18 @@ func (n *treeNode) descendFrom(k *searchKey, f func(item) bool) bool {
 	if n == nil {
 		return true
 	}
+
 	i := n.len - 1
 	if k != nil {
 		i, _ = n.findFloor(k)
 	}
+
 	for ; i >= 0; i, k = i-1, nil {
 		if n.children == nil && !f(n.itemAt(i)) || n.children != nil && !n.children[i].descendFrom(k, f) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -150,6 +161,7 @@ func (t *tree) unshareNode(link **treeNode) *treeNode {
 		}
 		*link = &n
 	}
+
 	return *link
 }
 
@@ -181,6 +193,7 @@ func (t *tree) setBelow(n *treeNode, k *searchKey, r ref) *treeNode {
 		t.len++
 		return n.insertItem(i+1, item{k.rank, r}, nil)
 	}
+
 	return nil
 }
 
@@ -192,17 +205,20 @@ func (n *treeNode) insertItem(i int, it item, child *treeNode) (right *treeNode)
 		if n.children != nil {
 			right.children = new([fanout]*treeNode)
 		}
+
 		right.replaceTail(0, n, keep)
 		n.replaceTail(keep, n, fanout)
 		if i > keep {
 			n, i = right, i-keep
 		}
 	}
+
 	n.replaceTail(i+1, n, i)
 	n.putItem(i, it)
 	if child != nil {
 		n.children[i] = child
 	}
+
 	return right
 }
 
@@ -222,10 +238,12 @@ func (t *tree) deleteRef(k searchKey) {
 	if t.root == nil {
 		return
 	}
+
 	t.deleteBelow(t.unshareNode(&t.root), &k)
 	for t.root.len == 1 && t.root.children != nil {
 		t.root = t.root.children[0]
 	}
+
 	if t.len == 0 {
 		t.root = nil
 	}
@@ -240,6 +258,7 @@ func (t *tree) deleteBelow(n *treeNode, k *searchKey) {
 		}
 		return
 	}
+
 	child := t.unshareNode(&n.children[i])
 	t.deleteBelow(child, k)
 	if child.len == 0 {
@@ -247,6 +266,7 @@ func (t *tree) deleteBelow(n *treeNode, k *searchKey) {
 	} else {
 		n.putItem(i, child.itemAt(0))
 	}
+
 	t.mergeIfSparse(n, i)
 	t.mergeIfSparse(n, i-1)
 }
@@ -280,6 +300,7 @@ func buildTree(sorted []ref, fillRanks func(refs []ref, ranks []uint64)) tree {
 		fillRanks(refs, leaf.ranks[:])
 		level = append(level, leaf)
 	}
+
 	for len(level) > 1 {
 		var parents []*treeNode
 		for children := range slices.Chunk(level, fanout) {
@@ -287,6 +308,7 @@ func buildTree(sorted []ref, fillRanks func(refs []ref, ranks []uint64)) tree {
 		}
 		level = parents
 	}
+
 	t.root = level[0]
 	return t
 }

@@ -20,6 +20,7 @@ func checkTreeShape(t *testing.T, n *treeNode) (height int) {
 		}
 		height = below
 	}
+
 	return height + 1
 }
 
@@ -31,8 +32,10 @@ func TestTreeAgainstModel(t *testing.T) {
 		keyOf := func(i int) searchKey { // runs of equal ranks, from one key to more than a node
 			return searchKey{a.table, uint64(i * i / 10000), fmt.Sprintf("%05d", i)}
 		}
+
 		var live tree
 		var clones []tree
+
 		var models [][]ref
 		model, height := make([]ref, keys), 0
 		for _, deletes := range []int{0, 50, 10, 95, 100} { // percent
@@ -47,8 +50,10 @@ func TestTreeAgainstModel(t *testing.T) {
 				model[i] = r
 				live.setRef(keyOf(i), r)
 			}
+
 			clones, models = append(clones, live.clone()), append(models, slices.Clone(model))
 		}
+
 		for c, clone := range clones {
 			height = max(height, checkTreeShape(t, clone.root))
 			for i, want := range models[c] {
@@ -60,6 +65,7 @@ func TestTreeAgainstModel(t *testing.T) {
 				checkTreeWalks(t, clone, keyOf(i), models[c], i)
 			}
 		}
+
 		if sparse := checkTreeShape(t, clones[3].root); height != 3 || sparse != 2 || live.root != nil {
 			t.Errorf("heights %d and %d, and %d items at the end", height, sparse, live.len)
 		}
@@ -70,6 +76,7 @@ func checkTreeWalks(t *testing.T, tr tree, k searchKey, model []ref, i int) {
 	present := func(refs []ref) []ref {
 		return slices.DeleteFunc(slices.Clone(refs), func(r ref) bool { return r == 0 })
 	}
+
 	var up, down []ref
 	tr.root.ascendFrom(&k, func(it item) bool { up = append(up, it.ref); return true })
 	tr.root.descendFrom(&k, func(it item) bool { down = append(down, it.ref); return true })
@@ -85,22 +92,26 @@ func TestTreeWritesLeaveClonesAlone(t *testing.T) {
 	const keys = fanout*fanout + 1 // three levels, with a single item under the last inner node
 	a, model := newArena(heap), make([]ref, 2*keys)
 	keyOf := func(i int) searchKey { return searchKey{a.table, uint64(i), "k"} }
+
 	newRecord := func(i int) ref {
 		r, b := a.allocRecord(newRecords, recordSize(1, 0), 1)
 		putRecord(b, 0, uint64(i), 1, 1, 0, "k", "")
 		model[i] = r
 		return r
 	}
+
 	for seed := range scale.Seeds(t, 10) {
 		rng, sorted := rand.New(rand.NewSource(int64(seed))), make([]ref, keys)
 		for i := range sorted {
 			sorted[i] = newRecord(2*i + 1)
 		}
+
 		live := buildTree(sorted, func(refs []ref, ranks []uint64) {
 			for i, r := range refs {
 				ranks[i] = a.table.versionAt(r).Mod()
 			}
 		})
+
 		clones, models := []tree{}, [][]ref{}
 		const puts = 200
 		for step, i := range append(rng.Perm(2 * keys)[:puts], rng.Perm(2*keys)...) {
@@ -114,6 +125,7 @@ func TestTreeWritesLeaveClonesAlone(t *testing.T) {
 				live.deleteRef(keyOf(i))
 			}
 		}
+
 		for c, clone := range clones {
 			i := rng.Intn(2 * keys)
 			checkTreeShape(t, clone.root)
@@ -128,12 +140,15 @@ func TestPutsWithPrefetching(t *testing.T) {
 	if _, err := s.ApplyGroup(1, 1, Group{Seq: 1}, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := 0; i < keys; i += 512 {
 		s.put(t, 512, func(j int) int { return i + j })
 	}
+
 	s.put(t, 100, func(j int) int { return j*150 - 1 }) // the first is new, and before all others
 	if v := s.View(); len(s.prefetch.ranks) != 100 || v.Keys != keys+1 || v.Get(benchKey(149), v.Rev).Count() != 2 {
 		t.Errorf("%d keys after %d prefetched puts", v.Keys, len(s.prefetch.ranks))
 	}
+
 	checkArenaAccounting(t, s.State)
 }

@@ -105,6 +105,7 @@ func decodeSpan(d *codec.Decoder) Span {
 	case 2:
 		return Span{Lo: d.Text(), Hi: d.Text()}
 	}
+
 	d.Fail()
 	return Span{}
 }
@@ -138,6 +139,7 @@ func appendTxn(b []byte, t *Txn) []byte {
 			b = codec.AppendUint(b, c.Number)
 		}
 	}
+
 	return appendOps(appendOps(b, t.Then), t.Else)
 }
 
@@ -149,6 +151,7 @@ func appendOps(b []byte, ops []Op) []byte {
 		if o.Kind == GetKey && o.Query != nil {
 			flags |= hasQuery
 		}
+
 		b = append(b, byte(o.Kind), flags)
 		switch o.Kind {
 		case PutKey:
@@ -164,6 +167,7 @@ func appendOps(b []byte, ops []Op) []byte {
 			b = appendTxn(b, o.Txn)
 		}
 	}
+
 	return b
 }
 
@@ -197,6 +201,7 @@ func decodeTxn(d *codec.Decoder, depth int, buf *opBuffer) *Txn {
 		d.Fail()
 		return t
 	}
+
 	if n := d.Count(); n > 0 {
 		t.Conds = make([]Cond, 0, min(n, 64))
 		for range n {
@@ -204,17 +209,21 @@ func decodeTxn(d *codec.Decoder, depth int, buf *opBuffer) *Txn {
 			if c.Field > lastField || c.Is > lastCompare {
 				d.Fail()
 			}
+
 			if c.Field == Value {
 				c.Bytes = d.Blob()
 			} else {
 				c.Number = d.Uint()
 			}
+
 			if d.Err != nil {
 				return t
 			}
+
 			t.Conds = append(t.Conds, c)
 		}
 	}
+
 	t.Then, t.Else = decodeOps(d, depth, buf), decodeOps(d, depth, buf)
 	return t
 }
@@ -224,6 +233,7 @@ func decodeOps(d *codec.Decoder, depth int, buf *opBuffer) []Op {
 	if n == 0 {
 		return nil
 	}
+
 	ops := buf.takeOps(min(n, 256))
 	for range n {
 		o := Op{Kind: Kind(d.Byte()), Flags: d.Byte()}
@@ -242,10 +252,13 @@ func decodeOps(d *codec.Decoder, depth int, buf *opBuffer) []Op {
 		default:
 			d.Fail()
 		}
+
 		if d.Err != nil {
 			return nil
 		}
+
 		ops = append(ops, o)
 	}
+
 	return ops
 }

@@ -15,6 +15,7 @@ func (s *State) applyTxn(t *Txn, wantResult bool) Outcome {
 			return Outcome{Status: OverQuota, Rev: s.rev}
 		}
 	}
+
 	if status, key := s.checkApplicable(t); status != OK {
 		rev := s.rev
 		if status == Compacted {
@@ -22,18 +23,22 @@ func (s *State) applyTxn(t *Txn, wantResult bool) Outcome {
 		}
 		return Outcome{Status: status, Rev: rev, Key: key}
 	}
+
 	w, before := txnWriter{s: s, rev: s.rev + 1}, len(s.log)
 	var res *Result
 	if wantResult {
 		res = &Result{}
 	}
+
 	w.runBranch(t, res)
 	s.rev = w.currentRevision()
 	s.sortWrites(s.log[before:])
+
 	out := Outcome{Rev: s.rev, Res: res}
 	if !t.succeeded {
 		out.Status = Conflict
 	}
+
 	return out
 }
 
@@ -47,6 +52,7 @@ func (s *State) sortWrites(wrote []ref) {
 		}
 		v.setRun(uint16(min(run, math.MaxUint16)))
 	}
+
 	if run > 0 {
 		slices.SortFunc(wrote, func(a, b ref) int { return s.versionAt(a).compareKey(s.versionAt(b)) })
 	}
@@ -60,6 +66,7 @@ func (s *State) evaluateConditions(t *Txn) {
 			break
 		}
 	}
+
 	for _, ops := range [][]Op{t.Then, t.Else} {
 		for i := range ops {
 			if ops[i].Kind == Nested {
@@ -109,6 +116,7 @@ func (s *State) checkApplicable(t *Txn) (_ Status, key string) {
 			}
 		}
 	}
+
 	return OK, ""
 }
 
@@ -154,6 +162,7 @@ func (s *State) unchangedSince(sp Span, rev uint64) bool {
 	if rev < s.floor {
 		return false
 	}
+
 	for _, r := range slices.Backward(s.historyRefs()) {
 		v := s.versionAt(r)
 		if v.Mod() <= rev {
@@ -163,6 +172,7 @@ func (s *State) unchangedSince(sp Span, rev uint64) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -185,8 +195,10 @@ func (c *Cond) matchesVersion(v Version) bool {
 		case OfLease:
 			n = uint64(v.Lease())
 		}
+
 		order = cmp.Compare(int64(n), int64(c.Number)) // leases can be negative, and an etcd client's numbers too
 	}
+
 	switch c.Is {
 	case Equal:
 		return order == 0
@@ -220,6 +232,7 @@ func (w *txnWriter) runBranch(t *Txn, res *Result) {
 		res.Succeeded, res.FailedCond = t.succeeded, t.failedCond
 		res.Ops = make([]OpResult, len(ops))
 	}
+
 	for i := range ops {
 		var r *OpResult
 		if res != nil {
@@ -227,6 +240,7 @@ func (w *txnWriter) runBranch(t *Txn, res *Result) {
 		}
 		w.runOp(&ops[i], r)
 	}
+
 	if res != nil {
 		res.Rev = w.currentRevision()
 	}
@@ -238,6 +252,7 @@ func (w *txnWriter) runOp(o *Op, r *OpResult) {
 			r.Read = append(r.Read, v)
 		}
 	}
+
 	switch o.Kind {
 	case PutKey:
 		w.s.prefetch.beforePut(&w.s.keys.tree, w.s.arena.table)
@@ -246,6 +261,7 @@ func (w *txnWriter) runOp(o *Op, r *OpResult) {
 		if !old.Exists() && o.Flags&(Keep|KeepLease) != 0 {
 			return // deleted by this transaction, which Check would have refused
 		}
+
 		value, lease := o.Value, o.Lease
 		if o.Flags&Keep != 0 {
 			value = old.Value()
@@ -253,6 +269,7 @@ func (w *txnWriter) runOp(o *Op, r *OpResult) {
 		if o.Flags&KeepLease != 0 {
 			lease = old.Lease()
 		}
+
 		w.putKey(o.Key, value, lease, old, at)
 	case DeleteKey:
 		var gone []Version
@@ -260,10 +277,12 @@ func (w *txnWriter) runOp(o *Op, r *OpResult) {
 			gone = append(gone, v)
 			return true
 		})
+
 		for _, v := range gone {
 			prev(v)
 			w.deleteKey(v.Key())
 		}
+
 		if r != nil {
 			r.Count = len(gone)
 		}
@@ -305,18 +324,22 @@ func (w *txnWriter) appendVersion(key string, value []byte, create, count uint64
 		s.historyBytes -= old.accountedSize()
 		defer s.arena.freeRecord(at, old.arenaSize())
 	}
+
 	r, b := s.arena.allocRecord(newRecords, recordSize(len(key), len(value)), w.rev)
 	putRecord(b, before, w.rev, create, count, lease, key, value)
 	if id := old.Lease(); id != 0 && id != lease {
 		s.attached.tree.deleteRef(leasePosition(s.arena.table, id, key))
 	}
+
 	if lease != 0 {
 		s.attached.tree.setRef(leasePosition(s.arena.table, lease, key), r)
 	}
+
 	s.keys.tree.setRef(s.keys.positionOf(s.arena.table, key), r)
 	if s.keys.needsRerank() {
 		s.keys.rerankKeys(s.arena.table)
 	}
+
 	s.log = append(s.log, r)
 	s.historyBytes += s.versionAt(r).accountedSize()
 	w.wrote = true
@@ -333,6 +356,7 @@ func (w *txnWriter) putKey(key string, value []byte, lease int64, old Version, a
 		s.live++
 		s.bytes += int64(len(key))
 	}
+
 	s.bytes += int64(len(value))
 	w.appendVersion(key, value, create, count, lease, old, at)
 }

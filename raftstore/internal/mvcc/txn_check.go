@@ -52,6 +52,7 @@ func (t *Txn) checkBranches(path string, parts *int, bad func(path, reason strin
 			bad(path+"If["+strconv.Itoa(i)+"].Is", "is unknown")
 		}
 	}
+
 	isNested := path != ""
 	return [2]writeSet{
 		checkOps(t.Then, path+"Then", isNested, parts, bad),
@@ -80,6 +81,7 @@ func checkOps(ops []Op, path string, isNested bool, parts *int, bad func(path, r
 			if o.Flags&Keep != 0 && len(o.Value) > 0 {
 				bad(at("Value"), "cannot be combined with Keep")
 			}
+
 			if len(ops) > 1 {
 				one := writeSet{puts: map[string]bool{o.Key: true}}
 				w.reportOverlaps(one, at("Key"), bad)
@@ -104,6 +106,7 @@ func checkOps(ops []Op, path string, isNested bool, parts *int, bad func(path, r
 			bad(at("Kind"), "is unknown")
 		}
 	}
+
 	return w
 }
 
@@ -116,6 +119,7 @@ func (w *writeSet) reportOverlaps(o writeSet, path string, bad func(path, reason
 			first, format = key, why
 		}
 	}
+
 	for k := range o.puts {
 		if w.puts[k] {
 			found(k, "writes key %.200q a second time")
@@ -123,6 +127,7 @@ func (w *writeSet) reportOverlaps(o writeSet, path string, bad func(path, reason
 			found(k, "puts key %.200q, which the transaction deletes")
 		}
 	}
+
 	if len(o.dels) > 0 {
 		for k := range w.puts {
 			if o.deletes(k) {

@@ -47,20 +47,25 @@ func TestDenied(t *testing.T) {
 	if !isDone(b) || isDone(a) || isDone(c) {
 		t.Fatal("the wrong calls ended")
 	}
+
 	if _, err := b.Outcome(); !errors.Is(err, no) || errors.Is(err, ErrUnknownOutcome) {
 		t.Error(err)
 	}
+
 	if o.Abandon(b) {
 		t.Error("a call that was denied may still be applied")
 	}
+
 	seq, _, ok := o.NextGroup(time.Now(), false)
 	if !ok {
 		t.Fatal("the others are not sent again")
 	}
+
 	o.Applied(7, seq, [][]byte{[]byte("a"), []byte("c")}, make([]mvcc.Outcome, 2))
 	if !isDone(a) || !isDone(c) {
 		t.Error("the others did not end")
 	}
+
 	o.Denied(99, nil) // one that is not under way
 }
 
@@ -79,14 +84,17 @@ func TestForged(t *testing.T) {
 		if isDone(a) {
 			t.Fatalf("%s: it was taken for this node's", name)
 		}
+
 		seq, _, ok := o.NextGroup(time.Now(), false)
 		if !ok {
 			t.Fatalf("%s: the call is not sent again", name)
 		}
+
 		o.Applied(7, seq+1e9, nil, nil)
 		if id, _ := o.Session(); id != 0 || isDone(a) {
 			t.Errorf("%s: a session that somebody else has used up goes on", name)
 		}
+
 		_, _, _ = o.NextGroup(time.Now(), false)
 		_, nonce := o.Session()
 		o.SessionOpened(nonce, 8)
@@ -106,17 +114,21 @@ func TestAbandonedCalls(t *testing.T) {
 			t.Fatal("nothing was handed over")
 		}
 	}
+
 	waits := addOp(t, o, "b")
 	if len(o.waiting) > 100 {
 		t.Errorf("%d are queued", len(o.waiting))
 	}
+
 	for range 10_000 {
 		o.Abandon(addOp(t, o, "a"))
 	}
+
 	seq, group, ok := o.NextGroup(time.Now(), false)
 	if !ok || len(group) > 64 || len(o.waiting) != 0 {
 		t.Fatalf("a group of %d bytes, %d are queued", len(group), len(o.waiting))
 	}
+
 	o.Applied(7, seq, [][]byte{[]byte("b")}, make([]mvcc.Outcome, 1))
 	if !isDone(waits) {
 		t.Error("the one that waited was lost")

@@ -16,10 +16,12 @@ func addOpOfSize(t *testing.T, o *Queue, size int) *Call {
 	for len(codec.AppendString(nil, body)) > size {
 		body = body[1:]
 	}
+
 	c := NewCall(codec.AppendString(nil, body))
 	if err := o.Add(c); err != nil {
 		t.Fatal(err)
 	}
+
 	return c
 }
 
@@ -29,6 +31,7 @@ func TestGroupLimits(t *testing.T) {
 	o := NewQueue()
 	openSession(t, o)
 	now := time.Now()
+
 	var sent [][]byte // groups
 	applied := func(seq int) {
 		err := mvcc.DecodeEntry(append(mvcc.AppendEntry(nil, mvcc.EntryVersion), sent[seq-1]...), mvcc.EntryVersion,
@@ -40,6 +43,7 @@ func TestGroupLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for n := range maxInFlight {
 		addOpOfSize(t, o, 100)
 		_, g, ok := o.NextGroup(now, false)
@@ -48,16 +52,20 @@ func TestGroupLimits(t *testing.T) {
 			t.Fatalf("call %d is not handed over by itself: %v, %d bytes", n, ok, len(g))
 		}
 	}
+
 	sizes := []int{100, 1 << 10, 200 << 10, 60 << 10, 1 << 20, 1 << 20, 10}
 	for _, s := range sizes {
 		addOpOfSize(t, o, s)
 	}
+
 	for range 1000 {
 		addOpOfSize(t, o, 1<<10)
 	}
+
 	if _, _, ok := o.NextGroup(now, false); ok {
 		t.Fatalf("%d groups are under way", maxInFlight+1)
 	}
+
 	// 201 KiB and the 60 KiB are more than one group; the two of 1 MiB go alone.
 	for i, want := range []int{100 + 201<<10, 60 << 10, 1 << 20, 1 << 20, 10 + 255<<10, 256 << 10, 256 << 10} {
 		applied(i + 1)
@@ -77,6 +85,7 @@ func TestGroupLimitsWithRemoteLeader(t *testing.T) {
 	for _, calls := range []int{1, extraGroupMaxCalls/2 - 1, extraGroupMaxCalls / 2} {
 		o := NewQueue()
 		openSession(t, o)
+
 		n := 0
 		for {
 			for range calls {
@@ -87,6 +96,7 @@ func TestGroupLimitsWithRemoteLeader(t *testing.T) {
 			}
 			n++
 		}
+
 		want := maxInFlight + 1
 		if calls == extraGroupMaxCalls/2 {
 			want = maxInFlight
@@ -106,14 +116,17 @@ func TestEntry(t *testing.T) {
 		want = append(want, g...)
 		more <- g
 	}
+
 	send(10)
 	if e, next := BuildEntry(mvcc.EntryVersion, <-more, more); next != nil || !bytes.Equal(e[2:], want) {
 		t.Errorf("a group alone: %d bytes", len(e))
 	}
+
 	want = nil
 	for _, size := range []int{10, 1000, 200 << 10, 60 << 10, 1 << 20, 5, 6} {
 		send(size)
 	}
+
 	var got []byte
 	var sizes []int
 	for next := <-more; next != nil; {
@@ -125,6 +138,7 @@ func TestEntry(t *testing.T) {
 		}
 		got = append(got, e[2:]...)
 	}
+
 	if !bytes.Equal(got, want) || len(sizes) != 4 {
 		t.Errorf("%d bytes of %d in entries of %d", len(got), len(want), sizes)
 	}

@@ -20,6 +20,7 @@ func (q *Queue) requeueLostGroups(bs []*sentGroup) {
 			}
 		}
 	}
+
 	if len(again) > 0 {
 		q.waiting = append(again, q.waiting...)
 	}
@@ -29,10 +30,12 @@ func (q *Queue) requeueLostGroups(bs []*sentGroup) {
 func (q *Queue) Rejected(seq uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if seq == 0 {
 		q.nonce = 0
 		return
 	}
+
 	for i, b := range q.inFlight {
 		if b.seq == seq {
 			q.inFlight = append(q.inFlight[:i:i], q.inFlight[i+1:]...)
@@ -51,6 +54,7 @@ func (q *Queue) Denied(seq uint64, why map[int]error) {
 		if b.seq != seq {
 			continue
 		}
+
 		q.inFlight = append(q.inFlight[:i:i], q.inFlight[i+1:]...)
 		var rest []*Call
 		for k, c := range b.calls {
@@ -61,14 +65,17 @@ func (q *Queue) Denied(seq uint64, why map[int]error) {
 				rest = append(rest, c)
 			}
 		}
+
 		b.calls = rest
 		q.requeueLostGroups([]*sentGroup{b})
 		break
 	}
 	q.mu.Unlock()
+
 	for _, f := range ended {
 		f()
 	}
+
 	q.Wake()
 }
 
@@ -110,6 +117,7 @@ func (q *Queue) Applied(session, seq uint64, ops [][]byte, outs []mvcc.Outcome) 
 		q.mu.Unlock()
 		return
 	}
+
 	n := 0
 	var got *sentGroup
 	for n < len(q.inFlight) && q.inFlight[n].seq <= seq {
@@ -118,24 +126,29 @@ func (q *Queue) Applied(session, seq uint64, ops [][]byte, outs []mvcc.Outcome) 
 		}
 		n++
 	}
+
 	if got != nil && !got.matchesOps(ops) {
 		got = nil
 	}
+
 	lost := q.inFlight[:n]
 	if got != nil {
 		lost = lost[:n-1]
 	}
+
 	q.requeueLostGroups(lost)
 	q.inFlight = append([]*sentGroup(nil), q.inFlight[n:]...)
 	if seq > q.seq { // a forged sequence number has made the session unusable
 		q.session = 0
 	}
 	q.mu.Unlock()
+
 	if got != nil {
 		for i, c := range got.calls {
 			c.setOutcome(outs[i], nil)
 		}
 	}
+
 	q.Wake()
 }
 
@@ -161,21 +174,25 @@ func (q *Queue) SnapshotRestored(last uint64, known bool) {
 		// A session may have expired before or after its groups.
 		n++
 	}
+
 	gone := q.inFlight[:n]
 	q.inFlight = append([]*sentGroup(nil), q.inFlight[n:]...)
 	if !known || last > q.seq {
 		q.session, q.nonce = 0, 0
 	}
+
 	q.needsProbe = len(q.inFlight) > 0
 	for _, b := range gone {
 		q.unknown += uint64(len(b.calls))
 	}
 	q.mu.Unlock()
+
 	for _, b := range gone {
 		for _, c := range b.calls {
 			c.setOutcome(mvcc.Outcome{}, ErrUnknownOutcome)
 		}
 	}
+
 	q.Wake()
 }
 
@@ -185,12 +202,15 @@ func (q *Queue) Close(err error) {
 	if q.closed == nil {
 		q.closed = err
 	}
+
 	queue, inFlight := q.waiting, q.inFlight
 	q.waiting, q.inFlight = nil, nil
 	q.mu.Unlock()
+
 	for _, c := range queue {
 		c.setOutcome(mvcc.Outcome{}, err)
 	}
+
 	for _, b := range inFlight {
 		for _, c := range b.calls {
 			c.setOutcome(mvcc.Outcome{}, fmt.Errorf("%w: %w", ErrUnknownOutcome, err))

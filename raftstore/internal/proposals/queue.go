@@ -128,9 +128,11 @@ func (q *Queue) Add(c *Call) error {
 		q.waiting = append(q.waiting, c)
 	}
 	q.mu.Unlock()
+
 	if err == nil {
 		q.Wake()
 	}
+
 	return err
 }
 
@@ -138,17 +140,20 @@ func (q *Queue) Add(c *Call) error {
 func (q *Queue) Abandon(c *Call) (inFlight bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	c.abandoned = true
 	if c.inFlight {
 		q.unknown++
 		return true
 	}
+
 	// Without a leader nothing drains the queue, so abandoned calls must not accumulate in it.
 	c.op = nil
 	q.abandoned++
 	if q.abandoned > 64 && q.abandoned > len(q.waiting)/2 {
 		q.waiting, q.abandoned = slices.DeleteFunc(q.waiting, func(c *Call) bool { return c.abandoned }), 0
 	}
+
 	return false
 }
 
@@ -170,6 +175,7 @@ func (q *Queue) YieldToCallers() {
 func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group []byte, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if q.session == 0 {
 		if q.nonce != 0 && !q.needsProbe {
 			return 0, nil, false
@@ -178,15 +184,18 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 		q.nonce, q.sessionRequestedAt, q.needsProbe = rand.Uint64()|1, now, false
 		return 0, mvcc.AppendGroup(nil, 0, q.nonce, 0), true
 	}
+
 	if q.needsProbe && len(q.inFlight) > 0 {
 		q.needsProbe, q.probedAt = false, now
 		q.seq++
 		return q.seq, mvcc.AppendGroup(nil, q.session, q.seq, 0), true
 	}
+
 	q.needsProbe = false
 	if !q.hasWindowSpace(remoteLeader) {
 		return 0, nil, false
 	}
+
 	b := &sentGroup{sent: now}
 	size, n := 0, 0
 	for _, c := range q.waiting {
@@ -200,8 +209,10 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 			c.inFlight = true
 		}
 	}
+
 	q.abandoned = max(q.abandoned-(n-len(b.calls)), 0)
 	clear(q.waiting[:n])
+
 	q.waiting = q.waiting[n:]
 	if len(q.waiting) == 0 {
 		q.waiting = nil
@@ -209,13 +220,16 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 	if len(b.calls) == 0 {
 		return 0, nil, false
 	}
+
 	q.seq++
 	b.seq = q.seq
 	q.inFlight = append(q.inFlight, b)
+
 	group = mvcc.AppendGroup(make([]byte, 0, size+32), q.session, b.seq, len(b.calls))
 	for _, c := range b.calls {
 		group = append(group, c.op...)
 	}
+
 	return b.seq, group, true
 }
 

@@ -27,14 +27,17 @@ func TestExactlyOnce(t *testing.T) {
 			left  map[string]bool // may still be applied?
 			gone  map[string]bool
 		}
+
 		nodes := make([]*node, 1+rng.Intn(3))
 		for i := range nodes {
 			nodes[i] = &node{NewQueue(), map[string]*Call{}, map[string]bool{}, map[string]bool{}}
 		}
+
 		state := mvcc.New()
 		var wire [][]byte
 		index, made := uint64(0), 0
 		now := time.Now()
+
 		apply := func(b []byte) {
 			index++
 			skip := rng.Intn(40) == 0 // this node sees a snapshot instead
@@ -57,11 +60,14 @@ func TestExactlyOnce(t *testing.T) {
 							n.out.SessionExpired(session)
 						}
 					}
+
 					return err
 				})
+
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			state.SetApplied(index, 1)
 			if rng.Intn(100) == 0 { // so many other nodes that the state forgets these
 				for range 1100 {
@@ -71,12 +77,14 @@ func TestExactlyOnce(t *testing.T) {
 				}
 			}
 		}
+
 		send := func(n *node, kind bool) {
 			for {
 				seq, b, ok := n.out.NextGroup(now, false)
 				if !ok {
 					return
 				}
+
 				switch {
 				case kind:
 					apply(b)
@@ -91,6 +99,7 @@ func TestExactlyOnce(t *testing.T) {
 				}
 			}
 		}
+
 		for range 300 {
 			now = now.Add(100 * time.Millisecond)
 			n := nodes[rng.Intn(len(nodes))]
@@ -130,6 +139,7 @@ func TestExactlyOnce(t *testing.T) {
 				}
 			}
 		}
+
 		for range 20 { // no more faults
 			now = now.Add(time.Minute)
 			for _, n := range nodes {
@@ -137,9 +147,11 @@ func TestExactlyOnce(t *testing.T) {
 				send(n, true)
 			}
 		}
+
 		for _, b := range wire { // deliver the delayed messages
 			apply(b)
 		}
+
 		view := state.View()
 		for i, n := range nodes {
 			for key, c := range n.calls {
@@ -147,6 +159,7 @@ func TestExactlyOnce(t *testing.T) {
 				if v.Exists() && v.Count() != 1 {
 					t.Fatalf("seed %d: %s was applied %d times", seed, key, v.Count())
 				}
+
 				if n.gone[key] {
 					if v.Exists() && !n.left[key] {
 						t.Errorf("seed %d node %d: %s was applied after its caller was told that it would not be",
@@ -154,11 +167,13 @@ func TestExactlyOnce(t *testing.T) {
 					}
 					continue
 				}
+
 				select {
 				case <-c.Done():
 				default:
 					t.Fatalf("seed %d node %d: %s has no outcome", seed, i, key)
 				}
+
 				out, err := c.Outcome()
 				switch {
 				case errors.Is(err, ErrUnknownOutcome):
@@ -171,10 +186,12 @@ func TestExactlyOnce(t *testing.T) {
 					told++
 				}
 			}
+
 			_, r, _ := n.out.Stats()
 			again += r
 		}
 	}
+
 	t.Logf("%d acknowledged, %d unknown, %d sent again", told, unknowns, again)
 	if told == 0 || unknowns == 0 || again == 0 || unknowns > told/5 {
 		t.Error("the test does not test")
@@ -201,9 +218,11 @@ func TestClose(t *testing.T) {
 	if _, _, ok := o.NextGroup(time.Now(), false); !ok {
 		t.Fatal("nothing to send")
 	}
+
 	if err := o.Add(queued); err != nil {
 		t.Fatal(err)
 	}
+
 	end := errors.New("end")
 	o.Close(end)
 	<-inFlight.Done()
@@ -214,6 +233,7 @@ func TestClose(t *testing.T) {
 	if _, err := queued.Outcome(); !errors.Is(err, end) || errors.Is(err, ErrUnknownOutcome) {
 		t.Error(err)
 	}
+
 	if err := o.Add(NewCall(nil)); !errors.Is(err, end) {
 		t.Error(err)
 	}

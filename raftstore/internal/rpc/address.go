@@ -50,6 +50,7 @@ func CheckAddresses(listen, advertise string) (badListen, badAdvertise string) {
 	case isWildcard(advertisedHost):
 		badAdvertise = fmt.Sprintf("%q names no address", advertise)
 	}
+
 	return badListen, badAdvertise
 }
 

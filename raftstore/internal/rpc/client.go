@@ -46,14 +46,17 @@ func (c *Client) Call(kind byte, body []byte, done func(body []byte, err error))
 		done(nil, cmp.Or(err, ErrConnectionLost))
 		return
 	}
+
 	c.lastCallID++
 	c.pending[c.lastCallID] = pendingCall{time.Now(), done}
 	f := encodeFrame(kind, c.lastCallID, body)
+
 	w := c.writer
 	if w == nil {
 		c.backlog = append(c.backlog, f)
 	}
 	c.mu.Unlock()
+
 	if w != nil {
 		w.enqueueFrame(f) // on failure, runConnection completes the call
 	}
@@ -88,33 +91,42 @@ func (c *Client) dialAndReadReplies() error {
 	} else {
 		peerConn, err = c.endpoint.dialAddress(ctx, purposeCall, "", c.addr)
 	}
+
 	cancel()
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrConnectionLost, err)
 	}
+
 	w := newFrameWriter(peerConn)
 	defer w.closeConnection()
+
 	c.endpoint.goUnlessDisconnected(w.runWriteLoop)
 	c.mu.Lock()
+
 	c.writer, c.peer = w, peerConn.peer
 	for _, f := range c.backlog { // under the lock to keep the order; enqueueFrame does not block
 		w.enqueueFrame(f)
 	}
+
 	c.backlog = nil
 	c.mu.Unlock()
+
 	r := bufio.NewReaderSize(peerConn, callBuffer)
 	for {
 		kind, number, body, err := readFrame(r)
 		if err != nil || kind != kindReply || len(body) == 0 {
 			return nil
 		}
+
 		c.mu.Lock()
 		p, ok := c.pending[number]
 		delete(c.pending, number)
 		c.mu.Unlock()
+
 		if !ok {
 			continue
 		}
+
 		switch Status(body[0]) {
 		case OK:
 			p.done(body[1:], nil)
@@ -142,6 +154,7 @@ func (e *Endpoint) ClientAt(addr string) *Client {
 func (e *Endpoint) getOrStartClient(key string, fresh *Client) *Client {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	if c := e.clients[key]; c != nil {
 		c.mu.Lock()
 		good := c.failure == nil || time.Since(c.failedAt) < e.cfg.RedialDelay
@@ -150,11 +163,13 @@ func (e *Endpoint) getOrStartClient(key string, fresh *Client) *Client {
 			return c
 		}
 	}
+
 	fresh.endpoint, fresh.pending = e, map[uint64]pendingCall{}
 	if e.disconnected {
 		fresh.failure, fresh.failedAt = errClosed, time.Now()
 		return fresh
 	}
+
 	e.clients[key] = fresh
 	e.wg.Go(fresh.runConnection)
 	return fresh
@@ -172,12 +187,14 @@ func (e *Endpoint) PruneClients(now time.Time) {
 				break
 			}
 		}
+
 		if c.failure != nil && now.Sub(c.failedAt) > time.Minute {
 			delete(e.clients, key)
 		}
 		c.mu.Unlock()
 	}
 	e.mu.Unlock()
+
 	for _, w := range stuck {
 		w.closeConnection()
 	}

@@ -30,6 +30,7 @@ func (e *Endpoint) candidateAddresses(id datadir.NodeID) (addrs []string) {
 func (e *Endpoint) IsPortClosed(id datadir.NodeID) bool {
 	ctx, cancel := context.WithTimeout(e.ctx, e.cfg.Timeout)
 	defer cancel()
+
 	addrs := e.candidateAddresses(id)
 	for _, a := range addrs {
 		c, err := e.cfg.Network.DialContext(ctx, "tcp", a)
@@ -41,6 +42,7 @@ func (e *Endpoint) IsPortClosed(id datadir.NodeID) bool {
 			return false
 		}
 	}
+
 	return len(addrs) > 0
 }
 
@@ -50,10 +52,12 @@ func (e *Endpoint) dialNode(ctx context.Context, purpose byte, to datadir.NodeID
 	if len(addrs) == 0 {
 		return nil, fmt.Errorf("rpc: no address of %s is known", to)
 	}
+
 	end, ok := ctx.Deadline()
 	if !ok {
 		end = time.Now().Add(e.cfg.Timeout)
 	}
+
 	share := time.Until(end) / time.Duration(len(addrs))
 	var errs []error
 	for _, a := range addrs {
@@ -65,6 +69,7 @@ func (e *Endpoint) dialNode(ctx context.Context, purpose byte, to datadir.NodeID
 		}
 		errs = append(errs, err)
 	}
+
 	return nil, errors.Join(errs...)
 }
 
@@ -74,29 +79,35 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 	if err := e.checkDialBackoff(key); err != nil {
 		return nil, err
 	}
+
 	nc, err := e.cfg.Network.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		e.recordConnOutcome("to "+addr, err)
 		return nil, err
 	}
+
 	nc, err = prepareOutbound(nc, e.cfg.TLS, to.Name())
 	if err != nil {
 		return nil, err
 	}
+
 	c := e.registerConn(nc)
 	if c == nil {
 		return nil, errClosed
 	}
+
 	end, _ := ctx.Deadline()
 	_ = c.SetDeadline(end)
 	peer, err := e.sendHello(ctx, c, purpose, to)
 	e.updateDialBackoff(key, err)
 	e.recordConnOutcome("to "+addr, err)
+
 	if err != nil {
 		c.closeAbruptly()
 		e.recordFailedHello("out", addr, err)
 		return nil, err
 	}
+
 	_ = c.SetDeadline(time.Time{})
 	e.SetPeerAddress(peer.id, peer.addr)
 	c.peer, c.traffic = peer.id, e.TrafficWith(peer.id)
@@ -109,11 +120,13 @@ func prepareOutbound(nc net.Conn, base *tls.Config, nodeName string) (net.Conn, 
 	if base == nil {
 		return nc, nil
 	}
+
 	cfg, err := certs.Dialling(base, nc, nodeName)
 	if err != nil {
 		_ = nc.Close()
 		return nil, fmt.Errorf("rpc: TLS configuration: %w", err)
 	}
+
 	return tls.Client(nc, cfg), nil
 }
 

@@ -94,23 +94,28 @@ func Listen(cfg Config) (*Endpoint, error) {
 		warnedAt: map[string]time.Time{}, backoffs: map[string]dialBackoff{}, traffic: map[string]*Traffic{},
 		failures: map[string]connFailure{}, seeds: map[string]*resolvedSeed{}, sessions: map[*serverSession]struct{}{},
 	}
+
 	e.raft = &StreamLayer{endpoint: e, accepted: make(chan *raftConn), closed: make(chan struct{})}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	ctx, cancel := context.WithTimeout(e.ctx, helloTimeout)
 	defer cancel()
+
 	l, err := cfg.Network.Listen(ctx, "tcp", cfg.Listen)
 	if err != nil {
 		e.cancel()
 		return nil, err
 	}
+
 	e.listener = l
 	if a, err := netip.ParseAddrPort(l.Addr().String()); err == nil {
 		e.addr = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
 	}
+
 	e.cfg.Advertise = completeAdvertise(cfg.Advertise, e.addr)
 	if cfg.TLS != nil {
 		e.serverTLS = certs.Mutual(cfg.TLS)
 	}
+
 	return e, nil
 }
 
@@ -131,15 +136,18 @@ func (e *Endpoint) Disconnect() {
 		e.mu.Unlock()
 		return
 	}
+
 	e.disconnected = true
 	all := make([]*conn, 0, len(e.open))
 	for c := range e.open {
 		all = append(all, c)
 	}
 	e.mu.Unlock()
+
 	close(e.stop)
 	e.cancel()
 	_ = e.listener.Close()
+
 	for _, c := range all {
 		c.closeAbruptly()
 	}
@@ -224,14 +232,17 @@ func (c *conn) closeAbruptly() {
 func (e *Endpoint) registerConn(nc net.Conn) *conn {
 	c := &conn{Conn: nc, endpoint: e}
 	e.mu.Lock()
+
 	ended := e.disconnected
 	if !ended {
 		e.open[c] = struct{}{}
 	}
 	e.mu.Unlock()
+
 	if ended {
 		_ = nc.Close()
 		return nil
 	}
+
 	return c
 }

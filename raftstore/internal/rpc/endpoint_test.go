@@ -56,6 +56,7 @@ func listen(t *testing.T, n *memnet.Net, name string, mod func(*Config)) *testEn
 			e.mu.Lock()
 			e.got = append(e.got, c)
 			e.mu.Unlock()
+
 			switch c.Kind {
 			case 1:
 				reply(OK, c.Body)
@@ -66,15 +67,19 @@ func listen(t *testing.T, n *memnet.Net, name string, mod func(*Config)) *testEn
 			}
 		},
 	}
+
 	if mod != nil {
 		mod(&cfg)
 	}
+
 	m, err := Listen(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	e.Endpoint = m
 	t.Cleanup(m.Close)
+
 	m.Serve()
 	return e
 }
@@ -109,9 +114,11 @@ func TestCalls(t *testing.T) {
 		if first := a.ClientFor(bid); first != a.ClientFor(bid) || a.ClientAt("b:7") == a.ClientFor(bid) {
 			t.Error("links are not shared")
 		}
+
 		if _, err := callAndWait(a.ClientFor(bid), 2, nil); !errors.Is(err, ErrNotLeader) {
 			t.Error(err)
 		}
+
 		var no *RefusedError
 		if _, err := callAndWait(a.ClientFor(bid), 3, nil); !errors.As(err, &no) || no.Reason != "no" {
 			t.Error(err)
@@ -119,6 +126,7 @@ func TestCalls(t *testing.T) {
 		if out, err := callAndWait(a.ClientAt("b:7"), 1, make([]byte, 3<<20)); err != nil || len(out) != 3<<20 {
 			t.Error(len(out), err)
 		}
+
 		var wg sync.WaitGroup
 		for i := range 200 {
 			wg.Go(func() {
@@ -128,10 +136,12 @@ func TestCalls(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		if a.PeerAddress(bid) != b.Addr().String() || b.PeerAddress(a.identity().ID) != a.Addr().String() {
 			t.Error("they did not tell each other where they are")
 		}
+
 		for i := range b.got {
 			if b.got[i].From != a.identity().ID {
 				t.Error(b.got[i].From)
@@ -153,15 +163,18 @@ func TestConnectionLost(t *testing.T) {
 		if err := <-lost; !errors.Is(err, ErrConnectionLost) {
 			t.Error(err)
 		}
+
 		if _, err := callAndWait(a.ClientFor(id), 1, nil); !errors.Is(err, ErrConnectionLost) {
 			t.Error(err)
 		}
+
 		b.Close()
 		again := listen(t, n, "b", nil)
 		time.Sleep(200 * time.Millisecond)
 		if out, err := callAndWait(a.ClientFor(again.identity().ID), 1, []byte("x")); err != nil || string(out) != "x" {
 			t.Error(err)
 		}
+
 		// A peer that does not reply is dropped.
 		n.Cut("b", "a")
 		a.ClientFor(id).Call(1, nil, func(_ []byte, err error) { lost <- err })
@@ -169,6 +182,7 @@ func TestConnectionLost(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 			a.PruneClients(time.Now())
 		}
+
 		select {
 		case err := <-lost:
 			if !errors.Is(err, ErrConnectionLost) {
@@ -177,13 +191,16 @@ func TestConnectionLost(t *testing.T) {
 		default:
 			t.Error("a silent peer is waited for")
 		}
+
 		// So is one with more than maxPending unanswered calls.
 		n.Heal()
 		time.Sleep(time.Second)
+
 		done := make(chan error, 3*maxPending)
 		for range 2 * maxPending {
 			a.ClientFor(id).Call(9, nil, func(_ []byte, err error) { done <- err })
 		}
+
 		a.Close()
 		for range 2 * maxPending {
 			if err := <-done; err == nil {
@@ -198,6 +215,7 @@ func TestHelloRefuses(t *testing.T) {
 		a, b := listen(t, n, "a", nil), listen(t, n, "b", nil)
 		other := listen(t, n, "other", func(c *Config) { c.Cluster = "d" })
 		var no *RefusedError
+
 		dial := func(from *testEndpoint, purpose byte, to datadir.NodeID, addr string) error {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			defer cancel()
@@ -207,17 +225,20 @@ func TestHelloRefuses(t *testing.T) {
 			}
 			return err
 		}
+
 		one, two := datadir.ClusterID{1}, datadir.ClusterID{2}
 		err := dial(a, purposeCall, "", "other:7")
 		if !errors.As(err, &no) || !errors.Is(err, ErrCluster) || !errors.Is(a.RecentRefusal(), ErrCluster) {
 			t.Errorf("another name: %v", err)
 		}
+
 		if err := dial(a, purposeCall, "b#ffffffffffffffff", "b:7"); !errors.As(err, &no) {
 			t.Errorf("another node: %v", err)
 		}
 		if err := dial(a, purposeRaft, b.identity().ID, "b:7"); !errors.As(err, &no) {
 			t.Errorf("Raft without a cluster: %v", err)
 		}
+
 		a.updateIdentity(func(i *datadir.Identity) { i.Cluster = one })
 		if err := dial(a, purposeCall, b.identity().ID, "b:7"); err != nil {
 			t.Errorf("one without a cluster: %v", err)
@@ -225,14 +246,17 @@ func TestHelloRefuses(t *testing.T) {
 		if err := dial(a, purposeRaft, b.identity().ID, "b:7"); !errors.As(err, &no) {
 			t.Errorf("Raft with one without a cluster: %v", err)
 		}
+
 		b.updateIdentity(func(i *datadir.Identity) { i.Cluster = two })
 		if err := dial(a, purposeCall, b.identity().ID, "b:7"); !errors.As(err, &no) {
 			t.Errorf("another cluster: %v", err)
 		}
+
 		b.updateIdentity(func(i *datadir.Identity) { i.Cluster = one })
 		if err := dial(a, purposeRaft, b.identity().ID, "b:7"); err != nil {
 			t.Errorf("Raft: %v", err)
 		}
+
 		strict := listen(t, n, "strict", func(c *Config) { c.MayVote = func(name string) bool { return name == "b" } })
 		strict.updateIdentity(func(i *datadir.Identity) { i.Cluster = one })
 		for _, from := range []*testEndpoint{a, b} {
@@ -242,6 +266,7 @@ func TestHelloRefuses(t *testing.T) {
 				t.Errorf("%s and one that does not let it vote: %v, %v", from.identity().ID, raft, call)
 			}
 		}
+
 		if mine, theirs := a.Refusals().Cluster, other.Refusals().Cluster; mine == 0 || theirs != 1 {
 			t.Errorf("another cluster's was counted %d and %d times", mine, theirs)
 		}
@@ -255,9 +280,11 @@ func TestRaftStream(t *testing.T) {
 		for _, e := range []*testEndpoint{a, b} {
 			e.updateIdentity(func(i *datadir.Identity) { i.Cluster = datadir.ClusterID{1} })
 		}
+
 		if got := b.RaftStreamLayer().Addr().String(); got != string(b.identity().ID) {
 			t.Error(got)
 		}
+
 		accepted := make(chan net.Conn, 1)
 		go func() {
 			c, err := b.RaftStreamLayer().Accept()
@@ -266,36 +293,45 @@ func TestRaftStream(t *testing.T) {
 			}
 			accepted <- c
 		}()
+
 		c, err := a.RaftStreamLayer().Dial(raft.ServerAddress(b.identity().ID), time.Second)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		peer := <-accepted
 		go func() { _, _ = c.Write([]byte("x")) }()
+
 		var buf [1]byte
 		if _, err := io.ReadFull(peer, buf[:]); err != nil || buf[0] != 'x' {
 			t.Error(err)
 		}
+
 		if a.Connections() != 1 || b.Connections() != 1 {
 			t.Error(a.Connections(), b.Connections())
 		}
+
 		b.Disconnect()
 		if _, err := peer.Read(buf[:]); err == nil {
 			t.Error("a connection outlives the cut")
 		}
+
 		closed := make(chan struct{})
 		go func() { b.Close(); close(closed) }()
 		synctest.Wait()
+
 		select {
 		case <-closed:
 			t.Error("Close did not wait for a connection that was accepted")
 		default:
 		}
+
 		_ = peer.Close()
 		<-closed
 		if _, err := a.RaftStreamLayer().Dial("b#ffffffffffffffff", time.Second); err == nil {
 			t.Error("another node was reached")
 		}
+
 		_ = b.RaftStreamLayer().Close()
 		if _, err := b.RaftStreamLayer().Accept(); !errors.Is(err, net.ErrClosed) {
 			t.Error(err)
@@ -315,6 +351,7 @@ func TestUnidentifiedConnectionLimit(t *testing.T) {
 			}
 			defer c.Close()
 		}
+
 		time.Sleep(10 * time.Millisecond)
 		if got := b.Connections(); got != maxUnidentified {
 			t.Errorf("%d connections are open", got)
@@ -322,12 +359,15 @@ func TestUnidentifiedConnectionLimit(t *testing.T) {
 		if _, err := callAndWait(a.ClientFor(b.identity().ID), 1, nil); err != nil {
 			t.Error(err)
 		}
+
 		time.Sleep(2 * helloTimeout)
 		if got := b.Connections(); got != 1 {
 			t.Errorf("%d connections are open", got)
 		}
+
 		b.mu.Lock()
 		defer b.mu.Unlock()
+
 		if len(b.unidentified) != 0 {
 			t.Errorf("%d are remembered", len(b.unidentified))
 		}
@@ -342,16 +382,19 @@ func TestMutual(t *testing.T) {
 		by := certs.Mutual(&tls.Config{
 			GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return weak, nil },
 		})
+
 		chosen, err := by.GetConfigForClient(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		all["chosen"] = chosen
 		for name, c := range all {
 			if c.ClientAuth != tls.RequireAndVerifyClientCert {
 				t.Errorf("%s: %v was left as %v", name, auth, c.ClientAuth)
 			}
 		}
+
 		if weak.ClientAuth != auth {
 			t.Error("the caller's Config was changed")
 		}
@@ -368,15 +411,18 @@ func exchangeRawBytes(t *testing.T, say []byte) []byte {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_ = c.SetDeadline(time.Now().Add(time.Minute))
 		_, _ = c.Write(say)
 		if cw, ok := c.(interface{ CloseWrite() error }); ok {
 			_ = cw.CloseWrite()
 		}
+
 		out, _ = io.ReadAll(c)
 		_ = c.Close()
 		b.Close()
 	})
+
 	return out
 }
 
@@ -398,9 +444,11 @@ func TestMalformedHello(t *testing.T) {
 	if err := error(&RefusedError{code: helloVersion}); !errors.Is(err, ErrVersion) || errors.Is(err, ErrCluster) {
 		t.Error("that is not ErrVersion")
 	}
+
 	if out := exchangeRawBytes(t, rawHello(1, 9, "c")); len(out) == 0 || out[0] != helloOK {
 		t.Errorf("one that speaks ours too is told %q", out)
 	}
+
 	// An oversized frame, and an unsolicited response.
 	for _, bad := range [][]byte{
 		{0xff, 0xff, 0xff, 0xff, 1, 0, 0, 0, 0, 0, 0, 0, 0},

@@ -23,6 +23,7 @@ type connFailure struct {
 func (e *Endpoint) recordConnOutcome(peer string, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	delete(e.failures, peer)
 	if err == nil {
 		return
@@ -30,12 +31,15 @@ func (e *Endpoint) recordConnOutcome(peer string, err error) {
 	if len(e.failures) >= maxRefusalRecords {
 		clear(e.failures)
 	}
+
 	var refused *RefusedError
 	f := connFailure{err.Error(), errors.As(err, &refused) || errors.Is(err, ErrCertificate), time.Now()}
+
 	var op *net.OpError
 	if !f.refusal && errors.As(err, &op) {
 		f.reason = op.Err.Error() // without the local port, which differs each time
 	}
+
 	e.failures[peer] = f
 }
 
@@ -54,11 +58,14 @@ func (e *Endpoint) DescribeFailures() string {
 		}
 	}
 	e.mu.Unlock()
+
 	slices.Sort(refusals)
 	slices.Sort(others)
+
 	all := slices.Concat(refusals, others)
 	if more := len(all) - maxFailuresNamed; more > 0 {
 		all = append(all[:maxFailuresNamed], fmt.Sprintf("and %d more", more))
 	}
+
 	return strings.Join(all, "; ")
 }

@@ -21,15 +21,18 @@ func TestGolden(t *testing.T) {
 		addr:        "10.0.0.1:7000",
 		to:          "b#fedcba9876543210",
 	}
+
 	got := append(rawHello(1, 1, "c"), h.encodeBody()...)
 	got = append(got, encodeFrame(3, 77, []byte("a "), []byte("call"))...)
 	got = append(got, encodeFrame(kindReply, 77, []byte{byte(Refused)}, []byte("why"))...)
+
 	const name = "testdata/wire.v1"
 	if *update {
 		if err := errors.Join(os.MkdirAll("testdata", 0o755), os.WriteFile(name, got, 0o644)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(name)
 	if err != nil {
 		t.Fatal(err)
@@ -37,9 +40,11 @@ func TestGolden(t *testing.T) {
 	if !bytes.Equal(got, want) {
 		t.Error("nodes talk in another way: raise the version, and keep talking this one")
 	}
+
 	if back, err := decodeHello(h.encodeBody(), true); err != nil || back != h {
 		t.Errorf("%+v, %v", back, err)
 	}
+
 	// The lower of the two versions is negotiated.
 	out := exchangeRawBytes(t, rawHello(1, 9, "c"))
 	if len(out) < 3 || out[0] != helloOK || out[1] != versionMax || out[2] != 0 {

@@ -65,6 +65,7 @@ func (w *frameWriter) runWriteLoop() {
 		case <-w.done:
 			return
 		}
+
 		for more := true; more; {
 			select {
 			case f := <-w.out:
@@ -75,6 +76,7 @@ func (w *frameWriter) runWriteLoop() {
 				more = false
 			}
 		}
+
 		if err := b.Flush(); err != nil {
 			return
 		}
@@ -86,11 +88,13 @@ func encodeFrame(kind byte, number uint64, body ...[]byte) []byte {
 	for _, b := range body {
 		n += len(b)
 	}
+
 	f := binary.LittleEndian.AppendUint32(make([]byte, 0, frameHeader+n), uint32(n))
 	f = codec.AppendUint64(append(f, kind), number)
 	for _, b := range body {
 		f = append(f, b...)
 	}
+
 	return f
 }
 
@@ -103,10 +107,12 @@ func readFrameUpTo(r *bufio.Reader, limit uint32) (kind byte, number uint64, bod
 	if _, err := io.ReadFull(r, h[:]); err != nil {
 		return 0, 0, nil, err
 	}
+
 	n := binary.LittleEndian.Uint32(h[:])
 	if n > limit || n > maxFrame && h[4] != KindForward {
 		return 0, 0, nil, fmt.Errorf("rpc: frame of %d bytes", n)
 	}
+
 	body = make([]byte, n)
 	_, err = io.ReadFull(r, body)
 	return h[4], binary.LittleEndian.Uint64(h[5:]), body, err

@@ -22,26 +22,31 @@ func (e *Endpoint) ServeGuest(ctx context.Context, nc net.Conn, serve func(conte
 	// connection only after the hello, so that silent guests do not use up the peers' limits.
 	c := &conn{Conn: struct{ net.Conn }{nc}, isGuest: true}
 	defer c.closeAbruptly()
+
 	e.mu.Lock()
 	isOver := e.disconnected
 	if !isOver {
 		e.wg.Add(1)
 	}
 	e.mu.Unlock()
+
 	if isOver {
 		return errClosed
 	}
 	defer e.wg.Done()
 	defer context.AfterFunc(ctx, c.closeAbruptly)()
 	defer context.AfterFunc(e.ctx, c.closeAbruptly)()
+
 	_ = c.SetDeadline(time.Now().Add(helloTimeout))
 	if _, _, err := e.receiveHello(c); err != nil {
 		return err
 	}
+
 	registered := e.registerConn(c)
 	if registered == nil {
 		return errClosed
 	}
+
 	registered.isGuest = true
 	e.serveSession(registered, serve)
 	return nil

@@ -69,6 +69,7 @@ func (r *RefusedError) Is(target error) bool {
 	case helloDenied:
 		return target == ErrDenied
 	}
+
 	return false
 }
 
@@ -120,29 +121,36 @@ func exchangeHellos(ctx context.Context, c *conn, purpose byte, me hello, cfg *t
 	if err := c.handshakeTLS(ctx); err != nil {
 		return peer, err
 	}
+
 	body := me.encodeBody()
 	b := append([]byte{purpose}, magic...)
 	b = binary.LittleEndian.AppendUint16(b, versionMin)
 	b = binary.LittleEndian.AppendUint16(b, versionMax)
+
 	b = binary.LittleEndian.AppendUint16(b, uint16(len(body)))
 	if _, err := c.Write(append(b, body...)); err != nil {
 		return peer, err
 	}
+
 	var head [5]byte
 	if _, err := io.ReadFull(c, head[:]); err != nil {
 		return peer, certs.Opinion(ErrCertificate, err)
 	}
+
 	n := binary.LittleEndian.Uint16(head[3:])
 	if n > maxHello {
 		return peer, codec.ErrMalformed
 	}
+
 	body = make([]byte, n)
 	if _, err := io.ReadFull(c, body); err != nil {
 		return peer, err
 	}
+
 	if head[0] != helloOK {
 		return peer, &RefusedError{head[0], string(body)}
 	}
+
 	peer, err = decodeHello(body, true)
 	if err != nil {
 		return peer, err
@@ -150,6 +158,7 @@ func exchangeHellos(ctx context.Context, c *conn, purpose byte, me hello, cfg *t
 	if me.to != "" && peer.id != me.to {
 		return peer, fmt.Errorf("rpc: %s answers where %s was expected", peer.id, me.to)
 	}
+
 	return peer, c.verifyPeerName(cfg, peer.id)
 }
 
@@ -157,6 +166,7 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 	ctx, cancel := context.WithTimeout(e.ctx, helloTimeout)
 	err = c.handshakeTLS(ctx)
 	cancel()
+
 	if err != nil {
 		var plain tls.RecordHeaderError
 		if errors.As(err, &plain) && plain.Conn != nil && string(plain.RecordHeader[1:]) == magic[:4] {
@@ -165,55 +175,68 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 		}
 		return 0, peer, err
 	}
+
 	var head [1 + len(magic) + 6]byte
 	if _, err := io.ReadFull(c, head[:]); err != nil {
 		return 0, peer, err
 	}
+
 	purpose = head[0]
 	if _, secured := c.Conn.(*tls.Conn); !secured && head[0] == 22 && head[1] == 3 { // a TLS record with a handshake
 		_, _ = io.CopyN(io.Discard, c, int64(min(binary.BigEndian.Uint16(head[3:]), maxHello))-int64(len(head)-5))
 		_, _ = c.Write(encodeHelloReply(helloCert, versionMax, "")) // the TLS client sees that this is not TLS
 		return 0, peer, fmt.Errorf("%w: the other side speaks TLS, which this node does not", ErrCertificate)
 	}
+
 	if string(head[1:1+len(magic)]) != magic ||
 		purpose != purposeRaft && purpose != purposeCall && (purpose != purposeClient || e.cfg.AdmitClient == nil) {
 		return 0, peer, errors.New("rpc: not a raftstore connection") // other protocols get no reply
 	}
+
 	rest := head[1+len(magic):]
 	low := binary.LittleEndian.Uint16(rest)
 	high := binary.LittleEndian.Uint16(rest[2:])
+
 	n := binary.LittleEndian.Uint16(rest[4:])
 	if n > maxHello {
 		return 0, peer, codec.ErrMalformed
 	}
+
 	body := make([]byte, n)
 	if _, err := io.ReadFull(c, body); err != nil {
 		return 0, peer, err
 	}
+
 	reply := func(code byte, text string) error {
 		_, err := c.Write(encodeHelloReply(code, min(high, versionMax), text))
 		return err
 	}
+
 	refuse := func(code byte, format string, args ...any) (byte, hello, error) {
 		r := &RefusedError{code, fmt.Sprintf(format, args...)}
 		_ = reply(code, r.Reason)
 		return 0, peer, r
 	}
+
 	if high < versionMin || low > versionMax {
 		return refuse(helloVersion, "the caller supports versions %d to %d, the receiver %d to %d",
 			low, high, versionMin, versionMax)
 	}
+
 	peer, err = decodeHello(body, purpose != purposeClient)
 	if err != nil {
 		return 0, peer, err
 	}
+
 	me := e.localHello(peer.id)
 	if purpose == purposeClient {
 		peer.id = ""
 	}
+
 	if err := c.verifyPeerName(e.cfg.TLS, peer.id); err != nil {
 		return refuse(helloCert, "%v", err)
 	}
+
 	switch {
 	case purpose == purposeClient && peer.clusterName != "" && peer.clusterName != me.clusterName:
 		return refuse(helloCluster, "the client asks for cluster %q, and %s belongs to %q",
@@ -240,6 +263,7 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 	case peer.to != "" && peer.to != me.id:
 		return refuse(helloWrongNode, "expected node %s, but this is %s", peer.to, me.id)
 	}
+
 	return purpose, peer, reply(helloOK, string(me.encodeBody()))
 }
 

@@ -41,15 +41,18 @@ func (e *Endpoint) checkDialBackoff(key string) error {
 func (e *Endpoint) updateDialBackoff(key string, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	if !errors.Is(err, ErrCertificate) {
 		delete(e.backoffs, key)
 		return
 	}
+
 	// Shorter than RecentRefusal remembers it.
 	pause := min(max(2*e.backoffs[key].pause, e.cfg.RedialDelay), 5*e.cfg.Timeout)
 	if len(e.backoffs) >= maxRefusalRecords {
 		clear(e.backoffs)
 	}
+
 	e.backoffs[key] = dialBackoff{err, pause, time.Now().Add(pause)}
 }
 
@@ -59,6 +62,7 @@ func (e *Endpoint) recordFailedHello(direction, addr string, err error) {
 	kind := ""
 	host, _, _ := net.SplitHostPort(addr)
 	e.mu.Lock()
+
 	switch {
 	case errors.Is(err, ErrCertificate):
 		kind = "certificate"
@@ -70,12 +74,14 @@ func (e *Endpoint) recordFailedHello(direction, addr string, err error) {
 		kind = "version"
 		e.refused.Version++
 	}
+
 	warn := false
 	if kind != "" {
 		now := time.Now()
 		if direction == "out" {
 			e.lastRefusal, e.lastRefusalAt = fmt.Errorf("%s: %w", addr, err), now
 		}
+
 		key := kind + " " + direction + " " + host
 		if at, known := e.warnedAt[key]; !known || now.Sub(at) >= warnInterval {
 			if !known && len(e.warnedAt) >= maxRefusalRecords {
@@ -85,9 +91,11 @@ func (e *Endpoint) recordFailedHello(direction, addr string, err error) {
 		}
 	}
 	e.mu.Unlock()
+
 	if kind != "" && direction == "in" {
 		e.recordConnOutcome("from "+host, err)
 	}
+
 	if warn {
 		e.cfg.Logger.Warn("refused a connection", "direction", direction, "peer", addr, "error", err)
 	} else {

@@ -31,17 +31,21 @@ func (e *Endpoint) ExpandSeed(seed string) []string {
 	if _, err := netip.ParseAddrPort(seed); err == nil || resolver == nil {
 		return []string{seed}
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	s := e.seeds[seed]
 	if s == nil {
 		s = &resolvedSeed{addrs: []string{seed}}
 		e.seeds[seed] = s
 	}
+
 	if now := time.Now(); now.After(s.expires) && !e.disconnected {
 		s.expires = now.Add(lookupTimeout)
 		e.wg.Go(func() { e.lookUpSeed(resolver, seed, s) })
 	}
+
 	return s.addrs
 }
 
@@ -52,15 +56,18 @@ const lookupTimeout = 15 * time.Second
 func (e *Endpoint) lookUpSeed(resolver hostResolver, seed string, s *resolvedSeed) {
 	ctx, cancel := context.WithTimeout(e.ctx, lookupTimeout)
 	defer cancel()
+
 	name, port, _ := net.SplitHostPort(seed)
 	hosts, err := resolver.LookupHost(ctx, name)
 	e.recordConnOutcome("to "+seed, err)
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	s.expires = time.Now().Add(e.cfg.Timeout)
 	if len(hosts) == 0 {
 		return
 	}
+
 	s.addrs = nil
 	for _, host := range hosts {
 		s.addrs = append(s.addrs, net.JoinHostPort(host, port))

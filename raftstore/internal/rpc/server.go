@@ -11,6 +11,7 @@ import (
 func (e *Endpoint) acceptConnections() {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	<-pause.C
 	for {
 		nc, err := e.listener.Accept()
@@ -24,14 +25,17 @@ func (e *Endpoint) acceptConnections() {
 				return
 			}
 		}
+
 		disableNagle(nc)
 		if e.serverTLS != nil {
 			nc = tls.Server(nc, e.serverTLS)
 		}
+
 		c := e.registerConn(nc)
 		if c == nil {
 			continue
 		}
+
 		e.trackUnidentified(c)
 		if !e.goUnlessDisconnected(func() { e.handleInbound(c) }) {
 			c.closeAbruptly()
@@ -47,6 +51,7 @@ func (e *Endpoint) trackUnidentified(c *conn) {
 		oldest = e.unidentified[0]
 		e.unidentified = slices.Delete(e.unidentified, 0, 1)
 	}
+
 	e.unidentified = append(e.unidentified, c)
 	e.mu.Unlock()
 	if oldest != nil {
@@ -68,38 +73,46 @@ func (e *Endpoint) handleInbound(c *conn) {
 	_ = c.SetDeadline(time.Now().Add(helloTimeout))
 	purpose, peer, err := e.receiveHello(c)
 	e.untrackUnidentified(c)
+
 	if err != nil {
 		c.closeAbruptly()
 		e.recordFailedHello("in", c.RemoteAddr().String(), err)
 		return
 	}
+
 	if purpose == purposeClient {
 		e.serveSession(c, e.cfg.ServeClient)
 		return
 	}
+
 	if e.Connections() > maxOpen {
 		c.closeAbruptly()
 		e.cfg.Logger.Warn("too many connections", "node", string(peer.id), "open", maxOpen)
 		return
 	}
+
 	_ = c.SetDeadline(time.Time{})
 	e.SetPeerAddress(peer.id, peer.addr)
+
 	c.traffic = e.TrafficWith(peer.id)
 	if purpose == purposeCall {
 		e.serveRequests(c, peer)
 		return
 	}
+
 	if e.cfg.IsRaftStuck != nil && e.cfg.IsRaftStuck() {
 		// Each of the leader's retries would hold a connection and its entries.
 		c.closeAbruptly()
 		return
 	}
+
 	lent := &raftConn{conn: c, onClose: func() {
 		if e.cfg.OnRaftConnClosed != nil {
 			e.cfg.OnRaftConnClosed(peer.id)
 		}
 		e.raft.inUse.Done()
 	}}
+
 	e.raft.inUse.Add(1)
 	select {
 	case e.raft.accepted <- lent:
@@ -113,6 +126,7 @@ func (e *Endpoint) handleInbound(c *conn) {
 func (e *Endpoint) serveRequests(c *conn, peer hello) {
 	w := newFrameWriter(c)
 	defer w.closeConnection()
+
 	e.goUnlessDisconnected(w.runWriteLoop)
 	r := bufio.NewReaderSize(c, callBuffer)
 	for {

@@ -64,9 +64,11 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Session, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c := &conn{Conn: nc}
 	stop := context.AfterFunc(ctx, c.closeAbruptly)
 	me := hello{clusterName: d.Cluster}
+
 	server, err := exchangeHellos(ctx, c, purposeClient, me, d.TLS)
 	if !stop() {
 		err = ctx.Err()
@@ -75,10 +77,12 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Session, error) {
 			"it is not the address of a store (Config.Listen), or the node is too old to serve clients: %w", err,
 		)
 	}
+
 	if err != nil {
 		c.closeAbruptly()
 		return nil, err
 	}
+
 	s := &Session{
 		Server:  server.id.Name(),
 		Addr:    addr,
@@ -86,6 +90,7 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Session, error) {
 		ended:   make(chan struct{}),
 		calls:   map[uint64]*Call{},
 	}
+
 	s.writer = newBatchWriter(c, s.goUnlessEnded)
 	s.goroutines.Go(func() { s.readReplies(c) })
 	return s, nil
@@ -132,6 +137,7 @@ func (s *Session) Drain(ctx context.Context, patience time.Duration) {
 		case <-ctx.Done():
 		case <-timer.C:
 		}
+
 		timer.Stop()
 		for _, c := range s.runningCalls() {
 			c.Cancel()
@@ -155,11 +161,13 @@ func (s *Session) retire() {
 		s.isRetired = true
 		close(s.retired)
 	}
+
 	for _, c := range s.calls {
 		if !c.isWrite || s.hasEnded {
 			s.endCall(c, ErrConnectionLost)
 		}
 	}
+
 	isUnused := len(s.calls) == 0
 	s.mu.Unlock()
 	if isUnused {
@@ -187,9 +195,11 @@ func (s *Session) readReplies(c *conn) {
 			s.retire()
 		}
 	}
+
 	s.mu.Lock()
 	s.hasEnded = true
 	s.mu.Unlock()
+
 	s.retire()
 }
 
@@ -197,6 +207,7 @@ func (s *Session) readReplies(c *conn) {
 func (s *Session) deliverFrame(id uint64, f fragment) (isFinished bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	switch c := s.calls[id]; {
 	case c == nil || f.kind < frameFragment || f.kind > frameBusy:
 	case f.kind == frameBusy:
@@ -208,6 +219,7 @@ func (s *Session) deliverFrame(id uint64, f fragment) (isFinished bool) {
 		}
 		chans.Signal(c.arrived)
 	}
+
 	return s.isRetired && len(s.calls) == 0
 }
 
@@ -239,16 +251,20 @@ func (s *Session) Start(request []byte, isWrite bool) (*Call, error) {
 	c := &Call{session: s, isWrite: isWrite, requestBytes: len(request), arrived: make(chan struct{}, 1)}
 	c.fragments = c.first[:0]
 	s.mu.Lock()
+
 	if s.isRetired || !s.load.tryAdd(request) {
 		s.mu.Unlock()
 		return nil, ErrNotBegun
 	}
+
 	s.lastID++
 	c.id, s.calls[s.lastID] = s.lastID, c
 	s.mu.Unlock()
+
 	if !s.writer.queueFrame(frameRequest, c.id, request) {
 		return nil, ErrNotBegun
 	}
+
 	return c, nil
 }
 
@@ -260,6 +276,7 @@ func (c *Call) Receive(ctx context.Context) (message []byte, isLast bool, err er
 		if err != nil {
 			return nil, false, err
 		}
+
 		if !ok {
 			select {
 			case <-c.arrived:
@@ -268,18 +285,22 @@ func (c *Call) Receive(ctx context.Context) (message []byte, isLast bool, err er
 				return nil, false, ctx.Err()
 			}
 		}
+
 		c.received += frameHeader + len(f.body)
 		if c.received >= sessionWindow/4 && f.kind != frameLast {
 			c.grantCredit(c.received)
 			c.received = 0
 		}
+
 		if c.partial != nil {
 			f.body = append(c.partial, f.body...)
 		}
+
 		c.partial = nil
 		if f.kind != frameFragment {
 			return f.body, f.kind == frameLast, nil
 		}
+
 		c.partial = f.body
 	}
 }
@@ -315,11 +336,13 @@ func (c *Call) Nudge() { c.session.writer.queueFrame(frameNudge, c.id, nil) }
 func (c *Call) Close() {
 	s := c.session
 	s.mu.Lock()
+
 	isRunning := c.err == nil
 	if isRunning {
 		s.endCall(c, ErrConnectionLost)
 	}
 	s.mu.Unlock()
+
 	if isRunning {
 		s.writer.queueFrame(frameAbandon, c.id, nil)
 	}
@@ -352,20 +375,25 @@ func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status Ser
 		return status, err
 	}
 	defer call.Close()
+
 	reply, _, err := call.Receive(ctx)
 	if err != nil {
 		return status, err
 	}
+
 	d := codec.Decoder{B: reply}
 	status.IsReady = d.Bool()
 	copy(status.Cluster[:], d.Bytes(uint64(len(status.Cluster))))
+
 	status.Leader = d.Text()
 	for n := d.Count(); n > 0 && d.Err == nil; n-- {
 		status.Addrs = append(status.Addrs, d.Text())
 	}
+
 	if len(d.B) > 0 { // an older node ends here
 		status.TicketsSince = d.Uint()
 		s.AdvanceTickets(status.TicketsSince)
 	}
+
 	return status, d.Err // a later version may add fields
 }

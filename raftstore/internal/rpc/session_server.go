@@ -63,15 +63,18 @@ func (e *Endpoint) serveSession(c *conn, serve func(context.Context, *ServerCall
 	if e.addSession(s) {
 		s.readRequests(c)
 	}
+
 	s.writer.closeConnection()
 	close(s.ended)
 	s.mu.Lock()
 	s.hasEnded = true
 	s.endIdleWorkers()
+
 	for _, call := range s.calls {
 		call.abandonReply()
 	}
 	s.mu.Unlock()
+
 	s.running.Wait()
 	e.mu.Lock()
 	delete(e.sessions, s)
@@ -104,9 +107,11 @@ func (e *Endpoint) DismissClients(ctx context.Context) {
 		sessions = append(sessions, s)
 	}
 	e.mu.Unlock()
+
 	for _, s := range sessions {
 		s.writer.queueFrame(frameLeave, 0, nil)
 	}
+
 	for _, s := range sessions {
 		select {
 		case <-s.ended:
@@ -122,6 +127,7 @@ func (s *serverSession) readRequests(c *conn) {
 		if r.Buffered() == 0 {
 			_ = c.SetDeadline(time.Now().Add(sessionIdleTimeout))
 		}
+
 		kind, id, body, err := readFrame(r)
 		switch {
 		case err != nil:
@@ -140,9 +146,11 @@ func (s *serverSession) readRequests(c *conn) {
 func (s *serverSession) startCall(id uint64, request []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.calls[id] != nil || !s.load.tryAdd(request) {
 		return false
 	}
+
 	call := &ServerCall{Names: s.names, Kind: request[0], Body: request[1:], session: s, id: id, credit: sessionWindow}
 	call.ctx, call.cancel = context.WithCancel(context.Background()) // a common parent would be a common lock
 	s.calls[id] = call
@@ -152,6 +160,7 @@ func (s *serverSession) startCall(id uint64, request []byte) bool {
 	} else {
 		s.running.Go(func() { s.runWorker(call) })
 	}
+
 	return true
 }
 
@@ -165,6 +174,7 @@ func (s *serverSession) runWorker(call *ServerCall) {
 		s.mu.Lock()
 		delete(s.calls, call.id)
 		s.load.removeCall(1 + len(call.Body))
+
 		s.idleWorkers = append(s.idleWorkers, next)
 		if s.hasEnded {
 			s.endIdleWorkers()
@@ -194,10 +204,12 @@ func (s *serverSession) endIdleWorkers() {
 func (s *serverSession) controlCall(kind byte, id uint64, body []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	call := s.calls[id]
 	if call == nil {
 		return
 	}
+
 	switch kind {
 	case frameCancel:
 		call.cancel()
@@ -241,6 +253,7 @@ func (c *ServerCall) sendFragments(endKind byte, message []byte) error {
 	if c.session.writer.conn.isGuest {
 		defer c.limitStall()()
 	}
+
 	for {
 		kind, n := endKind, len(message)
 		if n > maxFragment {
@@ -249,10 +262,12 @@ func (c *ServerCall) sendFragments(endKind byte, message []byte) error {
 		if !c.takeCredit(frameHeader + n) {
 			return ErrConnectionLost
 		}
+
 		c.session.writer.awaitRoom()
 		if !c.session.writer.queueFrame(kind, c.id, message[:n]) {
 			return ErrConnectionLost
 		}
+
 		message = message[n:]
 		if len(message) == 0 {
 			return nil
@@ -264,6 +279,7 @@ func (c *ServerCall) sendFragments(endKind byte, message []byte) error {
 func (c *ServerCall) takeCredit(n int) bool {
 	c.session.mu.Lock()
 	defer c.session.mu.Unlock()
+
 	for c.credit < n && !c.isAbandoned {
 		if c.credited == nil {
 			c.credited = make(chan struct{}, 1)
@@ -272,6 +288,7 @@ func (c *ServerCall) takeCredit(n int) bool {
 		<-c.credited
 		c.session.mu.Lock()
 	}
+
 	c.credit -= n
 	return !c.isAbandoned
 }

@@ -59,6 +59,7 @@ func (l *sessionLoad) tryAdd(request []byte) bool {
 	if l.calls >= maxCalls || l.requestBytes >= maxBytes {
 		return false
 	}
+
 	l.calls, l.requestBytes = l.calls+1, l.requestBytes+len(request)
 	return true
 }
@@ -103,17 +104,21 @@ func (w *batchWriter) queueFrame(kind byte, call uint64, body []byte) bool {
 		w.mu.Unlock()
 		return false
 	}
+
 	if w.pending == nil {
 		w.pending = batchBuffers.Get().(*[]byte)
 	}
+
 	b := binary.LittleEndian.AppendUint32(*w.pending, uint32(len(body)))
 	*w.pending = append(codec.AppendUint64(append(b, kind), call), body...)
 	mustStart := !w.isFlushing
 	w.isFlushing = true
 	w.mu.Unlock()
+
 	if mustStart && !w.spawn(w.flushPending) {
 		w.closeConnection()
 	}
+
 	return true
 }
 
@@ -125,12 +130,15 @@ func (w *batchWriter) flushPending() {
 		w.pending, w.isFlushing = nil, batch != nil
 		w.hasRoom.Broadcast()
 		w.mu.Unlock()
+
 		if batch == nil {
 			return
 		}
+
 		if _, err := w.conn.Write(*batch); err != nil {
 			w.closeConnection()
 		}
+
 		*batch = (*batch)[:0]
 		if cap(*batch) <= 2*sessionWindow {
 			batchBuffers.Put(batch)

@@ -45,14 +45,17 @@ func (c *conn) verifyPeerName(cfg *tls.Config, id datadir.NodeID) error {
 	if !ok {
 		return nil
 	}
+
 	if all := cfg.ServerName; all != "" {
 		if err := t.ConnectionState().PeerCertificates[0].VerifyHostname(all); err != nil {
 			return fmt.Errorf("%w: %w", ErrCertificate, err)
 		}
 		return nil
 	}
+
 	if names := c.certificateNames(); id != "" && !slices.Contains(names, id.Name()) {
 		return fmt.Errorf("%w: %s presents the certificate of %q", ErrCertificate, id, names)
 	}
+
 	return nil
 }

@@ -21,10 +21,12 @@ func tlsConfigFor(t *testing.T, trusts, by *certs.Authority, name string, life t
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: trusts.Pool()}
 }
 
@@ -34,10 +36,12 @@ func TestPeersCertificates(t *testing.T) {
 		ours, foreign := newAuthority(t), newAuthority(t)
 		with := func(c *tls.Config) func(*Config) { return func(m *Config) { m.TLS = c } }
 		good := listen(t, n, "good", with(tlsConfigFor(t, ours, ours, "good", time.Hour)))
+
 		lenient := func(c *tls.Config) *tls.Config {
 			c.InsecureSkipVerify, c.ClientAuth = true, tls.RequestClientCert
 			return c
 		}
+
 		shared := tlsConfigFor(t, ours, ours, "all", time.Hour)
 		shared.ServerName = "all"
 		for name, c := range map[string]struct {
@@ -60,15 +64,18 @@ func TestPeersCertificates(t *testing.T) {
 				if way == "in" {
 					a, b = x, good
 				}
+
 				before := good.Refusals().Certificate + x.Refusals().Certificate
 				out, err := callAndWait(a.ClientFor(b.identity().ID), 1, []byte("x"))
 				if (err == nil && string(out) == "x") != c.ok {
 					t.Errorf("%s, %s: %v", name, way, err)
 				}
+
 				counted := good.Refusals().Certificate + x.Refusals().Certificate - before
 				if (counted > 0) == c.ok {
 					t.Errorf("%s, %s: counted %d", name, way, counted)
 				}
+
 				why := a.RecentRefusal()
 				if !c.ok && (!errors.Is(err, ErrCertificate) || !errors.Is(why, ErrCertificate)) {
 					t.Errorf("%s, %s: %v, trouble %v", name, way, err, why)
@@ -76,12 +83,14 @@ func TestPeersCertificates(t *testing.T) {
 				if name == "plain" && err != nil && !strings.Contains(err.Error(), "TLS, which") {
 					t.Errorf("%s: %v", way, err)
 				}
+
 				time.Sleep(time.Minute)
 				if why := a.RecentRefusal(); why != nil {
 					t.Errorf("%s, %s: it still has trouble: %v", name, way, why)
 				}
 			}
 		}
+
 		one := listen(t, n, "one", with(shared))
 		two := listen(t, n, "two", with(shared))
 		if _, err := callAndWait(one.ClientFor(two.identity().ID), 1, nil); err != nil {
@@ -97,11 +106,13 @@ func TestBadCertificateSlowsDown(t *testing.T) {
 		good := listen(t, n, "good", func(c *Config) { c.TLS = tlsConfigFor(t, ca, ca, "good", time.Hour) })
 		var has atomic.Pointer[tls.Config]
 		has.Store(tlsConfigFor(t, ca, ca, "lapsed", -time.Minute))
+
 		lapsed := listen(t, n, "lapsed", func(c *Config) {
 			c.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 				return has.Load(), nil
 			}}
 		})
+
 		dials := func(d time.Duration, a, b *testEndpoint) (ok int) {
 			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 				if _, err := callAndWait(a.ClientFor(b.identity().ID), 1, nil); err == nil {
@@ -112,6 +123,7 @@ func TestBadCertificateSlowsDown(t *testing.T) {
 			}
 			return ok
 		}
+
 		for _, way := range [][2]*testEndpoint{{good, lapsed}, {lapsed, good}} {
 			before := way[0].Refusals().Certificate
 			if ok := dials(time.Minute, way[0], way[1]); ok > 0 {
@@ -120,10 +132,12 @@ func TestBadCertificateSlowsDown(t *testing.T) {
 			if tried := way[0].Refusals().Certificate - before; tried < 10 || tried > 30 {
 				t.Errorf("%d handshakes in a minute", tried)
 			}
+
 			if way[0].RecentRefusal() == nil {
 				t.Error("the reason was forgotten")
 			}
 		}
+
 		has.Store(tlsConfigFor(t, ca, ca, "lapsed", time.Hour))
 		for _, way := range [][2]*testEndpoint{{good, lapsed}, {lapsed, good}} {
 			if ok := dials(6*time.Second, way[0], way[1]); ok == 0 {
@@ -170,11 +184,13 @@ func TestConfigsOwnChecks(t *testing.T) {
 				times++
 				return says
 			})
+
 			x := listen(t, n, name, func(c *Config) { c.TLS = cfg })
 			for i, opinion := range []error{nil, errors.New("no")} {
 				mu.Lock()
 				times, says = 0, opinion
 				mu.Unlock()
+
 				time.Sleep(time.Minute)
 				out := x.dialOnce(plain)
 				in := plain.dialOnce(x)

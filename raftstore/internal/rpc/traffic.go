@@ -18,6 +18,7 @@ type Traffic struct {
 func (e *Endpoint) TrafficWith(id datadir.NodeID) *Traffic {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	t := e.traffic[id.Name()]
 	if t == nil {
 		t = new(Traffic)
@@ -25,6 +26,7 @@ func (e *Endpoint) TrafficWith(id datadir.NodeID) *Traffic {
 			e.traffic[id.Name()] = t
 		}
 	}
+
 	return t
 }
 

@@ -17,17 +17,21 @@ func TestCheckerFindsViolations(t *testing.T) {
 		if good[seed] != nil {
 			return good[seed]
 		}
+
 		h := runScenario(t, seed, faultPlan(seed))
 		if wrong, _ := h.check(checkTimeout); len(wrong) > 0 {
 			t.Fatalf("the history is not good to begin with: %q", wrong)
 		}
+
 		b, err := json.Marshal(h)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		good[seed] = b
 		return b
 	}
+
 	// Each function injects its violation at the nth possible place, and reports whether that place exists.
 	spoil := map[string]func(h *history, n int) bool{
 		"a read returns what was overwritten and acknowledged before it began": func(h *history, n int) bool {
@@ -35,6 +39,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 				if o.In.Say != "Get" {
 					continue
 				}
+
 				for _, w := range h.Ops { // an older put of the key, followed by a newer one, before the read
 					for _, x := range h.Ops {
 						if w.In.Say == "Put" && x.In.Say == "Put" && !w.Out.Unknown && !x.Out.Unknown &&
@@ -50,6 +55,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					}
 				}
 			}
+
 			return false
 		},
 		"an acknowledged write is nowhere": func(h *history, n int) bool {
@@ -58,6 +64,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 				if o.In.Say != "Put" || o.Out.Rev <= oldest+1 {
 					continue
 				}
+
 				n--
 				if n < 0 {
 					for _, c := range h.Final {
@@ -70,6 +77,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					return true
 				}
 			}
+
 			return false
 		},
 		"a write is applied twice": func(h *history, n int) bool {
@@ -78,6 +86,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 				if o.In.Say != "Put" || o.Out.Rev <= oldest || o.Out.Rev == newest {
 					continue
 				}
+
 				n--
 				if n < 0 {
 					for _, c := range h.Final {
@@ -87,6 +96,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					return true
 				}
 			}
+
 			return false
 		},
 		"a write that was said to have failed was applied": func(h *history, n int) bool {
@@ -101,6 +111,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					}
 				}
 			}
+
 			return false
 		},
 		"a condition that did not hold let a write through": func(h *history, n int) bool {
@@ -113,6 +124,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					}
 				}
 			}
+
 			return false
 		},
 		"a key outlives its lease": func(h *history, n int) bool {
@@ -120,6 +132,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 				if o.In.Say != "Put on lease" || o.Out.Unknown || o.Out.NoLease {
 					continue
 				}
+
 				for _, e := range h.Ops {
 					if e.In.Kind == end && e.In.Lease == o.In.Then[0].Lease && e.Return > 0 && e.Call > o.Return {
 						n--
@@ -136,6 +149,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					}
 				}
 			}
+
 			return false
 		},
 		"a watch leaves a change out": func(h *history, n int) bool {
@@ -146,6 +160,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					if e.Op == "Synced" {
 						at = e.Rev
 					}
+
 					later := slices.ContainsFunc(w.Events[j+1:], func(e watchEvent) bool { return e.Op == "Progress" })
 					if at > oldest && later && e.Op == "Put" && e.Rev > at {
 						n--
@@ -156,6 +171,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					}
 				}
 			}
+
 			return false
 		},
 		"a history tells a wrong value before": func(h *history, n int) bool {
@@ -170,6 +186,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					}
 				}
 			}
+
 			return false
 		},
 		"a snapshot of a watch lacks a key": func(h *history, n int) bool {
@@ -185,6 +202,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					}
 				}
 			}
+
 			return false
 		},
 		"a node's own copy goes back": func(h *history, n int) bool {
@@ -200,6 +218,7 @@ func TestCheckerFindsViolations(t *testing.T) {
 					}
 				}
 			}
+
 			return false
 		},
 		"two nodes differ": func(h *history, n int) bool {
@@ -211,26 +230,31 @@ func TestCheckerFindsViolations(t *testing.T) {
 			return true
 		},
 	}
+
 	for what, f := range spoil {
 		places := 0
 		for _, seed := range []int64{4, 8, 1} { // none that compacts
 			if places >= scale.ForRace(math.MaxInt, 1) {
 				break
 			}
+
 			for n := range min(scale.N(3), 3) {
 				h := &history{}
 				if err := json.Unmarshal(goodHistory(seed), h); err != nil {
 					t.Fatal(err)
 				}
+
 				if !f(h, n) {
 					break
 				}
+
 				places++
 				if wrong, _ := h.check(time.Second / 10); len(wrong) == 0 {
 					t.Errorf("%s: not found (seed %d, place %d)", what, h.Seed, n)
 				}
 			}
 		}
+
 		if places == 0 {
 			t.Errorf("%s: the histories have no place for that", what)
 		}

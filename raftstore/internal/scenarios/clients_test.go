@@ -42,12 +42,14 @@ func (r *run) cell(kv raftstore.KV) cell {
 	if err != nil || n == 0 {
 		r.reportViolation("%s has value %q, which nobody put", kv.Key, kv.Value)
 	}
+
 	c := cell{Val: n, Mod: kv.Mod, Count: kv.Version}
 	if kv.Lease != 0 {
 		r.leaseMu.Lock()
 		c.Lease = r.leaseNo[kv.Lease]
 		r.leaseMu.Unlock()
 	}
+
 	return c
 }
 
@@ -64,6 +66,7 @@ func (r *run) recordOperation(client int, s store, in request, f func(*request) 
 	ret := r.clock.Add(1)
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.Tried++
 	switch {
 	case err == nil:
@@ -91,6 +94,7 @@ func (r *run) recordOperation(client int, s store, in request, f func(*request) 
 		}
 		return err
 	}
+
 	r.Ops = append(r.Ops, operation{Client: client, Call: call, Return: ret, In: in, Out: out})
 	return err
 }
@@ -126,13 +130,16 @@ func (c *client) loop() {
 			time.Sleep(5 * time.Millisecond)
 			continue
 		}
+
 		ctx, cancel := context.WithTimeout(c.stop, time.Duration(100+c.rng.Intn(1500))*time.Millisecond)
 		err := c.runRandomOperation(ctx, s)
 		cancel()
+
 		pause := time.Duration(5+c.rng.Intn(40)) * time.Millisecond
 		if err != nil {
 			pause += 50 * time.Millisecond
 		}
+
 		time.Sleep(pause)
 	}
 }
@@ -191,10 +198,12 @@ func (c *client) compactHistory(ctx context.Context, s store) error {
 		return c.get(ctx, s)
 	}
 	defer c.compact.Unlock()
+
 	past := &c.Past
 	if past.Oldest == 0 {
 		past.Node, past.Oldest = "what was compacted", 1
 	}
+
 	to := max(s.Revision(), 30) - uint64(c.rng.Intn(20))
 	for rev := past.Oldest + uint64(len(past.States)); rev <= to; rev++ {
 		st, err := c.readAllKeys(ctx, s, all, raftstore.AtRevision(rev))
@@ -203,9 +212,11 @@ func (c *client) compactHistory(ctx context.Context, s store) error {
 		}
 		past.States = append(past.States, st)
 	}
+
 	if to > s.Revision() {
 		return nil
 	}
+
 	c.count("compactions")
 	return s.Compact(ctx, to)
 }
@@ -255,6 +266,7 @@ func (c *client) cas(ctx context.Context, s store) error {
 	if err != nil {
 		return err
 	}
+
 	in := request{Kind: txn, Say: "Put if", If: []cond{{Key: w.Key, Want: have.Val}}, Then: []write{w}}
 	opt := raftstore.IfRevision(have.Mod)
 	if have.Val != 0 && c.rng.Intn(2) == 0 {
@@ -264,6 +276,7 @@ func (c *client) cas(ctx context.Context, s store) error {
 			Bytes: []byte(strconv.Itoa(have.Val)),
 		})
 	}
+
 	time.Sleep(time.Duration(c.rng.Intn(20)) * time.Millisecond) // let other clients interleave
 	return c.recordOperation(c.id, s, in, func(*request) (answer, error) {
 		rev, err := s.Put(ctx, keyName(w.Key), []byte(strconv.Itoa(w.Val)), opt)
@@ -278,6 +291,7 @@ func (c *client) txn(ctx context.Context, s store) error {
 	if err != nil {
 		return err
 	}
+
 	in := request{
 		Kind: txn,
 		Say:  "Txn",
@@ -288,10 +302,12 @@ func (c *client) txn(ctx context.Context, s store) error {
 	if c.rng.Intn(3) == 0 {
 		in.Then[1].Val = 0
 	}
+
 	t := raftstore.Txn{If: []raftstore.Cond{{Key: keyName(a), Number: have.Mod}}}
 	for _, k := range in.Read {
 		t.Then = append(t.Then, raftstore.Op{Kind: raftstore.GetKey, Key: keyName(k)})
 	}
+
 	t.Else = t.Then
 	for _, w := range in.Then {
 		o := raftstore.Op{Kind: raftstore.DeleteKey, Key: keyName(w.Key)}
@@ -300,11 +316,13 @@ func (c *client) txn(ctx context.Context, s store) error {
 		}
 		t.Then = append(t.Then[:len(t.Then):len(t.Then)], o)
 	}
+
 	return c.recordOperation(c.id, s, in, func(*request) (answer, error) {
 		res, err := s.Txn(ctx, t)
 		if err != nil {
 			return answer{}, err
 		}
+
 		out := answer{No: !res.Succeeded, Rev: res.Revision}
 		for i := range in.Read {
 			var have cell
@@ -313,6 +331,7 @@ func (c *client) txn(ctx context.Context, s store) error {
 			}
 			out.Seen = append(out.Seen, have)
 		}
+
 		return out, nil
 	})
 }
@@ -336,10 +355,12 @@ func (c *client) update(ctx context.Context, s store) error {
 					got[keyNumber(kv.Key)] = c.cell(kv)
 				}
 			}
+
 			for k := 1; k <= keys; k++ {
 				if !ranged && k != a && k != b {
 					continue
 				}
+
 				if !ranged {
 					switch kv, err := tx.Get(keyName(k)); {
 					case err == nil:
@@ -348,13 +369,16 @@ func (c *client) update(ctx context.Context, s store) error {
 						return err
 					}
 				}
+
 				in.Read, saw = append(in.Read, k), append(saw, got[k])
 				in.If = append(in.If, cond{Key: k, Want: got[k].Val})
 			}
+
 			time.Sleep(time.Duration(c.n%7) * time.Millisecond)
 			tx.Put(keyName(w.Key), []byte(strconv.Itoa(w.Val)))
 			return nil
 		})
+
 		return answer{Rev: rev, Seen: saw}, err
 	})
 }
@@ -389,6 +413,7 @@ func (c *client) useLease(ctx context.Context, s store) error {
 		default:
 		}
 	}
+
 	if c.lease == nil {
 		c.leaseMu.Lock()
 		full := c.granted == leases
@@ -397,9 +422,11 @@ func (c *client) useLease(ctx context.Context, s store) error {
 			c.no = c.granted
 		}
 		c.leaseMu.Unlock()
+
 		if full {
 			return c.get(ctx, s)
 		}
+
 		// From now on the lease may expire at any time, or never.
 		expires := operation{
 			Client: 90 + c.no,
@@ -407,6 +434,7 @@ func (c *client) useLease(ctx context.Context, s store) error {
 			In:     request{Kind: expire, Lease: c.no},
 			Out:    answer{Unknown: true},
 		}
+
 		err := c.recordOperation(c.id, s, request{
 			Kind:  grant,
 			Say:   "Grant",
@@ -421,13 +449,16 @@ func (c *client) useLease(ctx context.Context, s store) error {
 			}
 			return answer{}, err
 		})
+
 		if err == nil {
 			c.mu.Lock()
 			c.Ops = append(c.Ops, expires)
 			c.mu.Unlock()
 		}
+
 		return err
 	}
+
 	switch k := c.rng.Intn(10); {
 	case c.holds == 0 || k == 0:
 		w := write{Key: c.key(), Val: c.value(), Lease: c.no}
@@ -447,6 +478,7 @@ func (c *client) useLease(ctx context.Context, s store) error {
 			If:   []cond{{Key: c.holds, Lease: true, Want: c.no}},
 			Then: []write{w},
 		}
+
 		return c.recordOperation(c.id, s, in, func(*request) (answer, error) {
 			fence := raftstore.Cond{Key: keyName(c.holds), Field: raftstore.OfLease, Number: uint64(c.lease.ID())}
 			rev, err := s.Put(ctx, keyName(w.Key), []byte(strconv.Itoa(w.Val)), raftstore.If(fence))
@@ -457,6 +489,7 @@ func (c *client) useLease(ctx context.Context, s store) error {
 				c.count("fenced writes refused")
 				c.holds = 0
 			}
+
 			return answer{Rev: rev}, err
 		})
 	default:
@@ -480,11 +513,13 @@ func (r *run) locker(rng *rand.Rand) {
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
+
 		ctx, cancel := context.WithTimeout(r.stop, 4*time.Second)
 		h, err := s.Lock(ctx, "lock")
 		if err == nil {
 			r.holdLock(ctx, h, s, rng)
 		}
+
 		cancel()
 		time.Sleep(time.Duration(20+rng.Intn(100)) * time.Millisecond)
 	}
@@ -502,9 +537,11 @@ func (r *run) holdLock(ctx context.Context, h *raftstore.Held, s store, rng *ran
 			r.reportViolation("after a holder with token %d comes one with %d", r.holder.Token(), h.Token())
 		}
 	}
+
 	r.holder, r.freed = h, false
 	r.holdMu.Unlock()
 	r.count("locks")
+
 	for range 1 + rng.Intn(3) {
 		_, err := s.Put(ctx, "fenced", []byte(fmt.Sprint(h.Token())), raftstore.If(h.Fence()))
 		if err == nil {
@@ -512,6 +549,7 @@ func (r *run) holdLock(ctx context.Context, h *raftstore.Held, s store, rng *ran
 		}
 		time.Sleep(time.Duration(rng.Intn(30)) * time.Millisecond)
 	}
+
 	if rng.Intn(4) == 0 {
 		select { // keeps it until it is lost
 		case <-h.Done():
@@ -519,11 +557,13 @@ func (r *run) holdLock(ctx context.Context, h *raftstore.Held, s store, rng *ran
 		case <-r.stop.Done():
 		}
 	}
+
 	r.holdMu.Lock()
 	if r.holder == h {
 		r.freed = true
 	}
 	r.holdMu.Unlock()
+
 	_ = h.Release(ctx)
 }
 
@@ -535,15 +575,18 @@ func (r *run) watcher(name string, rng *rand.Rand) {
 			time.Sleep(20 * time.Millisecond)
 			continue
 		}
+
 		var opts []raftstore.WatchOption
 		if rng.Intn(2) == 0 {
 			opts = append(opts, raftstore.Local())
 		}
+
 		w := watchLog{Node: name, Kind: "Watch"}
 		for ev, err := range s.Watch(r.stop, all, opts...) {
 			if err != nil {
 				break
 			}
+
 			w.Events = append(w.Events, r.event(ev))
 			if ev.Op == clusterparts.Reset {
 				r.count("resets")
@@ -552,9 +595,11 @@ func (r *run) watcher(name string, rng *rand.Rand) {
 				time.Sleep(time.Duration(rng.Intn(400)) * time.Millisecond) // a slow one
 			}
 		}
+
 		r.mu.Lock()
 		r.Watch = append(r.Watch, w)
 		r.mu.Unlock()
+
 		time.Sleep(20 * time.Millisecond)
 	}
 }
@@ -573,6 +618,7 @@ func (r *run) event(ev clusterparts.Event[raftstore.KV]) watchEvent {
 	case clusterparts.Progress:
 		e.Op = "Progress"
 	}
+
 	return e
 }
 
@@ -585,6 +631,7 @@ func (r *run) followHistory(rng *rand.Rand) {
 		next = at
 		w.Events = append(w.Events, watchEvent{Op: "Begin", Rev: at - 1})
 	}
+
 	begin(2) // nothing is written before that
 	for r.stop.Err() == nil {
 		names := r.c.Names()
@@ -593,6 +640,7 @@ func (r *run) followHistory(rng *rand.Rand) {
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
+
 		ctx, cancel := context.WithTimeout(r.stop, time.Duration(50+rng.Intn(1500))*time.Millisecond)
 		for b, err := range s.History(ctx, all, next, raftstore.Prev()) {
 			var gone *raftstore.CompactedError
@@ -607,6 +655,7 @@ func (r *run) followHistory(rng *rand.Rand) {
 			case err != nil:
 				continue
 			}
+
 			for _, ch := range b.Changes {
 				e := watchEvent{Op: "Put", Key: keyNumber(ch.KV.Key), Rev: ch.KV.Mod, Prev: &cell{}}
 				if ch.Op == clusterparts.Delete {
@@ -614,22 +663,27 @@ func (r *run) followHistory(rng *rand.Rand) {
 				} else {
 					e.Cell = r.cell(ch.KV)
 				}
+
 				if ch.Prev != nil {
 					*e.Prev = r.cell(*ch.Prev)
 				}
 				if ch.KV.Mod == s.Stats().Oldest {
 					e.Prev = nil // optional
 				}
+
 				w.Events = append(w.Events, e)
 			}
+
 			w.Events = append(w.Events, watchEvent{Op: "Progress", Rev: b.Revision})
 			next = b.Revision + 1
 			if rng.Intn(50) == 0 {
 				time.Sleep(time.Duration(rng.Intn(300)) * time.Millisecond)
 			}
 		}
+
 		cancel()
 	}
+
 	r.mu.Lock()
 	r.Watch = append(r.Watch, w)
 	r.mu.Unlock()
@@ -647,9 +701,11 @@ func (r *run) reader(name string) {
 			}
 			time.Sleep(37 * time.Millisecond)
 		}
+
 		r.mu.Lock()
 		r.Local = append(r.Local, l)
 		r.mu.Unlock()
+
 		time.Sleep(20 * time.Millisecond)
 	}
 }

@@ -63,28 +63,34 @@ func describeKeys(ctx context.Context, s *raftstore.Store) (string, error) {
 func makeImage(t *testing.T, n *memnet.Net, clean bool) *image {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+
 	im := &image{}
 	d := disk.New()
+
 	s, err := openSingleNode(n, d)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	rng := rand.New(rand.NewSource(5))
 	for i := 0; i < 250 || s.Stats().Snapshots < 2; i++ {
 		value := append([]byte(fmt.Sprintf("%08d", i)), make([]byte, rng.Intn(400))...)
 		if _, err := s.Put(ctx, "k"+strconv.Itoa(rng.Intn(20)), value); err != nil {
 			t.Fatal(err)
 		}
+
 		is, err := describeKeys(ctx, s)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		im.states = append(im.states, is)
 		time.Sleep(5 * time.Millisecond)
 		if i%40 == 17 {
 			im.older = append(im.older, files(d))
 		}
 	}
+
 	if clean {
 		err = s.Close()
 		im.now = files(d)
@@ -95,9 +101,11 @@ func makeImage(t *testing.T, n *memnet.Net, clean bool) *image {
 		d = d2
 		im.now = files(d)
 	}
+
 	if err != nil && clean {
 		t.Fatal(err)
 	}
+
 	return im
 }
 
@@ -115,15 +123,18 @@ func (im *image) damage(rng *rand.Rand) damage {
 	names := slices.Sorted(maps.Keys(im.now))
 	name := names[rng.Intn(len(names))]
 	old := im.now[name]
+
 	last := ""
 	for _, n := range names {
 		if strings.HasSuffix(n, ".wal") {
 			last = n
 		}
 	}
+
 	b := bytes.Clone(old)
 	d := damage{name: name, now: maps.Clone(im.now)}
 	used := int64(len(bytes.TrimRight(b, "\x00")))
+
 	at := rng.Int63n(max(used, 1))
 	switch kind := rng.Intn(7); kind {
 	case 0, 1:
@@ -157,14 +168,17 @@ func (im *image) damage(rng *rand.Rand) damage {
 		d.now[other] = old
 		b = bytes.Clone(im.now[other])
 	}
+
 	d.now[name] = b
 	if bytes.Equal(b, old) {
 		return im.damage(rng)
 	}
+
 	same := 0 // bytes between records may have been zero already
 	for same < min(len(b), len(old)) && b[same] == old[same] {
 		same++
 	}
+
 	d.from = max(d.from, int64(same))
 	d.to = max(d.to, d.from+1)
 	return d
@@ -179,6 +193,7 @@ func TestDiskCorruption(t *testing.T) {
 	if testing.Short() {
 		n = 20
 	}
+
 	refused, named, whole, shorter := 0, 0, 0, 0
 	kinds := map[string]int{}
 	for _, clean := range []bool{true, false} {
@@ -188,18 +203,21 @@ func TestDiskCorruption(t *testing.T) {
 			defer net.Close()
 			im = makeImage(t, net, clean)
 		})
+
 		rng := rand.New(rand.NewSource(9)) // fixed, since the share of refusals is checked
 		for range n {
 			dm := im.damage(rng)
 			synctest.Test(t, func(t *testing.T) {
 				net := memnet.New(memnet.Config{})
 				defer net.Close()
+
 				d := disk.New()
 				for name, b := range dm.now {
 					if b != nil {
 						d.WriteFile(name, b)
 					}
 				}
+
 				is, err := openAndRead(net, d)
 				where := fmt.Sprintf("%s, %s (clean %v)", dm.name, dm.what, clean)
 				if err != nil {
@@ -208,6 +226,7 @@ func TestDiskCorruption(t *testing.T) {
 					if !errors.Is(err, raftstore.ErrStorage) && !errors.Is(err, raftstore.ErrForeignDir) {
 						t.Errorf("%s: %v", where, err)
 					}
+
 					var ce *wal.CorruptError
 					if errors.As(err, &ce) {
 						named++
@@ -216,11 +235,14 @@ func TestDiskCorruption(t *testing.T) {
 							t.Errorf("%s: it is said to be in %s at %d", where, ce.File, ce.Offset)
 						}
 					}
+
 					if d.OpenFiles() != 0 {
 						t.Errorf("%s: %d files left open", where, d.OpenFiles())
 					}
+
 					return
 				}
+
 				switch {
 				case is == im.states[len(im.states)-1]:
 					whole++
@@ -232,6 +254,7 @@ func TestDiskCorruption(t *testing.T) {
 			})
 		}
 	}
+
 	t.Logf("%d refused, of them %d with the place; %d whole, %d as of some time before; %v",
 		refused, named, whole, shorter, kinds)
 	if !testing.Short() && (refused < n || named < n/2) {
@@ -245,8 +268,10 @@ func openAndRead(net *memnet.Net, d *disk.Disk) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
+
 	is, err := describeKeys(ctx, s)
 	if err != nil {
 		select {
@@ -255,8 +280,10 @@ func openAndRead(net *memnet.Net, d *disk.Disk) (string, error) {
 		default:
 		}
 	}
+
 	if e := s.Close(); err == nil {
 		err = e
 	}
+
 	return is, err
 }

@@ -104,12 +104,14 @@ func (h *history) saveFailure(info *porcupine.LinearizationInfo) string {
 	if err := h.save(path); err != nil {
 		return err.Error()
 	}
+
 	if info != nil {
 		if f, err := os.Create(strings.TrimSuffix(path, "json") + "html"); err == nil {
 			_ = porcupine.Visualize(model, *info, f)
 			_ = f.Close()
 		}
 	}
+
 	return path
 }
 
@@ -173,6 +175,7 @@ func (h *history) checkCopies() error {
 	if len(h.Final) == 0 {
 		return errors.New("nobody was asked for a copy at the end")
 	}
+
 	oldest, newest := h.revisionRange()
 	for i, c := range h.copies() {
 		if end := c.Oldest + uint64(len(c.States)) - 1; end != newest && i > 0 {
@@ -185,6 +188,7 @@ func (h *history) checkCopies() error {
 			}
 		}
 	}
+
 	for rev := oldest + 1; rev <= newest; rev++ {
 		was, _ := h.stateAt(rev - 1)
 		is, _ := h.stateAt(rev)
@@ -194,6 +198,7 @@ func (h *history) checkCopies() error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -210,12 +215,14 @@ func (h *history) checkWrites() error {
 			}
 		}
 	}
+
 	told := map[int]bool{}
 	for _, o := range h.Ops {
 		for _, w := range o.In.Then {
 			if w.Val == 0 {
 				continue
 			}
+
 			told[w.Val] = true
 			revs := at[w.Val]
 			switch {
@@ -230,17 +237,20 @@ func (h *history) checkWrites() error {
 			}
 		}
 	}
+
 	for _, v := range h.Never {
 		told[v] = true
 		if revs := at[v]; len(revs) > 0 {
 			return fmt.Errorf("value %d was told not to be put, and put at %v", v, revs)
 		}
 	}
+
 	for v, revs := range at {
 		if !told[v] {
 			return fmt.Errorf("nobody put value %d, which was put at %v", v, revs)
 		}
 	}
+
 	return nil
 }
 
@@ -250,11 +260,13 @@ func (h *history) changes(after, upTo uint64) (out []watchEvent, ok bool) {
 	if !ok {
 		return nil, false
 	}
+
 	for rev := after + 1; rev <= upTo; rev++ {
 		is, ok := h.stateAt(rev)
 		if !ok {
 			return nil, false
 		}
+
 		for k := range is {
 			switch {
 			case is[k] == was[k]:
@@ -264,8 +276,10 @@ func (h *history) changes(after, upTo uint64) (out []watchEvent, ok bool) {
 				out = append(out, watchEvent{Op: "Put", Key: k, Cell: is[k], Rev: rev})
 			}
 		}
+
 		was = is
 	}
+
 	return out, true
 }
 
@@ -287,6 +301,7 @@ func (h *history) checkWatch(w watchLog) error {
 		if e.Rev < at && (synced || e.Op == "Synced") && e.Op != "Reset" && e.Op != "Begin" {
 			return fmt.Errorf("event %d goes back from revision %d to %d", i, at, e.Rev)
 		}
+
 		switch {
 		case e.Op == "Begin": // a History starts after this revision
 			at, synced, since = e.Rev, true, nil
@@ -302,15 +317,18 @@ func (h *history) checkWatch(w watchLog) error {
 			if !synced {
 				return fmt.Errorf("event %d: Progress before Synced", i)
 			}
+
 			slices.SortStableFunc(since, func(a, b watchEvent) int { // in a revision any order of keys will do
 				if a.Rev != b.Rev {
 					return 0
 				}
 				return a.Key - b.Key
 			})
+
 			if ok && !slices.Equal(since, want) {
 				return fmt.Errorf("event %d: from revision %d to %d came %v, want %v", i, at, e.Rev, since, want)
 			}
+
 			at, since = e.Rev, nil
 		case !synced:
 			if e.Op == "Put" {
@@ -327,6 +345,7 @@ func (h *history) checkWatch(w watchLog) error {
 			since = append(since, e)
 		}
 	}
+
 	return nil
 }
 
@@ -339,6 +358,7 @@ func (h *history) checkLocal() error {
 			if newestOf(r) < oldest {
 				continue // compacted since
 			}
+
 			for {
 				if st, ok := h.stateAt(rev); ok && st == r {
 					break
@@ -351,6 +371,7 @@ func (h *history) checkLocal() error {
 			}
 		}
 	}
+
 	return nil
 }
 

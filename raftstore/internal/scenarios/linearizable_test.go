@@ -73,6 +73,7 @@ func (w work) runSeeds(t *testing.T) {
 		printVerdict(verdict{Seed: seed, Begun: true})
 		printVerdict(runAndCheck(t, seed, faultPlan(seed)))
 	}
+
 	for range w.Again {
 		printVerdict(verdict{Seed: w.First, Begun: true})
 		v := runAndCheck(t, w.First, faultPlan(w.First))
@@ -94,32 +95,39 @@ func (w work) runInProcess(ctx context.Context, t *testing.T, heard func(verdict
 		t.Error(err)
 		return nil
 	}
+
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestLinearizable$", "-test.timeout=0", "-test.count=1")
 	cmd.Env = append(os.Environ(), workEnv+"="+string(spec), "GOMAXPROCS=1")
 	out, err := cmd.StdoutPipe()
 	var noise bytes.Buffer
+
 	cmd.Stderr = &noise
 	if err == nil {
 		err = cmd.Start()
 	}
+
 	if err != nil {
 		t.Error(err)
 		return nil
 	}
+
 	last, begun := int64(0), false
 	var rest []string
 	lines := bufio.NewScanner(out)
 	lines.Buffer(nil, 64<<20)
+
 	for lines.Scan() {
 		b, is := strings.CutPrefix(lines.Text(), verdictPrefix)
 		if !is {
 			rest = append(rest, lines.Text())
 			continue
 		}
+
 		var v verdict
 		if err := json.Unmarshal([]byte(b), &v); err != nil {
 			t.Error(err)
 		}
+
 		last, begun = v.Seed, v.Begun
 		if !v.Begun {
 			all = append(all, v)
@@ -127,6 +135,7 @@ func (w work) runInProcess(ctx context.Context, t *testing.T, heard func(verdict
 			rest = nil
 		}
 	}
+
 	err = cmd.Wait()
 	switch {
 	case ctx.Err() != nil:
@@ -140,6 +149,7 @@ func (w work) runInProcess(ctx context.Context, t *testing.T, heard func(verdict
 			Wrong:  []string{fmt.Sprintf("the process ended (%v): %.600s", err, strings.TrimSpace(text))},
 			Path:   path,
 		}
+
 		all = append(all, v)
 		heard(v)
 		if w.Again == 0 && last+w.Step < w.End {
@@ -148,6 +158,7 @@ func (w work) runInProcess(ctx context.Context, t *testing.T, heard func(verdict
 	case err != nil:
 		t.Errorf("a worker: %v\n%s\n%s", err, strings.Join(rest, "\n"), noise.String())
 	}
+
 	return all
 }
 
@@ -161,32 +172,38 @@ func TestLinearizable(t *testing.T) {
 		w.runSeeds(t)
 		return
 	}
+
 	one := func(seed int64, plan []fault) {
 		if v := runAndCheck(t, seed, plan); len(v.Wrong) > 0 || !v.Counts {
 			t.Errorf("seed %d: %s; saved as %s", v.Seed, strings.Join(v.Wrong, "; "), v.Path)
 		}
 	}
+
 	if testing.Short() {
 		one(0, allFaults) // each kind, in one history
 		return
 	}
+
 	units := 300 // a unit costs about a third of a second of CPU
 	if scale.Factor() < 1 {
 		// At a commit's scale each fault leads one history, and under the race detector a sixth of them do.
 		units = 10 * scale.ForRace(len(allFaults), len(allFaults)/6)
 	}
+
 	seeds := slices.Collect(scale.Seeds(t, units))
 	first, n := int64(seeds[0]), len(seeds)
 	if n == 1 { // in this process, for debugging
 		one(first, faultPlan(first))
 		return
 	}
+
 	procs := min(runtime.GOMAXPROCS(0), n)
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var all []verdict
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	wrong := 0
 	heard := func(v verdict) {
 		mu.Lock()
@@ -198,6 +215,7 @@ func TestLinearizable(t *testing.T) {
 			cancel()
 		}
 	}
+
 	for i := range procs {
 		wg.Go(func() {
 			got := work{First: first + int64(i), Step: int64(procs), End: first + int64(n)}.runInProcess(ctx, t, heard)
@@ -206,6 +224,7 @@ func TestLinearizable(t *testing.T) {
 			all = append(all, got...)
 		})
 	}
+
 	wg.Wait()
 	slices.SortFunc(all, func(a, b verdict) int { return int(a.Seed - b.Seed) })
 	report(t, all, n)
@@ -220,16 +239,20 @@ func report(t *testing.T, all []verdict, n int) {
 		for _, f := range v.Faults {
 			faults[f]++
 		}
+
 		for k, c := range v.Extra {
 			extra[k] += c
 		}
+
 		if !v.Counts {
 			inconclusive++
 			t.Logf("seed %d does not count: %d operations done, faults %q", v.Seed, v.Done, v.Faults)
 		}
+
 		if len(v.Wrong) == 0 {
 			continue
 		}
+
 		t.Errorf("seed %d: %s; saved as %s", v.Seed, strings.Join(v.Wrong, "; "), v.Path)
 		wrong++
 		if wrong == 1 {
@@ -242,6 +265,7 @@ func report(t *testing.T, all []verdict, n int) {
 			}
 		}
 	}
+
 	t.Logf("%d seeds, %d operations done, %d of unknown outcome; %s; %s",
 		len(all), done, lost, formatCounts(faults), formatCounts(extra))
 	if wrong >= maxFailures {
@@ -250,6 +274,7 @@ func report(t *testing.T, all []verdict, n int) {
 	if len(all) != n {
 		t.Errorf("%d of %d seeds ran", len(all), n)
 	}
+
 	if inconclusive > max(n/20, 2) { // a small sample may have two by chance
 		t.Errorf("%d of %d seeds do not count: less than half of what they tried was done, or nothing was broken",
 			inconclusive, n)
@@ -257,11 +282,13 @@ func report(t *testing.T, all []verdict, n int) {
 	if n < 100 {
 		return
 	}
+
 	for _, s := range allFaults {
 		if faults[s.name] < n/len(allFaults) {
 			t.Errorf("%q was met %d times only", s.name, faults[s.name])
 		}
 	}
+
 	for _, k := range []string{
 		"snapshots installed", "leases lost", "locks", "fenced writes", "fenced writes refused", "writes under a lock",
 		"learners promoted", "removed", "wiped nodes vote again", "compactions", "two leaders",
@@ -292,10 +319,12 @@ func TestSavedHistory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	h, err := load(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	begin := time.Now()
 	wrong, _ := h.check(checkTimeout)
 	t.Logf("%v; checked in %v", h, time.Since(begin))

@@ -109,14 +109,17 @@ func (s state) step(in request, out answer) (bool, state) {
 		if out.NoLease {
 			return false, s
 		}
+
 		s.live &^= bit
 		for k := range s.cells {
 			if s.cells[k].Lease == in.Lease {
 				s.cells[k] = cell{}
 			}
 		}
+
 		return true, s
 	}
+
 	if !out.Unknown && !out.NoLease {
 		for i, k := range in.Read {
 			if s.cells[k] != out.Seen[i] {
@@ -124,6 +127,7 @@ func (s state) step(in request, out answer) (bool, state) {
 			}
 		}
 	}
+
 	holds := true
 	for _, c := range in.If {
 		have := s.cells[c.Key].Val
@@ -132,10 +136,12 @@ func (s state) step(in request, out answer) (bool, state) {
 		}
 		holds = holds && have == c.Want
 	}
+
 	lacks := false
 	for _, w := range in.Then {
 		lacks = lacks || holds && w.Lease != 0 && s.live&(1<<w.Lease) == 0
 	}
+
 	switch {
 	case out.Unknown && out.Rev != 0: // its write was observed
 		if !holds || lacks {
@@ -152,6 +158,7 @@ func (s state) step(in request, out answer) (bool, state) {
 	case !holds:
 		return s.reached(out.Rev, false)
 	}
+
 	wrote, gone := false, 0
 	for _, w := range in.Then {
 		c := &s.cells[w.Key]
@@ -165,9 +172,11 @@ func (s state) step(in request, out answer) (bool, state) {
 			gone++
 		}
 	}
+
 	if out.HasGone && gone != out.Gone {
 		return false, s
 	}
+
 	return s.reached(out.Rev, wrote)
 }
 
@@ -198,6 +207,7 @@ func linearizable(ops []operation, patience time.Duration) (porcupine.CheckResul
 		if o.Return == 0 {
 			o.Return = 1 << 60
 		}
+
 		h = append(h, porcupine.Operation{
 			ClientId: o.Client,
 			Input:    o.In,
@@ -206,6 +216,7 @@ func linearizable(ops []operation, patience time.Duration) (porcupine.CheckResul
 			Return:   o.Return,
 		})
 	}
+
 	return porcupine.CheckOperationsVerbose(model, h, patience)
 }
 
@@ -223,18 +234,22 @@ func narrowUnknowns(ops []operation) []operation {
 			}
 			meet(c.Lease)
 		}
+
 		if o.Out.Unknown || o.Out.No || o.Out.NoLease {
 			continue
 		}
+
 		for _, c := range o.In.If {
 			if c.Lease {
 				meet(c.Want)
 			}
 		}
+
 		for _, w := range o.In.Then {
 			meet(w.Lease)
 		}
 	}
+
 	out := slices.Clone(ops)
 	for i := range out {
 		o := &out[i]
@@ -244,11 +259,13 @@ func narrowUnknowns(ops []operation) []operation {
 		if !o.Out.Unknown {
 			continue
 		}
+
 		for _, w := range o.In.Then {
 			if m := mods[w.Val]; w.Val != 0 && m != 0 {
 				o.Out.Rev = m
 			}
 		}
 	}
+
 	return out
 }

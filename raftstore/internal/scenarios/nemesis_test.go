@@ -94,9 +94,11 @@ func (n *nemesis) twoLeaders(cut bool) bool {
 	if old == nil {
 		return false
 	}
+
 	name, first := old.Stats().Name, old.Stats().Term
 	others := n.others(name)
 	n.rng.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
+
 	// Raft has at most two messages in flight per node. Fast replies let the leader keep its leadership; the others
 	// arrive late.
 	for i, o := range others {
@@ -106,9 +108,11 @@ func (n *nemesis) twoLeaders(cut bool) bool {
 		}
 		n.c.Delay(o, name, late)
 	}
+
 	n.sleepBetween(200, 500)
 	ctx, cancel := context.WithTimeout(context.Background(), 400*time.Millisecond)
 	defer cancel()
+
 	if cut {
 		for _, o := range others {
 			n.c.Cut(name, o)
@@ -116,6 +120,7 @@ func (n *nemesis) twoLeaders(cut bool) bool {
 	} else {
 		go func() { _ = old.TransferLeadership(ctx, "") }() // ends with ctx, or the store
 	}
+
 	for ; ctx.Err() == nil && old.Stats().Leading; time.Sleep(time.Millisecond) {
 		var next *raftstore.Store
 		for _, s := range n.c.Stores() {
@@ -123,22 +128,27 @@ func (n *nemesis) twoLeaders(cut bool) bool {
 				next = s
 			}
 		}
+
 		if next == nil {
 			continue
 		}
+
 		n.count("two leaders")
 		if n.own.put(ctx, next) != nil || !old.Stats().Leading {
 			return false
 		}
+
 		n.count("writes while there were two leaders")
 		for range 3 {
 			ctx, cancel := context.WithTimeout(context.Background(), 30*time.Millisecond)
 			_ = n.own.list(ctx, old)
 			cancel()
 		}
+
 		n.sleepBetween(50, 300)
 		return true
 	}
+
 	return false
 }
 
@@ -189,12 +199,14 @@ func (n *nemesis) failDisk(victim string) {
 	n.c.FailDisk(victim, []error{syscall.EIO, syscall.ENOSPC, syscall.EROFS}[n.rng.Intn(3)])
 	n.sleepBetween(100, 1000)
 	n.c.FailDisk(victim, nil)
+
 	if err := s.Err(); err != nil {
 		n.count("nodes that a disk stopped")
 		if !errors.Is(err, raftstore.ErrStorage) {
 			n.reportViolation("%s has stopped with a failing disk: %v", victim, err)
 		}
 	}
+
 	n.c.Stop(victim)
 	n.c.Restart(victim)
 }
@@ -219,46 +231,56 @@ func (n *nemesis) changeMembership(victim string) {
 		n.transfer("")
 		return
 	}
+
 	before := len(n.voters())
 	more := 1 + n.rng.Intn(2)
 	for range more {
 		n.extra = append(n.extra, n.c.Add(func(cfg *raftstore.Config) { cfg.Learner = more == 1 }))
 	}
+
 	for end := time.Now().Add(time.Duration(2+5*(more-1)) * time.Second); time.Now().Before(end); n.sleepBetween(50,
 		200) {
 		if s := n.c.Node(n.leader()); s != nil && s.Stats().Voters > before {
 			break
 		}
 	}
+
 	if n.rng.Intn(2) == 0 {
 		n.c.Kill(victim)
 		n.sleepBetween(50, 500)
 		n.c.Restart(victim)
 		n.sleepBetween(50, 500)
 	}
+
 	if s := n.c.Node(n.leader()); s != nil && s.Stats().Voters > before {
 		n.count("learners promoted")
 	}
+
 	var gone []raftstore.Peer
 	for _, x := range n.extra {
 		gone = append(gone, raftstore.Peer{Name: x, Gone: true})
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+
 	for _, s := range n.c.Stores() {
 		go func() { _ = s.Discover(ctx, clusterparts.Of(raftstore.Peer.Key, gone...)) }() // ends with ctx, or its store
 	}
+
 	removed := false
 	for end := time.Now().Add(5 * time.Second); !removed && time.Now().Before(end); n.sleepBetween(20, 50) {
 		s := n.c.Node(n.leader())
 		removed = s != nil && s.Stats().Leading && s.Stats().Peers == before
 	}
+
 	if removed {
 		n.count("removed")
 		for _, x := range n.extra {
 			n.c.Stop(x)
 		}
 	}
+
 	cancel()
 }
 
@@ -281,20 +303,24 @@ func (n *nemesis) waitHealthy() {
 		if s == nil {
 			return false
 		}
+
 		st := s.Stats()
 		if !st.Leading {
 			return false
 		}
+
 		have := map[string]bool{}
 		for _, p := range s.Peers() {
 			have[p.Name] = !p.Learner
 		}
+
 		for _, v := range n.voters() {
 			o := n.c.Node(v)
 			if o == nil || !have[v] || o.Stats().Applied+5 < st.Applied {
 				return false
 			}
 		}
+
 		return true
 	})
 }
@@ -315,6 +341,7 @@ func (n *nemesis) allCrash(string) {
 func (n *nemesis) leftBehind(string) {
 	victim := n.c.Follower().Stats().Name
 	n.partitionNodes([]string{victim}, n.others(victim))
+
 	pad := make([]byte, 500)
 	for range 60 {
 		ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
@@ -323,8 +350,10 @@ func (n *nemesis) leftBehind(string) {
 		}
 		cancel()
 	}
+
 	n.sleepBetween(300, 600)
 	n.c.Heal()
+
 	before := uint64(0)
 	if s := n.c.Node(victim); s != nil {
 		before = s.Stats().Restored

@@ -53,6 +53,7 @@ func (r *run) openOutsiders(t *testing.T) (closeAll func()) {
 		}
 		all, r.outsiders[name] = append(all, c), &outsider{c, name}
 	}
+
 	return func() {
 		for _, c := range all {
 			for range c.Stats().Moves {

@@ -43,12 +43,14 @@ func startProcessCluster(t *testing.T) *processCluster {
 			cfg: nodeConfig{Name: name, Dir: filepath.Join(dir, name), Listen: a, Join: addrs},
 		})
 	}
+
 	for _, n := range c.nodes {
 		if err := n.start(); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(n.stop)
 	}
+
 	c.waitForWrite("to begin with")
 	return c
 }
@@ -75,10 +77,12 @@ func (c *processCluster) write(ctx context.Context, id int) {
 		c.mu.Lock()
 		c.outcomes[key] = r.Outcome
 		c.mu.Unlock()
+
 		if r.Outcome != "" {
 			c.backOff(ctx)
 			continue
 		}
+
 		c.acked.Add(1)
 		if r := n.send(command{
 			Op:    "put",
@@ -105,17 +109,21 @@ func (c *processCluster) readRegister(n *nodeProcess, id int) bool {
 	c.mu.Lock()
 	least := c.least[id]
 	c.mu.Unlock()
+
 	r := n.send(command{Op: "get", Key: fmt.Sprint("register/", id), For: time.Minute})
 	if r.Outcome != "" {
 		return false
 	}
+
 	c.read.Add(1)
 	if r.Value < least {
 		c.t.Errorf("%s read %d from register %d, which was at %d before the read began", n.cfg.Name, r.Value, id, least)
 	}
+
 	c.mu.Lock()
 	c.least[id] = max(c.least[id], r.Value)
 	c.mu.Unlock()
+
 	return true
 }
 
@@ -124,6 +132,7 @@ func (c *processCluster) waitForWrite(what string) {
 	c.t.Helper()
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
+
 	for i, end := 0, time.Now().Add(time.Minute); ; i++ {
 		for _, n := range c.nodes {
 			if r := n.send(command{Op: "put", Key: "progress", Value: i, For: time.Second}); r.Outcome == "" {
@@ -146,14 +155,17 @@ func TestKilled(t *testing.T) {
 	if testing.Short() {
 		rounds = 2
 	}
+
 	c := startProcessCluster(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	over := func() { cancel(); wg.Wait() }
 	defer over()
+
 	for id := range writers {
 		wg.Go(func() { c.write(ctx, id) })
 	}
+
 	for i, n := range c.nodes {
 		rng := rand.New(rand.NewSource(int64(i)))
 		wg.Go(func() {
@@ -164,6 +176,7 @@ func TestKilled(t *testing.T) {
 			}
 		})
 	}
+
 	rng := rand.New(rand.NewSource(1))
 	leaders := 0
 	for round := range rounds {
@@ -173,9 +186,11 @@ func TestKilled(t *testing.T) {
 				victim = n
 			}
 		}
+
 		if victim.leads() {
 			leaders++
 		}
+
 		pause := time.NewTimer(time.Duration(100+rng.Intn(200)) * time.Millisecond)
 		<-pause.C
 		if round%2 == 0 {
@@ -190,14 +205,17 @@ func TestKilled(t *testing.T) {
 		} else {
 			c.pause(victim, &wg, time.Duration(100+rng.Intn(900))*time.Millisecond)
 		}
+
 		c.waitForWrite(fmt.Sprintf("after round %d", round))
 		if t.Failed() {
 			break
 		}
 	}
+
 	for end := time.Now().Add(time.Minute); int(c.acked.Load()) < 2*rounds && time.Now().Before(end); {
 		c.backOff(ctx)
 	}
+
 	over()
 	c.check()
 	t.Logf("%d rounds, the leader struck in %d; %d writes acknowledged, %d reads, %d of them waiting while their node was stopped",
@@ -205,6 +223,7 @@ func TestKilled(t *testing.T) {
 	if got := int(c.acked.Load()); got < 2*rounds {
 		t.Errorf("only %d writes were acknowledged in %d rounds", got, rounds)
 	}
+
 	if c.stale.Load() == 0 {
 		t.Error("no read waited for a stopped node")
 	}
@@ -215,6 +234,7 @@ func (c *processCluster) pause(victim *nodeProcess, wg *sync.WaitGroup, d time.D
 	if err := victim.signal(syscall.SIGSTOP); err != nil {
 		c.t.Fatal(err)
 	}
+
 	timer := time.NewTimer(d)
 	<-timer.C
 	for id := range writers {
@@ -224,6 +244,7 @@ func (c *processCluster) pause(victim *nodeProcess, wg *sync.WaitGroup, d time.D
 			}
 		})
 	}
+
 	timer.Reset(5 * time.Millisecond) // for the reads to be sent
 	<-timer.C
 	if err := victim.signal(syscall.SIGCONT); err != nil {
@@ -257,9 +278,11 @@ func (c *processCluster) check() {
 			c.t.Errorf("reading through %s: %s %s", n.cfg.Name, r.Outcome, r.Text)
 			continue
 		}
+
 		if all != nil && len(all) != len(r.All) {
 			c.t.Errorf("%s has %d keys, another node %d", n.cfg.Name, len(r.All), len(all))
 		}
+
 		all = r.All
 		for key, fate := range c.outcomes {
 			e, there := r.All[key]
@@ -272,6 +295,7 @@ func (c *processCluster) check() {
 				c.t.Errorf("%s: %s was put %d times", n.cfg.Name, key, e.Version)
 			}
 		}
+
 		for id, least := range c.least {
 			if got := r.All[fmt.Sprint("register/", id)].Value; got < least {
 				c.t.Errorf("%s: register %d is at %d, and was at %d", n.cfg.Name, id, got, least)

@@ -29,6 +29,7 @@ func runLockCommand(ctx context.Context, s *raftstore.Store, c command, held *sy
 		held.Store(int(h.Token()), h)
 		return int(h.Token()), nil
 	}
+
 	v, _ := held.Load(c.Value)
 	h, ok := v.(*raftstore.Held)
 	switch {
@@ -50,6 +51,7 @@ func runLockCommand(ctx context.Context, s *raftstore.Store, c command, held *sy
 	case c.Op == "release":
 		return 0, h.Release(ctx)
 	}
+
 	return 0, errors.New("unknown command")
 }
 
@@ -67,6 +69,7 @@ func TestStoppedHolder(t *testing.T) {
 		}
 		return r.Value
 	}
+
 	// A busy machine can let the short lease expire between the two commands; that is retried.
 	lockAndWrite := func(n *nodeProcess) (token int) {
 		t.Helper()
@@ -79,42 +82,51 @@ func TestStoppedHolder(t *testing.T) {
 			if r.Outcome == "" {
 				return token
 			}
+
 			if time.Now().After(end) {
 				t.Fatalf("%s cannot write under the lock: %s %s", n.cfg.Name, r.Outcome, r.Text)
 			}
 		}
 	}
+
 	for round := range scale.N(3) { // a unit costs about 2.5 s
 		victim, other := c.nodes[round%3], c.nodes[(round+1)%3]
 		first := lockAndWrite(victim)
 		if err := victim.signal(syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
 		}
+
 		second := lockAndWrite(other)
 		if second <= first {
 			t.Errorf("token %d after %d", second, first)
 		}
+
 		late := make(chan reply, 4)
 		for range cap(late) {
 			go func() {
 				late <- victim.send(command{Op: "fenced", Key: "guarded", Value: first, For: 30 * time.Second})
 			}()
 		}
+
 		timer := time.NewTimer(5 * time.Millisecond) // for the commands to be written
 		<-timer.C
 		if err := victim.signal(syscall.SIGCONT); err != nil {
 			t.Fatal(err)
 		}
+
 		for range cap(late) {
 			if r := <-late; r.Outcome == "" {
 				t.Errorf("round %d: one that was stopped has written after the next holder", round)
 			}
 		}
+
 		if got := must(other, command{Op: "get", Key: "guarded"}); got != second {
 			t.Errorf("round %d: %d is written, by %d that holds", round, got, second)
 		}
+
 		must(victim, command{Op: "lost", Value: first})
 		must(other, command{Op: "release", Value: second})
 	}
+
 	c.checkHashesEqual()
 }

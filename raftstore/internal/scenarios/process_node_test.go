@@ -69,6 +69,7 @@ func runNodeProcess(spec string) error {
 	if err := json.Unmarshal([]byte(spec), &nc); err != nil {
 		return err
 	}
+
 	s, err := raftstore.Open(raftstore.Config{
 		Name: nc.Name, Dir: nc.Dir, Listen: nc.Listen, Join: nc.Join, BootstrapExpect: 3,
 		HeartbeatTimeout: 200 * time.Millisecond, SnapshotBytes: 32 << 10,
@@ -76,9 +77,11 @@ func runNodeProcess(spec string) error {
 	if err != nil {
 		return err
 	}
+
 	out := json.NewEncoder(os.Stdout)
 	var mu sync.Mutex
 	var wg sync.WaitGroup
+
 	var held sync.Map
 	in := bufio.NewScanner(os.Stdin)
 	for in.Scan() {
@@ -86,6 +89,7 @@ func runNodeProcess(spec string) error {
 		if err := json.Unmarshal(in.Bytes(), &c); err != nil {
 			return err
 		}
+
 		wg.Go(func() {
 			r := runCommand(s, c, &held)
 			mu.Lock()
@@ -93,6 +97,7 @@ func runNodeProcess(spec string) error {
 			_ = out.Encode(r)
 		})
 	}
+
 	err = s.Close()
 	wg.Wait()
 	return err
@@ -101,6 +106,7 @@ func runNodeProcess(spec string) error {
 func runCommand(s *raftstore.Store, c command, held *sync.Map) reply {
 	ctx, cancel := context.WithTimeout(context.Background(), c.For)
 	defer cancel()
+
 	r := reply{ID: c.ID}
 	var err error
 	switch c.Op {
@@ -134,6 +140,7 @@ func runCommand(s *raftstore.Store, c command, held *sync.Map) reply {
 	default:
 		r.Value, err = runLockCommand(ctx, s, c, held)
 	}
+
 	r.Leading = s.Stats().Leading
 	switch {
 	case errors.Is(err, raftstore.ErrUnknownOutcome):
@@ -141,6 +148,7 @@ func runCommand(s *raftstore.Store, c command, held *sync.Map) reply {
 	case err != nil:
 		r.Outcome, r.Text = "failed", err.Error()
 	}
+
 	return r
 }
 
@@ -162,44 +170,55 @@ func (n *nodeProcess) start() error {
 	if err != nil {
 		return err
 	}
+
 	cmd := exec.Command(os.Args[0], "-test.run=^$")
 	cmd.Env = append(os.Environ(), nodeEnv+"="+string(spec))
 	cmd.Stderr = os.Stderr
+
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return err
 	}
+
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return err
 	}
+
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	ended := make(chan struct{})
 	n.mu.Lock()
 	n.cmd, n.in, n.ended, n.waiting = cmd, in, ended, map[int]chan reply{}
 	n.mu.Unlock()
+
 	go func() { // ends with the process
 		defer close(ended)
 		lines := bufio.NewScanner(out)
 		lines.Buffer(nil, 64<<20)
+
 		for lines.Scan() {
 			var r reply
 			if json.Unmarshal(lines.Bytes(), &r) != nil {
 				continue // cut off in the middle
 			}
+
 			n.mu.Lock()
 			ch := n.waiting[r.ID]
 			delete(n.waiting, r.ID)
 			n.leading = r.Leading
 			n.mu.Unlock()
+
 			if ch != nil {
 				ch <- r
 			}
 		}
+
 		_ = cmd.Wait()
 	}()
+
 	return nil
 }
 
@@ -211,18 +230,22 @@ func (n *nodeProcess) send(c command) reply {
 		n.mu.Unlock()
 		return reply{Outcome: "failed", Text: "the node is down"}
 	}
+
 	n.next++
 	c.ID = n.next
 	ch, ended := make(chan reply, 1), n.ended
 	n.waiting[c.ID] = ch
+
 	b, err := json.Marshal(c)
 	if err == nil {
 		_, err = n.in.Write(append(b, '\n'))
 	}
 	n.mu.Unlock()
+
 	if err != nil {
 		return reply{Outcome: "unknown", Text: err.Error()} // some of it may have been read
 	}
+
 	select {
 	case r := <-ch:
 		return r

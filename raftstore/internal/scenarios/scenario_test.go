@@ -25,43 +25,54 @@ func runScenario(t *testing.T, seed int64, plan []fault) *history {
 		if rng.Intn(6) == 0 {
 			nodes = 5
 		}
+
 		c := raftstoretest.New(t, nodes, raftstoretest.Seed(seed), raftstoretest.Configure(func(cfg *raftstore.Config) {
 			cfg.HeartbeatTimeout = 150 * time.Millisecond
 			cfg.SnapshotBytes = 8 << 10
 		}))
+
 		ctx, cancel := context.WithCancel(context.Background())
 		r := &run{history: h, c: c, stop: ctx, leaseNo: map[raftstore.LeaseID]int{}}
 		defer r.openOutsiders(t)()
+
 		var wg sync.WaitGroup
 		over := func() { cancel(); wg.Wait() }
 		defer over() // if the cluster fails the test
+
 		for id := range 4 {
 			cl := &client{run: r, id: id + 1, rng: rand.New(rand.NewSource(seed*100 + int64(id)))}
 			wg.Go(cl.loop)
 		}
+
 		for i, name := range append(c.Names(), roamingOutsider) {
 			wg.Go(func() { r.watcher(name, rand.New(rand.NewSource(seed*100+50+int64(i)))) })
 		}
+
 		local := append(c.Names(), roamingOutsider)[rng.Intn(nodes+1)]
 		wg.Go(func() { r.reader(local) })
 		wg.Go(func() { r.followHistory(rand.New(rand.NewSource(seed*100 + 80))) })
+
 		lock := rand.New(rand.NewSource(seed*100 + 90))
 		for range lock.Intn(3) {
 			own := rand.New(rand.NewSource(lock.Int63()))
 			wg.Go(func() { r.locker(own) })
 		}
+
 		own := &client{run: r, id: 50, rng: rand.New(rand.NewSource(seed*100 + 95))}
 		n := &nemesis{run: r, rng: rng, own: own}
 		n.sleepBetween(50, 200)
+
 		for _, s := range plan {
 			n.injectFault(s)
 			n.sleepBetween(50, 400)
 		}
+
 		n.sleepBetween(200, 400)
 		over()
 		c.Ready()
 		r.finish(t)
 	})
+
 	return h
 }
 
@@ -69,6 +80,7 @@ func runScenario(t *testing.T, seed int64, plan []fault) *history {
 func (r *run) finish(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), raftstoretest.Patience)
 	defer cancel()
+
 	r.stop = ctx
 	end := &client{run: r, id: 99, rng: rand.New(rand.NewSource(1))}
 	for _, s := range r.c.Stores() {
@@ -76,15 +88,18 @@ func (r *run) finish(t *testing.T) {
 			t.Errorf("reading through %s at the end: %v", s.Stats().Name, err)
 		}
 	}
+
 	newest := uint64(0)
 	for _, s := range r.c.Stores() {
 		newest = max(newest, s.Revision())
 	}
+
 	for _, s := range r.c.Stores() {
 		if err := s.WaitRevision(ctx, newest); err != nil {
 			t.Errorf("waiting for revision %d on %s: %v", newest, s.Stats().Name, err)
 			continue
 		}
+
 		have := replica{Node: s.Stats().Name, Oldest: s.Stats().Oldest}
 		token := 0
 		for rev := have.Oldest; rev <= newest; rev++ {
@@ -93,6 +108,7 @@ func (r *run) finish(t *testing.T) {
 				t.Errorf("reading %s at revision %d, its oldest is %d: %v", have.Node, rev, have.Oldest, err)
 				break
 			}
+
 			have.States = append(have.States, st)
 			if kv, err := s.Get(ctx, "fenced", raftstore.AtRevision(rev)); err == nil {
 				n, _ := strconv.Atoi(string(kv.Value))
@@ -102,6 +118,7 @@ func (r *run) finish(t *testing.T) {
 				token = n
 			}
 		}
+
 		r.Final = append(r.Final, have)
 	}
 }

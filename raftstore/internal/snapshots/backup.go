@@ -54,6 +54,7 @@ func WriteBackup(w io.Writer, m BackupMeta, state func(io.Writer) error) error {
 	record(recRevision, codec.AppendUint64(codec.AppendUint64(nil, m.Revision), m.Keys))
 	record(recTime, codec.AppendUint64(nil, uint64(m.Time)))
 	head = append(le.AppendUint32(head, uint32(len(recs))), recs...)
+
 	b := &backupWriter{w: w, sum: crc32.Checksum(head, castagnoli), buf: make([]byte, 8, 8+blockSize)}
 	if _, err := w.Write(le.AppendUint32(head, b.sum)); err != nil {
 		return err
@@ -61,6 +62,7 @@ func WriteBackup(w io.Writer, m BackupMeta, state func(io.Writer) error) error {
 	if err := state(b); err != nil {
 		return err
 	}
+
 	return b.writeTrailer()
 }
 
@@ -83,6 +85,7 @@ func (b *backupWriter) Write(p []byte) (n int, err error) {
 			}
 		}
 	}
+
 	return n, nil
 }
 
@@ -91,6 +94,7 @@ func (b *backupWriter) flushBlock() error {
 	if len(data) == 0 {
 		return nil
 	}
+
 	b.sum = chainChecksum(b.sum, data)
 	le.PutUint32(b.buf, uint32(len(data)))
 	le.PutUint32(b.buf[4:], b.sum)
@@ -118,20 +122,24 @@ func readBackup(r io.Reader, state func(io.Reader) error) (BackupMeta, error) {
 	if err != nil {
 		return m, err
 	}
+
 	if err := state(b); err != nil {
 		return m, err
 	}
+
 	// Only the trailer and the end of the file may follow the payload.
 	if n, err := io.Copy(io.Discard, b); err != nil {
 		return m, err
 	} else if n > 0 {
 		return m, b.corruptError("the state has bytes after its end")
 	}
+
 	if n, err := r.Read(make([]byte, 1)); n > 0 {
 		return m, b.corruptError("there are bytes after the end")
 	} else if err != nil && !errors.Is(err, io.EOF) {
 		return m, err
 	}
+
 	return m, nil
 }
 
@@ -154,12 +162,14 @@ func (b *backupReader) readFull(n int) ([]byte, error) {
 	if cap(b.buf) < n {
 		b.buf = make([]byte, n)
 	}
+
 	buf := b.buf[:n]
 	if _, err := io.ReadFull(b.r, buf); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return nil, b.corruptError("the file is truncated")
 	} else if err != nil {
 		return nil, err
 	}
+
 	return buf, nil
 }
 
@@ -171,23 +181,28 @@ func (b *backupReader) readHeader() (m BackupMeta, err error) {
 	if string(fixed[:8]) != backupMagic {
 		return m, b.corruptError("it is not a backup")
 	}
+
 	if v := le.Uint16(fixed[8:]); v != backupMajor {
 		return m, fmt.Errorf("%w: a backup of version %d.%d, this program reads %d.x",
 			wal.ErrVersion, v, le.Uint16(fixed[10:]), backupMajor)
 	}
+
 	n := le.Uint32(fixed[12:])
 	if n > backupMaxHeader {
 		return m, b.corruptError("its header is too long")
 	}
+
 	b.sum = crc32.Checksum(fixed, castagnoli)
 	recs, err := b.readFull(int(n) + 4)
 	if err != nil {
 		return m, err
 	}
+
 	b.sum = crc32.Update(b.sum, castagnoli, recs[:n])
 	if b.sum != le.Uint32(recs[n:]) {
 		return m, b.corruptError("the header's checksum is wrong")
 	}
+
 	d := &codec.Decoder{B: recs[:n]}
 	for d.Err == nil && len(d.B) > 0 {
 		kind := d.Byte()
@@ -207,13 +222,16 @@ func (b *backupReader) readHeader() (m BackupMeta, err error) {
 		default:
 			return m, fmt.Errorf("%w: the backup header has a record of type %d", wal.ErrVersion, kind)
 		}
+
 		if body.End() != nil {
 			d.Fail()
 		}
 	}
+
 	if d.Err != nil {
 		return m, b.corruptError("the header is malformed")
 	}
+
 	b.off = int64(backupFixedHeader) + int64(n) + 4
 	return m, nil
 }
@@ -236,6 +254,7 @@ func (b *backupReader) readBlock() error {
 	if err != nil {
 		return err
 	}
+
 	n, sum := le.Uint32(head), le.Uint32(head[4:])
 	last := n == 0
 	if last {
@@ -244,14 +263,17 @@ func (b *backupReader) readBlock() error {
 	if n > blockSize {
 		return b.corruptError("a block's length is wrong")
 	}
+
 	data, err := b.readFull(int(n))
 	if err != nil {
 		return err
 	}
+
 	b.sum = chainChecksum(b.sum, data)
 	if b.sum != sum {
 		return b.corruptError("a block's checksum is wrong")
 	}
+
 	b.off += int64(8 + n)
 	if last {
 		if le.Uint64(data) != b.total {
@@ -259,6 +281,7 @@ func (b *backupReader) readBlock() error {
 		}
 		return io.EOF
 	}
+
 	b.total += uint64(n)
 	b.rest = data
 	return nil
@@ -270,11 +293,13 @@ func LoadBackup(r io.Reader) (m BackupMeta, st *mvcc.State, err error) {
 		st, err = mvcc.Read(r, func() error { return nil })
 		return err
 	})
+
 	switch {
 	case errors.Is(err, mvcc.ErrVersion):
 		err = errors.Join(wal.ErrVersion, err)
 	case errors.Is(err, mvcc.ErrDamaged) && !errors.As(err, new(*wal.CorruptError)):
 		err = &wal.CorruptError{File: "backup", Reason: err.Error()} // the checksums match, so it was written damaged
 	}
+
 	return m, st, err
 }

@@ -37,9 +37,11 @@ func encodeBackup(t testing.TB, data []byte) []byte {
 		}
 		return nil
 	})
+
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return b.Bytes()
 }
 
@@ -68,6 +70,7 @@ func TestBackupCorruption(t *testing.T) {
 	data := make([]byte, 2*blockSize+100)
 	rand.New(rand.NewSource(2)).Read(data)
 	good := encodeBackup(t, data)
+
 	refuse := func(what string, at int, bad []byte) {
 		t.Helper()
 		var rot *wal.CorruptError
@@ -75,6 +78,7 @@ func TestBackupCorruption(t *testing.T) {
 			t.Fatalf("%s %d: %v", what, at, err)
 		}
 	}
+
 	small := encodeBackup(t, []byte("state"))
 	for i := range small {
 		for bit := range 8 {
@@ -84,6 +88,7 @@ func TestBackupCorruption(t *testing.T) {
 		}
 		refuse("end", i, small[:i])
 	}
+
 	refuse("more", 0, append(slices.Clone(small), 0))
 	head := len(encodeBackup(t, nil)) - 16
 	one := good[head : head+8+blockSize]
@@ -91,6 +96,7 @@ func TestBackupCorruption(t *testing.T) {
 	refuse("missing", 0, slices.Concat(good[:head], two, good[head+2*(8+blockSize):]))
 	refuse("swapped", 0, slices.Concat(good[:head], two, one, good[head+2*(8+blockSize):]))
 	refuse("no blocks", 0, slices.Concat(good[:head], good[len(good)-16:]))
+
 	for seed := range scale.Seeds(t, 300) {
 		i := rand.New(rand.NewSource(int64(seed))).Intn(len(good))
 		bad := slices.Clone(good)
@@ -104,14 +110,17 @@ func TestBackupIOErrors(t *testing.T) {
 	if err := WriteBackup(io.Discard, testBackupMeta, func(io.Writer) error { return bad }); !errors.Is(err, bad) {
 		t.Error(err)
 	}
+
 	_, err := readBackup(bytes.NewReader(encodeBackup(t, []byte("x"))), func(io.Reader) error { return bad })
 	if !errors.Is(err, bad) {
 		t.Error(err)
 	}
+
 	_, err = readBackup(iotest.ErrReader(bad), nil)
 	if !errors.Is(err, bad) {
 		t.Error(err)
 	}
+
 	// Trailing data after the state is corruption.
 	var rot *wal.CorruptError
 	if _, err := readBackup(bytes.NewReader(encodeBackup(t, []byte("x"))), func(io.Reader) error {
@@ -130,6 +139,7 @@ func TestBackupGolden(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(name)
 	if err != nil {
 		t.Fatal(err)
@@ -137,9 +147,11 @@ func TestBackupGolden(t *testing.T) {
 	if !bytes.Equal(b, want) {
 		t.Error("the format has changed: raise its version, and keep reading this one")
 	}
+
 	if m, data, err := decodeBackup(want); err != nil || m != testBackupMeta || string(data) != "state" {
 		t.Errorf("%+v, %q, %v", m, data, err)
 	}
+
 	next := slices.Clone(want)
 	next[8]++
 	if _, _, err := decodeBackup(next); !errors.Is(err, wal.ErrVersion) ||
@@ -152,6 +164,7 @@ func FuzzReadBackup(f *testing.F) {
 	f.Add([]byte(backupMagic))
 	f.Add(encodeBackup(f, []byte("state")))
 	f.Add(encodeBackup(f, make([]byte, 1000)))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, data, err := decodeBackup(b)
 		var rot *wal.CorruptError
@@ -161,6 +174,7 @@ func FuzzReadBackup(f *testing.F) {
 		if err != nil || len(b) < 12 || b[10] != 0 || b[11] != 0 {
 			return
 		}
+
 		var again bytes.Buffer
 		if err := WriteBackup(&again, m, func(w io.Writer) error { _, err := w.Write(data); return err }); err != nil {
 			t.Fatal(err)

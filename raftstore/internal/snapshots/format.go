@@ -65,6 +65,7 @@ func encodeSnapshotHeader(m *raft.SnapshotMeta) ([]byte, error) {
 	le.PutUint64(b[32:], m.ConfigurationIndex)
 	le.PutUint32(b[40:], uint32(m.Version))
 	le.PutUint32(b[44:], uint32(len(m.Configuration.Servers)))
+
 	for _, v := range m.Configuration.Servers {
 		if len(v.ID) > 1<<16-1 || len(v.Address) > 1<<16-1 {
 			return nil, fmt.Errorf("server %.20q: name or address is longer than 65535 bytes", v.ID)
@@ -73,9 +74,11 @@ func encodeSnapshotHeader(m *raft.SnapshotMeta) ([]byte, error) {
 		b = append(le.AppendUint16(b, uint16(len(v.ID))), v.ID...)
 		b = append(le.AppendUint16(b, uint16(len(v.Address))), v.Address...)
 	}
+
 	if len(b)+4 > maxHeaderSize {
 		return nil, errors.New("the configuration is too large")
 	}
+
 	le.PutUint32(b[12:], uint32(len(b)+4))
 	return le.AppendUint32(b, crc32.Checksum(b, castagnoli)), nil
 }
@@ -85,12 +88,15 @@ func decodeSnapshotHeader(b []byte) (m raft.SnapshotMeta, size int, ok bool) {
 	if len(b) < fixedHeaderSize+4 || string(b[:8]) != magic {
 		return m, 0, false
 	}
+
 	n := le.Uint32(b[12:])
 	if n < fixedHeaderSize+4 || int64(n) > int64(len(b)) || crc32.Checksum(b[:n-4], castagnoli) != le.Uint32(b[n-4:]) {
 		return m, 0, false
 	}
+
 	m.Index, m.Term, m.ConfigurationIndex = le.Uint64(b[16:]), le.Uint64(b[24:]), le.Uint64(b[32:])
 	m.Version = raft.SnapshotVersion(le.Uint32(b[40:]))
+
 	rest := b[fixedHeaderSize : n-4]
 	text := func() string {
 		if len(rest) < 2 || int(le.Uint16(rest)) > len(rest)-2 {
@@ -102,6 +108,7 @@ func decodeSnapshotHeader(b []byte) (m raft.SnapshotMeta, size int, ok bool) {
 		rest = rest[n:]
 		return t
 	}
+
 	ok = true
 	for i := le.Uint32(b[44:]); i > 0 && ok; i-- {
 		if len(rest) == 0 {
@@ -112,6 +119,7 @@ func decodeSnapshotHeader(b []byte) (m raft.SnapshotMeta, size int, ok bool) {
 		v.ID, v.Address = raft.ServerID(text()), raft.ServerAddress(text())
 		m.Configuration.Servers = append(m.Configuration.Servers, v)
 	}
+
 	return m, int(n), ok && len(rest) == 0
 }
 

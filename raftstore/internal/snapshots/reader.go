@@ -38,26 +38,31 @@ func (s *Store) openReader(id string) (_ *snapshotReader, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	defer func() {
 		if err != nil {
 			_ = f.Close()
 		}
 	}()
+
 	size, err := f.Size()
 	if err != nil {
 		return nil, err
 	}
+
 	r := &snapshotReader{s: s, name: name, file: f, end: size - trailerSize}
 	head := make([]byte, min(size, maxHeaderSize, 4096))
 	if _, err := f.ReadAt(head, 0); err != nil {
 		return nil, err
 	}
+
 	if len(head) >= fixedHeaderSize {
 		if v := le.Uint16(head[8:]); string(head[:8]) == magic && v != major {
 			return nil, fmt.Errorf("%w: snapshot %s has version %d.%d, this program reads %d.x",
 				wal.ErrVersion, name, v,
 				le.Uint16(head[10:]), major)
 		}
+
 		if n := int64(le.Uint32(head[12:])); n > int64(len(head)) && n <= min(size, maxHeaderSize) {
 			head = make([]byte, n)
 			if _, err := f.ReadAt(head, 0); err != nil {
@@ -65,20 +70,25 @@ func (s *Store) openReader(id string) (_ *snapshotReader, err error) {
 			}
 		}
 	}
+
 	meta, n, ok := decodeSnapshotHeader(head)
 	if !ok || r.end < int64(n) {
 		return nil, s.recordCorruption(name, 0, "the header is unreadable")
 	}
+
 	if want, _ := parseSnapshotName(id + suffix); want.index != meta.Index || want.term != meta.Term {
 		return nil, s.recordCorruption(name, 0, "the header does not match the file name")
 	}
+
 	var t [trailerSize]byte
 	if _, err := f.ReadAt(t[:], r.end); err != nil {
 		return nil, err
 	}
+
 	if le.Uint32(t[:]) != 0 || string(t[16:24]) != endMagic || crc32.Checksum(t[:28], castagnoli) != le.Uint32(t[28:]) {
 		return nil, s.recordCorruption(name, r.end, "the trailer is unreadable")
 	}
+
 	r.meta, r.off, r.sum = meta, int64(n), le.Uint32(head[n-4:])
 	r.last, r.meta.Size, r.meta.ID = le.Uint32(t[4:]), int64(le.Uint64(t[8:])), id
 	return r, nil
@@ -89,6 +99,7 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 		r.ahead, r.stop = make(chan []byte), make(chan struct{})
 		go r.readAhead() // Close waits for it
 	}
+
 	if len(r.rest) == 0 && r.err == nil {
 		var more bool
 		r.rest, more = <-r.ahead
@@ -96,9 +107,11 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 			r.err = r.aheadErr
 		}
 	}
+
 	if len(r.rest) == 0 {
 		return 0, r.err
 	}
+
 	n := copy(p, r.rest)
 	r.rest = r.rest[n:]
 	return n, nil
@@ -111,12 +124,14 @@ func (r *snapshotReader) readAhead() {
 	for i := range bufs {
 		bufs[i] = make([]byte, min(blockHeaderSize+blockSize, r.end-r.off))
 	}
+
 	for i := 0; ; i = 1 - i {
 		var data []byte
 		data, r.aheadErr = r.readBlock(bufs[i])
 		if r.aheadErr != nil {
 			return
 		}
+
 		select {
 		case r.ahead <- data:
 		case <-r.stop:
@@ -132,22 +147,27 @@ func (r *snapshotReader) readBlock(buf []byte) ([]byte, error) {
 		}
 		return nil, io.EOF
 	}
+
 	if r.end-r.off <= blockHeaderSize {
 		return nil, r.s.recordCorruption(r.name, r.off, "a block is cut short")
 	}
+
 	b := buf[:min(int64(len(buf)), r.end-r.off)] // the block, and perhaps some of the next: one read
 	if _, err := r.file.ReadAt(b, r.off); err != nil {
 		return nil, fmt.Errorf("snapshots: reading: %w", err)
 	}
+
 	n := le.Uint32(b)
 	if n == 0 || int64(n) > int64(len(b)-blockHeaderSize) {
 		return nil, r.s.recordCorruption(r.name, r.off, "a block's length is wrong")
 	}
+
 	data := b[blockHeaderSize : blockHeaderSize+n]
 	r.sum = chainChecksum(r.sum, data)
 	if r.sum != le.Uint32(b[4:]) {
 		return nil, r.s.recordCorruption(r.name, r.off, "a block's checksum is wrong")
 	}
+
 	r.off += blockHeaderSize + int64(n)
 	r.total += int64(n)
 	return data, nil
@@ -157,6 +177,7 @@ func (r *snapshotReader) Close() error {
 	if r.closed {
 		return nil
 	}
+
 	r.closed = true
 	r.rest, r.err = nil, fs.ErrClosed
 	if r.ahead != nil {
@@ -164,6 +185,7 @@ func (r *snapshotReader) Close() error {
 		for range r.ahead { // wait for readAhead to exit
 		}
 	}
+
 	err := r.file.Close()
 	r.s.releaseReader(r.meta.ID)
 	return err

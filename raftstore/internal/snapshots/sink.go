@@ -30,6 +30,7 @@ func (k *sink) Write(p []byte) (n int, err error) {
 	if k.err != nil || k.done {
 		return 0, cmp.Or(k.err, fs.ErrClosed)
 	}
+
 	for len(p) > 0 {
 		room := blockHeaderSize + blockSize - len(k.block)
 		part := p[:min(room, len(p))]
@@ -41,6 +42,7 @@ func (k *sink) Write(p []byte) (n int, err error) {
 			}
 		}
 	}
+
 	return n, nil
 }
 
@@ -50,6 +52,7 @@ func (k *sink) flushBlock() error {
 	if n == 0 {
 		return nil
 	}
+
 	le.PutUint32(k.block, uint32(n))
 	k.sum = chainChecksum(k.sum, k.block[blockHeaderSize:])
 	le.PutUint32(k.block[4:], k.sum)
@@ -63,17 +66,20 @@ func (k *sink) appendToFile(b []byte) error {
 	if _, err := k.file.WriteAt(b, k.off); err != nil {
 		return k.recordWriteError(err)
 	}
+
 	k.off += int64(len(b))
 	f, ok := k.file.(interface{ StartSync(off, n int64) error })
 	if ok && k.off-k.synced >= writebackEvery && f.StartSync(k.synced, k.off-k.synced) == nil {
 		k.synced = k.off // writeback has started; the final Sync reports any error
 	}
+
 	if k.off-k.synced >= syncEvery {
 		if err := k.file.Sync(); err != nil {
 			return k.recordWriteError(err)
 		}
 		k.synced = k.off
 	}
+
 	return nil
 }
 
@@ -88,13 +94,16 @@ func (k *sink) Close() error {
 	if k.err != nil || k.done {
 		return k.err
 	}
+
 	if err := k.commitFile(); err != nil {
 		return errors.Join(k.recordWriteError(err), k.Cancel())
 	}
+
 	k.done = true
 	k.s.mu.Lock()
 	k.s.owed = max(k.s.owed-1, 0)
 	k.s.mu.Unlock()
+
 	k.s.removeOldSnapshots()
 	return nil
 }
@@ -105,9 +114,11 @@ func (k *sink) commitFile() error {
 	if err := k.flushBlock(); err != nil {
 		return err
 	}
+
 	t := le.AppendUint32(le.AppendUint32(nil, 0), k.sum)
 	t = append(le.AppendUint64(t, k.total), endMagic...)
 	t = le.AppendUint32(t, 0)
+
 	t = le.AppendUint32(t, crc32.Checksum(t, castagnoli))
 	if err := k.appendToFile(t); err != nil {
 		return err
@@ -118,10 +129,12 @@ func (k *sink) commitFile() error {
 	if err := k.file.Close(); err != nil {
 		return err
 	}
+
 	k.file = nil
 	if err := k.s.fs.Rename(k.temp, k.s.snapshotPath(k.id)); err != nil {
 		return err
 	}
+
 	return k.s.fs.SyncDir(k.s.dir)
 }
 
@@ -130,6 +143,7 @@ func (k *sink) Cancel() error {
 	if k.done {
 		return nil
 	}
+
 	k.done = true
 	if k.err == nil {
 		k.err = errors.New("snapshots: cancelled")
@@ -137,8 +151,10 @@ func (k *sink) Cancel() error {
 	if k.file == nil { // Close failed after the file was complete; the next Open deals with it
 		return nil
 	}
+
 	if err := errors.Join(k.file.Close(), k.s.fs.Remove(k.temp)); err != nil {
 		return fmt.Errorf("snapshots: cancelling: %w", err)
 	}
+
 	return nil
 }

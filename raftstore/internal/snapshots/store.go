@@ -45,10 +45,12 @@ func (s *Store) scanDirectory() error {
 	if err := s.fs.MkdirAll(s.dir); err != nil {
 		return err
 	}
+
 	names, err := s.fs.List(s.dir)
 	if err != nil {
 		return err
 	}
+
 	for _, n := range names {
 		if strings.HasSuffix(n, tempSuffix) {
 			if err := s.fs.Remove(filepath.Join(s.dir, n)); err != nil {
@@ -56,6 +58,7 @@ func (s *Store) scanDirectory() error {
 			}
 		}
 	}
+
 	metas, err := s.List()
 	if len(metas) > 0 {
 		// A process that was killed may have renamed a snapshot without a sync. This one is about to acknowledge it.
@@ -63,6 +66,7 @@ func (s *Store) scanDirectory() error {
 			s.logger.Warn("the directory of snapshots was not synced", "error", err)
 		}
 	}
+
 	return err
 }
 
@@ -84,6 +88,7 @@ func (s *Store) NeedsReplacement() bool {
 func (s *Store) recordCorruption(name string, off int64, reason string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	fault := &wal.CorruptError{File: name, Offset: off, Reason: reason}
 	id, _ := parseSnapshotName(filepath.Base(name))
 	if s.corruption == nil {
@@ -92,6 +97,7 @@ func (s *Store) recordCorruption(name string, off int64, reason string) error {
 	if id.compareAge(s.newestCorrupt) > 0 {
 		s.newestCorrupt, s.owed = id, retainCount
 	}
+
 	return fault
 }
 
@@ -101,15 +107,18 @@ func (s *Store) listSnapshotIDs() ([]snapshotID, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var ids []snapshotID
 	for _, n := range names {
 		if id, ok := parseSnapshotName(n); ok {
 			ids = append(ids, id)
 		}
 	}
+
 	sorting.Func(ids, func(a, b snapshotID) int {
 		return -a.compareAge(b)
 	})
+
 	return ids, nil
 }
 
@@ -125,20 +134,24 @@ func (s *Store) List() ([]*raft.SnapshotMeta, error) {
 	if err != nil {
 		return nil, fmt.Errorf("snapshots: listing: %w", err)
 	}
+
 	var metas []*raft.SnapshotMeta
 	for _, id := range ids {
 		s.mu.Lock()
 		s.next = max(s.next, id.n+1)
 		s.mu.Unlock()
+
 		r, err := s.openReader(id.String())
 		if err != nil {
 			return nil, fmt.Errorf("snapshots: listing: %w", err)
 		}
+
 		metas = append(metas, &r.meta)
 		if err := r.file.Close(); err != nil {
 			return nil, fmt.Errorf("snapshots: listing: %w", err)
 		}
 	}
+
 	return metas, nil
 }
 
@@ -147,6 +160,7 @@ func (s *Store) List() ([]*raft.SnapshotMeta, error) {
 func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	want, _ := parseSnapshotName(id + suffix)
 	s.mu.Lock()
+
 	fault := s.corruption
 	if fault != nil && want.compareAge(s.newestCorrupt) > 0 {
 		fault = nil // newer than the corrupt one
@@ -155,14 +169,17 @@ func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		s.readers[id]++
 	}
 	s.mu.Unlock()
+
 	if fault != nil {
 		return nil, nil, fmt.Errorf("snapshots: opening a snapshot: %w", fault)
 	}
+
 	r, err := s.openReader(id)
 	if err != nil {
 		s.releaseReader(id)
 		return nil, nil, fmt.Errorf("snapshots: opening a snapshot: %w", err)
 	}
+
 	meta := r.meta
 	return &meta, r, nil
 }
@@ -190,6 +207,7 @@ func (s *Store) removeOldSnapshots() {
 			err = s.fs.Remove(s.snapshotPath(id.String()))
 		}
 	}
+
 	if err != nil {
 		s.logger.Warn("old snapshots were not removed", "error", err)
 	}
@@ -201,26 +219,32 @@ func (s *Store) Create(version raft.SnapshotVersion, index, term uint64, conf ra
 	if version != raft.SnapshotVersionMax {
 		return nil, fmt.Errorf("snapshots: Raft's snapshot version %d is not supported", version)
 	}
+
 	s.mu.Lock()
 	id := snapshotID{index, term, s.next}
 	s.next++
 	s.mu.Unlock()
+
 	k := &sink{s: s, id: id.String()}
 	k.temp = filepath.Join(s.dir, k.id+tempSuffix)
+
 	head, err := encodeSnapshotHeader(&raft.SnapshotMeta{
 		Version: version, Index: index, Term: term, Configuration: conf, ConfigurationIndex: confIndex,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("snapshots: creating a snapshot: %w", err)
 	}
+
 	k.file, err = s.fs.Create(k.temp)
 	if err != nil {
 		return nil, fmt.Errorf("snapshots: creating a snapshot: %w", err)
 	}
+
 	k.sum = le.Uint32(head[len(head)-4:])
 	k.block = make([]byte, blockHeaderSize, blockHeaderSize+blockSize)
 	if err := k.appendToFile(head); err != nil {
 		return nil, errors.Join(err, k.Cancel())
 	}
+
 	return k, nil
 }

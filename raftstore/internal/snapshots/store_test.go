@@ -55,6 +55,7 @@ func save(s *Store, index, term uint64, data []byte) error {
 	if err != nil {
 		return err
 	}
+
 	for len(data) > 0 {
 		n := min(len(data), 1+len(data)/3)
 		if _, err := k.Write(data[:n]); err != nil {
@@ -62,6 +63,7 @@ func save(s *Store, index, term uint64, data []byte) error {
 		}
 		data = data[n:]
 	}
+
 	return k.Close()
 }
 
@@ -87,11 +89,13 @@ func TestRoundTrip(t *testing.T) {
 		if err := save(open(t, d), 10, 2, want); err != nil {
 			t.Fatal(err)
 		}
+
 		s := open(t, d.Crash(nil))
 		list, err := s.List()
 		if err != nil || len(list) != 1 {
 			t.Fatal(list, err)
 		}
+
 		m, got, err := load(s, list[0].ID)
 		if err != nil || !bytes.Equal(got, want) {
 			t.Fatalf("%d bytes: read %d, %v", size, len(got), err)
@@ -99,6 +103,7 @@ func TestRoundTrip(t *testing.T) {
 		if !reflect.DeepEqual(m, list[0]) {
 			t.Errorf("List says %+v, Open %+v", list[0], m)
 		}
+
 		want0 := raft.SnapshotMeta{
 			Version:            1,
 			ID:                 m.ID,
@@ -111,6 +116,7 @@ func TestRoundTrip(t *testing.T) {
 		if !reflect.DeepEqual(*m, want0) {
 			t.Errorf("got %+v", m)
 		}
+
 		if d.OpenFiles() != 0 {
 			t.Errorf("%d files left open", d.OpenFiles())
 		}
@@ -125,13 +131,16 @@ func TestKeepsTwo(t *testing.T) {
 		if err := save(s, i, 1, random(int64(i), 1000)); err != nil {
 			t.Fatal(err)
 		}
+
 		if i == 1 {
 			list, _ := s.List()
 			first = list[0].ID
+
 			_, r, err := s.Open(first)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			defer func() { // the oldest is retained while a slow follower reads it
 				if got, err := io.ReadAll(r); err != nil || !bytes.Equal(got, random(1, 1000)) {
 					t.Errorf("reading the oldest: %v", err)
@@ -143,14 +152,17 @@ func TestKeepsTwo(t *testing.T) {
 			}()
 		}
 	}
+
 	list, err := s.List()
 	if err != nil || len(list) != 3 || list[0].Index != 5 || list[1].Index != 4 || list[2].ID != first {
 		t.Fatal(list, err)
 	}
+
 	// A second snapshot at the same index, as after a user's restore, is distinct and counts as newer.
 	if err := save(s, 5, 1, []byte("again")); err != nil {
 		t.Fatal(err)
 	}
+
 	list, _ = s.List()
 	if _, got, err := load(s, list[0].ID); string(got) != "again" {
 		t.Fatal(got, err)
@@ -158,6 +170,7 @@ func TestKeepsTwo(t *testing.T) {
 	if err := save(open(t, d), 5, 1, []byte("and again")); err != nil {
 		t.Fatal(err)
 	}
+
 	list, _ = s.List()
 	if _, got, err := load(s, list[0].ID); string(got) != "and again" {
 		t.Fatal(got, err)
@@ -167,10 +180,12 @@ func TestKeepsTwo(t *testing.T) {
 func TestCancel(t *testing.T) {
 	d := disk.New()
 	s := open(t, d)
+
 	k, err := s.Create(raft.SnapshotVersionMax, 1, 1, servers, 1, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := k.Write(random(1, 600<<10)); err != nil {
 		t.Fatal(err)
 	}
@@ -180,6 +195,7 @@ func TestCancel(t *testing.T) {
 	if _, err := k.Write([]byte("x")); err == nil {
 		t.Error("a write after Cancel succeeded")
 	}
+
 	if err := k.Close(); err == nil {
 		t.Error("a Close after Cancel succeeded")
 	}
@@ -189,14 +205,17 @@ func TestCancel(t *testing.T) {
 	if err := save(s, 1, 1, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	list, _ := s.List()
 	if _, _, err := s.Open("no such"); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("a snapshot that is not there: %v", err)
 	}
+
 	_, r, err := s.Open(list[0].ID)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r.Close()
 	r.Close()
 	if _, err := r.Read(make([]byte, 1)); !errors.Is(err, fs.ErrClosed) {
@@ -222,10 +241,12 @@ func TestCrash(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			ft, calls := disk.Fault{Err: disk.ErrPowerLost}, 0
 			if seed == 1 {
 				ft = disk.Fault{Err: syscall.EIO, Clean: true}
 			}
+
 			hit = false
 			d.Intercept(func(op disk.Op) disk.Fault {
 				if op.Kind.Changes() {
@@ -237,15 +258,18 @@ func TestCrash(t *testing.T) {
 				}
 				return disk.Fault{}
 			})
+
 			var err error
 			if s, oerr := Open(d, dir, quiet); oerr == nil {
 				err = save(s, 3, 1, data)
 			} else {
 				err = oerr
 			}
+
 			if d.OpenFiles() != 0 {
 				t.Fatalf("call %d: %d files left open", n, d.OpenFiles())
 			}
+
 			switch seed {
 			case 0, 1:
 				d = d.Crash(nil)
@@ -254,6 +278,7 @@ func TestCrash(t *testing.T) {
 			default:
 				d = d.Crash(rand.New(rand.NewSource(int64(n))))
 			}
+
 			s := open(t, d)
 			list, lerr := s.List()
 			if lerr != nil || len(list) < 2 {
@@ -262,16 +287,19 @@ func TestCrash(t *testing.T) {
 			if err == nil && list[0].Index != 3 {
 				t.Fatalf("call %d, seed %d: an acknowledged snapshot is gone", n, seed)
 			}
+
 			if _, got, err := load(s, list[0].ID); err != nil ||
 				!bytes.Equal(got, map[uint64][]byte{2: data[:2], 3: data}[list[0].Index]) {
 				t.Fatalf("call %d, seed %d: %v", n, seed, err)
 			}
+
 			for _, name := range d.Names() {
 				if strings.HasSuffix(name, ".tmp") {
 					t.Fatalf("call %d: %s was left", n, name)
 				}
 			}
 		}
+
 		if !hit {
 			t.Logf("%d calls", n-1)
 			return
@@ -289,15 +317,18 @@ func TestCorruptSnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	names := d.Names()
 	good, err := d.ReadFile(names[1])
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	older, _ := d.ReadFile(names[0])
 	check := func(what string, spoilt []byte) {
 		t.Helper()
 		d.WriteFile(names[1], spoilt)
+
 		ce := (*wal.CorruptError)(nil)
 		s, err := Open(d, dir, quiet)
 		if err == nil {
@@ -305,16 +336,19 @@ func TestCorruptSnapshot(t *testing.T) {
 			if lerr != nil {
 				t.Fatal(lerr)
 			}
+
 			if _, _, err = load(s, list[0].ID); err == nil {
 				t.Fatalf("%s: read without an error", what)
 			}
 			if _, _, err := s.Open(list[1].ID); !errors.As(err, &ce) {
 				t.Fatalf("%s: the older one was given: %v", what, err)
 			}
+
 			if !errors.As(s.Err(), &ce) {
 				t.Fatalf("%s: Err is %v", what, s.Err())
 			}
 		}
+
 		if !errors.As(err, &ce) && !errors.Is(err, wal.ErrVersion) {
 			t.Fatalf("%s: %v", what, err)
 		}
@@ -325,6 +359,7 @@ func TestCorruptSnapshot(t *testing.T) {
 			t.Fatalf("%s: %d files left open", what, d.OpenFiles())
 		}
 	}
+
 	n := scale.N(2000)
 	for i := range n {
 		at := i * len(good) / n
@@ -337,9 +372,11 @@ func TestCorruptSnapshot(t *testing.T) {
 		spoilt[at] ^= 1 << (i % 8)
 		check(fmt.Sprintf("bit of byte %d", at), spoilt)
 	}
+
 	for _, cut := range []int{0, 1, 51, 60, 1000, len(good) - 32, len(good) - 1} {
 		check(fmt.Sprintf("cut at %d", cut), good[:cut:cut])
 	}
+
 	check("longer", append(bytes.Clone(good), make([]byte, 8)...))
 	check("another snapshot", older)
 	d.WriteFile(names[1], good)
@@ -358,26 +395,32 @@ func TestSnapshotAfterCorruption(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	name := d.Names()[1]
 	b, _ := d.ReadFile(name)
 	b[len(b)/2] ^= 1
 	d.WriteFile(name, b)
+
 	list, err := s.List()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, m := range list {
 		if _, _, err := load(s, m.ID); !errors.As(err, new(*wal.CorruptError)) {
 			t.Fatalf("%s: %v", m.ID, err)
 		}
 	}
+
 	if err := save(s, 3, 1, random(3, 1000)); err != nil {
 		t.Fatal(err)
 	}
+
 	list, err = s.List()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, got, err := load(s, list[0].ID); err != nil || !bytes.Equal(got, random(3, 1000)) {
 		t.Fatal("the one that was made since is not given:", err)
 	}
@@ -396,16 +439,19 @@ func TestGolden(t *testing.T) {
 			{Suffrage: raft.Nonvoter, ID: "b", Address: "[::1]:2"},
 		},
 	}
+
 	k, err := open(t, d).Create(raft.SnapshotVersionMax, 0x1234, 5, conf, 0x1200, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := k.Write([]byte("the state")); err != nil {
 		t.Fatal(err)
 	}
 	if err := k.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	got, err := d.ReadFile(d.Names()[0])
 	if err != nil {
 		t.Fatal(err)
@@ -415,6 +461,7 @@ func TestGolden(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(golden)
 	if err != nil {
 		t.Fatal(err)
@@ -422,6 +469,7 @@ func TestGolden(t *testing.T) {
 	if !bytes.Equal(got, want) {
 		t.Errorf("the format changed:\n%q\n%q", got, want)
 	}
+
 	d.WriteFile(d.Names()[0], want)
 	m, state, err := load(open(t, d), k.ID())
 	if err != nil || string(state) != "the state" || m.Index != 0x1234 || m.Term != 5 ||
@@ -435,6 +483,7 @@ func TestUnknownVersion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b[8] = 2
 	d := disk.New()
 	d.WriteFile(filepath.Join(dir, "0000000000001234-0000000000000005-00000000.snap"), b)
@@ -448,23 +497,28 @@ func FuzzRead(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	f.Add(golden)
 	f.Add(golden[:60])
 	f.Add([]byte{})
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		d := disk.New()
 		if b == nil {
 			b = []byte{}
 		}
+
 		d.WriteFile(filepath.Join(dir, "0000000000001234-0000000000000005-00000000.snap"), b)
 		s, err := Open(d, dir, quiet)
 		if err != nil {
 			return
 		}
+
 		list, err := s.List()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if _, got, err := load(s, list[0].ID); err == nil && int64(len(got)) != list[0].Size {
 			t.Fatalf("%d bytes, the trailer says %d", len(got), list[0].Size)
 		}
@@ -478,11 +532,13 @@ func TestBlocksSwapped(t *testing.T) {
 	if err := save(open(t, d), 1, 1, random(1, 3*(block-8))); err != nil {
 		t.Fatal(err)
 	}
+
 	name := d.Names()[0]
 	good, err := d.ReadFile(name)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	first := len(good) - 32 - 3*block
 	for what, order := range map[string][]int{
 		"swapped":     {1, 0, 2},
@@ -494,12 +550,15 @@ func TestBlocksSwapped(t *testing.T) {
 		for _, i := range order {
 			spoilt = append(spoilt, good[first+i*block:first+(i+1)*block]...)
 		}
+
 		d.WriteFile(name, append(spoilt, good[len(good)-32:]...))
 		s := open(t, d)
+
 		list, err := s.List()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if _, _, err := load(s, list[0].ID); !errors.As(err, new(*wal.CorruptError)) {
 			t.Errorf("%s: %v", what, err)
 		}

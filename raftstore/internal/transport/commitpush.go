@@ -19,8 +19,10 @@ func (t *Transport) RunCommitPush() {
 	const soon = time.Millisecond
 	later := time.NewTimer(0)
 	defer later.Stop()
+
 	<-later.C
-	var index uint64    // the last applied entry
+	var index uint64 // the last applied entry
+
 	var since time.Time // when it was applied
 	idleAfter := time.Duration(0)
 	for {
@@ -33,19 +35,23 @@ func (t *Transport) RunCommitPush() {
 			}
 			index, since = v.Applied, now
 		}
+
 		if term, ok := t.cfg.Node.ReadyTerm(); ok && index == t.raft.Load().LastIndex() {
 			due, needSender, deferred := t.progress.followersToNotify(t.cfg.Node.OtherMembers(), term, index, idleAfter,
 				time.Now())
 			for _, p := range needSender {
 				t.cfg.Go(func() { t.runCommitSender(p) })
 			}
+
 			for _, p := range due {
 				chans.Signal(p.wake)
 			}
+
 			if deferred {
 				later.Reset(soon / 2)
 			}
 		}
+
 		select {
 		case <-t.cfg.FSM.CommitSignal:
 		case <-t.followerAdvanced:
@@ -67,15 +73,18 @@ func (t *Transport) runCommitSender(p *followerProgress) {
 		case <-t.cfg.Stop:
 			return
 		}
+
 		term, ok := t.cfg.Node.ReadyTerm()
 		v := t.cfg.FSM.View()
 		if !ok || v.Term != term {
 			continue
 		}
+
 		q := &raft.AppendEntriesRequest{
 			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: me, Addr: me},
 			Term:      term, PrevLogEntry: v.Applied, PrevLogTerm: term, LeaderCommitIndex: v.Applied,
 		}
+
 		var r raft.AppendEntriesResponse
 		if t.NetworkTransport.AppendEntries(id, raft.ServerAddress(id), q, &r) == nil && r.Success {
 			t.recordAppended(id, q)

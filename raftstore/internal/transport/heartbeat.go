@@ -23,12 +23,15 @@ func (t *Transport) handleHeartbeat(call raft.RPC, f func(raft.RPC)) {
 		call.Respond(&raft.AppendEntriesResponse{}, nil)
 		return
 	}
+
 	t.heartbeatMu.RLock()
 	defer t.heartbeatMu.RUnlock()
+
 	if term := r.CurrentTerm(); q.Term > term || q.Term == term && r.State() != raft.Follower {
 		call.Respond(&raft.AppendEntriesResponse{RPCHeader: q.RPCHeader, Term: term}, nil)
 		return
 	}
+
 	f(call)
 }
 

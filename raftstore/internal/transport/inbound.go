@@ -36,6 +36,7 @@ func (t *Transport) RunInbound() {
 				t.correctLastEntry(q.RPCHeader, q.Term)
 				t.skipCompacted(q)
 			}
+
 			t.passToRaft(call)
 		case <-t.cfg.Stop:
 			return
@@ -93,6 +94,7 @@ func (t *Transport) receiveSnapshot(call raft.RPC, q *raft.InstallSnapshotReques
 	}) {
 		return
 	}
+
 	response <- t.installUnlessPresent(q, stallReader{out, in, snapshotStall * t.cfg.RPCTimeout})
 	_ = out.Close()
 }
@@ -106,6 +108,7 @@ func (t *Transport) installUnlessPresent(q *raft.InstallSnapshotRequest, data io
 	case <-t.cfg.Stop:
 		return raft.RPCResponse{Error: raft.ErrTransportShutdown}
 	}
+
 	t.correctLastEntry(q.RPCHeader, q.Term)
 	probe := &raft.AppendEntriesRequest{
 		RPCHeader:         q.RPCHeader,
@@ -114,16 +117,19 @@ func (t *Transport) installUnlessPresent(q *raft.InstallSnapshotRequest, data io
 		PrevLogTerm:       q.LastLogTerm,
 		LeaderCommitIndex: q.LastLogIndex,
 	}
+
 	t.skipCompacted(probe)
 	if t.appendLocally(probe) {
 		return raft.RPCResponse{Response: &raft.InstallSnapshotResponse{Term: q.Term, Success: true}}
 	}
+
 	overlaps := t.raft.Load().LastIndex() >= q.LastLogIndex
 	response := t.askRaft(q, data)
 	if r, ok := response.Response.(*raft.InstallSnapshotResponse); ok && r.Success && overlaps {
 		t.snapshotEnd = &raft.Log{Index: q.LastLogIndex, Term: q.LastLogTerm, Type: raft.LogNoop}
 		t.correctLastEntry(q.RPCHeader, q.Term)
 	}
+
 	return response
 }
 

@@ -47,12 +47,14 @@ func (a *progressTracker) progressLocked(id datadir.NodeID, term uint64) *follow
 	if term < a.term {
 		return nil
 	}
+
 	if term > a.term {
 		a.term = term
 		for _, p := range a.peers {
 			p.matchIndex, p.knownCommit = 0, 0
 		}
 	}
+
 	return a.peerLocked(id)
 }
 
@@ -104,6 +106,7 @@ func (a *progressTracker) followersToNotify(
 ) (due, needSender []*followerProgress, deferred bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for _, id := range ids {
 		p := a.progressLocked(id, term)
 		switch {
@@ -116,7 +119,9 @@ func (a *progressTracker) followersToNotify(
 			p.hasSender = true
 			needSender = append(needSender, p)
 		}
+
 		due = append(due, p)
 	}
+
 	return due, needSender, deferred
 }

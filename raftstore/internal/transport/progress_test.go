@@ -25,12 +25,14 @@ func TestProgressTracker(t *testing.T) {
 		}
 		return fmt.Sprint(names(due), "/", names(fresh), " ", held)
 	}
+
 	check := func(what, got, want string) {
 		t.Helper()
 		if got != want {
 			t.Errorf("%s: %s, want %s", what, got, want)
 		}
 	}
+
 	check("nobody has it", look(1, 10, 0), "/ false")
 	a.recordAck("a", 1, 10, 9)
 	a.recordAck("b", 1, 9, 9)

@@ -44,10 +44,12 @@ func (t *Transport) trackRequest(id datadir.NodeID, needsDisk bool, send func() 
 		t.progress.withPeer(id, func(p *followerProgress) { p.writing++ })
 		defer t.progress.withPeer(id, func(p *followerProgress) { p.writing-- })
 	}
+
 	start := time.Now()
 	err := send()
 	if err != nil || time.Since(start) > t.cfg.RPCTimeout {
 		t.progress.withPeer(id, func(p *followerProgress) { p.troubleAt = time.Now() })
 	}
+
 	return err
 }

@@ -48,15 +48,18 @@ func (t *Transport) streamSnapshot(
 	if err != nil {
 		return err
 	}
+
 	ctx, finish := context.WithCancel(context.Background())
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: singleStream{conn, ctx.Done(), finish}, Logger: t.cfg.Logger,
 	})
 	defer func() { _ = network.Close() }()
+
 	t.cfg.Go(func() {
 		t.awaitSnapshotStall(ctx, id, q, data)
 		_ = conn.SetDeadline(time.Now())
 	})
+
 	return network.InstallSnapshot(id, raft.ServerAddress(id), q, r, data) // closes conn
 }
 
@@ -67,6 +70,7 @@ func (t *Transport) awaitSnapshotStall(
 	unit := t.cfg.RPCTimeout
 	tick := time.NewTicker(unit)
 	defer tick.Stop()
+
 	for advancedAt := time.Now(); ; {
 		select {
 		case now := <-tick.C:
@@ -74,6 +78,7 @@ func (t *Transport) awaitSnapshotStall(
 		case <-ctx.Done():
 			return
 		}
+
 		switch idle := time.Since(advancedAt); {
 		case !t.replicatesTo(id, q.Term):
 			return

@@ -100,6 +100,7 @@ func New(cfg Config) *Transport {
 		Logger:                cfg.Logger,
 		MaxRPCsInFlight:       1, // disables pipelines
 	})
+
 	return &Transport{
 		NetworkTransport: network, cfg: cfg,
 		followerAdvanced: make(chan struct{}, 1), snapshotTurn: make(chan struct{}, 1), inbound: make(chan raft.RPC),
@@ -118,12 +119,14 @@ func (t *Transport) AppendEntries(
 	err := t.retryWhileLeader(id, q.Term, !heartbeat, func() error {
 		return t.sendAppend(datadir.NodeID(id), q, r, heartbeat)
 	})
+
 	if err == nil && len(q.Entries) > 0 {
 		err = t.cfg.Log.WaitDurable(lastMatchedIndex(q)) // Raft already counts this node's copy
 	}
 	if err == nil && !heartbeat && r.Success {
 		t.recordAppended(id, q)
 	}
+
 	return err
 }
 
@@ -134,15 +137,18 @@ func (t *Transport) sendAppend(
 	if t.resignIfDiskHangs(q.Term) {
 		return errResigned
 	}
+
 	durable := t.progress.durableIndex(id, q.Term) // read first, so that it is older than the response
 	err := t.trackRequest(id, len(q.Entries) > 0, func() error {
 		return t.sendAndCount(id, q, r, heartbeat)
 	})
+
 	// A later leader may have truncated the follower's log, and the reply to a heartbeat need not have the log's
 	// length.
 	if err == nil && !heartbeat && r.Term == q.Term && r.LastLog < durable {
 		return t.refuseRolledBack(id, durable, r.LastLog)
 	}
+
 	return err
 }
 
@@ -179,8 +185,10 @@ func (t *Transport) retryWhileLeader(id raft.ServerID, term uint64, retry bool, 
 	if err == nil || !retry {
 		return err
 	}
+
 	pause := time.NewTicker(max(t.cfg.HeartbeatTimeout/20, 5*time.Millisecond))
 	defer pause.Stop()
+
 	for err != nil && t.replicatesTo(id, term) {
 		select {
 		case <-pause.C:
@@ -189,6 +197,7 @@ func (t *Transport) retryWhileLeader(id raft.ServerID, term uint64, retry bool, 
 			return raft.ErrTransportShutdown
 		}
 	}
+
 	return err
 }
 

@@ -24,6 +24,7 @@ func benchmarkWatchOne(b *testing.B, burst int) {
 	ctx, stop := context.WithCancel(context.Background())
 	var wg, began sync.WaitGroup
 	var seen atomic.Int64
+
 	const n = 1000
 	all := make(chan struct{}, 1)
 	for range n {
@@ -45,10 +46,12 @@ func benchmarkWatchOne(b *testing.B, burst int) {
 				})
 		})
 	}
+
 	began.Wait()
 	seen.Store(0)
 	b.ReportAllocs()
 	b.ResetTimer()
+
 	for i := 0; i < b.N; i += n * burst {
 		for range burst {
 			s.put("key")
@@ -58,6 +61,7 @@ func benchmarkWatchOne(b *testing.B, burst int) {
 		h.Advance(s.view)
 		<-all // all watchers have received it
 	}
+
 	b.StopTimer()
 	stop()
 	wg.Wait()

@@ -51,6 +51,7 @@ func (c *Cursor) Poll(now bool, f func(*mvcc.View, mvcc.Version) (enough bool)) 
 		t.ProgressDue = now
 		return t
 	}
+
 	c.started, c.epoch = true, n.epoch
 	// read consumes the changes in (c.at, rev] and reports whether polling must stop.
 	read := func(rev uint64) (enough bool) {
@@ -58,24 +59,29 @@ func (c *Cursor) Poll(now bool, f func(*mvcc.View, mvcc.Version) (enough bool)) 
 			t.Oldest = v.Floor
 			return true
 		}
+
 		last := c.at
 		for ver := range v.Since(c.at) {
 			mod := ver.Mod()
 			if mod > rev {
 				break
 			}
+
 			if mod > last && enough {
 				c.at = last
 				return true
 			}
+
 			last = mod
 			if ver.In(c.group.topic.span) && f(v, ver) {
 				enough = true
 			}
 		}
+
 		c.at = rev
 		return enough
 	}
+
 	if n.complete {
 		for touched := n.touched; len(touched) > 0 && !t.More; {
 			run := 1 // consecutive revisions are read in one pass
@@ -85,17 +91,21 @@ func (c *Cursor) Poll(now bool, f func(*mvcc.View, mvcc.Version) (enough bool)) 
 			c.at = touched[0] - 1 // the revisions in between did not touch the span
 			t.More, touched = read(touched[run-1]), touched[run:]
 		}
+
 		if !t.More {
 			c.at = max(c.at, n.seen)
 		}
 	}
+
 	if (!n.complete || now) && !t.More {
 		t.More = read(v.Rev)
 	}
+
 	t.Rev = c.at
 	t.ProgressDue = now || !n.complete || n.progressRev > c.reported
 	if t.ProgressDue {
 		c.reported = c.at
 	}
+
 	return t
 }

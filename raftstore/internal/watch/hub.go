@@ -101,6 +101,7 @@ func (h *Hub) wakePending() (woken int) {
 	pending := h.pendingWakes
 	h.pendingWakes = nil
 	h.mu.Unlock()
+
 	n := 0
 	for _, b := range pending {
 		close(b.wake)
@@ -111,6 +112,7 @@ func (h *Hub) wakePending() (woken int) {
 			runtime.Gosched()
 		}
 	}
+
 	return woken
 }
 
@@ -120,10 +122,12 @@ const advanceBatchSize = 512
 func (h *Hub) advanceBatch(v *mvcc.View) (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if h.idle.Len() == 0 && len(h.waiterKeys) == 0 {
 		h.seen = v.Rev
 		return false
 	}
+
 	n, last := 0, h.seen
 	touch := func(t *topic) {
 		n := len(t.touched)
@@ -133,12 +137,15 @@ func (h *Hub) advanceBatch(v *mvcc.View) (more bool) {
 		if n == 0 || t.touched[n-1] <= h.seen {
 			h.touched = append(h.touched, t)
 		}
+
 		if n == maxTouched {
 			t.since = t.touched[n/2-1]
 			t.touched = slices.Clone(t.touched[n/2:])
 		}
+
 		t.touched = append(t.touched, last)
 	}
+
 	for ver := range v.Since(h.seen) {
 		if mod := ver.Mod(); mod > last {
 			more = n >= advanceBatchSize
@@ -147,6 +154,7 @@ func (h *Hub) advanceBatch(v *mvcc.View) (more bool) {
 			}
 			last = mod
 		}
+
 		n++
 		key := ver.Key()
 		if t := h.keys[key]; t != nil {
@@ -155,16 +163,20 @@ func (h *Hub) advanceBatch(v *mvcc.View) (more bool) {
 		if t := h.waiterKeys[key]; t != nil {
 			touch(t)
 		}
+
 		h.ranges.visitContaining(key, touch)
 	}
+
 	h.seen = v.Rev
 	if more {
 		h.seen = last
 	}
+
 	for i, t := range h.touched {
 		h.scheduleWake(t)
 		h.touched[i] = nil
 	}
+
 	h.touched = h.touched[:0]
 	return more
 }
@@ -175,6 +187,7 @@ func (h *Hub) scheduleWake(t *topic) {
 	if t.idleElem != nil {
 		h.idle.MoveToBack(t.idleElem)
 	}
+
 	for _, b := range t.groups {
 		if b.wake != nil {
 			h.pendingWakes = append(h.pendingWakes, *b)
@@ -189,6 +202,7 @@ func (h *Hub) NotifyProgress(n int) (notified int) {
 	defer h.wakePending()
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	for e := h.idle.Front(); e != nil && notified < n; e = h.idle.Front() {
 		t := e.Value.(*topic)
 		if t.progressRev >= h.seen {
@@ -197,6 +211,7 @@ func (h *Hub) NotifyProgress(n int) (notified int) {
 		notified += t.count
 		h.scheduleWake(t)
 	}
+
 	return notified
 }
 
@@ -228,9 +243,11 @@ func (h *Hub) updateAllTopics(f func(*topic)) {
 	for e := h.idle.Front(); e != nil; e = e.Next() {
 		ts = append(ts, e.Value.(*topic))
 	}
+
 	for _, t := range h.waiterKeys {
 		ts = append(ts, t)
 	}
+
 	for _, t := range ts {
 		f(t)
 		h.scheduleWake(t)
@@ -240,17 +257,20 @@ func (h *Hub) updateAllTopics(f func(*topic)) {
 func (h *Hub) joinTopic(sp mvcc.Span, keyWaiter bool) (b *wakeGroup, epoch uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	keys := h.keys
 	if keyWaiter {
 		keys = h.waiterKeys
 	} else {
 		h.count++
 	}
+
 	key, one := sp.SingleKey()
 	t := keys[key]
 	if !one {
 		t = h.ranges.findTopic(sp)
 	}
+
 	if t == nil {
 		t = &topic{span: sp, since: h.seen, progressRev: h.seen}
 		if one {
@@ -262,6 +282,7 @@ func (h *Hub) joinTopic(sp mvcc.Span, keyWaiter bool) (b *wakeGroup, epoch uint6
 			t.idleElem = h.idle.PushBack(t)
 		}
 	}
+
 	t.count++
 	if n := len(t.groups); n > 0 && t.groups[n-1].count < wakeGroupSize {
 		b = t.groups[n-1]
@@ -269,6 +290,7 @@ func (h *Hub) joinTopic(sp mvcc.Span, keyWaiter bool) (b *wakeGroup, epoch uint6
 		b = &wakeGroup{topic: t}
 		t.groups = append(t.groups, b)
 	}
+
 	b.count++
 	return b, h.epoch
 }
@@ -276,6 +298,7 @@ func (h *Hub) joinTopic(sp mvcc.Span, keyWaiter bool) (b *wakeGroup, epoch uint6
 func (h *Hub) leaveTopic(b *wakeGroup) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	t := b.topic
 	b.count--
 	if b.count == 0 {
@@ -284,10 +307,12 @@ func (h *Hub) leaveTopic(b *wakeGroup) {
 	if t.idleElem != nil {
 		h.count--
 	}
+
 	t.count--
 	if t.count > 0 {
 		return
 	}
+
 	switch key, one := t.span.SingleKey(); {
 	case !one:
 		h.ranges.removeTopic(t)
@@ -296,6 +321,7 @@ func (h *Hub) leaveTopic(b *wakeGroup) {
 	default:
 		delete(h.keys, key)
 	}
+
 	if t.idleElem != nil {
 		h.idle.Remove(t.idleElem)
 	}
@@ -314,6 +340,7 @@ type topicUpdate struct {
 func (h *Hub) updateSince(b *wakeGroup, rev uint64) topicUpdate {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	t := b.topic
 	n := topicUpdate{
 		complete:    rev >= t.since,
@@ -322,6 +349,7 @@ func (h *Hub) updateSince(b *wakeGroup, rev uint64) topicUpdate {
 		epoch:       h.epoch,
 		wake:        h.closedChan,
 	}
+
 	i, _ := slices.BinarySearch(t.touched, rev+1)
 	n.touched = t.touched[i:]
 	if !h.closed {
@@ -330,6 +358,7 @@ func (h *Hub) updateSince(b *wakeGroup, rev uint64) topicUpdate {
 		}
 		n.wake = b.wake
 	}
+
 	return n
 }
 
@@ -351,9 +380,11 @@ func (h *Hub) Run(views func() []*mvcc.View, fresh, done <-chan struct{}) {
 	defer h.Close()
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	<-pause.C
 	gather := time.NewTimer(0)
 	defer gather.Stop()
+
 	<-gather.C
 	resting, news := false, fresh
 	for {
@@ -374,6 +405,7 @@ func (h *Hub) Run(views func() []*mvcc.View, fresh, done <-chan struct{}) {
 		case <-done:
 			return
 		}
+
 		if !resting && h.NotifyProgress(progressBatch) > 0 {
 			n := h.Count()
 			pause.Reset(max(progressInterval, time.Duration(n)*progressCostPerWatcher) * progressBatch /

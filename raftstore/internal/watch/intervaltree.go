@@ -33,6 +33,7 @@ func compareSpans(a, b mvcc.Span) int {
 	case a.Inf:
 		return 0
 	}
+
 	return cmp.Compare(a.Hi, b.Hi)
 }
 
@@ -60,6 +61,7 @@ func (t *intervalTree) findTopic(sp mvcc.Span) *topic {
 			b = b.right
 		}
 	}
+
 	return nil
 }
 
@@ -84,6 +86,7 @@ func withoutSpan(b *treeNode, sp mvcc.Span) *treeNode {
 	default:
 		b.right = withoutSpan(b.right, sp)
 	}
+
 	b.recomputeEnd()
 	return b
 }
@@ -93,6 +96,7 @@ func splitTreap(b *treeNode, sp mvcc.Span) (l, r *treeNode) {
 	if b == nil {
 		return nil, nil
 	}
+
 	if compareSpans(b.t.span, sp) < 0 {
 		b.right, r = splitTreap(b.right, sp)
 		l = b
@@ -100,6 +104,7 @@ func splitTreap(b *treeNode, sp mvcc.Span) (l, r *treeNode) {
 		l, b.left = splitTreap(b.left, sp)
 		r = b
 	}
+
 	b.recomputeEnd()
 	return l, r
 }

@@ -34,14 +34,17 @@ func (f *Subscription) runDeliveryLoop(
 		if err := f.terminalError(ctx); err != nil {
 			return err
 		}
+
 		t := c.Poll(now, collect)
 		now = now && t.More
 		if more, err := deliver(t); err != nil || !more {
 			return err
 		}
+
 		if t.More || t.Oldest != 0 {
 			continue
 		}
+
 		select {
 		case <-t.Wake:
 		case _, now = <-f.ProgressRequests:
@@ -103,6 +106,7 @@ func (w *eventStream[T]) sendSnapshot(ctx context.Context, open func() (*mvcc.Vi
 	if err != nil {
 		return err
 	}
+
 	w.cursor.SkipTo(at)
 	var ev clusterparts.Event[T] // escapes, so there is one for all keys
 	v.Walk(w.Span, at, false, func(ver mvcc.Version) bool {
@@ -113,9 +117,11 @@ func (w *eventStream[T]) sendSnapshot(ctx context.Context, open func() (*mvcc.Vi
 		w.fillEvent(&ev, ver)
 		return w.yieldEvent(ev)
 	})
+
 	if w.stopped || err != nil {
 		return err
 	}
+
 	w.size = 0
 	w.yieldEvent(clusterparts.Event[T]{Op: clusterparts.Synced, Revision: at})
 	return nil
@@ -151,6 +157,7 @@ func (w *eventStream[T]) bufferEvent(_ *mvcc.View, ver mvcc.Version) (enough boo
 			w.events = new([]clusterparts.Event[T])
 		}
 	}
+
 	n := len(*w.events)
 	*w.events = append(*w.events, clusterparts.Event[T]{})
 	w.fillEvent(&(*w.events)[n], ver)
@@ -162,6 +169,7 @@ func (w *eventStream[T]) flushEvents(ctx context.Context) (bool, error) {
 	if w.events == nil {
 		return true, nil
 	}
+
 	events := *w.events
 	for i := range events {
 		if err := w.terminalError(ctx); err != nil {
@@ -171,11 +179,13 @@ func (w *eventStream[T]) flushEvents(ctx context.Context) (bool, error) {
 			return false, nil
 		}
 	}
+
 	if cap(events) <= 2*maxPollChanges { // only one very large revision needs more
 		clear(events)
 		*w.events = events[:0]
 		eventBuffers.Put(w.events)
 	}
+
 	w.events, w.size = nil, 0
 	return true, nil
 }
@@ -184,6 +194,7 @@ func (w *eventStream[T]) deliverEvents(ctx context.Context, t PollResult) (bool,
 	if more, err := w.flushEvents(ctx); !more {
 		return false, err
 	}
+
 	switch {
 	case t.Oldest != 0:
 		err := w.resendSnapshot(ctx)
@@ -191,6 +202,7 @@ func (w *eventStream[T]) deliverEvents(ctx context.Context, t PollResult) (bool,
 	case t.ProgressDue:
 		return w.yieldEvent(clusterparts.Event[T]{Op: clusterparts.Progress, Revision: t.Rev}), nil
 	}
+
 	return true, nil
 }
 
@@ -219,9 +231,11 @@ func StreamHistory[T any](
 ) error {
 	c := f.Hub.NewCursor(f.Span, from-1, f.View)
 	defer c.Close()
+
 	if v := f.View(); from < v.Floor {
 		return &CompactedError{v.Floor}
 	}
+
 	h := historyStream[T]{HistoryFilter: filter, change: change}
 	return f.runDeliveryLoop(ctx, c, h.bufferChange, func(t PollResult) (bool, error) {
 		reported := uint64(0)
@@ -234,17 +248,20 @@ func StreamHistory[T any](
 				return false, nil
 			}
 		}
+
 		clear(h.batches)
 		h.batches, h.n, h.size = h.batches[:0], 0, 0
 		if cap(h.batches) > 8 {
 			h.batches = nil // keeps idle watchers small
 		}
+
 		switch {
 		case t.Oldest != 0:
 			return false, &CompactedError{t.Oldest}
 		case t.ProgressDue && reported < t.Rev:
 			return yield(t.Rev, nil), nil
 		}
+
 		return true, nil
 	})
 }
@@ -267,6 +284,7 @@ func (b *revisionBatch[T]) inOrder() []T {
 	if len(b.runs) == 0 {
 		return b.changes
 	}
+
 	places := make([]uint64, len(b.changes))
 	for i := range places {
 		places[i] = uint64(i)
@@ -274,11 +292,13 @@ func (b *revisionBatch[T]) inOrder() []T {
 			places[i] |= uint64(b.runs[i]) << 48
 		}
 	}
+
 	slices.Sort(places)
 	ordered := make([]T, len(places))
 	for i, place := range places {
 		ordered[i] = b.changes[place&(1<<48-1)]
 	}
+
 	return ordered
 }
 
@@ -286,19 +306,23 @@ func (h *historyStream[T]) bufferChange(v *mvcc.View, ver mvcc.Version) (enough 
 	if h.NoPuts && ver.Exists() || h.NoDeletes && !ver.Exists() {
 		return false
 	}
+
 	rev := ver.Mod()
 	if n := len(h.batches); n == 0 || h.batches[n-1].rev != rev {
 		h.batches = append(h.batches, revisionBatch[T]{rev: rev})
 	}
+
 	var prev mvcc.Version
 	if h.Prev {
 		prev = v.Previous(ver)
 	}
+
 	ch, size := h.change(ver, prev)
 	b := &h.batches[len(h.batches)-1]
 	if h.OpOrder && ver.Run() != 0 {
 		b.runs = append(append(b.runs, make([]uint16, len(b.changes)-len(b.runs))...), ver.Run())
 	}
+
 	b.changes = append(b.changes, ch)
 	h.n++
 	h.size += size

@@ -48,15 +48,18 @@ func (q *IndexWaiters) Wait(ctx context.Context, done <-chan struct{}, n uint64,
 	if now() >= n {
 		return nil
 	}
+
 	t := &waiter{reached: make(chan struct{}), n: n}
 	q.mu.Lock()
 	heap.Push(&q.order, t)
 	q.updateLowest()
 	q.mu.Unlock()
 	defer q.remove(t)
+
 	if now() >= n { // reached before the waiter was queued
 		return nil
 	}
+
 	select {
 	case <-t.reached:
 		return nil

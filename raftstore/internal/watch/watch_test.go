@@ -41,14 +41,17 @@ func newStore(t testing.TB) *store {
 func (s *store) run(op []byte) {
 	s.t.Helper()
 	s.index++
+
 	entry := append(mvcc.AppendGroup(mvcc.AppendEntry(nil, mvcc.EntryVersion), 1, s.index, 1), op...)
 	err := mvcc.DecodeEntry(entry, mvcc.EntryVersion, func(g mvcc.Group) error {
 		_, err := s.st.ApplyGroup(s.index, 1, g, nil)
 		return err
 	})
+
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	before := s.view.Rev
 	s.view = s.st.View()
 	for ver := range s.view.Since(before) {
@@ -93,6 +96,7 @@ func randomSpan(rng *rand.Rand) mvcc.Span {
 		}
 		return string(b)
 	}
+
 	switch rng.Intn(5) {
 	case 0:
 		return mvcc.KeySpan(key())
@@ -135,6 +139,7 @@ func TestCursors(t *testing.T) {
 			lazy  int
 			taken PollResult
 		}
+
 		var all []*following
 		take := func(f *following) {
 			now, limit, n := rng.Intn(4) == 0, 1+rng.Intn(20), 0
@@ -143,6 +148,7 @@ func TestCursors(t *testing.T) {
 				n++
 				return n >= limit
 			})
+
 			tk := f.taken
 			switch {
 			case tk.Oldest != 0:
@@ -160,19 +166,23 @@ func TestCursors(t *testing.T) {
 			case now && !tk.ProgressDue:
 				t.Fatalf("seed %d: no answer", seed)
 			}
+
 			f.rev = max(f.rev, tk.Rev)
 			if want := s.want(f.span, f.from, tk.Rev); !slices.Equal(f.got, want) {
 				t.Fatalf("seed %d: %+v from %d to %d got %q, want %q", seed, f.span, f.from, tk.Rev, f.got, want)
 			}
+
 			// Without now a cursor reads only as far as the hub, which may itself be behind the floor until its next
 			// Advance.
 			if waitsForHub := !now && f.rev >= h.Seen(); f.rev+1 < s.view.Floor && !tk.More && !waitsForHub {
 				t.Fatalf("seed %d: at %d below the floor %d, and not lost", seed, f.rev, s.view.Floor)
 			}
+
 			if f.rev > f.from+600 {
 				jumped++
 			}
 		}
+
 		for step := range 400 {
 			switch k := rng.Intn(20); {
 			case k < 2 && len(all) < 20:
@@ -202,6 +212,7 @@ func TestCursors(t *testing.T) {
 					s.put(keys...)
 				}
 			}
+
 			for _, f := range all {
 				if step%f.lazy == 0 {
 					for take(f); f.taken.More || f.taken.Oldest != 0; take(f) {
@@ -211,12 +222,14 @@ func TestCursors(t *testing.T) {
 					}
 				}
 			}
+
 			if rng.Intn(3) > 0 {
 				was := h.Seen()
 				var wakes []<-chan struct{}
 				for _, f := range all {
 					wakes = append(wakes, h.updateSince(f.group, 0).wake)
 				}
+
 				h.Advance(s.view)
 				for i, f := range all {
 					// The hub is never behind the floor here; if it were, it would wake every cursor.
@@ -227,6 +240,7 @@ func TestCursors(t *testing.T) {
 				}
 			}
 		}
+
 		for _, f := range all {
 			h.Advance(s.view)
 			for take(f); f.taken.More || f.taken.Oldest != 0; take(f) {
@@ -236,10 +250,12 @@ func TestCursors(t *testing.T) {
 			}
 			f.Close()
 		}
+
 		if h.count != 0 || len(h.keys) != 0 || h.ranges.root != nil || h.idle.Len() != 0 {
 			t.Fatalf("seed %d: something stays: %+v", seed, h)
 		}
 	}
+
 	if scale.Factor() >= 1 && (lost == 0 || jumped == 0) { // a few seeds may miss either case
 		t.Errorf("%d were lost, %d went far", lost, jumped)
 	}
@@ -251,6 +267,7 @@ func TestPollFromEveryRevision(t *testing.T) {
 	for i := range 70 {
 		s.put([]string{"a", "b", "c"}[:1+i%3]...)
 	}
+
 	h, all := New(s.view.Rev), mvcc.Span{Inf: true}
 	for at := s.view.Floor - 1; at <= s.view.Rev; at++ {
 		var got []string
@@ -269,12 +286,15 @@ func TestPollAllocatesNothing(t *testing.T) {
 	h, from := New(s.view.Rev), s.view.Rev
 	c := h.NewCursor(mvcc.KeySpan("a"), from, func() *mvcc.View { return s.view })
 	defer c.Close()
+
 	for _, key := range []string{"a", "a", "b", "a"} {
 		s.put(key)
 	}
+
 	h.Advance(s.view)
 	seen := 0
 	count := func(*mvcc.View, mvcc.Version) bool { seen++; return false }
+
 	allocations := testing.AllocsPerRun(10, func() { seen = 0; c.SkipTo(from); c.Poll(false, count) })
 	if allocations != 0 || seen != 3 {
 		t.Errorf("%v allocations for %d changes, want 0 for 3", allocations, seen)
@@ -287,17 +307,21 @@ func TestUntouchedIsNeverLost(t *testing.T) {
 	h := New(s.view.Rev)
 	c := h.NewCursor(mvcc.PrefixSpan("mine/"), s.view.Rev, func() *mvcc.View { return s.view })
 	defer c.Close()
+
 	for i := range 1000 {
 		s.put(fmt.Sprint("other", i%7))
 		h.Advance(s.view)
 	}
+
 	s.run(mvcc.EncodeCompact(s.view.Rev))
 	tk := c.Poll(false, func(*mvcc.View, mvcc.Version) bool { t.Error("a change"); return false })
 	if tk.Oldest != 0 || tk.Rev != s.view.Rev || tk.ProgressDue {
 		t.Errorf("%+v", tk)
 	}
+
 	s.put("mine/1")
 	h.Advance(s.view)
+
 	n := 0
 	if !closed(tk.Wake) || c.Poll(false, func(*mvcc.View, mvcc.Version) bool { n++; return false }).Rev != s.view.Rev ||
 		n != 1 {
@@ -312,12 +336,14 @@ func TestStateRollback(t *testing.T) {
 	for range 10 {
 		s.put("k")
 	}
+
 	h := New(s.view.Rev)
 	view := func() *mvcc.View { return s.view }
 	all := mvcc.Span{Inf: true}
 	here, future := h.NewCursor(all, s.view.Rev, view), h.NewCursor(all, s.view.Rev+5, view)
 	defer here.Close()
 	defer future.Close()
+
 	none := func(*mvcc.View, mvcc.Version) bool { t.Error("a change"); return false }
 	here.Poll(false, none)
 	future.Poll(false, none)
@@ -327,13 +353,16 @@ func TestStateRollback(t *testing.T) {
 	if tk := future.Poll(true, none); tk.Oldest != 0 || tk.Rev != s.view.Rev || !tk.ProgressDue {
 		t.Errorf("one that waits: %+v", tk)
 	}
+
 	for range 20 {
 		s.put("other")
 	}
+
 	h.Advance(s.view)
 	if tk := here.Poll(false, none); tk.Oldest == 0 {
 		t.Errorf("%+v", tk)
 	}
+
 	here.SkipTo(s.view.Rev)
 	if tk := here.Poll(true, none); tk.Oldest != 0 || !tk.ProgressDue {
 		t.Errorf("%+v", tk)
@@ -351,6 +380,7 @@ func TestNotifyProgress(t *testing.T) {
 		defer c.Close()
 		cs = append(cs, c)
 	}
+
 	none := func(*mvcc.View, mvcc.Version) bool { return false }
 	due := func() (out []int) {
 		for i, c := range cs {
@@ -360,14 +390,17 @@ func TestNotifyProgress(t *testing.T) {
 		}
 		return out
 	}
+
 	if n := h.NotifyProgress(1000); n != 0 || len(due()) != 0 {
 		t.Errorf("%d were told of nothing", n)
 	}
+
 	s.put("k10", "elsewhere")
 	h.Advance(s.view)
 	if d := due(); !slices.Equal(d, []int{20, 21}) {
 		t.Errorf("due after the change: %v", d)
 	}
+
 	told := 0
 	for _, want := range []int{40, 40, 18, 0} {
 		n := h.NotifyProgress(40)
@@ -376,12 +409,14 @@ func TestNotifyProgress(t *testing.T) {
 			t.Errorf("%d told, %d due, want %d", n, len(d), want)
 		}
 	}
+
 	s.put("elsewhere")
 	h.Advance(s.view)
 	h.NotifyProgress(2)
 	if d := due(); !slices.Equal(d, []int{20, 21}) { // the others were notified later
 		t.Errorf("first after all that: %v", d)
 	}
+
 	h.Close()
 	if tk := cs[0].Poll(false, none); !closed(tk.Wake) {
 		t.Error("a closed hub does not wake")
@@ -399,6 +434,7 @@ func TestTree(t *testing.T) {
 			if have[sp] != tr.findTopic(sp) {
 				t.Fatalf("seed %d: find %+v", seed, sp)
 			}
+
 			if have[sp] == nil {
 				have[sp] = &topic{span: sp}
 				tr.insertTopic(have[sp])
@@ -406,15 +442,18 @@ func TestTree(t *testing.T) {
 				tr.removeTopic(have[sp])
 				delete(have, sp)
 			}
+
 			key := randomSpan(rng).Lo
 			found := map[*topic]bool{}
 			tr.visitContaining(key, func(t *topic) { found[t] = true })
+
 			for sp, topic := range have {
 				if sp.Contains(key) != found[topic] {
 					t.Fatalf("seed %d: %q in %+v: %v", seed, key, sp, found[topic])
 				}
 				delete(found, topic)
 			}
+
 			if len(found) > 0 {
 				t.Fatalf("seed %d: found what is not there", seed)
 			}
@@ -428,6 +467,7 @@ func TestTreeIsShallow(t *testing.T) {
 	for i := range 1 << 14 {
 		tr.insertTopic(&topic{span: mvcc.PrefixSpan(fmt.Sprintf("p/%06d/", i))})
 	}
+
 	var depth func(*treeNode) int
 	depth = func(b *treeNode) int {
 		if b == nil {
@@ -435,6 +475,7 @@ func TestTreeIsShallow(t *testing.T) {
 		}
 		return 1 + max(depth(b.left), depth(b.right))
 	}
+
 	if d := depth(tr.root); d > 60 { // about 2.5 × 14 is usual
 		t.Errorf("%d deep", d)
 	}
@@ -453,6 +494,7 @@ func TestIndexWaiters(t *testing.T) {
 		}
 		ends := make(chan end, 1000)
 		done := make(chan struct{})
+
 		waiting := map[uint64]int{}
 		ctx, cancel := context.WithCancel(t.Context())
 		for range 500 {
@@ -464,6 +506,7 @@ func TestIndexWaiters(t *testing.T) {
 					defer stop()
 					ends <- end{1000, q.Wait(run, done, 1000, func() uint64 { return 0 })}
 				}()
+
 				time.Sleep(time.Second)
 				synctest.Wait()
 				if e := <-ends; !errors.Is(e.err, context.DeadlineExceeded) {
@@ -473,6 +516,7 @@ func TestIndexWaiters(t *testing.T) {
 				now += uint64(rng.Intn(3))
 				q.Reached(now)
 				synctest.Wait()
+
 				for len(ends) > 0 {
 					e := <-ends
 					if e.err != nil || e.n > now {
@@ -480,6 +524,7 @@ func TestIndexWaiters(t *testing.T) {
 					}
 					waiting[e.n]--
 				}
+
 				for n, left := range waiting {
 					if n <= now && left != 0 {
 						t.Fatalf("at %d %d wait for %d", now, left, n)
@@ -490,6 +535,7 @@ func TestIndexWaiters(t *testing.T) {
 				go func() { ends <- end{n, q.Wait(ctx, done, n, func() uint64 { return at })} }()
 				synctest.Wait()
 				waiting[n]++
+
 				if n <= now {
 					if e := <-ends; e.n != n || e.err != nil {
 						t.Fatalf("at %d: %+v", now, e)
@@ -498,16 +544,19 @@ func TestIndexWaiters(t *testing.T) {
 				}
 			}
 		}
+
 		close(done)
 		synctest.Wait()
 		if len(ends) == 0 {
 			t.Fatal("nobody waits any more")
 		}
+
 		for len(ends) > 0 {
 			if e := <-ends; e.n <= now && e.err != nil || e.n > now && !errors.Is(e.err, clusterparts.ErrClosed) {
 				t.Fatalf("at %d: %+v", now, e)
 			}
 		}
+
 		cancel()
 		if len(q.order) != 0 {
 			t.Errorf("%d are left", len(q.order))

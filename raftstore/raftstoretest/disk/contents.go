@@ -53,6 +53,7 @@ func (c *contents) writeRange(p []byte, off int64) {
 		clear(c.head[len(c.head):end])
 		c.head = c.head[:end]
 	}
+
 	copy(c.head[min(off, int64(len(c.head))):], p)
 }
 

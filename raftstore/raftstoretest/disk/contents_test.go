@@ -26,6 +26,7 @@ func TestContentsAgainstSlice(t *testing.T) {
 				want = append(want, make([]byte, max(0, off+len(p)-len(want)))...)
 				copy(want[off:], p)
 			}
+
 			off, p = rng.IntN(40), bytes.Repeat([]byte{0xff}, rng.IntN(60))
 			got := p[:c.readRange(p, int64(off))]
 			if c.size != int64(len(want)) || !bytes.Equal(got, want[min(off, len(want)):min(off+len(p), len(want))]) {

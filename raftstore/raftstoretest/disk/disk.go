@@ -171,6 +171,7 @@ func (d *Disk) Names() []string {
 func (d *Disk) ReadFile(name string) ([]byte, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	n := d.names[name]
 	if n == nil {
 		return nil, notExistError("read", name)
@@ -178,6 +179,7 @@ func (d *Disk) ReadFile(name string) ([]byte, error) {
 	if n.data.head == nil && n.data.size == 0 {
 		return nil, nil
 	}
+
 	data := make([]byte, n.data.size)
 	copy(data, n.data.head)
 	return data, nil
@@ -187,14 +189,17 @@ func (d *Disk) ReadFile(name string) ([]byte, error) {
 func (d *Disk) WriteFile(name string, data []byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if old := d.names[name]; old != nil {
 		d.used -= old.data.size
 	}
+
 	if data == nil {
 		delete(d.names, name)
 		delete(d.durable, name)
 		return
 	}
+
 	given := contents{data, int64(len(data))}
 	n := &inode{data: given.clone(), durable: given.clone()}
 	d.used += int64(len(data))
@@ -206,6 +211,7 @@ func (d *Disk) WriteFile(name string, data []byte) {
 func (d *Disk) Kill() *Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	d.dead = true
 	copies := map[*inode]*inode{}
 	copyOf := func(n *inode) *inode {
@@ -214,21 +220,25 @@ func (d *Disk) Kill() *Disk {
 		}
 		return copies[n]
 	}
+
 	out := New()
 	maps.Copy(out.dirs, d.dirs)
 	for name, n := range d.names {
 		out.names[name] = copyOf(n)
 		out.used += n.data.size
 	}
+
 	for name, n := range d.durable {
 		out.durable[name] = copyOf(n)
 	}
+
 	for _, c := range d.renames {
 		if c.node != nil {
 			c.node = copyOf(c.node)
 		}
 		out.renames = append(out.renames, c)
 	}
+
 	return out
 }
 
@@ -241,6 +251,7 @@ func (d *Disk) Crash(rng *rand.Rand) *Disk {
 			c.applyToEntries(d.durable)
 		}
 	}
+
 	out := New()
 	maps.Copy(out.dirs, d.dirs)
 	for name, n := range d.durable {
@@ -249,6 +260,7 @@ func (d *Disk) Crash(rng *rand.Rand) *Disk {
 		out.names[name], out.durable[name] = m, m
 		out.used += m.data.size
 	}
+
 	return out
 }
 
@@ -273,6 +285,7 @@ func (n *inode) dropUnsyncedWrites(rng *rand.Rand) {
 	if rng == nil {
 		return
 	}
+
 	for _, w := range n.pending {
 		switch k := rng.Intn(4); {
 		case k == 0: // lost
@@ -307,18 +320,22 @@ func (d *Disk) runCall(op Op, f func() error) error {
 	d.mu.Lock()
 	hook := d.fault
 	d.mu.Unlock()
+
 	var ft Fault
 	if hook != nil {
 		ft = hook(op)
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if d.dead {
 		return ErrPowerLost
 	}
 	if ft.Err == nil {
 		return f()
 	}
+
 	d.dead = errors.Is(ft.Err, ErrPowerLost)
 	return &injectedError{ft, op}
 }
@@ -350,14 +367,17 @@ func (d *Disk) List(dir string) (names []string, err error) {
 		if !d.dirs[filepath.Clean(dir)] {
 			return notExistError("list", dir)
 		}
+
 		for name := range d.names {
 			if filepath.Dir(name) == filepath.Clean(dir) {
 				names = append(names, filepath.Base(name))
 			}
 		}
+
 		slices.Sort(names)
 		return nil
 	})
+
 	return names, err
 }
 
@@ -373,19 +393,23 @@ func (d *Disk) Create(name string) (f wal.File, err error) {
 		if !d.dirs[filepath.Dir(name)] {
 			return notExistError("create", name)
 		}
+
 		n := d.names[name]
 		if n == nil {
 			n = &inode{}
 			d.recordDirChange(dirChange{to: name, node: n})
 		}
+
 		if n.data.size > 0 {
 			d.used -= n.data.size
 			n.data = contents{}
 			n.pending = append(n.pending, pendingWrite{})
 		}
+
 		f = d.newFileHandle(name, n)
 		return nil
 	})
+
 	return f, err
 }
 
@@ -441,6 +465,7 @@ func (d *Disk) SyncDir(dir string) error {
 				left = append(left, c)
 			}
 		}
+
 		d.renames = left
 		return nil
 	})
@@ -455,11 +480,13 @@ func (d *Disk) Lock(name string) (c wal.Lock, err error) {
 		if d.locks[name] {
 			return fmt.Errorf("disk: locking %s: %w", name, wal.ErrLocked)
 		}
+
 		d.locks[name] = true
 		d.open++
 		c = &lock{d: d, name: name}
 		return nil
 	})
+
 	return c, err
 }
 

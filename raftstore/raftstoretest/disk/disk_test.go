@@ -82,6 +82,7 @@ func TestWhatIsDurable(t *testing.T) {
 	f, err := d.Open("d/a")
 	ok(t, err)
 	defer f.Close()
+
 	ok(t, f.Truncate(2))
 	ok(t, f.Sync())
 	ok(t, d.Rename("d/a", "d/b"))
@@ -90,6 +91,7 @@ func TestWhatIsDurable(t *testing.T) {
 	if n, err := f.ReadAt(make([]byte, 9), 1); n != 1 || !errors.Is(err, io.EOF) {
 		t.Errorf("reading a removed file: %d, %v", n, err)
 	}
+
 	has(t, d.Crash(nil), "d/b", "on")
 }
 
@@ -124,6 +126,7 @@ func TestTears(t *testing.T) {
 		if len(got) != 2000 || !bytes.Equal(got[:300], old[:300]) || !bytes.Equal(got[1800:], old[:200]) {
 			t.Fatalf("seed %d: bytes outside of the write changed", seed)
 		}
+
 		n := bytes.Count(got, []byte("x"))
 		switch {
 		case n == 0:
@@ -136,6 +139,7 @@ func TestTears(t *testing.T) {
 			seen["sectors"] = true
 		}
 	}
+
 	if len(seen) != 4 {
 		t.Errorf("only saw %v", seen)
 	}
@@ -145,24 +149,28 @@ func TestFaults(t *testing.T) {
 	d := disk.New()
 	f := create(t, d, "d/a")
 	ok(t, d.SyncDir("d"))
+
 	var next disk.Fault
 	var ops []string
 	d.Intercept(func(op disk.Op) disk.Fault {
 		ops = append(ops, op.String())
 		return next
 	})
+
 	failed := func(err, want error) {
 		t.Helper()
 		if !errors.Is(err, want) {
 			t.Errorf("got %v, want %v", err, want)
 		}
 	}
+
 	next = disk.Fault{Err: syscall.EIO, Bytes: 2}
 	n, err := f.WriteAt([]byte("short"), 0)
 	failed(err, syscall.EIO)
 	if n != 2 {
 		t.Error(n)
 	}
+
 	has(t, d, "d/a", "sh")
 	failed(f.WriteSync([]byte("SYNC"), 2), syscall.EIO)
 	has(t, d, "d/a", "shSY")
@@ -181,11 +189,13 @@ func TestFaults(t *testing.T) {
 	d.Intercept(func(disk.Op) disk.Fault { return disk.Fault{Err: disk.ErrPowerLost} })
 	failed(f.Sync(), disk.ErrPowerLost)
 	d.Intercept(nil)
+
 	for _, err := range []error{
 		f.Truncate(0), d.SyncDir("d"), d.MkdirAll("e"), d.Remove("d/a"), d.Rename("d/a", "d/b"),
 	} {
 		failed(err, disk.ErrPowerLost)
 	}
+
 	if want := []string{"write d/a [0+5]", "writesync d/a [2+4]", "sync d/a [0+0]"}; !slices.Equal(ops[:3], want) {
 		t.Errorf("%q", ops)
 	}
@@ -199,15 +209,18 @@ func TestCapacityAndMissing(t *testing.T) {
 	if _, err := f.WriteAt([]byte("x"), 10); !errors.Is(err, disk.ErrFull) {
 		t.Error(err)
 	}
+
 	pendingWrite(t, f, "y", 3) // overwrites existing data
 	ok(t, f.Truncate(5))
 	ok(t, f.WriteSync([]byte("abc"), 5))
 	if d.Used() != 8 {
 		t.Error(d.Used())
 	}
+
 	if size, err := f.Size(); size != 8 || err != nil {
 		t.Error(size, err)
 	}
+
 	for _, err := range []error{
 		d.Remove("d/x"),
 		d.Rename("d/x", "d/y"),
@@ -219,11 +232,13 @@ func TestCapacityAndMissing(t *testing.T) {
 			t.Error(err)
 		}
 	}
+
 	d.WriteFile("d/b", []byte("whole"))
 	names, err := d.List("d")
 	if err != nil || fmt.Sprint(names) != "[a b]" {
 		t.Error(names, err)
 	}
+
 	d = d.Crash(nil)
 	has(t, d, "d/b", "whole")
 	d.WriteFile("d/b", nil)
@@ -240,9 +255,11 @@ func TestLock(t *testing.T) {
 	if _, err := d.Lock("d/LOCK"); !errors.Is(err, wal.ErrLocked) {
 		t.Error(err)
 	}
+
 	if d.OpenFiles() != 1 {
 		t.Error(d.OpenFiles())
 	}
+
 	k, err := d.Kill().Lock("d/LOCK")
 	ok(t, err)
 	ok(t, k.Close())

@@ -32,11 +32,13 @@ func (f *file) runCall(op Op, do func() error, onFault func(Fault)) error {
 		}
 		return do()
 	})
+
 	if ft := (*injectedError)(nil); errors.As(err, &ft) && onFault != nil {
 		f.d.mu.Lock()
 		defer f.d.mu.Unlock()
 		onFault(ft.Fault)
 	}
+
 	return err
 }
 
@@ -85,6 +87,7 @@ func (f *file) WriteAt(p []byte, off int64) (n int, err error) {
 			f.n.pending = append(f.n.pending, f.writeVisible(p[:n], off))
 		}
 	})
+
 	return n, err
 }
 
@@ -105,6 +108,7 @@ func (f *file) WriteSync(p []byte, off int64) error {
 		case ft.Clean:
 			f.writeVisible(p, off)
 		}
+
 		if n := min(ft.Bytes, len(p)); n > 0 {
 			f.makeDurable(f.writeVisible(p[:n], off))
 		}
@@ -125,6 +129,7 @@ func (f *file) makeDurable(w pendingWrite) {
 			left[i].data = left[i].data[:min(int64(len(left[i].data)), max(0, q.off-left[i].off))]
 		}
 	}
+
 	f.n.pending = left
 	w.applyToContents(&f.n.durable)
 	for i := range f.n.pending {

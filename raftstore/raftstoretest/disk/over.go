@@ -48,17 +48,21 @@ func (o *Over) injectFault(op Op) error {
 	o.mu.Lock()
 	hook := o.fault
 	o.mu.Unlock()
+
 	var err error
 	if hook != nil {
 		if err = hook(op).Err; err != nil {
 			err = &injectedError{Fault{Err: err}, op}
 		}
 	}
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if o.dead {
 		return ErrPowerLost
 	}
+
 	o.dead = errors.Is(err, ErrPowerLost)
 	return err
 }
@@ -71,9 +75,11 @@ func (o *Over) trackHandle(c io.Closer) error {
 		o.open[c] = true
 	}
 	o.mu.Unlock()
+
 	if dead {
 		return errors.Join(ErrPowerLost, c.Close())
 	}
+
 	return nil
 }
 

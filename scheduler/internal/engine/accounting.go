@@ -15,12 +15,15 @@ func (e *Engine) AddPod(p *Pod) {
 		n = &Node{Name: p.Node, slot: -1}
 		e.nodes[p.Node] = n
 	}
+
 	if !n.Known {
 		e.LostPods[p] = struct{}{}
 	}
+
 	if sh := p.Spec.Share; sh.Milli > 0 && p.Device == 0 { // the binding did not name a device
 		p.Device = n.defaultDevice(sh)
 	}
+
 	p.Node = n.Name // share the string's memory
 	n.AppendPod(p)
 	e.AccountPod(n, Allocation{p.Template, p.Device}, p.Terminating, 1)
@@ -62,16 +65,19 @@ func (e *Engine) AccountPod(n *Node, alloc Allocation, terminating bool, delta i
 			e.singlePodUsers[a.ID] += delta
 		}
 	}
+
 	for _, c := range alloc.Labels.counters {
 		if !c.skipTerminating || !terminating {
 			n.addPodCount(c.id, delta)
 			e.Events.ClusterChanged = true
 		}
 	}
+
 	for _, c := range alloc.Spec.ownerCounters {
 		n.addPodCount(c.id, delta)
 		e.Events.ClusterChanged = true
 	}
+
 	e.markNodeChanged(n, false)
 }
 
@@ -88,12 +94,15 @@ func (e *Engine) accountResources(n *Node, alloc Allocation, delta int32) {
 			n.requested[d.Resource] = n.sumRequests(d.Resource)
 		}
 	}
+
 	if alloc.Spec.Share.Milli > 0 {
 		n.accountShare(alloc.Spec.Share, alloc.Device, delta)
 	}
+
 	for _, a := range alloc.Spec.Volumes {
 		n.accountVolume(a, delta)
 	}
+
 	for _, h := range alloc.Spec.Ports {
 		if delta > 0 {
 			n.Ports = append(n.Ports, h)

@@ -27,6 +27,7 @@ func (e *Engine) updatedIndex() *bestFitIndex {
 	if o.blocks == nil || o.cursor < e.logStart || now-o.cursor > len(e.slots)/4 {
 		e.rebuildIndex()
 	}
+
 	for ; o.cursor < now; o.cursor++ {
 		if i := e.changeLog[o.cursor-e.logStart] >> 1; e.lastChange[i] == o.cursor && e.slots[i] != nil {
 			e.removeFromIndex(i)
@@ -34,6 +35,7 @@ func (e *Engine) updatedIndex() *bestFitIndex {
 			e.insertIntoIndex(i)
 		}
 	}
+
 	return o
 }
 
@@ -41,10 +43,12 @@ func (e *Engine) updatedIndex() *bestFitIndex {
 func (e *Engine) rebuildIndex() {
 	o := &e.index
 	o.cursor, o.key, o.blocks = e.logEnd(), slices.Clone(e.bestFitScore), []*indexBlock{}
+
 	all := make([]int32, 0, len(e.byName))
 	for _, n := range e.byName {
 		all = append(all, int32(n.slot))
 	}
+
 	slices.SortFunc(all, e.compareIndexed)
 	for slots := range slices.Chunk(all, blockSize*3/4) {
 		b := &indexBlock{slots: append(make([]int32, 0, blockSize), slots...)}
@@ -106,12 +110,14 @@ func (e *Engine) insertIntoIndex(i int32) {
 		}
 		in = len(o.blocks[at].slots)
 	}
+
 	b := o.blocks[at]
 	b.slots = slices.Insert(b.slots, in, i)
 	for d, free := range e.free {
 		b.maxFree = growAmounts(b.maxFree, d)
 		b.maxFree[d] = max(b.maxFree[d], free[i])
 	}
+
 	if half := len(b.slots) / 2; len(b.slots) == blockSize {
 		rest := &indexBlock{
 			slots:      append(make([]int32, 0, blockSize), b.slots[half:]...),
@@ -144,20 +150,24 @@ func (e *Engine) searchIndex(tmpl Template) int32 {
 		}
 		return -1
 	}
+
 	for _, b := range e.updatedIndex().blocks {
 		if !b.mayFit(sp) {
 			continue
 		}
+
 		for _, i := range b.slots {
 			if e.fitsResourcesAndVolumes(sp, int(i)) && e.isOpenTo(sp, e.slots[i]) &&
 				e.violatedConstraint(c, e.slots[i]) == nil {
 				return i
 			}
 		}
+
 		if b.maxIsStale {
 			e.recomputeBlockMax(b)
 		}
 	}
+
 	return -1
 }
 

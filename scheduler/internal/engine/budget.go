@@ -31,11 +31,13 @@ func (e *Engine) SetBudget(key string, b *Budget) {
 		e.markBudgetNodesImproved(e.budgets[key])
 		e.markBudgetNodesImproved(b)
 	}
+
 	if b == nil {
 		delete(e.budgets, key)
 	} else {
 		e.budgets[key] = b
 	}
+
 	e.budgetGeneration++
 }
 
@@ -90,6 +92,7 @@ func (e *Engine) findBudgetViolations(pods []*Pod) []bool {
 	if len(e.budgets) == 0 {
 		return nil
 	}
+
 	protected := make([]bool, len(pods))
 	spent := map[*Budget]int32{}
 	for i, p := range pods {
@@ -101,5 +104,6 @@ func (e *Engine) findBudgetViolations(pods []*Pod) []bool {
 			}
 		}
 	}
+
 	return protected
 }

@@ -17,12 +17,15 @@ func (e *Engine) markNodeChanged(n *Node, staticChanged bool) {
 	if !n.Known {
 		return
 	}
+
 	for d := range e.free {
 		e.free[d][n.slot] = n.Free(d)
 	}
+
 	if e.scaleValid {
 		e.bestFitScore[n.slot] = e.computeBestFitScore(n)
 	}
+
 	e.packing.markSlotStale(n.slot)
 	e.logNodeChange(n, staticChanged)
 }
@@ -34,6 +37,7 @@ func (e *Engine) logNodeChange(n *Node, staticChanged bool) {
 	if staticChanged {
 		counters = allCounters // the node may have become eligible for a spread, or ceased to be
 	}
+
 	if len(e.classes)+len(e.preemptionCaches)+len(e.index.blocks)+len(e.topologyStates) > 0 {
 		e.lastChange[n.slot] = e.logEnd()
 		e.changeLog = append(e.changeLog, int32(n.slot)<<1|int32(BoolToInt(staticChanged)))
@@ -63,6 +67,7 @@ func (e *Engine) refreshDerivedState() {
 		}
 		e.nameRankValid = true
 	}
+
 	for i := range e.topologies {
 		if t := &e.topologies[i]; len(t.ids) > 2*len(e.byName)+1024 { // most IDs belong to deleted nodes
 			clear(t.ids)
@@ -72,6 +77,7 @@ func (e *Engine) refreshDerivedState() {
 			e.layoutGeneration++
 		}
 	}
+
 	if !e.scaleValid {
 		e.scaleValid = true
 		for _, n := range e.byName {

@@ -57,6 +57,7 @@ func (e *Engine) classFor(tmpl Template) *equivalenceClass {
 		e.maybeRetrainModel()
 		e.syncPackedNodes()
 	}
+
 	e.useClock++
 	key := e.classKey(tmpl)
 	c := e.classes[key]
@@ -76,6 +77,7 @@ func (e *Engine) classFor(tmpl Template) *equivalenceClass {
 	default:
 		e.updateClass(c)
 	}
+
 	c.lastUsed = e.useClock
 	e.TrimChangeLog()
 	return c
@@ -96,10 +98,12 @@ func (e *Engine) classKey(tmpl Template) string {
 	if len(tmpl.Spec.constraints) == 0 && e.antiAffinityTerms == 0 || tmpl.Spec.onlyRequests {
 		return tmpl.Spec.FitKey
 	}
+
 	ls := tmpl.Labels
 	if ls.classSpec == tmpl.Spec && ls.classEpoch == e.antiAffinityEpoch {
 		return ls.classKey
 	}
+
 	b := KeyBuilder(tmpl.Spec.FitKey)
 	for i := range tmpl.Spec.constraints {
 		if c := tmpl.Spec.constraints[i].counter; c != nil {
@@ -107,9 +111,11 @@ func (e *Engine) classKey(tmpl Template) string {
 		}
 		b.AddInts(BoolToInt(e.matchesSelf(&tmpl.Spec.constraints[i], ls)))
 	}
+
 	for _, c := range e.matchingAntiAffinity(ls) {
 		b.AddInts(int64(c.id))
 	}
+
 	ls.classKey, ls.classSpec, ls.classEpoch = string(b), tmpl.Spec, e.antiAffinityEpoch
 	return ls.classKey
 }
@@ -130,14 +136,17 @@ func (e *Engine) buildClass(c *equivalenceClass) {
 	c.summary = nil
 	c.penalty = make([]int32, size)
 	c.score = make([]int64, size)
+
 	c.positions = nil
 	c.layoutGeneration = e.layoutGeneration
 	for i := range c.penalty {
 		c.penalty[i], c.score[i] = penaltyUnknown, infeasible
 	}
+
 	if e.packing != nil {
 		c.outcomes, c.request = make([]packingOutcome, size), e.packingRequestOf(c.Spec)
 	}
+
 	e.buildDomainCounts(&c.topologyState, size)
 	e.partitionIntoCells(c, size)
 	e.scoreAllNodes(c)
@@ -150,10 +159,12 @@ func (e *Engine) partitionIntoCells(c *equivalenceClass, size int) {
 	for i := range c.counts {
 		wide = wide || !c.counts[i].perNode
 	}
+
 	if !wide {
 		c.cells = []cell{{tree: make([]int32, 2*size), size: size}}
 		return
 	}
+
 	c.cells, c.positions = nil, make([]leafPosition, size)
 	known, count := map[string]int32{}, []int32(nil)
 	for i, n := range e.slots {
@@ -161,6 +172,7 @@ func (e *Engine) partitionIntoCells(c *equivalenceClass, size int) {
 			c.positions[i].cell = -1
 			continue
 		}
+
 		var key KeyBuilder
 		domains := make([]int32, len(c.counts))
 		for j := range c.counts {
@@ -169,15 +181,18 @@ func (e *Engine) partitionIntoCells(c *equivalenceClass, size int) {
 				key.AddInts(int64(domains[j]))
 			}
 		}
+
 		at, ok := known[string(key)]
 		if !ok {
 			at = int32(len(c.cells))
 			known[string(key)] = at
 			c.cells, count = append(c.cells, cell{domains: domains}), append(count, 0)
 		}
+
 		c.positions[i] = leafPosition{at, count[at]}
 		count[at]++
 	}
+
 	for i := range c.cells {
 		x := &c.cells[i]
 		x.size = 1 << bits.Len(uint(count[i]-1))
@@ -194,11 +209,13 @@ func (e *Engine) scoreAllNodes(c *equivalenceClass) {
 			x.tree[j] = -1
 		}
 	}
+
 	for i, n := range e.slots {
 		c.score[i] = e.filterAndScore(c, i)
 		if n == nil || c.score[i] == infeasible {
 			continue
 		}
+
 		if e.packing != nil {
 			c.outcomes[i] = e.packingOutcomeOf(c, i)
 		} else {
@@ -206,6 +223,7 @@ func (e *Engine) scoreAllNodes(c *equivalenceClass) {
 			x.tree[x.size+leaf] = int32(i)
 		}
 	}
+
 	for i := range c.cells {
 		x := &c.cells[i]
 		for j := x.size - 1; j > 0; j-- {
@@ -233,10 +251,12 @@ func (e *Engine) updateClass(c *equivalenceClass) {
 		if e.lastChange[i] != c.cursor {
 			continue // a later entry names the same slot
 		}
+
 		staticChanged := c.penalty[i] == penaltyUnknown
 		for j := range c.counts {
 			c.counts[j].recountNode(e, &c.topologyState, i, staticChanged)
 		}
+
 		v := e.filterAndScore(c, i)
 		if e.packing != nil {
 			c.score[i] = v
@@ -245,21 +265,26 @@ func (e *Engine) updateClass(c *equivalenceClass) {
 			}
 			continue
 		}
+
 		if v == c.score[i] && !staticChanged {
 			// After a static change the slot may hold another node, which ties differently.
 			continue
 		}
+
 		c.score[i] = v
 		x, leaf := c.leafOf(i)
 		j := x.size + leaf
+
 		x.tree[j] = int32(i)
 		if v == infeasible {
 			x.tree[j] = -1
 		}
+
 		for j >>= 1; j > 0; j >>= 1 {
 			x.tree[j] = e.betterSlot(c, x.tree[2*j], x.tree[2*j+1])
 		}
 	}
+
 	c.updateAggregates()
 	if c.needsRescore {
 		e.scoreAllNodes(c)
@@ -282,6 +307,7 @@ func (e *Engine) bestNodeOfClass(c *equivalenceClass) (*Node, int32) {
 	if e.packing != nil {
 		return e.bestPackedNode(c)
 	}
+
 	best, least := int32(-1), infeasible
 	for i := range c.cells {
 		x := &c.cells[i]
@@ -289,6 +315,7 @@ func (e *Engine) bestNodeOfClass(c *equivalenceClass) (*Node, int32) {
 		if at < 0 {
 			continue
 		}
+
 		v := c.score[at]
 		if c.positions != nil {
 			cost, ok := c.checkCell(x)
@@ -297,10 +324,12 @@ func (e *Engine) bestNodeOfClass(c *equivalenceClass) (*Node, int32) {
 			}
 			v += cost * penaltyUnit
 		}
+
 		if best < 0 || v < least || v == least && e.nameRank[at] < e.nameRank[best] {
 			best, least = at, v
 		}
 	}
+
 	return e.nodeAndDevice(best, c.Spec)
 }
 
@@ -326,6 +355,7 @@ func (c *equivalenceClass) checkCell(x *cell) (cost int64, ok bool) {
 			cost += more
 		}
 	}
+
 	return cost, true
 }
 
@@ -338,18 +368,21 @@ func (e *Engine) filterAndScore(c *equivalenceClass, i int) int64 {
 	if c.Spec.onlyRequests {
 		c.penalty[i] = 0
 	}
+
 	if c.penalty[i] == penaltyUnknown {
 		c.penalty[i] = penaltyRejected
 		if !n.cordoned && n.plannedVictims == 0 && e.staticResult(c.Spec, i)&PassesStatic != 0 {
 			c.penalty[i] = n.Static.StaticPenalty(c.Spec)
 		}
 	}
+
 	if c.penalty[i] == penaltyRejected || n.firstPortConflict(c.Spec) >= 0 {
 		return infeasible
 	}
 	if !e.fitsResourcesAndVolumes(c.Spec, i) {
 		return infeasible
 	}
+
 	cost := int64(c.penalty[i])
 	for j := range c.counts {
 		if r := &c.counts[j]; r.perNode {
@@ -360,5 +393,6 @@ func (e *Engine) filterAndScore(c *equivalenceClass, i int) int64 {
 			cost += more
 		}
 	}
+
 	return e.objectiveScore(c.Spec, i) + cost*penaltyUnit
 }

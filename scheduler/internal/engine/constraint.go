@@ -68,6 +68,7 @@ func (e *Engine) AddSpread(sp *Spec, namespace, topology string, t *SpreadConstr
 			matchers:        []PodMatcher{{t.Selector, []string{namespace}, nil}},
 		})
 	}
+
 	e.addConstraint(sp, b, topology)
 }
 

@@ -28,9 +28,11 @@ func (e *Engine) internCounter(c podCounter) *podCounter {
 		b.AddStrings(m.Selector.String(), m.NamespaceSelector.String(), strconv.Itoa(len(m.Namespaces)))
 		b.AddStrings(m.Namespaces...)
 	}
+
 	if o := e.counters[string(b)]; o != nil {
 		return o
 	}
+
 	e.lastCounterID++
 	c.id = e.lastCounterID
 	e.counters[string(b)] = &c
@@ -38,6 +40,7 @@ func (e *Engine) internCounter(c podCounter) *podCounter {
 	if !c.countsOwners {
 		e.countExistingPods(&c)
 	}
+
 	return &c
 }
 
@@ -51,9 +54,11 @@ func (e *Engine) countExistingPods(c *podCounter) {
 			some = true
 		}
 	}
+
 	if !some {
 		return
 	}
+
 	for _, n := range e.nodes {
 		for _, p := range n.Pods {
 			if l := p.Labels.counters; len(l) > 0 && l[len(l)-1] == c && !(c.skipTerminating && p.Terminating) {
@@ -99,16 +104,20 @@ func (e *Engine) dropUnusedCounters() {
 		gone[c.id] = idle(c)
 		return idle(c)
 	})
+
 	for _, ls := range e.labelSets {
 		ls.counters = slices.DeleteFunc(ls.counters, idle)
 	}
+
 	for label, u := range e.byLabel {
 		u.counters = slices.DeleteFunc(u.counters, idle)
 		e.dropUnusedLabel(label, u)
 	}
+
 	for _, n := range e.nodes {
 		n.podCounts = slices.DeleteFunc(n.podCounts, func(t podCount) bool { return gone[t.counter] })
 	}
+
 	e.unusedCounters = 0
 }
 
@@ -163,17 +172,20 @@ func (e *Engine) SetNamespaceLabels(name string, labels clusterparts.Labels) (ol
 			}
 		}
 	}
+
 	recount(-1)
 	if labels == nil {
 		delete(e.namespaces, name)
 	} else {
 		e.namespaces[name] = labels
 	}
+
 	for _, ls := range e.labelSets {
 		if ls.Namespace == name {
 			e.assignCounters(ls)
 		}
 	}
+
 	recount(1)
 	e.layoutGeneration++
 	e.antiAffinityEpoch++

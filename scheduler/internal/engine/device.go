@@ -63,13 +63,16 @@ func (n *Node) deviceWithFree(sh Share, left int32) int32 {
 			id = p.id
 		}
 	}
+
 	if id > 0 {
 		return id
 	}
+
 	id = 1
 	for n.deviceByID(sh.Resource, id) != nil {
 		id++
 	}
+
 	return id
 }
 
@@ -91,6 +94,7 @@ func (n *Node) accountShare(sh Share, id, delta int32) {
 		n.requested = growAmounts(n.requested, int(sh.Resource))
 		n.requested[sh.Resource]++
 	}
+
 	p.free -= delta * sh.Milli
 	p.pods += delta
 	if p.pods == 0 {
@@ -123,12 +127,14 @@ func (n *Node) devicesFreedBy(pods []*Pod) []sharedDevice {
 	if len(n.devices) == 0 {
 		return nil
 	}
+
 	devices := slices.Clone(n.devices)
 	for _, p := range pods {
 		if i := indexOfDevice(devices, p); i >= 0 {
 			devices[i].pods--
 		}
 	}
+
 	return slices.DeleteFunc(devices, func(d sharedDevice) bool { return d.pods > 0 })
 }
 

@@ -137,6 +137,7 @@ func New(opts Options) *Engine {
 		singlePodUsers:     map[string]int32{},
 		scaleValid:         true,
 	}
+
 	e.ResourceID(resourcePods)
 	if opts.Objective == Fragmentation || opts.Objective == Packing {
 		e.packing = &packingState{
@@ -148,6 +149,7 @@ func New(opts Options) *Engine {
 			device:          e.ResourceID(opts.Device),
 		}
 	}
+
 	return e
 }
 

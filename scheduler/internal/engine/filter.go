@@ -23,9 +23,11 @@ func (e *Engine) runFilters(sp *Spec, c *equivalenceClass, n *Node) Refusal {
 	if e.staticResult(sp, n.slot)&PassesStatic == 0 {
 		return n.Static.StaticRefusals(sp)[0]
 	}
+
 	if i := n.firstPortConflict(sp); i >= 0 {
 		return Refusal{FilterPorts, sp.Ports[i].String()}
 	}
+
 	for _, d := range sp.Requests {
 		switch {
 		case n.Free(d.Resource) >= d.Amount:
@@ -35,9 +37,11 @@ func (e *Engine) runFilters(sp *Spec, c *equivalenceClass, n *Node) Refusal {
 			return Refusal{FilterResources, e.resourceNames[d.Resource]}
 		}
 	}
+
 	if sh := sp.Share; sh.Milli > 0 && !n.shareFits(sp, n.Free(int(sh.Resource))) {
 		return Refusal{FilterResources, sharePrefix + e.resourceNames[sh.Resource]}
 	}
+
 	if len(sp.Volumes) > 0 {
 		if r := e.filterVolumes(sp, n); r != (Refusal{}) {
 			return r
@@ -46,9 +50,11 @@ func (e *Engine) runFilters(sp *Spec, c *equivalenceClass, n *Node) Refusal {
 	if c == nil {
 		return Refusal{}
 	}
+
 	if r := e.violatedConstraint(&c.topologyState, n); r != nil {
 		return r.toRefusal()
 	}
+
 	return Refusal{}
 }
 
@@ -101,16 +107,19 @@ type FilterSummary struct {
 func (e *Engine) SummarizeFilters(tmpl Template) *FilterSummary {
 	c := e.classFor(tmpl)
 	now := e.logEnd()
+
 	old := c.summary
 	if old != nil && old.cursor == now && len(tmpl.Spec.Volumes) == 0 {
 		return old
 	}
+
 	n := &FilterSummary{
 		Class:         c.key,
 		DependsOnPods: len(c.counts) > 0 || len(tmpl.Spec.Volumes) > 0,
 		Refused:       map[Refusal]int{},
 		cursor:        now,
 	}
+
 	c.summary = n
 	if old == nil || n.DependsOnPods || old.cursor < e.logStart || now-old.cursor > len(e.slots) ||
 		len(old.slotReason) != len(e.slots) {
@@ -130,12 +139,14 @@ func (e *Engine) SummarizeFilters(tmpl Template) *FilterSummary {
 			}
 		}
 	}
+
 	for r, nodes := range n.nodeCounts {
 		n.Nodes += nodes
 		if r > 0 && nodes > 0 {
 			n.Refused[n.reasons[r]] = nodes
 		}
 	}
+
 	n.Feasible = n.nodeCounts[0]
 	return n
 }
@@ -145,19 +156,23 @@ func (e *Engine) updateSummaryForSlot(c *equivalenceClass, n *FilterSummary, i i
 	if old := n.slotReason[i]; old >= 0 {
 		n.nodeCounts[old]--
 	}
+
 	n.slotReason[i] = -1
 	if e.slots[i] == nil {
 		return
 	}
+
 	r := e.runFilters(c.Spec, c, e.slots[i])
 	if r == (Refusal{}) && e.slots[i].plannedVictims > 0 {
 		r = Refusal{FilterResources, e.resourceNames[c.Spec.Requests[0].Resource]}
 	}
+
 	at, known := n.reasonIDs[r]
 	if !known {
 		at = int32(len(n.reasons))
 		n.reasonIDs[r], n.reasons, n.nodeCounts = at, append(n.reasons, r), append(n.nodeCounts, 0)
 	}
+
 	n.slotReason[i] = at
 	n.nodeCounts[at]++
 }
@@ -174,14 +189,17 @@ func (e *Engine) FilterFailures(tmpl Template, n *Node) (all []FilterFailure) {
 	if sp.VolumeRefusal != (Refusal{}) {
 		all = append(all, FilterFailure{Refusal: sp.VolumeRefusal})
 	}
+
 	for _, r := range n.Static.StaticRefusals(sp) {
 		all = append(all, FilterFailure{Refusal: r})
 	}
+
 	for _, h := range sp.Ports {
 		if slices.ContainsFunc(n.Ports, h.conflictsWith) {
 			all = append(all, FilterFailure{Refusal: Refusal{FilterPorts, h.String()}})
 		}
 	}
+
 	for _, d := range sp.Requests {
 		if have := n.Free(d.Resource); have < d.Amount {
 			f := FilterResources
@@ -191,6 +209,7 @@ func (e *Engine) FilterFailures(tmpl Template, n *Node) (all []FilterFailure) {
 			all = append(all, FilterFailure{Refusal{f, e.resourceNames[d.Resource]}, d.Amount, have})
 		}
 	}
+
 	if sh := sp.Share; sh.Milli > 0 && !n.shareFits(sp, n.Free(int(sh.Resource))) {
 		o := FilterFailure{
 			Refusal: Refusal{FilterResources, sharePrefix + e.resourceNames[sh.Resource]},
@@ -201,11 +220,13 @@ func (e *Engine) FilterFailures(tmpl Template, n *Node) (all []FilterFailure) {
 		}
 		all = append(all, o)
 	}
+
 	if len(sp.Volumes) > 0 && sp.VolumeRefusal == (Refusal{}) {
 		if r := e.filterVolumes(sp, n); r != (Refusal{}) {
 			all = append(all, FilterFailure{Refusal: r})
 		}
 	}
+
 	c := e.classFor(tmpl)
 	for i := range c.counts {
 		r := &c.counts[i]
@@ -214,5 +235,6 @@ func (e *Engine) FilterFailures(tmpl Template, n *Node) (all []FilterFailure) {
 			all = append(all, FilterFailure{Refusal: r.toRefusal()})
 		}
 	}
+
 	return all
 }

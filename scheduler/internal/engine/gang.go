@@ -15,17 +15,20 @@ func (e *Engine) CandidateDomains(
 		room  map[*Spec]int64
 		sum   int64
 	}
+
 	byValue, order := map[string]*domain{}, []*domain(nil)
 	for _, n := range e.byName {
 		value, has := n.labels[label]
 		if !has || len(among) > 0 && !among[value] {
 			continue
 		}
+
 		d := byValue[value]
 		if d == nil {
 			d = &domain{room: map[*Spec]int64{}}
 			byValue[value], order = d, append(order, d)
 		}
+
 		d.nodes = append(d.nodes, n)
 		for sp := range wanted {
 			room := n.countFitting(sp)
@@ -33,6 +36,7 @@ func (e *Engine) CandidateDomains(
 			d.sum += room
 		}
 	}
+
 	order = slices.DeleteFunc(order, func(d *domain) bool {
 		for sp, n := range wanted {
 			if d.room[sp] < n {
@@ -41,10 +45,12 @@ func (e *Engine) CandidateDomains(
 		}
 		return false
 	})
+
 	slices.SortStableFunc(order, func(a, b *domain) int { return cmp.Compare(a.sum, b.sum) })
 	for _, d := range order[:min(len(order), limit)] {
 		all = append(all, d.nodes)
 	}
+
 	return all
 }
 
@@ -59,6 +65,7 @@ func (e *Engine) CountFeasibleNodes(pods []*Pod) map[*Spec]int {
 			return nil
 		}
 	}
+
 	if len(choices) > 1 {
 		for _, p := range pods {
 			if choices[p.Spec] == 0 {
@@ -66,5 +73,6 @@ func (e *Engine) CountFeasibleNodes(pods []*Pod) map[*Spec]int {
 			}
 		}
 	}
+
 	return choices
 }

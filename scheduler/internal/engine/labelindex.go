@@ -43,6 +43,7 @@ func (e *Engine) rarestLabel(c *podCounter) (rarest scopedLabel) {
 		}
 		return 0
 	}
+
 	for _, m := range c.matchers {
 		for _, r := range m.Selector.Requirements() {
 			if len(m.Namespaces) == 1 && m.NamespaceSelector == nil && r.Operator == clusterparts.OpIn &&
@@ -53,6 +54,7 @@ func (e *Engine) rarestLabel(c *podCounter) (rarest scopedLabel) {
 			}
 		}
 	}
+
 	return rarest
 }
 

@@ -71,17 +71,21 @@ func (e *Engine) SetNode(
 		n = &Node{Name: name, slot: -1}
 		e.nodes[name] = n
 	}
+
 	resized := !n.Known || !maps.Equal(n.declared, allocatable)
 	e.softTaintedNodes += int(BoolToInt(softTainted) - BoolToInt(n.softTainted))
+
 	n.Static, n.labels, n.declared, n.softTainted = static, labels, allocatable, softTainted
 	if !n.Known {
 		e.assignSlot(n)
 	}
+
 	e.invalidateStaticResults(n.slot)
 	e.updateDomains(n)
 	if resized {
 		e.updateAllocatable(n)
 	}
+
 	e.markNodeChanged(n, true)
 	e.Events.ImprovedNodes[name] = struct{}{}
 }
@@ -92,6 +96,7 @@ func (e *Engine) assignSlot(n *Node) {
 	for _, p := range n.Pods {
 		delete(e.LostPods, p)
 	}
+
 	if k := len(e.freeSlots); k > 0 {
 		n.slot, e.freeSlots = int(e.freeSlots[k-1]), e.freeSlots[:k-1]
 	} else {
@@ -102,6 +107,7 @@ func (e *Engine) assignSlot(n *Node) {
 			e.free[d] = append(e.free[d], 0)
 		}
 	}
+
 	e.slots[n.slot] = n
 	i, _ := slices.BinarySearchFunc(e.byName, n.Name, compareNodeName)
 	e.byName = slices.Insert(e.byName, i, n)
@@ -116,6 +122,7 @@ func (e *Engine) DeleteNode(name string) {
 	for _, p := range n.Pods {
 		e.LostPods[p] = struct{}{}
 	}
+
 	e.softTaintedNodes -= int(BoolToInt(n.softTainted))
 	n.Known, n.Static, n.labels, n.declared, n.softTainted = false, nil, nil, nil, false
 	e.updateAllocatable(n)
@@ -152,20 +159,24 @@ func (e *Engine) updateAllocatable(n *Node) {
 			if d == 0 {
 				continue
 			}
+
 			bits := 64
 			for bits > 0 && e.sizeHistogram[d][bits] == 0 {
 				bits--
 			}
+
 			if bits != e.scaleBits[d] {
 				e.scaleBits[d], e.scaleValid = bits, false
 			}
 		}
 	}
+
 	count(-1)
 	n.allocatable = nil
 	if n.Known {
 		n.allocatable = []int64{unlimitedPods}
 	}
+
 	for name, v := range n.declared {
 		d := e.ResourceID(name)
 		n.allocatable = growAmounts(n.allocatable, d)
@@ -177,6 +188,7 @@ func (e *Engine) updateAllocatable(n *Node) {
 		}
 		n.allocatable[d] = v
 	}
+
 	count(1)
 }
 

@@ -9,6 +9,7 @@ func (e *Engine) AccountNomination(p *Pod, delta int32) {
 		n = &Node{Name: p.Nominated, slot: -1}
 		e.nodes[n.Name] = n
 	}
+
 	if delta > 0 {
 		if p.Spec.Share.Milli > 0 && p.Device == 0 {
 			p.Device = n.defaultDevice(p.Spec.Share)
@@ -21,6 +22,7 @@ func (e *Engine) AccountNomination(p *Pod, delta int32) {
 		delete(e.NominatedPods, p)
 		e.Events.ImprovedNodes[n.Name] = struct{}{}
 	}
+
 	e.accountResources(n, Allocation{p.Template, p.Device}, delta)
 	e.markNodeChanged(n, false)
 	e.dropUnusedNode(n)
@@ -53,6 +55,7 @@ func (e *Engine) withoutLowerNominations(p *Pod, n *Node, f func()) {
 			suspended = append(suspended, o)
 		}
 	}
+
 	f()
 	for _, o := range suspended {
 		e.AccountNomination(o, 1)
@@ -66,6 +69,7 @@ func (e *Engine) IsWaitingForVictims(p *Pod) bool {
 	if n == nil || !n.Known {
 		return false
 	}
+
 	var leaving []*Pod
 	for _, o := range n.Pods {
 		if o.Terminating && !o.EvictionPlanned && o.Spec.Priority < p.Spec.Priority {
@@ -73,9 +77,11 @@ func (e *Engine) IsWaitingForVictims(p *Pod) bool {
 			leaving = append(leaving, o)
 		}
 	}
+
 	takes := e.FilterNodeForPod(p, n) == Refusal{}
 	for _, o := range leaving {
 		e.AccountPod(n, Allocation{o.Template, o.Device}, true, 1)
 	}
+
 	return takes && len(leaving) > 0
 }

@@ -80,10 +80,12 @@ func (f *nodeRemainder) countCopies(d *packingRequest) int32 {
 func (f nodeRemainder) afterPlacing(d *packingRequest, deviceFree int16) nodeRemainder {
 	f.CPU -= d.CPU
 	f.Memory -= d.Memory
+
 	f.Devices -= d.Devices
 	if d.Share == 0 {
 		return f
 	}
+
 	left, at := deviceFree-d.Share, maxSharedDevices-1 // if Shares is full, the smallest is dropped
 	if deviceFree == WholeDevice {
 		f.Devices--
@@ -91,16 +93,20 @@ func (f nodeRemainder) afterPlacing(d *packingRequest, deviceFree int16) nodeRem
 		for at = 0; f.Shares[at] != deviceFree; at++ {
 		}
 	}
+
 	if f.Shares[at] > left && deviceFree == WholeDevice {
 		return f
 	}
+
 	f.Shares[at] = left
 	for ; at > 0 && f.Shares[at] > f.Shares[at-1]; at-- {
 		f.Shares[at], f.Shares[at-1] = f.Shares[at-1], f.Shares[at]
 	}
+
 	for ; at < maxSharedDevices-1 && f.Shares[at] < f.Shares[at+1]; at++ {
 		f.Shares[at], f.Shares[at+1] = f.Shares[at+1], f.Shares[at]
 	}
+
 	return f
 }
 
@@ -110,11 +116,13 @@ func (f *nodeRemainder) placeTightest(d *packingRequest) bool {
 	if f.Devices < d.Devices {
 		return false
 	}
+
 	if d.Share > 0 {
 		at := 0
 		for at < maxSharedDevices && f.Shares[at] >= d.Share {
 			at++
 		}
+
 		at--
 		if at < 0 {
 			if f.Devices == d.Devices {
@@ -123,11 +131,13 @@ func (f *nodeRemainder) placeTightest(d *packingRequest) bool {
 			*f = f.afterPlacing(d, WholeDevice)
 			return true
 		}
+
 		f.Shares[at] -= d.Share
 		for ; at < maxSharedDevices-1 && f.Shares[at] < f.Shares[at+1]; at++ {
 			f.Shares[at], f.Shares[at+1] = f.Shares[at+1], f.Shares[at]
 		}
 	}
+
 	f.CPU -= d.CPU
 	f.Memory -= d.Memory
 	f.Devices -= d.Devices
@@ -185,13 +195,16 @@ func newPackingModel(pods []workloadEntry, sets int, fragmentationOnly bool) *pa
 		cache:             map[nodeRemainder]remainderValue{},
 		demand:            make([][sizeGroups]float64, sets),
 	}
+
 	count, asked := 0, 0.0
 	for i := range pods {
 		count += pods[i].Count
 		asked += pods[i].deviceMilli() * float64(pods[i].Count)
 	}
+
 	m.pods, m.requestedMilli = pods, asked
 	m.minRequest = packingRequest{CPU: math.MaxInt32, Memory: math.MaxInt32, Share: WholeDevice}
+
 	var until []int
 	sum := 0
 	for i := range pods {
@@ -200,12 +213,14 @@ func newPackingModel(pods []workloadEntry, sets int, fragmentationOnly bool) *pa
 		m.frequency = append(m.frequency, part)
 		sum += p.Count
 		until = append(until, sum)
+
 		if asks := p.deviceMilli() * float64(p.Count) / max(asked, 1); asks > 0 {
 			m.demand[p.NodeSet][0] += asks
 			m.minRequest.CPU, m.minRequest.Memory = min(m.minRequest.CPU, p.CPU), min(m.minRequest.Memory, p.Memory)
 			if p.Devices == 0 {
 				m.minRequest.Share = min(m.minRequest.Share, p.Share)
 			}
+
 			if p.Devices > 0 {
 				g := sizeGroupOf(p.Devices)
 				m.demand[p.NodeSet][g] += asks
@@ -213,6 +228,7 @@ func newPackingModel(pods []workloadEntry, sets int, fragmentationOnly bool) *pa
 			}
 		}
 	}
+
 	random := rand.New(rand.NewPCG(1, uint64(count)))
 	for t := range m.trials {
 		for i := range m.trials[t] {
@@ -226,6 +242,7 @@ func newPackingModel(pods []workloadEntry, sets int, fragmentationOnly bool) *pa
 			m.trials[t][i] = pods[at].packingRequest
 		}
 	}
+
 	return m
 }
 
@@ -245,13 +262,16 @@ func (m *packingModel) cachedValue(f nodeRemainder) remainderValue {
 	if f.Devices == 0 && f.Shares[0] == 0 {
 		return remainderValue{}
 	}
+
 	f.CPU, f.Memory = roundDownCoarsely(f.CPU), roundDownCoarsely(f.Memory)
 	if w, ok := m.cache[f]; ok {
 		return w
 	}
+
 	if len(m.cache) >= maxCachedValues {
 		clear(m.cache)
 	}
+
 	w := m.computeValue(&f)
 	m.cache[f] = w
 	return w
@@ -281,14 +301,17 @@ func (m *packingModel) computeValue(f *nodeRemainder) (w remainderValue) {
 			}
 			w.Waste += m.frequency[i] * waste
 		}
+
 		if p.Devices > 0 && p.Devices <= f.Devices {
 			n, g := f.countCopies(p), sizeGroupOf(p.Devices)
 			w.Usable[g] += m.frequency[i] / m.groupFrequency[g] * float32(n*int32(p.Devices)*WholeDevice)
 		}
 	}
+
 	if !m.fragmentationOnly {
 		w.Waste += fillWeight * m.expectedIdle(f)
 	}
+
 	return w
 }
 
@@ -305,8 +328,10 @@ func (m *packingModel) expectedIdle(f *nodeRemainder) float32 {
 				}
 			}
 		}
+
 		sum += q.idleMilli()
 	}
+
 	return float32(sum) / fillTrials
 }
 
@@ -348,6 +373,7 @@ func (m *packingModel) updatePrices() {
 	if m.fragmentationOnly {
 		return
 	}
+
 	idle := m.idleSupply()
 	clear(m.price)
 	for g := range sizeGroups {
@@ -355,12 +381,14 @@ func (m *packingModel) updatePrices() {
 			if want[g] == 0 {
 				continue
 			}
+
 			has := 0.0
 			for k := range m.supply {
 				if m.allowsNodeType(int16(set), k) {
 					has += m.supply[k][g]
 				}
 			}
+
 			scarcity := float32(want[g] * idle / max(has, 1)) // 1: the expected demand equals the supply
 			for k := range m.price {
 				if m.allowsNodeType(int16(set), k) {
@@ -368,6 +396,7 @@ func (m *packingModel) updatePrices() {
 				}
 			}
 		}
+
 		for k := range m.price {
 			if p := min(m.price[k][g], 1); g == 0 {
 				m.price[k][g] = nodeTypePrice * p

@@ -15,15 +15,18 @@ func (e *Engine) priorRequests(workload []workloadEntry, nodeSet int16) (prior [
 		}
 		arrivals, shares = arrivals+p.Count, shares || p.Share > 0
 	}
+
 	size := e.typicalNodeSize()
 	if e.opts.Objective != Packing || arrivals == 0 || size.Devices == 0 {
 		return nil
 	}
+
 	node := size.nearlyWholeRequest()
 	node.NodeSet = nodeSet
 	if jobs := arrivals / arrivalsPerWholeNodeJob; jobs > 0 {
 		prior = append(prior, workloadEntry{node, jobs})
 	}
+
 	if !shares {
 		n := int32(node.Devices)
 		prior = append(prior, workloadEntry{
@@ -31,6 +34,7 @@ func (e *Engine) priorRequests(workload []workloadEntry, nodeSet int16) (prior [
 			arrivals,
 		})
 	}
+
 	return prior
 }
 
@@ -46,5 +50,6 @@ func (e *Engine) typicalNodeSize() (typical nodeRemainder) {
 			typical = size
 		}
 	}
+
 	return typical
 }

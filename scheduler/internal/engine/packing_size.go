@@ -58,6 +58,7 @@ func newSizePrices(m *packingModel, nodes []packedNode) *sizePrices {
 			alsoFitting[i] &= s.fitting[slot]
 		}
 	}
+
 	for i, r := range s.requests {
 		if r.nodes == 0 {
 			alsoFitting[i] = 1 << i
@@ -66,6 +67,7 @@ func newSizePrices(m *packingModel, nodes []packedNode) *sizePrices {
 			s.requests[j].rivals += r.Count
 		}
 	}
+
 	return s
 }
 
@@ -77,18 +79,22 @@ func unseenRequests(nodes []packedNode) (unseen []largeRequest) {
 			idle = append(idle, n.free)
 		}
 	}
+
 	for len(idle) > 0 && len(unseen) < maxUnseenRequests {
 		largest := slices.MaxFunc(idle, func(a, b nodeRemainder) int {
 			return cmp.Or(cmp.Compare(a.Devices, b.Devices), cmp.Compare(a.CPU, b.CPU), cmp.Compare(a.Memory, b.Memory))
 		})
+
 		unseen = append(unseen, largeRequest{
 			workloadEntry: workloadEntry{packingRequest: largest.nearlyWholeRequest()},
 		})
+
 		idle = slices.DeleteFunc(idle, func(f nodeRemainder) bool {
 			d := f.nearlyWholeRequest()
 			return largest.fitsRequest(&d)
 		})
 	}
+
 	return unseen
 }
 
@@ -109,10 +115,12 @@ func largeRequestsOf(m *packingModel, nodes []packedNode) (large []largeRequest)
 	for i := range nodes {
 		sizes[nodes[i].size]++
 	}
+
 	for _, p := range m.pods {
 		if p.Devices == 0 {
 			continue
 		}
+
 		once, several := 0, 0
 		for size, n := range sizes {
 			if copies := size.countCopies(&p.packingRequest); copies == 1 {
@@ -121,10 +129,12 @@ func largeRequestsOf(m *packingModel, nodes []packedNode) (large []largeRequest)
 				several += n
 			}
 		}
+
 		if once > several {
 			large = append(large, largeRequest{workloadEntry: p})
 		}
 	}
+
 	sorting.Stable(large, func(a, b largeRequest) int { return cmp.Compare(b.Devices, a.Devices) })
 	return large
 }
@@ -134,6 +144,7 @@ func (s *sizePrices) updateSupply(m *packingModel, slot int, f *nodeRemainder) {
 	for i := range s.fitting[slot].indexes() {
 		s.requests[i].nodes--
 	}
+
 	s.fitting[slot] = 0
 	for i := range s.requests {
 		r := &s.requests[i]
@@ -165,11 +176,13 @@ func (s *sizePrices) displacementCost(slot int, f *nodeRemainder, d *packingRequ
 	if s.fitting[slot] == 0 {
 		return 0
 	}
+
 	after := f.afterPlacing(d, deviceFree)
 	for i := range s.fitting[slot].indexes() {
 		if r := &s.requests[i]; !after.fitsRequest(&r.packingRequest) {
 			cost += r.price
 		}
 	}
+
 	return cost
 }

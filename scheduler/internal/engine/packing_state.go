@@ -77,6 +77,7 @@ func (e *Engine) packingRequestOf(sp *Spec) packingRequest {
 	if int(sp.Share.Resource) == ps.device {
 		d.Share = int16(sp.Share.Milli)
 	}
+
 	return d
 }
 
@@ -86,23 +87,28 @@ func (e *Engine) maybeRetrainModel() {
 	if ps.model != nil && ps.arrivalCount < ps.retrainAt {
 		return
 	}
+
 	ps.retrainAt = 1
 	if ps.arrivalCount > 0 {
 		ps.retrainAt = max(firstTrainingSize, min(4*ps.arrivalCount, ps.arrivalCount+trainingWindow))
 	}
+
 	type countedArrival struct {
 		arrivalKey
 		n int
 	}
+
 	var arrivals []countedArrival
 	for a, n := range ps.arrivals {
 		arrivals = append(arrivals, countedArrival{a, n})
 	}
+
 	sorting.Func(arrivals, func(a, b countedArrival) int {
 		return cmp.Or(cmp.Compare(b.n, a.n), cmp.Compare(a.CPU, b.CPU), cmp.Compare(a.Memory, b.Memory),
 			cmp.Compare(a.Devices, b.Devices),
 			cmp.Compare(a.Share, b.Share), cmp.Compare(a.staticKey, b.staticKey))
 	})
+
 	arrivals = arrivals[:min(len(arrivals), 512)]
 	ps.nodeSets, ps.nodeSetIDs, ps.nodeTypeIDs = nil, map[string]int16{}, map[string]int16{}
 	var workload []workloadEntry
@@ -116,14 +122,17 @@ func (e *Engine) maybeRetrainModel() {
 		a.NodeSet = set
 		workload = append(workload, workloadEntry{packingRequest: a.packingRequest, Count: a.n})
 	}
+
 	if prior := e.priorRequests(workload, int16(len(ps.nodeSets))); len(prior) > 0 {
 		workload, ps.nodeSets = append(workload, prior...), append(ps.nodeSets, nil)
 	}
+
 	ps.model = newPackingModel(workload, len(ps.nodeSets), e.opts.Objective == Fragmentation)
 	ps.nodes, ps.staleSlots, ps.sizes = nil, nil, nil
 	for i := range e.slots {
 		ps.staleSlots = append(ps.staleSlots, int32(i))
 	}
+
 	clear(e.classes)
 	if ps.arrivalCount > 2*trainingWindow {
 		ps.arrivalCount = 0
@@ -134,10 +143,12 @@ func (e *Engine) maybeRetrainModel() {
 			}
 			ps.arrivalCount += n / 2
 		}
+
 		used := map[string]bool{}
 		for a := range ps.arrivals {
 			used[a.staticKey] = true
 		}
+
 		maps.DeleteFunc(ps.specByStaticKey, func(staticKey string, _ *Spec) bool { return !used[staticKey] })
 		ps.retrainAt = ps.arrivalCount + trainingWindow
 	}
@@ -161,6 +172,7 @@ func (e *Engine) syncPackedNodes() {
 	for len(ps.nodes) < len(e.slots) {
 		ps.nodes, ps.sizes = append(ps.nodes, packedNode{}), nil
 	}
+
 	for _, i := range ps.staleSlots {
 		old := &ps.nodes[i]
 		now := packedNode{present: e.slots[i] != nil}
@@ -170,20 +182,25 @@ func (e *Engine) syncPackedNodes() {
 		if old.present == now.present && old.size == now.size && old.free == now.free {
 			continue
 		}
+
 		if old.present {
 			ps.model.addSupply(old.free, -1)
 		}
+
 		if now.present {
 			ps.model.addSupply(now.free, 1)
 			now.value = ps.model.cachedValue(now.free)
 		}
+
 		if old.size != now.size {
 			ps.sizes = nil
 		} else if ps.sizes != nil {
 			ps.sizes.updateSupply(ps.model, int(i), &now.free)
 		}
+
 		*old = now
 	}
+
 	ps.staleSlots = ps.staleSlots[:0]
 }
 
@@ -214,15 +231,18 @@ func (e *Engine) remainderOf(i int) (f nodeRemainder) {
 			f.Shares[at] = int16(left)
 		}
 	}
+
 	takes := make([]byte, len(e.packing.nodeSets))
 	for k, sp := range e.packing.nodeSets {
 		takes[k] = byte(BoolToInt(sp == nil || n.Static.CheckStatic(sp)&PassesStatic != 0))
 	}
+
 	kind, known := e.packing.nodeTypeIDs[string(takes)]
 	if !known {
 		kind = e.packing.model.addNodeType(takes)
 		e.packing.nodeTypeIDs[string(takes)] = kind
 	}
+
 	f.NodeType = kind
 	return f
 }
@@ -231,12 +251,14 @@ func (e *Engine) remainderOf(i int) (f nodeRemainder) {
 func (e *Engine) packingOutcomeOf(c *equivalenceClass, i int) (v packingOutcome) {
 	ps := e.packing
 	at := &ps.nodes[i]
+
 	d := c.request
 	v.from = at.value
 	if d.Share == 0 {
 		v.to = ps.model.cachedValue(at.free.afterPlacing(&d, 0))
 		return v
 	}
+
 	v.deviceFree = WholeDevice
 	least := float32(math.Inf(1))
 	consider := func(on int16) {
@@ -245,6 +267,7 @@ func (e *Engine) packingOutcomeOf(c *equivalenceClass, i int) (v packingOutcome)
 			least, v.to, v.deviceFree = to.Waste, to, on
 		}
 	}
+
 	last := int16(0)
 	for _, left := range slices.Backward(at.free.Shares[:]) {
 		if left >= d.Share && left != last {
@@ -252,9 +275,11 @@ func (e *Engine) packingOutcomeOf(c *equivalenceClass, i int) (v packingOutcome)
 			consider(left)
 		}
 	}
+
 	if at.free.Devices > d.Devices {
 		consider(WholeDevice)
 	}
+
 	return v
 }
 
@@ -262,6 +287,7 @@ func (e *Engine) packingOutcomeOf(c *equivalenceClass, i int) (v packingOutcome)
 func (e *Engine) bestPackedNode(c *equivalenceClass) (*Node, int32) {
 	ps := e.packing
 	ps.updateSizePrices()
+
 	cellPenalty := make([]int64, len(c.cells)) // infeasible if the cell is ruled out
 	for i := range c.cells {
 		cellPenalty[i] = 0
@@ -273,12 +299,14 @@ func (e *Engine) bestPackedNode(c *equivalenceClass) (*Node, int32) {
 			}
 		}
 	}
+
 	best, least, cheapest := -1, infeasible, float32(0)
 	for i, n := range e.slots {
 		v := c.score[i]
 		if n == nil || v == infeasible {
 			continue
 		}
+
 		if c.positions != nil {
 			add := cellPenalty[c.positions[i].cell]
 			if add == infeasible {
@@ -286,11 +314,14 @@ func (e *Engine) bestPackedNode(c *equivalenceClass) (*Node, int32) {
 			}
 			v += add
 		}
+
 		if best >= 0 && v/penaltyUnit > least/penaltyUnit {
 			continue
 		}
+
 		outcome := &c.outcomes[i]
 		cost := placementCost(&outcome.from, &outcome.to, ps.model.pricesFor(ps.nodes[i].free.NodeType))
+
 		preferred := best < 0 || v/penaltyUnit < least/penaltyUnit
 		if ps.sizes != nil && (preferred || cost <= cheapest) {
 			cost += ps.sizes.displacementCost(i, &ps.nodes[i].free, &c.request, outcome.deviceFree)
@@ -300,12 +331,15 @@ func (e *Engine) bestPackedNode(c *equivalenceClass) (*Node, int32) {
 			best, least, cheapest = i, v, cost
 		}
 	}
+
 	if best < 0 {
 		return nil, 0
 	}
+
 	n := e.slots[best]
 	if sh := c.Spec.Share; sh.Milli > 0 {
 		return n, n.deviceWithFree(sh, int32(c.outcomes[best].deviceFree))
 	}
+
 	return n, 0
 }

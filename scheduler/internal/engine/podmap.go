@@ -30,6 +30,7 @@ func (l *PodMap) Set(namespace, name string, p *Pod) {
 			delete(l.byNamespace, namespace)
 		}
 	}
+
 	l.count += len(in)
 }
 

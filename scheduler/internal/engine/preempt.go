@@ -57,6 +57,7 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node
 			}
 		}
 	}
+
 	e.preemptionUsed = true
 	if e.needsDryRun(tmpl) {
 		e.refreshDerivedState()
@@ -71,16 +72,20 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node
 				}
 			}
 		}
+
 		if best < 0 {
 			return nil, nil
 		}
+
 		victims, _ := e.selectVictimsByDryRun(tmpl, e.slots[best])
 		return e.slots[best], victims
 	}
+
 	cache := e.preemptionCacheFor(tmpl)
 	if at := cache.tree[1]; at >= 0 {
 		consider(int(at), cache.costs[at])
 	}
+
 	if best < 0 && cache.tree[1] >= 0 {
 		for i := range e.slots {
 			consider(i, cache.costs[i])
@@ -89,6 +94,7 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node
 	if best < 0 {
 		return nil, nil
 	}
+
 	victims, _ := e.selectVictims(tmpl, e.slots[best])
 	return e.slots[best], victims
 }
@@ -112,6 +118,7 @@ func (e *Engine) CanPreemptOn(tmpl Template, withinBudget bool, n *Node) (ok boo
 		}
 		ok = p.feasible && (!withinBudget || p.violations == 0)
 	})
+
 	return ok
 }
 
@@ -122,6 +129,7 @@ func (e *Engine) preemptionCacheFor(tmpl Template) *preemptionCache {
 	var b KeyBuilder
 	b.AddStrings(tmpl.Spec.FitKey)
 	b.AddInts(int64(tmpl.Spec.Priority))
+
 	cache := e.preemptionCaches[string(b)]
 	if cache == nil {
 		if len(e.preemptionCaches) >= maxPreemptionCaches {
@@ -133,9 +141,11 @@ func (e *Engine) preemptionCacheFor(tmpl Template) *preemptionCache {
 			}
 			delete(e.preemptionCaches, oldest)
 		}
+
 		cache = &preemptionCache{template: tmpl}
 		e.preemptionCaches[string(b)] = cache
 	}
+
 	cache.lastUsed = e.useClock
 	now := e.logEnd()
 	if cache.budgetGeneration != e.budgetGeneration || cache.disruptionGeneration != e.disruptionGeneration ||
@@ -147,9 +157,11 @@ func (e *Engine) preemptionCacheFor(tmpl Template) *preemptionCache {
 		for i := range cache.tree {
 			cache.tree[i] = -1
 		}
+
 		for i := range e.slots {
 			cache.updateLeaf(e, i)
 		}
+
 		for i := cache.size - 1; i > 0; i-- {
 			cache.tree[i] = cache.cheaperSlot(e, cache.tree[2*i], cache.tree[2*i+1])
 		}
@@ -165,6 +177,7 @@ func (e *Engine) preemptionCacheFor(tmpl Template) *preemptionCache {
 			}
 		}
 	}
+
 	cache.cursor = now
 	return cache
 }
@@ -197,27 +210,33 @@ func (e *Engine) selectVictims(tmpl Template, n *Node) (victims []*Pod, cost pre
 	if e.staticResult(sp, n.slot)&PassesStatic == 0 {
 		return nil, preemptionCost{}
 	}
+
 	lower := e.lowerPriorityPods(sp.Priority, n)
 	if len(lower) == 0 && n.plannedVictims == 0 {
 		return nil, preemptionCost{}
 	}
+
 	var surplus [16]int64 // by request: what is left over with all lower-priority pods removed
 	if len(sp.Requests) > len(surplus) {
 		return e.selectVictimsByDryRun(tmpl, n)
 	}
+
 	freed := n.devicesFreedBy(lower)
 	for i, d := range sp.Requests {
 		surplus[i] = n.Free(d.Resource) - d.Amount
 		for _, device := range freed {
 			surplus[i] += BoolToInt(int(device.resource) == d.Resource)
 		}
+
 		for _, p := range lower {
 			surplus[i] += p.Spec.RequestFor(d.Resource)
 		}
+
 		if surplus[i] < 0 {
 			return nil, preemptionCost{}
 		}
 	}
+
 	if len(sp.Ports) > 0 {
 		for _, p := range n.Pods {
 			if p.Spec.Priority >= sp.Priority && p.Spec.hasPortConflict(sp) {
@@ -228,25 +247,31 @@ func (e *Engine) selectVictims(tmpl Template, n *Node) (victims []*Pod, cost pre
 			return nil, preemptionCost{}
 		}
 	}
+
 	return e.reprieveVictims(lower, func(p *Pod) bool {
 		device := indexOfDevice(freed, p) // the first share that stays on a freed device takes all of it back
 		uses := func(resource int) int64 {
 			return p.Spec.RequestFor(resource) + BoolToInt(device >= 0 && int(p.Spec.Share.Resource) == resource)
 		}
+
 		for i, d := range sp.Requests {
 			if surplus[i] < uses(d.Resource) {
 				return false
 			}
 		}
+
 		if p.Spec.hasPortConflict(sp) {
 			return false
 		}
+
 		for i, d := range sp.Requests {
 			surplus[i] -= uses(d.Resource)
 		}
+
 		if device >= 0 {
 			freed = slices.Delete(freed, device, device+1)
 		}
+
 		return true
 	})
 }
@@ -263,12 +288,14 @@ func (e *Engine) selectVictimsByDryRun(tmpl Template, n *Node) (victims []*Pod, 
 			e.AccountPod(n, Allocation{p.Template, p.Device}, p.Terminating, delta)
 		}
 	}
+
 	lower := slices.Clone(e.lowerPriorityPods(tmpl.Spec.Priority, n))
 	account(-1, lower...)
 	if len(lower) == 0 && n.plannedVictims == 0 || e.FilterNode(tmpl, n) != (Refusal{}) {
 		account(1, lower...)
 		return nil, preemptionCost{}
 	}
+
 	victims, cost = e.reprieveVictims(lower, func(p *Pod) bool {
 		account(1, p)
 		if e.FilterNode(tmpl, n) == (Refusal{}) {
@@ -277,6 +304,7 @@ func (e *Engine) selectVictimsByDryRun(tmpl Template, n *Node) (victims []*Pod, 
 		account(-1, p)
 		return false
 	})
+
 	account(1, victims...)
 	return victims, cost
 }
@@ -289,6 +317,7 @@ func (e *Engine) lowerPriorityPods(priority int32, n *Node) []*Pod {
 			e.scratch = append(e.scratch, p)
 		}
 	}
+
 	slices.SortFunc(e.scratch, func(a, b *Pod) int {
 		if a.Spec.Priority != b.Spec.Priority {
 			return cmp.Compare(b.Spec.Priority, a.Spec.Priority)
@@ -298,6 +327,7 @@ func (e *Engine) lowerPriorityPods(priority int32, n *Node) []*Pod {
 		}
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Labels.Namespace, b.Labels.Namespace))
 	})
+
 	return e.scratch
 }
 
@@ -317,13 +347,16 @@ func (e *Engine) reprieveVictims(lower []*Pod, reprieve func(*Pod) bool) (victim
 		if violating && protected == nil {
 			continue
 		}
+
 		for i, p := range lower {
 			if protected != nil && protected[i] != violating || reprieve(p) {
 				continue
 			}
+
 			victims = append(victims, p)
 			cost.victims++
 			cost.prioritySum += int64(p.Spec.Priority) + 1<<31
+
 			cost.violations += int32(BoolToInt(violating))
 			if p.Spec.Priority > cost.maxPriority {
 				cost.maxPriority, cost.earliestStart = p.Spec.Priority, math.MaxInt64
@@ -333,6 +366,7 @@ func (e *Engine) reprieveVictims(lower []*Pod, reprieve func(*Pod) bool) (victim
 			}
 		}
 	}
+
 	return victims, cost
 }
 

@@ -14,6 +14,7 @@ func (e *Engine) SetQuota(namespace, name string, hard map[string]int64) (old ma
 		if hard == nil {
 			return nil
 		}
+
 		a = &namespaceQuota{map[string]map[string]int64{}, map[int]int64{}, map[int]int64{}}
 		e.quotas[namespace] = a
 		for _, n := range e.nodes {
@@ -24,6 +25,7 @@ func (e *Engine) SetQuota(namespace, name string, hard map[string]int64) (old ma
 			}
 		}
 	}
+
 	old = a.limits[name]
 	a.limits[name] = hard
 	if hard == nil {
@@ -32,6 +34,7 @@ func (e *Engine) SetQuota(namespace, name string, hard map[string]int64) (old ma
 	if len(a.limits) == 0 {
 		delete(e.quotas, namespace)
 	}
+
 	e.Events.ClusterChanged = true
 	return old
 }
@@ -50,12 +53,15 @@ func (e *Engine) accountQuota(tmpl Template, delta int64) {
 	if a == nil {
 		return
 	}
+
 	for _, d := range tmpl.Spec.Requests {
 		a.used[d.Resource] += delta * d.Amount
 	}
+
 	if sh := tmpl.Spec.Share; sh.Milli > 0 {
 		a.usedShares[int(sh.Resource)] += delta * int64(sh.Milli)
 	}
+
 	e.Events.ClusterChanged = e.Events.ClusterChanged || delta < 0
 }
 
@@ -65,6 +71,7 @@ func (e *Engine) ExceededQuota(tmpl Template) string {
 	if a == nil {
 		return ""
 	}
+
 	sh := tmpl.Spec.Share
 	exceeds := func(hard map[string]int64, resource int) bool {
 		milli := a.usedShares[resource]
@@ -74,6 +81,7 @@ func (e *Engine) ExceededQuota(tmpl Template) string {
 		limit, limited := hard[e.resourceNames[resource]]
 		return limited && a.used[resource]+tmpl.Spec.RequestFor(resource)+(milli+WholeDevice-1)/WholeDevice > limit
 	}
+
 	for _, name := range sortedNames(a.limits) {
 		for _, d := range tmpl.Spec.Requests {
 			if exceeds(a.limits[name], d.Resource) {
@@ -84,5 +92,6 @@ func (e *Engine) ExceededQuota(tmpl Template) string {
 			return e.resourceNames[sh.Resource]
 		}
 	}
+
 	return ""
 }

@@ -19,6 +19,7 @@ func (e *Engine) objectiveScore(sp *Spec, i int) int64 {
 	if objective == BestFit || e.packing != nil {
 		return e.bestFitScore[i]
 	}
+
 	const one = 1 << 30
 	n := e.slots[i]
 	if objective == CustomScore {
@@ -27,12 +28,14 @@ func (e *Engine) objectiveScore(sp *Spec, i int) int64 {
 		}
 		return one
 	}
+
 	sum, squares, weights, dotProduct := 0.0, 0.0, 0.0, 0.0
 	for d := 1; d < len(n.allocatable); d++ {
 		w := float64(e.resourceWeight(d))
 		if n.allocatable[d] == 0 || w == 0 {
 			continue
 		}
+
 		need := float64(sp.RequestFor(d))
 		left := (float64(e.free[d][i]) - need) / float64(n.allocatable[d])
 		sum += w * left
@@ -41,9 +44,11 @@ func (e *Engine) objectiveScore(sp *Spec, i int) int64 {
 		largest := math.Ldexp(1, e.scaleBits[d])
 		dotProduct += w * need / largest * float64(e.free[d][i]) / largest
 	}
+
 	if weights == 0 {
 		return 0
 	}
+
 	mean := sum / weights
 	v := 0.0
 	switch objective {
@@ -54,6 +59,7 @@ func (e *Engine) objectiveScore(sp *Spec, i int) int64 {
 	case DotProduct:
 		v = 1 - dotProduct/weights
 	}
+
 	return int64(min(max(v, 0), 63) * one)
 }
 
@@ -71,14 +77,17 @@ func (e *Engine) normalizeAmount(d int, amount int64) int64 {
 	if amount <= 0 {
 		return 0
 	}
+
 	if sh := e.scaleBits[d] - 20; sh >= 0 {
 		amount >>= sh
 	} else {
 		amount <<= -sh
 	}
+
 	if e.opts.Weights != nil {
 		amount *= e.resourceWeight(d)
 	}
+
 	return amount
 }
 

@@ -27,6 +27,7 @@ func (e *Engine) SelectNode(tmpl Template) (*Node, int32) {
 		defer e.TrimChangeLog()
 		return e.nodeAndDevice(e.searchIndex(tmpl), tmpl.Spec)
 	}
+
 	if tmpl.Spec.HasSoftSpread {
 		if c := e.classes[e.classKey(tmpl)]; c == nil || e.logEnd()-c.cursor > fewChanges {
 			if i := e.searchUncrowded(tmpl); i >= 0 {
@@ -35,24 +36,29 @@ func (e *Engine) SelectNode(tmpl Template) (*Node, int32) {
 		}
 		return e.selectFromClass(tmpl)
 	}
+
 	if cmp.Or(tmpl.Spec.Objective, e.opts.Objective) != BestFit || e.softTaintedNodes > 0 || tmpl.Spec.HasPreferences {
 		return e.selectFromClass(tmpl)
 	}
+
 	key, now := e.classKey(tmpl), e.logEnd()
 	a := e.streaks[key]
 	a.length++
 	if now-a.logPosition > fewChanges {
 		a.length = 0
 	}
+
 	a.logPosition = now
 	if len(e.streaks) >= maxStreaks {
 		clear(e.streaks)
 	}
+
 	e.streaks[key] = a
 	c := e.classes[key]
 	if a.length >= minStreakForTree || c != nil && c.cursor >= e.logStart && now-c.cursor <= fewChanges {
 		return e.selectFromClass(tmpl)
 	}
+
 	i := e.searchIndex(tmpl)
 	e.TrimChangeLog()
 	return e.nodeAndDevice(i, tmpl.Spec)
@@ -70,9 +76,11 @@ func (e *Engine) selectFromClass(tmpl Template) (*Node, int32) {
 		c = e.classFor(tmpl)
 		n, device = e.bestNodeOfClass(c)
 	}
+
 	for _, o := range crowded {
 		e.Uncordon(o)
 	}
+
 	return n, device
 }
 
@@ -85,6 +93,7 @@ func (e *Engine) SelectNodeAmong(tmpl Template, nodes []*Node) (*Node, int32) {
 		if v == infeasible || len(n.nominated) > 0 && e.violatedConstraint(&c.topologyState, n) != nil {
 			continue
 		}
+
 		if c.positions != nil {
 			cost, ok := c.checkCell(&c.cells[c.positions[n.slot].cell])
 			if !ok {
@@ -92,10 +101,12 @@ func (e *Engine) SelectNodeAmong(tmpl Template, nodes []*Node) (*Node, int32) {
 			}
 			v += cost * penaltyUnit
 		}
+
 		if best < 0 || v < least || v == least && e.nameRank[n.slot] < e.nameRank[best] {
 			best, least = int32(n.slot), v
 		}
 	}
+
 	return e.nodeAndDevice(best, tmpl.Spec)
 }
 
@@ -107,12 +118,14 @@ func (e *Engine) NodePenalty(tmpl Template, n *Node) (cost int64, ok bool) {
 	if v == infeasible {
 		return 0, false
 	}
+
 	if c.positions != nil {
 		cost, ok = c.checkCell(&c.cells[c.positions[n.slot].cell])
 		if !ok {
 			return 0, false
 		}
 	}
+
 	return cost + v/penaltyUnit, true
 }
 
@@ -132,6 +145,7 @@ func (e *Engine) RankNodes(tmpl Template, limit int) (all []RankedNode) {
 		if v == infeasible || len(n.nominated) > 0 && e.violatedConstraint(&c.topologyState, n) != nil {
 			continue
 		}
+
 		if c.positions != nil {
 			cost, ok := c.checkCell(&c.cells[c.positions[n.slot].cell])
 			if !ok {
@@ -139,8 +153,10 @@ func (e *Engine) RankNodes(tmpl Template, limit int) (all []RankedNode) {
 			}
 			v += cost * penaltyUnit
 		}
+
 		all = append(all, RankedNode{n, v / penaltyUnit, float64(v%penaltyUnit) / (1 << 30), v})
 	}
+
 	sorting.Stable(all, func(a, b RankedNode) int { return cmp.Compare(a.total, b.total) })
 	return all[:min(limit, len(all))]
 }

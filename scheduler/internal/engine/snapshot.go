@@ -26,6 +26,7 @@ func (n *Node) Snapshot() NodeSnapshot {
 	for d := range v.free {
 		v.free[d] = n.Free(d)
 	}
+
 	return v
 }
 
@@ -36,26 +37,32 @@ func (v *NodeSnapshot) CountFitting(sp *Spec) int64 {
 	}) {
 		return 0
 	}
+
 	n := int64(math.MaxInt32)
 	if len(sp.Ports) > 0 {
 		n = 1
 	}
+
 	for _, d := range sp.Requests {
 		n = min(n, amountAt(v.free, d.Resource)/d.Amount)
 	}
+
 	if sh := sp.Share; sh.Milli > 0 {
 		idle := amountAt(v.free, int(sh.Resource))
 		if idle < 0 {
 			return 0
 		}
+
 		parts := idle * int64(WholeDevice/sh.Milli)
 		for _, p := range v.devices {
 			if p.resource == sh.Resource {
 				parts += int64(max(p.free, 0) / sh.Milli)
 			}
 		}
+
 		n = min(n, parts)
 	}
+
 	return max(n, 0)
 }
 
@@ -65,6 +72,7 @@ func (n *Node) countFitting(sp *Spec) int64 {
 		v := n.Snapshot()
 		return v.CountFitting(sp)
 	}
+
 	room := int64(math.MaxInt32)
 	for _, d := range sp.Requests {
 		room = min(room, n.Free(d.Resource)/d.Amount)
@@ -72,8 +80,10 @@ func (n *Node) countFitting(sp *Spec) int64 {
 			return 0
 		}
 	}
+
 	if n.Static.CheckStatic(sp)&PassesStatic == 0 {
 		return 0
 	}
+
 	return room
 }

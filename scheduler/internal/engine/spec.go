@@ -144,6 +144,7 @@ func (e *Engine) InternLabels(namespace string, labels clusterparts.Labels) *Lab
 	if ls := e.labelSets[string(b)]; ls != nil {
 		return ls
 	}
+
 	ls := &LabelSet{internKey: string(b), Namespace: namespace, Labels: maps.Clone(labels)}
 	e.indexLabelSet(ls)
 	e.assignCounters(ls)
@@ -174,6 +175,7 @@ func (e *Engine) RetainTemplate(tmpl Template) {
 	if tmpl.Spec.refs > 1 {
 		return
 	}
+
 	for _, c := range tmpl.Spec.usedCounters() {
 		c.refs++
 		if c.refs == 1 {
@@ -191,13 +193,16 @@ func (e *Engine) ReleaseTemplate(tmpl Template) {
 		delete(e.labelSets, tmpl.Labels.internKey)
 		e.unindexLabelSet(tmpl.Labels)
 	}
+
 	tmpl.Spec.refs--
 	if tmpl.Spec.refs > 0 {
 		return
 	}
+
 	tmpl.Spec.released = true
 	delete(e.specs, tmpl.Spec.Key)
 	e.releaseStaticCache(tmpl.Spec)
+
 	for _, c := range tmpl.Spec.usedCounters() {
 		c.refs--
 		if c.refs == 0 {
@@ -205,6 +210,7 @@ func (e *Engine) ReleaseTemplate(tmpl Template) {
 			e.trackAntiAffinityTerm(c, -1)
 		}
 	}
+
 	if e.unusedCounters > len(e.counters)/2+64 {
 		e.dropUnusedCounters()
 	}

@@ -27,6 +27,7 @@ func (e *Engine) staticResult(sp *Spec, i int) StaticResult {
 	if g == nil || g.specs < 2 {
 		return e.slots[i].Static.CheckStatic(sp)
 	}
+
 	if len(g.results) < len(e.slots) {
 		if g.results == nil {
 			if len(e.filledStaticCaches) >= maxStaticCaches {
@@ -37,11 +38,14 @@ func (e *Engine) staticResult(sp *Spec, i int) StaticResult {
 			}
 			e.filledStaticCaches[g] = struct{}{}
 		}
+
 		g.results = append(g.results, make([]StaticResult, len(e.slots)-len(g.results))...)
 	}
+
 	if g.results[i] == 0 {
 		g.results[i] = resultCached | e.slots[i].Static.CheckStatic(sp)
 	}
+
 	return g.results[i]
 }
 

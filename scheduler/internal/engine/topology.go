@@ -44,12 +44,14 @@ func (e *Engine) matchingAntiAffinity(ls *LabelSet) []*podCounter {
 	if ls.antiAffinityEpoch == e.antiAffinityEpoch {
 		return ls.antiAffinity
 	}
+
 	ls.antiAffinity, ls.antiAffinityEpoch = nil, e.antiAffinityEpoch
 	for _, c := range e.counters {
 		if c.countsOwners && c.refs > 0 && e.matchesAllTerms(c, ls) {
 			ls.antiAffinity = append(ls.antiAffinity, c)
 		}
 	}
+
 	slices.SortFunc(ls.antiAffinity, func(a, b *podCounter) int { return int(a.id - b.id) })
 	return ls.antiAffinity
 }
@@ -60,6 +62,7 @@ func (e *Engine) buildDomainCounts(c *topologyState, size int) {
 	for _, b := range c.Spec.constraints {
 		c.counts = append(c.counts, domainCounts{podConstraint: b, selfMatch: e.matchesSelf(&b, c.Labels)})
 	}
+
 	if e.antiAffinityTerms > 0 && !c.Spec.onlyRequests {
 		for _, o := range e.matchingAntiAffinity(c.Labels) {
 			c.counts = append(c.counts, domainCounts{
@@ -72,6 +75,7 @@ func (e *Engine) buildDomainCounts(c *topologyState, size int) {
 			})
 		}
 	}
+
 	for j := range c.counts {
 		r := &c.counts[j]
 		domains := len(e.topologies[r.topology].ids)
@@ -79,6 +83,7 @@ func (e *Engine) buildDomainCounts(c *topologyState, size int) {
 		r.slotDomain = make([]int32, size)
 		r.domainPods = make([]int32, domains)
 		r.domainNodes = make([]int32, domains)
+
 		r.perNode = true
 		seen := make([]bool, domains)
 		for i := range r.slotPods {
@@ -89,13 +94,16 @@ func (e *Engine) buildDomainCounts(c *topologyState, size int) {
 				seen[d] = true
 			}
 		}
+
 		if r.perNode && r.kind == hardSpread {
 			r.histogram = make([]int32, 8)
 		}
+
 		for i := range e.slots {
 			r.recountNode(e, c, i, true)
 		}
 	}
+
 	c.updateAggregates()
 }
 
@@ -114,12 +122,14 @@ func (r *domainCounts) recountNode(e *Engine, c *topologyState, i int, staticCha
 	case was >= 0:
 		now = 0
 	}
+
 	if now == 0 && r.counter != nil {
 		now = n.podCountOf(r.counter.id)
 	}
 	if was == now && from == in {
 		return
 	}
+
 	r.slotPods[i], r.slotDomain[i] = now, in
 	if was >= 0 {
 		r.addToDomain(from, -was, -1)
@@ -134,6 +144,7 @@ func (r *domainCounts) addToDomain(d, delta, nodes int32) {
 		r.eligibleDomains--
 		r.addToHistogram(r.domainPods[d], -1)
 	}
+
 	r.domainPods[d] += delta
 	r.domainNodes[d] += nodes
 	r.totalPods += int64(delta)
@@ -159,11 +170,13 @@ func (r *domainCounts) isEligibleNode(e *Engine, c *topologyState, n *Node) bool
 	if r.spread == nil {
 		return true
 	}
+
 	for i := range c.Spec.constraints {
 		if b := &c.Spec.constraints[i]; b.kind == r.kind && n.domains[b.topology] < 0 {
 			return false
 		}
 	}
+
 	result := e.staticResult(c.Spec, n.slot)
 	return (r.spread.IgnoreAffinity || result&MatchesAffinity != 0) &&
 		(!r.spread.HonorTaints || result&ToleratesTaints != 0)
@@ -184,6 +197,7 @@ func (c *topologyState) updateAggregates() {
 			near, firstOfGroup = true, firstOfGroup && r.selfMatch && r.totalPods == 0
 		}
 	}
+
 	firstOfGroup = near && firstOfGroup
 	if firstOfGroup != c.firstOfGroup {
 		c.firstOfGroup, c.needsRescore = firstOfGroup, true
@@ -195,17 +209,20 @@ func (r *domainCounts) computeGlobalMin() int32 {
 	if r.eligibleDomains < r.spread.MinDomains || r.eligibleDomains == 0 {
 		return 0
 	}
+
 	for n, domains := range r.histogram {
 		if domains > 0 {
 			return int32(n)
 		}
 	}
+
 	least := int32(-1)
 	for d, n := range r.domainNodes {
 		if n > 0 && (least < 0 || r.domainPods[d] < least) {
 			least = r.domainPods[d]
 		}
 	}
+
 	return least
 }
 
@@ -216,6 +233,7 @@ func (r *domainCounts) checkDomain(c *topologyState, d int32) (cost int64, ok bo
 	if d >= 0 {
 		n = r.domainPods[d]
 	}
+
 	switch r.kind {
 	case hardSpread:
 		return 0, d >= 0 && n+int32(BoolToInt(r.selfMatch))-r.globalMin <= r.spread.MaxSkew
@@ -256,14 +274,17 @@ func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
 		delta += int32(BoolToInt(slices.Contains(o.Labels.counters, r.counter) ||
 			slices.Contains(o.Spec.ownerCounters, r.counter)))
 	}
+
 	if delta == 0 || d < 0 || r.slotPods[n.slot] < 0 {
 		return true
 	}
+
 	globalMin := r.globalMin
 	r.addToDomain(d, delta, 0)
 	if r.kind == hardSpread {
 		r.globalMin = r.computeGlobalMin()
 	}
+
 	_, ok := r.checkDomain(c, d)
 	r.addToDomain(d, -delta, 0)
 	r.globalMin = globalMin
@@ -287,6 +308,7 @@ func (e *Engine) topologyStateFor(tmpl Template) *topologyState {
 	if !e.DependsOnOtherPods(tmpl) {
 		return &e.noConstraints
 	}
+
 	key := e.topologyStateKey(tmpl)
 	c, now := e.topologyStates[string(key)], e.logEnd()
 	if c == nil || c.cursor < e.logStart || now-c.cursor > len(e.slots) || c.layoutGeneration != e.layoutGeneration {
@@ -297,9 +319,11 @@ func (e *Engine) topologyStateFor(tmpl Template) *topologyState {
 		e.buildDomainCounts(c, len(e.slots))
 		e.topologyStates[string(key)] = c
 	}
+
 	for j := range c.counts {
 		c.counts[j].recountChangedNodes(e, c)
 	}
+
 	c.cursor = now
 	c.updateAggregates()
 	return c
@@ -312,6 +336,7 @@ func (r *domainCounts) recountChangedNodes(e *Engine, c *topologyState) {
 	if r.counter != nil {
 		own = maskOfCounter(r.counter.id)
 	}
+
 	for i, changed := range e.changedCounters[from:] {
 		if changed&own != 0 {
 			entry := e.changeLog[from+i]
@@ -335,9 +360,11 @@ func (e *Engine) topologyStateKey(tmpl Template) KeyBuilder {
 			b.AddInts(int64(s.MaxSkew), int64(s.MinDomains), BoolToInt(s.IgnoreAffinity), BoolToInt(s.HonorTaints))
 		}
 	}
+
 	for _, c := range e.matchingAntiAffinity(ls) {
 		b.AddInts(int64(c.id))
 	}
+
 	e.keyBuffer = b
 	return b
 }
@@ -357,6 +384,7 @@ func (e *Engine) topologyID(key string) int {
 			return i
 		}
 	}
+
 	i := len(e.topologies)
 	e.topologies = append(e.topologies, topology{key: key, ids: map[string]int32{}})
 	for _, n := range e.slots {
@@ -364,6 +392,7 @@ func (e *Engine) topologyID(key string) int {
 			n.domains = append(n.domains, e.domainID(i, n))
 		}
 	}
+
 	return i
 }
 
@@ -379,6 +408,7 @@ func (e *Engine) isPerNode(topology int) bool {
 			}
 		}
 	}
+
 	return t.perNode
 }
 
@@ -389,10 +419,12 @@ func (e *Engine) domainID(key int, n *Node) int32 {
 	if !ok {
 		return -1
 	}
+
 	id, known := t.ids[v]
 	if !known {
 		id = int32(len(t.ids))
 		t.ids[v] = id
 	}
+
 	return id
 }

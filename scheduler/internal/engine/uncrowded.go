@@ -12,6 +12,7 @@ func (e *Engine) searchUncrowded(tmpl Template) (found int32) {
 		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0 {
 		return -1
 	}
+
 	found, patience := -1, blockSize+len(e.slots)/64
 	visit := func(i int32) (more bool) {
 		if n := e.slots[i]; n.podCountOf(spread.counter.id) == 0 && n.domains[spread.topology] >= 0 &&
@@ -21,11 +22,13 @@ func (e *Engine) searchUncrowded(tmpl Template) (found int32) {
 		patience--
 		return found < 0 && patience > 0
 	}
+
 	if objective == BestFit {
 		e.walkIndex(sp, visit)
 	} else {
 		e.walkTreeOfRequests(sp, visit)
 	}
+
 	e.TrimChangeLog()
 	return found
 }
@@ -36,11 +39,13 @@ func (e *Engine) walkIndex(sp *Spec, visit func(int32) (more bool)) {
 		if !b.mayFit(sp) {
 			continue
 		}
+
 		for _, i := range b.slots {
 			if e.fitsResourcesAndVolumes(sp, int(i)) && !visit(i) {
 				return
 			}
 		}
+
 		if b.maxIsStale {
 			e.recomputeBlockMax(b)
 		}
@@ -53,9 +58,11 @@ func (e *Engine) walkTreeOfRequests(sp *Spec, visit func(int32) (more bool)) {
 	key := make(KeyBuilder, 0, 64)
 	key.AddInts(-1) // no other FitKey begins so
 	key.AddStrings(sp.Objective)
+
 	for _, r := range sp.Requests {
 		key.AddInts(int64(r.Resource), r.Amount)
 	}
+
 	c := e.classFor(Template{
 		Spec: &Spec{FitKey: string(key), Requests: sp.Requests, Objective: sp.Objective, onlyRequests: true},
 	})
@@ -66,11 +73,13 @@ func (e *Engine) walkTreeOfRequests(sp *Spec, visit func(int32) (more bool)) {
 			x.tree[j>>1] = e.betterSlot(c, x.tree[j&^1], x.tree[j|1])
 		}
 	}
+
 	var passed []int32
 	for i := x.tree[1]; i >= 0 && visit(i); i = x.tree[1] {
 		passed = append(passed, i)
 		setLeaf(i, -1)
 	}
+
 	for _, i := range passed {
 		setLeaf(i, i)
 	}

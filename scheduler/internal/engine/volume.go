@@ -14,16 +14,20 @@ func (n *Node) accountVolume(a Attachment, delta int32) {
 	if n.volumes == nil {
 		n.volumes = map[string]attachedVolume{}
 	}
+
 	s := n.volumes[a.ID]
 	was := s
+
 	s.users += delta
 	if delta > 0 {
 		s.limitResource = int32(a.LimitResource)
 	}
+
 	n.volumes[a.ID] = s
 	if s.users == 0 {
 		delete(n.volumes, a.ID)
 	}
+
 	for _, s := range []struct {
 		attachedVolume
 		by int64
@@ -42,6 +46,7 @@ func (e *Engine) filterVolumes(sp *Spec, n *Node) Refusal {
 			return Refusal{FilterInUse, a.ID}
 		}
 	}
+
 	for i, a := range sp.Volumes {
 		more := int64(0)
 		for _, o := range sp.Volumes[:i+1] {
@@ -52,6 +57,7 @@ func (e *Engine) filterVolumes(sp *Spec, n *Node) Refusal {
 			return Refusal{FilterAttach, e.resourceNames[a.LimitResource]}
 		}
 	}
+
 	return n.Static.CheckVolumes(sp)
 }
 

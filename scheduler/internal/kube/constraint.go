@@ -31,12 +31,15 @@ func MergeLabelKeys(
 			}
 		}
 	}
+
 	add(match, clusterparts.OpIn)
 	add(mismatch, clusterparts.OpNotIn)
+
 	merged, err := clusterparts.NewSelector(nil, reqs...)
 	if s == nil || err != nil { // invalid labels are reported by validation
 		return s
 	}
+
 	return merged
 }
 
@@ -59,6 +62,7 @@ func (s *PodSpec) HostPorts(l *[]manifest.Fault) (all []HostPort) {
 			if h.Port == 0 {
 				continue
 			}
+
 			if port.HostIP != "" {
 				ip, err := netip.ParseAddr(port.HostIP)
 				if err != nil {
@@ -69,22 +73,27 @@ func (s *PodSpec) HostPorts(l *[]manifest.Fault) (all []HostPort) {
 				}
 				h.IP = ip
 			}
+
 			if kind == "containers" && slices.Contains(all, h) {
 				*l = append(*l, manifest.Fault{
 					Path:   fmt.Sprintf("spec.containers[%d].ports[%d].hostPort", i, j),
 					Reason: fmt.Sprintf("%d/%s is a duplicate", h.Port, h.Protocol),
 				})
 			}
+
 			all = append(all, h)
 		}
 	}
+
 	for i := range s.Containers {
 		read("containers", i, &s.Containers[i])
 	}
+
 	for i := range s.InitContainers {
 		if s.InitContainers[i].IsSidecar() {
 			read("initContainers", i, &s.InitContainers[i])
 		}
 	}
+
 	return all
 }

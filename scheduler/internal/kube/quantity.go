@@ -43,6 +43,7 @@ func (q Quantities) Parse(path string, l *[]manifest.Fault) map[string]int64 {
 	if len(q) == 0 {
 		return nil
 	}
+
 	r := make(map[string]int64, len(q))
 	for _, name := range slices.Sorted(maps.Keys(q)) {
 		text := q.unquotedValue(name)
@@ -50,12 +51,15 @@ func (q Quantities) Parse(path string, l *[]manifest.Fault) map[string]int64 {
 		if err == nil && v < 0 {
 			err = fmt.Errorf("%q must not be negative", text)
 		}
+
 		if err != nil {
 			*l = append(*l, manifest.Fault{Path: path + "[" + name + "]", Reason: err.Error()})
 			continue
 		}
+
 		r[name] = v
 	}
+
 	return r
 }
 
@@ -72,16 +76,20 @@ func ParseQuantity(resource, s string) (int64, error) {
 	if len(s)-len(rest) > 1 || len(s) > 100 {
 		return bad(errQuantity)
 	}
+
 	end := strings.IndexFunc(rest, func(r rune) bool { return (r < '0' || r > '9') && r != '.' })
 	if end < 0 {
 		end = len(rest)
 	}
+
 	number, suffix := rest[:end], rest[end:]
 	whole, frac, _ := strings.Cut(number, ".")
+
 	n, ok := new(big.Int).SetString(whole+frac, 10)
 	if !ok || strings.Contains(frac, ".") {
 		return bad(errQuantity)
 	}
+
 	ten, two := -len(frac), 0
 	switch {
 	case suffix == "":
@@ -102,13 +110,16 @@ func ParseQuantity(resource, s string) (int64, error) {
 		if e > 60 {
 			return bad(errTooLarge)
 		}
+
 		ten += int(max(e, -200)) // anything smaller also rounds up to one
 	default:
 		return bad(errQuantity)
 	}
+
 	if resource == "cpu" {
 		ten += 3
 	}
+
 	n.Lsh(n, uint(two))
 	power := new(big.Int).Exp(big.NewInt(10), big.NewInt(int64(max(ten, -ten))), nil)
 	if ten >= 0 {
@@ -116,12 +127,14 @@ func ParseQuantity(resource, s string) (int64, error) {
 	} else if _, r := n.DivMod(n, power, new(big.Int)); r.Sign() > 0 && s[0] != '-' {
 		n.Add(n, big.NewInt(1)) // rounds up; a negative number towards zero
 	}
+
 	if s[0] == '-' {
 		n.Neg(n)
 	}
 	if !n.IsInt64() {
 		return bad(errTooLarge)
 	}
+
 	return n.Int64(), nil
 }
 
@@ -133,10 +146,12 @@ func FormatQuantity(resource string, v int64) string {
 		}
 		return strconv.FormatInt(v, 10) + "m"
 	}
+
 	units := []string{"", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"}
 	i := 0
 	for ; v != 0 && v%1024 == 0 && i < len(units)-1; i++ {
 		v /= 1024
 	}
+
 	return strconv.FormatInt(v, 10) + units[i]
 }

@@ -18,6 +18,7 @@ func (p *Pod) EffectiveRequests(l *[]manifest.Fault) map[string]int64 {
 	if s.NodeName != "" {
 		resize = p.Status.parseResize(l)
 	}
+
 	desired := s.containerRequests(l)
 	sum := resize.containerTotal(s, desired)
 	for name, v := range resize.podLevelTotal(s.podLevelRequests(desired, l)) {
@@ -25,11 +26,13 @@ func (p *Pod) EffectiveRequests(l *[]manifest.Fault) map[string]int64 {
 			sum[name] = v
 		}
 	}
+
 	addSaturating(sum, s.Overhead.Parse("spec.overhead", l))
 	maps.DeleteFunc(sum, func(_ string, v int64) bool { return v == 0 })
 	if len(sum) == 0 {
 		return nil
 	}
+
 	return sum
 }
 
@@ -74,9 +77,11 @@ func (s *PodSpec) sumContainers(requests func(*Container) map[string]int64) map[
 			running = turn
 		}
 	}
+
 	for i := range s.Containers {
 		addSaturating(running, requests(&s.Containers[i]))
 	}
+
 	return raiseAmounts(running, initPeak)
 }
 
@@ -103,12 +108,14 @@ func (r *Resources) wholeRequests(path string, l *[]manifest.Fault) map[string]i
 	if all == nil {
 		all = map[string]int64{}
 	}
+
 	maps.Copy(all, r.Requests.Parse(path+".requests", l))
 	for name := range all {
 		if r.fractionalRequest(name) > 0 {
 			delete(all, name)
 		}
 	}
+
 	return all
 }
 
@@ -139,13 +146,17 @@ func (s *PodSpec) DeviceShare(l *[]manifest.Fault) (resource string, milli int64
 					Reason: "a pod can request a fraction of only one device",
 				})
 			}
+
 			resource = name
 		}
+
 		return r.fractionalRequest(resource)
 	}
+
 	for i := range s.Containers {
 		milli += part("containers", i, &s.Containers[i].Resources)
 	}
+
 	sidecars, initPeak := int64(0), int64(0)
 	for i := range s.InitContainers {
 		c := &s.InitContainers[i]
@@ -156,6 +167,7 @@ func (s *PodSpec) DeviceShare(l *[]manifest.Fault) (resource string, milli int64
 			milli += n
 		}
 	}
+
 	return resource, max(milli, initPeak)
 }
 

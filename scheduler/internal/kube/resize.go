@@ -49,6 +49,7 @@ func (s *PodStatus) parseResize(l *[]manifest.Fault) resizeStatus {
 		pod:        pod.parseHeld("status", l),
 		containers: map[string]heldResources{},
 	}
+
 	read := func(path string, raw unread) {
 		var list []resourceStatus
 		decodeLoosely(path, raw, &list, l)
@@ -56,6 +57,7 @@ func (s *PodStatus) parseResize(l *[]manifest.Fault) resizeStatus {
 			r.containers[c.Name] = c.parseHeld(fmt.Sprintf("%s[%d]", path, i), l)
 		}
 	}
+
 	read("status.initContainerStatuses", s.InitContainerStatuses)
 	read("status.containerStatuses", s.ContainerStatuses)
 	return r
@@ -76,20 +78,25 @@ func (r *resizeStatus) containerTotal(s *PodSpec, desired map[*Container]map[str
 	if r.infeasible {
 		desired = nil
 	}
+
 	total := s.sumContainers(func(c *Container) map[string]int64 { return desired[c] })
 	held := r.pod
 	if held.allocated == nil || held.actuated == nil {
 		if len(r.containers) == 0 {
 			return total
 		}
+
 		allocated := func(c *Container) map[string]int64 {
 			return reportedOr(r.containers[c.Name].allocated, desired[c])
 		}
+
 		actuated := func(c *Container) map[string]int64 {
 			return reportedOr(r.containers[c.Name].actuated, allocated(c))
 		}
+
 		held = heldResources{s.sumContainers(allocated), s.sumContainers(actuated)}
 	}
+
 	return raiseAmounts(total, held.allocated, held.actuated)
 }
 

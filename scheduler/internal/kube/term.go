@@ -31,21 +31,27 @@ func NewNodeMatcher(labels, names []clusterparts.Requirement) (t NodeMatcher, er
 			exprs = append(exprs, r)
 			continue
 		}
+
 		if why := manifest.LabelKey(r.Key); why != "" {
 			return t, fmt.Errorf("%q: %s", r.Key, why)
 		}
+
 		if len(r.Values) != 1 {
 			return t, fmt.Errorf("%s %s needs one value", r.Key, r.Operator)
 		}
+
 		than, err := strconv.ParseInt(r.Values[0], 10, 64)
 		if err != nil || than < 0 {
 			return t, fmt.Errorf("%s %s %q: the value must be a non-negative integer", r.Key, r.Operator, r.Values[0])
 		}
+
 		t.numbers = append(t.numbers, numericRequirement{r.Key, r.Operator == "Gt", than})
 	}
+
 	if len(exprs) > 0 {
 		t.labels, err = clusterparts.NewSelector(nil, exprs...)
 	}
+
 	t.names = names
 	return t, err
 }
@@ -55,12 +61,14 @@ func (t *NodeMatcher) Matches(name string, labels clusterparts.Labels) bool {
 	if t.labels == nil && len(t.numbers)+len(t.names) == 0 || t.labels != nil && !t.labels.Matches(labels) {
 		return false
 	}
+
 	for _, m := range t.numbers {
 		v, err := strconv.ParseInt(labels[m.key], 10, 64)
 		if err != nil || m.greater && v <= m.than || !m.greater && v >= m.than {
 			return false
 		}
 	}
+
 	return !slices.ContainsFunc(t.names, func(r clusterparts.Requirement) bool {
 		return (r.Operator == clusterparts.OpIn) != (r.Values[0] == name)
 	})

@@ -195,6 +195,7 @@ func (s *PodSpec) ClaimNames(pod string, l *[]manifest.Fault) (names []string) {
 			})
 		}
 	}
+
 	return names
 }
 
@@ -217,11 +218,13 @@ func (s *PodSpec) UnreadConstraints() []string {
 	if s.Priority == nil && isFieldSet(s.PriorityClassName) { // no API server has resolved it
 		l = append(l, "spec.priorityClassName")
 	}
+
 	for i, v := range s.Volumes {
 		if kind := v.inTreeDiskType(); kind != "" {
 			l = append(l, fmt.Sprintf("spec.volumes[%d].%s", i, kind))
 		}
 	}
+
 	return l
 }
 

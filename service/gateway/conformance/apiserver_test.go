@@ -37,6 +37,7 @@ func (a *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		err = apierrors.NewMethodNotSupported(key.resource(), subresource)
 	}
+
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
 		failure, ok := errors.AsType[*apierrors.StatusError](err)
@@ -48,6 +49,7 @@ func (a *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(int(status.Code))
 		answer = status
 	}
+
 	json.NewEncoder(w).Encode(answer)
 }
 
@@ -57,15 +59,18 @@ func (a *apiServer) parsePath(path string) (key objectKey, subresource string, e
 	if parts[0] == "apis" && len(parts) > 1 {
 		group, parts = parts[1], parts[1:]
 	}
+
 	parts = parts[min(2, len(parts)):]
 	if len(parts) > 2 && parts[0] == "namespaces" {
 		key.namespace, parts = parts[1], parts[2:]
 	}
+
 	parts = append(parts, "", "", "")
 	i := slices.IndexFunc(a.store.kinds, func(k kind) bool { return k.group == group && k.plural == parts[0] })
 	if i < 0 {
 		return key, "", apierrors.NewNotFound(key.resource(), path)
 	}
+
 	key.kind, key.name = a.store.kinds[i].name, parts[1]
 	return key, parts[2], nil
 }
@@ -75,6 +80,7 @@ func (a *apiServer) serveObjects(r *http.Request, key objectKey) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	switch {
 	case r.Method == http.MethodGet && key.name == "":
 		return a.listObjects(key, r.URL.Query().Get("labelSelector"))
@@ -93,6 +99,7 @@ func (a *apiServer) serveObjects(r *http.Request, key objectKey) (any, error) {
 	case r.Method == http.MethodDelete:
 		return metav1.Status{Status: metav1.StatusSuccess}, a.store.delete(key)
 	}
+
 	return nil, apierrors.NewMethodNotSupported(key.resource(), r.Method)
 }
 

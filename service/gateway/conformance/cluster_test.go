@@ -49,6 +49,7 @@ func startCluster(t *testing.T) *cluster {
 		"metadata": map[string]any{"name": className},
 		"spec":     map[string]any{"controllerName": kube.DefaultControllerName},
 	}})
+
 	require.NoError(t, err)
 	c := &cluster{store: s, pods: newPodRunner(s, netip.MustParsePrefix(podAddresses))}
 	t.Cleanup(c.pods.close)
@@ -56,12 +57,14 @@ func startCluster(t *testing.T) *cluster {
 	g, err := gateway.Open(gateway.Config{})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, g.Close()) })
+
 	c.controller, err = kube.NewController(kube.Config{
 		Gateway: g,
 		Options: kube.Options{Addresses: newAddressAllocator()},
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.controller.Close()) })
+
 	require.NoError(t, c.reconcile())
 
 	ctx, stop := context.WithCancel(context.Background())
@@ -120,17 +123,21 @@ func (c *cluster) feedObjects(objects []*object) (errs error) {
 		if c.objects[key] == o {
 			continue
 		}
+
 		decoded, err := convertByJSON[kube.Object](o)
 		if err == nil {
 			err = c.controller.SetObject(decoded)
 		}
+
 		errs = errors.Join(errs, err)
 	}
+
 	for key := range c.objects {
 		if current[key] == nil {
 			errs = errors.Join(errs, c.controller.DeleteObject(key))
 		}
 	}
+
 	c.objects = current
 	return errs
 }
@@ -146,6 +153,7 @@ func (c *cluster) feedServices() (errs error) {
 		key := slice.Namespace + "/" + slice.Service
 		slicesByService[key] = append(slicesByService[key], &slice)
 	}
+
 	current := map[string]bool{}
 	for _, o := range c.store.list("Service") {
 		service, err := convertByJSON[clusterparts.Service](o)
@@ -155,11 +163,13 @@ func (c *cluster) feedServices() (errs error) {
 		}
 		errs = errors.Join(errs, err)
 	}
+
 	for key := range c.services {
 		if !current[key] {
 			errs = errors.Join(errs, c.controller.DeleteService(key))
 		}
 	}
+
 	c.services = current
 	return errs
 }
@@ -175,6 +185,7 @@ func (c *cluster) writeStatuses(objects []*object) error {
 			c.store.setStatus(o, fields)
 		}
 	}
+
 	return nil
 }
 

@@ -56,26 +56,32 @@ func (e *echoPod) failThenEcho(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "uuid or succeedAfter is missing", http.StatusBadRequest)
 		return
 	}
+
 	e.mu.Lock()
 	e.attempts[id]++
 	attempt := e.attempts[id]
 	e.mu.Unlock()
+
 	if attempt > failures {
 		e.echoRequest(w, r)
 		return
 	}
+
 	delayAnswer(r, "delayRetry")
 	if code, err := strconv.Atoi(query.Get("responseCode")); err == nil {
 		w.WriteHeader(code)
 		return
 	}
+
 	conn, _, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
+
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		tcp.SetLinger(0)
 	}
+
 	conn.Close()
 }
 
@@ -92,6 +98,7 @@ func (e *echoPod) echoRequest(w http.ResponseWriter, r *http.Request) {
 			w.Header()[name] = []string{value} // in the case that was asked for
 		}
 	}
+
 	w.Header().Set("Content-Type", "application/json")
 	json.NewEncoder(w).Encode(roundtripper.CapturedRequest{
 		Path: r.RequestURI, Host: r.Host, Method: r.Method, Protocol: r.Proto, Headers: r.Header,
@@ -113,6 +120,7 @@ func describeTLS(state *tls.ConnectionState) roundtripper.TLS {
 	if state == nil {
 		return roundtripper.TLS{}
 	}
+
 	seen := roundtripper.TLS{
 		Version: strings.Replace(tls.VersionName(state.Version), " ", "v", 1), ServerName: state.ServerName,
 		NegotiatedProtocol: state.NegotiatedProtocol, CipherSuite: tls.CipherSuiteName(state.CipherSuite),
@@ -121,5 +129,6 @@ func describeTLS(state *tls.ConnectionState) roundtripper.TLS {
 		text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw})
 		seen.PeerCertificates = append(seen.PeerCertificates, string(text))
 	}
+
 	return seen
 }

@@ -60,10 +60,12 @@ func startEchoPod(pod *corev1.Pod, files map[string][]byte) (*echoPod, error) {
 	for _, variable := range container.Env {
 		env[variable.Name] = variable.Value
 	}
+
 	secure, err := loadServerTLS(env, files)
 	if err != nil {
 		return nil, err
 	}
+
 	e := &echoPod{
 		namespace: pod.Namespace,
 		name:      pod.Name,
@@ -71,6 +73,7 @@ func startEchoPod(pod *corev1.Pod, files map[string][]byte) (*echoPod, error) {
 		addr:      pod.Status.PodIP,
 		attempts:  map[string]int{},
 	}
+
 	e.stopped, e.stop = context.WithCancel(context.Background())
 	switch {
 	case strings.Contains(container.Image, "coredns"):
@@ -91,10 +94,12 @@ func startEchoPod(pod *corev1.Pod, files map[string][]byte) (*echoPod, error) {
 			err = errors.Join(err, e.listenTCP(tlsPort, secure, e.serveHTTP))
 		}
 	}
+
 	if err != nil {
 		e.close()
 		return nil, err
 	}
+
 	return e, nil
 }
 
@@ -103,12 +108,14 @@ func loadServerTLS(env map[string]string, files map[string][]byte) (*tls.Config,
 	if env["TLS_SERVER_CERT"] == "" {
 		return nil, nil
 	}
+
 	// The image's HTTP server and its TCP server spell the variable differently.
 	keyFile := cmp.Or(env["TLS_SERVER_PRIVKEY"], env["TLS_SERVER_PRIV_KEY"])
 	certificate, err := tls.X509KeyPair(files[env["TLS_SERVER_CERT"]], files[keyFile])
 	if err != nil {
 		return nil, err
 	}
+
 	config := &tls.Config{Certificates: []tls.Certificate{certificate}}
 	if file := env["TLS_CLIENT_CACERTS"]; file != "" {
 		config.ClientAuth, config.ClientCAs = tls.VerifyClientCertIfGiven, x509.NewCertPool()
@@ -116,6 +123,7 @@ func loadServerTLS(env map[string]string, files map[string][]byte) (*tls.Config,
 			return nil, fmt.Errorf("no certificate in %s", file)
 		}
 	}
+
 	return config, nil
 }
 
@@ -169,6 +177,7 @@ func (e *echoPod) serveLines(l net.Listener) {
 func (e *echoPod) answerLines(conn net.Conn) {
 	defer conn.Close()
 	defer context.AfterFunc(e.stopped, func() { conn.Close() })()
+
 	seen := tcpserver.TCPAssertions{
 		Context: tcpserver.Context{
 			Namespace: e.namespace,
@@ -178,10 +187,12 @@ func (e *echoPod) answerLines(conn net.Conn) {
 			TLSPort:   tlsPort,
 		},
 	}
+
 	if secure, ok := conn.(*tls.Conn); ok {
 		if secure.Handshake() != nil {
 			return
 		}
+
 		state := secure.ConnectionState()
 		seen.IsTLS = true
 		seen.TLSAssertion = &tcpserver.TLSAssertions{
@@ -192,6 +203,7 @@ func (e *echoPod) answerLines(conn net.Conn) {
 			CipherSuite:        tls.CipherSuiteName(state.CipherSuite),
 		}
 	}
+
 	io.WriteString(conn, tcpserver.WelcomeMessage)
 	for lines := bufio.NewScanner(conn); lines.Scan(); {
 		switch lines.Text() {
@@ -210,6 +222,7 @@ func (e *echoPod) listenUDP(port string, answer func(request []byte) ([]byte, er
 	if err != nil {
 		return err
 	}
+
 	context.AfterFunc(e.stopped, func() { conn.Close() })
 	e.wg.Go(func() {
 		for buffer := make([]byte, 1500); ; {
@@ -222,6 +235,7 @@ func (e *echoPod) listenUDP(port string, answer func(request []byte) ([]byte, er
 			}
 		}
 	})
+
 	return nil
 }
 
@@ -259,6 +273,7 @@ func (g grpcEcho) Echo(ctx context.Context, request *grpcechoserver.EchoRequest)
 		Context: &grpcechoserver.Context{Namespace: g.pod.namespace, Pod: g.pod.name, ServiceName: g.pod.service},
 	}
 	seen.FullyQualifiedMethod, _ = grpc.Method(ctx)
+
 	headers, _ := metadata.FromIncomingContext(ctx)
 	seen.Authority = strings.Join(headers[":authority"], ",")
 	for name, values := range headers {
@@ -266,6 +281,7 @@ func (g grpcEcho) Echo(ctx context.Context, request *grpcechoserver.EchoRequest)
 			seen.Headers = append(seen.Headers, &grpcechoserver.Header{Key: name, Value: value})
 		}
 	}
+
 	return &grpcechoserver.EchoResponse{Assertions: seen, Request: request}, nil
 }
 

@@ -60,8 +60,10 @@ func readCRDs(t *testing.T) []*object {
 		require.NoError(t, err, "asking the go command for the CRDs; -crds names their folder")
 		folder = filepath.Join(strings.TrimSpace(string(out)), "config", "crd", "experimental")
 	}
+
 	files, err := filepath.Glob(filepath.Join(folder, "gateway.networking.k8s.io_*.yaml"))
 	require.NoError(t, err)
+
 	var crds []*object
 	for _, file := range files {
 		text, err := os.ReadFile(file)
@@ -72,6 +74,7 @@ func readCRDs(t *testing.T) []*object {
 			crds = append(crds, crd)
 		}
 	}
+
 	require.NotEmpty(t, crds, "no CRD in %s", folder)
 	return crds
 }
@@ -83,12 +86,14 @@ func kindOfCRD(crd *object) kind {
 		plural:        field[string](crd.Object, "spec", "names", "plural"),
 		clusterScoped: field[string](crd.Object, "spec", "scope") == "Cluster",
 	}
+
 	for _, version := range field[[]any](crd.Object, "spec", "versions") {
 		k.versions = append(k.versions, field[string](version, "name"))
 		if field[bool](version, "storage") {
 			k.schema = field[map[string]any](version, "schema", "openAPIV3Schema")
 		}
 	}
+
 	return k
 }
 
@@ -106,6 +111,7 @@ func newRESTMapper(kinds []kind) meta.RESTMapper {
 				scope)
 		}
 	}
+
 	return mapper
 }
 

@@ -27,6 +27,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, "FAIL:", err)
 		os.Exit(1)
 	}
+
 	// The suite's tests mostly wait, so more can overlap than there are cores. The command line, parsed later,
 	// overrides this.
 	flag.Set("test.parallel", "8")

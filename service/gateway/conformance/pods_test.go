@@ -41,6 +41,7 @@ func (p *podRunner) syncPods() error {
 		if !ok {
 			replicas = 1
 		}
+
 		for i := range replicas {
 			// The suite knows a pod by the start of its name, and takes the last two parts for the template's hash and
 			// a suffix.
@@ -55,11 +56,13 @@ func (p *podRunner) syncPods() error {
 			}
 		}
 	}
+
 	for key := range p.running {
 		if !wanted[key] {
 			p.stopPod(key)
 		}
 	}
+
 	return nil
 }
 
@@ -68,11 +71,13 @@ func (p *podRunner) startPod(key objectKey, owner *object) error {
 	if err != nil {
 		return err
 	}
+
 	template := deployment.Spec.Template
 	files, err := p.readMounts(key.namespace, template.Spec)
 	if err != nil {
 		return err
 	}
+
 	p.lastAddr = p.lastAddr.Next()
 	pod := &corev1.Pod{
 		TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"},
@@ -85,13 +90,16 @@ func (p *podRunner) startPod(key objectKey, owner *object) error {
 			Conditions: []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}},
 		},
 	}
+
 	echo, err := startEchoPod(pod, files)
 	if err != nil {
 		return err
 	}
+
 	p.mu.Lock()
 	p.running[key] = echo
 	p.mu.Unlock()
+
 	return p.putObject(pod)
 }
 
@@ -112,13 +120,16 @@ func (p *podRunner) readMounts(namespace string, spec corev1.PodSpec) (map[strin
 		if err != nil {
 			return nil, err
 		}
+
 		for _, mount := range spec.Containers[0].VolumeMounts {
 			if mount.Name != volume.Name {
 				continue
 			}
+
 			for _, item := range items {
 				files[path.Join(mount.MountPath, item.Path)] = data[item.Key]
 			}
+
 			if len(items) == 0 {
 				for name, content := range data {
 					files[path.Join(mount.MountPath, name)] = content
@@ -126,6 +137,7 @@ func (p *podRunner) readMounts(namespace string, spec corev1.PodSpec) (map[strin
 			}
 		}
 	}
+
 	return files, nil
 }
 
@@ -149,6 +161,7 @@ func (p *podRunner) readVolume(namespace string, volume corev1.Volume) (map[stri
 		}
 		return data, volume.ConfigMap.Items, nil
 	}
+
 	return nil, nil, fmt.Errorf("volume %s is neither a Secret nor a ConfigMap", volume.Name)
 }
 
@@ -162,20 +175,24 @@ func (p *podRunner) syncEndpointSlices() error {
 		if len(service.Spec.Selector) == 0 {
 			continue
 		}
+
 		slice, err := buildEndpointSlice(service, pods)
 		if err != nil {
 			return err
 		}
+
 		wanted[objectKey{slice.Kind, slice.Namespace, slice.Name}] = true
 		if err := p.putObject(slice); err != nil {
 			return err
 		}
 	}
+
 	for _, o := range p.store.list("EndpointSlice") {
 		if o.GetLabels()[discoveryv1.LabelManagedBy] == sliceManager && !wanted[keyOf(o)] {
 			p.store.delete(keyOf(o)) // it may have gone with its namespace
 		}
 	}
+
 	return nil
 }
 
@@ -189,6 +206,7 @@ func buildEndpointSlice(service *corev1.Service, pods []*object) (*discoveryv1.E
 			}},
 		AddressType: discoveryv1.AddressTypeIPv4,
 	}
+
 	for _, port := range service.Spec.Ports {
 		if port.TargetPort.Type == intstr.String {
 			return nil, errors.New("no Service of the suite is expected to name its target port: " + service.Name)
@@ -200,6 +218,7 @@ func buildEndpointSlice(service *corev1.Service, pods []*object) (*discoveryv1.E
 			AppProtocol: port.AppProtocol,
 		})
 	}
+
 	selector := labels.SelectorFromValidatedSet(service.Spec.Selector)
 	for _, pod := range pods {
 		if pod.GetNamespace() == service.Namespace && selector.Matches(labels.Set(pod.GetLabels())) {
@@ -214,6 +233,7 @@ func buildEndpointSlice(service *corev1.Service, pods []*object) (*discoveryv1.E
 			})
 		}
 	}
+
 	return slice, nil
 }
 

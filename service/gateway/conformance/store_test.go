@@ -61,19 +61,23 @@ func (s *store) get(key objectKey) (*object, error) {
 func (s *store) list(kinds ...string) []*object {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	var keys []objectKey
 	for key := range s.objects {
 		if slices.Contains(kinds, key.kind) {
 			keys = append(keys, key)
 		}
 	}
+
 	slices.SortFunc(keys, func(a, b objectKey) int {
 		return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.namespace, b.namespace), cmp.Compare(a.name, b.name))
 	})
+
 	objects := make([]*object, len(keys))
 	for i, key := range keys {
 		objects[i] = s.objects[key]
 	}
+
 	return objects
 }
 
@@ -81,9 +85,11 @@ func (s *store) list(kinds ...string) []*object {
 func (s *store) create(o *object) (*object, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if key := keyOf(o); s.objects[key] != nil {
 		return nil, apierrors.NewAlreadyExists(key.resource(), key.name)
 	}
+
 	o.SetUID(types.UID("uid-" + strconv.Itoa(s.revision)))
 	o.SetGeneration(1)
 	o.SetCreationTimestamp(metav1.Now()) // in whole seconds, so that ties of age occur as they do in a cluster
@@ -98,17 +104,21 @@ func (s *store) create(o *object) (*object, error) {
 func (s *store) update(key objectKey, change func(old *object) (*object, error)) (*object, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	old := s.objects[key]
 	if old == nil {
 		return nil, apierrors.NewNotFound(key.resource(), key.name)
 	}
+
 	o, err := change(old)
 	if err != nil {
 		return nil, err
 	}
+
 	if version := o.GetResourceVersion(); version != "" && version != old.GetResourceVersion() {
 		return nil, apierrors.NewConflict(key.resource(), key.name, errors.New("it has changed since it was read"))
 	}
+
 	o.SetUID(old.GetUID())
 	o.SetGeneration(old.GetGeneration())
 	o.SetCreationTimestamp(old.GetCreationTimestamp())
@@ -116,16 +126,19 @@ func (s *store) update(key objectKey, change func(old *object) (*object, error))
 	if status := old.Object["status"]; status != nil {
 		o.Object["status"] = runtime.DeepCopyJSONValue(status)
 	}
+
 	s.setDefaults(o)
 	isNewGeneration := !reflect.DeepEqual(desiredState(o), desiredState(old))
 	if isNewGeneration {
 		o.SetGeneration(old.GetGeneration() + 1)
 	}
+
 	s.commit(o)
 	if isNewGeneration || !maps.Equal(o.GetLabels(), old.GetLabels()) ||
 		!maps.Equal(o.GetAnnotations(), old.GetAnnotations()) {
 		s.signalChange()
 	}
+
 	return o, nil
 }
 
@@ -143,10 +156,12 @@ func desiredState(o *object) map[string]any {
 func (s *store) setStatus(of *object, status map[string]any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	old := s.objects[keyOf(of)]
 	if old == nil || old.GetUID() != of.GetUID() {
 		return
 	}
+
 	o := old.DeepCopy()
 	o.Object["status"] = status
 	s.setDefaults(o)
@@ -159,13 +174,16 @@ func (s *store) setStatus(of *object, status map[string]any) {
 func (s *store) delete(key objectKey) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.objects[key] == nil {
 		return apierrors.NewNotFound(key.resource(), key.name)
 	}
+
 	delete(s.objects, key)
 	if key.kind == "Namespace" {
 		maps.DeleteFunc(s.objects, func(inner objectKey, _ *object) bool { return inner.namespace == key.name })
 	}
+
 	s.signalChange()
 	return nil
 }

@@ -52,11 +52,13 @@ func TestConformance(t *testing.T) {
 			Contact: []string{"https://github.com/clusterparts/clusterparts/issues"},
 		},
 	}
+
 	checkAdvertisedFeatures(t, options.Client)
 	flags.ApplyAll(&options.ConfigurableOptions) // -report-output, -debug and the suite's other flags
 	if options.RunTest == "" && !strings.Contains(flag.Lookup("test.run").Value.String(), "/") {
 		requireAllTestsRun(t, &options)
 	}
+
 	conformance.RunConformanceWithOptions(t, options)
 }
 
@@ -87,6 +89,7 @@ func requireAllTestsRun(t *testing.T, options *suite.ConformanceOptions) {
 			ran.Store(test.ShortName, true)
 		}
 	}
+
 	t.Cleanup(func() { // after the parallel tests
 		var missing []string
 		wanted := 0
@@ -100,6 +103,7 @@ func requireAllTestsRun(t *testing.T, options *suite.ConformanceOptions) {
 				missing = append(missing, test.ShortName)
 			}
 		}
+
 		t.Logf("%d of the suite's %d tests ran", wanted-len(missing), len(tests.ConformanceTests))
 		if len(missing) > 0 {
 			t.Errorf("%d tests did not run: %v", len(missing), missing)
@@ -136,6 +140,7 @@ func connectSuite(t *testing.T, c *cluster) suite.ConformanceOptions {
 		},
 		ClientOptions: client.Options{Scheme: types, Mapper: newRESTMapper(c.store.kinds)},
 	}
+
 	var err error
 	options.Client, err = client.New(options.RestConfig, options.ClientOptions)
 	require.NoError(t, err)

@@ -42,6 +42,7 @@ func (t *translator) firstStanding(
 			r.isMetBy != nil && r.isMetBy(route) {
 			continue
 		}
+
 		t.noteShared(r)
 		first = cmp.Or(first, r)
 		if !r.isReported {
@@ -53,6 +54,7 @@ func (t *translator) firstStanding(
 			t.warn(r.source, r.path, "%s; %s refused (500)", r.reason, scope)
 		}
 	}
+
 	return first
 }
 
@@ -101,11 +103,13 @@ func (t *translator) readAnnotations(o *object) *annotationSet {
 	if len(o.annotations) == 0 {
 		return a
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(o.annotations)) {
 		if isForeign(key) && !t.isWaived(key, o.objectID) {
 			a.classify(key, o.annotations[key])
 		}
 	}
+
 	return a
 }
 
@@ -116,6 +120,7 @@ func (a *annotationSet) refuseUndecoded() {
 	if a.object.err == nil {
 		return
 	}
+
 	const reason = "cannot be read, and may restrict access"
 	for _, fault := range appendFieldErrors(nil, "", a.object.err) {
 		key, isOne := strings.CutPrefix(fault.Path, "metadata.annotations.")
@@ -142,6 +147,7 @@ func (a *annotationSet) classify(key, value string) {
 			return // charts write one setting for several controllers
 		}
 	}
+
 	row, isKnown := annotationRows()[name]
 	switch {
 	case !isKnown && slices.ContainsFunc(harmlessElsewhere, func(pattern string) bool {
@@ -223,14 +229,17 @@ func (t *translator) refusalsOfParent(o *object) []*refusal {
 	if t.isWaived(sourceRanges, o.objectID) {
 		return a.refusals
 	}
+
 	const reason = "limits the clients of a load balancer, and is not enforced"
 	if o.annotations[sourceRanges] != "" {
 		a.refuseKey(sourceRanges, reason)
 	}
+
 	spec, is := o.body.(*gatewaySpec)
 	if is && spec.Infrastructure != nil && spec.Infrastructure.Annotations[sourceRanges] != "" {
 		a.refuseKey(sourceRanges, reason).path = "spec.infrastructure.annotations." + sourceRanges
 	}
+
 	return a.refusals
 }
 

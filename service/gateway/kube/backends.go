@@ -29,10 +29,12 @@ func (b *ruleBuilder) buildBackend(ref *serviceReference) gateway.Backend {
 			backend, p = b.resolveService(id, uint16(ref.Port), "")
 		}
 	}
+
 	if p != nil {
 		b.route.unresolved = cmp.Or(b.route.unresolved, p)
 		return gateway.Backend{Invalid: p.message}
 	}
+
 	return backend
 }
 
@@ -42,21 +44,26 @@ func (b *ruleBuilder) resolveService(id objectID, number uint16, name string) (g
 	if p != nil {
 		return gateway.Backend{}, p
 	}
+
 	if p := b.checkServiceGuards(id, port.Name); p != nil {
 		return gateway.Backend{}, p
 	}
+
 	backend := gateway.Backend{Service: id.qualifiedName(), Port: port.Port}
 	if host := externalHostOf(b.services[id]); host != "" {
 		backend = gateway.Backend{Addrs: []string{net.JoinHostPort(host, strconv.Itoa(int(port.Port)))}}
 	}
+
 	if !b.usesTLS {
 		return backend, nil
 	}
+
 	for _, policy := range b.servicePolicies[id] {
 		if !slices.Contains(b.route.policies, policy) {
 			b.route.policies = append(b.route.policies, policy)
 		}
 	}
+
 	needsTLS := port.AppProtocol == "kubernetes.io/wss" || strings.EqualFold(port.AppProtocol, "https")
 	switch policy := cmp.Or(b.policyByTarget[policyKey{id, port.Name}], b.policyByTarget[policyKey{id, ""}]); {
 	case policy == nil && needsTLS && b.isHTTP:
@@ -73,6 +80,7 @@ func (b *ruleBuilder) resolveService(id objectID, number uint16, name string) (g
 		backend.TLS = new(policy.settings)
 		backend.TLS.Certificate = b.gateway.clientCertificate
 	}
+
 	return backend, nil
 }
 
@@ -85,6 +93,7 @@ func (b *ruleBuilder) findServicePort(id objectID, number uint16, name string) (
 		return nil, problemf("BackendNotFound",
 			"%v has an ExternalName that is not among the external hosts that the operator allows", id)
 	}
+
 	reason := "BackendNotFound"
 	for i := range service.Ports {
 		if port := &service.Ports[i]; port.Port == number || number == 0 && port.Name == name {
@@ -94,9 +103,11 @@ func (b *ruleBuilder) findServicePort(id objectID, number uint16, name string) (
 			reason = "UnsupportedProtocol"
 		}
 	}
+
 	if service.ExternalName != "" && number != 0 { // it need not list its ports
 		return &clusterparts.ServicePort{Port: number}, nil
 	}
+
 	return nil, problemf(reason, "%v has no %s port %s", id, b.protocol, cmp.Or(name, strconv.Itoa(int(number))))
 }
 

@@ -74,9 +74,11 @@ func NewController(cfg Config) (*Controller, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	if len(options.Advertise) == 0 {
 		options.Advertise = findHostAddresses()
 	}
+
 	return &Controller{
 		gateway:   cfg.Gateway,
 		options:   options,
@@ -98,28 +100,33 @@ func NewController(cfg Config) (*Controller, error) {
 func (c *Controller) SetObject(o Object) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.isClosed() {
 		return errClosed
 	}
 	if o.decoded == nil {
 		return o.Err()
 	}
+
 	key := o.Key()
 	earlier, wasRefused := c.refused[key]
 	if wasRefused && earlier.decoded.objectID != o.decoded.objectID {
 		// Slashes in invalid names can give two objects one key.
 		c.isStale, c.changes = true, nil
 	}
+
 	if err := c.rejected.Record(key, o.Err()); err != nil {
 		c.refused[key] = o
 		c.markChanged(o.decoded.objectID)
 		return err
 	}
+
 	if old, had := c.objects[key]; wasRefused || !had || !old.decoded.hasContentOf(o.decoded) {
 		c.objects[key] = o
 		delete(c.refused, key)
 		c.markChanged(o.decoded.objectID)
 	}
+
 	return nil
 }
 
@@ -127,15 +134,18 @@ func (c *Controller) SetObject(o Object) error {
 func (c *Controller) DeleteObject(key string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.isClosed() {
 		return errClosed
 	}
+
 	if o := cmp.Or(c.objects[key].decoded, c.refused[key].decoded); o != nil {
 		delete(c.objects, key)
 		delete(c.refused, key)
 		c.rejected.Forget(key)
 		c.markChanged(o.objectID)
 	}
+
 	return nil
 }
 
@@ -146,11 +156,14 @@ func (c *Controller) SetService(s clusterparts.Service) error {
 	if c.isClosed() {
 		return errClosed
 	}
+
 	if err := c.gateway.SetService(s); err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	old, had := c.services[s.Key()]
 	guards := guardsOfService(&s)
 	if !had || old.ExternalName != s.ExternalName || !slices.Equal(old.Ports, s.Ports) ||
@@ -164,6 +177,7 @@ func (c *Controller) SetService(s clusterparts.Service) error {
 		}
 		c.markChanged(objectID{kindService, s.Namespace, s.Name})
 	}
+
 	return nil
 }
 
@@ -172,15 +186,19 @@ func (c *Controller) DeleteService(key string) error {
 	if c.isClosed() {
 		return errClosed
 	}
+
 	if err := c.gateway.DeleteService(key); err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if s, had := c.services[key]; had {
 		delete(c.services, key)
 		c.markChanged(objectID{kindService, s.Namespace, s.Name})
 	}
+
 	return nil
 }
 
@@ -225,6 +243,7 @@ func (c *Controller) Sync(rev uint64) error { return c.syncRoutes(rev, 0) }
 func (c *Controller) syncRoutes(rev uint64, rebindAfter time.Duration) error {
 	c.applying.Lock()
 	defer c.applying.Unlock()
+
 	if c.isClosed() {
 		return errClosed
 	}
@@ -233,9 +252,11 @@ func (c *Controller) syncRoutes(rev uint64, rebindAfter time.Duration) error {
 			return err
 		}
 	}
+
 	if err := c.gateway.Sync(rev); err != nil {
 		return err
 	}
+
 	c.statuses.Sync(rev)
 	return nil
 }
@@ -243,6 +264,7 @@ func (c *Controller) syncRoutes(rev uint64, rebindAfter time.Duration) error {
 func (c *Controller) takeSnapshot() (Snapshot, Options) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.isStale, c.changes = false, nil
 	objects := slices.AppendSeq(make([]Object, 0, len(c.objects)+len(c.refused)), maps.Values(c.objects))
 	services := slices.AppendSeq(make([]clusterparts.Service, 0, len(c.services)), maps.Values(c.services))
@@ -257,9 +279,11 @@ func (c *Controller) takeSnapshot() (Snapshot, Options) {
 func (c *Controller) takeChanges() (changes map[objectID]change, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.isStale || len(c.changes) == 0 {
 		return nil, !c.isStale
 	}
+
 	changes = make(map[objectID]change, len(c.changes))
 	for id := range c.changes {
 		key := Key(id.kind, id.namespace, id.name)
@@ -269,6 +293,7 @@ func (c *Controller) takeChanges() (changes map[objectID]change, ok bool) {
 		}
 		changes[id] = next
 	}
+
 	c.changes = nil
 	return changes, true
 }
@@ -293,6 +318,7 @@ func (c *Controller) Follow(
 	revisions := make(chan uint64, 1)
 	var wg sync.WaitGroup
 	wg.Go(func() { stop(c.syncChanges(ctx, revisions)) })
+
 	err := clusterparts.Follow(ctx, func(rev uint64) error {
 		select { // calls do not overlap, so there is room afterwards
 		case <-revisions:
@@ -301,11 +327,13 @@ func (c *Controller) Follow(
 		revisions <- rev
 		return nil
 	}, clusterparts.In(objects, c.SetObject, c.DeleteObject), clusterparts.In(services, c.SetService, c.DeleteService))
+
 	stop(err)
 	wg.Wait()
 	if parent.Err() != nil {
 		return nil
 	}
+
 	return context.Cause(ctx)
 }
 
@@ -317,6 +345,7 @@ func (c *Controller) syncChanges(ctx context.Context, revisions <-chan uint64) e
 	isGathering, lastError := false, ""
 	timer := time.NewTimer(retryInterval)
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -336,10 +365,12 @@ func (c *Controller) syncChanges(ctx context.Context, revisions <-chan uint64) e
 			if err != nil && err.Error() != lastError {
 				c.log.Error("routes not changed", "error", err)
 			}
+
 			isGathering, lastError = false, fmt.Sprint(err)
 			timer.Reset(retryInterval)
 			continue
 		}
+
 		if !isGathering {
 			isGathering = true
 			timer.Reset(gatherDelay)

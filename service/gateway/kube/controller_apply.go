@@ -24,18 +24,22 @@ func (c *Controller) tryApplyChanges(rev uint64) bool {
 	if c.translator == nil {
 		return false
 	}
+
 	p := c.translator.retranslate(changes, time.Now())
 	if p == nil {
 		return false
 	}
+
 	routes, err := p.compile(c.routes)
 	if err != nil || routes != c.routes && c.gateway.SetRoutes(routes) != nil {
 		return false
 	}
+
 	var keys, names []string
 	for id := range p.members {
 		keys, names = append(keys, Key(id.kind, id.namespace, id.name)), append(names, id.String())
 	}
+
 	c.publishStatuses(p.Statuses, slices.Values(keys), rev)
 	c.recordWarnings(p.Warnings, names, len(p.members) > 0)
 	c.routes = routes
@@ -52,15 +56,18 @@ func (c *Controller) applyAll(rev uint64) error {
 		c.isStale, c.changes = true, nil
 		return err
 	}
+
 	c.publishStatuses(translation.Statuses, maps.Keys(c.published), rev)
 	var names []string
 	for _, w := range slices.Concat(c.Warnings(), translation.Warnings) {
 		names = append(names, w.Object)
 	}
+
 	c.recordWarnings(translation.Warnings, names, true)
 	if c.translator != nil {
 		c.translator.prepareForChanges()
 	}
+
 	return nil
 }
 
@@ -73,10 +80,12 @@ func (c *Controller) applySnapshot(snapshot Snapshot, options Options) (*Transla
 	}) {
 		return translation, err
 	}
+
 	// A socket of the old routes, which is closed now, may have been in the way.
 	if again, err := c.serveBindable(snapshot, options); err == nil {
 		return again, nil
 	}
+
 	return translation, nil
 }
 
@@ -89,11 +98,13 @@ func (c *Controller) serveBindable(snapshot Snapshot, options Options) (*Transla
 		if err != nil {
 			return nil, err
 		}
+
 		translation, warnings := t.result, len(t.result.Warnings)
 		routes, err := compileTranslation(translation)
 		if err != nil {
 			return nil, fmt.Errorf("kube: compiling routes: %w", err)
 		}
+
 		if err = c.gateway.SetRoutes(routes); err == nil {
 			c.listenErrors, c.routes, c.translator = snapshot.ListenErrors, routes, t
 			if hasHooks || len(translation.Warnings) > warnings { // t would not know these routes
@@ -101,6 +112,7 @@ func (c *Controller) serveBindable(snapshot Snapshot, options Options) (*Transla
 			}
 			return translation, nil
 		}
+
 		known := len(snapshot.ListenErrors)
 		collectListenErrors(snapshot.ListenErrors, err)
 		if len(snapshot.ListenErrors) == known {
@@ -128,6 +140,7 @@ func compileTranslation(t *Translation) (*gateway.Routes, error) {
 	if err == nil {
 		return routes, nil
 	}
+
 	for _, fault := range appendFieldErrors(nil, "gateway.Spec", err) {
 		var i int
 		if _, err := fmt.Sscanf(fault.Path, "Routes[%d]", &i); err == nil && i < len(t.Spec.Routes) {
@@ -137,6 +150,7 @@ func compileTranslation(t *Translation) (*gateway.Routes, error) {
 			t.Warnings = append(t.Warnings, fault)
 		}
 	}
+
 	return gateway.NewRoutes(t.Spec)
 }
 
@@ -150,6 +164,7 @@ func (c *Controller) publishStatuses(statuses map[string]Status, keys iter.Seq[s
 			c.statuses.Put(key, status, rev)
 		}
 	}
+
 	for key := range keys {
 		if _, stays := statuses[key]; !stays {
 			delete(c.published, key)
@@ -170,6 +185,7 @@ func (c *Controller) recordWarnings(warnings []clusterparts.FieldError, objects 
 		isReplaced[object] = true
 		delete(c.warnings, object)
 	}
+
 	for _, o := range c.refused {
 		if name := o.decoded.String(); isReplaced[name] {
 			for _, w := range appendFieldErrors(nil, name, o.Err()) {
@@ -177,14 +193,17 @@ func (c *Controller) recordWarnings(warnings []clusterparts.FieldError, objects 
 			}
 		}
 	}
+
 	warnings = slices.DeleteFunc(warnings, func(w clusterparts.FieldError) bool { return !isReplaced[w.Object] })
 	for _, w := range warnings {
 		c.warnings[w.Object] = append(c.warnings[w.Object], w)
 	}
+
 	if isReload {
 		c.reloads++
 	}
 	c.mu.Unlock()
+
 	for _, w := range warnings {
 		if !logged[w] {
 			c.log.Warn("manifest not fully served", "object", w.Object, "field", w.Path, "reason", w.Reason)
@@ -201,8 +220,10 @@ func findHostAddresses() (found []string) {
 			found = append(found, prefix.Addr().String())
 		}
 	}
+
 	if len(found) == 0 {
 		return []string{"127.0.0.1"}
 	}
+
 	return found
 }

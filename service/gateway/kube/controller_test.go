@@ -22,13 +22,16 @@ func TestLastGoodValueStays(t *testing.T) {
 	b.startServices("a", "b")
 	good := withGeneration(routeDocument("HTTPRoute r", backendRules("a")), "1")
 	b.apply(plainGateway + good)
+
 	bad := decodeAll(withGeneration(routeDocument("HTTPRoute r", "hostnames: [B], "+backendRules("b")), "2"))[0]
 	if _, ok := errors.AsType[*clusterparts.FieldError](b.SetObject(bad)); !ok {
 		t.Error("the invalid value was not refused")
 	}
+
 	b.apply(routeDocument("HTTPRoute next", "hostnames: [next], "+backendRules("b")))
 	b.expectAnswers("http://x/ => a", "http://next/ => b")
 	b.expectFacts("r>gw Accepted=True Accepted", "warning HTTPRoute default/r spec.hostnames[0]")
+
 	status, _ := b.Status(bad.Key())
 	if c := status.Parents[0].Conditions.Find("PartiallyInvalid"); !strings.HasPrefix(c.Message, "Fall Back") ||
 		c.ObservedGeneration != 1 {
@@ -37,6 +40,7 @@ func TestLastGoodValueStays(t *testing.T) {
 	if stats := b.Stats(); stats.Invalid != 1 || stats.Refused != 1 || stats.Objects != 3 {
 		t.Errorf("got %+v", stats)
 	}
+
 	b.apply(good)
 	b.expectFacts("!warning", "!r>gw PartiallyInvalid")
 	b.SetObject(bad)
@@ -69,6 +73,7 @@ func TestOnlyChangesOfMeaningRebuildRoutes(t *testing.T) {
 	if b.gateway.Routes() != routes {
 		t.Error("endpoints or a status made new routes")
 	}
+
 	service.Ports = []clusterparts.ServicePort{{Name: "http", Port: 81}}
 	b.SetService(service)
 	b.apply("")
@@ -114,6 +119,7 @@ func TestStatusComesOnlyAfterServing(t *testing.T) {
 		}
 		return nil
 	}})
+
 	b.SetObject(decodeAll(plainGateway)[0])
 	if err := b.Sync(0); err == nil {
 		t.Error("the gateway took the routes")
@@ -121,6 +127,7 @@ func TestStatusComesOnlyAfterServing(t *testing.T) {
 	if status, has := b.Status("Gateway/default/gw"); has {
 		t.Errorf("nothing is served, but the status is %+v", status)
 	}
+
 	spoil = false
 	b.apply("")
 	b.expectFacts("gw Programmed=True Programmed")
@@ -134,14 +141,17 @@ func TestHooksSpoilOnlyTheirRoute(t *testing.T) {
 		}
 		return nil
 	}})
+
 	b.startServices("a")
 	route := func(name, header string) string {
 		return strings.Replace(routeDocument("HTTPRoute "+name,
 			"hostnames: ["+name+"], rules: [{name: main, backendRefs: [{name: a, port: 80}]}]"),
 			"metadata: {", "metadata: {annotations: {header: "+header+"}, ", 1)
 	}
+
 	b.apply(plainGateway + route("good", "Rule") + route("refused", "Rule") + route("spoiled", "no header"))
 	b.expectAnswers("http://refused/ => 500", "http://spoiled/ => 500")
+
 	answer, response := b.send("http://good/")
 	if answer != "a" || response.Header.Get("Rule") != "main" || len(b.Warnings()) != 2 {
 		t.Errorf("got %s with %v, and the warnings %v", answer, response.Header, b.Warnings())
@@ -153,20 +163,24 @@ func TestFollow(t *testing.T) {
 		b := newTestbed(t, Options{})
 		var objects watch.Set[Object]
 		var services watch.Set[clusterparts.Service]
+
 		put := func(text string) {
 			for _, o := range decodeAll(text) {
 				objects.Put(o.Key(), o, 0)
 			}
 			time.Sleep(time.Second)
 		}
+
 		ended := make(chan error, 1)
 		go func() { ended <- b.Follow(t.Context(), objects.Watch, services.Watch) }()
+
 		events := make(chan clusterparts.Event[Status], 100)
 		go func() {
 			for event := range b.Watch(t.Context()) {
 				events <- event
 			}
 		}()
+
 		expectEvents := func(want string) (last clusterparts.Event[Status]) {
 			t.Helper()
 			got := ""
@@ -174,11 +188,14 @@ func TestFollow(t *testing.T) {
 				last = <-events
 				got += last.Op.String() + " " + last.Key + ";"
 			}
+
 			if got != want {
 				t.Errorf("events %q, want %q", got, want)
 			}
+
 			return last
 		}
+
 		squatter := must(b.net.Host("gateway").Listen(t.Context(), "tcp", ":80"))
 		objects.Sync(0)
 		put(plainGateway)
@@ -198,6 +215,7 @@ func TestFollow(t *testing.T) {
 			!after.LastTransitionTime.Equal(before.LastTransitionTime) {
 			t.Errorf("%+v became %+v", before, after)
 		}
+
 		put(document("HTTPRoute lost", ""))
 		expectEvents("Put HTTPRoute/default/lost;")
 		objects.Delete("HTTPRoute/default/lost", 7)
@@ -206,6 +224,7 @@ func TestFollow(t *testing.T) {
 		if last := expectEvents("Delete HTTPRoute/default/lost;Progress ;"); last.Revision != 7 {
 			t.Errorf("progress to %d", last.Revision)
 		}
+
 		b.Close()
 		if err := <-ended; !errors.Is(err, clusterparts.ErrClosed) || !errors.Is(b.Sync(8), clusterparts.ErrClosed) {
 			t.Errorf("Follow returned %v", err)
@@ -222,11 +241,13 @@ func TestTakenPortDoesNotMakeEachRevisionARebuild(t *testing.T) {
 		objects.Put("gw", decodeAll(plainGateway)[0], 0)
 		objects.Sync(0)
 		go b.Follow(t.Context(), objects.Watch, services.Watch)
+
 		for rev := range uint64(20) {
 			services.Put("default/a", newService("default/a"), rev+1)
 			services.Sync(rev + 1)
 			time.Sleep(retryInterval / 40)
 		}
+
 		if reloads := b.Stats().Reloads; reloads != 1 {
 			t.Errorf("%d reloads", reloads)
 		}

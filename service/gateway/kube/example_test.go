@@ -42,6 +42,7 @@ func ExampleController() {
 		log.Fatal(err)
 	}
 	defer gw.Close()
+
 	controller, err := kube.NewController(kube.Config{Gateway: gw, Options: kube.Options{
 		ClassName: "public",
 		Addresses: func(_, _ string) ([]netip.Addr, error) {
@@ -49,6 +50,7 @@ func ExampleController() {
 		},
 		ListenPort: func(uint16) uint16 { return 0 },
 	}})
+
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -59,9 +61,11 @@ func ExampleController() {
 			log.Fatal(err)
 		}
 	}
+
 	if err := controller.Sync(0); err != nil {
 		log.Fatal(err)
 	}
+
 	status, _ := controller.Status(kube.Key("HTTPRoute", "default", "shop"))
 	fmt.Println(status.Parents[0].Conditions.Find("ResolvedRefs").Message)
 
@@ -94,12 +98,15 @@ func ExampleTranslate() {
 			return nil
 		},
 	})
+
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	for _, route := range translation.Spec.Routes {
 		fmt.Println(route.Name, route.Listeners, route.MaxRequestBody)
 	}
+
 	fmt.Println("attached:", translation.Statuses["Gateway/default/edge"].Listeners[0].AttachedRoutes)
 	// Output:
 	// HTTPRoute/default/shop/moved [Gateway/default/edge/http] 0

@@ -31,6 +31,7 @@ func (b *ruleBuilder) applyRuleFilters(route *gateway.Route, path string, filter
 			unsupported = cmp.Or(unsupported, b.refuseFilter(path, f))
 		}
 	}
+
 	return unsupported
 }
 
@@ -72,6 +73,7 @@ func (b *ruleBuilder) buildHeaderValues(path string, headers []headerSpec) map[s
 	if len(headers) == 0 {
 		return nil
 	}
+
 	values := make(map[string]string, len(headers))
 	for i, h := range headers {
 		if name := http.CanonicalHeaderKey(string(h.Name)); values[name] == "" {
@@ -80,6 +82,7 @@ func (b *ruleBuilder) buildHeaderValues(path string, headers []headerSpec) map[s
 			b.warn(b.route.object, indexPath(path, i), "is not honoured: only the first entry for a header counts")
 		}
 	}
+
 	return values
 }
 

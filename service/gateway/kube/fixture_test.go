@@ -41,10 +41,12 @@ func document(id, spec string) string {
 	if !ok {
 		namespace, name = "default", fields[1]
 	}
+
 	created := "null"
 	if len(fields) > 2 {
 		created = fields[2][1:] + "-01-01T00:00:00Z"
 	}
+
 	return fmt.Sprintf("\n---\n{apiVersion: %s, kind: %s, metadata: {namespace: %s, name: %s, creationTimestamp: %s}, spec: {%s}}",
 		schemas[fields[0]].apiVersions[0], fields[0], namespace, name, created, spec)
 }
@@ -138,6 +140,7 @@ func describe(translation *Translation) (lines []string) {
 			add("%s %s=%s %s", of, c.Type, c.Status, c.Reason)
 		}
 	}
+
 	for _, s := range translation.Statuses {
 		addConditions(s.Name, s.Conditions)
 		for _, l := range s.Listeners {
@@ -145,23 +148,29 @@ func describe(translation *Translation) (lines []string) {
 			add("%s.%s routes=%d", s.Name, l.Name, l.AttachedRoutes)
 			add("%s.%s kinds=%d", s.Name, l.Name, len(l.SupportedKinds))
 		}
+
 		for _, p := range s.Parents {
 			addConditions(s.Name+">"+p.ParentRef.Name, p.Conditions)
 		}
+
 		for _, a := range s.Ancestors {
 			addConditions(s.Name+">"+a.AncestorRef.Name, a.Conditions)
 		}
+
 		if s.Kind == kindGateway {
 			add("%s sets=%d", s.Name, *s.AttachedListenerSets)
 			add("%s addresses=%v", s.Name, s.Addresses)
 		}
 	}
+
 	for _, w := range translation.Warnings {
 		add("warning %s %s", w.Object, w.Path)
 	}
+
 	for _, l := range translation.Spec.Listeners {
 		add("listener %s %s", l.Name, l.Addr)
 	}
+
 	addBackends := func(name string, backends []gateway.Backend) {
 		add("route %s", name)
 		for _, b := range backends {
@@ -175,12 +184,15 @@ func describe(translation *Translation) (lines []string) {
 			}
 		}
 	}
+
 	for _, r := range translation.Spec.Routes {
 		addBackends(r.Name, r.Backends)
 	}
+
 	for _, r := range translation.Spec.Streams {
 		addBackends(r.Name, r.Backends)
 	}
+
 	slices.Sort(lines)
 	return lines
 }
@@ -197,6 +209,7 @@ func expectFacts(t *testing.T, translation *Translation, facts ...string) {
 			t.Errorf("want %s", fact)
 		}
 	}
+
 	if t.Failed() {
 		t.Logf("got:\n%s\n%v", strings.Join(lines, "\n"), translation.Warnings)
 	}
@@ -216,6 +229,7 @@ func newTestbed(t *testing.T, options Options) *testbed {
 	b := &testbed{t: t, net: memnet.New(memnet.Config{})}
 	options.ClassName, options.Advertise = "ours", []string{"gateway.example.com"}
 	b.gateway = must(gateway.Open(gateway.Config{Network: b.net.Host("gateway")}))
+
 	b.Controller = must(NewController(Config{Gateway: b.gateway, Options: options}))
 	client := b.net.Host("client")
 	b.client = &http.Transport{
@@ -225,11 +239,13 @@ func newTestbed(t *testing.T, options Options) *testbed {
 			return client.DialContext(ctx, network, "gateway:"+port)
 		},
 	}
+
 	t.Cleanup(func() {
 		b.Close()
 		b.gateway.Close()
 		b.net.Close()
 	})
+
 	return b
 }
 
@@ -243,24 +259,30 @@ func (b *testbed) startService(key string, endpoints int, config *tls.Config) cl
 	for range endpoints {
 		b.hosts++
 		host := b.net.Host(fmt.Sprint("pod", b.hosts))
+
 		listener := must(host.Listen(b.t.Context(), "tcp", ":8080"))
 		if config != nil {
 			listener = tls.NewListener(listener, config)
 		}
+
 		server := &http.Server{ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0),
 			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				w.Header().Set("Endpoint", host.Name())
 				w.Header().Set("Request", r.Method+" "+r.Host+r.RequestURI)
 				fmt.Fprint(w, service.Name)
 			})}
+
 		go server.Serve(listener)
 		b.t.Cleanup(func() { server.Close() })
+
 		slice.Endpoints = append(slice.Endpoints, clusterparts.Endpoint{Addr: host.Addr(), Ready: true, Serving: true})
 	}
+
 	service.Slices = []*clusterparts.EndpointSlice{slice}
 	if err := b.SetService(service); err != nil {
 		b.t.Fatal(err)
 	}
+
 	return service
 }
 
@@ -289,6 +311,7 @@ func (b *testbed) send(line string) (answer string, response *http.Response) {
 	if strings.Contains(fields[0], "://") {
 		fields = append([]string{"GET"}, fields...)
 	}
+
 	request := must(http.NewRequestWithContext(b.t.Context(), fields[0], fields[1], nil))
 	for _, header := range fields[2:] {
 		name, value, _ := strings.Cut(header, ":")
@@ -297,14 +320,17 @@ func (b *testbed) send(line string) (answer string, response *http.Response) {
 			request.Host = value
 		}
 	}
+
 	response, err := b.client.RoundTrip(request)
 	if err != nil {
 		return "error", &http.Response{}
 	}
 	defer response.Body.Close()
+
 	if response.StatusCode != http.StatusOK {
 		return fmt.Sprint(response.StatusCode), response
 	}
+
 	return string(must(io.ReadAll(response.Body))), response
 }
 

@@ -43,20 +43,24 @@ func decodeForeignPolicy(data []byte, given, typ manifest.TypeMeta) *object {
 			TargetRefs, TargetSelectors []foreignTarget
 		}
 	}
+
 	_ = json.Unmarshal(data, &document) // it fills in what fits
 	spec, namespace := &document.Spec, cmp.Or(document.Metadata.Namespace, "default")
 	targets := slices.DeleteFunc(slices.Concat(spec.TargetRefs, spec.TargetSelectors, []foreignTarget{spec.TargetRef}),
 		func(target foreignTarget) bool { return !slices.Contains(targetKinds, target.Kind) })
+
 	group, _, hasGroup := strings.Cut(typ.APIVersion, "/")
 	if len(targets) == 0 || !hasGroup || typ.Kind == "" {
 		return nil
 	}
+
 	for i := range targets {
 		targets[i].Namespace = cmp.Or(targets[i].Namespace, namespace)
 		if targets[i].Kind == kindGatewayClass {
 			targets[i].Namespace = ""
 		}
 	}
+
 	id := objectID{typ.Kind + "." + group, namespace, document.Metadata.Name}
 	return &object{
 		objectID: id,
@@ -80,12 +84,14 @@ func (t *translator) indexForeignPolicies() {
 			policies = append(policies, objects...)
 		}
 	}
+
 	slices.SortFunc(policies, compareAge)
 	t.attachedPolicies = map[objectID][]attachedPolicy{}
 	for _, o := range policies {
 		if t.isWaived(o.kind, o.objectID) {
 			continue
 		}
+
 		for _, target := range o.body.(*foreignPolicy).Targets {
 			id := objectID{target.Kind, target.Namespace, target.Name}
 			r := &refusal{source: o, path: "spec", reason: "is not enforced, and may restrict access to " + id.String()}
@@ -103,15 +109,18 @@ func (t *translator) policiesOn(id objectID, labels map[string]string, section s
 	if len(t.attachedPolicies) == 0 {
 		return nil
 	}
+
 	for _, p := range slices.Concat(t.attachedPolicies[id], t.attachedPolicies[objectID{id.kind, id.namespace, ""}]) {
 		isTarget := p.SectionName == "" || p.SectionName == section
 		for key, value := range p.MatchLabels {
 			// A Controller does not keep a service's labels.
 			isTarget = isTarget && (id.kind == kindService || labels[key] == value)
 		}
+
 		if isTarget && p.isHarmless {
 			t.noteShared(p.refusal)
 		}
+
 		switch {
 		case isTarget && !p.isHarmless:
 			refusals = append(refusals, p.refusal)
@@ -120,6 +129,7 @@ func (t *translator) policiesOn(id objectID, labels map[string]string, section s
 			t.warn(p.source, p.path, "is not honoured for %v", id)
 		}
 	}
+
 	return refusals
 }
 
@@ -140,11 +150,13 @@ func (t *translator) checkServiceGuards(id objectID, portName string) *problem {
 	if r := t.firstStanding(t.policiesOn(id, nil, portName), nil, nil, nil); r != nil {
 		return problemf("RefNotPermitted", "%v", r)
 	}
+
 	for _, key := range serviceGuards {
 		if _, has := t.services[id].Annotations[key]; has && !t.isWaived(key, id) {
 			return problemf("RefNotPermitted",
 				"%v has the annotation %s, which may restrict access in another controller", id, key)
 		}
 	}
+
 	return nil
 }

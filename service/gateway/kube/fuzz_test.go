@@ -18,20 +18,24 @@ func checkAmong(t *testing.T, objects []Object, index int, data []byte) {
 			t.Logf("manifest: %s", data)
 		}
 	}()
+
 	o, err := Decode(data)
 	if err == nil {
 		if back, err := Decode(must(json.Marshal(o))); err != nil || !back.decoded.hasContentOf(o.decoded) {
 			t.Fatalf("it does not survive JSON: %v", err)
 		}
 	}
+
 	objects = slices.Clone(objects)
 	objects[index%len(objects)] = o
+
 	translation := translateEverything(t, objects)
 	for _, route := range translation.Spec.Routes {
 		if len(route.Listeners) == 0 {
 			t.Fatalf("route %s would be served by all listeners", route.Name)
 		}
 	}
+
 	if err != nil && len(translation.Warnings) == 0 {
 		t.Fatalf("no warning names %v", err)
 	}
@@ -88,15 +92,18 @@ func newMutator() func(t *testing.T, seed uint64) {
 		collectSlots(document, "", &slots, byName)
 		return document, slots
 	}
+
 	byName := map[string][]any{}
 	var indexes []int // of each document once for each of its places
 	for i, data := range documents {
 		_, slots := parse(data, byName)
 		indexes = append(indexes, slices.Repeat([]int{i}, len(slots))...)
 	}
+
 	return func(t *testing.T, seed uint64) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		index := indexes[random.IntN(len(indexes))]
+
 		document, slots := parse(documents[index], map[string][]any{})
 		for range 1 + random.IntN(2) {
 			slots[random.IntN(len(slots))](func(name string) any {
@@ -104,6 +111,7 @@ func newMutator() func(t *testing.T, seed uint64) {
 				return values[random.IntN(len(values))]
 			})
 		}
+
 		checkAmong(t, objects, index, must(json.Marshal(document)))
 	}
 }

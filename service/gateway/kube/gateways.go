@@ -49,22 +49,27 @@ func (t *translator) translateGatewayClasses() map[string]*problem {
 	if t.options.ClassName != "" && t.objects[objectID{kindGatewayClass, "", t.options.ClassName}] == nil {
 		classes[t.options.ClassName] = nil
 	}
+
 	for _, o := range t.byKind[kindGatewayClass] {
 		spec := o.body.(*gatewayClassSpec)
 		if spec.ControllerName != t.options.ControllerName {
 			continue
 		}
+
 		rejection := problemIfInvalid(o, "Unsupported")
 		if spec.ParametersRef != nil {
 			rejection = problemf("InvalidParameters", "spec.parametersRef of %v is not supported", o.objectID)
 		}
+
 		classes[o.name] = rejection
 		status := Status{Conditions: Conditions{t.newCondition(o, conditionAccepted, rejection)}}
 		for name := range strings.FieldsSeq(supportedFeatures) {
 			status.SupportedFeatures = append(status.SupportedFeatures, SupportedFeature{name})
 		}
+
 		t.setStatus(o, status)
 	}
+
 	return classes
 }
 
@@ -80,6 +85,7 @@ func (t *translator) translateGateways() {
 			t.warn(o, "spec.gatewayClassName", "there is no GatewayClass %q", className)
 		}
 	}
+
 	for _, o := range t.byKind[kindListenerSet] {
 		t.translateListenerSet(o)
 	}
@@ -95,6 +101,7 @@ func (t *translator) translateGateway(o *object, classProblem *problem) {
 	if classProblem != nil {
 		g.rejection = problemf("InvalidParameters", "the class is not accepted: %s", classProblem.message)
 	}
+
 	if infrastructure := g.spec.Infrastructure; infrastructure != nil {
 		t.warnOfKeys(o, "spec.infrastructure.labels", infrastructure.Labels)
 		t.warnOfKeys(o, "spec.infrastructure.annotations", infrastructure.Annotations)
@@ -102,11 +109,13 @@ func (t *translator) translateGateway(o *object, classProblem *problem) {
 			g.rejection = problemf("InvalidParameters", "spec.infrastructure.parametersRef is not supported")
 		}
 	}
+
 	t.warnOfSelector(o, "spec.allowedListeners.namespaces", &g.spec.AllowedListeners.Namespaces)
 	if ref := g.spec.TLS.Backend.ClientCertificateRef; ref != nil {
 		g.clientSecret = ref.targetID(o.namespace)
 		g.clientCertificate, g.certificateProblem = t.resolveKeyPair(o, ref, "InvalidClientCertificateRef")
 	}
+
 	g.refusals = t.refusalsOfParent(o)
 	t.assignAddresses(g)
 	t.translateListeners(&g.parent, g.spec.Listeners)
@@ -125,24 +134,29 @@ func (t *translator) assignAddresses(g *gatewayState) {
 			isOpen = true
 		}
 	}
+
 	if g.rejection != nil {
 		return
 	}
+
 	if isOpen {
 		var assigned []netip.Addr
 		var err error
 		if t.options.Addresses != nil {
 			assigned, err = t.options.Addresses(g.namespace, g.name)
 		}
+
 		if err != nil {
 			g.addressProblem = problemf("AddressNotAssigned", "%v", err)
 			return
 		}
+
 		addresses = append(addresses, assigned...)
 		if len(assigned) == 0 {
 			addresses = append(addresses, netip.Addr{})
 		}
 	}
+
 	for _, address := range addresses {
 		address = canonicalAddress(address)
 		if !address.IsValid() {
@@ -174,6 +188,7 @@ func (t *translator) translateListenerSet(o *object) {
 		}
 		return
 	}
+
 	g := owner.gateway
 	set := &parent{object: o, gateway: g}
 	g.sets, t.parents[o.objectID] = append(g.sets, set), set
@@ -202,6 +217,7 @@ func (t *translator) reportGateways() {
 				attachedSets++
 			}
 		}
+
 		status, isAccepted := t.reportParent(&g.parent, attachedSets > 0)
 		status.AttachedListenerSets = &attachedSets
 		if isAccepted {
@@ -211,10 +227,12 @@ func (t *translator) reportGateways() {
 			status.Conditions = append(status.Conditions,
 				t.newCondition(g.object, conditionResolvedRefs, g.unresolvedReference()))
 		}
+
 		if g.allowsInsecureFallback() {
 			status.Conditions = append(status.Conditions, t.newTrueCondition(g.object, "InsecureFrontendValidationMode",
 				problemf("ConfigurationChanged", "clients without a valid certificate are admitted")))
 		}
+
 		t.setStatus(g.object, status)
 	}
 }
@@ -228,6 +246,7 @@ func (t *translator) reportParent(p *parent, hasOtherListeners bool) (status Sta
 			invalid = append(invalid, string(l.spec.Name))
 		}
 	}
+
 	rejection := p.rejection
 	accepted := t.newCondition(p.object, conditionAccepted, rejection)
 	if rejection == nil && len(invalid) > 0 {
@@ -237,10 +256,12 @@ func (t *translator) reportParent(p *parent, hasOtherListeners bool) (status Sta
 			accepted.Status, rejection = "False", notValid
 		}
 	}
+
 	programmed := t.newCondition(p.object, conditionProgrammed, cmp.Or(rejection, p.gateway.addressProblem))
 	if rejection != nil && p.kind == kindGateway {
 		programmed.Reason = "Invalid"
 	}
+
 	status.Conditions = Conditions{accepted, programmed}
 	return status, rejection == nil
 }
@@ -276,6 +297,7 @@ func (t *translator) advertisedAddresses(bound []netip.Addr) (addresses []Addres
 		if address.IsValid() {
 			values = []string{address.WithZone("").String()}
 		}
+
 		for _, value := range values {
 			a := Address{addressIP, value}
 			if checkNotIP(value) == "" {
@@ -286,6 +308,7 @@ func (t *translator) advertisedAddresses(bound []netip.Addr) (addresses []Addres
 			}
 		}
 	}
+
 	return addresses
 }
 

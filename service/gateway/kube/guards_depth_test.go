@@ -25,6 +25,7 @@ func issueBelow(issuer *tls.Certificate, name string) *tls.Certificate {
 	if issuer == nil {
 		issuer = &tls.Certificate{Leaf: template, PrivateKey: key}
 	}
+
 	der := must(x509.CreateCertificate(rand.Reader, template, issuer.Leaf, public, issuer.PrivateKey))
 	return &tls.Certificate{
 		Certificate: append([][]byte{der}, issuer.Certificate...),
@@ -41,6 +42,7 @@ func TestVerifyDepthBoundsAClientsChain(t *testing.T) {
 		secretDocument("default", "tls", "*.test") +
 		withTLS(ingressOf("one", "one.test Prefix / a", secret), "tls") + ingressOf("two", "two.test Prefix / a",
 		secret, "auth-tls-verify-depth=2"))
+
 	issuer := root
 	for _, c := range []struct{ intermediate, one, two string }{
 		{"first", "a", "a"}, {"second", "400", "a"}, {"third", "400", "400"},

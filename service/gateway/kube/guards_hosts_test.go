@@ -24,6 +24,7 @@ func TestClientCertificatesOfACanaryHoldForItsHost(t *testing.T) {
 		manifests += withTLS(ingressOf(host+"-main", host+".test Prefix / a"), "tls") +
 			ingressOf(host+"-canary", host+".test Prefix / b", "canary=true", annotation)
 	}
+
 	b.apply(manifests)
 	b.expectAnswers("https://on.test/ => 400", "https://gone.test/ => 500", "https://snippet.test/ => a")
 	certificate, key, err := authority().Issue("ann", time.Hour)
@@ -45,11 +46,13 @@ func TestGuardedWinsAmongExpressionsAndDefaultBackends(t *testing.T) {
 	fallback := func(id, rules string, annotations ...string) string {
 		return annotated(document("Ingress "+id, "defaultBackend: "+serviceBackend("a")+rules), annotations...)
 	}
+
 	b.apply(ingressOf("a", "regex ImplementationSpecific /x a", "use-regex=true") + ingressOf("b", "regex Prefix /x b",
 		loginURL) +
 		fallback("c", ", rules: [{host: own}]") + fallback("d", ", rules: [{host: own}]", loginURL) +
 		fallback("e", "") + fallback("f", "", loginURL) +
 		fallback("old @2020", ", rules: [{host: aged}]") + fallback("young @2021", ", rules: [{host: aged}]", loginURL))
+
 	b.expectAnswers("http://regex/x/y => 401", "http://own/ => 401", "http://other/ => 401", "http://aged/ => a")
 	b.expectFacts("warning Ingress default/a spec.rules[0].http.paths[0].path",
 		"warning Ingress default/c spec.defaultBackend",
@@ -75,11 +78,13 @@ func (b *testbed) startTLSService() {
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, "certificates:", len(r.TLS.PeerCertificates))
 	})}
+
 	go server.Serve(tls.NewListener(must(host.Listen(b.t.Context(), "tcp", ":8080")), &tls.Config{
 		Certificates: []tls.Certificate{must(tls.X509KeyPair(must(certificate, err), key))},
 		ClientAuth:   tls.RequestClientCert,
 	}))
 	b.t.Cleanup(func() { server.Close() })
+
 	service := newService("default/secure")
 	service.Slices = []*clusterparts.EndpointSlice{{
 		Namespace: "default",
@@ -111,12 +116,15 @@ func TestPassthroughDoesNotBypassExtendRoute(t *testing.T) {
 				return nil
 			},
 		})
+
 		b.startTLSService()
 		b.client.TLSClientConfig = &tls.Config{InsecureSkipVerify: true}
+
 		manifests := secretDocument("default", "tls", "open")
 		for _, name := range []string{"open", "guarded", "broken"} {
 			manifests += withTLS(ingressOf(name, name+" Prefix / secure", "ssl-passthrough=true"), "tls")
 		}
+
 		b.apply(manifests)
 		b.expectAnswers("https://open/ => certificates:0", "https://guarded/ => error", "https://broken/ => error")
 		b.expectFacts("warning Ingress default/guarded metadata.annotations." + nginxPrefix + "ssl-passthrough")
@@ -128,6 +136,7 @@ func TestTLSToBackendsHoldsForTheWholeHost(t *testing.T) {
 	b.startTLSService()
 	bundle, _, err := authority().PEM()
 	certificate, key, issueErr := authority().Issue("gateway", time.Hour)
+
 	manifests := dataDocument(kindSecret, "mutual", map[string]string{
 		"ca.crt": string(must(bundle, err)), "tls.crt": string(must(certificate, issueErr)), "tls.key": string(key),
 	})
@@ -138,6 +147,7 @@ func TestTLSToBackendsHoldsForTheWholeHost(t *testing.T) {
 			ingressOf(host+"-api", host+" Prefix /api secure", https) +
 			ingressOf(host+"-plain", host+" Prefix /plain a")
 	}
+
 	b.apply(manifests + ingressOf("alone", "alone Prefix / secure", https))
 	b.expectAnswers("http://right/api => certificates:1", "http://wrong/api => 503", "http://wrong/plain => a",
 		"http://alone/ => certificates:0")
@@ -174,6 +184,7 @@ func TestGuardThatCannotBeDecodedClosesItsPath(t *testing.T) {
 func TestAnnotationsOfAGatewayHoldForItsRoutes(t *testing.T) {
 	b := newTestbed(t, Options{Waive: []string{"konghq.com/plugins@default/waived"}})
 	b.startServices("a")
+
 	port := 80
 	serve := func(name, spec, want string, annotations ...string) {
 		port++
@@ -182,6 +193,7 @@ func TestAnnotationsOfAGatewayHoldForItsRoutes(t *testing.T) {
 			document("HTTPRoute "+name, "parentRefs: [{name: "+name+"}], "+backendRules("a")))
 		b.expectAnswers(fmt.Sprintf("http://%s:%d/ => %s", name, port, want))
 	}
+
 	serve("kong", "", "500", "konghq.com/plugins=acl")
 	serve("ranges", "", "500", sourceRanges+"=192.0.2.0/24")
 	serve("infrastructure", "infrastructure: {annotations: {"+sourceRanges+": 192.0.2.0/24}}, ", "500")

@@ -46,6 +46,7 @@ func TestNoRequestPassesAGuardUnchecked(t *testing.T) {
 		{"ingress.kubernetes.io/whitelist-source-range=192.0.2.0/24"},
 		{"kubernetes.io/ingress.allow-http=false"},
 	}
+
 	paths := []struct{ path, annotation, requests string }{
 		{"Prefix /admin", "", "/admin /admin/ /admin/x //admin/x /%61dmin /admin%2Fx /admin;a/x /x/../admin"},
 		{"Exact /admin", "", "/admin //admin /%61dmin"},
@@ -59,6 +60,7 @@ func TestNoRequestPassesAGuardUnchecked(t *testing.T) {
 		{"ImplementationSpecific /.*/über", "use-regex=true", "/a/%C3%BCber"},
 		{"Exact /admin", "use-regex=true", "/admin /ADMINS"},
 	}
+
 	b := newNginxTestbed(t, Options{})
 	manifests := passwordDocument + authorityDocument() + secretDocument("default", "tls", "*.test") +
 		withTLS(ingressOf("wild", "*.test Prefix / a"), "tls") + document("Ingress any",
@@ -76,11 +78,14 @@ func TestNoRequestPassesAGuardUnchecked(t *testing.T) {
 			}
 		}
 	}
+
 	b.apply(manifests)
 	b.client.DisableKeepAlives = false
+
 	// One connection for all hosts.
 	b.client.Proxy = func(*http.Request) (*url.URL, error) { return url.Parse("http://gateway:80") }
 	defer b.client.CloseIdleConnections()
+
 	for i, guard := range guards {
 		for j, p := range paths {
 			isForHTTPS := strings.Contains(guard[0], "ssl-redirect") || strings.Contains(guard[0], "allow-http")
@@ -93,6 +98,7 @@ func TestNoRequestPassesAGuardUnchecked(t *testing.T) {
 					t.Errorf("%v on %s %s: %s got %s", guard, p.path, p.annotation, path, answer)
 				}
 			}
+
 			if !isForHTTPS && !strings.Contains(guard[0], "auth-tls") && j%2 == 0 && j != 8 {
 				b.expectAnswers(fmt.Sprintf("http://h%d-%d.test/shop => a", i, j))
 			}
@@ -112,6 +118,7 @@ func TestPatternsOfOtherControllersFailClosed(t *testing.T) {
 			"alb.ingress.kubernetes.io/target-type=ip", "cert-manager.io/issuer=x",
 			"ingress.kubernetes.io/proxy-buffer-size=8k", "proxy-buffer-size=8k", "enable-modsecurity=false",
 			"enable-global-auth=false"))
+
 	b.expectAnswers("http://kong/api/v1/admin => 500", "http://kong/shop => a", "http://alb/admin/users => 500",
 		"http://alb/admin/login => a",
 		"http://traefik/admin.php => 500", "http://harmless/ => a")
@@ -127,12 +134,14 @@ func TestGuardedPathWinsWhereTheManifestsLeaveItOpen(t *testing.T) {
 		ingressOf("root", "typo Prefix / a") +
 		annotated(document("Ingress default", "defaultBackend: "+serviceBackend("b")+", rules: [{host: own}]"),
 			"auth-tls-secret=default/ca"))
+
 	for _, o := range decodeAll(strings.Replace(ingressOf("typo", "typo Prefix /x b", loginURL), "spec: {",
 		"spec: {tsl: [], ", 1)) {
 		if b.SetObject(o) == nil || b.Sync(0) != nil {
 			t.Fatal("want an invalid object and valid routes")
 		}
 	}
+
 	b.expectAnswers("http://tie/x => 401", "http://aged/x => a", "http://slash/x => 401", "http://slash/x/ => a",
 		"http://typo/x => 500",
 		"http://both/x => 500", "http://typo/ => a", "http://other/ => 404")
@@ -164,6 +173,7 @@ func TestClientCertificatesHoldForTheWholeHost(t *testing.T) {
 		ingressOf("name", "name.test Prefix / echo", secret, "auth-tls-match-cn=CN=(ann|bob)$") +
 		ingressOf("page", "page.test Prefix / echo",
 			secret, "auth-tls-error-page=https://help.test/", "auth-tls-pass-certificate-to-upstream=true"))
+
 	b.expectAnswers("https://on.test/site => 400", "https://on.test/api => 400", "https://alias.test/api => 400",
 		"http://on.test/api => 400",
 		"https://on.test/else => 404", "https://open.test/api Host:on.test => 421", "https://open.test/ => a",
@@ -171,6 +181,7 @@ func TestClientCertificatesHoldForTheWholeHost(t *testing.T) {
 		"https://open.wild.test/ => b", "http://on.test"+acmePath+"/token => c",
 		"https://optional.test/Ssl-Client-Verify Ssl-Client-Verify:SUCCESS => NONE",
 		"https://optional.test/Ssl-Client-Subject-Dn Ssl-Client-Subject-Dn:CN=ann => ")
+
 	b.expectHeader("Location", "https://page.test/ => https://help.test/")
 
 	present := func(issuer *certs.Authority, name string) {
@@ -180,6 +191,7 @@ func TestClientCertificatesHoldForTheWholeHost(t *testing.T) {
 			return &pair, nil
 		}
 	}
+
 	present(must(certs.NewAuthority("test", time.Hour)), "ann")
 	b.expectAnswers("https://on.test/api => 400", "https://optional.test/ => 400", "https://name.test/ => 400")
 	present(authority(), "eve")
@@ -188,6 +200,7 @@ func TestClientCertificatesHoldForTheWholeHost(t *testing.T) {
 	present(authority(), "ann")
 	b.expectAnswers("https://name.test/Ssl-Client-Subject-Dn => CN=ann",
 		"https://name.test/Ssl-Client-Cert Ssl-Client-Cert:forged => ")
+
 	got, _ := b.send("https://page.test/Ssl-Client-Cert")
 	if !strings.HasPrefix(got, "-----BEGIN%20CERTIFICATE-----%0A") {
 		t.Errorf("the backend got %q", got)
@@ -206,9 +219,11 @@ func TestOperatorWaivesAndApplicationHandles(t *testing.T) {
 			case "broken":
 				return errors.Join(Handled{plugins}, errors.New("broken"))
 			}
+
 			if source.Annotation(nginxPrefix+"auth-type") == "basic" {
 				route.Auth = &gateway.Auth{Basic: true}
 			}
+
 			return nil
 		},
 		ExtendSpec: func(spec *gateway.Spec) error {
@@ -216,15 +231,18 @@ func TestOperatorWaivesAndApplicationHandles(t *testing.T) {
 			return nil
 		},
 	})
+
 	ingress := func(name string, annotations ...string) string {
 		return ingressOf(name, name+" Prefix / a", annotations...)
 	}
+
 	b.apply(ingress("waived", "configuration-snippet=x", "traefik.ingress.kubernetes.io/router.priority=1") +
 		ingress("other", "configuration-snippet=x") + ingress("handled", plugins+"=key-auth") +
 		ingress("unknown", plugins+"=acl") +
 		ingress("broken", plugins+"=broken") + ingress("partly", plugins+"=key-auth", "configuration-snippet=x") +
 		ingress("basic", "auth-type=basic") + ingress("gone", "auth-type=basic", "auth-secret=gone") +
 		ingress("both", plugins+"=key-auth", loginURL))
+
 	b.expectAnswers("http://waived/ => a", "http://other/ => 500", "http://handled/ => 401",
 		"http://handled/ Key:k => a", "http://unknown/ => 500",
 		"http://broken/ => 500", "http://partly/ Key:k => 500", "http://basic/ => 401", "http://gone/ => 500",
@@ -239,9 +257,11 @@ func TestForeignPoliciesAndAnnotationsOfRoutesFailClosed(t *testing.T) {
 		return fmt.Sprintf("\n---\n{apiVersion: %s/v1, kind: %s, metadata: {name: %s}, spec: {%s}}",
 			group, kind, name, spec)
 	}
+
 	route := func(name, rest string) string {
 		return routeDocument("HTTPRoute "+name, "hostnames: ["+name+"], "+rest)
 	}
+
 	const security = "SecurityPolicy.gateway.envoyproxy.io"
 	b := newTestbed(t, Options{Waive: []string{security + "@default/waived"}})
 	b.startServices("a", "b")
@@ -266,11 +286,13 @@ func TestForeignPoliciesAndAnnotationsOfRoutesFailClosed(t *testing.T) {
 		annotated(route("kong", backendRules("a")), "konghq.com/plugins=key-auth") +
 		annotated(route("nginx", backendRules("a")), loginURL) +
 		annotated(route("size", backendRules("a")), "proxy-body-size=1m") + route("plugin", backendRules("c")))
+
 	b.expectAnswers("http://whole/ => 500", "http://rule/admin => 500", "http://rule/ => a", "http://labelled/ => 500",
 		"http://x:81/ => 500",
 		"http://x:82/ => error", "http://service/ => 500", "http://waived/ => a", "http://kong/ => 500",
 		"http://nginx/ => 500", "http://size/ => a",
 		"http://plugin/ => c")
+
 	b.expectFacts("whole>gw Accepted=False UnsupportedValue", "rule>gw PartiallyInvalid=True UnsupportedValue",
 		"warning "+security+" default/whole spec", "warning ObservabilityPolicy.gateway.nginx.org default/traces spec",
 		"!warning "+security+" default/waived")
@@ -280,6 +302,7 @@ func TestForeignPoliciesAndAnnotationsOfRoutesFailClosed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b.expectAnswers("http://plugin/ => 500", "http://whole/ => a")
 	if _, err := Decode(
 		splitDocuments(policy("VerticalPodAutoscaler.autoscaling.k8s.io", "v",

@@ -42,6 +42,7 @@ type ingress struct {
 func (t *translator) translateIngresses() {
 	ingresses := t.selectIngresses()
 	listeners, addresses := t.addIngressListeners(ingresses)
+
 	status := &LoadBalancer{}
 	t.servedListeners, t.ingressStatus = listeners, status
 	for _, a := range t.advertisedAddresses(addresses) {
@@ -51,9 +52,11 @@ func (t *translator) translateIngresses() {
 			status.Ingress = append(status.Ingress, LoadBalancerIngress{Hostname: a.Value})
 		}
 	}
+
 	if len(listeners) > 0 {
 		t.warnOfGlobalGuards()
 	}
+
 	t.serveIngresses(ingresses)
 }
 
@@ -68,17 +71,21 @@ func (t *translator) serveIngresses(ingresses []*ingress) {
 			t.warn(in.object, "", "is not served: there is no listener for Ingresses")
 		}
 	}
+
 	if len(listeners) == 0 {
 		return
 	}
+
 	hosts := t.groupByHost(ingresses, listeners)
 	t.wildcardsWithClients = hosts.wildcardsWithClients
 	for _, h := range hosts.inOrder {
 		t.addHostListeners(h)
 	}
+
 	for _, h := range hosts.inOrder {
 		t.addHostRoutes(h, hosts)
 	}
+
 	t.addCatchAll(ingresses, hosts)
 }
 
@@ -97,14 +104,17 @@ func (t *translator) selectIngresses() (ours []*ingress) {
 			defaultClass = o.name // the youngest wins, as in the API server
 		}
 	}
+
 	classOf := func(o *object) string {
 		return cmp.Or(o.annotations[annotationClass], string(o.body.(*ingressSpec).IngressClassName), defaultClass)
 	}
+
 	for _, o := range t.byKind[kindIngress] {
 		invalid := t.refused[o.objectID]
 		if invalid != nil && !isOurs[classOf(o)] && isOurs[classOf(invalid)] {
 			o = invalid // its last valid value is another controller's
 		}
+
 		class := classOf(o)
 		switch served, isKnown := isOurs[class]; {
 		case served:
@@ -114,6 +124,7 @@ func (t *translator) selectIngresses() (ours []*ingress) {
 				(in.isGuarded() || in.clients != nil || t.options.ExtendRoute != nil) {
 				ours = append(ours, in)
 			}
+
 			if invalid != nil && invalid != o {
 				if newer := t.closeNewGuards(in, invalid, hasNginxClass); newer != nil {
 					ours = append(ours, newer)
@@ -126,6 +137,7 @@ func (t *translator) selectIngresses() (ours []*ingress) {
 			t.warn(o, "spec.ingressClassName", "there is no IngressClass %q", class)
 		}
 	}
+
 	return ours
 }
 
@@ -133,6 +145,7 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 	a := t.readAnnotations(o)
 	a.refuseUndecoded()
 	a.refusals = append(a.refusals, t.policiesOn(o.objectID, o.labels, "")...)
+
 	in := &ingress{object: o, spec: o.body.(*ingressSpec), annotations: a, isNginx: hasNginxClass || a.hasNginx}
 	in.canary = a.readCanary()
 	if in.canary != nil {
@@ -140,15 +153,19 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 		in.clients = a.readClientAuth()
 		return in
 	}
+
 	hasOwnBackend := a.text("default-backend") != ""
 	a.addDefaults()
+
 	in.settings, in.backend, in.access = a.readRouteSettings(in.isNginx), a.readBackendSettings(), a.readAccess()
 	if in.backend.FastCGI != nil {
 		in.settings.BufferRequestBody = math.MaxInt64
 	}
+
 	in.isRegex, in.isPassthrough = a.flag("use-regex", false), a.flag("ssl-passthrough", false)
 	in.forcesHTTPS, in.redirectsToHTTPS = a.flag("force-ssl-redirect", false), a.flag("ssl-redirect", in.isNginx)
 	in.redirect, in.appRoot, in.clients = a.readRedirect(), a.readAppRoot(), a.readClientAuth()
+
 	in.rewrite, in.rewriteRedirect = a.readRewrite()
 	in.errors = a.readErrorSettings(hasOwnBackend)
 	if a.text("auth-url") != "" {
@@ -157,14 +174,17 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 			in.external[host] = a.readExternalAuth(host)
 		}
 	}
+
 	if in.isNginx && a.text("proxy-body-size") == "" {
 		t.note(o, "", "a body may have any size, where ingress-nginx allows 1 MiB by default")
 	}
+
 	hasPlain := slices.ContainsFunc(t.options.IngressListeners, func(l gateway.Listener) bool { return l.TLS == nil })
 	if len(in.spec.TLS) > 0 && hasPlain && !in.isNginx && !in.forcesHTTPS && a.text("ssl-redirect") == "" {
 		t.warn(o, "spec.tls",
 			"its hosts are served in plain text too, which ingress-nginx redirects; set ssl-redirect, here or as a default")
 	}
+
 	return in
 }
 
@@ -232,6 +252,7 @@ func (t *translator) buildIngressBackend(l *location, settings gateway.Backend) 
 	if l.ingress.err != nil {
 		return gateway.Backend{Invalid: "the Ingress is invalid"}
 	}
+
 	if s := l.backend.Service; s != nil {
 		var p *problem
 		b := t.newIngressBuilder(l.ingress.object, settings.TLS == nil)
@@ -241,16 +262,19 @@ func (t *translator) buildIngressBackend(l *location, settings gateway.Backend) 
 			backend = gateway.Backend{Invalid: p.message}
 		}
 	}
+
 	s := l.backend.Service
 	if s != nil && l.ingress.errors.isFallback &&
 		t.services[objectID{kindService, l.ingress.namespace, s.Name}] == nil {
 		t.warn(l.ingress.object, l.backendField, "its requests go to the default-backend: %s", backend.Invalid)
 		return withSettings(*l.ingress.errors.service, settings)
 	}
+
 	if backend.Invalid != "" {
 		t.warn(l.ingress.object, l.backendField, "answers 500: %s", backend.Invalid)
 		return backend
 	}
+
 	return withSettings(backend, settings)
 }
 

@@ -57,6 +57,7 @@ func (h *virtualHost) backendSettingsOf(in *ingress) gateway.Backend {
 			settings.TLS.Certificate = nil
 		}
 	}
+
 	return settings
 }
 
@@ -93,26 +94,32 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 		byName:               map[string]*virtualHost{},
 		wildcardsWithClients: t.wildcardsWithClients,
 	}
+
 	for _, in := range ingresses {
 		for i, rule := range in.spec.Rules {
 			if in.canary != nil || in.err != nil && rule.Host != "" &&
 				cmp.Or(checkNotIP(rule.Host), checkHostname(rule.Host)) != "" {
 				continue
 			}
+
 			h := hosts.byName[rule.Host]
 			if h == nil {
 				h = &virtualHost{name: rule.Host}
 				hosts.byName[h.name], hosts.inOrder = h, append(hosts.inOrder, h)
 			}
+
 			if n := len(h.ingresses); n == 0 || h.ingresses[n-1] != in {
 				h.ingresses = append(h.ingresses, in)
 			}
+
 			if rule.HTTP == nil && in.spec.DefaultBackend == nil { // as a dash too many before http leaves it
 				t.warn(in.object, indexPath("spec.rules", i), "has no paths, and the Ingress has no defaultBackend")
 			}
+
 			h.locations = append(h.locations, locationsOfRule(in, i)...)
 		}
 	}
+
 	for _, in := range ingresses {
 		if in.canary == nil {
 			continue
@@ -123,6 +130,7 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 			}
 		}
 	}
+
 	for _, h := range hosts.inOrder {
 		t.settleTies(h, (*location).tieKey)
 		h.isRegex = slices.ContainsFunc(h.locations, (*location).isExpression)
@@ -132,11 +140,13 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 		t.mergeClientAuth(h)
 		t.mergeHostSettings(h, hosts)
 	}
+
 	for _, in := range ingresses {
 		if in.canary != nil {
 			t.attachCanary(in, hosts)
 		}
 	}
+
 	return hosts
 }
 
@@ -145,6 +155,7 @@ func locationsOfRule(in *ingress, index int) (locations []*location) {
 	if rule == nil {
 		return nil
 	}
+
 	for j := range rule.Paths {
 		p, field := &rule.Paths[j], indexPath(indexPath("spec.rules", index)+".http.paths", j)
 		if strings.HasPrefix(p.Path, "/") {
@@ -159,6 +170,7 @@ func locationsOfRule(in *ingress, index int) (locations []*location) {
 			})
 		}
 	}
+
 	return locations
 }
 
@@ -204,6 +216,7 @@ func (t *translator) settleTie(kept, l *location) *location {
 	if kept == nil {
 		return l
 	}
+
 	switch a, b := kept.ingress, l.ingress; {
 	case a == b || isCertainlyOlder(a.object, b.object):
 	case a.isGuarded() && b.isGuarded() && !maps.Equal(a.annotations.values, b.annotations.values),
@@ -213,6 +226,7 @@ func (t *translator) settleTie(kept, l *location) *location {
 	case b.isGuarded() && !a.isGuarded(), !b.isOpen() && a.isOpen():
 		kept, l = l, kept
 	}
+
 	t.warn(l.ingress.object, l.pathField, "gets no requests: %v has the same host and path", kept.ingress.objectID)
 	return kept
 }
@@ -235,6 +249,7 @@ func (t *translator) mergeClientAuth(h *virtualHost) {
 		all = slices.Concat(all, h.canaries)
 		slices.SortFunc(all, func(a, b *ingress) int { return compareAge(a.object, b.object) })
 	}
+
 	for _, in := range all {
 		if c := in.clients; c != nil && h.clients == nil {
 			h.clients = c
@@ -248,6 +263,7 @@ func (t *translator) mergeClientAuth(h *virtualHost) {
 			}
 		}
 	}
+
 	for _, in := range h.canaries {
 		for _, r := range in.annotations.refusals {
 			if strings.HasPrefix(r.annotation, nginxPrefix+"auth-tls") {
@@ -264,6 +280,7 @@ func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
 		if h.backendTLS == nil && in.backend.TLS != nil && in.annotations.text("proxy-ssl-secret") != "" {
 			h.backendTLS = in
 		}
+
 		if in.spec.DefaultBackend != nil && h.name != "" {
 			l := defaultLocation(in, "/default")
 			if h.name != in.spec.namedHosts()[0] {
@@ -271,11 +288,13 @@ func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
 			}
 			h.fallback = t.settleFallbacks(h.fallback, l)
 		}
+
 		for _, r := range in.annotations.refusals {
 			if r.isHostWide {
 				h.refusals = append(h.refusals, r)
 			}
 		}
+
 		for _, alias := range in.annotations.list("server-alias") {
 			alias = strings.ToLower(alias)
 			if h.name == "" || cmp.Or(checkNotIP(alias), checkHostname(alias)) != "" {
@@ -285,9 +304,11 @@ func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
 			}
 		}
 	}
+
 	if h.clients != nil && slices.ContainsFunc(h.names(), isWildcard) {
 		hosts.wildcardsWithClients = append(hosts.wildcardsWithClients, h)
 	}
+
 	h.findPassthrough()
 }
 
@@ -325,6 +346,7 @@ func (t *translator) attachCanary(in *ingress, hosts *virtualHosts) {
 			j := slices.IndexFunc(main, func(m *location) bool {
 				return m.path == l.path && (m.pathType == l.pathType || l.path == "/")
 			})
+
 			switch {
 			case j < 0:
 				t.warn(in.object, l.pathField,
@@ -337,6 +359,7 @@ func (t *translator) attachCanary(in *ingress, hosts *virtualHosts) {
 			}
 		}
 	}
+
 	if in.spec.DefaultBackend != nil {
 		t.warn(in.object, "spec.defaultBackend", "is not honoured for a canary")
 	}

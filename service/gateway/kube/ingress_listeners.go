@@ -21,15 +21,18 @@ func (t *translator) collectIngressCertificates(
 		if in.err != nil {
 			continue
 		}
+
 		for i, entry := range in.spec.TLS {
 			path, secret := indexPath("spec.tls", i), objectID{kindSecret, in.namespace, entry.SecretName}
 			if !hasHTTPS {
 				t.warn(in.object, path, "is not honoured: there is no HTTPS listener for Ingresses")
 				continue
 			}
+
 			if entry.SecretName == "" {
 				continue // it asks for the default certificate
 			}
+
 			pair, err := t.findKeyPair(secret)
 			if err != nil {
 				if !in.isPassthrough { // charts name a Secret that only the backend has
@@ -37,10 +40,12 @@ func (t *translator) collectIngressCertificates(
 				}
 				continue
 			}
+
 			hosts := toStrings(entry.Hosts)
 			if hosts == nil {
 				hosts = in.spec.namedHosts()
 			}
+
 			for j, host := range hosts {
 				if slices.Contains(pair.Leaf.DNSNames, host) || pair.Leaf.VerifyHostname(host) == nil {
 					byHost[host] = append(byHost[host], pair)
@@ -48,11 +53,13 @@ func (t *translator) collectIngressCertificates(
 					t.warn(in.object, indexPath(path+".hosts", j), "is not among the names in the certificate")
 				}
 			}
+
 			if !collected[secret] {
 				collected[secret], all = true, append(all, pair)
 			}
 		}
 	}
+
 	return all, byHost
 }
 
@@ -70,11 +77,13 @@ func (t *translator) addIngressListeners(ingresses []*ingress) (served []gateway
 				l.TLS.HostCertificates = maps.Clone(byHost)
 				maps.Copy(l.TLS.HostCertificates, own)
 			}
+
 			t.httpsListeners = append(t.httpsListeners, l)
 			if !t.hasCertificates(l) {
 				continue
 			}
 		}
+
 		if err := t.listenErrors[l.Name]; err != nil {
 			warning := clusterparts.FieldError{
 				Object: "kube.Options",
@@ -84,9 +93,11 @@ func (t *translator) addIngressListeners(ingresses []*ingress) (served []gateway
 			t.result.Warnings = append(t.result.Warnings, warning)
 			continue
 		}
+
 		served, addresses = append(served, l), append(addresses, address)
 		t.result.Spec.Listeners = append(t.result.Spec.Listeners, l)
 	}
+
 	return served, addresses
 }
 
@@ -107,6 +118,7 @@ func (t *translator) addHostListeners(h *virtualHost) {
 	default:
 		return
 	}
+
 	refuse := func(reason string) {
 		r := a.refuseKey(a.values[annotation].key, reason)
 		h.passthrough = nil
@@ -114,14 +126,17 @@ func (t *translator) addHostListeners(h *virtualHost) {
 			h.refusals = append(h.refusals, r)
 		}
 	}
+
 	if h.name == "" {
 		refuse("needs a host in each rule")
 		return
 	}
+
 	if len(t.httpsListeners) == 0 {
 		refuse("needs an HTTPS listener for Ingresses")
 		return
 	}
+
 	for _, l := range t.httpsListeners {
 		own := hostname(strings.ToLower(l.Host))
 		isInTheWay := func(name string) bool {
@@ -132,6 +147,7 @@ func (t *translator) addHostListeners(h *virtualHost) {
 			return
 		}
 	}
+
 	for _, base := range t.httpsListeners {
 		for _, name := range h.names() {
 			l := base
@@ -139,12 +155,14 @@ func (t *translator) addHostListeners(h *virtualHost) {
 			if base.Host != "" || t.ingressListeners[l.Name] {
 				continue
 			}
+
 			t.ingressListeners[l.Name] = true
 			t.claimIngressPort(l, hostname(name))
 			if err := t.listenErrors[l.Name]; err != nil {
 				t.warn(a.object, "metadata.annotations."+a.values[annotation].key, "is not served: %v", err)
 				continue
 			}
+
 			if h.passthrough != nil {
 				l.Protocol, l.TLS = gateway.TLS, nil
 			} else {
@@ -156,6 +174,7 @@ func (t *translator) addHostListeners(h *virtualHost) {
 					continue
 				}
 			}
+
 			h.ownListeners, t.result.Spec.Listeners = append(h.ownListeners, l.Name), append(t.result.Spec.Listeners, l)
 		}
 	}
@@ -169,14 +188,17 @@ func (hosts *virtualHosts) listenersOf(h *virtualHost) (names []string) {
 			names = append(names, l.Name)
 		}
 	}
+
 	if hasOwn && h.passthrough == nil {
 		names = append(names, h.ownListeners...)
 	}
+
 	for _, other := range hosts.wildcardsWithClients {
 		// Such a listener gets the connections for more hosts than its Ingresses take.
 		if !hasOwn && other != h {
 			names = append(names, other.ownListeners...)
 		}
 	}
+
 	return names
 }

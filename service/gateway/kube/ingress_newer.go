@@ -14,6 +14,7 @@ func (t *translator) closeNewGuards(served *ingress, invalid *object, hasNginxCl
 	if newer.canary != nil || !newer.isGuarded() && newer.clients == nil {
 		return nil
 	}
+
 	isChanged := newer.guardsOtherwiseThan(served)
 	if isChanged {
 		r := &refusal{
@@ -23,11 +24,13 @@ func (t *translator) closeNewGuards(served *ingress, invalid *object, hasNginxCl
 		}
 		served.annotations.refusals = append(served.annotations.refusals, r)
 	}
+
 	var hasNewPaths bool
 	newer.spec, hasNewPaths = newer.spec.without(served.spec)
 	if !hasNewPaths && !isChanged {
 		return nil
 	}
+
 	newer.object = new(*invalid)
 	newer.key += "/newer" // the names of its routes begin with it
 	return newer
@@ -40,12 +43,14 @@ func (in *ingress) guardsOtherwiseThan(old *ingress) bool {
 			return true
 		}
 	}
+
 	isNew := func(r *refusal) bool {
 		return in.object.annotations[r.annotation] != old.object.annotations[r.annotation] ||
 			!slices.ContainsFunc(old.annotations.refusals, func(o *refusal) bool {
 				return o.source.objectID == r.source.objectID && o.path == r.path
 			})
 	}
+
 	return slices.ContainsFunc(in.annotations.refusals, isNew) ||
 		hasChecks(&in.access) && !reflect.DeepEqual(in.access, old.access) ||
 		in.settings.RateLimits != nil && !reflect.DeepEqual(in.settings.RateLimits, old.settings.RateLimits) ||
@@ -64,6 +69,7 @@ func (s *ingressSpec) without(old *ingressSpec) (rest *ingressSpec, hasAny bool)
 			}
 		}
 	}
+
 	rest = new(*s)
 	rest.Rules = slices.Clone(s.Rules)
 	for i := range rest.Rules {
@@ -71,6 +77,7 @@ func (s *ingressSpec) without(old *ingressSpec) (rest *ingressSpec, hasAny bool)
 		if rule.HTTP == nil {
 			continue
 		}
+
 		rule.HTTP = new(*rule.HTTP)
 		rule.HTTP.Paths = slices.Clone(rule.HTTP.Paths)
 		for j, p := range rule.HTTP.Paths {
@@ -83,8 +90,10 @@ func (s *ingressSpec) without(old *ingressSpec) (rest *ingressSpec, hasAny bool)
 			}
 		}
 	}
+
 	if old.DefaultBackend != nil && slices.Equal(s.namedHosts(), old.namedHosts()) {
 		rest.DefaultBackend = nil
 	}
+
 	return rest, hasAny || rest.DefaultBackend != nil
 }

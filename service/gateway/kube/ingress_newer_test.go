@@ -9,9 +9,11 @@ func TestLastValidIngressDoesNotHideANewGuard(t *testing.T) {
 	b := newNginxTestbed(t, Options{})
 	b.apply(passwordDocument + authorityDocument() + ingressOf("open", "x Prefix / b"))
 	login := []string{"auth-type=basic", "auth-secret=users"}
+
 	unquoted := func(s string) string {
 		return strings.Replace(s, "annotations: {", `annotations: {"`+nginxPrefix+`ssl-redirect": false, `, 1)
 	}
+
 	badPort := strings.NewReplacer("number: 80", `number: "80"`).Replace
 	badType := strings.NewReplacer("Prefix", "Prefx").Replace
 	for _, slip := range []func(string) string{unquoted, badPort, badType} {
@@ -27,6 +29,7 @@ func TestLastValidIngressDoesNotHideANewGuard(t *testing.T) {
 			b.expectAnswers("http://x/admin => 500", "http://x/ => b")
 		}
 	}
+
 	b.expectFacts("warning Ingress default/i metadata")
 	b.applyInvalid(badPort(ingressOf("i", "x Prefix /admin a",
 		"auth-tls-secret=default/ca", "auth-tls-verify-client=on")))
@@ -42,6 +45,7 @@ func TestLastValidIngressDoesNotHideANewGuard(t *testing.T) {
 		b.applyInvalid(edit)
 		b.expectAnswers("http://x/admin => 401", "http://x/admin "+annLogin+" => a", "http://x/ => b")
 	}
+
 	b.expectAnswers("http://x/staff => 500")
 	b.applyInvalid(badPort(ingressOf("i", "x Prefix /admin a",
 		append(login, "allowlist-source-range=192.0.2.0/24")...)))

@@ -39,11 +39,14 @@ func (t *translator) placePatterns(h *virtualHost) (placements []placement) {
 			l.refuseWidely(reason)
 			p.match.Pattern = "(?i)^" + regexp.QuoteMeta(literalStart(l.path))
 		}
+
 		placements = append(placements, p)
 	}
+
 	slices.SortStableFunc(placements, func(a, b placement) int {
 		return cmp.Or(cmp.Compare(len(b.path), len(a.path)), strings.Compare(b.path, a.path))
 	})
+
 	return placements
 }
 
@@ -76,15 +79,18 @@ func literalStart(pattern string) string {
 			return "/"
 		}
 	}
+
 	end := strings.IndexFunc(pattern+"$", func(r rune) bool {
 		return r > '~' || r <= ' ' || strings.ContainsRune(patternMarks+".+?{%;#", r)
 	})
+
 	if end > 0 && end < len(pattern) && strings.IndexByte("*?{", pattern[end]) >= 0 {
 		end-- // what stands before it may be missing
 	}
 	if !strings.HasPrefix(pattern[:end], "/") {
 		return "/"
 	}
+
 	return pattern[:end]
 }
 
@@ -95,10 +101,12 @@ func (t *translator) placeLiterals(h *virtualHost) (placements []placement) {
 	for _, l := range h.locations {
 		in, path := l.ingress, delimiterEscapes.Replace(l.path)
 		isPattern := strings.ContainsAny(l.path, patternMarks) && l.pathType != matchExact
+
 		reason := checkServablePath(path)
 		if strings.Contains(path, "/.") {
 			reason = checkServableMatch(gateway.Match{Path: path})
 		}
+
 		match := gateway.Match{Prefix: path}
 		switch {
 		case !in.isOpen() && (reason != "" ||
@@ -113,9 +121,11 @@ func (t *translator) placeLiterals(h *virtualHost) (placements []placement) {
 		case l.isByCharacters() && path != "/":
 			match = gateway.Match{Start: path}
 		}
+
 		if isPattern && in.isOpen() && (l.pathType == pathImplementationSpecific || path != l.path) {
 			t.warn(in.object, l.pathField, "is taken as a prefix, not as a pattern")
 		}
+
 		placements = append(placements, placement{location: l, match: match})
 		keepsOwnPath := (in.isNginx || !in.isOpen()) && reason == "" && l.pathType != matchExact
 		if keepsOwnPath && h.hasPath(l.path+"/", pathPrefix) && !h.hasPath(l.path, matchExact) {
@@ -123,6 +133,7 @@ func (t *translator) placeLiterals(h *virtualHost) (placements []placement) {
 			placements = append(placements, placement{location: l, suffix: "=", match: gateway.Match{Path: path}})
 		}
 	}
+
 	return placements
 }
 

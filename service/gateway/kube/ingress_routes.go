@@ -28,10 +28,12 @@ func (t *translator) addHostRoutes(h *virtualHost, hosts *virtualHosts) {
 	if isPassedThrough {
 		b.addPassthrough((*routes)[before:])
 	}
+
 	if len(b.listeners) == 0 {
 		*routes = (*routes)[:before] // a route that names no listener would be served by all
 		return
 	}
+
 	b.addWWWRedirect(hosts)
 }
 
@@ -46,11 +48,13 @@ func (b hostBuilder) addPassthrough(routes []gateway.Route) {
 		b.warn(l.ingress.object, "metadata.annotations."+nginxPrefix+"ssl-passthrough",
 			"%s; its connections are closed", backend.Invalid)
 	}
+
 	stream := gateway.StreamRoute{
 		Name:      l.name + "/passthrough",
 		Listeners: b.host.ownListeners,
 		Backends:  []gateway.Backend{backend},
 	}
+
 	b.result.Spec.Streams = append(b.result.Spec.Streams, stream)
 }
 
@@ -68,13 +72,16 @@ func (b hostBuilder) addPaths() {
 		route.Matches, route.Redirect = []gateway.Match{{Path: "/"}}, h.ingresses[i].appRoot
 		t.addRoute(h.ingresses[i].object, "", route, nil)
 	}
+
 	place := t.placeLiterals
 	if h.isRegex {
 		place = t.placePatterns
 	}
+
 	for _, p := range place(h) {
 		b.addPlacement(p)
 	}
+
 	switch {
 	case h.fallback != nil: // after all paths, so that "/" wins the tie
 		b.addPlacement(placement{location: h.fallback})
@@ -105,10 +112,12 @@ func (b hostBuilder) addWWWRedirect(hosts *virtualHosts) {
 		if !in.annotations.flag("from-to-www-redirect", false) || b.host.name == "" || isWildcard(b.host.name) {
 			continue
 		}
+
 		other, hasWWW := strings.CutPrefix(b.host.name, "www.")
 		if !hasWWW {
 			other = "www." + other
 		}
+
 		if hosts.byName[other] == nil && checkHostname(other) == "" {
 			hosts.byName[other] = b.host
 			b.addRoute(in.object, "", gateway.Route{
@@ -135,18 +144,22 @@ func (b hostBuilder) addPlacement(p placement) {
 		}
 		b.addRoute(in.object, "", route, refusals)
 	}
+
 	var main gateway.Backend
 	if p.findRedirect() == nil { // its Service need not exist
 		main = b.buildIngressBackend(p.location, b.host.backendSettingsOf(in))
 	}
+
 	if p.canary == nil || p.findRedirect() != nil {
 		add("", p.match, main)
 		return
 	}
+
 	rule, canary := p.canary.ingress.canary, b.buildIngressBackend(p.canary, b.host.backendSettingsOf(in))
 	if r := b.firstStanding(foreignRefusals(p.canary.ingress, in), nil, nil, nil); r != nil {
 		canary = gateway.Backend{Invalid: failingClosed + r.String()}
 	}
+
 	for _, choice := range rule.choices {
 		match, backend := p.match, main
 		match.Headers, match.Cookies = choice.match.Headers, choice.match.Cookies
@@ -155,6 +168,7 @@ func (b hostBuilder) addPlacement(p placement) {
 		}
 		add("/canary-"+choice.name, match, backend)
 	}
+
 	main.Weight, canary.Weight = rule.total-rule.weight, rule.weight
 	if canary.Weight == 0 {
 		add("", p.match, main)
@@ -188,22 +202,26 @@ func (b hostBuilder) buildRoute(p placement) gateway.Route {
 	route.Hosts = where.Hosts
 	route.OneLabelWildcards = where.OneLabelWildcards
 	route.Access = b.buildAccess(p.location)
+
 	route.ErrorPages = p.buildErrorPages()
 	route.Redirect = p.findRedirect()
 	if route.Redirect != nil {
 		route.Sticky, route.Retry, route.Mirrors, route.BufferRequestBody = nil, nil, nil, 0
 		return route
 	}
+
 	if in.errors.isFallback {
 		route.Fallback = new(withSettings(*in.errors.service, b.host.backendSettingsOf(in)))
 	}
 	if p.isRewritten() && in.rewrite != nil {
 		route.Rewrite = new(*in.rewrite)
 	}
+
 	if host := in.annotations.readUpstreamHost(p.backend.Service); host != "" {
 		route.Rewrite = cmp.Or(route.Rewrite, &gateway.Rewrite{})
 		route.Rewrite.Host = host
 	}
+
 	if s := route.Sticky; s != nil && s.Path == "" && p.path != "" {
 		// So that the sessions of two paths do not replace each other.
 		route.Sticky = new(*s)
@@ -212,6 +230,7 @@ func (b hostBuilder) buildRoute(p placement) gateway.Route {
 			route.Sticky.Path = route.Sticky.Path[:strings.LastIndexByte(route.Sticky.Path, '/')+1]
 		}
 	}
+
 	return route
 }
 
@@ -219,19 +238,23 @@ func (b hostBuilder) buildRoute(p placement) gateway.Route {
 func (b hostBuilder) buildAccess(l *location) *gateway.Access {
 	in, h := l.ingress, b.host
 	access := in.access
+
 	access.HTTPSOnly, access.External = in.forcesHTTPS || in.redirectsToHTTPS && h.hasTLS, in.external[h.name]
 	if h.clients != nil {
 		access.Certificate = new(h.clients.check)
 	}
+
 	if strings.HasPrefix(l.path, acmePath) && !strings.ContainsAny(l.path, patternMarks+"?{") { // as in ingress-nginx
 		access.HTTPSOnly, access.Passwords, access.External = false, nil, nil
 		if c := access.Certificate; c != nil {
 			c.Optional, c.Unverified, c.Subject = true, true, ""
 		}
 	}
+
 	if !hasChecks(&access) && access.Unlimited == nil {
 		return nil
 	}
+
 	return &access
 }
 
@@ -244,6 +267,7 @@ func (t *translator) addCatchAll(ingresses []*ingress, hosts *virtualHosts) {
 		if in.spec.DefaultBackend == nil || in.canary != nil {
 			continue
 		}
+
 		names := in.spec.namedHosts()
 		isOpen := !in.isNginx && in.isOpen() && in.clients == nil &&
 			!slices.ContainsFunc(names, func(name string) bool { return hosts.byName[name].isGuarded() })
@@ -256,13 +280,16 @@ func (t *translator) addCatchAll(ingresses []*ingress, hosts *virtualHosts) {
 			chosen = l
 		}
 	}
+
 	if chosen == nil {
 		return
 	}
+
 	catchAll, anyHost := chosen.ingress, new(*cmp.Or(hosts.byName[""], &virtualHost{}))
 	if catchAll.clients != nil && anyHost.clients == nil {
 		catchAll.annotations.reject("auth-tls-secret", "needs a rule with a host")
 	}
+
 	anyHost.hasTLS = anyHost.hasTLS || isFinal && len(catchAll.spec.TLS) > 0
 	hostBuilder{t, anyHost, hosts.listenersOf(anyHost)}.addPlacement(placement{location: chosen})
 }

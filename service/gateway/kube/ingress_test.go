@@ -41,6 +41,7 @@ func TestIngressDefaultBackend(t *testing.T) {
 			t.Errorf("%s: %s got %q", request, answer, response.Header.Get("Request"))
 		}
 	}
+
 	status, _ := b.Status("Ingress/default/i")
 	got := string(must(json.Marshal(status)))
 	if got != `{"loadBalancer":{"ingress":[{"hostname":"gateway.example.com"}]}}` {
@@ -68,6 +69,7 @@ func TestIngressPaths(t *testing.T) {
 			"Prefix /y/z b")+
 			hostRule("mixed", "Prefix /x a", "Exact /x b")+hostRule("slash", "Prefix /y/z/ a", "Exact /x/ b")+
 			hostRule("both", "Prefix /x a", "Prefix /x/ b", "ImplementationSpecific /y c")+"]"))
+
 	b.expectAnswers("http://exact/x => a", "http://exact/x/ => 404", "http://exact/X => 404", "http://exact/y => 404",
 		"http://prefix/x => a", "http://prefix/x/ => a", "http://prefix/X => 404", "http://prefix/y/z => b",
 		"http://prefix/y/z/w => b",
@@ -80,6 +82,7 @@ func TestIngressSpreadsRequests(t *testing.T) {
 	b := newIngressTestbed(t)
 	b.startService("default/many", 10, nil)
 	b.apply(document("Ingress i", "defaultBackend: "+serviceBackend("many")))
+
 	endpoints := map[string]bool{}
 	for i := 0; len(endpoints) < 10; i++ {
 		answer, response := b.send("http://x/")
@@ -95,14 +98,17 @@ func TestIngressClasses(t *testing.T) {
 	ingress := func(name, class string) string {
 		return document("Ingress "+name, class+"rules: ["+hostRule(name, "Prefix / a")+"]")
 	}
+
 	annotate := func(document, annotation string) string {
 		return strings.Replace(document, "metadata: {", "metadata: {annotations: {"+annotation+"}, ", 1)
 	}
+
 	b.apply(document("IngressClass mine", "controller: "+DefaultControllerName) +
 		ingress("mine", "ingressClassName: mine, ") +
 		ingress("unknown", "ingressClassName: typo, ") + ingress("none", "") +
 		annotate(ingress("annotated", ""), annotationClass+": mine") +
 		annotate(ingress("foreign", ""), annotationClass+": theirs"))
+
 	b.expectAnswers("http://mine/ => a", "http://unknown/ => 404", "http://none/ => a", "http://annotated/ => a",
 		"http://foreign/ => 404")
 	b.apply(annotate(document("IngressClass theirs", "controller: example.com/other"),
@@ -110,6 +116,7 @@ func TestIngressClasses(t *testing.T) {
 	b.expectAnswers("http://none/ => 404")
 	b.expectFacts("warning Ingress default/unknown spec.ingressClassName", "!warning Ingress default/annotated",
 		"!warning Ingress default/foreign")
+
 	for _, name := range []string{"unknown", "none", "foreign"} {
 		if status, has := b.Status("Ingress/default/" + name); has {
 			t.Errorf("%s has the status %v", name, status)
@@ -124,6 +131,7 @@ func TestIngressesMerge(t *testing.T) {
 		document("Ingress b @2020",
 			"defaultBackend: "+serviceBackend("c")+", rules: [{host: bare}, {host: root}, "+hostRule("shop",
 				"Prefix /x b")+"]"))
+
 	b.expectAnswers("http://shop/x => b", "http://shop/y => a", "http://shop/z => c", "http://shop/gone => 500",
 		"http://root/ => a",
 		"http://else/ => c")
@@ -144,6 +152,7 @@ func TestIngressThatAnotherControllerWouldGuardIsNotServed(t *testing.T) {
 		b.apply(fmt.Sprintf("{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: %s, annotations: {%s: x}}, spec: {rules: [%s]}}",
 			host, "nginx.ingress.kubernetes.io/"+annotation, hostRule(host, "Prefix / a")))
 	}
+
 	b.expectAnswers("http://open/ => a", "http://login/ => 500", "http://office/ => 500")
 }
 

@@ -50,14 +50,17 @@ func (t *translator) translateListeners(owner *parent, specs []listenerSpec) {
 				l.spec.Protocol)
 			continue
 		}
+
 		supported = append(supported, l)
 		t.warnOfSelector(owner.object, path+".allowedRoutes.namespaces", &l.spec.AllowedRoutes.Namespaces)
 		t.resolveListenerTLS(l, path)
 		l.resolveRouteKinds()
 	}
+
 	if owner.kind == kindGateway { // a ListenerSet's go by precedence, so one that loses its port spoils no other
 		markIndistinctListeners(supported)
 	}
+
 	for _, l := range supported {
 		// One that lacks a certificate claims its host too, or else a younger listener could take it over meanwhile.
 		if l.conflict == nil {
@@ -74,6 +77,7 @@ func (l *listenerState) resolveRouteKinds() {
 	if len(l.spec.AllowedRoutes.Kinds) == 0 {
 		l.kinds = possible
 	}
+
 	for _, allowed := range l.spec.AllowedRoutes.Kinds {
 		if kind := string(allowed.Kind); *allowed.Group != gatewayGroup || !slices.Contains(possible, kind) {
 			l.unresolved = cmp.Or(l.unresolved,
@@ -83,6 +87,7 @@ func (l *listenerState) resolveRouteKinds() {
 			l.kinds = append(l.kinds, kind)
 		}
 	}
+
 	if len(l.kinds) == 0 {
 		l.unusable = cmp.Or(l.unusable, problemf("Invalid", "allowedRoutes.kinds has no kind that fits the protocol"))
 	}
@@ -92,6 +97,7 @@ func (t *translator) resolveListenerTLS(l *listenerState, path string) {
 	if l.spec.Protocol != protocolHTTPS && l.spec.Protocol != protocolTLS {
 		return
 	}
+
 	spec := cmp.Or(l.spec.TLS, &listenerTLS{})
 	t.warnOfKeys(l.owner.object, path+".tls.options", spec.Options)
 	if spec.Mode == modePassthrough {
@@ -100,6 +106,7 @@ func (t *translator) resolveListenerTLS(l *listenerState, path string) {
 		}
 		return
 	}
+
 	l.tls = &gateway.ServerTLS{}
 	for i := range spec.CertificateRefs {
 		if pair, p := t.resolveKeyPair(l.owner.object, &spec.CertificateRefs[i], "InvalidCertificateRef"); p == nil {
@@ -108,12 +115,14 @@ func (t *translator) resolveListenerTLS(l *listenerState, path string) {
 			l.unresolved = cmp.Or(l.unresolved, p)
 		}
 	}
+
 	if len(spec.CertificateRefs) == 0 && !t.options.CertificatesOnDemand {
 		l.unresolved = problemf("InvalidCertificateRef", "tls.certificateRefs is empty")
 	}
 	if len(l.tls.Certificates) == 0 && l.unresolved != nil {
 		l.unusable = problemf("Invalid", "there is no certificate: %s", l.unresolved.message)
 	}
+
 	t.resolveClientValidation(l, path)
 }
 
@@ -123,12 +132,15 @@ func (t *translator) resolveClientValidation(l *listenerState, path string) {
 	if validation == nil {
 		return
 	}
+
 	if l.spec.Protocol != protocolHTTPS {
 		t.warn(l.owner.object, path, "asks for no client certificate: spec.tls.frontend is for protocol HTTPS only")
 		return
 	}
+
 	authorities, p := t.resolveAuthorities(g.object, validation.CACertificateRefs, "InvalidCACertificateKind")
 	l.tls.ClientCAs, l.tls.ClientOptional = authorities, validation.Mode == allowInsecureFallback
+
 	l.unresolved = cmp.Or(l.unresolved, p)
 	if len(authorities) == 0 {
 		l.rejection = problemf("NoValidCACertificate", "%s", p.message)
@@ -145,6 +157,7 @@ func (t *translator) addListener(l *listenerState) {
 		if len(g.addresses) > 1 {
 			name += "@" + address.String()
 		}
+
 		switch err := t.listenErrors[name]; {
 		case t.ingressListeners[name]:
 			l.rejection = problemf("PortUnavailable", "a listener for Ingresses is called %s", name)
@@ -160,12 +173,15 @@ func (t *translator) addListener(l *listenerState) {
 			l.rejection = problemf("PortUnavailable", "%v", err)
 		}
 	}
+
 	if l.rejection != nil {
 		return
 	}
+
 	for _, listener := range added {
 		l.names = append(l.names, listener.Name)
 	}
+
 	l.bound, t.result.Spec.Listeners = bound, append(t.result.Spec.Listeners, added...)
 }
 
@@ -181,27 +197,32 @@ func (t *translator) reportListener(l *listenerState) ListenerStatus {
 	for _, kind := range l.kinds {
 		status.SupportedKinds = append(status.SupportedKinds, GroupKind{gatewayGroup, kind})
 	}
+
 	notProgrammed := l.firstProblem()
 	if l.conflict == nil && notProgrammed != nil {
 		notProgrammed = &problem{"Invalid", notProgrammed.message}
 	} else if notProgrammed == nil && len(l.bound) == 0 {
 		notProgrammed = problemf("Pending", "the Gateway is not programmed")
 	}
+
 	o := l.owner.object
 	conflicted := t.newCondition(o, "Conflicted", &problem{reason: "NoConflicts"})
 	if l.conflict != nil {
 		conflicted = t.newTrueCondition(o, "Conflicted", l.conflict)
 	}
+
 	status.Conditions = Conditions{
 		t.newCondition(o, conditionAccepted, cmp.Or(l.conflict, l.rejection)),
 		t.newCondition(o, conditionProgrammed, notProgrammed),
 		t.newCondition(o, conditionResolvedRefs, l.unresolved),
 		conflicted,
 	}
+
 	overlaps := func(p *sharedPort) bool { return p.hosts.overlapsOthers(l.spec.Hostname) }
 	if l.tls != nil && slices.ContainsFunc(l.ports, overlaps) {
 		status.Conditions = append(status.Conditions, t.newTrueCondition(o, "OverlappingTLSConfig",
 			problemf("OverlappingHostnames", "another listener on the port takes some of the same hosts")))
 	}
+
 	return status
 }

@@ -27,6 +27,7 @@ func (a *annotationSet) addDefaults() {
 			a.set(name, annotation{nginxPrefix + name, value})
 		}
 	}
+
 	if a.text("enable-global-auth") != "" && !isAuthOwn && a.text("auth-url") == "" {
 		a.reject("enable-global-auth",
 			"asks for the controller's global-auth-url, and there is no default for auth-url")
@@ -61,6 +62,7 @@ func (t *translator) warnOfGlobalGuards() {
 		if o.err != nil || !isNginxConfigMap(o) {
 			continue
 		}
+
 		data := o.body.(*keyMaterial).data
 		for _, key := range slices.Sorted(maps.Keys(data)) {
 			switch twin, isGuard := globalGuards[key]; {
@@ -86,6 +88,7 @@ func (a *annotationSet) readAccess() gateway.Access {
 	if access.InFlight > 0 {
 		access.InFlightName = a.object.key
 	}
+
 	if a.choice("auth-type", "", "basic") == "basic" {
 		realm := a.text("auth-realm")
 		if realm != "" && a.isServable("auth-realm", gateway.Route{Access: &gateway.Access{Realm: realm}}) {
@@ -93,6 +96,7 @@ func (a *annotationSet) readAccess() gateway.Access {
 		}
 		access.Passwords = a.readPasswords()
 	}
+
 	return access
 }
 
@@ -104,11 +108,13 @@ func (a *annotationSet) readPasswords() map[string]string {
 		r.isMetBy = func(route *gateway.Route) bool { return route.Auth != nil && route.Auth.Basic }
 		return nil
 	}
+
 	secret, err := a.material(kindSecret, a.text("auth-secret"))
 	if err != nil {
 		a.reject("auth-type", "auth-secret: %v", err)
 		return nil
 	}
+
 	hashes := map[string]string{}
 	if a.choice("auth-secret-type", "auth-file", "auth-map") == "auth-map" {
 		for user, hash := range secret.data {
@@ -122,6 +128,7 @@ func (a *annotationSet) readPasswords() map[string]string {
 			}
 		}
 	}
+
 	if checkServable(gateway.Route{Access: &gateway.Access{Passwords: hashes}}) != "" {
 		for _, user := range slices.Sorted(maps.Keys(hashes)) {
 			reason := checkServable(gateway.Route{
@@ -134,10 +141,12 @@ func (a *annotationSet) readPasswords() map[string]string {
 			}
 		}
 	}
+
 	if len(hashes) == 0 {
 		a.reject("auth-type", "auth-secret has no user who can log in")
 		return nil
 	}
+
 	return hashes
 }
 
@@ -146,11 +155,13 @@ func (a *annotationSet) readExternalAuth(ruleHost string) *gateway.ExternalAuth 
 	if a.text("auth-url") == "" {
 		return nil
 	}
+
 	backend, err := a.backendOfURL(a.text("auth-url"), ruleHost)
 	if err != nil {
 		a.reject("auth-url", "%v", err)
 		return nil
 	}
+
 	headers := gateway.TemplateHeaders{
 		"X-Original-Url":          "$scheme://$http_host$request_uri",
 		"X-Original-Uri":          "$request_uri",
@@ -160,11 +171,13 @@ func (a *annotationSet) readExternalAuth(ruleHost string) *gateway.ExternalAuth 
 		"X-Sent-From":             "nginx-ingress-controller",
 		"X-Auth-Request-Redirect": cmp.Or(a.template("auth-request-redirect"), "$request_uri"),
 	}
+
 	entries := a.entries("auth-proxy-set-headers")
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
 		maps.DeleteFunc(headers, func(other string, _ gateway.Template) bool { return strings.EqualFold(name, other) })
 		headers[name] = gateway.Template(a.expand(entries[name], nil))
 	}
+
 	backend.Rewrite.Headers = &headers
 	auth := &gateway.ExternalAuth{
 		Backend: backend,
@@ -175,6 +188,7 @@ func (a *annotationSet) readExternalAuth(ruleHost string) *gateway.ExternalAuth 
 	if !a.isServable("auth-url", gateway.Route{Access: &gateway.Access{External: auth}}) {
 		return nil
 	}
+
 	return auth
 }
 
@@ -185,10 +199,12 @@ func (a *annotationSet) readSignIn() gateway.Template {
 	if values, _ := url.ParseQuery(query); page == "" || values.Get(parameter) != "" {
 		return page
 	}
+
 	separator := "?"
 	if hasQuery {
 		separator = "&"
 	}
+
 	return page + gateway.Template(separator+url.QueryEscape(parameter)) + "=$scheme://$http_host$escaped_request_uri"
 }
 
@@ -204,6 +220,7 @@ func (a *annotationSet) readClientAuth() *clientAuth {
 	if a.text("auth-tls-secret") == "" {
 		return nil
 	}
+
 	mode := a.exactChoice("auth-tls-verify-client", "on", "off", "optional", "optional_no_ca")
 	c := &clientAuth{source: a, check: gateway.CertificateCheck{
 		Optional:      mode != "on",
@@ -221,10 +238,12 @@ func (a *annotationSet) readClientAuth() *clientAuth {
 	if a.flag("auth-tls-pass-certificate-to-upstream", false) {
 		c.check.Headers["Ssl-Client-Cert"] = "$ssl_client_escaped_cert"
 	}
+
 	secret, err := a.material(kindSecret, a.text("auth-tls-secret"))
 	if err == nil && mode != "off" {
 		c.authorities, err = secret.authorities()
 	}
+
 	switch {
 	case err != nil:
 		a.reject("auth-tls-secret", "%v", err)
@@ -233,6 +252,7 @@ func (a *annotationSet) readClientAuth() *clientAuth {
 	case a.isServable("auth-tls-secret", gateway.Route{Access: &gateway.Access{Certificate: &c.check}}):
 		return c
 	}
+
 	return nil
 }
 
@@ -249,5 +269,6 @@ func (a *annotationSet) readRateLimits() (limits []gateway.RateLimit) {
 			limits = append(limits, limit)
 		}
 	}
+
 	return slices.Clip(limits)
 }

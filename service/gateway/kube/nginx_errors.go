@@ -33,6 +33,7 @@ func (a *annotationSet) readErrorSettings(hasOwnBackend bool) errorSettings {
 			a.translator.warn(a.object, path, "%q is left out: it must be a status from 400 to 599", text)
 		}
 	}
+
 	return settings
 }
 
@@ -44,23 +45,28 @@ func (a *annotationSet) readDefaultBackend() *gateway.Backend {
 	if text == "" {
 		return nil
 	}
+
 	id := objectID{kindService, a.object.namespace, text}
 	namespace, name, isQualified := strings.Cut(text, "/")
 	if isQualified && text == t.options.DefaultAnnotations[annotation] {
 		id.namespace, id.name = namespace, name
 	}
+
 	port := uint16(0)
 	if s := t.serviceFor(a.object, id); s != nil && len(s.Ports) > 0 {
 		port = s.Ports[0].Port
 	}
+
 	backend, p := t.newIngressBuilder(a.object, false).resolveService(id, port, "")
 	if p != nil {
 		backend.Invalid = p.message
 	}
+
 	if backend.Invalid != "" {
 		a.reject(annotation, "%s", backend.Invalid)
 		return nil
 	}
+
 	return &backend
 }
 
@@ -70,6 +76,7 @@ func (l *location) buildErrorPages() *gateway.ErrorPages {
 	if len(in.errors.statuses) == 0 {
 		return nil
 	}
+
 	pages := &gateway.ErrorPages{Statuses: in.errors.statuses, KeepBackends: in.errors.keepBackends}
 	if in.errors.service != nil && in.err == nil {
 		headers := gateway.TemplateHeaders{
@@ -82,8 +89,10 @@ func (l *location) buildErrorPages() *gateway.ErrorPages {
 			headers["X-Service-Name"] = gateway.Template(s.Name)
 			headers["X-Service-Port"] = gateway.Template(cmp.Or(s.Port.Name, strconv.Itoa(int(s.Port.Number))))
 		}
+
 		pages.Backend = new(*in.errors.service)
 		pages.Backend.Rewrite = &gateway.Rewrite{Headers: &headers}
 	}
+
 	return pages
 }

@@ -12,6 +12,7 @@ func TestCustomErrorsAndDefaultBackend(t *testing.T) {
 	b.startService("default/empty", 0, nil)
 	b.startService("other/pages", 1, nil)
 	b.startHandler("lost", http.NotFound)
+
 	b.startHandler("pages", func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, r.Host, r.RequestURI)
 		for _, name := range []string{
@@ -22,6 +23,7 @@ func TestCustomErrorsAndDefaultBackend(t *testing.T) {
 			}
 		}
 	})
+
 	const errors, pages, headers = "custom-http-errors=403,404, 503", "default-backend=pages", " X-Request-Id:7"
 	b.apply(ingressOf("both", "both Prefix / lost", errors, pages) + ingressOf("only", "only Prefix / lost", pages) +
 		ingressOf("empty", "empty Prefix / empty", errors, pages) + ingressOf("gone", "gone Prefix / gone", pages) +
@@ -31,12 +33,14 @@ func TestCustomErrorsAndDefaultBackend(t *testing.T) {
 		pages, "server-snippet=x") +
 		ingressOf("text", "text Prefix / lost", errors) + ingressOf("far", "far Prefix / empty",
 		"default-backend=other/pages", "custom-http-errors=200"))
+
 	b.expectAnswers("http://both/a?b Accept:text/html X-Namespace:forged"+headers+
 		" => both/?b 404 text/html /a?b default both lost 80 7",
 		"http://only/ => 404", "http://empty/a?b"+headers+" => empty/a?b 7", "http://gone/a"+headers+" => gone/a 7",
 		"http://kept/ => 404",
 		"http://denied/a"+headers+" => denied/ 403 /a default denied a 80 7", "http://login/ => 401",
 		"http://closed/ => 500", "http://far/ => 503")
+
 	b.expectHeader("X-Content-Type-Options", "http://only/ => nosniff", "http://text/ => ")
 	b.expectFacts("!warning Ingress default/both", "warning Ingress default/gone spec.rules[0].http.paths[0].backend",
 		"warning Ingress default/far metadata.annotations."+nginxPrefix+"default-backend",

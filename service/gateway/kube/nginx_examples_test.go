@@ -34,6 +34,7 @@ func (b *testbed) startBalancer(name string) {
 	host := b.net.Host(name)
 	listener := must(host.Listen(b.t.Context(), "tcp", ":443"))
 	b.t.Cleanup(func() { listener.Close() })
+
 	go func() {
 		for {
 			in, err := listener.Accept()
@@ -61,6 +62,7 @@ func TestSignInThroughAProxyOnTheSameHost(t *testing.T) {
 				w.WriteHeader(http.StatusUnauthorized)
 			}
 		})
+
 		b.apply(secretDocument("default", "tls", "app.test") +
 			withTLS(ingressOf("sso", "app.test Prefix /oauth2 sso", "ssl-redirect=true"), "tls") +
 			ingressOf("app", "app.test Prefix / a",
@@ -85,12 +87,15 @@ func TestPasswordIsCheckedByAHostOutsideTheCluster(t *testing.T) {
 				}
 			}),
 		}
+
 		go server.Serve(tls.NewListener(must(b.net.Host(name).Listen(t.Context(), "tcp", ":443")),
 			&tls.Config{Certificates: []tls.Certificate{issueKeyPair(name)}}))
 		defer server.Close()
+
 		host := strings.TrimSuffix(name, ".test")
 		b.apply(ingressOf(host, host+" Prefix / a", "auth-url=https://"+name+"/check/ann/pw"))
 	}
+
 	b.expectAnswers("http://judge/ => 401", "http://judge/ Authorization:Basic+YW5uOng= => 401",
 		"http://judge/ "+annLogin+" => a",
 		"http://forger/ "+annLogin+" => 500")
@@ -104,6 +109,7 @@ func TestKeyIsHashedToASubsetOfEndpoints(t *testing.T) {
 		"upstream-hash-by=$arg_id", "upstream-hash-by-subset=true", "upstream-hash-by-subset-size=3"))
 	b.client.DisableKeepAlives = false
 	defer b.client.CloseIdleConnections()
+
 	all := map[string]bool{}
 	for id := range 8 {
 		seen := map[string]bool{}
@@ -115,6 +121,7 @@ func TestKeyIsHashedToASubsetOfEndpoints(t *testing.T) {
 			t.Errorf("key %d went to %v", id, seen)
 		}
 	}
+
 	if len(all) == 3 {
 		t.Errorf("all keys went to %v", all)
 	}
@@ -137,9 +144,11 @@ func TestSameSiteOfSessions(t *testing.T) {
 		return ingressOf(host, host+" Prefix / a",
 			append(annotations, "affinity=cookie", "session-cookie-expires=90", "session-cookie-max-age=90")...)
 	}
+
 	b.apply(sticky("strict", "session-cookie-samesite=Strict") +
 		sticky("none", "session-cookie-samesite=None", "session-cookie-secure=true",
 			"session-cookie-conditional-samesite-none=true"))
+
 	const old, mac = "http://none/ User-Agent:Mozilla/5.0+", "(Macintosh;+Intel+Mac+OS+X+10_14_6)+"
 	for request, want := range map[string]string{
 		"http://strict/ User-Agent:Chrome/60.0":            "; SameSite=Strict",

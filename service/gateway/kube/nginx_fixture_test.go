@@ -22,6 +22,7 @@ func annotated(document string, annotations ...string) string {
 		}
 		all[name] = value
 	}
+
 	return strings.Replace(document, "metadata: {",
 		fmt.Sprintf("metadata: {annotations: %s, ", must(json.Marshal(all))), 1)
 }
@@ -61,6 +62,7 @@ func newNginxTestbed(t *testing.T, options Options) *testbed {
 	b := newTestbed(t, options)
 	b.startServices("a", "b", "c")
 	b.trustAuthority()
+
 	// It answers with the headers that the path names, or with the length and the body.
 	b.startHandler("echo", func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
@@ -69,6 +71,7 @@ func newNginxTestbed(t *testing.T, options Options) *testbed {
 		}
 		fmt.Fprint(w, strings.Join(r.Header.Values(r.URL.Path[1:]), "|"))
 	})
+
 	// It admits who has the header Token.
 	b.startHandler("login", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("User", r.Host+r.RequestURI+" "+r.Header.Get("X-Original-Method")+" "+
@@ -77,6 +80,7 @@ func newNginxTestbed(t *testing.T, options Options) *testbed {
 			w.WriteHeader(http.StatusUnauthorized)
 		}
 	})
+
 	return b
 }
 
@@ -88,6 +92,7 @@ func (b *testbed) startHandler(name string, handler http.HandlerFunc) {
 	server.Protocols.SetUnencryptedHTTP2(true)
 	go server.Serve(must(host.Listen(b.t.Context(), "tcp", ":8080")))
 	b.t.Cleanup(func() { server.Close() })
+
 	service := newService("default/" + name)
 	service.Slices = []*clusterparts.EndpointSlice{{
 		Namespace: "default", Name: name, Service: name, Ports: []clusterparts.EndpointPort{{Name: "http", Port: 8080}},

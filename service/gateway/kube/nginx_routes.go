@@ -26,16 +26,19 @@ func (a *annotationSet) readRouteSettings(isNginx bool) gateway.Route {
 	if read, send := a.seconds("proxy-read-timeout"), a.seconds("proxy-send-timeout"); read+send > 0 {
 		route.Timeouts.Idle = max(cmp.Or(read, time.Minute), send)
 	}
+
 	buffering := a.choice("proxy-request-buffering", "", "on", "off")
 	if buffering == "on" || buffering == "" && isNginx {
 		route.BufferRequestBody = math.MaxInt64
 	}
+
 	if headers := a.entries("custom-headers"); headers != nil {
 		changes := (&gateway.HeaderChanges{Set: headers})
 		if a.isServable("custom-headers", gateway.Route{ResponseHeaders: changes}) {
 			route.ResponseHeaders = changes
 		}
 	}
+
 	return route
 }
 
@@ -43,12 +46,14 @@ func (a *annotationSet) readCORS() *gateway.CORS {
 	if !a.flag("enable-cors", false) {
 		return nil
 	}
+
 	listOr := func(name, byDefault string) []string {
 		if list := a.list(name); len(list) > 0 {
 			return list
 		}
 		return strings.Fields(byDefault)
 	}
+
 	cors := &gateway.CORS{
 		OneLabelWildcards: true,
 		Methods:           listOr("cors-allow-methods", "GET PUT POST DELETE PATCH OPTIONS"),
@@ -62,12 +67,14 @@ func (a *annotationSet) readCORS() *gateway.CORS {
 			cors.Origins = append(cors.Origins, origin)
 		}
 	}
+
 	// nginx answers with a literal "*", for which browsers send no credentials. The gateway names the origin, for which
 	// they would.
 	cors.Credentials = a.flag("cors-allow-credentials", true) && !slices.Contains(cors.Origins, "*")
 	if !a.isServable("enable-cors", gateway.Route{CORS: cors}) {
 		return nil
 	}
+
 	return cors
 }
 
@@ -79,12 +86,14 @@ func (a *annotationSet) readRetry() *gateway.Retry {
 	if tries == 1 || slices.Contains(conditions, "off") {
 		return &gateway.Retry{Attempts: -1}
 	}
+
 	retry := &gateway.Retry{Attempts: max(0, tries-1), NonIdempotent: slices.Contains(conditions, "non_idempotent")}
 	for _, condition := range conditions {
 		if status, _ := strconv.Atoi(strings.TrimPrefix(condition, "http_")); status >= 400 && status <= 599 {
 			retry.Statuses = append(retry.Statuses, status)
 		}
 	}
+
 	return retry
 }
 
@@ -92,6 +101,7 @@ func (a *annotationSet) readAffinity() *gateway.StickyCookie {
 	if a.choice("affinity", "", "cookie") == "" {
 		return nil
 	}
+
 	lifetime := cmp.Or(a.seconds("session-cookie-max-age"), a.seconds("session-cookie-expires"))
 	cookie := &gateway.StickyCookie{
 		Name:       cmp.Or(a.text("session-cookie-name"), "INGRESSCOOKIE"),
@@ -110,6 +120,7 @@ func (a *annotationSet) readAffinity() *gateway.StickyCookie {
 	if !a.isServable("affinity", gateway.Route{Sticky: cookie}) {
 		return nil
 	}
+
 	return cookie
 }
 
@@ -117,19 +128,23 @@ func (a *annotationSet) readMirrors() []gateway.Mirror {
 	if a.text("mirror-target") == "" {
 		return nil
 	}
+
 	backend, err := a.backendOfURL(a.text("mirror-target"), "")
 	if err != nil {
 		a.reject("mirror-target", "%v", err)
 		return nil
 	}
+
 	if a.choice("mirror-request-body", "on", "off") == "off" {
 		a.reject("mirror-request-body", "a copy would have the body, so none is sent")
 		return nil
 	}
+
 	backend.Rewrite.Host = cmp.Or(a.text("mirror-host"), backend.Rewrite.Host)
 	if mirrors := []gateway.Mirror{{Backend: backend}}; a.isServable("mirror-target", gateway.Route{Mirrors: mirrors}) {
 		return mirrors
 	}
+
 	return nil
 }
 
@@ -142,15 +157,18 @@ func (a *annotationSet) readRedirect() *gateway.Redirect {
 	if a.text(name) == "" {
 		return nil
 	}
+
 	if code := a.number(name+"-code", status); slices.Contains([]int{301, 302, 303, 307, 308}, code) {
 		status = code
 	} else {
 		a.reject(name+"-code", "must be 301, 302, 303, 307 or 308")
 	}
+
 	redirect := (&gateway.Redirect{Status: status, URL: a.template(name)})
 	if a.isServable(name, gateway.Route{Redirect: redirect}) {
 		return redirect
 	}
+
 	return nil
 }
 
@@ -168,6 +186,7 @@ func (a *annotationSet) readRewrite() (*gateway.Rewrite, *gateway.Redirect) {
 	default:
 		target += "$is_args$args"
 	}
+
 	route := gateway.Route{Rewrite: &gateway.Rewrite{Target: gateway.Template(target)}}
 	scheme, _, isURL := strings.Cut(target, "://")
 	if isURL && slices.Contains([]string{"http", "https", "${scheme}"}, scheme) {
@@ -178,9 +197,11 @@ func (a *annotationSet) readRewrite() (*gateway.Rewrite, *gateway.Redirect) {
 			route.Rewrite.Headers = headers
 		}
 	}
+
 	if !a.isServable("rewrite-target", route) {
 		return nil, nil
 	}
+
 	return route.Rewrite, route.Redirect
 }
 
@@ -190,14 +211,17 @@ func (a *annotationSet) readAppRoot() *gateway.Redirect {
 	if root == "" {
 		return nil
 	}
+
 	if root[0] != '/' {
 		a.reject("app-root", `must begin with "/"`)
 		return nil
 	}
+
 	redirect := (&gateway.Redirect{URL: "$scheme://$http_host" + root})
 	if a.isServable("app-root", gateway.Route{Redirect: redirect}) {
 		return redirect
 	}
+
 	return nil
 }
 
@@ -206,12 +230,14 @@ func (a *annotationSet) readUpstreamHost(s *ingressService) string {
 	if a.text("upstream-vhost") == "" || s == nil {
 		return ""
 	}
+
 	port := cmp.Or(s.Port.Name, strconv.Itoa(int(s.Port.Number)))
 	host := a.expand(a.text("upstream-vhost"), map[string]string{"service_name": s.Name, "service_port": port})
 	if host == "${host}" || host == "${http_host}" ||
 		!a.isServable("upstream-vhost", gateway.Route{Rewrite: &gateway.Rewrite{Host: host}}) {
 		return ""
 	}
+
 	return host
 }
 
@@ -221,6 +247,7 @@ func (a *annotationSet) readBackendSettings() (backend gateway.Backend) {
 	if strings.HasPrefix(protocol, "GRPC") {
 		backend.Protocol = gateway.HTTP2
 	}
+
 	if protocol == "FCGI" {
 		backend.FastCGI = &gateway.FastCGI{
 			Index:  a.text("fastcgi-index"),
@@ -229,6 +256,7 @@ func (a *annotationSet) readBackendSettings() (backend gateway.Backend) {
 	} else if strings.HasSuffix(protocol, "S") || a.flag("secure-backends", false) || a.flag("ssl-passthrough", false) {
 		backend.TLS = a.readBackendTLS()
 	}
+
 	if key := a.template("upstream-hash-by"); key != "" {
 		balance := &gateway.Balance{HashBy: gateway.RequestKey{Template: key}}
 		if a.flag("upstream-hash-by-subset", false) {
@@ -242,6 +270,7 @@ func (a *annotationSet) readBackendSettings() (backend gateway.Backend) {
 	} else if a.choice("load-balance", "ewma", "round_robin") == "round_robin" {
 		backend.Balance = &gateway.Balance{Algorithm: gateway.RoundRobin}
 	}
+
 	return backend
 }
 
@@ -254,19 +283,23 @@ func (a *annotationSet) readBackendTLS() *gateway.BackendTLS {
 		if err == nil && !settings.InsecureSkipVerify {
 			settings.RootCAs, err = secret.authorities()
 		}
+
 		if err == nil && len(secret.data["tls.crt"]) > 0 {
 			pair, pairErr := secret.keyPair()
 			settings.Certificate, err = &pair, pairErr
 		}
+
 		if err != nil {
 			a.reject("proxy-ssl-secret", "%v", err)
 			return &gateway.BackendTLS{}
 		}
 	}
+
 	if settings.ServerName != "" &&
 		!a.isServable("proxy-ssl-name", gateway.Route{Backends: []gateway.Backend{{Service: "a/b", TLS: settings}}}) {
 		settings.ServerName = ""
 	}
+
 	return settings
 }
 
@@ -294,20 +327,24 @@ func (a *annotationSet) readCanary() *canaryRule {
 			a.refusals[refusals].reason)
 		return &canaryRule{total: 1}
 	}
+
 	c := &canaryRule{weight: a.number("canary-weight", 0), total: max(100, a.number("canary-weight-total", 100))}
 	c.weight = min(c.weight, c.total)
 	if c.total > 1_000_000 {
 		c.weight, c.total = int(int64(c.weight)*1_000_000/int64(c.total)), 1_000_000
 	}
+
 	choose := func(annotation, name string, isCanary bool, match gateway.Match) {
 		if a.isServable(annotation, gateway.Route{Matches: []gateway.Match{match}}) {
 			c.choices = append(c.choices, canaryChoice{name, match, isCanary})
 		}
 	}
+
 	header := func(m gateway.ValueMatch) gateway.Match {
 		m.Name = a.text("canary-by-header")
 		return gateway.Match{Headers: []gateway.ValueMatch{m}}
 	}
+
 	switch value, pattern := a.text("canary-by-header-value"), a.text("canary-by-header-pattern"); {
 	case a.text("canary-by-header") == "":
 	case value != "":
@@ -319,6 +356,7 @@ func (a *annotationSet) readCanary() *canaryRule {
 		choose("canary-by-header", "header", true, header(gateway.ValueMatch{Value: "always"}))
 		choose("canary-by-header", "header-never", false, header(gateway.ValueMatch{Value: "never"}))
 	}
+
 	if name := a.text("canary-by-cookie"); name != "" {
 		choose("canary-by-cookie", "cookie", true, gateway.Match{
 			Cookies: []gateway.ValueMatch{{Name: name, Value: "always"}},
@@ -327,5 +365,6 @@ func (a *annotationSet) readCanary() *canaryRule {
 			Cookies: []gateway.ValueMatch{{Name: name, Value: "never"}},
 		})
 	}
+
 	return c
 }

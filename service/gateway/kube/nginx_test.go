@@ -25,6 +25,7 @@ func TestRedirectsToHTTPS(t *testing.T) {
 	secure := func(name string, annotations ...string) string {
 		return withTLS(ingressOf(name, name+".test Prefix / a", annotations...), "tls")
 	}
+
 	b.apply(secretDocument("default", "tls", "*.test") + secure("asked", "ssl-redirect=true") +
 		secure("nginx", "proxy-buffering=on") +
 		secure("lifted", "ssl-redirect=false") + secure("plain") +
@@ -32,11 +33,13 @@ func TestRedirectsToHTTPS(t *testing.T) {
 		ingressOf("sibling", "plain.test Prefix /b b", "ssl-redirect=true") +
 		ingressOf("no-tls", "no-tls.test Prefix / a", "ssl-redirect=true") +
 		ingressOf("solver", "asked.test Exact "+acmePath+"/token c", "whitelist-source-range=0.0.0.0/0,::/0"))
+
 	b.expectAnswers("http://asked.test/ => 308", "https://asked.test/ => a", "http://nginx.test/ => 308",
 		"http://lifted.test/ => a",
 		"http://plain.test/ => a", "http://plain.test/b => 308", "http://harbor.test/ => 308",
 		"http://no-tls.test/ => a",
 		"http://asked.test"+acmePath+"/token => c")
+
 	b.expectFacts("warning Ingress default/plain spec.tls", "!warning Ingress default/lifted",
 		"!warning Ingress default/solver")
 }
@@ -52,6 +55,7 @@ func TestDefaultAnnotations(t *testing.T) {
 		"http://public/ => a",
 		"http://plain.test"+acmePath+"/token => c")
 	b.expectFacts("!warning")
+
 	for _, options := range []Options{
 		{DefaultAnnotations: map[string]string{"server-snippet": "x"}},
 		{Waive: []string{"auth-url"}},
@@ -71,6 +75,7 @@ func TestGuardsInTheControllersConfigMapAreNamed(t *testing.T) {
 		"enable-modsecurity": "false",
 		"use-gzip":           "true",
 	}
+
 	b.apply(dataDocument(kindConfigMap, "ingress-nginx-controller", settings) + ingressOf("i", "shop Prefix / a",
 		"enable-global-auth=true"))
 	b.expectAnswers("http://shop/ => 500")
@@ -95,6 +100,7 @@ func TestExpressionsAndRewrites(t *testing.T) {
 		ingressOf("letters", "letters ImplementationSpecific /a a", "proxy-buffering=on") +
 		ingressOf("bare", "pre Prefix /y c") + ingressOf("slash", "pre Prefix /y/ b") +
 		ingressOf("same", "letters Prefix /b b", "rewrite-target=/b"))
+
 	b.expectHeader("Request", "http://shop/app => GET shop/", "http://shop/APP/a/b?c=d => GET shop/a/b?c=d",
 		"http://shop/apps => ",
 		"http://shop/private/key => GET shop/public/", "http://shop/p/a&b?c => GET a.default/index.php?p=a%26b&c",
@@ -113,6 +119,7 @@ func TestRedirectAnnotations(t *testing.T) {
 		ingressOf("away", "away Prefix / none", "temporal-redirect=https://new/page") +
 		ingressOf("root", "www.shop Prefix / a",
 			"app-root=/app", "from-to-www-redirect=true", "server-alias=store, away"))
+
 	b.expectAnswers("http://moved/ => 308", "http://away/ => 302", "http://www.shop/ => 302", "http://shop/ => 308",
 		"http://store/app => a")
 	b.expectHeader("Location", "http://moved/a?b => https://new/a?b", "http://away/a?b => https://new/page",
@@ -137,12 +144,14 @@ func TestAuthenticationAnnotations(t *testing.T) {
 		ingressOf("office", "office Prefix / a",
 			"whitelist-source-range="+b.net.Host("client").Addr().String(), loginURL, "satisfy=any") +
 		ingressOf("rate", "rate Prefix / a", "limit-rpm=1", "limit-burst-multiplier=1"))
+
 	b.expectAnswers("http://file/ "+annLogin+" => a", "http://map/ "+annLogin+" => a",
 		"http://file/ Authorization:Basic+YW5uOng= => 401",
 		"http://service/User?q Token:t => login.default.svc.cluster.local/?a=service GET http://service/User?q",
 		"http://service/Role Token:t Role:admin => ", "http://login/User Token:t => login/auth GET http://login/User",
 		"http://login.any/ Token:t => 500",
 		"http://office/ => a", "http://rate/ => a", "http://rate/ => a", "http://rate/ => 429")
+
 	b.expectHeader("Www-Authenticate", `http://file/ => Basic realm="Staff only"`)
 	b.expectHeader("Location", "http://service/a?b => https://service/start?rd=http://service%2Fa%3Fb",
 		"http://login/a => https://sso/?rd=%2Fa")
@@ -156,6 +165,7 @@ func TestCanaries(t *testing.T) {
 		return ingressOf(host+"-canary", host+" Prefix / b", append(annotations, "canary=true")...) +
 			ingressOf(host+"-main", host+" Prefix / a")
 	}
+
 	b.apply(pair("none", "canary-weight=0") +
 		pair("all", "canary-weight=1000", "canary-weight-total=1000", "canary-by-header=H", "canary-by-cookie=c") +
 		pair("value", "canary-by-header=H", "canary-by-header-value=v", "canary-by-cookie=c") +
@@ -166,6 +176,7 @@ func TestCanaries(t *testing.T) {
 		ingressOf("a-typo", "typo Prefix / b", "canary=yes") + ingressOf("typo", "typo Prefix / a") +
 		ingressOf("guarded", "guarded Prefix / a", loginURL) + ingressOf("trial", "guarded Prefix / b",
 		"canary=true", "canary-by-header=H"))
+
 	b.expectAnswers("http://none/ => a", "http://all/ => b", "http://all/ H:never => a",
 		"http://all/ Cookie:c=never => a",
 		"http://all/ H:always Cookie:c=never => b", "http://all/ H:never Cookie:c=always => a",
@@ -174,14 +185,17 @@ func TestCanaries(t *testing.T) {
 		"http://kong/ => 500",
 		"http://alone/ => 404", "http://typo/ => a", "http://guarded/ H:always => 401",
 		"http://guarded/ H:always Token:t => b")
+
 	seen := map[string]bool{}
 	for range 40 {
 		answer, _ := b.send("http://half/")
 		seen[answer] = true
 	}
+
 	if !maps.Equal(seen, map[string]bool{"a": true, "b": true}) {
 		t.Errorf("half of the requests: %v", seen)
 	}
+
 	b.expectFacts("warning Ingress default/alone spec.rules[0].http.paths[0].path", "!warning Ingress default/none")
 }
 
@@ -193,10 +207,12 @@ func TestAffinityAndHashing(t *testing.T) {
 		"session-cookie-samesite=None", "session-cookie-secure=true") + ingressOf("hash", "hash Prefix / many",
 		"upstream-hash-by=$arg_id$host"))
 	_, first := b.send("http://cookie/app")
+
 	cookie, attributes, _ := strings.Cut(first.Header.Get("Set-Cookie"), "; ")
 	if !strings.HasPrefix(cookie, "route=") || attributes != "Path=/app; Max-Age=60; HttpOnly; Secure; SameSite=None" {
 		t.Errorf("the cookie is %s; %s", cookie, attributes)
 	}
+
 	_, hashed := b.send("http://hash/?id=1")
 	for i := range 6 {
 		b.expectHeader("Endpoint", "http://cookie/app Cookie:"+cookie+" => "+first.Header.Get("Endpoint"),
@@ -235,6 +251,7 @@ func TestBodiesAreGatheredAndBounded(t *testing.T) {
 	b := newNginxTestbed(t, Options{})
 	b.apply(ingressOf("a", "on Prefix / echo", "proxy-body-size=1k") + ingressOf("b", "off Prefix / echo",
 		"proxy-request-buffering=off"))
+
 	for _, c := range [][3]string{
 		{"on", "hello", "200 5 hello"},
 		{"off", "hello", "200 -1 hello"},
@@ -251,6 +268,7 @@ func TestTimeoutsOfManifests(t *testing.T) {
 		return plainGateway + routeDocument("HTTPRoute r",
 			"rules: [{timeouts: {"+timeouts+"}, backendRefs: [{name: a, port: 80}]}]")
 	}
+
 	for manifests, want := range map[string]time.Duration{
 		ingressOf("i", "x Prefix / a", "proxy-read-timeout=600"):                        10 * time.Minute,
 		ingressOf("i", "x Prefix / a", "proxy-read-timeout=5", "proxy-send-timeout=10"): 10 * time.Second,
@@ -278,9 +296,11 @@ func TestProtocolsOfBackends(t *testing.T) {
 	b.startService("default/secure", 1, &tls.Config{
 		Certificates: []tls.Certificate{issueKeyPair("inner.test", "through.test")},
 	})
+
 	b.startHandler("grpc", func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, r.Proto, " ", r.Header.Get("Content-Type"))
 	})
+
 	verified := []string{"backend-protocol=HTTPS", "proxy-ssl-secret=default/ca", "proxy-ssl-verify=on"}
 	b.apply(authorityDocument() + ingressOf("https", "https Prefix / secure", "backend-protocol=https") +
 		ingressOf("plain", "plain Prefix / a", "backend-protocol=HTTPS") + ingressOf("auto", "auto Prefix / a",
@@ -295,11 +315,13 @@ func TestProtocolsOfBackends(t *testing.T) {
 		ingressOf("through", "through.test Prefix / secure", "ssl-passthrough=true") +
 		ingressOf("bypass", "bypass.test Prefix / secure", "ssl-passthrough=true") +
 		ingressOf("admin", "bypass.test Prefix /admin a", loginURL))
+
 	b.expectAnswers("http://https/ => secure", "http://plain/ => 503", "http://auto/ => 500", "http://right/ => secure",
 		"http://wrong/ => 503",
 		"http://grpc/ => HTTP/2.0 ", "https://through.test/ => secure", "http://through.test/ => secure",
 		"https://bypass.test/admin => error",
 		"http://bypass.test/ => 500", "http://older/ => secure", "http://clear/ => 503")
+
 	for _, url := range []string{"http://grpc/s/m", "http://x:81/s/m"} {
 		got := b.post(url, "x", "Content-Type", "application/grpc-web")
 		if !strings.HasPrefix(got, "200 HTTP/2.0 application/grpc") ||
@@ -314,9 +336,11 @@ func TestFastCGIFromAManifest(t *testing.T) {
 	host := b.net.Host("php")
 	listener := must(host.Listen(t.Context(), "tcp", ":9000"))
 	defer listener.Close()
+
 	go fcgi.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, fcgi.ProcessEnv(r)["SCRIPT_FILENAME"], " ", r.ContentLength)
 	}))
+
 	service := newService("default/php")
 	service.Slices = []*clusterparts.EndpointSlice{{
 		Namespace: "default",
@@ -328,6 +352,7 @@ func TestFastCGIFromAManifest(t *testing.T) {
 	if err := b.SetService(service); err != nil {
 		t.Fatal(err)
 	}
+
 	b.apply(dataDocument(kindConfigMap, "params", map[string]string{"SCRIPT_FILENAME": "/www$fastcgi_script_name"}) +
 		ingressOf("php", "php Prefix / php",
 			"backend-protocol=FCGI", "fastcgi-index=index.php", "fastcgi-params-configmap=params"))
@@ -348,8 +373,10 @@ func TestExternalNameIsTheOperatorsChoice(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		b.apply(strings.Replace(ingressOf(name, name+" Prefix / "+name), "number: 80", "number: 8080", 1))
 	}
+
 	b.expectAnswers("http://allowed/A A:outside => outside", "http://other/ => 500")
 }
 
@@ -381,6 +408,7 @@ func TestMirrorTarget(t *testing.T) {
 func TestManualListsTheAnnotations(t *testing.T) {
 	var table strings.Builder
 	table.WriteString("| annotation | it is | what differs |\n|---|---|---|\n")
+
 	count := 0
 	for _, row := range nginxAnnotations {
 		names := strings.Fields(row.names)
@@ -388,6 +416,7 @@ func TestManualListsTheAnnotations(t *testing.T) {
 		fmt.Fprintf(&table, "| `%s` | %s | %s |\n",
 			strings.Join(names, "`, `"), row.treatment, strings.ReplaceAll(row.remark, "$", `\$`))
 	}
+
 	if count != len(annotationRows()) {
 		t.Error("an annotation is in two rows")
 	}
@@ -421,6 +450,7 @@ func mixAnnotations(t *testing.T, secrets []Object, seed uint64) {
 		{"default-backend", "a"},
 		{"custom-http-errors", "404"},
 	}
+
 	var shown []string
 	for i := range 3 {
 		annotations := map[string]string{}
@@ -430,10 +460,12 @@ func mixAnnotations(t *testing.T, secrets []Object, seed uint64) {
 				"$x", "/$1", "/a?", "(", "*", "ca", "users", "tls", "http://a", "https://$host:1", "http://[::1]",
 				"http://a%", "::/0", "Host", "FCGI", "a;")
 		}
+
 		for range random.IntN(4) {
 			pair := leading[random.IntN(len(leading))]
 			annotations[nginxPrefix+pair[0]] = pair[1]
 		}
+
 		backend := `{"service": {"name": "a", "port": {"number": 80}}}`
 		rule := func() string {
 			return fmt.Sprintf(`{"host": %q, "http": {"paths": [{"pathType": %q, "path": %q, "backend": %s}]}}`,
@@ -442,17 +474,20 @@ func mixAnnotations(t *testing.T, secrets []Object, seed uint64) {
 				pick("/", "/", "/a", "/a/", "/a(", "/a?*", "/..", "/%00*", "//*", "/é*", "/~", "/a;b", `/\`, acmePath),
 				backend)
 		}
+
 		text := fmt.Sprintf(`{"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "i%d", "annotations": %s},
 			"spec": {%s"rules": [%s, %s]}}`, i, must(json.Marshal(annotations)),
 			pick("", `"defaultBackend": `+backend+",", `"tls": [{"secretName": "tls"}],`), rule(), rule())
 		o, _ := Decode([]byte(text))
 		objects, shown = append(objects, o), append(shown, text)
 	}
+
 	defer func() {
 		if t.Failed() {
 			t.Log(strings.Join(shown, "\n"))
 		}
 	}()
+
 	options := Options{
 		ClassName:        "ours",
 		IngressListeners: ingressListeners[random.IntN(2):],

@@ -90,12 +90,14 @@ func (a *annotationSet) size(name string) int64 {
 	if text == "" {
 		return 0
 	}
+
 	shift := 10 * (1 + strings.IndexByte("kmg", text[len(text)-1]))
 	n, err := strconv.ParseUint(text[:len(text)-min(1, shift)], 10, 63)
 	if err != nil || n > math.MaxInt64>>shift {
 		a.reject(name, "must be a size such as 8m")
 		return 0
 	}
+
 	return int64(n << shift)
 }
 
@@ -119,12 +121,14 @@ func (a *annotationSet) ranges(names ...string) (ranges []netip.Prefix) {
 			}
 			ranges = append(ranges, p)
 		}
+
 		if len(ranges) > 0 {
 			break
 		} else if a.text(name) != "" {
 			a.reject(name, "has no range")
 		}
 	}
+
 	return ranges
 }
 
@@ -134,6 +138,7 @@ func (a *annotationSet) expand(text string, known map[string]string) string {
 		if value, has := known[name]; has {
 			return value
 		}
+
 		switch name {
 		case "namespace":
 			return a.object.namespace
@@ -152,6 +157,7 @@ func (a *annotationSet) expand(text string, known map[string]string) string {
 		case "binary_remote_addr", "the_real_ip":
 			name = "remote_addr"
 		}
+
 		return "${" + name + "}"
 	})
 }
@@ -167,13 +173,16 @@ func (a *annotationSet) material(kind, reference string) (*keyMaterial, error) {
 	if namespace, name, isQualified := strings.Cut(reference, "/"); isQualified {
 		id.namespace, id.name = namespace, name
 	}
+
 	if id.namespace != a.object.namespace {
 		return nil, fmt.Errorf("%v is in another namespace", id)
 	}
+
 	material, found := a.translator.validBody(id).(*keyMaterial)
 	if !found {
 		return nil, fmt.Errorf("%v does not exist", id)
 	}
+
 	return material, nil
 }
 
@@ -182,15 +191,18 @@ func (a *annotationSet) entries(name string) map[string]string {
 	if a.text(name) == "" {
 		return nil
 	}
+
 	material, err := a.material(kindConfigMap, a.text(name))
 	if err != nil {
 		a.reject(name, "%v", err)
 		return nil
 	}
+
 	entries := make(map[string]string, len(material.data))
 	for key, value := range material.data {
 		entries[key] = strings.TrimSpace(string(value))
 	}
+
 	return entries
 }
 
@@ -201,17 +213,21 @@ func (a *annotationSet) backendOfURL(url, ruleHost string) (backend gateway.Back
 	if scheme != "http" && scheme != "https" {
 		return backend, errors.New("must begin with http:// or https://")
 	}
+
 	end := strings.IndexAny(strings.Replace(rest, "${request_uri}", "/", 1)+"/", "/?")
 	authority := strings.ToLower(a.expand(rest[:end], map[string]string{"host": ruleHost, "http_host": ruleHost}))
+
 	host, portText, err := net.SplitHostPort(authority)
 	if err != nil {
 		host, portText = strings.Trim(authority, "[]"), map[string]string{"http": "80", "https": "443"}[scheme]
 	}
+
 	host = strings.TrimSuffix(host, ".")
 	port, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil || port == 0 || host == "" || host[0] == '*' || checkNotIP(host) == "" && checkHostname(host) != "" {
 		return backend, errors.New("must have a host and port that are the same for all requests")
 	}
+
 	backend, err = a.translator.backendOfHost(a.object, host, uint16(port))
 	if err != nil {
 		return backend, err
@@ -220,13 +236,16 @@ func (a *annotationSet) backendOfURL(url, ruleHost string) (backend gateway.Back
 		// A Service rarely has a public certificate, and ingress-nginx verifies none.
 		backend.TLS = &gateway.BackendTLS{ServerName: host, InsecureSkipVerify: backend.Service != ""}
 	}
+
 	if strings.Contains(host, ":") {
 		host = "[" + host + "]"
 	}
+
 	target := rest[end:]
 	if !strings.HasPrefix(target, "${request_uri}") {
 		target = "/" + strings.TrimPrefix(target, "/")
 	}
+
 	backend.Rewrite = &gateway.Rewrite{Host: host, Target: gateway.Template(target)}
 	return backend, nil
 }
@@ -243,9 +262,11 @@ func (t *translator) backendOfHost(o *object, host string, port uint16) (gateway
 			return backend, nil
 		}
 	}
+
 	if !t.mayCall(host) {
 		return gateway.Backend{},
 			fmt.Errorf("%s is not a Service, nor among the external hosts that the operator allows", host)
 	}
+
 	return gateway.Backend{Addrs: []string{net.JoinHostPort(host, strconv.Itoa(int(port)))}}, nil
 }

@@ -189,6 +189,7 @@ func Decode(data []byte) (Object, error) { return DecodeAs("", "", data) }
 func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 	given, faults := manifest.Kind(data)
 	errs := validation.FieldErrors{Object: "manifest", Faults: faults}
+
 	typ := cmp.Or(given, manifest.TypeMeta{APIVersion: apiVersion, Kind: kind})
 	schema, known := schemas[typ.Kind]
 	if len(faults) == 0 && !known {
@@ -197,9 +198,11 @@ func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 		}
 		errs.Addf("kind", "is %q; must be one of %s", typ.Kind, strings.Join(Kinds(), ", "))
 	}
+
 	if len(errs.Faults) > 0 {
 		return Object{}, errs.Err()
 	}
+
 	root := field{decoding: &decoding{faults: &errs.Faults, apiVersion: typ.APIVersion}}
 	requireOneOf(root.child("apiVersion"), typ.APIVersion, schema.apiVersions...)
 	meta, body := schema.decodeBody(data, root)
@@ -210,6 +213,7 @@ func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 	if meta.CreationTimestamp != nil {
 		o.created = *meta.CreationTimestamp
 	}
+
 	errs.Object = o.String()
 	o.err = errs.Err()
 	if o.err == nil {
@@ -217,6 +221,7 @@ func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 	} else {
 		o.remains = readRemains(body, data, errs.Faults)
 	}
+
 	return Object{o}, o.err
 }
 
@@ -227,6 +232,7 @@ func compactManifest(data []byte, given, typ manifest.TypeMeta) []byte {
 		_ = json.Compact(&compact, data) // it has been parsed before
 		return bytes.Clone(compact.Bytes())
 	}
+
 	var members map[string]json.RawMessage
 	_ = json.Unmarshal(data, &members)
 	members["apiVersion"], _ = json.Marshal(typ.APIVersion)
@@ -246,12 +252,14 @@ func (m *metadata) validate(f field, clusterScoped bool) {
 	if m.Generation < 0 {
 		f.child("generation").refuse("must not be negative")
 	}
+
 	if clusterScoped {
 		m.Namespace = "" // as the API server does
 	} else {
 		m.Namespace = cmp.Or(m.Namespace, "default")
 		f.child("namespace").check(manifest.DNSLabel(m.Namespace))
 	}
+
 	validateLabels(f.child("labels"), m.Labels)
 }
 
@@ -263,12 +271,14 @@ func decodeSpec[S any, P validator[S]](data []byte, root field) (*metadata, any)
 		Spec     *S              `json:"spec"`
 		Status   manifest.Unread `json:"status"`
 	}
+
 	root.decodeStrictly(data, &document)
 	if document.Spec == nil {
 		root.child("spec").refuse("is required")
 		root.markUndecoded("spec")
 		document.Spec = new(S)
 	}
+
 	P(document.Spec).validate(root.child("spec"))
 	return &document.Metadata, document.Spec
 }

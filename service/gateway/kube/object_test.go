@@ -23,6 +23,7 @@ func TestDecodeNamesEachFault(t *testing.T) {
 	filter := func(filter string) string { return rule("filters: [{" + filter + "}]") }
 	listener := func(l string) string { return gatewayDocument("gw", "listeners: [{name: l, port: 80, "+l+"}]") }
 	ingress := func(path string) string { return document("Ingress i", "rules: [{http: {paths: [{"+path+"}]}}]") }
+
 	const r, f, l, p = "spec.rules[0].", "spec.rules[0].filters[0].", "spec.listeners[0].",
 		"spec.rules[0].http.paths[0]."
 	const backend, ca = "backend: {service: {name: a, port: {number: 80}}}",
@@ -140,10 +141,12 @@ func TestObjectsSurviveJSON(t *testing.T) {
 		}
 		kinds = append(kinds, o.Kind())
 	}
+
 	slices.Sort(kinds)
 	if !slices.Equal(slices.Compact(kinds), Kinds()) {
 		t.Errorf("the test covers %v, not all of %v", kinds, Kinds())
 	}
+
 	invalid, _ := Decode([]byte(`{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "date": 1}`))
 	for _, o := range []Object{{}, invalid} {
 		if data, err := json.Marshal(o); err == nil {

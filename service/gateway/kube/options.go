@@ -91,15 +91,18 @@ func checkOptions(o Options) (Options, error) {
 	if o.ClassName != "" {
 		errs.Check("ClassName", manifest.DNSSubdomain(o.ClassName))
 	}
+
 	o.Advertise = slices.Clone(o.Advertise)
 	if len(o.Advertise) > maxStatusEntries {
 		errs.Addf("Advertise", "must have at most %d elements", maxStatusEntries)
 	}
+
 	for i, address := range o.Advertise {
 		if checkNotIP(address) == "" && manifest.DNSSubdomain(address) != "" {
 			errs.Addf(indexPath("Advertise", i), "is %q; must be an IP address or a host name", address)
 		}
 	}
+
 	o.Waive, o.ExternalHosts, o.DefaultAnnotations =
 		slices.Clone(o.Waive), slices.Clone(o.ExternalHosts), maps.Clone(o.DefaultAnnotations)
 	for i, waiver := range o.Waive {
@@ -109,6 +112,7 @@ func checkOptions(o Options) (Options, error) {
 				"is %q; must be a whole annotation or Kind.group, which @namespace/name may follow", waiver)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(o.DefaultAnnotations)) {
 		treatment := annotationRows()[name].treatment
 		if treatment != guard && treatment != honoured || strings.HasPrefix(name, "canary") {
@@ -116,11 +120,13 @@ func checkOptions(o Options) (Options, error) {
 				"must be the name, without its prefix, of an annotation that is honoured")
 		}
 	}
+
 	for i, host := range o.ExternalHosts {
 		if host != "*" && checkNotIP(host) == "" && checkHostname(host) != "" {
 			errs.Addf(indexPath("ExternalHosts", i), `is %q; must be a host name, an IP address or "*"`, host)
 		}
 	}
+
 	o.IngressListeners = slices.Clone(o.IngressListeners)
 	for i := range o.IngressListeners {
 		l := &o.IngressListeners[i]
@@ -132,6 +138,7 @@ func checkOptions(o Options) (Options, error) {
 		}
 		l.Name = cmp.Or(l.Name, kindIngress+"/"+l.Addr+"/"+l.Host)
 	}
+
 	_, err := gateway.NewRoutes(gateway.Spec{Listeners: o.IngressListeners})
 	errs.AddErrors("Ingress", err) // its paths begin with "Listeners"
 	return o, errs.Err()

@@ -38,6 +38,7 @@ func (t *translator) indexPolicies() {
 			t.warnOfKeys(o, "spec.options", spec.Options)
 			t.resolvePolicy(policy, &spec.Validation)
 		}
+
 		for i := range spec.TargetRefs {
 			t.attachPolicy(policy, i, &spec.TargetRefs[i])
 		}
@@ -50,16 +51,19 @@ func (t *translator) resolvePolicy(policy *tlsPolicy, spec *backendValidation) {
 		policy.settings.SubjectAltNames = append(policy.settings.SubjectAltNames,
 			cmp.Or(string(name.Hostname), string(name.URI)))
 	}
+
 	if wellKnown := spec.WellKnownCACertificates; wellKnown != "" {
 		if wellKnown != "System" {
 			policy.rejection = problemf("Invalid", "wellKnownCACertificates is %s; only System is supported", wellKnown)
 		}
 		return
 	}
+
 	var refs []namespacedReference
 	for _, ref := range spec.CACertificateRefs {
 		refs = append(refs, namespacedReference{reference: ref})
 	}
+
 	policy.settings.RootCAs, policy.unresolved = t.resolveAuthorities(policy.object, refs, "InvalidKind")
 	if len(policy.settings.RootCAs) == 0 {
 		policy.rejection = problemf("NoValidCACertificate", "%s", policy.unresolved.message)
@@ -73,6 +77,7 @@ func (t *translator) attachPolicy(policy *tlsPolicy, index int, target *policyTa
 			target.qualifiedKind())
 		return
 	}
+
 	key := policyKey{objectID{kindService, policy.namespace, string(target.Name)}, string(target.SectionName)}
 	t.servicePolicies[key.service] = append(t.servicePolicies[key.service], policy)
 	isTarget := func(port clusterparts.ServicePort) bool { return key.portName == "" || port.Name == key.portName }
@@ -83,6 +88,7 @@ func (t *translator) attachPolicy(policy *tlsPolicy, index int, target *policyTa
 	case service != nil && !slices.ContainsFunc(service.Ports, isTarget):
 		policy.targetProblem = problemf("TargetNotFound", "%v has no port called %q", key.service, key.portName)
 	}
+
 	t.policyByTarget[key] = policy
 }
 
@@ -91,6 +97,7 @@ func (t *translator) reportPolicies() {
 		users := slices.SortedFunc(maps.Keys(policy.users), func(a, b *gatewayState) int {
 			return compareAge(a.object, b.object)
 		})
+
 		ancestors := []AncestorStatus{}
 		for _, g := range users[:min(len(users), maxStatusEntries)] {
 			ancestors = append(ancestors, AncestorStatus{
@@ -102,6 +109,7 @@ func (t *translator) reportPolicies() {
 				},
 			})
 		}
+
 		t.setStatus(policy.object, Status{Ancestors: ancestors})
 	}
 }

@@ -98,8 +98,10 @@ func (t *translator) claimPorts(l *listenerState) {
 				"a listener that takes precedence has the same hostname on port %d", number)
 			return
 		}
+
 		keys = append(keys, key)
 	}
+
 	for _, key := range keys {
 		l.ports = append(l.ports, t.claimPort(key, family, l.spec.Hostname))
 	}
@@ -120,6 +122,7 @@ func (t *translator) claimPort(key portKey, family string, host hostname) *share
 			t.ports[portKey{number: key.number, isUDP: key.isUDP, isMark: true}] = port
 		}
 	}
+
 	port.hosts.addHost(host)
 	return port
 }
@@ -130,15 +133,19 @@ func (t *translator) claimIngressPort(l gateway.Listener, host hostname) netip.A
 	if err != nil {
 		return netip.Addr{} // it has no socket
 	}
+
 	address, _ := netip.ParseAddr(addressText)
 	number, _ := strconv.ParseUint(portText, 10, 16)
+
 	address, family := canonicalAddress(address), protocolHTTP
 	if l.TLS != nil {
 		family = protocolTLS
 	}
+
 	port := t.claimPort(newPortKey(address, uint16(number), family, l.Name), family, host)
 	if l.ProxyProtocol {
 		port.family += " behind PROXY" // which no Gateway's listener can share
 	}
+
 	return address
 }

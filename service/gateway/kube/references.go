@@ -21,6 +21,7 @@ func (t *translator) indexGrants() {
 		if o.err != nil {
 			continue
 		}
+
 		spec := o.body.(*referenceGrantSpec)
 		for _, from := range spec.From {
 			for _, to := range spec.To {
@@ -58,6 +59,7 @@ func (t *translator) admitsNamespace(filter *namespaceFilter, owner *object, nam
 		}
 		return filter.Selector.Matches(labels)
 	}
+
 	return false
 }
 
@@ -88,14 +90,17 @@ func (t *translator) resolveKeyPair(
 	if !ref.refersTo("", kindSecret) {
 		return nil, problemf(invalidReason, "%s %s is not a Secret", ref.qualifiedKind(), ref.Name)
 	}
+
 	secret := ref.targetID(from.namespace)
 	if p := t.checkGrant(from, secret); p != nil {
 		return nil, p
 	}
+
 	pair, err := t.findKeyPair(secret)
 	if err != nil {
 		return nil, problemf(invalidReason, "%v", err)
 	}
+
 	return &pair, nil
 }
 
@@ -115,17 +120,21 @@ func (t *translator) resolveBundle(from *object, ref *namespacedReference, kindR
 	if !ref.refersTo("", kindConfigMap) && !ref.refersTo("", kindSecret) {
 		return nil, problemf(kindReason, "%s %s is neither a ConfigMap nor a Secret", ref.qualifiedKind(), ref.Name)
 	}
+
 	id := ref.targetID(from.namespace)
 	if p := t.checkGrant(from, id); p != nil {
 		return nil, p
 	}
+
 	material, found := t.validBody(id).(*keyMaterial)
 	if !found {
 		return nil, problemf("InvalidCACertificateRef", "%v does not exist", id)
 	}
+
 	bundle, err := material.authorities()
 	if err != nil {
 		return nil, problemf("InvalidCACertificateRef", "%v %v", id, err)
 	}
+
 	return bundle, nil
 }

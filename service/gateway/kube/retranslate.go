@@ -36,10 +36,12 @@ func (t *translator) noteRead(reader *object, id objectID) {
 	if t.readers == nil {
 		return
 	}
+
 	var by objectID // not the object, which would stay in memory when it has been replaced
 	if reader != nil {
 		by = reader.objectID
 	}
+
 	if readers := t.readers[id]; len(readers) == 0 || readers[len(readers)-1] != by {
 		t.readers[id] = append(readers, by)
 	}
@@ -78,12 +80,14 @@ func (t *translator) hostKeysOf(o *object) (keys []hostKey) {
 		}
 		hosts = append(hosts, toStrings(o.remains.hosts)...)
 	}
+
 	for _, host := range hosts {
 		for host = strings.ToLower(host); o.kind == kindIngress && strings.HasPrefix(host, "www."); {
 			host = host[len("www."):] // for from-to-www-redirect
 		}
 		keys = append(keys, hostKey{o.kind == kindIngress, hostname(host)})
 	}
+
 	return keys
 }
 
@@ -134,21 +138,26 @@ func (t *translator) retranslate(changes map[objectID]change, now time.Time) *pa
 	if !ok {
 		return nil
 	}
+
 	t.now, t.needsAll = now.UTC().Truncate(time.Second), false
 	before, certificates := t.translateMembers(members, -1)
 	for id, c := range changes {
 		t.applyChange(id, c)
 	}
+
 	after, newCertificates := t.translateMembers(members, +1)
 	if t.needsAll || !reflect.DeepEqual(certificates, newCertificates) {
 		return nil
 	}
+
 	t.reportGateways()
 	t.reportPolicies()
+
 	p := &patch{members: members, Translation: after}
 	for _, route := range before.Spec.Routes {
 		p.removed = append(p.removed, route.Name)
 	}
+
 	return p
 }
 
@@ -160,10 +169,12 @@ func (t *translator) applyChange(id objectID, c change) {
 		}
 		return
 	}
+
 	if isHostBound(id.kind) {
 		t.unlinkObject(id)
 		defer t.linkObject(id)
 	}
+
 	delete(t.objects, id)
 	delete(t.refused, id)
 	if c.refused != nil {
@@ -184,6 +195,7 @@ func (t *translator) findMembers(changes map[objectID]change) (members map[objec
 			members[id], queue = true, append(queue, t.versionsOf(id)...)
 		}
 	}
+
 	for id, c := range changes {
 		if isHostBound(id.kind) {
 			join(id)
@@ -192,6 +204,7 @@ func (t *translator) findMembers(changes map[objectID]change) (members map[objec
 			slices.ContainsFunc(append(t.versionsOf(id), versions(c.valid, c.refused)...), countsUnread) {
 			return nil, false
 		}
+
 		for _, reader := range t.readers[id] {
 			if !isHostBound(reader.kind) {
 				return nil, false
@@ -199,10 +212,12 @@ func (t *translator) findMembers(changes map[objectID]change) (members map[objec
 			join(reader)
 		}
 	}
+
 	type visit struct {
 		hostKey
 		kind string
 	}
+
 	isVisited := map[visit]bool{}
 	for i := 0; i < len(queue) && len(members) <= t.allowance; i++ {
 		for _, key := range t.hostKeysOf(queue[i]) {
@@ -212,6 +227,7 @@ func (t *translator) findMembers(changes map[objectID]change) (members map[objec
 			}
 		}
 	}
+
 	// What has been replaced stays in memory, here and in the gateway's routes, until the next whole translation.
 	t.allowance -= max(len(members), len(changes))
 	return members, t.allowance >= 0
@@ -229,10 +245,12 @@ func (t *translator) visitLinked(key hostKey, kind string, visit func(objectID))
 	for _, o := range t.byHost[key] {
 		visit(o.objectID)
 	}
+
 	other := map[string]string{kindHTTPRoute: kindGRPCRoute, kindGRPCRoute: kindHTTPRoute}[kind]
 	if t.countByKind[other] == 0 {
 		return
 	}
+
 	patterns := slices.Collect(widerPatterns(key.host))
 	if key.host == "" || isWildcard(string(key.host)) {
 		for narrower := range t.byHost {
@@ -241,6 +259,7 @@ func (t *translator) visitLinked(key hostKey, kind string, visit func(objectID))
 			}
 		}
 	}
+
 	for _, pattern := range patterns {
 		for _, o := range t.byHost[hostKey{host: pattern}] {
 			if o.kind == other {
@@ -266,6 +285,7 @@ func (t *translator) translateMembers(
 	t.result = &Translation{Statuses: map[string]Status{}}
 	t.warned = map[clusterparts.FieldError]bool{}
 	t.winnersOfTies = nil
+
 	t.sign = sign
 	t.byKind = map[string][]*object{kindIngressClass: t.byKind[kindIngressClass]}
 	for id := range members {
@@ -276,6 +296,7 @@ func (t *translator) translateMembers(
 			t.result.Warnings = appendFieldErrors(t.result.Warnings, o.String(), o.err)
 		}
 	}
+
 	slices.SortFunc(t.byKind[kindIngress], compareAge)
 	ingresses := t.selectIngresses()
 	for _, in := range ingresses {
@@ -286,9 +307,11 @@ func (t *translator) translateMembers(
 		}
 		t.needsAll = t.needsAll || in.clients != nil || in.isPassthrough // its hosts may have listeners of their own
 	}
+
 	if t.needsAll {
 		return t.result, nil
 	}
+
 	t.collectIngressCertificates(ingresses) // for its warnings
 	t.serveIngresses(ingresses)
 	for _, p := range t.parents {
@@ -296,6 +319,7 @@ func (t *translator) translateMembers(
 			l.httpHosts, l.grpcHosts = hostSet{}, hostSet{}
 		}
 	}
+
 	t.translateRoutes()
 	return t.result, certificates
 }

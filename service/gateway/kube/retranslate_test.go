@@ -50,6 +50,7 @@ func (e editor) route() string {
 	if kind == kindHTTPRoute {
 		match = "matches: [{path: {value: " + e.pick("/", "/p", "/p") + e.rarely(12, ", type: Odd") + "}}], "
 	}
+
 	return document(e.id(kind),
 		fmt.Sprintf("parentRefs: [{name: gw, namespace: default%s}%s], hostnames: [%s], rules: [{%s%sbackendRefs: [{name: %s, port: 80}]}]%s",
 			e.rarely(4, ", sectionName: http", ", sectionName: wild"), e.rarely(10, ", {name: o1, kind: HTTPRoute}"),
@@ -64,6 +65,7 @@ func (e editor) ingress() string {
 		return "{host: " + e.host() + ", http: {paths: [{path: " + e.pick("/", "/p") + ", pathType: Prefix, backend: " +
 			backend + "}]}}"
 	}
+
 	text := document(e.id(kindIngress),
 		"rules: ["+rule()+e.rarely(4, ", "+rule())+"]"+e.rarely(5, ", defaultBackend: "+backend)+
 			e.rarely(10, ", tls: [{secretName: tls}]")+e.rarely(8, ", unknown: 1", ", ingressClassName: theirs"))
@@ -73,10 +75,12 @@ func (e editor) ingress() string {
 		`limit-rps: "`+e.pick("1", "2")+`"`, "default-backend: b",
 		`auth-url: "http://a.default.svc"`, "auth-type: basic, "+nginxPrefix+"auth-secret: users",
 		e.pick(`ssl-passthrough: "true"`, "auth-tls-secret: default/tls"))
+
 	annotation = cmp.Or(e.rarely(6, "server-alias: "+e.host()), annotation)
 	if annotation == "" {
 		return text
 	}
+
 	return strings.Replace(text, "metadata: {", "metadata: {annotations: {"+nginxPrefix+annotation+"}, ", 1)
 }
 
@@ -101,10 +105,12 @@ func (e editor) edit() func(*Controller) {
 	case 1:
 		service.Ports, service.ExternalName = nil, "example.com"
 	}
+
 	text := e.pick(e.route(), e.ingress())
 	if e.IntN(12) == 0 {
 		text = e.rareObject()
 	}
+
 	o := decodeAll(text)[0]
 	switch e.IntN(10) {
 	case 0:
@@ -114,6 +120,7 @@ func (e editor) edit() func(*Controller) {
 	case 2, 3, 4:
 		return func(c *Controller) { c.DeleteObject(o.Key()) }
 	}
+
 	return func(c *Controller) { c.SetObject(o) }
 }
 
@@ -123,9 +130,11 @@ func (b *testbed) describeServed() (lines []string) {
 		status, _ := b.Status(key)
 		lines = append(lines, key+string(must(json.Marshal(status))))
 	}
+
 	for _, w := range b.Warnings() {
 		lines = append(lines, w.Error())
 	}
+
 	stats := b.gateway.Stats()
 	lines = append(lines, fmt.Sprint(stats.Listeners, stats.ConfiguredRoutes, stats.Backends,
 		b.gateway.Routes().Warnings()))
@@ -137,6 +146,7 @@ func (b *testbed) describeServed() (lines []string) {
 			lines = append(lines, fmt.Sprint(url, host, e.Listener, e.Route, e.Backends, e.Checks))
 		}
 	}
+
 	return lines
 }
 
@@ -146,6 +156,7 @@ func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 		document("BackendTLSPolicy p",
 			`targetRefs: [{group: "", kind: Service, name: secure}], validation: {hostname: s, wellKnownCACertificates: System}`) +
 		keyDocuments()
+
 	patched, all := 0, 0
 	for seed := range scale.Seeds(t, 60) {
 		synctest.Test(t, func(t *testing.T) {
@@ -156,12 +167,14 @@ func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 				b.SetService(newService("default/a"))
 				b.SetService(newService("default/secure"))
 			}
+
 			for step := range 30 {
 				for range 1 + e.IntN(3) {
 					edit := e.edit()
 					edit(got.Controller)
 					edit(want.Controller)
 				}
+
 				kept := got.translator
 				want.SetExtendSpec(nil)
 				got.apply("")
@@ -170,6 +183,7 @@ func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 				if kept != nil && got.translator == kept {
 					patched++
 				}
+
 				if got, want := got.describeServed(), want.describeServed(); !slices.Equal(got, want) {
 					without := func(a, b []string) string {
 						return strings.Join(slices.DeleteFunc(slices.Clone(a), func(s string) bool {
@@ -181,6 +195,7 @@ func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 			}
 		})
 	}
+
 	t.Logf("%d of %d changes needed no whole translation", patched, all)
 	if patched < all/2 {
 		t.Fail()
@@ -202,6 +217,7 @@ func TestOneChangeCostsTheSameAmongManyRoutes(t *testing.T) {
 		for i := range 2000 {
 			b.SetObject(must(Decode(numbered(i))))
 		}
+
 		b.apply("")
 		o, service := must(Decode(numbered(7))), newService("team8/web")
 		if n := testing.AllocsPerRun(2, func() {

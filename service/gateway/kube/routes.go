@@ -34,6 +34,7 @@ func newRouteState(o *object) *routeState {
 	case *streamRouteSpec:
 		r.parents, r.rules = &spec.routeParents, len(spec.Rules)
 	}
+
 	return r
 }
 
@@ -45,10 +46,12 @@ func (t *translator) translateRoutes() {
 			defaults = append(defaults, g)
 		}
 	}
+
 	routes := slices.Concat(t.byKind[kindHTTPRoute], t.byKind[kindGRPCRoute])
 	slices.SortFunc(routes, compareAge)
 	t.result.Spec.Routes = slices.Grow(t.result.Spec.Routes, len(routes))
 	first := len(t.result.Spec.Routes)
+
 	for _, o := range slices.Concat(routes, t.byKind[kindTLSRoute], t.byKind[kindTCPRoute], t.byKind[kindUDPRoute]) {
 		if invalid := t.refused[o.objectID]; invalid != nil && invalid != o {
 			// Before its last valid value, so as to win ties.
@@ -56,14 +59,17 @@ func (t *translator) translateRoutes() {
 			t.attachToParents(newer, defaults)
 			t.closeGuardedRules(newer, o)
 		}
+
 		r := newRouteState(o)
 		attachments := t.attachToParents(r, defaults)
 		if len(attachments) > 0 && r.err == nil {
 			t.translateRules(r)
 		}
+
 		t.closeGuardedRules(r, nil)
 		t.reportRoute(r, attachments)
 	}
+
 	t.result.Spec.Routes = slices.Insert(t.result.Spec.Routes, first, t.winnersOfTies...)
 }
 
@@ -81,6 +87,7 @@ func (t *translator) attachToParents(r *routeState, defaults []*gatewayState) (a
 		if t.parents[id] == nil {
 			t.noteRead(r.object, id)
 		}
+
 		switch p := t.parents[id]; {
 		case *ref.Group != gatewayGroup:
 		case p == nil && r.err == nil && t.objects[id] == nil:
@@ -94,6 +101,7 @@ func (t *translator) attachToParents(r *routeState, defaults []*gatewayState) (a
 			})
 		}
 	}
+
 	return attachments
 }
 
@@ -105,6 +113,7 @@ func (r *routeState) parentsWithDefaults(defaults []*gatewayState) []parentRefer
 	if r.parents.UseDefaultGateways != "All" {
 		return refs
 	}
+
 	for _, g := range defaults {
 		isNamed := slices.ContainsFunc(refs, func(ref parentReference) bool {
 			return ref.targetID(r.namespace) == g.objectID
@@ -116,6 +125,7 @@ func (r *routeState) parentsWithDefaults(defaults []*gatewayState) []parentRefer
 			refs = append(refs, ref)
 		}
 	}
+
 	return refs
 }
 
@@ -127,26 +137,31 @@ func (t *translator) attachRoute(r *routeState, ref *parentReference, p *parent)
 		if ref.SectionName != "" && ref.SectionName != l.spec.Name || ref.Port != 0 && ref.Port != l.spec.Port {
 			continue
 		}
+
 		isSelected = true
 		if !slices.Contains(l.kinds, r.kind) ||
 			!t.admitsNamespace(&l.spec.AllowedRoutes.Namespaces, p.object, r.namespace) {
 			continue
 		}
+
 		isAllowed = true
 		hosts := intersectHosts(l.spec.Hostname, r.hostnames)
 		if len(hosts) == 0 {
 			continue
 		}
+
 		sharesHost = true
 		if r.err != nil || len(t.byKind[kindGRPCRoute]) > 0 && !l.claimHosts(r.kind, hosts) {
 			r.unserved = append(r.unserved, l)
 			continue
 		}
+
 		isAttached = true
 		if !slices.Contains(r.listeners, l) {
 			r.listeners = append(r.listeners, l)
 		}
 	}
+
 	switch {
 	case isAttached:
 		return nil
@@ -160,6 +175,7 @@ func (t *translator) attachRoute(r *routeState, ref *parentReference, p *parent)
 	case len(p.listeners) == 0:
 		return problemf("NoMatchingParent", "%v is not accepted", p.objectID)
 	}
+
 	return problemf("NoMatchingParent", "no listener has this sectionName and port")
 }
 
@@ -172,9 +188,11 @@ func (l *listenerState) claimHosts(kind string, hosts []hostname) bool {
 	if slices.ContainsFunc(hosts, other.overlaps) {
 		return false
 	}
+
 	for _, host := range hosts {
 		own.addHost(host)
 	}
+
 	return true
 }
 
@@ -189,11 +207,13 @@ func (t *translator) reportRoute(r *routeState, attachments []attachment) {
 		partly = problemf("UnsupportedValue", "Dropped Rule or backend, whose requests get 500: %s",
 			strings.Join(r.unsupported, "; "))
 	}
+
 	if unsupported == nil {
 		for _, l := range r.listeners {
 			l.attachedRoutes += t.sign
 		}
 	}
+
 	parents := make([]ParentStatus, len(attachments))
 	for i, a := range attachments {
 		rejection := cmp.Or(a.rejection, unsupported)
@@ -204,11 +224,13 @@ func (t *translator) reportRoute(r *routeState, attachments []attachment) {
 		if rejection == nil && partly != nil {
 			conditions = append(conditions, t.newTrueCondition(r.object, "PartiallyInvalid", partly))
 		}
+
 		ref := ParentRef{
 			Group: gatewayGroup, Kind: string(a.ref.Kind), Namespace: string(a.ref.Namespace), Name: string(a.ref.Name),
 			SectionName: string(a.ref.SectionName), Port: uint16(a.ref.Port),
 		}
 		parents[i] = ParentStatus{ref, t.options.ControllerName, conditions}
 	}
+
 	t.setStatus(r.object, Status{Parents: parents})
 }

@@ -53,11 +53,13 @@ func readRemains(body any, data []byte, faults []manifest.Fault) (r routeRemains
 	default:
 		return r
 	}
+
 	var document map[string]any
 	_ = json.Unmarshal(data, &document) // it has been parsed before
 	for _, key := range []string{"apiVersion", "kind", "metadata", "status"} {
 		delete(document, key)
 	}
+
 	spec, _ := document["spec"].(map[string]any)
 	if rules, isList := spec["rules"].([]any); isList {
 		delete(spec, "rules")
@@ -72,17 +74,21 @@ func readRemains(body any, data []byte, faults []manifest.Fault) (r routeRemains
 			})
 		}
 	}
+
 	r.faults, *hostnames = countFaults(faults), nil
 	root := place{faults: r.faults}
+
 	r.hasLostPlace = root.hasFault("apiVersion", "metadata", "spec.rules")
 	hasLostParent := root.child("spec.parentRefs").hasFault() || spec["parentRefs"] == nil && r.hasLostPlace
 	walkTexts(document, "", func(keys, text string) {
 		r.strayPaths = appendIfPath(r.strayPaths, keys, text)
 		r.strayFilters = appendNamedFilters(r.strayFilters, keys, text)
+
 		r.hasStrayFilter = r.hasStrayFilter || strings.Contains(keys, "filter")
 		if hasLostParent && !containsOneOf(keys, "filter", "backend", "match") {
 			r.parentWords = append(r.parentWords, strings.Split(text, "/")...)
 		}
+
 		switch host := recoverHostname(text); {
 		case host == "" || containsOneOf(keys, "filter", "parent"):
 		case keys == ".spec.hostnames[]" || keys == ".spec.hostnames" || keys == ".spec.hostname":
@@ -91,9 +97,11 @@ func readRemains(body any, data []byte, faults []manifest.Fault) (r routeRemains
 			r.hosts = append(r.hosts, host)
 		}
 	})
+
 	if _, hasNoHosts := body.(*streamRouteSpec); hasNoHosts {
 		r.hosts = nil
 	}
+
 	return r
 }
 
@@ -105,6 +113,7 @@ func walkTexts(value any, keys string, visit func(keys, text string)) {
 	if len(keys) > maxPathLength {
 		return
 	}
+
 	switch value := value.(type) {
 	case string:
 		visit(keys, value)
@@ -138,10 +147,12 @@ func recoverHostname(text string) hostname {
 	if end := strings.IndexAny(text, ":/"); end >= 0 {
 		text = text[:end]
 	}
+
 	text = strings.TrimSuffix(strings.ToLower(strings.TrimSpace(text)), ".")
 	if checkHostname(text) != "" {
 		return ""
 	}
+
 	return hostname(text)
 }
 
@@ -202,5 +213,6 @@ func countFaults(faults []manifest.Fault) faultCounts {
 			}
 		}
 	}
+
 	return counts
 }

@@ -27,9 +27,11 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 	for _, l := range r.unserved {
 		names = append(names, l.names...)
 	}
+
 	if len(names) == 0 && r.err == nil {
 		return
 	}
+
 	annotations := t.readAnnotations(r.object)
 	annotations.refuseUndecoded()
 	isAnnotated := slices.ContainsFunc(annotations.refusals, func(why *refusal) bool {
@@ -39,10 +41,12 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 		value, had := served.annotations[why.annotation]
 		return !had || value != r.annotations[why.annotation]
 	})
+
 	suffix, servedRules := "/unserved", []unservedRule(nil)
 	if served != nil {
 		suffix, servedRules = suffix+"-newer", newRouteState(served).readUnservedRules()
 	}
+
 	const reason = "is not served, and may restrict access"
 	for i, rule := range r.readUnservedRules() {
 		// With a last valid value, that stands for the route, unless the newer one asks for a check.
@@ -51,6 +55,7 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 		if !isAnnotated && !mayGuard && !t.hasForeignGuard(r, &rule) {
 			continue
 		}
+
 		path := indexPath("spec.rules", i)
 		switch {
 		case len(names) == 0:
@@ -62,17 +67,20 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 		default:
 			t.warn(r.object, path, "%s; its requests are refused (500)", reason)
 		}
+
 		route := failingRoute(gateway.Route{
 			Name:      indexPath(r.key+"/", i) + suffix,
 			Listeners: slices.Clone(names),
 			Hosts:     toStrings(r.hostnames),
 			Matches:   rule.matches,
 		}, r.String()+": "+path+" "+reason)
+
 		t.addUnservedRoute(r, route, rule.isWidened)
 		if len(r.remains.hosts) > 0 { // in addition, since a wrong guess must not narrow the route
 			route.Name, route.Hosts = route.Name+"-hosts", toStrings(r.remains.hosts)
 			t.addUnservedRoute(r, route, rule.isWidened)
 		}
+
 		if !r.isHTTP() {
 			return // the first rule takes all traffic
 		}
@@ -103,12 +111,14 @@ func (t *translator) attachToNamedParents(r *routeState) {
 	if len(words) == 0 {
 		return
 	}
+
 	var named []objectID
 	for id := range t.parents {
 		if slices.Contains(words, id.name) && (id.namespace == r.namespace || slices.Contains(words, id.namespace)) {
 			named = append(named, id)
 		}
 	}
+
 	slices.SortFunc(named, func(a, b objectID) int { return strings.Compare(a.String(), b.String()) })
 	for _, id := range named {
 		t.attachRoute(r, &parentReference{}, t.parents[id])
@@ -122,6 +132,7 @@ func (t *translator) hasForeignGuard(r *routeState, rule *unservedRule) bool {
 			filterRequestHeaders, filterResponseHeaders, filterMirror, filterRedirect, filterRewrite, filterCORS,
 		}, f.Type)
 	}
+
 	isGuarded := func(b filteredBackend) bool {
 		id := b.targetID(r.namespace)
 		if s := t.serviceFor(r.object, id); s != nil {
@@ -133,6 +144,7 @@ func (t *translator) hasForeignGuard(r *routeState, rule *unservedRule) bool {
 		}
 		return slices.ContainsFunc(b.Filters, isForeign)
 	}
+
 	return slices.ContainsFunc(rule.Filters, isForeign) || slices.ContainsFunc(rule.BackendRefs, isGuarded) ||
 		len(t.policiesOn(r.objectID, r.labels, string(rule.Name))) > 0
 }
@@ -146,6 +158,7 @@ func (t *translator) mayHaveGuard(r *routeState, index int, rule *unservedRule) 
 		t.options.ExtendRoute != nil && r.isHTTP() || r.remains.hasStrayFilter {
 		return true
 	}
+
 	own := indexPath("spec.rules", index)
 	for _, fault := range appendFieldErrors(nil, "", r.err) {
 		if strings.HasPrefix(fault.Path, "spec.rules[") && !strings.HasPrefix(fault.Path, own) {
@@ -158,6 +171,7 @@ func (t *translator) mayHaveGuard(r *routeState, index int, rule *unservedRule) 
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -168,9 +182,11 @@ func (r *routeState) mayAddFilter(index int, rule *unservedRule, served []unserv
 	if index < len(r.remains.ruleFilters) {
 		named = slices.Concat(named, r.remains.ruleFilters[index])
 	}
+
 	same := slices.IndexFunc(served, func(old unservedRule) bool {
 		return reflect.DeepEqual(old.matches, rule.matches)
 	})
+
 	if same < 0 && rule.isWidened { // its matches do not tell which it is
 		same = index
 	}
@@ -179,6 +195,7 @@ func (r *routeState) mayAddFilter(index int, rule *unservedRule, served []unserv
 	}) {
 		return true
 	}
+
 	own := indexPath("spec.rules", index)
 	return slices.ContainsFunc(appendFieldErrors(nil, "", r.err), func(fault clusterparts.FieldError) bool {
 		field := strings.ToLower(fault.Path[strings.LastIndexByte(fault.Path, '.')+1:])
@@ -212,12 +229,15 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 					m.Path.Value == "/" && r.remains.mayHideMatches(i) {
 					m.Path = m.Path.blurred()
 				}
+
 				match.Method = strings.ToUpper(string(m.Method))
 				if match.Method != "" && !slices.Contains(httpMethods, match.Method) {
 					match.Method, rule.isWidened = "", true
 				}
+
 				rule.addMatch(match, m.Path)
 			}
+
 			rule.addStrayPaths(r.remains.pathsOf(i), written.Matches)
 			rules = append(rules, rule)
 		}
@@ -236,12 +256,15 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 						match = gateway.Match{Prefix: "/" + strings.TrimPrefix(m.Service, ".")}
 					}
 				}
+
 				match.Headers = rule.readValues(m.Headers, at.child("headers"), true)
 				rule.matches = append(rule.matches, match)
 			}
+
 			if len(written.Matches) == 0 && r.remains.mayHideMatches(i) {
 				rule.matches, rule.isWidened = []gateway.Match{{Regexp: ".*"}}, true
 			}
+
 			rules = append(rules, rule)
 		}
 	case *tlsRouteSpec:
@@ -249,6 +272,7 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 	case *streamRouteSpec:
 		streams = spec.Rules
 	}
+
 	for _, stream := range streams {
 		rule := unservedRule{ruleActions: ruleActions{Name: stream.Name}}
 		for _, ref := range stream.BackendRefs {
@@ -256,11 +280,13 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 		}
 		rules = append(rules, rule)
 	}
+
 	if len(rules) == 0 && r.err != nil { // they could not be decoded
 		rule := unservedRule{matches: []gateway.Match{{Regexp: ".*"}}, isWidened: true}
 		rule.addStrayPaths(r.remains.strayPaths, nil)
 		return []unservedRule{rule}
 	}
+
 	return rules
 }
 
@@ -300,6 +326,7 @@ func (rule *unservedRule) addMatch(match gateway.Match, path pathMatch) {
 			match.Start, match.Regexp = "", ".*" // it comes before the prefix "/"
 		}
 	}
+
 	rule.matches = append(rule.matches, match)
 }
 
@@ -312,14 +339,18 @@ func (rule *unservedRule) readValues(written []valueMatch, at place, areHeaders 
 		}) {
 			continue
 		}
+
 		if m.Name == "" || areHeaders && checkMatchableHeader(m.Name) != "" {
 			rule.isWidened = true
 			continue
 		}
+
 		if at.element(i).hasFault() {
 			match, rule.isWidened = gateway.ValueMatch{Name: match.Name}, true
 		}
+
 		matches = append(matches, match)
 	}
+
 	return matches
 }

@@ -31,6 +31,7 @@ func TestInvalidRouteKeepsTheRequestsThatItMayGuard(t *testing.T) {
 	b := newTestbed(t, Options{})
 	b.startServices("a", "b")
 	b.apply(plainGateway + securityPolicy(kindHTTPRoute, "policy"))
+
 	for host, c := range map[string]struct{ rule, annotation, admin, shop string }{
 		"open":       {admin + noPort, "", "a", "a"},
 		"extension":  {admin + loginFilter + ", " + noPort, "", "500", "a"},
@@ -55,10 +56,12 @@ func TestInvalidRouteKeepsTheRequestsThatItMayGuard(t *testing.T) {
 		if c.annotation != "" {
 			route = annotated(route, c.annotation)
 		}
+
 		b.applyInvalid(route)
 		b.expectAnswers("http://"+host+"/admin/users => "+c.admin, "http://"+host+"/shop => "+c.shop)
 		b.expectFacts(host + ">gw Accepted=False UnsupportedValue")
 	}
+
 	b.applyInvalid(routeDocument("HTTPRoute capitals", "hostnames: ['Open:80'], rules: [{"+admin+loginFilter+"}]"))
 	b.applyInvalid(routeDocument("GRPCRoute grpc",
 		"hostnames: [open], rules: [{matches: [{method: {service: a.Admin, method: '-'}}], "+loginFilter+"}]"))
@@ -84,9 +87,11 @@ func TestLastValidRouteDoesNotHideANewGuard(t *testing.T) {
 			"rules: [{matches: [{path: {value: /admin}}], backendRefs: [{name: a, port: 80}], "+filters+
 				"}, {backendRefs: [{name: a, port: 80}]}]")
 	}
+
 	b.apply(plainGateway + route("filters: []"))
 	b.applyInvalid(route("filters: [{type: URLRewrite}]"))
 	b.expectAnswers("http://x/admin => a")
+
 	const removal = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {remove: [Role]}}]"
 	for _, filters := range []string{
 		loginFilter + ", timeouts: 1",
@@ -102,6 +107,7 @@ func TestLastValidRouteDoesNotHideANewGuard(t *testing.T) {
 		b.applyInvalid(route(filters))
 		b.expectAnswers("http://x/admin => 500", "http://x/ => a")
 	}
+
 	b.apply(route(removal))
 	b.applyInvalid(route(removal + ", timeout: 1"))
 	b.expectAnswers("http://x/admin => a")
@@ -116,6 +122,7 @@ func TestUnservedRoutesOfOtherKindsKeepWhatTheyGuard(t *testing.T) {
 		routeDocument("GRPCRoute young @2021", "rules: [{matches: [{method: {service: Admin}}], "+loginFilter+
 			"}, {matches: [{method: {service: Shop}}]}]") +
 		routeDocument("TCPRoute second", backendRules("a")))
+
 	b.expectAnswers("http://x/Admin/Drop => 500", "http://x/Shop/List => a", "http://x:81/ => a")
 	b.expectFacts("young>gw Accepted=False HostnameConflict")
 	b.applyInvalid(routeDocument("TCPRoute first", "rules: [{backendRefs: [{name: a}]}]"))
@@ -137,6 +144,7 @@ func TestGuardedRuleWhoseMatchesCannotBeRead(t *testing.T) {
 	b := newTestbed(t, Options{})
 	b.startServices("a", "b")
 	b.apply(plainGateway)
+
 	for host, spec := range map[string]string{
 		"no-list":  "hostnames: [no-list], rules: [{matches: {path: {value: /admin}}, ",
 		"singular": "hostnames: [singular], rules: [{match: [{path: {value: /admin}}], ",
@@ -164,13 +172,16 @@ func damageEach(path string, value any, try func(slip string, isLossy bool)) {
 		if list, is := old.([]any); is {
 			slips["no list"] = list[0]
 		}
+
 		for name, damaged := range slips {
 			set(damaged)
 			try(path+" "+name, name == "a number" || name == "null" || name == "a text")
 		}
+
 		set(old)
 		damageEach(path, old, try)
 	}
+
 	switch value := value.(type) {
 	case []any:
 		for i, old := range value {
@@ -205,16 +216,19 @@ func TestNoSlipOpensAGuardedRouteSilently(t *testing.T) {
 		b.apply(plainGateway + routeDocument(c.kind+" open @2020",
 			"hostnames: [x], rules: [{"+backend+"}, {matches: ["+c.open+"], "+backend+"}]"))
 		var route map[string]any
+
 		text := routeDocument(c.kind+" guarded",
 			"hostnames: [x], rules: [{name: r, matches: [{"+c.match+"}], "+loginFilter+", "+backend+"}]")
 		if err := json.Unmarshal(splitDocuments(text)[0], &route); err != nil {
 			t.Fatal(err)
 		}
+
 		body := map[string]any{"spec": route["spec"]}
 		delete(route, "spec")
 		damageEach("", body, func(slip string, isLossy bool) {
 			whole := maps.Clone(route)
 			maps.Copy(whole, body)
+
 			o, err := Decode(must(json.Marshal(whole)))
 			if err == nil || slip == ".spec missing" || strings.HasPrefix(slip, ".spec ") && isLossy {
 				return // it means something else now, or nothing
@@ -222,9 +236,11 @@ func TestNoSlipOpensAGuardedRouteSilently(t *testing.T) {
 			if b.SetObject(o) == nil || b.Sync(0) != nil {
 				t.Fatalf("%s: want an invalid object and valid routes", slip)
 			}
+
 			isAdmitted := slices.ContainsFunc(b.Warnings(), func(w clusterparts.FieldError) bool {
 				return strings.Contains(w.Reason, "other routes may take")
 			})
+
 			if got, _ := b.send("http://x" + c.path + " Role:admin"); got != "500" && (!isLossy || !isAdmitted) {
 				t.Errorf("%s, %s: got %s with %v", c.match, slip, got, b.Warnings())
 			}

@@ -20,12 +20,14 @@ func (t *translator) translateRules(r *routeState) {
 	if len(r.policies) > 0 {
 		groups = r.groupListenersByTLS(t.sign)
 	}
+
 	annotations := t.readAnnotations(r.object)
 	for i, group := range groups {
 		var names []string
 		for _, l := range group.listeners {
 			names = append(names, l.names...)
 		}
+
 		if len(names) == 0 {
 			continue // a route that names no listener would be served by all
 		}
@@ -33,14 +35,17 @@ func (t *translator) translateRules(r *routeState) {
 			routes, streams = t.buildRules(&routeState{object: r.object, hostnames: r.hostnames}, group.gateway,
 				!group.isPassthrough)
 		}
+
 		suffix := ""
 		if i > 0 {
 			suffix = "@" + names[0]
 		}
+
 		refusalsOf := func(rule string) []*refusal {
 			return slices.Concat(annotations.refusals, t.policiesOn(r.objectID, r.labels, rule),
 				t.policiesAbove(group.listeners))
 		}
+
 		for j, rule := range routes {
 			rule.route.Name, rule.route.Listeners = rule.route.Name+suffix, slices.Clone(names)
 			rule.route.GRPCWeb = annotations.wantsGRPCWeb()
@@ -48,6 +53,7 @@ func (t *translator) translateRules(r *routeState) {
 				r.noteRefusal(j, why)
 			}
 		}
+
 		for _, stream := range streams {
 			rule := strings.TrimPrefix(stream.Name, r.key+"/")
 			if why := t.firstStanding(refusalsOf(rule), nil, nil, nil); why != nil {
@@ -93,14 +99,18 @@ func (r *routeState) groupListenersByTLS(sign int) (groups []listenerGroup) {
 				}
 			}
 		}
+
 		i := slices.IndexFunc(groups, func(other listenerGroup) bool {
 			return other.isPassthrough == isPassthrough && (isPassthrough || g.hasClientCertificateOf(other.gateway))
 		})
+
 		if i < 0 {
 			i, groups = len(groups), append(groups, listenerGroup{gateway: g, isPassthrough: isPassthrough})
 		}
+
 		groups[i].listeners = append(groups[i].listeners, l)
 	}
+
 	return groups
 }
 
@@ -147,6 +157,7 @@ func (t *translator) buildRules(
 		}
 		streams = append(streams, b.buildStream(spec.Rules))
 	}
+
 	return routes, streams
 }
 
@@ -165,9 +176,11 @@ func (b *ruleBuilder) buildStream(rules []streamRule) gateway.StreamRoute {
 			stream.Backends = append(stream.Backends, backend)
 		}
 	}
+
 	for i := 1; i < len(rules); i++ {
 		b.warn(b.route.object, indexPath("spec.rules", i), "is not honoured: the first rule takes all traffic")
 	}
+
 	return stream
 }
 
@@ -179,6 +192,7 @@ func (b *ruleBuilder) buildHTTPRule(index int, rule *httpRule) gateway.Route {
 		for _, parameter := range m.QueryParams {
 			match.Query = append(match.Query, parameter.toValueMatch())
 		}
+
 		switch m.Path.Type {
 		case matchExact:
 			match.Path = string(m.Path.Value)
@@ -192,17 +206,20 @@ func (b *ruleBuilder) buildHTTPRule(index int, rule *httpRule) gateway.Route {
 			match.Regexp = string(m.Path.Value)
 		}
 	}
+
 	if timeouts := rule.Timeouts; timeouts != nil {
 		route.Timeouts = gateway.Timeouts{Request: timeouts.Request.orZero(), Backend: timeouts.BackendRequest.orZero()}
 		// A backend may be silent for as long as the manifest gives it, even if the gateway's default is shorter.
 		route.Timeouts.Idle = silenceAllowedBy(timeouts)
 	}
+
 	if retry := rule.Retry; retry != nil {
 		route.Retry = &gateway.Retry{Attempts: int(*retry.Attempts), Backoff: retry.Backoff.orZero()}
 		for _, code := range retry.Codes {
 			route.Retry.Statuses = append(route.Retry.Statuses, int(code))
 		}
 	}
+
 	return b.applyActions(route, index, &rule.ruleActions)
 }
 
@@ -253,6 +270,7 @@ func (b *ruleBuilder) buildHeaderMatches(rule, match int, headers []valueMatch) 
 			matches = append(matches, h.toValueMatch())
 		}
 	}
+
 	return matches
 }
 
@@ -261,6 +279,7 @@ func (b *ruleBuilder) applyActions(route gateway.Route, index int, rule *ruleAct
 	route.Name, route.Hosts = b.routeName(index, rule.Name), toStrings(b.route.hostnames)
 	path := indexPath("spec.rules", index)
 	unsupported := b.applyRuleFilters(&route, path, rule.Filters)
+
 	for i := range rule.BackendRefs {
 		ref := &rule.BackendRefs[i]
 		backend := b.buildWeightedBackend(&ref.backendReference)
@@ -271,16 +290,19 @@ func (b *ruleBuilder) applyActions(route gateway.Route, index int, rule *ruleAct
 			route.Backends = append(route.Backends, backend)
 		}
 	}
+
 	if len(rule.BackendRefs)+len(rule.Filters) == 0 { // as a dash too many before backendRefs leaves it
 		b.warn(b.route.object, path, "has no backendRefs, and answers 500")
 	}
 	if rule.SessionPersistence != nil {
 		route.Sticky = b.buildStickyCookie(route.Name, path+".sessionPersistence", rule.SessionPersistence)
 	}
+
 	if unsupported != "" {
 		b.route.markFailing(index)
 		return failingRoute(route, unsupported)
 	}
+
 	return route
 }
 
@@ -289,6 +311,7 @@ func (b *ruleBuilder) buildStickyCookie(routeName, path string, spec *sessionPer
 		b.warn(b.route.object, path, "is not honoured: only type Cookie is supported")
 		return nil
 	}
+
 	// Each rule has a session of its own, and all cookies have the path "/".
 	hash := sha256.Sum256([]byte(routeName))
 	lifetime := spec.AbsoluteTimeout.orZero()

@@ -125,6 +125,7 @@ func requireDistinct[T any, K comparable](f field, list []T, what string, key fu
 	if len(list) < 2 {
 		return
 	}
+
 	first := map[K]int{}
 	for i, element := range list {
 		k := key(element)
@@ -272,9 +273,11 @@ func decodeString[S ~string](data []byte, into *S, rule func(string) string) err
 			return err
 		}
 	}
+
 	if reason := rule(s); reason != "" {
 		return errors.New(reason)
 	}
+
 	*into = S(s)
 	return nil
 }
@@ -340,14 +343,17 @@ func checkPath(path string) string {
 	if !strings.HasPrefix(path, "/") {
 		return `must begin with "/"`
 	}
+
 	for _, part := range []string{"//", "/./", "/../", "%2f", "%2F"} {
 		if strings.Contains(path, part) {
 			return fmt.Sprintf("must not contain %q", part)
 		}
 	}
+
 	if strings.HasSuffix(path, "/.") || strings.HasSuffix(path, "/..") {
 		return `must not end with "/." or "/.."`
 	}
+
 	return checkServablePath(path)
 }
 

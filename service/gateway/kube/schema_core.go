@@ -54,9 +54,11 @@ func parseAuthorities(bundle []byte) (authorities []byte, err error) {
 		}
 		authorities = append(authorities, pem.EncodeToMemory(&pem.Block{Type: block.Type, Bytes: block.Bytes})...)
 	}
+
 	if len(authorities) == 0 {
 		return nil, errors.New("has no PEM certificate in ca.crt")
 	}
+
 	return authorities, nil
 }
 
@@ -70,9 +72,11 @@ func mergeData(f field, encoded, plain map[string]string) map[string][]byte {
 			f.child(key).refuse("must be base64")
 		}
 	}
+
 	for key, value := range plain {
 		data[key] = []byte(value)
 	}
+
 	return data
 }
 
@@ -85,12 +89,14 @@ func decodeSecret(data []byte, root field) (*metadata, any) {
 		Data       map[string]string `json:"data"`
 		StringData map[string]string `json:"stringData"`
 	}
+
 	root.decodeStrictly(data, &secret)
 	merged := mergeData(root.child("data"), secret.Data, secret.StringData)
 	for _, key := range []string{"tls.crt", "tls.key"} {
 		_, present := merged[key]
 		root.child("data").require(key, present || secret.Type != "kubernetes.io/tls")
 	}
+
 	return &secret.Metadata, newKeyMaterial(merged)
 }
 
@@ -102,6 +108,7 @@ func decodeConfigMap(data []byte, root field) (*metadata, any) {
 		Data       map[string]string `json:"data"`
 		BinaryData map[string]string `json:"binaryData"`
 	}
+
 	root.decodeStrictly(data, &configMap)
 	return &configMap.Metadata,
 		newKeyMaterial(mergeData(root.child("binaryData"), configMap.BinaryData, configMap.Data))
@@ -117,10 +124,12 @@ func decodeNamespace(data []byte, root field) (*metadata, any) {
 		} `json:"spec"`
 		Status manifest.Unread `json:"status"`
 	}
+
 	root.decodeStrictly(data, &namespace)
 	if name := namespace.Metadata.Name; manifest.DNSSubdomain(name) == "" { // metadata.validate reports the rest
 		root.child("metadata.name").check(manifest.DNSLabel(name))
 	}
+
 	labels := clusterparts.Labels{}
 	maps.Copy(labels, namespace.Metadata.Labels)
 	labels[clusterparts.LabelNamespaceName] = namespace.Metadata.Name

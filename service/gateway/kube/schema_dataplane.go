@@ -69,6 +69,7 @@ func (m *methodMatch) toPathMatch() gateway.Match {
 	case m.Method == "":
 		return gateway.Match{Prefix: "/" + service}
 	}
+
 	return gateway.Match{Path: "/" + service + "/" + m.Method}
 }
 

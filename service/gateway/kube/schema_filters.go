@@ -40,12 +40,14 @@ func validateFilters(f field, filters []filterSpec, checkFilter func(field, *fil
 		}
 		return s.Type
 	})
+
 	redirects, rewrites := false, false
 	for i := range filters {
 		checkFilter(f.element(i), &filters[i])
 		redirects = redirects || filters[i].Type == filterRedirect
 		rewrites = rewrites || filters[i].Type == filterRewrite
 	}
+
 	if redirects && rewrites {
 		f.refuse("must not have both RequestRedirect and URLRewrite")
 	}
@@ -211,12 +213,14 @@ func (s *corsSpec) validate(f field) {
 			checkPattern(origin, originPattern, `"*" or an origin such as https://*.example.com:8443`),
 			checkServableOrigin(origin)))
 	}
+
 	validateAllowList(f.child("allowMethods"), s.AllowMethods, 9)
 	for i, method := range s.AllowMethods {
 		if method != "*" {
 			requireOneOf(f.child("allowMethods").element(i), method, httpMethods...)
 		}
 	}
+
 	validateAllowList(f.child("allowHeaders"), s.AllowHeaders, 64)
 	validateSet(f.child("exposeHeaders"), s.ExposeHeaders, 64)
 	defaultPointer(&s.MaxAge, 5)

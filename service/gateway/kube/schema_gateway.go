@@ -44,12 +44,14 @@ func (s *gatewaySpec) validate(f field) {
 	f.require("gatewayClassName", s.GatewayClassName != "")
 	validateListeners(f.child("listeners"), s.Listeners)
 	validateList(f.child("addresses"), s.Addresses, 0, 16)
+
 	requireDistinct(f.child("addresses"), s.Addresses, "value", func(a addressSpec) string {
 		if a.Type != addressIP && a.Type != addressHostname {
 			return ""
 		}
 		return a.Value
 	})
+
 	validateOptional(f, "infrastructure", s.Infrastructure)
 	defaultEnum(f.child("defaultScope"), &s.DefaultScope, "None", "All")
 	defaultEnum(f.child("allowedListeners.namespaces.from"), &s.AllowedListeners.Namespaces.From, "None", "Same",
@@ -197,6 +199,7 @@ func (l *listenerSpec) validate(f field) {
 	if manifest.DNSLabel(strings.ToLower(l.Protocol)) != "" && checkPrefixedName(l.Protocol) != "" {
 		f.child("protocol").refuse("is %q; must be HTTP, HTTPS, TLS, TCP, UDP, or the name of an extension", l.Protocol)
 	}
+
 	validateOptional(f, "tls", l.TLS)
 	isPortOnly := l.Protocol == protocolTCP || l.Protocol == protocolUDP
 	switch {
@@ -207,9 +210,11 @@ func (l *listenerSpec) validate(f field) {
 	case l.Protocol == protocolHTTPS && l.TLS.Mode == modePassthrough:
 		f.child("tls.mode").refuse("must be Terminate for protocol HTTPS")
 	}
+
 	if isPortOnly && l.Hostname != "" {
 		f.child("hostname").refuse("is not allowed for protocol %s", l.Protocol)
 	}
+
 	defaultEnum(f.child("allowedRoutes.namespaces.from"), &l.AllowedRoutes.Namespaces.From, "Same", "Selector", "All")
 	validateList(f.child("allowedRoutes.kinds"), l.AllowedRoutes.Kinds, 0, 8)
 }

@@ -95,12 +95,14 @@ func (p *ingressPath) validate(f field) {
 	if p.PathType == pathImplementationSpecific {
 		p.Path = cmp.Or(p.Path, "/")
 	}
+
 	// Whether a path is a pattern depends on the other Ingresses of its host, so the translation checks the rest.
 	mayBePattern := p.PathType == pathImplementationSpecific ||
 		p.PathType == pathPrefix && strings.ContainsAny(p.Path, patternMarks)
 	if !mayBePattern || !strings.HasPrefix(p.Path, "/") {
 		f.child("path").check(checkPath(p.Path))
 	}
+
 	p.Backend.validate(f.child("backend"))
 }
 

@@ -149,6 +149,7 @@ func (s *backendTLSPolicySpec) validate(f field) {
 			}
 		}
 	}
+
 	s.Validation.validate(f.child("validation"))
 	validateOptions(f.child("options"), s.Options)
 }
@@ -169,6 +170,7 @@ func (v *backendValidation) validate(f field) {
 	f.require("hostname", v.Hostname != "")
 	validateList(f.child("caCertificateRefs"), v.CACertificateRefs, 0, 8)
 	validateList(f.child("subjectAltNames"), v.SubjectAltNames, 0, 5)
+
 	wellKnown := string(v.WellKnownCACertificates)
 	if (len(v.CACertificateRefs) == 0) == (wellKnown == "") {
 		f.refuse("must have either caCertificateRefs or wellKnownCACertificates")

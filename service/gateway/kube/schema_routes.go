@@ -95,17 +95,20 @@ func (r *httpRule) validate(f field) {
 	if len(r.Matches) == 0 {
 		r.Matches = []httpMatch{{}}
 	}
+
 	validateList(f.child("matches"), r.Matches, 0, 64)
 	r.validateActions(f, func(f field, filter *filterSpec) {
 		if filter.replacesPrefix() && (len(r.Matches) != 1 || r.Matches[0].Path.Type != matchPrefix) {
 			f.refuse("replaces a prefix, so the rule must have exactly one match, of type PathPrefix")
 		}
 	})
+
 	if len(r.BackendRefs) > 0 && slices.ContainsFunc(r.Filters, func(s filterSpec) bool {
 		return s.RequestRedirect != nil
 	}) {
 		f.child("backendRefs").refuse("is not allowed in a rule with a RequestRedirect filter")
 	}
+
 	validateOptional(f, "timeouts", r.Timeouts)
 	validateOptional(f, "retry", r.Retry)
 }
@@ -219,10 +222,12 @@ func (s *sessionPersistence) validate(f field) {
 	if s.SessionName != "" {
 		f.child("sessionName").check(cmp.Or(checkLength(s.SessionName, 1, 128), checkToken(s.SessionName)))
 	}
+
 	if s.CookieConfig != nil {
 		f.requireExactlyIf("cookieConfig", true, string(s.Type), "Cookie")
 		defaultEnum(f.child("cookieConfig.lifetimeType"), &s.CookieConfig.LifetimeType, "Session", "Permanent")
 	}
+
 	if s.isPermanent() && s.AbsoluteTimeout.orZero() == 0 {
 		f.child("absoluteTimeout").refuse("is required for a Permanent cookie, and must not be 0")
 	}
@@ -288,6 +293,7 @@ func (m *methodMatch) validate(f field) {
 	if m.Service == "" && m.Method == "" {
 		f.refuse("must have a service, a method, or both")
 	}
+
 	f.child("service").check(checkLength(m.Service, 0, 1024))
 	f.child("method").check(checkLength(m.Method, 0, 1024))
 	if m.Type == matchRegexp {

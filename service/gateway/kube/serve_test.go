@@ -13,6 +13,7 @@ func TestPrecedenceOfRoutes(t *testing.T) {
 	rule := func(match, service string) string {
 		return "{matches: [{" + match + "}], backendRefs: [{name: " + service + ", port: 80}]}"
 	}
+
 	b.apply(plainGateway +
 		routeDocument("HTTPRoute age-1 @2021", "hostnames: [age], "+backendRules("a")) +
 		routeDocument("HTTPRoute age-2 @2020", "hostnames: [age], "+backendRules("b")) +
@@ -34,6 +35,7 @@ func TestPrecedenceOfRoutes(t *testing.T) {
 			rule("method: {service: shop.Cart, method: Get}", "c"),
 			rule("method: {type: RegularExpression, service: '^x|y$', method: '^Put.*'}", "c"),
 		}, ",")+"]"))
+
 	b.expectAnswers("http://age/ => b", "http://name/ => b", "http://x.y.example.com/ => b", "http://example.com/ => a",
 		"http://com/ => 404",
 		"http://rules/ => a", "http://rules/v2/x => b", "http://rules/v2x => a", "http://rules/ V:one => b",
@@ -57,10 +59,12 @@ func TestMisdirectedRequests(t *testing.T) {
 	b := newTestbed(t, Options{})
 	b.startServices("a")
 	b.trustAuthority()
+
 	listener := func(name string) string {
 		return "{name: " + name + ", hostname: " + name +
 			".example.com, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: tls}]}}"
 	}
+
 	b.apply(keyDocuments() + gatewayDocument("gw", "listeners: ["+listener("www")+","+listener("secure")+"]") +
 		routeDocument("HTTPRoute r", backendRules("a")))
 	b.expectAnswers("https://www.example.com/ => a", "https://www.example.com/ Host:secure.example.com => 421",
@@ -85,6 +89,7 @@ func TestSessionsStayWithTheirEndpoint(t *testing.T) {
 	_, first := b.send("http://x/")
 	cookie, _, _ := strings.Cut(first.Header.Get("Set-Cookie"), ";")
 	b.apply(routeDocument("HTTPRoute unrelated", "hostnames: [z]"))
+
 	for range 10 {
 		if answer, next := b.send("http://x/ Cookie:" + cookie); answer != "a" ||
 			next.Header.Get("Endpoint") != first.Header.Get("Endpoint") {

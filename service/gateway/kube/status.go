@@ -159,9 +159,11 @@ func (s *Status) keepTransitionTimes(before Status) {
 	keepEntryTimes(s.Listeners, before.Listeners, func(l *ListenerStatus) (string, Conditions) {
 		return l.Name, l.Conditions
 	})
+
 	keepEntryTimes(s.Parents, before.Parents, func(p *ParentStatus) (ParentRef, Conditions) {
 		return p.ParentRef, p.Conditions
 	})
+
 	keepEntryTimes(s.Ancestors, before.Ancestors, func(a *AncestorStatus) (ParentRef, Conditions) {
 		return a.AncestorRef, a.Conditions
 	})

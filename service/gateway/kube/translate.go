@@ -67,6 +67,7 @@ func translateAll(snapshot Snapshot, options Options, notesReaders bool) (*trans
 	if err != nil {
 		return nil, err
 	}
+
 	t := &translator{
 		options:      options,
 		now:          snapshot.Time.UTC().Truncate(time.Second),
@@ -80,6 +81,7 @@ func translateAll(snapshot Snapshot, options Options, notesReaders bool) (*trans
 	if notesReaders {
 		t.readers = make(map[objectID][]objectID, len(snapshot.Services))
 	}
+
 	t.indexSnapshot(snapshot)
 	t.indexGrants()
 	t.indexPolicies()
@@ -94,6 +96,7 @@ func translateAll(snapshot Snapshot, options Options, notesReaders bool) (*trans
 			return nil, fmt.Errorf("kube: extending the spec: %w", err)
 		}
 	}
+
 	return t, nil
 }
 
@@ -145,19 +148,23 @@ func (t *translator) indexSnapshot(snapshot Snapshot) {
 			t.refused[o.objectID] = o
 		}
 	}
+
 	for _, o := range slices.SortedFunc(maps.Values(t.refused), compareAge) {
 		t.result.Warnings = appendFieldErrors(t.result.Warnings, o.String(), o.err)
 		if t.objects[o.objectID] == nil {
 			t.objects[o.objectID] = o
 		}
 	}
+
 	t.byKind = map[string][]*object{}
 	for _, o := range t.objects {
 		t.byKind[o.kind] = append(t.byKind[o.kind], o)
 	}
+
 	for _, objects := range t.byKind {
 		slices.SortFunc(objects, compareAge)
 	}
+
 	t.services = make(map[objectID]*clusterparts.Service, len(snapshot.Services))
 	for i := range snapshot.Services {
 		s := &snapshot.Services[i]
@@ -214,11 +221,13 @@ func appendFieldErrors(list []clusterparts.FieldError, object string, err error)
 func (t *translator) addRoute(source *object, rule string, route gateway.Route, refusals []*refusal) *refusal {
 	routes := &t.result.Spec.Routes
 	*routes = append(*routes, route)
+
 	added := &(*routes)[len(*routes)-1]
 	if source.err != nil {
 		*added = failingRoute(route, source.String()+" is invalid")
 		return nil
 	}
+
 	var handled Handled
 	if t.options.ExtendRoute != nil {
 		err := t.options.ExtendRoute(Object{source}, rule, added)
@@ -229,10 +238,12 @@ func (t *translator) addRoute(source *object, rule string, route gateway.Route, 
 			*added = failingRoute(route, err.Error())
 		}
 	}
+
 	r := t.firstStanding(refusals, source, handled, added)
 	if r != nil {
 		*added = failingRoute(route, r.String())
 	}
+
 	return r
 }
 

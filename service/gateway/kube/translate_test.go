@@ -58,6 +58,7 @@ func TestGatewayStatus(t *testing.T) {
 	listeners := func(id string, list ...string) string {
 		return gatewayDocument(id, "listeners: ["+strings.Join(list, ",")+"]")
 	}
+
 	twoAddresses := gatewayDocument("gw",
 		"addresses: [{value: 127.0.0.1}, {value: 127.0.0.2}], listeners: ["+httpListener+"]")
 	runCases(t, []translationCase{
@@ -157,6 +158,7 @@ func TestListenerSets(t *testing.T) {
 	set := func(id, listener string) string {
 		return document("ListenerSet "+id, "parentRef: {name: gw, namespace: default}, listeners: ["+listener+"]")
 	}
+
 	const hostListener = "{name: http, port: 80, protocol: HTTP, hostname: a}"
 	runCases(t, []translationCase{
 		{name: "not allowed by default", manifests: plainGateway + set("set", hostListener),
@@ -203,6 +205,7 @@ func TestRouteStatus(t *testing.T) {
 	backend := func(ref string) string {
 		return plainGateway + routeDocument("HTTPRoute r", "rules: [{backendRefs: [{"+ref+"}]}]")
 	}
+
 	const foreign, extension = "name: a, namespace: other, port: 80",
 		"filters: [{type: ExtensionRef, extensionRef: {group: a, kind: B, name: c}}]"
 	const invalid = "route HTTPRoute/default/r/[0] invalid"
@@ -344,16 +347,19 @@ func TestEveryFieldIsHonouredOrNamed(t *testing.T) {
 		"route TLSRoute/default/db/only plain default/secure",
 		"route TLSRoute/default/db/only@Gateway/default/gw/terminate@127.0.0.1 tls secure.example.com client=true",
 		"route UDPRoute/default/dns/[0] plain default/a", "route HTTPRoute/default/web/[3] invalid")
+
 	var warned []string
 	for _, w := range translation.Warnings {
 		warned = append(warned, w.Path)
 	}
+
 	slices.Sort(warned)
 	if want := strings.Fields(`metadata.annotations.nginx.ingress.kubernetes.io/auth-type spec.defaultBackend
 		spec.infrastructure.annotations.example.com/a spec.infrastructure.labels.a spec.listeners[1].tls.options.a spec.listeners[4] spec.options.a
 		spec.parameters spec.rules[0].http.paths[1].path spec.rules[0].sessionPersistence spec.rules[1]`); !slices.Equal(warned, want) {
 		t.Errorf("warnings at\n%v, want\n%v", warned, want)
 	}
+
 	listeners, hosts := []string{"Gateway/default/gw/http@127.0.0.1", "Gateway/default/gw/http@::1"},
 		[]string{"www.example.com", "*.shop.example.com"}
 	mirror := gateway.Backend{Service: "default/b", Port: 80}
@@ -419,6 +425,7 @@ func TestStatusHasTheJSONOfKubernetes(t *testing.T) {
 			t.Errorf("%s:\ngot  %s\nwant %s", key, got, want)
 		}
 	}
+
 	if !slices.IsSorted(strings.Fields(supportedFeatures)) {
 		t.Error("the features are not in order")
 	}
@@ -445,6 +452,7 @@ func TestInvalidOptions(t *testing.T) {
 		IngressListeners: []gateway.Listener{{Addr: ":1",
 			Protocol: gateway.TCP}, {Addr: "x"}},
 	}})
+
 	want := strings.Fields(
 		"ControllerName ClassName Advertise[0] IngressListeners[0].Protocol IngressListeners[1].Addr Gateway",
 	)
@@ -497,6 +505,7 @@ func BenchmarkSync(b *testing.B) {
 		b.Run(kind, func(b *testing.B) {
 			gw := must(gateway.Open(gateway.Config{}))
 			defer gw.Close()
+
 			c := must(NewController(Config{Gateway: gw, Options: Options{
 				ClassName:        "ours",
 				ListenPort:       func(uint16) uint16 { return 0 },
@@ -505,17 +514,21 @@ func BenchmarkSync(b *testing.B) {
 					return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 				},
 			}}))
+
 			numbered := map[string]func(int) []byte{kindHTTPRoute: numberedRoute, kindIngress: numberedIngress}[kind]
 			for _, o := range manyRoutes(0).Objects {
 				c.SetObject(o)
 			}
+
 			for i := range 100_000 {
 				c.SetObject(must(Decode(numbered(i))))
 				c.SetService(newService(fmt.Sprintf("team%d/web", i)))
 			}
+
 			c.Sync(0)
 			runtime.GC()
 			b.ReportAllocs()
+
 			for i := 0; b.Loop(); i++ {
 				changed := must(Decode(bytes.Replace(numbered(7), []byte("/api"), fmt.Append(nil, "/v", i), 1)))
 				if err := errors.Join(c.SetObject(changed), c.Sync(0)); err != nil {

@@ -31,11 +31,13 @@ func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
 		kube.Field[string](c.New, "spec", "serviceAccount"), defaultAccount)
 	kube.SetField(c.New, name, "spec", "serviceAccountName")
 	kube.SetField(c.New, name, "spec", "serviceAccount")
+
 	if !a.HasTokens {
 		return nil
 	} else if err := a.Registry.Sync(ctx); err != nil {
 		return err
 	}
+
 	e, err := a.Registry.Read(ctx, a.Types.Kind("", "ServiceAccount").View, kube.Name{
 		Namespace: c.Name.Namespace,
 		Name:      name,
@@ -45,22 +47,26 @@ func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
 	} else if e == nil {
 		return c.Forbid("serviceaccount %q not found", name)
 	}
+
 	pod := kube.As[corev1.Pod](c.New)
 	if *cmp.Or(pod.Spec.AutomountServiceAccountToken, kube.Typed[corev1.ServiceAccount](e).AutomountServiceAccountToken,
 		new(true)) {
 		mountToken(&pod.Spec)
 		c.New = kube.From(pod)
 	}
+
 	return nil
 }
 
 func mountToken(spec *corev1.PodSpec) {
 	const prefix = "kube-api-access-"
 	name, isNeeded := prefix+"token", false // not random as in Kubernetes, so that equal pods stay equal
+
 	existing := slices.IndexFunc(spec.Volumes, func(v corev1.Volume) bool { return strings.HasPrefix(v.Name, prefix) })
 	if existing >= 0 { // a webhook has added a container
 		name = spec.Volumes[existing].Name
 	}
+
 	for _, containers := range [][]corev1.Container{spec.InitContainers, spec.Containers} {
 		for i, c := range containers {
 			if !slices.ContainsFunc(c.VolumeMounts, func(m corev1.VolumeMount) bool {
@@ -75,9 +81,11 @@ func mountToken(spec *corev1.PodSpec) {
 			}
 		}
 	}
+
 	if !isNeeded || existing >= 0 {
 		return
 	}
+
 	namespace := corev1.DownwardAPIVolumeFile{
 		Path:     "namespace",
 		FieldRef: &corev1.ObjectFieldSelector{APIVersion: "v1", FieldPath: "metadata.namespace"},
@@ -87,5 +95,6 @@ func mountToken(spec *corev1.PodSpec) {
 		{ConfigMap: &corev1.ConfigMapProjection{LocalObjectReference: corev1.LocalObjectReference{Name: rootCA}, Items: []corev1.KeyToPath{{Key: "ca.crt", Path: "ca.crt"}}}},
 		{DownwardAPI: &corev1.DownwardAPIProjection{Items: []corev1.DownwardAPIVolumeFile{namespace}}},
 	}}
+
 	spec.Volumes = append(spec.Volumes, corev1.Volume{Name: name, VolumeSource: corev1.VolumeSource{Projected: files}})
 }

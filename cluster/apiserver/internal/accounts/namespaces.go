@@ -53,6 +53,7 @@ func (a *Accounts) furnishNamespace(ctx context.Context, tx *raftstore.Tx, name 
 	if err != nil {
 		return err
 	}
+
 	return cmp.Or(
 		registry.EnsureTx(tx, a.Types.Kind("", "ServiceAccount"), kube.Name{Namespace: name, Name: defaultAccount},
 			func(*corev1.ServiceAccount) bool { return false }),
@@ -71,6 +72,7 @@ func (a *Accounts) KeepFurnished(ctx context.Context) error {
 		if key == pki.StoreKey {
 			return a.mendNamespaces(ctx)
 		}
+
 		for _, around := range [][2]string{
 			{schema.Namespaces, ""},
 			{authn.Accounts, "/" + defaultAccount},
@@ -80,6 +82,7 @@ func (a *Accounts) KeepFurnished(ctx context.Context) error {
 				return a.mendNamespace(ctx, strings.TrimSuffix(rest, around[1]))
 			}
 		}
+
 		return nil
 	})
 }
@@ -90,6 +93,7 @@ func followKeys(ctx context.Context, store *raftstore.Store, first string, chang
 	if err := changed(first); err != nil {
 		return err
 	}
+
 	for batch, err := range store.History(ctx, raftstore.Range{Prefix: workload.Prefix, KeysOnly: true}, from) {
 		for i := 0; err == nil && i < len(batch.Changes); i++ {
 			err = changed(batch.Changes[i].KV.Key)
@@ -98,6 +102,7 @@ func followKeys(ctx context.Context, store *raftstore.Store, first string, chang
 			return err
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -114,11 +119,13 @@ func (a *Accounts) mendNamespace(ctx context.Context, name string) error {
 		}
 		return a.furnishNamespace(ctx, tx, name)
 	})
+
 	if err != nil && kube.StatusOf(err).Code < http.StatusInternalServerError &&
 		!errors.Is(err, raftstore.ErrConflict) {
 		// Somebody has made the ConfigMap immutable, say. That must not hold up the other namespaces.
 		a.Logger.Warn("a namespace does not get its default account and "+rootCA, "namespace", name, "error", err)
 		return nil
 	}
+
 	return err
 }

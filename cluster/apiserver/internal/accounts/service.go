@@ -31,14 +31,17 @@ func (a *Accounts) Announce(ctx context.Context, addr netip.AddrPort, ttl time.D
 	if err != nil {
 		return err
 	}
+
 	defer func() {
 		brief, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 		defer cancel()
 		_ = lease.Revoke(brief) // or it ends by itself
 	}()
+
 	if _, err := a.Keys.Store.Put(ctx, serversPrefix+addr.String(), nil, raftstore.OnLease(lease.ID())); err != nil {
 		return err
 	}
+
 	select {
 	case <-ctx.Done():
 		return nil
@@ -66,13 +69,16 @@ func (a *Accounts) PutServiceTx(tx *raftstore.Tx) error {
 		if err != nil {
 			continue
 		}
+
 		port := corev1.EndpointPort{Name: "https", Port: int32(addr.Port()), Protocol: corev1.ProtocolTCP}
 		i := slices.IndexFunc(subsets, func(s corev1.EndpointSubset) bool { return s.Ports[0] == port })
 		if i < 0 {
 			i, subsets = len(subsets), append(subsets, corev1.EndpointSubset{Ports: []corev1.EndpointPort{port}})
 		}
+
 		subsets[i].Addresses = append(subsets[i].Addresses, corev1.EndpointAddress{IP: addr.Addr().String()})
 	}
+
 	isAnothers := false
 	err := registry.EnsureTx(tx, a.Types.Kind("", "Service"), service, func(s *corev1.Service) bool {
 		isAnothers = len(s.Spec.Selector) > 0
@@ -85,11 +91,14 @@ func (a *Accounts) PutServiceTx(tx *raftstore.Tx) error {
 				{Name: "https", Protocol: corev1.ProtocolTCP, Port: a.Port, TargetPort: intstr.FromString("https")},
 			},
 		}
+
 		return false
 	})
+
 	if err != nil || isAnothers {
 		return err
 	}
+
 	return registry.EnsureTx(tx, a.Types.Kind("", "Endpoints"), service, func(e *corev1.Endpoints) bool {
 		had := e.Subsets
 		e.Subsets = subsets

@@ -86,6 +86,7 @@ func (l *Log) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, by 
 	if l == nil {
 		return next(w, r, q)
 	}
+
 	clip := func(text string) string { return text[:min(len(text), 512)] }
 	from, _, _ := net.SplitHostPort(r.RemoteAddr)
 	e := &event{
@@ -102,24 +103,29 @@ func (l *Log) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, by 
 			clip(q.Resource), clip(q.Namespace), clip(q.Name), clip(q.Group), clip(q.Version), clip(q.Subresource),
 		},
 	}
+
 	if by.Name == "" { // a user's is whole, since it has the command of an exec
 		e.URI = clip(e.URI)
 	} else if !reflect.DeepEqual(by, q.User) {
 		e.Impersonated = user(q.User)
 	}
+
 	w.Header().Set("Audit-Id", string(e.ID))
 	if q.IsStream() {
 		l.writeEvent(e, "RequestReceived")
 	}
+
 	answer := &recorder{ResponseWriter: w}
 	err := retry.CatchPanic(func() error {
 		return next(answer, r.WithContext(context.WithValue(r.Context(), contextKey{}, e)), q)
 	})
+
 	e.Status = (&metav1.Status{Code: cmp.Or(answer.code.Load(), http.StatusOK)})
 	if err != nil {
 		status := kube.StatusOf(err)
 		e.Status = &metav1.Status{Status: status.Status, Reason: status.Reason, Code: status.Code}
 	}
+
 	l.writeEvent(e, "ResponseComplete")
 	return err
 }

@@ -83,27 +83,33 @@ func (i *Issuer) verifyOnce(
 	i.mu.Lock()
 	c := i.verified[id]
 	i.mu.Unlock()
+
 	if c != nil {
 		return c, i.Check(ctx, c)
 	}
+
 	a, err := i.Current(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	c, err = verify(a)
 	if err != nil {
 		return nil, err
 	}
+
 	c.keyID, c.User = a.TokenKey.KeyID, WithGroup(c.User, Authenticated)
 	if errors.Is(i.Check(ctx, c), ErrInvalid) { // another server may just have made its account
 		if _, err := i.Store.Get(ctx, pki.StoreKey); err != nil {
 			return nil, err
 		}
 	}
+
 	i.mu.Lock()
 	if i.verified == nil || len(i.verified) >= maxVerified {
 		i.verified = map[digest]*Credential{}
 	}
+
 	i.verified[id] = c
 	i.mu.Unlock()
 	return c, i.Check(ctx, c)
@@ -121,11 +127,13 @@ func (i *Issuer) Check(ctx context.Context, c *Credential) error {
 	case c.keyID != a.TokenKey.KeyID || c.revocation != revocation: // a restore may have set the revisions back
 		return invalid("it has been revoked")
 	}
+
 	for _, b := range c.bound {
 		if err := i.checkBinding(ctx, b); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 

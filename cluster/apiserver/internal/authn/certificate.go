@@ -40,10 +40,12 @@ func (i *Issuer) VerifyCertificate(ctx context.Context, cert *x509.Certificate) 
 		if err != nil {
 			return nil, invalid(err.Error())
 		}
+
 		c := &Credential{
 			User: kube.User{Name: cert.Subject.CommonName, Groups: cert.Subject.Organization},
 			Ends: cert.NotAfter,
 		}
+
 		c.User.Extra = map[string][]string{ExtraPrefix + "credential-id": {fmt.Sprintf("X509SHA256=%x", sum)}}
 		c.revocation, _ = strconv.ParseUint(cert.Subject.SerialNumber, 10, 64) // none: from before any
 		for _, attribute := range cert.Subject.Names {
@@ -51,6 +53,7 @@ func (i *Issuer) VerifyCertificate(ctx context.Context, cert *x509.Certificate) 
 				c.User.UID, _ = attribute.Value.(string)
 			}
 		}
+
 		return c, nil
 	})
 }

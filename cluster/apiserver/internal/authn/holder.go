@@ -71,6 +71,7 @@ func (h Holder) listBindings() []*binding {
 	case h.Node.Name != "":
 		return append(all, &binding{kind: "node", storeKey: schema.Nodes + h.Node.Name, uid: h.Node.UID})
 	}
+
 	return all
 }
 

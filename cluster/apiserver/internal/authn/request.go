@@ -41,6 +41,7 @@ func splitProtocols(h http.Header) (token string, others []string) {
 			}
 		}
 	}
+
 	return token, others
 }
 
@@ -69,6 +70,7 @@ func Impersonate(h http.Header, by kube.User) (as kube.User, needed []*kube.Requ
 		})
 		return needed[len(needed)-1]
 	}
+
 	as.Name = h.Get(impersonatePrefix + "User")
 	account, isAccount := strings.CutPrefix(as.Name, AccountPrefix)
 	if isAccount && strings.Count(account, ":") == 1 && strings.Trim(account, ":") == account {
@@ -77,16 +79,19 @@ func Impersonate(h http.Header, by kube.User) (as kube.User, needed []*kube.Requ
 	} else if as.Name != "" {
 		need("", "users", "", as.Name)
 	}
+
 	if groups := h[impersonatePrefix+"Group"]; len(groups) > 0 {
 		as.Groups = groups
 		for _, group := range groups {
 			need("", "groups", "", group)
 		}
 	}
+
 	as.UID = h.Get(impersonatePrefix + "Uid")
 	if as.UID != "" {
 		need("authentication.k8s.io", "uids", "", as.UID)
 	}
+
 	for header, values := range h {
 		escaped, isExtra := strings.CutPrefix(header, impersonatePrefix+"Extra-")
 		if !isExtra {
@@ -94,15 +99,18 @@ func Impersonate(h http.Header, by kube.User) (as kube.User, needed []*kube.Requ
 		} else if as.Extra == nil {
 			as.Extra = map[string][]string{}
 		}
+
 		key, err := url.PathUnescape(strings.ToLower(escaped))
 		if err != nil {
 			return by, nil, apierrors.NewBadRequest(fmt.Sprintf("the header %.80s: %v", header, err))
 		}
+
 		for _, value := range values {
 			as.Extra[key] = append(as.Extra[key], value)
 			need("authentication.k8s.io", "userextras", key, value)
 		}
 	}
+
 	switch {
 	case needed == nil:
 		return by, nil, nil
@@ -111,5 +119,6 @@ func Impersonate(h http.Header, by kube.User) (as kube.User, needed []*kube.Requ
 	case as.Name == Anonymous || slices.Contains(as.Groups, "system:unauthenticated"):
 		return WithGroup(as, "system:unauthenticated"), needed, nil
 	}
+
 	return WithGroup(as, Authenticated), needed, nil
 }

@@ -55,12 +55,15 @@ func (i *Issuer) signClaims(ctx context.Context, c claims, ends time.Time) (stri
 	if err != nil {
 		return "", err
 	}
+
 	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: a.TokenKey}, nil)
 	if err != nil {
 		return "", err
 	}
+
 	now := jwt.NewNumericDate(time.Now())
 	c.Issuer, c.ID, c.IssuedAt, c.NotBefore, c.Expiry = i.URL, rand.Text(), now, now, jwt.NewNumericDate(ends)
+
 	// A list also of one, as in Kubernetes.
 	return jwt.Signed(signer).Claims(c).Claims(map[string]any{"aud": []string(c.Audience)}).Serialize()
 }
@@ -78,9 +81,11 @@ func (i *Issuer) VerifyToken(ctx context.Context, token string, audiences ...str
 			}
 			return c.toCredential(), nil
 		})
+
 	if err == nil && !slices.ContainsFunc(audiences, jwt.Audience(found.Audiences).Contains) {
 		err = invalid("it is for another audience")
 	}
+
 	return found, err
 }
 
@@ -91,8 +96,10 @@ func (c claims) toCredential() *Credential {
 		Audiences:  c.Audience,
 		revocation: c.Revocation,
 	}
+
 	extra := map[string][]string{}
 	maps.Copy(extra, c.Extra)
+
 	extra[ExtraPrefix+"credential-id"] = []string{"JTI=" + c.ID}
 	if c.Holder != nil {
 		found.User, found.bound = AccountUser(c.Holder.Namespace, c.Holder.Account.Name), c.Holder.listBindings()
@@ -104,6 +111,7 @@ func (c claims) toCredential() *Credential {
 			}
 		}
 	}
+
 	found.User.Extra = extra
 	return found
 }
@@ -129,5 +137,6 @@ func (i *Issuer) ServeDiscovery(w http.ResponseWriter, r *http.Request, q *kube.
 	default:
 		return kube.ErrNoRoute
 	}
+
 	return nil
 }

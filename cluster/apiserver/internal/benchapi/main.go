@@ -30,12 +30,14 @@ func main() {
 		Listen:     "127.0.0.1:7000",
 		PodNetwork: cluster.PodNetwork{Mode: cluster.Loopback, NodeBits: 13},
 	}
+
 	if strings.Contains(os.Args[2], "pods") {
 		cfg.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
 		cfg.Probe = func(context.Context, cluster.Running) error { return nil }
 	} else {
 		cfg.Tune = func(p *cluster.Parts) { p.Scheduler = nil } // the peer has none either
 	}
+
 	node, err := cluster.Open(cfg)
 	if err == nil && strings.Contains(os.Args[2], "api") {
 		_, err = apiserver.Open(apiserver.Config{Node: node, Listen: "127.0.0.1:6443", Authenticate: authenticate})
@@ -43,6 +45,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	log.Fatal(http.ListenAndServe("127.0.0.1:6444", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if err := rollOut(r.Context(), node); err != nil {
 			log.Fatal(err)

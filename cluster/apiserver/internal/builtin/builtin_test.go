@@ -17,6 +17,7 @@ func fillAtRandom(r *rand.Rand, v reflect.Value) {
 	if r.IntN(5) == 0 {
 		return
 	}
+
 	switch t := v.Type(); v.Kind() {
 	case reflect.String:
 		v.SetString([]string{"a", "cpu", "True", "Always", "Ready", "Approved", "LoadBalancer", "Container"}[r.IntN(8)])
@@ -50,12 +51,14 @@ func TestAnyObjectOfAnyKind(t *testing.T) {
 			if !reflect.DeepEqual(o, kube.From(value)) {
 				t.Errorf("%s: its defaults change when they are set again", kind.Kind)
 			}
+
 			if kind.Validate != nil {
 				kind.Validate(t.Context(), &kube.Change{New: o})
 				if errs := kind.Validate(t.Context(), &kube.Change{Old: o, New: o}); len(errs) > 0 {
 					t.Errorf("%s cannot stay as it is: %v", kind.Kind, errs)
 				}
 			}
+
 			if len(kind.Fields(o)) != len(kind.Fields(kind.Empty())) ||
 				kind.Cells != nil && len(kind.Cells(o)) != len(kind.Columns) {
 				t.Errorf("%s lacks fields or cells", kind.Kind)

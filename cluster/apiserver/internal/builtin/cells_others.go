@@ -31,6 +31,7 @@ func nodeRoles(node *kube.Object) string {
 			roles = append(roles, value)
 		}
 	}
+
 	slices.Sort(roles)
 	return strings.Join(slices.Compact(roles), ",")
 }
@@ -102,6 +103,7 @@ func readyEndpoints(o *kube.Object) string {
 			first = append(first, net.JoinHostPort(addrs[i%len(addrs)], numbers[i/len(addrs)]))
 		}
 	}
+
 	return abridge(first, total)
 }
 

@@ -52,11 +52,13 @@ func podStatus(pod *kube.Object) string {
 	} else if step := initStep(pod); step != "" && conditionOf(pod, "Initialized") != "True" {
 		return "Init:" + step
 	}
+
 	for _, c := range itemsAt(pod, containerStatuses, "", nil) {
 		if reason := whyNotRunning(c); reason != "" && (reason != "Completed" || phase == "Succeeded") {
 			return reason
 		}
 	}
+
 	return firstAt(pod, "status.reason status.phase")
 }
 
@@ -70,6 +72,7 @@ func initStep(pod *kube.Object) string {
 		}
 		return fmt.Sprintf("%d/%d", i, lengthAt(pod, "spec.initContainers"))
 	}
+
 	return ""
 }
 
@@ -81,9 +84,11 @@ func podRestarts(pod *kube.Object) string {
 			last = ended
 		}
 	}
+
 	if restarts == 0 || last.IsZero() {
 		return fmt.Sprint(restarts)
 	}
+
 	return fmt.Sprintf("%d (%s ago)", restarts, duration.HumanDuration(time.Since(last)))
 }
 
@@ -152,14 +157,17 @@ func scalingTargets(o *kube.Object) string {
 				member, unit = other, ""
 			}
 		}
+
 		if i < len(measured) {
 			if value := firstAt(metricSource(measured[i]), "current."+member); value != "" {
 				current = value + unit
 			}
 		}
+
 		targets = append(targets,
 			strings.Join(append(textsAt(source, "name"), current+"/"+firstAt(source, "target."+member)+unit), ": "))
 	}
+
 	return strings.Join(targets, ", ")
 }
 

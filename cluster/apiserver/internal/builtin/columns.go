@@ -33,6 +33,7 @@ func setColumns(t *kube.Type, columns []column) {
 		}
 		t.Columns = append(t.Columns, definition)
 	}
+
 	t.Cells = func(o *kube.Object) []any {
 		cells := make([]any, len(columns))
 		for i, c := range columns {

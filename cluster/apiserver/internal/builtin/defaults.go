@@ -55,6 +55,7 @@ func newWalker(t reflect.Type) walker {
 			steps = append(steps, d.set)
 		}
 	}
+
 	switch kind := t.Kind(); {
 	case kind == reflect.Struct && strings.HasPrefix(t.PkgPath(), "k8s.io/api/"): // other types may be recursive
 		for i := range t.NumField() {
@@ -65,9 +66,11 @@ func newWalker(t reflect.Type) walker {
 	case kind == reflect.Pointer, kind == reflect.Slice:
 		return elementWalker(walkerOf(t.Elem()))
 	}
+
 	if len(steps) == 0 {
 		return nil
 	}
+
 	return func(v reflect.Value) {
 		for _, step := range steps {
 			step(v)
@@ -79,6 +82,7 @@ func elementWalker(inner walker) walker {
 	if inner == nil {
 		return nil
 	}
+
 	return func(v reflect.Value) {
 		if v.Kind() == reflect.Slice {
 			for i := range v.Len() {

@@ -148,14 +148,17 @@ func defaultService(service *corev1.Service) {
 	} else {
 		s.SessionAffinityConfig = nil
 	}
+
 	ifZero(&s.Type, "ClusterIP")
 	if s.Type == "ExternalName" {
 		return
 	}
+
 	ifNil(&s.InternalTrafficPolicy, "Cluster")
 	if s.Type != "ClusterIP" || len(s.ExternalIPs) > 0 { //nolint:staticcheck // manifests have it
 		ifZero(&s.ExternalTrafficPolicy, "Cluster")
 	}
+
 	if s.Type == "LoadBalancer" {
 		ifNil(&s.AllocateLoadBalancerNodePorts, true)
 		for i, point := range service.Status.LoadBalancer.Ingress {

@@ -61,6 +61,7 @@ func defaultPod(p *corev1.Pod) {
 	if valueOf(p.Spec.TerminationGracePeriodSeconds) < 0 {
 		p.Spec.TerminationGracePeriodSeconds = new(int64(1))
 	}
+
 	for _, containers := range [][]corev1.Container{p.Spec.InitContainers, p.Spec.Containers} {
 		for i := range containers {
 			c := &containers[i]

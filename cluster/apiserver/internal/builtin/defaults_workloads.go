@@ -73,14 +73,17 @@ func defaultStatefulSet(s *appsv1.StatefulSetSpec) {
 	retention := allocate(&s.PersistentVolumeClaimRetentionPolicy)
 	ifZero(&retention.WhenScaled, "Retain")
 	ifZero(&retention.WhenDeleted, "Retain")
+
 	if s.UpdateStrategy.Type == "" {
 		s.UpdateStrategy.Type = "RollingUpdate"
 		allocate(&s.UpdateStrategy.RollingUpdate)
 	}
+
 	if update := s.UpdateStrategy.RollingUpdate; update != nil {
 		ifNil(&update.Partition, 0)
 		ifNil(&update.MaxUnavailable, intstr.FromInt32(1))
 	}
+
 	for i := range s.VolumeClaimTemplates {
 		s.VolumeClaimTemplates[i].TypeMeta = metav1.TypeMeta{APIVersion: "v1", Kind: "PersistentVolumeClaim"}
 	}
@@ -97,6 +100,7 @@ func defaultJob(j *batchv1.Job) {
 	if s.PodFailurePolicy != nil {
 		ifNil(&s.PodReplacementPolicy, "Failed")
 	}
+
 	ifNil(&s.Parallelism, 1)
 	ifNil(&s.BackoffLimit, 6)
 	ifNil(&s.PodReplacementPolicy, "TerminatingOrFailed")

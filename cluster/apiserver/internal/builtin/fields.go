@@ -65,6 +65,7 @@ func fieldsOf(all []selectable) func(*kube.Object) map[string]string {
 				}
 			}
 		}
+
 		return values
 	}
 }

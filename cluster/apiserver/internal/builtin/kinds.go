@@ -181,10 +181,12 @@ func (k kind) newType(version schema.GroupVersion) *kube.Type {
 	t.HasGeneration = has(generation)
 	t.ReturnsDeleted = has(returnsDeleted)
 	t.CreatesOnPut = has(createsOnPut)
+
 	t.HasFirstStatus = has(firstStatus)
 	if has(status) {
 		t.Subresources["status"] = kube.Status
 	}
+
 	if has(scale) {
 		t.Subresources["scale"] = &kube.Subresource{Scale: &kube.Scale{
 			Replicas:       []string{"spec", "replicas"},
@@ -192,15 +194,18 @@ func (k kind) newType(version schema.GroupVersion) *kube.Type {
 			Selector:       []string{"spec", "selector"},
 		}}
 	}
+
 	if has(inAll) {
 		t.Categories = []string{"all"}
 	} else if t.Group == admissionregistrationv1.GroupName || t.Group == apiextensionsv1.GroupName ||
 		t.Group == apiregistrationv1.GroupName {
 		t.Categories = []string{"api-extensions"}
 	}
+
 	if has(inert) {
 		t.NoEffect = t.Plural + " are stored, and have no effect in this cluster"
 	}
+
 	t.ValidateName, t.Fields = nameRules[t.Kind], fieldsOf(selectableFields[t.GroupResource().String()])
 	if check := kindRules[t.Kind]; check != nil {
 		t.Validate = check.validate
@@ -208,5 +213,6 @@ func (k kind) newType(version schema.GroupVersion) *kube.Type {
 	if columns := tables()[t.Kind]; columns != nil {
 		setColumns(t, columns)
 	}
+
 	return t
 }

@@ -77,10 +77,12 @@ func (check valueCheck) descend(at *field.Path, value any, path string) (errs fi
 	} else if members, _ := value.(map[string]any); step != "*" {
 		return check.descend(at.Child(step), members[step], rest)
 	}
+
 	items, _ := value.([]any)
 	for i, item := range items {
 		errs = append(errs, check.descend(at.Index(i), item, rest)...)
 	}
+
 	return errs
 }
 

@@ -25,6 +25,7 @@ var tables = sync.OnceValue(func() map[string][]column {
 		joined("ParamRef", "/", "spec.paramRef.namespace spec.paramRef.name").or(unset),
 		age,
 	}
+
 	roleBinding := []column{
 		name,
 		joined("Role", "/", "roleRef.kind roleRef.name"),
@@ -33,6 +34,7 @@ var tables = sync.OnceValue(func() map[string][]column {
 		subjects("Group"),
 		subjects("ServiceAccount"),
 	}
+
 	system := func(name, member string) column { return text(name, "status.nodeInfo."+member).or(unknown).wide() }
 	queuing := func(name, member string) column {
 		return text(name, "spec.limited.limitResponse.queuing."+member).or(none)

@@ -169,6 +169,7 @@ func selectsTemplate(_, o *kube.Object) field.ErrorList {
 	if o.GetKind() == "ReplicationController" {
 		written = map[string]any{"matchLabels": written}
 	}
+
 	selector, err := metav1.LabelSelectorAsSelector(typedValue[metav1.LabelSelector](written))
 	has := typedValue[metav1.ObjectMeta](valueAt(o, "spec.template.metadata")).Labels
 	if err == nil && !selector.Matches(labels.Set(has)) {
@@ -177,6 +178,7 @@ func selectsTemplate(_, o *kube.Object) field.ErrorList {
 				"`selector` does not match template `labels`"),
 		}
 	}
+
 	return nil
 }
 
@@ -187,6 +189,7 @@ func checkData(_, o *kube.Object) (errs field.ErrorList) {
 			for _, complaint := range append(validation.IsConfigMapKey(key), unless(!seen[key], "is in data too")...) {
 				errs = append(errs, field.Invalid(field.NewPath(member).Key(key), key, complaint))
 			}
+
 			text, _ := value.(string)
 			seen[key] = true
 			if member == "data" && o.GetKind() == "ConfigMap" {
@@ -196,9 +199,11 @@ func checkData(_, o *kube.Object) (errs field.ErrorList) {
 			}
 		}
 	}
+
 	if size > corev1.MaxSecretSize {
 		errs = append(errs, field.TooLong(field.NewPath("data"), "", corev1.MaxSecretSize))
 	}
+
 	return errs
 }
 
@@ -234,6 +239,7 @@ func checkLimitOrder(at *field.Path, value any) (errs field.ErrorList) {
 			below[name] = amount
 		}
 	}
+
 	return errs
 }
 

@@ -26,6 +26,7 @@ func ShareViews(catalog kube.Catalog) {
 			return first.Cells(o)
 		}
 	}
+
 	share(catalog.Kind("", "Event"), catalog.Kind(eventsv1.GroupName, "Event"), renameEventMembers(0, 1),
 		renameEventMembers(1, 0))
 	const autoscalers = "horizontalpodautoscalers"
@@ -49,6 +50,7 @@ func convertAll(to *kube.Type, convert converter) func(context.Context, []*kube.
 					o.GetName(), to.GroupVersion(), err))
 			}
 		}
+
 		return objects, nil
 	}
 }
@@ -104,11 +106,13 @@ func autoscalerToV1(o *kube.Object) error {
 		kube.SetField(o, string(kube.Encode(beyondV1{a.Spec.Metrics, a.Spec.Behavior})), "metadata",
 			"annotations", beyondV1Annotation)
 	}
+
 	for _, m := range a.Status.CurrentMetrics {
 		if r := valueOf(m.Resource); r.Name == "cpu" && r.Current.AverageUtilization != nil {
 			kube.SetField(o, int64(*r.Current.AverageUtilization), "status", "currentCPUUtilizationPercentage")
 		}
 	}
+
 	return nil
 }
 
@@ -118,11 +122,13 @@ func autoscalerToV2(o *kube.Object) error {
 	if err := json.Unmarshal([]byte(cmp.Or(a.Annotations[beyondV1Annotation], "{}")), &rest); err != nil {
 		return fmt.Errorf("annotation %s: %w", beyondV1Annotation, err)
 	}
+
 	delete(a.Annotations, beyondV1Annotation)
 	var cpu []autoscalingv2.MetricSpec
 	if percent := old.Spec.TargetCPUUtilizationPercentage; percent != nil {
 		cpu = append(cpu, cpuTarget(*percent))
 	}
+
 	i := slices.IndexFunc(rest.Metrics, isCPUTarget)
 	a.Spec.Metrics, a.Spec.Behavior = slices.Replace(rest.Metrics, max(i, 0), i+1, cpu...), rest.Behavior
 	if percent := old.Status.CurrentCPUUtilizationPercentage; percent != nil {
@@ -132,6 +138,7 @@ func autoscalerToV2(o *kube.Object) error {
 		}
 		a.Status.CurrentMetrics = []autoscalingv2.MetricStatus{{Type: "Resource", Resource: use}}
 	}
+
 	*o = *kube.From(a)
 	return nil
 }

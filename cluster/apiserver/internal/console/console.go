@@ -29,6 +29,7 @@ func ServeFile(w http.ResponseWriter, r *http.Request) bool {
 	if !isBelow && name != "/ui" || strings.HasSuffix(name, ".json") {
 		return false
 	}
+
 	w.Header().Set("Cross-Origin-Opener-Policy", "same-origin")
 	switch {
 	case !page.Admit(w, r):
@@ -38,6 +39,7 @@ func ServeFile(w http.ResponseWriter, r *http.Request) bool {
 	default:
 		page.ServeFile(w, r, name, files)
 	}
+
 	return true
 }
 
@@ -64,9 +66,11 @@ func (s *Server) ServeData(w http.ResponseWriter, r *http.Request, q *kube.Reque
 				Resource:  resource,
 				Namespace: namespace,
 			})
+
 			return grant != nil && err == nil
 		},
 	}
+
 	switch {
 	case viewer.Namespace != "" && len(apivalidation.ValidateNamespaceName(viewer.Namespace, false)) > 0:
 		return apierrors.NewBadRequest("namespace must be a DNS label")
@@ -78,6 +82,7 @@ func (s *Server) ServeData(w http.ResponseWriter, r *http.Request, q *kube.Reque
 	default:
 		return kube.ErrNoRoute
 	}
+
 	return nil
 }
 
@@ -88,16 +93,20 @@ func (s *Server) serveSession(ctx context.Context, w http.ResponseWriter, v page
 	if err != nil {
 		return err
 	}
+
 	names := []string{""}
 	for _, e := range all {
 		names = append(names, e.Meta.Name)
 	}
+
 	names = slices.DeleteFunc(names, func(name string) bool {
 		return !v.MayList("pods", name) && !v.MayList("deployments.apps", name)
 	})
+
 	if slices.Contains(names, "") && !v.MayList("namespaces", "") { // they would be that list
 		names = []string{""}
 	}
+
 	kube.WriteJSON(w, http.StatusOK, kube.Encode(map[string]any{"user": v.Name, "namespaces": names}))
 	return nil
 }

@@ -37,10 +37,12 @@ func runBusyPod(ctx context.Context, r cluster.Running) error {
 	if strings.Contains(r.Image, "mail") {
 		return errors.New("the relay refuses the login")
 	}
+
 	listener, err := r.Listen("")
 	if err != nil {
 		return err
 	}
+
 	var served atomic.Int64
 	began := time.Now()
 	r.MeasureWith(func() runner.Usage {
@@ -49,10 +51,12 @@ func runBusyPod(ctx context.Context, r cluster.Running) error {
 			Memory: (120 + served.Load()) << 20,
 		}
 	})
+
 	server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
 		fmt.Fprintf(r.Log, "level=INFO msg=served method=%s host=%s path=%s count=%d\n",
 			q.Method, q.Host, q.URL.Path, served.Add(1))
 	})}
+
 	go server.Serve(listener)
 	<-ctx.Done()
 	return server.Shutdown(context.Background())
@@ -69,6 +73,7 @@ func TestScreenshots(t *testing.T) {
 		Resources: map[string]int64{"cpu": 4000, "memory": 8 << 30},
 		Addons:    []cluster.Addon{ingress.Addon(ingress.Config{})},
 	}}})
+
 	n := c.Node("n1")
 	check := func(_ any, err error) {
 		t.Helper()
@@ -76,6 +81,7 @@ func TestScreenshots(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	put := func(app, tag string, set workload.Set) {
 		set.Pod = workload.Pod{
 			Image:    "shop/" + app + ":" + tag,
@@ -83,12 +89,14 @@ func TestScreenshots(t *testing.T) {
 			Ports:    []clusterparts.PodPort{{Name: "http", Port: 8080}},
 			Requests: map[string]int64{"cpu": 250, "memory": 512 << 20},
 		}
+
 		check(n.Sets.Put(ctx, "shop/"+app, set))
 		check(n.Services.Put(ctx, "shop/"+app, clusterparts.Service{
 			Selector: set.Pod.Labels,
 			Ports:    []clusterparts.ServicePort{{Port: 8080}},
 		}))
 	}
+
 	put("web", "1.4", workload.Set{Replicas: 16})
 	put("api", "2.0", workload.Set{Replicas: 12})
 	put("db", "17", workload.Set{
@@ -96,21 +104,25 @@ func TestScreenshots(t *testing.T) {
 		Replicas: 3,
 		Claims:   []workload.Claim{{Name: "data", Size: 20 << 30}},
 	})
+
 	put("mail", "0.9", workload.Set{Replicas: 1})
 	for to, from := range map[string]string{"db": "api", "api": "web"} {
 		c.Try("POST", "/api/v1/namespaces", `{metadata: {name: shop}}`)
 		c.Do("POST", "/apis/networking.k8s.io/v1/namespaces/shop/networkpolicies", `{metadata: {name: `+to+`}, spec: {podSelector: {matchLabels: {app: `+to+`}},
   ingress: [{ports: [{port: 8080}], from: [{podSelector: {matchLabels: {app: `+from+`}}}]}]}}`)
 	}
+
 	check(n.Routes.Put(ctx, "shop/web", workload.Route{Hosts: []string{"shop.example.com"}, Service: "web"}))
 	check(n.Sets.Wait(ctx, "shop/web"))
 	check(n.WaitServing(ctx, "Route", "shop/web"))
+
 	gateway := &http.Client{
 		Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return n.Config().PodNetwork.Network.DialContext(ctx,
 				"tcp", netip.AddrPortFrom(n.Addr().Addr(), 80).String())
 		}},
 	}
+
 	go func() {
 		for began := time.Now(); retry.Sleep(ctx,
 			time.Second/time.Duration(45+30*math.Sin(time.Since(began).Seconds()/7))); {
@@ -126,11 +138,13 @@ func TestScreenshots(t *testing.T) {
 	}))
 	defer front.Close()
 	defer c.Server.Close()
+
 	shoot := func(name string, width, height int, scheme string) {
 		b.EmulateScreen(width, height, scheme)
 		time.Sleep(1500 * time.Millisecond)
 		b.SaveScreenshot(filepath.Join(cmp.Or(os.Getenv("CLUSTERPARTS_SCREENSHOTS"), t.TempDir()), name+".png"))
 	}
+
 	token, err := c.Server.Token(ctx, apiserver.User{Name: "ann", Groups: []string{"system:masters"}}, time.Hour)
 	check(nil, err)
 	b.Call("Page.navigate", nil, "url", front.URL+"/ui/")

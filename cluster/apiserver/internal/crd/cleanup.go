@@ -27,6 +27,7 @@ func (d *Definitions) CleanUp(ctx context.Context) error {
 				err = errors.Join(err, d.finishDeletion(ctx, kube.Typed[definition](e)))
 			}
 		}
+
 		return awaited, err
 	})
 }
@@ -37,14 +38,17 @@ func (d *Definitions) finishDeletion(ctx context.Context, def *definition) error
 			return err
 		}
 	}
+
 	_, err := d.Registry.Update(ctx, d.own, kube.Name{Name: def.Name}, kube.Options{}, func(o *kube.Object) error {
 		o.SetUID(def.UID)
 		o.SetFinalizers(withoutCleanup(o.GetFinalizers()))
 		return nil
 	})
+
 	if apierrors.IsNotFound(err) || apierrors.IsConflict(err) {
 		return nil
 	}
+
 	return err
 }
 
@@ -52,13 +56,16 @@ func (d *Definitions) finishDeletion(ctx context.Context, def *definition) error
 func (d *Definitions) deleteObjects(ctx context.Context, def *definition) (isEmpty bool, _ error) {
 	t := namedType(def, "")
 	t.View = storage.Whole(t.GroupResource())
+
 	entries, err := d.Registry.List(ctx, t.View, "")
 	if err != nil {
 		return false, err
 	}
+
 	if now, err := d.Registry.Read(ctx, d.own.View, kube.Name{Name: def.Name}); now == nil || now.Meta.UID != def.UID {
 		return false, err // they may be those of its successor
 	}
+
 	return len(entries) == 0, registry.ForEach(entries, func(e *kube.Entry) (err error) {
 		if e.Meta.DeletionTimestamp == nil {
 			_, _, err = d.Registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{},

@@ -15,6 +15,7 @@ func addColumns(t *kube.Type, columns []apiextensionsv1.CustomResourceColumnDefi
 	if len(columns) == 0 {
 		return
 	}
+
 	paths := make([]jsonPath, len(columns))
 	t.Columns = []metav1.TableColumnDefinition{{Name: "Name", Type: "string", Format: "name"}}
 	for i, c := range columns {
@@ -27,6 +28,7 @@ func addColumns(t *kube.Type, columns []apiextensionsv1.CustomResourceColumnDefi
 			Priority:    c.Priority,
 		})
 	}
+
 	t.Cells = func(o *kube.Object) []any {
 		cells := []any{o.GetName()}
 		for i, path := range paths {
@@ -41,6 +43,7 @@ func cellOf(columnType string, value any) any {
 	if columnType == "string" && value != nil {
 		return textOf(value)
 	}
+
 	switch v := value.(type) {
 	case string:
 		if at, err := time.Parse(time.RFC3339, v); columnType == "date" && err == nil {
@@ -55,6 +58,7 @@ func cellOf(columnType string, value any) any {
 			return v
 		}
 	}
+
 	return nil
 }
 

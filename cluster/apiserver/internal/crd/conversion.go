@@ -40,6 +40,7 @@ func (r *customResource) converterTo(apiVersion string) func(context.Context, []
 		others := slices.DeleteFunc(slices.Clone(objects), func(o *kube.Object) bool {
 			return o.GetAPIVersion() == apiVersion
 		})
+
 		for rest := others; len(rest) > 0 && r.hasWebhook(); {
 			n, err := r.convertBatch(ctx, rest, apiVersion)
 			if err != nil {
@@ -48,12 +49,14 @@ func (r *customResource) converterTo(apiVersion string) func(context.Context, []
 			}
 			rest = rest[n:]
 		}
+
 		for _, o := range others {
 			o.SetAPIVersion(apiVersion)
 			if err := r.fitSchema(o); err != nil {
 				return nil, err
 			}
 		}
+
 		return objects, nil
 	}
 }
@@ -65,12 +68,14 @@ func (r *customResource) convertBatch(ctx context.Context, objects []*kube.Objec
 		request.Objects = append(request.Objects, runtime.RawExtension{Raw: kube.Encode(objects[n].Object)})
 		size += len(request.Objects[n].Raw)
 	}
+
 	hook := r.def.Spec.Conversion.Webhook
 	spoken := webhook.ReviewVersion(hook.ConversionReviewVersions)
 	sent := apiextensionsv1.ConversionReview{
 		TypeMeta: metav1.TypeMeta{Kind: "ConversionReview", APIVersion: apiextensionsv1.GroupName + "/" + spoken},
 		Request:  request,
 	}
+
 	var got apiextensionsv1.ConversionReview
 	err := r.Client.Post(ctx, endpointOf(hook.ClientConfig), webhook.MaxTimeout, sent, &got)
 	switch answer := got.Response; {
@@ -84,11 +89,13 @@ func (r *customResource) convertBatch(ctx context.Context, objects []*kube.Objec
 	case len(answer.ConvertedObjects) != n:
 		return 0, fmt.Errorf("it has returned %d objects for %d", len(answer.ConvertedObjects), n)
 	}
+
 	for i, converted := range got.Response.ConvertedObjects {
 		if err := takeConverted(objects[i], converted.Raw, apiVersion); err != nil {
 			return 0, fmt.Errorf("%s: %w", kube.NameOf(objects[i]), err)
 		}
 	}
+
 	return n, nil
 }
 
@@ -98,6 +105,7 @@ func takeConverted(o *kube.Object, data []byte, apiVersion string) error {
 	if err == nil {
 		_, err = normalizeMetadata(converted.Object, nil)
 	}
+
 	if err = cmp.Or(err, kube.CheckDepth(converted.Object)); err != nil {
 		return err
 	} else if converted.GetAPIVersion() != apiVersion || converted.GetKind() != o.GetKind() ||
@@ -105,13 +113,16 @@ func takeConverted(o *kube.Object, data []byte, apiVersion string) error {
 		return fmt.Errorf("the result must have the apiVersion %s, and the same kind, namespace, name and uid",
 			apiVersion)
 	}
+
 	meta := kube.MetaOf(converted)
 	errs := metavalidation.ValidateLabels(meta.Labels, field.NewPath("metadata", "labels"))
+
 	errs = append(errs, apivalidation.ValidateAnnotations(meta.Annotations,
 		field.NewPath("metadata", "annotations"))...)
 	if len(errs) > 0 {
 		return errs[0]
 	}
+
 	converted.Object["metadata"] = o.Object["metadata"]
 	converted.SetLabels(meta.Labels)
 	converted.SetAnnotations(meta.Annotations)

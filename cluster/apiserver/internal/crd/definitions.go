@@ -48,6 +48,7 @@ func (d *Definitions) Install() {
 		}
 		return write(tx, c)
 	}
+
 	d.own, d.Registry.Catalog = t, storage.Memoize(d.Registry.Store, d.buildCatalog, t.View)
 }
 
@@ -65,6 +66,7 @@ func (d *Definitions) buildCatalog(ctx context.Context) (kube.Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	catalog, served := slices.Clone(d.Fixed()), map[string]kube.Catalog{}
 	for _, e := range entries {
 		versions, isKnown := d.served[specID(e.Meta)]
@@ -75,6 +77,7 @@ func (d *Definitions) buildCatalog(ctx context.Context) (kube.Catalog, error) {
 		}
 		catalog, served[specID(e.Meta)] = append(catalog, versions...), versions
 	}
+
 	d.served = served
 	return catalog, nil
 }
@@ -91,15 +94,18 @@ func prepareDefinition(c *kube.Change) {
 			Message: message,
 		})
 	}
+
 	def.Status.AcceptedNames = def.Spec.Names
 	setCondition(apiextensionsv1.NamesAccepted, "NoConflicts", "no other kind has these names")
 	setCondition(apiextensionsv1.Established, "InitialNamesAccepted", "the kind is served")
 	if stored, err := apihelpers.GetCRDStorageVersion(def); err == nil && !apihelpers.IsStoredVersion(def, stored) {
 		def.Status.StoredVersions = append(def.Status.StoredVersions, stored)
 	}
+
 	if c.Delete != nil && c.Old.GetDeletionTimestamp() == nil {
 		setCondition(apiextensionsv1.Terminating, "InstanceDeletionInProgress", "its objects are being deleted")
 		c.New.SetFinalizers(append(withoutCleanup(def.Finalizers), apiextensionsv1.CustomResourceCleanupFinalizer))
 	}
+
 	c.New.Object["status"] = kube.From(&def.Status).Object
 }

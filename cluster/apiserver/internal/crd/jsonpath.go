@@ -28,6 +28,7 @@ func parseJSONPath(text string) (path jsonPath, _ error) {
 		if m == nil {
 			return jsonPath{func(any) []any { return nil }}, fmt.Errorf("%.80q is not supported", text)
 		}
+
 		text = text[len(m[0]):]
 		switch {
 		case m[1] != "":
@@ -45,6 +46,7 @@ func parseJSONPath(text string) (path jsonPath, _ error) {
 			path = append(path, selectMatches(inner, m[7], strings.Trim(m[8], `'"`)))
 		}
 	}
+
 	return path, nil
 }
 

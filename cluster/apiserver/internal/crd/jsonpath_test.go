@@ -30,6 +30,7 @@ func FuzzJSONPath(f *testing.F) {
 			f.Errorf("%s gives %v, %v; want %s", text, path.findFirst(o.Object), err, want)
 		}
 	}
+
 	f.Add("..n")
 	f.Fuzz(func(t *testing.T, text string) {
 		if path, err := parseJSONPath(text); path.findFirst(o.Object) != nil && err != nil {

@@ -45,6 +45,7 @@ func claimNames(tx *raftstore.Tx, c *kube.Change) error {
 	if c.Remove {
 		return nil
 	}
+
 	for _, key := range nameKeysOf(c.New) {
 		if kv, found := (kube.TxReader{Tx: tx}).Get(namePrefix + key); found && string(kv.Value) != c.Name.Name {
 			return &clusterparts.FieldError{
@@ -54,6 +55,7 @@ func claimNames(tx *raftstore.Tx, c *kube.Change) error {
 		}
 		tx.Put(namePrefix+key, []byte(c.Name.Name))
 	}
+
 	return nil
 }
 

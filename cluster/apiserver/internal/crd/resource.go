@@ -58,10 +58,12 @@ func (d *Definitions) newTypes(def *definition) (served kube.Catalog) {
 	if err != nil {
 		return nil // it has not come through validation
 	}
+
 	r := &customResource{
 		Definitions: d, def: def, key: d.own.View.Prefixes[0] + def.Name, stored: def.Spec.Group + "/" + stored,
 		whole: storage.Whole(namedType(def, "").GroupResource()), schemas: map[string]func() (*objectSchema, error){},
 	}
+
 	// The definition's key changes no object. It wakes the watches, which then find that their type has gone.
 	view := &kube.View{
 		Name: r.whole.Name + specID(&def.ObjectMeta), Prefixes: slices.Concat(r.whole.Prefixes, []string{r.key}),
@@ -75,15 +77,18 @@ func (d *Definitions) newTypes(def *definition) (served kube.Catalog) {
 			served = append(served, r.newType(v, view))
 		}
 	}
+
 	slices.SortFunc(served, func(a, b *kube.Type) int {
 		return kubeversion.CompareKubeAwareVersionStrings(b.Version, a.Version)
 	})
+
 	return served
 }
 
 func (r *customResource) newType(v version, view *kube.View) *kube.Type {
 	t := namedType(r.def, v.Name)
 	apiVersion := t.GroupVersion().String()
+
 	t.View, t.Schema = view, kube.Encode(v.Schema.OpenAPIV3Schema)
 	t.Structure = sync.OnceValues(func() (managedfields.TypeConverter, error) { return r.Structure(t) })
 	t.Normalize = func(o *kube.Object) ([]string, error) {
@@ -93,6 +98,7 @@ func (r *customResource) newType(v version, view *kube.View) *kube.Type {
 		}
 		return s.normalizeObject(o)
 	}
+
 	t.Validate = func(ctx context.Context, c *kube.Change) field.ErrorList {
 		s, err := r.schemas[apiVersion]()
 		if err != nil {
@@ -100,12 +106,14 @@ func (r *customResource) newType(v version, view *kube.View) *kube.Type {
 		}
 		return append(s.validateChange(ctx, c), validateScale(c)...)
 	}
+
 	if !v.Storage || r.hasWebhook() {
 		t.FromView, t.ToView = r.converterTo(apiVersion), r.converterTo(r.stored)
 	}
 	if v.Deprecated {
 		t.Warning = *cmp.Or(v.DeprecationWarning, new(apiVersion+" "+t.Kind+" is deprecated"))
 	}
+
 	addSubresources(t, cmp.Or(v.Subresources, &apiextensionsv1.CustomResourceSubresources{}))
 	addColumns(t, v.AdditionalPrinterColumns)
 	addFields(t, v.SelectableFields)
@@ -116,6 +124,7 @@ func addSubresources(t *kube.Type, wanted *apiextensionsv1.CustomResourceSubreso
 	if wanted.Status != nil {
 		t.Subresources["status"] = kube.Status
 	}
+
 	if s := wanted.Scale; s != nil {
 		t.Subresources["scale"] = &kube.Subresource{Scale: &kube.Scale{
 			Replicas:       splitPath(s.SpecReplicasPath),
@@ -133,6 +142,7 @@ func validateScale(c *kube.Change) (errs field.ErrorList) {
 	if sub == nil {
 		return nil
 	}
+
 	for _, path := range [][]string{sub.Scale.Replicas, sub.Scale.StatusReplicas} {
 		value := kube.Field[any](c.New, path...)
 		if n, isWhole := value.(int64); value != nil && (!isWhole || n < 0 || n > math.MaxInt32) {
@@ -140,6 +150,7 @@ func validateScale(c *kube.Change) (errs field.ErrorList) {
 				fmt.Sprint("must be a whole number from 0 to ", math.MaxInt32)))
 		}
 	}
+
 	return errs
 }
 
@@ -151,15 +162,18 @@ func (r *customResource) readObject(from kube.Reader, name kube.Name) (*kube.Ent
 	if e == nil {
 		return nil, err
 	}
+
 	o := e.Object()
 	isOutdated := o.GetAPIVersion() != r.stored
 	if err = r.fitSchema(o); err == nil && isOutdated && !r.hasWebhook() {
 		o.SetAPIVersion(r.stored)
 		err = r.fitSchema(o)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	e = kube.NewEntry(e.Meta, e.Version.Revision(), kube.Encode(kube.Without(o, "metadata")))
 	e.Outdated = isOutdated
 	return e, nil
@@ -172,10 +186,12 @@ func (r *customResource) fitSchema(o *kube.Object) error {
 	if compiled == nil {
 		return nil
 	}
+
 	s, err := compiled()
 	if err == nil {
 		s.pruneAndDefault(o)
 	}
+
 	return err
 }
 
@@ -194,6 +210,7 @@ func (r *customResource) checkDefinition(tx kube.Reader, c *kube.Change) error {
 	if kv, found := tx.Get(r.key); found && kv.Mod == r.openAt.Load() {
 		return nil
 	}
+
 	switch e, err := r.own.View.Read(tx, kube.Name{Name: r.def.Name}); {
 	case err != nil:
 		return err
@@ -206,5 +223,6 @@ func (r *customResource) checkDefinition(tx kube.Reader, c *kube.Change) error {
 	case c.Old == nil:
 		return c.Forbid("its CustomResourceDefinition is being deleted")
 	}
+
 	return nil
 }

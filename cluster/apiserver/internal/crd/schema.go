@@ -34,22 +34,27 @@ func compileSchema(written *apiextensionsv1.CustomResourceValidation, engine rul
 	if written == nil || written.OpenAPIV3Schema == nil {
 		return nil, errors.New("each version needs a schema")
 	}
+
 	var props apiextensions.JSONSchemaProps
 	if err := apiextensionsv1.Convert_v1_JSONSchemaProps_To_apiextensions_JSONSchemaProps(written.OpenAPIV3Schema,
 		&props, nil); err != nil {
 		return nil, err
 	}
+
 	root, err := structural.NewStructural(&props)
 	if err != nil {
 		return nil, err
 	}
+
 	s := &objectSchema{root: root, values: sync.OnceValue(func() *spec.Schema { return valueSchemaOf(root) })}
 	walkSchema(root, nil, func(part *structural.Structural, _ *field.Path) {
 		s.hasRules, s.hasEmbedded = s.hasRules || len(part.XValidations) > 0, s.hasEmbedded || part.XEmbeddedResource
 	})
+
 	if s.hasRules && engine != nil {
 		s.validator = sync.OnceValue(func() rules.Validator { return engine.CompileSchema(root) })
 	}
+
 	return s, nil
 }
 
@@ -57,13 +62,16 @@ func walkSchema(s *structural.Structural, path *field.Path, visit func(*structur
 	if s == nil {
 		return
 	}
+
 	visit(s, path)
 	for _, name := range slices.Sorted(maps.Keys(s.Properties)) {
 		walkSchema(new(s.Properties[name]), path.Child("properties").Key(name), visit)
 	}
+
 	if s.AdditionalProperties != nil {
 		walkSchema(s.AdditionalProperties.Structural, path.Child("additionalProperties"), visit)
 	}
+
 	walkSchema(s.Items, path.Child("items"), visit)
 }
 
@@ -95,6 +103,7 @@ func fillDefaults(value any, s *structural.Structural, room *int) any {
 	} else if value == nil && !s.Nullable {
 		value = copyDefault(s.Default.Object, room)
 	}
+
 	switch v := value.(type) {
 	case []any:
 		for i := range v {
@@ -106,6 +115,7 @@ func fillDefaults(value any, s *structural.Structural, room *int) any {
 				v[name], *room = copyDefault(s.Properties[name].Default.Object, room), *room-len(name)
 			}
 		}
+
 		for name := range v {
 			member := memberSchema(s, name)
 			v[name] = fillDefaults(v[name], member, room)
@@ -114,6 +124,7 @@ func fillDefaults(value any, s *structural.Structural, room *int) any {
 			}
 		}
 	}
+
 	return value
 }
 
@@ -132,12 +143,14 @@ func (s *objectSchema) normalizeObject(o *kube.Object) ([]string, error) {
 	if !isComplete {
 		return nil, fmt.Errorf("its defaults have more than %d bytes", maxDefaultBytes)
 	}
+
 	if s.hasEmbedded {
 		walkEmbedded(o.Object, s.root, nil, func(embedded map[string]any, path *field.Path) {
 			more, invalid := normalizeMetadata(embedded, path)
 			unknown, err = append(unknown, more...), cmp.Or(err, invalid)
 		})
 	}
+
 	return unknown, err
 }
 
@@ -145,14 +158,17 @@ func normalizeMetadata(object map[string]any, path *field.Path) ([]string, error
 	if object["metadata"] == nil && path != nil {
 		return nil, nil
 	}
+
 	var meta metav1.ObjectMeta
 	unknown, err := kube.DecodeStrictly(kube.Encode(object["metadata"]), &meta)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path.Child("metadata"), err)
 	}
+
 	for i := range unknown {
 		unknown[i] = path.Child("metadata", unknown[i]).String()
 	}
+
 	object["metadata"], err = runtime.DefaultUnstructuredConverter.ToUnstructured(&meta)
 	return unknown, err
 }
@@ -162,6 +178,7 @@ func walkEmbedded(value any, s *structural.Structural, path *field.Path, visit f
 	if s == nil {
 		return
 	}
+
 	switch v := value.(type) {
 	case []any:
 		for i, item := range v {

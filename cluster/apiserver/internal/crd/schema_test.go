@@ -22,6 +22,7 @@ func FuzzSchema(f *testing.F) {
 		`{"kind":1,"metadata":{"a":1}}`)
 	f.Add(`{"type":"array","x-kubernetes-list-type":"map","x-kubernetes-list-map-keys":["a"],"items":{"type":"object","default":{},
 		"properties":{"a":{"type":"number","default":1}}}}`, `[null,{"a":{}},{"a":1.5,"b":2}]`)
+
 	f.Fuzz(func(t *testing.T, specSchema, spec string) {
 		var written apiextensionsv1.CustomResourceValidation
 		o, err := kube.Decode([]byte(`{"spec":` + spec + `}`))
@@ -30,16 +31,19 @@ func FuzzSchema(f *testing.F) {
 		) != nil {
 			return
 		}
+
 		check := &definitionCheck{def: &definition{}}
 		check.checkSchema(&written, nil)
 		if len(check.errs) > 0 {
 			return
 		}
+
 		s, _ := compileSchema(&written, nil)
 		old := o.DeepCopy()
 		if _, err := s.normalizeObject(o); err != nil {
 			return
 		}
+
 		s.validateChange(t.Context(), &kube.Change{Type: &kube.Type{}, Old: old, New: o})
 		s.validateChange(t.Context(), &kube.Change{Type: &kube.Type{}, New: o})
 		read := o.DeepCopy()

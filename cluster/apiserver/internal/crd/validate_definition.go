@@ -53,11 +53,13 @@ func (d *Definitions) validateDefinition(_ context.Context, c *kube.Change) fiel
 		k.require(isDefined, field.NewPath("status", "storedVersions").Index(i), stored,
 			"must stay in spec.versions while objects may be stored in it")
 	}
+
 	rival := d.findRival(def)
 	if rival != nil {
 		c.Warnings.Addf("%s are built into this server: their definition is stored, and changes nothing",
 			rival.GroupResource())
 	}
+
 	if c.Old != nil {
 		if reflect.DeepEqual(c.Old.Object["spec"], c.New.Object["spec"]) {
 			return k.errs
@@ -68,6 +70,7 @@ func (d *Definitions) validateDefinition(_ context.Context, c *kube.Change) fiel
 		k.require(kind == kube.Field[string](c.Old, "spec", "names", "kind"), path.Child("names", "kind"), kind,
 			apivalidation.FieldImmutableErrorMsg)
 	}
+
 	k.checkNames(path)
 	if rival != nil {
 		isNative := rival.Group == gatewayGroup && rival.Plural == def.Spec.Names.Plural
@@ -75,6 +78,7 @@ func (d *Definitions) validateDefinition(_ context.Context, c *kube.Change) fiel
 			fmt.Sprintf("must differ from those of %s", rival.GroupResource()))
 		return k.errs
 	}
+
 	k.requireOneOf(path.Child("scope"), string(def.Spec.Scope), "Cluster", "Namespaced")
 	k.require(!def.Spec.PreserveUnknownFields, path.Child("preserveUnknownFields"), true,
 		"must be false; a schema can have x-kubernetes-preserve-unknown-fields")
@@ -88,16 +92,19 @@ func (k *definitionCheck) checkNames(path *field.Path) {
 	k.require(k.def.Name == n.Plural+"."+group, field.NewPath("metadata", "name"), k.def.Name,
 		"must be spec.names.plural, a dot and spec.group")
 	k.require(IsGroup(group), path.Child("group"), group, "must be a domain name with a dot")
+
 	if apihelpers.IsProtectedCommunityGroup(group) {
 		approval, reason := apihelpers.GetAPIApprovalState(k.def.Annotations)
 		k.require(approval == apihelpers.APIApproved || approval == apihelpers.APIApprovalBypassed,
 			field.NewPath("metadata", "annotations").Key(apiextensionsv1.KubeAPIApprovedAnnotation), unshown, reason)
 	}
+
 	checkAll := func(member string, all ...string) {
 		for _, name := range all {
 			k.require(IsName(name), path.Child("names", member), name, NameRule)
 		}
 	}
+
 	checkAll("plural", n.Plural)
 	checkAll("singular", n.Singular)
 	checkAll("kind", strings.ToLower(n.Kind))
@@ -113,6 +120,7 @@ func (k *definitionCheck) checkConversion(c *apiextensionsv1.CustomResourceConve
 	hasEndpoint := hook != nil && hook.ClientConfig != nil
 	k.require(hasEndpoint == (c.Strategy == apiextensionsv1.WebhookConverter), path.Child("clientConfig"), unshown,
 		"must be set with the strategy Webhook, and only then")
+
 	if hasEndpoint {
 		k.errs = append(k.errs, webhook.ValidateEndpoint(endpointOf(hook.ClientConfig), path.Child("clientConfig"))...)
 		k.require(webhook.ReviewVersion(hook.ConversionReviewVersions) != "", path.Child("conversionReviewVersions"),
@@ -130,18 +138,22 @@ func (k *definitionCheck) checkVersions(list *field.Path) {
 		if v.Storage {
 			stored++
 		}
+
 		k.require(v.Deprecated || v.DeprecationWarning == nil, path.Child("deprecationWarning"), unshown,
 			"is only for a deprecated version")
 		if v.Subresources != nil && v.Subresources.Scale != nil {
 			k.checkScale(v.Subresources.Scale, path.Child("subresources", "scale"))
 		}
+
 		for j, column := range v.AdditionalPrinterColumns {
 			k.checkColumn(column, path.Child("additionalPrinterColumns").Index(j))
 		}
+
 		if root := k.checkSchema(v.Schema, path.Child("schema", "openAPIV3Schema")); root != nil {
 			k.checkSelectable(v.SelectableFields, root, path.Child("selectableFields"))
 		}
 	}
+
 	k.require(stored == 1, list, unshown, "must have exactly one with storage: true")
 }
 
@@ -172,6 +184,7 @@ func (k *definitionCheck) checkSelectable(
 		k.errs = append(k.errs, field.TooMany(path, len(all), maxSelectableFields))
 		return
 	}
+
 	for i, f := range all {
 		s, path := root, path.Index(i).Child("jsonPath")
 		for _, name := range splitPath(f.JSONPath) {
@@ -196,17 +209,20 @@ func (k *definitionCheck) checkSchema(
 		k.errs = append(k.errs, errs...)
 		return nil
 	}
+
 	k.require(!s.root.Nullable, path.Child("nullable"), true, "must be false at the root")
 	walkSchema(new(s.root.Properties["metadata"]), path.Child("properties").Key("metadata"),
 		func(part *structural.Structural, path *field.Path) {
 			k.require(part.Default.Object == nil, path.Child("default"), unshown, "must not be set in the metadata")
 		})
+
 	walkSchema(s.root, path, k.checkPart)
 	if s.hasRules && k.engine == nil {
 		k.warnings.Addf(rulesUnchecked, k.def.Name)
 	} else if s.hasRules && len(k.errs) == 0 {
 		k.errs = k.engine.CheckSchema(s.root, path)
 	}
+
 	return s.root
 }
 
@@ -214,19 +230,23 @@ func (k *definitionCheck) checkPart(s *structural.Structural, path *field.Path) 
 	if s.Type != "" {
 		k.requireOneOf(path.Child("type"), s.Type, "array", "boolean", "integer", "number", "object", "string")
 	}
+
 	k.require(s.ValueValidation == nil || !s.ValueValidation.UniqueItems, path.Child("uniqueItems"), true,
 		"takes quadratic time; use x-kubernetes-list-type: set")
 	if more := s.AdditionalProperties; more != nil && len(s.Properties) > 0 {
 		k.require(more.Bool && more.Structural == nil, path.Child("additionalProperties"), unshown,
 			"cannot be combined with properties")
 	}
+
 	if s.XMapType != nil {
 		k.requireOneOf(path.Child("x-kubernetes-map-type"), *s.XMapType, "atomic", "granular")
 		k.require(s.Type == "object", path.Child("type"), s.Type, "must be object with x-kubernetes-map-type")
 	}
+
 	if s.XListType != nil || len(s.XListMapKeys) > 0 {
 		k.checkListType(s, path)
 	}
+
 	if s.Default.Object != nil {
 		value := runtime.DeepCopyJSONValue(s.Default.Object)
 		if unknown := pruning.PruneWithOptions(value, s, false, trackUnknown); len(unknown) > 0 {
@@ -252,6 +272,7 @@ func (k *definitionCheck) checkListType(s *structural.Structural, path *field.Pa
 	k.require(listType != "set" || isAtomic, path.Child("items"), unshown, "must be atomic in a set")
 	k.require(listType == "atomic" || !item.Nullable, path.Child("items", "nullable"), true,
 		"must be false in a set or a map")
+
 	for i, name := range s.XListMapKeys {
 		key, found := item.Properties[name]
 		isPresent := key.Default.Object != nil ||

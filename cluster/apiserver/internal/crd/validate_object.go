@@ -29,16 +29,19 @@ func (s *objectSchema) validateChange(ctx context.Context, c *kube.Change) field
 	if c.Old != nil {
 		old = c.Old.Object
 	}
+
 	errs := validateValue(s.values(), old, c.New.Object)
 	if twice := listtype.ValidateListSetsAndMaps(nil, s.root, c.New.Object); len(twice) > 0 &&
 		(c.Old == nil || len(listtype.ValidateListSetsAndMaps(nil, s.root, c.Old.Object)) == 0) {
 		errs = append(errs, twice...)
 	}
+
 	if s.hasEmbedded {
 		walkEmbedded(c.New.Object, s.root, nil, func(embedded map[string]any, path *field.Path) {
 			errs = append(errs, validateEmbedded(&kube.Object{Object: embedded}, path)...)
 		})
 	}
+
 	switch {
 	case !s.hasRules:
 	case s.validator == nil:
@@ -47,6 +50,7 @@ func (s *objectSchema) validateChange(ctx context.Context, c *kube.Change) field
 		// Rules rely on types and sizes.
 		errs = append(errs, s.validator()(ctx, c)...)
 	}
+
 	return errs
 }
 
@@ -55,14 +59,17 @@ const rulesUnchecked = "the x-kubernetes-validations of %s are not checked: the 
 func validateEmbedded(o *kube.Object, path *field.Path) field.ErrorList {
 	meta := kube.MetaOf(o)
 	meta.Name = cmp.Or(meta.Name, "optional")
+
 	errs := apivalidation.ValidateObjectMeta(meta, meta.Namespace != "", func(string, bool) []string { return nil },
 		path.Child("metadata"))
 	if gv, err := schema.ParseGroupVersion(o.GetAPIVersion()); err != nil || gv.Version == "" {
 		errs = append(errs, field.Required(path.Child("apiVersion"), "must be a version, or group/version"))
 	}
+
 	if !IsName(strings.ToLower(o.GetKind())) {
 		errs = append(errs, field.Required(path.Child("kind"), NameRule))
 	}
+
 	return errs
 }
 
@@ -73,15 +80,19 @@ func tightenTypes(s *spec.Schema) *spec.Schema {
 	if s == nil {
 		return nil
 	}
+
 	if either, _ := s.Extensions.GetBool("x-kubernetes-int-or-string"); either {
 		s.Type = spec.StringOrArray{"integer", "string"}
 	}
+
 	if !s.Type.Contains("integer") && (!s.Type.Contains("string") || !strfmt.Default.ContainsName(s.Format)) {
 		s.Format = ""
 	}
+
 	for name, member := range s.Properties {
 		s.Properties[name] = *tightenTypes(&member)
 	}
+
 	tightenTypes(cmp.Or(s.Items, &spec.SchemaOrArray{}).Schema)
 	tightenTypes(cmp.Or(s.AdditionalProperties, &spec.SchemaOrBool{}).Schema)
 	return s
@@ -115,6 +126,7 @@ func (r *ratchet) Validate(value any) *validate.Result {
 	if *r.faults > maxFaults || old != nil && reflect.DeepEqual(old, value) {
 		return &validate.Result{}
 	}
+
 	members, _ := old.(map[string]any)
 	findItem := indexItems(r.schema, old)
 	result := validate.NewSchemaValidator(r.schema, nil, r.path, strfmt.Default,
@@ -124,15 +136,18 @@ func (r *ratchet) Validate(value any) *validate.Result {
 			) validate.ValueValidator {
 				return &ratchet{s, path, func(any) any { return members[name] }, r.faults}
 			}
+
 			o.NewValidatorForIndex = func(
 				_ int, s *spec.Schema, _ any, path string, _ strfmt.Registry, _ ...validate.Option,
 			) validate.ValueValidator {
 				return &ratchet{s, path, findItem, r.faults}
 			}
 		}).Validate(value)
+
 	if result.HasErrors() {
 		*r.faults++
 	}
+
 	return result
 }
 
@@ -143,6 +158,7 @@ func indexItems(s *spec.Schema, list any) func(item any) any {
 	if len(keys) == 0 || len(items) == 0 {
 		return func(any) any { return nil }
 	}
+
 	keyOf := func(item any) (id string) {
 		members, _ := item.(map[string]any)
 		for _, key := range keys {
@@ -150,10 +166,12 @@ func indexItems(s *spec.Schema, list any) func(item any) any {
 		}
 		return id
 	}
+
 	byKey := make(map[string]any, len(items))
 	for _, item := range items {
 		byKey[keyOf(item)] = item
 	}
+
 	return func(item any) any { return byKey[keyOf(item)] }
 }
 
@@ -163,6 +181,7 @@ func explainFault(err error) *field.Error {
 	if !hasPath {
 		return field.Invalid(nil, field.OmitValueType{}, err.Error())
 	}
+
 	path := field.NewPath(cmp.Or(strings.TrimPrefix(fault.Name, "."), "."))
 	most, _ := fault.Valid.(int64)
 	switch fault.Code() {
@@ -182,5 +201,6 @@ func explainFault(err error) *field.Error {
 		}
 		return field.NotSupported(path, fault.Value, allowed)
 	}
+
 	return field.Invalid(path, fault.Value, fault.Error())
 }

@@ -69,6 +69,7 @@ func (cfg Config) Copy(ctx context.Context) error {
 		due:    map[string]*clusterparts.Service{},
 		wake:   make(chan struct{}, 1),
 	}
+
 	c.decodePod = workload.NewPodDecoder()
 	for kv, err := range c.Store.Range(ctx, raftstore.Range{Prefix: slicePrefix, KeysOnly: true}) {
 		if err != nil {
@@ -80,6 +81,7 @@ func (cfg Config) Copy(ctx context.Context) error {
 		}
 		c.copied[key][kv.Key] = source{}
 	}
+
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return c.followServices(ctx) })
 	g.Go(func() error { return c.copyRounds(ctx) })
@@ -91,6 +93,7 @@ func (c *copier) followServices(ctx context.Context) error {
 		if err != nil || ev.Op == clusterparts.Reset {
 			return cmp.Or(err, clusterparts.ErrWatchEnded)
 		}
+
 		c.mu.Lock()
 		switch ev.Op {
 		case clusterparts.Put:
@@ -100,11 +103,13 @@ func (c *copier) followServices(ctx context.Context) error {
 		case clusterparts.Synced:
 			c.synced = true
 		}
+
 		if c.synced && len(c.due) > 0 {
 			chans.Signal(c.wake)
 		}
 		c.mu.Unlock()
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -115,14 +120,17 @@ func (c *copier) copyRounds(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+
 		c.mu.Lock()
 		due := c.due
 		c.due = map[string]*clusterparts.Service{}
 		c.mu.Unlock()
+
 		var changed []string
 		for key, s := range due {
 			changed = append(changed, c.planService(ctx, key, s)...)
 		}
+
 		rest := minRest
 		for keys := range slices.Chunk(changed, slicesPerWrite) {
 			rows := map[string]*sliceRow{}
@@ -132,11 +140,13 @@ func (c *copier) copyRounds(ctx context.Context) error {
 					rest += time.Duration(len(rows[key].Endpoints)) * restPerEndpoint
 				}
 			}
+
 			_, err := c.Store.Update(ctx, func(tx *raftstore.Tx) error { c.putRows(tx, rows); return nil })
 			if err != nil {
 				return err
 			}
 		}
+
 		retry.Sleep(ctx, min(rest, maxRest))
 	}
 }
@@ -158,15 +168,18 @@ func (c *copier) planService(ctx context.Context, key string, s *clusterparts.Se
 			}
 		}
 	}
+
 	for at := range had {
 		if wanted[at].slice == nil {
 			changed = append(changed, at)
 		}
 	}
+
 	c.copied[key] = wanted
 	if len(wanted) == 0 {
 		delete(c.copied, key)
 	}
+
 	return changed
 }
 
@@ -177,6 +190,7 @@ func (c *copier) newRow(ctx context.Context, from source) *sliceRow {
 	if s == nil {
 		return nil
 	}
+
 	row := &sliceRow{Service: from.service, Labels: s.Labels, IPv6: s.IPv6, Secondary: from.secondary}
 	for _, p := range s.Ports {
 		row.Ports = append(row.Ports, corev1.EndpointPort{
@@ -186,6 +200,7 @@ func (c *copier) newRow(ctx context.Context, from source) *sliceRow {
 			AppProtocol: unlessEmpty(p.AppProtocol),
 		})
 	}
+
 	for _, e := range s.Endpoints {
 		var uid types.UID
 		stored, _ := c.Store.Get(ctx, schema.Pods+s.Namespace+"/"+e.Pod, raftstore.Local()) // it may be gone by now
@@ -197,6 +212,7 @@ func (c *copier) newRow(ctx context.Context, from source) *sliceRow {
 			e.ForZones,
 		})
 	}
+
 	slices.SortFunc(row.Endpoints, func(a, b endpoint) int { return strings.Compare(a.Pod, b.Pod) })
 	return row
 }
@@ -210,10 +226,12 @@ func (c *copier) putRows(tx *raftstore.Tx, rows map[string]*sliceRow) {
 		} else if !putSlice(tx, key, row) && missing == nil {
 			continue
 		}
+
 		if c.copied[of] != nil {
 			tx.Put(headPrefix+of, kube.Encode(identityOf(head)))
 			continue
 		}
+
 		tx.Delete(headPrefix + of)
 		if side, err := tx.Get(storage.SidePrefix + c.Written + of); err == nil {
 			// The Endpoints that come to light need a new version.

@@ -19,20 +19,24 @@ func FollowSelectors(services, endpoints *kube.View, written state.Kind) {
 		}
 		return deleteWritten(tx, written, c.Name)
 	}
+
 	endpoints.Write = func(tx *raftstore.Tx, c *kube.Change) error {
 		r := kube.TxReader{Tx: tx}
 		if _, isDerived := r.Get(headKey(c.Name)); !isDerived {
 			return writeEndpoints(tx, c)
 		}
+
 		service, err := services.Read(r, c.Name)
 		if err == nil {
 			err = deleteWritten(tx, written, c.Name)
 		}
+
 		if err != nil {
 			return err
 		} else if c.Delete != nil || hasSelector(service.Object()) {
 			return writeEndpoints(tx, c)
 		}
+
 		tx.Delete(headKey(c.Name)) // the copier has not come to it
 		return writeEndpoints(tx, &kube.Change{Options: c.Options, Type: c.Type, Name: c.Name, New: c.New})
 	}

@@ -92,23 +92,27 @@ func addDerived(
 		name := kube.ParseName(rest)
 		return []kube.Name{{Namespace: name.Namespace, Name: strings.Replace(name.Name, "/", "-", 1)}}
 	}
+
 	v.Read = func(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 		var row sliceRow
 		kv, found := r.Get(keyOf(name))
 		if !found || json.Unmarshal(kv.Value, &row) != nil {
 			return written.Read(r, name)
 		}
+
 		meta := &metav1.ObjectMeta{
 			Namespace:         name.Namespace,
 			Name:              name.Name,
 			CreationTimestamp: row.Created,
 			Generation:        int64(kv.Version),
 		}
+
 		meta.UID = kube.UID(kv.Key, kv.Create, strconv.Itoa(row.Deletions))
 		e := kube.NewEntry(meta, kv.Mod, kube.Encode(read(r, meta, row)))
 		e.Derived = true
 		return e, nil
 	}
+
 	v.Write = func(tx *raftstore.Tx, c *kube.Change) error {
 		var row sliceRow
 		if kv, _ := tx.Get(keyOf(c.Name)); json.Unmarshal(kv.Value, &row) != nil {
@@ -144,10 +148,12 @@ func readSlice(_ kube.Reader, meta *metav1.ObjectMeta, row sliceRow) map[string]
 	meta.OwnerReferences = []metav1.OwnerReference{
 		{APIVersion: "v1", Kind: "Service", Name: service, UID: row.Service, Controller: new(true)},
 	}
+
 	s := discoveryv1.EndpointSlice{AddressType: discoveryv1.AddressTypeIPv4}
 	if row.IPv6 {
 		s.AddressType = discoveryv1.AddressTypeIPv6
 	}
+
 	for _, p := range row.Ports {
 		s.Ports = append(s.Ports, discoveryv1.EndpointPort{
 			Name:        &p.Name,
@@ -156,6 +162,7 @@ func readSlice(_ kube.Reader, meta *metav1.ObjectMeta, row sliceRow) map[string]
 			AppProtocol: p.AppProtocol,
 		})
 	}
+
 	for _, e := range row.Endpoints {
 		s.Endpoints = append(s.Endpoints, discoveryv1.Endpoint{
 			Addresses: []string{e.Addr},
@@ -171,6 +178,7 @@ func readSlice(_ kube.Reader, meta *metav1.ObjectMeta, row sliceRow) map[string]
 			Hints:     e.hints(),
 		})
 	}
+
 	return map[string]any{
 		"apiVersion":  "discovery.k8s.io/v1",
 		"kind":        "EndpointSlice",
@@ -184,13 +192,16 @@ func (e endpoint) hints() *discoveryv1.EndpointHints {
 	if len(e.ForNodes)+len(e.ForZones) == 0 {
 		return nil
 	}
+
 	hints := &discoveryv1.EndpointHints{}
 	for _, name := range e.ForNodes {
 		hints.ForNodes = append(hints.ForNodes, discoveryv1.ForNode{Name: name})
 	}
+
 	for _, name := range e.ForZones {
 		hints.ForZones = append(hints.ForZones, discoveryv1.ForZone{Name: name})
 	}
+
 	return hints
 }
 
@@ -205,20 +216,24 @@ func readEndpoints(r kube.Reader, meta *metav1.ObjectMeta, _ sliceRow) map[strin
 		if json.Unmarshal(kv.Value, &row) != nil || row.Secondary {
 			continue
 		}
+
 		meta.Labels = labels.Merge(row.Labels, labels.Set{"endpoints.kubernetes.io/managed-by": "endpoint-controller"})
 		listed := slices.DeleteFunc(row.Endpoints, func(e endpoint) bool { return e.Terminating && !e.Ready })
 		subsets = addAddresses(subsets, meta.Namespace, row.Ports, listed[:min(len(listed), maxAddresses-count)])
+
 		count += len(listed)
 		if count > maxAddresses {
 			meta.Annotations = map[string]string{corev1.EndpointsOverCapacity: "truncated"}
 			break
 		}
 	}
+
 	members := map[string]any{"apiVersion": "v1", "kind": "Endpoints"}
 	meta.Generation = 0
 	if subsets != nil {
 		members["subsets"] = subsets
 	}
+
 	return members
 }
 
@@ -227,11 +242,13 @@ func addAddresses(subsets []*subset, namespace string, ports []corev1.EndpointPo
 	if i < 0 && len(all) > 0 {
 		i, subsets = len(subsets), append(subsets, &subset{Ports: ports})
 	}
+
 	for _, e := range all {
 		list := &subsets[i].NotReadyAddresses
 		if e.Ready {
 			list = &subsets[i].Addresses
 		}
+
 		*list = append(*list, corev1.EndpointAddress{
 			IP:        e.Addr,
 			Hostname:  e.Hostname,
@@ -239,5 +256,6 @@ func addAddresses(subsets []*subset, namespace string, ports []corev1.EndpointPo
 			TargetRef: e.target(namespace),
 		})
 	}
+
 	return subsets
 }

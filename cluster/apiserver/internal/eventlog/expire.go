@@ -31,13 +31,16 @@ func Expire(ctx context.Context, store *raftstore.Store, v *kube.View) error {
 		if len(marks) <= int(lifetime/sweepInterval) {
 			continue
 		}
+
 		for _, prefix := range v.Prefixes {
 			if err := deleteThrough(ctx, store, prefix, marks[0]); err != nil {
 				return err
 			}
 		}
+
 		marks = marks[1:]
 	}
+
 	return ctx.Err()
 }
 
@@ -50,6 +53,7 @@ func deleteThrough(ctx context.Context, store *raftstore.Store, prefix string, l
 			expired = append(expired, kv.Key)
 		}
 	}
+
 	for keys := range slices.Chunk(expired, rowsPerWrite) {
 		if _, err := store.Update(ctx, func(tx *raftstore.Tx) error {
 			for _, key := range keys {
@@ -62,6 +66,7 @@ func deleteThrough(ctx context.Context, store *raftstore.Store, prefix string, l
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -78,6 +83,7 @@ func (w *recorder) followNamespaces(ctx context.Context) error {
 			chans.Signal(w.wake)
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -86,6 +92,7 @@ func (w *recorder) dropNamespaces(ctx context.Context, gone []string) error {
 		if err != nil {
 			return err
 		}
+
 		kept := make([]byte, 0, len(row.Value))
 		for line := range bytes.Lines(row.Value) {
 			if namespace, _, _ := bytes.Cut(line, []byte("/")); slices.Contains(gone, string(namespace)) {
@@ -93,6 +100,7 @@ func (w *recorder) dropNamespaces(ctx context.Context, gone []string) error {
 			}
 			kept = append(kept, line...)
 		}
+
 		if len(kept) < len(row.Value) {
 			_, err := w.Store.Put(ctx, row.Key, kept, raftstore.IfRevision(row.Mod))
 			if err != nil && !errors.Is(err, raftstore.ErrConflict) {
@@ -100,5 +108,6 @@ func (w *recorder) dropNamespaces(ctx context.Context, gone []string) error {
 			}
 		}
 	}
+
 	return nil
 }

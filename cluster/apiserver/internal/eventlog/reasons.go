@@ -34,6 +34,7 @@ var nodeReasons = map[string]string{
 func (w *recorder) translateEvent(ctx context.Context, seen state.Event) record {
 	kind, key, _ := strings.Cut(seen.Object, " ")
 	name := kube.ParseName(key)
+
 	e := record{Reason: seen.Reason, Message: events.Shorten(seen.Message), Warning: seen.Warning}
 	e.About = corev1.ObjectReference{APIVersion: "v1", Namespace: name.Namespace, Name: name.Name}
 	if kind == "node" {
@@ -44,6 +45,7 @@ func (w *recorder) translateEvent(ctx context.Context, seen state.Event) record 
 			"Node "+key+" is "+strings.ToLower(e.Reason))
 		return e
 	}
+
 	e.About.Kind, e.About.UID = "Pod", types.UID(seen.UID)
 	switch e.Reason {
 	case "Placed": // programs look for these words
@@ -61,6 +63,7 @@ func (w *recorder) translateEvent(ctx context.Context, seen state.Event) record 
 	case "NotReady":
 		e.Reason, e.Warning = explainWait(e.Message)
 	}
+
 	return e
 }
 
@@ -76,6 +79,7 @@ func explainWait(message string) (reason string, isWarning bool) {
 	case has("the ConfigMap ") || has("the Secret ") || has("the claim "):
 		return "FailedMount", true
 	}
+
 	return "Waiting", false
 }
 
@@ -86,6 +90,7 @@ func (w *recorder) followSets(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		for _, change := range batch.Changes {
 			w.mu.Lock()
 			if room := maxPerWrite/2 - len(w.due.ofSets); room > 0 {
@@ -97,6 +102,7 @@ func (w *recorder) followSets(ctx context.Context) error {
 			w.mu.Unlock()
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -107,10 +113,12 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 	} else if change.Prev == nil || json.Unmarshal(change.Prev.Value, &was) != nil || was.Created != s.Created {
 		was = workload.Status{}
 	}
+
 	about := referToSet(strings.TrimPrefix(change.KV.Key, schema.Statuses), s)
 	if about.APIVersion == "" {
 		return nil
 	}
+
 	add := func(reason string, isWarning bool, message string) {
 		all = append(all, record{
 			About:   about,
@@ -120,10 +128,12 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 			Warning: isWarning,
 		})
 	}
+
 	sizes := map[string]int{}
 	for _, t := range was.Templates {
 		sizes[t.Hash] = t.Replicas
 	}
+
 	for _, t := range slices.Backward(s.Templates) {
 		if from := sizes[t.Hash]; about.Kind == "Deployment" && from != t.Replicas {
 			way := map[bool]string{true: "up", false: "down"}[t.Replicas > from]
@@ -131,6 +141,7 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 				way, about.Name, t.Hash, from, t.Replicas))
 		}
 	}
+
 	switch {
 	case s.State == was.State:
 	case s.State == workload.Complete && s.Kind == workload.Job:
@@ -140,6 +151,7 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 	case s.State == workload.Stalled || s.State == workload.JobFailed || s.State == workload.Invalid:
 		add(string(s.State), true, s.Message)
 	}
+
 	return all
 }
 
@@ -163,6 +175,7 @@ func referToSet(rowKey string, s workload.Status) corev1.ObjectReference {
 	} else if !isSet {
 		return corev1.ObjectReference{}
 	}
+
 	name := kube.ParseName(key)
 	return corev1.ObjectReference{
 		APIVersion: setVersions[kind],

@@ -70,15 +70,18 @@ func (w *recorder) followNode(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		for _, data := range eventsIn(row.Value) {
 			if e := new(record); json.Unmarshal(data, e) == nil && e.Time.After(stored) {
 				stored = e.Time
 			}
 		}
+
 		if len(bytes.TrimSpace(row.Value)) > 0 { // otherwise all its events have gone with their namespace
 			break
 		}
 	}
+
 	for e, err := range w.Events(ctx) {
 		if err != nil {
 			return err
@@ -86,6 +89,7 @@ func (w *recorder) followNode(ctx context.Context) error {
 			!e.Time.After(stored) && !e.Time.After(began) {
 			continue
 		}
+
 		w.mu.Lock()
 		list := &w.due.routine
 		if !strings.HasPrefix(e.Object, "pod ") {
@@ -93,12 +97,15 @@ func (w *recorder) followNode(ctx context.Context) error {
 		} else if e.Warning {
 			list = &w.due.warnings
 		}
+
 		if len(*list) < maxPerWrite {
 			*list = append(*list, e)
 		}
 		w.mu.Unlock()
+
 		chans.Signal(w.wake)
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -109,20 +116,24 @@ func (w *recorder) writeRounds(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+
 		w.mu.Lock()
 		due := w.due
 		w.due = backlog{}
 		w.mu.Unlock()
+
 		var err error
 		if all := w.chooseRecords(ctx, due); len(all) > 0 {
 			_, err = w.Store.Update(ctx, func(tx *raftstore.Tx) error { appendBatch(tx, all); return nil })
 		}
+
 		if err == nil && due.gone != nil {
 			err = w.dropNamespaces(ctx, due.gone)
 		}
 		if err != nil {
 			return err
 		}
+
 		retry.Sleep(ctx, writeInterval)
 	}
 }
@@ -131,6 +142,7 @@ func (w *recorder) chooseRecords(ctx context.Context, due backlog) []record {
 	if time.Since(w.toldSince) > quietTime || len(w.told) > maxStored {
 		w.told, w.toldSince = map[record]bool{}, time.Now()
 	}
+
 	all := due.ofSets
 	for _, seen := range slices.Concat(due.ofNodes, due.warnings, due.routine) {
 		if len(all) >= maxPerWrite {
@@ -142,6 +154,7 @@ func (w *recorder) chooseRecords(ctx context.Context, due backlog) []record {
 			all = append(all, e)
 		}
 	}
+
 	slices.SortStableFunc(all, func(a, b record) int { return a.Time.Compare(b.Time) })
 	return all
 }
@@ -154,6 +167,7 @@ func appendBatch(tx *raftstore.Tx, all []record) {
 			serial = first + uint64(bytes.Count(last.Value, []byte("\n")))
 		}
 	}
+
 	if end := serial + uint64(len(all)); end > maxStored {
 		for old := range tx.Range(raftstore.Range{
 			From:     batchPrefix,
@@ -164,5 +178,6 @@ func appendBatch(tx *raftstore.Tx, all []record) {
 			tx.Delete(old.Key)
 		}
 	}
+
 	tx.Put(batchKey(serial), encodeBatch(serial, all))
 }

@@ -70,12 +70,14 @@ func Install(v *kube.View) {
 		}
 		return names
 	}
+
 	v.Read = func(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 		if e := readOwn(r, name); e != nil {
 			return e, nil
 		}
 		return written.Read(r, name)
 	}
+
 	v.Write = func(tx *raftstore.Tx, c *kube.Change) error {
 		if readOwn(kube.TxReader{Tx: tx}, c.Name) != nil {
 			return c.Forbid("it is one of the cluster's own, which expire by themselves")
@@ -90,6 +92,7 @@ func readOwn(r kube.Reader, name kube.Name) *kube.Entry {
 	if !hasLine || err != nil {
 		return nil
 	}
+
 	row, _ := r.Get(batchKey(serial))
 	wanted, e := name.String(), record{}
 	for has, data := range eventsIn(row.Value) {
@@ -97,6 +100,7 @@ func readOwn(r kube.Reader, name kube.Name) *kube.Entry {
 			return e.toEntry(name, row)
 		}
 	}
+
 	return nil
 }
 
@@ -106,12 +110,14 @@ func (e record) toEntry(name kube.Name, row raftstore.KV) *kube.Entry {
 	if e.Warning {
 		severity = corev1.EventTypeWarning
 	}
+
 	meta := &metav1.ObjectMeta{
 		Namespace:         name.Namespace,
 		Name:              name.Name,
 		UID:               kube.UID(row.Key, row.Create, name.Name),
 		CreationTimestamp: at,
 	}
+
 	entry := kube.NewEntry(meta, row.Create, kube.Encode(map[string]any{
 		"apiVersion":         "v1",
 		"kind":               "Event",
@@ -127,6 +133,7 @@ func (e record) toEntry(name kube.Name, row raftstore.KV) *kube.Entry {
 		"reportingComponent": component,
 		"reportingInstance":  "",
 	}))
+
 	entry.Derived = true
 	return entry
 }

@@ -64,6 +64,7 @@ func (c *Collector) collectOnce(ctx context.Context) ([]*kube.View, error) {
 	if err := cmp.Or(err1, err2); err != nil {
 		return nil, err
 	}
+
 	p := &collection{c, catalog, map[ownerID]string{}, map[types.UID][]*kube.Entry{}, map[*kube.View]bool{links: true}}
 	var due []*kube.Entry
 	var failure error
@@ -72,17 +73,20 @@ func (c *Collector) collectOnce(ctx context.Context) ([]*kube.View, error) {
 		if isDue {
 			p.views[catalog.Kind("", "Pod").View] = true
 		}
+
 		for _, ref := range link.Meta.OwnerReferences {
 			fate, err := p.findFate(ctx, idOf(link, ref))
 			isDue, failure = isDue || fate != "", cmp.Or(failure, err)
 			p.dependents[ref.UID] = append(p.dependents[ref.UID], link)
 		}
+
 		if !isDue {
 			continue
 		} else if t, _ := targetOf(catalog, link); t != nil {
 			due, p.views[t.View] = append(due, link), true // a write that is overtaken is made in the next pass
 		}
 	}
+
 	err := registry.ForEach(due, func(link *kube.Entry) error { return p.attendToLink(ctx, link) })
 	return slices.Collect(maps.Keys(p.views)), cmp.Or(failure, err)
 }
@@ -94,11 +98,13 @@ func (p *collection) findFate(ctx context.Context, id ownerID) (string, error) {
 	if fate, known := p.fates[id]; known || t == nil || t.View == nil || t.Namespaced && id.namespace == "" {
 		return fate, nil
 	}
+
 	name := kube.Name{Name: id.name}
 	p.ownerTypes[kind], p.views[t.View] = t, true
 	if t.Namespaced {
 		name.Namespace = id.namespace
 	}
+
 	owner, err := p.Registry.Read(ctx, t.View, name)
 	if err != nil {
 		return "", err
@@ -110,6 +116,7 @@ func (p *collection) findFate(ctx context.Context, id ownerID) (string, error) {
 			p.fates[id] = gone
 		}
 	}
+
 	return p.fates[id], nil
 }
 
@@ -120,6 +127,7 @@ func (c *Collector) mayHaveRow(ctx context.Context, v *kube.View, name kube.Name
 	if name.Namespace == metav1.NamespaceDefault { // an application's key may leave it out
 		keys = append(keys, name.Name)
 	}
+
 	for _, prefix := range v.Prefixes {
 		for _, key := range keys {
 			row, err := c.Store.Get(ctx, prefix+key, raftstore.Local())
@@ -128,6 +136,7 @@ func (c *Collector) mayHaveRow(ctx context.Context, v *kube.View, name kube.Name
 			}
 		}
 	}
+
 	return false
 }
 
@@ -156,6 +165,7 @@ func (p *collection) attendToLink(ctx context.Context, link *kube.Entry) error {
 			return p.editObject(ctx, t, e, func(o *kube.Object) { o.SetFinalizers(rest) })
 		}
 	}
+
 	return p.followOwners(ctx, t, e)
 }
 
@@ -179,6 +189,7 @@ func (p *collection) followOwners(ctx context.Context, t *kube.Type, e *kube.Ent
 			staying = append(staying, ref)
 		}
 	}
+
 	switch {
 	case len(staying) == len(e.Meta.OwnerReferences):
 		return nil
@@ -187,13 +198,16 @@ func (p *collection) followOwners(ctx context.Context, t *kube.Type, e *kube.Ent
 	case e.Meta.DeletionTimestamp != nil:
 		return nil
 	}
+
 	how := metav1.DeleteOptions{Preconditions: &metav1.Preconditions{ResourceVersion: &e.Meta.ResourceVersion}}
 	mayBeCycle := slices.ContainsFunc(p.dependents[e.Meta.UID], func(link *kube.Entry) bool {
 		return len(link.Meta.Finalizers) > 0
 	})
+
 	if has[metav1.FinalizerDeleteDependents] && !mayBeCycle {
 		how.PropagationPolicy = new(metav1.DeletePropagationForeground)
 	}
+
 	_, _, err := p.Registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{}, how)
 	return err
 }
@@ -207,13 +221,16 @@ func (p *collection) hasDependents(ctx context.Context, e *kube.Entry) (bool, er
 				return owners[ref.UID] && (orphans || ref.BlockOwnerDeletion != nil && *ref.BlockOwnerDeletion)
 			})
 	}
+
 	if waits := slices.ContainsFunc(p.dependents[e.Meta.UID], blocks); waits || orphans || e.Meta.Namespace == "" {
 		return waits, nil
 	}
+
 	replicaSets, err1 := p.Registry.List(ctx, p.catalog.Kind("apps", "ReplicaSet").View, e.Meta.Namespace)
 	pods, err2 := p.Registry.List(ctx, p.catalog.Kind("", "Pod").View, e.Meta.Namespace)
 	for _, set := range replicaSets {
 		owners[set.Meta.UID] = owners[set.Meta.UID] || blocks(set)
 	}
+
 	return slices.ContainsFunc(pods, blocks), cmp.Or(err1, err2)
 }

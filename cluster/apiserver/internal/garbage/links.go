@@ -30,6 +30,7 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 	if len(owners)+len(former) == 0 && policy == "" && !hadPolicy {
 		return nil
 	}
+
 	name := kube.Name{Namespace: c.Name.Namespace, Name: c.Type.GroupResource().String() + "|" + c.Name.Name}
 	stored, err := links.Read(kube.TxReader{Tx: tx}, name)
 	if err != nil {
@@ -38,6 +39,7 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 		// They came by Apply, perhaps from another cluster, or from a set.
 		owners = nil
 	}
+
 	link := &kube.Change{Name: name, New: &kube.Object{}, Remove: c.Remove || len(owners) == 0 && policy == ""}
 	link.New.SetOwnerReferences(owners)
 	if policy != "" {
@@ -48,6 +50,7 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 		slices.Equal(link.New.GetFinalizers(), stored.Meta.Finalizers) {
 		return nil
 	}
+
 	return links.Write(tx, link)
 }
 

@@ -24,10 +24,12 @@ func SweepSides(ctx context.Context, store *raftstore.Store) error {
 		_, err := get(rowKey)
 		return errors.Is(err, raftstore.ErrNotFound)
 	}
+
 	sweep := func(rowKey string) {
 		if !isOrphan(func(key string) (raftstore.KV, error) { return store.Get(ctx, key, raftstore.Local()) }, rowKey) {
 			return
 		}
+
 		g.Go(func() error {
 			_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
 				if isOrphan(tx.Get, rowKey) {
@@ -38,6 +40,7 @@ func SweepSides(ctx context.Context, store *raftstore.Store) error {
 			return err
 		})
 	}
+
 	g.Go(func() error {
 		since := store.Revision()
 		for kv, err := range store.Range(ctx, raftstore.Range{Prefix: storage.SidePrefix, KeysOnly: true},
@@ -47,6 +50,7 @@ func SweepSides(ctx context.Context, store *raftstore.Store) error {
 			}
 			sweep(strings.TrimPrefix(kv.Key, storage.SidePrefix))
 		}
+
 		for batch, err := range store.History(ctx, raftstore.Range{KeysOnly: true}, since+1, raftstore.NoPuts()) {
 			if err != nil {
 				return err
@@ -55,7 +59,9 @@ func SweepSides(ctx context.Context, store *raftstore.Store) error {
 				sweep(change.KV.Key)
 			}
 		}
+
 		return clusterparts.ErrWatchEnded
 	})
+
 	return g.Wait()
 }

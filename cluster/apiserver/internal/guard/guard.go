@@ -36,6 +36,7 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 	isRead := q.Resource == "" && (q.Verb == "get" || q.Verb == "head")
 	isPublic := isRead &&
 		slices.Contains([]string{"/healthz", "/livez", "/readyz", "/version"}, strings.TrimSuffix(q.Path, "/"))
+
 	limited := func(l *ratelimit.Limiter, who string, serve func() error) error {
 		done, err := l.Admit(who, q.IsStream())
 		if err != nil {
@@ -44,9 +45,11 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 		defer done()
 		return serve()
 	}
+
 	if isPublic { // counted apart, so that a client with a stale token does not make its machine's probes fail
 		return limited(g.Strangers, "probe "+ratelimit.Origin(r), func() error { return next(w, r, q) })
 	}
+
 	user, credential, err := g.identifyUser(r)
 	if err != nil {
 		return limited(g.Strangers, ratelimit.Origin(r), func() error {
@@ -55,22 +58,27 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 			})
 		})
 	}
+
 	ratelimit.TrustConnection(r.Context())
 	p := &pass{Guard: g, credential: credential, next: next}
+
 	q.User, p.needed, p.malformed = authn.Impersonate(r.Header, user)
 	if !isRead || !strings.HasPrefix(q.Path, "/ui/") { // the page asks for each thing that it shows
 		p.needed = append(p.needed, new(*q))
 	}
+
 	if q.Verb == "get" && q.Resource == "pods" &&
 		slices.Contains([]string{"exec", "attach", "portforward"}, q.Subresource) {
 		// A WebSocket.
 		p.needed = append(p.needed, new(*q))
 		p.needed[len(p.needed)-1].Verb = "create"
 	}
+
 	serve := func() error { return g.Audit.Serve(w, r, q, user, p.serveIfAllowed) }
 	if slices.Contains(user.Groups, authn.Masters) {
 		return serve()
 	}
+
 	// A DaemonSet's pods have one account.
 	return limited(g.Users, user.Name+" "+strings.Join(user.Extra[authn.ExtraPrefix+"pod-uid"], ""), serve)
 }
@@ -81,20 +89,24 @@ func (g *Guard) identifyUser(r *http.Request) (_ kube.User, c *authn.Credential,
 	if err = authn.ErrInvalid; len(r.TLS.PeerCertificates) > 0 {
 		c, err = g.Issuer.VerifyCertificate(ctx, r.TLS.PeerCertificates[0])
 	}
+
 	if err != nil && token != "" {
 		c, err = g.Issuer.VerifyToken(ctx, token, g.Issuer.URL)
 	}
 	if err == nil {
 		return c.User, c, nil
 	}
+
 	user, refusal := g.Authenticate(withoutForeignCookies(r))
 	if refusal == nil && user != nil && user.Name != "" { // no name would stand for the server itself
 		return authn.WithGroup(*user, authn.Authenticated), nil, nil
 	}
+
 	g.Logger.Debug("a request to the API is not authenticated", "from", r.RemoteAddr, "error", cmp.Or(refusal, err))
 	if !errors.Is(err, authn.ErrInvalid) {
 		return kube.User{}, nil, apierrors.NewServiceUnavailable("credentials cannot be verified now")
 	}
+
 	return kube.User{}, nil, apierrors.NewUnauthorized("Unauthorized")
 }
 

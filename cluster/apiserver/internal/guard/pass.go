@@ -29,6 +29,7 @@ func (p *pass) serveIfAllowed(w http.ResponseWriter, r *http.Request, q *kube.Re
 	if err := cmp.Or(p.malformed, p.authorizeAll(ctx)); err != nil {
 		return err
 	}
+
 	if q.IsStream() {
 		var watcher sync.WaitGroup
 		var cancel context.CancelFunc
@@ -37,6 +38,7 @@ func (p *pass) serveIfAllowed(w http.ResponseWriter, r *http.Request, q *kube.Re
 		defer cancel()
 		watcher.Go(func() { defer cancel(); _ = retry.CatchPanic(func() error { return p.awaitEnd(ctx) }) })
 	}
+
 	r = r.WithContext(ctx)
 	r.Header = authn.WithoutCredentials(r.Header)
 	return p.next(w, r, q)
@@ -61,9 +63,11 @@ func (p *pass) awaitEnd(ctx context.Context) (err error) {
 		if !retry.Sleep(ctx, pause) {
 			return ctx.Err()
 		}
+
 		if err = p.authorizeAll(ctx); err == nil && p.credential != nil {
 			err = p.Issuer.Check(ctx, p.credential)
 		}
 	}
+
 	return err
 }

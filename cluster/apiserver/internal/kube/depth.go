@@ -27,5 +27,6 @@ func isDeeperThan(value any, levels int) bool {
 	case []any:
 		return slices.ContainsFunc(v, func(item any) bool { return levels == 0 || isDeeperThan(item, levels-1) })
 	}
+
 	return false
 }

@@ -40,10 +40,12 @@ func writeMembers(b *bytes.Buffer, members map[string]any) {
 		b.WriteString("null")
 		return
 	}
+
 	names := make([]string, 0, 16)
 	for name := range members {
 		names = append(names, name)
 	}
+
 	slices.Sort(names)
 	b.WriteByte('{')
 	for i, name := range names {
@@ -54,6 +56,7 @@ func writeMembers(b *bytes.Buffer, members map[string]any) {
 		b.WriteByte(':')
 		writeValue(b, members[name])
 	}
+
 	b.WriteByte('}')
 }
 
@@ -62,6 +65,7 @@ func writeItems(b *bytes.Buffer, items []any) {
 		b.WriteString("null")
 		return
 	}
+
 	b.WriteByte('[')
 	for i, item := range items {
 		if i > 0 {
@@ -69,6 +73,7 @@ func writeItems(b *bytes.Buffer, items []any) {
 		}
 		writeValue(b, item)
 	}
+
 	b.WriteByte(']')
 }
 

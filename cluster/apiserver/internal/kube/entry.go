@@ -84,12 +84,14 @@ func NewEntry(meta *metav1.ObjectMeta, rev raftstore.Revision, parts ...[]byte) 
 	for _, part := range parts {
 		size += len(part)
 	}
+
 	e.encodeMeta(meta, VersionOf(rev, NameOf(meta)), size)
 	for _, part := range parts {
 		if len(part) > len("{}") {
 			e.JSON = append(append(e.JSON, ','), part[1:len(part)-1]...)
 		}
 	}
+
 	e.JSON = append(e.JSON, '}')
 	return e
 }

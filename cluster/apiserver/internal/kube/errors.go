@@ -68,6 +68,7 @@ func explainError(err error) error {
 		// A panic with its stack, perhaps of Config.Authenticate for a stranger.
 		err = errors.New("a panic; the server's log has it")
 	}
+
 	return apierrors.NewInternalError(err)
 }
 
@@ -88,6 +89,7 @@ func FieldErrors(err error) (all field.ErrorList) {
 			all = append(all, FieldErrors(inner)...)
 		}
 	}
+
 	return all
 }
 

@@ -90,10 +90,12 @@ func MetaOf(o *Object) *metav1.ObjectMeta {
 		OwnerReferences:            o.GetOwnerReferences(),
 		Finalizers:                 o.GetFinalizers(),
 	}
+
 	for _, item := range Field[[]any](o, "metadata", "managedFields") {
 		members, _ := item.(map[string]any)
 		meta.ManagedFields = append(meta.ManagedFields, managedFieldsOf(members))
 	}
+
 	return meta
 }
 
@@ -109,9 +111,11 @@ func managedFieldsOf(members map[string]any) metav1.ManagedFieldsEntry {
 	if at, err := time.Parse(time.RFC3339, text("time")); err == nil {
 		entry.Time = &metav1.Time{Time: at.Local()}
 	}
+
 	if fields := members["fieldsV1"]; fields != nil {
 		entry.FieldsV1 = metav1.NewFieldsV1(string(Encode(fields)))
 	}
+
 	return entry
 }
 

@@ -54,6 +54,7 @@ func ParseRequest(r *http.Request) (*Request, error) {
 	if slices.Contains(parts, "..") || slices.Contains(parts, ".") {
 		return q, apierrors.NewBadRequest(`the path must not have "." or ".."`)
 	}
+
 	switch {
 	case parts[0] == "api" && len(parts) > 2:
 		q.Version, parts = parts[1], parts[2:]
@@ -62,10 +63,12 @@ func ParseRequest(r *http.Request) (*Request, error) {
 	default:
 		return q, nil
 	}
+
 	q.Verb = verbs[r.Method]
 	if q.Verb == "get" && parts[0] == "watch" && len(parts) > 1 {
 		q.Verb, parts = "watch", parts[1:]
 	}
+
 	hasGap := q.Version == "" || slices.Contains(parts[:min(len(parts), 3)], "")
 	if parts[0] == "namespaces" && len(parts) > 1 {
 		q.Namespace = parts[1]
@@ -73,9 +76,11 @@ func ParseRequest(r *http.Request) (*Request, error) {
 			parts = parts[2:]
 		}
 	}
+
 	for i, into := range []*string{&q.Resource, &q.Name, &q.Subresource}[:min(len(parts), 3)] {
 		*into, hasGap = parts[i], hasGap || parts[i] == ""
 	}
+
 	if hasGap {
 		return q, ErrNoRoute
 	}
@@ -85,9 +90,11 @@ func ParseRequest(r *http.Request) (*Request, error) {
 	if q.Subresource != "" && strings.HasSuffix(q.Path, "/") {
 		q.Rest += "/"
 	}
+
 	if q.Name == "" {
 		q.parseCollection()
 	}
+
 	return q, nil
 }
 

@@ -104,12 +104,14 @@ func (t *Type) PodPath() (path []string, hasPod bool) {
 	if t.New == nil {
 		return nil, false
 	}
+
 	switch t.Kind {
 	case "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job":
 		return []string{"spec", "template"}, true
 	case "CronJob":
 		return []string{"spec", "jobTemplate", "spec", "template"}, true
 	}
+
 	return nil, t.Kind == "Pod"
 }
 
@@ -139,18 +141,22 @@ func (t *Type) Convert(ctx context.Context, entries ...*Entry) ([]*Entry, error)
 	if t.FromView == nil || len(entries) == 0 {
 		return entries, nil
 	}
+
 	objects, converted := make([]*Object, len(entries)), make([]*Entry, len(entries))
 	for i, e := range entries {
 		objects[i] = e.Object()
 	}
+
 	objects, err := t.FromView(ctx, objects)
 	if err != nil {
 		return nil, err
 	}
+
 	for i, e := range entries {
 		converted[i] = EntryOf(objects[i], e.Version.Revision()).At(e.Version)
 		converted[i].Derived, converted[i].Outdated = e.Derived, e.Outdated
 	}
+
 	return converted, nil
 }
 

@@ -26,6 +26,7 @@ func TypeOf(version schema.GroupVersion, zero runtime.Object, setDefaults func(r
 			if setDefaults != nil {
 				setDefaults(value)
 			}
+
 			o.Object, err = runtime.DefaultUnstructuredConverter.ToUnstructured(value)
 			return unknown, err
 		},

@@ -102,8 +102,10 @@ func (w *Warnings) Addf(format string, args ...any) {
 	if w == nil {
 		return
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	switch text := fmt.Sprintf("%.500s", fmt.Sprintf(format, args...)); {
 	case slices.Contains(w.texts, text):
 	case len(w.texts) < maxWarnings:

@@ -75,6 +75,7 @@ func (m measurement) entry(kind string, of *kube.Entry, window time.Duration) *k
 		Labels:            of.Meta.Labels,
 		CreationTimestamp: m.Timestamp,
 	}
+
 	return kube.NewEntry(meta, 0, kube.Encode(m))
 }
 
@@ -91,22 +92,26 @@ func (s Sources) measurePods(ctx context.Context, q *kube.Request) (all []*kube.
 	if q.Namespace != "" {
 		prefix = q.Namespace + "/" + q.Name
 	}
+
 	usage, err := s.Usage(ctx, prefix)
 	for _, u := range usage {
 		name := kube.ParseName(u.Pod)
 		if u.Window == 0 || q.Name != "" && q.Name != name.Name {
 			continue
 		}
+
 		e, err := s.Store.Read(ctx, s.Pods.View, name)
 		if err != nil {
 			return nil, err
 		}
+
 		if pod := kube.Typed[corev1.Pod](e); pod != nil && len(pod.Spec.Containers) > 0 {
 			all = append(all, measurement{
 				Containers: []container{{pod.Spec.Containers[0].Name, quantitiesOf(u)}},
 			}.entry("PodMetrics", e, u.Window))
 		}
 	}
+
 	return all, err
 }
 
@@ -116,6 +121,7 @@ func (s Sources) measureNodes(ctx context.Context, q *kube.Request) (all []*kube
 	if err != nil {
 		return nil, err
 	}
+
 	sums := map[string]workload.Usage{}
 	for _, u := range usage {
 		sum := sums[u.Node]
@@ -125,9 +131,11 @@ func (s Sources) measureNodes(ctx context.Context, q *kube.Request) (all []*kube
 			Window: max(sum.Window, u.Window),
 		}
 	}
+
 	isReady := func(c corev1.NodeCondition) bool {
 		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
 	}
+
 	nodes, err := s.Store.List(ctx, s.Nodes.View, "")
 	for _, e := range nodes {
 		if (q.Name == "" || q.Name == e.Meta.Name) &&
@@ -136,5 +144,6 @@ func (s Sources) measureNodes(ctx context.Context, q *kube.Request) (all []*kube
 			all = append(all, measurement{Usage: quantitiesOf(sum)}.entry("NodeMetrics", e, sum.Window))
 		}
 	}
+
 	return all, err
 }

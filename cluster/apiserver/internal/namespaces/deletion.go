@@ -24,14 +24,17 @@ func (n *Namespaces) EmptyDeleted(ctx context.Context) error {
 	return n.registry.Repeat(ctx, func(ctx context.Context) ([]*kube.View, error) {
 		all, err := n.registry.List(ctx, n.t.View, "")
 		deleted := slices.DeleteFunc(all, func(e *kube.Entry) bool { return e.Meta.DeletionTimestamp == nil })
+
 		views := []*kube.View{n.t.View}
 		if err != nil || len(deleted) == 0 {
 			return views, err
 		}
+
 		catalog, err := n.registry.Catalog(ctx)
 		if err != nil {
 			return nil, err
 		}
+
 		var stages [stageCount][]*kube.Type
 		for _, t := range catalog {
 			if t.Namespaced && t.View != nil && !slices.ContainsFunc(views, func(v *kube.View) bool {
@@ -40,6 +43,7 @@ func (n *Namespaces) EmptyDeleted(ctx context.Context) error {
 				views, stages[stageOf(t)] = append(views, t.View), append(stages[stageOf(t)], t)
 			}
 		}
+
 		return views, registry.ForEach(deleted, func(e *kube.Entry) error { return n.emptyNamespace(ctx, e, stages) })
 	})
 }
@@ -56,12 +60,14 @@ func stageOf(t *kube.Type) int {
 	isApplications := slices.ContainsFunc(t.View.Prefixes, func(prefix string) bool {
 		return !strings.HasPrefix(prefix, workload.Prefix)
 	})
+
 	switch {
 	case t.Group == "apps", t.Group == "batch", t.Group == "" && t.Kind == "ReplicationController", isApplications:
 		return ownersOfPods
 	case t.Group == "" && t.Kind == "Pod":
 		return pods
 	}
+
 	return theRest
 }
 
@@ -82,18 +88,22 @@ func (n *Namespaces) emptyNamespace(ctx context.Context, namespace *kube.Entry, 
 			failure = cmp.Or(failure, n.deleteAll(ctx, namespace, t, left))
 		}
 	}
+
 	opts := kube.Options{Subresource: "status"}
 	if failure == nil && len(left.resources) == 0 {
 		opts.Subresource = "finalize"
 	}
+
 	_, err := n.registry.Update(ctx, n.t, kube.NameOf(namespace.Meta), opts, func(o *kube.Object) error {
 		ns := kube.As[corev1.Namespace](o)
 		ns.UID, ns.Spec.Finalizers = namespace.Meta.UID, slices.DeleteFunc(ns.Spec.Finalizers,
 			func(f corev1.FinalizerName) bool { return f == corev1.FinalizerKubernetes })
+
 		failures := map[string]bool{}
 		if failure != nil {
 			failures[failure.Error()] = true
 		}
+
 		setCondition(ns, corev1.NamespaceDeletionContentFailure, "ContentDeletionFailed", "ContentDeleted", failures)
 		setCondition(ns, corev1.NamespaceContentRemaining, "SomeResourcesRemain", "ContentRemoved", left.resources)
 		setCondition(ns, corev1.NamespaceFinalizersRemaining, "SomeFinalizersRemain",
@@ -101,6 +111,7 @@ func (n *Namespaces) emptyNamespace(ctx context.Context, namespace *kube.Entry, 
 		*o = *kube.From(ns)
 		return nil
 	})
+
 	return cmp.Or(failure, err)
 }
 
@@ -110,11 +121,13 @@ func (n *Namespaces) deleteAll(ctx context.Context, namespace *kube.Entry, t *ku
 	if err != nil || len(all) == 0 {
 		return err
 	}
+
 	// A leader that has stalled may have listed what is in a new namespace of that name.
 	if now, err := n.registry.Read(ctx, n.t.View, kube.NameOf(namespace.Meta)); now == nil ||
 		now.Meta.UID != namespace.Meta.UID {
 		return err
 	}
+
 	return registry.ForEach(all, func(e *kube.Entry) (err error) {
 		isGone, owner := false, cmp.Or(metav1.GetControllerOfNoCopy(e.Meta), &metav1.OwnerReference{})
 		wouldReturn := stageOf(t) == pods &&
@@ -123,6 +136,7 @@ func (n *Namespaces) deleteAll(ctx context.Context, namespace *kube.Entry, t *ku
 			_, isGone, err = n.registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{},
 				*metav1.NewPreconditionDeleteOptions(string(e.Meta.UID)))
 		}
+
 		if !isGone {
 			left.mu.Lock()
 			defer left.mu.Unlock()
@@ -131,6 +145,7 @@ func (n *Namespaces) deleteAll(ctx context.Context, namespace *kube.Entry, t *ku
 				left.finalizers[f] = true
 			}
 		}
+
 		return err
 	})
 }
@@ -149,6 +164,7 @@ func setCondition(
 		c.Reason = ifAny
 		c.Message = fmt.Sprintf("%.1000s", strings.Join(slices.Sorted(maps.Keys(causes)), ", "))
 	}
+
 	all := &ns.Status.Conditions
 	if i := slices.IndexFunc(*all, func(old corev1.NamespaceCondition) bool { return old.Type == kind }); i < 0 {
 		*all = append(*all, c)

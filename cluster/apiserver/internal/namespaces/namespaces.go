@@ -56,9 +56,11 @@ func prepareNamespace(c *kube.Change) {
 	} else if c.Old != nil && c.Subresource != "finalize" {
 		kube.SetField(c.New, kube.Field[any](c.Old, "spec", "finalizers"), "spec", "finalizers")
 	}
+
 	if c.New.GetDeletionTimestamp() != nil {
 		phase = corev1.NamespaceTerminating
 	}
+
 	kube.SetField(c.New, string(phase), "status", "phase")
 	kube.SetField(c.New, c.Name.Name, "metadata", "labels", corev1.LabelMetadataName)
 }
@@ -70,14 +72,17 @@ func (n *Namespaces) admitChange(tx *raftstore.Tx, c *kube.Change) error {
 	} else if c.Old != nil || !c.Type.Namespaced {
 		return nil
 	}
+
 	name, r := c.Name.Namespace, kube.TxReader{Tx: tx}
 	row, exists := r.Get(clusterschema.Namespaces + name)
 	side, _ := r.Get(storage.SidePrefix + clusterschema.Namespaces + name)
 	n.mu.Lock() // a transaction reads from memory
 	defer n.mu.Unlock()
+
 	if exists && n.active[name] == max(row.Mod, side.Mod) {
 		return nil
 	}
+
 	switch e, err := n.t.View.Read(r, kube.Name{Name: name}); {
 	case err != nil:
 		return err
@@ -93,6 +98,7 @@ func (n *Namespaces) admitChange(tx *raftstore.Tx, c *kube.Change) error {
 	case len(n.active) == maxActive:
 		clear(n.active)
 	}
+
 	n.active[name] = max(row.Mod, side.Mod)
 	return nil
 }
@@ -111,6 +117,7 @@ func (n *Namespaces) createMissing(ctx context.Context, names []string) error {
 			wanted = append(wanted, kube.NewEntry(&metav1.ObjectMeta{Name: name}, 0))
 		}
 	}
+
 	return registry.ForEach(wanted, func(e *kube.Entry) error {
 		_, err := n.registry.Create(ctx, n.t, e.Object())
 		if !apierrors.IsAlreadyExists(err) && !apierrors.IsInvalid(err) {
@@ -131,15 +138,19 @@ func (n *Namespaces) CreateImplied(ctx context.Context, store *raftstore.Store, 
 		for _, name := range permanent {
 			missing[name] = true
 		}
+
 		for _, prefix := range prefixes {
 			err = cmp.Or(err, addNamespaces(ctx, store, prefix, missing))
 		}
+
 		if err != nil {
 			return nil, err
 		}
+
 		for _, e := range known {
 			delete(missing, e.Meta.Name)
 		}
+
 		return views, n.createMissing(ctx, slices.Collect(maps.Keys(missing)))
 	})
 }
@@ -159,5 +170,6 @@ func addNamespaces(ctx context.Context, store *raftstore.Store, prefix string, i
 			}
 		}
 	}
+
 	return nil
 }

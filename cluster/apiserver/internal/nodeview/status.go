@@ -22,6 +22,7 @@ func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
 	for _, addr := range own.Addrs {
 		out.Addresses = append(out.Addresses, corev1.NodeAddress{Type: corev1.NodeInternalIP, Address: addr.String()})
 	}
+
 	out.Addresses = append(out.Addresses, corev1.NodeAddress{Type: corev1.NodeHostName, Address: n.Name})
 	if own.State != "" {
 		out.NodeInfo = corev1.NodeSystemInfo{
@@ -31,6 +32,7 @@ func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
 			Architecture:    own.Labels[corev1.LabelArchStable],
 		}
 	}
+
 	if client := s.written.Status; client != nil && s.written.StatusOf == markStatus(&s.info) {
 		out = *client
 	} else if client != nil {
@@ -42,11 +44,13 @@ func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
 			}
 		}
 	}
+
 	out.Capacity = corev1.ResourceList{}
 	for name, amount := range n.Allocatable {
 		// It is one.
 		out.Capacity[corev1.ResourceName(name)], _ = resource.ParseQuantity(scheduler.FormatQuantity(name, amount))
 	}
+
 	out.Allocatable = out.Capacity
 	return out
 }
@@ -61,6 +65,7 @@ func describeConditions(s *state.NodeStatus) (all []corev1.NodeCondition) {
 			LastHeartbeatTime: metav1.NewTime(s.Since), LastTransitionTime: metav1.NewTime(s.Since),
 		})
 	}
+
 	for _, name := range []string{state.MemoryPressure, state.DiskPressure} {
 		if _, has := s.Conditions[name]; !has && s.State.HasLease() {
 			add(name, corev1.ConditionFalse, "No"+name, "")
@@ -68,18 +73,22 @@ func describeConditions(s *state.NodeStatus) (all []corev1.NodeCondition) {
 			add(name, corev1.ConditionUnknown, "NodeStatusUnknown", "")
 		}
 	}
+
 	troubles := map[string]string{}
 	maps.Copy(troubles, s.Warnings)
 	maps.Copy(troubles, s.Conditions)
+
 	for _, name := range slices.Sorted(maps.Keys(troubles)) {
 		add(name, corev1.ConditionTrue, reasonTrouble, troubles[name])
 	}
+
 	ready := corev1.ConditionUnknown
 	if s.State == state.Up {
 		ready = corev1.ConditionTrue
 	} else if s.State.HasLease() {
 		ready = corev1.ConditionFalse
 	}
+
 	add(string(corev1.NodeReady), ready, cmp.Or(string(s.State), "NeverJoined"), s.Message)
 	return all
 }

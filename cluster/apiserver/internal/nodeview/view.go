@@ -63,16 +63,20 @@ func (v view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	if !found {
 		return nil, nil
 	}
+
 	meta, spec, n := s.side.Metadata, s.written.Spec, s.info.ForScheduler()
 	meta.Labels, meta.CreationTimestamp.Time =
 		n.Labels, cmp.Or(meta.CreationTimestamp.Time, s.info.Status.Joined, s.info.Status.Since)
+
 	spec.Unschedulable, spec.Taints = n.Unschedulable, describeTaints(&s.info)
 	if len(s.info.Status.Prefixes) > 0 {
 		spec.PodCIDR, spec.PodCIDRs = s.info.Status.Prefixes[0].String(), nil
 	}
+
 	for _, prefix := range s.info.Status.Prefixes {
 		spec.PodCIDRs = append(spec.PodCIDRs, prefix.String())
 	}
+
 	body := map[string]any{"apiVersion": "v1", "kind": "Node", "spec": spec, "status": s.describeStatus(n)}
 	return kube.NewEntry(&meta, s.revision, kube.Encode(body)), nil
 }
@@ -89,11 +93,13 @@ func describeTaints(i *state.NodeInfo) (taints []corev1.Taint) {
 		}
 		taints = append(taints, taint)
 	}
+
 	add := func(key string, holds bool) {
 		if taint := (corev1.Taint{Key: key, Effect: corev1.TaintEffectNoSchedule}); holds && !hasTaint(taints, taint) {
 			taints = append(taints, taint)
 		}
 	}
+
 	add(corev1.TaintNodeUnschedulable, n.Unschedulable)
 	add(taintNoPods, i.Status.State != "" && !i.Status.RunsPods)
 	return taints

@@ -46,6 +46,7 @@ func (v view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	if old.Spec.PodCIDR != node.Spec.PodCIDR || !slices.Equal(old.Spec.PodCIDRs, node.Spec.PodCIDRs) {
 		c.Warnings.Addf("spec.podCIDRs has no effect in this cluster: a node gets its prefixes when it joins")
 	}
+
 	s.side.Metadata, s.written.Spec = node.ObjectMeta, node.Spec
 	s.side.Metadata.Labels, s.written.Spec.Taints = nil, nil
 	s.side.Rest = kube.Encode(s.written)
@@ -79,6 +80,7 @@ func (e edit) putLabels(i *state.NodeInfo) {
 			operators[key] = value
 		}
 	}
+
 	i.Labels = operators
 	for key, value := range i.AllLabels() {
 		if wanted, has := e.node.Labels[key]; wanted != value && (has || e.old.Labels != nil) {
@@ -96,6 +98,7 @@ func (e edit) putTaints(i *state.NodeInfo) {
 			e.warnOfOwn("the taint " + t.Key)
 		}
 	}
+
 	for _, t := range e.node.Spec.Taints {
 		taint := scheduler.Taint{
 			Key:    t.Key,
@@ -106,9 +109,11 @@ func (e edit) putTaints(i *state.NodeInfo) {
 		wasOperators := slices.ContainsFunc(before, func(o scheduler.Taint) bool {
 			return o.Key == taint.Key && o.Effect == taint.Effect
 		})
+
 		wasShown := slices.ContainsFunc(e.old.Spec.Taints, func(o corev1.Taint) bool {
 			return o.MatchTaint(&t) && o.Value == t.Value
 		})
+
 		if wasOperators || !wasShown && !followsFromState(t) {
 			i.Taints = append(i.Taints, taint)
 		}
@@ -136,6 +141,7 @@ func (e edit) putResources(i *state.NodeInfo, member string, before, after corev
 	if i.Resources == nil {
 		i.Resources = map[string]int64{}
 	}
+
 	for name := range before {
 		if _, stays := after[name]; !stays {
 			delete(i.Resources, string(name))
@@ -144,10 +150,12 @@ func (e edit) putResources(i *state.NodeInfo, member string, before, after corev
 			}
 		}
 	}
+
 	for name, quantity := range after {
 		if was, had := before[name]; had && was.Equal(quantity) {
 			continue
 		}
+
 		amount, err := scheduler.ParseQuantity(string(name), quantity.String())
 		i.Resources[string(name)] = amount
 		if err != nil {
@@ -158,5 +166,6 @@ func (e edit) putResources(i *state.NodeInfo, member string, before, after corev
 			}
 		}
 	}
+
 	return nil
 }

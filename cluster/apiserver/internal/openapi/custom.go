@@ -22,11 +22,13 @@ func (m *models) addCustom(t *kube.Type) (string, error) {
 	} else if err := json.Unmarshal(t.Schema, s); err != nil {
 		return "", fmt.Errorf("openapi: the schema of %s: %w", t.GroupResource(), err)
 	}
+
 	if m.dialect == forV2 && s.Extensions[keepsUnknownExtension] == true {
 		s = typed("object", "")
 	} else {
 		m.adaptSchema(s, true)
 	}
+
 	name := modelName(t.GroupVersion().String(), t.Kind)
 	m.schemas[name] = s
 	return name, nil
@@ -40,10 +42,12 @@ func (m *models) adaptSchema(s *spec.Schema, isRoot bool) {
 	if m.dialect == forV2 {
 		reduceToV2(s)
 	}
+
 	for name, member := range s.Properties {
 		m.adaptSchema(&member, false)
 		s.Properties[name] = member
 	}
+
 	if s.Items != nil && s.Items.Schema != nil {
 		m.adaptSchema(s.Items.Schema, false)
 	}
@@ -61,11 +65,13 @@ func reduceToV2(s *spec.Schema) {
 	s.Default = nil
 	s.ExternalDocs = nil
 	s.ExtraProps = nil
+
 	s.ID = ""
 	s.Schema = ""
 	s.Required = slices.DeleteFunc(s.Required, func(name string) bool {
 		return s.Properties[name].Nullable || s.Properties[name].Default != nil
 	})
+
 	if s.Nullable || s.Extensions[keepsUnknownExtension] == true {
 		s.Nullable, s.Type, s.Items, s.Properties = false, nil, nil, nil
 	}

@@ -78,6 +78,7 @@ func (m *models) addKind(t *kube.Type) (name string, err error) {
 			return "", err
 		}
 	}
+
 	m.schemas[name].AddExtension(kindExtension, []any{kindValue(t.GroupVersionKind)})
 	return name, nil
 }
@@ -106,6 +107,7 @@ func Structure(t *kube.Type) (managedfields.TypeConverter, error) {
 	if t.New != nil {
 		memo, key = &structures, t.GroupVersionKind
 	}
+
 	build, _ := memo.LoadOrStore(key, sync.OnceValues(func() (managedfields.TypeConverter, error) {
 		m := newModels(forApply)
 		if _, err := m.addKind(t); err != nil {
@@ -113,5 +115,6 @@ func Structure(t *kube.Type) (managedfields.TypeConverter, error) {
 		}
 		return managedfields.NewTypeConverter(m.schemas, false)
 	}))
+
 	return build.(func() (managedfields.TypeConverter, error))()
 }

@@ -37,10 +37,12 @@ func (d description) addResource(t *kube.Type) error {
 	if t.Namespaced {
 		collection = "/" + rootOf(t) + "/namespaces/{namespace}/" + t.Plural
 	}
+
 	model, err := d.addKind(t)
 	if err != nil {
 		return err
 	}
+
 	for _, verb := range t.Verbs() {
 		switch verb {
 		case "list":
@@ -53,6 +55,7 @@ func (d description) addResource(t *kube.Type) error {
 			d.addOperation(collection+"/{name}", verb, t, model)
 		}
 	}
+
 	for name, sub := range t.Subresources {
 		shown, verbs := t, []string{"get", "update", "patch"}
 		switch {
@@ -63,14 +66,17 @@ func (d description) addResource(t *kube.Type) error {
 		case sub.Posted != nil:
 			shown, verbs = sub.Posted, []string{"create"}
 		}
+
 		model, err = d.addKind(shown)
 		if err != nil {
 			return err
 		}
+
 		for _, verb := range verbs {
 			d.addOperation(collection+"/{name}/"+name, verb, shown, model)
 		}
 	}
+
 	return nil
 }
 
@@ -104,24 +110,29 @@ func (d description) addOperation(path, verb string, t *kube.Type, model string)
 	if !isKnown {
 		return
 	}
+
 	parameters := []object{}
 	for _, name := range []string{"namespace", "name"} {
 		if strings.Contains(path, "{"+name+"}") {
 			parameters = append(parameters, d.parameter("path", name))
 		}
 	}
+
 	for name := range strings.FieldsSeq(how.parameters) {
 		parameters = append(parameters, d.parameter("query", name))
 	}
+
 	response := object{"description": http.StatusText(how.code)}
 	if how.method != "delete" { // that answers with a Status, or with what it has deleted
 		d.setContent(response, model, objectMedia)
 	}
+
 	operation := object{
 		kindExtension:         kindValue(t.GroupVersionKind),
 		"x-kubernetes-action": how.action,
 		"responses":           object{strconv.Itoa(how.code): response},
 	}
+
 	if model, media := d.bodyOf(how.method, t, model); media != nil {
 		body := object{"required": how.method != "delete"}
 		d.setContent(body, model, media)
@@ -132,10 +143,12 @@ func (d description) addOperation(path, verb string, t *kube.Type, model string)
 				"body", "body", media, append(parameters, body)
 		}
 	}
+
 	operation["parameters"] = parameters
 	if d.paths[path] == nil {
 		d.paths[path] = object{}
 	}
+
 	d.paths[path][how.method] = operation
 }
 
@@ -152,6 +165,7 @@ func (d description) bodyOf(method string, t *kube.Type, model string) (_ string
 		}
 		return d.addStruct(reflect.TypeFor[metav1.Patch]()), media
 	}
+
 	return model, objectMedia
 }
 
@@ -162,10 +176,12 @@ func (d description) parameter(in, nameAndType string) object {
 	if d.dialect == forV3 {
 		p = object{"schema": p}
 	}
+
 	p["name"], p["in"] = name, in
 	if in == "path" {
 		p["required"] = true
 	}
+
 	return p
 }
 

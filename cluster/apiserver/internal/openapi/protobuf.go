@@ -20,11 +20,13 @@ func toProtobuf(data []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	root := nodeOf(tree.Object)
 	parsed, err := openapiv2.NewDocument(root, compiler.NewContextWithExtensions("$root", root, nil, nil))
 	if err != nil {
 		return nil, fmt.Errorf("openapi: converting to protobuf: %w", err)
 	}
+
 	return proto.Marshal(parsed)
 }
 
@@ -51,5 +53,6 @@ func nodeOf(value any) *yaml.Node {
 	case float64:
 		return compiler.NewScalarNodeForFloat(v)
 	}
+
 	return compiler.NewNullNode()
 }

@@ -38,6 +38,7 @@ func shapeOf(s spec.Schema, all map[string]spec.Schema) string {
 	if s.AdditionalProperties != nil {
 		shape += shapeOf(*s.AdditionalProperties.Schema, all)
 	}
+
 	if s.Items != nil {
 		shape += fmt.Sprintln(cmp.Or(s.Extensions[listTypeExtension], "atomic"), shapeOf(*s.Items.Schema, all))
 		keys, _ := s.Extensions.GetStringSlice(listKeysExtension)
@@ -45,6 +46,7 @@ func shapeOf(s spec.Schema, all map[string]spec.Schema) string {
 			shape += fmt.Sprintln(key, all[targetOf(*s.Items.Schema)].Properties[key].Default)
 		}
 	}
+
 	return shape
 }
 
@@ -56,14 +58,17 @@ func TestAsPublished(t *testing.T) {
 	if *published == "" {
 		t.Skip("nightly: it needs -published")
 	}
+
 	catalog, theirs, roots := builtin.NewCatalog(), map[string]spec.Schema{}, map[string]bool{}
 	for _, kind := range catalog {
 		roots[rootOf(kind)] = true
 	}
+
 	for root := range roots {
 		data, err := os.ReadFile(filepath.Join(*published, strings.ReplaceAll(root, "/", "__")+"_openapi.json"))
 		maps.Copy(theirs, readSchemas(t, data, err))
 	}
+
 	data, err := encodeDocument(catalog, forV3)
 	ours := readSchemas(t, data, err)
 	compare := func(name string, a, b spec.Schema) {
@@ -71,6 +76,7 @@ func TestAsPublished(t *testing.T) {
 			t.Errorf("%s is %q; published is %q", name, got, want)
 		}
 	}
+
 	for name, model := range ours {
 		compare(name, model, theirs[name])
 		for member, s := range model.Properties {
@@ -82,5 +88,6 @@ func TestAsPublished(t *testing.T) {
 			}
 		}
 	}
+
 	t.Log(len(ours), "models")
 }

@@ -33,6 +33,7 @@ func (m *models) schemaOf(t reflect.Type) *spec.Schema {
 	case reflect.Float64:
 		return typed("number", "double")
 	}
+
 	return &spec.Schema{}
 }
 
@@ -48,6 +49,7 @@ func (m *models) addStruct(t reflect.Type) string {
 	if m.schemas[name] != nil {
 		return name
 	}
+
 	s := typed("object", "").WithDescription(m.descriptionsOf(t)[""])
 	m.schemas[name] = s // first, since it may refer to itself
 	switch value := reflect.New(t).Interface().(type) {
@@ -62,9 +64,11 @@ func (m *models) addStruct(t reflect.Type) string {
 	default:
 		m.addMembers(s, t)
 	}
+
 	if slices.Contains(atomicStructs, markerName(t)) {
 		s.AddExtension(mapTypeExtension, "atomic")
 	}
+
 	return name
 }
 
@@ -92,15 +96,18 @@ func (m *models) addMembers(s *spec.Schema, t reflect.Type) {
 		if name == "" || name == "-" {
 			continue
 		}
+
 		member := m.schemaOf(f.Type).WithDescription(descriptions[name])
 		isAlwaysThere := !strings.Contains(options, "omit")
 		addMergeRules(member, f.Tag, prefix+name)
+
 		if m.dialect != forV2 {
 			member.Default = keyDefaults[prefix+name]
 			if isAlwaysThere {
 				member.Default = zeroValues[f.Type.Kind()]
 			}
 		}
+
 		s.SetProperty(name, *member)
 		if isAlwaysThere && !slices.Contains(optionalMembers, prefix+name) {
 			s.Required = append(s.Required, name)
@@ -122,15 +129,18 @@ func addMergeRules(s *spec.Schema, tag reflect.StructTag, marker string) {
 			s.AddExtension(extension, value)
 		}
 	}
+
 	if s.Items == nil {
 		return
 	} else if strings.Contains(strategy, "merge") {
 		merging = cmp.Or(key, "set")
 	}
+
 	merging = cmp.Or(listTypes[marker], merging)
 	if merging != "atomic" && merging != "set" {
 		s.AddExtension(listKeysExtension, strings.Fields(merging))
 		merging = "map"
 	}
+
 	s.AddExtension(listTypeExtension, merging)
 }

@@ -45,30 +45,36 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		return kube.NewError(http.StatusMethodNotAllowed, metav1.StatusReasonMethodNotAllowed, "OpenAPI is only read")
 	}
+
 	catalog, err := s.Catalog(r.Context())
 	if err != nil {
 		return err
 	}
+
 	path, contents := strings.TrimSuffix(q.Path, "/"), map[string]kube.Catalog{v2Path: catalog}
 	for _, t := range catalog {
 		at := v3Path + "/" + rootOf(t)
 		contents[at] = append(contents[at], t)
 	}
+
 	if path == v3Path {
 		kube.WriteJSON(w, http.StatusOK, encodeIndex(contents))
 		return nil
 	} else if contents[path] == nil {
 		return kube.ErrNoRoute
 	}
+
 	d := s.currentDocument(path, contents)
 	media, encode := "application/json", d.json
 	if path == v2Path && strings.Contains(strings.ReplaceAll(r.Header.Get("Accept"), "@", "."), protobufMedia) {
 		media, encode = protobufMedia, d.protobuf
 	}
+
 	answer, err := encode()
 	if err != nil {
 		return err
 	}
+
 	// The hash in the URL knows nothing of the linked Go types, so clients have to ask whether their copy is good.
 	maps.Copy(w.Header(), http.Header{
 		"Content-Type":  {media},
@@ -76,6 +82,7 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 		"Vary":          {"Accept"},
 		"Cache-Control": {"no-cache, private"},
 	})
+
 	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(answer.data))
 	return nil
 }
@@ -106,6 +113,7 @@ func fingerprintOf(catalog kube.Catalog) string {
 		}
 		fmt.Fprintf(all, "%x", sum)
 	}
+
 	return fmt.Sprintf("%X", all.Sum(nil))
 }
 
@@ -114,16 +122,19 @@ func (s *Server) currentDocument(path string, contents map[string]kube.Catalog) 
 	fingerprint := fingerprintOf(catalog)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	maps.DeleteFunc(s.documents, func(path string, _ *document) bool { return contents[path] == nil })
 	if d := s.documents[path]; d != nil && d.fingerprint == fingerprint {
 		return d
 	} else if s.documents == nil {
 		s.documents = map[string]*document{}
 	}
+
 	d, in := &document{fingerprint: fingerprint}, forV3
 	if path == v2Path {
 		in = forV2
 	}
+
 	d.json = sync.OnceValues(func() (encoded, error) { return withETag(encodeDocument(catalog, in)) })
 	d.protobuf = sync.OnceValues(func() (encoded, error) {
 		text, err := d.json()
@@ -132,6 +143,7 @@ func (s *Server) currentDocument(path string, contents map[string]kube.Catalog) 
 		}
 		return withETag(toProtobuf(text.data))
 	})
+
 	s.documents[path] = d
 	return d
 }
@@ -147,6 +159,7 @@ func encodeDocument(catalog kube.Catalog, in dialect) ([]byte, error) {
 			return nil, err
 		}
 	}
+
 	info := object{"title": "clusterparts", "version": kube.Release}
 	if in == forV2 {
 		return json.Marshal(object{
@@ -157,6 +170,7 @@ func encodeDocument(catalog kube.Catalog, in dialect) ([]byte, error) {
 			"definitions": d.schemas,
 		})
 	}
+
 	return json.Marshal(object{
 		"openapi":    "3.0.0",
 		"info":       info,

@@ -56,6 +56,7 @@ func generateAuthority() ([]byte, error) {
 	if err = cmp.Or(err, tokenErr); err != nil {
 		return nil, err
 	}
+
 	own := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: "clusterparts-api"},
 		NotBefore:             time.Unix(0, 0),
@@ -65,10 +66,12 @@ func generateAuthority() ([]byte, error) {
 		MaxPathLenZero:        true,
 		KeyUsage:              x509.KeyUsageCertSign,
 	}
+
 	cert, err := x509.CreateCertificate(rand.Reader, own, own, key.Public(), key)
 	if err != nil {
 		return nil, err
 	}
+
 	return json.Marshal(storedAuthority{cert, der, tokenKey})
 }
 
@@ -77,10 +80,12 @@ func parseAuthority(data []byte) (*Authority, error) {
 	err := json.Unmarshal(data, &stored)
 	cert, certErr := x509.ParseCertificate(stored.Certificate)
 	key, keyErr := x509.ParseECPrivateKey(stored.Key)
+
 	tokenKey, tokenErr := x509.ParseECPrivateKey(stored.TokenKey)
 	if err = cmp.Or(err, certErr, keyErr, tokenErr); err != nil {
 		return nil, err
 	}
+
 	a := &Authority{PEM: encodePEM("CERTIFICATE", cert.Raw), Pool: x509.NewCertPool(), cert: cert, key: key}
 	a.Pool.AddCert(cert)
 	a.TokenKey = jose.JSONWebKey{Key: tokenKey, Algorithm: string(jose.ES256), Use: "sig"}

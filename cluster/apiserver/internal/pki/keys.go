@@ -47,6 +47,7 @@ func (k *Keys) Current(ctx context.Context) (*Authority, error) {
 	} else if last := k.last.Load(); last != nil && last.rev >= kv.Mod {
 		return last.Authority, nil
 	}
+
 	var a *Authority
 	data, err := k.Vault.GetPrivate(ctx, privateName, raftstore.AtRevision(k.Store.Revision()))
 	if err == nil {
@@ -55,6 +56,7 @@ func (k *Keys) Current(ctx context.Context) (*Authority, error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening the API's authority, which Server.RotateAuthority replaces: %w", err)
 	}
+
 	k.last.Store(&openedAuthority{a, kv.Mod})
 	return a, nil
 }
@@ -76,11 +78,13 @@ func (k *Keys) putAuthority(ctx context.Context, replace bool) error {
 		}
 		return k.Vault.PutPrivateTx(tx, privateName, data)
 	})
+
 	if err == nil {
 		err = k.Store.WaitRevision(ctx, rev)
 	}
 	if err == nil {
 		_, err = k.Current(ctx)
 	}
+
 	return err
 }

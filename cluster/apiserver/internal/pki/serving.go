@@ -60,6 +60,7 @@ func (s *serving) configureHandshake(hello *tls.ClientHelloInfo) (*tls.Config, e
 			return nil, err
 		}
 	}
+
 	return s.ensureCertificate(a, s.hosts(hello.Context()), "")
 }
 
@@ -76,6 +77,7 @@ func (s *serving) ensureCertificate(a *Authority, hosts []string, saveAs string)
 		time.Since(last.at) < servingTTL/3 {
 		return last.config, nil
 	}
+
 	template := x509.Certificate{
 		Subject:     pkix.Name{CommonName: "apiserver"},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
@@ -87,15 +89,18 @@ func (s *serving) ensureCertificate(a *Authority, hosts []string, saveAs string)
 			template.DNSNames = append(template.DNSNames, host)
 		}
 	}
+
 	cert, key, err := a.Issue(template, servingTTL)
 	pair, pairErr := tls.X509KeyPair(cert, key)
 	if err = cmp.Or(err, pairErr); err != nil {
 		return nil, err
 	}
+
 	if saveAs != "" {
 		// Without it, or with half of it, there is the stand-in.
 		_ = os.WriteFile(saveAs, slices.Concat(cert, key), 0o600)
 	}
+
 	config := newServerConfig(pair, a.Pool)
 	s.last.Store(&issued{a, hosts, time.Now().Round(0), config})
 	return config, nil

@@ -15,6 +15,7 @@ func TestTheServingCertificateIsRenewed(t *testing.T) {
 		if err = cmp.Or(err, parseErr); err != nil {
 			t.Fatal(err)
 		}
+
 		s, serials := &serving{}, map[string]bool{}
 		for day := range 60 {
 			host := []string{"api.example", "192.0.2.1"}[day/55]
@@ -22,13 +23,16 @@ func TestTheServingCertificateIsRenewed(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			leaf := config.Certificates[0].Leaf
 			time.Sleep(24 * time.Hour)
 			if _, err := leaf.Verify(x509.VerifyOptions{Roots: a.Pool, DNSName: host}); err != nil {
 				t.Fatalf("day %d: %v", day, err)
 			}
+
 			serials[leaf.SerialNumber.String()] = true
 		}
+
 		if len(serials) != 7 {
 			t.Errorf("%d certificates; want one for each ten days, and one for the new host", len(serials))
 		}

@@ -52,20 +52,24 @@ func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
 	if !hasPod || c.Delete != nil || c.Subresource == "status" {
 		return nil
 	}
+
 	r := kube.TxReader{Tx: tx}
 	row, _ := r.Get(schema.Namespaces + c.Name.Namespace)
 	if !bytes.Contains(row.Value, []byte("pod-security.kubernetes.io")) {
 		return nil // most have no such label, and need not be decoded
 	}
+
 	namespace, err := a.namespaces.View.Read(r, kube.Name{Name: c.Name.Namespace})
 	if err != nil {
 		return err
 	} else if namespace == nil {
 		return c.Forbid("the labels of its namespace cannot be read")
 	}
+
 	// A wrong label from Go enforces "restricted"
 	levels, _ := api.PolicyToEvaluate(namespace.Meta.Labels, defaultPolicy)
 	pod := podAt(c.New, path)
+
 	violation := evaluatePod(levels.Enforce, pod)
 	if violation != nil && runsSomethingNew(c, path) {
 		return c.Forbid("violates %v", violation)
@@ -76,6 +80,7 @@ func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
 	if violation != nil {
 		c.Warnings.Addf("would violate %v", violation)
 	}
+
 	return nil
 }
 
@@ -104,6 +109,7 @@ func evaluatePod(level api.LevelVersion, pod *corev1.PodTemplateSpec) error {
 	if err != nil {
 		return err
 	}
+
 	results := checks.EvaluatePod(level, &pod.ObjectMeta, &pod.Spec)
 	if level.Level != api.LevelPrivileged && slices.ContainsFunc(pod.Spec.Containers, func(c corev1.Container) bool {
 		return c.Image == ""
@@ -113,9 +119,11 @@ func evaluatePod(level api.LevelVersion, pod *corev1.PodTemplateSpec) error {
 			ForbiddenDetail: "without one it would not run in a container",
 		})
 	}
+
 	if result := policy.AggregateCheckResults(results); !result.Allowed {
 		return fmt.Errorf("PodSecurity %q: %.4000s", level, result.ForbiddenDetail())
 	}
+
 	return nil
 }
 
@@ -124,10 +132,12 @@ func (a admission) checkLabels(ctx context.Context, c *kube.Change) error {
 	if c.Type != a.namespaces || c.Delete != nil {
 		return nil
 	}
+
 	var oldLabels map[string]string
 	if c.Old != nil {
 		oldLabels = c.Old.GetLabels()
 	}
+
 	old, oldErrs := api.PolicyToEvaluate(oldLabels, defaultPolicy)
 	levels, errs := api.PolicyToEvaluate(c.New.GetLabels(), defaultPolicy)
 	if len(errs) > 0 && !reflect.DeepEqual(errs, oldErrs) {
@@ -136,9 +146,11 @@ func (a admission) checkLabels(ctx context.Context, c *kube.Change) error {
 	if levels.Audit.Level != api.LevelPrivileged {
 		c.Warnings.Addf("the label %s has no effect in this cluster", api.AuditLevelLabel)
 	}
+
 	if c.Old == nil || levels.Enforce == old.Enforce || levels.Enforce.Level == api.LevelPrivileged {
 		return nil
 	}
+
 	return a.warnOfExisting(ctx, c, levels.Enforce)
 }
 
@@ -150,10 +162,12 @@ func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api
 		if !hasPod {
 			continue
 		}
+
 		all, err := a.registry.List(ctx, t.View, c.Name.Name)
 		if err != nil {
 			return err
 		}
+
 		for _, e := range all {
 			owner := cmp.Or(metav1.GetControllerOfNoCopy(e.Meta), &metav1.OwnerReference{UID: e.Meta.UID}).UID
 			if e.Derived || t.Kind == "Pod" && named[owner] {
@@ -169,6 +183,7 @@ func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -180,9 +195,11 @@ func (a admission) warnOfRuntime(tx *raftstore.Tx, c *kube.Change) error {
 		defaultPolicy); levels.Enforce.Level == api.LevelPrivileged {
 		return nil
 	}
+
 	row, _ := tx.Get(schema.Settings) // an error of the store also fails the transaction
 	if settings, _ := schema.DecodeAgreed(row.Value); !settings.Runtime.Namespaces {
 		c.Warnings.Addf("Pod Security checks only what pods ask for: this cluster does not run them in containers with a network of their own")
 	}
+
 	return nil
 }

@@ -44,6 +44,7 @@ func (a *actions) evictPod(
 			if !errors.Is(err, workload.ErrBudget) {
 				return err
 			}
+
 			// Clients look for these words.
 			refusal := apierrors.NewTooManyRequests("Cannot evict pod as it would violate the pod's disruption budget.",
 				0)
@@ -66,6 +67,7 @@ func (a *actions) bindPod(
 	if len(b.Annotations)+len(b.Labels) > 0 {
 		opts.Warnings.Addf("the labels and annotations of a binding have no effect in this cluster")
 	}
+
 	return a.actOnPod(ctx, q, opts, metav1.Preconditions{UID: &b.UID, ResourceVersion: &b.ResourceVersion},
 		func(tx *raftstore.Tx, p *workload.Pod) error {
 			var node state.NodeInfo
@@ -77,6 +79,7 @@ func (a *actions) bindPod(
 			case json.Unmarshal(row.Value, &node) != nil || !node.Status.RunsPods || !node.Status.State.HasLease():
 				return a.newConflict(q, "node %.80q is not up, or runs no pods", b.Target.Name)
 			}
+
 			return a.pods.BindTx(tx, scheduler.Placement{Pod: scheduler.ParseRef(p.Key()), Node: node.Name})
 		})
 }
@@ -97,14 +100,18 @@ func (a *actions) actOnPod(ctx context.Context, q *kube.Request, opts kube.Optio
 		} else if differs(only.UID, e.Meta.UID) || differs(only.ResourceVersion, e.Meta.ResourceVersion) {
 			return a.newConflict(q, "it has another UID or resourceVersion than the precondition")
 		}
+
 		if err := act(tx, a.readStored(r, name).Pod); err != nil || !opts.DryRun {
 			return err
 		}
+
 		return errDryRun
 	})
+
 	if err != nil && !errors.Is(err, errDryRun) {
 		return nil, err
 	}
+
 	return kube.From(&metav1.Status{
 		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Status"},
 		Status:   metav1.StatusSuccess,

@@ -29,6 +29,7 @@ func newClasses(types kube.Catalog, store *storage.Store) *classes {
 			"system-cluster-critical": {Value: 2_000_000_000},
 			"system-node-critical":    {Value: 2_000_001_000},
 		}
+
 		entries, err := store.List(ctx, view, "")
 		for _, e := range entries {
 			class := kube.Typed[schedulingv1.PriorityClass](e)
@@ -37,8 +38,10 @@ func newClasses(types kube.Catalog, store *storage.Store) *classes {
 				all[""] = class
 			}
 		}
+
 		return all, err
 	}
+
 	return &classes{store, types.Kind(nodev1.GroupName, "RuntimeClass"), storage.Memoize(store, listPriorities, view)}
 }
 
@@ -52,6 +55,7 @@ func (a *classes) admitChange(ctx context.Context, c *kube.Change) error {
 	default:
 		keepPriority(kube.Field[map[string]any](c.Old, "spec"), kube.Field[map[string]any](c.New, "spec"))
 	}
+
 	return nil
 }
 
@@ -88,16 +92,19 @@ func (a *classes) admitPriority(ctx context.Context, c *kube.Change) error {
 	} else if class == nil {
 		return c.Forbid("no PriorityClass with name %.253s was found", name)
 	}
+
 	asked := maps.Clone(spec)
 	putPriority(spec, class)
 	if class.Name != "" {
 		spec["priorityClassName"] = class.Name
 	}
+
 	for _, member := range []string{"priority", "preemptionPolicy"} {
 		if asked[member] != nil && asked[member] != spec[member] {
 			return c.Forbid("spec.%s must be left out, or be that of its PriorityClass: %v", member, spec[member])
 		}
 	}
+
 	return nil
 }
 
@@ -114,13 +121,16 @@ func (a *classes) admitTemplate(ctx context.Context, c *kube.Change, path ...str
 		delete(spec, "priority")
 		delete(spec, "preemptionPolicy")
 	}
+
 	if name == "" {
 		return nil
 	}
+
 	class, err := a.findPriority(ctx, name)
 	if class != nil && class.Name != "" { // the reader knows those of the system, and lists any other as unread
 		putPriority(spec, class)
 	}
+
 	return err
 }
 
@@ -131,12 +141,15 @@ func (a *classes) admitRuntime(ctx context.Context, c *kube.Change) error {
 	} else if err := a.store.Sync(ctx); err != nil {
 		return err
 	}
+
 	e, err := a.store.Read(ctx, a.runtimes.View, kube.Name{Name: name})
 	if e == nil {
 		return cmp.Or(err, c.Forbid("RuntimeClass %.253q not found", name))
 	}
+
 	class, pod := kube.Typed[nodev1.RuntimeClass](e), kube.As[corev1.Pod](c.New)
 	spec := &pod.Spec
+
 	overhead := cmp.Or(class.Overhead, &nodev1.Overhead{}).PodFixed
 	where := cmp.Or(class.Scheduling, &nodev1.Scheduling{})
 	if len(spec.Overhead) > 0 && !equality.Semantic.DeepEqual(spec.Overhead, overhead) {
@@ -144,6 +157,7 @@ func (a *classes) admitRuntime(ctx context.Context, c *kube.Change) error {
 	} else if !maps.Equal(union(spec.NodeSelector, where.NodeSelector), union(where.NodeSelector, spec.NodeSelector)) {
 		return c.Forbid("spec.nodeSelector contradicts that of its RuntimeClass")
 	}
+
 	spec.Overhead, spec.NodeSelector = overhead, union(spec.NodeSelector, where.NodeSelector)
 	spec.Tolerations = append(spec.Tolerations, missingFrom(spec.Tolerations, where.Tolerations)...)
 	c.New.Object = kube.From(pod).Object

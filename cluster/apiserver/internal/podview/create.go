@@ -23,20 +23,25 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 	if err != nil {
 		return err
 	}
+
 	warnOfUnread(c, like.unread)
 	p, meta := like.pod, c.NewMeta()
+
 	p.Name = meta.Name
 	if err = v.pods.PutTx(tx, p.Key(), p); err == nil && len(meta.Finalizers) > 0 {
 		err = v.pods.HoldTx(tx, p.Key(), true)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	row, err := v.pods.GetTx(tx, p.Key())
 	putSide(tx, *meta, written{Spec: like.shown, SpecOf: hashSpec(row.Value)})
 	c.Result = func(r kube.Reader) *kube.Entry {
 		return v.encodeEntry(r, &stored{Pod: &row.Value, side: storage.Side{Metadata: *meta}}, like.shown, r.Revision())
 	}
+
 	return err
 }
 
@@ -45,29 +50,35 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) {
 	settings, _ := tx.Get(keys.Settings) // an error of the store also fails the transaction
 	meta, spec := kube.Field[map[string]any](o, "metadata"), kube.Field[map[string]any](o, "spec")
+
 	inputs := []any{settings.Mod, meta["namespace"], meta["labels"], meta["annotations"], spec}
 	if spec["hostname"] != nil || spec["subdomain"] != nil {
 		inputs = append(inputs, meta["name"])
 	}
+
 	key := string(kube.Encode(inputs))
 	if like, known := v.conversions.get(key); known {
 		return like, nil
 	}
+
 	pod := kube.As[corev1.Pod](&kube.Object{Object: kube.Without(o, "metadata")})
 	pod.Namespace = o.GetNamespace()
 	pod.Name = o.GetName()
 	pod.Labels = o.GetLabels()
 	pod.Annotations = o.GetAnnotations()
+
 	p, unread, err := readPod(tx, pod)
 	if err != nil {
 		return nil, err
 	}
+
 	// The reader has pinned it to that node. The scheduler is to check only what a kubelet would.
 	p.DeleteOnEviction = true
 	if pod.Spec.NodeName != "" {
 		p.Tolerations = append(p.Tolerations, scheduler.Toleration{Operator: "Exists", Effect: scheduler.NoSchedule})
 		p.Profile, p.PodAffinity, p.PodAntiAffinity, p.Spread = "", nil, nil, nil
 	}
+
 	like := &converted{p, showSpec(pod.Spec), unread}
 	v.conversions.put(key, like, 8*len(key))
 	return like, nil

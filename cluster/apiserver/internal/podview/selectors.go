@@ -30,6 +30,7 @@ func WarnOfSelectors(_ context.Context, c *kube.Change) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -44,5 +45,6 @@ func selectsBy(value any, label string) bool {
 	case []any:
 		return slices.ContainsFunc(v, func(item any) bool { return selectsBy(item, label) })
 	}
+
 	return false
 }

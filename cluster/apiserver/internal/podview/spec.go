@@ -49,21 +49,26 @@ func (v *view) findSpec(s *stored, applied raftstore.KV) shownSpec {
 	} else if s.template != nil {
 		return s.template.specOf(s.Pod)
 	}
+
 	key := bareKey{hashSpec(*s.Pod), applied.Mod}
 	shown, known := v.bareSpecs.get(key)
 	if known {
 		return shown
 	}
+
 	var kept struct{ Object json.RawMessage }
 	_ = json.Unmarshal(applied.Value, &kept) // then the next fails
+
 	read, _, err := workload.PodFromManifest(kept.Object)
 	if err != nil || hashSpec(read) != key.hash {
 		kept.Object = nil
 	}
+
 	shown = showSpec(v.completeSpec(kept.Object, s.Pod))
 	if len(s.NodeAffinity) == 0 { // that of another cluster
 		shown.Node = ""
 	}
+
 	v.bareSpecs.put(key, shown, len(shown.JSON))
 	return shown
 }
@@ -82,9 +87,11 @@ func (v *view) completeSpec(manifest json.RawMessage, p *workload.Pod) (spec cor
 		}
 		return err == nil
 	}
+
 	if !decode(manifest) {
 		decode(workload.PodToManifest(*p))
 	}
+
 	spec.ServiceAccountName = cmp.Or(spec.ServiceAccountName, "default")
 	spec.DeprecatedServiceAccount, spec.Priority = spec.ServiceAccountName, new(p.Priority)
 	spec.PreemptionPolicy = cmp.Or(spec.PreemptionPolicy, new(corev1.PreemptLowerPriority))
@@ -96,9 +103,11 @@ func classifyQoS(spec *corev1.PodSpec) corev1.PodQOSClass {
 	for _, c := range slices.Concat(spec.InitContainers, spec.Containers) {
 		all = append(all, c.Resources)
 	}
+
 	if r := spec.Resources; r != nil && len(r.Limits)+len(r.Requests) > 0 {
 		all = []corev1.ResourceRequirements{*r}
 	}
+
 	asks, isExact := false, true
 	for _, r := range all {
 		for _, name := range []corev1.ResourceName{corev1.ResourceCPU, corev1.ResourceMemory} {
@@ -108,10 +117,12 @@ func classifyQoS(spec *corev1.PodSpec) corev1.PodQOSClass {
 			isExact = isExact && !limit.IsZero() && (!hasRequest || request.Equal(limit))
 		}
 	}
+
 	if !asks {
 		return corev1.PodQOSBestEffort
 	} else if isExact {
 		return corev1.PodQOSGuaranteed
 	}
+
 	return corev1.PodQOSBurstable
 }

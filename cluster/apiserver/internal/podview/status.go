@@ -19,21 +19,25 @@ func describeStatus(p *workload.Pod) *corev1.PodStatus {
 		describeUnplaced(p, out)
 		return out
 	}
+
 	placed := s.Created.Add(s.Waited)
 	out.StartTime = &metav1.Time{Time: placed}
 	for _, addr := range s.Addrs {
 		out.PodIPs = append(out.PodIPs, corev1.PodIP{IP: addr.String()})
 		out.PodIP = out.PodIPs[0].IP
 	}
+
 	incomplete, unready := describeContainers(p, out)
 	hasNotRun := func(c corev1.ContainerStatus) bool {
 		return c.State.Waiting != nil && c.LastTerminationState.Terminated == nil
 	}
+
 	if p.Finished() {
 		out.Phase = corev1.PodPhase(s.Phase)
 	} else if !slices.ContainsFunc(out.ContainerStatuses, hasNotRun) {
 		out.Phase = corev1.PodRunning
 	}
+
 	if s.Phase == workload.Failed && s.Exit != nil &&
 		(s.Exit.Reason == "DeadlineExceeded" || s.Exit.Reason == "Evicted") {
 		out.Reason, out.Message = s.Exit.Reason, s.Exit.Message
@@ -47,8 +51,10 @@ func describeStatus(p *workload.Pod) *corev1.PodStatus {
 		initialized.Reason = "ContainersNotInitialized"
 		initialized.Message = fmt.Sprint("containers with incomplete status: ", incomplete)
 	}
+
 	containersReady := ready
 	containersReady.Type = corev1.ContainersReady
+
 	out.Conditions = []corev1.PodCondition{
 		newCondition(corev1.PodReadyToStartContainers, len(s.Addrs) > 0 && !p.Finished(), placed),
 		initialized, ready, containersReady, newCondition(corev1.PodScheduled, true, placed),
@@ -61,6 +67,7 @@ func describeStatus(p *workload.Pod) *corev1.PodStatus {
 		}
 		out.Conditions = append(out.Conditions, disrupted)
 	}
+
 	return out
 }
 
@@ -73,6 +80,7 @@ func describeUnplaced(p *workload.Pod, out *corev1.PodStatus) {
 	if c.Message != "" {
 		out.Conditions = []corev1.PodCondition{c}
 	}
+
 	if p.Finished() {
 		out.Phase = corev1.PodPhase(p.Status.Phase)
 	}
@@ -83,10 +91,12 @@ func describeReadiness(p *workload.Pod, unready []string, placed time.Time) core
 	if s.Ready {
 		return newCondition(corev1.PodReady, true, s.ReadySince)
 	}
+
 	c := newCondition(corev1.PodReady, false, placed)
 	if s.Exit != nil {
 		c.LastTransitionTime.Time = s.Exit.Time
 	}
+
 	switch {
 	case s.Phase == workload.Succeeded:
 		c.Reason = "PodCompleted"
@@ -97,6 +107,7 @@ func describeReadiness(p *workload.Pod, unready []string, placed time.Time) core
 	default:
 		c.Reason, c.Message = "ContainersNotReady", fmt.Sprint("containers with unready status: ", unready)
 	}
+
 	return c
 }
 
@@ -128,6 +139,7 @@ func (s *stored) overlayStatus(out *corev1.PodStatus) {
 		*out = *client
 		return
 	}
+
 	for _, c := range client.Conditions {
 		if !slices.Contains(ownConditions, c.Type) && (c.Type != corev1.DisruptionTarget || !s.Status.Evicted) {
 			out.Conditions = append(out.Conditions, c)

@@ -22,6 +22,7 @@ func describeContainers(p *workload.Pod, out *corev1.PodStatus) (incomplete, unr
 		} else if p.Restart == workload.Never {
 			restart = workload.Never
 		}
+
 		status := describeContainer(p, findInitReport(p, c), c.Image, restart, incomplete != nil)
 		isThrough := p.Status.Phase == workload.Running || status.State.Waiting == nil
 		if !c.Sidecar {
@@ -30,11 +31,13 @@ func describeContainers(p *workload.Pod, out *corev1.PodStatus) (incomplete, unr
 		} else if !status.Ready {
 			unready = append(unready, c.Name)
 		}
+
 		out.InitContainerStatuses = append(out.InitContainerStatuses, status)
 		if !isThrough {
 			incomplete = append(incomplete, c.Name)
 		}
 	}
+
 	add := func(name, image string) {
 		status := describeContainer(p, findReport(p, name), image, p.Restart, incomplete != nil)
 		out.ContainerStatuses = append(out.ContainerStatuses, status)
@@ -42,14 +45,17 @@ func describeContainers(p *workload.Pod, out *corev1.PodStatus) (incomplete, unr
 			unready = append(unready, name)
 		}
 	}
+
 	add(p.MainName(), p.Image)
 	for i := range p.Containers {
 		add(p.Containers[i].Name, p.Containers[i].Image)
 	}
+
 	for _, c := range p.Debug {
 		status := describeContainer(p, findByName(p.Status.Debug, c.Name), c.Image, workload.Never, false)
 		out.EphemeralContainerStatuses = append(out.EphemeralContainerStatuses, status)
 	}
+
 	return incomplete, unready
 }
 
@@ -66,6 +72,7 @@ func findReport(p *workload.Pod, name string) workload.ContainerStatus {
 	if len(s.Containers) > 0 {
 		return findByName(s.Containers, name)
 	}
+
 	c := workload.ContainerStatus{
 		Name:    name,
 		Ready:   s.Ready,
@@ -74,11 +81,13 @@ func findReport(p *workload.Pod, name string) workload.ContainerStatus {
 		Started: s.Started,
 		Reason:  s.Reason,
 	}
+
 	// A node of an earlier version gives no time.
 	c.Running = !s.Started.IsZero() || s.Ready || s.Phase == workload.Running && s.Exit == nil
 	if name == p.MainName() {
 		c.Restarts = s.Restarts
 	}
+
 	return c
 }
 
@@ -101,6 +110,7 @@ func describeContainer(
 		Started:      &runs,
 		RestartCount: int32(min(c.Restarts, math.MaxInt32)),
 	}
+
 	if p.Finished() && !isQueued && (c.Running || c.Exit == nil) { // it was stopped with the pod
 		c.Exit = p.Status.Exit
 	}
@@ -108,6 +118,7 @@ func describeContainer(
 		out.ContainerID = "clusterparts://" + p.Name + "." + c.Name + "." + strconv.FormatUint(p.Status.Serial, 10) +
 			"." + strconv.Itoa(c.Restarts)
 	}
+
 	out.LastTerminationState.Terminated = describeExit(c.Exit)
 	switch {
 	case runs:
@@ -133,6 +144,7 @@ func describeContainer(
 			Message: c.Message,
 		}
 	}
+
 	return out
 }
 
@@ -140,6 +152,7 @@ func describeExit(exit *workload.Exit) *corev1.ContainerStateTerminated {
 	if exit == nil {
 		return nil
 	}
+
 	out := &corev1.ContainerStateTerminated{
 		ExitCode: int32(exit.Code), Reason: "Error", Message: exit.TerminationMessage,
 		StartedAt: metav1.Time{Time: cmp.Or(exit.Started, exit.Time)}, FinishedAt: metav1.Time{Time: exit.Time},
@@ -149,5 +162,6 @@ func describeExit(exit *workload.Exit) *corev1.ContainerStateTerminated {
 	} else if exit.Code == 0 {
 		out.Reason = "Completed"
 	}
+
 	return out
 }

@@ -38,14 +38,17 @@ func (v *view) findTemplate(r kube.Reader, p *workload.Pod) *template {
 	if known && !t.isGuessed {
 		return t
 	}
+
 	row, found := r.Get(keys.Revisions + p.Owner + "|" + p.Origin.Template)
 	if known && !found && !hasIndex(p) {
 		return t
 	}
+
 	var revision workload.Revision
 	if json.Unmarshal(row.Value, &revision) != nil {
 		revision.Pod = *p
 	}
+
 	revision.Pod.Restart = p.Restart // a Job has another default
 	t = &template{meta: v.describeOwner(p), spec: v.completeSpec(revision.Manifest, &revision.Pod), isGuessed: !found}
 	t.shown = showSpec(t.spec)
@@ -62,11 +65,13 @@ func (t *template) specOf(p *workload.Pod) shownSpec {
 	if !hasIndex(p) {
 		return t.shown
 	}
+
 	spec := t.spec
 	spec.Hostname = path.Base(p.Owner) + "-" + strconv.Itoa(p.Origin.Index)
 	if p.Origin.Kind != workload.StatefulSet {
 		return showSpec(spec)
 	}
+
 	spec.Subdomain, spec.Volumes = p.Service, slices.Clone(spec.Volumes)
 	for _, claim := range slices.Backward(p.Claims) {
 		if name, isOwn := strings.CutSuffix(claim, "-"+p.Name); isOwn {
@@ -79,6 +84,7 @@ func (t *template) specOf(p *workload.Pod) shownSpec {
 			spec.Volumes = slices.Insert(others, 0, corev1.Volume{Name: name, VolumeSource: source})
 		}
 	}
+
 	return showSpec(spec)
 }
 
@@ -97,6 +103,7 @@ func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
 	if rest, isManifest := strings.CutPrefix(p.Owner, manifestPrefix); isManifest {
 		owner.Kind, _, _ = strings.Cut(rest, "/")
 	}
+
 	switch owner.Kind {
 	case "Deployment":
 		owner.Kind, owner.Name, owner.UID = "ReplicaSet", name+"-"+hash, kube.UID(p.Owner, p.Origin.Created, hash)
@@ -116,6 +123,7 @@ func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
 			"job-name":                 name,
 		}
 	}
+
 	if !strings.HasPrefix(p.Owner, workload.Prefix) {
 		kind := kube.UnservedOwner
 		for prefix, served := range v.owners {
@@ -125,6 +133,7 @@ func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
 		}
 		owner.APIVersion, owner.Kind, owner.Name, owner.UID = kind.GroupVersion().String(), kind.Kind, name, uid
 	}
+
 	meta.GenerateName, meta.OwnerReferences = owner.Name+"-", []metav1.OwnerReference{owner}
 	return meta
 }

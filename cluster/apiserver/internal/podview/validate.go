@@ -32,10 +32,12 @@ func validateWith(validateSpec validator) validator {
 			errs = append(errs, field.Forbidden(path.Child("ephemeralContainers"),
 				"are added to a pod that exists, through its subresource"))
 		}
+
 		errs = append(errs, validateLenientFields(path, c.New)...)
 		if len(errs) == 0 && validateSpec != nil {
 			return validateSpec(ctx, c)
 		}
+
 		return errs
 	}
 }
@@ -47,6 +49,7 @@ func validateLenientFields(path *field.Path, o *kube.Object) (errs field.ErrorLi
 	if seconds, isSet := kube.Field[any](o, "spec", "activeDeadlineSeconds").(int64); isSet && seconds <= 0 {
 		errs = append(errs, field.Invalid(path.Child("activeDeadlineSeconds"), seconds, "must be positive"))
 	}
+
 	seen := map[string]bool{}
 	for i, element := range kube.Field[[]any](o, "spec", "securityContext", "sysctls") {
 		members, _ := element.(map[string]any)
@@ -57,6 +60,7 @@ func validateLenientFields(path *field.Path, o *kube.Object) (errs field.ErrorLi
 		}
 		seen[name] = true
 	}
+
 	return errs
 }
 
@@ -67,15 +71,18 @@ func validateSpecChange(path *field.Path, old, spec *corev1.PodSpec, subresource
 			errs = append(errs, field.Forbidden(path.Child(name), rule))
 		}
 	}
+
 	if subresource == debugSubresource {
 		forbid("ephemeralContainers", len(missingFrom(spec.EphemeralContainers, old.EphemeralContainers)) > 0,
 			"can only be added")
 		return errs
 	}
+
 	was, is := old.ActiveDeadlineSeconds, spec.ActiveDeadlineSeconds
 	forbid("activeDeadlineSeconds", was != nil && (is == nil || *is > *was), "can only be set or lowered")
 	forbid("tolerations", len(missingFrom(spec.Tolerations, old.Tolerations)) > 0, "can only be added")
 	forbid("schedulingGates", len(missingFrom(old.SchedulingGates, spec.SchedulingGates)) > 0, "can only be removed")
+
 	if len(old.SchedulingGates) > 0 {
 		forbid("nodeSelector", !maps.Equal(union(spec.NodeSelector, old.NodeSelector), spec.NodeSelector),
 			"can only gain labels")
@@ -85,6 +92,7 @@ func validateSpecChange(path *field.Path, old, spec *corev1.PodSpec, subresource
 			old.Affinity.NodeAffinity = spec.Affinity.NodeAffinity
 		}
 	}
+
 	old.ActiveDeadlineSeconds, old.Tolerations, old.SchedulingGates = is, spec.Tolerations, spec.SchedulingGates
 	for _, lists := range [][2][]corev1.Container{
 		{old.Containers, spec.Containers},
@@ -94,10 +102,12 @@ func validateSpecChange(path *field.Path, old, spec *corev1.PodSpec, subresource
 			lists[0][i].Image = lists[1][i].Image
 		}
 	}
+
 	if !equality.Semantic.DeepEqual(old, spec) {
 		errs = append(errs, field.Forbidden(path,
 			"pod updates may not change fields other than the images, activeDeadlineSeconds, tolerations and schedulingGates"))
 	}
+
 	return errs
 }
 

@@ -54,6 +54,7 @@ func Attach(
 		Read:     v.readEntry,
 		Write:    v.writeChange,
 	}
+
 	t.Validate = validateWith(t.Validate)
 
 	posts := &actions{v, store}
@@ -90,10 +91,12 @@ func (v *view) readStored(r kube.Reader, name kube.Name) *stored {
 	if !found {
 		return nil
 	}
+
 	p, err := v.decode(row.Value)
 	if err != nil {
 		return nil
 	}
+
 	s := &stored{Pod: p, row: row, side: storage.ReadSide(r, row, name)}
 	if s.side.Rest != nil && json.Unmarshal(s.side.Rest, &s.written) != nil {
 		s.written = written{}
@@ -101,6 +104,7 @@ func (v *view) readStored(r kube.Reader, name kube.Name) *stored {
 	if p.Origin.Kind != "" {
 		s.template = v.findTemplate(r, p)
 	}
+
 	return s
 }
 
@@ -130,10 +134,12 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	node, encoded := cmp.Or(s.Status.Node, s.Origin.Node, spec.Node), kube.Encode(status)
 	body := append(make([]byte, 0, len(spec.JSON)+len(encoded)+len(node)+80),
 		`{"apiVersion":"v1","kind":"Pod","spec":`...)
+
 	body = append(body, spec.JSON[:len(spec.JSON)-1]...)
 	if node != "" {
 		body = append(append(body, `,"nodeName":`...), kube.Encode(node)...)
 	}
+
 	body = append(append(append(body, `},"status":`...), encoded...), '}')
 	e := kube.NewEntry(meta, rev, body)
 	e.Fields = map[string]string{
@@ -146,6 +152,7 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 		"status.podIP":             status.PodIP,
 		"status.nominatedNodeName": status.NominatedNodeName,
 	}
+
 	return e
 }
 
@@ -158,6 +165,7 @@ func (s *stored) describeMeta() *metav1.ObjectMeta {
 	meta, ofSet := new(s.side.Metadata), s.metaOfSet()
 	meta.UID, meta.CreationTimestamp, meta.Generation =
 		types.UID(s.UID()), metav1.NewTime(s.Status.Created), max(meta.Generation, 1)
+
 	meta.Labels, meta.Annotations = union(ofSet.Labels, s.Labels), union(union(meta.Annotations, ofSet.Annotations),
 		s.Annotations)
 	meta.GenerateName, meta.OwnerReferences =
@@ -167,6 +175,7 @@ func (s *stored) describeMeta() *metav1.ObjectMeta {
 		meta.DeletionTimestamp = new(metav1.NewTime(cmp.Or(s.Status.Stopping, s.Status.Created).Add(grace)))
 		meta.DeletionGracePeriodSeconds, meta.Generation = new(int64(grace/time.Second)), meta.Generation+1
 	}
+
 	return meta
 }
 
@@ -199,5 +208,6 @@ func (v *view) findHostIPs(r kube.Reader, node string) []corev1.HostIP {
 		}
 		v.hosts.put(rowVersion{node, row.Mod}, ips, 0)
 	}
+
 	return ips
 }

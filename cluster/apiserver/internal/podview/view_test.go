@@ -39,9 +39,11 @@ func BenchmarkReadPodOfSet(b *testing.B) {
 		ReadySince: now,
 		Started:    now,
 	}
+
 	rows["/cluster/pods/"+p.Key()] = kube.Encode(p)
 	v := &view{kind: kube.TypeOf(corev1.SchemeGroupVersion, &corev1.Pod{}, nil), decode: workload.NewPodDecoder()}
 	b.ReportAllocs()
+
 	for b.Loop() {
 		if e, err := v.readEntry(rows, kube.Name{Namespace: p.Namespace, Name: p.Name}); e == nil {
 			b.Fatal(err)

@@ -22,6 +22,7 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	if c.Old == nil {
 		return v.createPod(tx, c)
 	}
+
 	pod, s, key := kube.As[corev1.Pod](c.New), v.readStored(kube.TxReader{Tx: tx}, c.Name), c.Name.String()
 	var err error
 	if c.Delete == nil {
@@ -30,15 +31,19 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		s.side.Metadata.Finalizers = pod.Finalizers
 		s.side.PutTx(tx, s.row.Key)
 	}
+
 	if held := len(pod.Finalizers) > 0; err == nil && s.template == nil && held != s.Status.Held {
 		err = v.pods.HoldTx(tx, key, held)
 	}
+
 	if err == nil && c.Delete != nil {
 		err = v.pods.DeleteWithinTx(tx, key, graceOf(s.Pod, c.Delete))
 	}
+
 	if _, gone := tx.Get(s.row.Key); gone != nil {
 		tx.Delete(storage.SidePrefix + s.row.Key)
 	}
+
 	return err
 }
 
@@ -64,6 +69,7 @@ func readPod(tx *raftstore.Tx, pod *corev1.Pod) (workload.Pod, []string, error) 
 		Labels:      pod.Labels,
 		Annotations: pod.Annotations,
 	}
+
 	return workload.Runtime(settings.Runtime).ReadPod(kube.Encode(&corev1.Pod{
 		TypeMeta:   pod.TypeMeta,
 		ObjectMeta: meta,
@@ -99,15 +105,18 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 			return err
 		}
 	}
+
 	s.dropMetaOfSet(c, &pod.ObjectMeta)
 	err = v.pods.AmendTx(tx, s.Key(), func(p *workload.Pod) {
 		amendSpec(p)
 		p.Labels, p.Annotations = pod.Labels, maps.Clone(pod.Annotations)
 		delete(p.Annotations, corev1.LastAppliedConfigAnnotation)
 	})
+
 	if err != nil {
 		return err
 	}
+
 	if hasNewSpec {
 		row, err := v.pods.GetTx(tx, s.Key())
 		if err != nil {
@@ -118,10 +127,12 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 			s.written.Spec.Node = "" // it may move
 		}
 	}
+
 	hasNewStatus := !equality.Semantic.DeepEqual(old.Status, pod.Status)
 	if hasNewStatus {
 		s.written.Status, s.written.StatusOf = &pod.Status, markStatus(&s.Status)
 	}
+
 	putSide(tx, pod.ObjectMeta, s.written)
 	if hasNewStatus && s.template != nil && !s.Finished() && pod.Status.Phase == corev1.PodFailed {
 		return v.pods.DeleteTx(tx, s.Key()) // so that its set replaces it
@@ -130,6 +141,7 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 			"status.phase is shown as written until the pod's node next reports, and has no effect on the pod",
 		)
 	}
+
 	return nil
 }
 
@@ -138,6 +150,7 @@ func (s *stored) dropMetaOfSet(c *kube.Change, meta *metav1.ObjectMeta) {
 	if s.template == nil {
 		return
 	}
+
 	ofSet := s.metaOfSet()
 	drop := func(from, added, ofRow map[string]string) {
 		for key, value := range added {
@@ -148,8 +161,10 @@ func (s *stored) dropMetaOfSet(c *kube.Change, meta *metav1.ObjectMeta) {
 			}
 		}
 	}
+
 	drop(meta.Labels, ofSet.Labels, s.Labels)
 	drop(meta.Annotations, ofSet.Annotations, s.Annotations)
+
 	isSet := func(o metav1.OwnerReference) bool { return o.UID == ofSet.OwnerReferences[0].UID }
 	if !slices.ContainsFunc(meta.OwnerReferences, isSet) {
 		c.Warnings.Addf("the pod stays with its set, whatever metadata.ownerReferences says")
@@ -157,6 +172,7 @@ func (s *stored) dropMetaOfSet(c *kube.Change, meta *metav1.ObjectMeta) {
 	if len(meta.Finalizers) > 0 {
 		c.Warnings.Addf("metadata.finalizers of a set's pod have no effect in this cluster")
 	}
+
 	meta.OwnerReferences = slices.DeleteFunc(meta.OwnerReferences, func(o metav1.OwnerReference) bool {
 		return isSet(o) || o.Controller != nil && *o.Controller
 	})
@@ -167,23 +183,27 @@ func planAmendment(tx *raftstore.Tx, c *kube.Change, old, pod *corev1.Pod) (func
 	before, knownUnread, _ := readPod(tx, old) // the next has its faults too
 	after, unread, err := readPod(tx, pod)
 	warnOfUnread(c, slices.DeleteFunc(unread, func(path string) bool { return slices.Contains(knownUnread, path) }))
+
 	return func(p *workload.Pod) {
 		p.Image = after.Image
 		if after.Deadline != before.Deadline {
 			p.Deadline = after.Deadline
 		}
+
 		for _, list := range [][]workload.Container{p.Init, p.Containers} {
 			for i := range list {
 				wanted, _ := after.FindContainer(list[i].Name)
 				list[i].Image = cmp.Or(wanted.Image, list[i].Image)
 			}
 		}
+
 		p.Tolerations = append(p.Tolerations, missingFrom(before.Tolerations, after.Tolerations)...)
 		for _, added := range after.Debug {
 			if _, had := before.FindContainer(added.Name); !had {
 				p.Debug = append(p.Debug, added)
 			}
 		}
+
 		if len(p.Gates) > 0 {
 			p.Gates = after.Gates
 			p.NodeSelector = after.NodeSelector

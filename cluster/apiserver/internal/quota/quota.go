@@ -46,6 +46,7 @@ func (q *Quotas) tellScheduler(tx *raftstore.Tx, c *kube.Change) error {
 	if c.Type != q.t || c.Subresource != "" {
 		return nil
 	}
+
 	key := fmt.Sprintf("%s/resourcequota.%s", c.Name.Namespace, c.Name.Name) // apart from those that Go puts
 	quota, hard := kube.As[corev1.ResourceQuota](c.New), scheduler.Resources{}
 	for _, term := range scopesOf(quota) {
@@ -56,6 +57,7 @@ func (q *Quotas) tellScheduler(tx *raftstore.Tx, c *kube.Change) error {
 			}
 		}
 	}
+
 	for _, limit := range slices.Sorted(maps.Keys(quota.Spec.Hard)) {
 		name := strings.TrimPrefix(strings.TrimPrefix(string(limit), "requests."), "count/")
 		amount := quota.Spec.Hard[limit]
@@ -74,9 +76,11 @@ func (q *Quotas) tellScheduler(tx *raftstore.Tx, c *kube.Change) error {
 			}
 		}
 	}
+
 	if len(hard) == 0 {
 		return q.rows.DeleteTx(tx, key)
 	}
+
 	return q.rows.PutTx(tx, key, scheduler.Quota{Hard: hard})
 }
 
@@ -84,6 +88,7 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 	if !c.Type.Namespaced || c.Delete != nil || c.Subresource == "status" {
 		return nil
 	}
+
 	r, view, plural := kube.TxReader{Tx: tx}, q.t.View, c.Type.GroupResource().String()
 	for _, kv := range slices.Collect(r.Range(raftstore.Range{
 		Prefix:   view.Prefixes[0] + c.Name.Namespace + "/",
@@ -93,13 +98,16 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 		if err != nil || e == nil {
 			return cmp.Or(err, c.Forbid("the quota %s cannot be read", kv.Key))
 		}
+
 		quota, before := kube.Typed[corev1.ResourceQuota](e), usage{}
 		if c.Old != nil {
 			before = measureObject(plural, func() *kube.Object { return c.Old }).under(quota)
 		}
+
 		isCharged, err := chargeQuota(c, quota, before, measureObject(plural, func() *kube.Object {
 			return c.New
 		}).under(quota))
+
 		if isCharged {
 			err = view.Write(tx, &kube.Change{Name: kube.NameOf(quota), New: kube.From(quota)})
 		}
@@ -107,6 +115,7 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -116,23 +125,28 @@ func chargeQuota(c *kube.Change, q *corev1.ResourceQuota, before, after usage) (
 		if c.Old == nil && slices.Contains(after.unsaid, name) {
 			return false, c.Forbid("failed quota: %s: must specify %s for each container", q.Name, name)
 		}
+
 		more := after.amounts[name].DeepCopy()
 		more.Sub(before.amounts[name])
 		if more.Sign() <= 0 {
 			continue
 		}
+
 		used, isCounted := q.Status.Used[name]
 		if !isCounted { // clients repeat this by themselves, so a quota and what it limits can be applied together
 			return false, apierrors.NewTooManyRequests(fmt.Sprintf("status unknown for quota: %s, resources: %s",
 				q.Name, name), 1)
 		}
+
 		addAmounts(q.Status.Used, corev1.ResourceList{name: more})
 		if hard := q.Spec.Hard[name]; hard.Cmp(q.Status.Used[name]) < 0 {
 			return false, c.Forbid("exceeded quota: %s, requested: %s=%v, used: %[2]s=%[4]v, limited: %[2]s=%[5]v",
 				q.Name, name, &more, &used, &hard)
 		}
+
 		isCharged = true
 	}
+
 	return isCharged, nil
 }
 
@@ -164,6 +178,7 @@ func (c *counter) countOnce(ctx context.Context) ([]*kube.View, error) {
 			quota.Status, changed[e] = status, quota
 		}
 	}
+
 	err := registry.ForEach(slices.Collect(maps.Keys(changed)), func(e *kube.Entry) error {
 		_, err := c.registry.Update(ctx, c.t, kube.NameOf(e.Meta), kube.Options{Subresource: "status"},
 			func(o *kube.Object) error {
@@ -172,6 +187,7 @@ func (c *counter) countOnce(ctx context.Context) ([]*kube.View, error) {
 			})
 		return err
 	})
+
 	return slices.Collect(maps.Keys(c.views)), cmp.Or(failure, err)
 }
 
@@ -180,6 +196,7 @@ func (c *counter) countUsage(ctx context.Context, quota *corev1.ResourceQuota) (
 	if err != nil {
 		return nil, err
 	}
+
 	used, sums := corev1.ResourceList{}, map[*kube.Type]corev1.ResourceList{}
 	for limit := range quota.Spec.Hard {
 		plural := schema.ParseGroupResource(resourceOf(limit))
@@ -192,6 +209,7 @@ func (c *counter) countUsage(ctx context.Context, quota *corev1.ResourceQuota) (
 		}
 		used[limit] = sums[t][limit]
 	}
+
 	return used, nil
 }
 
@@ -209,5 +227,6 @@ func (c *counter) sumObjects(
 		c.measured[e] = u
 		addAmounts(sum, u.under(quota).amounts)
 	}
+
 	return sum, err
 }

@@ -45,6 +45,7 @@ func measureObject(plural string, decode func() *kube.Object) usage {
 	if slices.Contains(plainlyCounted, plural) {
 		u.amounts[corev1.ResourceName(plural)] = count(1)
 	}
+
 	switch plural {
 	case "pods":
 		u.addPod(kube.As[corev1.Pod](decode()))
@@ -57,6 +58,7 @@ func measureObject(plural string, decode func() *kube.Object) usage {
 		u.amounts[corev1.ResourceRequestsStorage], u.amounts[class+corev1.ResourceRequestsStorage] = size, size
 		u.amounts[class+corev1.ResourcePersistentVolumeClaims] = count(1)
 	}
+
 	return u
 }
 
@@ -68,6 +70,7 @@ func (u *usage) addService(spec *corev1.ServiceSpec) {
 			ports++
 		}
 	}
+
 	u.amounts[corev1.ResourceServicesNodePorts] = count(ports)
 	if spec.Type == corev1.ServiceTypeLoadBalancer {
 		u.amounts[corev1.ResourceServicesLoadBalancers] = count(1)
@@ -82,9 +85,11 @@ func (u *usage) addPod(p *corev1.Pod) {
 		for name, amount := range c.Resources.Requests {
 			own[name], own["requests."+name] = amount, amount
 		}
+
 		for name, amount := range c.Resources.Limits {
 			own["limits."+name] = amount
 		}
+
 		for _, name := range []corev1.ResourceName{
 			"cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory",
 		} {
@@ -94,20 +99,24 @@ func (u *usage) addPod(p *corev1.Pod) {
 				quality = corev1.ResourceQuotaScopeNotBestEffort
 			}
 		}
+
 		addAmounts(own, lasting)
 		if i >= len(p.Spec.InitContainers) ||
 			c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways {
 			lasting = own
 		}
+
 		for name, amount := range own {
 			if amount.Cmp(peak[name]) > 0 {
 				peak[name] = amount
 			}
 		}
 	}
+
 	if p.Spec.ActiveDeadlineSeconds != nil {
 		life = corev1.ResourceQuotaScopeTerminating
 	}
+
 	u.scopes = map[corev1.ResourceQuotaScope]string{quality: "", life: ""}
 	if p.Spec.PriorityClassName != "" {
 		u.scopes[corev1.ResourceQuotaScopePriorityClass] = p.Spec.PriorityClassName
@@ -151,5 +160,6 @@ func (u usage) under(q *corev1.ResourceQuota) usage {
 			return usage{}
 		}
 	}
+
 	return u
 }

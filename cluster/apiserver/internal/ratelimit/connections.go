@@ -24,12 +24,14 @@ func (l *Connections) Add(ctx context.Context, c net.Conn) context.Context {
 	if l.Max < 0 {
 		return ctx
 	}
+
 	if oldest := l.push(c); oldest != nil {
 		if secure, ok := oldest.(*tls.Conn); ok {
 			oldest = secure.NetConn() // TLS would wait for the peer to read
 		}
 		oldest.Close()
 	}
+
 	return context.WithValue(ctx, trustKey{}, sync.OnceFunc(func() { l.Remove(c) }))
 }
 
@@ -37,14 +39,17 @@ func (l *Connections) push(c net.Conn) (displaced net.Conn) {
 	origin := originOf(c.RemoteAddr().String())
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.byOrigin == nil {
 		l.byOrigin = map[string][]net.Conn{}
 	}
+
 	open := l.byOrigin[origin]
 	if len(open) >= l.Max {
 		displaced = open[0]
 		open = slices.Delete(open, 0, 1)
 	}
+
 	l.byOrigin[origin] = append(open, c)
 	return displaced
 }

@@ -30,16 +30,19 @@ type client struct {
 func (l *Limiter) Admit(who string, isStream bool) (done func(), _ error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	c := l.findClient(who)
 	open, limit, unit := &c.requests, l.Requests, "requests at a time"
 	if isStream {
 		open, limit, unit = &c.streams, l.Streams, "streams at a time"
 	}
+
 	if limit >= 0 && *open >= limit {
 		return nil, errTooMany(limit, unit)
 	} else if l.Rate >= 0 && !c.bucket.Allow() {
 		return nil, errTooMany(l.Rate, "requests a second")
 	}
+
 	*open++
 	return func() {
 		l.mu.Lock()
@@ -57,6 +60,7 @@ func (l *Limiter) findClient(who string) *client {
 	if c := l.clients[who]; c != nil {
 		return c
 	}
+
 	if len(l.clients) >= l.pruneAt {
 		busy := map[string]*client{}
 		for name, c := range l.clients {
@@ -66,6 +70,7 @@ func (l *Limiter) findClient(who string) *client {
 		}
 		l.clients, l.pruneAt = busy, 2*len(busy)+1000
 	}
+
 	perSecond := max(l.Rate, 1)
 	l.clients[who] = &client{bucket: rate.NewLimiter(rate.Limit(perSecond), 2*perSecond)}
 	return l.clients[who]

@@ -28,6 +28,7 @@ func (a *Authorizer) AggregateRoles(ctx context.Context, store *raftstore.Store)
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -51,10 +52,12 @@ func (a *Authorizer) writeAggregates(ctx context.Context, store *raftstore.Store
 	for _, e := range entries {
 		all = append(all, kube.Typed[rbacv1.ClusterRole](e))
 	}
+
 	for _, role := range all {
 		if role.AggregationRule == nil {
 			continue
 		}
+
 		if rules := gatherRules(all, role); !slices.EqualFunc(rules, role.Rules, isSameRule) {
 			_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
 				e, err := a.clusterRoles.View.Read(kube.TxReader{Tx: tx}, kube.NameOf(role))
@@ -66,9 +69,11 @@ func (a *Authorizer) writeAggregates(ctx context.Context, store *raftstore.Store
 					return true
 				})
 			})
+
 			failed = errors.Join(failed, err)
 		}
 	}
+
 	return failed
 }
 
@@ -96,6 +101,7 @@ func gatherRules(all []*rbacv1.ClusterRole, into *rbacv1.ClusterRole) (rules []r
 			rules = appendMissing(rules, reached[i].Rules, isSameRule)
 			continue
 		}
+
 		for _, written := range reached[i].AggregationRule.ClusterRoleSelectors {
 			selector, err := metav1.LabelSelectorAsSelector(&written)
 			for _, role := range all {
@@ -105,5 +111,6 @@ func gatherRules(all []*rbacv1.ClusterRole, into *rbacv1.ClusterRole) (rules []r
 			}
 		}
 	}
+
 	return rules
 }

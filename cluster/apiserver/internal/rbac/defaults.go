@@ -51,6 +51,7 @@ func newRole(name, partOf string, rules ...rbacv1.PolicyRule) *rbacv1.ClusterRol
 			ClusterRoleSelectors: []metav1.LabelSelector{{MatchLabels: map[string]string{aggregateTo + name: "true"}}},
 		}
 	}
+
 	return role
 }
 
@@ -63,6 +64,7 @@ func defaultRoles() []*rbacv1.ClusterRole {
 			" configmaps events replicationcontrollers/scale serviceaccounts"
 		health = "/healthz /livez /readyz /version /version/"
 	)
+
 	return []*rbacv1.ClusterRole{
 		newRole("cluster-admin", "", everything()...),
 		newRole("admin", ""),
@@ -119,6 +121,7 @@ func (a *Authorizer) PutDefaultsTx(tx *raftstore.Tx) (failed error) {
 			}
 			return mendDefault(&role.ObjectMeta, &role.Rules, gatherRules(all, wanted), isSameRule)
 		}))
+
 		if group := defaultGroups[wanted.Name]; group != "" {
 			failed = cmp.Or(failed, registry.EnsureTx(tx, a.clusterBindings, name,
 				func(b *rbacv1.ClusterRoleBinding) bool {
@@ -132,6 +135,7 @@ func (a *Authorizer) PutDefaultsTx(tx *raftstore.Tx) (failed error) {
 				}))
 		}
 	}
+
 	// The charts of webhooks bind this one.
 	const configMap = "extension-apiserver-authentication"
 	return cmp.Or(failed, registry.EnsureTx(tx, a.roles, kube.Name{

@@ -28,6 +28,7 @@ func (a *Authorizer) RefuseEscalation(ctx context.Context, c *kube.Change) error
 	} else if err := a.registry.Sync(ctx); err != nil {
 		return err
 	}
+
 	o := kube.As[object](c.New)
 	waiver := &kube.Request{
 		User:      c.User,
@@ -40,29 +41,36 @@ func (a *Authorizer) RefuseEscalation(ctx context.Context, c *kube.Change) error
 	if isBinding {
 		waiver.Verb, waiver.Resource, waiver.Name = "bind", strings.ToLower(o.RoleRef.Kind)+"s", o.RoleRef.Name
 	}
+
 	if g, err := a.FindGrant(ctx, waiver); g != nil || err != nil {
 		return err
 	}
+
 	x, err := a.index(ctx)
 	held, heldErr := a.RulesOf(ctx, c.User, c.Name.Namespace)
 	if err = cmp.Or(err, heldErr); err != nil {
 		return err
 	}
+
 	granted, found := o.Rules, true
 	if isBinding {
 		granted, found = x.findRole(c.Name.Namespace, o.RoleRef)
 	} else if o.AggregationRule != nil || kube.Field[any](c.Old, "aggregationRule") != nil { // it could gather any role
 		granted = everything()
 	}
+
 	if !found {
 		return apierrors.NewNotFound(rbacv1.Resource(waiver.Resource), waiver.Name)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, maxComparison)
 	defer cancel()
+
 	missing, err := findUncovered(ctx, held, granted)
 	if missing == nil || err != nil {
 		return err
 	}
+
 	missing.Namespace = c.Name.Namespace
 	return c.Forbid("user %q is attempting to grant RBAC permissions not currently held: %s",
 		c.User.Name, describeRequest(missing))

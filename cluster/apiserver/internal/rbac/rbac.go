@@ -62,6 +62,7 @@ func New(r *registry.Registry, catalog kube.Catalog) *Authorizer {
 		bindings:        find("RoleBinding"),
 		clusterBindings: find("ClusterRoleBinding"),
 	}
+
 	a.index = storage.Memoize(r.Store, a.buildIndex, a.roles.View, a.clusterRoles.View, a.bindings.View,
 		a.clusterBindings.View)
 	return a
@@ -76,10 +77,12 @@ func (a *Authorizer) buildIndex(ctx context.Context) (index, error) {
 			if err != nil {
 				return x, err
 			}
+
 			decoded[e] = a.decoded[e]
 			if decoded[e] == nil {
 				decoded[e] = kube.Typed[object](e)
 			}
+
 			if t == a.roles || t == a.clusterRoles {
 				x.roles[kube.NameOf(e.Meta)] = decoded[e].Rules
 			} else {
@@ -87,6 +90,7 @@ func (a *Authorizer) buildIndex(ctx context.Context) (index, error) {
 			}
 		}
 	}
+
 	a.decoded = decoded
 	return x, nil
 }
@@ -151,12 +155,15 @@ func (a *Authorizer) Authorize(ctx context.Context, q *kube.Request) error {
 	if g, err := a.FindGrant(ctx, q); g != nil || err != nil {
 		return err
 	}
+
 	brief, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
+
 	_ = a.registry.Sync(brief) // without a majority, the replica decides
 	if g, err := a.FindGrant(ctx, q); g != nil || err != nil {
 		return err
 	}
+
 	//nolint:staticcheck // clients look for this text
 	return apierrors.NewForbidden(schema.GroupResource{Group: q.Group, Resource: q.Resource}, q.Name,
 		fmt.Errorf("User %q cannot %s", q.User.Name, describeRequest(q)))

@@ -40,6 +40,7 @@ func ruleAllows(rule *rbacv1.PolicyRule, q *kube.Request) bool {
 				strings.HasPrefix(q.Path, strings.TrimRight(url, "*"))
 		})
 	}
+
 	return matchesAny(rule.APIGroups, q.Group) &&
 		(len(rule.ResourceNames) == 0 || q.Name != "" && slices.Contains(rule.ResourceNames, q.Name)) &&
 		(matchesAny(rule.Resources, resourceOf(q)) ||
@@ -64,6 +65,7 @@ func expandRule(rule rbacv1.PolicyRule) iter.Seq[kube.Request] {
 	if len(names) == 0 {
 		names = []string{""}
 	}
+
 	return func(yield func(kube.Request) bool) {
 		for _, verb := range rule.Verbs {
 			for _, url := range rule.NonResourceURLs {
@@ -71,6 +73,7 @@ func expandRule(rule rbacv1.PolicyRule) iter.Seq[kube.Request] {
 					return
 				}
 			}
+
 			for i := range len(rule.APIGroups) * len(resources) {
 				q := kube.Request{Verb: verb, Group: rule.APIGroups[i/len(resources)]}
 				q.Resource, q.Subresource, _ = strings.Cut(resources[i%len(resources)], "/")

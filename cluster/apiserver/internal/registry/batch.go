@@ -22,5 +22,6 @@ func ForEach(entries []*kube.Entry, write func(*kube.Entry) error) error {
 			return nil
 		})
 	}
+
 	return g.Wait()
 }

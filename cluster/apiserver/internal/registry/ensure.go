@@ -17,10 +17,12 @@ func EnsureTx[T any](tx *raftstore.Tx, t *kube.Type, name kube.Name, mend func(*
 	if err != nil {
 		return err
 	}
+
 	typed := cmp.Or(kube.Typed[T](old), new(T))
 	if !mend(typed) && old != nil {
 		return nil
 	}
+
 	o := kube.From(typed)
 	o.SetGroupVersionKind(t.GroupVersionKind)
 	if old == nil {
@@ -28,5 +30,6 @@ func EnsureTx[T any](tx *raftstore.Tx, t *kube.Type, name kube.Name, mend func(*
 		o.SetName(name.Name)
 		o.SetCreationTimestamp(metav1.Now())
 	}
+
 	return t.View.Write(tx, &kube.Change{Type: t, Name: name, Old: old.Object(), New: o})
 }

@@ -38,6 +38,7 @@ func keepOwnMetadata(c *kube.Change) {
 	} {
 		kube.SetField(c.New, kube.Field[any](c.Old, "metadata", member), "metadata", member)
 	}
+
 	c.New.SetNamespace(c.Name.Namespace)
 	if c.Name.Name != "" {
 		c.New.SetName(c.Name.Name)
@@ -58,9 +59,11 @@ func prepareObject(c *kube.Change) {
 	case t.HasStatus():
 		kube.SetField(c.New, c.Old.Object["status"], "status")
 	}
+
 	if t.Prepare != nil {
 		t.Prepare(c)
 	}
+
 	uncounted := []string{"metadata"}
 	if t.HasStatus() {
 		uncounted = append(uncounted, "status")
@@ -75,6 +78,7 @@ func prepareCreation(c *kube.Change) {
 	if prefix := c.New.GetGenerateName(); c.New.GetName() == "" && prefix != "" {
 		c.New.SetName(prefix[:min(len(prefix), 58)] + utilrand.String(5))
 	}
+
 	c.Name.Name = c.New.GetName()
 	c.New.SetCreationTimestamp(metav1.Now())
 	if t := c.Type; t.HasStatus() && !t.HasFirstStatus {
@@ -114,22 +118,27 @@ func markDeleted(c *kube.Change) {
 		c.New.SetDeletionTimestamp(new(metav1.Now()))
 		c.New.SetDeletionGracePeriodSeconds(new(int64(0)))
 	}
+
 	policy := c.Delete.PropagationPolicy
 	if orphan := c.Delete.OrphanDependents; orphan != nil && *orphan { //nolint:staticcheck // old clients send it
 		policy = new(metav1.DeletePropagationOrphan)
 	}
+
 	if policy == nil {
 		return
 	}
+
 	finalizers := slices.DeleteFunc(c.New.GetFinalizers(), func(f string) bool {
 		return f == metav1.FinalizerOrphanDependents || f == metav1.FinalizerDeleteDependents
 	})
+
 	switch *policy {
 	case metav1.DeletePropagationOrphan:
 		finalizers = append(finalizers, metav1.FinalizerOrphanDependents)
 	case metav1.DeletePropagationForeground:
 		finalizers = append(finalizers, metav1.FinalizerDeleteDependents)
 	}
+
 	c.New.SetFinalizers(finalizers)
 }
 
@@ -150,6 +159,7 @@ func validateObject(ctx context.Context, c *kube.Change) field.ErrorList {
 		}
 		return apivalidation.NameIsDNSSubdomain(name, isPrefix)
 	}, path)
+
 	if c.Old != nil && c.Old.GetDeletionTimestamp() != nil {
 		errs = append(errs, apivalidation.ValidateNoNewFinalizers(meta.Finalizers, c.Old.GetFinalizers(),
 			path.Child("finalizers"))...)
@@ -157,6 +167,7 @@ func validateObject(ctx context.Context, c *kube.Change) field.ErrorList {
 	if t.Validate != nil {
 		errs = append(errs, t.Validate(ctx, c)...)
 	}
+
 	return errs
 }
 
@@ -166,6 +177,7 @@ func isUnchanged(old, o *kube.Object) bool {
 	if !reflect.DeepEqual(kube.Without(old, "metadata"), kube.Without(o, "metadata")) {
 		return false
 	}
+
 	var encoded [2][]byte
 	for i, meta := range []*metav1.ObjectMeta{kube.MetaOf(old), kube.MetaOf(o)} {
 		for j := range meta.ManagedFields {
@@ -178,5 +190,6 @@ func isUnchanged(old, o *kube.Object) bool {
 		})
 		encoded[i] = kube.Encode(meta)
 	}
+
 	return bytes.Equal(encoded[0], encoded[1])
 }

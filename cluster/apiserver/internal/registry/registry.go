@@ -84,6 +84,7 @@ func (r *Registry) Post(ctx context.Context, t *kube.Type, o *kube.Object, opts 
 	if o.GetResourceVersion() != "" {
 		return nil, apierrors.NewBadRequest("resourceVersion should not be set on objects to be created")
 	}
+
 	for try, isNamed := 1, o.GetName() != ""; ; try++ {
 		c := &kube.Change{Options: opts, Type: t, Name: kube.NameOf(o), New: o}
 		if !isNamed {
@@ -129,11 +130,13 @@ func (r *Registry) Delete(
 		return nil, false, apierrors.NewInvalid(schema.GroupKind{Group: metav1.GroupName, Kind: "DeleteOptions"},
 			"", errs)
 	}
+
 	opts.DryRun = opts.DryRun || len(how.DryRun) > 0
 	last, err := r.untilCurrent(ctx, t, name, func(current *kube.Entry) (*kube.Entry, error) {
 		if current == nil {
 			return nil, errNotFound(t, name)
 		}
+
 		c := &kube.Change{
 			Options: opts,
 			Type:    t,
@@ -142,19 +145,23 @@ func (r *Registry) Delete(
 			New:     current.Object(),
 			Delete:  &how,
 		}
+
 		if p := how.Preconditions; p != nil {
 			err := checkPreconditions(c, *cmp.Or(p.UID, new(types.UID)), *cmp.Or(p.ResourceVersion, new(string)))
 			if err != nil {
 				return nil, err
 			}
 		}
+
 		if err := r.admitChange(ctx, c); err != nil {
 			return nil, err
 		}
+
 		e, err := r.commitChange(ctx, c)
 		isGone = e == nil
 		return cmp.Or(e, current), err
 	})
+
 	return last, isGone, err
 }
 
@@ -167,6 +174,7 @@ func (r *Registry) untilCurrent(
 		if err := r.Sync(ctx); err != nil {
 			return nil, err
 		}
+
 		current, err := r.Read(ctx, t.View, name)
 		if err == nil && current != nil {
 			current, err = convertOne(ctx, t, current)
@@ -174,6 +182,7 @@ func (r *Registry) untilCurrent(
 		if err != nil {
 			return nil, err
 		}
+
 		if e, err := write(current); !errors.Is(err, storage.ErrStale) {
 			return e, err
 		}
@@ -184,16 +193,19 @@ func (r *Registry) writeChange(ctx context.Context, c *kube.Change, current *kub
 	if err := r.admitChange(ctx, c); err != nil {
 		return nil, err
 	}
+
 	if c.Type.NoEffect != "" {
 		c.Warnings.Addf("%s", c.Type.NoEffect)
 	}
 	if c.Old != nil && !current.Outdated && isUnchanged(c.Old, c.New) {
 		return current, nil
 	}
+
 	e, err := r.commitChange(ctx, c)
 	if e == nil && err == nil { // its last finalizer has gone
 		e = kube.EntryOf(c.New, r.Revision())
 	}
+
 	return e, err
 }
 
@@ -204,17 +216,20 @@ func (r *Registry) admitChange(ctx context.Context, c *kube.Change) error {
 			return err
 		}
 	}
+
 	prepareObject(c)
 	if c.Delete == nil {
 		if errs := validateObject(ctx, c); len(errs) > 0 {
 			return apierrors.NewInvalid(c.Type.GroupKind(), c.Name.Name, errs[:min(len(errs), maxCauses)])
 		}
 	}
+
 	for _, validate := range r.Validate {
 		if err := validate(ctx, c); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -229,10 +244,12 @@ func (r *Registry) commitChange(ctx context.Context, c *kube.Change) (*kube.Entr
 		if c.Old != nil {
 			objects = append(objects, c.Old.DeepCopy())
 		}
+
 		objects, err := t.ToView(ctx, objects)
 		if err != nil {
 			return nil, err
 		}
+
 		stored = kube.Change{
 			Options: c.Options,
 			Type:    t,
@@ -243,6 +260,7 @@ func (r *Registry) commitChange(ctx context.Context, c *kube.Change) (*kube.Entr
 			Remove:  c.Remove,
 		}
 	}
+
 	e, err := r.Commit(ctx, &stored, func(tx *raftstore.Tx) error {
 		for _, admit := range r.InTransaction {
 			if err := admit(tx, c); err != nil {
@@ -251,11 +269,14 @@ func (r *Registry) commitChange(ctx context.Context, c *kube.Change) (*kube.Entr
 		}
 		return nil
 	})
+
 	if errs := kube.FieldErrors(err); len(errs) > 0 {
 		err = apierrors.NewInvalid(t.GroupKind(), c.Name.Name, errs[:min(len(errs), maxCauses)])
 	}
+
 	if err != nil || e == nil {
 		return nil, err
 	}
+
 	return convertOne(ctx, t, e)
 }

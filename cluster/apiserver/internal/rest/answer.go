@@ -46,6 +46,7 @@ func negotiateFormat(r *http.Request, q *kube.Request, hasOtherForms bool) (form
 			as == "PartialObjectMetadata",
 			params["g"] + "/" + params["v"],
 		}
+
 		isKnownForm := (f.isTable || f.isPartial) && hasOtherForms &&
 			(f.apiVersion == "meta.k8s.io/v1" || f.apiVersion == "meta.k8s.io/v1beta1")
 		if (f.isYAML || media == "application/json" || media == "application/*" || media == "*/*") &&
@@ -53,6 +54,7 @@ func negotiateFormat(r *http.Request, q *kube.Request, hasOtherForms bool) (form
 			return f, nil
 		}
 	}
+
 	return format{}, kube.NewError(http.StatusNotAcceptable, metav1.StatusReasonNotAcceptable,
 		"only these media types are served: application/json, application/yaml")
 }
@@ -77,17 +79,21 @@ func (c *call) sendJSON(code int, parts ...[]byte) error {
 		c.w.Header().Set("Content-Type", "application/yaml")
 		parts = [][]byte{text}
 	}
+
 	size := 0
 	for _, part := range parts {
 		size += len(part)
 	}
+
 	c.sendWarnings()
 	c.w.Header().Set("Content-Length", strconv.Itoa(size))
 	c.w.WriteHeader(code)
+
 	out := bufio.NewWriterSize(c.w, min(size, 256<<10))
 	for _, part := range parts {
 		_, _ = out.Write(part)
 	}
+
 	_ = out.Flush() // the client has gone
 	return nil
 }
@@ -120,12 +126,14 @@ func (c *call) sendList(entries []*kube.Entry, meta metav1.ListMeta) error {
 	} else if c.format.isPartial {
 		kind, apiVersion = "PartialObjectMetadataList", c.format.apiVersion
 	}
+
 	parts, comma := make([][]byte, 0, 2*len(entries)+2), []byte(",")
 	parts = append(parts, fmt.Appendf(nil, `{"kind":%q,"apiVersion":%q,"metadata":%s,"items":[`, kind, apiVersion,
 		kube.Encode(meta)))
 	for i, e := range entries {
 		parts = append(parts, comma[:min(i, 1)], c.encodeEntry(e, false))
 	}
+
 	return c.sendJSON(http.StatusOK, append(parts, []byte("]}"))...)
 }
 
@@ -145,17 +153,20 @@ func (c *call) encodeTable(entries []*kube.Entry, meta metav1.ListMeta, withColu
 	} else if withColumns {
 		table.ColumnDefinitions = plainColumns
 	}
+
 	for i, e := range entries {
 		row := &table.Rows[i]
 		row.Cells = []any{e.Meta.Name, metatable.ConvertToHumanReadableDateType(e.Meta.CreationTimestamp)}
 		if c.t.Cells != nil {
 			row.Cells = c.t.Cells(e.Object())
 		}
+
 		if include := c.q.Query.Get("includeObject"); include == "Object" {
 			row.Object.Raw = e.JSON
 		} else if include != "None" {
 			row.Object.Raw = c.encodeMetadata(e)
 		}
 	}
+
 	return kube.Encode(table)
 }

@@ -23,13 +23,16 @@ func (c *call) applyObject(ctx context.Context, data []byte) error {
 	} else if c.q.Query.Get("fieldManager") == "" {
 		return badRequest("fieldManager is required for apply patch")
 	}
+
 	if c.scale != nil {
 		applied = withScale(c.scale, c.t.Empty(), applied, kube.Field[any](applied, "spec", "replicas"))
 	}
+
 	fields, err := c.fieldManager()
 	if err != nil {
 		return err
 	}
+
 	return c.replaceObject(ctx, true, func(old *kube.Object) (*kube.Object, error) {
 		merged, err := fields.Apply(cmp.Or(old, c.t.Empty()).DeepCopy(), applied.DeepCopy(), c.managerName(),
 			c.q.Flag("force"))
@@ -49,19 +52,23 @@ func (c *call) trackFields(old, o *kube.Object) (*kube.Object, error) {
 	if c.scale != nil {
 		o = withScale(c.scale, old.DeepCopy(), o, kube.Field[int64](o, "spec", "replicas"))
 	}
+
 	fields, err := c.fieldManager()
 	if err != nil {
 		return nil, err
 	}
+
 	if old == nil && c.t.New != nil { // nobody manages what each object of the kind has, such as an empty spec
 		old = kube.From(c.t.New())
 		old.SetGroupVersionKind(c.t.GroupVersionKind)
 	}
+
 	tracked, err := fields.Update(cmp.Or(old, c.t.Empty()), o, c.managerName())
 	if err != nil { // it does not fit its schema, which validation explains better
 		kube.SetField(o, kube.Field[any](old, "metadata", "managedFields"), "metadata", "managedFields")
 		return o, nil
 	}
+
 	return tracked.(*kube.Object), nil
 }
 
@@ -78,6 +85,7 @@ func (c *call) fieldManager() (_ *managedfields.FieldManager, err error) {
 	if known, ok := t.Memo.Load(key); ok {
 		return known.(*managedfields.FieldManager), nil
 	}
+
 	structure := managedfields.NewDeducedTypeConverter()
 	if t.Structure != nil {
 		structure, err = t.Structure()
@@ -85,21 +93,25 @@ func (c *call) fieldManager() (_ *managedfields.FieldManager, err error) {
 			return nil, err
 		}
 	}
+
 	unwritten := fieldpath.NewSet()
 	if key.subresource == "status" {
 		unwritten.Insert(fieldpath.MakePathOrDie("spec"))
 	} else if t.HasStatus() && key.subresource == "" {
 		unwritten.Insert(fieldpath.MakePathOrDie("status"))
 	}
+
 	filters := map[fieldpath.APIVersion]fieldpath.Filter{
 		fieldpath.APIVersion(t.GroupVersion().String()): fieldpath.NewExcludeSetFilter(unwritten),
 	}
 	scheme := oneVersion{t: t}
+
 	fields, err := managedfields.NewDefaultCRDFieldManager(structure, scheme, scheme, scheme, t.GroupVersionKind,
 		t.GroupVersion(), key.subresource, filters)
 	if err == nil {
 		t.Memo.Store(key, fields)
 	}
+
 	return fields, err
 }
 

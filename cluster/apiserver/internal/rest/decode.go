@@ -36,6 +36,7 @@ func (c *call) parseWriteOptions() error {
 	if errs := metavalidation.ValidateCreateOptions(&opts); len(errs) > 0 {
 		return badRequest("%v", errs.ToAggregate())
 	}
+
 	c.opts.DryRun = len(opts.DryRun) > 0
 	return nil
 }
@@ -68,9 +69,11 @@ func decodeBody(
 	default:
 		return nil, nil, errMediaType(media, "application/json", "application/yaml")
 	}
+
 	if err != nil {
 		return nil, nil, badRequest("the body cannot be decoded: %.1000v", err)
 	}
+
 	return o, complaints, nil
 }
 
@@ -80,6 +83,7 @@ func decodeJSON(data []byte) (o *kube.Object, complaints []string, _ error) {
 	for _, d := range duplicates {
 		complaints = append(complaints, d.Error())
 	}
+
 	if err == nil && o.Object == nil {
 		err = errors.New("it is no object")
 	} else if err == nil && countItems(o.Object) > maxItems {
@@ -87,6 +91,7 @@ func decodeJSON(data []byte) (o *kube.Object, complaints []string, _ error) {
 	} else if err == nil {
 		err = kube.CheckDepth(o.Object)
 	}
+
 	return o, complaints, err
 }
 
@@ -96,6 +101,7 @@ func decodeYAML(data []byte) (_ *kube.Object, complaints []string, _ error) {
 			return o, nil, err
 		}
 	}
+
 	var tree any // in it an alias shares its strings, which JSON would repeat
 	if err := goyaml.UnmarshalStrict(data, &tree); err != nil {
 		complaints, tree = []string{err.Error()}, nil
@@ -103,13 +109,16 @@ func decodeYAML(data []byte) (_ *kube.Object, complaints []string, _ error) {
 			return nil, nil, err
 		}
 	}
+
 	if sizeOfYAML(tree) > maxBodyBytes {
 		return nil, nil, fmt.Errorf("with its aliases it has more than %d bytes", maxBodyBytes)
 	}
+
 	converted, err := yaml.YAMLToJSON(data)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	o, _, err := decodeJSON(converted)
 	return o, complaints, err
 }
@@ -127,6 +136,7 @@ func sizeOfYAML(value any) (size int64) {
 			size += sizeOfYAML(key) + sizeOfYAML(member)
 		}
 	}
+
 	return size + 1
 }
 
@@ -141,11 +151,13 @@ func decodeProtobuf(data []byte, into runtime.Object) (*kube.Object, error) {
 	} else if err := message.Unmarshal(envelope.Raw); err != nil {
 		return nil, err
 	}
+
 	into.GetObjectKind().SetGroupVersionKind(envelope.GroupVersionKind())
 	members, err := runtime.DefaultUnstructuredConverter.ToUnstructured(into)
 	if err == nil {
 		err = kube.CheckDepth(members)
 	}
+
 	return &kube.Object{Object: members}, err
 }
 
@@ -155,13 +167,16 @@ func (c *call) readObject(t *kube.Type) (*kube.Object, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if o := decodeFlawless(t, media, data); o != nil {
 		return o, c.placeObject(o)
 	}
+
 	o, complaints, err := decodeBody(media, data, t.New)
 	if err != nil {
 		return nil, err
 	}
+
 	return o, c.normalizeObject(t, o, complaints)
 }
 
@@ -173,17 +188,21 @@ func decodeFlawless(t *kube.Type, media string, data []byte) *kube.Object {
 	if t.SetDefaults == nil || media != "application/json" || !isWithinLimits || !bytes.HasPrefix(data, []byte("{")) {
 		return nil
 	}
+
 	value := t.New()
 	complaints, err := kjson.UnmarshalStrict(data, value)
 	if err != nil || len(complaints) > 0 {
 		return nil
 	}
+
 	t.SetDefaults(value)
 	o := kube.From(value)
+
 	apiVersion := t.GroupVersion().String()
 	if o.Object == nil || cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion {
 		return nil
 	}
+
 	o.SetGroupVersionKind(t.GroupVersionKind)
 	return o
 }
@@ -197,11 +216,13 @@ func (c *call) normalizeObject(t *kube.Type, o *kube.Object, duplicates []string
 	if countItems(o.Object) > maxItems { // after a patch
 		return badRequest("the object cannot be decoded: %v", errTooManyItems)
 	}
+
 	o.SetGroupVersionKind(t.GroupVersionKind)
 	complaints, err := t.Normalize(o)
 	for i, path := range complaints {
 		complaints[i] = fmt.Sprintf("unknown field %q", path)
 	}
+
 	complaints = append(complaints, duplicates...)
 	switch c.q.Query.Get("fieldValidation") {
 	case metav1.FieldValidationStrict:
@@ -213,9 +234,11 @@ func (c *call) normalizeObject(t *kube.Type, o *kube.Object, duplicates []string
 			c.opts.Warnings.Addf("%s", text)
 		}
 	}
+
 	if err != nil {
 		return badRequest("%s in version %q cannot be handled as a %[1]s: %.4000[3]v", t.Kind, t.Version, err)
 	}
+
 	return c.placeObject(o)
 }
 
@@ -227,9 +250,11 @@ func (c *call) placeObject(o *kube.Object) error {
 	case c.t.Namespaced && namespace != "" && namespace != c.name.Namespace:
 		return badRequest("the namespace of the provided object does not match the namespace sent on the request")
 	}
+
 	if o.Object["metadata"] == nil {
 		o.Object["metadata"] = map[string]any{}
 	}
+
 	o.SetNamespace(c.name.Namespace)
 	return nil
 }
@@ -239,6 +264,7 @@ func (c *call) readDeleteOptions() (how metav1.DeleteOptions, _ error) {
 	if err != nil {
 		return how, err
 	}
+
 	if len(data) == 0 {
 		err = metav1.Convert_url_Values_To_v1_DeleteOptions(&c.q.Query, &how, nil)
 	} else if o, _, undecodable := decodeBody(media, data, func() runtime.Object {
@@ -248,9 +274,11 @@ func (c *call) readDeleteOptions() (how metav1.DeleteOptions, _ error) {
 	} else {
 		how, err = c.decodeDeleteOptions(o)
 	}
+
 	if err != nil {
 		return how, badRequest("DeleteOptions: %v", err)
 	}
+
 	return how, nil
 }
 
@@ -260,13 +288,16 @@ func (c *call) decodeDeleteOptions(body *kube.Object) (how metav1.DeleteOptions,
 	var inQuery metav1.DeleteOptions
 	unknown, err := kube.DecodeStrictly(kube.Encode(body.Object), &how)
 	err = cmp.Or(err, metav1.Convert_url_Values_To_v1_DeleteOptions(&c.q.Query, &inQuery, nil))
+
 	for _, path := range unknown {
 		c.opts.Warnings.Addf("unknown field %q", path)
 	}
+
 	how.GracePeriodSeconds = cmp.Or(how.GracePeriodSeconds, inQuery.GracePeriodSeconds)
 	//nolint:staticcheck // old clients send OrphanDependents
 	if how.PropagationPolicy == nil && how.OrphanDependents == nil {
 		how.PropagationPolicy, how.OrphanDependents = inQuery.PropagationPolicy, inQuery.OrphanDependents
 	}
+
 	return how, err
 }

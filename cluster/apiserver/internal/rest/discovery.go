@@ -25,17 +25,21 @@ func (s *Server) serveDiscovery(w http.ResponseWriter, r *http.Request, q *kube.
 	if q.Verb != "get" {
 		return kube.NewError(http.StatusMethodNotAllowed, metav1.StatusReasonMethodNotAllowed, "discovery is only read")
 	}
+
 	brief, cancel := context.WithTimeout(r.Context(), time.Second)
 	defer cancel()
+
 	_ = s.Registry.Sync(brief)
 	catalog, err := s.Registry.Catalog(r.Context())
 	if err != nil {
 		return err
 	}
+
 	parts := strings.Split(strings.Trim(q.Path, "/"), "/")
 	groups := slices.DeleteFunc(describeGroups(catalog), func(g apidiscoveryv2.APIGroupDiscovery) bool {
 		return (g.Name == "") != (parts[0] == "api")
 	})
+
 	w.Header().Set("Vary", "Accept")
 	answer := findDocument(groups, parts, r.Host)
 	for _, params := range acceptedTypes(r) {
@@ -47,9 +51,11 @@ func (s *Server) serveDiscovery(w http.ResponseWriter, r *http.Request, q *kube.
 			}
 		}
 	}
+
 	if answer == nil {
 		return kube.ErrNoRoute
 	}
+
 	kube.WriteJSON(w, http.StatusOK, kube.Encode(answer))
 	return nil
 }
@@ -69,13 +75,16 @@ func findDocument(groups []apidiscoveryv2.APIGroupDiscovery, parts []string, hos
 				Version:      v.Version,
 			})
 		}
+
 		group.PreferredVersion = group.Versions[0]
 		if g.Name == wanted && wanted != "" {
 			group.TypeMeta = typeMeta("APIGroup")
 			return group
 		}
+
 		all.Groups = append(all.Groups, group)
 	}
+
 	if wanted != "" {
 		return nil
 	} else if parts[0] == "api" {
@@ -86,6 +95,7 @@ func findDocument(groups []apidiscoveryv2.APIGroupDiscovery, parts []string, hos
 			ServerAddressByClientCIDRs: addrs,
 		}
 	}
+
 	return all
 }
 
@@ -104,6 +114,7 @@ func listResources(gv schema.GroupVersion, resources []apidiscoveryv2.APIResourc
 			ShortNames:   r.ShortNames,
 			Categories:   r.Categories,
 		})
+
 		for _, sub := range r.Subresources {
 			entry := metav1.APIResource{
 				Name:       r.Resource + "/" + sub.Subresource,
@@ -114,9 +125,11 @@ func listResources(gv schema.GroupVersion, resources []apidiscoveryv2.APIResourc
 			if kind := sub.ResponseKind; kind.Group != gv.Group {
 				entry.Group, entry.Version = kind.Group, kind.Version
 			}
+
 			list.APIResources = append(list.APIResources, entry)
 		}
 	}
+
 	return list
 }
 
@@ -130,6 +143,7 @@ func describeGroups(catalog kube.Catalog) (groups []apidiscoveryv2.APIGroupDisco
 		}
 		resources[t.Group][t.Version] = append(resources[t.Group][t.Version], describeResource(t))
 	}
+
 	for i, g := range groups {
 		for _, v := range slices.Backward(slices.SortedFunc(maps.Keys(resources[g.Name]),
 			kubeversion.CompareKubeAwareVersionStrings)) {
@@ -138,6 +152,7 @@ func describeGroups(catalog kube.Catalog) (groups []apidiscoveryv2.APIGroupDisco
 			})
 		}
 	}
+
 	return groups
 }
 
@@ -154,18 +169,22 @@ func describeResource(t *kube.Type) apidiscoveryv2.APIResourceDiscovery {
 	if t.Namespaced {
 		r.Scope = apidiscoveryv2.ScopeNamespace
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(t.Subresources)) {
 		sub := t.Subresources[name]
 		kind := cmp.Or(sub.Posted, t).GroupVersionKind
+
 		kind.Kind = cmp.Or(sub.Kind, kind.Kind)
 		if sub.Scale != nil {
 			kind = scaleType.GroupVersionKind
 		}
+
 		r.Subresources = append(r.Subresources, apidiscoveryv2.APISubresourceDiscovery{
 			Subresource:  name,
 			ResponseKind: new(metav1.GroupVersionKind(kind)),
 			Verbs:        verbsOf(sub),
 		})
 	}
+
 	return r
 }

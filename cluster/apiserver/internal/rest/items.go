@@ -30,6 +30,7 @@ func countItems(value any) (n int) {
 			n += 1 + countItems(item)
 		}
 	}
+
 	return n
 }
 
@@ -44,6 +45,7 @@ func (n *messageCount) add(data []byte, t reflect.Type, depth int) error {
 	} else if depth > kube.MaxDepth {
 		return fmt.Errorf("it has more than %d levels", kube.MaxDepth)
 	}
+
 	for members := protobufFields(t); len(data) > 0; {
 		number, wireType, size := protowire.ConsumeField(data)
 		if size < 0 {
@@ -53,6 +55,7 @@ func (n *messageCount) add(data []byte, t reflect.Type, depth int) error {
 			// The generated code would take it for a length.
 			return errors.New("an entry of a map has a wrong wire type")
 		}
+
 		if inner := members[number]; inner != nil && wireType == protowire.BytesType {
 			_, _, tagSize := protowire.ConsumeTag(data)
 			message, _ := protowire.ConsumeBytes(data[tagSize:])
@@ -60,8 +63,10 @@ func (n *messageCount) add(data []byte, t reflect.Type, depth int) error {
 				return err
 			}
 		}
+
 		data = data[size:]
 	}
+
 	return nil
 }
 
@@ -72,6 +77,7 @@ func protobufFields(t reflect.Type) map[protowire.Number]reflect.Type {
 	if known, ok := protobufFieldsByType.Load(t); ok {
 		return known.(map[protowire.Number]reflect.Type)
 	}
+
 	members := map[protowire.Number]reflect.Type{}
 	note := func(number int, inner reflect.Type) {
 		for inner.Kind() == reflect.Pointer || inner.Kind() == reflect.Slice {
@@ -81,6 +87,7 @@ func protobufFields(t reflect.Type) map[protowire.Number]reflect.Type {
 			members[protowire.Number(number)] = inner
 		}
 	}
+
 	if t.Kind() == reflect.Map {
 		note(2, t.Elem())
 	} else {
@@ -91,6 +98,7 @@ func protobufFields(t reflect.Type) map[protowire.Number]reflect.Type {
 			}
 		}
 	}
+
 	protobufFieldsByType.Store(t, members)
 	return members
 }

@@ -30,15 +30,18 @@ func (c *call) patchObject(ctx context.Context) error {
 	} else if c.q.Flag("force") {
 		return badRequest("force may not be specified for non-apply patch")
 	}
+
 	patch, duplicates, err := parsePatch(c.shownType(), types.PatchType(media), data)
 	if err != nil {
 		return err
 	}
+
 	return c.replaceObject(ctx, false, func(old *kube.Object) (*kube.Object, error) {
 		o := old.DeepCopy()
 		if c.scale != nil {
 			o = scaleOf(c.scale, old)
 		}
+
 		if err := retry.CatchPanic(func() (err error) { o, err = patch(o); return err }); err != nil {
 			// Both libraries have panicked on odd patches.
 			reason, _, _ := strings.Cut(err.Error(), "\n")
@@ -47,6 +50,7 @@ func (c *call) patchObject(ctx context.Context) error {
 		} else if err := c.normalizeObject(c.shownType(), o, duplicates); err != nil {
 			return nil, err
 		}
+
 		return c.trackFields(old, o)
 	})
 }
@@ -59,6 +63,7 @@ func parsePatch(t *kube.Type, media types.PatchType, data []byte) (_ patcher, du
 		return nil, nil, errMediaType(string(media), string(types.JSONPatchType), string(types.MergePatchType),
 			string(types.ApplyYAMLPatchType))
 	}
+
 	patch, duplicates, err := decodeBody("application/json", data, nil)
 	return func(o *kube.Object) (_ *kube.Object, err error) {
 		if media == types.MergePatchType {
@@ -79,6 +84,7 @@ func mergeMembers(target any, patch map[string]any) map[string]any {
 	if !isObject {
 		members = map[string]any{}
 	}
+
 	for key, value := range patch {
 		if inner, isObject := value.(map[string]any); isObject {
 			members[key] = mergeMembers(members[key], inner)
@@ -89,6 +95,7 @@ func mergeMembers(target any, patch map[string]any) map[string]any {
 			}
 		}
 	}
+
 	return members
 }
 
@@ -101,6 +108,7 @@ func parseJSONPatch(data []byte) (patcher, error) {
 			fmt.Sprintf("the patch has %d operations; it must have at most %d", len(operations), maxPatchOperations),
 		)
 	}
+
 	return func(o *kube.Object) (*kube.Object, error) {
 		patched, err := operations.ApplyWithOptions(kube.Encode(o.Object), &jsonpatch.ApplyOptions{
 			SupportNegativeIndices:   true,

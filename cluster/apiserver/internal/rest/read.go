@@ -37,9 +37,11 @@ func (c *call) awaitVersion(ctx context.Context) (kube.Version, error) {
 func (c *call) awaitReplica(ctx context.Context, rev raftstore.Revision) error {
 	ctx, cancel := context.WithTimeout(ctx, maxLag)
 	defer cancel()
+
 	if c.Registry.WaitRevision(ctx, rev) == nil {
 		return nil
 	}
+
 	const text = "Too large resource version" // clients look for it
 	err := apierrors.NewTimeoutError(fmt.Sprintf("%s: %v, current: %v",
 		text, kube.ListVersion(rev), kube.ListVersion(c.Registry.Revision())), 1)
@@ -55,13 +57,16 @@ func (c *call) getObject(ctx context.Context) error {
 		}
 		return c.sendEntry(http.StatusOK, found[0])
 	}
+
 	if _, err := c.awaitVersion(ctx); err != nil {
 		return err
 	}
+
 	e, err := c.Registry.Get(ctx, c.t, c.name)
 	if err != nil {
 		return err
 	}
+
 	return c.sendEntry(http.StatusOK, e)
 }
 
@@ -93,6 +98,7 @@ func (c *call) findCursor(ctx context.Context) (at cursor, err error) {
 		match != metav1.ResourceVersionMatchExact && match != metav1.ResourceVersionMatchNotOlderThan) {
 		return at, badRequest("resourceVersionMatch must be Exact or NotOlderThan, and needs a resourceVersion")
 	}
+
 	if token := query.Get("continue"); token != "" {
 		if data, err := base64.RawURLEncoding.DecodeString(token); err != nil || json.Unmarshal(data, &at) != nil {
 			return at, badRequest("continue is not a token of this server's")
@@ -105,6 +111,7 @@ func (c *call) findCursor(ctx context.Context) (at cursor, err error) {
 			at.Revision = version.Revision()
 		}
 	}
+
 	at.Revision, at.Began = cmp.Or(at.Revision, c.Registry.Revision()), cmp.Or(at.Began, time.Now().Unix())
 	return at, err
 }
@@ -116,22 +123,26 @@ func (c *call) findObjects(ctx context.Context) (found []*kube.Entry, meta metav
 	if err := cmp.Or(err1, err2); err != nil {
 		return nil, meta, err
 	}
+
 	if c.t.Compute != nil {
 		found, err := c.t.Compute(ctx, c.q)
 		return slices.DeleteFunc(found, func(e *kube.Entry) bool {
 			return !selector.matchesMeta(e) || !selector.matchesFields(e)
 		}), meta, err
 	}
+
 	at, err := c.findCursor(ctx)
 	isStale := err == nil && at.Revision < c.Registry.Revision() && time.Since(time.Unix(at.Began, 0)) > cursorLifetime
 	if err == nil && !isStale {
 		found, meta, err = c.readPage(ctx, selector, at, limit)
 	}
+
 	if isStale || kube.IsCompacted(err) && at.From != "" {
 		expired := apierrors.NewResourceExpired("the continue token is too old; begin again, or go on with the token in this answer and get a list of several revisions")
 		expired.ErrStatus.Continue = cursor{From: at.From}.String()
 		err = expired
 	}
+
 	return found, meta, err
 }
 
@@ -146,6 +157,7 @@ func (c *call) readPage(
 	if isSingle {
 		at.From = c.name.String()
 	}
+
 	remaining, isConverted := int64(0), c.t.FromView != nil
 	for e, err := range c.Registry.Scan(ctx, c.t.View, at.Revision, c.name.Namespace, at.From) {
 		switch {
@@ -157,10 +169,12 @@ func (c *call) readPage(
 		default:
 			remaining++
 		}
+
 		if isSingle || remaining > maxRemaining || remaining > 0 && !selector.isEmpty() {
 			break
 		}
 	}
+
 	meta.ResourceVersion = kube.ListVersion(at.Revision).String()
 	if remaining > 0 {
 		meta.Continue = cursor{at.Revision, kube.NameOf(found[len(found)-1].Meta).String() + "\x00", at.Began}.String()
@@ -168,6 +182,7 @@ func (c *call) readPage(
 			meta.RemainingItemCount = &remaining
 		}
 	}
+
 	found, err := c.t.Convert(ctx, found...)
 	return slices.DeleteFunc(found, func(e *kube.Entry) bool {
 		return isConverted && !selector.matchesFields(e)
@@ -188,17 +203,20 @@ func (c *call) parseSelector() (*selector, error) {
 	if err := cmp.Or(err1, err2); err != nil {
 		return nil, badRequest("%v", err)
 	}
+
 	s := &selector{c.t, c.name, byLabels, byFields.Requirements()}
 	var known map[string]string
 	if c.t.Fields != nil && len(s.fields) > 0 {
 		known = c.t.Fields(c.t.Empty())
 	}
+
 	for _, term := range s.fields {
 		_, isKnown := known[term.Field]
 		if !isKnown && term.Field != "metadata.name" && term.Field != "metadata.namespace" {
 			return nil, badRequest("field label not supported: %s", term.Field)
 		}
 	}
+
 	return s, nil
 }
 
@@ -223,9 +241,11 @@ func (s *selector) matchesFields(e *kube.Entry) bool {
 			}
 			value = others[term.Field]
 		}
+
 		if (value == term.Value) == (term.Operator == selection.NotEquals) {
 			return false
 		}
 	}
+
 	return true
 }

@@ -41,10 +41,12 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 	if q.Resource == "" {
 		return s.serveDiscovery(w, r, q)
 	}
+
 	t, err := s.findType(r.Context(), q)
 	if err != nil {
 		return err
 	}
+
 	c := &call{Server: s, w: w, r: r, q: q, t: t, name: kube.Name{Namespace: q.Namespace, Name: q.Name}}
 	c.opts = kube.Options{User: q.User, Subresource: q.Subresource, Warnings: &kube.Warnings{}}
 	if t.Warning != "" {
@@ -53,14 +55,17 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 	if !t.Namespaced && t.Plural == "namespaces" && q.Namespace == q.Name {
 		c.name.Namespace = ""
 	}
+
 	// Authorization has taken the namespace of the path for that of the object.
 	hasNamespace := c.name.Namespace != ""
 	if hasNamespace != t.Namespaced && (hasNamespace || q.Verb != "list" && q.Verb != "watch") {
 		return kube.ErrNoRoute
 	}
+
 	if err = c.dispatchVerb(r.Context()); err != nil {
 		c.sendWarnings()
 	}
+
 	return err
 }
 
@@ -89,21 +94,26 @@ func (c *call) dispatchVerb(ctx context.Context) (err error) {
 		}
 		verbs, posted, c.scale = verbsOf(sub), cmp.Or(sub.Posted, c.t), sub.Scale
 	}
+
 	isMisplaced := q.Verb == "create" && q.Name != "" && q.Subresource == "" ||
 		(q.Verb == "update" || q.Verb == "patch") && q.Name == ""
 	if !slices.Contains(verbs, q.Verb) || isMisplaced {
 		return apierrors.NewMethodNotSupported(c.t.GroupResource(), cmp.Or(q.Verb, c.r.Method))
 	}
+
 	if _, err := url.ParseQuery(c.r.URL.RawQuery); err != nil { // without its selector, a DELETE would take all
 		return badRequest("the query cannot be decoded: %v", err)
 	}
+
 	c.format, err = negotiateFormat(c.r, q, posted.Answer == nil && c.scale == nil)
 	if err != nil {
 		return err
 	}
+
 	if err := c.parseWriteOptions(); err != nil {
 		return err
 	}
+
 	switch q.Verb {
 	case "get":
 		return c.getObject(ctx)
@@ -120,6 +130,7 @@ func (c *call) dispatchVerb(ctx context.Context) (err error) {
 	case "delete":
 		return c.deleteObject(ctx)
 	}
+
 	return c.deleteCollection(ctx)
 }
 

@@ -22,11 +22,13 @@ func scaleOf(paths *kube.Scale, o *kube.Object) *kube.Object {
 	for _, member := range []string{"namespace", "name", "uid", "resourceVersion", "creationTimestamp"} {
 		kube.SetField(s, kube.Field[any](o, "metadata", member), "metadata", member)
 	}
+
 	kube.SetField(s, kube.Field[int64](o, paths.Replicas...), "spec", "replicas")
 	kube.SetField(s, kube.Field[int64](o, paths.StatusReplicas...), "status", "replicas")
 	if len(paths.Selector) == 0 {
 		return s
 	}
+
 	switch selector := kube.Field[any](o, paths.Selector...).(type) {
 	case string:
 		kube.SetField(s, selector, "status", "selector")
@@ -37,6 +39,7 @@ func scaleOf(paths *kube.Scale, o *kube.Object) *kube.Object {
 		kube.SetField(s, metav1.FormatLabelSelector(kube.As[metav1.LabelSelector](&kube.Object{Object: selector})),
 			"status", "selector")
 	}
+
 	return s
 }
 

@@ -33,17 +33,20 @@ func (c *call) trackCreation(o *kube.Object) (*kube.Object, error) {
 	if c.t.New == nil || len(shape) > maxShapeBytes || kube.Field[any](o, "metadata", "managedFields") != nil {
 		return c.trackFields(nil, o)
 	}
+
 	memo, _ := c.t.Memo.LoadOrStore(knownShapesKey{}, &knownShapes{fields: map[string]map[string]any{}})
 	known := memo.(*knownShapes)
 	known.mu.Lock()
 	entry := maps.Clone(known.fields[shape])
 	known.mu.Unlock()
+
 	if entry != nil {
 		entry["time"] = metav1.Now().ToUnstructured()
 		// Its set of fields is shared, and nobody edits that in place.
 		kube.Field[map[string]any](o, "metadata")["managedFields"] = []any{entry}
 		return o, nil
 	}
+
 	o, err := c.trackFields(nil, o)
 	if entries := kube.Field[[]any](o, "metadata", "managedFields"); len(entries) == 1 {
 		known.mu.Lock()
@@ -53,6 +56,7 @@ func (c *call) trackCreation(o *kube.Object) (*kube.Object, error) {
 		}
 		known.fields[shape], _ = runtime.DeepCopyJSONValue(entries[0]).(map[string]any)
 	}
+
 	return o, err
 }
 
@@ -72,5 +76,6 @@ func appendShape(shape []byte, members map[string]any) []byte {
 			shape = append(shape, kube.Encode(value)...)
 		}
 	}
+
 	return shape
 }

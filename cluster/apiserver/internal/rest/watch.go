@@ -45,25 +45,32 @@ func (c *call) watchObjects(ctx context.Context) error {
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(time.Duration(min(seconds, math.MaxInt32))*time.Second, maxWatch))
 	defer cancel()
+
 	initial, after, err := c.beginWatch(ctx, selector)
 	if err != nil {
 		return err
 	}
+
 	c.sendWarnings()
 	c.w.Header().Set("Content-Type", "application/json")
+
 	s := &eventStream{call: c, selector: selector, bookmarked: time.Now()}
 	for _, e := range initial {
 		s.addEntry("ADDED", e)
 	}
+
 	if c.q.Flag("sendInitialEvents") {
 		s.addBookmark(after, map[string]string{metav1.InitialEventsAnnotationKey: "true"})
 	}
+
 	s.flushEvents()
 	if err := s.sendChanges(ctx, after); err != nil && ctx.Err() == nil {
 		s.addEvent("ERROR", kube.Encode(kube.StatusOf(err)))
 	}
+
 	s.flushEvents()
 	return nil
 }
@@ -73,15 +80,18 @@ func (c *call) beginWatch(
 ) (initial []*kube.Entry, after kube.Version, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
+
 	after, err = c.awaitVersion(ctx)
 	if err != nil {
 		return nil, 0, err
 	}
+
 	rev := c.Registry.Revision()
 	if c.q.Flag("sendInitialEvents") || after == 0 && !c.q.Query.Has("sendInitialEvents") {
 		initial, _, err = c.readPage(ctx, selector, cursor{Revision: rev}, 0)
 		after = 0
 	}
+
 	return initial, cmp.Or(after, kube.ListVersion(rev)), err
 }
 
@@ -93,22 +103,27 @@ func (s *eventStream) sendChanges(ctx context.Context, after kube.Version) error
 		if errors.Is(err, errRedefined) {
 			return nil
 		}
+
 		for i := 0; err == nil && i < len(batch.Events); i++ {
 			err = s.addChange(ctx, batch.Events[i])
 		}
+
 		if err = cmp.Or(err, s.broken); err != nil || s.goneAt > 0 && batch.Through.Revision() >= s.goneAt {
 			return err
 		} else if batch.More {
 			continue
 		}
+
 		if time.Since(s.bookmarked) > bookmarkInterval {
 			s.addBookmark(batch.Through, nil)
 		}
+
 		if len(s.unsent) > 0 {
 			s.flushEvents()
 			retry.Sleep(ctx, flushInterval)
 		}
 	}
+
 	return nil
 }
 
@@ -120,6 +135,7 @@ func (s *eventStream) checkType(ctx context.Context, rev raftstore.Revision) err
 	if s.t.New != nil || rev <= s.typeCheckedAt || s.goneAt > 0 {
 		return nil
 	}
+
 	s.typeCheckedAt = s.Registry.Revision()
 	catalog, err := s.Registry.Catalog(ctx)
 	if now := catalog.Find(s.t.Group, s.t.Version, s.t.Plural); err != nil || now == s.t {
@@ -127,6 +143,7 @@ func (s *eventStream) checkType(ctx context.Context, rev raftstore.Revision) err
 	} else if now != nil {
 		return errRedefined
 	}
+
 	s.goneAt, err = s.Registry.LastChange(ctx, s.t.View)
 	return err
 }
@@ -144,6 +161,7 @@ func (s *eventStream) addChange(ctx context.Context, ev storage.Event) error {
 	case old != nil:
 		s.addEntry("DELETED", old.At(ev.Version))
 	}
+
 	return nil
 }
 
@@ -189,6 +207,7 @@ func (s *eventStream) flushEvents() {
 			_ = out.SetWriteDeadline(time.Time{})
 		}
 	}
+
 	s.unsent = s.unsent[:0]
 	if cap(s.unsent) > 2*flushBytes {
 		s.unsent = nil

@@ -18,6 +18,7 @@ func (c *call) postObject(ctx context.Context, t *kube.Type) error {
 	if err != nil {
 		return err
 	}
+
 	if t.Answer != nil {
 		o, err = t.Answer(ctx, c.q, o, c.opts)
 		if err != nil {
@@ -25,14 +26,17 @@ func (c *call) postObject(ctx context.Context, t *kube.Type) error {
 		}
 		return c.sendJSON(http.StatusCreated, kube.Encode(o.Object))
 	}
+
 	o, err = c.trackCreation(o)
 	if err != nil {
 		return err
 	}
+
 	e, err := c.Registry.Post(ctx, t, o, c.opts)
 	if err != nil {
 		return err
 	}
+
 	return c.sendEntry(http.StatusCreated, e)
 }
 
@@ -41,6 +45,7 @@ func (c *call) putObject(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	return c.replaceObject(ctx, c.t.CreatesOnPut, func(old *kube.Object) (*kube.Object, error) {
 		if c.shownType().NeedsVersion && old != nil && o.GetResourceVersion() == "" {
 			missing := field.Invalid(field.NewPath("metadata", "resourceVersion"), 0, "must be specified for an update")
@@ -65,11 +70,14 @@ func (c *call) replaceObject(
 				return nil, err
 			}
 		}
+
 		return next(old)
 	})
+
 	if err != nil {
 		return err
 	}
+
 	return c.sendEntry(code, e)
 }
 
@@ -78,12 +86,14 @@ func (c *call) deleteObject(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	e, isGone, err := c.Registry.Delete(ctx, c.t, c.name, c.opts, how)
 	if err != nil {
 		return err
 	} else if !isGone || c.t.ReturnsDeleted {
 		return c.sendEntry(http.StatusOK, e)
 	}
+
 	details := &metav1.StatusDetails{Name: c.name.Name, Group: c.t.Group, Kind: c.t.Plural, UID: e.Meta.UID}
 	return c.sendJSON(http.StatusOK,
 		kube.Encode(metav1.Status{TypeMeta: typeMeta("Status"), Status: metav1.StatusSuccess, Details: details}))
@@ -94,10 +104,12 @@ func (c *call) deleteCollection(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	found, meta, err := c.findObjects(ctx)
 	if err != nil {
 		return err
 	}
+
 	own := slices.DeleteFunc(slices.Clone(found), func(e *kube.Entry) bool { return e.Derived })
 	if len(own) < len(found) {
 		c.opts.Warnings.Addf("%d of the %s are derived from other objects, and stay", len(found)-len(own), c.t.Plural)
@@ -105,14 +117,17 @@ func (c *call) deleteCollection(ctx context.Context) error {
 	if how.Preconditions != nil {
 		return badRequest("preconditions are for one object")
 	}
+
 	err = registry.ForEach(own, func(e *kube.Entry) error {
 		how := how
 		how.Preconditions = &metav1.Preconditions{UID: &e.Meta.UID} // its successor may not match the selector
 		_, _, err := c.Registry.Delete(ctx, c.t, kube.NameOf(e.Meta), c.opts, how)
 		return err
 	})
+
 	if err != nil {
 		return err
 	}
+
 	return c.sendList(own, meta)
 }

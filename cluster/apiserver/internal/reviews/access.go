@@ -56,11 +56,13 @@ func (r *Reviews) decideAccess(
 		q.Subresource = asked.Subresource
 		q.Namespace, q.Name = asked.Namespace, asked.Name
 	}
+
 	grant, err := r.Authorizer.FindGrant(ctx, q)
 	status.Allowed = grant != nil
 	if status.Allowed && grant.Binding.Name != "" {
 		status.Reason = "allowed by the binding " + grant.Binding.String()
 	}
+
 	return err
 }
 
@@ -70,6 +72,7 @@ func (r *Reviews) reviewOwnRules(
 	if review.Spec.Namespace == "" {
 		return field.Required(field.NewPath("spec", "namespace"), "")
 	}
+
 	s := &review.Status
 	rules, err := r.Authorizer.RulesOf(ctx, q.User, review.Spec.Namespace)
 	for _, rule := range rules {
@@ -81,6 +84,7 @@ func (r *Reviews) reviewOwnRules(
 				ResourceNames: rule.ResourceNames,
 			})
 		}
+
 		if len(rule.NonResourceURLs) > 0 {
 			s.NonResourceRules = append(s.NonResourceRules, authorizationv1.NonResourceRule{
 				Verbs:           rule.Verbs,
@@ -88,5 +92,6 @@ func (r *Reviews) reviewOwnRules(
 			})
 		}
 	}
+
 	return err
 }

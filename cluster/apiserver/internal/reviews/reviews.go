@@ -55,6 +55,7 @@ func newType[T any](
 		}
 		return kube.From(typed), err
 	}
+
 	return t
 }
 
@@ -73,5 +74,6 @@ func describeUser(u kube.User) authenticationv1.UserInfo {
 	for key, values := range u.Extra {
 		info.Extra[key] = values
 	}
+
 	return info
 }

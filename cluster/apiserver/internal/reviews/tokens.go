@@ -26,12 +26,14 @@ func (r *Reviews) reviewToken(ctx context.Context, _ *kube.Request, review *auth
 	} else if len(asked) == 0 {
 		asked = []string{r.Issuer.URL}
 	}
+
 	c, err := r.Issuer.VerifyToken(ctx, token, asked...)
 	if errors.Is(err, authn.ErrInvalid) && slices.Contains(asked, r.Issuer.URL) {
 		if u, unknown := r.Authenticate(ctx, token); unknown == nil {
 			c, err = &authn.Credential{User: u, Audiences: []string{r.Issuer.URL}}, nil
 		}
 	}
+
 	if errors.Is(err, authn.ErrInvalid) {
 		review.Status.Error, err = err.Error(), nil
 	} else if err == nil {
@@ -44,6 +46,7 @@ func (r *Reviews) reviewToken(ctx context.Context, _ *kube.Request, review *auth
 			Audiences:     shared,
 		}
 	}
+
 	return err
 }
 
@@ -55,14 +58,17 @@ func (r *Reviews) issueToken(ctx context.Context, q *kube.Request, request *auth
 	} else if len(spec.Audiences) == 0 {
 		spec.Audiences = []string{r.Issuer.URL}
 	}
+
 	holder.Account, _, err = r.findObject(ctx, "ServiceAccount", kube.Name{Namespace: q.Namespace, Name: q.Name},
 		request.UID)
 	if err != nil {
 		return err
 	}
+
 	if err := r.bindToken(ctx, &holder, spec.BoundObjectRef); err != nil {
 		return err
 	}
+
 	ends := time.Now().Add(time.Duration(*spec.ExpirationSeconds) * time.Second)
 	request.Name = q.Name
 	request.UID = holder.Account.UID
@@ -76,20 +82,24 @@ func (r *Reviews) bindToken(ctx context.Context, h *authn.Holder, to *authentica
 	if to == nil {
 		return nil
 	}
+
 	into := map[string]*authn.Ref{"Pod": &h.Pod, "Secret": &h.Secret, "Node": &h.Node}[to.Kind]
 	path := field.NewPath("spec", "boundObjectRef")
 	if into == nil {
 		return field.NotSupported(path.Child("kind"), to.Kind, []string{"Pod", "Secret", "Node"})
 	}
+
 	ref, e, err := r.findObject(ctx, to.Kind, kube.Name{Namespace: h.Namespace, Name: to.Name}, to.UID)
 	*into, to.UID = ref, ref.UID
 	if err != nil || to.Kind != "Pod" {
 		return err
 	}
+
 	spec := kube.Typed[corev1.Pod](e).Spec
 	if cmp.Or(spec.ServiceAccountName, "default") != h.Account.Name {
 		return field.Invalid(path.Child("name"), to.Name, "this pod has another service account")
 	}
+
 	h.Node, _, _ = r.findObject(ctx, "Node", kube.Name{Name: spec.NodeName}, "") // it only informs
 	return nil
 }
@@ -101,10 +111,12 @@ func (r *Reviews) findObject(
 	if err != nil {
 		return authn.Ref{}, nil, err
 	}
+
 	t := catalog.Kind("", kind)
 	if !t.Namespaced {
 		name.Namespace = ""
 	}
+
 	e, err := r.Registry.Get(ctx, t, name)
 	if err != nil {
 		return authn.Ref{}, nil, err
@@ -112,5 +124,6 @@ func (r *Reviews) findObject(
 		return authn.Ref{}, nil, apierrors.NewConflict(t.GroupResource(), name.Name,
 			fmt.Errorf("its UID is not %.40q", uid))
 	}
+
 	return authn.Ref{Name: name.Name, UID: e.Meta.UID}, e, nil
 }

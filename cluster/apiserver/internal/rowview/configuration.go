@@ -21,6 +21,7 @@ func pickMembers(row []byte, renamed map[string]string) *kube.Object {
 	if flat == nil {
 		return nil
 	}
+
 	members := map[string]any{
 		"metadata": map[string]any{"labels": flat.Object["labels"], "annotations": flat.Object["annotations"]},
 	}
@@ -29,6 +30,7 @@ func pickMembers(row []byte, renamed map[string]string) *kube.Object {
 			members[to] = value
 		}
 	}
+
 	return &kube.Object{Object: members}
 }
 
@@ -44,6 +46,7 @@ func putConfigMap(v *view, tx *raftstore.Tx, c *kube.Change) error {
 	if c.New.Object["binaryData"] != nil {
 		m = kube.As[corev1.ConfigMap](c.New)
 	}
+
 	m.ObjectMeta = *c.NewMeta()
 	delete(m.Annotations, lastApplied)
 	return v.tables.ConfigMaps.PutTx(tx, c.Name.String(), state.ConfigMap{
@@ -72,6 +75,7 @@ func secretFromRow(in *reading) (*kube.Object, error) {
 	} else if err != nil {
 		return nil, nil //nolint:nilerr // it cannot be decoded
 	}
+
 	s := row.Value
 	o := kube.From(&corev1.Secret{
 		ObjectMeta: metav1.ObjectMeta{Labels: s.Labels, Annotations: s.Annotations},
@@ -80,6 +84,7 @@ func secretFromRow(in *reading) (*kube.Object, error) {
 	if s.Immutable {
 		o.Object["immutable"] = true
 	}
+
 	return in.withMutable(o), nil
 }
 
@@ -89,10 +94,12 @@ func sealLastApplied(v *view, tx *raftstore.Tx, c *kube.Change) error {
 	if _, has := annotations[lastApplied]; !has {
 		return nil
 	}
+
 	row, err := v.tables.Secrets.GetTx(tx, c.Name.String())
 	if err != nil {
 		return err
 	}
+
 	row.Value.Annotations = annotations
 	return v.tables.Secrets.PutTx(tx, row.Key, row.Value)
 }
@@ -103,9 +110,11 @@ func completeNamespace(in *reading, o *kube.Object) {
 	if in.rest.Spec == nil {
 		o.Object["spec"] = map[string]any{"finalizers": []any{string(corev1.FinalizerKubernetes)}}
 	}
+
 	phase := corev1.NamespaceActive
 	if in.side.Metadata.DeletionTimestamp != nil {
 		phase = corev1.NamespaceTerminating
 	}
+
 	kube.SetField(o, string(phase), "status", "phase")
 }

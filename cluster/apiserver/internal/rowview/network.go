@@ -33,17 +33,20 @@ func prepareService(c *kube.Change) {
 	if c.Old == nil || c.Delete != nil {
 		return
 	}
+
 	old, s := kube.As[corev1.Service](c.Old), kube.As[corev1.Service](c.New)
 	for _, key := range []string{clusterparts.AnnotationOwner, clusterparts.AnnotationOwnerCreated} {
 		if value, has := old.Annotations[key]; has {
 			metav1.SetMetaDataAnnotation(&s.ObjectMeta, key, value)
 		}
 	}
+
 	inheritAddresses(&old.Spec, &s.Spec)
 	dropFormerFields(&old.Spec, &s.Spec)
 	if old.Spec.Type == corev1.ServiceTypeLoadBalancer && s.Spec.Type != old.Spec.Type {
 		s.Status.LoadBalancer.Ingress = nil
 	}
+
 	c.New = kube.From(s)
 }
 
@@ -54,9 +57,11 @@ func inheritAddresses(old, s *corev1.ServiceSpec) {
 	} else if len(s.ClusterIPs) == 0 {
 		s.ClusterIPs = old.ClusterIPs
 	}
+
 	if len(s.IPFamilies) == 0 {
 		s.IPFamilies = old.IPFamilies
 	}
+
 	if p := s.IPFamilyPolicy; p != nil && *p == corev1.IPFamilyPolicySingleStack && len(old.IPFamilies) > 1 {
 		// The table keeps the first.
 		clearUnchanged(old.ClusterIPs, &s.ClusterIPs)
@@ -75,10 +80,12 @@ func dropFormerFields(old, s *corev1.ServiceSpec) {
 		clearUnchanged(old.IPFamilyPolicy, &s.IPFamilyPolicy)
 		clearUnchanged(old.InternalTrafficPolicy, &s.InternalTrafficPolicy)
 	}
+
 	if !isBalanced {
 		clearUnchanged(old.AllocateLoadBalancerNodePorts, &s.AllocateLoadBalancerNodePorts)
 		clearUnchanged(old.LoadBalancerClass, &s.LoadBalancerClass)
 	}
+
 	if !isBalanced || s.ExternalTrafficPolicy != corev1.ServiceExternalTrafficPolicyLocal {
 		clearUnchanged(old.HealthCheckNodePort, &s.HealthCheckNodePort)
 	}
@@ -88,6 +95,7 @@ func dropFormerFields(old, s *corev1.ServiceSpec) {
 	if isAlias || len(s.ExternalIPs) == 0 {
 		clearUnchanged(old.ExternalTrafficPolicy, &s.ExternalTrafficPolicy)
 	}
+
 	for i, p := range s.Ports {
 		if slices.ContainsFunc(old.Ports, func(was corev1.ServicePort) bool { return was.NodePort == p.NodePort }) {
 			s.Ports[i].NodePort = 0
@@ -109,11 +117,13 @@ func putServiceStatus(v *view, tx *raftstore.Tx, c *kube.Change) error {
 	if err != nil {
 		return err
 	}
+
 	row.Object["status"] = map[string]any{"loadBalancer": kube.Field[any](c.New, "status", "loadBalancer")}
 	var s clusterparts.Service
 	if err := s.UnmarshalJSON(kube.Encode(row.Object)); err != nil {
 		return err
 	}
+
 	tx.Put(kv.Key, kube.Encode(s))
 	return nil
 }

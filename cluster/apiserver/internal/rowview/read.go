@@ -18,16 +18,20 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	if in == nil {
 		return nil, nil
 	}
+
 	o, err := in.assembleObject()
 	if o == nil {
 		return nil, err
 	}
+
 	in.addClientStatus(o)
 	meta := new(in.side.Metadata)
+
 	meta.Labels, meta.Annotations = o.GetLabels(), o.GetAnnotations()
 	if text, has := in.side.Metadata.Annotations[lastApplied]; has {
 		metav1.SetMetaDataAnnotation(meta, lastApplied, text)
 	}
+
 	delete(o.Object, "metadata")
 	e := kube.NewEntry(meta, in.revision, kube.Encode(o.Object))
 	e.Derived = in.isDerived
@@ -42,14 +46,17 @@ func (v *view) beginReading(r kube.Reader, name kube.Name) *reading {
 	} else {
 		stored, found = v.kind.GetFrom(r.Get, name.Namespace, name.Name)
 	}
+
 	if !found {
 		return nil
 	}
+
 	in := &reading{view: v, Reader: r, Object: stored, side: storage.ReadSide(r, stored.Row, name)}
 	in.rest, in.revision = decodeOrZero[sideRest](in.side.Rest), max(in.Row.Mod, in.side.Revision)
 	if v.t.HasGeneration && in.Row.Version > in.side.Puts {
 		in.side.Metadata.Generation += int64(in.Row.Version - in.side.Puts)
 	}
+
 	return in
 }
 
@@ -78,24 +85,30 @@ func (in *reading) assembleObject() (o *kube.Object, err error) {
 	default:
 		o = decodeOrNil(in.Row.Value)
 	}
+
 	if o == nil {
 		return nil, err
 	}
+
 	o.SetGroupVersionKind(in.t.GroupVersionKind)
 	if in.isExact {
 		return o, nil
 	}
+
 	o = manifestOf(o)
 	if in.Written == nil && len(in.rowLacks) > 0 {
 		o.SetLabels(labels.Merge(in.side.Metadata.Labels, o.GetLabels()))
 		o.SetAnnotations(labels.Merge(in.side.Metadata.Annotations, o.GetAnnotations()))
 	}
+
 	if in.complete != nil {
 		in.complete(in, o)
 	}
+
 	if _, err := in.t.Normalize(o); err != nil {
 		return nil, nil //nolint:nilerr // one row must not fail the lists
 	}
+
 	return o, nil
 }
 
@@ -121,24 +134,29 @@ func (in *reading) addClientStatus(o *kube.Object) {
 	if in.rest.Status == nil {
 		return
 	}
+
 	theirs := decodeOrNil(in.rest.Status)
 	if in.rest.Replaces == sumStatus(o) {
 		kube.SetField(o, kube.Field[any](theirs, "status"), "status")
 		return
 	}
+
 	typeOf := func(condition any) string {
 		members, _ := condition.(map[string]any)
 		return fmt.Sprint(members["type"])
 	}
+
 	all, known := kube.Field[[]any](o, "status", "conditions"), map[string]bool{}
 	for _, own := range all {
 		known[typeOf(own)] = true
 	}
+
 	for _, c := range kube.Field[[]any](theirs, "status", "conditions") {
 		if !known[typeOf(c)] {
 			all = append(all, c)
 		}
 	}
+
 	if len(all) > 0 {
 		kube.SetField(o, all, "status", "conditions")
 	}

@@ -35,6 +35,7 @@ func stampRows(ctx context.Context, store *raftstore.Store, prefix string) error
 				due = append(due, ev.Key)
 			}
 		}
+
 		if len(due) == stampsPerWrite || len(due) > 0 && ev.Op != clusterparts.Put {
 			if _, err := store.Update(ctx, func(tx *raftstore.Tx) error { stampTx(tx, due); return nil }); err != nil {
 				return err
@@ -42,6 +43,7 @@ func stampRows(ctx context.Context, store *raftstore.Store, prefix string) error
 			due = nil
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 

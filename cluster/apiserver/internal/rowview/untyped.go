@@ -56,12 +56,15 @@ func newUntyped(preferred schema.GroupVersionKind, namespaced bool) (all []*kube
 		if t.Group == gatewayGroup {
 			t.Categories = []string{"gateway-api"}
 		}
+
 		if version != preferred.Version {
 			t.FromView, t.ToView = convertTo(t.GroupVersionKind), convertTo(preferred)
 		}
+
 		setColumns(t, strings.Fields(k.columns))
 		all = append(all, t)
 	}
+
 	return all
 }
 
@@ -81,10 +84,12 @@ func normalizeUntyped(o *kube.Object) (unknown []string, err error) {
 		Spec            map[string]any    `json:"spec,omitzero"`
 		Status          map[string]any    `json:"status,omitempty"`
 	}
+
 	unknown, err = kube.DecodeStrictly(kube.Encode(o.Object), &known)
 	if err == nil {
 		o.Object = kube.From(&known).Object
 	}
+
 	return unknown, err
 }
 
@@ -92,6 +97,7 @@ func setColumns(t *kube.Type, members []string) {
 	for _, name := range slices.Concat([]string{"Name"}, members, []string{"Age"}) {
 		t.Columns = append(t.Columns, metav1.TableColumnDefinition{Name: name, Type: "string"})
 	}
+
 	t.Columns[0].Format = "name"
 	t.Cells = func(o *kube.Object) []any {
 		cells := []any{o.GetName()}

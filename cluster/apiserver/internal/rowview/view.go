@@ -83,14 +83,17 @@ func Install(catalog kube.Catalog, tables *state.Tables) (_ kube.Catalog, prefix
 		if !isOurs {
 			continue
 		}
+
 		name := schema.FromAPIVersionAndKind(kind.APIVersion, kind.Name)
 		if catalog.Kind(name.Group, name.Kind) == nil {
 			catalog = append(catalog, newUntyped(name, kind.Namespaced)...)
 		}
+
 		v := &view{traits, tables, kind, catalog.Kind(name.Group, name.Kind)}
 		v.install()
 		prefixes = append(prefixes, kind.Prefix)
 	}
+
 	return catalog, prefixes
 }
 
@@ -141,6 +144,7 @@ func (v *view) install() {
 			return v.dependents(other)
 		}
 	}
+
 	if next := v.t.Prepare; v.prepare != nil {
 		v.t.Prepare = func(c *kube.Change) {
 			v.prepare(c)

@@ -47,14 +47,17 @@ func claimFromRow(in *reading) (*kube.Object, error) {
 	if c == nil {
 		return nil, nil
 	}
+
 	spec := corev1.PersistentVolumeClaimSpec{AccessModes: modesOf(c.Modes), VolumeName: c.Volume}
 	spec.Resources.Requests = storageOf(max(c.Size, 1))
 	if c.Class != "" { // Kubernetes has no claims without a size
 		spec.StorageClassName = new(strings.TrimPrefix(c.Class, workload.NoClass))
 	}
+
 	if selector, err := clusterparts.ParseSelector(c.Selector); err == nil && c.Selector != "" {
 		spec.Selector = decodeOrZero[*metav1.LabelSelector](kube.Encode(selector))
 	}
+
 	return kube.From(&corev1.PersistentVolumeClaim{Spec: spec}), nil
 }
 
@@ -64,11 +67,13 @@ func completeClaim(in *reading, o *kube.Object) {
 	if class := c.Status.Class; c.Class == "" && class != "" && class != workload.NoClass {
 		kube.SetField(o, class, "spec", "storageClassName")
 	}
+
 	status := corev1.PersistentVolumeClaimStatus{
 		Phase:       corev1.ClaimBound,
 		AccessModes: modesOf(c.Modes),
 		Capacity:    storageOf(c.Size),
 	}
+
 	switch {
 	case c.Status.Volume != "":
 		kube.SetField(o, c.Status.Volume, "spec", "volumeName")
@@ -90,6 +95,7 @@ func completeClaim(in *reading, o *kube.Object) {
 			}
 		}
 	}
+
 	o.Object["status"] = kube.From(&status).Object
 }
 
@@ -115,6 +121,7 @@ func volumeFromRow(in *reading) (*kube.Object, error) {
 	if v == nil {
 		return nil, nil
 	}
+
 	spec := corev1.PersistentVolumeSpec{
 		Capacity:                      storageOf(v.Size),
 		AccessModes:                   modesOf(v.Modes),
@@ -123,12 +130,14 @@ func volumeFromRow(in *reading) (*kube.Object, error) {
 		PersistentVolumeReclaimPolicy: reclaimPolicy(v.DeleteWithClaim),
 		NodeAffinity:                  affinityOf(v),
 	}
+
 	secret := func(use string) *corev1.SecretReference {
 		if namespace, name, has := strings.Cut(v.Secrets[use], "/"); has {
 			return &corev1.SecretReference{Namespace: namespace, Name: name}
 		}
 		return nil
 	}
+
 	switch {
 	case v.Driver != "":
 		spec.CSI = &corev1.CSIPersistentVolumeSource{
@@ -148,6 +157,7 @@ func volumeFromRow(in *reading) (*kube.Object, error) {
 	case v.Path != "":
 		spec.HostPath = &corev1.HostPathVolumeSource{Path: v.Path, Type: new(corev1.HostPathType(v.PathType))}
 	}
+
 	return kube.From(&corev1.PersistentVolume{ObjectMeta: metav1.ObjectMeta{Labels: v.Labels}, Spec: spec}), nil
 }
 
@@ -155,6 +165,7 @@ func affinityOf(v *workload.PersistentVolume) *corev1.VolumeNodeAffinity {
 	convert := func(all []clusterparts.Requirement) []corev1.NodeSelectorRequirement {
 		return decodeOrZero[[]corev1.NodeSelectorRequirement](kube.Encode(all))
 	}
+
 	var terms []corev1.NodeSelectorTerm
 	for _, t := range (workload.PersistentVolume{Node: v.Node, Nodes: v.Nodes}).ForScheduler().Nodes {
 		terms = append(terms, corev1.NodeSelectorTerm{
@@ -162,9 +173,11 @@ func affinityOf(v *workload.PersistentVolume) *corev1.VolumeNodeAffinity {
 			MatchFields:      convert(t.Names),
 		})
 	}
+
 	if terms == nil {
 		return nil
 	}
+
 	return &corev1.VolumeNodeAffinity{Required: &corev1.NodeSelector{NodeSelectorTerms: terms}}
 }
 
@@ -172,6 +185,7 @@ func completeVolume(in *reading, o *kube.Object) {
 	v := decodeOrZero[workload.PersistentVolume](in.Row.Value)
 	in.showDeletion(v.Status.Removed)
 	kube.SetField(o, nil, "spec", "claimRef")
+
 	if key := cmp.Or(v.Status.Claim, v.Claim); key != "" {
 		name := kube.ParseName(key)
 		ref := &corev1.ObjectReference{
@@ -180,15 +194,19 @@ func completeVolume(in *reading, o *kube.Object) {
 			Namespace:  name.Namespace,
 			Name:       name.Name,
 		}
+
 		// The claim goes in the transaction that releases the volume, so the view need not follow it.
 		if claim, found := in.Get(keys.Claims + key); found && v.Status.Phase == workload.VolumeBound {
 			ref.UID = kube.UID(claim.Key, claim.Create, "")
 		}
+
 		kube.SetField(o, kube.From(ref).Object, "spec", "claimRef")
 	}
+
 	if v.Status.Phase == workload.VolumeDeleting {
 		v.Status.Phase = workload.VolumeReleased
 	}
+
 	o.Object["status"] = map[string]any{"phase": string(v.Status.Phase), "message": v.Status.Message}
 }
 
@@ -208,6 +226,7 @@ func classFromRow(in *reading) (*kube.Object, error) {
 	if c == nil {
 		return nil, nil
 	}
+
 	class := &storagev1.StorageClass{
 		Provisioner:          cmp.Or(c.Provisioner, workload.DirectoryDriver),
 		Parameters:           c.Parameters,
@@ -219,9 +238,11 @@ func classFromRow(in *reading) (*kube.Object, error) {
 	if c.Immediate {
 		*class.VolumeBindingMode = storagev1.VolumeBindingImmediate
 	}
+
 	if c.Default {
 		class.Annotations = map[string]string{defaultClass: "true"}
 	}
+
 	for _, t := range c.Nodes {
 		var all []corev1.TopologySelectorLabelRequirement
 		for _, r := range t.Labels {
@@ -229,11 +250,13 @@ func classFromRow(in *reading) (*kube.Object, error) {
 				all = append(all, corev1.TopologySelectorLabelRequirement{Key: r.Key, Values: r.Values})
 			}
 		}
+
 		if all != nil {
 			class.AllowedTopologies = append(class.AllowedTopologies, corev1.TopologySelectorTerm{
 				MatchLabelExpressions: all,
 			})
 		}
 	}
+
 	return kube.From(class), nil
 }

@@ -27,20 +27,24 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	if isMirror(c.New) || c.Old != nil && isMirror(c.Old) {
 		return c.Forbid("it mirrors Endpoints; change those")
 	}
+
 	r, key := kube.TxReader{Tx: tx}, v.rowKey(c.Name)
 	before, existed := r.Get(key)
 	if existed && c.Old == nil && c.User.Name != "" {
 		// It does not decode; the server may replace one that it needs to start.
 		return apierrors.NewAlreadyExists(v.t.GroupResource(), c.Name.Name)
 	}
+
 	if err := v.writeRow(tx, c); err != nil {
 		return err
 	}
+
 	after, exists := r.Get(key)
 	if !exists {
 		tx.Delete(storage.SidePrefix + key)
 		return nil
 	}
+
 	side := storage.Side{Metadata: v.metadataForSide(c.NewMeta()), Puts: before.Version}
 	if isPut := after.Mod == 0; isPut {
 		side.Puts++
@@ -48,6 +52,7 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 			tx.Put(key, after.Value, raftstore.OnLease(before.Lease))
 		}
 	}
+
 	var rest sideRest
 	if c.Old != nil {
 		rest = decodeOrZero[sideRest](storage.ReadSide(r, before, c.Name).Rest)
@@ -55,6 +60,7 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	if v.specInSide {
 		rest.Spec = kube.Encode(c.New.Object["spec"])
 	}
+
 	if changesStatus(c) {
 		in := v.beginReading(r, c.Name)
 		in.side = side
@@ -64,10 +70,12 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		}
 		rest.Status, rest.Replaces = kube.Encode(map[string]any{"status": c.New.Object["status"]}), sumStatus(own)
 	}
+
 	rest.Mutable = c.New.Object["immutable"] == false
 	if rest.Mutable || rest.Spec != nil || rest.Status != nil {
 		side.Rest = kube.Encode(rest)
 	}
+
 	side.PutTx(tx, key)
 	if c.Old == nil && v.putSmall != nil { // such a row keeps the object as it is written
 		c.Result = func(r kube.Reader) *kube.Entry {
@@ -76,6 +84,7 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 			return kube.NewEntry(meta, r.Revision(), kube.Encode(kube.Without(c.New, "metadata")))
 		}
 	}
+
 	return nil
 }
 
@@ -90,11 +99,13 @@ func (v *view) writeRow(tx *raftstore.Tx, c *kube.Change) (err error) {
 	if err == nil && !c.Remove && v.putStatus != nil && changesStatus(c) {
 		err = v.putStatus(v, tx, c)
 	}
+
 	// The row of a volume outlasts its deletion, which a put calls off.
 	isLeaving := c.New.GetDeletionTimestamp() != nil && len(c.New.GetFinalizers()) == 0 && c.Type.IsHeld == nil
 	if err == nil && (c.Remove || isLeaving) {
 		err = v.kind.DeleteTx(tx, c.Name.Namespace, c.Name.Name)
 	}
+
 	return err
 }
 
@@ -109,20 +120,24 @@ func (v *view) putManifest(tx *raftstore.Tx, c *kube.Change) error {
 	} else if v.putSmall != nil && len(after) <= maxSmall {
 		return v.putSmall(v, tx, c)
 	}
+
 	if v.beforePut != nil {
 		if err := v.beforePut(v, tx, c); err != nil {
 			return err
 		}
 	}
+
 	unread, err := v.kind.ChangeTx(tx, before, after)
 	for _, path := range unread {
 		if !slices.Contains(v.honoured, path) {
 			c.Warnings.Addf("%s has no effect in this cluster", path)
 		}
 	}
+
 	if err == nil && v.afterPut != nil {
 		err = v.afterPut(v, tx, c)
 	}
+
 	return err
 }
 
@@ -130,15 +145,18 @@ func (v *view) encodeManifest(o *kube.Object) []byte {
 	if o == nil {
 		return nil
 	}
+
 	o = manifestOf(o)
 	if !v.sealsLastApplied && kube.Field[any](o, "metadata", "annotations", lastApplied) != nil {
 		others := o.GetAnnotations()
 		delete(others, lastApplied)
 		o.SetAnnotations(others)
 	}
+
 	if v.specInSide {
 		delete(o.Object, "spec")
 	}
+
 	return kube.Encode(o.Object)
 }
 
@@ -146,14 +164,17 @@ func (v *view) metadataForSide(meta *metav1.ObjectMeta) metav1.ObjectMeta {
 	if !slices.Contains(v.rowLacks, "labels") {
 		meta.Labels = nil
 	}
+
 	maps.DeleteFunc(meta.Annotations, func(key, _ string) bool {
 		if key == lastApplied {
 			return v.sealsLastApplied
 		}
 		return !slices.Contains(v.rowLacks, "annotations") || slices.Contains(meaningfulAnnotations, key)
 	})
+
 	if meta.CreationTimestamp.IsZero() { // Stamp has not come to it
 		meta.CreationTimestamp = metav1.Now()
 	}
+
 	return *meta
 }

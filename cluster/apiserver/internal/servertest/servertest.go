@@ -64,15 +64,18 @@ func Start(t testing.TB, cfg Config) *Cluster {
 		local.Node.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
 		local.Node.Probe = func(context.Context, cluster.Running) error { return nil }
 	}
+
 	nodes, err := cluster.Local(t.Context(), local)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { nodes.Close() })
+
 	c := &Cluster{LocalCluster: nodes}
 	for _, node := range nodes.Nodes()[:local.Nodes] {
 		c.Clients = append(c.Clients, Serve(t, node, cfg.Server))
 	}
+
 	c.Client = c.Clients[0]
 	return c
 }
@@ -90,28 +93,35 @@ func Serve(t testing.TB, node *cluster.Node, configure func(*apiserver.Config)) 
 			return nil, nil
 		},
 	}
+
 	if configure != nil {
 		configure(&cfg)
 	}
+
 	server, err := apiserver.Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { server.Close() })
+
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	network := memnet.New(memnet.Config{Backlog: 1024})
 	listener, err := network.Host("api").Listen(ctx, "tcp", ":80")
 	if err = cmp.Or(err, server.WaitReady(ctx)); err != nil {
 		t.Fatal(err)
 	}
+
 	front := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r.TLS = &tls.ConnectionState{}
 		server.Handler().ServeHTTP(w, r)
 	})}
+
 	go func() { _ = front.Serve(listener) }()
 	transport := &http.Transport{DialContext: network.Host("client").DialContext, ExpectContinueTimeout: time.Second}
 	t.Cleanup(func() { transport.CloseIdleConnections(); front.Close(); network.Close() })
+
 	c := &Client{
 		T:      t,
 		Server: server,
@@ -119,6 +129,7 @@ func Serve(t testing.TB, node *cluster.Node, configure func(*apiserver.Config)) 
 		URL:    "http://" + network.Host("api").Addr().String(),
 		Header: http.Header{},
 	}
+
 	return c.As("admin", "system:masters")
 }
 
@@ -158,6 +169,7 @@ func (a Answer) At(path string) string {
 			}
 		}
 	}
+
 	return fmt.Sprint(value)
 }
 
@@ -173,22 +185,27 @@ var patchTypes = map[string]types.PatchType{
 func (c *Client) Send(method, path, body string) *http.Response {
 	c.T.Helper()
 	data, header := []byte(body), c.Header.Clone()
+
 	var err error
 	if body != "" && header.Get("Content-Type") == "" {
 		data, err = yaml.YAMLToJSON(data)
 	}
+
 	if media, isPatch := patchTypes[method]; isPatch {
 		method, header["Content-Type"] = http.MethodPatch, []string{string(media)}
 	}
+
 	r, invalid := http.NewRequestWithContext(c.T.Context(), method, c.URL+path, bytes.NewReader(data))
 	if err = cmp.Or(err, invalid); err != nil {
 		c.T.Fatal(err)
 	}
+
 	r.Header = header
 	response, err := c.HTTP.Do(r)
 	if err != nil {
 		c.T.Fatal(err)
 	}
+
 	return response
 }
 

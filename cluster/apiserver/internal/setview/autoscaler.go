@@ -30,10 +30,12 @@ func describeAutoscaler(s *source, o *kube.Object) any {
 		DesiredReplicas:    int32(r.Wanted),
 		LastScaleTime:      optionalTime(r.Scaled),
 	}
+
 	add := func(name autoscalingv2.HorizontalPodAutoscalerConditionType, trouble, reason, reasonOfTrouble string) {
 		if trouble != "" {
 			reason = reasonOfTrouble
 		}
+
 		status.Conditions = append(status.Conditions, autoscalingv2.HorizontalPodAutoscalerCondition{
 			Type:               name,
 			Status:             conditionStatus(trouble == ""),
@@ -42,21 +44,25 @@ func describeAutoscaler(s *source, o *kube.Object) any {
 			LastTransitionTime: s.lastTransition(),
 		})
 	}
+
 	add(autoscalingv2.AbleToScale, r.Unable, "ReadyForNewScale", "FailedGetScale")
 	if r.Unable != "" {
 		return status
 	}
+
 	if r.Wanted == 0 {
 		add(autoscalingv2.ScalingActive, r.Inactive, "ValidMetricFound", "ScalingDisabled")
 	} else {
 		add(autoscalingv2.ScalingActive, r.Inactive, "ValidMetricFound", "FailedGetResourceMetric")
 	}
+
 	specs := kube.As[autoscalingv2.HorizontalPodAutoscaler](o).Spec.Metrics
 	if len(specs) == len(r.Metrics) && r.Puts >= s.notes.SpecPuts {
 		for i, spec := range specs {
 			status.CurrentMetrics = append(status.CurrentMetrics, describeMetric(spec, r.Metrics[i]))
 		}
 	}
+
 	return status
 }
 
@@ -64,6 +70,7 @@ func describeMetric(spec autoscalingv2.MetricSpec, reading *keys.Metric) (status
 	if reading == nil {
 		return status
 	}
+
 	current := func(target autoscalingv2.MetricTarget, of corev1.ResourceName) (value autoscalingv2.MetricValueStatus) {
 		quantity := func(n float64) *resource.Quantity {
 			if of != corev1.ResourceCPU { // that is in millicores
@@ -71,6 +78,7 @@ func describeMetric(spec autoscalingv2.MetricSpec, reading *keys.Metric) (status
 			}
 			return resource.NewMilliQuantity(int64(math.Round(n)), resource.DecimalSI)
 		}
+
 		if target.Type == autoscalingv2.ValueMetricType {
 			value.Value = quantity(reading.Value)
 		} else {
@@ -79,12 +87,15 @@ func describeMetric(spec autoscalingv2.MetricSpec, reading *keys.Metric) (status
 				value.AverageUtilization = new(int32(reading.Utilization))
 			}
 		}
+
 		return value
 	}
+
 	status.Type = spec.Type
 	if m := spec.Resource; m != nil {
 		status.Resource = &autoscalingv2.ResourceMetricStatus{Name: m.Name, Current: current(m.Target, m.Name)}
 	}
+
 	if m := spec.ContainerResource; m != nil {
 		status.ContainerResource = &autoscalingv2.ContainerResourceMetricStatus{
 			Name:      m.Name,
@@ -95,6 +106,7 @@ func describeMetric(spec autoscalingv2.MetricSpec, reading *keys.Metric) (status
 	if m := spec.Pods; m != nil {
 		status.Pods = &autoscalingv2.PodsMetricStatus{Metric: m.Metric, Current: current(m.Target, "")}
 	}
+
 	if m := spec.Object; m != nil {
 		status.Object = &autoscalingv2.ObjectMetricStatus{
 			Metric:          m.Metric,
@@ -105,5 +117,6 @@ func describeMetric(spec autoscalingv2.MetricSpec, reading *keys.Metric) (status
 	if m := spec.External; m != nil {
 		status.External = &autoscalingv2.ExternalMetricStatus{Metric: m.Metric, Current: current(m.Target, "")}
 	}
+
 	return status
 }

@@ -20,19 +20,23 @@ func (s *source) encodeBudget() []byte {
 	} else if kv.Mod == s.row.Mod {
 		return kube.Encode(kept.Object)
 	}
+
 	var b workload.Budget
 	if json.Unmarshal(s.row.Value, &b) != nil {
 		return nil
 	}
+
 	spec := map[string]any{"selector": b.Selector}
 	if b.MinAvailable != 0 {
 		spec["minAvailable"] = b.MinAvailable
 	} else {
 		spec["maxUnavailable"] = b.MaxUnavailable
 	}
+
 	if b.AlwaysEvictUnready {
 		spec["unhealthyPodEvictionPolicy"] = policyv1.AlwaysAllow
 	}
+
 	kept.Object["spec"] = spec
 	return kube.Encode(kept.Object)
 }
@@ -46,6 +50,7 @@ func describeBudget(s *source, _ *kube.Object) any {
 	if r.Current <= r.Wanted {
 		allowed.Status, allowed.Reason = metav1.ConditionFalse, policyv1.InsufficientPodsReason
 	}
+
 	return &policyv1.PodDisruptionBudgetStatus{
 		ObservedGeneration: s.observedGeneration(),
 		CurrentHealthy:     int32(r.Current),

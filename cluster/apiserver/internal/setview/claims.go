@@ -31,6 +31,7 @@ func (v *Views) LabelClaims(ctx context.Context, store *raftstore.Store) error {
 			return err
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -39,10 +40,12 @@ var claimOfOrdinal = regexp.MustCompile(`([^/]+-[^/]+)-\d+$`)
 func (v *Views) labelClaim(r kube.TxReader, key string) {
 	name := kube.ParseName(strings.TrimPrefix(key, keys.Claims))
 	row, exists := r.Get(key)
+
 	side := storage.ReadSide(r, row, name)
 	if _, hasManifest := r.Get(keys.ObjectKey(key)); !exists || hasManifest || len(side.Metadata.Labels) > 0 {
 		return
 	}
+
 	words := strings.Split(claimOfOrdinal.FindStringSubmatch(key)[1], "-")
 	for i := 1; i < len(words); i++ { // both the template's name and the set's may have dashes
 		s := &source{
@@ -50,10 +53,12 @@ func (v *Views) labelClaim(r kube.TxReader, key string) {
 			name: kube.Name{Namespace: name.Namespace, Name: strings.Join(words[i:], "-")},
 		}
 		s.row, _ = s.findRows(r, s.name) // without its status, whose changes would fail the transaction
+
 		set := kube.As[appsv1.StatefulSet](s.decodeRow(s.row.Value))
 		if set == nil || set.Spec.Selector == nil {
 			continue
 		}
+
 		for _, t := range set.Spec.VolumeClaimTemplates {
 			wanted := labels.Merge(t.Labels, set.Spec.Selector.MatchLabels)
 			if t.Name == strings.Join(words[:i], "-") && len(wanted) > 0 {

@@ -21,6 +21,7 @@ func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry) error {
 	for _, k := range v.shared {
 		prefixes = append(prefixes, k.prefixesBelow("")...)
 	}
+
 	slices.Sort(prefixes)
 	prefixes = slices.Compact(prefixes)
 	hidden := &kube.View{
@@ -29,6 +30,7 @@ func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry) error {
 		Names:    storage.NamesBelow(prefixes...),
 		Read:     v.readHidden,
 	}
+
 	return r.Each(ctx, hidden, func(change storage.Event) {
 		if event := kube.Typed[corev1.Event](change.New); event != nil {
 			event.Name = fmt.Sprintf("%s.hidden%x", event.Name, change.New.Version.Revision())
@@ -45,6 +47,7 @@ func (v *Views) readHidden(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 		if _, hasManifest := r.Get(k.table.Prefix + name.String()); !hasManifest {
 			continue
 		}
+
 		if shown, hidden := k.findRows(r, name); hidden.Key != "" {
 			return kube.EntryOf(kube.From(&corev1.Event{
 				ObjectMeta: metav1.ObjectMeta{Namespace: name.Namespace, Name: name.Name},
@@ -63,6 +66,7 @@ func (v *Views) readHidden(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 			}), hidden.Create), nil
 		}
 	}
+
 	return nil, nil
 }
 

@@ -20,12 +20,15 @@ func (s *source) selectJobPods(o *kube.Object) {
 	if kube.Field[bool](o, "spec", "manualSelector") {
 		return
 	}
+
 	uid := string(s.uid())
 	kube.SetField(o, map[string]any{"matchLabels": map[string]any{batchv1.ControllerUidLabel: uid}}, "spec", "selector")
+
 	pod := &kube.Object{Object: kube.Field[map[string]any](o, "spec", "template")}
 	if pod.Object["metadata"] == nil {
 		delete(pod.Object, "metadata") // nothing can be set within null
 	}
+
 	pod.SetLabels(labels.Merge(pod.GetLabels(), labels.Set{
 		batchv1.ControllerUidLabel: uid,
 		"controller-uid":           uid,
@@ -61,6 +64,7 @@ func describeJob(s *source, o *kube.Object) any {
 	if kube.Field[any](o, "spec", "backoffLimitPerIndex") != nil {
 		status.FailedIndexes = &st.FailedIndexes
 	}
+
 	add := func(name batchv1.JobConditionType, holds bool, reason, message string) {
 		status.Conditions = append(status.Conditions, batchv1.JobCondition{
 			Type:               name,
@@ -71,18 +75,21 @@ func describeJob(s *source, o *kube.Object) any {
 			LastTransitionTime: s.lastTransition(),
 		})
 	}
+
 	addOutcome := func(decided, ended batchv1.JobConditionType, usualReason, message string) {
 		add(decided, true, cmp.Or(st.Reason, usualReason), message)
 		if !st.Finished.IsZero() {
 			add(ended, true, cmp.Or(st.Reason, usualReason), message)
 		}
 	}
+
 	if created := s.newestTemplate().Created; st.State == workload.Paused {
 		status.StartTime = nil
 		add(batchv1.JobSuspended, true, "JobSuspended", "it runs no pods")
 	} else if !created.IsZero() && st.Started.After(created) {
 		add(batchv1.JobSuspended, false, "JobResumed", "it has been resumed")
 	}
+
 	if st.Memory.Failure != "" {
 		addOutcome(batchv1.JobFailureTarget, batchv1.JobFailed, batchv1.JobReasonBackoffLimitExceeded,
 			st.Memory.Failure)
@@ -93,6 +100,7 @@ func describeJob(s *source, o *kube.Object) any {
 				"enough pods have succeeded")
 		}
 	}
+
 	return status
 }
 
@@ -111,5 +119,6 @@ func describeCronJob(s *source, _ *kube.Object) any {
 			UID:        uid,
 		})
 	}
+
 	return status
 }

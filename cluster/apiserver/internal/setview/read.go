@@ -53,6 +53,7 @@ func (k *kind) findRows(r kube.Reader, name kube.Name) (shown, hidden raftstore.
 	if k.sets == nil {
 		return manifest, hidden
 	}
+
 	var head struct{ Kind string }
 	switch set, hasSet := r.Get(k.sets.Prefix() + name.String()); {
 	case !hasSet || json.Unmarshal(set.Value, &head) != nil || cmp.Or(head.Kind, "Deployment") != k.Kind:
@@ -70,12 +71,15 @@ func (k *kind) readSource(r kube.Reader, name kube.Name) (_ *source, exists bool
 	if s.row.Key == "" {
 		return s, false
 	}
+
 	s.side = storage.ReadSide(r, s.row, name)
 	_ = json.Unmarshal(s.side.Rest, &s.notes) // there may be none
+
 	var into any = &s.report
 	if k.hasPods() {
 		into = &s.status
 	}
+
 	kv, _ := r.Get(k.statusPrefix + s.row.Key)
 	isDryRun := s.row.Mod == 0
 	if json.Unmarshal(kv.Value, into) == nil &&
@@ -84,6 +88,7 @@ func (k *kind) readSource(r kube.Reader, name kube.Name) (_ *source, exists bool
 	} else {
 		s.status, s.report = workload.Status{}, keys.Report{}
 	}
+
 	return s, true
 }
 
@@ -99,10 +104,12 @@ func (k *kind) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	if !exists {
 		return nil, nil
 	}
+
 	o := s.decodeRow(s.row.Value)
 	if o == nil {
 		return nil, nil
 	}
+
 	status := s.describeStatus(o)
 	if written, invalid := kube.Decode(s.notes.Status); invalid == nil {
 		status = k.withClientsPart(status, written)
@@ -110,6 +117,7 @@ func (k *kind) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 			status = written
 		}
 	}
+
 	o.Object["status"] = status.Object
 	return kube.NewEntry(s.describeMeta(o), max(s.row.Mod, s.statusAt, s.side.Revision),
 		kube.Encode(kube.Without(o, "metadata"))), nil
@@ -127,10 +135,12 @@ func (s *source) decodeRow(data []byte) *kube.Object {
 	case s.Kind == "PodDisruptionBudget":
 		data = s.encodeBudget()
 	}
+
 	written, err := kube.Decode(data)
 	if err != nil {
 		return nil
 	}
+
 	o := s.trimToRow(written) // the owners and finalizers of an exported manifest are those of another cluster
 	switch {
 	case written.GetAPIVersion() == "autoscaling/v1":
@@ -141,9 +151,11 @@ func (s *source) decodeRow(data []byte) *kube.Object {
 	case s.isScalable():
 		s.showScaledReplicas(o)
 	}
+
 	if _, err := s.Normalize(o); err != nil {
 		return nil
 	}
+
 	return o
 }
 
@@ -158,9 +170,11 @@ func (s *source) trimToRow(o *kube.Object) *kube.Object {
 	if s.Kind == "Deployment" {
 		delete(annotations, annotationRevision)
 	}
+
 	if len(annotations) > 0 {
 		row.SetAnnotations(annotations)
 	}
+
 	row.SetLabels(o.GetLabels())
 	return row
 }
@@ -179,10 +193,12 @@ func (s *source) isAutoscaled() bool { return !s.status.Memory.Evaluated.IsZero(
 func (s *source) describeMeta(o *kube.Object) *metav1.ObjectMeta {
 	meta := new(s.side.Metadata)
 	meta.Labels, meta.Annotations = o.GetLabels(), labels.Merge(o.GetAnnotations(), meta.Annotations)
+
 	meta.Generation = s.generationAt(s.row.Version)
 	if newest := s.newestTemplate(); s.Kind == "Deployment" && newest.Number > 0 {
 		meta.Annotations[annotationRevision] = strconv.Itoa(newest.Number)
 	}
+
 	for _, owner := range o.GetOwnerReferences() {
 		if !slices.ContainsFunc(meta.OwnerReferences, func(other metav1.OwnerReference) bool {
 			return other.UID == owner.UID
@@ -190,12 +206,14 @@ func (s *source) describeMeta(o *kube.Object) *metav1.ObjectMeta {
 			meta.OwnerReferences = append(meta.OwnerReferences, owner)
 		}
 	}
+
 	if meta.CreationTimestamp.IsZero() {
 		meta.CreationTimestamp.Time = cmp.Or(s.status.Started, s.report.Started)
 		if s.Kind == "Job" { // which starts again after a pause
 			meta.CreationTimestamp.Time = cmp.Or(s.newestTemplate().Created, s.status.Started)
 		}
 	}
+
 	return meta
 }
 

@@ -37,8 +37,10 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 		describe:   describeDeployment,
 		conditions: []string{"Available", "Progressing"},
 	}
+
 	statefulSets := &kind{Type: catalog.Kind("apps", "StatefulSet"), describe: describeStatefulSet}
 	daemonSets := &kind{Type: catalog.Kind("apps", "DaemonSet"), describe: describeDaemonSet}
+
 	v := &Views{events: catalog.Kind("", "Event"), statefulSets: statefulSets, shared: []*kind{
 		deployments, statefulSets, daemonSets,
 		{Type: catalog.Kind("batch", "Job"), describe: describeJob, conditions: []string{"Suspended", "SuccessCriteriaMet", "Complete", "FailureTarget", "Failed"}},
@@ -47,6 +49,7 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 	for _, k := range v.shared {
 		k.sets = tables.Sets
 	}
+
 	replicaSets := catalog.Kind("apps", "ReplicaSet")
 	autoscalers := catalog.Kind("autoscaling", "HorizontalPodAutoscaler")
 	for _, k := range append([]*kind{
@@ -59,6 +62,7 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 		if err != nil {
 			return nil, err
 		}
+
 		k.statusPrefix = cmp.Or(k.statusPrefix, keys.Statuses)
 		prefixes := k.prefixesBelow("", k.statusPrefix, storage.SidePrefix)
 		k.View = &kube.View{
@@ -69,6 +73,7 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 			Write:    k.writeChange,
 		}
 	}
+
 	catalog.Find("autoscaling", "v1", autoscalers.Plural).View = autoscalers.View
 	addTemplates(replicaSets, asReplicaSet, deployments)
 	addTemplates(catalog.Kind("apps", "ControllerRevision"), asControllerRevision, statefulSets, daemonSets)

@@ -37,6 +37,7 @@ func describeDeployment(s *source, o *kube.Object) any {
 	for _, t := range st.Templates {
 		wanted += t.Replicas
 	}
+
 	needed := st.Replicas - countDispensable(o, st.Replicas)
 	available := appsv1.DeploymentCondition{
 		Type:               appsv1.DeploymentAvailable,
@@ -49,6 +50,7 @@ func describeDeployment(s *source, o *kube.Object) any {
 	if st.Available < needed {
 		available.Reason = "MinimumReplicasUnavailable"
 	}
+
 	return &appsv1.DeploymentStatus{
 		ObservedGeneration:  s.observedGeneration(),
 		Replicas:            int32(st.Active),
@@ -69,11 +71,13 @@ func countDispensable(o *kube.Object, replicas int) int {
 	if rolling == nil {
 		return 0
 	}
+
 	surge, _ := intstr.GetScaledValueFromIntOrPercent(rolling.MaxSurge, replicas, true) // the row is valid
 	unavailable, _ := intstr.GetScaledValueFromIntOrPercent(rolling.MaxUnavailable, replicas, false)
 	if surge == 0 {
 		unavailable = max(unavailable, 1)
 	}
+
 	return min(unavailable, replicas)
 }
 
@@ -85,6 +89,7 @@ func (s *source) describeProgress() appsv1.DeploymentCondition {
 		LastTransitionTime: s.lastTransition(),
 		LastUpdateTime:     s.lastTransition(),
 	}
+
 	switch name := s.nameTemplate(s.newestTemplate().Hash); {
 	case st.State == workload.Paused:
 		c.Status, c.Reason, c.Message = corev1.ConditionUnknown, "DeploymentPaused", "the rollout is paused"
@@ -97,6 +102,7 @@ func (s *source) describeProgress() appsv1.DeploymentCondition {
 	default:
 		c.Reason, c.Message, c.LastUpdateTime.Time = "ReplicaSetUpdated", name+" is being rolled out", st.Progressed
 	}
+
 	c.Message = cmp.Or(st.Message, c.Message)
 	return c
 }
@@ -153,10 +159,12 @@ func describeDaemonSet(s *source, _ *kube.Object) any {
 		NumberAvailable:        nodes(st.Available),
 		NumberUnavailable:      nodes(st.Replicas - st.Available),
 	}
+
 	if extra := max(st.Active-st.Replicas, 0); st.State == workload.Complete || st.Updated == st.Active {
 		status.NumberMisscheduled = int32(extra)
 	} else {
 		status.UpdatedNumberScheduled = nodes(st.Updated - extra)
 	}
+
 	return status
 }

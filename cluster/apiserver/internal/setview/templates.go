@@ -64,6 +64,7 @@ func addTemplates(t *kube.Type, encode func(*source, *template, *metav1.ObjectMe
 	for _, k := range owners {
 		prefixes = append(prefixes, k.prefixesBelow("", keys.Statuses)...) // a revision changes only with the status
 	}
+
 	slices.Sort(prefixes)
 	prefixes = slices.Compact(prefixes)
 	v := templateView{t.View, owners, storage.NamesBelow(prefixes...), encode}
@@ -86,6 +87,7 @@ func (v templateView) listNames(r kube.Reader, key string) []kube.Name {
 			}
 		}
 	}
+
 	return names
 }
 
@@ -110,12 +112,14 @@ func (v templateView) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, err
 	if e, err := v.stored.Read(r, name); e != nil || err != nil || dash < 0 {
 		return e, err
 	}
+
 	for _, k := range v.owners {
 		s, _ := k.readSource(r, kube.Name{Namespace: name.Namespace, Name: name.Name[:dash]})
 		t := s.readTemplate(s.findTemplate(name.Name[dash+1:]))
 		if t == nil {
 			continue
 		}
+
 		meta := &metav1.ObjectMeta{
 			Namespace:         name.Namespace,
 			Name:              name.Name,
@@ -124,11 +128,13 @@ func (v templateView) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, err
 			CreationTimestamp: metav1.NewTime(cmp.Or(t.Created, s.status.Started)),
 			OwnerReferences:   []metav1.OwnerReference{*metav1.NewControllerRef(&s.side.Metadata, k.GroupVersionKind)},
 		}
+
 		members := v.encode(s, t, meta)
 		e := kube.NewEntry(meta, s.statusAt, members)
 		e.Derived = true
 		return e, nil
 	}
+
 	return nil, nil
 }
 
@@ -151,6 +157,7 @@ func asReplicaSet(s *source, t *template, meta *metav1.ObjectMeta) []byte {
 		"deployment.kubernetes.io/desired-replicas": strconv.Itoa(s.status.Replicas),
 		"deployment.kubernetes.io/max-replicas":     strconv.Itoa(s.status.Memory.Ceiling),
 	})
+
 	return kube.Encode(map[string]any{
 		"apiVersion": "apps/v1", "kind": "ReplicaSet",
 		"spec": appsv1.ReplicaSetSpec{Replicas: new(int32(t.Replicas)), MinReadySeconds: spec.MinReadySeconds, Selector: spec.Selector, Template: spec.Template},
@@ -170,6 +177,7 @@ func asControllerRevision(s *source, t *template, meta *metav1.ObjectMeta) []byt
 	if s.Kind == "StatefulSet" {
 		label = "controller.kubernetes.io/hash"
 	}
+
 	meta.Labels, pod.Object["$patch"] = labels.Merge(pod.GetLabels(), labels.Set{label: t.Hash}), "replace"
 	members, _ := json.Marshal(map[string]any{
 		// kubectl compares the bytes of data with its own, which have escapes for HTML.
@@ -178,5 +186,6 @@ func asControllerRevision(s *source, t *template, meta *metav1.ObjectMeta) []byt
 		"revision":   t.Number,
 		"data":       map[string]any{"spec": map[string]any{"template": pod.Object}},
 	})
+
 	return members
 }

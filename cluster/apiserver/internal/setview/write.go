@@ -21,6 +21,7 @@ func (k *kind) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	if s.hidden.Key != "" {
 		c.Warnings.Addf("%s", describeHidden(s.hidden))
 	}
+
 	switch {
 	case exists && c.Old == nil:
 		return c.Forbid("the row %s has this name, and cannot be shown since it is invalid", s.row.Key)
@@ -33,11 +34,13 @@ func (k *kind) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	case !exists:
 		s.row.Key = k.table.Prefix + c.Name.String()
 	}
+
 	if s.hasPods() {
 		if err := Retire(tx, c, s.row.Key, s.status.Retirement); err != nil {
 			return err
 		}
 	}
+
 	// Putting the row makes the leader write its status again, as Kubernetes' controllers correct theirs.
 	isStatusWrong := c.Subresource == "status" && s.noteStatus(c)
 	if row := s.trimToRow(c.New); !exists || isStatusWrong || !reflect.DeepEqual(row, s.trimToRow(c.Old)) {
@@ -45,6 +48,7 @@ func (k *kind) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 			return err
 		}
 	}
+
 	return s.putSide(tx, c)
 }
 
@@ -60,9 +64,11 @@ func Retire(tx *raftstore.Tx, c *kube.Change, rowKey string, soFar workload.Reti
 	case slices.Contains(finalizers, metav1.FinalizerDeleteDependents):
 		how = workload.DeletePods
 	}
+
 	if soFar == how || soFar == workload.DeletePods {
 		return nil
 	}
+
 	return workload.RetireTx(tx, rowKey, how)
 }
 
@@ -76,6 +82,7 @@ func (s *source) noteStatus(c *kube.Change) bool {
 	if bytes.Equal(kube.Encode(s.withClientsPart(s.describeStatus(c.New), written).Object), s.notes.Status) {
 		return false
 	}
+
 	c.Warnings.Addf("the cluster writes this status again; only conditions of other types than its own stay")
 	return true
 }
@@ -85,10 +92,12 @@ func (s *source) putRow(tx *raftstore.Tx, c *kube.Change, row *kube.Object) erro
 	if s.isSet() {
 		put = s.putSet
 	}
+
 	unread, err := put(tx, c, row)
 	for _, path := range unread {
 		c.Warnings.Addf("%s has no effect in this cluster, or is left to what runs its pods", path)
 	}
+
 	before, after := kube.Field[int64](c.Old, "spec", "replicas"), kube.Field[int64](row, "spec", "replicas")
 	if s.isAutoscaled() && after != before && (after != 0 || s.status.Memory.Autoscaler == "") {
 		c.Warnings.Addf("spec.replicas has no effect while the %s is autoscaled", s.Kind)
@@ -97,6 +106,7 @@ func (s *source) putRow(tx *raftstore.Tx, c *kube.Change, row *kube.Object) erro
 		kube.Field[any](row, "spec", "selector") != nil {
 		c.Warnings.Addf("spec.selector has no effect without spec.manualSelector")
 	}
+
 	return err
 }
 
@@ -104,11 +114,13 @@ func (s *source) putManifest(tx *raftstore.Tx, c *kube.Change, row *kube.Object)
 	if known, none := kube.Decode(s.findRowWithTemplate(c)); none == nil {
 		kube.SetField(row, s.templateOf(known), s.templatePath()...)
 	}
+
 	data := kube.Encode(row.Object)
 	unread, err = s.table.PutTx(tx, data)
 	if err != nil || s.row.Lease == 0 {
 		return unread, err
 	}
+
 	put, err := tx.Get(s.row.Key)
 	tx.Put(s.row.Key, put.Value, raftstore.OnLease(s.row.Lease))
 	return unread, err
@@ -120,6 +132,7 @@ func (s *source) putSet(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unr
 	if isKnown {
 		kube.SetField(row, s.templateOf(c.Old), s.templatePath()...)
 	}
+
 	err = s.sets.UpdateTx(tx, s.name.String(), func(set *workload.Set) (err error) {
 		if isKnown {
 			set.Pod, set.Manifest = known.Pod, known.Manifest
@@ -131,6 +144,7 @@ func (s *source) putSet(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unr
 			kube.Encode(row.Object))
 		return err
 	}, raftstore.OnLease(s.row.Lease)) // with an option it also puts a row that has not changed
+
 	return unread, err
 }
 
@@ -150,11 +164,13 @@ func (s *source) findRowWithTemplate(c *kube.Change) []byte {
 	} else if reflect.DeepEqual(wanted, current) {
 		return s.row.Value
 	}
+
 	for _, status := range slices.Backward(s.status.Templates) {
 		if t := s.readTemplate(status); t != nil && reflect.DeepEqual(wanted, s.templateOf(t.set)) {
 			return t.row
 		}
 	}
+
 	return nil
 }
 
@@ -164,15 +180,18 @@ func (s *source) putSide(tx *raftstore.Tx, c *kube.Change) error {
 	if isPut := row.Mod == 0; isPut {
 		side.Puts++
 	}
+
 	s.notes.Observed = s.observedGeneration()
 	if c.Old == nil || c.New.GetGeneration() != c.Old.GetGeneration() {
 		s.notes.SpecPuts = side.Puts
 	} else if s.row.Version != s.side.Puts {
 		s.notes.SpecPuts = s.row.Version
 	}
+
 	maps.DeleteFunc(side.Metadata.Annotations, func(key, _ string) bool {
 		return key != corev1.LastAppliedConfigAnnotation
 	})
+
 	side.Metadata.Labels, side.Rest = nil, kube.Encode(s.notes)
 	side.PutTx(tx, s.row.Key)
 	return err

@@ -56,11 +56,13 @@ func prepareRequest(c *kube.Change) {
 			spec.Extra[key] = values
 		}
 	}
+
 	for i := range r.Status.Conditions {
 		condition := &r.Status.Conditions[i]
 		condition.LastUpdateTime, condition.LastTransitionTime =
 			cmp.Or(condition.LastUpdateTime, metav1.Now()), cmp.Or(condition.LastTransitionTime, metav1.Now())
 	}
+
 	c.New = kube.From(r)
 }
 
@@ -78,6 +80,7 @@ func validateRequest(_ context.Context, c *kube.Change) (errs field.ErrorList) {
 		}
 		return validateSpec(r.Spec)
 	}
+
 	for _, kind := range []certificatesv1.RequestConditionType{
 		certificatesv1.CertificateApproved, certificatesv1.CertificateDenied, certificatesv1.CertificateFailed,
 	} {
@@ -91,12 +94,14 @@ func validateRequest(_ context.Context, c *kube.Change) (errs field.ErrorList) {
 			errs = append(errs, field.Forbidden(path, string(kind)+" is added through the subresource approval"))
 		}
 	}
+
 	if hasCondition(r, certificatesv1.CertificateApproved) && hasCondition(r, certificatesv1.CertificateDenied) {
 		errs = append(errs, field.Forbidden(path, "cannot be both Approved and Denied"))
 	}
 	if len(old.Status.Certificate) > 0 && !bytes.Equal(old.Status.Certificate, r.Status.Certificate) {
 		errs = append(errs, field.Forbidden(field.NewPath("status", "certificate"), "cannot change once it is set"))
 	}
+
 	return errs
 }
 
@@ -108,12 +113,15 @@ func validateSpec(spec certificatesv1.CertificateSigningRequestSpec) (errs field
 	if domain, name, _ := strings.Cut(spec.SignerName, "/"); domain == "" || name == "" {
 		errs = append(errs, field.Invalid(path.Child("signerName"), spec.SignerName, "must be like example.com/signer"))
 	}
+
 	if len(spec.Usages) == 0 {
 		errs = append(errs, field.Required(path.Child("usages"), ""))
 	}
+
 	if seconds := spec.ExpirationSeconds; seconds != nil && *seconds < 600 {
 		errs = append(errs, field.Invalid(path.Child("expirationSeconds"), *seconds, "must be at least 600"))
 	}
+
 	return errs
 }
 
@@ -125,6 +133,7 @@ func parseRequest(spec certificatesv1.CertificateSigningRequestSpec) (*x509.Cert
 	if block == nil || block.Type != "CERTIFICATE REQUEST" || len(block.Bytes) > maxRequestBytes {
 		return nil, errors.New("must be a CERTIFICATE REQUEST in PEM, of at most 16 KiB")
 	}
+
 	parsed, err := x509.ParseCertificateRequest(block.Bytes)
 	if err != nil {
 		return nil, err
@@ -132,6 +141,7 @@ func parseRequest(spec certificatesv1.CertificateSigningRequestSpec) (*x509.Cert
 		len(parsed.Subject.CommonName) > authn.MaxName || slices.Contains(parsed.Subject.Organization, authn.Masters)) {
 		return nil, errors.New("must have a common name of 1 to 512 bytes, and not the organization " + authn.Masters)
 	}
+
 	return parsed, parsed.CheckSignature()
 }
 
@@ -148,6 +158,7 @@ func (s *Signer) authorizeSigner(ctx context.Context, c *kube.Change) error {
 	default:
 		return nil
 	}
+
 	for _, o := range []*kube.Object{c.Old, c.New} {
 		q := &kube.Request{
 			User:     c.User,
@@ -159,12 +170,15 @@ func (s *Signer) authorizeSigner(ctx context.Context, c *kube.Change) error {
 		if q.Name == "" || c.User.Name == "" {
 			continue
 		}
+
 		err := s.Authorize(ctx, q)
 		domain, _, _ := strings.Cut(q.Name, "/")
+
 		q.Name = domain + "/*"
 		if err != nil && s.Authorize(ctx, q) != nil {
 			return err
 		}
 	}
+
 	return nil
 }

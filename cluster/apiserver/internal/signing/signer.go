@@ -21,10 +21,12 @@ const maxSeconds = 365 * 24 * 3600
 func (s *Signer) SignApproved(ctx context.Context) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+
 	fail(s.Registry.Each(ctx, s.requests.View, func(ev storage.Event) {
 		if ev.New == nil || !isDue(kube.Typed[request](ev.New)) {
 			return
 		}
+
 		_, err := s.Registry.Update(ctx, s.requests, kube.NameOf(ev.New.Meta), kube.Options{Subresource: "status"},
 			func(o *kube.Object) (err error) {
 				if r := kube.As[request](o); isDue(r) {
@@ -33,10 +35,12 @@ func (s *Signer) SignApproved(ctx context.Context) error {
 				}
 				return err
 			})
+
 		if err != nil && !apierrors.IsNotFound(err) {
 			fail(err)
 		}
 	}))
+
 	return context.Cause(ctx)
 }
 
@@ -57,6 +61,7 @@ func (s *Signer) signRequest(ctx context.Context, r *request) error {
 			`spec.usages must have "client auth", and may have "digital signature" and "key encipherment"`,
 		)
 	}
+
 	if refusal == nil {
 		a, err := s.Issuer.Current(ctx)
 		template, readErr := s.Issuer.DescribeCertificate(ctx, kube.User{
@@ -66,9 +71,11 @@ func (s *Signer) signRequest(ctx context.Context, r *request) error {
 		if err = cmp.Or(err, readErr); err != nil {
 			return err
 		}
+
 		seconds := min(*cmp.Or(r.Spec.ExpirationSeconds, new(int32(maxSeconds))), maxSeconds)
 		r.Status.Certificate, refusal = a.Sign(template, parsed.PublicKey, time.Duration(seconds)*time.Second)
 	}
+
 	if refusal != nil {
 		r.Status.Certificate, r.Status.Conditions =
 			nil, append(r.Status.Conditions, certificatesv1.CertificateSigningRequestCondition{
@@ -78,5 +85,6 @@ func (s *Signer) signRequest(ctx context.Context, r *request) error {
 				Message: refusal.Error(),
 			})
 	}
+
 	return nil
 }

@@ -53,11 +53,13 @@ func (s *Store) Follow(ctx context.Context) error {
 	s.revision = rev
 	s.dropFeeds(0)
 	s.mu.Unlock()
+
 	s.followed.Set(rev)
 	for batch, err := range s.kv.History(ctx, raftstore.Range{KeysOnly: true}, rev+1) {
 		if err != nil {
 			return err
 		}
+
 		s.mu.Lock()
 		s.revision = max(s.revision, batch.Revision)
 		for _, f := range s.feeds {
@@ -68,8 +70,10 @@ func (s *Store) Follow(ctx context.Context) error {
 			}
 		}
 		s.mu.Unlock()
+
 		s.followed.Set(batch.Revision)
 	}
+
 	return clusterparts.ErrWatchEnded
 }
 
@@ -112,9 +116,11 @@ func newStep(v *kube.View, after raftstore.Revision, batch raftstore.Batch) *ste
 			keys = append(keys, key)
 		}
 	}
+
 	if keys == nil {
 		return nil
 	}
+
 	return &step{after: after, rev: batch.Revision, keys: keys}
 }
 
@@ -158,6 +164,7 @@ func (s *Store) stepsAfter(ctx context.Context, v *kube.View, rev raftstore.Revi
 		return s.replaySteps(ctx, f, rev, since)
 	}
 	defer s.mu.Unlock()
+
 	steps := f.steps[sort.Search(len(f.steps), func(i int) bool { return f.steps[i].rev > rev }):]
 	if len(steps) > maxSteps {
 		return stretch{f, slices.Clone(steps[:maxSteps]), steps[maxSteps-1].rev, nil}, nil
@@ -165,6 +172,7 @@ func (s *Store) stepsAfter(ctx context.Context, v *kube.View, rev raftstore.Revi
 	if f.changed == nil {
 		f.changed = make(chan struct{})
 	}
+
 	return stretch{f, slices.Clone(steps), max(rev, s.revision), f.changed}, nil
 }
 
@@ -174,14 +182,17 @@ func (s *Store) replaySteps(ctx context.Context, f *feed, after, until raftstore
 		if err != nil {
 			return found, err
 		}
+
 		if next := newStep(f.view, after, batch); next != nil {
 			found.steps, after = append(found.steps, next), next.rev
 		}
+
 		found.through = batch.Revision
 		if found.through >= until || len(found.steps) == maxSteps {
 			break
 		}
 	}
+
 	return found, nil
 }
 
@@ -211,8 +222,10 @@ func Memoize[T any](
 		if err != nil {
 			return none, err
 		}
+
 		turn <- struct{}{}
 		defer func() { <-turn }()
+
 		if last >= staleAt {
 			built, err := build(ctx)
 			if err != nil {
@@ -220,6 +233,7 @@ func Memoize[T any](
 			}
 			value, staleAt = built, last+1
 		}
+
 		return value, nil
 	}
 }

@@ -50,11 +50,13 @@ func (s *Store) Scan(
 			yield(nil, err)
 			return
 		}
+
 		prefix, r := kube.Name{Namespace: namespace}.String(), s.readerAt(ctx, rev)
 		all.Ascend(max(prefix, from), func(key string, slot *atomic.Pointer[kube.Entry]) bool {
 			if !strings.HasPrefix(key, prefix) {
 				return false
 			}
+
 			if slot.Load() == nil {
 				e, err := r.readEntry(v, kube.ParseName(key))
 				if err != nil {
@@ -63,6 +65,7 @@ func (s *Store) Scan(
 				}
 				slot.Store(cmp.Or(e, absent))
 			}
+
 			return slot.Load() == absent || yield(slot.Load(), nil)
 		})
 	}
@@ -82,6 +85,7 @@ func (s *Store) slotsAt(ctx context.Context, v *kube.View, rev raftstore.Revisio
 		all = x.slots.Copy()
 	}
 	x.mu.Unlock()
+
 	if all == nil || s.renewSlots(ctx, v, all, min(base, rev), max(base, rev)) != nil {
 		all, err = s.findSlots(ctx, v, rev)
 		if err != nil {
@@ -89,11 +93,14 @@ func (s *Store) slotsAt(ctx context.Context, v *kube.View, rev raftstore.Revisio
 		}
 		maxSlots = 2*all.Len() + 20_000
 	}
+
 	x.mu.Lock()
 	defer x.mu.Unlock()
+
 	if rev >= x.rev {
 		x.rev, x.slots, x.maxSlots = rev, all.Copy(), maxSlots
 	}
+
 	return all, nil
 }
 
@@ -118,16 +125,20 @@ func (s *Store) renewSlots(ctx context.Context, v *kube.View, all *slots, from, 
 		if err != nil {
 			return err
 		}
+
 		for _, step := range next.steps {
 			for _, key := range step.keys {
 				changed[key] = true
 			}
 		}
+
 		rev = next.through
 	}
+
 	before, after := s.readerAt(ctx, from), s.readerAt(ctx, to)
 	for name := range namesOf(v, slices.Collect(maps.Keys(changed)), before, after) {
 		all.Set(name.String(), new(atomic.Pointer[kube.Entry]))
 	}
+
 	return cmp.Or(before.err, after.err)
 }

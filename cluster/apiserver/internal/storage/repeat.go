@@ -25,6 +25,7 @@ func (s *Store) Repeat(ctx context.Context, pass func(context.Context) ([]*kube.
 				last, err = s.LastChange(ctx, views...)
 			}
 		}
+
 		if err != nil {
 			return err
 		}

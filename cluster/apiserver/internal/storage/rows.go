@@ -35,6 +35,7 @@ func Whole(resource schema.GroupResource) *kube.View {
 				!bytes.HasPrefix(row.Object, []byte("{")) {
 				return nil, nil
 			}
+
 			row.Metadata.Namespace = name.Namespace
 			row.Metadata.Name = name.Name
 			row.Metadata.UID = kube.UID(kv.Key, kv.Create, "")

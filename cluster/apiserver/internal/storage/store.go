@@ -66,27 +66,33 @@ func (s *Store) Commit(ctx context.Context, c *kube.Change, check func(*raftstor
 			before != nil && before.Meta.ResourceVersion != c.Old.GetResourceVersion() {
 			return ErrStale
 		}
+
 		if err = check(tx); err == nil {
 			err = v.Write(tx, c)
 		}
+
 		if err != nil || !c.DryRun {
 			return err
 		}
+
 		after, err = v.Read(kube.TxReader{Tx: tx}, c.Name)
 		return cmp.Or(err, errDryRun)
 	})
+
 	switch {
 	case errors.Is(err, errDryRun):
 		return asDryRun(before, after), nil
 	case err == nil:
 		err = s.kv.WaitRevision(ctx, rev)
 	}
+
 	if err != nil {
 		return nil, err
 	}
 	if c.Result != nil {
 		return c.Result(s.readerAt(ctx, rev)), nil
 	}
+
 	return s.readerAt(ctx, rev).readEntry(v, c.Name)
 }
 

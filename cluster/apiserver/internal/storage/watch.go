@@ -35,6 +35,7 @@ func (s *Store) Watch(ctx context.Context, v *kube.View, after kube.Version) ite
 	return func(yield func(Batch, error) bool) {
 		progress := time.NewTicker(progressInterval)
 		defer progress.Stop()
+
 		rev, err := max((after+1).Revision(), 1)-1, s.followed.Wait(ctx, 0)
 		for ; err == nil; err = cmp.Or(err, ctx.Err()) {
 			var next stretch
@@ -42,6 +43,7 @@ func (s *Store) Watch(ctx context.Context, v *kube.View, after kube.Version) ite
 			if err != nil {
 				break
 			}
+
 			for i, step := range next.steps {
 				next.steps[i] = nil
 				events, err := s.eventsOf(ctx, next.feed, step)
@@ -49,18 +51,21 @@ func (s *Store) Watch(ctx context.Context, v *kube.View, after kube.Version) ite
 					return
 				}
 			}
+
 			rev = next.through
 			if next.changed == nil {
 				continue
 			} else if !yield(Batch{Through: max(after, kube.ListVersion(rev))}, nil) {
 				return
 			}
+
 			select {
 			case <-next.changed:
 			case <-progress.C:
 			case <-ctx.Done():
 			}
 		}
+
 		yield(Batch{}, err)
 	}
 }
@@ -78,9 +83,11 @@ func eventsAfter(events []Event, after kube.Version) []Event {
 func (s *Store) eventsOf(ctx context.Context, f *feed, step *step) ([]Event, error) {
 	step.mu.Lock()
 	defer step.mu.Unlock()
+
 	if step.events != nil {
 		return step.events, nil
 	}
+
 	before, after := s.readerAt(ctx, step.rev-1), s.readerAt(ctx, step.rev)
 	events, bytes, known := []Event{}, 0, f.recent.takeBefore(step)
 	for name := range namesOf(f.view, step.keys, before, after) {
@@ -92,26 +99,32 @@ func (s *Store) eventsOf(ctx context.Context, f *feed, step *step) ([]Event, err
 		if err != nil {
 			return nil, err
 		}
+
 		events = appendEvents(events, kube.VersionOf(step.rev, name), old, now)
 		if cmp.Or(now, old) != nil {
 			bytes += 2 * len(cmp.Or(now, old).JSON)
 		}
+
 		known[name] = now
 		if now == nil || len(now.JSON) > maxRecentBytes {
 			delete(known, name)
 		}
 	}
+
 	if err := cmp.Or(before.err, after.err); err != nil {
 		return nil, err
 	}
+
 	f.recent.keepAfter(step, known)
 	slices.SortFunc(events, func(a, b Event) int { return cmp.Compare(a.Version, b.Version) })
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	step.events = events
 	if step.bytes > 0 { // the feed has it
 		f.countBytes(step, bytes)
 	}
+
 	return events, nil
 }
 
@@ -177,6 +190,7 @@ func (s *Store) Each(ctx context.Context, v *kube.View, f func(Event)) error {
 		}
 		f(Event{Version: e.Version, New: e})
 	}
+
 	for batch, err := range s.Watch(ctx, v, kube.ListVersion(rev)) {
 		if err != nil {
 			return err
@@ -185,5 +199,6 @@ func (s *Store) Each(ctx context.Context, v *kube.View, f func(Event)) error {
 			f(ev)
 		}
 	}
+
 	return clusterparts.ErrWatchEnded
 }

@@ -49,6 +49,7 @@ func (s *Server) serveCommand(w http.ResponseWriter, r *http.Request, q *kube.Re
 		TTY:       q.Flag("tty"),
 		Container: q.Query.Get("container"),
 	}
+
 	var options runtime.Object = &corev1.PodAttachOptions{
 		Stdin:     o.Stdin,
 		Stdout:    o.Stdout,
@@ -59,10 +60,12 @@ func (s *Server) serveCommand(w http.ResponseWriter, r *http.Request, q *kube.Re
 	if q.Subresource == "exec" {
 		o.Command, options = q.Query["command"], &o
 	}
+
 	pod, err := s.enterPod(r.Context(), q, options)
 	if err == nil {
 		_, err = findContainer(pod, q)
 	}
+
 	o.Stderr = o.Stderr && !o.TTY // a terminal has one output
 	c := command{o, func(ctx context.Context, opts state.ExecOptions) error { return s.Exec(ctx, pod.Key(), opts) }}
 	switch {
@@ -75,6 +78,7 @@ func (s *Server) serveCommand(w http.ResponseWriter, r *http.Request, q *kube.Re
 	case websocket.IsWebSocketUpgrade(r):
 		return c.serveSocket(w, r)
 	}
+
 	return c.serveSession(w, r)
 }
 
@@ -84,8 +88,10 @@ func (c command) serveSocket(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer s.close()
+
 	inputs := s.inputs(ctx, remotecommand.StreamStdIn, remotecommand.StreamResize)
 	result := s.output(remotecommand.StreamErr)
+
 	o := state.ExecOptions{
 		Container: c.Container,
 		Command:   c.Command,
@@ -97,15 +103,18 @@ func (c command) serveSocket(w http.ResponseWriter, r *http.Request) error {
 	} else {
 		inputs[0].Close()
 	}
+
 	first := result
 	if c.Stderr {
 		o.Stderr = s.output(remotecommand.StreamStdErr)
 		first = o.Stderr
 	}
+
 	if c.Stdout {
 		o.Stdout = s.output(remotecommand.StreamStdOut)
 		first = o.Stdout
 	}
+
 	_, _ = first.Write(nil) // some clients wait for a first message
 	err = c.exec(ctx, o)
 	inputs[0].Close()
@@ -120,10 +129,12 @@ func (c command) serveSession(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer s.close()
+
 	byType := c.awaitStreams(ctx, s)
 	if byType == nil {
 		return nil
 	}
+
 	o := state.ExecOptions{
 		Container: c.Container,
 		Command:   c.Command,
@@ -134,9 +145,11 @@ func (c command) serveSession(w http.ResponseWriter, r *http.Request) error {
 	if c.Stdin {
 		o.Stdin = wholeInput{byType[corev1.StreamTypeStdin], func() bool { return s.hasEnded(ctx) }}
 	}
+
 	if sizes := byType[corev1.StreamTypeResize]; sizes != nil {
 		o.Resize = followSizes(sizes, &s.running)
 	}
+
 	result := byType[corev1.StreamTypeError]
 	running, stop := context.WithCancel(ctx)
 	s.running.Go(func() {
@@ -144,12 +157,15 @@ func (c command) serveSession(w http.ResponseWriter, r *http.Request) error {
 			_, _ = result.Write(nil) // a failure ends the session
 		}
 	})
+
 	err = c.exec(ctx, o)
 	stop()
 	writeResult(result, s.protocol, err)
+
 	for _, stream := range byType {
 		s.endStream(stream)
 	}
+
 	retry.Sleep(ctx, patience)
 	return nil
 }
@@ -164,18 +180,22 @@ func (c command) awaitStreams(ctx context.Context, s *session) map[string]httpst
 		corev1.StreamTypeStderr: c.Stderr,
 		corev1.StreamTypeResize: c.TTY && s.protocol != remotecommand.StreamProtocolV2Name,
 	}
+
 	for maps.DeleteFunc(missing, func(_ string, wanted bool) bool { return !wanted }); len(missing) > 0; {
 		stream := s.acceptStream(ctx)
 		if stream == nil {
 			return nil
 		}
+
 		kind := stream.Headers().Get(corev1.StreamType)
 		if !missing[kind] {
 			return nil
 		}
+
 		byType[kind] = stream
 		delete(missing, kind)
 	}
+
 	return byType
 }
 
@@ -194,8 +214,10 @@ func followSizes(input io.Reader, running *sync.WaitGroup) <-chan workload.Termi
 			}
 			sizes <- size
 		}
+
 		_, _ = io.Copy(io.Discard, input) // it would hold up the command's own
 	})
+
 	return sizes
 }
 
@@ -215,6 +237,7 @@ func writeResult(to io.Writer, protocol string, err error) {
 		status = kube.StatusOf(err)
 		status.Message = err.Error()
 	}
+
 	if strings.HasPrefix(protocol, "v4.") || strings.HasPrefix(protocol, "v5.") {
 		_, _ = to.Write(kube.Encode(status))
 	} else if err != nil {

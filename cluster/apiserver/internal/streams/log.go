@@ -49,6 +49,7 @@ func parseLogQuery(q *kube.Request) (l logQuery, err error) {
 			return l, badRequest("sinceTime is %.40q; must be as in RFC 3339", q.Query.Get("sinceTime"))
 		}
 	}
+
 	l.showsTimes = q.Flag("timestamps")
 	l.onlyNew = tail == 0 && q.Query.Has("tailLines")
 	l.limit = int64(cmp.Or(limit, math.MaxInt64))
@@ -64,15 +65,18 @@ func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, q *kube.Reques
 	if err != nil {
 		return err
 	}
+
 	log, err := s.openLog(r.Context(), q, &l)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+
 	if websocket.IsWebSocketUpgrade(r) {
 		return l.serveSocket(w, r, log)
 	}
 	defer breakOffWith(r.Context(), w)()
+
 	w.Header().Set("Content-Type", "text/plain")
 	w.WriteHeader(http.StatusOK)
 	flush := http.NewResponseController(w).Flush
@@ -84,6 +88,7 @@ func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, q *kube.Reques
 	}), log) != nil {
 		breakOff(w)
 	}
+
 	return nil
 }
 
@@ -94,10 +99,12 @@ func (l *logQuery) serveSocket(w http.ResponseWriter, r *http.Request, log io.Re
 	}
 	defer s.close()
 	defer context.AfterFunc(ctx, func() { log.Close() })()
+
 	s.inputs(ctx)
 	if l.copyLines(s, log) == nil {
 		s.finish(ctx)
 	}
+
 	return nil
 }
 
@@ -106,32 +113,39 @@ func (s *Server) openLog(ctx context.Context, q *kube.Request, l *logQuery) (log
 	if err != nil {
 		return nil, err
 	}
+
 	container, err := findContainer(pod, q)
 	if err != nil {
 		return nil, err
 	}
+
 	exit := lastExit(pod, container.Name)
 	if l.Previous && exit == nil {
 		return nil, badRequest("previous terminated container %q in pod %q not found", container.Name, pod.Name)
 	}
+
 	isStep := slices.ContainsFunc(pod.Init, func(c workload.Container) bool {
 		return c.Name == container.Name && !c.Sidecar
 	})
+
 	if pod.Status.Node == "" || isStep && exit != nil && exit.Code == 0 {
 		l.Follow = false
 	}
+
 	if l.onlyNew { // to a node, a tail of 0 is all
 		l.Tail, l.skipsLine = 1, true
 		if l.Follow {
 			l.skipsLine, err = s.hasLog(ctx, pod.Key(), l.Container)
 		}
 	}
+
 	if err == nil {
 		log, err = s.Logs(ctx, pod.Key(), l.LogOptions)
 	}
 	if err != nil && kube.StatusOf(err).Code == http.StatusInternalServerError { // the fault is the other node's
 		err = unavailable("%v", err)
 	}
+
 	return log, err
 }
 
@@ -173,6 +187,7 @@ func (l *logQuery) copyLines(to io.Writer, log io.Reader) error {
 					out = append(out, stamp...)
 				}
 			}
+
 			if !skips {
 				out = append(out, part...)
 			}
@@ -180,17 +195,20 @@ func (l *logQuery) copyLines(to io.Writer, log io.Reader) error {
 				stamp, skips = stamp[:0], false
 			}
 		}
+
 		if size := min(int64(len(out)), left); size > 0 {
 			if _, err := to.Write(out[:size]); err != nil {
 				return err
 			}
 			left -= size
 		}
+
 		if errors.Is(err, io.EOF) || errors.Is(err, state.ErrPodMoved) { // to the API, that is another pod
 			break
 		} else if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

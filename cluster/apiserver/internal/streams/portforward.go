@@ -47,9 +47,11 @@ func (s *Server) forwardPorts(w http.ResponseWriter, r *http.Request, q *kube.Re
 		}
 		f.ports = append(f.ports, int32(port))
 	}
+
 	if _, err := s.enterPod(r.Context(), q, &corev1.PodPortForwardOptions{Ports: f.ports}); err != nil {
 		return err
 	}
+
 	if !websocket.IsWebSocketUpgrade(r) {
 		ctx, session, err := acceptSession(w, r, forwardProtocol)
 		if err == nil {
@@ -57,18 +59,22 @@ func (s *Server) forwardPorts(w http.ResponseWriter, r *http.Request, q *kube.Re
 		}
 		return err
 	}
+
 	if !slices.Contains(splitList(r.Header.Values(protocolHeader)), tunnelProtocol) {
 		return f.serveChannels(w, r)
 	}
+
 	ctx, socket, err := acceptSocket(w, r, tunnelProtocol)
 	if err != nil {
 		return err
 	}
 	defer socket.close()
+
 	ctx, session, err := tunnelSession(ctx, socket)
 	if err == nil {
 		f.serveSession(ctx, session)
 	}
+
 	return err
 }
 
@@ -81,21 +87,25 @@ func (f forwarder) serveSession(ctx context.Context, s *session) {
 		if data == nil {
 			return
 		}
+
 		id := data.Headers().Get(corev1.PortForwardRequestIDHeader)
 		failure := unpaired[id]
 		if failure == nil {
 			unpaired[id] = data
 			continue
 		}
+
 		delete(unpaired, id)
 		if data.Headers().Get(corev1.StreamType) == corev1.StreamTypeError {
 			data, failure = failure, data
 		}
+
 		port, err := parsePort(data.Headers().Get(corev1.PortHeader))
 		if open.Add(1) > maxForwarded {
 			_, _ = fmt.Fprintf(failure, "at most %d connections are forwarded at once", maxForwarded)
 			return
 		}
+
 		s.running.Go(func() {
 			defer open.Add(-1)
 			if err == nil {
@@ -116,15 +126,18 @@ func (f forwarder) serveChannels(w http.ResponseWriter, r *http.Request) error {
 	if len(f.ports) == 0 || len(f.ports) > maxChannelPorts {
 		return badRequest("ports must have 1 to %d numbers", maxChannelPorts)
 	}
+
 	ctx, s, err := acceptSocket(w, r, channelProtocols...)
 	if err != nil {
 		return err
 	}
 	defer s.close()
+
 	var channels []byte
 	for i := range f.ports {
 		channels = append(channels, byte(2*i))
 	}
+
 	var connections sync.WaitGroup
 	for i, input := range s.inputs(ctx, channels...) {
 		port, data, failure := uint16(f.ports[i]), s.output(channels[i]), s.output(channels[i]+1)
@@ -136,6 +149,7 @@ func (f forwarder) serveChannels(w http.ResponseWriter, r *http.Request) error {
 			}
 		})
 	}
+
 	connections.Wait()
 	s.finish(ctx)
 	return nil
@@ -149,24 +163,28 @@ func (f forwarder) joinPort(
 	if len(f.ports) > 0 && !slices.Contains(f.ports, int32(port)) {
 		return fmt.Errorf("port %d is not among the request's ports", port)
 	}
+
 	pod, err := f.DialPod(ctx, f.pod, port)
 	if err != nil {
 		return err
 	}
 	defer pod.Close()
 	defer context.AfterFunc(ctx, func() { pod.Close() })()
+
 	var inputEnded atomic.Pointer[time.Time]
 	renewDeadline := func() {
 		if ended := inputEnded.Load(); ended != nil {
 			_ = pod.SetReadDeadline(time.Now().Add(min(lastPause, lastAnswer-time.Since(*ended))))
 		}
 	}
+
 	running.Go(func() {
 		if _, err := io.Copy(pod, input); err == nil {
 			inputEnded.Store(new(time.Now()))
 			renewDeadline()
 		}
 	})
+
 	_, _ = io.Copy(writerFunc(func(b []byte) (int, error) { defer renewDeadline(); return output.Write(b) }), pod)
 	return nil
 }

@@ -33,13 +33,16 @@ func (s *Server) serveProxy(w http.ResponseWriter, r *http.Request, q *kube.Requ
 	if !isValid {
 		return badRequest("the name is %.80q; must be NAME, NAME:PORT, http:NAME:PORT or https:NAME:PORT", q.Name)
 	}
+
 	find, options := s.findPodPort, runtime.Object(&corev1.PodProxyOptions{Path: q.Rest})
 	if q.Resource == "services" {
 		find, options = s.findEndpoint, &corev1.ServiceProxyOptions{Path: q.Rest}
 	}
+
 	if err := s.admitOptions(r.Context(), q, options); err != nil {
 		return err
 	}
+
 	to, err := find(r.Context(), q, name, port)
 	if err == nil {
 		err = s.authorizeTarget(r.Context(), q, to)
@@ -47,19 +50,23 @@ func (s *Server) serveProxy(w http.ResponseWriter, r *http.Request, q *kube.Requ
 	if err != nil {
 		return err
 	}
+
 	if q.Rest == "" && q.Verb == "get" && r.Header.Get("Upgrade") == "" { // relative links need the slash
 		w.Header().Set("Location", (&url.URL{Path: q.Path + "/", RawQuery: r.URL.RawQuery}).String())
 		w.WriteHeader(http.StatusMovedPermanently)
 		return nil
 	}
+
 	if len(to.pod.Status.Addrs) == 0 {
 		return unavailable("pod %s has no address", to.pod.Name)
 	}
+
 	conn, err := s.DialPod(r.Context(), to.pod.Key(), to.port)
 	if err != nil {
 		return unavailable("%v", err)
 	}
 	defer conn.Close()
+
 	prefix := strings.TrimSuffix(q.Path, q.Rest)
 	at := mount{prefix: prefix, asked: &url.URL{
 		Scheme: cmp.Or(scheme, "http"), Host: netip.AddrPortFrom(to.pod.Status.Addrs[0], to.port).String(),
@@ -91,6 +98,7 @@ func (m mount) passRequest(w http.ResponseWriter, r *http.Request, pod net.Conn)
 		},
 	}
 	defer breakOffWith(r.Context(), w)()
+
 	defer func() {
 		if p := recover(); p == any(http.ErrAbortHandler) { // the answer has begun, so no Status may follow
 			breakOff(w)
@@ -98,6 +106,7 @@ func (m mount) passRequest(w http.ResponseWriter, r *http.Request, pod net.Conn)
 			panic(p)
 		}
 	}()
+
 	proxy.ServeHTTP(finalAnswer{w}, r)
 	return failure
 }
@@ -119,11 +128,13 @@ func (m mount) rewriteRequest(r *httputil.ProxyRequest) {
 	protocols := slices.DeleteFunc(splitList(h.Values(protocolHeader)), func(p string) bool {
 		return strings.Contains(p, "authorization.k8s.io")
 	})
+
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return !hasAnyPrefix(name, passedHeaders) })
 	h.Del(protocolHeader)
 	if len(protocols) > 0 {
 		h.Set(protocolHeader, strings.Join(protocols, ", "))
 	}
+
 	h.Del("Accept-Encoding") // links are rewritten in plain text
 	h.Set("X-Forwarded-Uri", r.In.URL.EscapedPath())
 }

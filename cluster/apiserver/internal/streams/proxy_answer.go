@@ -38,17 +38,20 @@ func (m mount) rewriteAnswer(r *http.Response) error {
 			return fmt.Errorf("it redirects to %.200q, which is outside it", location)
 		}
 	}
+
 	media, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type"))
 	isWhole := r.StatusCode != http.StatusPartialContent && r.StatusCode != http.StatusSwitchingProtocols &&
 		r.Body != http.NoBody
 	if media != "text/html" || !isWhole || r.Header.Get("Content-Encoding") != "" {
 		return nil
 	}
+
 	text, err := io.ReadAll(io.LimitReader(r.Body, maxRewrittenBytes))
 	if len(text) < maxRewrittenBytes {
 		text, r.ContentLength = m.moveLinks(text), -1
 		r.Header.Del("Content-Length")
 	}
+
 	r.Body = struct {
 		io.Reader
 		io.Closer
@@ -63,6 +66,7 @@ func (m mount) moveLink(link string) (_ string, isOwn bool) {
 		u.Host != m.asked.Host && (u.Port() != "" || u.Hostname() != m.asked.Hostname()) {
 		return "", false
 	}
+
 	moved := path.Clean("/" + u.Path) // its dots may have been escaped
 	if moved != "/" && strings.HasSuffix(u.Path, "/") {
 		moved += "/"
@@ -70,6 +74,7 @@ func (m mount) moveLink(link string) (_ string, isOwn bool) {
 	if !strings.HasPrefix(moved+"/", m.prefix+"/") { // a pod may know where it is shown
 		moved = m.prefix + moved
 	}
+
 	return (&url.URL{
 		Path:     moved,
 		RawPath:  m.prefix + u.RawPath,
@@ -88,6 +93,7 @@ func (m mount) moveLinks(document []byte) (out []byte) {
 		} else if kind != html.StartTagToken && kind != html.SelfClosingTagToken {
 			continue
 		}
+
 		tag, isChanged := tokens.Token(), false
 		for i, a := range tag.Attr {
 			if !slices.Contains(linkAttributes, a.Key) || !hasAnyPrefix(a.Val, []string{"/", "http:", "https:"}) {
@@ -97,6 +103,7 @@ func (m mount) moveLinks(document []byte) (out []byte) {
 				tag.Attr[i].Val, isChanged = moved, true
 			}
 		}
+
 		if isChanged {
 			out = append(out[:start], tag.String()...)
 		}

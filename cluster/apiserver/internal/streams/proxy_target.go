@@ -27,11 +27,13 @@ func (s *Server) findPodPort(ctx context.Context, q *kube.Request, name, port st
 	if err != nil {
 		return t, err
 	}
+
 	for _, p := range t.pod.Ports {
 		if isTCP(p.Protocol) && (port == "" || port == p.Name || port == strconv.Itoa(int(p.Port))) {
 			return target{t.pod, p.Port}, nil
 		}
 	}
+
 	t.port, err = parsePort(cmp.Or(port, "80"))
 	return t, err
 }
@@ -55,17 +57,21 @@ func (s *Server) findEndpoint(ctx context.Context, q *kube.Request, name, port s
 	if err != nil {
 		return t, err
 	}
+
 	i := slices.IndexFunc(service.Ports, func(p clusterparts.ServicePort) bool {
 		return isTCP(p.Protocol) && (port == "" || port == p.Name || port == strconv.Itoa(int(p.Port)))
 	})
+
 	if i < 0 {
 		return t, unavailable("service %q has no TCP port %.40q", name, port)
 	}
+
 	pod, ready := "", 0
 	for _, slice := range service.Slices {
 		k := slices.IndexFunc(slice.Ports, func(p clusterparts.EndpointPort) bool {
 			return p.Name == service.Ports[i].Name && p.Port != 0
 		})
+
 		for _, e := range slice.Endpoints {
 			if k < 0 || !e.Ready || e.Pod == "" {
 				continue
@@ -76,18 +82,22 @@ func (s *Server) findEndpoint(ctx context.Context, q *kube.Request, name, port s
 			}
 		}
 	}
+
 	if ready > 0 {
 		t.pod, err = s.findPod(ctx, q.Namespace, pod)
 	}
+
 	if ready == 0 || apierrors.IsNotFound(err) {
 		return t, unavailable("no endpoints available for service %q", name)
 	} else if err != nil {
 		return t, err
 	}
+
 	if k := slices.Index(t.pod.Status.Ports, t.port); k >= 0 && k < len(t.pod.Ports) {
 		// It is the node's port that stands for the pod's.
 		t.port = t.pod.Ports[k].Port
 	}
+
 	return t, nil
 }
 
@@ -95,6 +105,7 @@ func (s *Server) findService(ctx context.Context, namespace, name string) (*clus
 	if s.Services == nil {
 		return nil, unavailable("this node does not track the endpoints of services")
 	}
+
 	key := namespace + "/" + name
 	for ev, err := range s.Services(ctx) {
 		if err != nil || ev.Op == clusterparts.Put && ev.Key == key {
@@ -103,6 +114,7 @@ func (s *Server) findService(ctx context.Context, namespace, name string) (*clus
 			break
 		}
 	}
+
 	return nil, apierrors.NewNotFound(corev1.Resource("services"), name)
 }
 

@@ -55,14 +55,17 @@ func acceptSession(w http.ResponseWriter, r *http.Request, protocols ...string) 
 	if !httpstream.IsUpgradeRequest(r) || !strings.EqualFold(r.Header.Get("Upgrade"), spdy.HeaderSpdy31) {
 		return nil, nil, badRequest("the request must upgrade to WebSocket or to %s", spdy.HeaderSpdy31)
 	}
+
 	protocol, err := chooseProtocol(r, httpstream.HeaderProtocolVersion, protocols)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	conn, buffered, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		return nil, nil, badRequest("the connection cannot be upgraded: %v", err)
 	}
+
 	const answer = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n%s: %s\r\n\r\n"
 	// The first read fails too.
 	_, _ = fmt.Fprintf(conn, answer, spdy.HeaderSpdy31, httpstream.HeaderProtocolVersion, protocol)
@@ -87,10 +90,12 @@ func startSession(ctx context.Context, below carrier, protocol string) (_ contex
 		}
 		return nil // an error would go to the process's log
 	})
+
 	if err != nil {
 		cancel()
 		return nil, nil, err
 	}
+
 	s.running.Go(func() {
 		select {
 		case <-s.conn.CloseChan():
@@ -100,6 +105,7 @@ func startSession(ctx context.Context, below carrier, protocol string) (_ contex
 		below.Close()
 		s.conn.Close()
 	})
+
 	return ctx, s, nil
 }
 
@@ -114,6 +120,7 @@ func (s *session) acceptStream(ctx context.Context) httpstream.Stream {
 		_ = stream.Reset()
 	case <-ctx.Done():
 	}
+
 	return nil
 }
 

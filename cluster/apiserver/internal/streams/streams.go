@@ -60,16 +60,19 @@ func (s *Server) AddSubresources(pods, services *kube.Type) {
 		Verbs: connect,
 		Kind:  "PodExecOptions",
 	}
+
 	pods.Subresources["attach"] = &kube.Subresource{
 		Serve: withoutPath(s.serveCommand),
 		Verbs: connect,
 		Kind:  "PodAttachOptions",
 	}
+
 	pods.Subresources["portforward"] = &kube.Subresource{
 		Serve: withoutPath(s.forwardPorts),
 		Verbs: connect,
 		Kind:  "PodPortForwardOptions",
 	}
+
 	pods.Subresources["proxy"] = &kube.Subresource{Serve: s.serveProxy, Verbs: all, Kind: "PodProxyOptions"}
 	services.Subresources["proxy"] = &kube.Subresource{Serve: s.serveProxy, Verbs: all, Kind: "ServiceProxyOptions"}
 }
@@ -139,11 +142,13 @@ func chooseProtocol(r *http.Request, header string, known []string) (string, err
 	if len(offered) == 0 {
 		offered = []string{""}
 	}
+
 	for _, protocol := range offered {
 		if slices.Contains(known, protocol) {
 			return protocol, nil
 		}
 	}
+
 	return "", badRequest("%s must have one of %q", header, known)
 }
 
@@ -160,6 +165,7 @@ func breakOffWith(ctx context.Context, w http.ResponseWriter) (finish func()) {
 		breakOff(w)
 		_ = http.NewResponseController(w).SetReadDeadline(time.Unix(1, 0))
 	})
+
 	return func() {
 		if !stop() {
 			<-done // w must not be used after its handler

@@ -39,6 +39,7 @@ func FuzzLinksStayBelowThePrefix(f *testing.F) {
 	} {
 		f.Add(link)
 	}
+
 	m := mount{prefix: "/p/proxy", asked: &url.URL{Scheme: "http", Host: "127.0.0.1:80", Path: "/dir/"}}
 	f.Fuzz(func(t *testing.T, link string) {
 		m.moveLinks([]byte(link))

@@ -36,14 +36,17 @@ func acceptSocket(w http.ResponseWriter, r *http.Request, protocols ...string) (
 	if err != nil {
 		return nil, nil, err
 	}
+
 	upgrader := websocket.Upgrader{
 		Error:       func(http.ResponseWriter, *http.Request, int, error) {},
 		CheckOrigin: func(*http.Request) bool { return true }, // Kubernetes' clients send any
 	}
+
 	conn, err := upgrader.Upgrade(w, r, http.Header{protocolHeader: {protocol}})
 	if err != nil {
 		return nil, nil, badRequest("%v", err)
 	}
+
 	ctx, cancel := context.WithCancel(r.Context())
 	s := &socket{
 		conn:     conn,
@@ -51,6 +54,7 @@ func acceptSocket(w http.ResponseWriter, r *http.Request, protocols ...string) (
 		cancel:   cancel,
 		turn:     make(chan struct{}, 1),
 	}
+
 	pings := make(chan string, 1)
 	conn.SetPingHandler(func(data string) error { // the default one fails the connection of a client that reads slowly
 		select {
@@ -59,6 +63,7 @@ func acceptSocket(w http.ResponseWriter, r *http.Request, protocols ...string) (
 		}
 		return nil
 	})
+
 	s.running.Go(func() { s.sendPongs(ctx, pings) })
 	s.running.Go(func() { <-ctx.Done(); conn.Close() })
 	return ctx, s, nil
@@ -73,6 +78,7 @@ func (s *socket) sendPongs(ctx context.Context, pings <-chan string) {
 		case <-ctx.Done():
 			return
 		}
+
 		err := s.conn.WriteControl(websocket.PongMessage, []byte(data), time.Time{})
 		if err != nil && !errors.Is(err, websocket.ErrCloseSent) {
 			s.cancel()
@@ -103,11 +109,14 @@ func (s *socket) send(message, data []byte) (int, error) {
 	} else {
 		message = append(message, data...)
 	}
+
 	s.turn <- struct{}{}
 	defer func() { <-s.turn }()
+
 	if err := s.conn.WriteMessage(kind, message); err != nil {
 		return 0, err
 	}
+
 	return len(data), nil
 }
 
@@ -126,11 +135,13 @@ func (s *socket) inputs(ctx context.Context, channels ...byte) (readers []io.Rea
 		readers, writers[channel] = append(readers, r), w
 		context.AfterFunc(ctx, func() { w.CloseWithError(io.ErrUnexpectedEOF) })
 	}
+
 	s.running.Go(func() {
 		defer s.cancel()
 		for buffer := make([]byte, 32<<10); s.passMessage(writers, buffer) == nil; {
 		}
 	})
+
 	return readers
 }
 
@@ -139,13 +150,16 @@ func (s *socket) passMessage(to map[byte]*io.PipeWriter, buffer []byte) error {
 	if err != nil {
 		return err
 	}
+
 	if n, _ := io.ReadFull(message, buffer[:1]); n == 0 { // a broken connection also fails the next message
 		return nil
 	}
+
 	channel := buffer[0]
 	if s.isBase64 {
 		channel, message = channel-'0', base64.NewDecoder(base64.StdEncoding, message)
 	}
+
 	if channel == closeChannel {
 		if _, err = io.ReadFull(message, buffer[:1]); err == nil && to[buffer[0]] != nil {
 			to[buffer[0]].Close()
@@ -155,5 +169,6 @@ func (s *socket) passMessage(to map[byte]*io.PipeWriter, buffer []byte) error {
 			return nil
 		}
 	}
+
 	return err
 }

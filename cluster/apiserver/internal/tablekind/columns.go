@@ -28,11 +28,13 @@ func scalarsOf(t reflect.Type) (all []scalar) {
 	} else if s.Properties == nil {
 		return nil
 	}
+
 	for _, m := range membersOf(t, nil) {
 		if isScalar(m.schema) {
 			all = append(all, scalar{m, []string{"spec", m.name}})
 		}
 	}
+
 	return all
 }
 
@@ -48,6 +50,7 @@ func (s scalar) valueIn(o *kube.Object) any {
 	case s.schema.Type == "boolean":
 		return false
 	}
+
 	return 0
 }
 
@@ -58,6 +61,7 @@ func addColumns(t *kube.Type, rows Rows) {
 		t.Columns = append(t.Columns, metav1.TableColumnDefinition{Name: "Ready", Type: "string"},
 			metav1.TableColumnDefinition{Name: "State", Type: "string"})
 	}
+
 	for i, s := range scalars {
 		t.Columns = append(t.Columns, metav1.TableColumnDefinition{
 			Name:     s.name,
@@ -65,6 +69,7 @@ func addColumns(t *kube.Type, rows Rows) {
 			Priority: int32(min(i/narrowColumns, 1)),
 		})
 	}
+
 	t.Columns = append(t.Columns, metav1.TableColumnDefinition{Name: "Age", Type: "string"})
 	t.Cells = func(o *kube.Object) []any {
 		cells := []any{o.GetName()}
@@ -77,6 +82,7 @@ func addColumns(t *kube.Type, rows Rows) {
 		}
 		return append(cells, metatable.ConvertToHumanReadableDateType(o.GetCreationTimestamp()))
 	}
+
 	t.Fields = func(o *kube.Object) map[string]string {
 		values := make(map[string]string, len(scalars))
 		for _, s := range scalars {

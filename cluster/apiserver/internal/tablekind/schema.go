@@ -40,6 +40,7 @@ func schemaOf(t reflect.Type, outer []reflect.Type) props {
 	case zero.CanFloat(), t == reflect.TypeFor[json.Number]():
 		return props{Type: "number"}
 	}
+
 	outer = append(outer, t)
 	switch t.Kind() {
 	case reflect.Bool:
@@ -72,6 +73,7 @@ func schemaOf(t reflect.Type, outer []reflect.Type) props {
 		}
 		return s
 	}
+
 	return anything
 }
 
@@ -103,6 +105,7 @@ func membersOf(t reflect.Type, outer []reflect.Type) (all []member) {
 			}
 		}
 	}
+
 	return all
 }
 

@@ -66,12 +66,14 @@ func Complete(t *kube.Type, rows Rows, log *slog.Logger) {
 		})
 		prefixes, t.Prepare = append(prefixes, rows.StatusPrefix+rows.Prefix), keepStatus
 	}
+
 	t.Schema = kube.Encode(schemaOf(reflect.StructOf(members), nil))
 	v := &view{Rows: rows, t: t, log: log, object: reflect.StructOf(append(members,
 		reflect.StructField{Name: "APIVersion", Type: reflect.TypeFor[string](), Tag: `json:"apiVersion"`},
 		reflect.StructField{Name: "Kind", Type: reflect.TypeFor[string](), Tag: `json:"kind"`},
 		reflect.StructField{Name: "Metadata", Type: reflect.TypeFor[metav1.ObjectMeta](), Tag: `json:"metadata"`},
 	))}
+
 	t.View = &kube.View{
 		Name:     rows.Prefix,
 		Prefixes: prefixes,
@@ -79,6 +81,7 @@ func Complete(t *kube.Type, rows Rows, log *slog.Logger) {
 		Read:     v.readObject,
 		Write:    v.writeObject,
 	}
+
 	t.Normalize, t.HasGeneration = v.normalizeObject, true
 	addColumns(t, rows)
 }
@@ -97,10 +100,12 @@ func (v *view) normalizeObject(o *kube.Object) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	data, err := json.Marshal(value)
 	if err != nil {
 		return nil, err
 	}
+
 	normal, err := kube.Decode(data)
 	o.Object = normal.Object
 	return unknown, err
@@ -116,6 +121,7 @@ func (v *view) namesOfKey(r kube.Reader, key string) []kube.Name {
 			names[i].Namespace = cmp.Or(name.Namespace, metav1.NamespaceDefault)
 		}
 	}
+
 	return names
 }
 
@@ -139,6 +145,7 @@ func (v *view) readObject(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	if !found {
 		return nil, nil
 	}
+
 	var spec json.RawMessage
 	if err := retry.CatchPanic(func() (err error) {
 		value := reflect.New(v.Type).Interface()
@@ -150,14 +157,17 @@ func (v *view) readObject(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 		v.reportHidden(row.Key, err)
 		return nil, nil
 	}
+
 	side, members := storage.ReadSide(r, row, name), v.t.Empty().Object
 	// In a dry run the row has no version.
 	side.Metadata.Generation = cmp.Or(int64(row.Version), side.Metadata.Generation)
 	var statusRevision raftstore.Revision
+
 	members["spec"] = spec
 	if v.StatusPrefix != "" {
 		members["status"], statusRevision = v.readStatus(r, row)
 	}
+
 	return kube.NewEntry(&side.Metadata, max(row.Mod, side.Revision, statusRevision), kube.Encode(members)), nil
 }
 
@@ -183,6 +193,7 @@ func (v *view) writeObject(tx *raftstore.Tx, c *kube.Change) error {
 	if found && c.Old == nil { // one that does not decode
 		return apierrors.NewAlreadyExists(v.t.GroupResource(), c.Name.Name)
 	}
+
 	key := cmp.Or(row.Key, v.Prefix+c.Name.String())
 	if v.StatusPrefix != "" && !c.Remove && c.New.GetDeletionTimestamp() != nil {
 		s, _ := v.findStatus(kube.TxReader{Tx: tx}, row)
@@ -190,11 +201,13 @@ func (v *view) writeObject(tx *raftstore.Tx, c *kube.Change) error {
 			return err
 		}
 	}
+
 	if c.Remove {
 		tx.Delete(storage.SidePrefix + key)
 	} else {
 		storage.Side{Metadata: *kube.MetaOf(c.New)}.PutTx(tx, key)
 	}
+
 	err := v.writeRow(tx, strings.TrimPrefix(key, v.Prefix), c)
 	if err != nil && len(kube.FieldErrors(err)) == 0 {
 		return c.Forbid("%w", err) // it is Admit's: one of the store fails the transaction by itself
@@ -203,6 +216,7 @@ func (v *view) writeObject(tx *raftstore.Tx, c *kube.Change) error {
 		// Whose fields the object lacks.
 		return &clusterparts.FieldError{Path: "spec", Reason: "gives no valid set: " + err.Error()}
 	}
+
 	return err
 }
 
@@ -210,16 +224,19 @@ func (v *view) writeRow(tx *raftstore.Tx, key string, c *kube.Change) error {
 	if c.Remove {
 		return v.Delete(tx, key)
 	}
+
 	value, err := v.decodeSpec(c.New)
 	if err != nil {
 		return err
 	} else if c.Old == nil {
 		return v.Create(tx, key, value.Interface())
 	}
+
 	old, err := v.decodeSpec(c.Old)
 	if err != nil || reflect.DeepEqual(old.Interface(), value.Interface()) {
 		return err
 	}
+
 	return v.Update(tx, key, func(stored any) { copyChanges(reflect.ValueOf(stored).Elem(), old.Elem(), value.Elem()) })
 }
 

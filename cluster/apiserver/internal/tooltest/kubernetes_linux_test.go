@@ -36,6 +36,7 @@ func startKubernetes(t *testing.T) *shell {
 	const running = `{"status": {"phase": "Running", "podIP": "10.1.0.1", "conditions": [{"type": "Ready", "status": "True"}]}}`
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
+
 	wg.Go(func() {
 		for retry.Sleep(t.Context(), 300*time.Millisecond) {
 			list, err := pods.List(t.Context(), metav1.ListOptions{FieldSelector: "status.phase=Pending"})
@@ -45,6 +46,7 @@ func startKubernetes(t *testing.T) *shell {
 			}
 		}
 	})
+
 	return s
 }
 
@@ -56,6 +58,7 @@ func readFields(s *shell) map[string]string {
 	const get = "$ kubectl get " + comparedKinds + " -l app 2>/dev/null "
 	var list unstructured.UnstructuredList
 	must(s.t, list.UnmarshalJSON([]byte(s.check(get+"-o json --show-managed-fields"))))
+
 	values := map[string]string{}
 	for _, o := range list.Items {
 		name := o.GetName()
@@ -64,10 +67,12 @@ func readFields(s *shell) map[string]string {
 		}
 		addFields(values, o.GetKind()+"/"+name, o.Object)
 	}
+
 	for _, table := range regexp.MustCompile(`(?m)^(NAME .*)\n(\w+)`).FindAllStringSubmatch(s.check(get+"-o wide"),
 		-1) {
 		values["columns/"+table[2]] = strings.Join(strings.Fields(table[1]), " ")
 	}
+
 	return values
 }
 
@@ -76,11 +81,13 @@ func addFields(values map[string]string, path string, value any) {
 	for name, member := range members {
 		addFields(values, path+"."+name, member)
 	}
+
 	items, _ := value.([]any)
 	for i, item := range items {
 		keys, _ := item.(map[string]any) // conditions and managers are in no order
 		addFields(values, fmt.Sprint(path, ".", cmp.Or[any](keys["manager"], keys["type"], i)), item)
 	}
+
 	if len(members)+len(items) == 0 {
 		values[path] = fmt.Sprintf("%#v", value)
 	}
@@ -93,15 +100,18 @@ func TestAsKubernetes(t *testing.T) {
 		s.runScript("both")
 		theirs = readFields(s)
 	})
+
 	if t.Failed() {
 		return
 	}
+
 	s, _ := startCluster(t)
 	s.runScript("both")
 	ours = readFields(s)
 
 	listed, err := os.ReadFile("testdata/differences")
 	must(t, err)
+
 	mayDiffer := regexp.MustCompile(strings.Join(regexp.MustCompile(`(?m)^[^#\n].*`).FindAllString(string(listed), -1),
 		"|"))
 	all, same := labels.Merge(ours, theirs), 0
@@ -112,5 +122,6 @@ func TestAsKubernetes(t *testing.T) {
 			t.Errorf("%s is %s; in Kubernetes %s", path, cmp.Or(ours[path], "missing"), cmp.Or(theirs[path], "missing"))
 		}
 	}
+
 	t.Logf("%d of %d fields are the same", same, len(all))
 }

@@ -28,6 +28,7 @@ func TestMain(m *testing.M) {
 	var code int
 	var err error
 	flag.Parse()
+
 	if *tools == "" {
 		code = m.Run()
 	} else if os.Getenv(isolatedEnv) == "" {
@@ -35,10 +36,12 @@ func TestMain(m *testing.M) {
 	} else if err = netns.Loopback(); err == nil {
 		code = m.Run()
 	}
+
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "FAIL:", err)
 		code = 1
 	}
+
 	os.Exit(code)
 }
 
@@ -60,6 +63,7 @@ func newShell(t *testing.T) *shell {
 	if *tools == "" {
 		t.Skip("nightly: it needs -tools")
 	}
+
 	home := t.TempDir()
 	must(t, os.CopyFS(home, os.DirFS("testdata")))
 	return &shell{
@@ -101,10 +105,12 @@ func (s *shell) check(line string, patterns ...string) string {
 		ctx, cancel := context.WithTimeout(s.t.Context(), *patience)
 		out, err := s.command(ctx, line[2:]).CombinedOutput()
 		cancel()
+
 		words := strings.Join(strings.Fields(string(out)), " ")
 		missed := slices.DeleteFunc(slices.Clone(patterns), func(p string) bool {
 			return regexp.MustCompile(p).MatchString(words)
 		})
+
 		if (err != nil) == (line[0] == '!') && len(missed) == 0 {
 			s.t.Logf("ok %s", line)
 			return string(out)

@@ -36,6 +36,7 @@ func startCluster(t *testing.T) (*shell, *cluster.Node) {
 		RunImage: pretend,
 		Open:     func(*cluster.Node) (cluster.Attachment, error) { return cluster.Attachment{}, nil },
 	}
+
 	nodes, err := cluster.Local(t.Context(), cluster.LocalConfig{Node: cluster.Config{
 		Run:       cluster.Processes{EndWithNode: true}.Run,
 		Probe:     func(context.Context, cluster.Running) error { return nil },
@@ -44,16 +45,20 @@ func startCluster(t *testing.T) (*shell, *cluster.Node) {
 		Addons:    []cluster.Addon{images, podtoken.Addon(), loadbalancer.Addon(balancer)},
 		Failover:  time.Minute,
 	}})
+
 	must(t, err)
 	t.Cleanup(func() { nodes.Close() })
+
 	node := nodes.Node("n1")
 	server, err := apiserver.Open(apiserver.Config{
 		Node:   node,
 		Listen: "127.0.0.1:0",
 		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	})
+
 	must(t, err)
 	t.Cleanup(func() { server.Close() })
+
 	must(t, server.WaitReady(t.Context()))
 	kubeconfig, err := server.Kubeconfig(t.Context(), apiserver.User{Name: "admin", Groups: []string{"system:masters"}},
 		24*time.Hour)
@@ -91,6 +96,7 @@ func TestSetFromGo(t *testing.T) {
 	set := workload.Set{Replicas: 2, Pod: workload.Pod{Command: []string{"sleep", "3600"}, Data: []byte(data)}}
 	_, err := node.Sets.Put(t.Context(), key, set)
 	must(t, err)
+
 	expectRow := func(variable string) {
 		t.Helper()
 		row, err := node.Sets.Get(t.Context(), key)
@@ -99,6 +105,7 @@ func TestSetFromGo(t *testing.T) {
 			t.Errorf("the row is %+v, %v", got, err)
 		}
 	}
+
 	s.check("~ kubectl get deploy game", "game 2/2 2 2")
 	s.check("$ kubectl scale deploy/game --replicas=3")
 	expectRow("")
@@ -116,10 +123,12 @@ func TestCharts(t *testing.T) {
 	if *charts == "" {
 		t.Skip("it needs -charts")
 	}
+
 	found, err := filepath.Glob(filepath.Join(*charts, "*", "Chart.yaml"))
 	if len(found) == 0 {
 		t.Fatal("there are no charts:", err)
 	}
+
 	for _, file := range found {
 		chart, err := filepath.Abs(filepath.Dir(file))
 		must(t, err)

@@ -52,6 +52,7 @@ func (a *Admission) Install(all kube.Catalog) {
 	a.completeType(validating)
 	a.mutating, a.validating = a.followHooks(mutating.View), a.followHooks(validating.View)
 	a.namespaces, a.ownMutations = all.Kind("", "Namespace").View, a.Registry.Mutate
+
 	a.Registry.Mutate = append(a.Registry.Mutate, forChanges(a.mutateRequest))
 	a.Registry.Validate = append(a.Registry.Validate, forChanges(a.validateRequest))
 	for _, t := range all {
@@ -68,6 +69,7 @@ func forChanges(admit func(context.Context, *Request) error) func(context.Contex
 		if sub := c.Type.Subresources[c.Subresource]; c.User.Name == "" || sub != nil && sub.Posted != nil {
 			return nil // the server's own, or admitted when it was posted
 		}
+
 		r := &Request{
 			Options:   c.Options,
 			Operation: admissionv1.Update,
@@ -77,11 +79,13 @@ func forChanges(admit func(context.Context, *Request) error) func(context.Contex
 			New:       c.New,
 			change:    c,
 		}
+
 		if c.Delete != nil {
 			r.Operation, r.New = admissionv1.Delete, nil
 		} else if c.Old == nil {
 			r.Operation = admissionv1.Create
 		}
+
 		return admit(ctx, r)
 	}
 }
@@ -103,6 +107,7 @@ func (a *Admission) guardAnswer(t, posted *kube.Type) {
 		if err := a.admitRequest(ctx, r); err != nil {
 			return nil, err
 		}
+
 		return answer(ctx, q, o, opts)
 	}
 }
@@ -145,6 +150,7 @@ func (a *Admission) askMutating(ctx context.Context, r *Request) error {
 	if err != nil || len(hooks) == 0 {
 		return err
 	}
+
 	isPatched, left := false, map[*hook]*kube.Object{} // as those who may be asked again have left it
 	for _, h := range hooks {
 		result, err := a.askHook(ctx, h, r, true)
@@ -156,6 +162,7 @@ func (a *Admission) askMutating(ctx context.Context, r *Request) error {
 			left[h] = r.New.DeepCopy()
 		}
 	}
+
 	if isPatched && r.change != nil { // a container that was added gets its token too
 		for _, mutate := range a.ownMutations {
 			if err := mutate(ctx, r.change); err != nil {
@@ -164,6 +171,7 @@ func (a *Admission) askMutating(ctx context.Context, r *Request) error {
 		}
 		r.New = r.change.New
 	}
+
 	for _, h := range hooks {
 		if left[h] != nil && !reflect.DeepEqual(left[h], r.New) {
 			if _, err := a.askHook(ctx, h, r, true); err != nil {
@@ -171,6 +179,7 @@ func (a *Admission) askMutating(ctx context.Context, r *Request) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -178,10 +187,12 @@ func (a *Admission) validateRequest(ctx context.Context, r *Request) error {
 	if r.isExempt() {
 		return nil
 	}
+
 	hooks, err := a.validating(ctx)
 	if err != nil || len(hooks) == 0 {
 		return err
 	}
+
 	var wg sync.WaitGroup
 	errs := make([]error, len(hooks))
 	for i, h := range hooks {
@@ -189,6 +200,7 @@ func (a *Admission) validateRequest(ctx context.Context, r *Request) error {
 			errs[i] = retry.CatchPanic(func() error { _, err := a.askHook(ctx, h, r, false); return err })
 		})
 	}
+
 	wg.Wait()
 	return cmp.Or(errs...)
 }
@@ -198,15 +210,19 @@ func (r *Request) Replace(o *kube.Object) error {
 	if r.Operation == admissionv1.Delete || r.Operation == admissionv1.Connect {
 		return fmt.Errorf("a %s cannot be changed", r.Operation)
 	}
+
 	t := cmp.Or(r.posted, r.Type)
 	o.SetGroupVersionKind(t.GroupVersionKind)
+
 	unknown, err := t.Normalize(o)
 	if err = cmp.Or(err, kube.CheckDepth(o.Object)); err != nil {
 		return err
 	}
+
 	for _, path := range unknown {
 		r.Warnings.Addf("admission has added the unknown field %q, which is dropped", path)
 	}
+
 	r.New.Object = o.Object
 	return nil
 }

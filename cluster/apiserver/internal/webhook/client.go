@@ -53,22 +53,27 @@ type transportKey struct {
 func (c *Client) Post(ctx context.Context, to Endpoint, timeout time.Duration, review, answer any) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	transport, err1 := c.findTransport(transportKey{string(to.CABundle), to.Service != nil})
 	r, err2 := http.NewRequestWithContext(ctx, http.MethodPost, urlOf(to), bytes.NewReader(kube.Encode(review)))
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
+
 	r.URL.RawQuery = "timeout=" + timeout.String()
 	// The empty key is not sent. It makes the transport try again if the webhook has just closed an idle connection.
 	r.Header = http.Header{"Content-Type": {"application/json"}, "Accept": {"application/json"}, "Idempotency-Key": nil}
+
 	response, err := transport.RoundTrip(r)
 	if err == nil {
 		defer response.Body.Close()
 		err = decodeAnswer(response, answer)
 	}
+
 	if err != nil {
 		return fmt.Errorf("posting to %s: %w", r.URL, err)
 	}
+
 	return nil
 }
 
@@ -76,12 +81,14 @@ func decodeAnswer(response *http.Response, into any) error {
 	if response.StatusCode/100 != 2 {
 		return fmt.Errorf("the answer has status %d", response.StatusCode)
 	}
+
 	data, err := io.ReadAll(io.LimitReader(response.Body, maxAnswerBytes+1))
 	if err != nil {
 		return err
 	} else if len(data) > maxAnswerBytes {
 		return fmt.Errorf("the answer has more than %d bytes", maxAnswerBytes)
 	}
+
 	return kjson.UnmarshalCaseSensitivePreserveInts(data, into)
 }
 
@@ -96,24 +103,30 @@ func urlOf(e Endpoint) string {
 func (c *Client) findTransport(key transportKey) (*http.Transport, error) {
 	var replaced map[transportKey]*http.Transport
 	defer func() { closeTransports(replaced) }()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if t := c.transports[key]; t != nil {
 		return t, nil
 	}
+
 	dial, config := c.DialURL, &tls.Config{MinVersion: tls.VersionTLS12}
 	if key.isService {
 		dial = c.DialService
 	}
+
 	if key.authorities != "" {
 		config.RootCAs = x509.NewCertPool()
 		if !config.RootCAs.AppendCertsFromPEM([]byte(key.authorities)) {
 			return nil, errors.New("its caBundle has no certificate in PEM")
 		}
 	}
+
 	if c.transports == nil || len(c.transports) == maxTransports { // most are of authorities that were rotated
 		replaced, c.transports = c.transports, map[transportKey]*http.Transport{}
 	}
+
 	c.transports[key] = &http.Transport{
 		TLSClientConfig:        config,
 		TLSHandshakeTimeout:    MaxTimeout,
@@ -126,6 +139,7 @@ func (c *Client) findTransport(key transportKey) (*http.Transport, error) {
 			return dial(ctx, network, address)
 		},
 	}
+
 	return c.transports[key], nil
 }
 
@@ -169,8 +183,10 @@ func ValidateEndpoint(e Endpoint, path *field.Path) field.ErrorList {
 	case s.Path != nil && *s.Path != "" && !strings.HasPrefix(*s.Path, "/"):
 		fault = field.Invalid(path.Child("service", "path"), *s.Path, `must begin with "/"`)
 	}
+
 	if fault == nil {
 		return nil
 	}
+
 	return field.ErrorList{fault}
 }

@@ -40,6 +40,7 @@ func (a *Admission) completeType(t *kube.Type) {
 				a.validateConditions(h.MatchConditions, path.Child("matchConditions"))...)
 			a.warnOfLimits(&h, c.Warnings)
 		}
+
 		return errs
 	}
 }
@@ -61,14 +62,17 @@ func validateHook(h *registration.MutatingWebhook, path *field.Path) field.Error
 	if len(apivalidation.NameIsDNSSubdomain(h.Name, false)) > 0 || strings.Count(h.Name, ".") < 2 {
 		errs = append(errs, field.Invalid(path.Child("name"), h.Name, "must be a domain name of at least three labels"))
 	}
+
 	if seconds := *h.TimeoutSeconds; seconds < 1 || float64(seconds) > MaxTimeout.Seconds() {
 		errs = append(errs, field.Invalid(path.Child("timeoutSeconds"), seconds,
 			fmt.Sprint("must be from 1 to ", MaxTimeout.Seconds())))
 	}
+
 	if ReviewVersion(h.AdmissionReviewVersions) == "" {
 		errs = append(errs, field.Invalid(path.Child("admissionReviewVersions"), h.AdmissionReviewVersions,
 			"must have v1 or v1beta1"))
 	}
+
 	for i, rule := range h.Rules {
 		path := path.Child("rules").Index(i)
 		if min(len(rule.Operations), len(rule.APIGroups), len(rule.APIVersions), len(rule.Resources)) == 0 {
@@ -80,6 +84,7 @@ func validateHook(h *registration.MutatingWebhook, path *field.Path) field.Error
 				"DELETE", "UPDATE")...)
 		}
 	}
+
 	return errs
 }
 
@@ -96,6 +101,7 @@ func (a *Admission) validateConditions(all []registration.MatchCondition, path *
 	if len(all) > maxConditions {
 		return field.ErrorList{field.TooMany(path, len(all), maxConditions)}
 	}
+
 	for i, c := range all {
 		errs = append(errs, metavalidation.ValidateLabelName(c.Name, path.Index(i).Child("name"))...)
 		if slices.ContainsFunc(all[:i], func(other registration.MatchCondition) bool { return other.Name == c.Name }) {
@@ -107,6 +113,7 @@ func (a *Admission) validateConditions(all []registration.MatchCondition, path *
 			}
 		}
 	}
+
 	return errs
 }
 
@@ -140,6 +147,7 @@ func (a *Admission) followHooks(v *kube.View) func(context.Context) ([]*hook, er
 				hooks, err = append(hooks, h), cmp.Or(err, invalid)
 			}
 		}
+
 		return hooks, err
 	}, v)
 }
@@ -148,14 +156,17 @@ func (a *Admission) compileHook(spec registration.MutatingWebhook) (*hook, error
 	namespaces, err1 := metav1.LabelSelectorAsSelector(spec.NamespaceSelector)
 	objects, err2 := metav1.LabelSelectorAsSelector(spec.ObjectSelector)
 	h := &hook{MutatingWebhook: spec, namespaces: namespaces, objects: objects}
+
 	var expressions []string
 	for _, c := range spec.MatchConditions {
 		expressions = append(expressions, c.Expression)
 	}
+
 	if expressions != nil && a.Rules != nil {
 		h.conditions = sync.OnceValues(func() (rules.Conditions, error) {
 			return a.Rules.CompileConditions(expressions...)
 		})
 	}
+
 	return h, cmp.Or(err1, err2)
 }

@@ -32,12 +32,14 @@ func (a *Admission) matchVersion(ctx context.Context, h *hook, r *Request) (*kub
 	} else if *h.MatchPolicy == admissionregistrationv1.Exact {
 		return nil, nil
 	}
+
 	catalog, err := a.Registry.Catalog(ctx)
 	for _, t := range catalog {
 		if (t.View == r.Type.View || t.Group == r.Type.Group) && t.Plural == r.Type.Plural && h.hasRule(r, t) {
 			return t, nil
 		}
 	}
+
 	return nil, err
 }
 
@@ -71,6 +73,7 @@ func (a *Admission) selectsNamespace(ctx context.Context, h *hook, r *Request) (
 	if h.namespaces.Empty() || !isNamespace && !r.Type.Namespaced {
 		return true, nil
 	}
+
 	name, set := r.Name.Namespace, labels.Set(nil)
 	if isNamespace {
 		name, set = r.Name.Name, cmp.Or(r.New, r.Old).GetLabels()
@@ -84,6 +87,7 @@ func (a *Admission) selectsNamespace(ctx context.Context, h *hook, r *Request) (
 	} else if e != nil {
 		set = e.Meta.Labels
 	}
+
 	return h.namespaces.Matches(labels.Merge(set, labels.Set{corev1.LabelMetadataName: name})), nil
 }
 
@@ -91,11 +95,13 @@ func (h *hook) meetsConditions(ctx context.Context, review *admissionv1.Admissio
 	if h.conditions == nil {
 		return true, nil
 	}
+
 	conditions, err1 := h.conditions()
 	o, err2 := kube.Decode(kube.Encode(review))
 	if err := cmp.Or(err1, err2); err != nil {
 		return false, err
 	}
+
 	return conditions(ctx, map[string]any{
 		"object":    o.Object["object"],
 		"oldObject": o.Object["oldObject"],

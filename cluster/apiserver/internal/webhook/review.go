@@ -42,38 +42,46 @@ func (a *Admission) askHook(ctx context.Context, h *hook, r *Request, isMutating
 	if t == nil {
 		return skipped, err
 	}
+
 	review, err := r.newReview(ctx, t)
 	if err != nil {
 		return skipped, err
 	}
+
 	if isMet, err := h.meetsConditions(ctx, review); err != nil {
 		return skipped, a.applyFailurePolicy(ctx, h, r, fmt.Errorf("matchConditions: %w", err))
 	} else if !isMet {
 		return skipped, nil
 	}
+
 	answer, err := a.postReview(ctx, h, review, isMutating)
 	if err != nil {
 		return allowed, a.applyFailurePolicy(ctx, h, r, err)
 	}
+
 	for _, text := range answer.Warnings {
 		r.Warnings.Addf("%s", text)
 	}
+
 	if !answer.Allowed {
 		return skipped, denialOf(h, *cmp.Or(answer.Result, &metav1.Status{}))
 	} else if len(answer.Patch) == 0 {
 		return allowed, nil
 	}
+
 	o, err := applyPatch(review.Object.Raw, answer.Patch)
 	if err == nil && o == nil {
 		return allowed, nil
 	} else if err == nil {
 		err = r.takeShown(ctx, t, o)
 	}
+
 	if err != nil {
 		reason, _, _ := strings.Cut(err.Error(), "\n")
 		return skipped, apierrors.NewInternalError(fmt.Errorf("the patch of webhook %q does not apply: %.1000s",
 			h.Name, reason))
 	}
+
 	return patched, nil
 }
 
@@ -105,6 +113,7 @@ func (a *Admission) postReview(
 		TypeMeta: metav1.TypeMeta{Kind: "AdmissionReview", APIVersion: admissionv1.GroupName + "/" + version},
 		Request:  request,
 	}
+
 	var got admissionv1.AdmissionReview
 	err := a.Client.Post(ctx, h.ClientConfig, time.Duration(*h.TimeoutSeconds)*time.Second, sent, &got)
 	switch answer, isStrict := got.Response, version == "v1"; {
@@ -119,6 +128,7 @@ func (a *Admission) postReview(
 		(answer.PatchType == nil || *answer.PatchType != admissionv1.PatchTypeJSONPatch):
 		return nil, errors.New("the patchType must be JSONPatch")
 	}
+
 	return got.Response, nil
 }
 
@@ -134,6 +144,7 @@ func applyPatch(data, patch []byte) (o *kube.Object, err error) {
 		case data == nil:
 			return errors.New("a DELETE cannot be changed")
 		}
+
 		data, err = operations.ApplyWithOptions(data, &jsonpatch.ApplyOptions{
 			SupportNegativeIndices:   true,
 			AccumulatedCopySizeLimit: maxCopiedBytes,
@@ -141,8 +152,10 @@ func applyPatch(data, patch []byte) (o *kube.Object, err error) {
 		if err == nil {
 			o, err = kube.Decode(data)
 		}
+
 		return err
 	})
+
 	return o, err
 }
 
@@ -155,6 +168,7 @@ func (r *Request) newReview(ctx context.Context, t *kube.Type) (*admissionv1.Adm
 	if err := cmp.Or(err1, err2); err != nil {
 		return nil, err
 	}
+
 	kind := metav1.GroupVersionKind(cmp.Or(o, old).GroupVersionKind())
 	review := &admissionv1.AdmissionRequest{
 		UID: NewUID(), Operation: r.Operation, Namespace: r.Name.Namespace, Name: r.Name.Name, DryRun: &r.DryRun,
@@ -171,9 +185,11 @@ func (r *Request) newReview(ctx context.Context, t *kube.Type) (*admissionv1.Adm
 	if kind.Kind == t.Kind {
 		review.RequestKind = new(metav1.GroupVersionKind(r.Type.GroupVersionKind))
 	}
+
 	for key, values := range r.User.Extra {
 		review.UserInfo.Extra[key] = values
 	}
+
 	return review, nil
 }
 
@@ -198,10 +214,12 @@ func (r *Request) showOptions() *kube.Object {
 	case admissionv1.Delete:
 		o, kind = kube.From(r.change.Delete), "DeleteOptions"
 	}
+
 	o.SetGroupVersionKind(metav1.SchemeGroupVersion.WithKind(kind))
 	if r.DryRun {
 		o.Object["dryRun"] = []any{metav1.DryRunAll}
 	}
+
 	return o
 }
 
@@ -217,6 +235,7 @@ func (r *Request) showObject(ctx context.Context, t *kube.Type, o *kube.Object) 
 	} else if paths == nil {
 		return convertObject(ctx, r.Type, t, o)
 	}
+
 	return &kube.Object{Object: map[string]any{
 		"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": o.Object["metadata"],
 		"spec":   map[string]any{"replicas": kube.Field[int64](o, paths.Replicas...)},
@@ -236,9 +255,11 @@ func (r *Request) takeShown(ctx context.Context, t *kube.Type, o *kube.Object) (
 			o, err = convertObject(ctx, t, r.Type, o)
 		}
 	}
+
 	if err != nil {
 		return err
 	}
+
 	return r.Replace(o)
 }
 
@@ -246,6 +267,7 @@ func convertObject(ctx context.Context, from, to *kube.Type, o *kube.Object) (_ 
 	if from == to {
 		return o, nil
 	}
+
 	objects := []*kube.Object{o.DeepCopy()}
 	if from.ToView != nil {
 		objects, err = from.ToView(ctx, objects)
@@ -256,5 +278,6 @@ func convertObject(ctx context.Context, from, to *kube.Type, o *kube.Object) (_ 
 	if err != nil {
 		return nil, err
 	}
+
 	return objects[0], nil
 }

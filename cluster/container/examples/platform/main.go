@@ -34,6 +34,7 @@ func deploy(n *cluster.Node, r *http.Request, key string) (string, error) {
 		Labels: labels,
 		Ports:  []clusterparts.PodPort{{Name: "http", Port: uint16(port)}},
 	}
+
 	_, err := n.Store.Update(r.Context(), func(tx *raftstore.Tx) error {
 		return errors.Join(badPort, badReplicas,
 			n.Sets.PutTx(tx, key, workload.Set{Replicas: replicas, Pod: pod, ProgressDeadline: 2 * time.Minute}),
@@ -43,9 +44,11 @@ func deploy(n *cluster.Node, r *http.Request, key string) (string, error) {
 			}),
 			n.Routes.PutTx(tx, key, workload.Route{Hosts: []string{r.FormValue("host")}, Service: labels["app"]}))
 	})
+
 	if err != nil {
 		return "", err
 	}
+
 	_, stalled := n.Sets.Wait(r.Context(), key)
 	_, refused := n.WaitServing(r.Context(), "Route", key)
 	return "", errors.Join(stalled, refused, n.WaitRevision(r.Context(), n.Store.Revision()))
@@ -69,27 +72,33 @@ func main() {
 		PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces, Masquerade: true},
 		Logger:     slog.Default(),
 	}
+
 	flag.StringVar(&cfg.Name, "name", "n1", "the node's name")
 	flag.StringVar(&cfg.Dir, "dir", "/var/lib/platform", "its directory")
 	flag.StringVar(&cfg.Listen, "listen", "", "its address for other nodes, such as 10.0.0.1:7000")
+
 	flag.Func("join", "the address of another node; may be repeated", func(s string) error {
 		cfg.Join = append(cfg.Join, s)
 		return nil
 	})
+
 	api := flag.String("api", "127.0.0.1:5000",
 		"the address of the API and the registry, for the user admin with $PASSWORD")
 	flag.Parse()
 	admin := registry.User{Name: "admin", Password: os.Getenv("PASSWORD")}
 	rt := must(container.Open(container.Config{Dir: cfg.Dir + "/containers", Logger: cfg.Logger}))
 	defer rt.Close()
+
 	images := must(registry.Open(registry.Config{
 		Dir:    cfg.Dir + "/registry",
 		Images: rt.Images(),
 		Users:  []registry.User{admin},
 	}))
+
 	cfg.Addons = []cluster.Addon{rt.Addon(), images.Addon(), ingress.Addon(ingress.Config{})}
 	n := must(cluster.Open(cfg))
 	http.Handle("/v2/", images)
+
 	for pattern, call := range map[string]func(*cluster.Node, *http.Request, string) (string, error){
 		"PUT /apps/{name}":    deploy,
 		"DELETE /apps/{name}": remove,
@@ -106,6 +115,7 @@ func main() {
 			}
 		})
 	}
+
 	go func() { log.Fatal(http.ListenAndServe(*api, nil)) }()
 	stopping, _ := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	select {

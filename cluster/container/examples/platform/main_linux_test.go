@@ -40,6 +40,7 @@ func newMachines(t *testing.T) (a, b *machine) {
 			t.Skip(err)
 		}
 	}
+
 	boot := func(name, addr string) (*machine, *netns.NS) {
 		dir := t.TempDir()
 		net, err := netns.New()
@@ -47,6 +48,7 @@ func newMachines(t *testing.T) (a, b *machine) {
 			t.Skip("no network namespace can be made:", err) // in these words it fails the gate in CI
 		}
 		t.Cleanup(func() { net.Close() })
+
 		b, err := box.Open(name, net)
 		if errors.Is(err, os.ErrPermission) && os.Getenv("CI") == "" {
 			t.Skip(err)
@@ -54,15 +56,18 @@ func newMachines(t *testing.T) (a, b *machine) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { b.Close() })
+
 		m := &machine{t, b, addr, dir, ""}
 		m.shell("mount -t tmpfs tmpfs " + dir) // the temporary directory may lie on an overlayfs
 		return m, net
 	}
+
 	a, netA := boot("a", "10.0.0.1")
 	b, netB := boot("b", "10.0.0.2")
 	if err := netns.Veth(netA, "eth0", netB, "eth0"); err != nil {
 		t.Fatal(err)
 	}
+
 	a.shell("ip addr add 10.0.0.1/24 dev eth0")
 	b.shell("ip addr add 10.0.0.2/24 dev eth0")
 	return a, b
@@ -120,6 +125,7 @@ func TestPushDeployUpdateAndRestart(t *testing.T) {
 	nodeB := b.startNode("-name", "b", "-join", "10.0.0.1:7000")
 	const put = curl +
 		"-u admin:secret -X PUT 127.0.0.1:5000/apps/shop -d host=shop.example.com -d port=8080 -d replicas=2 -d image=registry.cluster.local/shop:"
+
 	askBothCopies := func(version string) map[string]bool {
 		t.Helper()
 		pages := map[string]bool{}
@@ -130,8 +136,10 @@ func TestPushDeployUpdateAndRestart(t *testing.T) {
 				t.Fatalf("the pages are %v; want two of %s", pages, version)
 			}
 		}
+
 		return pages
 	}
+
 	var before map[string]bool
 	for version, through := range []*machine{a, b} {
 		tag := string(rune('1' + version))
@@ -145,6 +153,7 @@ func TestPushDeployUpdateAndRestart(t *testing.T) {
 	if err := errors.Join(nodeB.Signal(syscall.SIGTERM), nodeB.Wait()); err != nil {
 		t.Errorf("the shutdown: %v", err)
 	}
+
 	b.startNode("-name", "b", "-join", "10.0.0.1:7000")
 	b.shell(put + "2")
 	for page := range askBothCopies("2") {
@@ -163,6 +172,7 @@ func TestPushDeployUpdateAndRestart(t *testing.T) {
 			t.Errorf("%s is answered with %q", wrong[1], said)
 		}
 	}
+
 	a.shell(strings.Replace(put, "=8080", "=9090", 1) + "2 -m 1 || true") // a port that it never opens
 	askBothCopies("2")
 

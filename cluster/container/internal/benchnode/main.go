@@ -18,6 +18,7 @@ func main() {
 	if len(os.Args) != 5 {
 		log.Fatal("usage: benchnode DIR ADDRESS RUNTIME ARCHIVE")
 	}
+
 	ctx, dir := context.Background(), os.Args[1]
 	rt := must(container.Open(container.Config{Dir: dir + "/containers", Program: os.Args[3]}))
 	must(rt.Images().Import(ctx, must(os.Open(os.Args[4])), image.ImportOptions{}))
@@ -28,6 +29,7 @@ func main() {
 		PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces},
 		Addons:     []cluster.Addon{rt.Addon()},
 	}))
+
 	must(0, n.WaitReady(ctx))
 	fmt.Println("ready")
 	<-n.Done()

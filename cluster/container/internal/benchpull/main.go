@@ -15,13 +15,16 @@ func main() {
 	if len(os.Args) != 3 {
 		log.Fatal("usage: benchpull DIR NAME")
 	}
+
 	store, err := image.Open(image.Config{Dir: os.Args[1]})
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	img, err := store.Pull(context.Background(), os.Args[2], image.PullOptions{})
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	fmt.Println(img.Layers[len(img.Layers)-1])
 }

@@ -18,6 +18,7 @@ func main() {
 	if len(os.Args) != 3 {
 		log.Fatal("usage: benchshare DIR NAME")
 	}
+
 	ctx := context.Background()
 	var stores []*image.Store
 	var join []string
@@ -31,9 +32,11 @@ func main() {
 			Join:   join,
 			Addons: []cluster.Addon{shared.Addon()},
 		}))
+
 		must(0, n.WaitReady(ctx))
 		stores, join = append(stores, store), []string{n.Addr().String()}
 	}
+
 	var wg sync.WaitGroup
 	for _, store := range stores {
 		wg.Go(func() {
@@ -41,6 +44,7 @@ func main() {
 			fmt.Println(img.Layers[len(img.Layers)-1])
 		})
 	}
+
 	wg.Wait()
 }
 

@@ -26,12 +26,14 @@ var hierarchies = sync.OnceValue(func() (names []string) {
 	if Unified() {
 		return []string{""}
 	}
+
 	entries, _ := os.ReadDir(string(root)) // then there are none
 	for _, entry := range entries {
 		if entry.IsDir() {
 			names = append(names, entry.Name())
 		}
 	}
+
 	return names
 })
 
@@ -65,16 +67,19 @@ func (p Path) Controllers() []string {
 	if p == "" {
 		return nil
 	}
+
 	return slices.DeleteFunc([]string{"cpu", "memory", "pids"}, func(name string) bool {
 		if !Unified() {
 			return !Path("/").Has(name, "tasks")
 		}
+
 		// The runtime enables controllers on the way down, where it may.
 		top := p.in("")
 		for top != root && (!top.Has("cgroup.procs") ||
 			unix.Access(string(top.Child("../cgroup.subtree_control")), unix.W_OK) == nil) {
 			top = top.Child("..")
 		}
+
 		return !slices.Contains(top.Words("cgroup.controllers"), name)
 	})
 }

@@ -30,6 +30,7 @@ func Archive(t testing.TB, config v1.ImageConfig, layers ...fs.FS) string {
 		ids = append(ids, "sha256:"+sum)
 		files[sum+".tar"] = &fstest.MapFile{Data: data}
 	}
+
 	for name, value := range map[string]any{
 		"manifest.json": []any{map[string]any{"Config": "config.json", "Layers": names}},
 		"config.json":   map[string]any{"os": "linux", "architecture": runtime.GOARCH, "config": config, "rootfs": map[string]any{"type": "layers", "diff_ids": ids}},
@@ -37,10 +38,12 @@ func Archive(t testing.TB, config v1.ImageConfig, layers ...fs.FS) string {
 		data, _ := json.Marshal(value) // plain values
 		files[name] = &fstest.MapFile{Data: data}
 	}
+
 	path := filepath.Join(t.TempDir(), "image.tar")
 	if err := os.WriteFile(path, pack(t, files), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	return path
 }
 

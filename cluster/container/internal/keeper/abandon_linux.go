@@ -38,10 +38,12 @@ func (s *server) abandon() {
 		}
 	}
 	s.mu.Unlock()
+
 	err := fmt.Errorf("its socket is gone; it has killed %d containers whose directory is gone too", len(lost))
 	for _, r := range lost {
 		err = errors.Join(err, r.awaitKilled())
 	}
+
 	exit(err)
 }
 

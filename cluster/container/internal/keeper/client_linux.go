@@ -61,21 +61,25 @@ func (c *Client) socket() *net.UnixAddr {
 func (c *Client) dial() (conn *net.UnixConn, keeperID string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for range 3 { // a keeper may end just as it is called
 		if c.session == nil || chans.IsClosed(c.ended) {
 			if err = c.openSession(); err != nil {
 				continue
 			}
 		}
+
 		conn, err = net.DialUnix("unixpacket", nil, c.socket())
 		if !isNobodyThere(err) {
 			return conn, c.keeperID, err
 		}
+
 		select {
 		case <-c.ended:
 		case <-time.After(time.Second):
 		}
 	}
+
 	return nil, "", fmt.Errorf("calling the keeper (see %s): %w", c.logPath(), err)
 }
 
@@ -94,6 +98,7 @@ func (c *Client) openSession() error {
 			conn, err = net.DialUnix("unixpacket", nil, c.socket())
 		}
 	}
+
 	var hello message
 	if err == nil {
 		_ = conn.SetDeadline(time.Now().Add(answerPatience))
@@ -104,6 +109,7 @@ func (c *Client) openSession() error {
 			conn.Close()
 		}
 	}
+
 	if err != nil {
 		if child > 0 {
 			_ = unix.Kill(child, unix.SIGKILL)
@@ -111,9 +117,11 @@ func (c *Client) openSession() error {
 		}
 		return err
 	}
+
 	ended := make(chan struct{})
 	c.session, c.ended = conn, ended
 	c.keeperID = fmt.Sprintf("%s/%d/%s", bootid.Read(), hello.Event.PID, readStat(hello.Event.PID).start)
+
 	go func() {
 		defer close(ended)
 		defer conn.Close()
@@ -122,6 +130,7 @@ func (c *Client) openSession() error {
 			awaitExit(hello.Event.PID)
 		}
 	}()
+
 	return nil
 }
 
@@ -153,13 +162,16 @@ func (c *Client) startKeeper() (pid int, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	l.SetUnlinkOnClose(false)
 	defer l.Close()
+
 	socket, err := l.File()
 	if err != nil {
 		return 0, err
 	}
 	defer socket.Close()
+
 	cmd := &exec.Cmd{
 		Path: "/proc/self/exe", Args: []string{processName, string(c.dir)}, Dir: "/", ExtraFiles: []*os.File{socket},
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
@@ -169,13 +181,16 @@ func (c *Client) startKeeper() (pid int, err error) {
 		defer log.Close()
 		cmd.Stderr = log
 	}
+
 	if err := cmd.Start(); err != nil {
 		return 0, err
 	}
+
 	pid, c.started = cmd.Process.Pid, c.started+1
 	if err := c.cgroup.Adopt(pid); err != nil {
 		c.log.Warn("the keeper stays in this program's cgroup, so systemd may end it with the program", "error", err)
 	}
+
 	return pid, cmd.Process.Release()
 }
 
@@ -218,13 +233,16 @@ func beginCall(ctx context.Context, conn *net.UnixConn, m message) (_ *Call, err
 	if err = send(conn, m); errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) {
 		err = nil // as if it had died a moment later
 	}
+
 	if err == nil && (m.Op == opExec || m.Op == opAttach) {
 		err = call.awaitInput(ctx)
 	}
+
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
+
 	go func() {
 		defer close(events)
 		for range cap(events) {
@@ -236,6 +254,7 @@ func beginCall(ctx context.Context, conn *net.UnixConn, m message) (_ *Call, err
 			events <- m.Event
 		}
 	}()
+
 	return call, nil
 }
 
@@ -243,6 +262,7 @@ func (c *Call) awaitInput(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { c.conn.Close() })
 	m, err := receive(c.conn)
 	defer m.files.close()
+
 	switch {
 	case !stop():
 		return context.Cause(ctx)
@@ -251,12 +271,14 @@ func (c *Call) awaitInput(ctx context.Context) error {
 	case m.Event.Error != "":
 		return errors.New(m.Event.Error)
 	}
+
 	c.Input = m.files.take(fileTerminal)
 	if c.Input != nil {
 		c.IsTerminal = true
 	} else {
 		c.Input = m.files.take(fileStdin)
 	}
+
 	return nil
 }
 
@@ -270,6 +292,7 @@ func (c *Client) Start(
 		return nil, err
 	}
 	defer mountNS.Close()
+
 	conn, keeperID, err := c.dial()
 	if err != nil {
 		return nil, err
@@ -280,6 +303,7 @@ func (c *Client) Start(
 			return nil, err
 		}
 	}
+
 	handed := files{fileLog: log.File, fileNetNS: netNS, fileMountNS: mountNS}
 	return beginCall(ctx, conn, message{
 		Op:       opStart,
@@ -343,10 +367,12 @@ func (c *Client) await(ctx context.Context, m message) error {
 		if err != nil {
 			return err
 		}
+
 		stop := context.AfterFunc(ctx, func() { call.conn.Close() })
 		e, answered := <-call.Events
 		stop()
 		call.Close()
+
 		switch {
 		case e.Error != "":
 			return errors.New(e.Error)
@@ -356,6 +382,7 @@ func (c *Client) await(ctx context.Context, m message) error {
 			return context.Cause(ctx)
 		}
 	}
+
 	return ErrGone
 }
 

@@ -36,23 +36,29 @@ func (r *run) stateDir() string {
 func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, runtimePatience)
 	defer cancel()
+
 	log := r.path("runtime-" + rand.Text()[:8] + ".log")
 	defer os.Remove(log) //nolint:errcheck // it goes with the run's directory
+
 	// The environment is not the keeper's: the runtimes act on variables such as NOTIFY_SOCKET and LISTEN_FDS.
 	attributes := &syscall.ProcAttr{Dir: "/", Env: []string{"PATH=" + os.Getenv("PATH")}, Sys: &syscall.SysProcAttr{}}
 	if args[0] == "create" { // its thread is locked; the next keeper must not find a container that is still being made
 		attributes.Sys.Pdeathsig = unix.SIGKILL
 	}
+
 	for _, name := range []string{fileStdin, fileStdout, fileStderr} {
 		attributes.Files = append(attributes.Files, uintptr(descriptor(cmp.Or(stdio[name], r.server.null))))
 	}
+
 	argv := slices.Concat([]string{r.plan.Runtime, "--root", r.stateDir(), "--log", log, "--log-format", "json"},
 		r.plan.Flags, args)
+
 	p, err := r.server.reaper.track(func() (int, error) { return syscall.ForkExec(r.plan.Runtime, argv, attributes) })
 	if err != nil {
 		return runtimeError(fmt.Sprintf("%s: %v", r.plan.Runtime, err))
 	}
 	defer context.AfterFunc(ctx, func() { p.signal(unix.SIGKILL) })()
+
 	<-p.ended
 	if p.exit.Code == 0 {
 		return nil
@@ -60,6 +66,7 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 	if ctx.Err() != nil {
 		return fmt.Errorf("%s %s: %w", filepath.Base(r.plan.Runtime), args[0], context.Cause(ctx))
 	}
+
 	return runtimeError(filepath.Base(r.plan.Runtime) + ": " +
 		cmp.Or(lastError(log), fmt.Sprint(args[0], " ended with status ", p.exit.Code)))
 }
@@ -82,6 +89,7 @@ func (r *run) spawn(
 	name := "spawn-" + rand.Text()[:8]
 	pidFile := r.path(name + ".pid")
 	defer os.Remove(pidFile) //nolint:errcheck // it goes with the run's directory
+
 	args = append(args, "--pid-file", pidFile)
 	var console *net.UnixListener
 	if tty {
@@ -90,13 +98,16 @@ func (r *run) spawn(
 			return nil, nil, err
 		}
 		defer dir.Close()
+
 		console, err = net.ListenUnix("unix", &net.UnixAddr{Name: shortPath(dir, name)})
 		if err != nil {
 			return nil, nil, err
 		}
 		defer console.Close()
+
 		args = append(args, "--console-socket", shortPath(dir, name))
 	}
+
 	p, err = r.server.reaper.track(func() (int, error) {
 		if err := r.callRuntime(ctx, stdio, append(args, r.ref.ID())...); err != nil {
 			return 0, err
@@ -107,6 +118,7 @@ func (r *run) spawn(
 		}
 		return 0, runtimeError(filepath.Base(r.plan.Runtime) + " has written no pid")
 	})
+
 	if err == nil && tty {
 		terminal, err = receiveTerminal(console)
 		if err != nil {
@@ -114,22 +126,26 @@ func (r *run) spawn(
 			return nil, nil, fmt.Errorf("getting the terminal from the runtime: %w", err)
 		}
 	}
+
 	return p, terminal, err
 }
 
 func receiveTerminal(console *net.UnixListener) (*os.File, error) {
 	deadline := time.Now().Add(10 * time.Second) // the runtime has sent it before it ended
 	_ = console.SetDeadline(deadline)
+
 	c, err := console.AcceptUnix()
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
+
 	_ = c.SetDeadline(deadline)
 	_, fds, err := receivePacket(c)
 	if err != nil || len(fds) == 0 {
 		return nil, cmp.Or(err, errors.New("no descriptor"))
 	}
+
 	err = unix.SetNonblock(fds[0], true)
 	return os.NewFile(uintptr(fds[0]), fileTerminal), err
 }

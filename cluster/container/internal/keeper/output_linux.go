@@ -21,6 +21,7 @@ func Copy(dst io.Writer, src *os.File) {
 	if err != nil {
 		return
 	}
+
 	var n int
 	once := func(fd uintptr) (done bool) {
 		buffer := buffers.Get().(*[32 << 10]byte)
@@ -32,11 +33,13 @@ func Copy(dst io.Writer, src *os.File) {
 		}
 		return !errors.Is(err, unix.EAGAIN)
 	}
+
 	for {
 		if err = raw.Read(once); err != nil || n <= 0 {
 			break
 		}
 	}
+
 	const largestPipe = 1 << 20
 	for rest := 0; errors.Is(err, os.ErrDeadlineExceeded) && rest < largestPipe; rest += n {
 		if raw.Control(func(fd uintptr) { once(fd) }) != nil || n <= 0 {
@@ -142,12 +145,15 @@ func (s *streams) close() {
 	for _, source := range s.sources {
 		_ = source.SetReadDeadline(time.Now().Add(OutputPatience))
 	}
+
 	s.copying.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, source := range s.sources {
 		source.Close()
 	}
+
 	s.input.close()
 	s.log.File.Close()
 	s.input, s.log, s.closed = nil, Log{}, true

@@ -113,10 +113,12 @@ func send(c *net.UnixConn, m message) error {
 			m.Names, fds = append(m.Names, name), append(fds, descriptor(f))
 		}
 	}
+
 	var rights []byte
 	if len(fds) > 0 {
 		rights = unix.UnixRights(fds...)
 	}
+
 	// JSON makes six bytes of some.
 	m.Version, m.Event.Error = Version, m.Event.Error[:min(len(m.Event.Error), maxMessage/8)]
 	data, _ := json.Marshal(m) // plain fields
@@ -135,6 +137,7 @@ func receive(c *net.UnixConn) (m message, err error) {
 	if err == nil && len(fds) != len(m.Names) {
 		err = errors.New("descriptors were lost; the process may have too many")
 	}
+
 	m.files = files{}
 	for i, fd := range fds {
 		if err != nil {
@@ -143,6 +146,7 @@ func receive(c *net.UnixConn) (m message, err error) {
 			m.files[m.Names[i]] = os.NewFile(uintptr(fd), m.Names[i])
 		}
 	}
+
 	return m, err
 }
 
@@ -156,13 +160,16 @@ func receivePacket(c *net.UnixConn) (data []byte, fds []int, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	messages, _ := unix.ParseSocketControlMessage(control[:controlLen]) // the kernel has written them
 	for _, m := range messages {
 		rights, _ := unix.ParseUnixRights(&m)
 		fds = append(fds, rights...)
 	}
+
 	if n == 0 && len(fds) == 0 {
 		err = io.EOF
 	}
+
 	return data[:n], fds, err
 }

@@ -17,12 +17,14 @@ func connect(t *testing.T) (client, keeper *net.UnixConn) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	client, err1 := net.DialUnix(addr.Net, nil, addr)
 	keeper, err2 := l.AcceptUnix()
 	if err := errors.Join(err1, err2); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { client.Close(); keeper.Close() })
+
 	return client, keeper
 }
 
@@ -32,6 +34,7 @@ func TestTheLastAnswerArrivesAlthoughAMessageIsLeftUnread(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if m, err := receive(client); err != nil || m.Event.PID != 7 {
 		t.Errorf("%+v, %v", m.Event, err)
 	}

@@ -33,6 +33,7 @@ type process struct {
 func startReaper() (*reaper, error) {
 	r := &reaper{children: map[int]*process{}, launches: map[*launch]bool{}}
 	signals := make(chan os.Signal, 1)
+
 	// With a handler for the other two they neither end the keeper, nor reach containers as ignored because of nohup.
 	signal.Notify(signals, unix.SIGCHLD, unix.SIGHUP, unix.SIGINT)
 	go func() {
@@ -40,28 +41,33 @@ func startReaper() (*reaper, error) {
 			r.reap()
 		}
 	}()
+
 	return r, os.NewSyscallError("prctl", unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
 }
 
 func (r *reaper) reap() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for {
 		var status unix.WaitStatus
 		pid, _ := unix.Wait4(-1, &status, unix.WNOHANG, nil)
 		if pid <= 0 {
 			return
 		}
+
 		code := status.ExitStatus()
 		if status.Signaled() {
 			code = 128 + int(status.Signal())
 		}
+
 		if p := r.children[pid]; p != nil {
 			delete(r.children, pid)
 			p.exit.Code = code
 			close(p.ended)
 			continue
 		}
+
 		for l := range r.launches {
 			l.codes[pid] = code
 		}
@@ -74,13 +80,16 @@ func (r *reaper) track(start func() (pid int, err error)) (*process, error) {
 	r.mu.Lock()
 	r.launches[l] = true
 	r.mu.Unlock()
+
 	pid, err := start()
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	delete(r.launches, l)
 	if err != nil {
 		return nil, err
 	}
+
 	p := &process{pid: pid, ended: make(chan struct{})}
 	p.signal = func(s unix.Signal) {
 		r.mu.Lock()
@@ -89,12 +98,14 @@ func (r *reaper) track(start func() (pid int, err error)) (*process, error) {
 			_ = unix.Kill(pid, s) // it is ours
 		}
 	}
+
 	if code, hasEnded := l.codes[pid]; hasEnded {
 		p.exit.Code = code
 		close(p.ended)
 	} else {
 		r.children[pid] = p
 	}
+
 	return p, nil
 }
 
@@ -106,6 +117,7 @@ func adoptProcess(id processID) (*process, error) {
 		ended:  make(chan struct{}),
 		exit:   Exit{Code: killedCode, Lost: true},
 	}
+
 	fd, err := unix.PidfdOpen(id.PID, 0)
 	if stat := readStat(id.PID); stat.start != id.Start || stat.state == "Z" {
 		// After the open, so that the descriptor is of this one.
@@ -115,9 +127,11 @@ func adoptProcess(id processID) (*process, error) {
 		close(p.ended)
 		return p, nil
 	}
+
 	if err != nil {
 		return nil, os.NewSyscallError("pidfd_open", err)
 	}
+
 	err = unix.SetNonblock(fd, true)
 	f := os.NewFile(uintptr(fd), "pidfd")
 	raw, rawErr := f.SyscallConn()
@@ -125,12 +139,15 @@ func adoptProcess(id processID) (*process, error) {
 		f.Close()
 		return nil, err
 	}
+
 	p.signal = func(s unix.Signal) {
 		_ = raw.Control(func(fd uintptr) { _ = unix.PidfdSendSignal(int(fd), s, nil, 0) })
 	}
+
 	go func() {
 		defer close(p.ended)
 		defer f.Close()
+
 		_ = raw.Read(func(fd uintptr) bool {
 			for {
 				n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
@@ -140,6 +157,7 @@ func adoptProcess(id processID) (*process, error) {
 			}
 		})
 	}()
+
 	return p, nil
 }
 
@@ -151,6 +169,7 @@ func (p *process) killTree() {
 	if session == 0 || session == readStat(os.Getpid()).session {
 		session = p.pid
 	}
+
 	for grown := true; grown; {
 		grown = false
 		for _, pid := range listProcesses() {
@@ -160,10 +179,12 @@ func (p *process) killTree() {
 			}
 		}
 	}
+
 	for pid := range family {
 		if pid != p.pid {
 			_ = unix.Kill(pid, unix.SIGKILL)
 		}
 	}
+
 	p.signal(unix.SIGKILL)
 }

@@ -63,6 +63,7 @@ func (r *run) live(begin func() error) {
 	defer close(r.over)
 	r.startErr = begin()
 	close(r.begun)
+
 	if r.process != nil {
 		stop := context.AfterFunc(r.doomed, func() { r.process.signal(unix.SIGKILL) })
 		if r.startErr != nil {
@@ -71,12 +72,14 @@ func (r *run) live(begin func() error) {
 		<-r.process.ended
 		stop()
 	}
+
 	if r.startErr == nil && !readJSON(r.path(exitFile), &r.exit) {
 		r.exit = r.process.exit
 		r.exit.OOMKilled = r.exit.Code != 0 && r.plan.Cgroup.WasOOMKilled()
 		r.exit.Expired = r.exit.Code == killedCode && errors.Is(context.Cause(r.doomed), errExpired)
 		_ = writeJSON(r.path(exitFile), r.exit) // on a full disk only this keeper knows it
 	}
+
 	r.server.reach("ended")
 	r.destroy()
 	r.streams.close()
@@ -87,9 +90,11 @@ func (r *run) start(p *pod, fromNode files) error {
 	if r.plan.Runtime == "" {
 		return errAbsent
 	}
+
 	if err := r.server.prepareSandbox(p, r); err != nil {
 		return err
 	}
+
 	if r.plan.PIDsOf != "" {
 		var err error
 		fromNode["pid"], err = r.server.openPIDNS(Ref{r.ref.Pod, r.plan.PIDsOf})
@@ -97,19 +102,23 @@ func (r *run) start(p *pod, fromNode files) error {
 			return err
 		}
 	}
+
 	if err := r.withMounts(p, fromNode, r.create); err != nil {
 		return err
 	}
+
 	r.server.reach("created")
 	r.holdMountNS()
 	if err := writeJSON(r.path(processFile), processID{r.process.pid, readStat(r.process.pid).start}); err != nil {
 		return err
 	}
+
 	r.server.reach("recorded")
 	if err := r.release(); err != nil {
 		_ = os.Remove(r.path(processFile)) // if it stays, the next keeper takes the run for lost
 		return err
 	}
+
 	r.server.reach("started")
 	return nil
 }
@@ -129,6 +138,7 @@ func (s *server) openPIDNS(ref Ref) (*os.File, error) {
 func (r *run) create() (err error) {
 	stdio := files{}
 	defer stdio.close()
+
 	for _, name := range r.fifos() {
 		// Any user may open it, as /dev/stdout needs. The container has both ends, so that it survives the time without
 		// a keeper.
@@ -141,9 +151,11 @@ func (r *run) create() (err error) {
 		}
 		stdio[name] = os.NewFile(uintptr(fd), name)
 	}
+
 	if err := r.openFIFOs(); err != nil {
 		return err
 	}
+
 	if r.plan.StdinOnce && stdio[fileStdin] != nil { // with both ends it would never see the end
 		fd, err := unix.Open(r.path(fileStdin), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
@@ -152,12 +164,14 @@ func (r *run) create() (err error) {
 		stdio[fileStdin].Close()
 		stdio[fileStdin] = os.NewFile(uintptr(fd), fileStdin)
 	}
+
 	var terminal *os.File
 	r.process, terminal, err = r.spawn(r.doomed, stdio, r.plan.TTY, "create", "--bundle", r.dir)
 	if terminal != nil {
 		r.streams.setInput(fileTerminal, terminal)
 		r.streams.copyFrom(fileStdout, terminal)
 	}
+
 	return err
 }
 
@@ -177,16 +191,19 @@ func (r *run) openFIFOs() error {
 		if name == fileStdin {
 			mode = os.O_WRONLY
 		}
+
 		f, err := os.OpenFile(r.path(name), mode|unix.O_NONBLOCK, 0)
 		if err != nil {
 			return err
 		}
+
 		if name == fileStdin {
 			r.streams.setInput(name, f)
 		} else {
 			r.streams.copyFrom(name, f)
 		}
 	}
+
 	return nil
 }
 
@@ -196,14 +213,17 @@ func (r *run) release() error {
 	r.released = r.doomed.Err() == nil
 	released := r.released
 	r.mu.Unlock()
+
 	if !released {
 		return context.Cause(r.doomed)
 	}
+
 	// The runtime is not cut short: crun mounts itself for a moment as it begins, and would leave that on the machine.
 	defer context.AfterFunc(r.doomed, func() { r.process.signal(unix.SIGKILL) })()
 	if err := r.callRuntime(context.Background(), nil, "start", r.ref.ID()); r.doomed.Err() == nil {
 		return err
 	}
+
 	return nil // it may have begun
 }
 
@@ -216,10 +236,12 @@ func (r *run) adopt() (err error) {
 	if r.plan.Boot != bootid.Read() || !readJSON(r.path(processFile), &id) || id.PID <= 1 {
 		return errAbsent
 	}
+
 	r.process, err = adoptProcess(id)
 	if err != nil || chans.IsClosed(r.process.ended) {
 		return err
 	}
+
 	r.adopted = true
 	r.holdMountNS()
 	_ = r.openFIFOs() // it may have closed its input
@@ -245,6 +267,7 @@ func (r *run) findMountNS() {
 		if err != nil { // it has ended, or is another user's
 			continue
 		}
+
 		mounts, _ := os.ReadFile(procPath(pid, "mountinfo"))
 		for line := range strings.Lines(string(mounts)) {
 			fields := strings.Fields(line)
@@ -253,6 +276,7 @@ func (r *run) findMountNS() {
 				return
 			}
 		}
+
 		ns.Close()
 	}
 }
@@ -270,12 +294,15 @@ func (r *run) stop() {
 		r.kill(errKilled)
 	}
 	r.mu.Unlock()
+
 	<-r.begun
 	r.calling.Lock()
 	defer r.calling.Unlock()
+
 	if r.process == nil || chans.IsClosed(r.process.ended) {
 		return
 	}
+
 	// It goes through the runtime, since the process may be only a sandbox's.
 	if r.callRuntime(context.Background(), nil, "kill", r.ref.ID(), cmp.Or(r.plan.StopSignal, "SIGTERM")) != nil {
 		r.process.signal(unix.SIGTERM)
@@ -287,11 +314,14 @@ func (r *run) renew(deadline Deadline) {
 	if !r.plan.Tethered {
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.watchdog != nil {
 		r.watchdog.Stop()
 	}
+
 	if left := time.Duration(deadline - monotonicNow()); left > 0 {
 		r.watchdog = time.AfterFunc(left, func() { r.kill(errExpired) })
 	} else {
@@ -303,16 +333,19 @@ func (r *run) renew(deadline Deadline) {
 func (r *run) destroy() {
 	r.calling.Lock()
 	defer r.calling.Unlock()
+
 	if r.plan.Runtime == "" {
 		return
 	}
 	if r.plan.Boot == bootid.Read() { // or the runtime could take another process for the container
 		_ = r.callRuntime(context.Background(), nil, "delete", "--force", r.ref.ID()) // it may know none
 	}
+
 	_ = os.RemoveAll(filepath.Join(r.stateDir(), r.ref.ID()))
 	if r.isLoose() && r.mountNS == nil {
 		r.findMountNS()
 	}
+
 	_ = r.killRemains() // remove tries again, and reports it
 	r.mountNS.Close()
 }
@@ -354,6 +387,7 @@ func (r *run) awaitKilled() error {
 			return stuckError(r.process.pid)
 		}
 	}
+
 	<-r.over
 	return nil
 }

@@ -22,17 +22,20 @@ func openSandbox(scratch, hostname string) (files, error) {
 		if err := unix.Unshare(unix.CLONE_NEWNS | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS); err != nil {
 			return os.NewSyscallError("unshare", err)
 		}
+
 		for _, name := range []string{"mnt", "ipc", "uts"} {
 			sandbox[name], err = os.Open("/proc/thread-self/ns/" + name)
 			if err != nil {
 				return err
 			}
 		}
+
 		if hostname != "" {
 			if err := unix.Sethostname([]byte(hostname)); err != nil {
 				return os.NewSyscallError("sethostname", err)
 			}
 		}
+
 		if err := mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 			return err
 		}
@@ -42,15 +45,19 @@ func openSandbox(scratch, hostname string) (files, error) {
 		if err := os.Chdir(scratch); err != nil {
 			return err
 		}
+
 		if err := unix.PivotRoot(".", "."); err != nil {
 			return os.NewSyscallError("pivot_root", err)
 		}
+
 		return os.NewSyscallError("umount", unix.Unmount(".", unix.MNT_DETACH))
 	})
+
 	if err != nil {
 		sandbox.close()
 		return nil, fmt.Errorf("making the pod's namespaces: %w", err)
 	}
+
 	return sandbox, nil
 }
 
@@ -66,6 +73,7 @@ func mount(source, target, kind string, flags uintptr, options string) error {
 func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 	trees := files{}
 	defer trees.close()
+
 	p.mu.Lock()
 	namespaces := files{
 		"ipc": p.sandbox["ipc"],
@@ -73,6 +81,7 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		"net": fromNode[fileNetNS],
 		"pid": fromNode["pid"],
 	}
+
 	err := overlay.OnThread(func() error {
 		if err := unix.Setns(descriptor(p.sandbox["mnt"]), unix.CLONE_NEWNS); err != nil {
 			return os.NewSyscallError("setns", err)
@@ -80,9 +89,11 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		return r.cloneSources(trees, func(s Source) bool { return s.Tmpfs != "" })
 	})
 	p.mu.Unlock()
+
 	if err != nil {
 		return err
 	}
+
 	return overlay.OnThread(func() error {
 		// The node's program may have been started again with mounts of its own. An ordinary user cannot join them, and
 		// has made none.
@@ -90,6 +101,7 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		if err != nil && !errors.Is(err, unix.EPERM) {
 			return os.NewSyscallError("setns", err)
 		}
+
 		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 			return os.NewSyscallError("unshare", err)
 		}
@@ -100,6 +112,7 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		if err := mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 			return err
 		}
+
 		if err := r.mountRoot(); err != nil {
 			return err
 		}
@@ -109,6 +122,7 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		if err := r.fillMountsDir(trees, namespaces); err != nil {
 			return err
 		}
+
 		return f()
 	})
 }
@@ -119,6 +133,7 @@ func (r *run) mountRoot() error {
 			return err
 		}
 	}
+
 	stack := overlay.Stack{
 		Layers:     r.plan.Layers,
 		Upper:      r.path(upperDir),
@@ -126,6 +141,7 @@ func (r *run) mountRoot() error {
 		Volatile:   true,
 		UserXattrs: r.plan.UserXattrs,
 	}
+
 	return stack.Mount(r.path(RootDir))
 }
 
@@ -133,6 +149,7 @@ func (r *run) fillMountsDir(trees, namespaces files) error {
 	if err := mount("tmpfs", r.path(MountsDir), "tmpfs", 0, "mode=700"); err != nil {
 		return err
 	}
+
 	for name, ns := range namespaces {
 		if target := filepath.Join(r.path(MountsDir), name); ns != nil {
 			err := errors.Join(os.WriteFile(target, nil, 0o600), mount(fdPath(ns), target, "", unix.MS_BIND, ""))
@@ -141,12 +158,14 @@ func (r *run) fillMountsDir(trees, namespaces files) error {
 			}
 		}
 	}
+
 	for i, source := range r.plan.Sources {
 		err := attachTree(trees[strconv.Itoa(i)], filepath.Join(r.path(MountsDir), strconv.Itoa(i)), source.Shared)
 		if err != nil {
 			return fmt.Errorf("volume %s: %w", source.Name, err)
 		}
 	}
+
 	return nil
 }
 
@@ -159,6 +178,7 @@ func attachTree(tree *os.File, target string, shared bool) error {
 	} else if err == nil {
 		err = os.WriteFile(target, nil, 0o600)
 	}
+
 	if err == nil {
 		err = os.NewSyscallError("move_mount",
 			unix.MoveMount(descriptor(tree), "", unix.AT_FDCWD, target, unix.MOVE_MOUNT_F_EMPTY_PATH))
@@ -166,6 +186,7 @@ func attachTree(tree *os.File, target string, shared bool) error {
 	if err != nil || shared {
 		return err
 	}
+
 	return mount("", target, "", unix.MS_REC|unix.MS_SLAVE, "")
 }
 
@@ -196,11 +217,13 @@ func (s Source) clone(root string) (*os.File, error) {
 			}
 		}
 	}
+
 	top, err := os.OpenFile(s.Path, unix.O_PATH, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer top.Close()
+
 	if s.SubPath != "" {
 		part, err := openBeneath(top, filepath.Clean(s.SubPath), resolve, s.Create)
 		if errors.Is(err, unix.EXDEV) {
@@ -212,11 +235,13 @@ func (s Source) clone(root string) (*os.File, error) {
 		defer part.Close()
 		top = part
 	}
+
 	fd, err := unix.OpenTree(descriptor(top),
 		"", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE|unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
 		return nil, os.NewSyscallError("open_tree", err)
 	}
+
 	return os.NewFile(uintptr(fd), s.Name), nil
 }
 
@@ -227,28 +252,34 @@ func openBeneath(top *os.File, path string, resolve uint64, create bool) (*os.Fi
 	if !create || !errors.Is(err, unix.ENOENT) || path == "." || strings.HasPrefix(path, "/") {
 		return f, err
 	}
+
 	parent, err := openBeneath(top, filepath.Dir(path), resolve, true)
 	if err != nil {
 		return nil, err
 	}
 	defer parent.Close()
+
 	var stat unix.Stat_t
 	if err := unix.Fstat(descriptor(top), &stat); err != nil {
 		return nil, err
 	}
+
 	if err := unix.Mkdirat(descriptor(parent), filepath.Base(path), 0o700); errors.Is(err, unix.EEXIST) {
 		return OpenAt(top, path, unix.O_PATH, resolve)
 	} else if err != nil {
 		return nil, err
 	}
+
 	f, err = OpenAt(parent, filepath.Base(path), unix.O_DIRECTORY, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := unix.Fchmod(descriptor(f), stat.Mode&0o3777); err != nil {
 		f.Close()
 		return nil, err
 	}
+
 	return f, nil
 }
 
@@ -262,6 +293,7 @@ func OpenAt(dir *os.File, path string, flags, resolve uint64) (*os.File, error) 
 		if err == nil {
 			return os.NewFile(uintptr(fd), path), nil
 		}
+
 		if again := errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EINTR); !again || try == 100 {
 			// Any rename on the machine can cause it.
 			return nil, err

@@ -55,18 +55,22 @@ type pod struct {
 func serve(dir Dir) (err error) {
 	_ = os.WriteFile("/proc/self/comm", []byte("keeper"), 0) // for ps, which would say "exe"
 	s := &server{dir: dir, pods: map[string]*pod{}, runs: map[Ref]*run{}}
+
 	s.reaper, err = startReaper()
 	if err != nil {
 		return err
 	}
+
 	s.null, err = os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
+
 	s.socket, err = os.Lstat(dir.socket())
 	if err != nil {
 		return err
 	}
+
 	go s.keepCheckingSocket()
 	socket := os.NewFile(3, "socket")
 	l, err := net.FileListener(socket)
@@ -74,6 +78,7 @@ func serve(dir Dir) (err error) {
 	if err != nil {
 		return err
 	}
+
 	for {
 		if c, err := l.(*net.UnixListener).AcceptUnix(); err == nil {
 			go s.serveCall(c)
@@ -93,6 +98,7 @@ func (s *server) serveCall(c *net.UnixConn) {
 	defer c.Close()
 	m, err := receive(c)
 	defer m.files.close()
+
 	switch {
 	case err != nil:
 	case m.Version != Version:
@@ -115,10 +121,12 @@ func (s *server) serveCall(c *net.UnixConn) {
 	default:
 		err = fmt.Errorf("the keeper knows no call %q", m.Op)
 	}
+
 	var last Event
 	if err != nil {
 		last.Error = err.Error()
 	}
+
 	answer(c, last)
 }
 
@@ -133,10 +141,12 @@ func (s *server) serveSession(c *net.UnixConn) {
 	s.mu.Lock()
 	s.sessions++
 	s.mu.Unlock()
+
 	answer(c, Event{PID: os.Getpid()})
 	_, _ = receive(c)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.sessions--
 	if s.sessions == 0 && len(s.pods) == 0 && len(s.runs) == 0 {
 		os.Exit(0)
@@ -147,10 +157,12 @@ func (s *server) serveSession(c *net.UnixConn) {
 func (s *server) find(m message) *run {
 	s.mu.Lock() // held across the reading of the plan, so that nobody sees a run without it
 	defer s.mu.Unlock()
+
 	if r := s.runs[m.Ref]; r != nil {
 		r.streams.setLog(Log{m.files.take(fileLog), m.Rotation})
 		return r
 	}
+
 	r := &run{server: s, ref: m.Ref, dir: s.dir.Run(m.Ref), begun: make(chan struct{}), over: make(chan struct{})}
 	r.doomed, r.kill = context.WithCancelCause(context.Background())
 	s.runs[m.Ref] = r
@@ -158,13 +170,16 @@ func (s *server) find(m message) *run {
 	r.place, _ = os.Lstat(r.dir)
 	r.streams.setLog(Log{m.files.take(fileLog), m.Rotation})
 	r.renew(m.Deadline)
+
 	if m.Op != opStart {
 		go r.live(r.adopt)
 		return r
 	}
+
 	if s.pods[m.Ref.Pod] == nil {
 		s.pods[m.Ref.Pod] = new(pod)
 	}
+
 	p, fromNode := s.pods[m.Ref.Pod], files{fileNetNS: m.files.take(fileNetNS), fileMountNS: m.files.take(fileMountNS)}
 	go r.live(func() error { return r.start(p, fromNode) })
 	return r
@@ -175,18 +190,22 @@ func (s *server) find(m message) *run {
 func (s *server) prepareSandbox(p *pod, first *run) (err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.sandbox != nil {
 		return nil
 	}
+
 	refs, err := s.listRuns(first.ref.Pod)
 	if err != nil {
 		return err
 	}
+
 	for _, ref := range refs {
 		if readJSON(filepath.Join(s.dir.Run(ref), processFile), new(processID)) {
 			s.find(message{Ref: ref}).kill(errKilled)
 		}
 	}
+
 	p.sandbox, err = openSandbox(first.dir, first.plan.Hostname)
 	return err
 }
@@ -198,9 +217,11 @@ func (s *server) listRuns(pod string) (refs []Ref, err error) {
 			refs = append(refs, Ref{pod, entry.Name()})
 		}
 	}
+
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
+
 	return refs, err
 }
 
@@ -210,6 +231,7 @@ func (s *server) serveWatch(c *net.UnixConn, first message) {
 	go func() {
 		defer close(gone)
 		defer r.renew(0)
+
 		for m, err := receive(c); err == nil; m, err = receive(c) {
 			m.files.close()
 			switch m.Op {
@@ -222,10 +244,12 @@ func (s *server) serveWatch(c *net.UnixConn, first message) {
 			}
 		}
 	}()
+
 	<-r.begun
 	if r.startErr == nil && r.process != nil && (first.Op == opStart || !chans.IsClosed(r.process.ended)) {
 		answer(c, Event{PID: r.process.pid, Adopted: r.adopted})
 	}
+
 	select {
 	case <-gone:
 		return
@@ -236,12 +260,14 @@ func (s *server) serveWatch(c *net.UnixConn, first message) {
 			return
 		}
 	}
+
 	if r.startErr != nil {
 		_, byRuntime := errors.AsType[runtimeError](r.startErr)
 		answer(c, Event{Error: r.startErr.Error(), NotStarted: true, ByRuntime: byRuntime})
 	} else {
 		answer(c, Event{Exit: &r.exit})
 	}
+
 	// To close a socket with unread messages would reset it, and the client might not get the answer.
 	<-gone
 }
@@ -274,24 +300,29 @@ func (s *server) serveExec(c *net.UnixConn, m message) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, args := whileConnected(c), []string{"exec", "--detach", "--process", r.path(filepath.Base(m.Process))}
 	if m.TTY {
 		args = append(args, "--tty")
 	}
+
 	// The runtime is not cut short, or it could leave a process that nobody knows.
 	p, terminal, err := r.spawn(context.Background(), m.files, m.TTY, args...)
 	m.files.close()
 	if err != nil {
 		return err
 	}
+
 	_ = send(c, message{Event: Event{PID: p.pid}, files: files{fileTerminal: terminal}})
 	defer terminal.Close()
+
 	select {
 	case <-p.ended:
 	case <-ctx.Done():
 		p.killTree()
 		<-p.ended
 	}
+
 	answer(c, Event{Exit: &p.exit})
 	return nil
 }
@@ -301,12 +332,14 @@ func (s *server) serveAttach(c *net.UnixConn, m message) error {
 	if err != nil {
 		return err
 	}
+
 	for _, pipe := range m.files {
 		_, _ = unix.FcntlInt(uintptr(descriptor(pipe)), unix.F_SETPIPE_SZ, 1<<20) // a smaller one drops output sooner
 		if err := unix.SetNonblock(descriptor(pipe), true); err != nil {
 			return err
 		}
 	}
+
 	defer r.streams.attach(m.files, func(input files) {
 		if r.plan.StdinOnce && input[fileStdin] != nil {
 			handed := files{}
@@ -318,13 +351,16 @@ func (s *server) serveAttach(c *net.UnixConn, m message) error {
 		}
 		_ = send(c, message{Event: Event{PID: r.process.pid}, files: input})
 	})()
+
 	select {
 	case <-r.over:
 	case <-whileConnected(c).Done():
 	}
+
 	if chans.IsClosed(r.over) { // the client may have given up because of that
 		answer(c, Event{Exit: &r.exit})
 	}
+
 	return nil
 }
 
@@ -337,12 +373,15 @@ func (s *server) remove(ref Ref) error {
 	if err := r.killRemains(); err != nil {
 		return err
 	}
+
 	s.reach("destroyed")
 	if err := os.RemoveAll(r.dir); err != nil { // no mount is below it here
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	delete(s.runs, ref)
 	return nil
 }
@@ -356,18 +395,23 @@ func (s *server) release(id string) error {
 		}
 	}
 	s.mu.Unlock()
+
 	for _, ref := range refs {
 		err = errors.Join(err, s.remove(ref))
 	}
+
 	if err != nil {
 		return err
 	}
+
 	s.reach("released")
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if p := s.pods[id]; p != nil {
 		p.sandbox.close()
 	}
+
 	delete(s.pods, id)
 	return nil
 }

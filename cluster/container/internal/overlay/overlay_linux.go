@@ -22,18 +22,22 @@ func OnThread(f func() error) error {
 			runtime.UnlockOSThread()
 			return
 		}
+
 		defer func() {
 			if p := recover(); p != nil {
 				done <- fmt.Errorf("panic: %v", p)
 			}
 		}()
+
 		if err := unix.Unshare(unix.CLONE_FS); err != nil {
 			done <- os.NewSyscallError("unshare", err)
 			return
 		}
+
 		unix.Umask(0o022)
 		done <- f()
 	}()
+
 	return <-done
 }
 
@@ -60,6 +64,7 @@ func (s Stack) With(target string, f func() error) error {
 			return err
 		}
 		defer unix.Unmount(target, unix.MNT_DETACH) //nolint:errcheck // it also ends with the thread, a little later
+
 		return f()
 	})
 }
@@ -78,17 +83,20 @@ func (s Stack) mount(target string) error {
 	if err := unix.Chdir(base); err != nil {
 		return err
 	}
+
 	escape := strings.NewReplacer(`\`, `\\`, ",", `\,`, ":", `\:`)
 	shorten := func(path string) string { return escape.Replace(strings.TrimPrefix(path, base+"/")) }
 	var lower []string
 	for _, layer := range slices.Backward(s.Layers) {
 		lower = append(lower, shorten(layer))
 	}
+
 	// Without these three, an upper directory could not serve as a layer later.
 	options := "index=off,metacopy=off,redirect_dir=nofollow"
 	if s.UserXattrs {
 		options += ",userxattr"
 	}
+
 	options += ",lowerdir=" + strings.Join(lower, ":")
 	if s.Upper != "" {
 		options += ",upperdir=" + shorten(s.Upper) + ",workdir=" + shorten(s.Work)
@@ -99,5 +107,6 @@ func (s Stack) mount(target string) error {
 	if len(options) >= 4096 {
 		return unix.E2BIG
 	}
+
 	return unix.Mount("overlay", target, "overlay", 0, options)
 }

@@ -33,10 +33,12 @@ func Claim(dir, format, config string) (_ *os.File, err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
+
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
 	}
+
 	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return e.Name() == "lost+found" })
 	if len(entries) > 0 && !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == formatFile }) {
 		// The store would delete what it takes for its own.
@@ -46,18 +48,22 @@ func Claim(dir, format, config string) (_ *os.File, err error) {
 			Reason: "is neither empty nor made by this package",
 		}
 	}
+
 	lock, err := os.OpenFile(filepath.Join(dir, formatFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
+
 	defer func() {
 		if err != nil {
 			Unlock(lock)
 		}
 	}()
+
 	if err := Lock(lock); err != nil {
 		return nil, err
 	}
+
 	if !IsOurs(lock) { // root would leave files that the owner cannot read
 		return nil, &clusterparts.FieldError{
 			Object: config,
@@ -65,6 +71,7 @@ func Claim(dir, format, config string) (_ *os.File, err error) {
 			Reason: "belongs to another user; to take it over, use chown -R",
 		}
 	}
+
 	switch text, _ := io.ReadAll(io.LimitReader(lock, 64)); {
 	case len(text) == 0 && len(entries) <= 1:
 		if _, err := lock.WriteString(format + "\n"); err != nil {
@@ -76,9 +83,11 @@ func Claim(dir, format, config string) (_ *os.File, err error) {
 	case string(text) != format+"\n":
 		return nil, fmt.Errorf("%w: %q, and this version reads %q", ErrVersion, strings.TrimSpace(string(text)), format)
 	}
+
 	if err := os.Chmod(dir, 0o700); err != nil { // it has setuid programs, or the files of private images
 		return nil, err
 	}
+
 	return lock, nil
 }
 

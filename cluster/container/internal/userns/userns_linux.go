@@ -27,9 +27,11 @@ func Enter() error {
 	if lifeline, err := strconv.Atoi(os.Getenv(lifelineEnv)); err == nil {
 		return settle(lifeline)
 	}
+
 	if os.Geteuid() == 0 {
 		return nil
 	}
+
 	cmd, lifeline, err := startInner(true)
 	if err != nil {
 		cmd, lifeline, err = startInner(false)
@@ -38,6 +40,7 @@ func Enter() error {
 		return fmt.Errorf("%w (%w); see the sysctls user.max_user_namespaces, kernel.unprivileged_userns_clone and "+
 			"kernel.apparmor_restrict_unprivileged_userns", os.ErrPermission, err)
 	}
+
 	code := relaySignals(cmd)
 	lifeline.Close()
 	os.Exit(code)
@@ -58,25 +61,30 @@ func startInner(subordinate bool) (cmd *exec.Cmd, lifeline *os.File, err error) 
 			return nil, nil, err
 		}
 	}
+
 	// The pipe is inherited under its own number, so that what the program has inherited keeps its numbers too.
 	var pipe [2]int
 	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
 		return nil, nil, err
 	}
 	defer unix.Close(pipe[0])
+
 	lifeline = os.NewFile(uintptr(pipe[1]), "lifeline")
 	cmd.Env = append(os.Environ(), fmt.Sprint(lifelineEnv, "=", pipe[0]))
 	if _, err = unix.FcntlInt(uintptr(pipe[0]), unix.F_SETFD, 0); err == nil {
 		err = cmd.Start()
 	}
+
 	for _, args := range maps {
 		if err == nil {
 			err = exec.Command(args[0], slices.Insert(args[1:], 0, strconv.Itoa(cmd.Process.Pid))...).Run()
 		}
 	}
+
 	if err == nil && subordinate {
 		_, err = lifeline.Write([]byte{0})
 	}
+
 	if err != nil {
 		if cmd.Process != nil {
 			_, _ = cmd.Process.Kill(), cmd.Wait() // it has done nothing yet
@@ -84,6 +92,7 @@ func startInner(subordinate bool) (cmd *exec.Cmd, lifeline *os.File, err error) 
 		lifeline.Close()
 		return nil, nil, err
 	}
+
 	return cmd, lifeline, nil
 }
 
@@ -104,6 +113,7 @@ func planMaps() (commands [][]string, err error) {
 		}
 		commands = append(commands, args)
 	}
+
 	return commands, nil
 }
 
@@ -121,10 +131,12 @@ func relaySignals(cmd *exec.Cmd) int {
 			}
 		}
 	}()
+
 	_ = cmd.Wait() // the state has it
 	if status := cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signaled() {
 		return 128 + int(status.Signal())
 	}
+
 	return cmd.ProcessState.ExitCode()
 }
 
@@ -133,6 +145,7 @@ func settle(lifeline int) error {
 	if !hasCapabilities() && readsByte(lifeline) { // only an exec after the mapping gives root its capabilities
 		return os.NewSyscallError("exec", unix.Exec("/proc/self/exe", os.Args, os.Environ()))
 	}
+
 	unix.CloseOnExec(lifeline)
 	// The kernel kills this process when the pipe ends. A parent-death signal would be lost with the thread that has
 	// asked for it.
@@ -145,15 +158,18 @@ func settle(lifeline int) error {
 			return os.NewSyscallError("fcntl", err)
 		}
 	}
+
 	if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(lifeline)}}, 0); n > 0 { // it has ended already
 		os.Exit(1)
 	}
+
 	if !hasCapabilities() {
 		return fmt.Errorf(
 			"%w: the user namespace gives no capabilities; see the sysctl kernel.apparmor_restrict_unprivileged_userns",
 			os.ErrPermission,
 		)
 	}
+
 	return os.Unsetenv(lifelineEnv)
 }
 
@@ -163,6 +179,7 @@ func readsByte(lifeline int) bool {
 	if os.Geteuid() == 0 {
 		timeout = 5000 // ms; the byte follows the mapping of groups, or was read before the exec
 	}
+
 	for {
 		n, err := unix.Poll([]unix.PollFd{{Fd: int32(lifeline), Events: unix.POLLIN}}, timeout)
 		if !errors.Is(err, unix.EINTR) {

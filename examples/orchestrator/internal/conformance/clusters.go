@@ -42,6 +42,7 @@ func (r *run) withCluster(ctx context.Context, use func(context.Context, testClu
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
+
 	number := r.clusterCount.Add(1)
 	var machines [3]*site.Machine
 	for i, name := range []string{"server", "worker", "client"} {
@@ -52,6 +53,7 @@ func (r *run) withCluster(ctx context.Context, use func(context.Context, testClu
 		machines[i], m.Log = m, filepath.Join(r.logs, fmt.Sprintf("%s-%d.log", name, number))
 		m.Env = append(m.Env, "KUBECONFIG="+machines[0].Kubeconfig())
 	}
+
 	server, worker, client := machines[0], machines[1], machines[2]
 	// A store never changes a file in place, so links are as good as copies. But it locks a file at its top.
 	const link = `mkdir "$1" && cp -al "$0" "$1/images" && find "$0" -maxdepth 1 -type f -exec cp --remove-destination {} "$1/images" ';'`
@@ -60,26 +62,33 @@ func (r *run) withCluster(ctx context.Context, use func(context.Context, testClu
 			return fmt.Errorf("linking the images: %w: %s", err, said)
 		}
 	}
+
 	starting, cancel := context.WithTimeout(ctx, r.limit+time.Minute)
 	defer cancel()
+
 	first, _, err := server.StartNode(starting, "orchestrator up")
 	if err != nil {
 		return err
 	}
+
 	second, err := worker.Join(starting, server, "worker")
 	if err != nil {
 		return err
 	}
+
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
+
 	go func() { abort(errors.Join(first.Wait(), fmt.Errorf("the server has ended; see %s", server.Log))) }()
 	go func() { abort(errors.Join(second.Wait(), fmt.Errorf("the worker has ended; see %s", worker.Log))) }()
 	err = use(ctx, testCluster{server, client})
+
 	var seconds [3]int
 	for i, m := range machines {
 		used, _ := m.CPU() // only of interest
 		seconds[i] = int(used.Seconds())
 	}
+
 	fmt.Printf("cluster %d: seconds of CPU for server, worker and tests: %v\n", number, seconds)
 	return errors.Join(context.Cause(ctx), err)
 }
@@ -100,6 +109,7 @@ func (r *run) runTests(ctx context.Context, tests []*test) error {
 			})
 		})
 	}
+
 	var err error
 	if shares := divideTests(slices.DeleteFunc(slices.Clone(tests), (*test).isSerial), r.processes); len(shares) > 0 {
 		err = r.withCluster(ctx, func(ctx context.Context, c testCluster) error {
@@ -112,6 +122,7 @@ func (r *run) runTests(ctx context.Context, tests []*test) error {
 			return processes.Wait()
 		})
 	}
+
 	return errors.Join(err, clusters.Wait())
 }
 

@@ -28,20 +28,24 @@ func prepareImages(ctx context.Context, o options) (dir string, err error) {
 	if _, err := os.Stat(dir); err == nil {
 		return dir, nil
 	}
+
 	images, err := describeImages(o)
 	if err != nil {
 		return "", err
 	}
+
 	partial, err := os.MkdirTemp(o.cache, "partial-")
 	if err != nil {
 		return "", err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(partial)) }()
+
 	store, err := image.Open(image.Config{Dir: partial})
 	if err != nil {
 		return "", err
 	}
 	defer store.Close()
+
 	for name, img := range images {
 		img.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 		archive, err := img.Archive()
@@ -52,10 +56,12 @@ func prepareImages(ctx context.Context, o options) (dir string, err error) {
 			return "", err
 		}
 	}
+
 	if err := errors.Join(store.Close(), os.Rename(partial, dir)); !errors.Is(err, os.ErrExist) {
 		// Another run was faster.
 		return dir, err
 	}
+
 	return dir, nil
 }
 
@@ -64,9 +70,11 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 	type layers = []imagefile.Layer
 	applets, err := exec.Command("busybox", "--list").Output()
 	text := func(s string) imagefile.File { return imagefile.File{Mode: 0o644, Data: []byte(s)} }
+
 	script := func(s string) imagefile.File {
 		return imagefile.File{Mode: 0o755, Data: []byte("#!/bin/sh\n" + s + "\n")}
 	}
+
 	daemon := func(s string) imagefile.File { return script("trap 'exit 0' TERM INT\n" + s + " &\nwait $!") }
 	sourceFiles := func(dir string, names ...string) imagefile.Layer {
 		layer := imagefile.Layer{}
@@ -89,6 +97,7 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 		"etc/group":         text(groups),
 		"etc/nsswitch.conf": text("hosts: files dns\n"),
 	}
+
 	for applet := range strings.FieldsSeq(string(applets)) {
 		base["bin/"+applet] = imagefile.File{Link: "busybox"}
 	}
@@ -123,12 +132,14 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 			Layers:     layers{base, tools, agnhost, more},
 		}
 	}
+
 	nginx := func(version string) imagefile.Image {
 		return imagefile.Image{Cmd: []string{"nginx"}, Layers: layers{base, {
 			"usr/sbin/nginx":                  daemon("httpd -f -p 80 -h /usr/share/nginx/html"),
 			"usr/share/nginx/html/index.html": text("Welcome to nginx! " + version),
 		}}}
 	}
+
 	images := map[string]imagefile.Image{
 		"pause:3.10.2": {Entrypoint: []string{"/pause"}, User: "65535:65535", Layers: layers{base, {"pause": daemon("sleep 1000000")}}},
 
@@ -142,5 +153,6 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 		"e2e-test-images/glibc-dns-testing:2.1.1": {Cmd: []string{"sh"}, Layers: layers{base, tools}},
 		"e2e-test-images/nonewprivs:1.4":          {Cmd: []string{"nnp"}, Layers: layers{base, setuid}},
 	}
+
 	return images, err
 }

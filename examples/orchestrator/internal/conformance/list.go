@@ -43,6 +43,7 @@ func readList(file string) (all []*test, err error) {
 		}
 		all = append(all, &test{source: fields[0], seconds: seconds, listed: fields[2], name: fields[3]})
 	}
+
 	return all, err
 }
 
@@ -67,11 +68,13 @@ func chooseTests(all []*test, patterns []string) ([]*test, error) {
 					chosen[t], found = true, true
 				}
 			}
+
 			if !found {
 				return nil, fmt.Errorf("the list has no test at %s:%s", path, wanted)
 			}
 		}
 	}
+
 	return slices.DeleteFunc(slices.Clone(all), func(t *test) bool { return len(patterns) > 0 && !chosen[t] }), nil
 }
 
@@ -82,6 +85,7 @@ func divideTests(tests []*test, atMost int) [][]*test {
 	for _, t := range tests {
 		total += t.seconds
 	}
+
 	count := min(atMost, len(tests), 1+total/40)
 	shares, seconds := make([][]*test, count), make([]int, count)
 	for _, t := range slices.SortedStableFunc(slices.Values(tests), func(a, b *test) int {
@@ -90,5 +94,6 @@ func divideTests(tests []*test, atMost int) [][]*test {
 		least := slices.Index(seconds, slices.Min(seconds))
 		shares[least], seconds[least] = append(shares[least], t), seconds[least]+t.seconds
 	}
+
 	return shares
 }

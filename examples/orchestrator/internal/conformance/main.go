@@ -42,6 +42,7 @@ func main() {
 	flag.BoolVar(&o.record, "record", false, "add new passes to the list, with their seconds")
 	flag.StringVar(&o.script, "sh", "", "run this `script` on the server of such a cluster, in place of tests")
 	flag.Parse()
+
 	ctx, _ := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE)
 	if err := runSuite(ctx, o, flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "conformance:", err)
@@ -54,15 +55,18 @@ func runSuite(ctx context.Context, o options, patterns []string) error {
 	if err != nil {
 		return err
 	}
+
 	chosen, err := chooseTests(all, patterns)
 	if err != nil {
 		return err
 	} else if o.processes < 1 || o.clusters < 1 {
 		return errors.New("-p and -clusters must be at least 1")
 	}
+
 	chosen = slices.DeleteFunc(chosen, func(t *test) bool {
 		return o.passing && t.listed != passes || o.failing && t.listed == passes
 	})
+
 	r := &run{options: o}
 	r.images, err = prepareImages(ctx, o)
 	if err != nil {
@@ -70,6 +74,7 @@ func runSuite(ctx context.Context, o options, patterns []string) error {
 	} else if o.script != "" {
 		return r.runScript(ctx)
 	}
+
 	began := time.Now()
 	err = r.runTests(ctx, chosen)
 	passed, added := 0, 0
@@ -83,10 +88,12 @@ func runSuite(ctx context.Context, o options, patterns []string) error {
 			err = errors.Join(err, fmt.Errorf("%s is listed as passing, and has not passed", t.source))
 		}
 	}
+
 	fmt.Printf("%d of %d passed in %v, %d of them new; the logs are in %s\n",
 		passed, len(chosen), time.Since(began).Round(time.Second), added, o.logs)
 	if o.record {
 		err = errors.Join(err, writeList(o.list, all))
 	}
+
 	return errors.Join(err, ctx.Err())
 }

@@ -26,6 +26,7 @@ func (r *run) runProcess(ctx context.Context, c testCluster, tests []*test) erro
 		return err
 	}
 	defer log.Close()
+
 	words := []string{
 		"GOGC=400",
 		r.tools + "/e2e.test",
@@ -43,28 +44,35 @@ func (r *run) runProcess(ctx context.Context, c testCluster, tests []*test) erro
 		"-ginkgo.timeout=24h",
 		"-ginkgo.label-filter=Conformance",
 	}
+
 	for _, t := range tests {
 		words = append(words, "-ginkgo.focus=^Kubernetes e2e suite "+regexp.QuoteMeta(t.name)+"$")
 	}
+
 	output, input := io.Pipe()
 	defer output.Close()
+
 	process, err := c.client.Start(ctx, nil, input, words...)
 	if err != nil {
 		return err
 	}
+
 	go func() { input.CloseWithError(process.Wait()) }()
 	overdue := time.AfterFunc(r.limit+time.Minute, func() {
 		_ = process.Signal(os.Interrupt) // it may just have ended
 		time.AfterFunc(cleanupTime, func() { _ = process.Kill() })
 	})
 	defer overdue.Stop()
+
 	followOutput(io.TeeReader(output, log), tests,
 		func(t *test) { overdue.Reset(r.limit + time.Duration(t.seconds)*1500*time.Millisecond) },
 		func(t *test, text string) { err = errors.Join(err, r.reportResult(t, text)) })
+
 	if !slices.ContainsFunc(tests, func(t *test) bool { return t.ended }) {
 		text, _ := os.ReadFile(log.Name()) // the error names it
 		return fmt.Errorf("no test has begun: %s; see %s", explainFailure(string(text)), log.Name())
 	}
+
 	return err
 }
 
@@ -85,6 +93,7 @@ func followOutput(output io.Reader, tests []*test, began func(*test), ended func
 		text       strings.Builder
 		hasVerdict bool
 	)
+
 	finish := func() {
 		if current != nil {
 			current.ended, current.took = true, time.Since(since)
@@ -94,19 +103,23 @@ func followOutput(output io.Reader, tests []*test, began func(*test), ended func
 		text.Reset()
 	}
 	defer finish()
+
 	for lines := bufio.NewReader(output); ; {
 		line, err := lines.ReadString('\n')
 		if err != nil {
 			return
 		}
+
 		i := slices.IndexFunc(tests, func(t *test) bool {
 			return t != current && !t.ended && strings.HasPrefix(line, t.name)
 		})
+
 		if i >= 0 {
 			finish()
 			current, since = tests[i], time.Now()
 			began(current)
 		}
+
 		text.WriteString(line)
 		if verdict := verdictLine.FindStringSubmatch(line); verdict != nil && current != nil {
 			current.passed, hasVerdict = verdict[1] == "", true
@@ -121,6 +134,7 @@ func explainFailure(text string) string {
 	if failure := failureText.FindStringSubmatch(text); failure != nil {
 		return failure[2] + ": " + shorten(failure[1])
 	}
+
 	if before, _, isOverdue := strings.Cut(text, "[INTERRUPTED]"); isOverdue {
 		lines := strings.Split(strings.TrimRight(before, "- \n"), "\n")
 		step := "its start"
@@ -129,11 +143,13 @@ func explainFailure(text string) string {
 		}
 		return shorten(fmt.Sprintf("overdue at %.150q, after: %s", step, lines[len(lines)-1]))
 	}
+
 	for _, mark := range []string{"[SKIPPED]", "[FAILED]", "panic:"} {
 		if i := strings.Index(text, mark); i >= 0 {
 			return shorten(text[i:])
 		}
 	}
+
 	return "it has skipped itself, or its process has ended"
 }
 
@@ -143,11 +159,13 @@ func (r *run) reportResult(t *test, text string) error {
 	} else {
 		fmt.Printf("FAIL %s %.0fs %s\n", t.source, t.took.Seconds(), explainFailure(text))
 	}
+
 	log, err := os.OpenFile(filepath.Join(r.logs, strings.ReplaceAll(t.source, "/", "-")+".log"),
 		os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
 	}
+
 	_, err = log.WriteString(text)
 	return errors.Join(err, log.Close())
 }

@@ -32,6 +32,7 @@ func TestOnlyAVerdictMakesAPass(t *testing.T) {
   ------------------------------
   Interrupted by User
 `
+
 	tests := []*test{
 		{name: "[a] never begins"}, {name: "[a] skips"}, {name: "[a] passes"}, {name: "[a] fails"}, {name: "[a] hangs"},
 	}
@@ -43,6 +44,7 @@ func TestOnlyAVerdictMakesAPass(t *testing.T) {
 			got = append(got, strings.TrimRight(explainFailure(text), " -"))
 		}
 	})
+
 	want := []string{
 		"[SKIPPED] no nodes", "[a] passes", "a.go:7: Expected 1", `overdue at "waiting", after: still pending`,
 	}
@@ -56,6 +58,7 @@ func TestListHasAllTests(t *testing.T) {
 	if err != nil || len(all) != 462 {
 		t.Fatalf("%d tests, %v", len(all), err)
 	}
+
 	for pattern, want := range map[string]int{
 		"network/dns.go":  8,
 		"dns.go:55,130":   2,

@@ -22,15 +22,18 @@ func (c *customer) request(ctx context.Context, method, path string) (version, b
 	if err != nil {
 		return "", "", err
 	}
+
 	response, err := c.client.Do(request)
 	if err != nil {
 		return "", "", err
 	}
 	defer response.Body.Close()
+
 	text, err := io.ReadAll(response.Body)
 	if response.StatusCode != http.StatusOK {
 		err = fmt.Errorf("%s %s: %s", method, request.URL, response.Status)
 	}
+
 	return response.Header.Get("Version"), string(text), err
 }
 
@@ -65,11 +68,13 @@ func (c *customer) verifyOrders(ctx context.Context, wantedVersion string) error
 	} else if version != wantedVersion {
 		return fmt.Errorf("version %q answers, and not %q", version, wantedVersion)
 	}
+
 	stored := slices.Sorted(strings.FieldsSeq(body))
 	for _, order := range c.confirmed {
 		if _, found := slices.BinarySearch(stored, order); !found {
 			return fmt.Errorf("%s was confirmed, and is not in the database", order)
 		}
 	}
+
 	return nil
 }

@@ -41,18 +41,22 @@ type story struct {
 func Run(ctx context.Context, out io.Writer) (err error) {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGPIPE) // these too must not skip the cleanup
 	defer stop()
+
 	s, began := &story{out: out, machines: map[string]*site.Machine{}}, time.Now()
 	s.program, err = os.Executable()
 	if err := errors.Join(err, checkMachine()); err != nil {
 		return err
 	}
+
 	s.site, err = site.Open("", s.program, "failover: "+failover.String())
 	if err != nil {
 		return err
 	}
+
 	if err := errors.Join(s.tell(ctx, began), s.site.Close()); err != nil {
 		return err
 	}
+
 	fmt.Fprintf(out,
 		"\nThe demo has passed in %.0f s, and has removed its machines. \"orchestrator up\" starts a real cluster.\n",
 		time.Since(began).Seconds())
@@ -63,6 +67,7 @@ func checkMachine() (err error) {
 	if os.Geteuid() != 0 {
 		err = errors.New("it needs root, to make its machines")
 	}
+
 	for _, need := range [][]string{
 		{"runc or crun", "runc", "crun"},
 		{"kubectl", "kubectl"},
@@ -74,6 +79,7 @@ func checkMachine() (err error) {
 			err = errors.Join(err, fmt.Errorf("install %s: %s is not in PATH", need[0], need[1]))
 		}
 	}
+
 	return err
 }
 
@@ -93,6 +99,7 @@ func (s *story) tell(ctx context.Context, began time.Time) error {
 		err := chapter.tell(ctx)
 		interrupted := errors.Is(ctx.Err(), context.Canceled)
 		cancel()
+
 		if interrupted {
 			return errors.New("interrupted")
 		} else if err != nil {
@@ -100,6 +107,7 @@ func (s *story) tell(ctx context.Context, began time.Time) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -118,12 +126,14 @@ func (s *story) enter(ctx context.Context, in io.Reader, commands ...string) err
 		if err != nil {
 			return err
 		}
+
 		for line := range strings.Lines(said + "\n") {
 			if !strings.HasPrefix(line, "Waiting for") {
 				fmt.Fprint(s.out, "    ", line)
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -152,6 +162,7 @@ func (s *story) formCluster(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		s.machines[name] = m
 		if i == 0 {
 			fmt.Fprintln(s.out, "server1# orchestrator up")
@@ -161,10 +172,12 @@ func (s *story) formCluster(ctx context.Context) error {
 			fmt.Fprintf(s.out, "%s# ORCHESTRATOR_TOKEN=<a %s's token> orchestrator join %s\n", name, role, first.Addr)
 			_, err = m.Join(ctx, first, role)
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	s.desk = s.machines["server2"]
 	s.desk.Env = append(s.desk.Env, "KUBECONFIG="+s.desk.Kubeconfig())
 	s.customer.client = http.Client{
@@ -173,9 +186,11 @@ func (s *story) formCluster(ctx context.Context) error {
 			return s.site.Switch.DialContext(ctx, network, s.desk.Addr.String()+":80")
 		}},
 	}
+
 	if err := s.awaitStatus(ctx, "Voting servers: 3"); err != nil {
 		return err
 	}
+
 	return s.enter(ctx, nil, "orchestrator status", "kubectl label node worker1 worker2 tier=web")
 }
 
@@ -184,6 +199,7 @@ func (s *story) pushShop(ctx context.Context, version string) error {
 	if err := files.AddProgram(shopProgram[1:], s.program); err != nil {
 		return err
 	}
+
 	archive, err := imagefile.Image{
 		Entrypoint: []string{shopProgram},
 		Env:        []string{"VERSION=" + version, "GODEBUG=netdns=go"},
@@ -192,6 +208,7 @@ func (s *story) pushShop(ctx context.Context, version string) error {
 	if err != nil {
 		return err
 	}
+
 	return s.enter(ctx, archive, "orchestrator image push - shop:"+version)
 }
 
@@ -205,14 +222,17 @@ func (s *story) deployShop(ctx context.Context) error {
 	if err := s.pushShop(ctx, "1"); err != nil {
 		return err
 	}
+
 	err := s.enter(ctx, strings.NewReader(manifests), "kubectl apply -f -",
 		"kubectl rollout status statefulset/database", awaitWeb, listPods)
 	if err != nil {
 		return err
 	}
+
 	if err := repeatUntilNil(ctx, s.customer.order); err != nil {
 		return err
 	}
+
 	return s.verifyShop(ctx, "1")
 }
 
@@ -233,6 +253,7 @@ func (s *story) underLoad(ctx context.Context, ordersMayFail bool, event func() 
 		defer close(done)
 		err = event()
 	}()
+
 	sent, failures := s.customer.orderUntil(ctx, done)
 	fmt.Fprintf(s.out, "In those %.0f s, %d of %d orders failed.\n", time.Since(began).Seconds(), len(failures), sent)
 	if err != nil {
@@ -240,6 +261,7 @@ func (s *story) underLoad(ctx context.Context, ordersMayFail bool, event func() 
 	} else if len(failures) > 0 && !ordersMayFail {
 		return failures[0]
 	}
+
 	return s.verifyShop(ctx, "2")
 }
 
@@ -270,6 +292,7 @@ func (s *story) loseWorker(ctx context.Context) error {
 	if err != nil || s.machines[victim] == nil {
 		return errors.Join(err, fmt.Errorf("the shop's pods are on %q", nodes))
 	}
+
 	fmt.Fprintf(s.out, "%s has %d of the shop's pods. Orders that go there are lost until the cluster notices.\n",
 		victim, strings.Count(nodes, victim))
 	return s.underLoad(ctx, true, func() error {

@@ -22,20 +22,24 @@ func Main() {
 	if len(os.Args) != 2 || os.Args[0] != shopProgram {
 		return
 	}
+
 	server := &http.Server{Addr: ":8080", Handler: newFrontend(), ReadHeaderTimeout: time.Minute}
 	if os.Args[1] == "database" {
 		server.Handler = http.HandlerFunc(serveDatabase)
 	}
+
 	stopping, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	go func() {
 		if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
 			log.Fatal(err)
 		}
 	}()
+
 	<-stopping.Done()
 	if err := server.Shutdown(context.Background()); err != nil {
 		log.Fatal(err)
 	}
+
 	os.Exit(0)
 }
 
@@ -62,11 +66,13 @@ func serveDatabase(w http.ResponseWriter, r *http.Request) {
 		http.ServeFile(w, r, orders)
 		return
 	}
+
 	file, err := os.OpenFile(orders, os.O_WRONLY|os.O_CREATE|os.O_APPEND|os.O_SYNC, 0o600)
 	if err == nil {
 		defer file.Close()
 		_, err = fmt.Fprintln(file, r.URL.Path)
 	}
+
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	}

@@ -34,6 +34,7 @@ func (l Layer) AddProgram(to, program string) error {
 	if err != nil {
 		return err
 	}
+
 	sources := map[string]string{to: program}
 	libraries, _ := exec.Command("ldd", program).Output() // it fails for a static program
 	for word := range strings.FieldsSeq(string(libraries)) {
@@ -41,6 +42,7 @@ func (l Layer) AddProgram(to, program string) error {
 			sources[word[1:]] = word
 		}
 	}
+
 	for to, from := range sources {
 		data, err := os.ReadFile(from)
 		if err != nil {
@@ -48,6 +50,7 @@ func (l Layer) AddProgram(to, program string) error {
 		}
 		l[to] = File{Mode: 0o755, Data: data}
 	}
+
 	return nil
 }
 
@@ -58,6 +61,7 @@ func (l Layer) writeTar(w io.Writer) error {
 			all[dir+"/"] = File{Mode: 0o755}
 		}
 	}
+
 	maps.Copy(all, l)
 	archive := tar.NewWriter(w)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
@@ -66,6 +70,7 @@ func (l Layer) writeTar(w io.Writer) error {
 		if file.Link != "" {
 			header.Typeflag = tar.TypeSymlink
 		}
+
 		if err := archive.WriteHeader(header); err != nil {
 			return err
 		}
@@ -73,6 +78,7 @@ func (l Layer) writeTar(w io.Writer) error {
 			return err
 		}
 	}
+
 	return archive.Close()
 }
 
@@ -95,6 +101,7 @@ func (i Image) Archive() (*bytes.Buffer, error) {
 		sum := fmt.Sprintf("%x", sha256.Sum256(packed.Bytes()))
 		names, digests, files[sum] = append(names, sum), append(digests, "sha256:"+sum), File{Data: packed.Bytes()}
 	}
+
 	type object = map[string]any
 	for name, value := range (object{
 		"manifest.json": []object{{"Config": "config.json", "Layers": names}},
@@ -108,6 +115,7 @@ func (i Image) Archive() (*bytes.Buffer, error) {
 		data, _ := json.Marshal(value) // plain values
 		files[name] = File{Data: data}
 	}
+
 	archive := new(bytes.Buffer)
 	return archive, files.writeTar(archive)
 }

@@ -37,6 +37,7 @@ func Open(parent, orchestrator, configuration string) (_ *Site, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("no network namespace can be made: %w", err)
 	}
+
 	s.dir, err = os.MkdirTemp(parent, "orchestrator-")
 	if err == nil {
 		err = errors.Join(s.Switch.Sysctl("net.ipv4.ip_forward", "0"), s.Switch.Bridge("switch"),
@@ -47,6 +48,7 @@ func Open(parent, orchestrator, configuration string) (_ *Site, err error) {
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
+
 	return s, nil
 }
 
@@ -89,14 +91,17 @@ func (s *Site) Boot(name string) (_ *Machine, err error) {
 			"ORCHESTRATOR_CONFIG=" + s.dir + "/config.yaml",
 		},
 	}
+
 	m.net, err = netns.New()
 	if err != nil {
 		return nil, err
 	}
+
 	m.box, err = box.Open(name, m.net)
 	if err != nil {
 		return nil, errors.Join(err, m.net.Close())
 	}
+
 	s.machines = append(s.machines, m)
 	err = errors.Join(os.Mkdir(m.Home, 0o700), os.Mkdir(m.Lib, 0o755),
 		netns.Veth(s.Switch, name, m.net, "eth0"), s.Switch.Enslave(name, "switch"),
@@ -107,6 +112,7 @@ func (s *Site) Boot(name string) (_ *Machine, err error) {
 			touch /run/resolv.conf
 			[ ! -e /etc/resolv.conf ] || mount --bind /run/resolv.conf /etc/resolv.conf`, m.Lib)
 	}
+
 	return m, err
 }
 
@@ -149,10 +155,12 @@ func (m *Machine) StartNode(ctx context.Context, line string) (node *box.Process
 		return nil, "", err
 	}
 	defer log.Close()
+
 	node, err = m.Start(context.WithoutCancel(ctx), nil, log, "sh", "-c", "exec env "+line)
 	if err != nil {
 		return nil, "", err
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() { cancel(node.Wait()) }()
 	for ; ; time.Sleep(10 * time.Millisecond) {

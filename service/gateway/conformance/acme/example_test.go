@@ -31,6 +31,7 @@ func Example_certmagic() {
 		Logger:           zap.NewNop(),
 	})
 	defer cache.Stop()
+
 	magic = certmagic.New(cache, certmagic.Config{
 		Issuers: []certmagic.Issuer{issuer},
 		Storage: &certmagic.FileStorage{Path: dir},
@@ -48,11 +49,13 @@ func Example_certmagic() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	gw, err := gateway.Open(gateway.Config{Routes: routes, GetCertificate: magic.GetCertificate})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer gw.Close()
+
 	if err := magic.ManageSync(context.Background(), []string{"shop.example.com"}); err != nil {
 		log.Fatal(err)
 	}
@@ -61,11 +64,13 @@ func Example_certmagic() {
 		TLSClientConfig: &tls.Config{ServerName: "shop.example.com", RootCAs: issuer.roots},
 	}}
 	defer client.CloseIdleConnections()
+
 	response, err := client.Get("https://" + gw.Addr().String())
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	body, _ := io.ReadAll(response.Body)
 	certificate := response.TLS.PeerCertificates[0]
 	fmt.Printf("%s, from %v, signed by %s\n", body, certificate.DNSNames, certificate.Issuer.CommonName)
@@ -103,13 +108,16 @@ func Example_letsEncrypt() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	gw, err := gateway.Open(gateway.Config{Routes: routes, GetCertificate: magic.GetCertificate})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer gw.Close()
+
 	if err := magic.ManageSync(context.Background(), []string{"shop.example.com"}); err != nil {
 		log.Fatal(err)
 	}
+
 	<-gw.Done()
 }

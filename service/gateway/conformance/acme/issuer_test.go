@@ -25,14 +25,17 @@ func newPrivateIssuer() *privateIssuer {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	certPEM, keyPEM, err := authority.PEM()
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	return &privateIssuer{authority: pair, roots: authority.Pool()}
 }
 
@@ -45,11 +48,13 @@ func (i *privateIssuer) Issue(
 		DNSNames: request.DNSNames, NotBefore: time.Now().Add(-time.Minute), NotAfter: time.Now().Add(12 * time.Hour),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, template, i.authority.Leaf, request.PublicKey,
 		i.authority.PrivateKey)
 	if err != nil {
 		return nil, err
 	}
+
 	return &certmagic.IssuedCertificate{
 		Certificate: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}),
 	}, nil

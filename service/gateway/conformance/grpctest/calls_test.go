@@ -42,6 +42,7 @@ func TestMetadataAndTrailers(t *testing.T) {
 			stream.SetTrailer(metadata.Pairs("late", "c", "late", "d", "late-bin", "\x00\xff", "both", "trailer"))
 			return echoMessages(stream)
 		})
+
 		ctx := metadata.AppendToOutgoingContext(testContext(t), "asked", "1", "asked", "2", "asked-bin", "\xfe\n")
 		var header, trailer metadata.MD
 		_, err := callUnary(ctx, conn, echoMethod, "hello", grpc.Header(&header), grpc.Trailer(&trailer))
@@ -69,6 +70,7 @@ func TestServerStream(t *testing.T) {
 			if err != nil {
 				return err
 			}
+
 			stream.SendHeader(metadata.Pairs("early", "yes"))
 			for i := range 5 {
 				if err := awaitSignal(stream.Context(), received); err != nil {
@@ -76,17 +78,21 @@ func TestServerStream(t *testing.T) {
 				}
 				sendText(stream, fmt.Sprint(prefix, i))
 			}
+
 			return nil
 		})
+
 		stream := openStream(t, testContext(t), conn, grpc.StreamDesc{ServerStreams: true})
 		require.NoError(t, sendText(stream, "n"))
 		header, err := stream.Header()
 		require.NoError(t, err)
 		require.Equal(t, []string{"yes"}, header["early"], "the header comes before any message")
+
 		for i := range 5 {
 			received <- struct{}{}
 			requireMessage(t, stream, fmt.Sprint("n", i))
 		}
+
 		requireEnd(t, stream)
 	})
 }
@@ -105,12 +111,14 @@ func TestClientStream(t *testing.T) {
 				all += text
 			}
 		})
+
 		ctx := testContext(t)
 		stream := openStream(t, ctx, conn, grpc.StreamDesc{ClientStreams: true})
 		for _, text := range []string{"a", "b", "c"} {
 			require.NoError(t, sendText(stream, text))
 			require.NoError(t, awaitSignal(ctx, received))
 		}
+
 		require.NoError(t, stream.CloseSend())
 		requireMessage(t, stream, "abc")
 	})
@@ -126,12 +134,14 @@ func TestBidirectionalStream(t *testing.T) {
 			stream.SetTrailer(metadata.Pairs("late", "yes"))
 			return sendText(stream, "last")
 		})
+
 		stream := openStream(t, testContext(t), conn, bidirectional)
 		requireMessage(t, stream, "first") // before the client has sent anything
 		for i := range 20 {
 			require.NoError(t, sendText(stream, fmt.Sprint(i)))
 			requireMessage(t, stream, fmt.Sprint(i))
 		}
+
 		require.NoError(t, stream.CloseSend())
 		requireMessage(t, stream, "last")
 		requireEnd(t, stream)
@@ -153,10 +163,12 @@ func TestErrorStatus(t *testing.T) {
 				stream.SetTrailer(metadata.Pairs("late", "yes"))
 				return want.Err()
 			})
+
 			stream := openStream(t, testContext(t), conn, bidirectional)
 			for range messages {
 				requireMessage(t, stream, "partial")
 			}
+
 			_, err := receiveText(stream)
 			require.True(t, proto.Equal(want.Proto(), status.Convert(err).Proto()), "after %d messages: %v",
 				messages, err)
@@ -173,9 +185,11 @@ func TestDeadlineReachesServer(t *testing.T) {
 			deadlines <- deadline
 			return echoMessages(stream)
 		})
+
 		want := time.Now().Add(time.Hour)
 		ctx, cancel := context.WithDeadline(t.Context(), want)
 		defer cancel()
+
 		_, err := callUnary(ctx, conn, echoMethod, "")
 		require.NoError(t, err)
 		require.WithinDuration(t, want, <-deadlines, patience)
@@ -191,8 +205,10 @@ func TestDeadlineExceeded(t *testing.T) {
 			<-stream.Context().Done()
 			return status.FromContextError(stream.Context().Err()).Err()
 		})
+
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
+
 		_, err := callUnary(ctx, conn, echoMethod, "hang")
 		require.Equal(t, codes.DeadlineExceeded, status.Code(err), err)
 		_, err = callUnary(testContext(t), conn, echoMethod, "next")
@@ -210,13 +226,16 @@ func TestCancellation(t *testing.T) {
 			ended <- err
 			return err
 		})
+
 		ctx, cancel := context.WithCancel(testContext(t))
 		defer cancel()
+
 		cancelled, other := openStream(t, ctx, conn, bidirectional), openStream(t, testContext(t), conn, bidirectional)
 		for _, stream := range []grpc.ClientStream{cancelled, other} {
 			require.NoError(t, sendText(stream, "before"))
 			requireMessage(t, stream, "before")
 		}
+
 		cancel()
 		err := <-ended
 		require.Equal(t, codes.Canceled, status.Code(err), err)

@@ -19,6 +19,7 @@ func TestGatewayErrors(t *testing.T) {
 			<-stream.Context().Done()
 			return stream.Context().Err()
 		})
+
 		conn := dialGateway(t, over, startGateway(t, compileRoutes(t, over.newListener(t),
 			gateway.Route{
 				Name:     "empty",
@@ -32,6 +33,7 @@ func TestGatewayErrors(t *testing.T) {
 				Backends: []gateway.Backend{{Addrs: []string{hanging.addr.String()}, TLS: over.newBackendTLS(t)}},
 			},
 		)))
+
 		for method, want := range map[string]codes.Code{
 			"/test.Unrouted/Call": codes.Unimplemented,
 			"/test.Empty/Call":    codes.Unavailable,

@@ -69,15 +69,18 @@ func startServer(t *testing.T, over transport, handle func(grpc.ServerStream) er
 	options := []grpc.ServerOption{grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 		return handle(stream)
 	})}
+
 	if over.back != nil {
 		options = append(options,
 			grpc.Creds(credentials.NewServerTLSFromCert(new(issueCertificate(t, over.back, backendHost)))))
 	}
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	s := server{grpc.NewServer(options...), l.Addr().(*net.TCPAddr)}
 	go s.Serve(l)
 	t.Cleanup(s.Stop)
+
 	return s
 }
 
@@ -136,11 +139,13 @@ func dialGateway(t *testing.T, over transport, g *gateway.Gateway) *grpc.ClientC
 	if over.front != nil {
 		security = credentials.NewClientTLSFromCert(over.front.Pool(), "")
 	}
+
 	conn, err := grpc.NewClient("passthrough:///"+g.Addr().String(),
 		grpc.WithTransportCredentials(security), grpc.WithAuthority(publicHost), grpc.WithDisableRetry(),
 		grpc.WithNoProxy())
 	require.NoError(t, err)
 	t.Cleanup(func() { conn.Close() })
+
 	return conn
 }
 

@@ -43,10 +43,12 @@ func TestRollingChange(t *testing.T) {
 			} else { // they stop while it still takes them for ready
 				r.publishEndpoints(append(fresh, old...), nil)
 			}
+
 			r.awaitCalls(fresh)
 			for _, s := range old {
 				r.stopping.Go(s.GracefulStop)
 			}
+
 			r.replaceRoutes(round + 1)
 			r.awaitCalls(fresh)
 			r.publishEndpoints(fresh, nil)
@@ -55,6 +57,7 @@ func TestRollingChange(t *testing.T) {
 			require.NoError(t, sendText(longLived, "again"))
 			requireMessage(t, longLived, "again")
 		}
+
 		calls := stopLoad()
 		require.NoError(t, longLived.CloseSend())
 		requireEnd(t, longLived)
@@ -103,6 +106,7 @@ func (r *rollout) publishEndpoints(ready, terminating []*countingServer) {
 		Name:      "echo",
 		Ports:     []clusterparts.ServicePort{{Name: "grpc", Port: 50051}},
 	}
+
 	for i, s := range slices.Concat(ready, terminating) {
 		service.Slices = append(service.Slices, &clusterparts.EndpointSlice{
 			Namespace: service.Namespace, Name: fmt.Sprint("echo-", s.addr.Port), Service: service.Name,
@@ -117,6 +121,7 @@ func (r *rollout) publishEndpoints(ready, terminating []*countingServer) {
 			},
 		})
 	}
+
 	require.NoError(r.t, r.gateway.SetService(service))
 }
 
@@ -127,12 +132,14 @@ func (r *rollout) replaceRoutes(version int) {
 	if version%3 == 2 {
 		backend.Protocol = gateway.HTTP2
 	}
+
 	match := []gateway.Match{{Prefix: echoService}, {Path: echoMethod}}[version%2]
 	route := gateway.Route{
 		Name:     fmt.Sprint("v", version),
 		Matches:  []gateway.Match{match},
 		Backends: []gateway.Backend{backend},
 	}
+
 	require.NoError(r.t, r.gateway.SetRoutes(compileRoutes(r.t, r.listener, route)))
 }
 
@@ -153,6 +160,7 @@ func (r *rollout) startLoad() (stop func() int64) {
 		isStopped atomic.Bool
 		calls     atomic.Int64
 	)
+
 	for range 2 {
 		conn := dialGateway(r.t, r.over, r.gateway)
 		for _, messages := range []int{1, 1, 1, 4} {
@@ -167,12 +175,14 @@ func (r *rollout) startLoad() (stop func() int64) {
 			})
 		}
 	}
+
 	stop = func() int64 {
 		isStopped.Store(true)
 		clients.Wait()
 		return calls.Load()
 	}
 	r.t.Cleanup(func() { stop() })
+
 	return stop
 }
 
@@ -180,6 +190,7 @@ func (r *rollout) startLoad() (stop func() int64) {
 func checkEcho(conn *grpc.ClientConn, text string, messages int) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
+
 	if messages == 1 {
 		reply, err := callUnary(ctx, conn, echoMethod, text)
 		if err == nil && reply != text {
@@ -187,19 +198,23 @@ func checkEcho(conn *grpc.ClientConn, text string, messages int) error {
 		}
 		return err
 	}
+
 	stream, err := conn.NewStream(ctx, &bidirectional, echoMethod)
 	if err != nil {
 		return err
 	}
+
 	for range messages {
 		sendText(stream, text) // receiveText reports why it failed
 		if reply, err := receiveText(stream); err != nil || reply != text {
 			return fmt.Errorf("sent %q, got %q: %w", text, reply, err)
 		}
 	}
+
 	stream.CloseSend()
 	if _, err := receiveText(stream); !errors.Is(err, io.EOF) {
 		return fmt.Errorf("at the end of the stream: %w", err)
 	}
+
 	return nil
 }

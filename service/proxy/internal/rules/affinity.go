@@ -48,6 +48,7 @@ func (f *Family) affinityLookupRules() []nft.Rule {
 		nft.Mark(affinityValueReg + 2),
 		nft.Mark(affinityValueReg + 3),
 	})
+
 	return []nft.Rule{
 		{ID: "again", Exprs: nft.Concat(loadKey, []nft.Expr{
 			nft.MapGet(affinity, affinityKeyReg, affinityValueReg),
@@ -77,6 +78,7 @@ func (c Class) recordAffinityChain(d time.Duration) nft.Chain {
 				nft.UpdateMap("affinity"+c.Suffix, affinityKeyReg, affinityValueReg, d), nft.Return,
 			})
 	}
+
 	return nft.Chain{Name: c.Name(), Rules: []nft.Rule{
 		{ID: "write", Exprs: write("members" + c.Suffix)},
 		{ID: "write-outside", Exprs: write("members" + c.Suffix + "out")},

@@ -46,12 +46,14 @@ func (c Class) Name() string {
 	case c.N&RecordsAffinity != 0:
 		kind = "keep"
 	}
+
 	if c.N&MixedPorts != 0 {
 		kind = "mixed-" + kind
 	}
 	if c.N&Sticky != 0 {
 		kind = "sticky-" + kind
 	}
+
 	return fmt.Sprintf("%s%s-%d", kind, c.Suffix, c.N&CountMask)
 }
 
@@ -78,22 +80,26 @@ func (c Class) Chain() nft.Chain {
 	if c.N&RecordsAffinity != 0 {
 		return c.recordAffinityChain(time.Duration(n) * time.Second)
 	}
+
 	draw := func(to nft.Reg, of uint32) []nft.Expr { return []nft.Expr{nft.RandomBelow(of, to)} }
 	if c.N&ByClient != 0 {
 		draw = func(to nft.Reg, _ uint32) []nft.Expr {
 			return []nft.Expr{c.SrcAddr(nft.R8), nft.JenkinsHash(nft.R8, c.AddrLen(), 0, n, to)}
 		}
 	}
+
 	var rules []nft.Rule
 	if c.N&Sticky != 0 {
 		rules = c.affinityLookupRules()
 	}
+
 	in := InlineSlots(c.N)
 	if n > in {
 		drawn := draw(nft.R15, n)
 		for i := range in {
 			drawn = append(drawn, nft.Compare(nft.Ne, nft.R15, nft.U32(i)))
 		}
+
 		rules = append(rules, nft.Rule{
 			ID: "slot",
 			Exprs: nft.Concat(c.Match(), drawn, nft.Move(nft.R15, c.Words+2, nft.Mark), c.loadFrontendKey(nft.R0),
@@ -103,6 +109,7 @@ func (c Class) Chain() nft.Chain {
 				}),
 		})
 	}
+
 	for i := min(n, in) - 1; i > 0; i-- { // after drawing an inline slot, choose among these
 		rules = append(rules, nft.Rule{
 			ID: [...]string{1: "second", 2: "third"}[i],
@@ -110,6 +117,7 @@ func (c Class) Chain() nft.Chain {
 				[]nft.Expr{nft.Compare(nft.Eq, nft.R0, nft.U32(i))}, c.dnatToInlineSlot(nft.Reg(i))),
 		})
 	}
+
 	return nft.Chain{Name: c.Name(), Rules: append(rules,
 		nft.Rule{ID: "first", Exprs: append(c.Match(), c.dnatToInlineSlot(0)...)},
 		nft.Rule{ID: "retry", Exprs: append(c.Match(), c.dnatToInlineSlot(0)...)},
@@ -120,11 +128,13 @@ func (c Class) Chain() nft.Chain {
 func (f *Family) dnatToInlineSlot(slot nft.Reg) []nft.Expr {
 	port := f.valueReg + 1
 	addr := port + 1 + slot*f.Words
+
 	// nft lists the rule only if a port and an address were loaded before the map overwrites them. See nft.Move.
 	decoys, key := []nft.Expr{nft.DstPort(port)}, addr
 	if key+f.Words+1 > nft.R15 {
 		decoys, key = append(decoys, f.DstAddr(addr)), nft.R0
 	}
+
 	return nft.Concat(nft.DecoyProtoMatch(nft.R1), decoys, f.loadFrontendKey(key), []nft.Expr{
 		nft.MapGet("services"+f.Suffix, key, f.valueReg), f.DNAT(addr, port),
 	})

@@ -14,6 +14,7 @@ func (f *Family) masqueradeDispatchRules() []nft.Rule {
 			f.OriginalDstAddr(nft.R0), nft.InSet(set+f.Suffix, nft.R0), nft.Goto("to-vip" + f.Suffix),
 		})}
 	}
+
 	return []nft.Rule{
 		{ID: "published" + f.Suffix, Exprs: nft.Concat(f.Match(), f.loadOriginalKey(), []nft.Expr{
 			nft.InSet("published"+f.Suffix, nft.R0), nft.Goto("to-published" + f.Suffix),
@@ -41,6 +42,7 @@ func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 			nft.Masquerade,
 		})},
 	}
+
 	// An endpoint on another node would reply directly to the client. Pods need no masquerading for VIPs, which their
 	// own node translates.
 	elsewhere := []nft.Expr{
@@ -49,6 +51,7 @@ func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 		nft.NotInSet("hairpin"+f.Suffix, nft.R0),
 		nft.Masquerade,
 	}
+
 	toVIP := nft.Chain{
 		Name:  "to-vip" + f.Suffix,
 		Rules: append([]nft.Rule{f.skipForeignRule(f.loadOriginalKey())}, common...),
@@ -60,6 +63,7 @@ func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 			Exprs: nft.Concat(f.Match(), outside, elsewhere),
 		})
 	}
+
 	return []nft.Chain{
 		toVIP,
 		{Name: "to-published" + f.Suffix, Rules: append(slices.Clip(common), nft.Rule{ID: "elsewhere", Exprs: nft.Concat(f.Match(), elsewhere)})},

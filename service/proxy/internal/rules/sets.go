@@ -48,6 +48,7 @@ func (f *Family) setDefinitions() []nft.Set {
 	if f.Base != nil {
 		return append(sets, nft.Set{Name: "known" + f.Suffix, Key: frontend})
 	}
+
 	return append(sets, []nft.Set{
 		{Name: "vips" + f.Suffix, Key: []nft.Type{f.AddrType}},
 		{Name: "virtual" + f.Suffix, Key: []nft.Type{f.AddrType}, Interval: true},

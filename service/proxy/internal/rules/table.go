@@ -40,11 +40,13 @@ func (f *Family) dispatchRules() []nft.Rule {
 	if f.Base != nil {
 		return rules
 	}
+
 	rejectUnknownPort := func(set string) nft.Rule {
 		return nft.Rule{ID: "unknown-" + set + f.Suffix, Exprs: nft.Concat(f.Match(), []nft.Expr{
 			f.DstAddr(nft.R0), nft.InSet(set+f.Suffix, nft.R0), nft.Goto("refuse"),
 		})}
 	}
+
 	return append(rules, rejectUnknownPort("vips"), f.skipForeignRule(f.loadFrontendKey(nft.R0)),
 		rejectUnknownPort("virtual"))
 }
@@ -110,10 +112,12 @@ func RequiredLayout(name string) *nft.Plan {
 	p.Chains = slices.DeleteFunc(p.Chains, func(c nft.Chain) bool {
 		return strings.HasPrefix(c.Name, "invalid-") || strings.HasPrefix(c.Name, "to-vip")
 	})
+
 	for i := range p.Chains {
 		c := &p.Chains[i]
 		c.Rules = slices.DeleteFunc(c.Rules, func(r nft.Rule) bool { return strings.HasPrefix(r.ID, "foreign") })
 	}
+
 	return p
 }
 
@@ -122,10 +126,12 @@ func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
 	verdict := []nft.Type{nft.TypeVerdict}
 	classes := nft.Set{Name: "classes", Key: []nft.Type{nft.TypeMark}, Data: verdict}
 	keepers := nft.Set{Name: "keepers", Key: []nft.Type{nft.TypeMark}, Data: verdict}
+
 	sets := []nft.Set(nil)
 	for _, f := range Families {
 		sets = append(sets, f.setDefinitions()...)
 	}
+
 	inside := nft.Concat(V4.dispatchRules(), V6.dispatchRules())
 	remember := []nft.Rule{V4.recordAffinityRule(), V6.recordAffinityRule()}
 	ranged := []nft.Rule{V4.sourceRangeRule(), V6.sourceRangeRule()}

@@ -35,6 +35,7 @@ func main() {
 			log.Print(err)
 			time.Sleep(200 * time.Millisecond)
 		}
+
 		if err := os.WriteFile("/notes/migrated", nil, 0o644); err != nil {
 			log.Fatal(err)
 		}
@@ -74,6 +75,7 @@ func serve(addr string) {
 			log.Fatal(err)
 		}
 	}()
+
 	<-stopping.Done()
 	if err := server.Shutdown(context.Background()); err != nil {
 		log.Fatal(err)
@@ -88,14 +90,17 @@ func takeOrder(r *http.Request) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	response, err := http.Get("http://localhost:9000/count")
 	if err != nil {
 		return "", err
 	}
 	defer response.Body.Close()
+
 	if text, err := io.ReadAll(response.Body); err != nil || response.StatusCode != http.StatusOK {
 		return "", fmt.Errorf("the sidecar says %q, %v", text, err)
 	}
+
 	return version + " " + os.Getenv("POD"), nil
 }
 
@@ -106,11 +111,14 @@ func countOrder(*http.Request) (string, error) {
 		return "", err
 	}
 	defer c.Close()
+
 	c.SetDeadline(time.Now().Add(20 * time.Second))
 	fmt.Fprint(c, "INCR orders\r\n")
+
 	answer, err := bufio.NewReader(c).ReadString('\n')
 	if err != nil || answer[0] != ':' {
 		return "", fmt.Errorf("Redis says %q, %v", answer, err)
 	}
+
 	return answer, nil
 }

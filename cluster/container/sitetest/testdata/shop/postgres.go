@@ -26,6 +26,7 @@ func query(sql string) (string, error) {
 				return "", err
 			}
 		}
+
 		value, err := exchange(c, "Q", sql+"\x00")
 		if err != nil {
 			c.Close()
@@ -34,11 +35,13 @@ func query(sql string) (string, error) {
 			}
 			return "", err
 		}
+
 		select {
 		case idle <- c:
 		default:
 			c.Close()
 		}
+
 		return value, nil
 	}
 }
@@ -68,10 +71,12 @@ func exchange(c net.Conn, kind, body string) (value string, err error) {
 		if _, err := io.ReadFull(c, head[:]); err != nil {
 			return "", err
 		}
+
 		message := make([]byte, binary.BigEndian.Uint32(head[1:])-4)
 		if _, err := io.ReadFull(c, message); err != nil {
 			return "", err
 		}
+
 		switch head[0] {
 		case 'R':
 			if binary.BigEndian.Uint32(message) == 3 {
@@ -85,5 +90,6 @@ func exchange(c net.Conn, kind, body string) (value string, err error) {
 			return value, nil
 		}
 	}
+
 	return "", err
 }

@@ -28,19 +28,23 @@ func main() {
 	if os.Args[1] == "pod" {
 		runPod(os.Args[2])
 	}
+
 	cfg := cluster.Config{Run: cluster.Processes{}.Run, Logger: slog.Default()}
 	must(0, json.Unmarshal([]byte(os.Args[1]), &cfg))
 	if dir := os.Args[3]; dir != "" {
 		cfg.TLS = must(raftstore.LoadTLS(dir+"/"+cfg.Name+".crt", dir+"/"+cfg.Name+".key", dir+"/ca.crt", nil))
 	}
+
 	running, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
+
 	node := must(cluster.Open(cfg))
 	must(0, node.WaitReady(running))
 	go http.Serve(must(net.Listen("tcp", os.Args[2])), api{node})
 	<-running.Done()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+
 	must(0, node.Shutdown(ctx))
 }
 
@@ -93,6 +97,7 @@ func scaleSet(ctx context.Context, n *cluster.Node, replicas string) (any, error
 		Command: []string{dir + "/pod", "pod", dir + "/starts"},
 		Ports:   []clusterparts.PodPort{{Name: "http", Port: 8000}},
 	}
+
 	must(n.Sets.Put(ctx, "default/web", workload.Set{Replicas: must(strconv.Atoi(replicas)), Pod: pod}))
 	must(n.Sets.Wait(ctx, "default/web"))
 	must(n.Services.Put(ctx, "default/web", clusterparts.Service{

@@ -32,6 +32,7 @@ func run() error {
 	if err != nil {
 		return err
 	}
+
 	if err := errors.Join(
 		webv1.AddToScheme(scheme.Scheme),
 		(&controller.SiteReconciler{Client: mgr.GetClient()}).SetupWithManager(mgr),
@@ -40,5 +41,6 @@ func run() error {
 	); err != nil {
 		return err
 	}
+
 	return mgr.Start(ctrl.SetupSignalHandler())
 }

@@ -43,10 +43,12 @@ func (Runner) NewCluster(ctx context.Context, t testing.TB, opts ...config.Clust
 	if cfg.ClientTLS != config.NoTLS {
 		c.client, scheme = e2e.ClientConfig{ConnectionType: e2e.ClientTLS, AutoTLS: true}, "https://"
 	}
+
 	var peers []string
 	for range cfg.ClusterSize {
 		peers = append(peers, freeAddress())
 	}
+
 	for i, peer := range peers {
 		name := fmt.Sprint("n", i)
 		m := &member{
@@ -62,6 +64,7 @@ func (Runner) NewCluster(ctx context.Context, t testing.TB, opts ...config.Clust
 				HeartbeatTimeout: 300 * time.Millisecond, // for leases of 2 s
 			},
 		}
+
 		cert, key, err := ca.Issue(name, time.Hour)
 		secured := &tls.Config{
 			Certificates: []tls.Certificate{must(tls.X509KeyPair(cert, must(key, err)))},
@@ -70,17 +73,22 @@ func (Runner) NewCluster(ctx context.Context, t testing.TB, opts ...config.Clust
 		if cfg.PeerTLS != config.NoTLS {
 			m.node.TLS = secured
 		}
+
 		if cfg.ClientTLS != config.NoTLS {
 			m.api.TLS = secured
 		}
+
 		urls[name], c.members = scheme+m.api.Listen, append(c.members, m)
 	}
+
 	for _, m := range c.members {
 		must(m, m.open())
 	}
+
 	for _, m := range c.members {
 		must(m, m.api.Store.WaitReady(ctx))
 	}
+
 	return c
 }
 

@@ -32,23 +32,28 @@ func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { store.Close() })
+
 	if err := store.WaitReady(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	api := etcdapi.Config{Store: store, Listen: "127.0.0.1:0"}
 	if cfg != nil {
 		api.ProgressInterval = cfg.WatchProgressNotifyInterval
 	}
+
 	server, err := etcdapi.Open(api)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { server.Close() })
+
 	c, err := kubernetes.New(clientv3.Config{Endpoints: []string{server.Addr().String()}, Logger: zap.NewNop()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+
 	recorder := storagetesting.NewKubernetesRecorder(c.Kubernetes)
 	c.Kubernetes, c.KV = recorder, storagetesting.NewKVRecorder(c.KV, recorder)
 	return c

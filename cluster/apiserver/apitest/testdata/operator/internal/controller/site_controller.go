@@ -54,6 +54,7 @@ func (r *SiteReconciler) deploySite(ctx context.Context, site *webv1.Site) error
 	if err := client.IgnoreAlreadyExists(r.Create(ctx, recordOf(site))); err != nil {
 		return err
 	}
+
 	d := &appsv1.Deployment{ObjectMeta: metav1.ObjectMeta{Namespace: site.Namespace, Name: site.Name}}
 	if _, err := ctrl.CreateOrUpdate(ctx, r.Client, d, func() error {
 		d.Spec.Replicas, d.Spec.Template.Labels = &site.Spec.Replicas, map[string]string{"site": site.Name}
@@ -63,9 +64,11 @@ func (r *SiteReconciler) deploySite(ctx context.Context, site *webv1.Site) error
 	}); err != nil {
 		return err
 	}
+
 	site.Status.Ready = d.Status.ReadyReplicas
 	site.Status.Stalled = slices.ContainsFunc(d.Status.Conditions, func(c appsv1.DeploymentCondition) bool {
 		return c.Reason == "ProgressDeadlineExceeded"
 	})
+
 	return r.Status().Update(ctx, site)
 }

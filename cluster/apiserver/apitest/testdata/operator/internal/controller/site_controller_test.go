@@ -37,10 +37,12 @@ func TestWebhooks(t *testing.T) {
 	if err := c.Create(t.Context(), newSite("default", "web:latest")); !apierrors.IsForbidden(err) {
 		t.Errorf("an image without a fixed tag: %v", err)
 	}
+
 	site := deploy(t, c, "default")
 	if site.Spec.Host != "shop.example.com" {
 		t.Errorf("the default host is %q", site.Spec.Host)
 	}
+
 	err := c.Patch(t.Context(), site, client.RawPatch(types.MergePatchType, []byte(`{"spec": {"host": "other"}}`)))
 	if !apierrors.IsForbidden(err) {
 		t.Errorf("another host: %v", err)

@@ -65,12 +65,14 @@ func startManager(t *testing.T, env *apitest.Env, webhooks webhook.Server) clien
 		Metrics:       metrics.Options{BindAddress: "0"},
 		Controller:    config.Controller{SkipNameValidation: new(true)},
 	})
+
 	must(t, err)
 	must(t, (&SiteReconciler{Client: mgr.GetClient()}).SetupWithManager(mgr))
 	must(t, webhookv1.SetupSiteWebhookWithManager(mgr))
 	stopped := make(chan error)
 	go func() { stopped <- mgr.Start(t.Context()) }()
 	t.Cleanup(func() { must(t, <-stopped) })
+
 	c, err := client.New(env.REST, client.Options{})
 	must(t, err)
 	return c
