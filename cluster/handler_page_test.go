@@ -154,8 +154,8 @@ func TestPageInChromium(t *testing.T) {
 	b.ExpectQuietConsole()
 }
 
-// TestPageScreenshots draws a lively cluster into the directory that CLUSTERPARTS_SCREENSHOTS names. docs/page.png is
-// its light.png.
+// TestPageScreenshots draws a lively cluster into the directory that CLUSTERPARTS_SCREENSHOTS names.
+// docs/library/dashboard.png is its light.png.
 func TestPageScreenshots(t *testing.T) {
 	dir := os.Getenv("CLUSTERPARTS_SCREENSHOTS")
 	if dir == "" {

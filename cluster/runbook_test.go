@@ -29,8 +29,8 @@ import (
 
 // These tests follow the runbooks of docs/operations/runbooks.md step by step. Change both together.
 
-// site is three machines with real directories and the Config of docs/cluster.md, in virtual time. Pods outlive their
-// node process.
+// site is three machines with real directories and the Config of docs/library/cluster.md, in virtual time. Pods outlive
+// their node process.
 type site struct {
 	*simulation // without a LocalCluster
 	dir         string

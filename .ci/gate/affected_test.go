@@ -54,7 +54,7 @@ func TestAffected(t *testing.T) {
 		"mid/DESIGN.md DESIGN.md":          "",
 		"README.md":                        "bench",
 		"docs/benchmarks/dns.md":           "bench",
-		"docs/parts.svg":                   "",
+		"docs/parts/parts.svg":             "",
 		"top/top.go top/DESIGN.md":         "top",
 		"examples/kv/README.md":            "examples/kv " + tools,
 		"go.sum":                           all,

@@ -12,6 +12,7 @@
 // from Go pass neither roles nor admission nor finalizers.
 //
 // It is not kube-apiserver, and not conformant. What a request asks for that has no effect comes back as a warning.
-// docs/kubernetes.md has the table of what works. Package apitest runs it inside a test, package cel checks the rules
-// of custom resources, and package podtoken gives pods their service accounts.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/README.md has the table of what works. Package
+// apitest runs it inside a test, package cel checks the rules of custom resources, and package podtoken gives pods
+// their service accounts.
 package apiserver

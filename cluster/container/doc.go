@@ -16,5 +16,6 @@
 // written and their exit codes are kept while the node's program is restarted or upgraded. Nothing is mounted where the
 // machine would see it.
 //
-// It needs Linux 5.10 and root, or Linux 5.11 and user namespaces. docs/containers.md is the guide.
+// It needs Linux 5.10 and root, or Linux 5.11 and user namespaces.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/library/containers.md is the guide.
 package container

@@ -7,7 +7,8 @@
 //
 // Each intent is in the store or on the node's disk before the driver hears of it, and each call is repeated until it
 // succeeds. A volume for one node is attached to a second only after the first has unmounted it and the driver has
-// detached it, or after the driver has taken it from a node that is lost. docs/storage.md has the rules.
+// detached it, or after the driver has taken it from a node that is lost.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/library/storage.md has the rules.
 //
 // Block volumes, snapshots, clones, inline volumes and the reporting of capacity are not included.
 package csi

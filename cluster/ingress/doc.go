@@ -14,5 +14,5 @@
 // Certificates come from Secrets. With [Config].ACME the cluster orders them, once for all nodes, and renews them.
 //
 // One of the nodes, elected in the store, writes each object's status, once all gateways serve what it says.
-// docs/ingress.md is the guide.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/library/ingress.md is the guide.
 package ingress

@@ -10,5 +10,5 @@
 // from a cloud.
 //
 // The addresses appear in Service.LoadBalancerIPs. [Statuses] also says which node announces them, or why there are
-// none. docs/ingress.md is the guide.
+// none. https://github.com/clusterparts/clusterparts/blob/main/docs/library/ingress.md is the guide.
 package loadbalancer

@@ -7,5 +7,6 @@
 //	}))
 //
 // A [Provider] lists, creates and deletes the machines; [Processes] is one. The addon deletes only those that it has
-// asked for, and none that has the data of a claim or a volume. docs/machines.md is the guide.
+// asked for, and none that has the data of a claim or a volume.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/library/machines.md is the guide.
 package machines

@@ -21,7 +21,8 @@ import (
 )
 
 // ErrSecretLocked means that a Secret is encrypted with a key that this program does not have. A client has none. A
-// node that has just joined gets the keys as soon as one that has them is up. After a restore, see docs/secrets.md.
+// node that has just joined gets the keys as soon as one that has them is up. After a restore, see
+// https://github.com/clusterparts/clusterparts/blob/main/docs/library/secrets.md.
 var ErrSecretLocked = keyring.ErrLocked
 
 // Secrets is the table of Secrets, by namespace/name. Any node or client can write one, and only nodes can read them.

@@ -5,5 +5,5 @@
 // Give [Addon] to every node. Each makes its own key, and the cluster hands the public halves round. Servers must be
 // reachable at a UDP port. Workers need not be: a server relays between them, unless they have the same Config.Site.
 //
-// docs/wireguard.md in the repository is the manual.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/library/wireguard.md is the manual.
 package wireguard

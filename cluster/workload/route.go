@@ -26,7 +26,8 @@ type Route struct {
 	Namespace string              `json:"namespace"`
 	Name      string              `json:"name"` // at most 200 characters
 	Labels    clusterparts.Labels `json:"labels,omitempty"`
-	// Annotations are read like those of an Ingress: docs/ingress-nginx.md lists them.
+	// Annotations are read like those of an Ingress:
+	// https://github.com/clusterparts/clusterparts/blob/main/docs/parts/ingress-nginx.md lists them.
 	Annotations map[string]string `json:"annotations,omitempty"`
 
 	// Hosts are "shop.example.com", or "*.example.com" for one label; at most 100. Default: any host that no other

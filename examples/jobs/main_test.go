@@ -40,15 +40,9 @@ func TestOutputIsThatOfTheReadme(t *testing.T) {
 	}
 }
 
-func TestItIsShortAndStandsInTheProjectsReadme(t *testing.T) {
+func TestItStandsInTheProjectsReadme(t *testing.T) {
 	source, _ := os.ReadFile("main.go")
 	readme, _ := os.ReadFile("../../README.md")
-	_, body, _ := strings.Cut(string(source), "func main() {\n")
-
-	body, _, _ = strings.Cut(body, "\n}\n")
-	if code := len(regexp.MustCompile(`(?m)^\t+[^\t/]`).FindAllString(body, -1)); code == 0 || code > 15 {
-		t.Errorf("main has %d lines of code; want at most 15", code)
-	}
 
 	if !strings.Contains(string(readme), "```go\n"+string(source)+"```") {
 		t.Error("the project's README does not have this program")

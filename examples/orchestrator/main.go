@@ -1,5 +1,6 @@
 // Command orchestrator is a container orchestrator made of clusterparts, which kubectl, Helm and k9s speak to. It runs
-// on Linux, as root. See docs/tutorial.md and docs/orchestrator.md.
+// on Linux, as root. See https://github.com/clusterparts/clusterparts/blob/main/docs/start/tutorial.md and
+// https://github.com/clusterparts/clusterparts/blob/main/docs/orchestrator/manual.md.
 package main
 
 import (

@@ -74,7 +74,7 @@ func TestBadInputIsExplained(t *testing.T) {
 }
 
 func TestManualHasAllCommandsAndAValidConfiguration(t *testing.T) {
-	manual := readText("../../docs/orchestrator.md")
+	manual := readText("../../docs/orchestrator/manual.md")
 	for _, c := range commands() {
 		if !strings.Contains(manual, "`"+strings.TrimSpace(c.name+" "+c.arguments)+"`") {
 			t.Errorf("it lacks %s", c.name)
@@ -90,7 +90,8 @@ func TestManualHasAllCommandsAndAValidConfiguration(t *testing.T) {
 // .ci/systemd tries that of the docs.
 func TestUnitIsThatOfTheDocs(t *testing.T) {
 	own := regexp.MustCompile(`(?m)^(#|Description=|ExecStart=).*\n`)
-	if own.ReplaceAllString(systemdUnit, "") != own.ReplaceAllString(readText("../../docs/clusterparts.service"), "") {
+	documented := readText("../../docs/library/clusterparts.service")
+	if own.ReplaceAllString(systemdUnit, "") != own.ReplaceAllString(documented, "") {
 		t.Error("they differ in more than their names and programs")
 	}
 }

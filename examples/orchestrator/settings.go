@@ -29,7 +29,7 @@ const (
 	nodePort          = "7000"
 )
 
-// settings is the configuration file. docs/orchestrator.md describes each field, and the parts check the values.
+// settings is the configuration file. docs/orchestrator/manual.md describes each field, and the parts check the values.
 type settings struct {
 	Name      string              `json:"name"`
 	Dir       string              `json:"dir"`

@@ -18,7 +18,12 @@ var (
 	linkTarget  = regexp.MustCompile(`\]\(([^():\s]+)\)`) // without a colon, so not a URL
 	notInAnchor = regexp.MustCompile(`[^\pL\pN _-]`)
 	namedGoFile = regexp.MustCompile("`([a-z][\\w/]*\\.go)`")
+
+	namedDocsFile = regexp.MustCompile(`\bdocs/[\w/-]+\.(md|png|svg|service|json|yaml)\b`)
 )
+
+// specificationOfDNS is a page of Kubernetes' repository dns, not of this repository.
+const specificationOfDNS = "docs/specification.md"
 
 // readDocs returns the text of each Markdown file by its path, and the base names of all files.
 func readDocs(t *testing.T) (pages map[string]string, fileNames map[string]bool) {
@@ -111,5 +116,76 @@ func TestDocsNameExistingFiles(t *testing.T) {
 				t.Errorf("%s names %s, which does not exist", page, m[1])
 			}
 		}
+	}
+}
+
+// TestDocsNamedInCodeExist looks for the files below docs/ that Go files and the scripts in .ci name, by path or by
+// their address on GitHub.
+func TestDocsNamedInCodeExist(t *testing.T) {
+	enterRoot(t)
+
+	found := 0
+	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+
+		// Released programs name the pages of their own release, and are never edited.
+		if d.IsDir() && (d.Name() == ".git" || d.Name() == ".peers" || d.Name() == "testdata") {
+			return fs.SkipDir
+		}
+
+		isCode := strings.HasSuffix(path, ".go") || filepath.Dir(path) == ".ci"
+		if !d.Type().IsRegular() || !isCode {
+			return nil
+		}
+
+		source, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+
+		for _, named := range namedDocsFile.FindAllString(string(source), -1) {
+			found++
+			_, err := os.Stat(named)
+			if err != nil && named != specificationOfDNS {
+				t.Errorf("%s names %s, which does not exist", path, named)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if found == 0 {
+		t.Error("no file names a page, so the search is broken")
+	}
+}
+
+// TestDocsAreReachableFromTheIndex follows the links from the index. Only links within docs/ count, because a reader
+// would not find a page that only some package's DESIGN.md links to.
+func TestDocsAreReachableFromTheIndex(t *testing.T) {
+	enterRoot(t)
+	pages, _ := readDocs(t)
+	maps.DeleteFunc(pages, func(path, _ string) bool { return !strings.HasPrefix(filepath.ToSlash(path), "docs/") })
+
+	// A page is deleted from pages when it is reached.
+	queue := []string{filepath.Join("docs", "README.md")}
+	for len(queue) > 0 {
+		page := queue[0]
+		queue = queue[1:]
+
+		text := fencedCode.ReplaceAllString(pages[page], "")
+		delete(pages, page)
+
+		for _, m := range linkTarget.FindAllStringSubmatch(text, -1) {
+			file, _, _ := strings.Cut(m[1], "#")
+			queue = append(queue, filepath.Join(filepath.Dir(page), file))
+		}
+	}
+
+	for _, page := range slices.Sorted(maps.Keys(pages)) {
+		t.Errorf("no chain of links leads from docs/README.md to %s", page)
 	}
 }

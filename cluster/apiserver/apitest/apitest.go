@@ -6,7 +6,8 @@
 //
 // It also runs in a testing/synctest bubble, in virtual time. Pods pretend, unless Config.Run says otherwise.
 //
-// It is not kube-apiserver, so keep one run on the real one. docs/kubernetes/testing.md says where they differ.
+// It is not kube-apiserver, so keep one run on the real one.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/testing.md says where they differ.
 package apitest
 
 import (

@@ -17,5 +17,6 @@
 // Each layer is unpacked on a thread that ends afterwards. A program that starts processes with Pdeathsig must do so
 // from a goroutine that stays locked to its thread (https://go.dev/issue/27505).
 //
-// The store needs Linux, and root or the root of a user namespace (Linux 5.11). docs/images.md is the guide.
+// The store needs Linux, and root or the root of a user namespace (Linux 5.11).
+// https://github.com/clusterparts/clusterparts/blob/main/docs/library/images.md is the guide.
 package image

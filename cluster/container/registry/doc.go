@@ -10,5 +10,5 @@
 //
 // A layer of any other registry comes into the cluster once, and the nodes get it from each other.
 //
-// docs/registry.md has the guide.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/library/registry.md has the guide.
 package registry

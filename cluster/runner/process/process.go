@@ -21,7 +21,8 @@ import (
 //
 // On Linux a node that is root enforces all guards of workload.Security but Seccomp and Other, and gives a pod's user
 // its directory and claims. A pod with a network namespace has its own host name and /etc. The kernel kills pods before
-// the node when memory runs out. docs/processes.md has the details, and a unit for systemd.
+// the node when memory runs out. https://github.com/clusterparts/clusterparts/blob/main/docs/library/processes.md has
+// the details, and a unit for systemd.
 //
 // The process does not inherit the environment of the node process. It has these variables, then Env, then the pod's
 // own Env:

@@ -24,7 +24,7 @@ type annotationRow struct {
 	remark    string // what differs from ingress-nginx
 }
 
-// nginxAnnotations has all annotations of ingress-nginx. A test keeps docs/ingress-nginx.md equal to it.
+// nginxAnnotations has all annotations of ingress-nginx. A test keeps docs/parts/ingress-nginx.md equal to it.
 var nginxAnnotations = []annotationRow{
 	{guard, "ssl-redirect force-ssl-redirect", ""},
 	{guard, "whitelist-source-range allowlist-source-range denylist-source-range satisfy", ""},

@@ -30,9 +30,9 @@
 //   - TLS options, the labels and annotations in spec.infrastructure, and sessionPersistence by header are named in
 //     [Controller.Warnings], and the object is served without them.
 //   - No request that another controller would have checked reaches a backend unchecked. Most annotations of
-//     ingress-nginx are honoured; docs/ingress-nginx.md lists them. Any other annotation of a controller, on an Ingress
-//     or a route, and any attached policy of an unknown kind makes its routes answer 500, unless it is known to be
-//     harmless, named in Options.Waive, or [Handled].
+//     ingress-nginx are honoured; https://github.com/clusterparts/clusterparts/blob/main/docs/parts/ingress-nginx.md
+//     lists them. Any other annotation of a controller, on an Ingress or a route, and any attached policy of an unknown
+//     kind makes its routes answer 500, unless it is known to be harmless, named in Options.Waive, or [Handled].
 //   - A route that is invalid, or in conflict with one of the other kind, does not leave its requests to other routes
 //     if it may guard them: by a filter, an unknown field, such an annotation or policy, or Options.ExtendRoute. These
 //     rules answer 500, for more requests where a match cannot be read. Beside a last valid value, only the rules do so

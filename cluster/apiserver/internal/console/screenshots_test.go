@@ -62,8 +62,8 @@ func runBusyPod(ctx context.Context, r cluster.Running) error {
 	return server.Shutdown(context.Background())
 }
 
-// TestScreenshots draws into the directory that CLUSTERPARTS_SCREENSHOTS names. docs has console.png and
-// console-pod.png.
+// TestScreenshots draws into the directory that CLUSTERPARTS_SCREENSHOTS names. Two of its pictures
+// are docs/orchestrator/dashboard.png and docs/orchestrator/dashboard-pod.png.
 func TestScreenshots(t *testing.T) {
 	b, ctx := browsertest.Start(t), t.Context()
 	c := servertest.Start(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 5, Node: cluster.Config{
