@@ -1,5 +1,5 @@
-// Package agent runs the pods that are placed on a node, as a kubelet does. Each pod's key has a worker while there is
-// something to do. steps.go lists what is done for a pod before it runs.
+// Package agent runs the pods that are placed on a node, as a kubelet does. Each pod's key has a reconciler while there
+// is something to do. steps.go lists what is done for a pod before it runs.
 //
 // The agent knows the cluster only through its Config: a watch of its pods, and the few writes of [Reports].
 package agent
@@ -84,14 +84,14 @@ type Agent struct {
 	detach    context.CancelCauseFunc
 	open      context.Context // ends at Close
 	close     context.CancelFunc
-	wg        sync.WaitGroup // the workers, with what they start
+	wg        sync.WaitGroup // the reconcilers, with what they start
 
 	restarts, evictions atomic.Uint64
 
-	mu      sync.Mutex
-	started bool
-	workers map[string]*worker
-	records map[string]*workload.Pod // of the pods without a worker that have finished or may be running
+	mu          sync.Mutex
+	started     bool
+	reconcilers map[string]*reconciler
+	records     map[string]*workload.Pod // of the pods without a reconciler that have finished or may be running
 }
 
 // New reads what an earlier node process has started. The agent does nothing before Start.
@@ -102,11 +102,11 @@ func New(cfg Config) (*Agent, error) {
 	}
 
 	a := &Agent{
-		cfg:     cfg,
-		pods:    mirror.New(cfg.Pods),
-		steps:   ownSteps(),
-		workers: map[string]*worker{},
-		records: records,
+		cfg:         cfg,
+		pods:        mirror.New(cfg.Pods),
+		steps:       ownSteps(),
+		reconcilers: map[string]*reconciler{},
+		records:     records,
 	}
 
 	a.runs = &podrun.Node{
@@ -184,11 +184,11 @@ func (a *Agent) UsesClaim(ctx context.Context, c workload.Claim) bool {
 	a.mu.Lock()
 	knows := a.started && a.ctx.Err() == nil
 	pods = slices.AppendSeq(pods, maps.Values(a.records))
-	workers := slices.Collect(maps.Values(a.workers))
+	reconcilers := slices.Collect(maps.Values(a.reconcilers))
 	a.mu.Unlock()
 
-	for _, w := range workers {
-		pods = append(pods, w.currentPod())
+	for _, rc := range reconcilers {
+		pods = append(pods, rc.currentPod())
 	}
 
 	return !knows || slices.ContainsFunc(pods, func(p *workload.Pod) bool {
@@ -196,16 +196,16 @@ func (a *Agent) UsesClaim(ctx context.Context, c workload.Claim) bool {
 	})
 }
 
-// reconsiderPod tells a pod's worker that its row has changed, and starts one if there is none.
+// reconsiderPod tells a pod's reconciler that its row has changed, and starts one if there is none.
 func (a *Agent) reconsiderPod(key string) {
 	a.mu.Lock()
-	w := a.workers[key]
-	if w == nil && a.started && a.ctx.Err() == nil {
-		w = newWorker(a, key, a.records[key])
-		a.workers[key] = w
+	rc := a.reconcilers[key]
+	if rc == nil && a.started && a.ctx.Err() == nil {
+		rc = newReconciler(a, key, a.records[key])
+		a.reconcilers[key] = rc
 		delete(a.records, key)
 		a.wg.Add(1)
-		go w.work()
+		go rc.work()
 	}
 	a.mu.Unlock()
 
@@ -213,36 +213,36 @@ func (a *Agent) reconsiderPod(key string) {
 		a.cfg.Files.Relabel(row.Value)
 	}
 
-	if w != nil {
-		w.reconsider()
+	if rc != nil {
+		rc.reconsider()
 	}
 }
 
 // ReconsiderAll is called when the node has lost or regained its lease.
 func (a *Agent) ReconsiderAll() {
-	for _, w := range a.listWorkers() {
-		w.reconsider()
+	for _, rc := range a.listReconcilers() {
+		rc.reconsider()
 	}
 }
 
-func (a *Agent) listWorkers() []*worker {
+func (a *Agent) listReconcilers() []*reconciler {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return slices.Collect(maps.Values(a.workers))
+	return slices.Collect(maps.Values(a.reconcilers))
 }
 
-// retireWorker ends a worker unless it has work again, and reports whether it did.
-func (a *Agent) retireWorker(w *worker) bool {
+// retireReconciler ends a reconciler unless it has work again, and reports whether it did.
+func (a *Agent) retireReconciler(rc *reconciler) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	if a.ctx.Err() == nil && w.hasWork() {
+	if a.ctx.Err() == nil && rc.hasWork() {
 		return false
 	}
 
-	delete(a.workers, w.key)
-	if w.record != nil && (w.mayRun || w.record.Finished()) {
-		a.records[w.key] = w.record
+	delete(a.reconcilers, rc.key)
+	if rc.record != nil && (rc.mayRun || rc.record.Finished()) {
+		a.records[rc.key] = rc.record
 	}
 
 	return true

@@ -18,8 +18,8 @@ const reasonNewImage = "ImageChanged"
 var errNewImage = errors.New("its image was changed")
 
 // liveRow returns the row of a placement that is neither over nor stopping, or nil.
-func (w *worker) liveRow(p *workload.Pod) *workload.Pod {
-	row, here := w.agent.pods.Get(w.key)
+func (rc *reconciler) liveRow(p *workload.Pod) *workload.Pod {
+	row, here := rc.agent.pods.Get(rc.key)
 	if here && row.Value.Status.Placement == p.Status.Placement && row.Value.Status.Stop == "" {
 		return row.Value
 	}
@@ -28,8 +28,8 @@ func (w *worker) liveRow(p *workload.Pod) *workload.Pod {
 
 // amendments returns a text that changes when a run has to look at the row, or a start that has failed is worth another
 // try.
-func (w *worker) amendments() string {
-	row, here := w.agent.pods.Get(w.key)
+func (rc *reconciler) amendments() string {
+	row, here := rc.agent.pods.Get(rc.key)
 	if !here {
 		return ""
 	}
@@ -104,7 +104,7 @@ func (g *group) noteImages() {
 
 // wantedImage leaves an image that a step or a runner has replaced as it is, until the row has another.
 func (c *container) wantedImage() string {
-	if row := c.group.worker.liveRow(&c.group.r.Pod); row != nil && !c.group.isDebug {
+	if row := c.group.reconciler.liveRow(&c.group.r.Pod); row != nil && !c.group.isDebug {
 		then, _ := c.group.recorded.FindContainer(c.Name)
 		if now, found := row.FindContainer(c.Name); found && now.Image != then.Image {
 			return now.Image
@@ -119,20 +119,21 @@ func timeLeft(p *workload.Pod) time.Duration {
 }
 
 // watchDeadline needs mu.
-func (w *worker) watchDeadline() {
-	if w.deadline != nil {
-		w.deadline.Stop()
+func (rc *reconciler) watchDeadline() {
+	if rc.deadline != nil {
+		rc.deadline.Stop()
 	}
-	if row, here := w.agent.pods.Get(w.key); here && w.pod != nil && row.Value.Deadline > 0 && timeLeft(row.Value) > 0 {
-		w.deadline = time.AfterFunc(timeLeft(row.Value), w.reconsider)
+	row, here := rc.agent.pods.Get(rc.key)
+	if here && rc.pod != nil && row.Value.Deadline > 0 && timeLeft(row.Value) > 0 {
+		rc.deadline = time.AfterFunc(timeLeft(row.Value), rc.reconsider)
 	}
 }
 
-func (w *worker) failOverdue(p *workload.Pod) {
-	w.stopLeftover(p)
-	if !w.mayRun {
-		w.record = cmp.Or(w.record, p)
-		w.recordEnd(workload.Failed, &workload.Exit{
+func (rc *reconciler) failOverdue(p *workload.Pod) {
+	rc.stopLeftover(p)
+	if !rc.mayRun {
+		rc.record = cmp.Or(rc.record, p)
+		rc.recordEnd(workload.Failed, &workload.Exit{
 			Code:    137,
 			Reason:  "DeadlineExceeded",
 			Message: "it was on its node for longer than its deadline",
@@ -144,8 +145,8 @@ func (w *worker) failOverdue(p *workload.Pod) {
 // forcedGrace is what a kubelet gives a pod whose object is gone.
 const forcedGrace = 2 * time.Second
 
-func (w *worker) gracePeriod(p *workload.Pod) time.Duration {
-	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Placement == p.Status.Placement {
+func (rc *reconciler) gracePeriod(p *workload.Pod) time.Duration {
+	if row, here := rc.agent.pods.Get(rc.key); here && row.Value.Status.Placement == p.Status.Placement {
 		return cmp.Or(row.Value.Status.Grace, p.GracePeriod())
 	} else if p.DeleteOnEviction {
 		return min(p.GracePeriod(), forcedGrace)

@@ -45,7 +45,7 @@ type container struct {
 func now() time.Time { return time.Now().UTC() }
 
 func newContainer(g *group, spec workload.Container, isInit bool, record containerRecord) *container {
-	if g.worker.agent.cfg.Pretends {
+	if g.reconciler.agent.cfg.Pretends {
 		spec.PostStart, spec.PreStop = nil, nil
 	}
 
@@ -120,7 +120,7 @@ func (c *container) noteEnd(exit *workload.Exit, err error) {
 		(restart == workload.Never || exit.Code == 0 && (c.isInit || restart == workload.OnFailure)):
 		c.record.Exit, c.record.Done = exit, true
 	default:
-		c.group.worker.agent.restarts.Add(1)
+		c.group.reconciler.agent.restarts.Add(1)
 		c.record.Exit, c.record.Restarts = exit, c.record.Restarts+1
 		c.status.Message = events.Shorten("it has ended and is restarted: " + exit.Message)
 	}
@@ -128,7 +128,7 @@ func (c *container) noteEnd(exit *workload.Exit, err error) {
 
 // describe returns what the runner is to get, once the container's variables are there or it is to stop.
 func (c *container) describe() (r runner.Running, err error) {
-	w := c.group.worker
+	rc := c.group.reconciler
 	r = c.group.r
 	r.Pod, r.Resumed = r.Only(c.Container), c.record.Live
 
@@ -143,13 +143,13 @@ func (c *container) describe() (r runner.Running, err error) {
 	r.Status.Exit = c.record.Exit
 	r.Status.Containers = nil
 	if c.Name != c.group.r.MainName() {
-		r.StateDir = w.agent.cfg.Logs.Dir(w.key, c.Name)
+		r.StateDir = rc.agent.cfg.Logs.Dir(rc.key, c.Name)
 		err = os.MkdirAll(r.StateDir, 0o755)
 	}
 
 	if err == nil {
 		err = awaitSources(c.ctx, c.say, func(ctx context.Context) error {
-			return w.agent.cfg.Files.SetVariables(ctx, &r)
+			return rc.agent.cfg.Files.SetVariables(ctx, &r)
 		})
 	}
 	if c.ctx.Err() != nil {
@@ -161,7 +161,7 @@ func (c *container) describe() (r runner.Running, err error) {
 
 // runOnce calls the runner, with the results of runSupervisor.endRun.
 func (c *container) runOnce() (*workload.Exit, error) {
-	g, a := c.group, c.group.worker.agent
+	g, a := c.group, c.group.reconciler.agent
 	r, err := c.describe()
 	if err != nil {
 		return nil, err
@@ -195,7 +195,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	failed := unhealthy // nil once it stops
 	beginStop := func(cause error) {
 		stopWatching()
-		grace, failed = time.After(g.worker.gracePeriod(&r.Pod)), nil
+		grace, failed = time.After(g.reconciler.gracePeriod(&r.Pod)), nil
 		beside.Go(func() {
 			if c.PreStop != nil && ctx.Err() == nil && !run.IsStarting() && !errors.Is(cause, runner.ErrNodeClosed) {
 				if err := runHook(killed, r, run, c.PreStop); err != nil && killed.Err() == nil {
@@ -303,10 +303,10 @@ func (c *container) watch(
 		run:          run,
 		changeStatus: c.changeStatus,
 		afterStartup: c.markUp,
-		fallback:     g.worker.agent.cfg.Probe,
+		fallback:     g.reconciler.agent.cfg.Probe,
 	}
 
-	p.pretends = g.worker.agent.cfg.Pretends
+	p.pretends = g.reconciler.agent.cfg.Pretends
 	p.r.Init, p.r.Containers = g.r.Init, g.r.Containers
 	if c.Name != g.r.MainName() { // the node's probe leaves out their ports
 		p.fallback = func(context.Context, runner.Running) error { return nil }

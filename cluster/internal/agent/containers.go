@@ -26,7 +26,7 @@ import (
 // group is one call of runner.RunContainers: it starts a pod's containers in their order, and stops them in the
 // opposite one.
 type group struct {
-	worker     *worker
+	reconciler *reconciler
 	r          runner.Running
 	recorded   *workload.Pod // as it was before steps and the runner could change it
 	outer      *podrun.Run
@@ -72,8 +72,8 @@ var bootID = sync.OnceValue(func() string {
 })
 
 // forgetRun removes what the runner keeps about a container that has ended, or it would report that end once more.
-func (w *worker) forgetRun(container string) {
-	dir := w.agent.cfg.Logs.Dir(w.key, container)
+func (rc *reconciler) forgetRun(container string) {
+	dir := rc.agent.cfg.Logs.Dir(rc.key, container)
 	entries, _ := os.ReadDir(dir) // it may have none
 	for _, entry := range entries {
 		isNodes := func(prefix string) bool { return strings.HasPrefix(entry.Name(), prefix) }
@@ -81,21 +81,21 @@ func (w *worker) forgetRun(container string) {
 			continue
 		}
 		if err := rmtree.Remove(filepath.Join(dir, entry.Name())); err != nil {
-			w.log.Warn("an init container may not run again", "pod", w.key, "container", container, "error", err)
+			rc.log.Warn("an init container may not run again", "pod", rc.key, "container", container, "error", err)
 		}
 	}
 }
 
-func (w *worker) newGroup(
+func (rc *reconciler) newGroup(
 	ctx context.Context, r runner.Running, outer *podrun.Run, run func(context.Context, runner.Running) error,
 ) *group {
 	g := &group{
-		worker:   w,
-		r:        r,
-		recorded: w.record,
-		outer:    outer,
-		run:      run,
-		cause:    func() error { return cmp.Or(context.Cause(ctx), context.Canceled) },
+		reconciler: rc,
+		r:          r,
+		recorded:   rc.record,
+		outer:      outer,
+		run:        run,
+		cause:      func() error { return cmp.Or(context.Cause(ctx), context.Canceled) },
 	}
 
 	var saved groupRecord
@@ -114,7 +114,7 @@ func (w *worker) newGroup(
 		c.record.Hooked = c.record.Hooked && !rebooted
 		if rebooted && c.isInit && !c.Sidecar && !c.record.Live && c.record.Exit != nil && c.record.Exit.Code == 0 {
 			c.record.Done = false // what it has prepared may be gone
-			w.forgetRun(c.Name)
+			rc.forgetRun(c.Name)
 		}
 
 		c.resumes = c.record.Live && !rebooted
@@ -224,7 +224,8 @@ func (g *group) save(change func()) {
 
 		data, _ := json.Marshal(saved) // plain fields
 		if err := atomicfile.Write(filepath.Join(g.r.StateDir, groupRecordFile), data); err != nil {
-			g.worker.log.Warn("the state of a pod's containers is not recorded", "pod", g.worker.key, "error", err)
+			g.reconciler.log.Warn("the state of a pod's containers is not recorded",
+				"pod", g.reconciler.key, "error", err)
 		}
 	})
 }
@@ -241,13 +242,13 @@ func (g *group) update(change func()) {
 	}
 
 	if g.isDebug {
-		g.worker.reportDebug(sum.Containers[0])
+		g.reconciler.reportDebug(sum.Containers[0])
 		return
 	}
 
 	main := sum.Containers[len(g.r.Init)]
 	slices.Sort(sum.Unenforced)
-	g.worker.changeStatus(func(s *workload.PodStatus) {
+	g.reconciler.changeStatus(func(s *workload.PodStatus) {
 		if sum.Ready && !s.Ready {
 			s.ReadySince = now()
 		}

@@ -33,11 +33,11 @@ func (s *runSupervisor) runDebug(spec workload.Container) {
 	}
 
 	g := &group{
-		worker:  s.worker,
-		r:       *s.current.Running(),
-		outer:   s.current,
-		run:     s.current.ContainerRunner(),
-		isDebug: true,
+		reconciler: s.reconciler,
+		r:          *s.current.Running(),
+		outer:      s.current,
+		run:        s.current.ContainerRunner(),
+		isDebug:    true,
 	}
 
 	g.r.Restart, g.r.Kill, g.cause = workload.Never, s.ctx.Done(), func() error { return context.Canceled }
@@ -69,9 +69,9 @@ func (s *runSupervisor) runDebug(spec workload.Container) {
 	delete(s.debug, spec.Name)
 }
 
-func (w *worker) reportDebug(status workload.ContainerStatus) {
+func (rc *reconciler) reportDebug(status workload.ContainerStatus) {
 	status.Ready = false
-	w.changeStatus(func(s *workload.PodStatus) {
+	rc.changeStatus(func(s *workload.PodStatus) {
 		s.Debug = slices.Clone(s.Debug) // reports share it
 		i := slices.IndexFunc(s.Debug, func(c workload.ContainerStatus) bool { return c.Name == status.Name })
 		if i >= 0 {

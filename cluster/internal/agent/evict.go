@@ -18,7 +18,7 @@ import (
 // The node evicts for lack of room by its own decision. Killing the pod and removing its files need no store, which may
 // be waiting for just that.
 
-// eviction concerns the worker's present placement.
+// eviction concerns the reconciler's present placement.
 type eviction struct {
 	placement uint64
 	why       string
@@ -38,16 +38,16 @@ func (a *Agent) Evictable() (pods []pressure.Pod) {
 	}
 	a.mu.Unlock()
 
-	for _, w := range a.listWorkers() {
-		w.mu.Lock()
-		p, run := w.pod, w.run
-		w.mu.Unlock()
+	for _, rc := range a.listReconcilers() {
+		rc.mu.Lock()
+		p, run := rc.pod, rc.run
+		rc.mu.Unlock()
 
-		if p == nil || p.Finished() || w.isEvicted(p) {
+		if p == nil || p.Finished() || rc.isEvicted(p) {
 			continue
 		}
 
-		pod := pressure.Pod{Pod: p, Dir: a.cfg.Dirs.Of(w.key), Volumes: a.cfg.Volumes(p), Usage: unmeasured}
+		pod := pressure.Pod{Pod: p, Dir: a.cfg.Dirs.Of(rc.key), Volumes: a.cfg.Volumes(p), Usage: unmeasured}
 		if run != nil {
 			pod.Usage = run.Usage
 		}
@@ -63,7 +63,7 @@ func (a *Agent) Evictable() (pods []pressure.Pod) {
 func (a *Agent) EvictForRoom(ctx context.Context, p *workload.Pod, why string) {
 	work := a.cfg.Dirs.Work(p.Key())
 	a.mu.Lock()
-	w := a.workers[p.Key()]
+	rc := a.reconcilers[p.Key()]
 	if p.Finished() && a.records[p.Key()] == p {
 		// Under the lock, since the next pod with that key gets the same directory.
 		if os.Rename(work, work+".discarded") != nil { // as on a full disk
@@ -72,27 +72,27 @@ func (a *Agent) EvictForRoom(ctx context.Context, p *workload.Pod, why string) {
 	}
 	a.mu.Unlock()
 
-	if w == nil || p.Finished() {
+	if rc == nil || p.Finished() {
 		a.removeFiles(p.Key(), work+".discarded")
 		return
 	}
 
 	e := &eviction{placement: p.Status.Placement, freed: make(chan struct{})}
 	e.why, e.markFreed = "node "+a.cfg.Node+" is short of room, and "+why, sync.OnceFunc(func() { close(e.freed) })
-	w.mu.Lock()
+	rc.mu.Lock()
 
-	current := w.pod != nil && w.pod.Status.Placement == p.Status.Placement
+	current := rc.pod != nil && rc.pod.Status.Placement == p.Status.Placement
 	if current {
-		w.eviction.Store(e)
+		rc.eviction.Store(e)
 	}
-	w.mu.Unlock()
+	rc.mu.Unlock()
 
 	if !current {
 		return
 	}
 
 	a.evictions.Add(1)
-	w.reconsider()
+	rc.reconsider()
 	select {
 	case <-e.freed:
 	case <-ctx.Done():
@@ -108,37 +108,37 @@ func (a *Agent) removeFiles(key, dir string) {
 	}
 }
 
-func (w *worker) isEvicted(p *workload.Pod) bool {
-	e := w.eviction.Load()
+func (rc *reconciler) isEvicted(p *workload.Pod) bool {
+	e := rc.eviction.Load()
 	return e != nil && e.placement == p.Status.Placement
 }
 
 // forgetEviction is called between two placements.
-func (w *worker) forgetEviction() {
-	if e := w.eviction.Swap(nil); e != nil {
+func (rc *reconciler) forgetEviction() {
+	if e := rc.eviction.Swap(nil); e != nil {
 		e.markFreed()
 	}
 }
 
 // obeyEviction fails a pod that is never to run again, so that a Job counts it. Any other pod moves.
-func (w *worker) obeyEviction(p *workload.Pod) {
-	e := w.eviction.Load()
-	w.stopLeftover(p)
-	if w.mayRun || !w.undo(p, whenStopped) { // first, since the directory may have a mount in it
+func (rc *reconciler) obeyEviction(p *workload.Pod) {
+	e := rc.eviction.Load()
+	rc.stopLeftover(p)
+	if rc.mayRun || !rc.undo(p, whenStopped) { // first, since the directory may have a mount in it
 		return
 	}
 
-	w.agent.removeFiles(w.key, w.agent.cfg.Dirs.Work(w.key))
+	rc.agent.removeFiles(rc.key, rc.agent.cfg.Dirs.Work(rc.key))
 	e.markFreed()
-	if p.Restart != workload.Never || w.record == nil {
-		ctx, cancel := w.whileVerdict(p, evicted)
+	if p.Restart != workload.Never || rc.record == nil {
+		ctx, cancel := rc.whileVerdict(p, evicted)
 		defer cancel()
-		w.awaitConditions(ctx)
-		w.moveAway(ctx, p, e.why, func(s *workload.PodStatus) { s.Evictions++ })
+		rc.awaitConditions(ctx)
+		rc.moveAway(ctx, p, e.why, func(s *workload.PodStatus) { s.Evictions++ })
 		return
 	}
 
-	w.recordEnd(workload.Failed, &workload.Exit{
+	rc.recordEnd(workload.Failed, &workload.Exit{
 		Code:    137,
 		Reason:  "Evicted",
 		Message: events.Shorten("Evicted: " + e.why),
@@ -148,22 +148,22 @@ func (w *worker) obeyEviction(p *workload.Pod) {
 
 // awaitConditions returns when the node's row has its shortage, or ctx has ended. The scheduler sees a pod without a
 // node only after all earlier changes of nodes, so it does not send the pod back.
-func (w *worker) awaitConditions(ctx context.Context) {
-	wait := retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}
-	for w.agent.cfg.WriteConditions(ctx) != nil && retry.Sleep(ctx, wait.Next()) {
-		w.log.Debug("the conditions of the node are not stored", "pod", w.key) // the heartbeat says why
+func (rc *reconciler) awaitConditions(ctx context.Context) {
+	wait := retry.Backoff{First: 20 * time.Millisecond, Max: rc.agent.cfg.Timings.Lease}
+	for rc.agent.cfg.WriteConditions(ctx) != nil && retry.Sleep(ctx, wait.Next()) {
+		rc.log.Debug("the conditions of the node are not stored", "pod", rc.key) // the heartbeat says why
 	}
 }
 
 // delayEvicted is the first step. The pod will probably do the same to this node, and must not keep all of them short
 // of room.
-func (w *worker) delayEvicted(ctx context.Context, r *runner.Running) error {
+func (rc *reconciler) delayEvicted(ctx context.Context, r *runner.Running) error {
 	if r.Status.Evictions <= 0 || len(r.Status.Addrs) > 0 {
 		return nil
 	}
 
 	delay := min(10*time.Second<<min(r.Status.Evictions-1, 5), 5*time.Minute)
-	w.changeStatus(func(s *workload.PodStatus) {
+	rc.changeStatus(func(s *workload.PodStatus) {
 		s.Message = fmt.Sprintf("it waits %v, since it was evicted for using too much disk or memory (eviction %d)",
 			delay, s.Evictions)
 	})

@@ -28,14 +28,14 @@ func escapeReferences(command []string) []string {
 // findRun returns the present run of a placement, and the container's group if it has one.
 func (a *Agent) findRun(key string, placement uint64, container string) (*podrun.Run, *group, error) {
 	a.mu.Lock()
-	w := a.workers[key]
+	rc := a.reconcilers[key]
 	a.mu.Unlock()
 
-	if w != nil {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		if w.run != nil && w.pod != nil && w.pod.Status.Placement == placement {
-			return w.run, cmp.Or(w.debug[container], w.group), nil
+	if rc != nil {
+		rc.mu.Lock()
+		defer rc.mu.Unlock()
+		if rc.run != nil && rc.pod != nil && rc.pod.Status.Placement == placement {
+			return rc.run, cmp.Or(rc.debug[container], rc.group), nil
 		}
 	}
 

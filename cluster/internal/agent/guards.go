@@ -10,18 +10,18 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-func (w *worker) reportUnenforced(names []string) {
-	w.changeStatus(func(s *workload.PodStatus) { s.Unenforced = names })
+func (rc *reconciler) reportUnenforced(names []string) {
+	rc.changeStatus(func(s *workload.PodStatus) { s.Unenforced = names })
 }
 
 // reportRefusal logs a reason only once, since it is the same at each attempt until the node runs another program.
-func (w *worker) reportRefusal(refusal error) {
+func (rc *reconciler) reportRefusal(refusal error) {
 	message := events.Shorten("it cannot start: " + refusal.Error())
-	if w.currentStatus().Message != message {
-		w.log.Warn("pod cannot start", "pod", w.key, "error", refusal)
+	if rc.currentStatus().Message != message {
+		rc.log.Warn("pod cannot start", "pod", rc.key, "error", refusal)
 	}
 
-	w.changeStatus(func(s *workload.PodStatus) {
+	rc.changeStatus(func(s *workload.PodStatus) {
 		s.Phase = workload.Starting
 		s.Ready = false
 		s.Started = time.Time{}

@@ -21,7 +21,7 @@ const (
 	MaxUnfit = 8
 )
 
-// attempts is what the worker's own goroutine remembers of the starts of one placement.
+// attempts is what the reconciler's own goroutine remembers of the starts of one placement.
 type attempts struct {
 	run          *podrun.Run // of the last one; nil if a step has failed
 	failingSince time.Time   // zero if the last one started the pod
@@ -31,18 +31,18 @@ type attempts struct {
 
 // moveAway asks for the pod to be rescheduled, with a note in its status. It returns when ctx ends, which the answer
 // brings about.
-func (w *worker) moveAway(ctx context.Context, p *workload.Pod, why string, note func(*workload.PodStatus)) {
+func (rc *reconciler) moveAway(ctx context.Context, p *workload.Pod, why string, note func(*workload.PodStatus)) {
 	why = events.Shorten(why)
-	w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, why; note(s) })
-	for wait := (retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}); ctx.Err() == nil; {
-		err := w.report(ctx, p)
+	rc.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, why; note(s) })
+	for wait := (retry.Backoff{First: 20 * time.Millisecond, Max: rc.agent.cfg.Timings.Lease}); ctx.Err() == nil; {
+		err := rc.report(ctx, p)
 		if err == nil {
-			err = w.agent.cfg.Reports.Evict(ctx, p, why)
+			err = rc.agent.cfg.Reports.Evict(ctx, p, why)
 		}
 		if err == nil {
 			<-ctx.Done()
 		} else if retry.Sleep(ctx, wait.Next()) {
-			w.log.Warn("the eviction of a pod is not stored", "pod", w.key, "error", err)
+			rc.log.Warn("the eviction of a pod is not stored", "pod", rc.key, "error", err)
 		}
 	}
 }
@@ -50,9 +50,9 @@ func (w *worker) moveAway(ctx context.Context, p *workload.Pod, why string, note
 // pauseOrMove waits before the next attempt. A pod that has not got as far as to start for a whole Failover goes to
 // another node, if it can. One that is back on a node that it has left for that reason probably starts nowhere, so it
 // stays longer.
-func (w *worker) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Duration) {
-	cfg, tried := &w.agent.cfg, &w.attempts
-	if tried.run != nil && !tried.run.IsStarting() || w.mayRun || p.DeleteOnEviction ||
+func (rc *reconciler) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Duration) {
+	cfg, tried := &rc.agent.cfg, &rc.attempts
+	if tried.run != nil && !tried.run.IsStarting() || rc.mayRun || p.DeleteOnEviction ||
 		p.Origin.Kind == workload.DaemonSet || len(cfg.Volumes(p)) > 0 {
 		tried.failingSince = time.Time{}
 		retry.Sleep(ctx, pause)
@@ -63,7 +63,7 @@ func (w *worker) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Du
 		tried.failingSince = time.Now()
 	}
 
-	patience, status := cfg.Timings.Failover, w.currentStatus()
+	patience, status := cfg.Timings.Failover, rc.currentStatus()
 	if slices.Contains(status.Unfit, cfg.Node) || len(status.Unfit) >= MaxUnfit {
 		patience = max(patience, settledAfter)
 	}
@@ -74,7 +74,7 @@ func (w *worker) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Du
 	case cfg.LeaseEnd().IsZero() || cfg.OthersRunPods == nil || !cfg.OthersRunPods():
 		retry.Sleep(ctx, pause)
 	default:
-		w.moveAway(ctx, p, "it does not start on node "+cfg.Node+": "+status.Message, func(s *workload.PodStatus) {
+		rc.moveAway(ctx, p, "it does not start on node "+cfg.Node+": "+status.Message, func(s *workload.PodStatus) {
 			if slices.Contains(s.Unfit, cfg.Node) || len(s.Unfit) >= MaxUnfit { // a new round
 				s.Unfit = nil
 			}
@@ -84,18 +84,18 @@ func (w *worker) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Du
 }
 
 // noteRun is called when a run begins, and with nil when it has ended.
-func (w *worker) noteRun(run *podrun.Run) {
-	if w.attempts.settle != nil {
-		w.attempts.settle.Stop()
+func (rc *reconciler) noteRun(run *podrun.Run) {
+	if rc.attempts.settle != nil {
+		rc.attempts.settle.Stop()
 	}
 	if run == nil {
 		return
 	}
 
-	w.attempts.run = run
-	if s := w.currentStatus(); s.Evictions > 0 || len(s.Unfit) > 0 {
-		w.attempts.settle = time.AfterFunc(settledAfter, func() {
-			w.changeStatus(func(s *workload.PodStatus) { s.Evictions, s.Unfit = 0, nil })
+	rc.attempts.run = run
+	if s := rc.currentStatus(); s.Evictions > 0 || len(s.Unfit) > 0 {
+		rc.attempts.settle = time.AfterFunc(settledAfter, func() {
+			rc.changeStatus(func(s *workload.PodStatus) { s.Evictions, s.Unfit = 0, nil })
 		})
 	}
 }
@@ -103,16 +103,16 @@ func (w *worker) noteRun(run *podrun.Run) {
 // leaveOldAddress is a step for pods that share the machine's addresses. A placement keeps the addresses that it has,
 // so the pod needs a new one if the machine has come back with others. Of the second family a machine often has
 // several, and the pod's is as good as the one that the node has chosen this time.
-func (w *worker) leaveOldAddress(ctx context.Context, r *runner.Running) error {
-	if w.agent.cfg.SharedAddrs == nil || len(r.Status.Addrs) == 0 {
+func (rc *reconciler) leaveOldAddress(ctx context.Context, r *runner.Running) error {
+	if rc.agent.cfg.SharedAddrs == nil || len(r.Status.Addrs) == 0 {
 		return nil
 	}
 
-	now := w.agent.cfg.SharedAddrs()
+	now := rc.agent.cfg.SharedAddrs()
 	for i, addr := range r.Status.Addrs {
 		knowsFamily := slices.ContainsFunc(now, func(a netip.Addr) bool { return a.Is4() == addr.Is4() })
-		if !slices.Contains(now, addr) && (i == 0 || knowsFamily && !w.agent.canBind(ctx, addr)) && ctx.Err() == nil {
-			w.moveAway(ctx, &r.Pod, fmt.Sprintf("node %s no longer has the address %v", w.agent.cfg.Node, addr),
+		if !slices.Contains(now, addr) && (i == 0 || knowsFamily && !rc.agent.canBind(ctx, addr)) && ctx.Err() == nil {
+			rc.moveAway(ctx, &r.Pod, fmt.Sprintf("node %s no longer has the address %v", rc.agent.cfg.Node, addr),
 				func(*workload.PodStatus) {})
 		}
 	}

@@ -38,20 +38,20 @@ type prober struct {
 }
 
 // probePod starts the probes. The error of a startup or liveness probe that fails goes to unhealthy.
-func (w *worker) probePod(
+func (rc *reconciler) probePod(
 	ctx context.Context, wg *sync.WaitGroup, r *runner.Running, run *podrun.Run, unhealthy func(error),
 ) {
 	p := &prober{
 		r:            r,
 		run:          run,
-		fallback:     w.agent.cfg.Probe,
+		fallback:     rc.agent.cfg.Probe,
 		afterStartup: func() {},
 		began:        time.Now(),
-		pretends:     w.agent.cfg.Pretends,
+		pretends:     rc.agent.cfg.Pretends,
 	}
 
 	p.changeStatus = func(change func(*workload.PodStatus)) {
-		w.changeStatus(func(s *workload.PodStatus) {
+		rc.changeStatus(func(s *workload.PodStatus) {
 			if ctx.Err() == nil { // a group may have taken over
 				change(s)
 			}
@@ -66,7 +66,7 @@ func (w *worker) probePod(
 
 	wg.Go(func() {
 		wait := headStart
-		if w.agent.cfg.RunsImages && r.Image != "" {
+		if rc.agent.cfg.RunsImages && r.Image != "" {
 			wait = imageHeadStart
 		}
 		if !sleepUnless(ctx, wait, run.Held()) {

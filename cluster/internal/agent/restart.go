@@ -19,17 +19,17 @@ func restartBackoff(p *workload.Pod) retry.Backoff {
 }
 
 // recordFailure ends the runs of a pod that has stopped because its row says Fail, and reports whether it did.
-func (w *worker) recordFailure() bool {
-	row, here := w.agent.pods.Get(w.key)
-	if !here || row.Value.Status.Stop != workload.Fail || w.record == nil || w.mayRun {
+func (rc *reconciler) recordFailure() bool {
+	row, here := rc.agent.pods.Get(rc.key)
+	if !here || row.Value.Status.Stop != workload.Fail || rc.record == nil || rc.mayRun {
 		return false
 	}
 
-	s := w.currentStatus()
+	s := rc.currentStatus()
 	if s.Exit == nil || s.Exit.Time.Before(s.ReadySince) { // its last run did not end by itself
 		s.Exit = &workload.Exit{Code: 1, Message: "it was stopped: " + row.Value.Status.Message, Time: time.Now().UTC()}
 	}
 
-	w.recordEnd(workload.Failed, s.Exit)
+	rc.recordEnd(workload.Failed, s.Exit)
 	return true
 }

@@ -26,7 +26,7 @@ const defaultStopDelay = 100 * time.Millisecond
 
 // runSupervisor watches one call of Config.Run. It has no goroutine until it is woken.
 type runSupervisor struct {
-	*worker
+	*reconciler
 	placed  *workload.Pod
 	current *podrun.Run
 	output  *podlog.Handle
@@ -50,43 +50,44 @@ type runSupervisor struct {
 
 // beginRun makes the call of bindRunner once, and passes the results of endRun to then, in another goroutine. The
 // caller has to wake the supervisor when the verdict changes or the agent stops.
-func (w *worker) beginRun(
+func (rc *reconciler) beginRun(
 	p *workload.Pod, r *runner.Running, call func(context.Context) error, then func(*workload.Exit, error),
 ) *runSupervisor {
 	s := &runSupervisor{
-		worker: w, placed: p, output: w.agent.cfg.Logs.Writer(p), then: then,
+		reconciler: rc, placed: p, output: rc.agent.cfg.Logs.Writer(p), then: then,
 		killed: make(chan struct{}), ended: make(chan error, 1), unhealthy: make(chan error, 1),
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	r.Kill = s.killed
-	run := w.agent.runs.Begin(s.ctx, r, s.output)
-	run.OnEnforces = w.reportUnenforced
-	run.OnWaits = func(why string) { w.changeStatus(func(s *workload.PodStatus) { s.Message = events.Shorten(why) }) }
+	run := rc.agent.runs.Begin(s.ctx, r, s.output)
+	run.OnEnforces = rc.reportUnenforced
+	run.OnWaits = func(why string) { rc.changeStatus(func(s *workload.PodStatus) { s.Message = events.Shorten(why) }) }
 	s.current = run
-	w.setRun(run)
+	rc.setRun(run)
 
 	probing := s.ctx
 	if needsGroup(run.Pod()) {
 		ctx, stopProbing := context.WithCancel(s.ctx)
 		probing = ctx
-		w.offerGroup(run, stopProbing)
+		rc.offerGroup(run, stopProbing)
 	}
 
-	if w.judgePlacement(p) != keepRunning { // only a leftover is to be stopped, so Run must not start one
+	if rc.judgePlacement(p) != keepRunning { // only a leftover is to be stopped, so Run must not start one
 		s.beginStop(context.Canceled)
 		s.obeyVerdict()
 	}
 
-	if dirs := w.agent.cfg.Dirs; p.AtMostOne && s.stopping && dirs.HasStopped(w.key) {
+	if dirs := rc.agent.cfg.Dirs; p.AtMostOne && s.stopping && dirs.HasStopped(rc.key) {
 		// Its replacement may run, and a function need not look at its context.
 		call = func(context.Context) error { return nil }
 	} else if p.AtMostOne {
-		dirs.MarkStopped(w.key, false)
+		dirs.MarkStopped(rc.key, false)
 	}
 
 	needsLook := s.stopping || s.isAmended()
 	s.beside.Go(func() {
-		w.probePod(probing, &s.beside, r, run, s.reportUnhealthy) // from here, so that Run loses none of its head start
+		// From here, so that Run loses none of its head start.
+		rc.probePod(probing, &s.beside, r, run, s.reportUnhealthy)
 		s.ended <- call(s.ctx)
 		s.wake()
 	})
@@ -125,32 +126,32 @@ func (s *runSupervisor) withdraw() {
 // endRun takes Run's result. It returns how the pod ended by itself or for a failed probe, and nil if the node stopped
 // it. If the runner refuses the pod for a guard, the pod has not run, and the error says why.
 func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
-	w, closing := s.worker, errors.Is(context.Cause(s.ctx), runner.ErrNodeClosed)
+	rc, closing := s.reconciler, errors.Is(context.Cause(s.ctx), runner.ErrNodeClosed)
 	s.stop(nil)
 	s.kill()
 	s.beside.Wait()
-	if w.group == nil && (!s.stopping || s.failure != nil) { // a group marks the runs of its containers
+	if rc.group == nil && (!s.stopping || s.failure != nil) { // a group marks the runs of its containers
 		s.output.MarkEndOfRun()
 	}
 
 	exit = describeExit(err, s.failure)
 	exit.Started, exit.TerminationMessage =
-		cmp.Or(w.currentStatus().Started, s.current.Since()), s.current.TerminationMessage(exit.Code != 0)
-	if w.group != nil && len(w.group.containers) == 1 && w.group.containers[0].record.Done {
-		own := w.group.containers[0].record.Exit // the status lists no single container
+		cmp.Or(rc.currentStatus().Started, s.current.Since()), s.current.TerminationMessage(exit.Code != 0)
+	if rc.group != nil && len(rc.group.containers) == 1 && rc.group.containers[0].record.Done {
+		own := rc.group.containers[0].record.Exit // the status lists no single container
 		exit.Started, exit.TerminationMessage = own.Started, own.TerminationMessage
 	}
 
 	s.current.End()
-	w.setRun(nil)
+	rc.setRun(nil)
 	if s.placed.AtMostOne {
-		w.agent.cfg.Dirs.MarkStopped(w.key, true)
+		rc.agent.cfg.Dirs.MarkStopped(rc.key, true)
 	}
 
-	w.mayRun = closing && errors.Is(err, runner.ErrDetached)
+	rc.mayRun = closing && errors.Is(err, runner.ErrDetached)
 	if s.stopping && s.failure == nil {
-		if !w.mayRun {
-			w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Started = false, time.Time{} })
+		if !rc.mayRun {
+			rc.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Started = false, time.Time{} })
 		}
 		return nil, nil
 	}
@@ -163,7 +164,7 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 }
 
 // offerGroup lets the runner hand a pod's containers over, which ends the probes of the pod as a whole.
-func (w *worker) offerGroup(outer *podrun.Run, stopProbing func()) {
+func (rc *reconciler) offerGroup(outer *podrun.Run, stopProbing func()) {
 	if !needsGroup(outer.Pod()) {
 		return
 	}
@@ -173,10 +174,10 @@ func (w *worker) offerGroup(outer *podrun.Run, stopProbing func()) {
 	) error {
 		stopProbing()
 		outer.Started(nil)
-		g := w.newGroup(ctx, r, outer, run)
-		w.mu.Lock()
-		w.group = g
-		w.mu.Unlock()
+		g := rc.newGroup(ctx, r, outer, run)
+		rc.mu.Lock()
+		rc.group = g
+		rc.mu.Unlock()
 		return g.runAll(ctx)
 	}
 }
@@ -197,13 +198,13 @@ func bindRunner(
 	}
 }
 
-func (w *worker) setRun(run *podrun.Run) {
-	w.noteRun(run)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.run, w.group = run, nil
-	if !chans.IsClosed(w.resumed) {
-		close(w.resumed)
+func (rc *reconciler) setRun(run *podrun.Run) {
+	rc.noteRun(run)
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.run, rc.group = run, nil
+	if !chans.IsClosed(rc.resumed) {
+		close(rc.resumed)
 	}
 }
 
@@ -276,12 +277,12 @@ func (s *runSupervisor) beginStop(cause error) {
 }
 
 // awaitWithdrawal waits until no node sends new connections to a pod whose row says Stop.
-func (w *worker) awaitWithdrawal(ctx context.Context, p *workload.Pod) {
-	row, _ := w.agent.pods.Get(w.key)
-	_ = w.agent.cfg.WaitSettled(ctx, row.Revision, w.key, true) // it fails only when ctx ends
+func (rc *reconciler) awaitWithdrawal(ctx context.Context, p *workload.Pod) {
+	row, _ := rc.agent.pods.Get(rc.key)
+	_ = rc.agent.cfg.WaitSettled(ctx, row.Revision, rc.key, true) // it fails only when ctx ends
 
 	delay := p.StopDelay
-	if len(p.Ports) > 0 && w.currentStatus().Ready {
+	if len(p.Ports) > 0 && rc.currentStatus().Ready {
 		delay = cmp.Or(delay, defaultStopDelay)
 	}
 	if row.Value != nil && row.Value.Status.Grace > 0 {

@@ -26,29 +26,29 @@ func (a *Agent) Close() {
 // Shutdown moves the pods that cannot outlive the node process, and lets the others detach.
 func (a *Agent) Shutdown(ctx context.Context) error {
 	a.awaitResumedPods(ctx)
-	err := a.evictPods(ctx, (*worker).endsWithNode)
-	workers := a.listWorkers()
+	err := a.evictPods(ctx, (*reconciler).endsWithNode)
+	reconcilers := a.listReconcilers()
 	a.mu.Lock()
 	a.detach(runner.ErrNodeClosed)
 	a.mu.Unlock()
 
 	var g errgroup.Group
-	for _, w := range workers {
+	for _, rc := range reconcilers {
 		g.Go(func() error {
 			select {
-			case <-w.done:
+			case <-rc.done:
 			case <-ctx.Done():
 				return ctx.Err()
 			}
 
-			if w.record == nil || w.mayRun || w.record.Finished() {
+			if rc.record == nil || rc.mayRun || rc.record.Finished() {
 				return nil
 			}
-			if !w.undo(w.record, whenStopped) { // it has not detached
-				return fmt.Errorf("cluster: pod %s stays on the node, since a step is not undone", w.key)
+			if !rc.undo(rc.record, whenStopped) { // it has not detached
+				return fmt.Errorf("cluster: pod %s stays on the node, since a step is not undone", rc.key)
 			}
 
-			return a.release(ctx, w.record, "node "+a.cfg.Node+" has shut down")
+			return a.release(ctx, rc.record, "node "+a.cfg.Node+" has shut down")
 		})
 	}
 
@@ -60,10 +60,10 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 func (a *Agent) awaitResumedPods(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timings.Lease)
 	defer cancel()
-	for _, w := range a.listWorkers() {
+	for _, rc := range a.listReconcilers() {
 		select {
-		case <-w.resumed:
-		case <-w.done:
+		case <-rc.resumed:
+		case <-rc.done:
 		case <-ctx.Done():
 		}
 	}
@@ -71,15 +71,15 @@ func (a *Agent) awaitResumedPods(ctx context.Context) {
 
 // EvictAll stops all pods in good order, and waits until they are gone.
 func (a *Agent) EvictAll(ctx context.Context) error {
-	return a.evictPods(ctx, func(*worker) bool { return true })
+	return a.evictPods(ctx, func(*reconciler) bool { return true })
 }
 
 // evictPods stops the chosen pods in good order, and waits until they are gone.
-func (a *Agent) evictPods(ctx context.Context, chosen func(*worker) bool) error {
+func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool) error {
 	var g errgroup.Group
-	for _, w := range a.listWorkers() {
-		row, here := a.pods.Get(w.key)
-		if !here || !chosen(w) {
+	for _, rc := range a.listReconcilers() {
+		row, here := a.pods.Get(rc.key)
+		if !here || !chosen(rc) {
 			continue
 		}
 
@@ -97,10 +97,10 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*worker) bool) error 
 			defer cancel()
 
 			select {
-			case <-w.done:
+			case <-rc.done:
 				return nil
 			case <-ctx.Done():
-				return fmt.Errorf("cluster: stopping pod %s: %w", w.key, ctx.Err())
+				return fmt.Errorf("cluster: stopping pod %s: %w", rc.key, ctx.Err())
 			}
 		})
 	}
@@ -162,7 +162,7 @@ func (a *Agent) killDetached() map[string]*workload.Pod {
 			r, call := bindRunner(a.cfg.Run, *a.describe(p))
 			r.Resumed, r.Kill = true, ctx.Done()
 			run := a.runs.Begin(ctx, r, a.cfg.Logs.Writer(p))
-			newWorker(a, p.Key(), p).offerGroup(run, func() {})
+			newReconciler(a, p.Key(), p).offerGroup(run, func() {})
 			_ = call(ctx) // it can only say how the pod ended
 			run.End()
 			a.cfg.Files.Release(p)

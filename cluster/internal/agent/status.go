@@ -14,21 +14,21 @@ import (
 
 // A pod's status is written beside its life, never in its way: without a majority, pods still run, fail and restart.
 
-func (w *worker) currentStatus() workload.PodStatus {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.status
+func (rc *reconciler) currentStatus() workload.PodStatus {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	return rc.status
 }
 
 // changeStatus changes what the node knows of the pod, and sees to it that the row follows.
-func (w *worker) changeStatus(change func(*workload.PodStatus)) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.reported = false
-	change(&w.status)
-	if !w.reporting && w.rowLags() {
-		w.reporting = true
-		w.agent.wg.Go(w.reportStatus) // the worker has a placement, so the group is not at zero
+func (rc *reconciler) changeStatus(change func(*workload.PodStatus)) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.reported = false
+	change(&rc.status)
+	if !rc.reporting && rc.rowLags() {
+		rc.reporting = true
+		rc.agent.wg.Go(rc.reportStatus) // the reconciler has a placement, so the group is not at zero
 	}
 }
 
@@ -50,22 +50,22 @@ func CopyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 }
 
 // rowLags reports whether there is something to write. The caller holds mu.
-func (w *worker) rowLags() bool {
-	if w.pod == nil || w.agent.cfg.LeaseEnd().IsZero() { // without a lease the leader's word on readiness stands
+func (rc *reconciler) rowLags() bool {
+	if rc.pod == nil || rc.agent.cfg.LeaseEnd().IsZero() { // without a lease the leader's word on readiness stands
 		return false
 	}
 
-	row, here := w.agent.pods.Get(w.key)
-	if !here || row.Value.Status.Placement != w.pod.Status.Placement || row.Value.Finished() {
+	row, here := rc.agent.pods.Get(rc.key)
+	if !here || row.Value.Status.Placement != rc.pod.Status.Placement || row.Value.Finished() {
 		return false
 	}
 
 	stored := &row.Value.Status
-	if stored.Stop != "" && w.status.Phase != workload.Succeeded && w.status.Phase != workload.Failed {
+	if stored.Stop != "" && rc.status.Phase != workload.Succeeded && rc.status.Phase != workload.Failed {
 		return false // its release follows
 	}
 
-	return !hasNodeFields(stored, &w.status)
+	return !hasNodeFields(stored, &rc.status)
 }
 
 // hasNodeFields reports whether CopyNodeFields would change nothing. It is asked after each probe, so it avoids
@@ -83,50 +83,50 @@ func hasNodeFields(to, from *workload.PodStatus) bool {
 
 // report stores what the node knows when the row is read. What it knew before could undo a write that has overtaken
 // this one.
-func (w *worker) report(ctx context.Context, p *workload.Pod) error {
-	return w.agent.cfg.Reports.Report(ctx, p, func(s *workload.PodStatus) {
-		if status := w.currentStatus(); status.Placement == p.Status.Placement {
+func (rc *reconciler) report(ctx context.Context, p *workload.Pod) error {
+	return rc.agent.cfg.Reports.Report(ctx, p, func(s *workload.PodStatus) {
+		if status := rc.currentStatus(); status.Placement == p.Status.Placement {
 			CopyNodeFields(s, status)
 		}
 	})
 }
 
-func (w *worker) reportStatus() {
-	ctx := w.agent.ctx
-	backoff := retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}
+func (rc *reconciler) reportStatus() {
+	ctx := rc.agent.ctx
+	backoff := retry.Backoff{First: 20 * time.Millisecond, Max: rc.agent.cfg.Timings.Lease}
 	for wait := time.Duration(0); ; {
 		alive := wait == 0 && ctx.Err() == nil || retry.Sleep(ctx, wait)
-		w.mu.Lock()
-		p := w.pod
+		rc.mu.Lock()
+		p := rc.pod
 
 		// A server of an earlier version drops the fields that it does not know, so the row may lag for good.
-		w.reporting = alive && (wait > 0 || !w.reported) && w.rowLags()
-		w.reported = true
-		lags := w.reporting
-		w.mu.Unlock()
+		rc.reporting = alive && (wait > 0 || !rc.reported) && rc.rowLags()
+		rc.reported = true
+		lags := rc.reporting
+		rc.mu.Unlock()
 
 		if !lags {
 			return
 		}
 
-		err := w.report(ctx, p)
+		err := rc.report(ctx, p)
 		if err == nil || errors.Is(err, workload.ErrMoved) {
 			backoff.Reset()
-			wait, err = 0, w.agent.pods.CatchUp(ctx, 0)
+			wait, err = 0, rc.agent.pods.CatchUp(ctx, 0)
 		}
 
 		if err != nil && ctx.Err() == nil {
 			wait = backoff.Next()
-			w.log.Warn("the status of a pod is not stored", "pod", w.key, "error", err)
+			rc.log.Warn("the status of a pod is not stored", "pod", rc.key, "error", err)
 		}
 	}
 }
 
 // ListMisjudged returns the pods whose row is wrong about their readiness or its reason, with that put right.
 func (a *Agent) ListMisjudged() (pods []mirror.Row[workload.Pod]) {
-	for _, w := range a.listWorkers() {
-		row, here := a.pods.Get(w.key)
-		s := w.currentStatus()
+	for _, rc := range a.listReconcilers() {
+		row, here := a.pods.Get(rc.key)
+		s := rc.currentStatus()
 		if here && row.Value.Status.Placement == s.Placement &&
 			(row.Value.Status.Ready != s.Ready || row.Value.Status.Message != s.Message) {
 			p := *row.Value

@@ -18,9 +18,9 @@ import (
 // step is one thing that is done for a pod before each run. What is done already is not repeated, so a pod that has run
 // here needs no majority to run again. Either function may be nil.
 type step struct {
-	prepare func(w *worker, ctx context.Context, r *runner.Running) error
+	prepare func(rc *reconciler, ctx context.Context, r *runner.Running) error
 	// undo must not rely on prepare having been called, and fails only when the agent stops.
-	undo func(w *worker, p *workload.Pod) error
+	undo func(rc *reconciler, p *workload.Pod) error
 	when undoTime
 }
 
@@ -35,27 +35,27 @@ const (
 // ownSteps are in the order of their preparation. They are undone in reverse.
 func ownSteps() []step {
 	return []step{
-		{prepare: (*worker).delayEvicted},
-		{prepare: (*worker).leaveOldAddress},
-		{prepare: (*worker).announceAddresses, undo: (*worker).freeAddresses, when: whenFinished},
+		{prepare: (*reconciler).delayEvicted},
+		{prepare: (*reconciler).leaveOldAddress},
+		{prepare: (*reconciler).announceAddresses, undo: (*reconciler).freeAddresses, when: whenFinished},
 		// What follows the record is undone even if the node process dies. The directory has the log, so it stays with
 		// the row.
-		{prepare: (*worker).writeRecord, undo: (*worker).removeDirectory, when: whenGone},
-		{prepare: (*worker).makeVolumes},
-		{prepare: (*worker).connect, undo: (*worker).disconnect, when: whenFinished},
-		{prepare: (*worker).makeFiles, undo: (*worker).releaseFiles},
+		{prepare: (*reconciler).writeRecord, undo: (*reconciler).removeDirectory, when: whenGone},
+		{prepare: (*reconciler).makeVolumes},
+		{prepare: (*reconciler).connect, undo: (*reconciler).disconnect, when: whenFinished},
+		{prepare: (*reconciler).makeFiles, undo: (*reconciler).releaseFiles},
 	}
 }
 
 // prepare takes all steps, and returns what the runner is to get.
-func (w *worker) prepare(ctx context.Context, p *workload.Pod) (*runner.Running, error) {
-	r := w.describe(p)
-	w.undoneBefore, w.attempts.run = whenStopped, nil
-	for _, s := range w.agent.steps {
+func (rc *reconciler) prepare(ctx context.Context, p *workload.Pod) (*runner.Running, error) {
+	r := rc.describe(p)
+	rc.undoneBefore, rc.attempts.run = whenStopped, nil
+	for _, s := range rc.agent.steps {
 		if s.prepare == nil {
 			continue
 		}
-		if err := cmp.Or(s.prepare(w, ctx, r), ctx.Err()); err != nil {
+		if err := cmp.Or(s.prepare(rc, ctx, r), ctx.Err()); err != nil {
 			return r, err
 		}
 	}
@@ -64,13 +64,13 @@ func (w *worker) prepare(ctx context.Context, p *workload.Pod) (*runner.Running,
 }
 
 // undo reports whether all steps that are due are undone.
-func (w *worker) undo(p *workload.Pod, now undoTime) bool {
-	for _, s := range slices.Backward(w.agent.steps) {
-		if s.undo != nil && w.undoneBefore <= s.when && s.when <= now && s.undo(w, p) != nil {
+func (rc *reconciler) undo(p *workload.Pod, now undoTime) bool {
+	for _, s := range slices.Backward(rc.agent.steps) {
+		if s.undo != nil && rc.undoneBefore <= s.when && s.when <= now && s.undo(rc, p) != nil {
 			return false
 		}
 	}
-	w.undoneBefore = max(w.undoneBefore, now+1)
+	rc.undoneBefore = max(rc.undoneBefore, now+1)
 	return true
 }
 
@@ -86,84 +86,84 @@ func (a *Agent) describe(p *workload.Pod) *runner.Running {
 }
 
 // describe has the labels and the image of the pod's row as it is now, and the status as the node knows it.
-func (w *worker) describe(p *workload.Pod) *runner.Running {
+func (rc *reconciler) describe(p *workload.Pod) *runner.Running {
 	current := *p
-	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Placement == p.Status.Placement {
+	if row, here := rc.agent.pods.Get(rc.key); here && row.Value.Status.Placement == p.Status.Placement {
 		current.Labels, current.Annotations = row.Value.Labels, row.Value.Annotations
 		if row.Value.Status.Stop == "" { // otherwise they may be those of its next placement
 			current.Image, current.Debug = row.Value.Image, row.Value.Debug
 		}
 	}
 
-	if w.mayRun { // those of the containers that are to be found again
-		current.Image, current.Init, current.Containers = w.record.Image, w.record.Init, w.record.Containers
+	if rc.mayRun { // those of the containers that are to be found again
+		current.Image, current.Init, current.Containers = rc.record.Image, rc.record.Init, rc.record.Containers
 	}
 
-	current.Status = w.currentStatus()
-	r := w.agent.describe(&current)
-	r.Resumed = w.mayRun
+	current.Status = rc.currentStatus()
+	r := rc.agent.describe(&current)
+	r.Resumed = rc.mayRun
 	return r
 }
 
 // announceAddresses stores the pod's addresses, and waits until all nodes know them and its policies.
-func (w *worker) announceAddresses(ctx context.Context, r *runner.Running) (err error) {
-	if w.record != nil {
+func (rc *reconciler) announceAddresses(ctx context.Context, r *runner.Running) (err error) {
+	if rc.record != nil {
 		return nil
 	}
 
 	assigned := r.Status
 	if len(assigned.Addrs) == 0 {
-		assigned, err = w.agent.addresses.Assign(ctx, &r.Pod)
+		assigned, err = rc.agent.addresses.Assign(ctx, &r.Pod)
 		if err != nil {
 			return err
 		}
 	}
 
-	w.changeStatus(func(s *workload.PodStatus) {
+	rc.changeStatus(func(s *workload.PodStatus) {
 		s.Addrs, s.Ports, s.Phase, s.Ready, s.Message = assigned.Addrs, assigned.Ports, workload.Starting, false, ""
 	})
 
-	rev, err := w.awaitRow(ctx, func(row *workload.Pod) bool { return len(row.Status.Addrs) > 0 })
+	rev, err := rc.awaitRow(ctx, func(row *workload.Pod) bool { return len(row.Status.Addrs) > 0 })
 	if err == nil {
-		err = w.agent.cfg.WaitSettled(ctx, rev, w.key, false)
+		err = rc.agent.cfg.WaitSettled(ctx, rev, rc.key, false)
 	}
 
-	*r = *w.describe(&r.Pod) // only now are its claims sure to be known
+	*r = *rc.describe(&r.Pod) // only now are its claims sure to be known
 	return err
 }
 
-func (w *worker) freeAddresses(*workload.Pod) error {
-	w.agent.addresses.Free(w.key, w.currentStatus(), w.agent.pods.Latest())
+func (rc *reconciler) freeAddresses(*workload.Pod) error {
+	rc.agent.addresses.Free(rc.key, rc.currentStatus(), rc.agent.pods.Latest())
 	return nil
 }
 
-func (w *worker) writeRecord(_ context.Context, r *runner.Running) error {
-	if w.record != nil && w.record.Image == r.Image {
+func (rc *reconciler) writeRecord(_ context.Context, r *runner.Running) error {
+	if rc.record != nil && rc.record.Image == r.Image {
 		return nil
 	}
 	started := r.Pod
-	if err := w.agent.cfg.Dirs.Record(&started); err != nil {
+	if err := rc.agent.cfg.Dirs.Record(&started); err != nil {
 		return err
 	}
-	w.record = &started
+	rc.record = &started
 	return nil
 }
 
-func (w *worker) removeDirectory(*workload.Pod) error {
-	if err := w.agent.cfg.Dirs.Remove(w.key); err != nil {
-		w.log.Warn("the directory of a pod is not removed", "pod", w.key, "error", err)
+func (rc *reconciler) removeDirectory(*workload.Pod) error {
+	if err := rc.agent.cfg.Dirs.Remove(rc.key); err != nil {
+		rc.log.Warn("the directory of a pod is not removed", "pod", rc.key, "error", err)
 	}
-	w.record = nil
+	rc.record = nil
 	return nil
 }
 
 // makeVolumes waits for a claim that has lost its directory, until an operator has made one.
-func (w *worker) makeVolumes(ctx context.Context, r *runner.Running) error {
+func (rc *reconciler) makeVolumes(ctx context.Context, r *runner.Running) error {
 	for said := ""; len(r.Volumes) > 0; {
-		lost, err := w.agent.cfg.Provision(&r.Pod)
+		lost, err := rc.agent.cfg.Provision(&r.Pod)
 		if lost != said {
 			said = lost
-			w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, events.Shorten(lost) })
+			rc.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, events.Shorten(lost) })
 		}
 		if lost == "" || !retry.Sleep(ctx, time.Second) {
 			return err
@@ -173,11 +173,11 @@ func (w *worker) makeVolumes(ctx context.Context, r *runner.Running) error {
 	return nil
 }
 
-func (w *worker) makeFiles(ctx context.Context, r *runner.Running) error {
+func (rc *reconciler) makeFiles(ctx context.Context, r *runner.Running) error {
 	say := func(why string) {
-		w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = s.Ready && why == "", events.Shorten(why) })
+		rc.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = s.Ready && why == "", events.Shorten(why) })
 	}
-	return awaitSources(ctx, say, func(ctx context.Context) error { return w.agent.cfg.Files.Prepare(ctx, r) })
+	return awaitSources(ctx, say, func(ctx context.Context) error { return rc.agent.cfg.Files.Prepare(ctx, r) })
 }
 
 // awaitSources repeats read while it waits for a ConfigMap or a Secret. It reads the node's own copy, so asking often
@@ -200,45 +200,45 @@ func awaitSources(ctx context.Context, say func(string), read func(context.Conte
 	}
 }
 
-func (w *worker) releaseFiles(p *workload.Pod) error {
-	w.agent.cfg.Files.Release(p)
+func (rc *reconciler) releaseFiles(p *workload.Pod) error {
+	rc.agent.cfg.Files.Release(p)
 	return nil
 }
 
 // connect gives the pod its resolver, and its namespace if pods have one.
-func (w *worker) connect(_ context.Context, r *runner.Running) (err error) {
-	network := w.agent.cfg.Network
-	if w.link == nil {
-		w.link, err = network.Connect(w.record.Status.Addrs, w.mayRun)
+func (rc *reconciler) connect(_ context.Context, r *runner.Running) (err error) {
+	network := rc.agent.cfg.Network
+	if rc.link == nil {
+		rc.link, err = network.Connect(rc.record.Status.Addrs, rc.mayRun)
 		if err != nil {
 			return fmt.Errorf("connecting its namespace: %w", err)
 		}
 	}
 
-	if w.link != nil {
-		r.Network, r.NetNS = network.Sockets(r.Status.Addrs, w.link), w.link.Path()
+	if rc.link != nil {
+		r.Network, r.NetNS = network.Sockets(r.Status.Addrs, rc.link), rc.link.Path()
 	}
-	if w.link != nil || network.ResolvesOnLoopback(&r.Pod) {
+	if rc.link != nil || network.ResolvesOnLoopback(&r.Pod) {
 		r.DNS = network.DNSOf(&r.Pod)
 	}
 
 	return nil
 }
 
-func (w *worker) disconnect(*workload.Pod) error {
-	w.closeLink()
-	if s := w.currentStatus(); w.agent.addresses.Owns(w.key, s) {
-		if err := w.agent.cfg.Network.Disconnect(s.Addrs); err != nil {
-			w.log.Warn("the link of a pod is not removed", "pod", w.key, "error", err)
+func (rc *reconciler) disconnect(*workload.Pod) error {
+	rc.closeLink()
+	if s := rc.currentStatus(); rc.agent.addresses.Owns(rc.key, s) {
+		if err := rc.agent.cfg.Network.Disconnect(s.Addrs); err != nil {
+			rc.log.Warn("the link of a pod is not removed", "pod", rc.key, "error", err)
 		}
 	}
 	return nil
 }
 
 // closeLink lets go of the pod's namespace. A pod that runs on keeps it.
-func (w *worker) closeLink() {
-	if w.link != nil {
-		w.link.Close()
-		w.link = nil
+func (rc *reconciler) closeLink() {
+	if rc.link != nil {
+		rc.link.Close()
+		rc.link = nil
 	}
 }

@@ -17,29 +17,29 @@ import (
 func (a *Agent) AddStep(s runner.Step) {
 	added := step{when: whenStopped}
 	if s.Prepare != nil {
-		added.prepare = func(w *worker, ctx context.Context, r *runner.Running) error {
-			return w.prepareAdded(ctx, s, r)
+		added.prepare = func(rc *reconciler, ctx context.Context, r *runner.Running) error {
+			return rc.prepareAdded(ctx, s, r)
 		}
 	}
 	if s.Undo != nil {
-		added.undo = func(w *worker, p *workload.Pod) error { return w.undoAdded(s, *p) }
+		added.undo = func(rc *reconciler, p *workload.Pod) error { return rc.undoAdded(s, *p) }
 	}
 
 	a.steps, a.added = append(a.steps, added), append(a.added, s)
 }
 
 // prepareAdded names the step in the pod's status only once it is slow, since each message is a write.
-func (w *worker) prepareAdded(ctx context.Context, s runner.Step, r *runner.Running) error {
+func (rc *reconciler) prepareAdded(ctx context.Context, s runner.Step, r *runner.Running) error {
 	waiting, said := events.Shorten("it waits for: "+s.Name), make(chan struct{})
 	slow := time.AfterFunc(time.Second, func() {
 		defer close(said)
-		w.changeStatus(func(s *workload.PodStatus) { s.Message = waiting })
+		rc.changeStatus(func(s *workload.PodStatus) { s.Message = waiting })
 	})
 
-	err := w.callStep(s, func() error { return s.Prepare(podfiles.NewContext(ctx, w.agent.cfg.Files), r) })
+	err := rc.callStep(s, func() error { return s.Prepare(podfiles.NewContext(ctx, rc.agent.cfg.Files), r) })
 	if !slow.Stop() {
 		<-said
-		w.changeStatus(func(s *workload.PodStatus) { s.Message = "" })
+		rc.changeStatus(func(s *workload.PodStatus) { s.Message = "" })
 	}
 
 	if err != nil {
@@ -51,42 +51,43 @@ func (w *worker) prepareAdded(ctx context.Context, s runner.Step, r *runner.Runn
 
 // undoAdded gives up only when the agent stops, since removing a directory under a mount that is left would destroy
 // data.
-func (w *worker) undoAdded(s runner.Step, p workload.Pod) error {
-	w.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
-	p.Status = w.currentStatus()
+func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) error {
+	rc.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
+	p.Status = rc.currentStatus()
 	for wait := (retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}); ; {
-		err := w.callStep(s, func() error { return s.Undo(w.agent.open, p) })
-		if err == nil || w.agent.open.Err() != nil {
+		err := rc.callStep(s, func() error { return s.Undo(rc.agent.open, p) })
+		if err == nil || rc.agent.open.Err() != nil {
 			return err
 		}
-		w.log.Warn("a step is not undone for a pod", "step", s.Name, "pod", w.key, "error", err)
-		w.explainWait(fmt.Sprintf("it waits for a step to be undone: %s: %v", s.Name, err))
-		if !retry.Sleep(w.agent.ctx, wait.Next()) {
+		rc.log.Warn("a step is not undone for a pod", "step", s.Name, "pod", rc.key, "error", err)
+		rc.explainWait(fmt.Sprintf("it waits for a step to be undone: %s: %v", s.Name, err))
+		if !retry.Sleep(rc.agent.ctx, wait.Next()) {
 			return err
 		}
 	}
 }
 
 // callStep turns a panic into an error. The stack goes to the node's log, since the error is shown in the pod's status.
-func (w *worker) callStep(s runner.Step, call func() error) (err error) {
+func (rc *reconciler) callStep(s runner.Step, call func() error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v", p)
-			w.log.Error("a step has panicked", "step", s.Name, "pod", w.key, "panic", p, "stack", string(debug.Stack()))
+			rc.log.Error("a step has panicked",
+				"step", s.Name, "pod", rc.key, "panic", p, "stack", string(debug.Stack()))
 		}
 	}()
 	return call()
 }
 
-// explainWait says why nothing runs, even where the status is not the worker's to write: to a pod that is stopping, or
-// to the next one with its key. It is tried once.
-func (w *worker) explainWait(why string) {
-	ctx, cancel := context.WithTimeout(w.agent.ctx, w.agent.cfg.Timings.Lease)
+// explainWait says why nothing runs, even where the status is not the reconciler's to write: to a pod that is stopping,
+// or to the next one with its key. It is tried once.
+func (rc *reconciler) explainWait(why string) {
+	ctx, cancel := context.WithTimeout(rc.agent.ctx, rc.agent.cfg.Timings.Lease)
 	defer cancel()
 	why = events.Shorten(why)
 	explain := func(s *workload.PodStatus) { s.Ready, s.Message = false, why }
-	w.changeStatus(explain)
-	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Message != why {
-		_ = w.agent.cfg.Reports.Report(ctx, row.Value, explain)
+	rc.changeStatus(explain)
+	if row, here := rc.agent.pods.Get(rc.key); here && row.Value.Status.Message != why {
+		_ = rc.agent.cfg.Reports.Report(ctx, row.Value, explain)
 	}
 }

@@ -11,15 +11,15 @@ type Measurement struct {
 // Measure returns the pods that run and whose runner measures them, by key.
 func (a *Agent) Measure() map[string]Measurement {
 	all := map[string]Measurement{}
-	for _, w := range a.listWorkers() {
-		w.mu.Lock()
-		p, run := w.pod, w.run
-		w.mu.Unlock()
+	for _, rc := range a.listReconcilers() {
+		rc.mu.Lock()
+		p, run := rc.pod, rc.run
+		rc.mu.Unlock()
 		if p == nil || run == nil {
 			continue
 		}
 		if u := run.Usage(); u.Memory != 0 || u.CPU != 0 {
-			all[w.key] = Measurement{u, p.Status.Placement}
+			all[rc.key] = Measurement{u, p.Status.Placement}
 		}
 	}
 

@@ -18,12 +18,12 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// worker takes the pods that have one key through their lives on this node, one placement after the other. What it is
-// to do follows from the pod's row and the node's lease each time it looks, so no event can be missed.
+// reconciler takes the pods that have one key through their lives on this node, one placement after the other. What it
+// is to do follows from the pod's row and the node's lease each time it looks, so no event can be missed.
 //
 // Its own goroutine ends when the pod runs, since its stack would be a large part of what a pod costs the node. When
 // there is something to do again, another one takes its place: see attemptRun.
-type worker struct {
+type reconciler struct {
 	agent   *Agent
 	log     *slog.Logger
 	key     string
@@ -31,7 +31,7 @@ type worker struct {
 	done    chan struct{}
 	resumed chan struct{} // closed when no pod of an earlier node process is waiting for its call of Run
 
-	// Only the worker's own goroutine uses these, until done is closed.
+	// Only the reconciler's own goroutine uses these, until done is closed.
 	record       *workload.Pod // what is in the pod's directory; nil: there is none
 	mayRun       bool          // the recorded pod may be running without a call of Run
 	link         *netns.NS     // nil unless the pod has a namespace
@@ -53,8 +53,8 @@ type worker struct {
 	interrupt func() // ends the present wait if the pod is not to run; nil if there is none
 }
 
-func newWorker(a *Agent, key string, record *workload.Pod) *worker {
-	w := &worker{
+func newReconciler(a *Agent, key string, record *workload.Pod) *reconciler {
+	rc := &reconciler{
 		agent:    a,
 		log:      a.cfg.Logger,
 		key:      key,
@@ -65,11 +65,11 @@ func newWorker(a *Agent, key string, record *workload.Pod) *worker {
 		leftover: record,
 		mayRun:   record != nil && !record.Finished(),
 	}
-	if !w.mayRun {
-		close(w.resumed)
+	if !rc.mayRun {
+		close(rc.resumed)
 	}
 
-	return w
+	return rc
 }
 
 // verdict is what a placement is to do now.
@@ -84,17 +84,17 @@ const (
 	overdue             // it is past its Deadline
 )
 
-func (w *worker) judgePlacement(p *workload.Pod) verdict {
-	switch row, here := w.agent.pods.Get(w.key); {
+func (rc *reconciler) judgePlacement(p *workload.Pod) verdict {
+	switch row, here := rc.agent.pods.Get(rc.key); {
 	case !here || row.Value.Status.Placement != p.Status.Placement:
 		return stopMoved
 	case row.Value.Status.Stop != "":
 		return stopInOrder
-	case w.isEvicted(p):
+	case rc.isEvicted(p):
 		return evicted
 	case row.Value.Deadline > 0 && timeLeft(row.Value) <= 0:
 		return overdue
-	case p.AtMostOne && w.agent.cfg.LeaseEnd().IsZero():
+	case p.AtMostOne && rc.agent.cfg.LeaseEnd().IsZero():
 		return suspend
 	}
 
@@ -103,72 +103,72 @@ func (w *worker) judgePlacement(p *workload.Pod) verdict {
 
 // mustDieNow reports whether another copy of a pod with AtMostOne may be about to start, or the node needs the pod's
 // room.
-func (w *worker) mustDieNow(p *workload.Pod) bool {
-	return w.isEvicted(p) || p.AtMostOne && (w.agent.cfg.LeaseEnd().IsZero() || w.judgePlacement(p) == stopMoved)
+func (rc *reconciler) mustDieNow(p *workload.Pod) bool {
+	return rc.isEvicted(p) || p.AtMostOne && (rc.agent.cfg.LeaseEnd().IsZero() || rc.judgePlacement(p) == stopMoved)
 }
 
-func (w *worker) reconsider() {
-	chans.Signal(w.changed)
-	w.mu.Lock()
-	w.watchDeadline()
-	interrupt := w.interrupt
-	w.mu.Unlock()
+func (rc *reconciler) reconsider() {
+	chans.Signal(rc.changed)
+	rc.mu.Lock()
+	rc.watchDeadline()
+	interrupt := rc.interrupt
+	rc.mu.Unlock()
 	if interrupt != nil {
 		interrupt()
 	}
-	w.changeStatus(func(*workload.PodStatus) {})
+	rc.changeStatus(func(*workload.PodStatus) {})
 }
 
 // whileVerdict returns a context that ends when the verdict on p is another one, a pod that is to run is amended, or
 // the agent stops.
-func (w *worker) whileVerdict(p *workload.Pod, v verdict) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(w.agent.ctx)
-	w.cancelAtOtherVerdict(p, v, cancel)
+func (rc *reconciler) whileVerdict(p *workload.Pod, v verdict) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(rc.agent.ctx)
+	rc.cancelAtOtherVerdict(p, v, cancel)
 	return ctx, cancel
 }
 
-func (w *worker) cancelAtOtherVerdict(p *workload.Pod, v verdict, cancel func()) {
-	amended := w.amendments()
+func (rc *reconciler) cancelAtOtherVerdict(p *workload.Pod, v verdict, cancel func()) {
+	amended := rc.amendments()
 	check := func() {
-		if w.judgePlacement(p) != v || v == keepRunning && w.amendments() != amended {
+		if rc.judgePlacement(p) != v || v == keepRunning && rc.amendments() != amended {
 			cancel()
 		}
 	}
 
-	w.mu.Lock()
-	w.interrupt = check
-	w.mu.Unlock()
+	rc.mu.Lock()
+	rc.interrupt = check
+	rc.mu.Unlock()
 
 	check()
 }
 
-// currentPod returns the pod that may run under this worker, or nil.
-func (w *worker) currentPod() *workload.Pod {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return cmp.Or(w.pod, w.leftover)
+// currentPod returns the pod that may run under this reconciler, or nil.
+func (rc *reconciler) currentPod() *workload.Pod {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	return cmp.Or(rc.pod, rc.leftover)
 }
 
 // endsWithNode reports whether the pod is known to be unable to outlive the node process, or does not run at present.
-func (w *worker) endsWithNode() bool {
-	w.mu.Lock()
-	p, run := w.pod, w.run
-	w.mu.Unlock()
+func (rc *reconciler) endsWithNode() bool {
+	rc.mu.Lock()
+	p, run := rc.pod, rc.run
+	rc.mu.Unlock()
 
 	switch {
 	case p == nil || p.AtMostOne || p.Status.Stop != "":
 		return true
 	case run == nil: // one that has not been resumed yet, as when a step fails, may well be running
-		return chans.IsClosed(w.resumed)
+		return chans.IsClosed(rc.resumed)
 	}
 
 	return !run.MayDetach()
 }
 
 // hasWork is false if the node has nothing of the pod, or only the directory of one that has finished.
-func (w *worker) hasWork() bool {
-	row, here := w.agent.pods.Get(w.key)
-	if w.record != nil && (!here || w.record.Status.Placement != row.Value.Status.Placement) {
+func (rc *reconciler) hasWork() bool {
+	row, here := rc.agent.pods.Get(rc.key)
+	if rc.record != nil && (!here || rc.record.Status.Placement != row.Value.Status.Placement) {
 		return true
 	}
 	if !here {
@@ -184,77 +184,77 @@ func (w *worker) hasWork() bool {
 		p.Status.Stop == workload.Delete && p.Origin.Kind != workload.Job
 }
 
-func (w *worker) work() {
-	for !w.agent.retireWorker(w) {
-		row, here := w.agent.pods.Get(w.key)
+func (rc *reconciler) work() {
+	for !rc.agent.retireReconciler(rc) {
+		row, here := rc.agent.pods.Get(rc.key)
 		switch {
-		case w.record != nil && (!here || w.record.Status.Placement != row.Value.Status.Placement):
-			w.beginPlacement(w.record)
-			w.clearPlacement(w.record)
+		case rc.record != nil && (!here || rc.record.Status.Placement != row.Value.Status.Placement):
+			rc.beginPlacement(rc.record)
+			rc.clearPlacement(rc.record)
 		case here:
-			w.beginPlacement(row.Value)
-			if w.followPlacement(row.Value) {
+			rc.beginPlacement(row.Value)
+			if rc.followPlacement(row.Value) {
 				return
 			}
 		}
 
-		w.beginPlacement(nil)
+		rc.beginPlacement(nil)
 	}
 
-	if w.record != nil && !w.mayRun { // the node stops, and the next run makes them again
-		w.agent.cfg.Files.Release(w.record)
+	if rc.record != nil && !rc.mayRun { // the node stops, and the next run makes them again
+		rc.agent.cfg.Files.Release(rc.record)
 	}
 
-	w.closeLink()
-	close(w.done)
-	w.agent.wg.Done()
+	rc.closeLink()
+	close(rc.done)
+	rc.agent.wg.Done()
 }
 
-func (w *worker) beginPlacement(p *workload.Pod) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.forgetEviction()
-	w.attempts = attempts{}
-	w.pod, w.leftover, w.interrupt = p, nil, nil
+func (rc *reconciler) beginPlacement(p *workload.Pod) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.forgetEviction()
+	rc.attempts = attempts{}
+	rc.pod, rc.leftover, rc.interrupt = p, nil, nil
 	if p != nil {
-		w.status, w.undoneBefore, w.attempts.backoff = p.Status, whenStopped, restartBackoff(p)
+		rc.status, rc.undoneBefore, rc.attempts.backoff = p.Status, whenStopped, restartBackoff(p)
 	}
-	w.watchDeadline()
+	rc.watchDeadline()
 }
 
 // followPlacement runs a pod again and again as its Restart says, until it has finished, its placement is over, or the
-// agent stops. If it reports that it has handed over, the caller is no longer the worker's own goroutine.
-func (w *worker) followPlacement(p *workload.Pod) (handedOver bool) {
-	for w.agent.ctx.Err() == nil {
-		switch v := w.judgePlacement(p); {
+// agent stops. If it reports that it has handed over, the caller is no longer the reconciler's own goroutine.
+func (rc *reconciler) followPlacement(p *workload.Pod) (handedOver bool) {
+	for rc.agent.ctx.Err() == nil {
+		switch v := rc.judgePlacement(p); {
 		case v == stopMoved:
-			w.clearPlacement(p)
+			rc.clearPlacement(p)
 			return false
-		case w.hasFinished(p):
-			w.finishPlacement(p)
+		case rc.hasFinished(p):
+			rc.finishPlacement(p)
 			return false
 		case v == stopInOrder:
-			w.stopLeftover(p)
-			if w.recordFailure() {
+			rc.stopLeftover(p)
+			if rc.recordFailure() {
 				continue
 			}
-			w.releasePlacement(p)
+			rc.releasePlacement(p)
 			return false
 		case v == evicted:
-			w.obeyEviction(p)
+			rc.obeyEviction(p)
 			continue
 		case v == overdue:
-			w.failOverdue(p)
+			rc.failOverdue(p)
 			continue
 		case v == suspend:
-			w.stopLeftover(p)
-			ctx, cancel := w.whileVerdict(p, suspend)
+			rc.stopLeftover(p)
+			ctx, cancel := rc.whileVerdict(p, suspend)
 			<-ctx.Done()
 			cancel()
 			continue
 		}
 
-		if w.attemptRun(p) {
+		if rc.attemptRun(p) {
 			return true
 		}
 	}
@@ -262,45 +262,45 @@ func (w *worker) followPlacement(p *workload.Pod) (handedOver bool) {
 	return false
 }
 
-func (w *worker) hasFinished(p *workload.Pod) bool {
-	return p.Finished() || w.record != nil && w.record.Finished()
+func (rc *reconciler) hasFinished(p *workload.Pod) bool {
+	return p.Finished() || rc.record != nil && rc.record.Finished()
 }
 
 // attemptRun prepares the pod and starts it, or backs off if it cannot. Its result is that of followPlacement.
-func (w *worker) attemptRun(p *workload.Pod) (handedOver bool) {
-	ctx, cancel := w.whileVerdict(p, keepRunning)
-	began, isFirst := time.Now(), w.record == nil
-	r, err := w.prepare(ctx, p)
+func (rc *reconciler) attemptRun(p *workload.Pod) (handedOver bool) {
+	ctx, cancel := rc.whileVerdict(p, keepRunning)
+	began, isFirst := time.Now(), rc.record == nil
+	r, err := rc.prepare(ctx, p)
 	if err != nil {
 		if ctx.Err() == nil {
-			w.log.Warn("pod cannot start", "pod", w.key, "error", err)
-			w.changeStatus(func(s *workload.PodStatus) {
+			rc.log.Warn("pod cannot start", "pod", rc.key, "error", err)
+			rc.changeStatus(func(s *workload.PodStatus) {
 				s.Ready, s.Message = false, events.Shorten("it cannot start: "+err.Error())
 			})
 		}
-		w.backOff(ctx, p, began)
+		rc.backOff(ctx, p, began)
 		cancel()
 		return false
 	}
 
-	r, call := bindRunner(w.agent.cfg.Run, *r)
+	r, call := bindRunner(rc.agent.cfg.Run, *r)
 	if isFirst {
-		p = w.keepOneCopy(r)
-		w.cancelAtOtherVerdict(p, keepRunning, cancel)
+		p = rc.keepOneCopy(r)
+		rc.cancelAtOtherVerdict(p, keepRunning, cancel)
 	}
 
-	s := w.beginRun(p, r, call, func(exit *workload.Exit, refusal error) {
+	s := rc.beginRun(p, r, call, func(exit *workload.Exit, refusal error) {
 		if refusal != nil {
-			w.reportRefusal(refusal)
+			rc.reportRefusal(refusal)
 		}
-		if refusal != nil || exit != nil && w.noteExit(p, exit) {
-			w.backOff(ctx, p, began)
+		if refusal != nil || exit != nil && rc.noteExit(p, exit) {
+			rc.backOff(ctx, p, began)
 		}
 
 		cancel()
-		if !w.followPlacement(p) {
-			w.beginPlacement(nil)
-			w.work()
+		if !rc.followPlacement(p) {
+			rc.beginPlacement(nil)
+			rc.work()
 		}
 	})
 
@@ -310,25 +310,25 @@ func (w *worker) attemptRun(p *workload.Pod) (handedOver bool) {
 
 // keepOneCopy lets a new record stand for the placement, and returns it. It is the runner's copy too, unless a step has
 // changed that. Each copy takes nearly 2 kB, and none is modified from here on.
-func (w *worker) keepOneCopy(r *runner.Running) *workload.Pod {
-	if reflect.DeepEqual(w.record, &r.Pod) {
-		w.record = &r.Pod
+func (rc *reconciler) keepOneCopy(r *runner.Running) *workload.Pod {
+	if reflect.DeepEqual(rc.record, &r.Pod) {
+		rc.record = &r.Pod
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.pod = w.record
-	return w.pod
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.pod = rc.record
+	return rc.pod
 }
 
-func (w *worker) backOff(ctx context.Context, p *workload.Pod, attemptBegan time.Time) {
+func (rc *reconciler) backOff(ctx context.Context, p *workload.Pod, attemptBegan time.Time) {
 	if time.Since(attemptBegan) > forgetRestartsAfter {
-		w.attempts.backoff.Reset()
+		rc.attempts.backoff.Reset()
 	}
-	w.pauseOrMove(ctx, p, w.attempts.backoff.Next())
+	rc.pauseOrMove(ctx, p, rc.attempts.backoff.Next())
 }
 
 // noteExit reports whether the pod is to be restarted.
-func (w *worker) noteExit(p *workload.Pod, exit *workload.Exit) bool {
+func (rc *reconciler) noteExit(p *workload.Pod, exit *workload.Exit) bool {
 	phase := workload.Running
 	switch {
 	case exit.Code == 0 && (p.Restart == workload.Never || p.Restart == workload.OnFailure):
@@ -336,8 +336,8 @@ func (w *worker) noteExit(p *workload.Pod, exit *workload.Exit) bool {
 	case p.Restart == workload.Never && exit.Reason != reasonNewImage:
 		phase = workload.Failed
 	default:
-		w.agent.restarts.Add(1)
-		w.changeStatus(func(s *workload.PodStatus) {
+		rc.agent.restarts.Add(1)
+		rc.changeStatus(func(s *workload.PodStatus) {
 			s.Phase, s.Ready, s.Exit, s.Restarts, s.Message =
 				phase, false, exit, s.Restarts+1, "it has ended and is restarted: "+exit.Message
 			s.Started, s.Reason = time.Time{}, ""
@@ -345,29 +345,29 @@ func (w *worker) noteExit(p *workload.Pod, exit *workload.Exit) bool {
 		return true
 	}
 
-	w.recordEnd(phase, exit)
+	rc.recordEnd(phase, exit)
 	return false
 }
 
 // recordEnd comes before the row is written: if the node process dies between the two, the work is still not done
 // twice.
-func (w *worker) recordEnd(phase workload.Phase, exit *workload.Exit) {
-	finished := *w.record
+func (rc *reconciler) recordEnd(phase workload.Phase, exit *workload.Exit) {
+	finished := *rc.record
 	finished.Status.Phase, finished.Status.Exit = phase, exit
-	if err := w.agent.cfg.Dirs.Record(&finished); err != nil {
-		w.log.Warn("the end of a pod is not recorded", "pod", w.key, "error", err)
+	if err := rc.agent.cfg.Dirs.Record(&finished); err != nil {
+		rc.log.Warn("the end of a pod is not recorded", "pod", rc.key, "error", err)
 	}
-	w.record = &finished
+	rc.record = &finished
 }
 
 // awaitRow waits until the pod's row satisfies a condition or is gone, and returns its revision.
-func (w *worker) awaitRow(ctx context.Context, holds func(*workload.Pod) bool) (uint64, error) {
+func (rc *reconciler) awaitRow(ctx context.Context, holds func(*workload.Pod) bool) (uint64, error) {
 	for {
-		if row, here := w.agent.pods.Get(w.key); !here || holds(row.Value) {
+		if row, here := rc.agent.pods.Get(rc.key); !here || holds(row.Value) {
 			return row.Revision, nil
 		}
 		select {
-		case <-w.changed:
+		case <-rc.changed:
 		case <-ctx.Done():
 			return 0, ctx.Err()
 		}
@@ -375,81 +375,81 @@ func (w *worker) awaitRow(ctx context.Context, holds func(*workload.Pod) bool) (
 }
 
 // stopLeftover stops a pod that an earlier node process may have left running.
-func (w *worker) stopLeftover(p *workload.Pod) {
-	if !w.mayRun {
+func (rc *reconciler) stopLeftover(p *workload.Pod) {
+	if !rc.mayRun {
 		return
 	}
 
-	if w.judgePlacement(p) == stopInOrder && !w.mustDieNow(p) {
-		ctx, cancel := w.whileVerdict(p, stopInOrder)
-		w.awaitWithdrawal(ctx, p)
+	if rc.judgePlacement(p) == stopInOrder && !rc.mustDieNow(p) {
+		ctx, cancel := rc.whileVerdict(p, stopInOrder)
+		rc.awaitWithdrawal(ctx, p)
 		cancel()
 	}
 
-	r := w.describe(p)
-	if err := w.connect(context.Background(), r); err != nil {
-		w.log.Warn("pod is stopped without its namespace", "pod", w.key, "error", err)
+	r := rc.describe(p)
+	if err := rc.connect(context.Background(), r); err != nil {
+		rc.log.Warn("pod is stopped without its namespace", "pod", rc.key, "error", err)
 	}
 
-	r, call := bindRunner(w.agent.cfg.Run, *r)
+	r, call := bindRunner(rc.agent.cfg.Run, *r)
 	stopped := make(chan struct{})
-	w.beginRun(p, r, call, func(*workload.Exit, error) { close(stopped) }).wake() // it starts nothing
+	rc.beginRun(p, r, call, func(*workload.Exit, error) { close(stopped) }).wake() // it starts nothing
 	<-stopped
 }
 
 // finishPlacement reports a pod that will not run again. Its directory, with the log, stays until its row goes.
-func (w *worker) finishPlacement(p *workload.Pod) {
+func (rc *reconciler) finishPlacement(p *workload.Pod) {
 	if !p.Finished() {
-		if !w.undo(p, whenStopped) {
+		if !rc.undo(p, whenStopped) {
 			return
 		}
 
-		end := w.record.Status
-		w.changeStatus(func(s *workload.PodStatus) {
+		end := rc.record.Status
+		rc.changeStatus(func(s *workload.PodStatus) {
 			s.Phase, s.Ready, s.Exit, s.Message, s.Started, s.Reason = end.Phase, false, end.Exit, "", time.Time{}, ""
 		})
 
 		finished := func(row *workload.Pod) bool { return row.Finished() || row.Status.Placement != p.Status.Placement }
-		if _, err := w.awaitRow(w.agent.ctx, finished); err != nil {
+		if _, err := rc.awaitRow(rc.agent.ctx, finished); err != nil {
 			return
 		}
 
-		w.undo(p, whenFinished)
+		rc.undo(p, whenFinished)
 	}
 
-	if w.judgePlacement(p) == stopInOrder {
-		w.releasePlacement(p)
+	if rc.judgePlacement(p) == stopInOrder {
+		rc.releasePlacement(p)
 	}
 }
 
 // releasePlacement tells the store that the pod has stopped, and waits until the agent has heard of it.
-func (w *worker) releasePlacement(p *workload.Pod) {
-	ctx := w.agent.ctx
-	if w.mayRun || !w.undo(p, whenStopped) {
+func (rc *reconciler) releasePlacement(p *workload.Pod) {
+	ctx := rc.agent.ctx
+	if rc.mayRun || !rc.undo(p, whenStopped) {
 		return // it has detached, or the agent stops
 	}
 
-	for wait := (retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}); ; {
-		rev, err := w.agent.cfg.Reports.Release(ctx, p, "")
+	for wait := (retry.Backoff{First: 20 * time.Millisecond, Max: rc.agent.cfg.Timings.Lease}); ; {
+		rev, err := rc.agent.cfg.Reports.Release(ctx, p, "")
 		if err == nil {
-			_ = w.agent.pods.CatchUp(ctx, rev) // it fails only when the node stops
+			_ = rc.agent.pods.CatchUp(ctx, rev) // it fails only when the node stops
 			break
 		}
 		if !retry.Sleep(ctx, wait.Next()) {
 			return
 		}
-		w.log.Warn("the end of a pod is not stored", "pod", w.key, "error", err)
+		rc.log.Warn("the end of a pod is not stored", "pod", rc.key, "error", err)
 	}
 
-	if w.judgePlacement(p) == stopMoved {
-		w.clearPlacement(p)
+	if rc.judgePlacement(p) == stopMoved {
+		rc.clearPlacement(p)
 	}
 }
 
 // clearPlacement removes all that the node has of a placement that is over.
-func (w *worker) clearPlacement(p *workload.Pod) {
-	w.stopLeftover(p)
-	if !w.mayRun {
-		w.undo(p, whenGone)
+func (rc *reconciler) clearPlacement(p *workload.Pod) {
+	rc.stopLeftover(p)
+	if !rc.mayRun {
+		rc.undo(p, whenGone)
 	}
 }
