@@ -240,13 +240,20 @@ func (w *wiring) deleteNodeRow(ctx context.Context, name string) error {
 // removes the node's row, rules and routes, and gives up its vote and its credentials. Dir stays, with the directories
 // of its claims.
 //
-// If the drain fails, Leave returns its error, and the node keeps running and draining. After that it always closes.
+// Leave first checks that the other servers would have a majority. If not, Leave fails with raftstore.ErrNoMajority and
+// changes nothing. If a voter fails during the drain, Leave ends the drain and fails with the same error. If the drain
+// fails, Leave returns its error, and the node keeps running and draining. After the drain the node always closes. A
+// server that could not give up its vote keeps its credentials, so that it can open again.
 func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx) }
 
 func (w *wiring) leave(ctx context.Context) error {
+	if err := w.checkMajorityRemains(ctx); err != nil {
+		return err
+	}
+
 	hasRow := w.KV != nil && !w.parts.WatchOnly
 	if hasRow {
-		if err := w.drainSelf(ctx); err != nil {
+		if err := w.drainForLeave(ctx); err != nil {
 			return err
 		}
 	}
@@ -269,7 +276,11 @@ func (w *wiring) leave(ctx context.Context) error {
 	}
 
 	others := w.otherPeers()
-	errs = append(errs, w.leaveServers(ctx), w.Close())
+	if err := w.giveUpVote(ctx); err != nil { // the cluster may need this server again
+		return errors.Join(append(errs, err, w.Close())...)
+	}
+
+	errs = append(errs, w.leaveGossip(ctx), w.Close())
 	if w.network != nil {
 		errs = append(errs, w.network.Remove(), pressure.RemoveReserve(w.cfg.Dir), w.retireCredentials(ctx, others))
 	}
@@ -277,20 +288,68 @@ func (w *wiring) leave(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// leaveServers takes the node out of the store's peers and of gossip.
-func (w *wiring) leaveServers(ctx context.Context) error {
-	var errs []error
+// hasOtherPeers reports whether the node has a store of its own, which it shares with other servers.
+func (w *wiring) hasOtherPeers() bool { return w.parts.Store != nil && len(w.Store.Peers()) > 1 }
+
+// checkMajorityRemains fails if the store would refuse to remove this node.
+func (w *wiring) checkMajorityRemains(ctx context.Context) error {
+	if !w.hasOtherPeers() {
+		return nil
+	}
+
+	err := w.Store.CheckForget(ctx, w.cfg.Name)
+	if errors.Is(err, raftstore.ErrNoMajority) {
+		return fmt.Errorf("cluster: %s stays, since too few of the other servers are up and vote: %w",
+			w.cfg.Name, raftstore.ErrNoMajority)
+	}
+
+	return err
+}
+
+// drainForLeave checks the majority again after the drain, which can take long.
+func (w *wiring) drainForLeave(ctx context.Context) error {
+	if !w.hasOtherPeers() {
+		return w.drainSelf(ctx)
+	}
+
+	before, err := w.Nodes.Get(ctx, w.name)
+	if err != nil {
+		return fmt.Errorf("cluster: reading the row of node %s: %w", w.name, err)
+	}
+
+	if err := w.drainSelf(ctx); err != nil {
+		return err
+	}
+
+	refusal := w.checkMajorityRemains(ctx)
+	if !errors.Is(refusal, raftstore.ErrNoMajority) {
+		return refusal
+	}
+
+	_, err = w.updateNode(ctx, w.name, func(i *NodeInfo) { i.Draining = before.Value.Draining })
+	return errors.Join(refusal, err)
+}
+
+// giveUpVote takes the node out of the store's peers, while the node still counts towards the majority that has to
+// agree.
+func (w *wiring) giveUpVote(ctx context.Context) error {
 	w.stoppingParts.Store(true)
-	if w.parts.Store != nil && len(w.Store.Peers()) > 1 {
-		// While it still counts towards the majority that has to agree.
-		if err := w.Store.Forget(ctx, w.cfg.Name); !errors.Is(err, raftstore.ErrRemoved) {
-			errs = append(errs, err)
-		}
+	if !w.hasOtherPeers() {
+		return nil
 	}
 
-	if w.parts.Gossip != nil {
-		errs = append(errs, w.Members.Leave(ctx))
+	err := w.Store.Forget(ctx, w.cfg.Name)
+	if errors.Is(err, raftstore.ErrRemoved) {
+		return nil
 	}
 
-	return errors.Join(errs...)
+	return err
+}
+
+// leaveGossip comes after giveUpVote, since the store takes a member that has left for one that may be removed.
+func (w *wiring) leaveGossip(ctx context.Context) error {
+	if w.parts.Gossip == nil {
+		return nil
+	}
+	return w.Members.Leave(ctx)
 }

@@ -19,8 +19,9 @@ import (
 // The machine has seen all Secrets and the key of the authority. If it is trusted less from now on, rotate both. A
 // certificate for Config.TLS stays good for a server until you withdraw it.
 //
-// Errors: [ErrNoStore] on a worker, state.ErrNoAuthority, raftstore.ErrVersion while a server knows no workers, and
-// [ErrNodeInUse] for the only server, after which the node runs on; otherwise those of Shutdown and [Node.Leave].
+// Errors: [ErrNoStore] on a worker, state.ErrNoAuthority, raftstore.ErrVersion while a server knows no workers,
+// [ErrNodeInUse] for the only server, and raftstore.ErrNoMajority if the other servers would have no majority. After
+// these errors the node runs on. The other errors are those of Shutdown and [Node.Leave].
 func (n *Node) Demote(ctx context.Context) error { return n.wiring.demote(ctx) }
 
 func (w *wiring) demote(ctx context.Context) error {
@@ -37,6 +38,10 @@ func (w *wiring) demote(ctx context.Context) error {
 		return err
 	}
 
+	if err := w.checkMajorityRemains(ctx); err != nil {
+		return err
+	}
+
 	errs, err := w.stepAside(ctx)
 	if err == nil {
 		err = w.ownRow().Demote(ctx, w.heartbeat.Session())
@@ -44,7 +49,10 @@ func (w *wiring) demote(ctx context.Context) error {
 
 	others := w.otherPeers()
 	if err == nil {
-		err = w.leaveServers(ctx)
+		err = w.giveUpVote(ctx)
+	}
+	if err == nil {
+		err = w.leaveGossip(ctx)
 	}
 
 	errs = append(errs, err, w.Close())

@@ -35,6 +35,8 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 		s.failover.handleProbeLeader(c.Body, reply)
 	case rpc.KindForget:
 		s.peers.handleForget(c.Body, reply)
+	case rpc.KindCheckForget:
+		s.peers.handleCheckForget(c.Body, reply)
 	case rpc.KindLeases:
 		s.leases.handleLeaseRequests(c, reply)
 	case rpc.KindRolledBack:

@@ -240,12 +240,8 @@ func (pm *peerManager) scheduleRemoval(id datadir.NodeID) {
 
 // forgetAsLeader schedules a peer's removal if a reachable majority would remain.
 func (pm *peerManager) forgetAsLeader(id datadir.NodeID) error {
-	v, ok := pm.autopilotView()
-	if !ok {
-		return ErrNotLeader
-	}
-	if !autopilot.Removable(v, id) {
-		return ErrNoMajority
+	if err := pm.checkRemovalAsLeader(id); err != nil {
+		return err
 	}
 	pm.scheduleRemoval(id)
 	return nil

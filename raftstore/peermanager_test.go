@@ -82,6 +82,13 @@ func TestForget(t *testing.T) {
 		time.Sleep(10 * time.Second)
 
 		// Two of five are down. Removing a live one would leave two of four.
+		if err := asked.CheckForget(ctx, rest[3]); !errors.Is(err, raftstore.ErrNoMajority) {
+			t.Errorf("the check lets the majority be taken away: %v", err)
+		}
+		if err := asked.CheckForget(ctx, rest[1]); err != nil || len(asked.Peers()) != 5 {
+			t.Errorf("the check of a dead peer returns %v, and leaves %v", err, asked.Peers())
+		}
+
 		if err := asked.Forget(ctx, rest[3]); !errors.Is(err, raftstore.ErrNoMajority) {
 			t.Errorf("the majority is taken away: %v", err)
 		}

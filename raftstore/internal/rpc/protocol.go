@@ -20,6 +20,7 @@ const (
 	KindProbeLeader  = 10 // the leader's ID; succeeds if the receiver finds its port closed
 	KindRolledBack   = 11 // an index that the receiver had stored; it stops if its log is shorter
 	KindNameConflict = 12 // two running nodes with one name, of which the receiver is one
+	KindCheckForget  = 13 // the ID of a node; the reply is empty if KindForget would remove the node
 )
 
 // ReplyFunc sends the reply to a Request. It does not block, and may be called after the handler has returned.

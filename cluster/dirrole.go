@@ -1,0 +1,43 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
+	"github.com/clusterparts/clusterparts/cluster/state"
+)
+
+// DirRole reports the role for which a node's directory, its Config.Dir, holds credentials: [ServerRole] or
+// [WorkerRole]. Such a node opens without a token. DirRole changes nothing, and the node may be running.
+//
+// The role is "" if the directory does not exist or holds no credentials: the node has never joined, has left, or has
+// only been restored from a backup. A server that uses Config.TLS in place of a token has credentials only once its
+// cluster has made a token for workers.
+//
+// DirRole fails if the directory cannot be read.
+func DirRole(dir string) (state.Role, error) {
+	_, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if err != nil {
+		return "", fmt.Errorf("cluster: reading the role of a node: %w", err)
+	}
+
+	// A worker that is being promoted has both.
+	switch {
+	case credentials.Exist(credentialsDir(dir)):
+		return ServerRole, nil
+	case credentials.IsWorker(workerDir(dir)):
+		return WorkerRole, nil
+	}
+
+	return "", nil
+}
+
+// OpensWorker reports whether [Open] would open a worker with this Config, and not a server. The answer follows from
+// Token, TLS and the credentials in Dir.
+func (c *Config) OpensWorker() bool { return c.isWorker() }

@@ -1,0 +1,134 @@
+package cluster_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// expectRefusalChangesNothing calls Leave and Demote on a server that the majority needs.
+func (s *tokenSite) expectRefusalChangesNothing(name string) {
+	s.t.Helper()
+	n := s.nodes[name]
+	before := must(n.Nodes.Get(s.soon(), name))(s.t).Value
+	pods := n.Stats().LocalPods
+
+	for _, err := range []error{n.Leave(s.soon()), n.Demote(s.soon())} {
+		if !errors.Is(err, raftstore.ErrNoMajority) {
+			s.t.Fatalf("%s is not refused for the majority: %v", name, err)
+		}
+	}
+
+	after := must(n.Nodes.Get(s.soon(), name))(s.t).Value
+	if after.IsDraining() || after.Status.State != before.Status.State || n.Stats().LocalPods != pods {
+		s.t.Errorf("%s has changed from %+v to %+v", name, before, after)
+	}
+
+	s.expectRole(name, cluster.ServerRole)
+	check(s.t, n.WaitReady(s.soon()))
+}
+
+func (s *tokenSite) expectRole(name string, want state.Role) {
+	s.t.Helper()
+	got := must(cluster.DirRole(filepath.Join(s.dir, name)))(s.t)
+	if got != want {
+		s.t.Errorf("the directory of %s has the role %q; want %q", name, got, want)
+	}
+}
+
+func TestLeaveIsRefusedWhileAnotherVoterIsDead(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		s.openThree()
+		s.rollOut(s.nodes["n1"], "default/web", workload.Set{Replicas: 6})
+		s.close("n3")
+		time.Sleep(4 * failover)
+
+		// One of the two leads the store, and the other has to ask.
+		s.expectRefusalChangesNothing("n1")
+		s.expectRefusalChangesNothing("n2")
+
+		s.reopen("n3")
+		time.Sleep(failover)
+		check(t, s.nodes["n2"].Leave(s.limited(time.Minute)))
+		s.expectRole("n2", "")
+	})
+}
+
+func TestLeaveIsRefusedUntilTheNewServerVotes(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		n1 := s.open("n1", cluster.NewCluster)
+		token, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole})
+		n2 := s.open("n2", token, "n1")
+		s.expectRefusalChangesNothing("n1")
+
+		s.within(time.Minute, "n2 votes", func() bool { return n1.Store.Stats().Voters == 2 })
+		check(t, n1.Leave(s.limited(time.Minute)))
+		s.rollOut(n2, "default/web", workload.Set{Replicas: 1})
+	})
+}
+
+func TestLeaveEndsItsDrainIfAVoterDiesMeanwhile(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		s.openThree()
+		n1 := s.nodes["n1"]
+
+		// The pod holds up the drain, since it has no other node to go to.
+		check(t, n1.Cordon(s.soon(), "n2"))
+		check(t, n1.Cordon(s.soon(), "n3"))
+		s.rollOut(n1, "default/web", workload.Set{Replicas: 1})
+
+		left := make(chan error, 1)
+		ctx := s.limited(5 * time.Minute)
+		go func() { left <- n1.Leave(ctx) }()
+
+		isDraining := func() bool { return must(n1.Nodes.Get(s.soon(), "n1"))(t).Value.Draining }
+		s.within(failover, "n1 drains", isDraining)
+		s.close("n3")
+		time.Sleep(4 * failover)
+		check(t, n1.Uncordon(s.soon(), "n2"))
+
+		err := <-left
+		if !errors.Is(err, raftstore.ErrNoMajority) || isDraining() {
+			t.Errorf("Leave returns %v; draining: %t", err, isDraining())
+		}
+
+		check(t, n1.WaitReady(s.soon()))
+		s.expectRole("n1", cluster.ServerRole)
+	})
+}
+
+func TestDirRole(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		s.expectRole("n1", "")
+		n1 := s.open("n1", cluster.NewCluster)
+		s.expectRole("n1", cluster.ServerRole)
+
+		token, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.WorkerRole})
+		first, later := s.config("w1", token, "n1"), s.config("w1", "", "n1")
+		if !first.OpensWorker() || later.OpensWorker() {
+			t.Error("before the node has joined, its token does not decide the role")
+		}
+
+		worker := s.open("w1", token, "n1")
+		if !later.OpensWorker() {
+			t.Error("after the node has joined, its directory does not decide the role")
+		}
+
+		s.expectRole("w1", cluster.WorkerRole)
+		check(t, worker.Leave(s.limited(time.Minute)))
+		s.expectRole("w1", "")
+
+		file := filepath.Join(s.dir, "file")
+		check(t, os.WriteFile(file, nil, 0o600))
+		if _, err := cluster.DirRole(file); err == nil {
+			t.Error("a file passes for a directory")
+		}
+	})
+}
