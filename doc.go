@@ -2,8 +2,8 @@
 //
 // # The parts
 //
-// The library has six parts. Each is a package that works alone, imports none of the others, starts with one call, logs
-// only if it is given a logger, and releases its goroutines and sockets when it is closed:
+// The library has six parts. Each part is a package that works alone, imports no other part, and starts with one call.
+// A part logs only if it is given a logger, and releases its goroutines and sockets when it is closed:
 //
 //   - raftstore is a replicated key-value store with watches, transactions, leases and elections; raftstore/table adds
 //     typed tables
@@ -14,15 +14,15 @@
 //   - dns serves the names of services, and forwards other queries
 //   - netpolicy evaluates and enforces network policies, and names the rule behind each decision
 //
-// An application links the parts that it needs and passes changes from one to the next. Package cluster does that for
-// all six, and adds the controllers of cluster/workload: start there to run pods.
+// An application links the parts that it needs and passes changes from one part to the next. Package cluster connects
+// all six parts, and adds the controllers of cluster/workload: start there to run pods.
 //
 // # Changes
 //
-// Desired state enters a part through functions such as SetPod(Pod) error and DeletePod(key string) error. They are
-// idempotent: setting the same value again or deleting a missing key changes nothing. A part publishes changes through
-// a method that is a [Watch]: a Put for every existing key, one Synced, then every change in order, and finally an
-// error. [Follow] connects the two:
+// Desired state enters a part through functions such as SetPod(Pod) error and DeletePod(key string) error. These
+// functions are idempotent: setting the same value again or deleting a missing key changes nothing. A part publishes
+// changes through a method that is a [Watch]: a Put for every existing key, one Synced, then every change in order, and
+// finally an error. [Follow] connects the watch of one part to the functions of another:
 //
 //	g, ctx := errgroup.WithContext(ctx)
 //	g.Go(func() error {
@@ -43,7 +43,7 @@
 //     a restart interrupts no traffic.
 //   - An invalid value is rejected with a [*FieldError]. The part continues, and keeps the last valid value.
 //   - Revisions order changes across watches. Synced and Progress carry the store revision up to which everything has
-//     been sent, each part passes it on, and WaitRevision waits for it.
+//     been sent. Each part passes that revision on, and its WaitRevision method waits for a given revision.
 //
 // # Shared types
 //
@@ -54,8 +54,8 @@
 //
 //	kubectl get services,endpointslices -A -o json
 //
-// Nodes and running pods exist whatever their manifests say, so their unknown or invalid fields are no error. They are
-// left out, and named in Node.Unread and Pod.Unread.
+// A node or a running pod exists even if its manifest is invalid, so unknown or invalid fields in such a manifest are
+// not an error. Decoding ignores these fields, and lists them in Node.Unread and Pod.Unread.
 //
 // Methods of plain values are safe for concurrent use as long as the value is not modified. Other types are safe for
 // concurrent use unless their documentation says otherwise.

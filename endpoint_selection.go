@@ -25,7 +25,7 @@ const (
 	Reject                // no node has endpoints: reject immediately
 )
 
-// String is the name of the verdict.
+// String returns the name of the verdict.
 func (v Verdict) String() string {
 	switch v {
 	case Serve:
@@ -46,8 +46,8 @@ type Target struct {
 }
 
 // For selects the targets of the service port named port, in one address family, for a data plane that runs on node in
-// zone. It is a pure function and the only implementation of endpoint selection; every data plane uses it. The rules
-// are those of kube-proxy in Kubernetes 1.37 (pkg/proxy/topology.go; KEP-1669, KEP-2086 and KEP-3015).
+// zone. For is a pure function, and every data plane selects endpoints with it. The rules are those of kube-proxy in
+// Kubernetes 1.37 (pkg/proxy/topology.go; KEP-1669, KEP-2086 and KEP-3015).
 //
 // Under policy Cluster, traffic goes to the ready endpoints. If all of them have node hints and at least one hint names
 // this node, only the endpoints hinted for this node are used. Otherwise the same rule is tried with zone hints, and

@@ -2,23 +2,23 @@ package clusterparts
 
 import "net/netip"
 
-// EndpointSlice holds endpoints of a service that share an address family and ports: up to 100 if a tracker writes it,
-// up to 1,000 if it is manually managed.
+// EndpointSlice holds endpoints of a service that share an address family and ports. A slice that a tracker writes has
+// up to 100 endpoints, and a manually managed slice up to 1,000.
 //
-// Its JSON form is Kubernetes' discovery.k8s.io/v1 EndpointSlice. Service and ManagedBy are encoded as the labels
-// [LabelServiceName] and [LabelManagedBy], which do not appear in Labels. Only the first address of an endpoint is
-// used. Kubernetes has no field for weights, so they are encoded in the annotation [AnnotationWeights].
+// The JSON form of an EndpointSlice is Kubernetes' discovery.k8s.io/v1 EndpointSlice. Service and ManagedBy are encoded
+// as the labels [LabelServiceName] and [LabelManagedBy], which do not appear in Labels. Only the first address of an
+// endpoint is used. Kubernetes has no field for weights, so weights are encoded in the annotation [AnnotationWeights].
 type EndpointSlice struct {
 	Namespace, Name string
 	Service         string // name of the service in the same namespace
 	Labels          Labels
-	ManagedBy       string // the controller that writes it
-	IPv6            bool   // the family of its endpoints
+	ManagedBy       string // the controller that writes the slice
+	IPv6            bool   // the address family of the endpoints
 	Ports           []EndpointPort
 	Endpoints       []Endpoint
 }
 
-// Key is namespace/name.
+// Key returns namespace/name.
 func (s EndpointSlice) Key() string { return s.Namespace + "/" + s.Name }
 
 // The labels and the annotation that encode fields of an [EndpointSlice].
@@ -43,9 +43,9 @@ type Endpoint struct {
 	Node, Zone  string
 	Pod         string // name of the pod in the slice's namespace; empty: none
 	Ready       bool   // may receive new connections
-	Serving     bool   // its pod is ready, whether or not it is terminating
+	Serving     bool   // the pod is ready, whether or not it is terminating
 	Terminating bool
 	Weight      uint8    // 1 to 100; 0: 1
-	ForNodes    []string // hint: nodes that should use it
-	ForZones    []string // hint: zones that should use it
+	ForNodes    []string // hint: nodes that should use the endpoint
+	ForZones    []string // hint: zones that should use the endpoint
 }

@@ -35,14 +35,14 @@ func In[T Keyed](watch Watch[T], set func(T) error, del func(key string) error) 
 	return Input{in}
 }
 
-// Follow delivers the events of the inputs' watches to a part. It calls sync once all inputs have sent Synced, and
-// again whenever the lowest revision among them advances. Inputs without revisions do not count; the revision is 0 if
-// none has one. Nothing is deleted before all inputs are synced, because one input's snapshot may make sense only
-// together with another's. Calls to set, delete and sync never overlap.
+// Follow delivers the events of the inputs' watches to a part. Follow calls sync once all inputs have sent Synced, and
+// again whenever the lowest revision among the inputs advances. Inputs without revisions do not count; the revision is
+// 0 if no input has revisions. Nothing is deleted before all inputs are synced, because the snapshot of one input may
+// make sense only together with the snapshot of another. Calls to set, delete and sync never overlap.
 //
 // A [*FieldError] from set, delete or sync (or several, joined) only rejects a value: the part has counted and logged
-// it, and Follow continues. Any other error stops Follow, as does a watch that ends. Follow returns nil if and only if
-// ctx has ended. It leaves no goroutine behind and may be called again with the same inputs.
+// the error, and Follow continues. Any other error stops Follow, as does a watch that ends. Follow returns nil if and
+// only if ctx has ended. Follow leaves no goroutine behind, and may be called again with the same inputs.
 func Follow(ctx context.Context, sync func(rev uint64) error, inputs ...Input) error {
 	var errs []error
 	for i, in := range inputs {

@@ -7,14 +7,14 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// Namespace is a named group of objects, with labels for selectors to match. Its JSON form is Kubernetes' v1 Namespace,
-// which always has the label kubernetes.io/metadata.name.
+// Namespace is a named group of objects, with labels for selectors to match. The JSON form of a Namespace is
+// Kubernetes' v1 Namespace, which always has the label kubernetes.io/metadata.name.
 type Namespace struct {
 	Name   string
 	Labels Labels
 }
 
-// Key is the namespace's name.
+// Key returns the namespace's name.
 func (n Namespace) Key() string { return n.Name }
 
 // LabelNamespaceName is the label that holds a namespace's name.

@@ -6,10 +6,11 @@ import (
 )
 
 // Network is the interface through which a part listens and dials. A nil Network in a Config means the operating
-// system's. Tests supply an in-memory network, so that they can simulate partitions, loss and latency without real time
-// or privileges.
+// system's network. Tests supply an in-memory network, so that they can simulate partitions, loss and latency without
+// real time or privileges.
 //
-// The methods are those of [net.ListenConfig] and [net.Dialer], with the same networks ("tcp", "udp") and addresses.
+// The methods work like the methods of [net.ListenConfig] and [net.Dialer], with the same networks ("tcp", "udp") and
+// addresses.
 type Network interface {
 	Listen(ctx context.Context, network, address string) (net.Listener, error)
 	ListenPacket(ctx context.Context, network, address string) (net.PacketConn, error)

@@ -8,18 +8,18 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// Node is the network's view of a machine. Its JSON form is Kubernetes' v1 Node. Addrs holds the addresses of type
-// InternalIP followed by those of type ExternalIP; all are encoded as InternalIP.
+// Node is the network's view of a machine. The JSON form of a Node is Kubernetes' v1 Node. Addrs holds the addresses of
+// type InternalIP, followed by the addresses of type ExternalIP; all are encoded as InternalIP.
 type Node struct {
 	Name   string
 	Labels Labels
 	Addrs  []netip.Addr
 
-	// Unread lists what decoding left out of the manifest, each as "path: reason". It is not encoded.
+	// Unread lists the fields of the manifest that decoding ignored, each as "path: reason". Unread is not encoded.
 	Unread []string
 }
 
-// Key is the node's name.
+// Key returns the node's name.
 func (n Node) Key() string { return n.Name }
 
 // The well-known labels for the location of a node.

@@ -11,10 +11,10 @@ import (
 )
 
 // UnmarshalJSON strictly decodes and validates a v1 Pod. The error joins a [*FieldError] for each invalid field. If two
-// containers use the same port name the first one wins, as in Kubernetes.
+// containers use the same port name, the first container wins, as in Kubernetes.
 //
-// A pod that has a node or an address runs whether or not its manifest is valid. It is rejected only if its kind,
-// namespace or name is wrong. Other unknown or invalid fields are left out and listed in Unread.
+// A pod that has a node or an address runs whether or not its manifest is valid. Such a pod is rejected only if its
+// kind, namespace or name is wrong. Other unknown or invalid fields are ignored and listed in Unread.
 func (p *Pod) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubePod{}, "v1", "Pod", (*Pod).validateFields)
 	if err != nil && (v.Node != "" || len(v.Addrs) > 0) {

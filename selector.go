@@ -29,10 +29,10 @@ type Requirement struct {
 	Values   []string `json:"values,omitempty"` // at least one for In and NotIn, none for the other operators
 }
 
-// Selector matches the label sets that meet all of its requirements. It is immutable, safe for concurrent use, and
-// matches without allocating. A nil *Selector matches nothing; an empty one matches everything.
+// Selector matches the label sets that meet all of its requirements. A Selector is immutable, safe for concurrent use,
+// and matches without allocating. A nil *Selector matches nothing; an empty Selector matches everything.
 //
-// Its JSON form is Kubernetes' LabelSelector, with matchLabels and matchExpressions.
+// The JSON form of a Selector is Kubernetes' LabelSelector, with matchLabels and matchExpressions.
 type Selector struct {
 	reqs []Requirement // sorted and without duplicates, as are the values of each
 }

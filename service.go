@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// Service is a stable name for a changing set of pods. It holds the desired state (selector, ports, addresses,
-// policies) and, in Slices, the endpoints that a tracker computed from it. Users leave Slices empty; data planes and
-// dns read them. A Service received from a watch is immutable, including everything that it points to.
+// Service is a stable name for a changing set of pods. A Service holds the desired state (selector, ports, addresses,
+// policies) and, in Slices, the endpoints that a tracker computed from that state. Users leave Slices empty; data
+// planes and dns read the slices. A Service received from a watch is immutable, including everything that it points to.
 //
-// Its JSON form is Kubernetes' v1 Service with the API server's defaults. Slices are not part of it.
+// The JSON form of a Service is Kubernetes' v1 Service with the API server's defaults, and does not include Slices.
 type Service struct {
 	Namespace, Name string
 	Labels          Labels
@@ -22,7 +22,8 @@ type Service struct {
 	ExternalName string      // the service is a DNS alias of this name and has no endpoints
 
 	Families []Family // primary family first; empty: the families of VIPs, or else of the pods
-	// Empty: inferred from Families. SingleStack without Families uses each pod's first address.
+	// FamilyPolicy is inferred from Families if it is empty. SingleStack without Families uses each pod's first
+	// address.
 	FamilyPolicy FamilyPolicy
 
 	VIPs            []netip.Addr // cluster IPs, at most one per family
@@ -39,15 +40,15 @@ type Service struct {
 	HealthCheckNodePort uint16        // 0: none
 	LoadBalancerClass   string        // the provider of the load-balancer addresses; empty: the default provider
 
-	// RequestedLoadBalancerIP is spec.loadBalancerIP, the address that the provider is asked for; empty: any. It is
-	// text because Kubernetes leaves its validation to the provider.
+	// RequestedLoadBalancerIP is spec.loadBalancerIP, the address that the provider is asked for; empty: any address.
+	// The field is text because Kubernetes leaves its validation to the provider.
 	RequestedLoadBalancerIP string
 	// NoNodePorts is allocateLoadBalancerNodePorts: false. A LoadBalancer then gets only the node ports that it names.
 	NoNodePorts bool
 
 	// Owner is a key of a cluster's store, of at most 1,024 bytes. Package cluster deletes the service when that key
-	// does not exist or, if OwnerCreated is not 0, was created at another revision. In JSON they are [AnnotationOwner]
-	// and [AnnotationOwnerCreated].
+	// does not exist or, if OwnerCreated is not 0, when the key was created at another revision. In JSON, the two
+	// fields are the annotations [AnnotationOwner] and [AnnotationOwnerCreated].
 	Owner        string
 	OwnerCreated uint64
 
@@ -113,7 +114,7 @@ const (
 	PreferSameNode Distribution = "PreferSameNode"
 )
 
-// Key is namespace/name.
+// Key returns namespace/name.
 func (s Service) Key() string { return s.Namespace + "/" + s.Name }
 
 // EffectiveType returns Type or, if that is empty, the type that the other fields imply.

@@ -12,19 +12,20 @@ import (
 
 // The well-known label and annotations of a [Service].
 const (
-	// Another proxy serves it, whatever the value.
+	// LabelServiceProxyName marks a service that another proxy serves, whatever the label's value.
 	LabelServiceProxyName   = "service.kubernetes.io/service-proxy-name"
 	AnnotationSourceRanges  = "service.beta.kubernetes.io/load-balancer-source-ranges" // prefixes, separated by commas
 	AnnotationTopologyMode  = "service.kubernetes.io/topology-mode"
 	AnnotationTopologyHints = "service.kubernetes.io/topology-aware-hints" // the older name of AnnotationTopologyMode
 
-	// These two stand for Service.Owner and OwnerCreated in JSON, and are not among Service.Annotations.
+	// AnnotationOwner and AnnotationOwnerCreated encode Service.Owner and Service.OwnerCreated in JSON. Neither appears
+	// in Service.Annotations.
 	AnnotationOwner        = "clusterparts.github.io/owner"
 	AnnotationOwnerCreated = "clusterparts.github.io/owner-created"
 )
 
-// EffectiveSourceRanges returns SourceRanges or, if that is empty, the prefixes in [AnnotationSourceRanges]. If it
-// cannot parse them, the error joins a [*FieldError] for each invalid one.
+// EffectiveSourceRanges returns SourceRanges or, if that field is empty, the prefixes in [AnnotationSourceRanges]. The
+// error joins a [*FieldError] for each prefix of the annotation that cannot be parsed.
 func (s *Service) EffectiveSourceRanges() ([]netip.Prefix, error) {
 	if len(s.SourceRanges) > 0 {
 		return s.SourceRanges, nil

@@ -28,8 +28,10 @@ func (s *Service) UnmarshalJSON(data []byte) error {
 func (k *kubeService) toValue(f *manifest.Faults) Service {
 	sp := &k.Spec
 	s := Service{
-		Namespace: namespaceOrDefault(&k.Metadata), Name: k.Metadata.Name,
-		Labels: nilIfEmpty(Labels(k.Metadata.Labels)), Annotations: nilIfEmpty(k.Metadata.Annotations),
+		Namespace:         namespaceOrDefault(&k.Metadata),
+		Name:              k.Metadata.Name,
+		Labels:            nilIfEmpty(Labels(k.Metadata.Labels)),
+		Annotations:       nilIfEmpty(k.Metadata.Annotations),
 		Type:              cmp.Or(ServiceType(sp.Type), TypeClusterIP),
 		Selector:          nilIfEmpty(Labels(sp.Selector)),
 		FamilyPolicy:      FamilyPolicy(decodeOptional(f, "spec.ipFamilyPolicy", sp.IPFamilyPolicy)),
@@ -44,6 +46,7 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 		NoNodePorts:             sp.AllocateLoadBalancerNodePorts != nil && !*sp.AllocateLoadBalancerNodePorts,
 	}
 
+	// Apply the API server's defaults, which depend on the type.
 	if s.Type == TypeExternalName {
 		s.ExternalName = sp.ExternalName
 		if s.ExternalName == "" {
@@ -78,6 +81,23 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 			decodePrefix(f, fmt.Sprintf("spec.loadBalancerSourceRanges[%d]", i), text))
 	}
 
+	k.decodeLoadBalancerIPs(f, &s)
+
+	for i := range sp.Ports {
+		s.Ports = append(s.Ports, sp.Ports[i].toServicePort(f, fmt.Sprintf("spec.ports[%d]", i)))
+	}
+
+	if sp.AllocateLoadBalancerNodePorts != nil && s.Type != TypeLoadBalancer {
+		f.Add("spec.allocateLoadBalancerNodePorts", "must not be set when type is not LoadBalancer")
+	}
+
+	s.Affinity = sp.decodeAffinity(f)
+	return s
+}
+
+// decodeLoadBalancerIPs reads the addresses in the status. Those of mode Proxy are skipped, because their traffic
+// arrives with another destination.
+func (k *kubeService) decodeLoadBalancerIPs(f *manifest.Faults, s *Service) {
 	for i, in := range k.Status.LoadBalancer.Ingress {
 		path := fmt.Sprintf("status.loadBalancer.ingress[%d]", i)
 		switch mode := valueOrZero(in.IPMode); {
@@ -88,22 +108,17 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 			k.sourcePaths = append(k.sourcePaths, path+".ip")
 		}
 	}
+}
 
-	for i := range sp.Ports {
-		s.Ports = append(s.Ports, sp.Ports[i].toServicePort(f, fmt.Sprintf("spec.ports[%d]", i)))
-	}
-
-	if sp.AllocateLoadBalancerNodePorts != nil && s.Type != TypeLoadBalancer {
-		f.Add("spec.allocateLoadBalancerNodePorts", "must not be set when type is not LoadBalancer")
-	}
-
+// decodeAffinity returns the timeout of the session affinity, or 0 if the service has no affinity.
+func (sp *kubeServiceSpec) decodeAffinity(f *manifest.Faults) (timeout time.Duration) {
 	switch sp.SessionAffinity {
 	case "", "None": // sessionAffinityConfig is dropped, as the API server does
 	case "ClientIP":
-		s.Affinity = affinityDefault
+		timeout = affinityDefault
 		if c := sp.SessionAffinityConfig; c != nil && c.ClientIP != nil && c.ClientIP.TimeoutSeconds != nil {
-			s.Affinity = time.Duration(*c.ClientIP.TimeoutSeconds) * time.Second
-			if s.Affinity == 0 {
+			timeout = time.Duration(*c.ClientIP.TimeoutSeconds) * time.Second
+			if timeout == 0 {
 				f.Add("spec.sessionAffinityConfig.clientIP.timeoutSeconds", "0 must be between 1 and 86400")
 			}
 		}
@@ -111,7 +126,7 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 		f.Addf("spec.sessionAffinity", "is %q, must be None or ClientIP", sp.SessionAffinity)
 	}
 
-	return s
+	return timeout
 }
 
 // defaultFamilies applies the API server's defaults for address families, as far as they do not depend on the cluster.
@@ -236,7 +251,6 @@ func (s Service) MarshalJSON() ([]byte, error) {
 	for _, f := range s.Families {
 		sp.IPFamilies = append(sp.IPFamilies, string(f))
 	}
-
 	for _, p := range s.SourceRanges {
 		sp.LoadBalancerSourceRanges = append(sp.LoadBalancerSourceRanges, p.String())
 	}
@@ -249,25 +263,30 @@ func (s Service) MarshalJSON() ([]byte, error) {
 	}
 
 	for _, p := range s.Ports {
-		kp := kubeServicePort{
-			Name:        p.Name,
-			Protocol:    string(p.Protocol.orTCP()),
-			Port:        int32(p.Port),
-			NodePort:    int32(p.NodePort),
-			AppProtocol: pointerOrNil(p.AppProtocol),
-			TargetPort:  &manifest.IntOrString{IsInt: true, Int: int32(cmp.Or(p.TargetPort, p.Port))},
-		}
-		if p.TargetName != "" {
-			kp.TargetPort = &manifest.IntOrString{Name: p.TargetName}
-		}
-
-		sp.Ports = append(sp.Ports, kp)
+		sp.Ports = append(sp.Ports, encodeServicePort(p))
 	}
 
 	if s.Affinity != 0 {
 		seconds := int32(s.Affinity / time.Second)
-		sp.SessionAffinity, sp.SessionAffinityConfig = "ClientIP", &kubeAffinity{&kubeClientIP{&seconds}}
+		sp.SessionAffinity = "ClientIP"
+		sp.SessionAffinityConfig = &kubeAffinity{ClientIP: &kubeClientIP{TimeoutSeconds: &seconds}}
 	}
 
 	return json.Marshal(k)
+}
+
+func encodeServicePort(p ServicePort) kubeServicePort {
+	target := &manifest.IntOrString{IsInt: true, Int: int32(cmp.Or(p.TargetPort, p.Port))}
+	if p.TargetName != "" {
+		target = &manifest.IntOrString{Name: p.TargetName}
+	}
+
+	return kubeServicePort{
+		Name:        p.Name,
+		Protocol:    string(p.Protocol.orTCP()),
+		Port:        int32(p.Port),
+		NodePort:    int32(p.NodePort),
+		AppProtocol: pointerOrNil(p.AppProtocol),
+		TargetPort:  target,
+	}
 }

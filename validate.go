@@ -39,22 +39,7 @@ func (s *Service) validateFields(f *manifest.Faults, paths sourcePaths) {
 	validateEnum(f, "spec.trafficDistribution", s.Distribution, "", PreferSameZone, PreferSameNode)
 	validateEnum(f, "spec.ipFamilyPolicy", s.FamilyPolicy, "", SingleStack, PreferDualStack, RequireDualStack)
 
-	if kind == TypeExternalName {
-		f.Check("spec.externalName",
-			quoteValue(s.ExternalName, manifest.DNSSubdomain(strings.TrimSuffix(s.ExternalName, "."))))
-		if s.Headless || len(s.VIPs) > 0 {
-			f.Add("spec.clusterIPs", "must be empty when type is ExternalName")
-		}
-		if len(s.Families) > 0 {
-			f.Add("spec.ipFamilies", "must be empty when type is ExternalName")
-		}
-
-		if s.FamilyPolicy != "" {
-			f.Add("spec.ipFamilyPolicy", "must be empty when type is ExternalName")
-		}
-	} else if s.ExternalName != "" {
-		f.Add("spec.externalName", "must be empty when type is not ExternalName")
-	}
+	s.validateExternalName(f, kind)
 
 	if s.Headless && (kind == TypeNodePort || kind == TypeLoadBalancer) {
 		f.Add("spec.clusterIPs[0]", "must not be None when type is "+string(kind))
@@ -65,7 +50,38 @@ func (s *Service) validateFields(f *manifest.Faults, paths sourcePaths) {
 
 	s.validateAddrs(f, paths)
 	s.validatePorts(f)
+	s.validateExternalAccess(f, kind)
 
+	if a := s.Affinity; a != 0 && (a < time.Second || a > 86400*time.Second || a%time.Second != 0) {
+		f.Addf("spec.sessionAffinityConfig.clientIP.timeoutSeconds", "%v must be whole seconds, from 1 to 86400", a)
+	}
+}
+
+// validateExternalName checks that only a service of type ExternalName is an alias, and that it has no addresses.
+func (s *Service) validateExternalName(f *manifest.Faults, kind ServiceType) {
+	if kind != TypeExternalName {
+		if s.ExternalName != "" {
+			f.Add("spec.externalName", "must be empty when type is not ExternalName")
+		}
+		return
+	}
+
+	name := strings.TrimSuffix(s.ExternalName, ".")
+	f.Check("spec.externalName", quoteValue(s.ExternalName, manifest.DNSSubdomain(name)))
+
+	if s.Headless || len(s.VIPs) > 0 {
+		f.Add("spec.clusterIPs", "must be empty when type is ExternalName")
+	}
+	if len(s.Families) > 0 {
+		f.Add("spec.ipFamilies", "must be empty when type is ExternalName")
+	}
+	if s.FamilyPolicy != "" {
+		f.Add("spec.ipFamilyPolicy", "must be empty when type is ExternalName")
+	}
+}
+
+// validateExternalAccess checks the fields that concern load balancers and other traffic from outside.
+func (s *Service) validateExternalAccess(f *manifest.Faults, kind ServiceType) {
 	if len(s.SourceRanges) > 0 && kind != TypeLoadBalancer {
 		f.Add("spec.loadBalancerSourceRanges", "must be empty when type is not LoadBalancer")
 	}
@@ -88,10 +104,6 @@ func (s *Service) validateFields(f *manifest.Faults, paths sourcePaths) {
 	}
 	if s.HealthCheckNodePort != 0 && (kind != TypeLoadBalancer || s.ExternalPolicy != PolicyLocal) {
 		f.Add("spec.healthCheckNodePort", "must be 0 when type is not LoadBalancer or externalTrafficPolicy not Local")
-	}
-
-	if a := s.Affinity; a != 0 && (a < time.Second || a > 86400*time.Second || a%time.Second != 0) {
-		f.Addf("spec.sessionAffinityConfig.clientIP.timeoutSeconds", "%v must be whole seconds, from 1 to 86400", a)
 	}
 }
 
@@ -201,7 +213,7 @@ func (s *Service) validatePorts(f *manifest.Faults) {
 }
 
 // Validate returns nil, or an error that joins a [*FieldError] for everything that Kubernetes 1.37 rejects in a new
-// EndpointSlice, with Kubernetes' field paths. Unlike Kubernetes, it accepts loopback and link-local addresses.
+// EndpointSlice, with Kubernetes' field paths. Unlike Kubernetes, Validate accepts loopback and link-local addresses.
 func (s EndpointSlice) Validate() error {
 	var f manifest.Faults
 	s.validateFields(&f, nil)

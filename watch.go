@@ -18,7 +18,7 @@ const (
 	Progress               // everything up to Revision has been sent
 )
 
-// String is the name of the operation.
+// String returns the name of the operation.
 func (o Op) String() string {
 	switch o {
 	case Put:
@@ -38,9 +38,9 @@ func (o Op) String() string {
 
 // Event is one change to a keyed set of values.
 //
-// Revision is a revision of the store that the values came from, or 0 if there is no store. On Put and Delete it is the
-// revision of the write; other keys of the same or an earlier write may still follow. Only on Synced and Progress does
-// it guarantee that the watch has sent everything up to that revision. A store therefore sends Progress after the last
+// Revision is a revision of the store that the values came from, or 0 if there is no store. On Put and Delete, Revision
+// is the revision of the write; other keys of the same or an earlier write may still follow. Only Synced and Progress
+// guarantee that the watch has sent everything up to their revision. A store therefore sends Progress after the last
 // event of a write, and also for writes that do not affect the watch. One Progress may cover several writes.
 type Event[T any] struct {
 	Op       Op
@@ -71,7 +71,7 @@ type Watch[T any] = func(context.Context) iter.Seq2[Event[T], error]
 // Keyed is a value that has a key: name, or namespace/name.
 type Keyed interface{ Key() string }
 
-// Of returns a watch of fixed values. It sends a Put for each value and then Synced, and waits for ctx to end.
+// Of returns a watch of fixed values. The watch sends a Put for each value and then Synced, and waits for ctx to end.
 func Of[T any](key func(T) string, values ...T) Watch[T] {
 	values = slices.Clone(values)
 	return func(ctx context.Context) iter.Seq2[Event[T], error] {

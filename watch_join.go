@@ -5,12 +5,12 @@ import (
 	"iter"
 )
 
-// Join combines each A with the B whose key names returns. b is nil while that B does not exist, and when names returns
-// "". The result has the keys of as. If f returns false the value is omitted, and deleted if it was present. The cost
-// of a change to a B is proportional to the number of As that refer to it.
+// Join combines each A with the B that has the key names(a). f receives a nil b while that B does not exist, and when
+// names returns "". The result has the keys of the watch as. If f returns false, the value is omitted, and deleted if
+// it was present. The cost of a change to a B is proportional to the number of As that refer to that B.
 //
-// Resets and revisions are handled as in [Merge]; the revision of a value is the later of its A's and its B's. names
-// and f must be pure and must not retain b.
+// Resets and revisions are handled as in [Merge]; the revision of a value is the later of the revisions of its A and
+// its B. names and f must be pure and must not retain b.
 func Join[A, B, U any](as Watch[A], bs Watch[B], names func(A) string, f func(a A, b *B) (U, bool)) Watch[U] {
 	both := Merge(
 		prefixKeys(as, "a", func(a A) either[A, B] { return either[A, B]{a: a} }),

@@ -146,12 +146,39 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 		return nil, err
 	}
 
+	msgs, err := c.executeRequest(msgGet, netlink.Request|netlink.Dump, f.addressFamily(), f.encode())
+	if err != nil {
+		return nil, fmt.Errorf("conntrack: listing flows: %w", err)
+	}
+
+	out := make([]Flow, 0, len(msgs))
+	for _, m := range msgs {
+		if len(m.Data) < 4 {
+			continue
+		}
+
+		fl, err := decodeFlow(m.Data[4:])
+		if err != nil {
+			return nil, fmt.Errorf("conntrack: listing flows: %w", err)
+		}
+		if f.matchesFlow(&fl) { // an old kernel does not filter
+			out = append(out, fl)
+		}
+	}
+
+	return out, nil
+}
+
+// encode returns the attributes of a dump request with which the kernel applies the filter.
+func (f *Filter) encode() *netlink.AttributeEncoder {
 	e := newAttrEncoder()
+
 	orig, reply := f.filterFlags()
 	if f.addressFamily() == familyIPv6 {
 		// Linux, at least up to 6.18, inverts the comparison of IPv6 addresses (ctnetlink_filter_match_tuple), so they
 		// are left to matchesFlow.
-		orig, reply = orig&^(filterSrc|filterDst), reply&^(filterSrc|filterDst)
+		orig &^= filterSrc | filterDst
+		reply &^= filterSrc | filterDst
 	}
 
 	if orig|reply != 0 {
@@ -189,27 +216,7 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 		e.Uint32(ctaStatusMask, f.StatusMask)
 	}
 
-	msgs, err := c.executeRequest(msgGet, netlink.Request|netlink.Dump, f.addressFamily(), e)
-	if err != nil {
-		return nil, fmt.Errorf("conntrack: listing flows: %w", err)
-	}
-
-	out := make([]Flow, 0, len(msgs))
-	for _, m := range msgs {
-		if len(m.Data) < 4 {
-			continue
-		}
-
-		fl, err := decodeFlow(m.Data[4:])
-		if err != nil {
-			return nil, fmt.Errorf("conntrack: listing flows: %w", err)
-		}
-		if f.matchesFlow(&fl) { // an old kernel does not filter
-			out = append(out, fl)
-		}
-	}
-
-	return out, nil
+	return e
 }
 
 // Delete deletes a flow's entry. A missing entry is not an error. Pass the Flow as it was listed: its ID protects a

@@ -231,6 +231,7 @@ func (p *Packet) Tuple() (Tuple, bool) {
 		return Tuple{}, false
 	}
 
+	// Read the IP header, and leave b at the transport header.
 	var t Tuple
 	var src, dst netip.Addr
 	switch b[0] >> 4 {
@@ -239,34 +240,24 @@ func (p *Packet) Tuple() (Tuple, bool) {
 		if n < 20 || len(b) < n || binary.BigEndian.Uint16(b[6:])&0x1fff != 0 {
 			return Tuple{}, false
 		}
+
 		t.Proto = b[9]
-		src, dst = netip.AddrFrom4([4]byte(b[12:16])), netip.AddrFrom4([4]byte(b[16:20]))
+		src = netip.AddrFrom4([4]byte(b[12:16]))
+		dst = netip.AddrFrom4([4]byte(b[16:20]))
 		b = b[n:]
 	case 6:
 		if len(b) < 40 {
 			return Tuple{}, false
 		}
 
-		src, dst = netip.AddrFrom16([16]byte(b[8:24])), netip.AddrFrom16([16]byte(b[24:40]))
-		next := b[6]
-		b = b[40:]
-		for next == 0 || next == 43 || next == 44 || next == 60 { // extension headers
-			if len(b) < 8 || next == 44 && binary.BigEndian.Uint16(b[2:])&0xfff8 != 0 {
-				return Tuple{}, false
-			}
+		src = netip.AddrFrom16([16]byte(b[8:24]))
+		dst = netip.AddrFrom16([16]byte(b[24:40]))
 
-			n := 8
-			if next != 44 {
-				n += int(b[1]) * 8
-			}
-			if len(b) < n {
-				return Tuple{}, false
-			}
-
-			next, b = b[0], b[n:]
+		var ok bool
+		t.Proto, b, ok = skipExtensionHeaders(b[6], b[40:])
+		if !ok {
+			return Tuple{}, false
 		}
-
-		t.Proto = next
 	default:
 		return Tuple{}, false
 	}
@@ -277,7 +268,8 @@ func (p *Packet) Tuple() (Tuple, bool) {
 		if len(b) < 4 {
 			return Tuple{}, false
 		}
-		sport, dport = binary.BigEndian.Uint16(b), binary.BigEndian.Uint16(b[2:])
+		sport = binary.BigEndian.Uint16(b)
+		dport = binary.BigEndian.Uint16(b[2:])
 	case protoICMP, protoICMPv6:
 		if len(b) < 2 {
 			return Tuple{}, false
@@ -288,6 +280,32 @@ func (p *Packet) Tuple() (Tuple, bool) {
 		}
 	}
 
-	t.Src, t.Dst = netip.AddrPortFrom(src, sport), netip.AddrPortFrom(dst, dport)
+	t.Src = netip.AddrPortFrom(src, sport)
+	t.Dst = netip.AddrPortFrom(dst, dport)
 	return t, true
+}
+
+// skipExtensionHeaders returns the transport protocol and header of an IPv6 packet. b follows the fixed header, and
+// begins with a header of type next. ok is false for a truncated packet or a later fragment.
+func skipExtensionHeaders(next uint8, b []byte) (proto uint8, transport []byte, ok bool) {
+	const hopByHop, routing, fragment, destinationOptions = 0, 43, 44, 60
+
+	for next == hopByHop || next == routing || next == fragment || next == destinationOptions {
+		if len(b) < 8 || next == fragment && binary.BigEndian.Uint16(b[2:])&0xfff8 != 0 {
+			return 0, nil, false
+		}
+
+		n := 8
+		if next != fragment {
+			n += int(b[1]) * 8
+		}
+		if len(b) < n {
+			return 0, nil, false
+		}
+
+		next = b[0]
+		b = b[n:]
+	}
+
+	return next, b, true
 }

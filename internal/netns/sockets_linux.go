@@ -1,6 +1,7 @@
 package netns
 
 import (
+	"fmt"
 	"os"
 	"strings"
 )
@@ -23,7 +24,7 @@ func (ns *NS) Sockets() (out []string, err error) {
 				continue // IPv6 is off, or packet sockets are not built in
 			}
 			if err != nil {
-				return err
+				return fmt.Errorf("listing the %s sockets: %w", table.name, err)
 			}
 
 			lines := strings.Split(string(b), "\n")
@@ -44,13 +45,13 @@ func (ns *NS) Sockets() (out []string, err error) {
 func ownSockets() (map[string]bool, error) {
 	dir, err := os.Open("/proc/self/fd")
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("listing the process's descriptors: %w", err)
 	}
 	defer func() { _ = dir.Close() }()
 
 	names, err := dir.Readdirnames(-1)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("listing the process's descriptors: %w", err)
 	}
 
 	out := map[string]bool{}

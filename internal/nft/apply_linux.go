@@ -139,6 +139,7 @@ func (c *Conn) removeStaged(first *Delta) {
 }
 
 func (c *Conn) applyTransaction(ctx context.Context, d *Delta, fullPlan func() *Plan) error {
+	// Base chains and dynamic sets survive a switch of generations, so their names carry no generation.
 	for i := range d.AddChains {
 		if d.AddChains[i].isBase() {
 			c.unversioned[d.AddChains[i].Name] = true
@@ -153,9 +154,45 @@ func (c *Conn) applyTransaction(ctx context.Context, d *Delta, fullPlan func() *
 
 	t := c.newBatch(c.gen)
 	t.buf = c.sendBuf[:0]
+	if err := c.encodeDelta(ctx, t, d); err != nil {
+		return err
+	}
 
-	handles := map[string]map[string]uint64{}
+	if d.EpochMap != nil {
+		t.flushSet(d.EpochMap)
+		c.epoch++
+		t.addElementMessages(msgNewElem, d.EpochMap, epochElements(c.epoch))
+	}
+
+	// A change that does not fit into one send can be made atomic only as a new generation.
+	if len(t.buf)+batchEndBytes > c.maxSend {
+		return c.switchGeneration(ctx, fullPlan())
+	}
+	if cap(t.buf) <= 1<<20 {
+		c.sendBuf = t.buf
+	}
+
+	err := c.sendBatch(t, "applying to "+c.cfg.Table)
+	if errors.Is(err, syscall.ENFILE) { // a set is full
+		return c.growSets(ctx, fullPlan())
+	}
+	if err != nil {
+		return err
+	}
+
+	for _, s := range append(slices.Clone(d.DelSets), d.DelChains...) {
+		delete(c.unversioned, s)
+	}
+
+	return nil
+}
+
+// encodeDelta adds the messages of d to t. The kernel identifies a rule by its handle, so encodeDelta reads the rules
+// of each chain in which d refers to an existing rule.
+func (c *Conn) encodeDelta(ctx context.Context, t *batch, d *Delta) error {
+	handles := map[string]map[string]uint64{} // by chain and rule ID
 	var handleErr error
+
 	t.addDelta(d, func(chain, id string) uint64 {
 		if handles[chain] == nil && handleErr == nil {
 			rules, err := c.readRules(ctx, t.kernelName(chain))
@@ -178,34 +215,7 @@ func (c *Conn) applyTransaction(ctx context.Context, d *Delta, fullPlan func() *
 		return h
 	})
 
-	if handleErr != nil {
-		return handleErr
-	}
-
-	if d.EpochMap != nil {
-		t.flushSet(d.EpochMap)
-		c.epoch++
-		t.addElementMessages(msgNewElem, d.EpochMap, epochElements(c.epoch))
-	}
-
-	if len(t.buf)+20 > c.maxSend {
-		return c.switchGeneration(ctx, fullPlan())
-	}
-	if cap(t.buf) <= 1<<20 {
-		c.sendBuf = t.buf
-	}
-
-	if err := c.sendBatch(t, "applying to "+c.cfg.Table); errors.Is(err, syscall.ENFILE) { // a set is full
-		return c.growSets(ctx, fullPlan())
-	} else if err != nil {
-		return err
-	}
-
-	for _, s := range append(slices.Clone(d.DelSets), d.DelChains...) {
-		delete(c.unversioned, s)
-	}
-
-	return nil
+	return handleErr
 }
 
 // Sync reads the table and makes it equal to want. It returns what had to be changed.

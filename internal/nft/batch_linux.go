@@ -193,27 +193,14 @@ func (t *batch) delRule(chain string, handle uint64) {
 
 func (t *batch) addSet(s *Set) {
 	t.addMessage(msgNewSet, unix.NLM_F_CREATE|unix.NLM_F_EXCL, func(b []byte) []byte {
-		flags := uint32(0)
-		for bit, on := range map[uint32]bool{
-			unix.NFT_SET_INTERVAL:   s.Interval,
-			unix.NFT_SET_MAP:        s.Data != nil,
-			unix.NFT_SET_TIMEOUT:    s.Timeouts || s.Timeout != 0,
-			unix.NFT_SET_EVAL:       s.Dynamic,
-			nftables.NFT_SET_CONCAT: s.Interval && len(s.Key) > 1,
-		} {
-			if on {
-				flags |= bit
-			}
-		}
-
 		name := t.kernelName(s.Name)
 		b = appendString(b, unix.NFTA_SET_TABLE, t.table)
 		b = appendString(b, unix.NFTA_SET_NAME, name)
-		b = appendU32(b, unix.NFTA_SET_FLAGS, flags)
+		b = appendU32(b, unix.NFTA_SET_FLAGS, s.kernelFlags())
 		b = appendU32(b, unix.NFTA_SET_KEY_TYPE, datatypeID(s.Key))
-
 		b = appendU32(b, unix.NFTA_SET_KEY_LEN, uint32(kernelLen(s.Key)))
 		b = appendU32(b, unix.NFTA_SET_ID, setID(name))
+
 		if s.isVerdictMap() {
 			b = appendU32(b, unix.NFTA_SET_DATA_TYPE, unix.NFT_DATA_VERDICT)
 			b = appendU32(b, unix.NFTA_SET_DATA_LEN, 0)
@@ -226,30 +213,15 @@ func (t *batch) addSet(s *Set) {
 			b = appendU64(b, unix.NFTA_SET_TIMEOUT, uint64(s.Timeout.Milliseconds()))
 		}
 
-		if size := s.kernelSize(); size != 0 || s.Interval && len(s.Key) > 1 {
-			b = appendNested(b, unix.NFTA_SET_DESC, func(b []byte) []byte {
-				if size != 0 {
-					b = appendU32(b, unix.NFTA_SET_DESC_SIZE, size)
-				}
-
-				if s.Interval && len(s.Key) > 1 {
-					b = appendNested(b, nftables.NFTA_SET_DESC_CONCAT, func(b []byte) []byte {
-						for _, f := range s.Key {
-							b = appendNested(b, unix.NFTA_LIST_ELEM, func(b []byte) []byte {
-								return appendU32(b, attrSetFieldLen, uint32(typeInfos[f].len))
-							})
-						}
-						return b
-					})
-				}
-
-				return b
-			})
+		if size := s.kernelSize(); size != 0 || s.hasConcatenatedIntervals() {
+			b = appendSetDescription(b, s, size)
 		}
 
 		// The byte order in which nft prints and sorts keys and data: 1 host order, 2 network order.
-		b = appendAttr(b, unix.NFTA_SET_USERDATA,
-			appendUserData(appendUserData(nil, 0, listingByteOrder(s.Key)), 1, listingByteOrder(s.Data)))
+		byteOrders := appendUserData(nil, 0, listingByteOrder(s.Key))
+		byteOrders = appendUserData(byteOrders, 1, listingByteOrder(s.Data))
+		b = appendAttr(b, unix.NFTA_SET_USERDATA, byteOrders)
+
 		if s.Counter {
 			b = t.appendExpr(b, attrSetExpr, Count)
 		} else if s.Limits {
@@ -257,6 +229,50 @@ func (t *batch) addSet(s *Set) {
 		}
 
 		return b
+	})
+}
+
+// hasConcatenatedIntervals reports whether the keys of the set are ranges over several fields.
+func (s *Set) hasConcatenatedIntervals() bool { return s.Interval && len(s.Key) > 1 }
+
+func (s *Set) kernelFlags() (flags uint32) {
+	if s.Interval {
+		flags |= unix.NFT_SET_INTERVAL
+	}
+	if s.Data != nil {
+		flags |= unix.NFT_SET_MAP
+	}
+	if s.Timeouts || s.Timeout != 0 {
+		flags |= unix.NFT_SET_TIMEOUT
+	}
+	if s.Dynamic {
+		flags |= unix.NFT_SET_EVAL
+	}
+	if s.hasConcatenatedIntervals() {
+		flags |= nftables.NFT_SET_CONCAT
+	}
+
+	return flags
+}
+
+// appendSetDescription appends the size of the set, unless it is 0, and the field lengths of concatenated intervals.
+func appendSetDescription(b []byte, s *Set, size uint32) []byte {
+	return appendNested(b, unix.NFTA_SET_DESC, func(b []byte) []byte {
+		if size != 0 {
+			b = appendU32(b, unix.NFTA_SET_DESC_SIZE, size)
+		}
+		if !s.hasConcatenatedIntervals() {
+			return b
+		}
+
+		return appendNested(b, nftables.NFTA_SET_DESC_CONCAT, func(b []byte) []byte {
+			for _, f := range s.Key {
+				b = appendNested(b, unix.NFTA_LIST_ELEM, func(b []byte) []byte {
+					return appendU32(b, attrSetFieldLen, uint32(typeInfos[f].len))
+				})
+			}
+			return b
+		})
 	})
 }
 

@@ -193,13 +193,21 @@ func Diff(old, new *Plan) *Delta {
 		old = &Plan{}
 	}
 
+	d.diffSets(old, new)
+	d.diffChains(old, new)
+	return d
+}
+
+// diffSets records the sets and elements that new adds, changes or deletes.
+func (d *Delta) diffSets(old, new *Plan) {
 	for i := range new.Sets {
 		s := &new.Sets[i]
 		o := old.Set(s.Name)
 		switch {
 		case o == nil:
 			shape := *s
-			shape.Elements, shape.Size = nil, s.kernelSize()
+			shape.Elements = nil
+			shape.Size = s.kernelSize()
 			d.AddSets = append(d.AddSets, shape)
 			if len(s.Elements) > 0 {
 				d.Elements = append(d.Elements, ElementDelta{Set: s, Add: s.Elements})
@@ -224,7 +232,10 @@ func Diff(old, new *Plan) *Delta {
 			}
 		}
 	}
+}
 
+// diffChains records the chains and rules that new adds, changes or deletes.
+func (d *Delta) diffChains(old, new *Plan) {
 	for i := range new.Chains {
 		c := &new.Chains[i]
 		o := old.Chain(c.Name)
@@ -251,8 +262,6 @@ func Diff(old, new *Plan) *Delta {
 			d.DelChains = append(d.DelChains, o.Name)
 		}
 	}
-
-	return d
 }
 
 // DiffElements compares two sorted lists, and returns the elements to delete and to add. A key whose data changed is in

@@ -57,6 +57,9 @@ func (c *Conn) flushBatch(ctx context.Context, t *batch, now bool) error {
 	return err
 }
 
+// batchEndBytes is the size of the message that ends a batch.
+const batchEndBytes = 20
+
 // switchGeneration loads p as a new generation and switches to it.
 func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 	old, err := c.readLayout(ctx)
@@ -74,31 +77,18 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 		gen = 0
 	}
 
-	unversioned, fits := map[string]bool{}, true
-	for i := range p.Chains {
-		if p.Chains[i].isBase() {
-			unversioned[p.Chains[i].Name] = true
-		}
-	}
-
-	for i := range p.Sets {
-		s := &p.Sets[i]
-		if !s.Dynamic {
-			continue
-		}
-		unversioned[s.Name] = true
-		o := old.Set(s.Name)
-		fits = fits && (o == nil || o.sameDefinition(s))
-	}
-
 	p, err = c.carryOverCounters(ctx, old, p)
 	if err != nil {
 		return err
 	}
+
+	// A dynamic set keeps its name across generations, so its definition can change only with the whole table.
+	unversioned, fits := findUnversioned(old, p)
 	if !fits {
 		return c.replaceTable(ctx, p, unversioned)
 	}
 
+	// Load the new generation beside the old one. No packet reaches it yet.
 	t := c.newBatch(gen)
 	t.unversioned = unversioned
 	if err := c.loadGeneration(ctx, t, old, p); err != nil {
@@ -109,13 +99,68 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 	}
 
 	// The switch: one transaction points the base chains at the new generation.
-	var gone, goneSets []string
+	t.switchBaseChains(old, p)
+	if len(t.buf)+batchEndBytes > c.maxSend {
+		return &Error{
+			Op:  "loading " + c.cfg.Table,
+			At:  "the base chains alone do not fit one send",
+			Err: syscall.EMSGSIZE,
+		}
+	}
+
+	if err := c.sendBatch(t, "switching "+c.cfg.Table); err != nil {
+		return err
+	}
+
+	c.recordLeftovers(old, p) // by their names in the old generation
+	c.gen = gen
+	c.unversioned = unversioned
+
+	if len(c.leftovers) == 0 || !waitForPacketsInFlight() {
+		return nil // the next change deletes any leftovers
+	}
+
+	if err := c.deleteLeftovers(ctx); err != nil {
+		c.layoutKnown = false // the switch succeeded; the next change tries again
+	}
+
+	return nil
+}
+
+// findUnversioned returns the names of the base chains and dynamic sets of p, which all generations share. fits is
+// false if old defines one of these sets differently.
+func findUnversioned(old, p *Plan) (unversioned map[string]bool, fits bool) {
+	unversioned = map[string]bool{}
+	for i := range p.Chains {
+		if p.Chains[i].isBase() {
+			unversioned[p.Chains[i].Name] = true
+		}
+	}
+
+	fits = true
+	for i := range p.Sets {
+		s := &p.Sets[i]
+		if !s.Dynamic {
+			continue
+		}
+
+		unversioned[s.Name] = true
+		if o := old.Set(s.Name); o != nil && !o.sameDefinition(s) {
+			fits = false
+		}
+	}
+
+	return unversioned, fits
+}
+
+// switchBaseChains adds the messages that replace the base chains of old, which may be nil, with the base chains of p.
+func (t *batch) switchBaseChains(old, p *Plan) {
 	for i := range old.chainsOrNil() {
 		o := &old.Chains[i]
 		if !o.isBase() {
-			gone = append(gone, c.newBatch(c.gen).kernelName(o.Name))
 			continue
 		}
+
 		t.delRule(o.Name, 0)
 		if n := p.Chain(o.Name); n == nil || !n.sameDefinition(o) {
 			t.delChain(o.Name)
@@ -131,47 +176,34 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 		if o := old.Chain(n.Name); o == nil || !n.sameDefinition(o) {
 			t.addChain(n)
 		}
-
 		for j := range n.Rules {
 			t.addRule(n.Name, &n.Rules[j], 0)
 		}
 	}
+}
 
-	if old != nil {
-		for i := range old.Sets {
-			if o := &old.Sets[i]; !o.Dynamic || p.Set(o.Name) == nil {
-				goneSets = append(goneSets, c.newBatch(c.gen).kernelName(o.Name))
-			}
+// recordLeftovers lists the chains and sets of old that are unused after the switch to p.
+func (c *Conn) recordLeftovers(old, p *Plan) {
+	c.leftovers = nil
+	c.leftoverIsSet = map[string]bool{}
+	if old == nil {
+		return
+	}
+
+	names := c.newBatch(c.gen)
+	for i := range old.Chains {
+		if o := &old.Chains[i]; !o.isBase() {
+			c.leftovers = append(c.leftovers, names.kernelName(o.Name))
 		}
 	}
 
-	if len(t.buf)+20 > c.maxSend {
-		return &Error{
-			Op:  "loading " + c.cfg.Table,
-			At:  "the base chains alone do not fit one send",
-			Err: syscall.EMSGSIZE,
+	for i := range old.Sets {
+		if o := &old.Sets[i]; !o.Dynamic || p.Set(o.Name) == nil {
+			name := names.kernelName(o.Name)
+			c.leftovers = append(c.leftovers, name)
+			c.leftoverIsSet[name] = true
 		}
 	}
-
-	if err := c.sendBatch(t, "switching "+c.cfg.Table); err != nil {
-		return err
-	}
-
-	c.gen, c.unversioned = gen, unversioned
-	c.leftovers, c.leftoverIsSet = append(gone, goneSets...), map[string]bool{}
-	for _, s := range goneSets {
-		c.leftoverIsSet[s] = true
-	}
-
-	if len(c.leftovers) == 0 || !waitForPacketsInFlight() {
-		return nil // the next change deletes any leftovers
-	}
-
-	if err := c.deleteLeftovers(ctx); err != nil {
-		c.layoutKnown = false // the switch succeeded; the next change tries again
-	}
-
-	return nil
 }
 
 // replaceTable replaces the whole table by p. This is needed when the definition of a dynamic set changes, because its
@@ -184,7 +216,7 @@ func (c *Conn) replaceTable(ctx context.Context, p *Plan, unversioned map[string
 	t.delTable()
 	t.addDelta(Diff(nil, p), nil)
 
-	if len(t.buf)+20 > c.maxSend {
+	if len(t.buf)+batchEndBytes > c.maxSend {
 		t = c.newBatch(0)
 		t.delTable()
 		if err := c.sendBatch(t, "deleting "+c.cfg.Table); err != nil {

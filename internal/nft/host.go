@@ -96,9 +96,12 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 	}
 	if h.mismatchesRanges {
 		addf("ranges",
-			"Linux %s lacks the fix for CVE-2024-57947, so it may refuse rules with ranges, or apply them to other packets; update it", h.release)
+			"Linux %s lacks the fix for CVE-2024-57947, so it may refuse rules with ranges, "+
+				"or apply them to other packets; update it",
+			h.release)
 	}
 
+	// Only the address families in use matter. IPv4 is the default.
 	used := [2]bool{n.IPv4 || !n.IPv6, n.IPv6}
 	for i, name := range forwardingSysctls {
 		if n.Forwarding && used[i] && h.forwardingOff[i] {
@@ -106,6 +109,7 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 		}
 	}
 
+	// A packet must pass the base chains of all tables, so the chain of another program can drop it.
 	for _, c := range h.drops {
 		if n.Forwarding && (used[0] && c.families[0] || used[1] && c.families[1]) {
 			addf("forward chain",
@@ -121,6 +125,7 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 	}
 
 	for _, b := range h.bridges {
+		// Skip the bridges whose networks contain no pod.
 		if n.HasPodIn != nil && len(b.networks) > 0 && !slices.ContainsFunc(b.networks, n.HasPodIn) {
 			continue
 		}

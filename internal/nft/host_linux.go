@@ -82,7 +82,7 @@ func runInNetNS(netns *os.File, f func() error) error {
 func visitNetNS(netns *os.File, f func() error) (restored bool, err error) {
 	own, err := os.Open(threadNetNS)
 	if err != nil {
-		return true, err
+		return true, fmt.Errorf("opening the thread's own network namespace: %w", err)
 	}
 	defer own.Close()
 

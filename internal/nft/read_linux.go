@@ -110,38 +110,15 @@ func (c *Conn) readLayout(ctx context.Context) (*Plan, error) {
 	return p, nil
 }
 
+// readObjects reads the chains, rules and sets of the live generation, without the elements of the sets. It records
+// the objects of the other generation as leftovers.
 func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
-	chains, err := dumpUntilStable(ctx, false, func(a, b []Chain) bool {
-		return slices.EqualFunc(a, b, func(x, y Chain) bool { return x.sameDefinition(&y) })
-	}, func() (out []Chain, interrupted bool, err error) {
-		interrupted, err = c.requestDump(msgGetChain, nil, func(b []byte) error {
-			table, ch, err := decodeChain(b)
-			if err == nil && table == c.cfg.Table {
-				out = append(out, ch)
-			}
-			return err
-		})
-		return out, interrupted, err
-	})
-
+	chains, err := c.readChains(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	sets, err := dumpUntilStable(ctx, false, func(a, b []Set) bool {
-		return slices.EqualFunc(a, b, func(x, y Set) bool { return x.sameDefinition(&y) })
-	}, func() (out []Set, interrupted bool, err error) {
-		interrupted, err = c.requestDump(msgGetSet, appendString(nil, unix.NFTA_SET_TABLE, c.cfg.Table),
-			func(b []byte) error {
-				table, s, err := decodeSet(b)
-				if err == nil && table == c.cfg.Table {
-					out = append(out, s)
-				}
-				return err
-			})
-		return out, interrupted, err
-	})
-
+	sets, err := c.readSets(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -158,13 +135,14 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 		}
 	}
 
+	// The rules of the base chains name the live generation.
 	genKnown := false
 	for i := range rules {
 		if r := &rules[i]; base[r.chain] && r.gen >= 0 {
-			c.gen, genKnown = uint8(r.gen), true
+			c.gen = uint8(r.gen)
+			genKnown = true
 		}
 	}
-
 	if !genKnown {
 		c.gen = inferGeneration(chains, sets, base)
 	}
@@ -176,7 +154,8 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 		} else if name, gen := splitGeneration(s.Name); gen == c.gen {
 			s.Name = name
 		} else {
-			c.leftovers, c.leftoverIsSet[s.Name] = append(c.leftovers, s.Name), true
+			c.leftovers = append(c.leftovers, s.Name)
+			c.leftoverIsSet[s.Name] = true
 			continue
 		}
 		p.Sets = append(p.Sets, sets[i])
@@ -204,6 +183,43 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 	}
 
 	return p, nil
+}
+
+// readChains reads the definitions of the table's chains, with their names in the kernel.
+func (c *Conn) readChains(ctx context.Context) ([]Chain, error) {
+	same := func(a, b []Chain) bool {
+		return slices.EqualFunc(a, b, func(x, y Chain) bool { return x.sameDefinition(&y) })
+	}
+
+	return dumpUntilStable(ctx, false, same, func() (out []Chain, interrupted bool, err error) {
+		interrupted, err = c.requestDump(msgGetChain, nil, func(b []byte) error {
+			table, ch, err := decodeChain(b)
+			if err == nil && table == c.cfg.Table {
+				out = append(out, ch)
+			}
+			return err
+		})
+		return out, interrupted, err
+	})
+}
+
+// readSets reads the definitions of the table's sets, with their names in the kernel.
+func (c *Conn) readSets(ctx context.Context) ([]Set, error) {
+	same := func(a, b []Set) bool {
+		return slices.EqualFunc(a, b, func(x, y Set) bool { return x.sameDefinition(&y) })
+	}
+
+	return dumpUntilStable(ctx, false, same, func() (out []Set, interrupted bool, err error) {
+		body := appendString(nil, unix.NFTA_SET_TABLE, c.cfg.Table)
+		interrupted, err = c.requestDump(msgGetSet, body, func(b []byte) error {
+			table, s, err := decodeSet(b)
+			if err == nil && table == c.cfg.Table {
+				out = append(out, s)
+			}
+			return err
+		})
+		return out, interrupted, err
+	})
 }
 
 // inferGeneration derives the generation from the names of sets and chains, for a table whose base chains have no rule

@@ -22,12 +22,17 @@ func (c *Conn) libraryTable() *nftables.Table {
 // callLibrary runs a request of c.lib. The caller holds c.mu. Our transactions need NETLINK_CAP_ACK, or each error
 // would echo a large message, but mdlayher/netlink cannot parse such answers: the option is off during the request.
 func (c *Conn) callLibrary(op string, request func() error) error {
-	err := cmp.Or(c.nl.SetOption(netlink.CapAcknowledge, false), request(),
-		c.nl.SetOption(netlink.CapAcknowledge, true))
-	if err != nil {
+	err := c.nl.SetOption(netlink.CapAcknowledge, false)
+	if err == nil {
+		err = request()
+	}
+
+	restoreErr := c.nl.SetOption(netlink.CapAcknowledge, true) // also after a failure
+	if err := cmp.Or(err, restoreErr); err != nil {
 		c.drainSocket()
 		return wrapErrno(op, err)
 	}
+
 	return nil
 }
 

@@ -55,7 +55,8 @@ func removeContent(parent int, name, path string) error {
 
 	names, err := dir.Readdirnames(0) // all at once, since removing may reorder the rest
 	for _, name := range names {
-		err = cmp.Or(err, removeAt(fd, name, filepath.Join(path, name)))
+		removeErr := removeAt(fd, name, filepath.Join(path, name)) // also after a failure, to free as much as possible
+		err = cmp.Or(err, removeErr)
 	}
 
 	return err
