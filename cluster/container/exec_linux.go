@@ -192,14 +192,23 @@ func (t *target) connect(
 	defer p.close()
 
 	var stdin, input, stdout, stderr *os.File
-	if !own || !e.TTY {
-		stdout, stderr = p.pipeTo(e.Stdout), p.pipeTo(e.Stderr)
-	}
-	if own && !e.TTY && e.Stdin != nil {
+	switch {
+	case !own:
+		stdout = p.pipeTo(e.Stdout)
+		stderr = p.pipeTo(e.Stderr)
+	case !e.TTY:
+		// A command gets a pipe for each stream, also for one that the caller leaves out. The runtime would otherwise
+		// hand it the machine's null device, whose mode and owner it could change.
 		input, stdin = p.pipe(1)
+		stdout = p.pipeTo(cmp.Or(e.Stdout, io.Discard))
+		stderr = p.pipeTo(cmp.Or(e.Stderr, io.Discard))
 	}
+
 	if p.err != nil {
 		return keeper.Exit{}, p.err
+	}
+	if input != nil && e.Stdin == nil {
+		input.Close() // so the command reads the end of its input at once
 	}
 
 	call, err := dial(stdin, stdout, stderr)

@@ -4,7 +4,10 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"os"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -226,4 +229,45 @@ func TestProbeOutputHidesASecretThatHasChangedSince(t *testing.T) {
 	m.touch("fail")
 	m.equal("the message", m.awaitPod("a", says("refused")).Message,
 		"it is not ready: sh: exit status 1: refused $(PW) $(PW)")
+}
+
+// It only compares inodes, so that a failure leaves the machine's null device as it is.
+func TestNoStreamIsTheMachinesNullDevice(t *testing.T) {
+	onBothRuntimes(t, func(m *machine) {
+		var null unix.Stat_t
+		check(unix.Stat(os.DevNull, &null))
+		machinesNull := fmt.Sprintf("%d:%d", null.Dev, null.Ino)
+
+		listStreams := func(file string) string {
+			return "exec 5<&0 6>&1 7>&2 && cd /shared && " +
+				"stat -L -c %d:%i /proc/self/fd/5 /proc/self/fd/6 /proc/self/fd/7 >." + file +
+				" && mv ." + file + " " + file
+		}
+		wantOwnStreams := func(file string) {
+			m.awaitFile(file)
+			streams := strings.Fields(string(must(os.ReadFile(m.shared(file)))))
+			if len(streams) != 3 || slices.Contains(streams, machinesNull) {
+				m.Errorf("%s: the streams are %q, and the machine's null device is %s", file, streams, machinesNull)
+			}
+		}
+
+		m.start()
+		probe := &workload.Probe{Command: []string{"sh", "-c", listStreams("probe")}}
+		m.put("a", listStreams("main")+idle, workload.Pod{Readiness: probe})
+		m.awaitPod("a", isReady)
+		wantOwnStreams("probe")
+		if hasLimits() { // an ordinary user's container has the machine's devices, and cannot change them
+			wantOwnStreams("main")
+		}
+
+		for name, o := range map[string]cluster.ExecOptions{
+			"no-streams":  {},
+			"only-stdout": {Stdout: io.Discard},
+			"only-stderr": {Stderr: io.Discard},
+		} {
+			o.Command = []string{"sh", "-c", "cat && cat /dev/stdin && echo out && echo err >&2 && " + listStreams(name)}
+			m.ok(nil, m.Exec(m.ctx(), "default/a", o))
+			wantOwnStreams(name)
+		}
+	})
 }
