@@ -75,6 +75,10 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 		return nil, nil, err
 	}
 
+	if err := m.dir.ClearStaleRuntimeState(); err != nil {
+		cfg.Logger.Warn("the files that the OCI runtime wrote before this boot are not removed", "error", err)
+	}
+
 	if err := m.cgroup.Vacate(); err != nil {
 		cfg.Logger.Warn("the containers' cgroup has processes of its own, so limits cannot be set",
 			"cgroup", m.cgroup, "error", err)

@@ -2,6 +2,8 @@ package keeper
 
 import (
 	"encoding/json"
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -10,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/bootid"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
 // Version is that of the protocol and of the files. Within one, fields are only added, and only such as a keeper may
@@ -41,6 +44,50 @@ func (d Dir) Pod(id string) string { return filepath.Join(d.Pods(), id) }
 
 // Run returns the directory of a run, which is the runtime's bundle.
 func (d Dir) Run(ref Ref) string { return filepath.Join(d.Pod(ref.Pod), ref.Run) }
+
+// runtimes has a directory for each OCI runtime, with the runtime's own files.
+func (d Dir) runtimes() string { return filepath.Join(string(d), "runtimes") }
+
+// ClearStaleRuntimeState removes the runtimes' own files, unless a run was planned in this boot. A runtime takes its
+// directory for a tmpfs: it syncs nothing there, and trusts what it finds. After a power cut, crun would load an empty
+// seccomp filter from its cache, and fail each time. No run may be planned during the call.
+func (d Dir) ClearStaleRuntimeState() error {
+	pods, err := os.ReadDir(d.Pods())
+	if err != nil {
+		return err
+	}
+
+	for _, pod := range pods {
+		runs, err := d.listRuns(pod.Name())
+		if err != nil && pod.IsDir() {
+			return err
+		}
+
+		for _, ref := range runs {
+			if plan, found := ReadPlan(d.Run(ref)); found && plan.Boot == bootid.Read() {
+				return nil
+			}
+		}
+	}
+
+	return rmtree.Remove(d.runtimes())
+}
+
+// listRuns returns the runs that have a directory.
+func (d Dir) listRuns(pod string) (refs []Ref, err error) {
+	entries, err := os.ReadDir(d.Pod(pod))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+
+	for _, entry := range entries {
+		if entry.IsDir() {
+			refs = append(refs, Ref{pod, entry.Name()})
+		}
+	}
+
+	return refs, err
+}
 
 // socket has the version in its name, so that a keeper of an earlier one can serve its containers beside the present.
 func (d Dir) socket() string {

@@ -29,7 +29,7 @@ func (e runtimeError) Error() string { return string(e) }
 
 // stateDir is where the runtime keeps its own files.
 func (r *run) stateDir() string {
-	return filepath.Join(string(r.server.dir), "runtimes", filepath.Base(r.plan.Runtime))
+	return filepath.Join(r.server.dir.runtimes(), filepath.Base(r.plan.Runtime))
 }
 
 // callRuntime runs a command of the runtime to its end. Of stdio, what is missing is the null device.

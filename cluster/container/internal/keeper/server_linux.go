@@ -195,7 +195,7 @@ func (s *server) prepareSandbox(p *pod, first *run) (err error) {
 		return nil
 	}
 
-	refs, err := s.listRuns(first.ref.Pod)
+	refs, err := s.dir.listRuns(first.ref.Pod)
 	if err != nil {
 		return err
 	}
@@ -208,21 +208,6 @@ func (s *server) prepareSandbox(p *pod, first *run) (err error) {
 
 	p.sandbox, err = openSandbox(first.dir, first.plan.Hostname)
 	return err
-}
-
-func (s *server) listRuns(pod string) (refs []Ref, err error) {
-	entries, err := os.ReadDir(s.dir.Pod(pod))
-	for _, entry := range entries {
-		if entry.IsDir() {
-			refs = append(refs, Ref{pod, entry.Name()})
-		}
-	}
-
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-
-	return refs, err
 }
 
 func (s *server) serveWatch(c *net.UnixConn, first message) {
@@ -387,7 +372,7 @@ func (s *server) remove(ref Ref) error {
 }
 
 func (s *server) release(id string) error {
-	refs, err := s.listRuns(id)
+	refs, err := s.dir.listRuns(id)
 	s.mu.Lock()
 	for ref := range s.runs {
 		if ref.Pod == id {
