@@ -1,8 +1,8 @@
 version: "2"
+# go vet has a step of its own in the gate.
 linters:
   default: none
   enable:
-    - govet
     - staticcheck
     - errorlint
     - sloglint

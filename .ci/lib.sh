@@ -3,8 +3,8 @@ set -euo pipefail
 shopt -s inherit_errexit
 export CI=${CI:-true}
 export PATH=$PATH:$(go env GOPATH)/bin
-# -trimpath lets all checkouts share the build cache.
-export GOFLAGS='-buildvcs=false -trimpath'
+# -trimpath lets all checkouts share the build cache. go test need not vet, since the gate has a step for that.
+export GOFLAGS='-buildvcs=false -trimpath -vet=off'
 lint_version=v2.15.0
 root=$PWD
 cores=$(nproc)
@@ -92,9 +92,7 @@ finish() {
 	echo "$0 passed in ${SECONDS}s"
 }
 
-# one_by_one COMMAND ITEM..., in_parallel COMMAND ITEM...: the command for each item, even after one has failed.
-one_by_one() { cores=1 in_parallel "$@"; }
-
+# in_parallel COMMAND ITEM...: the command for each item, $cores at a time, even after one has failed.
 in_parallel() {
 	local item failures
 	failures=$(mktemp -p "$scratch")
@@ -146,9 +144,15 @@ extract_program() (
 # The main module and the nested ones, one folder a line; bench/peers build the peers, in bench alone.
 modules() { git ls-files '*go.mod' | grep -v -e '^bench/peers/' -e 'testdata/' | xargs -n1 dirname; }
 
-each_module() { # COMMAND...: in every module's folder
-	local module status=0
-	for module in $(modules); do (cd "$module" && "$@") || { echo "failed in module $module" && status=1; }; done
+# The folders of the modules in go.work, and of the others: the gate, bench and the official suites.
+workspace_modules() { go list -m -f '{{.Dir}}' | xargs realpath --relative-to="$root"; }
+other_modules() { modules | grep -vxFf <(workspace_modules); }
+
+each_module() { in_folders "$(modules)" "$@"; } # COMMAND...
+
+in_folders() { # FOLDERS COMMAND...
+	local dir status=0
+	for dir in $1; do (cd "$dir" && "${@:2}") || { echo "failed in $dir" && status=1; }; done
 	return $status
 }
 
@@ -171,60 +175,16 @@ ordinary_packages() {
 	done
 }
 
+# in_workspace, outside_workspace: those of the folders on stdin that are, or are not, in a module of go.work.
+in_workspace() { matching -vx "($(other_modules | paste -sd'|')|testdata)(/.*)?"; }
+outside_workspace() { matching -x "($(other_modules | paste -sd'|'))(/.*)?"; }
+
 # Tests
 
 # go_test ARG...: go test, whose results also go to finish.
 go_test() { command go test "$@" -json 2>&1 | gate report "$scratch/results/$step_name"; }
 
 test_package() { go_test -C "$1" . "${@:2}"; } # DIR FLAG...
-
-# race DIR...: all tests of these packages under the race detector. It takes so much CPU that a test on the real clock could
-# miss a deadline beside it. So those come last, one package at a time.
-race() {
-	local status=0
-	in_parallel race_independent_tests "$@" || status=1
-	one_by_one race_real_clock_tests "$@" || status=1
-	return $status
-}
-
-race_independent_tests() { race_package "$1" -run; } # this also compiles a package that has none
-
-race_real_clock_tests() { [ "$(gate clocks "$1" | cut -d' ' -f2)" = 0 ] || race_package "$1" -skip; }
-
-# race_package DIR -run|-skip: with or without the tests that are independent of load.
-# A package with bubbles of testing/synctest runs on one P: in Go 1.26 the detector's runtime crashes now and then where timers of
-# one bubble fire on several ("ThreadSanitizer: CHECK failed", or SIGSEGV; eight goroutines with time.NewTimer(0) are enough).
-race_package() {
-	local independent has_bubbles flags=()
-	read -r independent _ has_bubbles < <(gate clocks "$1") || return 1
-	[ "$has_bubbles" = false ] || flags+=(-cpu=1)
-	race_test "$1" "${flags[@]}" "$2=$independent"
-}
-
-# race_test DIR FLAG...: go test -race. Two faults outside this project fail it now and then: the detector's own crash (above), and
-# raft 1.8's unlocked read of a peer whose address changes (see race.suppressions). If the output shows nothing else, the package
-# runs again, at most twice, and must pass then.
-race_test() {
-	local out try status
-	for try in 1 2 3; do
-		status=0
-		out=$(GORACE="suppressions=$root/.ci/race.suppressions atexit_sleep_ms=0" test_package "$@" -race -vet=off -timeout=50m) || status=1
-		echo "$out"
-		[ $status != 0 ] && is_foreign_race <<<"$out" || break
-		[ $try = 3 ] || echo "once more, for a fault that is not ours: $1"
-	done
-	return $status
-}
-
-# is_foreign_race: the output on stdin shows one of these two faults, and each reported race is raft's.
-is_foreign_race() {
-	awk '
-		/WARNING: DATA RACE/ { races++ }
-		/^[[:space:]]*github.com\/hashicorp\/raft\.updateLastAppended/ { known++ }
-		/ThreadSanitizer: CHECK failed/ { crashed = 1 }
-		/^panic: |panic: runtime error/ { ours = 1 }
-		END { exit ours || races != known || !(known || crashed) }'
-}
 
 as_nobody=(setpriv --reuid=65534 --regid=65534 --clear-groups env HOME=/tmp TMPDIR=/tmp)
 
@@ -236,7 +196,7 @@ ordinary_user() (
 	trap 'rm -rf "$copy"' EXIT
 	git ls-files -z | tar -c --null --ignore-failed-read -T - | tar -x -C "$copy"
 	for dir; do
-		go test -C "$dir" -c -vet=off -ldflags=-w -o "$copy/$dir/as-user.test" .
+		go test -C "$dir" -c -ldflags=-w -o "$copy/$dir/as-user.test" .
 		chmod -R a+rX "$copy"
 		go tool test2json -p "$dir" "${as_nobody[@]}" env -C "$copy/$dir" ./as-user.test -test.short -test.v=test2json |
 			gate report "$scratch/results/$step_name"

@@ -23,8 +23,9 @@ var alsoBuilds = map[string][]string{
 	releasesDir + "/d18717c/programs/tools": {"examples/*", "raftstore/etcdapi/etcdkv"},
 }
 
-// printAffected compares the working tree with the commit base. An empty base affects everything.
-func printAffected(out io.Writer, base string) error {
+// printPackages prints the folders that choose selects for the files in which the working tree differs from the commit
+// base. Without a base it prints all.
+func printPackages(out io.Writer, base string, choose func(g graph, changed []string) []string) error {
 	files, err := gitFiles("ls-files", "-z", "--cached", "--others", "--exclude-standard")
 	if err != nil {
 		return err
@@ -37,19 +38,30 @@ func printAffected(out io.Writer, base string) error {
 
 	dirs := slices.Sorted(maps.Keys(g))
 	if base != "" {
-		changed, errChanged := gitFiles("diff", "-z", "--name-only", "--no-renames", base, "--")
-		added, errAdded := gitFiles("ls-files", "-z", "--others", "--exclude-standard")
-		if err := errors.Join(errChanged, errAdded); err != nil {
+		changed, err := changedFiles(base)
+		if err != nil {
 			return err
 		}
-		dirs = g.affected(append(changed, added...))
+		dirs = choose(g, changed)
 	}
 
 	for _, dir := range dirs {
 		fmt.Fprintln(out, dir)
 	}
-
 	return nil
+}
+
+func changedFiles(base string) ([]string, error) {
+	changed, err := gitFiles("diff", "-z", "--name-only", "--no-renames", base, "--")
+	if err != nil {
+		return nil, err
+	}
+
+	added, err := gitFiles("ls-files", "-z", "--others", "--exclude-standard")
+	if err != nil {
+		return nil, err
+	}
+	return append(changed, added...), nil
 }
 
 func gitFiles(args ...string) ([]string, error) {
@@ -111,6 +123,17 @@ func readGraph(tree fs.FS, files []string) (graph, error) {
 	}
 
 	return g, nil
+}
+
+// edited returns the packages that have one of these files among their Go files.
+func (g graph) edited(changed []string) []string {
+	dirs := map[string]bool{}
+	for _, file := range changed {
+		if dir := path.Dir(file); g[dir] != nil && path.Ext(file) == ".go" {
+			dirs[dir] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(dirs))
 }
 
 // affected returns the packages whose code or tests may behave differently after a change to these files.

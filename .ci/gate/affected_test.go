@@ -65,6 +65,17 @@ func TestAffected(t *testing.T) {
 			t.Errorf("%q affects %q, want %q", changed, got, want)
 		}
 	}
+
+	for changed, want := range map[string]string{
+		"low/low.go":                            "low",
+		"root.go mid/mid_test.go":               ". mid",
+		"go.sum .ci/run top/testdata/gen.go":    "",
+		"deleted/deleted.go examples/kv/doc.md": "",
+	} {
+		if got := strings.Join(g.edited(strings.Fields(changed)), " "); got != want {
+			t.Errorf("%q edits %q, want %q", changed, got, want)
+		}
+	}
 }
 
 func TestAlsoBuildsNamesFolders(t *testing.T) {

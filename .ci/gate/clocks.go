@@ -28,16 +28,44 @@ var (
 	usesNoClock = regexp.MustCompile(`^((os)?\.Open\w*|[tbf]?\.Run|(fs|io)test\.\w+)$`)
 )
 
-// printClocks prints three words for a package: a pattern for the tests that cannot depend on the load of the machine,
-// the number of the others, and whether any test has a bubble of testing/synctest.
-func printClocks(out io.Writer, dir fs.FS) error {
+// shardSize is the most tests in one run. Smaller shards share the cores better, and each costs a start of the binary.
+const shardSize = 40
+
+// printShards divides the tests of a package into runs, and prints a line of three words for each:
+//
+//   - "virtual" if the load of the machine cannot matter to the tests, and otherwise "real";
+//   - whether the package has bubbles of testing/synctest;
+//   - the pattern for -run.
+func printShards(out io.Writer, dir fs.FS) error {
 	p, err := readTests(dir)
 	if err != nil {
 		return err
 	}
-	independent := slices.DeleteFunc(slices.Clone(p.tests), p.mayUseRealClock)
-	fmt.Fprintf(out, "^(%s)$ %d %t\n", strings.Join(independent, "|"), len(p.tests)-len(independent), p.hasBubbles)
+
+	byClock := map[string][]string{}
+	for _, test := range p.tests {
+		clock := "virtual"
+		if p.mayUseRealClock(test) {
+			clock = "real"
+		}
+		byClock[clock] = append(byClock[clock], test)
+	}
+
+	for _, clock := range []string{"virtual", "real"} {
+		for _, shard := range deal(byClock[clock]) {
+			fmt.Fprintf(out, "%s %t ^(%s)$\n", clock, p.hasBubbles, strings.Join(shard, "|"))
+		}
+	}
 	return nil
+}
+
+// deal hands the tests out in turn, since tests with similar names cost about the same.
+func deal(tests []string) [][]string {
+	shards := make([][]string, (len(tests)+shardSize-1)/shardSize)
+	for i, test := range tests {
+		shards[i%len(shards)] = append(shards[i%len(shards)], test)
+	}
+	return shards
 }
 
 // testPackage is what the declarations in a package's test files refer to. It knows names only, not types.

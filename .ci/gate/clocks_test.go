@@ -1,6 +1,8 @@
 package main
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -16,7 +18,7 @@ func TestClocks(t *testing.T) {
 		func Testify() {}
 		`
 
-	const independent, realClock = "^(TestX)$ 0 true\n", "^()$ 1 true\n"
+	const independent, realClock = "virtual true ^(TestX)$\n", "real true ^(TestX)$\n"
 	for body, want := range map[string]string{
 		`t.Run("a", func(t *testing.T) { os.Open("f") })`: independent,
 		"inBubble(t, func() { start(); w.wait() })":       independent,
@@ -32,16 +34,30 @@ func TestClocks(t *testing.T) {
 		expectClocks(t, "package p"+shared+"func TestX(t *testing.T) { "+body+" }", want)
 	}
 
-	expectClocks(t, "package main; func TestX(t *testing.T) {}", "^()$ 1 false\n")
-	expectClocks(t, "package p; func Example() {}; func FuzzX(f *testing.F) {}", "^(Example|FuzzX)$ 0 false\n")
-	expectClocks(t, "package p; func TestX(t *testing.T) { servertest.Run(t) }", "^()$ 1 true\n")
-	expectClocks(t, "package p; func BenchmarkX(b *testing.B) {}", "^()$ 0 false\n")
+	expectClocks(t, "package main; func TestX(t *testing.T) {}", "real false ^(TestX)$\n")
+	expectClocks(t, "package p; func Example() {}; func FuzzX(f *testing.F) {}", "virtual false ^(Example|FuzzX)$\n")
+	expectClocks(t, "package p; func TestX(t *testing.T) { servertest.Run(t) }", realClock)
+	expectClocks(t, "package p; func BenchmarkX(b *testing.B) {}", "")
+}
+
+func TestShardsHoldEachTestOnce(t *testing.T) {
+	var tests []string
+	for i := range 2*shardSize + 1 {
+		tests = append(tests, fmt.Sprintf("Test%03d", i))
+	}
+
+	shards := deal(tests)
+	dealt := slices.Sorted(slices.Values(slices.Concat(shards...)))
+	if len(shards) != 3 || !slices.Equal(dealt, tests) {
+		t.Errorf("the shards are %q", shards)
+	}
 }
 
 func expectClocks(t *testing.T, source, want string) {
 	t.Helper()
 	var got strings.Builder
-	if err := printClocks(&got, fstest.MapFS{"x_test.go": {Data: []byte(source)}}); err != nil || got.String() != want {
+	err := printShards(&got, fstest.MapFS{"x_test.go": {Data: []byte(source)}})
+	if err != nil || got.String() != want {
 		t.Errorf("got %q, %v, want %q for\n%s", &got, err, want, source)
 	}
 }

@@ -2,17 +2,19 @@
 //
 //	gate api                        compares the exported API with that of each release in testdata/released
 //	gate pin RELEASE [PACKAGE...]   records the API of these packages, or of all that no release has yet
-//	gate affected [BASE]            lists the folders of the packages that the changes since a commit can affect, or all
-//	gate clocks DIR                 says which tests of a package may run beside others under the race detector
+//	gate affected [BASE]            lists the packages that the changes since a commit can affect, or all
+//	gate edited [BASE]              lists the packages whose Go files have changed since a commit, or all
+//	gate shards DIR                 divides the tests of a package into runs under the race detector
 //	gate vet OS/ARCH PACKAGE...     go vet for another system, without compiling for it
 //	gate report FILE                prints the output of go test -json as go test would, and adds the results to FILE
-//	gate summary FILE...            lists the skipped tests of such files and counts all; in CI, a missing tool is a failure
+//	gate summary FILE...            counts the results in such files, and lists the skipped and the failed tests
 package main
 
 import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 )
 
 func main() {
@@ -34,12 +36,12 @@ func run(args []string) error {
 		return checkAPI(os.Stdout)
 	case command == "pin" && len(args) >= 1:
 		return pinAPI(os.Stdout, args[0], args[1:])
-	case command == "affected" && len(args) == 0:
-		return printAffected(os.Stdout, "")
-	case command == "affected" && len(args) == 1:
-		return printAffected(os.Stdout, args[0])
-	case command == "clocks" && len(args) == 1:
-		return printClocks(os.Stdout, os.DirFS(args[0]))
+	case command == "affected" && len(args) <= 1:
+		return printPackages(os.Stdout, strings.Join(args, ""), graph.affected)
+	case command == "edited" && len(args) <= 1:
+		return printPackages(os.Stdout, strings.Join(args, ""), graph.edited)
+	case command == "shards" && len(args) == 1:
+		return printShards(os.Stdout, os.DirFS(args[0]))
 	case command == "vet" && len(args) >= 2:
 		return vetFor(os.Stdout, ".", args[0], args[1:])
 	case command == "report" && len(args) == 1:

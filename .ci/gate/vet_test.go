@@ -14,7 +14,7 @@ func TestVetSeesTheFilesOfTheOtherSystem(t *testing.T) {
 		"m.go":             {Data: []byte("package m\n\nvar _ = name\n")},
 		"m_linux.go":       {Data: []byte("package m\n\nconst name = 1\n")},
 		"m_darwin.go":      {Data: []byte("package m\n\nconst name = 2\n")},
-		"m_darwin_test.go": {Data: []byte("package m\n\nfunc f(x int) { x = x }\n")},
+		"m_darwin_test.go": {Data: []byte("package m\n\nimport \"fmt\"\n\nvar _ = fmt.Sprintf(\"%d\", \"a\")\n")},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -22,7 +22,7 @@ func TestVetSeesTheFilesOfTheOtherSystem(t *testing.T) {
 
 	for target, want := range map[string]string{
 		"linux/arm64":   "",
-		"darwin/arm64":  "self-assignment",
+		"darwin/arm64":  "wrong type string",
 		"windows/amd64": "undefined: name",
 	} {
 		var out strings.Builder

@@ -1,0 +1,79 @@
+# Tests under the race detector. Sourced after lib.sh.
+
+# race DIR...: all tests of these packages. Each binary is linked once, and its tests run in shards.
+#
+# The detector takes so much CPU that a test on the real clock could miss a deadline beside a simulation. So the tests
+# on the real clock come last. They mostly wait, so two run on each core.
+race() {
+	local dirs status=0
+	[ $# -gt 0 ] || { echo "no package" && return; }
+	races=$(mktemp -d -p "$scratch")
+
+	# One command compiles what the packages share. Several would each compile it.
+	dirs=$(printf '%s\n' "$@" | in_workspace | sed 's,^,./,')
+	[ -z "$dirs" ] || go list -race -test -export $dirs >/dev/null
+	in_parallel link_for_race "$@" || return 1
+
+	in_parallel race_shard $(find "$races" -name 'virtual-*' | sort) || status=1
+	cores=$((2 * cores)) in_parallel race_shard $(find "$races" -name 'real-*' | sort) || status=1
+
+	rm -rf "$races"
+	return $status
+}
+
+# link_for_race DIR: writes the package's binary, and a file for each shard, into a folder of their own.
+link_for_race() {
+	local folder=$races/${1//\//_}.d shards clock shard n=0
+	mkdir "$folder"
+	go test -C "$1" -c -race -ldflags=-w -o "$folder/binary" . || return 1
+
+	shards=$(gate shards "$1") || return 1
+	[ -n "$shards" ] || return 0 # only benchmarks
+	while read -r clock shard; do
+		n=$((n + 1))
+		echo "$1 $shard" >"$folder/$clock-$n"
+	done <<<"$shards"
+}
+
+race_shard() { retry_foreign_race run_shard "$1"; } # FILE
+
+# run_shard FILE: a package with bubbles of testing/synctest runs on one P. In Go 1.26 the detector's runtime crashes now
+# and then where timers of one bubble fire on several ("ThreadSanitizer: CHECK failed", or SIGSEGV; eight goroutines
+# with time.NewTimer(0) are enough).
+run_shard() {
+	local dir has_bubbles pattern flags=(-test.v=test2json -test.paniconexit0 -test.timeout=50m) began=$SECONDS status=0
+	read -r dir has_bubbles pattern <"$1"
+	[ "$has_bubbles" = false ] || flags+=(-test.cpu=1)
+	[[ $GOFLAGS != *-short* ]] || flags+=(-test.short)
+
+	(cd "$dir" && go tool test2json -p "$dir" "${1%/*}/binary" "${flags[@]}" "-test.run=$pattern") 2>&1 |
+		gate report "$scratch/results/$step_name" || status=1
+
+	echo "$([ $status = 0 ] && echo ok || echo FAIL) $dir, ${1##*/}: $((SECONDS - began))s"
+	return $status
+}
+
+# retry_foreign_race COMMAND...: two faults outside this project fail a run now and then: the detector's own crash
+# (above), and raft 1.8's unlocked read of a peer whose address changes (see race.suppressions). If the output shows
+# nothing else, the command runs again, at most twice, and must pass then.
+retry_foreign_race() {
+	local out try status
+	for try in 1 2 3; do
+		status=0
+		out=$(GORACE="suppressions=$root/.ci/race.suppressions atexit_sleep_ms=0" "$@") || status=1
+		echo "$out"
+		[ $status != 0 ] && is_foreign_race <<<"$out" || break
+		[ $try = 3 ] || echo "once more, for a fault that is not ours"
+	done
+	return $status
+}
+
+# is_foreign_race: the output on stdin shows one of these two faults, and each reported race is raft's.
+is_foreign_race() {
+	awk '
+		/WARNING: DATA RACE/ { races++ }
+		/^[[:space:]]*github.com\/hashicorp\/raft\.updateLastAppended/ { known++ }
+		/ThreadSanitizer: CHECK failed/ { crashed = 1 }
+		/^panic: |panic: runtime error/ { ours = 1 }
+		END { exit ours || races != known || !(known || crashed) }'
+}
