@@ -10,7 +10,8 @@ tmp=$(mktemp -d) || exit 2
 trap 'rm -rf "$tmp"' EXIT
 mkdir "$tmp/bin" "$tmp/log" "$tmp/tools" "$tmp/tmp"
 cd "$(dirname "${BASH_SOURCE[0]}")" || exit 2
-export RELEASED=${PWD%/*} TOOLS=$tmp/tools GOWORK=off
+export RELEASED=${PWD%/*} TOOLS=$tmp/tools
+. ../../workspace.sh && enter_workspace "$checkout" "$tmp" || exit 2
 
 failed=""; n=0; tests=""; mains=""
 [ $# = 0 ] && set -- */
@@ -20,20 +21,13 @@ for d in "$@"; do
 done
 build() { "${@:2}" > "$tmp/log/$1" 2>&1 || { echo "$1 does not build:"; grep -v '^go: downloading' "$tmp/log/$1" | head -12; failed="$failed $1"; }; }
 if [[ "$mains " == *" tools "* ]]; then # the program "tools" runs the checkout's own
-  build examples go build -C "$checkout" -buildvcs=false -trimpath -ldflags="-s -w" -o "$TOOLS/" ./examples/{firewall,gateway,kv,members,paas,place,resolve,vip}
-  cp "$checkout/raftstore/etcdapi/go.mod" "$tmp/etcdkv.mod" && sort -u "$checkout"/{.,raftstore/etcdapi}/go.sum > "$tmp/etcdkv.sum" &&
-    go mod edit -replace=github.com/clusterparts/clusterparts="$checkout" "$tmp/etcdkv.mod" || exit 2
-  build etcdkv go build -C "$checkout/raftstore/etcdapi" -mod=mod -modfile="$tmp/etcdkv.mod" -buildvcs=false -trimpath -ldflags="-s -w" -o "$TOOLS/" ./etcdkv
+  build examples go build -C "$checkout" -ldflags="-s -w" -o "$TOOLS/" ./examples/{firewall,gateway,kv,members,paas,place,resolve,vip} \
+    ./raftstore/etcdapi/etcdkv
 fi
 
-# Dependencies are the checkout's own, with its sums; what the programs need besides is what it has already.
-m=github.com/clusterparts/clusterparts
-cp go.mod "$tmp/" && sort -u "$checkout"/{.,prom,raftstore/etcdapi}/go.sum > "$tmp/go.sum" &&
-  go mod edit -replace=$m="$checkout" -replace=$m/prom="$checkout/prom" -replace=$m/raftstore/etcdapi="$checkout/raftstore/etcdapi" "$tmp/go.mod" || exit 2
-export GOFLAGS="-buildvcs=false -trimpath -mod=mod -modfile=$tmp/go.mod"
-[ -z "$mains" ] || go build -ldflags="-s -w" -o "$tmp/bin/" $(printf './%s ' $mains) 2> /dev/null || # all at once, else one by one, to tell which
-  for p in $mains; do build "$p" go build -ldflags="-s -w" -o "$tmp/bin/$p" "./$p"; done
-for p in $tests; do build "$p" go test -vet=off -ldflags="-s -w" -c -o "$tmp/bin/$p" "./$p"; done
+[ -z "$mains" ] || go build -C "$tmp/programs" -ldflags="-s -w" -o "$tmp/bin/" $(printf './%s ' $mains) 2> /dev/null || # all at once, else one by one, to tell which
+  for p in $mains; do build "$p" go build -C "$tmp/programs" -ldflags="-s -w" -o "$tmp/bin/$p" "./$p"; done
+for p in $tests; do build "$p" go test -C "$tmp/programs" -vet=off -ldflags="-s -w" -c -o "$tmp/bin/$p" "./$p"; done
 
 if unshare -rn ip link set lo up >/dev/null 2>&1; then at_once=3; else at_once=1; fi
 run() {
