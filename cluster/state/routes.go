@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -49,13 +50,13 @@ func (o RouteObject) Key() string {
 
 func (t *Tables) openRouteKinds(f tableFactory) (kinds []Kind) {
 	t.RouteObjects = dropObjects(newTable(f, routeObjectPrefix, admitRouteObject))
-	for _, name := range slices.Sorted(maps.Keys(routeKinds)) {
+	for _, name := range slices.Sorted(maps.Keys(routespec.Kinds)) {
 		rows := dropObjects(newTable(f, routeObjectPrefix+name+"/",
 			func(tx *raftstore.Tx, key string, old, o *RouteObject) error {
 				return admitRouteObject(tx, name+"/"+key, old, o)
 			}))
-		k := routeKinds[name]
-		kinds = append(kinds, f.newKind(k.apiVersions()[0], name, !k.global, derive(rows, readRouteObject)))
+		k := routespec.Kinds[name]
+		kinds = append(kinds, f.newKind(k.APIVersions[0], name, !k.ClusterScoped, derive(rows, readRouteObject)))
 	}
 
 	return kinds
@@ -67,14 +68,14 @@ func admitRouteObject(_ *raftstore.Tx, key string, old, o *RouteObject) error {
 	}
 
 	kind, rest, _ := strings.Cut(key, "/")
-	k, known := routeKinds[kind]
+	k, known := routespec.Kinds[kind]
 	if !known || o.Kind != "" && o.Kind != kind {
 		return &clusterparts.FieldError{Object: "RouteObject " + key, Path: "key", Reason: fmt.Sprintf(
-			"must begin with the object's kind, which is one of %v", slices.Sorted(maps.Keys(routeKinds)))}
+			"must begin with the object's kind, which is one of %v", slices.Sorted(maps.Keys(routespec.Kinds)))}
 	}
 
 	namespace := &o.Namespace
-	if k.global {
+	if k.ClusterScoped {
 		namespace, o.Namespace = nil, ""
 	}
 
@@ -82,7 +83,7 @@ func admitRouteObject(_ *raftstore.Tx, key string, old, o *RouteObject) error {
 		return err
 	}
 
-	o.Kind, o.APIVersion = kind, cmp.Or(o.APIVersion, k.apiVersions()[0])
+	o.Kind, o.APIVersion = kind, cmp.Or(o.APIVersion, k.APIVersions[0])
 	old = cmp.Or(old, &RouteObject{})
 	o.RouteVersion, o.Status = old.RouteVersion, old.Status
 	before, _ := json.Marshal(old)
@@ -93,23 +94,23 @@ func admitRouteObject(_ *raftstore.Tx, key string, old, o *RouteObject) error {
 	return errs.Err()
 }
 
-// check has the paths of a manifest. Kind must be one of routeKinds.
+// check has the paths of a manifest. Kind must be one of routespec.Kinds.
 func (o *RouteObject) check(errs *validation.FieldErrors) {
-	k := routeKinds[o.Kind]
-	if versions := k.apiVersions(); !slices.Contains(versions, o.APIVersion) {
-		errs.Addf("apiVersion", "is %q; must be one of %v", o.APIVersion, versions)
+	k := routespec.Kinds[o.Kind]
+	if !slices.Contains(k.APIVersions, o.APIVersion) {
+		errs.Addf("apiVersion", "is %q; must be one of %v", o.APIVersion, k.APIVersions)
 	}
 
 	errs.Check("metadata.name", manifest.DNSSubdomain(o.Name))
 	if o.Kind == "Ingress" && strings.HasSuffix(o.Name, schema.RouteIngressSuffix) {
 		errs.Addf("metadata.name", "must not end with %s", schema.RouteIngressSuffix)
 	}
-	if !k.global {
+	if !k.ClusterScoped {
 		errs.Check("metadata.namespace", manifest.DNSLabel(o.Namespace))
 	}
 
 	for _, key := range slices.Sorted(maps.Keys(o.Labels)) {
-		errs.Check("metadata.labels."+key, cmp.Or(manifest.LabelKey(key), manifest.LabelValue(o.Labels[key])))
+		errs.Check("metadata.labels."+key, manifest.Label(key, o.Labels[key]))
 	}
 
 	if len(o.Spec) == 0 || string(o.Spec) == "null" {
@@ -117,10 +118,9 @@ func (o *RouteObject) check(errs *validation.FieldErrors) {
 		return
 	}
 
-	spec := k.newSpec()
-	faults := manifest.Decode(o.Spec, spec)
-	if checked, ok := spec.(interface{ check(*manifest.Faults) }); ok && len(faults) == 0 {
-		checked.check((*manifest.Faults)(&faults))
+	faults := k.CheckFields(o.Spec)
+	if o.Kind == "Ingress" && len(faults) == 0 {
+		faults = checkIngress(o.Spec)
 	}
 
 	for _, f := range faults {
@@ -128,7 +128,7 @@ func (o *RouteObject) check(errs *validation.FieldErrors) {
 	}
 }
 
-// readRouteObject converts a manifest whose kind is one of routeKinds.
+// readRouteObject converts a manifest whose kind is one of routespec.Kinds.
 func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err error) {
 	var written struct {
 		manifest.TypeMeta
@@ -137,8 +137,9 @@ func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err 
 		Status   manifest.Unread `json:"status"`
 	}
 
-	faults, meta := manifest.Decode(data, &written), &written.Metadata
-	k, known := routeKinds[written.Kind]
+	faults := manifest.Decode(data, &written)
+	meta := &written.Metadata
+	k, known := routespec.Kinds[written.Kind]
 	if !known { // it has only an apiVersion
 		return o, nil, &clusterparts.FieldError{Object: meta.Name, Path: "kind", Reason: "is required"}
 	}
@@ -151,14 +152,14 @@ func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err 
 		Annotations: meta.Annotations,
 		Spec:        written.Spec,
 	}
-	if !k.global {
+	if !k.ClusterScoped {
 		o.Namespace = cmp.Or(meta.Namespace, "default")
 	}
 
 	var spec map[string]any
 	if len(o.Spec) > 0 && manifest.Decode(o.Spec, &spec) == nil && spec != nil {
-		harmless := slices.DeleteFunc(manifest.Decode(o.Spec, k.newSpec()), func(f manifest.Fault) bool {
-			return !k.mayIgnore(f.Under("spec"))
+		harmless := slices.DeleteFunc(k.CheckFields(o.Spec), func(f manifest.Fault) bool {
+			return !mayIgnore(k, f.Under("spec"))
 		})
 		for _, f := range manifest.DropUnknown(spec, harmless) {
 			unread = append(unread, f.Under("spec").Path)
@@ -168,7 +169,7 @@ func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err 
 
 	errs := validation.FieldErrors{Object: strings.Replace(o.Key(), "/", " ", 1)}
 	for _, f := range faults {
-		if k.mayIgnore(f) {
+		if mayIgnore(k, f) {
 			unread = append(unread, f.Path)
 		} else {
 			errs.Faults = append(errs.Faults, f)
@@ -182,8 +183,8 @@ func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err 
 
 // mayIgnore reports whether a fault is an unknown field without which the object admits no more than its author has
 // meant.
-func (k routeKind) mayIgnore(f manifest.Fault) bool {
-	if !f.IsUnknown() || f.IsNearMiss() || k.isPolicy || strings.Contains(strings.ToLower(f.Path), "annotation") {
+func mayIgnore(k routespec.Kind, f manifest.Fault) bool {
+	if !f.IsUnknown() || f.IsNearMiss() || k.IsPolicy || strings.Contains(strings.ToLower(f.Path), "annotation") {
 		return false
 	}
 	steps := strings.FieldsFunc(f.Path, func(r rune) bool { return r == '.' || r == '[' })

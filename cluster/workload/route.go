@@ -114,7 +114,7 @@ func (r Route) Validate() error {
 	v.checkSize("owner", r.Owner, 1024)
 	v.checkSize("annotations", r.Annotations, 256<<10)
 	for key, value := range r.Labels {
-		v.Check("labels."+key, cmp.Or(manifest.LabelKey(key), manifest.LabelValue(value)))
+		v.Check("labels."+key, manifest.Label(key, value))
 	}
 
 	if len(r.Hosts) > 100 || len(r.Paths) > 100 {

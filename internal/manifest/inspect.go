@@ -18,20 +18,12 @@ import (
 // findAllFaults compares a JSON document with the type of into, returns every mismatch, and decodes the rest. It is
 // slow, so it runs only after strict decoding has failed.
 func findAllFaults(data []byte, into any) []Fault {
-	var doc any
-	dups, err := k8sjson.UnmarshalStrict(data, &doc, k8sjson.DisallowDuplicateFields)
-	if err != nil {
-		return []Fault{{Reason: err.Error()}}
-	}
-
 	var in inspector
-	for _, dup := range dups {
-		if fe := k8sjson.FieldError(nil); errors.As(dup, &fe) {
-			in.faults.Addf(fe.FieldPath(), "duplicate field")
-		}
+	doc, parsed := in.inspectDocument(data, reflect.TypeOf(into).Elem())
+	if !parsed {
+		return in.faults
 	}
 
-	in.inspectValue("", doc, reflect.TypeOf(into).Elem())
 	if rest, err := json.Marshal(doc); err == nil {
 		clean := reflect.New(reflect.TypeOf(into).Elem())
 		if k8sjson.UnmarshalCaseSensitivePreserveInts(rest, clean.Interface()) == nil {
@@ -39,11 +31,48 @@ func findAllFaults(data []byte, into any) []Fault {
 		}
 	}
 
-	sorting.Stable(in.faults, func(a, b Fault) int { return strings.Compare(a.Path, b.Path) })
 	return in.faults
 }
 
-type inspector struct{ faults Faults }
+// CheckFields returns the faults that [Decode] would find for the struct type t, if each type within t were replaced
+// by the result of replace. A caller can so leave out the rules of types that decode themselves.
+func CheckFields(data []byte, t reflect.Type, replace func(reflect.Type) reflect.Type) []Fault {
+	if fault := requireObject(data); fault != nil {
+		return []Fault{*fault}
+	}
+
+	in := inspector{replace: replace}
+	in.inspectDocument(data, t)
+	return in.faults
+}
+
+// inspectDocument records the faults of a document in the order of their paths, and returns its valid parts.
+func (in *inspector) inspectDocument(data []byte, t reflect.Type) (doc any, parsed bool) {
+	dups, err := k8sjson.UnmarshalStrict(data, &doc, k8sjson.DisallowDuplicateFields)
+	if err != nil {
+		fault := syntaxFault(err)
+		if fault == nil {
+			fault = &Fault{Reason: err.Error()}
+		}
+		in.faults = append(in.faults, *fault)
+		return nil, false
+	}
+
+	for _, dup := range dups {
+		if fe := k8sjson.FieldError(nil); errors.As(dup, &fe) {
+			in.faults.Addf(fe.FieldPath(), "duplicate field")
+		}
+	}
+
+	in.inspectValue("", doc, t)
+	sorting.Stable(in.faults, func(a, b Fault) int { return strings.Compare(a.Path, b.Path) })
+	return doc, true
+}
+
+type inspector struct {
+	faults  Faults
+	replace func(reflect.Type) reflect.Type // optional; see CheckFields
+}
 
 var (
 	rawType  = reflect.TypeFor[json.RawMessage]()
@@ -60,6 +89,9 @@ func (in *inspector) inspectValue(path string, v any, t reflect.Type) (ok bool) 
 		return in.inspectValue(path, v, t.Elem())
 	}
 
+	if in.replace != nil {
+		t = in.replace(t)
+	}
 	if p := reflect.PointerTo(t); p.Implements(jsonType) || p.Implements(textType) {
 		return in.inspectUnmarshaler(path, v, t)
 	}

@@ -117,3 +117,11 @@ func DataKey(s string) string {
 	}
 	return ""
 }
+
+// Label checks the key of a label, and then its value.
+func Label(key, value string) string {
+	if reason := LabelKey(key); reason != "" {
+		return reason
+	}
+	return LabelValue(value)
+}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -235,7 +236,7 @@ func (t *translator) refusalsOfParent(o *object) []*refusal {
 		a.refuseKey(sourceRanges, reason)
 	}
 
-	spec, is := o.body.(*gatewaySpec)
+	spec, is := o.body.(*routespec.Gateway)
 	if is && spec.Infrastructure != nil && spec.Infrastructure.Annotations[sourceRanges] != "" {
 		a.refuseKey(sourceRanges, reason).path = "spec.infrastructure.annotations." + sourceRanges
 	}

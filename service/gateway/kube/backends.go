@@ -8,21 +8,22 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-func (b *ruleBuilder) buildWeightedBackend(ref *backendReference) gateway.Backend {
-	backend := b.buildBackend(&ref.serviceReference)
+func (b *ruleBuilder) buildWeightedBackend(ref *routespec.BackendReference) gateway.Backend {
+	backend := b.buildBackend(&ref.ServiceReference)
 	backend.Weight = int(*ref.Weight)
 	return backend
 }
 
 // buildBackend returns an invalid backend if the reference cannot be followed, and notes why for the route's status.
-func (b *ruleBuilder) buildBackend(ref *serviceReference) gateway.Backend {
+func (b *ruleBuilder) buildBackend(ref *routespec.ServiceReference) gateway.Backend {
 	var backend gateway.Backend
 	var p *problem
-	if id := ref.targetID(b.route.namespace); !ref.refersTo("", kindService) {
-		p = problemf("InvalidKind", "%s %s is not a Service", ref.qualifiedKind(), ref.Name)
+	if id := targetID(&ref.NamespacedReference, b.route.namespace); !ref.RefersTo("", kindService) {
+		p = problemf("InvalidKind", "%s %s is not a Service", ref.QualifiedKind(), ref.Name)
 	} else {
 		p = b.checkGrant(b.route.object, id)
 		if p == nil {
@@ -115,8 +116,9 @@ func externalHostOf(s *clusterparts.Service) string { return strings.TrimSuffix(
 
 // mayCall reports whether Options.ExternalHosts has a host.
 func (t *translator) mayCall(host string) bool {
-	isHost := checkNotIP(host) != "" && !strings.Contains(host, "%") || checkHostname(host) == "" && !isWildcard(host)
+	isHost := routespec.CheckNotIP(host) != "" && !strings.Contains(host, "%") ||
+		routespec.CheckHostname(host) == "" && !isWildcard(host)
 	return isHost && slices.ContainsFunc(t.options.ExternalHosts, func(pattern string) bool {
-		return coversHost(hostname(pattern), hostname(host))
+		return coversHost(routespec.Hostname(pattern), routespec.Hostname(host))
 	})
 }

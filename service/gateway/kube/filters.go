@@ -5,25 +5,28 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
 // applyRuleFilters returns the first filter that is not supported, as a message, or "".
-func (b *ruleBuilder) applyRuleFilters(route *gateway.Route, path string, filters []filterSpec) (unsupported string) {
+func (b *ruleBuilder) applyRuleFilters(
+	route *gateway.Route, path string, filters []routespec.Filter,
+) (unsupported string) {
 	for i := range filters {
 		switch f, path := &filters[i], indexPath(path+".filters", i); f.Type {
-		case filterRequestHeaders:
+		case routespec.FilterRequestHeaders:
 			route.RequestHeaders = b.buildHeaderChanges(path+".requestHeaderModifier", f.RequestHeaderModifier)
-		case filterResponseHeaders:
+		case routespec.FilterResponseHeaders:
 			route.ResponseHeaders = b.buildHeaderChanges(path+".responseHeaderModifier", f.ResponseHeaderModifier)
-		case filterRewrite:
-			route.Rewrite = f.URLRewrite.toRewrite()
-		case filterRedirect:
-			route.Redirect = f.RequestRedirect.toRedirect()
-		case filterCORS:
-			route.CORS = f.CORS.toCORS()
-		case filterMirror:
-			backend, share := b.buildBackend(&f.RequestMirror.BackendRef), f.RequestMirror.mirroredShare()
+		case routespec.FilterRewrite:
+			route.Rewrite = toRewrite(f.URLRewrite)
+		case routespec.FilterRedirect:
+			route.Redirect = toRedirect(f.RequestRedirect)
+		case routespec.FilterCORS:
+			route.CORS = toCORS(f.CORS)
+		case routespec.FilterMirror:
+			backend, share := b.buildBackend(&f.RequestMirror.BackendRef), f.RequestMirror.MirroredShare()
 			if backend.Invalid == "" && share > 0 { // the gateway takes a share of 0 as all
 				route.Mirrors = append(route.Mirrors, gateway.Mirror{Backend: backend, Share: share})
 			}
@@ -35,15 +38,15 @@ func (b *ruleBuilder) applyRuleFilters(route *gateway.Route, path string, filter
 	return unsupported
 }
 
-func (b *ruleBuilder) applyBackendFilters(backend *gateway.Backend, path string, filters []filterSpec) {
+func (b *ruleBuilder) applyBackendFilters(backend *gateway.Backend, path string, filters []routespec.Filter) {
 	for i := range filters {
 		switch f, path := &filters[i], indexPath(path+".filters", i); f.Type {
-		case filterRequestHeaders:
+		case routespec.FilterRequestHeaders:
 			backend.RequestHeaders = b.buildHeaderChanges(path+".requestHeaderModifier", f.RequestHeaderModifier)
-		case filterResponseHeaders:
+		case routespec.FilterResponseHeaders:
 			backend.ResponseHeaders = b.buildHeaderChanges(path+".responseHeaderModifier", f.ResponseHeaderModifier)
-		case filterRewrite:
-			backend.Rewrite = f.URLRewrite.toRewrite()
+		case routespec.FilterRewrite:
+			backend.Rewrite = toRewrite(f.URLRewrite)
 		default:
 			*backend = gateway.Backend{Invalid: b.refuseFilter(path, f), Weight: backend.Weight}
 		}
@@ -51,17 +54,17 @@ func (b *ruleBuilder) applyBackendFilters(backend *gateway.Backend, path string,
 }
 
 // refuseFilter notes for the status that a filter is not supported where it stands, and returns the message.
-func (b *ruleBuilder) refuseFilter(path string, f *filterSpec) string {
+func (b *ruleBuilder) refuseFilter(path string, f *routespec.Filter) string {
 	message := path + ": " + f.Type + " is not supported here"
 	b.route.unsupported = append(b.route.unsupported, message)
-	if f.Type == filterExtension {
+	if f.Type == routespec.FilterExtension {
 		b.route.unresolved = cmp.Or(b.route.unresolved, problemf("InvalidKind", "%s: %s is not supported", path,
-			f.ExtensionRef.qualifiedKind()))
+			f.ExtensionRef.QualifiedKind()))
 	}
 	return message
 }
 
-func (b *ruleBuilder) buildHeaderChanges(path string, m *headerModifier) *gateway.HeaderChanges {
+func (b *ruleBuilder) buildHeaderChanges(path string, m *routespec.HeaderModifier) *gateway.HeaderChanges {
 	return &gateway.HeaderChanges{
 		Set:    b.buildHeaderValues(path+".set", m.Set),
 		Add:    b.buildHeaderValues(path+".add", m.Add),
@@ -69,7 +72,7 @@ func (b *ruleBuilder) buildHeaderChanges(path string, m *headerModifier) *gatewa
 	}
 }
 
-func (b *ruleBuilder) buildHeaderValues(path string, headers []headerSpec) map[string]string {
+func (b *ruleBuilder) buildHeaderValues(path string, headers []routespec.Header) map[string]string {
 	if len(headers) == 0 {
 		return nil
 	}
@@ -79,14 +82,15 @@ func (b *ruleBuilder) buildHeaderValues(path string, headers []headerSpec) map[s
 		if name := http.CanonicalHeaderKey(string(h.Name)); values[name] == "" {
 			values[name] = string(h.Value)
 		} else {
-			b.warn(b.route.object, indexPath(path, i), "is not honoured: only the first entry for a header counts")
+			b.warn(b.route.object, indexPath(path, i),
+				"is not honoured: only the first entry for a header counts")
 		}
 	}
 
 	return values
 }
 
-func (s *rewriteSpec) toRewrite() *gateway.Rewrite {
+func toRewrite(s *routespec.Rewrite) *gateway.Rewrite {
 	rewrite := &gateway.Rewrite{Host: string(s.Hostname)}
 	switch {
 	case s.Path == nil:
@@ -98,8 +102,8 @@ func (s *rewriteSpec) toRewrite() *gateway.Rewrite {
 	return rewrite
 }
 
-func (s *redirectSpec) toRedirect() *gateway.Redirect {
-	change := s.toRewrite()
+func toRedirect(s *routespec.Redirect) *gateway.Redirect {
+	change := toRewrite(&s.Rewrite)
 	return &gateway.Redirect{
 		Status: int(*s.StatusCode),
 		Scheme: string(s.Scheme),
@@ -110,7 +114,7 @@ func (s *redirectSpec) toRedirect() *gateway.Redirect {
 	}
 }
 
-func (s *corsSpec) toCORS() *gateway.CORS {
+func toCORS(s *routespec.CORS) *gateway.CORS {
 	return &gateway.CORS{
 		Origins:       toStrings(s.AllowOrigins),
 		Methods:       toStrings(s.AllowMethods),

@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/routespec"
 )
 
 // parent is a Gateway or ListenerSet of this controller.
@@ -20,7 +22,7 @@ type parent struct {
 // gatewayState is a Gateway of this controller.
 type gatewayState struct {
 	parent
-	spec *gatewaySpec
+	spec *routespec.Gateway
 	sets []*parent
 
 	addresses      []netip.Addr // the zero value stands for all of the host, and is then the only one
@@ -51,7 +53,7 @@ func (t *translator) translateGatewayClasses() map[string]*problem {
 	}
 
 	for _, o := range t.byKind[kindGatewayClass] {
-		spec := o.body.(*gatewayClassSpec)
+		spec := o.body.(*routespec.GatewayClass)
 		if spec.ControllerName != t.options.ControllerName {
 			continue
 		}
@@ -78,7 +80,7 @@ func (t *translator) translateGatewayClasses() map[string]*problem {
 func (t *translator) translateGateways() {
 	classes := t.translateGatewayClasses()
 	for _, o := range t.byKind[kindGateway] {
-		className := string(o.body.(*gatewaySpec).GatewayClassName)
+		className := string(o.body.(*routespec.Gateway).GatewayClassName)
 		if classProblem, isOurs := classes[className]; isOurs {
 			t.translateGateway(o, classProblem)
 		} else if o.err == nil && t.objects[objectID{kindGatewayClass, "", className}] == nil {
@@ -92,7 +94,7 @@ func (t *translator) translateGateways() {
 }
 
 func (t *translator) translateGateway(o *object, classProblem *problem) {
-	g := &gatewayState{spec: o.body.(*gatewaySpec)}
+	g := &gatewayState{spec: o.body.(*routespec.Gateway)}
 	g.parent = parent{object: o, gateway: g, rejection: problemIfInvalid(o, "Invalid")}
 	t.gateways, t.parents[o.objectID] = append(t.gateways, g), &g.parent
 	if o.err != nil {
@@ -112,7 +114,7 @@ func (t *translator) translateGateway(o *object, classProblem *problem) {
 
 	t.warnOfSelector(o, "spec.allowedListeners.namespaces", &g.spec.AllowedListeners.Namespaces)
 	if ref := g.spec.TLS.Backend.ClientCertificateRef; ref != nil {
-		g.clientSecret = ref.targetID(o.namespace)
+		g.clientSecret = targetID(&ref.NamespacedReference, o.namespace)
 		g.clientCertificate, g.certificateProblem = t.resolveKeyPair(o, ref, "InvalidClientCertificateRef")
 	}
 
@@ -125,7 +127,7 @@ func (t *translator) assignAddresses(g *gatewayState) {
 	var addresses []netip.Addr
 	isOpen := len(g.spec.Addresses) == 0
 	for i, a := range g.spec.Addresses {
-		if a.Type != addressIP {
+		if a.Type != routespec.AddressIP {
 			g.rejection = cmp.Or(g.rejection,
 				problemf("UnsupportedAddress", "spec.addresses[%d] has type %s; must be IPAddress", i, a.Type))
 		} else if ip, err := netip.ParseAddr(a.Value); err == nil {
@@ -178,10 +180,10 @@ func canonicalAddress(address netip.Addr) netip.Addr {
 }
 
 func (t *translator) translateListenerSet(o *object) {
-	spec := o.body.(*listenerSetSpec)
-	id := spec.ParentRef.targetID(o.namespace)
+	spec := o.body.(*routespec.ListenerSet)
+	id := targetID(&spec.ParentRef.NamespacedReference, o.namespace)
 	owner := t.parents[id]
-	if owner == nil || !spec.ParentRef.refersTo(gatewayGroup, kindGateway) {
+	if owner == nil || !spec.ParentRef.RefersTo(gatewayGroup, kindGateway) {
 		t.noteRead(o, id)
 		if o.err == nil && t.objects[id] == nil {
 			t.warn(o, "spec.parentRef", "%v does not exist", id)
@@ -299,9 +301,9 @@ func (t *translator) advertisedAddresses(bound []netip.Addr) (addresses []Addres
 		}
 
 		for _, value := range values {
-			a := Address{addressIP, value}
-			if checkNotIP(value) == "" {
-				a.Type = addressHostname
+			a := Address{routespec.AddressIP, value}
+			if routespec.CheckNotIP(value) == "" {
+				a.Type = routespec.AddressHostname
 			}
 			if len(addresses) < maxStatusEntries && !slices.Contains(addresses, a) {
 				addresses = append(addresses, a)
@@ -313,12 +315,12 @@ func (t *translator) advertisedAddresses(bound []netip.Addr) (addresses []Addres
 }
 
 // clientValidationFor returns how clients' certificates are checked on a port, or nil.
-func (g *gatewayState) clientValidationFor(port portNumber) *clientValidation {
+func (g *gatewayState) clientValidationFor(port routespec.Port) *routespec.ClientValidation {
 	frontend := g.spec.TLS.Frontend
 	if frontend == nil {
 		return nil
 	}
-	if i := slices.IndexFunc(frontend.PerPort, func(p portTLS) bool { return p.Port == port }); i >= 0 {
+	if i := slices.IndexFunc(frontend.PerPort, func(p routespec.PortTLS) bool { return p.Port == port }); i >= 0 {
 		return frontend.PerPort[i].TLS.Validation
 	}
 	return frontend.Default.Validation
@@ -326,11 +328,11 @@ func (g *gatewayState) clientValidationFor(port portNumber) *clientValidation {
 
 func (g *gatewayState) allowsInsecureFallback() bool {
 	frontend := g.spec.TLS.Frontend
-	isInsecure := func(c *frontendConfig) bool {
-		return c.Validation != nil && c.Validation.Mode == allowInsecureFallback
+	isInsecure := func(c *routespec.FrontendConfig) bool {
+		return c.Validation != nil && c.Validation.Mode == routespec.AllowInsecureFallback
 	}
 	return g.err == nil && frontend != nil &&
-		(isInsecure(frontend.Default) || slices.ContainsFunc(frontend.PerPort, func(p portTLS) bool {
+		(isInsecure(frontend.Default) || slices.ContainsFunc(frontend.PerPort, func(p routespec.PortTLS) bool {
 			return isInsecure(p.TLS)
 		}))
 }

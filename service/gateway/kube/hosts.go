@@ -4,32 +4,38 @@ import (
 	"iter"
 	"slices"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/routespec"
 )
 
 // A host pattern is a name, "*." and a name for one or more further labels, or empty for any host. Two patterns have a
 // host in common only if one covers the other.
 
-func coversHost(pattern, other hostname) bool {
+func coversHost(pattern, other routespec.Hostname) bool {
 	return pattern == "" || pattern == other ||
 		pattern[0] == '*' && strings.HasSuffix(string(other), string(pattern[1:]))
 }
 
 // intersectHosts returns the patterns for the hosts that both a listener and a route take.
-func intersectHosts(listener hostname, route []hostname) (both []hostname) {
-	if len(route) == 0 || slices.ContainsFunc(route, func(h hostname) bool { return coversHost(h, listener) }) {
-		return []hostname{listener}
+func intersectHosts(listener routespec.Hostname, route []routespec.Hostname) (both []routespec.Hostname) {
+	if len(route) == 0 || slices.ContainsFunc(route, func(h routespec.Hostname) bool {
+		return coversHost(h, listener)
+	}) {
+		return []routespec.Hostname{listener}
 	}
+
 	for _, host := range route {
 		if coversHost(listener, host) {
 			both = append(both, host)
 		}
 	}
+
 	return both
 }
 
 // widerPatterns yields all other patterns that cover host.
-func widerPatterns(host hostname) iter.Seq[hostname] {
-	return func(yield func(hostname) bool) {
+func widerPatterns(host routespec.Hostname) iter.Seq[routespec.Hostname] {
+	return func(yield func(routespec.Hostname) bool) {
 		for i := range len(host) {
 			if host[i] == '.' && host[:i] != "*" && !yield("*"+host[i:]) {
 				return
@@ -42,11 +48,11 @@ func widerPatterns(host hostname) iter.Seq[hostname] {
 }
 
 // hostSet finds overlapping patterns in a time that does not depend on how many it holds. The zero value is empty.
-type hostSet struct{ members, wider map[hostname]bool }
+type hostSet struct{ members, wider map[routespec.Hostname]bool }
 
-func (s *hostSet) addHost(host hostname) {
+func (s *hostSet) addHost(host routespec.Hostname) {
 	if s.members == nil {
-		s.members, s.wider = map[hostname]bool{}, map[hostname]bool{}
+		s.members, s.wider = map[routespec.Hostname]bool{}, map[routespec.Hostname]bool{}
 	}
 	s.members[host] = true
 	for pattern := range widerPatterns(host) {
@@ -54,10 +60,12 @@ func (s *hostSet) addHost(host hostname) {
 	}
 }
 
-func (s *hostSet) overlaps(host hostname) bool { return s.members[host] || s.overlapsOthers(host) }
+func (s *hostSet) overlaps(host routespec.Hostname) bool {
+	return s.members[host] || s.overlapsOthers(host)
+}
 
 // overlapsOthers does not count a member that equals host.
-func (s *hostSet) overlapsOthers(host hostname) bool {
+func (s *hostSet) overlapsOthers(host routespec.Hostname) bool {
 	for pattern := range widerPatterns(host) {
 		if s.members[pattern] {
 			return true

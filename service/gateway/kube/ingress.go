@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -20,7 +21,7 @@ const (
 // ingress is an Ingress with what its annotations say.
 type ingress struct {
 	*object
-	spec        *ingressSpec
+	spec        *routespec.Ingress
 	annotations *annotationSet
 	isNginx     bool // it was written for ingress-nginx, whose defaults hold
 
@@ -46,7 +47,7 @@ func (t *translator) translateIngresses() {
 	status := &LoadBalancer{}
 	t.servedListeners, t.ingressStatus = listeners, status
 	for _, a := range t.advertisedAddresses(addresses) {
-		if a.Type == addressIP {
+		if a.Type == routespec.AddressIP {
 			status.Ingress = append(status.Ingress, LoadBalancerIngress{IP: a.Value})
 		} else {
 			status.Ingress = append(status.Ingress, LoadBalancerIngress{Hostname: a.Value})
@@ -95,7 +96,7 @@ func (t *translator) selectIngresses() (ours []*ingress) {
 	isOurs := map[string]bool{t.options.ClassName: t.options.ClassName != ""}
 	defaultClass := t.options.ClassName
 	for _, o := range t.byKind[kindIngressClass] {
-		spec := o.body.(*ingressClassSpec)
+		spec := o.body.(*routespec.IngressClass)
 		isOurs[o.name] = o.err == nil && spec.Controller == t.options.ControllerName
 		if isOurs[o.name] && spec.Parameters != nil {
 			t.warn(o, "spec.parameters", "is not honoured")
@@ -106,7 +107,8 @@ func (t *translator) selectIngresses() (ours []*ingress) {
 	}
 
 	classOf := func(o *object) string {
-		return cmp.Or(o.annotations[annotationClass], string(o.body.(*ingressSpec).IngressClassName), defaultClass)
+		return cmp.Or(o.annotations[annotationClass], string(o.body.(*routespec.Ingress).IngressClassName),
+			defaultClass)
 	}
 
 	for _, o := range t.byKind[kindIngress] {
@@ -146,7 +148,7 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 	a.refuseUndecoded()
 	a.refusals = append(a.refusals, t.policiesOn(o.objectID, o.labels, "")...)
 
-	in := &ingress{object: o, spec: o.body.(*ingressSpec), annotations: a, isNginx: hasNginxClass || a.hasNginx}
+	in := &ingress{object: o, spec: o.body.(*routespec.Ingress), annotations: a, isNginx: hasNginxClass || a.hasNginx}
 	in.canary = a.readCanary()
 	if in.canary != nil {
 		t.noteCanaryGuards(in)
@@ -170,7 +172,7 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 	in.errors = a.readErrorSettings(hasOwnBackend)
 	if a.text("auth-url") != "" {
 		in.external = map[string]*gateway.ExternalAuth{}
-		for _, host := range in.spec.servedHosts() {
+		for _, host := range in.spec.ServedHosts() {
 			in.external[host] = a.readExternalAuth(host)
 		}
 	}
@@ -211,25 +213,6 @@ func (in *ingress) isOpen() bool { return !in.isGuarded() && !in.forcesHTTPS }
 func hasChecks(a *gateway.Access) bool {
 	return a.HTTPSOnly || a.Certificate != nil || len(a.Allow)+len(a.Deny) > 0 || a.InFlight > 0 ||
 		a.Passwords != nil || a.External != nil
-}
-
-func (s *ingressSpec) namedHosts() (hosts []string) {
-	for _, rule := range s.Rules {
-		if rule.Host != "" {
-			hosts = append(hosts, rule.Host)
-		}
-	}
-	slices.Sort(hosts)
-	return slices.Compact(hosts)
-}
-
-// servedHosts also has "" if the Ingress takes requests for any host.
-func (s *ingressSpec) servedHosts() []string {
-	hosts := s.namedHosts()
-	if len(hosts) == 0 || slices.ContainsFunc(s.Rules, func(r ingressRule) bool { return r.Host == "" }) {
-		return append(hosts, "")
-	}
-	return hosts
 }
 
 // newIngressBuilder returns what resolves the services of an Ingress. needsPolicy: a port for HTTPS needs a

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -39,7 +40,7 @@ func (h *virtualHost) keepsOtherPaths() bool {
 	isGuard := func(l *location) bool {
 		return l.ingress.isNginx && l.ingress.isGuarded() && !strings.HasPrefix(l.path, acmePath)
 	}
-	takesAll := func(l *location) bool { return l.path == "/" && l.pathType != matchExact }
+	takesAll := func(l *location) bool { return l.path == "/" && l.pathType != routespec.MatchExact }
 	return h.name != "" && (h.isGuarded() ||
 		slices.ContainsFunc(h.locations, isGuard) && !slices.ContainsFunc(h.locations, takesAll))
 }
@@ -74,7 +75,7 @@ type location struct {
 	name           string // of its route
 	pathField      string
 	path, pathType string // empty for a defaultBackend
-	backend        *ingressBackend
+	backend        *routespec.IngressBackend
 	backendField   string
 
 	canary   *location
@@ -98,7 +99,7 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 	for _, in := range ingresses {
 		for i, rule := range in.spec.Rules {
 			if in.canary != nil || in.err != nil && rule.Host != "" &&
-				cmp.Or(checkNotIP(rule.Host), checkHostname(rule.Host)) != "" {
+				routespec.CheckRuleHost(rule.Host) != "" {
 				continue
 			}
 
@@ -113,7 +114,8 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 			}
 
 			if rule.HTTP == nil && in.spec.DefaultBackend == nil { // as a dash too many before http leaves it
-				t.warn(in.object, indexPath("spec.rules", i), "has no paths, and the Ingress has no defaultBackend")
+				t.warn(in.object, indexPath("spec.rules", i),
+					"has no paths, and the Ingress has no defaultBackend")
 			}
 
 			h.locations = append(h.locations, locationsOfRule(in, i)...)
@@ -124,7 +126,7 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 		if in.canary == nil {
 			continue
 		}
-		for _, name := range in.spec.servedHosts() {
+		for _, name := range in.spec.ServedHosts() {
 			if h := hosts.byName[name]; h != nil {
 				h.canaries = append(h.canaries, in)
 			}
@@ -187,10 +189,10 @@ func defaultLocation(in *ingress, suffix string) *location {
 
 // tieKey is equal for locations that take the same requests.
 func (l *location) tieKey() string {
-	if l.pathType == matchExact {
+	if l.pathType == routespec.MatchExact {
 		return "=" + l.path
 	}
-	if l.pathType == pathImplementationSpecific && l.path != "/" && l.isByCharacters() {
+	if l.pathType == routespec.PathImplementationSpecific && l.path != "/" && l.isByCharacters() {
 		return "^" + l.path
 	}
 	return l.path
@@ -283,7 +285,7 @@ func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
 
 		if in.spec.DefaultBackend != nil && h.name != "" {
 			l := defaultLocation(in, "/default")
-			if h.name != in.spec.namedHosts()[0] {
+			if h.name != in.spec.NamedHosts()[0] {
 				l.name += "@" + h.name
 			}
 			h.fallback = t.settleFallbacks(h.fallback, l)
@@ -297,7 +299,7 @@ func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
 
 		for _, alias := range in.annotations.list("server-alias") {
 			alias = strings.ToLower(alias)
-			if h.name == "" || cmp.Or(checkNotIP(alias), checkHostname(alias)) != "" {
+			if h.name == "" || routespec.CheckRuleHost(alias) != "" {
 				in.annotations.reject("server-alias", "%q must be a host name, for a rule that has a host", alias)
 			} else if hosts.byName[alias] == nil {
 				hosts.byName[alias], h.aliases = h, append(h.aliases, alias)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -43,14 +44,15 @@ func (t *translator) collectIngressCertificates(
 
 			hosts := toStrings(entry.Hosts)
 			if hosts == nil {
-				hosts = in.spec.namedHosts()
+				hosts = in.spec.NamedHosts()
 			}
 
 			for j, host := range hosts {
 				if slices.Contains(pair.Leaf.DNSNames, host) || pair.Leaf.VerifyHostname(host) == nil {
 					byHost[host] = append(byHost[host], pair)
 				} else if len(entry.Hosts) > 0 {
-					t.warn(in.object, indexPath(path+".hosts", j), "is not among the names in the certificate")
+					t.warn(in.object, indexPath(path+".hosts", j),
+						"is not among the names in the certificate")
 				}
 			}
 
@@ -69,7 +71,7 @@ func (t *translator) addIngressListeners(ingresses []*ingress) (served []gateway
 	t.ingressListeners = map[string]bool{}
 	for i, l := range t.options.IngressListeners {
 		t.ingressListeners[l.Name] = true
-		address := t.claimIngressPort(l, hostname(strings.ToLower(l.Host)))
+		address := t.claimIngressPort(l, routespec.Hostname(strings.ToLower(l.Host)))
 		if l.TLS != nil {
 			l.TLS = new(*l.TLS)
 			l.TLS.Certificates = slices.Concat(l.TLS.Certificates, certificates)
@@ -138,9 +140,9 @@ func (t *translator) addHostListeners(h *virtualHost) {
 	}
 
 	for _, l := range t.httpsListeners {
-		own := hostname(strings.ToLower(l.Host))
+		own := routespec.Hostname(strings.ToLower(l.Host))
 		isInTheWay := func(name string) bool {
-			return coversHost(own, hostname(name)) || coversHost(hostname(name), own)
+			return coversHost(own, routespec.Hostname(name)) || coversHost(routespec.Hostname(name), own)
 		}
 		if (own != "" || len(l.TLS.ClientCAs) > 0) && slices.ContainsFunc(h.names(), isInTheWay) {
 			refuse("cannot be combined with the Host or ClientCAs of listener " + l.Name)
@@ -150,34 +152,43 @@ func (t *translator) addHostListeners(h *virtualHost) {
 
 	for _, base := range t.httpsListeners {
 		for _, name := range h.names() {
-			l := base
-			l.Name, l.Host = base.Name+"@"+name, name
-			if base.Host != "" || t.ingressListeners[l.Name] {
-				continue
-			}
-
-			t.ingressListeners[l.Name] = true
-			t.claimIngressPort(l, hostname(name))
-			if err := t.listenErrors[l.Name]; err != nil {
+			if err := t.addHostListener(h, base, name); err != nil {
 				t.warn(a.object, "metadata.annotations."+a.values[annotation].key, "is not served: %v", err)
-				continue
 			}
-
-			if h.passthrough != nil {
-				l.Protocol, l.TLS = gateway.TLS, nil
-			} else {
-				l.TLS = new(*l.TLS)
-				if t.hasCertificates(l) {
-					// The routes refuse, with a status.
-					l.TLS.ClientCAs, l.TLS.ClientOptional = h.clients.authorities, true
-				} else {
-					continue
-				}
-			}
-
-			h.ownListeners, t.result.Spec.Listeners = append(h.ownListeners, l.Name), append(t.result.Spec.Listeners, l)
 		}
 	}
+}
+
+// addHostListener adds a copy of the listener base for one name of a host. It returns why the copy cannot listen.
+func (t *translator) addHostListener(h *virtualHost, base gateway.Listener, name string) error {
+	l := base
+	l.Name = base.Name + "@" + name
+	l.Host = name
+	if base.Host != "" || t.ingressListeners[l.Name] {
+		return nil
+	}
+
+	t.ingressListeners[l.Name] = true
+	t.claimIngressPort(l, routespec.Hostname(name))
+	if err := t.listenErrors[l.Name]; err != nil {
+		return err
+	}
+
+	switch {
+	case h.passthrough != nil:
+		l.Protocol = gateway.TLS
+		l.TLS = nil
+	case t.hasCertificates(l):
+		l.TLS = new(*l.TLS)
+		l.TLS.ClientCAs = h.clients.authorities
+		l.TLS.ClientOptional = true // the routes refuse, with a status
+	default:
+		return nil
+	}
+
+	h.ownListeners = append(h.ownListeners, l.Name)
+	t.result.Spec.Listeners = append(t.result.Spec.Listeners, l)
+	return nil
 }
 
 // listenersOf returns the names of the listeners for the routes of a host.

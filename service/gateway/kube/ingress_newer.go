@@ -3,6 +3,8 @@ package kube
 import (
 	"reflect"
 	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/routespec"
 )
 
 // closeNewGuards is for an Ingress whose latest value is invalid. If that adds or changes a guard, the last valid value
@@ -26,7 +28,7 @@ func (t *translator) closeNewGuards(served *ingress, invalid *object, hasNginxCl
 	}
 
 	var hasNewPaths bool
-	newer.spec, hasNewPaths = newer.spec.without(served.spec)
+	newer.spec, hasNewPaths = dropKnownPaths(newer.spec, served.spec)
 	if !hasNewPaths && !isChanged {
 		return nil
 	}
@@ -58,8 +60,9 @@ func (in *ingress) guardsOtherwiseThan(old *ingress) bool {
 		in.clients != nil && (old.clients == nil || !in.clients.equals(old.clients))
 }
 
-// without returns a copy in which the paths that old has too are empty, so that the others keep their indexes.
-func (s *ingressSpec) without(old *ingressSpec) (rest *ingressSpec, hasAny bool) {
+// dropKnownPaths returns a copy of s in which the paths that old has too are empty, so that the others keep their
+// indexes.
+func dropKnownPaths(s, old *routespec.Ingress) (rest *routespec.Ingress, hasAny bool) {
 	known := map[[2]string][]string{} // the types, by host and path
 	for _, rule := range old.Rules {
 		if rule.HTTP != nil {
@@ -82,7 +85,7 @@ func (s *ingressSpec) without(old *ingressSpec) (rest *ingressSpec, hasAny bool)
 		rule.HTTP.Paths = slices.Clone(rule.HTTP.Paths)
 		for j, p := range rule.HTTP.Paths {
 			types := known[[2]string{rule.Host, p.Path}]
-			mayBeWider := p.PathType == pathPrefix || p.PathType == pathImplementationSpecific
+			mayBeWider := p.PathType == routespec.PathPrefix || p.PathType == routespec.PathImplementationSpecific
 			if slices.Contains(types, p.PathType) || len(types) > 0 && !mayBeWider {
 				rule.HTTP.Paths[j].Path = ""
 			} else {
@@ -91,7 +94,7 @@ func (s *ingressSpec) without(old *ingressSpec) (rest *ingressSpec, hasAny bool)
 		}
 	}
 
-	if old.DefaultBackend != nil && slices.Equal(s.namedHosts(), old.namedHosts()) {
+	if old.DefaultBackend != nil && slices.Equal(s.NamedHosts(), old.NamedHosts()) {
 		rest.DefaultBackend = nil
 	}
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -16,14 +17,11 @@ type placement struct {
 	match  gateway.Match
 }
 
-// patternMarks are the characters that show that a path is meant as a pattern.
-const patternMarks = `*([|^$\`
-
 // isByCharacters reports whether the controller that the path was written for takes it as a prefix of characters.
 func (l *location) isByCharacters() bool {
 	in := l.ingress
-	return l.pathType == pathImplementationSpecific && (in.isNginx || !in.isOpen()) ||
-		l.pathType == pathPrefix && in.annotations.hasTraefik
+	return l.pathType == routespec.PathImplementationSpecific && (in.isNginx || !in.isOpen()) ||
+		l.pathType == routespec.PathPrefix && in.annotations.hasTraefik
 }
 
 // placePatterns is for a host with use-regex or rewrite-target. ingress-nginx makes each of its paths an expression
@@ -81,7 +79,7 @@ func literalStart(pattern string) string {
 	}
 
 	end := strings.IndexFunc(pattern+"$", func(r rune) bool {
-		return r > '~' || r <= ' ' || strings.ContainsRune(patternMarks+".+?{%;#", r)
+		return r > '~' || r <= ' ' || strings.ContainsRune(routespec.PatternMarks+".+?{%;#", r)
 	})
 
 	if end > 0 && end < len(pattern) && strings.IndexByte("*?{", pattern[end]) >= 0 {
@@ -100,9 +98,9 @@ var delimiterEscapes = strings.NewReplacer("?", "%3F", "#", "%23")
 func (t *translator) placeLiterals(h *virtualHost) (placements []placement) {
 	for _, l := range h.locations {
 		in, path := l.ingress, delimiterEscapes.Replace(l.path)
-		isPattern := strings.ContainsAny(l.path, patternMarks) && l.pathType != matchExact
+		isPattern := strings.ContainsAny(l.path, routespec.PatternMarks) && l.pathType != routespec.MatchExact
 
-		reason := checkServablePath(path)
+		reason := routespec.CheckServablePath(path, dataplane{})
 		if strings.Contains(path, "/.") {
 			reason = checkServableMatch(gateway.Match{Path: path})
 		}
@@ -110,25 +108,25 @@ func (t *translator) placeLiterals(h *virtualHost) (placements []placement) {
 		match := gateway.Match{Prefix: path}
 		switch {
 		case !in.isOpen() && (reason != "" ||
-			isPattern && (l.pathType != pathPrefix || len(in.annotations.refusals) > 0)):
+			isPattern && (l.pathType != routespec.PathPrefix || len(in.annotations.refusals) > 0)):
 			match = gateway.Match{Start: literalStart(l.path)}
 			h.refuseBelow(l, l.refuseWidely(cmp.Or(reason, "may be a pattern of another controller")))
 		case reason != "":
 			t.warn(in.object, l.pathField, "gets no requests: %s", reason)
 			continue
-		case l.pathType == matchExact:
+		case l.pathType == routespec.MatchExact:
 			match = gateway.Match{Path: path}
 		case l.isByCharacters() && path != "/":
 			match = gateway.Match{Start: path}
 		}
 
-		if isPattern && in.isOpen() && (l.pathType == pathImplementationSpecific || path != l.path) {
+		if isPattern && in.isOpen() && (l.pathType == routespec.PathImplementationSpecific || path != l.path) {
 			t.warn(in.object, l.pathField, "is taken as a prefix, not as a pattern")
 		}
 
 		placements = append(placements, placement{location: l, match: match})
-		keepsOwnPath := (in.isNginx || !in.isOpen()) && reason == "" && l.pathType != matchExact
-		if keepsOwnPath && h.hasPath(l.path+"/", pathPrefix) && !h.hasPath(l.path, matchExact) {
+		keepsOwnPath := (in.isNginx || !in.isOpen()) && reason == "" && l.pathType != routespec.MatchExact
+		if keepsOwnPath && h.hasPath(l.path+"/", routespec.PathPrefix) && !h.hasPath(l.path, routespec.MatchExact) {
 			// "/a/" would take "/a" too, as the longer prefix. In nginx it does not.
 			placements = append(placements, placement{location: l, suffix: "=", match: gateway.Match{Path: path}})
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -118,7 +119,7 @@ func (b hostBuilder) addWWWRedirect(hosts *virtualHosts) {
 			other = "www." + other
 		}
 
-		if hosts.byName[other] == nil && checkHostname(other) == "" {
+		if hosts.byName[other] == nil && routespec.CheckHostname(other) == "" {
 			hosts.byName[other] = b.host
 			b.addRoute(in.object, "", gateway.Route{
 				Name: in.key + "/from@" + other, Listeners: hosts.listenersOf(&virtualHost{}), Hosts: []string{other},
@@ -244,7 +245,8 @@ func (b hostBuilder) buildAccess(l *location) *gateway.Access {
 		access.Certificate = new(h.clients.check)
 	}
 
-	if strings.HasPrefix(l.path, acmePath) && !strings.ContainsAny(l.path, patternMarks+"?{") { // as in ingress-nginx
+	if strings.HasPrefix(l.path, acmePath) && !strings.ContainsAny(l.path, routespec.PatternMarks+"?{") {
+		// As in ingress-nginx.
 		access.HTTPSOnly, access.Passwords, access.External = false, nil, nil
 		if c := access.Certificate; c != nil {
 			c.Optional, c.Unverified, c.Subject = true, true, ""
@@ -268,7 +270,7 @@ func (t *translator) addCatchAll(ingresses []*ingress, hosts *virtualHosts) {
 			continue
 		}
 
-		names := in.spec.namedHosts()
+		names := in.spec.NamedHosts()
 		isOpen := !in.isNginx && in.isOpen() && in.clients == nil &&
 			!slices.ContainsFunc(names, func(name string) bool { return hosts.byName[name].isGuarded() })
 		switch l := defaultLocation(in, "/other-hosts"); {

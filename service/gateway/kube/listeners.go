@@ -7,12 +7,13 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
 // listenerState is a listener of a Gateway or ListenerSet.
 type listenerState struct {
-	spec  *listenerSpec
+	spec  *routespec.Listener
 	owner *parent
 	kinds []string // of the routes that it takes
 	tls   *gateway.ServerTLS
@@ -31,16 +32,16 @@ type listenerState struct {
 }
 
 var routeKindsByProtocol = map[string][]string{
-	protocolHTTP:  {kindHTTPRoute, kindGRPCRoute},
-	protocolHTTPS: {kindHTTPRoute, kindGRPCRoute},
-	protocolTLS:   {kindTLSRoute},
-	protocolTCP:   {kindTCPRoute},
-	protocolUDP:   {kindUDPRoute},
+	routespec.ProtocolHTTP:  {kindHTTPRoute, kindGRPCRoute},
+	routespec.ProtocolHTTPS: {kindHTTPRoute, kindGRPCRoute},
+	routespec.ProtocolTLS:   {kindTLSRoute},
+	routespec.ProtocolTCP:   {kindTCPRoute},
+	routespec.ProtocolUDP:   {kindUDPRoute},
 }
 
 func (l *listenerState) firstProblem() *problem { return cmp.Or(l.conflict, l.rejection, l.unusable) }
 
-func (t *translator) translateListeners(owner *parent, specs []listenerSpec) {
+func (t *translator) translateListeners(owner *parent, specs []routespec.Listener) {
 	var supported []*listenerState
 	for i := range specs {
 		l, path := &listenerState{spec: &specs[i], owner: owner}, indexPath("spec.listeners", i)
@@ -94,13 +95,13 @@ func (l *listenerState) resolveRouteKinds() {
 }
 
 func (t *translator) resolveListenerTLS(l *listenerState, path string) {
-	if l.spec.Protocol != protocolHTTPS && l.spec.Protocol != protocolTLS {
+	if l.spec.Protocol != routespec.ProtocolHTTPS && l.spec.Protocol != routespec.ProtocolTLS {
 		return
 	}
 
-	spec := cmp.Or(l.spec.TLS, &listenerTLS{})
+	spec := cmp.Or(l.spec.TLS, &routespec.ListenerTLS{})
 	t.warnOfKeys(l.owner.object, path+".tls.options", spec.Options)
-	if spec.Mode == modePassthrough {
+	if spec.Mode == routespec.ModePassthrough {
 		if len(spec.CertificateRefs) > 0 {
 			t.warn(l.owner.object, path+".tls.certificateRefs", "is not honoured in mode Passthrough")
 		}
@@ -133,13 +134,13 @@ func (t *translator) resolveClientValidation(l *listenerState, path string) {
 		return
 	}
 
-	if l.spec.Protocol != protocolHTTPS {
+	if l.spec.Protocol != routespec.ProtocolHTTPS {
 		t.warn(l.owner.object, path, "asks for no client certificate: spec.tls.frontend is for protocol HTTPS only")
 		return
 	}
 
 	authorities, p := t.resolveAuthorities(g.object, validation.CACertificateRefs, "InvalidCACertificateKind")
-	l.tls.ClientCAs, l.tls.ClientOptional = authorities, validation.Mode == allowInsecureFallback
+	l.tls.ClientCAs, l.tls.ClientOptional = authorities, validation.Mode == routespec.AllowInsecureFallback
 
 	l.unresolved = cmp.Or(l.unresolved, p)
 	if len(authorities) == 0 {
@@ -168,7 +169,9 @@ func (t *translator) addListener(l *listenerState) {
 				Host: string(l.spec.Hostname), TLS: l.tls, PublicPort: uint16(l.spec.Port),
 			})
 		case isAddressUnusable(err):
-			g.addressProblem = cmp.Or(g.addressProblem, problemf("AddressNotUsable", "%v", err))
+			if g.addressProblem == nil {
+				g.addressProblem = problemf("AddressNotUsable", "%v", err)
+			}
 		default:
 			l.rejection = problemf("PortUnavailable", "%v", err)
 		}

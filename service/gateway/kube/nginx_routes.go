@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -226,7 +227,7 @@ func (a *annotationSet) readAppRoot() *gateway.Redirect {
 }
 
 // readUpstreamHost returns the Host header for a backend, or "" for the request's own.
-func (a *annotationSet) readUpstreamHost(s *ingressService) string {
+func (a *annotationSet) readUpstreamHost(s *routespec.IngressService) string {
 	if a.text("upstream-vhost") == "" || s == nil {
 		return ""
 	}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -224,7 +225,8 @@ func (a *annotationSet) backendOfURL(url, ruleHost string) (backend gateway.Back
 
 	host = strings.TrimSuffix(host, ".")
 	port, err := strconv.ParseUint(portText, 10, 16)
-	if err != nil || port == 0 || host == "" || host[0] == '*' || checkNotIP(host) == "" && checkHostname(host) != "" {
+	if err != nil || port == 0 || host == "" || host[0] == '*' ||
+		routespec.CheckNotIP(host) == "" && routespec.CheckHostname(host) != "" {
 		return backend, errors.New("must have a host and port that are the same for all requests")
 	}
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
@@ -117,7 +118,7 @@ func compareAge(a, b *object) int {
 }
 
 const (
-	gatewayGroup = "gateway.networking.k8s.io"
+	gatewayGroup = routespec.GatewayGroup
 
 	kindGatewayClass     = "GatewayClass"
 	kindGateway          = "Gateway"
@@ -141,29 +142,33 @@ const (
 type kindSchema struct {
 	apiVersions   []string
 	clusterScoped bool
-	decodeBody    func(data []byte, root field) (*metadata, any)
+	decodeBody    func(data []byte, root routespec.Field) (*metadata, any)
 }
 
-func gatewayVersions(versions ...string) []string {
-	for i, v := range versions {
-		versions[i] = gatewayGroup + "/" + v
-	}
-	return versions
+// specSchema returns the schema of one of routespec.Kinds, whose spec has the type S.
+func specSchema[S any, P specPointer[S]](kind string) kindSchema {
+	k := routespec.Kinds[kind]
+	return kindSchema{k.APIVersions, k.ClusterScoped, decodeSpec[S, P]}
+}
+
+type specPointer[S any] interface {
+	*S
+	routespec.Spec
 }
 
 var schemas = map[string]kindSchema{
-	kindGatewayClass:     {gatewayVersions("v1", "v1beta1"), true, decodeSpec[gatewayClassSpec]},
-	kindGateway:          {gatewayVersions("v1", "v1beta1"), false, decodeSpec[gatewaySpec]},
-	kindListenerSet:      {gatewayVersions("v1"), false, decodeSpec[listenerSetSpec]},
-	kindHTTPRoute:        {gatewayVersions("v1", "v1beta1"), false, decodeSpec[httpRouteSpec]},
-	kindGRPCRoute:        {gatewayVersions("v1"), false, decodeSpec[grpcRouteSpec]},
-	kindTLSRoute:         {gatewayVersions("v1", "v1alpha3", "v1alpha2"), false, decodeSpec[tlsRouteSpec]},
-	kindTCPRoute:         {gatewayVersions("v1", "v1alpha2"), false, decodeSpec[streamRouteSpec]},
-	kindUDPRoute:         {gatewayVersions("v1", "v1alpha2"), false, decodeSpec[streamRouteSpec]},
-	kindReferenceGrant:   {gatewayVersions("v1", "v1beta1"), false, decodeSpec[referenceGrantSpec]},
-	kindBackendTLSPolicy: {gatewayVersions("v1", "v1alpha3"), false, decodeSpec[backendTLSPolicySpec]},
-	kindIngressClass:     {[]string{"networking.k8s.io/v1"}, true, decodeSpec[ingressClassSpec]},
-	kindIngress:          {[]string{"networking.k8s.io/v1"}, false, decodeSpec[ingressSpec]},
+	kindGatewayClass:     specSchema[routespec.GatewayClass](kindGatewayClass),
+	kindGateway:          specSchema[routespec.Gateway](kindGateway),
+	kindListenerSet:      specSchema[routespec.ListenerSet](kindListenerSet),
+	kindHTTPRoute:        specSchema[routespec.HTTPRoute](kindHTTPRoute),
+	kindGRPCRoute:        specSchema[routespec.GRPCRoute](kindGRPCRoute),
+	kindTLSRoute:         specSchema[routespec.TLSRoute](kindTLSRoute),
+	kindTCPRoute:         specSchema[routespec.StreamRoute](kindTCPRoute),
+	kindUDPRoute:         specSchema[routespec.StreamRoute](kindUDPRoute),
+	kindReferenceGrant:   specSchema[routespec.ReferenceGrant](kindReferenceGrant),
+	kindBackendTLSPolicy: specSchema[routespec.BackendTLSPolicy](kindBackendTLSPolicy),
+	kindIngressClass:     specSchema[routespec.IngressClass](kindIngressClass),
+	kindIngress:          specSchema[routespec.Ingress](kindIngress),
 	kindSecret:           {[]string{"v1"}, false, decodeSecret},
 	kindConfigMap:        {[]string{"v1"}, false, decodeConfigMap},
 	kindNamespace:        {[]string{"v1"}, true, decodeNamespace},
@@ -203,13 +208,14 @@ func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 		return Object{}, errs.Err()
 	}
 
-	root := field{decoding: &decoding{faults: &errs.Faults, apiVersion: typ.APIVersion}}
-	requireOneOf(root.child("apiVersion"), typ.APIVersion, schema.apiVersions...)
+	root := routespec.NewRoot(typ.APIVersion, &errs.Faults, dataplane{})
+	routespec.RequireOneOf(root.Child("apiVersion"), typ.APIVersion, schema.apiVersions...)
 	meta, body := schema.decodeBody(data, root)
-	meta.validate(root.child("metadata"), schema.clusterScoped)
+	meta.validate(root.Child("metadata"), schema.clusterScoped)
 
 	o := &object{objectID: objectID{typ.Kind, meta.Namespace, meta.Name}, generation: meta.Generation, body: body}
-	o.key, o.labels, o.annotations = Key(o.kind, o.namespace, o.name), meta.Labels, meta.Annotations
+	o.key = Key(o.kind, o.namespace, o.name)
+	o.labels, o.annotations = meta.Labels, meta.Annotations
 	if meta.CreationTimestamp != nil {
 		o.created = *meta.CreationTimestamp
 	}
@@ -247,24 +253,24 @@ type metadata struct {
 	manifest.Meta
 }
 
-func (m *metadata) validate(f field, clusterScoped bool) {
-	f.child("name").check(manifest.DNSSubdomain(m.Name))
+func (m *metadata) validate(f routespec.Field, clusterScoped bool) {
+	f.Child("name").Check(manifest.DNSSubdomain(m.Name))
 	if m.Generation < 0 {
-		f.child("generation").refuse("must not be negative")
+		f.Child("generation").Refuse("must not be negative")
 	}
 
 	if clusterScoped {
 		m.Namespace = "" // as the API server does
 	} else {
 		m.Namespace = cmp.Or(m.Namespace, "default")
-		f.child("namespace").check(manifest.DNSLabel(m.Namespace))
+		f.Child("namespace").Check(manifest.DNSLabel(m.Namespace))
 	}
 
-	validateLabels(f.child("labels"), m.Labels)
+	routespec.ValidateLabels(f.Child("labels"), m.Labels)
 }
 
 // decodeSpec decodes a kind whose content is its spec.
-func decodeSpec[S any, P validator[S]](data []byte, root field) (*metadata, any) {
+func decodeSpec[S any, P specPointer[S]](data []byte, root routespec.Field) (*metadata, any) {
 	var document struct {
 		manifest.TypeMeta
 		Metadata metadata        `json:"metadata"`
@@ -272,13 +278,15 @@ func decodeSpec[S any, P validator[S]](data []byte, root field) (*metadata, any)
 		Status   manifest.Unread `json:"status"`
 	}
 
-	root.decodeStrictly(data, &document)
+	root.DecodeStrictly(data, &document)
 	if document.Spec == nil {
-		root.child("spec").refuse("is required")
-		root.markUndecoded("spec")
+		root.Child("spec").Refuse("is required")
+		root.MarkUndecoded("spec")
 		document.Spec = new(S)
 	}
 
-	P(document.Spec).validate(root.child("spec"))
+	root.Child("spec").Validate(P(document.Spec))
 	return &document.Metadata, document.Spec
 }
+
+func indexPath(path string, i int) string { return routespec.IndexPath(path, i) }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -87,7 +88,7 @@ const maxStatusEntries = 16
 func checkOptions(o Options) (Options, error) {
 	errs := validation.FieldErrors{Object: "kube.Options"}
 	o.ControllerName = cmp.Or(o.ControllerName, DefaultControllerName)
-	errs.Check("ControllerName", checkPrefixedName(o.ControllerName))
+	errs.Check("ControllerName", routespec.CheckPrefixedName(o.ControllerName))
 	if o.ClassName != "" {
 		errs.Check("ClassName", manifest.DNSSubdomain(o.ClassName))
 	}
@@ -98,7 +99,7 @@ func checkOptions(o Options) (Options, error) {
 	}
 
 	for i, address := range o.Advertise {
-		if checkNotIP(address) == "" && manifest.DNSSubdomain(address) != "" {
+		if routespec.CheckNotIP(address) == "" && manifest.DNSSubdomain(address) != "" {
 			errs.Addf(indexPath("Advertise", i), "is %q; must be an IP address or a host name", address)
 		}
 	}
@@ -122,7 +123,7 @@ func checkOptions(o Options) (Options, error) {
 	}
 
 	for i, host := range o.ExternalHosts {
-		if host != "*" && checkNotIP(host) == "" && checkHostname(host) != "" {
+		if host != "*" && routespec.CheckNotIP(host) == "" && routespec.CheckHostname(host) != "" {
 			errs.Addf(indexPath("ExternalHosts", i), `is %q; must be a host name, an IP address or "*"`, host)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -31,7 +32,7 @@ type policyKey struct {
 func (t *translator) indexPolicies() {
 	t.policyByTarget, t.servicePolicies = map[policyKey]*tlsPolicy{}, map[objectID][]*tlsPolicy{}
 	for _, o := range t.byKind[kindBackendTLSPolicy] {
-		spec := o.body.(*backendTLSPolicySpec)
+		spec := o.body.(*routespec.BackendTLSPolicy)
 		policy := &tlsPolicy{object: o, rejection: problemIfInvalid(o, "Invalid"), users: map[*gatewayState]int{}}
 		t.policies = append(t.policies, policy)
 		if o.err == nil {
@@ -45,7 +46,7 @@ func (t *translator) indexPolicies() {
 	}
 }
 
-func (t *translator) resolvePolicy(policy *tlsPolicy, spec *backendValidation) {
+func (t *translator) resolvePolicy(policy *tlsPolicy, spec *routespec.BackendValidation) {
 	policy.settings.ServerName = string(spec.Hostname)
 	for _, name := range spec.SubjectAltNames {
 		policy.settings.SubjectAltNames = append(policy.settings.SubjectAltNames,
@@ -59,9 +60,9 @@ func (t *translator) resolvePolicy(policy *tlsPolicy, spec *backendValidation) {
 		return
 	}
 
-	var refs []namespacedReference
+	var refs []routespec.NamespacedReference
 	for _, ref := range spec.CACertificateRefs {
-		refs = append(refs, namespacedReference{reference: ref})
+		refs = append(refs, routespec.NamespacedReference{Reference: ref})
 	}
 
 	policy.settings.RootCAs, policy.unresolved = t.resolveAuthorities(policy.object, refs, "InvalidKind")
@@ -70,11 +71,11 @@ func (t *translator) resolvePolicy(policy *tlsPolicy, spec *backendValidation) {
 	}
 }
 
-func (t *translator) attachPolicy(policy *tlsPolicy, index int, target *policyTarget) {
+func (t *translator) attachPolicy(policy *tlsPolicy, index int, target *routespec.PolicyTarget) {
 	// An invalid policy may lack group and kind, so all of its targets count as services.
-	if policy.err == nil && !target.refersTo("", kindService) {
+	if policy.err == nil && !target.RefersTo("", kindService) {
 		t.warn(policy.object, indexPath("spec.targetRefs", index), "is not honoured: %s is not a Service",
-			target.qualifiedKind())
+			target.QualifiedKind())
 		return
 	}
 

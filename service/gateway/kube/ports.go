@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"strconv"
 
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -26,8 +27,8 @@ type sharedPort struct {
 
 // protocolFamily is equal for protocols that can share a socket.
 func protocolFamily(protocol string) string {
-	if protocol == protocolHTTPS {
-		return protocolTLS
+	if protocol == routespec.ProtocolHTTPS {
+		return routespec.ProtocolTLS
 	}
 	return protocol
 }
@@ -39,7 +40,8 @@ func markIndistinctListeners(listeners []*listenerState) {
 		for _, other := range listeners {
 			a, b := l.spec, other.spec
 			switch {
-			case l == other || a.Port != b.Port || (a.Protocol == protocolUDP) != (b.Protocol == protocolUDP):
+			case l == other || a.Port != b.Port ||
+				(a.Protocol == routespec.ProtocolUDP) != (b.Protocol == routespec.ProtocolUDP):
 			case protocolFamily(a.Protocol) != protocolFamily(b.Protocol):
 				l.conflict = problemf("ProtocolConflict", "listener %s has protocol %s on the same port",
 					b.Name, b.Protocol)
@@ -51,7 +53,7 @@ func markIndistinctListeners(listeners []*listenerState) {
 	}
 }
 
-func (t *translator) listenPort(port portNumber) uint16 {
+func (t *translator) listenPort(port routespec.Port) uint16 {
 	if t.options.ListenPort == nil {
 		return uint16(port)
 	}
@@ -66,10 +68,10 @@ func joinAddress(address netip.Addr, port uint16) string {
 }
 
 func newPortKey(address netip.Addr, number uint16, family, listener string) portKey {
-	key := portKey{address: address, number: number, isUDP: family == protocolUDP}
+	key := portKey{address: address, number: number, isUDP: family == routespec.ProtocolUDP}
 	if number == 0 {
 		key.owner = family
-		if family == protocolTCP || family == protocolUDP {
+		if family == routespec.ProtocolTCP || family == routespec.ProtocolUDP {
 			key.owner = listener
 		}
 	}
@@ -113,7 +115,7 @@ func (t *translator) isTakenByOtherSocket(key portKey) bool {
 	return key.number != 0 && t.ports[other] != nil
 }
 
-func (t *translator) claimPort(key portKey, family string, host hostname) *sharedPort {
+func (t *translator) claimPort(key portKey, family string, host routespec.Hostname) *sharedPort {
 	port := t.ports[key]
 	if port == nil {
 		port = &sharedPort{family: family}
@@ -128,7 +130,7 @@ func (t *translator) claimPort(key portKey, family string, host hostname) *share
 }
 
 // claimIngressPort reserves the port of a listener that checkOptions has accepted, and returns its address.
-func (t *translator) claimIngressPort(l gateway.Listener, host hostname) netip.Addr {
+func (t *translator) claimIngressPort(l gateway.Listener, host routespec.Hostname) netip.Addr {
 	addressText, portText, err := net.SplitHostPort(l.Addr)
 	if err != nil {
 		return netip.Addr{} // it has no socket
@@ -137,9 +139,9 @@ func (t *translator) claimIngressPort(l gateway.Listener, host hostname) netip.A
 	address, _ := netip.ParseAddr(addressText)
 	number, _ := strconv.ParseUint(portText, 10, 16)
 
-	address, family := canonicalAddress(address), protocolHTTP
+	address, family := canonicalAddress(address), routespec.ProtocolHTTP
 	if l.TLS != nil {
-		family = protocolTLS
+		family = routespec.ProtocolTLS
 	}
 
 	port := t.claimPort(newPortKey(address, uint16(number), family, l.Name), family, host)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 )
 
 // grant lets the objects of a kind and namespace refer to an object, or to all of its kind and namespace if its name is
@@ -22,7 +23,7 @@ func (t *translator) indexGrants() {
 			continue
 		}
 
-		spec := o.body.(*referenceGrantSpec)
+		spec := o.body.(*routespec.ReferenceGrant)
 		for _, from := range spec.From {
 			for _, to := range spec.To {
 				if *from.Group == gatewayGroup && *to.Group == "" { // no other references are ever followed
@@ -46,7 +47,7 @@ func (t *translator) checkGrant(from *object, to objectID) *problem {
 }
 
 // admitsNamespace reports whether objects in a namespace may attach to owner.
-func (t *translator) admitsNamespace(filter *namespaceFilter, owner *object, namespace string) bool {
+func (t *translator) admitsNamespace(filter *routespec.NamespaceFilter, owner *object, namespace string) bool {
 	switch filter.From {
 	case "All":
 		return true
@@ -63,7 +64,7 @@ func (t *translator) admitsNamespace(filter *namespaceFilter, owner *object, nam
 	return false
 }
 
-func (t *translator) warnOfSelector(o *object, path string, filter *namespaceFilter) {
+func (t *translator) warnOfSelector(o *object, path string, filter *routespec.NamespaceFilter) {
 	if filter.From == "Selector" && filter.Selector == nil {
 		t.warn(o, path+".selector", "is missing, so no namespace is admitted")
 	} else if filter.From != "Selector" && filter.Selector != nil {
@@ -85,13 +86,13 @@ func (t *translator) findKeyPair(secret objectID) (tls.Certificate, error) {
 
 // resolveKeyPair follows a reference to a Secret. invalidReason is the reason for all problems but a missing grant.
 func (t *translator) resolveKeyPair(
-	from *object, ref *secretReference, invalidReason string,
+	from *object, ref *routespec.SecretReference, invalidReason string,
 ) (*tls.Certificate, *problem) {
-	if !ref.refersTo("", kindSecret) {
-		return nil, problemf(invalidReason, "%s %s is not a Secret", ref.qualifiedKind(), ref.Name)
+	if !ref.RefersTo("", kindSecret) {
+		return nil, problemf(invalidReason, "%s %s is not a Secret", ref.QualifiedKind(), ref.Name)
 	}
 
-	secret := ref.targetID(from.namespace)
+	secret := targetID(&ref.NamespacedReference, from.namespace)
 	if p := t.checkGrant(from, secret); p != nil {
 		return nil, p
 	}
@@ -107,7 +108,7 @@ func (t *translator) resolveKeyPair(
 // resolveAuthorities returns the valid ones among the bundles of authorities as PEM, and the first problem of the
 // others.
 func (t *translator) resolveAuthorities(
-	from *object, refs []namespacedReference, kindReason string,
+	from *object, refs []routespec.NamespacedReference, kindReason string,
 ) (all []byte, first *problem) {
 	for i := range refs {
 		bundle, p := t.resolveBundle(from, &refs[i], kindReason)
@@ -116,12 +117,14 @@ func (t *translator) resolveAuthorities(
 	return all, first
 }
 
-func (t *translator) resolveBundle(from *object, ref *namespacedReference, kindReason string) ([]byte, *problem) {
-	if !ref.refersTo("", kindConfigMap) && !ref.refersTo("", kindSecret) {
-		return nil, problemf(kindReason, "%s %s is neither a ConfigMap nor a Secret", ref.qualifiedKind(), ref.Name)
+func (t *translator) resolveBundle(
+	from *object, ref *routespec.NamespacedReference, kindReason string,
+) ([]byte, *problem) {
+	if !ref.RefersTo("", kindConfigMap) && !ref.RefersTo("", kindSecret) {
+		return nil, problemf(kindReason, "%s %s is neither a ConfigMap nor a Secret", ref.QualifiedKind(), ref.Name)
 	}
 
-	id := ref.targetID(from.namespace)
+	id := targetID(ref, from.namespace)
 	if p := t.checkGrant(from, id); p != nil {
 		return nil, p
 	}
@@ -137,4 +140,9 @@ func (t *translator) resolveBundle(from *object, ref *namespacedReference, kindR
 	}
 
 	return bundle, nil
+}
+
+// targetID returns the object that a reference means, if the reference is made in the given namespace.
+func targetID(r *routespec.NamespacedReference, namespace string) objectID {
+	return objectID{string(r.Kind), cmp.Or(string(r.Namespace), namespace), string(r.Name)}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -59,17 +60,17 @@ func (t *translator) noteShared(r *refusal) { t.needsAll = t.needsAll || !isHost
 // hostKey is a host pattern as far as it links the objects of a kind. HTTPRoutes and GRPCRoutes share theirs.
 type hostKey struct {
 	isIngress bool
-	host      hostname
+	host      routespec.Hostname
 }
 
 // hostKeysOf may name more hosts than an object uses, but never fewer.
 func (t *translator) hostKeysOf(o *object) (keys []hostKey) {
 	var hosts []string
-	if spec, isIngress := o.body.(*ingressSpec); isIngress {
+	if spec, isIngress := o.body.(*routespec.Ingress); isIngress {
 		const alias = "server-alias"
 		aliases := strings.TrimSpace(o.annotations[nginxPrefix+alias]) + "," +
 			strings.TrimSpace(t.options.DefaultAnnotations[alias])
-		hosts = append(spec.servedHosts(), splitList(aliases)...)
+		hosts = append(spec.ServedHosts(), splitList(aliases)...)
 		if spec.DefaultBackend != nil { // it may take all other hosts
 			hosts = append(hosts, "")
 		}
@@ -85,7 +86,7 @@ func (t *translator) hostKeysOf(o *object) (keys []hostKey) {
 		for host = strings.ToLower(host); o.kind == kindIngress && strings.HasPrefix(host, "www."); {
 			host = host[len("www."):] // for from-to-www-redirect
 		}
-		keys = append(keys, hostKey{o.kind == kindIngress, hostname(host)})
+		keys = append(keys, hostKey{o.kind == kindIngress, routespec.Hostname(host)})
 	}
 
 	return keys
@@ -302,7 +303,7 @@ func (t *translator) translateMembers(
 	for _, in := range ingresses {
 		if in.err == nil && len(in.spec.TLS) > 0 {
 			certificates = append(certificates, certificateUse{
-				in.objectID, in.created.UTC(), in.spec.TLS, in.spec.namedHosts(),
+				in.objectID, in.created.UTC(), in.spec.TLS, in.spec.NamedHosts(),
 			})
 		}
 		t.needsAll = t.needsAll || in.clients != nil || in.isPassthrough // its hosts may have listeners of their own

@@ -4,13 +4,15 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/routespec"
 )
 
 // routeState is a route of any kind while it is translated.
 type routeState struct {
 	*object
-	parents   *routeParents
-	hostnames []hostname
+	parents   *routespec.RouteParents
+	hostnames []routespec.Hostname
 	rules     int
 
 	listeners []*listenerState // that it is attached to
@@ -25,14 +27,14 @@ type routeState struct {
 func newRouteState(o *object) *routeState {
 	r := &routeState{object: o}
 	switch spec := o.body.(type) {
-	case *httpRouteSpec:
-		r.parents, r.hostnames, r.rules = &spec.routeParents, spec.Hostnames, len(spec.Rules)
-	case *grpcRouteSpec:
-		r.parents, r.hostnames, r.rules = &spec.routeParents, spec.Hostnames, len(spec.Rules)
-	case *tlsRouteSpec:
-		r.parents, r.hostnames, r.rules = &spec.routeParents, spec.Hostnames, len(spec.Rules)
-	case *streamRouteSpec:
-		r.parents, r.rules = &spec.routeParents, len(spec.Rules)
+	case *routespec.HTTPRoute:
+		r.parents, r.hostnames, r.rules = &spec.RouteParents, spec.Hostnames, len(spec.Rules)
+	case *routespec.GRPCRoute:
+		r.parents, r.hostnames, r.rules = &spec.RouteParents, spec.Hostnames, len(spec.Rules)
+	case *routespec.TLSRoute:
+		r.parents, r.hostnames, r.rules = &spec.RouteParents, spec.Hostnames, len(spec.Rules)
+	case *routespec.StreamRoute:
+		r.parents, r.rules = &spec.RouteParents, len(spec.Rules)
 	}
 
 	return r
@@ -75,7 +77,7 @@ func (t *translator) translateRoutes() {
 
 // attachment is what has become of one parentRef.
 type attachment struct {
-	ref       *parentReference
+	ref       *routespec.ParentReference
 	rejection *problem
 }
 
@@ -83,7 +85,7 @@ func (t *translator) attachToParents(r *routeState, defaults []*gatewayState) (a
 	refs := r.parentsWithDefaults(defaults)
 	for i := range refs {
 		ref := &refs[i]
-		id := ref.targetID(r.namespace)
+		id := targetID(&ref.NamespacedReference, r.namespace)
 		if t.parents[id] == nil {
 			t.noteRead(r.object, id)
 		}
@@ -108,20 +110,25 @@ func (t *translator) attachToParents(r *routeState, defaults []*gatewayState) (a
 // maxParents is the API server's limit for the parents in a status.
 const maxParents = 32
 
-func (r *routeState) parentsWithDefaults(defaults []*gatewayState) []parentReference {
+func (r *routeState) parentsWithDefaults(defaults []*gatewayState) []routespec.ParentReference {
 	refs := slices.Clip(r.parents.ParentRefs)
 	if r.parents.UseDefaultGateways != "All" {
 		return refs
 	}
 
 	for _, g := range defaults {
-		isNamed := slices.ContainsFunc(refs, func(ref parentReference) bool {
-			return ref.targetID(r.namespace) == g.objectID
+		isNamed := slices.ContainsFunc(refs, func(ref routespec.ParentReference) bool {
+			return targetID(&ref.NamespacedReference, r.namespace) == g.objectID
 		})
+
 		if !isNamed && len(refs) < maxParents {
-			var ref parentReference
-			ref.reference = reference{new(groupName(gatewayGroup)), kindGateway, objectName(g.name)}
-			ref.Namespace = namespaceName(g.namespace)
+			var ref routespec.ParentReference
+			ref.Reference = routespec.Reference{
+				Group: new(routespec.GroupName(gatewayGroup)),
+				Kind:  kindGateway,
+				Name:  routespec.ObjectName(g.name),
+			}
+			ref.Namespace = routespec.NamespaceName(g.namespace)
 			refs = append(refs, ref)
 		}
 	}
@@ -131,7 +138,7 @@ func (r *routeState) parentsWithDefaults(defaults []*gatewayState) []parentRefer
 
 // attachRoute attaches a route to the listeners of a parent that take it. If none does, the one that came closest gives
 // the reason.
-func (t *translator) attachRoute(r *routeState, ref *parentReference, p *parent) *problem {
+func (t *translator) attachRoute(r *routeState, ref *routespec.ParentReference, p *parent) *problem {
 	var isSelected, isAllowed, sharesHost, isAttached bool
 	for _, l := range p.listeners {
 		if ref.SectionName != "" && ref.SectionName != l.spec.Name || ref.Port != 0 && ref.Port != l.spec.Port {
@@ -180,7 +187,7 @@ func (t *translator) attachRoute(r *routeState, ref *parentReference, p *parent)
 }
 
 // claimHosts keeps HTTPRoutes and GRPCRoutes apart, whose rules the API forbids to merge.
-func (l *listenerState) claimHosts(kind string, hosts []hostname) bool {
+func (l *listenerState) claimHosts(kind string, hosts []routespec.Hostname) bool {
 	own, other := &l.httpHosts, &l.grpcHosts
 	if kind == kindGRPCRoute {
 		own, other = other, own

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 )
 
 // routeRemains is what an invalid route says of its requests, in whatever shape. The decoder drops a field with a wrong
@@ -14,19 +15,19 @@ import (
 type routeRemains struct {
 	faults faultCounts
 
-	hasLostPlace   bool       // there is a fault outside the rules, so its hosts or parents may be others
-	hosts          []hostname // that it may mean besides its hostnames
-	parentWords    []string   // names and namespaces, if its parentRefs may be damaged
-	rulePaths      [][]string // by rule
-	strayPaths     []string   // outside the list of rules
-	hasStrayFilter bool       // outside the list of rules
+	hasLostPlace   bool                 // there is a fault outside the rules, so its hosts or parents may be others
+	hosts          []routespec.Hostname // that it may mean besides its hostnames
+	parentWords    []string             // names and namespaces, if its parentRefs may be damaged
+	rulePaths      [][]string           // by rule
+	strayPaths     []string             // outside the list of rules
+	hasStrayFilter bool                 // outside the list of rules
 
 	ruleFilters  [][]string // by rule, those of guardingFilters that it names anywhere
 	strayFilters []string   // outside the list of rules
 }
 
 // guardingFilters are the types of filter that can keep a request, or a part of it, from a backend.
-var guardingFilters = []string{"ExtensionRef", "ExternalAuth", filterRedirect, filterRequestHeaders}
+var guardingFilters = []string{"ExtensionRef", "ExternalAuth", routespec.FilterRedirect, routespec.FilterRequestHeaders}
 
 // appendNamedFilters goes by a filter's type and by the field with its settings, since either may be the damaged one.
 func appendNamedFilters(types []string, keys, text string) []string {
@@ -41,15 +42,15 @@ func appendNamedFilters(types []string, keys, text string) []string {
 
 // readRemains also replaces the route's hostnames by those that it means. If there are none, it stands for any host.
 func readRemains(body any, data []byte, faults []manifest.Fault) (r routeRemains) {
-	hostnames := new([]hostname)
+	hostnames := new([]routespec.Hostname)
 	switch spec := body.(type) {
-	case *httpRouteSpec:
+	case *routespec.HTTPRoute:
 		hostnames = &spec.Hostnames
-	case *grpcRouteSpec:
+	case *routespec.GRPCRoute:
 		hostnames = &spec.Hostnames
-	case *tlsRouteSpec:
+	case *routespec.TLSRoute:
 		hostnames = &spec.Hostnames
-	case *streamRouteSpec:
+	case *routespec.StreamRoute:
 	default:
 		return r
 	}
@@ -98,7 +99,7 @@ func readRemains(body any, data []byte, faults []manifest.Fault) (r routeRemains
 		}
 	})
 
-	if _, hasNoHosts := body.(*streamRouteSpec); hasNoHosts {
+	if _, hasNoHosts := body.(*routespec.StreamRoute); hasNoHosts {
 		r.hosts = nil
 	}
 
@@ -132,7 +133,7 @@ func walkTexts(value any, keys string, visit func(keys, text string)) {
 func appendIfPath(paths []string, keys, text string) []string {
 	if strings.HasPrefix(strings.TrimPrefix(text, "^"), "/") &&
 		!containsOneOf(keys, "filter", "replace", "header", "query") &&
-		len(paths) < maxMatchesPerRoute {
+		len(paths) < routespec.MaxMatchesPerRoute {
 		return append(paths, text)
 	}
 	return paths
@@ -140,7 +141,7 @@ func appendIfPath(paths []string, keys, text string) []string {
 
 // recoverHostname reads a host that has capitals, a port or a final dot, or is part of a URL. It returns "" if there is
 // none.
-func recoverHostname(text string) hostname {
+func recoverHostname(text string) routespec.Hostname {
 	if _, rest, isURL := strings.Cut(text, "://"); isURL {
 		text = rest
 	}
@@ -149,11 +150,11 @@ func recoverHostname(text string) hostname {
 	}
 
 	text = strings.TrimSuffix(strings.ToLower(strings.TrimSpace(text)), ".")
-	if checkHostname(text) != "" {
+	if routespec.CheckHostname(text) != "" {
 		return ""
 	}
 
-	return hostname(text)
+	return routespec.Hostname(text)
 }
 
 func (r *routeRemains) pathsOf(rule int) []string {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -15,7 +16,7 @@ import (
 
 // unservedRule is what can be read of a rule.
 type unservedRule struct {
-	ruleActions
+	routespec.RuleActions
 	matches   []gateway.Match
 	isWidened bool // it matches more than was written, and so with less precedence
 }
@@ -32,19 +33,13 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 		return
 	}
 
-	annotations := t.readAnnotations(r.object)
-	annotations.refuseUndecoded()
-	isAnnotated := slices.ContainsFunc(annotations.refusals, func(why *refusal) bool {
-		if served == nil {
-			return true
-		}
-		value, had := served.annotations[why.annotation]
-		return !had || value != r.annotations[why.annotation]
-	})
+	isAnnotated := t.hasNewGuardingAnnotation(r, served)
 
-	suffix, servedRules := "/unserved", []unservedRule(nil)
+	suffix := "/unserved"
+	var servedRules []unservedRule
 	if served != nil {
-		suffix, servedRules = suffix+"-newer", newRouteState(served).readUnservedRules()
+		suffix += "-newer"
+		servedRules = newRouteState(served).readUnservedRules()
 	}
 
 	const reason = "is not served, and may restrict access"
@@ -77,7 +72,8 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 
 		t.addUnservedRoute(r, route, rule.isWidened)
 		if len(r.remains.hosts) > 0 { // in addition, since a wrong guess must not narrow the route
-			route.Name, route.Hosts = route.Name+"-hosts", toStrings(r.remains.hosts)
+			route.Name += "-hosts"
+			route.Hosts = toStrings(r.remains.hosts)
 			t.addUnservedRoute(r, route, rule.isWidened)
 		}
 
@@ -85,6 +81,21 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 			return // the first rule takes all traffic
 		}
 	}
+}
+
+// hasNewGuardingAnnotation reports whether a route has an annotation that may guard it, and that the last valid value
+// lacks. served is that value, or nil.
+func (t *translator) hasNewGuardingAnnotation(r *routeState, served *object) bool {
+	annotations := t.readAnnotations(r.object)
+	annotations.refuseUndecoded()
+
+	return slices.ContainsFunc(annotations.refusals, func(why *refusal) bool {
+		if served == nil {
+			return true
+		}
+		value, had := served.annotations[why.annotation]
+		return !had || value != r.annotations[why.annotation]
+	})
 }
 
 func (r *routeState) isHTTP() bool { return r.kind == kindHTTPRoute || r.kind == kindGRPCRoute }
@@ -121,20 +132,21 @@ func (t *translator) attachToNamedParents(r *routeState) {
 
 	slices.SortFunc(named, func(a, b objectID) int { return strings.Compare(a.String(), b.String()) })
 	for _, id := range named {
-		t.attachRoute(r, &parentReference{}, t.parents[id])
+		t.attachRoute(r, &routespec.ParentReference{}, t.parents[id])
 	}
 }
 
 // hasForeignGuard reports whether a rule would fail closed even if its route were served.
 func (t *translator) hasForeignGuard(r *routeState, rule *unservedRule) bool {
-	isForeign := func(f filterSpec) bool {
+	isForeign := func(f routespec.Filter) bool {
 		return !slices.Contains([]string{
-			filterRequestHeaders, filterResponseHeaders, filterMirror, filterRedirect, filterRewrite, filterCORS,
+			routespec.FilterRequestHeaders, routespec.FilterResponseHeaders, routespec.FilterMirror,
+			routespec.FilterRedirect, routespec.FilterRewrite, routespec.FilterCORS,
 		}, f.Type)
 	}
 
-	isGuarded := func(b filteredBackend) bool {
-		id := b.targetID(r.namespace)
+	isGuarded := func(b routespec.FilteredBackend) bool {
+		id := targetID(&b.NamespacedReference, r.namespace)
 		if s := t.serviceFor(r.object, id); s != nil {
 			for _, port := range s.Ports {
 				if t.checkServiceGuards(id, port.Name) != nil {
@@ -152,10 +164,11 @@ func (t *translator) hasForeignGuard(r *routeState, rule *unservedRule) bool {
 // mayHaveGuard counts every filter, since one that redirects or removes a header protects a backend too, and every
 // field of the rule that is unknown here.
 func (t *translator) mayHaveGuard(r *routeState, index int, rule *unservedRule) bool {
-	if len(rule.Filters) > 0 || slices.ContainsFunc(rule.BackendRefs, func(b filteredBackend) bool {
-		return len(b.Filters) > 0
-	}) ||
-		t.options.ExtendRoute != nil && r.isHTTP() || r.remains.hasStrayFilter {
+	hasFilters := func(b routespec.FilteredBackend) bool { return len(b.Filters) > 0 }
+	if len(rule.Filters) > 0 || slices.ContainsFunc(rule.BackendRefs, hasFilters) || r.remains.hasStrayFilter {
+		return true
+	}
+	if t.options.ExtendRoute != nil && r.isHTTP() {
 		return true
 	}
 
@@ -190,9 +203,8 @@ func (r *routeState) mayAddFilter(index int, rule *unservedRule, served []unserv
 	if same < 0 && rule.isWidened { // its matches do not tell which it is
 		same = index
 	}
-	if slices.ContainsFunc(named, func(typ string) bool {
-		return same < 0 || same >= len(served) || !served[same].hasFilter(typ)
-	}) {
+	isNew := func(typ string) bool { return same < 0 || same >= len(served) || !served[same].hasFilter(typ) }
+	if slices.ContainsFunc(named, isNew) {
 		return true
 	}
 
@@ -205,78 +217,34 @@ func (r *routeState) mayAddFilter(index int, rule *unservedRule, served []unserv
 }
 
 func (rule *unservedRule) hasFilter(typ string) bool {
-	isOfType := func(f filterSpec) bool { return f.Type == typ }
+	isOfType := func(f routespec.Filter) bool { return f.Type == typ }
 	return slices.ContainsFunc(rule.Filters, isOfType) ||
-		slices.ContainsFunc(rule.BackendRefs, func(b filteredBackend) bool {
+		slices.ContainsFunc(rule.BackendRefs, func(b routespec.FilteredBackend) bool {
 			return slices.ContainsFunc(b.Filters, isOfType)
 		})
 }
 
 func (r *routeState) readUnservedRules() (rules []unservedRule) {
-	var streams []streamRule
+	var streams []routespec.StreamRule
 	switch spec := r.body.(type) {
-	case *httpRouteSpec:
+	case *routespec.HTTPRoute:
 		for i, written := range spec.Rules {
-			rule := unservedRule{ruleActions: written.ruleActions}
-			for j, m := range written.Matches {
-				at := r.remains.matchAt(i, j)
-				match := gateway.Match{
-					Headers: rule.readValues(m.Headers, at.child("headers"), true),
-					Query:   rule.readValues(m.QueryParams, at.child("queryParams"), false),
-				}
-				rule.isWidened = rule.isWidened || at.hasFault()
-				if at.hasFault("headers", "queryParams", "method") ||
-					m.Path.Value == "/" && r.remains.mayHideMatches(i) {
-					m.Path = m.Path.blurred()
-				}
-
-				match.Method = strings.ToUpper(string(m.Method))
-				if match.Method != "" && !slices.Contains(httpMethods, match.Method) {
-					match.Method, rule.isWidened = "", true
-				}
-
-				rule.addMatch(match, m.Path)
-			}
-
-			rule.addStrayPaths(r.remains.pathsOf(i), written.Matches)
-			rules = append(rules, rule)
+			rules = append(rules, r.readUnservedHTTPRule(i, written))
 		}
-	case *grpcRouteSpec:
+	case *routespec.GRPCRoute:
 		for i, written := range spec.Rules {
-			rule := unservedRule{ruleActions: written.ruleActions}
-			for j, m := range written.Matches {
-				match, at := m.path, r.remains.matchAt(i, j)
-				rule.isWidened = rule.isWidened || at.hasFault()
-				if at.hasFault("headers") || m.Method == nil && r.remains.mayHideMatches(i) ||
-					m.Method != nil && (match.Path+match.Prefix+match.Regexp == "" || checkServableMatch(match) != "") {
-					match, rule.isWidened = gateway.Match{Regexp: ".*"}, true
-					m := m.Method
-					if m != nil && m.Service != "" && m.Type == matchExact &&
-						grpcServicePattern.MatchString(m.Service) {
-						match = gateway.Match{Prefix: "/" + strings.TrimPrefix(m.Service, ".")}
-					}
-				}
-
-				match.Headers = rule.readValues(m.Headers, at.child("headers"), true)
-				rule.matches = append(rule.matches, match)
-			}
-
-			if len(written.Matches) == 0 && r.remains.mayHideMatches(i) {
-				rule.matches, rule.isWidened = []gateway.Match{{Regexp: ".*"}}, true
-			}
-
-			rules = append(rules, rule)
+			rules = append(rules, r.readUnservedGRPCRule(i, written))
 		}
-	case *tlsRouteSpec:
+	case *routespec.TLSRoute:
 		streams = spec.Rules
-	case *streamRouteSpec:
+	case *routespec.StreamRoute:
 		streams = spec.Rules
 	}
 
 	for _, stream := range streams {
-		rule := unservedRule{ruleActions: ruleActions{Name: stream.Name}}
+		rule := unservedRule{RuleActions: routespec.RuleActions{Name: stream.Name}}
 		for _, ref := range stream.BackendRefs {
-			rule.BackendRefs = append(rule.BackendRefs, filteredBackend{backendReference: ref})
+			rule.BackendRefs = append(rule.BackendRefs, routespec.FilteredBackend{BackendReference: ref})
 		}
 		rules = append(rules, rule)
 	}
@@ -290,35 +258,99 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 	return rules
 }
 
-// blurred returns the path without a type, so that it stands for all paths with its literal beginning.
-func (m pathMatch) blurred() pathMatch {
-	if m.Type == matchRegexp && m.Value != "/" {
+func (r *routeState) readUnservedHTTPRule(index int, written routespec.HTTPRule) unservedRule {
+	rule := unservedRule{RuleActions: written.RuleActions}
+	for j, m := range written.Matches {
+		at := r.remains.matchAt(index, j)
+		match := gateway.Match{
+			Headers: rule.readValues(m.Headers, at.child("headers"), true),
+			Query:   rule.readValues(m.QueryParams, at.child("queryParams"), false),
+		}
+		rule.isWidened = rule.isWidened || at.hasFault()
+
+		mayBeDefault := m.Path.Value == "/" && r.remains.mayHideMatches(index)
+		if mayBeDefault || at.hasFault("headers", "queryParams", "method") {
+			m.Path = blurPath(m.Path)
+		}
+
+		match.Method = strings.ToUpper(string(m.Method))
+		if match.Method != "" && !slices.Contains(routespec.HTTPMethods, match.Method) {
+			match.Method = ""
+			rule.isWidened = true
+		}
+
+		rule.addMatch(match, m.Path)
+	}
+
+	rule.addStrayPaths(r.remains.pathsOf(index), written.Matches)
+	return rule
+}
+
+func (r *routeState) readUnservedGRPCRule(index int, written routespec.GRPCRule) unservedRule {
+	rule := unservedRule{RuleActions: written.RuleActions}
+	for j, m := range written.Matches {
+		at := r.remains.matchAt(index, j)
+		rule.isWidened = rule.isWidened || at.hasFault()
+
+		match := toMatch(m.Path)
+		mayBeLost := m.Method == nil && r.remains.mayHideMatches(index)
+		isUnusable := m.Method != nil && (m.Path == routespec.PathCondition{} || checkServableMatch(match) != "")
+		if at.hasFault("headers") || mayBeLost || isUnusable {
+			match = widenMethod(m.Method)
+			rule.isWidened = true
+		}
+
+		match.Headers = rule.readValues(m.Headers, at.child("headers"), true)
+		rule.matches = append(rule.matches, match)
+	}
+
+	if len(written.Matches) == 0 && r.remains.mayHideMatches(index) {
+		rule.matches = []gateway.Match{{Regexp: ".*"}}
+		rule.isWidened = true
+	}
+
+	return rule
+}
+
+// widenMethod matches all methods of the gRPC service that m names, or every call if the name cannot be used.
+func widenMethod(m *routespec.MethodMatch) gateway.Match {
+	if m != nil && m.Service != "" && m.Type == routespec.MatchExact && routespec.IsGRPCService(m.Service) {
+		return gateway.Match{Prefix: "/" + strings.TrimPrefix(m.Service, ".")}
+	}
+	return gateway.Match{Regexp: ".*"}
+}
+
+// blurPath returns the path without a type, so that it stands for all paths with its literal beginning.
+func blurPath(m routespec.PathMatch) routespec.PathMatch {
+	if m.Type == routespec.MatchRegexp && m.Value != "/" {
 		return m
 	}
-	return pathMatch{Value: m.Value}
+	return routespec.PathMatch{Value: m.Value}
 }
 
 // addStrayPaths adds the paths that were written but not decoded. Without them, an open "/api" would take a lost
 // "/api/admin".
-func (rule *unservedRule) addStrayPaths(paths []string, decoded []httpMatch) {
+func (rule *unservedRule) addStrayPaths(paths []string, decoded []routespec.HTTPMatch) {
 	for _, path := range paths {
-		if !slices.ContainsFunc(decoded, func(m httpMatch) bool { return string(m.Path.Value) == path }) {
-			rule.addMatch(gateway.Match{}, pathMatch{Value: nonEmpty(strings.TrimPrefix(path, "^"))})
+		if !slices.ContainsFunc(decoded, func(m routespec.HTTPMatch) bool { return string(m.Path.Value) == path }) {
+			rule.addMatch(gateway.Match{}, routespec.PathMatch{
+				Value: routespec.NonEmpty(strings.TrimPrefix(path, "^")),
+			})
 		}
 	}
 }
 
 // addMatch takes a path that cannot be used for all paths with its literal beginning.
-func (rule *unservedRule) addMatch(match gateway.Match, path pathMatch) {
+func (rule *unservedRule) addMatch(match gateway.Match, path routespec.PathMatch) {
 	switch value := string(path.Value); {
-	case path.Type == matchRegexp && checkRegexp(value) == "":
+	case path.Type == routespec.MatchRegexp && checkRegexp(value) == "":
 		match.Regexp = value
-	case path.Type == matchExact && checkPath(value) == "":
+	case path.Type == routespec.MatchExact && checkPath(value) == "":
 		match.Path = value
-	case path.Type == matchPrefix && checkPath(value) == "":
+	case path.Type == routespec.MatchPrefix && checkPath(value) == "":
 		match.Prefix = value
 	default:
-		if path.Type != matchRegexp {
+		if path.Type != routespec.MatchRegexp {
 			value = "/" + strings.TrimLeft(value, "/")
 		}
 		match.Start, rule.isWidened = literalStart(strings.TrimPrefix(value, "^")), true
@@ -331,12 +363,13 @@ func (rule *unservedRule) addMatch(match gateway.Match, path pathMatch) {
 }
 
 // readValues lets any value do for one that cannot be used, and leaves out a condition whose name cannot.
-func (rule *unservedRule) readValues(written []valueMatch, at place, areHeaders bool) (matches []gateway.ValueMatch) {
+func (rule *unservedRule) readValues(
+	written []routespec.ValueMatch, at place, areHeaders bool,
+) (matches []gateway.ValueMatch) {
 	for i, m := range written {
-		match := m.toValueMatch()
-		if areHeaders && slices.ContainsFunc(matches, func(m gateway.ValueMatch) bool {
-			return strings.EqualFold(m.Name, match.Name)
-		}) {
+		match := toValueMatch(m)
+		hasSameName := func(other gateway.ValueMatch) bool { return strings.EqualFold(other.Name, match.Name) }
+		if areHeaders && slices.ContainsFunc(matches, hasSameName) {
 			continue
 		}
 

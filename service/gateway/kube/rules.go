@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -90,7 +91,7 @@ type listenerGroup struct {
 // groupListenersByTLS also tells the route's policies which Gateways use them.
 func (r *routeState) groupListenersByTLS(sign int) (groups []listenerGroup) {
 	for _, l := range r.listeners {
-		g, isPassthrough := l.owner.gateway, l.spec.Protocol == protocolTLS && l.tls == nil
+		g, isPassthrough := l.owner.gateway, l.spec.Protocol == routespec.ProtocolTLS && l.tls == nil
 		if !isPassthrough {
 			for _, policy := range r.policies {
 				policy.users[g] += sign
@@ -129,7 +130,7 @@ type ruleBuilder struct {
 }
 
 type builtRule struct {
-	name  sectionName
+	name  routespec.SectionName
 	route gateway.Route
 }
 
@@ -138,20 +139,20 @@ func (t *translator) buildRules(
 ) (routes []builtRule, streams []gateway.StreamRoute) {
 	b := ruleBuilder{translator: t, route: r, gateway: g, protocol: clusterparts.TCP}
 	switch spec := r.body.(type) {
-	case *httpRouteSpec:
+	case *routespec.HTTPRoute:
 		b.isHTTP, b.usesTLS = true, true
 		for i := range spec.Rules {
 			routes = append(routes, builtRule{spec.Rules[i].Name, b.buildHTTPRule(i, &spec.Rules[i])})
 		}
-	case *grpcRouteSpec:
+	case *routespec.GRPCRoute:
 		b.isHTTP, b.usesTLS = true, true
 		for i := range spec.Rules {
 			routes = append(routes, builtRule{spec.Rules[i].Name, b.buildGRPCRule(i, &spec.Rules[i])})
 		}
-	case *tlsRouteSpec:
+	case *routespec.TLSRoute:
 		b.usesTLS = terminatesTLS
 		streams = append(streams, b.buildStream(spec.Rules))
-	case *streamRouteSpec:
+	case *routespec.StreamRoute:
 		if r.kind == kindUDPRoute {
 			b.protocol = clusterparts.UDP
 		}
@@ -162,14 +163,14 @@ func (t *translator) buildRules(
 }
 
 // routeName puts an index in brackets, because a rule's name may be a number too.
-func (b *ruleBuilder) routeName(index int, name sectionName) string {
+func (b *ruleBuilder) routeName(index int, name routespec.SectionName) string {
 	if name == "" {
 		return indexPath(b.route.key+"/", index)
 	}
 	return b.route.key + "/" + string(name)
 }
 
-func (b *ruleBuilder) buildStream(rules []streamRule) gateway.StreamRoute {
+func (b *ruleBuilder) buildStream(rules []routespec.StreamRule) gateway.StreamRoute {
 	stream := gateway.StreamRoute{Name: b.routeName(0, rules[0].Name), Hosts: toStrings(b.route.hostnames)}
 	for i := range rules[0].BackendRefs {
 		if backend := b.buildWeightedBackend(&rules[0].BackendRefs[i]); backend.Weight > 0 {
@@ -178,28 +179,30 @@ func (b *ruleBuilder) buildStream(rules []streamRule) gateway.StreamRoute {
 	}
 
 	for i := 1; i < len(rules); i++ {
-		b.warn(b.route.object, indexPath("spec.rules", i), "is not honoured: the first rule takes all traffic")
+		b.warn(b.route.object, indexPath("spec.rules", i),
+			"is not honoured: the first rule takes all traffic")
 	}
 
 	return stream
 }
 
-func (b *ruleBuilder) buildHTTPRule(index int, rule *httpRule) gateway.Route {
+func (b *ruleBuilder) buildHTTPRule(index int, rule *routespec.HTTPRule) gateway.Route {
 	route := gateway.Route{Matches: make([]gateway.Match, len(rule.Matches))}
 	for i, m := range rule.Matches {
 		match := &route.Matches[i]
 		*match = gateway.Match{Method: string(m.Method), Headers: b.buildHeaderMatches(index, i, m.Headers)}
 		for _, parameter := range m.QueryParams {
-			match.Query = append(match.Query, parameter.toValueMatch())
+			match.Query = append(match.Query, toValueMatch(parameter))
 		}
 
 		switch m.Path.Type {
-		case matchExact:
+		case routespec.MatchExact:
 			match.Path = string(m.Path.Value)
-		case matchPrefix:
+		case routespec.MatchPrefix:
 			match.Prefix = string(m.Path.Value)
 			if strings.HasSuffix(match.Prefix, "*") {
-				b.warn(b.route.object, indexPath(indexPath("spec.rules", index)+".matches", i)+".path",
+				b.warn(b.route.object, indexPath(indexPath("spec.rules", index)+".matches", i)+
+					".path",
 					"is taken as a prefix, not as a pattern")
 			}
 		default:
@@ -208,25 +211,25 @@ func (b *ruleBuilder) buildHTTPRule(index int, rule *httpRule) gateway.Route {
 	}
 
 	if timeouts := rule.Timeouts; timeouts != nil {
-		route.Timeouts = gateway.Timeouts{Request: timeouts.Request.orZero(), Backend: timeouts.BackendRequest.orZero()}
+		route.Timeouts = gateway.Timeouts{Request: timeouts.Request.OrZero(), Backend: timeouts.BackendRequest.OrZero()}
 		// A backend may be silent for as long as the manifest gives it, even if the gateway's default is shorter.
 		route.Timeouts.Idle = silenceAllowedBy(timeouts)
 	}
 
 	if retry := rule.Retry; retry != nil {
-		route.Retry = &gateway.Retry{Attempts: int(*retry.Attempts), Backoff: retry.Backoff.orZero()}
+		route.Retry = &gateway.Retry{Attempts: int(*retry.Attempts), Backoff: retry.Backoff.OrZero()}
 		for _, code := range retry.Codes {
 			route.Retry.Statuses = append(route.Retry.Statuses, int(code))
 		}
 	}
 
-	return b.applyActions(route, index, &rule.ruleActions)
+	return b.applyActions(route, index, &rule.RuleActions)
 }
 
 // silenceAllowedBy returns 0, for the gateway's default, unless a timeout is longer than a minute or is turned off by
 // 0s.
-func silenceAllowedBy(timeouts *timeoutsSpec) time.Duration {
-	switch longest := cmp.Or(timeouts.BackendRequest.orZero(), timeouts.Request.orZero()); {
+func silenceAllowedBy(timeouts *routespec.Timeouts) time.Duration {
+	switch longest := cmp.Or(timeouts.BackendRequest.OrZero(), timeouts.Request.OrZero()); {
 	case longest > time.Minute:
 		return longest
 	case longest == 0 && cmp.Or(timeouts.BackendRequest, timeouts.Request) != nil:
@@ -235,39 +238,35 @@ func silenceAllowedBy(timeouts *timeoutsSpec) time.Duration {
 	return 0
 }
 
-func (d *duration) orZero() time.Duration {
-	if d == nil {
-		return 0
-	}
-	return time.Duration(*d)
-}
-
-func (b *ruleBuilder) buildGRPCRule(index int, rule *grpcRule) gateway.Route {
+func (b *ruleBuilder) buildGRPCRule(index int, rule *routespec.GRPCRule) gateway.Route {
 	var route gateway.Route
 	for i, m := range rule.Matches {
-		match := m.path
+		match := toMatch(m.Path)
 		match.Headers = b.buildHeaderMatches(index, i, m.Headers)
 		route.Matches = append(route.Matches, match)
 	}
-	return b.applyActions(route, index, &rule.ruleActions)
+	return b.applyActions(route, index, &rule.RuleActions)
 }
 
-func (m valueMatch) toValueMatch() gateway.ValueMatch {
-	if m.Type == matchRegexp {
+func toValueMatch(m routespec.ValueMatch) gateway.ValueMatch {
+	if m.Type == routespec.MatchRegexp {
 		return gateway.ValueMatch{Name: string(m.Name), Regexp: string(m.Value)}
 	}
 	return gateway.ValueMatch{Name: string(m.Name), Value: string(m.Value)}
 }
 
-func (b *ruleBuilder) buildHeaderMatches(rule, match int, headers []valueMatch) (matches []gateway.ValueMatch) {
+func (b *ruleBuilder) buildHeaderMatches(
+	rule, match int, headers []routespec.ValueMatch,
+) (matches []gateway.ValueMatch) {
 	for i, h := range headers {
 		if slices.ContainsFunc(matches, func(m gateway.ValueMatch) bool {
 			return strings.EqualFold(m.Name, string(h.Name))
 		}) {
-			path := indexPath(indexPath(indexPath("spec.rules", rule)+".matches", match)+".headers", i)
+			path := indexPath(indexPath(indexPath("spec.rules", rule)+".matches", match)+
+				".headers", i)
 			b.warn(b.route.object, path, "is not honoured: only the first match of a header counts")
 		} else {
-			matches = append(matches, h.toValueMatch())
+			matches = append(matches, toValueMatch(h))
 		}
 	}
 
@@ -275,14 +274,14 @@ func (b *ruleBuilder) buildHeaderMatches(rule, match int, headers []valueMatch) 
 }
 
 // applyActions completes a route that has its matches.
-func (b *ruleBuilder) applyActions(route gateway.Route, index int, rule *ruleActions) gateway.Route {
+func (b *ruleBuilder) applyActions(route gateway.Route, index int, rule *routespec.RuleActions) gateway.Route {
 	route.Name, route.Hosts = b.routeName(index, rule.Name), toStrings(b.route.hostnames)
 	path := indexPath("spec.rules", index)
 	unsupported := b.applyRuleFilters(&route, path, rule.Filters)
 
 	for i := range rule.BackendRefs {
 		ref := &rule.BackendRefs[i]
-		backend := b.buildWeightedBackend(&ref.backendReference)
+		backend := b.buildWeightedBackend(&ref.BackendReference)
 		if len(ref.Filters) > 0 {
 			b.applyBackendFilters(&backend, indexPath(path+".backendRefs", i), ref.Filters)
 		}
@@ -306,7 +305,9 @@ func (b *ruleBuilder) applyActions(route gateway.Route, index int, rule *ruleAct
 	return route
 }
 
-func (b *ruleBuilder) buildStickyCookie(routeName, path string, spec *sessionPersistence) *gateway.StickyCookie {
+func (b *ruleBuilder) buildStickyCookie(
+	routeName, path string, spec *routespec.SessionPersistence,
+) *gateway.StickyCookie {
 	if spec.Type != "Cookie" {
 		b.warn(b.route.object, path, "is not honoured: only type Cookie is supported")
 		return nil
@@ -314,10 +315,10 @@ func (b *ruleBuilder) buildStickyCookie(routeName, path string, spec *sessionPer
 
 	// Each rule has a session of its own, and all cookies have the path "/".
 	hash := sha256.Sum256([]byte(routeName))
-	lifetime := spec.AbsoluteTimeout.orZero()
+	lifetime := spec.AbsoluteTimeout.OrZero()
 	return &gateway.StickyCookie{
 		Name:       cmp.Or(spec.SessionName, "session-"+hex.EncodeToString(hash[:6])),
 		Lifetime:   lifetime,
-		Persistent: spec.isPermanent(),
+		Persistent: spec.IsPermanent(),
 	}
 }

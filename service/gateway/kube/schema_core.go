@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 )
 
 // keyMaterial is the body of a Secret or ConfigMap. It is parsed once, when it is first referred to, so that a change
@@ -63,13 +64,13 @@ func parseAuthorities(bundle []byte) (authorities []byte, err error) {
 }
 
 // mergeData decodes the values of encoded, and lets those of plain replace them. Its faults never quote a value.
-func mergeData(f field, encoded, plain map[string]string) map[string][]byte {
+func mergeData(f routespec.Field, encoded, plain map[string]string) map[string][]byte {
 	data := map[string][]byte{}
 	for _, key := range slices.Sorted(maps.Keys(encoded)) {
 		var err error
 		data[key], err = base64.StdEncoding.DecodeString(encoded[key])
 		if err != nil {
-			f.child(key).refuse("must be base64")
+			f.Child(key).Refuse("must be base64")
 		}
 	}
 
@@ -80,7 +81,7 @@ func mergeData(f field, encoded, plain map[string]string) map[string][]byte {
 	return data
 }
 
-func decodeSecret(data []byte, root field) (*metadata, any) {
+func decodeSecret(data []byte, root routespec.Field) (*metadata, any) {
 	var secret struct {
 		manifest.TypeMeta
 		Metadata   metadata          `json:"metadata"`
@@ -90,17 +91,17 @@ func decodeSecret(data []byte, root field) (*metadata, any) {
 		StringData map[string]string `json:"stringData"`
 	}
 
-	root.decodeStrictly(data, &secret)
-	merged := mergeData(root.child("data"), secret.Data, secret.StringData)
+	root.DecodeStrictly(data, &secret)
+	merged := mergeData(root.Child("data"), secret.Data, secret.StringData)
 	for _, key := range []string{"tls.crt", "tls.key"} {
 		_, present := merged[key]
-		root.child("data").require(key, present || secret.Type != "kubernetes.io/tls")
+		root.Child("data").Require(key, present || secret.Type != "kubernetes.io/tls")
 	}
 
 	return &secret.Metadata, newKeyMaterial(merged)
 }
 
-func decodeConfigMap(data []byte, root field) (*metadata, any) {
+func decodeConfigMap(data []byte, root routespec.Field) (*metadata, any) {
 	var configMap struct {
 		manifest.TypeMeta
 		Metadata   metadata          `json:"metadata"`
@@ -109,13 +110,13 @@ func decodeConfigMap(data []byte, root field) (*metadata, any) {
 		BinaryData map[string]string `json:"binaryData"`
 	}
 
-	root.decodeStrictly(data, &configMap)
+	root.DecodeStrictly(data, &configMap)
 	return &configMap.Metadata,
-		newKeyMaterial(mergeData(root.child("binaryData"), configMap.BinaryData, configMap.Data))
+		newKeyMaterial(mergeData(root.Child("binaryData"), configMap.BinaryData, configMap.Data))
 }
 
 // decodeNamespace returns the namespace's labels as its body.
-func decodeNamespace(data []byte, root field) (*metadata, any) {
+func decodeNamespace(data []byte, root routespec.Field) (*metadata, any) {
 	var namespace struct {
 		manifest.TypeMeta
 		Metadata metadata `json:"metadata"`
@@ -125,9 +126,9 @@ func decodeNamespace(data []byte, root field) (*metadata, any) {
 		Status manifest.Unread `json:"status"`
 	}
 
-	root.decodeStrictly(data, &namespace)
+	root.DecodeStrictly(data, &namespace)
 	if name := namespace.Metadata.Name; manifest.DNSSubdomain(name) == "" { // metadata.validate reports the rest
-		root.child("metadata.name").check(manifest.DNSLabel(name))
+		root.Child("metadata.name").Check(manifest.DNSLabel(name))
 	}
 
 	labels := clusterparts.Labels{}
