@@ -3,7 +3,7 @@ package workload
 import "slices"
 
 // Volume is a directory that the containers of a pod can mount. Set at most one of Claim, HostPath, Files and Other.
-// With none it begins empty, and lasts while the pod is on its node (emptyDir).
+// With none it begins empty, and lasts until the pod finishes or leaves its node (emptyDir).
 type Volume struct {
 	Name string `json:"name"` // a DNS label, unique in the pod; required
 

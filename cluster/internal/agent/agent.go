@@ -205,7 +205,7 @@ func (a *Agent) reconsiderPod(key string) {
 		a.reconcilers[key] = rc
 		delete(a.records, key)
 		a.wg.Add(1)
-		go rc.work()
+		go rc.begin()
 	}
 	a.mu.Unlock()
 

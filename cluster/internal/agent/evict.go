@@ -108,6 +108,12 @@ func (a *Agent) removeFiles(key, dir string) {
 	}
 }
 
+// removeVolumes frees the pod's own volumes, such as an emptyDir. The pod must have stopped for good, and its steps be
+// undone. Claims and paths of the machine lie elsewhere.
+func (rc *reconciler) removeVolumes() {
+	rc.agent.removeFiles(rc.key, rc.agent.cfg.Dirs.Volumes(rc.key))
+}
+
 func (rc *reconciler) isEvicted(p *workload.Pod) bool {
 	e := rc.eviction.Load()
 	return e != nil && e.placement == p.Status.Placement
@@ -128,6 +134,7 @@ func (rc *reconciler) obeyEviction(p *workload.Pod) {
 		return
 	}
 
+	rc.removeVolumes()
 	rc.agent.removeFiles(rc.key, rc.agent.cfg.Dirs.Work(rc.key))
 	e.markFreed()
 	if p.Restart != workload.Never || rc.record == nil {

@@ -184,6 +184,17 @@ func (rc *reconciler) hasWork() bool {
 		p.Status.Stop == workload.Delete && p.Origin.Kind != workload.Job
 }
 
+// begin is work for a new reconciler. A pod that has finished under an earlier version of the program still has its
+// volumes.
+func (rc *reconciler) begin() {
+	row, here := rc.agent.pods.Get(rc.key)
+	if here && row.Value.Finished() && rc.record != nil && rc.record.Finished() {
+		rc.removeVolumes()
+	}
+
+	rc.work()
+}
+
 func (rc *reconciler) work() {
 	for !rc.agent.retireReconciler(rc) {
 		row, here := rc.agent.pods.Get(rc.key)
@@ -397,12 +408,15 @@ func (rc *reconciler) stopLeftover(p *workload.Pod) {
 	<-stopped
 }
 
-// finishPlacement reports a pod that will not run again. Its directory, with the log, stays until its row goes.
+// finishPlacement reports a pod that will not run again, and frees its volumes. Its directory, with the log, stays until
+// its row goes.
 func (rc *reconciler) finishPlacement(p *workload.Pod) {
 	if !p.Finished() {
 		if !rc.undo(p, whenStopped) {
 			return
 		}
+
+		rc.removeVolumes()
 
 		end := rc.record.Status
 		rc.changeStatus(func(s *workload.PodStatus) {

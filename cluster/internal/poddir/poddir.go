@@ -42,6 +42,9 @@ func (r Root) Of(key string) string { return filepath.Join(string(r), Name(key))
 // Work returns the part of it that is the pod's to write in.
 func (r Root) Work(key string) string { return filepath.Join(r.Of(key), "work") }
 
+// Volumes returns the part of it that has the pod's own volumes, such as an emptyDir.
+func (r Root) Volumes(key string) string { return filepath.Join(r.Of(key), "pod.volumes") }
+
 // Record makes a pod's directories if they are missing, and writes its record.
 func (r Root) Record(p *workload.Pod) error {
 	data, err := json.Marshal(record{recordVersion, *p})

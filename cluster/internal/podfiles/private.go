@@ -31,7 +31,7 @@ func (f *Files) secretDir(p *workload.Pod) string {
 // privateDir returns a directory that the machine's other users cannot reach. A process may have any user, and must
 // reach it. So its name is random, in a directory that only the node can list.
 func (f *Files) privateDir(p *workload.Pod, secret bool) (string, error) {
-	outer, mode := filepath.Join(f.cfg.Dirs.Of(p.Key()), "pod.volumes"), fs.FileMode(0o711)
+	outer, mode := f.cfg.Dirs.Volumes(p.Key()), fs.FileMode(0o711)
 	if secret {
 		outer = f.secretDir(p)
 	}
