@@ -230,6 +230,7 @@ func (w *wiring) wireTables() error {
 		Node:      w.name,
 		Mode:      w.cfg.PodNetwork.Mode,
 		Routes:    w.network,
+		Resolvers: w.network.GuardedResolvers(),
 		Endpoints: w.Endpoints,
 		Dialer:    w.Dialer,
 		Zone:      w.Zone,

@@ -1,6 +1,7 @@
 package kerneltest
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -186,4 +187,37 @@ func TestOnlyKnownAddressesPass(t *testing.T) {
 		s.expectAnswer(s.host("n1"), server.echoAddr(i), "server", netip.Addr{}) // it still runs
 		s.expectSilence(stranger.sockets, server.echoAddr(i))
 	}
+}
+
+// The rule that Kubernetes' documents give for DNS opens the node's resolver, and no other server of the machine.
+func TestPolicyForDNSPodsAdmitsTheResolver(t *testing.T) {
+	s := newSite(t, ipv4)
+	s.startNodes("n1")
+	client := s.startPod("client", "n1", "client")
+	resolver := netip.AddrPortFrom(client.DNS.Servers[0], 53)
+
+	other, err := s.host("n1").Listen(s.ctx, "tcp", ":2222")
+	s.must(err)
+	defer other.Close()
+	go serveNameAndClient(other, "machine")
+	otherAddr := netip.AddrPortFrom(resolver.Addr(), 2222)
+	s.expectAnswer(client.sockets, otherAddr, "machine", netip.Addr{})
+
+	system, err := clusterparts.ParseSelector(clusterparts.LabelNamespaceName + "=kube-system")
+	s.must(err)
+	dnsPods, err := clusterparts.ParseSelector("k8s-app=kube-dns")
+	s.must(err)
+	s.stored(s.nodes["n1"].Policies.Put(s.ctx, "default/dns", netpolicy.NetworkPolicy{
+		PodSelector: s.selectApp("client"),
+		Egress:      []netpolicy.Rule{{Peers: []netpolicy.Peer{{Namespaces: system, Pods: dnsPods}}}},
+	}))
+	s.settle()
+
+	ctx, cancel := context.WithTimeout(s.ctx, 30*time.Second)
+	defer cancel()
+	c, err := client.sockets.DialContext(ctx, "tcp", resolver.String())
+	s.must(err)
+	c.Close()
+
+	s.expectSilence(client.sockets, otherAddr)
 }

@@ -53,6 +53,7 @@ type Planes struct {
 	Policy      *netpolicy.Tracker
 	Enforcer    *netpolicy.Enforcer
 	PodPrefixes []netip.Prefix // that the Enforcer has beside the node's own
+	Resolvers   []netip.Addr   // where pods with a network namespace find the node's DNS server
 
 	// Events gets the changes of pods and nodes, since the feeder has the previous version of each anyway.
 	Events *events.Log
@@ -85,12 +86,7 @@ func (p *Planes) Start(
 
 	follow("tables", f.syncTables, f.tableInputs(w)...)
 	if p.Policy != nil {
-		f := &policyFeeder{
-			Planes:     p,
-			hasAddrs:   make(map[string]bool, w.PodCount),
-			podsIn:     map[string]int{},
-			namespaces: map[string]clusterparts.Namespace{},
-		}
+		f := newPolicyFeeder(p, w.PodCount)
 		follow("policies", f.syncPolicies, f.tableInputs(ctx, w)...)
 	}
 

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
 // policyFeeder passes the changes of the tables to the tracker of policies. It runs beside the feeder, so that a node
@@ -20,6 +21,24 @@ type policyFeeder struct {
 	hasAddrs   map[string]bool // by pod
 	podsIn     map[string]int  // by namespace
 	namespaces map[string]clusterparts.Namespace
+
+	// The policies with egress rules are kept as they were written, since the labels of the resolver's namespace may
+	// change.
+	resolver        standIn
+	policies        map[string]netpolicy.NetworkPolicy
+	clusterPolicies map[string]netpolicy.ClusterPolicy
+}
+
+func newPolicyFeeder(p *Planes, podCount int) *policyFeeder {
+	return &policyFeeder{
+		Planes:          p,
+		hasAddrs:        make(map[string]bool, podCount),
+		podsIn:          map[string]int{},
+		namespaces:      map[string]clusterparts.Namespace{},
+		resolver:        resolverStandIn(p.Resolvers),
+		policies:        map[string]netpolicy.NetworkPolicy{},
+		clusterPolicies: map[string]netpolicy.ClusterPolicy{},
+	}
 }
 
 func (f *policyFeeder) tableInputs(ctx context.Context, w Watches) []clusterparts.Input {
@@ -27,8 +46,8 @@ func (f *policyFeeder) tableInputs(ctx context.Context, w Watches) []clusterpart
 		podInput(w.Pods, maps.Keys(f.hasAddrs), f.feedPod, f.withdrawPod),
 		clusterparts.In(w.Nodes, func(i state.NodeInfo) error { return f.feedNode(ctx, i) }, f.Policy.DeleteNode),
 		clusterparts.In(w.Namespaces, f.feedNamespace, f.withdrawNamespace),
-		clusterparts.In(w.Policies, f.Policy.SetPolicy, f.Policy.DeletePolicy),
-		clusterparts.In(w.ClusterPolicies, f.Policy.SetClusterPolicy, f.Policy.DeleteClusterPolicy),
+		clusterparts.In(w.Policies, f.feedPolicy, f.withdrawPolicy),
+		clusterparts.In(w.ClusterPolicies, f.feedClusterPolicy, f.withdrawClusterPolicy),
 	}
 }
 
@@ -72,12 +91,17 @@ func (f *policyFeeder) withdrawPod(key string) error {
 
 func (f *policyFeeder) feedNamespace(ns clusterparts.Namespace) error {
 	f.namespaces[ns.Name] = ns
-	return f.refreshNamespace(ns.Name)
+	return errors.Join(f.refreshNamespace(ns.Name), f.relabelResolver(ns))
 }
 
 func (f *policyFeeder) withdrawNamespace(name string) error {
 	delete(f.namespaces, name)
-	return f.refreshNamespace(name)
+	return errors.Join(f.refreshNamespace(name), f.relabelResolver(implicitNamespace(name)))
+}
+
+// implicitNamespace returns a namespace that has no row.
+func implicitNamespace(name string) clusterparts.Namespace {
+	return clusterparts.Namespace{Name: name, Labels: clusterparts.Labels{clusterparts.LabelNamespaceName: name}}
 }
 
 // refreshNamespace makes a namespace exist for policies as long as it has a row or a pod. Otherwise no selector of
@@ -87,13 +111,57 @@ func (f *policyFeeder) refreshNamespace(name string) error {
 	case ok:
 		return f.Policy.SetNamespace(row)
 	case f.podsIn[name] > 0:
-		return f.Policy.SetNamespace(clusterparts.Namespace{
-			Name:   name,
-			Labels: clusterparts.Labels{clusterparts.LabelNamespaceName: name},
-		})
+		return f.Policy.SetNamespace(implicitNamespace(name))
 	}
 
 	return f.Policy.DeleteNamespace(name)
+}
+
+// relabelResolver feeds the policies again if ns is the resolver's namespace, and has other labels now.
+func (f *policyFeeder) relabelResolver(ns clusterparts.Namespace) (err error) {
+	if old := f.resolver.namespace; ns.Name != old.Name || maps.Equal(ns.Labels, old.Labels) {
+		return nil
+	}
+
+	f.resolver.namespace = ns
+	for _, p := range f.policies {
+		err = errors.Join(err, f.feedPolicy(p))
+	}
+	for _, p := range f.clusterPolicies {
+		err = errors.Join(err, f.feedClusterPolicy(p))
+	}
+
+	return err
+}
+
+func (f *policyFeeder) feedPolicy(p netpolicy.NetworkPolicy) error {
+	if len(p.Egress) == 0 {
+		delete(f.policies, p.Key())
+		return f.Policy.SetPolicy(p)
+	}
+
+	f.policies[p.Key()] = p
+	return f.Policy.SetPolicy(f.resolver.extendPolicy(p))
+}
+
+func (f *policyFeeder) withdrawPolicy(key string) error {
+	delete(f.policies, key)
+	return f.Policy.DeletePolicy(key)
+}
+
+func (f *policyFeeder) feedClusterPolicy(p netpolicy.ClusterPolicy) error {
+	if len(p.Egress) == 0 {
+		delete(f.clusterPolicies, p.Key())
+		return f.Policy.SetClusterPolicy(p)
+	}
+
+	f.clusterPolicies[p.Key()] = p
+	return f.Policy.SetClusterPolicy(f.resolver.extendClusterPolicy(p))
+}
+
+func (f *policyFeeder) withdrawClusterPolicy(key string) error {
+	delete(f.clusterPolicies, key)
+	return f.Policy.DeleteClusterPolicy(key)
 }
 
 func (f *policyFeeder) feedNode(ctx context.Context, i state.NodeInfo) (err error) {

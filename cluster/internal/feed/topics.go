@@ -80,6 +80,7 @@ func (x *Index) listNeeds(id topicID, need func(topicKind, string)) {
 	case policiesOf:
 		if subject := x.identities[id.name]; subject != nil {
 			need(oneRow, schema.Namespaces+subject.namespace)
+			need(oneRow, schema.Namespaces+schema.SystemNamespace) // its labels say which rules admit the resolver
 			x.listPoliciesOf(subject, func(key string) { need(oneRow, key) })
 		}
 	case allPolicies:

@@ -47,6 +47,14 @@ func (n *Network) DNS(namespace string) runner.DNS {
 	return runner.DNS{Servers: n.resolvers, Search: search, Options: []string{"ndots:5"}}
 }
 
+// GuardedResolvers returns the addresses of the node's DNS server, if policies stand between the pods and that server.
+func (n *Network) GuardedResolvers() []netip.Addr {
+	if n.cfg.Mode != state.Namespaces {
+		return nil
+	}
+	return n.resolvers
+}
+
 // ResolvesOnLoopback reports whether a pod asks the node's DNS server although it shares the machine's network.
 func (n *Network) ResolvesOnLoopback(p *workload.Pod) bool {
 	return n.cfg.DNS && n.cfg.Mode != state.Namespaces && !p.HostNetwork

@@ -62,6 +62,9 @@ const (
 	HasWorkers   = prefix + "hasworkers"    // empty; it exists once a worker has joined
 )
 
+// SystemNamespace is where network policies find the node's resolver, as they find the DNS pods of Kubernetes.
+const SystemNamespace = "kube-system"
+
 // AbandonedKey returns the store key of the note that a claim was deleted while its node had no row. That node deletes
 // it if it comes back. The value is the ID of the store's cluster: a note out of a backup may be older than the
 // directory.
