@@ -28,8 +28,9 @@ type Addon struct {
 	Open func(*Node) (Attachment, error)
 	// RunImage is a runner that gets the pods with an Image, in place of Config.Run, and mounts their volumes. At most
 	// one addon has it. A pod that [Processes] has started before stays with that while it runs. A pod is first probed
-	// once the runner has called runner.Agent's HoldProbes and Started, or after 3 s without the first. Default:
-	// Config.Run gets all pods.
+	// once the runner has called runner.Agent's HoldProbes and Started, or after 3 s without the first. Once a
+	// node with such an addon has joined, the cluster places pods with an Image only on such nodes: see Config.Waive.
+	// Default: Config.Run gets all pods.
 	RunImage func(context.Context, Running) error
 }
 

@@ -75,6 +75,9 @@ type Config struct {
 	Probe func(ctx context.Context, r Running) error
 	// Waive names guards, such as "seccompProfile", without which a pod may start on this node if Run does not enforce
 	// them: see workload.Security. The pod's status then lists them. Default: such a pod does not start.
+	//
+	// With "image" (workload.GuardImage), a node without an addon that runs images still gets pods with an Image after
+	// a node with such an addon has joined. [Processes] runs their Command on the machine itself.
 	Waive []string
 	// Resources is what the node offers to pods. Default: "cpu" and, on Linux, "memory" of the whole machine, and the
 	// disk of Dir as "ephemeral-storage" where [PressureConfig] can measure it.
@@ -223,4 +226,8 @@ func (c *Config) runtime() workload.Runtime {
 	images := slices.ContainsFunc(c.Addons, runsImages)
 	tokens := slices.ContainsFunc(c.Addons, func(a Addon) bool { return a.Name == schema.TokenAddon })
 	return workload.Runtime{Containers: images, Namespaces: images && c.PodNetwork.Mode == Namespaces, Tokens: tokens}
+}
+
+func (c *Config) refusesImages() bool {
+	return c.Run != nil && !c.runtime().Containers && !slices.Contains(c.Waive, workload.GuardImage)
 }

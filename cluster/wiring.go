@@ -284,6 +284,8 @@ func (w *wiring) wireHeartbeat() {
 		Replica:           w.replica,
 		Addr:              w.addr,
 		RunsPods:          w.cfg.Run != nil,
+		RunsImages:        w.cfg.runtime().Containers,
+		RefusesImages:     w.cfg.refusesImages(),
 		VXLAN:             w.cfg.PodNetwork.VXLAN,
 		Timings:           w.timings,
 		Attributes:        w.currentAttributes,

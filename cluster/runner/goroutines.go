@@ -28,6 +28,7 @@ func (g Goroutines) Run(ctx context.Context, r Running) error {
 		return fmt.Errorf("cluster: this program has no function %q", name)
 	case r.Agent != nil:
 		r.Agent.EndsWithNode()
+		r.Agent.IgnoresImage()
 		if err := enforceOwnUser(r); err != nil {
 			return err
 		}

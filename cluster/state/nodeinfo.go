@@ -66,6 +66,11 @@ type NodeStatus struct {
 	Prefixes []netip.Prefix `json:"prefixes,omitempty"` // of its pods
 	RunsPods bool           `json:"runsPods,omitempty"`
 	VXLAN    VXLAN          `json:"vxlan,omitzero"` // that of its PodNetwork
+	// RunsImages means that the node has an addon that runs images.
+	RunsImages bool `json:"runsImages,omitempty"`
+	// RefusesImages means that the node runs pods without such an addon, and does not waive workload.GuardImage. Once
+	// the cluster has had a node with RunsImages, no pod with an Image is placed on the node.
+	RefusesImages bool `json:"refusesImages,omitempty"`
 	// Worker means that it has no replica of the store and no port of the cluster's: that of Addr is 0.
 	Worker bool `json:"worker,omitempty"`
 	// Credential is the ID of its key among Tables.Credentials, if the cluster has an authority of its own.

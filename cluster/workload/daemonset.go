@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/scheduler"
 	"github.com/tidwall/btree"
 )
@@ -12,6 +13,7 @@ import (
 type daemonIndex struct {
 	hash     string
 	template scheduler.Pod
+	hasImage bool
 	filter   *scheduler.State // holds one node at a time, to ask whether the template fits it
 
 	nodes     map[string]*daemonNode
@@ -25,16 +27,27 @@ type daemonIndex struct {
 
 type daemonNode struct {
 	wanted    bool // it is to have a pod
-	tolerated bool // a pod that it has may stay: only a NoSchedule taint can be against it
+	tolerated bool // a pod that it has may stay: only a NoSchedule taint or its image can be against it
 	pods      []*indexedPod
 }
 
 func newDaemonIndex(template Pod, hash string) *daemonIndex {
 	filter, _ := scheduler.New(scheduler.Config{}) // the zero Config is valid
 	return &daemonIndex{
-		hash: hash, template: template.ForScheduler(), filter: filter, nodes: map[string]*daemonNode{},
-		refusals: map[string]scheduler.Refusal{}, refused: map[scheduler.Refusal]int{},
+		hash:     hash,
+		template: template.ForScheduler(),
+		hasImage: template.Image != "",
+		filter:   filter,
+		nodes:    map[string]*daemonNode{},
+		refusals: map[string]scheduler.Refusal{},
+		refused:  map[scheduler.Refusal]int{},
 	}
+}
+
+// refusesImage reports whether a node gets no new pod of the template because of its image.
+func (x *daemonIndex) refusesImage(n scheduler.Node) bool {
+	_, refuses := n.Labels[schema.LabelNoImages]
+	return refuses && x.hasImage
 }
 
 func (x *daemonIndex) templateFits(n scheduler.Node) bool {
@@ -48,6 +61,10 @@ func (x *daemonIndex) templateFits(n scheduler.Node) bool {
 
 // findRefusal returns why the template does not fit a node.
 func (x *daemonIndex) findRefusal(n scheduler.Node) scheduler.Refusal {
+	if x.refusesImage(n) {
+		return scheduler.Refusal{Filter: scheduler.FilterCustom, Detail: "node(s) ran no images"}
+	}
+
 	p := x.template
 	p.Namespace, p.Name = "default", "pod"
 	p = scheduler.DaemonSetPod(p, n.Name)
@@ -73,7 +90,7 @@ func (x *daemonIndex) setDaemonNode(name string, n *scheduler.Node) {
 	}
 
 	x.changeDaemonNode(name, func(d *daemonNode) {
-		d.wanted = n != nil && x.templateFits(*n)
+		d.wanted = n != nil && !x.refusesImage(*n) && x.templateFits(*n)
 		d.tolerated = d.wanted
 		if n != nil && !d.wanted {
 			x.refusals[name] = x.findRefusal(*n)

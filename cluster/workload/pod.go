@@ -221,7 +221,8 @@ type PodStatus struct {
 	// error, such as "ErrImagePull", or else "CreateContainerConfigError".
 	Reason string `json:"reason,omitempty"`
 	// Unenforced names what the pod runs without, if its runner tells: limits, as in "limits.memory", and guards of
-	// [Security] that the node waives or that were not read from its manifest when the pod was stored.
+	// [Security] that the node waives or that were not read from its manifest when the pod was stored. It has
+	// [GuardImage] if the runner ignores the pod's Image.
 	Unenforced []string `json:"unenforced,omitempty"`
 	// Containers has each container of a pod with several, in the order of [Pod.AllContainers]. Restarts is their sum
 	// then.

@@ -64,6 +64,11 @@ const (
 	GuardRuntimeClass    = "runtimeClassName" // of Pod.RuntimeClass
 )
 
+// GuardImage names the Image of a pod in PodStatus.Unenforced, if the pod's runner ignores the image, and in
+// cluster.Config.Waive. Unlike the guards of [Security], it decides where a pod is placed, and keeps no pod from
+// starting.
+const GuardImage = "image"
+
 // Guards returns the names of the guards that s asks for, sorted.
 func (s Security) Guards() []string {
 	names := slices.Clone(s.Other)

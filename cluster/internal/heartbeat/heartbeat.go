@@ -38,6 +38,8 @@ type Config struct {
 	Timings  timing.Timings
 	Renewals int // how many there are in the life of a lease
 
+	RunsImages, RefusesImages bool // as in state.NodeStatus
+
 	// Attributes returns what the node says of itself. It is asked again when AttributesChanged or Members, which may
 	// be nil, reports a change.
 	Attributes        func() state.NodeAttributes
@@ -177,7 +179,13 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 
 	began := time.Now()
 	s, err := h.cfg.Registry.Register(ctx, Registration{
-		h.cfg.Addr, h.cfg.RunsPods, h.cfg.VXLAN, h.cfg.Attributes(), h.Session() != 0,
+		Addr:          h.cfg.Addr,
+		RunsPods:      h.cfg.RunsPods,
+		VXLAN:         h.cfg.VXLAN,
+		Attributes:    h.cfg.Attributes(),
+		Rejoins:       h.Session() != 0,
+		RunsImages:    h.cfg.RunsImages,
+		RefusesImages: h.cfg.RefusesImages,
 	})
 
 	_, contradicts := errors.AsType[*clusterparts.FieldError](err)

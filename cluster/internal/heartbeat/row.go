@@ -40,6 +40,10 @@ type Registration struct {
 	VXLAN      state.VXLAN          `json:"vxlan"`
 	Attributes state.NodeAttributes `json:"attributes"`
 	Rejoins    bool                 `json:"rejoins"` // this node process has had a session before
+
+	// These are as in state.NodeStatus. A node of an earlier version states neither.
+	RunsImages    bool `json:"runsImages,omitempty"`
+	RefusesImages bool `json:"refusesImages,omitempty"`
 }
 
 // Session is the life of one lease.
@@ -152,6 +156,13 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		Credential: r.Credential,
 		VXLAN:      node.VXLAN,
 		Worker:     r.Server != "",
+
+		RunsImages:    node.RunsImages,
+		RefusesImages: node.RefusesImages,
+	}
+
+	if s.RunsImages {
+		noteImageNodeTx(tx)
 	}
 
 	if s.RunsPods || s.VXLAN.Mode != "" || node.Attributes.Tunnel != "" {
@@ -173,6 +184,13 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		i.Status = s
 		return putAttributes(i, node.Attributes)
 	})
+}
+
+// noteImageNodeTx writes only once, so that nodes that join together do not conflict.
+func noteImageNodeTx(tx *raftstore.Tx) {
+	if _, err := tx.Get(schema.HasImageNodes); err != nil {
+		tx.Put(schema.HasImageNodes, nil)
+	}
 }
 
 // admitTx returns the ID of the node's directory, unless the cluster refuses the node.

@@ -149,6 +149,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 		controllers = append(controllers, schedulerController{e, v})
 	}
 
+	nodes := labelNoImages(e.cfg.Store, v.Nodes.Watch)
 	lead := func(ctx context.Context, held *raftstore.Held) error {
 		return workload.Run(ctx, workload.Config{
 			ForkScheduler: e.forkScheduler,
@@ -163,7 +164,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 			Draining: clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) {
 				return scheduler.Node{Name: i.Name}, i.IsDraining()
 			}),
-			Nodes: clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) {
+			Nodes: clusterparts.Map(nodes, func(i state.NodeInfo) (scheduler.Node, bool) {
 				return i.ForScheduler(), i.Status.RunsPods
 			}),
 		})

@@ -49,9 +49,10 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill. Its
 	// pods are the node controller's business.
 	cfg.LostAfter, cfg.ConfirmWithin = loop.Never, cmp.Or(cfg.ConfirmWithin, min(e.cfg.Timings.Lease, 10*time.Second))
-	nodes := fillInput(&cfg.Nodes, v.Nodes, func(i state.NodeInfo) (scheduler.Node, bool) {
+	liveNodes := clusterparts.Map(labelNoImages(env.Store, v.Nodes.Watch), func(i state.NodeInfo) (scheduler.Node, bool) {
 		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
 	})
+	nodes := fillInputFrom(&cfg.Nodes, liveNodes, v.Nodes.WaitRevision)
 
 	pods := watchPodsLast(v.Pods.Watch, nodes, fillStorage(&cfg, v, env))
 	fillWatch(&cfg.Pods, convertPods(pods))
@@ -157,10 +158,14 @@ func (c schedulerController) evictFromLiveNode(ctx context.Context, env *workloa
 	return err
 }
 
-// avoidUnfitNodes is a preference, since the pod may fit nowhere else and those nodes may have been repaired. The
-// default spread would draw the pod back to the gap that it has left.
-func avoidUnfitNodes(p *workload.Pod) scheduler.Pod {
+// podForScheduler adds the cluster's own rules. To avoid unfit nodes is a preference, since the pod may fit nowhere
+// else and those nodes may have been repaired. The default spread would draw the pod back to the gap that it has left.
+func podForScheduler(p *workload.Pod) scheduler.Pod {
 	out := p.ForScheduler()
+	if p.Image != "" {
+		out.NodeAffinity = requireImageNode(out.NodeAffinity)
+	}
+
 	if len(p.Status.Unfit) == 0 || out.Node != "" {
 		return out
 	}
@@ -185,7 +190,7 @@ func (c schedulerController) describeDiagnosis(
 	ctx context.Context, env *workload.Env, pod scheduler.PodRef, why scheduler.Diagnosis,
 ) string {
 	if why.Nodes > 0 || c.election.cfg.Scheduler.Nodes != nil {
-		return cmp.Or(c.describeClaimFault(ctx, env, pod), why.String())
+		return cmp.Or(c.describeClaimFault(ctx, env, pod), why.String()+c.describeImageRule(ctx, env, pod, why))
 	}
 
 	text := "no node runs pods: none has Config.Run"
@@ -333,7 +338,7 @@ func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[sche
 					if now != 0 && now == before {
 						continue
 					}
-					sent[ev.Key], out.Value = now, avoidUnfitNodes(ev.Value)
+					sent[ev.Key], out.Value = now, podForScheduler(ev.Value)
 				case ev.Op == clusterparts.Put || ev.Op == clusterparts.Delete:
 					delete(sent, ev.Key)
 					if !known {

@@ -16,6 +16,9 @@ type Guards struct {
 	Written func(context.Context, workload.Pod) []string
 }
 
+// IgnoresImage is that of runner.Agent.
+func (r *Run) IgnoresImage() { r.ignoresImage.Store(true) }
+
 // Enforces is that of runner.Agent.
 func (r *Run) Enforces(guards, limits []string) error {
 	asked := r.Pod().Security.Guards()
@@ -40,6 +43,10 @@ func (r *Run) Enforces(guards, limits []string) error {
 	}
 	if len(asked) == 0 {
 		unenforced = r.warnOfUnreadGuards()
+	}
+
+	if r.Pod().Image != "" && r.ignoresImage.Load() {
+		unenforced = append(unenforced, workload.GuardImage)
 	}
 
 	for name, limit := range r.Pod().Limits {

@@ -55,10 +55,11 @@ type Run struct {
 	kill    <-chan struct{}
 	beside  sync.WaitGroup
 
-	accepted    connections
-	repeatsInit atomic.Bool
-	since       atomic.Int64 // in Unix seconds
-	output      atomic.Pointer[string]
+	accepted     connections
+	repeatsInit  atomic.Bool
+	ignoresImage atomic.Bool
+	since        atomic.Int64 // in Unix seconds
+	output       atomic.Pointer[string]
 
 	mu           sync.Mutex
 	listening    map[int]bool // by index in Pod.Ports

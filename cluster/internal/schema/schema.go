@@ -30,6 +30,8 @@ const (
 	Objects   = prefix + "objects/"   // by the store key of a row
 	Abandoned = prefix + "abandoned/" // see AbandonedKey
 
+	HasImageNodes = prefix + "hasimagenodes" // empty; it exists once a node that runs images has joined
+
 	// These are of packages workload and state.
 	Pods            = prefix + "pods/"
 	Placements      = prefix + "placements/"
@@ -64,6 +66,9 @@ const (
 
 // SystemNamespace is where network policies find the node's resolver, as they find the DNS pods of Kubernetes.
 const SystemNamespace = "kube-system"
+
+// LabelNoImages is on the copy that the scheduler and the controllers have of a node that gets no pods with an image.
+const LabelNoImages = "clusterparts.github.io/no-images"
 
 // AbandonedKey returns the store key of the note that a claim was deleted while its node had no row. That node deletes
 // it if it comes back. The value is the ID of the store's cluster: a note out of a backup may be older than the

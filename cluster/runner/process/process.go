@@ -17,6 +17,9 @@ import (
 // log. Its directory is Running.Dir, or WorkDir, which may be relative to that. Runner does not isolate: a pod can do
 // what its user can.
 //
+// Runner ignores a pod's Image, and the pod's status says so. Once the cluster has had a node that runs images, a node
+// with only this runner gets no pod with an Image, unless its cluster.Config.Waive has "image".
+//
 // Each of Pod.Init and Pod.Containers is a process of its own, in the same directory.
 //
 // On Linux a node that is root enforces all guards of workload.Security but Seccomp and Other, and gives a pod's user

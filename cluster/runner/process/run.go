@@ -45,6 +45,7 @@ func (p *Runner) runProcess(ctx context.Context, r runner.Running) error {
 	own.services = r.ServiceVariables(ctx)
 
 	s := &processRun{Runner: &own, pod: r}
+	r.Agent.IgnoresImage()
 	if s.isTethered() {
 		r.Agent.EndsWithNode()
 	}
