@@ -1,0 +1,165 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// A command reaches the running node as an HTTP request on a socket that only root can open. The query has the command
+// line, and the bodies are its input and output. Its error is a trailer, since it may follow output.
+const errorTrailer = "Command-Error"
+
+// readyTimeout is how long a command waits for a node that is starting.
+const readyTimeout = 10 * time.Second
+
+// AskNode runs the command's Serve in the node on this machine, with the same command line, and returns when Serve has
+// returned and the input has ended. Serve reads the input, which may be nil, as Call.Stdin. What Serve writes to
+// Call.Stdout arrives in the output at once. Call AskNode only from Command.Run.
+//
+// The error has the first 1,000 characters of Serve's error, or says why the node could not be asked.
+func (c *Call) AskNode(ctx context.Context, input io.Reader, output io.Writer) error {
+	if c.command.Serve == nil {
+		return errors.New("the command has no part that runs in the node")
+	}
+
+	conn, err := c.dialNode(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+
+	// The transport would close an input that is a file.
+	if input != nil {
+		input = io.NopCloser(input)
+	}
+
+	query := url.Values{"line": c.line}
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://node/?"+query.Encode(), input)
+	if err != nil {
+		return fmt.Errorf("making the request to the node: %w", err)
+	}
+
+	useConn := func(context.Context, string, string) (net.Conn, error) { return conn, nil }
+	transport := &http.Transport{DialContext: useConn}
+
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		return fmt.Errorf("asking the node: %w", err)
+	}
+	defer response.Body.Close()
+
+	return copyAnswer(output, response)
+}
+
+func (c *Call) dialNode(ctx context.Context) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", c.settings.path(controlSocket))
+	if errors.Is(err, fs.ErrPermission) {
+		return nil, fmt.Errorf("only root may ask the node: %w", err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf(`no node is running in %s; start it with "%s up": %w`,
+			c.settings.Dir, c.program.Name, err)
+	}
+
+	return conn, nil
+}
+
+// copyAnswer copies the command's output, and returns the command's error.
+func copyAnswer(output io.Writer, response *http.Response) error {
+	if _, err := io.Copy(output, response.Body); err != nil {
+		return fmt.Errorf("copying the node's answer: %w", err)
+	}
+
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("the node has answered %s", response.Status)
+	}
+	if text := response.Trailer.Get(errorTrailer); text != "" {
+		return errors.New(text)
+	}
+
+	return nil
+}
+
+// openControlSocket comes after the directory is locked, so what it removes is a dead node's.
+func (n *Node) openControlSocket() error {
+	dir := n.settings.path(controlDir)
+	if err := os.RemoveAll(dir); err != nil {
+		return fmt.Errorf("removing the last control socket: %w", err)
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return fmt.Errorf("making the directory of the control socket: %w", err)
+	}
+
+	err := n.listenAndServe("unix", n.settings.path(controlSocket), http.HandlerFunc(n.handleCommand))
+	if err != nil {
+		return fmt.Errorf("opening the control socket: %w", err)
+	}
+
+	return nil
+}
+
+func (n *Node) handleCommand(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Trailer", errorTrailer)
+
+	// A command may write before it has read all of its input.
+	controller := http.NewResponseController(w)
+	_ = controller.EnableFullDuplex() // HTTP/1 always supports it
+
+	err := retry.CatchPanic(func() error {
+		return n.serveCommand(r.Context(), r.URL.Query()["line"], r.Body, flushingWriter{w, controller})
+	})
+
+	_, _ = io.Copy(io.Discard, r.Body) // or the caller would only see a broken pipe
+	if err != nil {
+		w.Header().Set(errorTrailer, fmt.Sprintf("%.1000s", err))
+	}
+}
+
+func (n *Node) serveCommand(ctx context.Context, line []string, input io.Reader, output io.Writer) error {
+	call, err := n.program.parseCommandLine(line)
+	if err != nil || call.command.Serve == nil {
+		return errors.Join(errors.New("the running node is of another version; restart it"), err)
+	}
+
+	if n.IsWorker() && !call.command.OnWorkers {
+		return errors.New("this node is a worker; run the command on a server")
+	}
+
+	if !call.command.beforeReady {
+		waiting, cancel := context.WithTimeout(ctx, readyTimeout)
+		defer cancel()
+
+		if err := n.WaitReady(waiting); err != nil {
+			return err
+		}
+	}
+
+	call.setSettings(n.settings)
+	call.setStreams(input, output, n.stderr)
+
+	return call.command.Serve(ctx, call, n)
+}
+
+// flushingWriter sends each write at once, for commands that report progress.
+type flushingWriter struct {
+	response   io.Writer
+	controller *http.ResponseController
+}
+
+func (w flushingWriter) Write(data []byte) (int, error) {
+	written, err := w.response.Write(data)
+	if err != nil {
+		return written, err
+	}
+	return written, w.controller.Flush()
+}

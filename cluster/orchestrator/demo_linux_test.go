@@ -1,0 +1,17 @@
+package orchestrator_test
+
+import "testing"
+
+// The demo runs within a machine, whose processes, mounts and cgroups nobody else changes.
+func TestDemoPassesAndLeavesNothing(t *testing.T) {
+	skipUnlessLong(t)
+	m := bootMachines(t, "host")[0]
+	const inventory = "cat /proc/mounts; sort /proc/[0-9]*/comm; find . /var/lib /run /sys/fs/cgroup -type d; ls -A . /sys/class/net"
+	before := m.succeeds(inventory, "")
+	m.fails("PATH=/nowhere $(command -v orchestrator) demo", "install kubectl")
+	m.fails("timeout --foreground 2 orchestrator demo", "")
+	t.Log(m.succeeds("orchestrator demo", "The demo has passed"))
+	if after := m.succeeds(inventory, ""); after != before {
+		t.Errorf("the machine had\n%s\nand has\n%s", before, after)
+	}
+}

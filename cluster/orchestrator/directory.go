@@ -1,0 +1,29 @@
+package orchestrator
+
+import (
+	"os"
+	"path/filepath"
+)
+
+// The files in the node's directory. The name "custom" is kept for the program.
+const (
+	// Package cluster documents these two for backups.
+	storeDir       = "store"
+	secretsKeyFile = "secrets.key"
+
+	kubeconfigFile = "kubeconfig" // a server has it once it has been ready
+	serversFile    = "servers"    // the arguments of the last join that succeeded
+	controlDir     = "control"    // each start empties it
+	controlSocket  = controlDir + "/socket"
+	imagesDir      = "images"
+	containersDir  = "containers"
+	registryDir    = "registry"
+	seccompDir     = "seccomp"
+)
+
+func (s *settings) path(name string) string { return filepath.Join(s.Dir, name) }
+
+func (s *settings) has(name string) bool {
+	_, err := os.Stat(s.path(name))
+	return err == nil
+}

@@ -1,0 +1,103 @@
+package orchestrator
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/moby/sys/atomicwriter"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
+)
+
+// chooseCluster returns the node's Config.Join and Config.Token. It keeps a machine that belongs to one cluster from
+// starting another, or from seeming to join one. given are the arguments of "join".
+func (p *program) chooseCluster(s *settings, given []string) (servers []string, token string, err error) {
+	saved, err := readSavedServers(s)
+	if err != nil {
+		return nil, "", err
+	}
+
+	role, err := cluster.DirRole(s.Dir)
+	if err != nil {
+		return nil, "", err
+	}
+
+	if s.Token != "" && state.TokenID(s.Token) == "" {
+		return nil, "", fmt.Errorf(`the token is damaged; copy all that "%s token worker" or "token server" prints`,
+			p.Name)
+	}
+
+	servers = normalizeServers(slices.Concat(given, s.Join, saved))
+	if len(servers) == 0 {
+		if err := p.checkMayRunAlone(s, role); err != nil {
+			return nil, "", err
+		}
+		return nil, cluster.NewCluster, nil
+	}
+
+	hasFounded := len(saved) == 0 && s.has(kubeconfigFile) && s.has(storeDir)
+	if len(given) > 0 && hasFounded {
+		return nil, "", fmt.Errorf(`this node has started a cluster; use "%s up", or remove %s to join another`,
+			p.Name, s.Dir)
+	}
+
+	if s.Token == "" && role == "" {
+		return nil, "", fmt.Errorf(`set %s to what "%s token worker" or "token server" prints on a server`,
+			p.tokenVariable(), p.Name)
+	}
+
+	return servers, s.Token, nil
+}
+
+// checkMayRunAlone is for a node that knows no server, which starts a cluster unless it has a store.
+func (p *program) checkMayRunAlone(s *settings, role state.Role) error {
+	if s.Token != "" {
+		return fmt.Errorf(`there is a token but no server; use "%s join SERVER"`, p.Name)
+	}
+
+	hasLostStore := s.has(kubeconfigFile) && !s.has(storeDir)
+	if hasLostStore || role == cluster.WorkerRole {
+		return fmt.Errorf(`this node belongs to a cluster and has no store; `+
+			`use "%s join SERVER" or "restore", or remove %s to start anew`, p.Name, s.Dir)
+	}
+
+	return nil
+}
+
+// normalizeServers adds the default port, and drops duplicates.
+func normalizeServers(addrs []string) []string {
+	var servers []string
+	for _, addr := range addrs {
+		if _, _, err := net.SplitHostPort(addr); err != nil {
+			addr = net.JoinHostPort(strings.Trim(addr, "[]"), nodePort)
+		}
+		if !slices.Contains(servers, addr) {
+			servers = append(servers, addr)
+		}
+	}
+
+	return servers
+}
+
+func readSavedServers(s *settings) ([]string, error) {
+	text, err := os.ReadFile(s.path(serversFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("reading the servers of the last join: %w", err)
+	}
+	return strings.Fields(string(text)), nil
+}
+
+// saveServers lets "up" be enough for later starts.
+func saveServers(s *settings, servers []string) error {
+	text := strings.Join(servers, "\n") + "\n"
+	if err := atomicwriter.WriteFile(s.path(serversFile), []byte(text), 0o600); err != nil {
+		return fmt.Errorf("saving the addresses of the servers: %w", err)
+	}
+	return nil
+}

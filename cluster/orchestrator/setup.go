@@ -1,0 +1,147 @@
+package orchestrator
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/cel"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+const clusterName = "cluster"
+
+// prepareSetup turns the settings into the node's configuration, and lets the program change it. servers are the
+// arguments of "join".
+func (p *program) prepareSetup(s *settings, servers []string, log io.Writer) (*Setup, error) {
+	cfg, err := s.clusterConfig()
+	if err != nil {
+		return nil, err
+	}
+
+	cfg.Join, cfg.Token, err = p.chooseCluster(s, servers)
+	if err != nil {
+		return nil, err
+	}
+
+	cfg.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: s.LogLevel}))
+	cfg.Controllers = slices.Clone(p.Controllers)
+	cfg.Addons = slices.Clone(p.Addons)
+
+	setup := &Setup{
+		Role:    cluster.ServerRole,
+		Cluster: cfg,
+		API:     apiserver.Config{Listen: s.API.Listen, Hosts: s.API.Hosts, Rules: cel.Rules},
+	}
+	if cfg.OpensWorker() {
+		setup.Role = cluster.WorkerRole
+	}
+
+	if err := p.callConfigure(setup); err != nil {
+		return nil, fmt.Errorf("configuring the node: %w", err)
+	}
+
+	setup.Cluster.Logger = cmp.Or(setup.Cluster.Logger, slog.New(slog.DiscardHandler))
+	setup.Cluster.Tune = s.tuneBefore(setup.Cluster.Tune)
+
+	return setup, nil
+}
+
+func (p *program) callConfigure(setup *Setup) error {
+	if p.Configure == nil {
+		return nil
+	}
+
+	before := setup.Cluster
+	before.Join = slices.Clone(before.Join)
+	if err := p.Configure(setup); err != nil {
+		return err
+	}
+
+	after := &setup.Cluster
+	errs := validation.FieldErrors{Object: "orchestrator.Setup"}
+	for _, field := range []struct {
+		name      string
+		isChanged bool
+	}{
+		{"Name", after.Name != before.Name},
+		{"Dir", after.Dir != before.Dir},
+		{"Cluster", after.Cluster != before.Cluster},
+		{"Join", !slices.Equal(after.Join, before.Join)},
+		{"Token", after.Token != before.Token},
+		{"TLS", after.TLS != before.TLS},
+	} {
+		if field.isChanged {
+			errs.Add("Cluster."+field.name, "must not be changed, since the built-in commands rely on it")
+		}
+	}
+
+	return errs.Err()
+}
+
+// clusterConfig returns what follows from the settings alone.
+func (s *settings) clusterConfig() (cluster.Config, error) {
+	failover, err := time.ParseDuration(cmp.Or(s.Failover, "30s"))
+	if err != nil {
+		return cluster.Config{}, fmt.Errorf("failover: %w", err)
+	}
+
+	var taints []scheduler.Taint
+	for i, text := range s.Taints {
+		taint, err := scheduler.ParseTaint(text)
+		if err != nil {
+			return cluster.Config{}, fmt.Errorf("taints[%d]: %w", i, err)
+		}
+		taints = append(taints, taint)
+	}
+
+	return cluster.Config{
+		Name:      s.Name,
+		Dir:       s.Dir,
+		Cluster:   clusterName,
+		Listen:    s.Listen,
+		Advertise: netip.AddrPortFrom(s.Advertise, 0),
+		Labels:    s.Labels,
+		Taints:    taints,
+		Waive:     s.Waive,
+		Failover:  failover,
+		PodNetwork: cluster.PodNetwork{
+			Mode:       cluster.Namespaces,
+			Masquerade: true,
+			Pods:       s.Network.Pods,
+			Services:   s.Network.Services,
+			VXLAN:      state.VXLAN{Mode: s.Network.VXLAN},
+		},
+		// As in Kubernetes, a pod without a probe is ready once it runs.
+		Probe: func(context.Context, cluster.Running) error { return nil },
+	}, nil
+}
+
+// tuneBefore returns the orchestrator's tuning, followed by the program's, which may be nil.
+func (s *settings) tuneBefore(next func(*cluster.Parts)) func(*cluster.Parts) {
+	return func(parts *cluster.Parts) {
+		parts.Worker.Namespaces = s.Network.Namespaces
+		parts.Scheduler.Scheduler.Score = scoreByUse
+
+		if next != nil {
+			next(parts)
+		}
+	}
+}
+
+// scoreByUse also counts pods, or those that request nothing would all go to one node.
+func scoreByUse(_ *scheduler.Pod, n *scheduler.Node, left func(string) int64) float64 {
+	free := func(resource string) float64 {
+		return float64(left(resource)) / float64(max(n.Allocatable[resource], 1))
+	}
+	return min(1-(free("cpu")+free("memory")+free("pods"))/3, 1)
+}

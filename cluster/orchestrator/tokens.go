@@ -1,0 +1,76 @@
+package orchestrator
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
+)
+
+type joinTokenFlags struct{ options cluster.TokenOptions }
+
+func (f *joinTokenFlags) Validate() error { return checkTTL(f.options.TTL) }
+
+func defineJoinTokenFlags(role state.Role) func(*flag.FlagSet) any {
+	return func(flags *flag.FlagSet) any {
+		f := &joinTokenFlags{options: cluster.TokenOptions{Role: role}}
+		defineTTL(flags, &f.options.TTL)
+		defineNotEmpty(flags, "name", "the only `node` that may join with it", func(node string) {
+			f.options.Name = node
+		})
+
+		return f
+	}
+}
+
+func createJoinToken(ctx context.Context, call *Call, n *Node) error {
+	token, err := n.Credentials.CreateToken(ctx, call.Flags.(*joinTokenFlags).options)
+	if err != nil {
+		return err
+	}
+	return call.printf("%s\n", token)
+}
+
+func listCredentials(ctx context.Context, call *Call, n *Node) error {
+	all, err := n.Credentials.List(ctx)
+	if err != nil {
+		return err
+	}
+
+	table := newTable(call.Stdout)
+	fmt.Fprintln(table, "ID\tKIND\tROLE\tNODE\tEXPIRES")
+
+	for _, credential := range all {
+		kind := "key"
+		expires := "never"
+		if credential.Token {
+			kind = "token"
+			expires = credential.Expires.Format(time.RFC3339)
+		}
+		if credential.Revoked {
+			expires = "revoked"
+		}
+
+		node := cmp.Or(credential.Name, "any")
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", credential.ID, kind, credential.Role, node, expires)
+	}
+
+	return table.Flush()
+}
+
+func revokeCredential(ctx context.Context, call *Call, n *Node) error {
+	revision, err := n.Credentials.Revoke(ctx, call.Args[0])
+	if err != nil {
+		return err
+	}
+
+	if err := n.WaitRevision(ctx, revision); err != nil {
+		return fmt.Errorf("waiting until all nodes know of the revocation: %w", err)
+	}
+
+	return nil
+}

@@ -1,0 +1,174 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"runtime"
+	"time"
+
+	"github.com/moby/sys/atomicwriter"
+)
+
+const (
+	kubeconfigLifetime = 365 * 24 * time.Hour
+	shutdownTimeout    = time.Minute
+)
+
+// runNode is both "up" and "join".
+func runNode(ctx context.Context, call *Call) (err error) {
+	setup, err := call.program.prepareSetup(call.settings, call.Args, call.Stderr)
+	if err != nil {
+		return err
+	}
+
+	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
+		return errors.New("a node needs Linux and root, for the network of its pods")
+	}
+
+	n := &Node{program: call.program, settings: call.settings, stderr: call.Stderr, log: setup.Cluster.Logger}
+	defer func() { err = errors.Join(err, n.closeParts()) }()
+
+	if err := n.open(setup); err != nil {
+		return err
+	}
+	if err := n.announceWhenReady(ctx, call); err != nil && ctx.Err() == nil {
+		return err
+	}
+
+	return n.runUntilStopped(ctx)
+}
+
+// announceWhenReady has no time limit: after a power cut, the other servers may be long in coming.
+func (n *Node) announceWhenReady(ctx context.Context, call *Call) error {
+	isJoining := len(call.Args) > 0
+	for patience := 5 * time.Second; ; patience = time.Minute {
+		attempt, cancel := context.WithTimeout(ctx, patience)
+		err := n.saveWhenReady(attempt, isJoining)
+		cancel()
+
+		if err == nil {
+			break
+		}
+		if !errors.Is(attempt.Err(), context.DeadlineExceeded) {
+			return err
+		}
+
+		n.log.Warn("the node is not ready yet", "error", err)
+	}
+
+	if !isInstalled("crun") && !isInstalled("runc") {
+		n.log.Warn("no pod starts here until the package runc or crun is installed")
+	}
+
+	return n.printReady(call)
+}
+
+func isInstalled(program string) bool {
+	_, err := exec.LookPath(program)
+	return err == nil
+}
+
+// saveWhenReady writes the files that a node has once it has been ready.
+func (n *Node) saveWhenReady(ctx context.Context, isJoining bool) error {
+	if err := n.WaitReady(ctx); err != nil {
+		return err
+	}
+
+	if isJoining {
+		if err := saveServers(n.settings, n.Config().Join); err != nil {
+			return err
+		}
+	}
+
+	if n.IsWorker() {
+		return nil
+	}
+
+	return n.saveKubeconfig(ctx)
+}
+
+func (n *Node) saveKubeconfig(ctx context.Context) error {
+	if err := n.API.WaitReady(ctx); err != nil {
+		return fmt.Errorf("waiting for Kubernetes' API: %w", err)
+	}
+
+	text, err := n.API.Kubeconfig(ctx, administrator(), kubeconfigLifetime)
+	if err != nil {
+		return fmt.Errorf("making the administrator's kubeconfig: %w", err)
+	}
+
+	err = atomicwriter.WriteFile(n.settings.path(kubeconfigFile), text, 0o600)
+	if err != nil && !n.settings.has(kubeconfigFile) {
+		return fmt.Errorf("saving the administrator's kubeconfig: %w", err)
+	}
+	if err != nil { // a full disk must not keep a server from starting
+		n.log.Warn("the kubeconfig is not renewed", "error", err)
+	}
+
+	return nil
+}
+
+const serverIsReady = `Server %[1]s is ready.
+  kubectl   export KUBECONFIG=%[2]s
+  page      https://%[3]s/ui/ with the token from "%[4]s token login"
+  to join   %[5]s=TOKEN %[4]s join %[6]s
+            with the TOKEN from "%[4]s token worker" or "%[4]s token server"
+`
+
+func (n *Node) printReady(call *Call) error {
+	if n.IsWorker() {
+		return call.printf("Worker %s is ready.\n", n.Name())
+	}
+
+	api := n.API.Addr()
+	if api.Addr().IsUnspecified() {
+		api = netip.AddrPortFrom(n.Addr().Addr(), api.Port())
+	}
+
+	return call.printf(serverIsReady,
+		n.Name(), n.settings.path(kubeconfigFile), api, n.program.Name, n.program.tokenVariable(), n.Addr())
+}
+
+// runUntilStopped leaves the containers running.
+func (n *Node) runUntilStopped(ctx context.Context) error {
+	var apiDone <-chan struct{}
+	if n.API != nil {
+		apiDone = n.API.Done()
+	}
+
+	select {
+	case <-n.Done():
+		return n.explainStop()
+	case <-apiDone:
+		if n.Err() != nil { // the API stops with its node
+			return n.explainStop()
+		}
+		return n.API.Err()
+	case <-ctx.Done():
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
+	defer cancel()
+
+	if err := n.Shutdown(ctx); err != nil { // as for the last servers of a cluster
+		n.log.Warn("the node has stopped without handing over", "error", err)
+	}
+
+	return nil
+}
+
+// explainStop returns why the node has stopped, or nil if it has left the cluster.
+func (n *Node) explainStop() error {
+	n.leaving.Lock()
+	defer n.leaving.Unlock()
+
+	if n.hasLeft {
+		return nil
+	}
+
+	return n.Err()
+}
