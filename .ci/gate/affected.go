@@ -18,7 +18,7 @@ import (
 
 // alsoBuilds has what a package's tests build without importing it, as patterns of folders.
 var alsoBuilds = map[string][]string{
-	".ci/gate/install":                      {"prom", "raftstore/etcdapi/etcdkv", "cluster/container/image", "cluster/csi", "cluster/wireguard", "cluster/apiserver", "examples/orchestrator"},
+	".ci/gate/install":                      {"prom", "raftstore/etcdapi/etcdkv", "cluster/container/image", "cluster/csi", "cluster/wireguard", "cluster/apiserver", "cluster/orchestrator", "examples/orchestrator"},
 	"raftstore/etcdapi/conformance":         {"raftstore/etcdapi/etcdkv"},
 	releasesDir + "/d18717c/programs/tools": {"examples/*", "raftstore/etcdapi/etcdkv"},
 }

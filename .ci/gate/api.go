@@ -22,6 +22,7 @@ const (
 // userModules are the folders of the modules that users fetch.
 var userModules = []string{
 	".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard", "cluster/apiserver",
+	"cluster/orchestrator",
 }
 
 // checkAPI prints each change that would break a program written against a release, and fails if there is one.

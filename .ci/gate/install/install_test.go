@@ -16,7 +16,7 @@ const (
 
 var userModules = []string{
 	".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard", "cluster/apiserver",
-	"examples/orchestrator",
+	"cluster/orchestrator", "examples/orchestrator",
 }
 
 func run(t *testing.T, dir, program string, args ...string) string {
@@ -65,6 +65,7 @@ func TestInstall(t *testing.T) {
 		module + "/cluster/csi",
 		module + "/cluster/wireguard",
 		module + "/cluster/apiserver",
+		module + "/cluster/orchestrator",
 	} {
 		user := t.TempDir()
 		err := os.WriteFile(filepath.Join(user, "user.go"), []byte("package user\nimport _ \""+pkg+"\"\n"), 0o600)
