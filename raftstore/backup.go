@@ -18,10 +18,10 @@ import (
 type BackupInfo struct {
 	Cluster  string // the cluster's name
 	ID       string // the cluster's ID, as in Stats
-	Node     string // the node that wrote it
+	Node     string // the node that wrote the backup
 	Revision Revision
 	Keys     int
-	Time     time.Time // when it was started, by that node's clock
+	Time     time.Time // when the backup was started, by that node's clock
 }
 
 func newBackupInfo(m snapshots.BackupMeta) BackupInfo {
@@ -36,8 +36,8 @@ func newBackupInfo(m snapshots.BackupMeta) BackupInfo {
 }
 
 // Backup streams the keys, history and leases at one revision to w, with checksums, while the store keeps running. The
-// backup includes every write acknowledged before the call. Errors: those of [Store.Get] and of w; the output is then
-// not a valid backup.
+// backup includes every write acknowledged before the call. Backup returns the errors of [Store.Get] and of w. After an
+// error, the output is not a valid backup.
 func (s *Store) Backup(ctx context.Context, w io.Writer) (BackupInfo, error) {
 	v, err := s.reads.linearizableView(ctx)
 	if err != nil {
@@ -63,8 +63,8 @@ func (s *Store) Backup(ctx context.Context, w io.Writer) (BackupInfo, error) {
 	return newBackupInfo(m), err
 }
 
-// VerifyBackup reads and checks a whole backup. Errors: *wal.CorruptError if it is damaged or truncated, ErrVersion if
-// a later version wrote it, and those of r.
+// VerifyBackup reads and checks a whole backup. Errors: *wal.CorruptError if the backup is damaged or truncated,
+// ErrVersion if a later version wrote it, and the errors of r.
 func VerifyBackup(r io.Reader) (BackupInfo, error) {
 	info, _, err := readBackup(r)
 	return info, err
@@ -86,12 +86,12 @@ func readBackup(r io.Reader) (BackupInfo, *mvcc.State, error) {
 // anything is written. The cluster gets a new ID, leases restart with their full TTL, and operations that were in
 // flight are dropped. Restore uses the fields Name, Dir, Cluster, Listen, Advertise, FS and Logger.
 //
-// Errors: those of [VerifyBackup], those of [Open] for the Config and the directory, and *clusterparts.FieldError if
-// the directory is not empty. After an interrupted Restore, Open fails with ErrRecovering; remove the directory and
-// start again.
+// Restore returns the errors of [VerifyBackup], the errors of [Open] for the Config and the directory, and
+// *clusterparts.FieldError if the directory is not empty. After an interrupted Restore, Open fails with ErrRecovering;
+// remove the directory and start again.
 //
-// The store goes on at the backup's revision, so it gives out revisions and lock tokens a second time. If anything
-// outside the store remembers those, use [RestoreWith].
+// The store continues at the backup's revision, so it issues revisions and lock tokens a second time. If anything
+// outside the store remembers revisions or tokens, use [RestoreWith].
 func Restore(cfg Config, r io.Reader) (BackupInfo, error) {
 	return RestoreWith(cfg, r, RestoreOptions{})
 }
@@ -99,11 +99,12 @@ func Restore(cfg Config, r io.Reader) (BackupInfo, error) {
 // RestoreOptions are the options of [RestoreWith].
 type RestoreOptions struct {
 	// AdvanceRevision starts the store far above every revision that the old cluster can have reached, and compacts all
-	// before. The keys keep their revisions. A watch that resumes at an old revision then gets a [CompactedError]
-	// instead of silence, and new lock tokens are above all old ones.
+	// earlier history. The keys keep their revisions. A watch that resumes at an old revision then gets a
+	// [CompactedError] instead of silence, and new lock tokens are above all old tokens.
 	//
-	// The new revision is the time in microseconds since 1970, so it is also above those of an earlier restore, of any
-	// backup. If the clock is behind the backup's revision, it is that revision plus a billion.
+	// The new revision is the time in microseconds since 1970, so it is also above the revisions of an earlier restore,
+	// of any backup. If the clock is behind the backup's revision, the new revision is the backup's revision plus a
+	// billion.
 	AdvanceRevision bool
 }
 

@@ -30,24 +30,24 @@ type Config struct {
 	// Advertise is the address at which peers reach this node. Default: the bound address. Required if Listen is a
 	// wildcard. Port 0 stands for the bound port.
 	Advertise string
-	// Cluster is the cluster's name, at most 63 bytes. Nodes with different cluster names refuse each other. It cannot
-	// change after Dir was created.
+	// Cluster is the cluster's name, at most 63 bytes. Nodes with different cluster names refuse each other. The name
+	// cannot change after Dir was created.
 	Cluster string
 
-	// BootstrapExpect forms a cluster once this many nodes with the same setting have found each other. Set it on fewer
-	// than 2 × BootstrapExpect nodes, so that two clusters can never form. A node that already has data ignores it. A
-	// node that finds an existing cluster joins it, as do nodes beyond the expected number. If nodes expect different
-	// numbers they form no cluster, and report that in Stats.Waiting and the log.
+	// BootstrapExpect forms a cluster once this many nodes with the same setting have found each other. Set
+	// BootstrapExpect on fewer than 2 × BootstrapExpect nodes, so that two clusters can never form. A node that already
+	// has data ignores the setting. A node that finds an existing cluster joins it, as do nodes beyond the expected
+	// number. If nodes expect different numbers they form no cluster, and report that in Stats.Waiting and the log.
 	//
-	// 1 forms a cluster immediately without contacting Join (and logs a warning if Join names other nodes), so do not
-	// use it on a node that should join. 0 to 9; default 0, which only joins.
+	// The value 1 forms a cluster immediately without contacting Join (and logs a warning if Join names other nodes),
+	// so do not use it on a node that should join. 0 to 9; default 0, which only joins.
 	BootstrapExpect int
 	// Join lists host:port addresses of any nodes of the cluster. [Store.Discover] adds more. A host name stands for
-	// all its addresses, and is looked up again while no leader is known. (With a custom Network, that takes a
-	// LookupHost method like net.Resolver's; without one the name is dialed as it is.)
+	// all its addresses, and is looked up again while no leader is known. (With a custom Network, the lookup needs a
+	// LookupHost method like net.Resolver's; without that method the name is dialed as it is.)
 	Join []string
-	// Learner makes this node a read replica that never votes. It serves reads and forwards writes. Open fails if the
-	// node is already a voter. If Learner is cleared later, the node can become a voter.
+	// Learner makes this node a read replica that never votes. A learner serves reads and forwards writes. Open fails
+	// if the node is already a voter. If Learner is cleared later, the node can become a voter.
 	Learner bool
 
 	// Voters is the maximum number of voters. Further eligible nodes stand by as learners and replace voters that are
@@ -68,41 +68,41 @@ type Config struct {
 	// (if it has an extended key usage), verify against RootCAs (on the server, ClientCAs if set), and have the node's
 	// name as its common name or one of its DNS names. ClientAuth, InsecureSkipVerify and addresses are ignored.
 	//
-	// Set ServerName if all nodes share one certificate. It must then have that DNS name, and any node could
-	// impersonate another.
+	// Set ServerName if all nodes share one certificate. That certificate must then have that DNS name, and any node
+	// could impersonate another.
 	//
 	// GetConfigForClient, if set, is called before each connection, including outbound ones (with a mostly empty
-	// argument). So certificates and authorities can be rotated while the node runs, as [LoadTLS] does. Open
-	// connections are not affected.
+	// argument). Certificates and CAs can therefore be rotated while the node runs, as [LoadTLS] does. Open connections
+	// are not affected.
 	//
 	// Default: plain TCP, which suits only loopback and fully trusted networks. Open logs a warning if the address is
 	// not loopback.
 	TLS *tls.Config
-	// Permissions restricts which keys each node may write, and each client may read and write: see [Permissions]. It
-	// requires TLS without ServerName. Use the same value on all nodes; changing it takes a rolling restart. Default:
-	// every node may write everything.
+	// Permissions restricts which keys each node may write, and each client may read and write: see [Permissions].
+	// Permissions requires TLS without ServerName. Use the same value on all nodes; a change takes a rolling restart.
+	// Default: every node may write everything.
 	Permissions Permissions
-	// Network is where the node listens and dials. Default: the operating system's.
+	// Network is where the node listens and dials. Default: the operating system's network.
 	Network clusterparts.Network
-	// FS is the file system that Dir is on. Default: the operating system's.
+	// FS is the file system that Dir is on. Default: the operating system's file system.
 	FS wal.FS
 
 	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. Other timeouts are
-	// derived from it. A machine on which nodes pause for longer, as for lack of CPU, keeps no leader: raise it there.
-	// 20 ms to 1 min, default 500 ms. Use the same value on all nodes.
+	// derived from HeartbeatTimeout. Raise the timeout if nodes pause for longer, for example for lack of CPU;
+	// otherwise the cluster keeps losing its leader. 20 ms to 1 min, default 500 ms. Use the same value on all nodes.
 	HeartbeatTimeout time.Duration
 	// SnapshotBytes is the growth of the log after which a snapshot is taken and the log truncated. If half the size of
-	// the state is more, that applies instead. It determines how much log a restart replays, and how far a follower may
-	// lag before it needs a snapshot. 4 KiB to 1 TiB, default 64 MiB.
+	// the state is larger, that size applies instead. SnapshotBytes determines how much log a restart replays, and how
+	// far a follower may lag before it needs a snapshot. 4 KiB to 1 TiB, default 64 MiB.
 	SnapshotBytes int64
 
 	// Quota limits the store's size in bytes: live keys and values, and the history after the oldest revision, plus 128
-	// bytes per key and per change. Above it, puts fail with ErrQuota and all other operations still work. History is
-	// compacted before a put is refused, so deleting keys is enough to recover.
+	// bytes per key and per change. Above the quota, puts fail with ErrQuota and all other operations still work.
+	// History is compacted before a put is refused, so deleting keys is enough to recover.
 	//
-	// The leader's value applies, so use the same on all nodes. It takes effect a few log entries after an election
-	// (see Stats.Quota), once all nodes run a version that supports it; puts right after a new store's WaitReady may
-	// not be checked. Up to 1 PiB; default 0, no limit.
+	// The leader's value applies, so use the same value on all nodes. The quota takes effect a few log entries after an
+	// election (see Stats.Quota), once all nodes run a version that supports quotas; puts right after a new store's
+	// WaitReady may not be checked. Up to 1 PiB; default 0, no limit.
 	Quota int64
 	// HistoryBytes limits the retained history, counting 128 extra bytes per change, and the number of changes to one
 	// per KiB. The oldest history is compacted first, a little with each log entry. The leader's value applies. 64 KiB
@@ -111,9 +111,10 @@ type Config struct {
 
 	// Logger receives messages for operators, with the node's name in the attribute "node". Default: no logging.
 	Logger *slog.Logger
-	// Notify is called for each [Notice], in order and on its own goroutine. While it blocks, the latest 64 notices are
-	// buffered and the node keeps running. Only stopping waits for it: it is never called after Close or Shutdown has
-	// returned or Done is closed, so it must not call or wait for those. Default: none.
+	// Notify is called for each [Notice], in order and on its own goroutine. While Notify blocks, the latest 64 notices
+	// are buffered and the node keeps running. Only stopping the node waits for Notify. Notify is never called after
+	// Close or Shutdown has returned or Done is closed, so Notify must not call Close or Shutdown, or wait for Done.
+	// Default: none.
 	Notify func(Notice)
 }
 
@@ -125,17 +126,34 @@ func (c *Config) setDefaults() error {
 		faults.Add("Dir", "is required")
 	}
 
+	c.defaultAndCheckFormation(&faults)
+	c.defaultAndCheckLimits(&faults)
+	c.checkSecurity(&faults)
+
+	if c.Network == nil {
+		c.Network = clusterparts.SystemNetwork{}
+	}
+	if c.FS == nil {
+		c.FS = wal.OS()
+	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+
+	return faults.Err()
+}
+
+// defaultAndCheckFormation covers the addresses and the fields with which nodes find each other and form a cluster.
+func (c *Config) defaultAndCheckFormation(faults *validation.FieldErrors) {
 	c.Listen = cmp.Or(c.Listen, "127.0.0.1:0")
 	listen, advertise := rpc.CheckAddresses(c.Listen, c.Advertise)
 	faults.Check("Listen", listen)
 	faults.Check("Advertise", advertise)
+
 	if len(c.Cluster) > 63 {
 		faults.Add("Cluster", "is longer than 63 bytes")
 	}
 	if c.BootstrapExpect < 0 || c.BootstrapExpect > datadir.MaxVoters {
 		faults.Addf("BootstrapExpect", "is %d; must be 0 to %d", c.BootstrapExpect, datadir.MaxVoters)
 	}
-
 	if c.Learner && c.BootstrapExpect > 0 {
 		faults.Add("Learner", "cannot form a cluster; leave BootstrapExpect 0")
 	}
@@ -143,11 +161,15 @@ func (c *Config) setDefaults() error {
 	for i, a := range c.Join {
 		faults.Check("Join["+strconv.Itoa(i)+"]", rpc.CheckHostPort(a))
 	}
+}
 
+// defaultAndCheckLimits covers the timeouts, the sizes and the number of voters.
+func (c *Config) defaultAndCheckLimits(faults *validation.FieldErrors) {
 	c.HeartbeatTimeout = cmp.Or(c.HeartbeatTimeout, 500*time.Millisecond)
 	if c.HeartbeatTimeout < 20*time.Millisecond || c.HeartbeatTimeout > time.Minute {
 		faults.Addf("HeartbeatTimeout", "is %v; must be 20ms to 1m", c.HeartbeatTimeout)
 	}
+
 	if c.Quota < 0 || c.Quota > 1<<50 {
 		faults.Addf("Quota", "is %d; must be 0 to 1 PiB", c.Quota)
 	}
@@ -170,26 +192,21 @@ func (c *Config) setDefaults() error {
 	if least := max(time.Minute, 100*c.HeartbeatTimeout); c.DeadAfter < 0 || c.DeadAfter > 0 && c.DeadAfter < least {
 		faults.Addf("DeadAfter", "is %v; must be 0 or at least %v", c.DeadAfter, least)
 	}
+}
 
+// checkSecurity checks TLS, and that Permissions allows this node the role that it is configured for.
+func (c *Config) checkSecurity(faults *validation.FieldErrors) {
 	faults.Check("TLS", certs.Bad(c.TLS, c.Name))
 	if c.Permissions != nil && (c.TLS == nil || c.TLS.ServerName != "") {
 		faults.Add("Permissions", "need TLS, with a certificate for each node's name")
 	}
-	if !c.Permissions.compileRules().CanWriteAll(c.Name) && !c.Learner {
+
+	rules := c.Permissions.compileRules()
+	if !rules.CanWriteAll(c.Name) && !c.Learner {
 		faults.Add("Learner",
 			`is required, as Permissions does not let this node write everything; a voter needs Write [""]`)
 	}
-
-	if !c.Permissions.compileRules().MayBeNode([]string{c.Name}) {
+	if !rules.MayBeNode([]string{c.Name}) {
 		faults.Add("Name", "is ClientOnly in Permissions")
 	}
-	if c.Network == nil {
-		c.Network = clusterparts.SystemNetwork{}
-	}
-	if c.FS == nil {
-		c.FS = wal.OS()
-	}
-
-	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	return faults.Err()
 }

@@ -8,8 +8,9 @@ import (
 )
 
 // Hash returns a hash of all keys at a revision (0 for the latest), with their values, revisions and leases, and the
-// revision that it used. It reads every key, without blocking writes, and is equal on all healthy nodes. The nodes also
-// compare their whole state automatically every ten minutes: see [ErrCorrupt]. Errors: those of [Store.Range].
+// revision that it used. Hash reads every key, without blocking writes. The hash is equal on all healthy nodes. The
+// nodes also compare their whole state automatically every ten minutes: see [ErrCorrupt]. Errors: the same as for
+// [Store.Range].
 func (s *Store) Hash(ctx context.Context, r Revision) (hash uint64, at Revision, err error) {
 	var opts []ReadOption
 	if r != 0 {

@@ -23,67 +23,67 @@
 //   - [Store.Txn] runs several operations atomically. [Store.Update] is a serializable read-modify-write.
 //   - [Store.Watch] mirrors a range, like every watch in clusterparts. [Store.History] reports each change since a
 //     revision.
-//   - [Store.Grant] creates a lease that the store renews, and [Store.GrantLease] one that the caller renews.
+//   - [Store.Grant] creates a lease that the store renews, and [Store.GrantLease] a lease that the caller renews.
 //   - [Store.Lock], [Store.TryLock], [Store.Campaign] and [Store.Lead] provide locks and elections. [Held.Fence] guards
 //     the holder's writes, and [Store.Observe] reports the holder.
 //
 // # Guarantees
 //
 // Writes and reads are linearizable on every node; only [Local] and [MinRevision] reads may be stale. An acknowledged
-// write is on the disks of a majority. No write is applied twice: the store sends it again only once the first attempt
-// is known to be lost. If ctx ends or the store stops before the outcome is known, the error is [ErrUnknownOutcome]
-// joined with the reason. Any other error means that the write was not, and will not be, applied. A lease expires late
-// rather than early.
+// write is on the disks of a majority. No write is applied twice: the store sends a write again only once the first
+// attempt is known to be lost. If ctx ends or the store stops before the outcome is known, the error is
+// [ErrUnknownOutcome] joined with the reason. Any other error means that the write was not, and will not be, applied. A
+// lease expires late rather than early.
 //
 // Everything except local reads and running watches needs a majority of the voters. A node whose disk fails stops with
 // [ErrStorage] (see [Store.Done]), while its process and the other nodes keep running. After the disk is repaired, Open
-// the node again. A leader whose disk hangs gives way after four heartbeat timeouts, and follows when the disk returns.
-// A node whose directory was set back to an older copy stops with [ErrRolledBack] if the leader knew its log to be
-// longer.
-// A cluster's only voter outlasts a full disk: it serves reads, and refuses writes with [ErrDiskFull] until there is
-// space.
+// the node again. A leader whose disk hangs gives up leadership after four heartbeat timeouts, and follows when the
+// disk returns. A node whose directory was set back to an older copy stops with [ErrRolledBack] if the leader knew its
+// log to be longer. A cluster's only voter survives a full disk: it serves reads, and refuses writes with [ErrDiskFull]
+// until there is space.
 //
 // # Membership
 //
 // A node is identified by its name and its directory. [Config.BootstrapExpect] forms a cluster once, and [Config.Join]
-// and [Store.Discover] find it. A new node joins as a learner and becomes a voter after keeping up for 10 s, if
-// [Config.Voters] allows; otherwise it stands by. A node may change its address. A node that lost its directory rejoins
-// as a learner, and once it votes, the unreachable node that it replaces is removed. Otherwise a voter is removed only
-// if Discover reports it as Gone, by [Store.Forget], or after [Config.DeadAfter]. No removal costs the cluster its
-// majority.
+// and [Store.Discover] find the cluster. A new node joins as a learner and becomes a voter after keeping up for 10 s,
+// if [Config.Voters] allows; otherwise it stands by. A node may change its address. A node that lost its directory
+// rejoins as a learner, and once it votes, the unreachable node that it replaces is removed. Otherwise a voter is
+// removed only if Discover reports it as Gone, by [Store.Forget], or after [Config.DeadAfter]. No removal costs the
+// cluster its majority.
 //
-// A node that joins while another with its name is running is no replacement. Both report it ([NoticeNameConflict]),
-// and the later one never votes. To replace a node, stop it first, and then start its successor with an empty
-// directory.
+// A node that joins while another with its name is running is not a replacement. Both nodes report the conflict
+// ([NoticeNameConflict]), and the later node never votes. To replace a node, stop it first, and then start its
+// successor with an empty directory.
 //
-// A node with [Config.Learner] is a read replica. It serves all calls, but does not vote or count toward the majority.
-// There can be many. One that is unreachable for 10 min is removed until it returns.
+// A node with [Config.Learner] is a read replica. A learner serves all calls, but does not vote or count toward the
+// majority. A cluster can have many learners. A learner that is unreachable for 10 min is removed until it returns.
 //
 // # Operations
 //
 // [Config.Notify] reports new leaders, unreachable peers, snapshots, and slow or failed disks. [Store.Stats] has the
 // counters, [Store.IOStats] the latencies of disk and peers, and [Config.Logger] receives the log.
 //
-// The nodes compare their states every ten minutes, and one that differs from most voters stops with [ErrCorrupt].
+// The nodes compare their states every ten minutes, and a node that differs from most voters stops with [ErrCorrupt].
 // [Store.Hash] allows a manual comparison. Two versions can run in one cluster; new features are used once all nodes
 // support them.
 //
 // [Store.Backup] copies a running store, and [Restore] creates a new cluster from the copy. If the majority is lost for
 // good, [Inspect] finds the most up-to-date survivor and [Recover] creates a new cluster from its directory. If the
-// only copy has a damaged log, [RecoverWith] keeps what stands before the damage. [RestoreWith] and RecoverWith can
-// skip the revisions that were lost, for the sake of those who remember them.
+// only copy has a damaged log, [RecoverWith] keeps the entries before the damage. [RestoreWith] and RecoverWith can
+// skip the revisions that were lost, for the sake of clients that remember these revisions.
 //
 // # Security
 //
 // With [Config.TLS], both sides of each connection present a certificate for their node name. [LoadTLS] loads
 // certificates from files and reloads them when they change. Peers with a bad certificate, from another cluster or
 // without a common version are refused: [Store.WaitReady] returns [ErrCertificate], [ErrCluster] or [ErrVersion], and
-// [Store.Stats] counts them. [Permissions] restrict the keys that nodes may write, and that clients may read and write.
+// [Store.Stats] counts the refusals. [Permissions] restrict the keys that nodes may write, and that clients may read
+// and write.
 //
 // # Limits
 //
-// An oversized request has no effect. It fails with [ErrTooLarge], or with a *clusterparts.FieldError that names the
-// field.
+// An oversized request has no effect. The request fails with [ErrTooLarge], or with a *clusterparts.FieldError that
+// names the field.
 //
 //	key                     1 to 4,096 bytes
 //	encoded transaction     1 MiB, so a value is slightly less; up to 16 MiB with Store.RaiseTxnLimit; ErrTooLarge

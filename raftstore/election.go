@@ -9,12 +9,14 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
 )
 
-// Campaign blocks until the caller wins the named election. It is Lock with a value that [Store.Observe] publishes.
+// Campaign blocks until the caller wins the named election. Campaign is Lock with a value that [Store.Observe]
+// publishes.
 func (s *Store) Campaign(ctx context.Context, name string, value []byte, opts ...HoldOption) (*Held, error) {
 	return acquireLock(ctx, s, "Campaign", name, value, true, opts)
 }
 
-// Proclaim changes the value that [Store.Observe] reports for this holder. Errors: ErrLost, and those of [Store.Put].
+// Proclaim changes the value that [Store.Observe] reports for this holder. Errors: ErrLost, and the errors of
+// [Store.Put].
 func (h *Held) Proclaim(ctx context.Context, value []byte) error {
 	_, err := h.putOwnKey(ctx, value, If(h.Fence()))
 	if errors.Is(err, ErrConflict) || errors.Is(err, ErrNoLease) {
@@ -31,7 +33,8 @@ type Leader struct {
 
 // Observe yields the leader of the named election: first from a linearizable read, then whenever the leader or its
 // value changes in the local replica. Brief intermediate states may be skipped, but never the latest. The zero Leader
-// means that there is none. Tokens never decrease. The last pair is an error: ctx's, or one of [Store.Watch].
+// means that there is no leader. Tokens never decrease. The last pair is an error: ctx's error, or an error of
+// [Store.Watch].
 func (s *Store) Observe(ctx context.Context, name string) iter.Seq2[Leader, error] {
 	return observeLeader(ctx, s, name)
 }
@@ -51,12 +54,12 @@ func observeLeader(ctx context.Context, s host, name string) iter.Seq2[Leader, e
 }
 
 // Lead campaigns and runs f while the caller leads, with a context that ends when leadership does. After losing
-// leadership it campaigns again. If f returns on its own, Lead resigns and returns f's error. When ctx ends, Lead waits
-// for f and returns nil.
+// leadership Lead campaigns again. If f returns on its own, Lead resigns and returns f's error. When ctx ends, Lead
+// waits for f and returns nil.
 //
-// Lead returns permanent errors: *clusterparts.FieldError, ErrTooLarge, ErrDenied and, for a client, ErrCluster. It
-// retries after all others, including ErrQuota, and logs a warning, which is not repeated until the error changes or
-// the caller has led.
+// Lead returns permanent errors: *clusterparts.FieldError, ErrTooLarge, ErrDenied and, for a client, ErrCluster. Lead
+// retries after all other errors, including ErrQuota, and logs a warning, which is not repeated until the error changes
+// or the caller has led.
 func (s *Store) Lead(
 	ctx context.Context, name string, value []byte, f func(context.Context, *Held) error, opts ...HoldOption,
 ) error {

@@ -14,9 +14,11 @@ import (
 
 // Errors that a caller can act on. Compare with errors.Is.
 var (
-	// ErrNotFound means that a key does not exist at the revision that was read. It comes as a [NotFoundError].
+	// ErrNotFound means that a key does not exist at the revision that was read. The error has the type
+	// [NotFoundError].
 	ErrNotFound = errors.New("raftstore: not found")
-	// ErrConflict means that a condition of a write did not hold. Nothing was written. It comes as a [ConflictError].
+	// ErrConflict means that a condition of a write did not hold. Nothing was written. The error has the type
+	// [ConflictError].
 	ErrConflict = errors.New("raftstore: conflict")
 	// ErrNoLeader means that the call's ctx ended before a leader was reached. A write was not, and will not be,
 	// applied.
@@ -32,14 +34,15 @@ var (
 	ErrLost = errors.New("raftstore: no longer held")
 	// ErrHeld means that another caller holds the lock or is waiting for it.
 	ErrHeld = errors.New("raftstore: held by another")
-	// ErrTooLarge means that an encoded operation exceeds 1 MiB, or what [Store.RaiseTxnLimit] allows.
+	// ErrTooLarge means that an encoded operation exceeds 1 MiB, or the limit that [Store.RaiseTxnLimit] allows.
 	ErrTooLarge = errors.New("raftstore: too large")
 	// ErrQuota means that a put was refused because the store exceeds [Config.Quota]. Deletions still work, and free
 	// space.
 	ErrQuota = errors.New("raftstore: over quota")
-	// ErrDiskFull means that this node is its cluster's only voter and its log cannot grow. It serves reads, and takes
-	// writes again as soon as there is space. The writes that met the full disk also match ErrUnknownOutcome: they are
-	// applied then, unless the node stops first. Deleting keys is a write too, so the space must come from elsewhere.
+	// ErrDiskFull means that this node is its cluster's only voter and its log cannot grow. The node serves reads, and
+	// accepts writes again as soon as there is space. The writes that failed on the full disk also match
+	// ErrUnknownOutcome: these writes are applied once there is space, unless the node stops first. Deleting keys is a
+	// write too, so the space must come from elsewhere.
 	ErrDiskFull = errors.New("raftstore: disk full")
 	// ErrFuture means that the requested revision does not exist yet.
 	ErrFuture = errors.New("raftstore: future revision")
@@ -47,19 +50,21 @@ var (
 	ErrNotLeader = errors.New("raftstore: not the leader")
 
 	// ErrStorage means that the node's disk failed or its data is unreadable. The node has stopped; the host process
-	// and the rest of the cluster keep running. It also covers running out of file descriptors, and a directory that is
-	// deleted, moved or replaced under a running node, which is detected within seconds.
+	// and the rest of the cluster keep running. ErrStorage also covers running out of file descriptors, and a directory
+	// that is deleted, moved or replaced under a running node, which is detected within seconds.
 	//
 	// After fixing the cause, Open the node again. If Open reports damage (*wal.CorruptError), empty the directory: the
-	// node then gets the state from its peers, provided they are a majority without it. Otherwise see [RecoverWith].
+	// node then gets the state from its peers, provided that the peers are a majority without the node. Otherwise see
+	// [RecoverWith].
 	ErrStorage = errors.New("raftstore: storage")
-	// ErrCorrupt means that this node's state has diverged from that of most voters, through faulty memory, a faulty
-	// disk or a bug. The error also matches ErrStorage. Reopening reloads the state from the directory. If the error
-	// recurs, empty the directory so that the node gets the state from its peers.
+	// ErrCorrupt means that this node's state has diverged from the state of most voters, through faulty memory, a
+	// faulty disk or a bug. The error also matches ErrStorage. Reopening reloads the state from the directory. If the
+	// error recurs, empty the directory so that the node gets the state from its peers.
 	ErrCorrupt = errors.New("raftstore: state diverged from the other nodes")
-	// ErrRolledBack means that the node's directory lacks log entries that the node had stored: it was set back to an
-	// older copy, or the disk ignored a sync. The error also matches ErrStorage, and Open refuses the directory from
-	// then on. Empty it and let the node rejoin; if the other voters are no majority, use [Recover].
+	// ErrRolledBack means that the node's directory lacks log entries that the node had stored: the directory was set
+	// back to an older copy, or the disk ignored a sync. The error also matches ErrStorage, and Open refuses the
+	// directory from then on. Empty the directory and let the node rejoin; if the other voters are not a majority, use
+	// [Recover].
 	ErrRolledBack = errors.New("raftstore: directory rolled back")
 	// ErrDirInUse means that another store, in this or another process, has the directory open.
 	ErrDirInUse = errors.New("raftstore: directory already in use")
@@ -80,7 +85,7 @@ var (
 	ErrCertificate = rpc.ErrCertificate
 	// ErrNoMajority means that a peer was not removed, because too few of the other voters are reachable.
 	ErrNoMajority = errors.New("raftstore: no majority would be left")
-	// ErrRemoved means that the node was removed from its cluster. It can join again with an empty directory.
+	// ErrRemoved means that the node was removed from its cluster. The node can join again with an empty directory.
 	ErrRemoved = errors.New("raftstore: removed from the cluster")
 	// ErrNoStore means that a directory has nothing to inspect or recover.
 	ErrNoStore = datadir.ErrNoStore

@@ -14,16 +14,17 @@ import (
 
 // Guest is a client that the program has authenticated itself, and does not trust. See [Store.ServeGuest].
 type Guest struct {
-	// Name tells guests apart: those of one name share their leases, through all nodes. It has nothing to do with the
-	// names of nodes and Permissions. Required, at most 255 bytes.
+	// Name identifies the guest. Guests with the same name share their leases, on all nodes. The name is unrelated to
+	// the names of nodes and Permissions. Required, at most 255 bytes.
 	Name string
-	// Check decides each call before it runs, and each batch of a watch before it is sent. Its error reaches the client
-	// as ErrDenied, with that text. It is called concurrently, and must neither change nor keep t. Required.
+	// Check decides each call before it runs, and each batch of a watch before it is sent. An error from Check reaches
+	// the client as ErrDenied, with the error's text. Check is called concurrently, and must neither change nor keep t.
+	// Required.
 	//
-	// t is valid. A read or a watch comes as a transaction that only reads, also if it is of an earlier revision, and a
-	// call without keys as an empty one. A prefix may come as From and To. What [Remote.Update] has read comes as
-	// conditions that Mod is Less than a revision. Mind the conditions, both branches, nested transactions and
-	// Op.Query, as [Permissions.Check] does.
+	// t is valid. A read or a watch is passed as a transaction that only reads, even if it reads an earlier revision,
+	// and a call without keys as an empty transaction. A prefix may be passed as From and To. The reads of
+	// [Remote.Update] are passed as conditions that Mod is Less than a revision. Check must examine the conditions,
+	// both branches, nested transactions and Op.Query, as [Permissions.Check] does.
 	Check func(ctx context.Context, t Txn) error
 	// Leases is how many leases the guest may own; a lock takes one. Grants that are under way on other nodes, or whose
 	// outcome is unknown, are not counted yet. Default: none.
@@ -38,23 +39,23 @@ const (
 	maxGuestArguments = 32 << 10
 )
 
-// ServeGuest serves one client of package client on c, until ctx ends, the connection ends or the store stops. It
-// closes c, and returns when the client's calls have ended. The client is opened without TLS, with OnlyServers, and
-// with a Network that leads here. Guest.Check takes the place of Config.TLS, Config.Permissions and
+// ServeGuest serves one client of package client on c, until ctx ends, the connection ends or the store stops.
+// ServeGuest closes c, and returns when the client's calls have ended. The client is opened without TLS, with
+// OnlyServers, and with a Network that leads here. Guest.Check takes the place of Config.TLS, Config.Permissions and
 // OpenOptions.CheckClients.
 //
-// A guest reads, watches and writes keys, and uses its own leases, whose IDs the store chooses. All else is ErrDenied.
-// Its writes leave no receipts, which would displace those of other clients, so one that loses its connection ends with
-// ErrUnknownOutcome.
+// A guest reads, watches and writes keys, and uses its own leases, whose IDs the store chooses. Every other call fails
+// with ErrDenied. A guest's writes leave no receipts, which would displace the receipts of other clients. So a write
+// that loses its connection ends with ErrUnknownOutcome.
 //
-// A connection runs 64 calls and watches at a time, and begins none while their requests take 1 MiB; the others wait in
-// the client. It is closed when one call has waited a minute in all for the guest to read. A transaction with more than
-// 1024 conditions and operations, or more than 32 on ranges, is ErrTooLarge. The caller limits the number of
-// connections.
+// A connection runs 64 calls and watches at a time, and begins no new call while their requests take 1 MiB; further
+// calls wait in the client. The connection is closed when one call has waited a minute in all for the guest to read. A
+// transaction with more than 1024 conditions and operations, or more than 32 on ranges, fails with ErrTooLarge. The
+// caller limits the number of connections.
 //
-// The error is nil if the connection has ended after a client's greeting. Otherwise it is ctx's, the reason why the
-// store stopped, joined *clusterparts.FieldErrors, ErrDenied if this node may not write all keys or the guest greets as
-// a node, or why the greeting failed.
+// The error is nil if the connection has ended after a client's greeting. Otherwise the error is ctx's error, the
+// reason why the store stopped, joined *clusterparts.FieldErrors, ErrDenied if this node may not write all keys or the
+// guest greets as a node, or why the greeting failed.
 func (s *Store) ServeGuest(ctx context.Context, c net.Conn, g Guest) error {
 	if c == nil {
 		return argumentError("ServeGuest", "c", "is nil")

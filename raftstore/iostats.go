@@ -6,10 +6,10 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/latency"
 )
 
-// IOStats says how a node's disk and its connections to peers have done since Open.
+// IOStats holds measurements of a node's disk and of its connections to peers, since Open.
 type IOStats struct {
-	// LogWrites has the time of each append to the log until it was durable, or had failed. One append holds many
-	// entries.
+	// LogWrites holds the time that each append to the log took until it was durable or had failed. A single append
+	// contains many entries.
 	LogWrites Latencies
 	// Peers has the other members of the cluster, by name. Only the first 4,096 names that a node meets are counted.
 	Peers map[string]PeerTraffic

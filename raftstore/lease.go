@@ -15,9 +15,9 @@ import (
 // maxLeaseTTL is etcd's: 9,000,000,000 s, about 285 years.
 const maxLeaseTTL = 9_000_000_000 * time.Second
 
-// Lease is a lease that this node or client renews automatically. Its keys exist for as long as it does. Renewal ends
-// with Revoke, or when the store stops, and the lease then expires after its TTL. All methods are safe for concurrent
-// use.
+// Lease is a lease that this node or client renews automatically. The keys attached to the lease exist for as long as
+// the lease does. Renewal ends with Revoke, or when the store stops, and the lease then expires after its TTL. All
+// methods are safe for concurrent use.
 type Lease struct {
 	host    host
 	renewer *leaseRenewer
@@ -33,12 +33,12 @@ func (l *Lease) ID() LeaseID { return l.id }
 // TTL is how long the lease lives without renewal.
 func (l *Lease) TTL() time.Duration { return l.ttl }
 
-// Done is closed when the lease has ended or may have ended. On expiry that is half a heartbeat timeout plus TTL/1000
-// before the cluster ends it. A process that is paused for longer notices only when it resumes; use [Held.Fence] to
-// guard against that.
+// Done is closed when the lease has ended or may have ended. On expiry, Done is closed half a heartbeat timeout plus
+// TTL/1000 before the cluster ends the lease. A process that is paused for longer notices only when it resumes; use
+// [Held.Fence] to guard against such pauses.
 func (l *Lease) Done() <-chan struct{} { return l.lifetime.Done() }
 
-// Err is nil while the lease lives and after Revoke. Otherwise it is ErrLost or the reason why the store stopped.
+// Err is nil while the lease lives and after Revoke. Otherwise Err is ErrLost or the reason why the store stopped.
 func (l *Lease) Err() error { return l.lifetime.Reason() }
 
 // endLocally closes Done and stops the renewals.
@@ -47,7 +47,7 @@ func (l *Lease) endLocally(err error) {
 	l.renewer.stopRenewing(l.id)
 }
 
-// Revoke ends the lease and deletes its keys in one revision. It returns nil if the lease has already ended.
+// Revoke ends the lease and deletes its keys in one revision. Revoke returns nil if the lease has already ended.
 func (l *Lease) Revoke(ctx context.Context) error {
 	err := l.host.Revoke(ctx, l.id)
 	for errors.Is(err, errServerLost) {
@@ -65,8 +65,8 @@ func (l *Lease) Revoke(ctx context.Context) error {
 }
 
 // Grant creates a lease that this node renews. ctx limits the call, not the lifetime of the lease. ttl can be up to
-// 9,000,000,000 s, and is raised to at least six heartbeat timeouts so that the lease survives an election. Errors:
-// those of [Store.Put].
+// 9,000,000,000 s, and is raised to at least six heartbeat timeouts so that the lease survives an election. Errors: the
+// same as for [Store.Put].
 func (s *Store) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	from := time.Now()
 	i, err := s.GrantLease(ctx, 0, ttl)
@@ -83,8 +83,8 @@ type LeaseInfo struct {
 	Left time.Duration // minimum remaining time, from the start of the call, unless the lease is revoked
 }
 
-// GrantLease creates a lease that the caller must renew with [Store.KeepAlive]. If id is 0 the store chooses one. ttl
-// is as for [Store.Grant]. Errors: ErrLeaseTaken, and those of [Store.Put].
+// GrantLease creates a lease that the caller must renew with [Store.KeepAlive]. If id is 0 the store chooses an ID. ttl
+// is as for [Store.Grant]. Errors: ErrLeaseTaken, and the errors of [Store.Put].
 func (s *Store) GrantLease(ctx context.Context, id LeaseID, ttl time.Duration) (LeaseInfo, error) {
 	return s.grantLeaseTo(ctx, mvcc.Ticket{}, s.node.cfg.Name, id, ttl)
 }
@@ -117,14 +117,14 @@ func (s *Store) grantLeaseTo(
 
 func newLeaseID() LeaseID { return LeaseID(rand.Int64N(1<<62) + 1) }
 
-// KeepAlive renews a lease once, to its full TTL. It needs a confirmed leader but usually no log entry, and concurrent
-// calls share one request. Errors: ErrNoLease; ctx's error joined with ErrNoLeader (the lease may still have been
-// renewed); or the reason why the store stopped.
+// KeepAlive renews a lease once, to its full TTL. KeepAlive needs a confirmed leader but usually no log entry, and
+// concurrent calls share one request. Errors: ErrNoLease; ctx's error joined with ErrNoLeader (the lease may still have
+// been renewed); or the reason why the store stopped.
 func (s *Store) KeepAlive(ctx context.Context, id LeaseID) (LeaseInfo, error) {
 	return s.leases.requestFromLeader(ctx, lease.Request{ID: int64(id)})
 }
 
-// TimeToLive returns a lease's remaining time without renewing it. Errors: those of [Store.KeepAlive].
+// TimeToLive returns a lease's remaining time without renewing it. Errors: the same as for [Store.KeepAlive].
 func (s *Store) TimeToLive(ctx context.Context, id LeaseID) (LeaseInfo, error) {
 	return s.leases.requestFromLeader(ctx, lease.Request{ID: int64(id), ReadOnly: true})
 }
@@ -139,7 +139,7 @@ func (s *Store) Leases(ctx context.Context) (ids []LeaseID, err error) {
 	return ids, err
 }
 
-// LeaseKeys returns the keys attached to a lease, in order. Errors: ErrNoLease, and those of [Store.Leases].
+// LeaseKeys returns the keys attached to a lease, in order. Errors: ErrNoLease, and the errors of [Store.Leases].
 func (s *Store) LeaseKeys(ctx context.Context, id LeaseID) (keys []string, err error) {
 	v, err := s.reads.linearizableView(ctx)
 	if err != nil {
@@ -152,7 +152,7 @@ func (s *Store) LeaseKeys(ctx context.Context, id LeaseID) (keys []string, err e
 	return keys, nil
 }
 
-// Revoke ends a lease and deletes its keys in one revision. Errors: ErrNoLease, and those of [Store.Put].
+// Revoke ends a lease and deletes its keys in one revision. Errors: ErrNoLease, and the errors of [Store.Put].
 func (s *Store) Revoke(ctx context.Context, id LeaseID) error {
 	owner := "" // any owner
 	if l, ok := s.node.fsm.View().Lease(int64(id)); ok && l.Owner == s.node.cfg.Name {

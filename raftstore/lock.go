@@ -25,7 +25,8 @@ type Held struct {
 // have seen.
 func (h *Held) Token() uint64 { return h.contender.Token }
 
-// Since is the revision at which the lock was acquired. It includes all fenced writes of earlier holders.
+// Since is the revision at which the lock was acquired. The store at that revision includes all fenced writes of
+// earlier holders.
 func (h *Held) Since() Revision { return h.since }
 
 // Fence returns a condition that is true while this holder has the lock. A write with If(h.Fence()) fails once the lock
@@ -37,7 +38,7 @@ func (h *Held) Fence() Cond {
 // Done is closed when the lock is released, is lost, or may have been lost.
 func (h *Held) Done() <-chan struct{} { return h.lifetime.Done() }
 
-// Err is nil while the lock is held and after Release. Otherwise it is ErrLost or the reason why the store stopped.
+// Err is nil while the lock is held and after Release. Otherwise Err is ErrLost or the reason why the store stopped.
 func (h *Held) Err() error { return h.lifetime.Reason() }
 
 func (h *Held) endOwnership(err error) {
@@ -47,8 +48,8 @@ func (h *Held) endOwnership(err error) {
 	h.lifetime.End(err)
 }
 
-// Release gives up the lock. The caller no longer holds it even if Release fails: the store stops renewing the lease
-// and keeps trying to revoke it, and waiters proceed when that succeeds or the lease expires.
+// Release gives up the lock. The caller no longer holds the lock even if Release fails: the store stops renewing the
+// lease and keeps trying to revoke the lease, and waiters proceed when the revocation succeeds or the lease expires.
 func (h *Held) Release(ctx context.Context) error {
 	h.releasing.Store(true)
 	err := h.lease.Revoke(ctx)
@@ -67,12 +68,12 @@ type holdTTL time.Duration
 func (t holdTTL) applyToLock(ttl *time.Duration) { *ttl = time.Duration(t) }
 
 // HoldTTL sets the TTL of the lock's lease: how long others wait for a crashed holder, and how long a holder that
-// cannot reach the leader keeps the lock. Default 5 s; the limits are those of [Store.Grant].
+// cannot reach the leader keeps the lock. Default 5 s; the limits are the same as for [Store.Grant].
 func HoldTTL(ttl time.Duration) HoldOption { return holdTTL(ttl) }
 
-// Lock blocks until the caller holds the named lock. If a holder dies, the next one takes over after about 5 s, or its
-// HoldTTL. ctx limits the call, not the lifetime of the lock. Errors: those of [Store.Put]; while waiting for other
-// holders, ctx's error alone.
+// Lock blocks until the caller holds the named lock. If a holder dies, the next waiter takes over after about 5 s, or
+// its HoldTTL. ctx limits the call, not the lifetime of the lock. Errors: the same as for [Store.Put]; while waiting
+// for other holders, ctx's error alone.
 //
 // Each holder and waiter has a key attached to its lease: name, '/' and the lease ID in 16 hexadecimal digits. The
 // oldest key holds the lock. Other keys with that prefix are ignored, so a lock's name may be a prefix of other keys or

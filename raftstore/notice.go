@@ -7,7 +7,8 @@ type Notice struct {
 	Kind NoticeKind
 	Peer string        // a node's name, for the kinds that mention it
 	Took time.Duration // for NoticeSnapshot; for NoticeSlowDisk, the time so far
-	// For NoticeStopped, NoticeRolledBack and NoticeNameConflict, and for NoticeSnapshot if it failed.
+	// Err is set for NoticeStopped, NoticeRolledBack and NoticeNameConflict, and for NoticeSnapshot if the snapshot
+	// failed.
 	Err error
 }
 
@@ -17,19 +18,21 @@ type NoticeKind int
 // The kinds of notices.
 const (
 	NoticeLeader NoticeKind = iota + 1 // Peer is the new leader; "" if none is known
-	// On the leader: Peer has been unreachable for about six heartbeat timeouts.
+	// NoticeUnreachable is reported on the leader when Peer has been unreachable for about six heartbeat timeouts.
 	NoticeUnreachable
-	// On the leader: Peer is reachable again; a new leader starts its reports afresh.
+	// NoticeReachable is reported on the leader when Peer is reachable again. A new leader starts its reports afresh.
 	NoticeReachable
 	NoticeSnapshot // a snapshot was written, or failed with Err and will be tried again
-	// A write of the log takes longer than HeartbeatTimeout; once a minute at most.
+	// NoticeSlowDisk is reported when a write to the log takes longer than HeartbeatTimeout, at most once a minute.
 	NoticeSlowDisk
 	NoticeStopped // the node has stopped because of Err and is closed: see [Store.Done]
-	// On the leader: Peer has lost entries and is told to stop; see [ErrRolledBack]
+	// NoticeRolledBack is reported on the leader when Peer has lost entries and is told to stop; see [ErrRolledBack].
 	NoticeRolledBack
-	// On both nodes and the leader: two running nodes are named Peer; Err has their addresses.
+	// NoticeNameConflict is reported on both nodes and on the leader when two running nodes are named Peer. Err has the
+	// addresses of the two nodes.
 	NoticeNameConflict
-	// The only voter's disk is full (Err is ErrDiskFull), or has space again (Err is nil).
+	// NoticeDiskSpace is reported when the only voter's disk is full (Err is ErrDiskFull), and when the disk has space
+	// again (Err is nil).
 	NoticeDiskSpace
 )
 

@@ -21,19 +21,19 @@ type Peer struct {
 	Boot    string         // changes each time the node starts
 	Addr    netip.AddrPort // the store's address; zero if unknown or only known by DNS name
 	Host    string         // the address as host:port, like Config.Advertise; Addr takes precedence
-	Learner bool           // it must not vote; a voter is demoted once enough others vote
-	Gone    bool           // it has left for good and may be removed
+	Learner bool           // the peer must not vote; a voter is demoted once enough others vote
+	Gone    bool           // the peer has left for good and may be removed
 	State   PeerState
-	// Degraded means that the source itself is unhealthy, as in package membership. Its PeerFailed is not trusted, and
-	// the local node is not promoted and gives up leadership if another node can take it.
+	// Degraded means that the source itself is unhealthy, as in package membership. The source's reports of PeerFailed
+	// are then not trusted, and the local node is not promoted and gives up leadership if another node can take over.
 	Degraded bool
-	// ViewAgrees means that other nodes share the source's view. Without it PeerFailed is not trusted.
+	// ViewAgrees means that other nodes share the source's view. If ViewAgrees is false, PeerFailed is not trusted.
 	ViewAgrees bool
 	// Zone is the peer's failure domain. If there are more peers than votes, the voters are spread over the zones.
 	Zone string
 }
 
-// PeerState is a peer's state according to a discovery source. The numbers are those of membership.State.
+// PeerState is a peer's state according to a discovery source. The numbers are the same as for membership.State.
 type PeerState int
 
 // The states of a peer. A peer that is reported as alive, suspect or stopped (it will return) is never considered dead.
@@ -46,7 +46,7 @@ const (
 	PeerLeft // the same as Gone
 )
 
-// Key is the peer's name.
+// Key returns the peer's name.
 func (p Peer) Key() string { return p.Name }
 
 // Peers returns the cluster's members as this node knows them, reachable or not, with Name, Addr, Host and Learner set.
@@ -62,12 +62,12 @@ func (s *Store) Peers() []Peer {
 	return out
 }
 
-// Discover follows a discovery source: it adds the peers that appear, and removes those that are Gone. A peer that is
-// missing or deleted in the watch is not removed from the cluster. A peer with an invalid name or address is ignored,
-// logged and counted in Stats.PeersRefused.
+// Discover follows a discovery source: Discover adds the peers that appear, and removes the peers that are Gone. A peer
+// that is missing or deleted in the watch is not removed from the cluster. A peer with an invalid name or address is
+// ignored, logged and counted in Stats.PeersRefused.
 //
-// Discover returns nil when ctx ends. Otherwise it returns the watch's error, the reason why the store stopped, or a
-// *clusterparts.FieldError for a nil watch.
+// Discover returns nil when ctx ends. Otherwise Discover returns the watch's error, the reason why the store stopped,
+// or a *clusterparts.FieldError for a nil watch.
 func (s *Store) Discover(ctx context.Context, peers clusterparts.Watch[Peer]) error {
 	if peers == nil {
 		return argumentError("Discover", "peers", "is nil")
@@ -90,8 +90,8 @@ func (s *Store) Discover(ctx context.Context, peers clusterparts.Watch[Peer]) er
 	return err
 }
 
-// Forget removes the named peer for good, and returns once this node sees the removal. It works on any node, and
-// returns nil if there is no such peer. It is meant for lost nodes; a running node is removed too, and stops with
+// Forget removes the named peer for good, and returns once this node sees the removal. Forget works on any node, and
+// returns nil if there is no such peer. Forget is meant for lost nodes; a running node is removed too, and stops with
 // ErrRemoved. A node with the same name and an empty directory can join again.
 //
 // Errors: *clusterparts.FieldError for an invalid name; ErrNoMajority, immediately, if too few other voters are
@@ -108,8 +108,9 @@ func (s *Store) Forget(ctx context.Context, name string) error {
 	return err
 }
 
-// TransferLeadership makes the named voter the leader, or the most up-to-date voter if to is "". It fails with
-// ErrNotLeader on a follower. If ctx ends first it returns ctx's error, and the transfer may still complete.
+// TransferLeadership makes the named voter the leader, or the most up-to-date voter if to is "". TransferLeadership
+// fails with ErrNotLeader on a follower. If ctx ends first, the call returns ctx's error, and the transfer may still
+// complete.
 func (s *Store) TransferLeadership(ctx context.Context, to string) error {
 	var id datadir.NodeID
 	if to != "" {

@@ -13,8 +13,8 @@ type Permission struct {
 	Name  string // a certificate's common name, or one of its DNS names
 	Read  []string
 	Write []string
-	// ClientOnly keeps the name's certificates from being those of nodes. Without it their holder can join as a
-	// learner, and so read all keys.
+	// ClientOnly forbids nodes to use a certificate with this name. If ClientOnly is false, the holder of the
+	// certificate can join as a learner, and so read all keys.
 	ClientOnly bool
 }
 
@@ -27,15 +27,15 @@ type Permission struct {
 // that may write all keys (Write has "") can vote, lead, propose a cluster, report peers as gone, and compact; all
 // other nodes must be learners. Reads are not restricted, because every node has a full replica.
 //
-// Clients (package client) are checked by the node that serves them, also for what they read. Those that may write have
-// leases, and renew and revoke their own. All may list peers, statistics and the IDs of leases.
+// Clients (package client) are checked by the node that serves them, also for what they read. Clients that may write
+// can have leases, and renew and revoke their own leases. All clients may list peers, statistics and the IDs of leases.
 // Backups, hashes, compaction and changes of membership need the permission to write all keys. Only nodes that have
-// it themselves serve clients.
+// this permission themselves serve clients.
 //
 // A program that serves its own clients calls [Permissions.Check] before it executes their requests.
 type Permissions []Permission
 
-// Check returns nil if a client with these names may run t, including its reads and conditions. Otherwise it returns
+// Check returns nil if a client with these names may run t, including its reads and conditions. Otherwise Check returns
 // ErrDenied with the first violation, or a *clusterparts.FieldError if t is invalid. To check a read, pass a
 // transaction that only reads.
 func (p Permissions) Check(names []string, t Txn) error {

@@ -117,7 +117,7 @@ func checkNotCompacted(v *mvcc.View, at Revision) error {
 	return nil
 }
 
-// Get returns a key. Errors: ErrNotFound, and those of [Store.Range]; the key and the options are checked first.
+// Get returns a key. Errors: ErrNotFound, and the errors of [Store.Range]; the key and the options are checked first.
 func (s *Store) Get(ctx context.Context, key string, opts ...ReadOption) (KV, error) {
 	if bad := mvcc.CheckKey(key); bad != "" {
 		return KV{}, argumentError("Get", "key", bad)
@@ -182,7 +182,7 @@ func walkView(v *mvcc.View, at Revision, r Range, visit func(KV) bool) (err erro
 	return err
 }
 
-// Query reads a range as etcd does: see [Query]. Errors: those of [Store.Range].
+// Query reads a range as etcd does: see [Query]. Errors: the same as for [Store.Range].
 func (s *Store) Query(ctx context.Context, q Query, opts ...ReadOption) (Page, error) {
 	a, rev, err := s.runQuery(ctx, &q, opts)
 	if err != nil {
@@ -211,7 +211,7 @@ func (s *Store) runQuery(ctx context.Context, q *Query, opts []ReadOption) (mvcc
 	return v.Query(e.Then[0].Span, at, q.Limit, q.Reverse, e.Then[0].Query), v.Rev, nil
 }
 
-// Count returns the number of keys in a range, ignoring Limit. Errors: those of [Store.Range].
+// Count returns the number of keys in a range, ignoring Limit. Errors: the same as for [Store.Range].
 func (s *Store) Count(ctx context.Context, r Range, opts ...ReadOption) (int, error) {
 	if err := r.validateForCall("Count"); err != nil {
 		return 0, err
@@ -232,8 +232,8 @@ func (s *Store) Count(ctx context.Context, r Range, opts ...ReadOption) (int, er
 	return n, checkNotCompacted(v, at)
 }
 
-// Holds reports whether all conditions hold at one revision, as a [Txn] would decide it. Unlike that, it is a read, and
-// does not go through the log. Errors: those of [Store.Get].
+// Holds reports whether all conditions hold at one revision, as a [Txn] would decide it. Unlike a Txn, Holds is a read,
+// and does not go through the log. Errors: the same as for [Store.Get].
 func (s *Store) Holds(ctx context.Context, conds []Cond, opts ...ReadOption) (bool, error) {
 	e, err := (&Txn{If: conds}).validateAndConvert()
 	if err != nil {
@@ -263,7 +263,7 @@ func (s *Store) Holds(ctx context.Context, conds []Cond, opts ...ReadOption) (bo
 // Revision returns the revision of the local replica.
 func (s *Store) Revision() Revision { return s.node.fsm.View().Rev }
 
-// WaitRevision blocks until the local replica has reached a revision. Errors: ctx's, or the reason why the store
+// WaitRevision blocks until the local replica has reached a revision. Errors: ctx's error, or the reason why the store
 // stopped.
 func (s *Store) WaitRevision(ctx context.Context, r Revision) error {
 	_, _, err := s.viewForRead(ctx, []ReadOption{MinRevision(r)})

@@ -25,10 +25,10 @@ type Copy struct {
 
 // Loss describes the part of a damaged log that [RecoverWith] drops: everything after [Copy.Index].
 type Loss struct {
-	Damage  wal.CorruptError // the first one
+	Damage  wal.CorruptError // the first damage in the log
 	Entries uint64           // log entries, each with any number of writes; damage at the log's end can hide more
-	// Keys are those that the dropped entries may have put or deleted, sorted; for a range, its start. The keys of
-	// unreadable entries and of ended leases are missing.
+	// Keys lists the keys that the dropped entries may have put or deleted, sorted; for a range, the start of the
+	// range. The keys of unreadable entries and of ended leases are missing.
 	Keys  []string
 	Files []string // the old log, which the store ignores and never removes; empty with DryRun
 }
@@ -36,8 +36,8 @@ type Loss struct {
 // RecoverOptions are the options of [RecoverWith].
 type RecoverOptions struct {
 	// DropDamaged accepts a damaged log: the newest snapshot and the entries before the damage are kept, and the rest
-	// is dropped although it was acknowledged. Its revisions and lock tokens will be used again, unless AdvanceRevision
-	// is set. Use it only if no other node has the data. A damaged snapshot is still refused.
+	// is dropped although it was acknowledged. The dropped revisions and lock tokens will be used again, unless
+	// AdvanceRevision is set. Use DropDamaged only if no other node has the data. A damaged snapshot is still refused.
 	DropDamaged bool
 	// DryRun only reports what would be kept and dropped, like [Inspect].
 	DryRun bool
@@ -45,22 +45,22 @@ type RecoverOptions struct {
 	AdvanceRevision bool
 }
 
-// Inspect reads a stopped node's directory. Like Open it truncates a torn last write, and it changes nothing else. It
-// needs Config.Name and Dir, and the Cluster and FS that [Open] was given. Among the survivors of a lost majority, the
-// one with the highest Term, and then the highest Index, is the most up to date. Errors: ErrNoStore, and those of Open
-// for the directory.
+// Inspect reads a stopped node's directory. Like Open, Inspect truncates a torn last write, and changes nothing else.
+// Inspect needs Config.Name and Dir, and the Cluster and FS that [Open] was given. Among the survivors of a lost
+// majority, the node with the highest Term, and then the highest Index, is the most up to date. Errors: ErrNoStore, and
+// the errors of Open for the directory.
 func Inspect(cfg Config) (Copy, error) {
 	return withStoppedNodeDir(cfg, "inspecting", (*datadir.Dir).Replay)
 }
 
-// Recover turns a stopped node's directory into a new cluster, after the old cluster's majority was lost for good. It
-// takes the same Config as [Inspect]. The node becomes the only voter, with a new ID and everything in its log. Open it
-// as before with an empty Join, and let the others join with empty directories.
+// Recover turns a stopped node's directory into a new cluster, after the old cluster's majority was lost for good.
+// Recover takes the same Config as [Inspect]. The node becomes the only voter, with a new ID and everything in its log.
+// Open the node as before with an empty Join, and let the others join with empty directories.
 //
-// It is the last resort. Acknowledged writes that this node had not received are lost, and uncommitted writes in its
-// log become committed. Old and new nodes refuse each other, but if the old majority returns there are two clusters.
-// For the same reason, run Recover on one node only. After an interrupted Recover, Open fails with ErrRecovering until
-// Recover has succeeded. A damaged log is refused: see [RecoverWith].
+// Recover is the last resort. Acknowledged writes that this node had not received are lost, and uncommitted writes in
+// its log become committed. Old and new nodes refuse each other, but if the old majority returns there are two
+// clusters. For the same reason, run Recover on one node only. After an interrupted Recover, Open fails with
+// ErrRecovering until Recover has succeeded. A damaged log is refused: see [RecoverWith].
 func Recover(cfg Config) (Copy, error) { return recoverSoundDir(cfg, RecoverOptions{}) }
 
 func recoverSoundDir(cfg Config, o RecoverOptions) (Copy, error) {
@@ -81,7 +81,7 @@ func recoverSoundDir(cfg Config, o RecoverOptions) (Copy, error) {
 	})
 }
 
-// RecoverWith is [Recover] with options. If it is interrupted, repeat it with the same ones.
+// RecoverWith is [Recover] with options. If the call is interrupted, repeat it with the same options.
 func RecoverWith(cfg Config, o RecoverOptions) (Copy, error) {
 	c, err := recoverSoundDir(cfg, o)
 	var damage *wal.CorruptError

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// Remote has the calls of a [Store] for a program that is not a node. Package client makes one, and says what differs.
-// Each method works as the store's of the same name. All are safe for concurrent use.
+// Remote has the calls of a [Store] for a program that is not a node. Package client creates a Remote, and documents
+// the differences. Each method works like the Store method of the same name. All methods are safe for concurrent use.
 type Remote struct {
 	sessions rpc.SessionSource
 	life     *lifecycle
@@ -206,7 +206,7 @@ func (r *Remote) Compact(ctx context.Context, rev Revision) error {
 	return err
 }
 
-// AdvanceRevision is [Store.AdvanceRevision]. It needs the permission to write all keys.
+// AdvanceRevision is [Store.AdvanceRevision]. The client needs the permission to write all keys.
 func (r *Remote) AdvanceRevision(ctx context.Context, rev Revision) error {
 	// It needs no receipt: a second copy changes nothing.
 	_, err := r.callWrite(ctx, newAdministrationRequest(callAdvance, rev, ""))
@@ -224,7 +224,7 @@ func (r *Remote) Hash(ctx context.Context, rev Revision) (hash uint64, at Revisi
 	return hash, at, reply.finishReply(err)
 }
 
-// Backup is [Store.Backup]. It fails if the server is lost after the first byte; call it again with a new w.
+// Backup is [Store.Backup]. The call fails if the server is lost after the first byte; call Backup again with a new w.
 func (r *Remote) Backup(ctx context.Context, w io.Writer) (info BackupInfo, err error) {
 	err = r.repeatCall(ctx, readsFromLeader, func(s *rpc.Session) error {
 		call, err := startCall(s, newAdministrationRequest(callBackup, 0, ""), readsFromLeader)
@@ -264,8 +264,8 @@ func (r *Remote) ServerStats(ctx context.Context) (stats Stats, err error) {
 	return stats, err
 }
 
-// Forget is [Store.Forget]. If the server is lost meanwhile, as one is that removes itself, the call is repeated on
-// another.
+// Forget is [Store.Forget]. If the server is lost meanwhile, for example because the server removes itself, the call is
+// repeated on another server.
 func (r *Remote) Forget(ctx context.Context, name string) error {
 	_, err := r.callServer(ctx, readsFromLeader, newAdministrationRequest(callForget, 0, name))
 	return err

@@ -51,7 +51,7 @@ func (r *Remote) fetchKey(
 	return kv, at, reply.finishReply(err)
 }
 
-// Range is [Store.Range]. If the server is lost it goes on with another, at the same revision.
+// Range is [Store.Range]. If the server is lost, Range continues with another server, at the same revision.
 func (r *Remote) Range(ctx context.Context, keys Range, opts ...ReadOption) iter.Seq2[KV, error] {
 	return func(yield func(KV, error) bool) {
 		err := keys.validateForCall("Range")
@@ -189,7 +189,7 @@ func (r *Remote) fetchRevision(ctx context.Context, o readOptions) (at Revision,
 	return at, reply.finishReply(err)
 }
 
-// WaitReady blocks until a node has served this client a linearizable read. Its error says why each server has failed.
+// WaitReady blocks until a node has served this client a linearizable read. The error says why each server has failed.
 func (r *Remote) WaitReady(ctx context.Context) error {
 	_, err := r.fetchRevision(ctx, readOptions{})
 	return err
@@ -247,8 +247,8 @@ func (r *Remote) sendTxn(ctx context.Context, call byte, t *Txn) (*wire, error) 
 	return r.callWrite(ctx, request)
 }
 
-// Update is [Store.Update]. Each read of f is a call to the server. If one fails, Update returns its error, whatever f
-// does.
+// Update is [Store.Update]. Each read of f is a call to the server. If a read fails, Update returns that error,
+// whatever f does.
 func (r *Remote) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOption) (Revision, error) {
 	return runUpdate(ctx, r, f, opts)
 }

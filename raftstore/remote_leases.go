@@ -124,7 +124,7 @@ func (r *Remote) LeaseKeys(ctx context.Context, id LeaseID) (keys []string, err 
 	return keys, reply.finishReply(err)
 }
 
-// Lock is [Store.Lock]. The lock and a place in its queue outlast the loss of a server.
+// Lock is [Store.Lock]. The lock and a place in its queue survive the loss of a server.
 func (r *Remote) Lock(ctx context.Context, name string, opts ...HoldOption) (*Held, error) {
 	return acquireLock(ctx, r, "Lock", name, nil, true, opts)
 }

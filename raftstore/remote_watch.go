@@ -9,8 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Watch is [Store.Watch]. If the server is lost it goes on with another, at the next revision, so no event is lost or
-// repeated. It sends Reset only if that revision has been compacted.
+// Watch is [Store.Watch]. If the server is lost, the watch continues with another server, at the next revision, so no
+// event is lost or repeated. The watch sends Reset only if that revision has been compacted.
 func (r *Remote) Watch(ctx context.Context, keys Range, opts ...WatchOption) iter.Seq2[clusterparts.Event[KV], error] {
 	return func(yield func(clusterparts.Event[KV], error) bool) {
 		o, err := checkWatchArguments(keys, opts)
@@ -92,7 +92,7 @@ func (w *remoteWatch) followFromSnapshot(ctx context.Context, read readOptions) 
 		})
 }
 
-// History is [Store.History]. If the server is lost it goes on with another, at the next revision.
+// History is [Store.History]. If the server is lost, History continues with another server, at the next revision.
 func (r *Remote) History(ctx context.Context, keys Range, from Revision, opts ...WatchOption) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
 		var reported Revision

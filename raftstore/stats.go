@@ -38,7 +38,7 @@ type Stats struct {
 	Retried       uint64 // operations sent again after the first attempt was known to be lost
 	Unknown       uint64 // operations that ended with ErrUnknownOutcome
 	Rounds        uint64 // read-index rounds
-	RoundsServed  uint64 // reads that they served
+	RoundsServed  uint64 // reads that these rounds served
 	Snapshots     uint64 // taken
 	Restored      uint64 // snapshots loaded, at Open or from the leader
 	LogBytes      int64  // applied since the last snapshot
@@ -51,7 +51,8 @@ type Stats struct {
 	PeersRefused uint64 // invalid peers that Discover ignored
 	Denied       uint64 // forwarded operations that this node, as leader, refused because of Config.Permissions
 
-	// Inbound and outbound connections that were refused, by cause.
+	// RefusedCertificates, RefusedClusters and RefusedVersions count the inbound and outbound connections that were
+	// refused, by cause.
 	RefusedCertificates uint64 // ErrCertificate
 	RefusedClusters     uint64 // ErrCluster
 	RefusedVersions     uint64 // ErrVersion

@@ -43,14 +43,14 @@ func Open(cfg Config) (*Store, error) { return OpenWith(cfg, OpenOptions{}) }
 // OpenOptions are the options of [OpenWith].
 type OpenOptions struct {
 	// CheckClients lets the store's contents decide whether this node serves package client, in addition to
-	// Config.Permissions. If it returns an error, the client's call or watch fails with ErrDenied and that text. It
-	// should read with [Local], and be quick: it is called concurrently, several times for a call and once for each
-	// batch of a watch, and possibly before OpenWith returns.
+	// Config.Permissions. If CheckClients returns an error, the client's call or watch fails with ErrDenied and the
+	// error's text. CheckClients should read with [Local], and be quick: it is called concurrently, several times for a
+	// call and once for each batch of a watch, and possibly before OpenWith returns.
 	//
-	// A client reads nothing that was written after the change that shuts it out, and no write is applied that it
-	// begins after that change was acknowledged. For this the node asks the leader before each of a client's writes,
-	// which adds a round trip. Peers are not checked: who may join as a node is up to Config.TLS and
-	// Config.Permissions. Default: no check.
+	// A client reads nothing that was written after the change that shuts it out, and no write is applied that the
+	// client begins after that change was acknowledged. For this the node asks the leader before each of a client's
+	// writes, which adds a round trip. Peers are not checked: Config.TLS and Config.Permissions decide which nodes may
+	// join. Default: no check.
 	CheckClients func(ctx context.Context, s *Store) error
 }
 
@@ -150,8 +150,8 @@ func (s *Store) tearDownParts() {
 	s.node.notices.Close()
 }
 
-// Close stops the node immediately. It returns once all files and connections are closed, Raft has stopped, and the
-// store's goroutines have ended; a few idle goroutines of Raft's transport exit just afterwards. It returns an error
+// Close stops the node immediately. Close returns once all files and connections are closed, Raft has stopped, and the
+// store's goroutines have ended; a few idle goroutines of Raft's transport exit just afterwards. Close returns an error
 // only if closing the files failed.
 func (s *Store) Close() error {
 	s.life.beginStop(errClosed)
@@ -162,8 +162,9 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Shutdown sends its clients to other nodes, transfers leadership if this node leads and there is another voter, and
-// then closes the store. If ctx ends first it closes immediately. The node remains a member and is expected to return.
+// Shutdown sends the node's clients to other nodes, transfers leadership if this node leads and there is another voter,
+// and then closes the store. If ctx ends first, Shutdown closes the store immediately. The node remains a member and is
+// expected to return.
 func (s *Store) Shutdown(ctx context.Context) error {
 	patience := s.node.rpcTimeout()
 	if deadline, ok := ctx.Deadline(); ok {
@@ -184,7 +185,7 @@ func (s *Store) Shutdown(ctx context.Context) error {
 // Done is closed when the node has stopped, after Close or because of a failure.
 func (s *Store) Done() <-chan struct{} { return s.done }
 
-// Err is nil until Done is closed. Then it returns why the node stopped: an error that matches clusterparts.ErrClosed,
+// Err is nil until Done is closed. Then Err returns why the node stopped: an error that matches clusterparts.ErrClosed,
 // ErrStorage, ErrVersion or ErrRemoved.
 func (s *Store) Err() error {
 	select {
@@ -198,9 +199,9 @@ func (s *Store) Err() error {
 // Addr returns the address on which the node listens, which may be a wildcard. Tell peers [Store.Advertised].
 func (s *Store) Addr() netip.AddrPort { return s.node.rpc.Addr() }
 
-// Advertised returns the address at which peers reach the node, for [Peer.Addr] or an offer in package membership. It
-// is never a wildcard, and never has port 0. If [Config.Advertise] is a host name it is the zero AddrPort: use
-// [Store.AdvertisedHost].
+// Advertised returns the address at which peers reach the node, for [Peer.Addr] or an offer in package membership. The
+// address is never a wildcard, and never has port 0. If [Config.Advertise] is a host name, the result is the zero
+// AddrPort: use [Store.AdvertisedHost].
 func (s *Store) Advertised() netip.AddrPort {
 	a, _ := netip.ParseAddrPort(s.AdvertisedHost())
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
@@ -212,8 +213,8 @@ func (s *Store) AdvertisedHost() string { return s.node.rpc.Advertise() }
 // WaitReady blocks until the node can serve linearizable reads and writes: its cluster has a leader, and it has caught
 // up.
 //
-// Errors: the reason why the store stopped, or ctx's error joined with ErrNoLeader. The latter also matches
-// ErrCertificate, ErrCluster or ErrVersion if a recent connection to a peer was refused for that reason.
+// Errors: the reason why the store stopped, or ctx's error joined with ErrNoLeader. An error with ErrNoLeader also
+// matches ErrCertificate, ErrCluster or ErrVersion if a recent connection to a peer was refused for that reason.
 func (s *Store) WaitReady(ctx context.Context) error {
 	_, err := s.reads.linearizableView(ctx)
 	if !errors.Is(err, ErrNoLeader) {

@@ -64,7 +64,8 @@ type Op struct {
 	Prev      bool    // PutKey, DeleteKey: return the previous keys and values
 	Keep      bool    // PutKey: keep the key's value; the key must exist
 	KeepLease bool    // PutKey: keep the key's lease; the key must exist
-	// GetKey: read at this revision; 0 reads the current state, including the transaction's earlier writes.
+	// At is the revision at which GetKey reads. The value 0 reads the current state, including the transaction's
+	// earlier writes.
 	At  Revision
 	Txn *Txn // Nested
 }

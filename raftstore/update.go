@@ -17,7 +17,7 @@ import (
 // updateTries bounds how often Update runs its function.
 const updateTries = 32
 
-// Tx is the optimistic transaction that [Store.Update] passes to its function. It is not safe for concurrent use.
+// Tx is the optimistic transaction that [Store.Update] passes to its function. A Tx is not safe for concurrent use.
 type Tx struct {
 	reader  revisionReader
 	conds   []Cond             // true while nothing that was read has changed
@@ -32,7 +32,7 @@ type Tx struct {
 func (t *Tx) Revision() Revision { return t.reader.readRevision() }
 
 // Get returns a key as of the transaction's revision, or the transaction's own write, which has no revisions yet.
-// Errors: ErrNotFound, or *clusterparts.FieldError for an invalid key; in a client also those of [Store.Get].
+// Errors: ErrNotFound, or *clusterparts.FieldError for an invalid key; in a client also the errors of [Store.Get].
 func (t *Tx) Get(key string) (KV, error) {
 	if bad := mvcc.CheckKey(key); bad != "" {
 		return KV{}, argumentError("Tx", "key", bad)
@@ -178,13 +178,13 @@ func (t *Tx) addToWriteSet(o Op) {
 	t.writes[o.Key] = o
 }
 
-// Update runs f and commits its writes if nothing that it read has changed. Otherwise it runs f again, up to 32 times,
-// and then returns ErrConflict, so f must have no side effects outside the Tx. All reads use one revision, which
+// Update runs f and commits its writes if nothing that f read has changed. Otherwise Update runs f again, up to 32
+// times, and then returns ErrConflict, so f must have no side effects outside the Tx. All reads use one revision, which
 // includes every write acknowledged before Update began. If f returns an error, nothing is written.
 //
 // An If option is checked at commit, and fails with ErrConflict without a retry. OnLease applies to all puts that have
-// no lease of their own. Other options are refused. Errors: those of [Store.Put]; ErrConflict joined with ctx's error
-// if ctx ends between two attempts.
+// no lease of their own. Other options are refused. Errors: the same as for [Store.Put]; ErrConflict joined with ctx's
+// error if ctx ends between two attempts.
 func (s *Store) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOption) (Revision, error) {
 	return runUpdate(ctx, s, f, opts)
 }

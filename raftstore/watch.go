@@ -40,9 +40,9 @@ func NoPuts() WatchOption { return watchOption(func(o *watchOptions) { o.filter.
 // NoDeletes makes History leave out deletions.
 func NoDeletes() WatchOption { return watchOption(func(o *watchOptions) { o.filter.NoDeletes = true }) }
 
-// InOpOrder makes History give the changes of a transaction in the order of its operations, as etcd does, and those of
-// one operation by key. Revisions that reached this node in a snapshot or backup of a version without this option stay
-// sorted by key.
+// InOpOrder makes History report the changes of a transaction in the order of its operations, as etcd does, and the
+// changes of one operation by key. Revisions that reached this node in a snapshot or backup of a version without this
+// option stay sorted by key.
 func InOpOrder() WatchOption { return watchOption(func(o *watchOptions) { o.filter.OpOrder = true }) }
 
 // collectWatchOptions validates the arguments that Watch and History share.
@@ -94,21 +94,21 @@ func (s *Store) newSubscription(r Range, o watchOptions) watch.Subscription {
 	}
 }
 
-// Watch follows a range. It sends a Put for each existing key, Synced, and then every change in order. Progress follows
-// the last change of a revision, and also covers revisions that did not touch the range; one Progress may stand for
-// several revisions. An idle watch gets Progress at most about ten times a second, and less often on a node with more
-// than 2,000 watchers; [ProgressOn] requests it. KeysOnly omits the values. Limit, Reverse and the options of
-// [Store.History] are refused.
+// Watch follows a range. The watch sends a Put for each existing key, Synced, and then every change in order. Progress
+// follows the last change of a revision, and also covers revisions that did not touch the range; one Progress may stand
+// for several revisions. An idle watch gets Progress at most about ten times a second, and less often on a node with
+// more than 2,000 watchers; [ProgressOn] requests Progress at any time. KeysOnly omits the values. Limit, Reverse and
+// the options of [Store.History] are refused.
 //
-// The initial snapshot is linearizable, so it needs a leader. With [Local] or [MinRevision] it comes from the local
-// replica, and with [AtRevision] from that revision. After that the watch follows the local replica, with or without a
-// leader.
+// The initial snapshot is linearizable, so the snapshot needs a leader. With [Local] or [MinRevision] the snapshot
+// comes from the local replica, and with [AtRevision] from that revision. After that the watch follows the local
+// replica, with or without a leader.
 //
-// Watchers are cursors in a shared history, so a slow one delays no other, and a change wakes only the watchers of its
-// key. A watcher that falls behind compaction, or behind a snapshot from the leader, gets Reset, a new snapshot, and
-// Synced.
+// Watchers are cursors in a shared history, so a slow watcher delays no other, and a change wakes only the watchers of
+// its key. A watcher that falls behind compaction, or behind a snapshot from the leader, gets Reset, a new snapshot,
+// and Synced.
 //
-// The last pair is an error: ctx's, the reason why the store stopped, or one of [Store.Range].
+// The last pair is an error: ctx's error, the reason why the store stopped, or an error of [Store.Range].
 func (s *Store) Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Seq2[clusterparts.Event[KV], error] {
 	return func(yield func(clusterparts.Event[KV], error) bool) {
 		stopped := false
@@ -144,17 +144,17 @@ type Change struct {
 }
 
 // History yields a [Batch] for each revision that changed the range, in order and without gaps, starting at from. If
-// from is in the future it waits. While the range is idle, an empty Batch arrives occasionally, like Progress in
-// [Store.Watch]. [ProgressOn] requests one, which has the local revision even if that is below from. KeysOnly omits
-// values, and [NoPuts] and [NoDeletes] filter changes. [Prev] adds previous values, except for changes in the oldest
-// readable revision.
+// from is in the future, History waits. While the range is idle, an empty Batch arrives occasionally, like Progress in
+// [Store.Watch]. [ProgressOn] requests an empty Batch, which has the local revision even if that revision is below
+// from. KeysOnly omits values, and [NoPuts] and [NoDeletes] filter changes. [Prev] adds previous values, except for
+// changes in the oldest readable revision.
 //
 // History follows the local replica and needs no leader. To resume after an error, or on another node, start at the
 // revision after the last Batch.
 //
-// The last pair is an error: ctx's, the reason why the store stopped, *clusterparts.FieldError, or [CompactedError]. A
-// CompactedError comes immediately if from was compacted, or later if the consumer falls behind compaction or behind
-// the history in a snapshot from the leader.
+// The last pair is an error: ctx's error, the reason why the store stopped, *clusterparts.FieldError, or
+// [CompactedError]. A CompactedError comes immediately if from was compacted, or later if the consumer falls behind
+// compaction or behind the history in a snapshot from the leader.
 func (s *Store) History(ctx context.Context, r Range, from Revision, opts ...WatchOption) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
 		stopped := false

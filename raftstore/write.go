@@ -21,22 +21,23 @@ type writeOption func(*writeOptions)
 
 func (f writeOption) applyToWrite(o *writeOptions) { f(o) }
 
-// If makes a write depend on conditions on any keys, for example on [Held.Fence]. If one does not hold, the write fails
-// with ErrConflict.
+// If makes a write depend on conditions on any keys, for example on [Held.Fence]. If a condition does not hold, the
+// write fails with ErrConflict.
 func If(conds ...Cond) WriteOption {
 	return writeOption(func(o *writeOptions) { o.conds = append(o.conds, conds...) })
 }
 
 // IfRevision requires that the key was last put at revision r, or is absent if r is 0. Only [Store.Put],
-// [Store.Delete], [Tx.Put] and [Tx.DeleteIf] accept it, and only once.
+// [Store.Delete], [Tx.Put] and [Tx.DeleteIf] accept this option, and only once.
 func IfRevision(r Revision) WriteOption {
 	return writeOption(func(o *writeOptions) { o.ifRevisions = append(o.ifRevisions, r) })
 }
 
-// IfAbsent requires that the key does not exist. It is IfRevision(0).
+// IfAbsent requires that the key does not exist. IfAbsent is the same as IfRevision(0).
 func IfAbsent() WriteOption { return IfRevision(0) }
 
-// OnLease attaches the key to a lease: it is deleted when the lease ends. Calls that put nothing refuse it.
+// OnLease attaches the key to a lease: the key is deleted when the lease ends. Calls that put nothing refuse this
+// option.
 func OnLease(id LeaseID) WriteOption { return writeOption(func(o *writeOptions) { o.lease = id }) }
 
 // collectWriteOptions applies the options of a call. key is "" unless the call writes exactly one key. Options that do
@@ -72,14 +73,14 @@ func collectWriteOptions(call, key string, puts bool, opts []WriteOption) (write
 	return o, err
 }
 
-// Put sets a key and returns the new revision. Errors: ErrConflict, ErrNoLease, ErrTooLarge, ErrQuota, and those of
-// [Store.Txn].
+// Put sets a key and returns the new revision. Errors: ErrConflict, ErrNoLease, ErrTooLarge, ErrQuota, and the errors
+// of [Store.Txn].
 func (s *Store) Put(ctx context.Context, key string, value []byte, opts ...WriteOption) (Revision, error) {
 	return writeSingleKey(ctx, s, "Put", PutKey, key, value, opts)
 }
 
 // Delete deletes a key and returns the store's revision afterwards. Deleting a missing key changes nothing and is not
-// an error. Errors: those of [Store.Put].
+// an error. Errors: the same as for [Store.Put].
 func (s *Store) Delete(ctx context.Context, key string, opts ...WriteOption) (Revision, error) {
 	return writeSingleKey(ctx, s, "Delete", DeleteKey, key, nil, opts)
 }
@@ -99,8 +100,8 @@ func writeSingleKey(
 	return out.rev, err
 }
 
-// DeleteRange deletes the keys of a range in one revision and returns their number. It refuses a Limit, and all options
-// except If. Errors: those of [Store.Put].
+// DeleteRange deletes the keys of a range in one revision and returns their number. DeleteRange refuses a Limit, and
+// all options except If. Errors: the same as for [Store.Put].
 func (s *Store) DeleteRange(ctx context.Context, r Range, opts ...WriteOption) (int, Revision, error) {
 	return deleteRange(ctx, s, r, opts)
 }
@@ -165,10 +166,11 @@ func (s *Store) proposeTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn) (mvc
 	return out, err
 }
 
-// RaiseTxnLimit lets this node's callers and clients write transactions, and so values, of up to that many bytes when
-// encoded. The limit is 1 MiB after Open and is never lowered, so each user of a store can ask for what it needs. Every
-// node applies what another has accepted. A large write delays all others while it is replicated. Until all nodes run a
-// version with this method, at most 3 MiB apply. Errors: *clusterparts.FieldError if bytes is not 1 to [MaxTxnLimit].
+// RaiseTxnLimit lets this node's callers and clients write transactions, and so values, of up to the given number of
+// bytes when encoded. The limit is 1 MiB after Open and is never lowered, so each user of a store can ask for the limit
+// that it needs. Every node applies the transactions that another node has accepted. A large write delays all other
+// writes while it is replicated. Until all nodes run a version with this method, at most 3 MiB apply. Errors:
+// *clusterparts.FieldError if bytes is not 1 to [MaxTxnLimit].
 func (s *Store) RaiseTxnLimit(bytes int) error {
 	if bytes < 1 || bytes > MaxTxnLimit {
 		return argumentError("RaiseTxnLimit", "bytes", fmt.Sprintf("is %d; must be 1 to %d", bytes, MaxTxnLimit))
@@ -182,18 +184,19 @@ func (s *Store) RaiseTxnLimit(bytes int) error {
 
 // Compact discards the history before revision r, which stays readable. The store also compacts automatically: see
 // [Config.HistoryBytes]. Errors: [CompactedError] if r is at or below the last compaction, ErrFuture if it is above the
-// store's revision, and those of [Store.Put].
+// store's revision, and the errors of [Store.Put].
 func (s *Store) Compact(ctx context.Context, r Revision) error {
 	_, err := s.writes.proposeAndWait(ctx, mvcc.EncodeCompact(r))
 	return err
 }
 
 // AdvanceRevision raises the store's revision to r and compacts everything before it. The keys keep their revisions. If
-// the store has reached r already, nothing changes. It is for data that was copied from another store: whoever resumes
-// a watch with a revision of that one is then told to read again. [RestoreOptions] does the same for a backup.
+// the store has reached r already, nothing changes. AdvanceRevision is meant for data that was copied from another
+// store: a client that resumes a watch with a revision of the other store is then told to read again. [RestoreOptions]
+// does the same for a backup.
 //
 // Errors: *clusterparts.FieldError if r is above 2^62, ErrVersion until all nodes run a version with this method, and
-// those of [Store.Put].
+// the errors of [Store.Put].
 func (s *Store) AdvanceRevision(ctx context.Context, r Revision) error {
 	if r > mvcc.MaxAdvance {
 		return argumentError("AdvanceRevision", "r", fmt.Sprintf("is %d; must be at most 2^62", r))

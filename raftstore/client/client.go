@@ -17,38 +17,40 @@ import (
 // Config configures a client. Servers is required.
 type Config struct {
 	// Servers lists the host:port addresses of any nodes of the cluster: their raftstore.Config.Advertise. The client
-	// learns the others from them, and comes back to these whenever it looks for a server.
+	// learns the other nodes from these servers, and returns to these servers whenever it looks for a server.
 	Servers []string
 	// OnlyServers keeps the client from using the addresses that it learns, for example behind a load balancer or a
 	// tunnel.
 	OnlyServers bool
-	// Cluster is the raftstore.Config.Cluster that a server must have. Default: any. Either way the client keeps to the
-	// cluster that it has met first.
+	// Cluster is the raftstore.Config.Cluster that a server must have. Default: any. Either way the client stays with
+	// the first cluster that it has reached.
 	Cluster string
 
-	// TLS is required if the nodes have it. It needs RootCAs and a certificate for clients, whose names select the
-	// raftstore.Permissions. A node's certificate must have that node's name, or ServerName if it is set; addresses are
-	// not checked. [raftstore.LoadTLS] makes a configuration that follows its files. Default: plain TCP.
+	// TLS is required if the nodes use TLS. The configuration needs RootCAs and a certificate for clients, whose names
+	// select the raftstore.Permissions. A node's certificate must have that node's name, or ServerName if ServerName is
+	// set; addresses are not checked. [raftstore.LoadTLS] makes a configuration that follows its files. Default: plain
+	// TCP.
 	TLS *tls.Config
-	// Network is where the client dials. Default: the operating system's.
+	// Network is where the client dials. Default: the operating system's network.
 	Network clusterparts.Network
 
-	// Timeout is how long a server may be silent, or without a leader, before the client moves to one that is not. It
-	// also limits a dial. Keep it below half of the shortest TTL of a lease or lock. 50 ms to 1 min, default 2 s.
+	// Timeout is how long a server may be silent, or without a leader, before the client moves to a server that works.
+	// Timeout also limits a dial. Keep Timeout below half of the shortest TTL of a lease or lock. 50 ms to 1 min,
+	// default 2 s.
 	Timeout time.Duration
 
 	// Logger gets a line when the client loses its server or changes it. Default: no logging.
 	Logger *slog.Logger
 }
 
-// Client is a connection to a cluster. Its calls are those of [raftstore.Remote]. All methods are safe for concurrent
-// use.
+// Client is a connection to a cluster. A Client has the methods of [raftstore.Remote]. All methods are safe for
+// concurrent use.
 type Client struct {
 	*raftstore.Remote
 	servers *serverPicker
 }
 
-// Open returns at once, and connects in the background; calls wait for that. Its errors are joined
+// Open returns at once, and connects in the background; calls wait for the connection. The error is joined
 // *clusterparts.FieldErrors.
 func Open(cfg Config) (*Client, error) {
 	if err := cfg.setDefaults(); err != nil {
@@ -95,7 +97,8 @@ func (c *Config) setDefaults() error {
 }
 
 // Close ends all calls with clusterparts.ErrClosed, and returns when the client's connections and goroutines have
-// ended. Its leases and locks are not revoked: they expire, unless they were released before. The error is always nil.
+// ended. The client's leases and locks are not revoked: they expire, unless they were released before. The error is
+// always nil.
 func (c *Client) Close() error {
 	defer c.servers.stopPicking()
 	return c.Remote.Close()
@@ -104,13 +107,14 @@ func (c *Client) Close() error {
 // Stats is a snapshot of a client's status and counters.
 type Stats struct {
 	Server    string        // the name of the node that serves the client; "" if there is none
-	Addr      string        // its address
-	Ready     bool          // it had a leader when it was last asked
-	RoundTrip time.Duration // to it, when it was chosen
+	Addr      string        // the address of that node
+	Ready     bool          // the server had a leader when it was last asked
+	RoundTrip time.Duration // to the server, when it was chosen
 	Cluster   string        // the cluster's ID; "" before the first contact
-	Known     int           // addresses of servers
+	Known     int           // the number of known server addresses
 	Moves     uint64        // changes of the server, or of the connection to it
 }
 
-// Stats returns the client's status and counters. [raftstore.Remote.ServerStats] has those of its server.
+// Stats returns the client's status and counters. [raftstore.Remote.ServerStats] returns the status and counters of the
+// server.
 func (c *Client) Stats() Stats { return c.servers.currentStats() }

@@ -1,5 +1,5 @@
-// Package client uses a raftstore cluster from a program that is not one of its nodes. It needs no setup on the nodes:
-// it speaks to the port, and with the TLS, that they already have.
+// Package client uses a raftstore cluster from a program that is not one of its nodes. The nodes need no setup: a
+// client uses the port and the TLS configuration that the nodes already have.
 //
 //	c, err := client.Open(client.Config{Servers: []string{"10.0.0.1:7000"}})
 //	defer c.Close()
@@ -11,41 +11,41 @@
 //
 // # Servers
 //
-// A client has one connection, which carries all its calls. It learns the cluster's nodes from any one, and uses the
-// nearest that has a leader. It moves at once if its connection breaks or its server shuts down, and within about
-// [Config.Timeout] if the server is silent or cut off from the others. If no server has a leader, it stays with one for
-// local reads and watches.
+// A client has one connection, which carries all its calls. The client learns the cluster's nodes from any node, and
+// uses the nearest node that has a leader. The client moves to another server at once if its connection breaks or its
+// server shuts down, and within about [Config.Timeout] if the server is silent or cut off from the others. If no server
+// has a leader, the client stays with one server for local reads and watches.
 //
-// A call waits for a server until its context ends, and its error then says why each server has failed. A client that
+// A call waits for a server until its context ends, and the error then says why each server has failed. A client that
 // has never been served fails at once, if all servers refuse it: ErrCertificate, ErrCluster, ErrDenied or ErrVersion.
 //
-// A client keeps to the cluster that it has met first. One that was restored or recovered has another ID, and needs a
-// new client. While all of [Config.Servers] answer for another cluster and no learned node serves, all calls and
-// watches end with ErrCluster.
+// A client stays with the first cluster that it has reached. A cluster that was restored or recovered has another ID,
+// and needs a new client. While all of [Config.Servers] answer for another cluster and no learned node serves, all
+// calls and watches end with ErrCluster.
 //
 // # Guarantees
 //
-// They are those of the store, with these differences:
+// A client has the guarantees of the store, with these differences:
 //
-//   - If its server is lost while a write is under way, the client settles it through another node: it is applied once,
-//     and the call returns its result. As on a node, ErrUnknownOutcome remains for a context that ends first. It also
-//     comes if the store has not kept the result: it keeps 2 MiB of keys and values that a client's running
-//     transactions have read, and 16 MiB for all clients. While the cluster has a node of a version that cannot settle
-//     writes, each such write has an unknown outcome.
-//   - A write whose context ends waits up to 100 ms more, to hear whether it was proposed.
-//   - Reads, ranges, watches, leases and locks go on with the next server. A watch loses and repeats no event.
+//   - If the server is lost while a write is under way, the client resolves the outcome through another node: the write
+//     is applied once, and the call returns its result. As on a node, ErrUnknownOutcome remains for a context that ends
+//     first. ErrUnknownOutcome is also returned if the store has not kept the result: the store keeps 2 MiB of keys and
+//     values that a client's running transactions have read, and 16 MiB for all clients. While the cluster has a node
+//     of a version that cannot resolve outcomes, each such write has an unknown outcome.
+//   - A write whose context ends waits up to 100 ms more, to hear whether the write was proposed.
+//   - Reads, ranges, watches, leases and locks continue with the next server. A watch loses and repeats no event.
 //   - [raftstore.Local] reads the server's replica, but never an older revision than the client has seen, so after a
-//     move it may wait for the new server to catch up.
+//     move the read may wait for the new server to catch up.
 //   - Each read inside Update is a round trip.
 //
 // # Security
 //
-// With TLS the names in the client's certificate select its [raftstore.Permissions], which cover reads too. Mark them
-// ClientOnly, or their holder can join the cluster as a learner, and read its replica.
+// With TLS the names in the client's certificate select its [raftstore.Permissions], which cover reads too. Mark the
+// names ClientOnly; otherwise the holder of the certificate can join the cluster as a learner, and read its replica.
 //
 // # Limits
 //
-// A node serves 65,536 clients. An idle one costs it a goroutine, a 16 KiB buffer and two small calls a second. A
-// client may have 65,536 calls running, with 32 MiB of requests; further ones wait. A request has at most 4 MiB, even
-// if the node allows more. A client's watches of the same range share one stream from the server.
+// A node serves 65,536 clients. An idle client costs the node a goroutine, a 16 KiB buffer and two small calls a
+// second. A client may have 65,536 calls running, with 32 MiB of requests; further calls wait. A request has at most 4
+// MiB, even if the node allows more. A client's watches of the same range share one stream from the server.
 package client

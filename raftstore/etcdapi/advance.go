@@ -7,9 +7,9 @@ import (
 	"google.golang.org/grpc"
 )
 
-// AdvanceRevisionMethod is a unary gRPC method that etcd does not have, for tools that move keys in. It takes etcd's
-// CompactionRequest, does [raftstore.Store.AdvanceRevision] with its revision, and gives a CompactionResponse. It needs
-// the permissions of a compaction.
+// AdvanceRevisionMethod is a unary gRPC method that etcd does not have, for tools that import keys. The method takes
+// etcd's CompactionRequest, calls [raftstore.Store.AdvanceRevision] with the request's revision, and returns a
+// CompactionResponse. The caller needs the permissions of a compaction.
 const AdvanceRevisionMethod = "/etcdapi.Revisions/Advance"
 
 var revisionsService = grpc.ServiceDesc{

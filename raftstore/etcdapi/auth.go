@@ -244,8 +244,9 @@ var errStoreIsGuarded = errors.New(
 	"etcd's authentication is enabled, so only etcd's API serves keys; for a backup use etcdctl snapshot save",
 )
 
-// CheckStoreClients is for [raftstore.OpenOptions]. While authentication is enabled it shuts package client out of the
-// store's own port, which knows no roles. Give it to every node. It needs no Server.
+// CheckStoreClients is a function for [raftstore.OpenOptions.CheckClients]. While authentication is enabled, the
+// function refuses package client at the store's own port, because that port does not check roles. Set the function on
+// every node. CheckStoreClients works without a Server.
 func CheckStoreClients(ctx context.Context, store *raftstore.Store) error {
 	a, _, err := readRow[struct{ Enabled bool }](ctx, store, accountsKey, raftstore.Local())
 	if err == nil && a.Enabled {

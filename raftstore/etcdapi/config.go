@@ -20,35 +20,35 @@ import (
 
 // Config configures a server. Store is required.
 type Config struct {
-	// Store is the node that is served. The server does not close it, and stops when it does.
+	// Store is the node that is served. The server does not close the store, and stops when the store stops.
 	Store *raftstore.Store
 	// Listen is the TCP address for gRPC and the JSON gateway. Default "127.0.0.1:2379".
 	Listen string
 	// Listeners are further addresses, each with TLS of its own or none. Default: none.
 	Listeners []Listener
-	// ClientURLs has, by node name, the URL at which clients reach each node's server. It is used only for the member
-	// list, from which some clients learn their endpoints. By default a node is taken to serve on its store's host, at
-	// this server's port, unless it shares that host with this node.
+	// ClientURLs has, by node name, the URL at which clients reach each node's server. The URLs are used only for the
+	// member list, from which some clients learn their endpoints. By default a node is assumed to serve on its store's
+	// host, at this server's port, unless that node shares that host with this node.
 	ClientURLs map[string]string
 
 	// TLS is the server's configuration, whose certificate clients check against the address that they dial. The result
 	// of [raftstore.LoadTLS] fits, and asks clients for a certificate. Default: plain TCP, on which passwords and
 	// tokens can be read.
 	TLS *tls.Config
-	// Permissions restricts what each user, the common name of a client's certificate, may read and write. It needs TLS
-	// that verifies these certificates. As in etcd, a lease is open to those who may write all its keys. Compaction,
-	// hashes and changes of the cluster need the permission to write all keys. They apply in addition to etcd's users
-	// and roles, which clients manage through the API. Default: no restriction.
+	// Permissions restricts what each user, the common name of a client's certificate, may read and write. Permissions
+	// needs TLS that verifies these certificates. As in etcd, a lease is open to the users who may write all its keys.
+	// Compaction, hashes and changes of the cluster need the permission to write all keys. Permissions apply in
+	// addition to etcd's users and roles, which clients manage through the API. Default: no restriction.
 	Permissions raftstore.Permissions
 	// PasswordCost is bcrypt's cost for new passwords. 4 to 31; default 10, as in etcd.
 	PasswordCost int
-	// TokenTTL is how long a user's token stays valid after its issue, and on each node after its last use there. The
-	// issue is judged by the time of day, so the nodes' clocks must differ by less. At least 1 s; default 5 min, as in
-	// etcd.
+	// TokenTTL is how long a user's token stays valid after it was issued, and on each node after its last use there.
+	// The time of issue is compared with the wall clock, so the nodes' clocks must differ by less than TokenTTL. At
+	// least 1 s; default 5 min, as in etcd.
 	TokenTTL time.Duration
 
-	// MaxRequestBytes limits a request that writes. Open raises the store's limit to fit, also for its other users on
-	// this node. Use the same value on all nodes. 1 KiB to 15 MiB; default 1.5 MiB, as in etcd.
+	// MaxRequestBytes limits a request that writes. Open raises the store's limit to fit, also for the store's other
+	// users on this node. Use the same value on all nodes. 1 KiB to 15 MiB; default 1.5 MiB, as in etcd.
 	MaxRequestBytes int
 	// MaxTxnOps limits the comparisons, and the operations of each branch, of a transaction. 1 to 4,096; default 128,
 	// as in etcd.
@@ -60,7 +60,7 @@ type Config struct {
 	// default 10 min, as in etcd.
 	ProgressInterval time.Duration
 
-	// Network is where the server listens. Default: the operating system's.
+	// Network is where the server listens. Default: the operating system's network.
 	Network clusterparts.Network
 	// Logger receives messages for operators. Default: no logging.
 	Logger *slog.Logger
@@ -101,6 +101,22 @@ func (c *Config) setDefaults() error {
 		refuse("Store", "is required")
 	}
 
+	c.defaultAndCheckListeners(refuse)
+	c.defaultAndCheckSecurity(refuse)
+	c.defaultAndCheckLimits(refuse)
+
+	if c.Network == nil {
+		c.Network = clusterparts.SystemNetwork{}
+	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+
+	return errors.Join(faults...)
+}
+
+// refuseFunc records that the field at path is invalid.
+type refuseFunc func(path, format string, args ...any)
+
+func (c *Config) defaultAndCheckListeners(refuse refuseFunc) {
 	c.Listen = cmp.Or(c.Listen, "127.0.0.1:2379")
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
 		refuse("Listen", "is %q; must be host:port", c.Listen)
@@ -123,13 +139,17 @@ func (c *Config) setDefaults() error {
 			refuse("ClientURLs["+name+"]", "is %q; must be like https://host:port", c.ClientURLs[name])
 		}
 	}
+}
 
-	isChosenLater := c.TLS != nil && c.TLS.GetConfigForClient != nil
+func (c *Config) defaultAndCheckSecurity(refuse refuseFunc) {
 	if lacksCertificate(c.TLS) {
 		refuse("TLS", "has no certificate")
 	}
-	if c.Permissions != nil && !isChosenLater &&
-		(c.TLS == nil || c.TLS.ClientCAs == nil || c.TLS.ClientAuth < tls.VerifyClientCertIfGiven) {
+
+	// Permissions trust the name in a client's certificate, so that certificate must be verified.
+	isChosenLater := c.TLS != nil && c.TLS.GetConfigForClient != nil
+	verifiesClients := c.TLS != nil && c.TLS.ClientCAs != nil && c.TLS.ClientAuth >= tls.VerifyClientCertIfGiven
+	if c.Permissions != nil && !isChosenLater && !verifiesClients {
 		refuse("Permissions", "need TLS with ClientCAs, and a ClientAuth that verifies certificates")
 	}
 
@@ -142,7 +162,9 @@ func (c *Config) setDefaults() error {
 	if c.TokenTTL < time.Second {
 		refuse("TokenTTL", "is %v; must be at least 1s", c.TokenTTL)
 	}
+}
 
+func (c *Config) defaultAndCheckLimits(refuse refuseFunc) {
 	const most = raftstore.MaxTxnLimit - encodingSlack
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 1536<<10)
 	if c.MaxRequestBytes < 1<<10 || c.MaxRequestBytes > most {
@@ -163,10 +185,4 @@ func (c *Config) setDefaults() error {
 	if c.ProgressInterval < 100*time.Millisecond {
 		refuse("ProgressInterval", "is %v; must be at least 100ms", c.ProgressInterval)
 	}
-	if c.Network == nil {
-		c.Network = clusterparts.SystemNetwork{}
-	}
-
-	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	return errors.Join(faults...)
 }

@@ -168,8 +168,9 @@ func (s *Server) Close() error {
 	return nil
 }
 
-// Shutdown refuses new requests with etcd's "server stopped", gives those that are under way until ctx ends, and closes
-// the server. It does not wait for streams and for those who wait for a lock, whose clients go on with another node.
+// Shutdown refuses new requests with etcd's "server stopped", gives the requests that are under way time until ctx
+// ends, and closes the server. Shutdown does not wait for streams or for requests that wait for a lock; their clients
+// continue with another node.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.isDraining.Store(true)
 	s.health.Shutdown()
@@ -187,7 +188,8 @@ func (s *Server) Shutdown(ctx context.Context) error {
 // Done is closed when the server has stopped, after Close or with its store.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// Err is nil until Done is closed. Then it matches clusterparts.ErrClosed, or is the reason why the store stopped.
+// Err is nil until Done is closed. Then the error matches clusterparts.ErrClosed, or is the reason why the store
+// stopped.
 func (s *Server) Err() error {
 	select {
 	case <-s.done:
@@ -200,7 +202,7 @@ func (s *Server) Err() error {
 // Addr returns the address to which Config.Listen is bound.
 func (s *Server) Addr() netip.AddrPort { return s.listeners[0].addr }
 
-// Addrs returns that address, and then those of Config.Listeners in their order.
+// Addrs returns [Server.Addr], followed by the addresses of Config.Listeners in their order.
 func (s *Server) Addrs() (addrs []netip.AddrPort) {
 	for _, l := range s.listeners {
 		addrs = append(addrs, l.addr)
@@ -214,8 +216,8 @@ type Stats struct {
 	Streams     int // of watches, keep-alives and ranges
 	Watches     int
 
-	Requests uint64 // and streams
-	Failures uint64 // of those, that ended with an error
+	Requests uint64 // requests and streams
+	Failures uint64 // requests and streams that ended with an error
 	Denied   uint64 // requests and watches that Config.Permissions or a role forbade, and wrong passwords
 	Events   uint64 // queued for watches
 }

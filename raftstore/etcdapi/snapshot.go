@@ -73,9 +73,9 @@ var ErrEtcdSnapshot = errors.New(
 	"etcdapi: the file is a snapshot of etcd itself; restore it with etcdutl, start that etcd, and copy its keys",
 )
 
-// BackupInSnapshot returns the backup in a file of size bytes that "etcdctl snapshot save" has fetched from a [Server],
-// for [raftstore.Restore] and [raftstore.VerifyBackup], which check it. Any other file is returned whole, so a plain
-// backup works too. Errors: ErrEtcdSnapshot, and those of file.
+// BackupInSnapshot extracts the backup from a file of size bytes that "etcdctl snapshot save" has fetched from a
+// [Server]. Pass the result to [raftstore.Restore] or [raftstore.VerifyBackup], which check the backup. Any other file
+// is returned whole, so a plain backup works too. Errors: ErrEtcdSnapshot, and the errors of reading file.
 func BackupInSnapshot(file io.ReaderAt, size int64) (io.Reader, error) {
 	if size%snapshotSectorBytes != sha256.Size || size < snapshotSectorBytes {
 		return io.NewSectionReader(file, 0, size), nil

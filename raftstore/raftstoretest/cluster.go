@@ -22,8 +22,8 @@ const Patience = time.Minute
 
 const port = 7000
 
-// Cluster is a set of nodes named n0, n1 and so on. It is safe for concurrent use. A method that cannot do its job
-// fails the test.
+// Cluster is a set of nodes named n0, n1 and so on. A Cluster is safe for concurrent use. A method that cannot do its
+// job fails the test.
 type Cluster struct {
 	t         testing.TB
 	net       *memnet.Net
@@ -307,8 +307,8 @@ func (c *Cluster) Heal() {
 // Traffic returns the total bytes that the nodes have sent.
 func (c *Cluster) Traffic() uint64 { return c.net.Stats().StreamBytes }
 
-// Pause suspends a node's network and disk I/O until Resume. Its timers keep running and its Store still accepts calls,
-// because only a separate process could be stopped completely.
+// Pause suspends a node's network and disk I/O until Resume. The node's timers keep running and its Store still accepts
+// calls, because only a separate process could be stopped completely.
 func (c *Cluster) Pause(name string) {
 	m := c.memberNamed(name)
 	c.mu.Lock()

@@ -8,8 +8,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Cache is an in-memory copy of a table, updated by a watch. It is safe for concurrent use. The values that it returns
-// are shared, and callers must not modify them.
+// Cache is an in-memory copy of a table, updated by a watch. A Cache is safe for concurrent use. The values that a
+// Cache returns are shared, and callers must not modify them.
 //
 // A cache may lag behind its node. To read a particular write, call WaitRevision first. Each revision is applied
 // atomically, so the result of one call belongs to one revision. When the store stops, the cache retains its rows and
@@ -61,28 +61,28 @@ func (c *Cache[T]) Len() int { return c.core.len() }
 // All returns all rows as they were at one moment, in the order of their keys.
 func (c *Cache[T]) All() []Row[T] { return typedEntries[T](c.core.all()) }
 
-// By returns the rows that have value in the named index, sorted by key. Its cost depends only on the number of
+// By returns the rows that have value in the named index, sorted by key. The cost depends only on the number of
 // matches. An unknown index matches nothing.
 func (c *Cache[T]) By(index, value string) []Row[T] { return typedEntries[T](c.core.by(index, value)) }
 
 // Revision returns the revision that the cache has reached.
 func (c *Cache[T]) Revision() raftstore.Revision { return c.core.revision() }
 
-// WaitRevision waits until the cache has reached r. It fails with ctx's error or with the reason that the cache
-// stopped.
+// WaitRevision waits until the cache has reached r. WaitRevision fails with ctx's error or with the reason that the
+// cache stopped.
 func (c *Cache[T]) WaitRevision(ctx context.Context, r raftstore.Revision) error {
 	return c.core.waitRevision(ctx, r)
 }
 
-// Watch watches the cache (see clusterparts.Watch). It never sends Reset and puts no load on the store.
+// Watch watches the cache (see clusterparts.Watch). The watch never sends Reset and puts no load on the store.
 //
 //go:noinline
 func (c *Cache[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
 	return func(yield func(clusterparts.Event[T], error) bool) { c.core.watch(ctx, yield, nil) }
 }
 
-// WatchBorrowed is [Cache.Watch] for a caller that keeps no value: with Codec.DecodeBorrowed, each is valid only until
-// the next event.
+// WatchBorrowed is [Cache.Watch] for a caller that keeps no value: with Codec.DecodeBorrowed, each value is valid only
+// until the next event.
 func WatchBorrowed[T any](c *Cache[T]) clusterparts.Watch[T] {
 	return func(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
 		return func(yield func(clusterparts.Event[T], error) bool) { c.core.watch(ctx, yield, new(any)) }
@@ -95,5 +95,5 @@ func (c *Cache[T]) Done() <-chan struct{} { return c.core.done }
 // Err returns nil while the cache runs, clusterparts.ErrClosed after Close, and otherwise the store's error.
 func (c *Cache[T]) Err() error { return c.core.stopReason() }
 
-// Close stops the cache and ends its watches. Its rows remain readable.
+// Close stops the cache and ends its watches. The rows remain readable.
 func (c *Cache[T]) Close() error { return c.core.close() }

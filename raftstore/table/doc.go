@@ -1,6 +1,6 @@
 // Package table provides typed tables, caches and reconcile loops on top of a raftstore.Store.
 //
-// A [Table] covers the keys with one prefix. Its values have one type and are stored as JSON:
+// A [Table] covers the keys with one prefix. The values of a table have one type and are stored as JSON:
 //
 //	pods := table.New[Pod](store, "/pods/")
 //	_, err := pods.Put(ctx, "default/web", Pod{Image: "web:1"})
@@ -12,15 +12,15 @@
 //
 // Watch reports changes, without the key prefix, in the form that every part of clusterparts accepts as input.
 //
-// A [Cache] is an in-memory copy of a table. Its reads are local and never fail, even while the store has no leader. It
-// has indexes, can wait for a given revision, and never shows part of a transaction.
+// A [Cache] is an in-memory copy of a table. Reads from a cache are local and never fail, even while the store has no
+// leader. A cache has indexes, can wait for a given revision, and never shows part of a transaction.
 //
 //	cache, err := table.OpenCache(ctx, pods) // returns with the whole table in it
 //	for _, row := range cache.By("node", "n1") { … }
 //
 // [Reconcile] calls a function for each changed key until it succeeds, and never concurrently for one key. To reconcile
-// on one node only, run it under Store.Lead with Held set, so that it waits for the writes of earlier leaders. Fence
-// its writes, so that a deposed leader cannot change anything:
+// on one node only, run Reconcile under Store.Lead with Held set, so that Reconcile waits for the writes of earlier
+// leaders. Fence the function's writes, so that a deposed leader cannot change anything:
 //
 //	err := store.Lead(ctx, "rooms", nil, func(ctx context.Context, held *raftstore.Held) error {
 //		return table.Reconcile(ctx, cache, func(ctx context.Context, key string) (time.Duration, error) {

@@ -19,14 +19,14 @@ import (
 type ReconcileConfig struct {
 	// Workers is how many keys are processed concurrently: 1 to 1,024, default 1.
 	Workers int
-	// MinBackoff is the wait after a key's first failure, doubled by each further one until a call succeeds: at least
-	// 1 ms, default 100 ms.
+	// MinBackoff is the wait after a key's first failure, doubled by each further failure until a call succeeds: at
+	// least 1 ms, default 100 ms.
 	MinBackoff time.Duration
 	// MaxBackoff is the longest such wait: at least MinBackoff, at most 24 h, default 1 min. Every wait is shortened by
 	// up to a half at random, so that keys that failed together do not come back together.
 	MaxBackoff time.Duration
 	// Resync repeats the call for each row this long after its last success, even if the row is unchanged, to catch
-	// external changes. It is shortened by up to a tenth at random. At least 1 s; default 0: never.
+	// external changes. The interval is shortened by up to a tenth at random. At least 1 s; default 0: never.
 	Resync time.Duration
 	// Rate limits the calls per second across all keys, with a burst of one second's calls. Default 0: no limit.
 	Rate int
@@ -35,7 +35,7 @@ type ReconcileConfig struct {
 	// writes with raftstore.If(Held.Fence()).
 	Held *raftstore.Held
 	// Also lists additional event sources; see [Mapped]. Each function runs until ctx ends and calls due to queue a
-	// key, which need not have a row. If one returns early or panics, Reconcile returns its error.
+	// key, which need not have a row. If such a function returns early or panics, Reconcile returns its error.
 	Also []func(ctx context.Context, due func(key string)) error
 	// Logger gets a warning for each failure. Default: none.
 	Logger *slog.Logger
@@ -86,15 +86,15 @@ func (c *ReconcileConfig) setDefaults() error {
 // Reconcile calls f for every key in the cache, and again whenever a key changes or is deleted, so that f can bring
 // external state in line with the row. f reads the row from the cache, where it may already be newer or deleted.
 //
-// Calls for one key never overlap; changes during a call cause one more call. If f returns an error or panics, it is
-// retried with exponential backoff, or after MinBackoff if the key changes. If it returns a positive duration, it is
+// Calls for one key never overlap; changes during a call cause one more call. If f returns an error or panics, the call
+// is retried with exponential backoff, or after MinBackoff if the key changes. If f returns a positive duration, f is
 // called again after that time, or earlier if the key changes. f's ctx is cancelled when Reconcile stops.
 //
 // A deletion is missed if no Reconcile is running at the time. If that matters, mark the row for deletion and let f
 // delete it after cleaning up.
 //
-// Reconcile returns nil when ctx ends. Otherwise it returns the cache's error, Held.Err (nil after Release), or the
-// error of a function in Also. It waits for running calls and drops queued keys.
+// Reconcile returns nil when ctx ends. Otherwise Reconcile returns the cache's error, Held.Err (nil after Release), or
+// the error of a function in Also. Reconcile waits for running calls and drops queued keys.
 func Reconcile[T any](
 	ctx context.Context,
 	c *Cache[T],

@@ -11,7 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Store is what a table needs of a [raftstore.Store], or of a client in package client.
+// Store lists the methods that a table needs. A [raftstore.Store] and a Client of package client both implement Store.
 type Store interface {
 	Get(ctx context.Context, key string, opts ...raftstore.ReadOption) (raftstore.KV, error)
 	Range(ctx context.Context, r raftstore.Range, opts ...raftstore.ReadOption) iter.Seq2[raftstore.KV, error]
@@ -31,7 +31,7 @@ type Row[T any] struct {
 }
 
 // Index is a secondary index of a [Cache]. Keys returns the zero or more strings under which a value is indexed, and
-// must depend only on the value. If it panics, the value is logged and left out of the index.
+// must depend only on the value. If Keys panics, the value is logged and left out of the index.
 type Index[T any] struct {
 	Name string
 	Keys func(T) []string
@@ -41,9 +41,9 @@ type Index[T any] struct {
 type Codec[T any] struct {
 	Encode func(T) ([]byte, error)
 	Decode func([]byte, *T) error
-	// DecodePacked is for a [Cache] of many large values that have much in common. If it is set, a cache calls it in
-	// place of Decode, keeps unpack, and calls that for each read, from any goroutine. unpack must return equal values
-	// each time, and not panic.
+	// DecodePacked is for a [Cache] of many large values that have much in common. If DecodePacked is set, a cache
+	// calls it in place of Decode, keeps unpack, and calls unpack for each read, from any goroutine. unpack must return
+	// equal values each time, and not panic.
 	DecodePacked func([]byte) (unpack func() T, err error)
 	// DecodeBorrowed is DecodePacked for values that are costly to allocate, and takes precedence. If scratch is not
 	// nil, unpack may keep a buffer there, and return a value that is valid only until the next call with that scratch.
@@ -52,7 +52,7 @@ type Codec[T any] struct {
 }
 
 // ErrUndecodable means that a write was refused because the table could not read the value back. The error also wraps
-// the decoder's. A table whose Codec has only Encode is not checked.
+// the decoder's error. A table whose Codec has only Encode is not checked.
 var ErrUndecodable = errors.New("table: the value would not decode")
 
 // DecodeError reports a stored value that cannot be decoded. The store itself is healthy.
@@ -68,8 +68,8 @@ func (e *DecodeError) Error() string {
 
 func (e *DecodeError) Unwrap() error { return e.Err }
 
-// Table is a typed view of the keys with one prefix. It caches nothing, so any number of tables may share a prefix. Its
-// methods are safe for concurrent use, and return the errors of the store's methods of the same name.
+// Table is a typed view of the keys with one prefix. A Table caches nothing, so any number of tables may share a
+// prefix. The methods are safe for concurrent use, and return the errors of the store's methods of the same name.
 type Table[T any] struct {
 	// Logger gets one warning for each version of a value that cannot be decoded, and one when an Index panics.
 	// Default: none. Set Logger, Codec and Admit before using the table.
@@ -77,10 +77,10 @@ type Table[T any] struct {
 	// Codec encodes and decodes values. Default: JSON.
 	Codec Codec[T]
 	// Admit sees each write through this Table, in the write's transaction. old is the stored value, or nil if there is
-	// none that decodes; v is the new one, or nil for a deletion. It may refuse the write, change *v (to keep the
-	// fields that have another author, say) and use other keys through tx. It may run several times, and must not
-	// modify what the maps and slices of v hold, since the caller owns them. With Admit, Put and Delete read the row
-	// first. Default: none.
+	// no value that decodes; v is the new value, or nil for a deletion. Admit may refuse the write, change *v (to keep
+	// the fields that have another author, say) and use other keys through tx. Admit may run several times, and must
+	// not modify the contents of the maps and slices in v, since the caller owns them. With Admit, Put and Delete read
+	// the row first. Default: none.
 	Admit func(tx *raftstore.Tx, key string, old, v *T) error
 
 	core tableCore
@@ -127,7 +127,7 @@ func (t *Table[T]) Get(ctx context.Context, key string, opts ...raftstore.ReadOp
 	return typedRow[T](row), err
 }
 
-// GetTx is Get within Store.Update, whose transaction may span several tables. It returns the row as of the start of
+// GetTx is Get within Store.Update, whose transaction may span several tables. GetTx returns the row as of the start of
 // the transaction, or as the transaction has written it (then without a revision).
 //
 //go:noinline
@@ -136,7 +136,7 @@ func (t *Table[T]) GetTx(tx *raftstore.Tx, key string) (Row[T], error) {
 	return typedRow[T](row), err
 }
 
-// PutTx is Put in a transaction: the row is set when that is committed.
+// PutTx is Put in a transaction: the row is set when the transaction is committed.
 //
 //go:noinline
 func (t *Table[T]) PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.WriteOption) error {
@@ -148,8 +148,8 @@ func (t *Table[T]) PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.Wr
 //go:noinline
 func (t *Table[T]) DeleteTx(tx *raftstore.Tx, key string) error { return t.core.deleteTx(tx, key) }
 
-// Put creates or replaces a row. With raftstore.IfAbsent it only creates. Errors: ErrUndecodable, and those of the
-// store.
+// Put creates or replaces a row. With raftstore.IfAbsent, Put only creates. Errors: ErrUndecodable, and the errors of
+// the store.
 //
 //go:noinline
 func (t *Table[T]) Put(
@@ -158,19 +158,19 @@ func (t *Table[T]) Put(
 	return t.core.put(ctx, key, &v, opts)
 }
 
-// Update modifies an existing row: it calls f with the row's value and stores the result. If the row changed meanwhile
-// it starts over, so f may run several times. Nothing is written if f returns an error, which Update returns, or leaves
-// the value unchanged. The row keeps its lease.
+// Update modifies an existing row: Update calls f with the row's value and stores the result. If the row changed
+// meanwhile, Update starts over, so f may run several times. Nothing is written if f returns an error, which Update
+// returns, or leaves the value unchanged. The row keeps its lease.
 //
 // Unless Codec.Encode is set, JSON members that T does not know, perhaps from a newer program, are kept at any depth,
 // as long as the object that has them stays. An element of an array is recognized by its contents, else by its member
-// "name", and without one by its order among the changed elements. Put and PutTx replace the whole value.
+// "name", and without that member by its order among the changed elements. Put and PutTx replace the whole value.
 //
-// The options are those of Put. With any option, the row is written even if it is unchanged. A condition that fails,
-// even through a concurrent change, returns raftstore.ErrConflict without a retry.
+// The options are the same as for Put. With any option, the row is written even if it is unchanged. A condition that
+// fails, even through a concurrent change, returns raftstore.ErrConflict without a retry.
 //
 // Errors: raftstore.ErrNotFound if the row does not exist (an update must not revive a deleted row), a *DecodeError,
-// and those of Put.
+// and the errors of Put.
 //
 //go:noinline
 func (t *Table[T]) Update(

@@ -8,9 +8,9 @@ import (
 // ErrLocked means that another Log, in any process, has the directory open.
 var ErrLocked = errors.New("wal: directory is in use")
 
-// FS is the file system interface that a log needs. [OS] is the real one; package raftstoretest/disk has one that fails
-// and crashes. Implementations must be safe for concurrent use. Names are filepath paths. The error for a missing file
-// wraps fs.ErrNotExist.
+// FS is the file system interface that a log needs. [OS] is the real file system; package raftstoretest/disk has an FS
+// that fails and crashes. Implementations must be safe for concurrent use. Names are filepath paths. The error for a
+// missing file wraps fs.ErrNotExist.
 type FS interface {
 	// MkdirAll durably creates a directory and its parents. An existing directory is not an error.
 	MkdirAll(dir string) error
@@ -26,7 +26,7 @@ type FS interface {
 	Remove(name string) error
 	// SyncDir makes creations, renames and removals in dir durable.
 	SyncDir(dir string) error
-	// Lock takes an exclusive lock that lasts until Close or the end of the process. It never waits: if the lock is
+	// Lock takes an exclusive lock that lasts until Close or the end of the process. Lock never waits: if the lock is
 	// taken, the error wraps ErrLocked.
 	Lock(name string) (Lock, error)
 }
@@ -44,8 +44,8 @@ type File interface {
 	io.ReaderAt
 	io.WriterAt
 	io.Closer
-	// WriteSync writes as WriteAt does, and when it returns nil those bytes are durable. The file's size and
-	// earlier writes need not be.
+	// WriteSync writes as WriteAt does, and when it returns nil those bytes are durable. The file's size and earlier
+	// writes need not be durable.
 	WriteSync(p []byte, off int64) error
 	// Sync makes the file's contents and its size durable.
 	Sync() error

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 )
 
-// OS returns the operating system's file system. It creates directories with mode 0700 and files with 0600.
+// OS returns the operating system's file system. The FS creates directories with mode 0700 and files with 0600.
 func OS() FS { return osFS{} }
 
 type osFS struct{}

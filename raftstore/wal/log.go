@@ -54,7 +54,7 @@ type Stats struct {
 	SpareFailures uint64 // failed attempts to preallocate a segment
 }
 
-// Log is an open log. It is safe for concurrent use. Writes are serialized; reads never wait for a write.
+// Log is an open log. A Log is safe for concurrent use. Writes are serialized; reads never wait for a write.
 type Log struct {
 	cfg    Config
 	fs     FS
@@ -306,7 +306,7 @@ func (l *Log) TruncateBack(last uint64) error {
 	})
 }
 
-// Reset removes all records. The next one appended must have index next, or may have any if next is 0: after a
+// Reset removes all records. The next record appended must have index next, or may have any index if next is 0: after a
 // snapshot was installed the log has a hole.
 func (l *Log) Reset(next uint64) error {
 	return l.writeTruncation("reset", rawRecord{kind: kindReset, index: next}, func() bool {
@@ -416,8 +416,8 @@ func (l *Log) failPermanently(doing string, err error) error {
 	return l.fault
 }
 
-// Close waits for a write in progress and closes all files. Acknowledged writes are durable without it. Closing again
-// does nothing.
+// Close waits for a write in progress and closes all files. Acknowledged writes are durable without Close. Closing
+// again does nothing.
 func (l *Log) Close() error {
 	<-l.remover
 	defer func() { l.remover <- struct{}{} }()

@@ -65,7 +65,7 @@ func (s *state) applyTruncation(r *rawRecord) {
 func (l *Log) openDirectory() (err error) {
 	dir := l.cfg.Dir
 	if err := l.fs.MkdirAll(dir); err != nil {
-		return err
+		return fmt.Errorf("creating the directory: %w", err)
 	}
 
 	l.lock, err = l.fs.Lock(filepath.Join(dir, lockName))
@@ -75,27 +75,10 @@ func (l *Log) openDirectory() (err error) {
 
 	names, err := l.fs.List(dir)
 	if err != nil {
-		return err
+		return fmt.Errorf("listing the segments: %w", err)
 	}
 
-	var seqs []uint64
-	var leftover []string // segments that a truncation had begun to remove
-	for _, name := range names {
-		if name == spareName {
-			leftover = append(leftover, name)
-		}
-
-		if seq, ok := parseSegmentName(name); ok { // sorted by name is sorted by number
-			if len(seqs) > 0 && seqs[len(seqs)-1]+1 != seq {
-				for _, s := range seqs {
-					leftover = append(leftover, segmentName(s))
-				}
-				seqs = seqs[:0]
-			}
-			seqs = append(seqs, seq)
-		}
-	}
-
+	seqs, leftover := classifyFiles(names)
 	last, err := l.replaySegments(seqs)
 	if err != nil {
 		return err
@@ -103,7 +86,7 @@ func (l *Log) openDirectory() (err error) {
 
 	for _, name := range leftover { // only now has replay shown that the log is complete without them
 		if err := l.fs.Remove(filepath.Join(dir, name)); err != nil {
-			return err
+			return fmt.Errorf("removing a leftover segment: %w", err)
 		}
 	}
 
@@ -113,48 +96,79 @@ func (l *Log) openDirectory() (err error) {
 
 	l.nextSegmentSize = min(firstSegmentSize, l.cfg.SegmentBytes)
 	if err := l.rotateSegment(0); err != nil {
-		return err
+		return fmt.Errorf("starting a new segment: %w", err)
 	}
 
 	if last != nil { // it will not be written again, so free its unused space
 		if err := last.file.Truncate(last.size); err != nil {
-			return err
+			return fmt.Errorf("trimming the previous segment: %w", err)
 		}
 	}
 
-	l.report.Segments, l.report.Records = len(seqs), len(l.locs)
+	l.report.Segments = len(seqs)
+	l.report.Records = len(l.locs)
+
 	if err := l.fs.SyncDir(dir); err != nil {
-		return err
+		return fmt.Errorf("syncing the directory: %w", err)
 	}
 
 	return l.removeSegments(l.takeObsoleteSegments())
 }
 
+// classifyFiles returns the numbers of the last consecutive run of segments among the sorted names. leftover names the
+// spare file and the segments before a gap, which a truncation had begun to remove.
+func classifyFiles(names []string) (seqs []uint64, leftover []string) {
+	for _, name := range names {
+		if name == spareName {
+			leftover = append(leftover, name)
+		}
+
+		seq, ok := parseSegmentName(name) // sorted by name is sorted by number
+		if !ok {
+			continue
+		}
+
+		if len(seqs) > 0 && seqs[len(seqs)-1]+1 != seq {
+			for _, s := range seqs {
+				leftover = append(leftover, segmentName(s))
+			}
+			seqs = seqs[:0]
+		}
+		seqs = append(seqs, seq)
+	}
+
+	return seqs, leftover
+}
+
 // replaySegments reads all segments and returns the last one, with size set to its used length.
 func (l *Log) replaySegments(seqs []uint64) (last *segment, err error) {
 	var buf []byte
-	var prev segmentHeader
-	var sum uint32
+	var prev segmentHeader // of the segment before this one
+	var sum uint32         // the checksum at the end of that segment
+
 	for i, seq := range seqs {
 		g := &segment{seq: seq, name: filepath.Join(l.cfg.Dir, segmentName(seq))}
 		g.file, err = l.fs.Open(g.name)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("opening segment %d: %w", seq, err)
 		}
-
 		l.segs = append(l.segs, g)
+
 		buf, err = readSegmentFile(g.file, buf)
 		if err != nil {
 			return nil, fmt.Errorf("reading %s: %w", g.name, err)
 		}
-
 		g.size = int64(len(buf))
+
 		h, hsum, err := decodeSegmentHeader(buf, g.name)
 		if err != nil {
 			return nil, err
 		}
 
-		g.id, g.seed = h.id, checksumSeed(h.id)
+		g.id = h.id
+		g.seed = checksumSeed(h.id)
+
+		// The segment must be the next link of this log's chain.
 		switch {
 		case h.seq != seq:
 			return nil, g.corruptAt(0, "it is segment %d under the name of segment %d", h.seq, seq)
@@ -188,6 +202,7 @@ func (l *Log) replaySegments(seqs []uint64) (last *segment, err error) {
 			continue
 		}
 
+		// Only the last segment can end in a torn write.
 		if err := l.checkTail(g, &h, buf); err != nil {
 			return nil, err
 		}
@@ -195,7 +210,7 @@ func (l *Log) replaySegments(seqs []uint64) (last *segment, err error) {
 		// After a process crash or a failed sync, the last batch may be only in the page cache. Earlier batches were
 		// synced before it was written.
 		if err := g.file.WriteSync(buf[begin:l.end], begin); err != nil {
-			return nil, err
+			return nil, fmt.Errorf("syncing the last batch of segment %d: %w", seq, err)
 		}
 
 		g.size = l.end + recordHeaderSize // the seal

@@ -7,18 +7,19 @@ import (
 	"slices"
 )
 
-// Salvaged is what can still be read of a damaged log.
+// Salvaged holds the records of a damaged log that can still be read.
 type Salvaged struct {
 	Records  []Record // consecutive, from the requested index up to the damage
 	Stranded []Record // readable, but behind the damage; in order, perhaps with gaps
 	Last     uint64   // the highest index of which there is evidence; damage at the log's end can hide higher ones
 }
 
-// Salvage reads into memory the records from index from on of a log that [Open] refuses with a [CorruptError]. It
-// changes no segment. Damage before from costs nothing, nor does damage between two consecutive records of one Term.
-// Records may include part of an unacknowledged batch. A Raft node must not go on voting with the result, as it may
-// lack what the node has acknowledged. Errors: ErrLocked, ErrVersion, those of the file system, and those of Open for
-// the Config.
+// Salvage reads a log that [Open] refuses with a [CorruptError]. Salvage loads the records into memory, starting at the
+// index from, and changes no segment. Damage before that index loses no record, nor does damage between two consecutive
+// records of one Term. Salvaged.Records may include part of an unacknowledged batch. A Raft node must not go on voting
+// with the result, because the result may lack records that the node has acknowledged.
+//
+// Errors: ErrLocked, ErrVersion, the errors of the file system, and the errors of Open for the Config.
 func Salvage(cfg Config, from uint64) (Salvaged, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return Salvaged{}, err
@@ -59,12 +60,12 @@ func (s *salvager) scanDirectory(fs FS, dir string) (err error) {
 func (s *salvager) scanSegment(fs FS, name string, seq uint64) error {
 	f, err := fs.Open(name)
 	if err != nil {
-		return err
+		return fmt.Errorf("opening segment %d: %w", seq, err)
 	}
 
 	b, err := readSegmentFile(f, nil)
 	if err := errors.Join(err, f.Close()); err != nil {
-		return err
+		return fmt.Errorf("reading segment %d: %w", seq, err)
 	}
 
 	h, sum, err := decodeSegmentHeader(b, name)

@@ -87,87 +87,49 @@ func (l *Log) segmentSizeFor(size int64) int64 {
 // rotateSegment starts a new segment with room for size bytes. The order makes a crash harmless at any point: first the
 // contents become durable, then the name, and only then the seal in the old segment.
 func (l *Log) rotateSegment(size int64) error {
-	var prev segmentHeader
+	h := segmentHeader{log: l.id, seq: 1, id: l.cfg.ids()}
 	if len(l.segs) > 0 {
-		prev = segmentHeader{
-			seq:     l.activeSegment().seq,
-			prevID:  l.activeSegment().id,
-			prevEnd: uint32(l.end / 8),
-			prevSum: l.sum,
-		}
+		prev := l.activeSegment()
+		h.seq = prev.seq + 1
+		h.prevID = prev.id
+		h.prevEnd = uint32(l.end / 8)
+		h.prevSum = l.sum
 	}
 
-	h := segmentHeader{
-		log:     l.id,
-		seq:     prev.seq + 1,
-		id:      l.cfg.ids(),
-		prevID:  prev.prevID,
-		prevEnd: prev.prevEnd,
-		prevSum: prev.prevSum,
+	var err error
+	h.size, h.recycled, err = l.claimSpare(size)
+	if err != nil {
+		return fmt.Errorf("allocating segment %d: %w", h.seq, err)
 	}
 
-	g := &segment{seq: h.seq, id: h.id, seed: checksumSeed(h.id), name: filepath.Join(l.cfg.Dir, segmentName(h.seq))}
-
-	batchSize := size
-	size = l.segmentSizeFor(batchSize)
-	h.recycled = l.recycled
-	if have := l.waitForSpare(); have < size {
-		h.recycled = false
-		err := makeSpare(l.fs, l.cfg.Dir, size, l.closing)
-		if (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) && l.nextSegmentSize > firstSegmentSize {
-			// A small one may still fit.
-			l.nextSegmentSize = firstSegmentSize
-			size = l.segmentSizeFor(batchSize)
-			err = makeSpare(l.fs, l.cfg.Dir, size, l.closing)
-		}
-
-		if err != nil {
-			return err
-		}
-	} else {
-		size = have
+	g := &segment{
+		seq:  h.seq,
+		id:   h.id,
+		seed: checksumSeed(h.id),
+		name: filepath.Join(l.cfg.Dir, segmentName(h.seq)),
+		size: h.size,
 	}
 
-	l.recycled = false
-	g.size, h.size = size, size
-
+	// The first batch repeats the log's bounds and named values, so that older segments can be removed.
 	enc := h.encode()
 	b := batch{base: segmentHeaderSize, seed: g.seed, sum: le.Uint32(enc[60:])}
 	b.begin()
 	b.addRecord(rawRecord{kind: kindHead, index: l.first, term: l.last, a: le.AppendUint64(nil, l.next)})
-
 	for _, k := range slices.Sorted(maps.Keys(l.stable)) {
 		b.addRecord(rawRecord{kind: kindStable, a: []byte(k), b: l.stable[k]})
 	}
-
 	b.addCommitRecord()
-	path := filepath.Join(l.cfg.Dir, spareName)
 
-	f, err := l.fs.Open(path)
+	g.file, err = l.installSpare(g.name, append(enc, b.buf...))
 	if err != nil {
-		return err
-	}
-
-	if err := errors.Join(f.WriteSync(append(enc, b.buf...), 0), f.Close()); err != nil {
-		return err
-	}
-	if err := l.fs.Rename(path, g.name); err != nil {
-		return err
-	}
-	if err := l.fs.SyncDir(l.cfg.Dir); err != nil {
-		return err
-	}
-
-	g.file, err = l.fs.Open(g.name)
-	if err != nil {
-		return err
+		return fmt.Errorf("creating segment %d: %w", g.seq, err)
 	}
 
 	if len(l.segs) > 0 {
 		old := l.activeSegment()
 		seal := appendRawRecord(nil, l.end, old.seed, &rawRecord{kind: kindSeal, prev: l.sum, index: g.seq, term: g.id})
 		if err := old.file.WriteSync(seal, l.end); err != nil {
-			return errors.Join(err, g.file.Close())
+			return fmt.Errorf("sealing segment %d: %w", old.seq, errors.Join(err, g.file.Close()))
 		}
 	}
 
@@ -178,10 +140,59 @@ func (l *Log) rotateSegment(size int64) error {
 	}
 	l.mu.Unlock()
 
-	l.end, l.sum = segmentHeaderSize+int64(len(b.buf)), b.sum
-	l.nextSegmentSize = min(2*l.nextSegmentSize, l.cfg.SegmentBytes)
+	l.end = segmentHeaderSize + int64(len(b.buf))
+	l.sum = b.sum
 	l.marked = l.end // the first batch cannot be torn, so it needs no mark
+	l.nextSegmentSize = min(2*l.nextSegmentSize, l.cfg.SegmentBytes)
 	return nil
+}
+
+// claimSpare makes sure that the spare file has room for a batch of batchSize bytes. It returns the size of the file,
+// and whether the file is an old segment that is used again.
+func (l *Log) claimSpare(batchSize int64) (size int64, recycled bool, err error) {
+	size = l.segmentSizeFor(batchSize)
+	recycled = l.recycled
+	if have := l.waitForSpare(); have >= size {
+		l.recycled = false
+		return have, recycled, nil
+	}
+
+	err = makeSpare(l.fs, l.cfg.Dir, size, l.closing)
+	if (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) && l.nextSegmentSize > firstSegmentSize {
+		// A small segment may still fit.
+		l.nextSegmentSize = firstSegmentSize
+		size = l.segmentSizeFor(batchSize)
+		err = makeSpare(l.fs, l.cfg.Dir, size, l.closing)
+	}
+	if err != nil {
+		return 0, false, err
+	}
+
+	l.recycled = false
+	return size, false, nil
+}
+
+// installSpare durably writes the first bytes of a segment to the spare file, gives the file its name, and opens it.
+func (l *Log) installSpare(name string, contents []byte) (File, error) {
+	path := filepath.Join(l.cfg.Dir, spareName)
+	f, err := l.fs.Open(path)
+	if err != nil {
+		return nil, err
+	}
+
+	writeErr := f.WriteSync(contents, 0)
+	if err := errors.Join(writeErr, f.Close()); err != nil {
+		return nil, err
+	}
+
+	if err := l.fs.Rename(path, name); err != nil {
+		return nil, err
+	}
+	if err := l.fs.SyncDir(l.cfg.Dir); err != nil {
+		return nil, err
+	}
+
+	return l.fs.Open(name)
 }
 
 // takeObsoleteSegments detaches and returns the segments before the first live record. mu is held.

@@ -10,10 +10,10 @@ import (
 
 const firstSegmentSize = 1 << 20
 
-// Reserve allocates the disk space for one Append of so many records, whose Data and Extensions have so many bytes in
-// all. Unlike a failed Append, a failed Reserve leaves the log usable, so a caller can wait out a full disk. A
-// copy-on-write file system may refuse the Append all the same. Errors: ErrTooLarge, that of [Log.Err], and those of
-// the file system.
+// Reserve allocates the disk space for one Append of the given number of records, whose Data and Extensions have the
+// given number of bytes in all. Unlike a failed Append, a failed Reserve leaves the log usable, so a caller can wait
+// out a full disk. A copy-on-write file system may refuse the Append all the same. Errors: ErrTooLarge, the error of
+// [Log.Err], and the errors of the file system.
 func (l *Log) Reserve(records int, bytes int64) error {
 	size := min(max(bytes, 0), maxBatch+1) + int64(min(max(records, 0), maxBatch))*(recordHeaderSize+8)
 	if size > maxBatch {

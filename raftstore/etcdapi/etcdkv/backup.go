@@ -46,7 +46,7 @@ func backupCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) 
 
 		file, err := os.OpenFile(*path+".part", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 		if err != nil {
-			return err
+			return fmt.Errorf("creating the backup file: %w", err)
 		}
 
 		info, err := store.Backup(ctx, file)

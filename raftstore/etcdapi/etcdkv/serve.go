@@ -32,6 +32,7 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 	var node raftstore.Config
 	var api etcdapi.Config
 	var clientURLs, addresses, monitors []string
+
 	addNodeFlags(f, &node)
 	f.StringVar(&node.Listen, "listen", "127.0.0.1:2380", "TCP `address` for the other nodes")
 	f.StringVar(&node.Advertise, "advertise", "",
@@ -43,22 +44,27 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 	f.Int64Var(&node.Quota, "quota", 0, "size in `bytes` above which puts are refused; 0: no limit")
 	f.Int64Var(&node.HistoryBytes, "history", 1<<30,
 		"`bytes` of history, beyond which the oldest is compacted without being asked")
+
 	listFlag(f, &addresses, "etcd",
 		"TCP `addresses` for etcd's API, comma-separated; one that begins with http:// has no TLS (default 127.0.0.1:2379)")
 	listFlag(f, &monitors, "monitor",
 		"TCP `addresses` without TLS that serve only /metrics, /health, /livez and /readyz")
 	f.IntVar(&api.MaxRequestBytes, "max-request-bytes", 1536<<10, "most `bytes` in a request")
+
+	listFlag(f, &clientURLs, "client-urls",
+		"`name=URL` of each node's -etcd, comma-separated, for the member list "+
+			"(default: each node's host, and the first port)")
+	f.IntVar(&api.MaxTxnOps, "max-txn-ops", 128, "most `operations` in a transaction")
+	f.DurationVar(&api.ProgressInterval, "progress-interval", 10*time.Minute,
+		"`time` between the notifications of an idle watch")
+
 	clients := clientTLS{certFlag: "-etcd-cert", caFlag: "-etcd-ca", namesUsers: true}
 	f.StringVar(&clients.cert, "etcd-cert", "",
 		"`file` with the certificate for etcd's clients, who may use TLS 1.2 (default: mutual TLS 1.3 by -cert, -key and -ca)")
 	f.StringVar(&clients.key, "etcd-key", "", "`file` with its key")
 	f.StringVar(&clients.ca, "etcd-ca", "",
 		"`file` with the authorities of etcd's clients; with -etcd-cert and without it they need no certificate")
-	listFlag(f, &clientURLs, "client-urls",
-		"`name=URL` of each node's -etcd, comma-separated, for the member list (default: each node's host, and the first port)")
-	f.IntVar(&api.MaxTxnOps, "max-txn-ops", 128, "most `operations` in a transaction")
-	f.DurationVar(&api.ProgressInterval, "progress-interval", 10*time.Minute,
-		"`time` between the notifications of an idle watch")
+
 	files := addTLSFlags(f, "")
 	permit := f.String("permit", "", "`file` with the permissions of nodes and users, as for examples/kv; needs TLS")
 	verbose := f.Bool("v", false, "log more than warnings")
@@ -68,8 +74,9 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 		if *verbose {
 			level = slog.LevelInfo
 		}
-
 		node.Logger = slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
+
+		// By default, a node that has no cluster to join forms its own.
 		if node.BootstrapExpect == -1 {
 			node.BootstrapExpect = 0
 			if len(node.Join) == 0 && !node.Learner {
@@ -78,11 +85,14 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 		}
 
 		node.TLS, err = files.loadMutual(node.Logger)
-		if err == nil && *permit != "" {
-			node.Permissions, err = loadPermissions(*permit)
-		}
 		if err != nil {
 			return err
+		}
+		if *permit != "" {
+			node.Permissions, err = loadPermissions(*permit)
+			if err != nil {
+				return err
+			}
 		}
 
 		secured, err := clients.load(node.Logger)
@@ -92,22 +102,23 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 		if secured != nil && clients.ca == "" && *permit != "" {
 			return badFlag("-permit", "needs -etcd-ca, since its users are the names in certificates")
 		}
+
 		if addresses == nil {
 			addresses = []string{"127.0.0.1:2379"}
 		}
-
 		listeners, err := parseListeners("-etcd", addresses, cmp.Or(secured, node.TLS), false)
 		more, monitorErr := parseListeners("-monitor", monitors, nil, true)
 		if err := errors.Join(err, monitorErr); err != nil {
 			return err
 		}
-
 		if secured != nil && !slices.ContainsFunc(listeners, hasTLS) {
 			return badFlag("-etcd-cert", "would guard nothing, since all addresses in -etcd begin with http://")
 		}
 
 		setListeners(&api, append(listeners, more...))
-		api.Permissions, api.Logger, api.ClientURLs = node.Permissions, node.Logger, map[string]string{}
+		api.Permissions = node.Permissions
+		api.Logger = node.Logger
+		api.ClientURLs = map[string]string{}
 		for _, entry := range clientURLs {
 			name, url, _ := strings.Cut(entry, "=")
 			api.ClientURLs[name] = url

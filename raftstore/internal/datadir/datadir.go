@@ -48,7 +48,7 @@ func Open(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (*Dir, er
 
 func (d *Dir) lockAndIdentify(fsys wal.FS, dir, name, cluster string) (err error) {
 	if err := fsys.MkdirAll(dir); err != nil {
-		return err
+		return fmt.Errorf("creating the data directory: %w", err)
 	}
 	d.lock, err = fsys.Lock(filepath.Join(dir, "lock"))
 	if err != nil {
@@ -81,7 +81,7 @@ func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, logger *slog.Log
 func (d *Dir) checkLogAgainstSnapshot() error {
 	metas, err := d.Snapshots.List()
 	if err != nil {
-		return err
+		return fmt.Errorf("listing the snapshots: %w", err)
 	}
 
 	var newest uint64
@@ -100,7 +100,7 @@ func (d *Dir) checkLogAgainstSnapshot() error {
 	case l.Last() != 0 && l.Last() < newest:
 		// The node crashed after it received a snapshot and before it cleared the log.
 		if err := l.Reset(0); err != nil {
-			return err
+			return fmt.Errorf("clearing the log behind the newest snapshot: %w", err)
 		}
 	case l.First() > newest+1:
 		return fmt.Errorf("the log begins at %d, the newest snapshot ends at %d", l.First(), newest)
@@ -137,7 +137,7 @@ func (d *Dir) Close() error {
 func OpenExisting(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (*Dir, error) {
 	names, err := fsys.List(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
+		return nil, fmt.Errorf("listing the data directory: %w", err)
 	}
 	if !slices.Contains(names, "node") {
 		return nil, fmt.Errorf("%w: no node has used it", ErrNoStore)

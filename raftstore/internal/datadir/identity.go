@@ -113,7 +113,7 @@ func OpenIdentity(fsys wal.FS, dir, name, cluster string) (*IdentityFile, error)
 		return f, f.Update(func(i *Identity) { i.ID, i.ClusterName = NewNodeID(name), cluster })
 	}
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("reading the node's identity: %w", err)
 	}
 
 	f.current, err = decodeIdentity(b)
@@ -153,7 +153,7 @@ func (f *IdentityFile) Update(change func(*Identity)) error {
 	}
 
 	if err := replaceFileDurably(f.fs, f.identityPath(), next.encodeFile()); err != nil {
-		return err
+		return fmt.Errorf("storing the node's identity: %w", err)
 	}
 
 	f.mu.Lock()

@@ -27,19 +27,19 @@ func (d *Dir) loadNewestSnapshot() (*Contents, error) {
 
 	metas, err := d.Snapshots.List()
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("listing the snapshots: %w", err)
 	}
 
 	if len(metas) > 0 {
 		m := metas[0]
 		_, r, err := d.Snapshots.Open(m.ID)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("opening snapshot %s: %w", m.ID, err)
 		}
 
 		c.State, err = mvcc.Read(r, func() error { return nil })
 		if err := errors.Join(err, r.Close()); err != nil {
-			return nil, err
+			return nil, fmt.Errorf("reading snapshot %s: %w", m.ID, err)
 		}
 
 		c.Index, c.Term = m.Index, m.Term
@@ -109,8 +109,11 @@ func (d *Dir) beginRecovery(c *Contents, addr string) error {
 	// so the directory must have left that cluster by then.
 	err := d.Identity.Update(func(i *Identity) {
 		if !i.Recovering {
-			i.ID, i.Cluster = NewNodeID(i.ID.Name()), NewClusterID()
-			i.Proposal, i.LogStarted, i.Recovering = nil, true, true
+			i.ID = NewNodeID(i.ID.Name())
+			i.Cluster = NewClusterID()
+			i.Proposal = nil
+			i.LogStarted = true
+			i.Recovering = true
 		}
 	})
 
@@ -127,13 +130,13 @@ func (d *Dir) beginRecovery(c *Contents, addr string) error {
 func (d *Dir) finishRecovery(c *Contents) error {
 	if d.Log.Last() > 0 { // its configuration entries would override the snapshot's
 		if err := d.Log.Reset(0); err != nil {
-			return err
+			return fmt.Errorf("clearing the log: %w", err)
 		}
 	}
 
 	if term, _ := d.Log.Stable(termKey); len(term) != 8 || binary.LittleEndian.Uint64(term) < c.Term {
 		if err := d.Log.SetStable(termKey, binary.LittleEndian.AppendUint64(nil, c.Term)); err != nil {
-			return err
+			return fmt.Errorf("storing the term: %w", err)
 		}
 	}
 

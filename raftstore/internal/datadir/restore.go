@@ -21,7 +21,7 @@ var ErrNotEmpty = errors.New("raftstore: directory is not empty")
 func Restore(fsys wal.FS, dir, name, cluster string, logger *slog.Logger, st *mvcc.State, addr string) (err error) {
 	names, err := fsys.List(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+		return fmt.Errorf("listing the data directory: %w", err)
 	}
 	if len(names) > 0 {
 		return fmt.Errorf("%w: it has %q", ErrNotEmpty, names[0])
@@ -35,10 +35,14 @@ func Restore(fsys wal.FS, dir, name, cluster string, logger *slog.Logger, st *mv
 
 	// A started log without a term counts as lost, so store the term before LogStarted.
 	if err := d.Log.SetStable(termKey, binary.LittleEndian.AppendUint64(nil, 1)); err != nil {
-		return err
+		return fmt.Errorf("storing the term: %w", err)
 	}
 
-	err = d.Identity.Update(func(i *Identity) { i.Cluster, i.LogStarted, i.Recovering = NewClusterID(), true, true })
+	err = d.Identity.Update(func(i *Identity) {
+		i.Cluster = NewClusterID()
+		i.LogStarted = true
+		i.Recovering = true
+	})
 	if err != nil {
 		return err
 	}
@@ -58,15 +62,18 @@ func (d *Dir) writeSingleVoterSnapshot(st *mvcc.State, index, term uint64, addr 
 
 	sink, err := d.Snapshots.Create(raft.SnapshotVersionMax, index, term, conf, 1, nil)
 	if err != nil {
-		return err
+		return fmt.Errorf("creating the first snapshot: %w", err)
 	}
 
 	frozen := st.Freeze()
 	err = frozen.Write(sink, func() error { return nil })
 	frozen.Release()
 	if err != nil {
-		return errors.Join(err, sink.Cancel())
+		return fmt.Errorf("writing the first snapshot: %w", errors.Join(err, sink.Cancel()))
 	}
 
-	return sink.Close()
+	if err := sink.Close(); err != nil {
+		return fmt.Errorf("committing the first snapshot: %w", err)
+	}
+	return nil
 }

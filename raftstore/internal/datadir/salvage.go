@@ -73,7 +73,9 @@ func (d *DamagedDir) replaySoundPart() error {
 	}
 
 	slices.Sort(keys)
-	d.Contents, d.DroppedEntries, d.DroppedKeys = c, max(log.Last, c.Index)-c.Index, slices.Compact(keys)
+	d.Contents = c
+	d.DroppedEntries = max(log.Last, c.Index) - c.Index
+	d.DroppedKeys = slices.Compact(keys)
 	return nil
 }
 
@@ -99,7 +101,7 @@ func (d *DamagedDir) Recover(addr string) (err error) {
 func (d *DamagedDir) setSegmentsAside() error {
 	names, err := d.log.FS.List(d.log.Dir)
 	if err != nil {
-		return err
+		return fmt.Errorf("listing the damaged log: %w", err)
 	}
 
 	for _, name := range slices.Backward(names) {
@@ -109,7 +111,7 @@ func (d *DamagedDir) setSegmentsAside() error {
 		from := filepath.Join(d.log.Dir, name)
 		to := fmt.Sprintf("%s.%.8s.damaged", from, d.Contents.Cluster.String())
 		if err := errors.Join(d.log.FS.Rename(from, to), d.log.FS.SyncDir(d.log.Dir)); err != nil {
-			return err
+			return fmt.Errorf("setting segment %s aside: %w", name, err)
 		}
 		d.SetAside = append(d.SetAside, to)
 	}

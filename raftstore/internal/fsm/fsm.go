@@ -134,6 +134,7 @@ func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 	session, nonce := m.Out.Session()
 	bytes := int64(0)
 
+	// applyGroup keeps the outcomes only of this node's own groups, since only they have callers that wait here.
 	applyGroup := func(l *raft.Log, g mvcc.Group) error {
 		if g.Session != session && (g.Session != 0 || g.Seq != nonce) {
 			_, err := m.st.ApplyGroup(l.Index, l.Term, g, nil)
@@ -163,11 +164,9 @@ func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 				m.ops.Add(uint64(len(g.Ops)))
 				return applyGroup(l, g)
 			})
-
 			if err == nil {
 				err = m.checkEntryVersion(m.st)
 			}
-
 			if err != nil {
 				// Continuing would let this node's state diverge from that of its peers.
 				m.OnFault(fmt.Errorf("applying log entry %d: %w", l.Index, err))
@@ -182,6 +181,7 @@ func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 	m.entries.Add(uint64(len(logs)))
 	m.unpublished++
 
+	// A node that is catching up publishes only now and then, unless a local caller waits.
 	if len(notifications) > 0 || m.unpublished == maxUnpublished || !m.isCatchingUp(logs[len(logs)-1].Index) {
 		m.publishView()
 		if touched := m.st.TakeTouchedLeases(); len(touched) > 0 {

@@ -104,49 +104,92 @@ func (f *Frozen) Write(out io.Writer, stop func() error) error {
 	return f.writeRecords(out, true, stop)
 }
 
+// recordWriter writes records, each as its kind, the length of its body, and the body.
+type recordWriter struct {
+	*bufio.Writer
+	head []byte
+	body []byte // of the next record
+}
+
+func (w *recordWriter) writeRecord(kind byte) error {
+	w.head = codec.AppendUint(append(w.head[:0], kind), uint64(len(w.body)))
+	if _, err := w.Write(w.head); err != nil {
+		return err
+	}
+
+	_, err := w.Write(w.body)
+	return err
+}
+
+// writeNumbers writes a record whose body consists of 64-bit numbers.
+func (w *recordWriter) writeNumbers(kind byte, numbers ...uint64) error {
+	w.body = w.body[:0]
+	for _, n := range numbers {
+		w.body = codec.AppendUint64(w.body, n)
+	}
+	return w.writeRecord(kind)
+}
+
 func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) error {
 	crc := crc32.New(castagnoli)
-	w := bufio.NewWriterSize(io.MultiWriter(out, crc), 64<<10)
+	w := &recordWriter{Writer: bufio.NewWriterSize(io.MultiWriter(out, crc), 64<<10)}
 
 	hdr := binary.LittleEndian.AppendUint16([]byte(stateMagic), stateMajor)
 	if _, err := w.Write(binary.LittleEndian.AppendUint16(hdr, stateMinor)); err != nil {
 		return err
 	}
 
-	var err error
-	var body, lenBuf []byte
-	record := func(kind byte) bool {
-		lenBuf = codec.AppendUint(append(lenBuf[:0], kind), uint64(len(body)))
-		if _, err = w.Write(lenBuf); err == nil {
-			_, err = w.Write(body)
-		}
-		return err == nil
-	}
-
-	body = nil
-	for _, v := range f.head {
-		body = codec.AppendUint64(body, v)
-	}
-
-	if !record(recHead) {
+	if err := w.writeNumbers(recHead, f.head[:]...); err != nil {
 		return err
 	}
-
 	if f.settings[0] > FirstVersion {
-		body = body[:0]
-		for _, v := range f.settings {
-			body = codec.AppendUint64(body, v)
-		}
-		if !record(recSettings) {
+		if err := w.writeNumbers(recSettings, f.settings[:]...); err != nil {
 			return err
 		}
 	}
 
-	floor, n := f.head[1], 0
-	var chain []Version
+	if err := f.writeKeys(w, withRuns, stop); err != nil {
+		return err
+	}
+	if err := f.writeLeases(w); err != nil {
+		return err
+	}
+
+	for _, id := range slices.Sorted(maps.Keys(f.sessions)) {
+		o := f.sessions[id]
+		if err := w.writeNumbers(recSession, id, o.seq, o.index); err != nil {
+			return err
+		}
+	}
+
+	if len(f.receipts.clients) > 0 || f.receipts.forgotten > 0 {
+		w.body = f.receipts.appendTo(w.body[:0])
+		if err := w.writeRecord(recReceipts); err != nil {
+			return err
+		}
+	}
+
+	// The last record holds the checksum of all bytes before it, so they must have left the buffer.
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	w.body = binary.LittleEndian.AppendUint32(w.body[:0], crc.Sum32())
+	if err := w.writeRecord(recEnd); err != nil {
+		return err
+	}
+
+	return w.Flush()
+}
+
+// writeKeys writes each key with its versions from the compaction floor on, and with withRuns also their runs.
+func (f *Frozen) writeKeys(w *recordWriter, withRuns bool, stop func() error) (err error) {
+	floor := f.head[1]
+	scanned := 0
+	var chain []Version // of one key, newest first
+
 	f.keys.tree.Scan(func(it item) bool {
-		n++
-		if n%1024 == 0 {
+		scanned++
+		if scanned%1024 == 0 {
 			if err = stop(); err != nil {
 				return false
 			}
@@ -161,12 +204,11 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 				break
 			}
 		}
-
 		if len(chain) == 0 {
 			return true
 		}
 
-		body, err = writeKey(w, body, chain)
+		w.body, err = writeKey(w.Writer, w.body, chain)
 		if err != nil {
 			return false
 		}
@@ -174,53 +216,30 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 			return true
 		}
 
-		body = body[:0]
+		w.body = w.body[:0]
 		for _, v := range chain {
-			body = codec.AppendUint(body, uint64(v.Run()))
+			w.body = codec.AppendUint(w.body, uint64(v.Run()))
 		}
-
-		return record(recRuns)
+		err = w.writeRecord(recRuns)
+		return err == nil
 	})
 
 	runtime.KeepAlive(f.table)
-	if err != nil {
-		return err
-	}
+	return err
+}
 
+func (f *Frozen) writeLeases(w *recordWriter) (err error) {
 	f.leases.Scan(func(l Lease) bool {
-		body = codec.AppendUint64(codec.AppendUint64(body[:0], uint64(l.ID)), l.Serial)
-		body = codec.AppendString(codec.AppendUint64(codec.AppendUint64(body, uint64(l.TTL)), uint64(l.Left)), l.Owner)
-		return record(recLease)
+		w.body = codec.AppendUint64(w.body[:0], uint64(l.ID))
+		w.body = codec.AppendUint64(w.body, l.Serial)
+		w.body = codec.AppendUint64(w.body, uint64(l.TTL))
+		w.body = codec.AppendUint64(w.body, uint64(l.Left))
+		w.body = codec.AppendString(w.body, l.Owner)
+
+		err = w.writeRecord(recLease)
+		return err == nil
 	})
-
-	for _, id := range slices.Sorted(maps.Keys(f.sessions)) {
-		if err != nil {
-			break
-		}
-		o := f.sessions[id]
-		body = codec.AppendUint64(codec.AppendUint64(codec.AppendUint64(body[:0], id), o.seq), o.index)
-		record(recSession)
-	}
-
-	if err == nil && (len(f.receipts.clients) > 0 || f.receipts.forgotten > 0) {
-		body = f.receipts.appendTo(body[:0])
-		record(recReceipts)
-	}
-
-	if err != nil {
-		return err
-	}
-
-	if err := w.Flush(); err != nil {
-		return err
-	}
-
-	body = binary.LittleEndian.AppendUint32(body[:0], crc.Sum32())
-	if !record(recEnd) {
-		return err
-	}
-
-	return w.Flush()
+	return err
 }
 
 // recordPiece is the size in bytes at which a long recKey is passed on.
@@ -366,18 +385,12 @@ func Read(in io.Reader, stop func() error) (*State, error) { return readStateInt
 
 func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 	in := &recordReader{in: r, buf: make([]byte, 256<<10)}
-	head, err := in.consumeBytes(12)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
-	}
-	if string(head[:8]) != stateMagic {
-		return nil, fmt.Errorf("%w: no magic", ErrDamaged)
+	if err := in.readStateHeader(); err != nil {
+		return nil, err
 	}
 
-	if v := binary.LittleEndian.Uint16(head[8:]); v != stateMajor {
-		return nil, fmt.Errorf("%w: state of version %d", ErrVersion, v)
-	}
-	defer s.arena.mem.allocateAhead()()
+	stopAllocating := s.arena.mem.allocateAhead()
+	defer stopAllocating()
 
 	var sorted []ref // each key's newest record
 	for n := 0; ; n++ {
@@ -387,18 +400,19 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 			}
 		}
 
+		// The checksum in the last record covers the bytes before that record.
 		sum := uint32(0)
 		if err := in.fillBuffer(1); err == nil && in.buf[in.from] == recEnd {
 			sum = in.consumedChecksum()
 		}
 
+		// A key's record can be large, and is read in pieces. Every other record is read whole.
 		kind, size, err := in.nextRecord()
 		body := recordBody{in: in, left: size}
 		body.need(1)
 		if kind != recKey {
 			body.need(uint64(size))
 		}
-
 		if err := cmp.Or(err, body.Err); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
@@ -412,15 +426,9 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 				*v = d.Uint64()
 			}
 		case kind == recSettings:
-			v, c := d.Uint64(), Settings{d.Uint64(), d.Uint64()}
-			if v > EntryVersion {
-				return nil, fmt.Errorf("%w: state of a cluster whose entries are of version %d", ErrVersion, v)
+			if err := s.readSettings(d); err != nil {
+				return nil, err
 			}
-			s.format = uint16(v)
-			if c.History < minHistory || c.History > maxSetting || c.Quota > maxSetting {
-				d.Fail()
-			}
-			s.applySettings(c)
 		case kind == recKey:
 			sorted = s.readKey(&body, sorted)
 		case kind == recRuns:
@@ -429,7 +437,11 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 			s.receipts = decodeReceipts(d)
 		case kind == recLease:
 			s.leases.Set(Lease{
-				int64(d.Uint64()), d.Uint64(), time.Duration(d.Uint64()), time.Duration(d.Uint64()), d.Text(),
+				ID:     int64(d.Uint64()),
+				Serial: d.Uint64(),
+				TTL:    time.Duration(d.Uint64()),
+				Left:   time.Duration(d.Uint64()),
+				Owner:  d.Text(),
 			})
 		case kind == recSession:
 			s.sessions[d.Uint64()] = session{d.Uint64(), d.Uint64()}
@@ -449,6 +461,39 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 			return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
 	}
+}
+
+// readStateHeader consumes the magic and the format version, and checks both.
+func (s *recordReader) readStateHeader() error {
+	head, err := s.consumeBytes(12)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrDamaged, err)
+	}
+
+	if string(head[:8]) != stateMagic {
+		return fmt.Errorf("%w: no magic", ErrDamaged)
+	}
+	if v := binary.LittleEndian.Uint16(head[8:]); v != stateMajor {
+		return fmt.Errorf("%w: state of version %d", ErrVersion, v)
+	}
+
+	return nil
+}
+
+// readSettings applies a record of type recSettings. A value that is out of range fails d.
+func (s *State) readSettings(d *codec.Decoder) error {
+	version := d.Uint64()
+	c := Settings{Quota: d.Uint64(), History: d.Uint64()}
+	if version > EntryVersion {
+		return fmt.Errorf("%w: state of a cluster whose entries are of version %d", ErrVersion, version)
+	}
+	if c.History < minHistory || c.History > maxSetting || c.Quota > maxSetting {
+		d.Fail()
+	}
+
+	s.format = uint16(version)
+	s.applySettings(c)
+	return nil
 }
 
 // readKey stores a key's versions and appends the newest to sorted, whose keys it must follow.

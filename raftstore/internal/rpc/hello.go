@@ -129,7 +129,7 @@ func exchangeHellos(ctx context.Context, c *conn, purpose byte, me hello, cfg *t
 
 	b = binary.LittleEndian.AppendUint16(b, uint16(len(body)))
 	if _, err := c.Write(append(b, body...)); err != nil {
-		return peer, err
+		return peer, fmt.Errorf("sending the greeting: %w", err)
 	}
 
 	var head [5]byte
@@ -144,7 +144,7 @@ func exchangeHellos(ctx context.Context, c *conn, purpose byte, me hello, cfg *t
 
 	body = make([]byte, n)
 	if _, err := io.ReadFull(c, body); err != nil {
-		return peer, err
+		return peer, fmt.Errorf("reading the reply to the greeting: %w", err)
 	}
 
 	if head[0] != helloOK {
@@ -162,109 +162,145 @@ func exchangeHellos(ctx context.Context, c *conn, purpose byte, me hello, cfg *t
 	return peer, c.verifyPeerName(cfg, peer.id)
 }
 
+// receiveHello is the accepting side of the handshake: it secures c, reads the caller's greeting, and answers it.
 func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
-	ctx, cancel := context.WithTimeout(e.ctx, helloTimeout)
-	err = c.handshakeTLS(ctx)
-	cancel()
+	if err := e.acceptTLS(c); err != nil {
+		return 0, peer, err
+	}
 
+	frame, err := e.readHelloFrame(c)
 	if err != nil {
-		var plain tls.RecordHeaderError
-		if errors.As(err, &plain) && plain.Conn != nil && string(plain.RecordHeader[1:]) == magic[:4] {
-			_, _ = plain.Conn.Write(encodeHelloReply(helloCert, versionMax,
-				e.cfg.Identity().ID.Name()+" speaks TLS, which the caller does not"))
-		}
-		return 0, peer, err
-	}
-
-	var head [1 + len(magic) + 6]byte
-	if _, err := io.ReadFull(c, head[:]); err != nil {
-		return 0, peer, err
-	}
-
-	purpose = head[0]
-	if _, secured := c.Conn.(*tls.Conn); !secured && head[0] == 22 && head[1] == 3 { // a TLS record with a handshake
-		_, _ = io.CopyN(io.Discard, c, int64(min(binary.BigEndian.Uint16(head[3:]), maxHello))-int64(len(head)-5))
-		_, _ = c.Write(encodeHelloReply(helloCert, versionMax, "")) // the TLS client sees that this is not TLS
-		return 0, peer, fmt.Errorf("%w: the other side speaks TLS, which this node does not", ErrCertificate)
-	}
-
-	if string(head[1:1+len(magic)]) != magic ||
-		purpose != purposeRaft && purpose != purposeCall && (purpose != purposeClient || e.cfg.AdmitClient == nil) {
-		return 0, peer, errors.New("rpc: not a raftstore connection") // other protocols get no reply
-	}
-
-	rest := head[1+len(magic):]
-	low := binary.LittleEndian.Uint16(rest)
-	high := binary.LittleEndian.Uint16(rest[2:])
-
-	n := binary.LittleEndian.Uint16(rest[4:])
-	if n > maxHello {
-		return 0, peer, codec.ErrMalformed
-	}
-
-	body := make([]byte, n)
-	if _, err := io.ReadFull(c, body); err != nil {
 		return 0, peer, err
 	}
 
 	reply := func(code byte, text string) error {
-		_, err := c.Write(encodeHelloReply(code, min(high, versionMax), text))
+		_, err := c.Write(encodeHelloReply(code, min(frame.versionMax, versionMax), text))
 		return err
 	}
-
-	refuse := func(code byte, format string, args ...any) (byte, hello, error) {
-		r := &RefusedError{code, fmt.Sprintf(format, args...)}
-		_ = reply(code, r.Reason)
+	refuse := func(r *RefusedError) (byte, hello, error) {
+		_ = reply(r.code, r.Reason)
 		return 0, peer, r
 	}
 
-	if high < versionMin || low > versionMax {
-		return refuse(helloVersion, "the caller supports versions %d to %d, the receiver %d to %d",
-			low, high, versionMin, versionMax)
+	// The version comes first, because the body of another version may not decode.
+	if frame.versionMax < versionMin || frame.versionMin > versionMax {
+		return refuse(refusalf(helloVersion, "the caller supports versions %d to %d, the receiver %d to %d",
+			frame.versionMin, frame.versionMax, versionMin, versionMax))
 	}
 
-	peer, err = decodeHello(body, purpose != purposeClient)
+	peer, err = decodeHello(frame.body, frame.purpose != purposeClient)
 	if err != nil {
 		return 0, peer, err
 	}
 
 	me := e.localHello(peer.id)
-	if purpose == purposeClient {
+	if frame.purpose == purposeClient {
 		peer.id = ""
 	}
+	if r := e.checkCaller(c, frame.purpose, peer, me); r != nil {
+		return refuse(r)
+	}
 
+	return frame.purpose, peer, reply(helloOK, string(me.encodeBody()))
+}
+
+// acceptTLS completes the TLS handshake, if c uses TLS. A caller that greets without TLS is told why it fails.
+func (e *Endpoint) acceptTLS(c *conn) error {
+	ctx, cancel := context.WithTimeout(e.ctx, helloTimeout)
+	err := c.handshakeTLS(ctx)
+	cancel()
+
+	var plain tls.RecordHeaderError
+	if errors.As(err, &plain) && plain.Conn != nil && string(plain.RecordHeader[1:]) == magic[:4] {
+		reason := e.cfg.Identity().ID.Name() + " speaks TLS, which the caller does not"
+		_, _ = plain.Conn.Write(encodeHelloReply(helloCert, versionMax, reason))
+	}
+
+	return err
+}
+
+// helloFrame is a greeting whose body is not decoded yet.
+type helloFrame struct {
+	purpose                byte
+	versionMin, versionMax uint16 // the protocol versions that the caller supports
+	body                   []byte
+}
+
+func (e *Endpoint) readHelloFrame(c *conn) (helloFrame, error) {
+	var head [1 + len(magic) + 6]byte
+	if _, err := io.ReadFull(c, head[:]); err != nil {
+		return helloFrame{}, fmt.Errorf("reading the greeting: %w", err)
+	}
+
+	if _, secured := c.Conn.(*tls.Conn); !secured && head[0] == 22 && head[1] == 3 { // a TLS record with a handshake
+		_, _ = io.CopyN(io.Discard, c, int64(min(binary.BigEndian.Uint16(head[3:]), maxHello))-int64(len(head)-5))
+		_, _ = c.Write(encodeHelloReply(helloCert, versionMax, "")) // the TLS client sees that this is not TLS
+		return helloFrame{}, fmt.Errorf("%w: the other side speaks TLS, which this node does not", ErrCertificate)
+	}
+
+	purpose := head[0]
+	isServed := purpose == purposeRaft || purpose == purposeCall || purpose == purposeClient && e.cfg.AdmitClient != nil
+	if string(head[1:1+len(magic)]) != magic || !isServed {
+		return helloFrame{}, errors.New("rpc: not a raftstore connection") // other protocols get no reply
+	}
+
+	rest := head[1+len(magic):]
+	size := binary.LittleEndian.Uint16(rest[4:])
+	if size > maxHello {
+		return helloFrame{}, codec.ErrMalformed
+	}
+
+	frame := helloFrame{
+		purpose:    purpose,
+		versionMin: binary.LittleEndian.Uint16(rest),
+		versionMax: binary.LittleEndian.Uint16(rest[2:]),
+		body:       make([]byte, size),
+	}
+	if _, err := io.ReadFull(c, frame.body); err != nil {
+		return helloFrame{}, fmt.Errorf("reading the greeting: %w", err)
+	}
+
+	return frame, nil
+}
+
+// checkCaller returns why the caller may not use c for its purpose, or nil if it may.
+func (e *Endpoint) checkCaller(c *conn, purpose byte, peer, me hello) *RefusedError {
 	if err := c.verifyPeerName(e.cfg.TLS, peer.id); err != nil {
-		return refuse(helloCert, "%v", err)
+		return refusalf(helloCert, "%v", err)
 	}
 
 	switch {
 	case purpose == purposeClient && peer.clusterName != "" && peer.clusterName != me.clusterName:
-		return refuse(helloCluster, "the client asks for cluster %q, and %s belongs to %q",
+		return refusalf(helloCluster, "the client asks for cluster %q, and %s belongs to %q",
 			peer.clusterName, me.id.Name(), me.clusterName)
 	case c.isGuest && purpose != purposeClient:
-		return refuse(helloDenied, "a guest may only be a client")
+		return refusalf(helloDenied, "a guest may only be a client")
 	case c.isGuest:
 	case purpose == purposeClient:
 		if err := e.cfg.AdmitClient(c.certificateNames()); err != nil {
-			return refuse(helloDenied, "%v", err)
+			return refusalf(helloDenied, "%v", err)
 		}
 	case !e.mayBeNode(c):
-		return refuse(helloDenied, "%s may only be a client", peer.id.Name())
+		return refusalf(helloDenied, "%s may only be a client", peer.id.Name())
 	case peer.clusterName != me.clusterName:
-		return refuse(helloCluster, "%s belongs to cluster %q, and %s to %q",
+		return refusalf(helloCluster, "%s belongs to cluster %q, and %s to %q",
 			peer.id.Name(), peer.clusterName, me.id.Name(), me.clusterName)
 	case purpose == purposeRaft && me.cluster.IsZero():
-		return refuse(helloCluster, "%s has no cluster yet", me.id.Name())
+		return refusalf(helloCluster, "%s has no cluster yet", me.id.Name())
 	case peer.cluster != me.cluster && (purpose == purposeRaft || !peer.cluster.IsZero() && !me.cluster.IsZero()):
-		return refuse(helloCluster, "%s belongs to cluster %s, and %s to %s",
+		return refusalf(helloCluster, "%s belongs to cluster %s, and %s to %s",
 			peer.id.Name(), peer.cluster, me.id.Name(), me.cluster)
 	case purpose == purposeRaft && e.cfg.MayVote != nil && !e.cfg.MayVote(peer.id.Name()):
-		return refuse(helloDenied, "%s may not vote or lead", peer.id.Name())
+		return refusalf(helloDenied, "%s may not vote or lead", peer.id.Name())
 	case peer.to != "" && peer.to != me.id:
-		return refuse(helloWrongNode, "expected node %s, but this is %s", peer.to, me.id)
+		return refusalf(helloWrongNode, "expected node %s, but this is %s", peer.to, me.id)
 	}
 
-	return purpose, peer, reply(helloOK, string(me.encodeBody()))
+	return nil
+}
+
+func refusalf(code byte, format string, args ...any) *RefusedError {
+	return &RefusedError{code: code, Reason: fmt.Sprintf(format, args...)}
 }
 
 func encodeHelloReply(code byte, version uint16, body string) []byte {

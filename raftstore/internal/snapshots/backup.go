@@ -57,7 +57,7 @@ func WriteBackup(w io.Writer, m BackupMeta, state func(io.Writer) error) error {
 
 	b := &backupWriter{w: w, sum: crc32.Checksum(head, castagnoli), buf: make([]byte, 8, 8+blockSize)}
 	if _, err := w.Write(le.AppendUint32(head, b.sum)); err != nil {
-		return err
+		return fmt.Errorf("writing the header of the backup: %w", err)
 	}
 	if err := state(b); err != nil {
 		return err
@@ -101,16 +101,26 @@ func (b *backupWriter) flushBlock() error {
 	b.total += uint64(len(data))
 	_, err := b.w.Write(b.buf)
 	b.buf = b.buf[:8]
-	return err
+	if err != nil {
+		return fmt.Errorf("writing a block of the backup: %w", err)
+	}
+
+	return nil
 }
 
 func (b *backupWriter) writeTrailer() error {
 	if err := b.flushBlock(); err != nil {
 		return err
 	}
+
 	total := le.AppendUint64(nil, b.total)
-	_, err := b.w.Write(append(le.AppendUint32(le.AppendUint32(nil, 0), chainChecksum(b.sum, total)), total...))
-	return err
+	trailer := le.AppendUint32(nil, 0)
+	trailer = le.AppendUint32(trailer, chainChecksum(b.sum, total))
+	if _, err := b.w.Write(append(trailer, total...)); err != nil {
+		return fmt.Errorf("writing the trailer of the backup: %w", err)
+	}
+
+	return nil
 }
 
 // readBackup reads a backup and passes its payload to state, which must read it to the end. Each block is verified

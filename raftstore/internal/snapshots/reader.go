@@ -53,7 +53,7 @@ func (s *Store) openReader(id string) (_ *snapshotReader, err error) {
 	r := &snapshotReader{s: s, name: name, file: f, end: size - trailerSize}
 	head := make([]byte, min(size, maxHeaderSize, 4096))
 	if _, err := f.ReadAt(head, 0); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("reading the header of snapshot %s: %w", id, err)
 	}
 
 	if len(head) >= fixedHeaderSize {
@@ -66,7 +66,7 @@ func (s *Store) openReader(id string) (_ *snapshotReader, err error) {
 		if n := int64(le.Uint32(head[12:])); n > int64(len(head)) && n <= min(size, maxHeaderSize) {
 			head = make([]byte, n)
 			if _, err := f.ReadAt(head, 0); err != nil {
-				return nil, err
+				return nil, fmt.Errorf("reading the header of snapshot %s: %w", id, err)
 			}
 		}
 	}
@@ -82,7 +82,7 @@ func (s *Store) openReader(id string) (_ *snapshotReader, err error) {
 
 	var t [trailerSize]byte
 	if _, err := f.ReadAt(t[:], r.end); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("reading the trailer of snapshot %s: %w", id, err)
 	}
 
 	if le.Uint32(t[:]) != 0 || string(t[16:24]) != endMagic || crc32.Checksum(t[:28], castagnoli) != le.Uint32(t[28:]) {

@@ -124,15 +124,15 @@ func (k *sink) commitFile() error {
 		return err
 	}
 	if err := k.file.Sync(); err != nil {
-		return err
+		return fmt.Errorf("syncing snapshot %s: %w", k.id, err)
 	}
 	if err := k.file.Close(); err != nil {
-		return err
+		return fmt.Errorf("closing snapshot %s: %w", k.id, err)
 	}
 
 	k.file = nil
 	if err := k.s.fs.Rename(k.temp, k.s.snapshotPath(k.id)); err != nil {
-		return err
+		return fmt.Errorf("committing snapshot %s: %w", k.id, err)
 	}
 
 	return k.s.fs.SyncDir(k.s.dir)

@@ -43,7 +43,7 @@ func Open(fs wal.FS, dir string, logger *slog.Logger) (*Store, error) {
 
 func (s *Store) scanDirectory() error {
 	if err := s.fs.MkdirAll(s.dir); err != nil {
-		return err
+		return fmt.Errorf("creating the directory: %w", err)
 	}
 
 	names, err := s.fs.List(s.dir)
@@ -54,7 +54,7 @@ func (s *Store) scanDirectory() error {
 	for _, n := range names {
 		if strings.HasSuffix(n, tempSuffix) {
 			if err := s.fs.Remove(filepath.Join(s.dir, n)); err != nil {
-				return err
+				return fmt.Errorf("removing an unfinished snapshot: %w", err)
 			}
 		}
 	}

@@ -43,16 +43,21 @@ func (c *Cursor) Poll(now bool, f func(*mvcc.View, mvcc.Version) (enough bool)) 
 	n := c.hub.updateSince(c.group, c.at)
 	v := c.view() // at least as new as n
 	t := PollResult{Rev: v.Rev, Wake: n.wake}
+
 	switch {
 	case v.Rev < n.seen, c.started && (v.Rev < c.at || n.epoch != c.epoch):
-		t.Oldest, c.epoch = v.Floor, n.epoch // the state was replaced
+		// The state was replaced.
+		t.Oldest = v.Floor
+		c.epoch = n.epoch
 		return t
 	case v.Rev < c.at:
 		t.ProgressDue = now
 		return t
 	}
 
-	c.started, c.epoch = true, n.epoch
+	c.started = true
+	c.epoch = n.epoch
+
 	// read consumes the changes in (c.at, rev] and reports whether polling must stop.
 	read := func(rev uint64) (enough bool) {
 		if c.at+1 < v.Floor {
@@ -82,6 +87,7 @@ func (c *Cursor) Poll(now bool, f func(*mvcc.View, mvcc.Version) (enough bool)) 
 		return enough
 	}
 
+	// If the hub knows all revisions that touched the span, only these revisions are read.
 	if n.complete {
 		for touched := n.touched; len(touched) > 0 && !t.More; {
 			run := 1 // consecutive revisions are read in one pass
@@ -89,7 +95,8 @@ func (c *Cursor) Poll(now bool, f func(*mvcc.View, mvcc.Version) (enough bool)) 
 				run++
 			}
 			c.at = touched[0] - 1 // the revisions in between did not touch the span
-			t.More, touched = read(touched[run-1]), touched[run:]
+			t.More = read(touched[run-1])
+			touched = touched[run:]
 		}
 
 		if !t.More {
@@ -97,6 +104,7 @@ func (c *Cursor) Poll(now bool, f func(*mvcc.View, mvcc.Version) (enough bool)) 
 		}
 	}
 
+	// Otherwise, and for the revisions that the hub has not seen yet, the history is scanned.
 	if (!n.complete || now) && !t.More {
 		t.More = read(v.Rev)
 	}

@@ -88,7 +88,7 @@ type Fault struct {
 	Clean bool
 }
 
-// Disk is an in-memory wal.FS with fault injection. It is safe for concurrent use.
+// Disk is an in-memory wal.FS with fault injection. A Disk is safe for concurrent use.
 type Disk struct {
 	mu       sync.Mutex
 	fault    func(Op) Fault

@@ -8,8 +8,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// Over wraps a file system, usually [wal.OS], and adds the equivalents of [Disk.Intercept] and [Disk.Kill]. It never
-// loses written data; only a Disk can simulate a power loss. It is safe for concurrent use.
+// Over wraps a file system, usually [wal.OS], and adds the equivalents of [Disk.Intercept] and [Disk.Kill]. An Over
+// never loses written data; only a Disk can simulate a power loss. An Over is safe for concurrent use.
 type Over struct {
 	fs wal.FS
 
@@ -23,14 +23,14 @@ type Over struct {
 func NewOver(fs wal.FS) *Over { return &Over{fs: fs, open: map[io.Closer]bool{}} }
 
 // Intercept installs f, which is called before each call without a lock held; nil removes it. Only Fault.Err is used:
-// the call returns it and has no effect.
+// the call returns that error and has no effect.
 func (o *Over) Intercept(f func(Op) Fault) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.fault = f
 }
 
-// Kill closes all files and locks opened through o and makes further calls return ErrPowerLost. It returns a new
+// Kill closes all files and locks opened through o and makes further calls return ErrPowerLost. Kill returns a new
 // wrapper of the same file system.
 func (o *Over) Kill() *Over {
 	o.mu.Lock()
