@@ -11,14 +11,14 @@ import (
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 )
 
-// Set changes this member's attributes: f edits a copy, which then replaces them. f may be called again if a concurrent
-// Set finished first.
+// Set changes this member's attributes: f edits a copy, which then replaces the attributes. f may be called again if a
+// concurrent Set finished first.
 //
 // Other members see the change within a few gossip intervals, and changes within one interval are coalesced. If only
 // Resources change, each by less than 5 %, the announcement is delayed by up to 10 s.
 //
-// Invalid attributes are rejected with a *clusterparts.FieldError, oversized ones with ErrTooLarge; nothing changes
-// then.
+// Invalid attributes are rejected with a *clusterparts.FieldError, oversized attributes with ErrTooLarge; nothing
+// changes then.
 func (m *Members) Set(f func(*Attributes)) error {
 	for {
 		m.mu.Lock()

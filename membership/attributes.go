@@ -22,19 +22,19 @@ type Attributes struct {
 	Annotations map[string]string `json:"annotations,omitempty"`
 	// Resources are the capacity that the member offers, by name: "cpu" in millicores, "memory" in bytes.
 	Resources map[string]int64 `json:"resources,omitempty"`
-	// Taints repel work that does not tolerate them. They use kubectl's syntax: "key=value:NoSchedule".
+	// Taints repel work that does not tolerate them. Taints use kubectl's syntax: "key=value:NoSchedule".
 	Taints []string `json:"taints,omitempty"`
 	// Conditions are the member's current problems, by name, with a reason: "DiskPressure": "92 % full". A scheduler
 	// that recognizes a condition places no new work on the member, and leaves running work alone.
 	Conditions map[string]string `json:"conditions,omitempty"`
-	// Cordoned asks for no new work; running work stays. The member sets it itself; an operator's cordon belongs in a
-	// store.
+	// Cordoned asks for no new work; running work stays. The member sets the field itself; an operator's cordon belongs
+	// in a store.
 	Cordoned bool `json:"cordoned,omitempty"`
 	// Draining asks for no new work, and for running work to be moved elsewhere.
 	Draining bool `json:"draining,omitempty"`
 	// Offers are the addresses of the member's services: "store" → 10.0.0.1:7000. Wildcards (0.0.0.0, ::) are invalid.
-	// If the advertised address changes and the machine has lost the old one, the offers at that address move to the
-	// new one.
+	// If the advertised address changes and the machine has lost the old address, the offers at that address move to
+	// the new address.
 	Offers map[string]netip.AddrPort `json:"offers,omitempty"`
 	// Addrs are further addresses of the machine. If both Addrs and Config.Network are nil, Open adds the address of
 	// the other IP family from the network interface that has Member.Addr, and keeps it current until Set changes

@@ -10,11 +10,11 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Close stops the member at once; to the other members it looks like a crash. It closes every socket and waits for
-// every goroutine that the member started.
+// Close stops the member at once; to the other members, Close looks like a crash. Close closes every socket and waits
+// for every goroutine that the member started.
 //
 // memberlist offers no way to wait for its goroutines, so Close polls the process's goroutine profile until they are
-// gone, for at most 2 s. One poll, after a millisecond, is usually enough. In a process with very many goroutines,
+// gone, for at most 2 s. A single poll, after a millisecond, is usually enough. In a process with very many goroutines,
 // where a poll is slow, polling takes about a tenth of the wait. On timeout Close logs a warning: some code on those
 // goroutines, such as a Config.Network, has not returned. Close does not wait for memberlist's pending timers, which no
 // longer have any effect.

@@ -24,39 +24,40 @@ import (
 type Config struct {
 	// Name is the member's name: an RFC 1123 subdomain of at most 128 characters, unique among live nodes. Required.
 	Name string
-	// Cluster is the name of the cluster, an RFC 1123 label of at most 63 characters. Every packet and stream
-	// carries it, and one that carries another is dropped and counted. Required.
+	// Cluster is the name of the cluster, an RFC 1123 label of at most 63 characters. Every packet and stream carries
+	// the name. Traffic with another name is dropped and counted. Required.
 	Cluster string
 	// Listen is the host and port for both UDP and TCP. A host name is resolved once, by Open. Port 0 picks a free
 	// port, which [Members.Addr] returns. Default "127.0.0.1:0".
 	Listen string
-	// Advertise is the address at which other members reach this one. Default: the Listen address or, if that is
-	// unspecified (0.0.0.0, ::), the local address that leads to the seeds and members, else that of the default route,
-	// else the first private one; on Linux, a lasting address stands in for a temporary one of IPv6.
-	// That choice is checked every RejoinInterval, and once seeds that are names have resolved; a new address is
-	// announced as a new Boot. Port 0 means the listening port.
+	// Advertise is the address at which other members reach this one. Default: the Listen address or, if that address
+	// is unspecified (0.0.0.0, ::), the local address that leads to the seeds and members, else the address of the
+	// default route, else the first private address. On Linux, a permanent IPv6 address is used in place of a temporary
+	// address. The member's choice is checked every RejoinInterval, and once seeds that are names have resolved; a new
+	// address is announced as a new Boot. Port 0 means the listening port.
 	Advertise netip.AddrPort
 	// Seeds are members to join: "10.0.0.1:7946", "[fd00::1]:7946", "name:7946" (every A and AAAA record), or
-	// "_gossip._tcp.example.com" (SRV records). They are retried indefinitely, and may include this member. Without
-	// Seeds, SeedsFunc and peers saved in Dir, the member starts a new cluster.
+	// "_gossip._tcp.example.com" (SRV records). The seeds are retried indefinitely, and may include this member.
+	// Without Seeds, SeedsFunc and peers saved in Dir, the member starts a new cluster.
 	Seeds []string
-	// SeedsFunc returns more seeds. It is called before each round of join attempts, never concurrently. Close cancels
-	// its context.
+	// SeedsFunc returns more seeds. SeedsFunc is called before each round of join attempts, never concurrently. Close
+	// cancels the context.
 	SeedsFunc func(context.Context) ([]string, error)
-	// Dir stores the addresses of known members, so that a restarted member finds them without seeds. It is created if
-	// needed, and locked: a second Open of it fails. Default: nothing is stored.
+	// Dir stores the addresses of known members, so that a restarted member finds them without seeds. The directory is
+	// created if needed, and locked: a second Open with the same directory fails. Default: nothing is stored.
 	Dir string
-	// Keys encrypt and authenticate all traffic with AES-GCM: 16, 24 or 32 bytes each, at most 8. The first one
-	// encrypts, every one decrypts. [Plaintext] among them stands for unencrypted traffic. Default: no encryption.
+	// Keys encrypt and authenticate all traffic with AES-GCM: 16, 24 or 32 bytes each, at most 8. The first key
+	// encrypts, and every key decrypts. [Plaintext] among the keys stands for unencrypted traffic. Default: no
+	// encryption.
 	Keys [][]byte
 	// TLS gives each member an identity, so that a holder of the gossip key cannot impersonate another member. Members
 	// sign their messages, and streams use mutual TLS 1.3. Each certificate must verify against RootCAs, be valid for
 	// both server and client use, and have the member's name as its common name or as a DNS name.
 	//
 	// The same value can serve as raftstore's Config.TLS, except that ServerName must be empty here: a certificate that
-	// all members share is no identity. GetConfigForClient is called before each connection and at least once a minute,
-	// and gossip waits for it. This lets you replace certificates and authorities at run time; [LoadTLS] does so from
-	// files.
+	// all members share is not an identity. GetConfigForClient is called before each connection and at least once a
+	// minute, and gossip waits for the call. With that function you can replace certificates and CAs at run time;
+	// [LoadTLS] does so from files.
 	//
 	// Set TLS on all members or on none; traffic between the two kinds is dropped and counted. Default: every holder of
 	// a key is trusted.
@@ -65,32 +66,33 @@ type Config struct {
 	Attributes Attributes
 	// MaxAttributes bounds the encoded size of Attributes, in bytes, 1 to 1,048,576. Default 65,536.
 	MaxAttributes int
-	// Admit is called once for each boot of another member. If it returns an error, this member neither reports that
+	// Admit is called once for each boot of another member. If Admit returns an error, this member neither reports that
 	// member nor gossips about it; after a minute Admit is called again. Calls are made one at a time on a dedicated
 	// goroutine. Use the same rule on all members, or their views will differ. Default: every node with the cluster's
 	// name and key is admitted.
 	Admit func(name string, addr netip.AddrPort) error
-	// Network is where to listen and dial. One that only wraps the operating system's says so with a method
-	// Unwrap() clusterparts.Network, and the machine's addresses are then detected as they are by default. Default: the
-	// operating system's.
+	// Network is where the member listens and dials. A Network that only wraps the operating system's network can
+	// declare that with a method Unwrap() clusterparts.Network; the machine's addresses are then detected as they are
+	// by default. Default: the operating system's network.
 	Network clusterparts.Network
 	// Preset chooses timings. Default LAN.
 	Preset Preset
 	// ProbeInterval is the time between two probes of other members, 10 ms to 1 min. On a LAN of n members a crash is
 	// suspected after about 2 intervals, and is a failure everywhere 4 × max(1, log10 n) intervals and at most 10
-	// rounds of gossip later. Default: the preset's (LAN: 500 ms).
+	// rounds of gossip later. Default: the preset's value (LAN: 500 ms).
 	ProbeInterval time.Duration
-	// ProbeTimeout is how long a probe waits for its ack before indirect probes start. It must be less than
-	// ProbeInterval. Default: the preset's (LAN: 200 ms).
+	// ProbeTimeout is how long a probe waits for its ack before indirect probes start. ProbeTimeout must be less than
+	// ProbeInterval. Default: the preset's value (LAN: 200 ms).
 	ProbeTimeout time.Duration
-	// GossipInterval is the time between two rounds of gossip, 10 ms to 1 min. Default: the preset's (LAN: 100 ms).
+	// GossipInterval is the time between two rounds of gossip, 10 ms to 1 min. Default: the preset's value (LAN: 100
+	// ms).
 	GossipInterval time.Duration
 	// RejoinInterval is the time between two attempts to reach a failed member or an absent seed, which is what heals
 	// partitions; 100 ms to 10 min. Default 5 s.
 	RejoinInterval time.Duration
 	// ReapAfter is how long a member that failed, stopped or left stays listed, 1 min to a year. Default 24 h.
 	ReapAfter time.Duration
-	// Logger also receives memberlist's log lines. Default: nothing is logged.
+	// Logger receives the member's log, including memberlist's log lines. Default: nothing is logged.
 	Logger *slog.Logger
 }
 
@@ -131,6 +133,7 @@ type presetTimings struct {
 func (c Config) resolveSettings() (*settings, error) {
 	s := &settings{Config: c}
 	errs := validation.FieldErrors{Object: "membership.Config"}
+
 	if !isValidMemberName(c.Name) {
 		errs.Addf("Name", "%q is not an RFC 1123 subdomain of 1 to %d characters", c.Name, maxName)
 	}
@@ -148,7 +151,6 @@ func (c Config) resolveSettings() (*settings, error) {
 	if len(c.Keys) > maxKeys {
 		errs.Addf("Keys", "%d keys, more than %d", len(c.Keys), maxKeys)
 	}
-
 	for i, k := range c.Keys {
 		if packet.CheckKey(k) != nil {
 			errs.Addf(fmt.Sprintf("Keys[%d]", i), "%d bytes, must be 16, 24 or 32", len(k))
@@ -156,25 +158,53 @@ func (c Config) resolveSettings() (*settings, error) {
 	}
 
 	errs.Check("TLS", identity.CheckConfig(c.TLS, c.Name))
+	encodeErr := s.resolveAttributes(&errs)
+	s.resolveTimings(&errs)
+	if s.Logger == nil {
+		s.Logger = slog.New(slog.DiscardHandler)
+	}
 
+	var joined interface{ Unwrap() []error }
+	if errors.As(errs.Err(), &joined) {
+		return nil, errors.Join(append(joined.Unwrap(), encodeErr)...) // one flat list, which also matches ErrTooLarge
+	}
+
+	if len(c.Keys) == 0 {
+		c.Keys = [][]byte{Plaintext()}
+	}
+
+	var err error
+	s.keys, err = packet.NewKeyring(c.Keys)
+	return s, err
+}
+
+// resolveAttributes copies, checks and encodes the initial attributes. It adds every fault to errs, and also returns
+// the error of the encoding, which matches ErrTooLarge.
+func (s *settings) resolveAttributes(errs *validation.FieldErrors) (encodeErr error) {
 	switch {
-	case c.MaxAttributes == 0:
+	case s.MaxAttributes == 0:
 		s.MaxAttributes = 65_536
-	case c.MaxAttributes < 0 || c.MaxAttributes > maxAttributes:
-		errs.Addf("MaxAttributes", "%d is not between 1 and %d", c.MaxAttributes, maxAttributes)
+	case s.MaxAttributes < 0 || s.MaxAttributes > maxAttributes:
+		errs.Addf("MaxAttributes", "%d is not between 1 and %d", s.MaxAttributes, maxAttributes)
 		s.MaxAttributes = maxAttributes
 	}
 
-	s.Attributes = c.Attributes.Clone()
-	s.Attributes.collectFaults(&errs, "Attributes.")
-	var encodeErr error
+	s.Attributes = s.Attributes.Clone()
+	s.Attributes.collectFaults(errs, "Attributes.")
 
 	s.encodedAttrs, encodeErr = s.Attributes.encodeLimited(s.MaxAttributes)
 	if encodeErr != nil {
 		errs.Addf("Attributes", "too large: %v", encodeErr)
 	}
 
-	probe, timeout, gossip := 500*time.Millisecond, 200*time.Millisecond, 100*time.Millisecond
+	return encodeErr
+}
+
+// resolveTimings fills in the durations that are not set, from the preset where it has a value, and checks the others.
+func (s *settings) resolveTimings(errs *validation.FieldErrors) {
+	probe := 500 * time.Millisecond
+	timeout := 200 * time.Millisecond
+	gossip := 100 * time.Millisecond
 	s.timing = presetTimings{
 		pushPull:      2 * time.Minute,
 		dial:          2 * time.Second,
@@ -182,10 +212,12 @@ func (c Config) resolveSettings() (*settings, error) {
 		suspicionMult: 4,
 	}
 
-	switch c.Preset {
+	switch s.Preset {
 	case LAN:
 	case WAN:
-		probe, timeout, gossip = 3*time.Second, 1500*time.Millisecond, 300*time.Millisecond
+		probe = 3 * time.Second
+		timeout = 1500 * time.Millisecond
+		gossip = 300 * time.Millisecond
 		s.timing = presetTimings{
 			pushPull:      4 * time.Minute,
 			dial:          5 * time.Second,
@@ -193,10 +225,12 @@ func (c Config) resolveSettings() (*settings, error) {
 			suspicionMult: 6,
 		}
 	case Local:
-		probe, timeout, gossip = 200*time.Millisecond, 100*time.Millisecond, 50*time.Millisecond
+		probe = 200 * time.Millisecond
+		timeout = 100 * time.Millisecond
+		gossip = 50 * time.Millisecond
 		s.timing.pushPull = time.Minute
 	default:
-		errs.Addf("Preset", "%d is not one of LAN, WAN, Local", c.Preset)
+		errs.Addf("Preset", "%d is not one of LAN, WAN, Local", s.Preset)
 	}
 
 	duration := func(d *time.Duration, path string, def, low, high time.Duration) {
@@ -208,11 +242,12 @@ func (c Config) resolveSettings() (*settings, error) {
 		}
 	}
 
-	duration(&s.ProbeInterval, "ProbeInterval", probe, 10*time.Millisecond, time.Minute)
-	if c.ProbeInterval != 0 && c.ProbeTimeout == 0 {
+	// The default timeout must stay below an interval that the caller has chosen.
+	if s.ProbeInterval != 0 {
 		timeout = min(timeout, s.ProbeInterval/2)
 	}
 
+	duration(&s.ProbeInterval, "ProbeInterval", probe, 10*time.Millisecond, time.Minute)
 	duration(&s.ProbeTimeout, "ProbeTimeout", timeout, time.Millisecond, time.Minute)
 	if s.ProbeTimeout >= s.ProbeInterval {
 		errs.Addf("ProbeTimeout", "%v is not less than ProbeInterval, %v", s.ProbeTimeout, s.ProbeInterval)
@@ -221,21 +256,6 @@ func (c Config) resolveSettings() (*settings, error) {
 	duration(&s.GossipInterval, "GossipInterval", gossip, 10*time.Millisecond, time.Minute)
 	duration(&s.RejoinInterval, "RejoinInterval", 5*time.Second, 100*time.Millisecond, 10*time.Minute)
 	duration(&s.ReapAfter, "ReapAfter", 24*time.Hour, time.Minute, 366*24*time.Hour)
-	if s.Logger == nil {
-		s.Logger = slog.New(slog.DiscardHandler)
-	}
-
-	var joined interface{ Unwrap() []error }
-	if errors.As(errs.Err(), &joined) {
-		return nil, errors.Join(append(joined.Unwrap(), encodeErr)...) // one flat list, which also matches ErrTooLarge
-	}
-	if len(c.Keys) == 0 {
-		c.Keys = [][]byte{Plaintext()}
-	}
-
-	var err error
-	s.keys, err = packet.NewKeyring(c.Keys)
-	return s, err
 }
 
 // checkAddresses validates Listen and Advertise, and completes Listen.

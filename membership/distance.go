@@ -9,9 +9,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-// RTT returns the round-trip time to a member. It is a moving average of probes if the member answered one in the last
-// five minutes, and otherwise an estimate as in Distance. ok is false if neither is known, and for this member itself.
-// In a cluster of n members, each is probed once every n probe intervals.
+// RTT returns the round-trip time to a member. The result is a moving average of probes if the member answered a probe
+// in the last five minutes, and otherwise an estimate as in Distance. ok is false if neither is known, and for this
+// member itself. In a cluster of n members, each is probed once every n probe intervals.
 func (m *Members) RTT(name string) (d time.Duration, ok bool) {
 	x, ok := m.Member(name)
 	if !ok {
@@ -21,8 +21,8 @@ func (m *Members) RTT(name string) (d time.Duration, ok bool) {
 }
 
 // Distance estimates the round-trip time between any two members from their network coordinates. Expect an error of 10
-// %, more if routes take detours, and a few milliseconds between neighbours. If one of the two is this member, it
-// equals RTT.
+// %, more if routes take detours, and a few milliseconds between neighbours. If one of the two is this member, the
+// result equals RTT.
 //
 // ok is false if a equals b, or if a coordinate is not known yet. A joining member knows all coordinates after about 15
 // probe intervals, a cluster that starts all at once after about 100. Other members learn a new member's coordinate

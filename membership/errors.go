@@ -15,7 +15,8 @@ var (
 	// ErrDirInUse means that another member has locked Config.Dir.
 	ErrDirInUse = discovery.ErrDirInUse
 
-	// ErrDirVersion means that Config.Dir has an unknown format, probably that of a later version of this package.
+	// ErrDirVersion means that Config.Dir has an unknown format, probably the format of a later version of this
+	// package.
 	ErrDirVersion = discovery.ErrDirVersion
 	// ErrTooLarge means that attributes, a message or a query exceed their size limit.
 	ErrTooLarge = errors.New("membership: too large")
@@ -23,7 +24,8 @@ var (
 	ErrAlive = errors.New("membership: member is alive")
 	// ErrBehind means that too many messages are queued for gossip or for a subscriber.
 	ErrBehind = errors.New("membership: too many messages are queued")
-	// ErrCertificate means that a member's certificate is untrusted or belongs to another member. Query can return it.
+	// ErrCertificate means that a member's certificate is untrusted or belongs to another member. Query can return this
+	// error.
 	ErrCertificate = identity.ErrCertificate
 	// ErrNotUp means that Send or QueryMembers named a member that is unknown or down.
 	ErrNotUp = errors.New("membership: member is unknown or down")

@@ -60,16 +60,62 @@ func (m *Members) runEventLoop() {
 // retryAfter is positive, an announcement was postponed and applyInbox must run again after that time.
 func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 	c := m.inbox().takeBatch()
-	hasSuspects = c.hasSuspects
 	now := time.Now()
-	m.mu.Lock()
 
+	m.mu.Lock()
 	if m.closing {
 		m.mu.Unlock()
 		return 0, false
 	}
 
-	names := map[string]bool{}
+	changed, records, intents := m.applyToView(&c, now)
+	if i, ok := m.defendOwnName(now); ok {
+		intents = append(intents, i)
+	}
+	m.joined = m.joined || c.joined
+	m.publishChanges(changed, now)
+
+	if c.accused && now.Sub(m.announcedAt) >= 2*m.cfg.GossipInterval {
+		// memberlist refutes only once; accusations continue until every member has the refutation.
+		m.needsAnnounce = true
+	}
+	announce, retryAfter := m.beginAnnouncement(now)
+	if announce && m.ownRecord.rev > 0 {
+		records = append(records, m.ownRecord)
+	}
+
+	if c.repairAddr != "" && now.Sub(m.repairedAt) >= time.Second {
+		m.startPushPull(c.repairAddr, now) // if this is skipped, the next probe requests it again
+	}
+
+	m.startMissingFetches(now)
+	intentsHash := m.view.hashRecentIntents()
+	m.mu.Unlock()
+
+	// The rest calls into memberlist and subscribers, and runs without the lock.
+	m.inbox().setIntentsHash(intentsHash)
+	for _, r := range records {
+		m.inbox().broadcastAttributes(r)
+	}
+	for _, i := range intents {
+		m.inbox().broadcastIntent(i, nil)
+	}
+
+	m.deliverPublications(c.publications)
+	if announce {
+		// The only error is the timeout; we do not wait for the broadcast.
+		_ = m.node.Load().memberlist.UpdateNode(time.Nanosecond)
+	}
+
+	return retryAfter, c.hasSuspects
+}
+
+// applyToView applies the node updates, attribute records and intents of a batch. It returns the names of the members
+// that they concern, and the records and intents that were new and must be gossiped on. The caller holds mu.
+func (m *Members) applyToView(
+	c *inboxBatch, now time.Time,
+) (names map[string]bool, records []attributeRecord, intents []intent) {
+	names = map[string]bool{}
 	touch := func(b *boot) {
 		if b != nil {
 			names[b.memberName()] = true
@@ -80,7 +126,6 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 		touch(m.view.applyNodeUpdate(w, n, now))
 	}
 
-	var records []attributeRecord
 	for _, r := range c.records {
 		if r.wire == m.view.self {
 			continue // only we may set our attributes
@@ -92,7 +137,6 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 		}
 	}
 
-	var intents []intent
 	for _, i := range c.intents {
 		b, fresh := m.view.applyIntent(i, now)
 		touch(b)
@@ -101,56 +145,24 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 		}
 	}
 
-	if i, ok := m.defendOwnName(now); ok {
-		intents = append(intents, i)
+	return names, records, intents
+}
+
+// beginAnnouncement prepares the announcement of this member, if one is needed. At most one is made per gossip
+// interval: retryAfter is positive if the announcement must wait. The caller holds mu.
+func (m *Members) beginAnnouncement(now time.Time) (announce bool, retryAfter time.Duration) {
+	if !m.needsAnnounce {
+		return false, 0
+	}
+	if wait := m.cfg.GossipInterval - now.Sub(m.announcedAt); wait > 0 {
+		return false, wait
 	}
 
-	m.joined = m.joined || c.joined
-	m.publishChanges(names, now)
-	announce := false
-	if c.accused && now.Sub(m.announcedAt) >= 2*m.cfg.GossipInterval {
-		// memberlist refutes only once; accusations continue until every member has the refutation.
-		m.needsAnnounce = true
-	}
-
-	if m.needsAnnounce {
-		retryAfter = m.cfg.GossipInterval - now.Sub(m.announcedAt)
-		if retryAfter <= 0 {
-			retryAfter, announce = 0, true
-			m.flushOwnAttributes(now) // a pending minor change goes along, since its delay restarts here
-			m.announcedAt, m.needsAnnounce = now, false
-			m.refreshOwnMeta(m.node.Load())
-			if m.ownRecord.rev > 0 {
-				records = append(records, m.ownRecord)
-			}
-		}
-	}
-
-	if c.repairAddr != "" && now.Sub(m.repairedAt) >= time.Second {
-		m.startPushPull(c.repairAddr, now) // if this is skipped, the next probe requests it again
-	}
-
-	m.startMissingFetches(now)
-	intentsHash := m.view.hashRecentIntents()
-	m.mu.Unlock()
-
-	m.inbox().setIntentsHash(intentsHash)
-
-	for _, r := range records {
-		m.inbox().broadcastAttributes(r)
-	}
-
-	for _, i := range intents {
-		m.inbox().broadcastIntent(i, nil)
-	}
-
-	m.deliverPublications(c.publications)
-	if announce {
-		// The only error is the timeout; we do not wait for the broadcast.
-		_ = m.node.Load().memberlist.UpdateNode(time.Nanosecond)
-	}
-
-	return retryAfter, hasSuspects
+	m.flushOwnAttributes(now) // a pending minor change goes along, since its delay restarts here
+	m.announcedAt = now
+	m.needsAnnounce = false
+	m.refreshOwnMeta(m.node.Load())
+	return true, 0
 }
 
 // publishChanges recomputes the named members and sends the changes to watchers. m.mu must be held.

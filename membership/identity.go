@@ -14,8 +14,7 @@ import (
 )
 
 // LoadTLS builds a [Config.TLS] from three PEM files: a certificate with its intermediates, its key, and the trusted
-// authorities. Files that change are reloaded. It is the same as raftstore.LoadTLS, which has the details. log may be
-// nil.
+// CAs. Files that change are reloaded. LoadTLS is the same as raftstore.LoadTLS, which has the details. log may be nil.
 func LoadTLS(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 	c, err := certs.Load(cert, key, ca, log)
 	if err != nil {

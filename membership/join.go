@@ -166,10 +166,10 @@ func (m *Members) joinAddrs(addrs []netip.AddrPort) {
 	wg.Wait()
 }
 
-// JoinError returns the reason why this member has not met another one. It wraps ErrOtherCluster, ErrKey, ErrEncryption
-// or ErrNoIdentity if a seed refused it, is ErrAlone if the seeds lead only to itself, and is otherwise the latest
-// error of a look-up or connection. It is nil after a join, before the first attempt has ended, and if there is nothing
-// to join. Attempts go on whatever it says.
+// JoinError returns the reason why this member has not met another member. The error wraps ErrOtherCluster, ErrKey,
+// ErrEncryption or ErrNoIdentity if a seed refused this member, is ErrAlone if the seeds lead only to this member, and
+// is otherwise the latest error of a look-up or connection. The error is nil after a join, before the first attempt has
+// ended, and if there is nothing to join. The member keeps trying to join, whatever the error is.
 func (m *Members) JoinError() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

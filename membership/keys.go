@@ -23,15 +23,16 @@ var (
 //	on:  AddKey(key), UseKey(key), RemoveKey(Plaintext())
 //	off: AddKey(Plaintext()), UseKey(Plaintext()), RemoveKey(key)
 //
-// While it is installed, any host that reaches the port can join, but the keys of a member that has a secret one change
-// only at the request of a holder. A key never travels in the clear. But without Config.TLS, a cluster's first key goes
-// to whoever has joined or sits in the middle, and any host can add one. To rule that out, use three rolling restarts
-// instead, with Config.Keys {Plaintext(), key}, then {key, Plaintext()}, then {key}.
+// While this key is installed, any host that reaches the port can join, but a member that has a secret key changes its
+// keys only at the request of a holder of a secret key. A key never travels in the clear. But without Config.TLS, a
+// cluster's first key goes to any host that has joined or intercepts the traffic, and any host can add a first key. To
+// rule that out, use three rolling restarts instead, with Config.Keys {Plaintext(), key}, then {key, Plaintext()}, then
+// {key}.
 func Plaintext() []byte { return []byte(packet.Plaintext) }
 
-// MissingError names the members that block a step of a key rotation or did not confirm it. These are members that are
-// unreachable and have not left (call Forget for one that will not return), and members that missed the previous step.
-// The step stays in effect on the members that confirmed it; repeat the call to complete it.
+// MissingError names the members that block a step of a key rotation or did not confirm it. Such members are either
+// unreachable and have not left (call Forget for a member that will not return), or they missed the previous step. The
+// step stays in effect on the members that confirmed it; repeat the call to complete it.
 type MissingError struct {
 	Doing   string
 	Members []string // sorted
@@ -49,24 +50,25 @@ func (e *MissingError) Error() string {
 // Unwrap returns the members' errors.
 func (e *MissingError) Unwrap() error { return e.Err }
 
-// AddKey installs a key of 16, 24 or 32 bytes on all members, for decryption only. It is the first of the three steps
-// of a key rotation: UseKey then makes it the encryption key, and RemoveKey removes the old one. Each step waits until
-// this member has joined, and every member must confirm it.
+// AddKey installs a key of 16, 24 or 32 bytes on all members, for decryption only. AddKey is the first of the three
+// steps of a key rotation: UseKey then makes the new key the encryption key, and RemoveKey removes the old key. Each
+// step waits until this member has joined, and every member must confirm the step.
 //
 // Keys are not stored on disk. A member that starts later needs the new key in Config.Keys, and after UseKey as the
-// first one. [Plaintext] shows how to turn encryption on and off.
+// first key. [Plaintext] shows how to turn encryption on and off.
 //
 // Errors: ErrKey, ErrNoKeys, *MissingError, and ctx's error.
 func (m *Members) AddKey(ctx context.Context, key []byte) error {
 	return m.changeKeys(ctx, "adding a key", nil, packet.AddKey, key)
 }
 
-// UseKey makes all members encrypt with a key that all have installed. It returns the same errors as AddKey.
+// UseKey makes all members encrypt with a key that all have installed. UseKey returns the same errors as AddKey.
 func (m *Members) UseKey(ctx context.Context, key []byte) error {
 	return m.changeKeys(ctx, "using a key", []packet.KeyOp{packet.CheckInstalled}, packet.UseKey, key)
 }
 
-// RemoveKey removes a key from all members, provided that none encrypts with it. It returns the same errors as AddKey.
+// RemoveKey removes a key from all members, provided that no member encrypts with it. RemoveKey returns the same errors
+// as AddKey.
 func (m *Members) RemoveKey(ctx context.Context, key []byte) error {
 	return m.changeKeys(ctx, "removing a key", []packet.KeyOp{packet.CheckNotPrimary}, packet.RemoveKey, key)
 }

@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// Leave announces that this member leaves permanently, and closes it. The other members report it as Left at once, so
-// their watchers may reassign its work. It takes about ten gossip intervals. If ctx ends earlier, Leave closes the
-// member at once and returns ctx's error.
+// Leave announces that this member leaves permanently, and closes the member. The other members report this member as
+// Left at once, so their watchers may reassign its work. Leave takes about ten gossip intervals. If ctx ends earlier,
+// Leave closes the member at once and returns ctx's error.
 func (m *Members) Leave(ctx context.Context) error { return m.departAndClose(ctx, intentLeave) }
 
-// Shutdown announces that this member stops and expects to return, and closes it. The other members report it as
-// Stopped. It takes about ten gossip intervals. If ctx ends earlier, Shutdown closes the member at once and returns
-// ctx's error.
+// Shutdown announces that this member stops and expects to return, and closes the member. The other members report this
+// member as Stopped. Shutdown takes about ten gossip intervals. If ctx ends earlier, Shutdown closes the member at once
+// and returns ctx's error.
 func (m *Members) Shutdown(ctx context.Context) error { return m.departAndClose(ctx, intentStop) }
 
 func (m *Members) departAndClose(ctx context.Context, kind intentKind) error {
@@ -98,10 +98,10 @@ func (m *Members) announceDeparture(ctx context.Context, i intent, alone bool) e
 	return wait(4*m.cfg.GossipInterval, nil)
 }
 
-// Forget marks a failed or stopped member as Left on all members, as its own Leave would have. It returns ErrAlive if
-// the member is up, and nil if it is unknown or has already left. A forgotten member that is alive and reconnects
-// refutes this, and is Alive again everywhere. With Config.TLS, other members accept a Forget only for a member that
-// has been down for 2 s.
+// Forget marks a failed or stopped member as Left on all members, as its own Leave would have. Forget returns ErrAlive
+// if the member is up, and nil if the member is unknown or has already left. A forgotten member that is alive and
+// reconnects refutes the mark, and is Alive again everywhere. With Config.TLS, other members accept a Forget only for a
+// member that has been down for 2 s.
 func (m *Members) Forget(ctx context.Context, name string) error {
 	if err := ctx.Err(); err != nil {
 		return fmt.Errorf("membership: forgetting %s: %w", name, err)

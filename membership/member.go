@@ -41,7 +41,7 @@ func (s State) String() string {
 	return "State(" + strconv.Itoa(int(s)) + ")"
 }
 
-// Member is a node as gossip sees it. It is a value; the maps and slices of its Attributes are shared with others
+// Member is a node as gossip sees it. A Member is a value; the maps and slices of its Attributes are shared with others
 // and must not be changed (Clone them first).
 type Member struct {
 	Name        string
@@ -75,5 +75,5 @@ func (m Member) Addrs() []netip.Addr {
 	return all
 }
 
-// Key is the member's name.
+// Key returns the member's name.
 func (m Member) Key() string { return m.Name }

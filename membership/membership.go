@@ -83,11 +83,11 @@ type Members struct {
 	reach           reachability
 }
 
-// Open starts a member. It returns as soon as its sockets are open. Joining continues in the background for as long as
-// it takes; WaitReady waits for it.
+// Open starts a member. Open returns as soon as the member's sockets are open. Joining continues in the background for
+// as long as it takes; WaitReady waits for the join.
 //
 // An invalid Config is rejected with one *clusterparts.FieldError per invalid field, joined. Other errors are
-// ErrAddrInUse, ErrDirInUse, ErrDirVersion, and those of the operating system.
+// ErrAddrInUse, ErrDirInUse, ErrDirVersion, and errors of the operating system.
 func Open(c Config) (*Members, error) {
 	cfg, err := c.resolveSettings()
 	if err != nil {
@@ -176,7 +176,8 @@ func (m *Members) startGossip(boot string, saved []netip.AddrPort) error {
 // Addr returns the address that the member listens on, for UDP and TCP. Self has the advertised address.
 func (m *Members) Addr() netip.AddrPort { return m.transport.boundAddr() }
 
-// Self is this member as the others see it, or soon will. If they cannot reach it, Unreachable is set.
+// Self returns this member as the others see it, or soon will. If the others cannot reach this member, Unreachable is
+// set.
 func (m *Members) Self() Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -207,7 +208,7 @@ func (m *Members) Member(name string) (Member, bool) {
 	return Member{}, false
 }
 
-// All returns all members, including those that are down, sorted by name.
+// All returns all members, including the members that are down, sorted by name.
 func (m *Members) All() []Member {
 	m.mu.Lock()
 	all := make([]Member, 0, len(m.view.members))
@@ -220,9 +221,9 @@ func (m *Members) All() []Member {
 }
 
 // Watch yields a Put for each member, then Synced, then changes. Synced comes after the first push/pull with another
-// member, or without one if there is none (Stats.Alone). A member that fails, stops or leaves is a Put with its new
-// State; the Delete follows after Config.ReapAfter. The last pair has the context's error or one that wraps
-// clusterparts.ErrClosed.
+// member, or without a push/pull if there is no other member (Stats.Alone). A member that fails, stops or leaves is a
+// Put with its new State; the Delete follows after Config.ReapAfter. The last pair has the context's error or an error
+// that wraps clusterparts.ErrClosed.
 func (m *Members) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Member], error] {
 	return func(yield func(clusterparts.Event[Member], error) bool) {
 		for ev, err := range m.feed.Watch(ctx) {
@@ -238,7 +239,7 @@ func (m *Members) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Member
 }
 
 // WaitReady waits until this member has joined (Watch sent Synced) and at least n members, including itself, are up. If
-// ctx ends first, the error wraps both ctx's error and that of [Members.JoinError].
+// ctx ends first, the error wraps both ctx's error and the error of [Members.JoinError].
 func (m *Members) WaitReady(ctx context.Context, n int) error {
 	up, synced := map[string]bool{}, false
 	for ev, err := range m.Watch(ctx) {

@@ -56,12 +56,12 @@ func (m *Members) Publish(topic string, data []byte) error {
 	return nil
 }
 
-// Send delivers a message of up to 1 MiB to the subscribers of a topic on one member, over a stream. It returns nil
-// once the message is queued for them, so successive calls arrive in order. After a network error it may have arrived,
-// at most once.
+// Send delivers a message of up to 1 MiB to the subscribers of a topic on one member, over a stream. Send returns nil
+// once the message is queued for the subscribers, so successive calls arrive in order. After a network error, the
+// message may have arrived, at most once.
 //
-// Errors: ErrNotUp; ErrTooLarge; ErrUnanswered if the member has no subscriber, has one that is 4,096 messages or 16
-// MiB behind, or runs a version without Send; network errors; ctx's error; clusterparts.ErrClosed after Close.
+// Errors: ErrNotUp; ErrTooLarge; ErrUnanswered if the member has no subscriber, has a subscriber that is 4,096 messages
+// or 16 MiB behind, or runs a version without Send; network errors; ctx's error; clusterparts.ErrClosed after Close.
 func (m *Members) Send(ctx context.Context, name, topic string, data []byte) error {
 	body, err := encodeTopicBody(topic, data)
 	if x, _ := m.Member(name); !x.State.Up() {

@@ -20,11 +20,11 @@ type Reply struct {
 // Leave or Shutdown only on another goroutine. A returned error is sent to the caller as text.
 type Handler func(ctx context.Context, from string, data []byte) ([]byte, error)
 
-// ErrUnanswered is Query's error for a member that has no Handler for the topic, or whose Handler failed. It is Send's
-// error for a member that did not take the message.
+// ErrUnanswered is Query's error for a member that has no Handler for the topic, or whose Handler failed. Send returns
+// the same error for a member that did not take the message.
 var ErrUnanswered = errors.New("membership: not answered")
 
-// Answer registers f for queries on a topic, until stop is called. It replaces any earlier Handler of that topic.
+// Answer registers f for queries on a topic, until stop is called. f replaces any earlier Handler of that topic.
 func (m *Members) Answer(topic string, f Handler) (stop func()) {
 	h := &f
 	m.handlersMu.Lock()
@@ -55,8 +55,8 @@ func (m *Members) Query(ctx context.Context, topic string, data []byte) iter.Seq
 	}
 }
 
-// QueryMembers is Query for the named members alone. It yields one pair per distinct name, with ErrNotUp for a member
-// that is unknown or down. To ask by label or distance, take the names from All or Nearest.
+// QueryMembers is Query for the named members alone. QueryMembers yields one pair per distinct name, with ErrNotUp for
+// a member that is unknown or down. To ask by label or distance, take the names from All or Nearest.
 func (m *Members) QueryMembers(ctx context.Context, names []string, topic string, data []byte) iter.Seq2[Reply, error] {
 	return func(yield func(Reply, error) bool) {
 		members := map[string]netip.AddrPort{}

@@ -11,7 +11,8 @@ type Stats struct {
 	Health   int  // from 0 (healthy) to 7 (probes and acks are late or lost)
 	Revision uint64
 
-	// Synced, but no other member has been met: there are no seeds, or they lead only to this member.
+	// Alone means that this member is synced but has met no other member: there are no seeds, or the seeds lead only to
+	// this member.
 	Alone            bool
 	UDPBlocked       bool // TCP reaches other members and UDP does not; the view is kept by push/pull, and Health is 7
 	Unreachable      bool // other members report that they cannot reach the advertised address; Health is 7
@@ -37,7 +38,7 @@ type Stats struct {
 	LinesLost    uint64 // log lines dropped by the rate limit or a full queue
 }
 
-// Stats returns the counters. It costs no more than walking the members once.
+// Stats returns the counters. A call costs no more than walking the members once.
 func (m *Members) Stats() Stats {
 	s := Stats{
 		Health:           int(m.currentHealth()),

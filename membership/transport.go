@@ -294,7 +294,7 @@ func (t *transport) clientHandshake(
 	}
 
 	if _, err := s.Write(env.Header(kind)); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("sending the stream header to %s: %w", addr, err)
 	}
 
 	refused := func(r packet.Refusal) {

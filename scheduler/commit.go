@@ -9,16 +9,17 @@ import (
 
 // Reasons why Commit drops a placement.
 var (
-	// The pod is deleted, finished, terminating or gated.
+	// ErrNoPod means that the pod is deleted, finished, terminating or gated.
 	ErrNoPod  = errors.New("scheduler: no such pod")
-	ErrBound  = errors.New("scheduler: pod is bound") // it was bound in the meantime
+	ErrBound  = errors.New("scheduler: pod is bound") // the pod was bound in the meantime
 	ErrNoNode = errors.New("scheduler: no such node") // the node was deleted
-	// Other pods came first, or the node or a quota changed.
+	// ErrNoRoom means that other pods came first, or that the node or a quota has changed.
 	ErrNoRoom = errors.New("scheduler: pod no longer fits on the node")
 	ErrGang   = errors.New("scheduler: too few pods of the gang could be bound")
 )
 
-// ErrForeign is returned by Commit for a plan from an unrelated State, one constructed by the caller, or the zero Plan.
+// ErrForeign is returned by Commit for a plan from an unrelated State, a plan that the caller constructed, or the zero
+// Plan.
 var ErrForeign = errors.New("scheduler: plan of another state")
 
 // Dropped is a placement that Commit did not apply, with the reason.
@@ -27,7 +28,7 @@ type Dropped struct {
 	Err error // ErrNoPod, ErrBound, ErrNoNode, ErrNoRoom or ErrGang
 }
 
-// Commit applies a plan to the State. It returns the placements that no longer fit; the others stay. It never
+// Commit applies a plan to the State. Commit returns the placements that no longer fit; the others stay. Commit never
 // overcommits a node, whatever has changed since Plan. Victims are marked as terminating, and keep their resources
 // until they are deleted. The only error is ErrForeign, in which case nothing has changed.
 func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {

@@ -11,18 +11,19 @@ type Config struct {
 	// Objective is the scoring strategy. Default BestFit.
 	Objective Objective
 
-	// Filter, if set, runs in addition to the built-in filters. It returns why the pod does not fit on the node, or "".
+	// Filter, if set, runs in addition to the built-in filters. Filter returns why the pod does not fit on the node, or
+	// "".
 	//
-	// Score, if set, replaces Objective. It rates a node from 0 (best) to 1; left returns the node's free amount of a
-	// resource.
+	// Score, if set, replaces Objective. Score rates a node from 0 (best) to 1; left returns the node's free amount of
+	// a resource.
 	//
-	// Both see the pod's spec and labels, but not its name or status. Results are cached, so both must be
-	// deterministic. They must not modify their arguments or call the State.
+	// Both functions see the pod's spec and labels, but not its name or status. Results are cached, so both must be
+	// deterministic. The functions must not modify their arguments or call the State.
 	Filter func(*Pod, *Node) string
 	Score  func(p *Pod, n *Node, left func(resource string) int64) float64
 
-	// Profiles maps a Pod.Profile to the objective for those pods. With profiles, neither they nor Objective may be
-	// Fragmentation or Packing. Default: all pods use Objective.
+	// Profiles maps a Pod.Profile to the objective for those pods. With profiles, neither a profile nor Objective may
+	// be Fragmentation or Packing. Default: all pods use Objective.
 	Profiles map[string]Objective
 
 	// Device is the resource that Fragmentation and Packing optimize. Default "nvidia.com/gpu".
@@ -40,7 +41,7 @@ type Config struct {
 }
 
 // Objective is the scoring strategy that picks among feasible nodes. Pod preferences and PreferNoSchedule taints take
-// precedence over it. Ties are broken deterministically, in the end by node name.
+// precedence over the objective. Ties are broken deterministically, in the end by node name.
 type Objective string
 
 // The objectives. BestFit, LeastAllocated, Balanced and DotProduct weigh resources by Config.Weights.
@@ -48,17 +49,18 @@ const (
 	BestFit        Objective = "BestFit"        // the least free, summed over all resources
 	LeastAllocated Objective = "LeastAllocated" // the largest free fraction; kube-scheduler's default
 	Balanced       Objective = "Balanced"       // the most even utilization across resources
-	// Free resources best aligned with the request (Grandl et al., Tetris, SIGCOMM 2014).
+	// DotProduct picks the node whose free resources are best aligned with the request (Grandl et al., Tetris, SIGCOMM
+	// 2014).
 	DotProduct Objective = "DotProduct"
 
-	// Fragmentation keeps the idle part of Config.Device usable for pods like those seen so far (Weng et al., Beware of
-	// Fragmentation, USENIX ATC 2023).
+	// Fragmentation keeps the idle part of Config.Device usable for pods like the pods seen so far (Weng et al., Beware
+	// of Fragmentation, USENIX ATC 2023).
 	Fragmentation Objective = "Fragmentation"
 
-	// Packing extends Fragmentation. It also estimates what stays idle once a node is full, and saves scarce capacity:
-	// nodes that some pods require by label or by size, the largest idle nodes, and several whole devices on one node.
-	// It is meant for packing GPUs. It needs no tuning: it learns from the pods that it is given, and expects more of
-	// the same mix.
+	// Packing extends Fragmentation. Packing also estimates the resources that stay idle once a node is full, and saves
+	// scarce capacity: nodes that some pods require by label or by size, the largest idle nodes, and several whole
+	// devices on one node. The objective is meant for packing GPUs, and needs no tuning: it learns from the pods that
+	// it is given, and expects more of the same mix.
 	Packing Objective = "Packing"
 )
 

@@ -53,18 +53,18 @@ type Spread struct {
 	Soft        bool  // ScheduleAnyway: a preference, not a requirement
 
 	// IgnoreAffinity also counts nodes that the pod's node selector and affinity rule out. HonorTaints leaves out nodes
-	// whose taints the pod does not tolerate. Both default to false, as in Kubernetes.
+	// whose taints the pod does not tolerate. Both fields default to false, as in Kubernetes.
 	IgnoreAffinity, HonorTaints bool
 }
 
 // Share is a fraction of one device that several pods may use, for example 460 thousandths of an "nvidia.com/gpu". In a
-// manifest it is a request below 1, which Kubernetes itself rejects for extended resources.
+// manifest, a Share is a request below 1, which Kubernetes itself rejects for extended resources.
 type Share struct {
 	Resource string
 	Milli    int32 // 1 to 999
-	// Device numbers the shared devices of a node from 1: pods with the same number share a device. It is not a
-	// hardware index; the first pod with a new number takes any idle device. It is 0 for an unbound pod. For a bound
-	// pod, 0 selects the fullest device that fits.
+	// Device numbers the shared devices of a node from 1: pods with the same number share a device. The number is not a
+	// hardware index; the first pod with a new number takes any idle device. Device is 0 for an unbound pod. For a
+	// bound pod, 0 selects the fullest device that fits.
 	Device int32
 }
 

@@ -18,9 +18,9 @@ var daemonTolerations = []Toleration{
 	{Key: taintUnschedulable.Key, Operator: OpExists, Effect: NoSchedule},
 }
 
-// DaemonSetPods returns one copy of the template pod for each node that it selects and tolerates. The standard
-// DaemonSet tolerations are added. Each copy is named after the template and its node, is pinned to that node, and has
-// the template's name in DaemonSet.
+// DaemonSetPods returns one copy of the template pod for each node that the template selects and tolerates. The
+// standard DaemonSet tolerations are added. Each copy is named after the template and its node, is pinned to that node,
+// and has the template's name in DaemonSet.
 func (s *State) DaemonSetPods(pod Pod) []Pod {
 	s.lockForRead()
 	defer s.mu.Unlock()
@@ -151,10 +151,13 @@ func (s *State) addNodeWithDaemons(n Node, templates []Pod) error {
 	}
 	s.mu.Unlock()
 
+	// One invalid value does not keep the others out; the first error is reported.
 	err := s.SetNode(n)
 	for _, p := range pods {
-		p.Name, p.Node = p.Name+"-"+n.Name, n.Name // not pinned, so that all nodes share one spec
-		err = cmp.Or(err, s.SetPod(p))
+		p.Name += "-" + n.Name
+		p.Node = n.Name // not pinned, so that all nodes share one spec
+		podErr := s.SetPod(p)
+		err = cmp.Or(err, podErr)
 	}
 
 	return err

@@ -1,7 +1,8 @@
-// Package scheduler places pods on nodes. It packs them tightly, honors their constraints, never allocates more than a
-// node has, and explains why a pod stays pending.
+// Package scheduler places pods on nodes. The scheduler packs the pods tightly, honors their constraints, never
+// allocates more than a node has, and explains why a pod stays pending.
 //
-// It has no I/O, clock or goroutines, and the same inputs give the same plan. There are three ways to use it.
+// The package has no I/O, clock or goroutines, and the same inputs give the same plan. There are three ways to use the
+// package.
 //
 // A [State] tracks nodes and pods as they change, and makes plans for them:
 //
@@ -14,15 +15,15 @@
 //	plan.Unplaced                                  // why the others stay pending
 //	dropped, err := st.Commit(plan)
 //
-// A [Queue] decides which pod to try next. It orders pods by priority, backs off after a failure, and retries an
+// A [Queue] decides which pod to try next. The Queue orders pods by priority, backs off after a failure, and retries an
 // unschedulable pod when a change can help it, not on a timer.
 //
-// Package scheduler/loop connects both to watches of nodes and pods, as a control loop.
+// Package scheduler/loop connects a State and a Queue to watches of nodes and pods, as a control loop.
 //
 // # Filtering and scoring
 //
 // A node is feasible if it passes all filters: cordon, taints, node selector and affinity, host ports, resources,
-// volumes, topology spread, and pod affinity and anti-affinity. Each behaves as in kube-scheduler 1.37.
+// volumes, topology spread, and pod affinity and anti-affinity. Each filter behaves as in kube-scheduler 1.37.
 //
 // Each feasible node gets a penalty: 100 for each PreferNoSchedule taint that the pod does not tolerate, the weight of
 // each unmet preference, and 10 for each pod that a soft spread counts in the node's domain. The lowest penalty wins.
@@ -43,11 +44,11 @@
 // # Invalid input
 //
 // An invalid pod that waits for a node is rejected. Nodes and bound pods exist anyway, so they count as far as they can
-// be read; [Node.Unread] and [Pod.Unread] name the rest.
+// be read; [Node.Unread] and [Pod.Unread] name the fields that were ignored.
 //
 // # Resources
 //
 // Resources are named amounts: "cpu" in millicores, "memory" and "ephemeral-storage" in bytes, "pods" and devices in
-// units. Every pod uses one "pods" in addition to its requests. A node that does not list "pods" has no limit on them;
-// it has none of any other resource that it does not list.
+// units. Every pod uses one "pods" in addition to its requests. A node that does not list "pods" has no limit on the
+// number of pods. Any other resource that a node does not list has the amount 0.
 package scheduler

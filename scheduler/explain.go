@@ -102,8 +102,8 @@ func (r Refusal) String() string {
 	return engine.Refusal{Filter: string(r.Filter), Detail: r.Detail}.String()
 }
 
-// Explain runs the filters for a pod on all nodes. A bound pod is treated as if it were pending. For an unknown pod it
-// returns the zero Diagnosis.
+// Explain runs the filters for a pod on all nodes. A bound pod is treated as if it were pending. For an unknown pod,
+// Explain returns the zero Diagnosis.
 func (s *State) Explain(ref PodRef) Diagnosis {
 	s.lockForSimulation()
 	defer s.endSimulation()
@@ -157,7 +157,8 @@ func (s *State) Rank(ref PodRef, limit int) (all []Rating) {
 // Objection is one filter failure on one node.
 type Objection struct {
 	Refusal
-	// The requested and the free amount of a resource, in thousandths for a Share; Have may be negative.
+	// Need and Have are the requested and the free amount of a resource, in thousandths for a Share. Have may be
+	// negative.
 	Need, Have int64
 }
 

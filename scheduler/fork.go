@@ -20,7 +20,7 @@ func (s *sharedState) newState(at *version, count uint64) *State {
 	return st
 }
 
-// Fork returns an independent copy of s for what-if questions: changes to one are not visible in the other. It takes
+// Fork returns an independent copy of s for what-if questions: changes to one are not visible in the other. Fork takes
 // constant time and needs no cleanup. Plans made on a fork can be committed to s.
 //
 // A State and its forks share one lock and one copy of the data. Switching from one to another takes time proportional

@@ -10,14 +10,14 @@ import (
 )
 
 // Gang is a group of pods that is scheduled all or nothing (PodGroup, KEP-4671). No member is placed until Min members
-// can run, counting those that already do. Waiting members hold no resources.
+// can run, counting the members that already run. Waiting members hold no resources.
 type Gang struct {
 	Namespace, Name string
 	Min             int
 
 	// Within lists topology keys, narrowest first, for example rack and then block. The gang goes to the tightest
 	// domain of the first topology in which all its pods fit. If no domain fits, the pods may go anywhere. With
-	// Required they stay pending instead, and do not preempt.
+	// Required, the pods stay pending instead, and do not preempt.
 	Within   []string
 	Required bool
 }

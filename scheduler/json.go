@@ -65,12 +65,12 @@ func (n Node) MarshalJSON() ([]byte, error) {
 }
 
 // UnmarshalJSON decodes a v1 Pod. Requests become the effective requests, as in kube-scheduler: the sum over containers
-// and sidecars, or the peak during initialization if that is higher; pod-level requests override it, and the overhead
-// is added. A missing request defaults to the limit. During an in-place resize the larger of spec and status counts, or
-// the status alone if the resize is infeasible. Unsupported constraints are listed in Unread.
+// and sidecars, or the peak during initialization if the peak is higher; pod-level requests override that value, and
+// the overhead is added. A missing request defaults to the limit. During an in-place resize the larger of spec and
+// status counts, or the status alone if the resize is infeasible. Unsupported constraints are listed in Unread.
 //
-// Unknown and invalid fields are treated as in [State.SetPod]: outside the status, they are errors for a pod that waits
-// for a node. The error joins a [*clusterparts.FieldError] for each.
+// Unknown and invalid fields are treated as in [State.SetPod]: outside the status, such fields are errors for a pod
+// that waits for a node. The error joins a [*clusterparts.FieldError] for each invalid field.
 func (p *Pod) UnmarshalJSON(data []byte) error {
 	var k kube.Pod
 	l := manifest.Decode(data, &k)
@@ -154,10 +154,10 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 		},
 		Status: kube.PodStatus{PodStatus: shared.PodStatus{Phase: "Pending"}, NominatedNodeName: p.Nominated},
 	}
+
 	if p.Gang != "" {
 		k.Spec.SchedulingGroup = &kube.SchedulingGroup{PodGroupName: p.Gang}
 	}
-
 	if err := k.SetOwningDaemonSet(p.DaemonSet); err != nil {
 		return nil, err
 	}
@@ -170,29 +170,22 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 	}
 
 	for _, t := range p.Tolerations {
-		k.Spec.Tolerations = append(k.Spec.Tolerations, kube.Toleration{Key: t.Key, Operator: string(t.Operator),
-			Value: t.Value, Effect: string(t.Effect), TolerationSeconds: t.Seconds})
-	}
-
-	if sh := p.Share; sh.Milli > 0 {
-		k.Spec.Containers = append(k.Spec.Containers, kube.Container{
-			Container: shared.Container{Name: "share"},
-			Resources: kube.Resources{
-				Requests: kube.Quantities{
-					sh.Resource: json.RawMessage(`"` + kube.FormatQuantity("cpu", int64(sh.Milli)) + `"`),
-				}},
+		k.Spec.Tolerations = append(k.Spec.Tolerations, kube.Toleration{
+			Key:               t.Key,
+			Operator:          string(t.Operator),
+			Value:             t.Value,
+			Effect:            string(t.Effect),
+			TolerationSeconds: t.Seconds,
 		})
-		if sh.Device > 0 {
-			k.Metadata.Annotations = map[string]string{annotationDevice: strconv.Itoa(int(sh.Device))}
-		}
 	}
 
+	encodeShare(&k, p.Share)
 	encodeConstraints(&k.Spec, &p)
 	k.Spec.SetClaims(p.Claims)
+
 	if p.Terminating {
 		k.Metadata.DeletionTimestamp = &time.Time{}
 	}
-
 	switch {
 	case p.Finished:
 		k.Status.Phase = "Succeeded"
@@ -201,6 +194,23 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 	}
 
 	return json.Marshal(k)
+}
+
+// encodeShare adds a container that requests the fraction of a device, and an annotation with the chosen device.
+func encodeShare(k *kube.Pod, sh Share) {
+	if sh.Milli <= 0 {
+		return
+	}
+
+	fraction := json.RawMessage(`"` + kube.FormatQuantity("cpu", int64(sh.Milli)) + `"`) // thousandths, as for CPU
+	k.Spec.Containers = append(k.Spec.Containers, kube.Container{
+		Container: shared.Container{Name: "share"},
+		Resources: kube.Resources{Requests: kube.Quantities{sh.Resource: fraction}},
+	})
+
+	if sh.Device > 0 {
+		k.Metadata.Annotations = map[string]string{annotationDevice: strconv.Itoa(int(sh.Device))}
+	}
 }
 
 // annotationDevice holds Share.Device of a bound pod.

@@ -110,31 +110,47 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 	}
 
 	for _, t := range p.Spread {
-		c := kube.Spread{
-			MaxSkew:           t.MaxSkew,
-			TopologyKey:       t.TopologyKey,
-			WhenUnsatisfiable: "DoNotSchedule",
-			LabelSelector:     t.Selector,
-		}
-		if t.Soft {
-			c.WhenUnsatisfiable = "ScheduleAnyway"
-		}
+		s.TopologySpreadConstraints = append(s.TopologySpreadConstraints, encodeSpread(t))
+	}
 
-		if t.MinDomains > 0 {
-			c.MinDomains = &t.MinDomains
-		}
-		if t.IgnoreAffinity {
-			c.NodeAffinityPolicy = "Ignore"
-		}
-		if t.HonorTaints {
-			c.NodeTaintsPolicy = "Honor"
-		}
+	a := kube.Affinity{NodeAffinity: encodeNodeAffinity(p)}
+	a.PodAffinity, a.PodAntiAffinity = encodePodAffinity(p)
+	if a != (kube.Affinity{}) {
+		s.Affinity = &a
+	}
+}
 
-		s.TopologySpreadConstraints = append(s.TopologySpreadConstraints, c)
+func encodeSpread(t Spread) kube.Spread {
+	c := kube.Spread{
+		MaxSkew:           t.MaxSkew,
+		TopologyKey:       t.TopologyKey,
+		WhenUnsatisfiable: "DoNotSchedule",
+		LabelSelector:     t.Selector,
+	}
+
+	if t.Soft {
+		c.WhenUnsatisfiable = "ScheduleAnyway"
+	}
+	if t.MinDomains > 0 {
+		c.MinDomains = &t.MinDomains
+	}
+	if t.IgnoreAffinity {
+		c.NodeAffinityPolicy = "Ignore"
+	}
+	if t.HonorTaints {
+		c.NodeTaintsPolicy = "Honor"
+	}
+
+	return c
+}
+
+// encodeNodeAffinity returns nil if the pod has no node affinity.
+func encodeNodeAffinity(p *Pod) *kube.NodeAffinity {
+	if len(p.NodeAffinity) == 0 && len(p.PreferNodes) == 0 {
+		return nil
 	}
 
 	var node kube.NodeAffinity
-	var near, apart kube.PodAffinity
 	for _, t := range p.NodeAffinity {
 		if node.Required == nil {
 			node.Required = &kube.NodeTerms{}
@@ -152,6 +168,11 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 		})
 	}
 
+	return &node
+}
+
+// encodePodAffinity returns the pod's affinity and anti-affinity, each nil if it has no terms.
+func encodePodAffinity(p *Pod) (affinity, antiAffinity *kube.PodAffinity) {
 	term := func(t PodTerm) kube.PodTerm {
 		return kube.PodTerm{
 			LabelSelector:     t.Selector,
@@ -161,14 +182,15 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 		}
 	}
 
+	var near, apart kube.PodAffinity
 	for _, t := range p.PodAffinity {
 		near.Required = append(near.Required, term(t))
 	}
-
 	for _, t := range p.PodAntiAffinity {
 		apart.Required = append(apart.Required, term(t))
 	}
 
+	// The sign of a preference's weight tells affinity from anti-affinity.
 	for _, t := range p.PreferPods {
 		if t.Weight > 0 {
 			near.Preferred = append(near.Preferred, kube.PreferredPods{Weight: t.Weight, PodAffinityTerm: term(t.Term)})
@@ -180,18 +202,12 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 		}
 	}
 
-	a := kube.Affinity{}
-	if node.Required != nil || node.Preferred != nil {
-		a.NodeAffinity = &node
-	}
 	if near.Required != nil || near.Preferred != nil {
-		a.PodAffinity = &near
+		affinity = &near
 	}
 	if apart.Required != nil || apart.Preferred != nil {
-		a.PodAntiAffinity = &apart
+		antiAffinity = &apart
 	}
 
-	if a != (kube.Affinity{}) {
-		s.Affinity = &a
-	}
+	return affinity, antiAffinity
 }

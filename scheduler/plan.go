@@ -25,7 +25,7 @@ type PlanOptions struct {
 	Now time.Time
 }
 
-// Plan is a proposal for pending pods; it has no effect until [State.Commit]. Only the State that made it, or one
+// Plan is a proposal for pending pods; it has no effect until [State.Commit]. Only the State that made it, or a State
 // related to it by Fork, can commit it. A Plan constructed by the caller cannot be committed.
 type Plan struct {
 	Version  uint64               // the State's version when the plan was made
@@ -40,9 +40,9 @@ type Plan struct {
 	now   int64
 }
 
-// Plan chooses nodes for the given pods, or for all pending pods if pods is nil. Higher priorities go first; equal ones
-// keep the given order (for nil, by namespace and name). Pods that are not pending are skipped. The State does not
-// change until [State.Commit].
+// Plan chooses nodes for the given pods, or for all pending pods if pods is nil. Higher priorities go first; pods of
+// equal priority keep the given order (for nil, by namespace and name). Pods that are not pending are skipped. The
+// State does not change until [State.Commit].
 func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	s.lockForSimulation()
 	defer s.mu.Unlock() // not endSimulation: the plan stays applied, for Commit

@@ -16,10 +16,10 @@ type Shape struct {
 	Price float64 // per node; must be positive
 	Most  int     // maximum number of nodes to add; 0: unlimited
 
-	// DaemonSets are pod templates as for [State.DaemonSetPods]. Those that select a new node take their requests and
-	// ports first. The DaemonSets that have pods in the State (Pod.DaemonSet) count without being listed; a template of
-	// the same namespace and name takes precedence. List those that select nodes by affinity: Kubernetes replaces it in
-	// their pods, so they would count on every shape.
+	// DaemonSets are pod templates as for [State.DaemonSetPods]. The templates that select a new node take their
+	// requests and ports first. The DaemonSets that have pods in the State (Pod.DaemonSet) count without being listed;
+	// a template of the same namespace and name takes precedence. List the DaemonSets that select nodes by affinity:
+	// Kubernetes replaces the affinity in their pods, so these DaemonSets would count on every shape.
 	DaemonSets []Pod
 }
 
@@ -27,7 +27,7 @@ type Shape struct {
 type Addition struct {
 	Shape string
 	Count int
-	Pods  []PodRef // the pods that they would run
+	Pods  []PodRef // the pods that the new nodes would run
 	Price float64  // total
 }
 
@@ -50,11 +50,11 @@ func (s *State) Provision(shapes []Shape, pods []PodRef) ([]Addition, error) {
 	return plan.Additions, err
 }
 
-// PlanProvision proposes nodes to add for the given pending pods (nil: all) that fit on no existing node. It repeatedly
-// picks the shape that fits the most requests for its price, beside the DaemonSet pods. Required spreads also count the
-// domains that only a shape has. No node is added for a gang that could not start. Each simulated node gets a unique
-// name, which is also its clusterparts.LabelHostname. The error joins a [*clusterparts.FieldError] for each invalid
-// shape.
+// PlanProvision proposes nodes to add for the given pending pods (nil: all) that fit on no existing node. PlanProvision
+// repeatedly picks the shape that fits the most requests for its price, beside the DaemonSet pods. Required spreads
+// also count the domains that only a shape has. No node is added for a gang that could not start. Each simulated node
+// gets a unique name, which is also its clusterparts.LabelHostname. The error joins a [*clusterparts.FieldError] for
+// each invalid shape.
 func (s *State) PlanProvision(shapes []Shape, pods []PodRef) (ProvisionPlan, error) {
 	if err := validateShapes(shapes); err != nil {
 		return ProvisionPlan{}, err

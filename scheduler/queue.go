@@ -12,17 +12,17 @@ import (
 
 // QueueConfig configures the backoff after failed scheduling attempts.
 type QueueConfig struct {
-	// Backoff is the wait after a pod's first failed attempt, even if a change could help it. It doubles with each
-	// failure, and ends early only so that no pod of lower priority takes the room that a change has made. Default 100
-	// ms; 1 ms to 1 h.
+	// Backoff is the wait after a pod's first failed attempt, even if a change could help it. The backoff doubles with
+	// each failure, and ends early only so that no pod of lower priority takes the room that a change has made. Default
+	// 100 ms; 1 ms to 1 h.
 	Backoff time.Duration
 
 	// MaxBackoff is the upper limit of the backoff. Default 10 s; Backoff to 24 h.
 	MaxBackoff time.Duration
 }
 
-// Queue orders pending pods by priority, then by arrival. It has no clock: the caller passes the time. It is not safe
-// for concurrent use.
+// Queue orders pending pods by priority, then by arrival. A Queue has no clock: the caller passes the time. A Queue is
+// not safe for concurrent use.
 //
 // An unschedulable pod waits for a [Change] that can help it, and for its backoff; there is no periodic retry.
 // Among equivalent pods, a change wakes only as many as fit on the changed nodes, in queue order. If a woken pod is
@@ -129,7 +129,7 @@ func NewQueue(cfg QueueConfig) (*Queue, error) {
 	}, nil
 }
 
-// Add queues a pending pod for an immediate attempt. For a pod that is already queued it does nothing, unless the
+// Add queues a pending pod for an immediate attempt. For a pod that is already queued, Add does nothing, unless the
 // priority has changed or retry is set. Set retry when the pod's requirements have changed.
 func (q *Queue) Add(ref PodRef, priority int32, retry bool) {
 	e := q.pods[ref]
@@ -164,7 +164,7 @@ func (q *Queue) Delete(ref PodRef) {
 	}
 }
 
-// Done removes a pod after a successful attempt. Unlike Delete, it does not wake another pod in its place.
+// Done removes a pod after a successful attempt. Unlike Delete, Done does not wake another pod in its place.
 func (q *Queue) Done(ref PodRef) {
 	if e := q.pods[ref]; e != nil {
 		q.removePod(e)
@@ -292,8 +292,8 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 	}
 }
 
-// Retry reports that a pod returned by Next could not be bound for a reason unrelated to nodes. It is tried again after
-// its backoff.
+// Retry reports that a pod returned by Next could not be bound for a reason unrelated to nodes. The pod is tried again
+// after its backoff.
 func (q *Queue) Retry(ref PodRef, now time.Time) {
 	if e := q.pods[ref]; e != nil && e.subQueue == inFlight {
 		e.backoffExpiry = now.Add(q.backoffDuration(e.attempts))
@@ -307,8 +307,8 @@ func (q *Queue) backoffDuration(tries int) time.Duration {
 	return retry.Delay(q.cfg.Backoff, q.cfg.MaxBackoff, tries)
 }
 
-// Event wakes the pods that a change can help; each is tried again when its backoff expires. It examines each group of
-// equivalent pods, not each pod.
+// Event wakes the pods that a change can help; each pod is tried again when its backoff expires. Event examines each
+// group of equivalent pods, not each pod.
 func (q *Queue) Event(c Change) {
 	if c.state == nil {
 		return
@@ -423,7 +423,7 @@ func (q *Queue) NextWake(now time.Time) (at time.Time, ok bool) {
 	return at, ok
 }
 
-// Len returns the number of queued pods, including those in flight.
+// Len returns the number of queued pods, including the pods in flight.
 func (q *Queue) Len() int { return len(q.pods) }
 
 // Woken returns how many times a change has woken a pod.

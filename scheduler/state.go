@@ -162,9 +162,9 @@ func (s *State) Stats() Stats {
 }
 
 // SetNode adds or replaces a node; its pods stay. A node with invalid fields counts as far as it is valid, and
-// Node.Unread names the rest: a taint with an unknown effect acts as NoSchedule, and any other unreadable restriction
-// cordons the node. If its name is invalid, or it has no valid allocatable amount, it is instead rejected with the
-// error of [Node.Validate], and the previous value stays.
+// Node.Unread names the other fields: a taint with an unknown effect acts as NoSchedule, and any other unreadable
+// restriction cordons the node. If the node's name is invalid, or it has no valid allocatable amount, the node is
+// instead rejected with the error of [Node.Validate], and the previous value stays.
 func (s *State) SetNode(new Node) error {
 	err := new.validateOrSalvage(nil)
 	s.lockForWrite()
@@ -190,8 +190,8 @@ func (s *State) SetNode(new Node) error {
 	return nil
 }
 
-// DeleteNode removes a node. Its pods stay bound to its name, and [State.Lost] lists them. An unknown name is not an
-// error.
+// DeleteNode removes a node. The node's pods stay bound to the node's name, and [State.Lost] lists them. An unknown
+// name is not an error.
 func (s *State) DeleteNode(name string) error {
 	s.lockForWrite()
 	defer s.mu.Unlock()
@@ -235,8 +235,8 @@ func (s *State) DeleteNamespace(name string) error {
 }
 
 // SetPod adds or replaces a pod. An invalid pod that waits for a node is rejected with the error of [Pod.Validate], and
-// the previous value stays. A bound or finished pod is rejected only for its namespace, name or node name. Otherwise it
-// counts as far as it is valid, even if it overcommits its node, and Pod.Unread names the rest.
+// the previous value stays. A bound or finished pod is rejected only for its namespace, name or node name. Otherwise
+// the pod counts as far as it is valid, even if it overcommits its node, and Pod.Unread names the other fields.
 func (s *State) SetPod(new Pod) error {
 	err := new.validateOrSalvage(nil)
 	s.lockForWrite()

@@ -115,8 +115,8 @@ type Due struct {
 }
 
 // Evictions lists the pods that must be evicted because of NoExecute taints, earliest first. A pod is due at once if it
-// does not tolerate a taint, or else when the first toleration that it needs expires. That time counts from Taint.Added
-// (from now if it is zero), or from the pod's arrival if that is later. The State evicts nothing itself.
+// does not tolerate a taint, or else when the first toleration that it needs expires. The expiry counts from
+// Taint.Added (from now if Added is zero), or from the pod's arrival if that is later. The State evicts nothing itself.
 func (s *State) Evictions(now time.Time) (due []Due) {
 	s.lockForRead()
 	defer s.mu.Unlock()

@@ -117,7 +117,9 @@ func (s *sharedState) internTemplate(p *Pod) engine.Template {
 	return tmpl
 }
 
+// internSpec returns the spec that p shares with all equivalent pods, and compiles it if p is the first of them.
 func (s *sharedState) internSpec(p *Pod) *engine.Spec {
+	// The first part of the key decides where the pod fits, and how well.
 	where := p.appendFitKey(make(engine.KeyBuilder, 0, 256))
 	for _, name := range p.Claims {
 		where.AddInts(s.claimGeneration(p.Namespace + "/" + name))
@@ -132,6 +134,8 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 
 	objective := string(s.cfg.Profiles[p.Profile])
 	where.AddStrings(objective)
+
+	// The rest tells apart pods that fit alike.
 	b := where
 	b.AddStrings(p.Namespace)
 	b.AddInts(int64(p.Priority), engine.BoolToInt(p.NoPreemption))
@@ -140,7 +144,6 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 	b.AddInts(int64(len(p.Unread)))
 	b.AddStrings(p.Unread...)
 	b.AddStrings(p.Gang, p.Profile, p.DaemonSet)
-
 	for _, t := range p.Tolerations {
 		if t.Seconds != nil {
 			b.AddInts(1, *t.Seconds)
@@ -154,31 +157,37 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 	}
 
 	key := string(b)
-	fitKey := key[:len(where)]
+	sp := s.compileSpec(p, key, key[:len(where)], custom)
+	sp.Objective = objective
 
-	t := &compiledSpec{pod: p.clone(), pinned: len(p.NodeAffinity) > 0}
+	s.eng.AddSpec(sp)
+	s.addPodConstraints(sp, &compiledSpecOf(sp).pod)
+	return sp
+}
+
+// compileSpec translates a valid pod into the engine's form. custom says that Config.Filter or Config.Score is set.
+func (s *sharedState) compileSpec(p *Pod, key, fitKey string, custom bool) *engine.Spec {
+	t := &compiledSpec{pod: p.clone()}
+	t.pod.clearIdentityAndStatus()
 	if !custom {
 		t.pod.Labels = nil
 	}
-
-	t.pod.Name, t.pod.Node, t.pod.Share.Device, t.pod.Terminating, t.pod.Finished = "", "", 0, false, false
-	t.pod.Started, t.pod.Nominated = time.Time{}, ""
 
 	sp := &engine.Spec{
 		Key:            key,
 		FitKey:         fitKey,
 		UserData:       t,
 		HasPreferences: len(p.PreferNodes) > 0,
-		Objective:      objective,
 		Priority:       p.Priority,
 	}
+
 	for _, name := range keysInOrder(p.Requests) {
 		if need := p.Requests[name]; need > 0 {
 			sp.Requests = append(sp.Requests, engine.Request{Resource: s.eng.ResourceID(name), Amount: need})
 		}
 	}
-
 	sp.Requests = append(sp.Requests, engine.Request{Resource: s.eng.ResourceID(ResourcePods), Amount: 1})
+
 	if len(p.Claims)*len(s.binder.claims) > 0 { // a State that has no claims ignores storage
 		limit := func(driver string) int { return s.eng.ResourceID(AttachLimit + driver) }
 		t.volumes, sp.Volumes, sp.VolumeRefusal = s.binder.resolveClaims(p.Namespace, p.Claims, limit)
@@ -192,32 +201,44 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 		sp.Ports = append(sp.Ports, engine.HostPort(h.withDefaults()))
 	}
 
+	t.compileNodeAffinity(p)
+	if len(t.required) == 1 {
+		sp.OnlyNode = t.required[0].PinnedNodeName()
+	}
+
+	var staticKey engine.KeyBuilder
+	p.writeStaticKey(&staticKey)
+	sp.StaticKey = string(staticKey)
+	if custom {
+		sp.StaticKey = fitKey
+	}
+
+	return sp
+}
+
+// clearIdentityAndStatus clears the fields in which pods with the same spec differ.
+func (p *Pod) clearIdentityAndStatus() {
+	p.Name = ""
+	p.Node = ""
+	p.Nominated = ""
+	p.Share.Device = 0
+	p.Started = time.Time{}
+	p.Terminating = false
+	p.Finished = false
+}
+
+func (t *compiledSpec) compileNodeAffinity(p *Pod) {
+	t.pinned = len(p.NodeAffinity) > 0
 	for _, term := range p.NodeAffinity {
 		c, _ := term.compileMatcher() // already validated
 		t.required = append(t.required, c)
 		t.pinned = t.pinned && c.PinsNodeName()
 	}
 
-	if len(t.required) == 1 {
-		sp.OnlyNode = t.required[0].PinnedNodeName()
-	}
-
 	for _, term := range p.PreferNodes {
 		c, _ := term.Term.compileMatcher()
 		t.preferred = append(t.preferred, c)
 	}
-
-	var staticKey engine.KeyBuilder
-	p.writeStaticKey(&staticKey)
-
-	sp.StaticKey = string(staticKey)
-	if custom {
-		sp.StaticKey = fitKey
-	}
-
-	s.eng.AddSpec(sp)
-	s.addPodConstraints(sp, &t.pod)
-	return sp
 }
 
 // addPodConstraints registers a pod's inter-pod constraints with the engine.

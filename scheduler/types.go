@@ -10,14 +10,14 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Resources maps resource names to non-negative amounts: "cpu" in millicores, "memory" in bytes, others in units. Its
-// JSON form is that of Kubernetes: {"cpu": "500m", "memory": "1Gi"}.
+// Resources maps resource names to non-negative amounts: "cpu" in millicores, "memory" in bytes, others in units. The
+// JSON form is the same as in Kubernetes: {"cpu": "500m", "memory": "1Gi"}.
 type Resources map[string]int64
 
 // ResourcePods is the resource of which every pod uses one.
 const ResourcePods = "pods"
 
-// DefaultSchedulerName is what an empty Pod.Profile stands for.
+// DefaultSchedulerName is the name that an empty Pod.Profile stands for.
 const DefaultSchedulerName = "default-scheduler"
 
 // Node is a machine as the scheduler sees it.
@@ -29,7 +29,7 @@ type Node struct {
 	Unschedulable bool // cordoned: no new pods, unless they tolerate the taint node.kubernetes.io/unschedulable
 
 	// Unread lists the fields that are unknown or invalid, such as "spec.taints[0].effect". UnmarshalJSON and
-	// [State.SetNode] add to it.
+	// [State.SetNode] add to the list.
 	Unread []string
 }
 
@@ -40,19 +40,20 @@ func (n Node) Key() string { return n.Name }
 type Pod struct {
 	Namespace, Name string
 	Labels          clusterparts.Labels
-	Node            string // the node that it is bound to; empty: not bound
+	Node            string // the node that the pod is bound to; empty: not bound
 	Requests        Resources
 	Priority        int32     // higher goes first
 	NoPreemption    bool      // preemptionPolicy: Never
 	Started         time.Time // at equal priority, older pods are preempted last; zero: not started
-	Nominated       string    // nominatedNodeName: the node reserves resources for it while its victims terminate
+	Nominated       string    // nominatedNodeName: the node reserves resources for the pod while the victims terminate
 	Profile         string    // schedulerName: a key of Config.Profiles; any other value uses Config.Objective
 	Gang            string    // name of a Gang in its namespace
-	// name of the DaemonSet that owns it: it is never moved, and Provision expects one on each new node.
+	// DaemonSet is the name of the DaemonSet that owns the pod. Such a pod is never moved, and Provision expects a copy
+	// on each new node.
 	DaemonSet   string
-	Gates       []string // scheduling gates: it is not placed while it has any
-	Terminating bool     // being deleted: it keeps its resources, and is not placed
-	Finished    bool     // succeeded or failed: it uses no resources
+	Gates       []string // scheduling gates: the pod is not placed while it has any
+	Terminating bool     // being deleted: the pod keeps its resources, and is not placed
+	Finished    bool     // succeeded or failed: the pod uses no resources
 
 	NodeSelector    clusterparts.Labels // labels that its node must have
 	Tolerations     []Toleration
@@ -67,8 +68,8 @@ type Pod struct {
 	PreferPods      []PreferredPods
 
 	// Unread lists the scheduling constraints in the manifest that are not supported and are ignored, such as
-	// "spec.resourceClaims". For a bound or finished pod it also lists the fields that are unknown or invalid.
-	// UnmarshalJSON and [State.SetPod] add to it.
+	// "spec.resourceClaims". For a bound or finished pod, Unread also lists the fields that are unknown or invalid.
+	// UnmarshalJSON and [State.SetPod] add to the list.
 	Unread []string
 }
 
@@ -101,7 +102,7 @@ func (r *PodRef) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// ParseRef parses namespace/name. It returns the zero value if key has no slash.
+// ParseRef parses namespace/name. ParseRef returns the zero value if key has no slash.
 func ParseRef(key string) PodRef {
 	ns, name, ok := strings.Cut(key, "/")
 	if !ok {

@@ -14,12 +14,14 @@ import (
 type Volume struct {
 	Name  string
 	Class string
-	// CSI driver; the volume counts against the node resource AttachLimit + Driver; empty: no limit.
+	// Driver is the name of the CSI driver. The volume counts against the node resource AttachLimit + Driver. An empty
+	// Driver means no limit.
 	Driver   string
 	Capacity int64      // bytes
 	Modes    []string   // access modes, such as ReadWriteOnce
 	Nodes    []NodeTerm // node affinity: one term must match; empty: any node
-	// Zone and region labels that a node must match, unless it has none of them; "__" separates values.
+	// Zones holds the zone and region labels that a node must match, unless the node has none of these labels. "__"
+	// separates values.
 	Zones  clusterparts.Labels
 	Claim  string              // namespace/name of the claim that it is bound to; empty: available
 	Labels clusterparts.Labels // for Claim.Selector
@@ -32,7 +34,8 @@ type Claim struct {
 	Request         int64    // bytes
 	Modes           []string // access modes; see ReadWriteOncePod
 	Volume          string   // the volume that it is bound to; empty: unbound
-	// Selector limits the available volumes to those with these labels, and none is provisioned. nil: no limit.
+	// Selector limits the available volumes to the volumes with these labels; no volume is provisioned for such a
+	// claim. nil means no limit.
 	Selector *clusterparts.Selector
 }
 

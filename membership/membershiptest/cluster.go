@@ -20,7 +20,7 @@ const Patience = time.Minute
 const port = 7946
 
 // Cluster is a set of members, named n0, n1 and so on, each on its own simulated host. All methods are safe for
-// concurrent use. They fail the test if a named member does not exist or does not start.
+// concurrent use. The methods fail the test if a named member does not exist or does not start.
 type Cluster struct {
 	t         testing.TB
 	net       *memnet.Net
@@ -160,7 +160,7 @@ func (c *Cluster) closeMembers() {
 	_ = c.net.Close()
 }
 
-// Names returns the sorted names of all members, including those that are down.
+// Names returns the sorted names of every member, including the members that are down.
 func (c *Cluster) Names() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -231,10 +231,10 @@ func (c *Cluster) describeViews() string {
 }
 
 // WaitConverged waits until all views are equal and complete. Each running, unpaused member must see every other such
-// member as alive, with its latest boot, address and attributes, and no further member as up. After Crash or Pause it
-// therefore waits until the failure is detected everywhere.
+// member as alive, with its latest boot, address and attributes, and no further member as up. After Crash or Pause,
+// WaitConverged therefore waits until the failure is detected everywhere.
 //
-// It ignores partitions: it returns at once before a partition is detected, and times out afterwards.
+// WaitConverged ignores partitions: it returns at once before a partition is detected, and times out afterwards.
 func (c *Cluster) WaitConverged() {
 	c.t.Helper()
 	c.Until("all see one another, and nobody else", func() bool {
@@ -322,7 +322,8 @@ func (c *Cluster) Heal() {
 	c.net.Heal()
 }
 
-// Pause stops a member's network traffic until Resume. Its timers keep running, so it sees the other members fail.
+// Pause stops a member's network traffic until Resume. The member's timers keep running, so it sees the other members
+// fail.
 func (c *Cluster) Pause(name string) { c.setMemberPaused(name, true) }
 
 // Resume ends Pause.
@@ -358,7 +359,7 @@ func (c *Cluster) Crash(name string) {
 }
 
 // Restart opens a member again, under its name, at its address and with the Config that it had: to the others it is a
-// new Boot. One that is up crashes first.
+// new Boot. A member that is up crashes first.
 func (c *Cluster) Restart(name string) *membership.Members {
 	c.t.Helper()
 	c.Crash(name)

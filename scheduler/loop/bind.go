@@ -24,15 +24,7 @@ type binding struct {
 // planBatch plans a batch from the queue and commits it to the State. more means that further pods may be ready. The
 // caller holds mu.
 func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) {
-	var batch []scheduler.PodRef
-	for len(batch) < l.cfg.Batch-l.calls {
-		ref, ok := l.queue.Next(now)
-		if !ok {
-			break
-		}
-		batch = append(batch, ref)
-	}
-
+	batch := l.takeBatch(now)
 	if len(batch) == 0 {
 		return nil, false, nil
 	}
@@ -59,14 +51,33 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 		l.wakeScheduler()
 	}
 
+	binds = l.assumePlacements(&plan, dropped, now)
+	l.requeueUnplaced(batch, &plan, now)
+	return binds, true, err
+}
+
+// takeBatch takes as many ready pods from the queue as may be bound now, beside the calls that are under way.
+func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
+	for len(batch) < l.cfg.Batch-l.calls {
+		ref, ok := l.queue.Next(now)
+		if !ok {
+			break
+		}
+		batch = append(batch, ref)
+	}
+
+	return batch
+}
+
+// assumePlacements returns a binding for each placement that was committed, and counts its pod as bound until the watch
+// confirms that. The pods of dropped placements are retried.
+func (l *loop) assumePlacements(plan *scheduler.Plan, dropped []scheduler.Dropped, now time.Time) (binds []binding) {
 	out := map[scheduler.PodRef]bool{}
 	for _, d := range dropped {
 		out[d.Pod] = true
 	}
 
-	handled := map[scheduler.PodRef]bool{}
 	for _, b := range plan.Bind {
-		handled[b.Pod] = true
 		if out[b.Pod] {
 			l.queue.Retry(b.Pod, now)
 			continue
@@ -86,6 +97,16 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 		binds = append(binds, bound)
 	}
 
+	return binds
+}
+
+// requeueUnplaced reports to the queue the outcome of each pod of the batch that the plan has not placed.
+func (l *loop) requeueUnplaced(batch []scheduler.PodRef, plan *scheduler.Plan, now time.Time) {
+	handled := map[scheduler.PodRef]bool{}
+	for _, b := range plan.Bind {
+		handled[b.Pod] = true
+	}
+
 	for ref, why := range plan.Unplaced {
 		handled[ref] = true
 		l.queue.Failed(ref, why, now)
@@ -100,8 +121,6 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 			l.queue.Delete(ref)
 		}
 	}
-
-	return binds, true, err
 }
 
 func (l *loop) bindPod(ctx context.Context, b binding) {

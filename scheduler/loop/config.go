@@ -16,13 +16,14 @@ type Config struct {
 	Scheduler scheduler.Config
 	Queue     scheduler.QueueConfig
 
-	// State lets the caller use Stats (which counts rejected values) and Explain while the loop runs. It must be new,
-	// and only this loop may change it. If it is set, Scheduler is not used. Default: a new State made from Scheduler.
+	// State lets the caller use Stats (which counts rejected values) and Explain while the loop runs. The State must be
+	// new, and only this loop may change it. If State is set, Scheduler is not used. Default: a new State made from
+	// Scheduler.
 	State *scheduler.State
 
-	// SchedulerNames are the values of Pod.Profile (schedulerName) that this loop binds; an empty one stands for
-	// scheduler.DefaultSchedulerName. Other pods count once they are bound. Default: that name and the keys of
-	// scheduler.Config.Profiles.
+	// SchedulerNames are the values of Pod.Profile (schedulerName) that this loop binds; an empty name stands for
+	// scheduler.DefaultSchedulerName. Other pods count once they are bound. Default: scheduler.DefaultSchedulerName and
+	// the keys of scheduler.Config.Profiles.
 	SchedulerNames []string
 
 	// Nodes and Pods watch the cluster. Required. A pod is pending while its Node is empty.
@@ -45,16 +46,16 @@ type Config struct {
 	// pod. Required with StorageClasses.
 	Provide func(context.Context, []scheduler.VolumeChoice) error
 
-	// Preempt lets unschedulable pods evict pods of lower priority. It also evicts the remaining members of a gang that
-	// is below its minimum and cannot be completed. It requires Evict. Default: no preemption.
+	// Preempt lets unschedulable pods evict pods of lower priority. The loop then also evicts the remaining members of
+	// a gang that is below its minimum and cannot be completed. Preempt requires Evict. Default: no preemption.
 	Preempt scheduler.Preemption
 
 	// Bind stores a placement, so that the Pods watch reports it. Required. An error requeues the pod. Bind may be
 	// called again for a bound pod if the watch does not report the binding within ConfirmWithin.
 	Bind func(context.Context, scheduler.Placement) error
 
-	// Evict deletes a pod, or unbinds it so that the Pods watch reports it as pending. It is called if the pod's node
-	// is gone, has a taint that the pod no longer tolerates, or is needed for a preemptor. why is a human-readable
+	// Evict deletes a pod, or unbinds it so that the Pods watch reports it as pending. Evict is called if the pod's
+	// node is gone, has a taint that the pod no longer tolerates, or is needed for a preemptor. why is a human-readable
 	// reason. A failed call is retried. Default: pods are not evicted.
 	Evict func(ctx context.Context, pod scheduler.PodRef, why string) error
 
@@ -73,13 +74,13 @@ type Config struct {
 	ConfirmWithin time.Duration
 
 	// Pending receives the diagnosis of each unschedulable pod. Calls come one at a time, in no particular order, on a
-	// separate goroutine, so a slow callback does not delay scheduling. While it is busy only the latest diagnosis of
-	// each pod is retained, and none for pods that are placed or deleted. Run waits for the current call before it
-	// returns. Optional.
+	// separate goroutine, so a slow callback does not delay scheduling. While the callback is busy, only the latest
+	// diagnosis of each pod is retained, and none for pods that are placed or deleted. Run waits for the current call
+	// before it returns. Optional.
 	Pending func(pod scheduler.PodRef, why scheduler.Diagnosis)
 
-	// Logger reports failed calls of Bind and Evict, unconfirmed bindings, rejected values and unread fields.
-	// Default: no logging.
+	// Logger reports failed calls of Bind and Evict, unconfirmed bindings, rejected values and ignored fields. Default:
+	// no logging.
 	Logger *slog.Logger
 }
 

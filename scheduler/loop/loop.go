@@ -1,5 +1,5 @@
-// Package loop runs a scheduler as a control loop. It feeds watches of nodes and pods into a [scheduler.State] and a
-// [scheduler.Queue], and calls the user's functions to bind and evict pods.
+// Package loop runs a scheduler as a control loop. The loop feeds watches of nodes and pods into a [scheduler.State]
+// and a [scheduler.Queue], and calls the user's functions to bind and evict pods.
 package loop
 
 import (
@@ -18,9 +18,9 @@ import (
 
 // Run schedules pods until ctx is done, and then returns nil, or until a watch fails, and then returns its error.
 // Nothing is planned or evicted before all watches are synced. Nodes and bound pods count as far as they are valid, and
-// their unread fields are logged. Any other invalid object is rejected, counted and logged; its last valid value stays
-// and the loop continues. No goroutine outlives Run. For an invalid Config the error joins a [*clusterparts.FieldError]
-// for each field.
+// their ignored fields are logged. Any other invalid object is rejected, counted and logged; its last valid value stays
+// and the loop continues. Run leaves no goroutine behind. For an invalid Config the error joins a
+// [*clusterparts.FieldError] for each field.
 func Run(ctx context.Context, cfg Config) error {
 	l, err := newLoop(cfg)
 	if err != nil {

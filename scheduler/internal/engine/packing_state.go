@@ -93,6 +93,29 @@ func (e *Engine) maybeRetrainModel() {
 		ps.retrainAt = max(firstTrainingSize, min(4*ps.arrivalCount, ps.arrivalCount+trainingWindow))
 	}
 
+	workload := ps.summarizeArrivals()
+	if prior := e.priorRequests(workload, int16(len(ps.nodeSets))); len(prior) > 0 {
+		workload = append(workload, prior...)
+		ps.nodeSets = append(ps.nodeSets, nil)
+	}
+	ps.model = newPackingModel(workload, len(ps.nodeSets), e.opts.Objective == Fragmentation)
+
+	// All that was derived from the old model is stale.
+	ps.nodes = nil
+	ps.sizes = nil
+	ps.staleSlots = nil
+	for i := range e.slots {
+		ps.staleSlots = append(ps.staleSlots, int32(i))
+	}
+	clear(e.classes)
+
+	if ps.arrivalCount > 2*trainingWindow {
+		ps.decayArrivals()
+	}
+}
+
+// summarizeArrivals returns the 512 most frequent requests, and numbers the sets of nodes that they select anew.
+func (ps *packingState) summarizeArrivals() []workloadEntry {
 	type countedArrival struct {
 		arrivalKey
 		n int
@@ -104,13 +127,21 @@ func (e *Engine) maybeRetrainModel() {
 	}
 
 	sorting.Func(arrivals, func(a, b countedArrival) int {
-		return cmp.Or(cmp.Compare(b.n, a.n), cmp.Compare(a.CPU, b.CPU), cmp.Compare(a.Memory, b.Memory),
+		return cmp.Or(
+			cmp.Compare(b.n, a.n),
+			cmp.Compare(a.CPU, b.CPU),
+			cmp.Compare(a.Memory, b.Memory),
 			cmp.Compare(a.Devices, b.Devices),
-			cmp.Compare(a.Share, b.Share), cmp.Compare(a.staticKey, b.staticKey))
+			cmp.Compare(a.Share, b.Share),
+			cmp.Compare(a.staticKey, b.staticKey),
+		)
 	})
-
 	arrivals = arrivals[:min(len(arrivals), 512)]
-	ps.nodeSets, ps.nodeSetIDs, ps.nodeTypeIDs = nil, map[string]int16{}, map[string]int16{}
+
+	ps.nodeSets = nil
+	ps.nodeSetIDs = map[string]int16{}
+	ps.nodeTypeIDs = map[string]int16{}
+
 	var workload []workloadEntry
 	for _, a := range arrivals {
 		set, known := ps.nodeSetIDs[a.staticKey]
@@ -123,35 +154,27 @@ func (e *Engine) maybeRetrainModel() {
 		workload = append(workload, workloadEntry{packingRequest: a.packingRequest, Count: a.n})
 	}
 
-	if prior := e.priorRequests(workload, int16(len(ps.nodeSets))); len(prior) > 0 {
-		workload, ps.nodeSets = append(workload, prior...), append(ps.nodeSets, nil)
-	}
+	return workload
+}
 
-	ps.model = newPackingModel(workload, len(ps.nodeSets), e.opts.Objective == Fragmentation)
-	ps.nodes, ps.staleSlots, ps.sizes = nil, nil, nil
-	for i := range e.slots {
-		ps.staleSlots = append(ps.staleSlots, int32(i))
-	}
-
-	clear(e.classes)
-	if ps.arrivalCount > 2*trainingWindow {
-		ps.arrivalCount = 0
-		for a, n := range ps.arrivals {
-			ps.arrivals[a] = n / 2
-			if n < 2 {
-				delete(ps.arrivals, a)
-			}
-			ps.arrivalCount += n / 2
+// decayArrivals halves all counts, so that the model follows a changing workload, and forgets the specs that no
+// arrival refers to any more.
+func (ps *packingState) decayArrivals() {
+	ps.arrivalCount = 0
+	for a, n := range ps.arrivals {
+		ps.arrivals[a] = n / 2
+		if n < 2 {
+			delete(ps.arrivals, a)
 		}
-
-		used := map[string]bool{}
-		for a := range ps.arrivals {
-			used[a.staticKey] = true
-		}
-
-		maps.DeleteFunc(ps.specByStaticKey, func(staticKey string, _ *Spec) bool { return !used[staticKey] })
-		ps.retrainAt = ps.arrivalCount + trainingWindow
+		ps.arrivalCount += n / 2
 	}
+	ps.retrainAt = ps.arrivalCount + trainingWindow
+
+	used := map[string]bool{}
+	for a := range ps.arrivals {
+		used[a.staticKey] = true
+	}
+	maps.DeleteFunc(ps.specByStaticKey, func(staticKey string, _ *Spec) bool { return !used[staticKey] })
 }
 
 // markSlotStale records that the node in a slot has changed. The receiver may be nil.

@@ -221,22 +221,22 @@ func (e *Engine) selectVictims(tmpl Template, n *Node) (victims []*Pod, cost pre
 		return e.selectVictimsByDryRun(tmpl, n)
 	}
 
+	// The pod must fit once all pods of lower priority are gone.
 	freed := n.devicesFreedBy(lower)
 	for i, d := range sp.Requests {
 		surplus[i] = n.Free(d.Resource) - d.Amount
 		for _, device := range freed {
 			surplus[i] += BoolToInt(int(device.resource) == d.Resource)
 		}
-
 		for _, p := range lower {
 			surplus[i] += p.Spec.RequestFor(d.Resource)
 		}
-
 		if surplus[i] < 0 {
 			return nil, preemptionCost{}
 		}
 	}
 
+	// Its host ports must not be taken by a pod that stays or that is nominated.
 	if len(sp.Ports) > 0 {
 		for _, p := range n.Pods {
 			if p.Spec.Priority >= sp.Priority && p.Spec.hasPortConflict(sp) {
@@ -248,6 +248,7 @@ func (e *Engine) selectVictims(tmpl Template, n *Node) (victims []*Pod, cost pre
 		}
 	}
 
+	// A pod of lower priority may stay if the surplus covers it.
 	return e.reprieveVictims(lower, func(p *Pod) bool {
 		device := indexOfDevice(freed, p) // the first share that stays on a freed device takes all of it back
 		uses := func(resource int) int64 {
@@ -259,7 +260,6 @@ func (e *Engine) selectVictims(tmpl Template, n *Node) (victims []*Pod, cost pre
 				return false
 			}
 		}
-
 		if p.Spec.hasPortConflict(sp) {
 			return false
 		}
@@ -267,7 +267,6 @@ func (e *Engine) selectVictims(tmpl Template, n *Node) (victims []*Pod, cost pre
 		for i, d := range sp.Requests {
 			surplus[i] -= uses(d.Resource)
 		}
-
 		if device >= 0 {
 			freed = slices.Delete(freed, device, device+1)
 		}

@@ -72,6 +72,7 @@ var (
 // ParseQuantity implements scheduler.ParseQuantity, which documents the syntax.
 func ParseQuantity(resource, s string) (int64, error) {
 	bad := func(err error) (int64, error) { return 0, fmt.Errorf("%q %w", s, err) }
+
 	rest := strings.TrimLeft(s, "+-")
 	if len(s)-len(rest) > 1 || len(s) > 100 {
 		return bad(errQuantity)
@@ -84,48 +85,30 @@ func ParseQuantity(resource, s string) (int64, error) {
 
 	number, suffix := rest[:end], rest[end:]
 	whole, frac, _ := strings.Cut(number, ".")
-
 	n, ok := new(big.Int).SetString(whole+frac, 10)
 	if !ok || strings.Contains(frac, ".") {
 		return bad(errQuantity)
 	}
 
-	ten, two := -len(frac), 0
-	switch {
-	case suffix == "":
-	case len(suffix) == 2 && suffix[1] == 'i' && strings.Contains("KMGTPE", suffix[:1]):
-		two = 10 * (1 + strings.Index("KMGTPE", suffix[:1]))
-	case len(suffix) == 1 && strings.Contains("num", suffix):
-		ten += -9 + 3*strings.Index("num", suffix)
-	case len(suffix) == 1 && strings.Contains("kMGTPE", suffix):
-		ten += 3 * (1 + strings.Index("kMGTPE", suffix))
-	case suffix[0] == 'e' || suffix[0] == 'E':
-		e, err := strconv.ParseInt(suffix[1:], 10, 32)
-		if err != nil {
-			return bad(errQuantity)
-		}
-		if n.Sign() == 0 {
-			e = 0
-		}
-		if e > 60 {
-			return bad(errTooLarge)
-		}
-
-		ten += int(max(e, -200)) // anything smaller also rounds up to one
-	default:
-		return bad(errQuantity)
+	// The value is n × 10^ten × 2^two.
+	ten, two, err := parseSuffix(suffix, n.Sign() == 0)
+	if err != nil {
+		return bad(err)
 	}
-
+	ten -= len(frac)
 	if resource == "cpu" {
-		ten += 3
+		ten += 3 // millicores
 	}
 
 	n.Lsh(n, uint(two))
 	power := new(big.Int).Exp(big.NewInt(10), big.NewInt(int64(max(ten, -ten))), nil)
 	if ten >= 0 {
 		n.Mul(n, power)
-	} else if _, r := n.DivMod(n, power, new(big.Int)); r.Sign() > 0 && s[0] != '-' {
-		n.Add(n, big.NewInt(1)) // rounds up; a negative number towards zero
+	} else {
+		_, remainder := n.DivMod(n, power, new(big.Int))
+		if remainder.Sign() > 0 && s[0] != '-' {
+			n.Add(n, big.NewInt(1)) // rounds up; a negative number towards zero
+		}
 	}
 
 	if s[0] == '-' {
@@ -136,6 +119,35 @@ func ParseQuantity(resource, s string) (int64, error) {
 	}
 
 	return n.Int64(), nil
+}
+
+// parseSuffix returns the powers of ten and of two that a quantity's suffix stands for. If the number is zero, no
+// exponent is too large.
+func parseSuffix(suffix string, isZero bool) (ten, two int, err error) {
+	switch {
+	case suffix == "":
+		return 0, 0, nil
+	case len(suffix) == 2 && suffix[1] == 'i' && strings.Contains("KMGTPE", suffix[:1]):
+		return 0, 10 * (1 + strings.Index("KMGTPE", suffix[:1])), nil
+	case len(suffix) == 1 && strings.Contains("num", suffix):
+		return -9 + 3*strings.Index("num", suffix), 0, nil
+	case len(suffix) == 1 && strings.Contains("kMGTPE", suffix):
+		return 3 * (1 + strings.Index("kMGTPE", suffix)), 0, nil
+	case suffix[0] != 'e' && suffix[0] != 'E':
+		return 0, 0, errQuantity
+	}
+
+	exponent, err := strconv.ParseInt(suffix[1:], 10, 32)
+	switch {
+	case err != nil:
+		return 0, 0, errQuantity
+	case isZero:
+		return 0, 0, nil
+	case exponent > 60:
+		return 0, 0, errTooLarge
+	}
+
+	return int(max(exponent, -200)), 0, nil // anything smaller also rounds up to one
 }
 
 // FormatQuantity writes a quantity so that ParseQuantity reads it back.
