@@ -21,12 +21,12 @@ type Config struct {
 	// port 0 picks a port that is free for both protocols. Default "127.0.0.1:0".
 	Listen []string
 
-	// FreeBind allows addresses in Listen that the machine does not have yet, such as one that moves between machines.
-	// It needs Linux, and has no effect on a Network. Default false: Open fails for such an address.
+	// FreeBind allows addresses in Listen that the machine does not have yet, such as an address that moves between
+	// machines. FreeBind needs Linux, and has no effect on a Network. Default false: Open fails for such an address.
 	FreeBind bool
 
 	// Routes maps domains to sources. A query goes to the longest domain that contains its name, and gets REFUSED if
-	// there is none. At least one route is required.
+	// there is no such domain. At least one route is required.
 	Routes map[string]Source
 
 	// Clients lists the networks that may send queries; others get REFUSED. Default all.
@@ -36,8 +36,9 @@ type Config struct {
 	// because open resolvers are abused for attacks.
 	Recursion []netip.Prefix
 
-	// View selects the names that a client can see. It is called concurrently, before the lookup for each request. It
-	// must not block, and should reuse its Views. If it is nil or returns nil, the client sees everything.
+	// View selects the names that a client can see. The function is called concurrently, before the lookup for each
+	// request. The function must not block, and should reuse its Views. If the function is nil or returns nil, the
+	// client sees everything.
 	View func(client netip.Addr) *View
 
 	// Answered is called before the server sends addresses that come from a [Forwarder] or from static records, and not
@@ -53,9 +54,9 @@ type Config struct {
 	AnsweredNames []string
 
 	// RateLimit is the number of UDP responses per second that a client network (an IPv4 /24 or IPv6 /56) gets in each
-	// class: answers, NODATA, NXDOMAIN, and each error code. It mitigates reflection attacks. Above the limit every
-	// second response is truncated, so that a real client retries over TCP, and the others are dropped. Default 0: no
-	// limit; up to 1,000,000.
+	// class: answers, NODATA, NXDOMAIN, and each error code. The limit mitigates reflection attacks. Above the limit
+	// every second response is truncated, so that a real client retries over TCP, and the others are dropped. Default
+	// 0: no limit; up to 1,000,000.
 	RateLimit int
 
 	// MaxUDP is the maximum size of a UDP response in bytes. Default 1232 (DNS flag day 2020); 512 to 4096.
@@ -78,7 +79,7 @@ type Config struct {
 	// QueryLogEvery is the sampling interval of QueryLog, in answers. Default 1000; at least 1.
 	QueryLogEvery int
 
-	// Network is where to listen. Default the operating system's.
+	// Network is where to listen. Default: the operating system's network.
 	Network clusterparts.Network
 
 	// Logger gets a line when a socket fails. Default none.
@@ -88,6 +89,45 @@ type Config struct {
 // newServer checks cfg, fills in its defaults, and makes the server without its sockets.
 func newServer(cfg *Config) (*Server, error) {
 	errs := validation.FieldErrors{Object: "dns.Config"}
+	cfg.defaultAndCheckListen(&errs)
+
+	s := &Server{
+		router:    newSuffixTable[Source](),
+		clients:   cfg.Clients,
+		recursion: cfg.Recursion,
+		view:      cfg.View,
+		queryLog:  cfg.QueryLog,
+		network:   cfg.Network,
+		log:       cfg.Logger,
+		done:      make(chan struct{}),
+	}
+	if s.network == nil {
+		s.network = clusterparts.SystemNetwork{}
+	}
+	if s.log == nil {
+		s.log = slog.New(slog.DiscardHandler)
+	}
+
+	s.configureRoutes(cfg, &errs)
+	s.configureAnswerHook(cfg, &errs)
+	s.configureLimits(cfg, &errs)
+
+	for path, prefixes := range map[string][]netip.Prefix{"Clients": cfg.Clients, "Recursion": cfg.Recursion} {
+		for i, p := range prefixes {
+			if !p.IsValid() {
+				errs.Addf(fmt.Sprintf("%s[%d]", path, i), "not a valid prefix")
+			}
+		}
+	}
+
+	if err := errs.Err(); err != nil {
+		return nil, err
+	}
+
+	return s, nil
+}
+
+func (cfg *Config) defaultAndCheckListen(errs *validation.FieldErrors) {
 	if len(cfg.Listen) == 0 {
 		cfg.Listen = []string{"127.0.0.1:0"}
 	}
@@ -99,11 +139,9 @@ func newServer(cfg *Config) (*Server, error) {
 			errs.Addf(fmt.Sprintf("Listen[%d]", i), "%q must have a port from 0 to 65535", a)
 		}
 	}
+}
 
-	s := &Server{
-		router: newSuffixTable[Source](), clients: cfg.Clients, recursion: cfg.Recursion, view: cfg.View,
-		queryLog: cfg.QueryLog, done: make(chan struct{}),
-	}
+func (s *Server) configureRoutes(cfg *Config, errs *validation.FieldErrors) {
 	if len(cfg.Routes) == 0 {
 		errs.Addf("Routes", "at least one is needed")
 	}
@@ -112,18 +150,18 @@ func newServer(cfg *Config) (*Server, error) {
 		if canonicalSuffix(name) == "" {
 			errs.Addf(fmt.Sprintf("Routes[%q]", name), invalidSuffixReason)
 		}
-
 		if v := reflect.ValueOf(source); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
 			errs.Addf(fmt.Sprintf("Routes[%q]", name), "nil")
 		}
-
 		if s.router.values[canonicalName(name)] != nil {
 			errs.Addf(fmt.Sprintf("Routes[%q]", name), "differs from another route only in case or the trailing dot")
 		}
 
 		s.router.addSuffix(canonicalName(name), source)
 	}
+}
 
+func (s *Server) configureAnswerHook(cfg *Config, errs *validation.FieldErrors) {
 	if cfg.Answered != nil {
 		s.hook = &answerHook{
 			answered: cfg.Answered,
@@ -142,7 +180,10 @@ func newServer(cfg *Config) (*Server, error) {
 			s.hook.names.addSuffix(canonicalName(name), true)
 		}
 	}
+}
 
+// configureLimits applies the numbers and durations of cfg, with their defaults.
+func (s *Server) configureLimits(cfg *Config, errs *validation.FieldErrors) {
 	within := func(path string, v *int, def, low, high int) int {
 		if *v == 0 {
 			*v = def
@@ -155,14 +196,15 @@ func newServer(cfg *Config) (*Server, error) {
 	}
 
 	s.maxUDP = within("MaxUDP", &cfg.MaxUDP, 1232, minUDPSize, 4096)
+
 	if cfg.TCPIdle == 0 {
 		cfg.TCPIdle = 10 * time.Second
 	}
 	if cfg.TCPIdle < 100*time.Millisecond || cfg.TCPIdle > time.Hour {
 		errs.Addf("TCPIdle", "%v is not between 100ms and 1h", cfg.TCPIdle)
 	}
-
 	s.conns = newTCPConnSet(within("MaxTCP", &cfg.MaxTCP, 256, 1, 65536), cfg.TCPIdle)
+
 	s.lameDuck = cfg.LameDuck
 	if s.lameDuck < 0 || s.lameDuck > 10*time.Minute {
 		errs.Addf("LameDuck", "%v is not between 0 and 10m", s.lameDuck)
@@ -173,27 +215,4 @@ func newServer(cfg *Config) (*Server, error) {
 	}
 
 	s.queryLogEvery = uint64(within("QueryLogEvery", &cfg.QueryLogEvery, 1000, 1, math.MaxInt))
-	for path, prefixes := range map[string][]netip.Prefix{"Clients": cfg.Clients, "Recursion": cfg.Recursion} {
-		for i, p := range prefixes {
-			if !p.IsValid() {
-				errs.Addf(fmt.Sprintf("%s[%d]", path, i), "not a valid prefix")
-			}
-		}
-	}
-
-	s.network = cfg.Network
-	if s.network == nil {
-		s.network = clusterparts.SystemNetwork{}
-	}
-
-	s.log = cfg.Logger
-	if s.log == nil {
-		s.log = slog.New(slog.DiscardHandler)
-	}
-
-	if err := errs.Err(); err != nil {
-		return nil, err
-	}
-
-	return s, nil
 }

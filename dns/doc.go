@@ -1,9 +1,10 @@
-// Package dns is a DNS server for a cluster. It serves the names of services and endpoints according to Kubernetes' DNS
-// specification (kubernetes/dns, docs/specification.md, schema 1.1.0) and static records, and forwards other queries.
+// Package dns is a DNS server for a cluster. The server serves the names of services and endpoints according to
+// Kubernetes' DNS specification (kubernetes/dns, docs/specification.md, schema 1.1.0) and static records, and forwards
+// other queries.
 //
-// A [Zone] holds the names under one origin. There is no cache in front of it, so a query that arrives after a change
-// has returned always sees that change. Until the zone is synced (by Sync, Apply or Load), it answers SERVFAIL for
-// unknown names, never NXDOMAIN.
+// A [Zone] holds the names under one origin. There is no cache in front of a zone, so a query that arrives after a
+// change has returned always sees that change. Until the zone is synced (by Sync, Apply or Load), it answers SERVFAIL
+// for unknown names, never NXDOMAIN.
 //
 // A [Server] listens on UDP and TCP, and routes each query by the longest matching suffix:
 //
@@ -20,8 +21,8 @@
 // A zone also works without services. Set, Delete and Load manage static records; after Set, call Sync(0) to declare
 // the zone complete. To serve names for namespaces and pods as well, follow all three kinds with [clusterparts.Follow].
 //
-// A [Forwarder] forwards queries to upstream resolvers, in plain text or over TLS, and caches the answers. It takes
-// them from a list or from a resolv.conf file. Each route can have its own:
+// A [Forwarder] forwards queries to upstream resolvers, in plain text or over TLS, and caches the answers. The
+// Forwarder takes the resolvers from a list or from a resolv.conf file. Each route can have its own Forwarder:
 //
 //	Routes: map[string]dns.Source{"cluster.local.": zone, "corp.test.": corp, ".": world},
 //	Recursion: []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}, // the pods; by default no client is allowed
@@ -49,19 +50,20 @@
 //
 // [Zone.Search] resolves short names on the server, with one query instead of several.
 //
-// With ZoneConfig.Fetch, a zone holds only some namespaces, and a query for another waits while the program fetches it.
+// With ZoneConfig.Fetch, a zone holds only some namespaces, and a query for another namespace waits while the program
+// fetches that namespace.
 //
 // # Access control
 //
 // Config.Clients limits who may send queries, and Config.Recursion who may use forwarders. Config.View restricts a
-// client to some namespaces; the others do not exist for it, not even through CNAMEs or reverse names. Config.Answered
-// lets a firewall allow external addresses before the client learns them. Config.RateLimit mitigates reflection
-// attacks.
+// client to some namespaces; the other namespaces do not exist for that client, not even through CNAMEs or reverse
+// names. Config.Answered lets a firewall allow external addresses before the client learns them. Config.RateLimit
+// mitigates reflection attacks.
 //
 // # Cost
 //
-// For each address, a server has one UDP socket and one goroutine per processor, regardless of load. It has one more
-// goroutine per TCP connection. An ordinary query for a service allocates nothing and takes no lock. A zone needs up to
-// 64 bytes per endpoint. A forwarder has four UDP sockets per upstream and no goroutine per query; a cache hit
+// For each address, a server has one UDP socket and one goroutine per processor, regardless of load. A server has one
+// more goroutine per TCP connection. An ordinary query for a service allocates nothing and takes no lock. A zone needs
+// up to 64 bytes per endpoint. A forwarder has four UDP sockets per upstream and no goroutine per query; a cache hit
 // allocates nothing.
 package dns

@@ -12,18 +12,18 @@ import (
 
 // ForwardConfig configures the upstreams and the cache of a [Forwarder]. Upstreams or ResolvConf is required.
 type ForwardConfig struct {
-	// Upstreams are up to 16 resolvers that all serve the same names. The fastest one is queried first, and others if
-	// it is late or returns an error.
+	// Upstreams are up to 16 resolvers that all serve the same names. The fastest resolver is queried first, and other
+	// resolvers if the first is late or returns an error.
 	Upstreams []netip.AddrPort
 
 	// ResolvConf is the path of a file such as /etc/resolv.conf, whose name servers are added to Upstreams. An address
 	// may have a port; the default is 53, or 853 with TLS. Search domains and options are left to clients, and invalid
-	// lines are logged and skipped. The file is read every 2 s. If it is unreadable or leaves no upstream, NewForwarder
-	// fails, and a running Forwarder keeps its upstreams. Default none.
+	// lines are logged and skipped. The file is read every 2 s. If the file is unreadable or leaves no upstream,
+	// NewForwarder fails, and a running Forwarder keeps its upstreams. Default none.
 	ResolvConf string
 
 	// TLS makes all queries use DNS over TLS (RFC 7858), never plain text. Without a ServerName, a certificate must be
-	// valid for its upstream's address. It must not be modified afterwards. Default none.
+	// valid for its upstream's address. The configuration must not be modified afterwards. Default none.
 	TLS *tls.Config
 
 	// Timeout limits the time for one query, which clients' retries share. After 1.8 s a query ends early if there is a
@@ -49,7 +49,7 @@ type ForwardConfig struct {
 	// days; a negative value disables stale answers.
 	MaxStale time.Duration
 
-	// Network is how upstreams are reached. Default the operating system's.
+	// Network is how upstreams are reached. Default: the operating system's network.
 	Network clusterparts.Network
 
 	// Logger gets a line for a forwarding loop, a failed TLS handshake, and changes and errors of ResolvConf. Default
@@ -58,13 +58,13 @@ type ForwardConfig struct {
 }
 
 // Forwarder is a [Source] that forwards queries to upstream resolvers and caches the answers. Config.Recursion lists
-// the clients that may use it. Several servers may share one Forwarder. Its methods are safe for concurrent use.
+// the clients that may use it. Several servers may share one Forwarder. The methods are safe for concurrent use.
 //
 // Names under localhost and onion are answered locally (RFC 6761, RFC 7686), unless a route other than "." covers them.
 type Forwarder struct{ f *forward.Forwarder }
 
-// NewForwarder starts a Forwarder. It does not wait for the upstreams, and succeeds even if they are unreachable. The
-// error joins a [*clusterparts.FieldError] for each invalid field.
+// NewForwarder starts a Forwarder. NewForwarder does not wait for the upstreams, and succeeds even if they are
+// unreachable. The error joins a [*clusterparts.FieldError] for each invalid field.
 func NewForwarder(cfg ForwardConfig) (*Forwarder, error) {
 	f, err := forward.New(forward.Config{
 		Upstreams:      cfg.Upstreams,
@@ -112,10 +112,10 @@ type ForwardStats struct {
 type UpstreamStats struct {
 	Asked, Answered uint64        // errors such as SERVFAIL and REFUSED do not count as answers
 	RTT             time.Duration // moving average; 0: unknown
-	Silent          bool          // it has stopped answering, and is probed with backoff
-	NoEDNS          bool          // it answered only without EDNS, and is queried so for a minute
-	Loop            bool          // it has sent a query back to this forwarder in the last 10 s
-	TLSFailed       bool          // the last TLS handshake with it failed
+	Silent          bool          // the upstream has stopped answering, and is probed with backoff
+	NoEDNS          bool          // the upstream answered only without EDNS, and is queried so for a minute
+	Loop            bool          // the upstream has sent a query back to this forwarder in the last 10 s
+	TLSFailed       bool          // the last TLS handshake with the upstream failed
 }
 
 // Stats returns the forwarder's statistics.

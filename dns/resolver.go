@@ -19,7 +19,7 @@ type Resolver interface {
 	Resolve(ctx context.Context, client netip.AddrPort, request []byte) ([]byte, error)
 }
 
-// Resolve answers a request as if it had arrived over TCP; access lists, views and limits apply. It fails if the
+// Resolve answers a request as if it had arrived over TCP; access lists, views and limits apply. Resolve fails if the
 // message is too short or is a response, and if ctx ends or the server stops first.
 func (s *Server) Resolve(ctx context.Context, client netip.AddrPort, request []byte) ([]byte, error) {
 	if !s.tryAddWork() {
@@ -59,9 +59,9 @@ const (
 	customTimeout  = 4 * time.Second // clients wait for 5 s and should learn of a failure
 )
 
-// Custom returns a source that passes queries to r. It is open to all of Config.Clients. The query name may be in any
-// case, and there is an OPT record only if the client set the DO bit. At most 256 calls run concurrently, each with a
-// timeout of 4 s. The client gets SERVFAIL beyond these limits, on an error, and if the reply does not match the
+// Custom returns a source that passes queries to r. The source is open to all of Config.Clients. The query name may be
+// in any case, and there is an OPT record only if the client set the DO bit. At most 256 calls run concurrently, each
+// with a timeout of 4 s. The client gets SERVFAIL beyond these limits, on an error, and if the reply does not match the
 // question.
 func Custom(r Resolver) Source {
 	if r == nil {

@@ -136,7 +136,6 @@ func (r *responder) replySlow(q *query, c client) []byte {
 func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 	var q mdns.Msg
 	err := q.Unpack(asked.request)
-
 	end := questionEnd(asked.request)
 	if end == 0 {
 		return headerOnlyReply(asked.request)
@@ -146,45 +145,35 @@ func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 	m.RecursionDesired = q.RecursionDesired
 	m.Compress = true
 
-	opts := 0
-	for _, rr := range q.Extra {
-		if rr.Header().Rrtype == mdns.TypeOPT {
-			opts++
-		}
-	}
-
-	opt, size, rest := q.IsEdns0(), minUDPSize, asked.request[end:]
-	if err != nil && len(rest) >= optLen && bytes.HasPrefix(rest, []byte{0, 0, typeOPT}) {
-		// miekg/dns rejected an EDNS option. Options are ignored, so the request may still be ordinary.
-		opt = &mdns.OPT{
-			Hdr: mdns.RR_Header{Class: binary.BigEndian.Uint16(rest[3:]), Ttl: binary.BigEndian.Uint32(rest[5:])},
-		}
-	}
+	opt := findOPT(&q, err, asked.request[end:])
+	size := minUDPSize
 	if opt != nil {
 		size = max(int(opt.UDPSize()), minUDPSize)
 	}
+	asked.edns = opt != nil
+	asked.do = opt != nil && opt.Do()
+	asked.size = size
 
-	asked.edns, asked.do, asked.size = opt != nil, opt != nil && opt.Do(), size
 	switch {
 	case q.Opcode != mdns.OpcodeQuery:
 		m.Rcode = mdns.RcodeNotImplemented
 	case opt != nil && opt.Version() != 0:
 		m.Rcode = mdns.RcodeBadVers
-	case !asked.ordinary && (err != nil || len(q.Question) != 1 || opts > 1 || opt != nil && opt.Hdr.Name != "." ||
-		binary.BigEndian.Uint64(asked.request[4:]) != 1<<48|uint64(len(q.Extra))):
-		// Exactly one question, and only additional records.
+	case !asked.ordinary && (err != nil || !isWellFormedQuery(&q, opt, asked.request)):
 		m.Rcode = mdns.RcodeFormatError
 	default:
-		asked.end, asked.qtype, asked.name = end, q.Question[0].Qtype, []byte(strings.ToLower(q.Question[0].Name))
+		asked.end = end
+		asked.qtype = q.Question[0].Qtype
+		asked.name = []byte(strings.ToLower(q.Question[0].Name))
+
 		// A record takes at least 16 bytes. SRV weights need the exact count up to 100.
 		reply := slowReply{
 			Msg:        m,
 			view:       c.view,
 			maxRecords: 100 + r.replyLimit(size, c.tcp)/16,
 			self:       nameServer{r.server, c.addr},
+			fetches:    &r.fetches,
 		}
-
-		reply.fetches = &r.fetches
 		r.querySource(&reply, string(asked.name), c)
 		r.followExternalCNAME(asked, &reply, c)
 		if r.pendingSource != nil {
@@ -200,6 +189,34 @@ func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 	}
 
 	return packTruncated(m, r.replyLimit(size, c.tcp))
+}
+
+// findOPT returns the OPT record of q, or nil. If unpacking q has failed, it looks at rest, the bytes after the
+// question: miekg/dns may have rejected an EDNS option, and as options are ignored, the request may still be ordinary.
+func findOPT(q *mdns.Msg, unpackErr error, rest []byte) *mdns.OPT {
+	if unpackErr != nil && len(rest) >= optLen && bytes.HasPrefix(rest, []byte{0, 0, typeOPT}) {
+		return &mdns.OPT{
+			Hdr: mdns.RR_Header{Class: binary.BigEndian.Uint16(rest[3:]), Ttl: binary.BigEndian.Uint32(rest[5:])},
+		}
+	}
+	return q.IsEdns0()
+}
+
+// isWellFormedQuery reports whether q, which was unpacked from request, has exactly one question, only additional
+// records, and at most one OPT record, whose name is the root.
+func isWellFormedQuery(q *mdns.Msg, opt *mdns.OPT, request []byte) bool {
+	opts := 0
+	for _, rr := range q.Extra {
+		if rr.Header().Rrtype == mdns.TypeOPT {
+			opts++
+		}
+	}
+	if len(q.Question) != 1 || opts > 1 || opt != nil && opt.Hdr.Name != "." {
+		return false
+	}
+
+	counts := binary.BigEndian.Uint64(request[4:]) // of questions, answers, authority and additional records
+	return counts == 1<<48|uint64(len(q.Extra))
 }
 
 // querySource fills in m from the source for name, which is in lower case, or sets pendingSource.

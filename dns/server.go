@@ -17,8 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/udpbatch"
 )
 
-// Source answers the queries that a [Server] routes to it. It is a [Zone], a [Forwarder], or the result of [Custom] or
-// [Zone.Search].
+// Source answers the queries that a [Server] routes to it. A Source is a [Zone], a [Forwarder], or the result of
+// [Custom] or [Zone.Search].
 type Source interface {
 	// isReady reports whether the source has all the data that it needs.
 	isReady() bool
@@ -132,7 +132,9 @@ func (s *Server) listenUDPAndTCP(cfg *Config, address string) error {
 
 		sockets, err := s.listenUDP(ctx, cfg.Network, system, ap.String())
 		if err == nil {
-			s.listeners, s.sockets, s.addrs = append(s.listeners, l), append(s.sockets, sockets...), append(s.addrs, ap)
+			s.listeners = append(s.listeners, l)
+			s.sockets = append(s.sockets, sockets...)
+			s.addrs = append(s.addrs, ap)
 			return nil
 		}
 
@@ -173,8 +175,8 @@ func (s *Server) stopReason() error {
 	return fmt.Errorf("dns: %w", clusterparts.ErrClosed)
 }
 
-// Close stops the server immediately; requests in progress may go unanswered. No goroutine or socket is left when it
-// returns. It may be called any number of times, from any goroutine.
+// Close stops the server immediately; requests in progress may go unanswered. No goroutine or socket is left when Close
+// returns. Close may be called any number of times, from any goroutine.
 func (s *Server) Close() error {
 	s.stopServing()
 	<-s.done
@@ -230,9 +232,9 @@ func (s *Server) Ready() bool {
 	return true
 }
 
-// Shutdown stops the server gracefully. It keeps serving for Config.LameDuck, then stops accepting connections, answers
-// the requests in transit on existing connections, and closes. UDP is served until the end. If ctx ends first,
-// connections are cut and its error is returned.
+// Shutdown stops the server gracefully. The server keeps serving for Config.LameDuck, then stops accepting connections,
+// answers the requests in transit on existing connections, and closes. UDP is served until the end. If ctx ends first,
+// connections are cut and ctx's error is returned.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.shuttingDown = true

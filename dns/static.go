@@ -29,7 +29,7 @@ type Record struct {
 //
 // Set returns a [*clusterparts.FieldError] and changes nothing if the records do not parse, conflict (a CNAME beside
 // other records, a duplicate, different TTLs for one type), or delegate (NS below an origin, DNAME). To delegate a
-// name, route it to a [Forwarder]. NS records at an origin replace the generated one.
+// name, route it to a [Forwarder]. NS records at an origin replace the generated NS record.
 func (z *Zone) Set(name string, records ...Record) error {
 	owner, err := z.ownerName(name)
 	if err != nil {
@@ -52,7 +52,7 @@ func (z *Zone) Set(name string, records ...Record) error {
 	return nil
 }
 
-// Delete removes all static records of a name. It is not an error if there are none.
+// Delete removes all static records of a name. A name without static records is not an error.
 func (z *Zone) Delete(name string) error { return z.Set(name) }
 
 // replaceStaticRecords replaces all static records with those of a zone file, of which skipped were left out.

@@ -1,6 +1,6 @@
 package dns
 
-// View restricts the names that a client can see. It must not be modified after it has been returned to a server.
+// View restricts the names that a client can see. A View must not be modified after it has been returned to a server.
 type View struct {
 	// Namespaces maps the visible namespaces to true. For the client, other namespaces do not exist, nor do their pods
 	// and reverse names. nil: all are visible.

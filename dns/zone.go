@@ -24,8 +24,8 @@ type ZoneConfig struct {
 	// Origin is the zone's name, such as "cluster.local.", of at most 80 characters. The trailing dot is optional.
 	Origin string
 
-	// TTL is how long clients may cache an answer, including a negative one. Default 5 s; 1 s to 24 h in whole seconds,
-	// or [ZeroTTL].
+	// TTL is how long clients may cache an answer, including a negative answer. Default 5 s; 1 s to 24 h in whole
+	// seconds, or [ZeroTTL].
 	TTL time.Duration
 
 	// Reverse lists the prefixes for which the zone serves PTR records. The server needs routes for them; see
@@ -33,19 +33,19 @@ type ZoneConfig struct {
 	Reverse []netip.Prefix
 
 	// ReverseFallthrough passes reverse names that the synced zone does not have to the [Forwarder] or [Custom] source
-	// with the closest route, for prefixes that are shared with hosts outside the cluster. If there is none, or the
-	// client may not use it, they are NXDOMAIN, as they are by default.
+	// with the closest route, for prefixes that are shared with hosts outside the cluster. If there is no such source,
+	// or the client may not use it, these names are NXDOMAIN, as they are by default.
 	ReverseFallthrough bool
 
 	// Namespaces limits the zone to these namespaces. Default all.
 	Namespaces []string
 
-	// Fetch is for a zone that is given only some namespaces. It is called, perhaps several times, when a query or a
-	// CNAME leads to a name at or below that of a service which the zone lacks. The namespace is a DNS label in lower
-	// case that Namespaces and the client's View allow; it need not exist. Fetch returns nil if there is nothing to
-	// wait for, or else a channel that is closed once the zone has the namespace's services. The query is then answered
-	// afresh. It gets SERVFAIL after 2 s in all, or if 1,024 others wait at its server. Fetch must not block. It is
-	// called concurrently, with no lock held. Default none.
+	// Fetch is for a zone that is given only some namespaces. Fetch is called, perhaps several times, when a query or a
+	// CNAME leads to a name at or below the name of a service that the zone lacks. The namespace is a DNS label in
+	// lower case that Namespaces and the client's View allow; the namespace need not exist. Fetch returns nil if there
+	// is nothing to wait for, or else a channel that is closed once the zone has the namespace's services. The query is
+	// then answered afresh. The query gets SERVFAIL after 2 s in all, or if 1,024 other queries wait at its server.
+	// Fetch must not block. Fetch is called concurrently, with no lock held. Default none.
 	Fetch func(namespace string) (fetched <-chan struct{})
 
 	// Pods selects whether pods have names such as 10-1-2-3.shop.pod.<origin>. Default [PodsOff].
@@ -62,8 +62,8 @@ type ZoneConfig struct {
 	// to its endpoints in that zone, if it has any. Default none.
 	NodeZone string
 
-	// Logger gets a line when a service is rejected, and again only if the reason changes. At level Info it
-	// is told which parts of a zone file are not served as written. Default none.
+	// Logger gets a line when a service is rejected, and again only if the reason changes. At level Info, the logger
+	// also gets the parts of a zone file that are not served as written. Default none.
 	Logger *slog.Logger
 }
 
@@ -77,11 +77,12 @@ type PodNames string
 const (
 	PodsOff      PodNames = ""         // none
 	PodsVerified PodNames = "verified" // only pods that were passed to [Zone.SetPod]
-	// Any address in an existing namespace; with wildcard certificates this allows impersonation.
+	// PodsInsecure serves a name for any address in an existing namespace. With wildcard certificates, this mode allows
+	// impersonation.
 	PodsInsecure PodNames = "insecure"
 )
 
-// Zone holds the names under one origin and the reverse names of its prefixes. It is safe for concurrent use.
+// Zone holds the names under one origin and the reverse names of its prefixes. A Zone is safe for concurrent use.
 type Zone struct {
 	origin      string // lower case, with the trailing dot
 	wireOrigin  []byte
@@ -141,7 +142,6 @@ const maxOrigin = 80
 
 // NewZone returns an empty, unsynced zone. The error joins a [*clusterparts.FieldError] for each invalid field.
 func NewZone(cfg ZoneConfig) (*Zone, error) {
-	errs := validation.FieldErrors{Object: "dns.ZoneConfig"}
 	z := &Zone{
 		origin:      canonicalName(cfg.Origin),
 		ttl:         uint32(cfg.TTL / time.Second),
@@ -168,6 +168,18 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 
 	z.serial.Store(1)
 	z.rejections = validation.NewRejections(z.log, "dns: service rejected")
+
+	if err := z.configure(&cfg); err != nil {
+		return nil, err
+	}
+
+	return z, nil
+}
+
+// configure checks the fields of cfg, and derives the origin's wire form, the TTL, the reverse zones and the exposed
+// namespaces.
+func (z *Zone) configure(cfg *ZoneConfig) error {
+	errs := validation.FieldErrors{Object: "dns.ZoneConfig"}
 	if z.origin == "" || z.origin == "." || len(z.origin) > maxOrigin {
 		errs.Addf("Origin", "%q is not a domain name of 1 to %d characters below the root", cfg.Origin, maxOrigin)
 	} else {
@@ -209,11 +221,7 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 		errs.Addf("Pods", "%q is neither empty nor %q nor %q", z.podNames, PodsVerified, PodsInsecure)
 	}
 
-	if err := errs.Err(); err != nil {
-		return nil, err
-	}
-
-	return z, nil
+	return errs.Err()
 }
 
 // Origins returns the domains that a server should route to the zone: its origin, and the reverse zones of its
@@ -224,8 +232,8 @@ func (z *Zone) exposesNamespace(namespace string) bool {
 	return z.exposed == nil || z.exposed[namespace]
 }
 
-// SetService adds or replaces a service. Its name resolves to its VIPs or, if it is headless, to its ready endpoints.
-// Setting the same value again changes nothing. A value that cannot be served is rejected with a
+// SetService adds or replaces a service. The service's name resolves to its VIPs or, if the service is headless, to its
+// ready endpoints. Setting the same value again changes nothing. A value that cannot be served is rejected with a
 // [*clusterparts.FieldError], and the previous value stays.
 func (z *Zone) SetService(s clusterparts.Service) error {
 	z.builderMu.Lock()
@@ -347,8 +355,8 @@ func (z *Zone) DeleteNamespace(name string) error {
 	return nil
 }
 
-// SetPod gives a pod a name for each of its addresses, until it is terminating or finished. It has an effect only with
-// [PodsVerified].
+// SetPod gives a pod a name for each of its addresses, until it is terminating or finished. SetPod has an effect only
+// with [PodsVerified].
 func (z *Zone) SetPod(p clusterparts.Pod) error {
 	if z.podNames != PodsVerified || !z.exposesNamespace(p.Namespace) {
 		return nil
@@ -473,7 +481,7 @@ func (z *Zone) Apply(services []clusterparts.Service) error {
 // ErrFollowing is returned by [Zone.Follow] while another call of it is running.
 var ErrFollowing = errors.New("dns: zone is already following a watch")
 
-// Follow feeds the zone from a watch of services. It returns nil only when ctx ends. The zone is unsynced until the
+// Follow feeds the zone from a watch of services. Follow returns nil only when ctx ends. The zone is unsynced until the
 // watch is synced, even if static records are loaded. To follow namespaces and pods as well, use [clusterparts.Follow].
 func (z *Zone) Follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
 	if !z.following.CompareAndSwap(false, true) {

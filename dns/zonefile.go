@@ -12,12 +12,12 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
-// Load replaces all static records with those of a zone file (RFC 1035, section 5). This syncs the zone, unless it also
-// receives services: then it waits for them. $INCLUDE is rejected, and the zone generates its own SOA record. The
-// DNSSEC records of a signed file are served only to queries for their types.
+// Load replaces all static records with the records of a zone file (RFC 1035, section 5). Load syncs the zone, unless
+// the zone also receives services; such a zone waits for the services. $INCLUDE is rejected, and the zone generates its
+// own SOA record. The DNSSEC records of a signed file are served only to queries for their types.
 //
-// If the file has errors nothing is changed, and the error joins a [*clusterparts.FieldError] for each, which names its
-// line.
+// If the file has errors nothing is changed, and the error joins a [*clusterparts.FieldError] for each error, with the
+// line number.
 func (z *Zone) Load(zonefile io.Reader) error {
 	f, err := z.parseFile(zonefile)
 	if err != nil || len(f.skipped) > 0 {
@@ -30,8 +30,8 @@ func (z *Zone) Load(zonefile io.Reader) error {
 // LoadPartial is like [Zone.Load], but leaves out invalid records and serves the rest. Of two records that conflict,
 // the first is served. skipped has a [*clusterparts.FieldError] for each record that was left out.
 //
-// It fails and changes nothing if all records are invalid, or if an error puts the following lines in doubt: a read
-// error, an invalid $ORIGIN or $TTL, or a quote or parenthesis that is never closed.
+// LoadPartial fails and changes nothing if all records are invalid, or if an error puts the following lines in doubt: a
+// read error, an invalid $ORIGIN or $TTL, or a quote or parenthesis that is never closed.
 func (z *Zone) LoadPartial(zonefile io.Reader) (skipped []error, err error) {
 	f, err := z.parseFile(zonefile)
 	if err != nil || len(f.skipped) > 0 && len(f.records) == 0 {

@@ -17,8 +17,8 @@ type ProxyFlow = struct {
 	Pod      string
 }
 
-// AdmitFunc returns [Tracker.Admit] in the form that service/proxy takes. It decides by the chosen endpoint, not by the
-// VIP, as the kernel's rules do:
+// AdmitFunc returns [Tracker.Admit] in the form that service/proxy takes. The function decides by the chosen endpoint,
+// not by the VIP, as the kernel's rules do:
 //
 //	proxy.Config{Admit: netpolicy.AdmitFunc[proxy.Flow](tracker)}
 func AdmitFunc[F ~ProxyFlow](t *Tracker) func(context.Context, F) error {

@@ -48,25 +48,24 @@ func (o *blockMap) identityOf(a netip.Addr) *identity {
 	return spans[lo-1].ident
 }
 
-// buildBlockMap sweeps over the boundaries of all blocks in use, tracking the blocks that cover the current address.
-// Each step is linear in their number.
-func buildBlockMap(b *snapshotBuilder) *blockMap {
-	type edge struct {
-		at    netip.Addr
-		block contentID
-		in    int // 1: into the block or out of an exception; -1: the other way
-	}
+// blockEdge is an address at which a block, or one of its exceptions, begins or has just ended.
+type blockEdge struct {
+	at    netip.Addr
+	block contentID
+	in    int // 1: into the block or out of an exception; -1: the other way
+}
 
-	var edges []edge
+// sortedBlockEdges returns the edges of all blocks in use, by address.
+func sortedBlockEdges(b *snapshotBuilder) (edges []blockEdge) {
 	for _, g := range b.groups.All() {
 		if g.v.block == nil {
 			continue
 		}
 
 		cut := func(p netip.Prefix, in int) {
-			edges = append(edges, edge{p.Addr(), g.v.id, in})
+			edges = append(edges, blockEdge{p.Addr(), g.v.id, in})
 			if next := lastAddrOfPrefix(p).Next(); next.IsValid() {
-				edges = append(edges, edge{next, g.v.id, -in})
+				edges = append(edges, blockEdge{next, g.v.id, -in})
 			}
 		}
 
@@ -76,11 +75,18 @@ func buildBlockMap(b *snapshotBuilder) *blockMap {
 		}
 	}
 
-	sorting.Func(edges, func(x, y edge) int { return x.at.Compare(y.at) })
-	depth := map[contentID]int{}
+	sorting.Func(edges, func(x, y blockEdge) int { return x.at.Compare(y.at) })
+	return edges
+}
 
+// buildBlockMap sweeps over the boundaries of all blocks in use, tracking the blocks that cover the current address.
+// Each step is linear in their number.
+func buildBlockMap(b *snapshotBuilder) *blockMap {
+	edges := sortedBlockEdges(b)
+	depth := map[contentID]int{}
 	var in []contentID // those with depth 1, sorted
 	var o blockMap
+
 	for i, e := range edges {
 		if i > 0 && e.at.BitLen() != edges[i-1].at.BitLen() {
 			// IPv6 begins; blocks that reach the last IPv4 address have no closing edge.
@@ -101,6 +107,7 @@ func buildBlockMap(b *snapshotBuilder) *blockMap {
 			in = slices.Delete(in, at, at+1)
 		}
 
+		// A span begins after the last edge at an address.
 		if i+1 < len(edges) && edges[i+1].at == e.at {
 			continue
 		}
@@ -118,11 +125,9 @@ func buildBlockMap(b *snapshotBuilder) *blockMap {
 		if n := len(*spans); n > 0 && slices.Equal((*spans)[n-1].ident.groups, x.groups) {
 			continue // same identity as the previous span
 		}
-
 		if x != emptyIdentity {
 			x = b.internIdentity(x)
 		}
-
 		*spans = append(*spans, addressSpan{e.at, x})
 	}
 

@@ -126,11 +126,54 @@ func (b *snapshotBuilder) applyPendingChanges() {
 
 	w := b.pending
 	b.pending = pendingChanges{}
-	total, dirty := 0, 0
+
+	old := b.blocks
+	if w.blocks {
+		b.blocks = buildBlockMap(b)
+	}
+	b.markAffectedPods(&w, old)
+
+	// Deleted pods go first, so that other pods can take their addresses.
+	for key, exists := range w.pods {
+		if !exists {
+			b.removeDerivedPod(key)
+		}
+	}
+
+	matched := matchedGroups{}
+	for key, exists := range w.pods {
+		if exists {
+			b.recomputePod(key, matched)
+		}
+	}
+
+	// The identities of nodes and domain names depend on their groups and on the blocks.
+	if w.hostGroups || w.blocks {
+		for _, m := range [...]*persistentMap[ipKey, []string]{&b.nodesByAddr, &b.domainsByAddr} {
+			for a := range m.All() {
+				w.markAddresses(netip.Addr(a))
+			}
+		}
+	}
+
+	for a := range w.addrs {
+		b.recomputeAddress(a)
+	}
+
+	if w.blocks {
+		old.releaseIdentities(b)
+	}
+}
+
+// markAffectedPods adds to w the pods whose derived data the other changes in w make stale. old is the map of blocks
+// before these changes.
+func (b *snapshotBuilder) markAffectedPods(w *pendingChanges, old *blockMap) {
+	total := 0
 	for _, sp := range b.namespaces.All() {
 		total += sp.pods.Len()
 	}
 
+	dirty := 0
 	for _, exists := range w.pods {
 		if exists {
 			dirty++
@@ -164,48 +207,14 @@ func (b *snapshotBuilder) applyPendingChanges() {
 		}
 	}
 
-	old := b.blocks
-	if w.blocks {
-		b.blocks = buildBlockMap(b)
-	}
-
 	if w.portNames || w.blocks {
+		isInOtherBlocks := func(a netip.Addr) bool {
+			return old.identityOf(canonicalAddr(a)) != b.blocks.identityOf(canonicalAddr(a))
+		}
 		for _, sp := range b.namespaces.All() {
 			add(sp, func(p *podInfo) bool {
-				return w.portNames && len(p.ports) > 0 ||
-					w.blocks && slices.ContainsFunc(p.pod.Addrs, func(a netip.Addr) bool {
-						return old.identityOf(canonicalAddr(a)) != b.blocks.identityOf(canonicalAddr(a))
-					})
+				return w.portNames && len(p.ports) > 0 || w.blocks && slices.ContainsFunc(p.pod.Addrs, isInOtherBlocks)
 			})
 		}
-	}
-
-	for key, exists := range w.pods {
-		if !exists {
-			b.removeDerivedPod(key)
-		}
-	}
-
-	matched := matchedGroups{}
-	for key, exists := range w.pods {
-		if exists {
-			b.recomputePod(key, matched)
-		}
-	}
-
-	if w.hostGroups || w.blocks {
-		for _, m := range [...]*persistentMap[ipKey, []string]{&b.nodesByAddr, &b.domainsByAddr} {
-			for a := range m.All() {
-				w.markAddresses(netip.Addr(a))
-			}
-		}
-	}
-
-	for a := range w.addrs {
-		b.recomputeAddress(a)
-	}
-
-	if w.blocks {
-		old.releaseIdentities(b)
 	}
 }

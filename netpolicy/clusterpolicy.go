@@ -35,8 +35,8 @@ const (
 
 // ClusterPolicy is a ClusterNetworkPolicy of policy.networking.k8s.io/v1alpha2: rules set by a cluster's administrator.
 // The first rule that matches a flow decides. A flow that no rule matches goes on to the next tier, so a policy without
-// rules has no effect. Policies of equal tier and priority are ordered by name. Its JSON form is that of Kubernetes. Do
-// not modify it after passing it to this package.
+// rules has no effect. Policies of equal tier and priority are ordered by name. The JSON form is the same as in
+// Kubernetes. Do not modify a ClusterPolicy after passing it to this package.
 type ClusterPolicy struct {
 	Name        string
 	Labels      clusterparts.Labels
@@ -63,13 +63,14 @@ type ClusterRule struct {
 }
 
 // ClusterPeer selects the other end of a flow: pods by label or, in egress rules only, nodes, networks or domain names.
-// Its pod selectors never match host-network pods.
+// The pod selectors never match host-network pods.
 type ClusterPeer struct {
 	Namespaces *clusterparts.Selector // pods of these namespaces; empty: of all
 	Pods       *clusterparts.Selector // restricts Namespaces to these pods; nil: all
 	Nodes      *clusterparts.Selector // addresses of nodes; empty: of all
 	Networks   []netip.Prefix         // 1 to 25; they also match addresses of pods and nodes
-	// 1 to 25, in lower case: a.example, or *.a.example for subdomains; only with Accept.
+	// DomainNames lists 1 to 25 names in lower case: a.example, or *.a.example for subdomains. Domain names are allowed
+	// only with Accept.
 	DomainNames []string
 }
 
@@ -77,7 +78,7 @@ type ClusterPeer struct {
 func (p ClusterPolicy) Key() string { return p.Name }
 
 // Validate returns all invalid fields of p as joined *clusterparts.FieldError values with Kubernetes' field paths, or
-// nil. It applies the rules of the API's experimental channel, and allows domain names only with Accept.
+// nil. Validate applies the rules of the API's experimental channel, and allows domain names only with Accept.
 func (p ClusterPolicy) Validate() error {
 	f := newValidator(kindClusterPolicy + " " + p.Name)
 	p.validate(f)

@@ -76,7 +76,7 @@ type rangeJSON struct {
 
 // UnmarshalJSON reads a ClusterNetworkPolicy as Decode does, except that apiVersion and kind may both be omitted. After
 // an error, p holds the readable parts, and its invalid rules have no peers. If p is passed to
-// [Tracker.SetClusterPolicy] anyway, those rules fail closed.
+// [Tracker.SetClusterPolicy] anyway, the invalid rules fail closed.
 func (p *ClusterPolicy) UnmarshalJSON(data []byte) error {
 	return unmarshalPolicy(p, data, clusterAPIVersion, kindClusterPolicy, decodeClusterPolicy)
 }

@@ -11,13 +11,13 @@ import (
 
 // Flow is the first packet of a connection, after a service's address was translated to a pod's.
 type Flow struct {
-	// The port of Src is ignored, and so is that of Dst if Proto has no ports. A flow that lacks either address is
-	// denied with NoAddress.
+	// Src and Dst are the two ends of the flow. The port of Src is ignored, and so is the port of Dst if Proto has no
+	// ports. A flow that lacks either address is denied with NoAddress.
 	Src, Dst netip.AddrPort
 	// Proto is TCP (the default), UDP or SCTP. Unlike in policies, case is ignored, so that "tcp" is not silently a
 	// protocol that no rule names. Any other name is matched only by rules without ports.
 	Proto clusterparts.Protocol
-	// Service is true if the client connected to a service's address. It matters only when a pod reaches itself:
+	// Service is true if the client connected to a service's address. Service matters only when a pod reaches itself:
 	// through a service the flow leaves the pod, so ClusterPolicies apply, while no policy applies to the pod's own
 	// address.
 	Service bool
@@ -43,7 +43,7 @@ type Step struct {
 	by, passed *compiledRule // pointers keep a Step small, as every decision copies it
 }
 
-// By returns the deciding rule or, for Isolated, the isolating policies. It is empty for the other reasons.
+// By returns the deciding rule or, for Isolated, the isolating policies. The result is empty for the other reasons.
 func (s Step) By() []RuleRef {
 	switch {
 	case s.by == nil:

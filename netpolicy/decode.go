@@ -17,18 +17,18 @@ type Objects struct {
 	ClusterPolicies []ClusterPolicy
 }
 
-// Decode reads policies in Kubernetes' JSON: one object, a List or a NetworkPolicyList, or a sequence of these. It is
-// as strict as kubectl: unknown, wrongly cased and duplicate fields are errors, and every object needs its apiVersion
-// and kind, except in a NetworkPolicyList. It fills in the API server's defaults for the namespace, policyTypes and
-// protocols.
+// Decode reads policies in Kubernetes' JSON: one object, a List or a NetworkPolicyList, or a sequence of these. Decode
+// is as strict as kubectl: unknown, wrongly cased and duplicate fields are errors, and every object needs its
+// apiVersion and kind, except in a NetworkPolicyList. Decode fills in the API server's defaults for the namespace,
+// policyTypes and protocols.
 //
 // The error joins a *clusterparts.FieldError, with Kubernetes' field path, for every invalid field of every object. An
 // unreadable field does not hide errors in other fields. The valid objects are returned even if there is an error.
 func Decode(r io.Reader) (Objects, error) { return decodeDocuments(r, false) }
 
-// DecodeOld is Decode for manifests that API servers accepted before Kubernetes 1.36, and that later ones may still
-// store. CIDRs may have host bits, leading zeros (never octal) or IPv4-mapped addresses, and are normalized. The status
-// field that Kubernetes 1.24 to 1.27 wrote is ignored.
+// DecodeOld is Decode for manifests that API servers accepted before Kubernetes 1.36, and that later API servers may
+// still store. CIDRs may have host bits, leading zeros (never octal) or IPv4-mapped addresses, and are normalized. The
+// status field that Kubernetes 1.24 to 1.27 wrote is ignored.
 func DecodeOld(r io.Reader) (Objects, error) { return decodeDocuments(r, true) }
 
 func decodeDocuments(r io.Reader, old bool) (Objects, error) {

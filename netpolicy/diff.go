@@ -18,16 +18,16 @@ type Flows struct {
 	// Ports are port ranges; an entry without numbers covers its whole protocol. The protocol "other" stands for all
 	// protocols except TCP, UDP and SCTP, such as ICMP. Port 0 is ignored.
 	Ports []Port
-	// Family is 4 or 6 if the set covers only IPv4 or only IPv6 although both sides have both. Otherwise it is 0.
+	// Family is 4 or 6 if the set covers only IPv4 or only IPv6 although both sides have both. Otherwise Family is 0.
 	Family int
 }
 
 // Diff returns the flows that now allows but old does not, and the reverse, as disjoint sets. Nil allows no flows, so
 // Diff(nil, p) is everything that p allows.
 //
-// The two may have different pods. A pod is identified by its key (by address, a deleted pod would seem open to
+// old and now may have different pods. A pod is identified by its key (by address, a deleted pod would seem open to
 // everyone), and has no flows on a side where it is missing or has no address. Diff omits flows between two non-pod
-// addresses, from a pod to itself, and from a node to its own pods. It does not compare the limits of rules.
+// addresses, from a pod to itself, and from a node to its own pods. Diff does not compare the limits of rules.
 //
 // Pods that the policies cannot distinguish count as one. The cost is quadratic in the number of distinct pods, at one
 // bit per pair.

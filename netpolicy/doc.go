@@ -1,8 +1,8 @@
 // Package netpolicy decides which pods may talk to each other, explains why, and enforces the result with nftables.
 //
-// It takes Kubernetes' NetworkPolicy (networking.k8s.io/v1) and ClusterNetworkPolicy
-// (policy.networking.k8s.io/v1alpha2) unchanged and needs no other component. Use it on a cluster, on one host, or to
-// check manifests in a repository.
+// The package takes Kubernetes' NetworkPolicy (networking.k8s.io/v1) and ClusterNetworkPolicy
+// (policy.networking.k8s.io/v1alpha2) unchanged and needs no other component. Use the package on a cluster, on one
+// host, or to check manifests in a repository.
 //
 // # Decide
 //
@@ -16,7 +16,8 @@
 //	policies.Explain(flow) // the same in words
 //
 // A [ClusterPolicy] applies across namespaces, either before the NetworkPolicies (Admin) or when none of them isolates
-// the pod in that direction (Baseline). Its first matching rule accepts, denies, or passes the flow to the next tier.
+// the pod in that direction (Baseline). The first matching rule of the policy accepts, denies, or passes the flow to
+// the next tier.
 //
 // A [Rule] can also limit new connections per second.
 //
@@ -38,18 +39,18 @@
 //	e, err := netpolicy.Open(netpolicy.Config{Node: "n1"})
 //	go e.Follow(ctx, tracker)
 //
-// During a change each packet sees the old policies or the new ones, never a mixture. To detect a concurrent change,
-// the rules store the table's epoch in the priority (SO_PRIORITY) of a connection's first packets, and reset it to 0 on
-// accepting them.
+// During a change each packet sees the old policies or the new policies, never a mixture. To detect a concurrent
+// change, the rules store the table's epoch in the priority (SO_PRIORITY) of a connection's first packets, and reset it
+// to 0 on accepting them.
 //
 // Traffic between pods on one bridge bypasses the node's forward hook, unless bridge-nf-call-iptables is on. Such pods
 // can be guarded inside their own network namespaces instead, before their links come up:
 //
 //	e, err := netpolicy.Open(netpolicy.Config{NetNS: "/run/netns/web", Pods: []string{"shop/web-0"}})
 //
-// There the node is recognized by the addresses of its Node object, so include those that its pods see, such as the
-// bridge's. A service's address counts as its backend pod only if it is translated inside the namespace too. A process
-// that may open packet sockets can bypass the rules.
+// There the node is recognized by the addresses of its Node object, so include the addresses that the node's pods see,
+// such as the bridge's address. A service's address counts as its backend pod only if it is translated inside the
+// namespace too. A process that may open packet sockets can bypass the rules.
 //
 // Config.DryRun lets everything pass, and counts and logs the packets that would have been denied.
 //
@@ -61,15 +62,16 @@
 //	},
 //
 // Without permission for nftables, a userspace proxy can check connections with [Policies.Admit] or [Tracker.Admit].
-// [AdmitFunc] connects the latter to service/proxy.
+// [AdmitFunc] connects Tracker.Admit to service/proxy.
 //
 // # The host
 //
-// Enforcing needs Linux 5.7 or later. Open has the kernel check the table's rules, and fails if it lacks a feature.
-// These are logged and listed in Stats.HostWarnings, at Open and as the machine changes: forwarding that is off for a
-// family of the pods, another nftables chain that drops forwarded packets (Docker, firewalld), pods on a bridge without
-// bridge-nf-call-iptables, a conntrack table that is 90% full, and an older kernel. Stats.Guarded says how many pods
-// the rules cover, and Stats.UnreadLabels how many of them a policy may miss.
+// Enforcing needs Linux 5.7 or later. Open has the kernel check the table's rules, and fails if the kernel lacks a
+// feature. The following problems are logged and listed in Stats.HostWarnings, at Open and as the machine changes:
+// forwarding that is off for a family of the pods, another nftables chain that drops forwarded packets (Docker,
+// firewalld), pods on a bridge without bridge-nf-call-iptables, a conntrack table that is 90% full, and an older
+// kernel. Stats.Guarded says how many pods the rules cover, and Stats.UnreadLabels how many of these pods a policy may
+// miss.
 //
 // # Semantics
 //

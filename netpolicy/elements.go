@@ -84,6 +84,7 @@ func (t *elementIndex) policiesOfCounter(key string) ([]RuleRef, bool) {
 func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 	old := t.state
 	t.state = s
+
 	before := map[contentID]int{} // previous values of t.guarded, where they change
 	old.addrs.Diff(&s.addrs, func(a ipKey, x *addressInfo, had bool, y *addressInfo, has bool) {
 		if had && has && x.pod == y.pod && x.ident.id == y.ident.id {
@@ -99,18 +100,10 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 
 	t.updateNodeAddresses(&old)
 	if old.blocks != s.blocks {
-		was, is := old.blocks.intervalElements(), s.blocks.intervalElements()
-		for i, f := range nft.IPFamilies {
-			del, add := nft.DiffElements(was[i], is[i])
-			for _, e := range del {
-				t.changes.deleteElement(rules.SetBlock+f.Suffix, e)
-			}
-			for _, e := range add {
-				t.changes.addElement(rules.SetBlock+f.Suffix, e)
-			}
-		}
+		t.updateBlocks(old.blocks, s.blocks)
 	}
 
+	// A class is stale if it has changed, or has come into or gone out of use.
 	stale := map[contentID]bool{} // classes to recompute completely
 	for n, count := range before {
 		if (count == 0) != (t.guarded[n] == 0) {
@@ -129,11 +122,11 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 	if t.changes.fresh {
 		t.reservePairs()
 	}
-
 	for n := range stale {
 		t.recomputeClass(n)
 	}
 
+	// In the other classes, only the outcomes for removed and added identities change.
 	for _, x := range removed {
 		for n := range t.classesMentioning(x) {
 			if !stale[n] {
@@ -145,7 +138,6 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 	if t.changes.fresh { // every class was stale
 		added = nil
 	}
-
 	for _, x := range added {
 		for n := range t.classesMentioning(x) {
 			if !stale[n] {
@@ -161,6 +153,20 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 	}
 
 	return deltas
+}
+
+// updateBlocks records the interval elements that differ between two maps of blocks.
+func (t *elementIndex) updateBlocks(old, now *blockMap) {
+	was, is := old.intervalElements(), now.intervalElements()
+	for i, f := range nft.IPFamilies {
+		del, add := nft.DiffElements(was[i], is[i])
+		for _, e := range del {
+			t.changes.deleteElement(rules.SetBlock+f.Suffix, e)
+		}
+		for _, e := range add {
+			t.changes.addElement(rules.SetBlock+f.Suffix, e)
+		}
+	}
 }
 
 // updateAddress adds (by = 1) or removes (by = -1) the elements of an address.

@@ -125,11 +125,44 @@ func (r *compiledRule) namesPortOfAnyPeer() bool {
 // classOutcomes returns the outcome for each identity that the rules of x mention, and for any peer. Identities matched
 // by the same rules share one evaluation.
 func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
-	var classRules []*compiledRule
-	var general []uint32 // rules for any peer
+	classRules, fit := t.matchRulesToPeers(x)
 
-	var alone []uint32 // the current rule; shared by the peers that no rule before it matches
-	fit := make(map[*identity][]uint32, t.estimatePeers(x))
+	want := make(map[contentID]pairOutcome, len(fit))
+	known := map[string]pairOutcome{} // by the encoded list of rules
+	var text []byte
+	for peer, list := range fit {
+		text = text[:0]
+		for _, r := range list {
+			text = binary.BigEndian.AppendUint32(text, r)
+		}
+
+		shared := x.direction == dirIngress || len(peer.ports) == 0 // named ports differ from peer to peer
+		o, ok := known[string(text)]
+		if !ok || !shared {
+			matching := make([]*compiledRule, len(list))
+			for i, r := range list {
+				matching[i] = classRules[r]
+			}
+			o = t.outcomeOfRules(x, matching, peer)
+			if shared {
+				known[string(text)] = o
+			}
+		}
+
+		if o != (pairOutcome{}) {
+			want[peer.id] = o
+		}
+	}
+
+	return want
+}
+
+// matchRulesToPeers returns the rules of x, and for each identity that they mention, and for any peer, the sorted
+// indexes of the rules that decide its outcome.
+func (t *elementIndex) matchRulesToPeers(x *policyClass) (classRules []*compiledRule, fit map[*identity][]uint32) {
+	var general []uint32 // rules for any peer
+	var alone []uint32   // the current rule; shared by the peers that no rule before it matches
+	fit = make(map[*identity][]uint32, t.estimatePeers(x))
 	add := func(peer *identity, r int) {
 		if list := fit[peer]; len(list) == 0 {
 			fit[peer] = alone
@@ -140,7 +173,9 @@ func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 
 	x.forEachRule(func(r *compiledRule) bool {
 		n := len(classRules)
-		classRules, alone = append(classRules, r), []uint32{uint32(n)}
+		classRules = append(classRules, r)
+		alone = []uint32{uint32(n)}
+
 		if r.anyPeer {
 			general = append(general, uint32(n))
 		}
@@ -149,7 +184,6 @@ func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 				add(peer, n)
 			}
 		}
-
 		for _, g := range r.groupIDs {
 			for _, peer := range t.members[g] {
 				add(peer, n)
@@ -175,33 +209,7 @@ func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 		fit[&identity{id: rules.AnyIdentity}] = general
 	}
 
-	want, known := make(map[contentID]pairOutcome, len(fit)), map[string]pairOutcome{}
-	var text []byte
-	for peer, list := range fit {
-		text = text[:0]
-		for _, r := range list {
-			text = binary.BigEndian.AppendUint32(text, r)
-		}
-
-		o, ok := known[string(text)]
-		if shared := x.direction == dirIngress || len(peer.ports) == 0; !ok || !shared {
-			// named ports differ from peer to peer.
-			matching := make([]*compiledRule, len(list))
-			for i, r := range list {
-				matching[i] = classRules[r]
-			}
-			o = t.outcomeOfRules(x, matching, peer)
-			if shared {
-				known[string(text)] = o
-			}
-		}
-
-		if o != (pairOutcome{}) {
-			want[peer.id] = o
-		}
-	}
-
-	return want
+	return classRules, fit
 }
 
 // identityOutcome is classOutcomes for a single identity.

@@ -16,8 +16,8 @@ type Ends struct {
 	in  bitset
 }
 
-// Pods returns the sorted keys of the pods. If a pod has several addresses of one family, its key stands for the first,
-// and each further one is listed as "key (address)".
+// Pods returns the sorted keys of the pods. If a pod has several addresses of one family, its key stands for the first
+// address, and each further address is listed as "key (address)".
 func (e Ends) Pods() []string {
 	var list []string
 	for i := range e.in.All() {
@@ -47,7 +47,7 @@ func (e Ends) Addresses() []Range {
 	return joined
 }
 
-// String lists the ends. It abbreviates a whole namespace as shop/*, and lists the exceptions instead if that is
+// String lists the ends. The text abbreviates a whole namespace as shop/*, and lists the exceptions instead if that is
 // shorter.
 func (e Ends) String() string {
 	if e.all == nil {

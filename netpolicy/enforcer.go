@@ -24,31 +24,31 @@ import (
 // Config configures an Enforcer. The zero value guards all pods whose packets are forwarded by the calling thread's
 // network namespace.
 type Config struct {
-	// Node is the name of this node. Only its pods are guarded; other nodes guard their own. Default: all pods are
-	// guarded. See ErrUnknownNode and Stats.Guarded.
+	// Node is the name of this node. Only this node's pods are guarded; other nodes guard their own pods. Default: all
+	// pods are guarded. See ErrUnknownNode and Stats.Guarded.
 	//
 	// A packet from a guarded pod's address is dropped as spoofed unless it arrives through the interface that the
 	// route to the pod uses. So a pod cannot send before the node has a route to it.
 	Node string
 	// NetNS is the path of the network namespace whose packets are filtered (/run/netns/x, /proc/self/fd/7). Default:
-	// that of the thread that calls Open.
+	// the namespace of the thread that calls Open.
 	NetNS string
-	// Pods lists, as namespace/name, the pods whose own network namespace NetNS is. Only these are then guarded,
+	// Pods lists, as namespace/name, the pods whose own network namespace NetNS is. Only these pods are then guarded,
 	// regardless of Node, as their packets leave and enter. Traffic within the namespace passes. Other packets are
 	// dropped unless they are from or to an address of these pods, so nothing passes until the policies contain the
-	// pods. The Enforcer keeps the namespace alive until Close. Default: NetNS is that of a node, which forwards for
-	// pods.
+	// pods. The Enforcer keeps the namespace alive until Close. Default: NetNS is the namespace of a node, which
+	// forwards for pods.
 	Pods []string
-	// Table is the name of the nftables table (family inet), 1 to 100 letters, digits, '-' and '_'; it belongs to one
-	// Enforcer at a time. Default: clusterparts-policy.
+	// Table is the name of the nftables table (family inet), 1 to 100 letters, digits, '-' and '_'; the table belongs
+	// to one Enforcer at a time. Default: clusterparts-policy.
 	Table string
 	// PodPrefixes are networks reserved for pods. Packets from or to an address in them that no pod has are dropped.
-	// List only this node's prefixes, because those of other nodes include their bridge and tunnel addresses. It cannot
-	// be combined with Pods. Default: none.
+	// List only this node's prefixes, because the prefixes of other nodes include their bridge and tunnel addresses.
+	// PodPrefixes cannot be combined with Pods. Default: none.
 	PodPrefixes []netip.Prefix
 	// Cut terminates established flows that new policies forbid: both ends of a TCP flow get a reset on their next
-	// packet, and packets of other protocols are dropped. It reads the whole conntrack table after each change.
-	// Default: such flows continue.
+	// packet, and packets of other protocols are dropped. With Cut, the Enforcer reads the whole conntrack table after
+	// each change. Default: such flows continue.
 	Cut bool
 	// LogDenied makes the kernel log denied packets, which Denied reads. Default: they are only counted.
 	LogDenied bool
@@ -103,8 +103,9 @@ type Stats struct {
 	Selected     int // guarded pods to which a policy applies; the others are open
 	UnreadLabels int // guarded pods with metadata in Pod.Unread; a policy may miss them, so each is logged
 
-	// HostProblems counts what the host lacks for the rules to have their effect. It is checked by Open, when the needs
-	// change, and every 30 s, or every VerifyEvery if that is shorter. See the package comment.
+	// HostProblems counts the settings and features that the host lacks for the rules to take effect. The host is
+	// checked by Open, when the needs change, and every 30 s, or every VerifyEvery if that is shorter. See the package
+	// comment.
 	HostProblems int
 	HostWarnings string // a line for each, such as "net.ipv4.ip_forward: is 0, …"
 }
@@ -143,31 +144,21 @@ type Enforcer struct {
 	stats         Stats
 }
 
-// Open validates the configuration, has the kernel try the rules, and checks the host (see Stats). It changes no rules.
-// The error holds a *clusterparts.FieldError for each invalid field, or matches errors.ErrUnsupported (the kernel lacks
-// a feature), os.ErrPermission or ErrInUse.
+// Open validates the configuration, has the kernel try the rules, and checks the host (see Stats). Open changes no
+// rules. The error holds a *clusterparts.FieldError for each invalid field, or matches errors.ErrUnsupported (the
+// kernel lacks a feature), os.ErrPermission or ErrInUse.
 func Open(cfg Config) (*Enforcer, error) {
 	cfg.Table = cmp.Or(cfg.Table, nft.PolicyTable)
-	c := nft.OwnerConfig{Component: "netpolicy", NetNS: cfg.NetNS, Table: cfg.Table, Conntrack: cfg.Cut,
-		RemoveOnClose: cfg.OnClose == Remove, VerifyEvery: cfg.VerifyEvery, Logger: cfg.Logger}
-	f := newValidator("netpolicy.Config")
-	c.Validate(f.addFault)
-
-	for i, k := range cfg.Pods {
-		if ns, name, ok := strings.Cut(k, "/"); !ok || ns == "" || name == "" || strings.Contains(name, "/") {
-			f.addFault(fmt.Sprintf("Pods[%d]", i), "%q is not namespace/name", k)
-		}
+	c := nft.OwnerConfig{
+		Component:     "netpolicy",
+		NetNS:         cfg.NetNS,
+		Table:         cfg.Table,
+		Conntrack:     cfg.Cut,
+		RemoveOnClose: cfg.OnClose == Remove,
+		VerifyEvery:   cfg.VerifyEvery,
+		Logger:        cfg.Logger,
 	}
-
-	checkPodPrefixes(f, cfg.PodPrefixes, cfg.Pods)
-	if cfg.OnClose > Remove {
-		f.addFault("OnClose", "%d is neither Keep nor Remove", cfg.OnClose)
-	}
-	if cfg.NameGrace < 0 {
-		f.addFault("NameGrace", "%v is below 0", cfg.NameGrace)
-	}
-
-	if err := f.Err(); err != nil {
+	if err := cfg.validate(&c); err != nil {
 		return nil, err
 	}
 
@@ -180,6 +171,7 @@ func Open(cfg Config) (*Enforcer, error) {
 		DryRun:      cfg.DryRun,
 	}
 
+	// The kernel tries the rules of an empty table, so that a missing feature shows now and not at the first Apply.
 	sourceCheck := rules.SourceCheckFor(nft.RunningKernel())
 	c.Trial = snapshot{}.compilePlan(rules.Target(target), sourceCheck)
 
@@ -201,10 +193,11 @@ func Open(cfg Config) (*Enforcer, error) {
 		e.expiredNames = map[domainAddr]bool{}
 	}
 
+	// Denied opens the log later, possibly from a thread in another namespace.
 	if cfg.LogDenied {
 		e.ns, err = os.Open(cmp.Or(cfg.NetNS, "/proc/thread-self/ns/net"))
 		if err != nil {
-			return nil, owner.Abort(fmt.Errorf("netpolicy: opening: %w", err))
+			return nil, owner.Abort(fmt.Errorf("netpolicy: opening the network namespace: %w", err))
 		}
 		owner.AddCloser(e.ns)
 	}
@@ -212,6 +205,28 @@ func Open(cfg Config) (*Enforcer, error) {
 	owner.WatchHost(e.hostNeeds)
 	owner.StartRepairLoop(e.repairDrift)
 	return e, nil
+}
+
+// validate checks the fields of cfg, and those that owner has taken from it.
+func (cfg *Config) validate(owner *nft.OwnerConfig) error {
+	f := newValidator("netpolicy.Config")
+	owner.Validate(f.addFault)
+
+	for i, k := range cfg.Pods {
+		if ns, name, ok := strings.Cut(k, "/"); !ok || ns == "" || name == "" || strings.Contains(name, "/") {
+			f.addFault(fmt.Sprintf("Pods[%d]", i), "%q is not namespace/name", k)
+		}
+	}
+	checkPodPrefixes(f, cfg.PodPrefixes, cfg.Pods)
+
+	if cfg.OnClose > Remove {
+		f.addFault("OnClose", "%d is neither Keep nor Remove", cfg.OnClose)
+	}
+	if cfg.NameGrace < 0 {
+		f.addFault("NameGrace", "%v is below 0", cfg.NameGrace)
+	}
+
+	return f.Err()
 }
 
 // Close cancels all calls in progress, and removes the rules if Config.OnClose is Remove.
@@ -233,7 +248,7 @@ func (e *Enforcer) Err() error { return e.owner.Err() }
 
 // Apply enforces p and returns once it is in force. Only the difference is written: in place if it fits a transaction,
 // and otherwise by switching to a new generation of the table. Either way each packet sees the old rules or the new
-// ones. Pods from Add stay until p contains them.
+// rules. Pods from Add stay until p contains them.
 func (e *Enforcer) Apply(ctx context.Context, p *Policies) error {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -272,7 +287,7 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies) error {
 	return e.commitUpTo(ctx, seq)
 }
 
-// Follow enforces the policies of t until ctx ends, and then returns nil. It changes nothing before t is synced.
+// Follow enforces the policies of t until ctx ends, and then returns nil. Follow changes nothing before t is synced.
 // Changes that the kernel rejects are retried with backoff. Follow returns an error only if retrying cannot help: the
 // process lacks permission, the kernel lacks support, the node is unknown (ErrUnknownNode), or the Enforcer was closed.
 func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
@@ -331,8 +346,8 @@ func (e *Enforcer) followUntilError(ctx context.Context, t *Tracker) (applied bo
 	return applied, ctx.Err()
 }
 
-// WaitRevision waits until policies of revision rev or later are in force; 0 waits for any. It fails with ctx's error
-// or clusterparts.ErrClosed.
+// WaitRevision waits until policies of revision rev or later are in force; 0 waits for any policies. WaitRevision fails
+// with ctx's error or clusterparts.ErrClosed.
 func (e *Enforcer) WaitRevision(ctx context.Context, rev uint64) error {
 	return e.owner.Revision.Wait(ctx, rev)
 }

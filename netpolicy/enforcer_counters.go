@@ -7,12 +7,13 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
 // Count is a number of packets and their bytes. For an allowed flow it covers only the packets before the first reply;
-// later ones are not evaluated.
+// later packets are not evaluated.
 type Count struct{ Packets, Bytes uint64 }
 
 func (c *Count) add(d Count) { c.Packets += d.Packets; c.Bytes += d.Bytes }
@@ -21,7 +22,8 @@ func (c *Count) add(d Count) { c.Packets += d.Packets; c.Bytes += d.Bytes }
 // one transaction, or because a restart or repair found other IP blocks or PodPrefixes.
 type Counters struct {
 	Egress, Ingress DirectionCount
-	// Dropped: from or to an address in PodPrefixes that no pod has, or inside a pod none of Config.Pods.
+	// Unknown counts the packets that were dropped because they were from or to an address in PodPrefixes that no pod
+	// has or, inside a pod, neither from nor to one of Config.Pods.
 	Unknown    Count
 	Spoofed    Count // dropped: from a pod's address, but not through the interface that routes to the pod
 	Cut        Count // dropped or reset: flows that a new policy forbids
@@ -43,7 +45,7 @@ type PolicyCount struct {
 	Denied    Count
 }
 
-// Counters reads the counters back from the kernel. Before the first Apply they are those of an earlier process.
+// Counters reads the counters back from the kernel. Before the first Apply, the counters come from an earlier process.
 func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -66,33 +68,9 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		return all, nil
 	}
 
-	for i := range table.Chains {
-		for _, r := range table.Chains[i].Rules {
-			n := Count{r.Packets, r.Bytes}
-			what, direction := rules.CounterKindOf(table.Chains[i].Name, r.ID)
+	all.addRuleCounters(table)
 
-			d := &all.Egress
-			if direction == dirIngress {
-				d = &all.Ingress
-			}
-
-			switch what {
-			case rules.CountsRevoked:
-				all.Cut.add(n)
-			case rules.CountsUnknown:
-				all.Unknown.add(n)
-			case rules.CountsSpoofed:
-				all.Spoofed.add(n)
-			case rules.CountsAllowed:
-				d.Allowed.add(n)
-			case rules.CountsDenied:
-				d.Denied.add(n)
-			case rules.CountsLimited:
-				d.Limited.add(n)
-			}
-		}
-	}
-
+	// The counters per combination of policies are elements of a set.
 	denied := table.Set(rules.SetDenied)
 	if e.elements == nil || denied == nil {
 		return all, nil
@@ -112,11 +90,44 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		all.ByPolicies = append(all.ByPolicies, c)
 	}
 
-	sorting.Func(all.ByPolicies, func(a, b PolicyCount) int {
-		return cmp.Or(strings.Compare(string(a.Direction), string(b.Direction)),
-			slices.CompareFunc(a.Policies, b.Policies,
-				func(r, s RuleRef) int { return strings.Compare(r.Object, s.Object) }))
-	})
-
+	sorting.Func(all.ByPolicies, comparePolicyCounts)
 	return all, nil
+}
+
+func comparePolicyCounts(a, b PolicyCount) int {
+	byObject := func(r, s RuleRef) int { return strings.Compare(r.Object, s.Object) }
+	return cmp.Or(
+		strings.Compare(string(a.Direction), string(b.Direction)),
+		slices.CompareFunc(a.Policies, b.Policies, byObject),
+	)
+}
+
+// addRuleCounters adds the counter of each rule of the table to the total that it belongs to.
+func (c *Counters) addRuleCounters(table *nft.Plan) {
+	for i := range table.Chains {
+		for _, r := range table.Chains[i].Rules {
+			n := Count{r.Packets, r.Bytes}
+			what, direction := rules.CounterKindOf(table.Chains[i].Name, r.ID)
+
+			d := &c.Egress
+			if direction == dirIngress {
+				d = &c.Ingress
+			}
+
+			switch what {
+			case rules.CountsRevoked:
+				c.Cut.add(n)
+			case rules.CountsUnknown:
+				c.Unknown.add(n)
+			case rules.CountsSpoofed:
+				c.Spoofed.add(n)
+			case rules.CountsAllowed:
+				d.Allowed.add(n)
+			case rules.CountsDenied:
+				d.Denied.add(n)
+			case rules.CountsLimited:
+				d.Limited.add(n)
+			}
+		}
+	}
 }

@@ -10,13 +10,13 @@ import (
 // minExpiryInterval is the minimum time between two runs of expireNames.
 const minExpiryInterval = 100 * time.Millisecond
 
-// Resolved records that a domain name resolved to addrs. It returns once the pods that a ClusterPolicy allows to reach
-// that name can connect, so send the DNS answer afterwards. Each address stays allowed for ttl plus Config.NameGrace,
-// and at least a second; established flows continue after that. Pass the name that the client queried, even if it is an
-// alias.
+// Resolved records that a domain name resolved to addrs. Resolved returns once the pods that a ClusterPolicy allows to
+// reach that name can connect, so send the DNS answer afterwards. Each address stays allowed for ttl plus
+// Config.NameGrace, and at least a second; established flows continue after that. Pass the name that the client
+// queried, even if it is an alias.
 //
-// Resolved waits for the first policies from Apply or Follow. It does not touch the kernel if no rule matches the name.
-// At most 50,000 addresses are cached; beyond that, those that expire first are evicted.
+// Resolved waits for the first policies from Apply or Follow. Resolved does not touch the kernel if no rule matches the
+// name. At most 50,000 addresses are cached; beyond that, the addresses that expire first are evicted.
 func (e *Enforcer) Resolved(ctx context.Context, name string, addrs []netip.Addr, ttl time.Duration) error {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {

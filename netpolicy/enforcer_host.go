@@ -11,8 +11,8 @@ import (
 )
 
 // ErrUnknownNode is returned by Apply and Follow if the first policies have Nodes, but Config.Node is neither one of
-// them nor that of a pod. The table is left as it was. Input without any Node cannot tell a misspelt node from an empty
-// one: there the Enforcer logs a warning, and Stats.Guarded is 0.
+// these nodes nor the node of a pod. The table is left as it was. If the input has no Node at all, a misspelt node
+// cannot be told from a node without pods. In that case the Enforcer logs a warning, and Stats.Guarded is 0.
 var ErrUnknownNode = errors.New("netpolicy: unknown node")
 
 // checkNodeKnown checks only the first policies: a node that is deleted later must not freeze the rules of its pods.

@@ -19,8 +19,8 @@ type pinnedPod struct {
 }
 
 // Add installs the rules for a pod and returns once they are in force. Bring the pod's link up afterwards, so that its
-// first packet is already filtered. The pod stays pinned until policies from Apply or Follow contain it. Until then it
-// owns its addresses, even if the policies still assign them to another pod.
+// first packet is already filtered. The pod stays pinned until policies from Apply or Follow contain it. Until then the
+// pod owns its addresses, even if the policies still assign them to another pod.
 //
 // Add waits for the first policies to be applied. An empty p.Node defaults to Config.Node.
 func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
@@ -122,9 +122,9 @@ func (p *Policies) ownsAddresses(key string, addrs []netip.Addr) bool {
 	return !slices.ContainsFunc(addrs, func(a netip.Addr) bool { return p.podKeyAt(a) != key })
 }
 
-// SetPodPrefixes replaces Config.PodPrefixes, for a node that learns its prefixes after Open. It returns once they are
-// in force; before the first policies it only notes them. The error holds a *clusterparts.FieldError for each invalid
-// prefix, or is as for Apply.
+// SetPodPrefixes replaces Config.PodPrefixes, for a node that learns its prefixes after Open. SetPodPrefixes returns
+// once the prefixes are in force. Before the first policies are applied, the call only records the prefixes. The error
+// holds a *clusterparts.FieldError for each invalid prefix, or is as for Apply.
 func (e *Enforcer) SetPodPrefixes(ctx context.Context, prefixes []netip.Prefix) error {
 	f := newValidator("netpolicy.Config")
 	checkPodPrefixes(f, prefixes, e.cfg.Pods)

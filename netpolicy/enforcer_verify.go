@@ -13,8 +13,9 @@ type Drift struct {
 	What string // one line, such as "- rule in4 17"; '-' marks a surplus item, '+' a missing one
 }
 
-// Verify compares the kernel's table with the desired one. It changes nothing, so it is safe on a system in doubt; the
-// next Apply, change or periodic check repairs the drift. It finds nothing before the first policies are applied.
+// Verify compares the kernel's table with the desired table. Verify changes nothing, so it is safe to call on a system
+// that may be broken; the next Apply, change or periodic check repairs the drift. Verify finds nothing before the first
+// policies are applied.
 func (e *Enforcer) Verify(ctx context.Context) (found []Drift, err error) {
 	err = e.owner.Do(ctx, func(ctx context.Context) error {
 		if e.elements == nil {

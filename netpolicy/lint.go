@@ -17,26 +17,26 @@ type Problem string
 
 // The problems.
 const (
-	// SelectsNothing: a policy, or a selector in one of its rules, selects nothing. A label may be misspelt.
+	// SelectsNothing means that a policy, or a selector in one of its rules, selects nothing. A label may be misspelt.
 	SelectsNothing Problem = "chooses nobody"
-	// ChangesNothing: without the policy or rule, each direction would allow the same flows between the current pods
-	// and all addresses. (When you delete such a rule, note that a policy without Types isolates egress only while it
-	// has an egress rule.) A NetworkPolicy without rules is not reported, since a default deny is meant for future
-	// pods. Neither is a policy whose pods are subject to a rule with a limit.
+	// ChangesNothing means that without the policy or rule, each direction would allow the same flows between the
+	// current pods and all addresses. (When you delete such a rule, note that a policy without Types isolates egress
+	// only while it has an egress rule.) A NetworkPolicy without rules is not reported, since a default deny is meant
+	// for future pods. Neither is a policy whose pods are subject to a rule with a limit.
 	ChangesNothing Problem = "changes nothing"
-	// AllowsTheWorld: a rule accepts any peer, or a network larger than a /7.
+	// AllowsTheWorld means that a rule accepts any peer, or a network larger than a /7.
 	AllowsTheWorld Problem = "allows the world"
-	// ForgetsDNS: the policies allow pods some egress, but none to port 53.
+	// ForgetsDNS means that the policies allow pods some egress, but none to port 53.
 	ForgetsDNS Problem = "forgets DNS"
-	// EqualPriorities: ClusterPolicies of the same tier and priority apply to the same pods. Kubernetes leaves their
-	// order undefined; this package orders them by name.
+	// EqualPriorities means that ClusterPolicies of the same tier and priority apply to the same pods. Kubernetes
+	// leaves their order undefined; this package orders them by name.
 	EqualPriorities Problem = "equal priorities"
-	// DNSOnlyToService: the policies allow port 53 only to a service's address. They see the endpoint's address that it
-	// was translated to, so the pods have no DNS, unless a cache on the node has that address. Only LintWithServices
-	// finds this.
+	// DNSOnlyToService means that the policies allow port 53 only to a service's address. Policies see the endpoint's
+	// address, to which the service's address was translated, so the pods have no DNS, unless a cache on the node has
+	// that address. Only LintWithServices finds this problem.
 	DNSOnlyToService Problem = "allows DNS only to a service's address"
-	// SelectsHostNetwork: a selector names a host-network pod by its labels, or an ingress rule by its namespace. Such
-	// a pod counts as its node, so the selector has no effect on it.
+	// SelectsHostNetwork means that a selector names a host-network pod by its labels, or an ingress rule by its
+	// namespace. A host-network pod counts as its node, so the selector has no effect on it.
 	SelectsHostNetwork Problem = "selects a host-network pod"
 )
 
@@ -158,14 +158,15 @@ func (s *snapshot) sortedPolicies() (all []*compiledPolicy) {
 // apply to.
 func (l *linter) collectStacks() bool {
 	ends := partitionEnds(nil, l.s)
+
 	var baseline []*compiledPolicy
 	for _, p := range l.s.clusterPolicies.All() {
 		if p.tier == baselineTier {
 			baseline = append(baseline, p)
 		}
 	}
-
 	slices.SortFunc(baseline, (*compiledPolicy).compareOrder)
+
 	pods := 0
 	known := map[string]*policyStack{}
 	for _, p := range l.s.pods.All() {
@@ -179,41 +180,17 @@ func (l *linter) collectStacks() bool {
 		}
 
 		if len(p.claimed) == 0 { // treat it as if it had its address already
-			x := &identity{groups: p.groups, ports: slices.DeleteFunc(slices.Clone(p.ports), func(q namedPort) bool {
-				return !l.s.isUsedByEgress(q)
-			})}
-			ends = append(ends, flowEnd{
-				pods:  []string{p.key},
-				views: [2]endView{1: {idents: [len(nft.IPFamilies)]*identity{x, x}, classes: p.classes}},
-			})
+			ends = append(ends, l.endOfUnaddressedPod(p))
 		}
 
 		for d := range numDirections {
-			t := &policyStack{tierPolicies: l.s.policiesOfClasses(p.classes[d]), direction: d, pod: p.key}
-			key := fmt.Sprint(d, p.classes[d])
-			if len(t.byTier[standardTier]) > 0 {
-				sp, _ := l.s.namespaces.Get(stringKey(p.pod.Namespace))
-				for _, q := range baseline {
-					if q.applies[d] && sp.isSelectedBy(&q.subject) && q.subject.matchesLabels(p.pod.Labels) {
-						t.byTier[baselineTier] = append(t.byTier[baselineTier], q)
-						t.ports = p.ports
-						key += fmt.Sprint(" ", q.key, p.ports)
-					}
-				}
-			}
-
+			t, key := l.stackOf(p, d, baseline)
 			if same := known[key]; same != nil {
 				same.pod = min(same.pod, p.key)
 				continue
 			}
-
 			known[key] = t
-			l.stacks = append(l.stacks, t)
-			for _, policies := range t.byTier {
-				for _, q := range policies {
-					l.stacksByPolicy[q.key] = append(l.stacksByPolicy[q.key], t)
-				}
-			}
+			l.addStack(t)
 		}
 	}
 
@@ -230,6 +207,48 @@ func (l *linter) collectStacks() bool {
 	}
 
 	return pods > 0
+}
+
+// endOfUnaddressedPod returns the end that p will be once it has an address.
+func (l *linter) endOfUnaddressedPod(p *podInfo) flowEnd {
+	ports := slices.DeleteFunc(slices.Clone(p.ports), func(q namedPort) bool { return !l.s.isUsedByEgress(q) })
+	x := &identity{groups: p.groups, ports: ports}
+
+	return flowEnd{
+		pods:  []string{p.key},
+		views: [2]endView{1: {idents: [len(nft.IPFamilies)]*identity{x, x}, classes: p.classes}},
+	}
+}
+
+// stackOf returns the policies that apply to p in one direction, and a key that is the same for pods with equal stacks.
+// baseline has all policies of the baseline tier, in order.
+func (l *linter) stackOf(p *podInfo, d directionIndex, baseline []*compiledPolicy) (t *policyStack, key string) {
+	t = &policyStack{tierPolicies: l.s.policiesOfClasses(p.classes[d]), direction: d, pod: p.key}
+	key = fmt.Sprint(d, p.classes[d])
+	if len(t.byTier[standardTier]) == 0 {
+		return t, key
+	}
+
+	// NetworkPolicies hide the baseline tier, which would apply if they were deleted.
+	sp, _ := l.s.namespaces.Get(stringKey(p.pod.Namespace))
+	for _, q := range baseline {
+		if q.applies[d] && sp.isSelectedBy(&q.subject) && q.subject.matchesLabels(p.pod.Labels) {
+			t.byTier[baselineTier] = append(t.byTier[baselineTier], q)
+			t.ports = p.ports
+			key += fmt.Sprint(" ", q.key, p.ports)
+		}
+	}
+
+	return t, key
+}
+
+func (l *linter) addStack(t *policyStack) {
+	l.stacks = append(l.stacks, t)
+	for _, policies := range t.byTier {
+		for _, q := range policies {
+			l.stacksByPolicy[q.key] = append(l.stacksByPolicy[q.key], t)
+		}
+	}
 }
 
 func (l *linter) allowedEnds(d directionIndex, x tierPolicies) (list [len(nft.IPFamilies)]reachList) {

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// Matrix shows which ends may connect to which, and on which ports. It omits the same flows as Diff.
+// Matrix shows which ends may connect to which, and on which ports. A Matrix omits the same flows as Diff.
 type Matrix struct {
 	Groups []Ends  // a partition of the ends into those treated alike; groups with pods come first
 	Flows  []Flows // everything that is allowed, as from Diff(nil, p)

@@ -21,9 +21,9 @@ const (
 	Egress  Direction = "Egress"  // out of them
 )
 
-// NetworkPolicy is a NetworkPolicy of networking.k8s.io/v1. It isolates the pods that it selects in the directions of
-// Types, except for the flows that its rules allow. Its JSON form is that of Kubernetes. Do not modify it after passing
-// it to this package.
+// NetworkPolicy is a NetworkPolicy of networking.k8s.io/v1. The policy isolates the pods that it selects in the
+// directions of Types, except for the flows that its rules allow. The JSON form is the same as in Kubernetes. Do not
+// modify a NetworkPolicy after passing it to this package.
 type NetworkPolicy struct {
 	Namespace, Name string
 	Labels          clusterparts.Labels
@@ -41,7 +41,7 @@ type Rule struct {
 	Ports []Port // empty: every port of every protocol, ICMP too
 	// Limit is the maximum number of new connections per second, per Enforcer and over all its pods; the excess is
 	// dropped. Each packet before the first reply counts as a connection. If several rules match, the most permissive
-	// one decides. In JSON it is stored in AnnotationLimits. Default: no limit.
+	// rule decides. In JSON, the limit is stored in AnnotationLimits. Default: no limit.
 	Limit uint32
 }
 
@@ -85,7 +85,7 @@ func (p *NetworkPolicy) rulesFor(d Direction) []Rule {
 }
 
 // Validate returns all invalid fields of p as joined *clusterparts.FieldError values with Kubernetes' field paths, or
-// nil. It applies the rules of Kubernetes 1.37 with strict CIDRs: no host bits and no IPv4-mapped addresses.
+// nil. Validate applies the rules of Kubernetes 1.37 with strict CIDRs: no host bits and no IPv4-mapped addresses.
 func (p NetworkPolicy) Validate() error {
 	f := newValidator(kindNetworkPolicy + " " + p.Key())
 	p.validate(f)

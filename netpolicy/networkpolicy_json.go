@@ -82,6 +82,7 @@ func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 		f.Object = unnamed
 	}
 
+	// The structure: the kind, and the names and types of the fields.
 	if t == (manifest.TypeMeta{}) {
 		f.addFault("apiVersion", "is missing, must be %q", apiVersion)
 		f.addFault("kind", "is missing, must be %q", kindNetworkPolicy)
@@ -96,39 +97,18 @@ func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 	if j.Status != nil && !old {
 		f.addFault("status", "unknown field")
 	}
-
 	f.endPhase()
-	p.PodSelector = j.Spec.PodSelector
-	if p.PodSelector == nil {
-		p.PodSelector = new(clusterparts.Selector)
-	}
 
-	p.Types = j.Spec.PolicyTypes
-	for i, r := range j.Spec.Ingress {
-		p.Ingress = append(p.Ingress, f.decodePolicyRule(fmt.Sprintf("spec.ingress[%d]", i), "from", r))
-	}
-
-	for i, r := range j.Spec.Egress {
-		p.Egress = append(p.Egress,
-			f.decodePolicyRule(fmt.Sprintf("spec.egress[%d]", i), "to", ruleJSON{r.Ports, r.To}))
-	}
-
-	if len(p.Types) == 0 {
-		p.Types = []Direction{Ingress}
-		if len(p.Egress) > 0 {
-			p.Types = append(p.Types, Egress)
-		}
-	}
-
-	p.Annotations = f.decodeLimits(p.Annotations, p.limitFields)
+	f.decodePolicySpec(&j, &p)
 	f.endPhase()
+
 	p.validate(f)
-
 	err := f.Err()
 	if err == nil {
 		return p, nil
 	}
 
+	// Fail closed: isolate the selected pods, in both directions if the directions cannot be read.
 	f.endPhase()
 	if j.Spec.PodSelector == nil || f.isUnreadable("spec.podSelector") {
 		return NetworkPolicy{}, err
@@ -139,6 +119,33 @@ func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 
 	closed, _ := p.denyAllFallback()
 	return closed, err
+}
+
+// decodePolicySpec converts the values of j, and fills in the API server's defaults.
+func (f *validator) decodePolicySpec(j *policyJSON, p *NetworkPolicy) {
+	p.PodSelector = j.Spec.PodSelector
+	if p.PodSelector == nil {
+		p.PodSelector = new(clusterparts.Selector)
+	}
+
+	for i, r := range j.Spec.Ingress {
+		path := fmt.Sprintf("spec.ingress[%d]", i)
+		p.Ingress = append(p.Ingress, f.decodePolicyRule(path, "from", r))
+	}
+	for i, r := range j.Spec.Egress {
+		path := fmt.Sprintf("spec.egress[%d]", i)
+		p.Egress = append(p.Egress, f.decodePolicyRule(path, "to", ruleJSON{r.Ports, r.To}))
+	}
+
+	p.Types = j.Spec.PolicyTypes
+	if len(p.Types) == 0 {
+		p.Types = []Direction{Ingress}
+		if len(p.Egress) > 0 {
+			p.Types = append(p.Types, Egress)
+		}
+	}
+
+	p.Annotations = f.decodeLimits(p.Annotations, p.limitFields)
 }
 
 func (f *validator) decodePolicyRule(path, peers string, j ruleJSON) Rule {

@@ -26,20 +26,20 @@ type Target struct {
 	DryRun bool
 }
 
-// Plan is the nftables table that enforces policies on a Target. Its rules and sets are the same for any number of
-// policies; only set elements are added. It is immutable.
+// Plan is the nftables table that enforces policies on a Target. The rules and sets are the same for any number of
+// policies; only set elements are added. A Plan is immutable.
 //
-// The lookup is decomposed (Gupta and McKeown, "Packet Classification on Multiple Fields", SIGCOMM 1999). One map per
-// tier gives the pod's class, which stands for the policies that apply to it. Another gives the peer's identity, which
-// stands for the selectors that match it. A third maps (class, identity) to a port set, and a last lookup tests (port
-// set, protocol, port).
+// The lookup is decomposed (Gupta and McKeown, "Packet Classification on Multiple Fields", SIGCOMM 1999). For each
+// tier, a map gives the pod's class, which stands for the policies that apply to it. A second map gives the peer's
+// identity, which stands for the selectors that match it. A third map leads from (class, identity) to a port set, and a
+// last lookup tests (port set, protocol, port).
 type Plan struct{ table nft.Plan }
 
 // String prints the plan. Equal policies give equal text.
 func (p *Plan) String() string { return p.table.String() }
 
-// Diff lists the changes from p to next, one per line, with '-' for a removal and '+' for an addition. It is empty for
-// equal plans.
+// Diff lists the changes from p to next, one per line, with '-' for a removal and '+' for an addition. The result is
+// empty for equal plans.
 func (p *Plan) Diff(next *Plan) string { return nft.Diff(&p.table, &next.table).String() }
 
 // Elements returns the total number of set elements.
@@ -51,8 +51,8 @@ func (p *Plan) Elements() int {
 	return n
 }
 
-// Compile builds the plan for t. It does no I/O, and takes time proportional to the plan's size. Before Linux 5.19, an
-// Enforcer's table differs from it: the check for spoofed sources has a chain of its own.
+// Compile builds the plan for t. Compile does no I/O, and takes time proportional to the plan's size. Before Linux
+// 5.19, an Enforcer's table differs from the plan: the check for spoofed sources has a chain of its own.
 func (p *Policies) Compile(t Target) *Plan {
 	plan := snapshotOf(p).compilePlan(rules.Target(t), rules.WithPolicies)
 	return &Plan{*plan}

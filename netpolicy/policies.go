@@ -9,10 +9,10 @@ import (
 )
 
 // World holds the objects that policies select. If a pod's namespace is missing from Namespaces, no namespaceSelector
-// matches the pod, not even an empty one. If several pods claim an address, one that is not terminating wins, and then
-// the first by key.
+// matches the pod, not even an empty selector. If several pods claim an address, a pod that is not terminating wins,
+// and then the first by key.
 //
-// Names only have to be non-empty and free of slashes. This is laxer than Validate in the root package, because a
+// Names only have to be non-empty and free of slashes. This rule is laxer than Validate in the root package, because a
 // rejected pod would run without any policy.
 type World struct {
 	Namespaces []clusterparts.Namespace
@@ -20,73 +20,62 @@ type World struct {
 	Nodes      []clusterparts.Node
 }
 
-// Policies is a compiled snapshot of a World and its policies, which decides flows. It is immutable and safe for
-// concurrent use.
+// Policies is a compiled snapshot of a World and its policies, which decides flows. A Policies value is immutable and
+// safe for concurrent use.
 type Policies struct {
 	state  any // see snapshotOf
 	rev    uint64
 	synced bool
 }
 
-// New compiles policies for a fixed world; use a Tracker for one that changes. If any object is invalid, New fails with
-// a joined *clusterparts.FieldError for every invalid field of every object.
+// New compiles policies for a fixed world; use a Tracker for a world that changes. If any object is invalid, New fails
+// with a joined *clusterparts.FieldError for every invalid field of every object.
 func New(w World, o Objects) (*Policies, error) {
 	b := newSnapshotBuilder(snapshot{})
+
 	var errs []error
 	seen := map[string]bool{}
-	once := func(kind, key string) {
-		if seen[kind+key] {
-			errs = append(errs, &clusterparts.FieldError{Object: kind + key, Reason: "duplicate name"})
-		}
-		seen[kind+key] = true
-	}
 
-	good := func(err error) bool {
+	// accept records the faults of one object, and reports whether the object is valid.
+	accept := func(kind, key string, err error) bool {
+		object := kind + " " + key
+		if seen[object] {
+			errs = append(errs, &clusterparts.FieldError{Object: object, Reason: "duplicate name"})
+		}
+		seen[object] = true
+
 		if err != nil {
 			errs = append(errs, err)
-			return false
 		}
-		return true
+		return err == nil
 	}
 
 	for _, n := range w.Namespaces {
-		once("Namespace ", n.Key())
-		if !good(validateNamespaceInput(n)) {
-			continue
+		if accept("Namespace", n.Key(), validateNamespaceInput(n)) {
+			b.putNamespace(n.Name, n.Labels, true)
 		}
-		b.putNamespace(n.Name, n.Labels, true)
 	}
-
 	for _, n := range w.Nodes {
-		once("Node ", n.Key())
-		if !good(validateNodeInput(n)) {
-			continue
+		if accept("Node", n.Key(), validateNodeInput(n)) {
+			b.putNode(n)
 		}
-		b.putNode(n)
 	}
 
 	for _, p := range o.Policies {
-		once("NetworkPolicy ", p.Key())
-		if !good(p.Validate()) {
-			continue
+		if accept(kindNetworkPolicy, p.Key(), p.Validate()) {
+			b.putPolicy(p.compile())
 		}
-		b.putPolicy(p.compile())
 	}
-
 	for _, p := range o.ClusterPolicies {
-		once(kindClusterPolicy+" ", p.Key())
-		if !good(p.Validate()) {
-			continue
+		if accept(kindClusterPolicy, p.Key(), p.Validate()) {
+			b.putPolicy(p.compile())
 		}
-		b.putPolicy(p.compile())
 	}
 
 	for _, p := range w.Pods {
-		once("Pod ", p.Key())
-		if !good(podFaults(p).Err()) {
-			continue
+		if accept("Pod", p.Key(), podFaults(p).Err()) {
+			b.putPod(p)
 		}
-		b.putPod(p)
 	}
 
 	if len(errs) > 0 {
@@ -102,8 +91,8 @@ func (p *Policies) Revision() uint64 { return p.rev }
 // Len returns the number of policies of both kinds.
 func (p *Policies) Len() int { return snapshotOf(p).policyCount }
 
-// Allowed decides a flow. It does not allocate, and at most visits each rule of the policies that select the two pods.
-// A flow without a valid address at both ends is denied.
+// Allowed decides a flow. Allowed does not allocate, and at most visits each rule of the policies that select the two
+// pods. A flow without a valid address at both ends is denied.
 func (p *Policies) Allowed(f Flow) Decision {
 	if !f.Src.Addr().IsValid() || !f.Dst.Addr().IsValid() {
 		return Decision{Egress: Step{Why: NoAddress}, Ingress: Step{Why: NoAddress}}
@@ -115,7 +104,7 @@ func (p *Policies) Allowed(f Flow) Decision {
 	return d
 }
 
-// Admit returns nil if the flow from client to target is allowed, and otherwise a *DeniedError. It is meant to be
+// Admit returns nil if the flow from client to target is allowed, and otherwise a *DeniedError. Admit is meant to be
 // called by a userspace proxy before each connection. An invalid address is denied. Admit never blocks and ignores ctx.
 func (p *Policies) Admit(_ context.Context, client, target netip.AddrPort, proto clusterparts.Protocol) error {
 	f := Flow{Src: client, Dst: target, Proto: proto, Service: true}

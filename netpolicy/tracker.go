@@ -36,9 +36,9 @@ type TrackerStats struct {
 // recomputes the pods that it selects, and each distinct selector is compiled once. The work is deferred until the next
 // read, so a batch of changes recomputes each pod only once.
 //
-// A Tracker has no goroutine, clock or I/O, and is safe for concurrent use. It retains the labels, addresses and rules
-// passed to it, so do not modify them. Its content may be incomplete before the first Sync; Watch, Admit and
-// [Enforcer.Follow] wait for that.
+// A Tracker has no goroutine, clock or I/O, and is safe for concurrent use. A Tracker retains the labels, addresses and
+// rules passed to it, so do not modify them. The tracker's content may be incomplete before the first Sync; Watch,
+// Admit and [Enforcer.Follow] wait for the first Sync.
 type Tracker struct {
 	reached watch.Revision
 
@@ -89,7 +89,7 @@ func (t *Tracker) DeleteNamespace(key string) error {
 	})
 }
 
-// SetNode adds or updates a node. Its addresses always reach the pods that run on it.
+// SetNode adds or updates a node. Traffic from the node's addresses always reaches the pods that run on the node.
 func (t *Tracker) SetNode(n clusterparts.Node) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -181,8 +181,8 @@ func (t *Tracker) DeletePolicy(key string) error {
 }
 
 // SetClusterPolicy adds or updates a ClusterPolicy. An invalid policy returns an error, but still takes effect if its
-// name, tier and subject are valid. Its invalid rules then fail closed: an Accept rule matches nothing, and any other
-// rule denies everything. Otherwise the previous version stays.
+// name, tier and subject are valid. The policy's invalid rules then fail closed: an Accept rule matches nothing, and
+// any other rule denies everything. Otherwise the previous version stays.
 func (t *Tracker) SetClusterPolicy(p ClusterPolicy) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -201,8 +201,8 @@ func (t *Tracker) DeleteClusterPolicy(key string) error {
 }
 
 // Resolved records that a domain name resolved to addrs. Rules for that name match each address from now on for ttl,
-// and at least a second; call Expire to end that. Pass the name that the client queried, even if it is an alias. At
-// most 50,000 addresses are cached; beyond that, those that expire first are evicted.
+// and at least a second; call Expire to remove expired addresses. Pass the name that the client queried, even if it is
+// an alias. At most 50,000 addresses are cached; beyond that, the addresses that expire first are evicted.
 //
 // To wait until the kernel allows the addresses, use [Enforcer.Resolved] instead.
 func (t *Tracker) Resolved(now time.Time, name string, addrs []netip.Addr, ttl time.Duration) error {
@@ -216,8 +216,8 @@ func (t *Tracker) Resolved(now time.Time, name string, addrs []netip.Addr, ttl t
 	return nil
 }
 
-// Expire removes the resolved addresses that have expired by now. It returns the next expiry, or the zero time if there
-// is none.
+// Expire removes the resolved addresses that have expired by now. Expire returns the next expiry, or the zero time if
+// there is none.
 func (t *Tracker) Expire(now time.Time) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -249,8 +249,8 @@ func (t *Tracker) WaitRevision(ctx context.Context, rev uint64) error {
 	return t.reached.Wait(ctx, rev)
 }
 
-// Policies returns an immutable snapshot of the current state, in time proportional to the changes since the last one.
-// It returns the same pointer while nothing changes.
+// Policies returns an immutable snapshot of the current state, in time proportional to the changes since the last
+// snapshot. Policies returns the same pointer while nothing changes.
 func (t *Tracker) Policies() *Policies {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -14,8 +14,8 @@ import (
 )
 
 // Collector returns a collector for a part's Stats. name is the prefix of the metric names ("raftstore"). stats returns
-// a struct or a pointer to one; it is called once per scrape, from any goroutine. To tell several parts of one kind
-// apart, add labels with [prometheus.WrapRegistererWith].
+// a struct or a pointer to a struct, and is called once per scrape, from any goroutine. To tell several parts of one
+// kind apart, add labels with [prometheus.WrapRegistererWith].
 //
 // An unusable name or type makes Register fail, with an error that says why.
 func Collector[S any](name string, stats func() S) prometheus.Collector {

@@ -18,9 +18,9 @@ import (
 // ContentType is the media type of what [Encode] returns.
 const ContentType = "text/plain; version=0.0.4; charset=utf-8"
 
-// Encode returns a metric for each field of stats, which is a struct or a pointer to one; for anything else it returns
-// nil. Each name begins with prefix, which must be valid as a metric's name, and "_". A field that leads back to its
-// own struct's type is left out.
+// Encode returns a metric for each field of stats, which is a struct or a pointer to a struct. For any other value,
+// Encode returns nil. Each name begins with prefix, which must be valid as a metric's name, and "_". A field that leads
+// back to its own struct's type is left out.
 func Encode(prefix string, stats any) []byte {
 	v := reflect.Indirect(reflect.ValueOf(stats))
 	if v.Kind() != reflect.Struct {

@@ -11,26 +11,26 @@ import (
 )
 
 // Allocator completes a service before it is stored, as Kubernetes' API server does: it chooses the address families,
-// allocates cluster IPs and node ports, and rejects updates of immutable fields. Its only state is the claims in the
-// pools, whose owners are the services' keys. After a restart, fill the pools from the stored claims, or from
-// [ServiceClaims] of the stored services. Its methods are safe for concurrent use; the store decides between two writes
-// of one service.
+// allocates cluster IPs and node ports, and rejects updates of immutable fields. The only state of an Allocator is the
+// claims in the pools, whose owners are the services' keys. After a restart, fill the pools from the stored claims, or
+// from [ServiceClaims] of the stored services. The methods are safe for concurrent use; the store decides between two
+// writes of one service.
 //
 // LoadBalancerIPs is status, which a service's author cannot write: Create clears it, and Update keeps the stored
-// value. To set it, pass the completed service to [LoadBalancers.Assign].
+// value. To set LoadBalancerIPs, pass the completed service to [LoadBalancers.Assign].
 type Allocator struct {
-	// ClusterIPs supplies the cluster IPs. Its ranges determine the cluster's families, and the first one the primary
-	// family. Required.
+	// ClusterIPs supplies the cluster IPs. The pool's ranges determine the cluster's families, and the first range
+	// determines the primary family. Required.
 	ClusterIPs *Pool
 	// NodePorts supplies node ports and health check node ports. Default: ClusterIPs.
 	NodePorts *Pool
 }
 
-// Allocation is a change of a service that is ready to be stored. Call Commit once it is stored, and Rollback
+// Allocation is a change of a service that is ready to be stored. Call Commit once the service is stored, and Rollback
 // otherwise. Only the first of these calls has an effect, so Rollback can be deferred.
 //
-// If several allocators share a store, write Service, create the claims in Taken and delete those in Released in one
-// transaction, which must fail if one of Taken exists.
+// If several allocators share a store, write Service, create the claims in Taken and delete the claims in Released in
+// one transaction, which must fail if a claim in Taken exists.
 type Allocation struct {
 	Service  clusterparts.Service // the completed service, without Slices
 	Taken    []Claim              // newly allocated
@@ -47,12 +47,12 @@ func (a Allocator) Create(s clusterparts.Service) (*Allocation, error) {
 	return a.allocateService(nil, s)
 }
 
-// Update completes s, a new version of the stored service old. The errors are those of Create.
+// Update completes s, a new version of the stored service old. The errors are the same as for Create.
 //
-// A family policy, cluster IPs and node ports that s omits are kept. Fields that its new type does not allow are
+// A family policy, cluster IPs and node ports that s omits are kept. Fields that the new type does not allow are
 // cleared if they are unchanged. Cluster IPs, the primary family, the health check node port and the load-balancer
 // class are immutable, but the family policy may add or remove the second family. Decoding a manifest fills in
-// FamilyPolicy; clear it if the manifest omits it and the old one is to stay.
+// FamilyPolicy; clear that field if the manifest omits it and the old policy is to stay.
 func (a Allocator) Update(old, s clusterparts.Service) (*Allocation, error) {
 	if old.Key() != s.Key() {
 		return nil, rejectField(&s, "metadata.name", "must not change: the stored service is %s", old.Key())
@@ -69,7 +69,7 @@ func (a Allocator) Delete(old clusterparts.Service) *Allocation {
 // Commit frees the claims in Released.
 func (x *Allocation) Commit() { x.finishWith(x.Released, (*Pool).FreeClaim) }
 
-// Rollback frees the claims in Taken, except those that the pool has meanwhile seen committed.
+// Rollback frees the claims in Taken, except the claims that the pool has meanwhile seen committed.
 func (x *Allocation) Rollback() { x.finishWith(x.Taken, (*Pool).freeProposal) }
 
 func (x *Allocation) finishWith(claims []Claim, free func(*Pool, Claim)) {

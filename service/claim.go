@@ -11,15 +11,15 @@ import (
 
 // Claim records that an owner holds one address, one prefix or one port. Exactly one of the three is set.
 //
-// Its JSON form is meant to be stored, and later releases read it.
+// The JSON form of a Claim is meant to be stored, and later releases read it.
 type Claim struct {
 	Owner  string       `json:"owner"`
 	Addr   netip.Addr   `json:"addr,omitzero"`
 	Prefix netip.Prefix `json:"prefix,omitzero"`
 	Port   uint16       `json:"port,omitzero"`
 
-	// Version is the version of the stored format; 0 means 1, the only one so far. Leave it unset. A pool rejects a
-	// claim of a version that it does not know, such as one that a later release wrote.
+	// Version is the version of the stored format; 0 means 1, the only version so far. Leave Version unset. A pool
+	// rejects a claim of a version that it does not know, such as a claim that a later release wrote.
 	Version int `json:"version,omitzero"`
 }
 

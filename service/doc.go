@@ -1,9 +1,9 @@
 // Package service tracks the endpoints of services and allocates addresses.
 //
 // A [Tracker] takes services, pods and nodes as input and publishes services with their endpoint slices. Data planes
-// (service/proxy) and package dns follow its Watch. A change to a pod touches only the services that select it, and
-// rewrites one slice of at most 100 endpoints in each. [Tracker.Apply] takes many changes at once, and writes each
-// slice at most once.
+// (service/proxy) and package dns follow the tracker's Watch. A change to a pod touches only the services that select
+// it, and rewrites one slice of at most 100 endpoints in each. [Tracker.Apply] takes many changes at once, and writes
+// each slice at most once.
 //
 //	tracker, err := service.NewTracker(service.TrackerConfig{})
 //	...
@@ -13,19 +13,21 @@
 //	for ev, err := range tracker.Watch(ctx) { ... }
 //
 // The rules are those of Kubernetes' endpoint slice controller, and tests compare the two. DESIGN.md lists the few
-// differences. The main ones: a pod on an unknown node is included unless TrackerConfig.NeedNode is set, a service that
-// loses its selector also loses the slices written for it, and the topology-mode annotation yields no hints.
+// differences. The main differences: a pod on an unknown node is included unless TrackerConfig.NeedNode is set, a
+// service that loses its selector also loses the slices written for it, and the topology-mode annotation yields no
+// hints.
 //
-// A [Pool] allocates addresses, ports or prefixes: virtual IPs, node ports, a pod network for each node. It records the
-// owner of each, survives restarts through Snapshot and Restore, and finds leaks with Repair. Several pools can share a
-// store: Take proposes, a conditional write to the store decides, and every pool follows the committed claims.
+// A [Pool] allocates addresses, ports or prefixes: virtual IPs, node ports, a pod network for each node. A Pool records
+// the owner of each allocation, survives restarts through Snapshot and Restore, and finds leaks with Repair. Several
+// pools can share a store: Take proposes, a conditional write to the store decides, and every pool follows the
+// committed claims.
 //
 // An [Allocator] completes a service before it is stored, as the API server does: families, cluster IPs and node ports,
-// all or nothing. It also decides what an update may change.
+// all or nothing. The Allocator also decides what an update may change.
 //
-// [LoadBalancers] assigns addresses to services of type LoadBalancer, from the pool of their class. It honours
-// spec.loadBalancerIP and MetalLB's annotations for addresses, pools and sharing.
+// [LoadBalancers] assigns addresses to services of type LoadBalancer, from the pool of their class. LoadBalancers
+// honours spec.loadBalancerIP and MetalLB's annotations for addresses, pools and sharing.
 //
-// None of these uses a goroutine, a clock or I/O. Only [HostRoutes] queries the operating system, for the ranges that a
-// pool must not overlap.
+// None of these types uses a goroutine, a clock or I/O. Only [HostRoutes] queries the operating system, for the ranges
+// that a pool must not overlap.
 package service

@@ -14,9 +14,9 @@ import (
 )
 
 // HostRoutes lists the destinations of this host's routes and the networks of its interfaces, for PoolConfig.Others: an
-// address allocated there would shadow a real one. It omits default routes and loopback, link-local and multicast
-// ranges. It is the only function of the package that does I/O. On systems other than Linux the error is
-// errors.ErrUnsupported.
+// address allocated there would shadow a real address. The list omits default routes and loopback, link-local and
+// multicast ranges. HostRoutes is the only function of the package that does I/O. On systems other than Linux the error
+// is errors.ErrUnsupported.
 func HostRoutes() ([]Range, error) {
 	if runtime.GOOS != "linux" {
 		return nil, fmt.Errorf("service: listing the host's routes: %w", errors.ErrUnsupported)

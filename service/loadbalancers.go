@@ -11,16 +11,16 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// LoadBalancers assigns addresses to services of type LoadBalancer, each from the pool of its class. It records them as
-// claims of [LoadBalancerOwner], so the pools should not be used for anything else. Its methods are safe for concurrent
-// use.
+// LoadBalancers assigns addresses to services of type LoadBalancer, each from the pool of its class. LoadBalancers
+// records the addresses as claims of [LoadBalancerOwner], so the pools should not be used for anything else. The
+// methods are safe for concurrent use.
 type LoadBalancers struct {
-	// Pools has a pool for each Service.LoadBalancerClass that is managed here; "" is the default class. It must not
-	// change while in use. Required.
+	// Pools has a pool for each Service.LoadBalancerClass that is managed here; "" is the default class. The map must
+	// not change while in use. Required.
 	Pools map[string]*Pool
 
 	// NamedPools are used only for services that ask for them, by [AnnotationAddressPool] or by one of their addresses.
-	// A pool may be in both maps. It must not change while in use. Default: none.
+	// A pool may be in both maps. The map must not change while in use. Default: none.
 	NamedPools map[string]*Pool
 
 	mu      sync.Mutex
@@ -31,17 +31,17 @@ type LoadBalancers struct {
 // for each family that the pool can still supply.
 //
 // Addresses that s already has are treated as a request. Assignments are therefore stable, also across a restart if
-// services that have addresses are assigned first, and a different address replaces the old one. A service whose type
-// or class has changed releases its addresses. A service of a class that is not in Pools is returned unchanged.
+// services that have addresses are assigned first, and a different address replaces the old address. A service whose
+// type or class has changed releases its addresses. A service of a class that is not in Pools is returned unchanged.
 //
 // RequestedLoadBalancerIP or [AnnotationLoadBalancerIPs] takes precedence over the addresses that s has. Services with
 // the same [AnnotationAllowSharedIP] share an address if their ports differ, and their ExternalPolicy is Cluster, or is
-// Local with the same selector and namespace. The last of them releases it, so after a restart assign all before
-// deleting any.
+// Local with the same selector and namespace. The last of these services releases the address, so after a restart
+// assign all services before deleting any.
 //
-// The errors are those of [Pool.TakeAddr] and [Pool.TakeFamily]. If a requested address or pool is the cause, they also
-// have a *clusterparts.FieldError that names the field. After an error the service keeps the addresses that it had from
-// this class.
+// Assign returns the errors of [Pool.TakeAddr] and [Pool.TakeFamily]. If a requested address or pool is the cause, the
+// error also has a *clusterparts.FieldError that names the field. After an error the service keeps the addresses that
+// it had from this class.
 func (b *LoadBalancers) Assign(s clusterparts.Service) (clusterparts.Service, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -71,7 +71,7 @@ func (b *LoadBalancers) Assign(s clusterparts.Service) (clusterparts.Service, er
 	return s, err
 }
 
-// Delete releases the addresses of a service. It is not an error if there are none.
+// Delete releases the addresses of a service. A service without addresses is not an error.
 func (b *LoadBalancers) Delete(key string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

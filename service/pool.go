@@ -22,10 +22,10 @@ type PoolStats struct {
 // Pool allocates addresses, prefixes and ports to owners. An owner is any name, and may hold several claims. All
 // methods are safe for concurrent use.
 //
-// Without a store, what the Take methods return is final. If several pools share a store, it is a proposal: the caller
-// commits it with a write that succeeds only if the key is absent. Every pool follows the store through SetClaim and
-// DeleteClaim, and a committed claim replaces a conflicting proposal. A caller that deletes a claim from the store must
-// also call FreeClaim: a watch may skip a short-lived claim, and the pool would then keep the proposal forever.
+// Without a store, the result of a Take method is final. If several pools share a store, the result is a proposal: the
+// caller commits it with a write that succeeds only if the key is absent. Every pool follows the store through SetClaim
+// and DeleteClaim, and a committed claim replaces a conflicting proposal. A caller that deletes a claim from the store
+// must also call FreeClaim: a watch may skip a short-lived claim, and the pool would then keep the proposal forever.
 type Pool struct {
 	mu         sync.Mutex
 	rng        *rand.Rand
@@ -49,7 +49,8 @@ type allocation struct {
 	committed bool
 }
 
-// Take allocates an address in the family of the pool's first range. If owner already holds one, it returns that.
+// Take allocates an address in the family of the pool's first range. If owner already holds such an address, Take
+// returns that address.
 func (p *Pool) Take(owner string) (netip.Addr, error) {
 	return p.TakeFamily(owner, p.firstRangeIsIPv6())
 }
@@ -106,13 +107,14 @@ func (p *Pool) proposeFreeAddr(owner string, ipv6 bool) (netip.Addr, error) {
 	return netip.Addr{}, fmt.Errorf("service: taking an address for %s: %w", owner, ErrExhausted)
 }
 
-// TakeAddr allocates a specific address. It succeeds if owner already holds it. The errors are *TakenError and
-// ErrOutside.
+// TakeAddr allocates a specific address. The call succeeds if owner already holds the address. The errors are
+// *TakenError and ErrOutside.
 func (p *Pool) TakeAddr(owner string, addr netip.Addr) error {
 	return p.TakeClaim(Claim{Owner: owner, Addr: addr})
 }
 
-// TakePrefix allocates a prefix of length PoolConfig.PrefixBits. If owner already holds one, it returns that.
+// TakePrefix allocates a prefix of length PoolConfig.PrefixBits. If owner already holds a prefix, TakePrefix returns
+// that prefix.
 func (p *Pool) TakePrefix(owner string) (netip.Prefix, error) {
 	if p.prefixBits == 0 {
 		return netip.Prefix{}, fmt.Errorf("service: taking a prefix for %s: the pool gives only %s: %w",
@@ -125,7 +127,7 @@ func (p *Pool) TakePrefix(owner string) (netip.Prefix, error) {
 	return netip.PrefixFrom(a, p.prefixBits), nil
 }
 
-// TakePort allocates a port. If owner already holds one, it returns that.
+// TakePort allocates a port. If owner already holds a port, TakePort returns that port.
 func (p *Pool) TakePort(owner string) (uint16, error) {
 	if err := checkOwner(owner); err != nil {
 		return 0, err
@@ -153,8 +155,8 @@ func (p *Pool) proposeFreePort(owner string) (uint16, error) {
 	return 0, fmt.Errorf("service: taking a port for %s: %w", owner, ErrExhausted)
 }
 
-// TakeClaim allocates the address, prefix or port of c. It succeeds if c.Owner already holds it. The errors are
-// *TakenError and ErrOutside.
+// TakeClaim allocates the address, prefix or port of c. The call succeeds if c.Owner already holds the value. The
+// errors are *TakenError and ErrOutside.
 func (p *Pool) TakeClaim(c Claim) error {
 	if err := c.checkFields(); err != nil {
 		return err
@@ -174,8 +176,8 @@ func (p *Pool) TakeClaim(c Claim) error {
 	return nil
 }
 
-// FreeClaim releases the address, prefix or port of c, if c.Owner holds it. With a store, call it when the store has
-// rejected a proposal, and after deleting a claim there.
+// FreeClaim releases the address, prefix or port of c, if c.Owner holds it. With a store, call FreeClaim when the store
+// has rejected a proposal, and after deleting a claim there.
 func (p *Pool) FreeClaim(c Claim) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -193,8 +195,8 @@ func (p *Pool) Free(owner string) {
 	}
 }
 
-// SetClaim records a claim that the store has committed, replacing any proposal of the same value. It rejects a claim
-// outside the pool with a *clusterparts.FieldError.
+// SetClaim records a claim that the store has committed, replacing any proposal of the same value. SetClaim rejects a
+// claim outside the pool with a *clusterparts.FieldError.
 func (p *Pool) SetClaim(c Claim) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -220,7 +222,8 @@ func (p *Pool) SetClaim(c Claim) error {
 	return nil
 }
 
-// DeleteClaim removes the committed claim with this Key. It does nothing if there is none, or only a proposal.
+// DeleteClaim removes the committed claim with this Key. DeleteClaim does nothing if there is no such claim, or only a
+// proposal.
 func (p *Pool) DeleteClaim(key string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -238,7 +241,7 @@ func (p *Pool) DeleteClaim(key string) error {
 	return nil
 }
 
-// Owner returns the owner of the address, prefix or port of c. It ignores c.Owner.
+// Owner returns the owner of the address, prefix or port of c. Owner ignores c.Owner.
 func (p *Pool) Owner(c Claim) (string, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

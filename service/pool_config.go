@@ -18,7 +18,7 @@ type Range struct {
 
 // PoolConfig configures a Pool. At least one of Prefixes, Retired and Ports is required.
 type PoolConfig struct {
-	// Prefixes are the ranges, tried in order. They must not overlap.
+	// Prefixes are the ranges, tried in order. The ranges must not overlap.
 	Prefixes []netip.Prefix
 
 	// Retired are ranges that Take and TakePrefix no longer allocate from. Existing claims stay valid, and explicit
@@ -27,7 +27,7 @@ type PoolConfig struct {
 	Retired []netip.Prefix
 
 	// PrefixBits makes the pool allocate prefixes of this length, such as the pod networks of nodes, instead of
-	// addresses. Such a pool has one length and one family, so two claims are either equal or disjoint. Default 0:
+	// addresses. The pool then has one length and one family, so two claims are either equal or disjoint. Default 0:
 	// addresses.
 	PrefixBits int
 
@@ -35,15 +35,15 @@ type PoolConfig struct {
 	Ports [2]uint16
 
 	// Reserve returns the size of the static band of a range of size addresses (or prefixes). The band is at the start
-	// of the range, and Take uses it last, so that it stays free for TakeAddr. The default is KEP-3070's rule: no band
-	// up to a size of 16, otherwise size/16, but at least 16 and at most 256.
+	// of the range, and Take uses the band last, so that the band stays free for TakeAddr. The default is KEP-3070's
+	// rule: no band up to a size of 16, otherwise size/16, but at least 16 and at most 256.
 	Reserve func(size uint64) uint64
 
 	// ReservePorts is Reserve for ports. Default: no band up to a size of 16, otherwise size/32, but at least 16 and at
 	// most 128.
 	ReservePorts func(size uint64) uint64
 
-	// Others are ranges that the pool must not overlap: host routes, other pools.
+	// Others lists the ranges that the pool must not overlap: host routes, other pools.
 	Others []Range
 
 	// Seed determines where Take starts to search, so that two pools over one store propose different addresses.

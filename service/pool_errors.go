@@ -17,12 +17,12 @@ var (
 	ErrTaken = errors.New("service: taken")
 
 	// ErrOutside means that the pool can never satisfy the request: the value is in none of its ranges, or is the
-	// network or broadcast address of one, or the pool has nothing of that kind (addresses, prefixes of that length,
-	// that family, ports).
+	// network or broadcast address of a range, or the pool has nothing of that kind (addresses, prefixes of that
+	// length, that family, ports).
 	ErrOutside = errors.New("service: not in the pool")
 )
 
-// TakenError reports a request that conflicts with an existing claim. It matches [ErrTaken].
+// TakenError reports a request that conflicts with an existing claim. A TakenError matches [ErrTaken].
 type TakenError struct {
 	Asked Claim
 	Held  Claim // the conflicting claim

@@ -12,12 +12,12 @@ type ProblemKind uint8
 
 // The kinds of problem that Repair finds.
 const (
-	// Leaked is a claim that is allocated but not in use. It is released when three consecutive Repairs find it,
+	// Leaked is a claim that is allocated but not in use. The claim is released when three consecutive Repairs find it,
 	// because a recent allocation may not be in use yet.
 	Leaked ProblemKind = 1 + iota
 	// Missing is a claim that is in use but was not allocated. Repair allocates it.
 	Missing
-	// Duplicate is a value that two owners use. Claim.Owner keeps it; Other needs a new one.
+	// Duplicate is a value that two owners use. Claim.Owner keeps the value; Other needs a new value.
 	Duplicate
 	// WrongOwner is a value that Claim.Owner uses, but that was allocated to Other, which does not use it. Repair
 	// reassigns it.
@@ -63,7 +63,7 @@ func (p Problem) String() string {
 }
 
 // Repair compares the pool with live, the complete list of claims in use (the addresses and ports of all services, or
-// the prefixes of all nodes). It fixes what it can and returns the problems, in order of owner.
+// the prefixes of all nodes). Repair fixes the problems that it can, and returns all problems, in order of owner.
 func (p *Pool) Repair(live []Claim) []Problem {
 	p.mu.Lock()
 	defer p.mu.Unlock()

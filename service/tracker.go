@@ -24,17 +24,18 @@ type TrackerConfig struct {
 	// MaxPerSlice is the maximum number of endpoints in a slice, from 1 to 1,000. Default 100.
 	MaxPerSlice int
 
-	// ManagedBy is the label endpointslice.kubernetes.io/managed-by of the slices that the tracker writes. It
-	// distinguishes them from other slices. Default [ManagedBy].
+	// ManagedBy is the label endpointslice.kubernetes.io/managed-by of the slices that the tracker writes. The label
+	// distinguishes these slices from other slices. Default [ManagedBy].
 	ManagedBy string
 
 	// NeedNode omits a pod until SetNode has been called for its node, unless its service publishes pods that are not
-	// ready. This is what Kubernetes does; set it if you provide nodes. By default such a pod is included, without a
-	// zone.
+	// ready. Kubernetes behaves this way; set NeedNode if you provide nodes. By default such a pod is included, without
+	// a zone.
 	NeedNode bool
 
-	// NeedNamespace withholds the services of a namespace until SetNamespace has been called for it. Set it if you
-	// provide namespaces: deleting one then withdraws all its services at once. By default namespaces are ignored.
+	// NeedNamespace withholds the services of a namespace until SetNamespace has been called for it. Set NeedNamespace
+	// if you provide namespaces: deleting a namespace then withdraws all its services at once. By default namespaces
+	// are ignored.
 	NeedNamespace bool
 
 	// Logger gets one line for each rejected version of an object, and for Unread fields. Default: no logging.
@@ -53,9 +54,9 @@ type TrackerStats struct {
 // Tracker turns services, pods and nodes into services with endpoint slices, by the rules of Kubernetes' endpoint slice
 // controller. A change to a pod touches only the services that select it, and rewrites one slice of each.
 //
-// It uses no goroutine, clock or I/O, and the same calls yield the same slices. It publishes nothing before the first
-// Sync, because its input may be incomplete until then. All methods are safe for concurrent use. Published values are
-// shared and must not be modified.
+// A Tracker uses no goroutine, clock or I/O, and the same calls yield the same slices. A Tracker publishes nothing
+// before the first Sync, because its input may be incomplete until then. All methods are safe for concurrent use.
+// Published values are shared and must not be modified.
 type Tracker struct {
 	cfg TrackerConfig
 
@@ -102,7 +103,7 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 		nil
 }
 
-// Watch watches the services with their slices. It reports Synced after the first Sync.
+// Watch watches the services with their slices. The watch reports Synced after the first Sync.
 func (t *Tracker) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[clusterparts.Service], error] {
 	return t.services.Watch(ctx)
 }
@@ -155,7 +156,7 @@ func (t *Tracker) publishNamespace(sp *namespace) {
 	sp.adoptable = nil
 }
 
-// SetNamespace adds a namespace. It matters only if TrackerConfig.NeedNamespace is set.
+// SetNamespace adds a namespace. Namespaces matter only if TrackerConfig.NeedNamespace is set.
 func (t *Tracker) SetNamespace(new clusterparts.Namespace) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -378,8 +379,8 @@ func (t *Tracker) deletePodLocked(key string) error {
 	return nil
 }
 
-// SetNode adds or updates a node, which determines the zone of its pods' endpoints. It is rejected only if its name is
-// invalid; other invalid fields count as Unread.
+// SetNode adds or updates a node, which determines the zone of its pods' endpoints. The node is rejected only if its
+// name is invalid; other invalid fields count as Unread.
 func (t *Tracker) SetNode(new clusterparts.Node) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -434,8 +435,8 @@ func (t *Tracker) deleteNodeLocked(name string) error {
 }
 
 // SetSlice adds or updates a manually managed slice, which becomes part of its service unchanged. A slice with the
-// tracker's own ManagedBy was written by an earlier tracker. Before the first Sync it is adopted, so that a restart
-// rewrites only what has changed; afterwards it is ignored.
+// tracker's own ManagedBy was written by an earlier tracker. Before the first Sync, such a slice is adopted, so that a
+// restart rewrites only what has changed; afterwards it is ignored.
 func (t *Tracker) SetSlice(s clusterparts.EndpointSlice) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -502,8 +503,8 @@ func (t *Tracker) setSliceLocked(s clusterparts.EndpointSlice) error {
 	return nil
 }
 
-// DeleteSlice removes a manually managed slice. It does nothing if the key is unknown or names a slice that the tracker
-// manages.
+// DeleteSlice removes a manually managed slice. DeleteSlice does nothing if the key is unknown or names a slice that
+// the tracker manages.
 func (t *Tracker) DeleteSlice(key string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

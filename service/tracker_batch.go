@@ -9,19 +9,21 @@ import (
 
 // Changes is a batch of changes for [Tracker.Apply].
 type Changes struct {
-	// The objects to add or update. Of several with the same key, the last valid one counts.
+	// Namespaces, Nodes, Services, Pods and Slices list the objects to add or update. If several objects have the same
+	// key, the last valid object counts.
 	Namespaces []clusterparts.Namespace
 	Nodes      []clusterparts.Node
 	Services   []clusterparts.Service
 	Pods       []clusterparts.Pod
 	Slices     []clusterparts.EndpointSlice
 
-	// The keys of the objects to remove. Removals come first, so an object that is also set exists afterwards.
+	// DeletedNamespaces and the other Deleted fields list the keys of the objects to remove. Removals come first, so an
+	// object that is also set exists afterwards.
 	DeletedNamespaces, DeletedNodes, DeletedServices, DeletedPods, DeletedSlices []string
 }
 
 // Apply has the effect of the Set and Delete methods for each change, but reconciles each affected service once, at the
-// end. It writes each slice at most once, and watchers never see a service with only a part of the batch. Invalid
+// end. Apply writes each slice at most once, and watchers never see a service with only a part of the batch. Invalid
 // objects are rejected with joined *clusterparts.FieldErrors; the other changes are applied.
 func (t *Tracker) Apply(c Changes) error {
 	t.mu.Lock()

@@ -26,7 +26,24 @@ type Counters struct {
 	Cut       Count   // dropped or reset: flows that new rules forbid
 }
 
-// Counters reads the counters back from the kernel. Before the first Apply they are all zero.
+// countOfRule returns the total to which the rules with this name count, or nil.
+func (c *Counters) countOfRule(name string) *Count {
+	switch name {
+	case ruleUntracked:
+		return &c.Untracked
+	case ruleUnknown, ruleNowhere:
+		return &c.Nowhere
+	case ruleSpoofed:
+		return &c.Spoofed
+	case ruleLimited:
+		return &c.Limited
+	case nft.RevokedRuleID:
+		return &c.Cut
+	}
+	return nil
+}
+
+// Counters reads the counters back from the kernel. Before the first Apply, all counters are zero.
 func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 	var all Counters
 	err := e.owner.Do(ctx, func(ctx context.Context) error {
@@ -42,14 +59,7 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		for i := range table.Chains {
 			for _, r := range table.Chains[i].Rules {
 				name, _, _ := strings.Cut(r.ID, "-")
-				if c := map[string]*Count{
-					ruleUntracked:     &all.Untracked,
-					ruleUnknown:       &all.Nowhere,
-					ruleNowhere:       &all.Nowhere,
-					ruleSpoofed:       &all.Spoofed,
-					ruleLimited:       &all.Limited,
-					nft.RevokedRuleID: &all.Cut,
-				}[name]; c != nil {
+				if c := all.countOfRule(name); c != nil {
 					c.addTraffic(r.Packets, r.Bytes)
 				}
 			}

@@ -32,20 +32,21 @@
 //	d := fw.Allowed(zones.Packet{In: "eth0", Out: "lan", Src: client, Dst: server, Port: 22})
 //	fmt.Println(d) // external > internal: drop: no rule
 //
-// An [Enforcer] makes the kernel do that. It needs CAP_NET_ADMIN and Linux 5.7 or later:
+// An [Enforcer] makes the kernel enforce these decisions. An Enforcer needs CAP_NET_ADMIN and Linux 5.7 or later:
 //
 //	e, err := zones.Open(zones.Config{})
 //	defer e.Close()
 //	err = e.Apply(ctx, fw)
 //
-// The log and Stats.HostWarnings name what the host lacks: room in conntrack; if a rule accepts connections through the
-// machine, forwarding, and no other table that drops them; if a zone selects pods, bridge-nf-call-iptables. The
-// settings of IPv6 are checked if the firewall names an IPv6 address.
+// The log and Stats.HostWarnings name the requirements that the host does not meet. Conntrack must have room. If a rule
+// accepts connections through the machine, forwarding must be on, and no other table may drop these connections. If a
+// zone selects pods, bridge-nf-call-iptables must be on. The settings of IPv6 are checked if the firewall names an IPv6
+// address.
 //
 // The rules stay when the program ends, unless Config.OnClose says otherwise. A ruleset that was saved with "nft list
 // ruleset" and loaded at boot is in force until the program runs again. Before you try this over SSH, add a rule that
 // lets you connect to host. Established connections, including yours, continue unless Config.Cut is set. Outgoing
-// connections of this machine need a rule too, like the last one above.
+// connections of this machine need a rule too, like the last rule above.
 //
 // # Which zone
 //

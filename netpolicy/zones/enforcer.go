@@ -18,14 +18,15 @@ import (
 
 // Config configures an Enforcer. The zero value protects the network namespace of the calling thread.
 type Config struct {
-	// NetNS is the path of the network namespace (/run/netns/x, /proc/self/fd/7). Default: that of the thread that
-	// calls Open.
+	// NetNS is the path of the network namespace (/run/netns/x, /proc/self/fd/7). Default: the namespace of the thread
+	// that calls Open.
 	NetNS string
-	// Table is the name of the nftables table (family inet), 1 to 100 letters, digits, '-' and '_'; it belongs to one
-	// Enforcer at a time. Default: clusterparts-zones.
+	// Table is the name of the nftables table (family inet), 1 to 100 letters, digits, '-' and '_'; the table belongs
+	// to one Enforcer at a time. Default: clusterparts-zones.
 	Table string
 	// Cut ends established flows that new rules forbid: each end of a TCP flow gets a reset at its next packet, and
-	// other packets are dropped. This reads the whole conntrack table after each change. Default: such flows continue.
+	// other packets are dropped. With Cut, the Enforcer reads the whole conntrack table after each change. Default:
+	// such flows continue.
 	Cut bool
 	// OnClose selects whether Close removes the table. Default: Keep, so that the host is not left open when the
 	// process ends.
@@ -60,8 +61,9 @@ type Stats struct {
 	Cut      uint64 // established flows that were ended; 0 unless Config.Cut is set
 	Repairs  uint64 // times the table was restored after another program changed it
 
-	// HostProblems counts what the host lacks for the rules to have their effect. It is checked by Open, when the needs
-	// change, and every 30 s, or every VerifyEvery if that is shorter. See the package comment.
+	// HostProblems counts the settings and features that the host lacks for the rules to take effect. The host is
+	// checked by Open, when the needs change, and every 30 s, or every VerifyEvery if that is shorter. See the package
+	// comment.
 	HostProblems int
 	HostWarnings string // a line for each, such as "net.ipv4.ip_forward: is 0, …"
 }
@@ -70,7 +72,7 @@ type Stats struct {
 // force until the first Apply, which changes nothing if the firewall is the same. An Enforcer is safe for concurrent
 // use.
 //
-// If zones select pods, feed it from a watch:
+// If zones select pods, feed the Enforcer from a watch:
 //
 //	clusterparts.Follow(ctx, e.Sync, clusterparts.In(pods, e.SetPod, e.DeletePod))
 type Enforcer struct {
@@ -88,9 +90,9 @@ type Enforcer struct {
 	revokePending bool      // the table has changed since flows were last checked
 }
 
-// Open validates the configuration, has the kernel try the rules, and checks the host (see Stats). It changes no rules.
-// The error is a *clusterparts.FieldError for each invalid field, or matches errors.ErrUnsupported if the kernel lacks
-// a feature, os.ErrPermission if the process may not use nftables, or ErrInUse if another Enforcer has the table.
+// Open validates the configuration, has the kernel try the rules, and checks the host (see Stats). Open changes no
+// rules. The error is a *clusterparts.FieldError for each invalid field, or matches errors.ErrUnsupported if the kernel
+// lacks a feature, os.ErrPermission if the process may not use nftables, or ErrInUse if another Enforcer has the table.
 func Open(cfg Config) (*Enforcer, error) {
 	c := nft.OwnerConfig{
 		Component:        "netpolicy/zones",
@@ -156,10 +158,10 @@ func (e *Enforcer) Stats() Stats {
 	return s
 }
 
-// Apply puts a firewall in force and returns when it is. Applying the same firewall again changes nothing. Each packet
-// sees either the old or the new rules, and if the kernel rejects the new ones the old ones stay. Pods come from
-// SetPod, not from [Firewall.With]; if a zone selects pods, Apply waits for the first Sync. See Config.Cut for
-// established connections.
+// Apply puts a firewall in force and returns once the firewall is in force. Applying the same firewall again changes
+// nothing. Each packet sees either the old or the new rules, and if the kernel rejects the new rules, the old rules
+// stay. Pods come from SetPod, not from [Firewall.With]; if a zone selects pods, Apply waits for the first Sync. See
+// Config.Cut for established connections.
 func (e *Enforcer) Apply(ctx context.Context, fw *Firewall) error {
 	if fw == nil || len(fw.def.Zones) == 0 {
 		return &clusterparts.FieldError{Object: firewallObject, Reason: "was not made by New, Parse or UnmarshalJSON"}
@@ -235,8 +237,8 @@ func generationDelta(have, want *nft.Plan) *nft.Delta {
 	return d
 }
 
-// SetPod adds or updates a pod, and returns when the kernel has its zone. Before the first Sync it only records the
-// pod.
+// SetPod adds or updates a pod, and returns when the kernel has its zone. Before the first Sync, SetPod only records
+// the pod.
 func (e *Enforcer) SetPod(p clusterparts.Pod) error {
 	f := validation.FieldErrors{Object: "Pod " + p.Key()}
 	for i, a := range p.Addrs {
@@ -321,7 +323,7 @@ func (e *Enforcer) Sync(rev uint64) error {
 	return nil
 }
 
-// WaitRevision waits for a Sync with rev or later (0: any). It fails with the context's error or
+// WaitRevision waits for a Sync with rev or later (0: any). WaitRevision fails with the context's error or
 // clusterparts.ErrClosed.
 func (e *Enforcer) WaitRevision(ctx context.Context, rev uint64) error {
 	return e.owner.Revision.Wait(ctx, rev)
@@ -332,8 +334,8 @@ type Drift struct {
 	What string // one line, such as "- rule input own": '-' marks a surplus object, '+' a missing one
 }
 
-// Verify compares the kernel's table with the desired one, and changes nothing. The next Apply, pod change or periodic
-// check repairs the differences. Before the first Apply it finds none.
+// Verify compares the kernel's table with the desired table, and changes nothing. The next Apply, pod change or
+// periodic check repairs the differences. Before the first Apply, Verify finds no differences.
 func (e *Enforcer) Verify(ctx context.Context) ([]Drift, error) {
 	var found []Drift
 	err := e.owner.Do(ctx, func(ctx context.Context) error {

@@ -13,7 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Firewall is a validated set of zones and the rules between them. It is immutable and safe for concurrent use.
+// Firewall is a validated set of zones and the rules between them. A Firewall is immutable and safe for concurrent use.
 type Firewall struct {
 	def      definition
 	spans    [][]span           // of each rule
@@ -80,8 +80,8 @@ func (fw *Firewall) Rules() []Rule { return fw.def.canonicalCopy().Rules }
 // MarshalJSON writes the zones and the rules, as in {"zones": [{"name": …}], "rules": [{"from": …}]}.
 func (fw *Firewall) MarshalJSON() ([]byte, error) { return json.Marshal(fw.def) }
 
-// UnmarshalJSON reads what MarshalJSON writes. It is strict: unknown, misspelt and duplicate fields are errors. Like
-// New, it reports all errors at once.
+// UnmarshalJSON reads what MarshalJSON writes. Decoding is strict: unknown, misspelt and duplicate fields are errors.
+// Like New, UnmarshalJSON reports all errors at once.
 func (fw *Firewall) UnmarshalJSON(data []byte) error {
 	var m definition
 	f := &validation.FieldErrors{Object: firewallObject, Faults: manifest.Decode(data, &m)}

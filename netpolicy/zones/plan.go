@@ -12,8 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// Plan is the nftables table for a firewall. It has a constant number of rules, plus a short chain for each zone and
-// each rate limit. Prefixes, pods, pairs of zones and firewall rules are set elements. A Plan is immutable.
+// Plan is the nftables table for a firewall. The table has a constant number of rules, plus a short chain for each zone
+// and each rate limit. Prefixes, pods, pairs of zones and firewall rules are set elements. A Plan is immutable.
 //
 // The sets hold numbers for zones, classes (pairs of zones with the same rules) and outcomes (the effect of a rule in a
 // class). The numbers are hashes of what they stand for, so a restarted process computes the same table, and an
@@ -90,101 +90,143 @@ func (m *definition) zoneNumbers() []uint32 {
 // Compile returns the plan, without touching the kernel. table names the nftables table; the default is
 // clusterparts-zones.
 func (fw *Firewall) Compile(table string) *Plan {
-	p := &Plan{
-		nft.Plan{Table: cmp.Or(table, nft.ZonesTable), Chains: commonChains(), Sets: commonSets()},
-		map[uint32]int{},
-	}
-	add := func(set string, e nft.Element) {
-		s := p.table.Set(set)
-		s.Elements = append(s.Elements, e)
+	c := planCompiler{
+		fw: fw,
+		plan: &Plan{
+			table:    nft.Plan{Table: cmp.Or(table, nft.ZonesTable), Chains: commonChains(), Sets: commonSets()},
+			outcomes: map[uint32]int{},
+		},
+		number:   fw.def.zoneNumbers(),
+		classes:  newHashedNumbers(),
+		outcomes: newHashedNumbers(),
 	}
 
-	number := fw.def.zoneNumbers()
-	for a, zone := range fw.pods {
-		add(setPods+nft.FamilyOf(a).Suffix, podElement(a, number[zone]))
+	c.addAddresses()
+	for from := range fw.pairs {
+		c.addSourceZone(from)
+	}
+	c.addPortForwards()
+
+	for i := range c.plan.table.Sets {
+		nft.SortElements(c.plan.table.Sets[i].Elements)
+	}
+
+	return c.plan
+}
+
+// planCompiler holds a plan while Compile fills it.
+type planCompiler struct {
+	fw                *Firewall
+	plan              *Plan
+	number            []uint32 // of each zone, by its index
+	classes, outcomes *hashedNumbers
+}
+
+func (c *planCompiler) addElement(set string, e nft.Element) {
+	s := c.plan.table.Set(set)
+	s.Elements = append(s.Elements, e)
+}
+
+// addAddresses maps the addresses of pods, and the ranges of prefixes, to their zones.
+func (c *planCompiler) addAddresses() {
+	for a, zone := range c.fw.pods {
+		c.addElement(setPods+nft.FamilyOf(a).Suffix, podElement(a, c.number[zone]))
 	}
 
 	for i, f := range nft.IPFamilies {
-		for k, from := range fw.prefixes[i] {
-			to := lastAddrInPrefix(netip.PrefixFrom(from.from, 0))
-			if k+1 < len(fw.prefixes[i]) {
-				to = fw.prefixes[i][k+1].from.Prev()
+		ranges := c.fw.prefixes[i]
+		for k, r := range ranges {
+			if r.zone == none {
+				continue
 			}
 
-			if from.zone != none {
-				add(setPrefixes+f.Suffix, nft.Element{
-					Key:  string(nft.Bytes(nil).Addr(from.from)),
-					End:  string(nft.Bytes(nil).Addr(to)),
-					Data: nft.U32(number[from.zone]),
-				})
+			// A range ends where the next one begins, the last one with the address space.
+			last := lastAddrInPrefix(netip.PrefixFrom(r.from, 0))
+			if k+1 < len(ranges) {
+				last = ranges[k+1].from.Prev()
 			}
+
+			c.addElement(setPrefixes+f.Suffix, nft.Element{
+				Key:  string(nft.Bytes(nil).Addr(r.from)),
+				End:  string(nft.Bytes(nil).Addr(last)),
+				Data: nft.U32(c.number[r.zone]),
+			})
 		}
 	}
+}
 
-	classes, outcomes := newHashedNumbers(), newHashedNumbers()
-	classOf := func(c *pairClass) uint32 {
-		known := len(classes.byText)
-		n := classes.numberFor(c.signature)
-		if len(classes.byText) == known {
-			return n
-		}
-
-		for _, piece := range fw.flattenClass(c) {
-			outcome := p.addOutcome(outcomes, fw, c, piece.rule)
-			for _, b := range piece.splitByProtocol() {
-				add(setPorts, b.intervalElement(n, nft.U32(outcome)))
-			}
-		}
-
+// internClass returns the number of a class, and adds its ports and outcomes the first time.
+func (c *planCompiler) internClass(class *pairClass) uint32 {
+	known := len(c.classes.byText)
+	n := c.classes.numberFor(class.signature)
+	if len(c.classes.byText) == known {
 		return n
 	}
 
-	for from, row := range fw.pairs {
-		name := fw.def.zoneName(from)
-		to := nft.Set{Name: setClasses + name, Key: []nft.Type{nft.TypePriority}, Data: []nft.Type{nft.TypePriority}}
-		for i, c := range row {
-			to.Elements = append(to.Elements, nft.Element{Key: string(numberKey(number[i])), Data: nft.U32(classOf(c))})
+	for _, piece := range c.fw.flattenClass(class) {
+		outcome := c.plan.addOutcome(c.outcomes, c.fw, class, piece.rule)
+		for _, b := range piece.splitByProtocol() {
+			c.addElement(setPorts, b.intervalElement(n, nft.U32(outcome)))
 		}
+	}
 
-		p.table.Sets = append(p.table.Sets, to)
-		if from == 0 {
+	return n
+}
+
+// addSourceZone adds what packets from one zone need: the class for each destination zone, the zone's chain and
+// interfaces, and the interfaces on which its packets may arrive.
+func (c *planCompiler) addSourceZone(from int) {
+	fw := c.fw
+	name := fw.def.zoneName(from)
+	row := fw.pairs[from]
+
+	to := nft.Set{Name: setClasses + name, Key: []nft.Type{nft.TypePriority}, Data: []nft.Type{nft.TypePriority}}
+	for i, class := range row {
+		e := nft.Element{Key: string(numberKey(c.number[i])), Data: nft.U32(c.internClass(class))}
+		to.Elements = append(to.Elements, e)
+	}
+	c.plan.table.Sets = append(c.plan.table.Sets, to)
+
+	if from == 0 {
+		return // the host has no interfaces, and its chains are among the common ones
+	}
+
+	chain := fromZoneChain("from-"+name, name, "judged")
+	c.plan.table.Chains = append(c.plan.table.Chains, chain)
+	for _, i := range fw.def.Zones[from-1].Interfaces {
+		c.addElement(setInterfaces, interfaceElement(nil, i, nft.Element{Data: nft.U32(c.number[from])}))
+	}
+
+	for via := range fw.def.Zones {
+		if !fw.def.mayArriveVia(from, via+1) {
 			continue
 		}
 
-		chain := fromZoneChain("from-"+name, name, "judged")
-		p.table.Chains = append(p.table.Chains, chain)
-		for _, i := range fw.def.Zones[from-1].Interfaces {
-			add(setInterfaces, interfaceElement(nil, i, nft.Element{Data: nft.U32(number[from])}))
-		}
+		for _, i := range fw.def.Zones[via].Interfaces {
+			forwarded := nft.Element{Verdict: nft.Goto(chain.Name)}
+			c.addElement(setForwarded, interfaceElement(nft.Bytes(nil).BigEndian(c.number[from]), i, forwarded))
 
-		for via := range fw.def.Zones {
-			if !fw.def.mayArriveVia(from, via+1) {
-				continue
-			}
-			for _, i := range fw.def.Zones[via].Interfaces {
-				add(setForwarded, interfaceElement(nft.Bytes(nil).BigEndian(number[from]), i,
-					nft.Element{Verdict: nft.Goto(chain.Name)}))
-				add(setReceived, interfaceElement(nft.Bytes(nil).BigEndian(number[from]), i,
-					nft.Element{Data: nft.U32(classOf(row[0]))}))
-			}
+			received := nft.Element{Data: nft.U32(c.internClass(row[0]))}
+			c.addElement(setReceived, interfaceElement(nft.Bytes(nil).BigEndian(c.number[from]), i, received))
 		}
 	}
+}
 
+// addPortForwards adds each Forward rule for each zone that it applies to.
+func (c *planCompiler) addPortForwards() {
+	fw := c.fw
 	for i := range fw.def.Rules {
-		if r := &fw.def.Rules[i]; r.Action == Forward {
-			for from := 1; from < len(number); from++ {
-				if r.From == Any || r.From == fw.def.zoneName(from) {
-					p.addPortForward(number[from], fw.spans[i][0], r.Target)
-				}
+		r := &fw.def.Rules[i]
+		if r.Action != Forward {
+			continue
+		}
+
+		for from := 1; from < len(c.number); from++ {
+			if r.From == Any || r.From == fw.def.zoneName(from) {
+				c.plan.addPortForward(c.number[from], fw.spans[i][0], r.Target)
 			}
 		}
 	}
-
-	for i := range p.table.Sets {
-		nft.SortElements(p.table.Sets[i].Elements)
-	}
-
-	return p
 }
 
 // addPortForward adds the elements that forward the ports of s from one zone.

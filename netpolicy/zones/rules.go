@@ -105,43 +105,73 @@ func outcomeChain(name, verdicts string) nft.Chain {
 
 // commonChains returns the chains that every firewall has.
 func commonChains() []nft.Chain {
-	notLocal := []nft.Expr{nft.DstAddrType(rFound), nft.Compare(nft.Ne, rFound, nft.U32(nft.AddrLocal))}
+	return slices.Concat(incomingChains(), outgoingChains(), verdictChains(), translationChains(), logChains())
+}
+
+// incomingChains find the source zone of forwarded and received packets, and drop the packets that are spoofed.
+func incomingChains() []nft.Chain {
+	via := carriedIntervalKey(nft.LoadMeta(nft.IIfName, rKey+1))
+	spoofed := nft.Rule{ID: ruleSpoofed, Exprs: []nft.Expr{nft.Count, nft.Drop}}
+	own := nft.Rule{ID: "own", Exprs: append(nft.MatchLoopback(nft.IIfName), nft.Accept)}
+
+	return []nft.Chain{
+		filterBaseChain("forward", nft.Forward, nil, knownInterfaceRules("forwarded")...),
+		{Name: "forwarded", Rules: sourceZoneRules(nft.Goto("forwarded-via"))},
+		{Name: "forwarded-via", Rules: []nft.Rule{
+			{ID: "lawful", Exprs: append(slices.Clip(via), nft.VerdictMap(setForwarded, rKey))},
+			spoofed,
+		}},
+
+		filterBaseChain("input", nft.Input, []nft.Rule{own}, knownInterfaceRules("received")...),
+		{Name: "received", Rules: sourceZoneRules(nft.Goto("received-via"))},
+		{Name: "received-via", Rules: []nft.Rule{
+			{ID: "lawful", Exprs: append(lookupAndCarry(setReceived, via...), nft.Goto("judged"))},
+			spoofed,
+		}},
+	}
+}
+
+// outgoingChains filter the packets that this machine sends.
+func outgoingChains() []nft.Chain {
 	own := nft.Rule{ID: "own", Exprs: append(nft.MatchLocal(nft.DstAddrType), nft.Accept)}
 
 	// The first packet of a connection from this machine that another program has translated.
-	translated := slices.Concat(nft.MatchCtBits(nft.CtState, nft.StateNew),
-		nft.MatchCtBits(nft.CtStatus, nft.StatusDNAT))
-	via := carriedIntervalKey(nft.LoadMeta(nft.IIfName, rKey+1))
-	spoofed := nft.Rule{ID: ruleSpoofed, Exprs: []nft.Expr{nft.Count, nft.Drop}}
-	all := []nft.Chain{
-		filterBaseChain("forward", nft.Forward, nil, knownInterfaceRules("forwarded")...),
-		{Name: "forwarded", Rules: sourceZoneRules(nft.Goto("forwarded-via"))},
-		{Name: "forwarded-via", Rules: []nft.Rule{{ID: "lawful", Exprs: append(slices.Clip(via), nft.VerdictMap(setForwarded, rKey))}, spoofed}},
-		filterBaseChain("input", nft.Input, []nft.Rule{
-			{ID: "own", Exprs: append(nft.MatchLoopback(nft.IIfName), nft.Accept)},
-		}, knownInterfaceRules("received")...),
-		{Name: "received", Rules: sourceZoneRules(nft.Goto("received-via"))},
-		{Name: "received-via", Rules: []nft.Rule{{ID: "lawful", Exprs: append(lookupAndCarry(setReceived, via...), nft.Goto("judged"))}, spoofed}},
+	translated := slices.Concat(
+		nft.MatchCtBits(nft.CtState, nft.StateNew),
+		nft.MatchCtBits(nft.CtStatus, nft.StatusDNAT),
+	)
+	sentLate := slices.Concat(translated, nft.MatchLocal(nft.SrcAddrType), []nft.Expr{nft.Goto("translated")})
+
+	return []nft.Chain{
 		// A translated packet has a new route, but this hook still reports the old interface, so it is filtered in
 		// postrouting.
 		filterBaseChain("output", nft.Output, []nft.Rule{own},
 			nft.Rule{ID: "translated", Exprs: append(translated, nft.Accept)},
 			nft.Rule{ID: "sent", Exprs: []nft.Expr{nft.Goto("sent")}}),
 		fromZoneChain("sent", Host, "judged"),
+
 		{Name: "leave", Type: nft.Filter, Hook: nft.Postrouting, Priority: nft.PriorityPostPolicy, Rules: []nft.Rule{
-			{
-				ID:    "translated",
-				Exprs: slices.Concat(translated, nft.MatchLocal(nft.SrcAddrType), []nft.Expr{nft.Goto("translated")}),
-			}}},
+			{ID: "translated", Exprs: sentLate},
+		}},
 		{Name: "translated", Rules: []nft.Rule{own, {ID: "sent", Exprs: []nft.Expr{nft.Goto("sent-late")}}}},
 		fromZoneChain("sent-late", Host, "judged-late"),
+	}
+}
+
+// verdictChains look up the outcome for a packet, and carry it out.
+func verdictChains() []nft.Chain {
+	// The resets, which this machine sends.
+	resets := nft.Rule{ID: "told", Exprs: append(nft.MatchCtBits(nft.CtState, nft.StateRelated), nft.Accept)}
+
+	return []nft.Chain{
 		outcomeChain("judged", setOutcomes),
 		outcomeChain("judged-late", setLate),
-		{Name: "revoked", Rules: append([]nft.Rule{
-			// The resets, which this machine sends.
-			{ID: "told", Exprs: append(nft.MatchCtBits(nft.CtState, nft.StateRelated), nft.Accept)},
-		}, nft.RevokedFlowRules()...)},
-		{Name: "accepted", Rules: []nft.Rule{{ID: "accept", Exprs: []nft.Expr{nft.LoadData(rFound, nft.U32(0)), nft.SetMeta(nft.Priority, rFound), nft.Accept}}}},
+		{Name: "revoked", Rules: append([]nft.Rule{resets}, nft.RevokedFlowRules()...)},
+		{Name: "accepted", Rules: []nft.Rule{{ID: "accept", Exprs: []nft.Expr{
+			nft.LoadData(rFound, nft.U32(0)),
+			nft.SetMeta(nft.Priority, rFound),
+			nft.Accept,
+		}}}},
 		{Name: "rejected", Rules: []nft.Rule{
 			{ID: "tcp", Exprs: append(nft.MatchProto(nft.ProtoTCP), nft.RejectTCPReset)},
 			{ID: "other", Exprs: []nft.Expr{nft.RejectProhibited}},
@@ -152,26 +182,39 @@ func commonChains() []nft.Chain {
 			nft.SetCt(nft.CtMark, nft.R0),
 			actionVerdicts[Accept],
 		}}}},
-		{Name: "leaving", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT, Rules: []nft.Rule{
-			{
-				ID:    "masquerade",
-				Exprs: slices.Concat(nft.MatchCtBits(nft.CtMark, nft.MarkZonesMasquerade), []nft.Expr{nft.Masquerade}),
-			},
-		}},
-		{Name: "arriving", Type: nft.Nat, Hook: nft.Prerouting, Priority: nft.PriorityForward, Rules: append(
-			[]nft.Rule{{ID: "elsewhere", Exprs: append(notLocal, nft.Accept)}},
-			sourceZoneRules(nft.Goto("forwards"))...)},
-		{Name: "forwards", Rules: portForwardRules()},
+	}
+}
+
+// translationChains masquerade the connections that are marked for it, and forward ports.
+func translationChains() []nft.Chain {
+	masquerade := nft.Rule{
+		ID:    "masquerade",
+		Exprs: slices.Concat(nft.MatchCtBits(nft.CtMark, nft.MarkZonesMasquerade), []nft.Expr{nft.Masquerade}),
 	}
 
+	notLocal := []nft.Expr{nft.DstAddrType(rFound), nft.Compare(nft.Ne, rFound, nft.U32(nft.AddrLocal))}
+	arriving := []nft.Rule{{ID: "elsewhere", Exprs: append(notLocal, nft.Accept)}}
+	arriving = append(arriving, sourceZoneRules(nft.Goto("forwards"))...)
+
+	return []nft.Chain{
+		{Name: "leaving", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT, Rules: []nft.Rule{
+			masquerade,
+		}},
+		{Name: "arriving", Type: nft.Nat, Hook: nft.Prerouting, Priority: nft.PriorityForward, Rules: arriving},
+		{Name: "forwards", Rules: portForwardRules()},
+	}
+}
+
+// logChains log a packet, and then carry out an action.
+func logChains() (chains []nft.Chain) {
 	for _, a := range []Action{Accept, Masquerade, Drop, Reject} {
-		all = append(all, nft.Chain{Name: logChainName(a), Rules: []nft.Rule{
+		chains = append(chains, nft.Chain{Name: logChainName(a), Rules: []nft.Rule{
 			nft.LogRule("zones " + string(a)),
 			{ID: "then", Exprs: []nft.Expr{actionVerdicts[a]}},
 		}})
 	}
 
-	return all
+	return chains
 }
 
 // filterBaseChain returns a base chain that drops by default. The rules in own accept local traffic, tracked or not.

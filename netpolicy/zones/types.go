@@ -17,11 +17,13 @@ const (
 	Any  = "any"  // in rules: every zone, this machine among them
 )
 
-// Zone is a part of the network with one level of trust. Its members are interfaces, address prefixes and pods.
+// Zone is a part of the network with one level of trust. The members of a zone are interfaces, address prefixes and
+// pods.
 type Zone struct {
 	Name string `json:"name"` // letters, digits, '-', '_'; at most 63
-	// Trust selects how a packet is refused when no rule matches. If its source zone is at least as trusted as its
-	// destination zone, it is rejected, so that the sender knows at once. Otherwise it is dropped silently.
+	// Trust selects how a packet is refused when no rule matches. If the packet's source zone is at least as trusted as
+	// its destination zone, the packet is rejected, so that the sender knows at once. Otherwise the packet is dropped
+	// silently.
 	Trust int `json:"trust,omitempty"`
 	// Interfaces are names ("eth0") or name prefixes ("veth*"). An interface belongs to one zone only.
 	Interfaces []string `json:"interfaces,omitempty"`
@@ -78,7 +80,7 @@ const (
 	Ping clusterparts.Protocol = "PING" // echo requests only, for IPv4 and IPv6
 )
 
-// Port is a protocol, and for TCP, UDP and SCTP a port or a range of them. It is written as in "tcp/80",
+// Port is a protocol, and for TCP, UDP and SCTP a port or a range of them. A Port is written as in "tcp/80",
 // "udp/8000-8100", "tcp" (all ports), "ping".
 type Port struct {
 	Protocol    clusterparts.Protocol // empty: TCP

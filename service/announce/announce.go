@@ -26,22 +26,22 @@ type Config struct {
 	// once it appears. By default every interface answers for the addresses in its own subnets.
 	Interfaces []string
 
-	// NetNS is the path of the network namespace to work in (/run/netns/x, /proc/self/fd/7). Default empty: that of the
-	// thread that calls Open.
+	// NetNS is the path of the network namespace to work in (/run/netns/x, /proc/self/fd/7). Default empty: the
+	// namespace of the thread that calls Open.
 	NetNS string
 
-	// Notify is called when another machine claims an address that this one answers for, at most once every 10 seconds
-	// for each address. Calls are sequential, and up to 64 of the latest conflicts are queued while one runs. Only
-	// Close waits for it, so it must not call or wait for Close; it may call Set. Default: none.
+	// Notify is called when another machine claims an address that this machine answers for, at most once every 10
+	// seconds for each address. Calls are sequential, and up to 64 of the latest conflicts are queued while a call
+	// runs. Only Close waits for Notify, so Notify must not call or wait for Close. Notify may call Set. Default: none.
 	Notify func(Conflict)
 
 	// Logger gets conflicts, and addresses that no interface answers for. Default: no logging.
 	Logger *slog.Logger
 }
 
-// Conflict is another machine's claim to an address that this one answers for. Typical causes are a faulty election, a
-// node that returns from a partition, or a manually configured address. The Announcer keeps answering and does not
-// defend the address: the application decides which node stops.
+// Conflict is another machine's claim to an address that this machine answers for. Typical causes are a faulty
+// election, a node that returns from a partition, or a manually configured address. The Announcer keeps answering and
+// does not defend the address: the application decides which node stops.
 type Conflict struct {
 	Addr      netip.Addr
 	Interface string           // where the claim was received
@@ -91,7 +91,7 @@ type transport interface {
 }
 
 // Open starts an Announcer without addresses. For an invalid Config the error joins a *clusterparts.FieldError for each
-// problem. It matches os.ErrPermission if the process may not open packet sockets (CAP_NET_RAW), and
+// problem. The error matches os.ErrPermission if the process may not open packet sockets (CAP_NET_RAW), and
 // errors.ErrUnsupported on systems other than Linux.
 func Open(cfg Config) (*Announcer, error) {
 	if err := cfg.checkFields(); err != nil {
@@ -246,7 +246,7 @@ func (a *Announcer) watchLinks(src transport) {
 	}
 }
 
-// Set replaces the set of addresses that this machine answers for. It returns once each new address has been announced
+// Set replaces the set of addresses that this machine answers for. Set returns once each new address has been announced
 // on each of its links. Addresses that were already set are not announced again. Nothing more is sent for removed
 // addresses; the node that takes them over announces them.
 //
@@ -288,7 +288,7 @@ func (a *Announcer) Set(ctx context.Context, addrs []netip.Addr) error {
 	return errs.Err()
 }
 
-// Stats returns a copy of the counters. It is cheap.
+// Stats returns a copy of the counters. The call is cheap.
 func (a *Announcer) Stats() Stats {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -298,7 +298,7 @@ func (a *Announcer) Stats() Stats {
 // Done is closed when the Announcer has stopped, after Close or a fatal error.
 func (a *Announcer) Done() <-chan struct{} { return a.done }
 
-// Err returns nil until Done is closed, and then the fatal error or one that matches clusterparts.ErrClosed.
+// Err returns nil until Done is closed, and then the fatal error or an error that matches clusterparts.ErrClosed.
 func (a *Announcer) Err() error {
 	select {
 	case <-a.done:
@@ -308,7 +308,7 @@ func (a *Announcer) Err() error {
 	}
 }
 
-// Close stops the Announcer at once. No packet is sent after it returns. It may be called more than once.
+// Close stops the Announcer at once. No packet is sent after Close returns. Close may be called more than once.
 func (a *Announcer) Close() error {
 	a.cancel(errClosed)
 	<-a.done

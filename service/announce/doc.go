@@ -26,8 +26,8 @@
 //		})
 //	})
 //
-// One election for each address ("/announce/203.0.113.7") spreads them over the nodes. A node that is cut off from the
-// store stops when its lease expires, before another node can be elected.
+// One election for each address ("/announce/203.0.113.7") spreads the addresses over the nodes. A node that is cut off
+// from the store stops when its lease expires, before another node can be elected.
 //
 // If a service's ExternalPolicy is Local, a node without local endpoints drops its traffic. A node should then campaign
 // only while Service.For, with clusterparts.FromOutside, returns Serve.
@@ -43,19 +43,20 @@
 //
 // # Conflicts
 //
-// If another machine claims an address that this one answers for, [Config].Notify is called and Stats counts it. The
-// Announcer neither defends the address nor gives it up: it answers requests until Set removes the address.
+// If another machine claims an address that this machine answers for, [Config].Notify is called and Stats counts the
+// conflict. The Announcer neither defends the address nor gives it up: it answers requests until Set removes the
+// address.
 //
 // # Requirements and limits
 //
 // The package needs Linux, CAP_NET_RAW in the network namespace, and Ethernet, which includes bridges, bonds, VLANs and
-// veth. It follows interfaces as they appear, disappear, or change their MAC or subnets, and announces again after a
-// loss of carrier.
+// veth. An Announcer follows interfaces as they appear, disappear, or change their MAC or subnets, and announces again
+// after a loss of carrier.
 //
 // The addresses must not be assigned to an interface of any node, or the kernel would answer for them itself. The
-// exception is a program that listens on them, such as service/proxy in Userspace mode. Put them on the loopback
-// interface of every node, and set net.ipv4.conf.all.arp_ignore to 1 and arp_announce to 2. Without the latter, a node
-// that still sends from an address that has moved would reclaim it with its next ARP request.
+// exception is a program that listens on them, such as service/proxy in Userspace mode. In that case, put the addresses
+// on the loopback interface of every node, and set net.ipv4.conf.all.arp_ignore to 1 and arp_announce to 2. Without
+// arp_announce, a node that still sends from an address that has moved would reclaim it with its next ARP request.
 //
 // Pings to the addresses are not answered. An address outside the machine's subnets is answered for only if
 // Config.Interfaces names the interface, and a router must then route it onto that link.

@@ -155,8 +155,39 @@ func (s *speaker) unusableReason(a netip.Addr) string {
 
 // reconcileBindings derives the bindings and groups from the addresses and links, and announces new bindings.
 func (s *speaker) reconcileBindings(now time.Time) {
-	bindings, groups, silent, used := map[linkAddr]mac{}, map[linkAddr]bool{}, map[netip.Addr]bool{}, map[int]bool{}
+	bindings, groups := s.deriveBindings()
+	s.reconcileGroups(groups)
+
+	// A binding is fresh if it is new or its link has another MAC now.
+	var fresh []linkAddr
+	for p, m := range bindings {
+		if was, had := s.bindings[p]; !had || was != m {
+			fresh = append(fresh, p)
+		}
+	}
+	sorting.Func(fresh, linkAddr.compare)
+
+	// Announcements of bindings that have ended or changed must not be repeated.
+	s.repeats = slices.DeleteFunc(s.repeats, func(a announcement) bool {
+		m, still := bindings[a.linkAddr]
+		return !still || m != s.bindings[a.linkAddr]
+	})
+
+	s.bindings = bindings
+	for _, p := range fresh {
+		s.sendAnnouncement(announcement{p, announceCount, now})
+	}
+}
+
+// deriveBindings returns the MAC with which each link answers for each address, and the multicast groups that this
+// needs. It records and logs the addresses that no link answers for.
+func (s *speaker) deriveBindings() (bindings map[linkAddr]mac, groups map[linkAddr]bool) {
+	bindings = map[linkAddr]mac{}
+	groups = map[linkAddr]bool{}
+	silent := map[netip.Addr]bool{}
+	used := map[int]bool{} // links, by index
 	s.unusable = map[netip.Addr]string{}
+
 	for a := range s.addrs {
 		silent[a] = true
 		why := s.unusableReason(a)
@@ -168,8 +199,10 @@ func (s *speaker) reconcileBindings(now time.Time) {
 			if why != "" || !l.active || !s.answersOn(&l, a) {
 				continue
 			}
+
 			delete(silent, a)
-			bindings[linkAddr{a, l.index}], used[l.index] = l.mac, true
+			bindings[linkAddr{a, l.index}] = l.mac
+			used[l.index] = true
 			if a.Is6() {
 				groups[linkAddr{solicitedNodeGroup(a), l.index}] = true
 			}
@@ -182,8 +215,14 @@ func (s *speaker) reconcileBindings(now time.Time) {
 	}
 
 	s.silent = silent
-	s.stats.Addrs, s.stats.Silent, s.stats.Interfaces = len(s.addrs), len(silent), len(used)
+	s.stats.Addrs = len(s.addrs)
+	s.stats.Silent = len(silent)
+	s.stats.Interfaces = len(used)
+	return bindings, groups
+}
 
+// reconcileGroups leaves and joins multicast groups until the memberships are the given ones.
+func (s *speaker) reconcileGroups(groups map[linkAddr]bool) {
 	for g := range s.groups {
 		if !groups[g] {
 			s.linkLayer.leaveGroup(g.addr, g.link)
@@ -198,7 +237,8 @@ func (s *speaker) reconcileBindings(now time.Time) {
 			continue
 		}
 		if err := s.linkLayer.joinGroup(g.addr, g.link); err != nil { // tried again with the next change
-			missing, why = missing+1, err
+			missing++
+			why = err
 			continue
 		}
 		s.groups[g] = true
@@ -208,24 +248,6 @@ func (s *speaker) reconcileBindings(now time.Time) {
 	if why != nil {
 		s.log.Warn("announce: neighbours may not find some IPv6 addresses: their groups cannot be joined",
 			"groups", missing, "error", why)
-	}
-
-	var fresh []linkAddr
-	for p, m := range bindings {
-		if was, had := s.bindings[p]; !had || was != m {
-			fresh = append(fresh, p)
-		}
-	}
-
-	sorting.Func(fresh, linkAddr.compare)
-	s.repeats = slices.DeleteFunc(s.repeats, func(a announcement) bool {
-		m, still := bindings[a.linkAddr]
-		return !still || m != s.bindings[a.linkAddr]
-	})
-
-	s.bindings = bindings
-	for _, p := range fresh {
-		s.sendAnnouncement(announcement{p, announceCount, now})
 	}
 }
 

@@ -42,7 +42,7 @@ func (s *socketTransport) openSockets(netns string) (err error) {
 	if netns != "" {
 		f, err := os.Open(netns)
 		if err != nil {
-			return err
+			return fmt.Errorf("opening the network namespace: %w", err)
 		}
 		defer f.Close()
 		fd = int(f.Fd())
@@ -50,33 +50,33 @@ func (s *socketTransport) openSockets(netns string) (err error) {
 
 	s.arp, err = s.openPacketSocket(fd, unix.ETH_P_ARP, nil)
 	if err != nil {
-		return err
+		return fmt.Errorf("opening the socket for ARP: %w", err)
 	}
 
 	s.nd, err = s.openPacketSocket(fd, unix.ETH_P_IPV6, neighbourDiscoveryFilter())
 	if err != nil {
-		return err
+		return fmt.Errorf("opening the socket for neighbour discovery: %w", err)
 	}
 
 	s.groups, err = socket.Socket(unix.AF_INET6, unix.SOCK_DGRAM, 0, "announce", &socket.Config{NetNS: fd})
 	if err == nil {
 		s.files = append(s.files, s.groups)
 	} else if !errors.Is(err, unix.EAFNOSUPPORT) {
-		return err
+		return fmt.Errorf("opening the socket for multicast groups: %w", err)
 	}
 
 	s.rtnl, err = rtnetlink.Dial(netns)
 	if err != nil {
-		return err
+		return fmt.Errorf("opening the netlink socket that lists interfaces: %w", err)
 	}
-
 	s.files = append(s.files, s.rtnl)
+
 	s.events, err = rtnetlink.Dial(netns, unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR)
 	if err != nil {
-		return err
+		return fmt.Errorf("subscribing to changes of interfaces: %w", err)
 	}
-
 	s.files = append(s.files, s.events)
+
 	return nil
 }
 

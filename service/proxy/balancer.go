@@ -145,9 +145,13 @@ func (d *endpointDialer) dialService(
 	ctx context.Context, r *route, client netip.AddrPort,
 ) (net.Conn, netip.AddrPort, error) {
 	var last error
-	timedOut, again := false, false // attempts that hit the short timeout get a second round
+	timedOut := false // an attempt has hit the short timeout, so all endpoints get a second round
+	again := false    // this is that round
+
 	for c := r.targets(); ; {
 		tried := make([]bool, len(c.targets))
+
+		// The first choice is the client's previous endpoint, if that still serves.
 		next := -1
 		if r.affinity > 0 {
 			if to, ok := r.clients.lastEndpoint(client.Addr(), time.Now()); ok {
@@ -166,23 +170,8 @@ func (d *endpointDialer) dialService(
 				continue
 			}
 
-			if d.admit != nil {
-				err := d.admit(ctx, Flow{
-					Protocol: r.proto,
-					Client:   client,
-					VIP:      r.vip,
-					Endpoint: to.addr,
-					Service:  r.service,
-					Pod:      to.pod,
-				})
-				if err != nil && ctx.Err() != nil {
-					return nil, to.addr, fmt.Errorf("proxy: asking Admit for %s of %s: %w", to.addr, r.service, err)
-				}
-
-				if err != nil {
-					return nil, to.addr, fmt.Errorf("%w: %s to %s of %s: %w",
-						ErrDenied, client, to.addr, r.service, err)
-				}
+			if err := d.admitFlow(ctx, r, client, to); err != nil {
+				return nil, to.addr, err
 			}
 
 			othersLeft := !again && slices.Contains(tried, false)
@@ -195,8 +184,9 @@ func (d *endpointDialer) dialService(
 			}
 
 			last = err
-			timedOut = timedOut || othersLeft &&
-				(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded))
+			if othersLeft && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)) {
+				timedOut = true
+			}
 			if ctx.Err() != nil {
 				return nil, to.addr, fmt.Errorf("proxy: dialing %s of %s: %w", to.addr, r.service, err)
 			}
@@ -204,8 +194,10 @@ func (d *endpointDialer) dialService(
 			d.retried()
 		}
 
+		// All endpoints have failed. Start over if they have changed, or if one of them may need more time.
 		if newer := r.targets(); newer != c || timedOut && !again {
-			c, again = newer, newer == c
+			again = newer == c
+			c = newer
 			continue
 		}
 
@@ -214,6 +206,30 @@ func (d *endpointDialer) dialService(
 		}
 
 		return nil, netip.AddrPort{}, fmt.Errorf("%w: %s", ErrNoEndpoints, r.service)
+	}
+}
+
+// admitFlow asks Admit, if it is set, whether the client may connect to the endpoint.
+func (d *endpointDialer) admitFlow(ctx context.Context, r *route, client netip.AddrPort, to *target) error {
+	if d.admit == nil {
+		return nil
+	}
+
+	err := d.admit(ctx, Flow{
+		Protocol: r.proto,
+		Client:   client,
+		VIP:      r.vip,
+		Endpoint: to.addr,
+		Service:  r.service,
+		Pod:      to.pod,
+	})
+	switch {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return fmt.Errorf("proxy: asking Admit for %s of %s: %w", to.addr, r.service, err)
+	default:
+		return fmt.Errorf("%w: %s to %s of %s: %w", ErrDenied, client, to.addr, r.service, err)
 	}
 }
 

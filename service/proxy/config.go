@@ -51,7 +51,7 @@ type Config struct {
 	// Userspace, whose sockets would be in the wrong namespace.
 	Mode Mode
 
-	// Node is the name of this node, as in Endpoint.Node. If it is empty, the default, every endpoint is treated as
+	// Node is the name of this node, as in Endpoint.Node. If Node is empty, the default, every endpoint is treated as
 	// possibly local, and none is preferred or required for being on this node.
 	Node string
 	// Zone is this node's topology zone. Default empty: none.
@@ -64,44 +64,45 @@ type Config struct {
 	// write a service could otherwise hijack any address (CVE-2020-8554). Load-balancer addresses come from a service's
 	// status and are always served.
 	External []netip.Prefix
-	// VIPs are the ranges from which virtual IPs are allocated, usually those of a service.Pool. A service with a VIP
-	// elsewhere is rejected, because it could hijack any address. Traffic to unused addresses in these ranges is
+	// VIPs are the ranges from which virtual IPs are allocated, usually the ranges of a service.Pool. A service with a
+	// VIP elsewhere is rejected, because it could hijack any address. Traffic to unused addresses in these ranges is
 	// rejected at once instead of leaving the machine, and the kernel needs a fifth less memory. Default: none, which
-	// allows any VIP that is neither a special nor a local address. Only for NFTables.
+	// allows any VIP that is neither a special nor a local address. The field applies only to NFTables.
 	VIPs []netip.Prefix
 	// Inside lists the pod networks, like kube-proxy's cluster CIDR. Traffic from elsewhere to an external IP, a
-	// load-balancer address or a node port is external: the service's ExternalPolicy applies, and it is masqueraded if
-	// its endpoint is on another node. Default: none, so all traffic except the node's own is external. A family
-	// without prefixes has that default.
+	// load-balancer address or a node port is external: the service's ExternalPolicy applies, and the traffic is
+	// masqueraded if its endpoint is on another node. Default: none, so all traffic except the node's own is external.
+	// A family without prefixes has that default.
 	Inside []netip.Prefix
 
-	// NetNS is the path of the network namespace to work in (/run/netns/x, /proc/self/fd/7). Default empty: that of
-	// the thread that calls Open. Only for NFTables; Userspace has Network.
+	// NetNS is the path of the network namespace to work in (/run/netns/x, /proc/self/fd/7). Default empty: the
+	// namespace of the thread that calls Open. Only for NFTables; Userspace has Network.
 	NetNS string
-	// Table is the name of the nftables table (family inet), 1 to 100 letters, digits, '-' and '_'; it belongs to one
-	// Proxy at a time. Default "clusterparts-proxy". Only for NFTables.
+	// Table is the name of the nftables table (family inet), 1 to 100 letters, digits, '-' and '_'; the table belongs
+	// to one Proxy at a time. Default "clusterparts-proxy". Only for NFTables.
 	Table string
 	// VerifyEvery is the interval, at least 1 s, at which the kernel's table is read back and changes by other programs
 	// are repaired. A missing table, as after "nft flush ruleset", is restored within a second or two. A negative value
 	// disables both. Default 5 minutes. Only for NFTables.
 	VerifyEvery time.Duration
-	// OnClose says whether rules outlive the Proxy. Default Remove. Keep is only for NFTables.
+	// OnClose says whether rules survive the Proxy. Default Remove. Keep is only for NFTables.
 	OnClose OnClose
 
-	// Admit is called before the Userspace mode relays a connection or UDP flow; an error rejects it. It is called
-	// concurrently, and blocks only that connection. Its ctx is cancelled when the Proxy closes or the client closes
-	// its side of the connection (for UDP: when the service is deleted, or after a minute). Default nil: all are
-	// relayed. NFTables does not call it; netpolicy's own rules decide there.
+	// Admit is called before the Userspace mode relays a connection or UDP flow; an error rejects the connection or
+	// flow. Admit is called concurrently, and blocks only that connection. The ctx is cancelled when the Proxy closes
+	// or the client closes its side of the connection (for UDP: when the service is deleted, or after a minute).
+	// Default nil: all are relayed. NFTables does not call Admit; netpolicy's own rules decide there.
 	Admit func(context.Context, Flow) error
 	// ClientAddress makes the Userspace mode dial endpoints from the client's address if that address is local, as all
 	// of 127.0.0.0/8 is, so that endpoints see the real client. Default false: the system chooses the source. NFTables
 	// preserves the client's address regardless.
 	ClientAddress bool
-	// Extra returns the options of a service that Kubernetes has no field for. It is called whenever a service is set,
-	// and must return the same result for the same service. Default nil: no options.
+	// Extra returns the options of a service that Kubernetes has no field for. Extra is called whenever a service is
+	// set, and must return the same result for the same service. Default nil: no options.
 	Extra func(*clusterparts.Service) Extra
 	// Network is where the Userspace mode listens and dials, and where the NFTables mode serves health checks and
-	// loopback node ports. Default nil: the operating system's. With a NetNS, those two features require it.
+	// loopback node ports. Default nil: the operating system's network. With a NetNS, those two features require a
+	// Network.
 	Network clusterparts.Network
 
 	// Logger gets the chosen mode, rejected services and repairs. Default: no logging.
@@ -117,8 +118,8 @@ type Extra struct {
 	// slots of about 100 bytes, 100 or more for each endpoint. Session affinity takes precedence.
 	ByClient bool
 	// ProxyProtocol starts each connection to an endpoint with a PROXY protocol (version 2) header that has the
-	// client's address. The endpoints must expect it. It applies only to TCP in the Userspace mode; the kernel
-	// preserves the client's address itself.
+	// client's address. The endpoints must expect the header. The option applies only to TCP in the Userspace mode; the
+	// kernel preserves the client's address itself.
 	ProxyProtocol bool
 }
 

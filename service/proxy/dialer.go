@@ -30,28 +30,28 @@ type DialerConfig struct {
 	// Client is the program's own address, which is passed to Admit. Default: none.
 	Client netip.Addr
 
-	// Admit is called before each connection, with the ctx of DialContext; an error rejects it. Default: all are
-	// allowed.
+	// Admit is called before each connection, with the ctx of DialContext; an error rejects the connection. Default:
+	// all are allowed.
 	Admit func(context.Context, Flow) error
 
-	// Fetch is for a Dialer that is given only some namespaces. It is called when a dialled name, or the target of an
-	// ExternalName service, could be that of a service which the Dialer lacks, or of one of its endpoints. The
-	// namespace is a DNS label in lower case and need not exist: for example.com it is "com". Fetch returns nil if
-	// there is nothing to wait for, or else a channel that is closed once the Dialer has the namespace's services. The
-	// dial waits for that until its ctx ends, and looks the name up afresh. Fetch must not block. It is called
-	// concurrently, with no lock held. Default: none.
+	// Fetch is for a Dialer that is given only some namespaces. Fetch is called when a dialled name, or the target of
+	// an ExternalName service, could be the name of a service that the Dialer lacks, or of an endpoint of such a
+	// service. The namespace is a DNS label in lower case and need not exist: for example.com it is "com". Fetch
+	// returns nil if there is nothing to wait for, or else a channel that is closed once the Dialer has the namespace's
+	// services. The dial waits for the channel until its ctx ends, and looks the name up afresh. Fetch must not block.
+	// Fetch is called concurrently, with no lock held. Default: none.
 	Fetch func(namespace string) (fetched <-chan struct{})
 
-	// Network is where connections are made. Default: the operating system's.
+	// Network is where connections are made. Default: the operating system's network.
 	Network clusterparts.Network
 }
 
 // Dialer is a client-side load balancer that dials services by name. Each connection goes to one of the service's
-// endpoints, or to another if that one does not answer. It needs no privileges, VIP or DNS, and has no goroutine.
-// Provide the services through Follow, or through SetService, DeleteService and Sync.
+// endpoints, or to another endpoint if the first does not answer. A Dialer needs no privileges, VIP or DNS, and has no
+// goroutine. Provide the services through Follow, or through SetService, DeleteService and Sync.
 //
-// For HTTP, set http.Transport.DialContext to DialContext. For gRPC, wrap it in grpc.WithContextDialer and name the
-// service as "passthrough:///web.shop:80", because gRPC otherwise resolves the name by DNS first.
+// For HTTP, set http.Transport.DialContext to DialContext. For gRPC, wrap DialContext in grpc.WithContextDialer and
+// name the service as "passthrough:///web.shop:80", because gRPC otherwise resolves the name by DNS first.
 type Dialer struct {
 	cfg    DialerConfig
 	dialer endpointDialer
@@ -209,7 +209,7 @@ func (d *Dialer) SetService(s clusterparts.Service) error {
 	return nil
 }
 
-// DeleteService removes a service. Its connections stay open.
+// DeleteService removes a service. Connections to the service stay open.
 func (d *Dialer) DeleteService(key string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,30 +1,30 @@
 // Package proxy forwards the traffic for services' virtual IPs (VIPs) to their endpoints, as kube-proxy does.
 //
-// A [Proxy] takes services with their endpoint slices, as a service.Tracker publishes them, and has two modes. If it
-// can, it writes nftables rules and the kernel forwards the traffic:
+// A [Proxy] takes services with their endpoint slices, as a service.Tracker publishes them, and has two modes. Where
+// possible, the Proxy writes nftables rules and the kernel forwards the traffic:
 //
 //	p, err := proxy.Open(proxy.Config{Node: "node-1", Zone: "zone-a"})
 //	...
 //	defer p.Close()
 //	g.Go(func() error { return p.Follow(ctx, tracker.Watch) })
 //
-// On other systems, or without the privilege, it listens on the addresses and relays the traffic in userspace, which
-// requires the addresses to be local. [Proxy.Mode] reports the mode. A program that only needs to reach services by
-// name can use a [Dialer] instead. With DialerConfig.Fetch, it holds only some namespaces and asks for others when they
-// are dialled.
+// On other systems, or without the privilege, the Proxy listens on the addresses and relays the traffic in userspace,
+// which requires the addresses to be local. [Proxy.Mode] reports the mode. A program that only needs to reach services
+// by name can use a [Dialer] instead. With DialerConfig.Fetch, a Dialer holds only some namespaces and asks for other
+// namespaces when they are dialled.
 //
 // # Load balancing
 //
-// A frontend is one address, port and protocol of a service: IPv4 or IPv6; TCP, UDP or, in the kernel, SCTP. Its
-// endpoints are chosen by clusterparts.Service.For, from readiness, traffic policy and topology hints. New connections
-// are spread over them at random in proportion to their weights. The shares are exact if the sum of the weights,
-// divided by their greatest common divisor, is at most 4,096.
+// A frontend is one address, port and protocol of a service: IPv4 or IPv6; TCP, UDP or, in the kernel, SCTP. The
+// endpoints of a frontend are chosen by clusterparts.Service.For, from readiness, traffic policy and topology hints.
+// New connections are spread over the endpoints at random in proportion to their weights. The shares are exact if the
+// sum of the weights, divided by their greatest common divisor, is at most 4,096.
 //
 // Without endpoints, connections are rejected (TCP reset, ICMP port unreachable), or dropped if InternalPolicy is Local
 // and other nodes have endpoints. Traffic to other ports of a VIP is rejected too. The proxy does not cut TCP
-// connections when their endpoint is removed. It does end UDP flows to an endpoint that stops serving, so that the
-// client's next packet reaches another. Attempts to connect that a removed endpoint has not answered are forgotten
-// within about a second, so that the next connection from the same port does not follow them.
+// connections when their endpoint is removed. The proxy does end UDP flows to an endpoint that stops serving, so that
+// the client's next packet reaches another endpoint. Attempts to connect that a removed endpoint has not answered are
+// forgotten within about a second, so that the next connection from the same port does not follow them.
 //
 // Endpoints see the client's address, with three exceptions for VIPs: an endpoint that reaches itself (hairpin), the
 // node's own connections, and clients outside Config.Inside whose endpoint is on another node.
@@ -32,10 +32,10 @@
 // # Changes
 //
 // Set, Delete and Apply return when the change is in effect for new connections. A change is atomic: a packet sees
-// either the old or the new rules, and no connection attempt fails because of it. In the kernel its cost depends only
-// on what changed: 20 to 100 µs for an endpoint, with 30,000 services as with ten.
+// either the old or the new rules, and no connection attempt fails because of it. In the kernel, the cost of a change
+// depends only on what changed: 20 to 100 µs for an endpoint, with 30,000 services as with ten.
 //
-// A Proxy adopts the table that an earlier one left, with Config.OnClose Keep or by being killed. Traffic keeps
+// A Proxy adopts the table that an earlier Proxy left, with Config.OnClose Keep or by being killed. Traffic keeps
 // flowing, and Set replaces the entries of its services. Nothing is removed until there is a complete snapshot: the
 // first Apply, or the first Synced that Follow sees. Then only the difference is written.
 //
@@ -49,16 +49,16 @@
 //
 // Services are also served at their load-balancer addresses, at the external IPs that Config.External allows, and at
 // their node ports on Config.NodeAddrs. For clients outside Config.Inside the service's ExternalPolicy applies. With
-// Local, only this node's endpoints are used and see the client's address; if it has none, the traffic is dropped. With
-// Cluster, all endpoints are used, and those on other nodes see this node's address. SourceRanges restrict the clients
-// of load-balancer addresses, as does the older annotation. As with kube-proxy, an address is open to all if no range
-// is of its family. A service's HealthCheckNodePort reports whether this node has endpoints in the family of the
-// address that is asked.
+// Local, only this node's endpoints are used and see the client's address; if the node has no endpoints, the traffic is
+// dropped. With Cluster, all endpoints are used, and the endpoints on other nodes see this node's address. SourceRanges
+// restrict the clients of load-balancer addresses, as does the older annotation. As with kube-proxy, an address is open
+// to all if no range is of its family. A service's HealthCheckNodePort reports whether this node has endpoints in the
+// family of the address that is asked.
 //
 // # Limits
 //
 // A service with settings that are unsupported, or that Config does not enable, is accepted without them, so that its
-// VIPs still work. Stats.Unserved counts it, and it is logged once.
+// VIPs still work. Stats.Unserved counts such a service, and the service is logged once.
 //
 // In the NFTables mode a VIP captures all traffic to its address, on any port. A service is therefore rejected if a VIP
 // is a loopback, link-local, or the limited broadcast address, or is outside Config.VIPs when that is set. Without
@@ -66,7 +66,7 @@
 // a second to notice that the machine has gained or lost the address.
 //
 // A service with the label clusterparts.LabelServiceProxyName is left to the other proxy. If its VIPs are in
-// Config.VIPs, set it here too: only the ports of known services are exempt from rejection there.
+// Config.VIPs, pass the service to this Proxy too: only the ports of known services are exempt from rejection there.
 //
 // With session affinity, a client address returns to its endpoint for Service.Affinity after its last new connection to
 // the same frontend, as long as that endpoint takes new connections. The NFTables mode remembers 1,048,576 clients per
@@ -74,22 +74,24 @@
 //
 // # Requirements of the NFTables mode
 //
-// It needs CAP_NET_ADMIN in the network namespace, and nf_tables with NAT (Linux 5.9 or later). Kernels before 6.17 may
-// drop the first packet of a connection that coincides with a change; the client retransmits it. The host must enable
-// forwarding (net.ipv4.ip_forward). The node's own connections need a route that covers the VIPs, such as a default
-// route, which determines only their initial source address.
+// The mode needs CAP_NET_ADMIN in the network namespace, and nf_tables with NAT (Linux 5.9 or later). Kernels before
+// 6.17 may drop the first packet of a connection that coincides with a change; the client retransmits it. The host must
+// enable forwarding (net.ipv4.ip_forward). The node's own connections need a route that covers the VIPs, such as a
+// default route, which determines only their initial source address.
 //
-// Open has the kernel check every kind of rule that the proxy uses. The least version follows from those rules; the
-// oldest tested is 5.10. Open also checks forwarding, other tables that drop forwarded packets, bridges with pods
-// (br_netfilter, hairpin) and the room in conntrack, and repeats that every 30 s. Problems are logged and listed in
-// Stats.HostWarnings.
+// Open has the kernel check every kind of rule that the proxy uses. The minimum kernel version follows from those
+// rules; the oldest tested is 5.10. Open also checks forwarding, other tables that drop forwarded packets, bridges with
+// pods (br_netfilter, hairpin) and the room in conntrack, and repeats that every 30 s. Problems are logged and listed
+// in Stats.HostWarnings.
 //
 // # Requirements of the Userspace mode
 //
 // The services' addresses must be local: all of 127.0.0.0/8 is, and others must be added to an interface. Ports below
-// 1024 may need a privilege. A frontend that cannot be listened on does not affect the others. It is retried every
-// second (less often if there are thousands), counted in Stats.Missing and reported by Verify. SCTP is not supported.
+// 1024 may need a privilege. A frontend that cannot be listened on does not affect the others. Such a frontend is
+// retried every second (less often if there are thousands), counted in Stats.Missing and reported by Verify. SCTP is
+// not supported.
 //
-// Endpoints see an address of this machine or, with Config.ClientAddress, the client's if that is local. A connection
-// that is not allowed or has no endpoint is accepted and reset at once, even where the kernel's rules would drop it.
+// Endpoints see an address of this machine or, with Config.ClientAddress, the client's address if that address is
+// local. A connection that is not allowed or has no endpoint is accepted and reset at once, even where the kernel's
+// rules would drop it.
 package proxy

@@ -8,9 +8,9 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Follow applies the services of a watch until ctx ends, and then returns nil. It collects events until the first
-// Synced, and applies them in one step as a complete snapshot. After an error it may be called again, which repairs the
-// data plane. A second concurrent call returns ErrFollowing.
+// Follow applies the services of a watch until ctx ends, and then returns nil. Follow collects events until the first
+// Synced, and applies them in one step as a complete snapshot. After an error, Follow may be called again, which
+// repairs the data plane. A second concurrent call returns ErrFollowing.
 func (p *Proxy) Follow(ctx context.Context, watch clusterparts.Watch[clusterparts.Service]) error {
 	if !p.following.CompareAndSwap(false, true) {
 		return cmp.Or(p.checkWritable(), ErrFollowing)
@@ -81,6 +81,6 @@ func (p *Proxy) applySnapshot(ctx context.Context, snapshot map[string]bool) err
 	return nil
 }
 
-// WaitRevision waits until Follow has reached a revision and it is in effect for new connections. It fails if ctx ends
-// or the Proxy closes first. The first Synced or Apply reaches revision 0.
+// WaitRevision waits until Follow has reached a revision and that revision is in effect for new connections.
+// WaitRevision fails if ctx ends or the Proxy closes first. The first Synced or Apply reaches revision 0.
 func (p *Proxy) WaitRevision(ctx context.Context, rev uint64) error { return p.reached.Wait(ctx, rev) }

@@ -29,36 +29,20 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 		return buildForeignFrontends(s, cfg), faults
 	}
 
-	for j, p := range s.Ports {
-		if ipProtocolNumber(cmp.Or(p.Protocol, clusterparts.TCP)) == 0 {
-			bad("must be TCP, UDP or SCTP", "spec.ports[%d].protocol", j)
-		}
-		if p.Port == 0 {
-			bad("must be 1 to 65535", "spec.ports[%d].port", j)
-		}
-	}
-
-	sources, err := s.EffectiveSourceRanges()
-	if err != nil {
-		faults = append(faults, err)
-	}
-
-	for i, p := range sources {
-		if !p.IsValid() || p.Addr().Is4In6() { // it would leave its family open to all
-			bad("must be an IPv4 or IPv6 prefix", "spec.loadBalancerSourceRanges[%d]", i)
-		}
-	}
-
+	sources, fieldFaults := checkPortsAndSources(s, service)
+	faults = append(faults, fieldFaults...)
 	if len(faults) > 0 {
 		return nil, faults
 	}
 
-	extra, taken := cfg.extraFor(s), map[frontendKey]bool{}
+	extra := cfg.extraFor(s)
+	taken := map[frontendKey]bool{}
 	for _, at := range servedAddrs(s, cfg, sources) {
 		if a := at.addr; !a.IsValid() || a.IsUnspecified() || a.IsMulticast() || a.Zone() != "" {
 			bad("must be a unicast address", "%s", at.field)
 			continue
-		} else if reason := cfg.invalidVIPReason(a); !at.published && reason != "" {
+		}
+		if reason := cfg.invalidVIPReason(at.addr); !at.published && reason != "" {
 			bad(reason, "%s", at.field)
 			continue
 		}
@@ -74,13 +58,12 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 			if number == 0 || seen && at.published {
 				continue // no node port, or an address that the service lists twice
 			}
-
 			if seen {
 				bad("another port of the service has the same address, protocol and number", "spec.ports[%d]", j)
 				continue
 			}
-
 			taken[key] = true
+
 			f := frontend{
 				frontendKey:   key,
 				service:       service,
@@ -98,6 +81,7 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 				continue
 			}
 
+			// Under policy Local, clients from outside get other endpoints than pods do.
 			out = append(out, f.withTargets(s, cfg, clusterparts.FromInside))
 			if s.ExternalPolicy == clusterparts.PolicyLocal && !key.isLoopback() {
 				f.outside = true
@@ -107,6 +91,35 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 	}
 
 	return sortFrontends(out), faults
+}
+
+// checkPortsAndSources returns the source ranges of the service with the given key, and an error for each port or range
+// that cannot be served.
+func checkPortsAndSources(s *clusterparts.Service, key string) (sources []netip.Prefix, faults []error) {
+	bad := func(reason, format string, args ...any) {
+		faults = append(faults, serviceFieldError(key, fmt.Sprintf(format, args...), reason))
+	}
+
+	for j, p := range s.Ports {
+		if ipProtocolNumber(cmp.Or(p.Protocol, clusterparts.TCP)) == 0 {
+			bad("must be TCP, UDP or SCTP", "spec.ports[%d].protocol", j)
+		}
+		if p.Port == 0 {
+			bad("must be 1 to 65535", "spec.ports[%d].port", j)
+		}
+	}
+
+	sources, err := s.EffectiveSourceRanges()
+	if err != nil {
+		faults = append(faults, err)
+	}
+	for i, p := range sources {
+		if !p.IsValid() || p.Addr().Is4In6() { // it would leave its family open to all
+			bad("must be an IPv4 or IPv6 prefix", "spec.loadBalancerSourceRanges[%d]", i)
+		}
+	}
+
+	return sources, faults
 }
 
 func hasOtherProxy(s *clusterparts.Service) bool {

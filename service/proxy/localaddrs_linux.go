@@ -51,16 +51,16 @@ func openLocalAddrs(netns string) (*localAddrs, error) {
 func (c *localAddrs) openRouteSockets(netns string) (err error) {
 	c.nl, err = rtnetlink.Dial(netns)
 	if err != nil {
-		return err
+		return fmt.Errorf("opening a netlink socket: %w", err)
 	}
 
 	if err = c.nl.SetOption(netlink.GetStrictCheck, true); err != nil { // otherwise dumps ignore the route type
-		return err
+		return fmt.Errorf("enabling strict checks of netlink requests: %w", err)
 	}
 
 	c.events, err = rtnetlink.Dial(netns)
 	if err != nil {
-		return err
+		return fmt.Errorf("opening a netlink socket for events: %w", err)
 	}
 
 	// Filter out other routes, which may change many times a second on a router.
@@ -75,20 +75,20 @@ func (c *localAddrs) openRouteSockets(netns string) (err error) {
 		bpf.RetConstant{Val: 1 << 16},
 		bpf.RetConstant{Val: 0},
 	})
-	if err == nil {
-		err = c.events.SetBPF(filter)
+	if err != nil {
+		return fmt.Errorf("assembling the filter for route events: %w", err)
+	}
+	if err := c.events.SetBPF(filter); err != nil {
+		return fmt.Errorf("attaching the filter for route events: %w", err)
 	}
 
 	for _, group := range []uint32{unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE, unix.RTNLGRP_IPV6_IFADDR} {
-		if err == nil {
-			err = c.events.JoinGroup(group)
+		if err := c.events.JoinGroup(group); err != nil {
+			return fmt.Errorf("joining netlink group %d: %w", group, err)
 		}
 	}
 
-	if err == nil {
-		c.raw, err = c.events.SyscallConn()
-	}
-
+	c.raw, err = c.events.SyscallConn()
 	return err
 }
 

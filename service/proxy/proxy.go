@@ -56,14 +56,14 @@ type Proxy struct {
 	closeErr error // valid once done is closed
 }
 
-// Open starts a Proxy. In NFTables mode it adopts a table that an earlier Proxy left, and removes nothing from it until
-// it has a complete snapshot: the first Apply, or the first Synced that Follow sees. Until then, Set replaces the
-// entries for its services' addresses, but removes neither an address nor its last endpoint. If another release wrote
-// the table in a different layout, Set has no effect until then.
+// Open starts a Proxy. In NFTables mode, the Proxy adopts a table that an earlier Proxy left, and removes nothing from
+// the table until the Proxy has a complete snapshot: the first Apply, or the first Synced that Follow sees. Until then,
+// Set replaces the entries for its services' addresses, but removes neither an address nor its last endpoint. If
+// another release wrote the table in a different layout, Set has no effect until then.
 //
 // For an invalid Config the error joins a *clusterparts.FieldError for each problem. If NFTables is unavailable, the
 // error matches os.ErrPermission or errors.ErrUnsupported; Auto falls back to Userspace instead. [ErrInUse] means that
-// another Proxy owns the table. A host that is not set up for forwarding is no error; see Stats.HostWarnings.
+// another Proxy owns the table. A host that is not set up for forwarding is not an error; see Stats.HostWarnings.
 func Open(cfg Config) (*Proxy, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -159,7 +159,7 @@ func (p *Proxy) Err() error {
 }
 
 // Close stops the Proxy at once. Calls in progress return, rules are removed or kept according to Config.OnClose, and
-// userspace listeners and connections are closed. It may be called more than once.
+// userspace listeners and connections are closed. Close may be called more than once.
 func (p *Proxy) Close() error {
 	p.mu.Lock()
 	first := !p.closing

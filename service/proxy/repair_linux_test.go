@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -141,7 +140,11 @@ func TestKernelCheckWhileChanging(t *testing.T) {
 				})
 			}
 
-			if err := cmp.Or(p.Set(ctx, s, other), p.Delete(ctx, other.Key())); err != nil && ctx.Err() == nil {
+			err := p.Set(ctx, s, other)
+			if err == nil {
+				err = p.Delete(ctx, other.Key())
+			}
+			if err != nil && ctx.Err() == nil {
 				t.Error(err)
 			}
 

@@ -78,151 +78,199 @@ func diffElements(old, new []element) (removed, added []element) {
 // buildDelta computes the kernel's delta from the changed frontends alone, so its cost is independent of the size of
 // the table.
 func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
-	d := &nft.Delta{Table: r.table}
-	type set struct {
-		*rules.Family
-		i int
-	}
+	changes := elementChanges{bySet: map[familySet]*nft.ElementDelta{}, capacity: len(s.new)}
+	vips := map[netip.Addr]int{}      // by how much the references to each address change
+	hairpin := map[netip.Addr]int{}   // likewise
+	classes := map[rules.Class]bool{} // that the table lacks
 
-	changes := map[set]*nft.ElementDelta{}
-	at := func(f *rules.Family, i int) *nft.ElementDelta {
-		e := changes[set{f, i}]
-		if e == nil {
-			n := len(s.new) // usually one element for each frontend
-			e = &nft.ElementDelta{
-				Set: &rules.Sets[f][i],
-				Del: make([]nft.Element, 0, n),
-				Add: make([]nft.Element, 0, n),
-			}
-			changes[set{f, i}] = e
-		}
-
-		return e
-	}
-
-	del := func(f *rules.Family, i int, e nft.Element) { c := at(f, i); c.Del = append(c.Del, e) }
-	put := func(f *rules.Family, i int, e nft.Element) { c := at(f, i); c.Add = append(c.Add, e) }
-	vips, hairpin, classes := map[netip.Addr]int{}, map[netip.Addr]int{}, map[rules.Class]bool{}
 	for i := range s.new {
 		o, n := s.old[i], s.new[i]
-		l := n
-		if l == nil {
-			l = o
-		}
+		changes.diffFrontend(o, n)
 
-		f, k := l.ruleFamily(), l.encodedKey()
-		key := string(k)
-
-		elementsOf, compareAll := (*frontendLayout).optionElements, o.isIrregular() || n.isIrregular()
-		if compareAll {
-			elementsOf = (*frontendLayout).allElements
-		}
-
-		removed, added := diffElements(elementsOf(o), elementsOf(n))
-		for _, e := range removed {
-			del(f, e.set, e.Element)
-		}
-
-		for _, e := range added {
-			put(f, e.set, e.Element)
-		}
-
+		// Frontends share VIPs, local endpoints and classes, so these are collected first.
 		if a, by := r.vipRefChange(o, n); by != 0 {
 			vips[a] += by
 		}
-
-		var was, is []netip.AddrPort
-		switch {
-		case compareAll:
-		case o == nil:
-			put(f, rules.SetPorts, nft.Element{Key: key})
-		case n == nil:
-			del(f, rules.SetPorts, nft.Element{Key: key})
-		}
-
-		if before, after := o.dispatchElement(key), n.dispatchElement(key); before != after && !compareAll {
-			if before != noElement {
-				del(f, before.set, before.Element)
-			}
-			if after != noElement {
-				put(f, after.set, after.Element)
-			}
-		}
-
 		if o != nil {
-			was = o.slots
 			o.forEachLocalEndpoint(func(a netip.Addr) { hairpin[a]-- })
 		}
-
 		if n != nil {
-			is = n.slots
 			n.forEachLocalEndpoint(func(a netip.Addr) { hairpin[a]++ })
-		}
-
-		for j := 0; j < max(len(was), len(is)) && !compareAll; j++ {
-			had, has := j < len(was) && j >= o.inlineSlots(), j < len(is) && j >= n.inlineSlots()
-			if had && has && was[j] == is[j] {
-				continue
-			}
-			if had {
-				del(f, rules.SetSlots, slotElement(k, j, was[j]))
-			}
-			if has {
-				put(f, rules.SetSlots, slotElement(k, j, is[j]))
-			}
-		}
-
-		if n == nil {
-			continue
-		}
-
-		n.forEachClass(func(c rules.Class) {
-			if _, there := r.classes[c]; !there {
-				classes[c] = true
-			}
-		})
-	}
-
-	counted := func(changed, there map[netip.Addr]int, i int, key func(netip.Addr) nft.Bytes) {
-		for a, n := range changed {
-			switch e := (nft.Element{Key: string(key(a))}); {
-			case there[a] == 0 && n > 0:
-				put(rules.FamilyOf(a), i, e)
-			case there[a] > 0 && there[a]+n == 0:
-				del(rules.FamilyOf(a), i, e)
-			}
+			n.forEachClass(func(c rules.Class) {
+				if _, there := r.classes[c]; !there {
+					classes[c] = true
+				}
+			})
 		}
 	}
 
-	counted(vips, r.vips, rules.SetVIPs, func(a netip.Addr) nft.Bytes { return nft.Bytes(nil).Addr(a) })
-	counted(hairpin, r.hairpin, rules.SetHairpin, func(a netip.Addr) nft.Bytes {
+	changes.diffShared(rules.SetVIPs, r.vips, vips, func(a netip.Addr) nft.Bytes {
+		return nft.Bytes(nil).Addr(a)
+	})
+	changes.diffShared(rules.SetHairpin, r.hairpin, hairpin, func(a netip.Addr) nft.Bytes {
 		return nft.Bytes(nil).Addr(a).Addr(a)
 	})
 
-	for _, f := range rules.Families {
-		for i := range rules.Sets[f] {
-			if e := changes[set{f, i}]; e != nil {
-				d.Elements = append(d.Elements, *e)
-			}
-		}
-	}
-
+	d := &nft.Delta{Table: r.table, Elements: changes.inOrder()}
 	if len(classes) > 0 {
-		verdicts := newVerdictDeltas(r.table)
-		for _, c := range sorting.Collect(maps.Keys(classes), compareClasses) {
-			ch := c.Chain()
-			for _, rule := range ch.Rules {
-				d.AddRules = append(d.AddRules, nft.RuleAdd{Chain: ch.Name, Rule: rule})
-			}
-			ch.Rules = nil
-			d.AddChains = append(d.AddChains, ch)
-			verdicts[c.VerdictMapName()].Add = append(verdicts[c.VerdictMapName()].Add, c.Element())
-		}
-
-		d.Elements = append(d.Elements, nonEmptyDeltas(verdicts)...)
+		r.addClassChains(d, sorting.Collect(maps.Keys(classes), compareClasses))
 	}
 
 	return d
+}
+
+// addClassChains adds to d the chain of each class, and the element of a verdict map that leads to that chain.
+func (r *ruleset) addClassChains(d *nft.Delta, classes []rules.Class) {
+	verdicts := newVerdictDeltas(r.table)
+	for _, c := range classes {
+		ch := c.Chain()
+		for _, rule := range ch.Rules {
+			d.AddRules = append(d.AddRules, nft.RuleAdd{Chain: ch.Name, Rule: rule})
+		}
+		ch.Rules = nil
+		d.AddChains = append(d.AddChains, ch)
+
+		verdictMap := verdicts[c.VerdictMapName()]
+		verdictMap.Add = append(verdictMap.Add, c.Element())
+	}
+
+	d.Elements = append(d.Elements, nonEmptyDeltas(verdicts)...)
+}
+
+// familySet identifies one of rules.Sets.
+type familySet struct {
+	family *rules.Family
+	index  int
+}
+
+// elementChanges collects the elements that an update deletes and adds.
+type elementChanges struct {
+	bySet    map[familySet]*nft.ElementDelta
+	capacity int // of a new list: usually one element for each frontend
+}
+
+func (c *elementChanges) deltaOf(f *rules.Family, set int) *nft.ElementDelta {
+	e := c.bySet[familySet{f, set}]
+	if e == nil {
+		e = &nft.ElementDelta{
+			Set: &rules.Sets[f][set],
+			Del: make([]nft.Element, 0, c.capacity),
+			Add: make([]nft.Element, 0, c.capacity),
+		}
+		c.bySet[familySet{f, set}] = e
+	}
+
+	return e
+}
+
+func (c *elementChanges) delete(f *rules.Family, set int, e nft.Element) {
+	d := c.deltaOf(f, set)
+	d.Del = append(d.Del, e)
+}
+
+func (c *elementChanges) add(f *rules.Family, set int, e nft.Element) {
+	d := c.deltaOf(f, set)
+	d.Add = append(d.Add, e)
+}
+
+// inOrder returns the changes in the order of families and sets.
+func (c *elementChanges) inOrder() (deltas []nft.ElementDelta) {
+	for _, f := range rules.Families {
+		for i := range rules.Sets[f] {
+			if e := c.bySet[familySet{f, i}]; e != nil {
+				deltas = append(deltas, *e)
+			}
+		}
+	}
+
+	return deltas
+}
+
+// diffFrontend records the change of one frontend's own elements. o is nil for a new frontend, n for a removed one.
+func (c *elementChanges) diffFrontend(o, n *frontendLayout) {
+	l := n
+	if l == nil {
+		l = o
+	}
+	f := l.ruleFamily()
+
+	// Irregular layouts are compared element by element. Of the others, only the options are.
+	compareAll := o.isIrregular() || n.isIrregular()
+	elementsOf := (*frontendLayout).optionElements
+	if compareAll {
+		elementsOf = (*frontendLayout).allElements
+	}
+
+	removed, added := diffElements(elementsOf(o), elementsOf(n))
+	for _, e := range removed {
+		c.delete(f, e.set, e.Element)
+	}
+	for _, e := range added {
+		c.add(f, e.set, e.Element)
+	}
+	if compareAll {
+		return
+	}
+
+	k := l.encodedKey()
+	key := string(k)
+	switch {
+	case o == nil:
+		c.add(f, rules.SetPorts, nft.Element{Key: key})
+	case n == nil:
+		c.delete(f, rules.SetPorts, nft.Element{Key: key})
+	}
+
+	if before, after := o.dispatchElement(key), n.dispatchElement(key); before != after {
+		if before != noElement {
+			c.delete(f, before.set, before.Element)
+		}
+		if after != noElement {
+			c.add(f, after.set, after.Element)
+		}
+	}
+
+	c.diffSlots(f, k, o, n)
+}
+
+// diffSlots records the slots that differ between o and n, apart from those that the dispatch element holds inline.
+func (c *elementChanges) diffSlots(f *rules.Family, key nft.Bytes, o, n *frontendLayout) {
+	var was, is []netip.AddrPort
+	if o != nil {
+		was = o.slots
+	}
+	if n != nil {
+		is = n.slots
+	}
+
+	for j := range max(len(was), len(is)) {
+		had := j < len(was) && j >= o.inlineSlots()
+		has := j < len(is) && j >= n.inlineSlots()
+		if had && has && was[j] == is[j] {
+			continue
+		}
+
+		if had {
+			c.delete(f, rules.SetSlots, slotElement(key, j, was[j]))
+		}
+		if has {
+			c.add(f, rules.SetSlots, slotElement(key, j, is[j]))
+		}
+	}
+}
+
+// diffShared adds the element of an address with its first reference, and deletes the element with its last. there has
+// the references so far, and changed by how much they change.
+func (c *elementChanges) diffShared(set int, there, changed map[netip.Addr]int, key func(netip.Addr) nft.Bytes) {
+	for a, n := range changed {
+		e := nft.Element{Key: string(key(a))}
+		switch {
+		case there[a] == 0 && n > 0:
+			c.add(rules.FamilyOf(a), set, e)
+		case there[a] > 0 && there[a]+n == 0:
+			c.delete(rules.FamilyOf(a), set, e)
+		}
+	}
 }
 
 func (r *ruleset) commitUpdate(s rulesetUpdate) {

@@ -27,7 +27,8 @@ type Stats struct {
 	Slots     int     // NFTables: elements that hold endpoints
 	Moduli    int     // NFTables: distinct total weights in use, each of which is a chain
 	Imbalance float64 // NFTables: worst |share/ideal - 1| over all endpoints; 0 up to a total weight of 4,096
-	// NFTables: stale conntrack entries that were deleted: UDP flows, and unanswered ones of TCP and SCTP.
+	// FlowsDeleted counts the stale conntrack entries that the NFTables mode has deleted: UDP flows, and unanswered
+	// flows of TCP and SCTP.
 	FlowsDeleted uint64
 	Forgotten    uint64 // NFTables: connections that found the affinity map full, as of the last check or Counters
 	Connections  int    // Userspace: open
@@ -35,14 +36,15 @@ type Stats struct {
 	Denied       uint64 // Userspace: rejected by Admit or SourceRanges
 	Failed       uint64 // Userspace: reached no endpoint, or the client disconnected first
 	Retried      uint64 // Userspace: endpoints that did not answer, after which another was tried
-	// Userspace: UDP packets over a limit (1,024 sessions per frontend, 64 packets or 128 KiB queued per session) or
-	// outside SourceRanges.
+	// Dropped counts the UDP packets that the Userspace mode has dropped, because they came from outside SourceRanges
+	// or exceeded a limit: 1,024 sessions per frontend, or 64 packets or 128 KiB queued per session.
 	Dropped uint64
 	Missing int // Userspace: frontends without a listener, which are being retried; Problems says why
 
 	Withheld     int // NFTables: services with a VIP that is not served while it is a local address
 	HostProblems int // NFTables: settings of the host that keep traffic from its endpoints, as of the last check
-	// NFTables: a line for each, which starts with its name, such as "net.ipv4.ip_forward: "
+	// HostWarnings has a line for each of the HostProblems. A line starts with the name of the setting, such as
+	// "net.ipv4.ip_forward: ".
 	HostWarnings string `prom:"-"`
 }
 
@@ -52,24 +54,24 @@ type Counter struct {
 	Port     string // the service port's name
 	Protocol clusterparts.Protocol
 	Addr     netip.AddrPort
-	// Connections (for UDP, flows) that clients have started, including rejected ones. In NFTables mode the kernel
-	// counts, so the numbers survive a restart that adopts the table.
+	// Connections counts the connections (for UDP, flows) that clients have started, including rejected connections. In
+	// NFTables mode the kernel counts, so the numbers survive a restart that adopts the table.
 	Connections uint64
 }
 
 // Drift is a difference between the desired and the actual state of the data plane.
 type Drift struct {
-	// One line, such as "- slots 10.96.0.1 . tcp . 80 . 0 : 10.0.0.1 . 80"; '-' marks something extra, '+' something
-	// missing.
+	// What describes the difference in one line, such as "- slots 10.96.0.1 . tcp . 80 . 0 : 10.0.0.1 . 80". '-' marks
+	// something extra, and '+' something missing.
 	What string
 
-	// In Userspace mode, the frontend that has no listener. Otherwise zero.
+	// Protocol and Addr identify the frontend that has no listener, in Userspace mode. Otherwise both fields are zero.
 	Protocol clusterparts.Protocol
 	Addr     netip.AddrPort
 }
 
-// Counters returns the counters of all frontends, sorted by address. Its cost grows with their number, but it does not
-// block changes.
+// Counters returns the counters of all frontends, sorted by address. The cost grows with the number of frontends, but
+// the call does not block changes.
 func (p *Proxy) Counters(ctx context.Context) ([]Counter, error) {
 	_, unlock, err := p.lockChanges(ctx)
 	if err != nil {
@@ -99,9 +101,9 @@ func (p *Proxy) Counters(ctx context.Context) ([]Counter, error) {
 	return out, nil
 }
 
-// Verify compares the data plane with the desired state. It changes nothing, so it is safe on a system in doubt, but
-// changes wait for it. Apply, or the next check of Config.VerifyEvery, repairs what it finds. Before the first Apply or
-// Synced, rules that an earlier Proxy left count as drift.
+// Verify compares the data plane with the desired state. Verify changes nothing, so it is safe to call on a system that
+// may be broken. Changes wait until Verify returns. Apply, or the next check of Config.VerifyEvery, repairs the
+// differences. Before the first Apply or Synced, rules that an earlier Proxy left count as drift.
 func (p *Proxy) Verify(ctx context.Context) ([]Drift, error) {
 	ctx, unlock, err := p.lockChanges(ctx)
 	if err != nil {
@@ -117,7 +119,7 @@ func (p *Proxy) Verify(ctx context.Context) ([]Drift, error) {
 	return d, nil
 }
 
-// Stats returns a copy of the counters. It is cheap.
+// Stats returns a copy of the counters. The call is cheap.
 func (p *Proxy) Stats() Stats {
 	rev, synced := p.reached.Get()
 	p.mu.Lock()
@@ -134,14 +136,15 @@ type Problem struct {
 	Service string // namespace/name
 	Reason  string // one line
 
-	// If an address cannot be listened on: which, and the network's error. Otherwise zero.
+	// Protocol, Addr and Err are set if an address cannot be listened on; Err is the network's error. Otherwise the
+	// three fields are zero.
 	Protocol clusterparts.Protocol
 	Addr     netip.AddrPort
 	Err      error
 }
 
 // Problems lists the addresses that cannot be listened on, the withheld VIPs, and the fields that this Config does not
-// serve, sorted by service. It is cheap while there are none, and does not wait for changes.
+// serve, sorted by service. The call is cheap while there are no problems, and does not wait for changes.
 func (p *Proxy) Problems() []Problem {
 	all := p.plane.listProblems()
 	p.mu.Lock()

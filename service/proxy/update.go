@@ -26,9 +26,9 @@ func (p *Proxy) checkWritable() error {
 // Set adds or updates services atomically, and returns when the change is in effect for new connections. An invalid
 // service is rejected with a *clusterparts.FieldError, and its last valid version stays in effect.
 //
-// If another service owns one of its addresses and ports, only that one is rejected, and the service gets it
-// automatically once it is free. The same holds for a virtual IP that is a local address. A virtual IP takes precedence
-// over another service's external IP or load-balancer address.
+// If another service owns one of a service's addresses and ports, only that address and port is rejected. The service
+// gets the address and port automatically once they are free. The same rule applies to a virtual IP that is a local
+// address. A virtual IP takes precedence over another service's external IP or load-balancer address.
 func (p *Proxy) Set(ctx context.Context, services ...clusterparts.Service) error {
 	if err := p.checkWritable(); err != nil {
 		return err
@@ -36,8 +36,8 @@ func (p *Proxy) Set(ctx context.Context, services ...clusterparts.Service) error
 	return p.setServices(ctx, services, false)
 }
 
-// Delete removes a service. An unknown key is not an error. Rules that an earlier Proxy left for it stay until the
-// first Apply or Synced.
+// Delete removes a service. An unknown key is not an error. Rules that an earlier Proxy left for the service stay until
+// the first Apply or Synced.
 func (p *Proxy) Delete(ctx context.Context, key string) error {
 	if err := p.checkWritable(); err != nil {
 		return err
@@ -147,7 +147,7 @@ func (p *Proxy) applyToPlane(ctx context.Context, c change) error {
 	return err
 }
 
-// Apply replaces all services with a complete snapshot. It reads the data plane back and repairs it, atomically for
+// Apply replaces all services with a complete snapshot. Apply reads the data plane back and repairs it, atomically for
 // clients, and returns when the result is in effect for new connections. Rejected services keep their last valid
 // version; the error joins all rejections, and the other services are applied.
 func (p *Proxy) Apply(ctx context.Context, all []clusterparts.Service) error {
@@ -161,48 +161,14 @@ func (p *Proxy) Apply(ctx context.Context, all []clusterparts.Service) error {
 	}
 	defer unlock()
 
-	last := map[string]*clusterparts.Service{}
-	for i := range all {
-		last[all[i].Key()] = &all[i]
-	}
-
-	next := newServiceTable()
-	next.wasAdopted, next.previousOwners = p.plane.wasAdopted, p.table.claims.owners
-	var rejections []error
-	var accepted []*clusterparts.Service
-
-	withheld := map[string][]frontend{}
-	isLocal := p.plane.localAddrChecker()
-	for _, key := range slices.Sorted(maps.Keys(last)) {
-		fs, faults := buildFrontends(last[key], &p.cfg)
-		if len(faults) == 0 {
-			accepted = append(accepted, last[key])
-			if served, local := p.withholdLocalVIPs(fs, isLocal); local != nil {
-				fs, withheld[key] = served, local
-			}
-		} else {
-			rejections = append(rejections, p.recordRejection(key, faults))
-			if !p.table.hasService(key) {
-				continue
-			}
-			fs = p.table.services[key].wanted
-		}
-
-		next.putService(key, fs, false)
-	}
-
-	for _, s := range accepted {
-		if err := p.recordRejection(s.Key(), next.addrErrors(next.services[s.Key()], withheld[s.Key()])); err != nil {
-			rejections = append(rejections, err)
-		}
-	}
-
+	next, accepted, withheld, rejections := p.buildServiceTable(all)
 	c := p.table.changeToTable(&next)
 	c.fullSync = true
 	if err := p.applyToPlane(ctx, c); err != nil {
 		return errors.Join(append(rejections, fmt.Errorf("proxy: applying %d services: %w", len(all), err))...)
 	}
 
+	// The data plane has the new table, so the proxy's own state can follow.
 	for key := range p.table.services {
 		if !next.hasService(key) {
 			p.serviceRemoved(key)
@@ -210,7 +176,8 @@ func (p *Proxy) Apply(ctx context.Context, all []clusterparts.Service) error {
 	}
 
 	next.previousOwners = nil
-	p.table, p.deferring = next, false
+	p.table = next
+	p.deferring = false
 	p.table.markApplied()
 
 	for _, s := range accepted {
@@ -222,6 +189,50 @@ func (p *Proxy) Apply(ctx context.Context, all []clusterparts.Service) error {
 	p.publishSizes()
 	p.reached.Set(0)
 	return errors.Join(rejections...)
+}
+
+// buildServiceTable returns the table for a complete snapshot, the valid services, their withheld frontends by key, and
+// the rejections, which it also records. The caller has locked the changes.
+func (p *Proxy) buildServiceTable(all []clusterparts.Service) (
+	next serviceTable, accepted []*clusterparts.Service, withheld map[string][]frontend, rejections []error,
+) {
+	last := map[string]*clusterparts.Service{} // of several services with one key, the last counts
+	for i := range all {
+		last[all[i].Key()] = &all[i]
+	}
+
+	next = newServiceTable()
+	next.wasAdopted = p.plane.wasAdopted
+	next.previousOwners = p.table.claims.owners
+
+	withheld = map[string][]frontend{}
+	isLocal := p.plane.localAddrChecker()
+	for _, key := range slices.Sorted(maps.Keys(last)) {
+		fs, faults := buildFrontends(last[key], &p.cfg)
+		if len(faults) > 0 {
+			rejections = append(rejections, p.recordRejection(key, faults))
+			if p.table.hasService(key) { // its last valid version stays
+				next.putService(key, p.table.services[key].wanted, false)
+			}
+			continue
+		}
+
+		accepted = append(accepted, last[key])
+		if served, local := p.withholdLocalVIPs(fs, isLocal); local != nil {
+			fs = served
+			withheld[key] = local
+		}
+		next.putService(key, fs, false)
+	}
+
+	// Conflicts over addresses are known only now that all services are in the table.
+	for _, s := range accepted {
+		if err := p.recordRejection(s.Key(), next.addrErrors(next.services[s.Key()], withheld[s.Key()])); err != nil {
+			rejections = append(rejections, err)
+		}
+	}
+
+	return next, accepted, withheld, rejections
 }
 
 // recordRejection records the outcome of validating a service, and returns the joined faults.

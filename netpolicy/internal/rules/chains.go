@@ -34,7 +34,9 @@ const (
 func Chains(t Target, check SourceCheck) []nft.Chain {
 	var all, regular []nft.Chain
 	established := nft.MatchCtBits(nft.CtState, nft.StateEstablished|nft.StateRelated)
+
 	base := func(name string, hook nft.Hook) {
+		live := nft.Concat(established, nft.MatchNoCtBits(nft.CtMark, nft.MarkPolicyRevoked))
 		regular = append(regular, establishedChain(name, hook, t))
 		all = append(all, nft.Chain{
 			Name:     name,
@@ -43,7 +45,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 			Priority: nft.PriorityPolicy,
 			Rules: []nft.Rule{
 				// Accepted connections, their replies, and related ICMP errors.
-				{ID: "live", Exprs: append(nft.Concat(established, nft.MatchNoCtBits(nft.CtMark, nft.MarkPolicyRevoked)), nft.Accept)},
+				{ID: "live", Exprs: append(live, nft.Accept)},
 				{ID: "established", Exprs: appendExprs(established, nft.Goto(name+"-established"))},
 				{ID: "4", Exprs: appendExprs(nft.IPv4.Match(), nft.Goto(name+"4"))},
 				{ID: "6", Exprs: []nft.Expr{nft.Goto(name + "6")}},
@@ -60,44 +62,55 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 			all = append(all, sourceCheckChain())
 		}
 	}
-
 	base(ChainInput, nft.Input)
+
 	for _, ip := range nft.IPFamilies {
 		f := family{ip, check}
 		out, egress := f.directionChains(Egress, t)
 		in, ingress := f.directionChains(Ingress, t)
+
+		var entry []nft.Chain
 		if t.InsidePods() {
-			regular = append(regular, f.withMatch(nft.Concat(f.insidePodChains(out, in, t), egress, ingress))...)
-			continue
+			entry = f.insidePodChains(out, in, t)
+		} else {
+			entry = f.nodeChains(out, in, t)
 		}
-
-		forward, input := nft.Chain{Name: ChainForward + f.Suffix}, nft.Chain{Name: ChainInput + f.Suffix}
-		if f.IPFamily == nft.IPv6 {
-			forward.Rules, input.Rules = []nft.Rule{acceptDiscovery}, []nft.Rule{acceptDiscovery}
-		}
-
-		if len(t.PodPrefixes) > 0 {
-			source, dest := f.podPrefixRule(chainSource, f.SrcAddr), f.podPrefixRule(chainDest, f.DstAddr)
-			forward.Rules, input.Rules = append(forward.Rules, source, dest), append(input.Rules, source)
-		}
-
-		attempts := attemptRules(t, out, in)
-		if f.IPFamily == nft.IPv6 {
-			attempts = slices.Insert(attempts, 1, f.fastPathRule())
-		}
-
-		forward.Rules, input.Rules = append(forward.Rules, attempts...), append(input.Rules, attemptRules(t, out)...)
-		known := []nft.Chain{
-			forward,
-			input,
-			unknownAddrChain(chainSource, f, f.SrcAddr, nft.SrcAddrType, t),
-			unknownAddrChain(chainDest, f, f.DstAddr, nft.DstAddrType, t),
-		}
-
-		regular = append(regular, f.withMatch(nft.Concat(known, egress, ingress))...)
+		regular = append(regular, f.withMatch(nft.Concat(entry, egress, ingress))...)
 	}
 
 	return append(all, regular...)
+}
+
+// nodeChains returns the chains through which a node's new connections of this family pass. out and in are the rules
+// that enter the chains for egress and ingress.
+func (f family) nodeChains(out, in nft.Rule, t Target) []nft.Chain {
+	forward := nft.Chain{Name: ChainForward + f.Suffix}
+	input := nft.Chain{Name: ChainInput + f.Suffix}
+	if f.IPFamily == nft.IPv6 {
+		forward.Rules = []nft.Rule{acceptDiscovery}
+		input.Rules = []nft.Rule{acceptDiscovery}
+	}
+
+	if len(t.PodPrefixes) > 0 {
+		source := f.podPrefixRule(chainSource, f.SrcAddr)
+		dest := f.podPrefixRule(chainDest, f.DstAddr)
+		forward.Rules = append(forward.Rules, source, dest)
+		input.Rules = append(input.Rules, source)
+	}
+
+	attempts := attemptRules(t, out, in)
+	if f.IPFamily == nft.IPv6 {
+		attempts = slices.Insert(attempts, 1, f.fastPathRule())
+	}
+	forward.Rules = append(forward.Rules, attempts...)
+	input.Rules = append(input.Rules, attemptRules(t, out)...) // the node is no pod, so it has no ingress
+
+	return []nft.Chain{
+		forward,
+		input,
+		unknownAddrChain(chainSource, f, f.SrcAddr, nft.SrcAddrType, t),
+		unknownAddrChain(chainDest, f, f.DstAddr, nft.DstAddrType, t),
+	}
 }
 
 // earlyFastPathRule is IPv4's fastPathRule as an attempt of its own, for the base chain. It may precede the checks of
