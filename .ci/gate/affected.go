@@ -18,9 +18,11 @@ import (
 
 // alsoBuilds has what a package's tests build without importing it, as patterns of folders.
 var alsoBuilds = map[string][]string{
-	".ci/gate/install":                      {"prom", "raftstore/etcdapi/etcdkv", "cluster/container/image", "cluster/csi", "cluster/wireguard", "cluster/apiserver", "cluster/orchestrator", "examples/orchestrator"},
 	"raftstore/etcdapi/conformance":         {"raftstore/etcdapi/etcdkv"},
 	releasesDir + "/d18717c/programs/tools": {"examples/*", "raftstore/etcdapi/etcdkv"},
+
+	releasesDir + "/e26a5092/programs/commands":    {"examples/orchestrator"},
+	releasesDir + "/e26a5092/programs/directories": {"examples/orchestrator"},
 }
 
 // printPackages prints the folders that choose selects for the files in which the working tree differs from the commit

@@ -1,9 +1,9 @@
 package main
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
-	"go/importer"
 	"go/token"
 	"go/types"
 	"io"
@@ -19,10 +19,29 @@ const (
 	releasesDir = "testdata/released"
 )
 
-// userModules are the folders of the modules that users fetch.
-var userModules = []string{
-	".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard", "cluster/apiserver",
-	"cluster/orchestrator",
+// publicModules returns the folders of the modules that users fetch: those of go.work, except prom/integration, which
+// has only tests.
+func publicModules() ([]string, error) {
+	text, err := output("go", "work", "edit", "-json", "go.work")
+	if err != nil {
+		return nil, err
+	}
+
+	var workspace struct{ Use []struct{ DiskPath string } }
+
+	err = json.Unmarshal(text, &workspace)
+	if err != nil {
+		return nil, fmt.Errorf("reading go.work: %w", err)
+	}
+
+	var dirs []string
+	for _, use := range workspace.Use {
+		if dir := filepath.Clean(use.DiskPath); dir != "prom/integration" {
+			dirs = append(dirs, dir)
+		}
+	}
+
+	return dirs, nil
 }
 
 // checkAPI prints each change that would break a program written against a release, and fails if there is one.
@@ -64,13 +83,8 @@ func checkAPI(out io.Writer) error {
 	return nil
 }
 
-// pinAPI adds the API of the packages in dirs to a release. It overwrites nothing.
+// pinAPI adds the API of the packages in dirs, or of all public packages, to a release. It overwrites nothing.
 func pinAPI(out io.Writer, release string, dirs []string) error {
-	releases, err := readReleases()
-	if err != nil {
-		return err
-	}
-
 	current, err := loadPublicPackages()
 	if err != nil {
 		return err
@@ -82,7 +96,7 @@ func pinAPI(out io.Writer, release string, dirs []string) error {
 	}
 
 	if len(dirs) == 0 {
-		paths = unpinned(current, releases)
+		paths = slices.Collect(maps.Keys(current))
 	}
 
 	files := map[string][]byte{}
@@ -142,50 +156,40 @@ func isPublic(path string) bool {
 type publicPackage struct {
 	types *types.Package
 	fset  *token.FileSet
-	world map[string]*types.Package // its module's public packages and all that they import, by path
+	world map[string]*types.Package // the public packages and all that they import, by path
 }
 
 // loadPublicPackages compiles the public packages, and returns them by import path.
 func loadPublicPackages() (map[string]*publicPackage, error) {
-	public := map[string]*publicPackage{}
-	for _, dir := range userModules {
-		all, err := goList(dir, "./...")
+	modules, err := publicModules()
+	if err != nil {
+		return nil, err
+	}
+
+	var paths []string
+	for _, dir := range modules {
+		listed, err := goList(dir, "./...")
 		if err != nil {
 			return nil, err
 		}
 
-		var paths []string
-		for _, p := range all {
+		for _, p := range listed {
 			if p.Name != "main" && len(p.GoFiles) > 0 && isPublic(p.ImportPath) {
 				paths = append(paths, p.ImportPath)
 			}
 		}
+	}
 
-		all, err = goList(dir, append([]string{"-export", "-deps"}, paths...)...)
-		if err != nil {
-			return nil, err
-		}
+	fset := token.NewFileSet()
 
-		exports := map[string]string{}
-		for _, p := range all {
-			exports[p.ImportPath] = p.Export
-		}
+	world, err := importCompiled(fset, ".", paths)
+	if err != nil {
+		return nil, err
+	}
 
-		fset, world := token.NewFileSet(), map[string]*types.Package{}
-		compiled := importer.ForCompiler(fset, "gc", func(path string) (io.ReadCloser, error) {
-			return os.Open(exports[path])
-		})
-
-		for path := range exports {
-			world[path], err = compiled.Import(path)
-			if err != nil {
-				return nil, err
-			}
-		}
-
-		for _, path := range paths {
-			public[path] = &publicPackage{world[path], fset, world}
-		}
+	public := map[string]*publicPackage{}
+	for _, path := range paths {
+		public[path] = &publicPackage{world[path], fset, world}
 	}
 
 	return public, nil

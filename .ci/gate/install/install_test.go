@@ -1,99 +1,152 @@
-// Package install tests that the modules which users fetch can be installed from the last commit.
+// Package install tests .ci/release on a copy of the working tree, and fetches the result as a user would.
 package install
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
 
-const (
-	module = "github.com/clusterparts/clusterparts"
-	root   = "../../.."
-)
-
-var userModules = []string{
-	".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard", "cluster/apiserver",
-	"cluster/orchestrator", "examples/orchestrator",
-}
-
-func run(t *testing.T, dir, program string, args ...string) string {
-	t.Helper()
-	var stderr strings.Builder
-	cmd := exec.CommandContext(t.Context(), program, args...)
-	cmd.Dir, cmd.Stderr = dir, &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("%s %s: %v\n%s", program, strings.Join(args, " "), err, &stderr)
-	}
-	return strings.TrimSpace(string(out))
-}
-
 // go install refuses a module with either directive.
 func TestNoReplaceOrExclude(t *testing.T) {
-	for _, dir := range userModules {
-		mod := run(t, filepath.Join(root, dir), "go", "mod", "edit", "-print", "go.mod")
-		if strings.Contains(mod, "\nreplace ") || strings.Contains(mod, "\nexclude ") {
-			t.Errorf("%s/go.mod has a replace or exclude line; put it in a go.work beside it", dir)
+	for _, dir := range publicModules(t, root) {
+		mod := readModFile(t, filepath.Join(root, dir))
+		if len(mod.Replace) > 0 || len(mod.Exclude) > 0 {
+			t.Errorf("%s/go.mod has a replace or exclude line; go.work joins the modules", dir)
 		}
 	}
 }
 
-// TestInstall builds each nested module as its users do: against the version of the main module that it requires.
-func TestInstall(t *testing.T) {
-	useEmptyModuleCache(t)
-	withOrigin, err := filepath.Abs(root + "/.ci/with-origin")
-	if err != nil {
+func TestRefusalsChangeNothing(t *testing.T) {
+	c := newClone(t)
+	c.git("tag", "v0.5.0")
+	c.git("tag", "prom/v0.6.0")
+
+	expectRefusal := func(want string, args ...string) {
+		t.Helper()
+
+		before := c.state()
+
+		out, err := c.command(".ci/release", args...).CombinedOutput()
+		if err == nil || !strings.Contains(string(out), want) {
+			t.Errorf("release %q: got the error %v and %q; want a refusal with %q", args, err, out, want)
+		}
+
+		if after := c.state(); after != before {
+			t.Fatalf("release %q has changed the clone from\n%s\nto\n%s", args, before, after)
+		}
+	}
+
+	expectRefusal("usage:")
+	expectRefusal("usage:", "-tag")
+	expectRefusal("usage:", "-push", "v0.7.0")
+
+	for _, bad := range []string{"0.7.0", "v0.7", "v0.07.0", "v2.0.0", "v0.7.0+build", "v0.7.0 "} {
+		expectRefusal("is not a version", "-tag", bad)
+	}
+
+	expectRefusal("the tag v0.5.0 exists", "-tag", "v0.5.0")
+	expectRefusal("the tag prom/v0.6.0 exists", "-tag", "v0.6.0")
+	expectRefusal("older than v0.5.0", "-tag", "v0.4.9")
+	expectRefusal("older than v0.5.0", "-tag", "v0.5.0-rc.1")
+	expectRefusal("there is no tag v0.7.0", "-build", "v0.7.0")
+
+	c.git("tag", "v0.5.999")
+	expectRefusal("has not made the tag v0.5.999", "-build", "v0.5.999")
+
+	if err := os.WriteFile(filepath.Join(c.dir, "forgotten.go"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 
-	bin := t.TempDir()
-	t.Setenv("GOBIN", bin)
-	for _, program := range []string{"raftstore/etcdapi/etcdkv", "examples/orchestrator"} {
-		run(t, bin, withOrigin, "go", "install", "-ldflags=-s -w", module+"/"+program+"@latest")
-		info := run(t, bin, "go", "version", "-m", filepath.Base(program))
-		if !strings.Contains(info, "\tdep\t"+module+"\tv") || strings.Contains(info, "=>") {
-			t.Errorf("%s is not built from a version of the main module:\n%s", program, info)
-		}
-	}
-
-	for _, pkg := range []string{
-		module + "/prom",
-		module + "/cluster/container/image",
-		module + "/cluster/csi",
-		module + "/cluster/wireguard",
-		module + "/cluster/apiserver",
-		module + "/cluster/orchestrator",
-	} {
-		user := t.TempDir()
-		err := os.WriteFile(filepath.Join(user, "user.go"), []byte("package user\nimport _ \""+pkg+"\"\n"), 0o600)
-		if err != nil {
-			t.Fatal(err)
-		}
-		run(t, user, "go", "mod", "init", "example.com/user")
-		run(t, user, withOrigin, "go", "get", pkg+"@latest")
-		run(t, user, "go", "build", ".")
-	}
+	expectRefusal("the working tree has changes", "v0.7.0")
+	expectRefusal("the working tree has changes", "-untagged")
 }
 
-// useEmptyModuleCache keeps this commit out of the usual cache. All other modules come from there, and nothing from the
-// network.
-func useEmptyModuleCache(t *testing.T) {
-	t.Helper()
-	for _, dir := range userModules[1:] {
-		run(t, filepath.Join(root, dir), "go", "list", "-deps", "./...") // fills the usual cache
-		run(t, filepath.Join(root, dir), "go", "mod", "graph")
+func TestTag(t *testing.T) {
+	c := newClone(t)
+	base := c.git("rev-parse", "HEAD")
+
+	c.run(".ci/release", "-tag", version)
+
+	if parent := c.git("rev-parse", "HEAD~"); parent != base {
+		t.Errorf("the release is not one commit on top of %s", base)
 	}
 
-	for name, value := range map[string]string{
-		"GOPROXY":    "file://" + run(t, root, "go", "env", "GOMODCACHE") + "/cache/download",
-		"GOMODCACHE": t.TempDir(),
-		"GOFLAGS":    "-modcacherw -trimpath -buildvcs=false",
-		"GOWORK":     "off",
-		"GOSUMDB":    "off",
-	} {
-		t.Setenv(name, value)
+	var want []string
+	for _, dir := range publicModules(t, c.dir) {
+		want = append(want, filepath.Join(dir, version))
+
+		for _, required := range ownRequirements(t, filepath.Join(c.dir, dir)) {
+			if required.Version != version {
+				t.Errorf("%s requires %v", dir, required)
+			}
+		}
+	}
+
+	slices.Sort(want)
+
+	if got := strings.Fields(c.git("tag", "--points-at", "HEAD")); !slices.Equal(got, want) {
+		t.Errorf("the tags are %q, want %q", got, want)
+	}
+
+	checkModulesResolve(t, c, version)
+}
+
+func TestUntagged(t *testing.T) {
+	c := newClone(t)
+	base := c.git("rev-parse", "HEAD")
+
+	c.run(".ci/release", "-untagged")
+
+	if tags := c.git("tag"); tags != "" {
+		t.Errorf("there are tags: %s", tags)
+	}
+
+	// Each required version must have the files that the module has now. The main module's go.work follows the others.
+	for _, dir := range publicModules(t, c.dir) {
+		for _, required := range ownRequirements(t, filepath.Join(c.dir, dir)) {
+			commit := required.Version[strings.LastIndex(required.Version, "-")+1:]
+			folder, isNested := strings.CutPrefix(required.Path, module+"/")
+
+			if !isNested && !strings.HasPrefix(base, commit) {
+				t.Errorf("%s requires %v, not the commit %s", dir, required, base)
+			}
+
+			if isNested && c.git("diff", commit, "--", folder+"/go.mod", folder+"/go.sum", folder+"/*.go") != "" {
+				t.Errorf("%s requires %v, which has changed since", dir, required)
+			}
+		}
+	}
+
+	checkModulesResolve(t, c, "main")
+}
+
+// checkModulesResolve fetches each public module at a revision, and each version that a module requires, and compares
+// the sums with go.sum. It also checks that the clone is clean, and that its workspace still loads.
+func checkModulesResolve(t *testing.T, c *clone, revision string) {
+	t.Helper()
+
+	c.run("go", "list", "-deps", "work")
+
+	if changes := c.git("status", "--porcelain"); changes != "" {
+		t.Errorf("the working tree has changes:\n%s", changes)
+	}
+
+	user := newUser(t, c)
+	for _, dir := range publicModules(t, c.dir) {
+		user.download(modulePath(dir) + "@" + revision)
+
+		for _, required := range ownRequirements(t, filepath.Join(c.dir, dir)) {
+			fetched := user.download(required.Path + "@" + required.Version)
+			prefix := required.Path + " " + required.Version
+			want := prefix + " " + fetched.Sum + "\n" + prefix + "/go.mod " + fetched.GoModSum + "\n"
+
+			sums := readFile(t, filepath.Join(c.dir, dir, "go.sum"))
+			if !strings.Contains(sums, want) || strings.Count(sums, required.Path+" ") != 2 {
+				t.Errorf("%s/go.sum must have only these lines for that module:\n%s", dir, want)
+			}
+		}
 	}
 }

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestNestedModulesOfTheLastRelease(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("GOWORK", "")
+
+	write := func(name, text string) {
+		t.Helper()
+
+		if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
+			t.Fatal(err)
+		}
+
+		if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	git := func(args ...string) string {
+		t.Helper()
+
+		out, err := output("git", append([]string{"-c", "user.name=test", "-c", "user.email=test@example.com"}, args...)...)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		return string(out)
+	}
+
+	// commitCalling commits a main module that has one internal function, and a nested module that calls it.
+	commitCalling := func(function string) {
+		write("internal/part/part.go", "package part\nfunc "+function+"() {}\n")
+		write("addon/addon.go", "package addon\nimport \""+mainModule+"/internal/part\"\nvar _ = part."+function+"\n")
+		git("add", "-A")
+		git("commit", "-m", function)
+	}
+
+	expect := func(passes bool, want string) {
+		t.Helper()
+
+		var out strings.Builder
+
+		err := checkNested(&out)
+		if (err == nil) != passes || !strings.Contains(out.String(), want) {
+			t.Fatalf("got the error %v and the output %q; want passes = %v and %q", err, &out, passes, want)
+		}
+	}
+
+	git("init")
+	write("go.mod", "module "+mainModule+"\ngo 1.26.0\n")
+	write("addon/go.mod", "module "+mainModule+"/addon\ngo 1.26.0\nrequire "+mainModule+" v0.1.0\n")
+	write("go.work", "go 1.26.0\nuse .\nuse ./addon\nreplace "+mainModule+" v0.1.0 => ./\n")
+	write("go.work.sum", "")
+	commitCalling("First")
+	write(lastCommitFile, git("rev-parse", "HEAD"))
+	expect(true, "1 packages of 1 nested modules compile")
+
+	// The working tree compiles, but the released addon calls the old function.
+	commitCalling("Second")
+	expect(false, "addon/addon.go:3:14: undefined: part.First")
+
+	git("tag", "v0.10.0-rc.1")
+	expect(true, "v0.10.0-rc.1: ")
+
+	commitCalling("Third")
+	git("tag", "v0.9.0")
+	expect(false, "undefined: part.Second")
+
+	git("tag", "v0.10.0")
+	expect(true, "v0.10.0: ")
+}
