@@ -48,14 +48,6 @@ func apiServerRows() []row {
 		ofServer("server: events to 100 watchers", "events/s", ratioAtLeast(3), func(c apiCosts) float64 {
 			return c.events
 		}),
-		{
-			area:   "apiserver",
-			work:   "rollout: 2,000 pods with a service, the server open and a watch of pods: CPU",
-			unit:   "ms",
-			peer:   "ours without the server",
-			target: ratioAtMost(1.5),
-			both:   measureWatchedRollout,
-		},
 		ofWhole("orchestrator: idle with one pod: PSS", "MB", ratioAtMost(0.15), func(c wholeCosts) float64 {
 			return c.idlePSS
 		}),

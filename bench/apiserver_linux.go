@@ -3,12 +3,10 @@ package main
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"path/filepath"
 	"strings"
 	"time"
@@ -63,7 +61,7 @@ func measureAPIServers(ctx context.Context) (r [2]apiCosts, _ error) {
 	}
 
 	for i, start := range []func(context.Context, *kubernetes) error{
-		func(ctx context.Context, k *kubernetes) error { return k.startOurServer(ctx, program, "api") },
+		func(ctx context.Context, k *kubernetes) error { return k.startOurServer(ctx, program) },
 		func(ctx context.Context, k *kubernetes) error {
 			return k.startAPIServer(ctx, " --authorization-mode RBAC"+kubeWithoutLimits)
 		},
@@ -86,8 +84,8 @@ func measureAPIServers(ctx context.Context) (r [2]apiCosts, _ error) {
 	return r, nil
 }
 
-func (k *kubernetes) startOurServer(ctx context.Context, program, parts string) error {
-	if err := k.startAll(program + " . " + parts); err != nil || !strings.Contains(parts, "api") {
+func (k *kubernetes) startOurServer(ctx context.Context, program string) error {
+	if err := k.startAll(program + " ."); err != nil {
 		return err
 	}
 	return k.awaitReadiness(ctx, filepath.Base(program))
@@ -112,13 +110,21 @@ func (k *kubernetes) loadAPIServer(ctx context.Context, c *apiCosts) (err error)
 	}
 
 	retry.Sleep(ctx, 2*time.Second)
-	inJSON, err1 := k.timeLists(ctx, "application/json")
+	inJSON, err := k.timeLists(ctx, "application/json")
+	if err != nil {
+		return fmt.Errorf("listing the pods in JSON: %w", err)
+	}
 
-	compact, err2 := k.timeLists(ctx, "application/vnd.kubernetes.protobuf, application/json")
-	all, err3 := k.fetch(ctx, "GET", apiPods, "")
-	if err := cmp.Or(err1, err2, err3); err != nil {
-		return err
-	} else if n := strings.Count(all, `"image":"web"`); n != apiObjects {
+	compact, err := k.timeLists(ctx, "application/vnd.kubernetes.protobuf, application/json")
+	if err != nil {
+		return fmt.Errorf("listing the pods in protobuf: %w", err)
+	}
+
+	all, err := k.fetch(ctx, "GET", apiPods, "")
+	if err != nil {
+		return fmt.Errorf("counting the pods: %w", err)
+	}
+	if n := strings.Count(all, `"image":"web"`); n != apiObjects {
 		return fmt.Errorf("the list has %d pods", n)
 	}
 
@@ -210,55 +216,4 @@ func (k *kubernetes) awaitEvents(ctx context.Context, path, eventType string, co
 	}
 
 	return nil
-}
-
-func measureWatchedRollout(ctx context.Context) (watched, alone float64, _ error) {
-	program, err := buildProgram(ctx, "../cluster/apiserver/internal/benchapi")
-	for parts, cpu := range map[string]*float64{"api+pods": &watched, "pods": &alone} {
-		if err == nil {
-			err = onNewMachine(ctx, func(ctx context.Context, k *kubernetes) (err error) {
-				*cpu, err = k.measureRollout(ctx, program, parts)
-				return err
-			})
-		}
-	}
-
-	return watched, alone, err
-}
-
-func (k *kubernetes) measureRollout(ctx context.Context, program, parts string) (cpu float64, _ error) {
-	const replicas, rollouts = 2000, 3
-	rollOut := func() error {
-		request, _ := http.NewRequestWithContext(ctx, "POST", "http://127.0.0.1:6444", nil) // it is valid
-		response, err := k.api.RoundTrip(request)
-		if err != nil {
-			return err
-		}
-		retry.Sleep(ctx, 2*time.Second) // for what is written later: events and endpoints
-		return response.Body.Close()
-	}
-
-	if err := k.startOurServer(ctx, program, parts); err != nil {
-		return 0, err
-	}
-
-	var g errgroup.Group
-	if strings.Contains(parts, "api") {
-		g.Go(func() error { return k.awaitEvents(ctx, apiPods, "DELETED", replicas*rollouts) })
-	}
-
-	if err := k.await(ctx, filepath.Base(program), rollOut); err != nil {
-		return 0, err
-	}
-
-	_, cpu, err := k.timeWork(func() error {
-		for range rollouts {
-			if err := rollOut(); err != nil {
-				return err
-			}
-		}
-		return g.Wait()
-	})
-
-	return cpu / rollouts, err
 }

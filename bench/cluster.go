@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -31,11 +30,8 @@ func clusterRows() []row {
 		return row{area: "cluster", work: work, unit: "ms", ours: measure}
 	}
 
-	idle := &sharedRounds[idleClusterTimes]{measure: measureIdleCluster}
 	rows := []row{
-		alone("three nodes: a process, from the Put of its set until it is ready, p50",
-			idle.side(func(t idleClusterTimes) float64 { return t.ready })),
-		alone("three nodes: Close of all", idle.side(func(t idleClusterTimes) float64 { return t.closed })),
+		alone("three nodes: a process, from the Put of its set until it is ready, p50", measureProcessStart),
 		alone("100,000 pods: a node restarts, until it is ready", measureRestartWithManyPods),
 	}
 
@@ -111,26 +107,23 @@ func openRealCluster(
 	return c, nil
 }
 
-func (c *realCluster) closeNodes() (err error) {
+func (c *realCluster) closeAndRemove() (err error) {
 	for _, n := range c.nodes {
 		err = errors.Join(err, n.Close())
 	}
-	return err
+	return errors.Join(err, os.RemoveAll(c.dir))
 }
 
-func (c *realCluster) closeAndRemove() error { return errors.Join(c.closeNodes(), os.RemoveAll(c.dir)) }
-
-type idleClusterTimes struct{ ready, closed float64 }
-
-func measureIdleCluster(ctx context.Context) (t idleClusterTimes, err error) {
+// measureProcessStart returns the median milliseconds from the Put of a set until its process is ready.
+func measureProcessStart(ctx context.Context) (_ float64, err error) {
 	self, err := os.Executable()
 	if err != nil {
-		return t, err
+		return 0, err
 	}
 
 	c, err := openRealCluster(ctx, cluster.Processes{EndWithNode: true}.Run)
 	if err != nil {
-		return t, err
+		return 0, err
 	}
 	defer func() { err = errors.Join(err, c.closeAndRemove()) }()
 
@@ -143,17 +136,15 @@ func measureIdleCluster(ctx context.Context) (t idleClusterTimes, err error) {
 		time.Sleep(200 * time.Millisecond) // until the cluster is idle again
 		n, key, began := c.nodes[i%3], fmt.Sprint("default/web", i), time.Now()
 		if _, err := n.Sets.Put(ctx, key, set); err != nil {
-			return t, err
+			return 0, err
 		}
 		if _, err := n.Sets.Wait(ctx, key); err != nil {
-			return t, err
+			return 0, err
 		}
 		took = append(took, time.Since(began))
 	}
 
-	began := time.Now()
-	err = c.closeNodes()
-	return idleClusterTimes{medianMicros(took) / 1000, millisSince(began)}, err
+	return medianMicros(took) / 1000, nil
 }
 
 func measureRestartWithManyPods(ctx context.Context) (float64, error) {
@@ -200,10 +191,14 @@ func timeRestarts(ctx context.Context, arguments ...string) (ms map[string][]flo
 	debug.FreeOSMemory() // so that this process does not collect the garbage of the set-up meanwhile
 	cfg, ms := c.configs[i], map[string][]float64{}
 	for _, as := range arguments {
-		out, err1 := exec.CommandContext(ctx, self, as, cfg.Name, cfg.Dir, cfg.Listen).CombinedOutput()
-		took, err2 := strconv.ParseFloat(string(out), 64)
-		if err := cmp.Or(err1, err2); err != nil {
-			return nil, fmt.Errorf("%w: %s", err, out)
+		out, err := exec.CommandContext(ctx, self, as, cfg.Name, cfg.Dir, cfg.Listen).CombinedOutput()
+		if err != nil {
+			return nil, fmt.Errorf("running %s: %w: %s", as, err, out)
+		}
+
+		took, err := strconv.ParseFloat(string(out), 64)
+		if err != nil {
+			return nil, fmt.Errorf("reading the time of %s: %w", as, err)
 		}
 		ms[as] = append(ms[as], took)
 	}

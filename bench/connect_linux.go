@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/netns"
@@ -27,11 +26,6 @@ func newNamespace() (*netns.NS, error) {
 
 // acceptConnections accepts and closes connections until the function that it returns is called.
 func acceptConnections(ns *netns.NS, at ...netip.AddrPort) (stop func() error, err error) {
-	return serveCounted(ns, make([]atomic.Int64, len(at)), at...)
-}
-
-// serveCounted is acceptConnections that also counts the connections per address.
-func serveCounted(ns *netns.NS, counts []atomic.Int64, at ...netip.AddrPort) (stop func() error, err error) {
 	var listeners []net.Listener
 	var wg sync.WaitGroup
 	stop = func() (err error) {
@@ -57,10 +51,9 @@ func serveCounted(ns *netns.NS, counts []atomic.Int64, at ...netip.AddrPort) (st
 		return nil, errors.Join(err, stop())
 	}
 
-	for i, l := range listeners {
+	for _, l := range listeners {
 		wg.Go(func() {
 			for c, err := l.Accept(); err == nil; c, err = l.Accept() {
-				counts[i].Add(1)
 				_ = c.Close()
 			}
 		})

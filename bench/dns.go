@@ -80,16 +80,16 @@ func dnsRows() []row {
 		}
 	}
 
-	all = append(all, row{
+	allocations := row{
 		area:   "dns",
 		work:   dnsKinds[0].name + ": allocations a question",
 		unit:   "allocations",
 		peer:   "miekg/dns server 1.1.73",
-		target: figureAtMost(0.01),
+		target: figureAtMost(0.01), // none; the runtime makes some by itself
 		both:   dnsAllocations,
-	}) // none; the runtime makes some by itself
+	}
 
-	return slices.Concat(all, overloadRows(), zoneRows())
+	return append(all, allocations, zoneHeapRow)
 }
 
 func dnsAllocations(ctx context.Context) (ours, theirs float64, err error) {
@@ -122,34 +122,6 @@ func dnsAllocations(ctx context.Context) (ours, theirs float64, err error) {
 	}
 
 	return ours, theirs, nil
-}
-
-// overloadResult describes a single-core server that receives three times as many queries as it can answer.
-type overloadResult struct {
-	most, answers float64 // responses per second: at peak, and under overload
-	before, after float64 // resident memory, MB
-}
-
-func overloadRows() []row {
-	r := sharedRounds[overloadResult]{measure: dnsFlood}
-	return []row{
-		{
-			area:   "dns",
-			work:   "asked three times as much as it can answer: answers",
-			unit:   "answers/s",
-			peer:   "as many as it can, each asked for when one has come",
-			target: ratioAtLeast(0.9),
-			both:   r.both(func(f overloadResult) (float64, float64) { return f.answers, f.most }),
-		},
-		{
-			area:   "dns",
-			work:   "asked three times as much as it can answer: growth of memory",
-			unit:   "MB",
-			peer:   "resident before",
-			target: figureAtMost(5),
-			both:   r.both(func(f overloadResult) (float64, float64) { return f.after - f.before, f.before }),
-		},
-	}
 }
 
 // dnsRound measures each server in turn. Workloads that Knot does not serve get no figure for it.
@@ -228,7 +200,6 @@ func dnsRequests(kind int) ([][]byte, error) {
 
 // dnsServer is a server under test, in a process of its own.
 type dnsServer struct {
-	pid   int
 	addr  netip.AddrPort
 	cpu   func() (float64, error) // microseconds of processor time so far, or allocations
 	close func() error
@@ -261,7 +232,7 @@ func startDNS(ctx context.Context, path, name, upstream string, length int) (*dn
 		return nil, err
 	}
 
-	return &dnsServer{pid: t.cmd.Process.Pid, addr: addr, cpu: t.runTurn, close: t.close}, nil
+	return &dnsServer{addr: addr, cpu: t.runTurn, close: t.close}, nil
 }
 
 // measureQueryCost sends queries for one turn and returns the server's cost per response: microseconds of CPU time, or

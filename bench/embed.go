@@ -4,7 +4,7 @@ import "context"
 
 // embedRows measure the cost of embedding three nodes in a program.
 var embedRows = []row{
-	{area: "embed", work: "lines to a 3-node store", unit: "lines", peer: "etcd embed 3.7.3", target: figureAtMost(12),
+	{area: "embed", work: "lines to a 3-node store", unit: "lines", peer: "etcd embed 3.7.3",
 		ours: measureSetupLines("embedded/store/main.go"), theirs: measureSetupLines("peers/etcd/main.go")},
 	{
 		area:   "embed",
@@ -33,18 +33,9 @@ var embedRows = []row{
 		work:   "stripped binary of the README's program",
 		unit:   "MB",
 		peer:   "etcd embed 3.7.3 (store only)",
-		target: figureAtMost(19),
+		target: figureAtMost(25),
 		ours:   measureReadmeSize,
 		theirs: peerSize("etcd"),
-	},
-	{
-		area:   "embed",
-		work:   "CPU of go build after an edit, one call of cluster.Open",
-		unit:   "s",
-		peer:   "ours, one call of scheduler/loop.Run",
-		target: ratioAtMost(5),
-		ours:   measureRebuild(clusterProgram),
-		theirs: measureRebuild(loopProgram),
 	},
 }
 

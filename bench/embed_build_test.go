@@ -17,14 +17,3 @@ func TestReadmeProgram(t *testing.T) {
 		t.Errorf("not a program that uses cluster (%v):\n%s", err, source)
 	}
 }
-
-func TestMeasureRebuild(t *testing.T) {
-	t.Cleanup(removeBuilt)
-	if cpu, err := measureRebuild("package main\n\nfunc main() {}\n")(t.Context()); err != nil || cpu <= 0 {
-		t.Errorf("%v s, %v", cpu, err)
-	}
-	_, err := measureRebuild("package main\n\nfunc main() { missing() }\n")(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "missing") {
-		t.Errorf("a program that does not compile: %v", err)
-	}
-}

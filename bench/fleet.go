@@ -46,10 +46,12 @@ func defineFleetFlags() func(quick bool) fleetSettings {
 			s = quickFleet
 		}
 
-		s.workers, s.mostPods, s.peerNodes =
-			cmp.Or(*workers, s.workers), cmp.Or(*mostPods, s.mostPods), cmp.Or(*peerNodes, s.peerNodes)
-
-		s.peerPods, s.flags, s.profiles = cmp.Or(*peerPods, 10*s.peerNodes), *flags, *profiles
+		s.workers = cmp.Or(*workers, s.workers)
+		s.mostPods = cmp.Or(*mostPods, s.mostPods)
+		s.peerNodes = cmp.Or(*peerNodes, s.peerNodes)
+		s.peerPods = cmp.Or(*peerPods, 10*s.peerNodes)
+		s.flags = *flags
+		s.profiles = *profiles
 		if *agents != 0 {
 			s.agents = max(*agents, 20)
 		}
@@ -138,36 +140,78 @@ const (
 
 // rows come in five groups, each with the first word of its descriptions.
 func (a *fleetArea) rows() []row {
-	large := func(step, name string) fleetFigure { return fleetFigure{&a.large, step, name, 1} }
-	againstSmall := func(r *fleetRun, work, unit string, limit float64, step, name string, scale float64) row {
-		return fleetRow(work, unit, hundredWorkers, ratioAtMost(limit), fleetFigure{r, step, name, scale},
-			fleetFigure{&a.small, step, name, scale})
+	memory := fleetFigure{&a.crowded, "fill", "serverBytesPerPod", 1.0 / 1024}
+	crowded := fleetRow("crowded: the server's live memory for a pod", "KiB", "", figureAtMost(4), memory)
+
+	restart := row{
+		area:   "fleet",
+		work:   "restart: a server with 100,000 pods, until it is ready, median of 3",
+		unit:   "ms",
+		peer:   "its store alone",
+		target: ratioAtMost(2),
+		once:   true,
+		both:   measureRestartAgainstStore,
 	}
 
-	costs := func(group string, r *fleetRun) []row {
-		return []row{
-			againstSmall(r, group+": the servers' CPU for a pod, from Put to ready", "ms", 1.5, "fill",
-				"serversCPUMillisPerPod", 1),
-			againstSmall(r, group+": a worker with data planes and 30 pods, live memory", "KB", 2, "cost",
-				"workerBytes", 1e-3),
-			againstSmall(r, group+": that worker receives, while 2 % of all pods come and go elsewhere", "B/s", 2,
-				"cost", "receivedBytesPerSecond", 1),
+	return slices.Concat(a.largestRows(), a.middleRows(), []row{crowded}, a.comparedRows(), []row{restart})
+}
+
+func (a *fleetArea) largestRows() []row {
+	figure := func(step, name string) fleetFigure { return fleetFigure{&a.large, step, name, 1} }
+
+	// The time of this row is the sum of two steps.
+	ready := fleetRow("largest: all workers join and all pods are ready", "s", "half an hour",
+		ratioAtMost(1), figure("fill", "seconds"))
+	ready.ours = nil
+	ready.both = func(ctx context.Context) (float64, float64, error) {
+		join, err := a.large.figure(ctx, "join", "seconds")
+		if err != nil {
+			return 0, 0, err
 		}
+
+		fill, err := a.large.figure(ctx, "fill", "seconds")
+		return join + fill, 1800, err
 	}
 
-	harm := func(r *fleetRun, what, step string) row {
-		return fleetRow(what+", workers that count as down and pods that move", "harmed", "", figureAtMost(0),
-			fleetFigure{r, step, "harmed", 1})
+	return slices.Concat([]row{ready}, a.costRows("largest", &a.large), []row{
+		fleetRow("largest: the busiest server's CPU for a pod",
+			"ms", "", target{}, figure("fill", "busiestCPUMillisPerPod")),
+		fleetRow("largest: one worker stalls, starts of other pods that wait",
+			"starts", "", figureAtMost(0), figure("stall", "delayed")),
+		harmRow("largest: a server is killed", &a.large, "kill-server"),
+		harmRow("largest: the leader is killed", &a.large, "kill-leader"),
+		harmRow("largest: all servers are killed and restart", &a.large, "restart-servers"),
+		deathsRow("largest", &a.large),
+	})
+}
+
+func (a *fleetArea) middleRows() []row {
+	return append(a.costRows("middle", &a.middle),
+		harmRow("middle: all servers are killed and restart", &a.middle, "restart-servers"),
+		deathsRow("middle", &a.middle),
+	)
+}
+
+// costRows compare the costs in a cluster with the costs in the smallest cluster.
+func (a *fleetArea) costRows(group string, r *fleetRun) []row {
+	compare := func(work, unit string, limit float64, step, name string, scale float64) row {
+		ours := fleetFigure{r, step, name, scale}
+		small := fleetFigure{&a.small, step, name, scale}
+		return fleetRow(group+": "+work, unit, hundredWorkers, ratioAtMost(limit), ours, small)
 	}
 
-	deaths := func(group string, r *fleetRun) row {
-		return fleetRow(group+": a tenth of the workers die, until their pods are ready elsewhere", "s",
-			"twice Failover", ratioAtMost(1),
-			fleetFigure{r, "deaths", "seconds", 1}, fleetFigure{r, "deaths", "limitSeconds", 1})
+	return []row{
+		compare("the servers' CPU for a pod, from Put to ready", "ms", 1.5, "fill", "serversCPUMillisPerPod", 1),
+		compare("a worker with data planes and 30 pods, live memory", "KB", 2, "cost", "workerBytes", 1e-3),
+		compare("that worker receives, while 2 % of all pods come and go elsewhere", "B/s", 2,
+			"cost", "receivedBytesPerSecond", 1),
 	}
+}
 
-	againstKube := func(work, unit string, goal target, name string) row {
-		r := fleetRow(work, unit, kubeControlPlane, goal, fleetFigure{&a.compared, "fill", name, 1})
+// comparedRows share one run of Kubernetes.
+func (a *fleetArea) comparedRows() []row {
+	compare := func(work, unit string, goal target, name string) row {
+		r := fleetRow("compared: "+work, unit, kubeControlPlane, goal, fleetFigure{&a.compared, "fill", name, 1})
 		r.theirs = func(ctx context.Context) (float64, error) {
 			if a.kube == nil && a.kubeErr == nil {
 				a.kube, a.kubeErr = fillKubernetes(ctx, a.compared.fleetSize)
@@ -177,40 +221,21 @@ func (a *fleetArea) rows() []row {
 		return r
 	}
 
-	ready := fleetRow("largest: all workers join and all pods are ready", "s", "half an hour",
-		ratioAtMost(1), large("fill", "seconds"))
-	ready.ours, ready.both = nil, func(ctx context.Context) (float64, float64, error) {
-		join, err1 := a.large.figure(ctx, "join", "seconds")
-		fill, err2 := a.large.figure(ctx, "fill", "seconds")
-		return join + fill, 1800, cmp.Or(err1, err2)
+	return []row{
+		compare("the servers' CPU for a pod, from Put to ready", "ms", ratioAtMost(0.05), "serversCPUMillisPerPod"),
+		compare("pods that become ready", "pods/s", ratioAtLeast(20), "podsPerSecond"),
 	}
+}
 
-	return slices.Concat([]row{ready}, costs("largest", &a.large), []row{
-		fleetRow("largest: the busiest server's CPU for a pod",
-			"ms", "", target{}, large("fill", "busiestCPUMillisPerPod")),
-		fleetRow("largest: one worker stalls, starts of other pods that wait",
-			"starts", "", figureAtMost(0), large("stall", "delayed")),
-		harm(&a.large, "largest: a server is killed", "kill-server"),
-		harm(&a.large, "largest: the leader is killed", "kill-leader"),
-		harm(&a.large, "largest: all servers are killed and restart", "restart-servers"),
-		deaths("largest", &a.large),
-	}, costs("middle", &a.middle), []row{
-		harm(&a.middle, "middle: all servers are killed and restart", "restart-servers"), deaths("middle", &a.middle),
-		fleetRow("crowded: the server's live memory for a pod", "KiB", "", figureAtMost(4), fleetFigure{
-			&a.crowded, "fill", "serverBytesPerPod", 1.0 / 1024,
-		}),
-		fleetRow("crowded: all pods are ready", "s", "", target{}, fleetFigure{&a.crowded, "fill", "seconds", 1}),
-		againstKube("compared: the servers' CPU for a pod, from Put to ready",
-			"ms", ratioAtMost(0.05), "serversCPUMillisPerPod"),
-		againstKube("compared: pods that become ready", "pods/s", ratioAtLeast(20), "podsPerSecond"),
-		{
-			area:   "fleet",
-			work:   "restart: a server with 100,000 pods, until it is ready, median of 3",
-			unit:   "ms",
-			peer:   "its store alone",
-			target: ratioAtMost(2),
-			once:   true,
-			both:   measureRestartAgainstStore,
-		},
-	})
+// harmRow counts the workers and pods that an outage of servers harms.
+func harmRow(outage string, r *fleetRun, step string) row {
+	work := outage + ", workers that count as down and pods that move"
+	return fleetRow(work, "harmed", "", figureAtMost(0), fleetFigure{r, step, "harmed", 1})
+}
+
+func deathsRow(group string, r *fleetRun) row {
+	work := group + ": a tenth of the workers die, until their pods are ready elsewhere"
+	took := fleetFigure{r, "deaths", "seconds", 1}
+	limit := fleetFigure{r, "deaths", "limitSeconds", 1}
+	return fleetRow(work, "s", "twice Failover", ratioAtMost(1), took, limit)
 }

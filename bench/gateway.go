@@ -42,34 +42,14 @@ type proxyFigures struct {
 // proxyRound has the contenders that this machine has.
 type proxyRound map[string]*proxyFigures
 
-// reloadLatency is the p99 in microseconds.
-type reloadLatency struct{ during, without float64 }
-
-// reloadGrowth is what many reloads leave behind.
-type reloadGrowth struct{ heapKB, goroutines float64 }
-
+// gatewayRows share their rounds, each of which runs all proxies.
 func gatewayRows() []row {
-	var rows []row
 	proxies := &sharedRounds[proxyRound]{measure: measureProxies}
+
+	var rows []row
 	compare := func(work, unit, peer string, t target, figure func(*proxyFigures) float64) {
-		next := 0
-		both := func(ctx context.Context) (float64, float64, error) {
-			if !isProxyBuilt(peer) {
-				return 0, 0, errNoPeer
-			}
-			round, err := proxies.resultOfRound(ctx, next)
-			if err != nil {
-				return 0, 0, err
-			}
-			next++
-			return figure(round[ourGateway]), figure(round[peer]), nil
-		}
-
+		both := compareProxies(proxies, peer, figure)
 		rows = append(rows, row{area: "gateway", work: work, unit: unit, peer: peer, target: t, both: both})
-	}
-
-	alone := func(work, unit string, t target, measure measureFunc) {
-		rows = append(rows, row{area: "gateway", work: work, unit: unit, target: t, ours: measure})
 	}
 
 	for _, load := range httpLoads {
@@ -82,60 +62,50 @@ func gatewayRows() []row {
 		compare(work, "requests/s", nginxProxy, ratioAtLeast(0.3), perSecond)
 		compare(work, "requests/s", haproxyProxy, ratioAtLeast(0.3), perSecond)
 
-		// If this is missed, the rows above measure the load generator.
-		rows = append(rows, row{
-			area:   "gateway",
-			work:   fmt.Sprint("the load generator has room: the fastest of the proxies, ", load),
-			unit:   "requests/s",
-			peer:   noProxy,
-			target: ratioAtMost(0.8),
-			both: proxies.both(func(round proxyRound) (fastest, direct float64) {
-				for name, figures := range round {
-					if name != noProxy {
-						fastest = max(fastest, perSecond(figures))
-					}
-				}
-				return fastest, perSecond(round[noProxy])
-			}),
-		})
+		rows = append(rows, generatorRoomRow(proxies, load))
 	}
 
-	compare("peak resident memory under these loads",
-		"MB", caddyProxy, ratioAtMost(0.4), func(f *proxyFigures) float64 { return f.peakMB })
+	compare("peak resident memory under these loads", "MB", caddyProxy, ratioAtMost(0.4),
+		func(f *proxyFigures) float64 { return f.peakMB })
 	compare("added latency, p99, both at half of the peer's highest rate", "µs", caddyProxy, ratioAtMost(0.7),
 		func(f *proxyFigures) float64 { return f.addedAtCaddysHalf })
 	compare("added latency, p99, each at half of its own highest rate", "µs", caddyProxy, ratioAtMost(0.7),
 		func(f *proxyFigures) float64 { return f.addedAtOwnHalf })
 
-	const large = "10,000 hosts × 10 routes: "
-	rows = append(rows, row{
-		area:   "gateway",
-		work:   large + "match, all in use in random order",
-		unit:   "ns",
-		peer:   "ours with 100 routes in use",
-		target: ratioAtMost(1.6),
-		ours:   medianOfTurns("match"),
-		theirs: medianOfTurns("match-few"),
-	})
-
-	alone(large+"allocations of a match", "allocations", figureAtMost(0), medianOfTurns("match-allocations"))
-	alone(large+"replace all routes, one core", "ms", target{}, medianOfTurns("reload"))
-	reloads := &sharedRounds[reloadLatency]{measure: measureReloadLatency}
-	rows = append(rows, row{
-		area:   "gateway",
-		work:   large + "p99 while all are replaced, at half load on one core; no request may fail",
-		unit:   "µs",
-		peer:   "ours without a reload",
-		target: ratioAtMost(2),
-		both:   reloads.both(func(l reloadLatency) (float64, float64) { return l.during, l.without }),
-	})
-
-	growth := &sharedRounds[reloadGrowth]{measure: measureReloadGrowth}
-	// 100 KB is 10 bytes a reload: less than any object together with a pointer to it.
-	alone("10,000 reloads with requests between: growth of the heap",
-		"KB", figureAtMost(100), growth.side(func(g reloadGrowth) float64 { return g.heapKB }))
-	alone("10,000 reloads with requests between: growth of goroutines", "goroutines", figureAtMost(0),
-		growth.side(func(g reloadGrowth) float64 { return g.goroutines }))
-	alone("10,000 idle WebSockets: resident memory of each", "KiB", figureAtMost(40), measureIdleWebSockets)
 	return rows
+}
+
+// compareProxies reads one figure of ours and of the peer from each round. It starts no round for a missing peer.
+func compareProxies(
+	proxies *sharedRounds[proxyRound], peer string, figure func(*proxyFigures) float64,
+) measurePairFunc {
+	nextRound := proxies.both(func(round proxyRound) (ours, theirs float64) {
+		return figure(round[ourGateway]), figure(round[peer])
+	})
+
+	return func(ctx context.Context) (float64, float64, error) {
+		if !isProxyBuilt(peer) {
+			return 0, 0, errNoPeer
+		}
+		return nextRound(ctx)
+	}
+}
+
+// generatorRoomRow checks the other rows of a load: if it misses its target, they measure the load generator.
+func generatorRoomRow(proxies *sharedRounds[proxyRound], load httpLoad) row {
+	return row{
+		area:   "gateway",
+		work:   fmt.Sprint("the load generator has room: the fastest of the proxies, ", load),
+		unit:   "requests/s",
+		peer:   noProxy,
+		target: ratioAtMost(0.8),
+		both: proxies.both(func(round proxyRound) (fastest, direct float64) {
+			for name, figures := range round {
+				if name != noProxy {
+					fastest = max(fastest, figures.perSecond[load])
+				}
+			}
+			return fastest, round[noProxy].perSecond[load]
+		}),
+	}
 }

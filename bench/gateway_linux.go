@@ -5,12 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
 )
 
 const (
-	fewHosts, manyHosts = 30, 10_000
+	proxyHosts = 30
 
 	// Each contender has several short turns at each load, so that a disturbance does not hit only one.
 	proxyTurns  = 3
@@ -31,13 +30,13 @@ type proxyLab struct {
 	requests      map[string]int // sent to each
 }
 
-func openProxyLab(hosts int) (*proxyLab, error) {
+func openProxyLab() (*proxyLab, error) {
 	generatorCore, proxyCore, err := chooseCores()
 	if err != nil {
 		return nil, err
 	}
 
-	generator, err := newLoadGenerator(hosts)
+	generator, err := newLoadGenerator(proxyHosts)
 	if err != nil {
 		return nil, err
 	}
@@ -45,7 +44,7 @@ func openProxyLab(hosts int) (*proxyLab, error) {
 	return &proxyLab{
 		generator:     generator,
 		generatorCore: generatorCore,
-		setup:         proxySetup{core: proxyCore, hosts: hosts, backends: generator.backends},
+		setup:         proxySetup{core: proxyCore, hosts: proxyHosts, backends: generator.backends},
 		proxies:       map[string]*proxyProcess{},
 		requests:      map[string]int{},
 	}, nil
@@ -121,7 +120,7 @@ func (l *proxyLab) runInTurns(
 
 // measureProxies is one round of all contenders that this machine has, each in a new process.
 func measureProxies(ctx context.Context) (_ proxyRound, err error) {
-	lab, err := openProxyLab(fewHosts)
+	lab, err := openProxyLab()
 	if err != nil {
 		return nil, err
 	}
@@ -194,88 +193,4 @@ func (l *proxyLab) measureAddedLatency(ctx context.Context, ours, caddy *proxyFi
 	caddy.addedAtCaddysHalf = added(caddyProxy, caddysHalf)
 	caddy.addedAtOwnHalf = caddy.addedAtCaddysHalf
 	return nil
-}
-
-// medianOfTurns measures a work of embedded/proxy that times itself, with manyHosts and no requests.
-func medianOfTurns(work string) measureFunc {
-	return func(ctx context.Context) (_ float64, err error) {
-		lab, err := openProxyLab(manyHosts)
-		if err != nil {
-			return 0, err
-		}
-		defer func() { err = errors.Join(err, lab.close()) }()
-
-		if err := lab.addProxy(ctx, ourGateway, work); err != nil {
-			return 0, err
-		}
-
-		figures := make([]float64, 5)
-		for i := range figures {
-			figures[i], err = lab.proxies[ourGateway].worker.runTurn()
-			if err != nil {
-				return 0, err
-			}
-		}
-
-		return median(figures), nil
-	}
-}
-
-// reloadCycles is how many cycles of the garbage collector each side of measureReloadLatency has.
-const reloadCycles = 2
-
-// measureReloadLatency compares the requests that are due during reloads with those that are not. On one core a garbage
-// collection sets the p99 of any window that it falls into, and they are seconds apart. So both sides get whole cycles,
-// in turns.
-func measureReloadLatency(ctx context.Context) (_ reloadLatency, err error) {
-	lab, err := openProxyLab(manyHosts)
-	if err != nil {
-		return reloadLatency{}, err
-	}
-	defer func() { err = errors.Join(err, lab.close()) }()
-
-	if err := lab.addProxy(ctx, ourGateway, "reload-cycles"); err != nil {
-		return reloadLatency{}, err
-	}
-
-	saturating := loadRun{ourGateway, closedLoop}
-	highest, err := lab.runInTurns(ctx, []loadRun{saturating}, httpLoads[0], proxyTurn)
-	if err != nil {
-		return reloadLatency{}, err
-	}
-
-	rate := highest[saturating].perSecond() / 2
-	var without, during phaseResult
-	if err := lab.withClients(ctx, ourGateway, latencyLoad, rate, func() error {
-		for turn := range 1 + 2*reloadCycles {
-			var reloads float64
-			var isOver atomic.Bool
-			ended := make(chan error, 1)
-			go func() {
-				var err error
-				reloads, err = lab.proxies[ourGateway].worker.runTurn()
-				isOver.Store(true)
-				ended <- err
-			}()
-
-			result, err := lab.generator.runPhase(ctx, rate, func(time.Duration) bool { return isOver.Load() })
-			if err := errors.Join(err, <-ended); err != nil {
-				return err
-			}
-
-			switch {
-			case turn == 0: // it began within a cycle
-			case reloads > 0:
-				during.add(result)
-			default:
-				without.add(result)
-			}
-		}
-
-		return nil
-	}); err != nil {
-		return reloadLatency{}, err
-	}
-
-	return reloadLatency{during: during.p99Micros(), without: without.p99Micros()}, nil
 }

@@ -162,9 +162,8 @@ backend backends
 // proxyProcess is a proxy that runs on one core.
 type proxyProcess struct {
 	proxySetup
-	pid    int
-	worker *workerProcess // nil for a peerProxy
-	stop   func() error
+	pid  int
+	stop func() error
 }
 
 // startProxy starts one of peerProxies, or else that work of embedded/proxy.
@@ -191,17 +190,16 @@ func startProxy(ctx context.Context, name string, s proxySetup) (_ *proxyProcess
 		return nil, err
 	}
 
-	p := &proxyProcess{proxySetup: s}
+	var worker *workerProcess
 	if err := runOnCore(s.core, func() (err error) {
-		p.worker, err = startWorker(ctx, path, name, s.addr, strings.Join(s.backends, ","), strconv.Itoa(s.hosts),
+		worker, err = startWorker(ctx, path, name, s.addr, strings.Join(s.backends, ","), strconv.Itoa(s.hosts),
 			s.accessLogPath())
 		return err
 	}); err != nil {
 		return nil, err
 	}
 
-	p.pid, p.stop = p.worker.cmd.Process.Pid, p.worker.close
-	return p, nil
+	return &proxyProcess{proxySetup: s, pid: worker.cmd.Process.Pid, stop: worker.close}, nil
 }
 
 func (p *proxyProcess) close() error { return errors.Join(p.stop(), os.RemoveAll(p.dir)) }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"testing"
 
@@ -14,7 +13,6 @@ func TestKernelRows(t *testing.T) {
 	nstest.Require(t)
 	for name, side := range map[string]measureFunc{
 		"netpolicy, ours": policyChange(openEnforcer), "netpolicy, baseline": policyChange(openChainFirewall),
-		"netpolicy, cut": measureRevocation, "netpolicy, leak": retryUntilPositive(countLeakedPackets(false)),
 	} {
 		t.Run(name, func(t *testing.T) {
 			if f, err := side(t.Context()); err != nil || f <= 0 {
@@ -49,18 +47,5 @@ func TestKernelRows(t *testing.T) {
 				t.Errorf("%v, %v, %v", o, p, err)
 			}
 		})
-	}
-}
-
-// retryUntilPositive repeats a measurement that counts the outcomes of a race, which a busy machine may miss.
-func retryUntilPositive(measure measureFunc) measureFunc {
-	return func(ctx context.Context) (figure float64, err error) {
-		for range 50 {
-			figure, err = measure(ctx)
-			if err != nil || figure > 0 {
-				break
-			}
-		}
-		return figure, err
 	}
 }

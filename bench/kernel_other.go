@@ -22,14 +22,8 @@ func kernelAlone(context.Context) (float64, error)             { return 0, errLi
 
 var policyLoad, policyLoadAll, policyChange = kernelSide, kernelSide, kernelSide
 
-func failedConnects() (ours, theirs measureFunc, total func(ours, theirs float64) (string, error)) {
-	return kernelAlone, kernelAlone, nil
-}
-func connectsSpread(context.Context) (float64, error)                     { return 0, errLinux }
-func dnsFlood(context.Context) (overloadResult, error)                    { return overloadResult{}, errLinux }
 func measureEvents(context.Context) (serviceEvents, error)                { return serviceEvents{}, errLinux }
 func measurePodConnects(context.Context) (map[int][2]float64, error)      { return nil, errLinux }
-func measureServiceMemory(context.Context) (serviceMemory, error)         { return serviceMemory{}, errLinux }
 func runOurProxy(int) func(context.Context) (contender.DataPlane, error)  { return noDataPlane }
 func runKubeProxy(int) func(context.Context) (contender.DataPlane, error) { return noDataPlane }
 func noDataPlane(context.Context) (contender.DataPlane, error) {
@@ -38,21 +32,15 @@ func noDataPlane(context.Context) (contender.DataPlane, error) {
 
 func kernelBoth(context.Context) (ours, theirs float64, err error) { return 0, 0, errLinux }
 
-var serviceConnectStraight, policyConnect = kernelBoth, kernelBoth
+var serviceConnectStraight, policyConnect, measureStressConnect = kernelBoth, kernelBoth, kernelBoth
 
-func countLeakedPackets(bool) measureFunc                         { return kernelAlone }
 func measurePulls(context.Context) (pullRound, error)             { return pullRound{}, errLinux }
 func measurePods(context.Context) (podRound, error)               { return podRound{}, errLinux }
 func measureSharedPull(context.Context) (float64, float64, error) { return 0, 0, errLinux }
-func measureRevocation(context.Context) (float64, error)          { return 0, errLinux }
 func measurePolicyPath(context.Context) (policyPath, error)       { return policyPath{}, errLinux }
-func measurePolicyEvents(context.Context) (policyEvents, error)   { return policyEvents{}, errLinux }
 func measurePolicyProgram(context.Context) (policyProgram, error) { return policyProgram{}, errLinux }
-func measurePolicyStress(context.Context) (policyStress, error)   { return policyStress{}, errLinux }
 
 func fillKubernetes(context.Context, fleetSize) (fleetFigures, error) { return nil, errLinux }
 
 func measureAPIServers(context.Context) (r [2]apiCosts, _ error)      { return r, errLinux }
 func measureOrchestrators(context.Context) (r [2]wholeCosts, _ error) { return r, errLinux }
-
-var measureWatchedRollout = kernelBoth

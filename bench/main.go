@@ -25,82 +25,113 @@ import (
 )
 
 // rows are all comparisons, by area.
-var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows,
-	raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, serviceRows, eventRows(), podConnectRows(),
-	memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(),
-	policyProgramRows(), policyStressRows(), policyDecideRows(), clusterRows(), gatewayRows(), containerRows(),
-	apiServerRows(), fleet.rows())
+var rows = slices.Concat(
+	embedRows,
+	raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows,
+	membershipRows, virtualRows,
+	schedulerRows,
+	serviceRows, eventRows(), podConnectRows(), kubeProxyRows(), trackerRows(),
+	dnsRows(),
+	netpolicyRows, policyPathRows(), policyProgramRows(), policyStressRows,
+	clusterRows(),
+	gatewayRows(),
+	containerRows(),
+	apiServerRows(),
+	fleet.rows(),
+)
 
 // quickRounds is the number of rounds with -quick.
 const quickRounds = 3
 
 func main() {
-	if len(os.Args) == 3 && os.Args[1] == podArgument {
-		fmt.Fprintln(os.Stderr, "bench:", listenAsPod(os.Args[2]))
-		os.Exit(1)
-	}
+	args := os.Args[1:]
 
-	if len(os.Args) == 5 && restarters[os.Args[1]] != nil {
-		if err := restarters[os.Args[1]](os.Args[2], os.Args[3], os.Args[4]); err != nil {
-			fmt.Fprintln(os.Stderr, "bench:", err)
-			os.Exit(1)
-		}
-		return
-	}
-
-	quick := flag.Bool("quick", false, "3 rounds a row instead of 7, and at most 25 minutes an area")
-	asJSON := flag.Bool("json", false, "print one JSON object a row")
-	write := flag.Bool("write", false, "record the rows in ../docs/benchmarks/ and regenerate the summaries")
-	newMisses := flag.Bool("new-misses", false,
-		"a miss that ../docs/benchmarks/ records already does not count in the exit status")
-	only := flag.String("run", "", "only rows whose \"work | peer\" matches this regular expression")
-	bySize := flag.Bool("sizes", false,
-		"compare membership with 10 to 500 members instead, and put the table into ../docs")
-	traces := flag.String("packing", "",
-		"compare the GPU packing policies on the traces in this `directory` instead, and put table and plot into ../docs")
-	headlinesOnly := flag.Bool("headlines", false,
-		"measure nothing; regenerate the summaries in README.md and docs/benchmarks.md from the raw tables")
-	fleetFlags := defineFleetFlags()
-	flag.Usage = printUsage
-	flag.Parse()
-	*fleet = *newFleetArea(fleetFlags(*quick)) // in place, since its rows point into it
-
-	chosen, err := chooseRows(rows, flag.Args(), *only)
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "bench:", err)
-		os.Exit(1)
-	}
-
-	var recorded []record
-	if *newMisses { // before -write replaces them
-		recorded, err = readAllRecords(docsDir)
-		if err != nil {
-			fmt.Fprintln(os.Stderr, "bench:", err)
-			os.Exit(1)
-		}
-	}
-
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	code := 0
+	// Some rows start this program again, as a pod or as a node.
+	var code int
+	var err error
 	switch {
-	case *headlinesOnly:
-		err = writeSummaries(docsDir)
-	case *bySize:
-		err = runSizes(ctx, docsDir)
-	case *traces != "":
-		err = runPacking(ctx, docsDir, *traces)
+	case len(args) == 2 && args[0] == podArgument:
+		err = listenAsPod(args[1])
+	case len(args) == 4 && restarters[args[0]] != nil:
+		err = restarters[args[0]](args[1], args[2], args[3])
 	default:
-		code = runBenchmarks(ctx, chosen, recorded, *quick, *asJSON, *write)
+		code, err = runCommand(parseFlags())
 	}
 
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		code = 1
 	}
-
-	stop()
-	removeBuilt()
 	os.Exit(code)
+}
+
+// options is the command line.
+type options struct {
+	quick, asJSON, write, newMisses bool
+	areas                           []string
+	pattern                         string
+	fleet                           fleetSettings
+
+	// Each of these runs instead of the rows.
+	headlinesOnly, bySize bool
+	traces                string
+}
+
+func parseFlags() options {
+	var opt options
+	flag.BoolVar(&opt.quick, "quick", false, "3 rounds a row instead of 7, and at most 25 minutes an area")
+	flag.BoolVar(&opt.asJSON, "json", false, "print one JSON object a row")
+	flag.BoolVar(&opt.write, "write", false, "record the rows in ../docs/benchmarks/ and regenerate the summaries")
+	flag.BoolVar(&opt.newMisses, "new-misses", false,
+		"a miss that ../docs/benchmarks/ records already does not count in the exit status")
+	flag.StringVar(&opt.pattern, "run", "", "only rows whose \"work | peer\" matches this regular expression")
+	fleetFlags := defineFleetFlags()
+
+	flag.BoolVar(&opt.bySize, "sizes", false,
+		"compare membership with 10 to 500 members instead, and put the table into ../docs")
+	flag.StringVar(&opt.traces, "packing", "",
+		"compare the GPU packing policies on the traces in this `directory` instead, and put table and plot into ../docs")
+	flag.BoolVar(&opt.headlinesOnly, "headlines", false,
+		"measure nothing; regenerate the summaries in README.md and docs/benchmarks.md from the raw tables")
+
+	flag.Usage = printUsage
+	flag.Parse()
+
+	opt.areas = flag.Args()
+	opt.fleet = fleetFlags(opt.quick)
+	return opt
+}
+
+// runCommand returns the exit status.
+func runCommand(opt options) (int, error) {
+	*fleet = *newFleetArea(opt.fleet) // in place, since its rows point into it
+	chosen, err := chooseRows(rows, opt.areas, opt.pattern)
+	if err != nil {
+		return 0, err
+	}
+
+	var recorded []record
+	if opt.newMisses { // before -write replaces them
+		recorded, err = readAllRecords(docsDir)
+		if err != nil {
+			return 0, fmt.Errorf("reading the recorded misses: %w", err)
+		}
+	}
+
+	defer removeBuilt()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	switch {
+	case opt.headlinesOnly:
+		return 0, writeSummaries(docsDir)
+	case opt.bySize:
+		return 0, runSizes(ctx, docsDir)
+	case opt.traces != "":
+		return 0, runPacking(ctx, docsDir, opt.traces)
+	default:
+		return runBenchmarks(ctx, chosen, recorded, opt.quick, opt.asJSON, opt.write), nil
+	}
 }
 
 func printUsage() {

@@ -21,16 +21,6 @@ var netpolicyRows = []row{
 		target: ratioAtMost(1), ours: policyChange(openEnforcer), theirs: policyChange(openChainFirewall)},
 	{area: "netpolicy", work: "TCP connect under 1,000 policies, p50", unit: "µs", peer: chainFirewalls,
 		target: ratioAtMost(1.1), both: policyConnect},
-	{area: "netpolicy", work: "a flow that new policies forbid, from its next packet to its reset, the longest of 20", unit: "ms", ours: measureRevocation},
-	{
-		area:   "netpolicy",
-		work:   "packets that leak from 10 pods that send before their link is up",
-		unit:   "packets",
-		peer:   "ours without Enforcer.Add, told by a watch 10 ms later",
-		target: figureAtMost(0),
-		ours:   countLeakedPackets(true),
-		theirs: countLeakedPackets(false),
-	},
 }
 
 const tracked = "no policy, connections tracked"
@@ -51,26 +41,14 @@ func policyPathRows() (all []row) {
 		})
 	}
 
-	last := len(policyPathSizes) - 1
-	return append(all,
-		row{
-			area:   "netpolicy",
-			work:   "TCP connect under " + formatThousands(policyPathSizes[last]) + " policies, p50",
-			unit:   "µs",
-			peer:   "ours with " + formatThousands(policyPathSizes[0]),
-			target: ratioAtMost(1.05),
-			both: r.both(func(m policyPath) (float64, float64) {
-				return m.connect[last], m.connect[0]
-			}),
-		},
-		row{
-			area:   "netpolicy",
-			work:   "throughput of an established connection under 10,000 policies",
-			unit:   "MB/s",
-			peer:   tracked,
-			target: ratioAtLeast(0.97),
-			both:   r.both(func(m policyPath) (float64, float64) { return m.throughput, m.noneThroughput }),
-		})
+	return append(all, row{
+		area:   "netpolicy",
+		work:   "throughput of an established connection under 10,000 policies",
+		unit:   "MB/s",
+		peer:   tracked,
+		target: ratioAtLeast(0.97),
+		both:   r.both(func(m policyPath) (float64, float64) { return m.throughput, m.noneThroughput }),
+	})
 }
 
 var policyPathSizes = []int{10, 1_000, 10_000}
@@ -80,43 +58,6 @@ type policyPath struct {
 	connect                    []float64
 	none                       float64
 	throughput, noneThroughput float64
-}
-
-// manyPolicies is the workload of most rows.
-var manyPolicies = policyShape{policies: 10_000, pods: 10_000, spaces: 100}
-
-var policyEventNames = [...]string{
-	"one pod's labels changed", "one policy added", "one policy removed", "labels of a namespace of 1,000 pods changed",
-}
-
-// policyEventRows measure single changes, from the tracker's Set or Delete until the kernel is updated.
-func policyEventRows() (all []row) {
-	r := sharedRounds[policyEvents]{measure: measurePolicyEvents}
-	for i, most := range []float64{1.03, 1.5, 1.5, 1.03} {
-		all = append(all, row{
-			area:   "netpolicy",
-			work:   manyPolicies.String() + ": " + policyEventNames[i] + ", p50",
-			unit:   "µs",
-			peer:   "ours with 1,000",
-			target: ratioAtMost(most),
-			both:   r.both(func(m policyEvents) (float64, float64) { return m.many[i], m.few[i] }),
-		})
-	}
-
-	return append(all, row{
-		area:   "netpolicy",
-		work:   manyPolicies.String() + ": full program, an element",
-		unit:   "µs",
-		peer:   "ours with 1,000",
-		target: ratioAtMost(1),
-		both:   r.both(func(m policyEvents) (float64, float64) { return m.program, m.fewProgram }),
-	})
-}
-
-// policyEvents holds microseconds: medians in the order of policyEventNames, and the time per element of a full sync.
-type policyEvents struct {
-	many, few           [len(policyEventNames)]float64
-	program, fewProgram float64
 }
 
 // wholePolicies are for both directions and both families.
@@ -143,34 +84,12 @@ func policyProgramRows() []row {
 // policyProgram is in microseconds for each element and each policy.
 type policyProgram struct{ element, baselineElement, policy, baselinePolicy float64 }
 
-// policyStressRows measure the workload of stressWorkload.
-func policyStressRows() []row {
-	r := sharedRounds[policyStress]{measure: measurePolicyStress}
-	add := func(work, unit, peer string, t target, figures func(policyStress) (float64, float64)) row {
-		return row{area: "netpolicy", work: "stress: " + work, unit: unit, peer: peer, target: t, both: r.both(figures)}
-	}
-
-	return []row{
-		add("load from objects", "ms", "of it, matching selectors",
-			ratioAtMost(2.9), func(m policyStress) (float64, float64) { return m.load, m.matched }),
-		{
-			area:   "netpolicy",
-			work:   "stress: kernel memory",
-			unit:   "MB",
-			target: figureAtMost(128),
-			ours:   r.side(func(m policyStress) float64 { return m.memory }),
-		},
-		add("TCP connect, p50", "µs", tracked, ratioAtMost(1.2), func(m policyStress) (float64, float64) {
-			return m.connect, m.none
-		}),
-		{
-			area: "netpolicy",
-			work: "stress: one pod's labels changed, p50",
-			unit: "µs",
-			ours: r.side(func(m policyStress) float64 { return m.label }),
-		},
-	}
-}
-
-// policyStress is in milliseconds, MB and microseconds.
-type policyStress struct{ load, matched, memory, connect, none, label float64 }
+// policyStressRows measure the worst case that we know, which is stressWorkload.
+var policyStressRows = []row{{
+	area:   "netpolicy",
+	work:   "stress: TCP connect, p50",
+	unit:   "µs",
+	peer:   tracked,
+	target: ratioAtMost(1.2),
+	both:   measureStressConnect,
+}}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/netns"
@@ -83,79 +84,109 @@ func (f *chainFirewall) precomputeMatches() {
 
 func (f *chainFirewall) loadPolicies(context.Context) error {
 	const batch = 200 // policies in a transaction
-	c := f.conn
-	c.AddTable(f.table)
-	pods := &nftables.Set{
+
+	f.conn.AddTable(f.table)
+	pods, ports, err := f.addSharedSets()
+	if err != nil {
+		return err
+	}
+
+	var verdicts []nftables.SetElement
+	for p := range f.shape.policies {
+		chain, err := f.addPolicyChain(p, ports)
+		if err != nil {
+			return fmt.Errorf("adding policy %d: %w", p, err)
+		}
+
+		for _, pod := range f.selected[p] {
+			verdicts = append(verdicts, nftables.SetElement{
+				Key:         policyAddr(pod).AsSlice(),
+				VerdictData: &expr.Verdict{Kind: expr.VerdictGoto, Chain: chain.Name},
+			})
+		}
+
+		isLast := p == f.shape.policies-1
+		if isLast {
+			f.addBaseChain(pods)
+		}
+
+		if isLast || p%batch == batch-1 {
+			if err := f.commitBatch(pods, verdicts); err != nil {
+				return fmt.Errorf("committing the policies up to %d: %w", p, err)
+			}
+			verdicts = nil
+		}
+	}
+
+	return nil
+}
+
+// addSharedSets adds the empty verdict map from pods to chains, and the set of the ports that all policies allow.
+func (f *chainFirewall) addSharedSets() (pods, ports *nftables.Set, err error) {
+	pods = &nftables.Set{
 		Table:    f.table,
 		Name:     "pods",
 		IsMap:    true,
 		KeyType:  nftables.TypeIPAddr,
 		DataType: nftables.TypeVerdict,
 	}
+	if err := f.conn.AddSet(pods, nil); err != nil {
+		return nil, nil, fmt.Errorf("adding the map of pods: %w", err)
+	}
 
-	ports := &nftables.Set{Table: f.table, Name: "ports", KeyType: nftables.TypeInetService}
-	if err := errors.Join(c.AddSet(pods, nil), c.AddSet(ports, []nftables.SetElement{
+	ports = &nftables.Set{Table: f.table, Name: "ports", KeyType: nftables.TypeInetService}
+	allowed := []nftables.SetElement{
 		{Key: binary.BigEndian.AppendUint16(nil, policyPortA)},
 		{Key: binary.BigEndian.AppendUint16(nil, policyPortB)},
-	})); err != nil {
-		return err
+	}
+	if err := f.conn.AddSet(ports, allowed); err != nil {
+		return nil, nil, fmt.Errorf("adding the set of ports: %w", err)
 	}
 
-	var elements []nftables.SetElement
-	for p := range f.shape.policies {
-		f.sets[p] = &nftables.Set{Table: f.table, Name: fmt.Sprint("peers", p), KeyType: nftables.TypeIPAddr}
-		var in []nftables.SetElement
-		for _, pod := range f.peers[p] {
-			in = append(in, nftables.SetElement{Key: policyAddr(pod).AsSlice()})
-		}
+	return pods, ports, nil
+}
 
-		if err := c.AddSet(f.sets[p], in); err != nil {
+// addPolicyChain adds the set of policy p's peers, and a chain that accepts only those peers on the ports.
+func (f *chainFirewall) addPolicyChain(p int, ports *nftables.Set) (*nftables.Chain, error) {
+	var addrs []nftables.SetElement
+	for _, pod := range f.peers[p] {
+		addrs = append(addrs, nftables.SetElement{Key: policyAddr(pod).AsSlice()})
+	}
+
+	peers := &nftables.Set{Table: f.table, Name: fmt.Sprint("peers", p), KeyType: nftables.TypeIPAddr}
+	if err := f.conn.AddSet(peers, addrs); err != nil {
+		return nil, err
+	}
+	f.sets[p] = peers
+	f.elements += len(addrs) + len(f.selected[p])
+
+	chain := f.conn.AddChain(&nftables.Chain{Name: fmt.Sprint("policy", p), Table: f.table})
+	f.conn.AddRule(&nftables.Rule{Table: f.table, Chain: chain, Exprs: []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 12, Len: 4},
+		&expr.Lookup{SourceRegister: 1, SetName: peers.Name, SetID: peers.ID},
+		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_TCP}},
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
+		&expr.Lookup{SourceRegister: 1, SetName: ports.Name, SetID: ports.ID},
+		&expr.Verdict{Kind: expr.VerdictAccept},
+	}})
+	f.conn.AddRule(&nftables.Rule{Table: f.table, Chain: chain, Exprs: []expr.Any{
+		&expr.Verdict{Kind: expr.VerdictDrop},
+	}})
+
+	return chain, nil
+}
+
+// commitBatch adds verdicts to the map of pods, and commits the transaction.
+func (f *chainFirewall) commitBatch(pods *nftables.Set, verdicts []nftables.SetElement) error {
+	// The library does not split a list that is too long for one message.
+	for chunk := range slices.Chunk(verdicts, 400) {
+		if err := f.conn.SetAddElements(pods, chunk); err != nil {
 			return err
 		}
-
-		f.elements += len(in) + len(f.selected[p])
-		chain := c.AddChain(&nftables.Chain{Name: fmt.Sprint("policy", p), Table: f.table})
-		c.AddRule(&nftables.Rule{Table: f.table, Chain: chain, Exprs: []expr.Any{
-			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 12, Len: 4},
-			&expr.Lookup{SourceRegister: 1, SetName: f.sets[p].Name, SetID: f.sets[p].ID},
-			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_TCP}},
-			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
-			&expr.Lookup{SourceRegister: 1, SetName: ports.Name, SetID: ports.ID},
-			&expr.Verdict{Kind: expr.VerdictAccept},
-		}})
-
-		c.AddRule(&nftables.Rule{
-			Table: f.table,
-			Chain: chain,
-			Exprs: []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}},
-		})
-
-		for _, pod := range f.selected[p] {
-			elements = append(elements, nftables.SetElement{Key: policyAddr(pod).AsSlice(),
-				VerdictData: &expr.Verdict{Kind: expr.VerdictGoto, Chain: chain.Name}})
-		}
-
-		if p%batch == batch-1 || p == f.shape.policies-1 {
-			if p == f.shape.policies-1 {
-				f.addBaseChain(pods)
-			}
-
-			for len(elements) > 0 { // the library does not split a list that is too long for one message
-				n := min(400, len(elements))
-				if err := c.SetAddElements(pods, elements[:n]); err != nil {
-					return err
-				}
-				elements = elements[n:]
-			}
-
-			if err := c.Flush(); err != nil {
-				return err
-			}
-		}
 	}
 
-	return nil
+	return f.conn.Flush()
 }
 
 // addBaseChain adds the base chain: established connections pass, other packets are dispatched by destination pod.

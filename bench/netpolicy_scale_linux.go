@@ -3,14 +3,12 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"net/netip"
 	"slices"
 	"time"
 
-	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/google/nftables"
@@ -25,7 +23,7 @@ type enforcedNetwork struct {
 
 // newEnforcedNetwork loads policies, and checks that one port is open and another is blocked.
 func newEnforcedNetwork(
-	ctx context.Context, p *netpolicy.Policies, client, server netip.Addr, cfg netpolicy.Config,
+	ctx context.Context, p *netpolicy.Policies, client, server netip.Addr,
 ) (_ *enforcedNetwork, err error) {
 	ground, err := newRoutedNetwork(client, server)
 	if err != nil {
@@ -39,8 +37,7 @@ func newEnforcedNetwork(
 		}
 	}()
 
-	cfg.NetNS, cfg.VerifyEvery = ground.router.Path(), -1
-	g.enforcer, err = netpolicy.Open(cfg)
+	g.enforcer, err = netpolicy.Open(netpolicy.Config{NetNS: ground.router.Path(), VerifyEvery: -1})
 	if err != nil {
 		return nil, err
 	}
@@ -102,8 +99,7 @@ func measurePolicyPath(ctx context.Context) (m policyPath, err error) {
 			return m, err
 		}
 
-		g, err := newEnforcedNetwork(ctx, p, policyAddr(s.clientPodIndex()), policyAddr(s.serverPodIndex()),
-			netpolicy.Config{})
+		g, err := newEnforcedNetwork(ctx, p, policyAddr(s.clientPodIndex()), policyAddr(s.serverPodIndex()))
 		if err != nil {
 			return m, err
 		}
@@ -202,115 +198,7 @@ func (g *routedNetwork) openStream(ctx context.Context) (_ net.Conn, stop func()
 	}, nil
 }
 
-// measurePolicyEvents times the same changes with many and with few policies, alternately.
-func measurePolicyEvents(ctx context.Context) (m policyEvents, err error) {
-	var worlds [2]*churnFixture
-	for i, s := range []policyShape{manyPolicies, {policies: 1_000, pods: 1_000, spaces: 10}} {
-		worlds[i], err = newChurnFixture(ctx, s)
-		if err != nil {
-			return m, err
-		}
-		defer func() { err = errors.Join(err, worlds[i].close()) }()
-	}
-
-	m.program = toMicros(worlds[0].took) / float64(worlds[0].enforcer.Stats().Elements)
-	m.fewProgram = toMicros(worlds[1].took) / float64(worlds[1].enforcer.Stats().Elements)
-	var took [2][len(policyEventNames)][]time.Duration
-	for i := range changes {
-		for w, world := range worlds {
-			for n, event := range world.changesOfIteration(i) {
-				if event == nil {
-					continue
-				}
-				from := time.Now()
-				if err := errors.Join(event(), world.enforcer.Apply(ctx, world.tracker.Policies())); err != nil {
-					return m, err
-				}
-				took[w][n] = append(took[w][n], time.Since(from))
-			}
-		}
-	}
-
-	for n := range policyEventNames {
-		m.many[n], m.few[n] = medianMicros(took[0][n]), medianMicros(took[1][n])
-	}
-
-	return m, nil
-}
-
 func toMicros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1000 }
-
-// churnFixture is a changing cluster with an enforcer.
-type churnFixture struct {
-	*enforcedNetwork
-	shape   policyShape
-	tracker *netpolicy.Tracker
-	extra   netpolicy.NetworkPolicy
-}
-
-// largeNamespacePods is how many pods there are in a namespace whose labels change.
-const largeNamespacePods = 1_000
-
-func newChurnFixture(ctx context.Context, s policyShape) (*churnFixture, error) {
-	w, o, err := s.buildObjects()
-	if err != nil {
-		return nil, err
-	}
-
-	w.Namespaces = append(w.Namespaces, largeNamespace(0))
-	for i := range largeNamespacePods {
-		p := s.buildPod(s.pods+i, s.pods+i)
-		p.Namespace = largeNamespace(0).Name
-		w.Pods = append(w.Pods, p)
-	}
-
-	for i := range 2 { // only one of the two allows the large namespace
-		p, err1 := s.buildPolicy(i)
-		team, err2 := clusterparts.NewSelector(largeNamespace(i).Labels)
-		if err := errors.Join(err1, err2); err != nil {
-			return nil, err
-		}
-		p.Name = fmt.Sprint("crowd", i)
-		p.Ingress = []netpolicy.Rule{{Peers: []netpolicy.Peer{{Namespaces: team}}}}
-		o.Policies = append(o.Policies, p)
-	}
-
-	c := &churnFixture{shape: s}
-	c.tracker, err = newPolicyTracker(w, o)
-	if err != nil {
-		return nil, err
-	}
-
-	c.extra, err = s.buildPolicy(7)
-	if err != nil {
-		return nil, err
-	}
-
-	c.extra.Name, c.extra.Ingress[0].Ports = "extra", []netpolicy.Port{{Port: 9000}}
-	c.enforcedNetwork, err = newEnforcedNetwork(ctx, c.tracker.Policies(), policyAddr(s.clientPodIndex()),
-		policyAddr(s.serverPodIndex()), netpolicy.Config{})
-	return c, err
-}
-
-func largeNamespace(team int) clusterparts.Namespace {
-	return clusterparts.Namespace{Name: "crowd", Labels: clusterparts.Labels{"team": fmt.Sprint(team)}}
-}
-
-// changesOfIteration returns the changes of iteration i, in the order of policyEventNames. Slow ones are skipped in
-// some iterations.
-func (c *churnFixture) changesOfIteration(i int) [len(policyEventNames)]func() error {
-	pod := i * (c.shape.pods / changes)
-	events := [len(policyEventNames)]func() error{
-		func() error { return c.tracker.SetPod(c.shape.buildPod(pod, (pod+c.shape.spaces)%c.shape.pods)) },
-		func() error { return c.tracker.SetPolicy(c.extra) },
-		func() error { return c.tracker.DeletePolicy(c.extra.Key()) },
-	}
-	if i%10 == 0 {
-		events[3] = func() error { return c.tracker.SetNamespace(largeNamespace(1 - i/10%2)) }
-	}
-
-	return events
-}
 
 // measurePolicyProgram times a full sync with selectors already matched. The baseline programs only one direction and
 // one IP family.
@@ -321,7 +209,7 @@ func measurePolicyProgram(ctx context.Context) (m policyProgram, err error) {
 	}
 
 	g, err := newEnforcedNetwork(ctx, p, policyAddr(wholePolicies.clientPodIndex()),
-		policyAddr(wholePolicies.serverPodIndex()), netpolicy.Config{})
+		policyAddr(wholePolicies.serverPodIndex()))
 	if err != nil {
 		return m, err
 	}
@@ -355,56 +243,29 @@ func (f prematchedFirewall) matchSelectors() error {
 	return nil
 }
 
-// measurePolicyStress measures the worst case that we know: see stressWorkload.
-func measurePolicyStress(ctx context.Context) (m policyStress, err error) {
+// measureStressConnect returns the median connect times under stressWorkload and without a policy, in microseconds.
+func measureStressConnect(ctx context.Context) (ours, theirs float64, err error) {
 	none, err := newConntrackNetwork()
 	if err != nil {
-		return m, err
+		return 0, 0, err
 	}
 	defer func() { err = errors.Join(err, none.close()) }()
 
 	w, o, err := stressWorkload()
 	if err != nil {
-		return m, err
+		return 0, 0, err
 	}
 
-	from := time.Now()
 	t, err := newPolicyTracker(w, o)
 	if err != nil {
-		return m, err
+		return 0, 0, err
 	}
 
-	matched := time.Since(from)
-	before, err := settledKernelMemory(ctx)
+	g, err := newEnforcedNetwork(ctx, t.Policies(), policyAddr(stressClient), policyAddr(stressServer))
 	if err != nil {
-		return m, err
-	}
-
-	g, err := newEnforcedNetwork(ctx, t.Policies(), policyAddr(stressClient), policyAddr(stressServer),
-		netpolicy.Config{})
-	if err != nil {
-		return m, err
+		return 0, 0, err
 	}
 	defer func() { err = errors.Join(err, g.close()) }()
 
-	after, err := settledKernelMemory(ctx)
-	if err != nil {
-		return m, err
-	}
-
-	m.load, m.matched, m.memory = toMillis(g.took+matched), toMillis(matched), (after-before)/(1<<20)
-	m.connect, m.none, err = connectMedians(ctx, g.allowedClient(), none.allowedClient())
-	if err != nil {
-		return m, err
-	}
-
-	m.label, err = medianCallMicros(changes, func(i int) error {
-		n := i * (len(w.Pods) / changes)
-		p := w.Pods[n]
-		// As the next one there.
-		p.Labels = clusterparts.Labels{"app": p.Labels["app"], "kind": w.Pods[(n+100)%len(w.Pods)].Labels["kind"]}
-		return errors.Join(t.SetPod(p), g.enforcer.Apply(ctx, t.Policies()))
-	})
-
-	return m, err
+	return connectMedians(ctx, g.allowedClient(), none.allowedClient())
 }

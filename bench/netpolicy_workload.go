@@ -182,7 +182,18 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 		return s
 	}
 
-	all := selector(nil)
+	for p := range stressPolicies {
+		o.Policies = append(o.Policies, stressPolicy(p, selector))
+	}
+	o.ClusterPolicies = stressClusterPolicies(selector)
+
+	return stressWorld(), o, err
+}
+
+// selectorFunc is clusterparts.NewSelector with the error recorded elsewhere.
+type selectorFunc func(clusterparts.Labels, ...clusterparts.Requirement) *clusterparts.Selector
+
+func stressWorld() (w netpolicy.World) {
 	for i := range 100 {
 		w.Namespaces = append(w.Namespaces, clusterparts.Namespace{
 			Name:   fmt.Sprint("n", i),
@@ -202,40 +213,48 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 		})
 	}
 
-	for p := range stressPolicies {
-		r := rand.New(rand.NewPCG(1, uint64(p)))
-		var kinds []string
-		for k := range stressKinds {
-			if r.IntN(5) == 0 || p == stressServer%stressPolicies && k == stressClient%stressKinds {
-				kinds = append(kinds, fmt.Sprint("k", k))
-			}
+	return w
+}
+
+func stressPolicy(p int, selector selectorFunc) netpolicy.NetworkPolicy {
+	// A random fifth of all kinds, and the client's kind if the policy selects the server.
+	r := rand.New(rand.NewPCG(1, uint64(p)))
+	selectsServer := p == stressServer%stressPolicies
+	var kinds []string
+	for k := range stressKinds {
+		if r.IntN(5) == 0 || selectsServer && k == stressClient%stressKinds {
+			kinds = append(kinds, fmt.Sprint("k", k))
 		}
-
-		from := selector(nil, clusterparts.Requirement{Key: "kind", Operator: clusterparts.OpIn, Values: kinds})
-		b := p % stressBlocks
-
-		// Of 1 M addresses to 512.
-		block := netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(16 + b%8), byte(b), 0}), 12+b%12).Masked()
-		hole := netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(16 + b%8), byte(b), 64}), 26)
-		o.Policies = append(o.Policies, netpolicy.NetworkPolicy{
-			Namespace:   fmt.Sprint("n", p%100),
-			Name:        fmt.Sprint("policy", p),
-			PodSelector: selector(clusterparts.Labels{"app": fmt.Sprint("a", p)}),
-			Types:       []netpolicy.Direction{netpolicy.Ingress},
-			Ingress: []netpolicy.Rule{{Ports: []netpolicy.Port{{Port: policyPortA}, {Port: policyPortB}},
-				Peers: []netpolicy.Peer{
-					{Namespaces: all, Pods: from},
-					{Block: &netpolicy.Block{CIDR: block, Except: []netip.Prefix{hole}}},
-				}}},
-		})
 	}
+	from := selector(nil, clusterparts.Requirement{Key: "kind", Operator: clusterparts.OpIn, Values: kinds})
 
+	// A block has 512 to a million addresses.
+	b := p % stressBlocks
+	block := netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(16 + b%8), byte(b), 0}), 12+b%12).Masked()
+	hole := netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(16 + b%8), byte(b), 64}), 26)
+
+	return netpolicy.NetworkPolicy{
+		Namespace:   fmt.Sprint("n", p%100),
+		Name:        fmt.Sprint("policy", p),
+		PodSelector: selector(clusterparts.Labels{"app": fmt.Sprint("a", p)}),
+		Types:       []netpolicy.Direction{netpolicy.Ingress},
+		Ingress: []netpolicy.Rule{{
+			Ports: []netpolicy.Port{{Port: policyPortA}, {Port: policyPortB}},
+			Peers: []netpolicy.Peer{
+				{Namespaces: selector(nil), Pods: from},
+				{Block: &netpolicy.Block{CIDR: block, Except: []netip.Prefix{hole}}},
+			},
+		}},
+	}
+}
+
+func stressClusterPolicies(selector selectorFunc) []netpolicy.ClusterPolicy {
 	team := func(n int) []netpolicy.ClusterPeer {
 		return []netpolicy.ClusterPeer{{Namespaces: selector(clusterparts.Labels{"team": fmt.Sprint(n)})}}
 	}
 
-	every := netpolicy.ClusterPeer{Namespaces: all}
-	o.ClusterPolicies = []netpolicy.ClusterPolicy{
+	every := netpolicy.ClusterPeer{Namespaces: selector(nil)}
+	return []netpolicy.ClusterPolicy{
 		{Name: "admin", Tier: netpolicy.Admin, Subject: every,
 			Ingress: []netpolicy.ClusterRule{
 				{Action: netpolicy.Accept, Peers: team(0), Ports: []netpolicy.Port{{Port: 9100}}},
@@ -252,6 +271,4 @@ func stressWorkload() (w netpolicy.World, o netpolicy.Objects, err error) {
 				{Action: netpolicy.Deny, Peers: team(3), Ports: []netpolicy.Port{{Port: 22}}},
 			}},
 	}
-
-	return w, o, err
 }

@@ -1,21 +1,17 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/bench/contender"
 	"github.com/clusterparts/clusterparts/internal/netns"
-	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
 // measureEvents times the same changes with many and with few services, alternately.
@@ -29,21 +25,17 @@ func measureEvents(ctx context.Context) (e serviceEvents, err error) {
 		defer func() { err = errors.Join(err, worlds[i].close()) }()
 	}
 
-	e.manyFull, e.fewFull = toMillis(worlds[0].took), toMillis(worlds[1].took)
-	var took [2][len(e.many)][]time.Duration
+	var took [2][len(serviceEventNames)][]time.Duration
 	for i := range changes {
 		for w, world := range worlds {
-			p, s := world.proxy, i*(world.services/changes)
-			more, fresh := append(serviceAddrs(s, 1), contender.ServiceEndpoint(s, 0, 2)), world.services+i
-			for n, event := range []func() error{
-				func() error { return p.replaceEndpoints(ctx, s, serviceAddrs(s, 1)) },
-				func() error { return p.replaceEndpoints(ctx, s, more) },
-				func() error { return p.replaceEndpoints(ctx, s, serviceAddrs(s, 1)) },
-				func() error { return p.replaceEndpoints(ctx, fresh, serviceAddrs(fresh, 0)) },
-				func() error { return p.Delete(ctx, serviceOf(fresh, nil).Key()) },
-			} {
+			service := i * (world.services / changes)
+			replaced := serviceAddrs(service, 1)
+			added := append(serviceAddrs(service, 1), contender.ServiceEndpoint(service, 0, 2))
+
+			// The third change removes the endpoint that the second has added.
+			for n, endpoints := range [][]netip.Addr{replaced, added, replaced} {
 				from := time.Now()
-				if err := event(); err != nil {
+				if err := world.proxy.replaceEndpoints(ctx, service, endpoints); err != nil {
 					return e, err
 				}
 				took[w][n] = append(took[w][n], time.Since(from))
@@ -142,118 +134,6 @@ func newNodeWithPods(ctx context.Context, services int) (_ *netns.NS, stop func(
 
 	all = append(all, p.Close)
 	return ns[1], stop, p.Apply(ctx, firstServices(services))
-}
-
-// measureServiceMemory programs each kind of service in turn and measures its kernel memory.
-func measureServiceMemory(ctx context.Context) (m serviceMemory, err error) {
-	for _, of := range []struct {
-		figure *float64
-		with   func(i int, s *clusterparts.Service)
-	}{
-		{&m.plain, func(int, *clusterparts.Service) {}},
-		{&m.full, func(i int, s *clusterparts.Service) {
-			s.Ports[0].NodePort = uint16(30_000 + i)
-			for n := range s.Slices[0].Endpoints {
-				if 3*i+n < podsOfNode {
-					s.Slices[0].Endpoints[n].Node = "node-1"
-				}
-			}
-		}},
-		{&m.plain6, func(_ int, s *clusterparts.Service) {
-			s.VIPs[0], s.Slices[0].IPv6 = toIPv6(s.VIPs[0]), true
-			for n := range s.Slices[0].Endpoints {
-				s.Slices[0].Endpoints[n].Addr = toIPv6(s.Slices[0].Endpoints[n].Addr)
-			}
-		}},
-	} {
-		*of.figure, err = kernelMemoryOf(ctx, of.with)
-		if err != nil {
-			return m, err
-		}
-	}
-
-	return m, nil
-}
-
-// kernelMemoryOf returns the kernel memory per service, in bytes.
-func kernelMemoryOf(ctx context.Context, with func(int, *clusterparts.Service)) (_ float64, err error) {
-	ns, err := newNamespace()
-	if err != nil {
-		return 0, err
-	}
-	defer func() { err = errors.Join(err, ns.Close()) }()
-
-	p, err := proxy.Open(proxy.Config{Mode: proxy.NFTables, NetNS: ns.Path(), Node: "node-1",
-		VIPs:      []netip.Prefix{netip.MustParsePrefix("10.96.0.0/15"), netip.MustParsePrefix("fd00::a60:0/111")},
-		NodeAddrs: []netip.Addr{netip.MustParseAddr("192.0.2.1")}})
-	if err != nil {
-		return 0, err
-	}
-	defer func() { err = errors.Join(err, p.Close()) }()
-
-	all := firstServices(manyServices)
-	for i := range all {
-		with(i, &all[i])
-	}
-
-	before, err := settledKernelMemory(ctx)
-	if err != nil {
-		return 0, err
-	}
-
-	if err := p.Apply(ctx, all); err != nil {
-		return 0, err
-	}
-
-	after, err := settledKernelMemory(ctx)
-	return (after - before) / manyServices, err
-}
-
-// settledKernelMemory waits for the kernel's deferred freeing of namespaces and replaced elements.
-func settledKernelMemory(ctx context.Context) (float64, error) {
-	last, err := kernelMemory()
-	for quiet := 0; quiet < 5 && err == nil; {
-		select {
-		case <-ctx.Done():
-			return 0, ctx.Err()
-		case <-time.After(100 * time.Millisecond):
-		}
-
-		var now float64
-		now, err = kernelMemory()
-		if now > last-256<<10 {
-			quiet++
-		} else {
-			quiet = 0
-		}
-
-		last = now
-	}
-
-	return last, err
-}
-
-// kernelMemory returns the kernel's unreclaimable memory in bytes, which excludes file caches.
-func kernelMemory() (sum float64, err error) {
-	f, err := os.Open("/proc/meminfo")
-	if err != nil {
-		return 0, err
-	}
-	defer f.Close()
-
-	for lines := bufio.NewScanner(f); lines.Scan(); {
-		name, rest, _ := strings.Cut(lines.Text(), ":")
-		if name != "SUnreclaim" && name != "Percpu" && name != "VmallocUsed" {
-			continue
-		}
-		kb, err := strconv.ParseFloat(strings.TrimSpace(strings.TrimSuffix(rest, "kB")), 64)
-		if err != nil {
-			return 0, err
-		}
-		sum += kb * 1024
-	}
-
-	return sum, nil
 }
 
 func runOurProxy(services int) func(context.Context) (contender.DataPlane, error) {

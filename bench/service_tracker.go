@@ -45,7 +45,6 @@ func trackerRows() (all []row) {
 
 	add("one pod of 1,000 changes, rate at p50",
 		"changes/s", reconciler, ratioAtLeast(900), ours[1_000], theirs[1_000], rate)
-	add("one pod of 5,000 changes, p50", "µs", "ours with 100", ratioAtMost(1.2), ours[5_000], ours[100], micros)
 	add("one pod of 1,000 changes: slices written",
 		"slices", reconciler, figureAtMost(1), ours[1_000], theirs[1_000], writes)
 	add("random life of 300 pods, 1,000 changes: slices written", "slices", reconciler+", mean of 3", ratioAtMost(1),

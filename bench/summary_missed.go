@@ -7,11 +7,7 @@ var knownLimits = []struct {
 	selector
 	reason string
 }{
-	{selector{"embed", "stripped binary", ""}, "It is spread evenly. Doing without runtime/pprof, by which membership waits for its goroutines, and the strict JSON decoder would save 0.5 MB."},
-	{selector{"service-tracker", "one pod of 5,000 changes, p50", ""}, "Both copy one slice; the larger service also copies its list of 50."},
-	{selector{"gateway", "match, all in use", ""}, "One read of memory beyond the caches costs 115 ns."},
 	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},
-	{selector{"netpolicy", "stress: load", ""}, "Sending while encoding would save only 31 ms."},
 	{selector{"fleet", "^largest: the servers. CPU", ""}, "Garbage collection, and the leases of all workers while the pods start."},
 	{selector{"fleet", "^largest: all servers are killed", ""}, "Two cores do not load three servers and take all workers back within the time that the leader waits."},
 	{selector{"fleet", "^largest: a tenth of the workers die", ""}, "Servers and workers share two cores, which bound the rate of starts."},

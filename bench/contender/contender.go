@@ -239,11 +239,7 @@ func measureRate(ctx context.Context, d time.Duration, from []int, do func(clien
 func HeapMB() float64 {
 	runtime.GC()
 	runtime.GC() // the second cycle frees finalized and pooled objects
-	return AllocatedMB()
-}
 
-// AllocatedMB returns the heap size, including uncollected garbage.
-func AllocatedMB() float64 {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return float64(m.HeapAlloc) / 1e6

@@ -40,6 +40,7 @@ var namespaces = []string{"shop", "lab"}
 // cluster generates a few nodes, running and pending pods, and the objects that they refer to.
 func cluster(seed uint64) (objects []runtime.Object) {
 	d := &draw{Rand: rand.New(rand.NewPCG(seed, 0))}
+
 	for _, name := range namespaces {
 		objects = append(objects, &v1.Namespace{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Namespace"},
 			ObjectMeta: metav1.ObjectMeta{
@@ -53,6 +54,7 @@ func cluster(seed uint64) (objects []runtime.Object) {
 		objects = append(objects, d.storage()...)
 	}
 
+	// The nodes, each with a limit on its volumes if the cluster has disks.
 	count := 1 + d.IntN(6)
 	for i := range count {
 		objects = append(objects, d.node(i))
@@ -80,6 +82,7 @@ func cluster(seed uint64) (objects []runtime.Object) {
 		return was
 	}
 
+	// The running pods. A pod loses the claims and host ports that an earlier pod has taken.
 	for range d.IntN(3 * count) {
 		p := d.pod(disks)
 		p.Spec.NodeName, p.Status.Phase = fmt.Sprint("n", d.IntN(count)), v1.PodRunning
@@ -99,6 +102,7 @@ func cluster(seed uint64) (objects []runtime.Object) {
 		objects = append(objects, p)
 	}
 
+	// The budgets that preemption has to consider.
 	for i := range d.IntN(3) {
 		objects = append(objects, &policy.PodDisruptionBudget{
 			TypeMeta:   metav1.TypeMeta{APIVersion: "policy/v1", Kind: "PodDisruptionBudget"},
@@ -113,6 +117,7 @@ func cluster(seed uint64) (objects []runtime.Object) {
 		})
 	}
 
+	// The pending pods, which are the questions to the scheduler.
 	for range 1 + d.IntN(4) {
 		p := d.pod(disks)
 		p.Status.Phase, p.Spec.Priority = v1.PodPending, new(one[int32](d, 0, 10, 20, 30))
@@ -173,6 +178,7 @@ func (d *draw) node(i int) *v1.Node {
 	return n
 }
 
+// pod generates a pod without a node or a phase. If disks is true, the pod may refer to claims.
 func (d *draw) pod(disks bool) *v1.Pod {
 	d.pods++
 	name := fmt.Sprint("p", d.pods)
@@ -185,10 +191,11 @@ func (d *draw) pod(disks bool) *v1.Pod {
 			Labels:    map[string]string{},
 		},
 	}
+
+	// The labels that selectors refer to.
 	if d.chance(90) {
 		p.Labels["app"] = one(d, "a", "b")
 	}
-
 	if d.chance(50) {
 		p.Labels["tier"] = one(d, "x", "y")
 	}
@@ -202,6 +209,7 @@ func (d *draw) pod(disks bool) *v1.Pod {
 		s.PreemptionPolicy = new(v1.PreemptNever)
 	}
 
+	// Requests come from containers, init containers, sidecars, the pod itself and its overhead.
 	for i := range 1 + d.IntN(2) {
 		s.Containers = append(s.Containers, v1.Container{
 			Name:      fmt.Sprint("c", i),
@@ -238,6 +246,8 @@ func (d *draw) pod(disks bool) *v1.Pod {
 	d.ports(s)
 	d.tolerations(s)
 	d.where(s)
+
+	// One or two of the six claims that storage names in each namespace.
 	if disks && d.chance(40) {
 		for _, i := range d.Perm(6)[:1+d.IntN(2)] {
 			claim := fmt.Sprint(p.Namespace, "-", i)

@@ -35,8 +35,13 @@ func (d *draw) storage() (objects []runtime.Object) {
 		}
 	}
 
-	objects = append(objects, made, class("there", "kubernetes.io/no-provisioner",
-		storage.VolumeBindingWaitForFirstConsumer), class("now", driver, storage.VolumeBindingImmediate))
+	objects = append(objects,
+		made,
+		class("there", "kubernetes.io/no-provisioner", storage.VolumeBindingWaitForFirstConsumer),
+		class("now", driver, storage.VolumeBindingImmediate),
+	)
+
+	// The free volumes of the class without a provisioner.
 	for i := range d.IntN(5) {
 		v := d.volume(fmt.Sprint("there-", i), "there")
 		// The choice between equal sizes would be arbitrary.
@@ -44,6 +49,7 @@ func (d *draw) storage() (objects []runtime.Object) {
 		objects = append(objects, v)
 	}
 
+	// The claims.
 	for _, ns := range namespaces {
 		for i := range 6 {
 			if d.chance(8) {
@@ -64,6 +70,8 @@ func (d *draw) storage() (objects []runtime.Object) {
 
 			c.UID = types.UID(ns + c.Name)
 			c.Spec.StorageClassName = new(one(d, "made", "there", "there", "now"))
+
+			// Most claims are bound already, each to a volume of its own.
 			if *c.Spec.StorageClassName != "now" && d.chance(60) || *c.Spec.StorageClassName == "now" && d.chance(90) {
 				v := d.volume(ns+"-"+c.Name, *c.Spec.StorageClassName)
 				v.Spec.AccessModes, v.Status.Phase = c.Spec.AccessModes, v1.VolumeBound

@@ -213,6 +213,8 @@ func (w *world) setService(i int) *v1.Service {
 		TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Service"},
 		ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: name, UID: types.UID(name)},
 	}
+
+	// An existing service keeps its immutable fields.
 	old := w.services["shop/"+name]
 	if old == nil {
 		w.reach(&s.Spec, i)
@@ -236,6 +238,7 @@ func (w *world) setService(i int) *v1.Service {
 		s.Annotations = map[string]string{v1.AnnotationTopologyMode: "Auto"}
 	}
 
+	// A service without a selector never gets one later.
 	sp := &s.Spec
 	sp.Selector = map[string]string{"app": one(w.draw, "a", "b")}
 	if w.chance(20) {
@@ -256,6 +259,7 @@ func (w *world) setService(i int) *v1.Service {
 			v1.ServiceExternalTrafficPolicyLocal)
 	}
 
+	// One or both ports, in either order. Only a headless service may have none.
 	ports := []v1.ServicePort{
 		{Name: "http", Port: 80, TargetPort: one(w.draw, intstr.IntOrString{}, intstr.FromInt32(8080), intstr.FromString("http"), intstr.FromString("http")), AppProtocol: some(w.draw, 10, "h2c")},
 		{Name: "dns", Port: 53, Protocol: v1.ProtocolUDP, TargetPort: intstr.FromString("dns")},
