@@ -49,10 +49,9 @@ func (c *invocation) loadForTarget() (*world, error) {
 	}
 
 	node := c.config.Node
-	if node == "" || len(c.config.Pods) > 0 || slices.ContainsFunc(w.nodes, func(n clusterparts.Node) bool {
-		return n.Name == node
-	}) ||
-		slices.ContainsFunc(w.pods, func(p clusterparts.Pod) bool { return p.Node == node }) {
+	isKnown := slices.ContainsFunc(w.nodes, func(n clusterparts.Node) bool { return n.Name == node })
+	hasPods := slices.ContainsFunc(w.pods, func(p clusterparts.Pod) bool { return p.Node == node })
+	if node == "" || len(c.config.Pods) > 0 || isKnown || hasPods {
 		return w, nil
 	}
 
@@ -110,10 +109,14 @@ func (c *invocation) bufferStdin() (rewind func(), err error) {
 	var text []byte
 	if len(c.paths) == 0 || slices.Contains(append(c.with, c.paths...), "-") {
 		text, err = io.ReadAll(c.stdin)
+		if err != nil {
+			return nil, fmt.Errorf("reading standard input: %w", err)
+		}
 	}
+
 	rewind = func() { c.stdin = bytes.NewReader(text) }
 	rewind()
-	return rewind, err
+	return rewind, nil
 }
 
 // enforcePolicies enforces the manifests, reloading them on change, for as long as while runs. It calls announce after
@@ -159,27 +162,22 @@ func (c *invocation) enforcePolicies(
 		return exitFailed, errors.Join(err, names.stopResolver())
 	}
 
+	// Only this goroutine uses names until wg.Wait returns.
 	reloadCtx, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		c.reloadOnChange(reloadCtx, files, func() error {
 			rewind()
 			next, err := c.loadRunningPods()
-			if err == nil {
-				err = enforcer.Apply(reloadCtx, next.policies)
-			}
 			if err != nil {
 				return err
 			}
-
-			if names.needsRestart(c, next) {
-				err = names.stopResolver()
-				names = nil
-				if err == nil {
-					names, err = c.startResolver(reloadCtx, enforcer, next)
-				}
+			if err := enforcer.Apply(reloadCtx, next.policies); err != nil {
+				return err
 			}
 
+			// The policies are in force by now, so they are announced even if the resolver fails.
+			names, err = c.updateResolver(reloadCtx, names, enforcer, next)
 			return errors.Join(err, announce(next, enforcer.Stats()))
 		})
 	})
@@ -188,6 +186,21 @@ func (c *invocation) enforcePolicies(
 	stop()
 	wg.Wait()
 	return exitOK, errors.Join(err, names.stopResolver())
+}
+
+// updateResolver returns the resolver for w: the running one if it still suits, or a new one, or nil after an error.
+func (c *invocation) updateResolver(
+	ctx context.Context, running *domainResolver, enforcer *netpolicy.Enforcer, w *world,
+) (*domainResolver, error) {
+	if !running.needsRestart(c, w) {
+		return running, nil
+	}
+
+	if err := running.stopResolver(); err != nil {
+		return nil, fmt.Errorf("stopping the resolver for domain names: %w", err)
+	}
+
+	return c.startResolver(ctx, enforcer, w)
 }
 
 // runApply enforces the policies until ctx ends.

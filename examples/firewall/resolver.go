@@ -59,7 +59,7 @@ func (c *invocation) startResolver(
 
 	forwarder, err := dns.NewForwarder(dns.ForwardConfig{ResolvConf: c.resolv, Logger: c.config.Logger})
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("finding the upstreams for domain names: %w", err)
 	}
 
 	n := &domainResolver{
@@ -89,6 +89,7 @@ func (c *invocation) startResolver(
 		Answered:  n.allowAnswer,
 	})
 	if err != nil {
+		err = fmt.Errorf("starting the resolver for domain names: %w", err)
 		return nil, errors.Join(err, n.forwarder.Close())
 	}
 

@@ -90,6 +90,7 @@ type session struct {
 	pods      map[string]clusterparts.Pod
 	allocator placeholderAllocator
 	now       time.Time // from the input lines; domain names expire by it
+	exitCode  int       // follows from the worst answer so far
 }
 
 // answerLines prints one line for each flow on standard input. It flushes whenever the input pauses, so it can be used
@@ -106,50 +107,17 @@ func answerLines(c *invocation) (int, error) {
 			`firewall: reading flows, such as {"from":"shop/web-0","to":"shop/db-0","port":5432}; -from and -to ask about one`)
 	}
 
-	tracker, err := netpolicy.NewTracker(netpolicy.TrackerConfig{})
+	s, err := newSession(c)
 	if err != nil {
 		return exitFailed, err
 	}
 
-	s := &session{
-		c:       c,
-		tracker: tracker,
-		known:   map[string]bool{},
-		pods:    map[string]clusterparts.Pod{},
-		now:     time.Unix(0, 0),
-	}
-
-	if len(c.paths) > 0 {
-		o, err := c.readObjects(c.paths...)
-		if err == nil {
-			err = s.applyObjects(o)
-		}
-		if err != nil {
-			return exitFailed, err
-		}
-	}
-
-	in, out := bufio.NewReader(c.stdin), bufio.NewWriter(c.stdout)
-	code := exitOK
+	in := bufio.NewReader(c.stdin)
+	out := bufio.NewWriter(c.stdout)
 	for n := 1; ; n++ {
-		data, readErr := in.ReadBytes('\n')
-		if len(bytes.TrimSpace(data)) > 0 {
-			a, err := s.handleLine(data)
-			if err != nil {
-				return exitFailed, errors.Join(fmt.Errorf("line %d: %w", n, err), out.Flush())
-			}
-
-			if a != nil {
-				switch {
-				case a.Error != "":
-					code = exitFailed
-				case !a.Allow && code == exitOK:
-					code = exitFound
-				}
-				if err := json.NewEncoder(out).Encode(a); err != nil {
-					return exitFailed, err
-				}
-			}
+		line, readErr := in.ReadBytes('\n')
+		if err := s.answerLine(line, out); err != nil {
+			return exitFailed, errors.Join(fmt.Errorf("line %d: %w", n, err), out.Flush())
 		}
 
 		if in.Buffered() == 0 || readErr != nil {
@@ -159,11 +127,62 @@ func answerLines(c *invocation) (int, error) {
 		}
 
 		if errors.Is(readErr, io.EOF) {
-			return code, nil
-		} else if readErr != nil {
-			return exitFailed, readErr
+			return s.exitCode, nil
+		}
+		if readErr != nil {
+			return exitFailed, fmt.Errorf("reading line %d: %w", n, readErr)
 		}
 	}
+}
+
+// newSession returns a session with the objects of the manifests, if the command line names any.
+func newSession(c *invocation) (*session, error) {
+	tracker, err := netpolicy.NewTracker(netpolicy.TrackerConfig{})
+	if err != nil {
+		return nil, err
+	}
+
+	s := &session{
+		c:       c,
+		tracker: tracker,
+		known:   map[string]bool{},
+		pods:    map[string]clusterparts.Pod{},
+		now:     time.Unix(0, 0),
+	}
+	if len(c.paths) == 0 {
+		return s, nil
+	}
+
+	o, err := c.readObjects(c.paths...)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.applyObjects(o); err != nil {
+		return nil, err
+	}
+
+	return s, nil
+}
+
+// answerLine executes a line, and prints the answer if the line is a flow.
+func (s *session) answerLine(line []byte, out io.Writer) error {
+	if len(bytes.TrimSpace(line)) == 0 {
+		return nil
+	}
+
+	a, err := s.handleLine(line)
+	if err != nil || a == nil {
+		return err
+	}
+
+	switch {
+	case a.Error != "":
+		s.exitCode = exitFailed
+	case !a.Allow && s.exitCode == exitOK:
+		s.exitCode = exitFound
+	}
+
+	return json.NewEncoder(out).Encode(a)
 }
 
 // handleLine executes a line. An invalid line changes no object.

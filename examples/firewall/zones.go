@@ -87,13 +87,15 @@ func (c *invocation) loadZones() (*zones.Firewall, []clusterparts.Pod, error) {
 	}
 
 	fw, err := zones.Parse(text)
-	if err == nil && len(c.with) == 0 && slices.ContainsFunc(fw.Zones(), func(z zones.Zone) bool {
-		return z.Pods != nil
-	}) {
-		c.warnOnce("zones select pods, but there are none: name their manifests with -with")
+	if err != nil {
+		return nil, nil, err
 	}
-	if err != nil || len(c.with) == 0 {
-		return fw, nil, err
+
+	if len(c.with) == 0 {
+		if slices.ContainsFunc(fw.Zones(), func(z zones.Zone) bool { return z.Pods != nil }) {
+			c.warnOnce("zones select pods, but there are none: name their manifests with -with")
+		}
+		return fw, nil, nil
 	}
 
 	o, err := c.readObjects(c.with...)
@@ -101,15 +103,22 @@ func (c *invocation) loadZones() (*zones.Firewall, []clusterparts.Pod, error) {
 }
 
 func (c *invocation) readZoneTable() (string, error) {
-	if len(c.paths) == 0 || c.paths[0] == "-" {
-		text, err := io.ReadAll(c.stdin)
-		if err == nil {
-			text, err = cli.DecodeText(text)
-		}
+	if len(c.paths) > 0 && c.paths[0] != "-" {
+		text, err := cli.ReadText(c.paths[0])
 		return string(text), err
 	}
-	text, err := cli.ReadText(c.paths[0])
-	return string(text), err
+
+	text, err := io.ReadAll(c.stdin)
+	if err != nil {
+		return "", fmt.Errorf("reading standard input: %w", err)
+	}
+
+	text, err = cli.DecodeText(text)
+	if err != nil {
+		return "", fmt.Errorf("decoding standard input: %w", err)
+	}
+
+	return string(text), nil
 }
 
 // packetFromFlags builds the packet given by -from, -to and -proto.
@@ -158,18 +167,7 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 		return exitFailed, err
 	}
 
-	cfg := zones.Config{
-		NetNS:   c.config.NetNS,
-		Table:   c.config.Table,
-		Logger:  c.config.Logger,
-		Cut:     c.config.Cut,
-		OnClose: zones.Remove,
-	}
-	if c.config.OnClose == netpolicy.Keep {
-		cfg.OnClose = zones.Keep
-	}
-
-	enforcer, err := zones.Open(cfg)
+	enforcer, err := zones.Open(c.zonesConfig())
 	if err != nil {
 		return exitFailed, err
 	}
@@ -182,23 +180,10 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 
 	known := map[string]bool{}
 	put := func(next *zones.Firewall, pods []clusterparts.Pod) error {
-		for _, p := range pods {
-			known[p.Key()] = true
-			if err := enforcer.SetPod(p); err != nil {
-				return err
-			}
+		if err := replacePods(enforcer, known, pods); err != nil {
+			return err
 		}
-
-		for key := range known {
-			if !slices.ContainsFunc(pods, func(p clusterparts.Pod) bool { return p.Key() == key }) {
-				delete(known, key)
-				if err := enforcer.DeletePod(key); err != nil {
-					return err
-				}
-			}
-		}
-
-		if err := errors.Join(enforcer.Sync(0), enforcer.Apply(ctx, next)); err != nil {
+		if err := enforcer.Apply(ctx, next); err != nil {
 			return err
 		}
 
@@ -227,6 +212,46 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 	}
 
 	return exitOK, c.printZoneCounters(fw, n)
+}
+
+func (c *invocation) zonesConfig() zones.Config {
+	cfg := zones.Config{
+		NetNS:   c.config.NetNS,
+		Table:   c.config.Table,
+		Logger:  c.config.Logger,
+		Cut:     c.config.Cut,
+		OnClose: zones.Remove,
+	}
+	if c.config.OnClose == netpolicy.Keep {
+		cfg.OnClose = zones.Keep
+	}
+
+	return cfg
+}
+
+// replacePods makes pods the enforcer's only pods. known has the keys of the enforcer's pods, and is kept up to date.
+func replacePods(enforcer *zones.Enforcer, known map[string]bool, pods []clusterparts.Pod) error {
+	wanted := map[string]bool{}
+	for _, p := range pods {
+		wanted[p.Key()] = true
+		known[p.Key()] = true
+		if err := enforcer.SetPod(p); err != nil {
+			return fmt.Errorf("adding pod %s: %w", p.Key(), err)
+		}
+	}
+
+	for key := range known {
+		if wanted[key] {
+			continue
+		}
+
+		delete(known, key)
+		if err := enforcer.DeletePod(key); err != nil {
+			return fmt.Errorf("removing pod %s: %w", key, err)
+		}
+	}
+
+	return enforcer.Sync(0)
 }
 
 func (c *invocation) printZoneCounters(fw *zones.Firewall, n zones.Counters) error {

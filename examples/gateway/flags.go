@@ -63,7 +63,9 @@ func parseFlags(command string, args []string, stderr io.Writer) (options, error
 		f.PrintDefaults()
 	}
 
-	finishKubeOptions := declareKubeFlags(f, &opt.kube)
+	declareKubeFlags(f, &opt.kube)
+	listen := declareListenFlags(f)
+
 	method, header := http.MethodGet, http.Header{}
 	switch command {
 	case "serve":
@@ -104,34 +106,17 @@ func parseFlags(command string, args []string, stderr io.Writer) (options, error
 		opt.paths = opt.paths[1:]
 	}
 
-	finishKubeOptions()
+	listen.applyTo(&opt.kube)
 	_, err := kube.Translate(kube.Snapshot{}, opt.kube) // checks the options
 	return opt, err
 }
 
-// declareKubeFlags declares the flags that decide what manifests mean. Call finish after parsing.
-func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
+// declareKubeFlags declares the flags that decide what manifests mean.
+func declareKubeFlags(f *flag.FlagSet, o *kube.Options) {
 	f.StringVar(&o.ClassName, "class", "clusterparts",
 		"`name` of a GatewayClass and IngressClass that is served without a manifest")
 	f.StringVar(&o.ControllerName, "controller", kube.DefaultControllerName,
 		"`name` of the controller whose classes are served")
-	address := netip.AddrFrom4([4]byte{127, 0, 0, 1})
-	f.TextVar(&address, "address", address,
-		"`IP` to listen on, unless a Gateway has addresses; 0.0.0.0 or :: for all of this machine")
-
-	ports := map[uint16]uint16{}
-	f.Func("port",
-		"listen on another port than the manifests say, as `80=8080`; 0 takes a free one; may be given several times",
-		func(s string) error {
-			left, right, _ := strings.Cut(s, "=")
-			from, errFrom := strconv.ParseUint(left, 10, 16)
-			to, errTo := strconv.ParseUint(right, 10, 16)
-			if errFrom != nil || errTo != nil || from == 0 {
-				return errors.New("must be two ports, such as 80=8080")
-			}
-			ports[uint16(from)] = uint16(to)
-			return nil
-		})
 
 	f.Func("waive", "`name` of an annotation, or Kind.group of a policy, to ignore although it may be a guard; "+
 		"may end in * and in @namespace/name, and be given several times", func(s string) error {
@@ -157,35 +142,65 @@ func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
 			o.ExternalHosts = append(o.ExternalHosts, s)
 			return nil
 		})
+}
 
-	hasIngress := f.Bool("ingress", false, "serve Ingresses, on the ports 80 and 443 (see -port)")
+// listenFlags say where the listeners of the manifests listen on this machine.
+type listenFlags struct {
+	address    netip.Addr
+	ports      map[uint16]uint16 // by the port in the manifests
+	hasIngress bool
+}
 
-	return func() {
-		o.ListenPort = func(port uint16) uint16 {
-			if to, ok := ports[port]; ok {
-				return to
-			}
-			return port
-		}
+func declareListenFlags(f *flag.FlagSet) *listenFlags {
+	l := &listenFlags{ports: map[uint16]uint16{}}
+	f.TextVar(&l.address, "address", netip.AddrFrom4([4]byte{127, 0, 0, 1}),
+		"`IP` to listen on, unless a Gateway has addresses; 0.0.0.0 or :: for all of this machine")
+	f.Func("port",
+		"listen on another port than the manifests say, as `80=8080`; 0 takes a free one; may be given several times",
+		l.addPort)
+	f.BoolVar(&l.hasIngress, "ingress", false, "serve Ingresses, on the ports 80 and 443 (see -port)")
+	return l
+}
 
-		if !address.IsUnspecified() {
-			o.Addresses = func(_, _ string) ([]netip.Addr, error) { return []netip.Addr{address}, nil }
-		}
-		if !*hasIngress {
-			return
-		}
+func (l *listenFlags) addPort(pair string) error {
+	left, right, _ := strings.Cut(pair, "=")
+	from, errFrom := strconv.ParseUint(left, 10, 16)
+	to, errTo := strconv.ParseUint(right, 10, 16)
+	if errFrom != nil || errTo != nil || from == 0 {
+		return errors.New("must be two ports, such as 80=8080")
+	}
 
-		for _, l := range []gateway.Listener{
-			{Name: "Ingress/http", Protocol: gateway.HTTP, PublicPort: 80},
-			{Name: "Ingress/https", Protocol: gateway.HTTPS, PublicPort: 443},
-		} {
-			l.Addr = fmt.Sprint(":", o.ListenPort(l.PublicPort))
-			if !address.IsUnspecified() {
-				l.Addr = netip.AddrPortFrom(address, o.ListenPort(l.PublicPort)).String()
-			}
-			o.IngressListeners = append(o.IngressListeners, l)
+	l.ports[uint16(from)] = uint16(to)
+	return nil
+}
+
+func (l *listenFlags) listenPort(port uint16) uint16 {
+	if to, ok := l.ports[port]; ok {
+		return to
+	}
+	return port
+}
+
+// applyTo sets the options that follow from the parsed flags.
+func (l *listenFlags) applyTo(o *kube.Options) {
+	o.ListenPort = l.listenPort
+	if !l.address.IsUnspecified() {
+		o.Addresses = func(_, _ string) ([]netip.Addr, error) { return []netip.Addr{l.address}, nil }
+	}
+
+	if l.hasIngress {
+		o.IngressListeners = []gateway.Listener{
+			{Name: "Ingress/http", Protocol: gateway.HTTP, PublicPort: 80, Addr: l.listenAddr(80)},
+			{Name: "Ingress/https", Protocol: gateway.HTTPS, PublicPort: 443, Addr: l.listenAddr(443)},
 		}
 	}
+}
+
+func (l *listenFlags) listenAddr(port uint16) string {
+	if l.address.IsUnspecified() {
+		return fmt.Sprint(":", l.listenPort(port))
+	}
+	return netip.AddrPortFrom(l.address, l.listenPort(port)).String()
 }
 
 func declareServeFlags(f *flag.FlagSet, opt *options) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"fmt"
 	"io"
 	"os"
 	"time"
@@ -24,35 +25,43 @@ func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stde
 	part := f.Arg(0) + ".part"
 	file, err := os.OpenFile(part, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
-		return err
+		return fmt.Errorf("creating the backup: %w", err)
 	}
 
-	err = c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
-		_, err := store.Backup(ctx, progress.writerTo(file))
-		return err
-	})
-
-	if err == nil {
-		_, err = file.Seek(0, io.SeekStart)
-	}
-
-	var info raftstore.BackupInfo
-	if err == nil {
-		info, err = raftstore.VerifyBackup(file)
-	}
-	if err == nil {
-		err = file.Sync()
-	}
-
-	if err = errors.Join(err, file.Close()); err == nil {
-		err = os.Rename(part, f.Arg(0))
-	}
-
+	info, err := c.downloadBackup(ctx, file)
+	err = errors.Join(err, file.Close())
 	if err != nil {
 		return errors.Join(err, os.Remove(part))
 	}
 
+	if err := os.Rename(part, f.Arg(0)); err != nil {
+		return errors.Join(err, os.Remove(part))
+	}
+
 	return c.printBackup(stdout, info)
+}
+
+// downloadBackup writes a backup to file, verifies it, and syncs it to the disk.
+func (c *clientFlags) downloadBackup(ctx context.Context, file *os.File) (info raftstore.BackupInfo, err error) {
+	err = c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
+		if _, err := store.Backup(ctx, progress.writerTo(file)); err != nil {
+			return fmt.Errorf("downloading the backup to %s: %w", file.Name(), err)
+		}
+		return nil
+	})
+	if err != nil {
+		return info, err
+	}
+
+	if _, err := file.Seek(0, io.SeekStart); err != nil {
+		return info, err
+	}
+	info, err = raftstore.VerifyBackup(file)
+	if err != nil {
+		return info, fmt.Errorf("verifying %s: %w", file.Name(), err)
+	}
+
+	return info, file.Sync()
 }
 
 func (o output) printBackup(w io.Writer, i raftstore.BackupInfo) error {
@@ -75,7 +84,7 @@ func restoreCommand(_ context.Context, args []string, _ io.Reader, stdout, stder
 
 	file, err := os.Open(f.Arg(0))
 	if err != nil {
-		return err
+		return fmt.Errorf("reading the backup: %w", err)
 	}
 	defer file.Close()
 

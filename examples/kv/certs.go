@@ -42,7 +42,7 @@ func certsCommand(_ context.Context, args []string, _ io.Reader, stdout, stderr 
 
 	ca, err := loadOrCreateCA(dir, 10*life)
 	if err != nil {
-		return err
+		return fmt.Errorf("preparing the CA in %s: %w", dir, err)
 	}
 
 	for _, name := range f.Args()[1:] {
@@ -56,7 +56,7 @@ func certsCommand(_ context.Context, args []string, _ io.Reader, stdout, stderr 
 		}
 
 		if err := writeKeyPair(dir, name, cert, key); err != nil {
-			return err
+			return fmt.Errorf("writing the certificate of %s: %w", name, err)
 		}
 
 		path := filepath.Join(dir, name)
@@ -101,7 +101,10 @@ func loadOrCreateCA(dir string, life time.Duration) (*certs.Authority, error) {
 func writeKeyPair(dir, name string, cert, key []byte) error {
 	for ext, b := range map[string][]byte{".crt": cert, ".key": key} {
 		tmp, path := filepath.Join(dir, name+ext+".new"), filepath.Join(dir, name+ext)
-		if err := errors.Join(os.WriteFile(tmp, b, 0o600), os.Rename(tmp, path)); err != nil {
+		if err := os.WriteFile(tmp, b, 0o600); err != nil {
+			return err
+		}
+		if err := os.Rename(tmp, path); err != nil {
 			return err
 		}
 	}

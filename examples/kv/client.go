@@ -122,7 +122,7 @@ func (c *clientFlags) withClient(run func(*client.Client) error) (err error) {
 			return raftstore.LoadTLS(cert, key, ca, nil)
 		})
 		if err != nil {
-			return err
+			return fmt.Errorf("loading the certificate of user %s: %w", c.as, err)
 		}
 	}
 

@@ -39,11 +39,7 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 	if f.NArg() > 1 {
 		cmd = exec.Command(f.Arg(1), f.Args()[2:]...)
 		cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, stdout, stderr
-		if cmd.Err != nil {
-			return &exitError{127, "lock: " + cmd.Err.Error()}
-		}
-
-		if _, err := exec.LookPath(cmd.Path); err != nil { // a path, which Command does not look up
+		if err := checkCommandExists(cmd); err != nil {
 			return &exitError{127, "lock: " + err.Error()}
 		}
 
@@ -54,10 +50,10 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 	isHeld := false
 	err := c.runStream(ctx, func(store *client.Client) error {
 		held, err := store.Lock(ctx, f.Arg(0))
-		isHeld = err == nil
-		if !isHeld {
-			return err
+		if err != nil {
+			return fmt.Errorf("waiting for lock %s: %w", f.Arg(0), err)
 		}
+		isHeld = true
 		defer c.releaseLock(ctx, held)
 
 		if err := c.printResult(stdout, lockStatus{Token: held.Token()}, "%d\n", held.Token()); err != nil {
@@ -77,14 +73,26 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 		}
 	})
 
+	// An interrupt during the wait is a failure only if a command was to run.
+	isInterrupted := !isHeld && ctx.Err() != nil
 	switch {
-	case isHeld || ctx.Err() == nil:
+	case !isInterrupted:
 		return err
 	case cmd != nil:
 		return &exitError{exitFailure, "interrupted before the lock was held"}
+	default:
+		return nil
+	}
+}
+
+func checkCommandExists(cmd *exec.Cmd) error {
+	if cmd.Err != nil {
+		return cmd.Err
 	}
 
-	return nil
+	// exec.Command looks up a name, but not a path.
+	_, err := exec.LookPath(cmd.Path)
+	return err
 }
 
 func (c *clientFlags) releaseLock(ctx context.Context, held *raftstore.Held) {

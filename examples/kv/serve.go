@@ -23,7 +23,42 @@ import (
 
 // serveCommand runs a node.
 func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	var cfg raftstore.Config
+	opt, err := parseServeFlags(args, stderr)
+	if err != nil {
+		return err
+	}
+
+	// A node stops when its disk fails. Reopen it until the disk recovers, unless it never opened at all.
+	for ran := false; ; {
+		opened, err := serveStore(ctx, opt.store, opt.httpAddr, opt.output, stdout)
+		if !opened && errors.As(err, new(*wal.CorruptError)) { // waiting does not fix that
+			return fmt.Errorf("%w; rejoin with an empty folder, or if there is no other copy see kv recover -h", err)
+		}
+
+		ran = ran || opened
+		if !ran || ctx.Err() != nil || !errors.Is(err, raftstore.ErrStorage) {
+			return err
+		}
+
+		fmt.Fprintf(stderr, "node %s tries again in 5 s: %v\n", opt.store.Name, err)
+		select {
+		case <-time.After(5 * time.Second):
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// serveOptions is the command line of serve.
+type serveOptions struct {
+	store    raftstore.Config
+	httpAddr string
+	output   output
+}
+
+// parseServeFlags also reads the files that the flags name.
+func parseServeFlags(args []string, stderr io.Writer) (opt serveOptions, err error) {
+	cfg := &opt.store
 	f := newCommandFlags("serve", "",
 		"Runs a node of the store until it is interrupted. It serves clients at -listen, and HTTP at -http.", stderr)
 	f.StringVar(&cfg.Name, "name", "n1", "the node's `name`, unique in its cluster")
@@ -37,69 +72,57 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	join := f.String("join", "", "`addresses` (-listen) of other nodes, comma-separated")
 	f.Int64Var(&cfg.Quota, "quota", 0, "size in `bytes`, including history, above which puts are refused; 0: no limit")
 	f.BoolVar(&cfg.Learner, "learner", false, "never vote")
-	address := f.String("http", "127.0.0.1:8001", "`address` to serve on; without -certs it has no access control")
+
+	f.StringVar(&opt.httpAddr, "http", "127.0.0.1:8001",
+		"`address` to serve on; without -certs it has no access control")
 	certs := f.String("certs", "",
 		"`folder` with ca.crt, NAME.crt and NAME.key, for nodes and users alike; replaced files are reloaded")
 	permit := f.String("permit", "",
 		"`file` with the permissions of nodes and users: [{\"Name\": ..., \"Read\": [prefixes], \"Write\": [prefixes]}];\nnodes that vote, and users for compact and such, need Write [\"\"]; needs -certs")
-	var out output
-	out.addOutputFlag(f)
+	opt.output.addOutputFlag(f)
 	verbose := f.Bool("v", false, "log to standard error")
+
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
-		return err
+		return opt, err
 	}
 
 	if *join != "" {
 		cfg.Join = strings.Split(*join, ",")
 	}
-
-	// With -join, the default is to wait: a second cluster would be worse than a node that does not start.
 	if !isFlagGiven(f, "expect") {
-		cfg.BootstrapExpect = 1
-		if cfg.Learner || slices.ContainsFunc(cfg.Join, func(a string) bool {
-			return a != cfg.Listen && a != cfg.Advertise
-		}) {
-			cfg.BootstrapExpect = 0
-		}
+		cfg.BootstrapExpect = defaultBootstrapExpect(*cfg)
 	}
-
 	if *verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(stderr, nil))
 	}
 
-	var err error
 	if *certs != "" {
 		cfg.TLS, err = loadCerts(*certs, cfg.Name, func(cert, key, ca string) (*tls.Config, error) {
 			return raftstore.LoadTLS(cert, key, ca, cfg.Logger)
 		})
+		if err != nil {
+			return opt, fmt.Errorf("loading the certificate of node %s: %w", cfg.Name, err)
+		}
 	}
-	if err == nil && *permit != "" {
+
+	if *permit != "" {
 		cfg.Permissions, err = loadPermissions(*permit)
-	}
-
-	if err != nil {
-		return err
-	}
-
-	// A node stops when its disk fails. Reopen it until the disk recovers, unless it never opened at all.
-	for ran := false; ; {
-		opened, err := serveStore(ctx, cfg, *address, out, stdout)
-		if !opened && errors.As(err, new(*wal.CorruptError)) { // waiting does not fix that
-			return fmt.Errorf("%w; rejoin with an empty folder, or if there is no other copy see kv recover -h", err)
-		}
-
-		ran = ran || opened
-		if !ran || ctx.Err() != nil || !errors.Is(err, raftstore.ErrStorage) {
-			return err
-		}
-
-		fmt.Fprintf(stderr, "node %s tries again in 5 s: %v\n", cfg.Name, err)
-		select {
-		case <-time.After(5 * time.Second):
-		case <-ctx.Done():
-			return nil
+		if err != nil {
+			return opt, fmt.Errorf("loading the permissions: %w", err)
 		}
 	}
+
+	return opt, nil
+}
+
+// defaultBootstrapExpect makes a node wait if it is to join other nodes: a second cluster would be worse than a node
+// that does not start.
+func defaultBootstrapExpect(cfg raftstore.Config) int {
+	isOtherNode := func(addr string) bool { return addr != cfg.Listen && addr != cfg.Advertise }
+	if cfg.Learner || slices.ContainsFunc(cfg.Join, isOtherNode) {
+		return 0
+	}
+	return 1
 }
 
 // serveStore runs a node until ctx ends or something fails.
@@ -108,7 +131,7 @@ func serveStore(
 ) (opened bool, err error) {
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
 	if err != nil {
-		return false, err
+		return false, fmt.Errorf("serving HTTP: %w", err)
 	}
 
 	scheme := "http"

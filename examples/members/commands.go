@@ -58,7 +58,10 @@ func readCommands(ctx context.Context, m *membership.Members, in io.Reader, out 
 func executeCommand(ctx context.Context, m *membership.Members, word, rest string, out *printer) error {
 	first, second, _ := strings.Cut(rest, " ")
 	set := func(f func(*membership.Attributes)) error {
-		return errors.Join(m.Set(f), m.WaitConverged(ctx))
+		if err := m.Set(f); err != nil {
+			return err
+		}
+		return m.WaitConverged(ctx)
 	}
 
 	switch word {
@@ -76,44 +79,12 @@ func executeCommand(ctx context.Context, m *membership.Members, word, rest strin
 		topic, text, _ := strings.Cut(second, " ")
 		return m.Send(ctx, first, topic, []byte(text))
 	case "ask":
-		replies := m.Query(ctx, queryTopic, []byte(rest))
-		if names, ok := strings.CutPrefix(first, "@"); ok {
-			replies = m.QueryMembers(ctx, strings.Split(names, ","), queryTopic, []byte(second))
-		}
-
-		for r, err := range replies {
-			if err != nil {
-				out.printNotice("silent", r.From, err.Error())
-			} else {
-				out.printNotice("answer", r.From, string(r.Data))
-			}
-		}
-
+		askMembers(ctx, m, rest, out)
 		return nil
 	case "key":
-		change := map[string]func(context.Context, []byte) error{
-			"add":    m.AddKey,
-			"use":    m.UseKey,
-			"remove": m.RemoveKey,
-		}[first]
-		if change == nil {
-			return errors.New("key add|use|remove KEY")
-		}
-
-		key, err := parseGossipKey(strings.TrimSpace(second))
-		if err != nil {
-			return fmt.Errorf("key: %w", err)
-		}
-
-		return change(ctx, key)
+		return changeKey(ctx, m, first, strings.TrimSpace(second))
 	case "nearest":
-		for _, x := range m.Nearest(-1) {
-			if d, ok := m.RTT(x.Name); ok {
-				out.printNotice("near", x.Name, d.Round(10*time.Microsecond).String())
-			} else {
-				out.printNotice("near", x.Name, "not known yet")
-			}
-		}
+		printNearest(m, out)
 		return nil
 	case "forget":
 		return m.Forget(ctx, rest)
@@ -123,6 +94,55 @@ func executeCommand(ctx context.Context, m *membership.Members, word, rest strin
 	}
 
 	return fmt.Errorf("no command %q; there are:\n%s", word, help)
+}
+
+// askMembers queries all members, or the members that text names first as @NAME,... It prints each reply.
+func askMembers(ctx context.Context, m *membership.Members, text string, out *printer) {
+	replies := m.Query(ctx, queryTopic, []byte(text))
+	if addressed, ok := strings.CutPrefix(text, "@"); ok {
+		names, question, _ := strings.Cut(addressed, " ")
+		replies = m.QueryMembers(ctx, strings.Split(names, ","), queryTopic, []byte(question))
+	}
+
+	for r, err := range replies {
+		if err != nil {
+			out.printNotice("silent", r.From, err.Error())
+		} else {
+			out.printNotice("answer", r.From, string(r.Data))
+		}
+	}
+}
+
+// changeKey does one step of a rotation of the gossip key.
+func changeKey(ctx context.Context, m *membership.Members, step, encodedKey string) error {
+	var change func(context.Context, []byte) error
+	switch step {
+	case "add":
+		change = m.AddKey
+	case "use":
+		change = m.UseKey
+	case "remove":
+		change = m.RemoveKey
+	default:
+		return errors.New("key add|use|remove KEY")
+	}
+
+	key, err := parseGossipKey(encodedKey)
+	if err != nil {
+		return fmt.Errorf("key: %w", err)
+	}
+
+	return change(ctx, key)
+}
+
+func printNearest(m *membership.Members, out *printer) {
+	for _, member := range m.Nearest(-1) {
+		if rtt, ok := m.RTT(member.Name); ok {
+			out.printNotice("near", member.Name, rtt.Round(10*time.Microsecond).String())
+		} else {
+			out.printNotice("near", member.Name, "not known yet")
+		}
+	}
 }
 
 // printPublished prints the messages published on a topic.

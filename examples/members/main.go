@@ -108,6 +108,50 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 	c := &opt.config
 	f := flag.NewFlagSet("members", flag.ContinueOnError)
 	f.SetOutput(stderr)
+
+	declareConfigFlags(f, c)
+	f.BoolVar(&opt.interactive, "i", false, "take commands from standard input: help lists them")
+	f.Func("topic", "print what is published under this `topic`; may be given several times", func(s string) error {
+		opt.topics = append(opt.topics, s)
+		return nil
+	})
+
+	cli.OutputFlag(f, &opt.json, "one object per line")
+	f.BoolVar(&opt.leave, "leave", false, "on exit, leave permanently instead of announcing a temporary stop")
+	f.IntVar(&opt.wait, "wait", 0, "exit when this many `members` are up, instead of at an interrupt")
+	f.DurationVar(&opt.limit, "limit", 0, "end after this `time`; with -wait that is a failure (default: never)")
+	verbose := f.Bool("v", false, "log to standard error")
+
+	f.Usage = func() {
+		fmt.Fprint(f.Output(),
+			"usage: members [flags]\n\nJoins a cluster by gossip, shows its members, and shuts down when interrupted. On a terminal it keeps a table\nup to date; elsewhere, and with -i, it prints a line for each change.\n\n")
+		f.PrintDefaults()
+	}
+
+	if err := cli.Parse(f, args); err != nil {
+		return opt, err
+	}
+
+	if f.NArg() > 0 {
+		return opt, fmt.Errorf("unexpected %q; see -h", f.Arg(0))
+	}
+	if *verbose {
+		c.Logger = slog.New(slog.NewTextHandler(stderr, nil))
+	}
+
+	if c.Name == "" {
+		host, err := os.Hostname()
+		if err != nil {
+			return opt, fmt.Errorf("no -name, and no host name: %w", err)
+		}
+		c.Name = strings.ToLower(host)
+	}
+
+	return opt, nil
+}
+
+// declareConfigFlags declares the flags that configure the member itself.
+func declareConfigFlags(f *flag.FlagSet, c *membership.Config) {
 	f.StringVar(&c.Name, "name", "", "the member's `name`, unique in the cluster (default: the host's)")
 	f.StringVar(&c.Cluster, "cluster", "demo", "`name` of the cluster; others are refused")
 	f.StringVar(&c.Listen, "listen", "127.0.0.1:0", "UDP and TCP `address` to listen on; port 0: any")
@@ -149,44 +193,6 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 	})
 
 	f.BoolVar(&c.Attributes.Cordoned, "cordoned", false, "ask for no new work")
-	f.BoolVar(&opt.interactive, "i", false, "take commands from standard input: help lists them")
-	f.Func("topic", "print what is published under this `topic`; may be given several times", func(s string) error {
-		opt.topics = append(opt.topics, s)
-		return nil
-	})
-
-	cli.OutputFlag(f, &opt.json, "one object per line")
-	f.BoolVar(&opt.leave, "leave", false, "on exit, leave permanently instead of announcing a temporary stop")
-	f.IntVar(&opt.wait, "wait", 0, "exit when this many `members` are up, instead of at an interrupt")
-	f.DurationVar(&opt.limit, "limit", 0, "end after this `time`; with -wait that is a failure (default: never)")
-	verbose := f.Bool("v", false, "log to standard error")
-
-	f.Usage = func() {
-		fmt.Fprint(f.Output(),
-			"usage: members [flags]\n\nJoins a cluster by gossip, shows its members, and shuts down when interrupted. On a terminal it keeps a table\nup to date; elsewhere, and with -i, it prints a line for each change.\n\n")
-		f.PrintDefaults()
-	}
-
-	if err := cli.Parse(f, args); err != nil {
-		return opt, err
-	}
-
-	if f.NArg() > 0 {
-		return opt, fmt.Errorf("unexpected %q; see -h", f.Arg(0))
-	}
-	if *verbose {
-		c.Logger = slog.New(slog.NewTextHandler(stderr, nil))
-	}
-
-	if c.Name == "" {
-		host, err := os.Hostname()
-		if err != nil {
-			return opt, fmt.Errorf("no -name, and no host name: %w", err)
-		}
-		c.Name = strings.ToLower(host)
-	}
-
-	return opt, nil
 }
 
 // printTroubles prints, once each, what keeps the member from taking part and needs an operator.

@@ -60,59 +60,76 @@ func (p *printer) printMemberEvent(ev clusterparts.Event[membership.Member], up 
 		return p.w.Flush()
 	}
 
-	l := jsonLine{Name: ev.Key, Up: up}
-	m := ev.Value
-	switch ev.Op {
-	case clusterparts.Put:
-		l.Event = "member"
-		l.State = strings.ToLower(m.State.String())
-		l.Boot = m.Boot
-		l.Since = &m.Since
-		l.Attributes = &m.Attributes
-		l.Health, l.Degraded, l.Agreed, l.Stale, l.Unreachable = m.Health, m.Degraded, m.Agreed, m.Stale, m.Unreachable
-		if m.Addr.IsValid() {
-			l.Addr = m.Addr.String()
-		}
-	case clusterparts.Delete:
-		l.Event = "forgotten"
-	case clusterparts.Synced:
-		l.Event, l.Alone = "synced", alone
-	default:
+	line, ok := describeEvent(ev, up, alone)
+	if !ok {
 		return nil
 	}
 
 	if p.json {
-		b, err := json.Marshal(l)
-		if err != nil {
-			return err
+		if err := json.NewEncoder(p.w).Encode(line); err != nil {
+			return fmt.Errorf("printing the %s event: %w", line.Event, err)
 		}
-		fmt.Fprintf(p.w, "%s\n", b)
-		return p.w.Flush()
-	}
-
-	switch l.Event {
-	case "synced":
-		if alone {
-			fmt.Fprintln(p.w, "-- the seeds lead to no other member; still looking")
-			break
-		}
-		fmt.Fprintf(p.w, "-- that is everybody: %d up\n", up)
-	case "forgotten":
-		delete(p.rows, l.Name)
-		fmt.Fprintf(p.w, "%-9s %s\n", l.Event, l.Name)
-	default:
-		r := formatMemberRow(m, p.self)
-		if p.rows[m.Name] == r+m.Boot {
-			return nil
-		}
-		if p.rows == nil {
-			p.rows = map[string]string{}
-		}
-		p.rows[m.Name] = r + m.Boot
-		fmt.Fprintln(p.w, r)
+	} else {
+		p.printEventAsText(line, ev.Value)
 	}
 
 	return p.w.Flush()
+}
+
+// describeEvent returns false for an event that is not printed.
+func describeEvent(ev clusterparts.Event[membership.Member], up int, alone bool) (jsonLine, bool) {
+	line := jsonLine{Name: ev.Key, Up: up}
+	switch ev.Op {
+	case clusterparts.Put:
+		m := ev.Value
+		line.Event = "member"
+		line.State = strings.ToLower(m.State.String())
+		line.Boot = m.Boot
+		line.Since = &m.Since
+		line.Attributes = &m.Attributes
+		line.Health = m.Health
+		line.Degraded = m.Degraded
+		line.Agreed = m.Agreed
+		line.Stale = m.Stale
+		line.Unreachable = m.Unreachable
+		if m.Addr.IsValid() {
+			line.Addr = m.Addr.String()
+		}
+	case clusterparts.Delete:
+		line.Event = "forgotten"
+	case clusterparts.Synced:
+		line.Event = "synced"
+		line.Alone = alone
+	default:
+		return line, false
+	}
+
+	return line, true
+}
+
+// printEventAsText prints nothing for a member whose row has not changed. The caller holds p.mu.
+func (p *printer) printEventAsText(line jsonLine, m membership.Member) {
+	switch {
+	case line.Alone:
+		fmt.Fprintln(p.w, "-- the seeds lead to no other member; still looking")
+	case line.Event == "synced":
+		fmt.Fprintf(p.w, "-- that is everybody: %d up\n", line.Up)
+	case line.Event == "forgotten":
+		delete(p.rows, line.Name)
+		fmt.Fprintf(p.w, "%-9s %s\n", line.Event, line.Name)
+	default:
+		// A restart is printed too, though the row is the same.
+		row := formatMemberRow(m, p.self)
+		if p.rows[m.Name] == row+m.Boot {
+			return
+		}
+
+		if p.rows == nil {
+			p.rows = map[string]string{}
+		}
+		p.rows[m.Name] = row + m.Boot
+		fmt.Fprintln(p.w, row)
+	}
 }
 
 // formatMemberRow formats a member as one line.

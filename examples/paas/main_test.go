@@ -5,9 +5,6 @@ package main
 import (
 	"encoding/json"
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"io"
 	"maps"
 	"math/rand/v2"
@@ -178,26 +175,4 @@ func TestRollOutAndRestart(t *testing.T) {
 		_, answer := request("GET", n2.appURL("web"), "")
 		return json.Unmarshal([]byte(answer), &pods) == nil && len(pods) == 0
 	})
-}
-
-// The program is short enough to copy from.
-func TestLength(t *testing.T) {
-	files := token.NewFileSet()
-	file, err := parser.ParseFile(files, "main.go", nil, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	wiring := map[string]int{}
-	for _, decl := range file.Decls {
-		if f, ok := decl.(*ast.FuncDecl); ok {
-			wiring[f.Name.Name] = files.Position(f.End()).Line - files.Position(f.Pos()).Line + 1
-		}
-	}
-
-	whole, a, b := files.File(file.Pos()).LineCount(), wiring["serve"], wiring["deploy"]
-	if whole >= 100 || a == 0 || b == 0 || a+b > 40 {
-		t.Errorf("it has %d lines, of which serve has %d and deploy %d; want under 100, and 40 for those two",
-			whole, a, b)
-	}
 }

@@ -14,7 +14,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"strings"
 	"syscall"
 
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
@@ -54,7 +53,7 @@ type options struct {
 	paths []string
 
 	nodes, pods string
-	policies    []string
+	policies    string // separated by commas
 	seed        uint64
 	seeds       int
 	asked       float64
@@ -91,27 +90,8 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 		opt.json = true
 		cmd = func() (int, error) { return runOnCluster((*cluster).runFeasible, opt, stdin, stdout, stderr) }
 	case "replay":
-		cli.OutputFlag(f, &opt.json, "one object per policy")
-		f.StringVar(&opt.nodes, "nodes", "",
-			"CSV `file` of nodes: sn, cpu_milli, memory_mib, gpu, model; may be compressed (.gz)")
-		f.StringVar(&opt.pods, "pods", "",
-			"CSV `file` of pods: name, cpu_milli, memory_mib, num_gpu, gpu_milli, gpu_spec, creation_time, deletion_time, scheduled_time")
-		policy := f.String("policy", "Packing",
-			"how to choose nodes, `names` separated by commas: BestFit, LeastAllocated, Balanced, DotProduct, Fragmentation, Packing")
-		f.IntVar(&opt.seeds, "seeds", 10,
-			"`number` of runs, each with the pods in another order; their mean is printed")
-		f.Uint64Var(&opt.seed, "seed", 1,
-			"`number` that shuffles the pods of the first run; 0: they come as in the file")
-		f.StringVar(&opt.plot, "plot", "", "`file` for an SVG plot of allocated against requested capacity")
-		f.Float64Var(&opt.asked, "asked", 1.3,
-			"stop when the requests reach this `multiple` of the capacity; pods repeat if the trace has too few")
-		f.BoolVar(&opt.clock, "clock", false,
-			"let pods come and go at the trace's times, and wait where there is no room")
-
-		cmd = func() (int, error) {
-			opt.policies = strings.Split(*policy, ",")
-			return runReplay(ctx, opt, stdout, stderr)
-		}
+		declareReplayFlags(f, &opt)
+		cmd = func() (int, error) { return runReplay(ctx, opt, stdout, stderr) }
 	default:
 		fmt.Fprintf(stderr, "place: no command %q\n%s", args[0], usage)
 		return exitUsage
@@ -122,7 +102,8 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 		f.PrintDefaults()
 	}
 
-	switch err := cli.Parse(f, args[1:]); {
+	err := cli.Parse(f, args[1:])
+	switch {
 	case errors.Is(err, flag.ErrHelp):
 		return exitOK
 	case err != nil:
@@ -140,4 +121,24 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 	}
 
 	return code
+}
+
+func declareReplayFlags(f *flag.FlagSet, opt *options) {
+	cli.OutputFlag(f, &opt.json, "one object per policy")
+	f.StringVar(&opt.nodes, "nodes", "",
+		"CSV `file` of nodes: sn, cpu_milli, memory_mib, gpu, model; may be compressed (.gz)")
+	f.StringVar(&opt.pods, "pods", "",
+		"CSV `file` of pods: name, cpu_milli, memory_mib, num_gpu, gpu_milli, gpu_spec, creation_time, deletion_time, scheduled_time")
+
+	f.StringVar(&opt.policies, "policy", "Packing",
+		"how to choose nodes, `names` separated by commas: BestFit, LeastAllocated, Balanced, DotProduct, Fragmentation, Packing")
+	f.IntVar(&opt.seeds, "seeds", 10,
+		"`number` of runs, each with the pods in another order; their mean is printed")
+	f.Uint64Var(&opt.seed, "seed", 1,
+		"`number` that shuffles the pods of the first run; 0: they come as in the file")
+	f.StringVar(&opt.plot, "plot", "", "`file` for an SVG plot of allocated against requested capacity")
+	f.Float64Var(&opt.asked, "asked", 1.3,
+		"stop when the requests reach this `multiple` of the capacity; pods repeat if the trace has too few")
+	f.BoolVar(&opt.clock, "clock", false,
+		"let pods come and go at the trace's times, and wait where there is no room")
 }

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"cmp"
-	"container/heap"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -18,8 +17,8 @@ import (
 
 // runReplay places the pods of a trace and prints how much was allocated.
 func runReplay(ctx context.Context, opt options, stdout, stderr io.Writer) (int, error) {
-	if opt.nodes == "" || opt.pods == "" || !(opt.asked > 0 && opt.asked <= 100) || opt.seeds < 1 ||
-		len(opt.paths) > 0 {
+	isAskedValid := opt.asked > 0 && opt.asked <= 100
+	if opt.nodes == "" || opt.pods == "" || !isAskedValid || opt.seeds < 1 || len(opt.paths) > 0 {
 		return exitUsage, errors.New(
 			"needs -nodes and -pods, -asked above 0 up to 100, -seeds above 0, and no arguments",
 		)
@@ -55,12 +54,12 @@ func runReplay(ctx context.Context, opt options, stdout, stderr io.Writer) (int,
 }
 
 func (tr *trace) reportTimelines(ctx context.Context, opt options, stdout io.Writer) error {
-	for _, policy := range opt.policies {
+	for policy := range strings.SplitSeq(opt.policies, ",") {
 		result, err := tr.replayTimeline(ctx, policy)
 		if err != nil {
-			return err
+			return fmt.Errorf("%s: %w", policy, err)
 		}
-		if len(opt.policies) > 1 && !opt.json {
+		if strings.Contains(opt.policies, ",") && !opt.json {
 			fmt.Fprint(stdout, policy, ": ")
 		}
 
@@ -75,7 +74,7 @@ func (tr *trace) reportTimelines(ctx context.Context, opt options, stdout io.Wri
 func (tr *trace) reportCurves(ctx context.Context, opt options, stdout io.Writer) error {
 	var results []curveResult
 	var lines []allocationCurve
-	for _, policy := range opt.policies {
+	for policy := range strings.SplitSeq(opt.policies, ",") {
 		l := allocationCurve{name: policy, allocated: make([]float64, int(100*opt.asked)+1)}
 		for seed := range opt.seeds {
 			begin := time.Now()
@@ -94,9 +93,9 @@ func (tr *trace) reportCurves(ctx context.Context, opt options, stdout io.Writer
 
 	known := publishedCurves(opt.pods)
 	if opt.plot != "" {
-		err := os.WriteFile(opt.plot, plotCurves(tr.resource, lines, known), 0o644)
-		if err != nil { //nolint:gosec // a picture for everybody
-			return err
+		plot := plotCurves(tr.resource, lines, known)
+		if err := os.WriteFile(opt.plot, plot, 0o644); err != nil { //nolint:gosec // a picture for everybody
+			return fmt.Errorf("-plot: %w", err)
 		}
 	}
 
@@ -116,7 +115,7 @@ func (tr *trace) newEmptyCluster(objective scheduler.Objective) (*scheduler.Stat
 
 	for _, n := range tr.nodes {
 		if err := state.SetNode(n); err != nil {
-			return nil, err
+			return nil, fmt.Errorf("adding node %s: %w", n.Name, err)
 		}
 	}
 
@@ -181,12 +180,16 @@ func (tr *trace) fillCluster(
 	allocated := make([]int64, int(100*part)+1)
 	asked, sum, mark := int64(0), int64(0), 0
 	for i, t := range pods {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+
 		p := t.Pod
 		p.Name += "-" + strconv.Itoa(i)
 
 		ok, err := placeOrDiscard(state, p)
-		if err = cmp.Or(ctx.Err(), err); err != nil {
-			return nil, err
+		if err != nil {
+			return nil, fmt.Errorf("placing pod %s: %w", t.Key(), err)
 		}
 
 		asked += tr.requestedMilli(&p)
@@ -217,122 +220,4 @@ func placeOrDiscard(state *scheduler.State, p scheduler.Pod) (bool, error) {
 	}
 	_, err := state.Commit(plan)
 	return err == nil, err
-}
-
-// replayTimeline creates pods at the trace's times. An unschedulable pod waits in a scheduler.Queue. Once placed, it
-// runs for as long as it did in the trace.
-func (tr *trace) replayTimeline(ctx context.Context, policy string) (*timelineResult, error) {
-	state, err := tr.newEmptyCluster(scheduler.Objective(policy))
-	if err != nil {
-		return nil, err
-	}
-
-	queue, err := scheduler.NewQueue(scheduler.QueueConfig{})
-	if err != nil {
-		return nil, err
-	}
-
-	slices.SortStableFunc(tr.pods, func(a, b tracePod) int { return a.created.Compare(b.created) })
-	byRef := make(map[scheduler.PodRef]*tracePod, len(tr.pods))
-	var ends endHeap
-	var waits []time.Duration
-	var held, most int64
-
-	begin, tries, next := time.Now(), 0, 0
-	var last time.Time
-	for ctx.Err() == nil {
-		// Advance to the next event: an arrival, a completion, or the end of a backoff.
-		var now time.Time
-		sooner := func(t time.Time) {
-			if now.IsZero() || t.Before(now) {
-				now = t
-			}
-		}
-
-		if next < len(tr.pods) {
-			sooner(tr.pods[next].created)
-		}
-		if len(ends) > 0 {
-			sooner(ends[0].at)
-		}
-
-		if t, ok := queue.NextWake(last); ok {
-			sooner(t)
-		}
-
-		if now.IsZero() {
-			break
-		}
-
-		last = now
-		for len(ends) > 0 && !ends[0].at.After(now) {
-			t := heap.Pop(&ends).(podEnd).task
-			held -= tr.requestedMilli(&t.Pod)
-			if err := state.DeletePod(t.Key()); err != nil {
-				return nil, err
-			}
-		}
-
-		for ; next < len(tr.pods) && !tr.pods[next].created.After(now); next++ {
-			t := &tr.pods[next]
-			byRef[t.Ref()] = t
-			if err := state.SetPod(t.Pod); err != nil {
-				return nil, err
-			}
-			queue.Add(t.Ref(), t.Priority, false)
-		}
-
-		queue.Event(state.Changed())
-		for ref, ok := queue.Next(now); ok; ref, ok = queue.Next(now) {
-			tries++
-			plan := state.Plan([]scheduler.PodRef{ref}, scheduler.PlanOptions{})
-			if len(plan.Bind) == 0 {
-				queue.Failed(ref, plan.Unplaced[ref], now)
-				continue
-			}
-
-			if _, err := state.Commit(plan); err != nil {
-				return nil, err
-			}
-
-			queue.Done(ref)
-			t := byRef[ref]
-			held += tr.requestedMilli(&t.Pod)
-			most = max(most, held)
-			if wait := now.Sub(t.created); wait > 0 {
-				waits = append(waits, wait)
-			}
-
-			if t.duration > 0 {
-				heap.Push(&ends, podEnd{now.Add(t.duration), t})
-			}
-		}
-	}
-
-	slices.Sort(waits)
-	r := &timelineResult{replayRun: tr.describeRun(policy, time.Since(begin)),
-		PeakPercent: 100 * float64(most) / float64(tr.total), Waited: len(waits), Unplaced: queue.Len(), Tries: tries}
-	if len(waits) > 0 {
-		r.MedianWait, r.LongestWait = waits[len(waits)/2].Seconds(), waits[len(waits)-1].Seconds()
-	}
-
-	return r, ctx.Err()
-}
-
-type podEnd struct {
-	at   time.Time
-	task *tracePod
-}
-
-type endHeap []podEnd
-
-func (h endHeap) Len() int           { return len(h) }
-func (h endHeap) Less(i, j int) bool { return h[i].at.Before(h[j].at) }
-func (h endHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
-func (h *endHeap) Push(x any)        { *h = append(*h, x.(podEnd)) }
-func (h *endHeap) Pop() any {
-	last := len(*h) - 1
-	e := (*h)[last]
-	*h = (*h)[:last]
-	return e
 }

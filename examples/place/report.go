@@ -1,11 +1,9 @@
 package main
 
 import (
-	"bytes"
 	_ "embed"
 	"encoding/csv"
 	"fmt"
-	"html"
 	"io"
 	"math"
 	"path/filepath"
@@ -125,71 +123,4 @@ func printCurves(w io.Writer, lines, known []allocationCurve) error {
 	}
 
 	return out.Flush()
-}
-
-// plotCurves draws the curves as SVG, with the published results as points.
-func plotCurves(of string, lines, known []allocationCurve) []byte {
-	const width, height, left, top = 720, 420, 60, 30
-	last := float64(len(lines[0].allocated) - 1)
-
-	low := 100.0
-	for _, l := range append(lines[:len(lines):len(lines)], known...) {
-		for p := 80; p < len(l.allocated); p++ {
-			if !math.IsNaN(l.allocated[p]) {
-				low = min(low, math.Floor(l.allocated[p]))
-			}
-		}
-	}
-
-	low = min(low, 80)
-	from := min(low, last)
-	x := func(p float64) float64 { return left + (p-from)/max(last-from, 1)*(width-left-20) }
-	y := func(g float64) float64 { return top + (100-g)/(100-low)*(height-top-50) }
-	colours := []string{"#0b6e4f", "#c1121f", "#1d4e89", "#e09f3e", "#7b2cbf", "#555555"}
-	var b bytes.Buffer
-	fmt.Fprintf(
-		&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" font-family="sans-serif" font-size="12">`+"\n",
-		width, height,
-	)
-	fmt.Fprintf(&b, `<rect width="%d" height="%d" fill="white"/>`+"\n", width, height)
-
-	for g := math.Ceil(low/5) * 5; g <= 100; g += 5 {
-		fmt.Fprintf(&b, `<path d="M%d %.1fH%d" stroke="#ddd"/><text x="%d" y="%.1f" text-anchor="end">%.0f</text>`+"\n",
-			left, y(g), width-20, left-6, y(g)+4, g)
-	}
-
-	for p := math.Ceil(from/10) * 10; p <= last; p += 10 {
-		fmt.Fprintf(&b, `<text x="%.1f" y="%d" text-anchor="middle">%.0f</text>`+"\n", x(p), height-32, p)
-	}
-
-	fmt.Fprintf(
-		&b, `<text x="%d" y="%d" text-anchor="middle">%% of %s asked for</text><text x="%d" y="%d">%% given</text>`+
-			"\n", width/2, height-12, html.EscapeString(of), left, top-12,
-	)
-
-	for i, l := range lines {
-		fmt.Fprintf(&b, `<path fill="none" stroke-width="2" stroke="%s" d="`, colours[i%len(colours)])
-		for p, g := range l.allocated {
-			if float64(p) >= from && g >= low {
-				fmt.Fprintf(&b, "%s%.1f %.1f",
-					map[bool]string{true: "M", false: "L"}[b.Bytes()[b.Len()-1] == '"'], x(float64(p)), y(g))
-			}
-		}
-		fmt.Fprintf(&b, `"/><text x="%d" y="%d" fill="%s">%s</text>`+"\n", width-200, height-70-16*i,
-			colours[i%len(colours)], html.EscapeString(l.name))
-	}
-
-	for i, l := range known {
-		for p, g := range l.allocated {
-			if !math.IsNaN(g) && float64(p) <= last {
-				fmt.Fprintf(&b, `<circle cx="%.1f" cy="%.1f" r="3" fill="%s"><title>%s: %.2f</title></circle>`+"\n",
-					x(float64(p)), y(g), colours[(i+2)%len(colours)], html.EscapeString(l.name), g)
-			}
-		}
-		fmt.Fprintf(&b, `<text x="%d" y="%d" fill="%s">● %s</text>`+"\n", left+20, height-70-16*i,
-			colours[(i+2)%len(colours)], html.EscapeString(l.name))
-	}
-
-	b.WriteString("</svg>\n")
-	return b.Bytes()
 }

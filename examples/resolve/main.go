@@ -80,51 +80,86 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 	opt := options{pollInterval: time.Second / 2, forward: map[string]dns.ForwardConfig{}}
 	f := flag.NewFlagSet("resolve", flag.ContinueOnError)
 	f.SetOutput(stderr)
-	f.StringVar(&opt.zone.Origin, "zone", "cluster.local.", "the zone's `name`")
-	f.DurationVar(&opt.zone.TTL, "ttl", 5*time.Second, "how long answers may be cached; 0: not at all")
 
-	f.Func("reverse", "`prefix` to serve PTR records for; repeatable", func(s string) error {
-		p, err := netip.ParsePrefix(s)
-		opt.zone.Reverse = append(opt.zone.Reverse, p)
-		return err
-	})
-
-	f.BoolVar(&opt.zone.ReverseFallthrough, "fallthrough", false,
-		"forward reverse names of -reverse that the zone does not have")
+	declareZoneFlags(f, &opt.zone)
 	f.Func("listen", "`address` for UDP and TCP; repeatable (default: 127.0.0.1, any port)", func(s string) error {
 		opt.listen = append(opt.listen, s)
 		return nil
 	})
 
-	f.Func("pods", "whether pods have names by their addresses: off, verified or insecure (default off)",
-		func(s string) error {
-			opt.zone.Pods = dns.PodNames(s)
-			if s == "off" {
-				opt.zone.Pods = dns.PodsOff
-			}
-			return nil
-		})
-
-	f.StringVar(&opt.zone.NodeZone, "node-zone", "",
-		"topology `zone` whose endpoints are preferred for headless services that want it")
-	f.Func("namespaces", "comma-separated `namespaces` to serve (default: all)", func(s string) error {
-		opt.zone.Namespaces = strings.Split(s, ",")
-		return nil
-	})
-
-	f.BoolVar(&opt.zone.IgnoreEmpty, "ignore-empty", false, "leave out services without ready endpoints")
-	f.BoolVar(&opt.zone.EndpointPodNames, "endpoint-pod-names", false,
-		"name endpoints without a hostname after their pods")
 	f.BoolVar(&opt.autopath, "autopath", false,
 		"walk the search list on the server, for clients whose resolv.conf has: search search.NAMESPACE.ZONE.ap.k8s.io")
 	f.BoolVar(&opt.unsynced, "unsynced", false, "leave the zone unsynced: unknown names get SERVFAIL")
 	f.StringVar(&opt.metrics, "metrics", "", "`address` for Prometheus metrics (/metrics) and readiness (/ready)")
 	f.StringVar(&opt.zoneFile, "zonefile", "", "`file` with static records of the zone (RFC 1035)")
 	f.BoolVar(&opt.skipInvalid, "skip-invalid", false, "report invalid records of -zonefile and serve the rest")
+
 	caFile := f.String("tls-ca", "", "PEM `file` with the authorities of tls:// upstreams (default: the system's)")
 	serverName := f.String("tls-servername", "",
 		"`name` in the certificates of tls:// upstreams without #NAME (default: their addresses)")
+	declareUpstreamFlags(f, &opt)
 
+	f.StringVar(&opt.query, "query", "", "look up this `name` with Go's resolver, print the result and exit")
+	cli.OutputFlag(f, &opt.asJSON, "one object: the result of -query, or what is served where")
+
+	f.Usage = func() {
+		fmt.Fprint(f.Output(),
+			"usage: resolve [flags] [manifest…]\n\nServes the names of the services in manifests: files, folders, or standard input as - "+
+				"(the default unless there is a zone file).\nFiles are read again when they change. Services without EndpointSlices among the manifests have no endpoints.\n\n")
+		f.PrintDefaults()
+	}
+
+	if err := cli.Parse(f, args); err != nil {
+		return opt, err
+	}
+
+	opt.paths = f.Args()
+	opt.zone.TTL = cmp.Or(opt.zone.TTL, dns.ZeroTTL)
+	if opt.zone.ReverseFallthrough && (len(opt.zone.Reverse) == 0 || len(opt.forward) == 0) {
+		return opt, errors.New("-fallthrough needs -reverse, and -upstream or -stub")
+	}
+	if opt.recursion == nil {
+		opt.recursion = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
+	}
+
+	return opt, opt.applyTLSFlags(*caFile, *serverName)
+}
+
+func declareZoneFlags(f *flag.FlagSet, zone *dns.ZoneConfig) {
+	f.StringVar(&zone.Origin, "zone", "cluster.local.", "the zone's `name`")
+	f.DurationVar(&zone.TTL, "ttl", 5*time.Second, "how long answers may be cached; 0: not at all")
+
+	f.Func("reverse", "`prefix` to serve PTR records for; repeatable", func(s string) error {
+		p, err := netip.ParsePrefix(s)
+		zone.Reverse = append(zone.Reverse, p)
+		return err
+	})
+
+	f.BoolVar(&zone.ReverseFallthrough, "fallthrough", false,
+		"forward reverse names of -reverse that the zone does not have")
+
+	f.Func("pods", "whether pods have names by their addresses: off, verified or insecure (default off)",
+		func(s string) error {
+			zone.Pods = dns.PodNames(s)
+			if s == "off" {
+				zone.Pods = dns.PodsOff
+			}
+			return nil
+		})
+
+	f.StringVar(&zone.NodeZone, "node-zone", "",
+		"topology `zone` whose endpoints are preferred for headless services that want it")
+	f.Func("namespaces", "comma-separated `namespaces` to serve (default: all)", func(s string) error {
+		zone.Namespaces = strings.Split(s, ",")
+		return nil
+	})
+
+	f.BoolVar(&zone.IgnoreEmpty, "ignore-empty", false, "leave out services without ready endpoints")
+	f.BoolVar(&zone.EndpointPodNames, "endpoint-pod-names", false,
+		"name endpoints without a hostname after their pods")
+}
+
+func declareUpstreamFlags(f *flag.FlagSet, opt *options) {
 	f.Func("upstream",
 		"`resolver` for all other names: ADDRESS[:PORT], tls://ADDRESS[:PORT][#NAME], or a file like /etc/resolv.conf; repeatable",
 		func(s string) error {
@@ -142,29 +177,6 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 			opt.recursion = append(opt.recursion, p)
 			return err
 		})
-
-	f.StringVar(&opt.query, "query", "", "look up this `name` with Go's resolver, print the result and exit")
-	cli.OutputFlag(f, &opt.asJSON, "one object: the result of -query, or what is served where")
-	f.Usage = func() {
-		fmt.Fprint(f.Output(),
-			"usage: resolve [flags] [manifest…]\n\nServes the names of the services in manifests: files, folders, or standard input as - "+
-				"(the default unless there is a zone file).\nFiles are read again when they change. Services without EndpointSlices among the manifests have no endpoints.\n\n")
-		f.PrintDefaults()
-	}
-
-	if err := cli.Parse(f, args); err != nil {
-		return opt, err
-	}
-
-	opt.paths, opt.zone.TTL = f.Args(), cmp.Or(opt.zone.TTL, dns.ZeroTTL)
-	if opt.zone.ReverseFallthrough && (len(opt.zone.Reverse) == 0 || len(opt.forward) == 0) {
-		return opt, errors.New("-fallthrough needs -reverse, and -upstream or -stub")
-	}
-	if opt.recursion == nil {
-		opt.recursion = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
-	}
-
-	return opt, opt.applyTLSFlags(*caFile, *serverName)
 }
 
 func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr io.Writer) error {
@@ -181,16 +193,7 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 		return err
 	}
 
-	routes := map[string]dns.Source{}
-	for _, origin := range zone.Origins() {
-		routes[origin] = zone
-	}
-
-	if opt.autopath {
-		name, source := zone.Search()
-		routes[name] = source
-	}
-
+	routes := zoneRoutes(zone, opt.autopath)
 	forwarders := map[string]*dns.Forwarder{}
 	for domain, cfg := range opt.forward {
 		if routes[domain] != nil {
@@ -200,7 +203,7 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 		cfg.Logger = log
 		f, err := dns.NewForwarder(cfg)
 		if err != nil {
-			return fmt.Errorf("for %s: %w", domain, err)
+			return fmt.Errorf("setting up the upstreams for %s: %w", domain, err)
 		}
 		defer f.Close()
 
@@ -216,19 +219,20 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 	if opt.metrics != "" {
 		m, err := serveDNSMetrics(opt.metrics, srv, zone, forwarders)
 		if err != nil {
-			return err
+			return fmt.Errorf("-metrics: %w", err)
 		}
 		defer m.Close()
 		opt.metrics = m.Addr
 	}
 
 	loader, err := newZoneLoader(zone, opt, stdin, stderr)
-	if err == nil {
-		err = loader.loadZone(ctx)
+	if err != nil {
+		return err
 	}
 
+	err = loader.loadZone(ctx)
 	switch {
-	case ctx.Err() != nil:
+	case ctx.Err() != nil: // an interrupt is no failure
 		return nil
 	case err != nil:
 		return err
@@ -241,6 +245,21 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 	}
 
 	return reloadUntilStopped(ctx, srv, loader)
+}
+
+// zoneRoutes returns the domains that the zone answers for.
+func zoneRoutes(zone *dns.Zone, autopath bool) map[string]dns.Source {
+	routes := map[string]dns.Source{}
+	for _, origin := range zone.Origins() {
+		routes[origin] = zone
+	}
+
+	if autopath {
+		name, source := zone.Search()
+		routes[name] = source
+	}
+
+	return routes
 }
 
 // reloadUntilStopped follows the files until the server fails, or ctx ends and the server has shut down.

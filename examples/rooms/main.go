@@ -5,6 +5,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"strconv"
@@ -19,82 +20,124 @@ import (
 // Room is the application's own row. It knows nothing of pods.
 type Room struct{ Map string }
 
-// rooms gives each Room one pod, which players find as NAME-0.rooms.default.svc.
-var rooms = workload.Owner[Room]{Prefix: "/rooms/", Set: func(r Room) (workload.Set, error) {
-	return workload.Set{Kind: workload.StatefulSet, Replicas: 1, Pod: workload.Pod{
-		AtMostOne: true,
-		Service:   "rooms",
-		Labels:    names.Selector,
-		Env:       map[string]string{"MAP": r.Map},
-		Ports:     []clusterparts.PodPort{{Name: "game", Port: 7000}},
-	}}, nil
-}}
-
-var names = clusterparts.Service{
+// roomService gives each room's pod a DNS name: ROOM-0.rooms.default.svc.
+var roomService = clusterparts.Service{
 	Headless: true,
 	Selector: clusterparts.Labels{"app": "room"},
 	Ports:    []clusterparts.ServicePort{{Port: 7000}},
 }
 
-// hostRoom runs a room: each connection scores a point. The fence refuses the points of a copy that has been replaced.
-func hostRoom(ctx context.Context, r cluster.Running) error {
-	l, err := r.Listen("game")
+// rooms is a controller that keeps a set of pods for each Room in the store.
+var rooms = workload.Owner[Room]{Prefix: "/rooms/", Set: setForRoom}
+
+// setForRoom asks for one pod, which never runs on two nodes at once.
+func setForRoom(room Room) (workload.Set, error) {
+	pod := workload.Pod{
+		AtMostOne: true,
+		Service:   "rooms",
+		Labels:    roomService.Selector,
+		Env:       map[string]string{"MAP": room.Map},
+		Ports:     []clusterparts.PodPort{{Name: "game", Port: 7000}},
+	}
+	return workload.Set{Kind: workload.StatefulSet, Replicas: 1, Pod: pod}, nil
+}
+
+// hostRoom is what a room's pod runs. Each connection scores a point.
+func hostRoom(ctx context.Context, pod cluster.Running) error {
+	listener, err := pod.Listen("game")
 	if err != nil {
-		return err
+		return fmt.Errorf("listening for the players of %s: %w", pod.Name, err)
 	}
 
 	for {
-		player, err := l.Accept()
+		player, err := listener.Accept()
 		if err != nil {
-			return err
+			return fmt.Errorf("accepting a player of %s: %w", pod.Name, err)
 		}
 
-		// After any error, IfRevision takes the room for a new one and checks that.
-		saved, _ := r.KV.Get(ctx, "/scores/"+r.Name)
-		score, _ := strconv.Atoi(string(saved.Value))
-
-		_, err = r.KV.Put(ctx, "/scores/"+r.Name, []byte(strconv.Itoa(score+1)), raftstore.IfRevision(saved.Mod),
-			raftstore.If(r.Fence))
+		// A player whose point was not stored gets no answer, and tries again.
+		score, err := scorePoint(ctx, pod)
 		if err == nil {
-			fmt.Fprintf(player, "%s on %s: score %d\n", r.Env["MAP"], r.Status.Node, score+1)
+			fmt.Fprintf(player, "%s on %s: score %d\n", pod.Env["MAP"], pod.Status.Node, score)
 		}
-
 		player.Close()
 	}
 }
 
+// scorePoint adds one to the room's score in the store, and returns the new score.
+func scorePoint(ctx context.Context, pod cluster.Running) (int, error) {
+	key := "/scores/" + pod.Name
+
+	// A new room has no score yet, and begins at 0.
+	saved, err := pod.KV.Get(ctx, key)
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return 0, fmt.Errorf("reading the score of %s: %w", pod.Name, err)
+	}
+	score, _ := strconv.Atoi(string(saved.Value))
+	score++
+
+	// The write fails if the score has changed meanwhile, or if another pod has replaced this pod.
+	unchanged := raftstore.IfRevision(saved.Mod)
+	notReplaced := raftstore.If(pod.Fence)
+	if _, err := pod.KV.Put(ctx, key, []byte(strconv.Itoa(score)), unchanged, notReplaced); err != nil {
+		return 0, fmt.Errorf("storing the score of %s: %w", pod.Name, err)
+	}
+
+	return score, nil
+}
+
 func main() {
 	ctx := context.Background()
-	node := cluster.Config{Run: hostRoom, Controllers: []workload.Controller{rooms}, Failover: 2 * time.Second}
-	c := must(cluster.Local(ctx, cluster.LocalConfig{Node: node}))
-	defer c.Close()
-	n := c.Node("n1")
-	must(n.Services.Put(ctx, "default/rooms", names))
-	must(rooms.Table(n.Store).Put(ctx, "lobby", Room{Map: "desert"}))
 
-	// The rest is the demonstration.
-	playThreeTimes(ctx, n)
-	host := must(n.Pods.Get(ctx, "default/lobby-0")).Value.Status.Node
-	if host == n.Name() {
-		n = c.Node("n2")
-	}
+	// Start three nodes in this process. A pod moves within two seconds of its node's failure.
+	config := cluster.Config{Run: hostRoom, Controllers: []workload.Controller{rooms}, Failover: 2 * time.Second}
+	nodes := must(cluster.Local(ctx, cluster.LocalConfig{Node: config}))
+	defer nodes.Close()
+	node := nodes.Node("n1")
+
+	// Open a room, and play in it.
+	must(node.Services.Put(ctx, "default/rooms", roomService))
+	must(rooms.Table(node.Store).Put(ctx, "lobby", Room{Map: "desert"}))
+	playThreeTimes(ctx, node)
+
+	// Cut off the node that hosts the room.
+	pod := must(node.Pods.Get(ctx, "default/lobby-0"))
+	host := pod.Value.Status.Node
 	fmt.Println(host, "is cut off")
-	c.Partition(host)
-	playThreeTimes(ctx, n)
+	nodes.Partition(host)
+
+	// Play on, from a node that is still connected.
+	if host == node.Name() {
+		node = nodes.Node("n2")
+	}
+	playThreeTimes(ctx, node)
 }
 
-func playThreeTimes(ctx context.Context, from *cluster.Node) {
-	for points := 0; points < 3; time.Sleep(50 * time.Millisecond) {
-		if room, err := from.Dialer.DialContext(ctx, "tcp", "lobby-0.rooms.default.svc:7000"); err == nil {
-			if answer, err := bufio.NewReader(room).ReadString('\n'); err == nil {
-				fmt.Print(answer)
-				points++
-			}
-			room.Close()
+// playThreeTimes scores three points. While the room starts or moves, it tries again.
+func playThreeTimes(ctx context.Context, node *cluster.Node) {
+	for points := 0; points < 3; {
+		answer, err := play(ctx, node)
+		if err == nil {
+			fmt.Print(answer)
+			points++
 		}
+
+		time.Sleep(50 * time.Millisecond)
 	}
 }
 
+// play connects from a node to the room "lobby", and returns the room's answer.
+func play(ctx context.Context, node *cluster.Node) (string, error) {
+	room, err := node.Dialer.DialContext(ctx, "tcp", "lobby-0.rooms.default.svc:7000")
+	if err != nil {
+		return "", err
+	}
+	defer room.Close()
+
+	return bufio.NewReader(room).ReadString('\n')
+}
+
+// must returns v, or ends the program if err is not nil.
 func must[T any](v T, err error) T {
 	if err != nil {
 		log.Fatal(err)

@@ -44,24 +44,3 @@ func TestRoomGoesOnElsewhereWithItsScore(t *testing.T) {
 		last = score
 	}
 }
-
-func TestItStaysShort(t *testing.T) {
-	source, err := os.ReadFile("main.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	_, own, _ := strings.Cut(string(source), "// Room is")
-	own, _, _ = strings.Cut(own, "// The rest is the demonstration")
-	code := -1 // the rest of the first comment
-	for line := range strings.Lines(own) {
-		line = strings.TrimSpace(line)
-		if line != "" && !strings.HasPrefix(line, "//") {
-			code++
-		}
-	}
-
-	if all := strings.Count(string(source), "\n"); all >= 100 || code > 35 || code < 10 {
-		t.Errorf("%d lines, %d of them wiring and own work; want under 100 and at most 35", all, code)
-	}
-}

@@ -94,52 +94,8 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 	f := flag.NewFlagSet("vip", flag.ContinueOnError)
 	f.SetOutput(stderr)
 
-	modes := map[string]proxy.Mode{"auto": proxy.Auto, "nftables": proxy.NFTables, "userspace": proxy.Userspace}
-	f.Func("mode", "`how` to carry traffic: nftables, userspace, or auto (default): nftables if available",
-		func(s string) error {
-			mode, ok := modes[s]
-			if !ok {
-				return errors.New("must be auto, nftables or userspace")
-			}
-			c.Mode = mode
-			return nil
-		})
-
-	f.StringVar(&c.NetNS, "netns", "",
-		"network namespace to work in, a `file` such as /run/netns/x (nftables only; default: this one)")
-	f.StringVar(&c.Table, "table", "", "`name` of the nftables table (nftables only; default: clusterparts-proxy)")
-
-	f.BoolFunc("keep",
-		"leave the rules in the kernel at the end; the next vip of the same table takes them over (nftables only)",
-		func(s string) error {
-			keep, err := strconv.ParseBool(s)
-			c.OnClose = proxy.Remove
-			if keep {
-				c.OnClose = proxy.Keep
-			}
-			return err
-		})
-
-	f.StringVar(&c.Node, "node", "", "`name` of this node, for traffic policies and topology hints (default: unknown)")
-	f.StringVar(&c.Zone, "zone", "", "`name` of this node's zone")
-	prefixes := func(name, usage string, to *[]netip.Prefix) {
-		f.Func(name, usage+"; may be given several times", func(s string) error {
-			p, err := netip.ParsePrefix(s)
-			*to = append(*to, p)
-			return err
-		})
-	}
-
-	f.Func("node-addr", "`address` of this machine at which node ports are served; may be given several times",
-		func(s string) error {
-			a, err := netip.ParseAddr(s)
-			c.NodeAddrs = append(c.NodeAddrs, a)
-			return err
-		})
-
-	prefixes("external", "`prefix` of the external IPs that may be served", &c.External)
-	prefixes("inside", "`prefix` of a pod network; other sources are external", &c.Inside)
-	prefixes("pool", "`prefix` to take an address from for each service that has none", &opt.pool)
+	declareProxyFlags(f, c)
+	declarePrefixesFlag(f, &opt.pool, "pool", "`prefix` to take an address from for each service that has none")
 	f.BoolVar(&opt.plan, "plan", false, "print the endpoints of each address and exit")
 	f.BoolVar(&opt.rules, "rules", false,
 		"print the nftables rules and their elements without installing them, and exit")
@@ -168,4 +124,53 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 	c.Logger = slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
 	opt.paths = f.Args()
 	return opt, nil
+}
+
+// declareProxyFlags declares the flags that configure the proxy itself.
+func declareProxyFlags(f *flag.FlagSet, c *proxy.Config) {
+	modes := map[string]proxy.Mode{"auto": proxy.Auto, "nftables": proxy.NFTables, "userspace": proxy.Userspace}
+	f.Func("mode", "`how` to carry traffic: nftables, userspace, or auto (default): nftables if available",
+		func(s string) error {
+			mode, ok := modes[s]
+			if !ok {
+				return errors.New("must be auto, nftables or userspace")
+			}
+			c.Mode = mode
+			return nil
+		})
+
+	f.StringVar(&c.NetNS, "netns", "",
+		"network namespace to work in, a `file` such as /run/netns/x (nftables only; default: this one)")
+	f.StringVar(&c.Table, "table", "", "`name` of the nftables table (nftables only; default: clusterparts-proxy)")
+
+	f.BoolFunc("keep",
+		"leave the rules in the kernel at the end; the next vip of the same table takes them over (nftables only)",
+		func(s string) error {
+			keep, err := strconv.ParseBool(s)
+			c.OnClose = proxy.Remove
+			if keep {
+				c.OnClose = proxy.Keep
+			}
+			return err
+		})
+
+	f.StringVar(&c.Node, "node", "", "`name` of this node, for traffic policies and topology hints (default: unknown)")
+	f.StringVar(&c.Zone, "zone", "", "`name` of this node's zone")
+	f.Func("node-addr", "`address` of this machine at which node ports are served; may be given several times",
+		func(s string) error {
+			a, err := netip.ParseAddr(s)
+			c.NodeAddrs = append(c.NodeAddrs, a)
+			return err
+		})
+
+	declarePrefixesFlag(f, &c.External, "external", "`prefix` of the external IPs that may be served")
+	declarePrefixesFlag(f, &c.Inside, "inside", "`prefix` of a pod network; other sources are external")
+}
+
+func declarePrefixesFlag(f *flag.FlagSet, prefixes *[]netip.Prefix, name, usage string) {
+	f.Func(name, usage+"; may be given several times", func(s string) error {
+		p, err := netip.ParsePrefix(s)
+		*prefixes = append(*prefixes, p)
+		return err
+	})
 }

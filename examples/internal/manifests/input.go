@@ -54,7 +54,7 @@ type Input struct {
 func NewInput(program string, paths []string, kinds Kinds, stdin io.Reader, stderr io.Writer) (*Input, error) {
 	for _, p := range paths {
 		if _, err := os.Stat(p); err != nil && p != "-" {
-			return nil, err
+			return nil, fmt.Errorf("reading the manifests: %w", err)
 		}
 	}
 

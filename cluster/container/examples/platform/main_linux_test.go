@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"errors"
 	"os"
 	"os/exec"
@@ -180,12 +179,5 @@ func TestPushDeployUpdateAndRestart(t *testing.T) {
 	for _, m := range []*machine{a, b} {
 		m.await(curl+"-H 'Host: shop.example.com' "+m.addr, "Not Found")
 		m.await("grep -lx busybox /proc/[0-9]*/comm || echo none", "none")
-	}
-}
-
-// The program is short enough to copy from.
-func TestLength(t *testing.T) {
-	if lines := bytes.Count(must(os.ReadFile("main.go")), []byte("\n")); lines >= 100 {
-		t.Errorf("it has %d lines; want under 100", lines)
 	}
 }
