@@ -16,6 +16,7 @@ import (
 	"syscall"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/buildversion"
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 )
 
@@ -26,7 +27,7 @@ const usage = `usage: etcdkv command [flags]
   copy      copy keys and leases from a running etcd or etcdkv into another
   backup    write a backup of a running store to a file
   restore   create the folder of a new cluster's first node from a backup or a snapshot
-  version   print the version of etcd's API that is served
+  version   print the version of this program, and of etcd's API that it serves
 
 Without a command it runs a node from etcd's flags and ETCD_* variables, as in "etcdkv --data-dir d".
 "etcdkv command -h" has the flags, and "etcdkv etcd -h" has etcd's.
@@ -40,7 +41,7 @@ var commands = map[string]command{
 	"serve": serveCommand, "copy": copyCommand, "backup": backupCommand, "restore": restoreCommand, "etcd": etcdCommand,
 	"version": func(*flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
 		return func(_ context.Context, stdout, _ io.Writer) error {
-			_, err := fmt.Fprintln(stdout, "etcdkv, with the API of etcd", etcdapi.Version)
+			_, err := fmt.Fprintf(stdout, "etcdkv %s, with the API of etcd %s\n", buildversion.String(), etcdapi.Version)
 			return err
 		}
 	},

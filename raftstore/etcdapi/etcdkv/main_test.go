@@ -137,6 +137,7 @@ func TestWrongArgumentsAreNamedByTheirFlag(t *testing.T) {
 
 	t.Setenv("ETCD_VERSION", "3.5.0")
 	expectRun(t, "", `^2 usage`)
+	expectRun(t, "version", `^0 etcdkv \S+ \(go.+\), with the API of etcd 3\.\d+\.\d+\n$`)
 	expectRun(t, "--version", `^0 etcd Version: 3\.\d+\.\d+\n`)
 	t.Setenv("ETCD_PEER_AUTO_TLS", "1")
 	expectRun(t, "", `^2 etcdkv: --peer-auto-tls: is not supported`)
