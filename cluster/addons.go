@@ -144,9 +144,6 @@ func (w *wiring) openAddons() error {
 		w.guardAddon(&a)
 		w.closers = append(w.closers, a.close)
 		w.addons.Store(new(append(slices.Clip(w.attachedAddons()), a)))
-		if a.Controller != nil && w.election != nil {
-			w.election.AddController(a.Controller)
-		}
 
 		if err := w.attachTunnel(a.name, a.Tunnel); err != nil {
 			return err

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"maps"
 	"net/netip"
 	"runtime"
@@ -33,7 +32,8 @@ func (n *Node) SetAttributes(change func(*membership.Attributes)) error {
 func (w *wiring) setAttributes(change func(*membership.Attributes)) error {
 	if change == nil {
 		return &clusterparts.FieldError{Object: "SetAttributes", Path: "change", Reason: "is nil"}
-	} else if w.Members != nil {
+	}
+	if w.Members != nil {
 		return w.Members.Set(change)
 	}
 
@@ -41,10 +41,16 @@ func (w *wiring) setAttributes(change func(*membership.Attributes)) error {
 		old := w.attributes.Load()
 		a := old.Clone()
 		change(&a)
-		if err := cmp.Or(a.Validate(), workerapi.CheckAttributes(w.describeNode(a))); err != nil {
+
+		if err := a.Validate(); err != nil {
 			return err
-		} else if w.attributes.CompareAndSwap(old, new(a.Clone())) {
-			chans.Signal(w.troubles.changed)
+		}
+		if err := workerapi.CheckAttributes(w.describeNode(a)); err != nil {
+			return err
+		}
+
+		if w.attributes.CompareAndSwap(old, new(a.Clone())) {
+			chans.Signal(w.attributesChanged)
 			return nil
 		}
 	}
@@ -64,7 +70,7 @@ func (w *wiring) describeNode(a membership.Attributes) NodeAttributes {
 		Addrs: w.machineAddrs(), Labels: withPlatformLabels(a.Labels), Resources: maps.Clone(a.Resources),
 		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining, Tunnel: w.network.Announcement(),
 	}
-	w.troubles.addTo(&out)
+	w.conditions.AddTo(&out)
 
 	for _, text := range a.Taints {
 		if t, err := scheduler.ParseTaint(text); err == nil { // membership has validated it

@@ -11,19 +11,38 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// NewCluster is the Config.Token of a cluster's first node, which makes the authority. It is no secret.
+// NewCluster is the Config.Token of a cluster's first node, which creates the cluster's CA. The value is no
+// secret.
 const NewCluster = "new"
 
 func credentialsDir(nodeDir string) string { return filepath.Join(nodeDir, "credentials") }
+
+// removeCredentials removes the credentials of both roles from a node's directory.
+func removeCredentials(nodeDir string) error {
+	serverErr := os.RemoveAll(credentialsDir(nodeDir))
+	workerErr := os.RemoveAll(workerDir(nodeDir))
+	if err := errors.Join(serverErr, workerErr); err != nil {
+		return fmt.Errorf("cluster: removing the node's credentials: %w", err)
+	}
+
+	return nil
+}
+
+// credentialsPatience is how long a node waits for one server's answer about credentials.
+func credentialsPatience(t timing.Timings) time.Duration {
+	return min(max(t.Lease, 2*time.Second), 10*time.Second)
+}
 
 func (c *Config) checkToken(isWorker bool) string {
 	switch {
@@ -49,11 +68,12 @@ func configFault(field, reason string) error {
 	return &clusterparts.FieldError{Object: "cluster.Config", Path: field, Reason: reason}
 }
 
-// openCredentials settles the node's TLS. It returns nil unless that comes from the cluster's own authority.
-func (w *wiring) openCredentials() (peer.Guard, error) {
-	c, cfg := &w.cfg, w.credentialsConfig()
+// openCredentials settles the node's TLS. It returns nil unless that comes from the cluster's own CA.
+func (s *server) openCredentials() (peer.Guard, error) {
+	c := &s.cfg
+	cfg := s.credentialsConfig()
 	hasJoined := credentials.Exist(cfg.Dir)
-	w.tls = c.TLS
+	s.tls = c.TLS
 	if c.TLS != nil || c.Token == "" && !hasJoined {
 		return nil, nil
 	}
@@ -72,49 +92,52 @@ func (w *wiring) openCredentials() (peer.Guard, error) {
 		return nil, err
 	}
 
-	w.credentials, w.tls = &credentials.Replica{Keeper: keeper}, keeper.TLS()
+	s.credentials = &credentials.Replica{Keeper: keeper}
+	s.tls = keeper.TLS()
 	return keeper, nil
 }
 
-func (w *wiring) credentialsConfig() credentials.Config {
+func (s *server) credentialsConfig() credentials.Config {
 	return credentials.Config{
-		Dir: credentialsDir(w.cfg.Dir), Cluster: w.cfg.Cluster, Node: w.name, OnlyWorkers: w.cfg.TLS != nil,
-		Patience: w.credentialsPatience(), Fatal: w.stopForFault, Logger: w.log,
+		Dir:         credentialsDir(s.cfg.Dir),
+		Cluster:     s.cfg.Cluster,
+		Node:        s.name,
+		OnlyWorkers: s.cfg.TLS != nil,
+		Patience:    credentialsPatience(s.timings),
+		Fatal:       s.stopForFault,
+		Logger:      s.log,
 	}
 }
 
-func (w *wiring) credentialsPatience() time.Duration {
-	return min(max(w.timings.Lease, 2*time.Second), 10*time.Second)
-}
-
-func (w *wiring) checkPartsForCredentials() error {
-	if p := &w.parts; w.credentials != nil && (p.Store == nil || p.OwnGossip != nil) {
+func (s *server) checkPartsForCredentials() error {
+	if p := &s.parts; s.credentials != nil && (p.Store == nil || p.OwnGossip != nil) {
 		return configFault("Token", "needs Parts.Store, and excludes Parts.OwnGossip; use TLS with those")
 	}
 	return nil
 }
 
-// wireCredentials makes the authority of a first node. One with a store but no credentials has been restored, or has
+// wireCredentials creates the CA of a first node. A node with a store but no credentials has been restored, or has
 // had none so far.
-func (w *wiring) wireCredentials() error {
-	if w.cfg.TLS != nil {
-		keeper, err := credentials.Open(w.credentialsConfig())
+func (s *server) wireCredentials() error {
+	if s.cfg.TLS != nil {
+		keeper, err := credentials.Open(s.credentialsConfig())
 		if err != nil {
 			return err
 		}
-		w.credentials = &credentials.Replica{Keeper: keeper}
+		s.credentials = &credentials.Replica{Keeper: keeper}
 	}
 
-	c := w.credentials
+	c := s.credentials
 	if c == nil {
 		return nil
 	}
 
-	c.Store, c.SecretKey = w.Store, keyring.FromSeed(w.parts.SecretKey)
-	if c.HasJoined() || w.cfg.Token != NewCluster {
+	c.Store = s.Store
+	c.SecretKey = keyring.FromSeed(s.parts.SecretKey)
+	if c.HasJoined() || s.cfg.Token != NewCluster {
 		return nil
 	}
-	if w.cfg.BootstrapExpect != 1 && w.Store.Stats().Cluster == "" {
+	if s.cfg.BootstrapExpect != 1 && s.Store.Stats().Cluster == "" {
 		return configFault("Token",
 			"is NewCluster, which starts a cluster of one: leave Join and BootstrapExpect out, or give a token of the cluster to join")
 	}
@@ -122,109 +145,104 @@ func (w *wiring) wireCredentials() error {
 	return c.Found()
 }
 
-func (w *wiring) credentialID() string {
-	if w.credentials == nil {
+func (s *server) credentialID() string {
+	if s.credentials == nil {
 		return ""
 	}
-	return w.credentials.ID()
+	return s.credentials.ID()
 }
 
-// settleAuthority comes before the node's row, so that a cluster with a node and no authority has none to come. It
-// stops a node that would serve a cluster with an authority to anybody, as after a restore.
-func (w *wiring) settleAuthority(ctx context.Context) error {
-	if w.credentials != nil {
-		return w.credentials.Publish(ctx)
+// settleAuthority comes before the node's row, so that a cluster with a node and no CA has none to come. It
+// stops a node that would serve a cluster with a CA to anybody, as after a restore.
+func (s *server) settleAuthority(ctx context.Context) error {
+	if s.credentials != nil {
+		return s.credentials.Publish(ctx)
 	}
 
-	_, err := w.Store.Get(ctx, schema.Authority)
+	_, err := s.Store.Get(ctx, schema.Authority)
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return nil
 	} else if err == nil {
 		err = configFault("Token", "or TLS is required: the cluster has an authority, and the node no credentials")
-		w.stopForFault(err)
+		s.stopForFault(err)
 	}
 
 	return err
 }
 
 // checkTakesWorkers keeps a server from giving up its place when no token would let it back in.
-func (w *wiring) checkTakesWorkers(ctx context.Context) error {
-	_, err := w.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		return schema.CheckVersions(schema.ReadServersTx(tx, w.Store.Peers()...))
+func (s *server) checkTakesWorkers(ctx context.Context) error {
+	_, err := s.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		return schema.CheckVersions(schema.ReadServersTx(tx, s.Store.Peers()...))
 	})
 	return err
 }
 
-// retireCredentials follows the Close of a node that has left. others are the addresses of the servers that stay.
-func (w *wiring) retireCredentials(ctx context.Context, others []string) (err error) {
-	if w.credentialID() != "" && w.credentials.HasJoined() && len(others) > 0 {
-		err = w.credentials.Retire(ctx, w.dialForCredentials, others)
+// retireCredentials follows the Close of a server that has left. others are the addresses of the servers that stay.
+func (s *server) retireCredentials(ctx context.Context, others []string) (err error) {
+	if s.credentialID() != "" && s.credentials.HasJoined() && len(others) > 0 {
+		err = s.credentials.Retire(ctx, s.dialForCredentials, others)
 	}
-	return errors.Join(err, os.RemoveAll(credentialsDir(w.cfg.Dir)), os.RemoveAll(workerDir(w.cfg.Dir)))
+
+	return errors.Join(err, removeCredentials(s.cfg.Dir))
 }
 
-func (w *wiring) dialForCredentials(ctx context.Context, addr string) (net.Conn, error) {
-	return peer.Dial(ctx, w.cfg.Network, peer.Credentials, addr)
+func (s *server) dialForCredentials(ctx context.Context, addr string) (net.Conn, error) {
+	return peer.Dial(ctx, s.cfg.Network, peer.Credentials, addr)
 }
 
-func (w *wiring) startCredentials() {
-	c := w.credentials
+func (s *server) startCredentials() {
+	c := s.credentials
 	if c == nil {
-		w.port.Refuse(peer.Credentials)
-		w.checkExposure()
+		s.port.Refuse(peer.Credentials)
+		s.checkExposure()
 		return
 	}
 
-	w.loops.Go(func() { c.Serve(w.ctx, w.port.Listener(peer.Credentials)) })
-	w.keepRunning("saving credentials", c.Save)
-	if w.cfg.TLS == nil {
-		w.loops.Go(func() { c.AskOthers(w.ctx, w.dialForCredentials, w.otherServers) })
-		w.keepRunning("expiry of tokens", c.ExpireConnections)
+	s.loops.Go(func() { c.Serve(s.ctx, s.port.Listener(peer.Credentials)) })
+	s.keepRunning("saving credentials", c.Save)
+	if s.cfg.TLS == nil {
+		s.loops.Go(func() { c.AskOthers(s.ctx, s.dialForCredentials, s.otherServers) })
+		s.keepRunning("expiry of tokens", c.ExpireConnections)
 	}
 
-	w.keepRunning("credentials", c.Follow)
-	if w.parts.WatchOnly {
+	s.keepRunning("credentials", c.Follow)
+	if s.parts.WatchOnly {
 		return
 	}
 
-	w.keepRunning("publishing credentials", c.KeepPublished)
-	w.keepRunning("tokens of workers", c.DropWorkerTokens)
-	w.keepRunning("keys of earlier nodes", func(ctx context.Context) error {
-		if w.waitReady(ctx) != nil {
-			return nil
-		}
-		if err := errors.Join(c.ClaimName(ctx), w.completePromotion()); err != nil {
-			return err
-		}
-		<-ctx.Done()
-		return nil
-	})
+	s.keepRunning("publishing credentials", c.KeepPublished)
+	s.keepRunning("tokens of workers", c.DropWorkerTokens)
+	s.keepRunning("keys of earlier nodes", s.revokeEarlierKeys)
+}
+
+// revokeEarlierKeys ends the keys that other nodes of this name have had, once the server is ready.
+func (s *server) revokeEarlierKeys(ctx context.Context) error {
+	if s.waitReady(ctx) != nil {
+		return nil //nolint:nilerr // the node is stopping
+	}
+
+	claimErr := s.credentials.ClaimName(ctx)
+	promotionErr := s.completePromotion()
+	if err := errors.Join(claimErr, promotionErr); err != nil {
+		return err
+	}
+
+	<-ctx.Done()
+	return nil
 }
 
 // otherServers returns the addresses in Join, and those that the store remembers.
-func (w *wiring) otherServers(ctx context.Context) []string {
-	addrs := peer.ResolveAll(ctx, w.cfg.Network, w.cfg.Join)
-	return append(slices.DeleteFunc(addrs, func(addr string) bool {
-		return addr == w.addr.String()
-	}), w.otherPeers()...)
+func (s *server) otherServers(ctx context.Context) []string {
+	addrs := peer.ResolveAll(ctx, s.cfg.Network, s.cfg.Join)
+	addrs = slices.DeleteFunc(addrs, func(addr string) bool { return addr == s.addr.String() })
+	return append(addrs, s.otherPeers()...)
 }
 
-func (w *wiring) otherPeers() (addrs []string) {
-	if w.Store == nil {
-		return nil
-	}
-	for _, p := range w.Store.Peers() {
-		if p.Addr.IsValid() && p.Name != w.name {
-			addrs = append(addrs, p.Addr.String())
-		}
-	}
-	return addrs
-}
-
-func (w *wiring) checkExposure() {
-	_, isLocal := w.cfg.Network.(*memnet.Host)
-	if addr := w.port.Addr(); w.tls == nil && !isLocal && !addr.Addr().IsLoopback() {
-		w.reportTrouble(unauthenticated,
+func (s *server) checkExposure() {
+	_, isLocal := s.cfg.Network.(*memnet.Host)
+	if addr := s.port.Addr(); s.tls == nil && !isLocal && !addr.Addr().IsLoopback() {
+		s.conditions.Report(conditions.Unauthenticated,
 			"whoever reaches "+addr.String()+" can run pods and read all data; set Config.Token")
 	}
 }

@@ -25,9 +25,10 @@ func (n *Node) DialAddon(ctx context.Context, node, addon string) (net.Conn, err
 }
 
 func (w *wiring) dialAddon(ctx context.Context, node, addon string) (net.Conn, error) {
-	if w.worker != nil && node == "" {
-		return w.worker.uplink.DialAddon(ctx, addon)
-	}
+	return w.role.reachAddon(ctx, node, addon)
+}
+
+func (w *wiring) dialAddonOnNode(ctx context.Context, node, addon string) (net.Conn, error) {
 	c, err := w.dialNode(ctx, node, addonRequest, addon)
 	if err != nil {
 		return nil, err

@@ -2,10 +2,9 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/dataplane"
-	"github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -65,23 +64,36 @@ func (w *wiring) startFollowers(v *view.View) {
 		w.keepRunning("files of pods", w.files.Run)
 	}
 
-	if w.worker != nil {
-		return
-	}
-	if !w.parts.WatchOnly {
-		w.keepRunning("keys of Secrets", func(ctx context.Context) error { return w.shareSecretKeys(ctx, v) })
-	}
+	w.role.follow(v)
+}
 
-	if w.dispatcher != nil {
-		w.keepRunning("shares of workers", func(ctx context.Context) error {
-			return w.dispatcher.FollowStore(ctx, v.Pods)
-		})
-	}
+func (w *wiring) watchNetwork(ctx context.Context) error {
+	w.conditions.WatchNetwork(ctx, conditions.Network{
+		Unserved:           w.unservedServices,
+		Unreachable:        w.network.Unreachable,
+		PartWarnings:       w.hostWarningsOfParts,
+		PodNetworkWarnings: w.network.HostWarnings,
+		HasPodLinks:        w.cfg.PodNetwork.Mode == Namespaces,
+	})
+	return nil
+}
 
-	w.keepRunning("barrier", func(ctx context.Context) error { return w.election.Observe(ctx, w.useHub) })
-	if w.mayLead() {
-		w.loops.Go(func() { w.election.Campaign(w.ctx, v) })
+// unservedServices returns, by key, why this node's proxy does not serve a service.
+func (w *wiring) unservedServices() map[string]string {
+	if w.Proxy == nil {
+		return nil
 	}
+	return w.network.ExplainUnserved(w.ctx, w.Proxy.Problems())
+}
+
+func (w *wiring) hostWarningsOfParts() (lines string) {
+	if w.Proxy != nil {
+		lines = w.Proxy.Stats().HostWarnings
+	}
+	if w.Enforcer != nil {
+		lines += "\n" + w.Enforcer.Stats().HostWarnings
+	}
+	return lines
 }
 
 // resolveForPods has the pods' queries come to this node once it knows all names. Until then another node answers.
@@ -94,14 +106,6 @@ func (w *wiring) resolveForPods(ctx context.Context) error {
 	}
 	<-ctx.Done()
 	return nil
-}
-
-// useHub keeps the barrier connected to a leader during its term.
-func (w *wiring) useHub(term context.Context, hub leader.Candidate) {
-	w.repeatLoop(term, "barrier", func(ctx context.Context) error {
-		// The hub names the nodes that it misses.
-		return fmt.Errorf("%w: %w", errQuietRetry, w.barrier.TalkTo(ctx, hub.Name, hub.Addr))
-	})
 }
 
 // awaitCaches waits until the caches are loaded.
@@ -133,10 +137,8 @@ func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error 
 	if w.agent != nil {
 		waits = append(waits, w.agent.WaitRevision, w.volumes.WaitRevision)
 	}
-	if w.credentials != nil {
-		waits = append(waits, w.credentials.WaitRevision)
-	}
 
+	waits = append(waits, w.role.catchUp)
 	for _, a := range w.attachedAddons() {
 		waits = append(waits, a.WaitRevision)
 	}
@@ -159,5 +161,5 @@ func (w *wiring) waitRevision(ctx context.Context, rev raftstore.Revision) error
 	}
 	ctx, cancel := w.untilStopped(ctx)
 	defer cancel()
-	return w.barriers.waitForAll(ctx, rev)
+	return w.barrier.waitForAll(ctx, rev)
 }

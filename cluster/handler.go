@@ -66,12 +66,12 @@ func (w *wiring) newPage() http.Handler {
 		WaitEndpoints:    w.planes.WaitEndpoints,
 		UnservedServices: w.unservedServices,
 		UnreachableNodes: func() []string { return w.network.Unreachable() },
-		Leader:           w.leader,
+		Leader:           w.Leader,
 		Health:           w.health,
 		Events:           w.events.Latest,
 		Metrics:          w.metrics,
-		Usage:            w.usageForPage,
-		Traffic:          w.trafficForPage,
+		Usage:            w.usage.Cached,
+		Traffic:          w.usage.CachedTraffic,
 	})
 }
 
@@ -88,7 +88,7 @@ func (w *wiring) health() page.Health {
 	case w.isDraining():
 		h.Unready = "it is draining"
 	default:
-		h.Unready = cmp.Or(w.troubles.whyUnready(), w.describeBrokenPart())
+		h.Unready = cmp.Or(w.conditions.WhyUnready(), w.describeBrokenPart())
 	}
 
 	return h

@@ -10,7 +10,6 @@ import (
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/netpolicy"
-	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // keepRunning runs a loop until the node stops. Its failure is logged, and ends nothing.
@@ -30,19 +29,6 @@ func (w *wiring) repeatLoop(ctx context.Context, name string, loop func(context.
 
 // errQuietRetry marks the end of a loop that is no news.
 var errQuietRetry = errors.New("cluster: trying again")
-
-// closeAfter stops the node when the part that it cannot do without has stopped.
-func (w *wiring) closeAfter(stopped <-chan struct{}, why func() error) {
-	w.loops.Go(func() {
-		select {
-		case <-stopped:
-			if !w.stoppingParts.Load() {
-				w.stopForFault(fmt.Errorf("cluster: %w", why()))
-			}
-		case <-w.ctx.Done():
-		}
-	})
-}
 
 // stopForFault is Close for the node's own goroutines, which Close waits for.
 func (w *wiring) stopForFault(fault error) {
@@ -77,27 +63,12 @@ func (w *wiring) waitReady(ctx context.Context) error {
 
 // describeWait says why the node does not serve now, or returns "".
 func (w *wiring) describeWait() string {
-	switch {
-	case w.ctx.Err() != nil:
+	if w.ctx.Err() != nil {
 		return context.Cause(w.ctx).Error()
-	case w.KV == nil && !chans.IsClosed(w.ready):
-		return fmt.Sprint("gossip has met no other node: ", w.Members.JoinError())
-	case w.KV == nil:
-		return ""
 	}
 
-	if w.worker != nil {
-		if waiting := w.worker.uplink.DescribeWait(); waiting != "" && w.heartbeat.LeaseEnd().IsZero() {
-			return waiting
-		}
-	} else if waiting := w.Store.Stats().Waiting; waiting != "" {
-		if w.credentials != nil && w.credentials.DescribeWait() != "" {
-			return w.credentials.DescribeWait()
-		}
-		if w.Members != nil && w.Members.JoinError() != nil {
-			waiting += "; gossip: " + w.Members.JoinError().Error()
-		}
-		return "store: " + waiting
+	if waiting := w.role.explainWait(); waiting != "" || w.KV == nil {
+		return waiting
 	}
 
 	if waiting := w.heartbeat.DescribeWait(); waiting != "" && !w.parts.WatchOnly {
@@ -121,10 +92,6 @@ func (w *wiring) close() error {
 	if w.agent != nil { // first, since the last thing that a pod does may need the parts
 		w.agent.Close()
 	}
-	if w.worker != nil && errors.Is(w.cause(), raftstore.ErrRemoved) {
-		// Its pods run elsewhere, and no later Open would hear of that.
-		w.closeErr = w.clearPods()
-	}
 
 	for _, closePart := range slices.Backward(w.closers) {
 		w.closeErr = errors.Join(w.closeErr, closePart())
@@ -143,59 +110,35 @@ func (w *wiring) close() error {
 	return w.closeErr
 }
 
-func (w *wiring) awaitMajority(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*w.timings.Lease)
-	defer cancel()
-	if w.worker != nil {
-		return w.worker.uplink.WaitServer(ctx)
-	}
-	if _, err := w.Store.Get(ctx, w.Nodes.Prefix()+w.name); !errors.Is(err, raftstore.ErrNotFound) {
-		return err
-	}
-	return nil
-}
-
 func (w *wiring) shutdown(ctx context.Context) error {
 	if w.ctx.Err() != nil {
 		return w.Close()
 	}
 
-	errs, err := w.stepAside(ctx)
-	if err != nil {
-		return errors.Join(err, w.Close())
-	}
-
-	w.stoppingParts.Store(true)
-	if w.parts.Gossip != nil {
-		errs = append(errs, w.Members.Shutdown(ctx))
-	}
-	if w.parts.Store != nil {
-		errs = append(errs, w.Store.Shutdown(ctx))
-	}
-
-	return errors.Join(append(errs, w.Close())...)
+	err := w.role.stopInOrder(ctx)
+	return errors.Join(err, w.Close())
 }
 
-// stepAside does what comes before the node's parts stop. err is set if the cluster has not heard of it.
-func (w *wiring) stepAside(ctx context.Context) (errs []error, err error) {
+// stepAside stops the addons and the pods that cannot survive the node process, and tells the cluster that the node
+// will be away. awaitCluster waits until the node can write. If the cluster has not heard of it, stepAside returns
+// err; otherwise errs has what else has failed.
+func (w *wiring) stepAside(ctx context.Context, awaitCluster func(context.Context) error) (errs []error, err error) {
 	w.shuttingDown.Store(true)
-	if w.KV == nil || w.parts.WatchOnly {
-		return w.shutDownAddons(ctx), nil
-	}
 
-	if err = w.awaitMajority(ctx); err == nil { // or each addon would wait for a majority in its turn
+	limited, cancel := context.WithTimeout(ctx, 2*w.timings.Lease)
+	err = awaitCluster(limited) // first, or each addon would wait for a majority in its turn
+	cancel()
+
+	if err == nil {
 		errs = w.shutDownAddons(ctx)
 		err = w.heartbeat.AnnounceAbsence(ctx)
 	}
-
 	if err != nil {
 		return nil, fmt.Errorf("cluster: announcing the shutdown: %w", err)
 	}
+
 	if w.agent != nil {
 		errs = append(errs, w.agent.Shutdown(ctx))
-	}
-	if w.election != nil {
-		w.election.Resign(ctx)
 	}
 
 	return errs, nil

@@ -150,7 +150,7 @@ func (c *LocalCluster) startAndAwait(ctx context.Context, names []string) error 
 	}
 
 	nodes := c.Nodes()
-	willHaveLeader := slices.ContainsFunc(nodes, func(n *Node) bool { return n.wiring.mayLead() })
+	willHaveLeader := slices.ContainsFunc(nodes, func(n *Node) bool { return n.server.mayLead() })
 	for _, n := range nodes {
 		err := n.WaitReady(ctx)
 		for ; err == nil && willHaveLeader && n.Store != nil && n.Leader() == ""; err = n.WaitReady(ctx) {

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -46,10 +47,12 @@ type Node struct {
 	Policy    *netpolicy.Tracker // the policies in force
 	Enforcer  *netpolicy.Enforcer
 
-	name   string
-	addr   netip.AddrPort // advertised
-	done   chan struct{}
-	wiring nodeWiring
+	name    string
+	addr    netip.AddrPort // advertised
+	done    chan struct{}
+	wiring  nodeWiring
+	server  serverCalls
+	streams podStreams
 }
 
 // Share reads what a node holds itself. On a server that is everything, and these are the node's own tables. On a
@@ -60,33 +63,35 @@ type Share struct {
 	KV table.Store
 }
 
-// nodeWiring is a *wiring. Go compiles each generic type that a program can reach, also through private fields, anew
-// for each edit of that program. It does not look behind an interface.
-type nodeWiring interface {
-	waitReady(context.Context) error
-	waitRevision(context.Context, raftstore.Revision) error
-	cause() error
-	close() error
-	shutdown(context.Context) error
-	leave(context.Context) error
-	demote(context.Context) error
-	setAttributes(func(*membership.Attributes)) error
-	drain(ctx context.Context, name string) error
-	forget(ctx context.Context, name string) error
-	logs(ctx context.Context, podKey string, opts LogOptions) (io.ReadCloser, error)
-	dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
-	exec(ctx context.Context, podKey string, opts ExecOptions) error
-	dialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error)
-	podUsage(ctx context.Context, prefix string) ([]Usage, error)
-	config() Config
-	leader() string
-	stats() Stats
-	latestEvents() []Event
-	followEvents(context.Context, func(Event) bool) error
-	handler() http.Handler
-	mayLead() bool
-	clearPods() error
-}
+// The private fields of a Node are interfaces, since Go compiles each generic type that a program can reach, also
+// through private fields, anew for each edit of that program. It does not look behind an interface.
+type (
+	// nodeWiring is a *wiring.
+	nodeWiring interface {
+		waitReady(context.Context) error
+		waitRevision(context.Context, raftstore.Revision) error
+		cause() error
+		close() error
+		shutdown(context.Context) error
+		leave(context.Context) error
+		setAttributes(func(*membership.Attributes)) error
+		dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
+		podUsage(ctx context.Context, prefix string) ([]Usage, error)
+		config() Config
+		stats() Stats
+		latestEvents() []Event
+		followEvents(context.Context, func(Event) bool) error
+		handler() http.Handler
+		clearPods() error
+	}
+
+	// podStreams is a *podstream.Client.
+	podStreams interface {
+		Logs(ctx context.Context, podKey string, opts LogOptions) (io.ReadCloser, error)
+		Exec(ctx context.Context, podKey string, opts ExecOptions) error
+		DialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error)
+	}
+)
 
 // Open starts a node, and returns once it listens. It joins in the background, for as long as that takes. Calls on its
 // tables wait for the cluster, as does [Node.WaitReady].
@@ -95,20 +100,25 @@ type nodeWiring interface {
 // stays open.
 func Open(cfg Config) (*Node, error) {
 	isWorker := cfg.isWorker()
-	err := cfg.defaultAndValidate(isWorker)
-	if err == nil {
-		cfg.Dir, err = filepath.Abs(cfg.Dir) // pods have other working directories
-	}
-	if err != nil {
+	if err := cfg.defaultAndValidate(isWorker); err != nil {
 		return nil, err
 	}
 
+	dir, err := filepath.Abs(cfg.Dir) // pods have other working directories
+	if err != nil {
+		return nil, fmt.Errorf("cluster: resolving Config.Dir %s: %w", cfg.Dir, err)
+	}
+	cfg.Dir = dir
+
 	w := newWiring(cfg)
 	if isWorker {
-		w.worker = &workerParts{ownRequests: make(chan net.Conn)}
+		w.role, w.server = newWorker(w), noServer{}
+	} else {
+		s := &server{wiring: w}
+		w.role, w.server = s, s
 	}
 
-	if err := w.open(); err != nil {
+	if err := w.role.open(); err != nil {
 		return nil, errors.Join(err, w.close())
 	}
 
@@ -146,7 +156,7 @@ func (n *Node) WaitRevision(ctx context.Context, rev raftstore.Revision) error {
 
 // Leader returns the name of the node that schedules and runs the controllers, as far as this one knows, or "". It need
 // not be the leader of the store. A worker knows none.
-func (n *Node) Leader() string { return n.wiring.leader() }
+func (n *Node) Leader() string { return n.server.leader() }
 
 // Err is nil until Done is closed. Then it matches clusterparts.ErrClosed, or is the fault: that of the store,
 // raftstore.ErrRemoved if the node was forgotten, or a *clusterparts.FieldError for a Config that contradicts the

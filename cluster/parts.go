@@ -2,7 +2,9 @@ package cluster
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/netip"
 	"path/filepath"
@@ -11,10 +13,10 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
-	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/netpolicy"
@@ -93,10 +95,9 @@ type Parts struct {
 	PretendChecks bool
 }
 
-// deriveParts returns what Tune sees.
-func (w *wiring) deriveParts() Parts {
-	c, pods, log := &w.cfg, &w.cfg.PodNetwork, w.log
-	zone := c.Labels[clusterparts.LabelZone]
+// deriveParts returns the parts that Tune sees. secure is the TLS between servers, or nil.
+func (w *wiring) deriveParts(secure *tls.Config) Parts {
+	c := &w.cfg
 	p := Parts{
 		Store: &raftstore.Config{
 			Name:             c.Name,
@@ -105,9 +106,9 @@ func (w *wiring) deriveParts() Parts {
 			Join:             c.Join,
 			BootstrapExpect:  c.BootstrapExpect,
 			Learner:          c.Learner,
-			TLS:              w.tls,
+			TLS:              secure,
 			HeartbeatTimeout: w.timings.Heartbeat,
-			Logger:           log,
+			Logger:           w.log,
 		},
 		Gossip: &membership.Config{
 			Name:       c.Name,
@@ -115,39 +116,46 @@ func (w *wiring) deriveParts() Parts {
 			Dir:        filepath.Join(c.Dir, "gossip"),
 			Seeds:      c.Join,
 			Advertise:  c.Advertise,
-			TLS:        w.tls,
+			TLS:        secure,
 			Attributes: c.initialAttributes(),
-			Logger:     log,
+			Logger:     w.log,
 		},
-		Scheduler: &loop.Config{Preempt: scheduler.PreemptLower, Workers: 64, Logger: log},
-		Endpoints: &service.TrackerConfig{Logger: log},
-		Zone: &dns.ZoneConfig{
-			Origin:   "cluster.local.",
-			Reverse:  append(append([]netip.Prefix{}, pods.Pods...), pods.Services...),
-			NodeZone: zone,
-			Logger:   log,
-		},
-		DNS: &dns.Config{Network: unlessSystem(pods.Network), Logger: log},
-		Proxy: &proxy.Config{
-			Node:          c.Name,
-			Zone:          zone,
-			Mode:          proxy.Userspace,
-			ClientAddress: pods.Mode == Loopback,
-			Network:       unlessSystem(pods.Network),
-			Logger:        log,
-		},
-		Policy: &netpolicy.TrackerConfig{Logger: log},
-
-		Pressure: &PressureConfig{}, LogFileSize: 10 << 20, LogFiles: 5,
+		Scheduler:   &loop.Config{Preempt: scheduler.PreemptLower, Workers: 64, Logger: w.log},
+		Pressure:    &PressureConfig{},
+		LogFileSize: 10 << 20,
+		LogFiles:    5,
 	}
 
-	if w.port != nil {
-		p.Store.Listen, p.Store.Network = w.port.Addr().String(), w.port.Network(peer.Store)
-		p.Gossip.Listen, p.Gossip.Network = p.Store.Listen, w.port.Network(peer.Gossip)
+	p.deriveDataPlanes(c, w.log)
+	return p
+}
+
+// deriveDataPlanes sets the parts for services, names and policies, as the pod network needs them.
+func (p *Parts) deriveDataPlanes(c *Config, log *slog.Logger) {
+	pods := &c.PodNetwork
+	zone := c.Labels[clusterparts.LabelZone]
+	network := unlessSystem(pods.Network)
+
+	p.Endpoints = &service.TrackerConfig{Logger: log}
+	p.Policy = &netpolicy.TrackerConfig{Logger: log}
+	p.DNS = &dns.Config{Network: network, Logger: log}
+	p.Zone = &dns.ZoneConfig{
+		Origin:   "cluster.local.",
+		Reverse:  append(append([]netip.Prefix{}, pods.Pods...), pods.Services...),
+		NodeZone: zone,
+		Logger:   log,
+	}
+	p.Proxy = &proxy.Config{
+		Node:          c.Name,
+		Zone:          zone,
+		Mode:          proxy.Userspace,
+		ClientAddress: pods.Mode == Loopback,
+		Network:       network,
+		Logger:        log,
 	}
 
 	if pods.Mode == Namespaces || pods.DNS {
-		p.Forward = &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf", Network: unlessSystem(pods.Network), Logger: log}
+		p.Forward = &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf", Network: network, Logger: log}
 	}
 
 	switch {
@@ -157,21 +165,23 @@ func (w *wiring) deriveParts() Parts {
 		p.DNS.Listen = []string{netip.AddrPortFrom(podnet.LoopbackResolverAddr(c.Dir), 53).String()}
 		p.DNS.Recursion = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	}
-
-	return p
 }
 
-// useKernelDataPlanes changes the default parts for Namespaces mode, before Tune sees them. The rules outlive the node
+// useKernelDataPlanes changes the default parts for Namespaces mode, before Tune sees them. The rules survive the node
 // process, as pods may.
 func (p *Parts) useKernelDataPlanes(c *Config, log *slog.Logger) {
 	network := &c.PodNetwork
-	p.Proxy.Mode, p.Proxy.NetNS, p.Proxy.OnClose = proxy.NFTables, network.NetNS, proxy.Keep
+	p.Proxy.Mode = proxy.NFTables
+	p.Proxy.NetNS = network.NetNS
+	p.Proxy.OnClose = proxy.Keep
 	p.Proxy.VIPs = append(p.Proxy.VIPs, network.Services...)
 
 	p.Enforcer = &netpolicy.Config{Node: c.Name, NetNS: network.NetNS, OnClose: netpolicy.Keep, Logger: log}
 	p.DNS.FreeBind = true // its addresses come once it knows all names
 	for _, pods := range network.Pods {
-		p.Proxy.Inside, p.DNS.Recursion = append(p.Proxy.Inside, pods), append(p.DNS.Recursion, pods)
+		p.Proxy.Inside = append(p.Proxy.Inside, pods)
+		p.DNS.Recursion = append(p.DNS.Recursion, pods)
+
 		// No pod has the first address. It tells the Enforcer which families to check the machine for, until it gets
 		// the node's prefixes.
 		p.Enforcer.PodPrefixes = append(p.Enforcer.PodPrefixes, netip.PrefixFrom(pods.Addr(), pods.Addr().BitLen()))
@@ -190,11 +200,25 @@ func unlessSystem(network clusterparts.Network) clusterparts.Network {
 
 func (p *Parts) hasStore() bool { return p.Store != nil || p.OwnStore != nil }
 
-// settle drops the parts that depend on missing ones, and refuses what contradicts Config.
-func (p *Parts) settle(c *Config, isWorker bool) error {
-	if isWorker {
-		p.Store, p.OwnStore, p.Gossip, p.OwnGossip, p.Scheduler, p.SecretKey = nil, nil, nil, nil, nil, nil
+// tune lets Config.Tune change the parts.
+func (p *Parts) tune(c *Config) error {
+	if c.Tune == nil {
+		return nil
 	}
+
+	err := retry.CatchPanic(func() error {
+		c.Tune(p)
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("cluster: Config.Tune: %w", err)
+	}
+
+	return nil
+}
+
+// settleForServer drops the parts that are replaced or depend on missing ones, and refuses what contradicts Config.
+func (p *Parts) settleForServer(c *Config) error {
 	if p.OwnStore != nil {
 		p.Store = nil
 	}
@@ -206,38 +230,73 @@ func (p *Parts) settle(c *Config, isWorker bool) error {
 		s.HeartbeatTimeout = min(s.HeartbeatTimeout, s.DeadAfter/100) // the most that the store allows with it
 	}
 
-	hasStore := p.hasStore() || isWorker
-	if !hasStore {
-		p.Endpoints, p.Policy = nil, nil
+	if !p.hasStore() {
+		p.Endpoints = nil
+		p.Policy = nil
 	}
-	if p.Endpoints == nil {
-		p.Zone, p.Proxy = nil, nil
-	}
-	if p.Zone == nil {
-		p.DNS = nil
-	}
-
-	if p.DNS == nil {
-		p.Forward = nil
-	}
-	if p.Policy == nil || p.WatchOnly { // the Enforcer would wait for ever to find its node
-		p.Enforcer = nil
-	}
+	p.dropDependents()
 
 	errs := validation.FieldErrors{Object: "cluster.Parts"}
 	switch {
-	case !hasStore && p.Gossip == nil && p.OwnGossip == nil:
+	case !p.hasStore() && p.Gossip == nil && p.OwnGossip == nil:
 		errs.Add("Store", "and Gossip are both left out; a node needs one of them")
-	case !hasStore && c.Run != nil:
+	case !p.hasStore() && c.Run != nil:
 		errs.Add("Store", "is left out; Config.Run needs a store")
-	case p.WatchOnly && isWorker:
-		errs.Add("WatchOnly", "is not for a worker")
 	case p.WatchOnly && c.Run != nil:
 		errs.Add("WatchOnly", "excludes Config.Run")
 	case p.WatchOnly && c.PodNetwork.VXLAN.Mode != "":
 		errs.Add("WatchOnly", "excludes PodNetwork.VXLAN, whose other ends let in only the Nodes")
 	}
 
+	p.validateRanges(&errs)
+	if p.Scheduler == nil {
+		return errs.Err()
+	}
+
+	if p.Scheduler.State != nil || p.Scheduler.LostAfter != 0 {
+		errs.Add("Scheduler",
+			"must have no State and no LostAfter: each leader makes its own, and Config.Failover sets the time")
+	}
+
+	return errors.Join(errs.Err(), leader.ValidateScheduler(*p.Scheduler))
+}
+
+// settleForWorker drops the parts that only a server has, or that depend on missing ones, and checks the rest.
+func (p *Parts) settleForWorker() error {
+	p.Store, p.OwnStore = nil, nil
+	p.Gossip, p.OwnGossip = nil, nil
+	p.Scheduler = nil
+	p.SecretKey = nil
+	p.dropDependents()
+
+	errs := validation.FieldErrors{Object: "cluster.Parts"}
+	if p.WatchOnly {
+		errs.Add("WatchOnly", "is not for a worker")
+	}
+
+	p.validateRanges(&errs)
+	return errs.Err()
+}
+
+// dropDependents leaves out each data plane that needs a part that is left out.
+func (p *Parts) dropDependents() {
+	if p.Endpoints == nil {
+		p.Zone = nil
+		p.Proxy = nil
+	}
+	if p.Zone == nil {
+		p.DNS = nil
+	}
+	if p.DNS == nil {
+		p.Forward = nil
+	}
+
+	if p.Policy == nil || p.WatchOnly { // the Enforcer would wait for ever to find its node
+		p.Enforcer = nil
+	}
+}
+
+func (p *Parts) validateRanges(errs *validation.FieldErrors) {
 	if p.LogFileSize < 4<<10 || p.LogFileSize > 1<<40 {
 		errs.Addf("LogFileSize", "is %d; must be 4 KiB to 1 TiB", p.LogFileSize)
 	}
@@ -256,14 +315,5 @@ func (p *Parts) settle(c *Config, isWorker bool) error {
 		errs.Addf("LogFiles", "is %d; must be 2 to 1000", p.LogFiles)
 	}
 
-	p.validateWorkers(&errs)
-	if p.Scheduler == nil {
-		return errs.Err()
-	}
-	if p.Scheduler.State != nil || p.Scheduler.LostAfter != 0 {
-		errs.Add("Scheduler",
-			"must have no State and no LostAfter: each leader makes its own, and Config.Failover sets the time")
-	}
-
-	return errors.Join(errs.Err(), leader.ValidateScheduler(*p.Scheduler))
+	p.validateWorkers(errs)
 }

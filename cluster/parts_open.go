@@ -9,132 +9,55 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/netpolicy"
-	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/service"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// openGossip also settles the node's advertised address, which gossip finds for a wildcard.
-func (w *wiring) openGossip() (err error) {
-	w.Members = w.parts.OwnGossip
-	if w.parts.Gossip != nil {
-		w.Members, err = membership.Open(*w.parts.Gossip)
-		if err != nil {
-			return err
-		}
-		w.closers = append(w.closers, w.Members.Close)
+// fetchFunc asks for the services of a namespace that the node does not have.
+type fetchFunc = func(namespace string) (fetched <-chan struct{})
+
+// openDataPlanes opens the pod network, policies, services and DNS. nodePort is the port of the node itself, which no
+// pod may take, or 0. fetch is nil on a node that has all services.
+func (w *wiring) openDataPlanes(nodePort uint16, fetch fetchFunc) error {
+	if err := w.openPodNetwork(nodePort); err != nil {
+		return err
+	}
+	if err := w.openPolicy(); err != nil {
+		return err
+	}
+	if err := w.openServices(fetch); err != nil {
+		return err
+	}
+	if err := w.openProxy(); err != nil {
+		return err
 	}
 
-	addr := cmp.Or(w.cfg.Advertise.Addr(), w.port.Addr().Addr())
-	if addr.IsUnspecified() && w.Members == nil {
-		return &clusterparts.FieldError{
-			Object: "cluster.Config",
-			Path:   "Advertise",
-			Reason: "is required if Listen is a wildcard and gossip is left out",
-		}
-	}
-
-	if addr.IsUnspecified() {
-		addr = w.Members.Self().Addr.Addr()
-	}
-
-	w.addr = netip.AddrPortFrom(addr, cmp.Or(w.cfg.Advertise.Port(), w.port.Addr().Port()))
-	return nil
+	return w.openDNS()
 }
 
-func (w *wiring) openStore() (err error) {
-	w.Store = w.parts.OwnStore
-	if w.parts.Store != nil {
-		cfg := *w.parts.Store
-		cfg.Advertise = cmp.Or(cfg.Advertise, w.addr.String())
-		w.Store, err = raftstore.Open(cfg)
-		if err != nil {
-			return err
-		}
-		w.closers = append(w.closers, w.Store.Close)
-	}
-
-	if w.Store != nil {
-		w.KV, w.Share.KV, w.replica = w.Store, w.Store, w.Store
-	}
-	if w.Store == nil || w.Members == nil {
-		return nil
-	}
-
-	return w.Members.Set(func(a *membership.Attributes) {
-		if offer := w.Store.Advertised(); offer.IsValid() {
-			a.Offers = withOffer(a.Offers, offer)
-		}
-
-		if initial := w.cfg.initialAttributes(); w.parts.OwnGossip != nil {
-			a.Labels, a.Resources = firstNonEmpty(a.Labels, initial.Labels), firstNonEmpty(a.Resources,
-				initial.Resources)
-			if len(a.Taints) == 0 {
-				a.Taints = initial.Taints
-			}
-		}
-	})
-}
-
-const storeOffer = "store"
-
-func withOffer(offers map[string]netip.AddrPort, store netip.AddrPort) map[string]netip.AddrPort {
-	all := map[string]netip.AddrPort{}
-	maps.Copy(all, offers)
-	all[storeOffer] = store
-	return all
-}
-
-func firstNonEmpty[M ~map[string]V, V any](a, b M) M {
-	if len(a) > 0 {
-		return a
-	}
-	return b
-}
-
-// memberAsPeer is a member as the store's discovery sees it. One that has left is of no interest once the store has
-// removed it: the store would refuse a new node of that name, which may reach it sooner than gossip.
-func (w *wiring) memberAsPeer(m membership.Member) (raftstore.Peer, bool) {
-	if m.State == membership.Left && !w.isPeer(m.Name) {
-		return raftstore.Peer{}, false
-	}
-	addr, ok := m.Attributes.Offers[storeOffer]
-	return raftstore.Peer{
-		Name: m.Name, Boot: m.Boot, Addr: addr, Gone: m.State == membership.Left, State: raftstore.PeerState(m.State),
-		Degraded: m.Degraded, ViewAgrees: m.Agreed, Zone: m.Attributes.Labels[clusterparts.LabelZone],
-	}, ok
-}
-
-func (w *wiring) isPeer(name string) bool {
-	return slices.ContainsFunc(w.Store.Peers(), func(p raftstore.Peer) bool { return p.Name == name })
-}
-
-func (w *wiring) openPodNetwork() (err error) {
+func (w *wiring) openPodNetwork(nodePort uint16) (err error) {
 	p := &w.parts
 	cfg := podnet.Config{
 		PodNetwork:   w.cfg.PodNetwork,
 		Node:         w.name,
 		NodeAddr:     w.addr.Addr().WithZone(""),
+		NodePort:     nodePort,
 		MachineAddrs: w.machineAddrs,
-		Barrier:      &w.barriers,
+		Barrier:      w.barrier,
 		ResolvConf:   filepath.Join(w.cfg.Dir, "resolv.conf"),
 		Logger:       w.log,
 	}
-	if w.port != nil {
-		cfg.NodePort = w.port.Addr().Port()
-	}
 
 	if p.DNS != nil {
-		cfg.DNSListen, cfg.Origin = p.DNS.Listen, p.Zone.Origin
+		cfg.DNSListen = p.DNS.Listen
+		cfg.Origin = p.Zone.Origin
 	}
 
 	if c := p.Proxy; c != nil && c.OnClose == proxy.Keep {
@@ -148,9 +71,10 @@ func (w *wiring) openPodNetwork() (err error) {
 	if err != nil {
 		return err
 	}
-
 	w.closers = append(w.closers, w.network.Close)
-	if (cfg.Mode == Namespaces || cfg.DNS) && p.DNS != nil && w.cfg.Run != nil && len(w.network.DNS("").Servers) == 0 {
+
+	podsUseDNS := (cfg.Mode == Namespaces || cfg.DNS) && p.DNS != nil && w.cfg.Run != nil
+	if podsUseDNS && len(w.network.DNS("").Servers) == 0 {
 		w.log.Warn("pods get no resolv.conf: the DNS server is not on port 53 of an address that they reach",
 			"listen", p.DNS.Listen)
 	}
@@ -165,7 +89,7 @@ func (w *wiring) openPolicy() (err error) {
 
 	w.Policy, err = netpolicy.NewTracker(*w.parts.Policy)
 	if err != nil {
-		return err
+		return fmt.Errorf("cluster: Parts.Policy: %w", err)
 	}
 
 	w.network.UsePolicy(w.Policy)
@@ -174,14 +98,15 @@ func (w *wiring) openPolicy() (err error) {
 	}
 
 	w.Enforcer, err = netpolicy.Open(*w.parts.Enforcer)
-	if err == nil {
-		w.closers = append(w.closers, w.Enforcer.Close)
+	if err != nil {
+		return fmt.Errorf("cluster: opening the policy enforcer: %w", err)
 	}
 
-	return err
+	w.closers = append(w.closers, w.Enforcer.Close)
+	return nil
 }
 
-func (w *wiring) openServices() (err error) {
+func (w *wiring) openServices(fetch fetchFunc) error {
 	p := &w.parts
 	if p.Endpoints == nil {
 		return nil
@@ -192,33 +117,36 @@ func (w *wiring) openServices() (err error) {
 		Zone:    w.cfg.Labels[clusterparts.LabelZone],
 		Admit:   w.network.Admit,
 		Network: w.network.ForDialer(),
-	}
-	if w.worker != nil {
-		dialer.Fetch = w.worker.uplink.Fetch
+		Fetch:   fetch,
 	}
 
-	var errs [3]error
+	// These can fail only for their configurations, whose faults are reported together.
+	var zoneErr, trackerErr, dialerErr error
 	if p.Zone != nil {
 		zone := *p.Zone
 		if zone.Fetch == nil {
-			zone.Fetch = dialer.Fetch
+			zone.Fetch = fetch
 		}
-		w.Zone, errs[0] = dns.NewZone(zone)
+		w.Zone, zoneErr = dns.NewZone(zone)
 		dialer.Domain = p.Zone.Origin
 	}
 
-	w.Endpoints, errs[1] = service.NewTracker(*p.Endpoints)
-	w.Dialer, errs[2] = proxy.NewDialer(dialer)
-	if err := errors.Join(errs[:]...); err != nil {
+	w.Endpoints, trackerErr = service.NewTracker(*p.Endpoints)
+	w.Dialer, dialerErr = proxy.NewDialer(dialer)
+	if err := errors.Join(zoneErr, trackerErr, dialerErr); err != nil {
 		return err
 	}
 
 	w.network.UseServices(w.Dialer)
-	if p.Proxy == nil {
+	return nil
+}
+
+func (w *wiring) openProxy() (err error) {
+	if w.parts.Proxy == nil {
 		return nil
 	}
 
-	cfg := *p.Proxy
+	cfg := *w.parts.Proxy
 	if cfg.NodeAddrs == nil {
 		cfg.NodeAddrs = w.machineAddrs()
 	}
@@ -227,11 +155,12 @@ func (w *wiring) openServices() (err error) {
 	}
 
 	w.Proxy, err = proxy.Open(cfg)
-	if err == nil {
-		w.closers = append(w.closers, w.Proxy.Close)
+	if err != nil {
+		return fmt.Errorf("cluster: opening the service proxy: %w", err)
 	}
 
-	return err
+	w.closers = append(w.closers, w.Proxy.Close)
+	return nil
 }
 
 func (w *wiring) openDNS() (err error) {
@@ -239,48 +168,67 @@ func (w *wiring) openDNS() (err error) {
 		return nil
 	}
 
-	cfg, routes := *w.parts.DNS, map[string]dns.Source{}
+	cfg := *w.parts.DNS
+	cfg.Routes, err = w.openDNSRoutes()
+	if err != nil {
+		return err
+	}
+
+	if cfg.Answered == nil && w.Enforcer != nil {
+		cfg.Answered = w.admitResolved
+	}
+
+	if !cfg.FreeBind || cfg.Network != nil { // the addresses must be there for as long as it takes to bind them
+		if err := w.network.SetResolving(true); err != nil {
+			return fmt.Errorf("cluster: adding the addresses of the DNS server: %w", err)
+		}
+	}
+
+	w.DNS, err = dns.Open(cfg)
+	switch {
+	case err == nil:
+		w.closers = append(w.closers, w.DNS.Close, w.network.StopResolving)
+	case w.cfg.PodNetwork.DNS && errors.As(err, new(*net.OpError)):
+		err = fmt.Errorf("cluster: PodNetwork.DNS needs root, and no other server on port 53 of all addresses: %w", err)
+	default:
+		err = fmt.Errorf("cluster: opening the DNS server: %w", err)
+	}
+
+	return errors.Join(err, w.network.SetResolving(false))
+}
+
+// openDNSRoutes returns the sources of the DNS server: the cluster's zone, the forwarder, and the application's own.
+func (w *wiring) openDNSRoutes() (map[string]dns.Source, error) {
+	routes := map[string]dns.Source{}
 	for _, origin := range w.Zone.Origins() {
 		routes[origin] = w.Zone
 	}
 
 	if w.parts.Forward != nil {
 		forwarder, err := dns.NewForwarder(*w.parts.Forward)
-		switch fault, _ := errors.AsType[*clusterparts.FieldError](err); {
+		fault, _ := errors.AsType[*clusterparts.FieldError](err)
+
+		switch {
 		case err == nil:
-			w.closers, routes["."] = append(w.closers, forwarder.Close), forwarder
+			w.closers = append(w.closers, forwarder.Close)
+			routes["."] = forwarder
 		case fault != nil && fault.Path == "ResolvConf" && len(w.parts.Forward.Upstreams) == 0:
 			w.log.Warn(
 				"the machine has no resolver, so pods resolve only the cluster's names until the node is opened again",
 				"error", err,
 			)
 		default:
-			return err
+			return nil, fmt.Errorf("cluster: Parts.Forward: %w", err)
 		}
 	}
 
-	maps.Copy(routes, cfg.Routes)
-	cfg.Routes = routes
-	if cfg.Answered == nil && w.Enforcer != nil {
-		cfg.Answered = func(
-			ctx context.Context, _ netip.Addr, name string, addrs []netip.Addr, ttl time.Duration,
-		) error {
-			return w.Enforcer.Resolved(ctx, name, addrs, ttl) // the firewall opens before a pod learns the addresses
-		}
-	}
+	maps.Copy(routes, w.parts.DNS.Routes)
+	return routes, nil
+}
 
-	if !cfg.FreeBind || cfg.Network != nil { // the addresses must be there for as long as it takes to bind them
-		if err := w.network.SetResolving(true); err != nil {
-			return err
-		}
-	}
-
-	w.DNS, err = dns.Open(cfg)
-	if err == nil {
-		w.closers = append(w.closers, w.DNS.Close, w.network.StopResolving)
-	} else if w.cfg.PodNetwork.DNS && errors.As(err, new(*net.OpError)) {
-		err = fmt.Errorf("cluster: PodNetwork.DNS needs root, and no other server on port 53 of all addresses: %w", err)
-	}
-
-	return errors.Join(err, w.network.SetResolving(false))
+// admitResolved opens the firewall for the addresses of a name, before a pod learns them.
+func (w *wiring) admitResolved(
+	ctx context.Context, _ netip.Addr, name string, addrs []netip.Addr, ttl time.Duration,
+) error {
+	return w.Enforcer.Resolved(ctx, name, addrs, ttl)
 }

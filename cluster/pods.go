@@ -15,17 +15,25 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
-	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/runner/process"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
+// podAccess is how the code that runs pods reaches the cluster. Each role has its own.
+type podAccess struct {
+	reports agent.Reports
+	// knownRevision returns the latest revision that the node has heard of, which its caches may not have reached.
+	knownRevision func() raftstore.Revision
+	othersRunPods func() bool
+}
+
 // wirePods connects what runs pods to the node's caches and tables.
-func (w *wiring) wirePods() (err error) {
+func (w *wiring) wirePods(access podAccess) (err error) {
 	dirs := poddir.Root(filepath.Join(w.cfg.Dir, "pods"))
 	w.podLogs = &podlog.Logs{Root: dirs, FileSize: w.parts.LogFileSize, Files: w.parts.LogFiles}
+
 	if w.cfg.Run == nil {
 		if left := dirs.Count(); left > 0 {
 			w.log.Warn("Config.Run is not set, so pods that an earlier program has left running are not stopped",
@@ -38,41 +46,32 @@ func (w *wiring) wirePods() (err error) {
 		w.log.Warn("a pod whose record is gone was killed", "pod", pod)
 	}
 
-	var sharedAddrs func() []netip.Addr
-	if w.cfg.PodNetwork.Mode == SharedAddress {
-		sharedAddrs = w.machineAddrs
-	}
-
-	w.volumes = volume.New(volume.Config{
-		Node: w.name, Dir: filepath.Join(w.cfg.Dir, "claims"), Logger: w.log,
-		Claims: ownShare(w, func(v *view.View) *table.Cache[workload.Claim] { return v.Claims },
-			func(c workload.Claim) string { return c.Status.Node }),
-		InUse: func(ctx context.Context, c workload.Claim) bool { return w.agent.UsesClaim(ctx, c) },
-		Release: func(ctx context.Context, key string) error {
-			_, err := w.Claims.Release(ctx, key, w.name)
-			return err
-		},
-		MarkProvisioned: w.markProvisioned, Persistent: w.wirePersistentVolumes(dirs),
-	})
-
+	w.volumes = w.newVolumes(dirs, access)
 	w.files = w.newPodFiles(dirs)
-	var reports agent.Reports = podReports{w.Pods}
-	if w.worker != nil {
-		reports = w.worker.uplink
+
+	w.agent, err = agent.New(w.agentConfig(dirs, access))
+	if err != nil {
+		return err
 	}
 
-	w.agent, err = agent.New(agent.Config{
-		Node:     w.name,
-		Timings:  w.timings,
-		Run:      w.cfg.Run,
-		Probe:    w.cfg.Probe,
-		Describe: func(r *Running) { r.Store, r.KV, r.LocalKV = w.Store, w.KV, w.Share.KV },
-		Pods: ownShare(w, func(v *view.View) *table.Cache[*workload.Pod] {
-			return v.Pods
-		}, func(p *workload.Pod) string { return p.Status.Node }),
-		Reports:         reports,
+	w.agent.AddStep(w.volumes.Step())
+	return nil
+}
+
+func (w *wiring) agentConfig(dirs poddir.Root, access podAccess) agent.Config {
+	pods := func(v *view.View) *table.Cache[*workload.Pod] { return v.Pods }
+	nodeOf := func(p *workload.Pod) string { return p.Status.Node }
+
+	cfg := agent.Config{
+		Node:            w.name,
+		Timings:         w.timings,
+		Run:             w.cfg.Run,
+		Probe:           w.cfg.Probe,
+		Describe:        w.addStores,
+		Pods:            ownRows(w, access, pods, nodeOf),
+		Reports:         access.reports,
 		LeaseEnd:        w.heartbeat.LeaseEnd,
-		WaitSettled:     w.barriers.waitSettled,
+		WaitSettled:     w.barrier.waitSettled,
 		Network:         w.network,
 		Dial:            w.cfg.PodNetwork.Network,
 		Dirs:            dirs,
@@ -84,31 +83,34 @@ func (w *wiring) wirePods() (err error) {
 		RunsImages:      slices.ContainsFunc(w.cfg.Addons, runsImages),
 		Pretends:        w.parts.PretendChecks,
 		Provision:       w.volumes.Provision,
-		SharedAddrs:     sharedAddrs,
-		OthersRunPods:   w.othersRunPods,
+		OthersRunPods:   access.othersRunPods,
 		WriteConditions: w.heartbeat.WriteAttributes,
-	})
-
-	if err == nil {
-		w.agent.AddStep(w.volumes.Step())
+	}
+	if w.cfg.PodNetwork.Mode == SharedAddress {
+		cfg.SharedAddrs = w.machineAddrs
 	}
 
-	return err
+	return cfg
 }
 
-// ownShare returns the rows of a cache that are on this node. It is used only once the caches are loaded.
-func ownShare[T any](w *wiring, cache func(*view.View) *table.Cache[T], nodeOf func(T) string) mirror.Source[T] {
+func (w *wiring) addStores(r *Running) {
+	r.Store = w.Store
+	r.KV = w.KV
+	r.LocalKV = w.Share.KV
+}
+
+// ownRows returns the rows of a cache that are on this node. The result is used only once the caches are loaded.
+func ownRows[T any](
+	w *wiring, access podAccess, cache func(*view.View) *table.Cache[T], nodeOf func(T) string,
+) mirror.Source[T] {
+	isOwn := func(row T) (T, bool) { return row, nodeOf(row) == w.name }
+
 	return mirror.Source[T]{
 		Watch: func(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
-			return clusterparts.Map(cache(w.caches.Load()).Watch, func(row T) (T, bool) {
-				return row, nodeOf(row) == w.name
-			})(ctx)
+			return clusterparts.Map(cache(w.caches.Load()).Watch, isOwn)(ctx)
 		},
 		Sync: func(ctx context.Context, atLeast uint64) (uint64, error) {
-			rev := max(atLeast, w.replica.Revision())
-			if w.worker != nil {
-				rev = max(rev, w.worker.store.Revision())
-			}
+			rev := max(atLeast, access.knownRevision())
 			if err := w.replica.WaitRevision(ctx, rev); err != nil {
 				return 0, err
 			}
@@ -117,35 +119,12 @@ func ownShare[T any](w *wiring, cache func(*view.View) *table.Cache[T], nodeOf f
 	}
 }
 
-func (w *wiring) startAgent(prefixes []netip.Prefix) {
+// startAgent lets pods run. clusterID is that of the store, which a restore changes.
+func (w *wiring) startAgent(clusterID string, prefixes []netip.Prefix) {
 	if w.agent != nil {
-		w.volumes.Start(w.clusterID())
+		w.volumes.Start(clusterID)
 		w.agent.Start(prefixes)
 	}
-}
-
-// clusterID returns that of the store, which a restore changes.
-func (w *wiring) clusterID() string {
-	if w.worker != nil {
-		return w.worker.uplink.Cluster()
-	}
-	return w.Store.Stats().Cluster
-}
-
-// othersRunPods is a guess on a worker. A pod that has nowhere else to go comes back, and then stays longer.
-func (w *wiring) othersRunPods() bool {
-	if w.worker != nil {
-		return true
-	}
-
-	for _, row := range w.caches.Load().Nodes.All() {
-		i := row.Value
-		if i.Name != w.name && i.Status.RunsPods && i.Status.State == Up && !i.ForScheduler().Unschedulable {
-			return true
-		}
-	}
-
-	return false
 }
 
 // podReports writes what the agent reports straight to the table.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -39,15 +40,20 @@ type Room struct {
 // wirePressure comes first, since the other parts may need the reserve to open.
 func (w *wiring) wirePressure() error {
 	c := w.parts.Pressure
-	if c == nil || !w.parts.hasStore() && w.worker == nil {
+	if c == nil {
 		return nil
 	}
 
 	cfg := pressure.Config{
-		Dir: w.cfg.Dir, Disk: c.Disk, Memory: c.Memory, Reserve: c.Reserve, Hold: w.cfg.Failover, Logger: w.log,
+		Dir:          w.cfg.Dir,
+		Disk:         c.Disk,
+		Memory:       c.Memory,
+		Reserve:      c.Reserve,
+		Hold:         w.cfg.Failover,
+		Logger:       w.log,
 		Measure:      func() pressure.Room { return pressure.Measure(w.cfg.Dir) },
-		ReportDisk:   func(reason string) { w.reportTrouble(diskPressure, reason) },
-		ReportMemory: func(reason string) { w.reportTrouble(memoryPressure, reason) },
+		ReportDisk:   func(reason string) { w.conditions.Report(conditions.DiskPressure, reason) },
+		ReportMemory: func(reason string) { w.conditions.Report(conditions.MemoryPressure, reason) },
 		Pods:         func() []pressure.Pod { return nil },
 	}
 	if measure := c.Measure; measure != nil {

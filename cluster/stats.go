@@ -72,11 +72,30 @@ type Stats struct {
 func (n *Node) Stats() Stats { return n.wiring.stats() }
 
 func (w *wiring) stats() Stats {
-	s := Stats{Name: w.cfg.Name, Leader: w.Leader(), Waiting: w.describeWait(), Nodes: map[NodeState]int{}}
-	s.Leading, s.Ready = s.Leader == s.Name, s.Waiting == ""
-	s.Draining, s.ShuttingDown = w.isDraining(), w.shuttingDown.Load()
+	s := Stats{
+		Name:         w.cfg.Name,
+		Leader:       w.Leader(),
+		Waiting:      w.describeWait(),
+		Draining:     w.isDraining(),
+		ShuttingDown: w.shuttingDown.Load(),
+		Nodes:        map[NodeState]int{},
+		Troubles:     w.conditions.Present(),
 
+		Store:     statsOf(w.Store, (*raftstore.Store).Stats),
+		Members:   statsOf(w.Members, (*membership.Members).Stats),
+		Endpoints: statsOf(w.Endpoints, (*service.Tracker).Stats),
+		Dialer:    statsOf(w.Dialer, (*proxy.Dialer).Stats),
+		Proxy:     statsOf(w.Proxy, (*proxy.Proxy).Stats),
+		Zone:      statsOf(w.Zone, (*dns.Zone).Stats),
+		DNS:       statsOf(w.DNS, (*dns.Server).Stats),
+		Policy:    statsOf(w.Policy, (*netpolicy.Tracker).Stats),
+		Enforcer:  statsOf(w.Enforcer, (*netpolicy.Enforcer).Stats),
+	}
+
+	s.Leading = s.Leader == s.Name
+	s.Ready = s.Waiting == ""
 	s.Events, s.Warnings = w.events.Counts()
+
 	if w.agent != nil {
 		s.Restarts, s.Evictions = w.agent.Counts()
 	}
@@ -84,48 +103,23 @@ func (w *wiring) stats() Stats {
 		s.Room = new(Room(w.pressure.Room()))
 	}
 
-	s.Troubles = map[string]bool{}
-	for _, t := range allTroubles {
-		s.Troubles[t.name] = w.troubles.reason(t) != ""
-	}
-
-	if expiry := w.certificateExpiry.Load(); expiry != nil {
-		s.CertificateExpiry = new(*expiry)
-	}
-
 	if v := w.caches.Load(); v != nil {
 		s.Pods = v.Pods.Len()
-		if w.Store != nil {
-			s.Sets, s.Lagging = w.sets.countSets(w.ctx, w.Store, v, w.name), w.hub.Lagging()
-		}
 		countNodesAndPods(&s, v)
 	}
 
-	if w.worker != nil {
-		s.Worker = new(WorkerStats(w.worker.uplink.Stats()))
-	} else if w.dispatcher != nil {
-		s.Workers, s.LaggingWorkers = w.dispatcher.Counts()
-	}
-
-	if w.election != nil {
-		s.Scheduler = statsOf(w.election.SchedulerState(), (*scheduler.State).Stats)
-	}
+	w.role.addStats(&s)
 
 	for _, a := range w.attachedAddons() {
-		if a.Stats != nil {
-			if s.Addons == nil {
-				s.Addons = map[string]any{}
-			}
-			s.Addons[a.name] = a.Stats()
+		if a.Stats == nil {
+			continue
 		}
+		if s.Addons == nil {
+			s.Addons = map[string]any{}
+		}
+		s.Addons[a.name] = a.Stats()
 	}
 
-	s.Store, s.Members = statsOf(w.Store, (*raftstore.Store).Stats), statsOf(w.Members, (*membership.Members).Stats)
-	s.Endpoints = statsOf(w.Endpoints, (*service.Tracker).Stats)
-	s.Dialer, s.Proxy = statsOf(w.Dialer, (*proxy.Dialer).Stats), statsOf(w.Proxy, (*proxy.Proxy).Stats)
-	s.Zone, s.DNS = statsOf(w.Zone, (*dns.Zone).Stats), statsOf(w.DNS, (*dns.Server).Stats)
-	s.Policy = statsOf(w.Policy, (*netpolicy.Tracker).Stats)
-	s.Enforcer = statsOf(w.Enforcer, (*netpolicy.Enforcer).Stats)
 	return s
 }
 

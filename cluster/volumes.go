@@ -14,16 +14,38 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
+// newVolumes connects the node's directories of claims to its caches and tables.
+func (w *wiring) newVolumes(pods poddir.Root, access podAccess) *volume.Volumes {
+	claims := func(v *view.View) *table.Cache[workload.Claim] { return v.Claims }
+	nodeOf := func(c workload.Claim) string { return c.Status.Node }
+
+	return volume.New(volume.Config{
+		Node:   w.name,
+		Dir:    filepath.Join(w.cfg.Dir, "claims"),
+		Claims: ownRows(w, access, claims, nodeOf),
+		InUse:  func(ctx context.Context, c workload.Claim) bool { return w.agent.UsesClaim(ctx, c) },
+		Release: func(ctx context.Context, key string) error {
+			_, err := w.Claims.Release(ctx, key, w.name)
+			return err
+		},
+		MarkProvisioned: w.markProvisioned,
+		Persistent:      w.wirePersistentVolumes(pods, access),
+		Logger:          w.log,
+	})
+}
+
 // wirePersistentVolumes connects the node's side of persistent volumes to its caches and tables.
-func (w *wiring) wirePersistentVolumes(pods poddir.Root) volume.PersistentConfig {
+func (w *wiring) wirePersistentVolumes(pods poddir.Root, access podAccess) volume.PersistentConfig {
+	volumes := func(v *view.View) *table.Cache[workload.PersistentVolume] { return v.Volumes }
+	nodeOf := func(v workload.PersistentVolume) string { return v.Node }
+
 	return volume.PersistentConfig{
 		Node:        w.name,
 		Dir:         filepath.Join(w.cfg.Dir, "volumes"),
 		Pods:        pods,
 		PreparePath: podfiles.PrepareHostPath,
 		OfClaim:     w.volumeOfClaim,
-		Own: ownShare(w, func(v *view.View) *table.Cache[workload.PersistentVolume] { return v.Volumes },
-			func(v workload.PersistentVolume) string { return v.Node }),
+		Own:         ownRows(w, access, volumes, nodeOf),
 		Report: func(ctx context.Context, name string, change func(*workload.VolumeStatus)) error {
 			_, err := w.PersistentVolumes.Report(ctx, name, func(v *workload.PersistentVolume) error {
 				change(&v.Status)

@@ -36,7 +36,8 @@ var rooms = map[string]string{
 	"internal/ledger":   "workload state internal/schema internal/volume",
 	"internal/pressure": "workload runner",
 	"internal/agent": "workload runner internal/pressure internal/events internal/mirror internal/timing " +
-		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema",
+		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema " +
+		"internal/usage",
 	"internal/podfiles":  "workload runner internal/poddir",
 	"internal/podexec":   "workload state internal/peer",
 	"internal/dataplane": "workload state internal/events",
@@ -44,7 +45,7 @@ var rooms = map[string]string{
 	"internal/view":      "workload state",
 	"internal/heartbeat": "state internal/schema internal/ipam internal/timing internal/trust",
 	"internal/leader":    "workload state internal/schema internal/timing internal/view",
-	"internal/page":      "workload state internal/view",
+	"internal/page":      "workload state internal/usage internal/view",
 
 	"internal/link":      "",
 	"internal/feed":      "workload state internal/keyring internal/schema internal/trust",
@@ -53,6 +54,13 @@ var rooms = map[string]string{
 		"internal/timing internal/trust internal/volume internal/workerapi",
 	"internal/dispatcher": "workload state internal/agent internal/barrier internal/events internal/feed internal/heartbeat internal/link " +
 		"internal/ledger internal/peer internal/schema internal/timing internal/trust internal/volume internal/workerapi",
+
+	"internal/usage":      "workload runner internal/peer internal/schema",
+	"internal/conditions": "state internal/events",
+	"internal/drain":      "workload state internal/leader internal/view",
+	"internal/podstream": "workload state runner internal/events internal/peer internal/podexec internal/podlog " +
+		"internal/schema internal/view",
+	"internal/clientapi": "workload state internal/peer internal/podexec internal/relay internal/schema",
 
 	"internal/relay": "state internal/peer",
 	"remote":         "state internal/credentials internal/trust internal/peer internal/podexec internal/podlog internal/relay",
@@ -71,20 +79,22 @@ const benchProgram = "cluster/internal/benchfleet"
 // withoutStore has the rooms that could work on a node that has no replica, each with the package of the store that it
 // may import.
 var withoutStore = map[string]string{
-	"agent":     "",
-	"barrier":   "",
-	"dataplane": "",
-	"events":    "",
-	"mirror":    "",
-	"peer":      "",
-	"podlog":    "",
-	"podnet":    "",
-	"podrun":    "",
-	"timing":    "",
-	"volume":    "",
-	"podfiles":  "",
-	"poddir":    "raftstore",     // for ErrVersion
-	"pressure":  "raftstore/wal", // it wraps the store's file system, if there is one
+	"agent":      "",
+	"barrier":    "",
+	"dataplane":  "",
+	"events":     "",
+	"mirror":     "",
+	"peer":       "",
+	"podlog":     "",
+	"podnet":     "",
+	"podrun":     "",
+	"timing":     "",
+	"usage":      "",
+	"conditions": "",
+	"volume":     "",
+	"podfiles":   "",
+	"poddir":     "raftstore",     // for ErrVersion
+	"pressure":   "raftstore/wal", // it wraps the store's file system, if there is one
 }
 
 func TestRoomsOfClusterImportDownwards(t *testing.T) {

@@ -1,16 +1,10 @@
 package agent
 
-import "github.com/clusterparts/clusterparts/cluster/runner"
-
-// Measurement is what the runner says of a placement.
-type Measurement struct {
-	runner.Usage
-	Placement uint64
-}
+import "github.com/clusterparts/clusterparts/cluster/internal/usage"
 
 // Measure returns the pods that run and whose runner measures them, by key.
-func (a *Agent) Measure() map[string]Measurement {
-	all := map[string]Measurement{}
+func (a *Agent) Measure() map[string]usage.Measurement {
+	all := map[string]usage.Measurement{}
 	for _, rc := range a.listReconcilers() {
 		rc.mu.Lock()
 		p, run := rc.pod, rc.run
@@ -19,7 +13,7 @@ func (a *Agent) Measure() map[string]Measurement {
 			continue
 		}
 		if u := run.Usage(); u.Memory != 0 || u.CPU != 0 {
-			all[rc.key] = Measurement{u, p.Status.Placement}
+			all[rc.key] = usage.Measurement{Usage: u, Placement: p.Status.Placement}
 		}
 	}
 

@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/usage"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -59,7 +60,7 @@ type Sources struct {
 	// Usage returns what is known of these pods, by key, and does not wait for more.
 	Usage func([]*workload.Pod) map[string]workload.Usage
 	// Traffic does the same for the routes, by kind/namespace/name. It returns nil while nothing is known.
-	Traffic func() map[string]Traffic
+	Traffic func() map[string]usage.Traffic
 
 	Leader  func() string
 	Health  func() Health

@@ -5,24 +5,19 @@ import (
 	"encoding/json"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/usage"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Traffic is what the gateways of all servers serve, per second.
-type Traffic struct {
-	Requests float64 `json:"requests"`
-	Errors   float64 `json:"errors"` // with a status from 500
-}
-
 type pageRoute struct {
-	Kind     string   `json:"kind"`
-	Key      string   `json:"key"`
-	Hosts    []string `json:"hosts,omitempty"`
-	Services []string `json:"services,omitempty"`
-	State    string   `json:"state"` // Served, Unserved, or Pending until a gateway has read it
-	Problems []string `json:"problems,omitempty"`
-	Traffic  *Traffic `json:"traffic,omitempty"`
+	Kind     string         `json:"kind"`
+	Key      string         `json:"key"`
+	Hosts    []string       `json:"hosts,omitempty"`
+	Services []string       `json:"services,omitempty"`
+	State    string         `json:"state"` // Served, Unserved, or Pending until a gateway has read it
+	Problems []string       `json:"problems,omitempty"`
+	Traffic  *usage.Traffic `json:"traffic,omitempty"`
 }
 
 func newPageRoute(kind, key string, hosts, services []string, generation int64, status workload.RouteStatus) pageRoute {
@@ -109,7 +104,7 @@ func readRouteSpec(data json.RawMessage) (hosts, services []string) {
 }
 
 // describeRoutes also returns the traffic of all, shown or not, once that is known.
-func (s *snapshot) describeRoutes(q query) (_ pageList[pageRoute], total *Traffic) {
+func (s *snapshot) describeRoutes(q query) (_ pageList[pageRoute], total *usage.Traffic) {
 	if !q.mayListAny(routeResources) {
 		return forbiddenList[pageRoute](), nil
 	} else if s.routes.Unavailable != "" {
@@ -128,7 +123,7 @@ func (s *snapshot) describeRoutes(q query) (_ pageList[pageRoute], total *Traffi
 		}
 
 		if s.traffic != nil {
-			r.Traffic, total = new(s.traffic[r.Kind+"/"+r.Key]), cmp.Or(total, &Traffic{})
+			r.Traffic, total = new(s.traffic[r.Kind+"/"+r.Key]), cmp.Or(total, &usage.Traffic{})
 			total.Requests += r.Traffic.Requests
 			total.Errors += r.Traffic.Errors
 		}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/usage"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
@@ -19,7 +20,7 @@ type snapshot struct {
 	sets     pageList[pageSet]
 	services []pageService
 	routes   pageList[pageRoute]
-	traffic  map[string]Traffic
+	traffic  map[string]usage.Traffic
 	volumes  []pageVolume
 	images   map[imageKey]*pageImage
 	events   []state.Event

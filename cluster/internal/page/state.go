@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/usage"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/sorting"
@@ -69,7 +70,7 @@ type pageState struct {
 	Volumes  pageList[pageVolume]  `json:"volumes,omitzero"`
 	Images   pageList[pageImage]   `json:"images,omitzero"`
 	Load     *pageLoad             `json:"load,omitempty"`
-	Traffic  *Traffic              `json:"traffic,omitempty"`
+	Traffic  *usage.Traffic        `json:"traffic,omitempty"`
 	Detail   *pageDetail           `json:"detail,omitempty"` // with it, the only lists are Pods and Events
 }
 

@@ -22,69 +22,81 @@ import (
 // Errors: [ErrNoStore] on a worker, state.ErrNoAuthority, raftstore.ErrVersion while a server knows no workers,
 // [ErrNodeInUse] for the only server, and raftstore.ErrNoMajority if the other servers would have no majority. After
 // these errors the node runs on. The other errors are those of Shutdown and [Node.Leave].
-func (n *Node) Demote(ctx context.Context) error { return n.wiring.demote(ctx) }
+func (n *Node) Demote(ctx context.Context) error { return n.server.demote(ctx) }
 
-func (w *wiring) demote(ctx context.Context) error {
-	switch {
-	case w.Store == nil || w.parts.WatchOnly:
-		return ErrNoStore
-	case w.credentials == nil:
-		return state.ErrNoAuthority
-	case len(w.Store.Peers()) < 2:
-		return fmt.Errorf("%w: %s is the only server", ErrNodeInUse, w.name)
-	}
-
-	if err := w.checkTakesWorkers(ctx); err != nil {
+func (s *server) demote(ctx context.Context) error {
+	if err := s.checkDemotion(ctx); err != nil {
 		return err
 	}
 
-	if err := w.checkMajorityRemains(ctx); err != nil {
-		return err
+	errs, err := s.stepDown(ctx)
+	if err == nil {
+		err = s.ownRow().Demote(ctx, s.heartbeat.Session())
 	}
 
-	errs, err := w.stepAside(ctx)
+	others := s.otherPeers()
 	if err == nil {
-		err = w.ownRow().Demote(ctx, w.heartbeat.Session())
+		err = s.giveUpVote(ctx)
+	}
+	if err == nil {
+		err = s.leaveGossip(ctx)
 	}
 
-	others := w.otherPeers()
-	if err == nil {
-		err = w.giveUpVote(ctx)
-	}
-	if err == nil {
-		err = w.leaveGossip(ctx)
-	}
-
-	errs = append(errs, err, w.Close())
+	errs = append(errs, err, s.Close())
 	if err != nil { // it may still have its vote
 		return errors.Join(errs...)
 	}
 
-	errs = append(errs, w.retireCredentials(ctx, others))
+	errs = append(errs, s.retireCredentials(ctx, others))
 	for _, name := range []string{"gossip", "secrets.key", "store"} { // no worker opens until the last is gone
-		errs = append(errs, os.RemoveAll(filepath.Join(w.cfg.Dir, name)))
+		if err := os.RemoveAll(filepath.Join(s.cfg.Dir, name)); err != nil {
+			errs = append(errs, fmt.Errorf("cluster: removing the data of server %s: %w", s.name, err))
+		}
 	}
 
 	return errors.Join(errs...)
 }
 
+// checkDemotion returns the errors after which the server runs on.
+func (s *server) checkDemotion(ctx context.Context) error {
+	switch {
+	case !s.hasRow():
+		return ErrNoStore
+	case s.credentials == nil:
+		return state.ErrNoAuthority
+	case len(s.Store.Peers()) < 2:
+		return fmt.Errorf("%w: %s is the only server", ErrNodeInUse, s.name)
+	}
+
+	if err := s.checkTakesWorkers(ctx); err != nil {
+		return err
+	}
+
+	return s.checkMajorityRemains(ctx)
+}
+
 // preparePromotion lets a server take over the row of the worker that has had its directory.
-func (w *wiring) preparePromotion() error {
-	if !credentials.IsWorker(workerDir(w.cfg.Dir)) {
+func (s *server) preparePromotion() error {
+	if !credentials.IsWorker(workerDir(s.cfg.Dir)) {
 		return nil
 	}
-	key, err := w.openWorkerKey()
+	key, err := s.openWorkerKey()
 	if err != nil {
 		return err
 	}
-	w.wasWorker = key.ID()
-	return w.lockWorkerDir()
+	s.wasWorker = key.ID()
+	return s.lockWorkerDir()
 }
 
 // completePromotion follows the server's first session, which has ended the worker's key.
-func (w *wiring) completePromotion() error {
-	if w.wasWorker == "" {
+func (s *server) completePromotion() error {
+	if s.wasWorker == "" {
 		return nil
 	}
-	return os.RemoveAll(workerDir(w.cfg.Dir))
+
+	if err := os.RemoveAll(workerDir(s.cfg.Dir)); err != nil {
+		return fmt.Errorf("removing the directory that the node had as a worker: %w", err)
+	}
+
+	return nil
 }

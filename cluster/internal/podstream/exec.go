@@ -1,0 +1,109 @@
+package podstream
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// Exec implements Node.Exec.
+func (c *Client) Exec(ctx context.Context, podKey string, opts state.ExecOptions) error {
+	if err := podexec.Validate(podKey, opts); err != nil {
+		return err
+	}
+
+	pod, err := c.findPlacedPod(ctx, podKey)
+	if err != nil {
+		return err
+	}
+
+	container, err := findContainer(pod, opts.Container)
+	if err != nil {
+		return err
+	}
+
+	target := podexec.Target{Pod: podKey, Placement: pod.Status.Placement}
+	conn, err := c.cfg.Dial(ctx, pod.Status.Node, podexec.Request, target)
+	if err != nil {
+		return err
+	}
+
+	opts.Container = container.Name
+	return podexec.Call(ctx, conn, opts)
+}
+
+func (c *Client) findPlacedPod(ctx context.Context, key string) (*workload.Pod, error) {
+	row, err := c.cfg.ReadPod(ctx, key)
+	if errors.Is(err, schema.ErrNoStore) {
+		return nil, err
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cluster: finding pod %s: %w", key, err)
+	}
+
+	pod := &row.Value
+	if pod.Status.Node == "" || pod.Finished() {
+		return nil, fmt.Errorf("%w: %s", state.ErrNotRunning, key)
+	}
+
+	return pod, nil
+}
+
+// dialRequest is the request between nodes behind DialPod. A line with a dialResult follows its reply.
+const dialRequest = "dial"
+
+type dialTarget struct {
+	podexec.Target
+	Port uint16 `json:"port"`
+}
+
+type dialResult struct {
+	Error   string `json:"error,omitempty"`
+	Stopped bool   `json:"stopped,omitempty"`
+}
+
+// DialPod implements Node.DialPod.
+func (c *Client) DialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error) {
+	pod, err := c.findPlacedPod(ctx, podKey)
+	if err != nil {
+		return nil, err
+	}
+
+	target := dialTarget{Target: podexec.Target{Pod: podKey, Placement: pod.Status.Placement}, Port: port}
+	conn, err := c.cfg.Dial(ctx, pod.Status.Node, dialRequest, target)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := awaitDialResult(ctx, conn); err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("cluster: connecting to port %d of %s: %w", port, podKey, err)
+	}
+
+	return conn, nil
+}
+
+func awaitDialResult(ctx context.Context, conn *peer.Conn) error {
+	var result dialResult
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	err := conn.ReceiveLine(&result)
+	inTime := stop()
+
+	switch {
+	case !inTime:
+		return context.Cause(ctx)
+	case result.Stopped:
+		return state.ErrNotRunning
+	case result.Error != "":
+		return errors.New(result.Error)
+	}
+
+	return err
+}

@@ -1,0 +1,191 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Leave takes this node out of the cluster for good, and closes the node. Leave drains the node, stops the pods of
+// DaemonSets, removes the node's row, rules and routes, and gives up its vote and its credentials. Config.Dir stays,
+// with the directories of the node's claims.
+//
+// Leave first checks that the other servers would have a majority. If not, Leave fails with raftstore.ErrNoMajority and
+// changes nothing. If a voter fails during the drain, Leave ends the drain and fails with the same error. If the drain
+// fails, Leave returns its error, and the node keeps running and draining. After the drain the node always closes. A
+// server that could not give up its vote keeps its credentials, so that it can open again.
+func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx) }
+
+func (w *wiring) leave(ctx context.Context) error { return w.role.leaveCluster(ctx) }
+
+// evictAll tells the cluster that the node goes, and stops the pods that a drain leaves. If the cluster has not heard
+// of it, evictAll returns err; otherwise errs has what else has failed.
+func (w *wiring) evictAll(ctx context.Context) (errs []error, err error) {
+	w.shuttingDown.Store(true)
+	errs = w.shutDownAddons(ctx)
+
+	if err := w.heartbeat.AnnounceAbsence(ctx); err != nil {
+		return nil, fmt.Errorf("cluster: announcing the departure: %w", err)
+	}
+
+	if w.agent != nil {
+		errs = append(errs, w.agent.EvictAll(ctx))
+	}
+
+	return errs, nil
+}
+
+// cleanMachine removes what a closed node leaves on its machine for its next start.
+func (w *wiring) cleanMachine() error {
+	networkErr := w.network.Remove()
+	reserveErr := pressure.RemoveReserve(w.cfg.Dir)
+	return errors.Join(networkErr, reserveErr)
+}
+
+func (w *worker) leaveCluster(ctx context.Context) error {
+	if err := w.drainSelf(ctx); err != nil {
+		return err
+	}
+
+	errs, err := w.evictAll(ctx)
+	if err != nil {
+		return errors.Join(err, w.Close())
+	}
+
+	errs = append(errs, w.heartbeat.RemoveRow(ctx))
+	errs = append(errs, w.Close())
+	errs = append(errs, w.cleanMachine())
+	errs = append(errs, removeCredentials(w.cfg.Dir))
+	return errors.Join(errs...)
+}
+
+// drainSelf uses the worker's own attributes, since the rest of its row is the operator's.
+func (w *worker) drainSelf(ctx context.Context) error {
+	readyErr := w.waitReady(ctx)
+
+	// Also if the wait has failed, since a drain goes on after ctx has ended.
+	setErr := w.setAttributes(func(a *membership.Attributes) { a.Draining = true })
+	if err := cmp.Or(readyErr, setErr); err != nil {
+		return err
+	}
+
+	return w.drainer.AwaitOwnDrain(ctx, w.name)
+}
+
+func (s *server) leaveCluster(ctx context.Context) error {
+	if err := s.checkMajorityRemains(ctx); err != nil {
+		return err
+	}
+
+	if s.hasRow() {
+		if err := s.drainSelf(ctx); err != nil {
+			return err
+		}
+	}
+
+	errs, err := s.leaveNodes(ctx)
+	if err != nil {
+		return errors.Join(err, s.Close())
+	}
+
+	others := s.otherPeers()
+	if err := s.giveUpVote(ctx); err != nil { // the cluster may need this server again
+		return errors.Join(append(errs, err, s.Close())...)
+	}
+
+	errs = append(errs, s.leaveGossip(ctx))
+	errs = append(errs, s.Close())
+	if s.Store != nil {
+		errs = append(errs, s.cleanMachine())
+		errs = append(errs, s.retireCredentials(ctx, others))
+	}
+
+	return errors.Join(errs...)
+}
+
+// leaveNodes is evictAll for a server, which also hands over its leadership and removes its row.
+func (s *server) leaveNodes(ctx context.Context) (errs []error, err error) {
+	if !s.hasRow() {
+		s.shuttingDown.Store(true)
+		return s.shutDownAddons(ctx), nil
+	}
+
+	errs, err = s.evictAll(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	s.election.Resign(ctx)
+	return append(errs, s.heartbeat.RemoveRow(ctx)), nil
+}
+
+// hasOtherPeers reports whether the node has a store of its own, which it shares with other servers.
+func (s *server) hasOtherPeers() bool { return s.parts.Store != nil && len(s.Store.Peers()) > 1 }
+
+// checkMajorityRemains fails if the store would refuse to remove this node.
+func (s *server) checkMajorityRemains(ctx context.Context) error {
+	if !s.hasOtherPeers() {
+		return nil
+	}
+
+	err := s.Store.CheckForget(ctx, s.cfg.Name)
+	if errors.Is(err, raftstore.ErrNoMajority) {
+		return fmt.Errorf("cluster: %s stays, since too few of the other servers are up and vote: %w",
+			s.cfg.Name, raftstore.ErrNoMajority)
+	}
+
+	return err
+}
+
+// drainSelf checks the majority again after the drain, which can take long.
+func (s *server) drainSelf(ctx context.Context) error {
+	if !s.hasOtherPeers() {
+		return s.drainer.Drain(ctx, s.name)
+	}
+
+	before, err := s.Nodes.Get(ctx, s.name)
+	if err != nil {
+		return fmt.Errorf("cluster: reading the row of node %s: %w", s.name, err)
+	}
+
+	if err := s.drainer.Drain(ctx, s.name); err != nil {
+		return err
+	}
+
+	refusal := s.checkMajorityRemains(ctx)
+	if !errors.Is(refusal, raftstore.ErrNoMajority) {
+		return refusal
+	}
+
+	_, err = s.drainer.SetDraining(ctx, s.name, before.Value.Draining)
+	return errors.Join(refusal, err)
+}
+
+// giveUpVote takes the node out of the store's peers, while the node still counts towards the majority that has to
+// agree.
+func (s *server) giveUpVote(ctx context.Context) error {
+	s.stoppingParts.Store(true)
+	if !s.hasOtherPeers() {
+		return nil
+	}
+
+	err := s.Store.Forget(ctx, s.cfg.Name)
+	if errors.Is(err, raftstore.ErrRemoved) {
+		return nil
+	}
+
+	return err
+}
+
+// leaveGossip comes after giveUpVote, since the store takes a member that has left for one that may be removed.
+func (s *server) leaveGossip(ctx context.Context) error {
+	if s.parts.Gossip == nil {
+		return nil
+	}
+	return s.Members.Leave(ctx)
+}

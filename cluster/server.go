@@ -1,0 +1,280 @@
+package cluster
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/barrier"
+	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
+	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
+	"github.com/clusterparts/clusterparts/cluster/internal/dispatcher"
+	"github.com/clusterparts/clusterparts/cluster/internal/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/heartbeat"
+	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
+	"github.com/clusterparts/clusterparts/cluster/internal/leader"
+	"github.com/clusterparts/clusterparts/cluster/internal/ledger"
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// server is the role of a node that opens a port. It has a replica of the store, unless Parts leave the store out.
+type server struct {
+	*wiring
+	port *peer.Port
+
+	tls         *tls.Config                  // Config.TLS, or that of the credentials
+	credentials *credentials.Replica         // nil without a store, and with neither tokens nor Config.TLS
+	certificate *conditions.CertificateCheck // nil without Config.TLS
+	wasWorker   string                       // the ID of the key that the node has had as a worker
+
+	// These are nil without a store.
+	barrierClient *barrier.Client
+	hub           *barrier.Hub
+	election      *leader.Election
+	dispatcher    *dispatcher.Dispatcher // also without credentials
+
+	sets          setCounter
+	stoppingParts atomic.Bool // Shutdown or Leave stops the store and gossip, so their end is no fault
+}
+
+func (s *server) open() error {
+	if err := runSteps(s.preparePromotion, s.openPort, s.tuneParts); err != nil {
+		return err
+	}
+
+	if !s.parts.hasStore() {
+		return s.openWithoutStore()
+	}
+
+	err := runSteps(s.wirePressure, s.openGossip, s.openStore, s.loadSecretKey, s.wireCredentials)
+	if err != nil {
+		return err
+	}
+
+	s.wireBarrier()
+	if err := s.openDataPlanes(s.port.Addr().Port(), nil); err != nil {
+		return err
+	}
+
+	s.wireTables()
+	s.wireHeartbeat()
+	s.wireElection()
+	s.wireDispatcher()
+
+	access := podAccess{reports: podReports{s.Pods}, knownRevision: s.Store.Revision, othersRunPods: s.othersRunPods}
+	if err := s.wirePods(access); err != nil {
+		return err
+	}
+
+	s.wireStreams()
+	s.peers.Clients = s.clientRequests()
+	if err := s.openAddons(); err != nil {
+		return err
+	}
+
+	for _, a := range s.attachedAddons() {
+		if a.Controller != nil {
+			s.election.AddController(a.Controller)
+		}
+	}
+
+	return nil
+}
+
+// openWithoutStore opens a node that only watches the members.
+func (s *server) openWithoutStore() error {
+	s.port.Refuse(peer.Requests)
+	s.port.Refuse(peer.Workers)
+	s.wireStreams()
+
+	return runSteps(s.openGossip, s.openAddons)
+}
+
+// openPort first settles the node's TLS, which guards the port.
+func (s *server) openPort() error {
+	guard, err := s.openCredentials()
+	if err != nil {
+		return err
+	}
+
+	if s.cfg.TLS != nil {
+		s.certificate = &conditions.CertificateCheck{
+			TLS:        s.cfg.TLS,
+			Node:       s.name,
+			Interval:   min(s.timings.Lease, 10*time.Second),
+			Conditions: s.conditions,
+		}
+	}
+
+	s.port, err = peer.Listen(s.cfg.Network, s.cfg.Listen, guard)
+	if err != nil {
+		return err
+	}
+
+	s.closers = append(s.closers, s.port.Close)
+	return nil
+}
+
+// tuneParts lets the store and gossip share the node's port.
+func (s *server) tuneParts() error {
+	s.parts = s.deriveParts(s.tls)
+	s.parts.Store.Listen = s.port.Addr().String()
+	s.parts.Store.Network = s.port.Network(peer.Store)
+	s.parts.Gossip.Listen = s.port.Addr().String()
+	s.parts.Gossip.Network = s.port.Network(peer.Gossip)
+
+	if err := s.parts.tune(&s.cfg); err != nil {
+		return err
+	}
+	if err := s.parts.settleForServer(&s.cfg); err != nil {
+		return err
+	}
+	if err := s.checkPartsForCredentials(); err != nil {
+		return err
+	}
+
+	if s.parts.Store == nil {
+		s.port.Refuse(peer.Store)
+	}
+	if s.parts.Gossip == nil {
+		s.port.Refuse(peer.Gossip)
+	}
+
+	return nil
+}
+
+func (s *server) wireBarrier() {
+	s.peers = &peer.Endpoint{
+		Port:        s.port,
+		Cluster:     s.cfg.Cluster,
+		Node:        s.name,
+		TLS:         s.tls,
+		DialTimeout: s.timings.Lease,
+	}
+
+	s.hub = barrier.NewHub(s.name, 2*s.timings.Lease, s.log) // a dead node is Down by then
+	s.barrierClient = barrier.NewClient(barrier.ClientConfig{
+		Peers:       s.peers,
+		WaitLocally: s.waitLocally,
+		Patience:    s.cfg.Failover,
+		Logger:      s.log,
+	})
+
+	s.barrier = s.newBarrier(barrierPath{
+		servers:    s.barrierClient,
+		hasWorkers: func() bool { return s.dispatcher != nil && s.dispatcher.HasWorkers() },
+		waitForRest: func(ctx context.Context, c feed.Change) error {
+			if s.dispatcher == nil {
+				return nil
+			}
+			return s.dispatcher.WaitWorkers(ctx, c)
+		},
+	})
+}
+
+// wireTables connects the tables and what follows them. A server's share is everything.
+func (s *server) wireTables() {
+	s.Tables = s.newTables(s.KV)
+	s.Share.Tables = s.Tables
+	s.drainer = s.newDrainer()
+
+	s.planes = s.newPlanes()
+	s.planes.SeeNode = func(name string, status NodeStatus) {
+		s.hub.SetNodeUp(name, status.State == Up && !status.Worker)
+		s.observeOwnRow(name, status)
+	}
+}
+
+func (s *server) wireHeartbeat() {
+	cfg := s.heartbeatConfig()
+	cfg.Registry = s.ownRow()
+	cfg.Renewals = 6
+	cfg.BeforeJoin = s.prepareToJoin
+	cfg.CaughtUp = func(session heartbeat.Session) {
+		s.beginSession(s.Store.Stats().Cluster, session)
+		s.barrierClient.Reconnect()
+	}
+
+	s.heartbeat = heartbeat.New(cfg)
+}
+
+func (s *server) ownRow() *heartbeat.Row {
+	return &heartbeat.Row{
+		Store:      s.Store,
+		Nodes:      s.Nodes,
+		Node:       s.name,
+		SecretKey:  keyring.FromSeed(s.parts.SecretKey).Public(),
+		Credential: s.credentialID(),
+		Timings:    s.timings,
+		Settings:   s.cfg.agreedSettings(),
+		Pods:       s.cfg.PodNetwork.Pods,
+		WasWorker:  s.wasWorker,
+		TLS:        s.cfg.TLS != nil,
+	}
+}
+
+// hasRow reports whether the server is among the Nodes.
+func (s *server) hasRow() bool { return s.Store != nil && !s.parts.WatchOnly }
+
+func (s *server) prepareToJoin(ctx context.Context) error {
+	if err := s.settleAuthority(ctx); err != nil {
+		return err
+	}
+	if s.volumes == nil {
+		return nil
+	}
+
+	kv, err := s.Store.Get(ctx, schema.Settings)
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return fmt.Errorf("reading the cluster's settings: %w", err)
+	}
+	if err == nil && s.cfg.agreedSettings().Check(kv.Value) != nil {
+		return nil //nolint:nilerr // joining reports it
+	}
+
+	return s.reconcileClaims(ctx, ledger.Ledger{Store: s.Store, Node: s.name, IsTrusted: true})
+}
+
+func (s *server) wireElection() {
+	s.election = leader.NewElection(leader.Config{
+		Store:       s.Store,
+		Self:        leader.Candidate{Name: s.name, Addr: s.addr},
+		Timings:     s.timings,
+		Controllers: s.cfg.Controllers,
+		Network:     s.cfg.Network,
+		PodNetwork:  s.cfg.PodNetwork.Network,
+		Services:    s.Services,
+		Usage:       s.usage.Fetch,
+		Scheduler:   s.parts.Scheduler,
+		Quotas:      s.Quotas.Watch,
+		Gangs:       s.Gangs.Watch,
+		Repeat:      s.repeatLoop,
+		Logger:      s.log,
+	})
+}
+
+func (s *server) mayLead() bool { return s.hasRow() && !s.cfg.Learner }
+
+func (s *server) leader() string {
+	if s.election == nil {
+		return ""
+	}
+	return s.election.Leader()
+}
+
+// othersRunPods reports whether another node would take a pod now.
+func (s *server) othersRunPods() bool {
+	for _, row := range s.caches.Load().Nodes.All() {
+		i := row.Value
+		if i.Name != s.name && i.Status.RunsPods && i.Status.State == Up && !i.ForScheduler().Unschedulable {
+			return true
+		}
+	}
+
+	return false
+}

@@ -1,0 +1,133 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// storeOffer is the name under which a server gossips the address of its store.
+const storeOffer = "store"
+
+// openGossip also settles the node's advertised address, which gossip finds for a wildcard.
+func (s *server) openGossip() (err error) {
+	s.Members = s.parts.OwnGossip
+	if s.parts.Gossip != nil {
+		s.Members, err = membership.Open(*s.parts.Gossip)
+		if err != nil {
+			return fmt.Errorf("cluster: opening gossip: %w", err)
+		}
+		s.closers = append(s.closers, s.Members.Close)
+	}
+
+	addr := cmp.Or(s.cfg.Advertise.Addr(), s.port.Addr().Addr())
+	if addr.IsUnspecified() {
+		if s.Members == nil {
+			return configFault("Advertise", "is required if Listen is a wildcard and gossip is left out")
+		}
+		addr = s.Members.Self().Addr.Addr()
+	}
+
+	s.addr = netip.AddrPortFrom(addr, cmp.Or(s.cfg.Advertise.Port(), s.port.Addr().Port()))
+	return nil
+}
+
+func (s *server) openStore() (err error) {
+	s.Store = s.parts.OwnStore
+	if s.parts.Store != nil {
+		cfg := *s.parts.Store
+		cfg.Advertise = cmp.Or(cfg.Advertise, s.addr.String())
+
+		s.Store, err = raftstore.Open(cfg)
+		if err != nil {
+			return fmt.Errorf("cluster: opening the store: %w", err)
+		}
+		s.closers = append(s.closers, s.Store.Close)
+	}
+
+	if s.Store == nil {
+		return nil
+	}
+
+	s.KV = s.Store
+	s.Share.KV = s.Store
+	s.replica = s.Store
+	if s.Members == nil {
+		return nil
+	}
+
+	if err := s.Members.Set(s.offerStore); err != nil {
+		return fmt.Errorf("cluster: announcing the store by gossip: %w", err)
+	}
+
+	return nil
+}
+
+// offerStore adds the store's address to the node's gossip. The application's own gossip also gets the attributes of
+// Config that it lacks.
+func (s *server) offerStore(a *membership.Attributes) {
+	if offer := s.Store.Advertised(); offer.IsValid() {
+		offers := map[string]netip.AddrPort{}
+		maps.Copy(offers, a.Offers)
+		offers[storeOffer] = offer
+		a.Offers = offers
+	}
+
+	if s.parts.OwnGossip == nil {
+		return
+	}
+
+	initial := s.cfg.initialAttributes()
+	if len(a.Labels) == 0 {
+		a.Labels = initial.Labels
+	}
+	if len(a.Resources) == 0 {
+		a.Resources = initial.Resources
+	}
+	if len(a.Taints) == 0 {
+		a.Taints = initial.Taints
+	}
+}
+
+// memberAsPeer returns a member as the store's discovery sees it. A member that has left is of no interest once the
+// store has removed it: the store would refuse a new node of that name, which may reach it sooner than gossip.
+func (s *server) memberAsPeer(m membership.Member) (raftstore.Peer, bool) {
+	if m.State == membership.Left && !s.isPeer(m.Name) {
+		return raftstore.Peer{}, false
+	}
+
+	addr, hasStore := m.Attributes.Offers[storeOffer]
+	return raftstore.Peer{
+		Name:       m.Name,
+		Boot:       m.Boot,
+		Addr:       addr,
+		Gone:       m.State == membership.Left,
+		State:      raftstore.PeerState(m.State),
+		Degraded:   m.Degraded,
+		ViewAgrees: m.Agreed,
+		Zone:       m.Attributes.Labels[clusterparts.LabelZone],
+	}, hasStore
+}
+
+func (s *server) isPeer(name string) bool {
+	return slices.ContainsFunc(s.Store.Peers(), func(p raftstore.Peer) bool { return p.Name == name })
+}
+
+// otherPeers returns the addresses of the store's other peers.
+func (s *server) otherPeers() (addrs []string) {
+	if s.Store == nil {
+		return nil
+	}
+	for _, p := range s.Store.Peers() {
+		if p.Addr.IsValid() && p.Name != s.name {
+			addrs = append(addrs, p.Addr.String())
+		}
+	}
+	return addrs
+}

@@ -1,0 +1,211 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/barrier"
+	"github.com/clusterparts/clusterparts/cluster/internal/dispatcher"
+	"github.com/clusterparts/clusterparts/cluster/internal/leader"
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/usage"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+func (s *server) start() {
+	s.startCredentials()
+	if s.certificate != nil {
+		s.certificate.Check()
+		s.loops.Go(func() { s.certificate.Run(s.ctx) })
+	}
+
+	if s.Store == nil {
+		s.loops.Go(func() {
+			if s.Members.WaitReady(s.ctx, 1) == nil {
+				s.markReady()
+			}
+		})
+		s.closeAfter(s.Members.Done(), s.Members.Err)
+		return
+	}
+
+	if s.Members != nil && s.parts.Store != nil {
+		s.keepRunning("discovery", func(ctx context.Context) error {
+			return s.Store.Discover(ctx, clusterparts.Map(s.Members.Watch, s.memberAsPeer))
+		})
+	}
+
+	s.serveRequests()
+	s.closeAfter(s.Store.Done(), s.Store.Err)
+}
+
+// serveRequests begins to answer other nodes, workers and clients.
+func (s *server) serveRequests() {
+	requests := s.nodeRequests()
+	requests[usage.TrafficRequest] = usage.TrafficHandler(s.ingressStats)
+
+	if d := s.dispatcher; d != nil {
+		requests[dispatcher.BarrierRequest] = d.AcceptBarrier
+		requests[dispatcher.RelayRequest] = d.AcceptRelay
+		s.loops.Go(func() { d.Serve(s.ctx, s.port.Listener(peer.Workers)) })
+	}
+
+	for name, handle := range requests {
+		requests[name] = s.onlyForNodes(handle)
+	}
+
+	requests[barrier.Request] = s.hub.Accept
+	s.loops.Go(func() { s.peers.Serve(s.ctx, requests) })
+}
+
+// ingressStats returns the Stats of the ingress addon, or nil.
+func (s *server) ingressStats() any {
+	for _, a := range s.attachedAddons() {
+		if a.name == "ingress" && a.Stats != nil {
+			return a.Stats()
+		}
+	}
+	return nil
+}
+
+// closeAfter stops the node when the part that it cannot do without has stopped.
+func (s *server) closeAfter(stopped <-chan struct{}, why func() error) {
+	s.loops.Go(func() {
+		select {
+		case <-stopped:
+			if !s.stoppingParts.Load() {
+				s.stopForFault(fmt.Errorf("cluster: %w", why()))
+			}
+		case <-s.ctx.Done():
+		}
+	})
+}
+
+func (s *server) follow(v *view.View) {
+	if !s.parts.WatchOnly {
+		s.keepRunning("keys of Secrets", func(ctx context.Context) error { return s.shareSecretKeys(ctx, v) })
+	}
+
+	if s.dispatcher != nil {
+		s.keepRunning("shares of workers", func(ctx context.Context) error {
+			return s.dispatcher.FollowStore(ctx, v.Pods)
+		})
+	}
+
+	s.keepRunning("barrier", func(ctx context.Context) error { return s.election.Observe(ctx, s.useHub) })
+	if s.mayLead() {
+		s.loops.Go(func() { s.election.Campaign(s.ctx, v) })
+	}
+}
+
+// useHub keeps the barrier connected to a leader during its term.
+func (s *server) useHub(term context.Context, hub leader.Candidate) {
+	s.repeatLoop(term, "barrier", func(ctx context.Context) error {
+		err := s.barrierClient.TalkTo(ctx, hub.Name, hub.Addr)
+		return fmt.Errorf("%w: %w", errQuietRetry, err) // the hub names the nodes that it misses
+	})
+}
+
+func (s *server) catchUp(ctx context.Context, rev uint64) error {
+	if s.credentials == nil {
+		return nil
+	}
+	return s.credentials.WaitRevision(ctx, rev)
+}
+
+func (s *server) explainWait() string {
+	if s.Store == nil {
+		if chans.IsClosed(s.ready) {
+			return ""
+		}
+		return fmt.Sprint("gossip has met no other node: ", s.Members.JoinError())
+	}
+
+	waiting := s.Store.Stats().Waiting
+	if waiting == "" {
+		return ""
+	}
+
+	if s.credentials != nil {
+		if forCredentials := s.credentials.DescribeWait(); forCredentials != "" {
+			return forCredentials
+		}
+	}
+
+	if s.Members != nil {
+		if err := s.Members.JoinError(); err != nil {
+			waiting += "; gossip: " + err.Error()
+		}
+	}
+
+	return "store: " + waiting
+}
+
+func (s *server) addStats(stats *Stats) {
+	if s.certificate != nil {
+		stats.CertificateExpiry = s.certificate.Expiry()
+	}
+
+	if v := s.caches.Load(); v != nil {
+		stats.Sets = s.sets.countSets(s.ctx, s.Store, v, s.name)
+		stats.Lagging = s.hub.Lagging()
+	}
+
+	if s.dispatcher != nil {
+		stats.Workers, stats.LaggingWorkers = s.dispatcher.Counts()
+	}
+	if s.election != nil {
+		stats.Scheduler = statsOf(s.election.SchedulerState(), (*scheduler.State).Stats)
+	}
+}
+
+func (s *server) reachAddon(ctx context.Context, node, addon string) (net.Conn, error) {
+	return s.dialAddonOnNode(ctx, node, addon)
+}
+
+func (s *server) stopInOrder(ctx context.Context) error {
+	errs, err := s.stepDown(ctx)
+	if err != nil {
+		return err
+	}
+
+	s.stoppingParts.Store(true)
+	if s.parts.Gossip != nil {
+		errs = append(errs, s.Members.Shutdown(ctx))
+	}
+	if s.parts.Store != nil {
+		errs = append(errs, s.Store.Shutdown(ctx))
+	}
+
+	return errors.Join(errs...)
+}
+
+// stepDown is stepAside for a server, which also hands over its leadership.
+func (s *server) stepDown(ctx context.Context) (errs []error, err error) {
+	if !s.hasRow() {
+		s.shuttingDown.Store(true)
+		return s.shutDownAddons(ctx), nil
+	}
+
+	errs, err = s.stepAside(ctx, s.awaitMajority)
+	if err != nil {
+		return nil, err
+	}
+
+	s.election.Resign(ctx)
+	return errs, nil
+}
+
+func (s *server) awaitMajority(ctx context.Context) error {
+	_, err := s.Store.Get(ctx, s.Nodes.Prefix()+s.name)
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,146 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
+	"github.com/clusterparts/clusterparts/cluster/internal/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+func (w *worker) start() {
+	w.requests = w.nodeRequests()
+	w.loops.Go(w.runUplink)
+	w.loops.Go(w.tend)
+
+	// A share out of a backup, which the worker has yet to correct, may ask to delete data.
+	saved := w.savedRow().Status
+	if saved.State != "" && saved.Cluster == w.uplink.Cluster() && w.agent != nil {
+		w.loops.Go(func() { w.startWithoutServers(saved.Prefixes) })
+	}
+}
+
+// A worker has no loops of its own that follow the caches.
+func (*worker) follow(*view.View)                     {}
+func (*worker) catchUp(context.Context, uint64) error { return nil }
+
+func (w *worker) runUplink() {
+	err := w.uplink.Run(w.ctx)
+	if errors.Is(err, uplink.ErrRestored) || errors.Is(err, trust.ErrRevoked) {
+		// Otherwise the next Open would start pods that are not its own.
+		err = errors.Join(err, os.RemoveAll(w.journalPath()))
+	}
+
+	if err != nil {
+		w.stopForFault(err)
+	}
+}
+
+// tend serves the requests that the worker makes to itself, and repairs its journal.
+func (w *worker) tend() {
+	tick := time.Tick(w.timings.Lease)
+	for {
+		select {
+		case c := <-w.ownRequests:
+			w.loops.Go(func() { w.serveRequest(w.ctx, c) })
+		case <-tick:
+			w.repairJournal()
+		case <-w.ctx.Done():
+			return
+		}
+	}
+}
+
+func (w *worker) repairJournal() {
+	reason := ""
+	if err := w.journal.Repair(); err != nil {
+		reason = "after a restart without a server it would go by an earlier state: " + err.Error()
+	}
+	w.conditions.Report(conditions.ShareUnsaved, reason)
+}
+
+func (w *worker) serveRequest(ctx context.Context, c net.Conn) {
+	w.peers.ServeConnection(ctx, c, w.requests)
+}
+
+// dialOwnRequests connects to the only node that a worker may reach: itself.
+func (w *worker) dialOwnRequests(ctx context.Context, node string) (net.Conn, error) {
+	if node != w.name {
+		return nil, fmt.Errorf("%w: a worker reaches no other node", raftstore.ErrDenied)
+	}
+
+	near, far := net.Pipe()
+	select {
+	case w.ownRequests <- far:
+		return near, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+// startWithoutServers runs the pods of the saved share, unless a server answers in time: most of them may have moved.
+func (w *worker) startWithoutServers(prefixes []netip.Prefix) {
+	for retry.Sleep(w.ctx, min(w.timings.Lease, 10*time.Second)) && !chans.IsClosed(w.ready) {
+		if w.uplink.DescribeWait() != "" && w.waitLocally(w.ctx, w.share.Revision()) == nil {
+			w.log.Warn("the worker runs its pods as it last knew them, since no server answers")
+			w.startAgent(w.uplink.Cluster(), prefixes)
+			return
+		}
+	}
+}
+
+// correctReadiness lets the worker's own services follow the probes of its pods, while no server is there to hear of
+// those probes.
+func (w *worker) correctReadiness() {
+	u := feed.Update{Revision: w.share.Revision()}
+	if w.agent == nil || u.Revision == 0 {
+		return
+	}
+	if err := w.agent.WaitRevision(w.ctx, u.Revision); err != nil {
+		return
+	}
+
+	for _, row := range w.agent.ListMisjudged() {
+		data, _ := json.Marshal(row.Value) // it was decoded
+		u.Rows = append(u.Rows, feed.Row{Key: schema.Pods + row.Value.Key(), Value: data, Mod: row.Revision})
+	}
+
+	if len(u.Rows) > 0 {
+		w.journal.Apply(u)
+	}
+}
+
+// explainWait has nothing to say while the lease lives, even if the worker is between two servers.
+func (w *worker) explainWait() string {
+	if !w.heartbeat.LeaseEnd().IsZero() {
+		return ""
+	}
+	return w.uplink.DescribeWait()
+}
+
+func (w *worker) addStats(stats *Stats) { stats.Worker = new(WorkerStats(w.uplink.Stats())) }
+
+func (w *worker) reachAddon(ctx context.Context, node, addon string) (net.Conn, error) {
+	if node == "" {
+		return w.uplink.DialAddon(ctx, addon)
+	}
+	return w.dialAddonOnNode(ctx, node, addon)
+}
+
+func (w *worker) stopInOrder(ctx context.Context) error {
+	errs, err := w.stepAside(ctx, w.uplink.WaitServer)
+	return errors.Join(append(errs, err)...)
+}
