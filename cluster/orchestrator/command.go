@@ -30,8 +30,8 @@ type Command struct {
 	// Flags defines the command's flags, and returns the value that receives them, which becomes Call.Flags. Flags is
 	// called anew for each command line, also in the node and for usage texts, so it must make a new value each time
 	// and do nothing else. If the value has a method "Validate() error", an error of that method makes the command line
-	// wrong. Each command also has the flags -config and -dir, and will never get others from this package.
-	// Default: only those two.
+	// wrong. This package adds the flags -config and -dir to each command, and will never add others.
+	// Default: only -config and -dir.
 	Flags func(*flag.FlagSet) any
 
 	// Run is the part in the caller's process. Run can read the caller's files, needs no running node, and can call
@@ -40,7 +40,7 @@ type Command struct {
 
 	// Serve is the part in the running node, which only root can reach. The node waits up to 10 s to be ready before it
 	// calls Serve. The context ends when the caller goes away, or 30 s after the node has stopped. Calls are
-	// concurrent, and a panic counts as an error. One of Run and Serve is required.
+	// concurrent, and a panic counts as an error. A command needs Run, Serve or both.
 	Serve func(ctx context.Context, call *Call, node *Node) error
 
 	// OnWorkers allows Serve on a worker, whose Node has no Store and no API. Default: a worker tells the caller to run

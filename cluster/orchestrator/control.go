@@ -23,8 +23,8 @@ const errorTrailer = "Command-Error"
 const readyTimeout = 10 * time.Second
 
 // AskNode runs the command's Serve in the node on this machine, with the same command line, and returns when Serve has
-// returned and the input has ended. Serve reads the input, which may be nil, as Call.Stdin. What Serve writes to
-// Call.Stdout arrives in the output at once. Call AskNode only from Command.Run.
+// returned and the input has ended. Serve reads the input, which may be nil, as Call.Stdin. Each write of Serve
+// to Call.Stdout arrives in the output at once. Call AskNode only from Command.Run.
 //
 // The error has the first 1,000 characters of Serve's error, or says why the node could not be asked.
 func (c *Call) AskNode(ctx context.Context, input io.Reader, output io.Writer) error {

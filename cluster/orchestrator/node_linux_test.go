@@ -9,7 +9,8 @@ import (
 func curlSecrets(token string) string { return curlAPI(token, "/api/v1/namespaces/default/secrets") }
 
 const (
-	secretJSON = `'{"apiVersion": "v1", "kind": "Secret", "metadata": {"generateName": "a"}, "data": {"a": "c2F2ZWQh"}}'`
+	secretJSON = `'{"apiVersion": "v1", "kind": "Secret", "metadata": {"generateName": "a"},
+		"data": {"a": "c2F2ZWQh"}}'`
 	postSecret = " -f -d " + secretJSON
 )
 

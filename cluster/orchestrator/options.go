@@ -26,16 +26,16 @@ type Options struct {
 	// Settings is a pointer to a struct, which receives the section "custom" of the settings file. The section is
 	// decoded by the rules of encoding/json, but names are case-sensitive, and an unknown or repeated field is an
 	// error. A field that the file omits keeps its value, which is therefore the default. If the pointer has a method
-	// "Validate() error", that method is called next, even if there is no file. Both steps come before any command but
-	// "version" runs. A running node keeps the settings that it started with. Default: the section is not allowed.
+	// "Validate() error", that method is called next, even if there is no file. The settings are read for each command
+	// but "version". A running node keeps the settings that it started with. Default: the section is not allowed.
 	Settings any
 
-	// Commands are the program's own commands. They take precedence over the built-in commands, so a later release
-	// cannot change the meaning of a command line that names one of them. The word "builtin" before a command selects
-	// the built-in one. Default: none.
+	// Commands are the program's own commands, which take precedence over the built-in commands. So a later release
+	// cannot change the meaning of a command line that names one of the program's commands. The word "builtin" before a
+	// name selects the built-in command. Default: none.
 	Commands []Command
 
-	// Controllers run on the server that leads, as those of cluster.Config do. Default: none.
+	// Controllers run on the server that leads, like cluster.Config.Controllers. Default: none.
 	Controllers []workload.Controller
 
 	// Kinds returns the tables that Kubernetes' API serves as kinds: see apiserver.KindOf. Each server calls Kinds
@@ -61,7 +61,7 @@ type Setup struct {
 	// Cluster has the values from the settings file, and the Controllers and Addons of the Options. The built-in addons
 	// are added later. Tune is nil; a function that you set there runs after the orchestrator's own tuning. Logger is
 	// also the logger of the built-in addons. Changing Name, Dir, Cluster, Join, Token or TLS is an error, since the
-	// built-in commands rely on those fields.
+	// built-in commands rely on these fields.
 	Cluster cluster.Config
 
 	// API has the values from the settings file, and is ignored on a worker. Node and the result of Options.Kinds are

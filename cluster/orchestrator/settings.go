@@ -83,7 +83,8 @@ func (p *program) loadSettings(flags commonFlags) (*settings, error) {
 	}
 
 	s.setDefaults()
-	s.Dir, err = filepath.Abs(cmp.Or(flags.dir, s.Dir, p.defaultDir()))
+	dir := cmp.Or(flags.dir, s.Dir, p.defaultDir())
+	s.Dir, err = filepath.Abs(dir)
 	if err != nil {
 		return nil, fmt.Errorf("finding the node's directory: %w", err)
 	}

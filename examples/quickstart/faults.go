@@ -1,13 +1,14 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func (s *story) stopLeader(ctx context.Context) error {
@@ -57,12 +58,24 @@ func (s *story) rejoinLeader(ctx context.Context) error {
 	if id := n.Store.Stats().ID; id != s.stoppedID {
 		return fmt.Errorf("%s came back as %s, not as %s: it has lost its directory", s.stopped, id, s.stoppedID)
 	}
-	if err := cmp.Or(n.WaitReady(ctx), n.WaitRevision(ctx, rev)); err != nil {
+	if err := awaitCatchUp(ctx, n, rev); err != nil {
 		return err
 	}
 
 	s.printf("%s is back and has reached revision %d after %.0f ms", s.stopped, rev, ms(time.Since(from)))
 	return s.checkNoConnectFailed(ctx)
+}
+
+// awaitCatchUp waits until a node that has started again is ready, and has reached a revision.
+func awaitCatchUp(ctx context.Context, n *cluster.Node, rev raftstore.Revision) error {
+	if err := n.WaitReady(ctx); err != nil {
+		return err
+	}
+	if err := n.WaitRevision(ctx, rev); err != nil {
+		return fmt.Errorf("waiting until %s has reached revision %d: %w", n.Name(), rev, err)
+	}
+
+	return nil
 }
 
 // restartWorker restarts the client's own worker, whose rules the kernel keeps meanwhile. In user space the proxy is
@@ -95,7 +108,7 @@ func (s *story) restartWorker(ctx context.Context) error {
 		return err
 	}
 
-	if err := cmp.Or(n.WaitReady(ctx), n.WaitRevision(ctx, rev)); err != nil {
+	if err := awaitCatchUp(ctx, n, rev); err != nil {
 		return err
 	}
 
@@ -115,8 +128,12 @@ func (s *story) killWorker(ctx context.Context) error {
 	victim := s.nodes["n4"]
 	delete(s.nodes, "n4")
 	from := time.Now()
-	if err := errors.Join(victim.Close(), s.testbed.machines["n4"].pullPlug()); err != nil {
-		return err
+
+	if err := victim.Close(); err != nil {
+		return fmt.Errorf("closing n4: %w", err)
+	}
+	if err := s.testbed.machines["n4"].pullPlug(); err != nil {
+		return fmt.Errorf("pulling the plug of n4: %w", err)
 	}
 
 	s.printf("n4 is gone, with its pods")

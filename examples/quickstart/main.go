@@ -60,8 +60,8 @@ func parseFlags(args []string, usage io.Writer) (options, error) {
 		"how long a step may take; beyond 40s, nodes also get more time before they count as dead")
 
 	f.Usage = func() {
-		fmt.Fprintf(f.Output(),
-			"usage: quickstart [flags]\n\nA cluster in one process, explained and checked step by step. Exit status 1: a step failed.\n\n")
+		fmt.Fprint(f.Output(), "usage: quickstart [flags]\n\n"+
+			"A cluster in one process, explained and checked step by step. Exit status 1: a step failed.\n\n")
 		f.PrintDefaults()
 	}
 

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -167,7 +166,16 @@ func (s *story) joinByGossip(ctx context.Context) error {
 }
 
 func (s *story) awaitRaftCluster(ctx context.Context) error {
-	err := s.eachNode(func(n *cluster.Node) error { return cmp.Or(n.WaitReady(ctx), n.Store.WaitReady(ctx)) })
+	err := s.eachNode(func(n *cluster.Node) error {
+		if err := n.WaitReady(ctx); err != nil {
+			return err
+		}
+		if err := n.Store.WaitReady(ctx); err != nil {
+			return fmt.Errorf("waiting for the store of %s: %w", n.Name(), err)
+		}
+
+		return nil
+	})
 	if err != nil {
 		return err
 	}

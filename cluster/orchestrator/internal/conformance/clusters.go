@@ -50,13 +50,16 @@ func (r *run) withCluster(ctx context.Context, use func(context.Context, testClu
 		if err != nil {
 			return err
 		}
-		machines[i], m.Log = m, filepath.Join(r.logs, fmt.Sprintf("%s-%d.log", name, number))
+
+		machines[i] = m
+		m.Log = filepath.Join(r.logs, fmt.Sprintf("%s-%d.log", name, number))
 		m.Env = append(m.Env, "KUBECONFIG="+machines[0].Kubeconfig())
 	}
 
 	server, worker, client := machines[0], machines[1], machines[2]
 	// A store never changes a file in place, so links are as good as copies. But it locks a file at its top.
-	const link = `mkdir "$1" && cp -al "$0" "$1/images" && find "$0" -maxdepth 1 -type f -exec cp --remove-destination {} "$1/images" ';'`
+	const link = `mkdir "$1" && cp -al "$0" "$1/images" &&
+		find "$0" -maxdepth 1 -type f -exec cp --remove-destination {} "$1/images" ';'`
 	for _, m := range []*site.Machine{server, worker} {
 		if said, err := exec.Command("sh", "-c", link, r.images, m.Lib+"/orchestrator").CombinedOutput(); err != nil {
 			return fmt.Errorf("linking the images: %w: %s", err, said)

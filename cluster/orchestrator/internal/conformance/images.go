@@ -48,82 +48,41 @@ func prepareImages(ctx context.Context, o options) (dir string, err error) {
 
 	for name, img := range images {
 		img.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
-		archive, err := img.Archive()
-		if err == nil {
-			_, err = store.Import(ctx, archive, image.ImportOptions{Name: "registry.k8s.io/" + name})
-		}
-		if err != nil {
-			return "", err
+		if err := importImage(ctx, store, "registry.k8s.io/"+name, img); err != nil {
+			return "", fmt.Errorf("importing %s: %w", name, err)
 		}
 	}
 
-	if err := errors.Join(store.Close(), os.Rename(partial, dir)); !errors.Is(err, os.ErrExist) {
-		// Another run was faster.
-		return dir, err
+	if err := store.Close(); err != nil {
+		return "", err
+	}
+
+	err = os.Rename(partial, dir)
+	if err != nil && !errors.Is(err, os.ErrExist) { // another run may have been faster
+		return "", err
 	}
 
 	return dir, nil
 }
 
+func importImage(ctx context.Context, store *image.Store, name string, img imagefile.Image) error {
+	archive, err := img.Archive()
+	if err != nil {
+		return err
+	}
+
+	_, err = store.Import(ctx, archive, image.ImportOptions{Name: name})
+	return err
+}
+
 // describeImages has the real agnhost. Scripts for busybox stand in for pause, nginx and nonewprivs.
 func describeImages(o options) (map[string]imagefile.Image, error) {
 	type layers = []imagefile.Layer
-	applets, err := exec.Command("busybox", "--list").Output()
-	text := func(s string) imagefile.File { return imagefile.File{Mode: 0o644, Data: []byte(s)} }
 
-	script := func(s string) imagefile.File {
-		return imagefile.File{Mode: 0o755, Data: []byte("#!/bin/sh\n" + s + "\n")}
-	}
-
-	daemon := func(s string) imagefile.File { return script("trap 'exit 0' TERM INT\n" + s + " &\nwait $!") }
-	sourceFiles := func(dir string, names ...string) imagefile.Layer {
-		layer := imagefile.Layer{}
-		for _, name := range names {
-			data, readErr := os.ReadFile(filepath.Join(o.source, "test/images", dir, name))
-			layer[name], err = text(string(data)), errors.Join(err, readErr)
-		}
-		return layer
-	}
-
-	const users, groups = "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n",
-		"root:x:0:\nnogroup:x:65534:\n"
-	base := imagefile.Layer{
-		"tmp/":              {Mode: 0o1777},
-		"root/":             {Mode: 0o700},
-		"home/":             {Mode: 0o755},
-		"var/run/":          {Mode: 0o755},
-		"usr/bin/env":       {Link: "/bin/busybox"},
-		"etc/passwd":        text(users),
-		"etc/group":         text(groups),
-		"etc/nsswitch.conf": text("hosts: files dns\n"),
-	}
-
-	for applet := range strings.FieldsSeq(string(applets)) {
-		base["bin/"+applet] = imagefile.File{Link: "busybox"}
-	}
-
-	// busybox's shell would prefer its own nc.
-	tools := imagefile.Layer{"bin/sh": {Link: "bash"}, "bin/nc": {Link: "nc.openbsd"}}
-	for _, to := range []string{
-		"bin/bash", "bin/nc.openbsd", "usr/bin/curl", "usr/bin/dig", "usr/bin/nslookup", "usr/bin/getent", "sbin/ip",
-		"sbin/ss",
-	} {
-		err = errors.Join(err, tools.AddProgram(to, path.Base(to)))
-	}
-
-	shell := imagefile.Layer{"bin/sh": {Link: "bash"}} // that of busybox 1.35 drops variables with names such as data-1
-	err = errors.Join(err, shell.AddProgram("bin/bash", "bash"))
-
-	agnhost := sourceFiles("agnhost/porter", "localhost.crt", "localhost.key")
-	agnhost["agnhost-2"], agnhost["uploads/"] = imagefile.File{Link: "agnhost"}, imagefile.File{Mode: 0o755}
-	agnhost["etc/passwd"] = text(users + "user-defined-in-image:x:1000:1000::/home:/bin/sh\n")
-	agnhost["etc/group"] = text(groups +
-		"user-defined-in-image:x:1000:\ngroup-defined-in-image:x:50000:user-defined-in-image\n")
-
-	setuid := imagefile.Layer{"usr/local/bin/nnp": script(`echo "Effective uid: $(/usr/bin/id -u)"`)}
-	err = errors.Join(err, base.AddProgram("bin/busybox", "busybox"), agnhost.AddProgram("agnhost", o.tools+"/agnhost"),
-		setuid.AddProgram("usr/bin/id", "id"))
-	setuid["usr/bin/id"] = imagefile.File{Mode: 0o4755, Data: setuid["usr/bin/id"].Data}
+	b := &layerBuilder{options: o}
+	base := b.base()
+	tools := b.networkTools()
+	agnhost := b.agnhost()
 
 	agnhostWith := func(command string, more imagefile.Layer) imagefile.Image {
 		return imagefile.Image{
@@ -132,27 +91,145 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 			Layers:     layers{base, tools, agnhost, more},
 		}
 	}
-
+	webServer := func(dir, picture string) imagefile.Image {
+		return agnhostWith("test-webserver", b.sourceFiles(dir, "data.json", picture))
+	}
 	nginx := func(version string) imagefile.Image {
 		return imagefile.Image{Cmd: []string{"nginx"}, Layers: layers{base, {
 			"usr/sbin/nginx":                  daemon("httpd -f -p 80 -h /usr/share/nginx/html"),
-			"usr/share/nginx/html/index.html": text("Welcome to nginx! " + version),
+			"usr/share/nginx/html/index.html": textFile("Welcome to nginx! " + version),
 		}}}
 	}
 
 	images := map[string]imagefile.Image{
-		"pause:3.10.2": {Entrypoint: []string{"/pause"}, User: "65535:65535", Layers: layers{base, {"pause": daemon("sleep 1000000")}}},
+		"pause:3.10.2": {
+			Entrypoint: []string{"/pause"},
+			User:       "65535:65535",
+			Layers:     layers{base, {"pause": daemon("sleep 1000000")}},
+		},
 
-		"e2e-test-images/agnhost:2.66.1":          agnhostWith("pause", imagefile.Layer{"version": text("current")}),
-		"e2e-test-images/agnhost:2.55":            agnhostWith("pause", imagefile.Layer{"version": text("previous")}),
-		"e2e-test-images/kitten:1.8":              agnhostWith("test-webserver", sourceFiles("kitten/html", "data.json", "kitten.jpg")),
-		"e2e-test-images/nautilus:1.8":            agnhostWith("test-webserver", sourceFiles("nautilus/html", "data.json", "nautilus.jpg")),
+		"e2e-test-images/agnhost:2.66.1": agnhostWith("pause", imagefile.Layer{"version": textFile("current")}),
+		"e2e-test-images/agnhost:2.55":   agnhostWith("pause", imagefile.Layer{"version": textFile("previous")}),
+
+		"e2e-test-images/kitten:1.8":              webServer("kitten/html", "kitten.jpg"),
+		"e2e-test-images/nautilus:1.8":            webServer("nautilus/html", "nautilus.jpg"),
 		"e2e-test-images/nginx:1.27.0-2":          nginx("1.27"),
 		"e2e-test-images/nginx:1.28.0-2":          nginx("1.28"),
-		"e2e-test-images/busybox:1.37.0-2":        {Cmd: []string{"sh"}, Layers: layers{base, shell}},
+		"e2e-test-images/busybox:1.37.0-2":        {Cmd: []string{"sh"}, Layers: layers{base, b.shell()}},
 		"e2e-test-images/glibc-dns-testing:2.1.1": {Cmd: []string{"sh"}, Layers: layers{base, tools}},
-		"e2e-test-images/nonewprivs:1.4":          {Cmd: []string{"nnp"}, Layers: layers{base, setuid}},
+		"e2e-test-images/nonewprivs:1.4":          {Cmd: []string{"nnp"}, Layers: layers{base, b.setuid()}},
 	}
 
-	return images, err
+	return images, errors.Join(b.errs...)
+}
+
+func textFile(text string) imagefile.File { return imagefile.File{Mode: 0o644, Data: []byte(text)} }
+
+func script(text string) imagefile.File {
+	return imagefile.File{Mode: 0o755, Data: []byte("#!/bin/sh\n" + text + "\n")}
+}
+
+// daemon runs a command until a signal comes, which the first process of a container would otherwise ignore.
+func daemon(command string) imagefile.File {
+	return script("trap 'exit 0' TERM INT\n" + command + " &\nwait $!")
+}
+
+const (
+	users  = "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n"
+	groups = "root:x:0:\nnogroup:x:65534:\n"
+)
+
+// layerBuilder makes layers from this machine's files. It collects its errors, so that one run names all programs that
+// are missing.
+type layerBuilder struct {
+	options
+	errs []error
+}
+
+func (b *layerBuilder) addProgram(layer imagefile.Layer, to, program string) {
+	if err := layer.AddProgram(to, program); err != nil {
+		b.errs = append(b.errs, fmt.Errorf("adding /%s: %w", to, err))
+	}
+}
+
+// sourceFiles returns files of an image in Kubernetes' source.
+func (b *layerBuilder) sourceFiles(dir string, names ...string) imagefile.Layer {
+	layer := imagefile.Layer{}
+	for _, name := range names {
+		data, err := os.ReadFile(filepath.Join(b.source, "test/images", dir, name))
+		if err != nil {
+			b.errs = append(b.errs, fmt.Errorf("adding /%s: %w", name, err))
+		}
+		layer[name] = textFile(string(data))
+	}
+
+	return layer
+}
+
+// base is busybox, with the usual directories and users.
+func (b *layerBuilder) base() imagefile.Layer {
+	layer := imagefile.Layer{
+		"tmp/":              {Mode: 0o1777},
+		"root/":             {Mode: 0o700},
+		"home/":             {Mode: 0o755},
+		"var/run/":          {Mode: 0o755},
+		"usr/bin/env":       {Link: "/bin/busybox"},
+		"etc/passwd":        textFile(users),
+		"etc/group":         textFile(groups),
+		"etc/nsswitch.conf": textFile("hosts: files dns\n"),
+	}
+
+	applets, err := exec.Command("busybox", "--list").Output()
+	if err != nil {
+		b.errs = append(b.errs, fmt.Errorf("listing the applets of busybox: %w", err))
+	}
+	for applet := range strings.FieldsSeq(string(applets)) {
+		layer["bin/"+applet] = imagefile.File{Link: "busybox"}
+	}
+
+	// This comes last, since busybox may list itself.
+	b.addProgram(layer, "bin/busybox", "busybox")
+	return layer
+}
+
+// networkTools come with bash, since busybox's shell would prefer its own nc.
+func (b *layerBuilder) networkTools() imagefile.Layer {
+	layer := imagefile.Layer{"bin/sh": {Link: "bash"}, "bin/nc": {Link: "nc.openbsd"}}
+	for _, to := range []string{
+		"bin/bash", "bin/nc.openbsd", "usr/bin/curl", "usr/bin/dig", "usr/bin/nslookup", "usr/bin/getent", "sbin/ip",
+		"sbin/ss",
+	} {
+		b.addProgram(layer, to, path.Base(to))
+	}
+
+	return layer
+}
+
+// shell is bash, since the shell of busybox 1.35 drops variables with names such as data-1.
+func (b *layerBuilder) shell() imagefile.Layer {
+	layer := imagefile.Layer{"bin/sh": {Link: "bash"}}
+	b.addProgram(layer, "bin/bash", "bash")
+	return layer
+}
+
+func (b *layerBuilder) agnhost() imagefile.Layer {
+	layer := b.sourceFiles("agnhost/porter", "localhost.crt", "localhost.key")
+	b.addProgram(layer, "agnhost", filepath.Join(b.tools, "agnhost"))
+
+	layer["agnhost-2"] = imagefile.File{Link: "agnhost"}
+	layer["uploads/"] = imagefile.File{Mode: 0o755}
+	layer["etc/passwd"] = textFile(users + "user-defined-in-image:x:1000:1000::/home:/bin/sh\n")
+	layer["etc/group"] = textFile(groups +
+		"user-defined-in-image:x:1000:\ngroup-defined-in-image:x:50000:user-defined-in-image\n")
+
+	return layer
+}
+
+// setuid has a script that shows whether a setuid program gains privileges.
+func (b *layerBuilder) setuid() imagefile.Layer {
+	layer := imagefile.Layer{"usr/local/bin/nnp": script(`echo "Effective uid: $(/usr/bin/id -u)"`)}
+	b.addProgram(layer, "usr/bin/id", "id")
+	layer["usr/bin/id"] = imagefile.File{Mode: 0o4755, Data: layer["usr/bin/id"].Data}
+
+	return layer
 }

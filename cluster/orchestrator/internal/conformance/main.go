@@ -77,16 +77,9 @@ func runSuite(ctx context.Context, o options, patterns []string) error {
 
 	began := time.Now()
 	err = r.runTests(ctx, chosen)
-	passed, added := 0, 0
-	for _, t := range chosen {
-		if t.passed {
-			passed++
-			if t.listed != passes {
-				added, t.listed, t.seconds = added+1, passes, int(t.took.Seconds())+1
-			}
-		} else if t.listed == passes && ctx.Err() == nil {
-			err = errors.Join(err, fmt.Errorf("%s is listed as passing, and has not passed", t.source))
-		}
+	passed, added := recordPasses(chosen)
+	if ctx.Err() == nil {
+		err = errors.Join(err, checkListedPasses(chosen))
 	}
 
 	fmt.Printf("%d of %d passed in %v, %d of them new; the logs are in %s\n",
@@ -96,4 +89,33 @@ func runSuite(ctx context.Context, o options, patterns []string) error {
 	}
 
 	return errors.Join(err, ctx.Err())
+}
+
+// recordPasses marks the tests that have passed for the list, and counts them and the new ones among them.
+func recordPasses(tests []*test) (passed, added int) {
+	for _, t := range tests {
+		if !t.passed {
+			continue
+		}
+
+		passed++
+		if t.listed != passes {
+			added++
+			t.listed = passes
+			t.seconds = int(t.took.Seconds()) + 1
+		}
+	}
+
+	return passed, added
+}
+
+func checkListedPasses(tests []*test) error {
+	var errs []error
+	for _, t := range tests {
+		if t.listed == passes && !t.passed {
+			errs = append(errs, fmt.Errorf("%s is listed as passing, and has not passed", t.source))
+		}
+	}
+
+	return errors.Join(errs...)
 }
