@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/box"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/membership"
 )
@@ -19,38 +20,56 @@ import (
 // they are loopback addresses.
 type testbed struct {
 	machines  map[string]*machine // by the name of their node
-	switches  *netns.NS           // nil in user space
+	lan       *box.Switch         // nil in user space
 	block     byte                // in user space, all addresses are in 127.block.0.0/16
 	blockLock net.Listener        // keeps other quickstarts out of that block
 }
 
 // newTestbed makes a machine for each name.
-func newTestbed(ctx context.Context, kernel bool, names []string) (_ *testbed, err error) {
+func newTestbed(ctx context.Context, kernel bool, names []string) (*testbed, error) {
 	g := &testbed{machines: map[string]*machine{}}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, g.close())
-		}
-	}()
 
-	if !kernel {
-		err = g.chooseAddressBlock(ctx)
+	var err error
+	if kernel {
+		g.lan, err = box.NewSwitch()
 	} else {
-		g.switches, err = netns.New()
-		if err == nil {
-			err = g.switches.Bridge("br0")
-		}
+		err = g.chooseAddressBlock(ctx)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("making the machines' network: %w", err)
 	}
 
 	for i, name := range names {
-		m := &machine{testbed: g, pods: map[string]*process{}, network: clusterparts.SystemNetwork{}}
-		g.machines[name], m.listen = m, netip.AddrPortFrom(g.loopbackAddr(0, byte(i+1)), 0)
-		if kernel && err == nil {
-			err = m.plugIn(name, netip.AddrFrom4([4]byte{192, 168, 100, byte(i + 1)}))
+		if err := g.addMachine(name, byte(i+1)); err != nil {
+			return nil, errors.Join(err, g.close())
 		}
 	}
 
-	return g, err
+	return g, nil
+}
+
+// addMachine gives the machine an address that ends in host.
+func (g *testbed) addMachine(name string, host byte) error {
+	m := &machine{name: name, testbed: g, pods: map[string]*process{}}
+	g.machines[name] = m
+
+	if g.lan == nil {
+		m.network = clusterparts.SystemNetwork{}
+		m.listen = netip.AddrPortFrom(g.loopbackAddr(0, host), 0)
+		return nil
+	}
+
+	addr := netip.AddrFrom4([4]byte{192, 168, 100, host})
+	ns, err := g.lan.Plug(name, netip.PrefixFrom(addr, 24))
+	if err != nil {
+		return err
+	}
+
+	m.ns = ns
+	m.network = ns
+	m.listen = netip.AddrPortFrom(addr, 0)
+
+	return nil
 }
 
 func (g *testbed) loopbackAddr(third, fourth byte) netip.Addr {
@@ -72,13 +91,10 @@ func (g *testbed) chooseAddressBlock(ctx context.Context) (err error) {
 func (g *testbed) close() (err error) {
 	for _, m := range g.machines {
 		m.killPods()
-		if m.ns != nil {
-			err = errors.Join(err, m.ns.Close())
-		}
 	}
 
-	if g.switches != nil {
-		err = errors.Join(err, g.switches.Close())
+	if g.lan != nil {
+		err = g.lan.Close()
 	}
 	if g.blockLock != nil {
 		err = errors.Join(err, g.blockLock.Close())
@@ -90,6 +106,7 @@ func (g *testbed) close() (err error) {
 // machine is a computer that pods run on. It outlives the node, the program that looks after it, so that a node can be
 // restarted under its pods.
 type machine struct {
+	name    string
 	testbed *testbed
 	listen  netip.AddrPort // port 0 until its node has had one
 	network clusterparts.Network
@@ -97,21 +114,6 @@ type machine struct {
 
 	mu   sync.Mutex
 	pods map[string]*process
-}
-
-// plugIn makes the machine's namespace, with a cable to the switch.
-func (m *machine) plugIn(switchPort string, addr netip.Addr) (err error) {
-	m.ns, err = netns.New()
-	if err != nil {
-		return fmt.Errorf("machine of %s: %w", switchPort, err)
-	}
-
-	m.network, m.listen = m.ns, netip.AddrPortFrom(addr, 0)
-	return errors.Join(
-		netns.Veth(m.ns, "up0", m.testbed.switches, switchPort),
-		m.testbed.switches.Enslave(switchPort, "br0"),
-		m.ns.AddAddr("up0", netip.PrefixFrom(addr, 24)),
-	)
 }
 
 // hostNode fits a node's Config to the machine.
@@ -146,7 +148,7 @@ func (m *machine) pullPlug() error {
 	if m.ns == nil {
 		return nil
 	}
-	return m.ns.Down("up0")
+	return m.testbed.lan.Unplug(m.name)
 }
 
 func (m *machine) killPods() {

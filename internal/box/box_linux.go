@@ -36,21 +36,37 @@ mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /dev/shm
 copy() { cat "/proc/sys/$1" >"/run/${2##*/}"; mount --bind "/run/${2##*/}" "/proc/sys/$2"; }
 copy kernel/random/uuid kernel/random/boot_id
-for name in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
+for name in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops \
+	kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
 	if [ -f "/proc/sys/$name" ]; then copy $name $name; fi
 done
 mount --make-rshared /
-exec 3<&0
+` + stayUpScript
+
+// bootScriptWithoutCgroups only does what the root of a user namespace may do too. It hides the cgroups, since a power
+// cut would leave behind those that the programs make. A user who may not hide them cannot make any. The file of the
+// boot ID is on a tmpfs that covers /tmp only for a moment.
+const bootScriptWithoutCgroups = `set -e
+mount -t proc -o nosuid,nodev,noexec proc /proc
+umount -l /sys/fs/cgroup 2>/dev/null || true
+mount -t tmpfs tmpfs /tmp
+cat /proc/sys/kernel/random/uuid >/tmp/boot_id
+mount --bind /tmp/boot_id /proc/sys/kernel/random/boot_id
+umount /tmp
+` + stayUpScript
+
+// stayUpScript reports that the box is up, and reaps orphans until its input ends.
+const stayUpScript = `exec 3<&0
 cat <&3 >/dev/null &
 echo up
-wait $!` // which also reaps orphans
+wait $!`
 
 const namespaces = unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS
 
 // Box is a running machine. Its methods are safe for concurrent use.
 type Box struct {
 	net     *netns.NS
-	cgroup  cgroup
+	cgroup  cgroup // nil without cgroups
 	first   *exec.Cmd
 	pidfd   int // of first
 	started sync.WaitGroup
@@ -59,52 +75,94 @@ type Box struct {
 
 // Open boots a box on a network namespace, which must outlive it. The error matches os.ErrPermission for another user
 // than root.
-func Open(hostname string, net *netns.NS) (_ *Box, err error) {
-	if ids, _ := os.ReadFile("/proc/self/uid_map"); os.Geteuid() != 0 || !strings.Contains(string(ids), "4294967295") {
+func Open(hostname string, net *netns.NS) (*Box, error) {
+	if !isMachinesRoot() {
 		return nil, fmt.Errorf("box: it needs the machine's root: %w", os.ErrPermission)
 	}
 
+	b := newBox(net)
+	if err := b.bootWithCgroups(hostname); err != nil {
+		return nil, errors.Join(fmt.Errorf("box: booting %s: %w", hostname, err), b.Close())
+	}
+
+	return b, nil
+}
+
+// OpenWithoutCgroups boots a box that has only its own processes and boot ID, so it can lose power but cannot run
+// containers. The root of a user namespace may call OpenWithoutCgroups. CPU and PIDs do not work on such a box.
+func OpenWithoutCgroups(net *netns.NS) (*Box, error) {
+	b := newBox(net)
+	if err := b.boot(exec.Command("sh", "-c", "read _\n"+bootScriptWithoutCgroups)); err != nil {
+		return nil, errors.Join(fmt.Errorf("box: booting: %w", err), b.Close())
+	}
+
+	return b, nil
+}
+
+// isMachinesRoot is false for the root of a user namespace, which does not map all IDs.
+func isMachinesRoot() bool {
+	ids, _ := os.ReadFile("/proc/self/uid_map")
+	return os.Geteuid() == 0 && strings.Contains(string(ids), "4294967295")
+}
+
+func newBox(net *netns.NS) *Box {
 	b := &Box{net: net, pidfd: -1}
 	b.close = sync.OnceValue(b.powerOff)
-	defer func() {
-		if err != nil {
-			err = errors.Join(fmt.Errorf("box: booting %s: %w", hostname, err), b.Close())
-		}
-	}()
+	return b
+}
 
+func (b *Box) bootWithCgroups(hostname string) error {
 	if err := b.cgroup.make(); err != nil {
-		return nil, err
+		return fmt.Errorf("making its cgroups: %w", err)
 	}
 
 	// The namespace of cgroups begins where the process is, so it is made after the move.
-	first := exec.Command("sh", append([]string{
-		"-c", `read _ && exec unshare --cgroup sh -c "$0" boot "$@"`, bootScript, hostname,
-	}, b.cgroup.hierarchies()...)...)
+	args := []string{"-c", `read _ && exec unshare --cgroup sh -c "$0" boot "$@"`, bootScript, hostname}
+	if err := b.boot(exec.Command("sh", append(args, b.cgroup.hierarchies()...)...)); err != nil {
+		return err
+	}
+
+	if err := b.cgroup.settle(); err != nil {
+		return fmt.Errorf("emptying its top cgroup: %w", err)
+	}
+
+	return nil
+}
+
+// boot starts the box's first process, which waits for a line of input and then runs a boot script.
+func (b *Box) boot(first *exec.Cmd) error {
 	first.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags:   namespaces &^ unix.CLONE_NEWNS,
 		Unshareflags: unix.CLONE_NEWNS,
 		PidFD:        &b.pidfd,
 	}
 
-	power, err1 := first.StdinPipe()
-	console, err2 := first.StdoutPipe()
-
-	first.Stderr = first.Stdout
-	if err := errors.Join(err1, err2, net.Do(first.Start)); err != nil {
-		return nil, err
+	power, err := first.StdinPipe()
+	if err != nil {
+		return err
 	}
+	console, err := first.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	first.Stderr = first.Stdout
 
+	if err := b.net.Do(first.Start); err != nil {
+		return fmt.Errorf("starting its first process: %w", err)
+	}
 	b.first = first
+
 	if err := b.cgroup.adopt(first.Process.Pid, ""); err != nil {
-		return nil, err
+		return fmt.Errorf("moving its first process into its cgroups: %w", err)
 	}
 
 	_, _ = io.WriteString(power, "\n") // if it has ended, it says why
-	if said, _ := bufio.NewReader(console).ReadString('\n'); said != "up\n" {
-		return nil, errors.New(strings.TrimSpace(said))
+	said, _ := bufio.NewReader(console).ReadString('\n')
+	if said != "up\n" {
+		return errors.New(strings.TrimSpace(said))
 	}
 
-	return b, b.cgroup.settle()
+	return nil
 }
 
 // Process is a program that [Box.Start] has started.
@@ -123,30 +181,42 @@ func (b *Box) Start(cmd *exec.Cmd) (*Process, error) {
 	defer gate.Close()
 	defer opener.Close()
 
-	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `read _ <&3 && exec "$@" 3<&-`, "sh", cmd.Path},
-		cmd.Args[1:]...)
+	program := cmd.Path
+	cmd.Path = "/bin/sh"
+	cmd.Args = append([]string{"sh", "-c", `read _ <&3 && exec "$@" 3<&-`, "sh", program}, cmd.Args[1:]...)
 	cmd.ExtraFiles = []*os.File{gate}
-	err = b.net.Do(func() error { // on a thread that is thrown away
-		if err := unix.Unshare(unix.CLONE_FS); err != nil {
-			return err
-		}
-		if err := unix.Setns(b.pidfd, namespaces|unix.CLONE_NEWCGROUP); err != nil {
-			return err
-		}
-		return cmd.Start()
-	})
-
-	if err != nil {
-		return nil, fmt.Errorf("box: starting %s: %w", cmd.Args[4], err)
+	if err := b.net.Do(func() error { return b.enterAndStart(cmd) }); err != nil {
+		return nil, fmt.Errorf("box: starting %s: %w", program, err)
 	}
 
 	p := &Process{cmd.Process, sync.OnceValue(cmd.Wait)}
 	b.started.Go(func() { _ = p.Wait() }) // the box cannot end before it is reaped
-	if err = b.cgroup.adopt(p.Pid, programs); err == nil {
-		_, err = io.WriteString(opener, "\n")
+
+	if err := b.cgroup.adopt(p.Pid, programs); err != nil {
+		return nil, fmt.Errorf("box: moving %s into its cgroups: %w", program, err)
+	}
+	if _, err := io.WriteString(opener, "\n"); err != nil {
+		return nil, fmt.Errorf("box: releasing %s: %w", program, err)
 	}
 
-	return p, err
+	return p, nil
+}
+
+// enterAndStart must run on a thread that is thrown away.
+func (b *Box) enterAndStart(cmd *exec.Cmd) error {
+	if err := unix.Unshare(unix.CLONE_FS); err != nil {
+		return fmt.Errorf("giving the thread a root of its own: %w", err)
+	}
+
+	entered := namespaces
+	if b.cgroup != nil {
+		entered |= unix.CLONE_NEWCGROUP
+	}
+	if err := unix.Setns(b.pidfd, entered); err != nil {
+		return fmt.Errorf("entering the box's namespaces: %w", err)
+	}
+
+	return cmd.Start()
 }
 
 // Run runs a program in the box, and returns all that it has printed. That is also in the error.
@@ -172,7 +242,8 @@ func (b *Box) Close() error { return b.close() }
 
 func (b *Box) powerOff() error {
 	if b.first != nil {
-		_, _ = b.first.Process.Kill(), b.first.Wait() // it reports the signal
+		_ = b.first.Process.Kill()
+		_ = b.first.Wait() // it reports the signal
 		b.started.Wait()
 		unix.Close(b.pidfd)
 	}

@@ -26,7 +26,8 @@ func TestBoxIsAMachineOfItsOwnAndLeavesNothing(t *testing.T) {
 	}
 	defer b.Close()
 
-	const script = `cd /proc; cat sys/kernel/hostname 1/comm; ls /sys/class/net/lo/mtu; cut -d: -f3 self/cgroup | sort -u | tail -n 1; cat sys/kernel/random/boot_id`
+	const script = `cd /proc; cat sys/kernel/hostname 1/comm; ls /sys/class/net/lo/mtu
+		cut -d: -f3 self/cgroup | sort -u | tail -n 1; cat sys/kernel/random/boot_id`
 	said, err := b.Run("sh", "-c", script)
 	own, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 

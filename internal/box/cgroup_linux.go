@@ -27,17 +27,21 @@ type cgroup map[string]string
 
 func (c *cgroup) make() error {
 	name := "clusterparts-box-" + rand.Text()[:8]
-	var stat unix.Statfs_t
-
 	own, err := os.ReadFile("/proc/self/cgroup")
-	if err := errors.Join(err, unix.Statfs(cgroupRoot, &stat)); err != nil {
+	if err != nil {
 		return err
+	}
+
+	var stat unix.Statfs_t
+	if err := unix.Statfs(cgroupRoot, &stat); err != nil {
+		return fmt.Errorf("reading the type of %s: %w", cgroupRoot, err)
 	}
 
 	*c = cgroup{}
 	for line := range strings.Lines(string(own)) {
 		fields := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		if names := fields[1]; stat.Type == unix.CGROUP2_SUPER_MAGIC {
+		names := fields[1]
+		if stat.Type == unix.CGROUP2_SUPER_MAGIC {
 			// The caller's own has processes, and so no controllers to give.
 			(*c)[""] = filepath.Join(cgroupRoot, name)
 		} else if names != "" {
@@ -46,7 +50,10 @@ func (c *cgroup) make() error {
 	}
 
 	for _, dir := range *c {
-		if err := errors.Join(makeCgroup(dir), makeCgroup(filepath.Join(dir, programs))); err != nil {
+		if err := makeCgroup(dir); err != nil {
+			return err
+		}
+		if err := makeCgroup(filepath.Join(dir, programs)); err != nil {
 			return err
 		}
 	}

@@ -1,7 +1,6 @@
 package sitetest
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -40,7 +39,8 @@ func TestShop(t *testing.T) {
 	s.step("pushing the images", s.pushImages)
 	s.step("the first start", func() {
 		cert, key := s.issue(host)
-		s.apply(fmt.Sprintf(`{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "shop-tls"}, "type": "kubernetes.io/tls", "data": %s}`,
+		s.apply(fmt.Sprintf(`{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "shop-tls"},
+			"type": "kubernetes.io/tls", "data": %s}`,
 			must(json.Marshal(map[string][]byte{"tls.crt": cert, "tls.key": key}))))
 		s.apply(manifests)
 		s.awaitPages(v, "Welcome")
@@ -101,7 +101,7 @@ func TestShop(t *testing.T) {
 	for _, machines := range [][]*machine{{home}, s.machines} {
 		s.step(fmt.Sprint("a reboot of ", len(machines), " of the machines"), func() {
 			for _, m := range machines {
-				s.cutPower(m)
+				s.must(m.box.CutPower())
 			}
 			s.boot(machines...)
 			s.awaitSettledPods()
@@ -129,10 +129,14 @@ func (s *site) awaitPages(v visitor, want string) {
 	pods := map[string]bool{}
 	s.eventually("nginx shows "+want, func(ctx context.Context) error {
 		page, header, err := v.ask(ctx, "GET", "/")
+		if err != nil {
+			return err
+		}
+
 		if page == want {
 			pods[header.Get("Pod")] = true
 		}
-		return cmp.Or(err, expect(len(pods) == 2, "only %v do; the last page was %q", pods, page))
+		return expect(len(pods) == 2, "only %v do; the last page was %q", pods, page)
 	})
 }
 
@@ -169,10 +173,15 @@ func (s *site) awaitSettledPods() (all map[string]string) {
 
 		pods := 0
 		for row, err := range s.Pods.All(ctx) {
-			p := row.Value
-			if err = cmp.Or(err, expect(p.Status.Ready, "%s is %+v", p.Name, p.Status)); err != nil {
+			if err != nil {
 				return err
 			}
+
+			p := row.Value
+			if !p.Status.Ready {
+				return fmt.Errorf("%s is %+v", p.Name, p.Status)
+			}
+
 			all[p.Name] = fmt.Sprint(p.Status.Restarts, p.Status.Addrs)
 			pods++
 		}

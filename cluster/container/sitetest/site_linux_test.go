@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,7 +33,7 @@ type site struct {
 	*remote.Client
 	dir       string
 	authority *certs.Authority
-	hub       *netns.NS
+	lan       *box.Switch
 	world     *netns.NS
 	machines  []*machine
 	log       *os.File // of all nodes
@@ -40,8 +41,7 @@ type site struct {
 
 type machine struct {
 	name, addr, dir string
-	net             *netns.NS
-	box             *box.Box
+	box             *box.Machine
 	node            *box.Process
 }
 
@@ -50,10 +50,11 @@ func newSite(t *testing.T) *site {
 		t.Skip("it takes minutes; set " + packagesEnv + ", as doc.go says")
 	}
 
-	s := &site{T: t, dir: t.TempDir(), authority: must(certs.NewAuthority("site", time.Hour)), hub: must(netns.New())}
+	s := &site{T: t, dir: t.TempDir(), authority: must(certs.NewAuthority("site", time.Hour))}
 	s.log = must(os.OpenFile(s.dir+"/log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600))
-	s.must(s.hub.Bridge("br0"))
-	s.world = s.plugIn("world", "192.168.0.99")
+	s.lan = must(box.NewSwitch())
+	s.world = must(s.lan.Plug("world", netip.MustParsePrefix("192.168.0.99/24")))
+
 	trusted, _, err := s.authority.PEM()
 	s.must(err)
 	s.writeFile(s.dir+"/trust/ca.crt", trusted)
@@ -81,10 +82,8 @@ func (s *site) dismantle() {
 		s.Logf("the nodes' log:\n%s", must(os.ReadFile(s.log.Name())))
 	}
 	s.Client.Close()
-	for _, m := range s.machines {
-		s.cutPower(m)
-	}
-	s.must(errors.Join(s.world.Close(), s.hub.Close(), s.log.Close()))
+	s.must(s.lan.Close())
+	s.must(s.log.Close())
 }
 
 func (s *site) describePods() {
@@ -124,33 +123,19 @@ func (s *site) writeFile(path string, data []byte) {
 	s.must(errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, data, 0o600)))
 }
 
-// plugIn returns a new network namespace on the switch. Its hardware address follows from addr, so it survives a
-// reboot.
-func (s *site) plugIn(name, addr string) *netns.NS {
-	ns := must(netns.New())
-	s.must(errors.Join(netns.Veth(s.hub, name, ns, "eth0"), s.hub.Enslave(name, "br0")))
-	script := fmt.Sprintf("ip link set eth0 address 02:00:00:00:00:%s && ip addr add %s/24 dev eth0",
-		addr[strings.LastIndex(addr, ".")+1:], addr)
-	s.must(ns.Do(exec.Command("sh", "-c", script).Run))
-	return ns
-}
-
 // boot returns when the nodes are ready. Of an earlier boot, only the disk is left.
 func (s *site) boot(machines ...*machine) {
 	for _, m := range machines {
-		m.net = s.plugIn(m.name, m.addr)
-		m.box = must(box.Open(m.name, m.net))
+		m.box = must(s.lan.Boot(m.name, netip.MustParsePrefix(m.addr+"/24")))
+
+		// As on a real machine, the hardware address survives a reboot.
+		hardwareAddr := fmt.Sprintf("02:00:00:00:00:%02x", m.box.Addr.As4()[3])
+		must(m.box.Run("ip", "link", "set", box.Interface, "address", hardwareAddr))
+
 		s.startNode(m)
 	}
 	for _, m := range machines {
 		s.awaitNode(m)
-	}
-}
-
-func (s *site) cutPower(m *machine) {
-	if m.box != nil {
-		s.must(errors.Join(s.hub.RemoveLink(m.name), m.box.Close(), m.net.Close()))
-		m.box = nil
 	}
 }
 

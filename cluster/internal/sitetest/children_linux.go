@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -21,7 +20,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/nstest"
-	"golang.org/x/sys/unix"
 )
 
 const nodeArg, podArg = "sitetest-node", "sitetest-pod"
@@ -69,22 +67,14 @@ func (s nodeSpec) config(log io.Writer) cluster.Config {
 	return cfg
 }
 
-// runNode is the first process of a machine, so all others end with it. It answers each line of its input with one.
+// runNode is the node process of a machine. It answers each line of its input with one.
 func runNode(args []string) error {
 	var spec nodeSpec
-	if err := json.Unmarshal([]byte(args[0]), &spec); err != nil || os.Getpid() != 1 {
-		return errors.Join(err, errors.New("only a Machine starts this"))
-	}
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
-		return err
+	err := json.Unmarshal([]byte(args[0]), &spec)
+	if err != nil {
+		return fmt.Errorf("reading the node's description: %w", err)
 	}
 
-	// A power cut would leave the pods' behind; whoever may not do this can make none.
-	_ = unix.Unmount("/sys/fs/cgroup", unix.MNT_DETACH)
-	err := errors.Join(
-		unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""),
-		os.WriteFile(spec.Dir+".boot", []byte(rand.Text()), 0o644),
-		unix.Mount(spec.Dir+".boot", "/proc/sys/kernel/random/boot_id", "", unix.MS_BIND, ""))
 	ctx, cancel := context.WithTimeout(context.Background(), guestLimit)
 	defer cancel()
 

@@ -11,11 +11,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/box"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 )
@@ -53,8 +53,12 @@ func New(t *testing.T, families []netip.Prefix, network cluster.PodNetwork, opti
 		t.Skip("there is no file to mount a pod's resolv.conf on:", err)
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(),
-		map[bool]time.Duration{false: limit, true: guestLimit}[testing.Short()])
+	timeout := limit
+	if testing.Short() {
+		timeout = guestLimit
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	t.Cleanup(cancel)
 
 	network.Mode = cluster.Namespaces
@@ -84,8 +88,15 @@ func New(t *testing.T, families []netip.Prefix, network cluster.PodNetwork, opti
 	s.Router.Ruleset() // skips without nft
 	s.Router.Nft(fmt.Sprintf(`table inet cloud {
 		counter plain {}
-		chain watch { type filter hook prerouting priority 0; ip daddr %v counter name plain; ip6 daddr %v counter name plain; }
-		chain sources { type filter hook prerouting priority 1; fib daddr type unicast fib saddr . iif oif missing drop; }
+		chain watch {
+			type filter hook prerouting priority 0;
+			ip daddr %v counter name plain
+			ip6 daddr %v counter name plain
+		}
+		chain sources {
+			type filter hook prerouting priority 1;
+			fib daddr type unicast fib saddr . iif oif missing drop
+		}
 	}`, IPv4[0], IPv6[0]))
 
 	s.First = s.Machine("s1", s.Router, option)
@@ -179,6 +190,7 @@ type Machine struct {
 	site    *Site
 	router  *nstest.Host
 	token   string
+	box     *box.Box // nil without power
 	process *exec.Cmd
 	in      io.Writer
 	out     io.Reader
@@ -189,16 +201,26 @@ func (s *Site) Machine(name string, router *nstest.Host, option string) *Machine
 	m := &Machine{Node: name, Option: option, site: s, router: router}
 	s.subnets[router]++
 	for _, family := range s.families {
-		formats := map[bool][2]string{
-			true:  {"198.18.%d.2", "2001:db8:%d::2"},
-			false: {"192.168.%d.2", "fd00:192:%d::2"},
-		}[router == s.Router]
-		m.Addrs = append(m.Addrs,
-			netip.MustParseAddr(fmt.Sprintf(formats[family.Addr().BitLen()/128], s.subnets[router])))
+		format := addrFormat(family, router != s.Router)
+		m.Addrs = append(m.Addrs, netip.MustParseAddr(fmt.Sprintf(format, s.subnets[router])))
 	}
 
 	m.plugIn(name)
 	return m
+}
+
+// addrFormat returns a machine's address, with a verb for the number of its subnet.
+func addrFormat(family netip.Prefix, isBehindNAT bool) string {
+	switch {
+	case family.Addr().Is4() && isBehindNAT:
+		return "192.168.%d.2"
+	case family.Addr().Is4():
+		return "198.18.%d.2"
+	case isBehindNAT:
+		return "fd00:192:%d::2"
+	default:
+		return "2001:db8:%d::2"
+	}
 }
 
 func (m *Machine) plugIn(host string) {
@@ -268,17 +290,21 @@ func (m *Machine) boot() {
 	s.Helper()
 	spec, err := json.Marshal(m.spec())
 	s.Must(err)
-	c := exec.CommandContext(s.Ctx, s.program(), nodeArg, string(spec))
-	c.Stderr, c.SysProcAttr = s.log, &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID | syscall.CLONE_NEWNS}
-	c.Env = append(os.Environ(), "GORACE=halt_on_error=1")
-	m.in, err = c.StdinPipe()
+
+	m.process = exec.CommandContext(s.Ctx, s.program(), nodeArg, string(spec))
+	m.process.Stderr = s.log
+	m.process.Env = append(os.Environ(), "GORACE=halt_on_error=1")
+	m.in, err = m.process.StdinPipe()
 	s.Must(err)
-	m.out, err = c.StdoutPipe()
+	m.out, err = m.process.StdoutPipe()
 	s.Must(err)
-	s.Must(m.Do(c.Start))
-	m.process = c
+
+	m.box, err = box.OpenWithoutCgroups(m.NS)
+	s.Must(err)
 	s.Cleanup(m.powerOff)
 
+	_, err = m.box.Start(m.process)
+	s.Must(err)
 	m.Call(Open)
 }
 
@@ -289,12 +315,16 @@ func (s *Site) program() string {
 }
 
 func (m *Machine) powerOff() {
-	if c := m.process; c != nil {
-		if err := errors.Join(c.Process.Kill(), c.Wait()); c.ProcessState.Exited() {
-			m.site.Errorf("%s had ended: %v", m.Node, err)
-		}
+	if m.box == nil {
+		return
 	}
-	m.process = nil
+
+	m.site.Must(m.box.Close())
+	m.box = nil
+
+	if state := m.process.ProcessState; state != nil && state.Exited() {
+		m.site.Errorf("%s had ended: %v", m.Node, state)
+	}
 }
 
 // Reboot kills all processes of the machine, and opens its node in an empty network namespace.

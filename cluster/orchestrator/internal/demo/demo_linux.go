@@ -42,10 +42,15 @@ func Run(ctx context.Context, out io.Writer) (err error) {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGPIPE) // these too must not skip the cleanup
 	defer stop()
 
-	s, began := &story{out: out, machines: map[string]*site.Machine{}}, time.Now()
-	s.program, err = os.Executable()
-	if err := errors.Join(err, checkMachine()); err != nil {
+	if err := checkMachine(); err != nil {
 		return err
+	}
+
+	began := time.Now()
+	s := &story{out: out, machines: map[string]*site.Machine{}}
+	s.program, err = os.Executable()
+	if err != nil {
+		return fmt.Errorf("finding this program: %w", err)
 	}
 
 	s.site, err = site.Open("", site.Program{Path: s.program, Settings: "failover: " + failover.String()})
@@ -53,7 +58,9 @@ func Run(ctx context.Context, out io.Writer) (err error) {
 		return err
 	}
 
-	if err := errors.Join(s.tell(ctx, began), s.site.Close()); err != nil {
+	told := s.tell(ctx, began)
+	closed := s.site.Close()
+	if err := errors.Join(told, closed); err != nil {
 		return err
 	}
 
@@ -183,7 +190,7 @@ func (s *story) formCluster(ctx context.Context) error {
 	s.customer.client = http.Client{
 		Timeout: failover,
 		Transport: &http.Transport{DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
-			return s.site.Switch.DialContext(ctx, network, s.desk.Addr.String()+":80")
+			return s.site.Outside.DialContext(ctx, network, s.desk.Addr.String()+":80")
 		}},
 	}
 
@@ -213,7 +220,8 @@ func (s *story) pushShop(ctx context.Context, version string) error {
 }
 
 const (
-	listPods   = "kubectl get pods -o custom-columns=NAME:.metadata.name,NODE:.spec.nodeName,IMAGE:.spec.containers..image"
+	listPods = "kubectl get pods " +
+		"-o custom-columns=NAME:.metadata.name,NODE:.spec.nodeName,IMAGE:.spec.containers..image"
 	awaitWeb   = "kubectl rollout status deployment/web"
 	nodesOfWeb = "kubectl get pods -l app=web -o jsonpath={..nodeName}"
 )
@@ -237,9 +245,13 @@ func (s *story) deployShop(ctx context.Context) error {
 }
 
 func (s *story) verifyShop(ctx context.Context, version string) error {
-	if err := errors.Join(s.customer.order(ctx), s.customer.verifyOrders(ctx, version)); err != nil {
-		return err
+	if err := s.customer.order(ctx); err != nil {
+		return fmt.Errorf("ordering from the shop: %w", err)
 	}
+	if err := s.customer.verifyOrders(ctx, version); err != nil {
+		return fmt.Errorf("verifying the orders: %w", err)
+	}
+
 	fmt.Fprintf(s.out,
 		"ok: version %s answers at http://shop.example.com, and its database has all %d confirmed orders\n",
 		version, len(s.customer.confirmed))
@@ -275,10 +287,21 @@ func (s *story) updateShop(ctx context.Context) error {
 	})
 }
 
+// cutPower returns when the node's state matches a pattern.
+func (s *story) cutPower(ctx context.Context, name, state string) error {
+	if err := s.machines[name].CutPower(); err != nil {
+		return fmt.Errorf("cutting the power of %s: %w", name, err)
+	}
+	if err := s.awaitStatus(ctx, name+" .*"+state); err != nil {
+		return fmt.Errorf("waiting until the cluster misses %s: %w", name, err)
+	}
+
+	return nil
+}
+
 func (s *story) loseServer(ctx context.Context) error {
 	return s.underLoad(ctx, false, func() error {
-		err := errors.Join(s.machines["server1"].CutPower(), s.awaitStatus(ctx, "server1 .*(Down|Lost)"))
-		if err != nil {
+		if err := s.cutPower(ctx, "server1", "(Down|Lost)"); err != nil {
 			return err
 		}
 		return s.enter(ctx, nil, "kubectl scale deployment/web --replicas=5", awaitWeb, "orchestrator status")
@@ -296,7 +319,7 @@ func (s *story) loseWorker(ctx context.Context) error {
 	fmt.Fprintf(s.out, "%s has %d of the shop's pods. Orders that go there are lost until the cluster notices.\n",
 		victim, strings.Count(nodes, victim))
 	return s.underLoad(ctx, true, func() error {
-		if err := errors.Join(s.machines[victim].CutPower(), s.awaitStatus(ctx, victim+" .*Lost")); err != nil {
+		if err := s.cutPower(ctx, victim, "Lost"); err != nil {
 			return err
 		}
 		return s.enter(ctx, nil, awaitWeb, listPods, "orchestrator status")

@@ -19,17 +19,22 @@ import (
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
-// Site is the network 10.0.0.0/24. Boot and Close must not overlap with other calls.
+// Site is the network 10.0.0.0/24. Boot, CutPower and Close must not overlap with other calls.
 type Site struct {
-	// Switch is where a client outside the cluster dials from. It is the machines' default route, and forwards nothing.
-	Switch *netns.NS
+	// Outside is the host of clients outside the cluster. It is the machines' default route, and forwards nothing.
+	Outside *netns.NS
 
 	program  Program
 	dir      string
-	machines []*Machine
+	lan      *box.Switch
+	machines int
 }
 
-var switchAddr = netip.MustParseAddr("10.0.0.254")
+const outsideHost = 254
+
+func hostAddr(host int) netip.Prefix {
+	return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(host)}), 24)
+}
 
 // Program is the orchestrator that all machines of a site have.
 type Program struct {
@@ -44,97 +49,115 @@ func (p Program) variable(suffix string) string {
 }
 
 // Open makes a site whose files are in a new directory within parent.
-func Open(parent string, program Program) (_ *Site, err error) {
-	program.Name = cmp.Or(program.Name, "orchestrator")
-	s := &Site{program: program}
-	s.Switch, err = netns.New()
+func Open(parent string, program Program) (*Site, error) {
+	lan, err := box.NewSwitch()
 	if err != nil {
-		return nil, fmt.Errorf("no network namespace can be made: %w", err)
+		return nil, err
 	}
 
-	s.dir, err = os.MkdirTemp(parent, "orchestrator-")
-	if err == nil {
-		err = errors.Join(s.Switch.Sysctl("net.ipv4.ip_forward", "0"), s.Switch.Bridge("switch"),
-			s.Switch.AddAddr("switch", netip.PrefixFrom(switchAddr, 24)),
-			os.Symlink(program.Path, s.dir+"/"+program.Name),
-			os.WriteFile(s.dir+"/config.yaml", []byte(program.Settings), 0o600))
-	}
-	if err != nil {
+	program.Name = cmp.Or(program.Name, "orchestrator")
+	s := &Site{program: program, lan: lan}
+	if err := s.plugInOutside(); err != nil {
 		return nil, errors.Join(err, s.Close())
+	}
+	if err := s.install(parent); err != nil {
+		return nil, errors.Join(fmt.Errorf("making the site's files: %w", err), s.Close())
 	}
 
 	return s, nil
 }
 
-// Close ends all that runs in the site, and removes its files.
-func (s *Site) Close() (err error) {
-	for _, m := range s.machines {
-		err = errors.Join(err, m.box.Close(), m.net.Close())
+func (s *Site) plugInOutside() (err error) {
+	s.Outside, err = s.lan.Plug("outside", hostAddr(outsideHost))
+	if err != nil {
+		return err
 	}
-	return errors.Join(err, s.Switch.Close(), os.RemoveAll(s.dir))
+	return s.Outside.Sysctl("net.ipv4.ip_forward", "0")
+}
+
+// install makes the site's directory, with the program and its settings.
+func (s *Site) install(parent string) (err error) {
+	s.dir, err = os.MkdirTemp(parent, "orchestrator-")
+	if err != nil {
+		return err
+	}
+
+	if err := os.Symlink(s.program.Path, filepath.Join(s.dir, s.program.Name)); err != nil {
+		return err
+	}
+
+	return os.WriteFile(s.settingsFile(), []byte(s.program.Settings), 0o600)
+}
+
+func (s *Site) settingsFile() string { return filepath.Join(s.dir, "config.yaml") }
+
+// Close ends all that runs in the site, and removes its files.
+func (s *Site) Close() error {
+	closed := s.lan.Close()
+	removed := os.RemoveAll(s.dir)
+	return errors.Join(closed, removed)
 }
 
 // Machine is one of a site.
 type Machine struct {
-	Name string
-	Addr netip.Addr
+	*box.Machine
 	Home string   // where its commands run
 	Lib  string   // its /var/lib, as the caller sees it
 	Log  string   // the file that its node's output is added to
 	Env  []string // of its commands
 
 	site *Site
-	net  *netns.NS
-	box  *box.Box
 }
 
-// Boot adds an empty machine. The first has the address 10.0.0.1, the second 10.0.0.2, and so on.
-func (s *Site) Boot(name string) (_ *Machine, err error) {
-	home := filepath.Join(s.dir, name)
-	m := &Machine{
-		Name: name,
-		Addr: netip.AddrFrom4([4]byte{10, 0, 0, byte(len(s.machines) + 1)}),
-		Home: home,
-		Lib:  home + ".lib",
-		Log:  home + ".log",
-		site: s,
-		Env: []string{
-			"HOME=" + home,
-			"TMPDIR=" + home,
-			"PATH=" + s.dir + ":" + os.Getenv("PATH"),
-			s.program.variable("CONFIG") + "=" + s.dir + "/config.yaml",
-		},
-	}
+// mountScript gives a machine its own /var/lib, and no name server.
+const mountScript = `mount --bind "$0" /var/lib
+touch /run/resolv.conf
+[ ! -e /etc/resolv.conf ] || mount --bind /run/resolv.conf /etc/resolv.conf`
 
-	m.net, err = netns.New()
+// Boot adds an empty machine. The first has the address 10.0.0.1, the second 10.0.0.2, and so on.
+func (s *Site) Boot(name string) (*Machine, error) {
+	s.machines++
+	booted, err := s.lan.Boot(name, hostAddr(s.machines))
 	if err != nil {
 		return nil, err
 	}
 
-	m.box, err = box.Open(name, m.net)
-	if err != nil {
-		return nil, errors.Join(err, m.net.Close())
+	home := filepath.Join(s.dir, name)
+	m := &Machine{
+		Machine: booted,
+		Home:    home,
+		Lib:     home + ".lib",
+		Log:     home + ".log",
+		site:    s,
+		Env: []string{
+			"HOME=" + home,
+			"TMPDIR=" + home,
+			"PATH=" + s.dir + ":" + os.Getenv("PATH"),
+			s.program.variable("CONFIG") + "=" + s.settingsFile(),
+		},
+	}
+	if err := m.prepare(); err != nil {
+		return nil, fmt.Errorf("preparing machine %s: %w", name, err)
 	}
 
-	s.machines = append(s.machines, m)
-	err = errors.Join(os.Mkdir(m.Home, 0o700), os.Mkdir(m.Lib, 0o755),
-		netns.Veth(s.Switch, name, m.net, "eth0"), s.Switch.Enslave(name, "switch"),
-		m.net.AddAddr("eth0", netip.PrefixFrom(m.Addr, 24)),
-		m.net.AddRoute(netip.MustParsePrefix("0.0.0.0/0"), switchAddr))
-	if err == nil {
-		_, err = m.box.Run("sh", "-ec", `mount --bind "$0" /var/lib
-			touch /run/resolv.conf
-			[ ! -e /etc/resolv.conf ] || mount --bind /run/resolv.conf /etc/resolv.conf`, m.Lib)
-	}
-
-	return m, err
+	return m, nil
 }
 
-// CutPower ends the machine without a last packet.
-func (m *Machine) CutPower() error { return errors.Join(m.site.Switch.Down(m.Name), m.box.Close()) }
+func (m *Machine) prepare() error {
+	if err := m.Net.AddRoute(netip.MustParsePrefix("0.0.0.0/0"), hostAddr(outsideHost).Addr()); err != nil {
+		return err
+	}
 
-// CPU returns the processor time that the machine has used.
-func (m *Machine) CPU() (time.Duration, error) { return m.box.CPU() }
+	if err := os.Mkdir(m.Home, 0o700); err != nil {
+		return err
+	}
+	if err := os.Mkdir(m.Lib, 0o755); err != nil {
+		return err
+	}
+
+	_, err := m.Box.Run("sh", "-ec", mountScript, m.Lib)
+	return err
+}
 
 // Start starts a program, which is killed when ctx ends. Words like NAME=value may come before it.
 func (m *Machine) Start(ctx context.Context, in io.Reader, out io.Writer, words ...string) (*box.Process, error) {
@@ -145,7 +168,7 @@ func (m *Machine) Start(ctx context.Context, in io.Reader, out io.Writer, words 
 	cmd.Stdout = out
 	cmd.Stderr = out
 	cmd.WaitDelay = 10 * time.Second
-	return m.box.Start(cmd)
+	return m.Box.Start(cmd)
 }
 
 // Run runs a script, and returns all that it has printed. That is also in the error.
