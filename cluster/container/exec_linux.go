@@ -19,6 +19,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -86,7 +87,7 @@ func (t *target) exec(ctx context.Context, e runner.Exec) error {
 	}
 	defer os.Remove(process) //nolint:errcheck // it goes with the run's directory
 
-	var head headWriter
+	var head podpipe.Head
 	if e.Stdout == nil && e.Stderr == nil {
 		e.Stdout, e.Stderr = &head, &head
 	}
@@ -104,12 +105,12 @@ func (t *target) exec(ctx context.Context, e runner.Exec) error {
 		return nil
 	}
 
-	text := env.Hide(strings.TrimSpace(string(head.text)))
-	return &exitError{
-		exit.Code,
-		"",
-		strings.TrimSuffix(e.Command[0]+": "+describeCode(exit.Code)+": "+text[:min(len(text), 512)], ": "),
+	text := e.Command[0] + ": " + describeCode(exit.Code)
+	if output := head.Excerpt(func(text string) string { return env.Hide(text) }); output != "" {
+		text += ": " + output
 	}
+
+	return &exitError{code: exit.Code, text: text}
 }
 
 // readProcess returns the container's own process, and the variables that it was started with. Those of the pod may be
@@ -157,14 +158,6 @@ func (t *target) writeProcess(p specs.Process, e runner.Exec, env runner.Environ
 	data, _ := json.Marshal(p) // it was JSON
 	path = filepath.Join(t.dir.Run(t.ref), "exec-"+rand.Text()[:8]+".json")
 	return path, os.WriteFile(path, data, 0o600)
-}
-
-// headWriter keeps more than is shown, so that a value of Env is not cut before it is hidden.
-type headWriter struct{ text []byte }
-
-func (w *headWriter) Write(p []byte) (int, error) {
-	w.text = append(w.text, p[:min(len(p), 128<<10+512-len(w.text))]...)
-	return len(p), nil
 }
 
 // attach is a runner.ExecFunc for the container's own process. Its end is the runner's to report.
@@ -314,7 +307,7 @@ func (p *plumbing) pipeTo(w io.Writer) (theirs *os.File) {
 
 func (p *plumbing) copyOut(w io.Writer, source *os.File) {
 	p.sources = append(p.sources, source)
-	p.copying.Go(func() { keeper.Copy(lockedWriter{&p.writing, w}, source) })
+	p.copying.Go(func() { podpipe.Copy(lockedWriter{&p.writing, w}, source) })
 }
 
 func (p *plumbing) closeTheirs() {
@@ -324,9 +317,7 @@ func (p *plumbing) closeTheirs() {
 }
 
 func (p *plumbing) drain() {
-	for _, source := range p.sources {
-		_ = source.SetReadDeadline(time.Now().Add(keeper.OutputPatience))
-	}
+	podpipe.Finish(p.sources...)
 	p.copying.Wait()
 }
 
@@ -338,6 +329,7 @@ func (p *plumbing) close() {
 	}
 }
 
+// lockedWriter drops what its writer refuses, so that the process neither blocks nor gets SIGPIPE.
 type lockedWriter struct {
 	mu *sync.Mutex
 	w  io.Writer
@@ -346,5 +338,7 @@ type lockedWriter struct {
 func (w lockedWriter) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.w.Write(p)
+
+	_, _ = w.w.Write(p)
+	return len(p), nil
 }

@@ -2,7 +2,6 @@ package container
 
 import (
 	"cmp"
-	"os"
 	"path"
 	"slices"
 	"strconv"
@@ -11,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -167,7 +167,7 @@ func (b *bundle) orderMounts(imageVolumes []string) {
 
 // addLimits takes a limit of 0 for none, as Kubernetes does.
 func (c *containerRun) addLimits(b *bundle) {
-	b.spec.Process.OOMScoreAdj = new(oomScore(c.pod))
+	b.spec.Process.OOMScoreAdj = new(procfs.PodOOMScore(c.pod.Requests["memory"]))
 	limits, resources, controllers := c.pod.Limits, b.spec.Linux.Resources, c.cgroup.Controllers()
 	if slices.Contains(controllers, "cpu") {
 		// Without a request it has the least weight, as in Kubernetes. The default is that of a whole core.
@@ -196,19 +196,4 @@ func (c *containerRun) addLimits(b *bundle) {
 	if c.cgroup == "" {
 		b.spec.Linux.Resources = nil
 	}
-}
-
-// oomScore has the kernel kill containers before the node and the keeper, and first those that have requested no
-// memory.
-func oomScore(r runner.Running) int {
-	if r.Requests["memory"] == 0 {
-		return 1000
-	}
-	return min(max(ownOOMScore(), 0)+900, 1000)
-}
-
-func ownOOMScore() int {
-	text, _ := os.ReadFile("/proc/self/oom_score_adj") // then it is 0
-	score, _ := strconv.Atoi(strings.TrimSpace(string(text)))
-	return score
 }

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
@@ -63,10 +63,8 @@ func needsGroup(p *workload.Pod) bool {
 // bootID ends with the start time of the first process, since a machine that is itself a container
 // keeps the kernel's id when it is started again.
 var bootID = sync.OnceValue(func() string {
-	stat, _ := os.ReadFile("/proc/1/stat")
-	const startTime = 19 // proc_pid_stat(5), counted from after the name
-	if fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]); len(fields) > startTime {
-		return fmt.Sprintf("%s\n%s\n", bootid.Read(), fields[startTime])
+	if start := procfs.ReadStat(1).Start; start != "" {
+		return fmt.Sprintf("%s\n%s\n", bootid.Read(), start)
 	}
 	return bootid.Read() + "\n"
 })

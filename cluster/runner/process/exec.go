@@ -11,8 +11,8 @@ import (
 	"os"
 	"sync"
 	"syscall"
-	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 
@@ -35,11 +35,13 @@ func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) err
 	fromStderr, stderr, stderrErr := openOutput(machineUser(cmd))
 	defer closeFiles(toStdin, fromStdout, fromStderr)
 
-	if err = cmp.Or(stdinErr, stdoutErr, stderrErr); err == nil {
-		cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, stdout, stderr
-		err = s.startProbe(p, cmd)
+	if err := cmp.Or(stdinErr, stdoutErr, stderrErr); err != nil {
+		closeFiles(stdin, stdout, stderr)
+		return fmt.Errorf("cluster: making the streams of a command: %w", err)
 	}
 
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, stdout, stderr
+	err = s.startProbe(p, cmd)
 	closeFiles(stdin, stdout, stderr)
 	if err != nil {
 		return errors.New(s.hideValues(err.Error(), s.pod))
@@ -55,9 +57,9 @@ func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) err
 	var copiers sync.WaitGroup
 	copiers.Go(func() { copyOutput(e.Stdout, fromStdout) })
 	copiers.Go(func() { copyOutput(e.Stderr, fromStderr) })
+
 	state, err := p.awaitProbe(ctx, cmd)
-	_, _ = fromStdout.SetReadDeadline(time.Now().Add(lastOutput)),
-		fromStderr.SetReadDeadline(time.Now().Add(lastOutput))
+	podpipe.Finish(fromStdout, fromStderr)
 	copiers.Wait()
 	if err != nil || state.Success() {
 		return err
@@ -71,23 +73,10 @@ func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) err
 	return &exitError{code, cmp.Or(ctx.Err(), fmt.Errorf("exit status %d", code))}
 }
 
-// lastOutput is how long a child in another group may hold a command's pipe after the command has ended.
-const lastOutput = time.Second
-
-// copyOutput still copies what is in the pipe when the time is up, since it may have been the writer that was slow.
+// copyOutput closes the pipe afterwards, so that a command whose output is refused gets SIGPIPE.
 func copyOutput(to io.Writer, from *os.File) {
-	if to == nil {
-		to = io.Discard
-	}
-
-	_, err := io.Copy(to, from)
-	if raw, rawErr := from.SyscallConn(); errors.Is(err, os.ErrDeadlineExceeded) && rawErr == nil {
-		rest, n := make([]byte, 1<<20), 0 // the most that a pipe holds
-		_ = raw.Control(func(fd uintptr) { n, _ = syscall.Read(int(fd), rest) })
-		_, _ = to.Write(rest[:max(n, 0)]) // the caller has gone if it fails
-	}
-
-	from.Close() // a command whose output is refused gets SIGPIPE
+	podpipe.Copy(cmp.Or(to, io.Discard), from)
+	from.Close()
 }
 
 func closeFiles(files ...*os.File) {

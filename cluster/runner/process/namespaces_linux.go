@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"golang.org/x/sys/unix"
@@ -105,7 +106,7 @@ func enterNetwork(path string) error {
 // joinNamespaces reports whether the thread has got the host name and the mounts of a process.
 func joinNamespaces(id processID) bool {
 	for _, kind := range []string{"uts", "mnt"} {
-		fd, err := unix.Open(procPath(id.PID, "ns/"+kind), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+		fd, err := unix.Open(procfs.Path(id.PID, "ns/"+kind), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return false
 		}

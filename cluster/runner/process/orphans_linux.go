@@ -7,18 +7,19 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"golang.org/x/sys/unix"
 )
 
 func killOrphans(node, dir string) (killed []string) {
 	ownNamespace, _ := os.Readlink("/proc/self/ns/pid")
-	for _, pid := range listPIDs() {
+	for _, pid := range procfs.PIDs() {
 		if session, _ := unix.Getsid(pid); session != pid {
 			continue
 		}
 
 		// A node in a container may have the same name and the same path.
-		if namespace, _ := os.Readlink(procPath(pid, "ns/pid")); namespace != ownNamespace {
+		if namespace, _ := os.Readlink(procfs.Path(pid, "ns/pid")); namespace != ownNamespace {
 			continue
 		}
 
@@ -34,7 +35,7 @@ func killOrphans(node, dir string) (killed []string) {
 
 		leaders := []int{pid}
 		// The program may lead a session of its own.
-		children, _ := os.ReadFile(procPath(pid, "task/"+strconv.Itoa(pid)+"/children"))
+		children, _ := os.ReadFile(procfs.Path(pid, "task/"+strconv.Itoa(pid)+"/children"))
 		for _, word := range strings.Fields(string(children)) {
 			if child, _ := strconv.Atoi(word); child > 1 {
 				leaders = append(leaders, child)
@@ -56,15 +57,15 @@ func killOrphans(node, dir string) (killed []string) {
 // shim of one of the node's pods. A shim holds its status file open. That shows where the directory is or was when it
 // was deleted, and HOME where it was before it was moved.
 func identifyShim(pid int, node, dir string) (pod, container string, group cgroup) {
-	environ, _ := os.ReadFile(procPath(pid, "environ")) // another user's is none of the node's
+	environ, _ := os.ReadFile(procfs.Path(pid, "environ")) // another user's is none of the node's
 	env := strings.Split(string(environ), "\x00")
 	if !slices.Contains(env, "NODE_NAME="+node) {
 		return "", "", ""
 	}
 
 	parent, _ := filepath.EvalSymlinks(filepath.Dir(dir))
-	for _, target := range listOpenFiles(pid) {
-		switch in, name := filepath.Split(strings.TrimSuffix(target, deletedSuffix)); name {
+	for _, target := range procfs.OpenFiles(pid) {
+		switch in, name := filepath.Split(strings.TrimSuffix(target, procfs.DeletedSuffix)); name {
 		case "cgroup.kill":
 			group = cgroup(filepath.Clean(in))
 		case processStatusFile:

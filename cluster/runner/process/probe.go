@@ -7,12 +7,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
-	"strings"
+	"sync"
 	"syscall"
-	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
 )
 
 // runProbe runs a probe's command beside the pod's process. The error has the beginning of its output.
@@ -24,7 +24,7 @@ func (s *processRun) runProbe(ctx context.Context, p *process, command []string)
 
 	output, input, err := openOutput(machineUser(cmd))
 	if err != nil {
-		return err
+		return fmt.Errorf("cluster: making the output of a probe: %w", err)
 	}
 	defer output.Close()
 
@@ -35,25 +35,26 @@ func (s *processRun) runProbe(ctx context.Context, p *process, command []string)
 		return errors.New(s.hideValues(err.Error(), s.pod))
 	}
 
-	head := make(chan string, 1)
-	go func() { head <- readHead(output) }()
+	var head podpipe.Head
+	var copier sync.WaitGroup
+	copier.Go(func() { podpipe.Copy(&head, output) })
 
 	state, err := p.awaitProbe(ctx, cmd)
 	if err == nil && !state.Success() {
 		err = &exec.ExitError{ProcessState: state}
-		_ = output.SetReadDeadline(time.Now().Add(time.Second)) // a child in another group may hold the pipe
+		podpipe.Finish(output)
 	} else {
 		output.Close()
 	}
 
-	text := strings.TrimSpace(<-head)
+	copier.Wait()
 	if err == nil {
 		return nil
 	}
 
-	text = s.hideValues(text, s.pod)
+	text := head.Excerpt(func(text string) string { return s.hideValues(text, s.pod) })
 	if text != "" {
-		return fmt.Errorf("%s: %w: %s", command[0], cmp.Or(ctx.Err(), err), text[:min(len(text), 512)])
+		return fmt.Errorf("%s: %w: %s", command[0], cmp.Or(ctx.Err(), err), text)
 	}
 
 	return fmt.Errorf("%s: %w", command[0], cmp.Or(ctx.Err(), err))
@@ -92,13 +93,6 @@ func (p *process) awaitProbe(ctx context.Context, cmd *exec.Cmd) (*os.ProcessSta
 	delete(p.probes, pid)
 	p.probesMu.Unlock()
 	return state, err
-}
-
-// readHead keeps more than is shown, so that a value of Env is not cut before it is hidden.
-func readHead(output *os.File) string {
-	head, _ := io.ReadAll(io.LimitReader(output, 128<<10+512)) // what came before an error counts
-	_, _ = io.Copy(io.Discard, output)
-	return string(head)
 }
 
 // killGroup kills a process group, and waits for those in it that are, or thereby become, children of this process.

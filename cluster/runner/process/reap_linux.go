@@ -8,6 +8,7 @@ import (
 	"strings"
 	"unsafe"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -31,7 +32,7 @@ func (p *process) reapOrphans(sessions []int) (more bool) {
 	p.probesMu.Lock()
 	defer p.probesMu.Unlock()
 
-	for _, pid := range listPIDs() {
+	for _, pid := range procfs.PIDs() {
 		session, _ := unix.Getsid(pid)
 		if pid == p.Shim.PID || p.probes[pid] || !slices.Contains(sessions, session) && !p.cgroup.hasMember(pid) {
 			continue
@@ -48,14 +49,14 @@ func (c cgroup) hasMember(pid int) bool {
 	if c == "" {
 		return false
 	}
-	text, _ := os.ReadFile(procPath(pid, "cgroup")) // it may be gone
+	text, _ := os.ReadFile(procfs.Path(pid, "cgroup")) // it may be gone
 	return strings.Contains(string(text), "/"+filepath.Base(string(c)))
 }
 
 // killWriters kills the processes whose output goes to a copier.
 func killWriters(copier processID) {
 	descriptor := func(pid int, fd string) string {
-		target, _ := os.Readlink(procPath(pid, "fd/"+fd)) // it may be gone, or another user's
+		target, _ := os.Readlink(procfs.Path(pid, "fd/"+fd)) // it may be gone, or another user's
 		return target
 	}
 
@@ -64,7 +65,7 @@ func killWriters(copier processID) {
 		return
 	}
 
-	for _, pid := range listPIDs() {
+	for _, pid := range procfs.PIDs() {
 		if descriptor(pid, "1") == pipe || descriptor(pid, "2") == pipe {
 			id := processID{pid, inspectProcess(pid).start}
 			repeatUntilGone(func() bool { return id.isAlive() && unix.Kill(pid, unix.SIGKILL) == nil })

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/internal/bootid"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"golang.org/x/sys/unix"
@@ -120,7 +121,7 @@ func (c *Client) openSession() error {
 
 	ended := make(chan struct{})
 	c.session, c.ended = conn, ended
-	c.keeperID = fmt.Sprintf("%s/%d/%s", bootid.Read(), hello.Event.PID, readStat(hello.Event.PID).start)
+	c.keeperID = fmt.Sprintf("%s/%d/%s", bootid.Read(), hello.Event.PID, procfs.ReadStat(hello.Event.PID).Start)
 
 	go func() {
 		defer close(ended)

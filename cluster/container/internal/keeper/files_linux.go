@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
@@ -152,36 +151,6 @@ type Exit struct {
 type processID struct {
 	PID   int    `json:"pid"`
 	Start string `json:"start"`
-}
-
-// processStat is from /proc/PID/stat. It is zero if there is no such process.
-type processStat struct {
-	name, state, start string
-	parent, session    int
-}
-
-func readStat(pid int) (s processStat) {
-	data, _ := os.ReadFile(procPath(pid, "stat"))
-	text := string(data)
-	from, to := strings.IndexByte(text, '('), strings.LastIndexByte(text, ')')
-	if fields := strings.Fields(text[to+1:]); from >= 0 && len(fields) > 19 {
-		s.name, s.state, s.start = text[from+1:to], fields[0], fields[19]
-		s.parent, _ = strconv.Atoi(fields[1])
-		s.session, _ = strconv.Atoi(fields[3])
-	}
-	return s
-}
-
-func procPath(pid int, name string) string { return "/proc/" + strconv.Itoa(pid) + "/" + name }
-
-func listProcesses() (pids []int) {
-	entries, _ := os.ReadDir("/proc")
-	for _, entry := range entries {
-		if pid, err := strconv.Atoi(entry.Name()); err == nil {
-			pids = append(pids, pid)
-		}
-	}
-	return pids
 }
 
 // writeJSON does not sync: what loses the file, a crash of the machine, ends the container too.

@@ -2,54 +2,15 @@ package keeper
 
 import (
 	"errors"
-	"io"
 	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
+	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
 	"golang.org/x/sys/unix"
 )
-
-var buffers = sync.Pool{New: func() any { return new([32 << 10]byte) }}
-
-// Copy copies from a pipe or a terminal until its end or its read deadline. It then adds what is waiting there, so that
-// a slow writer loses nothing. It goes on reading if dst fails, and holds no buffer while it waits.
-func Copy(dst io.Writer, src *os.File) {
-	raw, err := src.SyscallConn()
-	if err != nil {
-		return
-	}
-
-	var n int
-	once := func(fd uintptr) (done bool) {
-		buffer := buffers.Get().(*[32 << 10]byte)
-		defer buffers.Put(buffer)
-		var err error
-		n, err = unix.Read(int(fd), buffer[:])
-		if n > 0 {
-			_, _ = dst.Write(buffer[:n])
-		}
-		return !errors.Is(err, unix.EAGAIN)
-	}
-
-	for {
-		if err = raw.Read(once); err != nil || n <= 0 {
-			break
-		}
-	}
-
-	const largestPipe = 1 << 20
-	for rest := 0; errors.Is(err, os.ErrDeadlineExceeded) && rest < largestPipe; rest += n {
-		if raw.Control(func(fd uintptr) { once(fd) }) != nil || n <= 0 {
-			return
-		}
-	}
-}
-
-// OutputPatience is how long output is read after its process has ended. Another process may hold the pipe for ever.
-const OutputPatience = time.Second
 
 // Log is where the output of a container goes. The zero value drops it.
 type Log struct {
@@ -76,7 +37,7 @@ func (s *streams) copyFrom(name string, source *os.File) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sources = append(s.sources, source)
-	s.copying.Go(func() { Copy(streamWriter{s, name}, source) })
+	s.copying.Go(func() { podpipe.Copy(streamWriter{s, name}, source) })
 }
 
 type streamWriter struct {
@@ -142,11 +103,9 @@ func (s *streams) attach(pipes files, offer func(input files)) (detach func()) {
 
 // close returns when the log has all. No source is added after its call.
 func (s *streams) close() {
-	for _, source := range s.sources {
-		_ = source.SetReadDeadline(time.Now().Add(OutputPatience))
-	}
-
+	podpipe.Finish(s.sources...)
 	s.copying.Wait()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -102,7 +103,7 @@ func descriptor(f *os.File) (fd int) {
 
 // shortPath names a file in an open directory, since the address of a socket has at most 107 bytes.
 func shortPath(dir *os.File, name string) string {
-	return procPath(os.Getpid(), "fd/"+strconv.Itoa(descriptor(dir))+"/"+name)
+	return procfs.Path(os.Getpid(), "fd/"+strconv.Itoa(descriptor(dir))+"/"+name)
 }
 
 // send leaves out files that are nil.

@@ -6,6 +6,7 @@ import (
 	"os/signal"
 	"sync"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -119,7 +120,7 @@ func adoptProcess(id processID) (*process, error) {
 	}
 
 	fd, err := unix.PidfdOpen(id.PID, 0)
-	if stat := readStat(id.PID); stat.start != id.Start || stat.state == "Z" {
+	if stat := procfs.ReadStat(id.PID); stat.Start != id.Start || stat.State == "Z" {
 		// After the open, so that the descriptor is of this one.
 		if err == nil {
 			unix.Close(fd)
@@ -165,15 +166,15 @@ func adoptProcess(id processID) (*process, error) {
 func (p *process) killTree() {
 	p.signal(unix.SIGSTOP)
 	// With crun 1.8 the command has a session of its own without being its leader.
-	family, session := map[int]bool{p.pid: true}, readStat(p.pid).session
-	if session == 0 || session == readStat(os.Getpid()).session {
+	family, session := map[int]bool{p.pid: true}, procfs.ReadStat(p.pid).Session
+	if session == 0 || session == procfs.ReadStat(os.Getpid()).Session {
 		session = p.pid
 	}
 
 	for grown := true; grown; {
 		grown = false
-		for _, pid := range listProcesses() {
-			if stat := readStat(pid); !family[pid] && (family[stat.parent] || stat.session == session) {
+		for _, pid := range procfs.PIDs() {
+			if stat := procfs.ReadStat(pid); !family[pid] && (family[stat.Parent] || stat.Session == session) {
 				_ = unix.Kill(pid, unix.SIGSTOP) // it may have ended
 				family[pid], grown = true, true
 			}

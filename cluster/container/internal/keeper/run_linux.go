@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/internal/bootid"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -109,7 +110,7 @@ func (r *run) start(p *pod, fromNode files) error {
 
 	r.server.reach("created")
 	r.holdMountNS()
-	if err := writeJSON(r.path(processFile), processID{r.process.pid, readStat(r.process.pid).start}); err != nil {
+	if err := writeJSON(r.path(processFile), processID{r.process.pid, procfs.ReadStat(r.process.pid).Start}); err != nil {
 		return err
 	}
 
@@ -126,7 +127,7 @@ func (r *run) start(p *pod, fromNode files) error {
 // openPIDNS refuses a run of an earlier keeper, which prepareSandbox has killed.
 func (s *server) openPIDNS(ref Ref) (*os.File, error) {
 	if r, err := s.running(ref); err == nil && !r.adopted {
-		if ns, err := os.Open(procPath(r.process.pid, "ns/pid")); err == nil && !chans.IsClosed(r.process.ended) {
+		if ns, err := os.Open(procfs.Path(r.process.pid, "ns/pid")); err == nil && !chans.IsClosed(r.process.ended) {
 			return ns, nil
 		} else if err == nil {
 			ns.Close()
@@ -254,7 +255,7 @@ func (r *run) isLoose() bool { return r.plan.Cgroup == "" && r.plan.SharesPIDs }
 
 func (r *run) holdMountNS() {
 	if r.isLoose() {
-		r.mountNS, _ = os.Open(procPath(r.process.pid, "ns/mnt")) // it may have ended
+		r.mountNS, _ = os.Open(procfs.Path(r.process.pid, "ns/mnt")) // it may have ended
 	}
 }
 
@@ -262,13 +263,13 @@ func (r *run) holdMountNS() {
 // layer as their root.
 func (r *run) findMountNS() {
 	layer := "/" + filepath.Join(r.ref.Pod, r.ref.Run, upperDir) + ","
-	for _, pid := range listProcesses() {
-		ns, err := os.Open(procPath(pid, "ns/mnt"))
+	for _, pid := range procfs.PIDs() {
+		ns, err := os.Open(procfs.Path(pid, "ns/mnt"))
 		if err != nil { // it has ended, or is another user's
 			continue
 		}
 
-		mounts, _ := os.ReadFile(procPath(pid, "mountinfo"))
+		mounts, _ := os.ReadFile(procfs.Path(pid, "mountinfo"))
 		for line := range strings.Lines(string(mounts)) {
 			fields := strings.Fields(line)
 			if len(fields) > 4 && fields[4] == "/" && strings.Contains(line, layer) && isMountNSOf(ns, pid) {
@@ -283,7 +284,7 @@ func (r *run) findMountNS() {
 
 func isMountNSOf(ns *os.File, pid int) bool {
 	own, err := ns.Stat()
-	other, otherErr := os.Stat(procPath(pid, "ns/mnt"))
+	other, otherErr := os.Stat(procfs.Path(pid, "ns/mnt"))
 	return err == nil && otherErr == nil && os.SameFile(own, other)
 }
 
@@ -364,7 +365,7 @@ func (r *run) killByMountNS() (err error) {
 	if _, err := r.mountNS.Stat(); err != nil { // it has none, or none any more
 		return nil
 	}
-	for _, pid := range listProcesses() {
+	for _, pid := range procfs.PIDs() {
 		if isMountNSOf(r.mountNS, pid) {
 			_, err = unix.Kill(pid, unix.SIGKILL), stuckError(pid)
 		}
@@ -373,8 +374,8 @@ func (r *run) killByMountNS() (err error) {
 }
 
 func stuckError(pid int) error {
-	stat := readStat(pid)
-	return fmt.Errorf("process %d (%s, in state %s) does not end after SIGKILL", pid, stat.name, stat.state)
+	stat := procfs.ReadStat(pid)
+	return fmt.Errorf("process %d (%s, in state %s) does not end after SIGKILL", pid, stat.Name, stat.State)
 }
 
 // awaitKilled follows kill. It returns when the run is over, or names the process that stays.
