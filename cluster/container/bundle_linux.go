@@ -64,7 +64,7 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 		return nil, err
 	}
 	if err := c.use.inTurn(ctx, func() error { return c.registerPod(c.id, c.pod) }); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("making the directory of the pod's containers: %w", err)
 	}
 
 	c.reach("registered")
@@ -221,11 +221,19 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 		return filepath.Join(dir, name)
 	}
 
-	spec, linux, plan := b.spec, *b.spec.Linux, b.plan
-	plan.Runtime, plan.Flags, plan.Cgroup = program, m.runtimeFlags(program), m.cgroup.Child(ref.ID())
+	plan := b.plan
+	plan.Runtime = program
+	plan.Flags = m.runtimeFlags(program)
+	plan.Cgroup = m.cgroup.Child(ref.ID())
 
-	spec.Linux, spec.Mounts, linux.Namespaces, linux.CgroupsPath =
-		&linux, slices.Clone(spec.Mounts), slices.Clone(linux.Namespaces), string(plan.Cgroup)
+	// The bundle stays as it is, since the next runtime may get it too.
+	linux := *b.spec.Linux
+	linux.Namespaces = slices.Clone(linux.Namespaces)
+	linux.CgroupsPath = string(plan.Cgroup)
+	spec := b.spec
+	spec.Linux = &linux
+	spec.Mounts = slices.Clone(spec.Mounts)
+
 	for i, mount := range spec.Mounts {
 		if mount.Type == "bind" {
 			spec.Mounts[i].Source = locate(mount.Source)

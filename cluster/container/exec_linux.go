@@ -123,7 +123,7 @@ func (t *target) readProcess() (p specs.Process, env runner.Environment, err err
 	}
 
 	if err := json.Unmarshal(data, &spec); err != nil {
-		return p, env, err
+		return p, env, fmt.Errorf("container: reading the container's %s: %w", keeper.SpecFile, err)
 	}
 
 	started := t.pod
@@ -157,7 +157,11 @@ func (t *target) writeProcess(p specs.Process, e runner.Exec, env runner.Environ
 
 	data, _ := json.Marshal(p) // it was JSON
 	path = filepath.Join(t.dir.Run(t.ref), "exec-"+rand.Text()[:8]+".json")
-	return path, os.WriteFile(path, data, 0o600)
+	if err := os.WriteFile(path, data, 0o600); err != nil {
+		return "", fmt.Errorf("container: describing the command to the runtime: %w", err)
+	}
+
+	return path, nil
 }
 
 // attach is a runner.ExecFunc for the container's own process. Its end is the runner's to report.
@@ -198,7 +202,7 @@ func (t *target) connect(
 	}
 
 	if p.err != nil {
-		return keeper.Exit{}, p.err
+		return keeper.Exit{}, fmt.Errorf("making the streams: %w", p.err)
 	}
 	if input != nil && e.Stdin == nil {
 		input.Close() // so the command reads the end of its input at once

@@ -101,39 +101,53 @@ func chooseCgroup(cfg Config) cgroup.Path {
 
 // lockDir opens the directory by a path without links, as runc wants it.
 func lockDir(dir string) (*os.File, error) {
-	err := errors.Join(os.MkdirAll(filepath.Dir(filepath.Clean(dir)), 0o755), os.MkdirAll(dir, 0o700))
-	if err == nil {
-		dir, err = filepath.Abs(dir)
+	resolved, err := makeDir(dir)
+	if err != nil {
+		return nil, fmt.Errorf("making %s: %w", dir, err)
 	}
-	if err == nil {
-		dir, err = filepath.EvalSymlinks(dir)
-	}
+
+	f, err := os.Open(resolved)
 	if err != nil {
 		return nil, err
 	}
 
-	f, err := os.Open(dir)
-	if err != nil {
-		return nil, err
-	}
-
-	switch {
-	case !storedir.IsOurs(f):
-		err = fmt.Errorf("%w: it belongs to another user", os.ErrPermission)
-	case storedir.IsOverlay(dir):
-		err = errors.New("it lies on an overlayfs, which cannot hold the writable layer of another")
-	default:
-		if err = storedir.Lock(f); err == nil {
-			err = f.Chmod(0o700) // whoever reaches the keeper's socket is root
-		}
-	}
-
-	if err != nil {
+	if err := claimDir(f); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("opening %s: %w", dir, err)
+		return nil, fmt.Errorf("opening %s: %w", resolved, err)
 	}
 
 	return f, nil
+}
+
+// makeDir returns the directory's absolute path without links. Missing parents are open to all, as the node's are.
+func makeDir(dir string) (string, error) {
+	if err := os.MkdirAll(filepath.Dir(filepath.Clean(dir)), 0o755); err != nil {
+		return "", err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return "", err
+	}
+
+	absolute, err := filepath.Abs(dir)
+	if err != nil {
+		return "", err
+	}
+
+	return filepath.EvalSymlinks(absolute)
+}
+
+func claimDir(dir *os.File) error {
+	if !storedir.IsOurs(dir) {
+		return fmt.Errorf("%w: it belongs to another user", os.ErrPermission)
+	}
+	if storedir.IsOverlay(dir.Name()) {
+		return errors.New("it lies on an overlayfs, which cannot hold the writable layer of another")
+	}
+	if err := storedir.Lock(dir); err != nil {
+		return err
+	}
+
+	return dir.Chmod(0o700) // whoever reaches the keeper's socket is root
 }
 
 func (m *linuxMachine) close() (err error) {

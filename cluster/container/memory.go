@@ -3,6 +3,7 @@ package container
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -41,17 +42,23 @@ func checkMemory(pod runner.Running, container, keeperID string) error {
 	case own < filler:
 		return nil
 	case own == filler:
-		return atomicfile.Write(file, []byte(keeperID))
+		if err := atomicfile.Write(file, []byte(keeperID)); err != nil {
+			return fmt.Errorf("recording which keeper has the pod's memory volumes: %w", err)
+		}
+		return nil
 	}
 
 	noted, err := os.ReadFile(file)
-	if errors.Is(err, fs.ErrNotExist) { // an earlier version has started the pod
+	switch {
+	case errors.Is(err, fs.ErrNotExist): // an earlier version has started the pod
 		return nil
-	} else if err == nil && string(noted) != keeperID {
+	case err != nil:
+		return fmt.Errorf("reading which keeper has the pod's memory volumes: %w", err)
+	case string(noted) != keeperID:
 		return errMemoryLost
 	}
 
-	return err
+	return nil
 }
 
 func mountsMemory(c workload.Container, volumes []workload.Volume) bool {

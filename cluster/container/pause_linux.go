@@ -107,19 +107,20 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 	}
 
 	b.spec.Linux.Seccomp, err = seccomp.GetDefaultProfile(&b.spec)
-	if err == nil {
-		err = c.keeper.Remove(ctx, ref)
-	}
-	if err == nil {
-		err = c.writeBundle(b, ref, program)
-	}
-
-	if file := filepath.Join(layer, pauseName); err == nil {
-		err = errors.Join(os.Mkdir(layer, 0o755), os.WriteFile(file, code, 0o755), os.Chmod(file, 0o755))
-	}
-
 	if err != nil {
-		return keeper.Event{}, err
+		return keeper.Event{}, fmt.Errorf("making its seccomp profile: %w", err)
+	}
+
+	if err := c.keeper.Remove(ctx, ref); err != nil {
+		return keeper.Event{}, fmt.Errorf("removing its last run: %w", err)
+	}
+	if err := c.writeBundle(b, ref, program); err != nil {
+		return keeper.Event{}, fmt.Errorf("writing its bundle: %w", err)
+	}
+
+	file := filepath.Join(layer, pauseName)
+	if err := errors.Join(os.Mkdir(layer, 0o755), os.WriteFile(file, code, 0o755), os.Chmod(file, 0o755)); err != nil {
+		return keeper.Event{}, fmt.Errorf("writing its program: %w", err)
 	}
 
 	return firstEvent(ctx)(c.keeper.Start(ctx, ref, 0, keeper.Log{}, nil, nil))
@@ -128,15 +129,21 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 // pauseProgram returns an executable that ignores SIGCHLD, so that the kernel reaps its children, and then sleeps for
 // ever.
 func pauseProgram(arch string) ([]byte, error) {
-	const base, headers = 0x400000, 64 + 56
+	machine, code, err := pauseCode(arch)
+	if err != nil {
+		return nil, err
+	}
+
 	action := make([]byte, 32) // a struct sigaction, just before the code
 	action[0] = 1              // SIG_IGN
+	return staticExecutable(machine, action, code)
+}
 
-	var machine elf.Machine
-	var code []byte
+// pauseCode returns the instructions of pauseProgram.
+func pauseCode(arch string) (elf.Machine, []byte, error) {
 	switch arch {
 	case "amd64":
-		machine, code = elf.EM_X86_64, []byte{
+		return elf.EM_X86_64, []byte{
 			0x48, 0x8d, 0x35, 0xd9, 0xff, 0xff, 0xff, // lea rsi, [rip-39]
 			0xbf, 17, 0, 0, 0, // mov edi, SIGCHLD
 			0x31, 0xd2, // xor edx, edx
@@ -145,10 +152,9 @@ func pauseProgram(arch string) ([]byte, error) {
 			0x0f, 0x05, // syscall
 			0xb8, 34, 0, 0, 0, // mov eax, SYS_pause
 			0xeb, 0xf7, // jmp to the syscall
-		}
+		}, nil
 	case "arm64":
-		machine = elf.EM_AARCH64
-		code, _ = binary.Append(nil, binary.LittleEndian, []uint32{
+		code, err := binary.Append(nil, binary.LittleEndian, []uint32{
 			0x10ffff01, // adr x1, -32
 			0xd2800220, // mov x0, SIGCHLD
 			0xd2800002, // mov x2, 0
@@ -161,11 +167,16 @@ func pauseProgram(arch string) ([]byte, error) {
 			0xd2800928, // mov x8, SYS_ppoll
 			0x17fffffb, // b to the svc
 		})
+		return elf.EM_AARCH64, code, err
 	default:
-		return nil, fmt.Errorf("%w: sharePID needs amd64 or arm64", errors.ErrUnsupported)
+		return elf.EM_NONE, nil, fmt.Errorf("%w: sharePID needs amd64 or arm64", errors.ErrUnsupported)
 	}
+}
 
-	size := uint64(headers + len(action) + len(code))
+// staticExecutable returns an ELF file with one segment, in which the code follows the data.
+func staticExecutable(machine elf.Machine, data, code []byte) ([]byte, error) {
+	const base, headers = 0x400000, 64 + 56
+	size := uint64(headers + len(data) + len(code))
 	head, err := binary.Append(nil, binary.LittleEndian, struct {
 		elf.Header64
 		elf.Prog64
@@ -175,7 +186,7 @@ func pauseProgram(arch string) ([]byte, error) {
 			Type:      uint16(elf.ET_EXEC),
 			Machine:   uint16(machine),
 			Version:   uint32(elf.EV_CURRENT),
-			Entry:     uint64(base + headers + len(action)),
+			Entry:     uint64(base + headers + len(data)),
 			Phoff:     64,
 			Ehsize:    64,
 			Phentsize: 56,
@@ -192,5 +203,5 @@ func pauseProgram(arch string) ([]byte, error) {
 		},
 	})
 
-	return slices.Concat(head, action, code), err
+	return slices.Concat(head, data, code), err
 }

@@ -124,7 +124,7 @@ func (m *linuxMachine) removePod(ctx context.Context, id string) error {
 		return m.cfg.Images.Release(leaseOf(id)) // the store may have outlived the directory
 	}
 	if err := m.keeper.Release(ctx, id); err != nil {
-		return err
+		return fmt.Errorf("removing the pod's containers: %w", err)
 	}
 
 	m.reach("released")

@@ -43,7 +43,7 @@ func readRecord(dir string) (r record, found bool, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return record{}, false, nil
 	} else if err != nil {
-		return record{}, false, err
+		return record{}, false, fmt.Errorf("reading the container's record: %w", err)
 	}
 
 	if err = json.Unmarshal(data, &r); r.Version > keeper.Version {

@@ -125,12 +125,12 @@ func (c *containerRun) start(ctx context.Context) error {
 		ref := keeper.Ref{Pod: c.id, Run: strings.ToLower(rand.Text()[:8])}
 		c.record = record{Ref: ref, Restarts: c.pod.Status.Restarts, Env: b.baseEnv}
 		if err := c.record.write(c.pod.StateDir); err != nil {
-			return waiting(err)
+			return waiting(fmt.Errorf("writing the container's record: %w", err))
 		}
 
 		c.reach("recorded")
 		if err := c.writeBundle(b, ref, program); err != nil {
-			return waiting(err) // the next call removes it
+			return waiting(fmt.Errorf("writing the container's bundle: %w", err)) // the next call removes it
 		}
 
 		c.reach("planned")
@@ -230,7 +230,7 @@ func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
 	if hasOwnNetwork(c.pod) {
 		netNS, err = os.Open(c.pod.NetNS)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("opening the pod's network namespace: %w", err)
 		}
 		defer netNS.Close()
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/moby/sys/user"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -32,66 +33,90 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 		return u, "", fmt.Errorf("reading the users of %s: %w", c.pod.Image, err)
 	}
 
-	s := c.pod.Security
-	name, group, _ := strings.Cut(img.User, ":")
-	if s.User != nil {
-		name, group = strconv.Itoa(*s.User), ""
-	}
-
-	lookUp := func(who string) (*user.ExecUser, error) {
-		return user.GetExecUser(who, &user.ExecUser{Home: "/"}, bytes.NewReader(passwd), bytes.NewReader(groups))
-	}
-
-	found, err := lookUp(name)
-	if err == nil && s.Group != nil {
-		found.Gid = *s.Group
-	} else if err == nil && group != "" {
-		var with *user.ExecUser
-		with, err = lookUp(name + ":" + group)
-		if err == nil {
-			found.Gid = with.Gid
-		}
-	}
-
+	account, err := lookUpAccount(img.User, c.pod.Security, passwd, groups)
 	if err != nil {
 		return u, "", fmt.Errorf("the user of %s: %w", c.pod.Image, err)
 	}
 
-	asked := slices.Clone(s.Groups)
-	if s.FSGroup != nil {
-		asked = append(asked, *s.FSGroup)
+	u, err = c.chooseIDs(account)
+	if err != nil {
+		return u, "", err
 	}
 
-	more := slices.Concat([]int{found.Gid}, found.Sgids, asked)
-	ids := userns.Current()
-	for _, id := range append(more, found.Uid) {
+	if u.UID == 0 && c.pod.Security.NonRoot {
+		err = c.declareGuards(false)
+	}
+
+	return u, account.Home, err
+}
+
+// lookUpAccount finds the user that the pod names, or else the image, in the image's files.
+func lookUpAccount(imageUser string, s workload.Security, passwd, groups []byte) (*user.ExecUser, error) {
+	lookUp := func(who string) (*user.ExecUser, error) {
+		return user.GetExecUser(who, &user.ExecUser{Home: "/"}, bytes.NewReader(passwd), bytes.NewReader(groups))
+	}
+
+	name, group, _ := strings.Cut(imageUser, ":")
+	if s.User != nil {
+		name = strconv.Itoa(*s.User)
+		group = ""
+	}
+
+	// Without the group, so that the user keeps its further groups.
+	account, err := lookUp(name)
+	if err != nil {
+		return nil, err
+	}
+
+	switch {
+	case s.Group != nil:
+		account.Gid = *s.Group
+	case group != "":
+		withGroup, err := lookUp(name + ":" + group)
+		if err != nil {
+			return nil, err
+		}
+		account.Gid = withGroup.Gid
+	}
+
+	return account, nil
+}
+
+// chooseIDs adds the pod's groups to those of an account, and checks that the node can give them to a process.
+func (c *containerRun) chooseIDs(account *user.ExecUser) (u specs.User, err error) {
+	asked := slices.Clone(c.pod.Security.Groups)
+	if group := c.pod.Security.FSGroup; group != nil {
+		asked = append(asked, *group)
+	}
+
+	groups := slices.Concat([]int{account.Gid}, account.Sgids, asked)
+	for _, id := range append(groups, account.Uid) {
 		if id < 0 || id > 1<<31-1 { // it could wrap around to root
-			return u, "", fmt.Errorf("the user of %s: the ID %d is out of range", c.pod.Image, id)
+			return u, fmt.Errorf("the user of %s: the ID %d is out of range", c.pod.Image, id)
 		}
 	}
 
-	if !ids.HasUser(found.Uid) || !ids.HasGroup(found.Gid) {
-		return u, "", fmt.Errorf("there is no user %d:%d here: %s", found.Uid, found.Gid, moreIDsAdvice)
+	ids := userns.Current()
+	if !ids.HasUser(account.Uid) || !ids.HasGroup(account.Gid) {
+		return u, fmt.Errorf("there is no user %d:%d here: %s", account.Uid, account.Gid, moreIDsAdvice)
 	}
 
+	canJoin := func(group int) bool { return ids.MaySetGroups && ids.HasGroup(group) }
 	for _, id := range asked { // those of the image are left out instead: root is in a dozen that it never needs
-		if id != found.Gid && (!ids.MaySetGroups || !ids.HasGroup(id)) {
-			return u, "", fmt.Errorf("there is no group %d here: %s", id, moreIDsAdvice)
+		if id != account.Gid && !canJoin(id) {
+			return u, fmt.Errorf("there is no group %d here: %s", id, moreIDsAdvice)
 		}
 	}
 
-	u = specs.User{UID: uint32(found.Uid), GID: uint32(found.Gid)}
-	for _, id := range slices.Compact(slices.Sorted(slices.Values(more))) {
-		if ids.MaySetGroups && ids.HasGroup(id) {
+	u = specs.User{UID: uint32(account.Uid), GID: uint32(account.Gid)}
+	slices.Sort(groups)
+	for _, id := range slices.Compact(groups) {
+		if canJoin(id) {
 			u.AdditionalGids = append(u.AdditionalGids, uint32(id))
 		}
 	}
 
-	if u.UID == 0 && s.NonRoot {
-		err = c.declareGuards(false)
-	}
-
-	return u, found.Home, err
+	return u, nil
 }
 
 // readAccounts returns the image's /etc/passwd and /etc/group as a container would see them.

@@ -52,7 +52,7 @@ func (c *containerRun) addVolumes(b *bundle) (err error) {
 		default:
 			source.Path, err = filepath.Abs(dir)
 			if err != nil {
-				return err
+				return fmt.Errorf("finding the directory of volume %s: %w", m.Volume, err)
 			}
 		}
 
@@ -159,7 +159,7 @@ func (c *containerRun) openVolumes(ctx context.Context) error {
 		}
 
 		if err := os.WriteFile(mark, nil, 0o600); err != nil {
-			return err
+			return fmt.Errorf("recording that the permissions of volume %s are set: %w", m.Volume, err)
 		}
 	}
 
@@ -175,14 +175,14 @@ func (c *containerRun) openVolume(ctx context.Context, name string) error {
 
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(top.Fd()), &stat); err != nil {
-		return err
+		return &fs.PathError{Op: "stat", Path: top.Name(), Err: err}
 	}
 
 	// As in Kubernetes, a volume that nobody has used yet is open to every user.
 	if names, err := top.Readdirnames(2); stat.Uid == 0 &&
 		(errors.Is(err, io.EOF) || slices.Equal(names, []string{"lost+found"})) {
 		if err := unix.Fchmod(int(top.Fd()), stat.Mode&0o7000|0o777); err != nil {
-			return err
+			return &fs.PathError{Op: "chmod", Path: top.Name(), Err: err}
 		}
 	}
 
@@ -225,7 +225,7 @@ func shareTree(parent *os.File, name string, group int, next func() error) error
 
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &stat); err != nil {
-		return err
+		return &fs.PathError{Op: "stat", Path: name, Err: err}
 	}
 
 	self := fmt.Sprint("/proc/self/fd/", f.Fd())

@@ -157,7 +157,7 @@ func (a *addon) run(ctx context.Context) error {
 	volumes, err := table.OpenCache(ctx,
 		table.NewOn[workload.PersistentVolume](a.node.Share.KV, a.node.PersistentVolumes.Prefix()))
 	if err != nil {
-		return err
+		return fmt.Errorf("reading the persistent volumes: %w", err)
 	}
 	defer volumes.Close()
 
@@ -243,16 +243,15 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 	})
 
 	if err != nil {
-		return err
+		return fmt.Errorf("labelling the node: %w", err)
 	}
 
-	defer a.node.SetAttributes(func(
-		own *membership.Attributes,
-	) { //nolint:errcheck // it fails only when the node is closed
+	withdraw := func(own *membership.Attributes) {
 		if ctx.Err() == nil {
 			delete(own.Labels, workload.LabelCSIDriver+p.name)
 		}
-	})
+	}
+	defer a.node.SetAttributes(withdraw) //nolint:errcheck // it fails only when the node is closed
 
 	return a.probeUntilFailure(ctx, p.conn)
 }
@@ -278,7 +277,9 @@ func (a *addon) findPlugin(name string) (*plugin, error) {
 // shutdown lets another node take the Controller services over at once.
 func (a *addon) shutdown(ctx context.Context) (err error) {
 	for i := range a.duties {
-		err = cmp.Or(a.duties[i].End(ctx), err)
+		if failure := a.duties[i].End(ctx); failure != nil {
+			err = failure
+		}
 	}
 	return err
 }

@@ -60,7 +60,7 @@ func (a *addon) prepare(ctx context.Context, r *runner.Running) error {
 		claim, err := a.node.Share.Claims.Get(ctx, r.Namespace+"/"+name, raftstore.Local())
 		if claim.Value.Status.Volume == "" {
 			if ignoreNoRow(err) != nil {
-				return err
+				return fmt.Errorf("reading the claim %s: %w", name, err)
 			}
 			continue
 		}
@@ -90,7 +90,7 @@ func isUsable(a *workload.VolumeAttachment) bool {
 func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVolume, pod string) error {
 	before, err := volume.ReadRecord(string(d))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+		return fmt.Errorf("reading the record of its mount: %w", err)
 	}
 
 	wasMounted := err == nil
@@ -129,19 +129,23 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 
 	self, err := a.node.Share.Nodes.Get(ctx, a.node.Name(), raftstore.Local())
 	if err != nil {
-		return err
+		return fmt.Errorf("reading the node's row: %w", err)
 	}
 
 	record := volume.Record{Cluster: self.Value.Status.Cluster, Boot: bootid.Read(), Volume: v}
 	record.Volume.Status.Attachments = []workload.VolumeAttachment{*at}
 	if err := errors.Join(os.MkdirAll(d.user(pod), 0o755), volume.WriteRecord(string(d), record)); err != nil {
-		return err
+		return fmt.Errorf("recording its mount: %w", err)
 	}
 	if err := a.stageAndPublish(ctx, p, d, v, pod); err != nil {
 		return err
 	}
 
-	return os.WriteFile(d.bootFile(pod), []byte(bootid.Read()), 0o600)
+	if err := os.WriteFile(d.bootFile(pod), []byte(bootid.Read()), 0o600); err != nil {
+		return fmt.Errorf("recording that it is mounted: %w", err)
+	}
+
+	return nil
 }
 
 // awaitPlugin gives a driver that starts with its node a moment.
@@ -191,8 +195,11 @@ func (a *addon) stageAndPublish(
 	published, stage := v.Status.Attachment(a.node.Name()).Context, p.stagingPath(d)
 	if stage != "" {
 		secrets, err := a.readSecret(ctx, v, "node-stage")
-		if err := errors.Join(err, os.MkdirAll(stage, 0o750)); err != nil {
+		if err != nil {
 			return err
+		}
+		if err := os.MkdirAll(stage, 0o750); err != nil {
+			return fmt.Errorf("making its staging directory: %w", err)
 		}
 
 		_, err = p.node.NodeStageVolume(ctx, &spec.NodeStageVolumeRequest{
@@ -231,9 +238,10 @@ func (a *addon) undo(ctx context.Context, p workload.Pod) (err error) {
 
 	for _, name := range listNames(a.dir) {
 		if exists(volumeDir(filepath.Join(a.dir, name)).user(p.Key())) {
-			err = errors.Join(err, a.withVolume(ctx, name, func(d volumeDir) error {
-				return a.unmount(ctx, d, p.Key())
-			}))
+			failure := a.withVolume(ctx, name, func(d volumeDir) error { return a.unmount(ctx, d, p.Key()) })
+			if failure != nil {
+				err = errors.Join(err, fmt.Errorf("unmounting volume %s: %w", name, failure))
+			}
 			a.noteUnmount()
 		}
 	}
@@ -247,7 +255,7 @@ func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
 	users := d.listUsers()
 	isLast := len(users) == 0 || len(users) == 1 && users[0] == poddir.Name(pod)
 	if r, err := volume.ReadRecord(string(d)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+		return fmt.Errorf("reading the record of its mount: %w", err)
 	} else if err == nil {
 		p, err := a.findPlugin(r.Volume.Driver)
 		if err != nil {

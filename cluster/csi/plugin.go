@@ -152,8 +152,8 @@ func (a *addon) readSecret(
 	if key := v.Secrets[use]; key != "" {
 		row, err := a.node.Share.Secrets.Get(ctx, key, raftstore.Local())
 		if err != nil {
-			return nil, fmt.Errorf("reading the Secret %s: %v",
-				key, err) //nolint:errorlint // the volume is not what is missing
+			//nolint:errorlint // the volume is not what is missing
+			return nil, fmt.Errorf("reading the Secret %s: %v", key, err)
 		}
 		values = map[string]string{}
 		for name, value := range row.Value.Data {

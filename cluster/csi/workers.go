@@ -69,11 +69,11 @@ func (a *addon) connectToWorker(worker, driver string, service byte) connection 
 	return connection{timeout: a.Timeout, dial: func(ctx context.Context, _ string) (net.Conn, error) {
 		c, err := a.node.DialAddon(ctx, worker, addonName)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("calling worker %s: %w", worker, err)
 		}
 		if _, err := c.Write(append([]byte{service, byte(len(driver))}, driver...)); err != nil {
 			_ = c.Close()
-			return nil, err
+			return nil, fmt.Errorf("asking worker %s for the driver %s: %w", worker, driver, err)
 		}
 		return c, nil
 	}}

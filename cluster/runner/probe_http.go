@@ -33,7 +33,7 @@ func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
 
 	target, err := url.Parse(scheme + addr.String() + p.HTTP)
 	if err != nil {
-		return err
+		return fmt.Errorf("reading the probe's path: %w", err)
 	}
 
 	header := http.Header{"User-Agent": {"clusterparts-probe"}}
@@ -52,7 +52,7 @@ func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
 
 		response, err := sendProbeRequest(ctx, conn, target, header) //nolint:bodyclose // it closes the connection
 		if err != nil {
-			return cmp.Or(context.Cause(ctx), err)
+			return fmt.Errorf("GET %s: %w", target.RequestURI(), cmp.Or(context.Cause(ctx), err))
 		}
 		if response.StatusCode < 200 || response.StatusCode > 399 {
 			return fmt.Errorf("GET %s: %s", target.RequestURI(), response.Status)

@@ -103,7 +103,7 @@ func attach(cfg Config, node cluster.Config) (cluster.Attachment, error) {
 
 	secret, err := keyring.LoadSeed(filepath.Join(node.Dir, "wireguard.key"))
 	if err != nil {
-		return cluster.Attachment{}, err
+		return cluster.Attachment{}, fmt.Errorf("loading the node's key: %w", err)
 	}
 
 	id, log := newIdentity(secret, node.Name), node.Logger.With("addon", "wireguard")

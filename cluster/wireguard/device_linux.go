@@ -3,6 +3,7 @@ package wireguard
 import (
 	"bytes"
 	"errors"
+	"fmt"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/netns"
@@ -20,7 +21,7 @@ func openDevice(cfg deviceConfig) (d device, err error) {
 	}
 
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("opening the node's network namespace: %w", err)
 	}
 
 	if !cfg.Userspace && machine.Do(findKernelModule) == nil {
@@ -63,7 +64,9 @@ func findLink(machine *netns.NS, kind string) (link rtnetlink.Link, err error) {
 
 	if errors.Is(err, unix.ENODEV) {
 		return rtnetlink.Link{}, nil
+	} else if err != nil {
+		return link, fmt.Errorf("finding the link %s: %w", cluster.TunnelLink, err)
 	}
 
-	return link, err
+	return link, nil
 }

@@ -28,7 +28,7 @@ type kernelDevice struct {
 
 func (k *kernelDevice) open() error {
 	if err := k.machine.Do(func() (err error) { k.client, err = wgctrl.New(); return err }); err != nil {
-		return err
+		return fmt.Errorf("connecting to the kernel's WireGuard: %w", err)
 	}
 
 	link, err := findLink(k.machine, "wireguard")
@@ -39,7 +39,7 @@ func (k *kernelDevice) open() error {
 	if link.Flags&unix.IFF_UP == 0 { // the kernel would find the port taken only when the node raises the link
 		c, err := k.machine.ListenPacket(context.Background(), "udp", fmt.Sprint(":", k.Port))
 		if err != nil {
-			return err
+			return fmt.Errorf("checking that its port is free: %w", err)
 		}
 		c.Close()
 	}

@@ -119,10 +119,14 @@ func (u *userspaceDevice) open() error {
 			Errorf:   debug,
 		})
 		if err := u.engine.IpcSet(fmt.Sprintf("private_key=%x\nlisten_port=%d\n", u.key[:], u.Port)); err != nil {
-			return err
+			return fmt.Errorf("setting up wireguard-go on UDP port %d: %w", u.Port, err)
 		}
 
-		return u.engine.Up()
+		if err := u.engine.Up(); err != nil {
+			return fmt.Errorf("starting wireguard-go on UDP port %d: %w", u.Port, err)
+		}
+
+		return nil
 	})
 
 	if err != nil {
@@ -169,7 +173,11 @@ func (u *userspaceDevice) configure(changes []wgtypes.PeerConfig) error {
 		}
 	}
 
-	return u.engine.IpcSet(text.String())
+	if err := u.engine.IpcSet(text.String()); err != nil {
+		return fmt.Errorf("configuring the peers of wireguard-go: %w", err)
+	}
+
+	return nil
 }
 
 func (*userspaceDevice) instance() string  { return rand.Text() }

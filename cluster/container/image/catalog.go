@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -191,7 +192,7 @@ func (c *catalog) setName(r *record) error {
 		return nil
 	}
 	if err := c.dir.writeFile(namePath(r.name), data); err != nil {
-		return err
+		return fmt.Errorf("recording the name %s: %w", r.Name, err)
 	}
 
 	c.mu.Lock()
@@ -286,7 +287,7 @@ func (c *catalog) use(r *record, lease string) (Image, error) {
 
 	if lease != "" && c.leases[lease][r.Manifest] == nil {
 		if err := os.WriteFile(c.dir.abs(leasePath(lease, r.Manifest)), nil, 0o600); err != nil {
-			return Image{}, err
+			return Image{}, fmt.Errorf("taking the lease %s: %w", lease, err)
 		}
 		c.addLease(lease, r.contents)
 	}

@@ -1,7 +1,6 @@
 package image
 
 import (
-	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
@@ -64,17 +63,31 @@ func (d directory) claim() (*os.File, error) {
 		return nil, err
 	}
 
-	err = os.RemoveAll(d.abs(tempDir))
-	for _, sub := range []string{namesDir, leasesDir, blobsDir, layersDir, partialDir, tempDir, emptyDir} {
-		err = cmp.Or(err, os.MkdirAll(d.abs(sub), 0o700))
-	}
-
-	if err = cmp.Or(err, os.Chmod(d.abs(emptyDir), 0o755), d.sync("")); err != nil {
+	if err := d.makeSubdirectories(); err != nil {
 		storedir.Unlock(lock)
-		return nil, err
+		return nil, fmt.Errorf("preparing its subdirectories: %w", err)
 	}
 
 	return lock, nil
+}
+
+// makeSubdirectories also empties tempDir.
+func (d directory) makeSubdirectories() error {
+	if err := os.RemoveAll(d.abs(tempDir)); err != nil {
+		return err
+	}
+
+	for _, sub := range []string{namesDir, leasesDir, blobsDir, layersDir, partialDir, tempDir, emptyDir} {
+		if err := os.MkdirAll(d.abs(sub), 0o700); err != nil {
+			return err
+		}
+	}
+
+	if err := os.Chmod(d.abs(emptyDir), 0o755); err != nil {
+		return err
+	}
+
+	return d.sync("")
 }
 
 // checkXattrs tries the extended attributes that layers need. If a copy of the store has lost the one that it sets, the

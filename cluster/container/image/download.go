@@ -133,7 +133,7 @@ type download struct {
 func (d *download) run(ctx context.Context) (err error) {
 	d.size, err = io.Copy(d.digester.Hash(), contextReader{ctx, d.file})
 	if err != nil {
-		return err
+		return fmt.Errorf("reading an earlier part of the download: %w", err)
 	}
 
 	if err := d.askPeers(ctx); err != nil {

@@ -237,7 +237,7 @@ func (in *installation) syncAndMark(ctx context.Context) error {
 	}
 
 	if err := syncFileSystem(string(in.dir)); err != nil {
-		return err
+		return fmt.Errorf("syncing the layers: %w", err)
 	}
 
 	for _, l := range in.image.layers {

@@ -199,8 +199,11 @@ func (r *repository) fetchDocument(ctx context.Context, resource string) (data [
 		if max(response.ContentLength, int64(len(data))) > maxDocumentBytes {
 			return false, tooLargef("%s has more than %d bytes", resource, maxDocumentBytes)
 		}
+		if err != nil {
+			return false, fmt.Errorf("reading %s from %s: %w", resource, r.host, err)
+		}
 
-		return false, err
+		return false, nil
 	})
 
 	return data, err

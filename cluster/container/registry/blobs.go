@@ -47,7 +47,7 @@ func (r *Registry) storeBlob(
 func (r *Registry) commitBlob(ctx context.Context, repository string, id digest.Digest, path string, size int64) error {
 	defer os.Remove(path) //nolint:errcheck // it has been moved, or else Open removes it
 	if err := storedir.Sync(path); err != nil {
-		return err
+		return fmt.Errorf("storing blob %s: %w", id, err)
 	}
 	return r.blobLocks.With(ctx, id.String(), func() error { return r.addCopy(ctx, repository, id, path, size) })
 }
@@ -55,10 +55,10 @@ func (r *Registry) commitBlob(ctx context.Context, repository string, id digest.
 // addCopy is called with the blob's lock.
 func (r *Registry) addCopy(ctx context.Context, repository string, id digest.Digest, path string, size int64) error {
 	if err := os.Rename(path, r.dir.blobPath(id)); err != nil {
-		return err
+		return fmt.Errorf("storing blob %s: %w", id, err)
 	}
 	if err := storedir.Sync(r.dir.join(blobsDir)); err != nil {
-		return err
+		return fmt.Errorf("storing blob %s: %w", id, err)
 	}
 
 	_, err := r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {

@@ -2,6 +2,7 @@ package registry
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -68,7 +69,7 @@ func (d directory) claim() (*os.File, error) {
 func (d directory) receive(id digest.Digest, body io.Reader, maxBytes int64) (path string, size int64, err error) {
 	file, err := os.CreateTemp(d.join(uploadsDir), "")
 	if err != nil {
-		return "", 0, err
+		return "", 0, fmt.Errorf("receiving blob %s: %w", id, err)
 	}
 
 	digester := id.Algorithm().Digester()

@@ -95,7 +95,7 @@ func (m manifest) references() []oci.Descriptor {
 func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 	data, err := io.ReadAll(io.LimitReader(q.Body, maxManifestBytes+1))
 	if err != nil {
-		return err
+		return fmt.Errorf("receiving the manifest: %w", err)
 	}
 	if len(data) > maxManifestBytes {
 		return refuse(http.StatusRequestEntityTooLarge, "MANIFEST_INVALID", "a manifest may have %d bytes",

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -64,11 +65,12 @@ func (r *Registry) openServerCache(ctx context.Context) error {
 	}
 
 	rows, err := table.OpenCache(ctx, nodes)
-	if err == nil {
-		r.servers.rows = rows
+	if err != nil {
+		return fmt.Errorf("reading the nodes: %w", err)
 	}
 
-	return err
+	r.servers.rows = rows
+	return nil
 }
 
 // readNodes is as new as the caller's last read. It must run within [Registry.call].

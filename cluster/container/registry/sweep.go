@@ -3,6 +3,7 @@ package registry
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"slices"
@@ -123,7 +124,7 @@ func isOverdue[K comparable](before, now map[K]time.Time, key K, age time.Durati
 func (s *sweeper) sweepFiles(ctx context.Context, nodes nodeSet, rows map[digest.Digest]table.Row[blobRow]) error {
 	files, err := s.dir.listBlobs()
 	if err != nil {
-		return err
+		return fmt.Errorf("listing this node's blobs: %w", err)
 	}
 
 	before := s.stray

@@ -209,7 +209,7 @@ func (u *upload) appendChunk(q request, maxBytes int64) error {
 
 	file, err := os.OpenFile(u.path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
-		return err
+		return fmt.Errorf("appending to the upload: %w", err)
 	}
 
 	n, err := copyAtMost(io.MultiWriter(file, u.digester.Hash()), q.Body, maxBytes-u.size)
@@ -245,13 +245,13 @@ func (u *upload) verify(id digest.Digest) error {
 
 	file, err := os.Open(u.path)
 	if err != nil {
-		return err
+		return fmt.Errorf("verifying blob %s: %w", id, err)
 	}
 	defer file.Close()
 
 	actual, err := id.Algorithm().FromReader(file)
 	if err != nil {
-		return err
+		return fmt.Errorf("verifying blob %s: %w", id, err)
 	}
 
 	return checkDigest(id, actual)

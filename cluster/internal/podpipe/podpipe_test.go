@@ -61,7 +61,7 @@ func TestHeadHidesAValueBeforeItCutsIt(t *testing.T) {
 
 	var head Head
 	io.WriteString(&head, " key="+secret+strings.Repeat("x", 1000))
-	got := head.Excerpt(strings.NewReplacer(secret, "$(KEY)").Replace)
+	got := head.Excerpt(func(text string) string { return strings.ReplaceAll(text, secret, "$(KEY)") })
 	if !strings.HasPrefix(got, "key=$(KEY)xx") || len(got) != 512 {
 		t.Errorf("the excerpt is %.40q, of %d bytes", got, len(got))
 	}

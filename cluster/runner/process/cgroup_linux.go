@@ -79,9 +79,13 @@ func (s *processRun) makeCgroup(parent, prefix string) (cgroup, error) {
 	// The name is new each time, so that it is no other node's and no earlier run's.
 	name, link := s.pod.Namespace+"_"+s.pod.Name, filepath.Join(s.pod.StateDir, cgroupLink)
 	dir := filepath.Join(parent, prefix+name[:min(len(name), 200)]+"_"+rand.Text()[:10])
-	if err := cmp.Or(ignoreNotExist(os.Remove(link)), os.Symlink(dir, link)); err != nil {
-		return "", err
+	if err := ignoreNotExist(os.Remove(link)); err != nil {
+		return "", fmt.Errorf("forgetting the pod's last cgroup: %w", err)
 	}
+	if err := os.Symlink(dir, link); err != nil {
+		return "", fmt.Errorf("recording the pod's cgroup: %w", err)
+	}
+
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return "", errors.Join(err, os.Remove(link))
 	}

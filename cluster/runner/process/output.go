@@ -49,7 +49,7 @@ func (s *processRun) startCopier(p *process, output *os.File) error {
 
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := startCommand(cmd); err != nil {
-		return err
+		return fmt.Errorf("cluster: starting the copier of the pod's output: %w", err)
 	}
 
 	p.Copier = releaseProcess(cmd)

@@ -113,7 +113,7 @@ func (g gift) changeOf(stat *unix.Stat_t) ownership {
 func (g gift) apply(f *os.File) error {
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &stat); err != nil || stat.Dev != g.top.Dev {
-		return err
+		return os.NewSyscallError("fstat", err)
 	}
 
 	isDir := stat.Mode&unix.S_IFMT == unix.S_IFDIR

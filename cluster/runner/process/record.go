@@ -83,15 +83,20 @@ const (
 
 func writeProcessRecord(dir string, record *processRecord) error {
 	data, _ := json.Marshal(record) // plain fields
-	return atomicfile.Write(filepath.Join(dir, processRecordFile), data)
+	if err := atomicfile.Write(filepath.Join(dir, processRecordFile), data); err != nil {
+		return fmt.Errorf("cluster: recording the pod's process: %w", err)
+	}
+	return nil
 }
 
 // readProcessRecord returns nil if there is none. One that is damaged is left from a crash of the machine, and counts
 // as none.
 func readProcessRecord(dir string) (*processRecord, error) {
 	data, err := os.ReadFile(filepath.Join(dir, processRecordFile))
-	if err != nil {
-		return nil, ignoreNotExist(err)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	} else if err != nil {
+		return nil, fmt.Errorf("cluster: reading the record of the pod's process: %w", err)
 	}
 
 	var record processRecord
@@ -131,7 +136,10 @@ func remains(r runner.Running) bool {
 }
 
 func removeProcessRecord(dir string) error {
-	return ignoreNotExist(os.Remove(filepath.Join(dir, processRecordFile)))
+	if err := ignoreNotExist(os.Remove(filepath.Join(dir, processRecordFile))); err != nil {
+		return fmt.Errorf("cluster: removing the record of the pod's last process: %w", err)
+	}
+	return nil
 }
 
 func ignoreNotExist(err error) error {

@@ -26,32 +26,16 @@ var errLeaseInDoubt = errors.New("cluster: the node's lease is in doubt")
 
 // startProcess starts the pod's program. Wherever the node process dies in here, either the process is recorded or its
 // gate never opens. If it returns a process, that is to be cleared away even if there is an error.
-func (s *processRun) startProcess() (_ *process, err error) {
-	if err := cmp.Or(s.validateStart(s.pod), removeProcessRecord(s.pod.StateDir)); err != nil {
+func (s *processRun) startProcess() (*process, error) {
+	if err := s.validateStart(s.pod); err != nil {
+		return nil, err
+	}
+	if err := removeProcessRecord(s.pod.StateDir); err != nil {
 		return nil, err
 	}
 
-	p := &process{
-		processRecord: processRecord{Version: recordVersion, Restarts: s.pod.Status.Restarts, Tethered: s.isTethered()},
-	}
-
-	cmd, err := s.buildCommand(s.pod, slices.Concat(s.pod.Command, s.pod.Args))
+	p, cmd, err := s.prepareProcess()
 	if err != nil {
-		return nil, err
-	}
-
-	var limits []string
-	p.cgroup, limits, err = s.createCgroup()
-	if err != nil {
-		return nil, err
-	}
-
-	if err = declareGuards(cmd, s.pod, limits); err == nil {
-		err = giveDirectories(s.pod, machineUser(cmd))
-	}
-
-	if err != nil {
-		_ = p.cgroup.destroy() // it is empty
 		return nil, err
 	}
 
@@ -79,29 +63,71 @@ func (s *processRun) startProcess() (_ *process, err error) {
 	}
 
 	s.reachStep("recorded")
+	if err := s.confineProcess(p); err != nil {
+		return p, err
+	}
+
+	s.reachStep("armed")
+	if _, err := gate.WriteString("\n"); err != nil {
+		return p, fmt.Errorf("cluster: letting the pod's program begin: %w", err)
+	}
+
+	s.reachStep("released")
+	return p, nil
+}
+
+// prepareProcess builds the command, makes the cgroup, and checks the pod's guards. On error no cgroup is left.
+func (s *processRun) prepareProcess() (*process, *exec.Cmd, error) {
+	cmd, err := s.buildCommand(s.pod, slices.Concat(s.pod.Command, s.pod.Args))
+	if err != nil {
+		return nil, nil, err
+	}
+
+	group, limits, err := s.createCgroup()
+	if err != nil {
+		return nil, nil, err
+	}
+
+	err = declareGuards(cmd, s.pod, limits)
+	if err == nil {
+		err = giveDirectories(s.pod, machineUser(cmd))
+	}
+	if err != nil {
+		_ = group.destroy() // it is empty
+		return nil, nil, err
+	}
+
+	record := processRecord{Version: recordVersion, Restarts: s.pod.Status.Restarts, Tethered: s.isTethered()}
+	return &process{processRecord: record, cgroup: group}, cmd, nil
+}
+
+// confineProcess gives a process that waits at its gate its cgroup, its OOM score and its watchdog.
+func (s *processRun) confineProcess(p *process) error {
 	if !p.shimInCgroup {
 		if err := p.cgroup.addProcess(p.Main.PID); err != nil && !p.cgroup.isPlain() {
-			return p, err
+			return err
 		}
 	}
 
 	raiseOOMScore(p.Main.PID, s.pod)
 	if p.Tethered {
 		if _, err := fmt.Fprintln(p.lifeline, p.Main.PID); err != nil {
-			return p, fmt.Errorf("cluster: starting the watchdog: %w", err)
+			return fmt.Errorf("cluster: starting the watchdog: %w", err)
 		}
+	}
+
+	if !s.pod.AtMostOne {
+		return nil
 	}
 
 	// The lease is asked again after the watchdog is armed: a stall before that point would have made its time too
 	// long.
-	if s.pod.AtMostOne && (s.feedWatchdog(p) != nil || p.armedUntil.IsZero() || s.pod.Agent.GoneBy().IsZero()) {
-		return p, errLeaseInDoubt
+	err := s.feedWatchdog(p)
+	if err != nil || p.armedUntil.IsZero() || s.pod.Agent.GoneBy().IsZero() {
+		return errLeaseInDoubt
 	}
 
-	s.reachStep("armed")
-	_, err = gate.WriteString("\n")
-	s.reachStep("released")
-	return p, err
+	return nil
 }
 
 // validateStart is not asked before a process is adopted or stopped, which must work whatever the fields are.
@@ -167,8 +193,9 @@ func (s *processRun) startShim(p *process, cmd *exec.Cmd) (gate, output *os.File
 		return gate, output, fmt.Errorf("cluster: starting a process: %w", err)
 	}
 
-	cmd.ExtraFiles, cmd.Stdout, cmd.Stderr =
-		given[:5], cmp.Or[io.Writer](cmd.Stdout, given[5]), cmp.Or[io.Writer](cmd.Stderr, given[5])
+	cmd.ExtraFiles = given[:5]
+	cmd.Stdout = cmp.Or[io.Writer](cmd.Stdout, given[5])
+	cmd.Stderr = cmp.Or[io.Writer](cmd.Stderr, given[5])
 
 	var group cgroup
 	if p.cgroup.isPlain() {
@@ -196,7 +223,7 @@ func (p *process) learnMainPID() error {
 		return errors.New("cluster: the process has ended before its start, or is in another PID namespace")
 	}
 
-	p.Main = (processID{pid, inspectProcess(pid).start})
+	p.Main = processID{pid, inspectProcess(pid).start}
 	if p.Main.Start == "" || p.Shim.Start == "" {
 		return errors.New("cluster: the system does not tell when the process started, so it could not be found again")
 	}

@@ -1,7 +1,6 @@
 package runnertest
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -87,7 +86,10 @@ func Act(ctx context.Context, r runner.Running) error {
 		_ = os.Remove(shared.path(filePing)) // there may be none
 		select {
 		case <-stop:
-			stop, err = nil, cmp.Or(err, shared.appendLine(fileStopping))
+			stop = nil
+			if err == nil {
+				err = shared.appendLine(fileStopping)
+			}
 		case <-r.Kill:
 			return errors.New("killed")
 		case <-time.After(20 * time.Millisecond):

@@ -161,7 +161,7 @@ func (c *Client) startKeeper() (pid int, err error) {
 	_ = os.Remove(c.socket().Name) // if it stays, the next line fails
 	l, err := net.ListenUnix("unixpacket", c.socket())
 	if err != nil {
-		return 0, err
+		return 0, fmt.Errorf("making its socket: %w", err)
 	}
 
 	l.SetUnlinkOnClose(false)
@@ -169,7 +169,7 @@ func (c *Client) startKeeper() (pid int, err error) {
 
 	socket, err := l.File()
 	if err != nil {
-		return 0, err
+		return 0, fmt.Errorf("making its socket: %w", err)
 	}
 	defer socket.Close()
 
@@ -184,7 +184,7 @@ func (c *Client) startKeeper() (pid int, err error) {
 	}
 
 	if err := cmd.Start(); err != nil {
-		return 0, err
+		return 0, fmt.Errorf("starting it: %w", err)
 	}
 
 	pid, c.started = cmd.Process.Pid, c.started+1
@@ -233,6 +233,8 @@ func beginCall(ctx context.Context, conn *net.UnixConn, m message) (_ *Call, err
 	call := &Call{Events: events, conn: conn}
 	if err = send(conn, m); errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) {
 		err = nil // as if it had died a moment later
+	} else if err != nil {
+		err = fmt.Errorf("sending %s to the keeper: %w", m.Op, err)
 	}
 
 	if err == nil && (m.Op == opExec || m.Op == opAttach) {
@@ -290,7 +292,7 @@ func (c *Client) Start(
 ) (*Call, error) {
 	mountNS, err := os.Open("/proc/thread-self/ns/mnt")
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("opening the node's mount namespace: %w", err)
 	}
 	defer mountNS.Close()
 

@@ -95,13 +95,13 @@ func (r *run) spawn(
 	if tty {
 		dir, err := os.Open(r.dir)
 		if err != nil {
-			return nil, nil, err
+			return nil, nil, fmt.Errorf("making the socket for a terminal: %w", err)
 		}
 		defer dir.Close()
 
 		console, err = net.ListenUnix("unix", &net.UnixAddr{Name: shortPath(dir, name)})
 		if err != nil {
-			return nil, nil, err
+			return nil, nil, fmt.Errorf("making the socket for a terminal: %w", err)
 		}
 		defer console.Close()
 

@@ -110,8 +110,9 @@ func (r *run) start(p *pod, fromNode files) error {
 
 	r.server.reach("created")
 	r.holdMountNS()
-	if err := writeJSON(r.path(processFile), processID{r.process.pid, procfs.ReadStat(r.process.pid).Start}); err != nil {
-		return err
+	id := processID{r.process.pid, procfs.ReadStat(r.process.pid).Start}
+	if err := writeJSON(r.path(processFile), id); err != nil {
+		return fmt.Errorf("recording the container's process: %w", err)
 	}
 
 	r.server.reach("recorded")
@@ -144,11 +145,11 @@ func (r *run) create() (err error) {
 		// Any user may open it, as /dev/stdout needs. The container has both ends, so that it survives the time without
 		// a keeper.
 		if err := errors.Join(unix.Mkfifo(r.path(name), 0o666), os.Chmod(r.path(name), 0o666)); err != nil {
-			return err
+			return fmt.Errorf("making the container's %s: %w", name, err)
 		}
 		fd, err := unix.Open(r.path(name), unix.O_RDWR|unix.O_CLOEXEC, 0) // os would make it non-blocking
 		if err != nil {
-			return err
+			return fmt.Errorf("opening the container's %s: %w", name, err)
 		}
 		stdio[name] = os.NewFile(uintptr(fd), name)
 	}
@@ -160,7 +161,7 @@ func (r *run) create() (err error) {
 	if r.plan.StdinOnce && stdio[fileStdin] != nil { // with both ends it would never see the end
 		fd, err := unix.Open(r.path(fileStdin), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
-			return err
+			return fmt.Errorf("opening the container's stdin for reading: %w", err)
 		}
 		stdio[fileStdin].Close()
 		stdio[fileStdin] = os.NewFile(uintptr(fd), fileStdin)
@@ -195,7 +196,7 @@ func (r *run) openFIFOs() error {
 
 		f, err := os.OpenFile(r.path(name), mode|unix.O_NONBLOCK, 0)
 		if err != nil {
-			return err
+			return fmt.Errorf("connecting to the container's %s: %w", name, err)
 		}
 
 		if name == fileStdin {

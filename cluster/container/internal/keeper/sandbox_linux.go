@@ -84,7 +84,7 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 
 	err := overlay.OnThread(func() error {
 		if err := unix.Setns(descriptor(p.sandbox["mnt"]), unix.CLONE_NEWNS); err != nil {
-			return os.NewSyscallError("setns", err)
+			return fmt.Errorf("entering the pod's mount namespace: %w", err)
 		}
 		return r.cloneSources(trees, func(s Source) bool { return s.Tmpfs != "" })
 	})
@@ -99,11 +99,11 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		// has made none.
 		err := unix.Setns(descriptor(fromNode[fileMountNS]), unix.CLONE_NEWNS)
 		if err != nil && !errors.Is(err, unix.EPERM) {
-			return os.NewSyscallError("setns", err)
+			return fmt.Errorf("entering the node's mount namespace: %w", err)
 		}
 
 		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
-			return os.NewSyscallError("unshare", err)
+			return fmt.Errorf("making the container's mount namespace: %w", err)
 		}
 		if err := r.cloneSources(trees, func(s Source) bool { return s.Path != "" }); err != nil {
 			// While they are still peers of the machine's mounts.
@@ -114,7 +114,7 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		}
 
 		if err := r.mountRoot(); err != nil {
-			return err
+			return fmt.Errorf("mounting the container's root: %w", err)
 		}
 		if err := r.cloneSources(trees, Source.isInRoot); err != nil {
 			return err
@@ -154,7 +154,7 @@ func (r *run) fillMountsDir(trees, namespaces files) error {
 		if target := filepath.Join(r.path(MountsDir), name); ns != nil {
 			err := errors.Join(os.WriteFile(target, nil, 0o600), mount(fdPath(ns), target, "", unix.MS_BIND, ""))
 			if err != nil {
-				return err
+				return fmt.Errorf("passing on the pod's %s namespace: %w", name, err)
 			}
 		}
 	}

@@ -68,7 +68,7 @@ func serve(dir Dir) (err error) {
 
 	s.socket, err = os.Lstat(dir.socket())
 	if err != nil {
-		return err
+		return fmt.Errorf("finding its socket: %w", err)
 	}
 
 	go s.keepCheckingSocket()
@@ -76,7 +76,7 @@ func serve(dir Dir) (err error) {
 	l, err := net.FileListener(socket)
 	socket.Close()
 	if err != nil {
-		return err
+		return fmt.Errorf("listening on its socket: %w", err)
 	}
 
 	for {
@@ -197,7 +197,7 @@ func (s *server) prepareSandbox(p *pod, first *run) (err error) {
 
 	refs, err := s.dir.listRuns(first.ref.Pod)
 	if err != nil {
-		return err
+		return fmt.Errorf("listing the pod's containers: %w", err)
 	}
 
 	for _, ref := range refs {
@@ -321,7 +321,7 @@ func (s *server) serveAttach(c *net.UnixConn, m message) error {
 	for _, pipe := range m.files {
 		_, _ = unix.FcntlInt(uintptr(descriptor(pipe)), unix.F_SETPIPE_SZ, 1<<20) // a smaller one drops output sooner
 		if err := unix.SetNonblock(descriptor(pipe), true); err != nil {
-			return err
+			return fmt.Errorf("attaching to the output: %w", err)
 		}
 	}
 
@@ -361,7 +361,7 @@ func (s *server) remove(ref Ref) error {
 
 	s.reach("destroyed")
 	if err := os.RemoveAll(r.dir); err != nil { // no mount is below it here
-		return err
+		return fmt.Errorf("removing the container's directory: %w", err)
 	}
 
 	s.mu.Lock()

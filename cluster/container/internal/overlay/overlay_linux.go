@@ -81,7 +81,7 @@ func (s Stack) Mount(target string) error {
 func (s Stack) mount(target string) error {
 	base := filepath.Dir(filepath.Dir(s.Layers[0]))
 	if err := unix.Chdir(base); err != nil {
-		return err
+		return &os.PathError{Op: "chdir", Path: base, Err: err}
 	}
 
 	escape := strings.NewReplacer(`\`, `\\`, ",", `\,`, ":", `\:`)

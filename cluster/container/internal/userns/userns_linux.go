@@ -47,6 +47,15 @@ func Enter() error {
 	return nil
 }
 
+// writeMap runs newuidmap or newgidmap for a process.
+func writeMap(program string, pid int, ranges []string) error {
+	args := slices.Concat([]string{strconv.Itoa(pid)}, ranges)
+	if err := exec.Command(program, args...).Run(); err != nil {
+		return fmt.Errorf("running %s: %w", program, err)
+	}
+	return nil
+}
+
 // startInner maps the user to root and, if asked, its subordinate IDs to the others.
 func startInner(subordinate bool) (cmd *exec.Cmd, lifeline *os.File, err error) {
 	var maps [][]string
@@ -65,7 +74,7 @@ func startInner(subordinate bool) (cmd *exec.Cmd, lifeline *os.File, err error) 
 	// The pipe is inherited under its own number, so that what the program has inherited keeps its numbers too.
 	var pipe [2]int
 	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
-		return nil, nil, err
+		return nil, nil, os.NewSyscallError("pipe", err)
 	}
 	defer unix.Close(pipe[0])
 
@@ -77,7 +86,7 @@ func startInner(subordinate bool) (cmd *exec.Cmd, lifeline *os.File, err error) 
 
 	for _, args := range maps {
 		if err == nil {
-			err = exec.Command(args[0], slices.Insert(args[1:], 0, strconv.Itoa(cmd.Process.Pid))...).Run()
+			err = writeMap(args[0], cmd.Process.Pid, args[1:])
 		}
 	}
 
