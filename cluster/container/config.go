@@ -13,25 +13,26 @@ import (
 
 // Config configures a [Runtime]. Only Dir is required.
 type Config struct {
-	// Dir belongs to the Runtime, and only its owner may enter it afterwards. It has the containers' writable layers,
-	// so it must not lie on an overlayfs or on NFS. It may be a subdirectory of cluster.Config.Dir, but not that
-	// itself. Moving or deleting it kills its containers.
+	// Dir belongs to the Runtime, and Open makes it accessible to its owner only. Dir holds the containers' writable
+	// layers, so it must not lie on an overlayfs or on NFS. Dir may be a subdirectory of cluster.Config.Dir, but not
+	// the same directory. Moving or deleting Dir kills the containers.
 	Dir string
 
-	// Images is the store to pull into, for registries, mirrors and credentials. The caller closes it after the
-	// Runtime. Default: one with the defaults of package image, in Dir.
+	// Images is the store to pull into, for registries, mirrors and credentials. The caller closes the store after the
+	// Runtime. Default: a store with the defaults of package image, in Dir.
 	Images *image.Store
 
 	// Program is the OCI runtime: a path, or a name in PATH. Default: crun or runc, the first that starts a container.
 	Program string
-	// RuntimeClasses has the program for each workload.Pod.RuntimeClass, such as "gvisor": "runsc". It must take runc's
-	// command line. A pod that names another class does not start. Default: none.
+	// RuntimeClasses has the program for each workload.Pod.RuntimeClass, such as "gvisor": "runsc". Each program must
+	// accept runc's command line. A pod that names another class does not start. Default: none.
 	RuntimeClasses map[string]string
 
-	// Cgroup gets a child for each container and one for the keeper. It is a path from the root of the cgroups, like
-	// "/app/pods", and is made if it is missing. For an ordinary user it must be of version 2, and within a cgroup that
-	// is delegated to that user and has this program. Default: for systemd's NAME.service that of NAME-pods.service if
-	// there is such a unit, else "/clusterparts"; for an ordinary user none, so that no limit is enforced.
+	// Cgroup is the parent of the cgroups of the containers and of their supervisor. Cgroup is a path from the root of
+	// the cgroups, like "/app/pods", and is made if it is missing. For an ordinary user the cgroup must be of version
+	// 2, and lie within a cgroup that is delegated to that user and contains this program. Default: for systemd's
+	// NAME.service the cgroup of NAME-pods.service if there is such a unit, else "/clusterparts"; for an ordinary user
+	// none, so that no limit is enforced.
 	Cgroup string
 
 	// SeccompDir has the profiles that pods name as "Localhost/PATH", in the format of Docker or of the OCI. Default:
@@ -42,7 +43,8 @@ type Config struct {
 	// has NoServiceLinks. Default: none, since a variable such as REDIS_PORT means another thing to many programs.
 	ServiceLinks bool
 
-	// Logger hears of the keeper, and of what cannot be removed. Nil discards.
+	// Logger receives warnings about the container supervisor, and about files and containers that cannot be removed.
+	// Nil discards.
 	Logger *slog.Logger
 }
 

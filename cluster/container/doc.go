@@ -9,13 +9,13 @@
 //		node.Sets.Put(ctx, "default/web", workload.Set{Replicas: 1, Pod: workload.Pod{Image: "nginx:1.28"}})
 //	}
 //
-// The node then pulls the image of each pod that has one, and runs it with its volumes, limits and security context.
-// Other pods go to cluster.Config.Run as before.
+// For each pod with an Image, the node then pulls the image and runs a container with the pod's volumes, limits and
+// security context. Pods without an Image go to cluster.Config.Run.
 //
-// The parent of all containers is the keeper: this program, started once more. So containers run on, their logs are
-// written and their exit codes are kept while the node's program is restarted or upgraded. Nothing is mounted where the
-// machine would see it.
+// The parent of all containers is the container supervisor, which the API and the logs call the keeper. The supervisor
+// is a second process of this program. While the node's program is restarted or upgraded, the containers run on, and
+// the supervisor writes their logs and keeps their exit codes. No mount of a container is visible on the machine.
 //
-// It needs Linux 5.10 and root, or Linux 5.11 and user namespaces.
+// The package needs Linux 5.10 and root, or Linux 5.11 and user namespaces.
 // https://github.com/clusterparts/clusterparts/blob/main/docs/library/containers.md is the guide.
 package container

@@ -23,20 +23,20 @@ var ErrNoMain = errors.New("container: call container.Main() first of all in mai
 // afterMain is nil before Main, and then has why containers cannot run, if so.
 var afterMain atomic.Pointer[error]
 
-// Main must be the first call in the program's main function, before flags are parsed or anything is opened. The keeper
-// is this program started again, and there Main does not return. So the program's package initialisers also run in the
-// keeper.
+// Main must be the first call in the program's main function, before flags are parsed or anything is opened. The
+// container supervisor is a second process of this program, in which Main does not return. So the program's package
+// initialisers also run in the supervisor.
 //
 // For an ordinary user, Main starts the program again as the root of a user namespace, with that user's IDs from
-// /etc/subuid if newuidmap is installed. It returns there. The first process passes signals on, and ends as the second
-// does.
+// /etc/subuid if newuidmap is installed. Main returns in that second process. The first process passes signals on, and
+// exits with the status of the second.
 func Main() {
 	if afterMain.Load() == nil {
 		afterMain.Store(new(enterMain()))
 	}
 }
 
-// Runtime runs pods as containers. It is safe for concurrent use, and may serve several nodes of one program.
+// Runtime runs pods as containers. A Runtime is safe for concurrent use, and may serve several nodes of one program.
 type Runtime struct {
 	machine machine
 	images  *image.Store
@@ -62,16 +62,16 @@ type machine interface {
 type Stats struct {
 	Running      int    // containers, of the pods that nodes have asked for
 	Starts       uint64 // of containers
-	FailedStarts uint64 // that the OCI runtime or the kernel refused
+	FailedStarts uint64 // starts that the OCI runtime or the kernel refused
 	OOMKills     uint64 // containers that ended for lack of memory
-	KeeperStarts uint64 // more than one means that a keeper has died
+	KeeperStarts uint64 // of the container supervisor; more than 1 means that a supervisor has died
 	Images       image.Stats
 }
 
-// Open prepares a directory, and finds the containers that an earlier Runtime has left there. It needs no OCI runtime
-// yet: without one, a pod's status says what to install.
+// Open prepares a directory, and finds the containers that an earlier Runtime has left there. Open needs no OCI
+// runtime: while none is installed, a pod's status says what to install.
 //
-// Errors: *clusterparts.FieldError, ErrNoMain, those of image.Open; image.ErrLocked if another Runtime has Dir;
+// Errors: *clusterparts.FieldError, ErrNoMain, the errors of image.Open; image.ErrLocked if another Runtime has Dir;
 // os.ErrPermission for an ordinary user who may not make a user namespace; errors.ErrUnsupported on other systems than
 // Linux.
 func Open(cfg Config) (*Runtime, error) {
@@ -111,7 +111,8 @@ func Open(cfg Config) (*Runtime, error) {
 	return rt, nil
 }
 
-// Addon returns what makes a node run its pods with an Image here. Close the node first, and the Runtime then.
+// Addon returns the addon by which a node gives its pods with an Image to this Runtime. Close the node before the
+// Runtime.
 func (rt *Runtime) Addon() cluster.Addon {
 	return cluster.Addon{
 		Name:     "containers",
@@ -141,11 +142,12 @@ func (rt *Runtime) Addon() cluster.Addon {
 	}
 }
 
-// Run is the runner that [Runtime.Addon] gives to a node. Call it from a runner of your own to choose or change pods
-// first. What the containers of a pod have shared is then freed some seconds after the pod's directory.
+// Run is the runner that [Runtime.Addon] gives to a node. Call Run from a runner of your own to choose or change pods
+// first. The namespaces and volumes that a pod's containers share are then freed some seconds after the pod's
+// directory.
 //
 // The error of a container that fails has the methods ExitCode() int and ExitReason() string. The reason is
-// "OOMKilled", "StartError" (with 128), "ContainerStatusUnknown" (with 137, if its keeper had died) or empty. A
+// "OOMKilled", "StartError" (with 128), "ContainerStatusUnknown" (with 137, if its supervisor had died) or empty. A
 // container whose image, volumes or runtime are missing has not failed: it waits, and its status says for what.
 func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 	if r.Agent == nil {
@@ -198,10 +200,11 @@ func detaches(ctx context.Context, r runner.Running) bool {
 // Images returns the store of images, for instance to import one.
 func (rt *Runtime) Images() *image.Store { return rt.images }
 
-// Stats returns a copy of the figures.
+// Stats returns a copy of the Runtime's counters.
 func (rt *Runtime) Stats() Stats { return rt.machine.stats() }
 
-// Close lets go of the containers, which run on unless their pods have AtMostOne. The keeper ends if no pod is left.
+// Close detaches from the containers, which run on unless their pods have AtMostOne. The supervisor exits if no pod is
+// left.
 func (rt *Runtime) Close() error { return rt.close() }
 
 // Done is closed when Close has been called.

@@ -30,7 +30,7 @@ import (
 
 // Config configures the addon on one node.
 type Config struct {
-	// Drivers are those that the node has. They may start later, also as pods. Required.
+	// Drivers lists the CSI drivers of this node. A driver may start after the node, also as a pod. Required.
 	Drivers []Driver
 	// Timeout bounds each call of a driver, which is then repeated. 1 s to 1 h; default 2 min.
 	Timeout time.Duration
@@ -38,19 +38,19 @@ type Config struct {
 	Dial func(ctx context.Context, socket string) (net.Conn, error)
 }
 
-// Driver says where a driver listens. It must see Dir/csi of the node under the same path, and the node must see what
-// it mounts there.
+// Driver says where a driver listens. The driver must see the directory csi in cluster.Config.Dir under the same path
+// as the node, and the node must see the driver's mounts there.
 type Driver struct {
-	// Socket is the path of its Node service. Required.
+	// Socket is the path of the driver's Node service. Required.
 	Socket string
-	// ControllerSocket is that of its Controller service. One of the servers that have it is elected to use it.
-	// Default: Socket.
+	// ControllerSocket is the path of the driver's Controller service. Among the servers that have the driver, one is
+	// elected to call that service. Default: Socket.
 	ControllerSocket string
 	// PerNode is for a driver whose Controller service knows only its own machine's disks. Each node then makes and
 	// deletes its own volumes, and their pods stay there. The Controller service of a worker is called by a server that
 	// has this Driver too.
 	PerNode bool
-	// Name is the one that the driver must report. A server needs it to control a PerNode driver that runs only on
+	// Name is the name that the driver must report. A server needs Name to control a PerNode driver that runs only on
 	// workers. Default: any.
 	Name string
 }
@@ -92,7 +92,7 @@ func isDriverName(name string) bool {
 
 const addonName = "csi"
 
-// Addon returns the addon "csi". One value may be given to several nodes. While a driver answers, its node has the
+// Addon returns the addon "csi". Several nodes may share the returned value. While a driver answers, its node has the
 // label workload.LabelCSIDriver with its name. The node also gets the driver's topology as labels, and its limit of
 // volumes as a resource.
 //

@@ -12,8 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// Agent is the node as one run sees it. Only package cluster and package runnertest make one, so it may gain methods.
-// They are safe for concurrent use, and are to be called before Run returns.
+// Agent is the node as one run sees it. Only package cluster and package runnertest implement Agent, so the interface
+// may gain methods. The methods are safe for concurrent use, and are to be called before Run returns.
 type Agent interface {
 	// HoldProbes keeps the pod from being probed until Started. A runner that takes time to start a pod, or can fail
 	// to, calls it first of all: otherwise a pod without ports is ready while its image is pulled or its program is
@@ -24,17 +24,17 @@ type Agent interface {
 	// nil, such probes fail. A later call replaces the function.
 	Started(exec ExecFunc)
 	// Waits says why a pod whose probes are held has not started yet, such as how far its image is pulled. The status
-	// has that until Started. Each new message is a write to the store, so give at most about one a second.
+	// has the message until Started. Each new message is a write to the store, so give at most about one a second.
 	Waits(message string)
 	// AttachWith says how to connect to the input and output of the pod's own process. The Exec has no Command, and the
-	// function returns when that process or ctx ends. A later call replaces it. Default: nobody can attach.
+	// function returns when that process or ctx ends. A later call replaces the function. Default: nobody can attach.
 	AttachWith(attach ExecFunc)
 	// SetTerminationMessage gives the termination message of a run that has ended, for
-	// workload.Exit.TerminationMessage. Its last 4 KiB are kept.
+	// workload.Exit.TerminationMessage. The last 4 KiB of text are kept.
 	SetTerminationMessage(text string)
 
-	// EndsWithNode says that the pod cannot outlive the node process. Shutdown then takes it out of its services and
-	// moves it, before it closes the node. [Running.Listen] says so too.
+	// EndsWithNode says that the pod cannot survive the node process. Shutdown then takes the pod out of its services
+	// and moves the pod, before it closes the node. [Running.Listen] says so too.
 	EndsWithNode()
 
 	// Enforces declares which guards of workload.Security and which of the pod's Limits will hold, by their names. A
@@ -57,17 +57,17 @@ type Agent interface {
 	// the rest of this run and during a Resumed one.
 	OpenLog() (*os.File, error)
 	// WarnOnce logs a warning as slog.Logger.Warn does, unless this node has logged one on that topic since it was
-	// opened. It is for what would be said of every pod. The node remembers each topic, so do not make one for each
-	// pod.
+	// opened. Use WarnOnce for a warning that would apply to every pod. The node remembers each topic, so do not make a
+	// topic for each pod.
 	WarnOnce(topic, msg string, args ...any)
 
 	madeByNode()
 }
 
-// ExecFunc runs a command beside a running pod, in its environment, and returns nil if it has exited with 0. The error
-// of one that has not has a method ExitCode() int and, if the Exec has no Stdout or Stderr, should have the beginning
-// of its output. When ctx ends, it kills the command and returns. It writes nothing after it has returned, but need not
-// wait for a Read of Stdin. Calls are concurrent.
+// ExecFunc runs a command beside a running pod, in its environment, and returns nil if the command has exited with 0.
+// The error of a command that has failed has a method ExitCode() int and, if the Exec has no Stdout or Stderr, should
+// have the beginning of its output. When ctx ends, the function kills the command and returns. The function writes
+// nothing after it has returned, but need not wait for a Read of Stdin. Calls are concurrent.
 type ExecFunc = func(ctx context.Context, e Exec) error
 
 // Exec is a command to run beside a pod.

@@ -9,10 +9,11 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// RunContainers is the body of a runner that honours Pod.Init, Pod.Containers and the hooks. It calls run for each run
-// of each container, as the node would for a pod that has only that one: with its own Agent, Log, StateDir, Kill and
-// Status.Restarts, and with each SubPathExpr turned into a SubPath. So run keeps the rules of this package, and knows
-// nothing of order, restarts, probes or hooks. It must call [Agent.Started], since its probes are held.
+// RunContainers is the body of a runner that honours Pod.Init, Pod.Containers and the hooks. RunContainers calls run
+// for each run of each container, as the node would for a pod that has only that container: with its own Agent, Log,
+// StateDir, Kill and Status.Restarts, and with each SubPathExpr turned into a SubPath. So run keeps the rules of this
+// package, and knows nothing of order, restarts, probes or hooks. The function run must call [Agent.Started], since the
+// container's probes are held.
 func RunContainers(ctx context.Context, r Running, run func(context.Context, Running) error) error {
 	runOne := func(ctx context.Context, r Running) error {
 		if err := r.expandSubPaths(); err != nil && ctx.Err() == nil {

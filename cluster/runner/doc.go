@@ -2,9 +2,9 @@
 //
 //	func(ctx context.Context, r runner.Running) error
 //
-// It starts the pod that r describes, and returns when that has ended: nil for success, and for a failure an error,
-// whose method ExitCode() int sets the exit code if it has one. The node does the rest: addresses, probes, restarts,
-// services, status.
+// The runner starts the pod that r describes, and returns when the pod has ended: nil for success, and for a failure an
+// error, whose method ExitCode() int sets the exit code if the error has that method. The node does the rest:
+// addresses, probes, restarts, services, status.
 //
 // # The rules
 //
@@ -21,8 +21,8 @@
 //  7. A pod with AtMostOne that lives outside the node process runs only until [Agent.GoneBy], even if that process
 //     stalls. A runner that cannot see to that refuses such pods with an error.
 //
-// A runner should also say which of a pod's guards and limits it enforces, with [Agent.Enforces]. One that does not
-// gets every pod.
+// A runner should also say which of a pod's guards and limits it enforces, with [Agent.Enforces]. A runner that does
+// not say so gets every pod, whatever its guards.
 //
 // [Goroutines] runs functions of the program, and package process runs commands, with nothing but this package. Package
 // runnertest tests any runner against these rules. A [Step] prepares pods for whichever runner the node has.

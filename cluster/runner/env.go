@@ -16,7 +16,8 @@ import (
 // exponentially.
 const maxExpandedBytes = 128 << 10
 
-// Environment has the variables of a container. Get one from [Running.Environ]. It is safe for concurrent use.
+// Environment has the variables of a container. [Running.Environ] returns an Environment, which is safe for concurrent
+// use.
 type Environment struct {
 	values  map[string]string
 	implied map[string]string // known to references, and not to the container
@@ -67,7 +68,8 @@ func variableName(prefix, name string) string {
 	return prefix + strings.NewReplacer("-", "_", ".", "_").Replace(strings.ToUpper(name))
 }
 
-// Environ returns the variables of the main container: those of base, such as an image's, then Sourced, then Env.
+// Environ returns the variables of the main container: the variables of base, such as an image's, then Sourced, then
+// Env.
 //
 // As in Kubernetes, $(NAME) in the values of Env stands for a variable, $$ stands for $, and an unknown name stays as
 // it is. Env has no order, so its values may refer to each other in any order, but not in a circle; in its own value, a
@@ -133,7 +135,7 @@ func (env Environment) addExpanded(values map[string]string) (tooLong string) {
 	return tooLong
 }
 
-// Expand replaces the references in the words of a Command or of Args. It fails if one grows beyond 128 KiB.
+// Expand replaces the references in the words of a Command or of Args. Expand fails if a word grows beyond 128 KiB.
 func (env Environment) Expand(words []string) ([]string, error) {
 	var args []string
 	for i, word := range words {
@@ -154,9 +156,9 @@ func (env Environment) Entries() (entries []string) {
 	return entries
 }
 
-// Hide puts $(NAME) for each value that the pod has given to a variable, and for those of the named variables. Use it
-// on a text that goes into an error, since a pod's status is shown to more people than its variables are. Values of
-// less than four bytes stay: they would match anywhere, and are no secrets.
+// Hide puts $(NAME) for each value that the pod has given to a variable, and for the values of the variables that are
+// named in also. Use Hide on a text that goes into an error, since a pod's status is shown to more people than its
+// variables are. Values of less than four bytes stay, since they would match anywhere, and are no secrets.
 func (env Environment) Hide(text string, also ...string) string {
 	names := slices.Concat(env.private, also)
 	slices.SortFunc(names, func(a, b string) int {

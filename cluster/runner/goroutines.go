@@ -9,9 +9,9 @@ import (
 //
 //	Run: runner.Goroutines{"web": serveWeb, "worker": work}.Run
 //
-// Such a pod ends with the node process, so Shutdown takes it out of its services first. It must return when its
-// context ends, since nothing can kill it. It has no limits, and of the guards of workload.Security only those that the
-// program's own user and group meet.
+// Each pod ends with the node process, so Shutdown takes the pod out of its services first. The function must return
+// when its context ends, since nothing can kill a goroutine. The pod has no limits, and of the guards of
+// workload.Security only those that the program's own user and group meet.
 type Goroutines map[string]func(context.Context, Running) error
 
 // Run calls the function that the pod names. A pod without a Command names "".

@@ -10,11 +10,12 @@ import (
 )
 
 // ErrWaiting, however wrapped in Run's error, means that the pod could not be started and has not failed, as when its
-// image cannot be pulled. It waits with the error in its status, and is tried again with the backoff of a restart.
+// image cannot be pulled. The pod waits with the error in its status, and is tried again with the backoff of a restart.
 var ErrWaiting = errors.New("cluster: the pod cannot start yet")
 
-// GuardError means that a pod asks for guards which its runner does not enforce. If Run returns one, however wrapped,
-// the pod has not failed: it waits with the error in its status, and is tried again with the backoff of a restart.
+// GuardError means that a pod asks for guards which its runner does not enforce. If Run returns a GuardError, however
+// wrapped, the pod has not failed: it waits with the error in its status, and is tried again with the backoff of a
+// restart.
 type GuardError struct {
 	Guards []string // their names, sorted
 }

@@ -68,8 +68,8 @@ func ProbeHTTP(path string) func(context.Context, Running) error {
 	}
 }
 
-// Check makes the TCP, gRPC or HTTP check of a probe once, as the node does. Only ctx limits its time. It returns nil
-// if the pod passes, and a *clusterparts.FieldError for a probe that has neither check.
+// Check makes the TCP, gRPC or HTTP check of a probe once, as the node does. Only ctx limits the time. Check returns
+// nil if the pod passes, and a *clusterparts.FieldError for a probe that has neither check.
 func (r Running) Check(ctx context.Context, p workload.Probe) error {
 	switch {
 	case p.TCP && p.GRPC != nil:

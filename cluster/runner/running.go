@@ -19,8 +19,8 @@ import (
 )
 
 var (
-	// ErrNodeClosed is the cause of a Run's context when only the node process ends. A pod that can live without it may
-	// run on. It is never the cause for a pod with AtMostOne.
+	// ErrNodeClosed is the cause of a Run's context when only the node process ends. A pod that can live without the
+	// node process may run on. ErrNodeClosed is never the cause for a pod with AtMostOne.
 	ErrNodeClosed = errors.New("cluster: the node's program ends")
 	// ErrDetached is what Run returns after ErrNodeClosed to say that the pod runs on.
 	ErrDetached = errors.New("cluster: the pod runs on without the node's program")
@@ -50,17 +50,17 @@ type Running struct {
 	Store       *raftstore.Store
 	Fence       raftstore.Cond
 
-	// Dir is a directory for the pod. It stays across restarts, and is removed when the pod leaves the node.
+	// Dir is a directory for the pod. Dir stays across restarts, and is removed when the pod leaves the node.
 	Dir string
-	// StateDir is for what the runner keeps about the pod, such as the id that finds it again. It lives as long as Dir,
-	// which is in it. Names that begin with "pod.", "log" or "work" are the node's. Under [RunContainers] each
+	// StateDir is for what the runner keeps about the pod, such as the id that finds the pod again. StateDir contains
+	// Dir, and lives as long. Names that begin with "pod.", "log" or "work" are the node's. Under [RunContainers] each
 	// container has its own.
 	StateDir string
 	// PodStateDir is the StateDir of the whole pod, for what its containers share.
 	PodStateDir string
 	// Volumes has the directory of each of the pod's claims that is not shared, by the claim's name.
 	Volumes map[string]string
-	// KeepPermissions names those of Volumes whose files are not the pod's alone, as with a PersistentVolume that has a
+	// KeepPermissions names the Volumes whose files are not the pod's alone, as with a PersistentVolume that has a
 	// Path. Leave their owners and modes as they are, whatever Security.FSGroup says.
 	KeepPermissions []string
 	// VolumeDirs has the directory of each of Pod.Volumes that is no claim, by its name. See [Running.VolumeDir].
@@ -69,15 +69,15 @@ type Running struct {
 	Sourced Variables
 	// PullConfigs has the content of the pod's PullSecrets, each in the format of Docker's config.json.
 	PullConfigs Credentials
-	// Log is the pod's log, which cluster.Node.Logs reads. It is safe for concurrent use.
+	// Log is the pod's log, which cluster.Node.Logs reads. Log is safe for concurrent use.
 	Log io.Writer
 
-	// Network listens and dials as the pod: in its namespace, from its address, under its policies. It also dials
+	// Network listens and dials as the pod: in its namespace, from its address, under its policies. Network also dials
 	// services by name, as cluster.Node.Dialer does.
 	Network clusterparts.Network
-	// NetNS is the path of the pod's network namespace until Run returns. It is empty unless the mode is Namespaces.
+	// NetNS is the path of the pod's network namespace until Run returns. NetNS is empty unless the mode is Namespaces.
 	NetNS string
-	// DNS says how the pod resolves names. It is zero if the pod is to use the machine's resolver.
+	// DNS says how the pod resolves names. DNS is zero if the pod is to use the machine's resolver.
 	DNS DNS
 
 	// Lease is how long the node's lease lasts. The node renews it six times in that span, and [Agent.GoneBy] moves on
@@ -139,7 +139,7 @@ func (r Running) VolumeDir(name string) string {
 }
 
 // Addr returns where the pod has to listen for one of its Ports, given by name or number; "" is the first TCP port.
-// With SharedAddress that is another port than the declared one. It is the zero value if the pod has no such port.
+// With SharedAddress the port differs from the declared port. The result is the zero value if the pod has no such port.
 func (r Running) Addr(port string) netip.AddrPort {
 	return r.addrOfPort(workload.FindPort(r.Ports, port))
 }

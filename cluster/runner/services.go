@@ -21,14 +21,14 @@ const maxServiceVariables = 1000
 
 // ServiceVariables returns a new map with the variables by which a process finds the services of its namespace without
 // DNS, as in Kubernetes: <NAME>_SERVICE_HOST is the first virtual IP, <NAME>_SERVICE_PORT the first port, and
-// <NAME>_SERVICE_PORT_<PORT> each named one. It has the services that exist now, in the order of their names, until
-// there are about 1,000 variables. A service without a virtual IP, or whose name begins with a digit, is left out. The
-// map is empty without a Store or a LocalKV, or if ctx or the store has ended.
+// <NAME>_SERVICE_PORT_<PORT> each named port. The map has the services that exist now, in the order of their names,
+// until there are about 1,000 variables. A service without a virtual IP, or whose name begins with a digit, is left
+// out. The map is empty without a Store or a LocalKV, or if ctx or the store has ended.
 func (r Running) ServiceVariables(ctx context.Context) map[string]string {
 	return r.serviceVariables(ctx, false)
 }
 
-// ServiceLinks is ServiceVariables with those of Docker's links too, as Kubernetes has them: <NAME>_PORT is
+// ServiceLinks is ServiceVariables with the variables of Docker's links too, as Kubernetes has them: <NAME>_PORT is
 // tcp://ADDRESS:PORT of the first port, and each port has <NAME>_PORT_<NUMBER>_<PROTOCOL>, also with _PROTO, _PORT and
 // _ADDR.
 func (r Running) ServiceLinks(ctx context.Context) map[string]string {
@@ -79,8 +79,8 @@ func (r Running) serviceVariables(ctx context.Context, withLinks bool) map[strin
 }
 
 // ServiceHosts returns lines of /etc/hosts for a pod without [Running.DNS]: the virtual IPs of the services that its
-// namespace has now, under the names that DNS has for them in cluster.local. It is empty without a Store or a LocalKV,
-// or if ctx or the store has ended.
+// namespace has now, under the names that DNS has for the services in cluster.local. The result is empty without a
+// Store or a LocalKV, or if ctx or the store has ended.
 func (r Running) ServiceHosts(ctx context.Context) (lines []byte) {
 	for s := range r.services(ctx) {
 		for _, vip := range s.VIPs {

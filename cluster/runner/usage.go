@@ -2,7 +2,7 @@ package runner
 
 import "time"
 
-// Usage is what a pod takes of its node at one moment. What a runner does not know is 0.
+// Usage is what a pod takes of its node at one moment. A field that the runner does not know is 0.
 type Usage struct {
 	// Memory is the bytes that the kernel cannot take back while the pod runs, so without cached files.
 	Memory int64
@@ -13,10 +13,10 @@ type Usage struct {
 	CPU time.Duration
 }
 
-// MeasureWith tells the node how to learn what the pod uses, for the rest of this run. It is optional, but only pods
-// that are measured have a cluster.Node.Usage, are autoscaled by it, and can be evicted by a node that is short of
-// memory. The node calls measure at most a few times a second and from other goroutines, perhaps just after Run has
-// returned. A later call replaces the function.
+// MeasureWith tells the node how to learn what the pod uses, for the rest of this run. The call is optional, but only
+// pods that are measured have a cluster.Node.Usage, are autoscaled by their usage, and can be evicted by a node that is
+// short of memory. The node calls measure at most a few times a second and from other goroutines, perhaps just after
+// Run has returned. A later call replaces the function.
 func (r Running) MeasureWith(measure func() Usage) {
 	if agent, fromNode := r.Agent.(interface{ MeasureWith(func() Usage) }); fromNode {
 		agent.MeasureWith(measure)

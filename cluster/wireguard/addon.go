@@ -26,8 +26,8 @@ type Config struct {
 	// network, with a port. Default: the node's addresses with Port.
 	Endpoint netip.AddrPort
 	// Site names a network whose nodes all reach each other's endpoints: at most 63 lower-case letters, digits, '-' and
-	// '.'. Its workers exchange packets directly, also while no server is up. Default: a server relays between this
-	// worker and all others.
+	// '.'. The workers of one site exchange packets directly, also while no server is up. Default: a server relays
+	// between this worker and all others.
 	Site string
 	// Userspace chooses wireguard-go, whose traffic stops with the node process. Default: only if the kernel has no
 	// WireGuard.
@@ -65,11 +65,11 @@ func isEndpoint(at netip.AddrPort, network cluster.PodNetwork) bool {
 		!slices.ContainsFunc(network.Pods, covers) && !slices.ContainsFunc(network.Services, covers)
 }
 
-// Addon returns the addon "wireguard". One value may be given to several nodes. A node keeps its secret in
-// Dir/wireguard.key, and makes a new one if that is missing.
+// Addon returns the addon "wireguard". Several nodes may share the returned value. A node keeps its secret in
+// Dir/wireguard.key, and makes a new secret if the file is missing.
 //
 // The errors of cluster.Open are then joined *clusterparts.FieldErrors for cfg and for a node that cannot have a
-// [cluster.Tunnel], and those of the system if the port is taken, or if the machine has neither WireGuard nor
+// [cluster.Tunnel], and the system's errors if the port is taken, or if the machine has neither WireGuard nor
 // /dev/net/tun.
 func Addon(cfg Config) cluster.Addon {
 	return cluster.Addon{Name: "wireguard", Open: func(n *cluster.Node) (cluster.Attachment, error) {

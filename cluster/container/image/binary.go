@@ -22,7 +22,7 @@ import (
 // BinaryOptions are the optional arguments of [Store.FromBinary].
 type BinaryOptions struct {
 	// Files are put below the image's root, for everybody to read: for example etc/ssl/certs/ca-certificates.crt,
-	// without which the program trusts no server. They may be directories, regular files and symbolic links.
+	// without which the program trusts no server. Files may contain directories, regular files and symbolic links.
 	Files fs.FS
 
 	Cmd  []string // the program's arguments, unless a container has its own
@@ -32,13 +32,13 @@ type BinaryOptions struct {
 
 const programDir = "/usr/local/bin"
 
-// FromBinary makes an image of a program for Linux, and imports it as [Store.Import] does. The image has the program in
-// /usr/local/bin as its entry point, an empty /tmp, and the Files. The same input gives the same digest.
+// FromBinary makes an image of a program for Linux, and imports the image as [Store.Import] does. The image has the
+// program in /usr/local/bin as its entry point, an empty /tmp, and the Files. Equal input gives the same digest.
 //
 // The program must be linked statically (CGO_ENABLED=0), unless Files has its loader and libraries; only the loader is
 // looked for.
 //
-// Errors: *clusterparts.FieldError, ErrPlatform, ErrTooLarge, ErrDiskFull, ctx's, and those of reading the files.
+// Errors: *clusterparts.FieldError, ErrPlatform, ErrTooLarge, ErrDiskFull, ctx's, and the errors of reading the files.
 func (s *Store) FromBinary(ctx context.Context, name, program string, o BinaryOptions) (img Image, err error) {
 	parsed, err := parseName(name)
 	for i, variable := range o.Env {

@@ -19,45 +19,45 @@ import (
 
 // Config configures a [Store]. Only Dir is required.
 type Config struct {
-	// Dir belongs to the store: it must be missing, empty or made by a store, and only its owner may enter it
-	// afterwards. It must not lie on an overlayfs or on NFS.
+	// Dir belongs to the store: it must be missing, empty or made by a store, and Open makes it accessible to its owner
+	// only. Dir must not lie on an overlayfs or on NFS.
 	Dir string
 
-	// DockerConfig is the path of a file like ~/.docker/config.json, with the credentials of this machine: what they
-	// pull, every caller may use. It is read whenever a registry asks for credentials, and may name credential helpers,
-	// which are looked up in PATH. A missing file has no credentials. Default: none.
+	// DockerConfig is the path of a file like ~/.docker/config.json, with the credentials of this machine: every caller
+	// may use the images that these credentials pull. The file is read whenever a registry asks for credentials, and
+	// may name credential helpers, which are looked up in PATH. A missing file has no credentials. Default: none.
 	DockerConfig string
 
 	// Mirrors are asked in their order before a registry itself. A key is a registry as in an image's name
-	// ("docker.io", "registry.example:5000"), or "*" for those without an entry. A value is a URL,
+	// ("docker.io", "registry.example:5000"), or "*" for the registries without an entry. A value is a URL,
 	// "https://mirror.example" or with "http"; its path, if any, goes before the name of the repository. Mirrors also
 	// resolve tags, so they are trusted like the registry.
 	Mirrors map[string][]string
 
-	// PlainHTTP lists the registries that are asked without TLS. One on loopback needs no entry.
+	// PlainHTTP lists the registries that are asked without TLS. A registry on loopback needs no entry.
 	PlainHTTP []string
 
-	// Transport makes the requests: set it for other roots of trust, client certificates or another network.
-	// Default: one like http.DefaultTransport, which obeys HTTPS_PROXY.
+	// Transport makes the requests: set it for other roots of trust, client certificates or another network. Default: a
+	// transport like http.DefaultTransport, which obeys HTTPS_PROXY.
 	Transport http.RoundTripper
 
 	// Platform selects among the images of a name, like "linux/arm64" or "linux/arm/v7". Default: this machine's.
 	Platform string
 
-	// MaxImageBytes limits what one image may take on disk, packed and unpacked together, and the size of an archive.
+	// MaxImageBytes limits the bytes of one image on disk, packed and unpacked together, and the size of an archive.
 	// Default: 64 GiB; at most 1 PiB.
 	MaxImageBytes int64
 
-	// MaxExpansion limits what an image may unpack to: 64 MiB plus so many times its packed size. A file with holes
-	// counts, and is stored, at its full length. Default: 200; at most 1,000,000; -1 leaves only MaxImageBytes.
+	// MaxExpansion limits the unpacked size of an image to 64 MiB plus this many times its packed size. A file with
+	// holes counts, and is stored, at its full length. Default: 200; at most 1,000,000; -1 leaves only MaxImageBytes.
 	MaxExpansion int
 
-	// Once CollectFrom percent of Dir's file system are used, the images that have been unused for longest are removed,
-	// until CollectTo percent are. Defaults: 85, and 5 less than CollectFrom; 1 to 100. With 100, images go only when a
-	// new one needs the room.
+	// CollectFrom and CollectTo control garbage collection. Once CollectFrom percent of Dir's file system are used, the
+	// images that have been unused for longest are removed, until CollectTo percent are. Defaults: 85, and 5 less than
+	// CollectFrom; 1 to 100. With 100, images go only when a new image needs the room.
 	CollectFrom, CollectTo int
 
-	// Logger hears of removed images, failed mirrors and damaged files. Nil discards.
+	// Logger receives messages about removed images, failed mirrors and damaged files. Nil discards.
 	Logger *slog.Logger
 }
 

@@ -21,9 +21,9 @@ import (
 
 // A Credential is a login for some images. Printed or logged, it shows no secret.
 type Credential struct {
-	// Registry says which images, as a key of a Kubernetes pull secret does: "registry.example:5000", "*.example.com"
-	// (a star stays within one label), or "registry.example/team" for the repositories below that path. A scheme and a
-	// final /v1/ or /v2/ are ignored.
+	// Registry selects the images that the login is for, as a key of a Kubernetes pull secret does:
+	// "registry.example:5000", "*.example.com" (a star stays within one label), or "registry.example/team" for the
+	// repositories below that path. A scheme and a final /v1/ or /v2/ are ignored.
 	Registry string
 
 	Username, Password string
@@ -40,7 +40,7 @@ func (c Credential) GoString() string { return c.String() }
 func (c Credential) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
 // ParsePullSecret reads the value of a Kubernetes pull secret: .dockerconfigjson, which is what "docker login" writes,
-// or the older .dockercfg. It ignores credential helpers. Its error is a *clusterparts.FieldError that quotes no
+// or the older .dockercfg. Credential helpers are ignored. The error is a *clusterparts.FieldError that quotes no
 // secret.
 func ParsePullSecret(data []byte) ([]Credential, error) {
 	const object, maxBytes = "pull secret", 1 << 20

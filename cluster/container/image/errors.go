@@ -13,18 +13,23 @@ import (
 // The errors that a caller can act on. An invalid argument is a *clusterparts.FieldError, and a closed store gives
 // clusterparts.ErrClosed.
 var (
-	// Neither the store nor, where it was asked, the registry has the image.
+	// ErrNotFound means that neither the store nor, where it was asked, the registry has the image.
 	ErrNotFound = errors.New("not found")
-	// Many registries also say this of an image that does not exist.
-	ErrDenied   = errors.New("access denied")
-	ErrPlatform = errors.New("no image for this platform") // see Config.Platform
-	// A wrong digest, a path that leaves the root, an unknown format.
+	// ErrDenied means that the registry has refused the credentials. Many registries also answer so for an image that
+	// does not exist.
+	ErrDenied = errors.New("access denied")
+	// ErrPlatform means that the name has no image for Config.Platform.
+	ErrPlatform = errors.New("no image for this platform")
+	// ErrInvalid means that an image has a wrong digest, a path that leaves its root, or an unknown format.
 	ErrInvalid = errors.New("invalid image")
-	// See Config.MaxImageBytes and MaxExpansion; also more than 128 layers.
+	// ErrTooLarge means that an image exceeds Config.MaxImageBytes, Config.MaxExpansion or 128 layers.
 	ErrTooLarge = errors.New("too large")
-	ErrDiskFull = storedir.ErrDiskFull // and removing unused images is not enough
-	ErrLocked   = storedir.ErrLocked   // of Open
-	ErrVersion  = storedir.ErrVersion  // of Open
+	// ErrDiskFull means that an image does not fit on the disk, even after unused images are removed.
+	ErrDiskFull = storedir.ErrDiskFull
+	// ErrLocked means that Open has found the directory in use.
+	ErrLocked = storedir.ErrLocked
+	// ErrVersion means that Open has found a directory in a format that this program does not read.
+	ErrVersion = storedir.ErrVersion
 )
 
 func invalidf(format string, args ...any) error {

@@ -6,24 +6,26 @@ import (
 	"time"
 )
 
-// Image describes an image in a store. The caller may change it.
+// Image describes an image in a store. An Image is a copy, which the caller may change.
 type Image struct {
 	Name string // in full: "docker.io/library/redis:7". A digest may be found under a tag; then it is the tag.
-	// Of what the name stands for, a manifest or an index; REPOSITORY@Digest names the same image for good.
+	// Digest identifies the manifest or the index that the name stands for; REPOSITORY@Digest names the same image for
+	// good.
 	Digest string
 	ID     string // the digest of the configuration, as "docker images" shows it
 
-	// Layers are one or more directories, the lowest first, for overlayfs' lowerdir. Never write to them.
-	// The paths of many layers fit into a mount's options only relative to the directory that they share.
+	// Layers are one or more directories, the lowest first, for overlayfs' lowerdir. Never write to a layer. The paths
+	// of many layers fit into a mount's options only relative to the directory that they share.
 	Layers []string
-	// They were made in a user namespace. Mount them with the option userxattr, or deleted files are back.
+	// UserXattr means that the layers were unpacked in a user namespace. Mount the layers with the option userxattr, or
+	// deleted files reappear.
 	UserXattr bool
 
 	Bytes    int64     // on disk, packed and unpacked, with what other images share
 	Imported bool      // by Import or FromBinary: no registry is asked for this name, and it is never collected
 	LastUsed time.Time // of the last Pull or Release
 
-	// How the image asks to be run.
+	// Entrypoint, Cmd and the fields below say how the image asks to be run.
 	Entrypoint, Cmd []string
 	Env             []string // NAME=value
 	User            string   // a name or number, with an optional ":group"; "" is root

@@ -28,14 +28,15 @@ type ImportOptions struct {
 }
 
 // Import reads the images of a tar file as "docker save", "podman save", "ctr images export" and skopeo write it: in
-// Docker's form or as an OCI layout, plain or compressed with gzip or zstd. It returns an Image for each name; a name
-// that the store had is replaced. Pull returns them from then on whatever its policy, and they stay until
-// [Store.Remove].
+// Docker's form or as an OCI layout, plain or compressed with gzip or zstd. Import returns an Image for each name; a
+// name that the store had is replaced. From then on Pull returns these images whatever its policy, and the images stay
+// until [Store.Remove].
 //
-// No name is set before all images are unpacked. If the disk fails among the names, those that are set are returned
-// with the error. ctx and Close take effect between two reads of archive.
+// No name is set before all images are unpacked. If the disk fails among the names, the images whose names are set are
+// returned with the error. ctx and Close take effect between two reads of archive.
 //
-// Errors: ErrInvalid, ErrPlatform, ErrTooLarge, ErrDiskFull, *clusterparts.FieldError, ctx's, and those of archive.
+// Errors: ErrInvalid, ErrPlatform, ErrTooLarge, ErrDiskFull, *clusterparts.FieldError, ctx's, and the errors of
+// archive.
 func (s *Store) Import(ctx context.Context, archive io.Reader, o ImportOptions) (images []Image, err error) {
 	if archive == nil {
 		return nil, fieldError("image", "archive", "is nil")

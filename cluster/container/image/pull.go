@@ -9,7 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 )
 
-// Policy says when a registry is asked. The values are those of Kubernetes' imagePullPolicy.
+// Policy says when a registry is asked. The values are the same as for Kubernetes' imagePullPolicy.
 type Policy string
 
 // The policies.
@@ -24,12 +24,13 @@ type PullOptions struct {
 	Policy Policy // default: IfNotPresent
 
 	// Lease keeps the image's files until [Store.Release], even if its name is removed or moves on. A lease can have
-	// several images. It is 1 to 100 letters, digits, dots, dashes and underscores, and begins with a letter or digit.
-	// Default: none.
+	// several images. A lease's name has 1 to 100 letters, digits, dots, dashes and underscores, and begins with a
+	// letter or digit. Default: none.
 	Lease string
 
-	// Credentials are the caller's own. Those that cover the image are tried in turn, and then the machine's, or none.
-	// Each is sent only to a registry or mirror that it covers, and to the token server which that names.
+	// Credentials are the caller's own. The credentials that cover the image are tried in turn, and then the machine's
+	// credentials, or none. A credential is sent only to a registry or mirror that it covers, and to that registry's
+	// token server.
 	Credentials []Credential
 
 	// Progress is called twice a second while layers are fetched or unpacked, on the goroutine of Pull.
@@ -48,13 +49,13 @@ func (p Progress) String() string {
 		float64(p.Bytes)/1e6, float64(p.TotalBytes)/1e6, p.Layers, p.TotalLayers)
 }
 
-// Pull returns the image of a name like "redis", "registry.example/team/app:1.2" or "app@sha256:…", unpacked. It asks
+// Pull returns the image of a name like "redis", "registry.example/team/app:1.2" or "app@sha256:…", unpacked. Pull asks
 // the mirrors and the registry if the policy says so, but never for a name that was imported. Calls share their
 // downloads from one registry.
 //
 // A connection that brings less than 10 KB in 30 seconds is replaced. Pull gives up after five attempts at a layer
-// without progress, or three at a manifest, which takes seconds if the registry is down. Then, or if ctx ends, what has
-// arrived stays for the next call: for an hour, unless room is short.
+// without progress, or three at a manifest, which takes seconds if the registry is down. Then, or if ctx ends, the
+// downloaded bytes stay for the next call: for an hour, unless room is short.
 //
 // Errors: ErrNotFound, ErrDenied, ErrPlatform, ErrInvalid, ErrTooLarge, ErrDiskFull, *clusterparts.FieldError, ctx's,
 // and the network's.

@@ -49,8 +49,8 @@ type Stats struct {
 	Collected   uint64 // names that were removed to make room
 }
 
-// Open opens the store in a directory, or makes one. It forgets an image whose record or manifest is damaged, and logs
-// that.
+// Open opens the store in a directory, or makes a new store. An image whose record or manifest is damaged is dropped,
+// with a message in the log.
 //
 // Errors: *clusterparts.FieldError, ErrLocked, ErrVersion, ErrDiskFull; os.ErrPermission if the process is not root, at
 // least of a user namespace; errors.ErrUnsupported on other systems than Linux.
@@ -121,7 +121,7 @@ func (s *Store) Done() <-chan struct{} { return s.done }
 // Err returns nil, or clusterparts.ErrClosed once Close has been called.
 func (s *Store) Err() error { return context.Cause(s.life) }
 
-// Stats returns a copy of the store's figures.
+// Stats returns a copy of the store's counters.
 func (s *Store) Stats() Stats {
 	stats := s.catalog.stats()
 	stats.Pulls = s.pulls.Load()
@@ -186,7 +186,7 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 	})
 }
 
-// Release ends a lease on all its images; one that does not exist is no error. Their files stay until they are
+// Release ends a lease on all its images. An unknown lease is no error. The images' files stay until they are
 // collected. Errors: *clusterparts.FieldError.
 func (s *Store) Release(lease string) error {
 	if err := checkLease("image", "lease", lease); err != nil {
@@ -197,6 +197,6 @@ func (s *Store) Release(lease string) error {
 	})
 }
 
-// Leases returns the leases in order, so that a program that has been started again can release those of containers
-// that are gone.
+// Leases returns the leases in order, so that a program that has been started again can release the leases of
+// containers that are gone.
 func (s *Store) Leases() []string { return s.catalog.leaseNames() }

@@ -16,11 +16,12 @@ import (
 
 // Config configures a [Registry]. Only Dir is required.
 type Config struct {
-	// Dir has this node's copies of what is pushed. It must be missing, empty or made by a registry.
+	// Dir has this node's copies of the pushed images. Dir must be missing, empty or made by a registry.
 	Dir string
 
-	// Images is the store that this node's pods use. It then finds [Host], and shares layers with the other nodes'
-	// stores. Close it after the node. Default: none; the node only keeps and serves what is pushed.
+	// Images is the store that this node's pods use. The store can then pull from [Host], and shares layers with the
+	// other nodes' stores. Close the store after the node. Default: none; the node only keeps and serves the pushed
+	// images.
 	Images *image.Store
 
 	// Users may use [Registry.ServeHTTP] of this node, for all repositories. Default: nobody may.
@@ -29,11 +30,11 @@ type Config struct {
 	// MaxBlobBytes limits a blob that is pushed to this node. Default: 16 GiB; at most 1 PiB.
 	MaxBlobBytes int64
 
-	// CollectAfter is how long a blob that no manifest names, or an upload that does not go on, is kept. It must be
-	// longer than a push takes. Default: 1 hour; at least 1 second.
+	// CollectAfter is how long a blob that no manifest names, or an upload that does not go on, is kept. CollectAfter
+	// must be longer than a push takes. Default: 1 hour; at least 1 second.
 	CollectAfter time.Duration
 
-	// Logger hears of failed requests and repairs. Nil discards.
+	// Logger receives messages about failed requests and repairs. Nil discards.
 	Logger *slog.Logger
 }
 

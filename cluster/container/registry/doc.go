@@ -4,11 +4,11 @@
 //	node, err := cluster.Open(cluster.Config{Addons: []cluster.Addon{reg.Addon()} /* … */})
 //	go http.ListenAndServeTLS(":5000", cert, key, reg)
 //
-// Give every node a Registry of its own. An image that is pushed to any of them as app:1 is
-// registry.cluster.local/app:1 for all pods, without DNS or certificates. When the push returns, the image is synced on
-// three nodes, or on all that are up if those are fewer. If a node is lost, its copies are made again.
+// Give every node a Registry of its own. An image that is pushed to any node as app:1 is registry.cluster.local/app:1
+// for all pods, without DNS or certificates. When the push returns, the image is synced on three nodes, or on all nodes
+// that are up if there are fewer. If a node is lost, its copies are made again.
 //
-// A layer of any other registry comes into the cluster once, and the nodes get it from each other.
+// A layer of any other registry comes into the cluster once, and the nodes get the layer from each other.
 //
 // https://github.com/clusterparts/clusterparts/blob/main/docs/library/registry.md has the guide.
 package registry

@@ -41,8 +41,8 @@ func (q request) location(kind, reference string) string {
 	return "/v2/" + q.repository + "/" + kind + "/" + reference
 }
 
-// ServeHTTP serves the OCI distribution API under /v2/ to Config.Users. Their passwords are in the requests, so serve
-// it with TLS. A client that neither sends nor reads for a minute is cut off; that takes the place of the server's
+// ServeHTTP serves the OCI distribution API under /v2/ to Config.Users. The requests carry passwords, so serve the
+// handler with TLS. A client that neither sends nor reads for a minute is cut off; this limit replaces the server's
 // ReadTimeout and WriteTimeout.
 func (r *Registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	name, password, hasLogin := req.BasicAuth()

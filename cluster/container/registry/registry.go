@@ -86,8 +86,8 @@ func Open(config Config) (*Registry, error) {
 }
 
 // Addon returns the addon for cluster.Config.Addons of one node, which needs a store or is a worker. Every server must
-// have one, and each worker whose pods name [Host]. A worker keeps and serves nothing: its Config.Images pulls those
-// images through its server.
+// have the addon, and so must each worker whose pods name [Host]. A worker keeps and serves nothing: its Config.Images
+// pulls such images through its server.
 func (r *Registry) Addon() cluster.Addon { return cluster.Addon{Name: addonName, Open: r.attach} }
 
 func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
@@ -131,7 +131,8 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 	}, nil
 }
 
-// Close ends the requests that run, and waits for them. The node calls it; call it yourself if cluster.Open has failed.
+// Close ends the requests that run, and waits for them. The node calls Close; call Close yourself if cluster.Open has
+// failed.
 func (r *Registry) Close() error {
 	r.closeOnce.Do(func() {
 		r.startMu.Lock()
@@ -160,7 +161,7 @@ func (r *Registry) Done() <-chan struct{} { return r.done }
 // Err returns nil, or clusterparts.ErrClosed once Close has been called.
 func (r *Registry) Err() error { return context.Cause(r.life) }
 
-// Stats returns a copy of the registry's figures.
+// Stats returns a copy of the registry's counters.
 func (r *Registry) Stats() Stats {
 	return Stats{
 		Blobs: r.blobCount.Load(), Bytes: r.blobBytes.Load(), Lacking: r.lacking.Load(),

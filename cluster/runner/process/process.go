@@ -14,8 +14,8 @@ import (
 //	Run: process.Runner{}.Run
 //
 // A pod's Command runs in a session of its own, in its network namespace if it has one, with its output in the pod's
-// log. Its directory is Running.Dir, or WorkDir, which may be relative to that. Runner does not isolate: a pod can do
-// what its user can.
+// log. The working directory is Running.Dir, or WorkDir, which may be relative to Running.Dir. Runner does not isolate:
+// a pod can do what its user can.
 //
 // Runner ignores a pod's Image, and the pod's status says so. Once the cluster has had a node that runs images, a node
 // with only this runner gets no pod with an Image, unless its cluster.Config.Waive has "image".
@@ -27,8 +27,8 @@ import (
 // the node when memory runs out. https://github.com/clusterparts/clusterparts/blob/main/docs/library/processes.md has
 // the details, and a unit for systemd.
 //
-// The process does not inherit the environment of the node process. It has these variables, then Env, then the pod's
-// own Env:
+// The process does not inherit the environment of the node process. The process has these variables, then Env, then the
+// pod's own Env:
 //
 //	PATH, HOME               the system's usual directories; Running.Dir
 //	POD_NAME, POD_NAMESPACE
@@ -50,29 +50,31 @@ import (
 // To stop a pod, its process gets SIGTERM, and all that it has started gets SIGKILL when the grace period is over or
 // the process has ended. A child that starts a session of its own and gives up its output is caught only by a cgroup.
 //
-// A process outlives the node process, unless it has AtMostOne or EndWithNode is set. The next Open finds it again, or
-// learns how it ended meanwhile: its parent is a /bin/sh that records that. With AtMostOne the shell also kills the
-// process in time if the node's program is stalled, for which it needs a sleep(1) that takes fractions.
+// A process survives the node process, unless it has AtMostOne or EndWithNode is set. The next Open finds the process
+// again, or learns how it ended meanwhile: its parent is a /bin/sh that records the exit status. With AtMostOne the
+// shell also kills the process in time if the node's program is stalled, for which it needs a sleep(1) that takes
+// fractions.
 type Runner struct {
-	// Env has more variables for all pods, each as NAME=value, as os.Environ returns them. It cannot replace those that
-	// describe the pod. Default: none.
+	// Env has more variables for all pods, each as NAME=value, as os.Environ returns them. Env cannot replace the
+	// variables that describe the pod. Default: none.
 	Env []string
 	// EndWithNode kills every pod's processes when the node process ends, however it does. cluster.Node.Shutdown moves
-	// such pods first. Default: only those with AtMostOne.
+	// such pods first. Default: only the processes of pods with AtMostOne.
 	EndWithNode bool
-	// Cgroup is the absolute path of a cgroup of version 2 in which each pod gets one of its own. It is created if it
-	// is missing. It must be the node's to manage, as with systemd's Delegate=yes; the node's own processes there move
-	// to its child "node". Default: if the node is systemd's NAME.service, that of NAME-pods.service. Without such a
-	// unit, pods with Limits get one in /sys/fs/cgroup/clusterparts and the others one within the node's own, where the
-	// machine allows that.
+	// Cgroup is the absolute path of a cgroup of version 2 in which each pod gets its own cgroup. Cgroup is created if
+	// it is missing, and must be the node's to manage, as with systemd's Delegate=yes; the node's own processes there
+	// move to its child "node". Default: if the node is systemd's NAME.service, the cgroup of NAME-pods.service.
+	// Without such a unit, pods with Limits get a cgroup in /sys/fs/cgroup/clusterparts and the others a cgroup within
+	// the node's own, where the machine allows that.
 	//
 	// A cgroup enforces the Limits "cpu", "memory" and "pids", and a request for "cpu" sets its weight. The pod runs
-	// without a limit that cannot be enforced: its status names that, and the node's log says why.
+	// without a limit that cannot be enforced: its status names the limit, and the node's log says why.
 	Cgroup string
-	// Configure may change the command of a pod or of its probe before it starts: its Path, Args, Env, Dir and
-	// SysProcAttr, for instance to set a Credential, which has the pod's own user, if any, before the call; the guards
-	// are judged by what it leaves. A Stdout or Stderr that it sets must be an *os.File. It cannot add ExtraFiles or a
-	// PID namespace. An error is that of the run or the probe. Calls are concurrent. Default: none.
+	// Configure may change the command of a pod or of its probe before the command starts: Path, Args, Env, Dir and
+	// SysProcAttr, for instance to set a Credential. Before the call, the Credential has the pod's own user, if any.
+	// The guards are judged by the command as Configure leaves it. A Stdout or Stderr that Configure sets must be an
+	// *os.File. Configure cannot add ExtraFiles or a PID namespace. An error of Configure becomes the error of the run
+	// or the probe. Calls are concurrent. Default: none.
 	Configure func(cmd *exec.Cmd, r runner.Running) error
 
 	services  map[string]string // only in the copy for one run: its Running.ServiceVariables

@@ -4,9 +4,9 @@
 //		runnertest.Run(t, runnertest.Config{Run: process.Runner{}.Run, Detaches: true, Watchdog: true, Execs: true})
 //	}
 //
-// It needs no node and no network. It calls the runner as a node does, in real time. Each of its pods has the Command
-// sh -c SCRIPT, and talks with the test through files in one directory. The script needs rm and a sleep that takes
-// fractions. A runner that has no shell calls [Act] in its place.
+// The tests need no node and no network. They call the runner as a node does, in real time. Each test pod has the
+// Command sh -c SCRIPT, and talks with the test through files in one directory. The script needs rm and a sleep that
+// takes fractions. A runner that has no shell calls [Act] in its place.
 package runnertest
 
 import (
@@ -31,9 +31,9 @@ type Config struct {
 	// the directory shared under that very path. Default: none.
 	Adapt func(p *workload.Pod, shared string)
 
-	// InProcess says that pods live in the node process. They need no watchdog, and cannot detach.
+	// InProcess says that pods live in the node process, so that they need no watchdog, and cannot detach.
 	InProcess bool
-	// Detaches says that pods without AtMostOne outlive the node process.
+	// Detaches says that pods without AtMostOne survive the node process.
 	Detaches bool
 	// Watchdog says that something outside the node process kills a pod with AtMostOne at Agent.GoneBy. A runner with
 	// neither this nor InProcess must refuse such pods. The test can stall only the Agent, so it takes a timer in the
