@@ -1,8 +1,8 @@
 package certs
 
 import (
+	"crypto"
 	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
@@ -11,131 +11,99 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
-	"net"
 	"time"
 )
 
-// Authority signs certificates.
-type Authority struct {
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
-}
+// Authority is a [CA] that generates the keys of its certificates, and reads and writes PEM. It is for examples and
+// tests.
+type Authority struct{ ca CA }
 
 // clockSkewAllowance backdates certificates, for peers whose clocks are behind.
 const clockSkewAllowance = 10 * time.Minute
 
-// NewAuthority creates a self-signed certificate authority.
+// NewAuthority creates a self-signed CA.
 func NewAuthority(name string, life time.Duration) (*Authority, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	key, err := NewKey()
 	if err != nil {
 		return nil, err
 	}
 
-	t, err := certificateTemplate(name, life)
+	template := newTemplate(name)
+	template.MaxPathLenZero = true
+	template.KeyUsage = x509.KeyUsageCRLSign
+
+	ca, err := NewCA(template, periodOf(life), key, nil)
 	if err != nil {
 		return nil, err
 	}
 
-	t.IsCA, t.BasicConstraintsValid, t.MaxPathLenZero = true, true, true
-	t.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageCRLSign
-
-	der, err := x509.CreateCertificate(rand.Reader, t, t, &key.PublicKey, key)
-	if err != nil {
-		return nil, err
-	}
-
-	cert, err := x509.ParseCertificate(der)
-	if err != nil {
-		return nil, err
-	}
-
-	return &Authority{cert, key}, nil
+	return &Authority{ca}, nil
 }
 
 // ParseAuthority is the inverse of [Authority.PEM].
 func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("certs: reading a CA: %w", err)
 	}
+
 	key, ok := pair.PrivateKey.(*ecdsa.PrivateKey)
 	if !ok || !pair.Leaf.IsCA {
 		return nil, errors.New("certs: not a certificate authority with an ECDSA key")
 	}
-	return &Authority{pair.Leaf, key}, nil
+
+	return &Authority{CA{Certificate: pair.Leaf, Key: key}}, nil
 }
 
-// PEM is the authority's certificate and its key.
+// PEM returns the CA's certificate and its key.
 func (a *Authority) PEM() (cert, key []byte, err error) {
-	key, err = keyPEM(a.key)
-	return certPEM(a.cert.Raw), key, err
+	key, err = encodeKey(a.ca.Key)
+	return EncodeCertificate(a.ca.Certificate.Raw), key, err
 }
 
-// Pool returns a pool that contains only this authority.
-func (a *Authority) Pool() *x509.CertPool {
-	p := x509.NewCertPool()
-	p.AddCert(a.cert)
-	return p
-}
+// Pool returns a pool that contains only this CA.
+func (a *Authority) Pool() *x509.CertPool { return a.ca.Pool() }
 
 // Issue creates a certificate and key for server and client use. name becomes the common name and a DNS name; hosts are
 // IP addresses and further DNS names. A negative life gives an expired certificate.
 func (a *Authority) Issue(name string, life time.Duration, hosts ...string) (cert, key []byte, err error) {
-	k, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	private, err := NewKey()
 	if err != nil {
 		return nil, nil, err
 	}
 
-	t, err := certificateTemplate(name, life)
+	template := newTemplate(name)
+	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
+	template.DNSNames = []string{name}
+	AddHosts(&template, hosts...)
+
+	der, err := a.ca.Sign(template, periodOf(life), private.Public())
 	if err != nil {
 		return nil, nil, err
 	}
 
-	t.KeyUsage = x509.KeyUsageDigitalSignature
-	t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
-	t.DNSNames = []string{name}
-	for _, h := range hosts {
-		if ip := net.ParseIP(h); ip != nil {
-			t.IPAddresses = append(t.IPAddresses, ip)
-		} else {
-			t.DNSNames = append(t.DNSNames, h)
-		}
-	}
-
-	der, err := x509.CreateCertificate(rand.Reader, t, a.cert, &k.PublicKey, a.key)
-	if err != nil {
-		return nil, nil, fmt.Errorf("certs: certificate of %q: %w", name, err)
-	}
-
-	key, err = keyPEM(k)
-	return certPEM(der), key, err
+	key, err = encodeKey(private)
+	return EncodeCertificate(der), key, err
 }
 
-func certificateTemplate(name string, life time.Duration) (*x509.Certificate, error) {
-	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
-	if err != nil {
-		return nil, err
-	}
+// newTemplate returns a template with a random serial number of 127 bits.
+func newTemplate(name string) x509.Certificate {
+	var serial [16]byte
+	rand.Read(serial[:])
+	serial[0] &= 0x7f
 
-	now := time.Now()
-	begin := now.Add(-clockSkewAllowance)
-	if life < 0 {
-		begin = begin.Add(life)
-	}
-
-	return &x509.Certificate{
-		SerialNumber: serial, Subject: pkix.Name{CommonName: name}, NotBefore: begin, NotAfter: now.Add(life),
-	}, nil
+	return x509.Certificate{SerialNumber: new(big.Int).SetBytes(serial[:]), Subject: pkix.Name{CommonName: name}}
 }
 
-func certPEM(der []byte) []byte {
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+// periodOf returns a period that has already ended if life is negative.
+func periodOf(life time.Duration) Period {
+	return From(time.Now(), clockSkewAllowance-min(life, 0), life)
 }
 
-func keyPEM(k *ecdsa.PrivateKey) ([]byte, error) {
-	der, err := x509.MarshalPKCS8PrivateKey(k)
+func encodeKey(key crypto.Signer) ([]byte, error) {
+	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("certs: encoding a key: %w", err)
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), nil
 }

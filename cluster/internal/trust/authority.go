@@ -3,13 +3,14 @@ package trust
 import (
 	"bytes"
 	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/certs"
 )
 
 // Lineage has the certificate of each generation of an authority, the oldest first. Each is signed by the one before,
@@ -66,47 +67,49 @@ func OpenAuthority(l Lineage, seed []byte) (*Authority, error) {
 	return &Authority{l, cert, ed25519.NewKeyFromSeed(seed)}, nil
 }
 
-// NewAuthority makes the generation that follows previous, or the first if that is nil. It never expires: a cluster
-// that was switched off on that day could not start again.
+// NewAuthority creates the generation that follows previous, or the first generation if previous is nil. The CA never
+// expires: a cluster that was switched off on that day could not start again.
 func NewAuthority(previous *Authority) (*Authority, error) {
-	key := NewKey()
-	template := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: "clusterparts authority " + KeyID(PublicKey(key))},
-		NotBefore: time.Unix(0, 0), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
-	}
-	if previous == nil {
-		previous = &Authority{Certificate: template, Key: key}
+	var parent *certs.CA
+	var lineage Lineage
+	if previous != nil {
+		parent = new(previous.ca())
+		lineage = slices.Clip(previous.Lineage)
 	}
 
-	der, err := x509.CreateCertificate(rand.Reader, template, previous.Certificate, key.Public(), previous.Key)
+	key := NewKey()
+	template := x509.Certificate{Subject: pkix.Name{CommonName: "clusterparts authority " + KeyID(PublicKey(key))}}
+
+	ca, err := certs.NewCA(template, certs.Forever(), key, parent)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: making an authority: %w", err)
 	}
 
-	return OpenAuthority(append(slices.Clip(previous.Lineage), der), key.Seed())
+	return &Authority{Lineage: append(lineage, ca.Certificate.Raw), Certificate: ca.Certificate, Key: key}, nil
 }
+
+func (a *Authority) ca() certs.CA { return certs.CA{Certificate: a.Certificate, Key: a.Key} }
 
 // Issue returns a certificate that is valid from now on. That of a client is not good for accepting connections.
 func (a *Authority) Issue(role Role, name string, key ed25519.PublicKey, now time.Time) ([]byte, error) {
-	template := leafTemplate(name, now)
+	template := leafTemplate(name)
 	template.Subject.OrganizationalUnit = []string{role}
 	if role == Server {
 		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}
-	return x509.CreateCertificate(rand.Reader, template, a.Certificate, key, a.Key)
+
+	return a.ca().Sign(template, certs.From(now, ClockSkew, CertificateLife), key)
 }
 
 // SelfSigned returns a certificate that nobody trusts, for a handshake in which only the key counts.
 func SelfSigned(name string, key ed25519.PrivateKey) ([]byte, error) {
-	template := leafTemplate(name, time.Now())
-	return x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	return certs.SelfSign(leafTemplate(name), certs.From(time.Now(), ClockSkew, CertificateLife), key)
 }
 
-func leafTemplate(name string, now time.Time) *x509.Certificate {
-	return &x509.Certificate{
-		Subject: pkix.Name{CommonName: name}, NotBefore: now.Add(-ClockSkew), NotAfter: now.Add(CertificateLife),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+func leafTemplate(name string) x509.Certificate {
+	return x509.Certificate{
+		Subject:     pkix.Name{CommonName: name},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
 }
 

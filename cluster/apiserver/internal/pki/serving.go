@@ -1,17 +1,17 @@
 package pki
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"net/netip"
 	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/certs"
 )
 
 const servingTTL = 30 * 24 * time.Hour
@@ -82,17 +82,15 @@ func (s *serving) ensureCertificate(a *Authority, hosts []string, saveAs string)
 		Subject:     pkix.Name{CommonName: "apiserver"},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
-	for _, host := range slices.Compact(slices.Sorted(slices.Values(hosts))) {
-		if addr, err := netip.ParseAddr(host); err == nil {
-			template.IPAddresses = append(template.IPAddresses, addr.AsSlice())
-		} else {
-			template.DNSNames = append(template.DNSNames, host)
-		}
-	}
+	certs.AddHosts(&template, slices.Compact(slices.Sorted(slices.Values(hosts)))...)
 
 	cert, key, err := a.Issue(template, servingTTL)
-	pair, pairErr := tls.X509KeyPair(cert, key)
-	if err = cmp.Or(err, pairErr); err != nil {
+	if err != nil {
+		return nil, err
+	}
+
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
 		return nil, err
 	}
 
