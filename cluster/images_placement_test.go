@@ -80,10 +80,13 @@ func TestPodWithAnImageGoesOnlyToNodesThatRunImages(t *testing.T) {
 			}
 		}
 
-		if got := s.pod(n, "default/early").Status; got.Placement != early.Placement || s.startsByPod()["default/early"] != 1 {
+		got := s.pod(n, "default/early").Status
+		if got.Placement != early.Placement || s.startsByPod()["default/early"] != 1 {
 			t.Errorf("the pod that ran has not stayed: %+v", got)
 		}
-		if got := put("plain", workload.Pod{NodeSelector: onServer.NodeSelector}); !got.Ready || len(got.Unenforced) > 0 {
+
+		got = put("plain", workload.Pod{NodeSelector: onServer.NodeSelector})
+		if !got.Ready || len(got.Unenforced) > 0 {
 			t.Errorf("without an image: %+v", got)
 		}
 
@@ -97,6 +100,8 @@ func TestPodWithAnImageGoesOnlyToNodesThatRunImages(t *testing.T) {
 
 		waives.Store(true)
 		restart("n1")
-		s.within(time.Minute, "the node that waives takes it", func() bool { return s.pod(n, "default/late").Status.Ready })
+		s.within(time.Minute, "the node that waives takes it", func() bool {
+			return s.pod(n, "default/late").Status.Ready
+		})
 	})
 }

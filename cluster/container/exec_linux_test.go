@@ -265,7 +265,8 @@ func TestNoStreamIsTheMachinesNullDevice(t *testing.T) {
 			"only-stdout": {Stdout: io.Discard},
 			"only-stderr": {Stderr: io.Discard},
 		} {
-			o.Command = []string{"sh", "-c", "cat && cat /dev/stdin && echo out && echo err >&2 && " + listStreams(name)}
+			const useStreams = "cat && cat /dev/stdin && echo out && echo err >&2 && "
+			o.Command = []string{"sh", "-c", useStreams + listStreams(name)}
 			m.ok(nil, m.Exec(m.ctx(), "default/a", o))
 			wantOwnStreams(name)
 		}

@@ -43,8 +43,8 @@ type Agent interface {
 	// the next call.
 	Enforces(guards, limits []string) error
 
-	// IgnoresImage says that the runner does not use the pod's Image. A runner calls it before Enforces. The status of a
-	// pod that has an Image then names workload.GuardImage among what the pod runs without.
+	// IgnoresImage says that the runner does not use the pod's Image. A runner calls it before Enforces. The status of
+	// a pod that has an Image then names workload.GuardImage among what the pod runs without.
 	IgnoresImage()
 
 	// GoneBy returns when a pod with AtMostOne has to be dead, or the zero time if it must not run now. While the node

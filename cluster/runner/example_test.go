@@ -61,7 +61,8 @@ func Example() {
 	// Output: HELLO WORLD
 }
 
-// A runner that starts a program takes the variables and the command from Environ, and hides the pod's values in errors.
+// A runner that starts a program takes the variables and the command from Environ, and hides the pod's values in
+// errors.
 func ExampleRunning_Environ() {
 	r := runner.Running{Pod: workload.Pod{
 		Name:    "web-0",

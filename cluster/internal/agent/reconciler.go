@@ -408,8 +408,8 @@ func (rc *reconciler) stopLeftover(p *workload.Pod) {
 	<-stopped
 }
 
-// finishPlacement reports a pod that will not run again, and frees its volumes. Its directory, with the log, stays until
-// its row goes.
+// finishPlacement reports a pod that will not run again, and frees its volumes. Its directory, with the log, stays
+// until its row goes.
 func (rc *reconciler) finishPlacement(p *workload.Pod) {
 	if !p.Finished() {
 		if !rc.undo(p, whenStopped) {

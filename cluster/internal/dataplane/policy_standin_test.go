@@ -132,7 +132,8 @@ func TestClusterRuleForDNSPodsAdmitsTheResolver(t *testing.T) {
 			var p netpolicy.ClusterPolicy
 			check(t, json.Unmarshal([]byte(`{"apiVersion": "policy.networking.k8s.io/v1alpha2",
 				"kind": "ClusterNetworkPolicy", "metadata": {"name": "p"},
-				"spec": {"tier": "Admin", "priority": 1, "subject": {"namespaces": {}}, "egress": [`+c.rules+`]}}`), &p))
+				"spec": {"tier": "Admin", "priority": 1, "subject": {"namespaces": {}},
+				"egress": [`+c.rules+`]}}`), &p))
 
 			f := feederWithClient(t)
 			check(t, f.feedClusterPolicy(p))

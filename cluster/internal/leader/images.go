@@ -23,7 +23,9 @@ type nodeEvent = clusterparts.Event[state.NodeInfo]
 
 // labelNoImages returns a watch of nodes with that label added where it is due. The labels come in the same revision
 // as the first node that runs images.
-func labelNoImages(store *raftstore.Store, nodes clusterparts.Watch[state.NodeInfo]) clusterparts.Watch[state.NodeInfo] {
+func labelNoImages(
+	store *raftstore.Store, nodes clusterparts.Watch[state.NodeInfo],
+) clusterparts.Watch[state.NodeInfo] {
 	return func(ctx context.Context) iter.Seq2[nodeEvent, error] {
 		return func(yield func(nodeEvent, error) bool) {
 			l := imageLabeler{store: store, unlabelled: map[string]state.NodeInfo{}}

@@ -49,7 +49,8 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill. Its
 	// pods are the node controller's business.
 	cfg.LostAfter, cfg.ConfirmWithin = loop.Never, cmp.Or(cfg.ConfirmWithin, min(e.cfg.Timings.Lease, 10*time.Second))
-	liveNodes := clusterparts.Map(labelNoImages(env.Store, v.Nodes.Watch), func(i state.NodeInfo) (scheduler.Node, bool) {
+	allNodes := labelNoImages(env.Store, v.Nodes.Watch)
+	liveNodes := clusterparts.Map(allNodes, func(i state.NodeInfo) (scheduler.Node, bool) {
 		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
 	})
 	nodes := fillInputFrom(&cfg.Nodes, liveNodes, v.Nodes.WaitRevision)

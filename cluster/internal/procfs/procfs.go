@@ -34,8 +34,8 @@ type Stat struct {
 	Threads         int
 	// CPU includes the children that the process has waited for, so a sum does not fall when a child ends.
 	CPU time.Duration
-	// Start is in ticks since the boot, and tells apart the processes that have had one pid. Records on disk have it, so
-	// its form must not change. Start is empty if there is no such process.
+	// Start is in ticks since the boot, and tells apart the processes that have had one pid. Records on disk have it,
+	// so its form must not change. Start is empty if there is no such process.
 	Start string
 }
 
