@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -101,6 +102,34 @@ func TestLeaveEndsItsDrainIfAVoterDiesMeanwhile(t *testing.T) {
 
 		check(t, n1.WaitReady(s.soon()))
 		s.expectRole("n1", cluster.ServerRole)
+	})
+}
+
+func TestServerThatKeepsItsVoteKeepsItsCredentials(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		s.openThree()
+		s.close("n1")
+
+		// Leave shuts the addons down after its last check.
+		loseVoter := func(context.Context) error {
+			s.close("n3")
+			time.Sleep(4 * failover)
+			return nil
+		}
+
+		cfg := s.config("n1", "", siteNodes...)
+		cfg.Addons = []cluster.Addon{{Name: "fault", Open: func(*cluster.Node) (cluster.Attachment, error) {
+			return cluster.Attachment{Shutdown: loseVoter}, nil
+		}}}
+
+		n1 := s.start(cfg)
+		check(t, n1.WaitReady(s.limited(4*failover)))
+		if err := n1.Leave(s.limited(5 * time.Minute)); !errors.Is(err, raftstore.ErrNoMajority) {
+			t.Fatalf("Leave returns %v", err)
+		}
+
+		s.reopen("n1")
+		s.rollOut(s.nodes["n2"], "default/web", workload.Set{Replicas: 2})
 	})
 }
 
