@@ -6,6 +6,7 @@ export PATH=$PATH:$(go env GOPATH)/bin
 # -trimpath lets all checkouts share the build cache. go test need not vet, since the gate has a step for that.
 export GOFLAGS='-buildvcs=false -trimpath -vet=off'
 lint_version=v2.15.0
+actionlint_version=v1.7.12
 root=$PWD
 cores=$(nproc)
 
