@@ -13,46 +13,50 @@ import (
 	"sync"
 )
 
-// Access guards a route by what a request is and where it comes from. Unlike [Auth] it needs no consumers and gives no
-// identity; a route may have both. What is set is checked in the order of the fields, and the zero value admits all.
+// Access guards a route by the properties and the origin of a request. Unlike [Auth], Access needs no consumers and
+// gives the request no identity. A route may have both. The fields that are set are checked in their order, and the
+// zero value admits all requests.
 type Access struct {
-	// HTTPSOnly redirects a request in plain text to port 443, with status 308. A trusted proxy's word on the scheme
-	// counts.
+	// HTTPSOnly redirects a plain HTTP request to port 443, with status 308. The scheme that a trusted proxy reports is
+	// believed.
 	HTTPSOnly bool
 
 	Certificate *CertificateCheck
 
-	// A client whose address, behind trusted proxies, is in Deny gets 403. So does one that is not in Allow, unless
-	// that is empty.
+	// Deny and Allow filter clients by their address, as found behind trusted proxies. A client in Deny gets 403. If
+	// Allow is not empty, a client outside Allow gets 403 too.
 	Deny, Allow []netip.Prefix
 
-	// InFlight is how many requests one address may have under way; more get 429. Routes with the same InFlightName
-	// count together. Default: no limit, and each route counts for itself.
+	// InFlight is how many requests one address may have in flight; more requests get 429. Routes with the same
+	// InFlightName share one count. Default: no limit, and each route has its own count.
 	InFlight     int
 	InFlightName string
 
-	// Unlimited are the clients to which neither InFlight applies, nor those of Route.RateLimits that come before Auth.
+	// Unlimited are the clients that are exempt from InFlight, and from those of Route.RateLimits that are checked
+	// before Auth.
 	Unlimited []netip.Prefix
 
-	// Passwords holds hashes, as in [Consumer], by user name. A request needs one of them by basic authentication, or
-	// gets 401. The backend does not get the header Authorization. An empty map that is not nil admits nobody.
+	// Passwords holds password hashes, as in [Consumer], by user name. A request must present one of the passwords by
+	// basic authentication, or gets 401. The backend does not get the header Authorization. An empty map that is not
+	// nil admits nobody.
 	Passwords map[string]string
 	Realm     string // as in [Auth]
 
 	External *ExternalAuth
 
-	// SatisfyAny admits a request that passes one of these, instead of all: the address is in Allow and not in Deny;
-	// Passwords; External.
+	// SatisfyAny admits a request that passes any one of three checks, instead of all three: Allow and Deny, Passwords,
+	// and External.
 	SatisfyAny bool
 }
 
-// CertificateCheck asks for a client certificate that the listener has verified by its ClientCAs. A request without one
-// gets 400. It is meant for a listener with ClientOptional, which lets such a request come that far.
+// CertificateCheck requires a client certificate that the listener has verified with its ClientCAs. A request without
+// such a certificate gets 400. The check is meant for a listener with ClientOptional, which lets such a request reach
+// the route.
 type CertificateCheck struct {
 	Optional   bool // a client may have no certificate
 	Unverified bool // it may have one that fails the verification
 
-	// Intermediates is how many certificates may stand between the client's and an authority. Default: any number.
+	// Intermediates is how many certificates may stand between the client's certificate and a CA. Default: any number.
 	Intermediates int
 
 	// Subject is an expression in RE2 syntax that must be found in the certificate's subject, written as in RFC 2253. A

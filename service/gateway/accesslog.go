@@ -99,13 +99,14 @@ func (g *Gateway) recordUnmatched(target string, client netip.Addr, reason strin
 	}
 }
 
-// NewCombinedHandler returns a handler for Config.AccessLog that writes a line for each request in the combined log
-// format of Apache and nginx, with one call of w.Write at a time. It skips streams, which that format does not have.
+// NewCombinedHandler returns a handler for Config.AccessLog that writes a line for each request, in the combined log
+// format of Apache and nginx. Calls of w.Write do not overlap. The handler skips streams, which that format cannot
+// describe.
 //
-// Any other handler gets the messages "request" and "stream", with the time of their start and these attributes, unless
-// they are empty: client, method, host, target, protocol, listener, status, grpc_status, bytes_in, bytes_out, duration,
-// route, backend, tries, endpoint, error, consumer, trace_id, request_id, referer and user_agent. Status 499 means that
-// the client left before the answer.
+// Any other handler gets records with the messages "request" and "stream". A record has the time when the request or
+// stream began, and those of these attributes that are not empty: client, method, host, target, protocol, listener,
+// status, grpc_status, bytes_in, bytes_out, duration, route, backend, tries, endpoint, error, consumer, trace_id,
+// request_id, referer and user_agent. Status 499 means that the client left before the answer.
 func NewCombinedHandler(w io.Writer) slog.Handler { return &combinedHandler{w: w} }
 
 type combinedHandler struct {

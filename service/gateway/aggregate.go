@@ -17,26 +17,27 @@ import (
 )
 
 // Aggregate sends a request to several backends at once, and answers with their JSON in one object. The route's Retry
-// and Timeouts apply to each part. Each gets the request's method and body, which must fit Limits.ReplayBytes; set
-// Match.Method to allow only GET. No header of a part's response is passed on, and the result says that it must not be
-// cached, since a part might.
+// and Timeouts apply to each part. Each part gets the request's method and body, which must fit Limits.ReplayBytes; set
+// Match.Method to allow only GET. No header of a part's response is passed on, and the result forbids caching, since
+// the response of a part might forbid caching.
 type Aggregate struct {
 	Parts    []Part
 	MaxBytes int64 // of each part's response; default 1 MiB
 }
 
-// Part is one of the requests of an [Aggregate]. It fails unless its answer has status 200 to 299 and is JSON or empty.
+// Part is one of the requests of an [Aggregate]. A part fails unless its answer has status 200 to 299 and is JSON or
+// empty.
 type Part struct {
-	// Key is the member of the result that gets the part's response. If it is empty, the response must be an object,
-	// and its members go into the result. Of two members with the same name, the later part's stays.
+	// Key is the member of the result that gets the part's response. If Key is empty, the response must be an object,
+	// and its members go into the result. Of two members with the same name, the member from the later part stays.
 	Key string
 
 	Backend Backend       // its Rewrite says which path is asked for
 	Timeout time.Duration // with all retries; default: none
 
-	// Optional lets the request succeed without this part. Its member is then null, and [HeaderFailedParts] names it.
-	// If a required part fails, or all do, the client gets that part's status if it is 400 to 499, else one of 500 to
-	// 504.
+	// Optional lets the request succeed without this part. The part's member is then null, and [HeaderFailedParts]
+	// names the part. If a required part fails, or all parts fail, the client gets the failed part's status if that is
+	// 400 to 499, and otherwise a status from 500 to 504.
 	Optional bool
 }
 

@@ -12,16 +12,17 @@ import (
 	"strings"
 )
 
-// Auth says who may use a route. A request must prove who it is in one of the ways that are set, or gets 401; it must
-// then satisfy all requirements, or gets 403. The backend gets the consumer's name in [HeaderConsumer], and no API key
-// or password.
+// Auth says who may use a route. A request must prove its identity by one of the methods that are set, or gets 401. The
+// request must then satisfy all requirements, or gets 403. The backend gets the consumer's name in [HeaderConsumer],
+// and gets no API key or password.
 //
-// Access is checked once for each request, so an upgraded connection outlives its credentials. A valid JWT needs no
-// [Consumer]: to revoke one before it expires, use Consumers or Authorize, and to limit all subjects, a limit of the
-// route by consumer.
+// Credentials are checked once for each request, so an upgraded connection stays open after its credentials have
+// expired. A valid JWT needs no [Consumer]. To revoke a JWT before it expires, use Consumers or Authorize. To limit all
+// subjects, give the route a limit by consumer.
 type Auth struct {
-	// The ways. At least one of them or Authorize is required. Of several that a request has, the first in this order
-	// decides.
+	// JWT, Basic, APIKeyHeader, APIKeyQuery and ClientCertificate are the methods of authentication. At least one
+	// method, or Authorize, is required. If a request has credentials for several methods, the first method in this
+	// order decides.
 	JWT               *JWT   // a bearer token
 	Basic             bool   // the name and password of a [Consumer]
 	APIKeyHeader      string // the header that holds a consumer's key, such as "X-Api-Key"
@@ -30,18 +31,19 @@ type Auth struct {
 
 	Realm string // shown by browsers that ask for a password; default "restricted"
 
-	// The requirements.
+	// Consumers, Scopes and Claims are the requirements that an authenticated request must satisfy.
 	Consumers []string // it is one of these; default: any
 	Scopes    []string // it has all of these
-	// For each of these claims, its JWT has one of the values; "a.b" is member b of claim a.
+	// Claims requires that the request's JWT has, for each of these claims, one of the given values. "a.b" is member b
+	// of claim a.
 	Claims map[string][]string
 
-	// Authorize has the last word, for example by asking another service. It gets the request without its body, and
-	// must not change it. An error gives 503. It is called concurrently.
+	// Authorize makes the final decision, for example by asking another service. Authorize gets the request without its
+	// body, and must not change the request. An error gives 503. Authorize is called concurrently.
 	Authorize func(r *http.Request, who Identity) (Decision, error)
 }
 
-// Identity is who has sent a request.
+// Identity describes the sender of a request.
 type Identity struct {
 	Addr     netip.Addr // of the client, behind trusted proxies
 	Consumer string     // empty, and so not metered, if a JWT lacks the consumer claim or only Authorize is set
@@ -54,12 +56,12 @@ type Decision struct {
 	Allow  bool
 	Status int // of a denial, 300 to 599; default 403
 
-	// Header is set in the request if it is allowed, and else in the response. Name each header that backends trust, if
-	// need be without values: one that is not named stays as the client has sent it.
+	// Header is set in the request if the request is allowed, and otherwise in the response. Name each header that
+	// backends trust, if need be without values: a header that is not named stays as the client has sent it.
 	Header http.Header
 
-	// ResponseHeader is added to the response, whether the request is allowed or not: Set-Cookie, for one, to renew a
-	// session.
+	// ResponseHeader is added to the response, whether the request is allowed or not: for example, Set-Cookie to renew
+	// a session.
 	ResponseHeader http.Header
 
 	Consumer string // whom an allowed request is limited and metered as; default: Identity.Consumer
@@ -67,7 +69,8 @@ type Decision struct {
 
 type identityKey struct{}
 
-// IdentityOf returns who has sent a request that a Route.Handler gets. It is false for a route without Auth.
+// IdentityOf returns the sender of a request that a Route.Handler gets, given the request's context. The second result
+// is false for a route without Auth.
 func IdentityOf(ctx context.Context) (Identity, bool) {
 	if who, _ := ctx.Value(identityKey{}).(*Identity); who != nil {
 		return *who, true

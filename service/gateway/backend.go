@@ -14,23 +14,26 @@ import (
 
 // Backend is where requests go: a port of a service, or fixed addresses. Backends that differ only in Weight, headers,
 // Rewrite and FastCGI share their endpoints' connections, load and health, across routes and from one Routes to the
-// next. A change of any other field, even one more of Addrs, makes a new backend: it starts afresh, and the upgraded
-// connections of the old one get Limits.Drain. Endpoints that come and go therefore belong in a service.
+// next. A change of any other field, even one more of Addrs, makes a new backend: the new backend starts without
+// connections, load or health, and the upgraded connections of the old backend get Limits.Drain. Endpoints that come
+// and go therefore belong in a service.
 type Backend struct {
 	// Service is the key, "namespace/name", of a service that the gateway gets through [Gateway.Follow]. Requests go
-	// straight to its endpoints, and get 503 while it has none. An ExternalName is not followed.
+	// straight to its endpoints, and get 503 while the service has no endpoints. An ExternalName is not followed.
 	Service  string
 	Port     uint16 // the service's port; default: the one called PortName, or else its only port
 	PortName string
 
 	Addrs []string // "host:port" of each endpoint, instead of Service; a name is resolved for each new connection
 
-	// Invalid is the reason why this backend cannot be used, instead of Service and Addrs. Its share of requests gets
-	// 500, and its share of connections is closed. The reason is logged, and not sent.
+	// Invalid is the reason why this backend cannot be used. Set Invalid instead of Service and Addrs. The backend's
+	// share of requests gets 500, and its share of connections is closed. The reason is logged, and is not sent to
+	// clients.
 	Invalid string
 
-	// Weight is the backend's part of the route's requests, 0 to 1,000,000. If all are 0, they are equal; otherwise 0
-	// gets nothing, not even the sessions of a StickyCookie, while its checks and upgraded connections go on.
+	// Weight is the backend's share of the route's requests, 0 to 1,000,000. If all weights are 0, the backends get
+	// equal shares. Otherwise a backend with weight 0 gets no requests, not even the sessions of a StickyCookie, but
+	// its health checks and upgraded connections continue.
 	Weight int
 
 	Protocol BackendProtocol
@@ -40,14 +43,14 @@ type Backend struct {
 	Check    *HealthCheck
 	Ejection *Ejection // default: the zero value
 
-	// These are applied after the route's. A Rewrite here replaces the route's.
+	// RequestHeaders and ResponseHeaders are applied after the route's changes. Rewrite replaces the route's Rewrite.
 	RequestHeaders, ResponseHeaders *HeaderChanges
 	Rewrite                         *Rewrite
 }
 
-// BackendProtocol is the version of HTTP that the gateway speaks to a backend. By default it is HTTP/2 for gRPC
-// requests and for service ports whose AppProtocol is "kubernetes.io/h2c", "h2c", "http2" or "grpc", and else HTTP/1.1.
-// Upgrades always use HTTP/1.1.
+// BackendProtocol is the version of HTTP that the gateway speaks to a backend. The default is HTTP/2 for gRPC requests
+// and for service ports whose AppProtocol is "kubernetes.io/h2c", "h2c", "http2" or "grpc", and else HTTP/1.1. Upgrades
+// always use HTTP/1.1.
 type BackendProtocol string
 
 // The protocols to backends.

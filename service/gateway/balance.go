@@ -15,26 +15,29 @@ import (
 type Balance struct {
 	Algorithm Algorithm // default: ConsistentHash if HashBy is set, else LeastRequests
 
-	// HashBy is what ConsistentHash keeps together. A request that lacks it is balanced by LeastRequests.
+	// HashBy is the key by which ConsistentHash keeps requests together. A request that lacks the key is balanced by
+	// LeastRequests.
 	HashBy RequestKey
 
-	// HashLoad bounds an endpoint's requests in flight under ConsistentHash to this multiple of its fair part, and at
-	// least 8; the excess goes to each key's next endpoint. At least 1; default 1.25.
+	// HashLoad bounds an endpoint's requests in flight under ConsistentHash. The bound is this multiple of the
+	// endpoint's fair share, and at least 8 requests. Further requests go to the next endpoint for their key. At least
+	// 1; default 1.25.
 	HashLoad float64
 
-	// HashSubset spreads the requests of a key at random over its first so many endpoints, 0 to 100. Default 1.
+	// HashSubset spreads the requests of a key at random over this many of the key's first endpoints, 0 to 100. Default
+	// 1.
 	HashSubset int
 
 	// ZoneFirst uses only endpoints in Config.Zone, as long as one of them is healthy, below MaxInFlight and not yet
 	// tried.
 	ZoneFirst bool
 
-	// SlowStart is the time over which a new or recovered endpoint's part grows from a tenth to the whole. Default:
-	// none.
+	// SlowStart is the time over which a new or recovered endpoint's share of requests grows from a tenth to the whole.
+	// Default: none.
 	SlowStart time.Duration
 
-	// MaxInFlight limits the requests and connections of each endpoint. If all are full, the answer is 503. Default: no
-	// limit.
+	// MaxInFlight limits the requests and connections of each endpoint. If all endpoints are full, the answer is 503.
+	// Default: no limit.
 	MaxInFlight int
 }
 
@@ -45,7 +48,8 @@ type Algorithm string
 const (
 	LeastRequests Algorithm = "LeastRequests" // of two random endpoints, the one with fewer requests in flight
 	RoundRobin    Algorithm = "RoundRobin"    // in turn
-	// By key, the same on all gateways; a change moves only the keys that it must.
+	// ConsistentHash chooses by the request's key, in the same way on all gateways. A change of endpoints moves as few
+	// keys as possible.
 	ConsistentHash Algorithm = "ConsistentHash"
 )
 

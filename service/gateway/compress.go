@@ -9,9 +9,9 @@ import (
 	"sync"
 )
 
-// Compression compresses responses with gzip for clients that accept it. It leaves alone what is encoded already,
-// partial content, what has a digest and what says "no-transform". A page that reflects input beside a secret should
-// not be compressed (BREACH).
+// Compression compresses responses with gzip for clients that accept gzip. A response is not compressed if it is
+// already encoded, is partial content, has a digest, or says "no-transform". Do not compress a page that reflects input
+// beside a secret (BREACH).
 type Compression struct {
 	// Types are media types such as "application/json", or "text/*". Default: text other than text/event-stream, JSON,
 	// XML, JavaScript and WebAssembly.

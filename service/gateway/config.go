@@ -10,50 +10,51 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Config is what stays the same for the life of a Gateway. The zero value works.
+// Config holds the settings that stay the same for the life of a Gateway. The zero value works.
 type Config struct {
-	// Routes is what the gateway serves at first; [Gateway.SetRoutes] replaces it. Default: nothing.
+	// Routes is what the gateway serves at first; [Gateway.SetRoutes] replaces the routes. Default: nothing.
 	Routes *Routes
 
 	// Node and Zone are where the gateway runs, for services and backends that prefer nearby endpoints. Default:
 	// unknown.
 	Node, Zone string
 
-	// TrustedProxies are the peers whose X-Forwarded-* headers and PROXY protocol headers are believed, and whose
-	// Forwarded header (RFC 7239) is believed in a request without X-Forwarded-For. Default: none.
+	// TrustedProxies are the peers whose X-Forwarded-* headers and PROXY protocol headers are believed. Their Forwarded
+	// header (RFC 7239) is believed in a request without X-Forwarded-For. Default: none.
 	TrustedProxies []netip.Prefix
 
 	// ForwardedOnly is for trusted proxies that write only Forwarded. Their X-Forwarded-* and X-Real-IP are then
-	// dropped, since these are the client's own.
+	// dropped, since those headers then come from the client.
 	ForwardedOnly bool
 
 	// GetCertificate is asked for server names that no certificate of the listener covers, and for the TLS-ALPN
-	// challenges of ACME. The method of that name of certmagic or autocert fits; conformance/acme has an example. It is
-	// called concurrently. Default: none.
+	// challenges of ACME. The method GetCertificate of certmagic or autocert can be used; conformance/acme has an
+	// example. GetCertificate is called concurrently. Default: none.
 	GetCertificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 
-	// Counter counts for each [Quota]. Gateways that have the same one share their quotas. Default: in this gateway's
-	// memory.
+	// Counter counts the requests for each [Quota]. Gateways that have the same Counter share their quotas. Default:
+	// the counts are in this gateway's memory.
 	Counter Counter
 
 	// CookieKey is the secret for each [StickyCookie], at least 16 bytes. Gateways that serve the same clients need the
-	// same one. Default: random, so that sessions start over when the program does.
+	// same key. Default: random, so that sessions start over when the program does.
 	CookieKey []byte
 
-	// HeaderSpellings are names of headers as they are written in HTTP/1.1, for backends and clients that mind their
-	// case: "X-API-Key", "ETag". How the sender has written a name is not known, and all others are written as
-	// "X-Api-Key", except for "SOAPAction". Responses of [Gateway.ServeHTTP] keep the canonical names. Default: none.
+	// HeaderSpellings are names of headers as the gateway writes them in HTTP/1.1, for backends and clients that depend
+	// on their case: "X-API-Key", "ETag". The gateway does not know how the sender wrote a name, and writes all other
+	// names in the form "X-Api-Key", except for "SOAPAction". Responses of [Gateway.ServeHTTP] keep the canonical
+	// names. Default: none.
 	HeaderSpellings []string
 
 	Limits Limits
 
-	// TempDir holds the files for Route.BufferRequestBody. They have no names there, except on Windows. Default:
-	// [os.TempDir].
+	// TempDir holds the files for Route.BufferRequestBody. The files have no names in that directory, except on
+	// Windows. Default: [os.TempDir].
 	TempDir string
 
-	// AccessLog gets a record for each request and each stream, when it ends; see [NewCombinedHandler] for the
-	// attributes. It is called by the request's goroutine, so it should not block; a [LogBuffer] makes a file cheap,
-	// and [NewJSONHandler] makes JSON cheaper. Default: none.
+	// AccessLog gets a record for each request and each stream, when the request or stream ends; see
+	// [NewCombinedHandler] for the attributes. The logger is called on the request's goroutine, so it should not block.
+	// A [LogBuffer] makes writing to a file cheap, and [NewJSONHandler] makes JSON cheaper. Default: no access log.
 	AccessLog *slog.Logger
 
 	// Logger gets lines on listeners, endpoints that fail or recover, refused services, and a sample of the requests
@@ -64,21 +65,22 @@ type Config struct {
 	Network clusterparts.Network
 }
 
-// Limits bound what clients and backends can take. Each is positive, or 0 for its default. Those marked * do not apply
-// to [Gateway.ServeHTTP], where the application's server has its own.
+// Limits bound the resources that clients and backends can use. Each limit is positive, or 0 for its default. The
+// limits marked * do not apply to [Gateway.ServeHTTP], where the application's server has its own limits.
 type Limits struct {
-	// Connections* is the number of clients' TCP connections. Beyond it a new one replaces one that has long waited
-	// without a request, or a tunnel that has been silent for Idle, or else is closed. Default 20,000, which is about 1
-	// GB if all are busy with HTTP/1.1; for HTTP/2, see StreamWindow.
+	// Connections* is the number of clients' TCP connections. At the limit, a new connection replaces a connection that
+	// has long waited without a request, or a tunnel that has been silent for Idle. If there is neither, the new
+	// connection is closed. Default 20,000, which needs about 1 GB if all connections are busy with HTTP/1.1; for
+	// HTTP/2, see StreamWindow.
 	Connections int
 
-	// Requests is the number of requests in flight, upgraded ones included; more get 503. Default: twice Connections,
-	// which only HTTP/2 can exceed.
+	// Requests is the number of requests in flight, upgraded connections included; more get 503. Default: twice
+	// Connections, which only HTTP/2 can exceed.
 	Requests int
 
 	// Handshake* is the time for the PROXY protocol and TLS together, and again for the headers of each HTTP/1.1
-	// request; for those of HTTP/2, KeepAlive applies. Default 10 s: enough for several lost packets, and short for a
-	// client that sends slowly on purpose.
+	// request; for the headers of an HTTP/2 request, KeepAlive applies. Default 10 s: enough for several lost packets,
+	// and short for a client that sends slowly on purpose.
 	Handshake time.Duration
 
 	// HeaderBytes bounds the headers of a request* and of a response. Default 64 KiB, which holds Kerberos tickets and
@@ -86,54 +88,54 @@ type Limits struct {
 	HeaderBytes int
 
 	// Streams* is the number of concurrent requests on an HTTP/2 connection. Default 100, the least that RFC 9113
-	// recommends. A connection is closed once it has cancelled 5 times as many, each unanswered and in its first
-	// second, if that is more than half of its requests (rapid reset).
+	// recommends. A connection is closed once its client has cancelled 5 times as many requests, each unanswered and in
+	// its first second, if those are more than half of the connection's requests (rapid reset).
 	Streams int
 
 	// StreamWindow is how many bytes of an HTTP/2 stream wait in the gateway for a receiver that does not read: of an
-	// upload* from a client, and of a response from a backend. A connection has room for all its Streams, so that none
-	// holds up another. A stream moves at most this much in each round trip. 64 KiB to 2 MiB; default 256 KiB, which is
-	// 25 MiB each way for a connection whose streams all wait.
+	// upload* from a client, and of a response from a backend. A connection has room for all its Streams, so that no
+	// stream delays another. A stream moves at most this much in each round trip. 64 KiB to 2 MiB; default 256 KiB,
+	// which is 25 MiB each way for a connection whose streams all wait.
 	StreamWindow int
 
 	// KeepAlive* is how long a connection may wait for its next request. Default 75 s, more than the 60 s of common
-	// load balancers, so that these close first.
+	// load balancers, so that the load balancers close first.
 	KeepAlive time.Duration
 
 	// Idle is how long a request may make no progress: the backend does not answer, or the client neither sends nor
 	// reads. Default 60 s, which applications expect from other proxies. Routes with long silences set Timeouts.Idle.
 	Idle time.Duration
 
-	// UploadRate is the slowest upload in bytes a second: one that falls behind it by Idle gets 408. There is no limit
-	// on the time of an upload that is faster, nor on gRPC streams. Default 256, which is slower than any mobile
-	// network.
+	// UploadRate is the slowest rate of an upload, in bytes per second. An upload that falls behind this rate by Idle
+	// gets 408. There is no limit on the duration of a faster upload, or of a gRPC stream. Default 256, which is slower
+	// than any mobile network.
 	UploadRate int
 
-	// TunnelIdle is how long an upgraded, TLS or TCP connection or a gRPC call may be silent. Default 1 h: many have no
-	// pings, and TCP keep-alive finds dead peers.
+	// TunnelIdle is how long an upgraded, TLS or TCP connection or a gRPC call may be silent. Default 1 h: many such
+	// connections have no pings, and TCP keep-alive finds dead peers.
 	TunnelIdle time.Duration
 
-	// Drain is how long such a connection lives on after its route or endpoint has gone. Default 5 min, so that most
-	// end by themselves and none holds an old version for ever.
+	// Drain is how long an upgraded, TLS or TCP connection or a gRPC call stays open after its route or endpoint has
+	// gone. Default 5 min, so that most connections end by themselves and no connection holds an old version for ever.
 	Drain time.Duration
 
-	// UDPSessions is the number of client addresses for each UDP listener; each has a socket. Beyond it a new one
-	// replaces one that has long been silent. Default 4,096, well below the number of local ports.
+	// UDPSessions is the number of client addresses for each UDP listener; each session has a socket. At the limit, a
+	// new session replaces a session that has long been silent. Default 4,096, well below the number of local ports.
 	UDPSessions int
 
 	// UDPIdle is how long a UDP session lasts without a datagram. Default 2 min, the least that RFC 4787 asks of a NAT.
 	UDPIdle time.Duration
 
-	// Connect is the time to connect to an endpoint, with TLS, before the next is tried. Default 3 s, which covers one
-	// lost SYN. An HTTP/2 endpoint has as long again for its preface.
+	// Connect is the time to connect to an endpoint, with TLS, before the next endpoint is tried. Default 3 s, which
+	// covers one lost SYN. An HTTP/2 endpoint has as long again for its preface.
 	Connect time.Duration
 
 	// BackendKeepAlive is how long an unused HTTP/1.1 connection to a backend is kept. Default 4 s, less than the 5 s
 	// of Node.js and Apache, so that a request does not cross the backend's close.
 	BackendKeepAlive time.Duration
 
-	// BackendConnAge is how long a connection to a host name gets new requests. The next one resolves the name again.
-	// Connections to addresses have no limit. Default 30 s, a common time to live in DNS.
+	// BackendConnAge is how long a connection to a host name gets new requests. The next connection resolves the name
+	// again. Connections to addresses have no limit. Default 30 s, a common time to live in DNS.
 	BackendConnAge time.Duration
 
 	// ReplayBytes is how much of a request's body is kept for retries, hedging and mirrors. A longer body is sent once.
@@ -144,12 +146,12 @@ type Limits struct {
 	// Default 1 GiB.
 	BufferedBytes int64
 
-	// Mirrors is the number of copies in flight; more are dropped. Default 1,024, which a mirror that hangs cannot
-	// exceed.
+	// Mirrors is the number of mirrored requests in flight; more are dropped. Default 1,024, which a mirror that hangs
+	// cannot exceed.
 	Mirrors int
 
-	// LimitKeys is the number of keys that each rate limit and quota tracks in memory. Beyond it a key that has used
-	// little is forgotten. Default 100,000, which is about 5 MB.
+	// LimitKeys is the number of keys that each rate limit and quota tracks in memory. At the limit, a key that has
+	// used little is forgotten. Default 100,000, which is about 5 MB.
 	LimitKeys int
 }
 

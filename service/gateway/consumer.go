@@ -12,25 +12,27 @@ import (
 	"sync"
 )
 
-// Consumer is a known client of an API. It is recognized by any of its credentials that a route's [Auth] accepts.
+// Consumer is a known client of an API. A consumer is recognized by any of its credentials that a route's [Auth]
+// accepts.
 type Consumer struct {
-	// Required and unique; also the user name for basic authentication, and what a JWT's consumer claim holds.
+	// Name is required and unique. Name is also the user name for basic authentication, and the value of a JWT's
+	// consumer claim.
 	Name string
 
-	// APIKeys are the keys themselves, or "sha256:" and their hash in hex. Several allow a key to be replaced without a
-	// gap.
+	// APIKeys are the keys themselves, or "sha256:" and their hash in hex. Several keys allow a key to be replaced
+	// without a gap.
 	APIKeys []string
 
 	// PasswordHash is as htpasswd prints it: bcrypt (-B), or one of the weaker "$apr1$", "$1$" and "{SHA}".
 	PasswordHash string
 
 	// CertificateNames are common names, DNS names, URIs and email addresses, of which a client certificate must have
-	// one. Each authority in the ClientCAs of the route's listeners can vouch for them.
+	// one. Any CA in the ClientCAs of the route's listeners can vouch for these names.
 	CertificateNames []string
 
 	Scopes []string // what these credentials allow; a JWT has its own
 
-	// These count the consumer's requests on all routes with Auth together. Their By is left empty.
+	// RateLimits and Quotas count the consumer's requests on all routes with Auth together. Leave their field By empty.
 	RateLimits []RateLimit
 	Quotas     []Quota
 }

@@ -12,7 +12,7 @@ import (
 
 // CORS lets pages of other origins call a route. The gateway answers preflight requests itself, before Auth, and
 // replaces the Access-Control headers of the backend. A preflight is an OPTIONS request without the page's headers, so
-// a route whose Matches ask for a method or a header needs one more for it.
+// a route whose Matches ask for a method or a header needs a further Match for preflights.
 type CORS struct {
 	// Origins are "https://shop.example.com", "https://*.example.com" for one or more labels, or "*" for any. Default:
 	// none.
@@ -22,7 +22,8 @@ type CORS struct {
 	Methods       []string // beyond GET, HEAD and POST, which browsers always allow; "*": any
 	Headers       []string // that requests may have; "*": any
 	ExposeHeaders []string // of responses that scripts may read; "*": any, which browsers ignore with Credentials
-	// Cookies and Authorization may be sent. With the origin "*", any site can then act as the user.
+	// Credentials allows browsers to send cookies and Authorization. With the origin "*", any site can then act as the
+	// user.
 	Credentials bool
 	MaxAge      time.Duration // how long browsers keep a preflight's answer; default 5 s
 }

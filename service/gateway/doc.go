@@ -17,9 +17,9 @@
 //
 // # Configuration is a value
 //
-// [NewRoutes] checks a whole [Spec] and compiles it into immutable [Routes]; [Gateway.SetRoutes] swaps them in one
-// step, under load. Sockets, connections to backends, health, limits, usage and upgraded connections belong to the
-// gateway, and outlast the swap.
+// [NewRoutes] checks a whole [Spec] and compiles it into immutable [Routes]; [Gateway.SetRoutes] swaps the routes in
+// one step, even under load. Sockets, connections to backends, health, limits, usage and upgraded connections belong to
+// the gateway, and survive the swap.
 //
 // # Where to find what
 //
@@ -47,19 +47,19 @@
 // of the gateway's own; for a backend that needs Content-Length, set Route.BufferRequestBody. Hop-by-hop headers and
 // Proxy are removed. Names of headers lose their case, except for Config.HeaderSpellings.
 //
-// X-Forwarded-For, -Proto, -Host and -Port, X-Real-IP, [HeaderClientCert] and [HeaderConsumer] are the gateway's word:
-// a client's are dropped, as are Forwarded and X-Scheme. Config.TrustedProxies may pass on their X-Forwarded-*,
-// X-Scheme and Forwarded, to which the gateway adds its hop, and X-Real-IP if they name the client in no other way.
-// X-Request-ID is the client's if it has sent one of at most 200 bytes, and else random. A valid W3C traceparent and
-// its tracestate are passed on unchanged.
+// X-Forwarded-For, -Proto, -Host and -Port, X-Real-IP, [HeaderClientCert] and [HeaderConsumer] are set by the gateway.
+// A client's own values are dropped, and so are its Forwarded and X-Scheme. Config.TrustedProxies may pass on their
+// X-Forwarded-*, X-Scheme and Forwarded, to which the gateway adds its hop, and X-Real-IP if they name the client in no
+// other way. X-Request-ID is the client's value if the client has sent at most 200 bytes, and is otherwise random. A
+// valid W3C traceparent and its tracestate are passed on unchanged.
 //
 // An HTTP/1.1 connection to a backend that has carried NTLM or Negotiate credentials serves only that client's
 // connection.
 //
 // # The gateway's own answers
 //
-// They hold the status and its standard text. The reason is in the access log. A gRPC client gets the matching gRPC
-// status.
+// The gateway's own answers hold the status and its standard text. The reason is in the access log. A gRPC client gets
+// the matching gRPC status.
 //
 //	400  a dot segment, plain or encoded; a path such as "//admin" that leads to other checks or backends if read leniently
 //	401  no valid credentials; 403 if they do not suffice
@@ -75,8 +75,8 @@
 //	503  no usable endpoint, or all connections failed
 //	504  a timeout
 //
-// Paths are compared by case, so a route with Auth does not protect "/ADMIN" on a backend that ignores case, and one
-// for GET does not protect HEAD. Put Auth on the route that takes the rest, and list what is public.
+// Paths are compared by case, so a route with Auth does not protect "/ADMIN" on a backend that ignores case, and a
+// route for GET does not protect HEAD. Put Auth on the route that takes all other requests, and list the public paths.
 //
 // HTTP/3, WebSocket over HTTP/2 and caching are not included. DESIGN.md explains the implementation and the rejected
 // alternatives.

@@ -8,19 +8,20 @@ import (
 	"strconv"
 )
 
-// ErrorPages replaces a route's answers that have certain statuses, as nginx's error_page does: those of its Backends,
-// and those that the gateway gives for the route, such as 403 by Access or 504 after a timeout. It does not replace
-// what a Handler or an Aggregate has written, nor the answers to gRPC calls or to requests beyond Limits.Requests. Of
-// the original, only WWW-Authenticate stays.
+// ErrorPages replaces a route's answers that have certain statuses, as nginx's error_page does: the answers of its
+// Backends, and the answers that the gateway gives for the route, such as 403 by Access or 504 after a timeout.
+// ErrorPages does not replace what a Handler or an Aggregate has written, nor the answers to gRPC calls or to requests
+// beyond Limits.Requests. Of the original answer, only WWW-Authenticate stays.
 type ErrorPages struct {
 	Statuses []int // 400 to 599; at least one
 
-	// Backend makes the pages, and its status goes to the client. It is also asked about requests that Access or Auth
-	// has refused. It gets the request's method, query and headers, no body, the path "/" unless it has a Rewrite of
-	// the path, and these headers: X-Code (the status), X-Format (the request's Accept), X-Original-URI and
-	// X-Request-ID. The route's timeouts begin anew for it.
+	// Backend produces the error pages, and the status of its answer goes to the client. The backend is also asked
+	// about requests that Access or Auth has refused. The backend gets the request's method, query and headers, but no
+	// body. The path is "/", unless the backend has a Rewrite of the path. The gateway adds these headers: X-Code (the
+	// status), X-Format (the request's Accept), X-Original-URI and X-Request-ID. The route's timeouts begin anew for
+	// this request.
 	//
-	// Default, and if it gives no answer: the original status with its standard text.
+	// Default, and if the backend gives no answer: the original status with its standard text.
 	Backend *Backend
 
 	KeepBackends bool // the answers of the route's Backends pass, and only the gateway's own are replaced

@@ -231,6 +231,7 @@ func (x *exchange) serveRoute() *refusal {
 		return refused
 	}
 
+	// A preflight has no credentials, so it is answered before they are checked.
 	if route.cors != nil && isPreflight(r) {
 		x.response.preflight = r.Header
 		x.out.WriteHeader(http.StatusNoContent)
@@ -272,7 +273,12 @@ func (x *exchange) serveRoute() *refusal {
 		}
 	}
 
-	switch {
+	return x.dispatchRequest()
+}
+
+// dispatchRequest passes an admitted request to the part of its route that answers.
+func (x *exchange) dispatchRequest() *refusal {
+	switch route := x.route; {
 	case route.redirect != nil:
 		route.redirect.send(x)
 		return nil

@@ -12,7 +12,7 @@ import (
 	"strings"
 )
 
-// Explanation says what becomes of a request, without sending it.
+// Explanation says how the gateway would handle a request. The request is not sent.
 type Explanation struct {
 	Listener string
 	Route    string   // empty: none takes it
@@ -64,19 +64,20 @@ func (e Explanation) String() string {
 	return text.String()
 }
 
-// Explain is [Routes.Explain] for the current routes. It also knows the ports that are bound, and
+// Explain is [Routes.Explain] for the current routes. The gateway also knows the ports that are bound, and
 // Config.TrustedProxies.
 func (g *Gateway) Explain(r *http.Request) Explanation {
 	return g.Routes().explainRequest(g, g.Addrs(), r)
 }
 
-// Explain says which route would take a request, and why the others would not. r is as a client or a server has it, and
-// is not changed. Of the sockets for its scheme, one with the address in the context's [http.LocalAddrContextKey] is
-// preferred, and then one with the request's port.
+// Explain says which route would take a request, and why the other routes would not. r may be a client's or a server's
+// request, and is not changed. Among the sockets for the request's scheme, Explain prefers the socket with the address
+// in the context's [http.LocalAddrContextKey], and then a socket with the request's port.
 func (rs *Routes) Explain(r *http.Request) Explanation { return rs.explainRequest(&Gateway{}, nil, r) }
 
-// Match returns the name of the route that a listener would give a request to. It does not allocate for a plain host
-// and path. Unlike Explain it takes the headers as they are, with those that a gateway would remove first.
+// Match returns the name of the route that a listener would give a request to. Match does not allocate for a plain host
+// and path. Unlike Explain, Match takes the headers as they are, including the headers that a gateway would remove
+// first.
 func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool) {
 	l := rs.listeners[listener]
 	if l == nil || l.isStream() {

@@ -10,10 +10,10 @@ import (
 
 // ExternalAuth asks another service about each request, as nginx's auth_request does. The service gets the request's
 // headers and no body. Status 200 to 299 admits the request; 401 and 403 go to the client; any other status, or no
-// answer, gives 500. The cookies that the service sets reach the client, unless it answers 403 or fails.
+// answer, gives 500. The cookies that the service sets reach the client, unless the service answers 403 or fails.
 type ExternalAuth struct {
 	// Backend is the service. Its Rewrite says which host and path are asked for, and with which further headers.
-	// Default: those of the request.
+	// Default: the host and path of the request.
 	Backend Backend
 
 	Method string // default GET

@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -18,14 +17,14 @@ import (
 	"strings"
 )
 
-// FastCGI makes a backend a FastCGI responder, such as PHP-FPM. It gets the variables of CGI (RFC 3875) as nginx sets
-// them, and a connection for each request. A body needs a length, or gets 411: see Route.BufferRequestBody. Upgrades
-// are not passed on.
+// FastCGI makes a backend a FastCGI responder, such as PHP-FPM. The backend gets the variables of CGI (RFC 3875) as
+// nginx sets them, and a connection for each request. A body needs a length, or gets 411: see Route.BufferRequestBody.
+// Upgrades are not passed on.
 type FastCGI struct {
 	Index string // the file that is added to SCRIPT_NAME if the path ends in "/"; default: none
 
-	// Params are further variables, such as SCRIPT_FILENAME, and replace those of the same name. In their values,
-	// "$fastcgi_script_name" stands for SCRIPT_NAME; they are otherwise literal.
+	// Params are further variables, such as SCRIPT_FILENAME, and replace the standard variables of the same name. In
+	// their values, "$fastcgi_script_name" stands for SCRIPT_NAME; the values are otherwise literal.
 	Params map[string]string
 }
 
@@ -173,8 +172,12 @@ func writeFastCGIRequest(conn io.Writer, req *outbound) error {
 				break
 			}
 
-			if err := cmp.Or(err, w.Flush()); err != nil {
+			flushErr := w.Flush() // also after a failed read, so that the backend gets what has arrived
+			if err != nil {
 				return err
+			}
+			if flushErr != nil {
+				return flushErr
 			}
 		}
 	}

@@ -7,7 +7,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// Fault delays or fails some requests on purpose, to test how clients cope. The two are drawn independently.
+// Fault delays or fails some requests on purpose, to test how clients cope. Delays and failures are drawn
+// independently.
 type Fault struct {
 	Delay       time.Duration // before the request is passed on; default: none
 	DelayShare  float64       // of the requests, 0 to 1; default 1

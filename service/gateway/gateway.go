@@ -80,8 +80,8 @@ func newSnapshot(routes *Routes) *snapshot {
 
 var errClosed = fmt.Errorf("gateway: %w", clusterparts.ErrClosed)
 
-// Open starts a gateway with cfg.Routes. The error joins a [*clusterparts.FieldError] for each invalid field, or is
-// that of [Gateway.SetRoutes]. After an error nothing is left open.
+// Open starts a gateway with cfg.Routes. The error joins a [*clusterparts.FieldError] for each invalid field, or is the
+// error of [Gateway.SetRoutes]. After an error nothing is left open.
 func Open(cfg Config) (*Gateway, error) {
 	limits, err := checkConfig(&cfg)
 	if err != nil {
@@ -125,12 +125,12 @@ func Open(cfg Config) (*Gateway, error) {
 	return g, nil
 }
 
-// SetRoutes replaces all routes at once. When it returns nil, every new request and connection sees them. Sockets whose
-// address stays are not touched. Requests in progress finish under the old routes; upgraded connections and streams
-// live on, for Limits.Drain if their route or endpoint is gone.
+// SetRoutes replaces all routes at once. When SetRoutes returns nil, every new request and connection uses the new
+// routes. Sockets whose address stays are not touched. Requests in progress finish under the old routes. Upgraded
+// connections and streams stay open, but only for Limits.Drain if their route or endpoint is gone.
 //
-// After an error the old routes are still served. It joins a [*ListenError] for each address that cannot be bound and a
-// [*clusterparts.FieldError] for each listener that needs something that Config lacks, or wraps
+// After an error the old routes are still served. The error joins a [*ListenError] for each address that cannot be
+// bound and a [*clusterparts.FieldError] for each listener that needs something that Config lacks, or wraps
 // [clusterparts.ErrClosed].
 func (g *Gateway) SetRoutes(routes *Routes) error {
 	if err := g.checkRoutesFit(routes); err != nil {
@@ -194,8 +194,8 @@ func (g *Gateway) checkRoutesFit(routes *Routes) error {
 // Routes returns what the gateway serves now.
 func (g *Gateway) Routes() *Routes { return g.snapshot.Load().Routes }
 
-// ServeHTTP serves a request by the listeners that have no Addr. It does not change r. As
-// [net/http/httputil.ReverseProxy] does, it breaks a response off by the panic [http.ErrAbortHandler], which
+// ServeHTTP serves a request with the listeners that have no Addr, and does not change r. Like
+// [net/http/httputil.ReverseProxy], ServeHTTP aborts a response by panicking with [http.ErrAbortHandler], which
 // http.Server expects.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	own := r.WithContext(r.Context()) // not Clone: the server fills in the trailers later
@@ -238,8 +238,8 @@ func (g *Gateway) Ready() bool {
 }
 
 // Shutdown stops listening, gives the requests in progress, upgraded connections and streams up to Limits.Drain, and
-// then closes the gateway. A connection that has had no request yet gets 2 s to send one. If ctx ends first, it closes
-// it at once and returns ctx's error.
+// then closes the gateway. A connection that has had no request yet gets 2 s to send one. If ctx ends first, Shutdown
+// closes the gateway at once and returns the error of ctx.
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	defer context.AfterFunc(ctx, g.stop)()
 	defer time.AfterFunc(g.limits.Drain, g.stop).Stop()
@@ -256,7 +256,7 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 	return err
 }
 
-// Close stops the gateway at once, and returns when its sockets are closed and its requests have ended. It may be
+// Close stops the gateway at once, and returns when its sockets are closed and its requests have ended. Close may be
 // called any number of times, from any goroutine except from within a request.
 func (g *Gateway) Close() error {
 	g.once.Do(func() {
@@ -279,7 +279,7 @@ func (g *Gateway) Close() error {
 	return nil
 }
 
-// Done is closed once the gateway has closed.
+// Done returns a channel that is closed once the gateway has closed.
 func (g *Gateway) Done() <-chan struct{} { return g.done }
 
 // Err returns nil while the gateway runs, and then an error that wraps [clusterparts.ErrClosed].

@@ -14,10 +14,11 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// HealthCheck asks each endpoint of a backend regularly whether it works. One that fails gets no new requests. A new
-// endpoint counts as healthy, and is checked at once.
+// HealthCheck asks each endpoint of a backend regularly whether the endpoint works. An endpoint that fails the check
+// gets no new requests. A new endpoint counts as healthy, and is checked at once.
 type HealthCheck struct {
-	// For a GET that must give 200 to 399, over the backend's protocol and TLS; default: a TCP connection is enough.
+	// Path is requested with GET, over the backend's protocol and TLS, and must answer with a status from 200 to 399.
+	// Default: the check only opens a TCP connection.
 	Path string
 	Host string // the Host header of the GET; default: the endpoint's address
 	Port uint16 // default: the endpoint's
@@ -28,20 +29,22 @@ type HealthCheck struct {
 	Successes int           // in a row that make it healthy again; default 2
 }
 
-// Ejection takes an endpoint out of use for a while when real requests to it fail: it cannot be reached, breaks the
-// connection, times out, or answers 502, 503 or 504. It is on by default.
+// Ejection takes an endpoint out of use for a while when real requests to the endpoint fail: the endpoint cannot be
+// reached, breaks the connection, times out, or answers 502, 503 or 504. Ejection is on by default.
 type Ejection struct {
 	Failures int // in a row; default 5; -1: never eject
-	// The first time, and once more for each ejection without a success in between, up to ten times; default 10 s.
+	// Duration is how long the first ejection lasts. Each further ejection without a success in between lasts one
+	// Duration longer, up to ten times Duration. Default 10 s.
 	Duration time.Duration
 
-	// MaxShare is the part of the healthy endpoints beyond which none is ejected, 0 to 1, rounded down. It keeps a
-	// failure of the requests, or of something that all endpoints need, from putting all load on a few. Default 0.5.
+	// MaxShare is the largest share of the healthy endpoints that may be ejected, 0 to 1, rounded down. The limit keeps
+	// faulty requests, or a failure of something that all endpoints need, from putting all load on a few endpoints.
+	// Default 0.5.
 	MaxShare float64
 
-	// EndSessions lets the statuses end sessions too. By default an endpoint that answers keeps the sessions of a
-	// [StickyCookie] while it is ejected, and is not ejected under ConsistentHash: the status may be that of one page,
-	// on all endpoints.
+	// EndSessions lets an ejection for the statuses 502, 503 and 504 end sessions too. By default an endpoint that
+	// still answers keeps the sessions of a [StickyCookie] while it is ejected, and is not ejected under
+	// ConsistentHash, because the status may come from one page that fails on all endpoints.
 	EndSessions bool
 }
 

@@ -321,8 +321,13 @@ func writeBody(w *bufio.Writer, body *requestBody) error {
 		if err == io.EOF { //nolint:errorlint // io.Reader returns it as it is
 			break
 		}
-		if err := cmp.Or(err, w.Flush()); err != nil {
+
+		flushErr := w.Flush() // also after a failed read, so that the backend gets what has arrived
+		if err != nil {
 			return err
+		}
+		if flushErr != nil {
+			return flushErr
 		}
 	}
 

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// NewJSONHandler returns a handler for Config.AccessLog that writes the same lines as slog.NewJSONHandler(w, nil), with
-// one call of w.Write at a time. A gateway's own records take it less time, unless it is wrapped or given attributes or
-// a group. It is safe for concurrent use.
+// NewJSONHandler returns a handler for Config.AccessLog that writes the same lines as slog.NewJSONHandler(w, nil).
+// Calls of w.Write do not overlap. The handler is faster for a gateway's own records, unless the handler is wrapped or
+// given attributes or a group. The handler is safe for concurrent use.
 func NewJSONHandler(w io.Writer) slog.Handler {
 	out := &lineWriter{w: w}
 	return &jsonHandler{slog.NewJSONHandler(out, nil), out}

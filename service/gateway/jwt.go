@@ -26,20 +26,21 @@ type JWT struct {
 	Audiences []string // the token must name one; required, since an issuer also signs tokens for others
 
 	// NoAudience also accepts tokens without the claim "aud", for an issuer that sets none. Audiences may then be
-	// empty. A token that has the claim must still name one of them (RFC 7519 section 4.1.3).
+	// empty. A token that has the claim must still name one of Audiences (RFC 7519 section 4.1.3).
 	NoAudience bool
 
 	// KeysURL is where the issuer publishes its JSON Web Key Set. The set is fetched on first use, after 5 minutes, and
-	// at most every 10 s for a token with an unknown key. The last good one stays while that fails; without any,
-	// requests get 503.
+	// at most every 10 s for a token with an unknown key. While fetching fails, the last good set stays in use. Without
+	// any set, requests get 503.
 	KeysURL string
 	RootCAs []byte // for KeysURL, as PEM; default: the system's
 
-	// A JSON Web Key Set, instead of KeysURL; only here may it have secrets for HMAC, each as long as its hash.
+	// Keys is a JSON Web Key Set, instead of KeysURL. Only Keys may have secrets for HMAC, each as long as its hash.
 	Keys []byte
 
 	Leeway time.Duration // for clocks that differ; default 1 min
-	// Holds the consumer's name; a [Consumer] of that name has its limits applied; default "sub"
+	// ConsumerClaim is the claim that holds the consumer's name. If a [Consumer] has that name, its limits apply.
+	// Default "sub".
 	ConsumerClaim string
 	ClaimHeaders  map[string]string // claims that the backend gets, and their headers, which clients then cannot set
 }

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// LogBuffer gathers the lines of an access log, and writes them at 64 KiB or after 100 ms. That saves a system call for
-// each request, at the price of the last lines if the process dies. It never splits what one Write has given it. It is
-// safe for concurrent use.
+// LogBuffer gathers the lines of an access log, and writes them at 64 KiB or after 100 ms. Buffering saves a system
+// call for each request, but the last lines are lost if the process dies. The data of one Write is never split. A
+// LogBuffer is safe for concurrent use.
 type LogBuffer struct {
 	mu    sync.Mutex // held across the write, so that a slow writer slows the requests instead of filling the memory
 	w     io.Writer
@@ -25,7 +25,7 @@ const (
 // NewLogBuffer returns a buffer in front of w. Call Flush after the gateway has closed.
 func NewLogBuffer(w io.Writer) *LogBuffer { return &LogBuffer{w: w} }
 
-// Write takes all of p. Errors of the writer are left for Flush.
+// Write buffers all of p. Errors of the underlying writer are returned by Flush.
 func (b *LogBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -44,8 +44,8 @@ func (b *LogBuffer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Flush writes what waits, and returns the last error of the writer since the previous call. The lines of a failed
-// write are lost.
+// Flush writes the buffered lines, and returns the last error of the writer since the previous call. The lines of a
+// failed write are lost.
 func (b *LogBuffer) Flush() (err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

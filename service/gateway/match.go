@@ -18,16 +18,16 @@ import (
 //
 // Paths are compared in a normal form, in which "%61" equals "a" but "%2F" does not equal "/". Case counts.
 type Match struct {
-	// At most one of these five is set. Only Regexp and Pattern have wildcards; "*" and "{id}" in the others are
-	// literal.
+	// Prefix, Path, Regexp, Start and Pattern match the path. Set at most one of the five. Only Regexp and Pattern have
+	// wildcards; in the other fields, "*" and "{id}" are literal.
 	Prefix string // by whole segments: "/api" and "/api/" both match "/api" and "/api/users", but not "/apis"
 	Path   string // exactly
 	Regexp string // RE2 syntax; it must match the whole path
 	Start  string // a prefix of characters: "/api" matches "/apis" too. It ranks among the prefixes by its length
 
-	// Pattern is an expression in RE2 syntax as in a location of nginx. It is searched for in the path, which is
-	// decoded and has its slashes merged, and a [Template] can use its groups. Of two that match, the earlier route's
-	// wins, whatever else they ask for.
+	// Pattern is an expression in RE2 syntax, as in a location of nginx. The expression is searched for in the path,
+	// which is decoded and has its slashes merged, and a [Template] can use the expression's groups. If two patterns
+	// match, the earlier route wins, whatever other conditions the routes have.
 	Pattern string
 
 	Method  string
@@ -35,8 +35,8 @@ type Match struct {
 	Query   []ValueMatch // the first value counts
 	Cookies []ValueMatch
 
-	// MediaType must be named in the Accept header, with at least the parameters that it has here. This tells versions
-	// of an API apart: "application/vnd.shop.v2+json", "application/json; version=2".
+	// MediaType must be named in the Accept header, with at least the parameters that are given here. Media types tell
+	// versions of an API apart: "application/vnd.shop.v2+json", "application/json; version=2".
 	MediaType string
 }
 

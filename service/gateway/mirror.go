@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// Mirror sends copies of requests to another backend, and discards its answers. It never delays or fails the original.
-// A request with a body is copied once it has been answered, and only if the body fits Limits.ReplayBytes. Upgrades are
-// not copied.
+// Mirror sends copies of requests to another backend, and discards that backend's answers. A mirror never delays or
+// fails the original. A request with a body is copied once the request has been answered, and only if the body fits
+// Limits.ReplayBytes. Upgrades are not copied.
 type Mirror struct {
 	Backend Backend // its Weight and ResponseHeaders have no effect
 	Share   float64 // of the requests, 0 to 1; default 1

@@ -11,12 +11,13 @@ import (
 	"time"
 )
 
-// RateLimit is a token bucket in the gateway's own memory, which lasts from one Routes to the next. A request beyond it
-// gets 429 with Retry-After. Responses have the headers RateLimit-Limit, RateLimit-Remaining and RateLimit-Reset of the
-// limit that has least left. Limits count in their order, up to the first that refuses; so one for each client belongs
-// before one for all.
+// RateLimit is a token bucket in the gateway's own memory, which lasts from one Routes to the next. A request beyond
+// the limit gets 429 with Retry-After. Responses have the headers RateLimit-Limit, RateLimit-Remaining and
+// RateLimit-Reset of the limit that has the fewest requests left. Limits count a request in their order, up to the
+// first limit that refuses. So put a limit for each client before a limit for all clients.
 type RateLimit struct {
-	// limits with the same name must be equal, and count together; default: the route or consumer has its own.
+	// Name lets limits share their buckets. Limits with the same name must be equal, and count together. Default: each
+	// route or consumer has its own buckets.
 	Name string
 
 	// By gives each key a bucket. A request that lacks the key counts by its address. Default: one bucket for all.
@@ -27,10 +28,10 @@ type RateLimit struct {
 	Burst    int64         // how many may come at once; default Requests
 }
 
-// Quota limits the requests in fixed windows of time. Config.Counter counts them, so several gateways can share it;
-// with a short window it is a rate limit for the whole cluster. It answers as a [RateLimit] does. A request that the
-// gateway itself answers with 429, 500 or 503 does not count. Counts stay when Requests changes; a quota with another
-// Name starts afresh.
+// Quota limits the requests in fixed windows of time. Config.Counter counts the requests, so several gateways can share
+// a quota. With a short window, a quota is a rate limit for the whole cluster. A quota answers as a [RateLimit] does. A
+// request that the gateway itself answers with 429, 500 or 503 does not count. Counts stay when Requests changes; a
+// quota with another Name starts at zero.
 type Quota struct {
 	Name string // as in [RateLimit]
 	By   RequestKey
@@ -44,9 +45,9 @@ type Quota struct {
 
 // Counter counts the requests of each [Quota].
 type Counter interface {
-	// Add adds delta to the number under key, which starts at 0, and returns the sum. The key is not used after
-	// expires. It is called concurrently: with 1 for each request, and with -1 for one that turns out not to count. ctx
-	// ends after 2 s.
+	// Add adds delta to the number under key, which starts at 0, and returns the sum. The key is not used after the
+	// time expires. Add is called concurrently: with 1 for each request, and with -1 for a request that turns out not
+	// to count. ctx ends after 2 s.
 	Add(ctx context.Context, key string, delta int64, expires time.Time) (int64, error)
 }
 

@@ -7,20 +7,23 @@ import (
 	"strings"
 )
 
-// Replace returns what [NewRoutes] would make of the Spec of rs, after the routes with the names in removed have been
-// deleted from Spec.Routes and added has been appended. So a new route loses ties to those that stay; to give it
-// another place, remove and add the routes of its hosts too. rs is not changed. The error joins a
+// Replace returns the Routes that [NewRoutes] would make of the Spec of rs, after the routes with the names in removed
+// have been deleted from Spec.Routes and added has been appended. So a new route loses ties to the routes that stay. To
+// give a new route another place, remove and add the routes of its hosts too. rs is not changed. The error joins a
 // [*clusterparts.FieldError] for each name that no HTTP route has, and for each invalid field.
 //
-// A route that one call removes and adds again may guard its requests. So it is refused if it ties with a route that
-// stays: if they have the same host, path and precedence, as all expressions of a host may, whether or not a request
-// can match both. Nothing else is checked for a lost place: among the added routes, their order decides.
+// A route that one call removes and adds again may guard its requests, so such a route is refused if it ties with a
+// route that stays. Two routes tie if they have the same host, path and precedence, as all expressions of a host may,
+// whether or not a request can match both. Nothing else is checked for a lost place: among the added routes, their
+// order decides.
 //
-// It compiles only added, and orders only the routes that have a host pattern in common with what comes or goes. Beyond
-// that it copies a few words for each backend and for each route that has been replaced since NewRoutes, and looks at
-// each route if a new limit or quota has a name. Until the next NewRoutes, what that has compiled stays in memory, and
-// so do the fetched key sets of removed routes; their Auth.APIKeyQuery stays out of the access log. So call it again
-// when a large part has been replaced.
+// Replace compiles only the added routes, and orders only the routes that have a host pattern in common with an added
+// or removed route. Beyond that, Replace copies a few words for each backend and for each route that has been replaced
+// since NewRoutes, and looks at each route if a new limit or quota has a name.
+//
+// Everything that NewRoutes has compiled stays in memory until the next NewRoutes, and so do the fetched key sets of
+// removed routes. The Auth.APIKeyQuery of a removed route also stays out of the access log until then. So call
+// NewRoutes again when a large part of the routes has been replaced.
 func (rs *Routes) Replace(removed []string, added []Route) (*Routes, error) {
 	next, c := new(*rs), newCompiler("gateway.Routes", len(added))
 	defer c.stopPacing()

@@ -7,7 +7,8 @@ import (
 
 // RequestKey says which requests belong together, for limits and for hashing. At most one field is set.
 type RequestKey struct {
-	// Of the client, behind trusted proxies; for IPv6 its /64, since one host has all of it, except behind NAT64.
+	// Address is the client's address, as found behind trusted proxies. For IPv6 the key is the address's /64, since
+	// one host has the whole prefix, except behind NAT64.
 	Address  bool
 	Consumer bool   // as Auth found it
 	Header   string // the first value of this header

@@ -14,28 +14,29 @@ import (
 
 // Retry says when a request is sent again.
 //
-// With or without it, a request that certainly did not reach an endpoint goes to the next one. Without it, an
-// idempotent request (GET, HEAD, OPTIONS, TRACE, PUT, DELETE) also does so when its connection breaks or
-// Timeouts.Backend passes, once for each endpoint. Without Timeouts.Backend, the first endpoint that stays silent for
-// the idle timeout is given up in the same way. A request is never sent again once its response has begun for the
-// client, or when its body exceeds Limits.ReplayBytes.
+// With or without a Retry, a request that certainly did not reach an endpoint goes to the next endpoint. Without a
+// Retry, an idempotent request (GET, HEAD, OPTIONS, TRACE, PUT, DELETE) also goes to the next endpoint when its
+// connection breaks or Timeouts.Backend passes, once for each endpoint. Without Timeouts.Backend, the first endpoint
+// that stays silent for the idle timeout is given up in the same way. A request is never sent again once its response
+// has begun for the client, or when its body exceeds Limits.ReplayBytes.
 type Retry struct {
-	// Attempts is the number of tries after the first: for broken connections, timeouts, Statuses and Hedge. Each
+	// Attempts is the number of tries after the first: for broken connections, timeouts, Statuses and Hedge. Each try
 	// prefers an endpoint not yet tried. The last answer is passed on. Default 2; -1: none.
 	Attempts int
 
 	Statuses []int // of answers that count as failures, 400 to 599
-	// The least wait before a retry; it doubles each time, with up to half more at random; default: none.
+	// Backoff is the shortest wait before a retry. The wait doubles with each retry, and up to half as much again is
+	// added at random. Default: no wait.
 	Backoff time.Duration
 
 	// NonIdempotent also repeats POST and PATCH, and so gRPC calls, although the backend may then apply them twice.
 	NonIdempotent bool
 
-	// Hedge sends another try whenever this time passes without an answer, and takes the first. Default: never.
+	// Hedge sends another try whenever this time passes without an answer, and takes the first answer. Default: never.
 	Hedge time.Duration
 
 	// Budget limits the retries to a backend to this share of its requests, 0 to 1, beyond a reserve of 100 that
-	// refills by 10 a second. It keeps retries from multiplying an overload. Default 0.2.
+	// refills by 10 a second. The budget keeps retries from multiplying an overload. Default 0.2.
 	Budget float64
 }
 

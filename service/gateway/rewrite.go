@@ -9,22 +9,24 @@ import (
 	"strings"
 )
 
-// Rewrite changes the host and path that a backend is asked for. What is empty stays as it came, and so does the query.
+// Rewrite changes the host and path that a backend is asked for. An empty field leaves its part of the request
+// unchanged. The query is not changed, except by Target.
 type Rewrite struct {
 	Host string // the Host header, with a port if wanted
 	Path string // replaces the whole path
 
-	// Prefix replaces the prefix that matched; "/" removes it. All of the route's Matches must be by Prefix.
+	// Prefix replaces the prefix that matched; "/" removes the prefix. All of the route's Matches must be by Prefix.
 	Prefix string
 
-	// Target replaces both path and query, instead of Path and Prefix: "/v2/$1$is_args$args". It gets a "/" before it
-	// if it has none. A request for which the path would have a dot segment gets 400.
+	// Target replaces both path and query, instead of Path and Prefix: "/v2/$1$is_args$args". A leading "/" is added if
+	// the result has none. A request for which the path would have a dot segment gets 400.
 	Target Template
 
 	Headers *TemplateHeaders // set after all other changes of headers
 }
 
-// Redirect answers with another location. What is empty stays as in the request, and so does the query.
+// Redirect answers with another location. For an empty field, the location has the request's value. The location keeps
+// the request's query.
 type Redirect struct {
 	Status int    // 301, 302, 303, 307 or 308; default 302
 	Scheme string // "http" or "https"

@@ -11,7 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Routes is a checked and compiled [Spec]. It is immutable, holds no resources, and can be given to several gateways.
+// Routes is a checked and compiled [Spec]. Routes is immutable, holds no resources, and can be given to several
+// gateways.
 type Routes struct {
 	listeners map[string]*listener
 	ports     []*port // in the order of their first listeners

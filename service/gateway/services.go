@@ -7,15 +7,15 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Follow takes services with their endpoints from a watch, such as that of a service.Tracker. It returns nil only when
-// ctx ends.
+// Follow takes services with their endpoints from a watch, such as that of a service.Tracker. Follow returns nil only
+// when ctx ends.
 func (g *Gateway) Follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
 	return clusterparts.Follow(ctx, g.Sync, clusterparts.In(services, g.SetService, g.DeleteService))
 }
 
 // SetService adds or replaces a service, which must not be changed afterwards. New requests see its endpoints when the
-// call returns; an endpoint that is gone or terminating finishes what it has. An invalid service gives a
-// [*clusterparts.FieldError], and the last good one stays.
+// call returns; an endpoint that is gone or terminating finishes its requests. An invalid service gives a
+// [*clusterparts.FieldError], and the last valid version stays.
 func (g *Gateway) SetService(s clusterparts.Service) error {
 	err := s.Validate()
 	g.mu.Lock()
@@ -55,7 +55,7 @@ func (g *Gateway) DeleteService(key string) error {
 	return nil
 }
 
-// Sync declares the services complete, which [Gateway.Ready] waits for.
+// Sync declares the services complete, which [Gateway.Ready] requires.
 func (g *Gateway) Sync(uint64) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -26,20 +26,23 @@ const (
 	UDP   Protocol = "UDP"
 )
 
-// Listener is a way in. Listeners with the same Addr share a socket. They must differ in Host and have the same
-// Protocol, except that HTTPS and TLS can be mixed and that UDP has ports of its own. A request belongs to the one
-// whose Host fits it best, and sees only that listener's routes.
+// Listener is an address on which the gateway accepts clients. Listeners with the same Addr share a socket. Such
+// listeners must differ in Host and have the same Protocol, except that HTTPS and TLS can be mixed and that UDP has
+// ports of its own. A request belongs to the listener whose Host fits the request best, and sees only that listener's
+// routes.
 type Listener struct {
 	Name string // unique; default: Addr
 
-	// Addr is "ip:port" or ":port". Port 0 takes a free port, which [Gateway.Addrs] tells. An HTTP listener without
+	// Addr is "ip:port" or ":port". Port 0 takes a free port, which [Gateway.Addrs] reports. An HTTP listener without
 	// Addr has no socket, and gets the requests that the application passes to [Gateway.ServeHTTP].
 	Addr string
 
 	Protocol Protocol // default: HTTPS if TLS is set, else HTTP
-	// "shop.example.com", or "*.example.com" for one or more labels; default: any. Not for TCP and UDP.
+	// Host is "shop.example.com", or "*.example.com", where the wildcard matches one or more labels. Default: any host.
+	// A TCP or UDP listener has no Host.
 	Host string
-	// Required for HTTPS. With protocol TLS the gateway terminates TLS if it is set, and else passes it through.
+	// TLS is required for the protocol HTTPS. With the protocol TLS, the gateway terminates TLS if this field is set,
+	// and otherwise passes the connection through.
 	TLS *ServerTLS
 
 	// PublicPort is the port that clients connect to, for redirects and X-Forwarded-Port. Default: the port in Addr.
@@ -50,32 +53,38 @@ type Listener struct {
 	ProxyProtocol bool
 }
 
-// ServerTLS is how a listener terminates TLS. It accepts version 1.2 and later.
+// ServerTLS is how a listener terminates TLS. The listener accepts TLS 1.2 and later.
 type ServerTLS struct {
-	// Certificates are chosen by the server name that the client sends. If none covers the name, Config.GetCertificate
-	// is asked, and then the first is used. Among several that cover it, one that is valid now wins, then one with the
-	// exact name, then the earlier. They may be empty if HostCertificates or Config.GetCertificate is set.
+	// Certificates are chosen by the server name that the client sends. If no certificate covers the name,
+	// Config.GetCertificate is asked, and then the first certificate is used. If several certificates cover the name, a
+	// certificate that is valid now wins, then a certificate with the exact name, then the earlier certificate.
+	// Certificates may be empty if HostCertificates or Config.GetCertificate is set.
 	Certificates []tls.Certificate
 
 	// HostCertificates are bound to a host, "shop.example.com" or "*.example.com" for one label, and are served for no
-	// other, whatever names they have. A server name gets one of its own host's, chosen as above; the Certificates and
-	// Config.GetCertificate come first only if none of these covers the name. Default: none.
+	// other host, whatever names they cover. A server name gets one of the certificates of its own host, chosen as
+	// among Certificates. Certificates and Config.GetCertificate come first only if none of the host's certificates
+	// covers the name. Default: none.
 	HostCertificates map[string][]tls.Certificate
 
-	// ClientCAs holds, as PEM, the authorities that a client's certificate must come from. Default: none is asked for.
+	// ClientCAs holds, as PEM, the CAs that a client's certificate must come from. Default: the listener asks for no
+	// certificate.
 	ClientCAs []byte
 
-	// ClientOptional also admits clients whose certificate is missing or invalid. They count as having none.
+	// ClientOptional also admits clients whose certificate is missing or invalid. Such clients count as having no
+	// certificate.
 	ClientOptional bool
 }
 
-// Route says which HTTP requests it takes, what is checked and changed on the way, and who answers them.
+// Route says which HTTP requests the route takes, what is checked and changed on the way, and what answers the
+// requests.
 //
 // A request passes the steps in this order: Access up to InFlight, CORS preflight, MaxRequestBody, limits that need no
 // consumer, the rest of Access, Auth, the other limits, Fault, RequestHeaders and Rewrite, BufferRequestBody, Mirrors,
 // the answer.
 type Route struct {
-	// Required and unique; statistics, limits and upgraded connections follow it from one Routes to the next.
+	// Name is required and unique. Statistics, limits and upgraded connections follow a route by its name from one
+	// Routes to the next.
 	Name      string
 	Listeners []string // by name; default: all HTTP and HTTPS listeners
 
@@ -85,7 +94,8 @@ type Route struct {
 	OneLabelWildcards bool    // "*" stands for exactly one label, as in an Ingress
 	Matches           []Match // the route takes a request that satisfies one of them; default: any request
 
-	// At most one of these four answers. A route with none answers 500.
+	// Backends, Redirect, Aggregate and Handler answer the requests. Set at most one of the four. A route with none of
+	// them answers 500.
 	Backends  []Backend
 	Redirect  *Redirect
 	Aggregate *Aggregate
@@ -105,14 +115,14 @@ type Route struct {
 	RateLimits []RateLimit
 	Quotas     []Quota
 
-	// Failover passes a request to another of the Backends, by their weights, if the chosen one has no usable endpoint
-	// or if the connections to all of them fail. By default such a backend's share gets 503, so that a dead canary
-	// shows.
+	// Failover passes a request to another of the Backends, by their weights, if the chosen backend has no usable
+	// endpoint or if the connections to all its endpoints fail. By default such a backend's share gets 503, so that a
+	// dead canary shows.
 	Failover bool
 
-	// Fallback gets a request, as one of the Backends would, for which the last of them that was chosen has no usable
-	// endpoint. Its Weight has no effect, and it starts no session. For Backends only. Default: such a request gets
-	// 503.
+	// Fallback gets a request if the last of the Backends that was chosen has no usable endpoint, and serves the
+	// request as one of the Backends would. The Weight of Fallback has no effect, and Fallback starts no session.
+	// Fallback needs Backends. Default: such a request gets 503.
 	Fallback *Backend
 
 	ErrorPages *ErrorPages
@@ -122,13 +132,13 @@ type Route struct {
 	Sticky   *StickyCookie // for Backends only
 
 	// MaxRequestBody and MaxResponseBody are in bytes; default: no limit, as bodies are streamed. A longer request gets
-	// 413. A longer response is replaced by 502 if it announces its length, and else cut off.
+	// 413. A longer response is replaced by 502 if the response announces its length, and is otherwise cut off.
 	MaxRequestBody, MaxResponseBody int64
 
-	// BufferRequestBody is for backends that take a body without Content-Length for empty, as CGI, WSGI and PHP-FPM do.
-	// Such a body is gathered up to this many bytes, and sent with its length and without trailers; a longer one gets
-	// 411. What exceeds Limits.ReplayBytes waits in Config.TempDir. Bodies that have a length, and gRPC, are streamed.
-	// Default: all are streamed.
+	// BufferRequestBody is for backends that take a body without Content-Length to be empty, as CGI, WSGI and PHP-FPM
+	// do. Such a body is gathered up to this many bytes, and sent with its length and without trailers; a longer body
+	// gets 411. The part that exceeds Limits.ReplayBytes waits in Config.TempDir. Bodies that have a length, and gRPC,
+	// are streamed. Default: all bodies are streamed.
 	BufferRequestBody int64
 }
 

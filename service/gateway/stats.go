@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Stats holds the size and counters of a Gateway. Package prom turns it into Prometheus metrics.
+// Stats holds the size and counters of a Gateway. Package prom turns Stats into Prometheus metrics.
 type Stats struct {
 	Ready               bool
 	Listeners, Backends int
@@ -41,14 +41,15 @@ type Stats struct {
 type RouteStats struct {
 	Requests     uint64
 	ClientErrors uint64 // status 400 to 499
-	// status 500 to 599, the like in gRPC, responses that broke off, streams that reached no endpoint.
+	// ServerErrors counts the statuses 500 to 599 and their equivalents in gRPC, responses that broke off, and streams
+	// that reached no endpoint.
 	ServerErrors uint64
 
 	BytesReceived, BytesSent uint64 // of bodies, from and to the client
 
-	// Duration is the sum over all. It starts again at 0 after 292 years, which 10,000 connections reach in 11 days.
-	// DurationBucket counts those that took at most so many seconds, from "0.001" to "+Inf", as in a Prometheus
-	// histogram.
+	// Duration is the sum of the durations of all requests or streams. The sum starts again at 0 after 292 years, which
+	// 10,000 connections reach in 11 days. DurationBucket counts the requests or streams that took at most so many
+	// seconds, from "0.001" to "+Inf", as in a Prometheus histogram.
 	Duration       time.Duration     `prom:"counter"`
 	DurationBucket map[string]uint64 `prom:"label=le"`
 }

@@ -12,8 +12,8 @@ import (
 )
 
 // StickyCookie keeps a client with one endpoint, and so with one backend of a split, for as long as that endpoint is
-// usable. Changes of other endpoints and of the routes do not move it. The cookie holds a keyed hash of the address;
-// see Config.CookieKey.
+// usable. Changes of other endpoints and of the routes do not move the client. The cookie holds a keyed hash of the
+// address; see Config.CookieKey.
 type StickyCookie struct {
 	Name       string        // default "gateway-session"; routes to different backends of one host need different names
 	Lifetime   time.Duration // from the first request; default: no limit

@@ -134,8 +134,8 @@ func (c *compiler) checkURLTemplate(field string, t Template) {
 	}
 }
 
-// TemplateHeaders are headers to set in a request, by name. One whose value comes out empty is removed, and so is any
-// that has "_" or "." for a "-" in one of these names.
+// TemplateHeaders are headers to set in a request, by name. A header whose value comes out empty is removed. So is any
+// header whose name differs from one of these names only by having "_" or "." for a "-".
 type TemplateHeaders map[string]Template
 
 // compileTemplateHeaders returns a copy with canonical names.

@@ -6,16 +6,16 @@ import (
 	"time"
 )
 
-// Timeouts bound the time of a request. One that passes gives 504, or breaks the response off if it has begun. Request
-// and Backend end when a connection is upgraded. Each may be [NoTimeout].
+// Timeouts bound the time of a request. A timeout that passes gives 504, or aborts the response if the response has
+// begun. Request and Backend end when a connection is upgraded. Each timeout may be [NoTimeout].
 type Timeouts struct {
 	Request time.Duration // from the request's headers to the end of the response, with all retries; default: none
 	Backend time.Duration // the same for each try; default: none
 	Idle    time.Duration // without progress in either direction; default: Limits.Idle
 
 	// Tunnel takes the place of Idle for an upgraded connection and for a gRPC call, which may be a watch. Default: the
-	// longer of Idle and Limits.TunnelIdle, so that raising one limit lowers no other; but Idle if that is below
-	// Limits.Idle. By default a gRPC call never has less time than another request.
+	// longer of Idle and Limits.TunnelIdle, so that raising one limit lowers no other. If Idle is below Limits.Idle,
+	// the default is Idle. By default a gRPC call never has less time than another request.
 	Tunnel time.Duration
 }
 

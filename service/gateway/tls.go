@@ -13,18 +13,20 @@ import (
 
 // BackendTLS is how the gateway connects to a backend by TLS.
 type BackendTLS struct {
-	// ServerName is sent as SNI, and the certificate must cover it. Default: the host of the endpoint's address.
+	// ServerName is sent as SNI, and the certificate must cover the name. Default: the host of the endpoint's address.
 	ServerName string
 
 	RootCAs []byte // as PEM; default: the system's
 
-	// SubjectAltNames are DNS names and URIs, of which the certificate must have one. ServerName is then only sent.
+	// SubjectAltNames are DNS names and URIs, of which the certificate must have one. ServerName is then only sent as
+	// SNI, and not checked.
 	SubjectAltNames []string
 
 	Certificate *tls.Certificate // the gateway's own, for mutual TLS; default: none
 
 	// InsecureSkipVerify accepts any certificate, so whoever can answer at an endpoint's address can read and change
-	// the traffic. It cannot be combined with RootCAs or SubjectAltNames. Default: the certificate is verified.
+	// the traffic. InsecureSkipVerify cannot be combined with RootCAs or SubjectAltNames. Default: the certificate is
+	// verified.
 	InsecureSkipVerify bool
 }
 

@@ -76,12 +76,12 @@ func (t *usageTable) listUsage(startAfresh bool) []Usage {
 	return all
 }
 
-// Usage returns what the consumers have used since the last [Gateway.TakeUsage], sorted by consumer and route. It
-// includes consumers and routes that have been removed, and also works after Close.
+// Usage returns what the consumers have used since the last [Gateway.TakeUsage], sorted by consumer and route. The
+// result includes consumers and routes that have been removed, and Usage also works after Close.
 func (g *Gateway) Usage() []Usage { return g.usage.listUsage(false) }
 
 // TakeUsage is [Gateway.Usage], and starts again at zero in the same step: each request is in the result of exactly one
-// call. An application that bills calls it regularly and once after Close, and stores what it gets. Once there are
-// Limits.LimitKeys pairs of consumer and route, further consumers that are not in Spec.Consumers count together, under
-// an empty name.
+// call. An application that bills calls TakeUsage regularly and once after Close, and stores the results. Once there
+// are Limits.LimitKeys pairs of consumer and route, further consumers that are not in Spec.Consumers count together,
+// under an empty name.
 func (g *Gateway) TakeUsage() []Usage { return g.usage.listUsage(true) }

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Warning is something in a valid [Spec] that its author has hardly meant. It is no error, since routes of different
-// authors may tie, and removing a consumer must not make a reload fail.
+// Warning is something in a valid [Spec] that its author probably did not mean. A warning is not an error, since routes
+// of different authors may tie, and removing a consumer must not make a reload fail.
 type Warning struct {
 	Route  string
 	Winner string // the route that takes requests which Route would have checked; empty for other warnings
@@ -21,7 +21,7 @@ func (w Warning) String() string { return "route " + w.Route + ": " + w.Text }
 
 // Warnings returns, sorted by route, each match of a guarded route that never gets a request because another route has
 // the same host, path and conditions, and each name in Auth.Consumers that no request can have. [Gateway.SetRoutes]
-// logs those that are new.
+// logs the warnings that are new.
 func (rs *Routes) Warnings() (all []Warning) {
 	for _, w := range rs.warnings {
 		all = append(all, w.Warning)

@@ -12,11 +12,12 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// AnnotationGRPCWeb set to "true" on an Ingress, HTTPRoute or GRPCRoute has gRPC-Web requests translated to gRPC.
+// AnnotationGRPCWeb, with the value "true" on an Ingress, HTTPRoute or GRPCRoute, makes the gateway translate gRPC-Web
+// requests to gRPC.
 const AnnotationGRPCWeb = "clusterparts.github.io/grpc-web"
 
-// Handled is returned by Options.ExtendRoute, in the place of nil, to name the annotations of the source that it has
-// dealt with. They then do not make the route answer 500. It is no failure.
+// Handled is returned by Options.ExtendRoute, instead of nil, to name the annotations of the source that ExtendRoute
+// has dealt with. Those annotations then do not make the route answer 500. Handled is not a failure.
 type Handled []string
 
 func (h Handled) Error() string { return "kube: handled " + strings.Join(h, ", ") }

@@ -21,7 +21,8 @@ import (
 
 // Config configures a Controller.
 type Config struct {
-	// Gateway is the data plane; required. The Controller sets its routes and services, so nothing else should.
+	// Gateway is the data plane; required. The Controller sets its routes and services, so nothing else should set
+	// them.
 	Gateway *gateway.Gateway
 
 	Options Options
@@ -30,8 +31,9 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Controller keeps a gateway in line with manifests and services, and tells their status. Provide them through Follow,
-// or through the Set and Delete methods and then Sync. It has no goroutine of its own, and is safe for concurrent use.
+// Controller keeps a gateway in line with manifests and services, and reports the status of each manifest. Provide the
+// manifests and services through Follow, or through the Set and Delete methods and then Sync. A Controller has no
+// goroutine of its own, and is safe for concurrent use.
 type Controller struct {
 	gateway  *gateway.Gateway
 	log      *slog.Logger
@@ -61,8 +63,8 @@ type Controller struct {
 
 var errClosed = fmt.Errorf("kube: %w", clusterparts.ErrClosed)
 
-// NewController returns a Controller without objects. It leaves the gateway's routes alone until the first Sync. The
-// error joins a [*clusterparts.FieldError] for each invalid field in cfg.
+// NewController returns a Controller without objects. The Controller leaves the gateway's routes alone until the first
+// Sync. The error joins a [*clusterparts.FieldError] for each invalid field in cfg.
 func NewController(cfg Config) (*Controller, error) {
 	options, err := checkOptions(cfg.Options)
 	if cfg.Gateway == nil {
@@ -95,8 +97,8 @@ func NewController(cfg Config) (*Controller, error) {
 	}, nil
 }
 
-// SetObject adds or replaces an object; the next Sync serves it. For an invalid one it returns [Object.Err], and the
-// last valid value stays.
+// SetObject adds or replaces an object, which the next Sync serves. For an invalid object, SetObject returns
+// [Object.Err], and the last valid value stays in use.
 func (c *Controller) SetObject(o Object) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -130,7 +132,7 @@ func (c *Controller) SetObject(o Object) error {
 	return nil
 }
 
-// DeleteObject removes the object with that [Key], if there is one. It is served until the next Sync.
+// DeleteObject removes the object with that [Key], if there is one. The object is still served until the next Sync.
 func (c *Controller) DeleteObject(key string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -150,8 +152,8 @@ func (c *Controller) DeleteObject(key string) error {
 }
 
 // SetService hands a service on to the gateway, which uses its endpoints at once. Only a new service, or a change of
-// its ports, its ExternalName or an annotation that guards it, makes the next Sync build the routes again.
-// Errors are those of [gateway.Gateway.SetService].
+// its ports, its ExternalName or an annotation that guards the service, makes the next Sync build the routes again. The
+// errors are the errors of [gateway.Gateway.SetService].
 func (c *Controller) SetService(s clusterparts.Service) error {
 	if c.isClosed() {
 		return errClosed
@@ -202,9 +204,9 @@ func (c *Controller) DeleteService(key string) error {
 	return nil
 }
 
-// SetExtendSpec replaces Options.ExtendSpec, with none if extend is nil, and makes the next Sync translate all objects
-// again. Call it also, with the same function, when something has changed that a function among the Options depends on.
-// The only error is that the Controller is closed.
+// SetExtendSpec replaces Options.ExtendSpec, or removes that function if extend is nil. The next Sync translates all
+// objects again. Also call SetExtendSpec, with the same function, when something has changed that any function in the
+// Options depends on. The only error is that the Controller is closed.
 func (c *Controller) SetExtendSpec(extend func(*gateway.Spec) error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -229,14 +231,14 @@ func (c *Controller) markChanged(id objectID) {
 
 func (c *Controller) wakeFollower() { chans.Signal(c.changed) }
 
-// Sync makes the gateway serve the objects and services as they are now, and then publishes their status as complete up
-// to revision rev, which may be 0. Without a change it costs nothing, except that it tries again to bind what could not
-// be bound. Changes of HTTPRoutes, GRPCRoutes, Ingresses and services mostly cost what the routes of their hosts cost;
-// DESIGN.md has the limits.
+// Sync makes the gateway serve the current objects and services, and then publishes their statuses as complete up to
+// revision rev, which may be 0. Without a change Sync costs nothing, except that it tries again to bind the addresses
+// that could not be bound. A change of an HTTPRoute, a GRPCRoute, an Ingress or a service mostly costs as much as the
+// routes of its hosts; DESIGN.md has the limits.
 //
-// A bad object or an address that cannot be bound is no error: it shows in the status or in Warnings, and all else is
-// served. After an error, which comes from ExtendSpec, from options that do not fit the gateway, or from a closed
-// gateway, the old routes and statuses stay.
+// An invalid object or an address that cannot be bound is not an error: the problem shows in the status or in Warnings,
+// and everything else is served. An error comes from ExtendSpec, from options that do not fit the gateway, or from a
+// closed gateway. After an error the old routes and statuses stay.
 func (c *Controller) Sync(rev uint64) error { return c.syncRoutes(rev, 0) }
 
 // syncRoutes tries failed addresses again only if the last try is at least rebindAfter ago.
@@ -305,12 +307,12 @@ const (
 	retryInterval = 5 * time.Second
 )
 
-// Follow takes objects and services from watches. Once both are synced it calls Sync after each change, with or without
-// a revision; changes that come close together are applied together. It returns nil when ctx ends, and an error if a
-// watch fails or if the Controller or the gateway is closed. Other errors of Sync are logged, and it is tried again
-// every 5 s.
+// Follow takes objects and services from watches. Once both watches are synced, Follow calls Sync after each change,
+// with or without a revision. Changes that come close together are applied together. Follow returns nil when ctx ends,
+// and an error if a watch fails or if the Controller or the gateway is closed. Other errors of Sync are logged, and
+// Sync is tried again every 5 s.
 //
-// Call it once: a second call would not delete what has disappeared in between.
+// Call Follow only once: a second call would not delete the objects that have disappeared in between.
 func (c *Controller) Follow(
 	parent context.Context, objects clusterparts.Watch[Object], services clusterparts.Watch[clusterparts.Service],
 ) error {
@@ -378,17 +380,17 @@ func (c *Controller) syncChanges(ctx context.Context, revisions <-chan uint64) e
 	}
 }
 
-// Status returns the status of the object with that [Key], if it has one; see [Translation]. A status is given out only
-// when the gateway already serves what it says.
+// Status returns the status of the object with that [Key], if the object has a status; see [Translation]. A status is
+// published only when the gateway already serves what the status says.
 func (c *Controller) Status(key string) (Status, bool) { return c.statuses.Get(key) }
 
-// Watch is the [clusterparts.Watch] of all statuses. It sends one only if it has changed, and Synced after the first
-// Sync.
+// Watch is the [clusterparts.Watch] of all statuses. The watch sends a status only if the status has changed, and sends
+// Synced after the first Sync.
 func (c *Controller) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Status], error] {
 	return c.statuses.Watch(ctx)
 }
 
-// Warnings returns those of the [Translation] that is served, ordered by object.
+// Warnings returns the warnings of the [Translation] that is served, ordered by object.
 func (c *Controller) Warnings() []clusterparts.FieldError {
 	c.mu.Lock()
 	defer c.mu.Unlock()

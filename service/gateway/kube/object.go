@@ -16,8 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Object is one decoded manifest of a kind that [Kinds] lists, or a foreign policy. It is immutable and cheap to copy.
-// Its JSON form is the manifest as it was given, which for a Secret includes the private key.
+// Object is one decoded manifest of a kind that [Kinds] lists, or a foreign policy. An Object is immutable and cheap to
+// copy. Its JSON form is the manifest as it was given, which for a Secret includes the private key.
 type Object struct{ decoded *object }
 
 // object is the content of an Object.
@@ -59,16 +59,16 @@ func (o Object) content() *object {
 	return o.decoded
 }
 
-// Key is kind/namespace/name, or kind/name for a kind without namespaces. It is empty for the zero Object.
+// Key returns kind/namespace/name, or kind/name for a kind without namespaces. The key of the zero Object is empty.
 func (o Object) Key() string { return o.content().key }
 
-// Kind is the object's kind, such as "HTTPRoute".
+// Kind returns the object's kind, such as "HTTPRoute".
 func (o Object) Kind() string { return o.content().kind }
 
-// Namespace is "default" if the manifest names none, and empty for a kind without namespaces.
+// Namespace returns the object's namespace: "default" if the manifest names none, and "" for a kind without namespaces.
 func (o Object) Namespace() string { return o.content().namespace }
 
-// Name is metadata.name.
+// Name returns metadata.name.
 func (o Object) Name() string { return o.content().name }
 
 // Label returns the value of a label, or "".
@@ -77,7 +77,7 @@ func (o Object) Label(key string) string { return o.content().labels[key] }
 // Annotation returns the value of an annotation, or "".
 func (o Object) Annotation(key string) string { return o.content().annotations[key] }
 
-// Err is the error that [Decode] returned with the object.
+// Err returns the error that [Decode] returned with the object.
 func (o Object) Err() error { return o.content().err }
 
 // MarshalJSON returns the manifest, or Err if the object is invalid.
@@ -88,7 +88,7 @@ func (o Object) MarshalJSON() ([]byte, error) {
 	return bytes.Clone(o.decoded.manifest), nil
 }
 
-// UnmarshalJSON is [Decode]. It leaves o unchanged if there is an error.
+// UnmarshalJSON is [Decode], and leaves o unchanged if there is an error.
 func (o *Object) UnmarshalJSON(data []byte) error {
 	decoded, err := Decode(data)
 	if err == nil {
@@ -177,20 +177,20 @@ var schemas = map[string]kindSchema{
 // Kinds returns the kinds that [Decode] reads, in alphabetical order.
 func Kinds() []string { return slices.Sorted(maps.Keys(schemas)) }
 
-// Decode strictly decodes one JSON manifest, and applies the defaults and the validation of the API server. It reads
-// every API version that Gateway API 1.6 serves, with the fields of the experimental channel. The manifest's status is
-// not read.
+// Decode strictly decodes one JSON manifest, and applies the defaults and the validation of the API server. Decode
+// reads every API version that Gateway API 1.6 serves, with the fields of the experimental channel. The manifest's
+// status is not read.
 //
 // An object of another kind is taken as a foreign policy if its spec.targetRef, targetRefs or targetSelectors lead to a
 // Gateway, a route, an Ingress or a Service. Its Kind then includes its group: "SecurityPolicy.gateway.envoyproxy.io".
 //
 // The error joins a [*clusterparts.FieldError] for each invalid field. If the kind is known, Decode still returns an
-// Object. Pass it to [Controller.SetObject] like any other, so that the error shows in the status while the last valid
-// value is served.
+// Object. Pass that Object to [Controller.SetObject] like any other, so that the error shows in the status while the
+// last valid value is served.
 func Decode(data []byte) (Object, error) { return DecodeAs("", "", data) }
 
-// DecodeAs is [Decode] for an item of a typed list, such as a SecretList. It assumes apiVersion and kind if the item
-// has neither.
+// DecodeAs is [Decode] for an item of a typed list, such as a SecretList. DecodeAs assumes apiVersion and kind if the
+// item has neither.
 func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 	given, faults := manifest.Kind(data)
 	errs := validation.FieldErrors{Object: "manifest", Faults: faults}

@@ -16,24 +16,25 @@ import (
 // DefaultControllerName is the default of Options.ControllerName.
 const DefaultControllerName = "clusterparts.github.io/gateway"
 
-// Options say what manifests do not. The zero value serves the Gateways of this controller's classes on all addresses
-// of the host.
+// Options hold the settings that manifests cannot express. The zero value serves the Gateways of this controller's
+// classes on all addresses of the host.
 //
-// The functions are called again for each translation of all objects, one call at a time. They must not call the
-// Controller's Sync or Close. What ExtendRoute and ExtendSpec depend on is unknown, so with either a Controller
-// translates all objects for each change.
+// The functions in Options are called again for each translation of all objects, one call at a time. The functions must
+// not call the Controller's Sync or Close. A Controller cannot know what ExtendRoute and ExtendSpec depend on, so with
+// either function it translates all objects for each change.
 type Options struct {
 	// ControllerName selects the GatewayClasses and IngressClasses that are served. Default: DefaultControllerName.
 	ControllerName string
 
-	// ClassName is a GatewayClass and an IngressClass of this controller that need no manifest; one of that name
-	// replaces them. An Ingress without a class belongs to it, unless an IngressClass is marked as the default.
-	// Default: none.
+	// ClassName is the name of a GatewayClass and an IngressClass of this controller that need no manifest. A manifest
+	// with that name replaces the built-in class. An Ingress without a class belongs to ClassName, unless an
+	// IngressClass is marked as the default. Default: none.
 	ClassName string
 
-	// Addresses returns where a Gateway listens if its spec.addresses leave that open. It should return the same each
-	// time. An error shows in the Gateway's status. Default, also if it returns none: all addresses of the host.
-	// Gateways with the same address share its ports as far as their listeners are distinct; otherwise the oldest wins.
+	// Addresses returns the addresses that a Gateway listens on if its spec.addresses name none. The function should
+	// return the same addresses each time. An error shows in the Gateway's status. Default, also if the function
+	// returns no address: all addresses of the host. Gateways with the same address share its ports as far as their
+	// listeners are distinct; otherwise the oldest Gateway wins.
 	Addresses func(namespace, name string) ([]netip.Addr, error)
 
 	// Advertise are at most 16 addresses or host names that the status gives for listeners on all addresses. Default:
@@ -41,13 +42,13 @@ type Options struct {
 	Advertise []string
 
 	// ListenPort returns the port to bind for a port of a Gateway, so that an ordinary user can serve port 80 on 8080.
-	// Redirects use the port in the manifest. 0 takes a free port. Default: the same port.
+	// Redirects use the port in the manifest. The result 0 takes a free port. Default: the same port.
 	ListenPort func(port uint16) uint16
 
-	// IngressListeners are the HTTP and HTTPS listeners that serve all Ingresses. They win conflicts with Gateways. The
-	// Ingresses' certificates are added after those of each HTTPS listener, whose first is therefore the default. A
-	// host that asks for client certificates or is passed through gets a copy of each, called "name@host". Default: no
-	// Ingress is served.
+	// IngressListeners are the HTTP and HTTPS listeners that serve all Ingresses. These listeners win conflicts with
+	// Gateways. The Ingresses' certificates are added after the certificates of each HTTPS listener, so the listener's
+	// first certificate is the default. A host that asks for client certificates or is passed through gets a copy of
+	// each HTTPS listener, called "name@host". Default: no Ingress is served.
 	IngressListeners []gateway.Listener
 
 	// CertificatesOnDemand says that gateway.Config.GetCertificate is set, so that listeners need no certificates of
@@ -55,13 +56,13 @@ type Options struct {
 	CertificatesOnDemand bool
 
 	// Waive names the annotations, and the kinds of foreign policies, that are to be ignored although they may be
-	// guards: "konghq.com/plugins", "SecurityPolicy.gateway.envoyproxy.io". A final "*" stands for any end, and
-	// "@namespace/name" after it limits a waiver to one object. An annotation that would be honoured is ignored too.
+	// guards: "konghq.com/plugins", "SecurityPolicy.gateway.envoyproxy.io". A final "*" stands for any end, and a
+	// suffix "@namespace/name" limits a waiver to one object. An annotation that would be honoured is ignored too.
 	// Default: none.
 	Waive []string
 
 	// DefaultAnnotations are annotations of ingress-nginx, by their names without the prefix, that each Ingress has
-	// unless it has its own. They take the place of that controller's ConfigMap: {"ssl-redirect": "true",
+	// unless the Ingress sets them itself. The defaults replace that controller's ConfigMap: {"ssl-redirect": "true",
 	// "proxy-body-size": "1m"}. A default-backend given here only makes the pages of custom-http-errors, and does not
 	// stand in for a Service without endpoints. Default: none.
 	DefaultAnnotations map[string]string
@@ -71,9 +72,9 @@ type Options struct {
 	// for any. Default: none.
 	ExternalHosts []string
 
-	// ExtendRoute adds what a manifest cannot say, such as Auth or RateLimits, to each route that is made from an
-	// HTTPRoute, a GRPCRoute or an Ingress. rule is the rule's name, if it has one. After an error the route answers
-	// 500. To take over an annotation that would make it answer 500, return [Handled]. Default: none.
+	// ExtendRoute adds what a manifest cannot express, such as Auth or RateLimits, to each route that is made from an
+	// HTTPRoute, a GRPCRoute or an Ingress. rule is the rule's name, if the rule has a name. After an error the route
+	// answers 500. To take over an annotation that would make the route answer 500, return [Handled]. Default: none.
 	ExtendRoute func(source Object, rule string, route *gateway.Route) error
 
 	// ExtendSpec changes the finished Spec, for example to add Consumers. An error fails the translation. Default:

@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// Status is what has become of one object. Its JSON form is the status of that kind in Kubernetes, so only the fields
-// of the kind are set. Parents and Ancestors hold the entries of this controller alone: who writes them to an API
-// server must keep those of others. A Status is immutable, including everything that it points to.
+// Status is the status of one object. Its JSON form is the status of that kind in Kubernetes, so only the fields of the
+// kind are set. Parents and Ancestors hold only the entries of this controller: a program that writes them to an API
+// server must keep the entries of other controllers. A Status is immutable, including everything that it points to.
 type Status struct {
 	Kind      string `json:"-"`
 	Namespace string `json:"-"`
 	Name      string `json:"-"`
 
-	// GatewayClass, Gateway, ListenerSet.
+	// Conditions are set for a GatewayClass, a Gateway and a ListenerSet.
 	Conditions           Conditions         `json:"conditions,omitempty"`
 	SupportedFeatures    []SupportedFeature `json:"supportedFeatures,omitempty"`    // GatewayClass
 	Addresses            []Address          `json:"addresses,omitempty"`            // Gateway
@@ -26,7 +26,7 @@ type Status struct {
 	LoadBalancer         *LoadBalancer      `json:"loadBalancer,omitempty"`         // Ingress
 }
 
-// Key is the key of the object.
+// Key returns the key of the object.
 func (s Status) Key() string { return Key(s.Kind, s.Namespace, s.Name) }
 
 // Condition is Kubernetes' condition. Types and reasons are those of the Gateway API.
@@ -35,7 +35,7 @@ type Condition struct {
 	Status  string `json:"status"` // "True" or "False"
 	Reason  string `json:"reason"`
 	Message string `json:"message"`
-	// metadata.generation of the value that is served.
+	// ObservedGeneration is the metadata.generation of the value that is served.
 	ObservedGeneration int64     `json:"observedGeneration,omitempty"`
 	LastTransitionTime time.Time `json:"lastTransitionTime"`
 }
@@ -76,7 +76,7 @@ type GroupKind struct {
 	Kind  string `json:"kind"`
 }
 
-// ParentRef names a Gateway or ListenerSet as the route does.
+// ParentRef names a Gateway or ListenerSet in the words of the route.
 type ParentRef struct {
 	Group       string `json:"group"`
 	Kind        string `json:"kind"`

@@ -12,31 +12,32 @@ import (
 )
 
 // Snapshot is all that is known at one moment. The order of its elements does not matter, except that of two valid
-// objects with the same key the later counts.
+// objects with the same key the later object counts.
 type Snapshot struct {
-	// Objects may include invalid ones. A valid object with the same key is then taken as the last good value, and
+	// Objects may include invalid objects. A valid object with the same key is then taken as the last good value, and
 	// served.
 	Objects []Object
 
 	// Services are the backends. Only their ports, types and annotations are read.
 	Services []clusterparts.Service
 
-	// ListenErrors holds, by name, the listeners of an earlier translation whose addresses could not be bound. They are
-	// left out.
+	// ListenErrors holds, by name, the listeners of an earlier translation whose addresses could not be bound. Those
+	// listeners are left out.
 	ListenErrors map[string]error
 
 	// Time is the LastTransitionTime of all conditions.
 	Time time.Time
 }
 
-// Translation is what a snapshot means.
+// Translation is the result of [Translate].
 type Translation struct {
 	// Spec has a listener "Gateway/namespace/name/listener", or "ListenerSet/...", for each listener that can be
-	// served. If that has several addresses, the names end in "@address". It has a route "Kind/namespace/name/rule" for
-	// each rule, where rule is the name or else "[index]", and "Ingress/namespace/name/[rule][path]" for each path. A
-	// rule has further routes, whose names end in "@listener", only if its listeners must connect to a backend with
-	// different TLS settings. A path has further routes for a canary's header and cookie, whose names begin with its
-	// own. So does the name of a route that answers 500 for a guarded rule that is not served.
+	// served. If a listener has several addresses, the names end in "@address". It has a route
+	// "Kind/namespace/name/rule" for each rule, where rule is the name or else "[index]", and
+	// "Ingress/namespace/name/[rule][path]" for each path. A rule has further routes, whose names end in "@listener",
+	// only if its listeners must connect to a backend with different TLS settings. A path has further routes for a
+	// canary's header and cookie, whose names begin with the name of the path's route. So does the name of a route that
+	// answers 500 for a guarded rule that is not served.
 	Spec gateway.Spec
 
 	// Statuses holds, by key, the status of each route and BackendTLSPolicy, and of the GatewayClasses, Gateways,
@@ -47,13 +48,14 @@ type Translation struct {
 	// has room.
 	Warnings []clusterparts.FieldError
 
-	// Notes say where an Ingress that is served as written still behaves otherwise than with ingress-nginx.
+	// Notes say where an Ingress that is served as written still behaves differently than with ingress-nginx.
 	Notes []clusterparts.FieldError
 }
 
-// Translate turns a snapshot into what a gateway serves, and into the status that the objects have once it does. It
-// depends on nothing but its arguments, and takes time in proportion to their size. It fails only if the options are
-// invalid or ExtendSpec fails; no object can make it fail, nor gateway.NewRoutes afterwards.
+// Translate turns a snapshot into the Spec that a gateway serves, and into the statuses that the objects have once the
+// gateway does so. Translate depends only on its arguments, and takes time in proportion to their size. Translate fails
+// only if the options are invalid or ExtendSpec fails. No object can make Translate fail, or gateway.NewRoutes
+// afterwards.
 func Translate(snapshot Snapshot, options Options) (*Translation, error) {
 	t, err := translateAll(snapshot, options, false)
 	if err != nil {
