@@ -21,23 +21,23 @@ import (
 // maxManifestBytes leaves room for comments and skipped objects beside what one transaction holds.
 const maxManifestBytes = 16 << 20
 
-// Applied says what became of one object in the manifests given to [Tables.Apply] or [Tables.Delete].
+// Applied describes the result for one object of the manifests that were given to [Tables.Apply] or [Tables.Delete].
 type Applied struct {
 	Kind string // as in the manifest
-	// Key is that of its row: kind/namespace/name in Tables.Manifests, and namespace/name or the name in the other
-	// tables.
+	// Key is the key of the object's row: kind/namespace/name in Tables.Manifests, and namespace/name or the name in
+	// the other tables.
 	Key string
-	// Unread has the paths of the fields that take no effect, or may not: see workload.Runtime.
+	// Unread has the paths of the fields that are ignored, or that may be ignored: see workload.Runtime.
 	Unread []string
-	// Skipped means that Apply left the object out, because its controller is among the manifests and makes its own.
-	// The output of kubectl get all has such objects: a Deployment's ReplicaSets and their pods.
+	// Skipped means that Apply left the object out, because the object's controller is among the manifests and creates
+	// such objects itself. The output of kubectl get all has such objects: a Deployment's ReplicaSets and their pods.
 	Skipped bool
 }
 
-// Apply puts the objects of Kubernetes manifests into their tables, like kubectl apply -f: all in one transaction, or
-// none. The text is YAML or JSON, in UTF-8 or UTF-16, and may have several documents and Lists. The default namespace
-// is "default". Each object replaces its row; no fields are merged. One with only a generateName is named by that and a
-// hash of its content.
+// Apply puts the objects of Kubernetes manifests into their tables, like kubectl apply -f. Either all objects are
+// written, in one transaction, or none is. The text is YAML or JSON, in UTF-8 or UTF-16, and may have several documents
+// and Lists. The default namespace is "default". Each object replaces its row; no fields are merged. An object with
+// only a generateName is named by that prefix and a hash of its content.
 //
 //	Deployment, ReplicaSet, StatefulSet, DaemonSet,    Tables.Manifests; see workload.FromManifest
 //	Job, CronJob, HorizontalPodAutoscaler,
@@ -48,24 +48,26 @@ type Applied struct {
 //	Endpoints                                          Tables.Slices, unless their service has a selector
 //	ConfigMap, Secret                                  Tables.ConfigMaps and Secrets
 //	ServiceAccount, roles and their bindings           only stored, for package cluster/apiserver
-//	PriorityClass, LimitRange                          only stored; what they ask for is named in Unread
+//	PriorityClass, LimitRange                          only stored; their settings are named in Unread
 //	Ingress, IngressClass, the Gateway API's kinds     Tables.RouteObjects
 //	NetworkPolicy, ClusterNetworkPolicy                Tables.Policies and ClusterPolicies
 //
-// Each object is stored as it was written, and [Kind.Get] returns it. An unknown field is kept and named in Unread. A
-// near miss of a known one, such as "replica", is refused, as is any unknown field of a network policy. A Service from
-// the output of kubectl get, which has a uid, gets new cluster IPs if its own lie outside the ranges, and they are
-// named in Unread.
+// Each object is stored as it was written, and [Kind.Get] returns the object. An unknown field is kept, and is named in
+// Unread. Apply refuses a near miss of a known field, such as "replica", and any unknown field of a network policy. A
+// Service from the output of kubectl get, which has a uid, gets new cluster IPs if its own IPs lie outside the
+// cluster's ranges. Unread then names the replaced IPs.
 //
-// Apply returns the revision and the objects in the order of the text. It does not wait for pods: Tables.Manifests.Wait
-// does.
+// Apply returns the revision, and the objects in the order of the text. Apply does not wait for pods;
+// Tables.Manifests.Wait does.
 //
-// Errors: a *clusterparts.FieldError for each invalid field, for each object of another kind and for text that is not
-// YAML or has no object or aliases that add more than 4 MiB, joined, each after the line of its document, and at most
-// 50; raftstore.ErrTooLarge if the text has more than 16 MiB, or the objects do not fit one transaction, which has at
-// most 3 MiB and 4,096 reads and writes: a workload takes two, and another object at least three and its size twice;
-// those of the tables' Put. A FieldError names its object as "Kind namespace/name", or "Kind name" for a kind without a
-// namespace.
+// Errors:
+//   - At most 50 joined *clusterparts.FieldErrors, each after the line of its document: for an invalid field, for an
+//     object of another kind, and for text that is not YAML, has no object, or has aliases that add more than 4 MiB. A
+//     FieldError names its object as "Kind namespace/name", or "Kind name" for a kind without namespaces.
+//   - raftstore.ErrTooLarge if the text has more than 16 MiB, or if the objects do not fit one transaction. A
+//     transaction has at most 3 MiB, and 4,096 reads and writes. A workload takes two of those operations. Any other
+//     object takes at least three operations, and twice its size.
+//   - The errors of the tables' Put.
 func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
 	objects, errs := t.parseManifests(manifests)
 	skipControlledObjects(objects)
@@ -82,10 +84,13 @@ func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revisio
 	return t.writeObjects(ctx, objects)
 }
 
-// Delete deletes the objects that manifests name, like kubectl delete -f --ignore-not-found: all in one transaction, or
-// none. It reads only their kinds and names. The pods of a deleted workload stop afterwards. Deleting a Namespace
-// removes only its labels, and deleting a PersistentVolumeClaim removes its data, unless its volume is retained. Text,
-// results and errors are as for [Tables.Apply].
+// Delete deletes the objects that manifests name, like kubectl delete -f --ignore-not-found. Either all objects are
+// deleted, in one transaction, or none is. Delete reads only the kinds and names of the objects.
+//
+// The pods of a deleted workload stop after Delete has returned. Deleting a Namespace removes only its labels. Deleting
+// a PersistentVolumeClaim removes its data, unless its volume is retained.
+//
+// The text, the results and the errors are as for [Tables.Apply].
 func (t *Tables) Delete(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
 	objects, errs := t.parseManifests(manifests)
 	if err := errs.join(); err != nil {
@@ -124,7 +129,8 @@ func (o *manifestObject) preparePut() error {
 	put, unread, err := o.kind.rows.read(o.data)
 	nameObject(name, err)
 
-	o.Unread, o.write = unread, func(tx *raftstore.Tx) error {
+	o.Unread = unread
+	o.write = func(tx *raftstore.Tx) error {
 		replaced, err := put(tx, o.Key)
 		nameObject(name, err)
 
@@ -187,7 +193,8 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, errs ma
 			continue
 		}
 
-		o.source, objects = found.Source, append(objects, o)
+		o.source = found.Source
+		objects = append(objects, o)
 	}
 
 	if len(objects)+len(errs) == 0 {
@@ -199,51 +206,66 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, errs ma
 	return objects, errs
 }
 
-// identifyObject reads what all kinds have. An object without a kind and an API version gets those of found.
-func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
-	var head struct {
-		manifest.TypeMeta
-		Metadata struct {
-			Namespace       string `json:"namespace"`
-			Name            string `json:"name"`
-			GenerateName    string `json:"generateName"`
-			OwnerReferences []struct {
-				Kind       string `json:"kind"`
-				Name       string `json:"name"`
-				Controller bool   `json:"controller"`
-			} `json:"ownerReferences"`
-		} `json:"metadata"`
+// objectHead is what the objects of all kinds have.
+type objectHead struct {
+	manifest.TypeMeta
+	Metadata struct {
+		Namespace       string `json:"namespace"`
+		Name            string `json:"name"`
+		GenerateName    string `json:"generateName"`
+		OwnerReferences []struct {
+			Kind       string `json:"kind"`
+			Name       string `json:"name"`
+			Controller bool   `json:"controller"`
+		} `json:"ownerReferences"`
+	} `json:"metadata"`
+}
+
+// readHead returns the head of an object, and the faults that keep the object from being identified.
+func readHead(found manifest.Object, kind Kind) (head objectHead, faults manifest.Faults) {
+	meta := &head.Metadata
+	hasOnlyUnknownFields := manifest.DecodeKnown(found.Data, &head)
+	if !hasOnlyUnknownFields || kind.Namespaced && meta.Namespace == "" {
+		faults = manifest.Decode(found.Data, &head)
 	}
 
-	errs, meta := validation.FieldErrors{Object: found.Kind}, &head.Metadata
-	if !manifest.DecodeKnown(found.Data, &head) || kind.Namespaced && meta.Namespace == "" {
-		errs.Faults = manifest.Decode(found.Data, &head)
-	}
-
-	errs.Faults = slices.DeleteFunc(errs.Faults, func(f manifest.Fault) bool {
-		// Without its misspelled namespace, the object would be taken for one of "default". The kind's reader judges
-		// all else.
+	// The kind's reader judges unknown fields, except a misspelled namespace: without its namespace, the object would
+	// be taken for an object of "default".
+	faults = slices.DeleteFunc(faults, func(f manifest.Fault) bool {
 		field, inMetadata := strings.CutPrefix(f.Path, "metadata.")
-		return f.IsUnknown() && !(inMetadata && meta.Namespace == "" && manifest.IsNearMiss(field, "namespace"))
+		mayBeNamespace := inMetadata && meta.Namespace == "" && manifest.IsNearMiss(field, "namespace")
+		return f.IsUnknown() && !mayBeNamespace
 	})
 
 	if head.Kind != "" && head.Kind != kind.Name {
-		errs.Addf("kind", "is %q; must be %q", head.Kind, kind.Name)
+		faults.Addf("kind", "is %q; must be %q", head.Kind, kind.Name)
 	}
 
 	// The groups of custom resources have a dot, and their kinds may have the names of ours.
 	if group := groupOf(found.APIVersion); strings.Contains(group, ".") && group != groupOf(kind.APIVersion) {
-		errs.Addf("apiVersion", "is %q; must be %s", found.APIVersion, kind.APIVersion)
+		faults.Addf("apiVersion", "is %q; must be %s", found.APIVersion, kind.APIVersion)
 	}
 
-	if len(errs.Faults) == 0 && meta.Name == "" && meta.GenerateName != "" && kind.rows.redact == nil {
-		// A Secret's hash would confirm a guess.
-		meta.Name, found.Data = generateName(meta.GenerateName, found.Data)
-	} else if len(errs.Faults) == 0 && meta.Name == "" {
-		errs.Add("metadata.name", "is required")
+	return head, faults
+}
+
+// identifyObject finds an object's row and its controller. An object without a kind and an API version gets those of
+// found.
+func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
+	head, faults := readHead(found, kind)
+	meta := &head.Metadata
+
+	if len(faults) == 0 && meta.Name == "" {
+		isSecret := kind.rows.redact != nil // a hash in its name would confirm a guess of its values
+		if meta.GenerateName != "" && !isSecret {
+			meta.Name, found.Data = generateName(meta.GenerateName, found.Data)
+		} else {
+			faults.Add("metadata.name", "is required")
+		}
 	}
 
-	if len(errs.Faults) > 0 {
+	if len(faults) > 0 {
+		errs := validation.FieldErrors{Object: found.Kind, Faults: faults}
 		if meta.Name != "" {
 			errs.Object = kind.describe(meta.Namespace, meta.Name)
 		}
@@ -252,7 +274,8 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 
 	id := objectID{found.Kind, cmp.Or(meta.Namespace, "default"), meta.Name}
 	o := &manifestObject{data: found.Data, id: id, kind: kind}
-	o.Kind, o.Key = id.kind, kind.rowKey(id.namespace, id.name)
+	o.Kind = id.kind
+	o.Key = kind.rowKey(id.namespace, id.name)
 	for _, owner := range meta.OwnerReferences {
 		if owner.Controller {
 			o.controller = objectID{owner.Kind, id.namespace, owner.Name}
@@ -318,15 +341,17 @@ func (t *Tables) writeObjects(ctx context.Context, objects []*manifestObject) (r
 
 	// A field that the store itself refuses is the number of the transaction's operations.
 	if _, tooMany := errors.AsType[*clusterparts.FieldError](err); refused == nil && tooMany {
-		err = fmt.Errorf("%w: %v",
-			raftstore.ErrTooLarge, err) //nolint:errorlint // no field of the manifests is invalid
+		//nolint:errorlint // no field of the manifests is invalid
+		err = fmt.Errorf("%w: %v", raftstore.ErrTooLarge, err)
 	}
 
-	if errors.Is(err, raftstore.ErrTooLarge) {
-		err = explainTooLarge(objects, err)
-	}
-	if err != nil {
+	switch {
+	case errors.Is(err, raftstore.ErrTooLarge):
+		return 0, nil, explainTooLarge(objects, err)
+	case err != nil && refused != nil: // it names its objects
 		return 0, nil, err
+	case err != nil:
+		return 0, nil, fmt.Errorf("cluster: writing the objects of the manifests: %w", err)
 	}
 
 	applied := make([]Applied, len(objects))

@@ -14,9 +14,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// ConfigMap has settings that pods get as variables or as files: see workload.EnvSource and workload.FileSource. Its
-// keys have 1 to 253 letters, digits, "-", "_" and ".". It must fit a transaction, which has 3 MiB, as JSON; through
-// Apply it must fit twice.
+// ConfigMap holds settings that pods get as variables or as files: see workload.EnvSource and workload.FileSource. Each
+// key has 1 to 253 letters, digits, "-", "_" and ".". As JSON, a ConfigMap must fit into a transaction, which has 3
+// MiB. A ConfigMap that is written by Apply must fit twice.
 type ConfigMap struct {
 	Namespace   string              `json:"namespace,omitempty"` // default: from the row's key
 	Name        string              `json:"name,omitempty"`      // default: from the row's key
@@ -24,11 +24,11 @@ type ConfigMap struct {
 	Annotations map[string]string   `json:"annotations,omitempty"`
 	Data        map[string]string   `json:"data,omitempty"`   // in UTF-8
 	Binary      map[string][]byte   `json:"binary,omitempty"` // under other keys than Data
-	// Immutable refuses each change of Data, Binary and itself. The row can still be deleted.
+	// Immutable makes the table refuse every change of Data, Binary and Immutable. The row can still be deleted.
 	Immutable bool `json:"immutable,omitempty"`
 }
 
-// Key is namespace/name.
+// Key returns namespace/name.
 func (c ConfigMap) Key() string { return c.Namespace + "/" + c.Name }
 
 // Values returns Data and Binary in a new map.
@@ -120,7 +120,8 @@ func configMapFromManifest(data json.RawMessage) (ConfigMap, []string, error) {
 	errs, unread := decodeObject("ConfigMap", data, &m, &m.Metadata)
 	delete(m.Metadata.Annotations, lastApplied)
 	c := ConfigMap{Labels: m.Metadata.Labels, Annotations: m.Metadata.Annotations, Immutable: m.Immutable}
-	c.Data, c.Binary = decodeTexts(errs, "data", m.Data), decodeBase64Values(errs, "binaryData", m.BinaryData)
+	c.Data = decodeTexts(errs, "data", m.Data)
+	c.Binary = decodeBase64Values(errs, "binaryData", m.BinaryData)
 	return c, unread, errs.Err()
 }
 

@@ -24,50 +24,52 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Role is what the holder of a token may be.
+// Role is the part that the holder of a token may take in the cluster.
 type Role string
 
 // The roles.
 const (
-	// ServerRole is for a node with a replica of the store. It gets the key of the authority, and is trusted with
+	// ServerRole is for a node with a replica of the store. A server gets the key of the CA, and is trusted with
 	// everything.
 	ServerRole Role = Role(trust.Server)
-	// WorkerRole is for a node without a replica. It reads and writes only its share.
+	// WorkerRole is for a node without a replica. A worker reads and writes only its share of the store.
 	WorkerRole Role = Role(trust.Worker)
-	// ClientRole is for remote.OpenWithToken. It may do everything, unless the servers have raftstore.Permissions.
+	// ClientRole is for remote.OpenWithToken. A client may do everything, unless the servers have
+	// raftstore.Permissions.
 	ClientRole Role = Role(trust.Client)
 )
 
-// Why a token, or the key that a node has joined with, is refused.
+// The reasons why a token, or the key that a node has joined with, is refused.
 var (
-	// ErrTokenExpired is by the clock of the server that was asked.
+	// ErrTokenExpired means that the token has expired, by the clock of the server that was asked.
 	ErrTokenExpired = trust.ErrExpired
-	// ErrRevoked follows [Credentials.Revoke], or cluster.Node.Forget.
+	// ErrRevoked means that the credential was revoked by [Credentials.Revoke] or cluster.Node.Forget.
 	ErrRevoked = trust.ErrRevoked
-	// ErrUnknownCredential is for a token that has expired over 30 days ago, or is newer than the backup that was
-	// restored.
+	// ErrUnknownCredential means that the cluster has no record of the credential. A token is unknown if it expired
+	// over 30 days ago, or is newer than the backup that the cluster was restored from.
 	ErrUnknownCredential = trust.ErrUnknown
-	// ErrOtherCluster means that a server could not prove that it belongs to the cluster. It has learned nothing of the
-	// credential.
+	// ErrOtherCluster means that a server could not prove that it belongs to the cluster. The server has learned
+	// nothing about the credential.
 	ErrOtherCluster = trust.ErrOtherCluster
 )
 
-// ErrNoAuthority means that the cluster does not use tokens, or with cluster.Config.TLS only those for workers: see
-// cluster.Config.Token.
+// ErrNoAuthority means that the cluster has no CA of its own, and so does not use tokens. A cluster with
+// cluster.Config.TLS uses tokens only for workers: see cluster.Config.Token.
 var ErrNoAuthority = trust.ErrNoAuthority
 
 // TokenOptions describe a token.
 type TokenOptions struct {
-	// Role is required.
+	// Role is the role of the token's holder. Required.
 	Role Role
-	// Name is the only one that the holder may have: a DNS name in lower case, of at most 63 characters. Required for a
-	// client. Default for a server: any; for a worker: any that no node has, and that no operator has given labels.
+	// Name is the only name that the token's holder may have: a DNS name in lower case, of at most 63 characters.
+	// Required for a client. Default for a server: any name. Default for a worker: any name that no node has, and that
+	// no operator has given labels.
 	Name string
-	// TTL is how long the token is good, for any number of uses: 1 s to 10 years. A node needs it only to join, whereas
-	// a client is shut out at its end. Default 24 h.
+	// TTL is how long the token is valid, for any number of uses: 1 s to 10 years. A node needs its token only to join.
+	// A client is disconnected when its token expires. Default 24 h.
 	TTL time.Duration
-	// Node is for a worker: its Labels and Taints go into the row of each one that joins, as an operator's. Default:
-	// none.
+	// Node is only for the tokens of workers. Its Labels and Taints go into the row of each worker that joins with the
+	// token, as if an operator had set them. Default: none.
 	Node *NodeInfo
 }
 
@@ -102,7 +104,7 @@ func (o TokenOptions) validate() error {
 	return errs.Err()
 }
 
-// Credential is a token, or the key that a node has joined with. It holds nothing secret.
+// Credential describes a token, or the key that a node has joined with. A Credential holds nothing secret.
 type Credential struct {
 	ID      string
 	Role    Role
@@ -111,13 +113,13 @@ type Credential struct {
 	Created time.Time
 	Expires time.Time // zero for a node's key
 	Revoked bool
-	// JoinedWith is the ID of the token by which a node's key was admitted, if any.
+	// JoinedWith is the ID of the token with which a node's key was admitted, or empty.
 	JoinedWith string
 }
 
-// Credentials say who may be in a cluster that has an authority of its own. The methods are safe for concurrent use,
-// and return the errors of the store. After a change, cluster.Node.WaitRevision waits until all nodes that are Up obey
-// it.
+// Credentials decide which nodes and clients may join a cluster that has a CA of its own. The methods are safe for
+// concurrent use, and return the errors of the store. After a change, cluster.Node.WaitRevision waits until all nodes
+// that are Up enforce the change.
 type Credentials struct {
 	store table.Store
 	key   keyring.PrivateKey
@@ -133,12 +135,12 @@ func (c *Credentials) update(ctx context.Context, f func(*raftstore.Tx) error) (
 // errNotFounded means that the first node has yet to store the authority, if there is to be one.
 var errNotFounded = errors.New("cluster: no node has joined yet")
 
-// CreateToken returns a new token. The cluster keeps only its public half, so it cannot be shown again.
-// Where the servers have cluster.Config.TLS there are tokens only for workers, and the first one makes the authority.
+// CreateToken returns a new token. The cluster keeps only the token's public half, so the token cannot be shown again.
+// If the servers have cluster.Config.TLS, there are tokens only for workers, and the first token creates the CA.
 //
-// Errors: joined *clusterparts.FieldErrors, [ErrNoAuthority]. For a worker also raftstore.ErrVersion while a server
-// that is not Lost runs a version without workers, and with TLS [ErrSecretLocked] while all servers that have the
-// authority's key are down.
+// Errors: joined *clusterparts.FieldErrors, and [ErrNoAuthority]. For a worker's token also raftstore.ErrVersion, while
+// a server that is not Lost runs a version without workers. With TLS also [ErrSecretLocked], while all servers that
+// have the CA's key are down.
 func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token string, err error) {
 	if err := opts.validate(); err != nil {
 		return "", err
@@ -165,7 +167,8 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 			}
 		}
 
-		t, now := trust.NewToken(string(opts.Role), authority), time.Now().UTC()
+		t := trust.NewToken(string(opts.Role), authority)
+		now := time.Now().UTC()
 		g := trust.Grant{
 			Role:    t.Role,
 			Name:    opts.Name,
@@ -224,9 +227,8 @@ func (c *Credentials) prepareForTokenTx(tx *raftstore.Tx, role Role) error {
 		trust.PutAuthorityTx(tx, a, c.key, nil)
 	}
 
-	if !slices.ContainsFunc(trust.ReadAuthorityTx(tx).Holders(servers), func(s schema.ServerState) bool {
-		return NodeState(s.State).HasLease()
-	}) {
+	hasLease := func(s schema.ServerState) bool { return NodeState(s.State).HasLease() }
+	if !slices.ContainsFunc(trust.ReadAuthorityTx(tx).Holders(servers), hasLease) {
 		return fmt.Errorf(
 			"%w: no running server has that of the authority; start the others, or Forget them to get a new one",
 			ErrSecretLocked,
@@ -236,7 +238,7 @@ func (c *Credentials) prepareForTokenTx(tx *raftstore.Tx, role Role) error {
 	return nil
 }
 
-// TokenID returns the Credential.ID of a token, or "" if the text is none. The ID is no secret.
+// TokenID returns the Credential.ID of a token, or "" if the text is not a token. The ID is not secret.
 func TokenID(token string) string {
 	t, err := trust.ParseToken(token)
 	if err != nil {
@@ -245,8 +247,9 @@ func TokenID(token string) string {
 	return t.ID()
 }
 
-// List returns all credentials, the oldest first. A token stays until 30 days after its end, and a node's key for good.
-// That of a worker goes when the worker has left, or is forgotten after its lease has ended.
+// List returns all credentials, the oldest first. A token is listed until 30 days after it has expired. A server's key
+// is listed for ever. A worker's key is removed when the worker has left, or when the worker is forgotten after its
+// lease has ended.
 func (c *Credentials) List(ctx context.Context) (all []Credential, err error) {
 	grants, err := c.readGrants(ctx, schema.WorkerTokens, schema.WorkerKeys, schema.Grants)
 	if err != nil {
@@ -294,12 +297,12 @@ func (c *Credentials) readGrants(ctx context.Context, prefixes ...string) (trust
 	return grants, nil
 }
 
-// Revoke refuses the credential with that ID for good, and ends the connections that were made with it. Nodes that have
-// joined with a token stay. With a worker's key go the Tunnel and VXLAN of its status, so a client must be allowed to
-// write that node's row.
+// Revoke invalidates the credential with the given ID for ever, and closes the connections that were made with the
+// credential. Revoking a token does not affect the nodes that have joined with the token. Revoking a worker's key also
+// clears Tunnel and VXLAN in the worker's status, so a client must be allowed to write that node's row.
 //
 // Errors: [ErrUnknownCredential]; [ErrNodeInUse] for the key of a server that is not Down or Lost, since the majority
-// may need it.
+// may need that server.
 func (c *Credentials) Revoke(ctx context.Context, id string) (raftstore.Revision, error) {
 	rev, err := c.revokeGrant(ctx, id)
 	if !errors.Is(err, ErrUnknownCredential) {
@@ -329,8 +332,8 @@ func (c *Credentials) revokeGrant(ctx context.Context, id string) (raftstore.Rev
 
 		var node NodeInfo
 		kv, _ := tx.Get(schema.Nodes + g.Name)
-		if json.Unmarshal(kv.Value, &node) == nil && node.Status.Credential == id && node.Status.State.HasLease() &&
-			!node.Status.Worker {
+		hasKey := json.Unmarshal(kv.Value, &node) == nil && node.Status.Credential == id
+		if hasKey && node.Status.State.HasLease() && !node.Status.Worker {
 			return fmt.Errorf("%w: %s is %s", ErrNodeInUse, g.Name, node.Status.State)
 		}
 
@@ -339,8 +342,10 @@ func (c *Credentials) revokeGrant(ctx context.Context, id string) (raftstore.Rev
 	})
 }
 
-// RotateAuthority gives the cluster a new authority, and refuses from then on the certificates of the earlier ones.
-// Nodes, clients and tokens that are not revoked go on, also those that are away. Call it on a node.
+// RotateAuthority gives the cluster a new CA. From then on the cluster refuses the certificates of earlier CAs. Nodes,
+// clients and tokens that are not revoked keep working, even if they are offline during the rotation. Call
+// RotateAuthority on a node.
+//
 // Errors: [ErrNoAuthority]; [ErrSecretLocked] on a client, and on a node that has no key for Secrets.
 func (c *Credentials) RotateAuthority(ctx context.Context) (raftstore.Revision, error) {
 	return c.update(ctx, func(tx *raftstore.Tx) error {

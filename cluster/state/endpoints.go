@@ -25,7 +25,9 @@ const (
 // mirrorEndpoints stores Endpoints as written, and writes their slices in the same transaction. It needs Services and
 // Slices.
 func (t *Tables) mirrorEndpoints(f tableFactory) kindRows {
-	services, mirrors, keyAt := t.Services, t.Slices, len("Endpoints/")
+	services := t.Services
+	mirrors := t.Slices
+	keyAt := len("Endpoints/")
 	rows := newTable(f, workload.Prefix+"endpoints/",
 		func(tx *raftstore.Tx, key string, _, object *json.RawMessage) error {
 			if object != nil {
@@ -46,7 +48,8 @@ func (t *Tables) mirrorEndpoints(f tableFactory) kindRows {
 				service, _ := services.GetTx(tx, key[keyAt:])
 				if len(service.Value.Selector) > 0 && len(all) > 0 {
 					// Kubernetes overwrites them, as those of an export.
-					wanted, ignored = nil, []string{"subsets"}
+					wanted = nil
+					ignored = []string{"subsets"}
 				}
 
 				if err := replaceMirrors(tx, mirrors, key[keyAt:], wanted); err != nil {
@@ -65,11 +68,14 @@ func replaceMirrors(
 ) error {
 	for _, kv := range slices.Collect(tx.Range(raftstore.Range{Prefix: t.Prefix() + key + mirrorInfix})) {
 		var old clusterparts.EndpointSlice
-		if json.Unmarshal(kv.Value, &old) != nil || old.ManagedBy != mirroredBy ||
-			old.Namespace+"/"+old.Service != key ||
-			slices.ContainsFunc(wanted, func(s clusterparts.EndpointSlice) bool { return s.Name == old.Name }) {
+		err := json.Unmarshal(kv.Value, &old)
+		if err != nil || old.ManagedBy != mirroredBy || old.Namespace+"/"+old.Service != key {
 			continue
 		}
+		if slices.ContainsFunc(wanted, func(s clusterparts.EndpointSlice) bool { return s.Name == old.Name }) {
+			continue
+		}
+
 		if err := t.DeleteTx(tx, old.Key()); err != nil {
 			return err
 		}

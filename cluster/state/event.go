@@ -2,8 +2,8 @@ package state
 
 import "time"
 
-// Event is something that a node has seen happen: a step of a pod or a node anywhere in the cluster, or a warning of
-// one of its own parts. Events are not stored, and quick steps may be merged.
+// Event is something that a node has observed: a step of a pod or a node anywhere in the cluster, or a warning from one
+// of the node's own parts. Events are not stored. Steps that follow each other quickly may be merged into one event.
 type Event struct {
 	Time    time.Time `json:"time"`
 	Object  string    `json:"object"`            // "pod default/web-0", "node n1"; empty for a warning of a part

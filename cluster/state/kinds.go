@@ -18,13 +18,14 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Kind is a kind of Kubernetes object that the tables take. Get one from [Tables.Kind] or [Tables.Kinds]. Its methods
-// are safe for concurrent use.
+// Kind is a kind of Kubernetes object that the tables accept. [Tables.Kind] and [Tables.Kinds] return the kinds. The
+// methods of a Kind are safe for concurrent use.
 type Kind struct {
 	Name       string // as in a manifest: "Service"
 	APIVersion string // the preferred one: "v1"
 	Namespaced bool
-	// Prefix begins the store keys of its rows, for a watch. namespace/name or the name follows.
+	// Prefix is the prefix of the store keys of the kind's rows, for use in a watch. In a key, namespace/name or the
+	// name follows the prefix.
 	Prefix string
 
 	store table.Store
@@ -35,7 +36,8 @@ type Kind struct {
 // this package has the field.
 func (t *Tables) openKinds(f tableFactory) []Kind {
 	const namespaced, global = true, false
-	workloads, pods := storeAsWritten(t.Manifests, workload.UnreadFields), derivePods(t.Pods)
+	workloads := storeAsWritten(t.Manifests, workload.UnreadFields)
+	pods := derivePods(t.Pods)
 	workloads.narrowUnread, pods.narrowUnread = f.narrowUnread, f.narrowUnread
 
 	secrets := derive(t.Secrets, secretFromManifest)
@@ -88,7 +90,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 	}, openAccessKinds(f), openAdmissionKinds(f), t.openRouteKinds(f))
 }
 
-// Kinds returns all kinds, in a new slice. On a node without a store there are none.
+// Kinds returns all kinds, in a new slice. A node without a store has no kinds.
 func (t *Tables) Kinds() []Kind {
 	if t.kinds == nil {
 		return nil
@@ -96,7 +98,8 @@ func (t *Tables) Kinds() []Kind {
 	return slices.Clone(*t.kinds)
 }
 
-// Kind returns the kind with a name. Errors: a *clusterparts.FieldError if there is none; cluster.ErrNoStore.
+// Kind returns the kind with the given name. Errors: a *clusterparts.FieldError for an unknown name;
+// cluster.ErrNoStore.
 func (t *Tables) Kind(name string) (Kind, error) {
 	if t.kinds == nil {
 		return Kind{}, schema.ErrNoStore

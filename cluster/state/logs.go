@@ -2,24 +2,26 @@ package state
 
 import "errors"
 
-// ErrPodMoved ends a log that is followed when its pod leaves the node to go on elsewhere, as after a drain or a
-// preemption. Another call of Logs follows it there.
+// ErrPodMoved ends a followed log when the pod leaves its node to run on another node, as after a drain or a
+// preemption. Call Logs again to follow the log on the new node.
 var ErrPodMoved = errors.New("cluster: the pod has moved")
 
-// LogOptions choose the part of a log that the Logs of a node or of a remote.Client reads. The zero value is all that
-// is kept of it so far.
+// LogOptions choose the part of a log that the method Logs of a node or of a remote.Client reads. The zero value reads
+// all of the log that is kept so far.
 type LogOptions struct {
-	// Tail is how many of the last lines to begin with; not negative. Default: all.
+	// Tail is the number of most recent lines with which the output begins. Tail must not be negative. Default: all
+	// lines.
 	Tail int
-	// Follow goes on with what the pod writes later, across its restarts, until it has finished, is deleted or has
-	// moved.
+	// Follow continues the output with the lines that the pod writes later, across restarts, until the pod has
+	// finished, is deleted or has moved.
 	Follow bool
-	// Container is the one whose log to read. Default: the main one.
+	// Container is the container whose log is read. Default: the main container.
 	Container string
-	// Previous reads only what the last run that has ended by itself wrote: nothing, if none has. It excludes Follow.
+	// Previous reads only the output of the last run that has exited by itself, and nothing if there is no such run.
+	// Previous cannot be combined with Follow.
 	Previous bool
-	// Timestamps begins each line with when it was written, as "2006-01-02T15:04:05.000000000Z ". Lines that follow
-	// each other within about 100 ms may all have the time of the last. For a process that is a second, or as long as
-	// the node's program was away.
+	// Timestamps begins each line with the time when the line was written, as "2006-01-02T15:04:05.000000000Z ". Lines
+	// that follow each other within about 100 ms may all have the time of the last of them. For a pod that is a
+	// process, that interval is a second, or as long as the node's program was not running.
 	Timestamps bool
 }

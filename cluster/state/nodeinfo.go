@@ -14,26 +14,28 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// NodeInfo is a row of [Tables.Nodes]. The fields outside Status are an operator's, and survive the node's restarts.
-// They may be put before the node first joins.
+// NodeInfo is a row of [Tables.Nodes]. An operator sets the fields outside Status, and they survive restarts of the
+// node. The row may be put before the node first joins.
 type NodeInfo struct {
 	Name   string              `json:"name"`
 	Labels clusterparts.Labels `json:"labels,omitempty"` // besides the node's own, and before them
 	Taints []scheduler.Taint   `json:"taints,omitempty"` // besides the node's own
-	// It gets no new pods, except those of DaemonSets and those with StayOnNode.
+	// Cordoned keeps new pods off the node, except the pods of DaemonSets and pods with StayOnNode.
 	Cordoned bool `json:"cordoned,omitempty"`
 	Draining bool `json:"draining,omitempty"` // as Cordoned, and its pods move away within their budgets
-	// Resources are offered besides the node's own, and before them, in the units of workload.Pod.Requests.
+	// Resources are offered in addition to the node's own resources, and override those with the same name. The units
+	// are those of workload.Pod.Requests.
 	Resources map[string]int64 `json:"resources,omitempty"`
 
-	// Status is written by the cluster. Put and Update keep it as it is.
+	// Status is written by the cluster. Put and Update leave Status unchanged.
 	Status NodeStatus `json:"status,omitzero"`
 }
 
-// NodeState says whether a node process runs. It follows from the node's lease in the store, not from gossip.
+// NodeState says whether a node's process is running. The state follows from the node's lease in the store, not from
+// gossip.
 type NodeState string
 
-// The states of a node. Only one that is Up gets new pods.
+// The states of a node. Only a node that is Up gets new pods.
 const (
 	Starting NodeState = "Starting" // it has a lease, and is catching up
 	Up       NodeState = "Up"
@@ -42,23 +44,24 @@ const (
 	Lost     NodeState = "Lost" // its pods have been evicted, except those of DaemonSets and those with StayOnNode
 )
 
-// HasLease reports whether the node's lease lives, so that its pods are its own.
+// HasLease reports whether a node in this state has a live lease, and so still owns its pods.
 func (s NodeState) HasLease() bool { return s == Starting || s == Up || s == Away }
 
-// NodeStatus is what a node says of itself, and what the leader has found.
+// NodeStatus is what a node reports about itself, and what the leader has observed of the node.
 type NodeStatus struct {
 	State   NodeState `json:"state,omitempty"` // empty: it has never joined
 	Since   time.Time `json:"since,omitzero"`
 	Joined  time.Time `json:"joined,omitzero"`   // for the first time
 	Message string    `json:"message,omitempty"` // what holds up its drain or the eviction of its pods
-	// It is Down, but keeps its pods because most nodes are, or for a worker most of its zone.
+	// Braked means that the node is Down, but keeps its pods because most nodes are Down too. For a worker, the nodes
+	// of its zone count.
 	Braked bool `json:"braked,omitempty"`
-	// Replaced means that it is Down, and that a node with another directory waits for its name. Its pods are evicted
-	// even if most nodes are down.
+	// Replaced means that the node is Down, and that a node with another directory is waiting to take its name. The
+	// pods of a replaced node are evicted even if most nodes are Down.
 	Replaced bool `json:"replaced,omitempty"`
 
 	ID string `json:"id,omitempty"` // of its store's directory
-	// The ID of that store's cluster, which a restore or a recovery changes.
+	// Cluster is the ID of the cluster whose store has the node's lease. A restore or a recovery changes the ID.
 	Cluster  string         `json:"cluster,omitempty"`
 	Session  uint64         `json:"session,omitempty"` // counts its leases
 	Failover time.Duration  `json:"failover,omitempty"`
@@ -71,56 +74,61 @@ type NodeStatus struct {
 	// RefusesImages means that the node runs pods without such an addon, and does not waive workload.GuardImage. Once
 	// the cluster has had a node with RunsImages, no pod with an Image is placed on the node.
 	RefusesImages bool `json:"refusesImages,omitempty"`
-	// Worker means that it has no replica of the store and no port of the cluster's: that of Addr is 0.
+	// Worker means that the node has no replica of the store and does not listen for other nodes, so the port of Addr
+	// is 0.
 	Worker bool `json:"worker,omitempty"`
-	// Credential is the ID of its key among Tables.Credentials, if the cluster has an authority of its own.
+	// Credential is the ID of the node's key in Tables.Credentials, if the cluster has a CA of its own.
 	Credential string `json:"credential,omitempty"`
-	// SecretKey is the public half of the node's key, to which the others give the keys of Secrets.
+	// SecretKey is the public half of the node's key. The other nodes encrypt the keys of Secrets to this key.
 	SecretKey string `json:"secretKey,omitempty"`
 
 	NodeAttributes
 }
 
-// The troubles that a node finds in itself.
+// The node conditions that a node detects in itself.
 const (
 	DiskPressure   = "DiskPressure"   // among its Conditions: the disk of its directory is nearly full
 	MemoryPressure = "MemoryPressure" // among its Conditions: its memory is nearly used up
-	// Among its Warnings: less than a tenth of the life is left, and less than 30 days.
+	// CertificateExpiring is among the node's Warnings when its certificate has less than a tenth of its lifetime left,
+	// and less than 30 days.
 	CertificateExpiring = "CertificateExpiring"
 	CertificateInvalid  = "CertificateInvalid" // among its Warnings: it has expired, or is not valid yet
-	// Among its Warnings: it listens beyond loopback, with neither a token nor TLS.
+	// Unauthenticated is among the node's Warnings when the node listens beyond loopback with neither a token nor TLS.
 	Unauthenticated = "Unauthenticated"
-	// Among its Warnings: its proxy does not serve a service, as when another program has the port.
+	// ServicesUnserved is among the node's Warnings when its proxy cannot serve a service, as when another program has
+	// the port.
 	ServicesUnserved = "ServicesUnserved"
-	// Among its Warnings: its packets do not get to the pods of a node that is up.
+	// PodsUnreachable is among the node's Warnings when its packets do not reach the pods of a node that is up.
 	PodsUnreachable = "PodsUnreachable"
-	// Among its Warnings: a firewall or a setting of its machine is in the pods' way.
+	// HostMisconfigured is among the node's Warnings when a firewall or a setting of its machine blocks the pods'
+	// traffic.
 	HostMisconfigured = "HostMisconfigured"
-	// Among a worker's Warnings: it has given itself protected labels, which its row lacks.
+	// LabelsRefused is among a worker's Warnings when the worker has given itself protected labels. The worker's row
+	// does not have those labels.
 	LabelsRefused = "LabelsRefused"
 	ShareUnsaved  = "ShareUnsaved" // among a worker's Warnings: its share is not written to its disk
 )
 
-// NodeAttributes come from a node's Config, then from its membership.Attributes, and from the troubles that it finds in
-// itself.
+// NodeAttributes describe a node. They come from the node's Config, later from its membership.Attributes, and from the
+// node conditions that the node detects.
 type NodeAttributes struct {
 	Addrs     []netip.Addr        `json:"addrs,omitempty"` // of its machine, at most one per family
 	Labels    clusterparts.Labels `json:"labels,omitempty"`
 	Taints    []scheduler.Taint   `json:"taints,omitempty"`
 	Resources map[string]int64    `json:"resources,omitempty"`
-	// Conditions are troubles, by name and with the reason, that keep new pods away: "DiskPressure" acts as the taint
-	// node.kubernetes.io/disk-pressure:NoSchedule.
+	// Conditions are the node conditions that keep new pods off the node, by name and with their reasons. For example,
+	// "DiskPressure" acts as the taint node.kubernetes.io/disk-pressure:NoSchedule.
 	Conditions map[string]string `json:"conditions,omitempty"`
-	// Warnings are troubles, in the same form, that keep no pods away.
+	// Warnings are the node conditions that do not affect scheduling, by name and with their reasons.
 	Warnings map[string]string `json:"warnings,omitempty"`
 	Cordoned bool              `json:"cordoned,omitempty"`
 	Draining bool              `json:"draining,omitempty"`
-	// Tunnel is what an addon that carries the packets of pods tells all other nodes, such as its public key: at most
-	// 512 bytes.
+	// Tunnel is data that an addon which carries the pods' packets publishes to all other nodes, such as its public
+	// key. At most 512 bytes.
 	Tunnel string `json:"tunnel,omitempty"`
 }
 
-// Key is the node's name.
+// Key returns the node's name.
 func (i NodeInfo) Key() string { return i.Name }
 
 // IsDraining reports whether an operator or the node itself has asked for a drain.
@@ -135,7 +143,7 @@ func (i NodeInfo) AllLabels() clusterparts.Labels {
 	return labels
 }
 
-// ForScheduler returns the node as package scheduler sees it. One that is not Up has a NoSchedule taint, as in
+// ForScheduler returns the node as package scheduler sees it. A node that is not Up has a NoSchedule taint, as in
 // Kubernetes.
 func (i NodeInfo) ForScheduler() scheduler.Node {
 	n := scheduler.Node{

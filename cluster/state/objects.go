@@ -20,16 +20,17 @@ import (
 // Object is a row of a [Kind], with the manifest that it was made from.
 type Object struct {
 	Namespace, Name string // Namespace is empty for a kind that has none
-	// Written is the object as it was applied, as JSON and with all unknown fields. It is nil if the row was put from
-	// Go or by a release that kept no objects, or has been changed in one of these ways since. A change of its status
-	// does not count. That of a Secret has neither its values nor unknown fields.
+	// Written is the object as it was applied, as JSON and with all unknown fields. Written is nil if the row was put,
+	// or last changed, from Go or by a release that kept no objects. A change of the row's status does not count as a
+	// change. For a Secret, Written has neither the values nor unknown fields.
 	Written json.RawMessage
-	// Row is what the cluster follows, with the addresses that it has allocated. For a row of Tables.Manifests it is
-	// Written.
+	// Row is the row that the cluster acts on, with the addresses that the cluster has allocated. For a row of
+	// Tables.Manifests, its value is Written.
 	Row raftstore.KV
 }
 
-// Get returns an object. The default namespace is "default". Errors: raftstore.ErrNotFound, and those of the store.
+// Get returns an object. The default namespace is "default". Errors: raftstore.ErrNotFound, and the errors of the
+// store.
 func (k Kind) Get(ctx context.Context, namespace, name string) (o Object, err error) {
 	if err := k.check(); err != nil {
 		return Object{}, err
@@ -72,7 +73,8 @@ func (k Kind) GetFrom(get func(key string) (raftstore.KV, bool), namespace, name
 	row, found := get(k.storeKey(namespace, name))
 	if !found {
 		return Object{}, false
-	} else if k.rows.asWritten {
+	}
+	if k.rows.asWritten {
 		return k.newObject(row, nil), true
 	}
 
@@ -80,8 +82,8 @@ func (k Kind) GetFrom(get func(key string) (raftstore.KV, bool), namespace, name
 	return k.newObject(row, unpackObject(row, kept)), true
 }
 
-// List returns the objects of a namespace or, with "", of all, sorted by key, and the revision that they were read at.
-// Errors: those of the store.
+// List returns the objects of a namespace, or of all namespaces if namespace is "". The objects are sorted by key. List
+// also returns the revision that they were read at. Errors: the errors of the store.
 func (k Kind) List(ctx context.Context, namespace string) (all []Object, at raftstore.Revision, err error) {
 	if err := k.check(); err != nil {
 		return nil, 0, err
@@ -103,7 +105,6 @@ func (k Kind) List(ctx context.Context, namespace string) (all []Object, at raft
 		}
 		return nil
 	})
-
 	if err != nil {
 		return nil, 0, err
 	}
@@ -111,15 +112,15 @@ func (k Kind) List(ctx context.Context, namespace string) (all []Object, at raft
 	return all, at, nil
 }
 
-// PutTx is [Tables.Apply] for one object in JSON, in a transaction. It returns the paths of the fields that take no
-// effect. Errors: a *clusterparts.FieldError for each invalid field, joined, and those of the table's Put.
+// PutTx is [Tables.Apply] for one object in JSON, in a transaction. PutTx returns the paths of the fields that are
+// ignored. Errors: joined *clusterparts.FieldErrors for the invalid fields, and the errors of the table's Put.
 func (k Kind) PutTx(tx *raftstore.Tx, object json.RawMessage) (unread []string, err error) {
 	return k.ChangeTx(tx, nil, object)
 }
 
-// ChangeTx is PutTx for an object that was read as before, and then edited. A claim, a volume or a storage class keeps
-// each field of its row in which the two do not differ, and so what only Go can say, such as Claim.Shared. before may
-// be nil.
+// ChangeTx is PutTx for an object that was read and then edited. The argument before is the object as it was read, or
+// nil. For a claim, a volume or a storage class, only the fields in which before and object differ are written. The row
+// so keeps the settings that only Go can express, such as Claim.Shared.
 func (k Kind) ChangeTx(tx *raftstore.Tx, before, object json.RawMessage) (unread []string, err error) {
 	if before != nil && k.rows.readChange != nil {
 		k.rows.read = func(after json.RawMessage) (rowWrite, []string, error) {
@@ -149,7 +150,7 @@ func (k Kind) ChangeTx(tx *raftstore.Tx, before, object json.RawMessage) (unread
 	return o.Unread, nil
 }
 
-// DeleteTx is [Tables.Delete] for one object, in a transaction. A missing one is no error.
+// DeleteTx is [Tables.Delete] for one object, in a transaction. Deleting a missing object is not an error.
 func (k Kind) DeleteTx(tx *raftstore.Tx, namespace, name string) error {
 	if err := k.check(); err != nil {
 		return err

@@ -20,27 +20,27 @@ import (
 
 const routeObjectPrefix = workload.Prefix + "routeobjects/"
 
-// RouteObject is an Ingress, an IngressClass or an object of the Gateway API, without the fields that take no effect.
-// Put checks the names and types of its fields, and the values of an Ingress. The gateways check the rest, and say in
-// Status what they refuse.
+// RouteObject is an Ingress, an IngressClass or an object of the Gateway API, without the fields that are ignored. Put
+// checks the names and types of the object's fields, and the values of an Ingress. The gateways check the other values,
+// and report in Status what they refuse.
 type RouteObject struct {
-	// Kind, Namespace and Name may be left empty.
+	// Kind, Namespace and Name default to the parts of the row's key.
 	Kind      string `json:"kind"`
 	Namespace string `json:"namespace,omitempty"`
 	Name      string `json:"name"`
-	// APIVersion defaults to the kind's preferred one.
+	// APIVersion defaults to the preferred version of the kind.
 	APIVersion  string              `json:"apiVersion"`
 	Labels      clusterparts.Labels `json:"labels,omitempty"`
 	Annotations map[string]string   `json:"annotations,omitempty"`
-	// Spec is that of the manifest. Required.
+	// Spec is the spec of the manifest. Required.
 	Spec json.RawMessage `json:"spec"`
 
 	workload.RouteVersion
-	// Status is written by the cluster; Put keeps it.
+	// Status is written by the cluster. Put leaves Status unchanged.
 	Status workload.RouteStatus `json:"status,omitzero"`
 }
 
-// Key is that of its row.
+// Key returns the key of the object's row: kind/namespace/name, or kind/name for a class.
 func (o RouteObject) Key() string {
 	if o.Namespace == "" {
 		return o.Kind + "/" + o.Name
@@ -83,7 +83,8 @@ func admitRouteObject(_ *raftstore.Tx, key string, old, o *RouteObject) error {
 		return err
 	}
 
-	o.Kind, o.APIVersion = kind, cmp.Or(o.APIVersion, k.APIVersions[0])
+	o.Kind = kind
+	o.APIVersion = cmp.Or(o.APIVersion, k.APIVersions[0])
 	old = cmp.Or(old, &RouteObject{})
 	o.RouteVersion, o.Status = old.RouteVersion, old.Status
 	before, _ := json.Marshal(old)

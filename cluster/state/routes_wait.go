@@ -12,12 +12,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// WaitServing waits until all gateways serve the present version of a route or an object, and returns its status. kind
-// is "Route", or one of those in RouteObjects; key is namespace/name, or the name of a class. A certificate may still
-// be on its way.
+// WaitServing waits until all gateways serve the current version of a route or an object, and returns its status. kind
+// is "Route", or one of the kinds in RouteObjects. key is namespace/name, or the name of a class. WaitServing does not
+// wait for a certificate that is still being ordered.
 //
-// Errors: raftstore.ErrNotFound, also if the row is deleted meanwhile; ctx's, with the problems that the status has;
-// those of the store.
+// Errors: raftstore.ErrNotFound, also if the row is deleted meanwhile; the error of ctx, together with the problems in
+// the status; the errors of the store.
 func (t *Tables) WaitServing(ctx context.Context, kind, key string) (workload.RouteStatus, error) {
 	if t.kinds == nil {
 		return workload.RouteStatus{}, schema.ErrNoStore
@@ -34,16 +34,19 @@ func (t *Tables) WaitServing(ctx context.Context, kind, key string) (workload.Ro
 	}
 
 	var row versionAndStatus
-	exists, why := false, "no gateway has seen it; a node needs the addon of package cluster/ingress"
+	exists := false
+	why := "no gateway has seen it; a node needs the addon of package cluster/ingress"
 	for ev, err := range t.store.Watch(ctx, raftstore.Range{From: storeKey, To: storeKey + "\x00"}) {
 		switch {
 		case err != nil:
 			return row.Status, fmt.Errorf("cluster: %s %s is not served (%s): %w", kind, key, why, err)
 		case ev.Op == clusterparts.Put:
-			row, exists = versionAndStatus{}, true
+			row = versionAndStatus{}
+			exists = true
 			if json.Unmarshal(ev.Value.Value, &row) != nil || row.Status.Generation != row.Generation {
 				continue
-			} else if row.Status.Serving {
+			}
+			if row.Status.Serving {
 				return row.Status, nil
 			}
 			why = strings.Join(row.Status.Problems, "; ")

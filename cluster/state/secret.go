@@ -15,37 +15,40 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// Secret is a [ConfigMap] whose values are encrypted in the store, and so in its logs and backups. So is kubectl's
-// annotation last-applied-configuration, which repeats them; its other fields are not. Packages fmt and slog print only
-// its key. The values have at most 1 MiB together.
+// Secret is like a [ConfigMap], but its values are encrypted in the store, and so in the store's logs and backups.
+// kubectl's annotation last-applied-configuration, which repeats the values, is encrypted too. The other fields are not
+// encrypted. Packages fmt and slog print only a Secret's key. The values have at most 1 MiB together.
 type Secret struct {
 	Namespace   string // default: from the row's key
 	Name        string // default: from the row's key
 	Labels      clusterparts.Labels
 	Annotations map[string]string
-	// Type is as in Kubernetes, and cannot change. "kubernetes.io/tls" needs the keys tls.crt and tls.key, and
-	// "kubernetes.io/dockerconfigjson" the key .dockerconfigjson. Default "Opaque", for which it is empty.
+	// Type is the type of the Secret, as in Kubernetes, and cannot change. "kubernetes.io/tls" needs the keys tls.crt
+	// and tls.key, and "kubernetes.io/dockerconfigjson" needs the key .dockerconfigjson. Default "Opaque", which is
+	// stored as an empty Type.
 	Type string
 	Data map[string][]byte
-	// Immutable refuses each change of Data and itself. A client cannot compare, so it cannot put such a Secret again
-	// at all.
+	// Immutable makes the table refuse every change of Data and Immutable. A client cannot read the values to compare
+	// them, so a client cannot put an immutable Secret again at all.
 	Immutable bool
 }
 
 const maxSecretBytes = 1 << 20 // as in Kubernetes
 
-// Key is namespace/name.
+// Key returns namespace/name.
 func (s Secret) Key() string { return s.Namespace + "/" + s.Name }
 
-// Format prints the key alone, whatever the verb.
+// Format prints only the Secret's key, whatever the verb.
 func (s Secret) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, "Secret "+s.Key()) }
 
-// LogValue is the key alone.
+// LogValue returns only the Secret's key.
 func (s Secret) LogValue() slog.Value { return slog.StringValue("Secret " + s.Key()) }
 
-// Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field. It quotes no value.
+// Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field. The error never
+// quotes a value.
 func (s Secret) Validate() error {
-	errs, size := checkConfigHead("Secret", s.Namespace, s.Name, s.Labels), 0
+	errs := checkConfigHead("Secret", s.Namespace, s.Name, s.Labels)
+	size := 0
 	for _, key := range slices.Sorted(maps.Keys(s.Data)) {
 		if why := manifest.DataKey(key); why != "" { // it may be a value that lacks a space before it
 			errs.Add("data", "has an invalid key; it "+why)

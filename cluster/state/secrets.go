@@ -20,13 +20,14 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// ErrSecretLocked means that a Secret is encrypted with a key that this program does not have. A client has none. A
-// node that has just joined gets the keys as soon as one that has them is up. After a restore, see
+// ErrSecretLocked means that a Secret is encrypted with a key that this program does not have. A client has no keys. A
+// node that has just joined gets the keys as soon as a node that has them is up. After a restore, see
 // https://github.com/clusterparts/clusterparts/blob/main/docs/library/secrets.md.
 var ErrSecretLocked = keyring.ErrLocked
 
-// Secrets is the table of Secrets, by namespace/name. Any node or client can write one, and only nodes can read them.
-// The methods are those of a table.Table, are safe for concurrent use, and return the errors of the store.
+// Secrets is the table of Secrets, by namespace/name. Any node or client can write a Secret, but only nodes can read
+// Secrets. The methods are like the methods of a table.Table, are safe for concurrent use, and return the errors of the
+// store.
 type Secrets struct {
 	store table.Store
 	rows  sealedRows
@@ -196,7 +197,8 @@ func (t *Secrets) openRow(ring keyring.Ring, kv raftstore.KV) (table.Row[Secret]
 	err := json.Unmarshal(kv.Value, &row)
 	if err == nil && row.Opened != nil {
 		return table.Row[Secret]{Key: key, Value: *row.Opened, Revision: kv.Mod}, nil
-	} else if err == nil {
+	}
+	if err == nil {
 		packed, err = t.unseal(ring, key, row.sealedSecret)
 	}
 
@@ -206,13 +208,17 @@ func (t *Secrets) openRow(ring keyring.Ring, kv raftstore.KV) (table.Row[Secret]
 
 	if errors.Is(err, ErrSecretLocked) {
 		return table.Row[Secret]{}, fmt.Errorf("%w: %s", err, key)
-	} else if err != nil {
+	}
+	if err != nil {
 		return table.Row[Secret]{}, &table.DecodeError{Key: kv.Key, Revision: kv.Mod, Err: err}
 	}
 
 	t.unsealLastApplied(ring, key, &row.sealedSecret)
 	s.Namespace, s.Name, _ = strings.Cut(key, "/")
-	s.Labels, s.Annotations, s.Type, s.Immutable = row.Labels, row.Annotations, row.Type, row.Immutable
+	s.Labels = row.Labels
+	s.Annotations = row.Annotations
+	s.Type = row.Type
+	s.Immutable = row.Immutable
 	return table.Row[Secret]{Key: key, Value: s, Revision: kv.Mod}, nil
 }
 
@@ -270,7 +276,8 @@ func (t *Secrets) GetFrom(get func(key string) (raftstore.KV, bool), key string)
 	return t.openRow(ring, kv)
 }
 
-// Delete removes a Secret. A missing one is no error. Pods that run keep what they have of it.
+// Delete removes a Secret. Deleting a missing Secret is not an error. Running pods keep the values that they already
+// have.
 func (t *Secrets) Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.rows.Delete(ctx, key, opts...)
 }
@@ -278,8 +285,8 @@ func (t *Secrets) Delete(ctx context.Context, key string, opts ...raftstore.Writ
 // DeleteTx is Delete in a transaction.
 func (t *Secrets) DeleteTx(tx *raftstore.Tx, key string) error { return t.rows.DeleteTx(tx, key) }
 
-// All yields all Secrets at one revision, sorted by key. An error ends the sequence, also that of a Secret that cannot
-// be read.
+// All yields all Secrets at one revision, sorted by key. Any error ends the sequence, including the error of a Secret
+// that cannot be read.
 func (t *Secrets) All(ctx context.Context, opts ...raftstore.ReadOption) iter.Seq2[table.Row[Secret], error] {
 	return func(yield func(table.Row[Secret], error) bool) {
 		if !isStore(t.store) {
@@ -293,7 +300,8 @@ func (t *Secrets) All(ctx context.Context, opts ...raftstore.ReadOption) iter.Se
 			if err == nil && kv.Key == schema.Keyring { // it comes first
 				ring, _ = keyring.Decode(kv.Value)
 				continue
-			} else if err == nil {
+			}
+			if err == nil {
 				row, err = t.openRow(ring, kv)
 			}
 
@@ -304,7 +312,8 @@ func (t *Secrets) All(ctx context.Context, opts ...raftstore.ReadOption) iter.Se
 	}
 }
 
-// Watch watches the table (see clusterparts.Watch). A version of a Secret that cannot be read is left out until it can.
+// Watch watches the table (see clusterparts.Watch). A version of a Secret that cannot be read is left out until it
+// becomes readable.
 func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret], error] {
 	return func(yield func(clusterparts.Event[Secret], error) bool) {
 		if !isStore(t.store) {
@@ -359,12 +368,12 @@ func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret
 	}
 }
 
-// RotateKey encrypts all Secrets with a new key, which only the nodes that have a row get, and removes the earlier
-// keys. Call it on a node, for instance after one was forgotten. Pods notice nothing. Backups and the store's log still
-// have what the earlier keys open.
+// RotateKey encrypts all Secrets with a new key, and removes the earlier keys. Only the nodes that have a row get the
+// new key. Call RotateKey on a node, for instance after another node was forgotten. Pods are not affected. Backups and
+// the store's log still hold data that the earlier keys decrypt.
 //
-// It can be interrupted and repeated at any point. A Secret that this node cannot read keeps its key, and the error
-// matches [ErrSecretLocked].
+// RotateKey can be interrupted and repeated at any point. A Secret that this node cannot read keeps its key, and the
+// error then matches [ErrSecretLocked].
 func (t *Secrets) RotateKey(ctx context.Context) error {
 	if isStore(t.store) && t.key.Public() == "" {
 		return ErrSecretLocked
@@ -377,7 +386,6 @@ func (t *Secrets) RotateKey(ctx context.Context) error {
 		}
 		return t.addKey(tx, &ring)
 	})
-
 	if err != nil {
 		return err
 	}

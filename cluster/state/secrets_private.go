@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// PutPrivateTx stores a value that is only for the programs of servers, such as the key of an authority, under any
-// name. It is encrypted as a Secret is, but is none: no pod can name it, no worker gets it, and no list has it.
+// PutPrivateTx stores a value that is only for the programs of servers, such as the key of a CA, under any name. The
+// value is encrypted like a Secret, but is not a Secret: no pod can name it, no worker gets it, and no list shows it.
 func (t *Secrets) PutPrivateTx(tx *raftstore.Tx, name string, value []byte) error {
 	var row sealedSecret
 	ring, err := keyring.ReadTx(tx)
@@ -30,8 +30,8 @@ func (t *Secrets) PutPrivateTx(tx *raftstore.Tx, name string, value []byte) erro
 	return err
 }
 
-// GetPrivate returns what [Secrets.PutPrivateTx] has stored. Errors: those of [Secrets.Get]; [ErrSecretLocked] also if
-// the key is rotated meanwhile.
+// GetPrivate returns a value that [Secrets.PutPrivateTx] has stored. Errors: the errors of [Secrets.Get];
+// [ErrSecretLocked] also if the key is rotated during the call.
 func (t *Secrets) GetPrivate(ctx context.Context, name string, opts ...raftstore.ReadOption) ([]byte, error) {
 	if !isStore(t.store) {
 		return nil, schema.ErrNoStore

@@ -17,32 +17,34 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Tables say what is wanted of the cluster. Keys are namespace/name, or the name for kinds without a namespace; a
-// value's own Namespace and Name may be left empty. Put and Update refuse invalid values with joined
-// *clusterparts.FieldErrors, and keep what the cluster has written, so the same value may be put any number of times.
+// Tables hold the desired state of the cluster. A key is namespace/name, or the name for a kind without namespaces. The
+// fields Namespace and Name of a value may be left empty. Put and Update refuse invalid values with joined
+// *clusterparts.FieldErrors. Both keep the fields that the cluster has written, so the same value may be put any number
+// of times.
 type Tables struct {
 	workload.Tables // Pods, Sets, Manifests, Budgets, Claims, PersistentVolumes, StorageClasses and Routes
 
 	// RouteObjects has the Ingresses, IngressClasses and objects of the Gateway API, by kind/namespace/name, or
-	// kind/name for classes. Like Routes, they are served by the nodes with the addon of package cluster/ingress, which
+	// kind/name for classes. The nodes with the addon of package cluster/ingress serve these objects, like Routes, and
 	// write their status.
 	RouteObjects *table.Table[RouteObject]
 
-	// ConfigMaps and Secrets have what pods get as variables and as files.
+	// ConfigMaps and Secrets hold the values that pods get as variables and as files.
 	ConfigMaps *table.Table[ConfigMap]
 	Secrets    *Secrets
 
-	// Credentials has the tokens and the nodes' keys, if the cluster has an authority of its own.
+	// Credentials has the tokens and the nodes' keys, if the cluster has a CA of its own.
 	Credentials *Credentials
 
-	// Nodes has a row for each node that has joined. Only that of a Lost node can be deleted: see cluster.Node.Forget.
+	// Nodes has a row for each node that has joined. Only the row of a Lost node can be deleted: see
+	// cluster.Node.Forget.
 	Nodes *table.Table[NodeInfo]
-	// Services get their virtual IPs and node ports as they are put. Load-balancer addresses come from package
-	// cluster/loadbalancer.
+	// Services has the services. A service gets its virtual IPs and node ports when it is put. Load-balancer addresses
+	// come from package cluster/loadbalancer.
 	Services *table.Table[clusterparts.Service]
 	// Slices are the endpoints of services without a selector.
 	Slices *table.Table[clusterparts.EndpointSlice]
-	// Namespaces need a row only to have labels.
+	// Namespaces has the labels of namespaces. A namespace without labels needs no row.
 	Namespaces      *table.Table[clusterparts.Namespace]
 	Policies        *table.Table[netpolicy.NetworkPolicy]
 	ClusterPolicies *table.Table[netpolicy.ClusterPolicy]
@@ -55,15 +57,16 @@ type Tables struct {
 
 // Config configures [NewTables].
 type Config struct {
-	// Store is a *raftstore.Store, or a client. Required: without it every call fails.
+	// Store is a *raftstore.Store, or a client. Required: without a store every call fails.
 	Store table.Store
-	// Network has the cluster's Services, which a service needs, and its Mode, which a policy needs. Default: each such
-	// write reads them from the store, where the nodes have put them.
+	// Network provides the cluster's ranges of Services, which are needed to put a service, and the cluster's Mode,
+	// which is needed to put a policy. Default: each such write reads the two settings from the store, where the nodes
+	// have put them.
 	Network PodNetwork
-	// Runtime decides what Apply lists as unread. Default: that of the node which last joined, as it is stored.
+	// Runtime decides which fields Apply reports as ignored. Default: the stored runtime of the node that joined last.
 	Runtime *workload.Runtime
-	// SecretKey is that of one of the nodes: see cluster.Parts.SecretKey. Default: Secrets can be written, and not
-	// read.
+	// SecretKey is the private key of one of the nodes: see cluster.Parts.SecretKey. Default: Secrets can be written,
+	// but not read.
 	SecretKey []byte
 	// Logger gets a line for each row that cannot be decoded. Default: no logging.
 	Logger *slog.Logger
@@ -72,8 +75,8 @@ type Config struct {
 // maxTxnBytes holds a ConfigMap of Kubernetes' 1 MiB twice, also in base64. Nodes of all releases replicate that much.
 const maxTxnBytes = 3 << 20
 
-// NewTables returns the tables of a store. It does no I/O. It raises a *raftstore.Store's limit on transactions to 3
-// MiB; a client has the limit of its server.
+// NewTables returns the tables of a store, and does no I/O. For a *raftstore.Store, NewTables raises the limit on the
+// size of a transaction to 3 MiB. A client has the limit of its server.
 func NewTables(cfg Config) Tables {
 	store, log := cfg.Store, cfg.Logger
 	if local, ok := store.(*raftstore.Store); ok && local != nil {
@@ -190,7 +193,8 @@ func (f tableFactory) findNetwork(tx *raftstore.Tx) (PodNetwork, error) {
 	kv, err := tx.Get(schema.Settings)
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return PodNetwork{}, errUnknownNetwork("Mode")
-	} else if err != nil {
+	}
+	if err != nil {
 		return PodNetwork{}, err
 	}
 

@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// AccessModes is a set of ways to share a volume. The empty set stands for ReadWriteOnce. As text it is the names, with
-// commas.
+// AccessModes is a set of ways to share a volume. The empty set means ReadWriteOnce. Its text form is the names of the
+// modes, separated by commas.
 type AccessModes uint8
 
-// The access modes. As in Kubernetes, they say who may mount a volume, and do not make it read-only.
+// The access modes. As in Kubernetes, the modes say which pods may mount a volume, and do not make the volume
+// read-only.
 const (
 	ReadWriteOnce    AccessModes = 1 << iota // the pods of one node
 	ReadOnlyMany                             // readers on any nodes
@@ -33,10 +34,10 @@ func (m AccessModes) Names() (names []string) {
 
 func (m AccessModes) String() string { return strings.Join(m.Names(), ",") }
 
-// MarshalText returns what String does.
+// MarshalText returns the same text as String.
 func (m AccessModes) MarshalText() ([]byte, error) { return []byte(m.String()), nil }
 
-// UnmarshalText refuses an unknown name.
+// UnmarshalText reads the text form. An unknown name is an error.
 func (m *AccessModes) UnmarshalText(text []byte) error {
 	*m = 0
 	for name := range strings.SplitSeq(string(text), ",") {

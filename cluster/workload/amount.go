@@ -14,7 +14,8 @@ const (
 	percentZero = 1 << 30 // the Amount that stands for 0 %
 )
 
-// Percent returns n percent, 0 to 100, of the pods that a set wants. MaxSurge may be above 100.
+// Percent returns the Amount that is n percent of the pods that a set wants. n is 0 to 100, and may be above 100 for
+// MaxSurge.
 func Percent(n int) Amount { return Amount(percentZero + n) }
 
 func (a Amount) asPercent() (n int, ok bool) { return int(a - percentZero), a > percentZero/2 }

@@ -10,17 +10,17 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// APIAccess is what a pod gets from Kubernetes' API. It has an effect only on a node with the addon of package
-// cluster/apiserver/podtoken.
+// APIAccess describes the tokens and certificates that a pod gets from Kubernetes' API. APIAccess has an effect only on
+// a node with the addon of package cluster/apiserver/podtoken.
 type APIAccess struct {
-	// MountToken says whether the containers have /var/run/secrets/kubernetes.io/serviceaccount. Default: unless its
-	// account says no.
+	// MountToken says whether the containers get /var/run/secrets/kubernetes.io/serviceaccount. Default: they do,
+	// unless the pod's service account turns that off.
 	MountToken *bool     `json:"mountToken,omitempty"`
 	Files      []APIFile `json:"files,omitempty"`
 }
 
-// APIFile is a token of the pod's ServiceAccount or, with Bundle or Signer, has the certificates of
-// ClusterTrustBundles.
+// APIFile is a file with a token of the pod's ServiceAccount. With Bundle or Signer, the file has the certificates of
+// ClusterTrustBundles instead.
 type APIFile struct {
 	Volume string `json:"volume"`         // one of Pod.Volumes that is empty or has Files; required
 	Path   string `json:"path"`           // within it; required
@@ -29,8 +29,8 @@ type APIFile struct {
 	Audience string        `json:"audience,omitempty"` // default: the API
 	Lifetime time.Duration `json:"lifetime,omitempty"` // of each token, from 10 min; default 1 h
 
-	// Bundle names one. Signer takes those of its bundles that Selector matches. Unless Optional, the pod waits until
-	// there is one.
+	// Bundle names one ClusterTrustBundle. Signer takes all bundles of that signer that Selector matches. Unless
+	// Optional is set, the pod waits until there is a bundle.
 	Bundle   string                 `json:"bundle,omitempty"`
 	Signer   string                 `json:"signer,omitempty"`
 	Selector *clusterparts.Selector `json:"selector,omitempty"`
@@ -59,8 +59,8 @@ func (v *validator) checkAPIFile(at string, f APIFile) {
 		v.Addf(at+"lifetime", "is %v; must be at least 10m", f.Lifetime)
 	}
 
-	if countTrue(f.Audience != "" || f.Lifetime != 0, f.Bundle != "", f.Signer != "") > 1 ||
-		f.Selector != nil && f.Signer == "" {
+	sources := countTrue(f.Audience != "" || f.Lifetime != 0, f.Bundle != "", f.Signer != "")
+	if sources > 1 || f.Selector != nil && f.Signer == "" {
 		v.Add(strings.TrimSuffix(at, "."),
 			"must be for only one of a token, a bundle by its name, and a signer with its selector")
 	}
@@ -82,7 +82,8 @@ func (r podReader) readAutomount(spec jsonObject) {
 
 // readAPIFile reads a source of a projected volume.
 func (r volumeReader) readAPIFile(projection jsonObject, mode *int) {
-	kinds, f := []string{"serviceAccountToken", "clusterTrustBundle"}, APIFile{Volume: r.into.Name, Mode: mode}
+	kinds := []string{"serviceAccountToken", "clusterTrustBundle"}
+	f := APIFile{Volume: r.into.Name, Mode: mode}
 	read := func(o jsonObject) {
 		if kind, source := o.takeUnion(kinds...); kind != "" {
 			o.markUnread(kind)
@@ -119,7 +120,9 @@ func (a APIAccess) addSources(projected sparse, volume string) sparse {
 		source := sparse{"audience": f.Audience, "expirationSeconds": roundUpToSeconds(f.Lifetime)}
 		if f.Volume != volume {
 			continue
-		} else if f.Bundle != "" || f.Signer != "" {
+		}
+
+		if f.Bundle != "" || f.Signer != "" {
 			kind = "clusterTrustBundle"
 			source = sparse{
 				"name":          f.Bundle,

@@ -10,19 +10,20 @@ import (
 // Autoscale sets the number of a set's pods from their use of CPU and memory, or from numbers that the application
 // reports ([Table.Report], [Pods.ReportMetric]), by the algorithm of Kubernetes' HorizontalPodAutoscaler.
 type Autoscale struct {
-	// Min and Max bound the replicas. Max is required. With Min 0 the set can scale to zero while it has a number for
-	// the whole set, and comes back when that rises. The pods' own numbers never lead below 1.
+	// Min and Max bound the replicas. Max is required. With Min 0, the set can scale to zero while a metric is reported
+	// for the set as a whole, and scales up again when that metric rises. Metrics of single pods never scale a set
+	// below 1.
 	Min int `json:"min,omitempty"`
 	Max int `json:"max"`
-	// Targets has at least one target. The one that needs the most pods decides. While one of them has no reading, the
-	// set does not shrink.
+	// Targets has at least one target. The target that needs the most pods decides. While any target has no reading,
+	// the set does not shrink.
 	Targets []Target `json:"targets"`
 	// Period is the time between two evaluations. Default 15 s; at least 100 ms.
 	Period time.Duration `json:"period,omitempty"`
-	// MaxAge is how long a reading counts, by the clocks of its reporter and of the leader. Default 2 min.
+	// MaxAge is how long a reading stays valid, by the clocks of its reporter and of the leader. Default 2 min.
 	MaxAge time.Duration `json:"maxAge,omitempty"`
-	// Up defaults to no window, and to 4 pods or 100 % per 15 s, whichever is more. Down defaults to a window of 5 min,
-	// and to 100 % per 15 s.
+	// Up and Down limit scaling in each direction. Up defaults to no window, and to 4 pods or 100 % per 15 s, whichever
+	// is more. Down defaults to a window of 5 min, and to 100 % per 15 s.
 	Up   ScalingRules `json:"up,omitzero"`
 	Down ScalingRules `json:"down,omitzero"`
 }
@@ -36,11 +37,11 @@ type Target struct {
 	PerPod float64 `json:"perPod,omitempty"`
 	// Value is the target for the set's number itself, such as a latency.
 	Value float64 `json:"value,omitempty"`
-	// Measured takes the pods' numbers from their [Usage]: "cpu" in millicores, "memory" in bytes. It needs PerPod. A
-	// number that is reported for a pod or for the set counts instead.
+	// Measured takes the pods' numbers from their [Usage]: "cpu" in millicores, "memory" in bytes. Measured needs
+	// PerPod. A number that is reported for a pod or for the set overrides the measurement.
 	Measured bool `json:"measured,omitempty"`
-	// Utilization is the target for the pods' average in percent of their request for Metric, which they must have.
-	// "cpu" and "memory" are measured then.
+	// Utilization is the target for the pods' average, in percent of their request for Metric. The pods must have such
+	// a request. With Utilization, "cpu" and "memory" are measured.
 	Utilization int `json:"utilization,omitempty"`
 
 	request      float64 // that Utilization is of
@@ -49,12 +50,12 @@ type Target struct {
 
 // ScalingRules limit autoscaling in one direction.
 type ScalingRules struct {
-	// Window is the stabilization window, at most 1 h: the set moves only as far as all evaluations in it agree.
-	// Negative: none.
+	// Window is the stabilization window, at most 1 h: the set moves only as far as all evaluations in the window
+	// agree. Negative: no window.
 	Window time.Duration `json:"window,omitempty"`
 	// Tolerance is the fraction by which a metric may miss its target without effect. Default 0.1; negative: none.
 	Tolerance float64 `json:"tolerance,omitempty"`
-	// Rates limit the speed. The most permissive one applies or, with Strictest, the least.
+	// Rates limit the speed of scaling. The most permissive rate applies or, with Strictest, the least permissive rate.
 	Rates     []ScalingRate `json:"rates,omitempty"`
 	Strictest bool          `json:"strictest,omitempty"`
 	Disabled  bool          `json:"disabled,omitempty"` // never scale in this direction
@@ -66,7 +67,7 @@ type ScalingRate struct {
 	Per  time.Duration `json:"per"`
 }
 
-// Readings are the current numbers of one metric. If there is one for the set, those of the pods are not used.
+// Readings are the current values of one metric. If there is a value for the set, the values of the pods are not used.
 type Readings struct {
 	Set  *float64
 	Pods map[string]float64 // by the pod's name
@@ -87,8 +88,10 @@ func (a *Autoscale) effectiveRules() (up, down ScalingRules) {
 		down.Rates = []ScalingRate{{Percent(100), 15 * time.Second}}
 	}
 
-	up.Window, down.Window = max(up.Window, 0), max(cmp.Or(down.Window, 5*time.Minute), 0)
-	up.Tolerance, down.Tolerance = max(cmp.Or(up.Tolerance, 0.1), 0), max(cmp.Or(down.Tolerance, 0.1), 0)
+	up.Window = max(up.Window, 0)
+	down.Window = max(cmp.Or(down.Window, 5*time.Minute), 0)
+	up.Tolerance = max(cmp.Or(up.Tolerance, 0.1), 0)
+	down.Tolerance = max(cmp.Or(down.Tolerance, 0.1), 0)
 	return up, down
 }
 
@@ -107,9 +110,16 @@ func (s *Set) omitsReplicas() bool {
 
 // wantedReplicas returns Set.Replicas, or what autoscaling makes or has made of it.
 func (r *plan) wantedReplicas() int {
-	a, m, now := r.set.Autoscale, &r.status.Memory, r.in.Now
+	a := r.set.Autoscale
+	m := &r.status.Memory
+	now := r.in.Now
+
 	if a == nil {
-		m.Evaluated, m.Unscaled, m.Recommendations, m.Scalings, m.Current = time.Time{}, "", nil, nil, nil
+		m.Evaluated = time.Time{}
+		m.Unscaled = ""
+		m.Recommendations = nil
+		m.Scalings = nil
+		m.Current = nil
 		if r.set.omitsReplicas() {
 			return max(r.presentReplicas(), 1)
 		}
@@ -145,9 +155,12 @@ func (r *plan) wantedReplicas() int {
 func (r *plan) summarizeReadings(replicas int) (all []Target) {
 	const limit = 1e15 // so that a sum is finite, which JSON needs
 	for _, t := range r.set.Autoscale.Targets {
-		readings, sum, pods := r.in.Readings[t.Metric], 0.0, 0
+		readings := r.in.Readings[t.Metric]
+		sum := 0.0
+		pods := 0
 		if readings.Set != nil {
-			sum, pods = *readings.Set, max(replicas, 1)
+			sum = *readings.Set
+			pods = max(replicas, 1)
 		} else {
 			r.pods.active.Scan(func(number int) bool {
 				if value, ok := readings.Pods[r.pods.byNumber[number].Name]; ok {
@@ -173,7 +186,9 @@ func (r *plan) summarizeReadings(replicas int) (all []Target) {
 }
 
 func (r *plan) evaluateAutoscale(current int) int {
-	a, m, now := r.set.Autoscale, &r.status.Memory, r.in.Now
+	a := r.set.Autoscale
+	m := &r.status.Memory
+	now := r.in.Now
 	up, down := a.effectiveRules()
 	tolerated := func(ratio float64) bool { return 1-down.Tolerance <= ratio && ratio <= 1+up.Tolerance }
 
@@ -312,7 +327,8 @@ func (r *plan) proposeFromPods(
 
 	measured := t.usageRatio(sum, counted)
 	if measured < 1 {
-		sum, counted = sum+missing*max(t.PerPod, t.request), counted+missing
+		sum += missing * max(t.PerPod, t.request)
+		counted += missing
 	} else if measured > 1 {
 		counted += missing + starting
 	}

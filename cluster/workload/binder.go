@@ -189,8 +189,10 @@ func (b *binder) reconcileVolume(ctx context.Context, name string) (_ time.Durat
 }
 
 func (b *binder) tendVolume(ctx context.Context, row table.Row[PersistentVolume]) error {
-	if err := errors.Join(b.PodCache.WaitRevision(ctx, row.Revision),
-		b.claims.WaitRevision(ctx, row.Revision)); err != nil {
+	if err := b.PodCache.WaitRevision(ctx, row.Revision); err != nil {
+		return err
+	}
+	if err := b.claims.WaitRevision(ctx, row.Revision); err != nil {
 		return err
 	}
 
@@ -204,8 +206,10 @@ func (b *binder) tendVolume(ctx context.Context, row table.Row[PersistentVolume]
 	}
 
 	claim, _ := b.claims.Get(s.Claim)
-	if len(idle) == 0 && (s.Phase == VolumeAvailable || s.Phase == VolumeReleased && !s.Removed ||
-		s.Phase == VolumeBound && claim.Value.Status.Volume == row.Key) {
+	isSettled := s.Phase == VolumeAvailable ||
+		s.Phase == VolumeReleased && !s.Removed ||
+		s.Phase == VolumeBound && claim.Value.Status.Volume == row.Key
+	if len(idle) == 0 && isSettled {
 		return nil
 	}
 

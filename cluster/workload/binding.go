@@ -116,9 +116,12 @@ func findSmallestVolume(c Claim, class string, volumes []PersistentVolume, reach
 	var best PersistentVolume
 	for _, v := range volumes {
 		isBetter := best.Name == "" || cmp.Or(cmp.Compare(v.Size, best.Size), cmp.Compare(v.Name, best.Name)) < 0
-		if isBetter && v.Status.Phase == VolumeAvailable && v.Class == class && describeMisfit(c, v) == "" &&
-			selector.Matches(v.Labels) &&
-			(reaches == nil || reaches(v.ForScheduler().Nodes)) {
+		if !isBetter || v.Status.Phase != VolumeAvailable || v.Class != class {
+			continue
+		}
+
+		fits := describeMisfit(c, v) == "" && selector.Matches(v.Labels)
+		if fits && (reaches == nil || reaches(v.ForScheduler().Nodes)) {
 			best = v
 		}
 	}
@@ -166,8 +169,12 @@ func (b binding) newVolume(name string, c Claim, node string) PersistentVolume {
 		Driver:          b.class.driver(),
 		Handle:          name,
 	}
+
 	if b.class.isCSI() {
-		v.Handle, v.Nodes, v.Attributes, v.MountOptions = "", b.class.Nodes, b.class.Parameters, b.class.MountOptions
+		v.Handle = ""
+		v.Nodes = b.class.Nodes
+		v.Attributes = b.class.Parameters
+		v.MountOptions = b.class.MountOptions
 	}
 
 	return v

@@ -17,22 +17,24 @@ import (
 // ErrBudget means that a disruption budget does not allow an eviction now.
 var ErrBudget = errors.New("workload: the disruption budget is exhausted")
 
-// Budget limits how many of the selected pods drains and rolling updates take away at once (PodDisruptionBudget).
-// Preemption respects it if it can. It does not limit scaling, deletion, or the loss of a node. One that allows nothing
-// even while all its pods are ready blocks drains, and lets an update take one pod at a time.
+// Budget limits how many of the selected pods are stopped at one time by drains and rolling updates
+// (PodDisruptionBudget). Preemption respects a budget if it can. A budget does not limit scaling, deletion, or the loss
+// of a node. A budget that allows no disruption even while all its pods are ready blocks drains, and lets an update
+// replace one pod at a time.
 type Budget struct {
 	Namespace string                 `json:"namespace,omitempty"` // default: from the row's key
 	Name      string                 `json:"name,omitempty"`      // default: from the row's key
 	Selector  *clusterparts.Selector `json:"selector"`            // pods of the namespace; required
-	// Set one of MinAvailable and MaxUnavailable; with neither, no pod may be unavailable. Percentages are rounded up.
-	// They and MaxUnavailable refer to the replicas that the selected pods' sets want.
+	// MinAvailable and MaxUnavailable set the limit. Set one of the two; with neither, no pod may be unavailable.
+	// Percentages are rounded up. Percentages and MaxUnavailable refer to the number of replicas that the sets of the
+	// selected pods want.
 	MinAvailable   Amount `json:"minAvailable,omitempty"`
 	MaxUnavailable Amount `json:"maxUnavailable,omitempty"`
 	// AlwaysEvictUnready lets a drain take running pods that are not ready even while the budget is not met.
 	AlwaysEvictUnready bool `json:"alwaysEvictUnready,omitempty"`
 }
 
-// Key is namespace/name.
+// Key returns namespace/name.
 func (b Budget) Key() string { return b.Namespace + "/" + b.Name }
 
 // Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field.

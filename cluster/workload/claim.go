@@ -14,67 +14,70 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Claim is storage that outlives the pods that use it (PersistentVolumeClaim). By default it is a directory on the node
-// of its first pod, and later pods are placed on that node: they wait while it is down. It is bound to a
-// [PersistentVolume] instead if one fits it, or if its [StorageClass] makes one. Once it is, only Size and Owner can
-// change.
+// Claim is storage that survives the pods that use it (PersistentVolumeClaim). By default a claim is a directory on the
+// node of its first pod. Later pods are placed on that node, and wait while the node is down. A claim is bound to a
+// [PersistentVolume] instead, if a volume fits the claim or the claim's [StorageClass] creates a volume. Once a claim
+// is bound, only Size and Owner can change.
 type Claim struct {
 	Namespace string `json:"namespace,omitempty"` // default: from the row's key
 	Name      string `json:"name,omitempty"`      // default: from the row's key
-	// Shared means that the application's Run attaches the storage on any node. There is no directory, and the pods may
-	// move. It cannot change.
+	// Shared means that the application's Run attaches the storage on any node. The claim then has no directory, and
+	// its pods may move. Shared cannot change.
 	Shared bool `json:"shared,omitempty"`
 	// Class names a [StorageClass], or is [SizedClass] or [NoClass]. With any other name the claim waits for a volume
-	// of that class if there are any, and is a directory otherwise. Default: the default class, if there is one.
+	// of that class if such volumes exist, and is a directory otherwise. Default: the default class, if the cluster has
+	// one.
 	Class string `json:"class,omitempty"`
-	// Size is in bytes. That of a directory is not limited. A larger one grows the volume, if its class is Expandable.
+	// Size is the size of the storage in bytes. The size of a directory is not limited. Raising Size grows the volume,
+	// if the claim's class is Expandable.
 	Size int64 `json:"size,omitempty"`
-	// Modes are those that its volume must have. A directory serves all, with the pods on its node. Default:
-	// ReadWriteOnce.
+	// Modes are the access modes that the claim's volume must have. A directory satisfies all modes, because all its
+	// pods are on its node. Default: ReadWriteOnce.
 	Modes AccessModes `json:"modes,omitempty"`
-	// Volume names the only volume that will do, and Selector, such as "tier=fast", has labels that it must match.
-	// Default: any.
+	// Volume names the only volume that the claim may be bound to. Selector, such as "tier=fast", selects the volume by
+	// its labels. Default: any volume.
 	Volume   string `json:"volume,omitempty"`
 	Selector string `json:"selector,omitempty"`
-	// Other is something that it asks for and nothing here provides, such as "a data source". Its pods wait.
+	// Other names something that the claim asks for and the cluster cannot provide, such as "a data source". The pods
+	// of such a claim wait.
 	Other string `json:"other,omitempty"`
 	// Owner and OwnerCreated are as in [Set].
 	Owner        string             `json:"owner,omitempty"`
 	OwnerCreated raftstore.Revision `json:"ownerCreated,omitempty"`
 
-	// Status is written by the cluster. Put and Update keep it as it is.
+	// Status is written by the cluster. Put and Update leave Status unchanged.
 	Status ClaimStatus `json:"status,omitzero"`
 }
 
-// ClaimStatus is what has become of a claim.
+// ClaimStatus is the observed state of a claim.
 type ClaimStatus struct {
 	Node     string `json:"node,omitempty"`     // that has the directory
 	Deleting bool   `json:"deleting,omitempty"` // that node removes the directory once no pod uses it, and then the row
-	// Provisioned means that the node has made the directory. If that is missing later, its data is lost, and pods wait
-	// for it.
+	// Provisioned means that the node has created the directory. If the directory is missing later, its data is lost,
+	// and the claim's pods wait for the directory.
 	Provisioned bool `json:"provisioned,omitempty"`
-	// New means that the node has yet to make the directory. A claim that an earlier version has placed has neither
-	// this nor Provisioned.
+	// New means that the node has yet to create the directory. A claim that an earlier version has placed has neither
+	// New nor Provisioned.
 	New bool `json:"new,omitempty"`
 	// Adopted means that the node has found the directory without a claim, as after a restore, and no pod has been
-	// placed with it since.
+	// placed with the claim since.
 	Adopted bool `json:"adopted,omitempty"`
-	// AlsoOn names, separated by commas, the other nodes that have found a directory for an adopted claim. Its pods
-	// wait while there are any.
+	// AlsoOn names, separated by commas, the other nodes that have found a directory for an adopted claim. The claim's
+	// pods wait while AlsoOn is not empty.
 	AlsoOn string `json:"alsoOn,omitempty"`
 
-	// Volume is the [PersistentVolume] that it is bound to. Then it has no directory, and no Node.
+	// Volume is the [PersistentVolume] that the claim is bound to. A bound claim has no directory, and no Node.
 	Volume string `json:"volume,omitempty"`
-	// Class is the one that it was bound with, or the one with a row that it waits in. It is empty for a directory that
-	// was adopted, or placed by an earlier version.
+	// Class is the class that the claim was bound with or, if that class has a row, is waiting in. Class is empty for a
+	// directory that was adopted, or that an earlier version placed.
 	Class string `json:"class,omitempty"`
-	// Message says why it cannot be bound.
+	// Message says why the claim cannot be bound.
 	Message string `json:"message,omitempty"`
 }
 
 func (c Claim) isUnbound() bool { return !c.Shared && c.Status.Node == "" && c.Status.Volume == "" }
 
-// Key is namespace/name.
+// Key returns namespace/name.
 func (c Claim) Key() string { return c.Namespace + "/" + c.Name }
 
 // Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field.
@@ -207,9 +210,9 @@ func (v *validator) checkBoundClaim(old, c *Claim) {
 	refuseIf(c.Status.Volume != "" && c.Modes.orDefault() != old.Modes.orDefault(), "modes")
 }
 
-// Delete deletes a claim with its data, unless it has a volume without DeleteWithClaim. The row stays until no pod uses
-// it, and until its node has removed its directory.
-// A missing claim is no error. Of the options only raftstore.If is allowed.
+// Delete deletes a claim with its data. The data stays if the claim has a volume without DeleteWithClaim. The claim's
+// row stays until no pod uses the claim, and until the claim's node has removed the directory. Deleting a missing claim
+// is not an error. The only option allowed is raftstore.If.
 func (t *Claims) Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.DeleteTx(tx, key) }, opts...)
 }
@@ -228,8 +231,8 @@ func (t *Claims) removeRowTx(tx *raftstore.Tx, key string) error {
 	return t.raw.DeleteTx(tx, key)
 }
 
-// Release removes the row of a claim that is being deleted. The claim's node calls it when the data is gone, and the
-// leader when that node is.
+// Release removes the row of a claim that is being deleted. The claim's node calls Release when the data is gone. The
+// leader calls Release when that node is gone.
 func (t *Claims) Release(
 	ctx context.Context, key, node string, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {

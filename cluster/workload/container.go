@@ -9,9 +9,9 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Container is one program of a pod. A pod's own fields describe its main container, so most pods need none of these:
-// see Pod.Init and Pod.Containers. All containers of a pod share its addresses, its Ports and its Volumes, and nothing
-// else: a container inherits neither Env nor Security. The fields mean what those of [Pod] do.
+// Container is one program of a pod. A pod's own fields describe its main container, so most pods need no Container:
+// see Pod.Init and Pod.Containers. All containers of a pod share the pod's addresses, Ports and Volumes, and nothing
+// else: a container inherits neither Env nor Security. The fields mean the same as the fields of [Pod].
 type Container struct {
 	Name string `json:"name"` // a DNS label, unique in the pod; required
 
@@ -22,8 +22,8 @@ type Container struct {
 	Env        map[string]string `json:"env,omitempty"`
 	EnvFrom    []EnvSource       `json:"envFrom,omitempty"`
 	WorkDir    string            `json:"workDir,omitempty"`
-	// Ports are the numbers of those among Pod.Ports that are this container's. The pod's default probe leaves them
-	// out.
+	// Ports are the numbers of the ports in Pod.Ports that belong to this container. The pod's default probe does not
+	// check these ports.
 	Ports     []uint16         `json:"ports,omitempty"`
 	Mounts    []Mount          `json:"mounts,omitempty"`
 	Stdin     bool             `json:"stdin,omitempty"`
@@ -31,28 +31,28 @@ type Container struct {
 	TTY       bool             `json:"tty,omitempty"`
 	Limits    map[string]int64 `json:"limits,omitempty"`
 	Security  Security         `json:"security,omitzero"`
-	// Requests are this container's part of Pod.Requests, which alone the scheduler counts. They set its weight for the
-	// CPU. The main container has what the sidecars and Pod.Containers leave.
+	// Requests are this container's part of Pod.Requests, and set the container's CPU weight. The scheduler counts only
+	// Pod.Requests. The main container gets what the sidecars and Pod.Containers leave.
 	Requests map[string]int64 `json:"requests,omitempty"`
 
-	// Readiness has no default here: without it the container is ready once it runs.
+	// Readiness has no default for a Container. Without a probe, the container is ready once it runs.
 	Readiness *Probe `json:"readiness,omitempty"`
 	Liveness  *Probe `json:"liveness,omitempty"`
 	Startup   *Probe `json:"startup,omitempty"`
 	PostStart *Hook  `json:"postStart,omitempty"`
 	PreStop   *Hook  `json:"preStop,omitempty"`
 
-	// Sidecar keeps one of Pod.Init running. The next starts once it has passed its Startup probe. It is restarted
-	// whenever it ends, does not keep the pod from finishing, and is stopped after all that started later. Only a
-	// sidecar among them has probes or hooks.
+	// Sidecar keeps a container of Pod.Init running. The next container starts once the sidecar has passed its Startup
+	// probe. A sidecar is restarted whenever it exits, does not keep the pod from finishing, and is stopped after all
+	// containers that started later. Among the containers of Pod.Init, only sidecars have probes or hooks.
 	Sidecar bool `json:"sidecar,omitempty"`
 
 	TerminationMessageFromLog bool   `json:"messageFromLog,omitempty"`
 	TerminationMessagePath    string `json:"messagePath,omitempty"`
 }
 
-// PullPolicy says when a registry is asked for an image. Default: PullAlways for the tag "latest" or none, else
-// PullIfNotPresent.
+// PullPolicy says when an image is pulled from its registry. Default: PullAlways for an image with the tag "latest" or
+// without a tag, and otherwise PullIfNotPresent.
 type PullPolicy string
 
 // The pull policies.
@@ -62,16 +62,16 @@ const (
 	PullNever        PullPolicy = "Never"
 )
 
-// For returns the policy, or its default for an image.
+// For returns the policy or, if the policy is empty, the default for the image.
 func (p PullPolicy) For(image string) PullPolicy {
 	return cmp.Or(p, PullPolicy(defaultPullPolicy(image)))
 }
 
-// Hook is something that is done when a container has started, or before it is asked to stop. Set one of Command, HTTP
-// and Sleep.
+// Hook is an action that runs when a container has started, or before the container is asked to stop. Set one of
+// Command, HTTP and Sleep.
 type Hook struct {
 	Command []string `json:"command,omitempty"` // runs in the container
-	// A GET of this path; Host, Port, HTTPS and Headers are as in a Probe.
+	// HTTP is a path that is requested with GET. Host, Port, HTTPS and Headers are as in a [Probe].
 	HTTP    string            `json:"http,omitempty"`
 	Host    string            `json:"host,omitempty"`
 	Port    string            `json:"port,omitempty"`
@@ -80,26 +80,26 @@ type Hook struct {
 	Sleep   time.Duration     `json:"sleep,omitempty"`
 }
 
-// AsProbe returns the check that does what the hook does, unless that is to sleep.
+// AsProbe returns a probe that performs the hook's action. A probe cannot express Sleep.
 func (h Hook) AsProbe() Probe {
 	return Probe{Command: h.Command, HTTP: h.HTTP, Host: h.Host, Port: h.Port, HTTPS: h.HTTPS, Headers: h.Headers}
 }
 
-// EnvSource gives a container variables from a ConfigMap or a Secret of its namespace, or from a field of its pod. They
-// are read each time that it starts, and it waits for what is missing. Set one of ConfigMap, Secret and Field. A later
-// source overrides an earlier one, and Env overrides all.
+// EnvSource gives a container variables from a ConfigMap or a Secret of its namespace, or from a field of its pod. The
+// variables are read each time that the container starts, and the container waits for a source that is missing. Set one
+// of ConfigMap, Secret and Field. A later source overrides an earlier source, and Env overrides all sources.
 type EnvSource struct {
 	ConfigMap string `json:"configMap,omitempty"`
 	Secret    string `json:"secret,omitempty"`
 	// Field is metadata.name, metadata.namespace, metadata.uid, metadata.labels['KEY'], metadata.annotations['KEY'],
-	// spec.nodeName, spec.serviceAccountName, status.podIP, status.podIPs, status.hostIP or status.hostIPs. It may also
-	// be limits.RESOURCE or requests.RESOURCE, in units of Divisor and rounded up; without a limit, that is what the
-	// node offers.
+	// spec.nodeName, spec.serviceAccountName, status.podIP, status.podIPs, status.hostIP or status.hostIPs. Field may
+	// also be limits.RESOURCE or requests.RESOURCE, in units of Divisor and rounded up; without a limit, the value is
+	// what the node offers.
 	Field   string `json:"field,omitempty"`
 	Divisor int64  `json:"divisor,omitempty"` // in the units of Pod.Requests; default: one core, one byte
-	// Key is the one to take. Default: all, each as a variable of its name.
+	// Key is the key whose value is taken. Default: all keys, each as a variable of the same name.
 	Key string `json:"key,omitempty"`
-	// Name is that of the variable. For all keys it is a prefix instead, and optional.
+	// Name is the name of the variable. If all keys are taken, Name is an optional prefix for their names.
 	Name     string `json:"name,omitempty"`
 	Optional bool   `json:"optional,omitempty"` // what is missing is left out
 }
@@ -110,7 +110,7 @@ type HostAlias struct {
 	Names []string `json:"names"`
 }
 
-// Resolver is added to a pod's resolv.conf.
+// Resolver holds settings that are added to a pod's resolv.conf.
 type Resolver struct {
 	Servers []string `json:"servers,omitempty"` // IP addresses; at most 3
 	Search  []string `json:"search,omitempty"`  // domains; at most 32
@@ -118,14 +118,14 @@ type Resolver struct {
 	Only    bool     `json:"only,omitempty"`    // nothing of the cluster's stays; it needs Servers
 }
 
-// PortMapping leads a port of the machine to a port of a pod.
+// PortMapping forwards a port of the machine to a port of a pod.
 type PortMapping struct {
 	Host     uint16                `json:"host"`               // one of Pod.HostPorts; required
 	Pod      uint16                `json:"pod"`                // required
 	Protocol clusterparts.Protocol `json:"protocol,omitempty"` // default TCP
 }
 
-// ContainerStatus is what has become of one container of a pod that has several.
+// ContainerStatus is the observed state of one container of a pod that has several containers.
 type ContainerStatus struct {
 	Name     string `json:"name"`
 	Running  bool   `json:"running,omitempty"`
@@ -134,7 +134,7 @@ type ContainerStatus struct {
 	Exit     *Exit  `json:"exit,omitempty"`    // how its last run ended
 	Message  string `json:"message,omitempty"` // why it waits or is not ready
 
-	// These are as in a PodStatus.
+	// Started and Reason are as in [PodStatus].
 	Started time.Time `json:"started,omitzero"`
 	Reason  string    `json:"reason,omitempty"`
 }
@@ -142,13 +142,14 @@ type ContainerStatus struct {
 // MainName returns the name of the pod's main container: Container, or its default.
 func (p Pod) MainName() string { return cmp.Or(p.Container, "main") }
 
-// AllContainers returns a new slice with the pod's containers in the order of their start: Init, the main one, and
-// Containers.
+// AllContainers returns a new slice with the pod's containers in the order of their start: Init, the main container,
+// and Containers.
 func (p Pod) AllContainers() []Container {
 	return slices.Concat(p.Init, []Container{p.mainContainer()}, p.Containers)
 }
 
-// FindContainer returns the container with a name, also among Debug; "" is the main one.
+// FindContainer returns the container with the given name, which may be one of Debug. The name "" means the main
+// container.
 func (p Pod) FindContainer(name string) (c Container, found bool) {
 	for _, c := range append(p.AllContainers(), p.Debug...) {
 		if c.Name == cmp.Or(name, p.MainName()) {
@@ -203,7 +204,7 @@ func (p *Pod) mainRequests() map[string]int64 {
 	return left
 }
 
-// Only returns the pod as it would be with c as its main container, and no other.
+// Only returns a copy of the pod whose main and only container is c.
 func (p Pod) Only(c Container) Pod {
 	p.Init = nil
 	p.Containers = nil
@@ -211,10 +212,20 @@ func (p Pod) Only(c Container) Pod {
 	p.Requests = c.Requests
 	p.TerminationMessagePath = c.TerminationMessagePath
 	p.TerminationMessageFromLog = c.TerminationMessageFromLog
-	p.Container, p.Image, p.PullPolicy, p.Command, p.Args, p.Env, p.EnvFrom =
-		c.Name, c.Image, c.PullPolicy, c.Command, c.Args, c.Env, c.EnvFrom
-	p.WorkDir, p.Mounts, p.Stdin, p.StdinOnce, p.TTY, p.Limits, p.Security =
-		c.WorkDir, c.Mounts, c.Stdin, c.StdinOnce, c.TTY, c.Limits, c.Security
+	p.Container = c.Name
+	p.Image = c.Image
+	p.PullPolicy = c.PullPolicy
+	p.Command = c.Command
+	p.Args = c.Args
+	p.Env = c.Env
+	p.EnvFrom = c.EnvFrom
+	p.WorkDir = c.WorkDir
+	p.Mounts = c.Mounts
+	p.Stdin = c.Stdin
+	p.StdinOnce = c.StdinOnce
+	p.TTY = c.TTY
+	p.Limits = c.Limits
+	p.Security = c.Security
 	p.Readiness = c.Readiness
 	p.Liveness = c.Liveness
 	p.Startup = c.Startup
@@ -223,5 +234,5 @@ func (p Pod) Only(c Container) Pod {
 	return p
 }
 
-// TerminalSize is in characters.
+// TerminalSize is the size of a terminal, in characters.
 type TerminalSize struct{ Width, Height uint16 }

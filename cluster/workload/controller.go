@@ -20,13 +20,14 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Controller keeps something as it is wanted, on one node at a time. An [Owner] is one.
+// Controller keeps something in its desired state, and runs on one node at a time. An [Owner] is a Controller.
 type Controller interface {
-	// Run works until ctx ends. If it returns earlier or panics, that is logged and it is called again, with backoff.
+	// Run works until ctx ends. If Run returns earlier or panics, the failure is logged and Run is called again, with
+	// backoff.
 	Run(ctx context.Context, env *Env) error
 }
 
-// ControllerFunc is a function as a Controller.
+// ControllerFunc adapts a function to the interface Controller.
 type ControllerFunc func(ctx context.Context, env *Env) error
 
 // Run calls f.
@@ -34,32 +35,36 @@ func (f ControllerFunc) Run(ctx context.Context, env *Env) error { return f(ctx,
 
 // Config configures [Run].
 type Config struct {
-	// Store is required.
+	// Store is the cluster's store. Required.
 	Store *raftstore.Store
-	// Held is the leadership that the caller has. Required. Fence each write with raftstore.If(Held.Fence()).
+	// Held is the caller's leadership. Required. Fence each write with raftstore.If(Held.Fence()).
 	Held *raftstore.Held
 	// PodCache comes from [Pods.OpenCache]. Required.
 	PodCache *table.Cache[*Pod]
-	// Nodes are those that DaemonSets may use. Default: none.
+	// Nodes is a watch of the nodes that DaemonSets may use. Default: no nodes.
 	Nodes clusterparts.Watch[scheduler.Node]
-	// Draining are the nodes whose pods [Env.Drain] is called for. Only their names count. Default: none.
+	// Draining is a watch of the nodes for whose pods [Env.Drain] is called. Only the nodes' names are used. Default:
+	// no nodes.
 	Draining clusterparts.Watch[scheduler.Node]
-	// Services is the table of state.Tables. Default: none, so Owner.Services has no effect, and no service is deleted
-	// with its owner.
+	// Services is the table of services in state.Tables. Default: none, so Owner.Services has no effect, and no service
+	// is deleted with its owner.
 	Services *table.Table[clusterparts.Service]
-	// Usage returns what those of the pods use that are measured, within a few seconds. Default: none is, so a measured
-	// [Target] has no reading.
+	// Usage returns the usage of those of the given pods that are measured. Usage must return within a few seconds.
+	// Default: no pod is measured, so a measured [Target] has no reading.
 	Usage func(ctx context.Context, pods []*Pod) []Usage
-	// ForkScheduler returns a copy of the scheduler's state for what-if questions, or nil while none runs. The copy may
-	// be behind the tables, and work on it holds the scheduler up. Package cluster sets it. Default: none.
+	// ForkScheduler returns a copy of the scheduler's state for what-if questions, or nil while no scheduler runs. The
+	// copy may be behind the tables, and work on the copy delays the scheduler. Package cluster sets ForkScheduler.
+	// Default: none.
 	ForkScheduler func() *scheduler.State
-	// Controllers run besides those of [Tables.Sets] and [Tables.Manifests], and the garbage collector. Default: none.
+	// Controllers run in addition to the controllers of [Tables.Sets] and [Tables.Manifests] and to the garbage
+	// collector. Default: none.
 	Controllers []Controller
 	// Logger gets a warning for each failure of a controller, and for each invalid row. Default: no logging.
 	Logger *slog.Logger
 }
 
-// Env is what controllers work with. Its caches have all writes of earlier leaders. It is safe for concurrent use.
+// Env gives controllers the tables and caches that they work with. The caches contain all writes of earlier leaders. An
+// Env is safe for concurrent use.
 type Env struct {
 	Config
 	Tables
@@ -88,9 +93,9 @@ type envCaches struct {
 	surges sync.Map // by owner: Changes.Surges of a Deployment's last plan
 }
 
-// Run runs the controllers until ctx ends, and then returns nil. Call it under raftstore.Store.Lead; package cluster
-// does. A failing controller ends nothing. The error joins a *clusterparts.FieldError for each invalid field, or is why
-// the store stopped.
+// Run runs the controllers until ctx ends, and then returns nil. Call Run under raftstore.Store.Lead, as package
+// cluster does. A failing controller does not end Run. The error joins a *clusterparts.FieldError for each invalid
+// field, or is the reason why the store stopped.
 func Run(ctx context.Context, cfg Config) error { return runControllers(ctx, cfg, manifestOwner()) }
 
 func runControllers(ctx context.Context, cfg Config, manifests Controller) error {
@@ -158,8 +163,8 @@ func (c *Config) validate() error {
 	return errors.Join(errs.Err(), ValidateControllers(c.Controllers))
 }
 
-// ValidateControllers returns a *clusterparts.FieldError for each controller that is nil, and for each [Owner] that is
-// invalid or whose rows overlap with another's, joined.
+// ValidateControllers returns joined *clusterparts.FieldErrors: one for each controller that is nil, and one for each
+// [Owner] that is invalid or whose rows overlap with the rows of another Owner.
 func ValidateControllers(all []Controller) error {
 	v := newValidator("Controllers", "")
 	prefixes := []string{Prefix}
@@ -167,9 +172,7 @@ func ValidateControllers(all []Controller) error {
 		path := fmt.Sprintf("[%d]", i)
 		if f, isFunc := c.(ControllerFunc); c == nil || isFunc && f == nil {
 			v.Add(path, "is nil")
-		} else if o, ok := c.(interface {
-			checkAmong(v *validator, path string, prefixes []string) string
-		}); ok {
+		} else if o, ok := c.(checkedOwner); ok {
 			prefixes = append(prefixes, o.checkAmong(v, path+".", prefixes))
 		}
 	}
@@ -282,10 +285,10 @@ func (e *Env) superviseController(ctx context.Context, c Controller) {
 	})
 }
 
-// Fenced is the option that makes a write fail once the leadership has ended.
+// Fenced returns the option that makes a write fail once the leadership has ended.
 func (e *Env) Fenced() raftstore.WriteOption { return raftstore.If(e.Held.Fence()) }
 
-// Evict is [Pods.Evict] within the disruption budgets. Errors: ErrBudget, with the budget's key, and those of the
+// Evict is [Pods.Evict] within the disruption budgets. Errors: ErrBudget, with the budget's key, and the errors of the
 // store.
 func (e *Env) Evict(ctx context.Context, key, why string) error {
 	if err := e.awaitLedger(ctx); err != nil {
@@ -312,4 +315,9 @@ func (e *Env) Evict(ctx context.Context, key, why string) error {
 // Allowances watches how many disruptions each budget allows now, for scheduler/loop.
 func (e *Env) Allowances(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Budget], error] {
 	return cachesOf(e).ledger.allowances.Watch(ctx)
+}
+
+// checkedOwner is an [Owner] of any type of row.
+type checkedOwner interface {
+	checkAmong(v *validator, path string, prefixes []string) string
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/robfig/cron/v3"
 )
 
-// AnnotationCronJob is among the Annotations of a job that a CronJob has started, and has that one's name.
+// AnnotationCronJob is among the Annotations of a job that a CronJob has started. Its value is the CronJob's name.
 const AnnotationCronJob = "clusterparts.github.io/cron-job"
 
 // maxClockSetBack is how long a CronJob waits for the time of its last job to come again, after the clock was set back.
@@ -48,7 +48,8 @@ func (r *plan) planCronJob() {
 
 	switch {
 	case next.IsZero():
-		s.State, s.Message = Stalled, fmt.Sprintf("the schedule %q never comes", r.set.Schedule)
+		s.State = Stalled
+		s.Message = fmt.Sprintf("the schedule %q never comes", r.set.Schedule)
 	case s.Scheduled.After(r.in.Now):
 		s.addMessage("its last job was for " + s.Scheduled.In(zone).Format(time.RFC3339) +
 			", which lies in the future; only later times count")
@@ -67,14 +68,20 @@ func (r *plan) planCronJob() {
 
 // findScheduleStart returns the time after which the times of the schedule count.
 func (r *plan) findScheduleStart() time.Time {
-	s, m, schedule := r.status, &r.status.Memory, r.set.Schedule+" in "+cmp.Or(r.set.TimeZone, "UTC")
+	s := r.status
+	m := &r.status.Memory
+
+	schedule := r.set.Schedule + " in " + cmp.Or(r.set.TimeZone, "UTC")
 	if m.Schedule != schedule && m.Schedule != "" {
 		m.Since = r.in.Now
 	}
+
 	m.Schedule = schedule
 	if s.Scheduled.Sub(r.in.Now) > maxClockSetBack {
-		s.Scheduled, m.Since = time.Time{}, r.in.Now
+		s.Scheduled = time.Time{}
+		m.Since = r.in.Now
 	}
+
 	return laterOf(cmp.Or(s.Scheduled, s.Started), m.Since)
 }
 
@@ -86,12 +93,16 @@ func (r *plan) sortOutJobs() (running []string) {
 	})
 
 	for _, name := range names {
-		count, keep := &s.Succeeded, countOrDefault(r.set.KeepSucceeded, 3)
+		count := &s.Succeeded
+		keep := countOrDefault(r.set.KeepSucceeded, 3)
 		if jobs[name].Memory.Failure != "" {
-			count, keep = &s.Failed, countOrDefault(r.set.KeepFailed, 1)
+			count = &s.Failed
+			keep = countOrDefault(r.set.KeepFailed, 1)
 		}
+
 		if jobs[name].Memory.Failure != "" && !jobs[name].Cancelled && name == names[len(running)] {
-			s.Troubled, s.Message = 1, "its last job, "+name+", has failed: "+jobs[name].Memory.Failure
+			s.Troubled = 1
+			s.Message = "its last job, " + name + ", has failed: " + jobs[name].Memory.Failure
 		}
 
 		switch {

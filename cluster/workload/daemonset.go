@@ -69,7 +69,10 @@ func (x *daemonIndex) findRefusal(n scheduler.Node) scheduler.Refusal {
 	p.Namespace, p.Name = "default", "pod"
 	p = scheduler.DaemonSetPod(p, n.Name)
 	p.Name = "pod"
-	defer func() { _, _ = x.filter.DeletePod(p.Key()), x.filter.DeleteNode(n.Name) }() // they never fail
+	defer func() { // neither call ever fails
+		_ = x.filter.DeletePod(p.Key())
+		_ = x.filter.DeleteNode(n.Name)
+	}()
 
 	if x.filter.SetNode(n) == nil && x.filter.SetPod(p) == nil {
 		if all := x.filter.ExplainNode(p.Ref(), n.Name); len(all) > 0 {
@@ -156,7 +159,8 @@ func (d *daemonNode) onlyActivePod() (only *indexedPod) {
 	for _, p := range d.pods {
 		if p.isActive() && only != nil {
 			return nil
-		} else if p.isActive() {
+		}
+		if p.isActive() {
 			only = p
 		}
 	}
@@ -174,7 +178,8 @@ func (r *plan) planDaemonSet() {
 	settled := true
 	var young []*indexedPod // outdated, and alone on their nodes
 	x.unsettled.Scan(func(name string) bool {
-		d, deleted := x.nodes[name], len(r.out.Delete)
+		d := x.nodes[name]
+		deleted := len(r.out.Delete)
 		if r.settleDaemonNode(name, d, surge > 0) || surge > 0 && d.wanted && len(r.out.Delete) > deleted {
 			// Until the next plan.
 			allowed--

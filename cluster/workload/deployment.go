@@ -58,13 +58,16 @@ func (r *plan) adoptUnlistedTemplates() {
 }
 
 func (r *plan) rolloutLimits() (surge, unavailable int) {
-	replicas, maxSurge, maxUnavailable := r.status.Replicas, r.set.MaxSurge, r.set.MaxUnavailable
+	replicas := r.status.Replicas
+	maxSurge := r.set.MaxSurge
+	maxUnavailable := r.set.MaxUnavailable
 	if r.set.Strategy == Recreate {
 		return 0, 0
 	}
 	if maxSurge == 0 && maxUnavailable == 0 {
 		maxSurge, maxUnavailable = Percent(25), Percent(25)
 	}
+
 	if !r.set.Pod.AtMostOne {
 		surge = maxSurge.resolve(replicas, true)
 	}
@@ -80,7 +83,8 @@ func (r *plan) rolloutLimits() (surge, unavailable int) {
 // scaleTemplates follows a change of the replicas. During a rollout all templates grow or shrink in proportion, so that
 // scaling does not hasten a rollout that may be bad.
 func (r *plan) scaleTemplates(surge int) {
-	all, replicas := listByAge(r.status.Templates), r.status.Replicas
+	all := listByAge(r.status.Templates)
+	replicas := r.status.Replicas
 	if len(all) == 0 {
 		return
 	}
@@ -121,12 +125,14 @@ func listByAge(templates []TemplateStatus) (all []*TemplateStatus) {
 }
 
 func (r *plan) scaleInProportion(used []*TemplateStatus, surge int) {
-	ceiling, total := 0, r.sumTemplateReplicas()
+	ceiling := 0
+	total := r.sumTemplateReplicas()
 	if r.status.Replicas > 0 {
 		ceiling = r.status.Replicas + surge
 	}
 
-	left, previous := ceiling-total, cmp.Or(r.status.Memory.Ceiling, total)
+	left := ceiling - total
+	previous := cmp.Or(r.status.Memory.Ceiling, total)
 	growing := left > 0
 	if growing {
 		slices.Reverse(used) // among equally large ones the newest grows first, and the oldest shrinks first
@@ -173,7 +179,8 @@ func (r *plan) recreateTemplates() {
 // rollTemplates shrinks the old templates as far as availability allows, and grows the new one into the room.
 func (r *plan) rollTemplates(surge, unavailable int) {
 	all, replicas := r.status.Templates, r.status.Replicas
-	old, newest := listByAge(all[:len(all)-1]), &all[len(all)-1]
+	old := listByAge(all[:len(all)-1])
+	newest := &all[len(all)-1]
 	grow := func() {
 		newest.Replicas = min(newest.Replicas+max(replicas+surge-r.sumTemplateReplicas(), 0), replicas)
 	}

@@ -24,11 +24,12 @@ const (
 	placementPatience = 10 * time.Second
 )
 
-// Drain is [Env.Evict] for a pod on one of Config.Draining, except that a Deployment starts the new pod first where it
-// may: within its MaxSurge, while no rollout is under way, and for ready pods without Claims or a Gang. If no node
-// takes the new pod, or it is not available within ProgressDeadline, the old one is evicted after all.
+// Drain is [Env.Evict] for a pod on one of the nodes in Config.Draining, except that a Deployment starts the new pod
+// first if it may. A Deployment may do so within its MaxSurge, while no rollout is under way, and for ready pods
+// without Claims or a Gang. If no node takes the new pod, or the new pod is not available within ProgressDeadline, the
+// old pod is evicted after all.
 //
-// Errors: ErrReplacing while the Deployment is at work, so call it again; those of Evict.
+// Errors: ErrReplacing while the Deployment is replacing the pod, so call Drain again; the errors of Evict.
 func (e *Env) Drain(ctx context.Context, key, why string) error {
 	if err := e.awaitLedger(ctx); err != nil {
 		return err

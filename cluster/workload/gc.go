@@ -210,7 +210,6 @@ func deleteOrphans[T any](ctx context.Context, env *Env, prefix string, rows []t
 
 			return nil
 		}, env.Fenced())
-
 		if err != nil {
 			return err
 		}

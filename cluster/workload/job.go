@@ -220,10 +220,13 @@ func (r *plan) backsOff() bool {
 			// On a clock that stands still, ignored failures would otherwise follow it without end.
 			return r.failures != nil && r.failures.ignored > 0 && wait == 0 && p.exitTime().Equal(r.in.Now)
 		}
+
 		wait *= 2
 		if wait == 0 {
-			last, wait = p.exitTime(), r.set.effectiveBackoff()
+			last = p.exitTime()
+			wait = r.set.effectiveBackoff()
 		}
+
 		return wait < maxJobBackoff
 	})
 
@@ -264,7 +267,8 @@ func (r *plan) createJobPods(n int) {
 		}
 
 		if r.set.Indexed {
-			p.Origin.Index, p.Labels[LabelPodIndex] = index, strconv.Itoa(index)
+			p.Origin.Index = index
+			p.Labels[LabelPodIndex] = strconv.Itoa(index)
 			p.Env = withEntry(p.Env, "JOB_COMPLETION_INDEX", strconv.Itoa(index))
 			if name := r.ref.Name + "-" + strconv.Itoa(index); r.set.Manifest != nil && manifest.DNSLabel(name) == "" {
 				p.Hostname = cmp.Or(p.Hostname, name)

@@ -11,19 +11,20 @@ import (
 	"time"
 )
 
-// JobPolicy has further rules for the end of a Job. Set.Retries and Set.Deadline hold beside them.
+// JobPolicy has further rules for the end of a Job. Set.Retries and Set.Deadline apply too.
 type JobPolicy struct {
-	// OnExit says what a failed pod means: the first of at most 20 rules that matches. It needs the restart policy
-	// Never. Default: it counts.
+	// OnExit has at most 20 rules that say what follows from a failed pod. The first rule that matches applies. OnExit
+	// needs the restart policy Never. Default: the pod counts as a failure.
 	OnExit []ExitRule `json:"onExit,omitempty"`
-	// RetriesPerIndex is how many failed pods each index survives, each with a backoff of its own. After that the other
-	// indexes go on, and the Job fails at their end. It needs Indexed and the restart policy Never. Default: no limit.
+	// RetriesPerIndex is how many failed pods each index survives. Each index has a backoff of its own. When an index
+	// has failed, the other indexes continue, and the Job fails when they have ended. RetriesPerIndex needs Indexed and
+	// the restart policy Never. Default: no limit.
 	RetriesPerIndex *int `json:"retriesPerIndex,omitempty"`
-	// MaxFailedIndexes is how many indexes may fail before the Job fails at once. It needs RetriesPerIndex. Default: no
-	// limit.
+	// MaxFailedIndexes is how many indexes may fail before the Job fails at once. MaxFailedIndexes needs
+	// RetriesPerIndex. Default: no limit.
 	MaxFailedIndexes *int `json:"maxFailedIndexes,omitempty"`
 	// Success completes an indexed Job, and stops its pods, as soon as one of at most 20 rules is met. Default: all
-	// must succeed.
+	// indexes must succeed.
 	Success []SuccessRule `json:"success,omitempty"`
 }
 
@@ -113,8 +114,9 @@ func (p *JobPolicy) judgeFailure(pod *Pod) ExitAction {
 
 	for _, rule := range p.OnExit {
 		for _, c := range containers {
-			if c.Exit != nil && c.Exit.Code != 0 && cmp.Or(rule.Container, c.Name) == c.Name &&
-				slices.Contains(rule.Codes, c.Exit.Code) != rule.Except {
+			hasFailed := c.Exit != nil && c.Exit.Code != 0
+			isMeant := rule.Container == "" || rule.Container == c.Name
+			if hasFailed && isMeant && slices.Contains(rule.Codes, c.Exit.Code) != rule.Except {
 				return rule.Action
 			}
 		}
@@ -148,7 +150,8 @@ func (x *jobFailures) tallyFailedPod(p *indexedPod, added bool) {
 
 // rememberFailure counts a failed pod whose row is removed.
 func (r *plan) rememberFailure(p *Pod) {
-	m, action := &r.status.Memory, r.set.Policy.judgeFailure(p)
+	m := &r.status.Memory
+	action := r.set.Policy.judgeFailure(p)
 	if action == IgnoreFailure {
 		return
 	}
@@ -197,7 +200,8 @@ func (r *plan) barFailedIndexes() int {
 		return 0
 	}
 
-	used, succeeded := map[int]int64{}, r.listSucceeded()
+	used := map[int]int64{}
+	succeeded := r.listSucceeded()
 	maps.Copy(used, r.status.Memory.IndexFailures)
 
 	r.barred = map[int]bool{}
@@ -206,7 +210,8 @@ func (r *plan) barFailedIndexes() int {
 		wait := r.set.effectiveBackoff() / 2
 		for p := range pods {
 			used[index] += retriesUsed[r.set.Policy.judgeFailure(p.Pod)]
-			last, wait = laterOf(last, p.exitTime()), min(2*wait, maxJobBackoff)
+			last = laterOf(last, p.exitTime())
+			wait = min(2*wait, maxJobBackoff)
 		}
 
 		if end := last.Add(wait); r.in.Now.Before(end) {
@@ -218,7 +223,8 @@ func (r *plan) barFailedIndexes() int {
 	var failed [][2]int
 	for _, index := range slices.Sorted(maps.Keys(used)) {
 		if used[index] > int64(*r.set.Policy.RetriesPerIndex) && !isInRuns(succeeded, index) {
-			r.barred[index], failed = true, addToRuns(failed, index)
+			r.barred[index] = true
+			failed = addToRuns(failed, index)
 		}
 	}
 
@@ -232,7 +238,8 @@ func (r *plan) listSucceeded() [][2]int {
 
 func (r *plan) meetsSuccessRule() bool {
 	return r.set.Policy != nil && slices.ContainsFunc(r.set.Policy.Success, func(rule SuccessRule) bool {
-		named, succeeded := parseRuns(rule.Indexes, r.set.Completions), r.listSucceeded()
+		named := parseRuns(rule.Indexes, r.set.Completions)
+		succeeded := r.listSucceeded()
 		inBoth := countInRuns(named) + countInRuns(succeeded) - countInRuns(joinRuns(named, succeeded))
 		return inBoth >= cmp.Or(rule.Count, countInRuns(named))
 	})
@@ -300,7 +307,8 @@ func parseRuns(text string, end int) (runs [][2]int) {
 			return nil
 		}
 
-		runs, next = append(runs, [2]int{first, last}), last+1
+		runs = append(runs, [2]int{first, last})
+		next = last + 1
 	}
 
 	return runs

@@ -19,26 +19,29 @@ var workloadVersions = map[string][]string{
 }
 
 // FromManifest converts the JSON manifest of a Deployment, ReplicaSet, ReplicationController, StatefulSet, DaemonSet,
-// Job or CronJob, with the defaults of Kubernetes' API server. The second and third become a Deployment, so a new
-// template replaces their pods. A manifest without replicas begins with one pod, and keeps the number that it has
-// later.
+// Job or CronJob, with the defaults of Kubernetes' API server. A ReplicaSet or ReplicationController becomes a
+// Deployment, so a new template replaces its pods. A manifest without replicas begins with one pod, and later keeps the
+// number of pods that the set has.
 //
-// Set.Pod has the first container as its main one, and the requests of all. A container's Command is command and args.
-// A variable from the field metadata.name, metadata.namespace, status.podIP or spec.nodeName becomes $(POD_NAME),
-// $(POD_NAMESPACE), $(POD_IP) or $(NODE_NAME), which cluster.Processes expands; or $(=NODE_NAME) and so on, if the
-// container has its own variable of that name. Set.Manifest is the whole template, with sorted keys and without default
-// values, so any change of its meaning replaces the pods and a change of its layout does not.
+// In Set.Pod, the first container is the main container, and Requests cover all containers. A container's Command is
+// the manifest's command followed by its args. A variable from the field metadata.name, metadata.namespace,
+// status.podIP or spec.nodeName becomes $(POD_NAME), $(POD_NAMESPACE), $(POD_IP) or $(NODE_NAME), which
+// cluster.Processes expands. If the container has its own variable of that name, the form is $(=NODE_NAME) and so on.
 //
-// Nor does a later version that reads more of the template, if this function is called by Owner.Set, as for
-// Tables.Manifests, or its result is given to [Plan]. The caller may change Set.Pod. A Set that is stored as JSON, as
-// in Tables.Sets, counts as written field by field.
+// Set.Manifest is the whole template, with sorted keys and without default values. So any change of the template's
+// meaning replaces the pods, and a change of its layout does not.
 //
-// Set.Unread has the paths of the fields that take no effect, such as managedBy and any unknown field; and of those
-// that are in Set.Pod but are up to the runner, such as further containers, volumes other than claims, and
-// securityContext. See [Runtime]. Status and the metadata that an API server writes are not listed. The error joins a
-// *clusterparts.FieldError, with Kubernetes' path, for each invalid field, and for an unknown one that is one letter
-// away from a field that would take effect. Such a slip in a selector or in placement, and any fault in a field that is
-// up to the runner, is only listed here, and refused by [Table]'s Put and Update.
+// A later version of this package that reads more fields of the template does not replace the pods either, provided
+// that FromManifest is called by Owner.Set, as for Tables.Manifests, or that its result is given to [Plan]. The caller
+// may change Set.Pod. If the Set is stored as JSON, as in Tables.Sets, any changed field replaces the pods.
+//
+// Set.Unread has the paths of the fields that are ignored, such as managedBy and any unknown field. Set.Unread also has
+// the fields that are in Set.Pod but depend on the runner, such as further containers, volumes other than claims, and
+// securityContext: see [Runtime]. The status, and the metadata that an API server writes, are not listed.
+//
+// The error joins a *clusterparts.FieldError, with Kubernetes' path, for each invalid field, and for each unknown field
+// that is one letter away from a field that would take effect. FromManifest only lists such a typo in a selector or in
+// placement, and any mistake in a field that depends on the runner. [Table]'s Put and Update refuse both.
 func FromManifest(data json.RawMessage) (Set, error) {
 	first, err := readSet(data, false)
 	if err != nil || len(first.Unread) == 0 {
@@ -53,7 +56,9 @@ func FromManifest(data json.RawMessage) (Set, error) {
 		return first, nil
 	}
 
-	s.Unread, s.converted.first, s.converted.upToRunner = first.Unread, first.converted.pod, first.Unread
+	s.Unread = first.Unread
+	s.converted.first = first.converted.pod
+	s.converted.upToRunner = first.Unread
 	return s, nil
 }
 
@@ -67,14 +72,17 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 	}
 
 	r.whole = whole
-	s, spec := Set{Kind: Kind(r.kind)}, r.root.takeObject("spec")
+	s := Set{Kind: Kind(r.kind)}
+	spec := r.root.takeObject("spec")
 	omitsReplicas := !spec.hasField("replicas")
 
 	switch r.kind {
 	case "Deployment":
 		r.readDeployment(spec, &s)
 	case "ReplicaSet", "ReplicationController":
-		s.Kind, s.Replicas, s.ProgressDeadline = Deployment, spec.takeInt("replicas", 1, 0, maxPods), -1
+		s.Kind = Deployment
+		s.Replicas = spec.takeInt("replicas", 1, 0, maxPods)
+		s.ProgressDeadline = -1
 		r.readSelectedTemplate(spec, &s)
 	case "StatefulSet":
 		r.readStatefulSet(spec, &s)
@@ -98,7 +106,8 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 		return Set{}, err
 	}
 
-	s.converted.left, s.converted.upToRunner = leftOut{s.Unread, r.needNamespaces}, s.Unread
+	s.converted.left = leftOut{s.Unread, r.needNamespaces}
+	s.converted.upToRunner = s.Unread
 	return s, nil
 }
 
@@ -114,7 +123,8 @@ func (r *manifestReader) readTemplate(spec jsonObject, s *Set) {
 	s.Manifest = encodeTree(template.fields)
 	meta := template.takeObject("metadata")
 	meta.dropFields("name", "namespace", "generateName", "creationTimestamp") // Kubernetes ignores them too
-	s.Pod.Labels, s.Pod.Annotations = meta.takeLabels("labels"), meta.takeStringMap("annotations")
+	s.Pod.Labels = meta.takeLabels("labels")
+	s.Pod.Annotations = meta.takeStringMap("annotations")
 	podReader{r, &s.Pod, "pod."}.readPodSpec(template.path, template.takeObject("spec"), s.Claims)
 	s.converted = &conversion{template: slices.Clone(s.Manifest), pod: encodeTree(s.Pod)}
 }
@@ -157,7 +167,8 @@ func readHistoryLimit(spec jsonObject) int {
 
 // readStrategy returns the parameters of a rolling update, and whether there is one.
 func readStrategy(strategy jsonObject, other Strategy, s *Set) (rolling jsonObject, ok bool) {
-	s.Strategy, rolling = takeOneOf(strategy, "type", RollingUpdate, other), strategy.takeObject("rollingUpdate")
+	s.Strategy = takeOneOf(strategy, "type", RollingUpdate, other)
+	rolling = strategy.takeObject("rollingUpdate")
 	if s.Strategy == other && rolling.isPresent() {
 		if s.Kind == DaemonSet { // the API server allows it there, and leaves it behind when the type is changed
 			clear(rolling.fields)
@@ -165,6 +176,7 @@ func readStrategy(strategy jsonObject, other Strategy, s *Set) (rolling jsonObje
 			strategy.r.Addf(rolling.path, "must be absent with the type %s", other)
 		}
 	}
+
 	return rolling, s.Strategy == RollingUpdate
 }
 
@@ -264,7 +276,8 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 
 	s.Parallelism = spec.takeCount("parallelism", 1, maxPods)
 	s.Indexed = takeOneOf(spec, "completionMode", "NonIndexed", "Indexed") == "Indexed"
-	s.Deadline, s.TTL = spec.takeTimeLimit("activeDeadlineSeconds"), spec.takeTimeLimit("ttlSecondsAfterFinished")
+	s.Deadline = spec.takeTimeLimit("activeDeadlineSeconds")
+	s.TTL = spec.takeTimeLimit("ttlSecondsAfterFinished")
 	s.Retries = 6
 	spec.dropIfEqual("podReplacementPolicy", "TerminatingOrFailed")
 	if spec.hasField("podFailurePolicy") {
@@ -309,7 +322,8 @@ func (r *manifestReader) readCronJob(spec jsonObject, s *Set) {
 		var labels, annotations map[string]string
 		read := func(o jsonObject) { labels, annotations = o.takeLabels("labels"), o.takeStringMap("annotations") }
 		if meta.readLearntFields(read, "labels", "annotations") && s.converted != nil {
-			s.converted.jobLabels, s.converted.jobAnnotations = labels, annotations
+			s.converted.jobLabels = labels
+			s.converted.jobAnnotations = annotations
 		}
 		meta.dropFields("name", "namespace", "creationTimestamp")
 	}

@@ -37,7 +37,8 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 		return autoscaler{}, err
 	}
 
-	a, spec := autoscaler{key: autoscalerKind + "/" + r.namespacedName()}, r.root.takeObject("spec")
+	a := autoscaler{key: autoscalerKind + "/" + r.namespacedName()}
+	spec := r.root.takeObject("spec")
 	spec.requireFields("maxReplicas")
 	target := spec.takeObject("scaleTargetRef")
 	target.requireFields("kind", "name")
@@ -91,12 +92,15 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 	source := metric.takeObject(field)
 	metric.convertsTo(field, fmt.Sprintf("autoscale.targets[%d]", len(a.Targets)))
 
-	named, types := source, []string{"AverageValue", "Utilization"}
+	named := source
+	types := []string{"AverageValue", "Utilization"}
 	switch kind {
 	case "Pods":
-		named, types = source.takeObject("metric"), []string{"AverageValue"}
+		named = source.takeObject("metric")
+		types = []string{"AverageValue"}
 	case "Object", "External":
-		named, types = source.takeObject("metric"), []string{"AverageValue", "Value"}
+		named = source.takeObject("metric")
+		types = []string{"AverageValue", "Value"}
 		a.wholeSet = true
 	}
 
@@ -122,7 +126,8 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 	case "Value":
 		t.Value = takeValue("value")
 	default:
-		t.PerPod, t.Measured = takeValue("averageValue"), strings.HasSuffix(kind, "Resource") && isMeasurable(t.Metric)
+		t.PerPod = takeValue("averageValue")
+		t.Measured = strings.HasSuffix(kind, "Resource") && isMeasurable(t.Metric)
 		target.dropIfEqual("value", "0") // an API server adds it to an Object metric
 	}
 
@@ -138,7 +143,8 @@ func readScalingRules(o jsonObject) (rules ScalingRules) {
 	}
 
 	selected := takeOneOf(o, "selectPolicy", "Max", "Min", "Disabled")
-	rules.Strictest, rules.Disabled = selected == "Min", selected == "Disabled"
+	rules.Strictest = selected == "Min"
+	rules.Disabled = selected == "Disabled"
 	for _, policy := range o.takeObjects("policies") {
 		policy.requireFields("type", "value", "periodSeconds")
 		n := min(policy.takeInt("value", 1, 1, math.MaxInt32), maxPods)
@@ -164,7 +170,9 @@ func (a autoscaler) applyToSet(s Set) Set {
 	}
 
 	scale := a.Autoscale
-	s.Autoscale, s.Unread, scale.Targets = &scale, slices.Clone(s.Unread), nil
+	s.Autoscale = &scale
+	s.Unread = slices.Clone(s.Unread)
+	scale.Targets = nil
 	for _, path := range a.unread {
 		s.Unread = append(s.Unread, a.key+": "+path)
 	}
@@ -243,8 +251,8 @@ func admitAutoscaler(tx *raftstore.Tx, key string, row any) error {
 	return checkNewTarget(tx, a)
 }
 
-// UnreadFields returns the paths of the fields that take no effect in a manifest for [Tables.Manifests], which takes
-// the kinds of [FromManifest] and HorizontalPodAutoscalers. The error is that of FromManifest.
+// UnreadFields returns the paths of the fields that are ignored in a manifest for [Tables.Manifests]. That table takes
+// the kinds of [FromManifest], and HorizontalPodAutoscalers. The errors are the same as for FromManifest.
 func UnreadFields(data json.RawMessage) ([]string, error) {
 	if t, _ := manifest.Kind(data); t.Kind == autoscalerKind {
 		a, err := decodeAutoscaler(data)

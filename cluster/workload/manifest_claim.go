@@ -13,9 +13,8 @@ import (
 const annotationClass = "volume.beta.kubernetes.io/storage-class" // it precedes storageClassName
 
 // ClaimFromManifest converts the JSON manifest of a v1 PersistentVolumeClaim, and also returns the paths of the fields
-// that take no effect. With a dataSource or the volumeMode Block, the Claim has Other. A claim that kubectl has
-// exported loses its volumeName if that was provisioned. The error joins a *clusterparts.FieldError for each invalid
-// field.
+// that are ignored. A dataSource or the volumeMode Block sets Claim.Other. A claim that kubectl has exported loses its
+// volumeName if that volume was provisioned. The error joins a *clusterparts.FieldError for each invalid field.
 func ClaimFromManifest(data json.RawMessage) (c Claim, unread []string, err error) {
 	r, err := openManifest(data, map[string][]string{"PersistentVolumeClaim": {"v1"}})
 	if err != nil {
@@ -27,7 +26,9 @@ func ClaimFromManifest(data json.RawMessage) (c Claim, unread []string, err erro
 		c.Volume = ""
 	}
 
-	c.Namespace, c.Name, c.Class = r.namespace, r.name, classOf(r.annotations, c.Class)
+	c.Namespace = r.namespace
+	c.Name = r.name
+	c.Class = classOf(r.annotations, c.Class)
 	unread, err = r.finishReading(c.Validate)
 	if err != nil {
 		return Claim{}, nil, err
@@ -45,7 +46,8 @@ func classOf(annotations map[string]string, inSpec string) string {
 
 func (r *manifestReader) readClaimTemplate(template jsonObject, earlier []Claim) Claim {
 	template.dropFields("apiVersion", "kind", "status")
-	c, meta := readClaimSpec(template.takeObject("spec")), template.takeObject("metadata")
+	c := readClaimSpec(template.takeObject("spec"))
+	meta := template.takeObject("metadata")
 
 	annotations, _ := meta.fields["annotations"].(map[string]any)
 	if class, has := annotations[annotationClass].(string); has {
@@ -72,14 +74,20 @@ func readClaimSpec(spec jsonObject) Claim {
 	}
 
 	// Stored sets may have any fault in the fields that follow, so these are refused only when a set is written.
-	r, faults, missed := spec.r, len(spec.r.Faults), len(*spec.missed)
+	r := spec.r
+	faults := len(spec.r.Faults)
+	missed := len(*spec.missed)
 	r.noteNearMisses(spec.path, spec.fields, "volumeName", "selector", "dataSource", "dataSourceRef", "volumeMode")
 	readClaimChoice(spec, &c)
 	*spec.missed = (*spec.missed)[:missed]
 
 	if len(r.Faults) > faults {
-		r.nearMisses, r.Faults = append(r.nearMisses, r.Faults[faults:]...), r.Faults[:faults]
-		c.Modes, c.Volume, c.Selector, c.Other = 0, "", "", "invalid fields"
+		r.nearMisses = append(r.nearMisses, r.Faults[faults:]...)
+		r.Faults = r.Faults[:faults]
+		c.Modes = 0
+		c.Volume = ""
+		c.Selector = ""
+		c.Other = "invalid fields"
 	}
 
 	return c

@@ -23,35 +23,23 @@ type containerReader struct {
 	unnamedPorts map[string]string
 }
 
-// readContainers makes the first of spec.containers the main one. It precedes the reading of volumes.
+// readContainers reads the first of spec.containers as the main container, and then the others. It precedes the reading
+// of volumes.
 func (r podReader) readContainers(spec jsonObject, claims []Claim) {
-	p, resources := r.pod, collectResources(spec)
+	resources := collectResources(spec)
 	paths, values := spec.takeList("containers")
 	if len(values) == 0 {
 		return
 	}
 
 	open := func(o jsonObject, prefix string) containerReader {
-		c := containerReader{podReader{r.manifestReader, p, prefix}, o, new(Container), resources, map[string]string{}}
+		within := podReader{r.manifestReader, r.pod, prefix}
+		c := containerReader{within, o, new(Container), resources, map[string]string{}}
 		c.readSecurity(spec, claims)
 		return c
 	}
 
-	first := open(r.openObject(paths[0], values[0]), r.prefix)
-	first.object.convertsTo("name", r.prefix+"container")
-	lifecycle := first.object.takeObject("lifecycle")
-	preStop := lifecycle.takeObject("preStop")
-	p.StopDelay = preStop.takeObject("sleep").takeSeconds("seconds", 0)
-
-	floor := p.Requests // a runner of one container gives it the room of all
-	if r.whole && len(resources) > 1 {
-		floor = nil
-	}
-
-	first.readContainer(lifecycle, preStop, floor, true)
-	first.into.Requests = p.Requests
-	*p = p.Only(*first.into)
-
+	open(r.openObject(paths[0], values[0]), r.prefix).readMain(len(resources) > 1)
 	if !r.whole {
 		r.unread = append(r.unread, paths[1:]...)
 		return
@@ -63,33 +51,59 @@ func (r podReader) readContainers(spec jsonObject, claims []Claim) {
 		o.convertsTo("name", at+".name")
 
 		c := open(o, at+".")
-		if list == "init" {
-			c.into.Sidecar = o.fields["restartPolicy"] == "Always"
-			o.dropIfEqual("restartPolicy", "Always")
-		}
-
-		lifecycle := o.takeObject("lifecycle")
-		c.readContainer(lifecycle, lifecycle.takeObject("preStop"), nil, list == "containers" || c.into.Sidecar)
-		c.readRequests()
+		c.readOther(list)
 		*into = append(*into, *c.into)
 	}
 
 	for i := 1; i < len(values); i++ {
-		readOther(r.openObject(paths[i], values[i]), "containers", &p.Containers)
+		readOther(r.openObject(paths[i], values[i]), "containers", &r.pod.Containers)
 	}
 
 	for _, o := range spec.takeObjects("initContainers") {
-		readOther(o, "init", &p.Init)
+		readOther(o, "init", &r.pod.Init)
 	}
 
 	if r.kind == "Pod" && !r.exported { // those of another cluster's pod have had their run
 		for _, o := range spec.takeObjects("ephemeralContainers") {
-			readOther(o, "debug", &p.Debug)
+			readOther(o, "debug", &r.pod.Debug)
 		}
 	}
 
 	spec.dropFields("securityContext")
 	spec.dropIfEqual("hostUsers", true)
+}
+
+// readMain reads the main container into the pod's own fields.
+func (r containerReader) readMain(hasOthers bool) {
+	p := r.pod
+	r.object.convertsTo("name", r.prefix+"container")
+
+	lifecycle := r.object.takeObject("lifecycle")
+	preStop := lifecycle.takeObject("preStop")
+	p.StopDelay = preStop.takeObject("sleep").takeSeconds("seconds", 0)
+
+	floor := p.Requests // a runner of one container gives it the room of all
+	if r.whole && hasOthers {
+		floor = nil
+	}
+
+	r.readContainer(lifecycle, preStop, floor, true)
+	r.into.Requests = p.Requests
+	*p = p.Only(*r.into)
+}
+
+// readOther reads a container of the list "init", "containers" or "debug".
+func (r containerReader) readOther(list string) {
+	o := r.object
+	if list == "init" {
+		r.into.Sidecar = o.fields["restartPolicy"] == "Always"
+		o.dropIfEqual("restartPolicy", "Always")
+	}
+
+	keepsRunning := list == "containers" || r.into.Sidecar
+	lifecycle := o.takeObject("lifecycle")
+	r.readContainer(lifecycle, lifecycle.takeObject("preStop"), nil, keepsRunning)
+	r.readRequests()
 }
 
 func collectResources(spec jsonObject) map[string]map[string]any {
@@ -117,7 +131,9 @@ func collectResources(spec jsonObject) map[string]map[string]any {
 func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[string]int64, serves bool) {
 	o, c := r.object, r.into
 	o.requireFields("name")
-	c.Name, c.Image, c.WorkDir = o.takeString("name"), o.takeString("image"), o.takeString("workingDir")
+	c.Name = o.takeString("name")
+	c.Image = o.takeString("image")
+	c.WorkDir = o.takeString("workingDir")
 	r.Check(o.pathOf("name"), manifest.DNSLabel(c.Name))
 
 	switch command, args := o.takeStrings("command"), o.takeStrings("args"); {
@@ -135,16 +151,21 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	}
 
 	o.dropFields("ports")
-	c.Readiness, c.Liveness, c.Startup = r.readProbe("readiness"), r.readProbe("liveness"), r.readProbe("startup")
+	c.Readiness = r.readProbe("readiness")
+	c.Liveness = r.readProbe("liveness")
+	c.Startup = r.readProbe("startup")
 	r.readLimits(o.takeObject("resources"), &c.Limits, floor)
 	if !r.whole {
 		return
 	}
 
 	o.convertsTo("imagePullPolicy", r.prefix+"pullPolicy")
-	c.PullPolicy, c.Stdin, c.TTY = PullPolicy(o.takeString("imagePullPolicy")), o.takeBool("stdin"), o.takeBool("tty")
+	c.PullPolicy = PullPolicy(o.takeString("imagePullPolicy"))
+	c.Stdin = o.takeBool("stdin")
+	c.TTY = o.takeBool("tty")
 
-	c.PostStart, c.PreStop = r.readHook(lifecycle.takeObject("postStart"), "postStart"), r.readHook(preStop, "preStop")
+	c.PostStart = r.readHook(lifecycle.takeObject("postStart"), "postStart")
+	c.PreStop = r.readHook(preStop, "preStop")
 	if _, isText := o.fields["terminationMessagePath"].(string); isText { // a stored row may have any value
 		c.TerminationMessagePath = o.takeString("terminationMessagePath")
 	}
@@ -188,14 +209,15 @@ func (r containerReader) readPorts() {
 			Name: o.takeString("name"), Port: uint16(o.takeInt("containerPort", 0, 1, math.MaxUint16)),
 			Protocol: takeOneOf(o, "protocol", clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP),
 		}
-		if port.Name != "" && slices.ContainsFunc(ofOthers, func(other clusterparts.PodPort) bool {
-			return other.Name == port.Name
-		}) {
+		hasSameName := func(other clusterparts.PodPort) bool { return other.Name == port.Name }
+		if port.Name != "" && slices.ContainsFunc(ofOthers, hasSameName) {
 			// In Kubernetes too, a service finds the first.
-			r.unnamedPorts[port.Name], port.Name = strconv.Itoa(int(port.Port)), ""
+			r.unnamedPorts[port.Name] = strconv.Itoa(int(port.Port))
+			port.Name = ""
 		}
 
-		p.Ports, r.into.Ports = append(p.Ports, port), append(r.into.Ports, port.Port)
+		p.Ports = append(p.Ports, port)
+		r.into.Ports = append(r.into.Ports, port.Port)
 		if !r.whole {
 			continue
 		}

@@ -24,106 +24,157 @@ var variableReference = regexp.MustCompile(`\$\$|\$\([^)]*\)`)
 // readEnv resolves the references between the container's variables, since they depend on an order that Pod.Env does
 // not have.
 func (r containerReader) readEnv() {
-	c := r.object
 	if r.whole {
 		r.readEnvFrom()
 	}
 
-	c.convertsTo("env", r.prefix+"env")
-	env, later, replaced, room := map[string]string{}, map[string]bool{}, map[string]bool{}, maxPodBytes
-
-	// The node resolves what is left by each name's last definition. Where Kubernetes takes an earlier one, the field
-	// is unread.
-	last, extended, defaults := map[string]int{}, map[string]bool{}, map[string]string{}
-	variables, wholeSources := c.takeObjects("env"), r.into.EnvFrom
-	for i, v := range variables {
-		name, _ := v.fields["name"].(string)
-		later[name], last[name] = true, i
-		replaced[name] = replaced[name] || fieldVariables[fieldPathOf(v.fields["valueFrom"])] != name
-	}
-
-	substitute := func(text string, at int, own string) string {
-		// At and own are the index and the name of text's variable.
-		differsIf := func(differs bool) {
-			if differs && r.whole {
-				variables[at].markUnread("value")
-			}
-		}
-
-		return variableReference.ReplaceAllStringFunc(text, func(reference string) string {
-			name := strings.TrimSuffix(strings.TrimPrefix(reference, "$("), ")")
-			value, defined := env[name]
-			switch {
-			case reference == "$$":
-			case defined && extended[name] && last[name] < at:
-				// Its value has its own name, which means another thing elsewhere.
-			case defined:
-				differsIf(extended[name] && name != own)
-				room -= len(value)
-				if room >= 0 { // each variable can double the size
-					return value
-				}
-			case later[name]: // Kubernetes leaves it as it is
-				differsIf(slices.ContainsFunc(wholeSources, func(s EnvSource) bool {
-					return strings.HasPrefix(name, s.Name)
-				}))
-				return "$" + reference
-			case name == own:
-				extended[name] = r.whole
-			default:
-				differsIf(last[name] > at)
-			}
-
-			return reference
-		})
-	}
-
-	for i, v := range variables {
-		v.requireFields("name")
-		name := v.takeString("name")
-		if len(r.into.EnvFrom) > 0 { // one of them may have the name, as in OPTS: "$(OPTS) -x"
-			delete(later, name)
-		}
-
-		value := substitute(v.takeString("value"), i, name)
-		if source := v.takeValue("valueFrom"); source != nil {
-			sources := len(r.into.EnvFrom)
-			var ok bool
-			value, ok = r.resolveFieldRef(fieldPathOf(source), replaced)
-			if !ok {
-				delete(later, name)
-				if !r.whole {
-					v.markUnread("valueFrom")
-					continue
-				}
-
-				value, ok = r.readValueFrom(name, r.openObject(v.pathOf("valueFrom"), source))
-				if !ok {
-					if _, had := env[name]; had && len(r.into.EnvFrom) > sources && r.into.EnvFrom[sources].Optional {
-						// Env overrides all sources, so it cannot have one's default.
-						r.unread = append(r.unread, defaults[name])
-					}
-					delete(env, name)
-					continue
-				}
-			}
-		}
-
-		env[name], defaults[name] = value, v.path
+	r.object.convertsTo("env", r.prefix+"env")
+	e := newEnvReader(r)
+	for i := range e.variables {
+		e.readVariable(i)
 	}
 
 	for _, words := range [][]string{r.into.Command, r.into.Args} {
 		for i, word := range words {
-			words[i] = substitute(word, len(variables), "")
+			words[i] = e.substitute(word, len(e.variables), "")
 		}
 	}
 
-	if room < 0 {
-		r.Addf(c.pathOf("env"), "expands to more than %d bytes", maxPodBytes)
+	if e.room < 0 {
+		r.Addf(r.object.pathOf("env"), "expands to more than %d bytes", maxPodBytes)
 	}
-	if len(env) > 0 {
-		r.into.Env = env
+	if len(e.values) > 0 {
+		r.into.Env = e.values
 	}
+}
+
+// envReader reads the variables of one container, in their order. Its maps are by the name of a variable.
+//
+// The node resolves the references that are left by each name's last definition. Where Kubernetes takes an earlier
+// definition, the field is reported as ignored.
+type envReader struct {
+	containerReader
+	variables    []jsonObject
+	wholeSources []EnvSource // from envFrom
+	room         int         // bytes that substitutions may still add
+
+	values   map[string]string // of the variables that have been read
+	paths    map[string]string // where those values are in the manifest
+	last     map[string]int    // the index of the last definition
+	later    map[string]bool   // the manifest has a definition, which a reference before it does not see
+	replaced map[string]bool   // it is defined as something else than the field of that name
+	extended map[string]bool   // its value refers to its own name
+}
+
+func newEnvReader(r containerReader) *envReader {
+	e := &envReader{
+		containerReader: r,
+		variables:       r.object.takeObjects("env"),
+		wholeSources:    r.into.EnvFrom,
+		room:            maxPodBytes,
+		values:          map[string]string{},
+		paths:           map[string]string{},
+		last:            map[string]int{},
+		later:           map[string]bool{},
+		replaced:        map[string]bool{},
+		extended:        map[string]bool{},
+	}
+
+	for i, v := range e.variables {
+		name, _ := v.fields["name"].(string)
+		e.last[name] = i
+		e.later[name] = true
+		if fieldVariables[fieldPathOf(v.fields["valueFrom"])] != name {
+			e.replaced[name] = true
+		}
+	}
+
+	return e
+}
+
+func (e *envReader) readVariable(index int) {
+	v := e.variables[index]
+	v.requireFields("name")
+	name := v.takeString("name")
+	if len(e.into.EnvFrom) > 0 { // one of them may have the name, as in OPTS: "$(OPTS) -x"
+		delete(e.later, name)
+	}
+
+	value := e.substitute(v.takeString("value"), index, name)
+	if source := v.takeValue("valueFrom"); source != nil {
+		var hasValue bool
+		value, hasValue = e.readSource(v, name, source)
+		if !hasValue {
+			return
+		}
+	}
+
+	e.values[name] = value
+	e.paths[name] = v.path
+}
+
+// readSource reads the valueFrom of a variable. There is no value if the source is ignored, or has become an EnvSource.
+func (e *envReader) readSource(v jsonObject, name string, source any) (value string, hasValue bool) {
+	sources := len(e.into.EnvFrom)
+	if value, ok := e.resolveFieldRef(fieldPathOf(source), e.replaced); ok {
+		return value, true
+	}
+
+	delete(e.later, name)
+	if !e.whole {
+		v.markUnread("valueFrom")
+		return "", false
+	}
+
+	if value, ok := e.readValueFrom(name, e.openObject(v.pathOf("valueFrom"), source)); ok {
+		return value, true
+	}
+
+	// Env overrides all sources, so it cannot have the default for an optional source.
+	_, hadValue := e.values[name]
+	isOptional := len(e.into.EnvFrom) > sources && e.into.EnvFrom[sources].Optional
+	if hadValue && isOptional {
+		e.unread = append(e.unread, e.paths[name])
+	}
+
+	delete(e.values, name)
+	return "", false
+}
+
+// substitute replaces the references in a text. at and own are the index and the name of the text's variable.
+func (e *envReader) substitute(text string, at int, own string) string {
+	differsIf := func(differs bool) {
+		if differs && e.whole {
+			e.variables[at].markUnread("value")
+		}
+	}
+
+	return variableReference.ReplaceAllStringFunc(text, func(reference string) string {
+		name := strings.TrimSuffix(strings.TrimPrefix(reference, "$("), ")")
+		value, defined := e.values[name]
+
+		switch {
+		case reference == "$$":
+		case defined && e.extended[name] && e.last[name] < at:
+			// Its value has its own name, which means another thing elsewhere.
+		case defined:
+			differsIf(e.extended[name] && name != own)
+			e.room -= len(value)
+			if e.room >= 0 { // each variable can double the size
+				return value
+			}
+		case e.later[name]: // Kubernetes leaves it as it is
+			mayDefine := func(s EnvSource) bool { return strings.HasPrefix(name, s.Name) }
+			differsIf(slices.ContainsFunc(e.wholeSources, mayDefine))
+			return "$" + reference
+		case name == own:
+			e.extended[name] = e.whole
+		default:
+			differsIf(e.last[name] > at)
+		}
+
+		return reference
+	})
 }
 
 func fieldPathOf(valueFrom any) string {
@@ -193,7 +244,9 @@ func (r containerReader) readValueFrom(name string, from jsonObject) (value stri
 		value, known = r.findResource(container, s.Field, s.Divisor)
 		if known {
 			return value, true
-		} else if container != r.into.Name && r.resources[r.into.Name][s.Field] != nil {
+		}
+
+		if container != r.into.Name && r.resources[r.into.Name][s.Field] != nil {
 			// The node would give this one's limit.
 			r.unread = append(r.unread, ref.path)
 			return "", false

@@ -10,10 +10,10 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// ChangeByManifest returns a set with the difference between two manifests: the result of [ToManifest], perhaps with
-// defaults, and an edited copy. All else stays, also what a manifest cannot say, so pods are replaced only if the
-// template was edited. unread has the paths of the new fields that the set leaves out. The errors are those of
-// [FromManifest] and [Set.Validate].
+// ChangeByManifest applies the difference between two manifests to a set, and returns the changed set. before is the
+// result of [ToManifest], perhaps with defaults, and after is an edited copy. All other fields of the set stay,
+// including those that a manifest cannot express, so pods are replaced only if the template was edited. unread has the
+// paths of the new fields that the set ignores. The errors are the errors of [FromManifest] and [Set.Validate].
 func ChangeByManifest(s Set, before, after json.RawMessage) (changed Set, unread []string, err error) {
 	if err := s.Validate(); err != nil {
 		return Set{}, nil, err
@@ -26,10 +26,14 @@ func ChangeByManifest(s Set, before, after json.RawMessage) (changed Set, unread
 			return Set{}, nil, err
 		}
 		r, _ := openManifest(data, workloadVersions) // it has been read once
-		sides[i].Labels, sides[i].Annotations, sides[i].Unread = r.labels, r.annotations, nil
+		sides[i].Labels = r.labels
+		sides[i].Annotations = r.annotations
+		sides[i].Unread = nil
 	}
 
-	from, to, v := &sides[0], &sides[1], newValidator(string(s.effectiveKind()), "")
+	from := &sides[0]
+	to := &sides[1]
+	v := newValidator(string(s.effectiveKind()), "")
 	v.Faults = slices.DeleteFunc(to.nearMisses(), func(f manifest.Fault) bool {
 		return slices.Contains(from.nearMisses(), f)
 	})
@@ -78,7 +82,8 @@ func withoutSameTemplate(before, after json.RawMessage) [2]json.RawMessage {
 
 	simplest := pickFields(templates[0]["spec"], "restartPolicy")
 	simplest["containers"] = []any{map[string]any{"name": "main"}}
-	templates[0]["spec"], templates[1]["spec"] = simplest, simplest
+	templates[0]["spec"] = simplest
+	templates[1]["spec"] = simplest
 	return [2]json.RawMessage{encodeTree(trees[0]), encodeTree(trees[1])}
 }
 

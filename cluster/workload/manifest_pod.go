@@ -13,9 +13,9 @@ import (
 )
 
 // PodFromManifest converts the JSON manifest of a v1 Pod as [FromManifest] converts a template, and also returns the
-// paths of the fields that the Pod leaves out. From the output of kubectl get it drops what the other cluster has
-// added: the node, the service account's token and the default tolerations. The error joins a *clusterparts.FieldError
-// for each invalid field.
+// paths of the fields that the Pod leaves out. From the output of kubectl get, PodFromManifest drops what the other
+// cluster has added: the node, the service account's token and the default tolerations. The error joins a
+// *clusterparts.FieldError for each invalid field.
 func PodFromManifest(data json.RawMessage) (p Pod, unread []string, err error) {
 	return Runtime{}.readPod(data)
 }
@@ -36,15 +36,19 @@ func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err
 
 	delete(r.annotations, "kubectl.kubernetes.io/last-applied-configuration")
 	spec.dropIfEqual("hostname", r.name)
+
+	subdomain, _ := spec.fields["subdomain"].(string)
 	if !spec.hasField("hostname") {
 		spec.convertsTo("subdomain", "service")
 		p.Service = spec.takeString("subdomain")
-	} else if subdomain, _ := spec.fields["subdomain"].(string); whole &&
-		manifest.DNSLabel(subdomain)+manifest.DNSLabel(r.name) == "" {
-		p.Service, p.HostnameInDNS = spec.takeString("subdomain"), true
+	} else if whole && manifest.DNSLabel(subdomain) == "" && manifest.DNSLabel(r.name) == "" {
+		p.Service = spec.takeString("subdomain")
+		p.HostnameInDNS = true
 	}
 
-	p.Namespace, p.Name, p.Labels = r.namespace, r.name, r.labels
+	p.Namespace = r.namespace
+	p.Name = r.name
+	p.Labels = r.labels
 	if len(r.annotations) > 0 {
 		p.Annotations = r.annotations
 	}
@@ -212,7 +216,8 @@ func (r podReader) readResolver(spec jsonObject) {
 		spec.markNeedsNamespaces("dnsConfig")
 	}
 
-	resolver.Servers, resolver.Search = config.takeStrings("nameservers"), config.takeStrings("searches")
+	resolver.Servers = config.takeStrings("nameservers")
+	resolver.Search = config.takeStrings("searches")
 	for _, option := range config.takeObjects("options") {
 		option.requireFields("name")
 		resolver.Options = append(resolver.Options,
@@ -272,7 +277,9 @@ func (r podReader) readPlacement(path string, spec jsonObject) {
 	p.Tolerations = s.Tolerations
 	p.HostPorts = s.HostPorts
 	p.Spread = s.Spread
-	p.NodeAffinity, p.PodAffinity, p.PodAntiAffinity = s.NodeAffinity, s.PodAffinity, s.PodAntiAffinity
+	p.NodeAffinity = s.NodeAffinity
+	p.PodAffinity = s.PodAffinity
+	p.PodAntiAffinity = s.PodAntiAffinity
 	p.PreferNodes, p.PreferPods = s.PreferNodes, s.PreferPods
 
 	if node := spec.takeString("nodeName"); node != "" {

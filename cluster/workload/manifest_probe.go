@@ -55,13 +55,17 @@ func (r containerReader) readCheck(kind string, check jsonObject, p *Probe, conv
 		p.HTTPS = takeOneOf(check, "scheme", "HTTP", "HTTPS") == "HTTPS"
 		for _, header := range check.takeObjects("httpHeaders") {
 			header.requireFields("name")
-			name, value := header.takeString("name"), header.takeString("value")
+			name := header.takeString("name")
+
+			value := header.takeString("value")
 			if earlier, ok := p.Headers[name]; ok {
 				value = earlier + ", " + value
 			}
+
 			if p.Headers == nil {
 				p.Headers = map[string]string{}
 			}
+
 			p.Headers[name] = value
 		}
 	case kind == "grpc" && r.whole:

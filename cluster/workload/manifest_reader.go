@@ -52,7 +52,8 @@ func openManifest(data []byte, versions map[string][]string) (*manifestReader, e
 	}
 
 	r.root = r.openObject("", doc)
-	r.version, r.kind = r.root.takeString("apiVersion"), r.root.takeString("kind")
+	r.version = r.root.takeString("apiVersion")
+	r.kind = r.root.takeString("kind")
 	if allowed, known := versions[r.kind]; !known {
 		r.Addf("kind", "is %q; must be one of %q", r.kind, slices.Sorted(maps.Keys(versions)))
 	} else if !slices.Contains(allowed, r.version) {
@@ -60,7 +61,8 @@ func openManifest(data []byte, versions map[string][]string) (*manifestReader, e
 	}
 
 	meta := r.root.takeObject("metadata")
-	r.namespace, r.name = cmp.Or(meta.takeString("namespace"), "default"), meta.takeString("name")
+	r.namespace = cmp.Or(meta.takeString("namespace"), "default")
+	r.name = meta.takeString("name")
 	r.Object = cmp.Or(r.kind, "Manifest") + " " + r.namespacedName()
 	if r.name == "" {
 		r.Add("metadata.name", "is required")
@@ -73,7 +75,8 @@ func openManifest(data []byte, versions map[string][]string) (*manifestReader, e
 		return nil, r.Err()
 	}
 
-	r.labels, r.annotations = meta.takeLabels("labels"), meta.takeStringMap("annotations")
+	r.labels = meta.takeLabels("labels")
+	r.annotations = meta.takeStringMap("annotations")
 	r.exported = meta.takeString("uid") != ""
 	if r.exported {
 		meta.dropFields("finalizers")
@@ -256,7 +259,8 @@ func (o jsonObject) takeUnion(names ...string) (name string, member jsonObject) 
 		if o.hasField(given) && name != "" {
 			o.r.Addf(o.pathOf(given), "must be absent with %s", name)
 		} else if o.hasField(given) {
-			name, member = given, o.takeObject(given)
+			name = given
+			member = o.takeObject(given)
 		}
 	}
 	return name, member

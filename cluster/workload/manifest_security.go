@@ -45,7 +45,8 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 
 	if asked, _ := fields["capabilities"].value.(map[string]any); asked["add"] != nil {
 		// Nor does this; what it drops stays a guard.
-		path, rest := fields["capabilities"].path, maps.Clone(asked)
+		path := fields["capabilities"].path
+		rest := maps.Clone(asked)
 		delete(rest, "add")
 		fields["capabilities"] = (securityField{path, rest})
 		if r.whole {
@@ -54,8 +55,8 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 	}
 
 	r.collectSecurityContext(container, fields) // it overrides the pod's
-	if r.whole && fields["privileged"].value == true &&
-		!strings.HasPrefix(fields["seccompProfile"].path, container.path) {
+	hasOwnProfile := strings.HasPrefix(fields["seccompProfile"].path, container.path)
+	if r.whole && fields["privileged"].value == true && !hasOwnProfile {
 		delete(fields, "seccompProfile") // as in Kubernetes, the pod's profile is for its other containers
 	}
 
@@ -85,7 +86,9 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 
 // collectSecurityContext also finds the guards that a slip of the pen or of the indentation has put beside it.
 func (r containerReader) collectSecurityContext(o jsonObject, fields map[string]securityField) {
-	s, path, value := &r.into.Security, o.pathOf("securityContext"), o.fields["securityContext"]
+	s := &r.into.Security
+	path := o.pathOf("securityContext")
+	value := o.fields["securityContext"]
 	context, isObject := value.(map[string]any)
 	if !isObject && value != nil {
 		r.refuseGuard("securityContext", securityField{path, value}, "an object")
@@ -238,7 +241,8 @@ func (r containerReader) readReadOnlyClaims(spec, container jsonObject, template
 		name, _ := volume["name"].(string)
 		claim, _ := source["claimName"].(string)
 		if claim != "" && !slices.ContainsFunc(templates, func(c Claim) bool { return c.Name == name }) {
-			claimOf[name], onlyRead[name] = claim, source["readOnly"] != nil
+			claimOf[name] = claim
+			onlyRead[name] = source["readOnly"] != nil
 			reads[claim] = reads[claim] || onlyRead[name]
 		}
 	}
@@ -273,7 +277,7 @@ func (r podReader) readHostname(spec jsonObject) {
 }
 
 // Guards returns the names of the guards that the revision's Manifest asks for, as [Security.Guards] does. A pod lacks
-// them if a version of the program that did not read them has made it.
+// these guards if the pod was created by a version of the program that did not read them.
 func (r Revision) Guards() []string {
 	var template map[string]any
 	if r.Manifest == nil || len(manifest.Decode(r.Manifest, &template)) > 0 {
@@ -286,7 +290,8 @@ func (r Revision) Guards() []string {
 		"",
 	}
 
-	spec, first := reader.openObject("spec", template["spec"]), containerReader{podReader: reader, into: new(Container)}
+	spec := reader.openObject("spec", template["spec"])
+	first := containerReader{podReader: reader, into: new(Container)}
 	if containers, _ := spec.fields["containers"].([]any); len(containers) > 0 {
 		first.object.fields, _ = containers[0].(map[string]any)
 	}

@@ -13,9 +13,10 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// ToManifest returns the JSON manifest that comes closest to a set, whose key is namespace/name. It selects its pods by
-// [LabelSet]. Durations are rounded up to seconds, and what Kubernetes has no field for is left out, such as Autoscale
-// and Pod.Data: use [ChangeByManifest] for the way back. The error is that of [Set.Validate].
+// ToManifest returns the JSON manifest that comes closest to a set. key is the set's namespace/name. The manifest
+// selects its pods by [LabelSet]. Durations are rounded up to seconds, and settings for which Kubernetes has no field
+// are left out, such as Autoscale and Pod.Data. Use [ChangeByManifest] to apply an edited manifest to the set. The
+// errors are the errors of [Set.Validate].
 func ToManifest(key string, s Set) (json.RawMessage, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
@@ -47,7 +48,8 @@ func (s *Set) encodeManifest(ref scheduler.PodRef, pod json.RawMessage) json.Raw
 	manifest.Decode(pod, &template) // what is no object gives an empty template
 
 	meta := pickFields(template["metadata"], "annotations")
-	template, meta["labels"] = map[string]any{"metadata": meta, "spec": template["spec"]}, s.Pod.Labels
+	template = map[string]any{"metadata": meta, "spec": template["spec"]}
+	meta["labels"] = s.Pod.Labels
 	switch s.Kind {
 	case Job:
 		spec = s.writeJobSpec(template)
@@ -64,8 +66,10 @@ func (s *Set) encodeManifest(ref scheduler.PodRef, pod json.RawMessage) json.Raw
 			"jobTemplate":                map[string]any{"spec": s.writeJobSpec(template)},
 		}
 	default:
-		spec, meta["labels"] = s.writeRolloutSpec(), withEntry(s.Pod.Labels, LabelSet, ref.Name)
-		spec["template"], spec["selector"] = template, map[string]any{"matchLabels": map[string]any{LabelSet: ref.Name}}
+		spec = s.writeRolloutSpec()
+		meta["labels"] = withEntry(s.Pod.Labels, LabelSet, ref.Name)
+		spec["template"] = template
+		spec["selector"] = map[string]any{"matchLabels": map[string]any{LabelSet: ref.Name}}
 	}
 
 	var whole map[string]any
@@ -113,7 +117,8 @@ func writeTimeLimit(d time.Duration) any {
 }
 
 func (s *Set) writeRolloutSpec() map[string]any {
-	minReady, strategy := roundUpToSeconds(s.MinReady), s.writeStrategy()
+	minReady := roundUpToSeconds(s.MinReady)
+	strategy := s.writeStrategy()
 	spec := map[string]any{
 		"minReadySeconds":      nullIfZero(minReady),
 		"revisionHistoryLimit": countOrDefault(s.History, 10),

@@ -10,7 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// StorageClassFromManifest converts the JSON manifest of a storage.k8s.io/v1 StorageClass. Its results are as those of
+// StorageClassFromManifest converts the JSON manifest of a storage.k8s.io/v1 StorageClass. The results are as for
 // [ClaimFromManifest].
 func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []string, err error) {
 	r, err := openManifest(data, map[string][]string{"StorageClass": {"storage.k8s.io/v1"}})
@@ -57,9 +57,9 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 	return c, unread, nil
 }
 
-// PersistentVolumeFromManifest converts the JSON manifest of a v1 PersistentVolume. Its results are as those of
-// [ClaimFromManifest]. A source other than hostPath, local and csi becomes Other, as does the volumeMode Block. With
-// one of the built-in drivers as its csi driver, its nodeAffinity must name one host.
+// PersistentVolumeFromManifest converts the JSON manifest of a v1 PersistentVolume. The results are as for
+// [ClaimFromManifest]. A source other than hostPath, local and csi becomes Other, as does the volumeMode Block. If the
+// csi driver is one of the built-in drivers, the volume's nodeAffinity must name one host.
 func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unread []string, err error) {
 	r, err := openManifest(data, map[string][]string{"PersistentVolume": {"v1"}})
 	if err != nil {
@@ -184,7 +184,9 @@ func readPersistentSource(spec jsonObject, v *PersistentVolume) {
 		source.convertsTo("path", "path")
 		source.convertsTo("type", "pathType")
 
-		v.Path, v.PathType, v.Local = source.takeString("path"), "Directory", known[0] == "local"
+		v.Path = source.takeString("path")
+		v.PathType = "Directory"
+		v.Local = known[0] == "local"
 		if !v.Local {
 			v.PathType = source.takeString("type")
 		} else if len(v.Nodes) == 0 {
@@ -197,8 +199,12 @@ func readCSISource(csi jsonObject, v *PersistentVolume) {
 	csi.requireFields("driver", "volumeHandle")
 	csi.convertsTo("driver", "driver")
 
-	v.Driver, v.Handle, v.FSType = csi.takeString("driver"), csi.takeString("volumeHandle"), csi.takeString("fsType")
-	v.ReadOnly, v.Attributes = csi.takeBool("readOnly"), csi.takeStringMap("volumeAttributes")
+	v.Driver = csi.takeString("driver")
+	v.Handle = csi.takeString("volumeHandle")
+	v.FSType = csi.takeString("fsType")
+
+	v.ReadOnly = csi.takeBool("readOnly")
+	v.Attributes = csi.takeStringMap("volumeAttributes")
 	for use, name := range map[string]string{
 		"controller-publish": "controllerPublishSecretRef",
 		"controller-expand":  "controllerExpandSecretRef",

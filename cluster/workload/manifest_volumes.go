@@ -62,7 +62,8 @@ func (r podReader) readVolume(o jsonObject) {
 		source.requireFields("path")
 		source.convertsTo("path", at+".hostPath")
 		source.convertsTo("type", at+".hostPathType")
-		v.HostPath, v.HostPathType = source.takeString("path"), source.takeString("type")
+		v.HostPath = source.takeString("path")
+		v.HostPathType = source.takeString("type")
 	case "projected":
 		mode := takeMode(source, "defaultMode", nil)
 		for _, projection := range source.takeObjects("sources") {
@@ -98,7 +99,8 @@ func readEmptyDir(source jsonObject, v *Volume) {
 	switch medium := source.takeString("medium"); medium {
 	case "": // a sizeLimit stays unread
 	case "Memory":
-		v.Memory, v.SizeLimit = true, source.takeQuantity("sizeLimit", "memory")
+		v.Memory = true
+		v.SizeLimit = source.takeQuantity("sizeLimit", "memory")
 	default:
 		v.Other = "emptyDir on " + medium
 		source.markUnread("medium")
@@ -119,7 +121,8 @@ func (r volumeReader) readFiles(kind string, source jsonObject, nameField string
 		r.into.Files = append(r.into.Files, s)
 	}
 
-	all, items := FileSource{Mode: mode}, source.takeObjects("items")
+	all := FileSource{Mode: mode}
+	items := source.takeObjects("items")
 	if kind != "downwardAPI" {
 		all.ConfigMap, all.Secret, all.Optional = readReference(source, nameField, kind == "secret")
 		if len(items) == 0 {
@@ -131,7 +134,8 @@ func (r volumeReader) readFiles(kind string, source jsonObject, nameField string
 		s := all
 		item.requireFields("path")
 
-		s.Path, s.Mode = item.takeString("path"), takeMode(item, "mode", mode)
+		s.Path = item.takeString("path")
+		s.Mode = takeMode(item, "mode", mode)
 		if kind != "downwardAPI" {
 			item.requireFields("key")
 			s.Key = item.takeString("key")

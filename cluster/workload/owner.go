@@ -12,27 +12,30 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Owner is a [Controller] that gives each row of a table its pods. The rows have any type that encodes as JSON: the
-// application's own Room or App. A row's pods are deleted with it.
+// Owner is a [Controller] that gives each row of a table its pods. The rows may have any type that encodes as JSON,
+// such as the application's own Room or App. A row's pods are deleted with the row.
 //
-// A row's key is namespace/name. A key without a slash is in the namespace "default", and of a longer one the last two
-// elements count.
+// A row's key is namespace/name. A key without a slash is in the namespace "default". In a key with more slashes, the
+// last two elements are the namespace and the name.
 type Owner[T any] struct {
-	// Prefix begins the store keys of the rows, and ends in a slash: "/rooms/". Required.
+	// Prefix is the prefix of the store keys of the rows, and ends in a slash: "/rooms/". Required.
 	Prefix string
-	// Set says what a row wants. It must be pure. If it fails, or its result is invalid, the row's state is Invalid and
-	// its pods stay. Required.
+	// Set returns the set that a row wants, and must be a pure function. If Set fails, or its result is invalid, the
+	// row's state is Invalid and its pods stay. Required.
 	Set func(T) (Set, error)
-	// Services and Routes say how the set is reached, with at most 64 of each. They must be pure. The controller keeps
-	// these rows as they say, and they are deleted with the row; [Table.Wait] waits for them. They are in the set's
-	// namespace, get the row as their Owner and [LabelDerived], and by default have the set's name. A service without a
-	// Selector or an ExternalName selects the set's pods by [LabelSet], and a route without a Service or Paths leads to
-	// the service with the set's name. A name that somebody else has taken is left alone, and the status says so.
-	// Default: none.
+	// Services and Routes return the services and routes through which a row's set is reached, at most 64 of each. Both
+	// must be pure functions. The controller keeps these services and routes as the functions describe them, and
+	// deletes them with the row. [Table.Wait] waits for them too. Default: none.
+	//
+	// The services and routes are in the set's namespace, get the row as their Owner, get the label [LabelDerived], and
+	// by default have the set's name. A service without a Selector or an ExternalName selects the set's pods by
+	// [LabelSet]. A route without a Service or Paths leads to the service with the set's name. If a name is already
+	// taken by a service or route that the row does not own, the controller leaves that object alone and reports the
+	// conflict in the status.
 	Services func(T) []clusterparts.Service
 	Routes   func(T) []Route
-	// Rollback makes the row for [Table.Rollback] of the current one and an earlier one. Default: the earlier one as a
-	// whole, unless that would delete claims.
+	// Rollback returns the row that [Table.Rollback] writes, given the current row and an earlier version. Default: the
+	// earlier version as a whole, unless that would delete claims.
 	Rollback func(current, earlier T) (T, error)
 
 	checkKey func(rowKey string, row T) error // for the built-in tables
@@ -119,7 +122,7 @@ func (o Owner[T]) checkAmong(v *validator, path string, taken []string) string {
 	return o.Prefix
 }
 
-// Table returns the owner's table in a store. It does no I/O.
+// Table returns the owner's table in a store, and does no I/O.
 func (o Owner[T]) Table(store *raftstore.Store) *Table[T] { return o.TableOn(store) }
 
 // TableOn is [Owner.Table] for any store, such as a client.

@@ -40,14 +40,17 @@ func findTarget(get func(key string) (raftstore.KV, error), target string) (raft
 		return row, missing
 	}
 
-	var s struct{ Kind Kind }
 	row, err := get(setPrefix + splitSetKey(target))
-	if err == nil && (json.Unmarshal(row.Value, &s) != nil ||
-		!strings.HasPrefix(target, string(cmp.Or(s.Kind, Deployment))+"/")) {
+	if err != nil {
+		return row, err
+	}
+
+	var s struct{ Kind Kind }
+	if json.Unmarshal(row.Value, &s) != nil || !strings.HasPrefix(target, string(cmp.Or(s.Kind, Deployment))+"/") {
 		return raftstore.KV{}, missing
 	}
 
-	return row, err
+	return row, nil
 }
 
 func findLocalTarget(ctx context.Context, store table.Store, target string) (raftstore.KV, error) {
@@ -116,10 +119,13 @@ func (c *ownerController) changesReplicas(ctx context.Context, m *managedSet) bo
 func (m *managedSet) keepScaledReplicas(s Set, until string) Set {
 	slipped := until != "" && s.Replicas > 0 && m.status.Replicas > 0
 	scales := s.effectiveKind() == Deployment || s.Kind == StatefulSet
-	if !scales || s.Autoscale != nil || s.omitsReplicas() || m.isRewritten() && !slipped ||
-		len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {
+	if !scales || s.Autoscale != nil || s.omitsReplicas() {
 		return s
 	}
+	if m.isRewritten() && !slipped || len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {
+		return s
+	}
+
 	if !slipped {
 		until = untilApplied
 	}
@@ -180,13 +186,18 @@ func judgeAutoscaler(ctx context.Context, store table.Store, row raftstore.KV) (
 	s := Status{Created: row.Create, Observed: row.Mod, State: Complete}
 	a, invalid := decodeAutoscaler(row.Value)
 	if invalid != nil {
-		s.Kind, s.State, s.Message = autoscalerKind, Invalid, invalid.Error()
+		s.Kind = autoscalerKind
+		s.State = Invalid
+		s.Message = invalid.Error()
 		return s, nil //nolint:nilerr // the status has it
 	}
 
 	_, err := findLocalTarget(ctx, store, a.target)
 	if errors.Is(err, raftstore.ErrNotFound) {
-		s.Kind, s.State, s.Message, err = autoscalerKind, Stalled, "its target "+a.target+" does not exist", nil
+		s.Kind = autoscalerKind
+		s.State = Stalled
+		s.Message = "its target " + a.target + " does not exist"
+		err = nil
 	}
 
 	return s, err

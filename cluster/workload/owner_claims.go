@@ -23,9 +23,12 @@ func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet
 		return nil
 	}
 
-	from, to, find := dependent{m.owner, m.row.Create}, dependent{}, c.findOwnedClaims
+	from := dependent{m.owner, m.row.Create}
+	to := dependent{}
+	find := c.findOwnedClaims
 	if owns {
-		from, to, find = to, from, c.findClaimsByName
+		from, to = to, from
+		find = c.findClaimsByName
 	}
 
 	keys, err := find(ctx, m)
@@ -50,7 +53,6 @@ func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet
 			}
 			return err
 		}, c.Fenced())
-
 		if err != nil {
 			return err
 		}
@@ -90,8 +92,8 @@ func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (
 			}
 			var claim Claim
 			key := kv.Key[len(claimPrefix):]
-			if strings.TrimRight(key, digits) == prefix && json.Unmarshal(kv.Value, &claim) == nil &&
-				claim.Owner == "" {
+			isOfTemplate := strings.TrimRight(key, digits) == prefix
+			if isOfTemplate && json.Unmarshal(kv.Value, &claim) == nil && claim.Owner == "" {
 				keys = append(keys, key)
 			}
 		}
@@ -118,11 +120,15 @@ func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (
 // disownClaimsTx takes a StatefulSet off its claims as their owner, as far as one transaction allows, and reports
 // whether that was all of them.
 func disownClaimsTx(tx *raftstore.Tx, prefix, key string) (all bool, err error) {
-	claims, done := table.NewOn[Claim](nil, claimPrefix), 0 // the transaction has the store
+	// the transaction has the store
+	claims := table.NewOn[Claim](nil, claimPrefix)
+	done := 0
 	for kv := range tx.Range(raftstore.Range{Prefix: claimPrefix + path.Dir(splitSetKey(key)) + "/"}) {
 		var c Claim
-		if !isClaimOfSet(kv.Key, key) || json.Unmarshal(kv.Value, &c) != nil || c.Owner != prefix+key ||
-			c.OwnerCreated == 0 {
+		if !isClaimOfSet(kv.Key, key) || json.Unmarshal(kv.Value, &c) != nil {
+			continue
+		}
+		if c.Owner != prefix+key || c.OwnerCreated == 0 {
 			continue
 		}
 

@@ -35,7 +35,9 @@ func (c *ownerController) commitChanges(
 	c.dropBlockedPods(ctx, m, &changes)
 	s := &changes.Status
 
-	s.Created, s.Observed, s.Puts = m.row.Create, m.row.Mod, m.row.Version
+	s.Created = m.row.Create
+	s.Observed = m.row.Mod
+	s.Puts = m.row.Version
 	if m.invalid != nil {
 		s.State, s.Message = Invalid, m.invalid.Error()
 	}
@@ -65,12 +67,14 @@ func (c *ownerController) commitChanges(
 		return errors.Join(c.writeStatusTx(tx, m, s), c.writePodsTx(tx, &changes), c.writeOtherRowsTx(tx, m, &changes),
 			c.writeJobsTx(tx, m, &changes))
 	}, c.Fenced())
-
 	if err != nil {
 		return 0, err
 	}
 
-	m.status, m.stored, m.storedAt, m.inherited = *s, *s, time.Now(), false
+	m.status = *s
+	m.stored = *s
+	m.storedAt = time.Now()
+	m.inherited = false
 	if !acts {
 		return changes.Again, nil
 	}
@@ -115,7 +119,8 @@ func (c *ownerController) dropBlockedPods(ctx context.Context, m *managedSet, ch
 		}
 
 		if reason != "" {
-			changes.Status.Message, changes.Again = reason, soonerOf(changes.Again, blockedRetry)
+			changes.Status.Message = reason
+			changes.Again = soonerOf(changes.Again, blockedRetry)
 			changes.CreateClaims = slices.DeleteFunc(changes.CreateClaims, func(c Claim) bool {
 				return slices.Contains(p.Claims, c.Name)
 			})
@@ -143,13 +148,22 @@ func (c *ownerController) findPredecessor(m *managedSet) string {
 
 // withoutCounts leaves out what a later plan can do without, and what changes all the time.
 func withoutCounts(s Status) Status {
-	s.PodCounts, s.Progressed, s.Memory.Evaluated, s.Memory.Recommendations = PodCounts{}, time.Time{}, time.Time{}, nil
-	s.Message, s.Memory.Peak, s.Memory.Current, s.SucceededIndexes = "", [2]int{}, nil, ""
-	s.Templates, s.Memory.Numbered = slices.Clone(s.Templates), 0
+	s.PodCounts = PodCounts{}
+	s.Progressed = time.Time{}
+	s.Memory.Evaluated = time.Time{}
+	s.Memory.Recommendations = nil
+	s.Message = ""
+	s.Memory.Peak = [2]int{}
+	s.Memory.Current = nil
+	s.SucceededIndexes = ""
+
+	s.Templates = slices.Clone(s.Templates)
+	s.Memory.Numbered = 0
 	for i := range s.Templates {
 		t := &s.Templates[i]
 		t.Active, t.Ready, t.Available = 0, 0, 0
 	}
+
 	return s
 }
 
@@ -174,8 +188,8 @@ func (c *ownerController) writeStatusTx(tx *raftstore.Tx, m *managedSet, s *Stat
 		}
 	}
 
-	if m.planner != nil && hasNewestTemplate(*s, m.planner.hash) &&
-		(m.stored.Observed != s.Observed || !hasNewestTemplate(m.stored, m.planner.hash)) {
+	isPlanned := m.planner != nil && hasNewestTemplate(*s, m.planner.hash)
+	if isPlanned && (m.stored.Observed != s.Observed || !hasNewestTemplate(m.stored, m.planner.hash)) {
 		newest := s.Templates[len(s.Templates)-1]
 		data, err := json.Marshal(Revision{
 			Number:   newest.Number,
@@ -232,8 +246,8 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		// A node of an earlier version takes Fail for Move. So a pod that has not begun is deleted, or it might be
 		// placed again and again.
 		s := row.Value.Status
-		if changes.Status.Memory.Failure != "" && !p.Finished() && s.Node != "" && len(s.Addrs) > 0 &&
-			s.Stop != Delete {
+		hasStarted := s.Node != "" && len(s.Addrs) > 0
+		if changes.Status.Memory.Failure != "" && hasStarted && !p.Finished() && s.Stop != Delete {
 			err = c.Pods.failTx(tx, p.Key(), why)
 		} else {
 			err = c.Pods.discardTx(tx, p.Key())

@@ -21,7 +21,8 @@ import (
 // A set rolls for Set.RollOn by a counter in its template. The versions themselves would change the template when the
 // field is first set, or first read from a manifest, and so an upgrade would replace pods.
 
-// AnnotationConfigChanges is on the pods of a set that has been rolled for Set.RollOn. It counts how often.
+// AnnotationConfigChanges is on the pods of a set whose pods have been replaced because of Set.RollOn. Its value counts
+// those rollouts.
 const AnnotationConfigChanges = "clusterparts.github.io/config-changes"
 
 const (
@@ -51,7 +52,8 @@ func (r *manifestReader) readRollOn(s *Set) {
 		rollOn, unread = readReloaderAnnotations(s.Pod.Annotations, "spec.template.metadata.annotations.")
 	}
 	if s.Kind != Job && s.Kind != CronJob {
-		s.RollOn, r.unread = rollOn, append(r.unread, unread...)
+		s.RollOn = rollOn
+		r.unread = append(r.unread, unread...)
 	}
 }
 
@@ -79,9 +81,9 @@ func readReloaderAnnotations(annotations map[string]string, prefix string) (roll
 	}
 
 	for key := range annotations {
-		if strings.Contains(key, domain) && !strings.HasSuffix(key, "/auto") &&
-			!strings.HasSuffix(key, domain+"reload") ||
-			strings.HasSuffix(key, ".exclude."+domain+"reload") {
+		isHonoured := strings.HasSuffix(key, "/auto") || strings.HasSuffix(key, domain+"reload")
+		isExclusion := strings.HasSuffix(key, ".exclude."+domain+"reload")
+		if strings.Contains(key, domain) && !isHonoured || isExclusion {
 			unread = append(unread, prefix+key)
 		}
 	}
@@ -108,7 +110,8 @@ func newConfigVersions(store *raftstore.Store, prefix string) *table.Table[strin
 			*version = row.Status.Version
 		default:
 			var values [2]map[string]string // so that the way in which they were encoded does not count
-			_, _ = json.Unmarshal(row.Data, &values[0]), json.Unmarshal(row.Binary, &values[1])
+			_ = json.Unmarshal(row.Data, &values[0])
+			_ = json.Unmarshal(row.Binary, &values[1])
 			*version = shortHash(encodeTree(values), 16)
 		}
 
@@ -190,7 +193,8 @@ func (c *ownerController) watchConfig(versions *table.Cache[string]) func(contex
 // followConfig gives the set a new template if a version differs from the one last seen. The next status stores both at
 // once.
 func (c *ownerController) followConfig(ctx context.Context, m *managedSet) error {
-	memory, namespace := &m.status.Memory, path.Dir(splitSetKey(m.key))
+	memory := &m.status.Memory
+	namespace := path.Dir(splitSetKey(m.key))
 	if len(m.set.RollOn) == 0 && !m.followsConfig && memory.Config == nil {
 		return nil
 	}
@@ -206,7 +210,8 @@ func (c *ownerController) followConfig(ctx context.Context, m *managedSet) error
 		return err
 	}
 
-	versions, changed := map[string]string{}, false
+	versions := map[string]string{}
+	changed := false
 	for source, optional := range m.set.listConfigSources() {
 		cache, before := c.secrets, memory.Config[source]
 		if path.Dir(source) == "ConfigMap" {
@@ -215,7 +220,8 @@ func (c *ownerController) followConfig(ctx context.Context, m *managedSet) error
 
 		switch row, exists := cache.Get(namespace + "/" + path.Base(source)); {
 		case row.Value != "":
-			versions[source], changed = row.Value, changed || before != "" && before != row.Value
+			versions[source] = row.Value
+			changed = changed || before != "" && before != row.Value
 		case exists:
 		case before != "": // new pods might not start without it
 			versions[source] = before

@@ -233,13 +233,43 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 		return 0, nil
 	}
 
+	return c.planAndCommit(ctx, m)
+}
+
+// planAndCommit plans the next changes of a set, and writes them. It returns when the set is to be looked at again.
+func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (time.Duration, error) {
 	in, expired, err := c.gatherInput(ctx, m)
 	if err != nil {
 		return 0, err
 	}
 
-	var spent []string
-	changes := m.planner.planChanges(in, func(p *Pod) (exhausted string) {
+	changes, spent, err := c.planWithinBudgets(ctx, m, in)
+	c.completeChanges(m, &changes)
+
+	var after time.Duration
+	if err == nil {
+		after, err = c.commitChanges(ctx, m, changes, expired)
+	}
+
+	if err != nil {
+		for _, pod := range spent {
+			c.ledger.refundPod(pod)
+		}
+		return retryIfOutdated(after, err)
+	}
+
+	if after == 0 {
+		after = c.unloadIfIdle(m)
+	}
+
+	return after, nil
+}
+
+// planWithinBudgets also returns the keys of the pods for which the plan has spent disruptions, even with an error.
+func (c *ownerController) planWithinBudgets(
+	ctx context.Context, m *managedSet, in Input,
+) (changes Changes, spent []string, err error) {
+	changes = m.planner.planChanges(in, func(p *Pod) (exhausted string) {
 		if len(spent) == 0 {
 			if err = c.awaitLedger(ctx); err != nil {
 				return "that cannot be read"
@@ -254,31 +284,22 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 		return exhausted
 	})
 
-	m.explainExposure(&changes)
+	return changes, spent, err
+}
+
+// completeChanges adds to a plan what only the controller knows, and notes for drains whether the set surges.
+func (c *ownerController) completeChanges(m *managedSet, changes *Changes) {
+	m.explainExposure(changes)
 	if changes.Status.Kind == Deployment {
 		c.surges.Store(m.owner, changes.Surges)
 	}
+
 	if changes.waitsForBudget || m.pinned { // the pods of other sets may be what frees it, or a change of the budget
 		changes.Again = soonerOf(changes.Again, blockedRetry)
 	}
 	if m.set.Kind == CronJob && changes.Again > 0 { // a timer does not notice that the clock is set forward
 		changes.Again = min(changes.Again, 5*time.Minute)
 	}
-
-	after := time.Duration(0)
-	if err == nil {
-		after, err = c.commitChanges(ctx, m, changes, expired)
-	}
-
-	if err != nil {
-		for _, pod := range spent {
-			c.ledger.refundPod(pod)
-		}
-	} else if after == 0 {
-		after = c.unloadIfIdle(m)
-	}
-
-	return retryIfOutdated(after, err)
 }
 
 // paceDaemonSet returns how long the next plan is to wait. Each visits all nodes that are not settled, which may be
@@ -359,7 +380,8 @@ func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.
 			return nil, err
 		}
 
-		m.stored, m.inherited = row.Value, row.Value.Created != kv.Create
+		m.stored = row.Value
+		m.inherited = row.Value.Created != kv.Create
 		if !m.inherited {
 			m.status = m.stored
 		}
@@ -409,7 +431,10 @@ func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []by
 	}
 
 	set.markConfigChanges(m.status.Memory.ConfigChanges)
-	m.set, m.validRow, m.podBytes = set, data, max(m.podBytes, encodedSize(set.Pod))
+	m.set = set
+	m.validRow = data
+
+	m.podBytes = max(m.podBytes, encodedSize(set.Pod))
 	if m.planner != nil && m.planner.fitsSet(&set) {
 		return nil
 	}
@@ -443,12 +468,15 @@ func encodedSize(v any) int {
 // updatePlanner gives the planner the pods and nodes that have changed, and reports whether it may plan.
 func (c *ownerController) updatePlanner(m *managedSet) bool {
 	c.mu.Lock()
-	pods, nodes, synced := m.changedPods, map[string]*scheduler.Node{}, c.nodesSynced
+	pods := m.changedPods
+	nodes := map[string]*scheduler.Node{}
+	synced := c.nodesSynced
 	for name := range m.changedNodes {
 		nodes[name] = c.nodes[name]
 	}
 
-	m.changedPods, m.changedNodes = map[string]bool{}, map[string]bool{}
+	m.changedPods = map[string]bool{}
+	m.changedNodes = map[string]bool{}
 	c.mu.Unlock()
 	for name, n := range nodes {
 		m.planner.setNode(name, n)
@@ -482,7 +510,8 @@ func boundTimes(p *Pod, now time.Time) *Pod {
 		return t
 	}
 
-	readySince, ended := bound(p.Status.ReadySince), p.exitTime()
+	readySince := bound(p.Status.ReadySince)
+	ended := p.exitTime()
 	if readySince.Equal(p.Status.ReadySince) && bound(ended).Equal(ended) {
 		return p
 	}
@@ -491,7 +520,8 @@ func boundTimes(p *Pod, now time.Time) *Pod {
 	q.Status.ReadySince = readySince
 	if p.Status.Exit != nil {
 		exit := *p.Status.Exit
-		exit.Time, q.Status.Exit = bound(ended), &exit
+		exit.Time = bound(ended)
+		q.Status.Exit = &exit
 	}
 
 	return &q
@@ -574,7 +604,8 @@ func (c *ownerController) loadHistory(ctx context.Context, m *managedSet) error 
 				if reread, ok := c.rereadRevision(m, t, r); ok {
 					r.Pod = reread.Pod
 				}
-				m.history[t.Hash], m.podBytes = r.Pod, max(m.podBytes, encodedSize(r.Pod))
+				m.history[t.Hash] = r.Pod
+				m.podBytes = max(m.podBytes, encodedSize(r.Pod))
 			} else if ctx.Err() != nil {
 				return err
 			}

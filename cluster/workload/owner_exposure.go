@@ -17,8 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// LabelDerived is "true" on the services and routes that an [Owner] has made of a row. It deletes those that the row no
-// longer asks for.
+// LabelDerived is "true" on the services and routes that an [Owner] has created for a row. The Owner deletes such a
+// service or route when the row no longer asks for it.
 const LabelDerived = "clusterparts.github.io/derived"
 
 const (
@@ -34,7 +34,8 @@ type exposure struct {
 
 // newExposure fills in the defaults for the set with that namespace/name.
 func newExposure(setKey string, services []clusterparts.Service, routes []Route) (*exposure, error) {
-	v, set := newValidator("Row", setKey), scheduler.ParseRef(setKey)
+	v := newValidator("Row", setKey)
+	set := scheduler.ParseRef(setKey)
 	if len(services) > maxExposures || len(routes) > maxExposures {
 		v.Addf("", "has %d services and %d routes; may have at most %d of each",
 			len(services), len(routes), maxExposures)
@@ -182,16 +183,15 @@ func (c *ownerController) exposeSet(ctx context.Context, m *managedSet) error {
 func (c *ownerController) listExposureWrites(m *managedSet) (writes []func(*raftstore.Tx) error) {
 	wanted := cmp.Or(m.set.exposure, &exposure{})
 	for _, row := range c.routes.By(ByOwner, m.owner) {
-		if row.Value.Labels[LabelDerived] == "true" && !slices.ContainsFunc(wanted.routes, func(r Route) bool {
-			return r.Key() == row.Key
-		}) {
+		isThis := func(r Route) bool { return r.Key() == row.Key }
+		if row.Value.Labels[LabelDerived] == "true" && !slices.ContainsFunc(wanted.routes, isThis) {
 			writes = append(writes, deleteIfUnchanged(routePrefix, row.Key, row.Revision, c.Routes.DeleteTx))
 		}
 	}
 
 	for _, row := range c.services.By(ByOwner, m.owner) {
-		if c.Services != nil && row.Value.derived &&
-			!slices.ContainsFunc(wanted.services, func(s clusterparts.Service) bool { return s.Key() == row.Key }) {
+		isThis := func(s clusterparts.Service) bool { return s.Key() == row.Key }
+		if c.Services != nil && row.Value.derived && !slices.ContainsFunc(wanted.services, isThis) {
 			writes = append(writes, deleteIfUnchanged(servicePrefix, row.Key, row.Revision, c.Services.DeleteTx))
 		}
 	}
@@ -237,11 +237,14 @@ var errUnchanged = errors.New("workload: the row is as wanted")
 // their defaults and addresses. Errors: errUnchanged, and those of the table.
 func putOwnedTx[T any](tx *raftstore.Tx, t *table.Table[T], kind, key string, wanted T, ownerOf func(T) string) error {
 	before, err := t.GetTx(tx, key)
+	if ignoreNotFound(err) != nil {
+		return err
+	}
 	if err == nil && ownerOf(before.Value) != ownerOf(wanted) {
 		return fmt.Errorf("the name %s is taken by another %s", key, kind)
 	}
 
-	if err := cmp.Or(ignoreNotFound(err), t.PutTx(tx, key, wanted)); err != nil {
+	if err := t.PutTx(tx, key, wanted); err != nil {
 		return err
 	}
 

@@ -41,7 +41,6 @@ func (t *ownedRows) runNow(ctx context.Context, key string) (job string, err err
 			}
 		}
 	})
-
 	if err != nil {
 		return "", err
 	}

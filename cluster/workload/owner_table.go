@@ -11,9 +11,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Table is the table of an [Owner]'s rows, with what its controller knows of them. Put and Update refuse a row that
-// gives no valid [Set], one of another Kind than the stored row, another template for a Job, or other claims for a
-// StatefulSet. All methods work on every node.
+// Table is the table of an [Owner]'s rows, together with the status that the controller keeps for each row. Put and
+// Update refuse a row that gives an invalid [Set], a set of another Kind than the stored row gives, another template
+// for a Job, or other claims for a StatefulSet. All methods work on every node.
 type Table[T any] struct {
 	*table.Table[T]
 	owned *ownedRows
@@ -28,8 +28,8 @@ type ownedRows struct {
 	rollBackRow func(ctx context.Context, key string, history []Revision, number int) (raftstore.Revision, error)
 }
 
-// Status returns how a row's set stands. Until the controller has seen the row, the State is Progressing and Observed
-// is 0. Errors: raftstore.ErrNotFound if the row does not exist, and those of the store.
+// Status returns the status of a row's set. Until the controller has seen the row, the State is Progressing and
+// Observed is 0. Errors: raftstore.ErrNotFound if the row does not exist, and the errors of the store.
 //
 //go:noinline
 func (t *Table[T]) Status(ctx context.Context, key string) (Status, error) {
@@ -37,36 +37,39 @@ func (t *Table[T]) Status(ctx context.Context, key string) (Status, error) {
 	return s, err
 }
 
-// Wait waits until the row, as it is now or later, is Complete: rolled out and available or, for a Job, done. It waits
-// through a pause.
+// Wait waits until the current or a later version of a row is Complete: its pods are rolled out and available or, for a
+// Job, have succeeded. Wait keeps waiting while the set is paused.
 //
 // Errors: a *StateError if the set is Stalled, JobFailed or Invalid; raftstore.ErrNotFound if the row does not exist or
-// is deleted meanwhile; ctx's error, with what the set waits for; those of the store. The status is the last one seen.
+// is deleted meanwhile; the error of ctx, together with what the set is waiting for; the errors of the store. The
+// status is the last status that Wait has seen.
 //
 //go:noinline
 func (t *Table[T]) Wait(ctx context.Context, key string) (Status, error) {
 	return t.owned.awaitComplete(ctx, key)
 }
 
-// Pods returns the pods of a row, sorted by key. It reads all pods of the row's namespace whose names begin like the
-// row's. A CronJob has none: its jobs are rows of Tables.Sets, with its name and the scheduled time.
+// Pods returns the pods of a row, sorted by key. To find them, Pods reads all pods of the row's namespace whose names
+// begin with the row's name. A CronJob has no pods. Its jobs are rows of Tables.Sets, which are named after the CronJob
+// and the scheduled time.
 //
 //go:noinline
 func (t *Table[T]) Pods(ctx context.Context, key string) ([]Pod, error) {
 	return t.owned.readPods(ctx, key)
 }
 
-// History returns the stored revisions of a row, the oldest first. Errors: those of [Table.Status].
+// History returns the stored revisions of a row, the oldest first. Errors: the errors of [Table.Status].
 //
 //go:noinline
 func (t *Table[T]) History(ctx context.Context, key string) (all []Revision, err error) {
 	return t.owned.readHistory(ctx, key)
 }
 
-// Rollback gives a row the template of the revision with that number again, or with 0 that of the one before its
-// current template. Pods that still have it stay. For sets and manifests only the template changes; see Owner.Rollback.
+// Rollback gives a row the template of the revision with the given number. The number 0 means the revision before the
+// current template. Pods that still have that template keep running. For sets and manifests only the template changes;
+// for other rows, see Owner.Rollback.
 //
-// Errors: raftstore.ErrNotFound if the row or the revision does not exist, and those of Update.
+// Errors: raftstore.ErrNotFound if the row or the revision does not exist, and the errors of Update.
 //
 //go:noinline
 func (t *Table[T]) Rollback(ctx context.Context, key string, number int) (raftstore.Revision, error) {
@@ -74,30 +77,30 @@ func (t *Table[T]) Rollback(ctx context.Context, key string, number int) (raftst
 }
 
 // RunNow starts a job of a CronJob at once, also during a pause, and returns the job's key in [Tables.Sets]. The job is
-// like a scheduled one: it obeys Concurrency, and counts for KeepSucceeded and KeepFailed. The schedule goes on
+// like a scheduled job: the job obeys Concurrency, and counts for KeepSucceeded and KeepFailed. The schedule goes on
 // unchanged.
 //
-// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError if it is no valid CronJob;
-// raftstore.ErrConflict if Concurrency is Forbid and a job runs; those of the store.
+// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError if the row is not a valid CronJob;
+// raftstore.ErrConflict if Concurrency is Forbid and a job runs; the errors of the store.
 //
 //go:noinline
 func (t *Table[T]) RunNow(ctx context.Context, key string) (job string, err error) {
 	return t.owned.runNow(ctx, key)
 }
 
-// Cancel ends a Job for good, and keeps its row, its status, and its pods with their logs. The pods are stopped in good
-// order, and stay as Failed; those that have not begun are removed. It returns at once: [Table.Wait] then returns a
-// *StateError with JobFailed and Status.Cancelled. A Job that has ended or is failing stays as it is. A CronJob's jobs
-// are rows of [Tables.Sets].
+// Cancel ends a Job for good, and keeps its row, its status, and its pods with their logs. The pods are stopped
+// gracefully, and stay as Failed. Pods that have not started are removed. Cancel returns at once; [Table.Wait] then
+// returns a *StateError with JobFailed and Status.Cancelled. A Job that has ended or is failing is not changed. The
+// jobs of a CronJob are rows of [Tables.Sets].
 //
-// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError if it is no valid Job; those of the
-// store.
+// Errors: raftstore.ErrNotFound if the row does not exist; a *clusterparts.FieldError if the row is not a valid Job;
+// the errors of the store.
 //
 //go:noinline
 func (t *Table[T]) Cancel(ctx context.Context, key string) error { return t.owned.cancelJob(ctx, key) }
 
-// Statuses returns the table of the statuses of all sets, by the store keys of their rows. An autoscaler has one while
-// its target is missing. Only this package may write it.
+// Statuses returns the table of the statuses of all sets, by the store keys of their rows. An autoscaler has a status
+// while its target is missing. Only this package may write the table.
 func Statuses(store *raftstore.Store) *table.Table[Status] {
 	return table.New[Status](store, statusPrefix)
 }

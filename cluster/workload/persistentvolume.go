@@ -14,9 +14,10 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// PersistentVolume is storage that a [Claim] can be bound to. An operator puts one for storage that exists, and the
-// cluster makes one for each claim of a [StorageClass], unless that gets a plain directory. Set one of Path, Driver and
-// Other. These, Handle, Node and Nodes can change only while the volume is Available.
+// PersistentVolume is storage that a [Claim] can be bound to. An operator puts a volume for storage that already
+// exists. The cluster creates a volume for each claim of a [StorageClass], unless the claim gets a plain directory. Set
+// one of Path, Driver and Other. Those three fields, Handle, Node and Nodes can change only while the volume is
+// Available.
 type PersistentVolume struct {
 	Name   string              `json:"name,omitempty"`   // default: the row's key
 	Labels clusterparts.Labels `json:"labels,omitempty"` // for Claim.Selector
@@ -24,44 +25,48 @@ type PersistentVolume struct {
 	Size   int64               `json:"size"`             // bytes; required
 	Modes  AccessModes         `json:"modes,omitempty"`  // default: ReadWriteOnce
 
-	// Claim, as namespace/name, reserves the volume. Changing it makes a Released volume Available; a new claim with
-	// the name of its last one gets it back by naming it. Default: any claim may get it.
+	// Claim reserves the volume for the claim with this namespace/name. Changing Claim makes a Released volume
+	// Available. A new claim with the name of the volume's last claim gets the volume back by naming the volume.
+	// Default: any claim may get the volume.
 	Claim string `json:"claim,omitempty"`
-	// DeleteWithClaim has the Driver delete the data, and then the row, when the claim is deleted. Default: the volume
-	// is Released.
+	// DeleteWithClaim makes the Driver delete the data, and then the row, when the claim is deleted. Default: the
+	// volume is Released.
 	DeleteWithClaim bool `json:"deleteWithClaim,omitempty"`
 
-	// Node is the only node that reaches the volume. Of Nodes, one term must match. Default: all nodes reach it.
+	// Node is the only node that can reach the volume. Nodes restricts the nodes by terms, of which one must match.
+	// Default: all nodes can reach the volume.
 	Node  string               `json:"node,omitempty"`
 	Nodes []scheduler.NodeTerm `json:"nodes,omitempty"`
 
-	// Path is an absolute path on the pod's machine, and PathType is as Volume.HostPathType.
+	// Path is an absolute path on the pod's machine, and PathType means the same as Volume.HostPathType.
 	Path     string `json:"path,omitempty"`
 	PathType string `json:"pathType,omitempty"`
 	// Local gives the files at Path to the volume's pods, as Kubernetes' local volumes do: Security.FSGroup applies to
-	// them. Default: their owners and modes stay, as with hostPath.
+	// the files. Default: the files' owners and modes stay, as with hostPath.
 	Local bool `json:"local,omitempty"`
-	// Driver is [DirectoryDriver] or [LoopDriver], which need Node, or the name of a CSI driver. Handle is its name for
-	// the volume, which no other row may have. It is required, but empty while a CSI driver has yet to make the volume;
-	// Attributes are the class's Parameters until then.
+	// Driver is [DirectoryDriver] or [LoopDriver], which both need Node, or the name of a CSI driver. Handle is the
+	// driver's name for the volume, which no other row may have. Handle is required, except while a CSI driver has yet
+	// to create the volume. Until then, Attributes are the Parameters of the volume's class.
 	Driver string `json:"driver,omitempty"`
 	Handle string `json:"handle,omitempty"`
-	// Other is a kind of volume that nothing here provides, such as "nfs". A pod that uses it does not start.
+	// Other is a kind of volume that the cluster cannot provide, such as "nfs". A pod that uses such a volume does not
+	// start.
 	Other string `json:"other,omitempty"`
 
-	// These are for a CSI driver. Secrets has namespace/name by use: provisioner, controller-publish,
-	// controller-expand, node-stage, node-publish or node-expand.
+	// Attributes, FSType, MountOptions, ReadOnly and Secrets are passed to a CSI driver. Secrets has the namespace/name
+	// of a Secret for each use: provisioner, controller-publish, controller-expand, node-stage, node-publish or
+	// node-expand.
 	Attributes   map[string]string `json:"attributes,omitempty"`
 	FSType       string            `json:"fsType,omitempty"`
 	MountOptions []string          `json:"mountOptions,omitempty"`
 	ReadOnly     bool              `json:"readOnly,omitempty"`
 	Secrets      map[string]string `json:"secrets,omitempty"`
 
-	// Status is written by the cluster. Put and Update keep it as it is.
+	// Status is written by the cluster. Put and Update leave Status unchanged.
 	Status VolumeStatus `json:"status,omitzero"`
 }
 
-// VolumePhase says whose a [PersistentVolume] is.
+// VolumePhase says whether a [PersistentVolume] is free, is bound, or has lost its claim.
 type VolumePhase string
 
 // The phases of a volume.
@@ -72,35 +77,36 @@ const (
 	VolumeDeleting  VolumePhase = "Deleting" // its driver deletes the data, and then the row
 )
 
-// VolumeStatus is what has become of a [PersistentVolume].
+// VolumeStatus is the observed state of a [PersistentVolume].
 type VolumeStatus struct {
 	Phase   VolumePhase `json:"phase,omitempty"`
 	Claim   string      `json:"claim,omitempty"`   // namespace/name of the one that it is or was bound to
 	Modes   AccessModes `json:"modes,omitempty"`   // those of that claim
 	Message string      `json:"message,omitempty"` // why its driver has not made, attached, grown or deleted it
-	// Size is what it has, in bytes: 0 until it is made, and less than PersistentVolume.Size while it grows. DeviceSize
-	// is larger while a CSI driver has grown the device, but not yet the file system.
+	// Size is the volume's actual size in bytes: 0 until the volume is created, and less than PersistentVolume.Size
+	// while the volume grows. DeviceSize is larger than Size while a CSI driver has grown the device, but not yet the
+	// file system.
 	Size       int64 `json:"size,omitempty"`
 	DeviceSize int64 `json:"deviceSize,omitempty"`
-	// Removed means that Delete was called. The row goes when it has no claim and no attachment.
+	// Removed means that Delete was called. The row is removed when the volume has no claim and no attachment.
 	Removed     bool               `json:"removed,omitempty"`
 	Attachments []VolumeAttachment `json:"attachments,omitempty"` // of a CSI volume
 }
 
-// VolumeAttachment is a node's right to use a CSI volume. It is stored before the driver is asked, and goes after the
-// driver has taken the volume back.
+// VolumeAttachment is a node's right to use a CSI volume. The attachment is stored before the driver is asked, and is
+// removed after the driver has taken the volume back.
 type VolumeAttachment struct {
 	Node  string             `json:"node"`
 	Since raftstore.Revision `json:"since"` // tells it from the node's earlier ones
-	// NodeID is the driver's name for the node. The node sets it to ask for the volume, and has InUse set while it may
-	// have it mounted.
+	// NodeID is the driver's name for the node. The node sets NodeID to ask for the volume, and keeps InUse set while
+	// the volume may be mounted.
 	NodeID string `json:"nodeID,omitempty"`
 	InUse  bool   `json:"inUse,omitempty"`
 	// Attached means that the node may mount the volume, and Context is what the driver needs for that.
 	Attached bool              `json:"attached,omitempty"`
 	Context  map[string]string `json:"context,omitempty"`
-	// Revocable means that the volume can be taken from a node that is lost: the driver can end its access, or it has
-	// had none yet.
+	// Revocable means that the volume can be taken from a node that is lost, because the driver can end the node's
+	// access or the node has had no access yet.
 	Revocable bool `json:"revocable,omitempty"`
 	Detaching bool `json:"detaching,omitempty"`
 }
@@ -113,7 +119,7 @@ func (s VolumeStatus) Attachment(node string) *VolumeAttachment {
 	return nil
 }
 
-// Key is the volume's name.
+// Key returns the volume's name.
 func (v PersistentVolume) Key() string { return v.Name }
 
 // IsCSI reports whether a CSI driver provides the volume.
@@ -124,7 +130,8 @@ func (v PersistentVolume) IsExclusive() bool {
 	return v.Status.Modes != ReadOnlyMany && v.Status.Modes&ReadWriteMany == 0
 }
 
-// ForScheduler returns the volume as package scheduler sees it. An exclusive one is reached only where it is attached.
+// ForScheduler returns the volume as package scheduler sees it. An exclusive volume can be reached only from the node
+// that it is attached to.
 func (v PersistentVolume) ForScheduler() scheduler.Volume {
 	out := scheduler.Volume{
 		Name:     v.Name,
@@ -142,9 +149,12 @@ func (v PersistentVolume) ForScheduler() scheduler.Volume {
 	if v.Node != "" {
 		out.Nodes = narrowTerms(out.Nodes, onNode(v.Node))
 	}
+
 	if v.IsCSI() {
-		out.Driver, out.Nodes = v.Driver, narrowTerms(out.Nodes, hasDriver(v.Driver))
+		out.Driver = v.Driver
+		out.Nodes = narrowTerms(out.Nodes, hasDriver(v.Driver))
 	}
+
 	if v.IsExclusive() && len(v.Status.Attachments) > 0 {
 		out.Nodes = narrowTerms(out.Nodes, onNode(v.Status.Attachments[0].Node))
 	}

@@ -25,10 +25,10 @@ import (
 // maxVolumeSize leaves room for rounding up.
 const maxVolumeSize = 1 << 60
 
-// PersistentVolumes is the table of persistent volumes, by name. Its methods are those of a table.Table. A volume that
-// is Deleting refuses Put and Update with raftstore.ErrConflict.
+// PersistentVolumes is the table of persistent volumes, by name. Its methods are like the methods of a table.Table. A
+// volume that is Deleting refuses Put and Update with raftstore.ErrConflict.
 //
-// Report, Attach and Release are for drivers. These and Delete allow only the option raftstore.If.
+// Report, Attach and Release are for drivers. These three methods and Delete allow only the option raftstore.If.
 type PersistentVolumes struct {
 	store table.Store
 	// Each is a *table.Table[PersistentVolume], which each importer would compile again if it could reach it.
@@ -55,7 +55,7 @@ func volumeRows(t *PersistentVolumes) *table.Table[PersistentVolume] {
 	return t.raw.(*table.Table[PersistentVolume])
 }
 
-// Prefix begins the store keys of the rows. A cache needs a table.New with it.
+// Prefix returns the prefix of the rows' store keys. To cache the volumes, call table.New with this prefix.
 func (*PersistentVolumes) Prefix() string { return volumePrefix }
 
 // Get returns a volume.
@@ -196,8 +196,9 @@ func (v *PersistentVolume) release() {
 	}
 }
 
-// Delete removes a volume's row, and leaves its data. The row of one that is Bound or attached stays until it no longer
-// is, and DeleteWithClaim still applies to it; a Put calls that off. A missing volume is no error.
+// Delete removes a volume's row, and leaves the volume's data. The row of a volume that is Bound or attached stays
+// until the volume is neither, and DeleteWithClaim still applies to that volume. A Put cancels such a pending deletion.
+// Deleting a missing volume is not an error.
 func (t *PersistentVolumes) Delete(
 	ctx context.Context, name string, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
@@ -218,8 +219,9 @@ func (t *PersistentVolumes) removeRowTx(tx *raftstore.Tx, name string) error {
 	return volumeRows(t).DeleteTx(tx, name)
 }
 
-// Report changes a volume as its driver sees fit, without the checks of Update. change may run several times, and a row
-// that it leaves as it is is not written. Errors: those of change and of the store, with raftstore.ErrNotFound.
+// Report lets a driver change a volume, without the checks of Update. The function change may run several times. If
+// change leaves the volume unchanged, the row is not written. Errors: raftstore.ErrNotFound, and the errors of change
+// and of the store.
 //
 //go:noinline
 func (t *PersistentVolumes) Report(
@@ -229,7 +231,7 @@ func (t *PersistentVolumes) Report(
 		opts...)
 }
 
-// Release removes the row of a volume that is Deleting. Its driver calls it when the data is gone.
+// Release removes the row of a volume that is Deleting. The volume's driver calls Release when the data is gone.
 func (t *PersistentVolumes) Release(
 	ctx context.Context, name string, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
@@ -241,9 +243,9 @@ func (t *PersistentVolumes) Release(
 	}, opts...)
 }
 
-// Attach asks for a CSI volume on behalf of a node, whose name for the driver is nodeID, and marks the attachment
-// InUse. It fails if the volume is not Bound, is being detached from that node, or is exclusive and attached to
-// another.
+// Attach asks for a CSI volume on behalf of a node, and marks the attachment InUse. nodeID is the driver's name for the
+// node. Attach fails if the volume is not Bound, is being detached from that node, or is exclusive and attached to
+// another node.
 func (t *PersistentVolumes) Attach(
 	ctx context.Context, name, node, nodeID string, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
@@ -252,11 +254,18 @@ func (t *PersistentVolumes) Attach(
 			if err := v.reserveFor(node, tx.Revision()); err != nil {
 				return err
 			}
+
 			a := v.Status.Attachment(node)
 			if a.Detaching {
 				return fmt.Errorf("workload: volume %s is being detached from %s", name, node)
 			}
-			a.NodeID, a.InUse, a.Revocable = cmp.Or(a.NodeID, nodeID), true, a.Revocable || !a.Attached && !a.InUse
+
+			a.NodeID = cmp.Or(a.NodeID, nodeID)
+			if !a.Attached && !a.InUse { // the node has had no access yet
+				a.Revocable = true
+			}
+
+			a.InUse = true
 			return nil
 		})
 	}, opts...)
@@ -331,7 +340,9 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 		v = b.newVolume("pvc-"+strings.ToLower(rand.Text()), *c, node)
 	}
 
-	v.Status.Phase, v.Status.Claim, v.Status.Modes = VolumeBound, c.Key(), c.Modes
+	v.Status.Phase = VolumeBound
+	v.Status.Claim = c.Key()
+	v.Status.Modes = c.Modes
 	c.Status = ClaimStatus{Volume: v.Name, Class: cmp.Or(v.Class, NoClass)}
 	return volumeRows(t).PutTx(tx, v.Name, v)
 }

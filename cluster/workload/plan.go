@@ -33,12 +33,12 @@ type Input struct {
 	Budgets  []scheduler.Budget  // how many ready pods an update may take away
 	Leaving  []string            // for a Deployment: the names of its pods whose nodes are drained
 
-	// Limit is the most pods to create and delete, so that the changes fit one transaction. Later plans do the rest.
-	// Default: no limit.
+	// Limit is the largest number of pods that one plan creates and deletes, so that the changes fit one transaction.
+	// Later plans do the rest. Default: no limit.
 	Limit int
 }
 
-// Changes bring a set closer to what is wanted. Apply them, with Status, all or not at all.
+// Changes bring a set closer to its desired state. Apply all of the changes together with Status, or none of them.
 type Changes struct {
 	Create []Pod
 	Delete []Pod // to be stopped, those of a failed Job with [Fail]; the rows of finished pods are to be removed
@@ -49,8 +49,8 @@ type Changes struct {
 	DeleteJobs   []string
 	Expired      bool // the Job's TTL is over: its row is to be deleted
 
-	// Surges means that the Deployment replaces those of Input.Leaving that are ready, each once its successor is
-	// available. Otherwise they are to be evicted.
+	// Surges means that the Deployment replaces the ready pods of Input.Leaving itself, each once its successor is
+	// available. Otherwise the caller must evict those pods.
 	Surges bool
 
 	Status Status
@@ -59,11 +59,12 @@ type Changes struct {
 	waitsForBudget bool
 }
 
-// Plan compares a set with its pods, and says what to create and delete. It is pure: it has no clock and no I/O, does
-// not modify its input, and gives the same result for the same input. Plan again after each change of the input.
+// Plan compares a set with its pods, and returns the pods to create and delete. Plan is pure: it uses no clock and no
+// I/O, does not modify its input, and gives the same result for the same input. Call Plan again after each change of
+// the input.
 //
-// It takes time in proportion to the pods. The controller of an [Owner] keeps them indexed between plans, so its cost
-// is that of the changes. The error joins a *clusterparts.FieldError for each invalid field.
+// Plan takes time in proportion to the number of pods. The controller of an [Owner] keeps the pods indexed between
+// plans, so its cost depends only on the changes. The error joins a *clusterparts.FieldError for each invalid field.
 func Plan(in Input) (Changes, error) {
 	if err := validateSet(in.Key, &in.Set); err != nil {
 		return Changes{}, err
@@ -205,14 +206,21 @@ func (r *plan) describeTemplate(t *TemplateStatus) {
 	}
 	t.Active, t.Ready, t.Available = 0, 0, 0
 	if pods := r.pods.templates[t.Hash]; pods != nil {
-		t.Active, t.Ready, t.Available = pods.byValue.Len(), pods.ready, pods.available
+		t.Active = pods.byValue.Len()
+		t.Ready = pods.ready
+		t.Available = pods.available
 	}
 }
 
 func (r *plan) beginStatus() {
 	s := r.status
-	s.Kind, s.Created, s.Owner, s.Unread, s.Message = r.set.effectiveKind(), r.in.Created, r.set.Owner, r.set.Unread, ""
+	s.Kind = r.set.effectiveKind()
+	s.Created = r.in.Created
+	s.Owner = r.set.Owner
+	s.Unread = r.set.Unread
+	s.Message = ""
 	s.State, s.PodCounts = Progressing, r.pods.counts
+
 	s.Updated, _ = r.pods.countTemplate(r.hash)
 	if s.Started.IsZero() {
 		s.Started = r.in.Now
@@ -241,7 +249,8 @@ func (r *plan) changesPods() bool { return len(r.out.Create)+len(r.out.Delete) >
 
 // promoteTemplate makes the set's template the newest one, also if it is an earlier one again.
 func (r *plan) promoteTemplate() {
-	all, current := r.status.Templates, TemplateStatus{Hash: r.hash, Created: r.in.Now}
+	all := r.status.Templates
+	current := TemplateStatus{Hash: r.hash, Created: r.in.Now}
 	if n := len(all); n > 0 {
 		if all[n-1].Hash == r.hash {
 			return
@@ -251,7 +260,9 @@ func (r *plan) promoteTemplate() {
 
 	current.Number++
 	if i := slices.IndexFunc(all, func(t TemplateStatus) bool { return t.Hash == r.hash }); i >= 0 {
-		current.Replicas, current.First, current.Created = all[i].Replicas, all[i].firstNumber(), all[i].Created
+		current.Replicas = all[i].Replicas
+		current.First = all[i].firstNumber()
+		current.Created = all[i].Created
 		all = slices.Delete(all, i, i+1)
 	}
 
@@ -300,7 +311,9 @@ func (r *plan) createNamedPod(hash, tag string, number int) *Pod {
 	}
 
 	r.room--
-	p.Namespace, p.Name, p.Owner = r.ref.Namespace, r.ref.Name+"-"+tag+strconv.Itoa(number), r.in.Owner
+	p.Namespace = r.ref.Namespace
+	p.Name = r.ref.Name + "-" + tag + strconv.Itoa(number)
+	p.Owner = r.in.Owner
 	p.Labels = withEntry(p.Labels, LabelSet, r.ref.Name)
 	p.Origin = Origin{Kind: r.status.Kind, Created: r.in.Created, Template: hash, Number: number}
 	p.Status = PodStatus{Created: r.in.Now}
@@ -334,7 +347,8 @@ func (r *plan) deletePod(p *indexedPod) bool {
 func (r *plan) replacePod(p *indexedPod) bool {
 	if p.isHealthy() && !r.deleted[p] && r.room > 0 {
 		if budget := r.disrupt(p.Pod); budget != "" {
-			r.status.Message, r.out.waitsForBudget = "the update waits for the disruption budget "+budget, true
+			r.status.Message = "the update waits for the disruption budget " + budget
+			r.out.waitsForBudget = true
 			return false
 		}
 	}

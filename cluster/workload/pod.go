@@ -15,11 +15,12 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Pod is one thing that runs: a process, a container, a goroutine. What that means is up to the function that runs it
-// (cluster.Config.Run). As the template of a [Set] it has no Namespace, Name, Owner, Origin or Status.
+// Pod is one thing that runs: a process, a container or a goroutine. The function that runs the pod
+// (cluster.Config.Run) decides which. A Pod that is the template of a [Set] has no Namespace, Name, Owner, Origin or
+// Status.
 //
-// Its JSON form is flat, since every node decodes every change of every pod, and has at most 128 KiB. Durations in it
-// are nanoseconds.
+// A pod's JSON form has at most 128 KiB. The form is flat, since every node decodes every change of every pod, and its
+// durations are nanoseconds.
 type Pod struct {
 	// A new field must be omitempty or omitzero. Otherwise it changes the hash of every template, and an upgrade
 	// replaces every pod. A manifest's reader may fill it in: see template.go.
@@ -37,121 +38,129 @@ type Pod struct {
 	Env     map[string]string `json:"env,omitempty"`
 	WorkDir string            `json:"workDir,omitempty"`
 	Data    json.RawMessage   `json:"data,omitempty"` // anything else that Run needs
-	// Ports are those that the pod listens on, in any of its containers. Services find them by name or by number.
+	// Ports are the ports that the pod listens on, in any of its containers. Services find a port by its name or
+	// number.
 	Ports []clusterparts.PodPort `json:"ports,omitempty"`
 	// Service is a headless service under which the pod has a DNS name of its own, as in db-0.db.default.svc. Default:
 	// none.
 	Service string `json:"service,omitempty"`
-	// Claims are the names of the [Claim]s in its namespace that the pod uses. It is not placed before they exist.
+	// Claims are the names of the [Claim]s in its namespace that the pod uses. The pod is not placed before the claims
+	// exist.
 	Claims []string `json:"claims,omitempty"`
-	// Limits bound what the main container may use, in the units of Requests, if Run enforces them: see
-	// PodStatus.Unenforced.
+	// Limits bound the resources that the main container may use, in the units of Requests. The limits apply only if
+	// Run enforces them: see PodStatus.Unenforced.
 	Limits map[string]int64 `json:"limits,omitempty"`
-	// Security is the pod's user, and what it must not do. Default: whatever Run does.
+	// Security sets the pod's user, and restricts what the pod may do. Default: Run decides.
 	Security Security `json:"security,omitzero"`
-	// Hostname is a DNS label that the pod sees as its machine's name, if Run can give it one. A StatefulSet's pods
-	// ignore it, and so does the cluster's DNS unless HostnameInDNS is set. Default: the pod's name if it has a network
-	// namespace, else the machine's.
+	// Hostname is a DNS label that the pod sees as its machine's name, if Run can set a host name. The pods of a
+	// StatefulSet ignore Hostname. The cluster's DNS ignores Hostname unless HostnameInDNS is set. Default: the pod's
+	// name if the pod has a network namespace, and otherwise the machine's name.
 	Hostname string `json:"hostname,omitempty"`
 
-	// Args follow Command or, without one, the image's entry point. Default: none; without a Command, the image's.
+	// Args are the arguments that follow Command or, without a Command, the image's entry point. Default: no arguments
+	// with a Command, and the image's arguments without.
 	Args       []string   `json:"args,omitempty"`
 	PullPolicy PullPolicy `json:"pullPolicy,omitempty"`
-	// PullSecrets name Secrets of the pod's namespace with Docker's credentials for its images. A missing one is left
-	// out.
+	// PullSecrets name Secrets of the pod's namespace with Docker's credentials for its images. A missing Secret is
+	// skipped.
 	PullSecrets []string    `json:"pullSecrets,omitempty"`
 	EnvFrom     []EnvSource `json:"envFrom,omitempty"`
-	// Volumes are the directories that the pod's containers can mount, besides its Claims. A process finds them by
-	// VOLUME_<NAME>.
+	// Volumes are the directories that the pod's containers can mount, besides its Claims. A process finds a volume
+	// through the variable VOLUME_<NAME>.
 	Volumes []Volume `json:"volumes,omitempty"`
 	Mounts  []Mount  `json:"mounts,omitempty"`
-	// Stdin keeps a container's input open for who attaches to it, and TTY gives it a terminal.
+	// Stdin keeps the container's input open for clients that attach to the container. TTY gives the container a
+	// terminal.
 	Stdin bool `json:"stdin,omitempty"`
 	TTY   bool `json:"tty,omitempty"`
-	// StdinOnce ends the input with that of the first who attaches to it, unless TTY is set. A Put that only adds it to
-	// a pod has no effect.
+	// StdinOnce closes the container's input when the input of the first attached client ends, unless TTY is set. A Put
+	// that only adds StdinOnce to a pod has no effect.
 	StdinOnce bool `json:"stdinOnce,omitempty"`
 	// TerminationMessageFromLog takes the end of the log for Exit.TerminationMessage if the container has failed and
-	// left nothing at TerminationMessagePath.
+	// has written nothing to TerminationMessagePath.
 	TerminationMessageFromLog bool `json:"messageFromLog,omitempty"`
 	// TerminationMessagePath is the file in a container whose content becomes Exit.TerminationMessage. Default
 	// "/dev/termination-log".
 	TerminationMessagePath string `json:"messagePath,omitempty"`
-	// PostStart follows the start, and the probes wait for it. If it fails, the container is stopped as if it had
-	// failed.
+	// PostStart runs after the container has started, and the probes wait for the hook. If the hook fails, the
+	// container is stopped as if the container had failed.
 	PostStart *Hook `json:"postStart,omitempty"`
-	// PreStop precedes the request to stop, within Grace. Its failure changes nothing.
+	// PreStop runs before the container is asked to stop, within Grace. A failure of the hook is ignored.
 	PreStop *Hook `json:"preStop,omitempty"`
 
-	// Container names the main container, which the fields above describe, for logs and exec. Default "main". A stored
-	// pod without one does not get it unless more changes.
+	// Container names the main container, which the fields above describe, for logs and exec. Default "main". A Put
+	// that only adds the name to a stored pod has no effect.
 	Container string `json:"container,omitempty"`
-	// Init are containers that run one after the other, each until it has succeeded, before the main one starts.
-	// Containers run beside the main one. Each is restarted by itself, as Restart says. The pod is ready when all are,
-	// and has finished when all have.
+	// Init are containers that run one after the other, each until it has succeeded, before the main container starts.
+	// Containers run beside the main container. Each container is restarted separately, as Restart says. The pod is
+	// ready when all containers are ready, and has finished when all have finished.
 	Init       []Container `json:"init,omitempty"`
 	Containers []Container `json:"containers,omitempty"`
-	// Debug are containers that [Pods.AmendTx] has added to look into the pod (ephemeral containers). Each runs once,
-	// under runner.RunContainers, and ends with the present call of Run. They have no probes, hooks, ports or
-	// resources.
+	// Debug are the containers that [Pods.AmendTx] has added to inspect the pod (ephemeral containers). Each debug
+	// container runs once, under runner.RunContainers, and ends with the current call of Run. Debug containers have no
+	// probes, hooks, ports or resources.
 	Debug []Container `json:"debug,omitempty"`
-	// NoServiceLinks leaves out the variables that name the services of the pod's namespace, if its containers would
-	// get them.
+	// NoServiceLinks leaves out the variables that name the services of the pod's namespace, if the pod's containers
+	// would otherwise get those variables.
 	NoServiceLinks bool `json:"noServiceLinks,omitempty"`
-	// HostnameInDNS puts Hostname in the place of the pod's name under Service.
+	// HostnameInDNS makes the pod's DNS name under Service use Hostname instead of the pod's name.
 	HostnameInDNS bool `json:"hostnameInDNS,omitempty"`
 
-	// HostNetwork gives the pod the machine's network and ports. HostPID gives containers its processes, and SharePID
-	// each other's.
+	// HostNetwork gives the pod the machine's network and ports. HostPID lets the containers see the machine's
+	// processes. SharePID lets the containers see each other's processes.
 	HostNetwork bool        `json:"hostNetwork,omitempty"`
 	HostPID     bool        `json:"hostPID,omitempty"`
 	SharePID    bool        `json:"sharePID,omitempty"`
 	HostAliases []HostAlias `json:"hostAliases,omitempty"`
-	// Resolver changes how the pod resolves names, if it has a network namespace or PodNetwork.DNS is set. Default: by
-	// the cluster's DNS.
+	// Resolver changes how the pod resolves names, if the pod has a network namespace or PodNetwork.DNS is set.
+	// Default: the pod uses the cluster's DNS.
 	Resolver Resolver `json:"resolver,omitzero"`
-	// PortMappings lead some of HostPorts to a port of the pod with another number. Default: none.
+	// PortMappings forward some of HostPorts to a port of the pod with another number. Default: none.
 	PortMappings []PortMapping `json:"portMappings,omitempty"`
-	// RuntimeClass names the runtime for its containers, such as a sandbox. It is the guard "runtimeClassName".
-	// Default: the node's usual one.
+	// RuntimeClass names the runtime for the pod's containers, such as a sandbox. RuntimeClass counts as the guard
+	// "runtimeClassName". Default: the node's usual runtime.
 	RuntimeClass string `json:"runtimeClass,omitempty"`
-	// ServiceAccount is who the pod is to Kubernetes' API. Default "default".
+	// ServiceAccount is the pod's identity in Kubernetes' API. Default "default".
 	ServiceAccount string    `json:"serviceAccount,omitempty"`
 	API            APIAccess `json:"api,omitzero"`
 
 	// Restart says when the pod is run again on its node. Default: Always, and in a Job Never.
 	Restart Restart `json:"restart,omitempty"`
-	// Backoff is the wait before the first restart. It doubles up to 10 min. Default: 100 ms, doubling up to 5 min; in
-	// a Job, Set.Backoff.
+	// Backoff is the wait before the first restart. The wait doubles up to 10 min. Default: 100 ms, doubling up to 5
+	// min; in a Job, Set.Backoff.
 	Backoff time.Duration `json:"backoff,omitempty"`
 	// Grace is how long the pod may take to stop. Default 30 s.
 	Grace time.Duration `json:"grace,omitempty"`
-	// StopDelay is how long the pod keeps running after every node has stopped sending to it, for load balancers
-	// outside the cluster. It does not count against Grace. Default: 100 ms for a ready pod with Ports, else none.
+	// StopDelay is how long the pod keeps running after every node has stopped sending traffic to the pod, for load
+	// balancers outside the cluster. StopDelay does not count against Grace. Default: 100 ms for a ready pod with
+	// Ports, else none.
 	StopDelay time.Duration `json:"stopDelay,omitempty"`
-	// Deadline is how long the pod may be on its node. Then it is stopped and has failed, with the reason
-	// "DeadlineExceeded". Default: none.
+	// Deadline is how long the pod may be on its node. After the deadline the pod is stopped and has failed, with the
+	// reason "DeadlineExceeded". Default: no limit.
 	Deadline time.Duration `json:"deadline,omitempty"`
-	// Readiness decides whether services send to the pod. Default: the node's cluster.Config.Probe.
+	// Readiness is the probe that decides whether services send traffic to the pod. Default: the node's
+	// cluster.Config.Probe.
 	Readiness *Probe `json:"readiness,omitempty"`
-	// Liveness stops the pod, as if it had failed, when the probe fails. Default: none.
+	// Liveness is a probe whose failure stops the pod, as if the pod had failed. Default: none.
 	Liveness *Probe `json:"liveness,omitempty"`
-	// Startup delays the other two probes until it succeeds, and stops the pod when it fails. Default: none.
+	// Startup is a probe that delays the other two probes until it succeeds. Its failure stops the pod. Default: none.
 	Startup *Probe `json:"startup,omitempty"`
-	// AtMostOne stops the pod as soon as its node cannot rule out that it is being replaced, and when the node process
-	// ends. A set of such pods never runs more than it wants, not even during an update. Default: the pod runs on while
-	// its node is cut off, so it may overlap with its replacement.
+	// AtMostOne stops the pod as soon as its node cannot rule out that the pod is being replaced, and when the node's
+	// process ends. A set of such pods never runs more pods than it wants, not even during an update. Default: the pod
+	// keeps running while its node is cut off, so the pod may run at the same time as its replacement.
 	AtMostOne bool `json:"atMostOne,omitempty"`
-	// StayOnNode keeps the pod placed, and not replaced, however long its node is Down or Lost: for a site that works
-	// on while it is cut off. It moves when that node is drained, forgotten or replaced. An update of its set may still
-	// replace it. A manifest says so with [AnnotationStayOnNode]. Default: it moves within Failover.
+	// StayOnNode keeps the pod on its node, without a replacement, however long the node is Down or Lost. Use
+	// StayOnNode for a site that keeps working while it is cut off. The pod moves when its node is drained, forgotten
+	// or replaced, and an update of its set may still replace the pod. A manifest sets this field with
+	// [AnnotationStayOnNode]. Default: the pod moves within Failover.
 	StayOnNode bool `json:"stayOnNode,omitempty"`
-	// DeleteOnEviction deletes the pod when it is evicted or its node is lost, as Kubernetes does. Default: it is
-	// placed anew.
+	// DeleteOnEviction deletes the pod when the pod is evicted or its node is lost, as Kubernetes does. Default: the
+	// pod is rescheduled.
 	DeleteOnEviction bool `json:"once,omitempty"`
 
-	// Requests is what the pod needs of its node: "cpu" in millicores, "memory" in bytes, others in units. It and the
-	// following fields are those of [scheduler.Pod]. Without a Spread, the pods of a set prefer different nodes.
+	// Requests are the resources that the pod needs on its node: "cpu" in millicores, "memory" in bytes, and others in
+	// units. Requests and the following fields mean the same as in [scheduler.Pod]. Without a Spread, the pods of a set
+	// prefer different nodes.
 	Requests        map[string]int64       `json:"requests,omitempty"`
 	Priority        int32                  `json:"priority,omitempty"`
 	NoPreemption    bool                   `json:"noPreemption,omitempty"`
@@ -164,37 +173,39 @@ type Pod struct {
 	PodAffinity     []scheduler.PodTerm    `json:"podAffinity,omitempty"`
 	PodAntiAffinity []scheduler.PodTerm    `json:"podAntiAffinity,omitempty"`
 	Spread          []scheduler.Spread     `json:"spread,omitempty"`
-	// One that is also among Ports leads from the machine to the pod.
+	// HostPorts are the ports of the machine that the pod occupies. A host port that is also among Ports is forwarded
+	// to the pod.
 	HostPorts   []scheduler.HostPort       `json:"hostPorts,omitempty"`
 	PreferNodes []scheduler.PreferredNodes `json:"preferNodes,omitempty"`
 	PreferPods  []scheduler.PreferredPods  `json:"preferPods,omitempty"`
 	Share       scheduler.Share            `json:"share,omitzero"`
 
-	// Origin and Status are written by the cluster. Put and Update keep them as they are.
+	// Origin and Status are written by the cluster. Put and Update leave both unchanged.
 	Origin Origin    `json:"origin,omitzero"`
 	Status PodStatus `json:"status,omitzero"`
 }
 
-// Origin says which set made a pod. It is zero for a pod that was put by itself.
+// Origin says which set created a pod. Origin is zero for a pod that was put directly.
 type Origin struct {
 	Kind Kind `json:"kind,omitempty"`
-	// Of the owner's row; it tells the row from a later one with its key.
+	// Created is the revision that created the owner's row. The revision distinguishes that row from a later row with
+	// the same key.
 	Created  raftstore.Revision `json:"created,omitempty"`
 	Template string             `json:"template,omitempty"` // the hash of the template; see [Revision]
 	Number   int                `json:"number,omitempty"`   // unique among the set's pods; it ends the pod's name
-	// The ordinal in a StatefulSet, the completion index in an indexed Job.
+	// Index is the pod's ordinal in a StatefulSet, and its completion index in an indexed Job.
 	Index int    `json:"index,omitempty"`
 	Node  string `json:"node,omitempty"` // the node that a DaemonSet made it for
 }
 
-// PodStatus is what has become of a pod.
+// PodStatus is the observed state of a pod.
 type PodStatus struct {
 	Created time.Time `json:"created,omitzero"`
-	// Serial tells the pod from earlier ones with its key, and from itself before it has moved: see [Pod.UID].
+	// Serial distinguishes the pod from earlier pods with the same key, and changes when the pod moves: see [Pod.UID].
 	Serial uint64 `json:"serial,omitempty"`
 	Node   string `json:"node,omitempty"` // where it is placed; empty: nowhere yet
-	// Placement identifies this stay on Node. It grows each time a pod with this key is placed, so other systems can
-	// use it as a fencing token.
+	// Placement identifies the pod's current stay on Node. Placement grows each time a pod with this key is placed, so
+	// other systems can use the number as a fencing token.
 	Placement uint64        `json:"placement,omitempty"`
 	Waited    time.Duration `json:"waited,omitempty"`  // from Created until this placement, in whole seconds
 	Device    int32         `json:"device,omitempty"`  // for its Share
@@ -206,37 +217,38 @@ type PodStatus struct {
 	Phase     Phase         `json:"phase,omitempty"`
 
 	Addrs []netip.Addr `json:"addrs,omitempty"` // at most one per family
-	// Ports has, for each of Pod.Ports, the port of the node that stands for it. It is empty if the pod has addresses
-	// of its own.
+	// Ports has, for each of Pod.Ports, the port of the node that the pod uses instead. Ports is empty if the pod has
+	// addresses of its own.
 	Ports []uint16 `json:"ports,omitempty"`
 
 	Ready      bool      `json:"ready,omitempty"`     // it passes its readiness probe, and its node is not down
 	ReadySince time.Time `json:"readySince,omitzero"` // when it last became ready, by its node's clock
-	// When the main container's present run began, to the second; zero between runs.
+	// Started is when the main container's current run began, to the second. Started is zero between runs.
 	Started  time.Time `json:"started,omitzero"`
 	Restarts int       `json:"restarts,omitempty"`
 	Exit     *Exit     `json:"exit,omitempty"`    // how its last run ended
 	Message  string    `json:"message,omitempty"` // why it waits, is not ready, or moves
-	// Reason is a word for why its runner has not started it: the result of the method WaitReason() string of Run's
-	// error, such as "ErrImagePull", or else "CreateContainerConfigError".
+	// Reason is one word that says why the runner has not started the pod. The word comes from the method WaitReason()
+	// string of Run's error, such as "ErrImagePull", and is otherwise "CreateContainerConfigError".
 	Reason string `json:"reason,omitempty"`
-	// Unenforced names what the pod runs without, if its runner tells: limits, as in "limits.memory", and guards of
-	// [Security] that the node waives or that were not read from its manifest when the pod was stored. It has
-	// [GuardImage] if the runner ignores the pod's Image.
+	// Unenforced names the settings that are not enforced for the pod, if its runner reports them. These are limits,
+	// such as "limits.memory", and guards of [Security] that the node waives or that were not read from the manifest
+	// when the pod was stored. Unenforced has [GuardImage] if the runner ignores the pod's Image.
 	Unenforced []string `json:"unenforced,omitempty"`
-	// Containers has each container of a pod with several, in the order of [Pod.AllContainers]. Restarts is their sum
-	// then.
+	// Containers has the status of each container if the pod has several, in the order of [Pod.AllContainers]. Restarts
+	// is then the sum of the containers' restarts.
 	Containers []ContainerStatus `json:"containers,omitempty"`
-	// Debug has those of Pod.Debug that its node has begun.
+	// Debug has the status of each container of Pod.Debug that the node has started.
 	Debug []ContainerStatus `json:"debug,omitempty"`
 
-	// These two stay when the pod moves, until it has run for ten minutes.
-	// How often a node has evicted it for lack of room; each doubles the delay of its start.
+	// Evictions counts how often a node has evicted the pod for lack of resources. Each eviction doubles the delay
+	// before the pod starts. Evictions and Unfit stay when the pod moves, until the pod has run for ten minutes.
 	Evictions int      `json:"evictions,omitempty"`
 	Unfit     []string `json:"unfit,omitempty"` // the last nodes that could not start it; others are preferred
 
-	// ReadyFor is the longest time that it was ready at a stretch, not counting the present one. [Pods.Report] keeps
-	// it. A node of an earlier version does not; without it, a pod that has been ready counts as having been available.
+	// ReadyFor is the longest period for which the pod was ready without interruption, not counting the current period.
+	// [Pods.Report] maintains ReadyFor, but a node of an earlier version does not. If ReadyFor is missing, a pod that
+	// has been ready counts as having been available.
 	ReadyFor time.Duration `json:"readyFor,omitempty"`
 }
 
@@ -245,16 +257,17 @@ type Exit struct {
 	Code    int       `json:"code"` // 0: success; for a process that a signal ended, 128 plus the signal
 	Message string    `json:"message,omitempty"`
 	Time    time.Time `json:"time"`
-	// Reason is a word for what the code does not tell, such as "OOMKilled": the result of the method ExitReason()
-	// string of Run's error.
+	// Reason is one word that explains the exit beyond its code, such as "OOMKilled". The word comes from the method
+	// ExitReason() string of Run's error.
 	Reason string `json:"reason,omitempty"`
 	// Started is when the run began, to the second.
 	Started time.Time `json:"started,omitzero"`
-	// TerminationMessage is what the container has said of its end, in at most 4 KiB: see Pod.TerminationMessagePath.
+	// TerminationMessage is the message that the container wrote about its exit, at most 4 KiB: see
+	// Pod.TerminationMessagePath.
 	TerminationMessage string `json:"output,omitempty"`
 }
 
-// Restart says after which ends a pod is run again on the same node, after Pod.Backoff.
+// Restart says after which exits a pod is run again on the same node, after Pod.Backoff.
 type Restart string
 
 // The restart policies.
@@ -264,18 +277,18 @@ const (
 	Never     Restart = "Never"
 )
 
-// Stop tells a pod's node to stop it. The row stays until it has stopped, because it still holds an address and
-// resources.
+// Stop tells a pod's node to stop the pod. The pod's row stays until the pod has stopped, because the pod still holds
+// an address and resources.
 type Stop string
 
-// What follows once the pod has stopped.
+// The values of Stop say what happens once the pod has stopped.
 const (
 	Delete Stop = "Delete" // its row is removed
 	Move   Stop = "Move"   // it is rescheduled
 	Fail   Stop = "Fail"   // its Job has failed: it stays as Failed, with its log, if it has run
 )
 
-// Phase is how far a pod has come.
+// Phase is the stage that a pod has reached in its life cycle.
 type Phase string
 
 // The phases.
@@ -290,25 +303,25 @@ const (
 // String returns the phase's name, also for Pending.
 func (p Phase) String() string { return cmp.Or(string(p), "Pending") }
 
-// Probe checks a running pod again and again. Set at most one of TCP, HTTP and Command; with none, the check is the
+// Probe checks a running pod periodically. Set at most one of TCP, HTTP and Command. If none is set, the check is the
 // node's cluster.Config.Probe.
 type Probe struct {
 	TCP  bool   `json:"tcp,omitempty"`  // Port accepts a connection
 	HTTP string `json:"http,omitempty"` // a GET of this path on Port has a status from 200 to 399
-	// It exits with 0; if the runner executes commands, as cluster.Processes does.
+	// Command passes if the command exits with 0. The runner must be able to execute commands, as cluster.Processes is.
 	Command []string          `json:"command,omitempty"`
 	Port    string            `json:"port,omitempty"`  // a port's name or number; default: the pod's first TCP port
 	HTTPS   bool              `json:"https,omitempty"` // the certificate is not verified
 	Headers map[string]string `json:"headers,omitempty"`
-	// Host is "127.0.0.1" or "::1", for a pod that listens only there. It counts only with HostNetwork. Default: the
-	// pod's address.
+	// Host is "127.0.0.1" or "::1", for a pod that listens only there. Host has an effect only with HostNetwork.
+	// Default: the pod's address.
 	Host string `json:"host,omitempty"`
-	// GRPC goes with TCP: Port also answers gRPC's health check, without TLS, with SERVING for this service. new("") is
-	// the whole server.
+	// GRPC is used together with TCP, and names a gRPC service. The probe passes if Port answers gRPC's health check
+	// for that service with SERVING, without TLS. new("") checks the whole server.
 	GRPC *string `json:"grpc,omitempty"`
 
 	Delay time.Duration `json:"delay,omitempty"` // before the first check; default none
-	// Default 10 s; a pod that has not been ready yet is checked more often.
+	// Period is the time between two checks. A pod that has not been ready yet is checked more often. Default 10 s.
 	Period    time.Duration `json:"period,omitempty"`
 	Timeout   time.Duration `json:"timeout,omitempty"`   // default 1 s
 	Failures  int           `json:"failures,omitempty"`  // in a row, for the probe to fail; default 3
@@ -322,13 +335,13 @@ const (
 	LabelPodIndex = "apps.kubernetes.io/pod-index"       // in a StatefulSet and an indexed Job: Origin.Index
 )
 
-// AnnotationStayOnNode, on a manifest's pod or pod template, is Pod.StayOnNode: "true" or "false".
+// AnnotationStayOnNode sets Pod.StayOnNode on the pod or pod template of a manifest. Its value is "true" or "false".
 const AnnotationStayOnNode = "clusterparts.github.io/stay-on-node"
 
-// Key is namespace/name.
+// Key returns namespace/name.
 func (p Pod) Key() string { return p.Namespace + "/" + p.Name }
 
-// UID identifies the pod in Kubernetes' API and as the field metadata.uid. A pod that moves gets another.
+// UID returns the pod's identifier in Kubernetes' API and in the field metadata.uid. A pod that moves gets a new UID.
 func (p Pod) UID() string {
 	text := strconv.AppendInt([]byte(p.Key()), p.Status.Created.UnixNano(), 10)
 	if p.Status.Serial != 0 { // a pod of an earlier version keeps the one that it knows
@@ -345,9 +358,9 @@ func (p Pod) Finished() bool { return p.Status.Phase == Succeeded || p.Status.Ph
 // GracePeriod returns Grace, or its default.
 func (p Pod) GracePeriod() time.Duration { return cmp.Or(p.Grace, 30*time.Second) }
 
-// PlacementFence returns a condition that holds for as long as this placement of the pod lasts. A write with it in
-// raftstore.If fails with raftstore.ErrConflict once the pod has been moved or removed, even if this copy has not
-// noticed yet.
+// PlacementFence returns a condition that holds for as long as this placement of the pod lasts. A write with the
+// condition in raftstore.If fails with raftstore.ErrConflict once the pod has been moved or removed, even if this copy
+// of the pod has not noticed yet.
 func (p Pod) PlacementFence() raftstore.Cond { return placementFence(p.Key(), p.Status.Placement) }
 
 func placementFence(key string, placement uint64) raftstore.Cond {
@@ -393,8 +406,10 @@ func (p Pod) ForScheduler() scheduler.Pod {
 		Terminating:     p.Status.Stop != "",
 		Finished:        p.Finished(),
 	}
+
 	if out.Node != "" {
-		out.Started, out.Share.Device = p.Status.Created, p.Status.Device
+		out.Started = p.Status.Created
+		out.Share.Device = p.Status.Device
 	}
 
 	switch set := p.Labels[LabelSet]; {
@@ -412,7 +427,7 @@ func (p Pod) ForScheduler() scheduler.Pod {
 	return out
 }
 
-// ForNetwork returns the pod as packages service, dns and netpolicy see it, if it has addresses of its own.
+// ForNetwork returns the pod as packages service, dns and netpolicy see it, if the pod has addresses of its own.
 func (p Pod) ForNetwork() clusterparts.Pod {
 	out := clusterparts.Pod{
 		Namespace:   p.Namespace,

@@ -28,9 +28,9 @@ const maxCachedTemplateBytes = 8 << 20
 
 func newPodDecoder() *podDecoder { return &podDecoder{templates: map[string]*Pod{}} }
 
-// NewPodDecoder returns a function that decodes the rows of [Pods], those of sets several times as fast as package
-// json. The pods of a template share their maps and slices, so do not modify those. It keeps up to 8 MiB of templates,
-// and is safe for concurrent use.
+// NewPodDecoder returns a function that decodes the rows of [Pods]. The function decodes the pods of sets several times
+// as fast as package json. The pods of one template share their maps and slices, so do not modify the maps and slices.
+// The function caches up to 8 MiB of templates, and is safe for concurrent use.
 func NewPodDecoder() func(row []byte) (*Pod, error) {
 	var mu sync.Mutex
 	d := newPodDecoder()
@@ -66,7 +66,8 @@ func (d *podDecoder) decodePod(data []byte) (unpack func(scratch *any) *Pod, err
 // nested value leaves no valid JSON.
 func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 	c := jsonCursor{rest: data}
-	namespace, name := c.readQuoted(`{"namespace":`), c.readString(`,"name":`)
+	namespace := c.readQuoted(`{"namespace":`)
+	name := c.readString(`,"name":`)
 	if len(namespace) == 0 {
 		return nil
 	}
@@ -78,7 +79,8 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 
 	number := c.readNumber(`,"number":`)
 	k := &packedPod{template: template, name: name, number: int32(number)}
-	index, node := int(c.readNumber(`,"index":`)), c.readString(`,"node":`)
+	index := int(c.readNumber(`,"index":`))
+	node := c.readString(`,"node":`)
 	if !c.skipText(`},"status":{`) || !bytes.HasPrefix(c.rest, []byte(`"created":`)) {
 		return nil
 	}
@@ -88,9 +90,16 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 	case c.failed || number > math.MaxInt32:
 		return nil
 	case ends && phase >= 0 && s.Stop == "" && hasUsualTimes(&s) && index == 0 && node == "":
-		k.created, k.node, k.placement, k.phase = packTime(s.Created), s.Node, s.Placement, uint8(phase)
-		k.addrs, k.ready, k.readySince = s.Addrs, s.Ready, packTime(s.ReadySince)
-		k.serial, k.waited, k.started = s.Serial, uint32(s.Waited/time.Second), packSecond(s.Started)
+		k.created = packTime(s.Created)
+		k.node = s.Node
+		k.placement = s.Placement
+		k.phase = uint8(phase)
+		k.addrs = s.Addrs
+		k.ready = s.Ready
+		k.readySince = packTime(s.ReadySince)
+		k.serial = s.Serial
+		k.waited = uint32(s.Waited / time.Second)
+		k.started = packSecond(s.Started)
 	default:
 		k.unusual = (&unusualFields{index, node, s})
 		if !ends && !decodeRestOfStatus(c.rest, &k.unusual.status) {
@@ -108,13 +117,16 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 		return d.last
 	}
 
-	members, end := c.rest, bytes.Index(c.rest, []byte(`,"origin":{"kind":`))
+	members := c.rest
+	end := bytes.Index(c.rest, []byte(`,"origin":{"kind":`))
 	if end < 1 || !bytes.HasPrefix(members, []byte(`,"owner":`)) {
 		return nil
 	}
 
 	c.rest = members[end:]
-	kind, created, hash := c.readQuoted(`,"origin":{"kind":`), c.readNumber(`,"created":`), c.readQuoted(`,"template":`)
+	kind := c.readQuoted(`,"origin":{"kind":`)
+	created := c.readNumber(`,"created":`)
+	hash := c.readQuoted(`,"template":`)
 	if c.failed {
 		return nil
 	}
@@ -250,11 +262,13 @@ func (c *jsonCursor) readTime(before string) (t time.Time) {
 func (c *jsonCursor) readAddrs(before string) (addrs []netip.Addr) {
 	for text := c.readQuoted(before); text != nil; text = c.readQuoted(",") {
 		addr, err := netip.ParseAddr(string(text))
-		addrs, c.failed = append(addrs, addr), c.failed || err != nil
+		addrs = append(addrs, addr)
+		c.failed = c.failed || err != nil
 		if c.skipText("]") {
 			return addrs
 		}
 	}
+
 	c.failed = c.failed || addrs != nil
 	return addrs
 }

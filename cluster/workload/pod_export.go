@@ -14,8 +14,9 @@ import (
 )
 
 // PodToManifest returns a pod or a template as the JSON of a v1 Pod, without a status or a node. [PodFromManifest]
-// reads it back, but for what Kubernetes cannot say: Owner, Data, Backoff, AtMostOne, DeleteOnEviction, a probe without
-// a check, the guards of Security.Other, and fractions of seconds, which are rounded up.
+// reads the result back, except for the settings that Kubernetes cannot express: Owner, Data, Backoff, AtMostOne,
+// DeleteOnEviction, a probe without a check, the guards of Security.Other, and fractions of seconds, which are rounded
+// up.
 func PodToManifest(p Pod) json.RawMessage {
 	annotations := p.Annotations
 	if p.StayOnNode {
@@ -111,17 +112,22 @@ func (p *Pod) exportSpec() sparse {
 // exportPlacement has package scheduler encode the constraints, without those that a set adds.
 func (p *Pod) exportPlacement(spec sparse) {
 	own := *p
-	own.Labels, own.Origin, own.Status = nil, Origin{}, PodStatus{}
+	own.Labels = nil
+	own.Origin = Origin{}
+	own.Status = PodStatus{}
 	var placed struct{ Spec map[string]json.RawMessage }
 	_ = json.Unmarshal(encodeTree(own.ForScheduler()), &placed) // it was encoded
+
 	for _, name := range placementFields {
 		spec[name] = placed.Spec[name]
 	}
+
 	spec["priority"] = p.Priority
 }
 
 func (p *Pod) exportMain() sparse {
-	c, others := p.mainContainer(), slices.Concat(p.Init, p.Containers)
+	c := p.mainContainer()
+	others := slices.Concat(p.Init, p.Containers)
 	for _, port := range p.Ports {
 		if !slices.ContainsFunc(others, func(other Container) bool { return slices.Contains(other.Ports, port.Port) }) {
 			c.Ports = append(c.Ports, port.Port)
@@ -298,7 +304,8 @@ func exportFieldRef(field string, divisor int64, container string) sparse {
 func (p *Pod) exportHook(h *Hook) sparse {
 	if h == nil {
 		return nil
-	} else if h.Sleep > 0 {
+	}
+	if h.Sleep > 0 {
 		return sparse{"sleep": sparse{"seconds": roundUpToSeconds(h.Sleep)}}
 	}
 	return p.exportProbe(new(h.AsProbe()))

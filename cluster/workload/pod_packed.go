@@ -75,12 +75,21 @@ func (k *packedPod) unpackShared() *Pod {
 func (k *packedPod) fillOwnFields(p *Pod) {
 	p.Name, p.Origin.Number = k.name, int(k.number)
 	if k.unusual != nil {
-		p.Origin.Index, p.Origin.Node, p.Status = k.unusual.index, k.unusual.node, k.unusual.status
+		p.Origin.Index = k.unusual.index
+		p.Origin.Node = k.unusual.node
+		p.Status = k.unusual.status
 	} else {
 		s := &p.Status
-		s.Created, s.Node, s.Placement, s.Phase = unpackTime(k.created), k.node, k.placement, usualPhases[k.phase]
-		s.Addrs, s.Ready, s.ReadySince = k.addrs, k.ready, unpackTime(k.readySince)
-		s.Serial, s.Waited, s.Started = k.serial, time.Duration(k.waited)*time.Second, unpackSecond(k.started)
+		s.Created = unpackTime(k.created)
+		s.Node = k.node
+		s.Placement = k.placement
+		s.Phase = usualPhases[k.phase]
+		s.Addrs = k.addrs
+		s.Ready = k.ready
+		s.ReadySince = unpackTime(k.readySince)
+		s.Serial = k.serial
+		s.Waited = time.Duration(k.waited) * time.Second
+		s.Started = unpackSecond(k.started)
 	}
 }
 

@@ -143,7 +143,8 @@ func (x *podIndex) matureUntil(now time.Time) time.Time {
 
 // tallyPod enters a pod everywhere, or takes it out. One function does both, so that they cannot disagree.
 func (x *podIndex) tallyPod(p *indexedPod, add bool) {
-	sign, number := signOf(add), p.Origin.Number
+	sign := signOf(add)
+	number := p.Origin.Number
 	if add {
 		x.byName[p.Name], x.byNumber[number] = p, p
 	} else {
@@ -183,7 +184,8 @@ func (x *podIndex) tallyPod(p *indexedPod, add bool) {
 }
 
 func (x *podIndex) tallyActivePod(p *indexedPod, add bool) {
-	sign, t := signOf(add), x.templates[p.Origin.Template]
+	sign := signOf(add)
+	t := x.templates[p.Origin.Template]
 	if t == nil {
 		t = &templatePods{byValue: newPodTree(compareByValue)}
 		x.templates[p.Origin.Template] = t

@@ -21,12 +21,12 @@ var ErrMoved = errors.New("workload: the pod is no longer placed there")
 
 // Pods is the table of pods, by namespace/name.
 //
-// Put and Update change the labels, annotations and owner of a pod in place, and the gates of one that has no node. Any
-// other change stops the pod and reschedules it, or runs a finished one again; in a set's pod it is refused. A pod that
-// is being deleted refuses them with raftstore.ErrConflict.
+// Put and Update change the labels, annotations and owner of a pod in place, and also the gates of a pod that has no
+// node. Any other change stops and reschedules the pod, or runs a finished pod again. For a pod of a set, any other
+// change is refused. For a pod that is being deleted, Put and Update fail with raftstore.ErrConflict.
 //
-// Bind and Evict are for schedulers, Report and Release for what runs pods. These and Delete allow only the option
-// raftstore.If.
+// Bind and Evict are for schedulers. Report and Release are for programs that run pods. These four methods and Delete
+// allow only the option raftstore.If.
 type Pods struct {
 	*table.Table[Pod]
 	store  table.Store
@@ -55,7 +55,8 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 		return err
 	}
 
-	p.Origin, p.Status = (Origin{}), (PodStatus{Created: time.Now().UTC(), Serial: tx.Revision()})
+	p.Origin = Origin{}
+	p.Status = PodStatus{Created: time.Now().UTC(), Serial: tx.Revision()}
 	if old != nil {
 		p.Origin, p.Status = old.Origin, old.Status
 	}
@@ -71,7 +72,8 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 
 	changed := !bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(*p))
 	if changed && bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(withoutStdinOnce(*p))) {
-		changed, *p = false, withoutStdinOnce(*p)
+		changed = false
+		*p = withoutStdinOnce(*p)
 	}
 
 	before.Container = p.Container
@@ -96,13 +98,15 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 }
 
 func encodeImmutablePart(p Pod) []byte {
-	p.Labels, p.Annotations, p.Owner = nil, nil, ""
+	p.Labels = nil
+	p.Annotations = nil
+	p.Owner = ""
 	data, _ := json.Marshal(p) // it was decoded or validated
 	return data
 }
 
-// Delete stops a pod in good order; its row goes when it has stopped. A set replaces its pods. A missing pod is no
-// error.
+// Delete stops a pod gracefully. The pod's row is removed when the pod has stopped. A set replaces its deleted pods.
+// Deleting a missing pod is not an error.
 func (t *Pods) Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.DeleteTx(tx, key) }, opts...)
 }
@@ -155,8 +159,8 @@ func (t *Pods) removeRowTx(tx *raftstore.Tx, key string) error {
 	return t.raw.DeleteTx(tx, key)
 }
 
-// Bind places a pending pod on a node, and ties its claims to that node. It does nothing if the pod is gone or has a
-// node.
+// Bind places a pending pod on a node, and ties the pod's claims to that node. Bind does nothing if the pod is gone or
+// already has a node.
 func (t *Pods) Bind(
 	ctx context.Context, to scheduler.Placement, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
@@ -175,7 +179,10 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 	err := t.updateStatusTx(tx, key, func(s *PodStatus, itsClaims []string) error {
 		if s.Node == "" && s.Stop == "" {
 			s.Waited = max(time.Since(s.Created), 0).Truncate(time.Second)
-			s.Node, s.Device, s.Placement, s.Message = to.Node, to.Device, tx.Revision(), ""
+			s.Node = to.Node
+			s.Device = to.Device
+			s.Placement = tx.Revision()
+			s.Message = ""
 			claims, placement = itsClaims, s.Placement
 		}
 		return nil
@@ -196,8 +203,9 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 	return nil
 }
 
-// Evict stops a pod in good order, to be rescheduled unless it has DeleteOnEviction. why becomes its message. It asks
-// no disruption budget ([Env.Evict] does), and does nothing if the pod does not run or is stopping.
+// Evict stops a pod gracefully. The pod is then rescheduled, unless it has DeleteOnEviction. The argument why becomes
+// the pod's message. Evict ignores disruption budgets; [Env.Evict] respects them. Evict does nothing if the pod is not
+// running or is already stopping.
 func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		return ignoreNotFound(t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -209,8 +217,9 @@ func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.Wri
 	}, opts...)
 }
 
-// Report changes the status of a pod, provided that it still has the placement of p, which may be none. change may run
-// several times, and must leave Node, Placement and Stop alone. Errors: ErrMoved, and those of the store.
+// Report changes the status of a pod, provided that the pod still has the placement of p, or still has no placement.
+// The function change may run several times, and must not modify Node, Placement and Stop. Errors: ErrMoved, and the
+// errors of the store.
 func (t *Pods) Report(
 	ctx context.Context, p *Pod, change func(*PodStatus), opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
@@ -245,17 +254,18 @@ func (s *PodStatus) noteEndOfReadiness(before PodStatus) {
 	s.ReadyFor = max(before.ReadyFor, end.Sub(before.ReadySince), 1) // 0 would mean that it is not known
 }
 
-// Release ends the placement of p, whose pod no longer runs: a pod that is being deleted is removed, and another one is
-// placed anew, with why as its message unless it has one for its move. A finished pod stays. If the placement has ended
-// already, Release does nothing.
+// Release ends the placement of p, whose pod is no longer running. A pod that is being deleted is removed, and a
+// finished pod stays. Any other pod is rescheduled, with why as its message, unless the pod already has a message about
+// its move. If the placement has already ended, Release does nothing.
 func (t *Pods) Release(
 	ctx context.Context, p *Pod, why string, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		errUnusual := errors.New("it takes the whole pod")
 		err := t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
-			if p.DeleteOnEviction || s.Node == "" || s.Placement != p.Status.Placement ||
-				s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed {
+			isPlaced := s.Node != "" && s.Placement == p.Status.Placement
+			isEnding := s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed
+			if p.DeleteOnEviction || !isPlaced || isEnding {
 				return errUnusual
 			}
 			s.endPlacementTx(tx, p.Key(), why)
@@ -279,7 +289,9 @@ func (t *Pods) Release(
 			// A set's pod has done its work. One without a set moves only if it was evicted or changed, and then runs
 			// again.
 			if stored.Finished() && (s.Stop == "" || stored.Origin.Kind != "") {
-				stored.Status.Stop, stored.Status.Stopping, stored.Status.Evicted = "", time.Time{}, false
+				stored.Status.Stop = ""
+				stored.Status.Stopping = time.Time{}
+				stored.Status.Evicted = false
 				return nil
 			}
 			stored.Status.endPlacementTx(tx, p.Key(), why)
@@ -315,14 +327,16 @@ const (
 	ByOwner = "owner" // Owner
 )
 
-// OpenCache returns a cache of all pods, as table.OpenCache does. Pods of one template share their maps and slices in
-// it. It keeps only what differs between them, so a *Pod that a reader holds on to takes about ten times the memory.
-// table.WatchBorrowed reuses only the Pod itself: its strings, maps and slices may be kept.
+// OpenCache returns a cache of all pods, as table.OpenCache does. In the cache, the pods of one template share their
+// maps and slices. The cache stores only the differences between those pods, so a *Pod that a reader keeps takes about
+// ten times the memory of a cached pod. table.WatchBorrowed reuses only the Pod struct: its strings, maps and slices
+// may be kept.
 func (t *Pods) OpenCache(ctx context.Context) (*table.Cache[*Pod], error) {
 	shared := table.NewOn(t.store, podPrefix,
 		table.Index[*Pod]{Name: ByNode, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Status.Node) }},
 		table.Index[*Pod]{Name: ByOwner, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Owner) }})
-	shared.Logger, shared.Codec.DecodeBorrowed = t.Logger, newPodDecoder().decodePod
+	shared.Logger = t.Logger
+	shared.Codec.DecodeBorrowed = newPodDecoder().decodePod
 	return table.OpenCache(ctx, shared)
 }
 

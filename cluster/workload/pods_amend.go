@@ -8,12 +8,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// AmendTx changes a pod where it is, also one of a set or one that is being deleted. Of what change does to it, these
-// count: Labels, Annotations, Deadline, the images of its containers, further Tolerations and Debug containers; and
-// while it has no node, Gates, NodeSelector, NodeAffinity and PreferNodes. A container whose image changes is
-// restarted, whatever Restart says.
+// AmendTx changes a pod in place, even if the pod belongs to a set or is being deleted. The function change may modify
+// Labels, Annotations, Deadline and the images of the containers, and may add Tolerations and Debug containers. While
+// the pod has no node, change may also modify Gates, NodeSelector, NodeAffinity and PreferNodes. A container whose
+// image changes is restarted, whatever Restart says.
 //
-// Errors: raftstore.ErrNotFound; *clusterparts.FieldError, also for any other change.
+// Errors: raftstore.ErrNotFound; a *clusterparts.FieldError for an invalid value, and for any other change.
 func (t *Pods) AmendTx(tx *raftstore.Tx, key string, change func(*Pod)) error {
 	if change == nil {
 		return fieldError("Pod", key, "change", "is nil")
@@ -34,10 +34,15 @@ func (t *Pods) AmendTx(tx *raftstore.Tx, key string, change func(*Pod)) error {
 }
 
 func encodeUnamendablePart(p Pod, old *Pod) []byte {
-	p.Labels, p.Annotations, p.Deadline, p.Image = nil, nil, 0, ""
-	p.Tolerations, p.Debug =
-		p.Tolerations[:min(len(p.Tolerations), len(old.Tolerations))], p.Debug[:min(len(p.Debug), len(old.Debug))]
-	p.Init, p.Containers = slices.Clone(p.Init), slices.Clone(p.Containers)
+	p.Labels = nil
+	p.Annotations = nil
+	p.Deadline = 0
+	p.Image = ""
+	p.Tolerations = p.Tolerations[:min(len(p.Tolerations), len(old.Tolerations))]
+	p.Debug = p.Debug[:min(len(p.Debug), len(old.Debug))]
+
+	p.Init = slices.Clone(p.Init)
+	p.Containers = slices.Clone(p.Containers)
 	for _, list := range [][]Container{p.Init, p.Containers} {
 		for i := range list {
 			list[i].Image = ""

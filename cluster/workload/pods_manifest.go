@@ -9,9 +9,10 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// PutManifestTx is PutTx for the pod of a manifest, with the errors of [PodFromManifest] too. previous is the manifest
-// that the stored pod was made from, or nil if that is not known. If both ask for the same, a pod that has a node takes
-// only the labels and annotations and runs on, even if an earlier version of the program has read less of its manifest.
+// PutManifestTx is PutTx for the pod of a manifest, and also returns the errors of [PodFromManifest]. previous is the
+// manifest that the stored pod was made from, or nil if that manifest is not known. If both manifests ask for the same
+// pod, a pod that has a node takes only the labels and annotations and keeps running. This holds even if an earlier
+// version of the program has read fewer fields of the manifest.
 func (t *Pods) PutManifestTx(tx *raftstore.Tx, data, previous json.RawMessage) error {
 	return t.putManifestTx(tx, data, previous, PodFromManifest)
 }
@@ -33,7 +34,7 @@ func (t *Pods) putManifestTx(
 	after := p
 	if err != nil {
 		before = row.Value
-		before.Status = (PodStatus{})
+		before.Status = PodStatus{}
 		if before.Container == "" { // every later reader names it
 			after, _, _ = readPodManifest(data, false) // read has accepted it
 			after = keepFirstReading(after)
@@ -45,7 +46,9 @@ func (t *Pods) putManifestTx(
 	}
 
 	return t.UpdateTx(tx, p.Key(), func(stored *Pod) error {
-		stored.Labels, stored.Annotations, stored.Owner = p.Labels, p.Annotations, p.Owner
+		stored.Labels = p.Labels
+		stored.Annotations = p.Annotations
+		stored.Owner = p.Owner
 		return nil
 	})
 }
@@ -91,7 +94,7 @@ func keepFirstReading(p Pod) Pod {
 	}
 }
 
-// ReadPod is [PodFromManifest] with the unread fields of this runtime.
+// ReadPod is [PodFromManifest], but reports the fields that this runtime ignores.
 func (rt Runtime) ReadPod(data json.RawMessage) (p Pod, unread []string, err error) {
 	if rt.Containers { // it has no use for the first reading
 		if p, left, err := readPodManifest(data, true); err == nil && p.Image != "" {
@@ -104,8 +107,10 @@ func (rt Runtime) ReadPod(data json.RawMessage) (p Pod, unread []string, err err
 // keepSecondReading is keepStoredReading for the releases that read containers, and not yet the fields below.
 func keepSecondReading(stored, s *Set) {
 	var then Pod
-	if stored == nil || s == nil || s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) ||
-		json.Unmarshal(s.converted.pod, &then) != nil {
+	if stored == nil || s == nil || s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) {
+		return
+	}
+	if json.Unmarshal(s.converted.pod, &then) != nil {
 		return
 	}
 
@@ -119,7 +124,9 @@ func keepSecondReading(stored, s *Set) {
 	then.Security.Sysctls = nil
 	for _, list := range [][]Container{then.Init, then.Containers} {
 		for i := range list {
-			list[i].TerminationMessagePath, list[i].TerminationMessageFromLog, list[i].Security.Sysctls = "", false, nil
+			list[i].TerminationMessagePath = ""
+			list[i].TerminationMessageFromLog = false
+			list[i].Security.Sysctls = nil
 		}
 	}
 
@@ -130,7 +137,9 @@ func keepSecondReading(stored, s *Set) {
 
 // withoutStdinOnce returns a pod as the releases without that field have read it.
 func withoutStdinOnce(p Pod) Pod {
-	p.StdinOnce, p.Init, p.Containers = false, slices.Clone(p.Init), slices.Clone(p.Containers)
+	p.StdinOnce = false
+	p.Init = slices.Clone(p.Init)
+	p.Containers = slices.Clone(p.Containers)
 	for _, list := range [][]Container{p.Init, p.Containers} {
 		for i := range list {
 			list[i].StdinOnce = false

@@ -11,7 +11,8 @@ import (
 )
 
 func (s *PodStatus) askToStop(how Stop) {
-	s.Stop, s.Stopping = how, cmp.Or(s.Stopping, time.Now().UTC().Truncate(time.Second))
+	s.Stop = how
+	s.Stopping = cmp.Or(s.Stopping, time.Now().UTC().Truncate(time.Second))
 }
 
 func (p *Pod) markEvicted(why string) {
@@ -23,9 +24,9 @@ func (p *Pod) markEvicted(why string) {
 	}
 }
 
-// DeleteWithinTx is DeleteTx with another time to stop than the pod's Grace, which a later call can only shorten. It
-// obeys [Pods.HoldTx]. With 0 or less the row goes at once, while the pod may still run; one with AtMostOne is killed,
-// and its row waits for that.
+// DeleteWithinTx is DeleteTx with a grace period that replaces the pod's Grace. A later call can only shorten the
+// period. DeleteWithinTx respects [Pods.HoldTx]. With a period of 0 or less, the row is removed at once, while the pod
+// may still be running. A pod with AtMostOne is killed instead, and its row stays until the pod has stopped.
 func (t *Pods) DeleteWithinTx(tx *raftstore.Tx, key string, grace time.Duration) error {
 	return t.deletePodTx(tx, key, func(p *Pod) bool {
 		if s, now := &p.Status, cmp.Or(p.Status.Grace, p.GracePeriod()); grace < now || grace > now && s.Stop == "" {
@@ -38,9 +39,9 @@ func (t *Pods) DeleteWithinTx(tx *raftstore.Tx, key string, grace time.Duration)
 	})
 }
 
-// HoldTx says whether the row of a pod without a set stays once the pod is deleted and has stopped, as for Kubernetes'
-// finalizers. Such a pod has finished, and holds nothing of its node. Delete ends the hold.
-// Errors: raftstore.ErrNotFound; *clusterparts.FieldError for a pod of a set.
+// HoldTx sets whether a pod's row stays after the pod is deleted and has stopped, as Kubernetes' finalizers need. A pod
+// that is held in this way has finished, and uses no resources of its node. Delete ends the hold. Errors:
+// raftstore.ErrNotFound; a *clusterparts.FieldError for a pod of a set, which cannot be held.
 func (t *Pods) HoldTx(tx *raftstore.Tx, key string, held bool) error {
 	isDeleted := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -62,7 +63,8 @@ func (t *Pods) HoldTx(tx *raftstore.Tx, key string, held bool) error {
 func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 	s := &p.Status
 	if !p.Finished() {
-		s.Phase, s.Exit = Failed, &Exit{
+		s.Phase = Failed
+		s.Exit = &Exit{
 			Code:    137,
 			Reason:  "ContainerStatusUnknown",
 			Message: "it was deleted",
@@ -71,18 +73,24 @@ func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 		}
 	}
 
-	s.Placement, s.Ready, s.Started, s.Addrs, s.Ports = 0, false, time.Time{}, nil, nil
+	s.Placement = 0
+	s.Ready = false
+	s.Started = time.Time{}
+	s.Addrs = nil
+	s.Ports = nil
 	tx.Delete(placementPrefix + p.Key())
 }
 
 // disruptionsKey is written with each eviction that a budget has allowed, so that two cannot both take its last pod.
 const disruptionsKey = Prefix + "disruptions"
 
-// DisruptTx evicts a pod within its disruption budgets, on any server. One of a set, one with DeleteOnEviction, and one
-// that does not run are deleted as by [Pods.DeleteWithinTx]; any other is rescheduled. why becomes its message.
+// DisruptTx evicts a pod within its disruption budgets, and works on any server. A pod that belongs to a set, has
+// DeleteOnEviction, or is not running is deleted as by [Pods.DeleteWithinTx]. Any other pod is rescheduled. The
+// argument why becomes the pod's message.
 //
-// If a budget selects the pod, all pods of its namespace are read. A pod that the leader stops at the same moment, for
-// an update or a drain, may not be counted. Errors: ErrBudget; raftstore.ErrNotFound; those of the store.
+// If a budget selects the pod, DisruptTx reads all pods of the namespace. A pod that the leader stops at the same
+// moment, for an update or a drain, may not be counted. Errors: ErrBudget; raftstore.ErrNotFound; the errors of the
+// store.
 func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string, grace time.Duration) error {
 	moves := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -124,7 +132,8 @@ func (t *Pods) checkBudgetsTx(ctx context.Context, tx *raftstore.Tx, p *Pod) err
 	tx.Put(disruptionsKey, []byte(p.Key()))
 
 	// These reads are beside the transaction, which would never commit in a busy namespace.
-	then, decode := raftstore.AtRevision(tx.Revision()), NewPodDecoder()
+	then := raftstore.AtRevision(tx.Revision())
+	decode := NewPodDecoder()
 	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: podPrefix + p.Namespace + "/"}, then) {
 		if err != nil {
 			return err

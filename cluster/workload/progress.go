@@ -10,19 +10,25 @@ import (
 
 // watchProgress makes a set that is not Complete Stalled, once its rollout has made no progress for its deadline.
 func (r *plan) watchProgress() {
-	s, before, peak := r.status, r.in.Status, &r.status.Memory.Peak
+	s := r.status
+	before := r.in.Status
+
+	peak := &r.status.Memory.Peak
 	updated := !hasNewestTemplate(before, r.hash)
 	switch {
 	case s.State == Complete:
-		s.Progressed, *peak = time.Time{}, [2]int{}
+		s.Progressed = time.Time{}
+		*peak = [2]int{}
 		return
 	case s.Progressed.IsZero() && before.State != Paused && s.Active == s.Updated && !updated:
 		return // no rollout: a pod has failed, or the set was scaled
 	case s.Progressed.IsZero() || updated || s.Updated > before.Updated ||
 		s.Active-s.Updated < before.Active-before.Updated:
-		s.Progressed, *peak = r.in.Now, [2]int{s.Ready, s.Available}
+		s.Progressed = r.in.Now
+		*peak = [2]int{s.Ready, s.Available}
 	case s.Ready > peak[0] || s.Available > peak[1]: // a pod that crashes again and again reaches no new peak
-		s.Progressed, *peak = r.in.Now, [2]int{max(s.Ready, peak[0]), max(s.Available, peak[1])}
+		s.Progressed = r.in.Now
+		*peak = [2]int{max(s.Ready, peak[0]), max(s.Available, peak[1])}
 	}
 
 	deadline := cmp.Or(r.set.ProgressDeadline, max(10*time.Minute, 2*r.set.MinReady))
@@ -32,7 +38,8 @@ func (r *plan) watchProgress() {
 		r.planAgainAt(end)
 	default:
 		reason := s.Message
-		s.State, s.Message = Stalled, fmt.Sprintf("no progress for %v", deadline)
+		s.State = Stalled
+		s.Message = fmt.Sprintf("no progress for %v", deadline)
 		s.addMessage(reason)
 	}
 }

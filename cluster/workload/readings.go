@@ -22,8 +22,8 @@ type reading struct {
 }
 
 // Report stores the current value of a metric of a row's set as a whole, such as the length of its queue: see
-// [Autoscale]. Repeat it within Autoscale.MaxAge. Errors: *clusterparts.FieldError for a value that is negative or not
-// finite, or an invalid name; raftstore.ErrNotFound if the row does not exist; those of the store.
+// [Autoscale]. Repeat the report within Autoscale.MaxAge. Errors: *clusterparts.FieldError for a value that is negative
+// or not finite, or an invalid name; raftstore.ErrNotFound if the row does not exist; the errors of the store.
 func (t *Table[T]) Report(ctx context.Context, key, metric string, value float64) error {
 	return putReading(ctx, t.owned.store, t.owned.prefix+key, metric, "", value)
 }
@@ -57,7 +57,8 @@ func putReading(ctx context.Context, store table.Store, owner, metric, pod strin
 func loadReadings(
 	ctx context.Context, store *raftstore.Store, owner string, a *Autoscale, now time.Time,
 ) (map[string]Readings, []string, error) {
-	all, prefix := map[string]Readings{}, readingPrefix+owner+"|"
+	all := map[string]Readings{}
+	prefix := readingPrefix + owner + "|"
 	var expired []string
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: prefix}, raftstore.Local()) {
 		if err != nil {

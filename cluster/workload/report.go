@@ -50,7 +50,9 @@ func (e *Env) reportBudget(ctx context.Context, key string) (time.Duration, erro
 	}
 
 	now := before
-	now.Current, now.Wanted, now.Expected = counts.healthy, counts.needed, counts.expected
+	now.Current = counts.healthy
+	now.Wanted = counts.needed
+	now.Expected = counts.expected
 	if (now.Current > now.Wanted) != (before.Current > before.Wanted) {
 		now.Changed = time.Now().UTC()
 	}
@@ -63,7 +65,8 @@ func (e *Env) reportAutoscaler(ctx context.Context, row raftstore.KV, judged Sta
 	a, _ := decodeAutoscaler(row.Value) // judged has both errors
 	target, _ := findLocalTarget(ctx, e.Store, a.target)
 	status, _ := cachesOf(e).statuses.Get(target.Key)
-	before, s := e.readReport(ctx, row), status.Value
+	before := e.readReport(ctx, row)
+	s := status.Value
 	now := before
 	now.Current = s.Active
 	now.Wanted = s.Replicas
@@ -72,7 +75,9 @@ func (e *Env) reportAutoscaler(ctx context.Context, row raftstore.KV, judged Sta
 	now.Inactive = s.Memory.Unscaled
 	now.Metrics = nil
 	if s.Memory.Autoscaler != a.key || s.Memory.Evaluated.IsZero() {
-		now.Current, now.Wanted, s.Memory = 0, 0, Memory{}
+		now.Current = 0
+		now.Wanted = 0
+		s.Memory = Memory{}
 		now.Inactive = "its target has no replicas, has another autoscaler, or has not been evaluated yet"
 	}
 

@@ -9,7 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Retirement is what a set does while the deletion of its row waits for something. It creates no pods and no jobs then.
+// Retirement says what a set does with its pods while the deletion of its row is pending. A retired set creates no pods
+// and no jobs.
 type Retirement string
 
 // The ways to retire.
@@ -18,11 +19,11 @@ const (
 	DeletePods Retirement = "DeletePods" // they go now, and so do a CronJob's jobs
 )
 
-// RetireTx retires the set of a row, given its store key, for as long as that row exists. It puts the row again, and
-// must come before any other write of it in the transaction.
+// RetireTx retires the set of a row, for as long as that row exists. owner is the row's key in the store. RetireTx puts
+// the row again, and must come before any other write of the row in the transaction.
 //
-// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError for an unknown Retirement; those of
-// the store.
+// Errors: raftstore.ErrNotFound if the row does not exist; a *clusterparts.FieldError for an unknown Retirement; the
+// errors of the store.
 func RetireTx(tx *raftstore.Tx, owner string, how Retirement) error {
 	if how != KeepPods && how != DeletePods {
 		return fieldError("Row", owner, "retirement", "must be KeepPods or DeletePods")
@@ -33,7 +34,9 @@ func RetireTx(tx *raftstore.Tx, owner string, how Retirement) error {
 	}
 
 	row, s := readStatusTx(tx, owner)
-	s.Created, s.State, s.Retirement = row.Create, cmp.Or(s.State, Progressing), how
+	s.Created = row.Create
+	s.State = cmp.Or(s.State, Progressing)
+	s.Retirement = how
 	tx.Put(statusPrefix+owner, encodeTree(s))
 	tx.Put(owner, row.Value, raftstore.OnLease(row.Lease)) // so a plan that has missed it fails
 	return nil
@@ -47,7 +50,9 @@ func (c *ownerController) noteRetirement(ctx context.Context, m *managedSet) {
 
 func (r *plan) planRetirement() {
 	s, before := r.status, r.in.Status
-	s.Message, s.Succeeded, s.Failed = "it is being deleted", before.Succeeded, before.Failed
+	s.Message = "it is being deleted"
+	s.Succeeded = before.Succeeded
+	s.Failed = before.Failed
 	if !s.Finished.IsZero() {
 		s.State = before.State
 	}
@@ -60,5 +65,6 @@ func (r *plan) planRetirement() {
 	r.pods.active.Scan(func(number int) bool { return r.deletePod(r.pods.byNumber[number]) })
 	r.pods.finished.Scan(r.deletePod)
 	jobs := slices.Sorted(maps.Keys(r.in.Jobs))
-	r.out.DeleteJobs, s.Jobs = jobs[:min(len(jobs), r.room)], nil
+	r.out.DeleteJobs = jobs[:min(len(jobs), r.room)]
+	s.Jobs = nil
 }

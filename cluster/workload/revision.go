@@ -10,11 +10,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Revision is a version of a set's template. It is stored while a pod has it, and within Set.History.
+// Revision is a version of a set's template. A revision is stored while any pod uses it, and while it is within
+// Set.History.
 type Revision struct {
 	Number int    `json:"number"` // as in [TemplateStatus]
 	Hash   string `json:"hash"`
-	// As it was made of Row; a later version of the program may read more.
+	// Pod is the template as it was read from Row. A later version of the program may read more fields of Row.
 	Pod      Pod             `json:"pod"`
 	Manifest json.RawMessage `json:"manifest,omitempty"` // Set.Manifest
 	Row      json.RawMessage `json:"row"`                // the last version of the row that had this template
@@ -22,9 +23,9 @@ type Revision struct {
 
 func revisionKey(owner, hash string) string { return revisionPrefix + owner + "|" + hash }
 
-// RevisionOf returns the revision that a pod was made from. That is where a container runtime finds the pod's whole
-// manifest, and any Run the row that the pod is for. Errors: raftstore.ErrNotFound if no set made the pod or the set is
-// gone, and those of the store.
+// RevisionOf returns the revision that a pod was made from. In the revision, a container runtime finds the pod's whole
+// manifest, and any Run finds the row that the pod was created for. Errors: raftstore.ErrNotFound if no set created the
+// pod or the set is gone, and the errors of the store.
 func RevisionOf(ctx context.Context, store *raftstore.Store, p Pod) (Revision, error) {
 	return readRevision(ctx, store, p.Owner, p.Origin.Template)
 }
@@ -78,7 +79,8 @@ func (o Owner[T]) rollBackRow(key string, row *T, history []Revision, number int
 	var content, written string
 	current, err := o.convertRow(key, *row)
 	if err == nil {
-		content, written = current.templateHash(), current.writtenHash()
+		content = current.templateHash()
+		written = current.writtenHash()
 	}
 
 	isCurrent := func(r Revision) bool {

@@ -19,31 +19,33 @@ import (
 
 const routePrefix = Prefix + "routes/"
 
-// Route takes HTTP requests from outside to services of its namespace. It is the plain form of an Ingress, and is
-// served by the nodes that have the addon of package cluster/ingress. The routes and Ingresses of a host are merged; of
-// two with the same path, the older wins.
+// Route sends HTTP requests from outside the cluster to services of its namespace. A Route is a simple form of an
+// Ingress, and is served by the nodes that have the addon of package cluster/ingress. The routes and Ingresses of one
+// host are merged. If two of them have the same path, the older one wins.
 type Route struct {
 	Namespace string              `json:"namespace"`
 	Name      string              `json:"name"` // at most 200 characters
 	Labels    clusterparts.Labels `json:"labels,omitempty"`
-	// Annotations are read like those of an Ingress:
+	// Annotations are read like the annotations of an Ingress:
 	// https://github.com/clusterparts/clusterparts/blob/main/docs/parts/ingress-nginx.md lists them.
 	Annotations map[string]string `json:"annotations,omitempty"`
 
-	// Hosts are "shop.example.com", or "*.example.com" for one label; at most 100. Default: any host that no other
-	// route names.
+	// Hosts are at most 100 host names, such as "shop.example.com", or "*.example.com", where the wildcard matches one
+	// label. Default: any host that no other route names.
 	Hosts []string `json:"hosts,omitempty"`
-	// Service gets the requests that none of Paths takes. It or Paths is required.
+	// Service gets the requests that match none of Paths. Service or Paths is required.
 	Service string `json:"service,omitempty"`
-	// Port is the name or number of a port of Service. Default: its first.
+	// Port is the name or number of a port of Service. Default: the service's first port.
 	Port string `json:"port,omitempty"`
-	// Paths are at most 100. The longest that fits a request takes it.
+	// Paths are at most 100 paths with their services. A request goes to the longest path that matches.
 	Paths []RoutePath `json:"paths,omitempty"`
 
-	// Secret has the certificate for Hosts, under the keys tls.crt and tls.key. With it, plain requests are redirected
-	// to HTTPS, unless an annotation says otherwise. Default: none, and with ACME the route's name and "-tls".
+	// Secret names the Secret that has the certificate for Hosts, under the keys tls.crt and tls.key. With a Secret,
+	// plain HTTP requests are redirected to HTTPS, unless an annotation says otherwise. Default: none; with ACME, the
+	// route's name followed by "-tls".
 	Secret string `json:"secret,omitempty"`
-	// ACME has the cluster order the certificate, keep it in Secret and renew it. It needs Hosts without a wildcard.
+	// ACME makes the cluster order the certificate, store the certificate in Secret, and renew it. ACME needs Hosts
+	// without a wildcard.
 	ACME bool `json:"acme,omitempty"`
 
 	// Owner and OwnerCreated are as in [Set].
@@ -51,50 +53,51 @@ type Route struct {
 	OwnerCreated raftstore.Revision `json:"ownerCreated,omitempty"`
 
 	RouteVersion
-	// Status is written by the cluster; Put keeps it.
+	// Status is written by the cluster. Put leaves Status unchanged.
 	Status RouteStatus `json:"status,omitzero"`
 }
 
-// RoutePath takes a part of a route's requests to a service.
+// RoutePath sends the requests for one path of a route to a service.
 type RoutePath struct {
-	// Path begins with "/". It is a prefix of whole segments: "/api" fits "/api/1", and not "/apis".
+	// Path begins with "/", and is a prefix of whole segments: "/api" matches "/api/1", but not "/apis".
 	Path    string `json:"path"`
 	Exact   bool   `json:"exact,omitempty"` // only Path itself fits
 	Service string `json:"service"`
 	Port    string `json:"port,omitempty"` // as in Route
 }
 
-// RouteVersion is set by the table as a route is put.
+// RouteVersion identifies a version of a route. The table sets the RouteVersion when the route is put.
 type RouteVersion struct {
-	// Created is when the row was first put, by the clock of that writer.
+	// Created is when the row was first put, by the clock of the program that put the row.
 	Created time.Time `json:"created,omitzero"`
 	// Generation begins at 1, and grows with each change of anything but the status.
 	Generation int64 `json:"generation,omitempty"`
 }
 
-// RouteStatus says what the gateways have made of a route, an Ingress or an object of the Gateway API. One of the nodes
-// with the addon writes it, so without any it stays zero.
+// RouteStatus reports how the gateways serve a route, an Ingress or an object of the Gateway API. One of the nodes with
+// the ingress addon writes the status, so the status stays zero if no node has the addon.
 type RouteStatus struct {
-	// Generation is the one that the status is about.
+	// Generation is the generation of the object that the status describes.
 	Generation int64 `json:"generation,omitempty"`
-	// Serving is false if the object or a part of it is refused or answers 500: it is invalid, belongs to another
-	// controller, has a guard that is not enforced, or names a service or parent that does not exist. It says nothing
-	// of the services' endpoints.
+	// Serving is false if the object or a part of the object is refused or answers 500. That happens if the object is
+	// invalid, belongs to another controller, has a guard that is not enforced, or names a service or parent that does
+	// not exist. Serving says nothing about the services' endpoints.
 	Serving bool `json:"serving,omitempty"`
-	// Problems say why it is not Serving, and what else is amiss, such as a missing certificate; at most 20.
+	// Problems say why the object is not Serving, and what else is wrong, such as a missing certificate. At most 20.
 	Problems []string `json:"problems,omitempty"`
-	// Addresses are the IP addresses or host names where clients reach it.
+	// Addresses are the IP addresses or host names at which clients reach the object.
 	Addresses []string `json:"addresses,omitempty"`
-	// Kubernetes is the status that the object's kind has there, with its conditions. A Route has none.
+	// Kubernetes is the status as Kubernetes defines it for the object's kind, with its conditions. A Route has no such
+	// status.
 	Kubernetes json.RawMessage `json:"kubernetes,omitempty"`
-	// LastValid is the manifest that the gateways go on serving, while the row has one that they find invalid.
+	// LastValid is the manifest that the gateways keep serving while they find the row's current manifest invalid.
 	LastValid json.RawMessage `json:"lastValid,omitempty"`
 }
 
-// Key is namespace/name.
+// Key returns namespace/name.
 func (r Route) Key() string { return r.Namespace + "/" + r.Name }
 
-// SecretName is Secret with its default.
+// SecretName returns Secret, or its default.
 func (r Route) SecretName() string {
 	if r.ACME {
 		return cmp.Or(r.Secret, r.Name+"-tls")

@@ -10,10 +10,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Runtime says what runs a cluster's pods, as far as that decides which fields of a manifest are listed as unread. The
-// zero value stands for a function of which nothing is known, so all that is up to the runner is listed.
+// Runtime describes what runs a cluster's pods, as far as that decides which fields of a manifest are reported as
+// ignored. The zero value stands for a runner of which nothing is known, so every field that depends on the runner is
+// reported.
 type Runtime struct {
-	// Pods with an Image go to a runner that honours all of a Pod, as that of package cluster/container does.
+	// Containers means that pods with an Image go to a runner that honours all fields of a Pod, as the runner of
+	// package cluster/container does.
 	Containers bool
 	Namespaces bool // each of these has a network namespace, which host ports and Pod.Resolver need
 	Tokens     bool // they get what Pod.API asks for
@@ -39,7 +41,8 @@ func (rt Runtime) list(left leftOut) []string {
 	return slices.Sorted(slices.Values(slices.Concat(left.always, left.withoutNamespaces)))
 }
 
-// UnreadFields is the function of that name for this runtime. It also takes the manifest of a Pod.
+// UnreadFields is like the function [UnreadFields], but for this runtime. The method also accepts the manifest of a
+// Pod.
 func (rt Runtime) UnreadFields(data json.RawMessage) (unread []string, err error) {
 	switch t, _ := manifest.Kind(data); t.Kind {
 	case "Pod":

@@ -103,7 +103,8 @@ func (s wallSchedule) Next(after time.Time) time.Time {
 			return end.UTC()
 		}
 
-		t, after = end, end.Add(-time.Second)
+		t = end
+		after = end.Add(-time.Second)
 	}
 }
 

@@ -7,50 +7,53 @@ import (
 	"strings"
 )
 
-// Security says as whom a pod runs, and what it must not do. The zero value asks for nothing: the runner decides.
+// Security sets the user that a pod runs as, and restricts what the pod may do. The zero value asks for nothing: the
+// runner decides.
 //
-// The fields that restrict the pod are guards. Where the runner does not enforce one, the pod does not start and
-// its status says why, unless the node waives that guard (cluster.Config.Waive). This holds for cluster.Processes,
-// cluster.Goroutines and every runner that calls runner.Agent.Enforces.
+// The fields that restrict the pod are called guards. If the runner does not enforce a guard, the pod does not start
+// and its status says why, unless the node waives that guard (cluster.Config.Waive). This rule holds for
+// cluster.Processes, cluster.Goroutines and every runner that calls runner.Agent.Enforces.
 type Security struct {
-	// User and Group are numeric ids from 0 to 2^31-1, as in User: new(1000). Default: the runner's user; that user's
-	// group.
+	// User and Group are numeric ids from 0 to 2^31-1, as in User: new(1000). Default: the runner's user, and that
+	// user's group.
 	User  *int `json:"user,omitempty"`
 	Group *int `json:"group,omitempty"`
 	// Groups are further groups that the pod is a member of. Default: none.
 	Groups []int `json:"groups,omitempty"`
-	// FSGroup is one more, which is given the files of the pod's claims. Default: none.
+	// FSGroup is a further group of the pod, which also becomes the group of the files in the pod's claims. Default:
+	// none.
 	FSGroup *int `json:"fsGroup,omitempty"`
-	// FSGroupAtRoot skips that if the claim's own directory has the group already (OnRootMismatch).
+	// FSGroupAtRoot leaves the files of a claim unchanged if the claim's top directory already has FSGroup
+	// (OnRootMismatch).
 	FSGroupAtRoot bool `json:"fsGroupAtRoot,omitempty"`
-	// NonRoot keeps the pod from starting as user 0. It does not choose another.
+	// NonRoot keeps the pod from starting as user 0. NonRoot does not choose another user.
 	NonRoot bool `json:"nonRoot,omitempty"`
-	// NoNewPrivileges keeps the pod from gaining rights by a program such as sudo.
+	// NoNewPrivileges keeps the pod from gaining privileges through a program such as sudo.
 	NoNewPrivileges bool `json:"noNewPrivileges,omitempty"`
 	// ReadOnlyRoot lets the pod write only to its own directory and its claims.
 	ReadOnlyRoot bool `json:"readOnlyRoot,omitempty"`
-	// ReadOnlyClaims are those of Pod.Claims, or of the claim templates of its StatefulSet, that it may not write to.
-	// Default: none.
+	// ReadOnlyClaims names the claims that the pod may not write to, among Pod.Claims or the claim templates of its
+	// StatefulSet. Default: none.
 	ReadOnlyClaims []string `json:"readOnlyClaims,omitempty"`
-	// DropCapabilities leaves the pod the capabilities that containers usually have, without these and with
-	// AddCapabilities. The names are those of Linux, such as "NET_RAW", or "ALL". As in Kubernetes, only root gets to
-	// use them.
+	// DropCapabilities are removed from the capabilities that containers usually have, and AddCapabilities are added.
+	// The names are those of Linux, such as "NET_RAW", or "ALL". As in Kubernetes, only root can use the capabilities.
 	DropCapabilities []string `json:"dropCapabilities,omitempty"`
 	AddCapabilities  []string `json:"addCapabilities,omitempty"`
 	// Privileged gives a container all capabilities and the machine's devices, and no seccomp filter.
 	Privileged bool `json:"privileged,omitempty"`
-	// Seccomp is "RuntimeDefault", "Unconfined", or "Localhost/" and the path of a profile among the node's. Default:
+	// Seccomp is "RuntimeDefault", "Unconfined", or "Localhost/" and the path of one of the node's profiles. Default:
 	// the runner decides.
 	Seccomp string `json:"seccomp,omitempty"`
 	// Sysctls are kernel parameters of the pod's namespaces, such as "net.ipv4.tcp_keepalive_time". Default: none.
 	Sysctls map[string]string `json:"sysctls,omitempty"`
-	// Other names further guards, most of which have no field here. A manifest's reader lists "seccompProfile",
-	// "appArmorProfile", "seLinuxOptions", "sysctls", "hostUsers", "runtimeClassName", and whatever it does not
-	// understand in a securityContext. A runner that enforces one finds its value with [RevisionOf].
+	// Other names further guards, most of which have no field in Security. The reader of manifests lists
+	// "seccompProfile", "appArmorProfile", "seLinuxOptions", "sysctls", "hostUsers", "runtimeClassName", and every
+	// field of a securityContext that the reader does not understand. A runner that enforces such a guard finds the
+	// guard's value with [RevisionOf].
 	Other []string `json:"other,omitempty"`
 }
 
-// The names of the guards of [Security], which are those of Kubernetes' fields.
+// The names of the guards of [Security], which are the names of Kubernetes' fields.
 const (
 	GuardUser            = "runAsUser"
 	GuardGroup           = "runAsGroup"

@@ -9,7 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// Kind says how the pods of a [Set] are kept. Each kind behaves as in Kubernetes; DESIGN.md lists the differences.
+// Kind says how the pods of a [Set] are maintained. Each kind behaves as in Kubernetes; DESIGN.md lists the
+// differences.
 type Kind string
 
 // The kinds.
@@ -41,24 +42,24 @@ const (
 	Replace Concurrency = "Replace" // the old one is deleted
 )
 
-// Set is a number of pods made from one template. Each field names the kinds that it applies to; on another kind it is
-// refused. Its JSON form has at most 256 KiB, and durations in it are nanoseconds. A [Table] refuses a new duration
-// below a millisecond, which has most likely lost its unit.
+// Set is a number of pods that are made from one template. The comment of each field names the kinds that the field
+// applies to; on another kind the field is refused. A set's JSON form has at most 256 KiB, and its durations are
+// nanoseconds. A [Table] refuses a new duration below a millisecond, which has most likely lost its unit.
 type Set struct {
-	// Kind cannot change while the row exists. Default Deployment.
+	// Kind says how the pods are maintained, and cannot change while the row exists. Default Deployment.
 	Kind Kind `json:"kind,omitempty"`
-	// Labels and Annotations are those of the set itself in Kubernetes' API, and have no other effect. Default: none.
+	// Labels and Annotations belong to the set itself in Kubernetes' API, and have no other effect. Default: none.
 	Labels      clusterparts.Labels `json:"labels,omitempty"`
 	Annotations map[string]string   `json:"annotations,omitempty"`
-	// Pod is the template. Any change of it replaces the pods, unless only [FromManifest] has read more of the same
-	// manifest. That of a Job cannot change.
+	// Pod is the template of the pods. Any change of the template replaces the pods, unless the change only comes from
+	// [FromManifest] reading more fields of the same manifest. The template of a Job cannot change.
 	Pod Pod `json:"pod"`
 	// Paused keeps a Deployment from rolling out its template, a Job from running pods, and a CronJob from starting
 	// jobs.
 	Paused bool `json:"paused,omitempty"`
 
-	// Replicas is how many pods a Deployment or StatefulSet has, 0 to 1,000,000. With Autoscale it is the number to
-	// begin with.
+	// Replicas is how many pods a Deployment or StatefulSet has, 0 to 1,000,000. With Autoscale, Replicas is the
+	// initial number.
 	Replicas int `json:"replicas,omitempty"`
 	// Autoscale adjusts the number of pods of a Deployment or StatefulSet. Default: none.
 	Autoscale *Autoscale `json:"autoscale,omitempty"`
@@ -74,35 +75,36 @@ type Set struct {
 	MinReady time.Duration `json:"minReady,omitempty"`
 	// History is how many earlier templates are stored for a rollback. Default 10; negative: none.
 	History int `json:"history,omitempty"`
-	// ProgressDeadline is how long a rollout may make no progress before its state is Stalled. It goes on all the same.
-	// A pod that becomes ready once more is no progress. Default 10 min, or twice MinReady if that is longer; negative:
-	// no limit.
+	// ProgressDeadline is how long a rollout may make no progress before the set's state is Stalled. A stalled rollout
+	// still continues. A pod that becomes ready a second time does not count as progress. Default 10 min, or twice
+	// MinReady if that is longer; negative: no limit.
 	ProgressDeadline time.Duration `json:"progressDeadline,omitempty"`
-	// RollOn names ConfigMaps and Secrets of the set's namespace, at most 100: "ConfigMap/app", "Secret/db".
-	// "ConfigMap/*" and "Secret/*" are those that the template has in an EnvFrom or a Volume. A change of their values
-	// replaces the pods, as a new template does. A deletion does not, nor does a change of this field. [Plan] ignores
-	// it. Default: none.
+	// RollOn names at most 100 ConfigMaps and Secrets of the set's namespace, such as "ConfigMap/app" and "Secret/db".
+	// "ConfigMap/*" and "Secret/*" mean all that the template uses in an EnvFrom or a Volume. A change of their values
+	// replaces the pods, as a new template does. Deleting a ConfigMap or Secret does not replace the pods, and neither
+	// does a change of RollOn. [Plan] ignores RollOn. Default: none.
 	RollOn []string `json:"rollOn,omitempty"`
 
-	// Unordered lets a StatefulSet start and remove its pods all at once. Updates still go from the last to the first.
+	// Unordered lets a StatefulSet start and remove its pods all at once. Updates still go from the last pod to the
+	// first.
 	Unordered bool `json:"unordered,omitempty"`
 	// Partition is how many of a StatefulSet's first pods keep the previous template. Default 0.
 	Partition int `json:"partition,omitempty"`
 	// FirstOrdinal is the number of a StatefulSet's first pod. Default 0.
 	FirstOrdinal int `json:"firstOrdinal,omitempty"`
-	// Claims are templates: for the claim "data", the pod db-0 of a StatefulSet gets the claim "data-db-0". They cannot
-	// change while the row exists.
+	// Claims are templates: for the claim "data", the pod db-0 of a StatefulSet gets the claim "data-db-0". The
+	// templates cannot change while the row exists.
 	Claims []Claim `json:"claims,omitempty"`
-	// DeleteClaimsWithSet and DeleteClaimsOnScaleDown delete those claims, with their data. By default they stay. A
-	// change applies to existing claims too, by the time that Wait returns. Once DeleteClaimsWithSet is off, [Table]'s
-	// Delete leaves them.
+	// DeleteClaimsWithSet and DeleteClaimsOnScaleDown delete the claims that were made from Claims, with their data. By
+	// default the claims stay. A change of these fields applies to existing claims too, by the time that Wait returns.
+	// Once DeleteClaimsWithSet is off, [Table]'s Delete leaves the claims in place.
 	DeleteClaimsWithSet     bool `json:"deleteClaimsWithSet,omitempty"`
 	DeleteClaimsOnScaleDown bool `json:"deleteClaimsOnScaleDown,omitempty"`
 
 	// Completions is how many pods of a Job must succeed. With the default, 0, no pod is started after the first
-	// success, and the Job is complete when the others have ended too. Negative: none, so it is complete at once. It
-	// cannot change once the Job has ended, nor shrink with Indexed. This and the next seven fields also describe a
-	// CronJob's jobs.
+	// success, and the Job is complete when the other pods have ended too. A negative value means no pods, so the Job
+	// is complete at once. Completions cannot change once the Job has ended, and cannot shrink with Indexed.
+	// Completions and the next seven fields also describe the jobs of a CronJob.
 	Completions int `json:"completions,omitempty"`
 	// Parallelism is how many pods run at once. Default 1; negative: none.
 	Parallelism int `json:"parallelism,omitempty"`
@@ -111,27 +113,30 @@ type Set struct {
 	// Retries is how many failures the Job survives (backoffLimit): failed pods and, with OnFailure, failed runs of the
 	// pods that have not finished. Default 0. A pod that moves has not failed.
 	Retries int `json:"retries,omitempty"`
-	// Backoff is the wait after a failed pod or run. It doubles with each failure in a row, up to 10 min. Default 10 s.
+	// Backoff is the wait after a failed pod or run. The wait doubles with each failure in a row, up to 10 min. Default
+	// 10 s.
 	Backoff time.Duration `json:"backoff,omitempty"`
-	// Deadline is how long the Job may run before it fails. It starts again after a pause. The pods that a failed Job
-	// stops stay as Failed, with their logs. Default: no limit.
+	// Deadline is how long the Job may run before it fails. The time starts again after a pause. The pods that a failed
+	// Job stops stay as Failed, with their logs. Default: no limit.
 	Deadline time.Duration `json:"deadline,omitempty"`
-	// TTL is how long the Job's row stays once it is complete or has failed. Default: until it is deleted.
+	// TTL is how long the Job's row stays once the Job is complete or has failed. Default: until the row is deleted.
 	TTL time.Duration `json:"ttl,omitempty"`
 	// Policy has further rules for when the Job fails or succeeds. Default: none.
 	Policy *JobPolicy `json:"policy,omitempty"`
 
 	// Schedule is when a CronJob starts a job: five fields as in a crontab, "@hourly" and the like, or "@every 90s".
-	// Required. Sunday is 0 or 7. After a change of it or of TimeZone, only later times count. Unless it names every
-	// hour, a time that summer time skips comes right after the gap; one that comes twice counts once, unless it names
-	// every hour or its minutes begin with *.
+	// Required. Sunday is 0 or 7. After a change of Schedule or TimeZone, only later times count.
+	//
+	// A time that is skipped when summer time begins comes right after the gap, unless the schedule names every hour. A
+	// time that occurs twice when summer time ends counts once, unless the schedule names every hour or its minutes
+	// begin with *.
 	Schedule string `json:"schedule,omitempty"`
 	// TimeZone is the IANA name of the zone that Schedule is in. If a node may lack the zone database, import
 	// time/tzdata. Default UTC.
 	TimeZone string `json:"timeZone,omitempty"`
-	// Concurrency defaults to Allow.
+	// Concurrency says what a CronJob does while its previous job is still running. Default Allow.
 	Concurrency Concurrency `json:"concurrency,omitempty"`
-	// StartingDeadline is how late a job may start. Of several missed times only the last one counts. Default: no
+	// StartingDeadline is how late a job may start. Of several missed times only the last time counts. Default: no
 	// limit.
 	StartingDeadline time.Duration `json:"startingDeadline,omitempty"`
 	// KeepSucceeded and KeepFailed are how many finished jobs stay. Default 3 and 1; negative: none.
@@ -143,10 +148,10 @@ type Set struct {
 	Owner        string             `json:"owner,omitempty"`
 	OwnerCreated raftstore.Revision `json:"ownerCreated,omitempty"`
 
-	// Manifest is the pod template as its author wrote it, if Pod is only a part of that. It counts as part of the
-	// template, and is stored once per [Revision], not in each pod. [FromManifest] sets it.
+	// Manifest is the pod template as its author wrote it, if Pod holds only a part of that template. Manifest counts
+	// as part of the template, and is stored once per [Revision], not in each pod. [FromManifest] sets Manifest.
 	Manifest json.RawMessage `json:"manifest,omitempty"`
-	// Unread names the fields of the source that the Set leaves out. [Status] repeats it.
+	// Unread names the fields of the source that the Set ignores. [Status] repeats the list.
 	Unread []string `json:"unread,omitempty"`
 
 	converted *conversion // set by FromManifest

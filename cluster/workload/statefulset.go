@@ -14,8 +14,10 @@ func (r *plan) planStatefulSet() {
 	s := r.status
 	s.Replicas = r.wantedReplicas()
 	r.promoteTemplate()
-	s.Memory.Settled, s.Memory.Claims = cmp.Or(s.Memory.Settled, r.hash), listClaimNames(r.set.Claims)
-	first, end := r.set.FirstOrdinal, r.set.FirstOrdinal+s.Replicas
+	s.Memory.Settled = cmp.Or(s.Memory.Settled, r.hash)
+	s.Memory.Claims = listClaimNames(r.set.Claims)
+	first := r.set.FirstOrdinal
+	end := r.set.FirstOrdinal + s.Replicas
 	r.removeDiscardedPods()
 	if r.startOrdinals(first, end) && r.removeOrdinalsOutside(first, end) && r.set.Strategy != OnDelete {
 		r.updateOrdinals(first, end)
@@ -142,7 +144,9 @@ func (r *plan) createOrdinal(n int) bool {
 		return false
 	}
 
-	p.Origin.Index, p.Labels[LabelPodName], p.Labels[LabelPodIndex] = n, p.Name, strconv.Itoa(n)
+	p.Origin.Index = n
+	p.Labels[LabelPodName] = p.Name
+	p.Labels[LabelPodIndex] = strconv.Itoa(n)
 	for _, c := range r.set.Claims {
 		c.Namespace, c.Name = p.Namespace, c.Name+"-"+p.Name
 		if r.set.DeleteClaimsWithSet {
@@ -170,8 +174,7 @@ func (r *plan) removeOrdinalsOutside(first, end int) bool {
 		}
 
 		p := r.pods.byNumber[n]
-		if !r.set.Unordered && (!p.isActive() ||
-			!p.available && !r.pods.isUnproven(p) && n != r.firstUnavailableOrdinal()) {
+		if !r.set.Unordered && r.delaysRemoval(p, n) {
 			r.status.Message = "waits for " + p.Name
 			return false
 		}
@@ -267,4 +270,12 @@ func (r *plan) lastOutdatedBelow(end int) int {
 		}
 	}
 	return last
+}
+
+// delaysRemoval reports whether an ordered StatefulSet waits for the pod with ordinal n, instead of removing it now.
+func (r *plan) delaysRemoval(p *indexedPod, n int) bool {
+	if !p.isActive() {
+		return true
+	}
+	return !p.available && !r.pods.isUnproven(p) && n != r.firstUnavailableOrdinal()
 }

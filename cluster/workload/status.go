@@ -9,7 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// State is how a set stands as a whole.
+// State is the overall state of a set.
 type State string
 
 // The states.
@@ -17,14 +17,15 @@ const (
 	Progressing State = "Progressing" // pods are being started, replaced or removed
 	Complete    State = "Complete"    // all pods are updated and available; a Job has succeeded; a CronJob is scheduled
 	Paused      State = "Paused"
-	// A rollout is past its ProgressDeadline; a schedule never comes; an autoscaler has no target.
+	// Stalled means that a rollout is past its ProgressDeadline, a schedule never fires, or an autoscaler has no
+	// target.
 	Stalled   State = "Stalled"
 	JobFailed State = "JobFailed" // a Job has run out of retries or time, or was cancelled, for good
 	Invalid   State = "Invalid"   // the row does not describe a valid set; its last valid version stays in effect
 )
 
-// Status is what the controller knows of a set. It is also [Plan]'s memory. The stored numbers of pods and Message lag
-// by up to half a second, except when State changes.
+// Status is what the controller knows about a set, and is also [Plan]'s memory between calls. The stored numbers of
+// pods and Message lag by up to half a second, except when State changes.
 type Status struct {
 	Kind     Kind               `json:"kind"`
 	Created  raftstore.Revision `json:"created,omitempty"`  // of the set's row
@@ -32,12 +33,13 @@ type Status struct {
 	Puts     uint64             `json:"puts,omitempty"`     // the KV.Version of the row at Observed
 	Owner    string             `json:"owner,omitempty"`    // Set.Owner
 	State    State              `json:"state"`
-	// What it waits for or why it failed, and the reason of a pod in trouble.
+	// Message says what the set is waiting for or why the set failed, and gives the reason of one failing pod.
 	Message string   `json:"message,omitempty"`
 	Unread  []string `json:"unread,omitempty"` // Set.Unread
-	// Cancelled means that [Table.Cancel] was called before the Job had ended or begun to fail. [Plan] then fails it.
+	// Cancelled means that [Table.Cancel] was called before the Job had ended or begun to fail. [Plan] then fails the
+	// Job.
 	Cancelled bool `json:"cancelled,omitempty"`
-	// Retirement is what [RetireTx] has asked for.
+	// Retirement is the value that was given to [RetireTx], if any.
 	Retirement Retirement `json:"retirement,omitempty"`
 	// Reason is why a Job ends before all its completions: "Cancelled", or Kubernetes' word, such as "DeadlineExceeded"
 	// or "SuccessPolicy".
@@ -53,10 +55,11 @@ type Status struct {
 	Changed     time.Time `json:"changed,omitzero"`     // when the controller last gave it another State
 	LastSuccess time.Time `json:"lastSuccess,omitzero"` // when a job of a CronJob last succeeded
 
-	// Jobs are those of a CronJob that run, at most 1,000: by name, the revision that created its row.
+	// Jobs are the running jobs of a CronJob, at most 1,000. The map has, for each job's name, the revision that
+	// created the job's row.
 	Jobs map[string]raftstore.Revision `json:"jobs,omitempty"`
-	// SucceededIndexes and FailedIndexes are those of an indexed Job, as in "0-3,7", at most 1,000 ranges each. An
-	// index fails only by JobPolicy.RetriesPerIndex.
+	// SucceededIndexes and FailedIndexes list the indexes of an indexed Job, as in "0-3,7", with at most 1,000 ranges
+	// each. An index fails only through JobPolicy.RetriesPerIndex.
 	SucceededIndexes string `json:"succeededIndexes,omitempty"`
 	FailedIndexes    string `json:"failedIndexes,omitempty"`
 
@@ -64,8 +67,8 @@ type Status struct {
 	Memory    Memory           `json:"memory,omitzero"`
 }
 
-// PodCounts are the numbers of a set's pods. A CronJob counts its jobs instead, and its last one as Troubled if that
-// has failed.
+// PodCounts are the numbers of a set's pods. A CronJob counts its jobs instead, and counts its last job as Troubled if
+// that job has failed.
 type PodCounts struct {
 	Active    int `json:"active"`    // neither finished nor being deleted
 	Updated   int `json:"updated"`   // active, with the current template
@@ -75,64 +78,70 @@ type PodCounts struct {
 	Succeeded int `json:"succeeded,omitempty"`
 	Failed    int `json:"failed,omitempty"`
 	Pending   int `json:"pending,omitempty"` // active, without a node
-	// Active and not available, with a reason or after a restart; Message names one.
+	// Troubled counts the active pods that are not available, and have a reason or have restarted. Status.Message names
+	// one such pod.
 	Troubled int `json:"troubled,omitempty"`
 }
 
-// TemplateStatus is one version of a set's template. For a Deployment it is what Kubernetes has a ReplicaSet for.
+// TemplateStatus is one version of a set's template. For a Deployment, a TemplateStatus corresponds to a ReplicaSet of
+// Kubernetes.
 type TemplateStatus struct {
 	Hash     string `json:"hash"`
 	Number   int    `json:"number"`             // counts the changes of the template, from 1
 	First    int    `json:"first,omitempty"`    // the Number that it had at first, if it has been current again since
 	Replicas int    `json:"replicas,omitempty"` // how many pods a Deployment wants of it now
-	// Written is, for a template from [FromManifest], a hash of what its owner wrote. Unlike Hash, it does not depend
-	// on how much of the manifest was understood.
+	// Written is, for a template from [FromManifest], a hash of what the template's author wrote. Unlike Hash, Written
+	// does not depend on how much of the manifest was understood.
 	Written string `json:"written,omitempty"`
 
 	Created time.Time `json:"created,omitzero"` // zero if an earlier release has first seen it
-	// Active, Ready and Available count its pods, as in [PodCounts].
+	// Active, Ready and Available count the template's pods, as in [PodCounts].
 	Active    int `json:"active,omitempty"`
 	Ready     int `json:"ready,omitempty"`
 	Available int `json:"available,omitempty"`
 }
 
-// Memory is what [Plan] needs to remember besides the rest of a [Status]. Pass it on unchanged.
+// Memory is what [Plan] needs to remember besides the rest of a [Status]. Pass Memory to the next call unchanged.
 type Memory struct {
 	Ceiling int    `json:"ceiling,omitempty"` // Deployment: the replicas and the surge that Templates were sized for
 	Settled string `json:"settled,omitempty"` // StatefulSet: the template that was last rolled out completely
-	// With DeleteClaimsOnScaleDown: the ordinals from the first to before the second may have claims.
+	// Claimed is the range of ordinals that may have claims, from Claimed[0] up to but not including Claimed[1].
+	// Claimed is used with DeleteClaimsOnScaleDown.
 	Claimed [2]int `json:"claimed,omitzero"`
 
 	Claims []string `json:"claims,omitempty"` // StatefulSet: the names of Set.Claims, sorted
-	// The most pods that were ready, and available, since the rollout's last step.
+	// Peak has the highest numbers of ready pods and of available pods since the rollout's last step.
 	Peak [2]int `json:"peak,omitzero"`
 
 	Numbered int `json:"numbered,omitempty"` // with a Set.Manifest: pods have had the numbers below this
 
-	// The key of the manifest that scales it, or did until it named another.
+	// Autoscaler is the key of the manifest that scales the set, or that did so until the manifest named another set.
 	Autoscaler string `json:"autoscaler,omitempty"`
 
-	// For Set.RollOn: the versions last seen, by kind/name, and how often they have changed.
+	// Config has the versions of the sources of Set.RollOn that were last seen, by kind/name. ConfigChanges counts how
+	// often those versions have changed.
 	Config        map[string]string `json:"config,omitempty"`
 	ConfigChanges int               `json:"configChanges,omitempty"`
 
-	// CronJob: its schedule and zone, and since when their times count.
+	// Schedule is a CronJob's schedule with its time zone. Since is the time from which that schedule counts.
 	Schedule string    `json:"schedule,omitempty"`
 	Since    time.Time `json:"since,omitzero"`
 
-	// A Job's finished pods whose rows have been deleted, and why it is failing.
+	// Succeeded and Failed count the finished pods of a Job whose rows have been deleted. Failure says why the Job is
+	// failing.
 	Succeeded     int           `json:"succeeded,omitempty"`
 	Failed        int           `json:"failed,omitempty"`
 	Indexes       [][2]int      `json:"indexes,omitempty"` // that succeeded: the first and the last of each run
 	Failure       string        `json:"failure,omitempty"`
 	IndexFailures map[int]int64 `json:"indexFailures,omitempty"` // with RetriesPerIndex
 
-	// Autoscaling: the last evaluation, why it failed, and what stabilization and rate limits look back on.
+	// Evaluated is the time of the autoscaler's last evaluation, and Unscaled says why that evaluation failed.
+	// Recommendations and Scalings are the history that stabilization and rate limits need.
 	Evaluated       time.Time    `json:"evaluated,omitzero"`
 	Unscaled        string       `json:"unscaled,omitempty"`
 	Recommendations []TimedCount `json:"recommendations,omitempty"`
 	Scalings        []TimedCount `json:"scalings,omitempty"` // pods added; negative: removed
-	// The metrics that had a reading, as the targets that they would just meet.
+	// Current has the metrics that had a reading, each as the target that the reading would just meet.
 	Current []Target `json:"current,omitempty"`
 }
 
@@ -146,8 +155,9 @@ func (s Status) clone() Status {
 	s.Templates = slices.Clone(s.Templates)
 	m := &s.Memory
 	m.IndexFailures = maps.Clone(m.IndexFailures)
-	m.Indexes, m.Recommendations, m.Scalings =
-		slices.Clone(m.Indexes), slices.Clone(m.Recommendations), slices.Clone(m.Scalings)
+	m.Indexes = slices.Clone(m.Indexes)
+	m.Recommendations = slices.Clone(m.Recommendations)
+	m.Scalings = slices.Clone(m.Scalings)
 	return s
 }
 

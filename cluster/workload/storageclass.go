@@ -14,19 +14,20 @@ import (
 
 // The provisioners that need no CSI driver.
 const (
-	// DirectoryDriver makes a directory on the node of the claim's first pod. Its size is not limited.
+	// DirectoryDriver makes a directory on the node of the claim's first pod. The directory's size is not limited.
 	DirectoryDriver = "directory.clusterparts.github.io"
-	// LoopDriver makes a file system of the claim's size there, in a file. It needs Linux 5.8, root and e2fsprogs.
+	// LoopDriver makes a file system of the claim's size, in a file on the node of the claim's first pod. LoopDriver
+	// needs Linux 5.8, root and e2fsprogs.
 	LoopDriver = "loop.clusterparts.github.io"
 	// NoProvisioner makes nothing: claims wait for a [PersistentVolume] of their class.
 	NoProvisioner = "kubernetes.io/no-provisioner"
 )
 
 const (
-	// SizedClass needs no row. It has the LoopDriver, and is Expandable.
+	// SizedClass is a built-in class that needs no row. The class uses LoopDriver, and is Expandable.
 	SizedClass = "local-sized"
-	// NoClass, as a Claim's Class, asks for a volume without a class, even if there is a default class. In a manifest
-	// it is "".
+	// NoClass, as a Claim's Class, asks for a volume without a class, even if there is a default class. A manifest
+	// writes NoClass as "".
 	NoClass = "-"
 )
 
@@ -38,31 +39,32 @@ var directoryProvisioners = []string{
 
 func isBuiltIn(driver string) bool { return driver == DirectoryDriver || driver == LoopDriver }
 
-// StorageClass says how claims get their volumes. A change applies to claims that have none yet; Expandable applies to
-// all.
+// StorageClass says how claims get their volumes. A change of a class applies to the claims that have no volume yet. A
+// change of Expandable applies to all claims.
 type StorageClass struct {
 	Name string `json:"name,omitempty"` // default: the row's key
-	// Default makes it the class of claims that name none. Of several, the first by name counts.
+	// Default makes this the class of the claims that name no class. If several classes have Default, the first by name
+	// is used.
 	Default bool `json:"default,omitempty"`
-	// Provisioner makes a volume when none is Available: [DirectoryDriver], [LoopDriver], [NoProvisioner] or the name
-	// of a CSI driver. Default: DirectoryDriver, which also stands in for the host-path provisioners of minikube, k3s,
-	// Docker Desktop and MicroK8s.
+	// Provisioner makes a volume when no volume is Available: [DirectoryDriver], [LoopDriver], [NoProvisioner] or the
+	// name of a CSI driver. Default: DirectoryDriver, which also stands in for the host-path provisioners of minikube,
+	// k3s, Docker Desktop and MicroK8s.
 	Provisioner string `json:"provisioner,omitempty"`
-	// Parameters and MountOptions are for a CSI driver.
+	// Parameters and MountOptions are passed to a CSI driver.
 	Parameters   map[string]string `json:"parameters,omitempty"`
 	MountOptions []string          `json:"mountOptions,omitempty"`
 	// Immediate binds a claim at once. Default: when its first pod is placed (WaitForFirstConsumer). The built-in
 	// drivers always wait.
 	Immediate bool `json:"immediate,omitempty"`
-	// Retain keeps a volume with its data when its claim is deleted. Default: both are deleted.
+	// Retain keeps a volume with its data when its claim is deleted. Default: the volume and its data are deleted.
 	Retain bool `json:"retain,omitempty"`
 	// Expandable lets the Size of a bound claim grow.
 	Expandable bool `json:"expandable,omitempty"`
-	// Nodes says where volumes are made: one term must match (allowedTopologies). Default: anywhere.
+	// Nodes restricts the nodes for which volumes are made: one term must match (allowedTopologies). Default: any node.
 	Nodes []scheduler.NodeTerm `json:"nodes,omitempty"`
 }
 
-// Key is the class's name.
+// Key returns the class's name.
 func (c StorageClass) Key() string { return c.Name }
 
 // driver returns "" if nothing here can make the class's volumes, as with Kubernetes' former built-in provisioners.

@@ -13,7 +13,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Prefix begins all keys that this package and package cluster write. Applications keep their own keys elsewhere.
+// Prefix is the prefix of all keys that this package and package cluster write. Applications keep their own keys
+// elsewhere.
 const Prefix = "/cluster/"
 
 const (
@@ -41,15 +42,16 @@ type Tables struct {
 	Manifests *Table[json.RawMessage]
 	Budgets   *table.Table[Budget]
 	Claims    *Claims
-	// PersistentVolumes and StorageClasses are by name.
+	// PersistentVolumes and StorageClasses have the names of their rows as keys.
 	PersistentVolumes *PersistentVolumes
 	StorageClasses    *table.Table[StorageClass]
-	// Routes are served by the nodes with the addon of package cluster/ingress, which write their status.
+	// Routes are served by the nodes with the addon of package cluster/ingress, and those nodes write the routes'
+	// status.
 	Routes *table.Table[Route]
 }
 
-// NewTables returns the tables of a store. It does no I/O. log gets a line for each row that cannot be decoded, and may
-// be nil.
+// NewTables returns the tables of a store, and does no I/O. log gets a line for each row that cannot be decoded, and
+// may be nil.
 func NewTables(store *raftstore.Store, log *slog.Logger) Tables { return NewTablesOn(store, log) }
 
 // NewTablesOn is [NewTables] for any store, such as a client.
@@ -80,9 +82,16 @@ func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 		return admitSet(tx, key, old, s)
 	}
 
-	t.Claims.Admit, t.Budgets.Admit, t.StorageClasses.Admit = claims.admit, admitBudget, admitStorageClass
-	t.Routes.Admit, t.Routes.Logger, t.StorageClasses.Logger = admitRoute, log, log
-	t.Sets.Logger, t.Manifests.Logger, t.Budgets.Logger, t.Claims.Logger = log, log, log, log
+	t.Claims.Admit = claims.admit
+	t.Budgets.Admit = admitBudget
+	t.StorageClasses.Admit = admitStorageClass
+	t.Routes.Admit = admitRoute
+	t.Routes.Logger = log
+	t.StorageClasses.Logger = log
+	t.Sets.Logger = log
+	t.Manifests.Logger = log
+	t.Budgets.Logger = log
+	t.Claims.Logger = log
 	return t
 }
 
@@ -97,7 +106,8 @@ func setOwner() Owner[Set] {
 			return nil
 		},
 		Rollback: func(current, earlier Set) (Set, error) {
-			current.Pod, current.Manifest = earlier.Pod, earlier.Manifest
+			current.Pod = earlier.Pod
+			current.Manifest = earlier.Manifest
 			return current, nil
 		},
 	}

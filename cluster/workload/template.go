@@ -151,7 +151,9 @@ func (c *ownerController) rereadRevision(m *managedSet, t TemplateStatus, r Revi
 
 // onlyReadsMoreThan reports whether the set's pod differs from an earlier one only by what the reader has learnt since.
 func (s *Set) onlyReadsMoreThan(earlier Pod) bool {
-	had, edits, first := flattenJSON(encodeTree(earlier)), s.listEdits(), flattenJSON(s.converted.first)
+	had := flattenJSON(encodeTree(earlier))
+	edits := s.listEdits()
+	first := flattenJSON(s.converted.first)
 	for path := range diffMembers(had, flattenJSON(encodeTree(s.Pod))) {
 		if _, edited := edits[path]; edited || had[path] != "" && had[path] != first[path] {
 			return false
@@ -163,8 +165,10 @@ func (s *Set) onlyReadsMoreThan(earlier Pod) bool {
 // keepStoredReading is for a row of Tables.Sets that a release with only the first reading has stored, and that is put
 // again from the same manifest. Such a row counts field by field, so the whole reading would replace its pods.
 func keepStoredReading(stored, s *Set) {
-	if stored == nil || s == nil || stored.Pod.Container != "" || s.writtenHash() == "" ||
-		!bytes.Equal(stored.Manifest, s.Manifest) {
+	if stored == nil || s == nil || stored.Pod.Container != "" {
+		return
+	}
+	if s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) {
 		return
 	}
 

@@ -9,16 +9,16 @@ import (
 	"time"
 )
 
-// Usage is what a running pod takes of its node, with all its containers, as its runner measures it. It is never
-// stored.
+// Usage is a running pod's use of CPU and memory, over all its containers, as the pod's runner measures it. Usage is
+// never stored.
 type Usage struct {
 	Pod       string `json:"pod"` // namespace/name
 	Node      string `json:"node"`
 	Placement uint64 `json:"placement"` // as in PodStatus
-	// Memory is the bytes that the kernel cannot take back, so without cached files.
+	// Memory is the number of bytes that the kernel cannot reclaim, so it excludes cached files.
 	Memory int64 `json:"memory"`
-	// CPU is the average in millicores over Window, which is about 15 s for a pod that is asked for regularly, and at
-	// least half a second. If Window is 0, CPU is not known: a container has just started or ended.
+	// CPU is the average use in millicores over Window. Window is at least half a second, and about 15 s for a pod
+	// whose usage is read regularly. If Window is 0, CPU is not known, because a container has just started or exited.
 	CPU    int64         `json:"cpu"`
 	Window time.Duration `json:"window"`
 }

@@ -70,8 +70,8 @@ func (v *validator) checkOwner(path, owner string) {
 	}
 }
 
-// Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field. Those of placement
-// have Kubernetes' paths.
+// Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field. The errors for the
+// fields of placement have Kubernetes' paths.
 func (p Pod) Validate() error {
 	v := newValidator("Pod", p.Key())
 	v.Check("namespace", manifest.DNSLabel(p.Namespace))
@@ -93,7 +93,10 @@ func (p Pod) Validate() error {
 // checkPodSpec checks what pods and templates have in common.
 func (v *validator) checkPodSpec(prefix string, p Pod) {
 	placed := p.ForScheduler()
-	placed.Namespace, placed.Name, placed.Node, placed.Share.Device = "default", "pod", "", 0
+	placed.Namespace = "default"
+	placed.Name = "pod"
+	placed.Node = ""
+	placed.Share.Device = 0
 	v.AddErrors(prefix, placed.Validate())
 	checkOneOf(v, prefix+"restart", p.Restart, Always, OnFailure, Never)
 	v.checkDuration(prefix+"backoff", p.Backoff)
@@ -177,7 +180,8 @@ func (v *validator) checkProbe(path string, p *Probe, ports []clusterparts.PodPo
 	checkRange(v, path+".successes", p.Successes, 0, maxSuccesses)
 }
 
-// FindPort returns the index of the port that has a name or a number, or -1. The empty string finds the first TCP port.
+// FindPort returns the index of the port that has the given name or number, or -1. The empty string finds the first TCP
+// port.
 func FindPort(ports []clusterparts.PodPort, nameOrNumber string) int {
 	return slices.IndexFunc(ports, func(p clusterparts.PodPort) bool {
 		if nameOrNumber == "" {
@@ -196,7 +200,8 @@ func (s Set) Validate() error {
 
 // validateSet also checks the set's namespace/name, which its pods' names are made of.
 func validateSet(key string, s *Set) error {
-	v, ref := newValidator(string(s.effectiveKind()), key), scheduler.ParseRef(key)
+	v := newValidator(string(s.effectiveKind()), key)
+	ref := scheduler.ParseRef(key)
 	v.Check("namespace", manifest.DNSLabel(ref.Namespace))
 	v.Check("name", manifest.DNSSubdomain(ref.Name))
 
@@ -212,8 +217,8 @@ func validateSet(key string, s *Set) error {
 	if len(ref.Name) > limit {
 		v.Addf("name", "has %d characters; must have at most %d", len(ref.Name), limit)
 	}
-	if s.Pod.Service != "" && s.Kind != StatefulSet &&
-		(len(ref.Name) > 48 || s.Kind == CronJob || strings.Contains(ref.Name, ".")) {
+	podNamesAreLabels := len(ref.Name) <= 48 && s.Kind != CronJob && !strings.Contains(ref.Name, ".")
+	if s.Pod.Service != "" && s.Kind != StatefulSet && !podNamesAreLabels {
 		v.Add("pod.service",
 			"needs pod names that are DNS labels: a set's name of at most 48 characters without a dot, and no CronJob")
 	}
@@ -225,8 +230,8 @@ func validateSet(key string, s *Set) error {
 func (v *validator) checkSet(s *Set) {
 	checkOneOf(v, "kind", s.Kind, Deployment, StatefulSet, DaemonSet, Job, CronJob)
 	p := s.Pod
-	if p.Namespace != "" || p.Name != "" || p.Owner != "" || p.Origin != (Origin{}) || !p.Status.Created.IsZero() ||
-		p.Status.Node != "" {
+	hasStatus := !p.Status.Created.IsZero() || p.Status.Node != ""
+	if p.Namespace != "" || p.Name != "" || p.Owner != "" || p.Origin != (Origin{}) || hasStatus {
 		v.Add("pod", "is a template; must have no namespace, name, owner, origin or status")
 	}
 
@@ -348,7 +353,8 @@ func (v *validator) checkUpdate(s *Set) {
 	v.checkAmount("maxSurge", s.MaxSurge, 10_000)
 	v.checkAmount("maxUnavailable", s.MaxUnavailable, 100)
 
-	surges, lacks := s.MaxSurge.resolve(100, true) > 0, s.MaxUnavailable.resolve(100, true) > 0
+	surges := s.MaxSurge.resolve(100, true) > 0
+	lacks := s.MaxUnavailable.resolve(100, true) > 0
 	switch {
 	case s.Strategy != "" && s.Strategy != RollingUpdate && (surges || lacks || s.Partition != 0):
 		v.Addf("strategy", "is %s; maxSurge, maxUnavailable and partition need RollingUpdate", s.Strategy)

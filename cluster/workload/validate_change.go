@@ -79,7 +79,8 @@ func checkPodUnits(old, p *Pod) error {
 		before = old.listDurations("")
 	}
 
-	v, all := newValidator("Pod", p.Key()), p.listDurations("")
+	v := newValidator("Pod", p.Key())
+	all := p.listDurations("")
 	if p.Grace == atOnce {
 		delete(all, "grace")
 	}
@@ -95,9 +96,12 @@ func (p *Pod) listDurations(prefix string) durations {
 		prefix + "stopDelay": p.StopDelay,
 		prefix + "deadline":  p.Deadline,
 	}
+
 	for name, probe := range map[string]*Probe{"readiness": p.Readiness, "liveness": p.Liveness, "startup": p.Startup} {
 		if path := prefix + name; probe != nil {
-			all[path+".delay"], all[path+".period"], all[path+".timeout"] = probe.Delay, probe.Period, probe.Timeout
+			all[path+".delay"] = probe.Delay
+			all[path+".period"] = probe.Period
+			all[path+".timeout"] = probe.Timeout
 		}
 	}
 
@@ -132,11 +136,14 @@ func (s *Set) listDurations() durations {
 func checkRollback(key string, current, earlier *Set) error {
 	shrinks := earlier.Replicas < current.Replicas || earlier.FirstOrdinal != current.FirstOrdinal ||
 		current.Autoscale != nil && (earlier.Autoscale == nil || earlier.Autoscale.Max < current.Autoscale.Max)
-	if earlier.DeleteClaimsOnScaleDown && (shrinks || !current.DeleteClaimsOnScaleDown) ||
-		earlier.DeleteClaimsWithSet && !current.DeleteClaimsWithSet {
+	deletesOnScaleDown := earlier.DeleteClaimsOnScaleDown && (shrinks || !current.DeleteClaimsOnScaleDown)
+
+	deletesWithSet := earlier.DeleteClaimsWithSet && !current.DeleteClaimsWithSet
+	if deletesOnScaleDown || deletesWithSet {
 		return fieldError(string(StatefulSet), key, "", fmt.Sprintf(
 			"would lose claims with its earlier row, which has %d replicas; put the row that you want, or set Owner.Rollback",
 			earlier.Replicas))
 	}
+
 	return nil
 }

@@ -16,72 +16,95 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// checkContainers checks a pod's volumes and containers, but of the main one only what checkPodSpec does not. claims
-// are the names that the pod can use.
+// checkContainers checks a pod's volumes and containers. Of the main container it checks only what checkPodSpec does
+// not. claims are the names of the claims that the pod can use.
 func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
-	volumes := slices.Clone(claims)
-	for i, volume := range p.Volumes {
-		at := fmt.Sprintf("%svolumes[%d].", prefix, i)
-		v.checkVolume(at, p, volume)
-		if slices.Contains(volumes[len(claims):], volume.Name) {
-			v.Addf(at+"name", "is %q again; must be unique", volume.Name)
-		}
-		volumes = append(volumes, volume.Name)
-	}
-
+	volumes := v.checkVolumes(prefix, p, claims)
 	v.checkAPIFiles(prefix, p)
+
 	v.Check(prefix+"container", manifest.DNSLabel(p.MainName()))
 	main := p.mainContainer()
 	v.checkContainer(prefix, p, main, volumes)
 
 	names := []string{p.MainName()}
-	for i, c := range slices.Concat(p.Init, p.Containers, p.Debug) {
-		at, isInit := fmt.Sprintf("%sinit[%d].", prefix, i), i < len(p.Init)
-		if debug := i - len(p.Init) - len(p.Containers); debug >= 0 {
-			at = fmt.Sprintf("%sdebug[%d].", prefix, debug)
-			if cmp.Or(c.Readiness, c.Liveness, c.Startup) != nil || cmp.Or(c.PostStart, c.PreStop) != nil ||
-				len(c.Ports)+len(c.Requests)+len(c.Limits) > 0 {
-				v.Add(strings.TrimSuffix(at, "."), "must have no probes, hooks, ports or resources")
+	checkList := func(list string, containers []Container) {
+		for i, c := range containers {
+			path := fmt.Sprintf("%s%s[%d]", prefix, list, i)
+			if list == "debug" && (hasProbesOrHooks(c) || len(c.Ports)+len(c.Requests)+len(c.Limits) > 0) {
+				v.Add(path, "must have no probes, hooks, ports or resources")
 			}
-		} else if !isInit {
-			at = fmt.Sprintf("%scontainers[%d].", prefix, i-len(p.Init))
-		}
 
-		v.Check(at+"name", manifest.DNSLabel(c.Name))
-		if slices.Contains(names, c.Name) {
-			v.Addf(at+"name", "is %q again; must be unique", c.Name)
-		}
-
-		names = append(names, c.Name)
-		if c.Sidecar && !isInit {
-			v.Add(at+"sidecar", "applies only to init containers")
-		}
-		if isInit && !c.Sidecar &&
-			(cmp.Or(c.Readiness, c.Liveness, c.Startup) != nil || cmp.Or(c.PostStart, c.PreStop) != nil) {
-			v.Add(at+"sidecar", "is required with probes and hooks")
-		}
-
-		v.checkContainer(at, p, c, volumes)
-		for _, name := range slices.Sorted(maps.Keys(c.Requests)) {
-			alone := isInit && !c.Sidecar
-			amount := c.Requests[name]
-			if amount < 0 || amount > p.Requests[name] || !alone && amount > 0 && main.Requests[name] < 0 {
-				v.Addf(at+"requests["+name+"]",
-					"is %d; must be a part of the pod's %d, which are for all containers that run together",
-					amount, p.Requests[name])
+			at := path + "."
+			v.Check(at+"name", manifest.DNSLabel(c.Name))
+			if slices.Contains(names, c.Name) {
+				v.Addf(at+"name", "is %q again; must be unique", c.Name)
 			}
-		}
+			names = append(names, c.Name)
 
-		v.checkEnv(at, c.Env)
-		v.checkProbes(at, c, p.Ports)
-		v.checkSecurity(at+"security.", c.Security, claims)
+			runsAlone := list == "init" && !c.Sidecar
+			if c.Sidecar && list != "init" {
+				v.Add(at+"sidecar", "applies only to init containers")
+			}
+			if runsAlone && hasProbesOrHooks(c) {
+				v.Add(at+"sidecar", "is required with probes and hooks")
+			}
+
+			v.checkContainer(at, p, c, volumes)
+			v.checkPartOfRequests(at, c.Requests, p.Requests, main.Requests, runsAlone)
+			v.checkEnv(at, c.Env)
+			v.checkProbes(at, c, p.Ports)
+			v.checkSecurity(at+"security.", c.Security, claims)
+		}
 	}
+
+	checkList("init", p.Init)
+	checkList("containers", p.Containers)
+	checkList("debug", p.Debug)
 
 	for i, name := range p.PullSecrets {
 		v.Check(fmt.Sprintf("%spullSecrets[%d]", prefix, i), manifest.DNSSubdomain(name))
 	}
 
-	for i, alias := range p.HostAliases {
+	v.checkHostAliases(prefix, p.HostAliases)
+	v.checkResolver(prefix+"resolver.", p.Resolver)
+	v.checkPortMappings(prefix, p)
+}
+
+func hasProbesOrHooks(c Container) bool {
+	return cmp.Or(c.Readiness, c.Liveness, c.Startup) != nil || cmp.Or(c.PostStart, c.PreStop) != nil
+}
+
+// checkVolumes returns the names that the pod's containers can mount: the claims, and then the volumes.
+func (v *validator) checkVolumes(prefix string, p *Pod, claims []string) (names []string) {
+	names = slices.Clone(claims)
+	for i, volume := range p.Volumes {
+		at := fmt.Sprintf("%svolumes[%d].", prefix, i)
+		v.checkVolume(at, p, volume)
+		if slices.Contains(names[len(claims):], volume.Name) {
+			v.Addf(at+"name", "is %q again; must be unique", volume.Name)
+		}
+		names = append(names, volume.Name)
+	}
+
+	return names
+}
+
+// checkPartOfRequests checks the requests of a container against those of its pod. left is what remains for the main
+// container.
+func (v *validator) checkPartOfRequests(at string, requests, ofPod, left map[string]int64, runsAlone bool) {
+	for _, name := range slices.Sorted(maps.Keys(requests)) {
+		amount := requests[name]
+		addsToExcess := !runsAlone && amount > 0 && left[name] < 0
+		if amount < 0 || amount > ofPod[name] || addsToExcess {
+			v.Addf(at+"requests["+name+"]",
+				"is %d; must be a part of the pod's %d, which are for all containers that run together",
+				amount, ofPod[name])
+		}
+	}
+}
+
+func (v *validator) checkHostAliases(prefix string, aliases []HostAlias) {
+	for i, alias := range aliases {
 		at := fmt.Sprintf("%shostAliases[%d].", prefix, i)
 		if addr, err := netip.ParseAddr(alias.IP); err != nil || addr.Zone() != "" {
 			v.Addf(at+"ip", "is %.50q; must be an IP address", alias.IP)
@@ -90,8 +113,9 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 			v.Check(at+"names", manifest.DNSSubdomain(name))
 		}
 	}
+}
 
-	v.checkResolver(prefix+"resolver.", p.Resolver)
+func (v *validator) checkPortMappings(prefix string, p *Pod) {
 	for i, m := range p.PortMappings {
 		isHosts := func(h scheduler.HostPort) bool {
 			return h.Port == m.Host && cmp.Or(h.Protocol, clusterparts.TCP) == cmp.Or(m.Protocol, clusterparts.TCP)
@@ -209,8 +233,8 @@ func (v *validator) checkSource(prefix, configMap, secret, field, key string) {
 
 func (v *validator) checkVolume(prefix string, p *Pod, volume Volume) {
 	v.Check(prefix+"name", manifest.DNSLabel(volume.Name))
-	if countTrue(volume.Claim != "", volume.HostPath != "", len(volume.Files) > 0, volume.Other != "",
-		volume.Memory || volume.SizeLimit != 0) > 1 {
+	isEmpty := volume.Memory || volume.SizeLimit != 0
+	if countTrue(volume.Claim != "", volume.HostPath != "", len(volume.Files) > 0, volume.Other != "", isEmpty) > 1 {
 		v.Add(strings.TrimSuffix(prefix, "."),
 			"must have only one of claim, hostPath, files, other, and memory with its sizeLimit")
 	}
@@ -218,8 +242,7 @@ func (v *validator) checkVolume(prefix string, p *Pod, volume Volume) {
 		v.Addf(prefix+"claim", "is %q; must be one of the pod's claims", volume.Claim)
 	}
 
-	if volume.HostPath != "" &&
-		(!path.IsAbs(volume.HostPath) || leavesDirectory(strings.TrimLeft(volume.HostPath, "/"))) {
+	if host := volume.HostPath; host != "" && (!path.IsAbs(host) || leavesDirectory(strings.TrimLeft(host, "/"))) {
 		v.Addf(prefix+"hostPath", `is %q; must be absolute and without ".."`, volume.HostPath)
 	}
 

@@ -2,42 +2,44 @@ package workload
 
 import "slices"
 
-// Volume is a directory that the containers of a pod can mount. Set at most one of Claim, HostPath, Files and Other.
-// With none it begins empty, and lasts until the pod finishes or leaves its node (emptyDir).
+// Volume is a directory that the containers of a pod can mount. Set at most one of Claim, HostPath, Files and Other. If
+// none is set, the volume begins empty, and lasts until the pod finishes or leaves its node (emptyDir).
 type Volume struct {
 	Name string `json:"name"` // a DNS label, unique in the pod; required
 
-	// Claim is one of Pod.Claims.
+	// Claim names one of Pod.Claims.
 	Claim string `json:"claim,omitempty"`
-	// HostPath is an absolute path on the pod's machine. HostPathType says what must be there, or is made:
-	// DirectoryOrCreate, Directory, FileOrCreate, File, Socket, CharDevice or BlockDevice. Default: anything, and a
-	// directory is made if there is nothing.
+	// HostPath is an absolute path on the pod's machine. HostPathType says what must be at the path, or is created:
+	// DirectoryOrCreate, Directory, FileOrCreate, File, Socket, CharDevice or BlockDevice. Default: anything is
+	// accepted, and a directory is created if the path does not exist.
 	HostPath     string `json:"hostPath,omitempty"`
 	HostPathType string `json:"hostPathType,omitempty"`
-	// Files are written by the node, and replaced all at once within a second of a change. The pod can only read them.
+	// Files are written by the node, and replaced all at once within a second of a change. The pod can only read the
+	// files.
 	Files []FileSource `json:"files,omitempty"`
-	// Other is a kind of volume that no runner here provides, such as "nfs". A container that mounts it does not start.
+	// Other is a kind of volume that no runner here provides, such as "nfs". A container that mounts such a volume does
+	// not start.
 	Other string `json:"other,omitempty"`
 
-	// Memory keeps an empty volume in memory, if the runner can, and SizeLimit, in bytes, bounds it then. Default: on
-	// disk, without a bound.
+	// Memory keeps an empty volume in memory, if the runner can. SizeLimit then bounds the volume, in bytes. Default:
+	// the volume is on disk, without a bound.
 	Memory    bool  `json:"memory,omitempty"`
 	SizeLimit int64 `json:"sizeLimit,omitempty"`
 }
 
 // FileSource gives a [Volume] files from a ConfigMap or a Secret of its namespace, or from a field of its pod. The pod
-// waits for what is missing. Set one of ConfigMap, Secret and Field.
+// waits for a source that is missing. Set one of ConfigMap, Secret and Field.
 type FileSource struct {
 	ConfigMap string `json:"configMap,omitempty"`
 	Secret    string `json:"secret,omitempty"`
 	// Field and Divisor are as in [EnvSource]. Field may also be metadata.labels or metadata.annotations. Container is
-	// the one whose limit is meant; default: the main one.
+	// the container whose limit is meant. Default: the main container.
 	Field     string `json:"field,omitempty"`
 	Divisor   int64  `json:"divisor,omitempty"`
 	Container string `json:"container,omitempty"`
-	// Key is the one to take. Default: all, each as a file of its name.
+	// Key is the key whose value is taken. Default: all keys, each as a file of the same name.
 	Key string `json:"key,omitempty"`
-	// Path is that of the file within the volume, for a Key or a Field. Default: the Key.
+	// Path is the path of the file within the volume, for a Key or a Field. Default: the Key.
 	Path     string `json:"path,omitempty"`
 	Mode     *int   `json:"mode,omitempty"`     // permissions, 0 to 0o777; default 0o644
 	Optional bool   `json:"optional,omitempty"` // what is missing is left out
@@ -48,8 +50,8 @@ type Mount struct {
 	// Volume names one of Pod.Volumes or of Pod.Claims, or a claim template of the pod's StatefulSet. Required.
 	Volume string `json:"volume"`
 	Path   string `json:"path"` // in the container; required
-	// SubPath is the part of the volume to mount. A file that is mounted so does not follow changes. SubPathExpr is the
-	// same with $(NAME) for the container's variables. Default: all of it.
+	// SubPath is the part of the volume to mount. A file that is mounted with SubPath does not follow changes.
+	// SubPathExpr is like SubPath, but expands $(NAME) to the container's variables. Default: the whole volume.
 	SubPath     string `json:"subPath,omitempty"`
 	SubPathExpr string `json:"subPathExpr,omitempty"`
 	ReadOnly    bool   `json:"readOnly,omitempty"`
@@ -59,7 +61,8 @@ type Mount struct {
 	Propagation string `json:"propagation,omitempty"`
 }
 
-// Volume returns the volume that a [Mount] of the pod names, with the claim's full name in the case of a template.
+// Volume returns the volume that a [Mount] of the pod names, with the claim's full name if the mount names a claim
+// template.
 func (p Pod) Volume(name string) (v Volume, found bool) {
 	if own := name + "-" + p.Name; p.Origin.Kind == StatefulSet && slices.Contains(p.Claims, own) {
 		return Volume{Name: name, Claim: own}, true
