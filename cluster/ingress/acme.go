@@ -28,7 +28,7 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// challenge is the answer that an authority expects from a host.
+// challenge is the answer that a CA expects from a host.
 type challenge struct {
 	Host   string `json:"host"`
 	Answer string `json:"answer"`
@@ -87,7 +87,7 @@ func isPlainHTTP(l gateway.Listener) bool {
 	return l.Protocol == gateway.HTTP || l.Protocol == "" && l.TLS == nil
 }
 
-// account is the cluster's with the authority.
+// account is the cluster's account with the CA.
 type account struct {
 	mu     sync.Mutex   // held across its registration, so that there is one
 	client *acme.Client // nil until it is registered
@@ -96,10 +96,15 @@ type account struct {
 func newKey() (*ecdsa.PrivateKey, []byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, fmt.Errorf("generating a private key: %w", err)
 	}
+
 	der, err := x509.MarshalPKCS8PrivateKey(key)
-	return key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), err
+	if err != nil {
+		return nil, nil, fmt.Errorf("encoding a private key: %w", err)
+	}
+
+	return key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), nil
 }
 
 // loadAccountKey makes the key if there is none.
@@ -108,17 +113,10 @@ func (i *issuer) loadAccountKey(ctx context.Context) (crypto.Signer, error) {
 	name := fmt.Sprintf("kube-system/acme-account-%x", sum[:6])
 	row, err := i.node.Secrets.Get(ctx, name)
 	if errors.Is(err, raftstore.ErrNotFound) {
-		key, encoded, err := newKey()
-		if err == nil {
-			secret := state.Secret{
-				Annotations: map[string]string{AnnotationIssuedBy: i.ACME.Directory},
-				Data:        map[string][]byte{"tls.key": encoded},
-			}
-			_, err = i.node.Secrets.Put(ctx, name, secret, raftstore.IfAbsent())
-		}
-		return key, err
-	} else if err != nil {
-		return nil, err
+		return i.createAccountKey(ctx, name)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("reading the account's key from Secret %s: %w", name, err)
 	}
 
 	if block, _ := pem.Decode(row.Value.Data["tls.key"]); block != nil {
@@ -129,6 +127,23 @@ func (i *issuer) loadAccountKey(ctx context.Context) (crypto.Signer, error) {
 	}
 
 	return nil, fmt.Errorf("the Secret %s has no private key in tls.key", name)
+}
+
+func (i *issuer) createAccountKey(ctx context.Context, name string) (crypto.Signer, error) {
+	key, encoded, err := newKey()
+	if err != nil {
+		return nil, err
+	}
+
+	secret := state.Secret{
+		Annotations: map[string]string{AnnotationIssuedBy: i.ACME.Directory},
+		Data:        map[string][]byte{"tls.key": encoded},
+	}
+	if _, err := i.node.Secrets.Put(ctx, name, secret, raftstore.IfAbsent()); err != nil {
+		return nil, fmt.Errorf("storing the account's key in Secret %s: %w", name, err)
+	}
+
+	return key, nil
 }
 
 func (i *issuer) signIn(ctx context.Context) (*acme.Client, error) {
@@ -160,9 +175,9 @@ func (i *issuer) signIn(ctx context.Context) (*acme.Client, error) {
 		wanted.ExternalAccountBinding = &acme.ExternalAccountBinding{KID: i.ACME.KeyID, Key: i.ACME.MACKey}
 	}
 
-	if _, err := client.Register(ctx, wanted, acme.AcceptTOS); err != nil &&
-		!errors.Is(err, acme.ErrAccountAlreadyExists) {
-		return nil, fmt.Errorf("registering with the authority: %w", err)
+	_, err = client.Register(ctx, wanted, acme.AcceptTOS)
+	if err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
+		return nil, fmt.Errorf("registering with the CA %s: %w", i.ACME.Directory, err)
 	}
 
 	i.account.client = client
@@ -191,8 +206,8 @@ func (i *issuer) orderCertificate(ctx context.Context, hosts []string) (chain, p
 	if err != nil {
 		i.account.mu.Lock()
 		defer i.account.mu.Unlock()
-		i.account.client = nil // the authority may have forgotten it
-		return nil, nil, err
+		i.account.client = nil // the CA may have forgotten the account
+		return nil, nil, fmt.Errorf("placing the order with the CA: %w", err)
 	}
 
 	for _, url := range placed.AuthzURLs {
@@ -202,7 +217,7 @@ func (i *issuer) orderCertificate(ctx context.Context, hosts []string) (chain, p
 	}
 
 	if _, err := client.WaitOrder(ctx, placed.URI); err != nil {
-		return nil, nil, err
+		return nil, nil, fmt.Errorf("waiting for the CA to approve the order: %w", err)
 	}
 
 	key, private, err := newKey()
@@ -212,55 +227,70 @@ func (i *issuer) orderCertificate(ctx context.Context, hosts []string) (chain, p
 
 	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: hosts}, key)
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, fmt.Errorf("making the certificate request: %w", err)
 	}
 
 	certificates, _, err := client.CreateCertFromOrder(ctx, placed, request, true)
+	if err != nil {
+		return nil, nil, fmt.Errorf("fetching the certificate from the CA: %w", err)
+	}
+
 	for _, der := range certificates {
 		chain = append(chain, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
 	}
 
-	return chain, private, err
+	return chain, private, nil
 }
 
-// proveControl has all gateways answer a challenge, since the authority may ask any.
+// proveControl has all gateways answer a challenge, since the CA may ask any of them.
 func (i *issuer) proveControl(ctx context.Context, client *acme.Client, url string) error {
 	authorization, err := client.GetAuthorization(ctx, url)
-	if err != nil || authorization.Status == acme.StatusValid {
-		return err
+	if err != nil {
+		return fmt.Errorf("fetching an authorization from the CA: %w", err)
+	}
+	if authorization.Status == acme.StatusValid {
+		return nil
 	}
 
 	host := authorization.Identifier.Value
 	at := slices.IndexFunc(authorization.Challenges, func(c *acme.Challenge) bool { return c.Type == "http-01" })
 	if at < 0 {
-		return fmt.Errorf("the authority offers no challenge http-01 for %s", host)
+		return fmt.Errorf("the CA offers no challenge http-01 for %s", host)
 	}
 
+	// As a route, a malformed challenge would make the gateways refuse all other routes too.
 	offered := authorization.Challenges[at]
-	if _, err := base64.RawURLEncoding.DecodeString(offered.Token); err != nil || len(offered.Token) > 200 ||
-		manifest.DNSSubdomain(host) != "" {
-		return errors.New("the authority's challenge is malformed") // as a route it would spoil all others
+	_, err = base64.RawURLEncoding.DecodeString(offered.Token)
+	if err != nil || len(offered.Token) > 200 || manifest.DNSSubdomain(host) != "" {
+		return errors.New("the CA's challenge is malformed")
 	}
 
 	answer, err := client.HTTP01ChallengeResponse(offered.Token)
 	if err != nil {
-		return err
+		return fmt.Errorf("computing the answer to the challenge for %s: %w", host, err)
 	}
 
-	data, _ := json.Marshal(challenge{host, answer}) // plain fields
-	key, fenced := challengePrefix+offered.Token, raftstore.If(i.held.Fence())
-	rev, err := i.node.Store.Put(ctx, key, data, fenced)
+	key := challengePrefix + offered.Token
+	fenced := raftstore.If(i.held.Fence())
 	defer i.node.Store.Delete(ctx, key, fenced) //nolint:errcheck // the next leader deletes what is left
 
-	if err == nil {
-		err = i.node.WaitRevision(ctx, rev)
+	data, _ := json.Marshal(challenge{host, answer}) // plain fields
+	rev, err := i.node.Store.Put(ctx, key, data, fenced)
+	if err != nil {
+		return fmt.Errorf("storing the challenge for %s: %w", host, err)
 	}
-	if err == nil && offered.Status == acme.StatusPending {
-		_, err = client.Accept(ctx, offered)
-	}
-	if err == nil {
-		_, err = client.WaitAuthorization(ctx, url)
+	if err := i.node.WaitRevision(ctx, rev); err != nil {
+		return fmt.Errorf("waiting for the gateways to serve the challenge for %s: %w", host, err)
 	}
 
-	return err
+	if offered.Status == acme.StatusPending {
+		if _, err := client.Accept(ctx, offered); err != nil {
+			return fmt.Errorf("asking the CA to check %s: %w", host, err)
+		}
+	}
+	if _, err := client.WaitAuthorization(ctx, url); err != nil {
+		return fmt.Errorf("proving control of %s: %w", host, err)
+	}
+
+	return nil
 }

@@ -30,11 +30,13 @@ const (
 	challengePrefix = prefix + "challenges/" // by token
 )
 
-// Addon returns the addon "ingress". One value may be given to several nodes. The errors of cluster.Open are then
-// joined *clusterparts.FieldErrors for cfg, cluster.ErrNoStore, and that of a port that cannot be bound.
+// Addon returns the addon "ingress", for cluster.Config.Addons. The same value may be given to several nodes.
 //
-// On a worker it is idle and binds no port, since a gateway reads all Secrets and services. The servers' gateways reach
-// the pods there.
+// With this addon, cluster.Open can fail with joined *clusterparts.FieldErrors for an invalid cfg, with
+// cluster.ErrNoStore, and with the error of a port that cannot be bound.
+//
+// On a worker the addon is idle and binds no port, because a gateway reads all Secrets and services. The gateways on
+// the servers reach the pods on the workers.
 func Addon(cfg Config) cluster.Addon {
 	return cluster.Addon{Name: "ingress", Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		a, err := open(cfg, n)
@@ -65,8 +67,8 @@ type Stats struct {
 	Objects kube.Stats
 
 	Leads        bool   // this node writes the statuses and orders the certificates
-	Issued       uint64 // certificates that this node has got by ACME
-	OrdersFailed uint64
+	Issued       uint64 // certificates that this node has obtained by ACME
+	OrdersFailed uint64 // attempts of this node to obtain a certificate that have failed
 }
 
 type addon struct {
@@ -100,13 +102,17 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 		return nil, fmt.Errorf("ingress: it needs the node's store and endpoints: %w", cluster.ErrNoStore)
 	}
 
+	if err := cfg.tryOut(); err != nil {
+		return nil, err
+	}
+
 	return &addon{
 		Config:    cfg,
 		node:      n,
 		endpoints: n.Endpoints.Watch,
 		log:       log,
 		ttl:       timing.For(own.Failover).Lease,
-	}, cfg.tryOut()
+	}, nil
 }
 
 func (a *addon) run(ctx context.Context) error {
@@ -145,9 +151,8 @@ func (a *addon) openGateway(ctx context.Context) error {
 			}
 			return nil
 		})
-
 		if err != nil {
-			return err
+			return fmt.Errorf("ingress: agreeing on the key of session cookies: %w", err)
 		}
 	}
 
@@ -204,7 +209,8 @@ func (a *addon) shutdown(ctx context.Context) error {
 func (a *addon) stats() any {
 	s := Stats{Leads: a.leads.Load(), Issued: a.issued.Load(), OrdersFailed: a.ordersFailed.Load()}
 	if f := a.feeder.Load(); f != nil {
-		s.Gateway, s.Objects = f.gateway.Stats(), f.controller.Stats()
+		s.Gateway = f.gateway.Stats()
+		s.Objects = f.controller.Stats()
 	}
 	return s
 }

@@ -25,70 +25,75 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
 
-// Off is the address of a listener that is not wanted.
+// Off is the value of Config.HTTP or Config.HTTPS that turns the listener off.
 const Off = "off"
 
 // DefaultClass is the default of Options.ClassName.
 const DefaultClass = "clusterparts"
 
-// Config configures the addon. The zero value works. Give all nodes that have it the same, except for the addresses to
-// listen on.
+// Config configures the addon. The zero value works. Give the same Config to all nodes that have the addon; only the
+// addresses to listen on may differ.
 type Config struct {
-	// HTTP and HTTPS are where routes and Ingresses are served: "ip:port", ":port" or [Off]. Defaults ":80" and ":443".
-	// A host without a certificate gets a self-signed one. A Gateway's listener can share these ports only if it has a
-	// hostname.
+	// HTTP and HTTPS are the addresses on which routes and Ingresses are served: "ip:port", ":port" or [Off]. Defaults
+	// ":80" and ":443". A host without a certificate is served with a self-signed certificate. The listener of a
+	// Gateway can share these ports only if the listener has a hostname.
 	HTTP, HTTPS string
-	// Classes are IngressClasses, besides Options.ClassName, that are served without a manifest; a manifest of that
-	// name decides for itself. Default, if nil: "nginx".
+	// Classes are the names of IngressClasses that are served without a manifest, in addition to Options.ClassName. If
+	// an IngressClass with such a name is applied, its controller decides instead. Default, if nil: "nginx".
 	Classes []string
-	// ACME orders certificates. Default: they come only from Secrets.
+	// ACME is the CA from which the cluster orders certificates. Default: certificates come only from Secrets.
 	ACME *ACME
-	// Service is the key of a service without a selector, whose endpoints the gateways then are. Each of its ports
-	// leads to its TargetPort on the nodes' addresses. With the type LoadBalancer it gives them one address, which the
-	// statuses then name. Default: none.
+	// Service is the key, namespace/name, of a service without a selector. The gateways become the endpoints of the
+	// service: each of its ports leads to its TargetPort on the nodes' addresses. A service of type LoadBalancer so
+	// gives all gateways one address, which the statuses of routes then report. Default: none.
 	Service string
-	// Grace is how long Node.Shutdown lets requests finish, and at most half of the time that it has. Default 10 s.
+	// Grace is how long Node.Shutdown lets requests finish. Shutdown uses at most half of the time that its context
+	// leaves. Default 10 s.
 	Grace time.Duration
 
-	// Options say how objects are read. ClassName defaults to [DefaultClass], which also takes the Ingresses that name
-	// no class. IngressListeners take the place of HTTP and HTTPS. Advertise defaults to the addresses of Service, or
-	// else of all gateways.
+	// Options control how objects are translated. Options.ClassName defaults to [DefaultClass]; that class also takes
+	// the Ingresses that name no class. Options.IngressListeners replaces HTTP and HTTPS. Options.Advertise defaults to
+	// the addresses of Service, or else to the addresses of all gateways.
 	Options kube.Options
-	// Gateway has the limits, the trusted proxies and the access log. Routes must be nil. Node, Zone, Network and
-	// Logger default to the node's, and CookieKey to one that the cluster makes and keeps in the store, unencrypted.
+	// Gateway configures the limits, the trusted proxies and the access log. Gateway.Routes must be nil. Its Node,
+	// Zone, Network and Logger default to the node's. Its CookieKey defaults to a key that the cluster generates and
+	// keeps in the store, unencrypted.
 	Gateway gateway.Config
-	// Opened gets a node's gateway once that serves, for Addrs, Explain and TakeUsage. The addon sets its routes and
-	// closes it. It must not block. Default: none.
+	// Opened is called with a node's gateway once the gateway serves, so that the application can call Addrs, Explain
+	// and TakeUsage. The addon sets the gateway's routes and closes the gateway. Opened must not block. Default: none.
 	Opened func(*cluster.Node, *gateway.Gateway)
 }
 
-// LetsEncrypt is the directory of the authority of that name.
+// LetsEncrypt is the ACME directory of the CA Let's Encrypt.
 const LetsEncrypt = "https://acme-v02.api.letsencrypt.org/directory"
 
-// ACME is an authority that issues certificates by RFC 8555. To name it is to accept its terms of service. It checks
-// each host by a plain request on port 80 (HTTP-01), which any gateway answers, so there are no wildcards. A
-// certificate is renewed after two thirds of its life. After a failure the next order comes in 2 minutes, doubling up
-// to 6 hours, or at once when the hosts change.
+// ACME describes a CA that issues certificates by RFC 8555. Configuring a CA means accepting its terms of service.
+//
+// The CA checks each host with a plain HTTP request on port 80 (HTTP-01), which any gateway can answer. Wildcard
+// certificates therefore cannot be ordered. A certificate is renewed after two thirds of its lifetime. A failed order
+// is repeated after 2 minutes, with a delay that doubles up to 6 hours, or at once when the hosts change.
 type ACME struct {
-	// Directory is an https URL, such as [LetsEncrypt]. Required.
+	// Directory is the https URL of the CA's directory, such as [LetsEncrypt]. Required.
 	Directory string
-	// Email is where the authority may write to. Default: nowhere.
+	// Email is the address at which the CA may contact the operator. Default: none.
 	Email string
-	// KeyID and MACKey bind the account to one that the authority has given out. Default: none.
+	// KeyID and MACKey bind the ACME account to an account that the operator already has with the CA (external account
+	// binding). Set both or neither. Default: no binding.
 	KeyID  string
 	MACKey []byte
-	// Issuers are the names of cert-manager's issuers that this authority stands in for. An Ingress or a Gateway asks
-	// for its certificates by naming one in cert-manager.io/cluster-issuer or cert-manager.io/issuer, or by
-	// kubernetes.io/tls-acme: "true". Default: none.
+	// Issuers are the names of the cert-manager issuers that this CA replaces. An Ingress or a Gateway asks for its
+	// certificates by naming one of the issuers in the annotation cert-manager.io/cluster-issuer or
+	// cert-manager.io/issuer, or with the annotation kubernetes.io/tls-acme: "true". Default: none.
 	Issuers []string
-	// Client speaks to the authority. Default: http.DefaultClient.
+	// Client sends the requests to the CA. Default: http.DefaultClient.
 	Client *http.Client
 }
 
 // complete fills in the defaults, and checks what the gateway and its controller do not.
 func (c *Config) complete(node cluster.Config) error {
 	errs := validation.FieldErrors{Object: "ingress.Config"}
-	c.Grace, c.Options.ClassName = cmp.Or(c.Grace, 10*time.Second), cmp.Or(c.Options.ClassName, DefaultClass)
+	c.Grace = cmp.Or(c.Grace, 10*time.Second)
+	c.Options.ClassName = cmp.Or(c.Options.ClassName, DefaultClass)
 
 	c.Options.ControllerName = cmp.Or(c.Options.ControllerName, kube.DefaultControllerName)
 	if c.Classes == nil {
@@ -96,8 +101,10 @@ func (c *Config) complete(node cluster.Config) error {
 	}
 
 	g := &c.Gateway
-	g.Node, g.Zone, g.Logger =
-		cmp.Or(g.Node, node.Name), cmp.Or(g.Zone, node.Labels[clusterparts.LabelZone]), cmp.Or(g.Logger, node.Logger)
+	g.Node = cmp.Or(g.Node, node.Name)
+	g.Zone = cmp.Or(g.Zone, node.Labels[clusterparts.LabelZone])
+
+	g.Logger = cmp.Or(g.Logger, node.Logger)
 	if g.Network == nil {
 		g.Network = node.PodNetwork.Network
 	}
@@ -114,7 +121,7 @@ func (c *Config) complete(node cluster.Config) error {
 	}
 
 	namespace, name, _ := strings.Cut(c.Service, "/")
-	if c.Service != "" && cmp.Or(manifest.DNSLabel(namespace), manifest.DNSLabel(name)) != "" {
+	if c.Service != "" && (manifest.DNSLabel(namespace) != "" || manifest.DNSLabel(name) != "") {
 		errs.Addf("Service", "is %q; must be namespace/name", c.Service)
 	}
 
@@ -148,7 +155,7 @@ func (c *Config) addListeners() error {
 		if c.Gateway.GetCertificate == nil || !c.Options.CertificatesOnDemand {
 			fallback, err := newSelfSigned()
 			if err != nil {
-				return err
+				return fmt.Errorf("ingress: making the certificate for unknown hosts: %w", err)
 			}
 			secure.Certificates = []tls.Certificate{fallback}
 		}

@@ -115,12 +115,13 @@ func (f *feeder) addTable(prefix string, set func(entry), remove func(key string
 		return func(yield func(clusterparts.Event[entry], error) bool) {
 			for ev, err := range f.node.Store.Watch(ctx, raftstore.Range{Prefix: prefix}, raftstore.ProgressOn(ask)) {
 				key := strings.TrimPrefix(ev.Key, prefix)
-				if !yield(clusterparts.Event[entry]{
+				converted := clusterparts.Event[entry]{
 					Op:       ev.Op,
 					Key:      key,
 					Value:    entry{key, ev.Value.Value},
 					Revision: ev.Revision,
-				}, err) {
+				}
+				if !yield(converted, err) {
 					return
 				}
 			}
@@ -214,15 +215,23 @@ func (f *feeder) setService(s clusterparts.Service) error {
 	err := f.controller.SetService(s)
 	old, had := f.services[s.Key()]
 	s.Slices = nil
-	if !had || !slices.Equal(old.Ports, s.Ports) || old.ExternalName != s.ExternalName ||
-		!maps.Equal(old.Annotations, s.Annotations) ||
-		s.Key() == f.Service && (!slices.Equal(old.LoadBalancerIPs, s.LoadBalancerIPs) ||
-			!maps.Equal(old.Selector, s.Selector)) {
+	if !had || f.affectsStatuses(&old, &s) {
 		f.services[s.Key()] = s
 		f.noteService(s.Key())
 	}
 
 	return err
+}
+
+// affectsStatuses reports whether a service has changed in more than its endpoints, as far as routes depend on it.
+func (f *feeder) affectsStatuses(old, s *clusterparts.Service) bool {
+	hasSamePorts := slices.Equal(old.Ports, s.Ports) && old.ExternalName == s.ExternalName
+	if !hasSamePorts || !maps.Equal(old.Annotations, s.Annotations) {
+		return true
+	}
+
+	return s.Key() == f.Service &&
+		(!slices.Equal(old.LoadBalancerIPs, s.LoadBalancerIPs) || !maps.Equal(old.Selector, s.Selector))
 }
 
 func (f *feeder) deleteService(key string) error {

@@ -23,8 +23,8 @@ import (
 
 const (
 	annotationACME = "kubernetes.io/tls-acme"
-	// AnnotationIssuedBy marks a Secret that the cluster has filled by ACME, and has the authority's directory. No
-	// other is replaced.
+	// AnnotationIssuedBy marks a Secret that the cluster has filled by ACME. Its value is the CA's directory. The
+	// cluster never replaces a Secret without this annotation.
 	AnnotationIssuedBy = "clusterparts.github.io/issued-by"
 
 	ordersAtOnce = 4
@@ -139,8 +139,9 @@ func listSecretHosts(o kube.Object) map[string][]string {
 
 	for _, l := range written.Spec.Listeners {
 		for _, ref := range l.TLS.CertificateRefs {
-			if l.TLS.Mode != "Passthrough" && ref.Group == "" && cmp.Or(ref.Kind, "Secret") == "Secret" &&
-				cmp.Or(ref.Namespace, o.Namespace()) == o.Namespace() {
+			isSecret := ref.Group == "" && cmp.Or(ref.Kind, "Secret") == "Secret"
+			isLocal := ref.Namespace == "" || ref.Namespace == o.Namespace()
+			if l.TLS.Mode != "Passthrough" && isSecret && isLocal {
 				add(ref.Name, l.Hostname)
 			}
 		}
@@ -167,8 +168,11 @@ func (i *issuer) setWanted(wanted map[string][]string) {
 		if i.orders[secret] == nil {
 			i.orders[secret] = &order{backoff: retry.Backoff{First: 2 * time.Minute, Max: 6 * time.Hour}}
 		}
+
 		if o, now := i.orders[secret], i.materials["Secret/"+secret]; !slices.Equal(o.hosts, hosts) || o.secret != now {
-			o.hosts, o.secret, o.due = hosts, now, time.Time{}
+			o.hosts = hosts
+			o.secret = now
+			o.due = time.Time{}
 			chans.Signal(i.wake)
 		}
 	}
@@ -177,7 +181,7 @@ func (i *issuer) setWanted(wanted map[string][]string) {
 func (i *issuer) run(ctx context.Context) error {
 	stale := raftstore.Range{Prefix: challengePrefix} // of an earlier leader
 	if _, _, err := i.node.Store.DeleteRange(ctx, stale, raftstore.If(i.held.Fence())); err != nil {
-		return err
+		return fmt.Errorf("deleting the ACME challenges of an earlier leader: %w", err)
 	}
 
 	var wg sync.WaitGroup
@@ -216,7 +220,10 @@ func (i *issuer) startDueOrders(ctx context.Context, wg *sync.WaitGroup) (wait t
 			wait = min(wait, left)
 		case room > 0:
 			hosts := o.hosts
-			o.isBusy, o.due, room = true, time.Now(), room-1
+			o.isBusy = true
+			o.due = time.Now()
+			room--
+
 			wg.Go(func() {
 				var renewal time.Time
 				err := retry.CatchPanic(func() (err error) {
@@ -241,8 +248,9 @@ func (i *issuer) finishOrder(secret string, o *order, renewal time.Time, err err
 	if err == nil {
 		o.backoff.Reset()
 	} else {
-		o.problem, renewal = err.Error(), time.Now().Add(o.backoff.Next())
-		if errors.Is(err, state.ErrSecretLocked) { // the authority was not asked
+		o.problem = err.Error()
+		renewal = time.Now().Add(o.backoff.Next())
+		if errors.Is(err, state.ErrSecretLocked) { // the CA was not asked
 			renewal = time.Now().Add(5 * retryInterval)
 		}
 		i.ordersFailed.Add(1)
@@ -264,7 +272,7 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 
 	row, err := i.node.Secrets.Get(ctx, key)
 	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
-		return renewal, err
+		return renewal, fmt.Errorf("reading the Secret: %w", err)
 	}
 
 	secret := row.Value
@@ -292,7 +300,7 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 
 	renewal = findRenewal(secret, hosts)
 	if !time.Now().Before(renewal) { // it would be ordered again at once, and for ever
-		return renewal, errors.New("the authority's certificate does not fit the order, or this node's clock is ahead")
+		return renewal, errors.New("the CA's certificate does not fit the order, or this node's clock is ahead")
 	}
 
 	_, err = i.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
@@ -302,13 +310,13 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 		}
 		return i.node.Secrets.PutTx(tx, key, secret)
 	}, raftstore.If(i.held.Fence()))
-
-	if err == nil {
-		i.issued.Add(1)
-		i.log.Info("certificate issued", "secret", key, "hosts", hosts, "renewal", renewal)
+	if err != nil {
+		return renewal, fmt.Errorf("storing the certificate: %w", err)
 	}
 
-	return renewal, err
+	i.issued.Add(1)
+	i.log.Info("certificate issued", "secret", key, "hosts", hosts, "renewal", renewal)
+	return renewal, nil
 }
 
 // findRenewal returns the end of two thirds of the life of a Secret's certificate, or zero if it has none for all

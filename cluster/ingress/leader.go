@@ -48,7 +48,8 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 		for ev, err := range l.gateways.Watch(ctx) {
 			if err != nil {
 				return err
-			} else if ev.Op != clusterparts.Progress {
+			}
+			if ev.Op != clusterparts.Progress {
 				chans.Signal(l.synced)
 			}
 		}
@@ -137,7 +138,8 @@ func (l *leader) writeStatuses(ctx context.Context, reports []report) error {
 
 	if !errors.Is(err, raftstore.ErrTooLarge) {
 		return err
-	} else if len(reports) == 1 {
+	}
+	if len(reports) == 1 {
 		l.log.Warn("a row has no room for its status", "key", reports[0].source.rowKey)
 		return nil
 	}

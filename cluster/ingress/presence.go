@@ -37,7 +37,6 @@ func (a *addon) stayPresent(ctx context.Context) error {
 			_, err := a.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 				return a.putPresence(tx, lease, service)
 			})
-
 			if err != nil {
 				return err
 			}

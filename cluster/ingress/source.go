@@ -131,7 +131,8 @@ func (f *feeder) setSource(key string, s *source) {
 		if s.stored.LastValid != nil && (!s.isServed() || s.stored.Generation == s.Generation) {
 			s.lastValid, _ = kube.Decode(s.stored.LastValid)
 		}
-		if _ = f.controller.DeleteObject(key); s.isServed() {
+		_ = f.controller.DeleteObject(key) // it fails only when it is closed
+		if s.isServed() {
 			_ = f.controller.SetObject(s.lastValid)
 		}
 	}
@@ -190,7 +191,8 @@ func routeAsIngress(r *workload.Route, class string, services map[string]cluster
 		rules = []members{{"http": members{"paths": paths}}}
 	}
 
-	spec, annotations := members{"ingressClassName": class, "rules": rules}, map[string]string{}
+	spec := members{"ingressClassName": class, "rules": rules}
+	annotations := map[string]string{}
 	if secret := r.SecretName(); secret != "" {
 		spec["tls"] = []members{{"hosts": r.Hosts, "secretName": secret}}
 		// With the prefix of ingress-nginx it would bring all defaults of that.

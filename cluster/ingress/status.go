@@ -51,7 +51,8 @@ func (l *leader) report() (reports []report, rev uint64, err error) {
 		found.addresses = listAddresses(l.services[l.Service], l.gateways.All())
 	}
 
-	wanted, locked := map[string][]string{}, l.explainLockedSecrets()
+	wanted := map[string][]string{}
+	locked := l.explainLockedSecrets()
 	for key, s := range l.sources {
 		theirs, isOurs := l.controller.Status(key)
 		status := found.describe(key, s, theirs, isOurs)
@@ -59,7 +60,8 @@ func (l *leader) report() (reports []report, rev uint64, err error) {
 			status.Problems = append(status.Problems, l.issuer.collectRequests(s.lastValid, wanted)...)
 		}
 		if s.object.Kind() == "IngressClass" && status.Serving && controllerOf(s.manifest) != l.options.ControllerName {
-			status.Serving, status.Problems = false, []string{"it is the class of another controller"}
+			status.Serving = false
+			status.Problems = []string{"it is the class of another controller"}
 		}
 
 		for i, problem := range status.Problems {
@@ -101,7 +103,8 @@ func controllerOf(ingressClass []byte) string {
 // examineRoutes translates all objects once more, since a controller does not show which of its routes fail. It needs
 // mu.
 func (f *feeder) examineRoutes() (findings, error) {
-	snapshot, options := kube.Snapshot{Services: slices.Collect(maps.Values(f.services))}, f.options
+	snapshot := kube.Snapshot{Services: slices.Collect(maps.Values(f.services))}
+	options := f.options
 	for key, o := range f.materials {
 		if f.sources[key] == nil {
 			snapshot.Objects = append(snapshot.Objects, o)
@@ -185,7 +188,8 @@ func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus 
 		isFault := c.Type == "Conflicted" || c.Type == "PartiallyInvalid"
 		isNeeded := c.Type == "Accepted" || c.Type == "Programmed" || c.Type == "ResolvedRefs"
 		if isFault && c.Status == "True" || isNeeded && c.Status != "True" {
-			status.Serving, status.Problems = false, append(status.Problems, c.Reason+": "+c.Message)
+			status.Serving = false
+			status.Problems = append(status.Problems, c.Reason+": "+c.Message)
 		}
 	}
 
@@ -199,7 +203,8 @@ func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus 
 		refuse("its class is that of another controller")
 	case kind == "Ingress":
 		for _, w := range f.warnings["kube.Options"] { // a port that cannot be bound
-			status.Serving, status.Problems = false, append(status.Problems, w.Reason)
+			status.Serving = false
+			status.Problems = append(status.Problems, w.Reason)
 		}
 		// Its routes are another's.
 		isCanary := s.object.Annotation("nginx.ingress.kubernetes.io/canary") == "true" && len(status.Problems) == 0
