@@ -170,9 +170,12 @@ func TestAccessEndsWithItsCredential(t *testing.T) {
 func TestAccessRefusesCredentialsOfAnotherCluster(t *testing.T) {
 	inAccessLab(t, cluster.LocalConfig{}, func(t *testing.T, l accessLab) {
 		text, err := l.Server.Kubeconfig(t.Context(), apiserver.User{Name: "ann"}, time.Hour)
-		token, tokenErr := l.Server.Token(t.Context(), apiserver.User{Name: "ann"}, time.Hour)
-		config, readErr := clientcmd.RESTConfigFromKubeConfig(text)
-		l.check(cmp.Or(err, tokenErr, readErr, l.Server.RotateAuthority(t.Context())))
+		l.check(err)
+		token, err := l.Server.Token(t.Context(), apiserver.User{Name: "ann"}, time.Hour)
+		l.check(err)
+		config, err := clientcmd.RESTConfigFromKubeConfig(text)
+		l.check(err)
+		l.check(l.Server.RotateAuthority(t.Context()))
 		unsigned := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." +
 			strings.Split(token, ".")[1] + "."
 		expectUser("", l.connect(0, nil, config.CertData, config.KeyData), withBearer(l.Client, token),
@@ -345,7 +348,8 @@ func TestAccessComesBackAfterTheKeyOfSecretsIsLost(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		l := accessLab{Cluster: c}
 		_, err := c.Node("n1").Store.Delete(t.Context(), clusterschema.Keyring)
-		l.check(cmp.Or(err, c.Server.Close()))
+		l.check(err)
+		l.check(c.Server.Close())
 		server, err := apiserver.Open(apiserver.Config{Node: c.Node("n1")})
 		l.check(err)
 		defer server.Close()

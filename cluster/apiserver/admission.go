@@ -16,27 +16,30 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/webhook"
 )
 
-// Rules evaluates expressions in CEL. Package cel has the only value besides the zero one, which evaluates none.
+// Rules is an evaluator of CEL expressions, for Config.Rules. The zero value evaluates no expressions. The only other
+// value is the variable Rules of package cel.
 type Rules rules.Handle
 
-// Admission is an authorized request, as Config.Admit sees it. It is valid only during that call.
+// Admission is an authorized request, as Config.Admit sees it. An Admission is valid only during the call of Admit.
 type Admission struct {
 	User User
 	// Operation is CREATE, UPDATE (also for a patch), DELETE or CONNECT (exec, attach, port-forward and proxy).
 	Operation string
-	// Group, Resource and Subresource are as in a role: "apps", "deployments", "scale".
+	// Group, Resource and Subresource are written as in the rules of a role: "apps", "deployments", "scale".
 	Group, Resource, Subresource string
-	// Name is empty if it is yet to be generated.
+	// Namespace and Name identify the object. Name is empty if the name is yet to be generated.
 	Namespace, Name string
-	DryRun          bool
+	// DryRun is true if the request stores nothing. Admit should then have no side effects.
+	DryRun bool
 
-	// Object is decoded JSON, with whole numbers as int64. It has its defaults, and is not validated yet. For a CREATE
-	// or an UPDATE, Admit may change it to anything that encodes as JSON. For "status" and "scale" it is the whole
-	// object, for a CONNECT its options, and for a DELETE nil.
+	// Object is the new object as decoded JSON, with whole numbers as int64. The object has its defaults, and is not
+	// validated yet. For a CREATE or an UPDATE, Admit may change Object to anything that encodes as JSON. For the
+	// subresources "status" and "scale", Object is the whole object. For a CONNECT, Object holds the options of the
+	// connection, and for a DELETE, Object is nil.
 	Object map[string]any
 	// Old is the stored object of an UPDATE or a DELETE, and otherwise nil.
 	Old map[string]any
-	// Warnings that Admit appends go to the client, except for a CONNECT.
+	// Warnings that Admit appends are sent to the client, except for a CONNECT.
 	Warnings []string
 }
 
@@ -73,17 +76,25 @@ func (w *wiring) callAdmit(ctx context.Context, r *webhook.Request) error {
 		return nil
 	}
 
-	data, unencodable := json.Marshal(a.Object)
-	changed, err := kube.Decode(data)
-	if err = cmp.Or(unencodable, err); err == nil {
-		err = r.Replace(changed)
-	}
-
-	if err != nil {
+	if err := replaceObject(r, a.Object); err != nil {
 		return fmt.Errorf("apiserver: taking the object from Config.Admit: %w", err)
 	}
 
 	return nil
+}
+
+func replaceObject(r *webhook.Request, members map[string]any) error {
+	data, err := json.Marshal(members)
+	if err != nil {
+		return err
+	}
+
+	changed, err := kube.Decode(data)
+	if err != nil {
+		return err
+	}
+
+	return r.Replace(changed)
 }
 
 func copyMembers(o *kube.Object) map[string]any {

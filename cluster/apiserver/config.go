@@ -13,45 +13,49 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Config configures [Open]. All servers of a cluster should have the same, but for Node, Listen and Hosts.
+// Config configures [Open]. All servers of a cluster should have the same Config, except for Node, Listen and Hosts.
 type Config struct {
-	// Node is a server, and not a worker. Required.
+	// Node is the node whose cluster is served. The node must be a server, not a worker. Required.
 	Node *cluster.Node
-	// Listen is host:port, such as ":6443". Default: there is only [Server.Handler].
+	// Listen is the address to listen on, as host:port, such as ":6443". Default: the server does not listen, and is
+	// reached only through [Server.Handler].
 	Listen string
-	// Hosts are DNS names or IP addresses by which clients reach the server, such as a load balancer's. Its certificate
-	// has them, and kubeconfigs name the first. Default: only the node's addresses, loopback, and the service
-	// default/kubernetes.
+	// Hosts are DNS names or IP addresses by which clients reach the server, such as the name of a load balancer. The
+	// server's certificate is valid for these hosts, and kubeconfigs name the first host. Default: the certificate is
+	// valid only for the node's addresses, loopback, and the service default/kubernetes.
 	Hosts []string
-	// Network is what Listen is on, and where webhooks with a URL are. Default: the operating system's.
+	// Network is used to listen on Listen, and to dial webhooks that have a URL. Default: the operating system's
+	// network.
 	Network clusterparts.Network
 
-	// Authenticate knows users beside those of certificates and service accounts. It is asked for each request without
-	// one of these, concurrently, and returns nil if it does not know the request's credentials. Its error refuses the
-	// request. Default: none.
+	// Authenticate identifies users with the application's own credentials. The server calls Authenticate,
+	// concurrently, for each request that has neither a certificate nor a token of the cluster. Authenticate returns a
+	// nil user if it does not know the request's credentials. An error refuses the request. Default: none.
 	Authenticate func(*http.Request) (*User, error)
-	// Audit gets a line of JSON for each request but health checks and those beyond Limits, without bodies. Writes do
-	// not overlap, and requests wait for them. A failure is logged, and refuses nothing. Default: none.
-	Audit  io.Writer
+	// Audit gets one line of JSON for each request, without bodies. Health checks and requests beyond Limits are left
+	// out. Writes to Audit do not overlap, and each request waits for its write. A failed write is logged, and does not
+	// refuse the request. Default: no audit log.
+	Audit io.Writer
+	// Limits bound the load that one client can cause. The zero value has defaults.
 	Limits Limits
 
-	// Kinds are the application's tables: see [KindOf]. Default: none.
+	// Kinds are tables of the application that are served as kinds of the API: see [KindOf]. Default: none.
 	Kinds []Kind
-	// Rules is cel.Rules. Default: the rules of custom resources and the conditions of webhooks have no effect, and
-	// give a warning.
+	// Rules evaluates CEL; set it to cel.Rules. Default: the validation rules of custom resources and the match
+	// conditions of webhooks are ignored, with a warning.
 	Rules Rules
-	// Admit sees each write and each connection to a pod that a client is authorized for, after the mutating webhooks.
-	// It does not see writes from Go or by controllers, such as the pods of sets. Its error refuses the request:
-	// *clusterparts.FieldErrors with status 422, and any other with 403. It is called concurrently, and again if the
-	// object has changed meanwhile. Default: none.
+	// Admit is called for each authorized write and each authorized connection to a pod, after the mutating webhooks.
+	// Admit does not see writes from Go or by controllers, such as the pods of sets. An error refuses the request: with
+	// status 422 if the error has *clusterparts.FieldErrors, and otherwise with 403. Admit is called concurrently, and
+	// is called again for a request if its object has changed meanwhile. Default: none.
 	Admit func(context.Context, *Admission) error
 
-	// Logger gets the failures of requests and controllers. Default: that of the node.
+	// Logger gets the failures of requests and controllers. Default: the node's logger.
 	Logger *slog.Logger
 }
 
-// User is who makes a request. The members of the group "system:masters" may do anything, and all others what their
-// roles permit.
+// User is the identity of a client. Members of the group "system:masters" may do anything. Other users may do what
+// their roles permit.
 type User struct {
 	Name   string // required
 	UID    string

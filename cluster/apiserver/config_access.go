@@ -12,17 +12,21 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Limits hold on each server, for each user but those of "system:masters". Each pod counts by itself. A request beyond
-// them gets the status 429 with Retry-After, which Kubernetes' clients obey. Each is 1 to 1,000,000, or -1 for none.
+// Limits apply on each server to each user, except to members of "system:masters". Each pod counts as a user of its
+// own. A request beyond a limit gets the status 429 with Retry-After, which Kubernetes' clients obey. Each limit is 1
+// to 1,000,000, or -1 for no limit.
 type Limits struct {
-	Rate     int // requests a second; twice as many may come at once. Default 500
-	Requests int // at one time, but for streams. Default 100
-	Streams  int // watches, logs and connections to pods at one time. Default 1,000
-	// AnonymousRate is the Rate for each address, once for health checks and once for requests without valid
-	// credentials. Default 50.
+	// Rate is the number of requests per second. A burst may have twice as many requests. Default 500.
+	Rate int
+	// Requests is the number of concurrent requests, not counting streams. Default 100.
+	Requests int
+	// Streams is the number of concurrent watches, logs and connections to pods. Default 1,000.
+	Streams int
+	// AnonymousRate is the number of requests per second from each IP address. Health checks and requests without valid
+	// credentials are counted separately. Default 50.
 	AnonymousRate int
-	// AnonymousConnections is how many connections to Config.Listen each address may have that have not yet had a
-	// request with valid credentials. One more closes the oldest. Default 512.
+	// AnonymousConnections is the number of connections to Config.Listen that each IP address may have open before they
+	// have carried a request with valid credentials. One more connection closes the oldest. Default 512.
 	AnonymousConnections int
 }
 

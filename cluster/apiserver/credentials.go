@@ -2,7 +2,6 @@ package apiserver
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -18,37 +17,49 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Kubeconfig returns a file for kubectl, with a new client certificate that all servers of the cluster take for ttl,
-// from 1 s. It names the first of Config.Hosts, or else the address that the server listens on or its node's. Like the
-// methods below, it waits until the server is ready, and needs a majority.
+// Kubeconfig returns a configuration file for kubectl, with a new client certificate for the user. All servers of the
+// cluster accept the certificate for ttl, which must be at least 1 s. The file names the first of Config.Hosts, or else
+// the address that the server listens on, or else the node's address.
 //
-// Errors: joined *clusterparts.FieldErrors, also for a user with Extra and without Config.Listen; those of
-// [Server.WaitReady] and the store.
+// Kubeconfig waits until the server is ready, and needs a majority of the servers.
+//
+// Errors: joined *clusterparts.FieldErrors for an invalid user or ttl, for a user with Extra, and if Config.Listen is
+// empty; the errors of [Server.WaitReady] and of the store.
 func (s *Server) Kubeconfig(ctx context.Context, u User, ttl time.Duration) ([]byte, error) {
 	return s.wiring.makeKubeconfig(ctx, u, ttl)
 }
 
-// Token returns a bearer token that all servers of the cluster take for ttl, from 1 s. The page asks for one.
+// Token returns a bearer token for the user, such as the dashboard asks for. All servers of the cluster accept the
+// token for ttl, which must be at least 1 s. Token waits until the server is ready, and needs a majority of the
+// servers.
 //
-// Errors: joined *clusterparts.FieldErrors; those of [Server.WaitReady] and the store.
+// Errors: joined *clusterparts.FieldErrors for an invalid user or ttl; the errors of [Server.WaitReady] and of the
+// store.
 func (s *Server) Token(ctx context.Context, u User, ttl time.Duration) (string, error) {
 	return s.wiring.makeToken(ctx, u, ttl)
 }
 
-// CA returns the certificate that clients verify the servers by, in PEM. Errors: those of [Server.WaitReady] and the
-// store.
+// CA returns the certificate of the CA that signs the servers' certificates, in PEM. CA waits until the server is
+// ready, and needs a majority of the servers.
+//
+// Errors: the errors of [Server.WaitReady] and of the store.
 func (s *Server) CA(ctx context.Context) ([]byte, error) { return s.wiring.currentCA(ctx) }
 
-// Revoke ends all certificates and tokens that the user with this name has got so far, and within 10 s their streams.
-// Later ones work. It has no effect on what Config.Authenticate accepts. Errors: a *clusterparts.FieldError; those of
-// [Server.WaitReady] and the store.
+// Revoke invalidates all certificates and tokens that have been issued so far to the user with this name. The streams
+// that use them end within 10 s. Credentials that are issued later are valid. Revoke has no effect on the credentials
+// that Config.Authenticate accepts. Revoke waits until the server is ready, and needs a majority of the servers.
+//
+// Errors: a *clusterparts.FieldError for an invalid name; the errors of [Server.WaitReady] and of the store.
 func (s *Server) Revoke(ctx context.Context, user string) error {
 	return s.wiring.revokeUser(ctx, user)
 }
 
-// RotateAuthority replaces the keys of certificates and tokens, and so ends all of these at once. Each user needs a new
-// kubeconfig, and pods get new files within a minute. It does not wait until the server is ready, so it also helps
-// after a restore without the key of Secrets. Errors: those of the store, and why the server stopped.
+// RotateAuthority replaces the CA and the key that signs tokens, and so invalidates all certificates and tokens at
+// once. Each user then needs a new kubeconfig. Pods get new files within a minute.
+//
+// RotateAuthority does not wait until the server is ready, so it also works after a restore without the key of Secrets.
+//
+// Errors: the errors of the store, and the reason why the server has stopped.
 func (s *Server) RotateAuthority(ctx context.Context) error { return s.wiring.rotateAuthority(ctx) }
 
 type credentialWiring interface {
@@ -74,16 +85,22 @@ func checkUser(u User, ttl time.Duration) *validation.FieldErrors {
 	return errs
 }
 
-// awaitAuthority catches up unless there is a fault, since a credential from a stale replica could be revoked already.
-func (w *wiring) awaitAuthority(ctx context.Context, fault error) (*pki.Authority, error) {
-	if fault != nil {
-		return nil, fault
-	} else if err := w.waitReady(ctx); err != nil {
-		return nil, err
-	} else if err := w.registry.Sync(ctx); err != nil {
+// awaitAuthority waits until the replica has caught up, since a credential from a stale replica could be revoked
+// already.
+func (w *wiring) awaitAuthority(ctx context.Context) (*pki.Authority, error) {
+	if err := w.waitReady(ctx); err != nil {
 		return nil, err
 	}
-	return w.issuer.Current(ctx)
+	if err := w.registry.Sync(ctx); err != nil {
+		return nil, fmt.Errorf("apiserver: catching up with the cluster: %w", err)
+	}
+
+	a, err := w.issuer.Current(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("apiserver: reading the CA: %w", err)
+	}
+
+	return a, nil
 }
 
 func (w *wiring) makeKubeconfig(ctx context.Context, u User, ttl time.Duration) ([]byte, error) {
@@ -100,15 +117,23 @@ func (w *wiring) makeKubeconfig(ctx context.Context, u User, ttl time.Duration) 
 		}
 	}
 
-	a, err := w.awaitAuthority(ctx, errs.Err())
+	if err := errs.Err(); err != nil {
+		return nil, err
+	}
+
+	a, err := w.awaitAuthority(ctx)
 	if err != nil {
 		return nil, err
 	}
 
 	template, err := w.issuer.DescribeCertificate(ctx, kube.User(u))
-	cert, key, issueErr := a.Issue(template, ttl)
-	if err = cmp.Or(err, issueErr); err != nil {
-		return nil, fmt.Errorf("apiserver: issuing a certificate: %w", err)
+	if err != nil {
+		return nil, fmt.Errorf("apiserver: preparing a certificate for user %s: %w", u.Name, err)
+	}
+
+	cert, key, err := a.Issue(template, ttl)
+	if err != nil {
+		return nil, fmt.Errorf("apiserver: issuing a certificate for user %s: %w", u.Name, err)
 	}
 
 	addr := w.advertisedAddr().String()
@@ -130,14 +155,23 @@ func (w *wiring) makeKubeconfig(ctx context.Context, u User, ttl time.Duration) 
 }
 
 func (w *wiring) makeToken(ctx context.Context, u User, ttl time.Duration) (string, error) {
-	if _, err := w.awaitAuthority(ctx, checkUser(u, ttl).Err()); err != nil {
+	if err := checkUser(u, ttl).Err(); err != nil {
 		return "", err
 	}
-	return w.issuer.UserToken(ctx, kube.User(u), time.Now().Add(ttl))
+	if _, err := w.awaitAuthority(ctx); err != nil {
+		return "", err
+	}
+
+	token, err := w.issuer.UserToken(ctx, kube.User(u), time.Now().Add(ttl))
+	if err != nil {
+		return "", fmt.Errorf("apiserver: issuing a token for user %s: %w", u.Name, err)
+	}
+
+	return token, nil
 }
 
 func (w *wiring) currentCA(ctx context.Context) ([]byte, error) {
-	a, err := w.awaitAuthority(ctx, nil)
+	a, err := w.awaitAuthority(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -145,15 +179,26 @@ func (w *wiring) currentCA(ctx context.Context) ([]byte, error) {
 }
 
 func (w *wiring) revokeUser(ctx context.Context, name string) error {
-	if _, err := w.awaitAuthority(ctx, checkUser(User{Name: name}, time.Second).Err()); err != nil {
+	if err := checkUser(User{Name: name}, time.Second).Err(); err != nil {
 		return err
 	}
-	return w.issuer.Revoke(ctx, name)
+	if _, err := w.awaitAuthority(ctx); err != nil {
+		return err
+	}
+
+	if err := w.issuer.Revoke(ctx, name); err != nil {
+		return fmt.Errorf("apiserver: revoking the credentials of user %s: %w", name, err)
+	}
+
+	return nil
 }
 
 func (w *wiring) rotateAuthority(ctx context.Context) error {
 	if err := w.cause(); err != nil {
 		return err
 	}
-	return w.issuer.Rotate(ctx)
+	if err := w.issuer.Rotate(ctx); err != nil {
+		return fmt.Errorf("apiserver: replacing the CA: %w", err)
+	}
+	return nil
 }

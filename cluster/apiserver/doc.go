@@ -2,17 +2,22 @@
 // work with it.
 //
 //	server, err := apiserver.Open(apiserver.Config{Node: node, Listen: ":6443"})
-//	kubeconfig, err := server.Kubeconfig(ctx, apiserver.User{Name: "ann", Groups: []string{"system:masters"}}, 24*time.Hour)
+//	...
+//	admin := apiserver.User{Name: "ann", Groups: []string{"system:masters"}}
+//	kubeconfig, err := server.Kubeconfig(ctx, admin, 24*time.Hour)
 //
-// The objects are a view of the cluster's rows: a set that Go puts is a Deployment in kubectl, and the other way round.
-// [KindOf] shows the application's own tables too. Open it on any number of servers. They have the same objects with
-// the same versions, so a watch or a list that has begun on one goes on on another.
+// Kubernetes' objects are a view of the cluster's rows. A set that a Go program puts is a Deployment in kubectl, and a
+// Deployment from kubectl is a set for the program. [KindOf] serves the application's own tables too.
 //
-// There is always TLS, and each request needs a user whose roles permit it, but for those of health and version. Writes
-// from Go pass neither roles nor admission nor finalizers.
+// Any number of servers may serve the API. All of them have the same objects with the same resource versions, so a
+// client can continue a watch or a list on another server.
 //
-// It is not kube-apiserver, and not conformant. What a request asks for that has no effect comes back as a warning.
-// https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/README.md has the table of what works. Package
-// apitest runs it inside a test, package cel checks the rules of custom resources, and package podtoken gives pods
-// their service accounts.
+// The API is always served with TLS. Each request needs a user whose roles permit the request, except for health checks
+// and the version. Writes from Go bypass roles, admission and finalizers.
+//
+// This server is not kube-apiserver, and is not certified as conformant. The server warns the client of each field that
+// it ignores. https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/README.md lists what works.
+//
+// Package apitest runs the API inside a test, package cel checks the validation rules of custom resources, and package
+// podtoken gives pods the tokens of their service accounts.
 package apiserver

@@ -31,7 +31,7 @@ func (w *wiring) openListener() (err error) {
 
 	w.listener, err = w.cfg.Network.Listen(w.life, "tcp", w.cfg.Listen)
 	if err != nil {
-		return fmt.Errorf("apiserver: %w", err)
+		return fmt.Errorf("apiserver: listening on Config.Listen: %w", err)
 	}
 
 	w.closers = append(w.closers, func() { w.listener.Close() })
@@ -70,7 +70,8 @@ func (w *wiring) serveListener() {
 	defer server.Close()
 	defer context.AfterFunc(w.life, func() { w.listener.Close() })()
 
-	w.stop(fmt.Errorf("apiserver: %w", server.ServeTLS(w.listener, "", "")))
+	err := server.ServeTLS(w.listener, "", "")
+	w.stop(fmt.Errorf("apiserver: serving on %s: %w", w.addr, err))
 }
 
 func (w *wiring) ServeHTTP(out http.ResponseWriter, r *http.Request) {
@@ -135,8 +136,9 @@ func cutOffWhenLate(life context.Context, out http.ResponseWriter, limit time.Du
 	timer := time.AfterFunc(limit, func() {
 		once.Do(func() {
 			c := http.NewResponseController(out)
-			// An application's own server may have none.
-			_, _ = c.SetReadDeadline(time.Now()), c.SetWriteDeadline(time.Now())
+			// An application's own server may have no deadlines.
+			_ = c.SetReadDeadline(time.Now())
+			_ = c.SetWriteDeadline(time.Now())
 		})
 	})
 
@@ -170,8 +172,8 @@ func (w *wiring) routeRequest(out http.ResponseWriter, r *http.Request, q *kube.
 	return serve(out, r, q)
 }
 
-// requests counts them, and lets Close wait for those that came through Server.Handler or have taken their connection
-// over.
+// requests counts the requests. It lets Close wait for those that came through Server.Handler or have taken their
+// connection over.
 type requests struct {
 	all, refused, failed atomic.Uint64
 	streams              atomic.Int64
@@ -199,5 +201,11 @@ func (r *requests) closeAndWait() {
 
 func (w *wiring) stats() Stats {
 	r := &w.requests
-	return Stats{r.all.Load(), r.refused.Load(), r.failed.Load(), int(r.streams.Load()), w.leading.Load()}
+	return Stats{
+		Requests: r.all.Load(),
+		Refused:  r.refused.Load(),
+		Failed:   r.failed.Load(),
+		Streams:  int(r.streams.Load()),
+		Leading:  w.leading.Load(),
+	}
 }

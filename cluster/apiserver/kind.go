@@ -18,16 +18,17 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// Kind is a table of the application's as a kind of the API, for Config.Kinds. [KindOf] makes one, whose fields may
-// then be changed.
+// Kind describes a table of the application that is served as a kind of the API, for Config.Kinds. [KindOf] makes a
+// Kind, whose fields may then be changed.
 type Kind struct {
-	// Plural names it in paths and roles. Default: the kind's regular English plural, in lower case.
+	// Plural is the name of the resource in paths and roles. Default: the regular English plural of the kind, in lower
+	// case.
 	Plural string
-	// ShortNames are further names for kubectl. Default: none.
+	// ShortNames are further names of the resource for kubectl. Default: none.
 	ShortNames []string
-	// Namespaced means that a key is namespace/name; one without a slash is shown in "default". The rows are then
-	// deleted with their namespace. Otherwise a key is the name. Rows with further slashes are not shown. KindOf sets
-	// it for a *workload.Table.
+	// Namespaced means that a row's key is namespace/name, and that the rows are deleted with their namespace. A row
+	// whose key has no slash is shown in the namespace "default". If Namespaced is false, a row's key is its name. Rows
+	// with more slashes in their keys are not shown. KindOf sets Namespaced for a *workload.Table.
 	Namespaced bool
 
 	apiVersion, name string
@@ -40,17 +41,20 @@ type Table[T any] interface {
 	PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.WriteOption) error
 }
 
-// KindOf shows each row of a table in the node's store as an object, whose spec is the row as encoding/json has it:
+// KindOf returns a Kind that shows each row of a table in the node's store as an object. The object's spec is the row,
+// as encoding/json encodes it:
 //
 //	apiserver.KindOf(rooms, "game.example/v1", "Room")
 //
-// Writes go through the table, so its Codec and Admit hold. The objects of a *workload.Table also have a status. [Open]
-// reports what is wrong with the arguments.
+// Writes through the API go through the table, so the table's Codec and Admit apply. The objects of a *workload.Table
+// also have a status. KindOf does not check its arguments; [Open] reports invalid arguments.
 func KindOf[T any](rows Table[T], apiVersion, kind string) Kind {
 	k := Kind{apiVersion: apiVersion, name: kind}
 	t, _ := rows.(*table.Table[T])
 	if owned, _ := rows.(*workload.Table[T]); owned != nil {
-		t, k.Namespaced, k.hasPods = owned.Table, true, true
+		t = owned.Table
+		k.Namespaced = true
+		k.hasPods = true
 	}
 
 	if t == nil {
@@ -92,11 +96,14 @@ func pluralOf(noun string) string {
 	endsIn := func(suffixes ...string) bool {
 		return slices.ContainsFunc(suffixes, func(suffix string) bool { return strings.HasSuffix(noun, suffix) })
 	}
+
 	if endsIn("s", "x", "z", "ch", "sh") {
 		return noun + "es"
-	} else if endsIn("y") && !endsIn("ay", "ey", "oy", "uy") {
+	}
+	if endsIn("y") && !endsIn("ay", "ey", "oy", "uy") {
 		return noun[:len(noun)-1] + "ies"
 	}
+
 	return noun + "s"
 }
 
@@ -105,9 +112,12 @@ func (k Kind) findFault(served kube.Catalog, prefixes []string) string {
 	t := k.namedType()
 	if k.rows == nil || !strings.HasSuffix(k.rows.Prefix, "/") {
 		return "must be the KindOf a valid *table.Table or *workload.Table"
-	} else if !crd.IsGroup(t.Group) || !crd.IsName(t.Version) {
+	}
+	if !crd.IsGroup(t.Group) || !crd.IsName(t.Version) {
 		return fmt.Sprintf(`has the apiVersion %.80q; must be like "game.example/v1"`, k.apiVersion)
-	} else if rival := crd.FindRival(served, t); rival != nil {
+	}
+
+	if rival := crd.FindRival(served, t); rival != nil {
 		return fmt.Sprintf("shares a name with %s", rival.GroupResource())
 	}
 

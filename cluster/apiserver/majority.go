@@ -16,16 +16,17 @@ import (
 func (w *wiring) followMajority(ctx context.Context) error {
 	const looks = 4
 	for missed := 0; retry.Sleep(ctx, w.node.Config().Failover/looks); {
-		if s := w.node.Store.Stats(); s.Leader != "" || s.DiskFull { // that is the only voter
+		if s := w.node.Store.Stats(); s.Leader != "" || s.DiskFull { // with a full disk, it is the only voter
 			missed = 0
 			if w.inTouch.Load().ctx.Err() != nil {
 				w.inTouch.Store(newPeriod())
 			}
-		} else {
-			missed++
-			if missed >= looks {
-				w.inTouch.Load().end()
-			}
+			continue
+		}
+
+		missed++
+		if missed >= looks {
+			w.inTouch.Load().end()
 		}
 	}
 

@@ -8,7 +8,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Server serves Kubernetes' API for one node. It is safe for concurrent use.
+// Server serves Kubernetes' API on one node. A Server is safe for concurrent use.
 type Server struct {
 	wiring serverWiring
 	addr   netip.AddrPort
@@ -25,10 +25,11 @@ type serverWiring interface {
 	stats() Stats
 }
 
-// Open starts a server, and returns once it listens. It does not wait for the cluster: [Server.WaitReady] does. It
-// stops with its node.
+// Open starts an API server, and returns once the server listens. Open does not wait for the cluster;
+// [Server.WaitReady] does. The server stops when its node stops.
 //
-// Errors: joined *clusterparts.FieldErrors for the Config, and those of listening. On error nothing stays open.
+// Errors: joined *clusterparts.FieldErrors for an invalid Config, and the error of listening. After an error nothing
+// stays open.
 func Open(cfg Config) (*Server, error) {
 	if err := cfg.defaultAndValidate(); err != nil {
 		return nil, err
@@ -50,29 +51,33 @@ func Open(cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// Addr returns the address that it listens on, also for port 0. It is zero without Config.Listen.
+// Addr returns the address that the server listens on, with the real port if Config.Listen has port 0. The address is
+// zero if Config.Listen is empty.
 func (s *Server) Addr() netip.AddrPort { return s.addr }
 
-// Handler returns the API, with its authentication, for a server of the application's own. It refuses requests without
-// TLS.
+// Handler returns the API, including authentication, for use in the application's own HTTP server. The handler refuses
+// requests that did not come over TLS.
 func (s *Server) Handler() http.Handler { return s.wiring }
 
-// WaitReady waits until the server has caught up with the cluster, and that has what each has from its start: the
-// default namespaces, roles and so on, as far as there is room for them. Errors: ctx's, and why the server stopped.
+// WaitReady waits until the server has caught up with the cluster, and the cluster has its default objects, such as the
+// default namespaces and roles. If the store is full, WaitReady does not wait for those objects.
+//
+// Errors: the error of ctx, and the reason why the server has stopped.
 func (s *Server) WaitReady(ctx context.Context) error { return s.wiring.waitReady(ctx) }
 
-// Close ends all requests, and waits for them. The node goes on. It may be called any number of times.
+// Close cancels all requests, and waits until they have ended. The node keeps running. Close may be called any number
+// of times.
 func (s *Server) Close() error {
 	s.wiring.stop(clusterparts.ErrClosed)
 	<-s.done
 	return nil
 }
 
-// Done is closed when the server has stopped.
+// Done returns a channel that is closed when the server has stopped.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// Err is nil until Done is closed. Then it matches clusterparts.ErrClosed, or is the fault of the node or of the
-// listener.
+// Err returns nil until Done is closed. Afterwards the error matches clusterparts.ErrClosed, or is the failure of the
+// node or of the listener.
 func (s *Server) Err() error {
 	select {
 	case <-s.done:
@@ -82,14 +87,14 @@ func (s *Server) Err() error {
 	}
 }
 
-// Stats counts since Open.
+// Stats has the counters of a server since Open, and its current state.
 type Stats struct {
-	Requests uint64
-	Refused  uint64 // with status 401, 403 or 429
-	Failed   uint64 // with a status from 500
-	Streams  int    // watches, logs and connections to pods that are open
+	Requests uint64 // all requests
+	Refused  uint64 // requests that got the status 401, 403 or 429
+	Failed   uint64 // requests that got a status of 500 or above
+	Streams  int    // open watches, logs and connections to pods
 	Leading  bool   // this server runs the API's own controllers
 }
 
-// Stats returns a snapshot.
+// Stats returns a snapshot of the server's counters.
 func (s *Server) Stats() Stats { return s.wiring.stats() }

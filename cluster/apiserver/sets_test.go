@@ -352,7 +352,6 @@ func TestAutoscalersAndBudgetsReportOnASetFromGo(t *testing.T) {
 			b.MinAvailable = 3
 			return nil
 		})
-
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,9 +1,9 @@
 package apiserver
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/netip"
 	"path/filepath"
@@ -25,12 +25,15 @@ import (
 )
 
 func (w *wiring) wireAccess() error {
-	r, store, limits := w.registry, w.node.Store, w.cfg.Limits
+	r := w.registry
+	store := w.node.Store
+	limits := w.cfg.Limits
 	w.issuer = &authn.Issuer{
 		Keys: &pki.Keys{Store: store, Vault: w.node.Secrets},
 		URL:  "https://" + authn.ServiceName(w.node.Zone),
 	}
-	w.routes[".well-known"], w.routes["openid"] = w.issuer.ServeDiscovery, w.issuer.ServeDiscovery
+	w.routes[".well-known"] = w.issuer.ServeDiscovery
+	w.routes["openid"] = w.issuer.ServeDiscovery
 	roles := rbac.New(r, w.types)
 	g := &guard.Guard{
 		Issuer:       w.issuer,
@@ -48,12 +51,9 @@ func (w *wiring) wireAccess() error {
 	r.Validate = append(r.Validate, audit.NameObject, roles.RefuseEscalation)
 	w.controllers["aggregated roles"] = func(ctx context.Context) error { return roles.AggregateRoles(ctx, store) }
 
-	w.types = (&reviews.Reviews{
-		Registry:     r,
-		Issuer:       w.issuer,
-		Authorizer:   roles,
-		Authenticate: g.AuthenticateToken,
-	}).Install(w.types)
+	reviewer := &reviews.Reviews{Registry: r, Issuer: w.issuer, Authorizer: roles, Authenticate: g.AuthenticateToken}
+	w.types = reviewer.Install(w.types)
+
 	signer := &signing.Signer{Registry: r, Issuer: w.issuer, Authorize: roles.Authorize}
 	signer.Install(w.types)
 	w.controllers["certificates"] = signer.SignApproved
@@ -64,15 +64,21 @@ func (w *wiring) wireAccess() error {
 		if _, err := store.Update(ctx, forPods.PutServiceTx); err != nil {
 			w.logFailure("the API's service", err) // its controller goes on trying
 		}
+
 		rev, err := store.Update(ctx, roles.PutDefaultsTx)
-		return cmp.Or(err, store.WaitRevision(ctx, rev))
+		if err != nil {
+			return fmt.Errorf("writing the default roles: %w", err)
+		}
+
+		return store.WaitRevision(ctx, rev)
 	})
 
 	return nil
 }
 
 func (w *wiring) wireAccounts() *accounts.Accounts {
-	r, node := w.registry, w.node.Config()
+	r := w.registry
+	node := w.node.Config()
 	a := &accounts.Accounts{Keys: w.issuer.Keys, Registry: r, Types: w.types, Logger: w.cfg.Logger, Port: 443}
 	a.HasTokens = slices.ContainsFunc(node.Addons, func(addon cluster.Addon) bool {
 		return addon.Name == schema.TokenAddon
@@ -87,7 +93,8 @@ func (w *wiring) wireAccounts() *accounts.Accounts {
 		return a.FurnishNew(w.life, tx, c)
 	})
 
-	w.controllers["default accounts"], w.controllers["the API's service"] = a.KeepFurnished, a.KeepService
+	w.controllers["default accounts"] = a.KeepFurnished
+	w.controllers["the API's service"] = a.KeepService
 	if w.listener != nil {
 		w.loops["endpoint"] = func(ctx context.Context) error {
 			if err := w.waitReady(ctx); err != nil {
@@ -110,9 +117,11 @@ func (w *wiring) ensureAuthority(ctx context.Context) error {
 
 		if err == nil {
 			return w.issuer.Ensure(ctx)
-		} else if !errors.Is(err, context.DeadlineExceeded) {
+		}
+		if !errors.Is(err, context.DeadlineExceeded) {
 			return err
-		} else if _, err := w.issuer.Current(ctx); err == nil {
+		}
+		if _, err := w.issuer.Current(ctx); err == nil {
 			return nil
 		}
 	}
@@ -134,7 +143,7 @@ func (w *wiring) advertisedAddr() netip.AddrPort {
 	return netip.AddrPortFrom(addr, w.addr.Port())
 }
 
-// listHosts returns those of the server's certificate. A row that cannot be read adds none.
+// listHosts returns the hosts of the server's certificate. A row that cannot be read adds none.
 func (w *wiring) listHosts(ctx context.Context) []string {
 	hosts := slices.Concat(w.cfg.Hosts, []string{
 		"localhost",
@@ -148,8 +157,8 @@ func (w *wiring) listHosts(ctx context.Context) []string {
 
 	service, _ := w.node.Services.Get(ctx, "default/kubernetes", raftstore.Local())
 	node, _ := w.node.Nodes.Get(ctx, w.node.Name(), raftstore.Local())
-	for _, addr := range slices.Concat([]netip.Addr{w.advertisedAddr().Addr(), w.node.Addr().Addr()},
-		node.Value.Status.Addrs, service.Value.VIPs) {
+	own := []netip.Addr{w.advertisedAddr().Addr(), w.node.Addr().Addr()}
+	for _, addr := range slices.Concat(own, node.Value.Status.Addrs, service.Value.VIPs) {
 		if addr.IsValid() {
 			hosts = append(hosts, addr.String())
 		}

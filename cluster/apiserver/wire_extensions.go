@@ -43,14 +43,16 @@ func (w *wiring) wireExtensions() error {
 }
 
 func (w *wiring) wireKinds() error {
-	errs, prefixes := validation.FieldErrors{Object: "apiserver.Config"}, []string{workload.Prefix}
+	errs := validation.FieldErrors{Object: "apiserver.Config"}
+	prefixes := []string{workload.Prefix}
 	for i, k := range w.cfg.Kinds {
 		if fault := k.findFault(w.types, prefixes); fault != "" {
 			errs.Add(fmt.Sprintf("Kinds[%d]", i), fault)
 			continue
 		}
 
-		t, rows := k.namedType(), *k.rows
+		t := k.namedType()
+		rows := *k.rows
 		if k.hasPods {
 			rows.StatusPrefix = workload.Statuses(w.node.Store).Prefix()
 		}
@@ -60,7 +62,8 @@ func (w *wiring) wireKinds() error {
 			return rowview.Stamp(ctx, w.node.Store, rows.Prefix)
 		}
 
-		w.types, prefixes = append(w.types, t), append(prefixes, rows.Prefix)
+		w.types = append(w.types, t)
+		prefixes = append(prefixes, rows.Prefix)
 	}
 
 	return errs.Err()

@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"context"
+	"fmt"
 
 	networkingv1 "k8s.io/api/networking/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -40,8 +41,11 @@ func (w *wiring) publishServiceRanges(ctx context.Context) error {
 	t := w.types.Kind(networkingv1.GroupName, "ServiceCIDR")
 	if _, err := w.registry.Get(ctx, t, kube.NameOf(ranges)); !apierrors.IsNotFound(err) {
 		return err
-	} else if _, err := w.registry.Create(ctx, t, kube.From(ranges)); !apierrors.IsAlreadyExists(err) {
-		return err
+	}
+
+	_, err := w.registry.Create(ctx, t, kube.From(ranges))
+	if err != nil && !apierrors.IsAlreadyExists(err) {
+		return fmt.Errorf("creating the ServiceCIDR %s: %w", ranges.Name, err)
 	}
 
 	return nil

@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"context"
+	"fmt"
 
 	discoveryv1 "k8s.io/api/discovery/v1"
 
@@ -19,7 +20,7 @@ func (w *wiring) wireRows() error {
 
 	written, err := w.node.Kind("Endpoints")
 	if err != nil {
-		return err
+		return fmt.Errorf("apiserver: making the view of Endpoints: %w", err)
 	}
 
 	endpoints.Install(w.types.Kind("", "Endpoints").View, w.types.Kind(discoveryv1.GroupName, "EndpointSlice").View)

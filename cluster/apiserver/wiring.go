@@ -104,14 +104,16 @@ func newWiring(cfg Config) *wiring {
 
 // wireParts gives the types their views first, and then adds admission in its order.
 func (w *wiring) wireParts() error {
-	for _, wire := range []func() error{
+	steps := []func() error{
 		w.openListener, w.wireRows, w.wirePods, w.wireWorkloads, w.wireStreams, w.wireAccess, w.wireControllers,
 		w.wireExtensions, w.wireOpenAPI, w.wireConsole,
-	} {
+	}
+	for _, wire := range steps {
 		if err := wire(); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -160,11 +162,13 @@ func (w *wiring) logFailure(part string, err error) {
 func (w *wiring) prepareCluster() {
 	markReady := sync.OnceFunc(func() { close(w.ready) })
 	for i, prepare := range slices.Concat(w.preparations, w.defaults) {
-		for pause := (retry.Backoff{First: 20 * time.Millisecond, Max: maxBackoff}); ; {
+		pause := retry.Backoff{First: 20 * time.Millisecond, Max: maxBackoff}
+		for {
 			err := retry.CatchPanic(func() error { return prepare(w.life) })
 			if err == nil {
 				break
-			} else if i >= len(w.preparations) && kube.StatusOf(err).Code == http.StatusInsufficientStorage {
+			}
+			if i >= len(w.preparations) && kube.StatusOf(err).Code == http.StatusInsufficientStorage {
 				markReady() // for the deletions that make room
 			}
 

@@ -1,13 +1,15 @@
-// Package apitest gives a test a cluster with Kubernetes' API in its own process. Unlike that of envtest, it needs no
-// programs, its Deployments roll out, its garbage is collected, and its namespaces go.
+// Package apitest gives a test a cluster with Kubernetes' API, in the test's own process. Unlike envtest, apitest needs
+// no other programs, and the cluster has controllers: Deployments roll out, garbage is collected, and deleted
+// namespaces disappear.
 //
 //	env := apitest.Start(t, apitest.Config{Manifests: []string{"config/crd/bases"}})
 //	client, err := dynamic.NewForConfig(env.REST)
 //
-// It also runs in a testing/synctest bubble, in virtual time. Pods pretend, unless Config.Run says otherwise.
+// The cluster also runs in a testing/synctest bubble, in virtual time. Its containers only pretend to run, unless
+// Config.Run is set.
 //
-// It is not kube-apiserver, so keep one run on the real one.
-// https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/testing.md says where they differ.
+// The server is not kube-apiserver, so also run some tests against a real cluster.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/testing.md lists the differences.
 package apitest
 
 import (
@@ -33,49 +35,56 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Config describes the cluster. The zero value has one node, whose pods pretend.
+// Config describes the cluster. The zero value has one node, whose containers only pretend to run.
 type Config struct {
-	// Manifests are files, or directories of .yaml, .yml and .json files, with what the cluster has from its start:
-	// above all CustomResourceDefinitions and webhook configurations. Their webhooks lead to Env.Webhooks in place of a
-	// service. Documents without a kind, and kustomizations, are left out.
+	// Manifests are files, or directories of .yaml, .yml and .json files, with the objects that the cluster has from
+	// its start, such as CustomResourceDefinitions and webhook configurations. A webhook that names a service is
+	// redirected to Env.Webhooks. Documents without a kind, and kustomizations, are skipped.
 	Manifests []string
-	// Nodes is how many there are, 1 to 100. They are named n1, n2 and so on, and each offers 64 cores and 256 GiB.
-	// Default 1.
+	// Nodes is the number of nodes, 1 to 100. The nodes are named n1, n2 and so on, and each offers 64 cores and
+	// 256 GiB of memory. Default 1.
 	Nodes int
-	// Run is each run of a container, which ends when it returns. ctx ends when the container is to stop. Default:
-	// [Pretend].
+	// Run is called for each run of a container, concurrently. The container exits when Run returns. ctx ends when the
+	// container is to stop. Default: [Pretend].
 	Run func(ctx context.Context, c Container) error
-	// Ready stands for all readiness probes. The other probes, and hooks, always pass. Default: a container that runs
-	// is ready.
+	// Ready gives the result of all readiness probes. Other probes and lifecycle hooks always pass. Default: a running
+	// container is ready.
 	Ready func(c Container) bool
-	// Rules is cel.Rules, if CustomResourceDefinitions have rules. Default: those are not checked, and Start logs a
-	// warning.
+	// Rules evaluates CEL; set it to cel.Rules if CustomResourceDefinitions have validation rules. Default: the rules
+	// are not checked, and Start logs a warning.
 	Rules apiserver.Rules
-	// Listen is a real address, such as "127.0.0.1:0", for kubectl and for clients that ignore REST.Dial. It does not
-	// work in a bubble. Default: the API is in memory.
+	// Listen is a real address, such as "127.0.0.1:0", for kubectl and for clients that ignore REST.Dial. A real
+	// address does not work in a synctest bubble. Default: the API is served in memory.
 	Listen string
-	// Logger gets the log of the cluster. Default: Start logs the API's warnings to the test, and Open nothing.
+	// Logger gets the log of the cluster. Default: Start logs the API's warnings to the test, and Open logs nothing.
 	Logger *slog.Logger
 }
 
-// Env is a cluster that runs. Its methods are safe for concurrent use.
+// Env is a running cluster. Its methods are safe for concurrent use.
 type Env struct {
-	// REST is for an administrator, without a limit of rate. To test an operator's roles, set Impersonate in a copy.
+	// REST configures a client as an administrator, without a rate limit. To test an operator's roles, set Impersonate
+	// in a copy of REST.
 	REST *rest.Config
-	// Kubeconfig is the same as a file's content, if there is a Config.Listen.
+	// Kubeconfig is the content of a kubeconfig file for the same administrator. Kubeconfig is nil if Config.Listen is
+	// empty.
 	Kubeconfig []byte
-	// Webhooks is zero unless Config.Manifests has some.
+	// Webhooks is the address at which the cluster calls the webhooks of Config.Manifests. Webhooks is zero if no
+	// manifest has a webhook that names a service.
 	Webhooks WebhookServer
 
 	serveWebhooks func(http.Handler)
 	close         func() error
 }
 
-// Start is [Open] for a test, which it fails at an error. The cluster ends with the test.
+// Start is [Open] for a test. Start fails the test if there is an error, and closes the cluster when the test ends.
 func Start(t testing.TB, cfg Config) *Env {
 	t.Helper()
-	env, err := openEnv(cfg,
-		cmp.Or(cfg.Logger, slog.New(slog.NewTextHandler(testLog{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))))
+	log := cfg.Logger
+	if log == nil {
+		log = slog.New(slog.NewTextHandler(testLog{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	}
+
+	env, err := openEnv(cfg, log)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,17 +106,19 @@ func (l testLog) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// Open returns a cluster that is ready, for a TestMain. Errors: *clusterparts.FieldError for the Config, and the API's
-// for a manifest, after the name of its file. On error nothing stays open.
+// Open starts a cluster and waits until it is ready. Use Open where there is no testing.TB, as in TestMain.
+//
+// Errors: a *clusterparts.FieldError for an invalid Config, and the API's error for a manifest, with the name of the
+// manifest's file. After an error nothing stays open.
 func Open(cfg Config) (*Env, error) {
 	return openEnv(cfg, cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)))
 }
 
-// Close stops the cluster with its pods, and removes its files. It may be called any number of times.
+// Close stops the cluster and its pods, and removes the cluster's files. Close may be called any number of times.
 func (e *Env) Close() error { return e.close() }
 
-// ServeWebhooks passes the calls of webhooks to a handler in memory, and not to the address in Webhooks. A bubble needs
-// that.
+// ServeWebhooks makes the cluster call its webhooks through h, in memory, instead of at the address in Webhooks. A test
+// in a synctest bubble needs ServeWebhooks, because a bubble cannot use real sockets.
 func (e *Env) ServeWebhooks(h http.Handler) { e.serveWebhooks(h) }
 
 const startTimeout = 2 * time.Minute
@@ -134,18 +145,44 @@ func openEnv(cfg Config, log *slog.Logger) (*Env, error) {
 	p.closers = append(p.closers, p.network.close)
 	env := &Env{serveWebhooks: func(h http.Handler) { p.network.webhooks.Store(&h) }, close: sync.OnceValue(p.close)}
 
-	env.Webhooks, err = p.redirectWebhooks(ctx, objects)
-	if err == nil {
-		err = p.openCluster(ctx, cfg, log, env)
-	}
-	if err == nil {
-		err = applyManifests(ctx, env.REST, objects, log)
-	}
-	if err != nil {
+	if err := p.start(ctx, cfg, log, env, objects); err != nil {
 		return nil, errors.Join(fmt.Errorf("apitest: %w", err), env.Close())
 	}
 
 	return env, nil
+}
+
+// start opens the cluster, creates the objects in it, and fills in env.
+func (p *parts) start(ctx context.Context, cfg Config, log *slog.Logger, env *Env, objects []manifest) (err error) {
+	env.Webhooks, err = p.redirectWebhooks(ctx, objects)
+	if err != nil {
+		return fmt.Errorf("preparing the server of webhooks: %w", err)
+	}
+
+	node, err := p.openNodes(ctx, cfg)
+	if err != nil {
+		return fmt.Errorf("starting the nodes: %w", err)
+	}
+
+	kubeconfig, err := p.openAPI(ctx, cfg, log, node)
+	if err != nil {
+		return fmt.Errorf("starting the API server: %w", err)
+	}
+
+	env.REST, err = clientcmd.RESTConfigFromKubeConfig(kubeconfig)
+	if err != nil {
+		return fmt.Errorf("reading the administrator's kubeconfig: %w", err)
+	}
+
+	env.REST.QPS = -1
+	if cfg.Listen == "" {
+		env.REST.Host = "https://localhost" + apiAddr
+		env.REST.Dial = p.network.dialAPI
+	} else {
+		env.Kubeconfig = kubeconfig
+	}
+
+	return applyManifests(ctx, env.REST, objects, log)
 }
 
 // parts is what an Env has opened. It does not reach them by a field, so that its importers compile nothing of them.
@@ -161,7 +198,8 @@ func (p *parts) close() (err error) {
 	return err
 }
 
-func (p *parts) openCluster(ctx context.Context, cfg Config, log *slog.Logger, env *Env) error {
+// openNodes returns the first node, which is the only voter.
+func (p *parts) openNodes(ctx context.Context, cfg Config) (*cluster.Node, error) {
 	pods := &containers{run: cfg.Run, ready: cfg.Ready}
 	images := cluster.Addon{
 		Name:     "apitest",
@@ -169,7 +207,9 @@ func (p *parts) openCluster(ctx context.Context, cfg Config, log *slog.Logger, e
 		Open:     func(*cluster.Node) (cluster.Attachment, error) { return cluster.Attachment{}, nil },
 	}
 
-	nodes, err := cluster.Local(ctx, cluster.LocalConfig{Nodes: cfg.Nodes, InMemory: true,
+	nodes, err := cluster.Local(ctx, cluster.LocalConfig{
+		Nodes:    cfg.Nodes,
+		InMemory: true,
 		Node: cluster.Config{
 			Addons:     []cluster.Addon{images},
 			Probe:      pods.probeReadiness,
@@ -180,49 +220,41 @@ func (p *parts) openCluster(ctx context.Context, cfg Config, log *slog.Logger, e
 			Tune:       func(p *cluster.Parts) { p.PretendChecks = true },
 		},
 		Configure: func(c *cluster.Config) { // one voter needs no election
-			c.Learner, c.BootstrapExpect = true, 0
 			if c.Name == "n1" {
-				c.Learner, c.BootstrapExpect, c.Join = false, 1, nil
+				c.Learner = false
+				c.BootstrapExpect = 1
+				c.Join = nil
+			} else {
+				c.Learner = true
+				c.BootstrapExpect = 0
 			}
 		},
 	})
-
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	p.closers = append(p.closers, nodes.Close)
+	return nodes.Node("n1"), nil
+}
+
+// openAPI returns the kubeconfig of an administrator, once the server is ready.
+func (p *parts) openAPI(ctx context.Context, cfg Config, log *slog.Logger, node *cluster.Node) ([]byte, error) {
 	server, err := apiserver.Open(apiserver.Config{
-		Node:    nodes.Node("n1"),
+		Node:    node,
 		Listen:  cmp.Or(cfg.Listen, apiAddr),
 		Network: p.network,
 		Rules:   cfg.Rules,
 		Logger:  log,
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	p.closers = append(p.closers, server.Close)
-	if err := server.WaitReady(ctx); err != nil {
-		return err
-	}
 
-	kubeconfig, err := server.Kubeconfig(ctx, apiserver.User{Name: "admin", Groups: []string{"system:masters"}},
-		365*24*time.Hour)
-	if err == nil {
-		env.REST, err = clientcmd.RESTConfigFromKubeConfig(kubeconfig)
-	}
-	if err != nil {
-		return err
-	}
-
-	env.REST.QPS, env.Kubeconfig = -1, kubeconfig
-	if cfg.Listen == "" {
-		env.REST.Host, env.REST.Dial, env.Kubeconfig = "https://localhost"+apiAddr, p.network.dialAPI, nil
-	}
-
-	return nil
+	admin := apiserver.User{Name: "admin", Groups: []string{"system:masters"}}
+	return server.Kubeconfig(ctx, admin, 365*24*time.Hour)
 }
 
 // failover is long, since no node fails: virtual time passes quickly, and a pause in a debugger moves no pod.

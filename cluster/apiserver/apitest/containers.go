@@ -21,23 +21,25 @@ type Container struct {
 	Node                 string
 	Labels               map[string]string // of the pod
 	Image                string
-	Command              []string          // with its args, as written
-	Env                  map[string]string // also those from ConfigMaps and Secrets
-	// Mounts has, for each mountPath, where that is on this machine.
+	Command              []string          // the command and its arguments, as written
+	Env                  map[string]string // includes the variables from ConfigMaps and Secrets
+	// Mounts maps each mountPath of the container to its directory or file on this machine.
 	Mounts   map[string]string
 	Restarts int
-	// Completes means that it is meant to end: it is an init container, or its pod's restartPolicy is not Always.
+	// Completes reports whether the container is meant to exit: it is an init container, or its pod's restartPolicy is
+	// not Always.
 	Completes bool
 
-	// Log is what kubectl logs shows.
+	// Log takes the container's output, which kubectl logs shows.
 	Log io.Writer
-	// Listen opens one of the pod's ports, by name or number. Dial connects as the pod, also to a service such as
-	// "db.default:5432".
+	// Listen opens one of the pod's ports, given its name or number.
 	Listen func(port string) (net.Listener, error)
-	Dial   func(ctx context.Context, network, address string) (net.Conn, error)
+	// Dial connects from the pod to an address, or to a service such as "db.default:5432".
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Pretend is a Config.Run. A container that completes succeeds at once, and any other runs until it is stopped.
+// Pretend is the default of Config.Run. A container that is meant to exit succeeds at once. Any other container runs
+// until it is stopped.
 func Pretend(ctx context.Context, c Container) error {
 	fmt.Fprintln(c.Log, "pretending to run", c.Image)
 	if !c.Completes {
@@ -46,12 +48,12 @@ func Pretend(ctx context.Context, c Container) error {
 	return nil
 }
 
-// Exit is the error of a container that ends with that code. Any other error is the code 1.
+// Exit is an error that Config.Run returns to make a container exit with that code. Any other error means the code 1.
 type Exit int
 
 func (e Exit) Error() string { return fmt.Sprint("exit status ", int(e)) }
 
-// ExitCode returns it.
+// ExitCode returns the container's exit code.
 func (e Exit) ExitCode() int { return int(e) }
 
 // containers is the runner of the cluster.

@@ -41,7 +41,8 @@ func (m manifest) isWebhookConfiguration() bool {
 func (m manifest) rank() int {
 	if m.GetKind() == "Namespace" || m.GetKind() == "CustomResourceDefinition" {
 		return 0
-	} else if m.isWebhookConfiguration() {
+	}
+	if m.isWebhookConfiguration() {
 		return 2
 	}
 	return 1
@@ -49,23 +50,13 @@ func (m manifest) rank() int {
 
 func readManifests(paths []string) (all []manifest, _ error) {
 	for i, given := range paths {
-		files, before := []string{given}, len(all)
-		if entries, err := os.ReadDir(given); err == nil {
-			files = nil
-			for _, e := range entries {
-				if slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(e.Name())) &&
-					!strings.HasPrefix(e.Name(), ".") {
-					files = append(files, filepath.Join(given, e.Name()))
-				}
-			}
-		}
-
-		for _, file := range files {
+		before := len(all)
+		for _, file := range listManifestFiles(given) {
 			found, err := readManifestFile(file)
-			all = append(all, found...)
 			if err != nil {
-				return nil, err
+				return nil, fmt.Errorf("reading Config.Manifests[%d]: %w", i, err)
 			}
+			all = append(all, found...)
 		}
 
 		if len(all) == before {
@@ -81,6 +72,23 @@ func readManifests(paths []string) (all []manifest, _ error) {
 	return all, nil
 }
 
+// listManifestFiles returns the manifests in a directory. It takes any other path for a file.
+func listManifestFiles(path string) (files []string) {
+	entries, err := os.ReadDir(path)
+	if err != nil {
+		return []string{path}
+	}
+
+	for _, e := range entries {
+		isManifest := slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(e.Name()))
+		if isManifest && !strings.HasPrefix(e.Name(), ".") {
+			files = append(files, filepath.Join(path, e.Name()))
+		}
+	}
+
+	return files
+}
+
 func readManifestFile(file string) (all []manifest, _ error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -88,8 +96,9 @@ func readManifestFile(file string) (all []manifest, _ error) {
 	}
 	defer f.Close()
 
-	for documents := utilyaml.NewYAMLOrJSONDecoder(transform.NewReader(f, unicode.BOMOverride(transform.Nop)),
-		4096); ; {
+	withoutBOM := transform.NewReader(f, unicode.BOMOverride(transform.Nop))
+	documents := utilyaml.NewYAMLOrJSONDecoder(withoutBOM, 4096)
+	for {
 		var data json.RawMessage
 		if err := documents.Decode(&data); errors.Is(err, io.EOF) {
 			return all, nil
@@ -105,7 +114,7 @@ func readManifestFile(file string) (all []manifest, _ error) {
 
 		for _, item := range items {
 			members, _ := item.(map[string]any)
-			o := (&kube.Object{Object: members})
+			o := &kube.Object{Object: members}
 			if o.GetKind() != "" && o.GroupVersionKind().Group != "kustomize.config.k8s.io" {
 				all = append(all, manifest{o, file})
 			}
@@ -150,14 +159,17 @@ func (a applier) applyObject(ctx context.Context, o *kube.Object) error {
 	i := slices.IndexFunc(served.APIResources, func(r metav1.APIResource) bool { return r.Kind == o.GetKind() })
 	if i < 0 {
 		return fmt.Errorf("%s has no such kind", o.GetAPIVersion())
-	} else if served.APIResources[i].Namespaced {
+	}
+
+	if served.APIResources[i].Namespaced {
 		namespace := cmp.Or(o.GetNamespace(), metav1.NamespaceDefault) // kustomize would replace kubebuilder's "system"
-		err := a.callAPI(ctx, "POST", "/api/v1/namespaces", fmt.Appendf(nil, `{"metadata":{"name":%q}}`, namespace),
-			&struct{}{})
-		at += "/namespaces/" + namespace
+		body := fmt.Appendf(nil, `{"metadata":{"name":%q}}`, namespace)
+		err := a.callAPI(ctx, "POST", "/api/v1/namespaces", body, &struct{}{})
 		if err != nil && !apierrors.IsAlreadyExists(err) {
-			return err
+			return fmt.Errorf("creating its namespace %s: %w", namespace, err)
 		}
+
+		at += "/namespaces/" + namespace
 	}
 
 	return a.callAPI(ctx, "POST", path.Join(at, served.APIResources[i].Name)+"?fieldManager=apitest",
@@ -185,5 +197,9 @@ func (a applier) callAPI(ctx context.Context, method, at string, body []byte, in
 	}
 
 	refusal := &apierrors.StatusError{}
-	return cmp.Or[error](json.NewDecoder(response.Body).Decode(&refusal.ErrStatus), refusal)
+	if err := json.NewDecoder(response.Body).Decode(&refusal.ErrStatus); err != nil {
+		return fmt.Errorf("reading the answer %s to %s %s: %w", response.Status, method, at, err)
+	}
+
+	return refusal
 }

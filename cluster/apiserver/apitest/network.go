@@ -1,10 +1,10 @@
 package apitest
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/base64"
+	"fmt"
 	"net"
 	"net/http"
 	"os"
@@ -19,8 +19,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/memnet"
 )
 
-// WebhookServer is where the cluster expects the webhooks of Config.Manifests. These are the Options of
-// controller-runtime's webhook.NewServer.
+// WebhookServer is the address and the certificate with which a test serves the webhooks of Config.Manifests. The
+// fields are those of the Options of controller-runtime's webhook.NewServer.
 type WebhookServer struct {
 	Host    string
 	Port    int
@@ -76,7 +76,9 @@ func (p *parts) redirectWebhooks(ctx context.Context, objects []manifest) (serve
 	}
 
 	free.Close()
-	p.network.webhookHost, server.Host, server.Port = free.Addr().String(), "127.0.0.1", free.Addr().(*net.TCPAddr).Port
+	p.network.webhookHost = free.Addr().String()
+	server.Host = "127.0.0.1"
+	server.Port = free.Addr().(*net.TCPAddr).Port
 
 	server.CertDir, err = os.MkdirTemp("", "apitest")
 	if err != nil {
@@ -86,14 +88,14 @@ func (p *parts) redirectWebhooks(ctx context.Context, objects []manifest) (serve
 	p.closers = append(p.closers, func() error { return os.RemoveAll(server.CertDir) })
 	authority, pair, err := writeCertificate(server)
 	if err != nil {
-		return server, err
+		return server, fmt.Errorf("making its certificate: %w", err)
 	}
 
 	for _, client := range clients {
 		path := kube.Field[string](client, "service", "path")
 		clear(client.Object)
-		client.Object["url"], client.Object["caBundle"] =
-			"https://"+p.network.webhookHost+path, base64.StdEncoding.EncodeToString(authority)
+		client.Object["url"] = "https://" + p.network.webhookHost + path
+		client.Object["caBundle"] = base64.StdEncoding.EncodeToString(authority)
 	}
 
 	return server, p.serveInMemory(ctx, pair)
@@ -127,12 +129,25 @@ func writeCertificate(server WebhookServer) (authorityPEM []byte, pair tls.Certi
 		return nil, pair, err
 	}
 
-	authorityPEM, _, err1 := authority.PEM()
-	cert, key, err2 := authority.Issue("localhost", life, server.Host)
-	pair, err3 := tls.X509KeyPair(cert, key)
-	return authorityPEM, pair, cmp.Or(err1, err2, err3,
-		os.WriteFile(filepath.Join(server.CertDir, "tls.crt"), cert, 0o600),
-		os.WriteFile(filepath.Join(server.CertDir, "tls.key"), key, 0o600))
+	authorityPEM, _, err = authority.PEM()
+	if err != nil {
+		return nil, pair, err
+	}
+
+	cert, key, err := authority.Issue("localhost", life, server.Host)
+	if err != nil {
+		return nil, pair, err
+	}
+
+	if err := os.WriteFile(filepath.Join(server.CertDir, "tls.crt"), cert, 0o600); err != nil {
+		return nil, pair, err
+	}
+	if err := os.WriteFile(filepath.Join(server.CertDir, "tls.key"), key, 0o600); err != nil {
+		return nil, pair, err
+	}
+
+	pair, err = tls.X509KeyPair(cert, key)
+	return authorityPEM, pair, err
 }
 
 func (p *parts) serveInMemory(ctx context.Context, pair tls.Certificate) error {
@@ -146,10 +161,12 @@ func (p *parts) serveInMemory(ctx context.Context, pair tls.Certificate) error {
 	})}
 
 	var serving sync.WaitGroup
-	serving.Go(func() {
-		_ = server.Serve(tls.NewListener(listener, &tls.Config{Certificates: []tls.Certificate{pair}}))
-	}) // until Close
+	secure := tls.NewListener(listener, &tls.Config{Certificates: []tls.Certificate{pair}})
+	serving.Go(func() { _ = server.Serve(secure) }) // it fails only when it is closed
 
-	p.closers = append(p.closers, func() error { defer serving.Wait(); return server.Close() })
+	p.closers = append(p.closers, func() error {
+		defer serving.Wait()
+		return server.Close()
+	})
 	return nil
 }

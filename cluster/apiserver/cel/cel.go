@@ -4,8 +4,8 @@
 //	srv, err := apiserver.Open(apiserver.Config{Node: node, Rules: cel.Rules})
 //
 // The validator, the functions and the limits of cost are Kubernetes' own. They come from k8s.io/apiserver, which is
-// large, and registers feature gates and metrics for the whole process when it is imported. That is why this is a
-// package of its own.
+// large, and whose import registers feature gates and metrics for the whole process. CEL therefore has a package of its
+// own.
 package cel
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
 )
 
-// Rules is the value for apiserver.Config.Rules. Any number of servers may share it.
+// Rules is the value for apiserver.Config.Rules. Any number of servers may share the value.
 var Rules = apiserver.Rules(rules.Wrap(engine{}))
 
 type engine struct{}

@@ -108,7 +108,8 @@ func (c *schemaCheck) checkRules(s *structural.Structural, at place) {
 	}
 
 	for i, compiled := range results {
-		rule, path := s.XValidations[i], list.Index(i)
+		rule := s.XValidations[i]
+		path := list.Index(i)
 		switch {
 		case compiled.Error != nil:
 			c.errs = append(c.errs, field.Invalid(path.Child("rule"), rule.Rule, compiled.Error.Detail))
@@ -129,7 +130,8 @@ func (c *schemaCheck) checkRules(s *structural.Structural, at place) {
 			at.count = float64(compiled.MaxCardinality)
 		}
 
-		ofRule, ofMessage := float64(compiled.MaxCost)*at.count, float64(compiled.MessageExpressionMaxCost)
+		ofRule := float64(compiled.MaxCost) * at.count
+		ofMessage := float64(compiled.MessageExpressionMaxCost)
 		c.limitCost(path.Child("rule"), ofRule, maxRuleCost)
 		c.limitCost(path.Child("messageExpression"), ofMessage, maxRuleCost)
 		c.cost += ofRule + ofMessage

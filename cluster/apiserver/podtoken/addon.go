@@ -1,10 +1,10 @@
-// Package podtoken lets pods use Kubernetes' API, as operators do. Give [Addon] to every node, also to workers, and
-// open an apiserver.Server on at least one.
+// Package podtoken lets pods use Kubernetes' API, as operators do. Give [Addon] to every node, including the workers,
+// and open an apiserver.Server on at least one server.
 //
 // Each container gets the variables KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT, and the directory
-// /var/run/secrets/kubernetes.io/serviceaccount with token, ca.crt and namespace. A process or a function has no
-// mounts: it finds the directory as the volume [Volume]. The addon also writes the files of workload.APIAccess. See
-// docs/kubernetes/access.md.
+// /var/run/secrets/kubernetes.io/serviceaccount with the files token, ca.crt and namespace. A pod that is a process or
+// a function has no mounts, and finds the directory as the volume [Volume]. The addon also writes the files of
+// workload.APIAccess. See https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/access.md.
 package podtoken
 
 import (
@@ -17,11 +17,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 
-// Volume is the name for runner.Running.VolumeDir. A process has the variable VOLUME_KUBE_API_ACCESS.
+// Volume is the name of the volume with the token, for runner.Running.VolumeDir. A process finds the volume through the
+// variable VOLUME_KUBE_API_ACCESS.
 const Volume = "kube-api-access"
 
-// Addon returns the addon. With it, a pod's first start on a node waits for a server, and for its ServiceAccount unless
-// it wants no token.
+// Addon returns the addon, for cluster.Config.Addons. With this addon, a pod's first start on a node waits for an API
+// server. Unless the pod wants no token, the start also waits until the pod's ServiceAccount exists.
 func Addon() cluster.Addon {
 	return cluster.Addon{Name: schema.TokenAddon, Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		k := &keeper{logger: n.Config().Logger, pods: map[string]*heldGrant{}}

@@ -41,14 +41,14 @@ func (s granter) answerNode(ctx context.Context, node string, q request) (g gran
 	}
 
 	var p workload.Pod
-	if _, err := s.readRow(ctx, schema.Pods+q.Pod, &p); err != nil || p.Status.Node != node ||
-		p.Status.Placement != q.Placement || p.Finished() {
+	_, err = s.readRow(ctx, schema.Pods+q.Pod, &p)
+	if err != nil || p.Status.Node != node || p.Status.Placement != q.Placement || p.Finished() {
 		return g, errors.New("the server knows no such pod on this node")
 	}
 
 	a, err := s.Current(ctx)
 	if err != nil {
-		return g, err
+		return g, fmt.Errorf("reading the API's CA: %w", err)
 	}
 
 	var service clusterparts.Service
@@ -67,7 +67,8 @@ func (s granter) answerNode(ctx context.Context, node string, q request) (g gran
 	if isMounted {
 		g.Mount = findMounted(&p)
 		if g.Mount == "" {
-			g.Mount, files = Volume, append(files, workload.APIFile{Volume: Volume, Path: "token"})
+			g.Mount = Volume
+			files = append(files, workload.APIFile{Volume: Volume, Path: "token"})
 			g.Files = []podfiles.Supplied{
 				{Volume: Volume, Path: "ca.crt", Data: a.PEM},
 				{Volume: Volume, Path: "namespace", Data: []byte(p.Namespace)},
@@ -89,7 +90,8 @@ func (s granter) readRow(ctx context.Context, key string, into any) (raftstore.K
 
 // readEpoch is the same on all servers.
 func (s granter) readEpoch(ctx context.Context) (string, error) {
-	newest, rows := raftstore.Revision(0), 0
+	newest := raftstore.Revision(0)
+	rows := 0
 	for _, prefix := range []string{
 		pki.StoreKey,
 		authn.RevokedPrefix + authn.AccountPrefix,
@@ -100,7 +102,8 @@ func (s granter) readEpoch(ctx context.Context) (string, error) {
 			if err != nil {
 				return "", err
 			}
-			newest, rows = max(newest, kv.Mod), rows+1
+			newest = max(newest, kv.Mod)
+			rows++
 		}
 	}
 
@@ -156,15 +159,20 @@ func (s granter) addFiles(ctx context.Context, g *grant, holder authn.Holder, fi
 	for _, f := range files {
 		text, into := "", &g.Files
 		if lifetime := cmp.Or(f.Lifetime, time.Hour); isToken(f) {
-			into, g.RenewIn = &g.Tokens, min(lifetime/2, cmp.Or(g.RenewIn, 24*time.Hour))
+			into = &g.Tokens
+			g.RenewIn = min(lifetime/2, cmp.Or(g.RenewIn, 24*time.Hour))
 			text, err = s.AccountToken(ctx, holder, []string{cmp.Or(f.Audience, s.URL)}, time.Now().Add(lifetime))
 		} else {
 			text, err = s.joinBundles(ctx, f)
 		}
 
+		if err != nil {
+			return fmt.Errorf("making the file %s of volume %s: %w", f.Path, f.Volume, err)
+		}
+
 		size += len(text)
-		if err != nil || size > maxGrantBytes {
-			return cmp.Or(err, errors.New("its tokens and trust bundles have more than 4 MiB"))
+		if size > maxGrantBytes {
+			return errors.New("its tokens and trust bundles have more than 4 MiB")
 		}
 
 		*into = append(*into, podfiles.Supplied{Volume: f.Volume, Path: f.Path, Mode: f.Mode, Data: []byte(text)})
@@ -177,23 +185,28 @@ func (s granter) addFiles(ctx context.Context, g *grant, holder authn.Holder, fi
 func (s granter) joinBundles(ctx context.Context, f workload.APIFile) (string, error) {
 	var blocks []string
 	for kv, err := range s.Store.Range(ctx, raftstore.Range{Prefix: bundlesPrefix + f.Bundle}, raftstore.Local()) {
+		if err != nil {
+			return "", fmt.Errorf("listing the ClusterTrustBundles: %w", err)
+		}
+
 		var row struct {
 			Metadata struct{ Labels clusterparts.Labels }
 			Object   struct {
 				Spec struct{ SignerName, TrustBundle string }
 			}
 		}
-		if err = cmp.Or(err, json.Unmarshal(kv.Value, &row)); err != nil {
-			return "", err
+		if err := json.Unmarshal(kv.Value, &row); err != nil {
+			return "", fmt.Errorf("decoding the row %s: %w", kv.Key, err)
 		}
 
-		if kv.Key == bundlesPrefix+f.Bundle ||
-			row.Object.Spec.SignerName == f.Signer && f.Selector.Matches(row.Metadata.Labels) {
-			for block, rest := pem.Decode(
-				[]byte(row.Object.Spec.TrustBundle),
-			); block != nil; block, rest = pem.Decode(rest) {
-				blocks = append(blocks, string(pem.EncodeToMemory(block)))
-			}
+		isOfSigner := row.Object.Spec.SignerName == f.Signer && f.Selector.Matches(row.Metadata.Labels)
+		if kv.Key != bundlesPrefix+f.Bundle && !isOfSigner {
+			continue
+		}
+
+		bundle := []byte(row.Object.Spec.TrustBundle)
+		for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
+			blocks = append(blocks, string(pem.EncodeToMemory(block)))
 		}
 	}
 

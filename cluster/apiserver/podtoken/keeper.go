@@ -53,8 +53,9 @@ func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) 
 	saved, _ := os.ReadFile(held.file)
 
 	hasRun := json.Unmarshal(saved, &g) == nil
-	g.Epoch = ""
-	switch { // the age of its tokens is not known
+	g.Epoch = "" // the age of its tokens is not known
+
+	switch {
 	case r.Resumed && !hasRun: // it was started without the addon
 		return nil
 	case hasRun:
@@ -73,7 +74,7 @@ func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) 
 	if files := slices.Concat(g.Files, g.Tokens); len(files) > 0 {
 		held.update, err = podfiles.Supply(ctx, r, files)
 		if err != nil {
-			return err
+			return fmt.Errorf("writing the pod's tokens and certificates: %w", err)
 		}
 	}
 
@@ -95,8 +96,11 @@ func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) 
 
 // askPatiently spares the pod the backoff of a restart when its namespace or its account is only just being made.
 func (k *keeper) askPatiently(ctx context.Context, q request) (grant, error) {
-	for began, pause := time.Now(), (retry.Backoff{First: 20 * time.Millisecond, Max: time.Second}); ; {
-		if g, err := k.ask(ctx, q); err == nil || time.Since(began) > 2*time.Second || !retry.Sleep(ctx, pause.Next()) {
+	began := time.Now()
+	pause := retry.Backoff{First: 20 * time.Millisecond, Max: time.Second}
+	for {
+		g, err := k.ask(ctx, q)
+		if err == nil || time.Since(began) > 2*time.Second || !retry.Sleep(ctx, pause.Next()) {
 			return g, err
 		}
 	}
@@ -119,7 +123,11 @@ func (h *heldGrant) recordGrant(g grant) error {
 		return nil
 	}
 
-	return os.WriteFile(h.file, data, 0o600)
+	if err := os.WriteFile(h.file, data, 0o600); err != nil {
+		return fmt.Errorf("recording the pod's access to the API: %w", err)
+	}
+
+	return nil
 }
 
 // describeAPI gives each container the variables and the mount, unless it has its own.
@@ -133,9 +141,9 @@ func describeAPI(r *runner.Running, g grant) {
 
 		maps.Copy(all, *env)
 		*env = all
-		if g.Mount != "" && !slices.ContainsFunc(*mounts, func(m workload.Mount) bool {
-			return path.Clean(m.Path) == authn.MountPath
-		}) {
+
+		isAtUsualPath := func(m workload.Mount) bool { return path.Clean(m.Path) == authn.MountPath }
+		if g.Mount != "" && !slices.ContainsFunc(*mounts, isAtUsualPath) {
 			*mounts = append(slices.Clip(*mounts), workload.Mount{
 				Volume:   g.Mount,
 				Path:     authn.MountPath,
@@ -145,7 +153,8 @@ func describeAPI(r *runner.Running, g grant) {
 	}
 
 	describe(&r.Env, r.EnvFrom, &r.Mounts)
-	r.Init, r.Containers = slices.Clone(r.Init), slices.Clone(r.Containers)
+	r.Init = slices.Clone(r.Init)
+	r.Containers = slices.Clone(r.Containers)
 	for _, list := range [][]workload.Container{r.Init, r.Containers} {
 		for i := range list {
 			describe(&list[i].Env, list[i].EnvFrom, &list[i].Mounts)
@@ -154,8 +163,8 @@ func describeAPI(r *runner.Running, g grant) {
 
 	if _, has := r.Pod.Volume(Volume); !has && r.VolumeDirs[g.Mount] != "" {
 		// Processes and functions know it only by this name.
-		r.Pod.Volumes, r.VolumeDirs =
-			append(slices.Clip(r.Pod.Volumes), workload.Volume{Name: Volume}), maps.Clone(r.VolumeDirs)
+		r.Pod.Volumes = append(slices.Clip(r.Pod.Volumes), workload.Volume{Name: Volume})
+		r.VolumeDirs = maps.Clone(r.VolumeDirs)
 		r.VolumeDirs[Volume] = r.VolumeDirs[g.Mount]
 	}
 }
@@ -164,7 +173,10 @@ func listVariables(service netip.AddrPort) map[string]string {
 	if !service.IsValid() {
 		return map[string]string{}
 	}
-	host, port, url := service.Addr().String(), fmt.Sprint(service.Port()), "tcp://"+service.String()
+
+	host := service.Addr().String()
+	port := fmt.Sprint(service.Port())
+	url := "tcp://" + service.String()
 	link := "KUBERNETES_PORT_" + port + "_TCP"
 	return map[string]string{
 		"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": port, "KUBERNETES_SERVICE_PORT_HTTPS": port,
@@ -198,7 +210,8 @@ func (k *keeper) renewGrants(ctx context.Context) error {
 		for _, held := range all {
 			if held.epoch == now.Epoch && (held.due.IsZero() || time.Now().Before(held.due)) {
 				continue
-			} else if err := k.renewGrant(ctx, held); err != nil && ctx.Err() == nil {
+			}
+			if err := k.renewGrant(ctx, held); err != nil && ctx.Err() == nil {
 				k.logger.Warn("a pod's access to the API is not renewed", "pod", held.Pod, "error", err)
 			}
 		}
@@ -215,7 +228,9 @@ func (k *keeper) renewGrant(ctx context.Context, held *heldGrant) error {
 
 	if g.Mount != held.mount { // its account has changed its mind, and mounts change only with a restart
 		isMounted := func(s podfiles.Supplied) bool { return s.Volume == Volume }
-		g.Mount, g.Files, g.Tokens = "", slices.DeleteFunc(g.Files, isMounted), slices.DeleteFunc(g.Tokens, isMounted)
+		g.Mount = ""
+		g.Files = slices.DeleteFunc(g.Files, isMounted)
+		g.Tokens = slices.DeleteFunc(g.Tokens, isMounted)
 	}
 
 	if err := held.update(ctx, slices.Concat(g.Files, g.Tokens)); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -45,20 +46,22 @@ func askServer(
 
 	c, err := dial(ctx, "", schema.TokenAddon)
 	if err != nil {
-		return g, err
+		return g, fmt.Errorf("connecting to a server: %w", err)
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 
-	if err = json.NewEncoder(c).Encode(q); err == nil {
-		err = json.NewDecoder(c).Decode(&g)
+	if err := json.NewEncoder(c).Encode(q); err != nil {
+		return g, fmt.Errorf("sending the request to a server: %w", err)
 	}
-
+	if err := json.NewDecoder(c).Decode(&g); err != nil {
+		return g, fmt.Errorf("reading the answer of a server: %w", err)
+	}
 	if g.Refusal != "" {
-		err = errors.New(g.Refusal)
+		return g, errors.New(g.Refusal)
 	}
 
-	return g, err
+	return g, nil
 }
 
 func (s granter) serveWorker(ctx context.Context, worker string, c net.Conn) {

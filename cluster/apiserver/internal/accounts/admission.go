@@ -18,7 +18,8 @@ import (
 func (a *Accounts) Admit(ctx context.Context, c *kube.Change) error {
 	if c.Old != nil || c.Type.Group != "" {
 		return nil
-	} else if c.Type.Kind == "Secret" && c.New.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
+	}
+	if c.Type.Kind == "Secret" && c.New.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
 		c.Warnings.Addf("nothing fills a Secret with a token in this cluster: use kubectl create token")
 	} else if c.Type.Kind == "Pod" {
 		return a.admitPod(ctx, c)
@@ -34,7 +35,8 @@ func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
 
 	if !a.HasTokens {
 		return nil
-	} else if err := a.Registry.Sync(ctx); err != nil {
+	}
+	if err := a.Registry.Sync(ctx); err != nil {
 		return err
 	}
 
@@ -44,13 +46,14 @@ func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
 	})
 	if err != nil || e == nil && name == defaultAccount { // then the namespace is missing, which is the better error
 		return err
-	} else if e == nil {
+	}
+	if e == nil {
 		return c.Forbid("serviceaccount %q not found", name)
 	}
 
 	pod := kube.As[corev1.Pod](c.New)
-	if *cmp.Or(pod.Spec.AutomountServiceAccountToken, kube.Typed[corev1.ServiceAccount](e).AutomountServiceAccountToken,
-		new(true)) {
+	ofAccount := kube.Typed[corev1.ServiceAccount](e).AutomountServiceAccountToken
+	if *cmp.Or(pod.Spec.AutomountServiceAccountToken, ofAccount, new(true)) {
 		mountToken(&pod.Spec)
 		c.New = kube.From(pod)
 	}
@@ -69,9 +72,8 @@ func mountToken(spec *corev1.PodSpec) {
 
 	for _, containers := range [][]corev1.Container{spec.InitContainers, spec.Containers} {
 		for i, c := range containers {
-			if !slices.ContainsFunc(c.VolumeMounts, func(m corev1.VolumeMount) bool {
-				return path.Clean(m.MountPath) == authn.MountPath
-			}) {
+			isAtUsualPath := func(m corev1.VolumeMount) bool { return path.Clean(m.MountPath) == authn.MountPath }
+			if !slices.ContainsFunc(c.VolumeMounts, isAtUsualPath) {
 				isNeeded = true
 				containers[i].VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{
 					Name:      name,

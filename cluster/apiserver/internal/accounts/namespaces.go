@@ -3,9 +3,9 @@
 package accounts
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net/http"
@@ -54,15 +54,24 @@ func (a *Accounts) furnishNamespace(ctx context.Context, tx *raftstore.Tx, name 
 		return err
 	}
 
-	return cmp.Or(
-		registry.EnsureTx(tx, a.Types.Kind("", "ServiceAccount"), kube.Name{Namespace: name, Name: defaultAccount},
-			func(*corev1.ServiceAccount) bool { return false }),
-		registry.EnsureTx(tx, a.Types.Kind("", "ConfigMap"), kube.Name{Namespace: name, Name: rootCA},
-			func(m *corev1.ConfigMap) bool {
-				had := m.Data
-				m.Data, m.BinaryData = map[string]string{corev1.ServiceAccountRootCAKey: string(authority.PEM)}, nil
-				return !maps.Equal(had, m.Data)
-			}))
+	account := kube.Name{Namespace: name, Name: defaultAccount}
+	keep := func(*corev1.ServiceAccount) bool { return false }
+	if err := registry.EnsureTx(tx, a.Types.Kind("", "ServiceAccount"), account, keep); err != nil {
+		return fmt.Errorf("writing the ServiceAccount %s: %w", account, err)
+	}
+
+	configMap := kube.Name{Namespace: name, Name: rootCA}
+	err = registry.EnsureTx(tx, a.Types.Kind("", "ConfigMap"), configMap, func(m *corev1.ConfigMap) bool {
+		had := m.Data
+		m.Data = map[string]string{corev1.ServiceAccountRootCAKey: string(authority.PEM)}
+		m.BinaryData = nil
+		return !maps.Equal(had, m.Data)
+	})
+	if err != nil {
+		return fmt.Errorf("writing the ConfigMap %s: %w", configMap, err)
+	}
+
+	return nil
 }
 
 // KeepFurnished is the controller that puts back what is deleted or changed. It goes by keys, and so decodes no other
@@ -95,11 +104,14 @@ func followKeys(ctx context.Context, store *raftstore.Store, first string, chang
 	}
 
 	for batch, err := range store.History(ctx, raftstore.Range{Prefix: workload.Prefix, KeysOnly: true}, from) {
-		for i := 0; err == nil && i < len(batch.Changes); i++ {
-			err = changed(batch.Changes[i].KV.Key)
-		}
 		if err != nil {
 			return err
+		}
+
+		for _, change := range batch.Changes {
+			if err := changed(change.KV.Key); err != nil {
+				return err
+			}
 		}
 	}
 
@@ -108,7 +120,10 @@ func followKeys(ctx context.Context, store *raftstore.Store, first string, chang
 
 func (a *Accounts) mendNamespaces(ctx context.Context) error {
 	all, err := a.Registry.List(ctx, a.Types.Kind("", "Namespace").View, "")
-	return cmp.Or(err, registry.ForEach(all, func(e *kube.Entry) error { return a.mendNamespace(ctx, e.Meta.Name) }))
+	if err != nil {
+		return fmt.Errorf("listing the namespaces: %w", err)
+	}
+	return registry.ForEach(all, func(e *kube.Entry) error { return a.mendNamespace(ctx, e.Meta.Name) })
 }
 
 func (a *Accounts) mendNamespace(ctx context.Context, name string) error {

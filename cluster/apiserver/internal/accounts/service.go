@@ -73,7 +73,8 @@ func (a *Accounts) PutServiceTx(tx *raftstore.Tx) error {
 		port := corev1.EndpointPort{Name: "https", Port: int32(addr.Port()), Protocol: corev1.ProtocolTCP}
 		i := slices.IndexFunc(subsets, func(s corev1.EndpointSubset) bool { return s.Ports[0] == port })
 		if i < 0 {
-			i, subsets = len(subsets), append(subsets, corev1.EndpointSubset{Ports: []corev1.EndpointPort{port}})
+			i = len(subsets)
+			subsets = append(subsets, corev1.EndpointSubset{Ports: []corev1.EndpointPort{port}})
 		}
 
 		subsets[i].Addresses = append(subsets[i].Addresses, corev1.EndpointAddress{IP: addr.Addr().String()})

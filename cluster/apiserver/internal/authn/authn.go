@@ -3,7 +3,6 @@
 package authn
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -98,7 +97,8 @@ func (i *Issuer) verifyOnce(
 		return nil, err
 	}
 
-	c.keyID, c.User = a.TokenKey.KeyID, WithGroup(c.User, Authenticated)
+	c.keyID = a.TokenKey.KeyID
+	c.User = WithGroup(c.User, Authenticated)
 	if errors.Is(i.Check(ctx, c), ErrInvalid) { // another server may just have made its account
 		if _, err := i.Store.Get(ctx, pki.StoreKey); err != nil {
 			return nil, err
@@ -118,10 +118,14 @@ func (i *Issuer) verifyOnce(
 // Check returns nil if a credential still holds, as far as the replica knows.
 func (i *Issuer) Check(ctx context.Context, c *Credential) error {
 	a, err := i.Current(ctx)
-	revocation, readErr := i.lastRevocation(ctx, c.User.Name)
+	if err != nil {
+		return err
+	}
+
+	revocation, err := i.lastRevocation(ctx, c.User.Name)
 	switch {
-	case err != nil || readErr != nil:
-		return cmp.Or(err, readErr)
+	case err != nil:
+		return err
 	case !time.Now().Before(c.Ends):
 		return invalid("it has expired")
 	case c.keyID != a.TokenKey.KeyID || c.revocation != revocation: // a restore may have set the revisions back

@@ -75,7 +75,8 @@ func Impersonate(h http.Header, by kube.User) (as kube.User, needed []*kube.Requ
 	account, isAccount := strings.CutPrefix(as.Name, AccountPrefix)
 	if isAccount && strings.Count(account, ":") == 1 && strings.Trim(account, ":") == account {
 		namespace, name, _ := strings.Cut(account, ":")
-		as, need("", "serviceaccounts", "", name).Namespace = AccountUser(namespace, name), namespace
+		as = AccountUser(namespace, name)
+		need("", "serviceaccounts", "", name).Namespace = namespace
 	} else if as.Name != "" {
 		need("", "users", "", as.Name)
 	}
@@ -96,7 +97,8 @@ func Impersonate(h http.Header, by kube.User) (as kube.User, needed []*kube.Requ
 		escaped, isExtra := strings.CutPrefix(header, impersonatePrefix+"Extra-")
 		if !isExtra {
 			continue
-		} else if as.Extra == nil {
+		}
+		if as.Extra == nil {
 			as.Extra = map[string][]string{}
 		}
 

@@ -49,9 +49,11 @@ func (i *Issuer) AccountToken(ctx context.Context, h Holder, audiences []string,
 
 func (i *Issuer) signClaims(ctx context.Context, c claims, ends time.Time) (string, error) {
 	a, err := i.Current(ctx)
-	if err == nil {
-		c.Revocation, err = i.lastRevocation(ctx, c.Subject)
+	if err != nil {
+		return "", err
 	}
+
+	c.Revocation, err = i.lastRevocation(ctx, c.Subject)
 	if err != nil {
 		return "", err
 	}
@@ -62,7 +64,11 @@ func (i *Issuer) signClaims(ctx context.Context, c claims, ends time.Time) (stri
 	}
 
 	now := jwt.NewNumericDate(time.Now())
-	c.Issuer, c.ID, c.IssuedAt, c.NotBefore, c.Expiry = i.URL, rand.Text(), now, now, jwt.NewNumericDate(ends)
+	c.Issuer = i.URL
+	c.ID = rand.Text()
+	c.IssuedAt = now
+	c.NotBefore = now
+	c.Expiry = jwt.NewNumericDate(ends)
 
 	// A list also of one, as in Kubernetes.
 	return jwt.Signed(signer).Claims(c).Claims(map[string]any{"aud": []string(c.Audience)}).Serialize()
@@ -76,7 +82,8 @@ func (i *Issuer) VerifyToken(ctx context.Context, token string, audiences ...str
 			parsed, err := jwt.ParseSigned(token, []jose.SignatureAlgorithm{jose.ES256})
 			if err != nil || parsed.Claims(a.TokenKey.Public(), &c) != nil {
 				return nil, invalid("it is no token of this cluster")
-			} else if err := c.ValidateWithLeeway(jwt.Expected{Issuer: i.URL}, pki.Skew); err != nil {
+			}
+			if err := c.ValidateWithLeeway(jwt.Expected{Issuer: i.URL}, pki.Skew); err != nil {
 				return nil, invalid(err.Error())
 			}
 			return c.toCredential(), nil
@@ -102,7 +109,8 @@ func (c claims) toCredential() *Credential {
 
 	extra[ExtraPrefix+"credential-id"] = []string{"JTI=" + c.ID}
 	if c.Holder != nil {
-		found.User, found.bound = AccountUser(c.Holder.Namespace, c.Holder.Account.Name), c.Holder.listBindings()
+		found.User = AccountUser(c.Holder.Namespace, c.Holder.Account.Name)
+		found.bound = c.Holder.listBindings()
 		found.User.UID = string(c.Holder.Account.UID)
 		for kind, ref := range map[string]Ref{"pod": c.Holder.Pod, "node": c.Holder.Node} {
 			if ref.Name != "" {

@@ -94,7 +94,8 @@ func readyEndpoints(o *kube.Object) string {
 	var first []string
 	total := 0
 	for _, subset := range itemsAt(o, "subsets.*", "", nil) {
-		addrs, numbers := textsAt(subset, "addresses.*.ip"), textsAt(subset, "ports.*.port")
+		addrs := textsAt(subset, "addresses.*.ip")
+		numbers := textsAt(subset, "ports.*.port")
 		total += len(addrs) * max(len(numbers), 1)
 		if len(numbers) == 0 {
 			first = append(first, addrs...)

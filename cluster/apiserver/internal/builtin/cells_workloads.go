@@ -24,7 +24,8 @@ func sidecarsOf(pod *kube.Object) (names []any) {
 }
 
 func readyContainers(pod *kube.Object) string {
-	ready, sidecars := len(itemsAt(pod, containerStatuses, "ready", true)), sidecarsOf(pod)
+	ready := len(itemsAt(pod, containerStatuses, "ready", true))
+	sidecars := sidecarsOf(pod)
 	for _, c := range itemsAt(pod, initStatuses, "ready", true) {
 		if slices.Contains(sidecars, c.Object["name"]) {
 			ready++
@@ -47,9 +48,12 @@ func podStatus(pod *kube.Object) string {
 	phase := firstAt(pod, "status.phase")
 	if pod.GetDeletionTimestamp() != nil && phase != "Succeeded" && phase != "Failed" {
 		return "Terminating"
-	} else if len(itemsAt(pod, "status.conditions.*", "reason", "SchedulingGated")) > 0 {
+	}
+	if len(itemsAt(pod, "status.conditions.*", "reason", "SchedulingGated")) > 0 {
 		return "SchedulingGated"
-	} else if step := initStep(pod); step != "" && conditionOf(pod, "Initialized") != "True" {
+	}
+
+	if step := initStep(pod); step != "" && conditionOf(pod, "Initialized") != "True" {
 		return "Init:" + step
 	}
 
@@ -77,7 +81,8 @@ func initStep(pod *kube.Object) string {
 }
 
 func podRestarts(pod *kube.Object) string {
-	restarts, last := int64(0), time.Time{}
+	restarts := int64(0)
+	last := time.Time{}
 	for _, c := range itemsAt(pod, initStatuses+" "+containerStatuses, "", nil) {
 		restarts += numberAt(c, "restartCount")
 		if ended := timeAt(c, "lastState.terminated.finishedAt"); ended.After(last) {
@@ -150,7 +155,9 @@ func scalingTargets(o *kube.Object) string {
 	var targets []string
 	measured := itemsAt(o, "status.currentMetrics.*", "", nil)
 	for i, metric := range itemsAt(o, "spec.metrics.*", "", nil) {
-		member, unit, current := "averageUtilization", "%", unknown
+		member := "averageUtilization"
+		unit := "%"
+		current := unknown
 		source := metricSource(metric)
 		for _, other := range []string{"value", "averageValue"} {
 			if valueAt(source, "target."+other) != nil {

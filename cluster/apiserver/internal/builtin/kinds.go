@@ -177,7 +177,9 @@ func NewCatalog() (catalog kube.Catalog) {
 func (k kind) newType(version schema.GroupVersion) *kube.Type {
 	has := func(trait traits) bool { return k.traits&trait != 0 }
 	t := kube.TypeOf(version, k.zero, SetDefaults)
-	t.View, t.ShortNames, t.Namespaced = storage.Whole(t.GroupResource()), strings.Fields(k.shortNames), has(namespaced)
+	t.View = storage.Whole(t.GroupResource())
+	t.ShortNames = strings.Fields(k.shortNames)
+	t.Namespaced = has(namespaced)
 	t.HasGeneration = has(generation)
 	t.ReturnsDeleted = has(returnsDeleted)
 	t.CreatesOnPut = has(createsOnPut)
@@ -206,7 +208,8 @@ func (k kind) newType(version schema.GroupVersion) *kube.Type {
 		t.NoEffect = t.Plural + " are stored, and have no effect in this cluster"
 	}
 
-	t.ValidateName, t.Fields = nameRules[t.Kind], fieldsOf(selectableFields[t.GroupResource().String()])
+	t.ValidateName = nameRules[t.Kind]
+	t.Fields = fieldsOf(selectableFields[t.GroupResource().String()])
 	if check := kindRules[t.Kind]; check != nil {
 		t.Validate = check.validate
 	}

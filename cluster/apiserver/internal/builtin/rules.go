@@ -74,7 +74,8 @@ func (check valueCheck) descend(at *field.Path, value any, path string) (errs fi
 	step, rest, _ := strings.Cut(path, ".")
 	if step == "" {
 		return check(at, value)
-	} else if members, _ := value.(map[string]any); step != "*" {
+	}
+	if members, _ := value.(map[string]any); step != "*" {
 		return check.descend(at.Child(step), members[step], rest)
 	}
 

@@ -6,18 +6,22 @@ import (
 
 // tables has the columns of the kinds with more than a name and an age.
 var tables = sync.OnceValue(func() map[string][]column {
-	name, age := text("Name", "metadata.name"), since("Age", "metadata.creationTimestamp").or(unknown)
+	name := text("Name", "metadata.name")
+	age := since("Age", "metadata.creationTimestamp").or(unknown)
 	created := text("Created At", "metadata.creationTimestamp")
 	containers := text("Containers", "spec.template.spec.containers.*.name").wide()
 	images := text("Images", "spec.template.spec.containers.*.image").wide()
-	pods, podLabels := selector("Selector", "spec.selector").wide(), labelSet("Selector", "spec.selector").wide()
+	pods := selector("Selector", "spec.selector").wide()
+	podLabels := labelSet("Selector", "spec.selector").wide()
 	desired := number("Desired", "spec.replicas")
 	current := number("Current", "status.replicas")
 	ready := number("Ready", "status.readyReplicas")
 	class := text("StorageClass", "spec.storageClassName")
 	attributes := text("VolumeAttributesClass", "spec.volumeAttributesClassName").or(unset)
-	phase, volumeMode := computed("Status", volumePhase), text("VolumeMode", "spec.volumeMode").or(unset).wide()
-	signer, webhooks := text("SignerName", "spec.signerName").or(none), length("Webhooks", "webhooks")
+	phase := computed("Status", volumePhase)
+	volumeMode := text("VolumeMode", "spec.volumeMode").or(unset).wide()
+	signer := text("SignerName", "spec.signerName").or(none)
+	webhooks := length("Webhooks", "webhooks")
 	paramKind := joined("ParamKind", "/", "spec.paramKind.apiVersion spec.paramKind.kind").or(unset)
 	policyBinding := []column{
 		name,

@@ -146,7 +146,8 @@ const endpointAddresses = "subsets.*.addresses.*.ip subsets.*.notReadyAddresses.
 // podTemplate asks for no image, since processes and functions have none.
 func podTemplate(path string, restartPolicies ...string) rule {
 	spec := path + ".spec."
-	containers, volumes := spec+"containers.*.name "+spec+"initContainers.*.name ", spec+"volumes.*.name"
+	containers := spec + "containers.*.name " + spec + "initContainers.*.name "
+	volumes := spec + "volumes.*.name"
 	return allOf(
 		required(spec+"containers"), required(containers+volumes),
 		satisfies(containers+volumes, validation.IsDNS1123Label), unique(containers), unique(volumes),
@@ -183,7 +184,8 @@ func selectsTemplate(_, o *kube.Object) field.ErrorList {
 }
 
 func checkData(_, o *kube.Object) (errs field.ErrorList) {
-	size, seen := 0, map[string]bool{}
+	size := 0
+	seen := map[string]bool{}
 	for _, member := range []string{"data", "binaryData"} {
 		for key, value := range kube.Field[map[string]any](o, member) {
 			for _, complaint := range append(validation.IsConfigMapKey(key), unless(!seen[key], "is in data too")...) {
@@ -229,7 +231,8 @@ func checkAmounts(at *field.Path, value any) (errs field.ErrorList) {
 }
 
 func checkLimitOrder(at *field.Path, value any) (errs field.ErrorList) {
-	l, below := typedValue[corev1.LimitRangeItem](value), corev1.ResourceList{}
+	l := typedValue[corev1.LimitRangeItem](value)
+	below := corev1.ResourceList{}
 	for _, amounts := range []corev1.ResourceList{l.Min, l.DefaultRequest, l.Default, l.Max} {
 		for name, amount := range amounts {
 			if amount.Cmp(below[name]) < 0 {
@@ -270,7 +273,8 @@ func binding(roleKinds ...string) rule {
 }
 
 func checkBundleName(_, o *kube.Object) field.ErrorList {
-	name, signer := o.GetName(), kube.Field[string](o, "spec", "signerName")
+	name := o.GetName()
+	signer := kube.Field[string](o, "spec", "signerName")
 	if name[:max(strings.LastIndexByte(name, ':'), 0)] != strings.ReplaceAll(signer, "/", ":") {
 		return field.ErrorList{
 			field.Invalid(field.NewPath("metadata.name"), name,

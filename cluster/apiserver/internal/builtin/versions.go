@@ -19,7 +19,9 @@ import (
 // views.
 func ShareViews(catalog kube.Catalog) {
 	share := func(first, second *kube.Type, from, to converter) {
-		second.View, second.FromView, second.ToView = first.View, convertAll(second, from), convertAll(first, to)
+		second.View = first.View
+		second.FromView = convertAll(second, from)
+		second.ToView = convertAll(first, to)
 		second.Columns = first.Columns
 		second.Cells = func(o *kube.Object) []any {
 			_ = to(o) // it came from there
@@ -117,7 +119,8 @@ func autoscalerToV1(o *kube.Object) error {
 }
 
 func autoscalerToV2(o *kube.Object) error {
-	old, a := kube.As[autoscalingv1.HorizontalPodAutoscaler](o), kube.As[autoscalingv2.HorizontalPodAutoscaler](o)
+	old := kube.As[autoscalingv1.HorizontalPodAutoscaler](o)
+	a := kube.As[autoscalingv2.HorizontalPodAutoscaler](o)
 	var rest beyondV1
 	if err := json.Unmarshal([]byte(cmp.Or(a.Annotations[beyondV1Annotation], "{}")), &rest); err != nil {
 		return fmt.Errorf("annotation %s: %w", beyondV1Annotation, err)
@@ -130,7 +133,8 @@ func autoscalerToV2(o *kube.Object) error {
 	}
 
 	i := slices.IndexFunc(rest.Metrics, isCPUTarget)
-	a.Spec.Metrics, a.Spec.Behavior = slices.Replace(rest.Metrics, max(i, 0), i+1, cpu...), rest.Behavior
+	a.Spec.Metrics = slices.Replace(rest.Metrics, max(i, 0), i+1, cpu...)
+	a.Spec.Behavior = rest.Behavior
 	if percent := old.Status.CurrentCPUUtilizationPercentage; percent != nil {
 		use := &autoscalingv2.ResourceMetricStatus{
 			Name:    "cpu",

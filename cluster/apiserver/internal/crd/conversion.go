@@ -102,14 +102,20 @@ func (r *customResource) convertBatch(ctx context.Context, objects []*kube.Objec
 // takeConverted takes of the metadata only labels and annotations.
 func takeConverted(o *kube.Object, data []byte, apiVersion string) error {
 	converted, err := kube.Decode(data)
-	if err == nil {
-		_, err = normalizeMetadata(converted.Object, nil)
+	if err != nil {
+		return err
 	}
 
-	if err = cmp.Or(err, kube.CheckDepth(converted.Object)); err != nil {
+	if _, err := normalizeMetadata(converted.Object, nil); err != nil {
 		return err
-	} else if converted.GetAPIVersion() != apiVersion || converted.GetKind() != o.GetKind() ||
-		kube.NameOf(converted) != kube.NameOf(o) || converted.GetUID() != o.GetUID() {
+	}
+	if err := kube.CheckDepth(converted.Object); err != nil {
+		return err
+	}
+
+	hasWantedType := converted.GetAPIVersion() == apiVersion && converted.GetKind() == o.GetKind()
+	isSameObject := kube.NameOf(converted) == kube.NameOf(o) && converted.GetUID() == o.GetUID()
+	if !hasWantedType || !isSameObject {
 		return fmt.Errorf("the result must have the apiVersion %s, and the same kind, namespace, name and uid",
 			apiVersion)
 	}

@@ -40,7 +40,10 @@ type Definitions struct {
 // Install completes the type of definitions, and gives the Registry its Catalog.
 func (d *Definitions) Install() {
 	t := d.Fixed().Kind(apiextensionsv1.GroupName, "CustomResourceDefinition")
-	t.Prepare, t.Validate, t.NeedsVersion = prepareDefinition, d.validateDefinition, true
+	t.Prepare = prepareDefinition
+	t.Validate = d.validateDefinition
+
+	t.NeedsVersion = true
 	write := t.View.Write
 	t.View.Write = func(tx *raftstore.Tx, c *kube.Change) error {
 		if err := claimNames(tx, c); err != nil {
@@ -49,7 +52,8 @@ func (d *Definitions) Install() {
 		return write(tx, c)
 	}
 
-	d.own, d.Registry.Catalog = t, storage.Memoize(d.Registry.Store, d.buildCatalog, t.View)
+	d.own = t
+	d.Registry.Catalog = storage.Memoize(d.Registry.Store, d.buildCatalog, t.View)
 }
 
 // specID does not count the generation that a deletion adds, so the watches see the objects go.
@@ -67,7 +71,8 @@ func (d *Definitions) buildCatalog(ctx context.Context) (kube.Catalog, error) {
 		return nil, err
 	}
 
-	catalog, served := slices.Clone(d.Fixed()), map[string]kube.Catalog{}
+	catalog := slices.Clone(d.Fixed())
+	served := map[string]kube.Catalog{}
 	for _, e := range entries {
 		versions, isKnown := d.served[specID(e.Meta)]
 		if !isKnown {
@@ -75,7 +80,8 @@ func (d *Definitions) buildCatalog(ctx context.Context) (kube.Catalog, error) {
 				versions = d.newTypes(def)
 			}
 		}
-		catalog, served[specID(e.Meta)] = append(catalog, versions...), versions
+		catalog = append(catalog, versions...)
+		served[specID(e.Meta)] = versions
 	}
 
 	d.served = served

@@ -67,9 +67,8 @@ func (d *Definitions) findRival(def *definition) *kube.Type {
 func rivalAmong(catalog kube.Catalog, group string, n names) *kube.Type {
 	wanted := nameKeys(group, n)
 	for _, t := range catalog {
-		if t.Group == group && slices.ContainsFunc(nameKeys(group, namesOf(t)), func(key string) bool {
-			return slices.Contains(wanted, key)
-		}) {
+		isWanted := func(key string) bool { return slices.Contains(wanted, key) }
+		if t.Group == group && slices.ContainsFunc(nameKeys(group, namesOf(t)), isWanted) {
 			return t
 		}
 	}

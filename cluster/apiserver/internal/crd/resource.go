@@ -89,7 +89,8 @@ func (r *customResource) newType(v version, view *kube.View) *kube.Type {
 	t := namedType(r.def, v.Name)
 	apiVersion := t.GroupVersion().String()
 
-	t.View, t.Schema = view, kube.Encode(v.Schema.OpenAPIV3Schema)
+	t.View = view
+	t.Schema = kube.Encode(v.Schema.OpenAPIV3Schema)
 	t.Structure = sync.OnceValues(func() (managedfields.TypeConverter, error) { return r.Structure(t) })
 	t.Normalize = func(o *kube.Object) ([]string, error) {
 		s, err := r.schemas[apiVersion]()
@@ -108,7 +109,8 @@ func (r *customResource) newType(v version, view *kube.View) *kube.Type {
 	}
 
 	if !v.Storage || r.hasWebhook() {
-		t.FromView, t.ToView = r.converterTo(apiVersion), r.converterTo(r.stored)
+		t.FromView = r.converterTo(apiVersion)
+		t.ToView = r.converterTo(r.stored)
 	}
 	if v.Deprecated {
 		t.Warning = *cmp.Or(v.DeprecationWarning, new(apiVersion+" "+t.Kind+" is deprecated"))

@@ -48,7 +48,8 @@ func compileSchema(written *apiextensionsv1.CustomResourceValidation, engine rul
 
 	s := &objectSchema{root: root, values: sync.OnceValue(func() *spec.Schema { return valueSchemaOf(root) })}
 	walkSchema(root, nil, func(part *structural.Structural, _ *field.Path) {
-		s.hasRules, s.hasEmbedded = s.hasRules || len(part.XValidations) > 0, s.hasEmbedded || part.XEmbeddedResource
+		s.hasRules = s.hasRules || len(part.XValidations) > 0
+		s.hasEmbedded = s.hasEmbedded || part.XEmbeddedResource
 	})
 
 	if s.hasRules && engine != nil {
@@ -91,7 +92,8 @@ var trackUnknown = structural.UnknownFieldPathOptions{TrackUnknownFieldPaths: tr
 const maxDefaultBytes = 3 << 20
 
 func (s *objectSchema) pruneAndDefault(o *kube.Object) (unknown []string, isComplete bool) {
-	unknown, room := pruning.PruneWithOptions(o.Object, s.root, true, trackUnknown), maxDefaultBytes
+	unknown = pruning.PruneWithOptions(o.Object, s.root, true, trackUnknown)
+	room := maxDefaultBytes
 	fillDefaults(o.Object, s.root, &room)
 	return unknown, room >= 0
 }
@@ -100,7 +102,8 @@ func (s *objectSchema) pruneAndDefault(o *kube.Object) (unknown []string, isComp
 func fillDefaults(value any, s *structural.Structural, room *int) any {
 	if s == nil || *room < 0 {
 		return value
-	} else if value == nil && !s.Nullable {
+	}
+	if value == nil && !s.Nullable {
 		value = copyDefault(s.Default.Object, room)
 	}
 
@@ -112,7 +115,8 @@ func fillDefaults(value any, s *structural.Structural, room *int) any {
 	case map[string]any:
 		for name := range s.Properties {
 			if _, found := v[name]; !found && s.Properties[name].Default.Object != nil {
-				v[name], *room = copyDefault(s.Properties[name].Default.Object, room), *room-len(name)
+				v[name] = copyDefault(s.Properties[name].Default.Object, room)
+				*room -= len(name)
 			}
 		}
 
@@ -147,7 +151,8 @@ func (s *objectSchema) normalizeObject(o *kube.Object) ([]string, error) {
 	if s.hasEmbedded {
 		walkEmbedded(o.Object, s.root, nil, func(embedded map[string]any, path *field.Path) {
 			more, invalid := normalizeMetadata(embedded, path)
-			unknown, err = append(unknown, more...), cmp.Or(err, invalid)
+			unknown = append(unknown, more...)
+			err = cmp.Or(err, invalid)
 		})
 	}
 

@@ -46,7 +46,8 @@ func (k *definitionCheck) requireOneOf(path *field.Path, value string, allowed .
 var unshown = field.OmitValueType{}
 
 func (d *Definitions) validateDefinition(_ context.Context, c *kube.Change) field.ErrorList {
-	def, path := kube.As[definition](c.New), field.NewPath("spec")
+	def := kube.As[definition](c.New)
+	path := field.NewPath("spec")
 	k := &definitionCheck{def: def, engine: d.Rules, warnings: c.Warnings}
 	for i, stored := range def.Status.StoredVersions {
 		isDefined := slices.ContainsFunc(def.Spec.Versions, func(v version) bool { return v.Name == stored })
@@ -116,7 +117,8 @@ func (k *definitionCheck) checkNames(path *field.Path) {
 
 func (k *definitionCheck) checkConversion(c *apiextensionsv1.CustomResourceConversion, path *field.Path) {
 	k.requireOneOf(path.Child("strategy"), string(c.Strategy), "None", "Webhook")
-	hook, path := c.Webhook, path.Child("webhook")
+	hook := c.Webhook
+	path = path.Child("webhook")
 	hasEndpoint := hook != nil && hook.ClientConfig != nil
 	k.require(hasEndpoint == (c.Strategy == apiextensionsv1.WebhookConverter), path.Child("clientConfig"), unshown,
 		"must be set with the strategy Webhook, and only then")
@@ -129,7 +131,8 @@ func (k *definitionCheck) checkConversion(c *apiextensionsv1.CustomResourceConve
 }
 
 func (k *definitionCheck) checkVersions(list *field.Path) {
-	stored, seen := 0, map[string]bool{}
+	stored := 0
+	seen := map[string]bool{}
 	for i, v := range k.def.Spec.Versions {
 		path := list.Index(i)
 		k.require(IsName(v.Name), path.Child("name"), v.Name, NameRule)
@@ -186,7 +189,8 @@ func (k *definitionCheck) checkSelectable(
 	}
 
 	for i, f := range all {
-		s, path := root, path.Index(i).Child("jsonPath")
+		s := root
+		path := path.Index(i).Child("jsonPath")
 		for _, name := range splitPath(f.JSONPath) {
 			s = cmp.Or(memberSchema(s, name), &structural.Structural{})
 		}
@@ -205,7 +209,8 @@ func (k *definitionCheck) checkSchema(
 	if err != nil {
 		k.errs = append(k.errs, field.Invalid(path, unshown, err.Error()))
 		return nil
-	} else if errs := structural.ValidateStructural(path, s.root); len(errs) > 0 {
+	}
+	if errs := structural.ValidateStructural(path, s.root); len(errs) > 0 {
 		k.errs = append(k.errs, errs...)
 		return nil
 	}
@@ -261,7 +266,8 @@ func (k *definitionCheck) checkPart(s *structural.Structural, path *field.Path) 
 }
 
 func (k *definitionCheck) checkListType(s *structural.Structural, path *field.Path) {
-	listType, keys := *cmp.Or(s.XListType, new("")), path.Child("x-kubernetes-list-map-keys")
+	listType := *cmp.Or(s.XListType, new(""))
+	keys := path.Child("x-kubernetes-list-map-keys")
 	k.requireOneOf(path.Child("x-kubernetes-list-type"), listType, "atomic", "map", "set")
 	k.require((listType == "map") == (len(s.XListMapKeys) > 0), keys, s.XListMapKeys,
 		"must be set with the list type map, and only then")

@@ -154,7 +154,8 @@ func (c *copier) copyRounds(ctx context.Context) error {
 // planService updates copied, and returns the keys that differ. Those that go come last, so that the service is never
 // without slices.
 func (c *copier) planService(ctx context.Context, key string, s *clusterparts.Service) (changed []string) {
-	had, wanted := c.copied[key], map[string]source{}
+	had := c.copied[key]
+	wanted := map[string]source{}
 	if row, err := c.Store.Get(ctx, schema.Services+key, raftstore.Local()); err == nil && s != nil {
 		uid := kube.UID(row.Key, row.Create, "")
 		for _, slice := range s.Slices {

@@ -12,7 +12,8 @@ import (
 //
 // Written ones that stayed beside a selector would get traffic, and be hidden by the derived ones.
 func FollowSelectors(services, endpoints *kube.View, written state.Kind) {
-	writeService, writeEndpoints := services.Write, endpoints.Write
+	writeService := services.Write
+	writeEndpoints := endpoints.Write
 	services.Write = func(tx *raftstore.Tx, c *kube.Change) error {
 		if err := writeService(tx, c); err != nil || !hasSelector(c.New) {
 			return err
@@ -33,7 +34,8 @@ func FollowSelectors(services, endpoints *kube.View, written state.Kind) {
 
 		if err != nil {
 			return err
-		} else if c.Delete != nil || hasSelector(service.Object()) {
+		}
+		if c.Delete != nil || hasSelector(service.Object()) {
 			return writeEndpoints(tx, c)
 		}
 

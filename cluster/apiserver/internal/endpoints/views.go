@@ -240,7 +240,8 @@ func readEndpoints(r kube.Reader, meta *metav1.ObjectMeta, _ sliceRow) map[strin
 func addAddresses(subsets []*subset, namespace string, ports []corev1.EndpointPort, all []endpoint) []*subset {
 	i := slices.IndexFunc(subsets, func(s *subset) bool { return reflect.DeepEqual(s.Ports, ports) })
 	if i < 0 && len(all) > 0 {
-		i, subsets = len(subsets), append(subsets, &subset{Ports: ports})
+		i = len(subsets)
+		subsets = append(subsets, &subset{Ports: ports})
 	}
 
 	for _, e := range all {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -49,21 +50,23 @@ func deleteThrough(ctx context.Context, store *raftstore.Store, prefix string, l
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: prefix, KeysOnly: true}, raftstore.Local()) {
 		if err != nil {
 			return err
-		} else if kv.Mod <= last {
+		}
+		if kv.Mod <= last {
 			expired = append(expired, kv.Key)
 		}
 	}
 
 	for keys := range slices.Chunk(expired, rowsPerWrite) {
-		if _, err := store.Update(ctx, func(tx *raftstore.Tx) error {
+		_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
 			for _, key := range keys {
 				if kv, err := tx.Get(key); err == nil && kv.Mod <= last {
 					tx.Delete(key)
 				}
 			}
 			return nil
-		}); err != nil {
-			return err
+		})
+		if err != nil {
+			return fmt.Errorf("deleting expired events: %w", err)
 		}
 	}
 
@@ -76,7 +79,8 @@ func (w *recorder) followNamespaces(ctx context.Context) error {
 		raftstore.Local()) {
 		if err != nil {
 			return err
-		} else if ev.Op == clusterparts.Delete {
+		}
+		if ev.Op == clusterparts.Delete {
 			w.mu.Lock()
 			w.due.gone = append(w.due.gone, strings.TrimPrefix(ev.Key, schema.Namespaces))
 			w.mu.Unlock()

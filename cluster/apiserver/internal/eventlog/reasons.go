@@ -41,23 +41,27 @@ func (w *recorder) translateEvent(ctx context.Context, seen state.Event) record 
 		if row, err := w.Store.Get(ctx, schema.Nodes+key, raftstore.Local()); err == nil {
 			e.About.UID = kube.UID(row.Key, row.Create, "")
 		}
-		e.About.Kind, e.Reason, e.Message = "Node", cmp.Or(nodeReasons[e.Reason], e.Reason), cmp.Or(e.Message,
-			"Node "+key+" is "+strings.ToLower(e.Reason))
+		e.About.Kind = "Node"
+		e.Message = cmp.Or(e.Message, "Node "+key+" is "+strings.ToLower(e.Reason))
+		e.Reason = cmp.Or(nodeReasons[e.Reason], e.Reason)
 		return e
 	}
 
 	e.About.Kind, e.About.UID = "Pod", types.UID(seen.UID)
 	switch e.Reason {
 	case "Placed": // programs look for these words
-		e.Reason, e.Message = "Scheduled", "Successfully assigned "+key+" to "+strings.TrimPrefix(e.Message, "on ")
+		e.Reason = "Scheduled"
+		e.Message = "Successfully assigned " + key + " to " + strings.TrimPrefix(e.Message, "on ")
 	case "Unschedulable":
 		e.Reason = "FailedScheduling"
 	case "Started":
 		e.Message = "Started the pod " + e.Message
 	case "Stopping":
-		e.Reason, e.Message = "Killing", strings.TrimSuffix("Stopping the pod: "+e.Message, ": ")
+		e.Reason = "Killing"
+		e.Message = strings.TrimSuffix("Stopping the pod: "+e.Message, ": ")
 	case "Restarted":
-		e.Reason, e.Message = "BackOff", "A container has ended, and is restarted: "+e.Message
+		e.Reason = "BackOff"
+		e.Message = "A container has ended, and is restarted: " + e.Message
 	case "Succeeded":
 		e.Reason = "Completed"
 	case "NotReady":
@@ -110,7 +114,8 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 	var was, s workload.Status
 	if json.Unmarshal(change.KV.Value, &s) != nil {
 		return nil
-	} else if change.Prev == nil || json.Unmarshal(change.Prev.Value, &was) != nil || was.Created != s.Created {
+	}
+	if change.Prev == nil || json.Unmarshal(change.Prev.Value, &was) != nil || was.Created != s.Created {
 		was = workload.Status{}
 	}
 

@@ -85,7 +85,8 @@ func (w *recorder) followNode(ctx context.Context) error {
 	for e, err := range w.Events(ctx) {
 		if err != nil {
 			return err
-		} else if e.Object == "" || e.Reason == "Deleted" || e.Reason == "Ready" ||
+		}
+		if e.Object == "" || e.Reason == "Deleted" || e.Reason == "Ready" ||
 			!e.Time.After(stored) && !e.Time.After(began) {
 			continue
 		}

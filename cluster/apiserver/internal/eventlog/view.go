@@ -94,7 +94,8 @@ func readOwn(r kube.Reader, name kube.Name) *kube.Entry {
 	}
 
 	row, _ := r.Get(batchKey(serial))
-	wanted, e := name.String(), record{}
+	wanted := name.String()
+	e := record{}
 	for has, data := range eventsIn(row.Value) {
 		if string(has) == wanted && json.Unmarshal(data, &e) == nil {
 			return e.toEntry(name, row)
@@ -106,7 +107,8 @@ func readOwn(r kube.Reader, name kube.Name) *kube.Entry {
 
 // toEntry has the version of the row's creation, since later writes only remove lines.
 func (e record) toEntry(name kube.Name, row raftstore.KV) *kube.Entry {
-	at, severity := metav1.NewTime(e.Time), corev1.EventTypeNormal
+	at := metav1.NewTime(e.Time)
+	severity := corev1.EventTypeNormal
 	if e.Warning {
 		severity = corev1.EventTypeWarning
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -59,10 +60,14 @@ type collection struct {
 // collectOnce reads the owners after the links. A UID is known only once its object exists, so one that is missing then
 // is gone.
 func (c *Collector) collectOnce(ctx context.Context) ([]*kube.View, error) {
-	catalog, err1 := c.Registry.Catalog(ctx)
-	all, err2 := c.Registry.List(ctx, links, "")
-	if err := cmp.Or(err1, err2); err != nil {
+	catalog, err := c.Registry.Catalog(ctx)
+	if err != nil {
 		return nil, err
+	}
+
+	all, err := c.Registry.List(ctx, links, "")
+	if err != nil {
+		return nil, fmt.Errorf("listing the objects that have owners: %w", err)
 	}
 
 	p := &collection{c, catalog, map[ownerID]string{}, map[types.UID][]*kube.Entry{}, map[*kube.View]bool{links: true}}
@@ -76,18 +81,22 @@ func (c *Collector) collectOnce(ctx context.Context) ([]*kube.View, error) {
 
 		for _, ref := range link.Meta.OwnerReferences {
 			fate, err := p.findFate(ctx, idOf(link, ref))
-			isDue, failure = isDue || fate != "", cmp.Or(failure, err)
+			isDue = isDue || fate != ""
+			failure = cmp.Or(failure, err)
 			p.dependents[ref.UID] = append(p.dependents[ref.UID], link)
 		}
 
 		if !isDue {
 			continue
-		} else if t, _ := targetOf(catalog, link); t != nil {
-			due, p.views[t.View] = append(due, link), true // a write that is overtaken is made in the next pass
+		}
+		if t, _ := targetOf(catalog, link); t != nil {
+			// a write that is overtaken is made in the next pass
+			due = append(due, link)
+			p.views[t.View] = true
 		}
 	}
 
-	err := registry.ForEach(due, func(link *kube.Entry) error { return p.attendToLink(ctx, link) })
+	err = registry.ForEach(due, func(link *kube.Entry) error { return p.attendToLink(ctx, link) })
 	return slices.Collect(maps.Keys(p.views)), cmp.Or(failure, err)
 }
 
@@ -108,7 +117,9 @@ func (p *collection) findFate(ctx context.Context, id ownerID) (string, error) {
 	owner, err := p.Registry.Read(ctx, t.View, name)
 	if err != nil {
 		return "", err
-	} else if owner != nil && owner.Meta.UID == id.uid {
+	}
+
+	if owner != nil && owner.Meta.UID == id.uid {
 		p.fates[id] = policyOf(owner.Meta)
 	} else {
 		p.fates[id] = ""
@@ -214,7 +225,8 @@ func (p *collection) followOwners(ctx context.Context, t *kube.Type, e *kube.Ent
 
 // hasDependents reports whether a deleted object has to wait. Pods count until they have stopped, also those of a set.
 func (p *collection) hasDependents(ctx context.Context, e *kube.Entry) (bool, error) {
-	owners, orphans := map[types.UID]bool{e.Meta.UID: true}, policyOf(e.Meta) == metav1.FinalizerOrphanDependents
+	owners := map[types.UID]bool{e.Meta.UID: true}
+	orphans := policyOf(e.Meta) == metav1.FinalizerOrphanDependents
 	blocks := func(dependent *kube.Entry) bool {
 		return cmp.Or(e.Meta.Namespace, dependent.Meta.Namespace) == dependent.Meta.Namespace &&
 			slices.ContainsFunc(dependent.Meta.OwnerReferences, func(ref metav1.OwnerReference) bool {
@@ -226,11 +238,19 @@ func (p *collection) hasDependents(ctx context.Context, e *kube.Entry) (bool, er
 		return waits, nil
 	}
 
-	replicaSets, err1 := p.Registry.List(ctx, p.catalog.Kind("apps", "ReplicaSet").View, e.Meta.Namespace)
-	pods, err2 := p.Registry.List(ctx, p.catalog.Kind("", "Pod").View, e.Meta.Namespace)
+	replicaSets, err := p.Registry.List(ctx, p.catalog.Kind("apps", "ReplicaSet").View, e.Meta.Namespace)
+	if err != nil {
+		return false, fmt.Errorf("listing the ReplicaSets of namespace %s: %w", e.Meta.Namespace, err)
+	}
+
+	pods, err := p.Registry.List(ctx, p.catalog.Kind("", "Pod").View, e.Meta.Namespace)
+	if err != nil {
+		return false, fmt.Errorf("listing the pods of namespace %s: %w", e.Meta.Namespace, err)
+	}
+
 	for _, set := range replicaSets {
 		owners[set.Meta.UID] = owners[set.Meta.UID] || blocks(set)
 	}
 
-	return slices.ContainsFunc(pods, blocks), cmp.Or(err1, err2)
+	return slices.ContainsFunc(pods, blocks), nil
 }

@@ -22,11 +22,16 @@ var links = storage.Whole(schema.GroupResource{Resource: "links"})
 
 // KeepLink is admission in the transaction.
 func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
-	owners, former := c.New.GetOwnerReferences(), []metav1.OwnerReference(nil)
-	policy, hadPolicy := policyOf(c.New), false
+	owners := c.New.GetOwnerReferences()
+	var former []metav1.OwnerReference
+	policy := policyOf(c.New)
+
+	hadPolicy := false
 	if c.Old != nil {
-		former, hadPolicy = c.Old.GetOwnerReferences(), policyOf(c.Old) != ""
+		former = c.Old.GetOwnerReferences()
+		hadPolicy = policyOf(c.Old) != ""
 	}
+
 	if len(owners)+len(former) == 0 && policy == "" && !hadPolicy {
 		return nil
 	}
@@ -35,7 +40,8 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 	stored, err := links.Read(kube.TxReader{Tx: tx}, name)
 	if err != nil {
 		return err
-	} else if stored == nil && reflect.DeepEqual(owners, former) {
+	}
+	if stored == nil && reflect.DeepEqual(owners, former) {
 		// They came by Apply, perhaps from another cluster, or from a set.
 		owners = nil
 	}
@@ -45,9 +51,10 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 	if policy != "" {
 		link.New.SetFinalizers([]string{policy})
 	}
-	if stored == nil && link.Remove || stored != nil && !link.Remove &&
-		reflect.DeepEqual(owners, stored.Meta.OwnerReferences) &&
-		slices.Equal(link.New.GetFinalizers(), stored.Meta.Finalizers) {
+
+	isStored := stored != nil && reflect.DeepEqual(owners, stored.Meta.OwnerReferences) &&
+		slices.Equal(link.New.GetFinalizers(), stored.Meta.Finalizers)
+	if link.Remove && stored == nil || !link.Remove && isStored {
 		return nil
 	}
 

@@ -85,7 +85,8 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 
 // identifyUser returns no credential for a user of the application's.
 func (g *Guard) identifyUser(r *http.Request) (_ kube.User, c *authn.Credential, err error) {
-	ctx, token := r.Context(), authn.BearerToken(r.Header)
+	ctx := r.Context()
+	token := authn.BearerToken(r.Header)
 	if err = authn.ErrInvalid; len(r.TLS.PeerCertificates) > 0 {
 		c, err = g.Issuer.VerifyCertificate(ctx, r.TLS.PeerCertificates[0])
 	}

@@ -1,7 +1,6 @@
 package guard
 
 import (
-	"cmp"
 	"context"
 	"net/http"
 	"sync"
@@ -25,8 +24,12 @@ type pass struct {
 }
 
 func (p *pass) serveIfAllowed(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
+	if p.malformed != nil {
+		return p.malformed
+	}
+
 	ctx := r.Context()
-	if err := cmp.Or(p.malformed, p.authorizeAll(ctx)); err != nil {
+	if err := p.authorizeAll(ctx); err != nil {
 		return err
 	}
 
@@ -36,7 +39,10 @@ func (p *pass) serveIfAllowed(w http.ResponseWriter, r *http.Request, q *kube.Re
 		ctx, cancel = context.WithCancel(ctx)
 		defer watcher.Wait()
 		defer cancel()
-		watcher.Go(func() { defer cancel(); _ = retry.CatchPanic(func() error { return p.awaitEnd(ctx) }) })
+		watcher.Go(func() {
+			defer cancel()
+			_ = retry.CatchPanic(func() error { return p.awaitEnd(ctx) })
+		})
 	}
 
 	r = r.WithContext(ctx)

@@ -80,7 +80,8 @@ type Entry struct {
 // NewEntry takes meta over. rev is the newest revision of the keys that can change the object. Each of parts is a JSON
 // object on one line with some of the other members; one has apiVersion and kind.
 func NewEntry(meta *metav1.ObjectMeta, rev raftstore.Revision, parts ...[]byte) *Entry {
-	e, size := &Entry{}, 1
+	e := &Entry{}
+	size := 1
 	for _, part := range parts {
 		size += len(part)
 	}
@@ -104,7 +105,9 @@ func EntryOf(o *Object, rev raftstore.Revision) *Entry {
 const metaStart = `{"metadata":`
 
 func (e *Entry) encodeMeta(meta *metav1.ObjectMeta, v Version, room int) {
-	e.Meta, e.Version, meta.ResourceVersion = meta, v, ""
+	e.Meta = meta
+	e.Version = v
+	meta.ResourceVersion = ""
 	if v.Revision() > 0 {
 		meta.ResourceVersion = v.String()
 	}

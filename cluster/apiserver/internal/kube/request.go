@@ -59,7 +59,9 @@ func ParseRequest(r *http.Request) (*Request, error) {
 	case parts[0] == "api" && len(parts) > 2:
 		q.Version, parts = parts[1], parts[2:]
 	case parts[0] == "apis" && len(parts) > 3 && parts[1] != "":
-		q.Group, q.Version, parts = parts[1], parts[2], parts[3:]
+		q.Group = parts[1]
+		q.Version = parts[2]
+		parts = parts[3:]
 	default:
 		return q, nil
 	}

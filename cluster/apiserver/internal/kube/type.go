@@ -142,7 +142,8 @@ func (t *Type) Convert(ctx context.Context, entries ...*Entry) ([]*Entry, error)
 		return entries, nil
 	}
 
-	objects, converted := make([]*Object, len(entries)), make([]*Entry, len(entries))
+	objects := make([]*Object, len(entries))
+	converted := make([]*Entry, len(entries))
 	for i, e := range entries {
 		objects[i] = e.Object()
 	}
@@ -154,7 +155,8 @@ func (t *Type) Convert(ctx context.Context, entries ...*Entry) ([]*Entry, error)
 
 	for i, e := range entries {
 		converted[i] = EntryOf(objects[i], e.Version.Revision()).At(e.Version)
-		converted[i].Derived, converted[i].Outdated = e.Derived, e.Outdated
+		converted[i].Derived = e.Derived
+		converted[i].Outdated = e.Outdated
 	}
 
 	return converted, nil

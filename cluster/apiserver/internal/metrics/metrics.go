@@ -35,8 +35,11 @@ const (
 
 // Types returns PodMetrics and NodeMetrics.
 func (s Sources) Types() []*kube.Type {
-	pods, nodes := newType("PodMetrics", "pods", containersSchema), newType("NodeMetrics", "nodes", usageSchema)
-	pods.Namespaced, pods.Compute, nodes.Compute = true, s.measurePods, s.measureNodes
+	pods := newType("PodMetrics", "pods", containersSchema)
+	nodes := newType("NodeMetrics", "nodes", usageSchema)
+	pods.Namespaced = true
+	pods.Compute = s.measurePods
+	nodes.Compute = s.measureNodes
 	return []*kube.Type{pods, nodes}
 }
 

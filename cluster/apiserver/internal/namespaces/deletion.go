@@ -37,10 +37,10 @@ func (n *Namespaces) EmptyDeleted(ctx context.Context) error {
 
 		var stages [stageCount][]*kube.Type
 		for _, t := range catalog {
-			if t.Namespaced && t.View != nil && !slices.ContainsFunc(views, func(v *kube.View) bool {
-				return v.Name == t.View.Name
-			}) {
-				views, stages[stageOf(t)] = append(views, t.View), append(stages[stageOf(t)], t)
+			isSame := func(v *kube.View) bool { return v.Name == t.View.Name }
+			if t.Namespaced && t.View != nil && !slices.ContainsFunc(views, isSame) {
+				views = append(views, t.View)
+				stages[stageOf(t)] = append(stages[stageOf(t)], t)
 			}
 		}
 
@@ -96,7 +96,8 @@ func (n *Namespaces) emptyNamespace(ctx context.Context, namespace *kube.Entry, 
 
 	_, err := n.registry.Update(ctx, n.t, kube.NameOf(namespace.Meta), opts, func(o *kube.Object) error {
 		ns := kube.As[corev1.Namespace](o)
-		ns.UID, ns.Spec.Finalizers = namespace.Meta.UID, slices.DeleteFunc(ns.Spec.Finalizers,
+		ns.UID = namespace.Meta.UID
+		ns.Spec.Finalizers = slices.DeleteFunc(ns.Spec.Finalizers,
 			func(f corev1.FinalizerName) bool { return f == corev1.FinalizerKubernetes })
 
 		failures := map[string]bool{}
@@ -123,13 +124,14 @@ func (n *Namespaces) deleteAll(ctx context.Context, namespace *kube.Entry, t *ku
 	}
 
 	// A leader that has stalled may have listed what is in a new namespace of that name.
-	if now, err := n.registry.Read(ctx, n.t.View, kube.NameOf(namespace.Meta)); now == nil ||
-		now.Meta.UID != namespace.Meta.UID {
+	now, err := n.registry.Read(ctx, n.t.View, kube.NameOf(namespace.Meta))
+	if now == nil || now.Meta.UID != namespace.Meta.UID {
 		return err
 	}
 
 	return registry.ForEach(all, func(e *kube.Entry) (err error) {
-		isGone, owner := false, cmp.Or(metav1.GetControllerOfNoCopy(e.Meta), &metav1.OwnerReference{})
+		isGone := false
+		owner := cmp.Or(metav1.GetControllerOfNoCopy(e.Meta), &metav1.OwnerReference{})
 		wouldReturn := stageOf(t) == pods &&
 			schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind) == kube.UnservedOwner
 		if e.Meta.DeletionTimestamp == nil && !wouldReturn {

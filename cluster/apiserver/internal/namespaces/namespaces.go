@@ -3,7 +3,6 @@
 package namespaces
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -50,7 +49,8 @@ func Install(r *registry.Registry, t *kube.Type) *Namespaces {
 const ownFinalizer = string(corev1.FinalizerKubernetes)
 
 func prepareNamespace(c *kube.Change) {
-	finalizers, phase := kube.Field[[]any](c.New, "spec", "finalizers"), corev1.NamespaceActive
+	finalizers := kube.Field[[]any](c.New, "spec", "finalizers")
+	phase := corev1.NamespaceActive
 	if c.Old == nil && !slices.Contains(finalizers, any(ownFinalizer)) {
 		kube.SetField(c.New, append(finalizers, ownFinalizer), "spec", "finalizers")
 	} else if c.Old != nil && c.Subresource != "finalize" {
@@ -69,11 +69,13 @@ func prepareNamespace(c *kube.Change) {
 func (n *Namespaces) admitChange(tx *raftstore.Tx, c *kube.Change) error {
 	if c.Type == n.t && c.Delete != nil && slices.Contains(permanent, c.Name.Name) {
 		return c.Forbid("this namespace may not be deleted")
-	} else if c.Old != nil || !c.Type.Namespaced {
+	}
+	if c.Old != nil || !c.Type.Namespaced {
 		return nil
 	}
 
-	name, r := c.Name.Namespace, kube.TxReader{Tx: tx}
+	name := c.Name.Namespace
+	r := kube.TxReader{Tx: tx}
 	row, exists := r.Get(clusterschema.Namespaces + name)
 	side, _ := r.Get(storage.SidePrefix + clusterschema.Namespaces + name)
 	n.mu.Lock() // a transaction reads from memory
@@ -134,17 +136,19 @@ func (n *Namespaces) CreateImplied(ctx context.Context, store *raftstore.Store, 
 	views := []*kube.View{n.t.View, {Name: "rows in namespaces", Prefixes: prefixes}}
 	return n.registry.Repeat(ctx, func(ctx context.Context) ([]*kube.View, error) {
 		known, err := n.registry.List(ctx, n.t.View, "") // first, or one that is just being deleted would come back
+		if err != nil {
+			return nil, fmt.Errorf("listing the namespaces: %w", err)
+		}
+
 		missing := map[string]bool{}
 		for _, name := range permanent {
 			missing[name] = true
 		}
 
 		for _, prefix := range prefixes {
-			err = cmp.Or(err, addNamespaces(ctx, store, prefix, missing))
-		}
-
-		if err != nil {
-			return nil, err
+			if err := addNamespaces(ctx, store, prefix, missing); err != nil {
+				return nil, fmt.Errorf("finding the namespaces of the rows below %s: %w", prefix, err)
+			}
 		}
 
 		for _, e := range known {

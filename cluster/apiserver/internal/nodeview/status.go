@@ -9,13 +9,20 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/clientstatus"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// describeStatus shows what a client has written: all of it until the cluster has news, and then the conditions of its
-// own.
+var statusRule = clientstatus.Rule[corev1.NodeStatus, corev1.NodeCondition]{
+	Conditions:    func(s *corev1.NodeStatus) []corev1.NodeCondition { return s.Conditions },
+	SetConditions: func(s *corev1.NodeStatus, all []corev1.NodeCondition) { s.Conditions = all },
+	Type:          func(c corev1.NodeCondition) string { return string(c.Type) },
+	IsReserved:    func(c corev1.NodeCondition) bool { return c.Reason == reasonTrouble },
+}
+
+// describeStatus returns the cluster's status with what a client has written. The resources are always the row's.
 func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
 	own := &s.info.Status
 	out := corev1.NodeStatus{Conditions: describeConditions(own)}
@@ -33,21 +40,13 @@ func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
 		}
 	}
 
-	if client := s.written.Status; client != nil && s.written.StatusOf == markStatus(&s.info) {
-		out = *client
-	} else if client != nil {
-		for _, c := range client.Conditions {
-			if c.Reason != reasonTrouble && !slices.ContainsFunc(out.Conditions, func(other corev1.NodeCondition) bool {
-				return other.Type == c.Type
-			}) {
-				out.Conditions = append(out.Conditions, c)
-			}
-		}
+	if s.written.Status != nil { // marking the status encodes it, and most nodes have no client's status
+		statusRule.Overlay(&out, s.written.Status, s.written.StatusOf == markStatus(&s.info))
 	}
 
 	out.Capacity = corev1.ResourceList{}
 	for name, amount := range n.Allocatable {
-		// It is one.
+		// FormatQuantity returns only valid quantities.
 		out.Capacity[corev1.ResourceName(name)], _ = resource.ParseQuantity(scheduler.FormatQuantity(name, amount))
 	}
 

@@ -21,7 +21,8 @@ type view struct{ nodes *table.Table[state.NodeInfo] }
 
 // New returns the view of a table.
 func New(nodes *table.Table[state.NodeInfo]) *kube.View {
-	v, prefixes := view{nodes}, []string{nodes.Prefix(), storage.SidePrefix + nodes.Prefix()}
+	v := view{nodes}
+	prefixes := []string{nodes.Prefix(), storage.SidePrefix + nodes.Prefix()}
 	return &kube.View{
 		Name:     nodes.Prefix(),
 		Prefixes: prefixes,
@@ -64,13 +65,18 @@ func (v view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 		return nil, nil
 	}
 
-	meta, spec, n := s.side.Metadata, s.written.Spec, s.info.ForScheduler()
-	meta.Labels, meta.CreationTimestamp.Time =
-		n.Labels, cmp.Or(meta.CreationTimestamp.Time, s.info.Status.Joined, s.info.Status.Since)
+	n := s.info.ForScheduler()
 
-	spec.Unschedulable, spec.Taints = n.Unschedulable, describeTaints(&s.info)
+	meta := s.side.Metadata
+	meta.Labels = n.Labels
+	meta.CreationTimestamp.Time = cmp.Or(meta.CreationTimestamp.Time, s.info.Status.Joined, s.info.Status.Since)
+
+	spec := s.written.Spec
+	spec.Unschedulable = n.Unschedulable
+	spec.Taints = describeTaints(&s.info)
 	if len(s.info.Status.Prefixes) > 0 {
-		spec.PodCIDR, spec.PodCIDRs = s.info.Status.Prefixes[0].String(), nil
+		spec.PodCIDR = s.info.Status.Prefixes[0].String()
+		spec.PodCIDRs = nil
 	}
 
 	for _, prefix := range s.info.Status.Prefixes {

@@ -39,16 +39,21 @@ func (v view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		}
 	}
 
-	old, node := cmp.Or(kube.As[corev1.Node](c.Old), &corev1.Node{}), kube.As[corev1.Node](c.New)
+	old := cmp.Or(kube.As[corev1.Node](c.Old), &corev1.Node{})
+	node := kube.As[corev1.Node](c.New)
 	if !equality.Semantic.DeepEqual(old.Status, node.Status) {
-		s.written.Status, s.written.StatusOf = &node.Status, markStatus(&s.info)
+		s.written.Status = &node.Status
+		s.written.StatusOf = markStatus(&s.info)
 	}
 	if old.Spec.PodCIDR != node.Spec.PodCIDR || !slices.Equal(old.Spec.PodCIDRs, node.Spec.PodCIDRs) {
 		c.Warnings.Addf("spec.podCIDRs has no effect in this cluster: a node gets its prefixes when it joins")
 	}
 
-	s.side.Metadata, s.written.Spec = node.ObjectMeta, node.Spec
-	s.side.Metadata.Labels, s.written.Spec.Taints = nil, nil
+	// The labels and taints are in the row.
+	s.written.Spec = node.Spec
+	s.written.Spec.Taints = nil
+	s.side.Metadata = node.ObjectMeta
+	s.side.Metadata.Labels = nil
 	s.side.Rest = kube.Encode(s.written)
 	s.side.PutTx(tx, v.nodes.Prefix()+name)
 
@@ -57,8 +62,10 @@ func (v view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		e.putLabels(i)
 		e.putTaints(i)
 		e.putCordon(i)
-		return cmp.Or(e.putResources(i, "capacity", old.Status.Capacity, node.Status.Capacity),
-			e.putResources(i, "allocatable", old.Status.Allocatable, node.Status.Allocatable))
+		if err := e.putResources(i, "capacity", old.Status.Capacity, node.Status.Capacity); err != nil {
+			return err
+		}
+		return e.putResources(i, "allocatable", old.Status.Allocatable, node.Status.Allocatable)
 	})
 }
 
@@ -93,8 +100,8 @@ func (e edit) putTaints(i *state.NodeInfo) {
 	before := i.Taints
 	i.Taints = nil
 	for _, t := range describeTaints(i) {
-		if hasTaint(e.old.Spec.Taints, t) && !hasTaint(e.node.Spec.Taints, t) &&
-			t.Key != corev1.TaintNodeUnschedulable {
+		isRemoved := hasTaint(e.old.Spec.Taints, t) && !hasTaint(e.node.Spec.Taints, t)
+		if isRemoved && t.Key != corev1.TaintNodeUnschedulable {
 			e.warnOfOwn("the taint " + t.Key)
 		}
 	}

@@ -73,6 +73,9 @@ func reduceToV2(s *spec.Schema) {
 	})
 
 	if s.Nullable || s.Extensions[keepsUnknownExtension] == true {
-		s.Nullable, s.Type, s.Items, s.Properties = false, nil, nil, nil
+		s.Nullable = false
+		s.Type = nil
+		s.Items = nil
+		s.Properties = nil
 	}
 }

@@ -103,7 +103,8 @@ type structureKey struct{}
 // Structure tells server-side apply how the lists and maps of a type merge, by its New or else its Schema. That of a
 // built-in kind is worked out once in a process. It is safe for concurrent use.
 func Structure(t *kube.Type) (managedfields.TypeConverter, error) {
-	memo, key := &t.Memo, any(structureKey{})
+	memo := &t.Memo
+	key := any(structureKey{})
 	if t.New != nil {
 		memo, key = &structures, t.GroupVersionKind
 	}

@@ -57,14 +57,16 @@ func (d description) addResource(t *kube.Type) error {
 	}
 
 	for name, sub := range t.Subresources {
-		shown, verbs := t, []string{"get", "update", "patch"}
+		shown := t
+		verbs := []string{"get", "update", "patch"}
 		switch {
 		case sub.Serve != nil: // a stream has no schema
 			continue
 		case sub.Scale != nil:
 			shown = scaleType
 		case sub.Posted != nil:
-			shown, verbs = sub.Posted, []string{"create"}
+			shown = sub.Posted
+			verbs = []string{"create"}
 		}
 
 		model, err = d.addKind(shown)
@@ -139,8 +141,9 @@ func (d description) addOperation(path, verb string, t *kube.Type, model string)
 		if d.dialect == forV3 {
 			operation["requestBody"] = body
 		} else {
-			body["name"], body["in"], operation["consumes"], parameters =
-				"body", "body", media, append(parameters, body)
+			body["name"], body["in"] = "body", "body"
+			operation["consumes"] = media
+			parameters = append(parameters, body)
 		}
 	}
 
@@ -186,13 +189,16 @@ func (d description) parameter(in, nameAndType string) object {
 }
 
 func (d description) setContent(message object, model string, media []string) {
-	reference, content := object{"$ref": d.pointerTo(model)}, object{}
+	reference := object{"$ref": d.pointerTo(model)}
+	content := object{}
 	if d.dialect == forV2 {
 		message["schema"] = reference
 		return
 	}
+
 	for _, name := range media {
 		content[name] = object{"schema": reference}
 	}
+
 	message["content"] = content
 }

@@ -24,9 +24,14 @@ func readSchemas(t *testing.T, data []byte, err error) map[string]spec.Schema {
 	var document struct {
 		Components struct{ Schemas map[string]spec.Schema }
 	}
-	if err = cmp.Or(err, json.Unmarshal(data, &document)); err != nil {
+	if err != nil {
 		t.Fatal(err)
 	}
+
+	if err := json.Unmarshal(data, &document); err != nil {
+		t.Fatal(err)
+	}
+
 	return document.Components.Schemas
 }
 

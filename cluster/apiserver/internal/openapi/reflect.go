@@ -54,7 +54,8 @@ func (m *models) addStruct(t reflect.Type) string {
 	m.schemas[name] = s // first, since it may refer to itself
 	switch value := reflect.New(t).Interface().(type) {
 	case selfDescribed:
-		s.Type, s.Format = value.OpenAPISchemaType(), value.OpenAPISchemaFormat()
+		s.Type = value.OpenAPISchemaType()
+		s.Format = value.OpenAPISchemaFormat()
 		if either, ok := value.(interface{ OpenAPIV3OneOfTypes() []string }); ok && m.dialect == forV3 {
 			for _, choice := range either.OpenAPIV3OneOfTypes() {
 				s.Type, s.OneOf = nil, append(s.OneOf, *typed(choice, ""))
@@ -87,7 +88,8 @@ func markerName(t reflect.Type) string {
 }
 
 func (m *models) addMembers(s *spec.Schema, t reflect.Type) {
-	descriptions, prefix := m.descriptionsOf(t), markerName(t)+"."
+	descriptions := m.descriptionsOf(t)
+	prefix := markerName(t) + "."
 	for f := range t.Fields() {
 		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
 		if name == "" && f.Anonymous && f.Type.Kind() == reflect.Struct {
@@ -119,7 +121,10 @@ var zeroValues = map[reflect.Kind]any{reflect.String: "", reflect.Int32: 0, refl
 
 // addMergeRules takes those of strategic merge patches for server-side apply too, unless the markers have others.
 func addMergeRules(s *spec.Schema, tag reflect.StructTag, marker string) {
-	strategy, key, merging := tag.Get("patchStrategy"), tag.Get("patchMergeKey"), "atomic"
+	strategy := tag.Get("patchStrategy")
+	key := tag.Get("patchMergeKey")
+	merging := "atomic"
+
 	for extension, value := range map[string]string{
 		"x-kubernetes-patch-strategy":  strategy,
 		"x-kubernetes-patch-merge-key": key,
@@ -132,7 +137,8 @@ func addMergeRules(s *spec.Schema, tag reflect.StructTag, marker string) {
 
 	if s.Items == nil {
 		return
-	} else if strings.Contains(strategy, "merge") {
+	}
+	if strings.Contains(strategy, "merge") {
 		merging = cmp.Or(key, "set")
 	}
 

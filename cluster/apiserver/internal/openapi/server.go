@@ -51,7 +51,8 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 		return err
 	}
 
-	path, contents := strings.TrimSuffix(q.Path, "/"), map[string]kube.Catalog{v2Path: catalog}
+	path := strings.TrimSuffix(q.Path, "/")
+	contents := map[string]kube.Catalog{v2Path: catalog}
 	for _, t := range catalog {
 		at := v3Path + "/" + rootOf(t)
 		contents[at] = append(contents[at], t)
@@ -60,7 +61,8 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 	if path == v3Path {
 		kube.WriteJSON(w, http.StatusOK, encodeIndex(contents))
 		return nil
-	} else if contents[path] == nil {
+	}
+	if contents[path] == nil {
 		return kube.ErrNoRoute
 	}
 
@@ -130,7 +132,8 @@ func (s *Server) currentDocument(path string, contents map[string]kube.Catalog) 
 		s.documents = map[string]*document{}
 	}
 
-	d, in := &document{fingerprint: fingerprint}, forV3
+	d := &document{fingerprint: fingerprint}
+	in := forV3
 	if path == v2Path {
 		in = forV2
 	}

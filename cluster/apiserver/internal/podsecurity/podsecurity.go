@@ -33,8 +33,8 @@ type admission struct {
 // Install adds it to admission.
 func Install(r *registry.Registry, catalog kube.Catalog) {
 	a := admission{r, catalog, catalog.Kind("", "Namespace")}
-	r.Validate, r.InTransaction =
-		append(r.Validate, a.checkLabels), append(r.InTransaction, a.checkPod, a.warnOfRuntime)
+	r.Validate = append(r.Validate, a.checkLabels)
+	r.InTransaction = append(r.InTransaction, a.checkPod, a.warnOfRuntime)
 }
 
 var (
@@ -62,7 +62,8 @@ func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
 	namespace, err := a.namespaces.View.Read(r, kube.Name{Name: c.Name.Namespace})
 	if err != nil {
 		return err
-	} else if namespace == nil {
+	}
+	if namespace == nil {
 		return c.Forbid("the labels of its namespace cannot be read")
 	}
 
@@ -111,9 +112,8 @@ func evaluatePod(level api.LevelVersion, pod *corev1.PodTemplateSpec) error {
 	}
 
 	results := checks.EvaluatePod(level, &pod.ObjectMeta, &pod.Spec)
-	if level.Level != api.LevelPrivileged && slices.ContainsFunc(pod.Spec.Containers, func(c corev1.Container) bool {
-		return c.Image == ""
-	}) {
+	lacksImage := func(c corev1.Container) bool { return c.Image == "" }
+	if level.Level != api.LevelPrivileged && slices.ContainsFunc(pod.Spec.Containers, lacksImage) {
 		results = append(results, policy.CheckResult{
 			ForbiddenReason: "no image",
 			ForbiddenDetail: "without one it would not run in a container",
@@ -172,7 +172,9 @@ func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api
 			owner := cmp.Or(metav1.GetControllerOfNoCopy(e.Meta), &metav1.OwnerReference{UID: e.Meta.UID}).UID
 			if e.Derived || t.Kind == "Pod" && named[owner] {
 				continue
-			} else if err := evaluatePod(level, podAt(e.Object(), path)); err != nil {
+			}
+
+			if err := evaluatePod(level, podAt(e.Object(), path)); err != nil {
 				named[owner] = true
 				c.Warnings.Addf("%s %s goes on running, and violates %v", t.Kind, e.Meta.Name, err)
 			} else if t.Kind == "Deployment" && kube.Field[bool](e.Object(), "spec", "paused") {
@@ -191,7 +193,8 @@ func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api
 func (a admission) warnOfRuntime(tx *raftstore.Tx, c *kube.Change) error {
 	if c.Type != a.namespaces || c.Delete != nil {
 		return nil
-	} else if levels, _ := api.PolicyToEvaluate(c.New.GetLabels(),
+	}
+	if levels, _ := api.PolicyToEvaluate(c.New.GetLabels(),
 		defaultPolicy); levels.Enforce.Level == api.LevelPrivileged {
 		return nil
 	}

@@ -95,9 +95,14 @@ func (a *actions) actOnPod(ctx context.Context, q *kube.Request, opts kube.Optio
 	_, err := a.store.Update(ctx, func(tx *raftstore.Tx) error {
 		r := kube.TxReader{Tx: tx}
 		e, err := a.readEntry(r, name)
+		if err != nil {
+			return err
+		}
 		if e == nil {
-			return cmp.Or[error](err, apierrors.NewNotFound(a.kind.GroupResource(), q.Name))
-		} else if differs(only.UID, e.Meta.UID) || differs(only.ResourceVersion, e.Meta.ResourceVersion) {
+			return apierrors.NewNotFound(a.kind.GroupResource(), q.Name)
+		}
+
+		if differs(only.UID, e.Meta.UID) || differs(only.ResourceVersion, e.Meta.ResourceVersion) {
 			return a.newConflict(q, "it has another UID or resourceVersion than the precondition")
 		}
 

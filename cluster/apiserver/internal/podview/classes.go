@@ -51,7 +51,10 @@ func (a *classes) admitChange(ctx context.Context, c *kube.Change) error {
 	case len(path) > 0:
 		return a.admitTemplate(ctx, c, append(path, "spec")...)
 	case c.Old == nil:
-		return cmp.Or(a.admitPriority(ctx, c), a.admitRuntime(ctx, c))
+		if err := a.admitPriority(ctx, c); err != nil {
+			return err
+		}
+		return a.admitRuntime(ctx, c)
 	default:
 		keepPriority(kube.Field[map[string]any](c.Old, "spec"), kube.Field[map[string]any](c.New, "spec"))
 	}
@@ -59,7 +62,7 @@ func (a *classes) admitChange(ctx context.Context, c *kube.Change) error {
 	return nil
 }
 
-// keepPriority is for who replaces an object by the manifest that it was made from.
+// keepPriority is for a client that replaces an object by the manifest that it was made from.
 func keepPriority(old, spec map[string]any) {
 	for _, member := range []string{"priority", "preemptionPolicy"} {
 		if spec[member] == nil && old[member] != nil {
@@ -85,11 +88,13 @@ func putPriority(spec map[string]any, class *schedulingv1.PriorityClass) {
 }
 
 func (a *classes) admitPriority(ctx context.Context, c *kube.Change) error {
-	spec, name := kube.Field[map[string]any](c.New, "spec"), kube.Field[string](c.New, "spec", "priorityClassName")
+	spec := kube.Field[map[string]any](c.New, "spec")
+	name := kube.Field[string](c.New, "spec", "priorityClassName")
 	class, err := a.findPriority(ctx, name)
 	if err != nil {
 		return err
-	} else if class == nil {
+	}
+	if class == nil {
 		return c.Forbid("no PriorityClass with name %.253s was found", name)
 	}
 
@@ -108,10 +113,11 @@ func (a *classes) admitPriority(ctx context.Context, c *kube.Change) error {
 	return nil
 }
 
-// admitTemplate does it for the pods of a set, which pass no admission. It looks only when the class's name changes,
-// since another template replaces them.
+// admitTemplate resolves the priority for the pods of a set, which pass no admission. It looks the class up only when
+// the class's name changes, since a changed template replaces the pods.
 func (a *classes) admitTemplate(ctx context.Context, c *kube.Change, path ...string) error {
-	old, spec := kube.Field[map[string]any](c.Old, path...), kube.Field[map[string]any](c.New, path...)
+	old := kube.Field[map[string]any](c.Old, path...)
+	spec := kube.Field[map[string]any](c.New, path...)
 	name, _ := spec["priorityClassName"].(string)
 	switch before, _ := old["priorityClassName"].(string); {
 	case name == before && name != "":
@@ -138,27 +144,35 @@ func (a *classes) admitRuntime(ctx context.Context, c *kube.Change) error {
 	name := kube.Field[string](c.New, "spec", "runtimeClassName")
 	if name == "" {
 		return nil
-	} else if err := a.store.Sync(ctx); err != nil {
+	}
+
+	if err := a.store.Sync(ctx); err != nil {
 		return err
 	}
 
 	e, err := a.store.Read(ctx, a.runtimes.View, kube.Name{Name: name})
+	if err != nil {
+		return err
+	}
 	if e == nil {
-		return cmp.Or(err, c.Forbid("RuntimeClass %.253q not found", name))
+		return c.Forbid("RuntimeClass %.253q not found", name)
 	}
 
-	class, pod := kube.Typed[nodev1.RuntimeClass](e), kube.As[corev1.Pod](c.New)
+	class := kube.Typed[nodev1.RuntimeClass](e)
+	pod := kube.As[corev1.Pod](c.New)
 	spec := &pod.Spec
 
 	overhead := cmp.Or(class.Overhead, &nodev1.Overhead{}).PodFixed
 	where := cmp.Or(class.Scheduling, &nodev1.Scheduling{})
 	if len(spec.Overhead) > 0 && !equality.Semantic.DeepEqual(spec.Overhead, overhead) {
 		return c.Forbid("spec.overhead must be left out, or be that of its RuntimeClass")
-	} else if !maps.Equal(union(spec.NodeSelector, where.NodeSelector), union(where.NodeSelector, spec.NodeSelector)) {
+	}
+	if !maps.Equal(union(spec.NodeSelector, where.NodeSelector), union(where.NodeSelector, spec.NodeSelector)) {
 		return c.Forbid("spec.nodeSelector contradicts that of its RuntimeClass")
 	}
 
-	spec.Overhead, spec.NodeSelector = overhead, union(spec.NodeSelector, where.NodeSelector)
+	spec.Overhead = overhead
+	spec.NodeSelector = union(spec.NodeSelector, where.NodeSelector)
 	spec.Tolerations = append(spec.Tolerations, missingFrom(spec.Tolerations, where.Tolerations)...)
 	c.New.Object = kube.From(pod).Object
 	return nil

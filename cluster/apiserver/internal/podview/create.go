@@ -23,33 +23,41 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 	if err != nil {
 		return err
 	}
-
 	warnOfUnread(c, like.unread)
-	p, meta := like.pod, c.NewMeta()
 
+	meta := c.NewMeta()
+	p := like.pod
 	p.Name = meta.Name
-	if err = v.pods.PutTx(tx, p.Key(), p); err == nil && len(meta.Finalizers) > 0 {
-		err = v.pods.HoldTx(tx, p.Key(), true)
+	if err := v.pods.PutTx(tx, p.Key(), p); err != nil {
+		return err
 	}
 
+	if len(meta.Finalizers) > 0 {
+		if err := v.pods.HoldTx(tx, p.Key(), true); err != nil {
+			return err
+		}
+	}
+
+	// The table has added defaults, which count for the hash.
+	row, err := v.pods.GetTx(tx, p.Key())
 	if err != nil {
 		return err
 	}
 
-	row, err := v.pods.GetTx(tx, p.Key())
 	putSide(tx, *meta, written{Spec: like.shown, SpecOf: hashSpec(row.Value)})
 	c.Result = func(r kube.Reader) *kube.Entry {
 		return v.encodeEntry(r, &stored{Pod: &row.Value, side: storage.Side{Metadata: *meta}}, like.shown, r.Revision())
 	}
 
-	return err
+	return nil
 }
 
 // convertNew may return a pod with another name. Converting takes a third of a creation, and a controller's pods often
 // differ in nothing else.
 func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) {
 	settings, _ := tx.Get(keys.Settings) // an error of the store also fails the transaction
-	meta, spec := kube.Field[map[string]any](o, "metadata"), kube.Field[map[string]any](o, "spec")
+	meta := kube.Field[map[string]any](o, "metadata")
+	spec := kube.Field[map[string]any](o, "spec")
 
 	inputs := []any{settings.Mod, meta["namespace"], meta["labels"], meta["annotations"], spec}
 	if spec["hostname"] != nil || spec["subdomain"] != nil {
@@ -76,7 +84,10 @@ func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) 
 	p.DeleteOnEviction = true
 	if pod.Spec.NodeName != "" {
 		p.Tolerations = append(p.Tolerations, scheduler.Toleration{Operator: "Exists", Effect: scheduler.NoSchedule})
-		p.Profile, p.PodAffinity, p.PodAntiAffinity, p.Spread = "", nil, nil, nil
+		p.Profile = ""
+		p.PodAffinity = nil
+		p.PodAntiAffinity = nil
+		p.Spread = nil
 	}
 
 	like := &converted{p, showSpec(pod.Spec), unread}

@@ -32,7 +32,10 @@ func showSpec(spec corev1.PodSpec) shownSpec {
 // hashSpec tells whether a row is still the one that a spec was written for. Side rows carry the result, so it must
 // never change.
 func hashSpec(p workload.Pod) string {
-	p.Labels, p.Annotations, p.Owner, p.Status = nil, nil, "", workload.PodStatus{}
+	p.Labels = nil
+	p.Annotations = nil
+	p.Owner = ""
+	p.Status = workload.PodStatus{}
 	sum := sha256.Sum256(kube.Encode(&p))
 	return hex.EncodeToString(sum[:12])
 }
@@ -73,19 +76,22 @@ func (v *view) findSpec(s *stored, applied raftstore.KV) shownSpec {
 	return shown
 }
 
-// completeSpec returns that of a manifest, or of the pod if there is no valid one, with what defaults and admission
-// add.
+// completeSpec returns the spec of a manifest, or of the pod if the manifest is not valid, with the fields that
+// defaults and admission add.
 func (v *view) completeSpec(manifest json.RawMessage, p *workload.Pod) (spec corev1.PodSpec) {
 	decode := func(data []byte) bool {
 		o, err := kube.Decode(data)
-		o.Object = (map[string]any{"spec": o.Object["spec"]})
-		if err == nil {
-			_, err = v.kind.Normalize(o)
+		if err != nil {
+			return false
 		}
-		if err == nil {
-			spec = kube.As[corev1.Pod](o).Spec
+
+		o.Object = map[string]any{"spec": o.Object["spec"]}
+		if _, err := v.kind.Normalize(o); err != nil {
+			return false
 		}
-		return err == nil
+
+		spec = kube.As[corev1.Pod](o).Spec
+		return true
 	}
 
 	if !decode(manifest) {
@@ -93,7 +99,8 @@ func (v *view) completeSpec(manifest json.RawMessage, p *workload.Pod) (spec cor
 	}
 
 	spec.ServiceAccountName = cmp.Or(spec.ServiceAccountName, "default")
-	spec.DeprecatedServiceAccount, spec.Priority = spec.ServiceAccountName, new(p.Priority)
+	spec.DeprecatedServiceAccount = spec.ServiceAccountName
+	spec.Priority = new(p.Priority)
 	spec.PreemptionPolicy = cmp.Or(spec.PreemptionPolicy, new(corev1.PreemptLowerPriority))
 	return spec
 }
@@ -120,7 +127,8 @@ func classifyQoS(spec *corev1.PodSpec) corev1.PodQOSClass {
 
 	if !asks {
 		return corev1.PodQOSBestEffort
-	} else if isExact {
+	}
+	if isExact {
 		return corev1.PodQOSGuaranteed
 	}
 

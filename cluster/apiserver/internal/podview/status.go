@@ -9,12 +9,14 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/clientstatus"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // describeStatus returns what follows from the row alone.
 func describeStatus(p *workload.Pod) *corev1.PodStatus {
-	s, out := &p.Status, &corev1.PodStatus{Phase: corev1.PodPending}
+	s := &p.Status
+	out := &corev1.PodStatus{Phase: corev1.PodPending}
 	if s.Node == "" {
 		describeUnplaced(p, out)
 		return out
@@ -38,8 +40,8 @@ func describeStatus(p *workload.Pod) *corev1.PodStatus {
 		out.Phase = corev1.PodRunning
 	}
 
-	if s.Phase == workload.Failed && s.Exit != nil &&
-		(s.Exit.Reason == "DeadlineExceeded" || s.Exit.Reason == "Evicted") {
+	hasFailed := s.Phase == workload.Failed && s.Exit != nil
+	if hasFailed && (s.Exit.Reason == "DeadlineExceeded" || s.Exit.Reason == "Evicted") {
 		out.Reason, out.Message = s.Exit.Reason, s.Exit.Message
 	} else if len(s.Unenforced) > 0 {
 		out.Message = "it runs without " + strings.Join(s.Unenforced, ", ")
@@ -73,10 +75,13 @@ func describeStatus(p *workload.Pod) *corev1.PodStatus {
 
 func describeUnplaced(p *workload.Pod, out *corev1.PodStatus) {
 	c := newCondition(corev1.PodScheduled, false, p.Status.Created)
-	c.Reason, c.Message = corev1.PodReasonUnschedulable, p.Status.Message
+	c.Reason = corev1.PodReasonUnschedulable
+	c.Message = p.Status.Message
 	if len(p.Gates) > 0 {
-		c.Reason, c.Message = corev1.PodReasonSchedulingGated, "it waits for its gates: "+strings.Join(p.Gates, ", ")
+		c.Reason = corev1.PodReasonSchedulingGated
+		c.Message = "it waits for its gates: " + strings.Join(p.Gates, ", ")
 	}
+
 	if c.Message != "" {
 		out.Conditions = []corev1.PodCondition{c}
 	}
@@ -105,7 +110,8 @@ func describeReadiness(p *workload.Pod, unready []string, placed time.Time) core
 	case unready == nil: // its node is down
 		c.Message = s.Message
 	default:
-		c.Reason, c.Message = "ContainersNotReady", fmt.Sprint("containers with unready status: ", unready)
+		c.Reason = "ContainersNotReady"
+		c.Message = fmt.Sprint("containers with unready status: ", unready)
 	}
 
 	return c
@@ -129,20 +135,16 @@ func markStatus(s *workload.PodStatus) string {
 	return fmt.Sprintln(s.Serial, s.Placement, s.Phase, s.Ready, s.ReadySince.Unix(), s.Restarts, s.Stop)
 }
 
-// overlayStatus shows what a client has written: all of it until the cluster has news, and then the conditions of its
-// own.
-func (s *stored) overlayStatus(out *corev1.PodStatus) {
-	client := s.written.Status
-	if client == nil {
-		return
-	} else if s.written.StatusOf == markStatus(&s.Status) {
-		*out = *client
-		return
-	}
+var statusRule = clientstatus.Rule[corev1.PodStatus, corev1.PodCondition]{
+	Conditions:    func(s *corev1.PodStatus) []corev1.PodCondition { return s.Conditions },
+	SetConditions: func(s *corev1.PodStatus, all []corev1.PodCondition) { s.Conditions = all },
+	Type:          func(c corev1.PodCondition) string { return string(c.Type) },
+	IsReserved:    func(c corev1.PodCondition) bool { return slices.Contains(ownConditions, c.Type) },
+}
 
-	for _, c := range client.Conditions {
-		if !slices.Contains(ownConditions, c.Type) && (c.Type != corev1.DisruptionTarget || !s.Status.Evicted) {
-			out.Conditions = append(out.Conditions, c)
-		}
+// overlayStatus adds to the cluster's status what a client has written.
+func (s *stored) overlayStatus(status *corev1.PodStatus) {
+	if s.written.Status != nil { // marking the status allocates, and most pods have no client's status
+		statusRule.Overlay(status, s.written.Status, s.written.StatusOf == markStatus(&s.Status))
 	}
 }

@@ -127,7 +127,8 @@ func describeContainer(
 		}
 	case c.Exit != nil && (p.Finished() || restart == workload.Never && c.Exit.Reason != "ImageChanged" ||
 		restart == workload.OnFailure && c.Exit.Code == 0):
-		out.State, out.LastTerminationState = out.LastTerminationState, corev1.ContainerState{}
+		out.State = out.LastTerminationState
+		out.LastTerminationState = corev1.ContainerState{}
 	case c.Exit != nil:
 		out.State.Waiting = &corev1.ContainerStateWaiting{
 			Reason:  cmp.Or(c.Reason, "CrashLoopBackOff"),
@@ -158,7 +159,8 @@ func describeExit(exit *workload.Exit) *corev1.ContainerStateTerminated {
 		StartedAt: metav1.Time{Time: cmp.Or(exit.Started, exit.Time)}, FinishedAt: metav1.Time{Time: exit.Time},
 	}
 	if exit.Reason != "" {
-		out.Reason, out.Message = exit.Reason, cmp.Or(exit.TerminationMessage, exit.Message)
+		out.Reason = exit.Reason
+		out.Message = cmp.Or(exit.TerminationMessage, exit.Message)
 	} else if exit.Code == 0 {
 		out.Reason = "Completed"
 	}

@@ -72,7 +72,8 @@ func (t *template) specOf(p *workload.Pod) shownSpec {
 		return showSpec(spec)
 	}
 
-	spec.Subdomain, spec.Volumes = p.Service, slices.Clone(spec.Volumes)
+	spec.Subdomain = p.Service
+	spec.Volumes = slices.Clone(spec.Volumes)
 	for _, claim := range slices.Backward(p.Claims) {
 		if name, isOwn := strings.CutSuffix(claim, "-"+p.Name); isOwn {
 			source := corev1.VolumeSource{
@@ -91,7 +92,10 @@ func (t *template) specOf(p *workload.Pod) shownSpec {
 const manifestPrefix = workload.Prefix + "manifests/"
 
 func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
-	name, hash, uid := path.Base(p.Owner), p.Origin.Template, kube.UID(p.Owner, p.Origin.Created, "")
+	name := path.Base(p.Owner)
+	hash := p.Origin.Template
+	uid := kube.UID(p.Owner, p.Origin.Created, "")
+
 	owner := metav1.OwnerReference{
 		APIVersion:         "apps/v1",
 		Kind:               string(p.Origin.Kind),
@@ -106,7 +110,9 @@ func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
 
 	switch owner.Kind {
 	case "Deployment":
-		owner.Kind, owner.Name, owner.UID = "ReplicaSet", name+"-"+hash, kube.UID(p.Owner, p.Origin.Created, hash)
+		owner.Kind = "ReplicaSet"
+		owner.Name = name + "-" + hash
+		owner.UID = kube.UID(p.Owner, p.Origin.Created, hash)
 		meta.Labels = map[string]string{appsv1.DefaultDeploymentUniqueLabelKey: hash}
 	case "ReplicationController":
 		owner.APIVersion = "v1"
@@ -131,10 +137,15 @@ func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
 				kind = served
 			}
 		}
-		owner.APIVersion, owner.Kind, owner.Name, owner.UID = kind.GroupVersion().String(), kind.Kind, name, uid
+
+		owner.APIVersion = kind.GroupVersion().String()
+		owner.Kind = kind.Kind
+		owner.Name = name
+		owner.UID = uid
 	}
 
-	meta.GenerateName, meta.OwnerReferences = owner.Name+"-", []metav1.OwnerReference{owner}
+	meta.GenerateName = owner.Name + "-"
+	meta.OwnerReferences = []metav1.OwnerReference{owner}
 	return meta
 }
 

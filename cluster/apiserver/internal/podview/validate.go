@@ -23,7 +23,8 @@ func validateWith(validateSpec validator) validator {
 	return func(ctx context.Context, c *kube.Change) (errs field.ErrorList) {
 		path := field.NewPath("spec")
 		if c.Old != nil {
-			old, spec := kube.As[corev1.Pod](c.Old).Spec, kube.As[corev1.Pod](c.New).Spec
+			old := kube.As[corev1.Pod](c.Old).Spec
+			spec := kube.As[corev1.Pod](c.New).Spec
 			if equality.Semantic.DeepEqual(old, spec) { // that of a row from Go need not be valid
 				return nil
 			}
@@ -78,7 +79,8 @@ func validateSpecChange(path *field.Path, old, spec *corev1.PodSpec, subresource
 		return errs
 	}
 
-	was, is := old.ActiveDeadlineSeconds, spec.ActiveDeadlineSeconds
+	was := old.ActiveDeadlineSeconds
+	is := spec.ActiveDeadlineSeconds
 	forbid("activeDeadlineSeconds", was != nil && (is == nil || *is > *was), "can only be set or lowered")
 	forbid("tolerations", len(missingFrom(spec.Tolerations, old.Tolerations)) > 0, "can only be added")
 	forbid("schedulingGates", len(missingFrom(old.SchedulingGates, spec.SchedulingGates)) > 0, "can only be removed")
@@ -86,14 +88,18 @@ func validateSpecChange(path *field.Path, old, spec *corev1.PodSpec, subresource
 	if len(old.SchedulingGates) > 0 {
 		forbid("nodeSelector", !maps.Equal(union(spec.NodeSelector, old.NodeSelector), spec.NodeSelector),
 			"can only gain labels")
-		old.NodeSelector, old.Affinity, spec.Affinity =
-			spec.NodeSelector, cmp.Or(old.Affinity, &corev1.Affinity{}), cmp.Or(spec.Affinity, &corev1.Affinity{})
+		old.NodeSelector = spec.NodeSelector
+
+		old.Affinity = cmp.Or(old.Affinity, &corev1.Affinity{})
+		spec.Affinity = cmp.Or(spec.Affinity, &corev1.Affinity{})
 		if a := old.Affinity.NodeAffinity; a == nil || a.RequiredDuringSchedulingIgnoredDuringExecution == nil {
 			old.Affinity.NodeAffinity = spec.Affinity.NodeAffinity
 		}
 	}
 
-	old.ActiveDeadlineSeconds, old.Tolerations, old.SchedulingGates = is, spec.Tolerations, spec.SchedulingGates
+	old.ActiveDeadlineSeconds = is
+	old.Tolerations = spec.Tolerations
+	old.SchedulingGates = spec.SchedulingGates
 	for _, lists := range [][2][]corev1.Container{
 		{old.Containers, spec.Containers},
 		{old.InitContainers, spec.InitContainers},

@@ -59,10 +59,15 @@ func Attach(
 
 	posts := &actions{v, store}
 	eviction := kube.TypeOf(policyv1.SchemeGroupVersion, &policyv1.Eviction{}, nil)
-	binding := kube.TypeOf(corev1.SchemeGroupVersion, &corev1.Binding{}, nil)
-	eviction.Namespaced, eviction.Answer, binding.Namespaced, binding.Answer = true, posts.evictPod, true, posts.bindPod
+	eviction.Namespaced = true
+	eviction.Answer = posts.evictPod
 	t.Subresources["eviction"] = &kube.Subresource{Posted: eviction}
+
+	binding := kube.TypeOf(corev1.SchemeGroupVersion, &corev1.Binding{}, nil)
+	binding.Namespaced = true
+	binding.Answer = posts.bindPod
 	t.Subresources["binding"] = &kube.Subresource{Posted: binding}
+
 	t.Subresources[debugSubresource] = &kube.Subresource{Paths: [][]string{{"spec", "ephemeralContainers"}}}
 
 	reg.Mutate = append(reg.Mutate, newClasses(types, reg.Store).admitChange)
@@ -121,27 +126,21 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 }
 
 func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftstore.Revision) *kube.Entry {
-	meta, status := s.describeMeta(), describeStatus(s.Pod)
+	meta := s.describeMeta()
+	status := describeStatus(s.Pod)
 	status.QOSClass = spec.QoS
 	if s.Status.Node != "" {
-		status.ObservedGeneration, status.HostIPs = meta.Generation, v.findHostIPs(r, s.Status.Node)
+		status.ObservedGeneration = meta.Generation
+		status.HostIPs = v.findHostIPs(r, s.Status.Node)
 		if len(status.HostIPs) > 0 {
 			status.HostIP = status.HostIPs[0].IP
 		}
 	}
+
 	s.overlayStatus(status)
 
-	node, encoded := cmp.Or(s.Status.Node, s.Origin.Node, spec.Node), kube.Encode(status)
-	body := append(make([]byte, 0, len(spec.JSON)+len(encoded)+len(node)+80),
-		`{"apiVersion":"v1","kind":"Pod","spec":`...)
-
-	body = append(body, spec.JSON[:len(spec.JSON)-1]...)
-	if node != "" {
-		body = append(append(body, `,"nodeName":`...), kube.Encode(node)...)
-	}
-
-	body = append(append(append(body, `},"status":`...), encoded...), '}')
-	e := kube.NewEntry(meta, rev, body)
+	node := cmp.Or(s.Status.Node, s.Origin.Node, spec.Node)
+	e := kube.NewEntry(meta, rev, encodeBody(spec.JSON, node, kube.Encode(status)))
 	e.Fields = map[string]string{
 		"spec.nodeName":            node,
 		"spec.restartPolicy":       string(cmp.Or(s.Restart, workload.Always)),
@@ -156,24 +155,43 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	return e
 }
 
+// encodeBody returns a pod without its metadata. The encoded spec, which many pods share, lacks only the node's name.
+func encodeBody(spec []byte, node string, status []byte) []byte {
+	body := make([]byte, 0, len(spec)+len(node)+len(status)+80)
+	body = append(body, `{"apiVersion":"v1","kind":"Pod","spec":`...)
+	body = append(body, spec[:len(spec)-1]...) // without the closing brace
+	if node != "" {
+		body = append(body, `,"nodeName":`...)
+		body = append(body, kube.Encode(node)...)
+	}
+
+	body = append(body, `},"status":`...)
+	body = append(body, status...)
+	return append(body, '}')
+}
+
 // isGoing is true of a pod that moves too: it comes back as another object.
 func isGoing(p *workload.Pod) bool {
 	return p.Status.Stop == workload.Delete || p.Status.Stop == workload.Move
 }
 
 func (s *stored) describeMeta() *metav1.ObjectMeta {
-	meta, ofSet := new(s.side.Metadata), s.metaOfSet()
-	meta.UID, meta.CreationTimestamp, meta.Generation =
-		types.UID(s.UID()), metav1.NewTime(s.Status.Created), max(meta.Generation, 1)
+	meta := new(s.side.Metadata)
+	meta.UID = types.UID(s.UID())
+	meta.CreationTimestamp = metav1.NewTime(s.Status.Created)
+	meta.Generation = max(meta.Generation, 1)
 
-	meta.Labels, meta.Annotations = union(ofSet.Labels, s.Labels), union(union(meta.Annotations, ofSet.Annotations),
-		s.Annotations)
-	meta.GenerateName, meta.OwnerReferences =
-		cmp.Or(ofSet.GenerateName, meta.GenerateName), slices.Concat(ofSet.OwnerReferences, meta.OwnerReferences)
+	ofSet := s.metaOfSet()
+	meta.Labels = union(ofSet.Labels, s.Labels)
+	meta.Annotations = union(union(meta.Annotations, ofSet.Annotations), s.Annotations)
+	meta.GenerateName = cmp.Or(ofSet.GenerateName, meta.GenerateName)
+	meta.OwnerReferences = slices.Concat(ofSet.OwnerReferences, meta.OwnerReferences)
+
 	if isGoing(s.Pod) {
 		grace := cmp.Or(s.Status.Grace, s.GracePeriod())
 		meta.DeletionTimestamp = new(metav1.NewTime(cmp.Or(s.Status.Stopping, s.Status.Created).Add(grace)))
-		meta.DeletionGracePeriodSeconds, meta.Generation = new(int64(grace/time.Second)), meta.Generation+1
+		meta.DeletionGracePeriodSeconds = new(int64(grace / time.Second))
+		meta.Generation++
 	}
 
 	return meta
@@ -183,7 +201,8 @@ func (s *stored) describeMeta() *metav1.ObjectMeta {
 func union(a, b map[string]string) map[string]string {
 	if len(a) == 0 {
 		return b
-	} else if len(b) > 0 {
+	}
+	if len(b) > 0 {
 		a = maps.Clone(a)
 		maps.Copy(a, b)
 	}

@@ -23,28 +23,36 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		return v.createPod(tx, c)
 	}
 
-	pod, s, key := kube.As[corev1.Pod](c.New), v.readStored(kube.TxReader{Tx: tx}, c.Name), c.Name.String()
-	var err error
+	pod := kube.As[corev1.Pod](c.New)
+	s := v.readStored(kube.TxReader{Tx: tx}, c.Name)
+	takesFinalizers := s.template == nil // the pod of a set does not
+
 	if c.Delete == nil {
-		err = v.updatePod(tx, c, s, pod)
-	} else if s.template == nil && !slices.Equal(pod.Finalizers, s.side.Metadata.Finalizers) {
+		if err := v.updatePod(tx, c, s, pod); err != nil {
+			return err
+		}
+	} else if takesFinalizers && !slices.Equal(pod.Finalizers, s.side.Metadata.Finalizers) {
 		s.side.Metadata.Finalizers = pod.Finalizers
 		s.side.PutTx(tx, s.row.Key)
 	}
 
-	if held := len(pod.Finalizers) > 0; err == nil && s.template == nil && held != s.Status.Held {
-		err = v.pods.HoldTx(tx, key, held)
+	if held := len(pod.Finalizers) > 0; takesFinalizers && held != s.Status.Held {
+		if err := v.pods.HoldTx(tx, c.Name.String(), held); err != nil {
+			return err
+		}
 	}
 
-	if err == nil && c.Delete != nil {
-		err = v.pods.DeleteWithinTx(tx, key, graceOf(s.Pod, c.Delete))
+	if c.Delete != nil {
+		if err := v.pods.DeleteWithinTx(tx, c.Name.String(), graceOf(s.Pod, c.Delete)); err != nil {
+			return err
+		}
 	}
 
 	if _, gone := tx.Get(s.row.Key); gone != nil {
 		tx.Delete(storage.SidePrefix + s.row.Key)
 	}
 
-	return err
+	return nil
 }
 
 func graceOf(p *workload.Pod, how *metav1.DeleteOptions) time.Duration {
@@ -88,16 +96,24 @@ func putSide(tx *raftstore.Tx, meta metav1.ObjectMeta, w written) {
 	if meta.DeletionTimestamp != nil {
 		meta.Generation-- // each read adds it
 	}
+
 	applied, isApplied := meta.Annotations[corev1.LastAppliedConfigAnnotation]
-	meta.Labels, meta.Annotations, meta.DeletionTimestamp, meta.DeletionGracePeriodSeconds = nil, nil, nil, nil
+	meta.Labels = nil
+	meta.Annotations = nil
+	meta.DeletionTimestamp = nil
+
+	meta.DeletionGracePeriodSeconds = nil
 	if isApplied {
 		meta.Annotations = map[string]string{corev1.LastAppliedConfigAnnotation: applied}
 	}
+
 	storage.Side{Metadata: meta, Rest: kube.Encode(w)}.PutTx(tx, keys.Pods+kube.NameOf(&meta).String())
 }
 
 func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev1.Pod) (err error) {
-	old, amendSpec := kube.As[corev1.Pod](c.Old), func(*workload.Pod) {}
+	old := kube.As[corev1.Pod](c.Old)
+
+	amendSpec := func(*workload.Pod) {}
 	hasNewSpec := !equality.Semantic.DeepEqual(old.Spec, pod.Spec)
 	if hasNewSpec {
 		amendSpec, err = planAmendment(tx, c, old, pod)
@@ -109,10 +125,10 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 	s.dropMetaOfSet(c, &pod.ObjectMeta)
 	err = v.pods.AmendTx(tx, s.Key(), func(p *workload.Pod) {
 		amendSpec(p)
-		p.Labels, p.Annotations = pod.Labels, maps.Clone(pod.Annotations)
+		p.Labels = pod.Labels
+		p.Annotations = maps.Clone(pod.Annotations)
 		delete(p.Annotations, corev1.LastAppliedConfigAnnotation)
 	})
-
 	if err != nil {
 		return err
 	}
@@ -122,7 +138,11 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 		if err != nil {
 			return err
 		}
-		s.written.Spec, s.written.SpecOf, s.written.StatusOf = showSpec(pod.Spec), hashSpec(row.Value), ""
+
+		s.written.Spec = showSpec(pod.Spec)
+		s.written.SpecOf = hashSpec(row.Value)
+
+		s.written.StatusOf = ""
 		if s.Status.Node != "" {
 			s.written.Spec.Node = "" // it may move
 		}
@@ -130,13 +150,15 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 
 	hasNewStatus := !equality.Semantic.DeepEqual(old.Status, pod.Status)
 	if hasNewStatus {
-		s.written.Status, s.written.StatusOf = &pod.Status, markStatus(&s.Status)
+		s.written.Status = &pod.Status
+		s.written.StatusOf = markStatus(&s.Status)
 	}
 
 	putSide(tx, pod.ObjectMeta, s.written)
 	if hasNewStatus && s.template != nil && !s.Finished() && pod.Status.Phase == corev1.PodFailed {
 		return v.pods.DeleteTx(tx, s.Key()) // so that its set replaces it
-	} else if old.Status.Phase != pod.Status.Phase {
+	}
+	if old.Status.Phase != pod.Status.Phase {
 		c.Warnings.Addf(
 			"status.phase is shown as written until the pod's node next reports, and has no effect on the pod",
 		)

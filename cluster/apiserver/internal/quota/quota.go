@@ -48,7 +48,9 @@ func (q *Quotas) tellScheduler(tx *raftstore.Tx, c *kube.Change) error {
 	}
 
 	key := fmt.Sprintf("%s/resourcequota.%s", c.Name.Namespace, c.Name.Name) // apart from those that Go puts
-	quota, hard := kube.As[corev1.ResourceQuota](c.New), scheduler.Resources{}
+	quota := kube.As[corev1.ResourceQuota](c.New)
+	hard := scheduler.Resources{}
+
 	for _, term := range scopesOf(quota) {
 		if !slices.Contains(knownScopes, term.ScopeName) {
 			return &clusterparts.FieldError{
@@ -89,29 +91,37 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 		return nil
 	}
 
-	r, view, plural := kube.TxReader{Tx: tx}, q.t.View, c.Type.GroupResource().String()
-	for _, kv := range slices.Collect(r.Range(raftstore.Range{
-		Prefix:   view.Prefixes[0] + c.Name.Namespace + "/",
-		KeysOnly: true,
-	})) {
+	r := kube.TxReader{Tx: tx}
+	view := q.t.View
+
+	plural := c.Type.GroupResource().String()
+	ofNamespace := raftstore.Range{Prefix: view.Prefixes[0] + c.Name.Namespace + "/", KeysOnly: true}
+	for _, kv := range slices.Collect(r.Range(ofNamespace)) {
 		e, err := view.Read(r, view.Names(r, kv.Key)[0])
-		if err != nil || e == nil {
-			return cmp.Or(err, c.Forbid("the quota %s cannot be read", kv.Key))
+		if err != nil {
+			return err
+		}
+		if e == nil {
+			return c.Forbid("the quota %s cannot be read", kv.Key)
 		}
 
-		quota, before := kube.Typed[corev1.ResourceQuota](e), usage{}
+		quota := kube.Typed[corev1.ResourceQuota](e)
+		before := usage{}
 		if c.Old != nil {
 			before = measureObject(plural, func() *kube.Object { return c.Old }).under(quota)
 		}
 
-		isCharged, err := chargeQuota(c, quota, before, measureObject(plural, func() *kube.Object {
-			return c.New
-		}).under(quota))
+		after := measureObject(plural, func() *kube.Object { return c.New }).under(quota)
 
-		if isCharged {
-			err = view.Write(tx, &kube.Change{Name: kube.NameOf(quota), New: kube.From(quota)})
-		}
+		isCharged, err := chargeQuota(c, quota, before, after)
 		if err != nil {
+			return err
+		}
+		if !isCharged {
+			continue
+		}
+
+		if err := view.Write(tx, &kube.Change{Name: kube.NameOf(quota), New: kube.From(quota)}); err != nil {
 			return err
 		}
 	}
@@ -166,7 +176,10 @@ type counter struct {
 // countOnce reads a quota before what it counts. A charge that the count has missed has changed the quota, so its write
 // fails.
 func (c *counter) countOnce(ctx context.Context) ([]*kube.View, error) {
-	c.former, c.measured, c.views = c.measured, map[*kube.Entry]usage{}, map[*kube.View]bool{c.t.View: true}
+	c.former = c.measured
+	c.measured = map[*kube.Entry]usage{}
+	c.views = map[*kube.View]bool{c.t.View: true}
+
 	all, failure := c.registry.List(ctx, c.t.View, "")
 	changed := map[*kube.Entry]*corev1.ResourceQuota{}
 	for _, e := range all {
@@ -197,7 +210,8 @@ func (c *counter) countUsage(ctx context.Context, quota *corev1.ResourceQuota) (
 		return nil, err
 	}
 
-	used, sums := corev1.ResourceList{}, map[*kube.Type]corev1.ResourceList{}
+	used := corev1.ResourceList{}
+	sums := map[*kube.Type]corev1.ResourceList{}
 	for limit := range quota.Spec.Hard {
 		plural := schema.ParseGroupResource(resourceOf(limit))
 		t := catalog.Find(plural.Group, "", plural.Resource)

@@ -55,7 +55,8 @@ func measureObject(plural string, decode func() *kube.Object) usage {
 		spec := kube.As[corev1.PersistentVolumeClaim](decode()).Spec
 		size := *spec.Resources.Requests.Storage()
 		class := corev1.ResourceName(*cmp.Or(spec.StorageClassName, new("")) + ofClass)
-		u.amounts[corev1.ResourceRequestsStorage], u.amounts[class+corev1.ResourceRequestsStorage] = size, size
+		u.amounts[corev1.ResourceRequestsStorage] = size
+		u.amounts[class+corev1.ResourceRequestsStorage] = size
 		u.amounts[class+corev1.ResourcePersistentVolumeClaims] = count(1)
 	}
 
@@ -64,9 +65,10 @@ func measureObject(plural string, decode func() *kube.Object) usage {
 
 func (u *usage) addService(spec *corev1.ServiceSpec) {
 	ports := 0
+	isBalanced := spec.Type == corev1.ServiceTypeLoadBalancer
+	allocates := spec.AllocateLoadBalancerNodePorts == nil || *spec.AllocateLoadBalancerNodePorts
 	for _, p := range spec.Ports {
-		if spec.Type == corev1.ServiceTypeNodePort || spec.Type == corev1.ServiceTypeLoadBalancer &&
-			(p.NodePort != 0 || *cmp.Or(spec.AllocateLoadBalancerNodePorts, new(true))) {
+		if spec.Type == corev1.ServiceTypeNodePort || isBalanced && (p.NodePort != 0 || allocates) {
 			ports++
 		}
 	}
@@ -78,8 +80,11 @@ func (u *usage) addService(spec *corev1.ServiceSpec) {
 }
 
 func (u *usage) addPod(p *corev1.Pod) {
-	lasting, peak := corev1.ResourceList{corev1.ResourcePods: count(1)}, corev1.ResourceList{}
-	quality, life := corev1.ResourceQuotaScopeBestEffort, corev1.ResourceQuotaScopeNotTerminating
+	lasting := corev1.ResourceList{corev1.ResourcePods: count(1)}
+	peak := corev1.ResourceList{}
+	quality := corev1.ResourceQuotaScopeBestEffort
+	life := corev1.ResourceQuotaScopeNotTerminating
+
 	for i, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
 		own := corev1.ResourceList{}
 		for name, amount := range c.Resources.Requests {
@@ -101,8 +106,8 @@ func (u *usage) addPod(p *corev1.Pod) {
 		}
 
 		addAmounts(own, lasting)
-		if i >= len(p.Spec.InitContainers) ||
-			c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways {
+		isSidecar := c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways
+		if i >= len(p.Spec.InitContainers) || isSidecar {
 			lasting = own
 		}
 
@@ -155,8 +160,8 @@ func (u usage) under(q *corev1.ResourceQuota) usage {
 		if term.Operator == corev1.ScopeSelectorOpIn || term.Operator == corev1.ScopeSelectorOpNotIn {
 			holds = holds && slices.Contains(term.Values, value)
 		}
-		if holds == (term.Operator == corev1.ScopeSelectorOpNotIn ||
-			term.Operator == corev1.ScopeSelectorOpDoesNotExist) {
+		isNegated := term.Operator == corev1.ScopeSelectorOpNotIn || term.Operator == corev1.ScopeSelectorOpDoesNotExist
+		if holds == isNegated {
 			return usage{}
 		}
 	}

@@ -32,14 +32,19 @@ func (l *Limiter) Admit(who string, isStream bool) (done func(), _ error) {
 	defer l.mu.Unlock()
 
 	c := l.findClient(who)
-	open, limit, unit := &c.requests, l.Requests, "requests at a time"
+	open := &c.requests
+	limit := l.Requests
+	unit := "requests at a time"
 	if isStream {
-		open, limit, unit = &c.streams, l.Streams, "streams at a time"
+		open = &c.streams
+		limit = l.Streams
+		unit = "streams at a time"
 	}
 
 	if limit >= 0 && *open >= limit {
 		return nil, errTooMany(limit, unit)
-	} else if l.Rate >= 0 && !c.bucket.Allow() {
+	}
+	if l.Rate >= 0 && !c.bucket.Allow() {
 		return nil, errTooMany(l.Rate, "requests a second")
 	}
 

@@ -22,7 +22,8 @@ func (a *Authorizer) AggregateRoles(ctx context.Context, store *raftstore.Store)
 	for batch, err := range a.registry.Watch(ctx, a.clusterRoles.View, from) {
 		isStale = isStale || len(batch.Events) > 0
 		if err == nil && isStale && !batch.More {
-			isStale, err = false, a.writeAggregates(ctx, store)
+			isStale = false
+			err = a.writeAggregates(ctx, store)
 		}
 		if err != nil {
 			return err
@@ -35,14 +36,19 @@ func (a *Authorizer) AggregateRoles(ctx context.Context, store *raftstore.Store)
 // hasOnlyDefaults reports whether all ClusterRoles are of the one transaction that has put the defaults, which come
 // aggregated.
 func (a *Authorizer) hasOnlyDefaults(ctx context.Context, store *raftstore.Store) bool {
-	revisions, count := map[raftstore.Revision]bool{}, 0
-	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: a.clusterRoles.View.Prefixes[0], KeysOnly: true},
-		raftstore.Local()) {
-		revisions[kv.Create], revisions[kv.Mod], count = true, true, count+1
+	revisions := map[raftstore.Revision]bool{}
+	count := 0
+	all := raftstore.Range{Prefix: a.clusterRoles.View.Prefixes[0], KeysOnly: true}
+	for kv, err := range store.Range(ctx, all, raftstore.Local()) {
 		if err != nil {
 			return false
 		}
+
+		revisions[kv.Create] = true
+		revisions[kv.Mod] = true
+		count++
 	}
+
 	return len(revisions) == 1 && count == len(defaultRoles())
 }
 

@@ -2,6 +2,7 @@ package rbac
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"strings"
 
@@ -58,10 +59,10 @@ func newRole(name, partOf string, rules ...rbacv1.PolicyRule) *rbacv1.ClusterRol
 // defaultRoles are those of Kubernetes that users and charts name. Those of its own programs have no use here.
 func defaultRoles() []*rbacv1.ClusterRole {
 	const (
-		sets, scales = "daemonsets deployments replicasets statefulsets",
-			" deployments/scale replicasets/scale statefulsets/scale"
-		core, plain = "persistentvolumeclaims pods replicationcontrollers services",
-			" configmaps events replicationcontrollers/scale serviceaccounts"
+		sets   = "daemonsets deployments replicasets statefulsets"
+		scales = " deployments/scale replicasets/scale statefulsets/scale"
+		core   = "persistentvolumeclaims pods replicationcontrollers services"
+		plain  = " configmaps events replicationcontrollers/scale serviceaccounts"
 		health = "/healthz /livez /readyz /version /version/"
 	)
 
@@ -109,43 +110,58 @@ var defaultGroups = map[string]string{
 }
 
 // PutDefaultsTx adds what the default roles and bindings lack, but not to those whose annotation autoupdate is "false".
-func (a *Authorizer) PutDefaultsTx(tx *raftstore.Tx) (failed error) {
+func (a *Authorizer) PutDefaultsTx(tx *raftstore.Tx) error {
 	all := defaultRoles()
 	for _, wanted := range all {
-		name := kube.NameOf(wanted)
-		failed = cmp.Or(failed, registry.EnsureTx(tx, a.clusterRoles, name, func(role *rbacv1.ClusterRole) bool {
-			if role.Name == "" {
-				role.Labels, role.AggregationRule = maps.Clone(wanted.Labels), wanted.AggregationRule
-			} else if role.AggregationRule != nil {
-				return false
-			}
-			return mendDefault(&role.ObjectMeta, &role.Rules, gatherRules(all, wanted), isSameRule)
-		}))
+		if err := a.putDefaultRole(tx, wanted, all); err != nil {
+			return fmt.Errorf("writing the ClusterRole %s: %w", wanted.Name, err)
+		}
 
 		if group := defaultGroups[wanted.Name]; group != "" {
-			failed = cmp.Or(failed, registry.EnsureTx(tx, a.clusterBindings, name,
-				func(b *rbacv1.ClusterRoleBinding) bool {
-					ref := rbacv1.RoleRef{APIGroup: rbacv1.GroupName, Kind: "ClusterRole", Name: wanted.Name}
-					subjects := []rbacv1.Subject{{APIGroup: rbacv1.GroupName, Kind: rbacv1.GroupKind, Name: group}}
-					b.RoleRef = cmp.Or(b.RoleRef, ref)
-					return b.RoleRef == ref &&
-						mendDefault(&b.ObjectMeta, &b.Subjects, subjects, func(a, b rbacv1.Subject) bool {
-							return a == b
-						})
-				}))
+			if err := a.putDefaultBinding(tx, wanted.Name, group); err != nil {
+				return fmt.Errorf("writing the ClusterRoleBinding %s: %w", wanted.Name, err)
+			}
 		}
 	}
 
-	// The charts of webhooks bind this one.
+	// The charts of webhooks bind this role.
 	const configMap = "extension-apiserver-authentication"
-	return cmp.Or(failed, registry.EnsureTx(tx, a.roles, kube.Name{
-		Namespace: metav1.NamespaceSystem,
-		Name:      configMap + "-reader",
-	}, func(role *rbacv1.Role) bool {
+	reader := kube.Name{Namespace: metav1.NamespaceSystem, Name: configMap + "-reader"}
+	err := registry.EnsureTx(tx, a.roles, reader, func(role *rbacv1.Role) bool {
 		rule := permit(read, "", "configmaps")
 		rule.ResourceNames = []string{configMap}
 		return mendDefault(&role.ObjectMeta, &role.Rules, []rbacv1.PolicyRule{rule}, isSameRule)
-	}))
+	})
+	if err != nil {
+		return fmt.Errorf("writing the Role %s: %w", reader, err)
+	}
+
+	return nil
+}
+
+func (a *Authorizer) putDefaultRole(tx *raftstore.Tx, wanted *rbacv1.ClusterRole, all []*rbacv1.ClusterRole) error {
+	return registry.EnsureTx(tx, a.clusterRoles, kube.NameOf(wanted), func(role *rbacv1.ClusterRole) bool {
+		if isNew := role.Name == ""; isNew {
+			role.Labels = maps.Clone(wanted.Labels)
+			role.AggregationRule = wanted.AggregationRule
+		} else if role.AggregationRule != nil {
+			return false
+		}
+
+		return mendDefault(&role.ObjectMeta, &role.Rules, gatherRules(all, wanted), isSameRule)
+	})
+}
+
+// putDefaultBinding binds a ClusterRole to a group, under the role's name.
+func (a *Authorizer) putDefaultBinding(tx *raftstore.Tx, role, group string) error {
+	ref := rbacv1.RoleRef{APIGroup: rbacv1.GroupName, Kind: "ClusterRole", Name: role}
+	subjects := []rbacv1.Subject{{APIGroup: rbacv1.GroupName, Kind: rbacv1.GroupKind, Name: group}}
+	isSame := func(a, b rbacv1.Subject) bool { return a == b }
+
+	return registry.EnsureTx(tx, a.clusterBindings, kube.Name{Name: role}, func(b *rbacv1.ClusterRoleBinding) bool {
+		b.RoleRef = cmp.Or(b.RoleRef, ref)
+		return b.RoleRef == ref && mendDefault(&b.ObjectMeta, &b.Subjects, subjects, isSame)
+	})
 }
 
 func mendDefault[T any](meta *metav1.ObjectMeta, has *[]T, wanted []T, isSame func(T, T) bool) bool {

@@ -1,7 +1,6 @@
 package rbac
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"reflect"
@@ -22,10 +21,14 @@ const maxComparison = 2 * time.Second
 // RefuseEscalation is admission. Users give only what they have, unless they may "escalate" or "bind" the role.
 func (a *Authorizer) RefuseEscalation(ctx context.Context, c *kube.Change) error {
 	isBinding := c.Type == a.bindings || c.Type == a.clusterBindings
-	if !isBinding && c.Type != a.roles && c.Type != a.clusterRoles || c.User.Name == "" ||
-		slices.Contains(c.User.Groups, authn.Masters) || grantsTheSame(c) {
+	if !isBinding && c.Type != a.roles && c.Type != a.clusterRoles {
 		return nil
-	} else if err := a.registry.Sync(ctx); err != nil {
+	}
+	if c.User.Name == "" || slices.Contains(c.User.Groups, authn.Masters) || grantsTheSame(c) {
+		return nil
+	}
+
+	if err := a.registry.Sync(ctx); err != nil {
 		return err
 	}
 
@@ -39,7 +42,9 @@ func (a *Authorizer) RefuseEscalation(ctx context.Context, c *kube.Change) error
 		Name:      c.Name.Name,
 	}
 	if isBinding {
-		waiver.Verb, waiver.Resource, waiver.Name = "bind", strings.ToLower(o.RoleRef.Kind)+"s", o.RoleRef.Name
+		waiver.Verb = "bind"
+		waiver.Resource = strings.ToLower(o.RoleRef.Kind) + "s"
+		waiver.Name = o.RoleRef.Name
 	}
 
 	if g, err := a.FindGrant(ctx, waiver); g != nil || err != nil {
@@ -47,8 +52,12 @@ func (a *Authorizer) RefuseEscalation(ctx context.Context, c *kube.Change) error
 	}
 
 	x, err := a.index(ctx)
-	held, heldErr := a.RulesOf(ctx, c.User, c.Name.Namespace)
-	if err = cmp.Or(err, heldErr); err != nil {
+	if err != nil {
+		return err
+	}
+
+	held, err := a.RulesOf(ctx, c.User, c.Name.Namespace)
+	if err != nil {
 		return err
 	}
 

@@ -173,7 +173,8 @@ func describeRequest(q *kube.Request) string {
 	where := "at the cluster scope"
 	if q.Resource == "" {
 		return fmt.Sprintf("%s path %q", q.Verb, q.Path)
-	} else if q.Namespace != "" {
+	}
+	if q.Namespace != "" {
 		where = fmt.Sprintf("in the namespace %q", q.Namespace)
 	}
 	return fmt.Sprintf("%s resource %q in API group %q %s", q.Verb, resourceOf(q), q.Group, where)

@@ -34,7 +34,8 @@ func anyAllows(rules []rbacv1.PolicyRule, q *kube.Request) bool {
 func ruleAllows(rule *rbacv1.PolicyRule, q *kube.Request) bool {
 	if !matchesAny(rule.Verbs, q.Verb) {
 		return false
-	} else if q.Resource == "" {
+	}
+	if q.Resource == "" {
 		return slices.ContainsFunc(rule.NonResourceURLs, func(url string) bool {
 			return url == q.Path || strings.HasSuffix(url, "*") &&
 				strings.HasPrefix(q.Path, strings.TrimRight(url, "*"))

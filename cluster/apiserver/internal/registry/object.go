@@ -64,14 +64,23 @@ func prepareObject(c *kube.Change) {
 		t.Prepare(c)
 	}
 
-	uncounted := []string{"metadata"}
-	if t.HasStatus() {
-		uncounted = append(uncounted, "status")
-	}
-	if t.HasGeneration && (c.Old == nil || c.Delete != nil && c.Old.GetDeletionTimestamp() == nil ||
-		!reflect.DeepEqual(kube.Without(c.Old, uncounted...), kube.Without(c.New, uncounted...))) {
+	if t.HasGeneration && startsGeneration(c) {
 		c.New.SetGeneration(c.New.GetGeneration() + 1)
 	}
+}
+
+// startsGeneration reports whether a change creates the object, begins its deletion, or changes its desired state.
+func startsGeneration(c *kube.Change) bool {
+	if c.Old == nil || c.Delete != nil && c.Old.GetDeletionTimestamp() == nil {
+		return true
+	}
+
+	uncounted := []string{"metadata"}
+	if c.Type.HasStatus() {
+		uncounted = append(uncounted, "status")
+	}
+
+	return !reflect.DeepEqual(kube.Without(c.Old, uncounted...), kube.Without(c.New, uncounted...))
 }
 
 func prepareCreation(c *kube.Change) {
@@ -103,7 +112,8 @@ func emptyStatus(t *kube.Type) any {
 // keepOtherFields lets the subresources of built-in kinds write labels and annotations too, as Kubernetes does.
 func keepOtherFields(c *kube.Change, paths [][]string) {
 	written := c.New
-	c.New, paths = c.Old.DeepCopy(), append([][]string{{"metadata", "managedFields"}}, paths...)
+	c.New = c.Old.DeepCopy()
+	paths = append([][]string{{"metadata", "managedFields"}}, paths...)
 	if c.Type.New != nil {
 		paths = append(paths, []string{"metadata", "labels"}, []string{"metadata", "annotations"})
 	}
@@ -147,7 +157,9 @@ func isHeld(t *kube.Type, o *kube.Object) bool {
 }
 
 func validateObject(ctx context.Context, c *kube.Change) field.ErrorList {
-	t, meta, path := c.Type, c.NewMeta(), field.NewPath("metadata")
+	t := c.Type
+	meta := c.NewMeta()
+	path := field.NewPath("metadata")
 	errs := apivalidation.ValidateObjectMeta(meta, t.Namespaced, func(name string, isPrefix bool) []string {
 		switch {
 		case c.Old != nil: // a row from Go may have any key

@@ -11,7 +11,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	metavalidation "k8s.io/apimachinery/pkg/apis/meta/v1/validation"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
@@ -25,7 +24,7 @@ type Registry struct {
 	Catalog func(context.Context) (kube.Catalog, error)
 
 	// Admission sees each creation, update and deletion, in this order, and again if the object has changed meanwhile.
-	// Who changes New leaves it normalized.
+	// A function that changes New must leave it normalized.
 	Mutate, Validate []func(context.Context, *kube.Change) error
 	InTransaction    []func(*raftstore.Tx, *kube.Change) error
 }
@@ -33,9 +32,13 @@ type Registry struct {
 // Get returns an object as the replica has it. Errors: NotFound.
 func (r *Registry) Get(ctx context.Context, t *kube.Type, name kube.Name) (*kube.Entry, error) {
 	e, err := r.Read(ctx, t.View, name)
-	if err != nil || e == nil {
-		return nil, cmp.Or(err, errNotFound(t, name))
+	if err != nil {
+		return nil, err
 	}
+	if e == nil {
+		return nil, errNotFound(t, name)
+	}
+
 	return convertOne(ctx, t, e)
 }
 
@@ -69,10 +72,11 @@ func (r *Registry) Update(
 			return nil, errNotFound(t, name)
 		}
 		o := old.DeepCopy()
-		err := edit(o)
-		if err == nil {
-			_, err = t.Normalize(o)
+		if err := edit(o); err != nil {
+			return nil, err
 		}
+
+		_, err := t.Normalize(o)
 		return o, err
 	})
 }
@@ -85,22 +89,26 @@ func (r *Registry) Post(ctx context.Context, t *kube.Type, o *kube.Object, opts 
 		return nil, apierrors.NewBadRequest("resourceVersion should not be set on objects to be created")
 	}
 
-	for try, isNamed := 1, o.GetName() != ""; ; try++ {
+	isNamed := o.GetName() != ""
+	for try := 1; ; try++ {
 		c := &kube.Change{Options: opts, Type: t, Name: kube.NameOf(o), New: o}
-		if !isNamed {
+		if !isNamed { // each try generates another name
 			c.New = o.DeepCopy()
 		}
-		if e, err := r.writeChange(ctx, c, nil); !errors.Is(err, storage.ErrStale) {
+
+		e, err := r.writeChange(ctx, c, nil)
+		if !errors.Is(err, storage.ErrStale) {
 			return e, err
-		} else if isNamed || try == maxNameTries {
+		}
+		if isNamed || try == maxNameTries {
 			return nil, apierrors.NewAlreadyExists(t.GroupResource(), c.Name.Name)
 		}
 	}
 }
 
-// Put replaces or creates an object by the normalized one that next returns. That gets nil if there is none, must not
-// modify what it gets, and may run several times. Errors: Conflict if its result names another resourceVersion or UID,
-// and its own.
+// Put replaces or creates an object with the normalized object that next returns. next gets the current object or nil,
+// must not modify it, and may run several times. Errors: Conflict if the new object names another resourceVersion or
+// UID, and the errors of next.
 func (r *Registry) Put(
 	ctx context.Context,
 	t *kube.Type,
@@ -111,12 +119,14 @@ func (r *Registry) Put(
 	return r.untilCurrent(ctx, t, name, func(current *kube.Entry) (_ *kube.Entry, err error) {
 		c := &kube.Change{Options: opts, Type: t, Name: name, Old: current.Object()}
 		c.New, err = next(c.Old)
-		if err == nil {
-			err = checkPreconditions(c, c.New.GetUID(), c.New.GetResourceVersion())
-		}
 		if err != nil {
 			return nil, err
 		}
+
+		if err := checkPreconditions(c, c.New.GetUID(), c.New.GetResourceVersion()); err != nil {
+			return nil, err
+		}
+
 		return r.writeChange(ctx, c, current)
 	})
 }
@@ -147,8 +157,7 @@ func (r *Registry) Delete(
 		}
 
 		if p := how.Preconditions; p != nil {
-			err := checkPreconditions(c, *cmp.Or(p.UID, new(types.UID)), *cmp.Or(p.ResourceVersion, new(string)))
-			if err != nil {
+			if err := checkPreconditions(c, valueOrZero(p.UID), valueOrZero(p.ResourceVersion)); err != nil {
 				return nil, err
 			}
 		}
@@ -163,6 +172,13 @@ func (r *Registry) Delete(
 	})
 
 	return last, isGone, err
+}
+
+func valueOrZero[T any](p *T) (value T) {
+	if p != nil {
+		value = *p
+	}
+	return value
 }
 
 // untilCurrent repeats a write that another has overtaken. Admission may call webhooks, so it cannot be within the
@@ -238,30 +254,12 @@ const maxCauses = 100
 func (r *Registry) commitChange(ctx context.Context, c *kube.Change) (*kube.Entry, error) {
 	t := c.Type
 	c.Remove = c.New.GetDeletionTimestamp() != nil && !isHeld(t, c.New) && (c.Delete != nil || isHeld(t, c.Old))
-	stored := *c
-	if t.ToView != nil {
-		objects := []*kube.Object{c.New.DeepCopy()}
-		if c.Old != nil {
-			objects = append(objects, c.Old.DeepCopy())
-		}
-
-		objects, err := t.ToView(ctx, objects)
-		if err != nil {
-			return nil, err
-		}
-
-		stored = kube.Change{
-			Options: c.Options,
-			Type:    t,
-			Name:    c.Name,
-			New:     objects[0],
-			Old:     append(objects, nil)[1],
-			Delete:  c.Delete,
-			Remove:  c.Remove,
-		}
+	stored, err := toViewVersion(ctx, c)
+	if err != nil {
+		return nil, err
 	}
 
-	e, err := r.Commit(ctx, &stored, func(tx *raftstore.Tx) error {
+	e, err := r.Commit(ctx, stored, func(tx *raftstore.Tx) error {
 		for _, admit := range r.InTransaction {
 			if err := admit(tx, c); err != nil {
 				return err
@@ -279,4 +277,35 @@ func (r *Registry) commitChange(ctx context.Context, c *kube.Change) (*kube.Entr
 	}
 
 	return convertOne(ctx, t, e)
+}
+
+// toViewVersion returns a copy of a change whose objects have the version of the type's view.
+func toViewVersion(ctx context.Context, c *kube.Change) (*kube.Change, error) {
+	if c.Type.ToView == nil {
+		return new(*c), nil
+	}
+
+	objects := []*kube.Object{c.New.DeepCopy()}
+	if c.Old != nil {
+		objects = append(objects, c.Old.DeepCopy())
+	}
+
+	objects, err := c.Type.ToView(ctx, objects)
+	if err != nil {
+		return nil, err
+	}
+
+	converted := &kube.Change{
+		Options: c.Options,
+		Type:    c.Type,
+		Name:    c.Name,
+		New:     objects[0],
+		Delete:  c.Delete,
+		Remove:  c.Remove,
+	}
+	if c.Old != nil {
+		converted.Old = objects[1]
+	}
+
+	return converted, nil
 }

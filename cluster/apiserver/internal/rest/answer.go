@@ -41,16 +41,16 @@ func negotiateFormat(r *http.Request, q *kube.Request, hasOtherForms bool) (form
 	for media, params := range acceptedTypes(r) {
 		as := strings.TrimSuffix(params["as"], "List")
 		f := format{
-			media == "application/yaml" && q.Verb != "watch",
-			as == "Table",
-			as == "PartialObjectMetadata",
-			params["g"] + "/" + params["v"],
+			isYAML:     media == "application/yaml" && q.Verb != "watch",
+			isTable:    as == "Table",
+			isPartial:  as == "PartialObjectMetadata",
+			apiVersion: params["g"] + "/" + params["v"],
 		}
 
 		isKnownForm := (f.isTable || f.isPartial) && hasOtherForms &&
 			(f.apiVersion == "meta.k8s.io/v1" || f.apiVersion == "meta.k8s.io/v1beta1")
-		if (f.isYAML || media == "application/json" || media == "application/*" || media == "*/*") &&
-			(as == "" || isKnownForm) {
+		isJSON := media == "application/json" || media == "application/*" || media == "*/*"
+		if (f.isYAML || isJSON) && (as == "" || isKnownForm) {
 			return f, nil
 		}
 	}
@@ -74,7 +74,7 @@ func (c *call) sendJSON(code int, parts ...[]byte) error {
 	if c.format.isYAML {
 		text, err := yaml.JSONToYAML(slices.Concat(parts...))
 		if err != nil {
-			return err
+			return fmt.Errorf("encoding the answer as YAML: %w", err)
 		}
 		c.w.Header().Set("Content-Type", "application/yaml")
 		parts = [][]byte{text}
@@ -108,7 +108,8 @@ func (c *call) sendEntry(code int, e *kube.Entry) error {
 func (c *call) encodeEntry(e *kube.Entry, withColumns bool) []byte {
 	if c.format.isTable {
 		return c.encodeTable([]*kube.Entry{e}, metav1.ListMeta{ResourceVersion: e.Meta.ResourceVersion}, withColumns)
-	} else if c.format.isPartial {
+	}
+	if c.format.isPartial {
 		return c.encodeMetadata(e)
 	}
 	return e.JSON
@@ -120,18 +121,26 @@ func (c *call) encodeMetadata(e *kube.Entry) []byte {
 }
 
 func (c *call) sendList(entries []*kube.Entry, meta metav1.ListMeta) error {
-	kind, apiVersion := c.t.ListKind, c.t.GroupVersion().String()
+	kind := c.t.ListKind
+	apiVersion := c.t.GroupVersion().String()
 	if c.format.isTable {
 		return c.sendJSON(http.StatusOK, c.encodeTable(entries, meta, true))
-	} else if c.format.isPartial {
-		kind, apiVersion = "PartialObjectMetadataList", c.format.apiVersion
+	}
+	if c.format.isPartial {
+		kind = "PartialObjectMetadataList"
+		apiVersion = c.format.apiVersion
 	}
 
-	parts, comma := make([][]byte, 0, 2*len(entries)+2), []byte(",")
-	parts = append(parts, fmt.Appendf(nil, `{"kind":%q,"apiVersion":%q,"metadata":%s,"items":[`, kind, apiVersion,
-		kube.Encode(meta)))
+	const head = `{"kind":%q,"apiVersion":%q,"metadata":%s,"items":[`
+	parts := make([][]byte, 0, 2*len(entries)+2)
+	parts = append(parts, fmt.Appendf(nil, head, kind, apiVersion, kube.Encode(meta)))
+
+	comma := []byte(",")
 	for i, e := range entries {
-		parts = append(parts, comma[:min(i, 1)], c.encodeEntry(e, false))
+		if i > 0 {
+			parts = append(parts, comma)
+		}
+		parts = append(parts, c.encodeEntry(e, false))
 	}
 
 	return c.sendJSON(http.StatusOK, append(parts, []byte("]}"))...)

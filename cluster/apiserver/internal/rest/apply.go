@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -20,7 +21,8 @@ func (c *call) applyObject(ctx context.Context, data []byte) error {
 	applied, duplicates, err := decodeBody("application/yaml", data, nil)
 	if err != nil {
 		return err
-	} else if c.q.Query.Get("fieldManager") == "" {
+	}
+	if c.q.Query.Get("fieldManager") == "" {
 		return badRequest("fieldManager is required for apply patch")
 	}
 
@@ -34,8 +36,11 @@ func (c *call) applyObject(ctx context.Context, data []byte) error {
 	}
 
 	return c.replaceObject(ctx, true, func(old *kube.Object) (*kube.Object, error) {
-		merged, err := fields.Apply(cmp.Or(old, c.t.Empty()).DeepCopy(), applied.DeepCopy(), c.managerName(),
-			c.q.Flag("force"))
+		if old == nil {
+			old = c.t.Empty()
+		}
+
+		merged, err := fields.Apply(old.DeepCopy(), applied.DeepCopy(), c.managerName(), c.q.Flag("force"))
 		if _, hasStatus := errors.AsType[*apierrors.StatusError](err); hasStatus {
 			return nil, err
 		} else if err != nil {
@@ -61,9 +66,11 @@ func (c *call) trackFields(old, o *kube.Object) (*kube.Object, error) {
 	if old == nil && c.t.New != nil { // nobody manages what each object of the kind has, such as an empty spec
 		old = kube.From(c.t.New())
 		old.SetGroupVersionKind(c.t.GroupVersionKind)
+	} else if old == nil {
+		old = c.t.Empty()
 	}
 
-	tracked, err := fields.Update(cmp.Or(old, c.t.Empty()), o, c.managerName())
+	tracked, err := fields.Update(old, o, c.managerName())
 	if err != nil { // it does not fit its schema, which validation explains better
 		kube.SetField(o, kube.Field[any](old, "metadata", "managedFields"), "metadata", "managedFields")
 		return o, nil
@@ -81,7 +88,8 @@ func (c *call) managerName() string {
 type fieldManagerKey struct{ subresource string }
 
 func (c *call) fieldManager() (_ *managedfields.FieldManager, err error) {
-	t, key := c.t, fieldManagerKey{c.q.Subresource}
+	t := c.t
+	key := fieldManagerKey{c.q.Subresource}
 	if known, ok := t.Memo.Load(key); ok {
 		return known.(*managedfields.FieldManager), nil
 	}
@@ -90,7 +98,7 @@ func (c *call) fieldManager() (_ *managedfields.FieldManager, err error) {
 	if t.Structure != nil {
 		structure, err = t.Structure()
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("reading the schema of %s: %w", t.Kind, err)
 		}
 	}
 
@@ -108,11 +116,12 @@ func (c *call) fieldManager() (_ *managedfields.FieldManager, err error) {
 
 	fields, err := managedfields.NewDefaultCRDFieldManager(structure, scheme, scheme, scheme, t.GroupVersionKind,
 		t.GroupVersion(), key.subresource, filters)
-	if err == nil {
-		t.Memo.Store(key, fields)
+	if err != nil {
+		return nil, fmt.Errorf("preparing the managed fields of %s: %w", t.Kind, err)
 	}
 
-	return fields, err
+	t.Memo.Store(key, fields)
+	return fields, nil
 }
 
 // oneVersion is a scheme in which a field has the same path in all versions.

@@ -84,11 +84,13 @@ func decodeJSON(data []byte) (o *kube.Object, complaints []string, _ error) {
 		complaints = append(complaints, d.Error())
 	}
 
-	if err == nil && o.Object == nil {
+	switch {
+	case err != nil:
+	case o.Object == nil:
 		err = errors.New("it is no object")
-	} else if err == nil && countItems(o.Object) > maxItems {
+	case countItems(o.Object) > maxItems:
 		err = errTooManyItems
-	} else if err == nil {
+	default:
 		err = kube.CheckDepth(o.Object)
 	}
 
@@ -104,7 +106,8 @@ func decodeYAML(data []byte) (_ *kube.Object, complaints []string, _ error) {
 
 	var tree any // in it an alias shares its strings, which JSON would repeat
 	if err := goyaml.UnmarshalStrict(data, &tree); err != nil {
-		complaints, tree = []string{err.Error()}, nil
+		complaints = []string{err.Error()}
+		tree = nil
 		if goyaml.Unmarshal(data, &tree) != nil {
 			return nil, nil, err
 		}
@@ -143,22 +146,26 @@ func sizeOfYAML(value any) (size int64) {
 func decodeProtobuf(data []byte, into runtime.Object) (*kube.Object, error) {
 	var envelope runtime.Unknown
 	message, isMessage := into.(interface{ Unmarshal([]byte) error })
-	if data, found := bytes.CutPrefix(data, []byte("k8s\x00")); !found || !isMessage ||
-		envelope.Unmarshal(data) != nil {
+	data, hasMagic := bytes.CutPrefix(data, []byte("k8s\x00"))
+	if !hasMagic || !isMessage || envelope.Unmarshal(data) != nil {
 		return nil, errors.New("it is not Kubernetes' protobuf")
-	} else if err := new(messageCount).add(envelope.Raw, reflect.TypeOf(into).Elem(), 0); err != nil {
+	}
+
+	// Count first, since decoding allocates a struct for each message.
+	if err := new(messageCount).add(envelope.Raw, reflect.TypeOf(into).Elem(), 0); err != nil {
 		return nil, err
-	} else if err := message.Unmarshal(envelope.Raw); err != nil {
+	}
+	if err := message.Unmarshal(envelope.Raw); err != nil {
 		return nil, err
 	}
 
 	into.GetObjectKind().SetGroupVersionKind(envelope.GroupVersionKind())
 	members, err := runtime.DefaultUnstructuredConverter.ToUnstructured(into)
-	if err == nil {
-		err = kube.CheckDepth(members)
+	if err != nil {
+		return nil, err
 	}
 
-	return &kube.Object{Object: members}, err
+	return &kube.Object{Object: members}, kube.CheckDepth(members)
 }
 
 // readObject returns the body, normalized.
@@ -267,11 +274,11 @@ func (c *call) readDeleteOptions() (how metav1.DeleteOptions, _ error) {
 
 	if len(data) == 0 {
 		err = metav1.Convert_url_Values_To_v1_DeleteOptions(&c.q.Query, &how, nil)
-	} else if o, _, undecodable := decodeBody(media, data, func() runtime.Object {
-		return &metav1.DeleteOptions{}
-	}); undecodable != nil {
-		return how, undecodable
 	} else {
+		o, _, undecodable := decodeBody(media, data, func() runtime.Object { return &metav1.DeleteOptions{} })
+		if undecodable != nil {
+			return how, undecodable
+		}
 		how, err = c.decodeDeleteOptions(o)
 	}
 
@@ -285,19 +292,25 @@ func (c *call) readDeleteOptions() (how metav1.DeleteOptions, _ error) {
 // decodeDeleteOptions takes from the query what the body does not say. A policy that was dropped would delete what is
 // to be orphaned.
 func (c *call) decodeDeleteOptions(body *kube.Object) (how metav1.DeleteOptions, _ error) {
-	var inQuery metav1.DeleteOptions
 	unknown, err := kube.DecodeStrictly(kube.Encode(body.Object), &how)
-	err = cmp.Or(err, metav1.Convert_url_Values_To_v1_DeleteOptions(&c.q.Query, &inQuery, nil))
-
 	for _, path := range unknown {
 		c.opts.Warnings.Addf("unknown field %q", path)
+	}
+	if err != nil {
+		return how, err
+	}
+
+	var inQuery metav1.DeleteOptions
+	if err := metav1.Convert_url_Values_To_v1_DeleteOptions(&c.q.Query, &inQuery, nil); err != nil {
+		return how, err
 	}
 
 	how.GracePeriodSeconds = cmp.Or(how.GracePeriodSeconds, inQuery.GracePeriodSeconds)
 	//nolint:staticcheck // old clients send OrphanDependents
 	if how.PropagationPolicy == nil && how.OrphanDependents == nil {
-		how.PropagationPolicy, how.OrphanDependents = inQuery.PropagationPolicy, inQuery.OrphanDependents
+		how.PropagationPolicy = inQuery.PropagationPolicy
+		how.OrphanDependents = inQuery.OrphanDependents
 	}
 
-	return how, err
+	return how, nil
 }

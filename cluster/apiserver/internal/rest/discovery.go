@@ -62,7 +62,8 @@ func (s *Server) serveDiscovery(w http.ResponseWriter, r *http.Request, q *kube.
 
 // findDocument returns one of those from before aggregated discovery, or nil.
 func findDocument(groups []apidiscoveryv2.APIGroupDiscovery, parts []string, host string) any {
-	all, wanted := metav1.APIGroupList{TypeMeta: typeMeta("APIGroupList")}, strings.Join(parts[1:], "/")
+	all := metav1.APIGroupList{TypeMeta: typeMeta("APIGroupList")}
+	wanted := strings.Join(parts[1:], "/")
 	for _, g := range groups {
 		group := metav1.APIGroup{Name: g.Name}
 		for _, v := range g.Versions {
@@ -87,7 +88,9 @@ func findDocument(groups []apidiscoveryv2.APIGroupDiscovery, parts []string, hos
 
 	if wanted != "" {
 		return nil
-	} else if parts[0] == "api" {
+	}
+
+	if parts[0] == "api" {
 		addrs := []metav1.ServerAddressByClientCIDR{{ClientCIDR: "0.0.0.0/0", ServerAddress: host}}
 		return metav1.APIVersions{
 			TypeMeta:                   metav1.TypeMeta{Kind: "APIVersions"},
@@ -145,8 +148,8 @@ func describeGroups(catalog kube.Catalog) (groups []apidiscoveryv2.APIGroupDisco
 	}
 
 	for i, g := range groups {
-		for _, v := range slices.Backward(slices.SortedFunc(maps.Keys(resources[g.Name]),
-			kubeversion.CompareKubeAwareVersionStrings)) {
+		versions := slices.SortedFunc(maps.Keys(resources[g.Name]), kubeversion.CompareKubeAwareVersionStrings)
+		for _, v := range slices.Backward(versions) {
 			groups[i].Versions = append(groups[i].Versions, apidiscoveryv2.APIVersionDiscovery{
 				Version: v, Resources: resources[g.Name][v], Freshness: apidiscoveryv2.DiscoveryFreshnessCurrent,
 			})

@@ -42,16 +42,20 @@ func (n *messageCount) add(data []byte, t reflect.Type, depth int) error {
 	*n++
 	if *n > maxItems {
 		return errTooManyItems
-	} else if depth > kube.MaxDepth {
+	}
+	if depth > kube.MaxDepth {
 		return fmt.Errorf("it has more than %d levels", kube.MaxDepth)
 	}
 
-	for members := protobufFields(t); len(data) > 0; {
+	members := protobufFields(t)
+	for len(data) > 0 {
 		number, wireType, size := protowire.ConsumeField(data)
 		if size < 0 {
 			return protowire.ParseError(size)
-		} else if t.Kind() == reflect.Map && wireType != protowire.BytesType &&
-			(number != 2 || !reflect.Zero(t.Elem()).CanInt()) {
+		}
+
+		isIntegerValue := t.Kind() == reflect.Map && number == 2 && reflect.Zero(t.Elem()).CanInt()
+		if t.Kind() == reflect.Map && wireType != protowire.BytesType && !isIntegerValue {
 			// The generated code would take it for a length.
 			return errors.New("an entry of a map has a wrong wire type")
 		}

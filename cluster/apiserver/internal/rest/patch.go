@@ -25,9 +25,11 @@ func (c *call) patchObject(ctx context.Context) error {
 	media, data, err := c.readBody()
 	if err != nil {
 		return err
-	} else if types.PatchType(media) == types.ApplyYAMLPatchType {
+	}
+	if types.PatchType(media) == types.ApplyYAMLPatchType {
 		return c.applyObject(ctx, data)
-	} else if c.q.Flag("force") {
+	}
+	if c.q.Flag("force") {
 		return badRequest("force may not be specified for non-apply patch")
 	}
 
@@ -42,12 +44,18 @@ func (c *call) patchObject(ctx context.Context) error {
 			o = scaleOf(c.scale, old)
 		}
 
-		if err := retry.CatchPanic(func() (err error) { o, err = patch(o); return err }); err != nil {
-			// Both libraries have panicked on odd patches.
+		// Both libraries have panicked on odd patches.
+		err := retry.CatchPanic(func() (err error) {
+			o, err = patch(o)
+			return err
+		})
+		if err != nil {
 			reason, _, _ := strings.Cut(err.Error(), "\n")
 			return nil, kube.NewError(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid,
 				"the patch does not apply: %.1000s", reason)
-		} else if err := c.normalizeObject(c.shownType(), o, duplicates); err != nil {
+		}
+
+		if err := c.normalizeObject(c.shownType(), o, duplicates); err != nil {
 			return nil, err
 		}
 
@@ -59,23 +67,31 @@ func parsePatch(t *kube.Type, media types.PatchType, data []byte) (_ patcher, du
 	if media == types.JSONPatchType {
 		patch, err := parseJSONPatch(data)
 		return patch, nil, err
-	} else if media != types.MergePatchType && (media != types.StrategicMergePatchType || t.New == nil) {
+	}
+	if media != types.MergePatchType && (media != types.StrategicMergePatchType || t.New == nil) {
 		return nil, nil, errMediaType(string(media), string(types.JSONPatchType), string(types.MergePatchType),
 			string(types.ApplyYAMLPatchType))
 	}
 
 	patch, duplicates, err := decodeBody("application/json", data, nil)
-	return func(o *kube.Object) (_ *kube.Object, err error) {
+	if err != nil {
+		return nil, nil, err
+	}
+
+	apply := func(o *kube.Object) (_ *kube.Object, err error) {
 		if media == types.MergePatchType {
 			o.Object = mergeMembers(o.Object, patch.DeepCopy().Object)
-		} else {
-			o.Object, err = strategicpatch.StrategicMergeMapPatch(o.Object, patch.DeepCopy().Object, t.New())
-			if o.Object == nil {
-				o.Object = map[string]any{}
-			}
+			return o, nil
+		}
+
+		o.Object, err = strategicpatch.StrategicMergeMapPatch(o.Object, patch.DeepCopy().Object, t.New())
+		if o.Object == nil {
+			o.Object = map[string]any{}
 		}
 		return o, err
-	}, duplicates, err
+	}
+
+	return apply, duplicates, nil
 }
 
 // mergeMembers is RFC 7386.
@@ -88,11 +104,10 @@ func mergeMembers(target any, patch map[string]any) map[string]any {
 	for key, value := range patch {
 		if inner, isObject := value.(map[string]any); isObject {
 			members[key] = mergeMembers(members[key], inner)
+		} else if value == nil {
+			delete(members, key)
 		} else {
 			members[key] = value
-			if value == nil {
-				delete(members, key)
-			}
 		}
 	}
 
@@ -103,7 +118,8 @@ func parseJSONPatch(data []byte) (patcher, error) {
 	operations, err := jsonpatch.DecodePatch(data)
 	if err != nil {
 		return nil, badRequest("the patch cannot be decoded: %.1000v", err)
-	} else if len(operations) > maxPatchOperations {
+	}
+	if len(operations) > maxPatchOperations {
 		return nil, apierrors.NewRequestEntityTooLargeError(
 			fmt.Sprintf("the patch has %d operations; it must have at most %d", len(operations), maxPatchOperations),
 		)

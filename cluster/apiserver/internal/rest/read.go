@@ -28,7 +28,8 @@ func (c *call) awaitVersion(ctx context.Context) (kube.Version, error) {
 	n, err := c.q.Number("resourceVersion")
 	if err != nil {
 		return 0, err
-	} else if c.q.Query.Get("resourceVersion") == "" {
+	}
+	if c.q.Query.Get("resourceVersion") == "" {
 		return 0, c.Registry.Sync(ctx)
 	}
 	return kube.Version(n), c.awaitReplica(ctx, kube.Version(n).Revision())
@@ -52,8 +53,11 @@ func (c *call) awaitReplica(ctx context.Context, rev raftstore.Revision) error {
 func (c *call) getObject(ctx context.Context) error {
 	if c.t.Compute != nil {
 		found, _, err := c.findObjects(ctx)
-		if err != nil || len(found) == 0 {
-			return cmp.Or[error](err, apierrors.NewNotFound(c.t.GroupResource(), c.name.Name))
+		if err != nil {
+			return err
+		}
+		if len(found) == 0 {
+			return apierrors.NewNotFound(c.t.GroupResource(), c.name.Name)
 		}
 		return c.sendEntry(http.StatusOK, found[0])
 	}
@@ -94,8 +98,8 @@ func (c cursor) String() string { return base64.RawURLEncoding.EncodeToString(ku
 func (c *call) findCursor(ctx context.Context) (at cursor, err error) {
 	query := c.q.Query
 	match := metav1.ResourceVersionMatch(query.Get("resourceVersionMatch"))
-	if match != "" && (query.Get("resourceVersion") == "" ||
-		match != metav1.ResourceVersionMatchExact && match != metav1.ResourceVersionMatchNotOlderThan) {
+	isKnown := match == metav1.ResourceVersionMatchExact || match == metav1.ResourceVersionMatchNotOlderThan
+	if match != "" && (!isKnown || query.Get("resourceVersion") == "") {
 		return at, badRequest("resourceVersionMatch must be Exact or NotOlderThan, and needs a resourceVersion")
 	}
 
@@ -112,23 +116,27 @@ func (c *call) findCursor(ctx context.Context) (at cursor, err error) {
 		}
 	}
 
-	at.Revision, at.Began = cmp.Or(at.Revision, c.Registry.Revision()), cmp.Or(at.Began, time.Now().Unix())
+	at.Revision = cmp.Or(at.Revision, c.Registry.Revision())
+	at.Began = cmp.Or(at.Began, time.Now().Unix())
 	return at, err
 }
 
 // findObjects returns the page that a list asks for.
 func (c *call) findObjects(ctx context.Context) (found []*kube.Entry, meta metav1.ListMeta, _ error) {
-	selector, err1 := c.parseSelector()
-	limit, err2 := c.q.Number("limit")
-	if err := cmp.Or(err1, err2); err != nil {
+	selector, err := c.parseSelector()
+	if err != nil {
+		return nil, meta, err
+	}
+
+	limit, err := c.q.Number("limit")
+	if err != nil {
 		return nil, meta, err
 	}
 
 	if c.t.Compute != nil {
 		found, err := c.t.Compute(ctx, c.q)
-		return slices.DeleteFunc(found, func(e *kube.Entry) bool {
-			return !selector.matchesMeta(e) || !selector.matchesFields(e)
-		}), meta, err
+		isUnwanted := func(e *kube.Entry) bool { return !selector.matchesMeta(e) || !selector.matchesFields(e) }
+		return slices.DeleteFunc(found, isUnwanted), meta, err
 	}
 
 	at, err := c.findCursor(ctx)
@@ -158,7 +166,8 @@ func (c *call) readPage(
 		at.From = c.name.String()
 	}
 
-	remaining, isConverted := int64(0), c.t.FromView != nil
+	remaining := int64(0)
+	isConverted := c.t.FromView != nil
 	for e, err := range c.Registry.Scan(ctx, c.t.View, at.Revision, c.name.Namespace, at.From) {
 		switch {
 		case err != nil:
@@ -184,9 +193,11 @@ func (c *call) readPage(
 	}
 
 	found, err := c.t.Convert(ctx, found...)
-	return slices.DeleteFunc(found, func(e *kube.Entry) bool {
-		return isConverted && !selector.matchesFields(e)
-	}), meta, err
+	if isConverted { // the fields are those of the version that was asked for
+		found = slices.DeleteFunc(found, func(e *kube.Entry) bool { return !selector.matchesFields(e) })
+	}
+
+	return found, meta, err
 }
 
 // selector is what a list or a watch asks for.
@@ -198,9 +209,13 @@ type selector struct {
 }
 
 func (c *call) parseSelector() (*selector, error) {
-	byLabels, err1 := labels.Parse(c.q.Query.Get("labelSelector"))
-	byFields, err2 := fields.ParseSelector(c.q.Query.Get("fieldSelector"))
-	if err := cmp.Or(err1, err2); err != nil {
+	byLabels, err := labels.Parse(c.q.Query.Get("labelSelector"))
+	if err != nil {
+		return nil, badRequest("%v", err)
+	}
+
+	byFields, err := fields.ParseSelector(c.q.Query.Get("fieldSelector"))
+	if err != nil {
 		return nil, badRequest("%v", err)
 	}
 

@@ -71,28 +71,48 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 
 // findType looks again before it finds none, since another server may just have taken its definition.
 func (s *Server) findType(ctx context.Context, q *kube.Request) (*kube.Type, error) {
-	for isSynced := false; ; isSynced = true {
+	find := func() (*kube.Type, error) {
 		catalog, err := s.Registry.Catalog(ctx)
-		if t := catalog.Find(q.Group, q.Version, q.Resource); t != nil || err != nil {
-			return t, err
-		} else if isSynced {
-			return nil, kube.ErrNoRoute
-		} else if err := s.Registry.Sync(ctx); err != nil {
-			return nil, err
-		}
+		return catalog.Find(q.Group, q.Version, q.Resource), err
 	}
+
+	t, err := find()
+	if t != nil || err != nil {
+		return t, err
+	}
+
+	if err := s.Registry.Sync(ctx); err != nil {
+		return nil, err
+	}
+
+	t, err = find()
+	if t == nil && err == nil {
+		return nil, kube.ErrNoRoute
+	}
+
+	return t, err
 }
 
 func (c *call) dispatchVerb(ctx context.Context) (err error) {
-	q, verbs, posted := c.q, c.t.Verbs(), c.t
-	if sub := c.t.Subresources[q.Subresource]; q.Subresource != "" {
-		if sub == nil || q.Rest != "" && q.Rest != "/" && sub.Serve == nil {
+	q := c.q
+	verbs := c.t.Verbs()
+	posted := c.t // the type of a POST's body
+
+	if q.Subresource != "" {
+		sub := c.t.Subresources[q.Subresource]
+		hasFurtherPath := q.Rest != "" && q.Rest != "/"
+		if sub == nil || hasFurtherPath && sub.Serve == nil {
 			return kube.ErrNoRoute
-		} else if sub.Serve != nil &&
-			(slices.Contains(sub.Verbs, q.Verb) || q.Subresource == "proxy" && c.r.Method == http.MethodOptions) {
+		}
+
+		isProxiedOptions := q.Subresource == "proxy" && c.r.Method == http.MethodOptions
+		if sub.Serve != nil && (slices.Contains(sub.Verbs, q.Verb) || isProxiedOptions) {
 			return sub.Serve(c.w, c.r, q)
 		}
-		verbs, posted, c.scale = verbsOf(sub), cmp.Or(sub.Posted, c.t), sub.Scale
+
+		verbs = verbsOf(sub)
+		posted = cmp.Or(sub.Posted, c.t)
+		c.scale = sub.Scale
 	}
 
 	isMisplaced := q.Verb == "create" && q.Name != "" && q.Subresource == "" ||
@@ -137,7 +157,8 @@ func (c *call) dispatchVerb(ctx context.Context) (err error) {
 func verbsOf(sub *kube.Subresource) []string {
 	if sub.Serve != nil {
 		return sub.Verbs
-	} else if sub.Posted != nil {
+	}
+	if sub.Posted != nil {
 		return []string{"create"}
 	}
 	return []string{"get", "patch", "update"}

@@ -40,9 +40,13 @@ type eventStream struct {
 }
 
 func (c *call) watchObjects(ctx context.Context) error {
-	selector, err1 := c.parseSelector()
-	seconds, err2 := c.q.Number("timeoutSeconds")
-	if err := cmp.Or(err1, err2); err != nil {
+	selector, err := c.parseSelector()
+	if err != nil {
+		return err
+	}
+
+	seconds, err := c.q.Number("timeoutSeconds")
+	if err != nil {
 		return err
 	}
 
@@ -92,7 +96,11 @@ func (c *call) beginWatch(
 		after = 0
 	}
 
-	return initial, cmp.Or(after, kube.ListVersion(rev)), err
+	if after == 0 {
+		after = kube.ListVersion(rev)
+	}
+
+	return initial, after, err
 }
 
 func (s *eventStream) sendChanges(ctx context.Context, after kube.Version) error {
@@ -103,14 +111,21 @@ func (s *eventStream) sendChanges(ctx context.Context, after kube.Version) error
 		if errors.Is(err, errRedefined) {
 			return nil
 		}
-
-		for i := 0; err == nil && i < len(batch.Events); i++ {
-			err = s.addChange(ctx, batch.Events[i])
+		if err != nil {
+			return err
 		}
 
-		if err = cmp.Or(err, s.broken); err != nil || s.goneAt > 0 && batch.Through.Revision() >= s.goneAt {
-			return err
-		} else if batch.More {
+		for _, event := range batch.Events {
+			if err := s.addChange(ctx, event); err != nil {
+				return err
+			}
+		}
+
+		hasSentAll := s.goneAt > 0 && batch.Through.Revision() >= s.goneAt
+		if s.broken != nil || hasSentAll {
+			return s.broken
+		}
+		if batch.More {
 			continue
 		}
 
@@ -149,11 +164,17 @@ func (s *eventStream) checkType(ctx context.Context, rev raftstore.Revision) err
 }
 
 func (s *eventStream) addChange(ctx context.Context, ev storage.Event) error {
-	old, err1 := s.selectEntry(ctx, ev.Old)
-	now, err2 := s.selectEntry(ctx, ev.New)
+	old, err := s.selectEntry(ctx, ev.Old)
+	if err != nil {
+		return err
+	}
+
+	now, err := s.selectEntry(ctx, ev.New)
+	if err != nil {
+		return err
+	}
+
 	switch {
-	case err1 != nil || err2 != nil:
-		return cmp.Or(err1, err2)
 	case old != nil && now != nil:
 		s.addEntry("MODIFIED", now)
 	case now != nil:
@@ -191,25 +212,38 @@ func (s *eventStream) addBookmark(v kube.Version, annotations map[string]string)
 }
 
 func (s *eventStream) addEvent(eventType string, object []byte) {
-	s.unsent = append(append(append(s.unsent, `{"type":"`...), eventType...), `","object":`...)
-	s.unsent = append(append(s.unsent, object...), "}\n"...)
+	s.unsent = append(s.unsent, `{"type":"`...)
+	s.unsent = append(s.unsent, eventType...)
+	s.unsent = append(s.unsent, `","object":`...)
+	s.unsent = append(s.unsent, object...)
+	s.unsent = append(s.unsent, "}\n"...)
 	if len(s.unsent) >= flushBytes {
 		s.flushEvents()
 	}
 }
 
 func (s *eventStream) flushEvents() {
-	if out := http.NewResponseController(s.w); s.broken == nil {
-		_ = out.SetWriteDeadline(time.Now().Add(stallTimeout)) // an application's own server may have none
-		_, err := s.w.Write(s.unsent)
-		s.broken = cmp.Or(err, out.Flush())
-		if s.broken == nil {
-			_ = out.SetWriteDeadline(time.Time{})
-		}
+	if s.broken == nil {
+		s.broken = s.writeUnsent()
 	}
 
 	s.unsent = s.unsent[:0]
 	if cap(s.unsent) > 2*flushBytes {
 		s.unsent = nil
 	}
+}
+
+func (s *eventStream) writeUnsent() error {
+	out := http.NewResponseController(s.w)
+	_ = out.SetWriteDeadline(time.Now().Add(stallTimeout)) // an application's own server may have no deadlines
+
+	if _, err := s.w.Write(s.unsent); err != nil {
+		return err
+	}
+	if err := out.Flush(); err != nil {
+		return err
+	}
+
+	_ = out.SetWriteDeadline(time.Time{})
+	return nil
 }

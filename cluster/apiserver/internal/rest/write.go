@@ -62,18 +62,21 @@ func (c *call) replaceObject(
 	e, err := c.Registry.Put(ctx, c.t, c.name, c.opts, func(old *kube.Object) (*kube.Object, error) {
 		code = http.StatusOK
 		if old == nil {
-			creation := *c.q
-			code, creation.Verb = http.StatusCreated, "create"
 			if !mayCreate || c.q.Subresource != "" {
 				return nil, apierrors.NewNotFound(c.t.GroupResource(), c.name.Name)
-			} else if err := c.Authorize(ctx, &creation); err != nil {
+			}
+
+			creation := *c.q
+			creation.Verb = "create"
+			if err := c.Authorize(ctx, &creation); err != nil {
 				return nil, err
 			}
+
+			code = http.StatusCreated
 		}
 
 		return next(old)
 	})
-
 	if err != nil {
 		return err
 	}
@@ -90,7 +93,8 @@ func (c *call) deleteObject(ctx context.Context) error {
 	e, isGone, err := c.Registry.Delete(ctx, c.t, c.name, c.opts, how)
 	if err != nil {
 		return err
-	} else if !isGone || c.t.ReturnsDeleted {
+	}
+	if !isGone || c.t.ReturnsDeleted {
 		return c.sendEntry(http.StatusOK, e)
 	}
 
@@ -124,7 +128,6 @@ func (c *call) deleteCollection(ctx context.Context) error {
 		_, _, err := c.Registry.Delete(ctx, c.t, kube.NameOf(e.Meta), c.opts, how)
 		return err
 	})
-
 	if err != nil {
 		return err
 	}

@@ -30,8 +30,10 @@ type Reviews struct {
 
 // Install returns the catalog with its kinds.
 func (r *Reviews) Install(catalog kube.Catalog) kube.Catalog {
-	who, what := authenticationv1.SchemeGroupVersion, authorizationv1.SchemeGroupVersion
-	token, local := newType(r, who, r.issueToken), newType(r, what, r.reviewLocalAccess)
+	who := authenticationv1.SchemeGroupVersion
+	what := authorizationv1.SchemeGroupVersion
+	token := newType(r, who, r.issueToken)
+	local := newType(r, what, r.reviewLocalAccess)
 	token.Namespaced, local.Namespaced = true, true
 	catalog.Kind("", "ServiceAccount").Subresources["token"] = &kube.Subresource{Posted: token}
 	return append(catalog, newType(r, who, r.reviewToken), newType(r, who, reviewSelf),
@@ -60,7 +62,8 @@ func newType[T any](
 }
 
 func reviewSelf(_ context.Context, q *kube.Request, review *authenticationv1.SelfSubjectReview) error {
-	review.CreationTimestamp, review.Status.UserInfo = metav1.Now(), describeUser(q.User)
+	review.CreationTimestamp = metav1.Now()
+	review.Status.UserInfo = describeUser(q.User)
 	return nil
 }
 

@@ -23,19 +23,22 @@ func (r *Reviews) reviewToken(ctx context.Context, _ *kube.Request, review *auth
 	token, asked := review.Spec.Token, review.Spec.Audiences
 	if token == "" {
 		return field.Required(field.NewPath("spec", "token"), "")
-	} else if len(asked) == 0 {
+	}
+	if len(asked) == 0 {
 		asked = []string{r.Issuer.URL}
 	}
 
 	c, err := r.Issuer.VerifyToken(ctx, token, asked...)
 	if errors.Is(err, authn.ErrInvalid) && slices.Contains(asked, r.Issuer.URL) {
 		if u, unknown := r.Authenticate(ctx, token); unknown == nil {
-			c, err = &authn.Credential{User: u, Audiences: []string{r.Issuer.URL}}, nil
+			c = &authn.Credential{User: u, Audiences: []string{r.Issuer.URL}}
+			err = nil
 		}
 	}
 
 	if errors.Is(err, authn.ErrInvalid) {
-		review.Status.Error, err = err.Error(), nil
+		review.Status.Error = err.Error()
+		err = nil
 	} else if err == nil {
 		shared := slices.DeleteFunc(slices.Clone(asked), func(audience string) bool {
 			return !slices.Contains(c.Audiences, audience)
@@ -51,11 +54,13 @@ func (r *Reviews) reviewToken(ctx context.Context, _ *kube.Request, review *auth
 }
 
 func (r *Reviews) issueToken(ctx context.Context, q *kube.Request, request *authenticationv1.TokenRequest) (err error) {
-	spec, holder := &request.Spec, authn.Holder{Namespace: q.Namespace}
+	spec := &request.Spec
+	holder := authn.Holder{Namespace: q.Namespace}
 	spec.ExpirationSeconds = cmp.Or(spec.ExpirationSeconds, new(int64(3600)))
 	if *spec.ExpirationSeconds < 600 || *spec.ExpirationSeconds > 1<<32 {
 		return field.Invalid(field.NewPath("spec", "expirationSeconds"), *spec.ExpirationSeconds, "must be 600 to 2^32")
-	} else if len(spec.Audiences) == 0 {
+	}
+	if len(spec.Audiences) == 0 {
 		spec.Audiences = []string{r.Issuer.URL}
 	}
 
@@ -120,7 +125,8 @@ func (r *Reviews) findObject(
 	e, err := r.Registry.Get(ctx, t, name)
 	if err != nil {
 		return authn.Ref{}, nil, err
-	} else if uid != "" && uid != e.Meta.UID {
+	}
+	if uid != "" && uid != e.Meta.UID {
 		return authn.Ref{}, nil, apierrors.NewConflict(t.GroupResource(), name.Name,
 			fmt.Errorf("its UID is not %.40q", uid))
 	}

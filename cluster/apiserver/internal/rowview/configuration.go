@@ -72,7 +72,8 @@ func secretFromRow(in *reading) (*kube.Object, error) {
 	row, err := in.tables.Secrets.GetFrom(in.Get, in.Namespace+"/"+in.Name)
 	if errors.Is(err, state.ErrSecretLocked) {
 		return nil, apierrors.NewServiceUnavailable(err.Error())
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, nil //nolint:nilerr // it cannot be decoded
 	}
 

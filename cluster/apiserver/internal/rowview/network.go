@@ -34,7 +34,8 @@ func prepareService(c *kube.Change) {
 		return
 	}
 
-	old, s := kube.As[corev1.Service](c.Old), kube.As[corev1.Service](c.New)
+	old := kube.As[corev1.Service](c.Old)
+	s := kube.As[corev1.Service](c.New)
 	for _, key := range []string{clusterparts.AnnotationOwner, clusterparts.AnnotationOwnerCreated} {
 		if value, has := old.Annotations[key]; has {
 			metav1.SetMetaDataAnnotation(&s.ObjectMeta, key, value)
@@ -51,7 +52,8 @@ func prepareService(c *kube.Change) {
 }
 
 func inheritAddresses(old, s *corev1.ServiceSpec) {
-	s.ClusterIP, s.IPFamilyPolicy = cmp.Or(s.ClusterIP, old.ClusterIP), cmp.Or(s.IPFamilyPolicy, old.IPFamilyPolicy)
+	s.ClusterIP = cmp.Or(s.ClusterIP, old.ClusterIP)
+	s.IPFamilyPolicy = cmp.Or(s.IPFamilyPolicy, old.IPFamilyPolicy)
 	if s.ClusterIP != old.ClusterIP {
 		clearUnchanged(old.ClusterIPs, &s.ClusterIPs)
 	} else if len(s.ClusterIPs) == 0 {
@@ -72,7 +74,8 @@ func inheritAddresses(old, s *corev1.ServiceSpec) {
 // dropFormerFields clears what the service may no longer have. What the client has changed is left for validation to
 // refuse.
 func dropFormerFields(old, s *corev1.ServiceSpec) {
-	isBalanced, isAlias := s.Type == corev1.ServiceTypeLoadBalancer, s.Type == corev1.ServiceTypeExternalName
+	isBalanced := s.Type == corev1.ServiceTypeLoadBalancer
+	isAlias := s.Type == corev1.ServiceTypeExternalName
 	if isAlias {
 		clearUnchanged(old.ClusterIP, &s.ClusterIP)
 		clearUnchanged(old.ClusterIPs, &s.ClusterIPs)

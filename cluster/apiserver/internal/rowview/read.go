@@ -2,12 +2,12 @@ package rowview
 
 import (
 	"encoding/json"
-	"fmt"
 	"hash/crc32"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/clientstatus"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -27,7 +27,8 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	in.addClientStatus(o)
 	meta := new(in.side.Metadata)
 
-	meta.Labels, meta.Annotations = o.GetLabels(), o.GetAnnotations()
+	meta.Labels = o.GetLabels()
+	meta.Annotations = o.GetAnnotations()
 	if text, has := in.side.Metadata.Annotations[lastApplied]; has {
 		metav1.SetMetaDataAnnotation(meta, lastApplied, text)
 	}
@@ -40,7 +41,8 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 
 // beginReading returns nil if there is no row.
 func (v *view) beginReading(r kube.Reader, name kube.Name) *reading {
-	stored, found := state.Object{Namespace: name.Namespace, Name: name.Name}, false
+	stored := state.Object{Namespace: name.Namespace, Name: name.Name}
+	var found bool
 	if v.isExact {
 		stored.Row, found = r.Get(v.rowKey(name))
 	} else {
@@ -52,7 +54,8 @@ func (v *view) beginReading(r kube.Reader, name kube.Name) *reading {
 	}
 
 	in := &reading{view: v, Reader: r, Object: stored, side: storage.ReadSide(r, stored.Row, name)}
-	in.rest, in.revision = decodeOrZero[sideRest](in.side.Rest), max(in.Row.Mod, in.side.Revision)
+	in.rest = decodeOrZero[sideRest](in.side.Rest)
+	in.revision = max(in.Row.Mod, in.side.Revision)
 	if v.t.HasGeneration && in.Row.Version > in.side.Puts {
 		in.side.Metadata.Generation += int64(in.Row.Version - in.side.Puts)
 	}
@@ -74,8 +77,8 @@ func decodeOrNil(data []byte) *kube.Object {
 	return nil
 }
 
-// assembleObject returns it with the cluster's own status, or nil. Of its metadata only the labels and annotations
-// count: the owners and finalizers in a manifest that was applied are those of another cluster.
+// assembleObject returns the object with the cluster's own status, or nil. Of its metadata only the labels and
+// annotations count: the owners and finalizers in a manifest that was applied are those of another cluster.
 func (in *reading) assembleObject() (o *kube.Object, err error) {
 	switch {
 	case in.Written != nil:
@@ -112,9 +115,10 @@ func (in *reading) assembleObject() (o *kube.Object, err error) {
 	return o, nil
 }
 
-// manifestOf returns what an author says of an object. It shares its values with that.
+// manifestOf returns the parts of an object that its author writes. The result shares its values with the object.
 func manifestOf(o *kube.Object) *kube.Object {
-	members, meta := kube.Without(o, "status"), map[string]any{}
+	members := kube.Without(o, "status")
+	meta := map[string]any{}
 	for _, member := range []string{"namespace", "name", "labels", "annotations"} {
 		if value := kube.Field[any](o, "metadata", member); value != nil {
 			meta[member] = value
@@ -128,36 +132,19 @@ func sumStatus(o *kube.Object) uint32 {
 	return crc32.ChecksumIEEE(kube.Encode(kube.Field[any](o, "status")))
 }
 
-// addClientStatus shows what a client has written until the cluster's status changes, and then only its conditions of
-// other types.
+// addClientStatus adds to the cluster's status of an object what a client has written.
 func (in *reading) addClientStatus(o *kube.Object) {
 	if in.rest.Status == nil {
 		return
 	}
 
-	theirs := decodeOrNil(in.rest.Status)
-	if in.rest.Replaces == sumStatus(o) {
-		kube.SetField(o, kube.Field[any](theirs, "status"), "status")
-		return
-	}
+	status := kube.Field[map[string]any](o, "status")
+	written := kube.Field[map[string]any](decodeOrNil(in.rest.Status), "status")
+	clientstatus.Untyped().Overlay(&status, &written, in.rest.Replaces == sumStatus(o))
 
-	typeOf := func(condition any) string {
-		members, _ := condition.(map[string]any)
-		return fmt.Sprint(members["type"])
-	}
-
-	all, known := kube.Field[[]any](o, "status", "conditions"), map[string]bool{}
-	for _, own := range all {
-		known[typeOf(own)] = true
-	}
-
-	for _, c := range kube.Field[[]any](theirs, "status", "conditions") {
-		if !known[typeOf(c)] {
-			all = append(all, c)
-		}
-	}
-
-	if len(all) > 0 {
-		kube.SetField(o, all, "status", "conditions")
+	if status == nil {
+		delete(o.Object, "status")
+	} else {
+		o.Object["status"] = status
 	}
 }

@@ -2,6 +2,7 @@ package rowview
 
 import (
 	"context"
+	"fmt"
 
 	"golang.org/x/sync/errgroup"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -14,8 +15,8 @@ import (
 
 const stampsPerWrite = 256
 
-// Stamp gives each row below the prefixes that has no side row one with the present time as that of its creation, until
-// ctx ends or it fails.
+// Stamp records the creation time of each row below the prefixes that has no side row yet. It runs until ctx ends or it
+// fails.
 func Stamp(ctx context.Context, store *raftstore.Store, prefixes ...string) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, prefix := range prefixes {
@@ -37,8 +38,12 @@ func stampRows(ctx context.Context, store *raftstore.Store, prefix string) error
 		}
 
 		if len(due) == stampsPerWrite || len(due) > 0 && ev.Op != clusterparts.Put {
-			if _, err := store.Update(ctx, func(tx *raftstore.Tx) error { stampTx(tx, due); return nil }); err != nil {
-				return err
+			_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
+				stampTx(tx, due)
+				return nil
+			})
+			if err != nil {
+				return fmt.Errorf("recording the creation times of rows below %s: %w", prefix, err)
 			}
 			due = nil
 		}

@@ -38,7 +38,9 @@ const untypedSchema = `{"type":"object","properties":{"apiVersion":{"type":"stri
 
 // newUntyped returns the versions of a kind, which share an empty View.
 func newUntyped(preferred schema.GroupVersionKind, namespaced bool) (all []*kube.Type) {
-	k, shared, singular := untypedKinds[preferred.Kind], &kube.View{}, strings.ToLower(preferred.Kind)
+	k := untypedKinds[preferred.Kind]
+	shared := &kube.View{}
+	singular := strings.ToLower(preferred.Kind)
 	for version := range strings.FieldsSeq(preferred.Version + " " + k.otherVersions) {
 		t := &kube.Type{
 			GroupVersionKind: preferred.GroupKind().WithVersion(version),
@@ -58,7 +60,8 @@ func newUntyped(preferred schema.GroupVersionKind, namespaced bool) (all []*kube
 		}
 
 		if version != preferred.Version {
-			t.FromView, t.ToView = convertTo(t.GroupVersionKind), convertTo(preferred)
+			t.FromView = convertTo(t.GroupVersionKind)
+			t.ToView = convertTo(preferred)
 		}
 
 		setColumns(t, strings.Fields(k.columns))

@@ -28,7 +28,8 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		return c.Forbid("it mirrors Endpoints; change those")
 	}
 
-	r, key := kube.TxReader{Tx: tx}, v.rowKey(c.Name)
+	r := kube.TxReader{Tx: tx}
+	key := v.rowKey(c.Name)
 	before, existed := r.Get(key)
 	if existed && c.Old == nil && c.User.Name != "" {
 		// It does not decode; the server may replace one that it needs to start.
@@ -57,26 +58,15 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	if c.Old != nil {
 		rest = decodeOrZero[sideRest](storage.ReadSide(r, before, c.Name).Rest)
 	}
-	if v.specInSide {
-		rest.Spec = kube.Encode(c.New.Object["spec"])
+	if err := v.updateRest(r, c, side, &rest); err != nil {
+		return err
 	}
 
-	if changesStatus(c) {
-		in := v.beginReading(r, c.Name)
-		in.side = side
-		own, err := in.assembleObject()
-		if err != nil {
-			return err
-		}
-		rest.Status, rest.Replaces = kube.Encode(map[string]any{"status": c.New.Object["status"]}), sumStatus(own)
-	}
-
-	rest.Mutable = c.New.Object["immutable"] == false
 	if rest.Mutable || rest.Spec != nil || rest.Status != nil {
 		side.Rest = kube.Encode(rest)
 	}
-
 	side.PutTx(tx, key)
+
 	if c.Old == nil && v.putSmall != nil { // such a row keeps the object as it is written
 		c.Result = func(r kube.Reader) *kube.Entry {
 			meta := c.NewMeta()
@@ -88,25 +78,54 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	return nil
 }
 
+// updateRest notes the parts of a change that the row, which has been written, cannot hold. side is the new side row.
+func (v *view) updateRest(r kube.Reader, c *kube.Change, side storage.Side, rest *sideRest) error {
+	rest.Mutable = c.New.Object["immutable"] == false
+	if v.specInSide {
+		rest.Spec = kube.Encode(c.New.Object["spec"])
+	}
+	if !changesStatus(c) {
+		return nil
+	}
+
+	in := v.beginReading(r, c.Name)
+	in.side = side
+	own, err := in.assembleObject()
+	if err != nil {
+		return err
+	}
+
+	rest.Status = kube.Encode(map[string]any{"status": c.New.Object["status"]})
+	rest.Replaces = sumStatus(own)
+	return nil
+}
+
 func changesStatus(c *kube.Change) bool {
 	return c.Old != nil && !reflect.DeepEqual(c.Old.Object["status"], c.New.Object["status"])
 }
 
-func (v *view) writeRow(tx *raftstore.Tx, c *kube.Change) (err error) {
-	if !c.Remove {
-		err = v.putManifest(tx, c)
+func (v *view) writeRow(tx *raftstore.Tx, c *kube.Change) error {
+	if c.Remove {
+		return v.kind.DeleteTx(tx, c.Name.Namespace, c.Name.Name)
 	}
-	if err == nil && !c.Remove && v.putStatus != nil && changesStatus(c) {
-		err = v.putStatus(v, tx, c)
+
+	if err := v.putManifest(tx, c); err != nil {
+		return err
+	}
+
+	if v.putStatus != nil && changesStatus(c) {
+		if err := v.putStatus(v, tx, c); err != nil {
+			return err
+		}
 	}
 
 	// The row of a volume outlasts its deletion, which a put calls off.
 	isLeaving := c.New.GetDeletionTimestamp() != nil && len(c.New.GetFinalizers()) == 0 && c.Type.IsHeld == nil
-	if err == nil && (c.Remove || isLeaving) {
-		err = v.kind.DeleteTx(tx, c.Name.Namespace, c.Name.Name)
+	if isLeaving {
+		return v.kind.DeleteTx(tx, c.Name.Namespace, c.Name.Name)
 	}
 
-	return err
+	return nil
 }
 
 // maxSmall fits a transaction also when a table's Put writes each "<" as six bytes.
@@ -114,10 +133,12 @@ const maxSmall = 256 << 10
 
 // putManifest leaves the row alone if the change is only to what the side row has.
 func (v *view) putManifest(tx *raftstore.Tx, c *kube.Change) error {
-	before, after := v.encodeManifest(c.Old), v.encodeManifest(c.New)
+	before := v.encodeManifest(c.Old)
+	after := v.encodeManifest(c.New)
 	if bytes.Equal(before, after) {
 		return nil
-	} else if v.putSmall != nil && len(after) <= maxSmall {
+	}
+	if v.putSmall != nil && len(after) <= maxSmall {
 		return v.putSmall(v, tx, c)
 	}
 

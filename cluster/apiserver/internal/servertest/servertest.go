@@ -109,7 +109,10 @@ func Serve(t testing.TB, node *cluster.Node, configure func(*apiserver.Config)) 
 
 	network := memnet.New(memnet.Config{Backlog: 1024})
 	listener, err := network.Host("api").Listen(ctx, "tcp", ":80")
-	if err = cmp.Or(err, server.WaitReady(ctx)); err != nil {
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := server.WaitReady(ctx); err != nil {
 		t.Fatal(err)
 	}
 
@@ -184,7 +187,8 @@ var patchTypes = map[string]types.PatchType{
 // goes as it is.
 func (c *Client) Send(method, path, body string) *http.Response {
 	c.T.Helper()
-	data, header := []byte(body), c.Header.Clone()
+	data := []byte(body)
+	header := c.Header.Clone()
 
 	var err error
 	if body != "" && header.Get("Content-Type") == "" {
@@ -192,7 +196,8 @@ func (c *Client) Send(method, path, body string) *http.Response {
 	}
 
 	if media, isPatch := patchTypes[method]; isPatch {
-		method, header["Content-Type"] = http.MethodPatch, []string{string(media)}
+		method = http.MethodPatch
+		header["Content-Type"] = []string{string(media)}
 	}
 
 	r, invalid := http.NewRequestWithContext(c.T.Context(), method, c.URL+path, bytes.NewReader(data))

@@ -48,7 +48,8 @@ func describeBudget(s *source, _ *kube.Object) any {
 		ObservedGeneration: s.observedGeneration(), LastTransitionTime: s.lastTransition(),
 	}
 	if r.Current <= r.Wanted {
-		allowed.Status, allowed.Reason = metav1.ConditionFalse, policyv1.InsufficientPodsReason
+		allowed.Status = metav1.ConditionFalse
+		allowed.Reason = policyv1.InsufficientPodsReason
 	}
 
 	return &policyv1.PodDisruptionBudgetStatus{

@@ -63,8 +63,9 @@ func (v *Views) labelClaim(r kube.TxReader, key string) {
 			wanted := labels.Merge(t.Labels, set.Spec.Selector.MatchLabels)
 			if t.Name == strings.Join(words[:i], "-") && len(wanted) > 0 {
 				meta := &side.Metadata
-				meta.Labels, meta.Annotations, meta.CreationTimestamp =
-					wanted, labels.Merge(t.Annotations, meta.Annotations), cmp.Or(meta.CreationTimestamp, metav1.Now())
+				meta.Labels = wanted
+				meta.Annotations = labels.Merge(t.Annotations, meta.Annotations)
+				meta.CreationTimestamp = cmp.Or(meta.CreationTimestamp, metav1.Now())
 				side.PutTx(r.Tx, key)
 				return
 			}

@@ -35,7 +35,8 @@ func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry) error {
 		if event := kube.Typed[corev1.Event](change.New); event != nil {
 			event.Name = fmt.Sprintf("%s.hidden%x", event.Name, change.New.Version.Revision())
 			event.ResourceVersion = ""
-			event.FirstTimestamp, event.LastTimestamp = metav1.Now(), metav1.Now()
+			event.FirstTimestamp = metav1.Now()
+			event.LastTimestamp = metav1.Now()
 			_, _ = r.Create(ctx, v.events, kube.From(event)) // like any event it may be lost, and each write also warns
 		}
 	})

@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/clientstatus"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -42,7 +43,7 @@ type notes struct {
 	// that, Observed is the observed generation.
 	SpecPuts uint64 `json:"specPuts,omitempty"`
 	Observed int64  `json:"observed,omitempty"`
-	// Status is what a client has written. All of it is shown while the cluster's own has the revision StatusAt.
+	// Status is what a client has written, when the cluster's own status had the revision StatusAt.
 	Status   json.RawMessage    `json:"status,omitempty"`
 	StatusAt raftstore.Revision `json:"statusAt,omitempty"`
 }
@@ -81,9 +82,10 @@ func (k *kind) readSource(r kube.Reader, name kube.Name) (_ *source, exists bool
 	}
 
 	kv, _ := r.Get(k.statusPrefix + s.row.Key)
+	err := json.Unmarshal(kv.Value, into)
 	isDryRun := s.row.Mod == 0
-	if json.Unmarshal(kv.Value, into) == nil &&
-		(isDryRun || cmp.Or(s.status.Created, s.report.Created) == s.row.Create) {
+	isOfRow := cmp.Or(s.status.Created, s.report.Created) == s.row.Create // and not of an earlier row with the key
+	if err == nil && (isDryRun || isOfRow) {
 		s.statusAt = kv.Mod
 	} else {
 		s.status, s.report = workload.Status{}, keys.Report{}
@@ -111,16 +113,13 @@ func (k *kind) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	}
 
 	status := s.describeStatus(o)
-	if written, invalid := kube.Decode(s.notes.Status); invalid == nil {
-		status = k.withClientsPart(status, written)
-		if s.notes.StatusAt == s.statusAt {
-			status = written
-		}
+	if written, err := kube.Decode(s.notes.Status); err == nil {
+		k.overlayStatus(status, written, s.notes.StatusAt == s.statusAt)
 	}
-
 	o.Object["status"] = status.Object
-	return kube.NewEntry(s.describeMeta(o), max(s.row.Mod, s.statusAt, s.side.Revision),
-		kube.Encode(kube.Without(o, "metadata"))), nil
+
+	revision := max(s.row.Mod, s.statusAt, s.side.Revision)
+	return kube.NewEntry(s.describeMeta(o), revision, kube.Encode(kube.Without(o, "metadata"))), nil
 }
 
 // decodeRow returns a version of the row as a normalized object without a status, or nil.
@@ -192,7 +191,8 @@ func (s *source) isAutoscaled() bool { return !s.status.Memory.Evaluated.IsZero(
 
 func (s *source) describeMeta(o *kube.Object) *metav1.ObjectMeta {
 	meta := new(s.side.Metadata)
-	meta.Labels, meta.Annotations = o.GetLabels(), labels.Merge(o.GetAnnotations(), meta.Annotations)
+	meta.Labels = o.GetLabels()
+	meta.Annotations = labels.Merge(o.GetAnnotations(), meta.Annotations)
 
 	meta.Generation = s.generationAt(s.row.Version)
 	if newest := s.newestTemplate(); s.Kind == "Deployment" && newest.Number > 0 {
@@ -200,9 +200,8 @@ func (s *source) describeMeta(o *kube.Object) *metav1.ObjectMeta {
 	}
 
 	for _, owner := range o.GetOwnerReferences() {
-		if !slices.ContainsFunc(meta.OwnerReferences, func(other metav1.OwnerReference) bool {
-			return other.UID == owner.UID
-		}) {
+		isSame := func(other metav1.OwnerReference) bool { return other.UID == owner.UID }
+		if !slices.ContainsFunc(meta.OwnerReferences, isSame) {
 			meta.OwnerReferences = append(meta.OwnerReferences, owner)
 		}
 	}
@@ -247,14 +246,8 @@ func (s *source) describeStatus(o *kube.Object) *kube.Object {
 	return kube.From(s.describe(s, o))
 }
 
-// withClientsPart adds to the cluster's status what a client has written and the cluster never does.
-func (k *kind) withClientsPart(status, written *kube.Object) *kube.Object {
-	for _, c := range kube.Field[[]any](written, "conditions") {
-		fields, _ := c.(map[string]any)
-		if name, _ := fields["type"].(string); !slices.Contains(k.conditions, name) {
-			status.Object["conditions"] = append(kube.Field[[]any](status, "conditions"), c)
-		}
-	}
-	kube.SetField(status, written.Object["disruptedPods"], "disruptedPods")
-	return status
+// overlayStatus adds to the cluster's status what a client has written.
+func (k *kind) overlayStatus(status, written *kube.Object, isCurrent bool) {
+	kube.SetField(status, written.Object["disruptedPods"], "disruptedPods") // the cluster never writes this field
+	clientstatus.Untyped(k.conditions...).Overlay(&status.Object, &written.Object, isCurrent)
 }

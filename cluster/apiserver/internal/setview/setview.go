@@ -38,26 +38,42 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 		conditions: []string{"Available", "Progressing"},
 	}
 
+	jobs := &kind{
+		Type:       catalog.Kind("batch", "Job"),
+		describe:   describeJob,
+		conditions: []string{"Suspended", "SuccessCriteriaMet", "Complete", "FailureTarget", "Failed"},
+	}
+
+	autoscalers := &kind{
+		Type:         catalog.Kind("autoscaling", "HorizontalPodAutoscaler"),
+		statusPrefix: keys.Reports,
+		describe:     describeAutoscaler,
+		conditions:   []string{"AbleToScale", "ScalingActive"},
+	}
+
+	budgets := &kind{
+		Type:         catalog.Kind("policy", "PodDisruptionBudget"),
+		statusPrefix: keys.Reports,
+		describe:     describeBudget,
+		conditions:   []string{"DisruptionAllowed"},
+	}
+
 	statefulSets := &kind{Type: catalog.Kind("apps", "StatefulSet"), describe: describeStatefulSet}
 	daemonSets := &kind{Type: catalog.Kind("apps", "DaemonSet"), describe: describeDaemonSet}
+	cronJobs := &kind{Type: catalog.Kind("batch", "CronJob"), describe: describeCronJob}
+	replicaSets := &kind{Type: catalog.Kind("apps", "ReplicaSet"), describe: describeReplicaSet}
+	controllers := &kind{Type: catalog.Kind("", "ReplicationController"), describe: describeReplicationController}
 
-	v := &Views{events: catalog.Kind("", "Event"), statefulSets: statefulSets, shared: []*kind{
-		deployments, statefulSets, daemonSets,
-		{Type: catalog.Kind("batch", "Job"), describe: describeJob, conditions: []string{"Suspended", "SuccessCriteriaMet", "Complete", "FailureTarget", "Failed"}},
-		{Type: catalog.Kind("batch", "CronJob"), describe: describeCronJob},
-	}}
+	v := &Views{
+		events:       catalog.Kind("", "Event"),
+		statefulSets: statefulSets,
+		shared:       []*kind{deployments, statefulSets, daemonSets, jobs, cronJobs},
+	}
 	for _, k := range v.shared {
 		k.sets = tables.Sets
 	}
 
-	replicaSets := catalog.Kind("apps", "ReplicaSet")
-	autoscalers := catalog.Kind("autoscaling", "HorizontalPodAutoscaler")
-	for _, k := range append([]*kind{
-		{Type: replicaSets, describe: describeReplicaSet},
-		{Type: catalog.Kind("", "ReplicationController"), describe: describeReplicationController},
-		{Type: autoscalers, statusPrefix: keys.Reports, describe: describeAutoscaler, conditions: []string{"AbleToScale", "ScalingActive"}},
-		{Type: catalog.Kind("policy", "PodDisruptionBudget"), statusPrefix: keys.Reports, describe: describeBudget, conditions: []string{"DisruptionAllowed"}},
-	}, v.shared...) {
+	for _, k := range append([]*kind{replicaSets, controllers, autoscalers, budgets}, v.shared...) {
 		k.table, err = tables.Kind(k.Kind)
 		if err != nil {
 			return nil, err
@@ -75,7 +91,7 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 	}
 
 	catalog.Find("autoscaling", "v1", autoscalers.Plural).View = autoscalers.View
-	addTemplates(replicaSets, asReplicaSet, deployments)
+	addTemplates(replicaSets.Type, asReplicaSet, deployments)
 	addTemplates(catalog.Kind("apps", "ControllerRevision"), asControllerRevision, statefulSets, daemonSets)
 	return v, nil
 }

@@ -92,15 +92,22 @@ func (s *source) describeProgress() appsv1.DeploymentCondition {
 
 	switch name := s.nameTemplate(s.newestTemplate().Hash); {
 	case st.State == workload.Paused:
-		c.Status, c.Reason, c.Message = corev1.ConditionUnknown, "DeploymentPaused", "the rollout is paused"
+		c.Status = corev1.ConditionUnknown
+		c.Reason = "DeploymentPaused"
+		c.Message = "the rollout is paused"
 	case st.State == workload.Stalled:
-		c.Status, c.Reason = corev1.ConditionFalse, "ProgressDeadlineExceeded"
+		c.Status = corev1.ConditionFalse
+		c.Reason = "ProgressDeadlineExceeded"
 	case st.State == workload.Invalid:
-		c.Status, c.Reason = corev1.ConditionFalse, "ReplicaSetCreateError"
+		c.Status = corev1.ConditionFalse
+		c.Reason = "ReplicaSetCreateError"
 	case st.Progressed.IsZero():
-		c.Reason, c.Message = "NewReplicaSetAvailable", name+" is rolled out"
+		c.Reason = "NewReplicaSetAvailable"
+		c.Message = name + " is rolled out"
 	default:
-		c.Reason, c.Message, c.LastUpdateTime.Time = "ReplicaSetUpdated", name+" is being rolled out", st.Progressed
+		c.Reason = "ReplicaSetUpdated"
+		c.Message = name + " is being rolled out"
+		c.LastUpdateTime.Time = st.Progressed
 	}
 
 	c.Message = cmp.Or(st.Message, c.Message)

@@ -38,7 +38,9 @@ func (s *source) readRevision(hash string) (r struct{ Row, Manifest json.RawMess
 // readTemplate returns nil if it is not stored. Two templates look the same if they differ in what only Go can say, or
 // by Set.RollOn. Then clients would take the older for the current one, and could not go back to it.
 func (s *source) readTemplate(status workload.TemplateStatus) *template {
-	r, newest := s.readRevision(status.Hash), s.newestTemplate().Hash
+	r := s.readRevision(status.Hash)
+	newest := s.newestTemplate().Hash
+
 	t := &template{status, r.Row, s.decodeRow(r.Row)}
 	if s.templateOf(t.set) == nil {
 		return nil
@@ -46,6 +48,7 @@ func (s *source) readTemplate(status workload.TemplateStatus) *template {
 	if status.Hash != newest && (s.isSet() || bytes.Equal(r.Manifest, s.readRevision(newest).Manifest)) {
 		kube.SetField(t.set, status.Hash, append(s.templatePath(), "metadata", "annotations", annotationTemplate)...)
 	}
+
 	return t
 }
 
@@ -139,9 +142,12 @@ func (v templateView) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, err
 }
 
 func (v templateView) writeChange(tx *raftstore.Tx, c *kube.Change) error {
-	if e, err := v.stored.Read(kube.TxReader{Tx: tx}, c.Name); err != nil {
+	e, err := v.stored.Read(kube.TxReader{Tx: tx}, c.Name)
+	if err != nil {
 		return err
-	} else if e == nil && c.Old != nil {
+	}
+
+	if e == nil && c.Old != nil {
 		owner := c.Old.GetOwnerReferences()[0]
 		return c.Forbid("it is derived from the %s %s, and is read-only; change that instead", owner.Kind, owner.Name)
 	}
@@ -152,7 +158,9 @@ func asReplicaSet(s *source, t *template, meta *metav1.ObjectMeta) []byte {
 	kube.SetField(t.set, t.Hash, "spec", "selector", "matchLabels", appsv1.DefaultDeploymentUniqueLabelKey)
 	kube.SetField(t.set, t.Hash, "spec", "template", "metadata", "labels", appsv1.DefaultDeploymentUniqueLabelKey)
 	spec := kube.As[appsv1.Deployment](t.set).Spec
-	meta.Generation, meta.Labels, meta.Annotations = 1, spec.Template.Labels, labels.Merge(meta.Annotations, labels.Set{
+	meta.Generation = 1
+	meta.Labels = spec.Template.Labels
+	meta.Annotations = labels.Merge(meta.Annotations, labels.Set{
 		annotationRevision:                          strconv.Itoa(t.Number),
 		"deployment.kubernetes.io/desired-replicas": strconv.Itoa(s.status.Replicas),
 		"deployment.kubernetes.io/max-replicas":     strconv.Itoa(s.status.Memory.Ceiling),
@@ -160,7 +168,12 @@ func asReplicaSet(s *source, t *template, meta *metav1.ObjectMeta) []byte {
 
 	return kube.Encode(map[string]any{
 		"apiVersion": "apps/v1", "kind": "ReplicaSet",
-		"spec": appsv1.ReplicaSetSpec{Replicas: new(int32(t.Replicas)), MinReadySeconds: spec.MinReadySeconds, Selector: spec.Selector, Template: spec.Template},
+		"spec": appsv1.ReplicaSetSpec{
+			Replicas:        new(int32(t.Replicas)),
+			MinReadySeconds: spec.MinReadySeconds,
+			Selector:        spec.Selector,
+			Template:        spec.Template,
+		},
 		"status": appsv1.ReplicaSetStatus{
 			ObservedGeneration:   1,
 			Replicas:             int32(t.Active),
@@ -178,7 +191,8 @@ func asControllerRevision(s *source, t *template, meta *metav1.ObjectMeta) []byt
 		label = "controller.kubernetes.io/hash"
 	}
 
-	meta.Labels, pod.Object["$patch"] = labels.Merge(pod.GetLabels(), labels.Set{label: t.Hash}), "replace"
+	meta.Labels = labels.Merge(pod.GetLabels(), labels.Set{label: t.Hash})
+	pod.Object["$patch"] = "replace"
 	members, _ := json.Marshal(map[string]any{
 		// kubectl compares the bytes of data with its own, which have escapes for HTML.
 		"apiVersion": "apps/v1",

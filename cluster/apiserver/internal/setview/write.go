@@ -43,7 +43,8 @@ func (k *kind) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 
 	// Putting the row makes the leader write its status again, as Kubernetes' controllers correct theirs.
 	isStatusWrong := c.Subresource == "status" && s.noteStatus(c)
-	if row := s.trimToRow(c.New); !exists || isStatusWrong || !reflect.DeepEqual(row, s.trimToRow(c.Old)) {
+	row := s.trimToRow(c.New)
+	if !exists || isStatusWrong || !reflect.DeepEqual(row, s.trimToRow(c.Old)) {
 		if err := s.putRow(tx, c, row); err != nil {
 			return err
 		}
@@ -75,11 +76,16 @@ func Retire(tx *raftstore.Tx, c *kube.Change, rowKey string, soFar workload.Reti
 // noteStatus keeps a client's status, and reports whether that contradicts the cluster's.
 func (s *source) noteStatus(c *kube.Change) bool {
 	written := &kube.Object{Object: kube.Field[map[string]any](c.New, "status")}
-	s.notes.Status, s.notes.StatusAt = kube.Encode(written.Object), s.statusAt
+	s.notes.Status = kube.Encode(written.Object)
+	s.notes.StatusAt = s.statusAt
 	if written.Object["disruptedPods"] != nil {
 		c.Warnings.Addf("status.disruptedPods has no effect in this cluster")
 	}
-	if bytes.Equal(kube.Encode(s.withClientsPart(s.describeStatus(c.New), written).Object), s.notes.Status) {
+
+	// What will be shown once the cluster has written its status again.
+	lasting := s.describeStatus(c.New)
+	s.overlayStatus(lasting, written, false)
+	if bytes.Equal(kube.Encode(lasting.Object), s.notes.Status) {
 		return false
 	}
 
@@ -98,12 +104,13 @@ func (s *source) putRow(tx *raftstore.Tx, c *kube.Change, row *kube.Object) erro
 		c.Warnings.Addf("%s has no effect in this cluster, or is left to what runs its pods", path)
 	}
 
-	before, after := kube.Field[int64](c.Old, "spec", "replicas"), kube.Field[int64](row, "spec", "replicas")
+	before := kube.Field[int64](c.Old, "spec", "replicas")
+	after := kube.Field[int64](row, "spec", "replicas")
 	if s.isAutoscaled() && after != before && (after != 0 || s.status.Memory.Autoscaler == "") {
 		c.Warnings.Addf("spec.replicas has no effect while the %s is autoscaled", s.Kind)
 	}
-	if s.Kind == "Job" && c.Old == nil && !kube.Field[bool](row, "spec", "manualSelector") &&
-		kube.Field[any](row, "spec", "selector") != nil {
+	isNewJob := s.Kind == "Job" && c.Old == nil
+	if isNewJob && kube.Field[any](row, "spec", "selector") != nil && !kube.Field[bool](row, "spec", "manualSelector") {
 		c.Warnings.Addf("spec.selector has no effect without spec.manualSelector")
 	}
 
@@ -111,7 +118,7 @@ func (s *source) putRow(tx *raftstore.Tx, c *kube.Change, row *kube.Object) erro
 }
 
 func (s *source) putManifest(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unread []string, err error) {
-	if known, none := kube.Decode(s.findRowWithTemplate(c)); none == nil {
+	if known, err := kube.Decode(s.findRowWithTemplate(c)); err == nil {
 		kube.SetField(row, s.templateOf(known), s.templatePath()...)
 	}
 
@@ -140,8 +147,8 @@ func (s *source) putSet(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unr
 		if s.isScalable() && set.Autoscale == nil { // an autoscaler may have left another number than the row's
 			set.Replicas = int(kube.Field[int64](c.Old, "spec", "replicas"))
 		}
-		*set, unread, err = workload.ChangeByManifest(*set, kube.Encode(s.trimToRow(c.Old).Object),
-			kube.Encode(row.Object))
+		before := kube.Encode(s.trimToRow(c.Old).Object)
+		*set, unread, err = workload.ChangeByManifest(*set, before, kube.Encode(row.Object))
 		return err
 	}, raftstore.OnLease(s.row.Lease)) // with an option it also puts a row that has not changed
 
@@ -161,7 +168,8 @@ func (s *source) findRowWithTemplate(c *kube.Change) []byte {
 	wanted, current := s.templateOf(c.New), s.templateOf(c.Old)
 	if current == nil {
 		return nil
-	} else if reflect.DeepEqual(wanted, current) {
+	}
+	if reflect.DeepEqual(wanted, current) {
 		return s.row.Value
 	}
 

@@ -37,8 +37,12 @@ type Signer struct {
 // Install adds the rules to the kinds and to admission.
 func (s *Signer) Install(catalog kube.Catalog) {
 	t := catalog.Kind(certificatesv1.GroupName, "CertificateSigningRequest")
-	s.requests, s.bundles = t, catalog.Kind(certificatesv1.GroupName, "ClusterTrustBundle")
-	t.Prepare, t.Validate, t.NoEffect, s.bundles.NoEffect = prepareRequest, validateRequest, "", ""
+	s.requests = t
+	s.bundles = catalog.Kind(certificatesv1.GroupName, "ClusterTrustBundle")
+	t.Prepare = prepareRequest
+	t.Validate = validateRequest
+	t.NoEffect = ""
+	s.bundles.NoEffect = ""
 	t.Subresources["approval"] = &kube.Subresource{Paths: [][]string{{"status", "conditions"}}}
 	s.Registry.Validate = append(s.Registry.Validate, s.authorizeSigner)
 }
@@ -59,8 +63,8 @@ func prepareRequest(c *kube.Change) {
 
 	for i := range r.Status.Conditions {
 		condition := &r.Status.Conditions[i]
-		condition.LastUpdateTime, condition.LastTransitionTime =
-			cmp.Or(condition.LastUpdateTime, metav1.Now()), cmp.Or(condition.LastTransitionTime, metav1.Now())
+		condition.LastUpdateTime = cmp.Or(condition.LastUpdateTime, metav1.Now())
+		condition.LastTransitionTime = cmp.Or(condition.LastTransitionTime, metav1.Now())
 	}
 
 	c.New = kube.From(r)
@@ -73,7 +77,9 @@ func hasCondition(r *request, kind certificatesv1.RequestConditionType) bool {
 }
 
 func validateRequest(_ context.Context, c *kube.Change) (errs field.ErrorList) {
-	r, old, path := kube.As[request](c.New), kube.As[request](c.Old), field.NewPath("status", "conditions")
+	r := kube.As[request](c.New)
+	old := kube.As[request](c.Old)
+	path := field.NewPath("status", "conditions")
 	if old == nil {
 		if name := r.Spec.SignerName; strings.HasPrefix(name, "kubernetes.io/") && name != clientSigner {
 			c.Warnings.Addf("this cluster signs only for %s", clientSigner)
@@ -137,7 +143,8 @@ func parseRequest(spec certificatesv1.CertificateSigningRequestSpec) (*x509.Cert
 	parsed, err := x509.ParseCertificateRequest(block.Bytes)
 	if err != nil {
 		return nil, err
-	} else if spec.SignerName == clientSigner && (parsed.Subject.CommonName == "" ||
+	}
+	if spec.SignerName == clientSigner && (parsed.Subject.CommonName == "" ||
 		len(parsed.Subject.CommonName) > authn.MaxName || slices.Contains(parsed.Subject.Organization, authn.Masters)) {
 		return nil, errors.New("must have a common name of 1 to 512 bytes, and not the organization " + authn.Masters)
 	}

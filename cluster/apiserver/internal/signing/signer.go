@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -52,11 +53,12 @@ func isDue(r *request) bool {
 // signRequest takes only the key, the name and the groups of what was asked for.
 func (s *Signer) signRequest(ctx context.Context, r *request) error {
 	parsed, refusal := parseRequest(r.Spec)
-	if !slices.Contains(r.Spec.Usages, certificatesv1.UsageClientAuth) ||
-		slices.ContainsFunc(r.Spec.Usages, func(u certificatesv1.KeyUsage) bool {
-			return u != certificatesv1.UsageClientAuth && u != certificatesv1.UsageDigitalSignature &&
-				u != certificatesv1.UsageKeyEncipherment
-		}) {
+	isOther := func(u certificatesv1.KeyUsage) bool {
+		return u != certificatesv1.UsageClientAuth && u != certificatesv1.UsageDigitalSignature &&
+			u != certificatesv1.UsageKeyEncipherment
+	}
+
+	if !slices.Contains(r.Spec.Usages, certificatesv1.UsageClientAuth) || slices.ContainsFunc(r.Spec.Usages, isOther) {
 		refusal = errors.New(
 			`spec.usages must have "client auth", and may have "digital signature" and "key encipherment"`,
 		)
@@ -64,12 +66,14 @@ func (s *Signer) signRequest(ctx context.Context, r *request) error {
 
 	if refusal == nil {
 		a, err := s.Issuer.Current(ctx)
-		template, readErr := s.Issuer.DescribeCertificate(ctx, kube.User{
-			Name:   parsed.Subject.CommonName,
-			Groups: parsed.Subject.Organization,
-		})
-		if err = cmp.Or(err, readErr); err != nil {
-			return err
+		if err != nil {
+			return fmt.Errorf("reading the CA: %w", err)
+		}
+
+		user := kube.User{Name: parsed.Subject.CommonName, Groups: parsed.Subject.Organization}
+		template, err := s.Issuer.DescribeCertificate(ctx, user)
+		if err != nil {
+			return fmt.Errorf("preparing a certificate for user %s: %w", user.Name, err)
 		}
 
 		seconds := min(*cmp.Or(r.Spec.ExpirationSeconds, new(int32(maxSeconds))), maxSeconds)
@@ -77,13 +81,13 @@ func (s *Signer) signRequest(ctx context.Context, r *request) error {
 	}
 
 	if refusal != nil {
-		r.Status.Certificate, r.Status.Conditions =
-			nil, append(r.Status.Conditions, certificatesv1.CertificateSigningRequestCondition{
-				Type:    certificatesv1.CertificateFailed,
-				Status:  corev1.ConditionTrue,
-				Reason:  "SignerValidationFailure",
-				Message: refusal.Error(),
-			})
+		r.Status.Certificate = nil
+		r.Status.Conditions = append(r.Status.Conditions, certificatesv1.CertificateSigningRequestCondition{
+			Type:    certificatesv1.CertificateFailed,
+			Status:  corev1.ConditionTrue,
+			Reason:  "SignerValidationFailure",
+			Message: refusal.Error(),
+		})
 	}
 
 	return nil

@@ -131,12 +131,19 @@ func (f *feed) lastChange() raftstore.Revision {
 	return f.steps[len(f.steps)-1].rev
 }
 
+// countBytes adds to the size of a step, and drops the oldest steps while the feed is too large.
 func (f *feed) countBytes(of *step, n int) {
 	of.bytes += n
-	for f.bytes += n; f.bytes > maxFeedBytes; {
+	f.bytes += n
+
+	for f.bytes > maxFeedBytes {
 		first := f.steps[0]
-		f.since, f.bytes, first.bytes = first.rev, f.bytes-first.bytes, 0
-		f.steps[0], f.steps = nil, f.steps[1:]
+		f.since = first.rev
+		f.bytes -= first.bytes
+		first.bytes = 0
+
+		f.steps[0] = nil // the array must not keep the step alive
+		f.steps = f.steps[1:]
 	}
 }
 
@@ -155,7 +162,7 @@ type stretch struct {
 	changed <-chan struct{} // nil if there is more already
 }
 
-// stepsAfter reads what the feed no longer has from the store's history, at the cost of who is that far behind.
+// stepsAfter reads what the feed no longer has from the store's history, at the cost of the caller.
 func (s *Store) stepsAfter(ctx context.Context, v *kube.View, rev raftstore.Revision) (stretch, error) {
 	s.mu.Lock()
 	f := s.feedOf(v)
@@ -184,7 +191,8 @@ func (s *Store) replaySteps(ctx context.Context, f *feed, after, until raftstore
 		}
 
 		if next := newStep(f.view, after, batch); next != nil {
-			found.steps, after = append(found.steps, next), next.rev
+			found.steps = append(found.steps, next)
+			after = next.rev
 		}
 
 		found.through = batch.Revision

@@ -16,7 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// index has a slot for each object of a view, and for some that are gone. It is brought up to date by who lists.
+// index has a slot for each object of a view, and for some that are gone. It is brought up to date by each list.
 type index struct {
 	mu       sync.Mutex
 	rev      raftstore.Revision
@@ -51,7 +51,8 @@ func (s *Store) Scan(
 			return
 		}
 
-		prefix, r := kube.Name{Namespace: namespace}.String(), s.readerAt(ctx, rev)
+		prefix := kube.Name{Namespace: namespace}.String()
+		r := s.readerAt(ctx, rev)
 		all.Ascend(max(prefix, from), func(key string, slot *atomic.Pointer[kube.Entry]) bool {
 			if !strings.HasPrefix(key, prefix) {
 				return false
@@ -98,14 +99,17 @@ func (s *Store) slotsAt(ctx context.Context, v *kube.View, rev raftstore.Revisio
 	defer x.mu.Unlock()
 
 	if rev >= x.rev {
-		x.rev, x.slots, x.maxSlots = rev, all.Copy(), maxSlots
+		x.rev = rev
+		x.slots = all.Copy()
+		x.maxSlots = maxSlots
 	}
 
 	return all, nil
 }
 
 func (s *Store) findSlots(ctx context.Context, v *kube.View, rev raftstore.Revision) (*slots, error) {
-	all, r := &slots{}, s.readerAt(ctx, rev)
+	all := &slots{}
+	r := s.readerAt(ctx, rev)
 	for _, prefix := range v.Prefixes {
 		for kv := range r.Range(raftstore.Range{Prefix: prefix, KeysOnly: true}) {
 			for _, name := range v.Names(r, kv.Key) {
@@ -113,6 +117,7 @@ func (s *Store) findSlots(ctx context.Context, v *kube.View, rev raftstore.Revis
 			}
 		}
 	}
+
 	return all, r.err
 }
 

@@ -29,11 +29,15 @@ func Whole(resource schema.GroupResource) *kube.View {
 	return &kube.View{
 		Name: prefix, Prefixes: []string{prefix}, Names: NamesBelow(prefix),
 		Read: func(r kube.Reader, name kube.Name) (*kube.Entry, error) {
-			var row wholeRow
 			kv, found := r.Get(prefix + name.String())
-			if !found || json.Unmarshal(kv.Value, &row) != nil || row.Metadata == nil ||
-				!bytes.HasPrefix(row.Object, []byte("{")) {
+			if !found {
 				return nil, nil
+			}
+
+			var row wholeRow
+			err := json.Unmarshal(kv.Value, &row)
+			if err != nil || row.Metadata == nil || !bytes.HasPrefix(row.Object, []byte("{")) {
+				return nil, nil //nolint:nilerr // one row must not fail the lists
 			}
 
 			row.Metadata.Namespace = name.Namespace
@@ -85,18 +89,20 @@ type Side struct {
 	Revision raftstore.Revision `json:"-"` // 0 if there is no side row
 }
 
-// ReadSide returns that of a row, or else an empty one, with the object's name and UID in its Metadata.
+// ReadSide returns the side row of a row, or an empty Side, with the object's name and UID in its Metadata.
 func ReadSide(r kube.Reader, row raftstore.KV, name kube.Name) (s Side) {
 	kv, found := r.Get(SidePrefix + row.Key)
 	ofEarlierRow := kv.Mod != 0 && kv.Mod < row.Create
 	if found && !ofEarlierRow && json.Unmarshal(kv.Value, &s) == nil {
 		s.Revision = kv.Mod
 	}
-	s.Metadata.Namespace, s.Metadata.Name, s.Metadata.UID = name.Namespace, name.Name, kube.UID(row.Key, row.Create, "")
+	s.Metadata.Namespace = name.Namespace
+	s.Metadata.Name = name.Name
+	s.Metadata.UID = kube.UID(row.Key, row.Create, "")
 	return s
 }
 
-// PutTx stores it beside a row.
+// PutTx stores the side row beside a row.
 func (s Side) PutTx(tx *raftstore.Tx, rowKey string) {
 	s.Metadata = *withoutIdentity(s.Metadata)
 	tx.Put(SidePrefix+rowKey, kube.Encode(s))

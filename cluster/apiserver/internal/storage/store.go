@@ -35,10 +35,10 @@ func (s *Store) Sync(ctx context.Context) error {
 	return nil
 }
 
-// Revision returns that of the replica.
+// Revision returns the revision of the replica.
 func (s *Store) Revision() raftstore.Revision { return s.kv.Revision() }
 
-// WaitRevision waits until the replica has reached one.
+// WaitRevision waits until the replica has reached a revision.
 func (s *Store) WaitRevision(ctx context.Context, rev raftstore.Revision) error {
 	return s.followed.Wait(ctx, rev)
 }
@@ -62,31 +62,36 @@ func (s *Store) Commit(ctx context.Context, c *kube.Change, check func(*raftstor
 		before, err = v.Read(kube.TxReader{Tx: tx}, c.Name)
 		if err != nil {
 			return err
-		} else if (before == nil) != (c.Old == nil) ||
-			before != nil && before.Meta.ResourceVersion != c.Old.GetResourceVersion() {
+		}
+		if !isVersionOf(before, c.Old) {
 			return ErrStale
 		}
 
-		if err = check(tx); err == nil {
-			err = v.Write(tx, c)
-		}
-
-		if err != nil || !c.DryRun {
+		if err := check(tx); err != nil {
 			return err
+		}
+		if err := v.Write(tx, c); err != nil {
+			return err
+		}
+		if !c.DryRun {
+			return nil
 		}
 
 		after, err = v.Read(kube.TxReader{Tx: tx}, c.Name)
-		return cmp.Or(err, errDryRun)
+		if err != nil {
+			return err
+		}
+		return errDryRun // which rolls the transaction back
 	})
 
-	switch {
-	case errors.Is(err, errDryRun):
+	if errors.Is(err, errDryRun) {
 		return asDryRun(before, after), nil
-	case err == nil:
-		err = s.kv.WaitRevision(ctx, rev)
+	}
+	if err != nil {
+		return nil, err
 	}
 
-	if err != nil {
+	if err := s.kv.WaitRevision(ctx, rev); err != nil {
 		return nil, err
 	}
 	if c.Result != nil {
@@ -96,11 +101,20 @@ func (s *Store) Commit(ctx context.Context, c *kube.Change, check func(*raftstor
 	return s.readerAt(ctx, rev).readEntry(v, c.Name)
 }
 
+// isVersionOf reports whether e and o are the same version of an object, or both nil.
+func isVersionOf(e *kube.Entry, o *kube.Object) bool {
+	if e == nil || o == nil {
+		return e == nil && o == nil
+	}
+	return e.Meta.ResourceVersion == o.GetResourceVersion()
+}
+
 // asDryRun puts back what follows from the revisions of rows, which a transaction's own writes lack.
 func asDryRun(before, after *kube.Entry) *kube.Entry {
 	if after == nil {
 		return nil
-	} else if before == nil {
+	}
+	if before == nil {
 		return after.At(0)
 	}
 	o := after.Object()
@@ -149,7 +163,10 @@ func (r *reader) Range(keys raftstore.Range) iter.Seq[raftstore.KV] {
 
 func (r *reader) readEntry(v *kube.View, name kube.Name) (*kube.Entry, error) {
 	e, err := v.Read(r, name)
-	if err = cmp.Or(r.err, err); err != nil {
+	if r.err != nil { // the view has taken a failed read for a missing row
+		return nil, r.err
+	}
+	if err != nil {
 		return nil, err
 	}
 	return e, nil

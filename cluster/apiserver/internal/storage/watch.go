@@ -33,30 +33,44 @@ const progressInterval = time.Minute
 // ends with an error: see kube.IsCompacted.
 func (s *Store) Watch(ctx context.Context, v *kube.View, after kube.Version) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
-		progress := time.NewTicker(progressInterval)
-		defer progress.Stop()
+		if err := s.sendBatches(ctx, v, after, yield); err != nil {
+			yield(Batch{}, err)
+		}
+	}
+}
 
-		rev, err := max((after+1).Revision(), 1)-1, s.followed.Wait(ctx, 0)
-		for ; err == nil; err = cmp.Or(err, ctx.Err()) {
-			var next stretch
-			next, err = s.stepsAfter(ctx, v, rev)
-			if err != nil {
-				break
+// sendBatches is the loop of a watch. It returns nil when yield must not be called again.
+func (s *Store) sendBatches(
+	ctx context.Context, v *kube.View, after kube.Version, yield func(Batch, error) bool,
+) error {
+	progress := time.NewTicker(progressInterval)
+	defer progress.Stop()
+
+	if err := s.followed.Wait(ctx, 0); err != nil {
+		return err
+	}
+
+	// The last revision of which the client has all events.
+	rev := max((after+1).Revision(), 1) - 1
+	for {
+		next, err := s.stepsAfter(ctx, v, rev)
+		if err != nil {
+			return err
+		}
+
+		for i, step := range next.steps {
+			next.steps[i] = nil // a slow watch must not keep the steps that it has sent alive
+			events, err := s.eventsOf(ctx, next.feed, step)
+			batch := Batch{Events: eventsAfter(events, after), Through: kube.ListVersion(step.rev), More: true}
+			if !yield(batch, err) || err != nil {
+				return nil
 			}
+		}
 
-			for i, step := range next.steps {
-				next.steps[i] = nil
-				events, err := s.eventsOf(ctx, next.feed, step)
-				if !yield(Batch{eventsAfter(events, after), kube.ListVersion(step.rev), true}, err) || err != nil {
-					return
-				}
-			}
-
-			rev = next.through
-			if next.changed == nil {
-				continue
-			} else if !yield(Batch{Through: max(after, kube.ListVersion(rev))}, nil) {
-				return
+		rev = next.through
+		if hasCaughtUp := next.changed != nil; hasCaughtUp {
+			if !yield(Batch{Through: max(after, kube.ListVersion(rev))}, nil) {
+				return nil
 			}
 
 			select {
@@ -66,7 +80,9 @@ func (s *Store) Watch(ctx context.Context, v *kube.View, after kube.Version) ite
 			}
 		}
 
-		yield(Batch{}, err)
+		if err := ctx.Err(); err != nil {
+			return err
+		}
 	}
 }
 
@@ -88,8 +104,12 @@ func (s *Store) eventsOf(ctx context.Context, f *feed, step *step) ([]Event, err
 		return step.events, nil
 	}
 
-	before, after := s.readerAt(ctx, step.rev-1), s.readerAt(ctx, step.rev)
-	events, bytes, known := []Event{}, 0, f.recent.takeBefore(step)
+	before := s.readerAt(ctx, step.rev-1)
+	after := s.readerAt(ctx, step.rev)
+	known := f.recent.takeBefore(step)
+
+	events := []Event{} // not nil, which would mean that they are yet to be made
+	bytes := 0
 	for name := range namesOf(f.view, step.keys, before, after) {
 		old, isKnown := known[name]
 		now, err := after.readEntry(f.view, name)
@@ -143,7 +163,8 @@ func namesOf(v *kube.View, keys []string, readers ...*reader) map[kube.Name]bool
 // appendEvents takes an object with another UID for another one, as which a pod that has moved appears.
 func appendEvents(events []Event, v kube.Version, old, now *kube.Entry) []Event {
 	if old != nil && (now == nil || now.Meta.UID != old.Meta.UID) {
-		events, old = append(events, Event{Version: v - 1, Old: old.At(v - 1)}), nil
+		events = append(events, Event{Version: v - 1, Old: old.At(v - 1)})
+		old = nil
 	}
 	if now != nil && (old == nil || old.Version != now.Version) {
 		events = append(events, Event{v, old, now.At(v)})

@@ -62,15 +62,16 @@ func (s *Server) serveCommand(w http.ResponseWriter, r *http.Request, q *kube.Re
 	}
 
 	pod, err := s.enterPod(r.Context(), q, options)
-	if err == nil {
-		_, err = findContainer(pod, q)
+	if err != nil {
+		return err
+	}
+	if _, err := findContainer(pod, q); err != nil {
+		return err
 	}
 
 	o.Stderr = o.Stderr && !o.TTY // a terminal has one output
 	c := command{o, func(ctx context.Context, opts state.ExecOptions) error { return s.Exec(ctx, pod.Key(), opts) }}
 	switch {
-	case err != nil:
-		return err
 	case q.Subresource == "exec" && len(o.Command) == 0: // it would attach
 		return badRequest("command is required")
 	case !o.Stdin && !o.Stdout && !o.Stderr:
@@ -173,7 +174,8 @@ func (c command) serveSession(w http.ResponseWriter, r *http.Request) error {
 // awaitStreams returns nil unless the client opens just those that it has asked for.
 func (c command) awaitStreams(ctx context.Context, s *session) map[string]httpstream.Stream {
 	defer time.AfterFunc(patience, s.cancel).Stop()
-	byType, missing := map[string]httpstream.Stream{}, map[string]bool{
+	byType := map[string]httpstream.Stream{}
+	missing := map[string]bool{
 		corev1.StreamTypeError:  true,
 		corev1.StreamTypeStdin:  c.Stdin,
 		corev1.StreamTypeStdout: c.Stdout,
@@ -181,7 +183,9 @@ func (c command) awaitStreams(ctx context.Context, s *session) map[string]httpst
 		corev1.StreamTypeResize: c.TTY && s.protocol != remotecommand.StreamProtocolV2Name,
 	}
 
-	for maps.DeleteFunc(missing, func(_ string, wanted bool) bool { return !wanted }); len(missing) > 0; {
+	maps.DeleteFunc(missing, func(_ string, wanted bool) bool { return !wanted })
+
+	for len(missing) > 0 {
 		stream := s.acceptStream(ctx)
 		if stream == nil {
 			return nil

@@ -29,12 +29,22 @@ type logQuery struct {
 }
 
 func parseLogQuery(q *kube.Request) (l logQuery, err error) {
-	tail, err1 := q.Number("tailLines")
-	limit, err2 := q.Number("limitBytes")
-	seconds, err3 := q.Number("sinceSeconds")
-	switch err = cmp.Or(err1, err2, err3); {
-	case err != nil:
+	tail, err := q.Number("tailLines")
+	if err != nil {
 		return l, err
+	}
+
+	limit, err := q.Number("limitBytes")
+	if err != nil {
+		return l, err
+	}
+
+	seconds, err := q.Number("sinceSeconds")
+	if err != nil {
+		return l, err
+	}
+
+	switch {
 	case limit == 0 && q.Query.Has("limitBytes"), seconds == 0 && q.Query.Has("sinceSeconds"):
 		return l, badRequest("limitBytes and sinceSeconds must be greater than 0")
 	case cmp.Or(q.Query.Get("stream"), "All") != "All":
@@ -81,11 +91,16 @@ func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, q *kube.Reques
 	w.WriteHeader(http.StatusOK)
 	flush := http.NewResponseController(w).Flush
 	_ = flush()
-	if r.Method != http.MethodHead && l.copyLines(writerFunc(func(b []byte) (int, error) {
+	if r.Method == http.MethodHead {
+		return nil
+	}
+
+	flushing := writerFunc(func(b []byte) (int, error) {
 		n, err := w.Write(b)
 		_ = flush()
 		return n, err
-	}), log) != nil {
+	})
+	if l.copyLines(flushing, log) != nil {
 		breakOff(w)
 	}
 
@@ -143,7 +158,7 @@ func (s *Server) openLog(ctx context.Context, q *kube.Request, l *logQuery) (log
 		log, err = s.Logs(ctx, pod.Key(), l.LogOptions)
 	}
 	if err != nil && kube.StatusOf(err).Code == http.StatusInternalServerError { // the fault is the other node's
-		err = unavailable("%v", err)
+		err = unavailable("reading the log of pod %s: %v", pod.Key(), err)
 	}
 
 	return log, err
@@ -173,14 +188,19 @@ const stampBytes = len("2006-01-02T15:04:05.000000000Z ")
 // copyLines passes on what it has, also a line without its end.
 func (l *logQuery) copyLines(to io.Writer, log io.Reader) error {
 	var out, stamp []byte
-	for buffer, left, skips := make([]byte, 32<<10), l.limit, l.skipsLine; left > 0; out = out[:0] {
+	buffer := make([]byte, 32<<10)
+	skips := l.skipsLine
+	for left := l.limit; left > 0; {
+		out = out[:0]
 		n, err := log.Read(buffer)
 		for part := range bytes.Lines(buffer[:n]) {
 			if missing := min(stampBytes-len(stamp), len(part)); l.Timestamps && missing > 0 {
-				stamp, part = append(stamp, part[:missing]...), part[missing:]
+				stamp = append(stamp, part[:missing]...)
+				part = part[missing:]
 				if len(stamp) < stampBytes {
 					continue
 				}
+
 				written, _ := time.Parse(time.RFC3339, string(stamp[:stampBytes-1])) // the node has formatted it
 				skips = skips || written.Before(l.since)
 				if l.showsTimes && !skips {
@@ -205,7 +225,8 @@ func (l *logQuery) copyLines(to io.Writer, log io.Reader) error {
 
 		if errors.Is(err, io.EOF) || errors.Is(err, state.ErrPodMoved) { // to the API, that is another pod
 			break
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}

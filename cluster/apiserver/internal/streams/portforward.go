@@ -140,8 +140,11 @@ func (f forwarder) serveChannels(w http.ResponseWriter, r *http.Request) error {
 
 	var connections sync.WaitGroup
 	for i, input := range s.inputs(ctx, channels...) {
-		port, data, failure := uint16(f.ports[i]), s.output(channels[i]), s.output(channels[i]+1)
+		port := uint16(f.ports[i])
+		data := s.output(channels[i])
+		failure := s.output(channels[i] + 1)
 		_, _ = io.MultiWriter(data, failure).Write(binary.LittleEndian.AppendUint16(nil, port))
+
 		connections.Go(func() {
 			defer input.Close()
 			if err := f.joinPort(ctx, port, input, data, &s.running); err != nil {
@@ -166,7 +169,7 @@ func (f forwarder) joinPort(
 
 	pod, err := f.DialPod(ctx, f.pod, port)
 	if err != nil {
-		return err
+		return fmt.Errorf("forwarding to port %d of pod %s: %w", port, f.pod, err)
 	}
 	defer pod.Close()
 	defer context.AfterFunc(ctx, func() { pod.Close() })()

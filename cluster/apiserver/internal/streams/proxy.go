@@ -34,9 +34,11 @@ func (s *Server) serveProxy(w http.ResponseWriter, r *http.Request, q *kube.Requ
 		return badRequest("the name is %.80q; must be NAME, NAME:PORT, http:NAME:PORT or https:NAME:PORT", q.Name)
 	}
 
-	find, options := s.findPodPort, runtime.Object(&corev1.PodProxyOptions{Path: q.Rest})
+	find := s.findPodPort
+	options := runtime.Object(&corev1.PodProxyOptions{Path: q.Rest})
 	if q.Resource == "services" {
-		find, options = s.findEndpoint, &corev1.ServiceProxyOptions{Path: q.Rest}
+		find = s.findEndpoint
+		options = &corev1.ServiceProxyOptions{Path: q.Rest}
 	}
 
 	if err := s.admitOptions(r.Context(), q, options); err != nil {
@@ -63,7 +65,7 @@ func (s *Server) serveProxy(w http.ResponseWriter, r *http.Request, q *kube.Requ
 
 	conn, err := s.DialPod(r.Context(), to.pod.Key(), to.port)
 	if err != nil {
-		return unavailable("%v", err)
+		return unavailable("proxying to port %d of pod %s: %v", to.port, to.pod.Key(), err)
 	}
 	defer conn.Close()
 
@@ -123,7 +125,9 @@ func (w finalAnswer) WriteHeader(code int) {
 }
 
 func (m mount) rewriteRequest(r *httputil.ProxyRequest) {
-	r.Out.URL, r.Out.Host, r.Out.Trailer = m.asked, "", nil
+	r.Out.URL = m.asked
+	r.Out.Host = ""
+	r.Out.Trailer = nil
 	h := r.Out.Header
 	protocols := slices.DeleteFunc(splitList(h.Values(protocolHeader)), func(p string) bool {
 		return strings.Contains(p, "authorization.k8s.io")

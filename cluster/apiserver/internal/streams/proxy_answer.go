@@ -48,7 +48,8 @@ func (m mount) rewriteAnswer(r *http.Response) error {
 
 	text, err := io.ReadAll(io.LimitReader(r.Body, maxRewrittenBytes))
 	if len(text) < maxRewrittenBytes {
-		text, r.ContentLength = m.moveLinks(text), -1
+		text = m.moveLinks(text)
+		r.ContentLength = -1
 		r.Header.Del("Content-Length")
 	}
 
@@ -62,8 +63,10 @@ func (m mount) rewriteAnswer(r *http.Response) error {
 // moveLink returns a path below the prefix, if the link leads to the pod.
 func (m mount) moveLink(link string) (_ string, isOwn bool) {
 	u, err := m.asked.Parse(link)
-	if err != nil || u.Scheme != m.asked.Scheme ||
-		u.Host != m.asked.Host && (u.Port() != "" || u.Hostname() != m.asked.Hostname()) {
+	if err != nil || u.Scheme != m.asked.Scheme {
+		return "", false
+	}
+	if u.Host != m.asked.Host && (u.Port() != "" || u.Hostname() != m.asked.Hostname()) {
 		return "", false
 	}
 
@@ -86,15 +89,18 @@ func (m mount) moveLink(link string) (_ string, isOwn bool) {
 // moveLinks leaves relative links as they are, and all tags without others.
 func (m mount) moveLinks(document []byte) (out []byte) {
 	for tokens := html.NewTokenizer(bytes.NewReader(document)); ; {
-		kind, start := tokens.Next(), len(out)
+		kind := tokens.Next()
+		start := len(out)
 		out = append(out, tokens.Raw()...)
 		if kind == html.ErrorToken {
 			return out
-		} else if kind != html.StartTagToken && kind != html.SelfClosingTagToken {
+		}
+		if kind != html.StartTagToken && kind != html.SelfClosingTagToken {
 			continue
 		}
 
-		tag, isChanged := tokens.Token(), false
+		tag := tokens.Token()
+		isChanged := false
 		for i, a := range tag.Attr {
 			if !slices.Contains(linkAttributes, a.Key) || !hasAnyPrefix(a.Val, []string{"/", "http:", "https:"}) {
 				continue

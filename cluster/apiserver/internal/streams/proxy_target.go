@@ -41,13 +41,16 @@ func (s *Server) findPodPort(ctx context.Context, q *kube.Request, name, port st
 // authorizeTarget asks for more if the port is not declared: it may be private to the pod's localhost, which DialPod
 // reaches.
 func (s *Server) authorizeTarget(ctx context.Context, q *kube.Request, t target) error {
-	if slices.ContainsFunc(t.pod.Ports, func(p clusterparts.PodPort) bool {
-		return isTCP(p.Protocol) && p.Port == t.port
-	}) {
+	isTarget := func(p clusterparts.PodPort) bool { return isTCP(p.Protocol) && p.Port == t.port }
+	if slices.ContainsFunc(t.pod.Ports, isTarget) {
 		return nil
 	}
+
 	forward := *q
-	forward.Verb, forward.Resource, forward.Name, forward.Subresource = "create", "pods", t.pod.Name, "portforward"
+	forward.Verb = "create"
+	forward.Resource = "pods"
+	forward.Name = t.pod.Name
+	forward.Subresource = "portforward"
 	return s.Authorize(ctx, &forward)
 }
 
@@ -89,7 +92,8 @@ func (s *Server) findEndpoint(ctx context.Context, q *kube.Request, name, port s
 
 	if ready == 0 || apierrors.IsNotFound(err) {
 		return t, unavailable("no endpoints available for service %q", name)
-	} else if err != nil {
+	}
+	if err != nil {
 		return t, err
 	}
 
@@ -110,7 +114,8 @@ func (s *Server) findService(ctx context.Context, namespace, name string) (*clus
 	for ev, err := range s.Services(ctx) {
 		if err != nil || ev.Op == clusterparts.Put && ev.Key == key {
 			return new(ev.Value), err
-		} else if ev.Op == clusterparts.Synced {
+		}
+		if ev.Op == clusterparts.Synced {
 			break
 		}
 	}

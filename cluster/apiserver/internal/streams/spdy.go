@@ -90,10 +90,9 @@ func startSession(ctx context.Context, below carrier, protocol string) (_ contex
 		}
 		return nil // an error would go to the process's log
 	})
-
 	if err != nil {
 		cancel()
-		return nil, nil, err
+		return nil, nil, fmt.Errorf("starting the SPDY session: %w", err)
 	}
 
 	s.running.Go(func() {

@@ -53,7 +53,8 @@ const (
 
 // AddSubresources gives them to the two types.
 func (s *Server) AddSubresources(pods, services *kube.Type) {
-	connect, all := []string{"create", "get"}, []string{"create", "delete", "get", "patch", "update"}
+	connect := []string{"create", "get"}
+	all := []string{"create", "delete", "get", "patch", "update"}
 	pods.Subresources["log"] = &kube.Subresource{Serve: withoutPath(s.serveLog), Verbs: []string{"get"}, Kind: "Pod"}
 	pods.Subresources["exec"] = &kube.Subresource{
 		Serve: withoutPath(s.serveCommand),

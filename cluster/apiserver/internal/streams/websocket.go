@@ -88,8 +88,8 @@ func (s *socket) sendPongs(ctx context.Context, pings <-chan string) {
 
 // finish tells the client that all has been sent, and waits for it to hang up.
 func (s *socket) finish(ctx context.Context) {
-	if s.conn.WriteControl(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseNormalClosure, ""),
-		time.Time{}) == nil {
+	message := websocket.FormatCloseMessage(websocket.CloseNormalClosure, "")
+	if s.conn.WriteControl(websocket.CloseMessage, message, time.Time{}) == nil {
 		retry.Sleep(ctx, patience)
 	}
 }
@@ -105,7 +105,8 @@ func (s *socket) Write(b []byte) (int, error) { return s.send(nil, b) }
 func (s *socket) send(message, data []byte) (int, error) {
 	kind := websocket.BinaryMessage
 	if s.isBase64 {
-		kind, message = websocket.TextMessage, base64.StdEncoding.AppendEncode(message, data)
+		kind = websocket.TextMessage
+		message = base64.StdEncoding.AppendEncode(message, data)
 	} else {
 		message = append(message, data...)
 	}
@@ -132,7 +133,8 @@ func (s *socket) inputs(ctx context.Context, channels ...byte) (readers []io.Rea
 	writers := map[byte]*io.PipeWriter{}
 	for _, channel := range channels {
 		r, w := io.Pipe()
-		readers, writers[channel] = append(readers, r), w
+		readers = append(readers, r)
+		writers[channel] = w
 		context.AfterFunc(ctx, func() { w.CloseWithError(io.ErrUnexpectedEOF) })
 	}
 
@@ -157,7 +159,8 @@ func (s *socket) passMessage(to map[byte]*io.PipeWriter, buffer []byte) error {
 
 	channel := buffer[0]
 	if s.isBase64 {
-		channel, message = channel-'0', base64.NewDecoder(base64.StdEncoding, message)
+		channel -= '0'
+		message = base64.NewDecoder(base64.StdEncoding, message)
 	}
 
 	if channel == closeChannel {

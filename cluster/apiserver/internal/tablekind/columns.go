@@ -55,7 +55,8 @@ func (s scalar) valueIn(o *kube.Object) any {
 }
 
 func addColumns(t *kube.Type, rows Rows) {
-	scalars, hasPods := scalarsOf(rows.Type), rows.StatusPrefix != ""
+	scalars := scalarsOf(rows.Type)
+	hasPods := rows.StatusPrefix != ""
 	t.Columns = []metav1.TableColumnDefinition{{Name: "Name", Type: "string", Format: "name"}}
 	if hasPods {
 		t.Columns = append(t.Columns, metav1.TableColumnDefinition{Name: "Ready", Type: "string"},

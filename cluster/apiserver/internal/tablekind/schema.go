@@ -87,9 +87,12 @@ type member struct {
 func membersOf(t reflect.Type, outer []reflect.Type) (all []member) {
 	for structs, i := []reflect.Type{t}, 0; i < len(structs); i++ {
 		for f := range structs[i].Fields() {
-			tag, inner := f.Tag.Get("json"), withoutPointer(f.Type)
+			tag := f.Tag.Get("json")
+			inner := withoutPointer(f.Type)
 			options := strings.Split(tag, ",")
-			name, isEmbedded := cmp.Or(options[0], f.Name), f.Anonymous && inner.Kind() == reflect.Struct
+
+			name := cmp.Or(options[0], f.Name)
+			isEmbedded := f.Anonymous && inner.Kind() == reflect.Struct
 			switch {
 			case tag == "-", !f.IsExported() && !isEmbedded:
 			case isEmbedded && options[0] == "":

@@ -64,7 +64,8 @@ func Complete(t *kube.Type, rows Rows, log *slog.Logger) {
 			Type: reflect.TypeFor[*status](),
 			Tag:  `json:"status,omitempty"`,
 		})
-		prefixes, t.Prepare = append(prefixes, rows.StatusPrefix+rows.Prefix), keepStatus
+		prefixes = append(prefixes, rows.StatusPrefix+rows.Prefix)
+		t.Prepare = keepStatus
 	}
 
 	t.Schema = kube.Encode(schemaOf(reflect.StructOf(members), nil))
@@ -117,7 +118,8 @@ func (v *view) namesOfKey(r kube.Reader, key string) []kube.Name {
 		if name.Name == "" || strings.Contains(name.Name, "/") || name.Namespace != "" && !v.t.Namespaced {
 			v.reportHidden(key, errors.New("a key must be a name or, with Kind.Namespaced, namespace/name"))
 			return nil
-		} else if v.t.Namespaced {
+		}
+		if v.t.Namespaced {
 			names[i].Namespace = cmp.Or(name.Namespace, metav1.NamespaceDefault)
 		}
 	}
@@ -147,18 +149,21 @@ func (v *view) readObject(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	}
 
 	var spec json.RawMessage
-	if err := retry.CatchPanic(func() (err error) {
+	err := retry.CatchPanic(func() (err error) {
 		value := reflect.New(v.Type).Interface()
-		if err = v.Decode(row.Value, value); err == nil {
-			spec, err = json.Marshal(value)
+		if err := v.Decode(row.Value, value); err != nil {
+			return err
 		}
+		spec, err = json.Marshal(value)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		v.reportHidden(row.Key, err)
 		return nil, nil
 	}
 
-	side, members := storage.ReadSide(r, row, name), v.t.Empty().Object
+	side := storage.ReadSide(r, row, name)
+	members := v.t.Empty().Object
 	// In a dry run the row has no version.
 	side.Metadata.Generation = cmp.Or(int64(row.Version), side.Metadata.Generation)
 	var statusRevision raftstore.Revision
@@ -211,7 +216,8 @@ func (v *view) writeObject(tx *raftstore.Tx, c *kube.Change) error {
 	err := v.writeRow(tx, strings.TrimPrefix(key, v.Prefix), c)
 	if err != nil && len(kube.FieldErrors(err)) == 0 {
 		return c.Forbid("%w", err) // it is Admit's: one of the store fails the transaction by itself
-	} else if invalid, _ := errors.AsType[*clusterparts.FieldError](err); err != nil && v.StatusPrefix != "" &&
+	}
+	if invalid, _ := errors.AsType[*clusterparts.FieldError](err); err != nil && v.StatusPrefix != "" &&
 		!strings.HasPrefix(invalid.Path, "spec") {
 		// Whose fields the object lacks.
 		return &clusterparts.FieldError{Path: "spec", Reason: "gives no valid set: " + err.Error()}
@@ -228,7 +234,8 @@ func (v *view) writeRow(tx *raftstore.Tx, key string, c *kube.Change) error {
 	value, err := v.decodeSpec(c.New)
 	if err != nil {
 		return err
-	} else if c.Old == nil {
+	}
+	if c.Old == nil {
 		return v.Create(tx, key, value.Interface())
 	}
 

@@ -50,8 +50,10 @@ func (a *Admission) Install(all kube.Catalog) {
 	validating := all.Kind(admissionregistrationv1.GroupName, "ValidatingWebhookConfiguration")
 	a.completeType(mutating)
 	a.completeType(validating)
-	a.mutating, a.validating = a.followHooks(mutating.View), a.followHooks(validating.View)
-	a.namespaces, a.ownMutations = all.Kind("", "Namespace").View, a.Registry.Mutate
+	a.mutating = a.followHooks(mutating.View)
+	a.validating = a.followHooks(validating.View)
+	a.namespaces = all.Kind("", "Namespace").View
+	a.ownMutations = a.Registry.Mutate
 
 	a.Registry.Mutate = append(a.Registry.Mutate, forChanges(a.mutateRequest))
 	a.Registry.Validate = append(a.Registry.Validate, forChanges(a.validateRequest))
@@ -151,7 +153,8 @@ func (a *Admission) askMutating(ctx context.Context, r *Request) error {
 		return err
 	}
 
-	isPatched, left := false, map[*hook]*kube.Object{} // as those who may be asked again have left it
+	isPatched := false
+	left := map[*hook]*kube.Object{} // the object as each hook that may be asked again has left it
 	for _, h := range hooks {
 		result, err := a.askHook(ctx, h, r, true)
 		if err != nil {
@@ -215,7 +218,10 @@ func (r *Request) Replace(o *kube.Object) error {
 	o.SetGroupVersionKind(t.GroupVersionKind)
 
 	unknown, err := t.Normalize(o)
-	if err = cmp.Or(err, kube.CheckDepth(o.Object)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := kube.CheckDepth(o.Object); err != nil {
 		return err
 	}
 

@@ -54,10 +54,14 @@ func (c *Client) Post(ctx context.Context, to Endpoint, timeout time.Duration, r
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	transport, err1 := c.findTransport(transportKey{string(to.CABundle), to.Service != nil})
-	r, err2 := http.NewRequestWithContext(ctx, http.MethodPost, urlOf(to), bytes.NewReader(kube.Encode(review)))
-	if err := cmp.Or(err1, err2); err != nil {
+	transport, err := c.findTransport(transportKey{string(to.CABundle), to.Service != nil})
+	if err != nil {
 		return err
+	}
+
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, urlOf(to), bytes.NewReader(kube.Encode(review)))
+	if err != nil {
+		return fmt.Errorf("making the request: %w", err)
 	}
 
 	r.URL.RawQuery = "timeout=" + timeout.String()
@@ -65,12 +69,12 @@ func (c *Client) Post(ctx context.Context, to Endpoint, timeout time.Duration, r
 	r.Header = http.Header{"Content-Type": {"application/json"}, "Accept": {"application/json"}, "Idempotency-Key": nil}
 
 	response, err := transport.RoundTrip(r)
-	if err == nil {
-		defer response.Body.Close()
-		err = decodeAnswer(response, answer)
-	}
-
 	if err != nil {
+		return fmt.Errorf("posting to %s: %w", r.URL, err)
+	}
+	defer response.Body.Close()
+
+	if err := decodeAnswer(response, answer); err != nil {
 		return fmt.Errorf("posting to %s: %w", r.URL, err)
 	}
 
@@ -84,12 +88,17 @@ func decodeAnswer(response *http.Response, into any) error {
 
 	data, err := io.ReadAll(io.LimitReader(response.Body, maxAnswerBytes+1))
 	if err != nil {
-		return err
-	} else if len(data) > maxAnswerBytes {
+		return fmt.Errorf("reading the answer: %w", err)
+	}
+	if len(data) > maxAnswerBytes {
 		return fmt.Errorf("the answer has more than %d bytes", maxAnswerBytes)
 	}
 
-	return kjson.UnmarshalCaseSensitivePreserveInts(data, into)
+	if err := kjson.UnmarshalCaseSensitivePreserveInts(data, into); err != nil {
+		return fmt.Errorf("decoding the answer: %w", err)
+	}
+
+	return nil
 }
 
 func urlOf(e Endpoint) string {
@@ -111,7 +120,8 @@ func (c *Client) findTransport(key transportKey) (*http.Transport, error) {
 		return t, nil
 	}
 
-	dial, config := c.DialURL, &tls.Config{MinVersion: tls.VersionTLS12}
+	dial := c.DialURL
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if key.isService {
 		dial = c.DialService
 	}
@@ -124,7 +134,8 @@ func (c *Client) findTransport(key transportKey) (*http.Transport, error) {
 	}
 
 	if c.transports == nil || len(c.transports) == maxTransports { // most are of authorities that were rotated
-		replaced, c.transports = c.transports, map[transportKey]*http.Transport{}
+		replaced = c.transports
+		c.transports = map[transportKey]*http.Transport{}
 	}
 
 	c.transports[key] = &http.Transport{
@@ -170,8 +181,8 @@ func ValidateEndpoint(e Endpoint, path *field.Path) field.ErrorList {
 		fault = field.Required(path, "must have either url or service")
 	case s == nil:
 		u, err := url.Parse(*e.URL)
-		if err != nil || u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.RawQuery != "" ||
-			u.Fragment != "" {
+		isHTTPS := err == nil && u.Scheme == "https" && u.Hostname() != ""
+		if !isHTTPS || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
 			fault = field.Invalid(path.Child("url"), *e.URL, "must be https://host[:port][/path]")
 		}
 	case len(apivalidation.NameIsDNSLabel(s.Name, false)) > 0:

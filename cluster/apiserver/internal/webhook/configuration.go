@@ -36,8 +36,8 @@ func (a *Admission) completeType(t *kube.Type) {
 				errs = append(errs, field.Duplicate(path.Child("name"), h.Name))
 			}
 			names[h.Name] = true
-			errs = append(append(errs, validateHook(&h, path)...),
-				a.validateConditions(h.MatchConditions, path.Child("matchConditions"))...)
+			errs = append(errs, validateHook(&h, path)...)
+			errs = append(errs, a.validateConditions(h.MatchConditions, path.Child("matchConditions"))...)
 			a.warnOfLimits(&h, c.Warnings)
 		}
 
@@ -91,7 +91,8 @@ func validateHook(h *registration.MutatingWebhook, path *field.Path) field.Error
 func requireOneOf[T ~string](path *field.Path, value *T, allowed ...T) field.ErrorList {
 	if value == nil {
 		return field.ErrorList{field.Required(path, fmt.Sprintf("must be one of %q", allowed))}
-	} else if !slices.Contains(allowed, *value) {
+	}
+	if !slices.Contains(allowed, *value) {
 		return field.ErrorList{field.NotSupported(path, *value, allowed)}
 	}
 	return nil
@@ -139,22 +140,37 @@ type hook struct {
 func (a *Admission) followHooks(v *kube.View) func(context.Context) ([]*hook, error) {
 	return storage.Memoize(a.Registry.Store, func(ctx context.Context) (hooks []*hook, _ error) {
 		entries, err := a.Registry.List(ctx, v, "")
+		if err != nil {
+			return nil, fmt.Errorf("listing the configurations of webhooks: %w", err)
+		}
+
 		for _, e := range entries {
 			c := kube.Typed[configuration](e)
 			builtin.SetDefaults(c)
 			for _, spec := range c.Webhooks {
-				h, invalid := a.compileHook(spec)
-				hooks, err = append(hooks, h), cmp.Or(err, invalid)
+				h, err := a.compileHook(spec)
+				if err != nil {
+					return nil, err
+				}
+				hooks = append(hooks, h)
 			}
 		}
 
-		return hooks, err
+		return hooks, nil
 	}, v)
 }
 
 func (a *Admission) compileHook(spec registration.MutatingWebhook) (*hook, error) {
-	namespaces, err1 := metav1.LabelSelectorAsSelector(spec.NamespaceSelector)
-	objects, err2 := metav1.LabelSelectorAsSelector(spec.ObjectSelector)
+	namespaces, err := metav1.LabelSelectorAsSelector(spec.NamespaceSelector)
+	if err != nil {
+		return nil, fmt.Errorf("reading the namespaceSelector of webhook %q: %w", spec.Name, err)
+	}
+
+	objects, err := metav1.LabelSelectorAsSelector(spec.ObjectSelector)
+	if err != nil {
+		return nil, fmt.Errorf("reading the objectSelector of webhook %q: %w", spec.Name, err)
+	}
+
 	h := &hook{MutatingWebhook: spec, namespaces: namespaces, objects: objects}
 
 	var expressions []string
@@ -168,5 +184,5 @@ func (a *Admission) compileHook(spec registration.MutatingWebhook) (*hook, error
 		})
 	}
 
-	return h, cmp.Or(err1, err2)
+	return h, nil
 }

@@ -29,7 +29,8 @@ func (a *Admission) matchRequest(ctx context.Context, h *hook, r *Request) (*kub
 func (a *Admission) matchVersion(ctx context.Context, h *hook, r *Request) (*kube.Type, error) {
 	if h.hasRule(r, r.Type) {
 		return r.Type, nil
-	} else if *h.MatchPolicy == admissionregistrationv1.Exact {
+	}
+	if *h.MatchPolicy == admissionregistrationv1.Exact {
 		return nil, nil
 	}
 
@@ -74,21 +75,34 @@ func (a *Admission) selectsNamespace(ctx context.Context, h *hook, r *Request) (
 		return true, nil
 	}
 
-	name, set := r.Name.Namespace, labels.Set(nil)
-	if isNamespace {
-		name, set = r.Name.Name, cmp.Or(r.New, r.Old).GetLabels()
-		if r.Subresource != "" {
-			set = r.Old.GetLabels()
-		}
-	} else if err := a.Registry.Sync(ctx); err != nil { // another server may just have labelled it
+	name, set, err := a.findNamespace(ctx, r)
+	if err != nil {
 		return false, err
-	} else if e, err := a.Registry.Read(ctx, a.namespaces, kube.Name{Name: name}); err != nil {
-		return false, err
-	} else if e != nil {
-		set = e.Meta.Labels
 	}
 
 	return h.namespaces.Matches(labels.Merge(set, labels.Set{corev1.LabelMetadataName: name})), nil
+}
+
+// findNamespace returns the name and the labels of the namespace that a request is in, or is about.
+func (a *Admission) findNamespace(ctx context.Context, r *Request) (string, labels.Set, error) {
+	if r.Type.View == a.namespaces {
+		if r.Subresource != "" {
+			return r.Name.Name, r.Old.GetLabels(), nil
+		}
+		return r.Name.Name, cmp.Or(r.New, r.Old).GetLabels(), nil
+	}
+
+	if err := a.Registry.Sync(ctx); err != nil { // another server may just have labelled it
+		return "", nil, err
+	}
+
+	name := r.Name.Namespace
+	e, err := a.Registry.Read(ctx, a.namespaces, kube.Name{Name: name})
+	if err != nil || e == nil {
+		return name, nil, err
+	}
+
+	return name, e.Meta.Labels, nil
 }
 
 func (h *hook) meetsConditions(ctx context.Context, review *admissionv1.AdmissionRequest) (bool, error) {
@@ -96,9 +110,13 @@ func (h *hook) meetsConditions(ctx context.Context, review *admissionv1.Admissio
 		return true, nil
 	}
 
-	conditions, err1 := h.conditions()
-	o, err2 := kube.Decode(kube.Encode(review))
-	if err := cmp.Or(err1, err2); err != nil {
+	conditions, err := h.conditions()
+	if err != nil {
+		return false, err
+	}
+
+	o, err := kube.Decode(kube.Encode(review))
+	if err != nil {
 		return false, err
 	}
 

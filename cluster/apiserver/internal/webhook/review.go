@@ -65,14 +65,16 @@ func (a *Admission) askHook(ctx context.Context, h *hook, r *Request, isMutating
 
 	if !answer.Allowed {
 		return skipped, denialOf(h, *cmp.Or(answer.Result, &metav1.Status{}))
-	} else if len(answer.Patch) == 0 {
+	}
+	if len(answer.Patch) == 0 {
 		return allowed, nil
 	}
 
 	o, err := applyPatch(review.Object.Raw, answer.Patch)
 	if err == nil && o == nil {
 		return allowed, nil
-	} else if err == nil {
+	}
+	if err == nil {
 		err = r.takeShown(ctx, t, o)
 	}
 
@@ -163,9 +165,13 @@ func applyPatch(data, patch []byte) (o *kube.Object, err error) {
 func NewUID() types.UID { return kube.UID(rand.Text(), 0, "") }
 
 func (r *Request) newReview(ctx context.Context, t *kube.Type) (*admissionv1.AdmissionRequest, error) {
-	old, err1 := r.showObject(ctx, t, r.Old)
-	o, err2 := r.showObject(ctx, t, r.New)
-	if err := cmp.Or(err1, err2); err != nil {
+	old, err := r.showObject(ctx, t, r.Old)
+	if err != nil {
+		return nil, err
+	}
+
+	o, err := r.showObject(ctx, t, r.New)
+	if err != nil {
 		return nil, err
 	}
 
@@ -205,14 +211,16 @@ func embedObject(o *kube.Object) (raw runtime.RawExtension) {
 }
 
 func (r *Request) showOptions() *kube.Object {
-	o, kind := &kube.Object{}, "CreateOptions"
+	o := &kube.Object{}
+	kind := "CreateOptions"
 	switch r.Operation {
 	case admissionv1.Connect:
 		return nil
 	case admissionv1.Update:
 		kind = "UpdateOptions"
 	case admissionv1.Delete:
-		o, kind = kube.From(r.change.Delete), "DeleteOptions"
+		o = kube.From(r.change.Delete)
+		kind = "DeleteOptions"
 	}
 
 	o.SetGroupVersionKind(metav1.SchemeGroupVersion.WithKind(kind))
@@ -232,7 +240,8 @@ func (r *Request) showObject(ctx context.Context, t *kube.Type, o *kube.Object) 
 	paths := r.scalePaths()
 	if o == nil || r.change == nil {
 		return o, nil
-	} else if paths == nil {
+	}
+	if paths == nil {
 		return convertObject(ctx, r.Type, t, o)
 	}
 
