@@ -36,7 +36,8 @@ type kubeStep struct {
 // rest after each step with what the deployment, replica set, stateful set, daemon set, job, cron job, horizontal
 // autoscaler and disruption controllers of Kubernetes 1.37.0 made of it:
 //
-//	bench/peers/build kube && bench/.peers/kube workloads 240 1 | gzip -9n >cluster/workload/testdata/kube-1.37.0.jsonl.gz
+//	bench/peers/build kube && bench/.peers/kube workloads 240 1 |
+//		gzip -9n >cluster/workload/testdata/kube-1.37.0.jsonl.gz
 //
 // The default scale takes the first 80. The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
 //

@@ -4,7 +4,11 @@
 //	routes, err := gateway.NewRoutes(gateway.Spec{
 //		Listeners: []gateway.Listener{{Addr: ":8080"}},
 //		Routes: []gateway.Route{
-//			{Name: "api", Matches: []gateway.Match{{Prefix: "/api"}}, Backends: []gateway.Backend{{Service: "shop/api"}}},
+//			{
+//				Name:     "api",
+//				Matches:  []gateway.Match{{Prefix: "/api"}},
+//				Backends: []gateway.Backend{{Service: "shop/api"}},
+//			},
 //			{Name: "site", Backends: []gateway.Backend{{Addrs: []string{"10.0.0.7:80", "10.0.0.8:80"}}}},
 //		},
 //	})
@@ -28,7 +32,7 @@
 //	terminate TLS, or ask for client certificates   ServerTLS, Config.GetCertificate
 //	pass TLS, TCP or UDP through                    StreamRoute
 //	change a request or response                    HeaderChanges, Rewrite, Redirect, CORS, Compression, Route.GRPCWeb
-//	release a canary, switch blue and green         Backend.Weight, StickyCookie; a second Route with Match.Headers or Cookies
+//	release a canary, switch blue and green         Backend.Weight, StickyCookie; Match.Headers or Cookies
 //	try something out                               Mirror, Fault
 //	spread the load                                 Balance
 //	survive failing endpoints                       HealthCheck, Ejection, Retry, Timeouts, Route.Failover
@@ -38,7 +42,7 @@
 //	limit them, and bill them                       RateLimit, Quota, Counter, Gateway.TakeUsage
 //	version an API                                  Match.Prefix, Headers or MediaType; Deprecation
 //	answer from several services                    Aggregate
-//	see what happens                                Config.AccessLog, Gateway.Stats, Gateway.Endpoints, Gateway.Explain
+//	see what happens                                Config.AccessLog; Stats, Endpoints and Explain of Gateway
 //	find guards that are never asked                Routes.Warnings
 //
 // # What a backend gets
@@ -61,7 +65,8 @@
 // The gateway's own answers hold the status and its standard text. The reason is in the access log. A gRPC client gets
 // the matching gRPC status.
 //
-//	400  a dot segment, plain or encoded; a path such as "//admin" that leads to other checks or backends if read leniently
+//	400  a dot segment, plain or encoded; a path such as "//admin" that leads to other checks
+//	     or backends if read leniently
 //	401  no valid credentials; 403 if they do not suffice
 //	404  no listener or no route
 //	405  CONNECT; only configured backends are ever dialed

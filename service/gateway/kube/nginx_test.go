@@ -420,7 +420,8 @@ func TestManualListsTheAnnotations(t *testing.T) {
 	if count != len(annotationRows()) {
 		t.Error("an annotation is in two rows")
 	}
-	if !strings.Contains(string(must(os.ReadFile("../../../docs/parts/ingress-nginx.md"))), "\n\n"+table.String()+"\n") {
+	doc := string(must(os.ReadFile("../../../docs/parts/ingress-nginx.md")))
+	if !strings.Contains(doc, "\n\n"+table.String()+"\n") {
 		t.Errorf("docs/parts/ingress-nginx.md must have this table:\n%s", &table)
 	}
 }
