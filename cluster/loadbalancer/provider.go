@@ -98,11 +98,12 @@ func (p *providerTerm) reconcileService(ctx context.Context, key string) (time.D
 	return 0, nil
 }
 
+// ensure has the Provider make or update the balancer of a service, and stores the result.
 func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, stored Status) error {
 	if !stored.Provided { // before the call, so that no balancer is made without a trace
 		stored = Status{Service: s.Key(), Provided: true}
 		if err := p.record(ctx, stored, nil); err != nil {
-			return err
+			return fmt.Errorf("recording that service %s gets a balancer: %w", s.Key(), err)
 		}
 		s.LoadBalancerIPs = nil
 	}
@@ -113,8 +114,34 @@ func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, store
 		}
 	}
 
-	serving := p.endpoints.nodesOf(s.Key())
-	var nodes []clusterparts.Node
+	result, err := p.ensureIfChanged(ctx, s, p.listTargets(s.Key()))
+	if err != nil {
+		return p.recordFailure(ctx, stored, s.LoadBalancerIPs, err)
+	}
+
+	status := Status{
+		Service:  s.Key(),
+		Provided: true,
+		Addrs:    append([]netip.Addr(nil), result.Addrs...),
+		Hostname: result.Hostname,
+	}
+
+	var served []netip.Addr
+	if result.Direct {
+		served = status.Addrs
+	}
+
+	if reflect.DeepEqual(status, stored) && slices.Equal(served, s.LoadBalancerIPs) {
+		return nil
+	}
+
+	return p.record(ctx, status, served)
+}
+
+// listTargets returns the nodes to which the balancer of a service may send: the live servers, and the live workers
+// that have one of its endpoints.
+func (p *providerTerm) listTargets(service string) (nodes []clusterparts.Node) {
+	serving := p.endpoints.nodesOf(service)
 	for _, row := range p.nodes.All() {
 		_, serves := serving[row.Key]
 		if row.Value.Status.State.HasLease() && (serves || !row.Value.Status.Worker) && !p.isExcluded(row.Value) {
@@ -122,47 +149,39 @@ func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, store
 		}
 	}
 
+	return nodes
+}
+
+// ensureIfChanged calls Provider.Ensure, unless its last call for the service has succeeded with the same arguments.
+func (p *providerTerm) ensureIfChanged(
+	ctx context.Context, s clusterparts.Service, nodes []clusterparts.Node,
+) (result Provided, err error) {
 	wanted := s
-	wanted.LoadBalancerIPs = nil
+	wanted.LoadBalancerIPs = nil                       // they are the result of the last call
 	arguments, _ := json.Marshal([]any{wanted, nodes}) // they were decoded
+
 	value, _ := p.ensured.Load(s.Key())
+	if last, _ := value.(ensured); last.arguments == string(arguments) {
+		return last.result, nil
+	}
 
-	last, _ := value.(ensured)
-	if last.arguments != string(arguments) {
-		p.ensured.Delete(s.Key())
-		err := callProvider(ctx, func(ctx context.Context) (err error) {
-			last.result, err = p.Provider.Ensure(ctx, s, nodes)
-			if err != nil {
-				return err
-			}
-			wanted.LoadBalancerIPs = last.result.Addrs
-			return wanted.Validate()
-		})
-
+	p.ensured.Delete(s.Key())
+	err = callProvider(ctx, func(ctx context.Context) (err error) {
+		result, err = p.Provider.Ensure(ctx, s, nodes)
 		if err != nil {
-			return p.recordFailure(ctx, stored, s.LoadBalancerIPs, err)
+			return err
 		}
 
-		last.arguments = string(arguments)
-		p.ensured.Store(s.Key(), last)
+		wanted.LoadBalancerIPs = result.Addrs
+		return wanted.Validate()
+	})
+
+	if err != nil {
+		return Provided{}, err
 	}
 
-	status := Status{
-		Service:  s.Key(),
-		Provided: true,
-		Addrs:    append([]netip.Addr(nil), last.result.Addrs...),
-		Hostname: last.result.Hostname,
-	}
-
-	var served []netip.Addr
-	if last.result.Direct {
-		served = status.Addrs
-	}
-	if reflect.DeepEqual(status, stored) && slices.Equal(served, s.LoadBalancerIPs) {
-		return nil
-	}
-
-	return p.record(ctx, status, served)
+	p.ensured.Store(s.Key(), ensured{arguments: string(arguments), result: result})
+	return result, nil
 }
 
 func callProvider(ctx context.Context, f func(context.Context) error) error {

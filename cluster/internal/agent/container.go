@@ -3,7 +3,6 @@ package agent
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"sync"
@@ -13,7 +12,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -157,113 +155,6 @@ func (c *container) describe() (r runner.Running, err error) {
 	}
 
 	return r, err
-}
-
-// runOnce calls the runner, with the results of runSupervisor.endRun.
-func (c *container) runOnce() (*workload.Exit, error) {
-	g, a := c.group, c.group.reconciler.agent
-	r, err := c.describe()
-	if err != nil {
-		return nil, err
-	}
-
-	ctx, stop := context.WithCancelCause(context.Background())
-	killed, kill := context.WithCancel(context.Background())
-	r.Kill = killed.Done()
-	if c.ctx.Err() != nil { // only a leftover is to be stopped
-		stop(context.Cause(c.ctx))
-	}
-
-	log := a.cfg.Logs.ContainerWriter(&g.r.Pod, c.Name)
-	run := g.outer.BeginContainer(ctx, &r, log)
-	run.OnEnforces = func(names []string) { c.changeStatus(func(s *workload.PodStatus) { s.Unenforced = names }) }
-	run.OnWaits = c.say
-	g.save(func() { c.record.Live, c.record.Image, c.run = true, r.Image, run })
-	if c.wantedImage() != r.Image {
-		chans.Signal(c.amended)
-	}
-
-	var beside sync.WaitGroup
-	watching, stopWatching := context.WithCancel(ctx)
-	ended, unhealthy := make(chan error, 1), make(chan error, 2)
-	beside.Go(func() { c.watch(watching, &beside, r, run, unhealthy) })
-	_, call := bindRunner(g.run, r)
-	beside.Go(func() { ended <- call(ctx) })
-	var failure error
-
-	var grace <-chan time.Time
-	failed := unhealthy // nil once it stops
-	beginStop := func(cause error) {
-		stopWatching()
-		grace, failed = time.After(g.reconciler.gracePeriod(&r.Pod)), nil
-		beside.Go(func() {
-			if c.PreStop != nil && ctx.Err() == nil && !run.IsStarting() && !errors.Is(cause, runner.ErrNodeClosed) {
-				if err := runHook(killed, r, run, c.PreStop); err != nil && killed.Err() == nil {
-					a.cfg.Logger.Warn("a preStop hook has failed", "pod", r.Key(), "container", c.Name, "error", err)
-				}
-			}
-			stop(cause)
-		})
-	}
-
-	for stopping, podKilled, over := c.ctx.Done(), g.r.Kill, false; !over; {
-		select {
-		case err = <-ended:
-			over = true
-		case failure = <-failed:
-			c.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, events.Shorten(failure.Error()) })
-			beginStop(failure)
-		case <-c.amended:
-			if grace == nil && c.wantedImage() != r.Image {
-				failure = errNewImage
-				beginStop(failure)
-			}
-		case <-stopping:
-			stopping = nil
-			if grace == nil {
-				beginStop(context.Cause(c.ctx))
-			}
-		case <-grace:
-			stop(context.Canceled)
-			kill()
-		case <-podKilled: // the group's stop may be on its way, and a runner decides by its cause whether to detach
-			podKilled = nil
-			stop(g.cause())
-			kill()
-		}
-	}
-
-	stopped := grace != nil || ctx.Err() != nil
-	c.detached = errors.Is(context.Cause(ctx), runner.ErrNodeClosed) && errors.Is(err, runner.ErrDetached)
-	stopWatching()
-	stop(nil)
-	kill()
-	beside.Wait()
-
-	refused := isRefusal(err)
-	if !stopped && !refused || failure != nil && !c.detached {
-		log.MarkEndOfRun()
-	}
-
-	exit := describeExit(err, failure)
-	exit.TerminationMessage = run.TerminationMessage(exit.Code != 0)
-	run.End()
-	g.mu.Lock()
-	exit.Started = cmp.Or(c.status.Started, run.Since())
-	c.run, c.running = nil, c.running && c.detached
-	g.mu.Unlock()
-
-	switch {
-	case stopped && failure == nil:
-		if chans.IsClosed(g.r.Kill) { // it must not start again before the group has come to stop it
-			c.stop(g.cause())
-		}
-		return nil, nil
-	case refused:
-		return nil, err
-	}
-
-	return exit, nil
 }
 
 // watch follows the start of a run with its hook and its probes.

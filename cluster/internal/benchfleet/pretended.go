@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log"
 	"net"
 	"net/netip"
@@ -39,23 +40,36 @@ type pretendedWorker struct {
 }
 
 func (w *Workers) openPretended(ctx context.Context, cfg cluster.Config) error {
-	p, forever, timings := &pretendedWorker{Workers: w}, context.Background(), timing.For(cfg.Failover)
-	token, err1 := trust.ParseToken(cfg.Token)
-	network, err2 := cfg.PodNetwork.Complete()
+	p := &pretendedWorker{Workers: w}
+	if err := p.openUplink(cfg); err != nil {
+		return fmt.Errorf("opening worker %s: %w", cfg.Name, err)
+	}
 
-	journal, err3 := feed.OpenJournal("", &p.share, false)
-	if err := errors.Join(err1, err2, err3, os.MkdirAll(cfg.Dir, 0o700)); err != nil {
+	// The worker lives as long as the process.
+	forever := context.Background()
+	go func() { log.Fatal(p.uplink.Run(forever)) }()
+	ready := p.startHeartbeat(forever, cfg)
+
+	select {
+	case <-ready:
+		return nil
+	case <-ctx.Done():
+		return errors.New(cfg.Name + " is not ready: " + p.uplink.DescribeWait())
+	}
+}
+
+func (p *pretendedWorker) openUplink(cfg cluster.Config) error {
+	key, err := openWorkerKey(cfg)
+	if err != nil {
 		return err
 	}
 
-	key, err := credentials.OpenWorker(credentials.Config{
-		Dir:      cfg.Dir,
-		Cluster:  "cluster",
-		Node:     cfg.Name,
-		Token:    &token,
-		Patience: timings.Lease,
-		Logger:   cfg.Logger,
-	})
+	network, err := cfg.PodNetwork.Complete()
+	if err != nil {
+		return err
+	}
+
+	journal, err := feed.OpenJournal("", &p.share, false)
 	if err != nil {
 		return err
 	}
@@ -68,15 +82,48 @@ func (w *Workers) openPretended(ctx context.Context, cfg cluster.Config) error {
 	}
 
 	p.uplink = uplink.New(uplink.Config{
-		Hello: workerapi.Hello{Name: cfg.Name, Failover: cfg.Failover, Settings: agreed, Pods: network.Pods},
-		Join:  cfg.Join, Network: clusterparts.SystemNetwork{}, Credentials: key, Share: &p.share, Journal: journal,
-		WaitLocally: p.share.WaitRevision, ServeRequest: func(context.Context, net.Conn) {}, Logger: cfg.Logger,
+		Hello:        workerapi.Hello{Name: cfg.Name, Failover: cfg.Failover, Settings: agreed, Pods: network.Pods},
+		Join:         cfg.Join,
+		Network:      clusterparts.SystemNetwork{},
+		Credentials:  key,
+		Share:        &p.share,
+		Journal:      journal,
+		WaitLocally:  p.share.WaitRevision,
+		ServeRequest: func(context.Context, net.Conn) {},
+		Logger:       cfg.Logger,
 	})
 
-	var following sync.Once
-	addr, ready := netip.MustParseAddr("127.0.0.1"), make(chan struct{})
+	return nil
+}
+
+func openWorkerKey(cfg cluster.Config) (*credentials.Worker, error) {
+	token, err := trust.ParseToken(cfg.Token)
+	if err != nil {
+		return nil, fmt.Errorf("its token %w", err)
+	}
+
+	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
+		return nil, err
+	}
+
+	return credentials.OpenWorker(credentials.Config{
+		Dir:      cfg.Dir,
+		Cluster:  "cluster",
+		Node:     cfg.Name,
+		Token:    &token,
+		Patience: timing.For(cfg.Failover).Lease,
+		Logger:   cfg.Logger,
+	})
+}
+
+// startHeartbeat returns a channel that is closed when the worker is ready.
+func (p *pretendedWorker) startHeartbeat(ctx context.Context, cfg cluster.Config) <-chan struct{} {
+	timings := timing.For(cfg.Failover)
+	addr := netip.MustParseAddr("127.0.0.1")
 	attributes := cluster.NodeAttributes{Addrs: []netip.Addr{addr}, Labels: cfg.Labels, Resources: cfg.Resources}
-	go func() { log.Fatal(p.uplink.Run(forever)) }()
+
+	var following sync.Once
+	ready := make(chan struct{})
 
 	go heartbeat.New(heartbeat.Config{
 		Registry:     p.uplink,
@@ -88,21 +135,16 @@ func (w *Workers) openPretended(ctx context.Context, cfg cluster.Config) error {
 		Attributes:   func() cluster.NodeAttributes { return attributes },
 		BeforeJoin:   func(context.Context) error { return nil },
 		WaitLocally:  p.uplink.WaitRevision,
-		CaughtUp:     func(s heartbeat.Session) { following.Do(func() { go p.followPods(forever, s.Prefixes[0]) }) },
+		CaughtUp:     func(s heartbeat.Session) { following.Do(func() { go p.followPods(ctx, s.Prefixes[0]) }) },
 		Ready:        sync.OnceFunc(func() { close(ready) }),
 		LeaseChanged: func() {},
 		Fatal:        func(err error) { log.Fatal(err) },
 		Repeat: func(ctx context.Context, _ string, loop func(context.Context) error) {
 			retry.Forever(ctx, timings.Lease, loop, func(err error) { log.Print(cfg.Name, ": ", err) })
 		},
-	}).Run(forever)
+	}).Run(ctx)
 
-	select {
-	case <-ready:
-		return nil
-	case <-ctx.Done():
-		return errors.New(cfg.Name + " is not ready: " + p.uplink.DescribeWait())
-	}
+	return ready
 }
 
 func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {

@@ -28,41 +28,62 @@ type schedulerController struct {
 	view     *view.View
 }
 
+// Run schedules for one term, which begins with an empty state.
 func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err error) {
-	e, v, cfg := c.election, c.view, *c.election.cfg.Scheduler
+	cfg := *c.election.cfg.Scheduler
 	cfg.Scheduler.Filter = refuseClosedNodes(cfg.Scheduler.Filter)
+	cfg.ConfirmWithin = cmp.Or(cfg.ConfirmWithin, min(c.election.cfg.Timings.Lease, 10*time.Second))
+	cfg.LostAfter = loop.Never // the pods of a node that is down are the node controller's business
 
 	cfg.State, err = scheduler.New(cfg.Scheduler)
-	if err != nil { // each term begins with an empty one
+	if err != nil {
 		return err
 	}
 
-	e.setSchedulerState(cfg.State)
-	defer e.setSchedulerState(nil)
+	c.election.setSchedulerState(cfg.State)
+	defer c.election.setSchedulerState(nil)
 
+	// The caches must have all placements of the previous leader.
 	rev := env.Store.Revision()
-	if err := errors.Join(v.Nodes.WaitRevision(ctx, rev), v.Claims.WaitRevision(ctx, rev),
-		v.Pods.WaitRevision(ctx, rev)); err != nil {
-		return err
+	for _, waitRevision := range []func(context.Context, raftstore.Revision) error{
+		c.view.Nodes.WaitRevision, c.view.Claims.WaitRevision, c.view.Pods.WaitRevision,
+	} {
+		if err := waitRevision(ctx, rev); err != nil {
+			return err
+		}
 	}
 
-	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill. Its
-	// pods are the node controller's business.
-	cfg.LostAfter, cfg.ConfirmWithin = loop.Never, cmp.Or(cfg.ConfirmWithin, min(e.cfg.Timings.Lease, 10*time.Second))
-	allNodes := labelNoImages(env.Store, v.Nodes.Watch)
-	liveNodes := clusterparts.Map(allNodes, func(i state.NodeInfo) (scheduler.Node, bool) {
-		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
-	})
-	nodes := fillInputFrom(&cfg.Nodes, liveNodes, v.Nodes.WaitRevision)
+	c.fillWatches(&cfg, env)
+	c.fillWrites(ctx, &cfg, env)
+	return loop.Run(ctx, cfg)
+}
 
-	pods := watchPodsLast(v.Pods.Watch, nodes, fillStorage(&cfg, v, env))
+// fillWatches sets the inputs of the loop that the application has left nil.
+func (c schedulerController) fillWatches(cfg *loop.Config, env *workload.Env) {
+	v := c.view
+
+	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill.
+	ifLive := func(i state.NodeInfo) (scheduler.Node, bool) {
+		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
+	}
+	liveNodes := clusterparts.Map(labelNoImages(env.Store, v.Nodes.Watch), ifLive)
+
+	nodes := fillInputFrom(&cfg.Nodes, liveNodes, v.Nodes.WaitRevision)
+	pods := watchPodsLast(v.Pods.Watch, nodes, fillStorage(cfg, v, env))
+
 	fillWatch(&cfg.Pods, convertPods(pods))
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
 	fillWatch(&cfg.Budgets, env.Allowances)
-	fillWatch(&cfg.Quotas, e.cfg.Quotas)
-	fillWatch(&cfg.Gangs, e.cfg.Gangs)
-	if cfg.Bind == nil {
-		cfg.Bind = func(ctx context.Context, to scheduler.Placement) error {
+	fillWatch(&cfg.Quotas, c.election.cfg.Quotas)
+	fillWatch(&cfg.Gangs, c.election.cfg.Gangs)
+}
+
+// fillWrites sets Bind and Evict if they are nil. It also wraps the application's own Bind and Pending, so that claims
+// are always checked, and a pod's status always says why the pod waits.
+func (c schedulerController) fillWrites(term context.Context, cfg *loop.Config, env *workload.Env) {
+	bind := cfg.Bind
+	if bind == nil {
+		bind = func(ctx context.Context, to scheduler.Placement) error {
 			_, err := env.Pods.Bind(ctx, to, env.Fenced())
 			if err != nil {
 				c.explainPending(ctx, env, to.Pod, err.Error())
@@ -71,7 +92,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 		}
 	}
 
-	bind, clusterID := cfg.Bind, env.Store.Stats().Cluster
+	clusterID := env.Store.Stats().Cluster
 	cfg.Bind = func(ctx context.Context, to scheduler.Placement) error {
 		if err := c.checkNewClaims(to.Pod, clusterID); err != nil {
 			c.explainPending(ctx, env, to.Pod, err.Error())
@@ -88,13 +109,11 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 
 	pending := cfg.Pending
 	cfg.Pending = func(pod scheduler.PodRef, why scheduler.Diagnosis) {
-		c.explainPending(ctx, env, pod, c.describeDiagnosis(ctx, env, pod, why))
+		c.explainPending(term, env, pod, c.describeDiagnosis(term, env, pod, why))
 		if pending != nil {
 			pending(pod, why)
 		}
 	}
-
-	return loop.Run(ctx, cfg)
 }
 
 // labelClosed is on the scheduler's copy of a node that takes no pods. Its taints do not keep away a pod that tolerates

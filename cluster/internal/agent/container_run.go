@@ -1,0 +1,194 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
+)
+
+// containerRun is one call of the runner for a container. Only the container's own goroutine changes its fields.
+type containerRun struct {
+	owner   *container
+	running runner.Running
+	run     *podrun.Run
+	log     *podlog.Handle
+
+	ctx          context.Context // that of the call
+	stop         context.CancelCauseFunc
+	killed       context.Context
+	kill         context.CancelFunc
+	stopWatching context.CancelFunc // ends the postStart hook and the probes
+	beside       sync.WaitGroup
+	ended        chan error
+	unhealthy    chan error // nil once the run is being stopped
+
+	grace   <-chan time.Time // nil until the run is being stopped
+	failure error            // the probe or the new image that the run was stopped for
+}
+
+// runOnce calls the runner, with the results of runSupervisor.endRun.
+func (c *container) runOnce() (*workload.Exit, error) {
+	r, err := c.describe()
+	if err != nil {
+		return nil, err
+	}
+
+	run := c.beginRun(r)
+	run.start()
+	result := run.supervise()
+	return run.finish(result)
+}
+
+// beginRun records that the container is live, before the runner may start it.
+func (c *container) beginRun(r runner.Running) *containerRun {
+	g := c.group
+	cr := &containerRun{owner: c, running: r, ended: make(chan error, 1), unhealthy: make(chan error, 2)}
+
+	cr.killed, cr.kill = context.WithCancel(context.Background())
+	cr.running.Kill = cr.killed.Done()
+
+	cr.ctx, cr.stop = context.WithCancelCause(context.Background())
+	if c.ctx.Err() != nil { // only a leftover is to be stopped
+		cr.stop(context.Cause(c.ctx))
+	}
+
+	cr.log = g.reconciler.agent.cfg.Logs.ContainerWriter(&g.r.Pod, c.Name)
+	cr.run = g.outer.BeginContainer(cr.ctx, &cr.running, cr.log)
+	cr.run.OnWaits = c.say
+	cr.run.OnEnforces = func(names []string) {
+		c.changeStatus(func(s *workload.PodStatus) { s.Unenforced = names })
+	}
+
+	g.save(func() {
+		c.record.Live = true
+		c.record.Image = cr.running.Image
+		c.run = cr.run
+	})
+	if c.wantedImage() != cr.running.Image {
+		chans.Signal(c.amended)
+	}
+
+	return cr
+}
+
+// start calls the runner, and watches the run beside it.
+func (cr *containerRun) start() {
+	var watching context.Context
+	watching, cr.stopWatching = context.WithCancel(cr.ctx)
+
+	unhealthy := cr.unhealthy
+	cr.beside.Go(func() { cr.owner.watch(watching, &cr.beside, cr.running, cr.run, unhealthy) })
+
+	_, call := bindRunner(cr.owner.group.run, cr.running)
+	cr.beside.Go(func() { cr.ended <- call(cr.ctx) })
+}
+
+// supervise stops the run when there is a reason to, and returns the runner's result.
+func (cr *containerRun) supervise() error {
+	c, g := cr.owner, cr.owner.group
+	stopping := c.ctx.Done()
+	podKilled := g.r.Kill
+
+	for {
+		select {
+		case result := <-cr.ended:
+			return result
+		case cr.failure = <-cr.unhealthy:
+			c.changeStatus(func(s *workload.PodStatus) {
+				s.Ready = false
+				s.Message = events.Shorten(cr.failure.Error())
+			})
+			cr.beginStop(cr.failure)
+		case <-c.amended:
+			if cr.grace == nil && c.wantedImage() != cr.running.Image {
+				cr.failure = errNewImage
+				cr.beginStop(cr.failure)
+			}
+		case <-stopping:
+			stopping = nil
+			if cr.grace == nil {
+				cr.beginStop(context.Cause(c.ctx))
+			}
+		case <-cr.grace:
+			cr.stop(context.Canceled)
+			cr.kill()
+		case <-podKilled: // the group's stop may be on its way, and a runner decides by its cause whether to detach
+			podKilled = nil
+			cr.stop(g.cause())
+			cr.kill()
+		}
+	}
+}
+
+// beginStop starts the grace period, in which the preStop hook runs and then the runner's context ends.
+func (cr *containerRun) beginStop(cause error) {
+	cr.stopWatching()
+	cr.unhealthy = nil
+	cr.grace = time.After(cr.owner.group.reconciler.gracePeriod(&cr.running.Pod))
+
+	cr.beside.Go(func() {
+		cr.runPreStop(cause)
+		cr.stop(cause)
+	})
+}
+
+func (cr *containerRun) runPreStop(cause error) {
+	c := cr.owner
+	if c.PreStop == nil || cr.ctx.Err() != nil || cr.run.IsStarting() || errors.Is(cause, runner.ErrNodeClosed) {
+		return
+	}
+
+	err := runHook(cr.killed, cr.running, cr.run, c.PreStop)
+	if err != nil && cr.killed.Err() == nil {
+		log := c.group.reconciler.log
+		log.Warn("a preStop hook has failed", "pod", cr.running.Key(), "container", c.Name, "error", err)
+	}
+}
+
+// finish ends all that ran beside the runner, and turns the runner's result into those of runOnce.
+func (cr *containerRun) finish(result error) (*workload.Exit, error) {
+	c, g := cr.owner, cr.owner.group
+	stopped := cr.grace != nil || cr.ctx.Err() != nil
+	c.detached = errors.Is(context.Cause(cr.ctx), runner.ErrNodeClosed) && errors.Is(result, runner.ErrDetached)
+
+	cr.stopWatching()
+	cr.stop(nil)
+	cr.kill()
+	cr.beside.Wait()
+
+	refused := isRefusal(result)
+	if !stopped && !refused || cr.failure != nil && !c.detached {
+		cr.log.MarkEndOfRun()
+	}
+
+	exit := describeExit(result, cr.failure)
+	exit.TerminationMessage = cr.run.TerminationMessage(exit.Code != 0)
+	cr.run.End()
+
+	g.mu.Lock()
+	exit.Started = cmp.Or(c.status.Started, cr.run.Since())
+	c.run = nil
+	c.running = c.running && c.detached
+	g.mu.Unlock()
+
+	switch {
+	case stopped && cr.failure == nil:
+		if chans.IsClosed(g.r.Kill) { // it must not start again before the group has come to stop it
+			c.stop(g.cause())
+		}
+		return nil, nil
+	case refused:
+		return nil, result
+	}
+
+	return exit, nil
+}
