@@ -4,6 +4,7 @@ package machines
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"syscall"
@@ -11,7 +12,7 @@ import (
 
 func startWithLock(cmd *exec.Cmd, inherited *os.File) error {
 	if err := syscall.Flock(int(inherited.Fd()), syscall.LOCK_EX); err != nil {
-		return err
+		return fmt.Errorf("locking %s: %w", inherited.Name(), err)
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	return cmd.Start()
@@ -23,10 +24,13 @@ func isLocked(path string) (bool, error) {
 		return false, err
 	}
 	defer f.Close()
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB); !errors.Is(err, syscall.EWOULDBLOCK) {
-		return false, err
+
+	err = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB)
+	if errors.Is(err, syscall.EWOULDBLOCK) {
+		return true, nil
 	}
-	return true, nil
+
+	return false, os.NewSyscallError("flock", err)
 }
 
 func killGroup(pid int) error {

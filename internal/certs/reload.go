@@ -110,7 +110,7 @@ func (f *reloader) readPEMFiles(old *loadedFiles) (*loadedFiles, error) {
 		var err error
 		c.bytes[i], err = os.ReadFile(name)
 		if err != nil {
-			return nil, fmt.Errorf("certs: %w", err)
+			return nil, fmt.Errorf("certs: loading the files for TLS: %w", err)
 		}
 	}
 

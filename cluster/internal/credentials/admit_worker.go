@@ -87,9 +87,10 @@ func (r Replica) admitWorkerTx(tx *raftstore.Tx, tokenID string, q request) erro
 		return errors.New("the request is not signed with its key")
 	}
 
-	err = cmp.Or(schema.CheckVersions(schema.ReadServersTx(tx, r.Store.Peers()...)),
-		r.checkWorkerNameTx(tx, token, q.Name))
-	if err != nil {
+	if err := schema.CheckVersions(schema.ReadServersTx(tx, r.Store.Peers()...)); err != nil {
+		return err
+	}
+	if err := r.checkWorkerNameTx(tx, token, q.Name); err != nil {
 		return err
 	}
 

@@ -97,10 +97,14 @@ func (s *session) removeNode(ctx context.Context, q workerapi.Session) (none wor
 // vetAttributes returns what the worker's row is to say. A protected label is left out with a warning, and not refused:
 // a new rule would otherwise stop the workers that it is about.
 func (s *session) vetAttributes(ctx context.Context, a state.NodeAttributes) (state.NodeAttributes, error) {
-	errs := validation.FieldErrors{Object: "cluster.Config"}
-	if err := cmp.Or(workerapi.CheckAttributes(a), s.rowWrites.takeTokens(ctx, 1)); err != nil {
+	invalid := workerapi.CheckAttributes(a)
+	limitErr := s.rowWrites.takeTokens(ctx, 1) // invalid attributes count against the limit too
+	if err := cmp.Or(invalid, limitErr); err != nil {
 		return a, err
-	} else if !s.noteResources(a.Resources) {
+	}
+
+	errs := validation.FieldErrors{Object: "cluster.Config"}
+	if !s.noteResources(a.Resources) {
 		errs.Addf("Resources", "must have at most %d names, with those that the worker has had before", maxResources)
 	}
 

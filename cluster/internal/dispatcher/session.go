@@ -239,9 +239,13 @@ func (s *session) serveFeed(ctx context.Context, c net.Conn) error {
 
 func (s *session) subscribeWorker(ctx context.Context, c net.Conn) (*feed.Feed, error) {
 	var q workerapi.Subscription
-	if err := cmp.Or(workerapi.Receive(c, &q), s.budget.takeTokens(ctx, costOfShare)); err != nil {
+	receiveErr := workerapi.Receive(c, &q)
+	limitErr := s.budget.takeTokens(ctx, costOfShare) // a malformed request counts against the budget too
+	if err := cmp.Or(receiveErr, limitErr); err != nil {
 		return nil, err
-	} else if len(q.Namespaces) > feed.MaxNamespaces {
+	}
+
+	if len(q.Namespaces) > feed.MaxNamespaces {
 		return nil, errors.New("the worker asks for too many namespaces")
 	}
 

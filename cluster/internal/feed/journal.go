@@ -51,7 +51,7 @@ func OpenJournal(path string, share *Share, keepSecrets bool) (*Journal, error) 
 	if errors.Is(err, fs.ErrNotExist) {
 		return j, nil
 	} else if err != nil {
-		return nil, fmt.Errorf("cluster: %w", err)
+		return nil, fmt.Errorf("cluster: reading the worker's saved share: %w", err)
 	}
 	defer f.Close()
 

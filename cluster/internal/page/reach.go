@@ -136,7 +136,10 @@ func (n *sources) tabulatePolicies(v *view.View, p *netpolicy.Policies) (r pageR
 	}
 
 	data, err := matrix.MarshalJSON()
-	if err = cmp.Or(err, json.Unmarshal(data, &indexed)); err != nil {
+	if err == nil {
+		err = json.Unmarshal(data, &indexed)
+	}
+	if err != nil {
 		return pageReach{Unavailable: clipText(err.Error())}
 	}
 

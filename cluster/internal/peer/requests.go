@@ -2,7 +2,6 @@ package peer
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -146,8 +145,12 @@ func (e *Endpoint) acceptRequest(
 	c *Conn, request []byte, handlers map[string]Handler, accepted *reply,
 ) (func(context.Context, *Conn) error, error) {
 	var head envelope
+	if err := json.Unmarshal(request, &head); err != nil {
+		return nil, err
+	}
+
 	var members map[string]json.RawMessage
-	if err := cmp.Or(json.Unmarshal(request, &head), json.Unmarshal(request, &members)); err != nil {
+	if err := json.Unmarshal(request, &members); err != nil {
 		return nil, err
 	}
 
@@ -268,7 +271,7 @@ func (e *Endpoint) greet(c *Conn, to string, request any) (answer reply, err err
 
 		secure := tls.Client(c.Conn, cfg)
 		if err := secure.Handshake(); err != nil {
-			return answer, err
+			return answer, fmt.Errorf("TLS handshake: %w", err)
 		}
 
 		c.Conn = secure

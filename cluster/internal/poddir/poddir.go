@@ -48,13 +48,19 @@ func (r Root) Volumes(key string) string { return filepath.Join(r.Of(key), "pod.
 // Record makes a pod's directories if they are missing, and writes its record.
 func (r Root) Record(p *workload.Pod) error {
 	data, err := json.Marshal(record{recordVersion, *p})
-	if err == nil {
-		err = os.MkdirAll(r.Work(p.Key()), 0o755)
-	}
 	if err != nil {
-		return err
+		return fmt.Errorf("encoding the record of pod %s: %w", p.Key(), err)
 	}
-	return atomicfile.Write(filepath.Join(r.Of(p.Key()), recordFile), data)
+
+	if err := os.MkdirAll(r.Work(p.Key()), 0o755); err != nil {
+		return fmt.Errorf("making the directory of pod %s: %w", p.Key(), err)
+	}
+
+	if err := atomicfile.Write(filepath.Join(r.Of(p.Key()), recordFile), data); err != nil {
+		return fmt.Errorf("writing the record of pod %s: %w", p.Key(), err)
+	}
+
+	return nil
 }
 
 // MarkStopped notes that a pod's runner has returned and left nothing running, or takes that back before it is called
@@ -94,7 +100,7 @@ func (r Root) Count() int {
 func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 	entries, err := os.ReadDir(string(r))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("cluster: %w", err)
+		return nil, fmt.Errorf("cluster: listing the directories of pods: %w", err)
 	}
 
 	pods := map[string]*workload.Pod{}
@@ -102,7 +108,7 @@ func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 		dir := filepath.Join(string(r), entry.Name())
 		data, err := os.ReadFile(filepath.Join(dir, recordFile))
 		if err != nil && entry.IsDir() && !errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("cluster: %w", err)
+			return nil, fmt.Errorf("cluster: reading the record of a pod: %w", err)
 		}
 
 		var found record

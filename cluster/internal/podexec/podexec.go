@@ -288,11 +288,17 @@ func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.Exec
 	defer c.Close()
 
 	l := &link{conn: c}
-	var s start
-
 	kind, data, err := l.receive()
-	if err = cmp.Or(err, json.Unmarshal(data, &s)); err != nil || kind != kindStart {
-		return cmp.Or(err, errors.New("the first frame has no command"))
+	if err != nil {
+		return err
+	}
+	if kind != kindStart {
+		return errors.New("the first frame has no command")
+	}
+
+	var s start
+	if err := json.Unmarshal(data, &s); err != nil {
+		return fmt.Errorf("decoding the command: %w", err)
 	}
 
 	ctx, cancel := context.WithCancel(ctx)

@@ -112,7 +112,7 @@ func (f *Files) SetVariables(ctx context.Context, r *runner.Running) (err error)
 
 	dir, err := f.privateDir(&r.Pod, true)
 	if err != nil {
-		return err
+		return fmt.Errorf("making a directory for its variables: %w", err)
 	}
 
 	last := filepath.Join(dir, r.MainName()+".env")
@@ -123,7 +123,11 @@ func (f *Files) SetVariables(ctx context.Context, r *runner.Running) (err error)
 			values[name] = []byte(value)
 		}
 		data, _ := json.Marshal(values)
-		return atomicfile.Write(last, data)
+		if err := atomicfile.Write(last, data); err != nil {
+			return fmt.Errorf("saving its variables: %w", err)
+		}
+
+		return nil
 	}
 
 	var values map[string][]byte

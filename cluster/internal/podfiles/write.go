@@ -1,7 +1,6 @@
 package podfiles
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -32,13 +31,8 @@ func writeFiles(dir string, files map[string]file, group *int) error {
 
 	version := nameVersion(files)
 	if current, _ := root.Readlink(dataLink); current != version || !isIntact(root, version, files) {
-		const newLink = dataLink + "_tmp"
-		err := cmp.Or(root.RemoveAll(version), root.RemoveAll(newLink), writeVersion(root, version, files, group))
-		if err == nil {
-			err = cmp.Or(root.Symlink(version, newLink), root.Rename(newLink, dataLink))
-		}
-		if err != nil {
-			return errors.Join(err, root.RemoveAll(version))
+		if err := switchVersion(root, version, files, group); err != nil {
+			return errors.Join(fmt.Errorf("writing its files in %s: %w", dir, err), root.RemoveAll(version))
 		}
 	}
 
@@ -47,7 +41,7 @@ func writeFiles(dir string, files map[string]file, group *int) error {
 		top, _, _ := strings.Cut(name, "/")
 		wanted[top] = true
 		if err := root.Symlink(dataLink+"/"+top, top); err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
+			return fmt.Errorf("linking its files in %s: %w", dir, err)
 		}
 	}
 
@@ -62,6 +56,27 @@ func writeFiles(dir string, files map[string]file, group *int) error {
 	}
 
 	return err
+}
+
+// switchVersion writes the files into a new directory, and then points dataLink to it.
+func switchVersion(root *os.Root, version string, files map[string]file, group *int) error {
+	const newLink = dataLink + "_tmp"
+
+	// An earlier attempt may have been interrupted.
+	for _, leftover := range []string{version, newLink} {
+		if err := root.RemoveAll(leftover); err != nil {
+			return err
+		}
+	}
+
+	if err := writeVersion(root, version, files, group); err != nil {
+		return err
+	}
+	if err := root.Symlink(version, newLink); err != nil {
+		return err
+	}
+
+	return root.Rename(newLink, dataLink)
 }
 
 func nameVersion(files map[string]file) string {
@@ -85,23 +100,43 @@ func isIntact(root *os.Root, version string, files map[string]file) bool {
 
 // writeVersion sets each mode apart, because of the umask.
 func writeVersion(root *os.Root, version string, files map[string]file, group *int) error {
-	if err := cmp.Or(root.Mkdir(version, 0o755), root.Chmod(version, 0o755)); err != nil {
+	if err := root.Mkdir(version, 0o755); err != nil {
+		return err
+	}
+	if err := root.Chmod(version, 0o755); err != nil {
 		return err
 	}
 
 	for name, f := range files {
 		name = path.Join(version, name)
-		err := cmp.Or(root.MkdirAll(path.Dir(name), 0o755), root.WriteFile(name, f.data, 0o600),
-			root.Chmod(name, fs.FileMode(f.mode)))
-		for dir := path.Dir(name); dir != version && err == nil; dir = path.Dir(dir) {
-			err = root.Chmod(dir, 0o755)
-		}
-
-		if err != nil {
+		if err := makeParents(root, version, name); err != nil {
 			return err
 		}
+
+		if err := root.WriteFile(name, f.data, 0o600); err != nil {
+			return err
+		}
+		if err := root.Chmod(name, fs.FileMode(f.mode)); err != nil {
+			return err
+		}
+
 		if group != nil {
 			_ = root.Lchown(name, -1, *group) // a node that may not cannot give the pod that group either
+		}
+	}
+
+	return nil
+}
+
+// makeParents makes the directories between top and a file below it.
+func makeParents(root *os.Root, top, name string) error {
+	if err := root.MkdirAll(path.Dir(name), 0o755); err != nil {
+		return err
+	}
+
+	for dir := path.Dir(name); dir != top; dir = path.Dir(dir) {
+		if err := root.Chmod(dir, 0o755); err != nil {
+			return err
 		}
 	}
 

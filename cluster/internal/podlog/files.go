@@ -182,8 +182,9 @@ func (h *Handle) Write(b []byte) (int, error) {
 		_ = h.rotateLocked(true) // the next call reports it
 	}
 
-	written, err := h.file.Write(b)
-	return written, cmp.Or(err, h.rotateLocked(false))
+	written, writeErr := h.file.Write(b)
+	rotateErr := h.rotateLocked(false) // also after a failed write, since it may free the disk
+	return written, cmp.Or(writeErr, rotateErr)
 }
 
 // OpenFile returns a descriptor for a process's output.

@@ -19,7 +19,11 @@ func collapseHead(f *os.File, size int64) error {
 
 // punchHead frees a file's first blocks, and keeps its offsets. tmpfs, btrfs and ZFS can do this too.
 func punchHead(f *os.File, size int64) error {
-	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, size)
+	err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, size)
+	if err != nil {
+		return &fs.PathError{Op: "punch a hole in", Path: f.Name(), Err: err}
+	}
+	return nil
 }
 
 // lockFile fails if another descriptor has the lock, unless it is to wait, and on a file system without locks.

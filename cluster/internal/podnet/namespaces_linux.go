@@ -144,9 +144,11 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 	}
 
 	off, err := p.findForwardingOff()
-	if err != nil || off == (guardedFamilies{}) {
-		// The rules of the previous node process stay until all nodes are known.
-		return err
+	if err != nil {
+		return fmt.Errorf("reading whether the machine forwards: %w", err)
+	}
+	if off == (guardedFamilies{}) {
+		return nil // the rules of the previous node process stay until all nodes are known
 	}
 
 	err = p.updatePodRules(&podRules{
@@ -158,7 +160,11 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 		return err
 	}
 
-	return p.enableForwarding(off)
+	if err := p.enableForwarding(off); err != nil {
+		return fmt.Errorf("turning forwarding on: %w", err)
+	}
+
+	return nil
 }
 
 // hostNeeds asks that firewalls let the pods reach the DNS server, and each other.

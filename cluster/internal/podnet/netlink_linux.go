@@ -2,12 +2,14 @@ package podnet
 
 import (
 	"errors"
+	"fmt"
 	"net/netip"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
-	"golang.org/x/sys/unix"
 )
 
 // The routes of the pod network are those of the main table with this protocol, which no routing daemon has registered:
@@ -64,7 +66,11 @@ func removeLink(ns *netns.NS, name string) error {
 			return err
 		}
 		defer c.Close()
-		return ignoreErrno(c.DeleteLink(name), unix.ENODEV)
+
+		if err := ignoreErrno(c.DeleteLink(name), unix.ENODEV); err != nil {
+			return fmt.Errorf("removing the link %s: %w", name, err)
+		}
+		return nil
 	})
 }
 
@@ -75,10 +81,14 @@ func listCompletely[T any](list func() (all []T, complete bool, err error)) (all
 	for range 20 {
 		var complete bool
 		all, complete, err = list()
-		if complete || err != nil {
-			return all, err
+		if err != nil {
+			return all, fmt.Errorf("listing the kernel's links, addresses or routes: %w", err)
+		}
+		if complete {
+			return all, nil
 		}
 	}
+
 	return all, errInterrupted
 }
 

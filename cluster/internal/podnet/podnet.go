@@ -100,7 +100,7 @@ func Open(cfg Config) (_ *Network, err error) {
 	n.namespaces, err = openPodNamespaces(&n.cfg, ownResolver)
 	if err == nil {
 		if err = n.writeResolvConf(); err != nil {
-			err = errors.Join(err, n.Close())
+			err = errors.Join(fmt.Errorf("writing the pods' resolv.conf: %w", err), n.Close())
 		}
 	}
 	if err != nil {

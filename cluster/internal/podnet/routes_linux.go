@@ -80,7 +80,7 @@ func (p *podNamespaces) maintainRoutes(ctx context.Context) error {
 
 	for {
 		if err := p.updateKernel(true); err != nil {
-			return fmt.Errorf("cluster: %w", err)
+			return fmt.Errorf("cluster: repairing the pod network: %w", err)
 		}
 
 		select {

@@ -3,6 +3,7 @@ package pressure
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -30,8 +31,9 @@ func reserveIn(dir string) reserve { return reserve{filepath.Join(dir, "reserve"
 
 // RemoveReserve gives the space back for good.
 func RemoveReserve(dir string) error {
-	if err := os.Remove(reserveIn(dir).path); !errors.Is(err, fs.ErrNotExist) {
-		return err
+	err := os.Remove(reserveIn(dir).path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("cluster: freeing the store's reserve: %w", err)
 	}
 	return nil
 }

@@ -33,9 +33,13 @@ func imageSize(size int64) int64 {
 // allocate takes the room now, since a file system that meets a full disk below it loses writes that it has accepted.
 func allocate(f *os.File, size int64) error {
 	var disk unix.Statfs_t
+	if err := unix.Fstatfs(int(f.Fd()), &disk); err != nil {
+		return &fs.PathError{Op: "statfs", Path: f.Name(), Err: err}
+	}
+
 	var file unix.Stat_t
-	if err := errors.Join(unix.Fstatfs(int(f.Fd()), &disk), unix.Fstat(int(f.Fd()), &file)); err != nil {
-		return err
+	if err := unix.Fstat(int(f.Fd()), &file); err != nil {
+		return &fs.PathError{Op: "stat", Path: f.Name(), Err: err}
 	}
 
 	// A call that fails keeps what it has got, and would fill the disk of the node's store.
@@ -44,6 +48,13 @@ func allocate(f *os.File, size int64) error {
 	}
 
 	return os.NewSyscallError("fallocate", unix.Fallocate(int(f.Fd()), 0, 0, size))
+}
+
+func allocateDurably(f *os.File, size int64) error {
+	if err := allocate(f, size); err != nil {
+		return err
+	}
+	return f.Sync()
 }
 
 // fillHoles is for an image that has been trimmed, or copied as a sparse file.
@@ -74,7 +85,10 @@ func runTool(ctx context.Context, name string, args ...string) error {
 // replaceImage has fill write a new image, which takes the place of the old one only when it is whole. Each attempt has
 // a directory of its own, since the tools of a node process that was killed may still run.
 func (l local) replaceImage(size int64, fill func(f *os.File) error) error {
-	if err := errors.Join(rmtree.Remove(l.join("new")), os.MkdirAll(l.join("new"), 0o700)); err != nil {
+	if err := rmtree.Remove(l.join("new")); err != nil {
+		return fmt.Errorf("removing an unfinished image: %w", err)
+	}
+	if err := os.MkdirAll(l.join("new"), 0o700); err != nil {
 		return err
 	}
 	defer rmtree.Remove(l.join("new")) //nolint:errcheck // else the next attempt does
@@ -91,7 +105,7 @@ func (l local) replaceImage(size int64, fill func(f *os.File) error) error {
 	if err := fill(f); err != nil {
 		return err
 	}
-	if err := cmp.Or(allocate(f, size), f.Sync()); err != nil { // the tools make holes
+	if err := allocateDurably(f, size); err != nil { // the tools make holes
 		return err
 	}
 
@@ -149,7 +163,7 @@ func (l local) growImage(ctx context.Context, size int64) error {
 		}
 
 		if !errors.Is(err, io.EOF) {
-			return err
+			return fmt.Errorf("copying its image: %w", err)
 		}
 
 		err = runTool(ctx, "e2fsck", "-fp", f.Name())
@@ -191,7 +205,7 @@ func (l local) growMounted(size int64) error {
 	}
 	defer device.Close()
 
-	if err := cmp.Or(allocate(image, size), image.Sync()); err != nil {
+	if err := allocateDurably(image, size); err != nil {
 		return err
 	}
 	if err := unix.IoctlSetInt(int(device.Fd()), unix.LOOP_SET_CAPACITY, 0); err != nil {
@@ -245,7 +259,7 @@ func (l local) mount() error {
 
 	device, err := l.openDevice()
 	if err != nil {
-		return err
+		return fmt.Errorf("attaching its image to a loop device: %w", err)
 	}
 	defer device.Close()
 

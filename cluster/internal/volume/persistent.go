@@ -164,7 +164,7 @@ func (s *persistent) create(ctx context.Context, l local, v workload.PersistentV
 	}
 
 	if err := os.MkdirAll(l.mountPoint(), 0o755); err != nil {
-		return err
+		return fmt.Errorf("making its directory: %w", err)
 	}
 
 	syncParents(string(l))

@@ -36,7 +36,7 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 		}
 
 		if err != nil {
-			return "", err
+			return "", fmt.Errorf("making the directory of claim %s: %w", row.Value.Key(), err)
 		}
 	}
 
