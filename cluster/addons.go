@@ -17,54 +17,55 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Addon is an optional feature of a node, in a package that only its users import. One value may be given to several
-// nodes.
+// Addon is an optional feature of a node, in a package that only the feature's users import. The same Addon may be
+// given to several nodes.
 type Addon struct {
 	// Name is unique among a node's addons: 1 to 32 lower-case letters, digits and underscores, a letter first.
 	// Required.
 	Name string
-	// Open is called once by [Open], when the node's parts and tables exist and before it has joined the cluster. So it
-	// must not wait for the cluster, or close the node. Its error or panic is that of Open. Required.
+	// Open is called once by [Open], when the node's parts and tables exist and before the node has joined the cluster.
+	// So Open must not wait for the cluster, or close the node. An error or a panic makes [Open] fail. Required.
 	Open func(*Node) (Attachment, error)
 	// RunImage is a runner that gets the pods with an Image, in place of Config.Run, and mounts their volumes. At most
-	// one addon has it. A pod that [Processes] has started before stays with that while it runs. A pod is first probed
-	// once the runner has called runner.Agent's HoldProbes and Started, or after 3 s without the first. Once a
-	// node with such an addon has joined, the cluster places pods with an Image only on such nodes: see Config.Waive.
-	// Default: Config.Run gets all pods.
+	// one addon of a node may have RunImage. A pod that [Processes] has started earlier stays with Processes while the
+	// pod runs. A pod is first probed once the runner has called HoldProbes and Started of runner.Agent, or after 3 s
+	// without a call of HoldProbes. Once a node with such an addon has joined, the cluster places pods with an Image
+	// only on such nodes: see Config.Waive. Default: Config.Run gets all pods.
 	RunImage func(context.Context, Running) error
 }
 
-// Attachment is an addon on one node. Each field may be nil. A panic in one of its functions counts as an error, and
-// ends nothing.
+// Attachment is an addon on one node. Each field may be nil. A panic in one of the functions counts as an error, and
+// does not stop the node.
 type Attachment struct {
-	// Run works until ctx ends, when the node stops. If it returns earlier or panics, that is logged and it is called
-	// again, with backoff. It must not call [Node.Close], which waits for it.
+	// Run works until ctx ends, which happens when the node stops. If Run returns earlier or panics, the node logs that
+	// and calls Run again, with backoff. Run must not call [Node.Close], which waits for Run.
 	Run func(ctx context.Context) error
-	// Controller runs while this node leads, as those of Config.Controllers do.
+	// Controller runs while this node leads, like Config.Controllers.
 	Controller workload.Controller
-	// Steps prepare each pod of this node, after the node's own and those of the addons before.
+	// Steps prepare each pod of this node, after the node's own steps and the steps of earlier addons.
 	Steps []runner.Step
-	// WaitRevision is for a data plane: it returns when the addon has reached a revision of the store, or when ctx
-	// ends. Any other error is logged, and it is asked again. Pods start and stop only when all nodes have reached
-	// their change, and a node that joins is ready only when it has caught up. Calls are concurrent.
+	// WaitRevision is for an addon with a data plane. WaitRevision returns when the addon has reached a revision of the
+	// store, or when ctx ends. After any other error, the node logs the error and calls WaitRevision again. Pods start
+	// and stop only when all nodes have reached their change, and a node that joins is ready only when it has caught
+	// up. Calls are concurrent.
 	WaitRevision func(ctx context.Context, rev uint64) error
 	// Serve gets each connection that a node makes with [Node.DialAddon]; from is that node's name. The connection is
 	// closed when Serve returns, and when ctx ends because the node stops. Calls are concurrent.
 	Serve func(ctx context.Context, from string, c net.Conn)
 	// Tunnel carries the packets between the pods of different nodes.
 	Tunnel *Tunnel
-	// ServeWorker is the same on a server, for the connections of its workers. A worker may have been taken over: only
-	// its name is sure.
+	// ServeWorker is like Serve, for the connections that workers make to their server. A worker may be compromised:
+	// only its name is verified.
 	ServeWorker func(ctx context.Context, worker string, c net.Conn)
-	// Stats returns a struct for [Stats].Addons, whose fields /metrics has as cluster_addon_NAME_…, by the rules of
-	// package prom. Calls are concurrent, and may come after Close.
+	// Stats returns a struct for [Stats].Addons. /metrics has the struct's fields as cluster_addon_NAME_…, by the rules
+	// of package prom. Calls are concurrent, and may come after Close.
 	Stats func() any
-	// Shutdown is called first of all by [Node.Shutdown] and by [Node.Leave], for the last addon first, while Run and
-	// the cluster still work. Its error or panic is theirs.
+	// Shutdown is called as the first step of [Node.Shutdown], and by [Node.Leave] after the drain, while Run and the
+	// cluster still work. The last addon is called first. An error or a panic is returned by the node's method.
 	Shutdown func(ctx context.Context) error
-	// Close is called once, after the pods' runs and Run have returned and before the node's parts close, for the last
-	// addon first. Its error or panic is that of [Node.Close]. Only [LocalCluster.Close] calls the Undo of Steps after
-	// it.
+	// Close is called once, after Run and the runs of all pods have returned and before the node's parts close. The
+	// last addon is called first. An error or a panic is returned by [Node.Close]. Only [LocalCluster.Close] calls the
+	// Undo of Steps after Close.
 	Close func() error
 }
 

@@ -8,15 +8,15 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
-// The tables and their rows are those of package state.
+// The tables and their rows are defined and documented in package state.
 type (
-	// Tables say what is wanted of the cluster.
+	// Tables hold the desired state of the cluster.
 	Tables = state.Tables
 	// Applied says what became of one object in the manifests given to Apply or Delete.
 	Applied = state.Applied
 	// ConfigMap has settings that pods get as variables or as files.
 	ConfigMap = state.ConfigMap
-	// Secret is the same, encrypted in the store.
+	// Secret is like a ConfigMap, but encrypted in the store.
 	Secret = state.Secret
 	// TokenOptions describe a token that Tables.Credentials is to create.
 	TokenOptions = state.TokenOptions
@@ -24,7 +24,7 @@ type (
 	Event = state.Event
 	// NodeInfo is a row of Tables.Nodes.
 	NodeInfo = state.NodeInfo
-	// NodeStatus is what a node says of itself, and what the leader has found.
+	// NodeStatus has what a node reports about itself, and what the leader has found out about the node.
 	NodeStatus = state.NodeStatus
 	// NodeAttributes come from a node's Config, and then from its membership.Attributes.
 	NodeAttributes = state.NodeAttributes
@@ -70,7 +70,7 @@ const (
 // ErrNodeInUse means that a node cannot be removed, because its process may still run.
 var ErrNodeInUse = state.ErrNodeInUse
 
-// The contract of running a pod is that of package runner.
+// The contract of running a pod is defined and documented in package runner.
 type (
 	// Running is one run of a pod on this node, as Config.Run and Config.Probe get it.
 	Running = runner.Running
@@ -83,7 +83,7 @@ type (
 var (
 	// ErrNodeClosed is the cause of a Run's context when only the node process ends.
 	ErrNodeClosed = runner.ErrNodeClosed
-	// ErrDetached is what Run returns after ErrNodeClosed to say that the pod runs on.
+	// ErrDetached is returned by Config.Run after ErrNodeClosed, to report that the pod keeps running.
 	ErrDetached = runner.ErrDetached
 )
 

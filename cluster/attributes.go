@@ -22,9 +22,11 @@ func (c *Config) initialAttributes() membership.Attributes {
 	return a
 }
 
-// SetAttributes changes what the node says of itself, as membership.Members.Set does, also on a node without gossip.
-// Its row follows. change edits a copy, and may be called again. Errors: *clusterparts.FieldError; with gossip, those
-// of Set.
+// SetAttributes changes the attributes that the node reports about itself, as membership.Members.Set does, also on a
+// node without gossip. The node then updates its row. change edits a copy of the attributes, and may be called more
+// than once.
+//
+// Errors: *clusterparts.FieldError; with gossip, the errors of Set.
 func (n *Node) SetAttributes(change func(*membership.Attributes)) error {
 	return n.wiring.setAttributes(change)
 }

@@ -24,82 +24,95 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Config describes a node. Name and Dir are required; with nothing else set, the node is a cluster of one on the
+// Config describes a node. Name and Dir are required. With nothing else set, the node is a cluster of one on the
 // loopback interface.
 type Config struct {
-	// Name is unique in the cluster: a DNS name in lower case, of at most 63 characters. Required.
+	// Name is the node's name, which must be unique in the cluster: a DNS name in lower case, of at most 63 characters.
+	// Required.
 	Name string
-	// Dir holds the node's store, and the logs and claims of its pods. It is created if it is missing. Required.
+	// Dir is the directory for the node's store, and for the logs and claims of its pods. Open creates the directory if
+	// it is missing. Required.
 	Dir string
-	// Cluster is the cluster's name, a DNS label. Nodes with different names refuse each other. Default "cluster".
+	// Cluster is the cluster's name, a DNS label. Nodes with different cluster names refuse each other. Default
+	// "cluster".
 	Cluster string
 
-	// Listen is the address for all traffic between nodes: one port, TCP and UDP. Default "127.0.0.1:0". Give a fixed
-	// port to a node that is to be restarted, and that others name in Join. A worker opens no port, and only takes its
-	// address from it; its default is a wildcard, unless all of Join is on the loopback network.
+	// Listen is the host:port for all traffic between nodes, both TCP and UDP. Default "127.0.0.1:0". Use a fixed port
+	// for a node that will be restarted and that other nodes name in Join.
+	//
+	// A worker opens no port, and takes only its IP address from Listen. A worker's default is a wildcard, unless all
+	// addresses in Join are loopback addresses.
 	Listen string
-	// Advertise is the address at which the others reach the node; port 0 means that of Listen. Default: Listen or, for
-	// a wildcard, the local address that leads to the other nodes.
+	// Advertise is the address at which other nodes reach this node. Port 0 means the port of Listen. Default: Listen
+	// or, if Listen is a wildcard, the local address that leads to the other nodes.
 	Advertise netip.AddrPort
-	// Join lists host:port addresses of any servers; it may include this one. They are retried indefinitely.
+	// Join lists the host:port addresses of any servers, and may include this node. The node retries these addresses
+	// indefinitely.
 	Join []string
-	// BootstrapExpect forms a cluster once this many nodes with the same setting have met: 1 to 9, usually 3. A node
-	// that has data ignores it. Default: 1 without Join, so that the first node starts a cluster; with Join, the node
-	// only joins.
+	// BootstrapExpect is the number of nodes with the same setting that must meet to form a new cluster: 1 to 9,
+	// usually 3. A node that has data ignores BootstrapExpect. Default: 1 without Join, so that the first node starts a
+	// cluster; with Join, the node only joins an existing cluster.
 	BootstrapExpect int
-	// Learner keeps the node from voting in the store and from running the controllers. By default up to five nodes
+	// Learner keeps the node from voting in the store and from running the controllers. By default, up to five nodes
 	// vote.
 	Learner bool
-	// Token makes all connections between nodes use mutual TLS, and signs gossip, with an authority of the cluster's
-	// own. It does not cover the traffic of pods. Give the first node [NewCluster], and each other one Join and a token
-	// from Tables.Credentials. A node that has joined keeps its credentials in Dir, and then ignores Token. If the
-	// token is refused the node stops, and [Node.Err] says why. A token for a worker makes the node one, and a token
-	// for a server promotes a worker.
-	// Default: without TLS no authentication, so whoever reaches Listen can run pods.
+	// Token makes all connections between nodes use mutual TLS, and signs gossip, with the cluster's own CA. The
+	// traffic of pods is not covered. Give the first node [NewCluster]. Give each other node Join and a token from
+	// Tables.Credentials. A worker's token makes the node a worker, and a server's token promotes a worker.
+	//
+	// A node that has joined keeps its credentials in Dir, and then ignores Token. If the token is refused, the node
+	// stops and [Node.Err] says why.
+	//
+	// Default: no token. With neither Token nor TLS there is no authentication, so anyone who can reach Listen can run
+	// pods.
 	Token string
-	// TLS does the same with an authority of yours, and excludes Token: see raftstore.Config.TLS and raftstore.LoadTLS.
-	// Each server needs a certificate for its Name. The workers of such servers have a token and no TLS; TLS in the
-	// place of its token promotes one.
+	// TLS secures the nodes as Token does, but with your own CA, and excludes Token: see raftstore.Config.TLS and
+	// raftstore.LoadTLS. Each server needs a certificate for its Name. The workers of such servers have a token and no
+	// TLS. To promote a worker, replace its token with TLS.
 	TLS *tls.Config
-	// Network is where the node listens and dials. Default: the operating system's.
+	// Network is the network on which the node listens and dials. Default: the operating system's network.
 	Network clusterparts.Network
 
-	// Run runs one pod until it ends, and returns nil if the pod succeeded. An error with a method ExitCode() int sets
-	// the exit code; a panic is a failure. When ctx ends, Run stops the pod and returns; package runner has the rules.
-	// Calls for different pods are concurrent. [Processes] and [Goroutines] are ready to use. Default: the node takes
-	// no pods.
+	// Run runs one pod until the pod ends, and returns nil if the pod succeeded. An error with a method ExitCode() int
+	// sets the exit code, and a panic counts as a failure. When ctx ends, Run must stop the pod and return; package
+	// runner has the rules. Calls for different pods are concurrent. [Processes] and [Goroutines] are ready to use.
+	// Default: the node takes no pods.
 	Run func(ctx context.Context, r Running) error
-	// Probe is the check of pods that have no Readiness of their own, and of probes that name no check. It returns nil
-	// if the pod is well, and by ctx's end at the latest. Default [ProbeTCP], and runner.ProbeAnyTCP for the pods of an
-	// addon that runs images.
+	// Probe checks the pods that have no Readiness of their own, and serves the probes that name no check. Probe
+	// returns nil if the pod is healthy, and must return by the end of ctx. Default: [ProbeTCP], or runner.ProbeAnyTCP
+	// for the pods of an addon that runs images.
 	Probe func(ctx context.Context, r Running) error
-	// Waive names guards, such as "seccompProfile", without which a pod may start on this node if Run does not enforce
-	// them: see workload.Security. The pod's status then lists them. Default: such a pod does not start.
+	// Waive names security settings (guards), such as "seccompProfile", that a pod may go without on this node if Run
+	// does not enforce them: see workload.Security. The pod's status then lists the guards that are not enforced.
+	// Default: such a pod does not start.
 	//
 	// With "image" (workload.GuardImage), a node without an addon that runs images still gets pods with an Image after
-	// a node with such an addon has joined. [Processes] runs their Command on the machine itself.
+	// a node with such an addon has joined. [Processes] runs the Command of such a pod on the machine itself.
 	Waive []string
-	// Resources is what the node offers to pods. Default: "cpu" and, on Linux, "memory" of the whole machine, and the
-	// disk of Dir as "ephemeral-storage" where [PressureConfig] can measure it.
+	// Resources is the capacity that the node offers to pods. Default: the whole machine's "cpu" and, on Linux,
+	// "memory"; and the size of the disk of Dir as "ephemeral-storage", on systems where [PressureConfig] can measure
+	// it.
 	Resources scheduler.Resources
-	// Labels and Taints describe the node to the scheduler. Both, and Resources, can be changed through
-	// Node.SetAttributes. The node also has the labels kubernetes.io/hostname, kubernetes.io/os and kubernetes.io/arch,
-	// the last two also with "beta." before them.
+	// Labels and Taints describe the node to the scheduler. [Node.SetAttributes] changes Labels, Taints and Resources
+	// while the node runs. The node also has the labels kubernetes.io/hostname, kubernetes.io/os, kubernetes.io/arch,
+	// beta.kubernetes.io/os and beta.kubernetes.io/arch.
 	Labels clusterparts.Labels
 	Taints []scheduler.Taint
-	// PodNetwork says how pods get their addresses. Default: [Loopback] if Listen is a loopback address on Linux or
-	// Windows, else [SharedAddress].
+	// PodNetwork says how pods get their addresses. Default: [Loopback] if Listen is a loopback address and the system
+	// is Linux or Windows; otherwise [SharedAddress].
 	PodNetwork PodNetwork
 
 	// Failover is the time within which the pods of a node that has died or is cut off are started elsewhere.
-	// Heartbeats and leases follow from it. A short one mistakes a stalled machine for a dead one. 2 s to 1 h, the same
-	// on all servers. A worker may have another, of up to 5 min or theirs. Default 30 s.
+	// Heartbeats and leases are derived from Failover. With a short Failover, a stalled machine is mistaken for a dead
+	// machine. The range is 2 s to 1 h, and all servers need the same value. A worker may have a different value, of at
+	// most 5 min or the servers' Failover, whichever is longer. Default 30 s.
 	Failover time.Duration
-	// Controllers run on the node that leads, besides the built-in ones. Give all nodes that are not learners the same.
+	// Controllers run on the node that leads, in addition to the built-in controllers. Give the same Controllers to all
+	// servers that are not learners.
 	Controllers []workload.Controller
-	// Addons are optional features, which are opened in this order. Default: none.
+	// Addons are optional features, which Open opens in this order. Default: none.
 	Addons []Addon
-	// Tune is called once by Open. It may change the parts' configurations, replace parts, and leave them out.
+	// Tune is called once by Open, and may change the parts' configurations, replace parts, and leave parts out.
 	Tune func(*Parts)
 	// Logger receives the log of all parts. Default: no logging.
 	Logger *slog.Logger
@@ -117,10 +130,33 @@ func defaultProbe(addons []Addon) func(context.Context, Running) error {
 
 // defaultAndValidate checks what no part checks by itself, before anything is opened.
 func (c *Config) defaultAndValidate(isWorker bool) error {
-	c.Cluster, c.Listen, c.Failover =
-		cmp.Or(c.Cluster, "cluster"), cmp.Or(c.Listen, c.defaultListen(isWorker)), cmp.Or(c.Failover, 30*time.Second)
+	c.setDefaults(isWorker)
 
+	errs := validation.FieldErrors{Object: "cluster.Config"}
+	c.validateIdentity(&errs)
+	c.validateMembership(&errs)
+
+	errs.Check("TLS", certs.Bad(c.TLS, c.Name))
+	errs.Check("Token", c.checkToken(isWorker))
+	if isWorker {
+		c.validateWorker(&errs)
+	}
+
+	errs.AddErrors("PodNetwork.", c.completePodNetwork())
+	validateAddons(&errs, c.Addons)
+
+	described := scheduler.Node{Name: "node", Labels: c.Labels, Allocatable: c.Resources, Taints: c.Taints}
+	errs.AddErrors("", described.Validate())
+
+	return errors.Join(errs.Err(), workload.ValidateControllers(c.Controllers))
+}
+
+func (c *Config) setDefaults(isWorker bool) {
+	c.Cluster = cmp.Or(c.Cluster, "cluster")
+	c.Listen = cmp.Or(c.Listen, c.defaultListen(isWorker))
+	c.Failover = cmp.Or(c.Failover, 30*time.Second)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+
 	if c.Network == nil {
 		c.Network = clusterparts.SystemNetwork{}
 	}
@@ -128,6 +164,7 @@ func (c *Config) defaultAndValidate(isWorker bool) error {
 		c.Probe = defaultProbe(c.Addons)
 	}
 
+	// An addon may be the node's only runner, so this comes before the resources.
 	c.Run = combineRunners(c.Run, c.Addons)
 	if c.Resources == nil && c.Run != nil {
 		c.Resources = machineResources()
@@ -139,8 +176,9 @@ func (c *Config) defaultAndValidate(isWorker bool) error {
 	if len(c.Join) == 0 && c.BootstrapExpect == 0 && !c.Learner {
 		c.BootstrapExpect = 1
 	}
+}
 
-	errs := validation.FieldErrors{Object: "cluster.Config"}
+func (c *Config) validateIdentity(errs *validation.FieldErrors) {
 	if c.Name == "" {
 		errs.Add("Name", "is required")
 	} else if len(c.Name) > 63 {
@@ -156,7 +194,10 @@ func (c *Config) defaultAndValidate(isWorker bool) error {
 	if why := manifest.DNSLabel(c.Cluster); why != "" {
 		errs.Addf("Cluster", "is %q; %s", c.Cluster, why)
 	}
+}
 
+// validateMembership checks how the node finds the others, and how long they wait for it.
+func (c *Config) validateMembership(errs *validation.FieldErrors) {
 	errs.Check("Listen", checkHostPort(c.Listen))
 	for i, addr := range c.Join {
 		errs.Check("Join["+strconv.Itoa(i)+"]", checkHostPort(addr))
@@ -171,18 +212,6 @@ func (c *Config) defaultAndValidate(isWorker bool) error {
 	if c.Failover < 2*time.Second || c.Failover > time.Hour {
 		errs.Addf("Failover", "is %v; must be 2s to 1h", c.Failover)
 	}
-
-	errs.Check("TLS", certs.Bad(c.TLS, c.Name))
-	errs.Check("Token", c.checkToken(isWorker))
-	if isWorker {
-		c.validateWorker(&errs)
-	}
-
-	errs.AddErrors("PodNetwork.", c.completePodNetwork())
-	validateAddons(&errs, c.Addons)
-	described := scheduler.Node{Name: "node", Labels: c.Labels, Allocatable: c.Resources, Taints: c.Taints}
-	errs.AddErrors("", described.Validate())
-	return errors.Join(errs.Err(), workload.ValidateControllers(c.Controllers))
 }
 
 func checkHostPort(addr string) string {

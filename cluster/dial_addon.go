@@ -12,14 +12,14 @@ import (
 // addonRequest is the request between nodes behind DialAddon. Its argument is the addon's name.
 const addonRequest = "addon"
 
-// DialAddon connects to the Attachment.Serve of an addon on a node, which may be this one. The connection goes through
+// DialAddon connects to the Attachment.Serve of an addon on a node, which may be this node. The connection goes through
 // the nodes' port, with their TLS. ctx limits only the dialing; the connection ends when either node stops.
 //
-// A worker reaches only itself and, as the node "", the Attachment.ServeWorker of its server. Others are
-// raftstore.ErrDenied.
+// A worker reaches only itself and, under the node name "", the Attachment.ServeWorker of its server. For other nodes a
+// worker gets raftstore.ErrDenied.
 //
-// Errors: raftstore.ErrNotFound if there is no such node; ErrNoStore; those of connecting, also if that node lacks the
-// addon.
+// Errors: raftstore.ErrNotFound if there is no such node; [ErrNoStore]; the errors of connecting, also if the other
+// node lacks the addon.
 func (n *Node) DialAddon(ctx context.Context, node, addon string) (net.Conn, error) {
 	return n.wiring.dialAddon(ctx, node, addon)
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // DirRole reports the role for which a node's directory, its Config.Dir, holds credentials: [ServerRole] or
-// [WorkerRole]. Such a node opens without a token. DirRole changes nothing, and the node may be running.
+// [WorkerRole]. A node with credentials opens without a token. DirRole changes nothing, and the node may be running.
 //
 // The role is "" if the directory does not exist or holds no credentials: the node has never joined, has left, or has
 // only been restored from a backup. A server that uses Config.TLS in place of a token has credentials only once its

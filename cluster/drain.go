@@ -65,9 +65,9 @@ func (s *server) drain(ctx context.Context, name string) error {
 }
 
 // Forget removes a node that is gone for good from the Nodes, from the store's voters and from gossip, and revokes the
-// key that the node has joined with. The node's pods move, even while evictions are paused. Its claims stay until they
-// are deleted. An unknown name is no error. A worker may still be Up: the worker is shut out at once, and Forget
-// returns when its lease has ended and its pods have moved.
+// key that the node has joined with. The node's pods move, even while evictions are paused. The node's claims stay
+// until they are deleted. An unknown name is no error. A worker may still be Up: the worker is shut out at once, and
+// Forget returns when its lease has ended and its pods have moved.
 //
 // Errors: [ErrNodeInUse] if a server is not Down or Lost, or if a new node is taking the name; [ErrNoStore] on a
 // worker; the errors of raftstore.Store.Forget.

@@ -11,33 +11,35 @@ import (
 
 // Handler returns an HTTP handler that shows the cluster as this node sees it:
 //
-//	/            a page that updates itself: nodes, sets, pods, services, routes, volumes, who may reach whom, events
-//	             and the store; the use of CPU and memory, and the gateways' requests; a view of each pod, set and node
-//	/state.json  what the page shows; ?filter=web+node=n1 selects pods by words, and by node=, set= and state=;
-//	             ?nodes=zone-a selects nodes; ?view=pod/default/web-0, set/default/web or node/n1 is that of one
-//	/metrics     [Node.Stats] for Prometheus, with the names of prom.Collector("cluster", node.Stats), and
-//	             those of the addons
+//	/            a dashboard that updates itself: nodes, sets, pods, services, routes, volumes, allowed traffic,
+//	             events and the store; CPU and memory usage, and the gateways' requests; a view of each pod, set
+//	             and node
+//	/state.json  the dashboard's data; ?filter=web+node=n1 selects pods by words, and by node=, set= and state=;
+//	             ?nodes=zone-a selects nodes; ?view=pod/default/web-0, set/default/web or node/n1 shows one object
+//	/metrics     [Node.Stats] for Prometheus, with the names of prom.Collector("cluster", node.Stats), and the
+//	             metrics of the addons
 //	/healthz     200 until the node has stopped, then 503
-//	/readyz      200 while the node has caught up and has its lease; otherwise 503 with the reason, also while it is
-//	             drained, while its certificate is not valid, when a part has stopped, and once Shutdown has begun
+//	/readyz      200 while the node has caught up and has its lease; otherwise 503 with the reason, also while the
+//	             node is drained or its certificate is not valid, when a part has stopped, and once Shutdown has begun
 //
-// Mount it at the root or under any prefix:
+// Mount the handler at the root or under any prefix:
 //
 //	mux.Handle("/cluster/", http.StripPrefix("/cluster", node.Handler()))
 //
-// The handler has no authentication: whoever reaches it sees names, addresses, policies and messages. It never shows a
-// pod's arguments, Env, Data, annotations or log. But messages quote the errors of Config.Run and of probes, and those
-// may have the name of a program, the path of an HTTP probe, or what the Command of a failed probe has printed. The
-// handler changes nothing, and allows only GET and HEAD. Package cluster/apiserver serves the same page with a login,
-// and there it has logs, images and actions.
+// The handler has no authentication: anyone who can reach it sees names, addresses, policies and messages. The handler
+// never shows a pod's arguments, Env, Data, annotations or log. But messages quote the errors of Config.Run and of
+// probes, which may contain the name of a program, the path of an HTTP probe, or the output of a failed probe's
+// Command. The handler changes nothing, and allows only GET and HEAD. Package cluster/apiserver serves the same
+// dashboard with a login, and adds logs, images and actions.
 //
-// It reads only this node's memory, so it also answers before the node is ready, without a majority, and after Close.
-// It does no work between requests, except that a request makes the node fetch the [Node.Usage] of the pods selected,
-// from at most 200 nodes, and the counters of the servers' gateways, for the next one.
-// All viewers share one state, which is computed at most twice a second, and less often where that would take
-// more than about a tenth of the time. Each state serves 32 different queries; further ones get status 429 until the
-// next. Long lists are cut, keeping what is in trouble, and their member "omitted" counts the rest. Later versions may
-// add members to the JSON.
+// The handler reads only this node's memory, so it also answers before the node is ready, without a majority, and after
+// Close. No work is done between requests, with one exception: a request makes the node fetch, for the next request,
+// the [Node.Usage] of the selected pods from at most 200 nodes, and the counters of the servers' gateways.
+//
+// All viewers share one state, which is computed at most twice a second, and less often if computing would take more
+// than about a tenth of the time. Each state serves 32 different queries; further queries get status 429 until the next
+// state. Long lists are cut, keeping the entries that have problems, and a list's member "omitted" counts the rest.
+// Later versions may add members to the JSON.
 func (n *Node) Handler() http.Handler { return n.wiring.handler() }
 
 // handler alone refers to the page, so that the linker drops it from a program that does not call Handler.

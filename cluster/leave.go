@@ -175,11 +175,11 @@ func (s *server) giveUpVote(ctx context.Context) error {
 	}
 
 	err := s.Store.Forget(ctx, s.cfg.Name)
-	if errors.Is(err, raftstore.ErrRemoved) {
-		return nil
+	if err != nil && !errors.Is(err, raftstore.ErrRemoved) {
+		return fmt.Errorf("cluster: giving up the vote of %s: %w", s.name, err)
 	}
 
-	return err
+	return nil
 }
 
 // leaveGossip comes after giveUpVote, since the store takes a member that has left for one that may be removed.

@@ -24,28 +24,28 @@ import (
 
 // LocalConfig configures [Local]. The zero value is three nodes that take no pods.
 type LocalConfig struct {
-	// Nodes is how many servers there are, 1 to 1,000. They are named n1, n2 and so on; the first three vote. Default
+	// Nodes is the number of servers, 1 to 1,000. The servers are named n1, n2 and so on; the first three vote. Default
 	// 3.
 	Nodes int
-	// Workers is how many there are besides, up to 10,000. They are named w1, w2 and so on, and imply the Token
-	// NewCluster. Default: none.
+	// Workers is the number of workers, up to 10,000. The workers are named w1, w2 and so on. With workers, Node.Token
+	// defaults to [NewCluster]. Default: none.
 	Workers int
-	// Node is the Config of every node. Local sets Name, Dir, Listen, Join, BootstrapExpect, Learner and Network in it.
-	// Failover defaults to 5 s here. With the Token NewCluster, all nodes start with one authority.
+	// Node is the Config of every node. Local sets its Name, Dir, Listen, Join, BootstrapExpect, Learner and Network.
+	// Failover defaults to 5 s here. With the Token [NewCluster], all nodes start with the same CA.
 	Node Config
-	// Configure may change one node's Config, each time before it is opened.
+	// Configure may change the Config of one node, each time before that node is opened.
 	Configure func(*Config)
-	// Dir has a directory for each node. Default: a temporary one, which Close removes.
+	// Dir gets a directory for each node. Default: a temporary directory, which Close removes.
 	Dir string
 	// InMemory also keeps the stores' disks and the pods' sockets in memory, so that the cluster can run in a
-	// testing/synctest bubble, in virtual time. Pods then have to use Running.Listen or Running.Network, and services
-	// are reached through those and Node.Dialer: there is no Proxy. Default: pods have real addresses of the loopback
-	// network, and may be processes.
+	// testing/synctest bubble, in virtual time. Pods must then use Running.Listen or Running.Network. There is no
+	// Proxy, so services are reached through Running.Network and Node.Dialer. Default: pods have real addresses of the
+	// loopback network, and may be processes.
 	InMemory bool
 }
 
-// LocalCluster is several nodes in one process. They talk over a network in memory, which can be cut. It is safe for
-// concurrent use.
+// LocalCluster is several nodes in one process. The nodes talk over a network in memory, which can be partitioned. All
+// methods are safe for concurrent use.
 type LocalCluster struct {
 	cfg         LocalConfig
 	names       []string
@@ -61,9 +61,10 @@ type LocalCluster struct {
 
 const localPort = 7000
 
-// Local opens a cluster in this process, for tests and demonstrations. It returns when all nodes are ready and the
-// servers know their [Node.Leader]; ctx limits only that wait. Errors: those of [Open] and [Node.WaitReady]. On error
-// nothing stays open.
+// Local opens a cluster in this process, for tests and demonstrations. Local returns when all nodes are ready and the
+// servers know their [Node.Leader]; ctx limits only that wait.
+//
+// Errors: the errors of [Open] and [Node.WaitReady]. After an error nothing stays open.
 func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 	errs := validation.FieldErrors{Object: "cluster.LocalConfig"}
 	cfg.Nodes = cmp.Or(cfg.Nodes, 3)
@@ -90,11 +91,12 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 	if c.temporary {
 		c.cfg.Dir, err = os.MkdirTemp("", "cluster")
 		if err != nil {
-			return nil, fmt.Errorf("cluster: %w", err)
+			return nil, fmt.Errorf("cluster: creating a directory for the nodes: %w", err)
 		}
 	}
 
-	c.network, c.ports = memnet.New(memnet.Config{Backlog: 1024}), &memoryPorts{real: map[string]string{}}
+	c.network = memnet.New(memnet.Config{Backlog: 1024})
+	c.ports = &memoryPorts{real: map[string]string{}}
 	if err := c.openNodes(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
@@ -114,7 +116,7 @@ func (c *LocalCluster) openNodes(ctx context.Context) error {
 
 	c.workerToken, err = c.Node("n1").Credentials.CreateToken(ctx, TokenOptions{Role: WorkerRole})
 	if err != nil {
-		return err
+		return fmt.Errorf("cluster: creating a token for the workers: %w", err)
 	}
 
 	return c.startAndAwait(ctx, c.addHosts("w", c.cfg.Workers))
@@ -152,13 +154,7 @@ func (c *LocalCluster) startAndAwait(ctx context.Context, names []string) error 
 	nodes := c.Nodes()
 	willHaveLeader := slices.ContainsFunc(nodes, func(n *Node) bool { return n.server.mayLead() })
 	for _, n := range nodes {
-		err := n.WaitReady(ctx)
-		for ; err == nil && willHaveLeader && n.Store != nil && n.Leader() == ""; err = n.WaitReady(ctx) {
-			if !retry.Sleep(ctx, time.Millisecond) {
-				return fmt.Errorf("cluster: %s knows no leader: %w", n.Name(), ctx.Err())
-			}
-		}
-		if err != nil {
+		if err := awaitNode(ctx, n, willHaveLeader && n.Store != nil); err != nil {
 			return err
 		}
 	}
@@ -166,8 +162,25 @@ func (c *LocalCluster) startAndAwait(ctx context.Context, names []string) error 
 	return nil
 }
 
-// Start opens a node that has been closed, from its directory, and returns it without waiting for it to be ready.
-// Errors: a *clusterparts.FieldError if there is no such node or it is running, and those of [Open].
+// awaitNode waits until a node is ready and, with needsLeader, knows its leader.
+func awaitNode(ctx context.Context, n *Node, needsLeader bool) error {
+	for {
+		if err := n.WaitReady(ctx); err != nil {
+			return err
+		}
+		if !needsLeader || n.Leader() != "" {
+			return nil
+		}
+
+		if !retry.Sleep(ctx, time.Millisecond) {
+			return fmt.Errorf("cluster: %s knows no leader: %w", n.Name(), ctx.Err())
+		}
+	}
+}
+
+// Start opens a closed node again from its directory, and does not wait for the node to be ready.
+//
+// Errors: a *clusterparts.FieldError if there is no such node or the node is running, and the errors of [Open].
 func (c *LocalCluster) Start(name string) (*Node, error) {
 	c.mu.Lock() // held across Open, so that a node is not opened twice
 	defer c.mu.Unlock()
@@ -190,17 +203,26 @@ func (c *LocalCluster) Start(name string) (*Node, error) {
 }
 
 func (c *LocalCluster) configureNode(name string, i int) Config {
-	cfg, host, voters := c.cfg.Node, c.network.Host(name), min(c.cfg.Nodes, 3)
+	host := c.network.Host(name)
+	voters := min(c.cfg.Nodes, 3)
 	addrOf := func(name string) string { return netip.AddrPortFrom(c.network.Host(name).Addr(), localPort).String() }
 
-	cfg.Name, cfg.Dir, cfg.Listen, cfg.Network = name, filepath.Join(c.cfg.Dir, name), addrOf(name), host
-	cfg.Join, cfg.BootstrapExpect, cfg.Learner, cfg.Failover = nil, 0, i >= voters, cmp.Or(cfg.Failover, 5*time.Second)
+	cfg := c.cfg.Node
+	cfg.Name = name
+	cfg.Dir = filepath.Join(c.cfg.Dir, name)
+	cfg.Listen = addrOf(name)
+	cfg.Network = host
+	cfg.Learner = i >= voters
+	cfg.Failover = cmp.Or(cfg.Failover, 5*time.Second)
+
+	cfg.Join = nil
 	for _, other := range c.names[:voters] {
 		if other != name {
 			cfg.Join = append(cfg.Join, addrOf(other))
 		}
 	}
 
+	cfg.BootstrapExpect = 0
 	if i >= c.cfg.Nodes {
 		cfg.Token = c.workerToken
 	} else if !cfg.Learner {
@@ -233,7 +255,9 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 
 		tune, storeDisk := cfg.Tune, c.disks[name]
 		cfg.Tune = func(p *Parts) {
-			p.Store.FS, p.Gossip.Dir, p.Proxy = storeDisk, "", nil
+			p.Store.FS = storeDisk
+			p.Gossip.Dir = ""
+			p.Proxy = nil
 			p.DNS.Listen = []string{netip.AddrPortFrom(host.Addr(), 53).String()}
 			if tune != nil {
 				tune(p)
@@ -256,36 +280,39 @@ func (c *LocalCluster) Nodes() (open []*Node) {
 	return open
 }
 
-// Node returns the named node as it was last started, or nil. Close it to simulate a crash of its program.
+// Node returns the named node as it was last started, or nil. Close the node to simulate a crash of its program.
 func (c *LocalCluster) Node(name string) *Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.nodes[name]
 }
 
-// Partition cuts the named nodes off from all others, until the next Partition or Heal. They still reach each other.
-// Unless the cluster is InMemory, their pods stay reachable, and a virtual IP may stay with a node that is cut off and
-// has old endpoints. Unknown names are ignored.
+// Partition cuts the named nodes off from all other nodes, until the next Partition or Heal. The named nodes still
+// reach each other. Unless the cluster is InMemory, their pods stay reachable, and a virtual IP may stay with a node
+// that is cut off and has old endpoints. Unknown names are ignored.
 func (c *LocalCluster) Partition(names ...string) { c.network.Partition(names) }
 
 // Heal ends the partition.
 func (c *LocalCluster) Heal() { c.network.Heal() }
 
-// SetLatency sets how long everything takes on its way to the named node. The default is no time at all.
+// SetLatency sets the latency of all traffic to the named node. The default latency is 0.
 func (c *LocalCluster) SetLatency(name string, d time.Duration) {
 	for _, from := range c.names {
 		c.network.SetLink(from, name, memnet.Link{Latency: d})
 	}
 }
 
-// Close closes all nodes, kills the pods that would outlive them, and then undoes the addons' steps. If one of those
-// fails, no directory is removed over it. Close may be called any number of times.
+// Close closes all nodes, kills the pods that would survive them, and then undoes the addons' steps. If undoing a step
+// fails, Close removes no directory. Close may be called any number of times.
 func (c *LocalCluster) Close() error {
 	errs, uncleared := make([]error, len(c.names)), make([]error, len(c.names))
 	var wg sync.WaitGroup
 	for i, name := range c.names {
 		if n := c.Node(name); n != nil {
-			wg.Go(func() { errs[i], uncleared[i] = n.Close(), n.wiring.clearPods() })
+			wg.Go(func() {
+				errs[i] = n.Close()
+				uncleared[i] = n.wiring.clearPods()
+			})
 		}
 	}
 

@@ -21,20 +21,20 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// ErrNoStore is returned by the methods that need a store, on a node whose Parts.Store is left out, and by those that
-// are only for servers, on a worker.
+// ErrNoStore is returned on a node whose Parts.Store is left out, by the methods that need a store. ErrNoStore is also
+// returned on a worker, by the methods that are only for servers.
 var ErrNoStore = schema.ErrNoStore
 
-// Node is one node of a cluster. Its tables say what is wanted, and work on every node. Its parts are there to be used,
-// but the node feeds and closes them. All methods are safe for concurrent use.
+// Node is one node of a cluster. The node's tables hold the desired state, and work on every node. The application may
+// use the node's parts, but the node feeds and closes them. All methods are safe for concurrent use.
 type Node struct {
 	Tables
 
-	// KV is the cluster's store on either kind of node, for table.NewOn and fenced writes. On a server it is Store. On
-	// a worker its calls, and those of the tables, go to a server, and fail with raftstore.ErrDenied beyond what
-	// [WorkerRules] permit.
+	// KV is the cluster's store on either kind of node, for table.NewOn and for fenced writes. On a server, KV is
+	// Store. On a worker, the calls of KV and of the tables go to a server, and fail with raftstore.ErrDenied unless
+	// the [WorkerRules] permit them.
 	KV table.Store
-	// Share is the same, but reads only what the node holds itself.
+	// Share has the same tables and KV, but reads only the data that the node itself holds.
 	Share Share
 
 	Store     *raftstore.Store    // nil on a worker
@@ -55,9 +55,10 @@ type Node struct {
 	streams podStreams
 }
 
-// Share reads what a node holds itself. On a server that is everything, and these are the node's own tables. On a
-// worker it is its row, its pods and what they name, and of the network what concerns it, with other nodes and their
-// pods cut down to that. Reads and watches need no server there, and may be stale. Writes go where those of Node.KV go.
+// Share reads the data that a node itself holds. A server holds everything, so its Share has the node's own tables. A
+// worker holds its row, its pods, the objects that its pods name, and the part of the network that concerns the
+// worker; other nodes and their pods are reduced to that part. On a worker, reads and watches need no server, and may
+// be stale. Writes take the same path as writes to Node.KV.
 type Share struct {
 	Tables
 	KV table.Store
@@ -93,11 +94,11 @@ type (
 	}
 )
 
-// Open starts a node, and returns once it listens. It joins in the background, for as long as that takes. Calls on its
-// tables wait for the cluster, as does [Node.WaitReady].
+// Open starts a node, and returns once the node listens. The node joins its cluster in the background, for as long as
+// that takes. Calls on the node's tables wait for the cluster, as does [Node.WaitReady].
 //
-// Errors: joined *clusterparts.FieldErrors for the Config, and those of the parts' Open functions. On error nothing
-// stays open.
+// Errors: joined *clusterparts.FieldErrors for the Config, and the errors of the parts' Open functions. After an error
+// nothing stays open.
 func Open(cfg Config) (*Node, error) {
 	isWorker := cfg.isWorker()
 	if err := cfg.defaultAndValidate(isWorker); err != nil {
@@ -129,12 +130,12 @@ func Open(cfg Config) (*Node, error) {
 // Name returns Config.Name.
 func (n *Node) Name() string { return n.name }
 
-// Config returns the node's Config with its defaults, for addons. Its Logger also records events. Do not modify what it
-// points to.
+// Config returns the node's Config with its defaults filled in, for addons. The Logger in the result also records
+// events. The caller must not modify the maps, slices and values that the result points to.
 func (n *Node) Config() Config { return n.wiring.config() }
 
-// Addr returns the address at which other nodes reach this one. Its String goes into their Config.Join. A worker has
-// the port 0.
+// Addr returns the address at which other nodes reach this node, and which they can name in Config.Join. The port of a
+// worker is 0.
 func (n *Node) Addr() netip.AddrPort { return n.addr }
 
 // IsWorker reports whether the node is a worker, which has only its share of the store: see Config.Token.
@@ -143,26 +144,33 @@ func (n *Node) IsWorker() bool { return n.KV != nil && n.Store == nil }
 // Done is closed when the node has stopped and closed its parts: after Close, or because of a fault.
 func (n *Node) Done() <-chan struct{} { return n.done }
 
-// WaitReady waits until the node takes part: it has caught up with the store, serves names and services, and is among
-// the Nodes as Up. The error is why the node stopped, or ctx's error with what the node waits for.
+// WaitReady waits until the node takes part in the cluster: the node has caught up with the store, serves names and
+// services, and is Up in the table Nodes. WaitReady returns the reason why the node stopped, or ctx's error together
+// with what the node waits for.
 func (n *Node) WaitReady(ctx context.Context) error { return n.wiring.waitReady(ctx) }
 
-// WaitRevision waits until the names, proxies and policies of all nodes that are Up, and of this one, have reached a
-// revision, such as the one that a Put returned. It does not wait for a worker that has made no progress for 0.8
-// Failover. Errors: ctx's, and why the node stopped.
+// WaitRevision waits until the names, proxies and policies of this node and of all nodes that are Up have reached a
+// revision, such as the revision that a Put returned. WaitRevision does not wait for a worker that has made no progress
+// for 0.8 × Config.Failover.
+//
+// Errors: ctx's error, and the reason why the node stopped.
 func (n *Node) WaitRevision(ctx context.Context, rev raftstore.Revision) error {
 	return n.wiring.waitRevision(ctx, rev)
 }
 
-// Leader returns the name of the node that schedules and runs the controllers, as far as this one knows, or "". It need
-// not be the leader of the store. A worker knows none.
+// Leader returns the name of the node that schedules and runs the controllers, as far as this node knows, or "". The
+// leader of the store may be another node. On a worker, Leader always returns "".
 func (n *Node) Leader() string { return n.server.leader() }
 
-// Err is nil until Done is closed. Then it matches clusterparts.ErrClosed, or is the fault: that of the store,
-// raftstore.ErrRemoved if the node was forgotten, or a *clusterparts.FieldError for a Config that contradicts the
-// cluster's. For a token that was refused it matches state.ErrTokenExpired, ErrRevoked or ErrUnknownCredential, or
-// state.ErrOtherCluster if no address in Join belongs to its cluster. A worker whose servers were restored from a
-// backup has raftstore.ErrCluster, and can be opened again.
+// Err returns nil until Done is closed. After Close or Shutdown, the error matches clusterparts.ErrClosed. Otherwise
+// the error is the fault that stopped the node:
+//
+//   - a fault of the store;
+//   - raftstore.ErrRemoved if the node was forgotten;
+//   - a *clusterparts.FieldError if the Config contradicts the cluster's settings;
+//   - state.ErrTokenExpired, state.ErrRevoked or state.ErrUnknownCredential if the token was refused;
+//   - state.ErrOtherCluster if no address in Config.Join belongs to the token's cluster;
+//   - raftstore.ErrCluster on a worker whose servers were restored from a backup. The worker can be opened again.
 func (n *Node) Err() error {
 	if !chans.IsClosed(n.done) {
 		return nil
@@ -170,16 +178,16 @@ func (n *Node) Err() error {
 	return n.wiring.cause()
 }
 
-// Close stops the node at once; to the others it has crashed. Pods that can outlive the node process keep running, with
-// their links and rules, and the next Open of the directory finds them again. Close waits for the calls of Config.Run,
-// so they must not call it. It may be called any number of times.
+// Close stops the node at once; to the other nodes this looks like a crash. Pods that can survive the node process keep
+// running, with their links and rules, and the next Open of the directory finds them again. Close waits for the calls
+// of Config.Run, so Run must not call Close. Close may be called any number of times.
 func (n *Node) Close() error { return n.wiring.close() }
 
-// Shutdown stops the node in good order for a restart, and closes it. The node gets no new pods, and hands over what it
-// leads. Pods that can outlive its process stay its own for at least a minute, or for Failover if that is longer. The
-// others are taken out of their services, stopped within their grace period, and rescheduled; disruption budgets are
-// not asked, so call [Node.Drain] first if they matter.
+// Shutdown stops the node gracefully for a restart, and closes the node. The node gets no new pods, and hands over any
+// leadership. Pods that can survive the node process stay on the node for at least a minute, or for Config.Failover if
+// that is longer. The other pods are taken out of their services, stopped within their grace period, and rescheduled.
+// Shutdown ignores disruption budgets, so call [Node.Drain] first if they matter.
 //
-// If ctx ends, or the cluster has had no majority for 0.6 Failover, Shutdown closes the node at once and returns the
-// reason. That is how the last nodes of a cluster stop.
+// If ctx ends, or the cluster has had no majority for 0.6 × Config.Failover, Shutdown closes the node at once and
+// returns the reason. The last nodes of a cluster stop in this way.
 func (n *Node) Shutdown(ctx context.Context) error { return n.wiring.shutdown(ctx) }

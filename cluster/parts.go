@@ -29,69 +29,74 @@ import (
 
 // Parts are the configurations that Open has derived from Config, for Config.Tune to change. A part whose pointer is
 // nil is left out, and its field of [Node] is nil. A worker ignores the store, gossip, Scheduler, SecretKey and
-// Workers, so one Tune serves all nodes.
+// Workers, so the same Tune can serve all nodes.
 type Parts struct {
-	// Store is this node's replica. With neither it nor OwnStore the node only watches the members: it has no tables
-	// and no network parts, and its other methods return ErrNoStore.
+	// Store configures this node's replica of the store. With neither Store nor OwnStore, the node only watches the
+	// members of gossip: the node has no tables and no network parts, and the methods that need them return
+	// [ErrNoStore].
 	Store *raftstore.Config
-	// OwnStore is used instead of Store. The application forms its cluster, and closes it after the node. Its heartbeat
-	// timeout should be at most a twentieth of Failover.
+	// OwnStore is used instead of Store. The application forms the cluster of this store, and closes the store after
+	// the node. The store's heartbeat timeout should be at most a twentieth of Config.Failover.
 	OwnStore *raftstore.Store
-	// Gossip finds the store's peers. Without it they are found through Config.Join alone, and a wildcard needs
-	// Config.Advertise.
+	// Gossip finds the store's peers. Without Gossip, peers are found through Config.Join alone, and a wildcard in
+	// Config.Listen needs Config.Advertise.
 	Gossip *membership.Config
-	// OwnGossip is used instead of Gossip. The node adds the offer "store" to it, and takes its labels, taints and
-	// resources from it unless it has none. The application closes it after the node.
+	// OwnGossip is used instead of Gossip. The node adds the offer "store" to OwnGossip. The node uses the labels,
+	// taints and resources of OwnGossip, or fills them in from Config where OwnGossip has none. The application closes
+	// OwnGossip after the node.
 	OwnGossip *membership.Members
 
-	// WatchOnly makes a node that reads the cluster and serves its names and services, but writes nothing by itself: it
-	// is not among the Nodes, takes no pods and never leads. Set Config.Learner too.
+	// WatchOnly makes a node that reads the cluster and serves its names and services, but writes nothing by itself.
+	// The node is not in the table Nodes, takes no pods and never leads. Set Config.Learner too.
 	WatchOnly bool
-	// Workers is for a server, and Worker for a worker.
+	// Workers applies on a server, and Worker on a worker.
 	Workers WorkerRules
 	Worker  WorkerConfig
 
-	// Scheduler places the pods while this node leads. The node fills in the watches, Bind and Evict that are nil.
-	// Without it the application places them with Node.Pods.Bind; leave it out on all nodes then.
+	// Scheduler places the pods while this node leads. The node fills in the watches, Bind and Evict if they are nil.
+	// Without Scheduler, the application places pods with Node.Pods.Bind, and must leave Scheduler out on all nodes.
 	Scheduler *loop.Config
 
-	// Endpoints tracks the services' endpoints. Without it there are no Dialer, Zone, DNS and Proxy either.
+	// Endpoints tracks the services' endpoints. Without Endpoints, the node also has no Dialer, Zone, DNS and Proxy.
 	Endpoints *service.TrackerConfig
 	// Zone holds the names under "cluster.local.".
 	Zone *dns.ZoneConfig
-	// DNS serves Zone, besides any Routes that it is given. It listens on a free port of 127.0.0.1; for Namespaces and
-	// PodNetwork.DNS, where pods find it.
+	// DNS serves Zone, in addition to any Routes in its configuration. By default the server listens on a free port of
+	// 127.0.0.1. With [Namespaces] or PodNetwork.DNS, the server listens where pods find it.
 	DNS *dns.Config
-	// Forward is where DNS sends the queries for other names. It is set only where pods use DNS, to the machine's
-	// resolvers. If Open finds none, it logs that, and such queries are refused.
+	// Forward says where DNS sends the queries for other names. Forward is set only if pods use DNS, and then names the
+	// machine's resolvers. If Open finds no resolver, Open logs a warning, and such queries are refused.
 	Forward *dns.ForwardConfig
 	// Proxy serves the virtual IPs and node ports. The node fills in NodeAddrs and, in user space, Admit, if they are
 	// nil.
 	Proxy *proxy.Config
-	// Policy tracks the network policies. Without it none is enforced on this node.
+	// Policy tracks the network policies. Without Policy, no policy is enforced on this node.
 	Policy *netpolicy.TrackerConfig
-	// Enforcer puts the policies into the kernel. It is set only for Namespaces. The node adds its own to PodPrefixes.
+	// Enforcer puts the policies into the kernel, and is set only for [Namespaces]. The node adds its own prefixes to
+	// PodPrefixes.
 	Enforcer *netpolicy.Config
-	// WaitRevision is for a data plane of the application's own, which follows Node.Endpoints or Node.Policy. It
-	// returns when that has reached a revision. Pods start and stop only when all nodes have.
+	// WaitRevision is for the application's own data plane, which follows Node.Endpoints or Node.Policy. WaitRevision
+	// returns when that data plane has reached a revision. Pods start and stop only when the data planes of all nodes
+	// have reached their change.
 	WaitRevision func(ctx context.Context, rev uint64) error
 
-	// Pressure keeps room on the node's disk and in its memory. [Local] leaves it out, since its nodes share both.
+	// Pressure keeps some of the node's disk and memory free. [Local] leaves Pressure out, since its nodes share both.
 	Pressure *PressureConfig
 
-	// SecretKey is the node's own key, 32 random bytes. With it and the store, or a backup, one can read all Secrets.
-	// Nodes may share one, for instance from a vault. Default: the file secrets.key in Dir, which is made if it is
-	// missing.
+	// SecretKey is the node's own key, 32 random bytes. Anyone who has this key and the store, or a backup, can read
+	// all Secrets. Nodes may share a key, for instance from a vault. Default: the file secrets.key in Config.Dir, which
+	// is created if it is missing.
 	SecretKey []byte
 
-	// LogFileSize is the size in bytes at which a pod's log file is rotated: 4 KiB to 1 TiB. Default 10 MiB. The file
-	// of a process is looked at once a second, and not while the node process is away.
+	// LogFileSize is the size in bytes at which a pod's log file is rotated: 4 KiB to 1 TiB. Default 10 MiB. The log
+	// file of a process is checked once a second, and not while the node process is down.
 	LogFileSize int64
-	// LogFiles is how many log files a pod keeps, with the one that it writes: 2 to 1,000. Default 5.
+	// LogFiles is the number of log files that a pod keeps, including the current file: 2 to 1,000. Default 5.
 	LogFiles int
 
-	// PretendChecks is for pods that only pretend to run. Their hooks, and the checks of their liveness and startup
-	// probes, pass at once; a readiness probe asks Config.Probe in place of its own check. Default: all are made.
+	// PretendChecks is for pods that only pretend to run. The hooks of all pods, and the checks of liveness and startup
+	// probes, pass at once. A readiness probe calls Config.Probe in place of its own check. Default: all hooks and
+	// checks run.
 	PretendChecks bool
 }
 
@@ -145,6 +150,7 @@ func (p *Parts) deriveDataPlanes(c *Config, log *slog.Logger) {
 		NodeZone: zone,
 		Logger:   log,
 	}
+
 	p.Proxy = &proxy.Config{
 		Node:          c.Name,
 		Zone:          zone,
@@ -284,6 +290,7 @@ func (p *Parts) dropDependents() {
 		p.Zone = nil
 		p.Proxy = nil
 	}
+
 	if p.Zone == nil {
 		p.DNS = nil
 	}

@@ -11,26 +11,27 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// PressureConfig says how much room a node keeps for itself. With less it has the condition DiskPressure or
-// MemoryPressure, which keeps new pods away, and kills pods that are beyond their request for "ephemeral-storage" or
-// "memory", the lowest priority first. The condition ends when there is a quarter more than needed, and Config.Failover
-// has passed. The zero value works.
+// PressureConfig says how much disk and memory a node keeps free. With less, the node has the condition DiskPressure or
+// MemoryPressure. The condition keeps new pods away, and the node kills pods that exceed their request for
+// "ephemeral-storage" or "memory", the lowest priority first. The condition ends when a quarter more than needed is
+// free, and Config.Failover has passed. The zero value works.
 type PressureConfig struct {
-	// Disk is the bytes that are to stay free on the disk of Config.Dir. Default: a tenth of it, and at most 1 GiB. A
-	// twentieth of the inodes stay free too, and at most 50,000.
+	// Disk is the number of bytes to keep free on the disk of Config.Dir. Default: a tenth of the disk, and at most
+	// 1 GiB. The node also keeps a twentieth of the inodes free, and at most 50,000.
 	Disk int64
-	// Memory is the bytes of memory that are to stay available. Default: a twentieth of it, and at most 512 MiB.
+	// Memory is the number of bytes of memory to keep available. Default: a twentieth of the memory, and at most
+	// 512 MiB.
 	Memory int64
-	// Reserve is the bytes that a node with Config.Run holds in the file Dir/reserve, and gives to its store when the
-	// disk is full. It needs Linux, and a Parts.Store without an FS. Negative: none. Default: a tenth of the disk, and
-	// at most 128 MiB.
+	// Reserve is the number of bytes that a node with Config.Run holds in the file Dir/reserve, and releases for its
+	// store when the disk is full. The reserve needs Linux, and a Parts.Store without an FS. Negative: no reserve.
+	// Default: a tenth of the disk, and at most 128 MiB.
 	Reserve int64
-	// Measure is called by Open, and then about once a second. Default: the system's numbers; for memory on Linux,
-	// where the limit of a container counts too, and for the disk also on macOS and FreeBSD.
+	// Measure is called by Open, and then about once a second. Default: the system's figures. Memory is measured on
+	// Linux, where the limit of a container counts too. The disk is measured on Linux, macOS and FreeBSD.
 	Measure func() Room
 }
 
-// Room is the size of a node's disk and memory, and what is free of each. A size of 0 means that it is not known.
+// Room is the size of a node's disk and memory, and how much of each is free. A size of 0 means unknown.
 type Room struct {
 	DiskBytes, DiskFreeBytes     int64
 	Inodes, InodesFree           int64

@@ -11,17 +11,19 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
-// Demote makes a server ready to be a worker, and closes it. It is [Node.Shutdown], after which the server gives up its
-// vote and its credentials, and removes its replica and its keys from Dir. Then open it with a worker's token for its
-// Name: it keeps its row, its claims, and the pods that outlive its process. The other way needs no call: Shutdown a
-// worker, and open it with a server's token, or with Config.TLS and no token if the servers have that.
+// Demote prepares a server to become a worker, and closes the node. Demote works like [Node.Shutdown], after which the
+// server gives up its vote and its credentials, and removes its replica and its keys from Config.Dir. Then open the
+// node with a worker's token for its Name. The node keeps its row, its claims, and the pods that survive its process.
 //
-// The machine has seen all Secrets and the key of the authority. If it is trusted less from now on, rotate both. A
-// certificate for Config.TLS stays good for a server until you withdraw it.
+// Promotion needs no call. Shut the worker down, and open it with a server's token, or with Config.TLS and no token if
+// the servers use Config.TLS.
 //
-// Errors: [ErrNoStore] on a worker, state.ErrNoAuthority, raftstore.ErrVersion while a server knows no workers,
-// [ErrNodeInUse] for the only server, and raftstore.ErrNoMajority if the other servers would have no majority. After
-// these errors the node runs on. The other errors are those of Shutdown and [Node.Leave].
+// The machine of a server has seen all Secrets and the key of the CA. If the machine is trusted less from now on,
+// rotate both. A certificate for Config.TLS stays valid for a server until you withdraw it.
+//
+// Errors: [ErrNoStore] on a worker, state.ErrNoAuthority, raftstore.ErrVersion while a server is too old to take
+// workers, [ErrNodeInUse] for the only server, and raftstore.ErrNoMajority if the other servers would have no majority.
+// After these errors the node keeps running. The other errors are the errors of Shutdown and [Node.Leave].
 func (n *Node) Demote(ctx context.Context) error { return n.server.demote(ctx) }
 
 func (s *server) demote(ctx context.Context) error {

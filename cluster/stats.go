@@ -16,14 +16,15 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// Stats is a snapshot of a node's state and of the counters of all its parts. A part that is left out is nil. Its tags
-// are for package prom; they keep free text out of the labels, where each new text would begin a new series.
+// Stats is a snapshot of a node's state and of the counters of all its parts. The field of a part that is left out is
+// nil. The struct tags are for package prom: they keep free text out of the labels, where each new text would begin a
+// new series.
 type Stats struct {
 	Name    string
 	Leader  string // as Node.Leader returns it
 	Leading bool
-	Ready   bool   // it has caught up and has its lease
-	Waiting string `prom:"-"` // why it is not ready
+	Ready   bool   // the node has caught up and has its lease
+	Waiting string `prom:"-"` // why the node is not ready
 
 	Draining     bool // this node is drained, or being drained
 	ShuttingDown bool // Shutdown has begun, or Leave is past its drain
@@ -33,25 +34,26 @@ type Stats struct {
 	Lagging   int               // on the leader: nodes that are up, but too slow for pods to wait for them
 	Pods      int               // in the cluster
 	LocalPods int               // placed on this node and not finished
-	ReadyPods int               // of those
+	ReadyPods int               // local pods that are ready
 	Events    uint64
 	Warnings  uint64 // events that are warnings
 
-	Restarts  uint64 // of pods on this node
-	Evictions uint64 // of pods from this node, for lack of room
+	Restarts  uint64 // restarts of pods on this node
+	Evictions uint64 // evictions of pods from this node, for lack of disk or memory
 	Room      *Room  // as last measured; nil without Parts.Pressure
 
-	Workers        int          // that are connected to this server
-	LaggingWorkers int          // of this server's: too slow for pods to wait for them
+	Workers        int          // workers that are connected to this server
+	LaggingWorkers int          // workers of this server that are too slow for pods to wait for them
 	Worker         *WorkerStats // nil on a server. A worker counts only the nodes and pods in its share, and no sets
 
-	// Sets has all sets but Jobs and CronJobs, by their keys in Sets and Manifests, and the application's by their
-	// store keys.
+	// Sets has all sets except Jobs and CronJobs, by their keys in the tables Sets and Manifests. The sets of the
+	// application's own controllers appear under their keys in the store.
 	Sets map[string]SetStats `prom:"label=set"`
-	// Troubles says, for each trouble that a node can find in itself, whether this one has it. Its row has the reasons.
+	// Troubles says, for each node condition that a node can detect, whether this node has the condition. The node's
+	// row has the reasons.
 	Troubles map[string]bool `prom:"label=trouble"`
-	// CertificateExpiry is when the node's certificate or that of its authority expires, whichever is first. Nil
-	// without Config.TLS.
+	// CertificateExpiry is when the node's certificate or the certificate of its CA expires, whichever is first.
+	// CertificateExpiry is nil without Config.TLS.
 	CertificateExpiry *time.Time
 
 	Store     *raftstore.Stats `prom:"omit=Waiting"`
@@ -68,7 +70,8 @@ type Stats struct {
 	Addons map[string]any `prom:"-"` // what each Attachment.Stats returns, by the addon's name
 }
 
-// Stats returns the node's state. It takes time in proportion to the nodes, to the sets and to this node's pods.
+// Stats returns the node's state. The call takes time in proportion to the number of nodes, of sets, and of this node's
+// pods.
 func (n *Node) Stats() Stats { return n.wiring.stats() }
 
 func (w *wiring) stats() Stats {
@@ -168,8 +171,9 @@ func statsOf[Part, S any](part *Part, stats func(*Part) S) *S {
 // Events returns the latest events since Open, at most 1,000, the oldest first.
 func (n *Node) Events() []Event { return n.wiring.latestEvents() }
 
-// WatchEvents yields what [Node.Events] returns, and then each later event. A receiver that is more than 1,000 behind
-// misses some, and delays nobody. The last pair is an error: ctx's, or why the node stopped.
+// WatchEvents yields the events that [Node.Events] returns, and then each later event. A receiver that is more than
+// 1,000 events behind misses some, and does not delay the node. The last pair has an error: ctx's error, or the reason
+// why the node stopped.
 func (n *Node) WatchEvents(ctx context.Context) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		if err := n.wiring.followEvents(ctx, func(e Event) bool { return yield(e, nil) }); err != nil {

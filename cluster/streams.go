@@ -25,15 +25,15 @@ type LogOptions = state.LogOptions
 type ExecOptions = state.ExecOptions
 
 // Logs reads the log of the pod with the given key, on whichever node the pod is. The log has what was written to
-// Running.Log and, with [Processes], to standard output and standard error. It covers all runs of the pod on its
+// Running.Log and, with [Processes], to standard output and standard error. The log covers all runs of the pod on its
 // present node, and is deleted with the pod. The log of a pod without a node is empty; with Follow, Logs waits until
 // the pod has a node.
 //
 // Parts.LogFileSize and Parts.LogFiles limit how much is kept. A reader that falls further behind continues with the
 // oldest whole line.
 //
-// The reader returns io.EOF only after the last byte. With Follow, it returns [ErrPodMoved] instead if the pod goes on
-// elsewhere. If the stream breaks, or the pod's node is silent for Config.Failover, the reader's error matches
+// The reader returns io.EOF only after the last byte. With Follow, the reader returns [ErrPodMoved] instead if the pod
+// goes on elsewhere. If the stream breaks, or the pod's node is silent for Config.Failover, the reader's error matches
 // io.ErrUnexpectedEOF. The end of ctx ends the stream too, with ctx's cause. The caller must close the reader, and may
 // do so during a Read.
 //

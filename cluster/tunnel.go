@@ -12,39 +12,42 @@ import (
 // TunnelLink is the name of the link of a [Tunnel].
 const TunnelLink = podnet.CarrierLink
 
-// Tunnel is how an addon, such as that of the module cluster/wireguard, carries all packets between the pods of
-// different nodes. It needs [Namespaces], and excludes PodNetwork.VXLAN, Parts.WatchOnly and a second Tunnel.
+// Tunnel lets an addon, such as cluster/wireguard, carry all packets between the pods of different nodes. A Tunnel
+// needs [Namespaces], and excludes PodNetwork.VXLAN, Parts.WatchOnly and a second Tunnel.
 //
-// The addon makes [TunnelLink] in PodNetwork.NetNS, a link for IP packets without neighbours. The node gives it
-// addresses and an MTU, raises it, and routes through it. Its rules drop such packets on every other link, also while
-// the node process is down. The node removes the link at [Node.Leave], and when it is opened without a Tunnel.
+// The addon creates [TunnelLink] in PodNetwork.NetNS, as a link for IP packets without neighbours. The node gives the
+// link addresses and an MTU, brings the link up, and routes through it. The node's rules drop packets between the pods
+// of different nodes on every other link, also while the node process is down. The node removes the link at
+// [Node.Leave], and when the node is opened without a Tunnel.
 type Tunnel struct {
 	// Announcement becomes this node's NodeAttributes.Tunnel: 1 to 512 bytes of UTF-8. Required.
 	Announcement string
-	// Overhead is the number of bytes that the tunnel adds to a packet, 0 to 1,000. Pods get an MTU that is less by
-	// that, but at least 1,280.
+	// Overhead is the number of bytes that the tunnel adds to a packet, 0 to 1,000. The MTU of pods is reduced by
+	// Overhead, but is at least 1,280.
 	Overhead int
 	// Port is the tunnel's port on the machine, which no host port of a pod may take. Default: none.
 	Port uint16
-	// Apply makes the link lead to the nodes. With all, they are all that have prefixes, this one too, and the link may
-	// need repair: that is so at first, after an error or a panic, when this node or a server has changed, and at least
-	// once a minute. Otherwise they are the other workers that have changed, and one without Prefixes is gone.
+	// Apply configures the link to reach the given nodes. If all is set, nodes has every node with prefixes, including
+	// this node, and the link may need repair. Apply is called with all at first, after an error or a panic, when this
+	// node or a server has changed, and at least once a minute. Otherwise nodes has the other workers that have
+	// changed, and a worker without Prefixes is gone.
 	//
-	// Calls are not concurrent, but one may come during or after the addon's Close. Pods wait for it, so it must not
-	// wait for the cluster. It may keep the nodes, but not change them. Required.
+	// Calls are not concurrent, but a call may come during or after the addon's Close. Pods wait for Apply, so Apply
+	// must not wait for the cluster. Apply may keep the nodes, but must not modify them. Required.
 	Apply func(nodes []TunnelNode, all bool) error
 }
 
-// TunnelNode is a node as a [Tunnel] sees it. Addrs and Announcement are its own claims, which for a worker may be
-// false.
+// TunnelNode is a node as a [Tunnel] sees it. The node itself reports its Addrs and Announcement, so for a worker they
+// may be false.
 type TunnelNode struct {
 	Name   string
 	Worker bool
 	Up     bool         // always false for another worker, whose state changes no route
-	Addrs  []netip.Addr // of its machine, at most one per family
-	// Packets for these go to it, and only those from these may come from it; no two nodes share any.
+	Addrs  []netip.Addr // of the node's machine, at most one per family
+	// Prefixes are the node's ranges for pods. Packets for the Prefixes go to the node, and the node may send only
+	// packets from the Prefixes. The Prefixes of two nodes never overlap.
 	Prefixes     []netip.Prefix
-	Announcement string // empty if it has no Tunnel
+	Announcement string // empty if the node has no Tunnel
 }
 
 // attachTunnel does nothing for nil.

@@ -16,36 +16,38 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// WorkerConfig is what only a worker has to decide. The zero value works.
+// WorkerConfig has the settings that apply only to a worker. The zero value works.
 type WorkerConfig struct {
-	// Namespaces names up to 512 whose services the worker always has; "*" stands for all. Default: those of its pods,
-	// and those in which a name has been looked up or dialled. Only these services have their virtual IPs and node
-	// ports there.
+	// Namespaces names up to 512 namespaces whose services the worker always has; "*" stands for all namespaces.
+	// Default: the namespaces of the worker's pods, and the namespaces in which a name has been looked up or dialled.
+	// The worker serves the virtual IPs and node ports of these services only.
 	Namespaces []string
-	// KeepSecrets writes the Secrets of its pods to Dir, without encryption. Default: after a restart without a server,
-	// the pods that need one wait.
+	// KeepSecrets writes the Secrets of the worker's pods to Config.Dir, without encryption. Default: after a restart
+	// without a server, the pods that need a Secret wait.
 	KeepSecrets bool
 }
 
-// WorkerRules say what a server allows its workers. Give all servers the same. The zero value works.
+// WorkerRules say what a server allows its workers to do. Give all servers the same rules. The zero value works.
 type WorkerRules struct {
-	// Permissions returns the prefixes of the keys that a worker may read, and also write, through Node.KV and its
-	// tables. It gets the operator's part of the worker's row, for each call and concurrently. Who may write sets or
-	// pods can get at all Secrets. Default: a worker reads single keys of its share, and writes nothing.
+	// Permissions returns the prefixes of the keys that a worker may read, and the prefixes that the worker may also
+	// write, through Node.KV and the tables. Permissions gets the operator's part of the worker's row, and is called
+	// concurrently, once for each request. A worker that may write sets or pods can obtain all Secrets. Default: a
+	// worker reads single keys of its share, and writes nothing.
 	Permissions func(NodeInfo) (read, write []string)
-	// ProtectedLabels are prefixes of the labels that a worker cannot give itself, such as "example.com/". Those of the
-	// domains kubernetes.io, k8s.io and clusterparts.github.io always are, except those that a kubelet may set.
+	// ProtectedLabels are prefixes of the labels that a worker cannot give itself, such as "example.com/". Labels in
+	// the domains kubernetes.io, k8s.io and clusterparts.github.io are always protected, except the labels that a
+	// kubelet may set.
 	ProtectedLabels []string
-	// ConnectRate is how many connections of workers the server takes in a second at most: 1 to 1,000,000. Default 500.
+	// ConnectRate is the most connections of workers that the server accepts per second: 1 to 1,000,000. Default 500.
 	ConnectRate int
 }
 
-// WorkerStats is what a worker knows of its connection.
+// WorkerStats describes a worker's connection to its server.
 type WorkerStats struct {
-	Server        string // "" while it has none
-	Rows          int    // in its share
+	Server        string // the connected server; "" while there is none
+	Rows          int    // rows in the worker's share
 	Connects      uint64
-	ReceivedBytes uint64 // of updates of its share
+	ReceivedBytes uint64 // bytes of updates of the share
 }
 
 func workerDir(nodeDir string) string { return filepath.Join(nodeDir, "worker") }

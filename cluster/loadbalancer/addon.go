@@ -20,9 +20,11 @@ import (
 
 const addonName = "loadbalancer"
 
-// Addon returns the addon "loadbalancer". One value may be given to several nodes. Those that have it share the
-// addresses, and one server assigns these and calls the Provider. The errors of cluster.Open are then joined
-// *clusterparts.FieldErrors for cfg, cluster.ErrNoStore, and those of announce.Open.
+// Addon returns the addon "loadbalancer". The same value may be given to several nodes. The nodes that have the addon
+// share the addresses, and one server assigns the addresses and calls the Provider.
+//
+// With this addon, cluster.Open may return joined *clusterparts.FieldErrors for cfg, cluster.ErrNoStore, and the errors
+// of announce.Open.
 func Addon(cfg Config) cluster.Addon {
 	return cluster.Addon{Name: addonName, Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		a, err := open(cfg, n)

@@ -12,47 +12,52 @@ import (
 	"github.com/clusterparts/clusterparts/service"
 )
 
-// Config configures the addon. Give all nodes that have it the same, except for Interfaces and Announce. Pool or
-// Provider is required.
+// Config configures the addon. Give the same Config to all nodes that have the addon, except for Interfaces and
+// Announce. Pool or Provider is required.
 type Config struct {
-	// Pool has unused addresses of the nodes' own network, in either family. A service may ask for one by
-	// RequestedLoadBalancerIP, and for more by the annotations that service.LoadBalancers reads. It must not overlap
-	// the ranges of pods and services.
+	// Pool has unused addresses of the nodes' own network, in either family. A service may ask for a particular address
+	// by RequestedLoadBalancerIP, and for more by the annotations that service.LoadBalancers reads. Pool must not
+	// overlap the ranges of pods and services.
 	Pool []netip.Prefix
-	// NamedPools are used only for services that ask for them, by name or by an address. They need Pool. Default: none.
+	// NamedPools are used only for services that ask for them, by name or by an address. NamedPools need Pool. Default:
+	// none.
 	NamedPools map[string][]netip.Prefix
-	// Class is the LoadBalancerClass of the services that get addresses from the pools. Default: those without one.
+	// Class is the LoadBalancerClass of the services that get addresses from the pools. Default: the services without a
+	// class.
 	Class string
-	// Interfaces answer for the addresses. Default: each interface for those in its own subnets.
+	// Interfaces names the network interfaces that answer for the addresses. Default: each interface answers for the
+	// addresses in its own subnets.
 	Interfaces []string
 	// Announce takes the place of ARP and Neighbor Discovery, for instance to speak BGP or to move a cloud's floating
-	// address. It gets all addresses that this node is to attract from now on, and none when the node has lost touch
-	// with the cluster or stops. After an error it is called again. Calls are sequential. Default: package
-	// service/announce, which needs Linux and CAP_NET_RAW.
+	// address. Announce gets all addresses that this node is to attract from now on, and no addresses when the node has
+	// lost touch with the cluster or stops. After an error Announce is called again. Calls are sequential. Default:
+	// package service/announce, which needs Linux and CAP_NET_RAW.
 	Announce func(ctx context.Context, addrs []netip.Addr) error
 
 	// Provider serves the services of its own class. Default: none.
 	Provider *Provider
 
 	// Workers selects the workers that take traffic from outside, by NodeInfo.Labels and their host name; the labels
-	// that a worker gives itself do not count. Such a worker announces a service, or is given to the Provider, only
-	// while it has one of its endpoints. All servers then need the addon. Default: none; the addon is idle on workers,
-	// and the servers pass traffic on to them.
+	// that a worker gives itself do not count. A selected worker announces a service, or is given to the Provider, only
+	// while the worker has an endpoint of that service. With Workers, all servers need the addon. Default: no workers;
+	// the addon is idle on workers, and the servers pass traffic on to them.
 	Workers *clusterparts.Selector
 }
 
-// Provider is a load balancer outside the cluster. One node at a time calls its functions, and never twice at once for
-// a service. After an error or a panic, which shows in the service's [Status], a call is repeated with backoff. So is
-// one whose outcome was lost with its node, so both must be idempotent. Each call has 5 minutes.
+// Provider is a load balancer outside the cluster. Only one node at a time calls the functions, and never twice at once
+// for a service. After an error or a panic, which shows in the service's [Status], a call is repeated with backoff. A
+// call whose outcome was lost with its node is repeated too, so both functions must be idempotent. Each call may take 5
+// minutes.
 type Provider struct {
-	// Class is the LoadBalancerClass of its services. It must differ from Config.Class if there is a Pool. Default:
-	// those without one.
+	// Class is the LoadBalancerClass of the Provider's services, and must differ from Config.Class if there is a Pool.
+	// Default: the services without a class.
 	Class string
-	// Ensure makes or updates the balancer of a service, which sends to the service's node ports on the nodes. It is
-	// called when the service or the nodes have changed. It must not modify its arguments. Required.
+	// Ensure creates or updates the balancer of a service, which sends traffic to the service's node ports on the given
+	// nodes. Ensure is called when the service or the nodes have changed, and must not modify its arguments. Required.
 	Ensure func(ctx context.Context, s clusterparts.Service, nodes []clusterparts.Node) (Provided, error)
-	// Release removes the balancer of the service namespace/name, which is gone or has another type. It follows each
-	// Ensure, also one that has failed, and also if no node ran as the service was deleted. Required.
+	// Release removes the balancer of the service namespace/name, which is gone or has another type. Release follows
+	// each Ensure, also an Ensure that has failed, and also if no node was running when the service was deleted.
+	// Required.
 	Release func(ctx context.Context, key string) error
 }
 
@@ -60,12 +65,14 @@ type Provider struct {
 type Provided struct {
 	Addrs    []netip.Addr
 	Hostname string
-	// Direct means that packets arrive at the nodes with Addrs as their destination. These then become the service's
-	// LoadBalancerIPs, which the nodes' proxies serve, also for pods. Otherwise they appear only in its [Status].
+	// Direct means that packets arrive at the nodes with Addrs as their destination. Addrs then become the service's
+	// LoadBalancerIPs, which the nodes' proxies serve, also for pods. Otherwise Addrs appear only in the service's
+	// [Status].
 	Direct bool
 }
 
-// LabelExclude on a node, with any value, keeps it from announcing addresses and out of the nodes that a Provider gets.
+// LabelExclude keeps a node from announcing addresses, and out of the nodes that a Provider gets. The label may have
+// any value.
 const LabelExclude = "node.kubernetes.io/exclude-from-external-load-balancers"
 
 func (c *Config) validate(network cluster.PodNetwork) error {

@@ -5,7 +5,7 @@
 //	}))
 //
 // An address from a pool is announced by one live node, through ARP and Neighbor Discovery, and that node's proxy takes
-// its traffic to the endpoints. Another node takes over when that one shuts down, or has died or been cut off for the
+// its traffic to the endpoints. Another node takes over when that node shuts down, or has died or been cut off for the
 // length of a lease. Connections through the old node break then. A [Provider] gets the addresses elsewhere, such as
 // from a cloud.
 //

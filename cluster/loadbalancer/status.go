@@ -18,24 +18,25 @@ const (
 	election        = prefix + "leader"
 )
 
-// Status is what has become of a service of type LoadBalancer.
+// Status is the state of a service of type LoadBalancer.
 type Status struct {
 	Service  string       `json:"service"` // namespace/name
 	Addrs    []netip.Addr `json:"addrs,omitempty"`
 	Hostname string       `json:"hostname,omitempty"` // from a Provider
-	// Node announces Addrs. It is empty for a Provider, and while no node can.
+	// Node is the node that announces Addrs. Node is empty for a Provider, and while no node can announce the
+	// addresses.
 	Node string `json:"node,omitempty"`
-	// Provided means that a Provider has been asked. The row then stays until that has released its balancer.
+	// Provided means that a Provider has been asked. The row then stays until the Provider has released the balancer.
 	Provided bool `json:"provided,omitempty"`
-	// Problem says why it has no address, not the one that it asks for, or no Node.
+	// Problem says why the service has no address, a different address than it asks for, or no Node.
 	Problem string `json:"problem,omitempty"`
 }
 
-// Key is that of the service.
+// Key returns the key of the service.
 func (s Status) Key() string { return s.Service }
 
-// Statuses returns the table of statuses, by the services' keys, in a node's or a client's store. It is for reading. It
-// does no I/O.
+// Statuses returns the table of statuses, by the services' keys, in a node's or a client's store. The table is for
+// reading only. Statuses does no I/O.
 func Statuses(store table.Store) *table.Table[Status] {
 	return table.NewOn[Status](store, statusPrefix)
 }

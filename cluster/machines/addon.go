@@ -8,9 +8,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// Addon returns the addon "machines". It works on the server that leads, and does nothing on a worker, so one value may
-// be given to all nodes. The cluster needs tokens (cluster.Config.Token); without them each attempt to create a machine
-// is logged as failed. The errors of cluster.Open are joined *clusterparts.FieldErrors for cfg.
+// Addon returns the addon "machines". The addon works on the server that leads, and does nothing on a worker, so the
+// same value may be given to all nodes. The cluster needs tokens (cluster.Config.Token); without tokens, each attempt
+// to create a machine is logged as failed. For an invalid cfg, cluster.Open returns joined *clusterparts.FieldErrors.
 func Addon(cfg Config) cluster.Addon {
 	invalid := cfg.defaultAndValidate()
 	return cluster.Addon{Name: "machines", Open: func(n *cluster.Node) (cluster.Attachment, error) {
@@ -22,7 +22,7 @@ func Addon(cfg Config) cluster.Addon {
 	}}
 }
 
-// Stats is the addon's entry in cluster.Stats. The numbers of machines are those of the last plan, and 0 unless the
+// Stats is the addon's entry in cluster.Stats. The numbers of machines come from the last plan, and are 0 unless the
 // node leads.
 type Stats struct {
 	Joining int // asked for, and not Up yet

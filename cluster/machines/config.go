@@ -15,66 +15,74 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Config configures the addon. Give all servers that are not learners the same.
+// Config configures the addon. Give the same Config to all servers that are not learners.
 type Config struct {
-	// Provider is required.
+	// Provider creates and deletes the machines. Required.
 	Provider Provider
-	// Groups are the kinds of machine. At least one is required. Machines of a group that is no longer listed never
-	// count as idle.
+	// Groups are the kinds of machine. At least one group is required. Machines of a group that is no longer listed
+	// never count as idle.
 	Groups []Group
-	// Join has the host:port addresses at which machines reach the servers. Default: those that the servers advertise.
+	// Join has the host:port addresses at which machines reach the servers. Default: the addresses that the servers
+	// advertise.
 	Join []string
 
 	// Interval is how often the addon lists the machines and plans: 10 ms to 1 h. Default 10 s.
 	Interval time.Duration
-	// Timeout is how long a machine may take to be created, to be listed, to join and to be drained, and how long it
-	// may be Lost: 1 s to 24 h, and at least twice Interval. Default 15 min.
+	// Timeout is how long a machine may take to be created, to be listed, to join and to be drained, and how long a
+	// machine may be Lost: 1 s to 24 h, and at least twice Interval. Default 15 min.
 	Timeout time.Duration
 	// IdleAfter is how long a machine is idle before it is drained: at least Interval. Default 10 min.
 	IdleAfter time.Duration
-	// IdleBelow makes a machine idle while its pods, without those of DaemonSets, request less than this share of each
-	// resource: at most 1. Default 0.5; negative: only while it has no such pods.
+	// IdleBelow makes a machine idle while its pods, not counting the pods of DaemonSets, request less than this share
+	// of each resource: at most 1. Default 0.5. If IdleBelow is negative, a machine is idle only while it has no such
+	// pods.
 	IdleBelow float64
 }
 
 // Group is a number of machines from one template.
 type Group struct {
-	// Name is a DNS label of at most 50 characters, with which the names of its machines begin. Required.
+	// Name is a DNS label of at most 50 characters, with which the names of the group's machines begin. Required.
 	Name string
-	// Min and Max bound the number of machines. Max is required: 1 to 100,000, and at least Min. Lowering it removes
-	// none that is in use.
+	// Min and Max bound the number of machines. Max is required: 1 to 100,000, and at least Min. Lowering Max removes
+	// no machine that is in use.
 	Min, Max int
-	// Resources is what a machine offers to pods. While one is Up, what that offers counts instead. Required.
+	// Resources is the capacity that a machine offers to pods. While a machine of the group is Up, the capacity of that
+	// machine counts instead. Required.
 	Resources scheduler.Resources
-	// Labels and Taints go into the row of each machine's node, as an operator's. Default: only [LabelGroup].
+	// Labels and Taints go into the row of each machine's node, as if an operator had set them. Default: only
+	// [LabelGroup].
 	Labels clusterparts.Labels
 	Taints []scheduler.Taint
-	// Price is that of one machine, in any unit. The group that fits the most requests for its price grows. Default 1.
+	// Price is the price of one machine, in any unit. The addon grows the group that fits the most requests for its
+	// price. Default 1.
 	Price float64
 }
 
-// Provider makes machines, such as a cloud's. The server that leads calls it, for up to 16 machines at once. A call
-// must return when its ctx ends, and a panic counts as an error. The next leader repeats a call whose outcome was lost,
-// possibly while that still runs.
+// Provider creates and deletes machines, for example in a cloud. The server that leads calls the Provider, for up to 16
+// machines at once. A call must return when its ctx ends, and a panic counts as an error. The next leader repeats a
+// call whose outcome was lost, possibly while the first call still runs.
 type Provider interface {
-	// List returns the names of the machines that exist, or an error if it cannot tell of all. It may include those of
-	// others, and may be late with a change by up to Config.Timeout. It has a minute.
+	// List returns the names of the machines that exist, or an error if the list would be incomplete. The list may
+	// include machines that the addon did not create, and may lag behind a change by up to Config.Timeout. A call may
+	// take a minute.
 	List(ctx context.Context) ([]string, error)
-	// Create makes a machine that opens a node with m's settings. It need not wait for that. If one of that name
-	// exists, it does nothing. After an error the machine is deleted, and its name is not used again.
+	// Create creates a machine that opens a node with m's settings, and need not wait for the node. If a machine of
+	// that name exists, Create does nothing. After an error the addon deletes the machine, and does not use its name
+	// again.
 	Create(ctx context.Context, m Machine) error
-	// Delete destroys a machine. One that does not exist is no error. After an error it is called again.
+	// Delete destroys a machine. A machine that does not exist is no error. After an error the addon calls Delete
+	// again.
 	Delete(ctx context.Context, name string) error
 }
 
-// Machine is what a [Provider] is to create. All fields but Group are for those of the same names in its
-// cluster.Config.
+// Machine describes a machine that a [Provider] is to create. All fields except Group go into the fields of the same
+// names in the machine's cluster.Config.
 type Machine struct {
 	Name    string   `json:"name"`
 	Group   string   `json:"group"`
 	Cluster string   `json:"cluster"`
 	Join    []string `json:"join"`
-	// Token is a secret. It admits only a worker of this name, and is revoked when that has joined.
+	// Token is a secret that admits only a worker of this name. The token is revoked when the worker has joined.
 	Token     string              `json:"token"`
 	Resources scheduler.Resources `json:"resources"` // the group's
 }
@@ -82,14 +90,16 @@ type Machine struct {
 const (
 	// LabelGroup is on the node of each machine, with the name of its group.
 	LabelGroup = "clusterparts.github.io/machine-group"
-	// LabelKeep among an operator's labels of a node, with any value, keeps the addon from draining, deleting and
-	// forgetting it.
+	// LabelKeep keeps the addon from draining, deleting and forgetting a node. The label must be among the operator's
+	// labels of the node, and may have any value.
 	LabelKeep = "clusterparts.github.io/keep-machine"
 )
 
 func (c *Config) defaultAndValidate() error {
-	c.Interval, c.Timeout = cmp.Or(c.Interval, 10*time.Second), cmp.Or(c.Timeout, 15*time.Minute)
-	c.IdleAfter, c.IdleBelow = cmp.Or(c.IdleAfter, 10*time.Minute), cmp.Or(c.IdleBelow, 0.5)
+	c.Interval = cmp.Or(c.Interval, 10*time.Second)
+	c.Timeout = cmp.Or(c.Timeout, 15*time.Minute)
+	c.IdleAfter = cmp.Or(c.IdleAfter, 10*time.Minute)
+	c.IdleBelow = cmp.Or(c.IdleBelow, 0.5)
 
 	errs := validation.FieldErrors{Object: "machines.Config"}
 	if c.Provider == nil {

@@ -19,16 +19,16 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Processes is a [Provider] whose machines are processes of this computer, for development and tests. They outlive the
-// program that has started them, and all servers with the same Dir see the same ones. It needs Linux, macOS or FreeBSD;
-// elsewhere Create returns errors.ErrUnsupported. Its methods are safe for concurrent use, and return joined
-// *clusterparts.FieldErrors for invalid fields and names.
+// Processes is a [Provider] whose machines are processes of this computer, for development and tests. The processes
+// survive the program that has started them, and all servers with the same Dir see the same machines. Processes needs
+// Linux, macOS or FreeBSD; elsewhere Create returns errors.ErrUnsupported. The methods are safe for concurrent use, and
+// return joined *clusterparts.FieldErrors for invalid fields and names.
 type Processes struct {
 	// Dir gets a directory for each machine: its working directory, with its output in the file "log". Required.
 	Dir string
-	// Command is the program and its arguments. It reads its [Machine] as JSON from standard input, and exists for as
-	// long as it keeps that open. Delete kills its process group, so pods that are processes need cluster.Processes'
-	// EndWithNode. Required.
+	// Command is the program and its arguments. The program reads its [Machine] as JSON from standard input, and the
+	// machine exists for as long as the program keeps standard input open. Delete kills the program's process group, so
+	// pods that are processes need EndWithNode in cluster.Processes. Required.
 	Command []string
 }
 
@@ -60,7 +60,7 @@ func (p Processes) List(context.Context) (names []string, err error) {
 
 	entries, err := os.ReadDir(p.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("machines: %w", err)
+		return nil, fmt.Errorf("machines: listing the machines: %w", err)
 	}
 
 	for _, e := range entries {
@@ -69,7 +69,7 @@ func (p Processes) List(context.Context) (names []string, err error) {
 		}
 		runs, err := isLocked(filepath.Join(p.Dir, e.Name(), machineFile))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("machines: %w", err)
+			return nil, fmt.Errorf("machines: checking whether %s runs: %w", e.Name(), err)
 		} else if runs {
 			names = append(names, e.Name())
 		}
@@ -95,9 +95,13 @@ func (p Processes) startProcess(m Machine) error {
 		return err
 	}
 
-	dir := filepath.Join(p.Dir, m.Name)
 	program, err = filepath.Abs(program)
-	if err = errors.Join(err, os.MkdirAll(dir, 0o700)); err != nil {
+	if err != nil {
+		return err
+	}
+
+	dir := filepath.Join(p.Dir, m.Name)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 
@@ -152,7 +156,7 @@ func removeProcess(ctx context.Context, dir string) error {
 		text, _ := os.ReadFile(filepath.Join(dir, "pid")) // it may have yet to be written
 		if pid, _ := strconv.Atoi(strings.TrimSpace(string(text))); pid > 1 && !isKilled {
 			if err := killGroup(pid); err != nil {
-				return err
+				return fmt.Errorf("killing process group %d: %w", pid, err)
 			}
 			isKilled = true
 		}

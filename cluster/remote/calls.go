@@ -23,9 +23,10 @@ const maxNameBytes = 400
 // explainTime is how long after its deadline a drain may take to learn what it waited for.
 const explainTime = 250 * time.Millisecond
 
-// DialPod connects to a TCP port of the pod with that key, as cluster.Node.DialPod does. It needs the permission to
-// write the pod's row. ctx limits only the dialing; [Client.Close] closes the connection. Errors: those of that method,
-// and of [Client.Logs].
+// DialPod connects to a TCP port of the pod with the given key, as cluster.Node.DialPod does. The client needs
+// permission to write the pod's row. ctx limits only the dialing; [Client.Close] closes the connection.
+//
+// Errors: the errors of cluster.Node.DialPod and of [Client.Logs].
 func (c *Client) DialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error) {
 	if err := podexec.Validate(podKey, state.ExecOptions{}); err != nil {
 		return nil, err
@@ -65,35 +66,38 @@ func (c *podConn) Close() error {
 	return c.Conn.Close()
 }
 
-// Usage returns the use of CPU and memory of the pods whose keys begin with prefix, as cluster.Node.Usage does. It
-// needs the permission to read their rows. Errors: raftstore.ErrDenied; raftstore.ErrVersion if the serving node is too
-// old; io.ErrUnexpectedEOF if it is lost; those of connecting.
+// Usage returns the CPU and memory usage of the pods whose keys begin with prefix, as cluster.Node.Usage does. The
+// client needs permission to read the rows of the pods.
+//
+// Errors: raftstore.ErrDenied; raftstore.ErrVersion if the server is too old; io.ErrUnexpectedEOF if the server is
+// lost; the errors of connecting.
 func (c *Client) Usage(ctx context.Context, prefix string) (all []state.Usage, err error) {
 	err = c.call(ctx, relay.CallQuery{Method: relay.Usage, Name: prefix}, &all)
 	return all, err
 }
 
-// Events returns what cluster.Node.Events does on the node that serves the client. It needs the permission to read all
-// below workload.Prefix. Errors: those of [Client.Usage].
+// Events returns the result of cluster.Node.Events on the client's server. The client needs permission to read all keys
+// below workload.Prefix. The errors are the same as for [Client.Usage].
 func (c *Client) Events(ctx context.Context) (all []state.Event, err error) {
 	err = c.call(ctx, relay.CallQuery{Method: relay.Events}, &all)
 	return all, err
 }
 
-// WaitRevision waits until the data planes of all nodes have a write, as cluster.Node.WaitRevision does. Errors: those
-// of [Client.Usage].
+// WaitRevision waits until the data planes of all nodes have reached a revision, as cluster.Node.WaitRevision does. The
+// errors are the same as for [Client.Usage].
 func (c *Client) WaitRevision(ctx context.Context, rev raftstore.Revision) error {
 	return c.call(ctx, relay.CallQuery{Method: relay.WaitRevision, Revision: rev}, nil)
 }
 
-// Cordon keeps new pods off the named node, as cluster.Node.Cordon does. Errors: raftstore.ErrNotFound, and those of
-// the store.
+// Cordon keeps new pods off the named node, as cluster.Node.Cordon does.
+//
+// Errors: raftstore.ErrNotFound, and the errors of the store.
 func (c *Client) Cordon(ctx context.Context, name string) error {
 	_, err := c.Nodes.Update(ctx, name, func(i *state.NodeInfo) error { i.Cordoned = true; return nil })
 	return err
 }
 
-// Uncordon undoes Cordon and Drain. Errors: those of Cordon.
+// Uncordon undoes [Client.Cordon] and [Client.Drain]. The errors are the same as for Cordon.
 func (c *Client) Uncordon(ctx context.Context, name string) error {
 	_, err := c.Nodes.Update(ctx, name, func(i *state.NodeInfo) error {
 		i.Cordoned, i.Draining = false, false
@@ -102,8 +106,10 @@ func (c *Client) Uncordon(ctx context.Context, name string) error {
 	return err
 }
 
-// Drain moves the pods off the named node, as cluster.Node.Drain does. It needs the permission to write the node's row.
-// Errors: those of that method, and of [Client.Usage].
+// Drain moves the pods off the named node, as cluster.Node.Drain does. The client needs permission to write the node's
+// row.
+//
+// Errors: the errors of cluster.Node.Drain and of [Client.Usage].
 func (c *Client) Drain(ctx context.Context, name string) error {
 	err := c.call(ctx, relay.CallQuery{Method: relay.Drain, Name: name}, nil)
 	if !errors.Is(err, context.DeadlineExceeded) {
@@ -121,8 +127,10 @@ func (c *Client) Drain(ctx context.Context, name string) error {
 	return err
 }
 
-// Forget removes a node that is gone for good, as cluster.Node.Forget does. It needs the permission to write every key.
-// Errors: those of that method, and of [Client.Usage].
+// Forget removes a node that is gone for good, as cluster.Node.Forget does. The client needs permission to write every
+// key.
+//
+// Errors: the errors of cluster.Node.Forget and of [Client.Usage].
 func (c *Client) Forget(ctx context.Context, name string) error {
 	return c.call(ctx, relay.CallQuery{Method: relay.Forget, Name: name}, nil)
 }

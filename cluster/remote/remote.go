@@ -1,14 +1,16 @@
 // Package remote uses a cluster from a program that is not one of its nodes. A [Client] has a node's tables, with their
-// checks, Wait and Apply; the logs and the usage of pods, Exec and DialPod; and what an operator does to nodes. It can
-// write Secrets, and cannot read them. It needs no setup on the nodes, and does not link package cluster.
+// validation, Wait and Apply; the logs and the usage of pods; Exec and DialPod; and the operator's methods for nodes. A
+// Client can write Secrets, but cannot read them. The package needs no setup on the nodes, and does not link package
+// cluster.
 //
 //	c, err := remote.OpenWithToken(ctx, client.Config{Servers: []string{"10.0.0.1:7000"}}, token)
 //	defer c.Close()
 //	_, err = c.Sets.Put(ctx, "default/build", job)
 //	log, err := c.Logs(ctx, podKey, state.LogOptions{Follow: true})
 //
-// Everything goes through the node that serves the store's client, with that client's TLS and under the nodes'
-// raftstore.Permissions. So the program needs a way to one node only. Package [client] says how it chooses that node.
+// All calls go through the server to which the store's client is connected, with that client's TLS and under the
+// server's raftstore.Permissions. So the program needs to reach only one server. Package [client] says how that server
+// is chosen.
 package remote
 
 import (
@@ -37,7 +39,7 @@ import (
 // Client is a connection to a cluster. All methods are safe for concurrent use.
 type Client struct {
 	state.Tables
-	// Store is the client of the cluster's store, for the program's own keys. Close closes it.
+	// Store is the client of the cluster's store, for the program's own keys. [Client.Close] closes Store.
 	Store *client.Client
 
 	cfg    client.Config
@@ -45,15 +47,16 @@ type Client struct {
 	cancel context.CancelFunc
 }
 
-// Open returns at once, and connects in the background; calls wait for that. Its errors are those of [client.Open].
+// Open returns at once, and connects in the background; calls wait for the connection. Open returns the errors of
+// [client.Open].
 func Open(cfg client.Config) (*Client, error) { return open(withDefaults(cfg), nil) }
 
-// OpenWithToken is Open for a cluster with an authority of its own. The token has the role state.ClientRole, and takes
-// the place of cfg.TLS. It waits until a server has accepted the token; ctx limits only that wait. When the token
-// expires or is revoked the client loses its connections, and its calls wait and then fail with that reason.
+// OpenWithToken is Open for a cluster with its own CA. The token has the role state.ClientRole, and takes the place of
+// cfg.TLS. OpenWithToken waits until a server has accepted the token; ctx limits only that wait. When the token expires
+// or is revoked, the client loses its connections, and its calls wait and then fail with that reason.
 //
-// Errors: those of Open; a *clusterparts.FieldError for the token; state.ErrTokenExpired, ErrRevoked,
-// ErrUnknownCredential and ErrOtherCluster; ctx's, with why each server has failed.
+// Errors: the errors of [Open]; a *clusterparts.FieldError for the token; state.ErrTokenExpired, ErrRevoked,
+// ErrUnknownCredential and ErrOtherCluster; ctx's error, with the reason why each server has failed.
 func OpenWithToken(ctx context.Context, cfg client.Config, token string) (*Client, error) {
 	cfg = withDefaults(cfg)
 	errs := validation.FieldErrors{Object: "remote.OpenWithToken"}
@@ -123,25 +126,26 @@ func (c *Client) Close() error {
 	return c.Store.Close()
 }
 
-// Logs reads the log of the pod with that key, as cluster.Node.Logs does. It needs the permission to read the pod's
-// row.
+// Logs reads the log of the pod with the given key, as cluster.Node.Logs does. The client needs permission to read the
+// pod's row.
 //
-// The reader returns io.EOF only after the last byte, and with Follow state.ErrPodMoved in its place if the pod goes on
-// elsewhere. Its error matches io.ErrUnexpectedEOF if the stream breaks, as when the node that serves it is lost or
-// silent for 10 s; another call then goes through another node. The end of ctx ends the stream too, with ctx's cause.
-// Close the reader; that may be done during a Read.
+// The reader returns io.EOF only after the last byte. With Follow, the reader returns state.ErrPodMoved instead if the
+// pod goes on elsewhere. The reader's error matches io.ErrUnexpectedEOF if the stream breaks, as when the server is
+// lost or is silent for 10 s; another call then goes through another server. The end of ctx ends the stream too, with
+// ctx's cause. The caller must close the reader, and may do so during a Read.
 //
 // Errors: *clusterparts.FieldError for an invalid key or Tail; raftstore.ErrNotFound if there is no such pod;
-// raftstore.ErrDenied; raftstore.ErrVersion if the serving node is too old; those of the store, and of connecting. A
+// raftstore.ErrDenied; raftstore.ErrVersion if the server is too old; the errors of the store, and of connecting. A
 // node with cluster.Parts.OwnStore serves no logs to clients.
 func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions) (io.ReadCloser, error) {
-	if err := (podlog.Query{
+	query := podlog.Query{
 		Pod:       podKey,
 		Tail:      opts.Tail,
 		Follow:    opts.Follow,
 		Container: opts.Container,
 		Previous:  opts.Previous,
-	}).Validate(); err != nil {
+	}
+	if err := query.Validate(); err != nil {
 		return nil, err
 	}
 
@@ -167,8 +171,10 @@ func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions)
 	return relay.Receive(ctx, conn, release)
 }
 
-// Exec runs a command in the pod with that key, or attaches to it, as cluster.Node.Exec does. It needs the permission
-// to write the pod's row. Errors: those of that method, and of [Client.Logs].
+// Exec runs a command in the pod with the given key, or attaches to the pod, as cluster.Node.Exec does. The client
+// needs permission to write the pod's row.
+//
+// Errors: the errors of cluster.Node.Exec and of [Client.Logs].
 func (c *Client) Exec(ctx context.Context, podKey string, opts state.ExecOptions) error {
 	if err := podexec.Validate(podKey, opts); err != nil {
 		return err
