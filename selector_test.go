@@ -333,7 +333,8 @@ func TestSelectorJSON(t *testing.T) {
 	}
 
 	var paths []string
-	for _, e := range err.(interface{ Unwrap() []error }).Unwrap() { //nolint:errorlint // the test checks the error's structure
+	joined := err.(interface{ Unwrap() []error }) //nolint:errorlint // the test checks the error's structure
+	for _, e := range joined.Unwrap() {
 		fe := (*cp.FieldError)(nil)
 		if !errors.As(e, &fe) {
 			t.Fatalf("%T", e)

@@ -2,8 +2,14 @@
 //
 // Three nodes that know each other's addresses form a cluster automatically:
 //
-//	s, err := raftstore.Open(raftstore.Config{Name: "a", Dir: "/var/lib/app", Listen: ":7000", Advertise: "10.0.0.1:7000",
-//		BootstrapExpect: 3, Join: []string{"10.0.0.2:7000", "10.0.0.3:7000"}})
+//	s, err := raftstore.Open(raftstore.Config{
+//		Name:            "a",
+//		Dir:             "/var/lib/app",
+//		Listen:          ":7000",
+//		Advertise:       "10.0.0.1:7000",
+//		BootstrapExpect: 3,
+//		Join:            []string{"10.0.0.2:7000", "10.0.0.3:7000"},
+//	})
 //	defer s.Close()
 //	err = s.WaitReady(ctx)
 //	rev, err := s.Put(ctx, "greeting", []byte("hello"))

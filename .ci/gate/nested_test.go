@@ -26,7 +26,8 @@ func TestNestedModulesOfTheLastRelease(t *testing.T) {
 	git := func(args ...string) string {
 		t.Helper()
 
-		out, err := output("git", append([]string{"-c", "user.name=test", "-c", "user.email=test@example.com"}, args...)...)
+		out, err := output("git",
+			append([]string{"-c", "user.name=test", "-c", "user.email=test@example.com"}, args...)...)
 		if err != nil {
 			t.Fatal(err)
 		}

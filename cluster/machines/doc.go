@@ -3,7 +3,9 @@
 //
 //	cfg.Addons = append(cfg.Addons, machines.Addon(machines.Config{
 //		Provider: cloud,
-//		Groups:   []machines.Group{{Name: "small", Max: 100, Resources: scheduler.Resources{"cpu": 4000, "memory": 16 << 30}}},
+//		Groups: []machines.Group{
+//			{Name: "small", Max: 100, Resources: scheduler.Resources{"cpu": 4000, "memory": 16 << 30}},
+//		},
 //	}))
 //
 // A [Provider] lists, creates and deletes the machines; [Processes] is an example. The addon deletes only machines that

@@ -234,7 +234,7 @@ func (d *Dialer) unindexVIPs(key string, old *serviceVersion) {
 // DialContext connects to an endpoint of a service. The networks are tcp and udp, also with 4 or 6 for one family.
 // The address is a service and the number or name of a port. A service is named as in DNS:
 //
-//	web.shop:80   web.shop.svc:http   web.shop.svc.cluster.local:80   10.96.0.10:80 (a VIP)   web-0.web.shop:80 (one endpoint)
+//	web.shop:80  web.shop.svc:http  web.shop.svc.cluster.local:80  10.96.0.10:80 (VIP)  web-0.web.shop:80 (endpoint)
 //
 // For a service of type ExternalName, the name that it points to is dialled, whether or not that is a service. Any
 // other address is dialled directly, so one Dialer can serve a whole program; but a name that ends in .svc or in the

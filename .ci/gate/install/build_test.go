@@ -67,7 +67,8 @@ func TestWholeRelease(t *testing.T) {
 			u.goCommand("install", "-ldflags=-s -w", modulePath(program)+"@"+version)
 
 			name := path.Base(program)
-			if readFile(t, filepath.Join(u.bin, name)) != readFile(t, filepath.Join(out, name+"-linux-"+runtime.GOARCH)) {
+			if readFile(t, filepath.Join(u.bin, name)) != readFile(t,
+				filepath.Join(out, name+"-linux-"+runtime.GOARCH)) {
 				t.Error("the installed program differs from the released program")
 			}
 		})

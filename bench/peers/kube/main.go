@@ -1,15 +1,16 @@
 // Kube is the peer of scheduler, service and netpolicy: Kubernetes' own code in this process, without an API server.
 // Its commands:
 //
-//	kube place FILE KIND PERCENT DURATION DIR    place pods on 5,000 nodes, in turns, as bench asks
-//	kube proxy FILE SERVICES                     program services as kube-proxy does, in this network namespace
-//	kube tracked FILE SERVICES PODS              change pods, and rewrite their endpoint slices
-//	kube life FILE SEED PODS CHANGES             the same over a random sequence of changes
-//	kube judge COUNT SEED                        print COUNT random clusters, and kube-scheduler's verdicts on their pods
-//	kube worlds COUNT SEED                       print COUNT random worlds of services, and Kubernetes' results for them
-//	kube policies COUNT SEED                     print COUNT random sets of policies, the flows that Cyclonus allows under each, and
-//	                                             Kubernetes' validation errors for a mutated policy
-//	kube workloads COUNT SEED                    print COUNT random lives of a workload, and the state at rest after each step
+//	kube place FILE KIND PERCENT DURATION DIR  place pods on 5,000 nodes, in turns, as bench asks
+//	kube proxy FILE SERVICES                   program services as kube-proxy does, in this network namespace
+//	kube tracked FILE SERVICES PODS            change pods, and rewrite their endpoint slices
+//	kube life FILE SEED PODS CHANGES           the same over a random sequence of changes
+//	kube judge COUNT SEED                      print COUNT random clusters, and kube-scheduler's verdicts on them
+//	kube worlds COUNT SEED                     print COUNT random worlds of services, and Kubernetes' results for them
+//	kube policies COUNT SEED                   print COUNT random sets of policies, the flows that Cyclonus allows
+//	                                           under each, and Kubernetes' validation errors for a mutated policy
+//	kube workloads COUNT SEED                  print COUNT random lives of a workload, and the state at rest after
+//	                                           each step
 //
 // What judge prints is frozen in examples/place/testdata, what worlds prints in service/testdata, what policies prints
 // in netpolicy/testdata, and what workloads prints in cluster/workload/testdata; their tests give the commands.

@@ -1,6 +1,7 @@
 // Package registry is an OCI registry in the nodes of a cluster, and lets their image stores share what they pull.
 //
-//	reg, err := registry.Open(registry.Config{Dir: dir, Images: store, Users: []registry.User{{Name: "ci", Password: password}}})
+//	users := []registry.User{{Name: "ci", Password: password}}
+//	reg, err := registry.Open(registry.Config{Dir: dir, Images: store, Users: users})
 //	node, err := cluster.Open(cluster.Config{Addons: []cluster.Addon{reg.Addon()} /* … */})
 //	go http.ListenAndServeTLS(":5000", cert, key, reg)
 //

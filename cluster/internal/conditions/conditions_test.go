@@ -42,7 +42,8 @@ func TestConditionsGoIntoTheRowAndReadiness(t *testing.T) {
 	s.AddTo(&a)
 
 	want := map[string]string{state.DiskPressure: "full", state.MemoryPressure: "the application's"}
-	if !maps.Equal(a.Conditions, want) || !maps.Equal(a.Warnings, map[string]string{state.CertificateExpiring: "soon"}) {
+	if !maps.Equal(a.Conditions, want) ||
+		!maps.Equal(a.Warnings, map[string]string{state.CertificateExpiring: "soon"}) {
 		t.Errorf("conditions %v, warnings %v", a.Conditions, a.Warnings)
 	}
 	if len(fromGossip) != 1 {

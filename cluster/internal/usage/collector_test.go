@@ -157,7 +157,10 @@ func TestTrafficIsTheRateOfEachRoute(t *testing.T) {
 		time.Sleep(4 * time.Second)
 		c.fetchTraffic(t.Context())
 
-		want := map[string]Traffic{"HTTPRoute/default/web": {Requests: 15, Errors: 1}, "Route/default/shop": {Requests: 1}}
+		want := map[string]Traffic{
+			"HTTPRoute/default/web": {Requests: 15, Errors: 1},
+			"Route/default/shop":    {Requests: 1},
+		}
 		if got := c.CachedTraffic(); !maps.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}

@@ -19,7 +19,7 @@ import (
 //	4  to the node: the process's pid; the end of the file says that the shim has ended
 //	5  the status file: "started", then the exit status
 //	6  cgroup.kill of the pod's cgroup, or the null device
-//	7  the lifeline, if the pod ends with the node process: the pid, then lines with the seconds that it has left to live
+//	7  the lifeline, if the pod ends with the node process: the pid, then lines with the seconds that it has left
 //
 // The pod's variables travel through it under other names, since a shell drops some, changes others, and obeys yet
 // others.

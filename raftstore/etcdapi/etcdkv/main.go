@@ -41,7 +41,8 @@ var commands = map[string]command{
 	"serve": serveCommand, "copy": copyCommand, "backup": backupCommand, "restore": restoreCommand, "etcd": etcdCommand,
 	"version": func(*flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
 		return func(_ context.Context, stdout, _ io.Writer) error {
-			_, err := fmt.Fprintf(stdout, "etcdkv %s, with the API of etcd %s\n", buildversion.String(), etcdapi.Version)
+			_, err := fmt.Fprintf(stdout, "etcdkv %s, with the API of etcd %s\n",
+				buildversion.String(), etcdapi.Version)
 			return err
 		}
 	},
