@@ -19,9 +19,11 @@ var rooms = map[string]string{
 	"internal/credentials": "state internal/schema internal/keyring internal/trust",
 
 	"runner":            "workload internal/schema",
-	"runner/process":    "workload runner", // only what any other runner can use
+	"runner/process":    "workload runner internal/podpipe internal/procfs", // nothing of the node that another runner lacks
 	"runner/runnertest": "workload runner internal/poddir internal/podlog internal/podrun",
 
+	"internal/procfs":   "",
+	"internal/podpipe":  "",
 	"internal/timing":   "",
 	"internal/mirror":   "",
 	"internal/duty":     "",
@@ -37,10 +39,10 @@ var rooms = map[string]string{
 	"internal/pressure": "workload runner",
 	"internal/agent": "workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema " +
-		"internal/usage",
+		"internal/procfs internal/usage",
 	"internal/podfiles":  "workload runner internal/poddir",
 	"internal/podexec":   "workload state internal/peer",
-	"internal/dataplane": "workload state internal/events",
+	"internal/dataplane": "workload state internal/events internal/schema",
 
 	"internal/view":      "workload state",
 	"internal/heartbeat": "state internal/schema internal/ipam internal/timing internal/trust",
@@ -71,7 +73,9 @@ var rooms = map[string]string{
 }
 
 // addons are the folders of cluster that stand above it, and import it.
-var addons = []string{"ingress", "loadbalancer", "machines"}
+var addons = []string{
+	"apiserver", "container", "csi", "ingress", "loadbalancer", "machines", "orchestrator", "wireguard",
+}
 
 // benchProgram is no library. It is below cluster only to import the protocol of workers.
 const benchProgram = "cluster/internal/benchfleet"
