@@ -235,6 +235,32 @@ func TestPodEvictionsOnAllServersKeepTheBudget(t *testing.T) {
 	})
 }
 
+func TestBindingPutsAnImageOnlyOnANodeThatRunsImages(t *testing.T) {
+	wait := func(ctx context.Context, _ cluster.Running) error {
+		<-ctx.Done()
+		return nil
+	}
+	images := cluster.Addon{
+		Name:     "images",
+		Open:     func(*cluster.Node) (cluster.Attachment, error) { return cluster.Attachment{}, nil },
+		RunImage: wait,
+	}
+
+	cfg := servertest.Config{Cluster: cluster.LocalConfig{Nodes: 1, Workers: 1, Node: cluster.Config{Run: wait}}}
+	cfg.Cluster.Configure = func(c *cluster.Config) {
+		if c.Name == "w1" {
+			c.Addons = append(c.Addons, images)
+		}
+	}
+
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", podsAt, "{metadata: {name: a}, spec: {nodeSelector: {a: b}, containers: [{name: c, image: a}]}}")
+		c.Refused(409, "runs no images", "POST", podsAt+"/a/binding", "{metadata: {name: a}, target: {name: n1}}")
+		c.Do("POST", podsAt+"/a/binding", "{metadata: {name: a}, target: {name: w1}}")
+		c.Await(podsAt+"/a", "spec.nodeName", "w1")
+	})
+}
+
 func TestPodPlacementAndNodes(t *testing.T) {
 	runScriptedPods(t, 1, func(t *testing.T, c *servertest.Cluster) {
 		name := c.Nodes()[0].Name()

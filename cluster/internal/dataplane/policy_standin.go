@@ -74,11 +74,11 @@ func (s standIn) extendPolicy(p netpolicy.NetworkPolicy) netpolicy.NetworkPolicy
 	return p
 }
 
-// maxClusterPeers is the most that a netpolicy.ClusterRule may have.
-const maxClusterPeers = 25
+// maxClusterItems is the most peers of a netpolicy.ClusterRule, and the most egress rules of a ClusterPolicy.
+const maxClusterItems = 25
 
-// extendClusterPolicy is extendPolicy for the rules that accept or pass. A rule that denies pods does not deny the
-// stand-in: stored policies keep namespaces apart with such rules, and rely on DNS.
+// extendClusterPolicy is extendPolicy for the rules that accept. A rule that denies or passes pods does not match the
+// stand-in: stored policies keep namespaces apart with such rules, and accept DNS by its address further down.
 func (s standIn) extendClusterPolicy(p netpolicy.ClusterPolicy) netpolicy.ClusterPolicy {
 	if len(s.networks) == 0 || p.Validate() != nil { // an invalid rule accepts nothing
 		return p
@@ -90,13 +90,15 @@ func (s standIn) extendClusterPolicy(p netpolicy.ClusterPolicy) netpolicy.Cluste
 	networks := []netpolicy.ClusterPeer{{Networks: s.networks}}
 
 	var extended []netpolicy.ClusterRule
+	room := maxClusterItems - len(p.Egress) // more rules would make the policy invalid
 	for _, rule := range p.Egress {
 		ports := s.portsAmong(rule.Ports, "")
 		switch {
-		case rule.Action == netpolicy.Deny || len(ports) == 0 || !slices.ContainsFunc(rule.Peers, selects):
-		case s.hasAllPorts(rule.Ports) && len(rule.Peers) < maxClusterPeers:
+		case rule.Action != netpolicy.Accept || len(ports) == 0 || !slices.ContainsFunc(rule.Peers, selects):
+		case s.hasAllPorts(rule.Ports) && len(rule.Peers) < maxClusterItems:
 			rule.Peers = slices.Concat(rule.Peers, networks)
-		default: // the first rule that matches decides, so the new one takes the same place
+		case room > 0: // the first rule that matches decides, so the new one takes the same place
+			room--
 			extended = append(extended, rule)
 			rule.Peers = networks
 			rule.Ports = ports

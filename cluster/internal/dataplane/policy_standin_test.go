@@ -124,9 +124,14 @@ func TestClusterRuleForDNSPodsAdmitsTheResolver(t *testing.T) {
 			`{"action": "Accept", ` + toDNS + `, "protocols": [{"destinationNamedPort": "dns"}]}, ` + denyAllOut,
 			"udp",
 		},
-		"pass all ports": {`{"action": "Pass", ` + toDNS + `}, ` + denyAllOut, "udp tcp"},
-		"accept late":    {denyAllOut + `, {"action": "Accept", ` + toDNS + `}`, ""},
-		"deny all pods":  {`{"action": "Deny", "to": [{"namespaces": {}}]}`, "udp tcp ssh"},
+		"pass all pods": {
+			`{"action": "Pass", "to": [{"namespaces": {}}]}, ` + denyAllOut,
+			"",
+		},
+		"room for one more rule": {strings.Repeat(`{"action": "Accept", `+toDNS+`}, `, 23) + denyAllOut, "udp tcp"},
+		"no room, and valid":     {strings.Repeat(`{"action": "Accept", `+toDNS+`}, `, 24) + denyAllOut, ""},
+		"accept late":            {denyAllOut + `, {"action": "Accept", ` + toDNS + `}`, ""},
+		"deny all pods":          {`{"action": "Deny", "to": [{"namespaces": {}}]}`, "udp tcp ssh"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var p netpolicy.ClusterPolicy

@@ -78,10 +78,17 @@ func (a *actions) bindPod(
 				return a.newConflict(q, "it is being deleted, or has schedulingGates")
 			case json.Unmarshal(row.Value, &node) != nil || !node.Status.RunsPods || !node.Status.State.HasLease():
 				return a.newConflict(q, "node %.80q is not up, or runs no pods", b.Target.Name)
+			case p.Image != "" && node.Status.RefusesImages && hasHadImageNodes(tx):
+				return a.newConflict(q, "it has an image, and node %.80q runs no images", b.Target.Name)
 			}
 
 			return a.pods.BindTx(tx, scheduler.Placement{Pod: scheduler.ParseRef(p.Key()), Node: node.Name})
 		})
+}
+
+func hasHadImageNodes(tx *raftstore.Tx) bool {
+	_, err := tx.Get(keys.HasImageNodes) // an error of the store also fails the transaction
+	return err == nil
 }
 
 func (a *actions) newConflict(q *kube.Request, format string, args ...any) error {

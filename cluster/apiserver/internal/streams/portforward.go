@@ -169,7 +169,7 @@ func (f forwarder) joinPort(
 
 	pod, err := f.DialPod(ctx, f.pod, port)
 	if err != nil {
-		return fmt.Errorf("forwarding to port %d of pod %s: %w", port, f.pod, err)
+		return err // DialPod names the port and the pod
 	}
 	defer pod.Close()
 	defer context.AfterFunc(ctx, func() { pod.Close() })()

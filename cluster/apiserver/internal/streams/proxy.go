@@ -65,7 +65,7 @@ func (s *Server) serveProxy(w http.ResponseWriter, r *http.Request, q *kube.Requ
 
 	conn, err := s.DialPod(r.Context(), to.pod.Key(), to.port)
 	if err != nil {
-		return unavailable("proxying to port %d of pod %s: %v", to.port, to.pod.Key(), err)
+		return unavailable("%v", err) // DialPod names the port and the pod
 	}
 	defer conn.Close()
 
