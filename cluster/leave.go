@@ -19,6 +19,9 @@ import (
 // changes nothing. If a voter fails during the drain, Leave ends the drain and fails with the same error. If the drain
 // fails, Leave returns its error, and the node keeps running and draining. After the drain the node always closes. A
 // server that could not give up its vote keeps its credentials, so that it can open again.
+//
+// The only server of a cluster cannot leave while the cluster has workers. Leave then fails with [ErrNodeInUse], and
+// changes nothing.
 func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx) }
 
 func (w *wiring) leave(ctx context.Context) error { return w.role.leaveCluster(ctx) }
@@ -78,6 +81,9 @@ func (w *worker) drainSelf(ctx context.Context) error {
 }
 
 func (s *server) leaveCluster(ctx context.Context) error {
+	if err := s.checkWorkersKeepAServer(ctx); err != nil {
+		return err
+	}
 	if err := s.checkMajorityRemains(ctx); err != nil {
 		return err
 	}
@@ -126,6 +132,25 @@ func (s *server) leaveNodes(ctx context.Context) (errs []error, err error) {
 
 // hasOtherPeers reports whether the node has a store of its own, which it shares with other servers.
 func (s *server) hasOtherPeers() bool { return s.parts.Store != nil && len(s.Store.Peers()) > 1 }
+
+// checkWorkersKeepAServer fails if this node is the only server of a cluster that has workers.
+func (s *server) checkWorkersKeepAServer(ctx context.Context) error {
+	if s.parts.Store == nil || s.hasOtherPeers() {
+		return nil
+	}
+
+	for row, err := range s.Nodes.All(ctx) {
+		if err != nil {
+			return fmt.Errorf("cluster: looking for the workers of %s: %w", s.name, err)
+		}
+		if row.Value.Status.Worker {
+			return fmt.Errorf("%w: %s is the only server of the worker %s; add a server, or remove the workers first",
+				ErrNodeInUse, s.name, row.Key)
+		}
+	}
+
+	return nil
+}
 
 // checkMajorityRemains fails if the store would refuse to remove this node.
 func (s *server) checkMajorityRemains(ctx context.Context) error {

@@ -75,6 +75,23 @@ func TestLeaveIsRefusedUntilTheNewServerVotes(t *testing.T) {
 	})
 }
 
+func TestOnlyServerLeavesAfterItsWorkers(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 1}, func(s *simulation) {
+		server, worker := s.Node("n1"), s.Node("w1")
+
+		err := server.Leave(s.ctx)
+		if !errors.Is(err, cluster.ErrNodeInUse) {
+			s.t.Fatalf("Leave returns %v while there is a worker", err)
+		}
+		if must(server.Nodes.Get(s.ctx, "n1"))(s.t).Value.IsDraining() {
+			s.t.Error("the refused server drains")
+		}
+
+		check(s.t, worker.Leave(s.ctx))
+		check(s.t, server.Leave(s.ctx))
+	})
+}
+
 func TestLeaveEndsItsDrainIfAVoterDiesMeanwhile(t *testing.T) {
 	atTokenSite(t, func(s *tokenSite) {
 		s.openThree()

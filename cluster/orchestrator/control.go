@@ -120,9 +120,15 @@ func (n *Node) handleCommand(w http.ResponseWriter, r *http.Request) {
 	})
 
 	_, _ = io.Copy(io.Discard, r.Body) // or the caller would only see a broken pipe
-	if err != nil {
-		w.Header().Set(errorTrailer, fmt.Sprintf("%.1000s", err))
+	if err == nil {
+		return
 	}
+
+	shown := fmt.Sprintf("%.1000s", err)
+	if shown != err.Error() { // as with the stack of a panic
+		n.log.Error("a command has failed", "error", err)
+	}
+	w.Header().Set(errorTrailer, shown)
 }
 
 func (n *Node) serveCommand(ctx context.Context, line []string, input io.Reader, output io.Writer) error {
