@@ -111,6 +111,8 @@ func TestAtMostOneNeverRunsTwice(t *testing.T) {
 
 // The same on workers, whose server also goes while they are disturbed, or is cut off together with them.
 func TestAtMostOneNeverRunsTwiceOnWorkers(t *testing.T) {
+	scale.Nightly(t)
+
 	cfg := withWorkers(3, cluster.LocalConfig{Node: cluster.Config{Tune: permitWorkers("/count/")}})
 	cutAtEachStep(t, cfg, func(s *simulation, rng *rand.Rand, victim string, limit time.Duration) {
 		switch server := cmp.Or(s.serverOf(victim), "n1"); rng.IntN(4) {

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
@@ -29,6 +30,8 @@ func openInRealTime(t *testing.T, cfg cluster.LocalConfig) (context.Context, *cl
 }
 
 func TestPageInChromium(t *testing.T) {
+	scale.Nightly(t)
+
 	const hostile = `<img/src=x/onerror="window.hacked=1">&amp;</td><script>window.hacked=1</script>`
 	b, cfg := browsertest.Start(t), shopConfig()
 	rooms := workload.Owner[string]{Prefix: "/rooms/", Set: func(image string) (workload.Set, error) {

@@ -18,6 +18,8 @@ import (
 
 // The nightly scale rolls 10,000 pods over 100 nodes.
 func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
+	scale.Nightly(t)
+
 	nodes := min(max(scale.N(2), 3), 100)
 	pods := min(max(scale.N(200), 300), 10_000)
 

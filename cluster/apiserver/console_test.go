@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const consoleApp = `{apiVersion: apps/v1, kind: KIND, metadata: {name: APP, namespace: SPACE}, spec: {replicas: COUNT, selector: {matchLabels: {app: APP}},
@@ -176,6 +177,8 @@ func logInToConsole(b *browsertest.Browser, c *servertest.Cluster, name string, 
 }
 
 func TestConsoleInChromium(t *testing.T) {
+	scale.Nightly(t)
+
 	const hostile, apps = `<img/src=x/onerror="window.hacked=1">`, "/apis/apps/v1/namespaces/default/"
 	b, c := browsertest.Start(t), servertest.Start(t, consoleConfig(1))
 	for _, tag := range []string{"v1", "v2"} {

@@ -27,8 +27,9 @@ func TestContainerForDebugging(t *testing.T) {
 
 	m.ok(m.Store.Update(m.ctx(), func(tx *raftstore.Tx) error {
 		return m.Pods.AmendTx(tx, "default/a", func(p *workload.Pod) {
+			idle := []string{"sh", "-c", "trap exit TERM; sleep 3600 & wait"} // a bare sleep would use up its grace
 			p.Debug = []workload.Container{
-				{Name: "d", Image: p.Image, Command: []string{"sleep", "3600"}, Env: map[string]string{"WHO": "d"}},
+				{Name: "d", Image: p.Image, Command: idle, Env: map[string]string{"WHO": "d"}},
 			}
 		})
 	}))

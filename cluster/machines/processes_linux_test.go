@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/machines"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const workerArgument = "be-a-worker"
@@ -66,6 +67,8 @@ func newProcesses(t *testing.T, command ...string) machines.Processes {
 }
 
 func TestProcessesComeDieAndGo(t *testing.T) {
+	scale.Nightly(t)
+
 	provider := newProcesses(t, os.Args[0], workerArgument)
 	n, err := openOnLoopback(cluster.Config{
 		Name:  "server",

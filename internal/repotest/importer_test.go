@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // runGoTool returns the standard output of the go command.
@@ -50,6 +52,8 @@ func TestImporterCompilesLittle(t *testing.T) {
 // A debug build of the program alone has its own copies of the generic functions that it can reach, and the linker
 // gives them to the optimized library too. raftstore/table/DESIGN.md says how that can crash.
 func TestDebugBuildRuns(t *testing.T) {
+	scale.Nightly(t)
+
 	enterRoot(t)
 	if out := runGoTool(t, "run", "-gcflags=-N -l", "./examples/jobs"); !strings.HasSuffix(out, "\n6 parts succeeded") {
 		t.Errorf("the program prints %q", out)

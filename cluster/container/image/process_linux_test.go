@@ -43,6 +43,8 @@ func TestChild(t *testing.T) {
 }
 
 func TestKilledAtAnyTime(t *testing.T) {
+	scale.Nightly(t)
+
 	dir, origin := newDisk(t, "64m"), &registry{}
 	var many []entry
 	want := []string{"a -rw-r--r-- " + sha(noise(1, megabyte)), "b -rw-r--r-- " + sha(noise(1, megabyte))}
@@ -196,6 +198,8 @@ func startDockerRegistry(t *testing.T, dir string) (address string, roots *x509.
 
 // skopeo writes each form, and Docker's registry serves it with TLS and a password.
 func TestRealRegistryAndArchives(t *testing.T) {
+	scale.Nightly(t)
+
 	program, disk := lookPath(t, "skopeo"), newDisk(t, "64m")
 	address, roots := startDockerRegistry(t, disk)
 	skopeo := func(args ...string) {

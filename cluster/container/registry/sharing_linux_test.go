@@ -19,6 +19,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const outsideApp = "origin.test/team/app:1"
@@ -92,6 +93,8 @@ func TestFiveNodesPullOnce(t *testing.T) {
 }
 
 func TestFirstDownloadGivesUp(t *testing.T) {
+	scale.Nightly(t)
+
 	for _, how := range []string{"cancelled", "cut off"} {
 		t.Run(how, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
