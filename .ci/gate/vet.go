@@ -79,6 +79,11 @@ func loadFor(dir, target string, patterns []string) ([]*packages.Package, error)
 		return nil, err
 	}
 
+	// A package may be for other systems alone. That is a fault only if another package imports it.
+	loaded = slices.DeleteFunc(loaded, func(p *packages.Package) bool {
+		return len(p.GoFiles) == 0 && len(p.IgnoredFiles) > 0
+	})
+
 	// A file without bodies leaves imports unused. That is no fault, and must not stop the analyzers.
 	for p := range packages.Postorder(loaded) {
 		p.Errors = slices.DeleteFunc(p.Errors, func(e packages.Error) bool {
