@@ -22,14 +22,13 @@ func TestTerminationMessageAndSysctls(t *testing.T) {
 func TestContainerForDebugging(t *testing.T) {
 	m := newMachine(t, "crun")
 	m.start()
-	m.put("a", "exec sleep 3600", workload.Pod{})
+	m.put("a", idle, workload.Pod{})
 	m.awaitPod("a", isReady)
 
 	m.ok(m.Store.Update(m.ctx(), func(tx *raftstore.Tx) error {
 		return m.Pods.AmendTx(tx, "default/a", func(p *workload.Pod) {
-			idle := []string{"sh", "-c", "trap exit TERM; sleep 3600 & wait"} // a bare sleep would use up its grace
 			p.Debug = []workload.Container{
-				{Name: "d", Image: p.Image, Command: idle, Env: map[string]string{"WHO": "d"}},
+				{Name: "d", Image: p.Image, Command: shell(idle), Env: map[string]string{"WHO": "d"}},
 			}
 		})
 	}))

@@ -31,8 +31,8 @@ func (r *Rejections) Record(object string, err error) error {
 	r.total++
 	if reason := err.Error(); r.reasons[object] != reason {
 		r.reasons[object] = reason
-		r.log.Warn(r.message, "object", object,
-			"error", err) //nolint:sloglint // each caller of NewRejections passes a constant
+		//nolint:sloglint // each caller of NewRejections passes a constant
+		r.log.Warn(r.message, "object", object, "error", err)
 	}
 
 	return err

@@ -234,8 +234,8 @@ func (t *translator) addRoute(source *object, rule string, route gateway.Route, 
 	if t.options.ExtendRoute != nil {
 		err := t.options.ExtendRoute(Object{source}, rule, added)
 		var isHandled bool
-		handled, isHandled = err.(Handled)
-		if err != nil && !isHandled { //nolint:errorlint // joined with a failure, it is a failure
+		handled, isHandled = err.(Handled) //nolint:errorlint // joined with a failure, it is a failure
+		if err != nil && !isHandled {
 			t.warn(source, "", "route %s answers 500: %v", route.Name, err)
 			*added = failingRoute(route, err.Error())
 		}
