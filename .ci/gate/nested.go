@@ -36,7 +36,7 @@ func checkNested(out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(workspace)
+	defer func() { _ = os.RemoveAll(workspace) }()
 
 	modules, err := extractNestedModules(release, workspace)
 	if err != nil {
