@@ -26,6 +26,7 @@ link_for_race() {
 	local folder=$races/${1//\//_}.d shards clock shard n=0
 	mkdir "$folder"
 	go test -C "$1" -c -race -ldflags=-w -o "$folder/binary" . || return 1
+	[ -f "$folder/binary" ] || return 0 # all its tests need a build tag
 
 	shards=$(gate shards "$1") || return 1
 	[ -n "$shards" ] || return 0 # only benchmarks
