@@ -47,7 +47,10 @@ run_shard() {
 	[ "$has_bubbles" = false ] || flags+=(-test.cpu=1)
 	[[ $GOFLAGS != *-short* ]] || flags+=(-test.short)
 
-	(cd "$dir" && go tool test2json -p "$dir" "${1%/*}/binary" "${flags[@]}" "-test.run=$pattern") 2>&1 |
+	# Background jobs and test2json ignore these signals, and the processes that a test starts would inherit that.
+	local binary=(env --default-signal=INT,QUIT "${1%/*}/binary")
+
+	(cd "$dir" && go tool test2json -p "$dir" "${binary[@]}" "${flags[@]}" "-test.run=$pattern") 2>&1 |
 		gate report "$scratch/results/$step_name" || status=1
 
 	echo "$([ $status = 0 ] && echo ok || echo FAIL) $dir, ${1##*/}: $((SECONDS - began))s"
