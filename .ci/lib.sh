@@ -1,6 +1,7 @@
 # What the scripts in .ci share. Sourced, from the root of the repository.
 set -euo pipefail
 shopt -s inherit_errexit
+. .ci/modules.sh
 export CI=${CI:-true}
 export PATH=$PATH:$(go env GOPATH)/bin
 # -trimpath lets all checkouts share the build cache. go test need not vet, since the gate has a step for that.
@@ -141,9 +142,6 @@ extract_program() (
 	dpkg -x "$1"_*.deb "$1"
 	install -D "$1/usr/bin/$1" "$(go env GOPATH)/bin/$1"
 )
-
-# The main module and the nested ones, one folder a line; bench/peers build the peers, in bench alone.
-modules() { git ls-files '*go.mod' | grep -v -e '^bench/peers/' -e 'testdata/' | xargs -n1 dirname; }
 
 # The folders of the modules in go.work, and of the others: the gate, bench and the official suites.
 workspace_modules() { go list -m -f '{{.Dir}}' | xargs realpath --relative-to="$root"; }

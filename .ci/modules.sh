@@ -1,8 +1,11 @@
-# What .ci/release and .ci/tidy know of this project's modules. Sourced; the functions run in the root of a clone.
+# What the scripts in .ci know of this project's modules. Sourced; the functions run in the root of a clone.
 main_module=github.com/clusterparts/clusterparts
 
 # Matches a line of go.sum, or a requirement in go.mod, that names one of this project's modules.
 own_module_line="^(require )?[[:space:]]*($main_module(/[^ ]+)?) (v[^ ]+)( [^=].*)?\$"
+
+# modules: the folders of all modules but the peers, which only bench/peers/build compiles.
+modules() { git ls-files '*go.mod' | grep -v -e '^bench/peers/' -e 'testdata/' | xargs -n1 dirname; }
 
 # public_modules: the folders of the modules that users fetch. prom/integration has only tests.
 public_modules() {
