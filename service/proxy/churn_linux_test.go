@@ -235,6 +235,17 @@ func TestKernelRollout(t *testing.T) {
 	l.apply(p, web(both(0)...), long.service(both(0)...))
 	tcp := l.probe(vip4, vip6)
 
+	// A reply in flight is lost when a change deletes its flow, so the client asks again. The next change waits for
+	// that answer: on a busy machine every reply is in flight for long enough to meet a change.
+	var changing sync.RWMutex
+	askAgain := func(c net.Conn) error {
+		changing.RLock()
+		defer changing.RUnlock()
+
+		_, err := askUDP(t, c)
+		return err
+	}
+
 	stop, asked := make(chan struct{}), new([2]atomic.Int64)
 	var wg sync.WaitGroup
 	for i, addr := range []string{"10.96.0.1:53", "[fd96::1]:53"} {
@@ -252,9 +263,8 @@ func TestKernelRollout(t *testing.T) {
 					c = dialUDP(t, l.client, addr)
 				}
 
-				// A reply in flight is lost when its flow is deleted, so the client retries.
 				if _, err := askUDPWithin(c, time.Second); err != nil {
-					if _, err := askUDP(t, c); err != nil {
+					if err := askAgain(c); err != nil {
 						t.Errorf("%s: %v", addr, err)
 					}
 				}
@@ -268,6 +278,9 @@ func TestKernelRollout(t *testing.T) {
 
 	rounds := 0
 	set := func(es ...clusterparts.Endpoint) {
+		changing.Lock()
+		defer changing.Unlock()
+
 		if err := p.Set(t.Context(), web(es...), long.service(es...)); err != nil {
 			t.Fatal(err)
 		}
