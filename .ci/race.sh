@@ -1,5 +1,13 @@
 # Tests under the race detector. Sourced after lib.sh.
 
+# These packages of the standard library only calculate, on values of their own. The detector would check each word of
+# each TLS handshake and each compression, and could find no race of ours there. Their callers stay instrumented.
+arithmetic=(crypto/internal/fips140/{bigmod,edwards25519/...,mlkem,nistec/...,sha3} crypto/ecdh compress/flate)
+
+# Nobody debugs these binaries, and stack traces need no DWARF. Of several -gcflags, the last that matches counts.
+race_flags=(-race -ldflags=-w -gcflags=all=-dwarf=false)
+for package in "${arithmetic[@]}"; do race_flags+=("-gcflags=$package=-dwarf=false -race=false"); done
+
 # race DIR...: all tests of these packages. Each binary is linked once, and its tests run in shards.
 #
 # The detector takes so much CPU that a test on the real clock could miss a deadline beside a simulation. So the tests
@@ -11,7 +19,7 @@ race() {
 
 	# One command compiles what the packages share. Several would each compile it.
 	dirs=$(printf '%s\n' "$@" | in_workspace | sed 's,^,./,')
-	[ -z "$dirs" ] || go list -race -test -export $dirs >/dev/null
+	[ -z "$dirs" ] || go list "${race_flags[@]}" -test -export $dirs >/dev/null
 	in_parallel link_for_race "$@" || return 1
 
 	in_parallel race_shard $(find "$races" -name 'virtual-*' | sort) || status=1
@@ -25,7 +33,7 @@ race() {
 link_for_race() {
 	local folder=$races/${1//\//_}.d shards clock shard n=0
 	mkdir "$folder"
-	go test -C "$1" -c -race -ldflags=-w -o "$folder/binary" . || return 1
+	go test -C "$1" -c "${race_flags[@]}" -o "$folder/binary" . || return 1
 	[ -f "$folder/binary" ] || return 0 # all its tests need a build tag
 
 	shards=$(gate shards "$1") || return 1

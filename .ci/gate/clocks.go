@@ -151,18 +151,21 @@ func (p *testPackage) mayUseRealClock(test string) bool {
 	// Methods of different types share names. So a bubble counts only if functions lead to it, and a clock if anything
 	// does.
 	all, direct := p.reachable(test, true), p.reachable(test, false)
-	if direct["synctest.Test"] {
+	inBubble := direct["synctest.Test"] || direct["servertest.Run"]
+	if inBubble {
 		all = direct
 	}
 
 	for name := range all {
-		if outsideBubbles.MatchString(name) ||
-			!direct["synctest.Test"] && usesClock.MatchString(name) && !usesNoClock.MatchString(name) {
+		if outsideBubbles.MatchString(name) {
+			return true
+		}
+		if !inBubble && usesClock.MatchString(name) && !usesNoClock.MatchString(name) {
 			return true
 		}
 	}
 
-	return p.isCommand && !direct["synctest.Test"] // its tests run the program
+	return p.isCommand && !inBubble // its tests run the program
 }
 
 func (p *testPackage) reachable(from string, throughMethods bool) map[string]bool {

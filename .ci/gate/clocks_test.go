@@ -36,7 +36,8 @@ func TestClocks(t *testing.T) {
 
 	expectClocks(t, "package main; func TestX(t *testing.T) {}", "real false ^(TestX)$\n")
 	expectClocks(t, "package p; func Example() {}; func FuzzX(f *testing.F) {}", "virtual false ^(Example|FuzzX)$\n")
-	expectClocks(t, "package p; func TestX(t *testing.T) { servertest.Run(t) }", realClock)
+	expectClocks(t, "package p; func TestX(t *testing.T) { servertest.Run(t) }", independent)
+	expectClocks(t, "package p; func TestX(t *testing.T) { servertest.Start(t) }", realClock)
 	expectClocks(t, "package p; func BenchmarkX(b *testing.B) {}", "")
 }
 
