@@ -1,12 +1,12 @@
 package cluster_test
 
 import (
-	"runtime/debug"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// The simulations have small heaps and allocate quickly, so by default the collector would run all the time.
 func TestMain(m *testing.M) {
-	debug.SetGCPercent(400)
+	scale.RelaxCollector()
 	m.Run()
 }

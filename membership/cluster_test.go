@@ -21,7 +21,10 @@ import (
 	"github.com/clusterparts/clusterparts/membership"
 )
 
-func TestMain(m *testing.M) { leak.Main(m) }
+func TestMain(m *testing.M) {
+	scale.RelaxCollector()
+	leak.Main(m)
+}
 
 var lan = memnet.Link{Latency: 200 * time.Microsecond, Jitter: 600 * time.Microsecond}
 

@@ -19,7 +19,10 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
-func TestMain(m *testing.M) { leak.Main(m) }
+func TestMain(m *testing.M) {
+	scale.RelaxCollector()
+	leak.Main(m)
+}
 
 // realTimeout bounds waits in real time. It is generous, because the machine may be busy.
 const realTimeout = 3 * time.Minute

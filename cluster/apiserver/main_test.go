@@ -7,9 +7,13 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-func TestMain(m *testing.M) { leak.Main(m) }
+func TestMain(m *testing.M) {
+	scale.RelaxCollector()
+	leak.Main(m)
+}
 
 const (
 	coreNS   = "/api/v1/namespaces/default/"

@@ -277,7 +277,7 @@ func TestPodMovesWithItsData(t *testing.T) {
 }
 
 func TestCallsThatFailOrSeemToAreRepeated(t *testing.T) {
-	for seed := range scale.Seeds(t, 40) {
+	for seed := range scale.Seeds(t, scale.ForRace(40, 10)) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		failures := 0
 		simulate(t, func(a *array) {

@@ -24,6 +24,7 @@ const workerArgument = "be-a-worker"
 
 func TestMain(m *testing.M) {
 	if !slices.Contains(os.Args, workerArgument) {
+		scale.RelaxCollector()
 		os.Exit(m.Run())
 	}
 

@@ -178,7 +178,7 @@ func (s storageState) findFault() string {
 }
 
 func TestStorageStaysSoundWhateverIsDone(t *testing.T) {
-	for seed := range scale.Seeds(t, 100) {
+	for seed := range scale.Seeds(t, scale.ForRace(100, 20)) {
 		inUpgradeLab(t, fmt.Sprint(seed), manifestPrefix, func(l *upgradeLab) {
 			w, ctx := storageWorld{l, rand.New(rand.NewPCG(seed, 0))}, l.Context()
 			for _, node := range []string{"n1", "n2"} {

@@ -64,7 +64,8 @@ func TestAsKube(t *testing.T) {
 	}
 
 	steps, ended, wrong := map[Kind]int{}, map[string]int{}, 0
-	for lines, n := json.NewDecoder(in), 0; lines.More() && (name != "" || n < scale.N(800)); n++ {
+	recorded := scale.N(scale.ForRace(800, 100))
+	for lines, n := json.NewDecoder(in), 0; lines.More() && (name != "" || n < recorded); n++ {
 		var scenario struct {
 			Seed  uint64
 			Steps []kubeStep

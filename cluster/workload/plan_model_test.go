@@ -276,7 +276,7 @@ func (m *modelCluster) randomAmount() Amount {
 
 // eachModel runs a test for many seeds. One unit is one history of some 300 steps.
 func eachModel(t *testing.T, kind Kind, test func(*modelCluster)) {
-	for seed := range scale.Seeds(t, 200) {
+	for seed := range scale.Seeds(t, scale.ForRace(200, 40)) {
 		m := newModelCluster(t, seed, Set{Kind: kind})
 		m.trace = []string{fmt.Sprint("seed ", seed)}
 		m.in.Limit = []int{0, 0, 1, 3}[m.rng.IntN(4)]

@@ -183,7 +183,7 @@ func randomLayer(random *rand.Rand, tree map[string]byte) []byte {
 func TestOverlayEqualsLayersAppliedInTurn(t *testing.T) {
 	inWorld(t, "256m", func(w *world) {
 		s := w.open(image.Config{})
-		for seed := range scale.Seeds(w, 1000) {
+		for seed := range scale.Seeds(w, scale.ForRace(1000, 200)) {
 			random, tree, flat := rand.New(rand.NewPCG(seed, 0)), map[string]byte{}, fmt.Sprint(w.disk, "/flat", seed)
 			check(os.Mkdir(flat, 0o755))
 

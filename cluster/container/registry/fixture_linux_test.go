@@ -30,6 +30,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const isolatedEnv = "CLUSTERPARTS_REGISTRY_TEST"
@@ -39,6 +40,8 @@ var isolationError error
 // TestMain runs the tests with mounts and a network of their own; for an ordinary user, as the root of a user
 // namespace.
 func TestMain(m *testing.M) {
+	scale.RelaxCollector()
+
 	if os.Getenv(isolatedEnv) == "" {
 		cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
 		cmd.Args[0] = os.Args[0]

@@ -23,7 +23,10 @@ import (
 	"github.com/clusterparts/clusterparts/membership"
 )
 
-func TestMain(m *testing.M) { leak.Main(m) }
+func TestMain(m *testing.M) {
+	scale.RelaxCollector()
+	leak.Main(m)
+}
 
 const port = ":7946"
 

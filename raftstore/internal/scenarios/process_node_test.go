@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -36,6 +37,8 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(0)
 	}
+
+	scale.RelaxCollector()
 	leak.Main(m)
 }
 
