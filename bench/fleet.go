@@ -62,7 +62,7 @@ func defineFleetFlags() func(quick bool) fleetSettings {
 
 // fleetArea has the clusters that its rows share.
 type fleetArea struct {
-	small, middle, large, crowded, compared fleetRun
+	small, middle, large, crowded, chart, compared fleetRun
 
 	kube    fleetFigures // nil until it has run
 	kubeErr error
@@ -93,6 +93,14 @@ func newFleetArea(s fleetSettings) *fleetArea {
 			Pods:      s.mostPods,
 			Replicas:  100,
 			Pretended: s.mostPods / 100,
+		}),
+		chart: run(fleetSize{
+			Servers:   1,
+			Workers:   s.mostPods / 1000,
+			Pods:      s.mostPods / 10,
+			Replicas:  100,
+			Pretended: s.mostPods / 1000,
+			Chart:     true,
 		}),
 		compared: run(fleetSize{
 			Servers:   1,
@@ -138,10 +146,13 @@ const (
 	hundredWorkers   = "ours with 100 workers"
 )
 
-// rows come in five groups, each with the first word of its descriptions.
+// rows come in six groups, each with the first word of its descriptions.
 func (a *fleetArea) rows() []row {
 	memory := fleetFigure{&a.crowded, "fill", "serverBytesPerPod", 1.0 / 1024}
 	crowded := fleetRow("crowded: the server's live memory for a pod", "KiB", "", figureAtMost(4), memory)
+
+	memory.run = &a.chart
+	chart := fleetRow("chart: the server's live memory for a Helm chart's pod", "KiB", "", target{}, memory)
 
 	restart := row{
 		area:   "fleet",
@@ -153,7 +164,7 @@ func (a *fleetArea) rows() []row {
 		both:   measureRestartAgainstStore,
 	}
 
-	return slices.Concat(a.largestRows(), a.middleRows(), []row{crowded}, a.comparedRows(), []row{restart})
+	return slices.Concat(a.largestRows(), a.middleRows(), []row{crowded, chart}, a.comparedRows(), []row{restart})
 }
 
 func (a *fleetArea) largestRows() []row {

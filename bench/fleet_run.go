@@ -19,6 +19,8 @@ type fleetSize struct {
 	Servers, Workers, Pods int
 	Replicas               int // pods of each set and its service
 	Pretended              int // the workers that only speak the protocol
+
+	Chart bool `json:"-"` // the pods are those of a Helm chart, and not minimal ones
 }
 
 func (s fleetSize) String() string {
@@ -91,6 +93,7 @@ func (r *fleetRun) takeSteps(ctx context.Context) error {
 		fmt.Sprint("-servers=", r.Servers),
 		fmt.Sprint("-workers=", r.Workers),
 		fmt.Sprint("-pods=", r.Pods),
+		fmt.Sprint("-chart=", r.Chart),
 		fmt.Sprint("-replicas=", r.Replicas),
 		fmt.Sprint("-pretended=", r.Pretended),
 	}

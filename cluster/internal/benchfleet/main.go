@@ -33,6 +33,7 @@ type Settings struct {
 	Failover, Limit, Patience        time.Duration
 	ServerGC, WorkerGC               int
 	WorkerDir, Profiles              string
+	Chart                            bool
 }
 
 // figures are a step's results by name.
@@ -68,6 +69,7 @@ func main() {
 	flag.IntVar(&s.Replicas, "replicas", 10, "pods of each set and its service")
 	flag.IntVar(&s.Pretended, "pretended", 0,
 		"so many of the workers only speak the protocol; the 20 with data planes are the last to")
+	flag.BoolVar(&s.Chart, "chart", false, "the pods are those of a usual Helm chart; all workers must be pretended")
 	flag.IntVar(&s.PerProcess, "per-process", 2500, "the most workers in one process")
 	flag.IntVar(&s.Ahead, "ahead", 5000, "the most pods that are put and do not run yet")
 	flag.DurationVar(&s.Failover, "failover", 30*time.Second, "Config.Failover")
@@ -92,6 +94,10 @@ func run(s Settings, wanted []string) (err error) {
 		min(s.Pods, s.Replicas, s.PerProcess) < 1 ||
 		s.Pods%s.Replicas != 0 || s.Pods > 180*s.Workers || s.Ahead < s.Replicas {
 		return errors.New("a size is out of range: see -h")
+	}
+
+	if s.Chart && s.Pretended < s.Workers {
+		return errors.New("-chart needs all workers to be pretended")
 	}
 
 	for _, name := range wanted {

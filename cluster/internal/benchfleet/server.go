@@ -173,21 +173,7 @@ func (s *Server) HandOverStore(to string, _ *None) error {
 	return s.node.Store.TransferLeadership(ctx, to)
 }
 
-const (
-	setsPerNamespace = 5
-	podCPU           = 100
-	podMemory        = 128 << 20
-)
-
-func newPod(app string) workload.Pod {
-	return workload.Pod{
-		Labels:    clusterparts.Labels{"app": app},
-		Command:   []string{"/bin/web", "-port", "8080"},
-		Ports:     []clusterparts.PodPort{{Name: "http", Port: 8080}},
-		Requests:  map[string]int64{"cpu": podCPU, "memory": podMemory},
-		Readiness: &workload.Probe{Period: time.Hour}, // all workers share the machine's cores
-	}
-}
+const setsPerNamespace = 5
 
 // Sets is a range of numbered sets, each with its service.
 type Sets struct {
@@ -217,7 +203,12 @@ func (s *Server) WriteSets(sets Sets, _ *None) error {
 }
 
 func (s *Server) writeSet(ctx context.Context, sets Sets, i int) error {
-	key, pod := fmt.Sprintf("team%d/app%d", i/setsPerNamespace, i), newPod(fmt.Sprint("app", i))
+	pod, err := s.settings.newPod(fmt.Sprint("app", i))
+	if err != nil {
+		return err
+	}
+
+	key := fmt.Sprintf("team%d/app%d", i/setsPerNamespace, i)
 	if sets.Churn {
 		key, pod.NodeSelector = "churn-"+key, clusterparts.Labels{labelKind: plain}
 	}
@@ -252,7 +243,7 @@ func (s *Server) TimeStart(follower string, took *time.Duration) error {
 	ctx, cancel := s.settings.bePatient()
 	defer cancel()
 
-	began, pod := time.Now(), newPod(theirs[0].Value.Labels["app"])
+	began, pod := time.Now(), minimalPod(theirs[0].Value.Labels["app"])
 	key := fmt.Sprint(theirs[0].Value.Namespace, "/timed-", began.UnixNano())
 
 	pod.NodeSelector = clusterparts.Labels{labelKind: plain}
