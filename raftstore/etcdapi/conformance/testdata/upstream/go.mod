@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261230071304-b7e003e08e17
+	github.com/clusterparts/clusterparts v0.0.0-20261230091607-c491e0beb64b
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230071317-29e4cc44dfed
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
