@@ -3,9 +3,9 @@ module github.com/clusterparts/clusterparts/cluster/orchestrator
 go 1.26.6
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261230071304-b7e003e08e17
-	github.com/clusterparts/clusterparts/cluster/apiserver v0.0.0-20261230071317-29e4cc44dfed
-	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20261230071317-29e4cc44dfed
+	github.com/clusterparts/clusterparts v0.0.0-20261230091607-c491e0beb64b
+	github.com/clusterparts/clusterparts/cluster/apiserver v0.0.0-20261230091634-233284519b27
+	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20261230091634-233284519b27
 	github.com/moby/sys/atomicwriter v0.1.0
 	golang.org/x/sync v0.25.0
 	sigs.k8s.io/json v0.0.0-20260909141634-11ed52e25bc5
