@@ -11,7 +11,8 @@ for package in "${arithmetic[@]}"; do race_flags+=("-gcflags=$package=-dwarf=fal
 # race DIR...: all tests of these packages. Each binary is linked once, and its tests run in shards.
 #
 # The detector takes so much CPU that a test on the real clock could miss a deadline beside a simulation. So the tests
-# on the real clock come last. They mostly wait, so two run on each core.
+# on the real clock come last, one shard at a time: under the detector a few nodes need a whole core to keep their
+# leases.
 race() {
 	local dirs status=0
 	[ $# -gt 0 ] || { echo "no package" && return; }
@@ -23,7 +24,7 @@ race() {
 	in_parallel link_for_race "$@" || return 1
 
 	in_parallel race_shard $(find "$races" -name 'virtual-*' | sort) || status=1
-	cores=$((2 * cores)) in_parallel race_shard $(find "$races" -name 'real-*' | sort) || status=1
+	cores=1 in_parallel race_shard $(find "$races" -name 'real-*' | sort) || status=1
 
 	rm -rf "$races"
 	return $status
