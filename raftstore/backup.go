@@ -44,10 +44,36 @@ func (s *Store) Backup(ctx context.Context, w io.Writer) (BackupInfo, error) {
 		return BackupInfo{}, err
 	}
 
+	cluster := s.node.dir.Identity.Get().Cluster
+	return writeBackup(w, &s.node.cfg, cluster, v, s.life.interruptCheck(ctx))
+}
+
+// BackupDir is [Store.Backup] for the directory of a stopped node, and needs no other node. The backup has everything
+// in the node's log. So the backup lacks acknowledged writes that the node had not received, and may have writes that
+// were never committed. BackupDir takes the same Config as [Inspect], and changes no more than Inspect does.
+//
+// Errors: the errors of Inspect and of w. After an error, the output is not a valid backup.
+func BackupDir(cfg Config, w io.Writer) (info BackupInfo, err error) {
+	_, err = withStoppedNodeDir(cfg, "backing up", func(dir *datadir.Dir) (*datadir.Contents, error) {
+		contents, err := dir.Replay()
+		if err != nil {
+			return nil, err
+		}
+
+		info, err = writeBackup(w, &cfg, contents.Cluster, contents.State.View(), func() error { return nil })
+		return contents, err
+	})
+
+	return info, err
+}
+
+func writeBackup(
+	w io.Writer, cfg *Config, cluster datadir.ClusterID, v *mvcc.View, interrupted func() error,
+) (BackupInfo, error) {
 	m := snapshots.BackupMeta{
-		Cluster:   s.node.cfg.Cluster,
-		ClusterID: s.node.dir.Identity.Get().Cluster,
-		Node:      s.node.cfg.Name,
+		Cluster:   cfg.Cluster,
+		ClusterID: cluster,
+		Node:      cfg.Name,
 		Revision:  v.Rev,
 		Keys:      uint64(v.Keys),
 		Time:      time.Now().UnixNano(),
@@ -56,10 +82,7 @@ func (s *Store) Backup(ctx context.Context, w io.Writer) (BackupInfo, error) {
 	f := v.Freeze()
 	defer f.Release()
 
-	err = snapshots.WriteBackup(w, m, func(w io.Writer) error {
-		return f.Write(w, s.life.interruptCheck(ctx))
-	})
-
+	err := snapshots.WriteBackup(w, m, func(w io.Writer) error { return f.Write(w, interrupted) })
 	return newBackupInfo(m), err
 }
 

@@ -10,7 +10,8 @@ import (
 // dispatchRequest passes a peer's request to the part that handles it. It runs on the connection's goroutine.
 func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 	switch c.Kind {
-	case rpc.KindTerm, rpc.KindReadIndex, rpc.KindForward, rpc.KindAnnounce, rpc.KindLeases: // open to restricted nodes
+	case rpc.KindTerm, rpc.KindReadIndex, rpc.KindForward, rpc.KindAnnounce, rpc.KindLeases, rpc.KindQuorum:
+		// These are open to restricted nodes.
 	default:
 		if !s.node.acl.CanWriteAll(c.From.Name()) {
 			reply(rpc.Denied, nil)
@@ -35,8 +36,8 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 		s.failover.handleProbeLeader(c.Body, reply)
 	case rpc.KindForget:
 		s.peers.handleForget(c.Body, reply)
-	case rpc.KindCheckForget:
-		s.peers.handleCheckForget(c.Body, reply)
+	case rpc.KindCheckForget, rpc.KindQuorum:
+		s.peers.handleQuestion(c, reply)
 	case rpc.KindLeases:
 		s.leases.handleLeaseRequests(c, reply)
 	case rpc.KindRolledBack:

@@ -64,6 +64,7 @@ func (pm *peerManager) runPeerLoop() {
 	for {
 		pm.logWaiting()
 		pm.settings.replicateSettings(time.Now())
+		pm.updateSeats()
 
 		wait := slow
 		if l := pm.node.leadership.Load(); l.self {
@@ -124,6 +125,15 @@ func (pm *peerManager) autopilotView() (v autopilot.View, ok bool) {
 
 	v.Hints, v.Forgotten = pm.node.peerTable.HintsAndForgotten()
 	return v, true
+}
+
+// updateSeats renews the view of the quorum that a leader sends with each reply to an announcement.
+func (pm *peerManager) updateSeats() {
+	var seats []autopilot.Seat
+	if view, leads := pm.autopilotView(); leads {
+		seats = autopilot.Seats(view, "")
+	}
+	pm.node.peerTable.SetOwnSeats(seats)
 }
 
 // reconcileMembers makes at most one change to the configuration, and reports whether to check again soon.
@@ -240,9 +250,14 @@ func (pm *peerManager) scheduleRemoval(id datadir.NodeID) {
 
 // forgetAsLeader schedules a peer's removal if a reachable majority would remain.
 func (pm *peerManager) forgetAsLeader(id datadir.NodeID) error {
-	if err := pm.checkRemovalAsLeader(id); err != nil {
-		return err
+	view, ok := pm.autopilotView()
+	if !ok {
+		return ErrNotLeader
 	}
+	if !autopilot.Removable(view, id) {
+		return ErrNoMajority
+	}
+
 	pm.scheduleRemoval(id)
 	return nil
 }

@@ -42,6 +42,7 @@ type raftNode struct {
 	space      *spaceGuard
 	peerTable  *autopilot.PeerTable
 	leadership atomic.Pointer[leadership] // cached by Store.watchLeadership
+	wantsVote  atomic.Bool                // see Store.RequestPromotion
 }
 
 func newRaftNode(cfg Config, life *lifecycle) *raftNode {

@@ -18,6 +18,10 @@ type Stats struct {
 	Voters  int
 	Peers   int // voters and learners
 
+	// HealthyVoters and FailureTolerance are those of [Store.Quorum]. Both are 0 while that view is unknown.
+	HealthyVoters    int
+	FailureTolerance int
+
 	DiskFull bool // writes fail with ErrDiskFull
 
 	Revision Revision
@@ -109,6 +113,10 @@ func (s *Store) Stats() Stats {
 			st.Voters++
 		}
 	}
+
+	quorum := s.Quorum()
+	st.HealthyVoters = quorum.HealthyVoters()
+	st.FailureTolerance = quorum.FailureTolerance()
 
 	st.DiskFull = n.space.shortage.Load().hasBegun()
 	st.QueuedOps, st.Retried, st.Unknown = s.writes.queue.Stats()

@@ -64,6 +64,7 @@ type PeerTable struct {
 	forgottenOrder []datadir.NodeID // oldest first
 	statuses       map[datadir.NodeID]PeerStatus
 	indirectAddrs  map[string]time.Time // learned from other peers, and when
+	ownSeats       []Seat               // nil unless this node leads
 }
 
 // NewPeerTable returns an empty table.
@@ -101,6 +102,41 @@ func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, voters []string) {
 
 	slices.Sort(c.Gone)
 	c.Forgotten = slices.Sorted(maps.Keys(t.forgotten))
+	c.Seats = t.ownSeats
+}
+
+// SetOwnSeats stores the seats that this node announces. The table keeps the slice.
+func (t *PeerTable) SetOwnSeats(seats []Seat) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.ownSeats = seats
+}
+
+// OwnSeats returns what SetOwnSeats has stored. Callers must not modify it.
+func (t *PeerTable) OwnSeats() []Seat {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.ownSeats
+}
+
+// SeatsFrom returns the seats that a peer has announced within ttl. Callers must not modify them.
+func (t *PeerTable) SeatsFrom(id datadir.NodeID, now time.Time, ttl time.Duration) []Seat {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if c := t.statuses[id]; now.Sub(c.ReceivedAt) <= ttl {
+		return c.Seats
+	}
+	return nil
+}
+
+// ExpireStatus makes a peer's status older than ttl.
+func (t *PeerTable) ExpireStatus(id datadir.NodeID, now time.Time, ttl time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if c, known := t.statuses[id]; known && now.Sub(c.ReceivedAt) <= ttl {
+		c.ReceivedAt = now.Add(-ttl - time.Nanosecond)
+		t.statuses[id] = c
+	}
 }
 
 // RecordStatus stores a peer's status, and reports whether the peer is new, has returned, or has another address or

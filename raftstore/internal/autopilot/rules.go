@@ -14,6 +14,7 @@ import (
 //   - A new node joins as a learner. It is promoted once it has kept up for Stabilization, is not degraded, and a voter
 //     is needed. Odd numbers of voters are preferred, because an even number tolerates no more failures. Among several
 //     candidates, one from the zone with the fewest voters wins.
+//   - A learner that has asked for its vote need not wait for Stabilization, unless it is only to spread the zones.
 //   - A node that runs beside an earlier one with its name is not promoted, and does not replace it later.
 //   - Promotions come before demotions, and those before removals. Servers that have left (gone, forgotten, or replaced
 //     by a new directory with the same name) are removed before those that are only unreachable, and learners before
@@ -60,16 +61,15 @@ func (d *decision) planNewLearner() Step {
 func (d *decision) planPromotion() Step {
 	voters, stay := d.currentVoters(), d.countRemainingVoters()
 	var eligible []Server
-	for _, m := range d.Servers {
-		c, alive := d.reachable[m.ID]
-		if m.Voter || !alive || d.leaving[m.ID] != "" || d.mustBeLearner(c) || c.Degraded || d.isDuplicate(m.ID) {
-			continue
+	for _, m := range d.listFitLearners() {
+		if c := d.reachable[m.ID]; d.isStable(c) || c.WantsVote && stay < d.targetVoters {
+			eligible = append(eligible, m)
 		}
-		if c.CaughtUpSince.IsZero() || d.Now.Sub(c.CaughtUpSince) < d.Stabilization {
-			d.recheckSoon = d.recheckSoon || stay < d.targetVoters
-			continue
-		}
-		eligible = append(eligible, m)
+	}
+
+	isUnstable := func(m Server) bool { return d.isCandidate(m) && !d.isStable(d.reachable[m.ID]) }
+	if stay < d.targetVoters && slices.ContainsFunc(d.Servers, isUnstable) {
+		d.recheckSoon = true
 	}
 
 	if len(eligible) == 0 {
@@ -83,7 +83,7 @@ func (d *decision) planPromotion() Step {
 
 	best := eligible[0]
 	switch {
-	case stay < d.targetVoters && (stay%2 == 0 || stay == 1 || len(eligible) > 1):
+	case d.needsVoter(stay, len(eligible)):
 		return Step{AddVoter, best.ID, best.Addr, "kept up"}
 	case stay == d.targetVoters && len(voters) == stay && d.allReachable(voters):
 		// Add an extra voter if that spreads the voters better. A voter of the largest zone is demoted next, which
@@ -94,6 +94,39 @@ func (d *decision) planPromotion() Step {
 	}
 
 	return Step{}
+}
+
+// needsVoter reports whether one of so many candidates is to join so many voters.
+func (d *decision) needsVoter(voters, candidates int) bool {
+	return voters < d.targetVoters && (voters%2 == 0 || voters == 1 || candidates > 1)
+}
+
+// mayBecomeVoter reports whether a server is a reachable learner that stays, and that nothing forbids to vote.
+func (d *decision) mayBecomeVoter(m Server) bool {
+	c, alive := d.reachable[m.ID]
+	return !m.Voter && alive && d.leaving[m.ID] == "" && !d.mustBeLearner(c)
+}
+
+// isCandidate reports whether a server only has to keep up in order to be eligible for a vote.
+func (d *decision) isCandidate(m Server) bool {
+	return d.mayBecomeVoter(m) && !d.reachable[m.ID].Degraded && !d.isDuplicate(m.ID)
+}
+
+// listFitLearners returns the candidates that have caught up. In a young cluster an empty log is within MaxLag too,
+// although the leader may be unable to reach that learner.
+func (d *decision) listFitLearners() (fit []Server) {
+	for _, m := range d.Servers {
+		c := d.reachable[m.ID]
+		hasCaughtUp := !c.CaughtUpSince.IsZero() && (c.Applied > 0 || !c.WantsVote)
+		if d.isCandidate(m) && hasCaughtUp {
+			fit = append(fit, m)
+		}
+	}
+	return fit
+}
+
+func (d *decision) isStable(c PeerStatus) bool {
+	return !c.CaughtUpSince.IsZero() && d.Now.Sub(c.CaughtUpSince) >= d.Stabilization
 }
 
 func (d *decision) allReachable(servers []Server) bool {

@@ -18,12 +18,14 @@ type PeerStatus struct {
 	Learner         bool
 	Degraded        bool // its discovery source is unhealthy
 	NameTaken       bool // it has run beside an earlier node with its name; implies Learner
+	WantsVote       bool // it asks to be promoted as soon as it has caught up
 	Applied         uint64
 	Zone            string
 	Gone            []string // names of the nodes that it considers gone for good
 
 	Vouched   []string         // voters that are up or will return, according to its discovery source
 	Forgotten []datadir.NodeID // nodes that an operator has removed
+	Seats     []Seat           // only from a leader
 
 	ReceivedAt    time.Time // set by the receiver
 	CaughtUpSince time.Time // set by the receiver; zero while the node lags
@@ -41,8 +43,12 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	f = appendStringList(f, c.Forgotten)
 
 	f = codec.AppendUint(f, uint64(c.MaxEntryVersion))
-	if c.NameTaken {
-		f = codec.AppendBool(f, true)
+	hasQuorumFields := c.WantsVote || len(c.Seats) > 0
+	if c.NameTaken || hasQuorumFields {
+		f = codec.AppendBool(f, c.NameTaken)
+	}
+	if hasQuorumFields {
+		f = AppendSeats(codec.AppendBool(f, c.WantsVote), c.Seats)
 	}
 
 	return codec.AppendString(b, f)
@@ -81,6 +87,11 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 	}
 
 	c.NameTaken = len(f.B) > 0 && f.Bool()
+	if len(f.B) > 0 {
+		c.WantsVote = f.Bool()
+		c.Seats = DecodeSeats(f)
+	}
+
 	if f.Err != nil || !c.ID.Valid() || c.Expect > datadir.MaxVoters || c.Voters > datadir.MaxVoters {
 		d.Fail()
 	}

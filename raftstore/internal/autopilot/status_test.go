@@ -68,7 +68,15 @@ func TestGolden(t *testing.T) {
 		t.Errorf("with NameTaken: %q", got)
 	}
 
-	d = &codec.Decoder{B: codec.AppendString(nil, append(bytes.Clone(body), "\x01more"...))}
+	more.WantsVote, more.Seats = true, []Seat{{b, Joining}}
+	longest := string(body) + "\x01\x01\x01\x12" + string(b) + "\x03"
+
+	whole = &codec.Decoder{B: more.Append(nil)}
+	if got := whole.Blob(); string(got) != longest {
+		t.Errorf("with seats: %q", got)
+	}
+
+	d = &codec.Decoder{B: codec.AppendString(nil, longest+"more")}
 	if got := DecodePeerStatus(d); d.End() != nil || !reflect.DeepEqual(got, more) {
 		t.Errorf("more: %+v, %v", got, d.Err)
 	}

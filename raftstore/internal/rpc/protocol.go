@@ -21,6 +21,7 @@ const (
 	KindRolledBack   = 11 // an index that the receiver had stored; it stops if its log is shorter
 	KindNameConflict = 12 // two running nodes with one name, of which the receiver is one
 	KindCheckForget  = 13 // the ID of a node; the reply is empty if KindForget would remove the node
+	KindQuorum       = 14 // whether to call the voters first; returns the leader's autopilot.Seats
 )
 
 // ReplyFunc sends the reply to a Request. It does not block, and may be called after the handler has returned.

@@ -1,0 +1,106 @@
+package raftstore
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
+	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
+)
+
+// Quorum is the leader's view of which nodes vote, and of how many more failures the cluster can survive. The zero
+// value means that the view is unknown. All lists are sorted by name.
+type Quorum struct {
+	// Voters lists all voters. A name appears twice while a node with a new directory replaces its earlier self.
+	Voters []Voter
+	// Joining names up to ten learners that get a vote as soon as they have caught up.
+	Joining []string
+	// Standby names up to ten reachable learners that could vote, but are not needed now. A standby gets the vote of a
+	// voter that is forgotten.
+	Standby []string
+}
+
+// Voter is a node that counts towards the majority.
+type Voter struct {
+	Name string
+	// Healthy means that the leader reaches the voter, that the voter keeps up with the log, and that the voter is not
+	// about to be removed.
+	Healthy bool
+}
+
+// HealthyVoters returns the number of voters that are Healthy.
+func (q Quorum) HealthyVoters() (healthy int) {
+	for _, voter := range q.Voters {
+		if voter.Healthy {
+			healthy++
+		}
+	}
+	return healthy
+}
+
+// FailureTolerance returns how many healthy voters can fail now while the others remain a majority. The result is 0 if
+// the view is unknown.
+func (q Quorum) FailureTolerance() int {
+	majority := len(q.Voters)/2 + 1
+	return max(q.HealthyVoters()-majority, 0)
+}
+
+// Advice tells an operator in English what would raise the failure tolerance. Advice returns "" if all voters are
+// healthy, no node is joining, and the cluster survives a failure. The wording may change between versions.
+func (q Quorum) Advice() string {
+	if len(q.Voters) == 0 {
+		return "The voters are unknown: there is no leader, or the leader runs an older version."
+	}
+
+	var sentences []string
+	for _, name := range q.Joining {
+		sentences = append(sentences, fmt.Sprintf("Wait until %s votes.", name))
+	}
+
+	for _, voter := range q.Voters {
+		if !voter.Healthy && !slices.Contains(q.Joining, voter.Name) {
+			sentences = append(sentences, q.adviseOnUnhealthy(voter.Name))
+		}
+	}
+
+	if len(sentences) == 0 && len(q.Voters) < autopilot.MinVoters {
+		return "Add servers: it takes three voters to survive a failure."
+	}
+
+	return strings.Join(sentences, " ")
+}
+
+func (q Quorum) adviseOnUnhealthy(name string) string {
+	if slices.Contains(q.Voters, Voter{Name: name, Healthy: true}) {
+		return fmt.Sprintf("Wait until %s has replaced its earlier self.", name)
+	}
+
+	// An even number of voters shrinks to an odd one, and takes no standby.
+	if len(q.Standby) > 0 && len(q.Voters)%2 == 1 {
+		return fmt.Sprintf("Bring %[1]s back, or forget %[1]s so that %[2]s can vote in its place.", name, q.Standby[0])
+	}
+
+	return fmt.Sprintf("Bring %[1]s back. If %[1]s is gone for good, forget it and add another server.", name)
+}
+
+func newQuorum(seats []autopilot.Seat) (q Quorum) {
+	for _, seat := range seats {
+		name := seat.ID.Name()
+		switch seat.Standing {
+		case autopilot.HealthyVoter:
+			q.Voters = append(q.Voters, Voter{Name: name, Healthy: true})
+		case autopilot.UnhealthyVoter:
+			q.Voters = append(q.Voters, Voter{Name: name})
+		case autopilot.Joining:
+			q.Joining = append(q.Joining, name)
+		case autopilot.Standby:
+			q.Standby = append(q.Standby, name)
+		}
+	}
+
+	sorting.Stable(q.Voters, func(a, b Voter) int { return strings.Compare(a.Name, b.Name) })
+	slices.Sort(q.Joining)
+	slices.Sort(q.Standby)
+	return q
+}

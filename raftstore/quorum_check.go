@@ -1,0 +1,304 @@
+package raftstore
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
+	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
+)
+
+// Quorum returns the view that the leader has last sent to this node, without waiting. The view may show a failed voter
+// as healthy for about six heartbeat timeouts, so call [Store.CheckQuorum] before you stop a voter. The view is unknown
+// while this node has no leader, and while the leader runs a version before v0.4.0.
+func (s *Store) Quorum() Quorum {
+	leader, isSelf := s.node.Leader()
+	if isSelf {
+		return newQuorum(s.node.peerTable.OwnSeats())
+	}
+	return newQuorum(s.node.peerTable.SeatsFrom(leader, time.Now(), s.peers.bootstrapper.StatusTTL))
+}
+
+// CheckQuorum is like [Store.Quorum], but makes the leader call each voter first. So a voter that had stopped before
+// the call is never Healthy in the result. The leader waits up to 2 s for the voters' answers.
+//
+// Errors: ErrVersion if the leader runs a version before v0.4.0; ctx's error joined with ErrNoLeader; or the reason why
+// the store stopped.
+func (s *Store) CheckQuorum(ctx context.Context) (Quorum, error) {
+	seats, err := s.peers.askForSeats(ctx, true)
+	if err != nil {
+		return Quorum{}, fmt.Errorf("raftstore: checking the quorum: %w", err)
+	}
+	return newQuorum(seats), nil
+}
+
+// RequestPromotion asks for this node's vote as soon as the node has caught up. Without the request, a learner must
+// keep up for 20 heartbeat timeouts first. Call RequestPromotion only when the node is sure to stay: with two voters,
+// the cluster needs both. The request holds until the store is closed.
+//
+// RequestPromotion returns nil when the node votes, and an earlier node with its name no longer does. It also returns
+// nil as soon as it is clear that the node gets no vote now: the node must be a learner, the cluster needs no further
+// voter, or the leader runs a version before v0.4.0.
+//
+// Errors: ctx's error joined with ErrNoLeader, or the reason why the store stopped.
+func (s *Store) RequestPromotion(ctx context.Context) error {
+	s.node.wantsVote.Store(true)
+	for {
+		isDecided, err := s.peers.isVoteDecided(ctx)
+		if isDecided || err != nil {
+			return err
+		}
+
+		s.peers.wakeup.wakeLoop() // it tells the leader how far this node has come
+		if err := s.peers.pause(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+func (pm *peerManager) isVoteDecided(ctx context.Context) (bool, error) {
+	self := pm.node.id
+	if pm.node.cfg.Learner {
+		return true, nil
+	}
+	if !pm.node.isClusterMember(self) {
+		return false, nil
+	}
+
+	if voters := pm.node.Voters(); slices.Contains(voters, self) {
+		isPredecessor := func(id datadir.NodeID) bool { return id != self && id.Name() == self.Name() }
+		return !slices.ContainsFunc(voters, isPredecessor), nil
+	}
+
+	seats, err := pm.askForSeats(ctx, false)
+	if errors.Is(err, ErrVersion) {
+		return true, nil
+	}
+	if err != nil {
+		return false, err
+	}
+
+	// A node that the leader has promoted waits until its own log says so.
+	isToVote := func(seat autopilot.Seat) bool { return seat.ID == self && seat.Standing != autopilot.Standby }
+	return !slices.ContainsFunc(seats, isToVote), nil
+}
+
+// CheckForget asks the leader whether [Store.Forget] would remove the named peer now, and changes nothing. The leader
+// calls the other voters first, as for [Store.CheckQuorum]. Call CheckForget before steps that cannot be undone. Forget
+// can still fail afterwards: a voter may fail in between, and a leader of an older release cannot say which voters it
+// reaches.
+//
+// Errors: *clusterparts.FieldError for an invalid name; ErrNoMajority if too few other voters are reachable; ErrDenied;
+// ctx's error joined with ErrNoLeader; or the reason why the store stopped.
+func (s *Store) CheckForget(ctx context.Context, name string) error {
+	if bad := datadir.CheckNodeName(name); bad != "" {
+		return argumentError("CheckForget", "name", bad)
+	}
+
+	// After a lost directory a name can have two IDs.
+	for _, id := range s.node.Members() {
+		if id.Name() != name {
+			continue
+		}
+
+		if err := s.peers.checkRemoval(ctx, id); err != nil {
+			return fmt.Errorf("raftstore: checking the removal of %s: %w", name, err)
+		}
+	}
+
+	return nil
+}
+
+func (pm *peerManager) checkRemoval(ctx context.Context, id datadir.NodeID) error {
+	objection, err := pm.askLeader(ctx, rpc.KindCheckForget, []byte(id))
+	switch {
+	case errors.Is(err, ErrVersion): // the decision is left to Forget
+		return nil
+	case err == nil && len(objection) > 0:
+		return ErrNoMajority
+	}
+
+	return err
+}
+
+func (pm *peerManager) askForSeats(ctx context.Context, probe bool) ([]autopilot.Seat, error) {
+	answer, err := pm.askLeader(ctx, rpc.KindQuorum, codec.AppendBool(nil, probe))
+	if err != nil {
+		return nil, err
+	}
+
+	d := &codec.Decoder{B: answer}
+	seats := autopilot.DecodeSeats(d)
+	if d.Err != nil {
+		return nil, fmt.Errorf("decoding the leader's answer: %w", d.Err)
+	}
+
+	return seats, nil
+}
+
+// askLeader repeats a question until a leader answers it. An older leader that lacks the question gives ErrVersion.
+func (pm *peerManager) askLeader(ctx context.Context, kind byte, question []byte) ([]byte, error) {
+	for {
+		answer, err := pm.askLeaderOnce(ctx, kind, question)
+		if rpc.IsRefusedCall(err) {
+			return nil, fmt.Errorf("%w: the leader runs an older version", ErrVersion)
+		}
+		if err == nil || errors.Is(err, ErrDenied) {
+			return answer, err
+		}
+
+		if err := pm.pause(ctx); err != nil {
+			return nil, err
+		}
+	}
+}
+
+func (pm *peerManager) askLeaderOnce(ctx context.Context, kind byte, question []byte) ([]byte, error) {
+	leader, isSelf := pm.node.Leader()
+	if isSelf {
+		return pm.answerAsLeader(ctx, pm.node.id, kind, question)
+	}
+	if leader == "" {
+		return nil, ErrNoLeader
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, pm.probeTimeout()+pm.node.rpcTimeout()) // the leader may have changed
+	defer cancel()
+
+	return pm.callPeer(ctx, leader, kind, question)
+}
+
+// callPeer makes one call, and waits for its reply.
+func (pm *peerManager) callPeer(ctx context.Context, id datadir.NodeID, kind byte, body []byte) ([]byte, error) {
+	type reply struct {
+		body []byte
+		err  error
+	}
+
+	replies := make(chan reply, 1)
+	pm.node.rpc.ClientFor(id).Call(kind, body, func(body []byte, err error) {
+		replies <- reply{bytes.Clone(body), err}
+	})
+
+	select {
+	case r := <-replies:
+		return r.body, r.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case <-pm.life.stopping:
+		return nil, pm.life.stopReason()
+	}
+}
+
+// pause waits between two attempts. It fails once ctx has ended or the store has stopped.
+func (pm *peerManager) pause(ctx context.Context) error {
+	timer := time.NewTimer(pm.node.cfg.HeartbeatTimeout / 10)
+	defer timer.Stop()
+
+	select {
+	case <-timer.C:
+		return nil
+	case <-ctx.Done():
+		return wrapErrors(ErrNoLeader, ctx.Err())
+	case <-pm.life.stopping:
+		return pm.life.stopReason()
+	}
+}
+
+// handleQuestion answers on another goroutine than the connection's, since it waits for the voters.
+func (pm *peerManager) handleQuestion(c rpc.Request, reply rpc.ReplyFunc) {
+	question := bytes.Clone(c.Body)
+	started := pm.life.goUnlessStopping(func() {
+		answer, err := pm.answerAsLeader(pm.life.ctx, c.From, c.Kind, question)
+		if err != nil {
+			reply(rpc.NotLeader, nil)
+			return
+		}
+		reply(rpc.OK, answer)
+	})
+
+	if !started {
+		reply(rpc.NotLeader, nil)
+	}
+}
+
+// answerAsLeader answers rpc.KindCheckForget and rpc.KindQuorum.
+func (pm *peerManager) answerAsLeader(
+	ctx context.Context, from datadir.NodeID, kind byte, question []byte,
+) ([]byte, error) {
+	if _, leads := pm.node.ReadyTerm(); !leads {
+		return nil, ErrNotLeader
+	}
+
+	var leaving datadir.NodeID
+	if kind == rpc.KindCheckForget {
+		leaving = datadir.NodeID(question)
+	}
+
+	if leaving != "" || (&codec.Decoder{B: question}).Bool() {
+		if err := pm.probeVoters(ctx, leaving); err != nil {
+			return nil, err
+		}
+	}
+
+	view, leads := pm.autopilotView()
+	switch {
+	case !leads:
+		return nil, ErrNotLeader
+	case kind == rpc.KindQuorum:
+		return autopilot.AppendSeats(nil, autopilot.Seats(view, from)), nil
+	case !autopilot.Removable(view, leaving):
+		// In the body, because older nodes answer an unknown call with rpc.Refused.
+		return []byte("no majority would be left"), nil
+	}
+
+	return nil, nil
+}
+
+func (pm *peerManager) probeTimeout() time.Duration { return min(pm.node.rpcTimeout(), 2*time.Second) }
+
+// probeVoters calls the other voters but one. A voter that does not answer counts as unreachable until it announces
+// itself again.
+func (pm *peerManager) probeVoters(ctx context.Context, except datadir.NodeID) error {
+	probing, cancel := context.WithTimeout(ctx, pm.probeTimeout())
+	defer cancel()
+
+	var probes sync.WaitGroup
+	for _, id := range pm.node.Voters() {
+		if id == pm.node.id || id == except {
+			continue
+		}
+
+		probes.Go(func() {
+			if !pm.answersProbe(probing, id) && ctx.Err() == nil {
+				pm.node.peerTable.ExpireStatus(id, time.Now(), pm.bootstrapper.StatusTTL)
+			}
+		})
+	}
+
+	probes.Wait()
+	pm.wakeup.wakeLoop() // it passes the result on to all peers
+	return ctx.Err()
+}
+
+// answersProbe tries until ctx ends, since the first call may meet the connection to the voter's last process.
+func (pm *peerManager) answersProbe(ctx context.Context, id datadir.NodeID) bool {
+	for !pm.life.isStopping() {
+		if _, err := pm.callPeer(ctx, id, rpc.KindTerm, nil); err == nil {
+			return true
+		}
+		if !retry.Sleep(ctx, pm.node.cfg.HeartbeatTimeout/10) {
+			break
+		}
+	}
+
+	return false
+}

@@ -1,0 +1,171 @@
+package raftstore_test
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
+)
+
+func checkQuorum(t *testing.T, ctx context.Context, s *raftstore.Store) raftstore.Quorum {
+	t.Helper()
+	q, err := s.CheckQuorum(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return q
+}
+
+// requestPromotion must take far less than the 20 heartbeat timeouts that a learner waits otherwise.
+func requestPromotion(t *testing.T, ctx context.Context, s *raftstore.Store, limit time.Duration) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+
+	if err := s.RequestPromotion(ctx); err != nil {
+		t.Fatalf("%v; the quorum is %+v", err, s.Quorum())
+	}
+}
+
+func TestEachNodeHasTheLeadersViewOfTheQuorum(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		c.Add(func(cfg *raftstore.Config) { cfg.Learner = true })
+		c.Ready()
+		time.Sleep(2 * time.Second)
+
+		want := checkQuorum(t, ctx, c.Leader())
+		if len(want.Voters) != 3 || want.FailureTolerance() != 1 || want.Advice() != "" || want.Standby != nil {
+			t.Fatalf("the quorum is %+v, with the advice %q", want, want.Advice())
+		}
+
+		for _, s := range c.Stores() {
+			got, stats := s.Quorum(), s.Stats()
+			if !reflect.DeepEqual(got, want) || stats.FailureTolerance != 1 || stats.HealthyVoters != 3 {
+				t.Errorf("%s has %+v, and the tolerance %d", stats.Name, got, stats.FailureTolerance)
+			}
+		}
+
+		// A node without a leader must not go on promising anything.
+		lonely := c.Leader()
+		c.Partition([]string{lonely.Stats().Name})
+		time.Sleep(3 * time.Second)
+		if q := lonely.Quorum(); q.FailureTolerance() != 0 || !strings.Contains(q.Advice(), "no leader") {
+			t.Errorf("a node that is cut off has %+v", q)
+		}
+	})
+}
+
+func TestChecksNoticeAVoterThatHasJustFailed(t *testing.T) {
+	for name, fail := range map[string]func(*raftstoretest.Cluster, string){
+		"crash":     (*raftstoretest.Cluster).Crash,
+		"partition": func(c *raftstoretest.Cluster, name string) { c.Partition([]string{name}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, check := range []string{"CheckQuorum", "CheckForget"} {
+				inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+					c := raftstoretest.New(t, 3)
+					time.Sleep(2 * time.Second)
+
+					leader := c.Leader().Stats().Name
+					others := slices.DeleteFunc(c.Names(), func(name string) bool { return name == leader })
+					asked := c.Node(others[0])
+					fail(c, others[1])
+
+					if check == "CheckForget" {
+						if err := asked.CheckForget(ctx, others[0]); !errors.Is(err, raftstore.ErrNoMajority) {
+							t.Errorf("CheckForget returns %v", err)
+						}
+						return
+					}
+
+					q := checkQuorum(t, ctx, asked)
+					if q.FailureTolerance() != 0 || !strings.Contains(q.Advice(), "Bring "+others[1]+" back") {
+						t.Errorf("the quorum is %+v, with the advice %q", q, q.Advice())
+					}
+				})
+			}
+		})
+	}
+}
+
+func TestRequestedPromotionIsQuickAndKeepsTheVotersOdd(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 1)
+		for _, wantVoters := range []int{2, 3, 3, 5, 5} {
+			added := c.Node(c.Add(nil))
+			requestPromotion(t, ctx, added, 3*time.Second)
+
+			// Of two learners, the first to be promoted does not wait for the second.
+			time.Sleep(time.Second)
+			if q := checkQuorum(t, ctx, added); len(q.Voters) != wantVoters || len(q.Joining) > 0 {
+				t.Fatalf("with %d nodes the quorum is %+v", len(c.Names()), q)
+			}
+		}
+	})
+}
+
+func TestRequestedPromotionWaitsUntilTheEarlierSelfIsGone(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		for _, name := range c.Names() {
+			c.Crash(name)
+			c.Wipe(name)
+			c.Restart(name)
+
+			// Only one voter is removed in 20 heartbeat timeouts.
+			requestPromotion(t, ctx, c.Node(name), 15*time.Second)
+			if q := checkQuorum(t, ctx, c.Node(name)); len(q.Voters) != 3 || q.FailureTolerance() != 1 {
+				t.Fatalf("after the new disk of %s the quorum is %+v", name, q)
+			}
+		}
+	})
+}
+
+// With its vote, the only other voter would lose its majority.
+func TestLearnerThatTheLeaderCannotReachGetsNoVote(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 1)
+		first := c.Leader()
+		added := c.Node(c.Add(func(cfg *raftstore.Config) { cfg.Advertise = "192.0.2.1:7000" }))
+
+		asking, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
+
+		if err := added.RequestPromotion(asking); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("RequestPromotion returns %v", err)
+		}
+		if voters := first.Stats().Voters; voters != 1 {
+			t.Errorf("%d nodes vote", voters)
+		}
+	})
+}
+
+func TestQuorumAdvice(t *testing.T) {
+	up := func(name string) raftstore.Voter { return raftstore.Voter{Name: name, Healthy: true} }
+	a, b, c, dead := up("a"), up("b"), up("c"), raftstore.Voter{Name: "c"}
+
+	for _, test := range []struct {
+		quorum    raftstore.Quorum
+		tolerance int
+		advice    string
+	}{
+		{raftstore.Quorum{Voters: []raftstore.Voter{a, b}}, 0, "Add servers"},
+		{raftstore.Quorum{Voters: []raftstore.Voter{a, b, dead}}, 0, "forget it and add another"},
+		{raftstore.Quorum{Voters: []raftstore.Voter{a, b, dead}, Standby: []string{"d"}}, 0, "forget c so that d"},
+		{raftstore.Quorum{Voters: []raftstore.Voter{a, b, dead}, Joining: []string{"c"}}, 0, "Wait until c votes."},
+		{raftstore.Quorum{Voters: []raftstore.Voter{a, b, dead, c}}, 0, "its earlier self"},
+		{raftstore.Quorum{Voters: []raftstore.Voter{a, b, dead, up("d"), up("e")}}, 1, "Bring c back"},
+	} {
+		q := test.quorum
+		if q.FailureTolerance() != test.tolerance || !strings.Contains(q.Advice(), test.advice) {
+			t.Errorf("%+v has the tolerance %d and the advice %q", q, q.FailureTolerance(), q.Advice())
+		}
+	}
+}
