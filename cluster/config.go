@@ -247,6 +247,7 @@ func (c *Config) agreedSettings() schema.Agreed {
 		Mode:     string(c.PodNetwork.Mode),
 		NodeBits: c.PodNetwork.NodeBits,
 		Services: c.PodNetwork.Services,
+		Pods:     c.PodNetwork.Pods,
 		Runtime:  schema.Runtime(c.runtime()),
 	}
 }

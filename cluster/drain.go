@@ -40,7 +40,7 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 // Drain cordons the named node and moves its pods away, within their disruption budgets. Drain returns when only
 // finished pods and the pods of DaemonSets are left. A Deployment that may surge starts each new pod before the old pod
 // stops: see workload.Env.Drain. A pod whose claim is on the drained node then waits for that node. Draining a node
-// that is Down overrides the eviction pause.
+// that is Down overrides the eviction pause, but the pod of a manifest's StatefulSet waits for its node even then.
 //
 // The drain goes on after ctx has ended and across restarts, until [Node.Uncordon].
 //
@@ -69,13 +69,43 @@ func (s *server) drain(ctx context.Context, name string) error {
 // until they are deleted. An unknown name is no error. A worker may still be Up: the worker is shut out at once, and
 // Forget returns when its lease has ended and its pods have moved.
 //
-// Errors: [ErrNodeInUse] if a server is not Down or Lost, or if a new node is taking the name; [ErrNoStore] on a
-// worker; the errors of raftstore.Store.Forget.
-func (n *Node) Forget(ctx context.Context, name string) error { return n.server.forget(ctx, name) }
+// Forget first checks what it can, and changes nothing if a check fails.
+//
+// Errors: a *[LossError] if the node has a pod that must not run twice (see workload.Pod.WaitsForNode); [ErrNodeInUse]
+// if a server is not Down or Lost, or if a new node is taking the name; [ErrNoStore] on a worker; the errors of
+// raftstore.Store.Forget.
+func (n *Node) Forget(ctx context.Context, name string) error {
+	return n.server.forget(ctx, name, RemoveOptions{})
+}
 
-func (s *server) forget(ctx context.Context, name string) error {
+// ForgetWith is [Node.Forget] with options. Force it only if you know that the machine is switched off.
+func (n *Node) ForgetWith(ctx context.Context, name string, opts RemoveOptions) error {
+	return n.server.forget(ctx, name, opts)
+}
+
+// checkMayForget comes before the first step that cannot be undone.
+func (s *server) checkMayForget(ctx context.Context, name string, opts RemoveOptions) error {
 	if s.Store == nil {
 		return ErrNoStore
+	}
+
+	if s.parts.Store != nil && s.isPeer(name) {
+		if row, _ := s.Nodes.Get(ctx, name); !row.Value.Status.State.HasLease() { // DeleteRow refuses the others
+			if err := s.Store.CheckForget(ctx, name); err != nil {
+				return fmt.Errorf("cluster: %s stays: %w", name, err)
+			}
+		}
+	}
+
+	if opts.Force || name == "" {
+		return nil
+	}
+	return s.checkNoPodRunsTwice(ctx, name)
+}
+
+func (s *server) forget(ctx context.Context, name string, opts RemoveOptions) error {
+	if err := s.checkMayForget(ctx, name, opts); err != nil {
+		return err
 	}
 
 	if s.credentials != nil {

@@ -20,11 +20,24 @@ import (
 // fails, Leave returns its error, and the node keeps running and draining. After the drain the node always closes. A
 // server that could not give up its vote keeps its credentials, so that it can open again.
 //
-// The only server of a cluster cannot leave while the cluster has workers. Leave then fails with [ErrNodeInUse], and
-// changes nothing.
-func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx) }
+// Leave fails with a *[LossError], and changes nothing, if the node has the data of a claim or of a persistent volume,
+// or is the only server of a cluster that has workers. [Node.LeaveWith] can force that.
+func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx, RemoveOptions{}) }
 
-func (w *wiring) leave(ctx context.Context) error { return w.role.leaveCluster(ctx) }
+// LeaveWith is [Node.Leave] with options. After a forced leave, the pods of the node's claims wait until the node joins
+// again or the claims are deleted.
+func (n *Node) LeaveWith(ctx context.Context, opts RemoveOptions) error {
+	return n.wiring.leave(ctx, opts)
+}
+
+func (w *wiring) leave(ctx context.Context, opts RemoveOptions) error {
+	if !opts.Force {
+		if err := w.role.checkNothingIsLost(ctx); err != nil {
+			return err
+		}
+	}
+	return w.role.leaveCluster(ctx)
+}
 
 // evictAll tells the cluster that the node goes, and stops the pods that a drain leaves. If the cluster has not heard
 // of it, evictAll returns err; otherwise errs has what else has failed.
@@ -81,9 +94,6 @@ func (w *worker) drainSelf(ctx context.Context) error {
 }
 
 func (s *server) leaveCluster(ctx context.Context) error {
-	if err := s.checkWorkersKeepAServer(ctx); err != nil {
-		return err
-	}
 	if err := s.checkMajorityRemains(ctx); err != nil {
 		return err
 	}
@@ -133,25 +143,6 @@ func (s *server) leaveNodes(ctx context.Context) (errs []error, err error) {
 // hasOtherPeers reports whether the node has a store of its own, which it shares with other servers.
 func (s *server) hasOtherPeers() bool { return s.parts.Store != nil && len(s.Store.Peers()) > 1 }
 
-// checkWorkersKeepAServer fails if this node is the only server of a cluster that has workers.
-func (s *server) checkWorkersKeepAServer(ctx context.Context) error {
-	if s.parts.Store == nil || s.hasOtherPeers() {
-		return nil
-	}
-
-	for row, err := range s.Nodes.All(ctx) {
-		if err != nil {
-			return fmt.Errorf("cluster: looking for the workers of %s: %w", s.name, err)
-		}
-		if row.Value.Status.Worker {
-			return fmt.Errorf("%w: %s is the only server of the worker %s; add a server, or remove the workers first",
-				ErrNodeInUse, s.name, row.Key)
-		}
-	}
-
-	return nil
-}
-
 // checkMajorityRemains fails if the store would refuse to remove this node.
 func (s *server) checkMajorityRemains(ctx context.Context) error {
 	if !s.hasOtherPeers() {
@@ -197,6 +188,11 @@ func (s *server) giveUpVote(ctx context.Context) error {
 	s.stoppingParts.Store(true)
 	if !s.hasOtherPeers() {
 		return nil
+	}
+
+	// Forget alone would take a voter that has failed a moment ago for a healthy one.
+	if err := s.checkMajorityRemains(ctx); err != nil {
+		return err
 	}
 
 	err := s.Store.Forget(ctx, s.cfg.Name)

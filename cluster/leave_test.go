@@ -62,14 +62,17 @@ func TestLeaveIsRefusedWhileAnotherVoterIsDead(t *testing.T) {
 	})
 }
 
-func TestLeaveIsRefusedUntilTheNewServerVotes(t *testing.T) {
+func TestLeaveIsRefusedUntilAnotherServerVotes(t *testing.T) {
 	atTokenSite(t, func(s *tokenSite) {
 		n1 := s.open("n1", cluster.NewCluster)
 		token, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole})
-		n2 := s.open("n2", token, "n1")
+
+		learner := s.config("n3", token, "n1")
+		learner.Learner = true
+		check(t, s.start(learner).WaitReady(s.limited(4*failover)))
 		s.expectRefusalChangesNothing("n1")
 
-		s.within(time.Minute, "n2 votes", func() bool { return n1.Store.Stats().Voters == 2 })
+		n2 := s.open("n2", token, "n1")
 		check(t, n1.Leave(s.limited(time.Minute)))
 		s.rollOut(n2, "default/web", workload.Set{Replicas: 1})
 	})

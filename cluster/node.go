@@ -74,7 +74,7 @@ type (
 		cause() error
 		close() error
 		shutdown(context.Context) error
-		leave(context.Context) error
+		leave(context.Context, RemoveOptions) error
 		setAttributes(func(*membership.Attributes)) error
 		dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 		podUsage(ctx context.Context, prefix string) ([]Usage, error)
@@ -145,8 +145,8 @@ func (n *Node) IsWorker() bool { return n.KV != nil && n.Store == nil }
 func (n *Node) Done() <-chan struct{} { return n.done }
 
 // WaitReady waits until the node takes part in the cluster: the node has caught up with the store, serves names and
-// services, and is Up in the table Nodes. WaitReady returns the reason why the node stopped, or ctx's error together
-// with what the node waits for.
+// services, and is Up in the table Nodes. A server that is to vote also has its vote. WaitReady returns the reason why
+// the node stopped, or ctx's error together with what the node waits for.
 func (n *Node) WaitReady(ctx context.Context) error { return n.wiring.waitReady(ctx) }
 
 // WaitRevision waits until the names, proxies and policies of this node and of all nodes that are Up have reached a
@@ -167,7 +167,7 @@ func (n *Node) Leader() string { return n.server.leader() }
 //
 //   - a fault of the store;
 //   - raftstore.ErrRemoved if the node was forgotten;
-//   - a *clusterparts.FieldError if the Config contradicts the cluster's settings;
+//   - a *clusterparts.FieldError if the Config contradicts the cluster's settings, or another server has the name;
 //   - state.ErrTokenExpired, state.ErrRevoked or state.ErrUnknownCredential if the token was refused;
 //   - state.ErrOtherCluster if no address in Config.Join belongs to the token's cluster;
 //   - raftstore.ErrCluster on a worker whose servers were restored from a backup. The worker can be opened again.

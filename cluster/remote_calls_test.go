@@ -313,7 +313,12 @@ func TestRunbookRestoreWithSecrets(t *testing.T) {
 					s.remove(name, "secrets.key")
 				}
 
-				s.restore(backup)
+				// Unlike package backup, the store's own restore tries no key.
+				s.removeStores()
+				must(raftstore.RestoreWith(s.storeOf("n1"), backup, raftstore.RestoreOptions{AdvanceRevision: true}))(t)
+				s.open("n1")
+				s.open("n2", "n3")
+
 				time.Sleep(time.Minute)
 				if !c.readable {
 					_, err := s.nodes["n2"].Secrets.Get(s.ctx, "default/db")

@@ -27,7 +27,8 @@ type role interface {
 
 	// stopInOrder is Node.Shutdown without the final Close.
 	stopInOrder(context.Context) error
-	// leaveCluster implements Node.Leave.
+	// checkNothingIsLost returns the *LossError of Node.Leave, and leaveCluster does the rest.
+	checkNothingIsLost(context.Context) error
 	leaveCluster(context.Context) error
 }
 
@@ -36,15 +37,15 @@ type serverCalls interface {
 	leader() string
 	mayLead() bool
 	drain(ctx context.Context, name string) error
-	forget(ctx context.Context, name string) error
+	forget(ctx context.Context, name string, opts RemoveOptions) error
 	demote(context.Context) error
 }
 
 // noServer answers the serverCalls on a worker.
 type noServer struct{}
 
-func (noServer) leader() string                       { return "" }
-func (noServer) mayLead() bool                        { return false }
-func (noServer) drain(context.Context, string) error  { return ErrNoStore }
-func (noServer) forget(context.Context, string) error { return ErrNoStore }
-func (noServer) demote(context.Context) error         { return ErrNoStore }
+func (noServer) leader() string                                      { return "" }
+func (noServer) mayLead() bool                                       { return false }
+func (noServer) drain(context.Context, string) error                 { return ErrNoStore }
+func (noServer) forget(context.Context, string, RemoveOptions) error { return ErrNoStore }
+func (noServer) demote(context.Context) error                        { return ErrNoStore }

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	backups "github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
@@ -181,6 +182,10 @@ func (s *site) storeOf(name string) raftstore.Config {
 	return raftstore.Config{Name: name, Cluster: "cluster", Dir: s.path(name, "store")}
 }
 
+func (s *site) configOf(name string) cluster.Config {
+	return cluster.Config{Name: name, Dir: s.path(name), Network: s.machines[name]}
+}
+
 // dbOn returns the pod of db whose claim is on a node.
 func (s *site) dbOn(node string) string {
 	for row := range s.nodes["n1"].Claims.All(s.ctx) {
@@ -233,13 +238,17 @@ func (s *site) backUp() *bytes.Buffer {
 	return &backup
 }
 
-func (s *site) restore(backup *bytes.Buffer) {
-	s.t.Helper()
+func (s *site) removeStores() {
 	s.stopAll()
 	for _, name := range siteNodes {
 		s.remove(name, "store")
 	}
-	must(raftstore.RestoreWith(s.storeOf("n1"), backup, raftstore.RestoreOptions{AdvanceRevision: true}))(s.t)
+}
+
+func (s *site) restore(backup *bytes.Buffer) {
+	s.t.Helper()
+	s.removeStores()
+	must(backups.Restore(s.ctx, s.configOf("n1"), backup, backups.RestoreOptions{}))(s.t)
 	s.open("n1")
 	s.open("n2", "n3")
 }
@@ -292,8 +301,8 @@ func TestRunbookLostMajority(t *testing.T) {
 		s.remove("n2")
 		s.remove("n3")
 		s.stopAll()
-		must(raftstore.Inspect(s.storeOf("n1")))(t)
-		must(raftstore.RecoverWith(s.storeOf("n1"), raftstore.RecoverOptions{AdvanceRevision: true}))(t)
+		must(backups.Recover(s.ctx, s.configOf("n1"), backups.RecoverOptions{DryRun: true}))(t)
+		must(backups.Recover(s.ctx, s.configOf("n1"), backups.RecoverOptions{}))(t)
 		s.open("n1")
 		s.open("n2") // a new machine under the old name; n3 stays away
 
@@ -457,7 +466,7 @@ func TestRunbookRestartRebootAndRemoval(t *testing.T) {
 		s.open("n3")
 		check(t, s.nodes["n1"].Uncordon(s.ctx, "n3"))
 		s.expectServing(6)
-		check(t, s.nodes["n3"].Leave(s.ctx))
+		check(t, s.nodes["n3"].LeaveWith(s.ctx, cluster.RemoveOptions{Force: true})) // it has a claim
 		s.expectServing(5)
 		if len(s.nodes["n1"].Store.Peers()) != 2 {
 			t.Error(s.nodes["n1"].Store.Peers())

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -39,6 +40,7 @@ type server struct {
 	dispatcher    *dispatcher.Dispatcher // also without credentials
 
 	sets          setCounter
+	awaitsVote    atomic.Bool // the node is Up, and would be ready with its vote
 	stoppingParts atomic.Bool // Shutdown or Leave stops the store and gossip, so their end is no fault
 }
 
@@ -195,12 +197,30 @@ func (s *server) wireHeartbeat() {
 	cfg.Registry = s.ownRow()
 	cfg.Renewals = 6
 	cfg.BeforeJoin = s.prepareToJoin
+	cfg.Ready = sync.OnceFunc(s.markReadyWithVote)
 	cfg.CaughtUp = func(session heartbeat.Session) {
 		s.beginSession(s.Store.Stats().Cluster, session)
 		s.barrierClient.Reconnect()
 	}
 
 	s.heartbeat = heartbeat.New(cfg)
+}
+
+// markReadyWithVote is called once the cluster has accepted the node's row. A server that was refused later than its
+// promotion would take its vote with it.
+func (s *server) markReadyWithVote() {
+	if s.parts.Store == nil { // the application forms the cluster of its own store
+		s.markReady()
+		return
+	}
+
+	s.awaitsVote.Store(true)
+	s.loops.Go(func() {
+		defer s.awaitsVote.Store(false)
+		if s.Store.RequestPromotion(s.ctx) == nil {
+			s.markReady()
+		}
+	})
 }
 
 func (s *server) ownRow() *heartbeat.Row {

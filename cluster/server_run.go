@@ -129,6 +129,9 @@ func (s *server) explainWait() string {
 
 	waiting := s.Store.Stats().Waiting
 	if waiting == "" {
+		if s.awaitsVote.Load() && !chans.IsClosed(s.ready) {
+			return "it waits for its vote in the store"
+		}
 		return ""
 	}
 

@@ -31,6 +31,7 @@ type worker struct {
 	store   *uplink.Store
 	share   *feed.Share
 	journal *feed.Journal
+	seeds   []string // see loadSeeds
 
 	requests    map[string]peer.Handler
 	ownRequests chan net.Conn // the connections that the worker makes to itself
@@ -137,6 +138,11 @@ func (w *worker) openUplink() error {
 			"file", w.journalPath(), "rows", w.share.Len())
 	}
 
+	w.seeds, err = w.loadSeeds()
+	if err != nil {
+		return err
+	}
+
 	w.uplink = uplink.New(w.uplinkConfig(key))
 	w.store = uplink.NewStore(w.uplink)
 	w.closers = append(w.closers, w.closeShare)
@@ -161,7 +167,7 @@ func (w *worker) uplinkConfig(key *credentials.Worker) uplink.Config {
 			Policies:   w.parts.Policy != nil,
 			Namespaces: slices.Clone(w.parts.Worker.Namespaces),
 		},
-		Join:         w.cfg.Join,
+		Join:         w.seeds,
 		Network:      w.cfg.Network,
 		Credentials:  key,
 		Share:        w.share,
@@ -208,7 +214,7 @@ func (w *worker) findAddrTowardsServers() netip.Addr {
 	ctx, cancel := context.WithTimeout(w.ctx, 2*time.Second)
 	defer cancel()
 
-	for _, server := range uplink.ListServers(ctx, w.cfg.Network, w.cfg.Join, w.share) {
+	for _, server := range uplink.ListServers(ctx, w.cfg.Network, w.seeds, w.share) {
 		c, err := w.cfg.Network.DialContext(ctx, "udp", server) // it sends nothing
 		if err != nil {
 			continue

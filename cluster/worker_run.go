@@ -39,6 +39,10 @@ func (*worker) catchUp(context.Context, uint64) error { return nil }
 
 func (w *worker) runUplink() {
 	err := w.uplink.Run(w.ctx)
+	if errors.Is(err, uplink.ErrRestored) {
+		err = errors.Join(err, w.saveFormerServers())
+	}
+
 	if errors.Is(err, uplink.ErrRestored) || errors.Is(err, trust.ErrRevoked) {
 		// Otherwise the next Open would start pods that are not its own.
 		err = errors.Join(err, os.RemoveAll(w.journalPath()))

@@ -140,7 +140,9 @@ func (l *leader) deleteMachine(ctx context.Context, m machine) error {
 		if err != nil {
 			return err
 		}
-		return l.node.Forget(ctx, m.name)
+
+		// A machine that still has pods is deleted only when its provider no longer lists it.
+		return l.node.ForgetWith(ctx, m.name, cluster.RemoveOptions{Force: true})
 	}
 
 	destroy := func() error {

@@ -41,7 +41,7 @@ const (
 	Up       NodeState = "Up"
 	Away     NodeState = "Away" // it has called Shutdown, and is expected back; its pods stay ready
 	Down     NodeState = "Down" // its lease has ended: its pods are not ready, and will be evicted
-	Lost     NodeState = "Lost" // its pods have been evicted, except those of DaemonSets and those with StayOnNode
+	Lost     NodeState = "Lost" // its pods are evicted, except with StayOnNode or WaitsForNode, or of DaemonSets
 )
 
 // HasLease reports whether a node in this state has a live lease, and so still owns its pods.

@@ -116,7 +116,10 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 
 	p.Grace = spec.takeTimeLimit("terminationGracePeriodSeconds")
 	r.readHostname(spec)
-	r.readStayOnNode(path)
+
+	// Kubernetes says the first with a toleration, but stored sets have that one and expect to move.
+	r.pod.StayOnNode = r.readSwitch(path, AnnotationStayOnNode)
+	r.pod.AtMostOne = r.readSwitch(path, AnnotationAtMostOne)
 	r.readAutomount(spec)
 
 	if r.whole {
@@ -138,16 +141,16 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	}
 }
 
-// readStayOnNode reads an annotation. Kubernetes says it with a toleration, but stored sets have that one and expect to
-// move.
-func (r podReader) readStayOnNode(path string) {
-	value, set := r.pod.Annotations[AnnotationStayOnNode]
-	r.pod.StayOnNode = value == "true"
+// readSwitch reads an annotation that is "true" or "false".
+func (r podReader) readSwitch(path, annotation string) bool {
+	value, set := r.pod.Annotations[annotation]
 	if set && value != "true" && value != "false" {
-		at := joinPath(path, "metadata.annotations["+AnnotationStayOnNode+"]")
+		at := joinPath(path, "metadata.annotations["+annotation+"]")
 		// A stored row stays valid.
 		r.nearMisses = append(r.nearMisses, manifest.Fault{Path: at, Reason: `must be "true" or "false"`})
 	}
+
+	return value == "true"
 }
 
 // systemPriorities are those of the priority classes that every Kubernetes cluster has.

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -146,8 +147,9 @@ type Pod struct {
 	// Startup is a probe that delays the other two probes until it succeeds. Its failure stops the pod. Default: none.
 	Startup *Probe `json:"startup,omitempty"`
 	// AtMostOne stops the pod as soon as its node cannot rule out that the pod is being replaced, and when the node's
-	// process ends. A set of such pods never runs more pods than it wants, not even during an update. Default: the pod
-	// keeps running while its node is cut off, so the pod may run at the same time as its replacement.
+	// process ends. A set of such pods never runs more pods than it wants, not even during an update. A manifest
+	// sets this field with [AnnotationAtMostOne]. Default: the pod keeps running while its node is cut off, so the pod
+	// may run at the same time as its replacement, unless [Pod.WaitsForNode].
 	AtMostOne bool `json:"atMostOne,omitempty"`
 	// StayOnNode keeps the pod on its node, without a replacement, however long the node is Down or Lost. Use
 	// StayOnNode for a site that keeps working while it is cut off. The pod moves when its node is drained, forgotten
@@ -337,6 +339,22 @@ const (
 
 // AnnotationStayOnNode sets Pod.StayOnNode on the pod or pod template of a manifest. Its value is "true" or "false".
 const AnnotationStayOnNode = "clusterparts.github.io/stay-on-node"
+
+// AnnotationAtMostOne sets Pod.AtMostOne on the pod or pod template of a manifest. Its value is "true" or "false".
+const AnnotationAtMostOne = "clusterparts.github.io/at-most-one"
+
+// TaintOutOfService is the key of the taint with which an operator states that a node is switched off, as in
+// Kubernetes. All pods then leave the node once it is Lost, even while evictions are paused.
+const TaintOutOfService = "node.kubernetes.io/out-of-service"
+
+// WaitsForNode reports whether the pod is replaced only after its node has confirmed that the pod has stopped. That
+// holds for the unfinished pods of a StatefulSet in Tables.Manifests, unless the pods have AtMostOne. If the node does
+// not answer, such a pod waits until the node is back, is forgotten or has [TaintOutOfService], or until the pod is
+// deleted with a grace period of 0.
+func (p *Pod) WaitsForNode() bool {
+	isOfManifest := strings.HasPrefix(p.Owner, manifestPrefix)
+	return p.Origin.Kind == StatefulSet && isOfManifest && !p.AtMostOne && !p.Finished()
+}
 
 // Key returns namespace/name.
 func (p Pod) Key() string { return p.Namespace + "/" + p.Name }

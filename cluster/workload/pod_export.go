@@ -14,7 +14,7 @@ import (
 )
 
 // PodToManifest returns a pod or a template as the JSON of a v1 Pod, without a status or a node. [PodFromManifest]
-// reads the result back, except for the settings that Kubernetes cannot express: Owner, Data, Backoff, AtMostOne,
+// reads the result back, except for the settings that Kubernetes cannot express: Owner, Data, Backoff,
 // DeleteOnEviction, a probe without a check, the guards of Security.Other, and fractions of seconds, which are rounded
 // up.
 func PodToManifest(p Pod) json.RawMessage {
@@ -22,6 +22,10 @@ func PodToManifest(p Pod) json.RawMessage {
 	if p.StayOnNode {
 		annotations = withEntry(annotations, AnnotationStayOnNode, "true")
 	}
+	if p.AtMostOne {
+		annotations = withEntry(annotations, AnnotationAtMostOne, "true")
+	}
+
 	meta := sparse{"namespace": p.Namespace, "name": p.Name, "labels": p.Labels, "annotations": annotations}
 	return encodeTree(map[string]any{"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": p.exportSpec()})
 }

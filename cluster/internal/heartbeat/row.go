@@ -116,13 +116,13 @@ func (r *Row) Register(ctx context.Context, node Registration) (s Session, err e
 
 func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.LeaseID) (state.NodeStatus, error) {
 	name, rows, store := r.Node, r.unguardedRows(), r.Store.Stats()
-	id, err := r.admitTx(tx, store.ID)
+	row, noRow := rows.GetTx(tx, name)
+	id, err := r.admitTx(tx, &store, &row.Value.Status)
 	if err != nil {
 		return state.NodeStatus{}, err
 	}
 
-	row, err := rows.GetTx(tx, name)
-	if err != nil {
+	if noRow != nil {
 		if err := rows.PutTx(tx, name, state.NodeInfo{Name: name}); err != nil {
 			return state.NodeStatus{}, err
 		}
@@ -194,13 +194,25 @@ func noteImageNodeTx(tx *raftstore.Tx) {
 }
 
 // admitTx returns the ID of the node's directory, unless the cluster refuses the node.
-func (r *Row) admitTx(tx *raftstore.Tx, storeID string) (string, error) {
+func (r *Row) admitTx(tx *raftstore.Tx, store *raftstore.Stats, old *state.NodeStatus) (string, error) {
 	if r.Server != "" {
 		_, err := trust.ReadWorkerGrant(tx.Get, schema.WorkerKeys+r.Node, r.Credential)
 		return r.Credential, err
 	}
+
+	// The store will never let this node vote, so the node must not take the place of one that does.
+	if store.NameTaken && old.ID != store.ID {
+		return "", &clusterparts.FieldError{Object: "cluster.Config", Path: "Name", Reason: fmt.Sprintf(
+			"is %q, which another server had while this one joined; empty this node's directory, and then give "+
+				"it another name or stop the other server first", r.Node)}
+	}
+
+	if err := r.checkRangesTx(tx, old.Prefixes); err != nil {
+		return "", err
+	}
+
 	tx.Delete(schema.WorkerKeys + r.Node)
-	return storeID, r.Settings.PutTx(tx)
+	return store.ID, r.Settings.PutTx(tx)
 }
 
 const maxWorkerTaints = 64

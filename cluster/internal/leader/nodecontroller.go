@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 // nodeController notices nodes whose lease has ended, takes their pods away, and drains nodes. It runs on the leader.
@@ -149,12 +151,12 @@ func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after 
 		after, err = r.watchLiveNode(ctx, row, unchanged)
 	case s.State == state.Down:
 		after, err = r.awaitLoss(ctx, row, unchanged)
-	case s.State == state.Lost && !row.Value.IsDraining():
+	case s.State == state.Lost && !isOutOfService(&row.Value):
 		r.noteDowntime(row, func(d *downtime) { d.since = time.Time{} })
-		err = r.releasePods(ctx, name, "is lost", leavesLostNode, unchanged)
+		err = r.releaseFromLostNode(ctx, &row.Value, unchanged)
 	default:
 		r.forgetDowntime(name)
-		if err = r.releasePods(ctx, name, "is lost", LeavesOnDrain, unchanged); err == nil && !known {
+		if err = r.releasePods(ctx, name, "is lost", unchanged); err == nil && !known {
 			err = r.releaseClaims(ctx, name, unchanged)
 		}
 	}
@@ -194,7 +196,7 @@ func (r *nodeReconciler) watchLiveNode(
 	}
 
 	if !row.Value.Status.RunsPods { // an earlier node process on that node did
-		return 0, r.releasePods(ctx, name, "no longer runs pods", LeavesOnDrain, unchanged)
+		return 0, r.releasePods(ctx, name, "no longer runs pods", unchanged)
 	}
 
 	after, message := time.Duration(0), ""
@@ -242,7 +244,8 @@ func (r *nodeReconciler) endDowntime(
 
 	if s := &row.Value.Status; was && s.ID != d.id && s.Cluster == d.cluster { // a restore changes both
 		err = r.eachPodOn(row.Key, func(p *workload.Pod) (err error) {
-			if p.StayOnNode && LeavesOnDrain(p) && p.Status.Placement < d.lastSeen {
+			hasWaited := p.StayOnNode || p.WaitsForNode()
+			if hasWaited && LeavesOnDrain(p) && p.Status.Placement < d.lastSeen {
 				_, err = r.env.Pods.Evict(ctx, p.Key(), "node "+row.Key+" was replaced", unchanged,
 					raftstore.If(p.PlacementFence()))
 			}
@@ -257,7 +260,9 @@ func (r *nodeReconciler) endDowntime(
 	return err
 }
 
-func leavesLostNode(p *workload.Pod) bool { return LeavesOnDrain(p) && !p.StayOnNode }
+func isOutOfService(node *state.NodeInfo) bool {
+	return slices.ContainsFunc(node.Taints, func(t scheduler.Taint) bool { return t.Key == workload.TaintOutOfService })
+}
 
 // LeavesOnDrain reports whether a drain waits for the pod.
 func LeavesOnDrain(p *workload.Pod) bool { return p.Origin.Kind != workload.DaemonSet && !p.Finished() }
@@ -271,7 +276,8 @@ func (r *nodeReconciler) awaitLoss(
 	wait := timing.For(cmp.Or(s.Failover, r.failover)).Lost // its own, since its AtMostOne pods stop by that
 
 	brake := ""
-	if !row.Value.Draining && !s.Replaced { // an operator or its successor says that it is really gone
+	isGone := row.Value.Draining || isOutOfService(&row.Value) || s.Replaced // by an operator's or a successor's word
+	if !isGone {
 		if err := r.awaitCensus(ctx, row); err != nil {
 			return 0, err
 		}
@@ -321,13 +327,32 @@ func (r *nodeReconciler) awaitLoss(
 
 // releasePods ends the placements on a node that cannot end them itself. Those of DaemonSets stay, for they have
 // nowhere else to go.
-func (r *nodeReconciler) releasePods(
-	ctx context.Context, node, why string, leaves func(*workload.Pod) bool, unchanged raftstore.WriteOption,
-) error {
+func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, unchanged raftstore.WriteOption) error {
 	return r.eachPodOn(node, func(p *workload.Pod) (err error) {
-		if leaves(p) || p.Status.Stop != "" {
+		if LeavesOnDrain(p) || p.Status.Stop != "" {
 			_, err = r.env.Pods.Release(ctx, p, "node "+node+" "+why, unchanged)
 		}
+		return err
+	})
+}
+
+// releaseFromLostNode is releasePods for a node that may only be cut off, and still run its pods.
+func (r *nodeReconciler) releaseFromLostNode(
+	ctx context.Context, node *state.NodeInfo, unchanged raftstore.WriteOption,
+) error {
+	waiting := "node " + node.Name + " does not answer, and may still run this pod; " +
+		"if the machine is switched off, forget the node or give it the taint " + workload.TaintOutOfService
+
+	return r.eachPodOn(node.Name, func(p *workload.Pod) (err error) {
+		stays := p.StayOnNode && !node.IsDraining()
+		switch {
+		case p.WaitsForNode() && p.Status.Message != waiting:
+			_, err = r.env.Pods.Report(ctx, p, func(s *workload.PodStatus) { s.Message = waiting }, unchanged)
+		case p.WaitsForNode():
+		case LeavesOnDrain(p) && !stays, p.Status.Stop != "":
+			_, err = r.env.Pods.Release(ctx, p, "node "+node.Name+" is lost", unchanged)
+		}
+
 		return err
 	})
 }

@@ -104,6 +104,10 @@ type pageStore struct {
 	Leases   int                `json:"leases"`
 	Voters   int                `json:"voters"`
 	Peers    pageList[pagePeer] `json:"peers"`
+
+	HealthyVoters    int    `json:"healthyVoters"`
+	FailureTolerance int    `json:"failureTolerance"`
+	Advice           string `json:"advice,omitempty"`
 }
 
 type pagePeer struct {
@@ -199,6 +203,8 @@ func describeStore(store *raftstore.Store) (*pageStore, []pagePeer) {
 
 	sorting.Func(peers, func(a, b pagePeer) int { return compareNames(a.Name, b.Name) })
 	shown := keepUrgent(peers, maxShownPeers, func(p pagePeer) bool { return p.Role != "learner" })
+	quorum := store.Quorum()
+
 	return &pageStore{
 		Leader:   s.Leader,
 		Term:     s.Term,
@@ -210,6 +216,10 @@ func describeStore(store *raftstore.Store) (*pageStore, []pagePeer) {
 		Leases:   s.Leases,
 		Voters:   s.Voters,
 		Peers:    newPageList(len(peers), shown),
+
+		HealthyVoters:    quorum.HealthyVoters(),
+		FailureTolerance: quorum.FailureTolerance(),
+		Advice:           quorum.Advice(),
 	}, peers
 }
 

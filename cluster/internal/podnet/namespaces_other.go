@@ -20,6 +20,9 @@ func openPodNamespaces(*Config, bool) (*podNamespaces, error) {
 	return nil, errNeedsLinux
 }
 
+// ListForeignRoutes needs Linux.
+func ListForeignRoutes(string) ([]netip.Prefix, error) { return nil, errNeedsLinux }
+
 func removePodNetwork(string, []Table) error                           { return errNeedsLinux }
 func (*podNamespaces) closeSockets() (bool, error)                     { return false, errNeedsLinux }
 func (*podNamespaces) attachPod([]netip.Addr, bool) (*netns.NS, error) { return nil, errNeedsLinux }

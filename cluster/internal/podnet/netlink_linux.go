@@ -149,3 +149,29 @@ func ownRoute(dst netip.Prefix, to routeTarget) rtnetlink.Route {
 func deleteRoute(c *rtnetlink.Conn, r rtnetlink.Route) error {
 	return ignoreErrno(c.DeleteRoute(r), unix.ESRCH, unix.ENODEV)
 }
+
+// ListForeignRoutes returns the destinations of the main table's unicast routes that are not the pod network's own.
+func ListForeignRoutes(netNS string) (destinations []netip.Prefix, err error) {
+	c, err := rtnetlink.Dial(netNS)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+
+	for _, family := range []rtnetlink.Family{rtnetlink.IPv4, rtnetlink.IPv6} {
+		routes, err := listCompletely(func() ([]rtnetlink.Route, bool, error) {
+			return c.Routes(family, rtnetlink.Unicast, 0)
+		})
+		if err != nil {
+			return nil, err
+		}
+
+		for _, route := range routes {
+			if route.Main && route.Protocol != ownRouteProtocol {
+				destinations = append(destinations, route.Dst)
+			}
+		}
+	}
+
+	return destinations, nil
+}

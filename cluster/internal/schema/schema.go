@@ -105,8 +105,10 @@ type Agreed struct {
 	Version  int    `json:"version"`
 	Mode     string `json:"mode"`
 	NodeBits int    `json:"nodeBits,omitempty"`
-	// Services are the ranges of the node that last joined, for clients. They may change, so Check ignores them.
+	// Services are the ranges of the node that last joined, for clients. They may grow, so Check ignores them.
 	Services []netip.Prefix `json:"services,omitempty"`
+	// Pods are that node's too. They are missing if it runs a version before v0.4.0.
+	Pods []netip.Prefix `json:"pods,omitempty"`
 	// Runtime is that node's too.
 	Runtime Runtime `json:"runtime,omitzero"`
 }

@@ -191,9 +191,12 @@ function drawEvents({ events }) {
 function drawStore({ store }) {
   if (!store) return draw("store", heading("Store"), element("p.empty", "This node has no store."));
   draw("store", heading("Store", muted(countOf(store.voters, "voter")), store.diskFull && badge("Failed", "Disk full")),
-    element("dl", fact("Leader", store.leader || "none"), fact("Term", formatCount(store.term)),
+    element("dl", fact("Healthy voters", `${store.healthyVoters} of ${store.voters}`),
+      fact("Can survive", countOf(store.failureTolerance, "failure")),
+      fact("Leader", store.leader || "none"), fact("Term", formatCount(store.term)),
       fact("Revision", formatCount(store.revision)), fact("Keys", formatCount(store.keys)), fact("Leases", formatCount(store.leases)),
       fact("Size", [formatBytes(store.size), store.quota > 0 && muted(` of ${formatBytes(store.quota)}`)])),
+    store.advice && element("p.message", store.advice),
     listBody(store.peers, "peer", (peers) => table([["Peer"], ["Address"], ["Role"]], peers.map((p) => element("tr",
       element("td.name", p.name), element("td.address", p.addr), element("td", tag(p.role, p.role === "leader" ? "busy" : "quiet"))))),
     "Voters are kept."));

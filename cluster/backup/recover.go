@@ -1,0 +1,182 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// ErrServersRun means that [Recover] was refused because another server of the cluster answers.
+var ErrServersRun = errors.New("other servers of the cluster are running")
+
+const dialTimeout = 2 * time.Second
+
+// RecoverOptions are the options of [Recover].
+type RecoverOptions struct {
+	// DryRun only describes the server's store, and changes nothing.
+	DryRun bool
+	// Force recovers although another server answers. If the other servers have a majority, there are then two
+	// clusters.
+	Force bool
+}
+
+// Recovered describes the store that [Recover] has started from.
+type Recovered struct {
+	// Copy is the store as it was. Of several survivors, the one with the highest Term, and then the highest Index, has
+	// the most writes.
+	raftstore.Copy
+	// Others are the other servers that have a row, sorted. Each must join again without its store, or be forgotten.
+	// Others is nil with DryRun.
+	Others []string
+	// Previous is the directory in which the old store is kept, until the next recovery. To undo the recovery, stop the
+	// node and move that directory back. Previous is "" with DryRun.
+	Previous string
+}
+
+// Recover makes a stopped server the only server of its cluster. Use Recover when the majority of the servers is lost
+// for good. The writes that this server had not received are lost. If the old majority comes back, there are two
+// clusters, which refuse each other.
+//
+// Recover first tries to connect to each other server, and changes nothing if one answers. An interrupted Recover can
+// be repeated. Afterwards open the node as before.
+//
+// Errors: [ErrServersRun], the errors of [FromDir], and ctx's error.
+func Recover(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (Recovered, error) {
+	if err := checkDir(cfg); err != nil {
+		return Recovered{}, err
+	}
+
+	recovered, err := recoverDir(ctx, cfg, opts)
+	if err != nil {
+		return Recovered{}, fmt.Errorf("backup: recovering %s: %w", cfg.Dir, err)
+	}
+
+	return recovered, nil
+}
+
+func recoverDir(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (r Recovered, err error) {
+	if err := undoInterruptedSwap(cfg.Dir); err != nil {
+		return r, err
+	}
+
+	r.Copy, err = raftstore.Inspect(storeConfig(cfg, storeDir))
+	if err != nil || opts.DryRun {
+		return r, err
+	}
+
+	var backup bytes.Buffer
+	if _, err := FromDir(cfg, &backup); err != nil {
+		return r, err
+	}
+
+	_, err = stage(ctx, cfg, &backup, func(store *raftstore.Store) error {
+		others, err := listOtherServers(ctx, store, cfg.Name)
+		if err != nil {
+			return err
+		}
+
+		for _, other := range others {
+			r.Others = append(r.Others, other.name)
+		}
+
+		if opts.Force {
+			return nil
+		}
+		return checkSilent(ctx, cfg.Network, others)
+	})
+	if err != nil {
+		return r, err
+	}
+
+	r.Previous = filepath.Join(cfg.Dir, previousDir)
+	return r, swapStores(cfg.Dir)
+}
+
+type server struct {
+	name string
+	addr netip.AddrPort
+}
+
+func listOtherServers(ctx context.Context, store *raftstore.Store, self string) (others []server, err error) {
+	for row, err := range table.New[cluster.NodeInfo](store, schema.Nodes).All(ctx) {
+		if err != nil {
+			return nil, fmt.Errorf("reading the nodes: %w", err)
+		}
+		if status := row.Value.Status; row.Key != self && status.State != "" && !status.Worker {
+			others = append(others, server{row.Key, status.Addr})
+		}
+	}
+
+	return others, nil
+}
+
+// checkSilent fails if the port of one of the servers accepts a connection.
+func checkSilent(ctx context.Context, network clusterparts.Network, servers []server) error {
+	if network == nil {
+		network = clusterparts.SystemNetwork{}
+	}
+
+	dialing, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+
+	running := make([]string, len(servers))
+	var dials sync.WaitGroup
+	for i, s := range servers {
+		dials.Go(func() {
+			if conn, err := network.DialContext(dialing, "tcp", s.addr.String()); err == nil {
+				conn.Close()
+				running[i] = s.name
+			}
+		})
+	}
+	dials.Wait()
+
+	running = slices.DeleteFunc(running, func(name string) bool { return name == "" })
+	if len(running) > 0 {
+		return fmt.Errorf("%w: %s", ErrServersRun, strings.Join(running, ", "))
+	}
+
+	return ctx.Err()
+}
+
+func swapStores(dir string) error {
+	if err := os.RemoveAll(filepath.Join(dir, previousDir)); err != nil {
+		return fmt.Errorf("removing the store that an earlier recovery has kept: %w", err)
+	}
+	if err := rename(dir, storeDir, previousDir); err != nil {
+		return fmt.Errorf("setting the old store aside: %w", err)
+	}
+	if err := rename(dir, stagingDir, storeDir); err != nil {
+		return fmt.Errorf("putting the recovered store in place: %w", err)
+	}
+
+	return nil
+}
+
+// undoInterruptedSwap brings the old store back if swapStores has ended between its two renames.
+func undoInterruptedSwap(dir string) error {
+	has := func(name string) bool { return exists(filepath.Join(dir, name)) }
+	if has(storeDir) || !has(previousDir) || !has(stagingDir) {
+		return nil
+	}
+
+	if err := rename(dir, previousDir, storeDir); err != nil {
+		return fmt.Errorf("undoing an interrupted recovery: %w", err)
+	}
+
+	return nil
+}

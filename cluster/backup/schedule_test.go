@@ -1,0 +1,98 @@
+package backup_test
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/backup"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+func statsOf(n *cluster.Node) backup.Stats { return n.Stats().Addons[backup.AddonName].(backup.Stats) }
+
+func (s *site) expectFiles(want ...string) {
+	s.Helper()
+	entries, err := os.ReadDir(s.path("shared"))
+	s.check(err)
+
+	var names []string
+	for _, entry := range entries {
+		names = append(names, entry.Name())
+	}
+
+	if !slices.Equal(names, want) {
+		s.Fatalf("the files are %q; want %q", names, want)
+	}
+}
+
+func TestScheduleKeepsTheNewestBackupsAcrossRestarts(t *testing.T) {
+	atSite(t, func(s *site) {
+		// These are another server's, the operator's, and one from a clock that was wrong.
+		others := []string{"n1-20990101T000000Z.backup", "n1-a-19990101T000000Z.backup", "n1-mine.backup"}
+		s.check(os.Mkdir(s.path("shared"), 0o700))
+		for _, name := range others {
+			s.check(os.WriteFile(s.path("shared", name), nil, 0o600))
+		}
+
+		s.failover = time.Minute
+		schedule := backup.Schedule{Dir: s.path("shared"), Every: 5 * time.Minute, Keep: 2}
+		s.addons = []cluster.Addon{backup.Addon(schedule)}
+		first := statsOf(s.found())
+		s.close("n1")
+
+		n1 := s.open("n1", "")
+		time.Sleep(time.Minute)
+		if stats := statsOf(n1); first.Saved != 1 || stats.Saved != 0 || stats.LastFile != first.LastFile {
+			t.Fatalf("the restart has changed %+v to %+v", first, stats)
+		}
+
+		var names []string
+		for range 2 {
+			time.Sleep(5 * time.Minute)
+			names = append(names, filepath.Base(statsOf(n1).LastFile))
+		}
+		s.expectFiles(append(names, others...)...)
+
+		saved, err := os.ReadFile(statsOf(n1).LastFile)
+		s.check(err)
+		_, err = raftstore.VerifyBackup(bytes.NewReader(saved))
+		s.check(err)
+	})
+}
+
+func TestFailedBackupIsReportedAndRepeated(t *testing.T) {
+	atSite(t, func(s *site) {
+		s.check(os.WriteFile(s.path("shared"), nil, 0o600))
+		s.addons = []cluster.Addon{backup.Addon(backup.Schedule{Dir: s.path("shared")})}
+
+		n1 := s.found()
+		if stats := statsOf(n1); stats.Failures != 1 || stats.Failure == "" || stats.Last != nil {
+			t.Fatalf("with a file in the directory's place: %+v", stats)
+		}
+
+		s.check(os.Remove(s.path("shared")))
+		time.Sleep(time.Minute)
+		if stats := statsOf(n1); stats.Saved != 1 || stats.Failure != "" {
+			t.Errorf("a minute later: %+v", stats)
+		}
+	})
+}
+
+func TestInvalidScheduleIsRefused(t *testing.T) {
+	for path, schedule := range map[string]backup.Schedule{"Every": {Every: time.Second}, "Keep": {Keep: -1}} {
+		atSite(t, func(s *site) {
+			s.addons = []cluster.Addon{backup.Addon(schedule)}
+			_, err := cluster.Open(s.config("n1"))
+			if field, ok := errors.AsType[*clusterparts.FieldError](err); !ok || field.Path != path {
+				t.Errorf("%+v gives %v", schedule, err)
+			}
+		})
+	}
+}

@@ -1,0 +1,283 @@
+package cluster_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+func (s *tokenSite) quorumOf(name string) raftstore.Quorum {
+	s.t.Helper()
+	return must(s.nodes[name].Store.CheckQuorum(s.limited(2 * failover)))(s.t)
+}
+
+func servePath(n *cluster.Node, path string) string {
+	answer := httptest.NewRecorder()
+	n.Handler().ServeHTTP(answer, httptest.NewRequest(http.MethodGet, path, nil))
+	return answer.Body.String()
+}
+
+func TestServerWithANewDiskIsReadyOnlyWithItsVote(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		token := s.openThree()
+		for _, name := range []string{"n3", "n2", "n1"} {
+			s.close(name)
+			s.remove(name)
+			s.open(name, token, siteNodes...)
+
+			if q := s.quorumOf(name); len(q.Voters) != 3 || q.FailureTolerance() != 1 {
+				t.Fatalf("%s is ready, and the quorum is %+v", name, q)
+			}
+		}
+	})
+}
+
+func TestDeadVoterBesideAStandbyIsReported(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		token := s.openThree()
+		s.close("n3")
+		n4 := s.open("n4", token, "n1")
+		time.Sleep(2 * failover)
+
+		metrics := servePath(n4, "/metrics")
+		if advice := s.quorumOf("n4").Advice(); !strings.Contains(advice, "forget n3 so that n4") {
+			t.Errorf("the advice is %q", advice)
+		}
+		if !strings.Contains(metrics, "\ncluster_store_failure_tolerance 0\n") {
+			t.Errorf("the metrics promise too much:\n%s", metrics)
+		}
+		if page := servePath(n4, "/state.json"); !strings.Contains(page, "forget n3 so that n4") {
+			t.Errorf("the dashboard gives no advice: %s", page)
+		}
+
+		check(t, n4.Forget(s.soon(), "n3"))
+		s.within(failover, "n4 votes", func() bool { return n4.Store.Stats().FailureTolerance == 1 })
+	})
+}
+
+func TestSecondServerWithOneNameIsRefused(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		token := s.openThree()
+		cfg := s.config("twin", token, "n1")
+		cfg.Name = "n2"
+
+		twin := must(cluster.Open(cfg))(t)
+		s.opened = append(s.opened, twin)
+
+		err := twin.WaitReady(s.limited(4 * failover))
+		if field, ok := errors.AsType[*clusterparts.FieldError](err); !ok || field.Path != "Name" {
+			t.Fatalf("the twin ends with %v", err)
+		}
+
+		// The refusal stands while the real one is away.
+		<-twin.Done()
+		s.close("n2")
+		time.Sleep(2 * failover)
+
+		twin = must(cluster.Open(cfg))(t)
+		s.opened = append(s.opened, twin)
+		if err := twin.WaitReady(s.limited(4 * failover)); !errors.As(err, new(*clusterparts.FieldError)) {
+			t.Fatalf("at its second start the twin ends with %v", err)
+		}
+
+		s.reopen("n2")
+		s.within(2*failover, "all vote", func() bool { return s.nodes["n1"].Store.Stats().FailureTolerance == 1 })
+	})
+}
+
+func TestServerThatIsRefusedGetsNoVote(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		n1 := s.open("n1", cluster.NewCluster)
+		token, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole})
+
+		cfg := s.config("n2", token, "n1")
+		cfg.PodNetwork.Mode = cluster.Loopback
+		if err := s.start(cfg).WaitReady(s.limited(4 * failover)); !errors.As(err, new(*clusterparts.FieldError)) {
+			t.Fatalf("n2 ends with %v", err)
+		}
+
+		time.Sleep(2 * failover)
+		must(n1.Store.Put(s.soon(), "/still", nil))(t)
+	})
+}
+
+// operator maintains servers. It stops one only if the quorum says that one may fail, and tries all else at any moment.
+type operator struct {
+	*tokenSite
+	random *rand.Rand
+	token  string
+
+	running map[string]bool // by name; false for a server that is stopped and has not been removed
+	added   int
+	written []string
+	steps   []string
+}
+
+func (o *operator) pick(running bool) string {
+	names := slices.Sorted(maps.Keys(o.running))
+	names = slices.DeleteFunc(names, func(name string) bool { return o.running[name] != running })
+	if len(names) == 0 {
+		return ""
+	}
+	return names[o.random.IntN(len(names))]
+}
+
+func (o *operator) note(step string, name string) { o.steps = append(o.steps, step+" "+name) }
+
+func (o *operator) fail(format string, args ...any) {
+	o.t.Helper()
+	o.t.Fatalf("%s\nafter %q", fmt.Sprintf(format, args...), o.steps)
+}
+
+// bringUp starts a server, and waits for it now and then.
+func (o *operator) bringUp(name string) {
+	n := o.start(o.config(name, o.token, slices.Sorted(maps.Keys(o.running))...))
+	o.running[name] = true
+
+	if o.random.IntN(3) > 0 {
+		o.note("await", name)
+		if err := n.WaitReady(o.limited(2 * time.Minute)); err != nil {
+			o.fail("%v", err)
+		}
+	}
+}
+
+func (o *operator) stopOne() (name string) {
+	if o.quorumOf(o.pick(true)).FailureTolerance() == 0 {
+		return ""
+	}
+
+	name = o.pick(true)
+	o.note("stop", name)
+	o.close(name)
+	o.running[name] = false
+	return name
+}
+
+func (o *operator) takeStep() {
+	switch o.random.IntN(7) {
+	case 0:
+		o.stopOne()
+	case 1:
+		if name := o.stopOne(); name != "" {
+			o.note("new disk", name)
+			o.remove(name)
+			o.bringUp(name)
+		}
+	case 2:
+		if name := o.pick(false); name != "" {
+			o.note("start", name)
+			o.bringUp(name)
+		}
+	case 3:
+		if len(o.running) < 6 {
+			o.added++
+			o.note("add", fmt.Sprint("m", o.added))
+			o.bringUp(fmt.Sprint("m", o.added))
+		}
+	case 4:
+		o.leaveOne()
+	case 5:
+		o.forgetOne()
+	case 6:
+		o.note("wait", "")
+		time.Sleep(time.Duration(o.random.Int64N(int64(2 * failover))))
+	}
+}
+
+func (o *operator) leaveOne() {
+	name := o.pick(true)
+	n := o.nodes[name]
+	if !n.Stats().Ready || len(n.Store.Peers()) == 1 { // the last server would end the cluster
+		return
+	}
+
+	o.note("leave", name)
+	err := n.Leave(o.limited(2 * time.Minute))
+	if err == nil {
+		delete(o.running, name)
+		return
+	}
+
+	role := must(cluster.DirRole(filepath.Join(o.dir, name)))(o.t)
+	if !errors.Is(err, raftstore.ErrNoMajority) || n.Err() != nil || role != cluster.ServerRole {
+		o.fail("Leave returns %v, and leaves the node with %v and the role %q", err, n.Err(), role)
+	}
+}
+
+func (o *operator) forgetOne() {
+	name, on := o.pick(o.random.IntN(4) == 0), o.nodes[o.pick(true)]
+	if name == "" || !on.Stats().Ready || o.running[name] && !o.nodes[name].Stats().Ready {
+		return
+	}
+
+	o.note("forget", name)
+	err := on.Forget(o.limited(2*time.Minute), name)
+	switch {
+	case err == nil && o.running[name]:
+		o.fail("the running server %s was forgotten", name)
+	case err == nil:
+		delete(o.running, name)
+	case !errors.Is(err, cluster.ErrNodeInUse) && !errors.Is(err, raftstore.ErrNoMajority):
+		o.fail("Forget returns %v", err)
+	}
+}
+
+// expectWhole writes a key, and reads all that were written before.
+func (o *operator) expectWhole() {
+	name := o.pick(true)
+	store, ctx := o.nodes[name].Store, o.limited(4*failover)
+
+	key := fmt.Sprintf("/written/%03d", len(o.written))
+	_, err := store.Put(ctx, key, nil)
+	for errors.Is(err, raftstore.ErrUnknownOutcome) && ctx.Err() == nil {
+		_, err = store.Put(ctx, key, nil)
+	}
+	if err != nil {
+		o.fail("%s cannot write: %v; %s; the node has %v", name, err, store.Stats().Waiting, o.nodes[name].Err())
+	}
+	o.written = append(o.written, key)
+
+	var stored []string
+	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: "/written/"}) {
+		check(o.t, err)
+		stored = append(stored, kv.Key)
+	}
+
+	if !slices.Equal(stored, o.written) {
+		o.fail("%s has %q", name, stored)
+	}
+}
+
+func TestNoMaintenanceLosesTheCluster(t *testing.T) {
+	for seed := range scale.Seeds(t, scale.ForRace(20, 10)) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			atTokenSite(t, func(s *tokenSite) {
+				o := &operator{
+					tokenSite: s,
+					random:    rand.New(rand.NewPCG(seed, 0)),
+					token:     s.openThree(),
+					running:   map[string]bool{"n1": true, "n2": true, "n3": true},
+				}
+
+				for range 20 {
+					o.takeStep()
+					o.expectWhole()
+				}
+			})
+		})
+	}
+}
