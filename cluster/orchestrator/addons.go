@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
+	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
@@ -40,7 +41,12 @@ func (n *Node) openAddons() ([]cluster.Addon, error) {
 		addons = append(addons, loadbalancer.Addon(loadbalancer.Config{Pool: pool}))
 	}
 
-	return addons, nil
+	schedule, err := s.backupSchedule()
+	if schedule != nil {
+		addons = append(addons, backup.Addon(*schedule))
+	}
+
+	return addons, err
 }
 
 // openImages comes first, so its lock is the one that a second node in the directory meets.

@@ -3,10 +3,13 @@ package orchestrator
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"time"
 
 	"github.com/moby/sys/atomicwriter"
 
+	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -14,25 +17,53 @@ const backupIsSaved = `Saved and verified %d keys, without images and the data o
 Keep a copy of %s elsewhere: a restore on a new machine needs it.
 `
 
+const backupIsOfStoppedNode = `The node is not running, so the backup has only the writes that this node had received.
+`
+
 func saveBackup(ctx context.Context, call *Call) error {
-	var backup bytes.Buffer // the store is in memory too
-	if err := call.AskNode(ctx, nil, &backup); err != nil {
+	var saved bytes.Buffer // the store is in memory too
+	message := backupIsSaved
+
+	err := call.AskNode(ctx, nil, &saved)
+	if errors.Is(err, errNoNode) && call.settings.has(storeDir) {
+		message = backupIsOfStoppedNode + message
+		_, err = backup.FromDir(call.settings.nodeConfig(), &saved)
+	}
+	if err != nil {
 		return err
 	}
 
-	info, err := raftstore.VerifyBackup(bytes.NewReader(backup.Bytes()))
+	info, err := raftstore.VerifyBackup(bytes.NewReader(saved.Bytes()))
 	if err != nil {
 		return fmt.Errorf("verifying the backup: %w", err)
 	}
 
-	if err := atomicwriter.WriteFile(call.Args[0], backup.Bytes(), 0o600); err != nil {
+	if err := atomicwriter.WriteFile(call.Args[0], saved.Bytes(), 0o600); err != nil {
 		return fmt.Errorf("saving the backup as %s: %w", call.Args[0], err)
 	}
 
-	return call.printf(backupIsSaved, info.Keys, call.settings.path(secretsKeyFile))
+	return call.printf(message, info.Keys, call.settings.path(secretsKeyFile))
 }
 
 func streamBackup(ctx context.Context, call *Call, n *Node) error {
 	_, err := n.Store.Backup(ctx, call.Stdout)
 	return err
+}
+
+// backupSchedule returns nil if the settings turn scheduled backups off.
+func (s *settings) backupSchedule() (*backup.Schedule, error) {
+	if s.Backups.Every == "off" {
+		return nil, nil
+	}
+
+	schedule := &backup.Schedule{Dir: s.Backups.Dir, Keep: s.Backups.Keep}
+	if s.Backups.Every != "" {
+		every, err := time.ParseDuration(s.Backups.Every)
+		if err != nil || every == 0 {
+			return nil, fmt.Errorf(`backups.every: is %q; must be a time such as 6h, or "off"`, s.Backups.Every)
+		}
+		schedule.Every = every
+	}
+
+	return schedule, schedule.Validate()
 }

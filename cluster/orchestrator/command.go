@@ -48,6 +48,7 @@ type Command struct {
 	OnWorkers bool
 
 	withoutSettings bool // it must work whatever the settings file has
+	needsMajority   bool // Serve fails within 5 s without one
 	beforeReady     bool // Serve does not wait for the node
 }
 

@@ -22,6 +22,8 @@ const errorTrailer = "Command-Error"
 // readyTimeout is how long a command waits for a node that is starting.
 const readyTimeout = 10 * time.Second
 
+var errNoNode = errors.New("no node is running")
+
 // AskNode runs the command's Serve in the node on this machine, with the same command line, and returns when Serve has
 // returned and the input has ended. Serve reads the input, which may be nil, as Call.Stdin. Each write of Serve
 // to Call.Stdout arrives in the output at once. Call AskNode only from Command.Run.
@@ -67,8 +69,8 @@ func (c *Call) dialNode(ctx context.Context) (net.Conn, error) {
 		return nil, fmt.Errorf("only root may ask the node: %w", err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf(`no node is running in %s; start it with "%s up": %w`,
-			c.settings.Dir, c.program.Name, err)
+		return nil, fmt.Errorf(`%w in %s; start it with "%s up": %w`,
+			errNoNode, c.settings.Dir, c.program.Name, err)
 	}
 
 	return conn, nil
@@ -139,6 +141,12 @@ func (n *Node) serveCommand(ctx context.Context, line []string, input io.Reader,
 
 	if n.IsWorker() && !call.command.OnWorkers {
 		return errors.New("this node is a worker; run the command on a server")
+	}
+
+	if call.command.needsMajority {
+		if err := n.checkMajority(ctx); err != nil {
+			return err
+		}
 	}
 
 	if !call.command.beforeReady {

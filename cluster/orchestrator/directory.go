@@ -13,6 +13,7 @@ const (
 
 	kubeconfigFile = "kubeconfig" // a server has it once it has been ready
 	serversFile    = "servers"    // the arguments of the last join that succeeded
+	attemptFile    = "joining"    // the arguments of a later join, until one succeeds
 	controlDir     = "control"    // each start empties it
 	controlSocket  = controlDir + "/socket"
 	imagesDir      = "images"

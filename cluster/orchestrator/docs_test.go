@@ -50,7 +50,7 @@ func TestProgramOfTheDocsIsTheExample(t *testing.T) {
 
 // .ci/systemd tries that of the docs.
 func TestUnitIsThatOfTheDocs(t *testing.T) {
-	printed := expectRun(t, orchestrator.Options{}, "unit", 0, "ExecStart=/usr/local/bin/orchestrator up\n")
+	printed := expectRun(t, orchestrator.Options{}, "unit", 0, "ExecStart=/usr/local/bin/orchestrator up -existing\n")
 	documented := readText("../../docs/library/clusterparts.service")
 
 	own := regexp.MustCompile(`(?m)^(#|Description=|ExecStart=).*\n`)

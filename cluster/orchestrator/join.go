@@ -18,9 +18,22 @@ import (
 // chooseCluster returns the node's Config.Join and Config.Token. It keeps a machine that belongs to one cluster from
 // starting another, or from seeming to join one. given are the arguments of "join".
 func (p *program) chooseCluster(s *settings, given []string) (servers []string, token string, err error) {
-	saved, err := readSavedServers(s)
+	if err := checkServers(slices.Concat(given, s.Join)); err != nil {
+		return nil, "", err
+	}
+
+	saved, err := readServers(s, serversFile)
 	if err != nil {
 		return nil, "", err
+	}
+
+	// "up" goes on with a join that has not succeeded, and starts no cluster in its place.
+	var attempted []string
+	if len(given) == 0 {
+		attempted, err = readServers(s, attemptFile)
+		if err != nil {
+			return nil, "", err
+		}
 	}
 
 	role, err := cluster.DirRole(s.Dir)
@@ -33,7 +46,7 @@ func (p *program) chooseCluster(s *settings, given []string) (servers []string, 
 			p.Name)
 	}
 
-	servers = normalizeServers(slices.Concat(given, s.Join, saved))
+	servers = normalizeServers(slices.Concat(given, attempted, s.Join, saved))
 	if len(servers) == 0 {
 		if err := p.checkMayRunAlone(s, role); err != nil {
 			return nil, "", err
@@ -48,11 +61,32 @@ func (p *program) chooseCluster(s *settings, given []string) (servers []string, 
 	}
 
 	if s.Token == "" && role == "" {
-		return nil, "", fmt.Errorf(`set %s to what "%s token worker" or "token server" prints on a server`,
-			p.tokenVariable(), p.Name)
+		return nil, "", p.askForToken(s, attempted)
 	}
 
 	return servers, s.Token, nil
+}
+
+func (p *program) askForToken(s *settings, attempted []string) error {
+	request := fmt.Sprintf(`set %s to what "%s token worker" or "token server" prints on a server`,
+		p.tokenVariable(), p.Name)
+	if len(attempted) == 0 {
+		return errors.New(request)
+	}
+
+	return fmt.Errorf("this node has tried to join %s; %s, or remove %s to start a new cluster here",
+		attempted[0], request, s.Dir)
+}
+
+// checkServers catches the address of Kubernetes' API, with which the nodes of other distributions join.
+func checkServers(addrs []string) error {
+	for _, addr := range addrs {
+		if strings.Contains(addr, "/") {
+			return fmt.Errorf("%.100q is not a server's address; give HOST, or HOST:PORT if its port for nodes is not %s",
+				addr, nodePort)
+		}
+	}
+	return nil
 }
 
 // checkMayRunAlone is for a node that knows no server, which starts a cluster unless it has a store.
@@ -85,19 +119,46 @@ func normalizeServers(addrs []string) []string {
 	return servers
 }
 
-func readSavedServers(s *settings) ([]string, error) {
-	text, err := os.ReadFile(s.path(serversFile))
+func readServers(s *settings, file string) ([]string, error) {
+	text, err := os.ReadFile(s.path(file))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("reading the servers of the last join: %w", err)
 	}
 	return strings.Fields(string(text)), nil
 }
 
-// saveServers lets "up" be enough for later starts.
-func saveServers(s *settings, servers []string) error {
+func writeServers(s *settings, file string, servers []string) error {
+	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
+		return fmt.Errorf("making the node's directory: %w", err)
+	}
+
 	text := strings.Join(servers, "\n") + "\n"
-	if err := atomicwriter.WriteFile(s.path(serversFile), []byte(text), 0o600); err != nil {
+	if err := atomicwriter.WriteFile(s.path(file), []byte(text), 0o600); err != nil {
 		return fmt.Errorf("saving the addresses of the servers: %w", err)
 	}
+
 	return nil
+}
+
+// noteJoinAttempt leaves out a server that has been ready, which has other ways to know that it belongs to a cluster.
+func noteJoinAttempt(s *settings, given []string) error {
+	if len(given) == 0 || s.has(kubeconfigFile) || checkServers(given) != nil {
+		return nil
+	}
+	return writeServers(s, attemptFile, normalizeServers(given))
+}
+
+func forgetJoinAttempt(s *settings) error {
+	if err := os.Remove(s.path(attemptFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("removing the note of an attempt to join: %w", err)
+	}
+	return nil
+}
+
+// saveServers lets "up" be enough for later starts.
+func saveServers(s *settings, servers []string) error {
+	if err := writeServers(s, serversFile, servers); err != nil {
+		return err
+	}
+	return forgetJoinAttempt(s)
 }

@@ -3,8 +3,20 @@ package orchestrator
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
+
+func defineRemoveFlags(usage string) func(*flag.FlagSet) any {
+	return func(flags *flag.FlagSet) any {
+		opts := new(cluster.RemoveOptions)
+		flags.BoolVar(&opts.Force, "force", false, usage)
+		return opts
+	}
+}
 
 func leaveCluster(ctx context.Context, call *Call, n *Node) error {
 	if !n.leaving.TryLock() {
@@ -12,12 +24,23 @@ func leaveCluster(ctx context.Context, call *Call, n *Node) error {
 	}
 	defer n.leaving.Unlock()
 
-	if err := n.Leave(ctx); err != nil {
+	opts := *call.Flags.(*cluster.RemoveOptions)
+	err := n.LeaveWith(ctx, opts)
+	if errors.As(err, new(*cluster.LossError)) {
+		return fmt.Errorf("%w. To leave all the same, use -force", err)
+	}
+	if errors.Is(err, raftstore.ErrNoMajority) {
+		return fmt.Errorf("%w. %s", err, n.Store.Quorum().Advice())
+	}
+	if err != nil {
 		return err
 	}
 	n.hasLeft = true
 
-	return call.printf("%s has left the cluster. The data of its volumes is still in %s.\n", n.Name(), call.Dir)
+	if opts.Force {
+		return call.printf("%s has left the cluster. The data of its volumes is still in %s.\n", n.Name(), call.Dir)
+	}
+	return call.printf("%s has left the cluster.\n", n.Name())
 }
 
 func forgetNode(ctx context.Context, call *Call, n *Node) error {
@@ -25,7 +48,11 @@ func forgetNode(ctx context.Context, call *Call, n *Node) error {
 
 	// To Forget, a mistyped name is no error. Forget runs all the same, since a peer or a key may outlast its row.
 	_, unknown := n.Nodes.Get(ctx, name)
-	failed := n.Forget(ctx, name)
+	failed := n.ForgetWith(ctx, name, *call.Flags.(*cluster.RemoveOptions))
+	if errors.As(failed, new(*cluster.LossError)) {
+		return fmt.Errorf("%w. Drain the node first or, if its machine is switched off, use -force", failed)
+	}
+
 	if err := errors.Join(failed, unknown); err != nil {
 		return fmt.Errorf("node %q: %w", name, err)
 	}

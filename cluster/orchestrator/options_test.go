@@ -84,7 +84,7 @@ func TestNameIsUsedEverywhere(t *testing.T) {
 		t.Errorf("the default name appears in:\n%s", said)
 	}
 
-	expectRun(t, options, "unit", 0, "ExecStart=/usr/local/bin/my-tool up\n")
+	expectRun(t, options, "unit", 0, "ExecStart=/usr/local/bin/my-tool up -existing\n")
 	expectRun(t, options, "unit", 0, `run "my-tool join" once`)
 
 	t.Setenv("MY_TOOL_TOKEN", "cut short")

@@ -1,20 +1,17 @@
 package orchestrator
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
-	"io/fs"
 	"math"
 	"os"
+	"strings"
 	"time"
 
-	"github.com/moby/sys/atomicwriter"
-
-	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -24,16 +21,19 @@ const backupIsRestored = `Restored %[1]d keys from %[2]s.
 Run "%[3]s up" here, and then "%[3]s join" on the other servers.
 `
 
-type restoreFlags struct{ keyFile string }
+type restoreFlags struct {
+	keyFile        string
+	withoutSecrets bool
+}
 
 func defineRestoreFlags(flags *flag.FlagSet) any {
 	f := new(restoreFlags)
-	flags.StringVar(&f.keyFile, "key", "", "a copy of a server's `secrets.key`, for a machine that has none")
+	flags.StringVar(&f.keyFile, "key", "", "a copy of a server's `secrets.key`, for a machine that was no server then")
+	flags.BoolVar(&f.withoutSecrets, "without-secrets", false, "leave out the Secrets and CAs that no key opens")
 	return f
 }
 
-// restoreBackup overwrites neither a store nor a key.
-func restoreBackup(_ context.Context, call *Call) error {
+func restoreBackup(ctx context.Context, call *Call) error {
 	file, err := os.Open(call.Args[0])
 	if err != nil {
 		return fmt.Errorf("reading the backup: %w", err)
@@ -45,72 +45,59 @@ func restoreBackup(_ context.Context, call *Call) error {
 		return fmt.Errorf("%s is not an intact backup: %w", file.Name(), err)
 	}
 
+	flags := call.Flags.(*restoreFlags)
+	opts := backup.RestoreOptions{WithoutSecrets: flags.withoutSecrets}
+	if flags.keyFile != "" {
+		opts.Key, err = readSecretsKey(flags.keyFile)
+		if err != nil {
+			return err
+		}
+	}
+
 	s := call.settings
-	if err := checkMayRestore(s); err != nil {
-		return err
-	}
-	if err := installSecretsKey(s, call.Flags.(*restoreFlags).keyFile); err != nil {
-		return err
-	}
-
-	store := raftstore.Config{Name: s.Name, Cluster: clusterName, Dir: s.path(storeDir)}
-	info, err := raftstore.RestoreWith(store, file, raftstore.RestoreOptions{AdvanceRevision: true})
+	restored, err := backup.Restore(ctx, s.nodeConfig(), file, opts)
 	if err != nil {
-		return fmt.Errorf("restoring into %s: %w", store.Dir, err)
+		return explainRefusedRestore(s, err)
 	}
 
-	return call.printf(backupIsRestored, info.Keys, info.Time.Format(time.RFC3339), call.program.Name)
+	if err := forgetJoinAttempt(s); err != nil {
+		return err
+	}
+
+	done := fmt.Sprintf(backupIsRestored, restored.Keys, restored.Time.Format(time.RFC3339), call.program.Name)
+	return call.printf("%s%s", describeLost(restored.Lost), done)
 }
 
-func checkMayRestore(s *settings) error {
-	if s.has(storeDir) {
-		return fmt.Errorf("this node has a store; stop all servers, and move %s away on each", s.path(storeDir))
+func explainRefusedRestore(s *settings, err error) error {
+	if locked, ok := errors.AsType[*backup.LockedError](err); ok {
+		return fmt.Errorf("%w. Name a copy of the secrets.key of one of the backup's servers with -key. "+
+			"If no copy is left, -without-secrets restores all else", locked)
 	}
 
-	role, err := cluster.DirRole(s.Dir)
-	if err != nil {
-		return err
-	}
-	if role == cluster.WorkerRole {
+	switch {
+	case errors.Is(err, backup.ErrHasStore):
+		return fmt.Errorf("this node has a store; stop all servers, and move %s away on each", s.path(storeDir))
+	case errors.Is(err, backup.ErrWorker):
 		return errors.New("this node is a worker; restore on a server, or on a new machine")
 	}
 
-	return nil
+	return err
 }
 
-// installSecretsKey makes sure that the node has a key for the backup's Secrets. keyFile may be "".
-func installSecretsKey(s *settings, keyFile string) error {
-	own, err := os.ReadFile(s.path(secretsKeyFile))
-	hasKey := err == nil
-	if !hasKey && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("reading the node's key: %w", err)
+func describeLost(lost backup.Locked) string {
+	var text strings.Builder
+	for _, key := range lost.Secrets {
+		fmt.Fprintf(&text, "The Secret %s is lost.\n", key)
 	}
 
-	if keyFile == "" {
-		if hasKey {
-			return nil
-		}
-		return errors.New("the backup's Secrets and authorities are encrypted; " +
-			"name a copy of a server's secrets.key with -key")
+	if len(lost.Private) > 0 {
+		text.WriteString("The CA of the API is lost, so each user needs a new kubeconfig.\n")
+	}
+	if lost.Authority {
+		text.WriteString("The CA of the nodes is lost, so each other node needs a new token.\n")
 	}
 
-	key, err := readSecretsKey(keyFile)
-	if err != nil {
-		return err
-	}
-	if hasKey && !bytes.Equal(own, key) {
-		return fmt.Errorf("this node has another key; "+
-			"leave -key out if it was a server of that cluster, or else remove %s", s.Dir)
-	}
-
-	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
-		return fmt.Errorf("making the node's directory: %w", err)
-	}
-	if err := atomicwriter.WriteFile(s.path(secretsKeyFile), key, 0o600); err != nil {
-		return fmt.Errorf("saving the node's key: %w", err)
-	}
-
-	return nil
+	return text.String()
 }
 
 func readSecretsKey(file string) ([]byte, error) {

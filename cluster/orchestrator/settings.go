@@ -48,6 +48,8 @@ type settings struct {
 		Pods          []netip.Prefix  `json:"pods"`
 		Services      []netip.Prefix  `json:"services"`
 		VXLAN         state.VXLANMode `json:"vxlan"`
+		MTU           int             `json:"mtu"`
+		AllowOverlap  bool            `json:"allowOverlap"`
 		LoadBalancers []netip.Prefix  `json:"loadBalancers"`
 		Namespaces    []string        `json:"namespaces"`
 	} `json:"network"`
@@ -63,6 +65,12 @@ type settings struct {
 		Mirrors        map[string][]string `json:"mirrors"`
 		DockerConfig   string              `json:"dockerConfig"`
 	} `json:"containers"`
+
+	Backups struct {
+		Every string `json:"every"`
+		Keep  int    `json:"keep"`
+		Dir   string `json:"dir"`
+	} `json:"backups"`
 
 	// Custom is Options.Settings. No built-in setting may ever be put into this section.
 	Custom any `json:"custom"`
@@ -112,7 +120,8 @@ func decodeSettings(text []byte, custom any) (*settings, error) {
 	}
 
 	_, invalid := s.clusterConfig()
-	if err := errors.Join(append(errs, err, invalid)...); err != nil {
+	_, invalidBackups := s.backupSchedule()
+	if err := errors.Join(append(errs, err, invalid, invalidBackups)...); err != nil {
 		return nil, err
 	}
 

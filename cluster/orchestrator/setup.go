@@ -88,6 +88,11 @@ func (p *program) callConfigure(setup *Setup) error {
 	return errs.Err()
 }
 
+// nodeConfig returns what identifies the node's directory to package backup.
+func (s *settings) nodeConfig() cluster.Config {
+	return cluster.Config{Name: s.Name, Dir: s.Dir, Cluster: clusterName}
+}
+
 // clusterConfig returns what follows from the settings alone.
 func (s *settings) clusterConfig() (cluster.Config, error) {
 	failover, err := time.ParseDuration(cmp.Or(s.Failover, "30s"))
@@ -120,6 +125,7 @@ func (s *settings) clusterConfig() (cluster.Config, error) {
 			Pods:       s.Network.Pods,
 			Services:   s.Network.Services,
 			VXLAN:      state.VXLAN{Mode: s.Network.VXLAN},
+			MTU:        s.Network.MTU,
 		},
 		// As in Kubernetes, a pod without a probe is ready once it runs.
 		Probe: func(context.Context, cluster.Running) error { return nil },

@@ -1,7 +1,9 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -9,12 +11,19 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/backup"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
+
+const statusTimeout = 10 * time.Second
 
 // printStatus fails unless the node is ready, so scripts can wait with it.
 func printStatus(ctx context.Context, call *Call, n *Node) error {
 	stats := n.Stats()
 	if !stats.Ready {
+		if store := stats.Store; store != nil && store.Voters > 0 && store.Waiting != "" {
+			return fmt.Errorf("%s is not ready: %w", n.Name(), n.noMajorityError(store.Waiting))
+		}
 		return fmt.Errorf("%s is not ready: %s", n.Name(), stats.Waiting)
 	}
 
@@ -26,16 +35,81 @@ func printStatus(ctx context.Context, call *Call, n *Node) error {
 			n.Name(), stats.Worker.Server, stats.ReadyPods, stats.LocalPods)
 	}
 
-	if err := printNodes(ctx, call, n, stats.Leader); err != nil {
+	if err := n.checkMajority(ctx); err != nil {
 		return err
 	}
 
-	return call.printf("\nVoting servers: %d. Pods: %d, of which %d are on this node.\n",
-		stats.Store.Voters, stats.Pods, stats.LocalPods)
+	quorum, err := checkQuorum(ctx, n)
+	if err != nil {
+		return err
+	}
+
+	if err := printNodes(ctx, call, n, stats.Leader, quorum); err != nil {
+		return err
+	}
+
+	return call.printf("\nVoting servers: %d. Pods: %d, of which %d are on this node.\n%s%s",
+		cmp.Or(len(quorum.Voters), stats.Store.Voters), stats.Pods, stats.LocalPods,
+		describeQuorum(quorum), describeBackups(stats))
 }
 
-func printNodes(ctx context.Context, call *Call, n *Node, leader string) error {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+// checkQuorum returns an unknown view while the leader runs an older version.
+func checkQuorum(ctx context.Context, n *Node) (raftstore.Quorum, error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+
+	quorum, err := n.Store.CheckQuorum(ctx)
+	if errors.Is(err, raftstore.ErrVersion) {
+		return raftstore.Quorum{}, nil
+	}
+
+	return quorum, err
+}
+
+func describeQuorum(q raftstore.Quorum) string {
+	var verdict string
+	switch tolerance := q.FailureTolerance(); tolerance {
+	case 0:
+		verdict = "No server may fail now."
+	case 1:
+		verdict = "1 server may fail."
+	default:
+		verdict = fmt.Sprintf("%d servers may fail.", tolerance)
+	}
+
+	return strings.TrimSpace(verdict+" "+q.Advice()) + "\n"
+}
+
+func describeBackups(stats cluster.Stats) string {
+	backups, isScheduled := stats.Addons[backup.AddonName].(backup.Stats)
+	switch {
+	case !isScheduled:
+		return ""
+	case backups.Failure != "":
+		return "Scheduled backups fail: " + backups.Failure + "\n"
+	case backups.Last == nil:
+		return "This server has no backup yet.\n"
+	}
+
+	return "Last backup: " + backups.LastFile + "\n"
+}
+
+// describeVote returns "" for a healthy voter, and if the view is unknown.
+func describeVote(q raftstore.Quorum, server string) string {
+	switch {
+	case len(q.Voters) == 0, slices.Contains(q.Voters, raftstore.Voter{Name: server, Healthy: true}):
+		return ""
+	case slices.Contains(q.Joining, server):
+		return "waits for its vote"
+	case slices.Contains(q.Voters, raftstore.Voter{Name: server}):
+		return "unhealthy voter"
+	}
+
+	return "no vote"
+}
+
+func printNodes(ctx context.Context, call *Call, n *Node, leader string, quorum raftstore.Quorum) error {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 
 	table := newTable(call.Stdout)
@@ -51,13 +125,15 @@ func printNodes(ctx context.Context, call *Call, n *Node, leader string) error {
 			continue
 		}
 
-		role := "server"
+		role, notes := "server", listNotes(row.Value, leader)
 		if status.Worker {
 			role = "worker"
+		} else if vote := describeVote(quorum, row.Key); vote != "" {
+			notes = slices.Insert(notes, 0, vote)
 		}
 
-		notes := strings.Join(listNotes(row.Value, leader), "; ")
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", row.Key, role, status.State, status.Addr.Addr(), notes)
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n",
+			row.Key, role, status.State, status.Addr.Addr(), strings.Join(notes, "; "))
 	}
 
 	return table.Flush()

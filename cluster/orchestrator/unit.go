@@ -12,7 +12,7 @@ var systemdUnit string
 func printUnit(_ context.Context, call *Call) error {
 	name := call.program.Name
 	rename := strings.NewReplacer(
-		`"orchestrator join"`, `"`+name+` join"`,
+		`"orchestrator `, `"`+name+` `,
 		"Description=clusterparts orchestrator", "Description=clusterparts "+name,
 		"/bin/orchestrator ", "/bin/"+name+" ",
 	)

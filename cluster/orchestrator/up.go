@@ -1,8 +1,10 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"net/netip"
 	"os"
@@ -11,6 +13,9 @@ import (
 	"time"
 
 	"github.com/moby/sys/atomicwriter"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
 )
 
 const (
@@ -18,15 +23,28 @@ const (
 	shutdownTimeout    = time.Minute
 )
 
+type upFlags struct{ existing bool }
+
+func defineUpFlags(flags *flag.FlagSet) any {
+	f := new(upFlags)
+	flags.BoolVar(&f.existing, "existing", false, "never start a new cluster")
+	return f
+}
+
 // runNode is both "up" and "join".
 func runNode(ctx context.Context, call *Call) (err error) {
 	setup, err := call.program.prepareSetup(call.settings, call.Args, call.Stderr)
-	if err != nil {
+	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
+		return cmp.Or(err, errors.New("a node needs Linux and root, for the network of its pods"))
+	}
+
+	// A "join" with a bad token is an attempt too.
+	if err := errors.Join(err, noteJoinAttempt(call.settings, call.Args)); err != nil {
 		return err
 	}
 
-	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
-		return errors.New("a node needs Linux and root, for the network of its pods")
+	if err := checkFirstStart(call, &setup.Cluster); err != nil {
+		return err
 	}
 
 	n := &Node{program: call.program, settings: call.settings, stderr: call.Stderr, log: setup.Cluster.Logger}
@@ -42,9 +60,34 @@ func runNode(ctx context.Context, call *Call) (err error) {
 	return n.runUntilStopped(ctx)
 }
 
+// checkFirstStart passes a node that has been in a cluster.
+func checkFirstStart(call *Call, cfg *cluster.Config) error {
+	s, name := call.settings, call.program.Name
+	if s.has(storeDir) || s.has(serversFile) {
+		return nil
+	}
+
+	if flags, isUp := call.Flags.(*upFlags); isUp && flags.existing && cfg.Token == cluster.NewCluster {
+		return fmt.Errorf(`%s has no node; run "%s join SERVER" once, or "%[2]s up" to start a new cluster`,
+			s.Dir, name)
+	}
+
+	role, err := cluster.DirRole(s.Dir)
+	if err != nil || role != "" || s.Network.AllowOverlap {
+		return err
+	}
+
+	err = cluster.CheckRoutes(cfg.PodNetwork)
+	if errors.As(err, new(*clusterparts.FieldError)) {
+		return fmt.Errorf("%w; choose other ranges for the cluster, or set network.allowOverlap", err)
+	}
+
+	return err
+}
+
 // announceWhenReady has no time limit: after a power cut, the other servers may be long in coming.
 func (n *Node) announceWhenReady(ctx context.Context, call *Call) error {
-	isJoining := len(call.Args) > 0
+	isJoining := n.settings.has(attemptFile) || len(call.Args) > 0
 	for patience := 5 * time.Second; ; patience = time.Minute {
 		attempt, cancel := context.WithTimeout(ctx, patience)
 		err := n.saveWhenReady(attempt, isJoining)
@@ -114,7 +157,7 @@ func (n *Node) saveKubeconfig(ctx context.Context) error {
 
 const serverIsReady = `Server %[1]s is ready.
   kubectl   export KUBECONFIG=%[2]s
-  page      https://%[3]s/ui/ with the token from "%[4]s token login"
+  dashboard https://%[3]s/ui/ with the token from "%[4]s token login"
   to join   %[5]s=TOKEN %[4]s join %[6]s
             with the TOKEN from "%[4]s token worker" or "%[4]s token server"
 `
