@@ -130,7 +130,7 @@ func (s *server) explainWait() string {
 	waiting := s.Store.Stats().Waiting
 	if waiting == "" {
 		if s.awaitsVote.Load() && !chans.IsClosed(s.ready) {
-			return "it waits for its vote in the store"
+			return s.explainMissingVote()
 		}
 		return ""
 	}
@@ -148,6 +148,13 @@ func (s *server) explainWait() string {
 	}
 
 	return "store: " + waiting
+}
+
+func (s *server) explainMissingVote() string {
+	if s.Members != nil && s.Members.Self().Degraded {
+		return "it gets its vote in the store only when its gossip is healthy; check that UDP reaches the other servers"
+	}
+	return "it waits for its vote in the store"
 }
 
 func (s *server) addStats(stats *Stats) {

@@ -148,7 +148,9 @@ func (pm *peerManager) askForSeats(ctx context.Context, probe bool) ([]autopilot
 func (pm *peerManager) askLeader(ctx context.Context, kind byte, question []byte) ([]byte, error) {
 	for {
 		answer, err := pm.askLeaderOnce(ctx, kind, question)
-		if rpc.IsRefusedCall(err) {
+
+		// An older leader denies a restricted node each call that it does not know.
+		if rpc.IsRefusedCall(err) || kind == rpc.KindQuorum && errors.Is(err, ErrDenied) {
 			return nil, fmt.Errorf("%w: the leader runs an older version", ErrVersion)
 		}
 		if err == nil || errors.Is(err, ErrDenied) {

@@ -147,6 +147,24 @@ func TestLearnerThatTheLeaderCannotReachGetsNoVote(t *testing.T) {
 	})
 }
 
+func TestLearnerThatKeepsRestartingGetsNoVote(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, _ context.Context) {
+		c := raftstoretest.New(t, 1)
+		first := c.Leader()
+		name := c.Add(nil)
+
+		for range 20 {
+			time.Sleep(time.Second)
+			c.Stop(name)
+			c.Restart(name)
+		}
+
+		if stats := first.Stats(); stats.Peers != 2 || stats.Voters != 1 {
+			t.Errorf("%d of %d nodes vote", stats.Voters, stats.Peers)
+		}
+	})
+}
+
 func TestQuorumAdvice(t *testing.T) {
 	up := func(name string) raftstore.Voter { return raftstore.Voter{Name: name, Healthy: true} }
 	a, b, c, dead := up("a"), up("b"), up("c"), raftstore.Voter{Name: "c"}

@@ -32,6 +32,7 @@ type raftNode struct {
 	maxEntryVersion uint16 // the highest version of log entries that this node supports
 
 	id        datadir.NodeID
+	boot      uint64 // tells this Open from the earlier ones
 	dir       *datadir.Dir
 	rpc       *rpc.Endpoint
 	logs      *logstore.Store
@@ -48,6 +49,7 @@ type raftNode struct {
 func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 	n := &raftNode{
 		cfg:             cfg,
+		boot:            uint64(time.Now().UnixNano()),
 		log:             life.log,
 		life:            life,
 		notices:         watch.NewNotifier(cfg.Notify, 64),

@@ -23,6 +23,7 @@ const (
 	stagingDir  = "store.restoring"
 	previousDir = "store.before-recovery"
 	keyFile     = "secrets.key"
+	lockFile    = "lock" // in a store
 )
 
 // FromDir writes a backup of a stopped server to w. The backup lacks the writes that the server had not received.

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
 // ErrServersRun means that [Recover] was refused because another server of the cluster answers.
@@ -40,7 +41,7 @@ type Recovered struct {
 	// the most writes.
 	raftstore.Copy
 	// Others are the other servers that have a row, sorted. Each must join again without its store, or be forgotten.
-	// Others is nil with DryRun.
+	// Others is nil with DryRun, and if the server had been recovered already.
 	Others []string
 	// Previous is the directory in which the old store is kept, until the next recovery. To undo the recovery, stop the
 	// node and move that directory back. Previous is "" with DryRun.
@@ -52,7 +53,8 @@ type Recovered struct {
 // clusters, which refuse each other.
 //
 // Recover first tries to connect to each other server, and changes nothing if one answers. An interrupted Recover can
-// be repeated. Afterwards open the node as before.
+// be repeated. Recover leaves a server alone that it has recovered and that is still the only voter. Afterwards open
+// the node as before.
 //
 // Errors: [ErrServersRun], the errors of [FromDir], and ctx's error.
 func Recover(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (Recovered, error) {
@@ -78,10 +80,36 @@ func recoverDir(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (r
 		return r, err
 	}
 
-	var backup bytes.Buffer
-	if _, err := FromDir(cfg, &backup); err != nil {
+	// A second recovery would replace the old store that the first one has kept.
+	r.Previous = filepath.Join(cfg.Dir, previousDir)
+	if slices.Equal(r.Voters, []string{cfg.Name}) && exists(r.Previous) {
+		return r, nil
+	}
+
+	r.Others, err = stageRecovery(ctx, cfg, opts)
+	if err != nil {
 		return r, err
 	}
+
+	return r, swapStores(cfg.Dir)
+}
+
+// stageRecovery does all that takes time, while the node cannot start. It returns the names of the other servers.
+func stageRecovery(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (names []string, err error) {
+	var backup bytes.Buffer
+	if _, err := FromDir(cfg, &backup); err != nil {
+		return nil, err
+	}
+
+	// The lock ends before the swap, since Windows renames no directory with an open file.
+	lock, err := wal.OS().Lock(filepath.Join(cfg.Dir, storeDir, lockFile))
+	if errors.Is(err, wal.ErrLocked) {
+		return nil, raftstore.ErrDirInUse
+	}
+	if err != nil {
+		return nil, fmt.Errorf("locking the store: %w", err)
+	}
+	defer lock.Close()
 
 	_, err = stage(ctx, cfg, &backup, func(store *raftstore.Store) error {
 		others, err := listOtherServers(ctx, store, cfg.Name)
@@ -90,7 +118,7 @@ func recoverDir(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (r
 		}
 
 		for _, other := range others {
-			r.Others = append(r.Others, other.name)
+			names = append(names, other.name)
 		}
 
 		if opts.Force {
@@ -99,11 +127,14 @@ func recoverDir(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (r
 		return checkSilent(ctx, cfg.Network, others)
 	})
 	if err != nil {
-		return r, err
+		return nil, err
 	}
 
-	r.Previous = filepath.Join(cfg.Dir, previousDir)
-	return r, swapStores(cfg.Dir)
+	if err := os.RemoveAll(filepath.Join(cfg.Dir, previousDir)); err != nil {
+		return nil, fmt.Errorf("removing the store that an earlier recovery has kept: %w", err)
+	}
+
+	return names, nil
 }
 
 type server struct {
@@ -154,9 +185,6 @@ func checkSilent(ctx context.Context, network clusterparts.Network, servers []se
 }
 
 func swapStores(dir string) error {
-	if err := os.RemoveAll(filepath.Join(dir, previousDir)); err != nil {
-		return fmt.Errorf("removing the store that an earlier recovery has kept: %w", err)
-	}
 	if err := rename(dir, storeDir, previousDir); err != nil {
 		return fmt.Errorf("setting the old store aside: %w", err)
 	}

@@ -215,6 +215,14 @@ func TestRecoverGoesOnAfterAnInterruption(t *testing.T) {
 
 		_, err := backup.Recover(s.ctx(), s.config("n2"), backup.RecoverOptions{})
 		s.check(err)
+
+		// A repetition keeps the way back.
+		kept := s.readTree("n2/store.before-recovery")
+		_, err = backup.Recover(s.ctx(), s.config("n2"), backup.RecoverOptions{})
+		if err != nil || !reflect.DeepEqual(kept, s.readTree("n2/store.before-recovery")) {
+			t.Errorf("the second call returns %v, or has replaced the old store", err)
+		}
+
 		s.expectSecret(s.open("n2", "", "n1"))
 	})
 }

@@ -25,7 +25,7 @@ func saveBackup(ctx context.Context, call *Call) error {
 	message := backupIsSaved
 
 	err := call.AskNode(ctx, nil, &saved)
-	if errors.Is(err, errNoNode) && call.settings.has(storeDir) {
+	if errors.Is(err, errNoNode) && call.settings.hasStore() {
 		message = backupIsOfStoppedNode + message
 		_, err = backup.FromDir(call.settings.nodeConfig(), &saved)
 	}

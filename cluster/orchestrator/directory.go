@@ -3,6 +3,7 @@ package orchestrator
 import (
 	"os"
 	"path/filepath"
+	"slices"
 )
 
 // The files in the node's directory. The name "custom" is kept for the program.
@@ -27,4 +28,10 @@ func (s *settings) path(name string) string { return filepath.Join(s.Dir, name) 
 func (s *settings) has(name string) bool {
 	_, err := os.Stat(s.path(name))
 	return err == nil
+}
+
+// hasStore does not count a directory that was emptied, or is the mount point of a new disk.
+func (s *settings) hasStore() bool {
+	entries, _ := os.ReadDir(s.path(storeDir))
+	return slices.ContainsFunc(entries, func(entry os.DirEntry) bool { return entry.Name() != "lost+found" })
 }

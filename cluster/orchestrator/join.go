@@ -54,7 +54,7 @@ func (p *program) chooseCluster(s *settings, given []string) (servers []string, 
 		return nil, cluster.NewCluster, nil
 	}
 
-	hasFounded := len(saved) == 0 && s.has(kubeconfigFile) && s.has(storeDir)
+	hasFounded := len(saved) == 0 && s.has(kubeconfigFile) && s.hasStore()
 	if len(given) > 0 && hasFounded {
 		return nil, "", fmt.Errorf(`this node has started a cluster; use "%s up", or remove %s to join another`,
 			p.Name, s.Dir)
@@ -95,7 +95,7 @@ func (p *program) checkMayRunAlone(s *settings, role state.Role) error {
 		return fmt.Errorf(`there is a token but no server; use "%s join SERVER"`, p.Name)
 	}
 
-	hasLostStore := s.has(kubeconfigFile) && !s.has(storeDir)
+	hasLostStore := s.has(kubeconfigFile) && !s.hasStore()
 	if hasLostStore || role == cluster.WorkerRole {
 		return fmt.Errorf(`this node belongs to a cluster and has no store; `+
 			`use "%s join SERVER" or "restore", or remove %s to start anew`, p.Name, s.Dir)
@@ -142,7 +142,7 @@ func writeServers(s *settings, file string, servers []string) error {
 
 // noteJoinAttempt leaves out a server that has been ready, which has other ways to know that it belongs to a cluster.
 func noteJoinAttempt(s *settings, given []string) error {
-	if len(given) == 0 || s.has(kubeconfigFile) || checkServers(given) != nil {
+	if len(given) == 0 || s.has(kubeconfigFile) {
 		return nil
 	}
 	return writeServers(s, attemptFile, normalizeServers(given))

@@ -75,4 +75,8 @@ func TestRangesThatContradictTheMachineOrTheClusterAreRefused(t *testing.T) {
 	// Ranges may grow.
 	m.succeeds("echo 'network: {services: [10.96.0.0/15], pods: [10.244.0.0/15]}' >wider.yaml", "")
 	m.start("orchestrator up -config wider.yaml")
+
+	// A new disk must not become a new cluster.
+	m.stop()
+	m.fails("rm -r /var/lib/orchestrator/store/* && orchestrator up -existing", "has no store")
 }

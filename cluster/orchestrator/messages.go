@@ -19,6 +19,7 @@ var settingNames = strings.NewReplacer(
 	"cluster.Config: Join", "join",
 	"cluster.Config: Name", "name",
 	"cluster.Config: Dir", "dir",
+	"joining with Config.Token", "joining",
 	"cluster.Parts: Worker.Namespaces", "network.namespaces",
 	"apiserver.Config: Listen", "api.listen",
 	"apiserver.Config: Hosts", "api.hosts",

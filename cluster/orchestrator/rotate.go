@@ -10,6 +10,7 @@ import (
 )
 
 const keysAreRotated = `The CA of the nodes and the key of the Secrets are replaced. Make a new backup now.
+Keep a copy of this server's secrets.key elsewhere: the key of a former server opens only the earlier backups.
 `
 
 const loginsStay = `Kubeconfigs and logins stay valid. If a server was compromised, repeat this with -logins.

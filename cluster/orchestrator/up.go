@@ -63,7 +63,7 @@ func runNode(ctx context.Context, call *Call) (err error) {
 // checkFirstStart passes a node that has been in a cluster.
 func checkFirstStart(call *Call, cfg *cluster.Config) error {
 	s, name := call.settings, call.program.Name
-	if s.has(storeDir) || s.has(serversFile) {
+	if s.hasStore() || s.has(serversFile) {
 		return nil
 	}
 

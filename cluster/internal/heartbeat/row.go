@@ -117,7 +117,7 @@ func (r *Row) Register(ctx context.Context, node Registration) (s Session, err e
 func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.LeaseID) (state.NodeStatus, error) {
 	name, rows, store := r.Node, r.unguardedRows(), r.Store.Stats()
 	row, noRow := rows.GetTx(tx, name)
-	id, err := r.admitTx(tx, &store, &row.Value.Status)
+	id, err := r.admitTx(tx, &store, &row.Value.Status, node.Rejoins)
 	if err != nil {
 		return state.NodeStatus{}, err
 	}
@@ -194,7 +194,7 @@ func noteImageNodeTx(tx *raftstore.Tx) {
 }
 
 // admitTx returns the ID of the node's directory, unless the cluster refuses the node.
-func (r *Row) admitTx(tx *raftstore.Tx, store *raftstore.Stats, old *state.NodeStatus) (string, error) {
+func (r *Row) admitTx(tx *raftstore.Tx, store *raftstore.Stats, old *state.NodeStatus, rejoins bool) (string, error) {
 	if r.Server != "" {
 		_, err := trust.ReadWorkerGrant(tx.Get, schema.WorkerKeys+r.Node, r.Credential)
 		return r.Credential, err
@@ -207,8 +207,11 @@ func (r *Row) admitTx(tx *raftstore.Tx, store *raftstore.Stats, old *state.NodeS
 				"it another name or stop the other server first", r.Node)}
 	}
 
-	if err := r.checkRangesTx(tx, old.Prefixes); err != nil {
-		return "", err
+	// A running server must not stop because another one has been given wider ranges.
+	if !rejoins {
+		if err := r.checkRangesTx(tx, old.Prefixes); err != nil {
+			return "", err
+		}
 	}
 
 	tx.Delete(schema.WorkerKeys + r.Node)

@@ -164,7 +164,9 @@ func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, tt
 
 	if c.Applied+MaxLag >= applied {
 		c.CaughtUpSince = old.CaughtUpSince
-		if c.CaughtUpSince.IsZero() || now.Sub(old.ReceivedAt) > ttl {
+
+		// A node that stops again and again must never count as stable, however quickly it is restarted.
+		if c.CaughtUpSince.IsZero() || now.Sub(old.ReceivedAt) > ttl || c.Boot != old.Boot {
 			c.CaughtUpSince = now
 		}
 	}

@@ -16,9 +16,10 @@ type PeerStatus struct {
 	Voters          int    // the largest number of voters that it wants
 	MaxEntryVersion uint16 // the highest version of log entries that it supports
 	Learner         bool
-	Degraded        bool // its discovery source is unhealthy
-	NameTaken       bool // it has run beside an earlier node with its name; implies Learner
-	WantsVote       bool // it asks to be promoted as soon as it has caught up
+	Degraded        bool   // its discovery source is unhealthy
+	NameTaken       bool   // it has run beside an earlier node with its name; implies Learner
+	WantsVote       bool   // it asks to be promoted as soon as it has caught up
+	Boot            uint64 // new with each Open; 0 from an older version
 	Applied         uint64
 	Zone            string
 	Gone            []string // names of the nodes that it considers gone for good
@@ -43,12 +44,14 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	f = appendStringList(f, c.Forgotten)
 
 	f = codec.AppendUint(f, uint64(c.MaxEntryVersion))
-	hasQuorumFields := c.WantsVote || len(c.Seats) > 0
+	hasQuorumFields := c.Boot != 0 || c.WantsVote || len(c.Seats) > 0
 	if c.NameTaken || hasQuorumFields {
 		f = codec.AppendBool(f, c.NameTaken)
 	}
 	if hasQuorumFields {
-		f = AppendSeats(codec.AppendBool(f, c.WantsVote), c.Seats)
+		f = codec.AppendBool(f, c.WantsVote)
+		f = AppendSeats(f, c.Seats)
+		f = codec.AppendUint(f, c.Boot)
 	}
 
 	return codec.AppendString(b, f)
@@ -90,6 +93,7 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 	if len(f.B) > 0 {
 		c.WantsVote = f.Bool()
 		c.Seats = DecodeSeats(f)
+		c.Boot = f.Uint()
 	}
 
 	if f.Err != nil || !c.ID.Valid() || c.Expect > datadir.MaxVoters || c.Voters > datadir.MaxVoters {

@@ -68,8 +68,8 @@ func TestGolden(t *testing.T) {
 		t.Errorf("with NameTaken: %q", got)
 	}
 
-	more.WantsVote, more.Seats = true, []Seat{{b, Joining}}
-	longest := string(body) + "\x01\x01\x01\x12" + string(b) + "\x03"
+	more.WantsVote, more.Seats, more.Boot = true, []Seat{{b, Joining}}, 7
+	longest := string(body) + "\x01\x01\x01\x12" + string(b) + "\x03\x07"
 
 	whole = &codec.Decoder{B: more.Append(nil)}
 	if got := whole.Blob(); string(got) != longest {
