@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261230091607-c491e0beb64b
+	github.com/clusterparts/clusterparts v0.0.0-20261230104740-986af1c0ea56
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230091634-233284519b27
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
