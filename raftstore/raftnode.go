@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 	"syscall"
@@ -49,7 +50,7 @@ type raftNode struct {
 func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 	n := &raftNode{
 		cfg:             cfg,
-		boot:            uint64(time.Now().UnixNano()),
+		boot:            rand.Uint64() | 1<<63, // never 0, and always of one length
 		log:             life.log,
 		life:            life,
 		notices:         watch.NewNotifier(cfg.Notify, 64),

@@ -20,7 +20,7 @@ func TestPartsReadNoWallClock(t *testing.T) {
 	enterRoot(t)
 	for part, allowed := range map[string][]string{
 		"membership": {"newBoot: UnixMilli"},
-		"raftstore":  {"newBackupInfo: Unix", "Backup: UnixNano", "advancePastLostRevisions: UnixMicro", "newToken: UnixMilli", "verifyToken: UnixMilli"},
+		"raftstore":  {"newBackupInfo: Unix", "writeBackup: UnixNano", "advancePastLostRevisions: UnixMicro", "newToken: UnixMilli", "verifyToken: UnixMilli"},
 	} {
 		found, files, err := wallClockReads(part)
 		found = slices.DeleteFunc(found, func(f string) bool {
