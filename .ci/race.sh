@@ -1,8 +1,8 @@
 # Tests under the race detector. Sourced after lib.sh.
 
 # These packages of the standard library only calculate, on values of their own. The detector would check each word of
-# each TLS handshake and each compression, and could find no race of ours there. Their callers stay instrumented.
-arithmetic=(crypto/internal/fips140/{bigmod,edwards25519/...,mlkem,nistec/...,sha3} crypto/ecdh compress/flate)
+# each TLS handshake, and could find no race of ours there. Their callers stay instrumented.
+arithmetic=(crypto/internal/fips140/{bigmod,edwards25519/...,mlkem,nistec/...,sha3} crypto/ecdh)
 
 # Nobody debugs these binaries, and stack traces need no DWARF. Of several -gcflags, the last that matches counts.
 race_flags=(-race -ldflags=-w -gcflags=all=-dwarf=false)
