@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
 // The entries of a node's directory.
@@ -101,11 +102,5 @@ func rename(dir, from, to string) error {
 	if err := os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)); err != nil {
 		return err
 	}
-
-	if parent, err := os.Open(dir); err == nil {
-		_ = parent.Sync() // Windows cannot
-		parent.Close()
-	}
-
-	return nil
+	return wal.OS().SyncDir(dir)
 }

@@ -3,9 +3,12 @@ package backup_test
 import (
 	"bytes"
 	"errors"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -80,7 +83,14 @@ func TestFailedBackupIsReportedAndRepeated(t *testing.T) {
 		s.check(os.Remove(s.path("shared")))
 		time.Sleep(time.Minute)
 		if stats := statsOf(n1); stats.Saved != 1 || stats.Failure != "" {
-			t.Errorf("a minute later: %+v", stats)
+			t.Fatalf("a minute later: %+v", stats)
+		}
+
+		// The runbooks tell operators to alert on this name.
+		metrics := httptest.NewRecorder()
+		n1.Handler().ServeHTTP(metrics, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+		if !strings.Contains(metrics.Body.String(), "\ncluster_addon_backup_last_timestamp_seconds ") {
+			t.Errorf("the metrics lack the time of the backup:\n%s", metrics.Body)
 		}
 	})
 }
