@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/clusterparts/clusterparts v0.0.0-20261230113953-4877251042a1
 	github.com/clusterparts/clusterparts/bench/contender v0.0.0
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230110313-f574413db5ca
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230114009-c13eda8b2278
 	go.etcd.io/etcd/api/v3 v3.7.3
 	go.etcd.io/etcd/client/v3 v3.7.3
 	google.golang.org/grpc v1.83.2

@@ -3,9 +3,9 @@ module github.com/clusterparts/clusterparts/cluster/orchestrator
 go 1.26.6
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261230110212-3623f417013d
-	github.com/clusterparts/clusterparts/cluster/apiserver v0.0.0-20261230110313-f574413db5ca
-	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20261230110313-f574413db5ca
+	github.com/clusterparts/clusterparts v0.0.0-20261230113953-4877251042a1
+	github.com/clusterparts/clusterparts/cluster/apiserver v0.0.0-20261230114009-c13eda8b2278
+	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20261230114009-c13eda8b2278
 	github.com/moby/sys/atomicwriter v0.1.0
 	golang.org/x/sync v0.25.0
 	sigs.k8s.io/json v0.0.0-20260909141634-11ed52e25bc5

@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/clusterparts/clusterparts v0.0.0-20261230113953-4877251042a1
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230110313-f574413db5ca
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230114009-c13eda8b2278
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
 	github.com/google/go-cmp v0.7.0
