@@ -13,6 +13,39 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
+func storeCommands() []Command {
+	return []Command{
+		{
+			Name:          "backup",
+			Arguments:     "FILE",
+			Summary:       "save the cluster's objects",
+			Run:           saveBackup,
+			Serve:         streamBackup,
+			needsMajority: true,
+		},
+		{
+			Name:      "restore",
+			Arguments: "FILE",
+			Summary:   "make this stopped node the first server of a backup's cluster",
+			Flags:     defineRestoreFlags,
+			Run:       restoreBackup,
+		},
+		{
+			Name:    "recover",
+			Summary: "make this stopped server the only one, after the majority is lost for good",
+			Flags:   defineRecoverFlags,
+			Run:     recoverServer,
+		},
+		{
+			Name:          "rotate",
+			Summary:       "replace the CA of the nodes, and the key of the Secrets",
+			Flags:         defineRotateFlags,
+			Serve:         rotateKeys,
+			needsMajority: true,
+		},
+	}
+}
+
 const backupIsSaved = `Saved and verified %d keys, without images and the data of volumes.
 Keep a copy of %s elsewhere: a restore on a new machine needs it.
 `

@@ -10,6 +10,27 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
+func removalCommands() []Command {
+	return []Command{
+		{
+			Name:          "leave",
+			Summary:       "move this node's pods away, and take it out of the cluster",
+			Flags:         defineRemoveFlags("leave although the node has data of volumes, or is the only server of workers"),
+			Serve:         leaveCluster,
+			needsMajority: true,
+			OnWorkers:     true,
+		},
+		{
+			Name:          "forget",
+			Arguments:     "NODE",
+			Summary:       "remove a node that is gone for good",
+			Flags:         defineRemoveFlags("forget the node although it may still run pods of a StatefulSet"),
+			Serve:         forgetNode,
+			needsMajority: true,
+		},
+	}
+}
+
 func defineRemoveFlags(usage string) func(*flag.FlagSet) any {
 	return func(flags *flag.FlagSet) any {
 		opts := new(cluster.RemoveOptions)

@@ -19,6 +19,19 @@ import (
 // unpack it again.
 const stagedImage = "orchestrator.invalid/push:staged"
 
+func imageCommands() []Command {
+	return []Command{
+		{
+			Name:          "image push",
+			Arguments:     "FILE NAME:TAG",
+			Summary:       `store a static program, or the output of "docker save", as an image`,
+			Run:           sendImage,
+			Serve:         pushImage,
+			needsMajority: true,
+		},
+	}
+}
+
 func sendImage(ctx context.Context, call *Call) error {
 	if call.Args[0] == "-" {
 		return call.AskNode(ctx, call.Stdin, call.Stdout)

@@ -54,17 +54,8 @@ type settings struct {
 		Namespaces    []string        `json:"namespaces"`
 	} `json:"network"`
 
-	Gateway struct {
-		HTTP  string `json:"http"`
-		HTTPS string `json:"https"`
-		ACME  string `json:"acme"`
-	} `json:"gateway"`
-
-	Containers struct {
-		RuntimeClasses map[string]string   `json:"runtimeClasses"`
-		Mirrors        map[string][]string `json:"mirrors"`
-		DockerConfig   string              `json:"dockerConfig"`
-	} `json:"containers"`
+	Gateway    gatewaySettings   `json:"gateway"`
+	Containers containerSettings `json:"containers"`
 
 	Backups struct {
 		Every string `json:"every"`

@@ -11,6 +11,38 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
+func tokenCommands() []Command {
+	return []Command{
+		{
+			Name:          "token worker",
+			Summary:       "print a token with which workers join",
+			Flags:         defineJoinTokenFlags(cluster.WorkerRole),
+			Serve:         createJoinToken,
+			needsMajority: true,
+		},
+		{
+			Name:          "token server",
+			Summary:       "the same for servers, which are trusted with everything",
+			Flags:         defineJoinTokenFlags(cluster.ServerRole),
+			Serve:         createJoinToken,
+			needsMajority: true,
+		},
+		{
+			Name:          "token list",
+			Summary:       "list those tokens, and the keys of the nodes",
+			Serve:         listCredentials,
+			needsMajority: true,
+		},
+		{
+			Name:          "token revoke",
+			Arguments:     "ID",
+			Summary:       "end one of them",
+			Serve:         revokeCredential,
+			needsMajority: true,
+		},
+	}
+}
+
 type joinTokenFlags struct{ options cluster.TokenOptions }
 
 func (f *joinTokenFlags) Validate() error { return checkTTL(f.options.TTL) }
