@@ -5,8 +5,6 @@ import (
 	"testing"
 )
 
-// These tests follow docs/orchestrator/runbooks.md. Change both together.
-
 func TestRunbookLostMajority(t *testing.T) {
 	t.Parallel()
 	machines := bootMachines(t, "first", "second")

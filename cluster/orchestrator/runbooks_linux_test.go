@@ -1,0 +1,233 @@
+package orchestrator_test
+
+import (
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/imagefile"
+)
+
+const runbooksPage = "runbooks.md"
+
+func TestEachRunbookHasCommandsAndATest(t *testing.T) {
+	var tests strings.Builder
+	for _, file := range must(filepath.Glob("*_test.go")) {
+		tests.WriteString(readText(file))
+	}
+
+	for heading, text := range readSections(runbooksPage) {
+		if heading == "" {
+			continue
+		}
+
+		if !consoleBlock.MatchString(text) || strings.Count(text, "```") != 2*strings.Count(text, "```console") {
+			t.Errorf("the section %q must have commands, all in blocks of the language console", heading)
+		}
+		if !strings.Contains(tests.String(), fmt.Sprintf("openRunbook(t, runbooksPage, %q", heading)) {
+			t.Errorf("no test follows the section %q", heading)
+		}
+	}
+}
+
+// bootForRunbook returns machines whose cluster soon misses a node.
+func bootForRunbook(t *testing.T, names ...string) []*machine {
+	return bootProgram(t, "orchestrator", "failover: 6s", names...)
+}
+
+// formCluster starts a cluster on the first machine. Of the others, those whose names begin with "w" join as workers.
+// It returns a command that prints the cluster's one Secret, in which secretValue is.
+func formCluster(first *machine, others ...*machine) (getSecrets string) {
+	first.t.Helper()
+	first.start("orchestrator up")
+	for _, m := range others {
+		if strings.HasPrefix(m.Name, "w") {
+			m.join(first, "worker")
+		} else {
+			m.join(first, "server")
+		}
+	}
+
+	getSecrets = curlSecrets(first.succeeds("orchestrator token login", ""))
+	first.succeeds(getSecrets+postSecret, "")
+	return getSecrets
+}
+
+const secretValue = "c2F2ZWQh"
+
+// awaits repeats a script until it succeeds and prints a line with want.
+func (m *machine) awaits(script, want string) {
+	m.t.Helper()
+	m.succeeds(fmt.Sprintf("until { %s; } 2>&1 | grep -F -- '%s'; do sleep 0.25; done", script, want), want)
+}
+
+func TestRunbookBeforeYouStopAServer(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "s2", "s3")
+	formCluster(machines[0], machines[1:]...)
+	machines[0].awaits("orchestrator status", "1 server may fail.")
+
+	openRunbook(t, runbooksPage, "Before you stop a server", machines...).follow()
+}
+
+func TestRunbookReplaceAServer(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "s2", "s3", "s4")
+	s1, s2, s3, s4 := machines[0], machines[1], machines[2], machines[3]
+	getSecrets := formCluster(s1, s2, s3)
+	s1.awaits("orchestrator status", "1 server may fail.")
+
+	book := openRunbook(t, runbooksPage, "Replace a server, or its disk", machines...)
+	book.followBlock()
+
+	s2.stop()
+	s2.succeeds("mv /var/lib/orchestrator /var/lib/old-disk", "")
+	book.followBlock()
+
+	// The two new disks alone are a majority.
+	s1.check(s1.CutPower())
+	s2.awaits(getSecrets, secretValue)
+	s4.awaits(getSecrets, secretValue)
+}
+
+func TestRunbookRemoveANode(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "w1", "w2")
+	s1, w2 := machines[0], machines[2]
+	formCluster(s1, machines[1:]...)
+	w2.check(w2.CutPower())
+
+	openRunbook(t, runbooksPage, "Remove a node", machines...).follow()
+	s1.fails("orchestrator status | grep worker", "")
+}
+
+const sleepingStatefulSet = `kubectl apply -f - <<'EOF'
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db}
+spec:
+  selector: {matchLabels: {app: db}}
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      containers: [{name: db, image: registry.cluster.local/sleep:1}]
+EOF`
+
+func pushSleepImage(m *machine) {
+	files := imagefile.Layer{}
+	m.check(files.AddProgram("sleep", "sleep"))
+
+	archive, err := imagefile.Image{Entrypoint: []string{"/sleep", "1h"}, Layers: []imagefile.Layer{files}}.Archive()
+	m.check(err)
+
+	_, err = m.Run(m.ctx, archive, "orchestrator image push - sleep:1")
+	m.check(err)
+}
+
+func TestRunbookStatefulSetOnASilentNode(t *testing.T) {
+	skipUnlessLong(t)
+	if _, err := exec.LookPath("kubectl"); err != nil {
+		t.Skip(err)
+	}
+
+	// The blocks are alternatives, so each gets a cluster.
+	const getPod = "kubectl get pod db-0 -o jsonpath='{.spec.nodeName} {.status.phase}'"
+	for way, ways := 0, 1; way < ways; way++ {
+		t.Run(fmt.Sprint(way), func(t *testing.T) {
+			machines := bootForRunbook(t, "s1", "w1")
+			s1, w1 := machines[0], machines[1]
+			s1.Env = append(s1.Env, "KUBECONFIG="+s1.Kubeconfig())
+			formCluster(s1, w1)
+			pushSleepImage(s1)
+
+			s1.succeeds("kubectl cordon s1 && "+sleepingStatefulSet, "")
+			s1.awaits(getPod, "w1 Running")
+			s1.succeeds("kubectl uncordon s1", "")
+			w1.check(w1.CutPower())
+			s1.awaits("orchestrator status", "Lost")
+			s1.succeeds(getPod, "w1")
+
+			book := openRunbook(t, runbooksPage, "A StatefulSet's pod is on a node that does not answer", s1)
+			ways = len(book.blocks)
+			book.blocks = book.blocks[way : way+1]
+			book.follow()
+			s1.awaits(getPod, "s1 Running")
+		})
+	}
+}
+
+// restoreFromArchive checks that the files that a runbook has copied bring the cluster back.
+func restoreFromArchive(archive *machine) {
+	archive.t.Helper()
+	archive.succeeds("orchestrator restore -key ../safe/secrets.key cluster.backup", "Restored")
+	archive.start("orchestrator up")
+	archive.succeeds(curlSecrets(archive.succeeds("orchestrator token login", "")), secretValue)
+}
+
+func TestRunbookBackUp(t *testing.T) {
+	t.Parallel()
+	machines := bootMachines(t, "s1", "archive", "safe")
+	s1, archive := machines[0], machines[1]
+	formCluster(s1)
+
+	openRunbook(t, runbooksPage, "Back up", machines...).follow()
+	s1.check(s1.CutPower())
+	restoreFromArchive(archive)
+}
+
+func TestRunbookRecoverAndAfterwards(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "s2", "s3", "s4", "s5", "w1", "s6")
+	s1, s6 := machines[0], machines[6]
+	getSecrets := formCluster(s1, machines[1:6]...)
+	s1.awaits("orchestrator status", "2 servers may fail.")
+	for _, lost := range machines[2:5] {
+		lost.check(lost.CutPower())
+	}
+
+	openRunbook(t, runbooksPage, "The majority is lost for good", machines...).follow()
+	openRunbook(t, runbooksPage, "After a recovery or a restore", machines...).follow()
+	s6.awaits(getSecrets, secretValue)
+	machines[5].awaits("orchestrator status", "is connected to")
+}
+
+func TestRunbookRestoreABackup(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "s2", "s3")
+	s1, s2, s3 := machines[0], machines[1], machines[2]
+	getSecrets := formCluster(s1, s2)
+	s1.succeeds("orchestrator backup cluster.backup && cp cluster.backup /var/lib/orchestrator/secrets.key ../s3", "")
+	s1.succeeds(getSecrets+" -f -X DELETE", "")
+
+	book := openRunbook(t, runbooksPage, "Restore a backup", machines...)
+	book.followBlock()
+	s2.awaits(getSecrets, secretValue)
+
+	s1.check(s1.CutPower())
+	s2.check(s2.CutPower())
+	book.followBlock()
+	s3.awaits(getSecrets, secretValue)
+}
+
+func TestRunbookReplaceTheKeys(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "s2", "s3", "archive", "safe")
+	s1, s2, s3, archive := machines[0], machines[1], machines[2], machines[3]
+	getSecrets := formCluster(s1, s2, s3)
+	s3.check(s3.CutPower())
+
+	book := openRunbook(t, runbooksPage, "Replace the keys", machines...)
+	book.followBlock()
+	s1.succeeds(getSecrets, secretValue)
+	archive.fails("orchestrator restore -key ../s3.lib/orchestrator/secrets.key cluster.backup", "-without-secrets")
+
+	s1.succeeds("orchestrator token server", "")
+	book.followBlock()
+	s1.succeeds(getSecrets, "Unauthorized")
+
+	s1.check(s1.CutPower())
+	s2.check(s2.CutPower())
+	restoreFromArchive(archive)
+}
