@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
@@ -152,16 +152,8 @@ func TestDiscoverMany(t *testing.T) {
 
 // An address with a DNS name is as good as any other: in Config, in Peers and in a hint.
 func TestNamedAddresses(t *testing.T) {
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	at := free.Addr().String()
+	at := porttest.Addr(t)
 	named := "localhost" + strings.TrimPrefix(at, "127.0.0.1")
-	if err := free.Close(); err != nil {
-		t.Fatal(err)
-	}
 
 	ctx := timeoutContext(t, realTimeout)
 	a := openStore(t, raftstore.Config{Name: "a", BootstrapExpect: 1, Listen: at, Advertise: named})

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
 // The test binary also runs as the kv program.
@@ -81,24 +81,9 @@ func kv(t *testing.T, stdin string, args ...string) (out string, code int) {
 	return stdout.String(), 0
 }
 
-// freePorts returns free ports. Another process may take one before it is used; then the test fails at its start.
-func freePorts(t *testing.T, n int) (out []string) {
-	t.Helper()
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close()
-		out = append(out, l.Addr().String())
-	}
-
-	return out
-}
-
 func TestThreeProcesses(t *testing.T) {
 	leak.Check(t)
-	dir, at := t.TempDir(), freePorts(t, 3)
+	dir, at := t.TempDir(), porttest.Addrs(t, 3)
 	var nodes []*process
 	var urls []string
 
@@ -218,7 +203,7 @@ func TestThreeProcesses(t *testing.T) {
 
 // A node that is given peers joins them instead of bootstrapping a cluster.
 func TestJoins(t *testing.T) {
-	dir, at := t.TempDir(), freePorts(t, 1)[0]
+	dir, at := t.TempDir(), porttest.Addrs(t, 1)[0]
 	startNode(t, "-name", "a", "-dir", filepath.Join(dir, "a"), "-listen", at)
 	_, url := startNode(t, "-name", "b", "-dir", filepath.Join(dir, "b"), "-join", at)
 	if out, code := kv(t, "", "put", "-server", url, "k", "v"); code != exitOK {
@@ -299,7 +284,7 @@ func TestArguments(t *testing.T) {
 // Three nodes with TLS and permissions: users are limited to their own permissions, and unknown clients are rejected.
 func TestCertificatesAndPermissions(t *testing.T) {
 	leak.Check(t)
-	dir, at := t.TempDir(), freePorts(t, 3)
+	dir, at := t.TempDir(), porttest.Addrs(t, 3)
 
 	good, bad := filepath.Join(dir, "certs"), filepath.Join(dir, "others")
 	for folder, names := range map[string][]string{good: {"n0", "n1", "n2", "admin", "app"}, bad: {"admin"}} {

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
 // step is a command of the README and what it prints; "…" stands for anything in a line.
@@ -60,7 +62,7 @@ func TestReadme(t *testing.T) {
 
 	readme := string(b)
 	change := []string{"./examples/kv\n", root + "/examples/kv\n"}
-	free := freePorts(t, 7)
+	free := porttest.Addrs(t, 7)
 	for i, p := range []string{"7001", "7002", "7003", "8001", "8002", "8003"} {
 		_, port, _ := strings.Cut(free[i], ":")
 		change = append(change, p, port)

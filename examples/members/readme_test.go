@@ -3,7 +3,6 @@ package main
 import (
 	"bufio"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
 // shell is a bash that runs commands of the README, with the processes that it starts.
@@ -103,13 +104,7 @@ func TestReadme(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	l.Close() // another process could take the port before n1, but that is unlikely
-	text := strings.NewReplacer("127.0.0.1:7946", l.Addr().String(), "go run ./examples/members",
+	text := strings.NewReplacer("127.0.0.1:7946", porttest.Addr(t), "go run ./examples/members",
 		"./members", "go build ./examples/members", "true").Replace(string(b))
 	var commands, rest [3][]string // per code block
 	for i, block := range regexp.MustCompile("(?s)```\n(.*?)\n```").FindAllStringSubmatch(text, -1) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
 // An Admit that blocks, as when policies never arrive, is cancelled once nobody needs its answer.
@@ -114,7 +115,7 @@ func TestUserspaceReadAhead(t *testing.T) {
 			leakCheck(t)
 			var server, proxy, client clusterparts.Network = clusterparts.SystemNetwork{}, clusterparts.SystemNetwork{},
 				clusterparts.SystemNetwork{}
-			listen, s := "127.0.0.2:0", serviceAt("127.9.0.7", freePort(t), "")
+			listen, s := "127.0.0.2:0", serviceAt("127.9.0.7", porttest.Port(t), "")
 			if network == "memory" {
 				n, vip := newMemNetwork(t)
 				defer n.Close()

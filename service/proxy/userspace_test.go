@@ -23,6 +23,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -133,24 +134,13 @@ func leakCheck(t *testing.T) {
 	})
 }
 
-// freePort is a port that is free on all of 127.0.0.0/8, as far as one can know.
-func freePort(t *testing.T) uint16 {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return unmappedAddrPort(l.Addr()).Port()
-}
-
 // An endpoint that points back at the proxy is skipped. Otherwise one connection would loop until file descriptors run
 // out.
 func TestUserspaceAvoidsLoops(t *testing.T) {
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
 
-	ports := []uint16{freePort(t), freePort(t), freePort(t)}
+	ports := []uint16{porttest.Port(t), porttest.Port(t), porttest.Port(t)}
 	at := func(i int) netip.AddrPort {
 		return netip.AddrPortFrom(netip.MustParseAddr(fmt.Sprintf("127.9.7.%d", i+1)), ports[i])
 	}
@@ -182,7 +172,7 @@ func TestUserspaceBalancesAndHalfCloses(t *testing.T) {
 		eps = append(eps, serveTCP(t, sys, fmt.Sprint(i), fmt.Sprintf("127.0.0.%d:0", i+2)).endpoint())
 	}
 
-	s := serviceAt("127.9.0.1", freePort(t), "", eps...)
+	s := serviceAt("127.9.0.1", porttest.Port(t), "", eps...)
 	s.Slices[2].Endpoints[0].Weight = 2
 	p := openUser(t, Config{})
 	mustSet(t, p, s)
@@ -233,7 +223,7 @@ func TestUserspaceTriesAnotherEndpoint(t *testing.T) {
 	gone := serveTCP(t, sys, "gone", "127.0.0.3:0")
 	gone.stop()
 	p := openUser(t, Config{})
-	s := serviceAt("127.9.0.2", freePort(t), "", gone.endpoint(), b.endpoint())
+	s := serviceAt("127.9.0.2", porttest.Port(t), "", gone.endpoint(), b.endpoint())
 	mustSet(t, p, s)
 
 	vip := netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port).String()
@@ -258,7 +248,7 @@ func TestUserspaceAsksAdmit(t *testing.T) {
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
 	b := serveTCP(t, sys, "b", "127.0.0.2:0")
-	s := serviceAt("127.9.0.3", freePort(t), "", b.endpoint())
+	s := serviceAt("127.9.0.3", porttest.Port(t), "", b.endpoint())
 	vip := netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port)
 
 	var seen atomic.Pointer[Flow]
@@ -301,7 +291,7 @@ func TestUserspaceClientAddress(t *testing.T) {
 	sys := clusterparts.SystemNetwork{}
 	b := serveTCP(t, sys, "b", "127.0.0.2:0")
 
-	s := serviceAt("127.9.0.6", freePort(t), "", b.endpoint())
+	s := serviceAt("127.9.0.6", porttest.Port(t), "", b.endpoint())
 	for own, want := range map[bool]string{true: "b 127.0.0.66\n", false: "b 127.0.0.1\n"} {
 		p := openUser(t, Config{ClientAddress: own})
 		mustSet(t, p, s)
@@ -325,7 +315,7 @@ func TestUserspaceServiceGoes(t *testing.T) {
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
 	b := serveTCP(t, sys, "b", "127.0.0.2:0")
-	s := serviceAt("127.9.0.4", freePort(t), "", b.endpoint())
+	s := serviceAt("127.9.0.4", porttest.Port(t), "", b.endpoint())
 	vip := netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port).String()
 	p := openUser(t, Config{})
 	mustSet(t, p, s)
@@ -365,7 +355,7 @@ func TestUserspaceRollingChange(t *testing.T) {
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
 	p := openUser(t, Config{})
-	port := freePort(t)
+	port := porttest.Port(t)
 	vip := netip.AddrPortFrom(netip.MustParseAddr("127.9.0.5"), port).String()
 	dead := serveTCP(t, sys, "dead", "127.0.0.99:0")
 	dead.stop()

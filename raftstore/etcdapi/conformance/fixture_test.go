@@ -1,7 +1,6 @@
 package conformance
 
 import (
-	"net"
 	"net/url"
 	"testing"
 	"time"
@@ -10,6 +9,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 
+	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
@@ -28,19 +28,13 @@ func startEtcd(t *testing.T) string {
 	cfg.Dir, cfg.UnsafeNoFsync, cfg.ZapLoggerBuilder = t.TempDir(), true, embed.NewZapLoggerBuilder(zap.NewNop())
 	cfg.BcryptCost = 4
 	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = anyPort, anyPort
-	cfg.ListenClientUrls = []url.URL{{Scheme: "http", Host: freeAddress()}} // its JSON gateway dials it
+	cfg.ListenClientUrls = []url.URL{{Scheme: "http", Host: porttest.Addr(t)}} // its JSON gateway dials it
 	cfg.InitialCluster = cfg.InitialClusterFromName(cfg.Name)
 	etcd := must(embed.StartEtcd(cfg))
 	t.Cleanup(etcd.Close)
 
 	<-etcd.Server.ReadyNotify()
 	return etcd.Clients[0].Addr().String()
-}
-
-func freeAddress() string {
-	l := must(net.Listen("tcp", "127.0.0.1:0"))
-	defer l.Close()
-	return l.Addr().String()
 }
 
 // startOurs returns the address of a store of one node.

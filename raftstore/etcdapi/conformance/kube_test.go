@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
 // apiServer is a kube-apiserver that has become ready.
@@ -23,7 +24,7 @@ type apiServer struct {
 }
 
 func startAPIServer(t *testing.T, endpoints ...string) *apiServer {
-	dir, addr, ca := t.TempDir(), freeAddress(), must(certs.NewAuthority("ca", time.Hour))
+	dir, addr, ca := t.TempDir(), porttest.Addr(t), must(certs.NewAuthority("ca", time.Hour))
 	write := func(name string, content []byte) string {
 		path := filepath.Join(dir, name)
 		return must(path, os.WriteFile(path, content, 0o600))

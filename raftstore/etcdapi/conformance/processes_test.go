@@ -12,6 +12,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
 // toolsEnv names a folder with etcdctl, kubectl and kube-apiserver, as `bench/peers/build etcd-tools` builds them.
@@ -101,7 +103,7 @@ type processCluster struct {
 func startProcessCluster(t *testing.T) *processCluster {
 	c := &processCluster{t: t, dir: t.TempDir()}
 	for range c.nodes {
-		c.peers, c.endpoints = append(c.peers, freeAddress()), append(c.endpoints, "http://"+freeAddress())
+		c.peers, c.endpoints = append(c.peers, porttest.Addr(t)), append(c.endpoints, "http://"+porttest.Addr(t))
 	}
 
 	for i := range c.nodes {

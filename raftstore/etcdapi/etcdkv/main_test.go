@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 )
@@ -103,12 +104,6 @@ func enableUsers(t *testing.T, cfg *tls.Config, url string) {
 	}
 }
 
-func freeAddress() string {
-	l := must(net.Listen("tcp", "127.0.0.1:0"))
-	defer l.Close()
-	return l.Addr().String()
-}
-
 const anyPorts = " --listen-peer-urls=http://127.0.0.1:0 --log-level=warn --bcrypt-cost=4 --election-timeout=200 "
 
 func TestWrongArgumentsAreNamedByTheirFlag(t *testing.T) {
@@ -152,7 +147,7 @@ func TestUnitOfSystemdIsToldWhenTheClusterIsReady(t *testing.T) {
 	socket := must(net.ListenUnixgram("unixgram", &net.UnixAddr{Name: fmt.Sprint("@etcdkv-test-", os.Getpid())}))
 	defer socket.Close()
 
-	a, b, probes := freeAddress(), freeAddress(), freeAddress()
+	a, b, probes := porttest.Addr(t), porttest.Addr(t), porttest.Addr(t)
 	t.Chdir(t.TempDir())
 	t.Setenv("NOTIFY_SOCKET", socket.LocalAddr().String())
 	t.Setenv("ETCD_INITIAL_CLUSTER", "a=http://"+a+",b=http://"+b)
@@ -203,7 +198,7 @@ func TestClientsHaveTLSOfTheirOwn(t *testing.T) {
 	const etcd = anyPorts + "--cert-file server.crt --key-file server.key --trusted-ca-file server.ca "
 	const status, refused = "/v3/maintenance/status", "tls: "
 
-	plain := freeAddress()
+	plain := porttest.Addr(t)
 	_, addr := startNode(t, serve+"-dir alone -etcd http://"+plain+",127.0.0.1:0")
 	expectAnswer(t, anonymous, "https://"+addr+status, "{}", "version")
 	expectAnswer(t, nil, "http://"+plain+status, "{}", "version")

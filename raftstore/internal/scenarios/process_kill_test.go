@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand"
-	"net"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -14,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -36,7 +36,7 @@ const writers = 6
 func startProcessCluster(t *testing.T) *processCluster {
 	t.Helper()
 	c := &processCluster{t: t, outcomes: map[string]string{}}
-	dir, addrs := t.TempDir(), freeAddresses(t, 3)
+	dir, addrs := t.TempDir(), porttest.Addrs(t, 3)
 	for i, a := range addrs {
 		name := fmt.Sprint("n", i)
 		c.nodes = append(c.nodes, &nodeProcess{
@@ -53,19 +53,6 @@ func startProcessCluster(t *testing.T) *processCluster {
 
 	c.waitForWrite("to begin with")
 	return c
-}
-
-// freeAddresses returns n unused addresses.
-func freeAddresses(t *testing.T, n int) (out []string) {
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close() // after all are chosen
-		out = append(out, l.Addr().String())
-	}
-	return out
 }
 
 // write writes a key of its own, and then the writer's register, until ctx ends.
