@@ -57,7 +57,7 @@ func (c *Config) checkToken(isWorker bool) string {
 		return err.Error()
 	} else if token.Role == trust.Worker && !isWorker {
 		return "is for a worker, and Dir is a server's: see Node.Demote"
-	} else if token.Role != trust.Server && !isWorker {
+	} else if token.Role != trust.Server && token.Role != trust.Founder && !isWorker {
 		return fmt.Sprintf("is for a %.40s; must be for a server or a worker", token.Role)
 	}
 
@@ -78,13 +78,17 @@ func (s *server) openCredentials() (peer.Guard, error) {
 		return nil, nil
 	}
 
-	if token, err := trust.ParseToken(c.Token); err == nil && !hasJoined {
-		cfg.Token = &token
-		if len(c.Join) == 0 {
-			return nil, configFault("Join", "is required with a token")
-		} else if c.BootstrapExpect != 0 {
-			return nil, configFault("BootstrapExpect", "must be 0 with a token, whose cluster exists")
+	if token, err := trust.ParseToken(c.Token); err == nil {
+		if !hasJoined {
+			if err := s.prepareFirstJoin(token); err != nil {
+				return nil, err
+			}
 		}
+
+		if token.Role == trust.Founder {
+			token = token.JoinToken(trust.Server)
+		}
+		cfg.Token = &token
 	}
 
 	keeper, err := credentials.Open(cfg)
@@ -95,6 +99,21 @@ func (s *server) openCredentials() (peer.Guard, error) {
 	s.credentials = &credentials.Replica{Keeper: keeper}
 	s.tls = keeper.TLS()
 	return keeper, nil
+}
+
+// prepareFirstJoin is for a server that has a token and no credentials.
+func (s *server) prepareFirstJoin(token trust.Token) error {
+	c := &s.cfg
+	switch {
+	case len(c.Join) == 0 && (token.Role != trust.Founder || c.BootstrapExpect != 1):
+		return configFault("Join", "is required with a token")
+	case c.BootstrapExpect == 0:
+		return nil
+	case token.Role != trust.Founder:
+		return configFault("BootstrapExpect", "must be 0 with a token whose cluster exists")
+	}
+
+	return credentials.SaveFounding(credentialsDir(c.Dir), token)
 }
 
 func (s *server) credentialsConfig() credentials.Config {
@@ -212,6 +231,9 @@ func (s *server) startCredentials() {
 	}
 
 	s.keepRunning("publishing credentials", c.KeepPublished)
+	if s.cfg.TLS == nil {
+		s.keepRunning("founding", c.FinishFounding)
+	}
 	s.keepRunning("tokens of workers", c.DropWorkerTokens)
 	s.keepRunning("keys of earlier nodes", s.revokeEarlierKeys)
 }

@@ -15,6 +15,7 @@ const (
 	kubeconfigFile = "kubeconfig" // a server has it once it has been ready
 	serversFile    = "servers"    // the arguments of the last join that succeeded
 	attemptFile    = "joining"    // the arguments of a later join, until one succeeds
+	bootstrapFile  = "bootstrap"  // the order of "bootstrap", until the node has been ready
 	controlDir     = "control"    // each start empties it
 	controlSocket  = controlDir + "/socket"
 	imagesDir      = "images"

@@ -15,9 +15,24 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
-// chooseCluster returns the node's Config.Join and Config.Token. It keeps a machine that belongs to one cluster from
-// starting another, or from seeming to join one. given are the arguments of "join".
-func (p *program) chooseCluster(s *settings, given []string) (servers []string, token string, err error) {
+// chooseCluster sets Join, Token and BootstrapExpect. given are the arguments of "join".
+func (p *program) chooseCluster(s *settings, given []string, cfg *cluster.Config) error {
+	order, err := readBootstrapOrder(s)
+	if err != nil {
+		return err
+	}
+
+	// "join" and another token both say that the cluster exists.
+	if len(given) == 0 && (s.Token == "" || s.Token == order.Token) {
+		s.Token, cfg.BootstrapExpect = order.Token, order.Founders
+	}
+
+	cfg.Join, cfg.Token, err = p.chooseServers(s, given)
+	return err
+}
+
+// chooseServers keeps a machine that belongs to one cluster from starting another, or from seeming to join one.
+func (p *program) chooseServers(s *settings, given []string) (servers []string, token string, err error) {
 	if err := checkServers(slices.Concat(given, s.Join)); err != nil {
 		return nil, "", err
 	}
@@ -149,9 +164,12 @@ func noteJoinAttempt(s *settings, given []string) error {
 }
 
 func forgetJoinAttempt(s *settings) error {
-	if err := os.Remove(s.path(attemptFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("removing the note of an attempt to join: %w", err)
+	for _, file := range []string{bootstrapFile, attemptFile} {
+		if err := os.Remove(s.path(file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("removing the note of an attempt to join: %w", err)
+		}
 	}
+
 	return nil
 }
 

@@ -28,8 +28,7 @@ func (p *program) prepareSetup(s *settings, servers []string, log io.Writer) (*S
 		return nil, err
 	}
 
-	cfg.Join, cfg.Token, err = p.chooseCluster(s, servers)
-	if err != nil {
+	if err := p.chooseCluster(s, servers, &cfg); err != nil {
 		return nil, err
 	}
 

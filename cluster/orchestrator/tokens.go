@@ -28,8 +28,21 @@ func tokenCommands() []Command {
 			needsMajority: true,
 		},
 		{
+			Name:            "token new",
+			Summary:         "print tokens for a cluster that does not exist yet",
+			Run:             printFoundingTokens,
+			withoutSettings: true,
+		},
+		{
+			Name:      "bootstrap",
+			Arguments: "SERVER...",
+			Summary:   "prepare this machine to found a cluster with others, from such a token",
+			Flags:     defineBootstrapFlags,
+			Run:       prepareBootstrap,
+		},
+		{
 			Name:          "token list",
-			Summary:       "list those tokens, and the keys of the nodes",
+			Summary:       "list the tokens, and the keys of the nodes",
 			Serve:         listCredentials,
 			needsMajority: true,
 		},

@@ -73,8 +73,6 @@ type TokenOptions struct {
 	Node *NodeInfo
 }
 
-const maxTokenTTL = 10 * 365 * 24 * time.Hour
-
 func (o TokenOptions) validate() error {
 	errs := validation.FieldErrors{Object: "TokenOptions"}
 	if o.Role != ServerRole && o.Role != WorkerRole && o.Role != ClientRole {
@@ -97,7 +95,7 @@ func (o TokenOptions) validate() error {
 		errs.Check("Name", manifest.DNSSubdomain(o.Name))
 	}
 
-	if o.TTL != 0 && (o.TTL < time.Second || o.TTL > maxTokenTTL) {
+	if o.TTL != 0 && (o.TTL < time.Second || o.TTL > trust.MaxTokenLife) {
 		errs.Addf("TTL", "is %v; must be 1s to 10 years", o.TTL)
 	}
 
@@ -245,6 +243,12 @@ func TokenID(token string) string {
 		return ""
 	}
 	return t.ID()
+}
+
+// IsFoundingToken reports whether a token is the token for servers from cluster.NewFoundingTokens.
+func IsFoundingToken(token string) bool {
+	t, err := trust.ParseToken(token)
+	return err == nil && t.Role == trust.Founder
 }
 
 // List returns all credentials, the oldest first. A token is listed until 30 days after it has expired. A server's key

@@ -44,6 +44,14 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 			err = a.askSome(ctx, servers(ctx), r.acceptAnswer)
 		}
 
+		if current.IsFounding() && errors.Is(err, trust.ErrUnknown) {
+			err = r.joinLate(ctx, a, current, servers(ctx))
+			if isFinal(err) {
+				r.cfg.Fatal(fmt.Errorf("cluster: joining with Config.Token: %w", err))
+				return
+			}
+		}
+
 		refusedBefore = store.RefusedCertificates
 		switch {
 		case errors.Is(err, trust.ErrRevoked):

@@ -22,7 +22,7 @@ import (
 type Config struct {
 	Dir           string // for the keeper alone
 	Cluster, Node string
-	Token         *trust.Token  // used while Dir has no authority
+	Token         *trust.Token  // used while Dir has no authority, or only that of a founding token
 	Patience      time.Duration // limits one request, and the pause between two
 	// OnlyWorkers is for a server with Config.TLS. It has no key among the grants, and no authority until the store
 	// gives it one.

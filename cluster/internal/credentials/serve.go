@@ -48,7 +48,11 @@ func (r Replica) serveConnection(ctx context.Context, raw net.Conn) {
 	asking, cancel := context.WithTimeout(ctx, r.cfg.Patience/2) // so that the asker hears why
 	defer cancel()
 
+	mayLackTokens := r.isFounding() && !r.hasStoredAuthority(asking)
 	reply, err := r.answerRequest(asking, key, q)
+	if mayLackTokens && errors.Is(err, trust.ErrUnknown) {
+		err = errFounding
+	}
 	if err != nil {
 		reply = refuse(err)
 	}

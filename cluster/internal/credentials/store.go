@@ -105,6 +105,10 @@ func (r Replica) Publish(ctx context.Context) error {
 			}
 		}
 
+		if a.IsFounding() && len(trust.ReadAuthorityTx(tx).Lineage) == 0 {
+			trust.PutJoinTokensTx(tx, a.FoundingToken(), now)
+		}
+
 		replaced = r.publishAuthorityTx(tx, a)
 		if replaced {
 			delete(stored, r.id)

@@ -49,8 +49,13 @@ func NewKey() ed25519.PrivateKey {
 	return key
 }
 
-// ID returns the KeyID of its key.
-func (t Token) ID() string { return KeyID(PublicKey(t.Key)) }
+// ID returns the KeyID under which the token has its grant.
+func (t Token) ID() string {
+	if t.Role == Founder {
+		return t.JoinToken(Server).ID()
+	}
+	return KeyID(PublicKey(t.Key))
+}
 
 // Encode returns the token's text. Its checksum tells a slip in copying from a token of another cluster.
 func (t Token) Encode() string {

@@ -1,0 +1,98 @@
+package credentials
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// errFounding takes the place of trust.ErrUnknown, which would stop the asker, while the store may still lack the
+// tokens that follow from the founding token.
+var errFounding = errors.New("the cluster is still being founded")
+
+// SaveFounding gives a server's directory the authority of a founding token, with which the founders trust each other
+// before they have a store.
+func SaveFounding(dir string, token trust.Token) error {
+	a, err := token.FoundingAuthority()
+	if err != nil {
+		return err
+	}
+
+	if err := saveAuthority(dir, a, nil); err != nil {
+		return fmt.Errorf("cluster: saving the authority of the founding token: %w", err)
+	}
+
+	return nil
+}
+
+func (k *Keeper) isFounding() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.authority.IsFounding()
+}
+
+// hasStoredAuthority asks only this server's replica.
+func (r Replica) hasStoredAuthority(ctx context.Context) bool {
+	_, err := r.Store.Get(ctx, schema.Authority, raftstore.Local())
+	return err == nil
+}
+
+// FinishFounding replaces an authority whose key is a founding token by a random one. From then on the token is worth
+// no more than any server's token, and can be revoked. FinishFounding returns when ctx ends or a write fails.
+func (r Replica) FinishFounding(ctx context.Context) error {
+	if err := r.AwaitJoined(ctx); err != nil {
+		return err
+	}
+
+	for r.isFounding() && retry.Sleep(ctx, r.cfg.Patience/4) {
+		if r.Store.Stats().Waiting != "" { // the other founders may be long in coming
+			continue
+		}
+		if _, err := r.Store.Update(ctx, r.replaceFoundingAuthorityTx); err != nil {
+			return fmt.Errorf("replacing the CA of the founding token: %w", err)
+		}
+	}
+
+	<-ctx.Done()
+	return nil
+}
+
+// replaceFoundingAuthorityTx waits for the keys of all voters. A rotation shuts out a key without a grant, and the
+// voters that it would shut out could be the majority that has to admit them again.
+func (r Replica) replaceFoundingAuthorityTx(tx *raftstore.Tx) error {
+	current, _ := r.snapshot()
+	if !current.IsFounding() || len(trust.ReadAuthorityTx(tx).Lineage) != 1 {
+		return nil
+	}
+
+	grants := trust.ReadGrantsTx(tx)
+	for _, peer := range r.Store.Peers() {
+		if !peer.Learner && !grants.HasServer(peer.Name) {
+			return nil
+		}
+	}
+
+	next, err := trust.NewAuthority(current)
+	if err != nil {
+		return err
+	}
+
+	trust.PutAuthorityTx(tx, next, r.SecretKey, nil)
+	return nil
+}
+
+// joinLate presents a token for a founder that finds the cluster founded without it. The asker is a copy.
+func (r Replica) joinLate(ctx context.Context, a asker, founding *trust.Authority, servers []string) error {
+	token := founding.FoundingToken().JoinToken(trust.Server)
+	if r.cfg.Token != nil { // the founding token may have been revoked
+		token = *r.cfg.Token
+	}
+
+	a.authority, a.key, a.needsOne = token.Authority, token.Key, true
+	return a.askSome(ctx, servers, r.acceptAnswer)
+}

@@ -1,0 +1,25 @@
+package orchestrator_test
+
+import "testing"
+
+func TestBootstrapIsAnOrderForOneDisk(t *testing.T) {
+	t.Parallel()
+	m := bootMachines(t, "a")[0]
+	const withToken = "ORCHESTRATOR_TOKEN=$(sed -n 's/^servers: //p' tokens) "
+	const withWorkerToken = "ORCHESTRATOR_TOKEN=$(sed -n 's/^workers: //p' tokens) "
+
+	m.succeeds("orchestrator token new >tokens", "")
+	m.fails("orchestrator bootstrap 10.0.0.1", "the token for servers")
+	m.fails(withWorkerToken+"orchestrator bootstrap 10.0.0.1", "the token for servers")
+	m.fails(withToken+"orchestrator bootstrap -expect 10 10.0.0.1", "-expect is 10")
+	m.fails("orchestrator up -existing", "has no node")
+
+	m.succeeds(withToken+"orchestrator bootstrap 10.0.0.1", "a is prepared")
+	m.start("orchestrator up -existing")
+	m.succeeds("test ! -e /var/lib/orchestrator/bootstrap", "")
+	m.succeeds(withToken+"orchestrator bootstrap 10.0.0.1", "nothing is changed")
+
+	m.stop()
+	m.start("orchestrator up -existing")
+	m.succeeds("orchestrator status", "Voting servers: 1.")
+}
