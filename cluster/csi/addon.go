@@ -55,6 +55,9 @@ type Driver struct {
 	Name string
 }
 
+// Validate returns joined *clusterparts.FieldErrors for the fields that cluster.Open would refuse.
+func (c Config) Validate() error { return c.defaultAndValidate() }
+
 func (c *Config) defaultAndValidate() error {
 	errs := validation.FieldErrors{Object: "csi.Config"}
 	c.Drivers = slices.Clone(c.Drivers)

@@ -67,7 +67,7 @@ func Run(ctx context.Context, options Options, args []string, stdin io.Reader, s
 
 	call.setStreams(stdin, stdout, stderr)
 	if err := call.run(ctx); err != nil {
-		fmt.Fprintf(stderr, "%s %s: %s\n", p.Name, call.command.Name, settingNames.Replace(err.Error()))
+		fmt.Fprintf(stderr, "%s %s: %s\n", p.Name, call.command.Name, p.rewordError(err))
 		return exitFailure
 	}
 

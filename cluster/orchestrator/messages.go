@@ -1,28 +1,102 @@
 package orchestrator
 
-import "strings"
+import (
+	"log/slog"
+	"regexp"
+	"strings"
 
-// settingNames replaces the start of a library's error about one of its fields with the name of the setting that fills
-// the field. Longer names come first.
-var settingNames = strings.NewReplacer(
-	"cluster.Config: PodNetwork.Services", "network.services",
-	"cluster.Config: PodNetwork.Pods", "network.pods",
-	"cluster.Config: PodNetwork.VXLAN.Mode", "network.vxlan",
-	"cluster.Config: PodNetwork.MTU", "network.mtu",
-	"cluster.Config: PodNetwork", "network",
-	"cluster.Config: Advertise", "advertise",
-	"cluster.Config: Failover", "failover",
-	"cluster.Config: Labels", "labels",
-	"cluster.Config: Listen", "listen",
-	"cluster.Config: Taints", "taints",
-	"cluster.Config: Token", "token",
-	"cluster.Config: Join", "join",
-	"cluster.Config: Name", "name",
-	"cluster.Config: Dir", "dir",
-	"joining with Config.Token", "joining",
-	"cluster.Parts: Worker.Namespaces", "network.namespaces",
-	"apiserver.Config: Listen", "api.listen",
-	"apiserver.Config: Hosts", "api.hosts",
-	"backup.Schedule: Every", "backups.every",
-	"backup.Schedule: Keep", "backups.keep",
+	"github.com/clusterparts/clusterparts"
 )
+
+// The library speaks to programmers, of its fields and methods. This file turns its messages into an operator's words:
+// settings and commands.
+
+// rewordError returns the text of an error.
+func (p *program) rewordError(err error) string {
+	text := err.Error()
+	for _, fault := range listFieldErrors(err) {
+		if name, found := findSetting(strings.TrimSuffix(fault.Object+"."+fault.Path, ".")); found {
+			text = strings.ReplaceAll(text, fault.Error(), name+": "+fault.Reason)
+		}
+	}
+
+	return p.reword(text)
+}
+
+func listFieldErrors(err error) (faults []*clusterparts.FieldError) {
+	switch err := err.(type) { //nolint:errorlint // it walks the tree itself
+	case *clusterparts.FieldError:
+		return append(faults, err)
+	case interface{ Unwrap() error }:
+		return listFieldErrors(err.Unwrap())
+	case interface{ Unwrap() []error }:
+		for _, inner := range err.Unwrap() {
+			faults = append(faults, listFieldErrors(inner)...)
+		}
+	}
+
+	return faults
+}
+
+// mentionedField matches "Config.Token" in a sentence, and the "cluster.Config: Token" of a FieldError that has come
+// from another process, as text.
+var mentionedField = regexp.MustCompile(`\b([a-z]+\.)?[A-Z]\w*(\.|: )[A-Z]\w*(\.[A-Z]\w*|\[[^\]]*\])*`)
+
+// reword is for any text of the library: an error, a line of the log, a node condition.
+func (p *program) reword(text string) string {
+	return mentionedField.ReplaceAllStringFunc(p.phrases.Replace(text), func(mention string) string {
+		if name, found := findSetting(strings.Replace(mention, ": ", ".", 1)); found {
+			return name
+		}
+		return mention
+	})
+}
+
+// rewordLogAttribute is for slog.HandlerOptions.ReplaceAttr, which also gets the message.
+func (p *program) rewordLogAttribute(_ []string, attribute slog.Attr) slog.Attr {
+	switch value := attribute.Value.Any().(type) {
+	case string:
+		return slog.String(attribute.Key, p.reword(value))
+	case error:
+		return slog.String(attribute.Key, p.rewordError(value))
+	}
+
+	return attribute
+}
+
+// newPhrases covers what no tag can: methods, and fields that a message names without their struct.
+func newPhrases(programName string) *strings.Replacer {
+	command := func(line string) string { return `"` + programName + " " + line + `"` }
+
+	return strings.NewReplacer(
+		"joining with Config.Token", "joining",
+		"there is no Config.Token", "there is no token",
+		"apiserver: listening on Config.Listen", "api.listen",
+		"listening, as Config.HTTP and HTTPS say", "listening on gateway.http and gateway.https",
+		"cluster: PodNetwork.Mode Namespaces", "opening the network of the pods",
+		"only with PodNetwork.VXLAN", "only with network.vxlan or network.wireguard",
+		"until the node is opened again", "until network.resolvers names one, or the node restarts",
+		"dns.ForwardConfig: ResolvConf: ", "",
+		"cluster: Parts.Forward: ", "",
+		": is no pool: service.PoolConfig: Prefixes", "",
+		": Labels: key ", ": key ",
+		"kube.Options: IngressListeners[0].Addr", "gateway.http or gateway.https",
+		"kube.Options: IngressListeners[1].Addr", "gateway.https",
+		"any address in Join", "any of the servers",
+		"Dir/claims", `the subdirectory "claims"`,
+		"a token for this Name", "a token for this name",
+		"Dir is a server's: see Node.Demote", "this node is a server: run "+command("leave")+" first",
+		"Dir has a server's store: Demote that server, or remove Dir/store",
+		"this node has a server's store: run "+command("leave")+", or "+command("uninstall"),
+		"Node.Leave", command("leave"),
+		"Node.Forget", command("forget"),
+		"Server.RotateAuthority", command("rotate -logins"),
+		"; Node.Logs has its output", `; "kubectl logs" has its output`,
+		"Demote or Forget that first", "remove that first, with "+command("leave")+" or "+command("forget"),
+		"Forget that node first", "remove that node first with "+command("forget"),
+		"so Forget it", "so remove it with "+command("forget"),
+		"open that node, or Forget it", "start that node, or remove it with "+command("forget"),
+		"upgrade it, or Forget it", "upgrade it, or remove it with "+command("forget"),
+		"Drain or Forget those", `use "kubectl drain" or `+command("forget")+" for those",
+	)
+}

@@ -9,6 +9,7 @@ import (
 type program struct {
 	Options
 	builtins []Command
+	phrases  *strings.Replacer // see messages.go
 }
 
 func newProgram(options Options) (*program, error) {
@@ -17,7 +18,7 @@ func newProgram(options Options) (*program, error) {
 	}
 
 	options.Name = cmp.Or(options.Name, defaultName)
-	p := &program{Options: options}
+	p := &program{Options: options, phrases: newPhrases(options.Name)}
 	p.builtins = p.builtinCommands()
 
 	return p, nil

@@ -15,7 +15,6 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
 const (
@@ -23,48 +22,56 @@ const (
 	apiPort  = "6443"
 )
 
-// settings is the configuration file. docs/orchestrator/manual.md describes each field, and the parts check the values.
+// settings is the configuration file, which docs/orchestrator/settings.md describes. The tag "fills" gives messages the
+// name of a setting: see settings_names.go. A section may check its values: see settings_check.go.
 type settings struct {
 	Name      string              `json:"name"`
-	Dir       string              `json:"dir"`
+	Dir       string              `json:"dir" fills:"cluster.Config.Dir container.Config.Dir image.Config.Dir"`
 	Listen    string              `json:"listen"`
 	Advertise netip.Addr          `json:"advertise"`
 	Join      []string            `json:"join"`
 	Token     string              `json:"token"`
-	Labels    clusterparts.Labels `json:"labels"`
+	Learner   bool                `json:"learner"`
+	Labels    clusterparts.Labels `json:"labels" fills:"cluster.Config.Labels cluster.Config.metadata.labels"`
 	Taints    []string            `json:"taints"`
-	Waive     []string            `json:"waive"`
+	Resources resourceSettings    `json:"resources"`
+	Waive     waivedGuards        `json:"waive"`
 	Failover  string              `json:"failover"`
 	LogLevel  slog.Level          `json:"logLevel"`
 	Metrics   string              `json:"metrics"`
 
-	API struct {
-		Listen   string   `json:"listen"`
-		Hosts    []string `json:"hosts"`
-		AuditLog string   `json:"auditLog"`
-	} `json:"api"`
-
-	Network struct {
-		Pods          []netip.Prefix  `json:"pods"`
-		Services      []netip.Prefix  `json:"services"`
-		VXLAN         state.VXLANMode `json:"vxlan"`
-		MTU           int             `json:"mtu"`
-		AllowOverlap  bool            `json:"allowOverlap"`
-		LoadBalancers []netip.Prefix  `json:"loadBalancers"`
-		Namespaces    []string        `json:"namespaces"`
-	} `json:"network"`
-
-	Gateway    gatewaySettings   `json:"gateway"`
-	Containers containerSettings `json:"containers"`
+	API        apiSettings       `json:"api" fills:"apiserver.Config"`
+	Network    networkSettings   `json:"network" fills:"cluster.Config.PodNetwork"`
+	Gateway    gatewaySettings   `json:"gateway" fills:"ingress.Config"`
+	Containers containerSettings `json:"containers" fills:"container.Config image.Config"`
+	CSI        csiSettings       `json:"csi" fills:"csi.Config"`
+	Logs       logSettings       `json:"logs"`
+	Pressure   pressureSettings  `json:"pressure" fills:"cluster.Parts.Pressure"`
+	Workers    workerSettings    `json:"workers" fills:"cluster.Parts.Workers"`
 
 	Backups struct {
 		Every string `json:"every"`
 		Keep  int    `json:"keep"`
 		Dir   string `json:"dir"`
-	} `json:"backups"`
+	} `json:"backups" fills:"backup.Schedule"`
 
 	// Custom is Options.Settings. No built-in setting may ever be put into this section.
 	Custom any `json:"custom"`
+}
+
+type apiSettings struct {
+	Listen   string   `json:"listen"`
+	Hosts    []string `json:"hosts"`
+	AuditLog string   `json:"auditLog"`
+
+	// Limits has the fields of apiserver.Limits.
+	Limits struct {
+		Rate                 int `json:"rate"`
+		Requests             int `json:"requests"`
+		Streams              int `json:"streams"`
+		AnonymousRate        int `json:"anonymousRate"`
+		AnonymousConnections int `json:"anonymousConnections"`
+	} `json:"limits"`
 }
 
 // loadSettings reads the settings file and the environment, and fills Options.Settings.
@@ -110,9 +117,13 @@ func decodeSettings(text []byte, custom any) (*settings, error) {
 		errs = append(errs, errors.New(`unknown field "custom"`))
 	}
 
-	_, invalid := s.clusterConfig()
-	_, invalidBackups := s.backupSchedule()
-	if err := errors.Join(append(errs, err, invalid, invalidBackups)...); err != nil {
+	if err != nil {
+		errs = append(errs, explainDecodingError(data, err))
+	} else {
+		errs = append(errs, s.checkValues())
+	}
+
+	if err := errors.Join(errs...); err != nil {
 		return nil, err
 	}
 

@@ -3,6 +3,7 @@ package orchestrator
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -13,7 +14,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/cel"
-	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -32,14 +32,24 @@ func (p *program) prepareSetup(s *settings, servers []string, log io.Writer) (*S
 		return nil, err
 	}
 
-	cfg.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: s.LogLevel}))
+	if s.Learner && cfg.Token == cluster.NewCluster {
+		return nil, errors.New("learner: must be false on a cluster's first server")
+	}
+
+	logging := &slog.HandlerOptions{Level: s.LogLevel, ReplaceAttr: p.rewordLogAttribute}
+	cfg.Logger = slog.New(slog.NewTextHandler(log, logging))
 	cfg.Controllers = slices.Clone(p.Controllers)
 	cfg.Addons = slices.Clone(p.Addons)
 
 	setup := &Setup{
 		Role:    cluster.ServerRole,
 		Cluster: cfg,
-		API:     apiserver.Config{Listen: s.API.Listen, Hosts: s.API.Hosts, Rules: cel.Rules},
+		API: apiserver.Config{
+			Listen: s.API.Listen,
+			Hosts:  s.API.Hosts,
+			Limits: apiserver.Limits(s.API.Limits),
+			Rules:  cel.Rules,
+		},
 	}
 	if cfg.OpensWorker() {
 		setup.Role = cluster.WorkerRole
@@ -96,7 +106,7 @@ func (s *settings) nodeConfig() cluster.Config {
 func (s *settings) clusterConfig() (cluster.Config, error) {
 	failover, err := time.ParseDuration(cmp.Or(s.Failover, "30s"))
 	if err != nil {
-		return cluster.Config{}, fmt.Errorf("failover: %w", err)
+		return cluster.Config{}, fmt.Errorf("failover: is %.40q; must be a time such as 30s", s.Failover)
 	}
 
 	var taints []scheduler.Taint
@@ -109,23 +119,17 @@ func (s *settings) clusterConfig() (cluster.Config, error) {
 	}
 
 	return cluster.Config{
-		Name:      s.Name,
-		Dir:       s.Dir,
-		Cluster:   clusterName,
-		Listen:    s.Listen,
-		Advertise: netip.AddrPortFrom(s.Advertise, 0),
-		Labels:    s.Labels,
-		Taints:    taints,
-		Waive:     s.Waive,
-		Failover:  failover,
-		PodNetwork: cluster.PodNetwork{
-			Mode:       cluster.Namespaces,
-			Masquerade: true,
-			Pods:       s.Network.Pods,
-			Services:   s.Network.Services,
-			VXLAN:      state.VXLAN{Mode: s.Network.VXLAN},
-			MTU:        s.Network.MTU,
-		},
+		Name:       s.Name,
+		Dir:        s.Dir,
+		Cluster:    clusterName,
+		Listen:     s.Listen,
+		Advertise:  netip.AddrPortFrom(s.Advertise, 0),
+		Learner:    s.Learner,
+		Labels:     s.Labels,
+		Taints:     taints,
+		Waive:      s.Waive,
+		Failover:   failover,
+		PodNetwork: s.Network.podNetwork(),
 		// As in Kubernetes, a pod without a probe is ready once it runs.
 		Probe: func(context.Context, cluster.Running) error { return nil },
 	}, nil
@@ -134,8 +138,11 @@ func (s *settings) clusterConfig() (cluster.Config, error) {
 // tuneBefore returns the orchestrator's tuning, followed by the program's, which may be nil.
 func (s *settings) tuneBefore(next func(*cluster.Parts)) func(*cluster.Parts) {
 	return func(parts *cluster.Parts) {
-		parts.Worker.Namespaces = s.Network.Namespaces
 		parts.Scheduler.Scheduler.Score = scoreByUse
+		s.Network.tune(parts)
+		s.Logs.tune(parts)
+		s.Pressure.tune(parts)
+		s.Workers.tune(parts)
 
 		if next != nil {
 			next(parts)

@@ -45,9 +45,15 @@ type Stats struct {
 // moves.
 const overhead = 80
 
+// DefaultPort is the default of Config.Port.
+const DefaultPort = 51820
+
+// Validate checks what does not depend on the node's pod network, and returns joined *clusterparts.FieldErrors.
+func (c Config) Validate() error { return c.defaultAndValidate(cluster.PodNetwork{}) }
+
 func (c *Config) defaultAndValidate(network cluster.PodNetwork) error {
 	errs := validation.FieldErrors{Object: "wireguard.Config"}
-	c.Port = cmp.Or(c.Port, 51820)
+	c.Port = cmp.Or(c.Port, DefaultPort)
 	if c.Endpoint != (netip.AddrPort{}) && !isEndpoint(c.Endpoint, network) {
 		errs.Addf("Endpoint", "is %v; must be a unicast address outside the pod network, with a port", c.Endpoint)
 	}
