@@ -26,6 +26,7 @@ type clientConn struct {
 	tls           *serverTLS // nil: the gateway has not terminated TLS
 
 	idleSince           atomic.Int64 // in Unix nanoseconds; 0: it is busy
+	isDraining          atomic.Bool  // it was open when DrainConnections was called
 	requests, cancelled atomic.Int64
 	tunnel              atomic.Pointer[tunnel] // nil: it is none
 	login               loginSlot

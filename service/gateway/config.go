@@ -1,8 +1,10 @@
 package gateway
 
 import (
+	"context"
 	"crypto/tls"
 	"log/slog"
+	"net"
 	"net/netip"
 	"time"
 
@@ -63,6 +65,11 @@ type Config struct {
 
 	// Network is where the gateway listens and dials. Default: the operating system's.
 	Network clusterparts.Network
+
+	// Listen returns the TCP socket for the Addr of a listener, in place of Network. Listen may return a socket that
+	// the program has inherited. The gateway closes the socket when no listener needs it. Calls are sequential.
+	// Default: Network listens.
+	Listen func(ctx context.Context, addr string) (net.Listener, error)
 }
 
 // Limits bound the resources that clients and backends can use. Each limit is positive, or 0 for its default. The

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -33,6 +34,7 @@ type Gateway struct {
 	log            *slog.Logger
 	accessLog      slog.Handler // nil: none
 	network        clusterparts.Network
+	listen         func(ctx context.Context, addr string) (net.Listener, error)
 	tlsConfig      *tls.Config // holds the keys of session tickets across all Routes
 
 	snapshot    atomic.Pointer[snapshot]
@@ -48,6 +50,7 @@ type Gateway struct {
 	unmatched   logSampler
 
 	bufferedBytes atomic.Int64 // in bodyFiles
+	endsKeepAlive atomic.Bool  // DrainConnections has been called
 
 	ctx      context.Context // ends when the gateway closes
 	stop     context.CancelFunc
@@ -92,11 +95,16 @@ func Open(cfg Config) (*Gateway, error) {
 		limits: limits, node: cfg.Node, zone: cfg.Zone, trustedProxies: slices.Clone(cfg.TrustedProxies),
 		forwardedOnly: cfg.ForwardedOnly, tempDir: cfg.TempDir, spellings: newHeaderSpellings(cfg.HeaderSpellings),
 		getCertificate: cfg.GetCertificate, counter: cfg.Counter, cookieKey: slices.Clone(cfg.CookieKey),
-		log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)), network: cfg.Network,
+		log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)), network: cfg.Network, listen: cfg.Listen,
 		done: make(chan struct{}), sockets: map[portKey]*socket{}, services: map[string]*clusterparts.Service{},
 	}
 	if g.network == nil {
 		g.network = clusterparts.SystemNetwork{}
+	}
+	if g.listen == nil {
+		g.listen = func(ctx context.Context, addr string) (net.Listener, error) {
+			return g.network.Listen(ctx, "tcp", addr)
+		}
 	}
 
 	if len(g.cookieKey) == 0 {

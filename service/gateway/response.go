@@ -74,6 +74,9 @@ func (w *responseWriter) WriteHeader(status int) {
 		if x := w.exchange; x.request.ProtoMajor == 1 && x.hasUnreadBody() {
 			h["Connection"] = []string{"close"}
 		}
+		if status != http.StatusSwitchingProtocols && w.exchange.isLastOfConnection() {
+			h["Connection"] = []string{"close"} // in HTTP/2 the server sends GOAWAY instead
+		}
 		if x := w.exchange; x.request.ProtoMajor == 1 && x.conn != nil {
 			x.gateway.spellings.respell(h)
 		}

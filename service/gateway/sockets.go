@@ -152,7 +152,7 @@ func (g *Gateway) bindSocket(key portKey) (s *socket, err error) {
 		}
 		local = s.packets.LocalAddr()
 	} else {
-		s.listener, err = g.network.Listen(g.ctx, "tcp", key.addr)
+		s.listener, err = g.listen(g.ctx, key.addr)
 		if err != nil {
 			return nil, err
 		}
