@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -33,6 +35,9 @@ type RecoverOptions struct {
 	// Force recovers although another server answers. If the other servers have a majority, there are then two
 	// clusters.
 	Force bool
+	// DropDamaged accepts a store whose log is damaged. The writes from the damage on are then lost, although they were
+	// acknowledged; Recovered.Loss describes them, also with DryRun. A damaged snapshot is still refused.
+	DropDamaged bool
 }
 
 // Recovered describes the store that [Recover] has started from.
@@ -56,7 +61,8 @@ type Recovered struct {
 // be repeated. Recover leaves a server alone that it has recovered and that is still the only voter. Afterwards open
 // the node as before.
 //
-// Errors: [ErrServersRun], the errors of [FromDir], and ctx's error.
+// Errors: [ErrServersRun]; a *wal.CorruptError for a damaged store, unless DropDamaged accepts the damage; the errors
+// of [FromDir]; and ctx's error.
 func Recover(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (Recovered, error) {
 	if err := checkDir(cfg); err != nil {
 		return Recovered{}, err
@@ -75,18 +81,30 @@ func recoverDir(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (r
 		return r, err
 	}
 
-	r.Copy, err = raftstore.Inspect(storeConfig(cfg, storeDir))
+	inspection := raftstore.RecoverOptions{DryRun: true, DropDamaged: opts.DropDamaged}
+	r.Copy, err = raftstore.RecoverWith(storeConfig(cfg, storeDir), inspection)
 	if err != nil || opts.DryRun {
 		return r, err
 	}
 
 	// A second recovery would replace the old store that the first one has kept.
 	r.Previous = filepath.Join(cfg.Dir, previousDir)
-	if slices.Equal(r.Voters, []string{cfg.Name}) && exists(r.Previous) {
+	isDamaged := r.Loss != nil
+	if slices.Equal(r.Voters, []string{cfg.Name}) && exists(r.Previous) && !isDamaged {
 		return r, nil
 	}
 
-	r.Others, err = stageRecovery(ctx, cfg, opts)
+	var backup bytes.Buffer
+	if isDamaged {
+		err = salvage(cfg, &backup)
+	} else {
+		_, err = FromDir(cfg, &backup)
+	}
+	if err != nil {
+		return r, err
+	}
+
+	r.Others, err = stageRecovery(ctx, cfg, &backup, opts)
 	if err != nil {
 		return r, err
 	}
@@ -94,24 +112,72 @@ func recoverDir(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (r
 	return r, swapStores(cfg.Dir)
 }
 
-// stageRecovery does all that takes time, while the node cannot start. It returns the names of the other servers.
-func stageRecovery(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (names []string, err error) {
-	var backup bytes.Buffer
-	if _, err := FromDir(cfg, &backup); err != nil {
-		return nil, err
+// salvage writes a backup of the intact part of a damaged store. It repairs a copy, so the store stays as it is.
+func salvage(cfg cluster.Config, w io.Writer) (err error) {
+	lock, err := lockStore(cfg.Dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+
+	repaired := storeConfig(cfg, stagingDir)
+	if err := os.RemoveAll(repaired.Dir); err != nil {
+		return fmt.Errorf("removing what an interrupted attempt has left: %w", err)
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(repaired.Dir)) }()
+
+	if err := copyStore(filepath.Join(cfg.Dir, storeDir), repaired.Dir); err != nil {
+		return fmt.Errorf("copying the damaged store: %w", err)
+	}
+	if _, err := raftstore.RecoverWith(repaired, raftstore.RecoverOptions{DropDamaged: true}); err != nil {
+		return err
 	}
 
-	// The lock ends before the swap, since Windows renames no directory with an open file.
-	lock, err := wal.OS().Lock(filepath.Join(cfg.Dir, storeDir, lockFile))
+	_, err = raftstore.BackupDir(repaired, w)
+	return err
+}
+
+func copyStore(from, to string) error {
+	// The copied files get the default mode, so only their directory keeps other users out.
+	if err := os.Mkdir(to, 0o700); err != nil {
+		return err
+	}
+	return os.CopyFS(to, withoutLockFile{os.DirFS(from)})
+}
+
+// withoutLockFile hides a store's lock file from listings, since Windows does not let a locked file be read.
+type withoutLockFile struct{ fs.FS }
+
+func (f withoutLockFile) ReadDir(name string) ([]fs.DirEntry, error) {
+	entries, err := fs.ReadDir(f.FS, name)
+	return slices.DeleteFunc(entries, func(entry fs.DirEntry) bool { return entry.Name() == lockFile }), err
+}
+
+// lockStore keeps the node from starting.
+func lockStore(dir string) (io.Closer, error) {
+	lock, err := wal.OS().Lock(filepath.Join(dir, storeDir, lockFile))
 	if errors.Is(err, wal.ErrLocked) {
 		return nil, raftstore.ErrDirInUse
 	}
 	if err != nil {
 		return nil, fmt.Errorf("locking the store: %w", err)
 	}
+
+	return lock, nil
+}
+
+// stageRecovery does all that takes time, while the node cannot start. It returns the names of the other servers.
+func stageRecovery(
+	ctx context.Context, cfg cluster.Config, backup io.Reader, opts RecoverOptions,
+) (names []string, err error) {
+	// The lock ends before the swap, since Windows renames no directory with an open file.
+	lock, err := lockStore(cfg.Dir)
+	if err != nil {
+		return nil, err
+	}
 	defer lock.Close()
 
-	_, err = stage(ctx, cfg, &backup, func(store *raftstore.Store) error {
+	_, err = stage(ctx, cfg, backup, func(store *raftstore.Store) error {
 		others, err := listOtherServers(ctx, store, cfg.Name)
 		if err != nil {
 			return err
@@ -126,6 +192,7 @@ func stageRecovery(ctx context.Context, cfg cluster.Config, opts RecoverOptions)
 		}
 		return checkSilent(ctx, cfg.Network, others)
 	})
+
 	if err != nil {
 		return nil, err
 	}
@@ -174,6 +241,7 @@ func checkSilent(ctx context.Context, network clusterparts.Network, servers []se
 			}
 		})
 	}
+
 	dials.Wait()
 
 	running = slices.DeleteFunc(running, func(name string) bool { return name == "" })

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -43,6 +44,7 @@ func atSite(t *testing.T, test func(*site)) {
 			nodes:    map[string]*cluster.Node{},
 			failover: 10 * time.Second,
 		}
+
 		defer func() {
 			for _, n := range s.nodes {
 				n.Close()
@@ -175,7 +177,7 @@ func (s *site) readTree(name string) map[string]string {
 	filepath.WalkDir(s.path(name), func(path string, _ fs.DirEntry, err error) error {
 		if err == nil {
 			content, _ := os.ReadFile(path) // a directory has none
-			tree[path] = string(content)
+			tree[strings.TrimPrefix(path, s.path(name))] = string(content)
 		}
 		return nil
 	})

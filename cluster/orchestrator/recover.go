@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
 const storeIsDescribed = `The store of %s has %d keys, and its log ends at term %d, index %d.
@@ -27,6 +28,7 @@ func defineRecoverFlags(flags *flag.FlagSet) any {
 	opts := new(backup.RecoverOptions)
 	flags.BoolVar(&opts.DryRun, "dry-run", false, "only describe this server's store")
 	flags.BoolVar(&opts.Force, "force", false, "recover although other servers are running")
+	flags.BoolVar(&opts.DropDamaged, "drop-damaged", false, "give up the writes from the first damage in the log on")
 	return opts
 }
 
@@ -34,8 +36,12 @@ func recoverServer(ctx context.Context, call *Call) error {
 	s, name := call.settings, call.program.Name
 	opts := *call.Flags.(*backup.RecoverOptions)
 
+	opts.DropDamaged = opts.DropDamaged || opts.DryRun
+
 	recovered, err := backup.Recover(ctx, s.nodeConfig(), opts)
 	switch {
+	case errors.As(err, new(*wal.CorruptError)):
+		return explainDamage(ctx, call)
 	case errors.Is(err, raftstore.ErrDirInUse):
 		return errors.New("the node is running; stop it first")
 	case errors.Is(err, raftstore.ErrNoStore):
@@ -45,7 +51,8 @@ func recoverServer(ctx context.Context, call *Call) error {
 	case err != nil:
 		return err
 	case opts.DryRun:
-		return call.printf(storeIsDescribed, s.Name, recovered.Keys, recovered.Term, recovered.Index)
+		text := fmt.Sprintf(storeIsDescribed, s.Name, recovered.Keys, recovered.Term, recovered.Index)
+		return call.printf("%s%s", describeDamage(recovered.Loss), text)
 	}
 
 	if err := forgetJoinAttempt(s); err != nil {
@@ -57,5 +64,34 @@ func recoverServer(ctx context.Context, call *Call) error {
 		text += fmt.Sprintf(othersMustRejoin, strings.Join(recovered.Others, ", "), name)
 	}
 
-	return call.printf("%s", text)
+	return call.printf("%s%s", describeDamage(recovered.Loss), text)
+}
+
+// explainDamage returns the error for a damaged store, with what -drop-damaged would lose.
+func explainDamage(ctx context.Context, call *Call) error {
+	look := backup.RecoverOptions{DryRun: true, DropDamaged: true}
+	recovered, err := backup.Recover(ctx, call.settings.nodeConfig(), look)
+	if err != nil {
+		return fmt.Errorf(`%w; recover another server, or use "%s restore"`, err, call.program.Name)
+	}
+
+	return fmt.Errorf("%sRecover another server if there is one. To give those writes up, use -drop-damaged",
+		describeDamage(recovered.Loss))
+}
+
+// describeDamage returns "" for nil.
+func describeDamage(loss *raftstore.Loss) string {
+	if loss == nil {
+		return ""
+	}
+
+	text := fmt.Sprintf("The log is damaged: %v.\nA recovery drops at least %d entries from there on",
+		&loss.Damage, loss.Entries)
+	if len(loss.Keys) == 0 {
+		return text + ".\n"
+	}
+
+	const most = 10
+	return fmt.Sprintf("%s, with writes to at least %d keys, among them %q.\n",
+		text, len(loss.Keys), loss.Keys[:min(len(loss.Keys), most)])
 }

@@ -103,6 +103,19 @@ func TestRunbookRemoveANode(t *testing.T) {
 	s1.fails("orchestrator status | grep worker", "")
 }
 
+func TestRunbookForgottenNodeComesBack(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "w1")
+	s1, w1 := machines[0], machines[1]
+	formCluster(s1, w1)
+	s1.succeeds("orchestrator forget w1", "")
+	w1.stopUnit()
+	w1.fails("orchestrator up", "the credential was revoked")
+
+	openRunbook(t, runbooksPage, "A forgotten node comes back", machines...).follow()
+	w1.awaits("orchestrator status", "is connected to s1")
+}
+
 const sleepingStatefulSet = `kubectl apply -f - <<'EOF'
 apiVersion: apps/v1
 kind: StatefulSet
@@ -191,6 +204,26 @@ func TestRunbookRecoverAndAfterwards(t *testing.T) {
 	openRunbook(t, runbooksPage, "After a recovery or a restore", machines...).follow()
 	s6.awaits(getSecrets, secretValue)
 	machines[5].awaits("orchestrator status", "is connected to")
+}
+
+func TestRunbookDamagedStore(t *testing.T) {
+	t.Parallel()
+	s1 := bootMachines(t, "s1")[0]
+	getSecrets := formCluster(s1)
+
+	getMaps := strings.Replace(getSecrets, "/secrets", "/configmaps", 1)
+	for _, name := range []string{"damaged-map", "later-map"} {
+		s1.succeeds(getMaps+` -f -d '{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "`+name+`"}}'`, "")
+	}
+
+	s1.stop()
+	s1.succeeds("grep -rl damaged-map /var/lib/orchestrator/store | xargs sed -i s/damaged-map/DAMAGED-MAP/", "")
+	s1.fails("orchestrator up", "corrupt")
+	s1.succeeds("orchestrator recover -dry-run", "later-map")
+
+	openRunbook(t, runbooksPage, "A server's store is damaged", s1).follow()
+	s1.awaits(getSecrets, secretValue)
+	s1.fails(getMaps+" | grep -i -e -map", "")
 }
 
 func TestRunbookRestoreABackup(t *testing.T) {
