@@ -2,7 +2,6 @@ package orchestrator_test
 
 import (
 	"errors"
-	"os"
 	"regexp"
 	"strings"
 	"syscall"
@@ -207,15 +206,6 @@ func (m *machine) typeCommand(command string, mustFail bool) (said string, err e
 	return m.Run(m.ctx, nil, copyCommand.ReplaceAllString(command, "cp $1 ../$2/"))
 }
 
-// unitScript does what the orchestrator's unit asks of systemd.
-const unitScript = `trap 'kill $node 2>/dev/null; wait; exit 0' TERM
-while :; do
-	orchestrator up -existing </dev/null &
-	node=$!
-	wait $node
-	sleep 1
-done`
-
 // controlUnit stands in for systemctl. It also stops a node that the test has started itself.
 func (m *machine) controlUnit(verb string) {
 	m.t.Helper()
@@ -243,10 +233,7 @@ func (m *machine) stopUnit() {
 // startUnit returns before the node is ready, as systemctl does.
 func (m *machine) startUnit() {
 	m.t.Helper()
-	log := must(os.OpenFile(m.Log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600))
-	defer log.Close()
-
-	node, err := m.Start(m.ctx, nil, log, "sh", "-c", unitScript)
+	node, err := m.StartUnit(m.ctx, "orchestrator up -existing")
 	m.check(err)
 	m.node = node
 }

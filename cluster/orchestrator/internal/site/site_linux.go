@@ -19,7 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
-// Site is the network 10.0.0.0/24. Boot, CutPower and Close must not overlap with other calls.
+// Site is the network 10.0.0.0/24. Boot, PowerOn, CutPower and Close must not overlap with other calls.
 type Site struct {
 	// Outside is the host of clients outside the cluster. It is the machines' default route, and forwards nothing.
 	Outside *netns.NS
@@ -33,8 +33,10 @@ type Site struct {
 const outsideHost = 254
 
 func hostAddr(host int) netip.Prefix {
-	return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(host)}), 24)
+	return onLink(netip.AddrFrom4([4]byte{10, 0, 0, byte(host)}))
 }
+
+func onLink(addr netip.Addr) netip.Prefix { return netip.PrefixFrom(addr, 24) }
 
 // Program is the orchestrator that all machines of a site have.
 type Program struct {
@@ -106,25 +108,37 @@ type Machine struct {
 	Log  string   // the file that its node's output is added to
 	Env  []string // of its commands
 
-	site *Site
+	site     *Site
+	disk     string // the image of its /var/lib, if that is not Lib
+	cardAddr string // the hardware address of a machine with a disk
+	firstPID int    // of a process that lives until the power is cut
 }
 
 // mountScript gives a machine its own /var/lib, and no name server.
-const mountScript = `mount --bind "$0" /var/lib
+const mountScript = `mount -o "$1" "$0" /var/lib
 touch /run/resolv.conf
 [ ! -e /etc/resolv.conf ] || mount --bind /run/resolv.conf /etc/resolv.conf`
 
+// cardScript keeps the hardware address of a machine that reboots, since its neighbours remember that address.
+const cardScript = `
+ip link set ` + box.Interface + ` address "$2"`
+
 // Boot adds an empty machine. The first has the address 10.0.0.1, the second 10.0.0.2, and so on.
 func (s *Site) Boot(name string) (*Machine, error) {
-	s.machines++
-	booted, err := s.lan.Boot(name, hostAddr(s.machines))
+	m, err := s.addMachine(name)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("preparing machine %s: %w", name, err)
 	}
 
+	return m, m.PowerOn()
+}
+
+// addMachine returns a machine that is switched off.
+func (s *Site) addMachine(name string) (*Machine, error) {
+	s.machines++
 	home := filepath.Join(s.dir, name)
 	m := &Machine{
-		Machine: booted,
+		Machine: &box.Machine{Name: name, Addr: hostAddr(s.machines).Addr()},
 		Home:    home,
 		Lib:     home + ".lib",
 		Log:     home + ".log",
@@ -136,27 +150,59 @@ func (s *Site) Boot(name string) (*Machine, error) {
 			s.program.variable("CONFIG") + "=" + s.settingsFile(),
 		},
 	}
-	if err := m.prepare(); err != nil {
-		return nil, fmt.Errorf("preparing machine %s: %w", name, err)
+
+	if err := os.Mkdir(m.Home, 0o700); err != nil {
+		return nil, err
 	}
 
-	return m, nil
+	return m, os.Mkdir(m.Lib, 0o755)
+}
+
+// PowerOn boots a machine whose power was cut, at the address in Addr. No node starts by itself.
+func (m *Machine) PowerOn() error {
+	booted, err := m.site.lan.Boot(m.Name, onLink(m.Addr))
+	if err != nil {
+		return err
+	}
+
+	m.Machine = booted
+	m.firstPID = booted.PIDs()[0]
+	if err := m.prepare(); err != nil {
+		return fmt.Errorf("preparing machine %s: %w", m.Name, err)
+	}
+
+	return nil
 }
 
 func (m *Machine) prepare() error {
-	if err := m.Net.AddRoute(netip.MustParsePrefix("0.0.0.0/0"), hostAddr(outsideHost).Addr()); err != nil {
+	if err := m.addDefaultRoute(); err != nil {
 		return err
 	}
 
-	if err := os.Mkdir(m.Home, 0o700); err != nil {
-		return err
-	}
-	if err := os.Mkdir(m.Lib, 0o755); err != nil {
+	if m.disk == "" {
+		_, err := m.Box.Run("sh", "-ec", mountScript, m.Lib, "bind")
 		return err
 	}
 
-	_, err := m.Box.Run("sh", "-ec", mountScript, m.Lib)
+	_, err := m.Box.Run("sh", "-ec", mountScript+cardScript, m.disk, diskOptions, m.cardAddr)
 	return err
+}
+
+func (m *Machine) addDefaultRoute() error {
+	return m.Net.AddRoute(netip.MustParsePrefix("0.0.0.0/0"), hostAddr(outsideHost).Addr())
+}
+
+// ChangeAddr gives a running machine another address in 10.0.0.0/24, as a DHCP client does.
+func (m *Machine) ChangeAddr(addr netip.Addr) error {
+	if err := m.Net.RemoveAddr(box.Interface, onLink(m.Addr)); err != nil {
+		return err
+	}
+	if err := m.Net.AddAddr(box.Interface, onLink(addr)); err != nil {
+		return err
+	}
+
+	m.Addr = addr
+	return m.addDefaultRoute()
 }
 
 // Start starts a program, which is killed when ctx ends. Words like NAME=value may come before it.
@@ -184,16 +230,36 @@ func (m *Machine) Run(ctx context.Context, in io.Reader, script string) (string,
 	return strings.TrimSpace(out.String()), err
 }
 
-// StartNode starts a command line with "orchestrator up" or "join", and waits until it says that it is ready.
-func (m *Machine) StartNode(ctx context.Context, line string) (node *box.Process, said string, err error) {
-	before, _ := os.ReadFile(m.Log) // it may be missing
+// startWithLog starts a script that ctx does not end, and adds its output to Log.
+func (m *Machine) startWithLog(ctx context.Context, script string) (*box.Process, error) {
 	log, err := os.OpenFile(m.Log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
-		return nil, "", err
+		return nil, err
 	}
 	defer log.Close()
 
-	node, err = m.Start(context.WithoutCancel(ctx), nil, log, "sh", "-c", "exec env "+line)
+	return m.Start(context.WithoutCancel(ctx), nil, log, "sh", "-c", script)
+}
+
+// unitScript does what the orchestrator's unit asks of systemd.
+const unitScript = `trap 'kill $! 2>/dev/null; wait; exit 0' TERM
+while :; do
+	%s &
+	wait $!
+	echo "The node has exited with $?."
+	sleep 1
+done`
+
+// StartUnit stands in for systemd: it starts a node's command, and again whenever the command ends. SIGTERM to the
+// returned process stops the node for good. StartUnit does not wait until the node is ready.
+func (m *Machine) StartUnit(ctx context.Context, command string) (*box.Process, error) {
+	return m.startWithLog(ctx, fmt.Sprintf(unitScript, command))
+}
+
+// StartNode starts a command line with "orchestrator up" or "join", and waits until it says that it is ready.
+func (m *Machine) StartNode(ctx context.Context, line string) (node *box.Process, said string, err error) {
+	before, _ := os.ReadFile(m.Log) // it may be missing
+	node, err = m.startWithLog(ctx, "exec env "+line)
 	if err != nil {
 		return nil, "", err
 	}
