@@ -178,7 +178,7 @@ func (s *soak) readmit(ctx context.Context, m *machine) error {
 }
 
 func (s *soak) joinWithNewToken(ctx context.Context, m *machine) error {
-	token, err := s.askAnyServer(ctx, "token "+m.role())
+	token, err := s.askAnyServer(ctx, m.tokenCommand())
 	if err != nil {
 		return err
 	}

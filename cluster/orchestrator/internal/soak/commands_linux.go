@@ -105,6 +105,9 @@ func (s *soak) addNode(ctx context.Context) (string, error) {
 	return s.tryToJoin(ctx, m)
 }
 
+// tokenCommand names the node, without which a worker cannot take the place of its earlier self.
+func (m *machine) tokenCommand() string { return "token " + m.role() + " -name " + m.Name }
+
 // tryToJoin does not wait until the node is ready.
 func (s *soak) tryToJoin(ctx context.Context, m *machine) (string, error) {
 	server := s.pick(isSoundServer)
@@ -112,7 +115,7 @@ func (s *soak) tryToJoin(ctx context.Context, m *machine) (string, error) {
 		return skipped, nil
 	}
 
-	token, err := server.runCommand(ctx, commandTimeout, "token "+m.role())
+	token, err := server.runCommand(ctx, commandTimeout, m.tokenCommand())
 	if err != nil {
 		server.note(fmt.Sprintf("no token for %s: %.300s", m.Name, token))
 		return "no token", nil

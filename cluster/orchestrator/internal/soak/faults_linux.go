@@ -190,6 +190,7 @@ func (s *soak) deletePod(ctx context.Context) (string, error) {
 // asks any server, also one that is cut off or has been removed.
 func (s *soak) awaitGreenStatus(ctx context.Context) (bool, error) {
 	deadline := time.Now().Add(2 * s.failover)
+	var lastAnswer string
 	for time.Now().Before(deadline) && ctx.Err() == nil {
 		if server := s.pick(isRunningServer); server != nil {
 			said, err := server.runCommand(ctx, s.failover/2, "status")
@@ -198,6 +199,7 @@ func (s *soak) awaitGreenStatus(ctx context.Context) (bool, error) {
 				logAnswer(said)
 				return true, nil
 			}
+			lastAnswer = fmt.Sprintf("%s: exit code %d: %s", server.Name, exitCode(err), said)
 		}
 
 		// The operator mends one thing at a time, so the first green status may come while other faults last.
@@ -210,6 +212,7 @@ func (s *soak) awaitGreenStatus(ctx context.Context) (bool, error) {
 		}
 	}
 
+	logAnswer(lastAnswer)
 	return false, nil
 }
 
