@@ -2,6 +2,17 @@ package orchestrator_test
 
 import "testing"
 
+func TestRunbookEqualMachines(t *testing.T) {
+	skipUnlessLong(t)
+	t.Parallel()
+	machines := bootMachines(t, "s1", "s2", "s3", "w1")
+	openRunbook(t, "bootstrap.md", "Start the machines", machines...).follow()
+
+	for _, server := range machines[:3] {
+		server.succeeds("while test -e /var/lib/orchestrator/bootstrap; do sleep 0.1; done", "")
+	}
+}
+
 func TestBootstrapIsAnOrderForOneDisk(t *testing.T) {
 	t.Parallel()
 	m := bootMachines(t, "a")[0]
