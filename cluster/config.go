@@ -44,7 +44,8 @@ type Config struct {
 	// addresses in Join are loopback addresses.
 	Listen string
 	// Advertise is the address at which other nodes reach this node. Port 0 means the port of Listen. Default: Listen
-	// or, if Listen is a wildcard, the local address that leads to the other nodes.
+	// or, if Listen is a wildcard, the local address that leads to the other nodes. If that address changes,
+	// [Node.Outdated] is closed.
 	Advertise netip.AddrPort
 	// Join lists the host:port addresses of any servers, and may include this node. The node retries these addresses
 	// indefinitely.
@@ -100,12 +101,16 @@ type Config struct {
 	Taints []scheduler.Taint
 	// PodNetwork says how pods get their addresses. Default: [Loopback] if Listen is a loopback address and the system
 	// is Linux or Windows; otherwise [SharedAddress].
+	//
+	// A worker takes the fields that it leaves unset from its servers, except DNS, NetNS and Network, and takes
+	// Masquerade only if Mode is unset too. A worker with another Mode or NodeBits than its servers, or with ranges
+	// that do not contain the servers' ranges, is refused.
 	PodNetwork PodNetwork
 
 	// Failover is the time within which the pods of a node that has died or is cut off are started elsewhere.
 	// Heartbeats and leases are derived from Failover. With a short Failover, a stalled machine is mistaken for a dead
 	// machine. The range is 2 s to 1 h, and all servers need the same value. A worker may have a different value, of at
-	// most 5 min or the servers' Failover, whichever is longer. Default 30 s.
+	// most 5 min or the servers' Failover, whichever is longer. Default 30 s; on a worker, the servers' Failover.
 	Failover time.Duration
 	// Controllers run on the node that leads, in addition to the built-in controllers. Give the same Controllers to all
 	// servers that are not learners.
@@ -209,10 +214,12 @@ func (c *Config) validateMembership(errs *validation.FieldErrors) {
 	if c.BootstrapExpect < 0 || c.BootstrapExpect > 9 || c.BootstrapExpect > 0 && c.Learner {
 		errs.Addf("BootstrapExpect", "is %d; must be 0 to 9, and 0 for a learner", c.BootstrapExpect)
 	}
-	if c.Failover < 2*time.Second || c.Failover > time.Hour {
+	if !isValidFailover(c.Failover) {
 		errs.Addf("Failover", "is %v; must be 2s to 1h", c.Failover)
 	}
 }
+
+func isValidFailover(d time.Duration) bool { return d >= 2*time.Second && d <= time.Hour }
 
 func checkHostPort(addr string) string {
 	if _, port, err := net.SplitHostPort(addr); err == nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/dispatcher"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -30,6 +31,7 @@ func (s *server) wireDispatcher() {
 		Peers:           s.peers,
 		Barrier:         s.barrierClient,
 		Secure:          s.credentials.SecureWorker,
+		WorkerSettings:  s.workerSettings,
 		FindAddon:       s.findAddonForWorkers,
 		Logger:          s.log,
 		IsUp:            func() bool { return !s.heartbeat.LeaseEnd().IsZero() },
@@ -42,6 +44,16 @@ func (s *server) wireDispatcher() {
 	if s.parts.WatchOnly { // without a row no barrier would ask it
 		s.port.Refuse(peer.Workers)
 	}
+}
+
+func (s *server) workerSettings() workerapi.Settings {
+	settings := workerapi.NewSettings(s.cfg.Failover, s.cfg.PodNetwork)
+	settings.Revision = cmp.Or(s.startedAt.Load(), s.Store.Revision())
+	return settings
+}
+
+func (s *server) keepsWorkersWaiting(ctx context.Context) bool {
+	return s.dispatcher != nil && s.dispatcher.KeepsWorkersWaiting(ctx)
 }
 
 func (s *server) findAddonForWorkers(name string) func(context.Context, string, net.Conn) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/netpolicy"
@@ -67,6 +68,10 @@ func (w *wiring) describeWait() string {
 		return context.Cause(w.ctx).Error()
 	}
 
+	if advice := w.addressAdvice.Load(); advice != nil && *advice != "" && !chans.IsClosed(w.ready) {
+		return *advice
+	}
+
 	if waiting := w.role.explainWait(); waiting != "" || w.KV == nil {
 		return waiting
 	}
@@ -111,7 +116,9 @@ func (w *wiring) close() error {
 }
 
 func (w *wiring) shutdown(ctx context.Context) error {
-	if w.ctx.Err() != nil {
+	// The lease would end while such a node waited for an answer.
+	isCutOff := w.conditions.Has(conditions.AddressLost) || w.isRefused.Load()
+	if w.ctx.Err() != nil || isCutOff {
 		return w.Close()
 	}
 

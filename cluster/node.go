@@ -47,12 +47,13 @@ type Node struct {
 	Policy    *netpolicy.Tracker // the policies in force
 	Enforcer  *netpolicy.Enforcer
 
-	name    string
-	addr    netip.AddrPort // advertised
-	done    chan struct{}
-	wiring  nodeWiring
-	server  serverCalls
-	streams podStreams
+	name     string
+	addr     netip.AddrPort // advertised
+	done     chan struct{}
+	outdated chan struct{}
+	wiring   nodeWiring
+	server   serverCalls
+	streams  podStreams
 }
 
 // Share reads the data that a node itself holds. A server holds everything, so its Share has the node's own tables. A
@@ -95,12 +96,13 @@ type (
 )
 
 // Open starts a node, and returns once the node listens. The node joins its cluster in the background, for as long as
-// that takes. Calls on the node's tables wait for the cluster, as does [Node.WaitReady].
+// that takes. Calls on the node's tables wait for the cluster, as does [Node.WaitReady]. Only a worker that has not
+// saved its servers' settings yet waits for a server in Open, for up to 5 s.
 //
 // Errors: joined *clusterparts.FieldErrors for the Config, and the errors of the parts' Open functions. After an error
 // nothing stays open.
 func Open(cfg Config) (*Node, error) {
-	isWorker := cfg.isWorker()
+	isWorker, own := cfg.isWorker(), ownSettings{cfg.Failover, cfg.PodNetwork}
 	if err := cfg.defaultAndValidate(isWorker); err != nil {
 		return nil, err
 	}
@@ -113,7 +115,7 @@ func Open(cfg Config) (*Node, error) {
 
 	w := newWiring(cfg)
 	if isWorker {
-		w.role, w.server = newWorker(w), noServer{}
+		w.role, w.server = newWorker(w, own), noServer{}
 	} else {
 		s := &server{wiring: w}
 		w.role, w.server = s, s
@@ -170,7 +172,8 @@ func (n *Node) Leader() string { return n.server.leader() }
 //   - a *clusterparts.FieldError if the Config contradicts the cluster's settings, or another server has the name;
 //   - state.ErrTokenExpired, state.ErrRevoked or state.ErrUnknownCredential if the token was refused;
 //   - state.ErrOtherCluster if no address in Config.Join belongs to the token's cluster;
-//   - raftstore.ErrCluster on a worker whose servers were restored from a backup. The worker can be opened again.
+//   - raftstore.ErrCluster on a worker whose servers were restored from a backup. The worker can be opened again;
+//   - [ErrOutdated] on a worker that has learned other settings from its servers. The worker can be opened again.
 func (n *Node) Err() error {
 	if !chans.IsClosed(n.done) {
 		return nil
@@ -189,5 +192,6 @@ func (n *Node) Close() error { return n.wiring.close() }
 // Shutdown ignores disruption budgets, so call [Node.Drain] first if they matter.
 //
 // If ctx ends, or the cluster has had no majority for 0.6 × Config.Failover, Shutdown closes the node at once and
-// returns the reason. The last nodes of a cluster stop in this way.
+// returns the reason. The last nodes of a cluster stop in this way. A node whose machine has lost the node's address,
+// and a worker whose outdated settings are refused, close at once too, and return no error for that.
 func (n *Node) Shutdown(ctx context.Context) error { return n.wiring.shutdown(ctx) }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/agent"
+	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
@@ -84,6 +85,7 @@ func (w *wiring) agentConfig(dirs poddir.Root, access podAccess) agent.Config {
 		Pretends:        w.parts.PretendChecks,
 		Provision:       w.volumes.Provision,
 		OthersRunPods:   access.othersRunPods,
+		DiskHasFailed:   func() bool { return w.conditions.Has(conditions.DiskFailure) },
 		WriteConditions: w.heartbeat.WriteAttributes,
 	}
 	if w.cfg.PodNetwork.Mode == SharedAddress {

@@ -2,12 +2,19 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
@@ -29,6 +36,11 @@ type PressureConfig struct {
 	// Measure is called by Open, and then about once a second. Default: the system's figures. Memory is measured on
 	// Linux, where the limit of a container counts too. The disk is measured on Linux, macOS and FreeBSD.
 	Measure func() Room
+	// CheckDisk is called every 5 s, and returns an error while the disk of Config.Dir has failed. The node then has
+	// the condition DiskFailure, which keeps new pods away. So it has while a call takes longer than Config.Failover,
+	// or 30 s if that is longer. The error's text should not change from call to call. Default: the node writes and
+	// removes a small file, which it syncs once a minute; a read-only file system and an I/O error count as a failure.
+	CheckDisk func() error
 }
 
 // Room is the size of a node's disk and memory, and how much of each is free. A size of 0 means unknown.
@@ -82,4 +94,48 @@ func (w *wiring) wirePressure() error {
 	}
 
 	return nil
+}
+
+func (w *wiring) watchDisk() {
+	check := pressure.DiskCheck{
+		Check:    w.parts.Pressure.CheckDisk,
+		Patience: max(w.cfg.Failover, 30*time.Second),
+		Report:   func(reason string) { w.conditions.Report(conditions.DiskFailure, reason) },
+	}
+	if check.Check == nil {
+		check.Check = pressure.CheckByWriting(w.cfg.Dir)
+	}
+
+	check.Run(w.ctx)
+}
+
+// gossipTime is enough for a change of attributes to reach the other servers.
+const gossipTime = time.Second
+
+// explainStoreStop returns why the store has stopped. If its disk has failed, the server first tells the others by
+// gossip, which needs no disk, and the leader writes the condition into the server's row.
+func (s *server) explainStoreStop() error {
+	fault := s.Store.Err()
+	if !errors.Is(fault, raftstore.ErrStorage) || s.parts.Gossip == nil || len(s.otherPeers()) == 0 {
+		return fault
+	}
+
+	err := s.Members.Set(func(a *membership.Attributes) {
+		all := map[string]string{state.DiskFailure: events.Shorten("its store has stopped: " + fault.Error())}
+		maps.Copy(all, a.Conditions)
+		a.Conditions = all
+	})
+	if err == nil {
+		retry.Sleep(s.ctx, gossipTime)
+	}
+
+	return fault
+}
+
+func (s *server) gossipedConditions(name string) map[string]string {
+	if s.Members == nil {
+		return nil
+	}
+	member, _ := s.Members.Member(name)
+	return member.Attributes.Conditions
 }

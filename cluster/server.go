@@ -40,8 +40,9 @@ type server struct {
 	dispatcher    *dispatcher.Dispatcher // also without credentials
 
 	sets          setCounter
-	awaitsVote    atomic.Bool // the node is Up, and would be ready with its vote
-	stoppingParts atomic.Bool // Shutdown or Leave stops the store and gossip, so their end is no fault
+	startedAt     atomic.Uint64 // the revision of the first session; 0 until the server has caught up in it
+	awaitsVote    atomic.Bool   // the node is Up, and would be ready with its vote
+	stoppingParts atomic.Bool   // Shutdown or Leave stops the store and gossip, so their end is no fault
 }
 
 func (s *server) open() error {
@@ -196,9 +197,11 @@ func (s *server) wireHeartbeat() {
 	cfg := s.heartbeatConfig()
 	cfg.Registry = s.ownRow()
 	cfg.Renewals = 6
+
 	cfg.BeforeJoin = s.prepareToJoin
 	cfg.Ready = sync.OnceFunc(s.markReadyWithVote)
 	cfg.CaughtUp = func(session heartbeat.Session) {
+		s.startedAt.CompareAndSwap(0, session.Revision)
 		s.beginSession(s.Store.Stats().Cluster, session)
 		s.barrierClient.Reconnect()
 	}
@@ -275,6 +278,9 @@ func (s *server) wireElection() {
 		Gangs:       s.Gangs.Watch,
 		Repeat:      s.repeatLoop,
 		Logger:      s.log,
+
+		KeepsWorkersWaiting: s.keepsWorkersWaiting,
+		LastConditions:      s.gossipedConditions,
 	})
 }
 

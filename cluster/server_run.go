@@ -41,8 +41,14 @@ func (s *server) start() {
 		})
 	}
 
+	s.warnOfGuessedAddr()
+	s.loops.Go(s.watchAddr)
+	if s.Members != nil && len(s.cfg.Join) > 0 {
+		s.loops.Go(s.checkOtherServers)
+	}
+
 	s.serveRequests()
-	s.closeAfter(s.Store.Done(), s.Store.Err)
+	s.closeAfter(s.Store.Done(), s.explainStoreStop)
 }
 
 // serveRequests begins to answer other nodes, workers and clients.

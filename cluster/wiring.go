@@ -48,6 +48,8 @@ type wiring struct {
 	conditions        *conditions.Set
 	attributes        atomic.Pointer[membership.Attributes] // unless gossip has them
 	attributesChanged chan struct{}                         // of capacity 1, for the heartbeat
+	whyOutdated       outdatedReasons
+	addressAdvice     atomic.Pointer[string] // see checkAdvertised
 
 	// These are nil on a server without a store.
 	replica   heartbeat.Replica
@@ -76,6 +78,7 @@ type wiring struct {
 	closers      []func() error // in the order of opening
 	unlockDir    func() error   // nil where the store locks the directory
 	shuttingDown atomic.Bool    // Shutdown has begun, or Leave is past its drain
+	isRefused    atomic.Bool    // the last server has refused this worker for its outdated settings
 	closing      atomic.Bool
 	closeErr     error
 }
@@ -85,11 +88,12 @@ func newWiring(cfg Config) *wiring {
 		cfg:               cfg,
 		timings:           timing.For(cfg.Failover),
 		attributesChanged: make(chan struct{}, 1),
+		whyOutdated:       outdatedReasons{bySubject: map[string]string{}},
 		loaded:            make(chan struct{}),
 		ready:             make(chan struct{}),
 	}
 
-	w.Node = &Node{name: cfg.Name, done: make(chan struct{}), wiring: w}
+	w.Node = &Node{name: cfg.Name, done: make(chan struct{}), outdated: make(chan struct{}), wiring: w}
 	w.log = w.events.Logger(cfg.Logger)
 	w.markReady = sync.OnceFunc(func() { close(w.ready) })
 	w.ctx, w.cancel = context.WithCancelCause(context.Background())
@@ -197,6 +201,7 @@ func (w *wiring) startLoops() {
 	w.keepRunning("caches", w.loadCaches)
 	if w.pressure != nil {
 		w.keepRunning("pressure", w.pressure.Run)
+		w.loops.Go(w.watchDisk)
 	}
 	if !w.parts.WatchOnly {
 		w.loops.Go(func() { w.heartbeat.Run(w.ctx) })

@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
 	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
@@ -27,22 +28,32 @@ import (
 // worker is the role of a node that has one connection to a server, in the place of a port, a store and gossip.
 type worker struct {
 	*wiring
+	key     *credentials.Worker
 	uplink  *uplink.Uplink
 	store   *uplink.Store
 	share   *feed.Share
 	journal *feed.Journal
 	seeds   []string // see loadSeeds
 
+	own        ownSettings
+	openedWith workerapi.Settings
+	saved      *savedSettings // nil if there are none; after Open only the uplink uses it
+
 	requests    map[string]peer.Handler
 	ownRequests chan net.Conn // the connections that the worker makes to itself
 }
 
-func newWorker(w *wiring) *worker { return &worker{wiring: w, ownRequests: make(chan net.Conn)} }
+func newWorker(w *wiring, own ownSettings) *worker {
+	return &worker{wiring: w, own: own, ownRequests: make(chan net.Conn)}
+}
 
 func (w *worker) journalPath() string { return filepath.Join(workerDir(w.cfg.Dir), "share") }
 
 func (w *worker) open() error {
-	if err := runSteps(w.tuneParts, w.lockWorkerDir, w.wirePressure, w.openUplink, w.findAddr); err != nil {
+	if err := runSteps(w.lockWorkerDir, w.openKey, w.adoptSettings, w.tuneParts); err != nil {
+		return err
+	}
+	if err := runSteps(w.wirePressure, w.openUplink, w.findAddr, w.limitMTU, w.checkNetwork); err != nil {
 		return err
 	}
 
@@ -121,12 +132,12 @@ func (w *wiring) openWorkerKey() (*credentials.Worker, error) {
 	return credentials.OpenWorker(cfg)
 }
 
-func (w *worker) openUplink() error {
-	key, err := w.openWorkerKey()
-	if err != nil {
-		return err
-	}
+func (w *worker) openKey() (err error) {
+	w.key, err = w.openWorkerKey()
+	return err
+}
 
+func (w *worker) openUplink() (err error) {
 	w.share = new(feed.Share)
 	w.journal, err = feed.OpenJournal(w.journalPath(), w.share, w.parts.Worker.KeepSecrets)
 	if err != nil {
@@ -143,7 +154,7 @@ func (w *worker) openUplink() error {
 		return err
 	}
 
-	w.uplink = uplink.New(w.uplinkConfig(key))
+	w.uplink = uplink.New(w.uplinkConfig())
 	w.store = uplink.NewStore(w.uplink)
 	w.closers = append(w.closers, w.closeShare)
 
@@ -154,14 +165,18 @@ func (w *worker) openUplink() error {
 	return nil
 }
 
-func (w *worker) uplinkConfig(key *credentials.Worker) uplink.Config {
+func (w *worker) makeHello() workerapi.Hello {
+	return workerapi.Hello{
+		Name:     w.name,
+		Failover: w.cfg.Failover,
+		Settings: w.cfg.agreedSettings(),
+		Pods:     w.cfg.PodNetwork.Pods,
+	}
+}
+
+func (w *worker) uplinkConfig() uplink.Config {
 	return uplink.Config{
-		Hello: workerapi.Hello{
-			Name:     w.name,
-			Failover: w.cfg.Failover,
-			Settings: w.cfg.agreedSettings(),
-			Pods:     w.cfg.PodNetwork.Pods,
-		},
+		Hello: w.makeHello(),
 		Interest: feed.Interest{
 			Services:   w.parts.Endpoints != nil,
 			Policies:   w.parts.Policy != nil,
@@ -169,11 +184,12 @@ func (w *worker) uplinkConfig(key *credentials.Worker) uplink.Config {
 		},
 		Join:         w.seeds,
 		Network:      w.cfg.Network,
-		Credentials:  key,
+		Credentials:  w.key,
 		Share:        w.share,
 		Journal:      w.journal,
 		WaitLocally:  w.waitLocally,
 		ServeRequest: w.serveRequest,
+		Welcomed:     w.followSettings,
 		CutOff:       w.correctReadiness,
 		Logger:       w.log,
 	}
@@ -193,11 +209,19 @@ func (w *worker) clearPodsIfRemoved() error {
 	return w.clearPods()
 }
 
+// givenAddr returns the zero address if the worker is to choose one.
+func (w *worker) givenAddr() netip.Addr {
+	listen, _ := netip.ParseAddrPort(w.cfg.Listen)
+	if addr := cmp.Or(w.cfg.Advertise.Addr(), listen.Addr()); !addr.IsUnspecified() {
+		return addr
+	}
+	return netip.Addr{}
+}
+
 // findAddr takes the address that leads to the servers. After a reboot without a network it takes the last address.
 func (w *worker) findAddr() error {
-	listen, _ := netip.ParseAddrPort(w.cfg.Listen)
-	addr := cmp.Or(w.cfg.Advertise.Addr(), listen.Addr(), netip.IPv4Unspecified())
-	if addr.IsUnspecified() {
+	addr := w.givenAddr()
+	if !addr.IsValid() {
 		addr = cmp.Or(w.findAddrTowardsServers(), w.savedRow().Status.Addr.Addr())
 	}
 
@@ -209,23 +233,33 @@ func (w *worker) findAddr() error {
 	return nil
 }
 
-// findAddrTowardsServers returns the zero address if the machine has no route to any server.
+// findAddrTowardsServers returns the zero address if the machine has no route to any server. A resolver that does not
+// answer must leave time for the addresses that need none.
 func (w *worker) findAddrTowardsServers() netip.Addr {
 	ctx, cancel := context.WithTimeout(w.ctx, 2*time.Second)
 	defer cancel()
 
-	for _, server := range uplink.ListServers(ctx, w.cfg.Network, w.seeds, w.share) {
-		c, err := w.cfg.Network.DialContext(ctx, "udp", server) // it sends nothing
-		if err != nil {
-			continue
-		}
-
-		local, _ := netip.ParseAddrPort(c.LocalAddr().String())
-		c.Close()
-		return local.Addr()
+	servers := slices.DeleteFunc(uplink.ListServers(ctx, w.cfg.Network, w.seeds, w.share), isName)
+	sources := w.listSources(w.ctx, servers)
+	if len(sources) == 0 { // a Network may resolve names only when it dials
+		sources = w.listSources(ctx, w.seeds)
 	}
 
-	return netip.Addr{}
+	return w.preferOwn(sources)
+}
+
+func isName(hostPort string) bool {
+	_, err := netip.ParseAddrPort(hostPort)
+	return err != nil
+}
+
+// checkNetwork calls WorkerConfig.CheckNetwork.
+func (w *worker) checkNetwork() error {
+	check := w.parts.Worker.CheckNetwork
+	if check == nil || w.share.Revision() > 0 {
+		return nil
+	}
+	return retry.CatchPanic(func() error { return check(w.cfg.PodNetwork) })
 }
 
 func (w *worker) savedRow() (row NodeInfo) {

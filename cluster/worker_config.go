@@ -25,6 +25,10 @@ type WorkerConfig struct {
 	// KeepSecrets writes the Secrets of the worker's pods to Config.Dir, without encryption. Default: after a restart
 	// without a server, the pods that need a Secret wait.
 	KeepSecrets bool
+	// CheckNetwork is called by Open until the worker has first had its share, with the PodNetwork as the worker has
+	// completed it from its servers' settings. An error fails Open before the machine's network is changed.
+	// [CheckRoutes] is such a function. Default: no check.
+	CheckNetwork func(PodNetwork) error
 }
 
 // WorkerRules say what a server allows its workers to do. Give all servers the same rules. The zero value works.

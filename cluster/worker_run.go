@@ -25,6 +25,8 @@ func (w *worker) start() {
 	w.requests = w.nodeRequests()
 	w.loops.Go(w.runUplink)
 	w.loops.Go(w.tend)
+	w.loops.Go(w.watchAddr)
+	w.loops.Go(w.checkServers)
 
 	// A share out of a backup, which the worker has yet to correct, may ask to delete data.
 	saved := w.savedRow().Status

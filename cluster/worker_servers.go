@@ -18,8 +18,13 @@ import (
 
 func (w *worker) formerServersPath() string { return filepath.Join(workerDir(w.cfg.Dir), "servers") }
 
+// listKnownServers returns the addresses in the share.
+func (w *worker) listKnownServers() []string {
+	return uplink.ListServers(w.ctx, w.cfg.Network, nil, w.share)
+}
+
 func (w *worker) saveFormerServers() error {
-	addrs := uplink.ListServers(w.ctx, w.cfg.Network, nil, w.share)
+	addrs := w.listKnownServers()
 	if len(addrs) == 0 {
 		return nil
 	}

@@ -89,6 +89,15 @@ type NodeStatus struct {
 const (
 	DiskPressure   = "DiskPressure"   // among its Conditions: the disk of its directory is nearly full
 	MemoryPressure = "MemoryPressure" // among its Conditions: its memory is nearly used up
+	// DiskFailure is among the node's Conditions while the disk of the node's directory is read-only, returns errors,
+	// or does not answer.
+	DiskFailure = "DiskFailure"
+	// AddressLost is among the node's Conditions while the node's machine does not have the address that the node
+	// advertises.
+	AddressLost = "AddressLost"
+	// Outdated is among the node's Warnings when the node's address, or the settings that a worker has from its
+	// servers, should change. The reason says what to do; usually the node only has to be opened again.
+	Outdated = "Outdated"
 	// CertificateExpiring is among the node's Warnings when its certificate has less than a tenth of its lifetime left,
 	// and less than 30 days.
 	CertificateExpiring = "CertificateExpiring"

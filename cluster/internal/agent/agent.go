@@ -58,6 +58,8 @@ type Config struct {
 	SharedAddrs func() []netip.Addr
 	// WriteConditions returns nil once the node's row has the conditions that the node has now.
 	WriteConditions func(context.Context) error
+	// DiskHasFailed reports whether the node has the condition DiskFailure.
+	DiskHasFailed func() bool
 	// OthersRunPods reports whether a pod has another node to go to.
 	OthersRunPods func() bool
 }

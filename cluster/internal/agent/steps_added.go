@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"runtime/debug"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
@@ -59,11 +60,31 @@ func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) error {
 		if err == nil || rc.agent.open.Err() != nil {
 			return err
 		}
+
 		rc.log.Warn("a step is not undone for a pod", "step", s.Name, "pod", rc.key, "error", err)
 		rc.explainWait(fmt.Sprintf("it waits for a step to be undone: %s: %v", s.Name, err))
+		rc.releaseFromFailedDisk(&p)
 		if !retry.Sleep(rc.agent.ctx, wait.Next()) {
 			return err
 		}
+	}
+}
+
+// releaseFromFailedDisk tells the store that a pod has stopped although its steps are not undone, which they may never
+// be. A pod with a driver's volume has to wait, since another node would take a volume that is still mounted here.
+func (rc *reconciler) releaseFromFailedDisk(p *workload.Pod) {
+	cfg := &rc.agent.cfg
+	if !cfg.DiskHasFailed() || rc.mayRun || rc.judgePlacement(p) != stopInOrder {
+		return
+	}
+
+	dirs := cfg.Volumes(p)
+	if slices.ContainsFunc(p.Claims, func(claim string) bool { return dirs[claim] == "" }) {
+		return
+	}
+
+	if err := rc.agent.release(rc.agent.ctx, p, ""); err != nil { // the next attempt to undo tries again
+		rc.log.Warn("the end of a pod is not stored", "pod", rc.key, "error", err)
 	}
 }
 

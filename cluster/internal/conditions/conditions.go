@@ -25,6 +25,9 @@ type Condition struct {
 var (
 	DiskPressure        = Condition{name: state.DiskPressure, repelsPods: true}
 	MemoryPressure      = Condition{name: state.MemoryPressure, repelsPods: true}
+	DiskFailure         = Condition{name: state.DiskFailure, repelsPods: true, unready: true}
+	AddressLost         = Condition{name: state.AddressLost, repelsPods: true, unready: true}
+	Outdated            = Condition{name: state.Outdated}
 	CertificateExpiring = Condition{name: state.CertificateExpiring}
 	CertificateInvalid  = Condition{name: state.CertificateInvalid, unready: true}
 	Unauthenticated     = Condition{name: state.Unauthenticated}
@@ -36,7 +39,7 @@ var (
 
 var all = []Condition{
 	DiskPressure, MemoryPressure, CertificateExpiring, CertificateInvalid, Unauthenticated, ServicesUnserved,
-	PodsUnreachable, HostMisconfigured, ShareUnsaved,
+	PodsUnreachable, HostMisconfigured, ShareUnsaved, DiskFailure, AddressLost, Outdated,
 }
 
 // Config is what a [Set] needs of its node. Both fields are required.
@@ -84,6 +87,9 @@ func (s *Set) reason(c Condition) string {
 	defer s.mu.Unlock()
 	return s.reasons[c]
 }
+
+// Has reports whether the node has a condition.
+func (s *Set) Has(c Condition) bool { return s.reason(c) != "" }
 
 // Present reports by name, for every condition that exists, whether the node has it.
 func (s *Set) Present() map[string]bool {

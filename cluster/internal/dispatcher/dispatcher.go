@@ -44,6 +44,8 @@ type Config struct {
 	Secure func(net.Conn) (net.Conn, string, error)
 	// IsUp reports whether the server has its own lease. Otherwise the others do not ask it for its workers' progress.
 	IsUp func() bool
+	// WorkerSettings returns what the server tells its workers.
+	WorkerSettings func() workerapi.Settings
 	// FindAddon returns what serves workers under that name, or nil.
 	FindAddon func(name string) func(ctx context.Context, worker string, c net.Conn)
 
@@ -66,6 +68,7 @@ type Dispatcher struct {
 	policiesSettled watch.Revision // all nodes have the policies of that revision
 	hasWorkers      atomic.Bool
 	otherServers    serverLinks
+	lastTurnedAway  atomic.Pointer[time.Time] // a worker, for lack of time
 
 	mu       sync.Mutex
 	sessions map[string]*session
@@ -174,6 +177,23 @@ func (d *Dispatcher) followKeys(ctx context.Context) error {
 	}
 
 	return nil
+}
+
+// KeepsWorkersWaiting reports whether the server has lately turned a worker away for lack of time, or is behind with
+// the shares. It waits for at most a heartbeat of the store.
+func (d *Dispatcher) KeepsWorkersWaiting(ctx context.Context) bool {
+	if !d.HasWorkers() {
+		return false
+	}
+	if at := d.lastTurnedAway.Load(); at != nil && time.Since(*at) < d.cfg.Timings.Lease {
+		return true
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, d.cfg.Timings.Heartbeat)
+	defer cancel()
+
+	_, err := d.awaitIndex(ctx, d.cfg.Store.Revision())
+	return err != nil
 }
 
 // Counts returns how many workers are connected, and how many are too far behind to be waited for.

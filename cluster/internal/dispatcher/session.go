@@ -9,7 +9,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -56,9 +55,8 @@ const (
 
 func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
-	if err := d.entrance.awaitTurn(ctx); err != nil {
-		return err
-	} else if err := d.handshakes.takeTokens(ctx, 1); err != nil {
+	if err := d.awaitHandshake(ctx); err != nil {
+		d.lastTurnedAway.Store(new(time.Now()))
 		return err
 	}
 
@@ -74,13 +72,11 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 	}
 
 	refusal := d.checkHello(ctx, hello, keyID)
-	welcome := workerapi.Welcome{
-		Version: workerapi.Version,
-		Server:  d.cfg.Server,
-		Cluster: d.cfg.Store.Stats().Cluster,
-		Failure: workerapi.Describe(refusal),
+	if errors.Is(refusal, workerapi.ErrUnavailable) {
+		d.lastTurnedAway.Store(new(time.Now()))
 	}
-	if err := cmp.Or(workerapi.Send(c, welcome), refusal); err != nil {
+
+	if err := cmp.Or(workerapi.Send(c, d.makeWelcome(refusal)), refusal); err != nil {
 		return err
 	}
 
@@ -93,6 +89,29 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 	}
 
 	return s.link.Run(ctx)
+}
+
+func (d *Dispatcher) awaitHandshake(ctx context.Context) error {
+	if err := d.entrance.awaitTurn(ctx); err != nil {
+		return err
+	}
+	return d.handshakes.takeTokens(ctx, 1)
+}
+
+// makeWelcome tells the settings only to a worker whose key is good.
+func (d *Dispatcher) makeWelcome(refusal error) workerapi.Welcome {
+	welcome := workerapi.Welcome{
+		Version: workerapi.Version,
+		Server:  d.cfg.Server,
+		Cluster: d.cfg.Store.Stats().Cluster,
+		Failure: workerapi.Describe(refusal),
+	}
+
+	if refusal == nil || welcome.Failure.Field != nil {
+		welcome.Settings = new(d.cfg.WorkerSettings())
+	}
+
+	return welcome
 }
 
 // checkHello needs a majority, so a worker does not stay with a server that is cut off.
@@ -115,7 +134,8 @@ func (d *Dispatcher) checkHello(ctx context.Context, hello workerapi.Hello, keyI
 		errs.Addf("Failover", "is %v; must be 2s to %v for a worker of these servers", hello.Failover, most)
 	}
 
-	if !slices.Equal(hello.Pods, d.cfg.Network.Pods) {
+	// While the ranges grow, a worker may have the new ones before this server.
+	if !workerapi.Covers(hello.Pods, d.cfg.Network.Pods) {
 		errs.Addf("PodNetwork.Pods", "is %v; the server %s has %v", hello.Pods, d.cfg.Server, d.cfg.Network.Pods)
 	}
 

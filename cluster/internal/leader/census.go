@@ -13,14 +13,15 @@ import (
 
 // census has what the fate of one node depends on of all the others. It is safe for concurrent use.
 type census struct {
-	reached watch.Revision
+	reached  watch.Revision
+	recovery *recovery
 
-	mu        sync.Mutex
-	nodes     map[string]countedNode
-	total     tally
-	zones     map[string]tally
-	outages   map[string]time.Time // by zone: since when most of it is down
-	disturbed time.Time            // when workers last had a reason to look for a server
+	mu       sync.Mutex
+	nodes    map[string]countedNode
+	total    tally
+	zones    map[string]tally
+	outages  map[string]time.Time // by zone: since when most of it is down
+	starting map[string]bool      // the servers that are catching up
 }
 
 type countedNode struct {
@@ -44,12 +45,13 @@ func (t tally) with(n countedNode, sign int) tally {
 	return t
 }
 
-func newCensus() *census {
+func newCensus(r *recovery) *census {
 	return &census{
-		nodes:     map[string]countedNode{},
-		zones:     map[string]tally{},
-		outages:   map[string]time.Time{},
-		disturbed: time.Now(),
+		recovery: r,
+		nodes:    map[string]countedNode{},
+		zones:    map[string]tally{},
+		outages:  map[string]time.Time{},
+		starting: map[string]bool{},
 	}
 }
 
@@ -87,11 +89,27 @@ func (c *census) countNode(name string, i *state.NodeInfo) {
 	c.countInZone(n, 1)
 	c.noteOutage(old.zone)
 	c.noteOutage(n.zone)
-	stopped := n.state != old.state && (n.state == state.Away || n.state == state.Down)
 
+	delete(c.starting, name)
+	if !n.isWorker && n.state == state.Starting {
+		c.starting[name] = true
+	}
+
+	c.informRecovery(name, old, n)
+}
+
+// informRecovery reports the servers that stop or restart, and the workers that come back.
+func (c *census) informRecovery(name string, old, n countedNode) {
+	stopped := n.state != old.state && (n.state == state.Away || n.state == state.Down)
 	restarted := n.session > old.session
-	if !s.Worker && old.state != "" && (stopped || restarted) {
-		c.disturbed = time.Now()
+	caughtUp := old.state == state.Starting && n.state == state.Up && n.session > 1
+
+	switch {
+	case old.state == "":
+	case !n.isWorker && (stopped || restarted):
+		c.recovery.begin()
+	case n.isWorker && (restarted || caughtUp):
+		c.recovery.noteStep(returnStep{name, n.state})
 	}
 }
 
@@ -110,26 +128,10 @@ func (c *census) noteOutage(zone string) {
 	}
 }
 
-func (c *census) noteDisturbance() {
+func (c *census) hasStartingServer() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.disturbed = time.Now()
-}
-
-// noteReturn is for a worker that has a lease again. While those come, more may be in the queue, so a grace that has
-// not ended yet lasts for at least half its length more.
-func (c *census) noteReturn(grace time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if age := time.Since(c.disturbed); age < grace {
-		c.disturbed = time.Now().Add(-min(age, grace/2))
-	}
-}
-
-func (c *census) lastDisturbance() time.Time {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.disturbed
+	return len(c.starting) > 0
 }
 
 // maxZoneBrake bounds, in Failovers, how long a survivor can keep the pods of a dead zone from moving.

@@ -1,6 +1,6 @@
 // Package leader has the election of the node that schedules and runs the controllers, and what that node does beside
 // package workload's controllers: it places pods (scheduler.go), and looks after nodes that are down or drained
-// (nodecontroller.go) or away (away.go).
+// (nodecontroller.go) or away (away.go). recovery.go says when a worker without a lease counts as down.
 package leader
 
 import (
@@ -42,6 +42,10 @@ type Config struct {
 	Usage       func(context.Context, []*workload.Pod) []workload.Usage
 	// Network reaches the nodes, and PodNetwork the pods.
 	Network, PodNetwork clusterparts.Network
+	// KeepsWorkersWaiting reports whether this server is too busy to take all workers that ask. It may be nil.
+	KeepsWorkersWaiting func(context.Context) bool
+	// LastConditions returns the node conditions that a server has last gossiped. It may be nil.
+	LastConditions func(server string) map[string]string
 	// Repeat runs a loop again and again until ctx ends, and reports its failures.
 	Repeat func(ctx context.Context, name string, loop func(context.Context) error)
 	Logger *slog.Logger
@@ -142,7 +146,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 
 	self, _ := json.Marshal(e.cfg.Self) // plain fields
 	controllers := append([]workload.Controller{
-		&nodeController{e.cfg.Timings.Failover, v},
+		&nodeController{e.cfg.Timings.Failover, v, e.cfg.KeepsWorkersWaiting, e.cfg.LastConditions},
 		&awayController{&e.cfg, v, newProber()},
 	}, e.cfg.Controllers...)
 	if e.cfg.Scheduler != nil {

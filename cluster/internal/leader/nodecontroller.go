@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -26,6 +27,10 @@ import (
 type nodeController struct {
 	failover time.Duration // for rows that name none
 	view     *view.View
+
+	// These are as in Config.
+	keepsWorkersWaiting func(context.Context) bool
+	lastConditions      func(server string) map[string]string
 }
 
 // nodeReconciler is one run of a nodeController.
@@ -34,7 +39,8 @@ type nodeReconciler struct {
 	env  *workload.Env
 	rows *table.Table[state.NodeInfo] // without Admit
 
-	census *census
+	census   *census
+	recovery *recovery
 
 	mu   sync.Mutex
 	down map[string]downtime
@@ -53,15 +59,14 @@ type downtime struct {
 
 const drainRetry = 250 * time.Millisecond
 
-// maxGraces bounds, in Failovers, how long a node that restarts again and again can hide the death of a worker.
-const maxGraces = 3
-
 func (c *nodeController) Run(ctx context.Context, env *workload.Env) error {
+	recovery := newRecovery(c.failover)
 	r := &nodeReconciler{
 		nodeController: c,
 		env:            env,
 		rows:           table.New[state.NodeInfo](env.Store, schema.Nodes),
-		census:         newCensus(),
+		census:         newCensus(recovery),
+		recovery:       recovery,
 		down:           map[string]downtime{},
 	}
 
@@ -73,6 +78,7 @@ func (c *nodeController) Run(ctx context.Context, env *workload.Env) error {
 			func(ctx context.Context, _ func(string)) error { return r.census.follow(ctx, c.view.Nodes.Watch) },
 			table.Mapped(leases.Watch, func(node string, _ struct{}) []string { return []string{node} }),
 			r.watchPods,
+			r.watchRecovery,
 			table.Mapped(c.view.Claims.Watch, func(_ string, c workload.Claim) []string {
 				return nonEmpty(c.Status.Node)
 			}),
@@ -181,14 +187,11 @@ func (r *nodeReconciler) watchLiveNode(
 	name, lease := row.Key, schema.Leases+row.Key
 	if _, err := r.env.Store.Get(ctx, lease, raftstore.Local()); errors.Is(err, raftstore.ErrNotFound) {
 		if !row.Value.Status.Worker {
-			r.census.noteDisturbance()
+			r.recovery.begin()
 		} else if left, err := r.graceOfWorker(ctx, row); left > 0 || err != nil {
 			return left, err
 		}
-		return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) {
-			s.State, s.Since, s.Message = state.Down, time.Now().UTC(), ""
-		},
-			unchanged, raftstore.If(raftstore.Absent(lease)))
+		return 0, r.markDown(ctx, row, unchanged, raftstore.If(raftstore.Absent(lease)))
 	}
 
 	if err := r.endDowntime(ctx, row, unchanged); err != nil {
@@ -221,12 +224,34 @@ func (r *nodeReconciler) watchLiveNode(
 	return after, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.Message = message }, unchanged)
 }
 
-// graceOfWorker returns how much longer a worker may lack its lease. After a change among the servers, thousands may be
-// queueing to connect.
+// markDown also notes a server's failed disk. The server could not write that itself, since its store had stopped.
+func (r *nodeReconciler) markDown(
+	ctx context.Context, row table.Row[state.NodeInfo], opts ...raftstore.WriteOption,
+) error {
+	diskFailure := ""
+	if r.lastConditions != nil && !row.Value.Status.Worker {
+		diskFailure = r.lastConditions(row.Key)[state.DiskFailure]
+	}
+
+	return r.updateStatus(ctx, row.Key, func(s *state.NodeStatus) {
+		s.State, s.Since, s.Message = state.Down, time.Now().UTC(), ""
+		if diskFailure != "" {
+			conditions := map[string]string{state.DiskFailure: diskFailure}
+			maps.Copy(conditions, s.Conditions)
+			s.Conditions = conditions
+		}
+	}, opts...)
+}
+
+// graceOfWorker returns how much longer a worker may lack its lease: see [recovery].
 func (r *nodeReconciler) graceOfWorker(ctx context.Context, row table.Row[state.NodeInfo]) (time.Duration, error) {
-	err := r.awaitCensus(ctx, row)
+	if err := r.awaitCensus(ctx, row); err != nil {
+		return 0, err
+	}
+
 	d := r.noteDowntime(row, func(d *downtime) { d.missed = cmp.Or(d.missed, time.Now()) })
-	return min(r.failover-time.Since(r.census.lastDisturbance()), maxGraces*r.failover-time.Since(d.missed)), err
+	isGivenUp := row.Value.Draining || isOutOfService(&row.Value)
+	return r.recovery.graceOf(row.Key, d.missed, isGivenUp), nil
 }
 
 // endDowntime is for a node that has its lease. If it is another one with the same name, the pods that have waited are
@@ -237,10 +262,6 @@ func (r *nodeReconciler) endDowntime(
 	r.mu.Lock()
 	d, was := r.down[row.Key]
 	r.mu.Unlock()
-
-	if !d.missed.IsZero() {
-		r.census.noteReturn(r.failover)
-	}
 
 	if s := &row.Value.Status; was && s.ID != d.id && s.Cluster == d.cluster { // a restore changes both
 		err = r.eachPodOn(row.Key, func(p *workload.Pod) (err error) {

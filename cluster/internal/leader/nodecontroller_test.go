@@ -3,8 +3,10 @@ package leader
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,6 +31,8 @@ type pretended struct {
 	state.Tables
 	store *raftstore.Store
 	view  *view.View
+
+	isBusy atomic.Bool // it keeps workers waiting
 }
 
 func pretend(t *testing.T, test func(*pretended)) {
@@ -45,8 +49,12 @@ func pretend(t *testing.T, test func(*pretended)) {
 
 		e := NewElection(Config{
 			Store: p.store, Timings: timing.For(failover), Scheduler: &loop.Config{},
-			Repeat: func(ctx context.Context, _ string, loop func(context.Context) error) { _ = loop(ctx) },
+			KeepsWorkersWaiting: func(context.Context) bool { return p.isBusy.Load() },
+			Repeat: func(ctx context.Context, _ string, loop func(context.Context) error) {
+				_ = loop(ctx)
+			},
 		})
+
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		defer e.Resign(t.Context())
@@ -211,17 +219,120 @@ func TestWorkersGetTimeToFindAnotherServer(t *testing.T) {
 		p.endLease("s")
 		expectGrace("a server's death", failover, func() {})
 		p.join("s", "1", "")
-		expectGrace("restarts without end", maxGraces*failover, func() { p.join("s", "1", "") })
+		expectGrace("restarts without end", minGraceLimit*failover, func() { p.join("s", "1", "") })
 
-		bringBackAnother := func() {
-			p.endLease("w2")
-			time.Sleep(100 * time.Millisecond)
-			p.join("w2", "1", "")
+		// Each time that a worker comes back for the first time, more may be in the queue.
+		const others = 10
+		for i := range others {
+			p.join(fmt.Sprint("w", i), "1", "")
 		}
 
-		p.join("w2", "1", "")
+		rounds := 0
+		bringBackAnother := func() {
+			rounds++
+			if rounds%10 == 0 {
+				p.join(fmt.Sprint("w", rounds/10%others), "1", "")
+			}
+		}
+
 		p.join("s", "1", "")
-		expectGrace("a restart, while others come back", maxGraces*failover, bringBackAnother)
+		expectGrace("a restart, while others come back", minGraceLimit*failover, bringBackAnother)
+		time.Sleep(failover)
 		expectGrace("nothing, while others come back", 0, bringBackAnother)
+
+		p.join("s", "1", "")
+		expectGrace("a restart, while one keeps coming back", failover, func() { p.join("w0", "1", "") })
+
+		p.isBusy.Store(true)
+		expectGrace("nothing, at a busy server", 0, func() {})
+		p.join("s", "1", "")
+		expectGrace("a restart, at a busy server", minGraceLimit*failover, func() {})
 	})
+}
+
+func (p *pretended) setState(name string, to state.NodeState) {
+	p.wrote(table.New[state.NodeInfo](p.store, schema.Nodes).Update(p.Context(), name, func(i *state.NodeInfo) error {
+		i.Status.State = to
+		return nil
+	}))
+}
+
+// loseFleet makes workers that all lose their leases as a server restarts.
+func (p *pretended) loseFleet(size int) (workers []string) {
+	p.join("s", "1", "")
+	for i := range size {
+		workers = append(workers, fmt.Sprint("w", i))
+		p.join(workers[i], "1", "")
+	}
+
+	time.Sleep(2 * failover)
+	p.join("s", "1", "")
+	for _, name := range workers {
+		p.endLease(name)
+	}
+
+	return workers
+}
+
+func (p *pretended) expectUp(when string, workers []string) {
+	p.Helper()
+	for _, name := range workers {
+		if s := p.status(name); s.State != state.Up {
+			p.Fatalf("%s, %s is %s", when, name, s.State)
+		}
+	}
+}
+
+func TestALeaderThatTakesWorkersBackCallsNoneDown(t *testing.T) {
+	pretend(t, func(p *pretended) {
+		workers := p.loseFleet(150)
+
+		p.isBusy.Store(true)
+		time.Sleep(4 * failover)
+		p.expectUp("while the leader loads", workers)
+		p.isBusy.Store(false)
+
+		p.setState("s", state.Starting)
+		time.Sleep(4 * failover)
+		p.expectUp("while another server loads", workers)
+		p.setState("s", state.Up)
+
+		dead := workers[0]
+		for batch := range slices.Chunk(workers[1:], 25) {
+			time.Sleep(failover * 8 / 10)
+			p.expectUp("while the queue moves", workers)
+			for _, name := range batch {
+				p.join(name, "1", "")
+			}
+		}
+
+		time.Sleep(failover * 11 / 10)
+		p.expectUp("in the end", workers[1:])
+		if s := p.status(dead); s.State != state.Down {
+			p.Errorf("a Failover after the last of the others, the dead worker is %s", s.State)
+		}
+	})
+}
+
+func TestTheGraceOfWorkersIsBounded(t *testing.T) {
+	for missing, want := range map[int]time.Duration{1: 3 * failover, 101: 13 * failover, 10_000: 40 * failover} {
+		synctest.Test(t, func(t *testing.T) {
+			r, began := newRecovery(failover), time.Now()
+			for i := range missing {
+				r.graceOf(fmt.Sprint("w", i), began, false)
+			}
+
+			for r.graceOf("w0", began, false) > 0 {
+				if wait := r.graceOf("w0", began, true); wait > 0 && time.Since(began) >= 3*failover {
+					t.Fatalf("a drained worker waits for more than %v", time.Since(began))
+				}
+				time.Sleep(time.Second)
+				r.prolong()
+			}
+
+			if took := time.Since(began); took != want {
+				t.Errorf("one of %d missing workers is Down after %v, want %v", missing, took, want)
+			}
+		})
+	}
 }

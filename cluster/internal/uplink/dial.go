@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/link"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 const (
@@ -44,6 +45,32 @@ func (u *Uplink) listServers(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, u.timings.Heartbeat)
 	defer cancel()
 	return ListServers(ctx, u.cfg.Network, u.cfg.Join, u.cfg.Share)
+}
+
+// Greet joins, if the worker has not, and returns the Welcome of a server, which may be a refusal. Greet keeps no
+// connection, and needs no Journal. It returns the zero value if ctx ends or the token is refused; [Uplink.Run] then
+// reports why.
+func Greet(ctx context.Context, cfg Config) workerapi.Welcome {
+	u := New(cfg)
+	defer u.end(nil)
+
+	if cfg.Credentials.Cluster() == "" && u.presentToken(ctx) != nil {
+		return workerapi.Welcome{}
+	}
+
+	for pause := (retry.Backoff{First: u.timings.Heartbeat / 2, Max: u.timings.Lease}); ; {
+		c, err := u.connectToServer(ctx)
+		if err == nil {
+			c.End(errLeft)
+		}
+
+		if c.Server != "" && !errors.Is(err, workerapi.ErrUnavailable) {
+			return c.Welcome
+		}
+		if !retry.Sleep(ctx, rand.N(pause.Next())) {
+			return workerapi.Welcome{}
+		}
+	}
 }
 
 // connectToServer never returns nil: with a refusal the connection has its Welcome.
@@ -87,6 +114,10 @@ func (u *Uplink) greetServer(raw net.Conn, welcome *workerapi.Welcome) (secure n
 	if err == nil {
 		err = workerapi.Receive(secure, welcome)
 	}
+	if err == nil && welcome.Settings != nil && u.cfg.Welcomed != nil {
+		err = u.cfg.Welcomed(*welcome)
+	}
+
 	if err == nil && welcome.Failure != nil {
 		err = welcome.Failure
 	}

@@ -45,6 +45,8 @@ type Config struct {
 	// CutOff is called after each failure to find a server. It may change the share, which the next server puts right.
 	// It may be nil.
 	CutOff func()
+	// Welcomed gets each Welcome that has settings. Its error takes the place of the Welcome's Failure. It may be nil.
+	Welcomed func(workerapi.Welcome) error
 	// ServeRequest gets each stream that a server opens.
 	ServeRequest func(context.Context, net.Conn)
 	Logger       *slog.Logger

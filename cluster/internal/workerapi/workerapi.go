@@ -39,6 +39,8 @@ type Welcome struct {
 	Server  string   `json:"server"`
 	Cluster string   `json:"cluster"` // the ID of its store's
 	Failure *Failure `json:"failure,omitempty"`
+	// Settings come also with a Failure that is about a field. A server before v0.4.0 sends none.
+	Settings *Settings `json:"settings,omitempty"`
 }
 
 // The names of streams.
