@@ -41,6 +41,8 @@ type Config struct {
 
 	// Kinds are tables of the application that are served as kinds of the API: see [KindOf]. Default: none.
 	Kinds []Kind
+	// Handlers are HTTP handlers of the application that are served with the API's logins and roles. Default: none.
+	Handlers []PathHandler
 	// Rules evaluates CEL; set it to cel.Rules. Default: the validation rules of custom resources and the match
 	// conditions of webhooks are ignored, with a warning.
 	Rules Rules
@@ -76,6 +78,7 @@ func (cfg *Config) defaultAndValidate() error {
 	}
 
 	cfg.checkAccess(&errs)
+	cfg.checkHandlers(&errs)
 	if cfg.Network == nil {
 		cfg.Network = clusterparts.SystemNetwork{}
 	}

@@ -84,8 +84,14 @@ func (w *wiring) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 	}
 
 	w.requests.all.Add(1)
+	handler := w.cfg.findHandler(q.Path)
 	if err == nil {
-		err = retry.CatchPanic(func() error { return w.serveRequest(out, r, q) })
+		err = retry.CatchPanic(func() error {
+			if handler != nil {
+				handler.describeRequest(r, q)
+			}
+			return w.serveRequest(out, r, q)
+		})
 	}
 	if err == nil {
 		return
@@ -99,6 +105,11 @@ func (w *wiring) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 		fallthrough
 	case code > http.StatusInternalServerError:
 		w.requests.failed.Add(1)
+	}
+
+	if handler != nil {
+		handler.writeRefusal(out, err)
+		return
 	}
 
 	kube.WriteError(out, err)

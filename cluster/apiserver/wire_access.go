@@ -47,6 +47,7 @@ func (w *wiring) wireAccess() error {
 
 	w.tls = w.issuer.ServerTLS(filepath.Join(w.node.Config().Dir, "apiserver.pem"), w.listHosts)
 	w.guard = g.Serve
+	w.roles = roles
 	w.authorize = roles.Authorize
 	r.Validate = append(r.Validate, audit.NameObject, roles.RefuseEscalation)
 	w.controllers["aggregated roles"] = func(ctx context.Context) error { return roles.AggregateRoles(ctx, store) }

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
@@ -43,6 +44,7 @@ type wiring struct {
 
 	tls    *tls.Config
 	issuer *authn.Issuer
+	roles  *rbac.Authorizer
 	// guard lets a request through to next, with its User, if it may be served.
 	guard     func(w http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error
 	authorize func(context.Context, *kube.Request) error
@@ -106,7 +108,7 @@ func newWiring(cfg Config) *wiring {
 func (w *wiring) wireParts() error {
 	steps := []func() error{
 		w.openListener, w.wireRows, w.wirePods, w.wireWorkloads, w.wireStreams, w.wireAccess, w.wireControllers,
-		w.wireExtensions, w.wireOpenAPI, w.wireConsole,
+		w.wireExtensions, w.wireOpenAPI, w.wireConsole, w.wireHandlers,
 	}
 	for _, wire := range steps {
 		if err := wire(); err != nil {

@@ -50,7 +50,7 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 		return limited(g.Strangers, "probe "+ratelimit.Origin(r), func() error { return next(w, r, q) })
 	}
 
-	user, credential, err := g.identifyUser(r)
+	user, credential, err := g.identifyUser(r, findToken(r, q))
 	if err != nil {
 		return limited(g.Strangers, ratelimit.Origin(r), func() error {
 			return g.Audit.Serve(w, r, q, kube.User{}, func(http.ResponseWriter, *http.Request, *kube.Request) error {
@@ -63,7 +63,9 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 	p := &pass{Guard: g, credential: credential, next: next}
 
 	q.User, p.needed, p.malformed = authn.Impersonate(r.Header, user)
-	if !isRead || !strings.HasPrefix(q.Path, "/ui/") { // the page asks for each thing that it shows
+	isDashboard := isRead && strings.HasPrefix(q.Path, "/ui/") // which asks for each thing that it shows
+	needsOnlyLogin := q.IsForHandler && q.Resource == ""
+	if !isDashboard && !needsOnlyLogin {
 		p.needed = append(p.needed, new(*q))
 	}
 
@@ -83,10 +85,18 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 	return limited(g.Users, user.Name+" "+strings.Join(user.Extra[authn.ExtraPrefix+"pod-uid"], ""), serve)
 }
 
+// findToken takes a password for a token only outside the API proper, since a browser would remember the password, and
+// add it to the requests that other sites make.
+func findToken(r *http.Request, q *kube.Request) string {
+	if _, password, isBasic := r.BasicAuth(); isBasic && q.IsForHandler {
+		return strings.TrimSpace(password)
+	}
+	return authn.BearerToken(r.Header)
+}
+
 // identifyUser returns no credential for a user of the application's.
-func (g *Guard) identifyUser(r *http.Request) (_ kube.User, c *authn.Credential, err error) {
+func (g *Guard) identifyUser(r *http.Request, token string) (_ kube.User, c *authn.Credential, err error) {
 	ctx := r.Context()
-	token := authn.BearerToken(r.Header)
 	if err = authn.ErrInvalid; len(r.TLS.PeerCertificates) > 0 {
 		c, err = g.Issuer.VerifyCertificate(ctx, r.TLS.PeerCertificates[0])
 	}
@@ -131,6 +141,6 @@ func (g *Guard) AuthenticateToken(ctx context.Context, token string) (kube.User,
 		Body:   http.NoBody,
 		TLS:    &tls.ConnectionState{},
 	}
-	user, _, err := g.identifyUser(r.WithContext(ctx))
+	user, _, err := g.identifyUser(r.WithContext(ctx), authn.BearerToken(r.Header))
 	return user, err
 }

@@ -96,10 +96,15 @@ func FieldErrors(err error) (all field.ErrorList) {
 // WriteError answers with a Status.
 func WriteError(w http.ResponseWriter, err error) {
 	status := StatusOf(err)
+	SetRetryAfter(w, status)
+	WriteJSON(w, int(status.Code), Encode(status))
+}
+
+// SetRetryAfter sets the header Retry-After if the status asks for a pause.
+func SetRetryAfter(w http.ResponseWriter, status metav1.Status) {
 	if d := status.Details; d != nil && d.RetryAfterSeconds > 0 {
 		w.Header().Set("Retry-After", fmt.Sprint(d.RetryAfterSeconds))
 	}
-	WriteJSON(w, int(status.Code), Encode(status))
 }
 
 // WriteJSON answers with it. A client that has gone is nobody's error.

@@ -33,6 +33,9 @@ type Request struct {
 	// Rest is the path after the subresource, with its first slash.
 	Rest  string
 	Query url.Values
+	// IsForHandler means that a handler of the application serves the request. Without a Resource, such a request needs
+	// only a login.
+	IsForHandler bool
 }
 
 // Handler serves a request. If it returns an error, it has written nothing.
@@ -131,6 +134,6 @@ func (q *Request) Number(name string) (uint64, error) {
 
 // IsStream reports whether the answer may last for as long as the client likes.
 func (q *Request) IsStream() bool {
-	return q.Verb == "watch" ||
+	return q.Verb == "watch" || q.IsForHandler ||
 		slices.Contains([]string{"log", "exec", "attach", "portforward", "proxy"}, q.Subresource)
 }

@@ -23,13 +23,14 @@ func (v view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	switch {
 	case (c.Delete != nil || c.Remove) && now != "" && now != state.Lost:
 		return c.Forbid(
-			"it is %s, and may still run pods: stop it and wait until it is Lost, or use Node.Leave or Node.Forget",
+			"it is %s, and may still run pods: let it leave the cluster, or stop it and tell a server to forget it",
 			now,
 		)
 	case c.Remove:
 		tx.Delete(storage.SidePrefix + v.nodes.Prefix() + name)
 		if now != "" {
-			c.Warnings.Addf("node %s keeps its key and, if it is a server, its vote: Node.Forget takes those", name)
+			c.Warnings.Addf("node %s keeps its key, and its vote if it has one, until you tell a server to forget it",
+				name)
 		}
 		return v.nodes.DeleteTx(tx, name)
 	case !exists:

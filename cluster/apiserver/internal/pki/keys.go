@@ -54,7 +54,7 @@ func (k *Keys) Current(ctx context.Context) (*Authority, error) {
 		a, err = parseAuthority(data)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("opening the API's authority, which Server.RotateAuthority replaces: %w", err)
+		return nil, fmt.Errorf("opening the API's CA, which must be rotated if the key of the Secrets is lost: %w", err)
 	}
 
 	k.last.Store(&openedAuthority{a, kv.Mod})

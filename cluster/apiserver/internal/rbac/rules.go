@@ -42,10 +42,23 @@ func ruleAllows(rule *rbacv1.PolicyRule, q *kube.Request) bool {
 		})
 	}
 
-	return matchesAny(rule.APIGroups, q.Group) &&
-		(len(rule.ResourceNames) == 0 || q.Name != "" && slices.Contains(rule.ResourceNames, q.Name)) &&
+	return matchesAny(rule.APIGroups, q.Group) && coversName(rule.ResourceNames, q) &&
 		(matchesAny(rule.Resources, resourceOf(q)) ||
 			q.Subresource != "" && slices.Contains(rule.Resources, "*/"+q.Subresource))
+}
+
+// coversName lets "a/*" cover the names below "a/", but only for a handler of the application.
+func coversName(names []string, q *kube.Request) bool {
+	if len(names) == 0 {
+		return true
+	}
+
+	return q.Name != "" && slices.ContainsFunc(names, func(name string) bool {
+		if q.IsForHandler && strings.HasSuffix(name, "/*") {
+			return strings.HasPrefix(q.Name, strings.TrimSuffix(name, "*"))
+		}
+		return name == q.Name
+	})
 }
 
 // findUncovered returns a request that the granted rules permit and the held ones do not, or nil. A "*" is asked for as
