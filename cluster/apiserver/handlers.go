@@ -28,7 +28,7 @@ type PathHandler struct {
 	Path string
 
 	// Group and Resource are the API group and the resource that a role must name, such as "example.com" and "reports".
-	// Discovery does not list the resource. Both are required.
+	// Discovery does not list the resource. Group and Resource are required.
 	Group, Resource string
 
 	// Describe returns the verb that a request needs, and the name of the request's object, which may be empty. An

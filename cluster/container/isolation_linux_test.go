@@ -222,11 +222,11 @@ func TestGuardsThatCannotHoldRefuse(t *testing.T) {
 	m.start()
 
 	cases := map[string]workload.Pod{
-		"appArmorProfile":       {Security: workload.Security{Other: []string{"appArmorProfile"}}},
-		"SeccompDir is not set": {Security: workload.Security{Seccomp: "Localhost/strict.json"}},
-		`has no "gvisor"`:       {RuntimeClass: "gvisor"},
-		"not among the safe":    {Security: workload.Security{Sysctls: map[string]string{"kernel.msgmax": "8192"}}},
-		"is no capability":      {Security: workload.Security{DropCapabilities: []string{"NET_ROW"}}},
+		"appArmorProfile":                  {Security: workload.Security{Other: []string{"appArmorProfile"}}},
+		"no directory of seccomp profiles": {Security: workload.Security{Seccomp: "Localhost/strict.json"}},
+		`runtime class "gvisor"`:           {RuntimeClass: "gvisor"},
+		"not among the safe":               {Security: workload.Security{Sysctls: map[string]string{"kernel.msgmax": "8192"}}},
+		"is no capability":                 {Security: workload.Security{DropCapabilities: []string{"NET_ROW"}}},
 	}
 	if !hasUsers() {
 		cases["/etc/subuid"] = workload.Pod{Security: workload.Security{User: new(1000)}}

@@ -98,7 +98,7 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 		}
 	} else if !c.record.Over { // Config.Dir may have been deleted under it, or be another by now
 		if err := c.cgroup.Child(c.record.Ref.ID()).Destroy(); err != nil {
-			return waiting(fmt.Errorf("killing a container that container.Config.Dir does not have: %w", err))
+			return waiting(fmt.Errorf("killing a container that the node's directory does not have: %w", err))
 		}
 	}
 

@@ -41,7 +41,7 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	}
 
 	_, hasClass := c.cfg.RuntimeClasses[c.pod.RuntimeClass]
-	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("container.Config.RuntimeClasses has no %q",
+	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("the node's settings lack the runtime class %q",
 		c.pod.RuntimeClass))
 	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it another user, with runAsUser or in its image")
 	judge(workload.GuardCapabilities, !c.pod.Security.Privileged, "a privileged container has all capabilities")
@@ -53,7 +53,7 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 		judge(workload.GuardSeccomp, false, "its profile is of an unknown kind")
 	} else {
 		judge(workload.GuardSeccomp, c.cfg.SeccompDir != "" || !strings.HasPrefix(c.pod.Security.Seccomp, "Localhost/"),
-			"container.Config.SeccompDir is not set")
+			"the node has no directory of seccomp profiles")
 	}
 
 	err := c.pod.Agent.Enforces(guards, c.cgroup.Controllers())

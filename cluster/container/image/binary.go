@@ -102,7 +102,7 @@ func (sp *spool) addProgram(ctx context.Context, program string, o BinaryOptions
 	var layers []oci.Descriptor
 	left := allowance{
 		sp.store.cfg.MaxImageBytes,
-		tooLargef("the files have more than the %d bytes of Config.MaxImageBytes", sp.store.cfg.MaxImageBytes),
+		tooLargef("the files have more than %d bytes; %s", sp.store.cfg.MaxImageBytes, raiseBytes),
 	}
 	for _, fill := range []func(layerWriter) error{
 		func(w layerWriter) error { return w.addBase(o.Files) },

@@ -2,6 +2,7 @@ package image
 
 import (
 	"cmp"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -28,6 +29,11 @@ type Config struct {
 	// may name credential helpers, which are looked up in PATH. A missing file has no credentials. Default: none.
 	DockerConfig string
 
+	// Credentials are further credentials of this machine, for registries and mirrors. For a repository that one of
+	// the Credentials covers, DockerConfig is not read. If several cover a repository, the credential with the longest
+	// path is used. Default: none.
+	Credentials []Credential
+
 	// Mirrors are asked in their order before a registry itself. A key is a registry as in an image's name
 	// ("docker.io", "registry.example:5000"), or "*" for the registries without an entry. A value is a URL,
 	// "https://mirror.example" or with "http"; its path, if any, goes before the name of the repository. Mirrors also
@@ -37,8 +43,13 @@ type Config struct {
 	// PlainHTTP lists the registries that are asked without TLS. A registry on loopback needs no entry.
 	PlainHTTP []string
 
-	// Transport makes the requests: set it for other roots of trust, client certificates or another network. Default: a
-	// transport like http.DefaultTransport, which obeys HTTPS_PROXY.
+	// TLS has the CAs and client certificates for some hosts. A key is a registry as in an image's name, or the host of
+	// a mirror or token server, with its port unless the port is 443. The settings apply to that host alone, also after
+	// a redirect. Default: the system's CAs, and no client certificate.
+	TLS map[string]*tls.Config
+
+	// Transport makes the requests: set Transport for another network or proxy. Together with TLS, Transport must be an
+	// *http.Transport. Default: a transport like http.DefaultTransport, which obeys HTTPS_PROXY.
 	Transport http.RoundTripper
 
 	// Platform selects among the images of a name, like "linux/arm64" or "linux/arm/v7". Default: this machine's.
@@ -77,6 +88,7 @@ func (c Config) check() (settings, error) {
 	c.CollectTo = cmp.Or(c.CollectTo, max(c.CollectFrom-5, 1))
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	c.PlainHTTP = slices.Clone(c.PlainHTTP)
+	c.Credentials = slices.Clone(c.Credentials)
 	s := settings{Config: c, platform: platforms.DefaultSpec(), mirrors: map[string][]*url.URL{}}
 
 	var err error
@@ -106,7 +118,6 @@ func (c Config) check() (settings, error) {
 	}
 
 	s.Platform = platforms.Format(platforms.Normalize(s.platform))
-	const notRegistry = "must be a registry as in an image's name, like docker.io or registry.example:5000"
 	for i, host := range c.PlainHTTP {
 		if !isRegistry(host) {
 			refuse(fmt.Sprintf("PlainHTTP[%d]", i), notRegistry)
@@ -130,7 +141,35 @@ func (c Config) check() (settings, error) {
 		}
 	}
 
+	c.checkAccess(refuse)
 	return s, errors.Join(errs...)
+}
+
+const notRegistry = "must be a registry as in an image's name, like docker.io or registry.example:5000"
+
+// checkAccess checks TLS and Credentials.
+func (c Config) checkAccess(refuse func(path, reason string)) {
+	for _, host := range slices.Sorted(maps.Keys(c.TLS)) {
+		path := fmt.Sprintf("TLS[%q]", host)
+		if !isRegistry(host) && !isRegistry(host+":443") { // a mirror's host needs no dot
+			refuse(path, notRegistry)
+		} else if c.TLS[host] == nil {
+			refuse(path, "is nil")
+		}
+	}
+
+	if _, canClone := c.Transport.(*http.Transport); len(c.TLS) > 0 && c.Transport != nil && !canClone {
+		refuse("Transport", "must be an *http.Transport, since TLS is set")
+	}
+
+	for i, credential := range c.Credentials {
+		if credential.Registry == "" {
+			refuse(fmt.Sprintf("Credentials[%d].Registry", i), "is required")
+		}
+		if credential.Password == "" && credential.IdentityToken == "" {
+			refuse(fmt.Sprintf("Credentials[%d].Password", i), "or IdentityToken is required")
+		}
+	}
 }
 
 func isRegistry(host string) bool {

@@ -137,8 +137,16 @@ func (c Credential) login(context.Context, string) (auth.Credential, error) {
 	}, nil
 }
 
-// machineLogin looks a host up in Config.DockerConfig.
-func (s *settings) machineLogin(ctx context.Context, host string) (login auth.Credential, err error) {
+// machineLogin returns this machine's login for a repository.
+func (s *settings) machineLogin(at endpoint) auth.CredentialFunc {
+	if own := credentialsFor(s.Credentials, at.host, at.repository); len(own) > 0 {
+		return own[0].login
+	}
+	return s.dockerLogin
+}
+
+// dockerLogin looks a host up in Config.DockerConfig.
+func (s *settings) dockerLogin(ctx context.Context, host string) (login auth.Credential, err error) {
 	if s.DockerConfig == "" {
 		return login, nil
 	}

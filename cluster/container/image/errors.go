@@ -32,6 +32,14 @@ var (
 	ErrVersion = storedir.ErrVersion
 )
 
+// These end the errors that a setting can mend. They reach operators and the status of pods, so they must be true in
+// any program.
+const (
+	raiseBytes     = "to allow that, raise maxImageBytes in the node's settings"
+	raiseExpansion = "to allow that, raise maxExpansion in the node's settings"
+	forRegistry    = "for this registry in the node's settings"
+)
+
 func invalidf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrInvalid, printable(fmt.Sprintf(format, args...)))
 }

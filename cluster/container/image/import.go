@@ -48,20 +48,15 @@ func (s *Store) Import(ctx context.Context, archive io.Reader, o ImportOptions) 
 	}
 
 	err = s.call(ctx, "importing an archive", func(ctx context.Context) error {
-		return s.withSpool(func(sp *spool) error {
-			a := &spooledArchive{spool: sp, byPath: map[string]oci.Descriptor{}, links: map[string]string{}}
-			if err := a.read(ctx, archive); err != nil {
-				return err
-			}
-
-			entries, err := a.listImages(ctx)
+		return s.withArchive(ctx, archive, func(a *spooledArchive) error {
+			entries, err := a.listImages(ctx, a.choosePlatform)
 			if err != nil {
 				return err
 			}
 
 			list, err := nameImages(entries, o.Name)
 			if err == nil {
-				images, err = sp.importAll(ctx, list)
+				images, err = a.importAll(ctx, list)
 			}
 
 			return err
@@ -69,6 +64,17 @@ func (s *Store) Import(ctx context.Context, archive io.Reader, o ImportOptions) 
 	})
 
 	return images, err
+}
+
+// withArchive calls f with the files of an archive, and removes the files afterwards.
+func (s *Store) withArchive(ctx context.Context, archive io.Reader, f func(*spooledArchive) error) error {
+	return s.withSpool(func(sp *spool) error {
+		a := &spooledArchive{spool: sp, byPath: map[string]oci.Descriptor{}, links: map[string]string{}}
+		if err := a.read(ctx, archive); err != nil {
+			return err
+		}
+		return f(a)
+	})
 }
 
 // spooledArchive has the files of an archive. Their paths never reach the file system.
@@ -122,7 +128,7 @@ func (a *spooledArchive) readEntries(ctx context.Context, entries *tar.Reader, i
 			written += n
 			switch {
 			case written > cfg.expansionLimit(in.bytes):
-				return tooLargef("%d bytes of the archive unpack to %d; see Config.MaxExpansion", in.bytes, written)
+				return tooLargef("%d bytes of the archive unpack to %d; %s", in.bytes, written, raiseExpansion)
 			case errors.Is(err, io.EOF):
 				return nil
 			case err != nil:
@@ -139,7 +145,7 @@ func (a *spooledArchive) readEntries(ctx context.Context, entries *tar.Reader, i
 		case err != nil:
 			return err
 		case h.Size > cfg.MaxImageBytes-written:
-			return tooLargef("the archive has more than the %d bytes of Config.MaxImageBytes", cfg.MaxImageBytes)
+			return tooLargef("the archive has more than %d bytes; %s", cfg.MaxImageBytes, raiseBytes)
 		case len(h.Name)+len(h.Linkname) > 1024:
 			return invalidf("the archive has a path of %d bytes", len(h.Name)+len(h.Linkname))
 		}
@@ -202,9 +208,16 @@ type archiveEntry struct {
 	name     string
 }
 
-func (a *spooledArchive) listImages(ctx context.Context) ([]archiveEntry, error) {
+// platformMerger returns what a name stands for that a layout has once for each platform.
+type platformMerger func(context.Context, []oci.Descriptor) (oci.Descriptor, error)
+
+func (a *spooledArchive) choosePlatform(_ context.Context, manifests []oci.Descriptor) (oci.Descriptor, error) {
+	return a.store.cfg.chooseManifest(manifests)
+}
+
+func (a *spooledArchive) listImages(ctx context.Context, merge platformMerger) ([]archiveEntry, error) {
 	if _, err := a.lookUp(oci.ImageIndexFile); err == nil {
-		return a.listLayout(ctx)
+		return a.listLayout(ctx, merge)
 	}
 	if _, err := a.lookUp("manifest.json"); err == nil {
 		return a.listDockerArchive(ctx)
@@ -213,7 +226,7 @@ func (a *spooledArchive) listImages(ctx context.Context) ([]archiveEntry, error)
 		invalidf(`the archive has neither index.json nor manifest.json; "docker save" writes such a file, "docker export" does not`)
 }
 
-func (a *spooledArchive) listLayout(ctx context.Context) (entries []archiveEntry, err error) {
+func (a *spooledArchive) listLayout(ctx context.Context, merge platformMerger) (entries []archiveEntry, err error) {
 	var index oci.Index
 	if err := a.readJSON(ctx, oci.ImageIndexFile, &index); err != nil {
 		return nil, err
@@ -238,7 +251,7 @@ func (a *spooledArchive) listLayout(ctx context.Context) (entries []archiveEntry
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(byPlatform)) {
-		d, err := a.store.cfg.chooseManifest(byPlatform[name])
+		d, err := merge(ctx, byPlatform[name])
 		if err != nil {
 			return nil, err
 		}

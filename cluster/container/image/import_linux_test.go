@@ -125,7 +125,7 @@ func TestOddArchivesLeaveNothing(t *testing.T) {
 			"b:1": newDraft(tarOf(file("../x", ""))),
 		})...), ""), image.ErrInvalid, "leaves the root")
 		wantError(w, try(bytes.NewReader(zstdPacked(tarOf(file("z", strings.Repeat("\x00", 90*megabyte))))), ""),
-			image.ErrTooLarge, "MaxExpansion")
+			image.ErrTooLarge, "maxExpansion")
 		wantError(w, try(layoutOf(saying("a"), "a:1"), "a@"+sha("")), image.ErrInvalid)
 		wantField(w, try(layoutOf(saying("a"), "latest"), ""), "Name")
 		wantField(w, try(of(layoutEntries(map[string]*draft{"a:1": saying("a"), "b:1": saying("b")})...), "c:1"),

@@ -221,7 +221,7 @@ func (s *settings) checkManifest(doc document) error {
 	}
 
 	if total > s.MaxImageBytes {
-		return tooLargef("its layers have %d bytes, and Config.MaxImageBytes is %d", total, s.MaxImageBytes)
+		return tooLargef("its layers have %d bytes, and %d are allowed; %s", total, s.MaxImageBytes, raiseBytes)
 	}
 
 	return checkDescriptor("the configuration", *doc.Config, maxDocumentBytes)

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 )
 
@@ -53,6 +55,9 @@ func (p Progress) String() string {
 // the mirrors and the registry if the policy says so, but never for a name that was imported. Calls share their
 // downloads from one registry.
 //
+// If the store belongs to a node's registry, a name that was imported into the cluster comes from the cluster, also
+// with the policy Never. While no server says whether a name was imported, Pull returns the image that the store has.
+//
 // A connection that brings less than 10 KB in 30 seconds is replaced. Pull gives up after five attempts at a layer
 // without progress, or three at a manifest, which takes seconds if the registry is down. Then, or if ctx ends, the
 // downloaded bytes stay for the next call: for an hour, unless room is short.
@@ -99,26 +104,68 @@ func (p *pull) run(ctx context.Context) (Image, error) {
 		p.present = nil
 	}
 
-	switch r := p.present; {
-	case r != nil && (r.Imported || p.Policy != Always && r.admits(p.Credentials)):
+	if r := p.present; r != nil && (r.Imported || p.Policy != Always && r.admits(p.Credentials)) {
 		img, err := p.usePresent(ctx, r)
 		if !errors.Is(err, errBlobMissing) || r.Imported || p.Policy == Never {
 			return img, err
 		}
 		p.present = nil
+	}
+
+	return p.fetch(ctx)
+}
+
+// fetch gets the image from the cluster if the name was imported there, and else from the name's own registry.
+func (p *pull) fetch(ctx context.Context) (Image, error) {
+	endpoints, err := p.findImported(ctx)
+	switch r := p.present; {
+	case err != nil && r != nil && r.admits(p.Credentials):
+		// The name may be imported, and then its own registry would give a stranger's image.
+		return p.usePresent(ctx, r)
+	case err != nil:
+		return Image{}, fmt.Errorf("asking the cluster whether the image was imported: %w", err)
+	case endpoints != nil: // an import counts as being on each node, also for the policy Never
 	case p.Policy == Never && r != nil:
 		return Image{}, fmt.Errorf("%w: the store has it for other credentials, and the policy is Never", ErrDenied)
 	case p.Policy == Never:
 		return Image{}, fmt.Errorf("%w in the store, and the policy is Never", ErrNotFound)
+	default:
+		endpoints = p.listEndpoints()
 	}
 
 	p.pulls.Add(1)
-	img, err := p.askMirrorsAndRegistry(ctx)
+	img, err := p.askInTurn(ctx, endpoints)
 	if err != nil {
 		p.failedPulls.Add(1)
 	}
 
 	return img, err
+}
+
+func clusterEndpoint(peers *blobshare.Peers, repository string) []endpoint {
+	return []endpoint{{host: peers.Registry, repository: repository, isPlain: true, transport: peers.Transport}}
+}
+
+// findImported returns nil unless the cluster's registry has the image under its own name.
+func (p *pull) findImported(ctx context.Context) ([]endpoint, error) {
+	peers := p.peers.Load()
+	if peers == nil || peers.FindImported == nil || peers.Registry == p.name.registry {
+		return nil, nil
+	}
+
+	repository, err := peers.FindImported(ctx, p.name.registry+"/"+p.name.repository, p.name.tagOrDigest())
+	if err != nil || repository == "" {
+		return nil, err
+	}
+
+	return clusterEndpoint(peers, repository), nil
+}
+
+func (p *pull) listEndpoints() []endpoint {
+	if peers := p.peers.Load(); peers != nil && peers.Registry == p.name.registry {
+		return clusterEndpoint(peers, p.name.repository)
+	}
+	return p.cfg.endpoints(p.name)
 }
 
 // usePresent unpacks layers again if it must: after a crash of the machine, or in another user namespace.
@@ -129,23 +176,34 @@ func (p *pull) usePresent(ctx context.Context, r *record) (Image, error) {
 	return p.catalog.use(r, p.Lease)
 }
 
-// askMirrorsAndRegistry returns the registry's error, which alone says what is wrong with the image.
-func (p *pull) askMirrorsAndRegistry(ctx context.Context) (img Image, err error) {
-	endpoints := p.cfg.endpoints(p.name)
-	if peers := p.peers.Load(); peers != nil && peers.Registry == p.name.registry {
-		endpoints = []endpoint{
-			{host: peers.Registry, repository: p.name.repository, isPlain: true, transport: peers.Transport},
-		}
-	}
-
+// askInTurn asks the mirrors, and then the registry, which is the last endpoint. It returns the registry's error, which
+// alone says what is wrong with the image.
+func (p *pull) askInTurn(ctx context.Context, endpoints []endpoint) (img Image, err error) {
+	registry := endpoints[len(endpoints)-1]
+	var ofMirror, overPlainHTTP error
 	for _, at := range endpoints {
 		img, err = p.askWithEachCredential(ctx, at)
 		if err == nil || ctx.Err() != nil || storedir.IsDiskFull(err) {
+			return img, err
+		}
+		if at.mirrorOf == "" {
 			break
 		}
-		if at.mirrorOf != "" {
-			p.cfg.Logger.Warn("a mirror has failed", "mirror", at.host, "image", p.name.String(), "error", err)
+
+		p.cfg.Logger.Warn("a mirror has failed", "mirror", at.host, "image", p.name.String(), "error", err)
+		if ofMirror == nil || isFinal(err) {
+			ofMirror = err
 		}
+		if at.isPlain && at.host == registry.host {
+			overPlainHTTP = err
+		}
+	}
+
+	switch {
+	case overPlainHTTP != nil && errors.Is(err, http.ErrSchemeMismatch): // the registry is its own mirror
+		return img, overPlainHTTP
+	case ofMirror != nil && !isFinal(err): // as on a machine that reaches only its mirrors
+		return img, fmt.Errorf("from a mirror: %s; from the registry: %w", ofMirror.Error(), err)
 	}
 
 	return img, err
@@ -163,7 +221,7 @@ func (p *pull) askWithEachCredential(ctx context.Context, at endpoint) (Image, e
 		}
 	}
 
-	img, err := p.ask(ctx, p.openRepository(at, p.cfg.machineLogin), nil)
+	img, err := p.ask(ctx, p.openRepository(at, p.cfg.machineLogin(at)), nil)
 	if first != nil && errors.Is(err, ErrDenied) {
 		err = first
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -84,7 +85,7 @@ type repository struct {
 }
 
 func (s *Store) openRepository(at endpoint, login auth.CredentialFunc) *repository {
-	transport, peers := s.cfg.Transport, s.peers.Load()
+	transport, peers := http.RoundTripper(s.transports), s.peers.Load()
 	if at.transport != nil {
 		transport, peers = at.transport, nil
 	}
@@ -146,17 +147,23 @@ func (r *repository) explain(err error) error {
 
 	switch {
 	case errors.Is(err, auth.ErrBasicCredentialNotFound):
-		return fmt.Errorf(
-			"%w: %s wants credentials, and neither the caller's nor Config.DockerConfig have any for this image",
-			ErrDenied, r.host,
-		)
+		return fmt.Errorf("%w: %s wants credentials; give the pod a pull secret, or set a username and a password %s",
+			ErrDenied, r.host, forRegistry)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		return fmt.Errorf("%s: %w; Config.Transport sets whom to trust", r.host, err)
+		return fmt.Errorf("%s: %w; set the CA %s", r.host, err, forRegistry)
+	case isTLSAlert(err):
+		return fmt.Errorf("%s: %w; if it wants a client certificate, set one %s", r.host, err, forRegistry)
 	case errors.Is(err, http.ErrSchemeMismatch):
-		return fmt.Errorf("%s speaks no TLS; Config.PlainHTTP would allow that: %w", r.host, err)
+		return fmt.Errorf("%s speaks no TLS; to allow that, set plainHTTP %s: %w", r.host, forRegistry, err)
 	}
 
 	return fmt.Errorf("%s: %w", r.host, err)
+}
+
+// isTLSAlert reports whether the server has refused the handshake. Package crypto/tls has no type for that.
+func isTLSAlert(err error) bool {
+	failure, ok := errors.AsType[*net.OpError](err)
+	return ok && failure.Op == "remote error"
 }
 
 var errRangeRefused = errors.New("the range is refused")

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -19,14 +18,14 @@ import (
 // Store has the images of one machine. All methods are safe for concurrent use.
 type Store struct {
 	registryAccess
-	cfg          settings
-	dir          directory
-	lock         *os.File
-	ownTransport *http.Transport // nil if it is the caller's
-	catalog      *catalog
-	locks        chans.Locks // by path; calls share a download or a layer so, and if one gives up the next goes on
-	peers        atomic.Pointer[blobshare.Peers]
-	unusedSince  map[string]time.Time // by path, as the collector has seen it; under its lock
+	cfg         settings
+	dir         directory
+	lock        *os.File
+	transports  *hostTransports
+	catalog     *catalog
+	locks       chans.Locks // by path; calls share a download or a layer so, and if one gives up the next goes on
+	peers       atomic.Pointer[blobshare.Peers]
+	unusedSince map[string]time.Time // by path, as the collector has seen it; under its lock
 
 	life      context.Context
 	stop      context.CancelCauseFunc
@@ -77,21 +76,7 @@ func Open(config Config) (*Store, error) {
 		return nil, callError("opening "+cfg.Dir, err)
 	}
 
-	if cfg.Transport == nil {
-		// Or a new request would reuse a dead connection.
-		s.ownTransport = &http.Transport{
-			Proxy:                  http.ProxyFromEnvironment,
-			ForceAttemptHTTP2:      true,
-			IdleConnTimeout:        30 * time.Second,
-			TLSHandshakeTimeout:    stallTime,
-			MaxIdleConnsPerHost:    parallelDownloads,
-			MaxResponseHeaderBytes: 64 << 10,
-			HTTP2:                  &http.HTTP2Config{SendPingTimeout: stallTime / 2, PingTimeout: stallTime / 3},
-		}
-
-		s.cfg.Transport = s.ownTransport
-	}
-
+	s.transports = newHostTransports(&cfg.Config)
 	s.registryAccess = blobshare.To(sharedStore{s})
 	s.life, s.stop = context.WithCancelCause(context.Background())
 	s.calls.Go(s.collectRegularly)
@@ -105,9 +90,7 @@ func (s *Store) Close() error {
 		s.stop(clusterparts.ErrClosed)
 		s.startMu.Unlock()
 		s.calls.Wait()
-		if s.ownTransport != nil {
-			s.ownTransport.CloseIdleConnections()
-		}
+		s.transports.closeIdleConnections()
 		storedir.Unlock(s.lock)
 		close(s.done)
 	})

@@ -52,11 +52,11 @@ type allowance struct {
 // unpackAllowance returns the lower of the two limits for an image of that packed size, of which a part is verified.
 func (s *settings) unpackAllowance(verified, packed int64) allowance {
 	if limit := s.expansionLimit(verified); limit < s.MaxImageBytes-packed {
-		return allowance{limit, tooLargef("%d bytes unpack to more than %d; see Config.MaxExpansion", verified, limit)}
+		return allowance{limit, tooLargef("%d bytes unpack to more than %d; %s", verified, limit, raiseExpansion)}
 	}
 	return allowance{
 		s.MaxImageBytes - packed,
-		tooLargef("it takes more than the %d bytes of Config.MaxImageBytes", s.MaxImageBytes),
+		tooLargef("it takes more than %d bytes; %s", s.MaxImageBytes, raiseBytes),
 	}
 }
 

@@ -263,8 +263,8 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 		"half a tar file":           {above(good[:50_000]), image.ErrInvalid, "unexpected EOF"},
 		"half a gzip stream":        {changed(func(d *draft) { d.addLayer(good, gzipped(good)[:50_000]) }), image.ErrInvalid, "unexpected EOF"},
 
-		"zeros":               {bomb(func() []byte { return tarOf(file("z", strings.Repeat("\x00", 80*megabyte))) }), image.ErrTooLarge, "MaxExpansion"},
-		"zeros after the end": {bomb(func() []byte { return make([]byte, 80*megabyte) }), image.ErrTooLarge, "MaxExpansion"},
+		"zeros":               {bomb(func() []byte { return tarOf(file("z", strings.Repeat("\x00", 80*megabyte))) }), image.ErrTooLarge, "maxExpansion"},
+		"zeros after the end": {bomb(func() []byte { return make([]byte, 80*megabyte) }), image.ErrTooLarge, "maxExpansion"},
 		"zeros beside claims": {func(r *registry) {
 			zeros := tarOf(file("z", strings.Repeat("\x00", 120*megabyte)))
 			d := newDraft(slices.Repeat([][]byte{good}, 10)...).addLayer(zeros, zstdPacked(zeros)).addLayer(nil,
@@ -279,7 +279,7 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 			"extended attributes",
 		},
 		"129 layers":         {changed(func(d *draft) { d.manifest.Layers = slices.Repeat(d.manifest.Layers[:1], 129) }), image.ErrTooLarge, "129 layers"},
-		"a terabyte":         {changed(func(d *draft) { d.manifest.Layers[1].Size = 1 << 40 }), image.ErrTooLarge, "MaxImageBytes"},
+		"a terabyte":         {changed(func(d *draft) { d.manifest.Layers[1].Size = 1 << 40 }), image.ErrTooLarge, "maxImageBytes"},
 		"more than the disk": {changed(func(d *draft) { d.manifest.Layers[1].Size = 1 << 30 }), image.ErrDiskFull, "needs"},
 		"huge manifest":      {manifest(strings.Repeat(" ", 5*megabyte)), image.ErrTooLarge, "manifests/1"},
 
@@ -337,7 +337,7 @@ func TestImpliedDirectoriesCountTowardsTheSize(t *testing.T) {
 	inWorld(t, "16m", func(w *world) {
 		w.origin.push("app:1", newDraft(tarOf(file(strings.Repeat("d/", 1000)+"f", ""))))
 		wantError(w, w.pullError(w.open(image.Config{MaxImageBytes: megabyte}), "origin.test/app:1", plainly),
-			image.ErrTooLarge, "MaxImageBytes")
+			image.ErrTooLarge, "maxImageBytes")
 		wantEmpty(w, w.dir)
 	})
 }

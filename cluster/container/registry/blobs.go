@@ -75,11 +75,18 @@ func (r *Registry) addCopy(ctx context.Context, repository string, id digest.Dig
 	return err
 }
 
-// mountBlob adds a blob of another repository, or of any if from is "", to a repository.
-func (r *Registry) mountBlob(ctx context.Context, repository string, id digest.Digest, from string) error {
+// mountBlob adds a blob to a repository, if a repository that isSource accepts has the blob.
+func (r *Registry) mountBlob(
+	ctx context.Context, repository string, id digest.Digest, isSource func(repository string) bool,
+) error {
 	known, err := r.blobs.Get(ctx, id.String())
 	if err != nil {
 		return err
+	}
+
+	source := slices.IndexFunc(known.Value.Repositories, isSource)
+	if source < 0 {
+		return unknownBlob(id)
 	}
 
 	blob, err := r.openBlob(ctx, id, known.Value) // the client will not send it, so some node must have it
@@ -95,7 +102,7 @@ func (r *Registry) mountBlob(ctx context.Context, repository string, id digest.D
 		}
 
 		b := row.Value
-		if len(b.Repositories) == 0 || from != "" && !slices.Contains(b.Repositories, from) {
+		if !slices.Contains(b.Repositories, known.Value.Repositories[source]) {
 			return unknownBlob(id)
 		}
 
@@ -111,6 +118,12 @@ func (r *Registry) getBlob(w http.ResponseWriter, q request) error {
 	id, err := parseDigest(q.reference)
 	if err != nil {
 		return err
+	}
+
+	if q.Method == http.MethodHead {
+		if err := r.reserve(q, id); err != nil {
+			return err
+		}
 	}
 
 	row, err := r.blobs.Get(q.Context(), id.String())
@@ -135,6 +148,10 @@ func (r *Registry) getBlob(w http.ResponseWriter, q request) error {
 func (r *Registry) deleteBlob(w http.ResponseWriter, q request) error {
 	id, err := parseDigest(q.reference)
 	if err != nil {
+		return err
+	}
+
+	if err := r.refuseIfUsed(q, func(c *contents) []imageUser { return c.usersNeeding(id) }); err != nil {
 		return err
 	}
 

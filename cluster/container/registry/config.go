@@ -34,6 +34,16 @@ type Config struct {
 	// must be longer than a push takes. Default: 1 hour; at least 1 second.
 	CollectAfter time.Duration
 
+	// KeepUnused is how long an image stays that has neither a tag nor a user: see Image.UsedBy. The time starts again
+	// when the server that collects restarts. An image that an earlier version of the registry has stored stays until
+	// [Registry.Prune]. Give all servers the same value. Default: images are not collected; at least 1 second.
+	KeepUnused time.Duration
+
+	// MaxReplaced limits the unused images that a tag leaves behind. A push to a tag through this node removes at
+	// once all but the MaxReplaced newest unused images that have had the tag. The push spares the images that a client
+	// has pushed over HTTP within CollectAfter, and the images of earlier versions. Default: no limit; not negative.
+	MaxReplaced int
+
 	// Logger receives messages about failed requests and repairs. Nil discards.
 	Logger *slog.Logger
 }
@@ -67,6 +77,13 @@ func (c Config) check() (Config, error) {
 	}
 	if c.CollectAfter < time.Second {
 		errs.Add("CollectAfter", "must be at least 1 s")
+	}
+
+	if c.KeepUnused != 0 && c.KeepUnused < time.Second {
+		errs.Add("KeepUnused", "must be at least 1 s")
+	}
+	if c.MaxReplaced < 0 {
+		errs.Add("MaxReplaced", "must not be negative")
 	}
 
 	for i, u := range c.Users {

@@ -9,6 +9,10 @@
 // for all pods, without DNS or certificates. When the push returns, the image is synced on three nodes, or on all nodes
 // that are up if there are fewer. If a node is lost, its copies are made again.
 //
+// [Registry.Handler] serves the registry with other logins, such as those of Kubernetes' API. [Registry.Import] stores
+// images under the names of other registries, for machines without a network. [Registry.List], [Registry.Remove] and
+// Config.KeepUnused keep the registry from growing without end.
+//
 // A layer of any other registry comes into the cluster once, and the nodes get the layer from each other.
 //
 // https://github.com/clusterparts/clusterparts/blob/main/docs/library/registry.md has the guide.

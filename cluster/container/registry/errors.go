@@ -68,6 +68,10 @@ func (r *Registry) writeError(w http.ResponseWriter, req *http.Request, err erro
 		}
 	}
 
+	writeRefusal(w, answer)
+}
+
+func writeRefusal(w http.ResponseWriter, answer *refusal) {
 	writeJSON(w, answer.status, "application/json", map[string]any{"errors": []*refusal{answer}})
 }
 

@@ -122,6 +122,10 @@ func newSite(t *testing.T, nodes int, outside http.RoundTripper) *site {
 }
 
 func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTripper) *site {
+	return newSiteWith(t, nodes, workers, outside, func(*registry.Config) {})
+}
+
+func newSiteWith(t *testing.T, nodes, workers int, outside http.RoundTripper, change func(*registry.Config)) *site {
 	s := &site{t: t, members: map[string]*member{}}
 	for i := range nodes + workers {
 		// An image store's layers need extended attributes, which tmpfs has for ordinary users only from Linux 6.6.
@@ -146,7 +150,7 @@ func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTrip
 		Configure: func(c *cluster.Config) {
 			m := s.members[c.Name]
 			log := slog.New(slog.NewTextHandler(m, &slog.HandlerOptions{Level: slog.LevelWarn}))
-			m.Registry = must(registry.Open(registry.Config{
+			cfg := registry.Config{
 				Dir:          m.dir,
 				Logger:       log,
 				Images:       m.images,
@@ -155,7 +159,9 @@ func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTrip
 				Users: []registry.User{
 					{Name: "ci", Password: "secret"}, {Name: "reader", Password: "other", ReadOnly: true},
 				},
-			}))
+			}
+			change(&cfg)
+			m.Registry = must(registry.Open(cfg))
 
 			c.Addons = []cluster.Addon{m.Addon()}
 			if workers > 0 {
@@ -220,7 +226,9 @@ func (m *member) expectPull(name string, p picture, logins ...image.Credential) 
 // picture is an image with one file.
 type picture struct{ data, layer, config, manifest []byte }
 
-func newPicture(size int) picture {
+func newPicture(size int) picture { return newPictureFor(runtime.GOARCH, size) }
+
+func newPictureFor(architecture string, size int) picture {
 	p := picture{data: make([]byte, size)}
 	rand.Read(p.data)
 	var layer bytes.Buffer
@@ -230,7 +238,7 @@ func newPicture(size int) picture {
 	check(w.Close())
 	p.layer = layer.Bytes()
 	p.config = must(json.Marshal(oci.Image{
-		Platform: oci.Platform{OS: "linux", Architecture: runtime.GOARCH},
+		Platform: oci.Platform{OS: "linux", Architecture: architecture},
 		RootFS:   oci.RootFS{Type: "layers", DiffIDs: []digest.Digest{digest.FromBytes(p.layer)}},
 	}))
 

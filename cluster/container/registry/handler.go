@@ -12,7 +12,12 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-const clientTimeout = time.Minute // for one read or write
+const (
+	clientTimeout = time.Minute // for one read or write
+
+	versionHeader = "Docker-Distribution-Api-Version"
+	apiVersion    = "registry/2.0"
+)
 
 var (
 	routePattern      = regexp.MustCompile(`^/v2/(.+)/(blobs/uploads|blobs|manifests|tags|referrers)/([^/]*)$`)
@@ -34,7 +39,8 @@ func parseDigest(text string) (digest.Digest, error) {
 type request struct {
 	*http.Request
 	repository string
-	reference  string // the last part of the path
+	reference  string     // the last part of the path
+	allows     permission // nil for a node of the cluster
 }
 
 func (q request) location(kind, reference string) string {
@@ -58,7 +64,8 @@ func (r *Registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		r.denied.Add(1)
 		r.writeError(w, req, refuse(http.StatusForbidden, "DENIED", "this user may only pull"))
 	default:
-		r.handle(r.route)(w, req)
+		allows := func(_ context.Context, verb, _ string) bool { return !user.ReadOnly || verb == VerbPull }
+		r.Handler(allows).ServeHTTP(w, req)
 	}
 }
 
@@ -68,7 +75,7 @@ func (r *Registry) handle(serve func(http.ResponseWriter, *http.Request) error) 
 		client := &exchange{ResponseWriter: w, body: req.Body, control: http.NewResponseController(w)}
 		err := r.call(req.Context(), func(ctx context.Context) error {
 			defer client.finish()
-			defer context.AfterFunc(r.life, client.interrupt)()
+			defer context.AfterFunc(ctx, client.interrupt)()
 			inner := req.WithContext(ctx)
 			inner.Body = io.NopCloser(client)
 			return serve(client, inner)
@@ -131,12 +138,22 @@ func (e *exchange) finish() {
 	e.isOver = true
 }
 
+// route serves a node of the cluster.
 func (r *Registry) route(w http.ResponseWriter, req *http.Request) error {
-	w.Header().Set("Docker-Distribution-Api-Version", "registry/2.0")
+	return r.routeFor(nil, w, req)
+}
+
+// routeFor serves a client who has the right that Describe names.
+func (r *Registry) routeFor(allows permission, w http.ResponseWriter, req *http.Request) error {
+	w.Header().Set(versionHeader, apiVersion)
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	if req.URL.Path == "/v2/" {
 		writeJSON(w, http.StatusOK, "application/json", struct{}{})
 		return nil
+	}
+
+	if req.URL.Path == catalogPath && req.Method == http.MethodGet && allows != nil {
+		return r.listRepositories(allows, w, req)
 	}
 
 	parts := routePattern.FindStringSubmatch(req.URL.Path)
@@ -144,9 +161,16 @@ func (r *Registry) route(w http.ResponseWriter, req *http.Request) error {
 		return refuse(http.StatusNotFound, "UNSUPPORTED", "there is no such endpoint")
 	}
 
-	q := request{req, parts[1], parts[3]}
-	if !isRepository(q.repository) {
+	q := request{req, parts[1], parts[3], allows}
+	isPullOfImport := allows == nil && isImported(pulledRepository(req))
+	if !isRepository(q.repository) && !isPullOfImport {
 		return refuse(http.StatusBadRequest, "NAME_INVALID", "%.100q is not like team/app", q.repository)
+	}
+
+	if parts[2] == "blobs/uploads" {
+		if err := r.reserveUpload(q); err != nil {
+			return err
+		}
 	}
 
 	switch req.Method + " " + parts[2] {

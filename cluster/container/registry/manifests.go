@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
@@ -33,14 +34,18 @@ type manifest struct {
 	Config, Subject         *oci.Descriptor
 	Layers, Manifests       []oci.Descriptor
 	Annotations             map[string]string
+
+	isPartial bool // an index of an archive, which may lack some of its manifests
 }
 
 func invalidManifest(format string, args ...any) error {
 	return refuse(http.StatusBadRequest, "MANIFEST_INVALID", format, args...)
 }
 
+const missingReferenceCode = "MANIFEST_BLOB_UNKNOWN"
+
 func missingReference(id digest.Digest) error {
-	return refuse(http.StatusBadRequest, "MANIFEST_BLOB_UNKNOWN", "the repository lacks %s", id)
+	return refuse(http.StatusBadRequest, missingReferenceCode, "the repository lacks %s", id)
 }
 
 // parseManifest fills in MediaType.
@@ -120,12 +125,21 @@ func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 			maxReferences)
 	}
 
-	subject, err := r.storeManifest(q.Context(), q.repository, id, tags, q.Header.Get("Content-Type"), data)
+	m, err := parseManifest(q.Header.Get("Content-Type"), data)
 	if err != nil {
 		return err
 	}
-	if subject != "" {
-		w.Header().Set("Oci-Subject", subject.String())
+
+	if err := r.reserve(q, id); err != nil {
+		return err
+	}
+	if err := r.storeManifest(q.Context(), q.repository, id, tags, m, data); err != nil {
+		return err
+	}
+	r.trimReplaced(q.Context(), q.repository, tags...)
+
+	if m.Subject != nil {
+		w.Header().Set("Oci-Subject", m.Subject.Digest.String())
 	}
 
 	w.Header()["Oci-Tag"] = asked
@@ -134,18 +148,10 @@ func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 
 // storeManifest copies the manifest and its blobs to other nodes, and then makes it known in one transaction.
 func (r *Registry) storeManifest(
-	ctx context.Context, repository string, id digest.Digest, tags []string, contentType string, data []byte,
-) (subject digest.Digest, err error) {
-	m, err := parseManifest(contentType, data)
-	if err != nil {
-		return "", err
-	}
-	if m.Subject != nil {
-		subject = m.Subject.Digest
-	}
-
+	ctx context.Context, repository string, id digest.Digest, tags []string, m manifest, data []byte,
+) error {
 	var blobs []digest.Digest
-	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
+	_, err := r.node.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
 		blobs, err = r.useReferences(tx, repository, m)
 		return err
 	})
@@ -157,11 +163,12 @@ func (r *Registry) storeManifest(
 		err = r.replicateAll(ctx, append(blobs, id))
 	}
 	if err != nil {
-		return "", err
+		return err
 	}
 
 	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if _, err := r.useReferences(tx, repository, m); err != nil {
+		blobs, err := r.useReferences(tx, repository, m)
+		if err != nil {
 			return err
 		}
 
@@ -169,21 +176,47 @@ func (r *Registry) storeManifest(
 		if err != nil {
 			return err
 		}
-
-		err = errors.Join(r.blobs.PutTx(tx, own.Key, own.Value),
-			r.manifests.PutTx(tx, manifestKey(repository, id), manifestRow{m.MediaType, append(blobs, id), subject}))
-		for _, tag := range tags {
-			err = errors.Join(err, r.tags.PutTx(tx, tagKey(repository, tag), id))
+		if err := r.blobs.PutTx(tx, own.Key, own.Value); err != nil {
+			return err
 		}
 
-		return err
+		// What the row records of earlier pushes stays. A damaged row counts as that of an earlier version.
+		old, err := r.manifests.GetTx(tx, manifestKey(repository, id))
+		row := old.Value
+		if errors.Is(err, raftstore.ErrNotFound) || !row.isOld() {
+			row.Pushed = time.Now().UTC()
+		}
+
+		row.MediaType = m.MediaType
+		row.Blobs = append(blobs, id)
+		if m.Subject != nil {
+			row.Subject = m.Subject.Digest
+		}
+
+		return r.putManifestTx(tx, repository, id, row, tags)
 	})
 
 	if err == nil {
 		r.pushes.Add(1)
 	}
 
-	return subject, err
+	return err
+}
+
+// putManifestTx writes the row of a manifest, and moves the tags to the manifest.
+func (r *Registry) putManifestTx(
+	tx *raftstore.Tx, repository string, id digest.Digest, row manifestRow, tags []string,
+) error {
+	if !row.isOld() { // or the tags that it had before would seem to be known
+		row.addTags(tags...)
+	}
+
+	err := r.manifests.PutTx(tx, manifestKey(repository, id), row)
+	for _, tag := range tags {
+		err = errors.Join(err, r.tags.PutTx(tx, tagKey(repository, tag), id))
+	}
+
+	return err
 }
 
 // useReferences checks that the repository has what a manifest names, writes those rows again, and returns their
@@ -199,6 +232,7 @@ func (r *Registry) useReferences(tx *raftstore.Tx, repository string, m manifest
 
 		switch isMissing := errors.Is(err, raftstore.ErrNotFound); {
 		case isMissing && len(d.URLs) > 0: // a layer that may not be distributed
+		case isMissing && m.isPartial:
 		case isMissing:
 			return nil, missingReference(d.Digest)
 		case err != nil:
@@ -240,6 +274,12 @@ func (r *Registry) getManifest(w http.ResponseWriter, q request) error {
 		return err
 	}
 
+	if q.Method == http.MethodHead && q.reference == id.String() { // the client may be about to name it in an index
+		if err := r.reserve(q, id); err != nil {
+			return err
+		}
+	}
+
 	row, err := r.manifests.Get(q.Context(), manifestKey(q.repository, id))
 	if err != nil {
 		return orUnknownManifest(err)
@@ -257,8 +297,8 @@ func (r *Registry) getManifest(w http.ResponseWriter, q request) error {
 	return nil
 }
 
-func (r *Registry) readManifest(ctx context.Context, id digest.Digest) ([]byte, error) {
-	row, err := r.blobs.Get(ctx, id.String())
+func (r *Registry) readManifest(ctx context.Context, id digest.Digest, opts ...raftstore.ReadOption) ([]byte, error) {
+	row, err := r.blobs.Get(ctx, id.String(), opts...)
 	if err != nil {
 		return nil, orUnknownManifest(err)
 	}
@@ -280,6 +320,16 @@ func (r *Registry) readManifest(ctx context.Context, id digest.Digest) ([]byte, 
 // deleteManifest deletes a tag, or a manifest with its tags.
 func (r *Registry) deleteManifest(w http.ResponseWriter, q request) error {
 	id, err := r.resolve(q)
+	if err != nil {
+		return err
+	}
+
+	err = r.refuseIfUsed(q, func(c *contents) []imageUser {
+		if q.reference != id.String() {
+			return c.uses.byTag[q.reference]
+		}
+		return c.usersNeeding(id)
+	})
 	if err != nil {
 		return err
 	}

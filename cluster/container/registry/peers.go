@@ -26,6 +26,7 @@ func (r *Registry) peerHandler() http.Handler {
 	mux.Handle("/v2/", r.handle(r.route))
 	mux.Handle("GET /copies/{digest}", r.handle(r.getCopy))
 	mux.Handle("PUT /copies/{digest}", r.handle(r.putCopy))
+	mux.Handle("DELETE /copies/{digest}", r.handle(r.deleteCopy))
 	mux.Handle("GET /layers/{digest}/{host}", r.handle(r.getLayer))
 
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {

@@ -4,17 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
-	"strings"
 	"sync"
 	"sync/atomic"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -105,7 +100,12 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 		r.node, r.peers = node, newPeers(node, nil)
 		r.isAttached.Store(true)
 		if r.cfg.Images != nil {
-			blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{Registry: Host, Transport: serverTransport{r.peers}})
+			server := serverTransport{r.peers}
+			blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{
+				Registry:     Host,
+				Transport:    server,
+				FindImported: server.findImported,
+			})
 		}
 		return cluster.Attachment{Stats: func() any { return r.Stats() }, Close: r.Close}, nil
 	}
@@ -115,10 +115,11 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 	r.isAttached.Store(true)
 	if r.cfg.Images != nil {
 		blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{
-			Registry:  Host,
-			Transport: r.peers.to(node.Name()),
-			Find:      r.findSources,
-			Open:      r.openLayer,
+			Registry:     Host,
+			Transport:    r.peers.to(node.Name()),
+			FindImported: r.findImported,
+			Find:         r.findSources,
+			Open:         r.openLayer,
 		})
 	}
 
@@ -198,56 +199,4 @@ func (r *Registry) call(ctx context.Context, body func(context.Context) error) e
 	}
 
 	return err
-}
-
-// Push copies an image of Config.Images, such as one of FromBinary, into the registry. to is like "team/app:1", with or
-// without [Host] before it; the default tag is "latest". Push returns the name with the digest, which stands for this
-// image for good.
-//
-// Errors: *clusterparts.FieldError, image.ErrNotFound, image.ErrTooLarge, image.ErrDiskFull, ErrUnavailable, ErrNoNode,
-// cluster.ErrNoStore on a worker, clusterparts.ErrClosed, ctx's and the store's.
-func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, err error) {
-	repository, tag, hasTag := strings.Cut(strings.TrimPrefix(to, Host+"/"), ":")
-	if !hasTag {
-		tag = "latest"
-	}
-
-	if !isRepository(repository) || !tagPattern.MatchString(tag) {
-		return "", &clusterparts.FieldError{
-			Object: "registry",
-			Path:   "to",
-			Reason: fmt.Sprintf("is %.100q; must be like team/app:1", to),
-		}
-	}
-	if r.cfg.Images == nil {
-		return "", &clusterparts.FieldError{Object: "registry.Config", Path: "Images", Reason: "is required for Push"}
-	}
-
-	err = r.call(ctx, func(ctx context.Context) error {
-		data, err := blobshare.Of(r.cfg.Images).Export(ctx, name,
-			func(ctx context.Context, id string, blob io.Reader) error {
-				if r.mountBlob(ctx, repository, digest.Digest(id), "") == nil {
-					return nil
-				}
-				return r.storeBlob(ctx, repository, digest.Digest(id), blob, r.cfg.MaxBlobBytes)
-			})
-
-		if err != nil {
-			return err
-		}
-
-		id := digest.FromBytes(data)
-		pinned = Host + "/" + repository + "@" + id.String()
-		_, err = r.storeManifest(ctx, repository, id, []string{tag}, "", data)
-		return err
-	})
-
-	if storedir.IsDiskFull(err) && !errors.Is(err, image.ErrDiskFull) {
-		err = fmt.Errorf("%w: %w", image.ErrDiskFull, err)
-	}
-	if err != nil {
-		return "", fmt.Errorf("registry: pushing %s: %w", to, err)
-	}
-
-	return pinned, nil
 }

@@ -26,6 +26,9 @@ type sweeper struct {
 	*Registry
 	unused map[rowVersion]time.Time    // rows of blobs that no manifest names
 	stray  map[digest.Digest]time.Time // files without a row
+
+	unusedImages  map[rowVersion]time.Time // rows of manifests without a name or a user
+	reservedSince map[rowVersion]time.Time
 }
 
 type rowVersion struct {
@@ -83,11 +86,19 @@ func (s *sweeper) sweep(ctx context.Context) error {
 	// Every deletion has a condition, so it does no harm if two nodes take themselves for the first.
 	collects := slices.Index(nodes.up(nodes.names()), s.node.Name()) == 0
 	if collects && s.manifests.Stats().Undecodable == 0 {
-		err = s.collectRows(ctx, rows, isNamed)
+		err = errors.Join(s.expireReservations(ctx), s.collectRows(ctx, rows, isNamed))
 	}
 
-	return errors.Join(err, s.sweepFiles(ctx, nodes, rows), s.repair(ctx, nodes, rows, isNamed),
+	err = errors.Join(err, s.sweepFiles(ctx, nodes, rows), s.repair(ctx, nodes, rows, isNamed),
 		s.sweepSources(ctx, nodes, collects))
+
+	// Images come last, since their removal makes the rows above stale.
+	if !collects {
+		s.unusedImages = nil // they may be used meanwhile
+		return err
+	}
+
+	return errors.Join(err, s.collectImages(ctx))
 }
 
 func (s *sweeper) collectRows(
@@ -100,8 +111,7 @@ func (s *sweeper) collectRows(
 			continue
 		}
 		if version := (rowVersion{row.Key, row.Revision}); isOverdue(before, s.unused, version, s.cfg.CollectAfter) {
-			_, err := s.blobs.Delete(ctx, row.Key, raftstore.IfRevision(row.Revision))
-			if err != nil && !errors.Is(err, raftstore.ErrConflict) {
+			if err := s.deleteBlobRow(ctx, id, row.Revision); err != nil {
 				return err
 			}
 		}
@@ -202,7 +212,9 @@ func (s *sweeper) repair(
 	s.lacking.Store(int64(len(lacking)))
 	for _, id := range lacking {
 		if slices.Index(nodes.up(rows[id].Value.Holders), s.node.Name()) == 0 && ctx.Err() == nil {
-			if failure := s.replicate(ctx, id); err == nil && !errors.Is(failure, errNoCopy) { // only a push mends that
+			// Only a push mends a blob without a copy, and a blob without a row has just been removed.
+			failure := s.replicate(ctx, id)
+			if err == nil && !errors.Is(failure, errNoCopy) && !errors.Is(failure, raftstore.ErrNotFound) {
 				err = failure
 			}
 		}

@@ -96,8 +96,13 @@ func (s *uploads) removeStale(age time.Duration) {
 
 func (r *Registry) startUpload(w http.ResponseWriter, q request) error {
 	query := q.URL.Query()
+	isSource := func(repository string) bool {
+		isAsked := query.Get("from") == "" || query.Get("from") == repository
+		return isAsked && isRepository(repository) && (q.allows == nil || q.allows(q.Context(), VerbPull, repository))
+	}
+
 	if id, err := parseDigest(query.Get("mount")); err == nil &&
-		r.mountBlob(q.Context(), q.repository, id, query.Get("from")) == nil {
+		r.mountBlob(q.Context(), q.repository, id, isSource) == nil {
 		return answerCreated(w, q, "blobs", id)
 	}
 

@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -51,23 +50,39 @@ func pulledRepository(req *http.Request) string {
 func mayPullFor(p *workload.Pod, node, repository string) bool {
 	return p.Status.Node == node && !p.Finished() &&
 		slices.ContainsFunc(append(p.AllContainers(), p.Debug...), func(c workload.Container) bool {
-			rest, ok := strings.CutPrefix(c.Image, Host+"/"+repository)
-			return ok && (rest == "" || rest[0] == ':' || rest[0] == '@')
+			name, err := parseName(c.Image)
+			return err == nil && name.repository == repository
 		})
+}
+
+// admitsWorker reports whether the pod of a worker's request lets the worker pull from a repository.
+func (r *Registry) admitsWorker(req *http.Request, repository string, opts ...raftstore.ReadOption) (bool, error) {
+	worker, _ := req.Context().Value(workerKey{}).(string)
+	pod := req.Header.Get(podHeader)
+	if repository == "" || pod == "" || len(pod) >= 512 {
+		return false, nil
+	}
+
+	row, err := r.node.Pods.Get(req.Context(), pod, opts...)
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return false, nil
+	}
+
+	return err == nil && mayPullFor(&row.Value, worker, repository), err
 }
 
 // routeForWorker serves the repositories that the worker's pods name. It does not tell whether another exists.
 func (r *Registry) routeForWorker(w http.ResponseWriter, req *http.Request) error {
-	worker, _ := req.Context().Value(workerKey{}).(string)
-	repository, pod := pulledRepository(req), req.Header.Get(podHeader)
-	if repository != "" && pod != "" && len(pod) < 512 {
-		row, err := r.node.Pods.Get(req.Context(), pod)
-		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
-			return err
-		}
-		if err == nil && mayPullFor(&row.Value, worker, repository) {
-			return r.route(w, req)
-		}
+	if req.URL.Path == importedPath {
+		return r.answerImported(w, req)
+	}
+
+	isAllowed, err := r.admitsWorker(req, pulledRepository(req))
+	if err != nil {
+		return err
+	}
+	if isAllowed {
+		return r.route(w, req)
 	}
 
 	r.denied.Add(1)
@@ -78,18 +93,29 @@ func (r *Registry) routeForWorker(w http.ResponseWriter, req *http.Request) erro
 type serverTransport struct{ *peers }
 
 func (t serverTransport) RoundTrip(req *http.Request) (*http.Response, error) {
-	req, repository := req.Clone(req.Context()), pulledRepository(req)
-	for row, err := range t.node.Share.Pods.All(req.Context()) {
+	pod, err := t.findPod(req.Context(), pulledRepository(req))
+	if err != nil {
+		return nil, err
+	}
+
+	req = req.Clone(req.Context())
+	req.Header.Set(podHeader, pod)
+	return t.to(Host).RoundTrip(req)
+}
+
+// findPod returns the key of one of the worker's pods that names a repository, or "".
+func (t serverTransport) findPod(ctx context.Context, repository string) (key string, _ error) {
+	for row, err := range t.node.Share.Pods.All(ctx) {
 		if err != nil {
-			return nil, err
+			return "", err
 		}
 		if mayPullFor(&row.Value, t.node.Name(), repository) {
-			req.Header.Set(podHeader, row.Key)
+			key = row.Key
 			if row.Value.Status.Stop == "" { // one that stops may be gone on arrival
 				break
 			}
 		}
 	}
 
-	return t.to(Host).RoundTrip(req)
+	return key, nil
 }

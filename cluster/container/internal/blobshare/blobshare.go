@@ -6,6 +6,10 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"os"
+
+	"github.com/opencontainers/go-digest"
+	oci "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
 // A Blob is a packed layer, as one host serves it.
@@ -19,6 +23,9 @@ type Peers struct {
 	// Registry is a host in images' names that is asked through Transport alone: without TLS, mirrors or peers.
 	Registry  string
 	Transport http.RoundTripper
+	// FindImported returns the repository in which Registry has an image of another registry, or "" if Registry has no
+	// such image. name is a repository with its registry. An error means that nobody could be asked.
+	FindImported func(ctx context.Context, name, tagOrDigest string) (repository string, err error)
 
 	// Find is called before a layer is downloaded. It returns the peers to ask, in order. done is called when the
 	// download has ended.
@@ -44,6 +51,22 @@ type Store interface {
 	Export(
 		ctx context.Context, name string, put func(ctx context.Context, digest string, blob io.Reader) error,
 	) (manifest []byte, err error)
+	// ReadArchive takes an archive apart in a temporary directory, and calls use, after which the files are removed.
+	// Nothing is unpacked, and no platform is left out.
+	ReadArchive(ctx context.Context, archive io.Reader, use func(context.Context, Archive) error) error
+}
+
+// Archive is the content of an archive of images.
+type Archive struct {
+	Images []ArchiveImage // at least one
+	// Open returns the file that has a digest, or fs.ErrNotExist.
+	Open func(digest.Digest) (*os.File, error)
+}
+
+// ArchiveImage is an image or an index, under one of its names. Neither field has been checked.
+type ArchiveImage struct {
+	Name     string // "" if the archive has no full name for the image
+	Manifest oci.Descriptor
 }
 
 // Access is embedded in a type to give it a Store without an exported field or method.
