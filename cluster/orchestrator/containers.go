@@ -3,18 +3,14 @@ package orchestrator
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 )
-
-type containerSettings struct {
-	RuntimeClasses map[string]string   `json:"runtimeClasses"`
-	Mirrors        map[string][]string `json:"mirrors"`
-	DockerConfig   string              `json:"dockerConfig"`
-}
 
 // openContainerAddons returns the container runner and the registry.
 func (n *Node) openContainerAddons() ([]cluster.Addon, error) {
@@ -37,12 +33,14 @@ func (n *Node) openContainerAddons() ([]cluster.Addon, error) {
 // openImages comes first, so its lock is the one that a second node in the directory meets.
 func (n *Node) openImages() error {
 	s := n.settings
-	images, err := image.Open(image.Config{
-		Dir:          s.path(imagesDir),
-		Mirrors:      s.Containers.Mirrors,
-		DockerConfig: s.Containers.DockerConfig,
-		Logger:       n.log,
-	})
+	cfg, err := s.Containers.imageConfig()
+	if err != nil {
+		return err
+	}
+	cfg.Dir = s.path(imagesDir)
+	cfg.Logger = n.log
+
+	images, err := image.Open(cfg)
 	if errors.Is(err, image.ErrLocked) {
 		return fmt.Errorf("a node is running in %s already", s.Dir)
 	}
@@ -61,6 +59,8 @@ func (n *Node) openContainers() (*container.Runtime, error) {
 	containers, err := container.Open(container.Config{
 		Dir:            s.path(containersDir),
 		Images:         n.Images,
+		Program:        s.Containers.Runtime,
+		Cgroup:         s.Containers.Cgroup,
 		RuntimeClasses: s.Containers.RuntimeClasses,
 		SeccompDir:     s.path(seccompDir),
 		ServiceLinks:   true,
@@ -75,7 +75,15 @@ func (n *Node) openContainers() (*container.Runtime, error) {
 }
 
 func (n *Node) openRegistry() error {
-	opened, err := registry.Open(registry.Config{Dir: n.settings.path(registryDir), Images: n.Images, Logger: n.log})
+	cfg, err := n.settings.Containers.Pushed.registryConfig()
+	if err != nil {
+		return err
+	}
+	cfg.Dir = n.settings.path(registryDir)
+	cfg.Images = n.Images
+	cfg.Logger = n.log
+
+	opened, err := registry.Open(cfg)
 	if err != nil {
 		return fmt.Errorf("opening the registry: %w", err)
 	}
@@ -84,4 +92,21 @@ func (n *Node) openRegistry() error {
 	n.Registry = opened
 
 	return nil
+}
+
+// withRegistryHandler adds the registry to the handlers of the API, unless the program serves that path itself.
+func (n *Node) withRegistryHandler(handlers []apiserver.PathHandler) []apiserver.PathHandler {
+	const path = "/v2/"
+	if slices.ContainsFunc(handlers, func(h apiserver.PathHandler) bool { return h.Path == path }) {
+		return handlers
+	}
+
+	return append(slices.Clone(handlers), apiserver.PathHandler{
+		Path:       path,
+		Group:      registry.APIGroup,
+		Resource:   registry.APIResource,
+		Describe:   registry.Describe,
+		Handler:    n.Registry.Handler(apiserver.Allows),
+		WriteError: registry.WriteError,
+	})
 }

@@ -32,7 +32,7 @@ type Node struct {
 	API *apiserver.Server
 	// Images are the images on this machine.
 	Images *image.Store
-	// Registry has the images that were pushed to the cluster.
+	// Registry has the images that were pushed to the cluster or imported.
 	Registry *registry.Registry
 
 	program  *program
@@ -41,7 +41,7 @@ type Node struct {
 	log      *slog.Logger
 	closers  []func() error
 
-	pushing sync.Mutex // held across a push, since all use one name in Images
+	pushing sync.Mutex // held across the push of a program, since all use one name in Images
 
 	leaving sync.Mutex // held across Leave, so that the process learns the result before it exits
 	hasLeft bool
@@ -92,6 +92,7 @@ func limitPods(a *membership.Attributes) {
 
 func (n *Node) openAPI(cfg apiserver.Config) error {
 	cfg.Node = n.Node
+	cfg.Handlers = n.withRegistryHandler(cfg.Handlers)
 	if n.program.Kinds != nil {
 		cfg.Kinds = slices.Concat(cfg.Kinds, n.program.Kinds(n.Node))
 	}

@@ -15,22 +15,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 )
 
-// stagedImage is an image's name on its way into the registry. It stays until the next push, so pods here need not
-// unpack it again.
+// stagedImage is the name of a program's image on its way into the registry. It stays until the next push of a program,
+// so pods here need not unpack it again.
 const stagedImage = "orchestrator.invalid/push:staged"
-
-func imageCommands() []Command {
-	return []Command{
-		{
-			Name:          "image push",
-			Arguments:     "FILE NAME:TAG",
-			Summary:       `store a static program, or the output of "docker save", as an image`,
-			Run:           sendImage,
-			Serve:         pushImage,
-			needsMajority: true,
-		},
-	}
-}
 
 func sendImage(ctx context.Context, call *Call) error {
 	if call.Args[0] == "-" {
@@ -47,36 +34,47 @@ func sendImage(ctx context.Context, call *Call) error {
 }
 
 func pushImage(ctx context.Context, call *Call, n *Node) error {
-	n.pushing.Lock()
-	defer n.pushing.Unlock()
-
-	err := n.Images.Remove(ctx, stagedImage)
-	if err != nil && !errors.Is(err, image.ErrNotFound) {
-		return fmt.Errorf("removing the image of the last push: %w", err)
-	}
-
-	if err := n.stageImage(ctx, filepath.Base(call.Args[0]), bufio.NewReader(call.Stdin)); err != nil {
-		return fmt.Errorf("making an image of %s: %w", call.Args[0], err)
-	}
-
 	name := strings.TrimPrefix(call.Args[1], registry.Host+"/")
-	pinned, err := n.Registry.Push(ctx, stagedImage, name)
+	content := bufio.NewReader(call.Stdin)
+
+	var pinned string
+	var err error
+	if magic, _ := content.Peek(len(elf.ELFMAG)); string(magic) == elf.ELFMAG {
+		pinned, err = n.pushProgram(ctx, call.Args[0], content, name)
+	} else {
+		pinned, err = n.pushArchive(ctx, content, name)
+	}
 	if err != nil {
-		return fmt.Errorf("pushing %s: %w", name, err)
+		return err
 	}
 
 	return call.printf("%s/%s\n%s\n", registry.Host, name, pinned)
 }
 
-// stageImage takes a program or an archive.
-func (n *Node) stageImage(ctx context.Context, fileName string, content *bufio.Reader) error {
-	magic, _ := content.Peek(len(elf.ELFMAG)) // Import reports a file that is too short
-	if string(magic) == elf.ELFMAG {
-		return n.stageProgram(ctx, fileName, content)
+func (n *Node) pushArchive(ctx context.Context, content io.Reader, name string) (pinned string, err error) {
+	img, err := n.Registry.PushArchive(ctx, content, name)
+	if err != nil {
+		return "", err
 	}
 
-	_, err := n.Images.Import(ctx, content, image.ImportOptions{Name: stagedImage})
-	return err
+	repository, _, _ := strings.Cut(img.Name, ":")
+	return repository + "@" + img.Digest, nil
+}
+
+func (n *Node) pushProgram(ctx context.Context, path string, content io.Reader, name string) (string, error) {
+	n.pushing.Lock()
+	defer n.pushing.Unlock()
+
+	err := n.Images.Remove(ctx, stagedImage)
+	if err != nil && !errors.Is(err, image.ErrNotFound) {
+		return "", fmt.Errorf("removing the image of the last push: %w", err)
+	}
+
+	if err := n.stageProgram(ctx, filepath.Base(path), content); err != nil {
+		return "", fmt.Errorf("making an image of %s: %w", path, err)
+	}
+
+	return n.Registry.Push(ctx, stagedImage, name)
 }
 
 func (n *Node) stageProgram(ctx context.Context, fileName string, content io.Reader) (err error) {
