@@ -63,10 +63,19 @@ type Attachment struct {
 	// Shutdown is called as the first step of [Node.Shutdown], and by [Node.Leave] after the drain, while Run and the
 	// cluster still work. The last addon is called first. An error or a panic is returned by the node's method.
 	Shutdown func(ctx context.Context) error
+	// DrainConnections lets the requests of an addon's clients finish. DrainConnections is called after the Shutdown of
+	// all addons. Unlike Shutdown, DrainConnections is also called if [Node.Shutdown] finds no majority, so the
+	// function must not wait for the cluster. The last addon is called first. An error or a panic is returned by the
+	// node's method.
+	DrainConnections func(ctx context.Context) error
 	// Close is called once, after Run and the runs of all pods have returned and before the node's parts close. The
 	// last addon is called first. An error or a panic is returned by [Node.Close]. Only [LocalCluster.Close] calls the
 	// Undo of Steps after Close.
 	Close func() error
+	// Remove frees what the addon keeps on the machine for the node's next start. Remove is called after Close, if the
+	// node has left the cluster or has learned that it was forgotten. Remove may be called more than once. An error or
+	// a panic is returned by [Node.Leave] or [Node.Close].
+	Remove func() error
 }
 
 type attachedAddon struct {
@@ -143,7 +152,7 @@ func (w *wiring) openAddons() error {
 		}
 
 		w.guardAddon(&a)
-		w.closers = append(w.closers, a.close)
+		w.closers = append(w.closers, func() error { return w.closeAddon(a) })
 		w.addons.Store(new(append(slices.Clip(w.attachedAddons()), a)))
 
 		if err := w.attachTunnel(a.name, a.Tunnel); err != nil {
@@ -231,5 +240,6 @@ func (w *wiring) shutDownAddons(ctx context.Context) (errs []error) {
 			errs = append(errs, fmt.Errorf("cluster: shutting down addon %s: %w", a.name, err))
 		}
 	}
-	return errs
+
+	return append(errs, w.drainAddonConnections(ctx)...)
 }

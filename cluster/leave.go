@@ -60,7 +60,8 @@ func (w *wiring) evictAll(ctx context.Context) (errs []error, err error) {
 func (w *wiring) cleanMachine() error {
 	networkErr := w.network.Remove()
 	reserveErr := pressure.RemoveReserve(w.cfg.Dir)
-	return errors.Join(networkErr, reserveErr)
+	addonsErr := w.removeAddons()
+	return errors.Join(networkErr, reserveErr, addonsErr)
 }
 
 func (w *worker) leaveCluster(ctx context.Context) error {

@@ -139,6 +139,8 @@ func (w *wiring) stepAside(ctx context.Context, awaitCluster func(context.Contex
 	if err == nil {
 		errs = w.shutDownAddons(ctx)
 		err = w.heartbeat.AnnounceAbsence(ctx)
+	} else {
+		err = errors.Join(err, errors.Join(w.drainAddonConnections(ctx)...))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cluster: announcing the shutdown: %w", err)

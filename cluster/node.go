@@ -79,6 +79,8 @@ type (
 		setAttributes(func(*membership.Attributes)) error
 		dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 		podUsage(ctx context.Context, prefix string) ([]Usage, error)
+		fetchNamespace(ctx context.Context, namespace string) error
+		deriveKey(purpose string) []byte
 		config() Config
 		stats() Stats
 		latestEvents() []Event

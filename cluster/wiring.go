@@ -44,6 +44,7 @@ type wiring struct {
 	page     http.Handler // see handler
 	pageOnce sync.Once
 	usage    *usage.Collector
+	fetch    fetchFunc // nil on a node that has all services
 
 	conditions        *conditions.Set
 	attributes        atomic.Pointer[membership.Attributes] // unless gossip has them
