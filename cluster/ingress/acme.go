@@ -52,12 +52,22 @@ func (f *feeder) deleteChallenge(token string) {
 	f.serveChallenges()
 }
 
-// serveChallenges puts their routes before all others. Without any there is no hook, which would make each change
-// translate all objects.
 func (f *feeder) serveChallenges() {
+	// It fails only when it is closed.
+	_ = f.controller.SetExtendSpec(withChallenges(f.options.ExtendSpec, f.challenges))
+	f.isDirty = true
+}
+
+// withChallenges returns an Options.ExtendSpec that puts the routes of challenges before all others. Without any it
+// adds no hook, which would make each change translate all objects.
+func withChallenges(own func(*gateway.Spec) error, challenges map[string]challenge) func(*gateway.Spec) error {
+	if len(challenges) == 0 {
+		return own
+	}
+
 	var routes []gateway.Route
-	for _, token := range slices.Sorted(maps.Keys(f.challenges)) {
-		c := f.challenges[token]
+	for _, token := range slices.Sorted(maps.Keys(challenges)) {
+		c := challenges[token]
 		routes = append(routes, gateway.Route{
 			Name:    "acme/" + token,
 			Hosts:   []string{c.Host},
@@ -66,21 +76,15 @@ func (f *feeder) serveChallenges() {
 		})
 	}
 
-	extend := f.options.ExtendSpec
-	if own := extend; len(routes) > 0 {
-		extend = func(spec *gateway.Spec) (err error) {
-			if own != nil {
-				err = own(spec)
-			}
-			if slices.ContainsFunc(spec.Listeners, isPlainHTTP) {
-				spec.Routes = slices.Concat(routes, spec.Routes)
-			}
-			return err
+	return func(spec *gateway.Spec) (err error) {
+		if own != nil {
+			err = own(spec)
 		}
+		if slices.ContainsFunc(spec.Listeners, isPlainHTTP) {
+			spec.Routes = slices.Concat(routes, spec.Routes)
+		}
+		return err
 	}
-
-	_ = f.controller.SetExtendSpec(extend) // it fails only when it is closed
-	f.isDirty = true
 }
 
 func isPlainHTTP(l gateway.Listener) bool {

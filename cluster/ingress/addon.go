@@ -6,14 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/ingress/internal/holder"
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
-	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -30,15 +32,24 @@ const (
 	challengePrefix = prefix + "challenges/" // by token
 )
 
+const addonName = "ingress"
+
 // Addon returns the addon "ingress", for cluster.Config.Addons. The same value may be given to several nodes.
 //
 // With this addon, cluster.Open can fail with joined *clusterparts.FieldErrors for an invalid cfg, with
-// cluster.ErrNoStore, and with the error of a port that cannot be bound.
+// cluster.ErrNoStore, and on a server with the error of a port that cannot be bound.
 //
-// On a worker the addon is idle and binds no port, because a gateway reads all Secrets and services. The gateways on
-// the servers reach the pods on the workers.
+// Each gateway saves its routes in the subdirectory "ingress" of the node's directory. A node that starts and cannot
+// reach a majority serves those routes.
+//
+// On a worker the addon is idle and binds no port, unless Config.Workers selects the worker. All gateways reach the
+// pods on all nodes.
 func Addon(cfg Config) cluster.Addon {
-	return cluster.Addon{Name: "ingress", Open: func(n *cluster.Node) (cluster.Attachment, error) {
+	return cluster.Addon{Name: addonName, Open: func(n *cluster.Node) (cluster.Attachment, error) {
+		if n.IsWorker() {
+			return openWorker(cfg, n)
+		}
+
 		a, err := open(cfg, n)
 		if err != nil {
 			return cluster.Attachment{}, err
@@ -47,18 +58,19 @@ func Addon(cfg Config) cluster.Addon {
 	}}
 }
 
-func (a *addon) attachment() cluster.Attachment {
-	if a.node.Store == nil {
-		return cluster.Attachment{Stats: a.stats}
+// Remove frees the ports that Config.HoldPorts keeps open for a node, and deletes the node's saved routes. dir is the
+// node's cluster.Config.Dir, and the node must be closed. Remove returns nil if there is nothing to remove. A node that
+// leaves the cluster, or learns that it was forgotten, calls Remove itself.
+func Remove(dir string) error {
+	err := holder.ReleaseAll(filepath.Join(dir, ownDir, heldDir))
+	if err == nil {
+		err = os.RemoveAll(filepath.Join(dir, ownDir))
+	}
+	if err != nil {
+		return fmt.Errorf("ingress: removing the gateway's files: %w", err)
 	}
 
-	return cluster.Attachment{
-		Run:          a.run,
-		WaitRevision: a.waitRevision,
-		Shutdown:     a.shutdown,
-		Stats:        a.stats,
-		Close:        a.close,
-	}
+	return nil
 }
 
 // Stats is the addon's entry in cluster.Stats.
@@ -69,8 +81,14 @@ type Stats struct {
 	Leads        bool   // this node writes the statuses and orders the certificates
 	Issued       uint64 // certificates that this node has obtained by ACME
 	OrdersFailed uint64 // attempts of this node to obtain a certificate that have failed
+
+	// The gateway serves its saved routes, since the node has not reached the cluster since its start.
+	ServesSaved bool
+	SavesFailed uint64 // attempts to save the routes that have failed
+	Workers     int    // workers whose gateways get their routes from this server
 }
 
+// addon is the addon on a server.
 type addon struct {
 	Config
 	node      *cluster.Node
@@ -78,8 +96,10 @@ type addon struct {
 	log       *slog.Logger
 	ttl       time.Duration // of leases
 
-	feeder  atomic.Pointer[feeder] // nil until the store has been reached
-	reached watch.Revision
+	plane       *dataPlane
+	feeder      atomic.Pointer[feeder] // nil until the store has been reached
+	reached     watch.Revision
+	subscribers *subscribers
 
 	feeding, present, leading duty.Duty
 	leads                     atomic.Bool
@@ -87,15 +107,8 @@ type addon struct {
 }
 
 func open(cfg Config, n *cluster.Node) (*addon, error) {
-	own := n.Config()
-	if err := cfg.complete(own); err != nil {
+	if err := cfg.complete(n.Config()); err != nil {
 		return nil, err
-	}
-
-	log := own.Logger.With("addon", "ingress")
-	if n.Store == nil && n.KV != nil {
-		log.Info("a worker runs no gateway; those of the servers reach its pods")
-		return &addon{node: n}, nil
 	}
 
 	if n.Store == nil || n.Endpoints == nil {
@@ -106,28 +119,46 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 		return nil, err
 	}
 
+	plane := newDataPlane(cfg, n)
+	if err := plane.checkPorts(); err != nil {
+		return nil, err
+	}
+
 	return &addon{
-		Config:    cfg,
-		node:      n,
-		endpoints: n.Endpoints.Watch,
-		log:       log,
-		ttl:       timing.For(own.Failover).Lease,
+		Config:      cfg,
+		node:        n,
+		endpoints:   n.Endpoints.Watch,
+		log:         plane.log,
+		ttl:         plane.ttl,
+		plane:       plane,
+		subscribers: newSubscribers(),
 	}, nil
 }
 
-func (a *addon) run(ctx context.Context) error {
-	if a.feeder.Load() == nil {
-		if err := a.openGateway(ctx); err != nil {
-			return err
-		}
+func (a *addon) attachment() cluster.Attachment {
+	return cluster.Attachment{
+		Run:              a.run,
+		WaitRevision:     a.waitRevision,
+		ServeWorker:      a.serveWorker,
+		Shutdown:         a.shutdown,
+		DrainConnections: a.drainConnections,
+		Stats:            a.stats,
+		Close:            a.plane.close,
+		Remove:           a.plane.remove,
 	}
+}
 
-	f := a.feeder.Load()
+func (a *addon) run(ctx context.Context) error {
 	var wg sync.WaitGroup
-	wg.Go(func() { a.feeding.Run(ctx, a.ttl, a.log, "feeding the gateway", f.follow) })
+	wg.Go(func() { a.plane.run(ctx, a.export) })
+	wg.Go(func() { a.feeding.Run(ctx, a.ttl, a.log, "feeding the gateway", a.feed) })
 
 	if a.node.WaitReady(ctx) == nil && a.reached.Wait(ctx, 0) == nil {
 		wg.Go(func() { a.present.Run(ctx, a.ttl, a.log, "offering the gateway", a.stayPresent) })
+		if a.Workers != nil {
+			wg.Go(func() { a.offerWorkers(ctx) })
+		}
+
 		a.leading.Run(ctx, a.ttl, a.log, "writing statuses", func(ctx context.Context) error {
 			return duty.Lead(ctx, a.node.Store, election, a.ttl, a.lead)
 		})
@@ -138,86 +169,105 @@ func (a *addon) run(ctx context.Context) error {
 	return nil
 }
 
-// openGateway waits for the store, since a session's cookie must be good at every gateway.
-func (a *addon) openGateway(ctx context.Context) error {
-	cfg := a.Gateway
-	if len(cfg.CookieKey) == 0 {
-		_, err := a.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-			kv, err := tx.Get(cookieKey)
-			cfg.CookieKey = kv.Value
-			if err != nil || len(kv.Value) < 16 { // an error of the store also fails the transaction
-				cfg.CookieKey = []byte(rand.Text())
-				tx.Put(cookieKey, cfg.CookieKey)
-			}
-			return nil
-		})
+// feed takes the gateway over from the saved routes once the store has a majority.
+func (a *addon) feed(ctx context.Context) error {
+	if a.feeder.Load() == nil {
+		key, err := a.agreeOnCookieKey(ctx)
 		if err != nil {
 			return fmt.Errorf("ingress: agreeing on the key of session cookies: %w", err)
 		}
+
+		f, err := newFeeder(a, key)
+		if err != nil {
+			return err
+		}
+		a.feeder.Store(f)
 	}
 
-	g, err := gateway.Open(cfg)
-	if err != nil {
-		return err
+	return a.feeder.Load().follow(ctx)
+}
+
+// agreeOnCookieKey makes a session's cookie good at every gateway. It returns nil if the application has a key, but
+// waits for a majority even then.
+func (a *addon) agreeOnCookieKey(ctx context.Context) (key []byte, err error) {
+	_, err = a.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		kv, err := tx.Get(cookieKey)
+		switch {
+		case len(a.Gateway.CookieKey) > 0:
+		case err == nil && len(kv.Value) >= minCookieKey:
+			key = kv.Value
+		default: // an error of the store also fails the transaction
+			key = []byte(rand.Text())
+			tx.Put(cookieKey, key)
+		}
+
+		return nil
+	})
+
+	return key, err
+}
+
+// export returns nil until the gateway has the cluster's routes.
+func (a *addon) export() *snapshot {
+	f := a.feeder.Load()
+	if f == nil {
+		return nil
 	}
 
-	f, err := newFeeder(a, g)
-	if err != nil {
-		return errors.Join(err, g.Close())
-	}
-
-	a.feeder.Store(f)
-	return nil
+	current, _ := f.export()
+	return current
 }
 
 var errDraining = errors.New("ingress: the gateway takes no more requests")
 
+// waitRevision also waits for the gateways of this server's workers. The cluster's barrier would not: it asks a worker
+// only about the worker's share, which has no routes.
 func (a *addon) waitRevision(ctx context.Context, rev uint64) error {
+	err := a.waitOwnGateway(ctx, rev)
+	if errors.Is(err, errDraining) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	return a.waitSubscribers(ctx, rev)
+}
+
+func (a *addon) waitOwnGateway(ctx context.Context, rev uint64) error {
 	if f := a.feeder.Load(); f != nil {
 		f.askForProgress()
 	}
-	if err := a.reached.Wait(ctx, rev); !errors.Is(err, errDraining) {
-		return err
-	}
-	return nil
+	return a.reached.Wait(ctx, rev)
 }
 
-// shutdown takes the gateway out of its service, and then lets its requests finish.
+// shutdown takes the gateway out of the statuses and of its service.
 func (a *addon) shutdown(ctx context.Context) error {
 	err := errors.Join(a.leading.End(ctx), a.present.End(ctx))
-	grace := a.Grace
-	if deadline, ok := ctx.Deadline(); ok {
-		grace = min(grace, time.Until(deadline)/2)
-	}
 
-	draining, cancel := context.WithTimeout(ctx, grace)
+	limited, cancel := context.WithTimeout(ctx, a.plane.graceWithin(ctx))
 	defer cancel()
 
-	if absent := a.withdraw(draining); absent != nil {
+	if absent := a.withdraw(limited); absent != nil {
 		a.log.Warn("the gateway stops before all nodes know of it", "error", absent)
 	}
 
-	err = errors.Join(err, a.feeding.End(ctx))
-	if f := a.feeder.Load(); f != nil && f.gateway.Shutdown(draining) != nil {
-		a.log.Warn("requests were cut off", "grace", grace)
-	}
-
-	a.reached.Close(errDraining)
 	return err
 }
 
-func (a *addon) stats() any {
-	s := Stats{Leads: a.leads.Load(), Issued: a.issued.Load(), OrdersFailed: a.ordersFailed.Load()}
-	if f := a.feeder.Load(); f != nil {
-		s.Gateway = f.gateway.Stats()
-		s.Objects = f.controller.Stats()
-	}
-	return s
+func (a *addon) drainConnections(ctx context.Context) error {
+	return a.plane.drain(ctx, func(ctx context.Context) error {
+		err := a.feeding.End(ctx)
+		a.reached.Close(errDraining)
+		return err
+	})
 }
 
-func (a *addon) close() error {
-	if f := a.feeder.Load(); f != nil {
-		return errors.Join(f.controller.Close(), f.gateway.Close())
-	}
-	return nil
+func (a *addon) stats() any {
+	s := a.plane.stats()
+	s.Leads = a.leads.Load()
+	s.Issued = a.issued.Load()
+	s.OrdersFailed = a.ordersFailed.Load()
+	s.Workers = len(a.subscribers.list())
+	return s
 }

@@ -2,18 +2,18 @@ package ingress
 
 import (
 	"cmp"
-	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"errors"
 	"fmt"
+	"net"
 	"net/http"
+	"net/netip"
 	"net/url"
-	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -50,17 +50,35 @@ type Config struct {
 	// Grace is how long Node.Shutdown lets requests finish. Shutdown uses at most half of the time that its context
 	// leaves. Default 10 s.
 	Grace time.Duration
+	// HoldPorts is how long the gateway's TCP ports stay open after the node has closed or its program has died, up to
+	// an hour. Connections that arrive meanwhile wait, and the next Open of the node's directory serves them. A small
+	// /bin/sh process holds each port; see [Remove]. With HoldPorts, Node.Shutdown first asks the clients to close
+	// their keep-alive connections, for up to half of Grace. HoldPorts needs Linux 5.6 and the right to trace a process
+	// of the same user; otherwise the log has a warning. Default 0: the ports close with the node.
+	HoldPorts time.Duration
+
+	// Workers selects the workers that run a gateway, by NodeInfo.Labels and their host name; the labels that a worker
+	// gives itself do not count. A selected worker gets all routes, and the Secrets, ConfigMaps and services that the
+	// routes name: so the worker has the private keys of the certificates. Only the servers' value selects, and all
+	// servers need the addon. On a worker any value but nil makes the worker ask its server. Default: no workers.
+	Workers *clusterparts.Selector
+	// KeepSecrets makes a worker save the Secrets of its routes in the node's directory without encryption. Default: a
+	// worker encrypts the Secrets with a key that is only in memory, and that survives the program for HoldPorts. After
+	// a later start without a server, hosts get a self-signed certificate, and routes that need a Secret answer 500. A
+	// server ignores KeepSecrets, and encrypts the Secrets with its own key.
+	KeepSecrets bool
 
 	// Options control how objects are translated. Options.ClassName defaults to [DefaultClass]; that class also takes
 	// the Ingresses that name no class. Options.IngressListeners replaces HTTP and HTTPS. Options.Advertise defaults to
 	// the addresses of Service, or else to the addresses of all gateways.
 	Options kube.Options
-	// Gateway configures the limits, the trusted proxies and the access log. Gateway.Routes must be nil. Its Node,
-	// Zone, Network and Logger default to the node's. Its CookieKey defaults to a key that the cluster generates and
-	// keeps in the store, unencrypted.
+	// Gateway configures the limits, the trusted proxies and the access log. Gateway.Routes must be nil, and so must
+	// Gateway.Listen with HoldPorts. Its Node, Zone, Network and Logger default to the node's. Its CookieKey defaults
+	// to a key that the cluster generates and keeps in the store, unencrypted.
 	Gateway gateway.Config
 	// Opened is called with a node's gateway once the gateway serves, so that the application can call Addrs, Explain
-	// and TakeUsage. The addon sets the gateway's routes and closes the gateway. Opened must not block. Default: none.
+	// and TakeUsage. The addon sets the gateway's routes and closes the gateway. Opened is called again if the node
+	// opens another gateway, as a worker does that is selected anew. Opened must not block. Default: none.
 	Opened func(*cluster.Node, *gateway.Gateway)
 }
 
@@ -89,31 +107,31 @@ type ACME struct {
 	Client *http.Client
 }
 
-// complete fills in the defaults, and checks what the gateway and its controller do not.
-func (c *Config) complete(node cluster.Config) error {
+// maxHoldPorts keeps a mistyped value from blocking the ports for days.
+const maxHoldPorts = time.Hour
+
+// Validate checks all fields but the contents of Options and Gateway, and touches nothing on the machine. The error
+// joins a *clusterparts.FieldError for each invalid field.
+func (c *Config) Validate() error {
 	errs := validation.FieldErrors{Object: "ingress.Config"}
-	c.Grace = cmp.Or(c.Grace, 10*time.Second)
-	c.Options.ClassName = cmp.Or(c.Options.ClassName, DefaultClass)
-
-	c.Options.ControllerName = cmp.Or(c.Options.ControllerName, kube.DefaultControllerName)
-	if c.Classes == nil {
-		c.Classes = []string{"nginx"}
+	errs.Check("HTTP", checkListenAddr(c.HTTP))
+	errs.Check("HTTPS", checkListenAddr(c.HTTPS))
+	if c.Options.IngressListeners != nil && (c.HTTP != "" || c.HTTPS != "") {
+		errs.Add("Options.IngressListeners", "excludes HTTP and HTTPS")
 	}
 
-	g := &c.Gateway
-	g.Node = cmp.Or(g.Node, node.Name)
-	g.Zone = cmp.Or(g.Zone, node.Labels[clusterparts.LabelZone])
-
-	g.Logger = cmp.Or(g.Logger, node.Logger)
-	if g.Network == nil {
-		g.Network = node.PodNetwork.Network
-	}
-	if g.Routes != nil {
+	if c.Gateway.Routes != nil {
 		errs.Add("Gateway.Routes", "must be nil; add routes through Options.ExtendSpec")
+	}
+	if c.Gateway.Listen != nil && c.HoldPorts != 0 {
+		errs.Add("Gateway.Listen", "excludes HoldPorts")
 	}
 
 	if c.Grace < 0 {
 		errs.Add("Grace", "must not be negative")
+	}
+	if c.HoldPorts < 0 || c.HoldPorts > maxHoldPorts {
+		errs.Addf("HoldPorts", "is %v; must be between 0s and 1h", c.HoldPorts)
 	}
 
 	for i, class := range c.Classes {
@@ -134,14 +152,53 @@ func (c *Config) complete(node cluster.Config) error {
 		}
 	}
 
-	if c.Options.IngressListeners != nil {
-		if c.HTTP != "" || c.HTTPS != "" {
-			errs.Add("Options.IngressListeners", "excludes HTTP and HTTPS")
-		}
-		return errs.Err()
+	return errs.Err()
+}
+
+// checkListenAddr returns what is wrong with Config.HTTP or Config.HTTPS, or "".
+func checkListenAddr(addr string) string {
+	if addr == "" || addr == Off {
+		return ""
 	}
 
-	return errors.Join(errs.Err(), c.addListeners())
+	host, port, splitErr := net.SplitHostPort(addr)
+	_, portErr := strconv.ParseUint(port, 10, 16)
+	_, hostErr := netip.ParseAddr(host)
+	if splitErr != nil || portErr != nil || host != "" && hostErr != nil {
+		return fmt.Sprintf(`is %.80q; must be "ip:port", ":port" or "off"`, addr)
+	}
+
+	return ""
+}
+
+// complete validates the Config, and fills in the defaults.
+func (c *Config) complete(node cluster.Config) error {
+	if err := c.Validate(); err != nil {
+		return err
+	}
+
+	c.Grace = cmp.Or(c.Grace, 10*time.Second)
+	c.Options.ClassName = cmp.Or(c.Options.ClassName, DefaultClass)
+
+	c.Options.ControllerName = cmp.Or(c.Options.ControllerName, kube.DefaultControllerName)
+	if c.Classes == nil {
+		c.Classes = []string{"nginx"}
+	}
+
+	g := &c.Gateway
+	g.Node = cmp.Or(g.Node, node.Name)
+	g.Zone = cmp.Or(g.Zone, node.Labels[clusterparts.LabelZone])
+
+	g.Logger = cmp.Or(g.Logger, node.Logger)
+	if g.Network == nil {
+		g.Network = node.PodNetwork.Network
+	}
+
+	if c.Options.IngressListeners != nil {
+		return nil
+	}
+
+	return c.addListeners()
 }
 
 func (c *Config) addListeners() error {
@@ -181,8 +238,7 @@ func newSelfSigned() (tls.Certificate, error) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
 }
 
-// tryOut finds what is wrong with the rest of a complete Config, and the ports that cannot be bound, while Open can
-// still say so.
+// tryOut finds what is wrong with the rest of a complete Config, while Open can still say so.
 func (c *Config) tryOut() error {
 	g, err := gateway.Open(c.Gateway)
 	if err != nil {
@@ -190,22 +246,15 @@ func (c *Config) tryOut() error {
 	}
 	defer g.Close()
 
-	if _, err := kube.NewController(kube.Config{Gateway: g, Options: c.Options}); err != nil {
-		return err
-	}
+	_, err = kube.NewController(kube.Config{Gateway: g, Options: c.Options})
+	return err
+}
 
-	var addrs []string
-	for _, l := range c.Options.IngressListeners {
-		if l.Addr == "" || slices.Contains(addrs, l.Addr) {
-			continue
-		}
-		addrs = append(addrs, l.Addr)
-		socket, err := c.Gateway.Network.Listen(context.Background(), "tcp", l.Addr)
-		if err != nil {
-			return fmt.Errorf("ingress: listening, as Config.HTTP and HTTPS say: %w", err)
-		}
-		defer socket.Close()
+// controllerOptions leaves the addresses in statuses to the leader.
+func (c *Config) controllerOptions() kube.Options {
+	options := c.Options
+	if len(options.Advertise) == 0 {
+		options.Advertise = []string{anyGateway}
 	}
-
-	return nil
+	return options
 }

@@ -15,6 +15,10 @@ import (
 func LateAddon(cfg Config, lateness *atomic.Int64) cluster.Addon {
 	late := Addon(cfg)
 	late.Open = func(n *cluster.Node) (cluster.Attachment, error) {
+		if n.IsWorker() {
+			return openWorker(cfg, n)
+		}
+
 		a, err := open(cfg, n)
 		if err != nil {
 			return cluster.Attachment{}, err

@@ -36,6 +36,7 @@ type feeder struct {
 	gateway    *gateway.Gateway
 	controller *kube.Controller
 	options    kube.Options
+	cookieKey  []byte // the cluster's; nil if the application has its own
 	inputs     []clusterparts.Input
 	asks       []chan struct{} // for the progress of each watch of the store
 
@@ -53,6 +54,8 @@ type feeder struct {
 	changedServices map[string]bool                 // since the last sync
 	lockedSecrets   map[string]error                // why this node cannot read them
 	challenges      map[string]challenge            // by token
+	savedServices   []string                        // that the gateway has from the saved routes, until the first sync
+	exporter        exporter
 }
 
 // entry is a row of any table.
@@ -63,11 +66,17 @@ type entry struct {
 
 func (e entry) Key() string { return e.key }
 
-func newFeeder(a *addon, g *gateway.Gateway) (f *feeder, err error) {
+func newFeeder(a *addon, cookieKey []byte) (f *feeder, err error) {
+	g, savedServices, err := a.plane.handOver(cookieKey)
+	if err != nil {
+		return nil, err
+	}
+
 	f = &feeder{
 		addon:           a,
 		gateway:         g,
-		options:         a.Options,
+		options:         a.controllerOptions(),
+		cookieKey:       cookieKey,
 		synced:          make(chan struct{}, 1),
 		serviceChanged:  make(chan struct{}, 1),
 		isDirty:         true,
@@ -77,15 +86,15 @@ func newFeeder(a *addon, g *gateway.Gateway) (f *feeder, err error) {
 		changedServices: map[string]bool{},
 		lockedSecrets:   map[string]error{},
 		challenges:      map[string]challenge{},
-	}
-	if len(f.options.Advertise) == 0 {
-		f.options.Advertise = []string{anyGateway}
+		savedServices:   savedServices,
+		exporter:        newExporter(),
 	}
 
 	f.controller, err = kube.NewController(kube.Config{Gateway: g, Options: f.options, Logger: a.log})
 	if err != nil {
 		return nil, err
 	}
+	a.plane.controller.Store(f.controller)
 
 	for _, class := range a.Classes {
 		f.setMaterial(classManifest(class, f.options.ControllerName))
@@ -167,16 +176,28 @@ func (f *feeder) reachRevision(rev uint64) error {
 	if f.isDirty { // with a port that cannot be bound, each Sync translates all objects
 		f.syncController()
 	}
+	f.dropSavedServices()
 	f.mu.Unlock()
 
-	if isFirst && f.Opened != nil {
-		if err := retry.CatchPanic(func() error { f.Opened(f.node, f.gateway); return nil }); err != nil {
-			f.log.Error("Config.Opened has failed", "error", err)
-		}
+	if isFirst {
+		f.plane.servesSaved.Store(false)
+		f.plane.beginServing()
 	}
 
 	f.reached.Set(rev)
+	f.subscribers.wakeAll()
 	return nil
+}
+
+// dropSavedServices deletes those that the cluster no longer has. It needs mu.
+func (f *feeder) dropSavedServices() {
+	for _, key := range f.savedServices {
+		if _, exists := f.services[key]; !exists {
+			_ = f.gateway.DeleteService(key) // it fails only when it is closed
+		}
+	}
+
+	f.savedServices = nil
 }
 
 func (f *feeder) retryFailures() {
@@ -194,6 +215,10 @@ func (f *feeder) retryFailures() {
 // endpoints anyway.
 func (f *feeder) syncController() {
 	f.followDefaultPorts()
+	if f.isDirty {
+		f.exporter.isStale = true
+	}
+
 	listeners := len(f.gateway.Addrs())
 	if err := retry.CatchPanic(func() error { return f.controller.Sync(f.revision) }); err != nil {
 		f.log.Error("routes not changed", "error", err)
@@ -213,6 +238,10 @@ func (f *feeder) setService(s clusterparts.Service) error {
 	defer f.mu.Unlock()
 
 	err := f.controller.SetService(s)
+	if err == nil {
+		f.exporter.setService(s)
+	}
+
 	old, had := f.services[s.Key()]
 	s.Slices = nil
 	if !had || f.affectsStatuses(&old, &s) {
@@ -237,7 +266,9 @@ func (f *feeder) affectsStatuses(old, s *clusterparts.Service) bool {
 func (f *feeder) deleteService(key string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	delete(f.services, key)
+	f.exporter.deleteService(key)
 	f.noteService(key)
 	return f.controller.DeleteService(key)
 }

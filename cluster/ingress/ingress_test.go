@@ -70,7 +70,9 @@ func TestRollingUpdateOnWorkersFailsNoRequest(t *testing.T) {
 	})
 }
 
-func rollUnderLoad(l *lab) {
+func rollUnderLoad(l *lab) { rollUnderLoadThrough(l, "n1", "n2", "n3") }
+
+func rollUnderLoadThrough(l *lab, nodes ...string) {
 	l.rollOut("0")
 	l.check(l.n.Routes.Put(l.ctx, "default/web", workload.Route{Service: "web"}))
 	l.check(l.n.WaitServing(l.ctx, "Route", "default/web"))
@@ -83,7 +85,7 @@ func rollUnderLoad(l *lab) {
 	wg.Go(func() {
 		for i := 0; retry.Sleep(ctx, 5*time.Millisecond); i++ {
 			wg.Go(func() {
-				got := l.get(fmt.Sprint("n", 1+i%3), "http://any.test/")
+				got := l.get(nodes[i%len(nodes)], "http://any.test/")
 				mu.Lock()
 				defer mu.Unlock()
 				answers[got]++
@@ -100,9 +102,9 @@ func rollUnderLoad(l *lab) {
 		l.Errorf("answers: %v", answers)
 	}
 
-	for _, n := range l.Nodes()[:3] {
-		if retries := l.gateway(n.Name()).Stats().Retries; retries > 0 {
-			l.Errorf("%s has tried again %d times", n.Name(), retries)
+	for _, node := range nodes {
+		if retries := l.gateway(node).Stats().Retries; retries > 0 {
+			l.Errorf("%s has tried again %d times", node, retries)
 		}
 	}
 

@@ -75,9 +75,9 @@ func (i *issuer) collectRequests(o kube.Object, wanted map[string][]string) (pro
 		switch isOurs := i.ACME != nil && (named == "" || slices.Contains(i.ACME.Issuers, named)); {
 		case !isOurs && (exists || i.lockedSecrets[secret] != nil):
 		case i.ACME == nil:
-			problem = "the nodes have no ingress.Config.ACME"
+			problem = "the gateways have no settings for ACME"
 		case !isOurs:
-			problem = fmt.Sprintf("the issuer %q is not among ingress.ACME.Issuers", named)
+			problem = fmt.Sprintf("the issuer %q is not among the issuers in the gateways' settings for ACME", named)
 		case slices.ContainsFunc(hosts, func(host string) bool { return strings.HasPrefix(host, "*") }):
 			problem = "a wildcard cannot be ordered"
 		default:
@@ -310,6 +310,7 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 		}
 		return i.node.Secrets.PutTx(tx, key, secret)
 	}, raftstore.If(i.held.Fence()))
+
 	if err != nil {
 		return renewal, fmt.Errorf("storing the certificate: %w", err)
 	}

@@ -36,7 +36,7 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 	}
 	defer l.gateways.Close()
 
-	if err := a.waitRevision(ctx, held.Since()); err != nil {
+	if err := a.waitOwnGateway(ctx, held.Since()); err != nil {
 		return err
 	}
 

@@ -18,7 +18,15 @@ import (
 
 // presence says that a node's gateway serves, and where.
 type presence struct {
-	Addrs []netip.Addr `json:"addrs"`
+	Addrs  []netip.Addr `json:"addrs"`
+	Server string       `json:"server,omitempty"` // that has written the presence of a worker
+}
+
+// offer is all that the store says of a gateway: its presence, and its endpoints in Config.Service.
+type offer struct {
+	node, zone string
+	presence   presence
+	service    clusterparts.Service
 }
 
 func (a *addon) presences() *table.Table[presence] {
@@ -30,12 +38,8 @@ func (a *addon) stayPresent(ctx context.Context) error {
 	f := a.feeder.Load()
 	return duty.WithLease(ctx, a.node.Store, a.ttl, func(ctx context.Context, lease raftstore.LeaseID) error {
 		for {
-			f.mu.Lock()
-			service := f.services[a.Service]
-			f.mu.Unlock()
-
 			_, err := a.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-				return a.putPresence(tx, lease, service)
+				return a.putOffer(tx, lease, a.ownOffer(tx))
 			})
 			if err != nil {
 				return err
@@ -50,24 +54,35 @@ func (a *addon) stayPresent(ctx context.Context) error {
 	})
 }
 
-func (a *addon) putPresence(tx *raftstore.Tx, lease raftstore.LeaseID, service clusterparts.Service) error {
+// ownOffer reads the node's row in a transaction.
+func (a *addon) ownOffer(tx *raftstore.Tx) offer {
 	own, _ := a.node.Nodes.GetTx(tx, a.node.Name()) // a node that only watches has no row
 	addrs := own.Value.Status.Addrs
-	bound := a.feeder.Load().gateway.Addr().Addr().Unmap()
-	if len(a.Options.IngressListeners) > 0 && bound.IsValid() && !bound.IsUnspecified() {
+	if bound := a.plane.boundAddr(); bound.IsValid() {
 		addrs = []netip.Addr{bound}
 	} else if len(addrs) == 0 {
 		addrs = []netip.Addr{a.node.Addr().Addr()}
 	}
 
-	err := errors.Join(a.deletePresence(tx),
-		a.presences().PutTx(tx, a.node.Name(), presence{addrs}, raftstore.OnLease(lease)))
-	if service.Name == "" || len(service.Selector) > 0 {
+	service := a.feeder.Load().gatewayService()
+	return offer{node: a.node.Name(), zone: a.Gateway.Zone, presence: presence{Addrs: addrs}, service: service}
+}
+
+// gatewayService returns Config.Service, or the zero value.
+func (f *feeder) gatewayService() clusterparts.Service {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.services[f.Service]
+}
+
+func (a *addon) putOffer(tx *raftstore.Tx, lease raftstore.LeaseID, o offer) error {
+	err := errors.Join(a.deleteOffer(tx, o.node), a.presences().PutTx(tx, o.node, o.presence, raftstore.OnLease(lease)))
+	if o.service.Name == "" || len(o.service.Selector) > 0 {
 		return err
 	}
 
 	var ports []clusterparts.EndpointPort
-	for _, p := range service.Ports {
+	for _, p := range o.service.Ports {
 		ports = append(ports, clusterparts.EndpointPort{
 			Name:     p.Name,
 			Protocol: p.Protocol,
@@ -75,37 +90,40 @@ func (a *addon) putPresence(tx *raftstore.Tx, lease raftstore.LeaseID, service c
 		})
 	}
 
-	for _, addr := range addrs {
-		refused := a.node.Slices.PutTx(tx, a.sliceKey(addr.Is6()), clusterparts.EndpointSlice{
-			Service: service.Name, ManagedBy: "ingress.clusterparts.github.io", IPv6: addr.Is6(), Ports: ports,
-			Endpoints: []clusterparts.Endpoint{
-				{Addr: addr, Node: a.node.Name(), Zone: a.Gateway.Zone, Ready: true, Serving: true},
-			},
+	for _, addr := range o.presence.Addrs {
+		refused := a.node.Slices.PutTx(tx, a.sliceKey(o.node, addr.Is6()), clusterparts.EndpointSlice{
+			Service: o.service.Name, ManagedBy: "ingress.clusterparts.github.io", IPv6: addr.Is6(), Ports: ports,
+			Endpoints: []clusterparts.Endpoint{{Addr: addr, Node: o.node, Zone: o.zone, Ready: true, Serving: true}},
 		}, raftstore.OnLease(lease))
 		if refused != nil {
-			a.log.Warn("the gateway cannot be an endpoint", "service", a.Service, "error", refused)
+			a.log.Warn("the gateway cannot be an endpoint", "gateway", o.node, "service", a.Service, "error", refused)
 		}
 	}
 
 	return err
 }
 
-func (a *addon) sliceKey(ipv6 bool) string {
-	sum := sha256.Sum256(fmt.Append(nil, a.node.Name(), ipv6))
+func (a *addon) sliceKey(node string, ipv6 bool) string {
+	sum := sha256.Sum256(fmt.Append(nil, node, ipv6))
 	return fmt.Sprintf("%s-gateway-%x", a.Service, sum[:8])
 }
 
-func (a *addon) deletePresence(tx *raftstore.Tx) error {
-	err := a.presences().DeleteTx(tx, a.node.Name())
+func (a *addon) deleteOffer(tx *raftstore.Tx, node string) error {
+	err := a.presences().DeleteTx(tx, node)
 	if a.Service == "" {
 		return err
 	}
-	return errors.Join(err, a.node.Slices.DeleteTx(tx, a.sliceKey(false)), a.node.Slices.DeleteTx(tx, a.sliceKey(true)))
+
+	for _, ipv6 := range []bool{false, true} {
+		err = errors.Join(err, a.node.Slices.DeleteTx(tx, a.sliceKey(node, ipv6)))
+	}
+
+	return err
 }
 
 // withdraw returns when no node sends to this gateway any more.
 func (a *addon) withdraw(ctx context.Context) error {
-	rev, err := a.node.Store.Update(ctx, a.deletePresence)
+	rev, err := a.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return a.deleteOffer(tx, a.node.Name()) })
 	if err != nil || a.Service == "" {
 		return err
 	}

@@ -100,11 +100,9 @@ func controllerOf(ingressClass []byte) string {
 	return class.Spec.Controller
 }
 
-// examineRoutes translates all objects once more, since a controller does not show which of its routes fail. It needs
-// mu.
-func (f *feeder) examineRoutes() (findings, error) {
+// listObjects returns what the controller has been given. It needs mu.
+func (f *feeder) listObjects() kube.Snapshot {
 	snapshot := kube.Snapshot{Services: slices.Collect(maps.Values(f.services))}
-	options := f.options
 	for key, o := range f.materials {
 		if f.sources[key] == nil {
 			snapshot.Objects = append(snapshot.Objects, o)
@@ -118,8 +116,16 @@ func (f *feeder) examineRoutes() (findings, error) {
 		}
 	}
 
+	return snapshot
+}
+
+// examineRoutes translates all objects once more, since a controller does not show which of its routes fail. It needs
+// mu.
+func (f *feeder) examineRoutes() (findings, error) {
+	options := f.options
 	options.ExtendSpec = nil
-	translation, err := kube.Translate(snapshot, options)
+
+	translation, err := kube.Translate(f.listObjects(), options)
 	if err != nil {
 		return findings{}, err
 	}

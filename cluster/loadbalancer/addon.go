@@ -64,7 +64,7 @@ type addon struct {
 
 func open(cfg Config, n *cluster.Node) (*addon, error) {
 	own := n.Config()
-	if err := cfg.validate(own.PodNetwork); err != nil {
+	if err := cfg.validate(own.PodNetwork, n.IsWorker()); err != nil {
 		return nil, err
 	}
 
@@ -86,7 +86,7 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 }
 
 func (a *addon) openAnnouncer() error {
-	if len(a.Pool) == 0 || a.Announce != nil {
+	if !a.usesPools() || a.Announce != nil {
 		return nil
 	}
 
@@ -128,7 +128,7 @@ func (a *addon) run(ctx context.Context) error {
 		})
 	}
 
-	if len(a.Pool) > 0 {
+	if a.usesPools() {
 		a.announcing.Run(ctx, a.ttl, a.log, "announcing addresses", offer)
 	}
 

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
@@ -56,11 +58,8 @@ func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
 			return nil
 		}
 
-		if a.node.Proxy != nil && len(addrs) > len(announced) {
-			// The first packet is to find its rule; a broken proxy holds up no withdrawal.
-			waiting, cancel := context.WithTimeout(ctx, a.ttl/10)
-			_ = a.node.Proxy.WaitRevision(waiting, rev)
-			cancel()
+		if slices.ContainsFunc(addrs, func(addr netip.Addr) bool { return !slices.Contains(announced, addr) }) {
+			a.prepareProxy(ctx, rev, maps.Keys(own))
 		}
 
 		announced, isFirst = addrs, false
@@ -75,6 +74,21 @@ func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
 		own[s.Service] = s.Addrs
 		return nil
 	}, remove))
+}
+
+// prepareProxy lets the first packet find its rule. A broken proxy holds up no withdrawal.
+func (a *addon) prepareProxy(ctx context.Context, rev uint64, services iter.Seq[string]) {
+	ctx, cancel := context.WithTimeout(ctx, a.ttl/10)
+	defer cancel()
+
+	for service := range services {
+		namespace, _, _ := strings.Cut(service, "/")
+		_ = a.node.FetchNamespace(ctx, namespace) // the fetch goes on after ctx has ended
+	}
+
+	if a.node.Proxy != nil {
+		_ = a.node.Proxy.WaitRevision(ctx, rev)
+	}
 }
 
 func (a *addon) setAnnounced(ctx context.Context, addrs []netip.Addr) error {

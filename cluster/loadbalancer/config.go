@@ -13,7 +13,8 @@ import (
 )
 
 // Config configures the addon. Give the same Config to all nodes that have the addon, except for Interfaces and
-// Announce. Pool or Provider is required.
+// Announce. Pool or Provider is required, except on a worker with Workers: a worker announces the addresses that
+// its servers give it.
 type Config struct {
 	// Pool has unused addresses of the nodes' own network, in either family. A service may ask for a particular address
 	// by RequestedLoadBalancerIP, and for more by the annotations that service.LoadBalancers reads. Pool must not
@@ -38,9 +39,11 @@ type Config struct {
 	Provider *Provider
 
 	// Workers selects the workers that take traffic from outside, by NodeInfo.Labels and their host name; the labels
-	// that a worker gives itself do not count. A selected worker announces a service, or is given to the Provider, only
-	// while the worker has an endpoint of that service. With Workers, all servers need the addon. Default: no workers;
-	// the addon is idle on workers, and the servers pass traffic on to them.
+	// that a worker gives itself do not count. A selected worker may announce a service with the ExternalPolicy Local
+	// while the worker has an endpoint of the service, and any other service while no server can. A selected worker is
+	// given to the Provider while the worker has an endpoint. Both the worker's value and its servers' must select the
+	// worker, so an empty selector on a worker leaves the choice to the servers. With Workers, all servers need the
+	// addon. Default: no workers; the addon is idle on workers, and the servers pass traffic on to them.
 	Workers *clusterparts.Selector
 }
 
@@ -75,9 +78,13 @@ type Provided struct {
 // any value.
 const LabelExclude = "node.kubernetes.io/exclude-from-external-load-balancers"
 
-func (c *Config) validate(network cluster.PodNetwork) error {
+// usesPools is also true for a worker that leaves the pools to its servers. The Config must be valid.
+func (c *Config) usesPools() bool { return len(c.Pool) > 0 || c.Provider == nil }
+
+func (c *Config) validate(network cluster.PodNetwork, isWorker bool) error {
 	errs := validation.FieldErrors{Object: "loadbalancer.Config"}
-	if len(c.Pool) == 0 && (c.Provider == nil || len(c.NamedPools) > 0) {
+	followsServers := isWorker && c.Workers != nil
+	if len(c.Pool) == 0 && (c.Provider == nil && !followsServers || len(c.NamedPools) > 0) {
 		errs.Add("Pool", "is required without a Provider, and with NamedPools")
 	}
 

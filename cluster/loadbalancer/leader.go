@@ -91,7 +91,7 @@ func (a *addon) isExcluded(n cluster.NodeInfo) bool {
 func (l *leader) assignFromPools(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	changed := make(chan struct{}, 1)
-	endpoints := &localEndpoints{followsAll: l.Workers != nil, changed: func(string) { chans.Signal(changed) }}
+	endpoints := &localEndpoints{changed: func(string) { chans.Signal(changed) }}
 	g.Go(func() error { return signalChanges(ctx, l.services.Watch, changed) })
 	g.Go(func() error { return signalChanges(ctx, l.statuses.Watch, changed) })
 	g.Go(func() error { return signalChanges(ctx, l.nodes.Watch, changed) })

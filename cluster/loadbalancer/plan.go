@@ -69,6 +69,9 @@ func (in *planInput) ableNodes(s *clusterparts.Service) []string {
 	if s.ExternalPolicy != clusterparts.PolicyLocal && len(in.servers) > 0 {
 		return in.servers
 	}
+	if s.ExternalPolicy != clusterparts.PolicyLocal {
+		return in.announcers // a worker fetches the service before it announces
+	}
 
 	var ready, stopping []string
 	nodes := in.nodesOf(s.Key())

@@ -57,29 +57,50 @@ func (n toServer) DialContext(ctx context.Context, _, _ string) (net.Conn, error
 	return n.node.DialAddon(ctx, "", addonName)
 }
 
-// announceAsWorker costs the servers nothing, and needs no privilege, until the worker is selected.
+// announceAsWorker needs no privilege until the worker is selected. Until then the worker asks its server again only
+// when the answer may have changed.
 func (a *addon) announceAsWorker(ctx context.Context) error {
-	isAdmitted := func() bool {
-		row, err := a.node.Share.Nodes.Get(ctx, a.node.Name())
-		return err == nil && a.admitsWorker(row.Value)
+	if a.Workers == nil {
+		a.log.Info("this worker announces no addresses without Config.Workers")
+		<-ctx.Done()
+		return nil
 	}
 
-	if !isAdmitted() {
-		a.log.Info("this worker announces no addresses, since Config.Workers does not select it")
-	}
-
-	for !isAdmitted() {
-		if a.Workers == nil {
-			<-ctx.Done()
+	for ctx.Err() == nil {
+		standing := a.describeStanding(ctx)
+		err := a.announceIfSelected(ctx)
+		if !errors.Is(err, raftstore.ErrDenied) {
+			return err
 		}
-		if !retry.Sleep(ctx, a.ttl) {
-			return nil
+
+		a.log.Info("this worker announces no addresses", "reason", err)
+		for retry.Sleep(ctx, a.ttl) && a.describeStanding(ctx) == standing {
 		}
 	}
 
-	if err := a.openAnnouncer(); err != nil {
+	return nil
+}
+
+// describeStanding changes with all that a server's answer depends on: the worker's labels, and the server's settings,
+// which change only with a new connection.
+func (a *addon) describeStanding(ctx context.Context) string {
+	row, err := a.node.Share.Nodes.Get(ctx, a.node.Name())
+	return fmt.Sprint(err == nil, row.Value.Labels, a.node.Stats().Worker.Connects)
+}
+
+// announceIfSelected fails with raftstore.ErrDenied if the worker or its server does not select the worker.
+func (a *addon) announceIfSelected(ctx context.Context) error {
+	row, err := a.node.Share.Nodes.Get(ctx, a.node.Name())
+	if err != nil || !a.admitsWorker(row.Value) {
+		return fmt.Errorf("its own settings do not select it: %w", raftstore.ErrDenied)
+	}
+
+	// A client would keep dialing a server that lacks the addon.
+	probe, err := a.node.DialAddon(ctx, "", addonName)
+	if err != nil {
 		return err
 	}
+	probe.Close()
 
 	guest, err := client.Open(client.Config{
 		Servers:     []string{"server:1"},
@@ -91,8 +112,21 @@ func (a *addon) announceAsWorker(ctx context.Context) error {
 		return err
 	}
 
+	return errors.Join(a.announceAsGuest(ctx, guest), guest.Close())
+}
+
+func (a *addon) announceAsGuest(ctx context.Context, guest *client.Client) error {
+	_, err := guest.Get(ctx, statusPrefix) // any read is denied unless the server selects the worker
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return err
+	}
+
+	if err := a.openAnnouncer(); err != nil {
+		return err
+	}
+
 	a.guest.Store(guest)
 	defer a.guest.Store(nil)
 
-	return errors.Join(a.announceOwn(ctx, guest), guest.Close())
+	return a.announceOwn(ctx, guest)
 }

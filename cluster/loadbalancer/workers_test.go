@@ -32,7 +32,9 @@ func simulateWorkers(t *testing.T, configure func(node string) loadbalancer.Conf
 			Node:     cluster.Config{Token: cluster.NewCluster},
 			Configure: func(c *cluster.Config) {
 				cfg := configure(c.Name)
-				cfg.Workers, _ = clusterparts.NewSelector(edge)
+				if cfg.Workers == nil {
+					cfg.Workers, _ = clusterparts.NewSelector(edge)
+				}
 				c.Addons = []cluster.Addon{loadbalancer.Addon(cfg)}
 				if c.Name != "n1" {
 					c.Labels = edge
@@ -102,6 +104,49 @@ func TestSelectedWorkersAnnounceTheirServices(t *testing.T) {
 		if s, _ := l.put("other", ""); s.Node != "n1" {
 			l.Errorf("a service without pods on the worker has %+v", s)
 		}
+	})
+}
+
+func TestAWorkerWithoutSettingsAnnouncesWhatItsServersGiveIt(t *testing.T) {
+	var announcers sync.Map
+	withPool := smallPool(func(node string, addrs []netip.Addr) { announcers.Store(node, len(addrs) > 0) })
+	configure := func(node string) loadbalancer.Config {
+		cfg := withPool(node)
+		if node != "n1" {
+			cfg = loadbalancer.Config{Announce: cfg.Announce, Workers: new(clusterparts.Selector)}
+		}
+		return cfg
+	}
+
+	simulateWorkers(t, configure, func(l lab) {
+		n := l.Node("n1")
+		l.check(n.Nodes.Update(l.Context(), "n1", func(n *cluster.NodeInfo) error {
+			n.Labels = clusterparts.Labels{loadbalancer.LabelExclude: ""}
+			return nil
+		}))
+
+		// No worker has a pod in that namespace.
+		l.check(n.Services.Put(l.Context(), "shop/db", clusterparts.Service{
+			Type:  clusterparts.TypeLoadBalancer,
+			Ports: []clusterparts.ServicePort{{Port: 5432}},
+		}))
+
+		time.Sleep(2 * failover)
+		for _, worker := range []string{"w1", "w2"} {
+			if _, wasCalled := announcers.Load(worker); wasCalled {
+				l.Errorf("%s has offered itself, although the server does not select it", worker)
+			}
+		}
+
+		l.labelEdge("w2", "true")
+		time.Sleep(2 * failover)
+
+		status, err := loadbalancer.Statuses(n.Store).Get(l.Context(), "shop/db")
+		l.check(nil, err)
+		if announces, _ := announcers.Load("w2"); status.Value.Node != "w2" || announces != true {
+			l.Errorf("the status is %+v; w2 announces: %v", status.Value, announces)
+		}
+		l.check(l.Node("w2").Share.Services.Get(l.Context(), "shop/db"))
 	})
 }
 
