@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"runtime"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
@@ -24,7 +25,11 @@ func (f *Files) secretDir(p *workload.Pod) string {
 	if info, err := os.Stat(memoryDir); runtime.GOOS != "linux" || err != nil || !info.IsDir() {
 		return filepath.Join(own, "pod.secrets")
 	}
-	sum := sha256.Sum256([]byte(own))
+	return memoryDirOf(own)
+}
+
+func memoryDirOf(podDir string) string {
+	sum := sha256.Sum256([]byte(podDir))
 	return filepath.Join(memoryDir, fmt.Sprintf("clusterparts-%x", sum[:12]))
 }
 
@@ -49,6 +54,10 @@ func (f *Files) privateDir(p *workload.Pod, secret bool) (string, error) {
 		return "", errors.Join(err, fmt.Errorf("%s is not a directory of the node's user", outer))
 	}
 
+	if secret {
+		noteOwner(outer, f.cfg.Dirs.Of(p.Key()))
+	}
+
 	entries, err := os.ReadDir(outer)
 	if err != nil {
 		return "", err
@@ -61,8 +70,28 @@ func (f *Files) privateDir(p *workload.Pod, secret bool) (string, error) {
 	return dir, makeDir(dir, 0o755)
 }
 
-func (f *Files) removeSecretDir(p *workload.Pod) error {
-	dir := f.secretDir(p)
+func (f *Files) removeSecretDir(p *workload.Pod) error { return removeIfOwn(f.secretDir(p)) }
+
+// RemoveSecrets removes the Secrets that the pods of a stopped node have in memory, also if the pods' directories are
+// gone.
+func RemoveSecrets(pods poddir.Root) error {
+	var errs []error
+	entries, _ := os.ReadDir(string(pods)) // there may be none
+	for _, entry := range entries {
+		errs = append(errs, removeIfOwn(memoryDirOf(filepath.Join(string(pods), entry.Name()))))
+	}
+
+	dirs, _ := filepath.Glob(filepath.Join(memoryDir, "clusterparts-*")) // the pattern is valid
+	for _, dir := range dirs {
+		if filepath.Dir(readOwner(dir)) == string(pods) {
+			errs = append(errs, removeIfOwn(dir))
+		}
+	}
+
+	return errors.Join(errs...)
+}
+
+func removeIfOwn(dir string) error {
 	if info, err := os.Lstat(dir); err != nil || !isOwn(info) {
 		return nil //nolint:nilerr // there is none
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
+	"golang.org/x/sys/unix"
 )
 
 // Forwarding is one switch for the whole machine. Where the node is the one to turn it on, it lets only its own traffic
@@ -40,6 +41,16 @@ func (g guardedFamilies) alias() string {
 		}
 	}
 	return strings.Join(notes, " ")
+}
+
+// redirectsPath is a setting that the kernel overwrites whenever the forwarding of IPv4 is turned on or off.
+const redirectsPath = "/proc/sys/net/ipv4/conf/all/accept_redirects"
+
+func acceptRAPath(link string) string { return "/proc/sys/net/ipv6/conf/" + link + "/accept_ra" }
+
+func hasSetting(path, value string) bool {
+	now, _ := os.ReadFile(path) // a missing setting has no value
+	return strings.TrimSpace(string(now)) == value
 }
 
 // replaceSetting writes only what differs, so that a machine that is set up already may have a read-only /proc/sys.
@@ -84,16 +95,32 @@ func (p *podNamespaces) enableForwarding(off guardedFamilies) error {
 		return err
 	}
 
-	return p.machine.Do(func() (err error) {
+	var hearing []string
+	var refusesRedirects bool
+	err = p.machine.Do(func() error {
+		refusesRedirects = off[nft.IPv4.Index] && hasSetting(redirectsPath, "0")
 		if off[nft.IPv6.Index] {
-			// A router ignores router advertisements unless accept_ra is 2, and the machine would lose its default
-			// route.
-			paths, _ := filepath.Glob("/proc/sys/net/ipv6/conf/*/accept_ra")
-			for _, path := range paths {
-				if name := filepath.Base(filepath.Dir(path)); name != "all" && name != "default" && !isOwnLink(name) {
-					_ = replaceSetting(path, "1", "2") // the link may have gone
-				}
-			}
+			hearing = listLinksThatHearRouters()
+		}
+		return nil
+	})
+
+	if err != nil {
+		return err
+	}
+
+	err = p.changeRecord(func(r *machineRecord) {
+		r.refusesRedirects = r.refusesRedirects || refusesRedirects
+		r.hearing = append(r.hearing, hearing...)
+	})
+	if err != nil {
+		return err
+	}
+
+	return p.machine.Do(func() (err error) {
+		// A router ignores router advertisements unless accept_ra is 2, and the machine would lose its default route.
+		for _, name := range hearing {
+			_ = replaceSetting(acceptRAPath(name), "1", "2") // the link may have gone
 		}
 
 		for i, path := range forwardingPaths {
@@ -104,6 +131,18 @@ func (p *podNamespaces) enableForwarding(off guardedFamilies) error {
 
 		return err
 	})
+}
+
+func listLinksThatHearRouters() (names []string) {
+	paths, _ := filepath.Glob(acceptRAPath("*")) // the pattern is valid
+	for _, path := range paths {
+		name := filepath.Base(filepath.Dir(path))
+		if name != "all" && name != "default" && !isOwnLink(name) && hasSetting(path, "1") {
+			names = append(names, name)
+		}
+	}
+
+	return names
 }
 
 // restoreForwarding turns off what a node has turned on, unless containers or virtual machines may have come to rely on
@@ -118,6 +157,14 @@ func restoreForwarding(links []rtnetlink.Link) (err error) {
 		if turnedOn {
 			err = errors.Join(err, replaceSetting(forwardingPaths[family], "1", "0"))
 		}
+	}
+
+	record := findRecord(links)
+	if record.refusesRedirects {
+		err = errors.Join(err, replaceSetting(redirectsPath, "1", "0"))
+	}
+	for _, name := range record.hearing {
+		_ = replaceSetting(acceptRAPath(name), "2", "1") // the link may have gone
 	}
 
 	return err
@@ -181,4 +228,11 @@ func planForwardingGuard(podRanges []netip.Prefix, guarded guardedFamilies, brid
 	}
 
 	return chain
+}
+
+// LeadsOut reports whether other machines may be behind one of the links. That is not so for the loopback interface,
+// for the pod network's own links, and for a bridge of containers or virtual machines.
+func LeadsOut(l rtnetlink.Link, links []rtnetlink.Link) bool {
+	isInner := slices.Contains(listBridges(links), bridge{name: l.Name, inner: true})
+	return l.Flags&unix.IFF_UP != 0 && l.Flags&unix.IFF_LOOPBACK == 0 && !isOwnLink(l.Name) && !isInner
 }

@@ -2,11 +2,13 @@ package podnet
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
 	"net/netip"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -30,6 +32,7 @@ type podNamespaces struct {
 	network  *state.PodNetwork
 	carrier  *Carrier
 	nodeName string
+	nodeDir  string
 	nodeAddr netip.Addr
 	log      *slog.Logger
 	machine  *netns.NS
@@ -75,6 +78,7 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 		network:    network,
 		carrier:    &cfg.carrier,
 		nodeName:   cfg.Node,
+		nodeDir:    filepath.Dir(cfg.ResolvConf),
 		nodeAddr:   cfg.NodeAddr,
 		log:        log,
 		drifted:    make(chan struct{}, 1),
@@ -139,6 +143,10 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 		return err
 	}
 
+	if err := p.changeRecord(func(*machineRecord) {}); err != nil {
+		return err
+	}
+
 	if err := p.prepareTunnel(links); err != nil {
 		return err
 	}
@@ -176,8 +184,25 @@ func (p *podNamespaces) hostNeeds() nft.HostNeeds {
 	for _, pods := range p.network.Pods {
 		needs.IPv4, needs.IPv6 = needs.IPv4 || pods.Addr().Is4(), needs.IPv6 || pods.Addr().Is6()
 		needs.Marks = append(needs.Marks, string(ResolverAddr(pods.Addr()).AsSlice()))
+		needs.Marks = append(needs.Marks, markRange(pods)...)
 	}
+
 	return needs
+}
+
+// markRange returns the netlink attributes with which a rule compares an address with a range. A rule compares the
+// whole address after masking it, or else only the bytes that the range fixes.
+func markRange(pods netip.Prefix) (marks []string) {
+	const attributeHeader = 4
+	addr := pods.Addr().AsSlice()
+
+	for _, value := range [][]byte{addr, addr[:(pods.Bits()+7)/8]} {
+		mark := binary.NativeEndian.AppendUint16(nil, uint16(attributeHeader+len(value)))
+		mark = binary.NativeEndian.AppendUint16(mark, unix.NFTA_DATA_VALUE)
+		marks = append(marks, string(append(mark, value...)))
+	}
+
+	return marks
 }
 
 func (p *podNamespaces) hostWarnings() string {

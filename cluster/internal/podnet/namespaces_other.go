@@ -23,6 +23,9 @@ func openPodNamespaces(*Config, bool) (*podNamespaces, error) {
 // ListForeignRoutes needs Linux.
 func ListForeignRoutes(string) ([]netip.Prefix, error) { return nil, errNeedsLinux }
 
+// Inspect finds no pod network.
+func Inspect(string, ...string) (Installation, error) { return Installation{}, nil }
+
 func removePodNetwork(string, []Table) error                           { return errNeedsLinux }
 func (*podNamespaces) closeSockets() (bool, error)                     { return false, errNeedsLinux }
 func (*podNamespaces) attachPod([]netip.Addr, bool) (*netns.NS, error) { return nil, errNeedsLinux }

@@ -31,7 +31,7 @@ type Config struct {
 
 	DNSListen  []string // of the node's DNS server
 	Origin     string   // of the cluster's names
-	ResolvConf string   // the path of the file to write for pods in namespaces
+	ResolvConf string   // the path of the file to write for pods in namespaces, in the node's directory
 	// Tables are those of other parts that outlive the node process, and go with the pod network.
 	Tables []Table
 	Logger *slog.Logger

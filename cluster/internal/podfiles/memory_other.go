@@ -1,0 +1,7 @@
+//go:build !linux
+
+package podfiles
+
+func noteOwner(_, _ string) {}
+
+func readOwner(string) string { return "" }
