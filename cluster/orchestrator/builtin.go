@@ -85,6 +85,29 @@ func userCommands() []Command {
 func machineCommands() []Command {
 	return []Command{
 		{
+			Name:        "doctor",
+			Arguments:   "[SERVER...]",
+			Summary:     "check this machine, and print the commands that mend it",
+			Flags:       defineDoctorFlags,
+			Run:         examineMachine,
+			Serve:       printOtherServers,
+			OnWorkers:   true,
+			beforeReady: true,
+		},
+		{
+			Name:            "settings set",
+			Arguments:       "NAME VALUE",
+			Summary:         "change one setting in the settings file",
+			Run:             changeSetting,
+			withoutSettings: true,
+		},
+		{
+			Name:    "uninstall",
+			Summary: "remove this stopped node from its machine, with its containers and files",
+			Flags:   defineUninstallFlags,
+			Run:     uninstallNode,
+		},
+		{
 			Name:    "unit",
 			Summary: "print a unit for systemd",
 			Run:     printUnit,

@@ -10,7 +10,9 @@ import (
 )
 
 // goName matches what an operator must not see: a field, a type or a function of Go.
-var goName = regexp.MustCompile(`\b[A-Za-z]+\.[A-Z]\w+|\b[A-Z][a-z]+([A-Z][a-z]+)+:|\bGo\b|\bjson:|\b(Dir|Join|Listen|Failover)\b`)
+var goName = regexp.MustCompile(
+	`\b[A-Za-z]+\.[A-Z]\w+|\b[A-Z][a-z]+([A-Z][a-z]+)+:|\bGo\b|\bjson:|\b(Dir|Join|Listen|Failover)\b`,
+)
 
 func expectOperatorsWords(t *testing.T, said, setting string) {
 	t.Helper()
@@ -83,5 +85,36 @@ func TestBadValuesAreRefusedWhenTheFileIsRead(t *testing.T) {
 	} {
 		writeText(t, "settings.yaml", c.text)
 		expectOperatorsWords(t, expectRun(t, options, "status", 1, "settings.yaml: "), c.want)
+	}
+}
+
+func TestSettingsSet(t *testing.T) {
+	const before = "dir: node\n# for the VPN\nnetwork:\n  mtu: 1500 # measured\nlogs:\n"
+	options := useSettings(t, "")
+	writeText(t, "settings.yaml", before)
+
+	expectRun(t, options, "settings set network.mtu 100", 1, "settings.yaml is unchanged: network.mtu: is 100")
+	expectRun(t, options, "settings set network.mut 1400", 1, `unknown field "network.mut"`)
+	expectRun(t, options, "settings set dir.below a", 1, "there is no such setting")
+	expectRun(t, options, "settings set join [", 1, "no value in YAML")
+	if got := readText("settings.yaml"); got != before {
+		t.Fatalf("a refusal has changed the file:\n%s", got)
+	}
+
+	expectRun(t, options, "settings set network.mtu 1400", 0, "Saved settings.yaml")
+	expectRun(t, options, "settings set network.wireguard.enabled true", 0, "")
+	expectRun(t, options, "settings set logs.files 3", 0, "")
+
+	const want = "dir: node\n# for the VPN\nnetwork:\n  mtu: 1400 # measured\n  wireguard:\n    enabled: true\nlogs:\n  files: 3\n"
+	if got := readText("settings.yaml"); got != want {
+		t.Errorf("the file has:\n%s", got)
+	}
+
+	// The command also mends a file that no other command accepts, and makes one that is missing.
+	writeText(t, "settings.yaml", "failover: soon")
+	expectRun(t, options, "settings set failover null", 0, "")
+	expectRun(t, options, "settings set join [a,b] -config new.yaml", 0, "")
+	if got := readText("new.yaml"); got != "join: [a, b]\n" {
+		t.Errorf("the new file has:\n%s", got)
 	}
 }

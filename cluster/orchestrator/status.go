@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/backup"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -24,15 +25,15 @@ func printStatus(ctx context.Context, call *Call, n *Node) error {
 		if store := stats.Store; store != nil && store.Voters > 0 && store.Waiting != "" {
 			return fmt.Errorf("%s is not ready: %w", n.Name(), n.noMajorityError(store.Waiting))
 		}
-		return fmt.Errorf("%s is not ready: %s", n.Name(), stats.Waiting)
+		return fmt.Errorf("%s is not ready: %s. %s", n.Name(), stats.Waiting, n.program.suggestDoctor())
 	}
 
 	if n.IsWorker() {
 		if stats.Worker.Server == "" {
-			return fmt.Errorf("%s has no connection to a server", n.Name())
+			return fmt.Errorf("%s has no connection to a server. %s", n.Name(), n.program.suggestDoctor())
 		}
-		return call.printf("Worker %s is connected to %s; %d of its %d pods are ready.\n",
-			n.Name(), stats.Worker.Server, stats.ReadyPods, stats.LocalPods)
+		return call.printf("Worker %s is connected to %s; %d of its %d pods are ready.\n%s",
+			n.Name(), stats.Worker.Server, stats.ReadyPods, stats.LocalPods, n.program.describeOwnConditions(stats))
 	}
 
 	if err := n.checkMajority(ctx); err != nil {
@@ -51,6 +52,30 @@ func printStatus(ctx context.Context, call *Call, n *Node) error {
 	return call.printf("\nVoting servers: %d. Pods: %d, of which %d are on this node.\n%s%s",
 		cmp.Or(len(quorum.Voters), stats.Store.Voters), stats.Pods, stats.LocalPods,
 		describeQuorum(quorum), describeBackups(stats))
+}
+
+func (p *program) suggestDoctor() string {
+	return fmt.Sprintf(`"%s doctor" checks this machine.`, p.Name)
+}
+
+// needsDoctor is true for the node conditions whose cause is on a machine.
+func needsDoctor(condition string) bool {
+	return condition == state.HostMisconfigured || condition == state.PodsUnreachable
+}
+
+func (p *program) describeOwnConditions(stats cluster.Stats) string {
+	present := slices.DeleteFunc(slices.Sorted(maps.Keys(stats.Troubles)), func(name string) bool {
+		return !stats.Troubles[name]
+	})
+
+	switch {
+	case len(present) == 0:
+		return ""
+	case slices.ContainsFunc(present, needsDoctor):
+		return fmt.Sprintf("Its conditions: %s. %s\n", strings.Join(present, ", "), p.suggestDoctor())
+	}
+
+	return fmt.Sprintf("Its conditions: %s.\n", strings.Join(present, ", "))
 }
 
 // checkQuorum returns an unknown view while the leader runs an older version.
@@ -115,6 +140,7 @@ func printNodes(ctx context.Context, call *Call, n *Node, leader string, quorum 
 	table := newTable(call.Stdout)
 	fmt.Fprintln(table, "NODE\tROLE\tSTATE\tADDRESS\tNOTES")
 
+	var toCheck []string
 	for row, err := range n.Nodes.All(ctx) {
 		if err != nil {
 			return fmt.Errorf("reading the nodes, which takes a majority of the servers: %w", err)
@@ -125,7 +151,7 @@ func printNodes(ctx context.Context, call *Call, n *Node, leader string, quorum 
 			continue
 		}
 
-		role, notes := "server", listNotes(row.Value, leader)
+		role, notes := "server", n.program.listNotes(row.Value, leader)
 		if status.Worker {
 			role = "worker"
 		} else if vote := describeVote(quorum, row.Key); vote != "" {
@@ -134,12 +160,20 @@ func printNodes(ctx context.Context, call *Call, n *Node, leader string, quorum 
 
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n",
 			row.Key, role, status.State, status.Addr.Addr(), strings.Join(notes, "; "))
+		if slices.ContainsFunc(slices.Collect(maps.Keys(status.Warnings)), needsDoctor) {
+			toCheck = append(toCheck, row.Key)
+		}
+	}
+
+	if len(toCheck) > 0 {
+		fmt.Fprintf(table, "\nRun \"%s doctor\" on %s, and on the nodes that a note names. It prints the cure.\n",
+			n.program.Name, strings.Join(toCheck, ", "))
 	}
 
 	return table.Flush()
 }
 
-func listNotes(info cluster.NodeInfo, leader string) (notes []string) {
+func (p *program) listNotes(info cluster.NodeInfo, leader string) (notes []string) {
 	if info.Name == leader {
 		notes = append(notes, "leader")
 	}
@@ -153,12 +187,12 @@ func listNotes(info cluster.NodeInfo, leader string) (notes []string) {
 	// Quoted, since a worker's words must not steer the terminal.
 	for _, conditions := range []map[string]string{info.Status.Conditions, info.Status.Warnings} {
 		for _, name := range slices.Sorted(maps.Keys(conditions)) {
-			notes = append(notes, fmt.Sprintf("%q", name+": "+conditions[name]))
+			notes = append(notes, fmt.Sprintf("%q", name+": "+p.reword(conditions[name])))
 		}
 	}
 
 	if info.Status.Message != "" {
-		notes = append(notes, fmt.Sprintf("%q", info.Status.Message))
+		notes = append(notes, fmt.Sprintf("%q", p.reword(info.Status.Message)))
 	}
 
 	return notes

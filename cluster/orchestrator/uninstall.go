@@ -1,0 +1,109 @@
+package orchestrator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"runtime"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/container"
+	"github.com/clusterparts/clusterparts/cluster/uninstall"
+)
+
+// killPatience is for processes that hang in the kernel, as on a server of NFS that is gone.
+const killPatience = 2 * time.Minute
+
+// programEntries are all that this package makes in the node's directory.
+var programEntries = []string{
+	kubeconfigFile, serversFile, attemptFile, bootstrapFile, controlDir, imagesDir, containersDir, registryDir,
+	seccompDir,
+}
+
+type uninstallFlags struct{ force, dryRun bool }
+
+func defineUninstallFlags(flags *flag.FlagSet) any {
+	f := new(uninstallFlags)
+	flags.BoolVar(&f.force, "force", false, "also delete the data of volumes, a server's store, and backups")
+	flags.BoolVar(&f.dryRun, "dry-run", false, "only check whether the node can be removed")
+	return f
+}
+
+func uninstallNode(ctx context.Context, call *Call) error {
+	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
+		return errors.New("removing a node needs Linux and root")
+	}
+
+	s, name, flags := call.settings, call.program.Name, call.Flags.(*uninstallFlags)
+	ctx, cancel := context.WithTimeout(ctx, killPatience)
+	defer cancel()
+
+	report, err := uninstall.Run(ctx, uninstall.Config{
+		Node:        s.nodeConfig(),
+		Force:       flags.force,
+		DryRun:      flags.dryRun,
+		Steps:       call.uninstallSteps(),
+		Entries:     programEntries,
+		DataEntries: []string{"custom"},
+		Marks:       []string{attemptFile, bootstrapFile, containersDir + "/pods"},
+	})
+
+	loss, isLoss := errors.AsType[*uninstall.LossError](err)
+	switch {
+	case errors.Is(err, uninstall.ErrRunning):
+		return fmt.Errorf(`the node is running; run "%s leave", or stop it with "systemctl disable --now %[1]s"`, name)
+	case errors.Is(err, uninstall.ErrNotNodeDir):
+		return fmt.Errorf("%s is not a node's directory; check -dir and the setting dir", s.Dir)
+	case isLoss:
+		return fmt.Errorf("%s. To delete all that, use -force", strings.TrimPrefix(loss.Error(), "uninstall: "))
+	case err != nil:
+		return err
+	case flags.dryRun:
+		return call.printf("The node in %s can be removed.\n", s.Dir)
+	}
+
+	return call.printf("%s", call.describeRemoval(report))
+}
+
+func (c *Call) uninstallSteps() []uninstall.Step {
+	s := c.settings
+	containers := container.Config{
+		Dir:    s.path(containersDir),
+		Cgroup: cmp.Or(s.Containers.Cgroup, c.program.podsUnitCgroup()),
+	}
+
+	return []uninstall.Step{
+		func(ctx context.Context) error { return container.KillAll(ctx, containers) },
+	}
+}
+
+// podsUnitCgroup returns where the containers of the program's systemd unit are, or "".
+func (p *program) podsUnitCgroup() string {
+	cgroup := "/system.slice/" + p.Name + "-pods.service"
+	if _, err := os.Stat("/sys/fs/cgroup" + cgroup); err != nil {
+		return ""
+	}
+	return cgroup
+}
+
+func (c *Call) describeRemoval(report uninstall.Report) string {
+	s, name := c.settings, c.program.Name
+	text := fmt.Sprintf("The node in %s is removed.\n", s.Dir)
+
+	for _, kept := range report.Kept {
+		text += fmt.Sprintf("Kept %s: %s.\n", kept.Name, kept.Reason)
+	}
+
+	if report.Role != "" {
+		text += fmt.Sprintf("If its cluster goes on, run \"%s forget %s\" on a server.\n", name, s.Name)
+	}
+	if c.program.podsUnitCgroup() != "" {
+		text += fmt.Sprintf("Run \"systemctl stop %s-pods\" to end the unit of its pods.\n", name)
+	}
+
+	return text
+}

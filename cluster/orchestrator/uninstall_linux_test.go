@@ -1,0 +1,182 @@
+package orchestrator_test
+
+import (
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// describeMachine prints all that a node could leave behind.
+const describeMachine = `
+ip -o link | cut -d' ' -f2
+ip -o address | cut -d' ' -f2-7
+ip route show table all
+ip -6 route show table all
+nft list ruleset
+cut -d' ' -f5 /proc/self/mountinfo
+find /sys/fs/cgroup -type d | sort
+find /var/lib /run /dev/shm | sort
+grep -rs . /proc/sys/net/ipv4/conf /proc/sys/net/ipv6/conf /proc/sys/net/ipv4/ip_forward || true
+cat /proc/net/tcp /proc/net/tcp6 | awk '$4 == "0A" { print "listens:", $2 }'
+cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\0' '\n' | grep -ax -e 'http[d]' -e 'clusterparts-keepe[r]' || true
+`
+
+func (m *machine) describe() []string {
+	m.t.Helper()
+	for _, tool := range []string{"ip", "nft"} {
+		if _, err := exec.LookPath(tool); err != nil {
+			m.t.Skip(err)
+		}
+	}
+
+	return strings.Split(m.succeeds(describeMachine, ""), "\n")
+}
+
+func (m *machine) expectAsBefore(before []string) {
+	m.t.Helper()
+	after := m.describe()
+	for _, line := range after {
+		if !slices.Contains(before, line) {
+			m.t.Errorf("%s has gained: %s", m.Name, line)
+		}
+	}
+
+	for _, line := range before {
+		if !slices.Contains(after, line) {
+			m.t.Errorf("%s has lost: %s", m.Name, line)
+		}
+	}
+}
+
+const dualStack = "network: {pods: [10.244.0.0/16, 'fd00:244::/56'], vxlan: Always}"
+
+// prepareForUninstall gives the machine the settings that a node changes, and describes the machine.
+func (m *machine) prepareForUninstall() []string {
+	m.succeeds(`cd /proc/sys/net
+		echo 0 >ipv4/ip_forward; echo 0 >ipv6/conf/all/forwarding
+		echo 0 >ipv4/conf/all/accept_redirects; echo 1 >ipv6/conf/eth0/accept_ra`, "")
+	return m.describe()
+}
+
+// runPodWithData starts a pod with a Secret and a claim. class is the claim's member storageClassName, or "".
+func (m *machine) runPodWithData(node, class string) {
+	m.t.Helper()
+	m.pushBusybox()
+	token := m.succeeds("orchestrator token login", "")
+
+	m.postJSON(token, "secrets", `{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"},
+		"data": {"a": "c2F2ZWQh"}}`)
+	m.postJSON(token, "persistentvolumeclaims", `{"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+		"metadata": {"name": "data"},
+		"spec": {`+class+` "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}}`)
+	m.postJSON(token, "pods", `{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": {
+		"nodeSelector": {"kubernetes.io/hostname": "`+node+`"},
+		"volumes": [{"name": "key", "secret": {"secretName": "key"}},
+			{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}],
+		"containers": [{"name": "web", "image": "registry.cluster.local/busybox:1",
+			"volumeMounts": [{"name": "key", "mountPath": "/key"}, {"name": "data", "mountPath": "/data"}],
+			"command": ["sh", "-c", "echo rows >/data/table; exec busybox httpd -f -p 8080"]}]}}`)
+}
+
+const findPod = `grep -lsax 'http[d]' -z /proc/[0-9]*/cmdline`
+
+func (m *machine) crash() {
+	m.t.Helper()
+	m.check(m.node.Signal(syscall.SIGKILL))
+	m.node.Wait()
+}
+
+func TestUninstallLeavesTheMachineAsItWas(t *testing.T) {
+	t.Parallel()
+	machines := bootProgram(t, "orchestrator", dualStack, "s1", "w1")
+	server, worker := machines[0], machines[1]
+	serverBefore, workerBefore := server.prepareForUninstall(), worker.prepareForUninstall()
+
+	server.start("orchestrator up")
+	worker.join(server, "worker")
+	server.runPodWithData("w1", "")
+	worker.await(findPod, "")
+
+	// Another directory is another node's, whether this one runs or not.
+	worker.fails("orchestrator uninstall -force", "the node is running")
+	worker.fails("orchestrator uninstall -force -dir /var/lib", "/var/lib is not a node's directory")
+	worker.crash()
+	crashed := worker.describe()
+	worker.succeeds("orchestrator uninstall -force -dir /var/lib/other", "Kept the pod network")
+	worker.fails("orchestrator uninstall", "the data of the claims default/data. To delete all that, use -force")
+	worker.succeeds("orchestrator uninstall -force -dry-run", "can be removed")
+	worker.succeeds(findPod+" && ls /dev/shm/clusterparts-* && ip link show cpnode", "")
+	if !slices.Contains(crashed, "table inet clusterparts-pods {") {
+		t.Errorf("the description misses the node:\n%s", strings.Join(crashed, "\n"))
+	}
+
+	openRunbook(t, "machines.md", "Remove a node that cannot leave", machines...).follow()
+	worker.expectAsBefore(workerBefore)
+
+	server.stop()
+	server.fails("orchestrator uninstall", "a server's store and vote")
+	server.succeeds("orchestrator uninstall -force", "is removed")
+	server.expectAsBefore(serverBefore)
+
+	server.succeeds("orchestrator uninstall", "is removed")
+	server.expectAsBefore(serverBefore)
+}
+
+func TestUninstallAfterLeaveAndAfterAFailedJoin(t *testing.T) {
+	t.Parallel()
+	machines := bootMachines(t, "s1", "w1")
+	server, worker := machines[0], machines[1]
+	before := worker.prepareForUninstall()
+
+	worker.fails("orchestrator join 10.0.0.1", "ORCHESTRATOR_TOKEN")
+	worker.succeeds("orchestrator uninstall", "is removed")
+	worker.expectAsBefore(before)
+
+	server.start("orchestrator up")
+	worker.join(server, "worker")
+
+	book := openRunbook(t, "machines.md", "Remove a node from its machine", machines...)
+	book.followBlock()
+	worker.check(worker.node.Wait())
+	book.follow()
+	worker.expectAsBefore(before)
+}
+
+// The supervisor is dead too, so nothing but the kernel knows of the container.
+func TestUninstallWithoutTheDirectory(t *testing.T) {
+	t.Parallel()
+	m := bootMachines(t, "a")[0]
+	before := m.prepareForUninstall()
+	m.start("orchestrator up")
+
+	class := ""
+	_, noLoops := os.Stat("/dev/loop-control")
+	if noLoops == nil {
+		class = `"storageClassName": "` + workload.SizedClass + `",`
+	}
+
+	m.runPodWithData("a", class)
+	m.await(findPod, "")
+	device := m.succeeds(`awk '$2 ~ "^/var/lib/orchestrator/volumes" { print $1 }' /proc/self/mounts`, "")
+	backing := "/sys/block/" + strings.TrimPrefix(device, "/dev/") + "/loop/backing_file"
+	image, _ := os.ReadFile(backing)
+	if noLoops == nil && len(image) == 0 {
+		t.Fatalf("the volume is on %q, which has no image", device)
+	}
+
+	m.crash()
+	m.succeeds(`kill -9 $(grep -lsax 'clusterparts-keepe[r]' -z /proc/[0-9]*/cmdline | cut -d/ -f3)
+		rm -rf /var/lib/orchestrator || true
+		`+findPod, "")
+
+	m.succeeds("orchestrator uninstall -force", "is removed")
+	m.expectAsBefore(before)
+	if noLoops == nil { // the kernel frees the device in the background, and another machine may then take it
+		m.await("! grep -qsF '"+strings.TrimSpace(string(image))+"' "+backing, "")
+	}
+}
