@@ -180,3 +180,10 @@ func TestLearnerHasNoVote(t *testing.T) {
 	second.join(first, "server")
 	first.succeeds("orchestrator status", "Voting servers: 1.")
 }
+
+func TestRunbookChangeASetting(t *testing.T) {
+	t.Parallel()
+	m := bootMachines(t, "m1")[0]
+	m.start("orchestrator up")
+	openRunbook(t, "settings.md", "Change a setting", m).follow()
+}

@@ -118,3 +118,8 @@ func TestSettingsSet(t *testing.T) {
 		t.Errorf("the new file has:\n%s", got)
 	}
 }
+
+func TestPageOfSettingsIsValid(t *testing.T) {
+	page := firstBlock(readText("../../docs/orchestrator/settings.md"), "yaml")
+	expectRun(t, useSettings(t, page), "unit", 0, "[Unit]")
+}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container"
+	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/uninstall"
 )
 
@@ -78,6 +79,7 @@ func (c *Call) uninstallSteps() []uninstall.Step {
 
 	return []uninstall.Step{
 		func(ctx context.Context) error { return container.KillAll(ctx, containers) },
+		func(context.Context) error { return ingress.Remove(s.Dir) },
 	}
 }
 
