@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -17,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/ingress/internal/holder"
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/service/gateway"
@@ -64,7 +64,7 @@ func Addon(cfg Config) cluster.Addon {
 func Remove(dir string) error {
 	err := holder.ReleaseAll(filepath.Join(dir, ownDir, heldDir))
 	if err == nil {
-		err = os.RemoveAll(filepath.Join(dir, ownDir))
+		err = rmtree.Remove(filepath.Join(dir, ownDir))
 	}
 	if err != nil {
 		return fmt.Errorf("ingress: removing the gateway's files: %w", err)
