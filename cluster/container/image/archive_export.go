@@ -16,7 +16,7 @@ import (
 )
 
 func (s sharedStore) ReadArchive(
-	ctx context.Context, archive io.Reader, use func(context.Context, blobshare.Archive) error,
+	ctx context.Context, archive io.Reader, use func(context.Context, blobshare.Archive),
 ) error {
 	return s.call(ctx, "reading the archive", func(ctx context.Context) error {
 		return s.withArchive(ctx, archive, func(a *spooledArchive) error {
@@ -35,7 +35,8 @@ func (s sharedStore) ReadArchive(
 				shared.Images = append(shared.Images, blobshare.ArchiveImage{Name: e.name, Manifest: e.manifest})
 			}
 
-			return use(ctx, shared)
+			use(ctx, shared)
+			return nil
 		})
 	})
 }

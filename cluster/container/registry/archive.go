@@ -146,6 +146,23 @@ func (a *archiveReader) checkFile(d oci.Descriptor, maxBytes int64) error {
 	return nil
 }
 
+// listDigests returns the manifests that have been read, and their blobs.
+func (a *archiveReader) listDigests() (ids []digest.Digest) {
+	for id, result := range a.results {
+		if result.err != nil {
+			continue
+		}
+
+		ids = append(ids, id)
+		for _, d := range result.manifest.references() {
+			ids = append(ids, d.Digest)
+		}
+	}
+
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
 // namedImage is an image of an archive, and the name that it is to get.
 type namedImage struct {
 	name imageName

@@ -148,15 +148,10 @@ func (r *Registry) deleteImages(ctx context.Context, d deletion) (removed []*sto
 			return err
 		}
 		c.uses = d.uses
-
-		isReserved := map[string]bool{}
-		for kv := range tx.Range(raftstore.Range{Prefix: r.reserved.Prefix(), KeysOnly: true}) {
-			isReserved[kv.Key] = true
-		}
+		r.readReservationsTx(tx, c)
 
 		isNeeded := func(m *storedManifest) bool {
-			return m.isNamed() || m.isOld() && !d.takesOld || isReserved[r.reserved.Prefix()+m.id.String()] ||
-				len(c.usersOf(m)) > 0
+			return m.isNamed() || m.isOld() && !d.takesOld || m.isReserved || len(c.usersOf(m)) > 0
 		}
 
 		chosen, err := d.choose(tx, c, isNeeded)
@@ -268,11 +263,9 @@ func (r *Registry) deleteBlobsOf(ctx context.Context, removed []*storedManifest)
 // deleteBlobRow does nothing if the row has been written since that revision, or the blob is reserved.
 func (r *Registry) deleteBlobRow(ctx context.Context, id digest.Digest, revision raftstore.Revision) error {
 	_, err := r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if _, err := tx.Get(r.reserved.Prefix() + id.String()); !errors.Is(err, raftstore.ErrNotFound) {
-			return err
+		if !r.isReservedTx(tx, id) {
+			tx.DeleteIf(r.blobs.Prefix()+id.String(), raftstore.IfRevision(revision))
 		}
-
-		tx.DeleteIf(r.blobs.Prefix()+id.String(), raftstore.IfRevision(revision))
 		return nil
 	})
 

@@ -31,6 +31,9 @@ type storedManifest struct {
 	// parts are the manifests of an index, and those that refer to this one, such as signatures.
 	parts  []*storedManifest
 	isPart bool
+
+	// These are set only within a deletion. isBeingPushed means that a push from Go has reserved the manifest.
+	isReserved, isBeingPushed bool
 }
 
 type storedTag struct {

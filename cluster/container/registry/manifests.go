@@ -42,10 +42,8 @@ func invalidManifest(format string, args ...any) error {
 	return refuse(http.StatusBadRequest, "MANIFEST_INVALID", format, args...)
 }
 
-const missingReferenceCode = "MANIFEST_BLOB_UNKNOWN"
-
 func missingReference(id digest.Digest) error {
-	return refuse(http.StatusBadRequest, missingReferenceCode, "the repository lacks %s", id)
+	return refuse(http.StatusBadRequest, "MANIFEST_BLOB_UNKNOWN", "the repository lacks %s", id)
 }
 
 // parseManifest fills in MediaType.

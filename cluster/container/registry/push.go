@@ -29,15 +29,10 @@ func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, er
 
 	var id digest.Digest
 	err = r.callWithImages(ctx, "pushing "+to, func(ctx context.Context, images blobshare.Store) error {
-		err := repeatIfRemoved(func() (err error) {
-			id, err = r.copyFromStore(ctx, images, name, target)
-			return err
-		})
-
+		id, err = r.copyFromStore(ctx, images, name, target)
 		if err == nil {
 			r.trimReplaced(ctx, target.repository, target.tag)
 		}
-
 		return err
 	})
 
@@ -51,7 +46,13 @@ func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, er
 func (r *Registry) copyFromStore(
 	ctx context.Context, images blobshare.Store, name string, target imageName,
 ) (digest.Digest, error) {
+	reservations := r.newReservations()
+	defer reservations.release()
+
 	data, err := images.Export(ctx, name, func(ctx context.Context, id string, blob io.Reader) error {
+		if err := reservations.add(ctx, digest.Digest(id)); err != nil {
+			return err
+		}
 		return r.mountOrStoreBlob(ctx, target.repository, digest.Digest(id), blob)
 	})
 	if err != nil {
@@ -64,6 +65,10 @@ func (r *Registry) copyFromStore(
 	}
 
 	id := digest.FromBytes(data)
+	if err := reservations.add(ctx, id); err != nil {
+		return "", err
+	}
+
 	return id, r.storeManifest(ctx, target.repository, id, []string{target.tag}, m, data)
 }
 
@@ -110,28 +115,41 @@ func (r *Registry) storeArchive(
 	}
 
 	err = r.callWithImages(ctx, doing, func(ctx context.Context, images blobshare.Store) error {
-		return images.ReadArchive(ctx, archive, func(ctx context.Context, a blobshare.Archive) error {
-			reader := archiveReader{Archive: a, maxBlobBytes: r.cfg.MaxBlobBytes}
-			reader.results = map[digest.Digest]archiveResult{}
-			named, err := reader.readImages(target)
-			if err != nil {
-				return err
-			}
-
-			if err := repeatIfRemoved(func() error { return r.storeImages(ctx, a, named) }); err != nil {
-				return err
-			}
-
-			stored, err = r.finishImages(ctx, named)
-			return err
+		var failure error // apart from the errors of reading
+		err := images.ReadArchive(ctx, archive, func(ctx context.Context, a blobshare.Archive) {
+			stored, failure = r.storeFiles(ctx, a, target)
 		})
+		return errors.Join(err, failure)
 	})
 
 	return stored, err
 }
 
+func (r *Registry) storeFiles(ctx context.Context, a blobshare.Archive, target *imageName) ([]Image, error) {
+	reader := archiveReader{Archive: a, maxBlobBytes: r.cfg.MaxBlobBytes, results: map[digest.Digest]archiveResult{}}
+	images, err := reader.readImages(target)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := r.storeImages(ctx, a, images, reader.listDigests()); err != nil {
+		return nil, err
+	}
+
+	return r.finishImages(ctx, images)
+}
+
 // storeImages sets the names only when all images are stored.
-func (r *Registry) storeImages(ctx context.Context, a blobshare.Archive, images []namedImage) error {
+func (r *Registry) storeImages(
+	ctx context.Context, a blobshare.Archive, images []namedImage, needed []digest.Digest,
+) error {
+	reservations := r.newReservations()
+	defer reservations.release()
+
+	if err := reservations.add(ctx, needed...); err != nil {
+		return err
+	}
+
 	isStored := map[string]bool{}
 	for _, img := range images {
 		if err := r.storeArchiveManifest(ctx, a, img.name.repository, img.archiveManifest, isStored); err != nil {
@@ -208,23 +226,6 @@ func (r *Registry) callWithImages(
 	}
 
 	return nil
-}
-
-// repeatIfRemoved takes the place of reservations in a push that has all its files at hand. The removal of another
-// image may take a blob that the push has found, before a manifest of the push names the blob.
-func repeatIfRemoved(push func() error) (err error) {
-	const attempts = 5
-	for range attempts {
-		err = push()
-
-		refused, isRefusal := errors.AsType[*refusal](err)
-		isMissing := isRefusal && refused.Code == missingReferenceCode || errors.Is(err, raftstore.ErrNotFound)
-		if !isMissing {
-			break
-		}
-	}
-
-	return err
 }
 
 func (r *Registry) mountOrStoreBlob(ctx context.Context, repository string, id digest.Digest, blob io.Reader) error {

@@ -96,7 +96,7 @@ func (r *Registry) removeTagTx(tx *raftstore.Tx, c *contents, tag string, o Remo
 	}
 
 	m := c.manifests[stored.id]
-	if m == nil || m.isPart || m.isNamed() || len(c.usersOf(m)) > 0 {
+	if m == nil || m.isPart || m.isNamed() || m.isBeingPushed || len(c.usersOf(m)) > 0 {
 		return nil, nil
 	}
 

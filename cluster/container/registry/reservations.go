@@ -2,8 +2,11 @@ package registry
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -11,8 +14,14 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// A push over HTTP is many requests, and nothing marks its end. So each blob or manifest that such a client has sent,
-// or has been told not to send, is reserved for Config.CollectAfter.
+// A reservation keeps a blob or a manifest for a push in progress, for at most Config.CollectAfter. A push over HTTP is
+// many requests, and nothing marks its end, so its reservations run out. Their key is the digest. A push from Go has
+// keys of its own, with a slash and a random text after the digest, and deletes them when it ends.
+
+const (
+	reservationsPerWrite = 500
+	releaseTimeout       = 5 * time.Second
+)
 
 // reserve must come before the request looks for the blob or the manifest.
 func (r *Registry) reserve(q request, id digest.Digest) error {
@@ -39,6 +48,78 @@ func (r *Registry) reserveUpload(q request) error {
 	}
 
 	return nil
+}
+
+// ownReservations are those of one push from Go.
+type ownReservations struct {
+	*Registry
+	owner string
+	keys  []string
+}
+
+func (r *Registry) newReservations() *ownReservations {
+	return &ownReservations{Registry: r, owner: rand.Text()}
+}
+
+func (o *ownReservations) add(ctx context.Context, ids ...digest.Digest) error {
+	var keys []string
+	for _, id := range ids {
+		keys = append(keys, id.String()+"/"+o.owner)
+	}
+	o.keys = append(o.keys, keys...)
+
+	err := o.writeAll(ctx, keys, func(tx *raftstore.Tx, key string) error {
+		return o.reserved.PutTx(tx, key, struct{}{})
+	})
+	if err != nil {
+		return fmt.Errorf("reserving the blobs: %w", err)
+	}
+
+	return nil
+}
+
+// release also works after the push has been cancelled.
+func (o *ownReservations) release() {
+	ctx, cancel := context.WithTimeout(o.life, releaseTimeout)
+	defer cancel()
+
+	_ = o.writeAll(ctx, o.keys, o.reserved.DeleteTx) // else they run out
+}
+
+func (o *ownReservations) writeAll(ctx context.Context, keys []string, write func(*raftstore.Tx, string) error) error {
+	for batch := range slices.Chunk(keys, reservationsPerWrite) {
+		_, err := o.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+			for _, key := range batch {
+				if err := write(tx, key); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// readReservationsTx notes on each manifest whether it is reserved.
+func (r *Registry) readReservationsTx(tx *raftstore.Tx, c *contents) {
+	for kv := range tx.Range(raftstore.Range{Prefix: r.reserved.Prefix(), KeysOnly: true}) {
+		id, _, hasOwner := strings.Cut(strings.TrimPrefix(kv.Key, r.reserved.Prefix()), "/")
+		if m := c.manifests[digest.Digest(id)]; m != nil {
+			m.isReserved = true
+			m.isBeingPushed = m.isBeingPushed || hasOwner
+		}
+	}
+}
+
+func (r *Registry) isReservedTx(tx *raftstore.Tx, id digest.Digest) bool {
+	for range tx.Range(raftstore.Range{Prefix: r.reserved.Prefix() + id.String(), KeysOnly: true}) {
+		return true
+	}
+	return false
 }
 
 func (s *sweeper) expireReservations(ctx context.Context) error {

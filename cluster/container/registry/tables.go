@@ -19,7 +19,7 @@ type tables struct {
 	manifests *table.Table[manifestRow]   // by manifestKey
 	tags      *table.Table[digest.Digest] // by tagKey
 	sources   *table.Table[sourcesRow]    // by sourcesKey
-	reserved  *table.Table[struct{}]      // by digest
+	reserved  *table.Table[struct{}]      // see reservations.go
 }
 
 // blobRow is a blob, or the bytes of a manifest. Each new use writes the row, which keeps the collector away.

@@ -53,7 +53,7 @@ type Store interface {
 	) (manifest []byte, err error)
 	// ReadArchive takes an archive apart in a temporary directory, and calls use, after which the files are removed.
 	// Nothing is unpacked, and no platform is left out.
-	ReadArchive(ctx context.Context, archive io.Reader, use func(context.Context, Archive) error) error
+	ReadArchive(ctx context.Context, archive io.Reader, use func(context.Context, Archive)) error
 }
 
 // Archive is the content of an archive of images.
