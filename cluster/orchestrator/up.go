@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
 const (
@@ -32,7 +33,7 @@ func defineUpFlags(flags *flag.FlagSet) any {
 }
 
 // runNode is both "up" and "join".
-func runNode(ctx context.Context, call *Call) (err error) {
+func runNode(ctx context.Context, call *Call) error {
 	setup, err := call.program.prepareSetup(call.settings, call.Args, call.Stderr)
 	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
 		return cmp.Or(err, errors.New("a node needs Linux and root, for the network of its pods"))
@@ -43,26 +44,77 @@ func runNode(ctx context.Context, call *Call) (err error) {
 		return err
 	}
 
-	if err := checkFirstStart(call, &setup.Cluster); err != nil {
+	if err := checkFirstStart(call, setup); err != nil {
 		return err
 	}
 
+	for {
+		if err := openAndRun(ctx, call, setup); !errors.Is(err, errReopen) {
+			return err
+		}
+
+		if ctx.Err() != nil {
+			return nil
+		}
+		if setup.Cluster.Token == cluster.NewCluster && !call.settings.hasStore() { // it would start a new cluster
+			return fmt.Errorf("the store in %s has gone while the node was running", call.settings.Dir)
+		}
+	}
+}
+
+// errReopen ends a node that has a new address, or new settings from its servers.
+var errReopen = errors.New("the node is opened again")
+
+// openAndRun is the life of one node, which ends with ctx or when the node is outdated.
+func openAndRun(ctx context.Context, call *Call, setup *Setup) (err error) {
 	n := &Node{program: call.program, settings: call.settings, stderr: call.Stderr, log: setup.Cluster.Logger}
-	defer func() { err = errors.Join(err, n.closeParts()) }()
+	defer func() {
+		closeErr := n.closeParts()
+		if !errors.Is(err, errReopen) {
+			err = errors.Join(err, closeErr)
+		} else if closeErr != nil {
+			n.log.Warn("the node has not closed cleanly, and is opened again", "error", closeErr)
+		}
+	}()
 
 	if err := n.open(setup); err != nil {
 		return err
 	}
-	if err := n.announceWhenReady(ctx, call); err != nil && ctx.Err() == nil {
-		return err
+
+	life, end := n.untilOutdated(ctx)
+	defer end()
+
+	err = n.announceWhenReady(life, call)
+	if err == nil || life.Err() != nil {
+		err = n.runUntilStopped(life)
 	}
 
-	return n.runUntilStopped(ctx)
+	if chans.IsClosed(n.Outdated()) && (err == nil || errors.Is(err, cluster.ErrOutdated)) && !n.hasLeftCluster() {
+		return errReopen
+	}
+
+	return err
+}
+
+// untilOutdated returns a context that also ends when the node is outdated. A "leave" that has begun ends first.
+func (n *Node) untilOutdated(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		select {
+		case <-n.Outdated():
+			if !n.hasLeftCluster() {
+				cancel()
+			}
+		case <-ctx.Done():
+		}
+	}()
+
+	return ctx, cancel
 }
 
 // checkFirstStart passes a node that has been in a cluster.
-func checkFirstStart(call *Call, cfg *cluster.Config) error {
-	s, name := call.settings, call.program.Name
+func checkFirstStart(call *Call, setup *Setup) error {
+	s, name, cfg := call.settings, call.program.Name, &setup.Cluster
 	if s.hasStore() || s.has(serversFile) {
 		return nil
 	}
@@ -72,12 +124,30 @@ func checkFirstStart(call *Call, cfg *cluster.Config) error {
 			s.Dir, name)
 	}
 
+	if s.Network.AllowOverlap {
+		return nil
+	}
+
+	// A worker learns its ranges only as it opens.
+	if cfg.OpensWorker() {
+		tune := cfg.Tune
+		cfg.Tune = func(parts *cluster.Parts) {
+			parts.Worker.CheckNetwork = checkOverlap
+			tune(parts)
+		}
+		return nil
+	}
+
 	role, err := cluster.DirRole(s.Dir)
-	if err != nil || role != "" || s.Network.AllowOverlap {
+	if err != nil || role != "" {
 		return err
 	}
 
-	err = cluster.CheckRoutes(cfg.PodNetwork)
+	return checkOverlap(cfg.PodNetwork)
+}
+
+func checkOverlap(network cluster.PodNetwork) error {
+	err := cluster.CheckRoutes(network)
 	if errors.As(err, new(*clusterparts.FieldError)) {
 		return fmt.Errorf("%w; choose other ranges for the cluster, or set network.allowOverlap", err)
 	}
@@ -206,12 +276,15 @@ func (n *Node) runUntilStopped(ctx context.Context) error {
 
 // explainStop returns why the node has stopped, or nil if it has left the cluster.
 func (n *Node) explainStop() error {
-	n.leaving.Lock()
-	defer n.leaving.Unlock()
-
-	if n.hasLeft {
+	if n.hasLeftCluster() {
 		return nil
 	}
-
 	return n.Err()
+}
+
+// hasLeftCluster waits for a "leave" that has begun.
+func (n *Node) hasLeftCluster() bool {
+	n.leaving.Lock()
+	defer n.leaving.Unlock()
+	return n.hasLeft
 }

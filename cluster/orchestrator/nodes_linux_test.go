@@ -1,0 +1,110 @@
+package orchestrator_test
+
+import (
+	"os/exec"
+	"testing"
+)
+
+const nodesPage = "nodes.md"
+
+// bootWithIP returns machines on which a runbook can change and list addresses.
+func bootWithIP(t *testing.T, names ...string) []*machine {
+	if _, err := exec.LookPath("ip"); err != nil {
+		t.Skip(err)
+	}
+	return bootForRunbook(t, names...)
+}
+
+func TestAWorkerTakesItsSettingsFromItsServers(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootWithIP(t, "s1", "w1")
+
+	// The default range would hide this network, and the cluster's does not.
+	machines[1].succeeds("ip route add 10.244.0.0/16 via 10.0.0.254", "")
+	openRunbook(t, nodesPage, "A worker's settings", machines...).follow()
+}
+
+func TestAWorkerRefusesRangesOfItsServersThatHideANetwork(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootWithIP(t, "s1", "w1")
+	server, worker := machines[0], machines[1]
+	server.succeeds("echo 'network: {pods: [10.200.0.0/16]}' >own.yaml", "")
+	server.start("orchestrator up -config own.yaml")
+
+	token := server.succeeds("orchestrator token worker", "")
+	worker.succeeds("ip route add 10.200.0.0/16 via 10.0.0.254", "")
+	worker.fails("ORCHESTRATOR_TOKEN="+token+" orchestrator join 10.0.0.1",
+		"network.pods: has 10.200.0.0/16, which overlaps")
+	worker.fails("orchestrator up", "network.allowOverlap")
+}
+
+func TestNodesFollowANewAddress(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootWithIP(t, "s1", "s2", "s3", "w1")
+	formCluster(machines[0], machines[1:]...)
+	openRunbook(t, nodesPage, "A new address", machines...).follow()
+}
+
+func TestAWorkerIsToldWhereItsOnlyServerHasMoved(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootWithIP(t, "s1", "w1")
+	formCluster(machines[0], machines[1:]...)
+	openRunbook(t, nodesPage, "Servers that have moved", machines...).follow()
+}
+
+func TestANodeKeepsItsNameUnderANewHostName(t *testing.T) {
+	t.Parallel()
+	machines := bootForRunbook(t, "s1", "w1")
+	server := machines[0]
+	formCluster(server, machines[1:]...)
+	openRunbook(t, nodesPage, "A new host name", machines...).follow()
+
+	server.stop()
+	server.succeeds("hostname other", "")
+	server.start("orchestrator up") // it waits for the words "s1 is ready"
+}
+
+// addNATInterface gives a machine the default route and the address that all of Vagrant's machines have.
+func (m *machine) addNATInterface() {
+	m.succeeds(`ip link add nat0 type veth peer name nat1; ip link set nat1 up; ip link set nat0 up
+		ip address add 10.0.2.15/24 dev nat0; ip route replace default via 10.0.2.2`, "")
+}
+
+func TestTheWrongOfTwoInterfacesIsNamed(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootWithIP(t, "s1", "w1")
+	server, worker := machines[0], machines[1]
+	server.addNATInterface()
+	worker.addNATInterface()
+
+	formCluster(server, worker)
+	server.awaits("cat "+server.Log, "set advertise to that address")
+	worker.awaits("cat "+worker.Log,
+		"advertises 10.0.2.15:7000, which does not lead to it from here; set advertise to 10.0.0.1")
+	openRunbook(t, nodesPage, "Two interfaces", machines...).follow()
+}
+
+func TestTheFirstServerMovesToTheInterfaceOfTheSecond(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootWithIP(t, "s1", "s2")
+	for _, m := range machines {
+		m.addNATInterface()
+	}
+
+	formCluster(machines[0], machines[1])
+	machines[1].awaits("orchestrator status | tr -s ' '", "s1 server Up 10.0.0.1")
+}
+
+func TestAFailedDiskShowsAndClears(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "w1")
+	server, worker := machines[0], machines[1]
+	formCluster(server, worker)
+
+	// A mount with open files cannot be made read-only, but a second one can be put over it.
+	worker.succeeds("mount --bind -o ro /var/lib /var/lib", "")
+	runbook := openRunbook(t, nodesPage, "A failed disk", machines...)
+	runbook.followBlock()
+	server.awaits("kubectl --kubeconfig "+server.Kubeconfig()+" get node w1", "NotReady")
+	runbook.follow()
+}
