@@ -95,6 +95,10 @@ func (p *program) loadSettings(flags commonFlags) (*settings, error) {
 		return nil, fmt.Errorf("finding the node's directory: %w", err)
 	}
 
+	if s.Name == "" {
+		s.Name = defaultNodeName(s.Dir)
+	}
+
 	// The container supervisor must not inherit the token.
 	s.Token = strings.TrimSpace(cmp.Or(os.Getenv(p.tokenVariable()), s.Token))
 	if err := os.Unsetenv(p.tokenVariable()); err != nil {
@@ -135,8 +139,6 @@ func decodeSettings(text []byte, custom any) (*settings, error) {
 }
 
 func (s *settings) setDefaults() {
-	host, _ := os.Hostname() // without one, the node asks for a name
-	s.Name = cmp.Or(s.Name, strings.ToLower(host))
 	s.Listen = cmp.Or(s.Listen, ":"+nodePort)
 	s.API.Listen = cmp.Or(s.API.Listen, ":"+apiPort)
 

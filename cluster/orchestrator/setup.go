@@ -53,6 +53,9 @@ func (p *program) prepareSetup(s *settings, servers []string, log io.Writer) (*S
 	}
 	if cfg.OpensWorker() {
 		setup.Role = cluster.WorkerRole
+		if s.Failover == "" {
+			setup.Cluster.Failover = 0 // the worker takes its servers'
+		}
 	}
 
 	if err := p.callConfigure(setup); err != nil {

@@ -81,6 +81,13 @@ func describeConditions(s *state.NodeStatus) (all []corev1.NodeCondition) {
 		add(name, corev1.ConditionTrue, reasonTrouble, troubles[name])
 	}
 
+	for _, name := range []string{state.DiskFailure, state.AddressLost} {
+		if reason, has := s.Conditions[name]; has && s.State.HasLease() {
+			add(string(corev1.NodeReady), corev1.ConditionFalse, name, reason)
+			return all
+		}
+	}
+
 	ready := corev1.ConditionUnknown
 	if s.State == state.Up {
 		ready = corev1.ConditionTrue

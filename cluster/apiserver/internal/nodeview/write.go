@@ -133,6 +133,7 @@ func followsFromState(t corev1.Taint) bool {
 	return t.Effect == corev1.TaintEffectNoSchedule && slices.Contains([]string{
 		corev1.TaintNodeUnschedulable, corev1.TaintNodeNotReady, corev1.TaintNodeUnreachable,
 		corev1.TaintNodeDiskPressure, corev1.TaintNodeMemoryPressure,
+		"node.kubernetes.io/disk-failure", "node.kubernetes.io/address-lost",
 	}, t.Key)
 }
 
