@@ -30,6 +30,7 @@ func resolverAddr(pods netip.Prefix) netip.Addr { return podnet.ResolverAddr(pod
 type opening struct {
 	purpose             string
 	hook                firewall.Hook
+	onlyAnswers         bool
 	fromPodLinks        bool
 	source, destination netip.Prefix
 	protocol            string
@@ -153,10 +154,15 @@ func (e exam) listPodOpenings(u uplink, pods netip.Prefix) (all []opening) {
 	to.addSample(firewall.Packet{In: u.name, Out: samplePodLink, Source: pod, Destination: pod.Next()})
 	to.addSample(firewall.Packet{In: u.name, Out: u.name, Source: peer, Destination: pod, Translated: true})
 
+	// Docker accepts only the answers to its own containers.
+	answers := opening{purpose: "answers from other nodes' pods", hook: firewall.Forward, protocol: "udp"}
+	answers.onlyAnswers, answers.source = true, pods
+	answers.addSample(firewall.Packet{In: u.name, Out: u.name, Source: pod, Destination: peer, IsAnswer: true})
+
 	own := opening{purpose: "the node's connections to pods", hook: firewall.Output, destination: pods}
 	own.addSample(firewall.Packet{Out: samplePodLink, Source: nodeInPods, Destination: pod})
 
-	return append(all, from, to, own)
+	return append(all, from, to, answers, own)
 }
 
 // obstacle is all that one firewall drops, for certain or perhaps.

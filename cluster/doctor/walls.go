@@ -118,7 +118,7 @@ func allowInFirewalld(o opening, drop firewall.Drop) (commands []string) {
 		place = permanent + "--policy=" + firewalldPolicy
 		if !drop.Table.HasChain("filter_FWD_policy_"+firewalldPolicy) && !drop.Table.HasChain("FWD_"+firewalldPolicy) {
 			commands = append(commands, permanent+"--new-policy="+firewalldPolicy,
-				place+" --add-ingress-zone=ANY --add-egress-zone=ANY")
+				place+" --add-ingress-zone=ANY", place+" --add-egress-zone=ANY")
 		}
 	}
 
@@ -173,6 +173,10 @@ func allowInIPTables(o opening, drop firewall.Drop) []string {
 		command += fmt.Sprintf(" -p %s --dport %d", o.protocol, o.port)
 	}
 
+	if o.onlyAnswers {
+		command += " -m conntrack --ctstate ESTABLISHED,RELATED"
+	}
+
 	return []string{command + " -j ACCEPT"}
 }
 
@@ -195,6 +199,10 @@ func allowInNFTables(o opening, drop firewall.Drop) []string {
 
 	if o.port != 0 {
 		rule += fmt.Sprintf(" %s dport %d", o.protocol, o.port)
+	}
+
+	if o.onlyAnswers {
+		rule += " ct state established,related"
 	}
 
 	return []string{"nft " + quoteForShell(rule+" accept")}

@@ -66,14 +66,14 @@ type firewall struct {
 }
 
 var firewalls = []firewall{
-	{"The table inet wall of nftables", `nft 'table inet wall {
-		chain input { type filter hook input priority 0; policy drop; ct state established,related accept; iif lo accept; }
-		chain forward { type filter hook forward priority 0; policy drop; ct state established,related accept; }
-	}'`, []string{"nft"}},
 	{"iptables, as Docker has set it up,", `
 		iptables -N DOCKER-USER; iptables -A DOCKER-USER -j RETURN
 		iptables -P FORWARD DROP; iptables -A FORWARD -j DOCKER-USER
 		iptables -A FORWARD -i docker0 ! -o docker0 -j ACCEPT`, []string{"iptables", "nft"}},
+	{"The table inet wall of nftables", `nft 'table inet wall {
+		chain input { type filter hook input priority 0; policy drop; ct state established,related accept; iif lo accept; }
+		chain forward { type filter hook forward priority 0; policy drop; ct state established,related accept; }
+	}'`, []string{"nft"}},
 	{"iptables-legacy", `
 		for chain in INPUT FORWARD OUTPUT; do
 			iptables-legacy -A $chain -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
@@ -141,7 +141,8 @@ func testFirewall(t *testing.T, wall firewall) {
 	const askAPI = "until busybox nc -w 2 kubernetes.default.svc.cluster.local 443 </dev/null; do busybox sleep 1; done;"
 	server.postJSON(token, "pods", webPod("w1", askAPI, ""))
 
-	client.await("curl -fsm2 http://10.0.0.1:30080 && curl -fsm2 http://10.0.0.2:30080", "1500\n1500")
+	client.await("curl -fsm2 http://10.0.0.2:30080", "1500")
+	client.await("curl -fsm2 http://10.0.0.1:30080", "1500")
 	client.succeeds("curl -sk https://10.0.0.1:6443/livez", "ok")
 	client.await("curl -sm2 http://10.0.0.1", "")
 

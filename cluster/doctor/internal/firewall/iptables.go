@@ -130,7 +130,7 @@ func parseIPTablesOption(option, value string) condition {
 		return always(truthOf(synFlag&parseTCPFlags(mask) == parseTCPFlags(wanted)))
 	case "--state", "--ctstate":
 		return when(func(p *Packet) bool {
-			return slices.Contains(values, "new") || p.Translated && slices.Contains(values, "dnat")
+			return slices.Contains(values, p.connectionState()) || p.Translated && slices.Contains(values, "dnat")
 		})
 	case "--dst-type", "--src-type":
 		return when(func(p *Packet) bool { return slices.Contains(values, p.addressType(option == "--dst-type")) })

@@ -126,7 +126,7 @@ func loadPayload(p *Packet, protocol, field any) loaded {
 func loadConnection(p *Packet, key any) loaded {
 	switch {
 	case key == "state":
-		return found("new")
+		return found(p.connectionState())
 	case key == "status" && p.Translated:
 		return found("dnat")
 	case key == "status":

@@ -21,7 +21,7 @@ const (
 	Output  Hook = "output"
 )
 
-// Packet is the first packet of a connection. It has no mark, and stays below all rate limits.
+// Packet is the first packet of a connection, or an answer over UDP. It has no mark, and stays below all rate limits.
 type Packet struct {
 	Hook                Hook
 	In, Out             string // the names of the interfaces
@@ -29,6 +29,14 @@ type Packet struct {
 	Protocol            string // "tcp" or "udp"
 	Port                uint16
 	Translated          bool // DNAT has chosen the destination
+	IsAnswer            bool
+}
+
+func (p *Packet) connectionState() string {
+	if p.IsAnswer {
+		return "established"
+	}
+	return "new"
 }
 
 // sourcePort is among the ports that Linux gives to clients.
