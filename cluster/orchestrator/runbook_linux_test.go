@@ -34,7 +34,7 @@ var (
 	promptLine   = regexp.MustCompile(`^([a-z][a-z0-9-]*)# (.*)`)
 	placeholder  = regexp.MustCompile(`<[a-z-]+>`)
 	nodeCommand  = regexp.MustCompile(`^(\w+=\S+ )*orchestrator (up|join)\b`)
-	unitCommand  = regexp.MustCompile(`^systemctl ([a-z -]+) orchestrator *(#.*)?$`)
+	unitCommand  = regexp.MustCompile(`^systemctl ([a-z -]+?)( orchestrator)? *(#.*)?$`)
 	copyCommand  = regexp.MustCompile(`^scp (.+) ([a-z0-9-]+):`)
 )
 
@@ -206,9 +206,17 @@ func (m *machine) typeCommand(command string, mustFail bool) (said string, err e
 	return m.Run(m.ctx, nil, copyCommand.ReplaceAllString(command, "cp $1 ../$2/"))
 }
 
-// controlUnit stands in for systemctl. It also stops a node that the test has started itself.
+// controlUnit calls systemctl, or stands in for it. The stand-in also stops a node that the test has started itself.
 func (m *machine) controlUnit(verb string) {
 	m.t.Helper()
+	if m.systemctl != "" {
+		if verb != "daemon-reload" {
+			verb += " orchestrator"
+		}
+		m.succeeds(m.systemctl+" "+verb, "")
+		return
+	}
+
 	switch verb {
 	case "stop", "disable --now":
 		m.stopUnit()
@@ -217,7 +225,7 @@ func (m *machine) controlUnit(verb string) {
 	case "restart":
 		m.stopUnit()
 		m.startUnit()
-	case "enable", "disable": // they matter only when a machine boots
+	case "enable", "disable", "daemon-reload": // the stand-in reads no unit, and no machine boots again
 	default:
 		m.t.Fatalf("the tests have no systemctl %s", verb)
 	}
@@ -233,7 +241,7 @@ func (m *machine) stopUnit() {
 // startUnit returns before the node is ready, as systemctl does.
 func (m *machine) startUnit() {
 	m.t.Helper()
-	node, err := m.StartUnit(m.ctx, "orchestrator up -existing")
+	node, err := m.StartUnit(m.ctx, `$(orchestrator unit | sed -n 's,^ExecStart=/usr/local/bin/,,p')`)
 	m.check(err)
 	m.node = node
 }

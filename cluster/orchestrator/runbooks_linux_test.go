@@ -74,17 +74,20 @@ func TestRunbookBeforeYouStopAServer(t *testing.T) {
 
 func TestRunbookReplaceAServer(t *testing.T) {
 	skipUnlessLong(t)
-	machines := bootForRunbook(t, "s1", "s2", "s3", "s4")
-	s1, s2, s3, s4 := machines[0], machines[1], machines[2], machines[3]
-	getSecrets := formCluster(s1, s2, s3)
+	machines := bootForRunbook(t, "s1", "s2", "s3", "s4", "w1")
+	s1, s2, s3, s4, w1 := machines[0], machines[1], machines[2], machines[3], machines[4]
+	getSecrets := formCluster(s1, s2, s3, w1)
 	s1.awaits("orchestrator status", "1 server may fail.")
 
 	book := openRunbook(t, runbooksPage, "Replace a server, or its disk", machines...)
 	book.followBlock()
 
-	s2.stop()
-	s2.succeeds("mv /var/lib/orchestrator /var/lib/old-disk", "")
-	book.followBlock()
+	for _, m := range []*machine{s2, w1} {
+		m.check(m.node.Kill())
+		m.stopUnit()
+		m.succeeds("mv /var/lib/orchestrator /var/lib/old-disk", "")
+		book.followBlock()
+	}
 
 	// The two new disks alone are a majority.
 	s1.check(s1.CutPower())

@@ -29,6 +29,8 @@ type machine struct {
 	t    *testing.T
 	ctx  context.Context
 	node *box.Process
+
+	systemctl string // the command that reaches the machine's systemd; "" if it has none
 }
 
 func bootMachines(t *testing.T, names ...string) []*machine {

@@ -29,6 +29,8 @@ var commandSteps = []stepKind{
 	{"backup", 2, (*soak).backUp},
 	{"needless recover", 2, (*soak).recoverNeedlessly},
 	{"needless restore", 1, (*soak).restoreNeedlessly},
+	{"image remove", 1, (*soak).removeUsedImage},
+	{"image prune", 1, onAnyServer("image prune")},
 }
 
 // runCommand runs a command of the orchestrator until it ends or has had its time.
@@ -259,6 +261,14 @@ func (s *soak) restoreNeedlessly(ctx context.Context) (string, error) {
 	}
 
 	return m.expectRefusal(ctx, "restore "+backupFile)
+}
+
+func (s *soak) removeUsedImage(ctx context.Context) (string, error) {
+	server := s.pick(isRunningServer)
+	if server == nil {
+		return skipped, nil
+	}
+	return server.expectRefusal(ctx, "image remove soak:1")
 }
 
 func (m *machine) expectRefusal(ctx context.Context, command string) (string, error) {

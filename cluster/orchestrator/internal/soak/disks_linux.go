@@ -15,16 +15,25 @@ func (s *soak) destroyDisk(ctx context.Context, m *machine) error {
 		return err
 	}
 
+	for _, database := range m.findDatabases() {
+		m.note("the files of " + database + " go with the disk")
+		s.load.forfeit(database)
+	}
+
+	return s.emptyMachine(m, blank)
+}
+
+// findDatabases returns the databases whose files may be on the disk of a running machine.
+func (m *machine) findDatabases() (found []string) {
 	claims := m.Path(nodeDir + "/claims")
 	transfers, _ := filepath.Glob(claims + "/.transfer-*") // the pattern is valid
 	for _, database := range databases {
 		if _, err := os.Stat(claims + "/default_" + claimOf(database)); err == nil || len(transfers) > 0 {
-			m.note("the files of " + database + " go with the disk")
-			s.load.forfeit(database)
+			found = append(found, database)
 		}
 	}
 
-	return s.emptyMachine(m, blank)
+	return found
 }
 
 // emptyMachine switches a machine off, and gives it an empty disk.

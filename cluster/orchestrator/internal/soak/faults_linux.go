@@ -149,7 +149,6 @@ func (s *soak) changeAddress(ctx context.Context, m *machine) error {
 	}
 
 	if s.random.IntN(3) > 0 {
-		defer m.signalNode(syscall.SIGTERM)
 		return m.ChangeAddr(addr)
 	}
 
