@@ -74,8 +74,8 @@ var rooms = map[string]string{
 
 // addons are the folders of cluster that stand above it, and import it.
 var addons = []string{
-	"apiserver", "backup", "container", "csi", "doctor", "ingress", "loadbalancer", "machines", "orchestrator",
-	"uninstall", "wireguard",
+	"apiserver", "backup", "container", "csi", "doctor", "ingress", "loadbalancer", "machines", "mover",
+	"orchestrator", "uninstall", "wireguard",
 }
 
 // benchProgram is no library. It is below cluster only to import the protocol of workers.
