@@ -23,7 +23,7 @@ func (s *server) clientRequests() map[string]peer.ClientHandler {
 		Events:       s.events.Latest,
 		WaitRevision: s.waitRevision,
 		Drain:        s.drain,
-		Forget:       s.Forget,
+		ForgetWith:   s.ForgetWith,
 	})
 }
 

@@ -21,7 +21,8 @@ import (
 // server that could not give up its vote keeps its credentials, so that it can open again.
 //
 // Leave fails with a *[LossError], and changes nothing, if the node has the data of a claim or of a persistent volume,
-// or is the only server of a cluster that has workers. [Node.LeaveWith] can force that.
+// or is the only server of a cluster that has workers. If data comes to the node during the drain, Leave ends the drain
+// and fails likewise. [Node.LeaveWith] can force the departure, and package cluster/mover can move the data first.
 func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx, RemoveOptions{}) }
 
 // LeaveWith is [Node.Leave] with options. After a forced leave, the pods of the node's claims wait until the node joins
@@ -31,12 +32,18 @@ func (n *Node) LeaveWith(ctx context.Context, opts RemoveOptions) error {
 }
 
 func (w *wiring) leave(ctx context.Context, opts RemoveOptions) error {
-	if !opts.Force {
-		if err := w.role.checkNothingIsLost(ctx); err != nil {
-			return err
-		}
+	if err := w.checkLossIsWanted(ctx, opts); err != nil {
+		return err
 	}
-	return w.role.leaveCluster(ctx)
+	return w.role.leaveCluster(ctx, opts)
+}
+
+// checkLossIsWanted comes before the drain and again after it, since a claim can come to the node until it is drained.
+func (w *wiring) checkLossIsWanted(ctx context.Context, opts RemoveOptions) error {
+	if opts.Force {
+		return nil
+	}
+	return w.role.checkNothingIsLost(ctx)
 }
 
 // evictAll tells the cluster that the node goes, and stops the pods that a drain leaves. If the cluster has not heard
@@ -64,8 +71,8 @@ func (w *wiring) cleanMachine() error {
 	return errors.Join(networkErr, reserveErr, addonsErr)
 }
 
-func (w *worker) leaveCluster(ctx context.Context) error {
-	if err := w.drainSelf(ctx); err != nil {
+func (w *worker) leaveCluster(ctx context.Context, opts RemoveOptions) error {
+	if err := w.drainSelf(ctx, opts); err != nil {
 		return err
 	}
 
@@ -82,7 +89,8 @@ func (w *worker) leaveCluster(ctx context.Context) error {
 }
 
 // drainSelf uses the worker's own attributes, since the rest of its row is the operator's.
-func (w *worker) drainSelf(ctx context.Context) error {
+func (w *worker) drainSelf(ctx context.Context, opts RemoveOptions) error {
+	wasDraining := w.currentAttributes().Draining
 	readyErr := w.waitReady(ctx)
 
 	// Also if the wait has failed, since a drain goes on after ctx has ended.
@@ -91,16 +99,25 @@ func (w *worker) drainSelf(ctx context.Context) error {
 		return err
 	}
 
-	return w.drainer.AwaitOwnDrain(ctx, w.name)
+	if err := w.drainer.AwaitOwnDrain(ctx, w.name); err != nil {
+		return err
+	}
+
+	refusal := w.checkLossIsWanted(ctx, opts)
+	if !errors.As(refusal, new(*LossError)) {
+		return refusal
+	}
+
+	return errors.Join(refusal, w.setAttributes(func(a *membership.Attributes) { a.Draining = wasDraining }))
 }
 
-func (s *server) leaveCluster(ctx context.Context) error {
+func (s *server) leaveCluster(ctx context.Context, opts RemoveOptions) error {
 	if err := s.checkMajorityRemains(ctx); err != nil {
 		return err
 	}
 
 	if s.hasRow() {
-		if err := s.drainSelf(ctx); err != nil {
+		if err := s.drainSelf(ctx, opts); err != nil {
 			return err
 		}
 	}
@@ -159,12 +176,8 @@ func (s *server) checkMajorityRemains(ctx context.Context) error {
 	return err
 }
 
-// drainSelf checks the majority again after the drain, which can take long.
-func (s *server) drainSelf(ctx context.Context) error {
-	if !s.hasOtherPeers() {
-		return s.drainer.Drain(ctx, s.name)
-	}
-
+// drainSelf checks the majority and the data again after the drain, which can take long.
+func (s *server) drainSelf(ctx context.Context, opts RemoveOptions) error {
 	before, err := s.Nodes.Get(ctx, s.name)
 	if err != nil {
 		return fmt.Errorf("cluster: reading the row of node %s: %w", s.name, err)
@@ -175,7 +188,10 @@ func (s *server) drainSelf(ctx context.Context) error {
 	}
 
 	refusal := s.checkMajorityRemains(ctx)
-	if !errors.Is(refusal, raftstore.ErrNoMajority) {
+	if refusal == nil {
+		refusal = s.checkLossIsWanted(ctx, opts)
+	}
+	if !errors.Is(refusal, raftstore.ErrNoMajority) && !errors.As(refusal, new(*LossError)) {
 		return refusal
 	}
 

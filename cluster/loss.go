@@ -4,61 +4,23 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// RemoveOptions are the options of [Node.LeaveWith] and [Node.ForgetWith].
-type RemoveOptions struct {
-	// Force removes the node although the call would fail with a [LossError]. Force never overrides the check of the
-	// majority.
-	Force bool
-}
+type (
+	// RemoveOptions are the options of [Node.LeaveWith] and [Node.ForgetWith].
+	RemoveOptions = state.RemoveOptions
+	// LossError means that a node was not removed, because something depends on the node. Nothing was changed.
+	LossError = state.LossError
+)
 
-// LossError means that a node was not removed, because something depends on the node. Nothing was changed. A LossError
-// matches [ErrNodeInUse]. Each list is sorted.
-type LossError struct {
-	Node    string
-	Claims  []string // namespace/name of the claims whose directories are on the node
-	Volumes []string // the persistent volumes that only the node can reach
-	Pods    []string // namespace/name of the pods that may still run on the node, and must never run twice
-	Workers []string // the workers that have no other server
-}
-
-func (e *LossError) Error() string {
-	var reasons []string
-	for _, kind := range []struct {
-		format string
-		names  []string
-	}{
-		{"it has the only copy of the claims %s", e.Claims},
-		{"it has the only copy of the persistent volumes %s", e.Volumes},
-		{"it may still run the pods %s, which would then run twice", e.Pods},
-		{"it is the only server of the workers %s", e.Workers},
-	} {
-		if len(kind.names) > 0 {
-			reasons = append(reasons, fmt.Sprintf(kind.format, listFirstNames(kind.names)))
-		}
-	}
-
-	return fmt.Sprintf("cluster: %s stays: %s", e.Node, strings.Join(reasons, "; "))
-}
-
-// Unwrap returns [ErrNodeInUse].
-func (*LossError) Unwrap() error { return ErrNodeInUse }
-
-func listFirstNames(names []string) string {
-	const most = 5
-	if len(names) <= most {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
-}
-
-// orNil returns nil if nothing would be lost.
-func (e *LossError) orNil() error {
+// lossOrNil sorts the lists, and returns nil if nothing would be lost.
+func lossOrNil(e *LossError) error {
 	isEmpty := true
 	for _, names := range [][]string{e.Claims, e.Volumes, e.Pods, e.Workers} {
 		slices.Sort(names)
@@ -93,7 +55,9 @@ func (w *wiring) findOwnData(ctx context.Context, rev raftstore.Revision) (*Loss
 	}
 
 	for _, row := range v.Volumes.All() {
-		if volume := row.Value; volume.Node == w.name && !volume.Status.Removed {
+		status := row.Value.Status
+		isWanted := status.Phase == workload.VolumeBound || status.Phase != workload.VolumeDeleting && !status.Removed
+		if row.Value.Node == w.name && isWanted {
 			loss.Volumes = append(loss.Volumes, row.Key)
 		}
 	}
@@ -116,7 +80,7 @@ func (s *server) checkNothingIsLost(ctx context.Context) error {
 		return err
 	}
 	if s.parts.Store == nil || s.hasOtherPeers() {
-		return loss.orNil()
+		return lossOrNil(loss)
 	}
 
 	for row, err := range s.Nodes.All(ctx) {
@@ -128,7 +92,7 @@ func (s *server) checkNothingIsLost(ctx context.Context) error {
 		}
 	}
 
-	return loss.orNil()
+	return lossOrNil(loss)
 }
 
 func (w *worker) checkNothingIsLost(ctx context.Context) error {
@@ -136,12 +100,21 @@ func (w *worker) checkNothingIsLost(ctx context.Context) error {
 		return err
 	}
 
-	loss, err := w.findOwnData(ctx, w.share.Revision())
+	// The share may lack a claim that has just come to the worker.
+	latest, err := uplink.Call(ctx, w.uplink, workerapi.Sync, 0)
+	if err == nil {
+		err = w.uplink.WaitRevision(ctx, latest)
+	}
+	if err != nil {
+		return fmt.Errorf("cluster: asking a server for the claims of %s: %w", w.name, err)
+	}
+
+	loss, err := w.findOwnData(ctx, latest)
 	if err != nil {
 		return err
 	}
 
-	return loss.orNil()
+	return lossOrNil(loss)
 }
 
 // checkNoPodRunsTwice fails if a node that is to be forgotten has pods that wait for its word. A worker may not hear
@@ -172,5 +145,5 @@ func (s *server) checkNoPodRunsTwice(ctx context.Context, name string) error {
 		}
 	}
 
-	return loss.orNil()
+	return lossOrNil(loss)
 }

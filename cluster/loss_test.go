@@ -42,6 +42,44 @@ func TestLeaveNamesTheClaimsThatItWouldStrand(t *testing.T) {
 	}
 }
 
+func TestLeaveLooksAgainAfterItsDrain(t *testing.T) {
+	for _, name := range []string{"n2", "w1"} {
+		simulate(t, cluster.LocalConfig{Nodes: 3, Workers: 1}, func(s *simulation) {
+			n1, leaving := s.Node("n1"), s.Node(name)
+			s.rollOut(n1, "default/web", workload.Set{
+				Kind:     workload.Deployment,
+				Replicas: 1,
+				Pod:      workload.Pod{NodeSelector: map[string]string{"kubernetes.io/hostname": name}},
+			})
+
+			// A budget holds the drain up until the claim has come.
+			_, _, err := n1.Apply(s.ctx, []byte(`{"apiVersion": "policy/v1", "kind": "PodDisruptionBudget",
+				"metadata": {"name": "all"}, "spec": {"selector": {}, "minAvailable": 1}}`))
+			check(s.t, err)
+			time.Sleep(time.Second)
+
+			result := make(chan error)
+			go func() { result <- leaving.Leave(s.ctx) }()
+			time.Sleep(time.Second)
+
+			must(n1.Claims.Put(s.ctx, "default/late", workload.Claim{}))(s.t)
+			must(n1.Store.Update(s.ctx, func(tx *raftstore.Tx) error {
+				return n1.Claims.BindTx(tx, "default/late", name)
+			}))(s.t)
+			must(n1.Budgets.Delete(s.ctx, "default/all"))(s.t)
+
+			if err := <-result; !errors.As(err, new(*cluster.LossError)) {
+				s.t.Fatalf("Leave of %s returns %v", name, err)
+			}
+
+			time.Sleep(failover)
+			if row := must(n1.Nodes.Get(s.ctx, name))(s.t); row.Value.IsDraining() {
+				s.t.Errorf("%s is still drained", name)
+			}
+		})
+	}
+}
+
 const databasePod = "default/db-0"
 
 // withCutOffDatabase cuts off the worker w1, which has the pod of a manifest's StatefulSet, until the worker is Lost.

@@ -335,3 +335,30 @@ func TestRunbookRestoreWithSecrets(t *testing.T) {
 		})
 	}
 }
+
+func TestClientForcesForget(t *testing.T) {
+	withClients(t, func(s *site, admin, dev, _ *remote.Client) {
+		t, ctx := s.t, s.ctx
+		_, _, err := admin.Apply(ctx, []byte(`{"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"},
+			"spec": {"selector": {"matchLabels": {"app": "db"}}, "template": {"metadata": {"labels": {"app": "db"}},
+			"spec": {"nodeSelector": {"kubernetes.io/hostname": "n2"}, "containers": [{"name": "db", "image": "db"}]}}}}`))
+		check(t, err)
+
+		n1 := s.nodes["n1"]
+		s.within(time.Minute, "the pod is placed", func() bool { return s.pod(n1, databasePod).Status.Node == "n2" })
+		check(t, s.nodes["n2"].Close())
+		s.within(5*time.Minute, "n2 is lost", func() bool { return s.nodeStatus(n1, "n2").State == cluster.Lost })
+
+		err = admin.Forget(ctx, "n2")
+		if loss, _ := errors.AsType[*cluster.LossError](err); loss == nil || fmt.Sprint(loss.Pods) != "[default/db-0]" {
+			t.Errorf("Forget returns %v", err)
+		}
+
+		force := cluster.RemoveOptions{Force: true}
+		expectError(t, "forcing", dev.ForgetWith(ctx, "n2", force), raftstore.ErrDenied)
+		check(t, admin.ForgetWith(ctx, "n2", force))
+
+		_, err = admin.Nodes.Get(ctx, "n2")
+		expectError(t, "reading the node", err, raftstore.ErrNotFound)
+	})
+}

@@ -29,7 +29,7 @@ type role interface {
 	stopInOrder(context.Context) error
 	// checkNothingIsLost returns the *LossError of Node.Leave, and leaveCluster does the rest.
 	checkNothingIsLost(context.Context) error
-	leaveCluster(context.Context) error
+	leaveCluster(context.Context, RemoveOptions) error
 }
 
 // serverCalls are the methods of a Node that only a server has.

@@ -130,9 +130,23 @@ func (c *Client) Drain(ctx context.Context, name string) error {
 // Forget removes a node that is gone for good, as cluster.Node.Forget does. The client needs permission to write every
 // key.
 //
-// Errors: the errors of cluster.Node.Forget and of [Client.Usage].
+// Errors: a *state.LossError and the other errors of cluster.Node.Forget; the errors of [Client.Usage].
 func (c *Client) Forget(ctx context.Context, name string) error {
-	return c.call(ctx, relay.CallQuery{Method: relay.Forget, Name: name}, nil)
+	return c.ForgetWith(ctx, name, state.RemoveOptions{})
+}
+
+// ForgetWith is [Client.Forget] with options. Force it only if you know that the machine is switched off.
+func (c *Client) ForgetWith(ctx context.Context, name string, opts state.RemoveOptions) error {
+	var loss *state.LossError
+	err := c.call(ctx, relay.CallQuery{Method: relay.ForgetWith, Name: name, Force: opts.Force}, &loss)
+	if errors.Is(err, raftstore.ErrVersion) { // such a server makes no check that could be forced
+		return c.call(ctx, relay.CallQuery{Method: relay.Forget, Name: name}, nil)
+	}
+	if err == nil && loss != nil {
+		return loss
+	}
+
+	return err
 }
 
 // call has the client's server call one of its own methods. result may be nil.

@@ -9,6 +9,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -40,7 +41,7 @@ type Config struct {
 	Events       func() []state.Event
 	WaitRevision func(context.Context, raftstore.Revision) error
 	Drain        func(ctx context.Context, name string) error
-	Forget       func(ctx context.Context, name string) error
+	ForgetWith   func(ctx context.Context, name string, opts state.RemoveOptions) error
 }
 
 type server struct{ cfg Config }
@@ -168,7 +169,10 @@ func (s *server) findMethod(ctx context.Context, q relay.CallQuery) (needs []raf
 		method = func() (any, error) { return nil, s.cfg.Drain(ctx, q.Name) }
 	case relay.Forget: // it changes the store's voters
 		needs = append(needs, onPrefix(raftstore.DeleteKey, ""))
-		method = func() (any, error) { return nil, s.cfg.Forget(ctx, q.Name) }
+		method = func() (any, error) { return nil, s.cfg.ForgetWith(ctx, q.Name, state.RemoveOptions{}) }
+	case relay.ForgetWith:
+		needs = append(needs, onPrefix(raftstore.DeleteKey, ""))
+		method = func() (any, error) { return s.forget(ctx, q) }
 	default:
 		method = func() (any, error) {
 			return nil, fmt.Errorf("%w: %s does not know the method %.40q", raftstore.ErrVersion, s.cfg.Node, q.Method)
@@ -176,6 +180,15 @@ func (s *server) findMethod(ctx context.Context, q relay.CallQuery) (needs []raf
 	}
 
 	return needs, method
+}
+
+// forget returns a refusal as its result, since an error travels only as a text.
+func (s *server) forget(ctx context.Context, q relay.CallQuery) (*state.LossError, error) {
+	err := s.cfg.ForgetWith(ctx, q.Name, state.RemoveOptions{Force: q.Force})
+	if loss, isLoss := errors.AsType[*state.LossError](err); isLoss {
+		return loss, nil
+	}
+	return nil, err
 }
 
 func onKey(kind raftstore.Kind, key string) raftstore.Op { return raftstore.Op{Kind: kind, Key: key} }

@@ -62,6 +62,7 @@ func TestEachRequestIsAuthorizedFirst(t *testing.T) {
 		"events":       {"get /cluster/*"},
 		"drain":        {"put /cluster/nodes/x"},
 		"forget":       {"delete *"},
+		"forgetWith":   {"delete *"},
 		"waitRevision": nil,
 	} {
 		_, err := s.call(ctx, names, fmt.Appendf(nil, `{"cluster": "id", "method": %q, "name": "x"}`, method))

@@ -63,6 +63,7 @@ var kinds = []struct {
 	{"in use", state.ErrNodeInUse},
 	{"conflict", raftstore.ErrConflict},
 	{"version", raftstore.ErrVersion},
+	{"no majority", raftstore.ErrNoMajority},
 }
 
 const kindEnd = "end"

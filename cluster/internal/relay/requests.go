@@ -17,6 +17,7 @@ const (
 	WaitRevision = "waitRevision"
 	Drain        = "drain"
 	Forget       = "forget"
+	ForgetWith   = "forgetWith" // its result is a *state.LossError, which an earlier client would take for success
 )
 
 // CallQuery has a method and its arguments.
@@ -25,6 +26,7 @@ type CallQuery struct {
 	Method   string `json:"method"`
 	Name     string `json:"name,omitempty"` // of a node, or the prefix of pods
 	Revision uint64 `json:"revision,omitempty"`
+	Force    bool   `json:"force,omitempty"` // of ForgetWith
 }
 
 // Dial is the name of the request with a DialQuery. After its result, the connection is that to the pod.
