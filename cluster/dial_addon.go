@@ -7,6 +7,7 @@ import (
 	"net"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 )
 
 // addonRequest is the request between nodes behind DialAddon. Its argument is the addon's name.
@@ -62,7 +63,10 @@ func (w *wiring) acceptForAddon(from string, args json.RawMessage) (func(context
 
 	for _, a := range w.attachedAddons() {
 		if a.name == name && a.Serve != nil {
-			return func(ctx context.Context, c *peer.Conn) error { a.Serve(ctx, from, c); return nil }, nil
+			return func(ctx context.Context, c *peer.Conn) error {
+				a.Serve(volume.NewContext(ctx, w.volumes), from, c)
+				return nil
+			}, nil
 		}
 	}
 

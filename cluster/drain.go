@@ -39,8 +39,9 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 
 // Drain cordons the named node and moves its pods away, within their disruption budgets. Drain returns when only
 // finished pods and the pods of DaemonSets are left. A Deployment that may surge starts each new pod before the old pod
-// stops: see workload.Env.Drain. A pod whose claim is on the drained node then waits for that node. Draining a node
-// that is Down overrides the eviction pause, but the pod of a manifest's StatefulSet waits for its node even then.
+// stops: see workload.Env.Drain. A pod whose claim is on the drained node then waits for that node; package
+// cluster/mover has a drain that moves the claims too. Draining a node that is Down overrides the eviction pause, but
+// the pod of a manifest's StatefulSet waits for its node even then.
 //
 // The drain goes on after ctx has ended and across restarts, until [Node.Uncordon].
 //

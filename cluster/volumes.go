@@ -21,7 +21,7 @@ func (w *wiring) newVolumes(pods poddir.Root, access podAccess) *volume.Volumes 
 
 	return volume.New(volume.Config{
 		Node:   w.name,
-		Dir:    filepath.Join(w.cfg.Dir, "claims"),
+		Dir:    filepath.Join(w.cfg.Dir, volume.ClaimsDir),
 		Claims: ownRows(w, access, claims, nodeOf),
 		InUse:  func(ctx context.Context, c workload.Claim) bool { return w.agent.UsesClaim(ctx, c) },
 		Release: func(ctx context.Context, key string) error {
@@ -29,6 +29,7 @@ func (w *wiring) newVolumes(pods poddir.Root, access podAccess) *volume.Volumes 
 			return err
 		},
 		MarkProvisioned: w.markProvisioned,
+		ClaimOf:         w.claimOf,
 		Persistent:      w.wirePersistentVolumes(pods, access),
 		Logger:          w.log,
 	})
@@ -41,7 +42,7 @@ func (w *wiring) wirePersistentVolumes(pods poddir.Root, access podAccess) volum
 
 	return volume.PersistentConfig{
 		Node:        w.name,
-		Dir:         filepath.Join(w.cfg.Dir, "volumes"),
+		Dir:         filepath.Join(w.cfg.Dir, volume.VolumesDir),
 		Pods:        pods,
 		PreparePath: podfiles.PrepareHostPath,
 		OfClaim:     w.volumeOfClaim,
@@ -73,4 +74,13 @@ func (w *wiring) volumeOfClaim(key string) (_ workload.PersistentVolume, bound b
 	row, _ := v.Volumes.Get(claim.Value.Status.Volume)
 	row.Value.Name = claim.Value.Status.Volume
 	return row.Value, row.Value.Name != ""
+}
+
+func (w *wiring) claimOf(key string) workload.Claim {
+	v := w.caches.Load()
+	if v == nil {
+		return workload.Claim{}
+	}
+	claim, _ := v.Claims.Get(key)
+	return claim.Value
 }

@@ -71,7 +71,10 @@ type ClaimStatus struct {
 	// Class is the class that the claim was bound with or, if that class has a row, is waiting in. Class is empty for a
 	// directory that was adopted, or that an earlier version placed.
 	Class string `json:"class,omitempty"`
-	// Message says why the claim cannot be bound.
+	// HeldSince is not 0 while package cluster/mover moves or replaces the claim's data. No further pod is placed with
+	// the claim meanwhile. The value is the revision at which the hold began.
+	HeldSince raftstore.Revision `json:"heldSince,omitempty"`
+	// Message says why the claim cannot be bound, or why the claim is held.
 	Message string `json:"message,omitempty"`
 }
 
@@ -245,8 +248,9 @@ func (t *Claims) Release(
 	}, opts...)
 }
 
-// bindTx ties a claim, or its volume, to the node that one of its pods is being placed on.
-func (t *Claims) bindTx(tx *raftstore.Tx, key, node string) error {
+// BindTx ties a claim, or its volume, to a node, as the placement of one of the claim's pods does. BindTx fails if the
+// claim is missing, is being deleted, is held, is on another node, or can get no storage on the node.
+func (t *Claims) BindTx(tx *raftstore.Tx, key, node string) error {
 	if _, err := tx.Get(claimPrefix + key); errors.Is(err, raftstore.ErrNotFound) {
 		return schema.MissingClaimError(key)
 	}
@@ -257,6 +261,8 @@ func (t *Claims) bindTx(tx *raftstore.Tx, key, node string) error {
 			return fmt.Errorf("workload: claim %s is being deleted", key)
 		case c.Status.AlsoOn != "":
 			return schema.RivalDirectoriesError(key, c.Status.Node, c.Status.AlsoOn)
+		case c.Status.HeldSince != 0:
+			return schema.UnboundClaimError(key, c.Status.Message)
 		case c.Shared || c.Status.Node == node:
 			c.Status.Adopted = false
 		case c.Status.Node != "":

@@ -193,7 +193,7 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 	}
 
 	for _, name := range claims {
-		if err := t.claims.bindTx(tx, to.Pod.Namespace+"/"+name, to.Node); err != nil {
+		if err := t.claims.BindTx(tx, to.Pod.Namespace+"/"+name, to.Node); err != nil {
 			return err
 		}
 	}

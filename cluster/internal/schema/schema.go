@@ -29,6 +29,7 @@ const (
 	Reports   = prefix + "reports/"   // package workload's, by the store key of a budget or an autoscaler
 	Objects   = prefix + "objects/"   // by the store key of a row
 	Abandoned = prefix + "abandoned/" // see AbandonedKey
+	Transfers = prefix + "transfers/" // package mover's, by ID
 
 	HasImageNodes = prefix + "hasimagenodes" // empty; it exists once a node that runs images has joined
 

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -91,7 +92,14 @@ func (v *Volumes) Step() runner.Step {
 func (v *Volumes) LastStep() runner.Step {
 	return runner.Step{Name: "volumes", Prepare: func(_ context.Context, r *runner.Running) error {
 		for _, name := range r.Claims {
+			claim := v.cfg.ClaimOf(r.Namespace + "/" + name)
+
 			switch pv, bound := v.persistent.OfClaim(r.Namespace + "/" + name); {
+			case claim.Status.HeldSince != 0 && r.Status.Placement > claim.Status.HeldSince:
+				// A server of an earlier version has placed the pod.
+				return fmt.Errorf("the data of claim %s is being moved or restored", name)
+			case claim.Status.Node != "" && claim.Status.Node != v.cfg.Node:
+				return fmt.Errorf("the claim %s is on node %s", name, claim.Status.Node)
 			case !bound:
 			case r.Volumes[name] != "":
 				if keepsPermissions(pv) {
@@ -304,7 +312,7 @@ func (s *persistent) forgetStrays() (dirs []string) {
 	entries, _ := os.ReadDir(s.Dir) // there may be none
 	known := s.listHandles()
 	for _, entry := range entries {
-		if known[entry.Name()] {
+		if known[entry.Name()] || strings.HasPrefix(entry.Name(), TransferPrefix) {
 			continue
 		}
 

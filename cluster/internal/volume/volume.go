@@ -27,8 +27,10 @@ type Config struct {
 	Release func(ctx context.Context, key string) error
 	// MarkProvisioned sets Status.Provisioned, unless the row has changed since that revision.
 	MarkProvisioned func(ctx context.Context, key string, rev uint64) error
-	Persistent      PersistentConfig
-	Logger          *slog.Logger
+	// ClaimOf returns any claim that a pod on this node names, or the zero value.
+	ClaimOf    func(key string) workload.Claim
+	Persistent PersistentConfig
+	Logger     *slog.Logger
 }
 
 // Volumes is safe for concurrent use.
