@@ -49,6 +49,7 @@ func (a *agent) handle(ctx context.Context, q request, data io.ReadWriter) (answ
 	if j.volumes == nil {
 		return answer{}, errorOf(ErrUnavailable, "it runs no pods")
 	}
+
 	if err := q.Place.Validate(); err != nil {
 		return answer{}, err
 	}

@@ -59,7 +59,8 @@ func TestRestoreDestroysNothingUnforcedOrFromABadBackup(t *testing.T) {
 		whole := s.backUp(claim, BackupOptions{Live: true}).Bytes()
 		force, errDisk := RestoreOptions{Force: true}, errors.New("the disk has failed")
 
-		s.expectError(second(Restore(s.ctx, n, claim, bytes.NewReader(whole), RestoreOptions{})), ErrNotEmpty, "2 files")
+		s.expectError(second(Restore(s.ctx, n, claim, bytes.NewReader(whole), RestoreOptions{})), ErrNotEmpty,
+			"2 files")
 		for _, length := range []int{0, len(whole) / 2, len(whole) - 1} {
 			s.expectError(second(Restore(s.ctx, n, claim, bytes.NewReader(whole[:length]), force)), ErrDamaged, "")
 		}

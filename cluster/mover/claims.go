@@ -56,7 +56,8 @@ func locateTx(tx *raftstore.Tx, key string) (_ part, node string, _ error) {
 	case status.Deleting:
 		return p, "", errorOf(raftstore.ErrConflict, "it is being deleted")
 	case status.AlsoOn != "":
-		return p, "", errorOf(raftstore.ErrConflict, "%v", schema.RivalDirectoriesError(key, status.Node, status.AlsoOn))
+		return p, "", errorOf(raftstore.ErrConflict,
+			"%v", schema.RivalDirectoriesError(key, status.Node, status.AlsoOn))
 	case row.Value.Shared:
 		return p, "", errorOf(errors.ErrUnsupported, "it is shared, so no node has its data")
 	case status.Volume != "":
@@ -76,7 +77,8 @@ func locateVolumeTx(tx *raftstore.Tx, p part, name string) (_ part, node string,
 
 	v := row.Value
 	if !isBuiltIn(v) {
-		return p, "", errorOf(errors.ErrUnsupported, "its volume %s is a path of a machine, or belongs to a driver", name)
+		return p, "", errorOf(errors.ErrUnsupported, "its volume %s is a path of a machine, or belongs to a driver",
+			name)
 	}
 
 	p.Volume, p.Handle = name, v.Handle

@@ -17,8 +17,8 @@ type DrainOptions struct {
 }
 
 // Drain is cluster.Node.Drain for a node whose claims go too. Drain first finds a target for each claim, and changes
-// nothing if a claim has none. Drain then cordons the node, moves the claims as [Move] does, and drains the node. Paths,
-// CSI volumes, and volumes without a claim stay.
+// nothing if a claim has none. Drain then cordons the node, moves the claims as [Move] does, and drains the node.
+// Paths, CSI volumes, and volumes without a claim stay.
 //
 // If a move fails, Drain takes its cordon back; the claims that have moved stay where they are. If ctx ends, the moves
 // go on and the node stays cordoned. Call Drain again to complete the drain.

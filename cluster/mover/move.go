@@ -37,6 +37,7 @@ func Move(ctx context.Context, n *cluster.Node, claim string, opts MoveOptions) 
 	if err != nil {
 		return Transfer{}, err
 	}
+
 	if opts.Adopt && opts.To == "" {
 		return Transfer{}, &clusterparts.FieldError{
 			Object: "mover.MoveOptions",

@@ -84,7 +84,8 @@ func TestSizedVolumeIsMovedBackedUpAndRestored(t *testing.T) {
 			s.awaitData("w1", 0)
 
 			dir := s.database("db").dirs["local-sized-db-0"]
-			if err := os.WriteFile(filepath.Join(dir, "big"), make([]byte, 17<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
+			err := os.WriteFile(filepath.Join(dir, "big"), make([]byte, 17<<20), 0o600)
+			if !errors.Is(err, unix.ENOSPC) {
 				s.Errorf("the size is not enforced: %v", err)
 			}
 
@@ -275,7 +276,8 @@ func TestHeldClaimGetsNoPod(t *testing.T) {
 		}
 
 		time.Sleep(time.Second)
-		if row, _ := n.Pods.Get(s.ctx, "default/db-0"); !strings.Contains(row.Value.Status.Message, "moves to node w2") {
+		row, _ := n.Pods.Get(s.ctx, "default/db-0")
+		if !strings.Contains(row.Value.Status.Message, "moves to node w2") {
 			s.Errorf("the pod has %+v", row.Value.Status)
 		}
 
@@ -325,7 +327,8 @@ func TestWorkerGetsNothingByAsking(t *testing.T) {
 				}
 			}
 
-			s.expectError(second(s.Node(name).KV.Delete(s.ctx, "/cluster/transfers/"+active.ID)), raftstore.ErrDenied, "")
+			s.expectError(second(s.Node(name).KV.Delete(s.ctx, "/cluster/transfers/"+active.ID)),
+				raftstore.ErrDenied, "")
 		}
 
 		if p, err := lookUpFrom(s.Node("w2"))(s.ctx, active.ID); err != nil || p != (progress{}) {

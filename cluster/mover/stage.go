@@ -103,6 +103,7 @@ func (s stage) repair(nodeDir string) error {
 	if err != nil {
 		return err
 	}
+
 	if err := json.Unmarshal(text, &p); err != nil {
 		return fmt.Errorf("reading %s: %w", s.placeFile(), err)
 	}
