@@ -80,7 +80,7 @@ func claimForScheduler(c workload.Claim) (scheduler.Claim, bool) {
 		}
 	}
 
-	return out, !c.Status.Deleting
+	return out, !c.Status.Deleting && c.Status.HeldSince == 0
 }
 
 func directoryForScheduler(c workload.Claim) (scheduler.Volume, bool) {
