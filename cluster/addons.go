@@ -63,10 +63,10 @@ type Attachment struct {
 	// Shutdown is called as the first step of [Node.Shutdown], and by [Node.Leave] after the drain, while Run and the
 	// cluster still work. The last addon is called first. An error or a panic is returned by the node's method.
 	Shutdown func(ctx context.Context) error
-	// DrainConnections lets the requests of an addon's clients finish. DrainConnections is called after the Shutdown of
-	// all addons. Unlike Shutdown, DrainConnections is also called if [Node.Shutdown] finds no majority, so the
-	// function must not wait for the cluster. The last addon is called first. An error or a panic is returned by the
-	// node's method.
+	// DrainConnections lets the requests of an addon's clients finish. [Node.Shutdown] calls DrainConnections as its
+	// last step before Close, also if it has found no majority, so the function must not use the cluster. [Node.Leave]
+	// calls DrainConnections after the Shutdown of all addons. The last addon is called first. An error or a panic is
+	// returned by the node's method.
 	DrainConnections func(ctx context.Context) error
 	// Close is called once, after Run and the runs of all pods have returned and before the node's parts close. The
 	// last addon is called first. An error or a panic is returned by [Node.Close]. Only [LocalCluster.Close] calls the
@@ -240,6 +240,5 @@ func (w *wiring) shutDownAddons(ctx context.Context) (errs []error) {
 			errs = append(errs, fmt.Errorf("cluster: shutting down addon %s: %w", a.name, err))
 		}
 	}
-
-	return append(errs, w.drainAddonConnections(ctx)...)
+	return errs
 }

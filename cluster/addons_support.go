@@ -56,7 +56,14 @@ func (w *wiring) fetchNamespace(ctx context.Context, namespace string) error {
 	}
 }
 
-func (w *wiring) drainAddonConnections(ctx context.Context) (errs []error) {
+// endAddons is for a node that leaves.
+func (w *wiring) endAddons(ctx context.Context) []error {
+	errs := w.shutDownAddons(ctx)
+	return append(errs, w.drainAddonConnections(ctx))
+}
+
+func (w *wiring) drainAddonConnections(ctx context.Context) error {
+	var errs []error
 	for _, a := range slices.Backward(w.attachedAddons()) {
 		if a.DrainConnections == nil {
 			continue
@@ -66,7 +73,7 @@ func (w *wiring) drainAddonConnections(ctx context.Context) (errs []error) {
 		}
 	}
 
-	return errs
+	return errors.Join(errs...)
 }
 
 // closeAddon also cleans up after the addon of a node that was forgotten, since no later Open would.

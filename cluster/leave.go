@@ -50,7 +50,7 @@ func (w *wiring) checkLossIsWanted(ctx context.Context, opts RemoveOptions) erro
 // of it, evictAll returns err; otherwise errs has what else has failed.
 func (w *wiring) evictAll(ctx context.Context) (errs []error, err error) {
 	w.shuttingDown.Store(true)
-	errs = w.shutDownAddons(ctx)
+	errs = w.endAddons(ctx)
 
 	if err := w.heartbeat.AnnounceAbsence(ctx); err != nil {
 		return nil, fmt.Errorf("cluster: announcing the departure: %w", err)
@@ -146,7 +146,7 @@ func (s *server) leaveCluster(ctx context.Context, opts RemoveOptions) error {
 func (s *server) leaveNodes(ctx context.Context) (errs []error, err error) {
 	if !s.hasRow() {
 		s.shuttingDown.Store(true)
-		return s.shutDownAddons(ctx), nil
+		return s.endAddons(ctx), nil
 	}
 
 	errs, err = s.evictAll(ctx)

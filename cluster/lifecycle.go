@@ -122,8 +122,9 @@ func (w *wiring) shutdown(ctx context.Context) error {
 		return w.Close()
 	}
 
-	err := w.role.stopInOrder(ctx)
-	return errors.Join(err, w.Close())
+	stopErr := w.role.stopInOrder(ctx)
+	drainErr := w.drainAddonConnections(ctx) // last, since the steps before may wait long for the cluster
+	return errors.Join(stopErr, drainErr, w.Close())
 }
 
 // stepAside stops the addons and the pods that cannot survive the node process, and tells the cluster that the node
@@ -139,8 +140,6 @@ func (w *wiring) stepAside(ctx context.Context, awaitCluster func(context.Contex
 	if err == nil {
 		errs = w.shutDownAddons(ctx)
 		err = w.heartbeat.AnnounceAbsence(ctx)
-	} else {
-		err = errors.Join(err, errors.Join(w.drainAddonConnections(ctx)...))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cluster: announcing the shutdown: %w", err)
