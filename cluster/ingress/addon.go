@@ -124,7 +124,7 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 		return nil, err
 	}
 
-	return &addon{
+	a := &addon{
 		Config:      cfg,
 		node:        n,
 		endpoints:   n.Endpoints.Watch,
@@ -132,7 +132,10 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 		ttl:         plane.ttl,
 		plane:       plane,
 		subscribers: newSubscribers(),
-	}, nil
+	}
+	plane.stopFeeding = a.stopFeeding
+
+	return a, nil
 }
 
 func (a *addon) attachment() cluster.Attachment {
@@ -141,7 +144,7 @@ func (a *addon) attachment() cluster.Attachment {
 		WaitRevision:     a.waitRevision,
 		ServeWorker:      a.serveWorker,
 		Shutdown:         a.shutdown,
-		DrainConnections: a.drainConnections,
+		DrainConnections: a.plane.drain,
 		Stats:            a.stats,
 		Close:            a.plane.close,
 		Remove:           a.plane.remove,
@@ -252,15 +255,13 @@ func (a *addon) shutdown(ctx context.Context) error {
 		a.log.Warn("the gateway stops before all nodes know of it", "error", absent)
 	}
 
-	return err
+	return errors.Join(err, a.plane.beginShutdown(ctx))
 }
 
-func (a *addon) drainConnections(ctx context.Context) error {
-	return a.plane.drain(ctx, func(ctx context.Context) error {
-		err := a.feeding.End(ctx)
-		a.reached.Close(errDraining)
-		return err
-	})
+func (a *addon) stopFeeding(ctx context.Context) error {
+	err := a.feeding.End(ctx)
+	a.reached.Close(errDraining)
+	return err
 }
 
 func (a *addon) stats() any {

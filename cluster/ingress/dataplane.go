@@ -50,6 +50,10 @@ type dataPlane struct {
 	savesFailed atomic.Uint64
 	saving      duty.Duty
 
+	stopFeeding        func(context.Context) error // ends all changes of the gateway; set by the owner
+	hasEndedKeepAlives atomic.Bool
+	graceUsed          atomic.Int64 // for that, in nanoseconds
+
 	mu        sync.Mutex    // held across changes of the gateway, so that saved routes never replace the cluster's
 	heard     chan struct{} // closed once the cluster has said what to serve
 	cookieKey []byte        // that the gateway has from the cluster
@@ -367,25 +371,46 @@ func (p *dataPlane) graceWithin(ctx context.Context) time.Duration {
 	return p.cfg.Grace
 }
 
-// drain lets the requests finish, and closes the gateway. stopFeeding ends all changes of the gateway.
-func (p *dataPlane) drain(ctx context.Context, stopFeeding func(context.Context) error) error {
+// endKeepAlives has the clients close their connections, while the gateway still accepts new ones. Only the first call
+// does anything. It returns the rest of the grace.
+func (p *dataPlane) endKeepAlives(ctx context.Context) time.Duration {
 	grace := p.graceWithin(ctx)
-	draining, cancel := context.WithTimeout(ctx, grace)
-	defer cancel()
+	g := p.gateway.Load()
 
 	// Without held ports a client would close its connection only to have the next one refused.
-	if g := p.gateway.Load(); g != nil && p.cfg.HoldPorts > 0 {
-		accepting, cancel := context.WithTimeout(ctx, grace/2)
+	if g != nil && p.cfg.HoldPorts > 0 && !p.hasEndedKeepAlives.Swap(true) {
+		half, cancel := context.WithTimeout(ctx, grace/2)
 		defer cancel()
 
-		_ = g.DrainConnections(accepting) // the rest has the other half
+		began := time.Now()
+		_ = g.DrainConnections(half) // the others have the rest of the grace
+		p.graceUsed.Store(int64(time.Since(began)))
 	}
 
-	feedingErr := stopFeeding(ctx)
+	return min(grace, p.cfg.Grace-time.Duration(p.graceUsed.Load()))
+}
+
+// beginShutdown is the step of a shutdown during which the cluster still feeds the gateway. With held ports, the gateway
+// goes on accepting until the node's last step, so that connections wait as briefly as possible.
+func (p *dataPlane) beginShutdown(ctx context.Context) error {
+	if p.cfg.HoldPorts == 0 {
+		return p.drain(ctx)
+	}
+
+	p.endKeepAlives(ctx)
+	return nil
+}
+
+// drain lets the requests finish, and closes the gateway. A further call does nothing.
+func (p *dataPlane) drain(ctx context.Context) error {
+	draining, cancel := context.WithTimeout(ctx, p.endKeepAlives(ctx))
+	defer cancel()
+
+	feedingErr := p.stopFeeding(ctx)
 	savingErr := p.saving.End(ctx)
 
 	p.ports.Keep()
-	if g := p.gateway.Load(); g != nil {
+	if g := p.gateway.Load(); g != nil && g.Err() == nil {
 		p.shutDown(draining, g)
 	}
 

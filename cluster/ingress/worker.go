@@ -73,12 +73,13 @@ func openWorker(cfg Config, n *cluster.Node) (cluster.Attachment, error) {
 		stateChanged: make(chan struct{}, 1),
 	}
 	w.cutOff.Store(new(time.Now()))
+	plane.stopFeeding = w.stopFeeding
 
 	return cluster.Attachment{
 		Run:              w.run,
 		WaitRevision:     w.waitRevision,
 		Shutdown:         w.shutdown,
-		DrainConnections: w.drainConnections,
+		DrainConnections: plane.drain,
 		Stats:            func() any { return plane.stats() },
 		Close:            plane.close,
 		Remove:           plane.remove,
@@ -303,13 +304,11 @@ func (w *worker) shutdown(ctx context.Context) error {
 		w.log.Warn("the gateway stops before all nodes know of it", "error", absent)
 	}
 
-	return nil
+	return w.plane.beginShutdown(ctx)
 }
 
-func (w *worker) drainConnections(ctx context.Context) error {
-	return w.plane.drain(ctx, func(ctx context.Context) error {
-		err := w.feeding.End(ctx)
-		w.reached.Close(errDraining)
-		return err
-	})
+func (w *worker) stopFeeding(ctx context.Context) error {
+	err := w.feeding.End(ctx)
+	w.reached.Close(errDraining)
+	return err
 }
