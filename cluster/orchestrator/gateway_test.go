@@ -1,0 +1,47 @@
+package orchestrator_test
+
+import (
+	"regexp"
+	"testing"
+)
+
+const gatewayPage = "gateway.md"
+
+func TestGatewaySettingsOfTheDocsAreValid(t *testing.T) {
+	page := readText("../../docs/orchestrator/" + gatewayPage)
+	options := useSettings(t, "")
+
+	texts := []string{"gateway: {acme: 'https://acme.example.com/directory'}", "gateway: {acme: '', workers: ''}"}
+	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(page, -1) {
+		texts = append(texts, block[1])
+	}
+
+	for _, text := range texts {
+		writeText(t, "settings.yaml", text)
+		expectRun(t, options, "unit", 0, "[Unit]")
+	}
+}
+
+func TestBadGatewaySettingsAreRefusedWhenTheFileIsRead(t *testing.T) {
+	const acme = "acme: {directory: 'https://ca.test', "
+	options := useSettings(t, "")
+	for _, c := range []struct{ text, want string }{
+		{"http: nowhere", `gateway.http: is "nowhere"; must be "ip:port"`},
+		{"https: ':70000'", "gateway.https: "},
+		{"holdPorts: 2h", "gateway.holdPorts: "},
+		{"grace: -1s", "gateway.grace: "},
+		{"service: gateways", "gateway.service: "},
+		{"workers: 'a in'", "gateway.workers: "},
+		{"loadBalancerWorkers: {role: edge}", "gateway.loadBalancerWorkers: "},
+		{"acme: 'http://ca.test'", "gateway.acme: the directory is "},
+		{"acme: {email: ops@example.com}", "gateway.acme: the directory is "},
+		{acme + "email: ops}", "gateway.acme.email: "},
+		{acme + "keyID: a}", "gateway.acme.macKey must be given together"},
+		{acme + "keyID: a, macKey: '?'}", "gateway.acme.macKey: "},
+		{acme + "issuers: a}", "gateway.acme: issuers: "},
+		{acme + "issuer: [a]}", `gateway.acme: unknown field "issuer"`},
+	} {
+		writeText(t, "settings.yaml", "gateway: {"+c.text+"}")
+		expectOperatorsWords(t, expectRun(t, options, "status", 1, "settings.yaml: "), c.want)
+	}
+}
