@@ -90,7 +90,7 @@ func machineCommands() []Command {
 			Summary:     "check this machine, and print the commands that mend it",
 			Flags:       defineDoctorFlags,
 			Run:         examineMachine,
-			Serve:       printOtherServers,
+			Serve:       describeRunningNode,
 			OnWorkers:   true,
 			beforeReady: true,
 		},

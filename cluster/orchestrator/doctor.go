@@ -1,12 +1,15 @@
 package orchestrator
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"strconv"
@@ -15,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/doctor"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/wireguard"
 )
 
@@ -28,20 +32,31 @@ func defineDoctorFlags(flags *flag.FlagSet) any {
 }
 
 func examineMachine(ctx context.Context, call *Call) error {
+	if err := checkServers(slices.Concat(call.Args, call.settings.Join)); err != nil {
+		return err
+	}
+
 	cfg, err := call.settings.doctorConfig(call.Flags.(*doctorFlags).worker)
 	if err != nil {
 		return err
 	}
 
-	servers, isRunning, err := findServers(ctx, call)
-	if err != nil {
-		return err
-	}
-	cfg.Node.Join = servers
+	running, isRunning := askRunningNode(ctx, call)
+	running.applyTo(&cfg)
+	cfg.Node.Join = chooseComparedServers(call, running.Servers)
 
 	findings, err := doctor.Check(ctx, cfg)
 	if err != nil {
 		return err
+	}
+
+	if cfg.Worker && len(cfg.Node.PodNetwork.Pods) == 0 {
+		findings = append(findings, doctor.Finding{
+			Check:    "settings",
+			Severity: doctor.Unchecked,
+			Text:     "A worker gets its ranges, VXLAN and MTU from its servers. These checks have assumed the defaults.",
+			Advice:   "If the servers have other settings, check again while the worker runs.",
+		})
 	}
 
 	problems := 0
@@ -61,48 +76,75 @@ func examineMachine(ctx context.Context, call *Call) error {
 	return nil
 }
 
-// findServers prefers the command's arguments, and then what a running node knows.
-func findServers(ctx context.Context, call *Call) (servers []string, isRunning bool, err error) {
-	if err := checkServers(slices.Concat(call.Args, call.settings.Join)); err != nil {
-		return nil, false, err
-	}
-
-	// A node that hangs, or is of an earlier version, must not keep the machine from being checked.
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-	defer cancel()
-
-	var known strings.Builder
-	err = call.AskNode(ctx, nil, &known)
-	isRunning = !errors.Is(err, errNoNode) && !errors.Is(err, os.ErrPermission)
-
-	servers = call.Args
-	if len(servers) == 0 && err == nil {
-		servers = strings.Fields(known.String())
-	}
-
-	if len(servers) == 0 {
-		saved, _ := readServers(call.settings, serversFile) // only root may read them
-		attempted, _ := readServers(call.settings, attemptFile)
-		servers = slices.Concat(attempted, call.settings.Join, saved)
-	}
-
-	return normalizeServers(servers), isRunning, nil
+// runningNode is what a node knows and its settings do not say.
+type runningNode struct {
+	Servers  []string       `json:"servers"` // the others; none on a worker, whose directory names them
+	Pods     []netip.Prefix `json:"pods"`
+	Services []netip.Prefix `json:"services"`
+	VXLAN    state.VXLAN    `json:"vxlan"`
+	MTU      int            `json:"mtu"`
 }
 
-// printOtherServers prints nothing on a worker, whose directory names its servers.
-func printOtherServers(_ context.Context, call *Call, n *Node) error {
-	if n.IsWorker() {
-		return nil
-	}
+func describeRunningNode(_ context.Context, call *Call, n *Node) error {
+	network := n.Config().PodNetwork
+	running := runningNode{Pods: network.Pods, Services: network.Services, VXLAN: network.VXLAN, MTU: network.MTU}
 
-	var addrs []string
-	for _, peer := range n.Store.Peers() {
-		if peer.Name != n.Name() && peer.Addr.IsValid() {
-			addrs = append(addrs, peer.Addr.String())
+	if !n.IsWorker() {
+		for _, peer := range n.Store.Peers() {
+			if peer.Name != n.Name() && peer.Addr.IsValid() {
+				running.Servers = append(running.Servers, peer.Addr.String())
+			}
 		}
 	}
 
-	return call.printf("%s\n", strings.Join(addrs, "\n"))
+	return json.NewEncoder(call.Stdout).Encode(running)
+}
+
+// askRunningNode does not fail: a node that hangs, or is of an earlier version, must not keep its machine from being
+// checked.
+func askRunningNode(ctx context.Context, call *Call) (running runningNode, isRunning bool) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+
+	var answer bytes.Buffer
+	err := call.AskNode(ctx, nil, &answer)
+	if err != nil || json.Unmarshal(answer.Bytes(), &running) != nil {
+		running = runningNode{}
+	}
+
+	return running, !errors.Is(err, errNoNode) && !errors.Is(err, os.ErrPermission)
+}
+
+// applyTo gives a worker what it has taken from its servers.
+func (r *runningNode) applyTo(cfg *doctor.Config) {
+	if !cfg.Worker {
+		return
+	}
+
+	network := &cfg.Node.PodNetwork
+	if len(network.Pods) == 0 {
+		network.Pods = r.Pods
+	}
+	if len(network.Services) == 0 {
+		network.Services = r.Services
+	}
+
+	network.VXLAN = cmp.Or(network.VXLAN, r.VXLAN)
+	network.MTU = cmp.Or(network.MTU, r.MTU)
+}
+
+// chooseComparedServers prefers the command's arguments, and then the servers that a running node knows.
+func chooseComparedServers(call *Call, known []string) []string {
+	switch {
+	case len(call.Args) > 0:
+		return normalizeServers(call.Args)
+	case len(known) > 0:
+		return known
+	}
+
+	saved, _ := readServers(call.settings, serversFile) // only root may read them
+	attempted, _ := readServers(call.settings, attemptFile)
+	return normalizeServers(slices.Concat(attempted, call.settings.Join, saved))
 }
 
 func (s *settings) doctorConfig(forWorker bool) (doctor.Config, error) {

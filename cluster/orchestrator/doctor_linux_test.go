@@ -164,6 +164,21 @@ func TestRunbookCheckAMachine(t *testing.T) {
 	openRunbook(t, "machines.md", "Firewalls", machines...).follow()
 }
 
+func TestDoctorKnowsTheRangesThatAWorkerGets(t *testing.T) {
+	t.Parallel()
+	needTools(t, "iptables", "nft")
+	machines := bootMachines(t, "s1", "w1")
+	server, worker := machines[0], machines[1]
+	server.useOwnSettings("network: {pods: [10.200.0.0/16], vxlan: Always}")
+	server.start("orchestrator up")
+
+	worker.succeeds("orchestrator doctor -worker", "have assumed the defaults")
+	worker.join(server, "worker")
+	worker.succeeds("iptables -P FORWARD DROP; iptables -A INPUT -p udp -j DROP", "")
+	worker.fails("orchestrator doctor", "4789/udp, for VXLAN")
+	worker.mend("", "firewall", "-d 10.200.0.0/16 -j ACCEPT")
+}
+
 func TestDoctorMendsAMachine(t *testing.T) {
 	t.Parallel()
 	needTools(t, "ip", "nft", "sysctl", "busybox")

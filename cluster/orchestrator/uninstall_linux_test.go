@@ -92,6 +92,7 @@ func (m *machine) crash() {
 }
 
 func TestUninstallLeavesTheMachineAsItWas(t *testing.T) {
+	skipUnlessLong(t)
 	t.Parallel()
 	machines := bootProgram(t, "orchestrator", dualStack, "s1", "w1")
 	server, worker := machines[0], machines[1]
@@ -131,7 +132,7 @@ func TestUninstallAfterLeaveAndAfterAFailedJoin(t *testing.T) {
 	t.Parallel()
 	machines := bootMachines(t, "s1", "w1")
 	server, worker := machines[0], machines[1]
-	before := worker.prepareForUninstall()
+	serverBefore, before := server.prepareForUninstall(), worker.prepareForUninstall()
 
 	worker.fails("orchestrator join 10.0.0.1", "ORCHESTRATOR_TOKEN")
 	worker.succeeds("orchestrator uninstall", "is removed")
@@ -145,6 +146,13 @@ func TestUninstallAfterLeaveAndAfterAFailedJoin(t *testing.T) {
 	worker.check(worker.node.Wait())
 	book.follow()
 	worker.expectAsBefore(before)
+
+	server.fails("orchestrator uninstall -force", "the node is running")
+	server.crash()
+	server.succeeds("orchestrator uninstall -force -dir /var/lib/other", "Kept the pod network")
+	server.fails("orchestrator uninstall", "a server's store and vote")
+	server.succeeds("orchestrator uninstall -force", "is removed")
+	server.expectAsBefore(serverBefore)
 }
 
 // The supervisor is dead too, so nothing but the kernel knows of the container.
