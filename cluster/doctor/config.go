@@ -20,7 +20,8 @@ type Config struct {
 	Node cluster.Config
 	// Worker checks for a worker, which has no port for other nodes. Default: a server.
 	Worker bool
-	// Ports are the further ports that the node listens on, such as those of its API and of its addons. Default: none.
+	// Ports are the further ports that the node listens on, such as the ports of the API and of addons.
+	// Default: none.
 	Ports []Port
 	// APIPort is the port at which the servers serve Kubernetes' API. Check asks the API for the time and for the
 	// server's own addresses, without credentials and without trusting the answer. Default: the clock is not checked.

@@ -237,6 +237,7 @@ func TestDoctorFindsTheWrongInterface(t *testing.T) {
 }
 
 func TestDoctorMeasuresANarrowPath(t *testing.T) {
+	skipUnlessLong(t)
 	t.Parallel()
 	needTools(t, "ip", "nft")
 	machines := bootMachines(t, "s1", "w1", "router")

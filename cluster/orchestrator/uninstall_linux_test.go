@@ -11,12 +11,11 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// describeMachine prints all that a node could leave behind.
+// describeMachine prints all that a node could leave behind. The kernel adds link-local addresses in its own time.
 const describeMachine = `
 ip -o link | cut -d' ' -f2
-ip -o address | cut -d' ' -f2-7
-ip route show table all
-ip -6 route show table all
+ip -o address | cut -d' ' -f2-7 | grep -v fe80:
+{ ip -4 route show table all; ip -6 route show table all; } | grep -v -e fe80: -e ff00:
 nft list ruleset
 cut -d' ' -f5 /proc/self/mountinfo
 find /sys/fs/cgroup -type d | sort
