@@ -175,15 +175,15 @@ func (m *linuxMachine) stats() Stats {
 // findPrograms returns the runtimes to try for a class, in their order. It looks each time, so that one can be
 // installed meanwhile.
 func (m *linuxMachine) findPrograms(class string) (paths []string, err error) {
-	name, field := m.cfg.Program, "Program"
+	name, whose := m.cfg.Program, "this node"
 	if program, known := m.cfg.RuntimeClasses[class]; known {
-		name, field = program, "RuntimeClasses["+class+"]"
+		name, whose = program, "the runtime class "+class
 	}
 
 	if name != "" {
 		path, err := findProgram(name)
 		if err != nil {
-			return nil, fmt.Errorf("the OCI runtime of container.Config.%s is missing: %w", field, err)
+			return nil, fmt.Errorf("the OCI runtime of %s is missing: %w", whose, err)
 		}
 		return []string{path}, nil
 	}

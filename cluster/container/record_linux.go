@@ -91,5 +91,5 @@ func errorOf(exit keeper.Exit, memoryLimit int64) error {
 		}
 	}
 
-	return &exitError{exit.Code, "", describeCode(exit.Code) + "; Node.Logs has its output"}
+	return &exitError{exit.Code, "", describeCode(exit.Code) + "; its log has its output"}
 }

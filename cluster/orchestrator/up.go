@@ -170,7 +170,7 @@ func (n *Node) announceWhenReady(ctx context.Context, call *Call) error {
 			return err
 		}
 
-		n.log.Warn("the node is not ready yet", "error", err)
+		n.log.Warn("the node is not ready yet", "error", err, "advice", n.program.suggestDoctor())
 	}
 
 	if !isInstalled("crun") && !isInstalled("runc") {
