@@ -6,6 +6,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
 	"github.com/clusterparts/clusterparts/cluster/backup"
+	"github.com/clusterparts/clusterparts/cluster/mover"
 )
 
 // openAddons returns the built-in addons.
@@ -17,6 +18,7 @@ func (n *Node) openAddons() ([]cluster.Addon, error) {
 
 	s := n.settings
 	addons = append(addons, podtoken.Addon())
+	addons = append(addons, mover.Addon(mover.Config{Reserve: int64(s.Pressure.Disk)}))
 	addons = append(addons, s.gatewayAddons()...)
 	addons = slices.Concat(addons, s.Network.WireGuard.addons(), s.CSI.addons(), s.Resources.addons())
 
