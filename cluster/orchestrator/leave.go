@@ -7,15 +7,31 @@ import (
 	"fmt"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/mover"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func removalCommands() []Command {
-	return []Command{
+	return append(volumeCommands(), []Command{
+		{
+			Name:          "drain",
+			Arguments:     "NODE",
+			Summary:       "move a node's pods away, and keep new pods off it",
+			Flags:         defineDrainFlags,
+			Serve:         drainNode,
+			needsMajority: true,
+		},
+		{
+			Name:          "uncordon",
+			Arguments:     "NODE",
+			Summary:       "let a drained node take pods again",
+			Serve:         uncordonNode,
+			needsMajority: true,
+		},
 		{
 			Name:          "leave",
 			Summary:       "move this node's pods away, and take it out of the cluster",
-			Flags:         defineRemoveFlags("leave although the node has data of volumes, or is the only server of workers"),
+			Flags:         defineLeaveFlags,
 			Serve:         leaveCluster,
 			needsMajority: true,
 			OnWorkers:     true,
@@ -24,19 +40,30 @@ func removalCommands() []Command {
 			Name:          "forget",
 			Arguments:     "NODE",
 			Summary:       "remove a node that is gone for good",
-			Flags:         defineRemoveFlags("forget the node although it may still run pods of a StatefulSet"),
+			Flags:         defineForgetFlags,
 			Serve:         forgetNode,
 			needsMajority: true,
 		},
-	}
+	}...)
 }
 
-func defineRemoveFlags(usage string) func(*flag.FlagSet) any {
-	return func(flags *flag.FlagSet) any {
-		opts := new(cluster.RemoveOptions)
-		flags.BoolVar(&opts.Force, "force", false, usage)
-		return opts
-	}
+type leaveFlags struct {
+	cluster.RemoveOptions
+	moveData bool
+}
+
+func defineLeaveFlags(flags *flag.FlagSet) any {
+	f := new(leaveFlags)
+	flags.BoolVar(&f.moveData, "move-data", false, moveDataUsage)
+	flags.BoolVar(&f.Force, "force", false,
+		"leave although the node has data of volumes, or is the only server of workers")
+	return f
+}
+
+func defineForgetFlags(flags *flag.FlagSet) any {
+	opts := new(cluster.RemoveOptions)
+	flags.BoolVar(&opts.Force, "force", false, "forget the node although it may still run pods of a StatefulSet")
+	return opts
 }
 
 func leaveCluster(ctx context.Context, call *Call, n *Node) error {
@@ -45,23 +72,38 @@ func leaveCluster(ctx context.Context, call *Call, n *Node) error {
 	}
 	defer n.leaving.Unlock()
 
-	opts := *call.Flags.(*cluster.RemoveOptions)
-	err := n.LeaveWith(ctx, opts)
-	if errors.As(err, new(*cluster.LossError)) {
-		return fmt.Errorf("%w. To leave all the same, use -force", err)
+	flags := call.Flags.(*leaveFlags)
+	err := n.whileReporting(ctx, call, func() error {
+		if flags.moveData {
+			return mover.Leave(ctx, n.Node, flags.RemoveOptions)
+		}
+		return n.LeaveWith(ctx, flags.RemoveOptions)
+	})
+
+	if loss, isLoss := errors.AsType[*cluster.LossError](err); isLoss {
+		return fmt.Errorf("%w. %s", err, flags.adviseOn(loss))
 	}
-	if errors.Is(err, raftstore.ErrNoMajority) {
+
+	if errors.Is(err, raftstore.ErrNoMajority) && !n.IsWorker() {
 		return fmt.Errorf("%w. %s", err, n.Store.Quorum().Advice())
 	}
 	if err != nil {
 		return err
 	}
+
 	n.hasLeft = true
 
-	if opts.Force {
-		return call.printf("%s has left the cluster. The data of its volumes is still in %s.\n", n.Name(), call.Dir)
+	if flags.Force {
+		return call.printf("%s has left the cluster. Any data that has not moved is still in %s.\n", n.Name(), call.Dir)
 	}
 	return call.printf("%s has left the cluster.\n", n.Name())
+}
+
+func (f *leaveFlags) adviseOn(loss *cluster.LossError) string {
+	if len(loss.Claims)+len(loss.Volumes) > 0 && !f.moveData {
+		return "To move the data to other nodes first, use -move-data. To leave all the same, use -force"
+	}
+	return "To leave all the same, use -force"
 }
 
 func forgetNode(ctx context.Context, call *Call, n *Node) error {

@@ -1,0 +1,74 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/mover"
+)
+
+const moveDataUsage = "first move the node's claims, with their data, to other nodes"
+
+type drainFlags struct {
+	mover.DrainOptions
+	moveData bool
+}
+
+func defineDrainFlags(flags *flag.FlagSet) any {
+	f := new(drainFlags)
+	flags.BoolVar(&f.moveData, "move-data", false, moveDataUsage)
+	defineNotEmpty(flags, "to", "with -move-data, the `node` that gets the claims", func(name string) { f.To = name })
+	return f
+}
+
+func (f *drainFlags) Validate() error {
+	if f.To != "" && !f.moveData {
+		return errors.New("-to needs -move-data")
+	}
+	return nil
+}
+
+func drainNode(ctx context.Context, call *Call, n *Node) error {
+	name, flags := call.Args[0], call.Flags.(*drainFlags)
+	if _, err := n.Nodes.Get(ctx, name); err != nil {
+		return fmt.Errorf("node %q: %w", name, err)
+	}
+
+	err := n.whileReporting(ctx, call, func() error {
+		if flags.moveData {
+			return mover.Drain(ctx, n.Node, name, flags.DrainOptions)
+		}
+		return n.Drain(ctx, name)
+	})
+
+	if err != nil {
+		return err
+	}
+
+	if left := n.listClaimsOn(ctx, name); len(left) > 0 && !flags.moveData {
+		return call.printf("%s is drained. It still has the claims %s, whose pods wait; -move-data moves them.\n",
+			name, strings.Join(left, ", "))
+	}
+
+	return call.printf("%s is drained.\n", name)
+}
+
+// listClaimsOn is only for a hint, so it returns what it could read.
+func (n *Node) listClaimsOn(ctx context.Context, node string) (keys []string) {
+	for row, err := range n.Claims.All(ctx) {
+		if err == nil && n.nodeOfClaim(ctx, row.Value) == node {
+			keys = append(keys, row.Key)
+		}
+	}
+	return keys
+}
+
+func uncordonNode(ctx context.Context, call *Call, n *Node) error {
+	if err := n.Uncordon(ctx, call.Args[0]); err != nil {
+		return fmt.Errorf("node %q: %w", call.Args[0], err)
+	}
+	return nil
+}
