@@ -40,7 +40,7 @@ const addonName = "ingress"
 // cluster.ErrNoStore, and on a server with the error of a port that cannot be bound.
 //
 // Each gateway saves its routes in the subdirectory "ingress" of the node's directory. A node that starts and cannot
-// reach a majority serves those routes.
+// reach a majority serves the saved routes.
 //
 // On a worker the addon is idle and binds no port, unless Config.Workers selects the worker. All gateways reach the
 // pods on all nodes.

@@ -390,8 +390,8 @@ func (p *dataPlane) endKeepAlives(ctx context.Context) time.Duration {
 	return min(grace, p.cfg.Grace-time.Duration(p.graceUsed.Load()))
 }
 
-// beginShutdown is the step of a shutdown during which the cluster still feeds the gateway. With held ports, the gateway
-// goes on accepting until the node's last step, so that connections wait as briefly as possible.
+// beginShutdown is the step of a shutdown during which the cluster still feeds the gateway. With held ports, the
+// gateway goes on accepting until the node's last step, so that connections wait as briefly as possible.
 func (p *dataPlane) beginShutdown(ctx context.Context) error {
 	if p.cfg.HoldPorts == 0 {
 		return p.drain(ctx)

@@ -66,7 +66,8 @@ func (a *acmeSetting) check() error {
 	}
 
 	if parsed, err := mail.ParseAddress(f.Email); f.Email != "" && (err != nil || parsed.Address != f.Email) {
-		errs = append(errs, fmt.Errorf("gateway.acme.email: is %.80q; must be an address such as ops@example.com", f.Email))
+		errs = append(errs, fmt.Errorf("gateway.acme.email: is %.80q; must be an address such as ops@example.com",
+			f.Email))
 	}
 
 	if (f.KeyID == "") != (f.MACKey == "") {

@@ -217,7 +217,8 @@ func TestACMESettingsReachTheCA(t *testing.T) {
 	}}))))
 
 	_, err := m.Start(m.ctx, nil, nil,
-		"PEBBLE_VA_NOSLEEP=1", "PEBBLE_VA_ALWAYS_VALID=1", "PEBBLE_WFE_NONCEREJECT=0", "pebble", "-config", "pebble.json")
+		"PEBBLE_VA_NOSLEEP=1", "PEBBLE_VA_ALWAYS_VALID=1", "PEBBLE_WFE_NONCEREJECT=0", "pebble", "-config",
+		"pebble.json")
 	m.check(err)
 	m.await("curl -qfsk https://127.0.0.1:14000/dir", "newOrder")
 
