@@ -171,8 +171,8 @@ func (l *shopLoad) countAnswers(kind string) int {
 func (l *shopLoad) awaitAnswers() {
 	l.t.Helper()
 	for _, kind := range shopClients {
-		for want := l.countAnswers(kind.name) +
-			10; l.countAnswers(kind.name) < want; time.Sleep(20 * time.Millisecond) {
+		want := l.countAnswers(kind.name) + 10
+		for ; l.countAnswers(kind.name) < want; time.Sleep(20 * time.Millisecond) {
 			if l.ctx.Err() != nil {
 				l.expectFailures("at the end", 0)
 				l.t.Fatalf("the client of %s gets no answers", kind.name)
