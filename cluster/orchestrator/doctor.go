@@ -186,6 +186,9 @@ func (s *settings) listPorts(isWorker bool) (ports []doctor.Port) {
 
 	if !isWorker {
 		add(s.API.Listen, clusterparts.TCP, "the API")
+	}
+
+	if selector := s.Gateway.Workers.selector; !isWorker || selector != nil && selector.Matches(s.Labels) {
 		add(cmp.Or(s.Gateway.HTTP, ":80"), clusterparts.TCP, "the gateway")
 		add(cmp.Or(s.Gateway.HTTPS, ":443"), clusterparts.TCP, "the gateway")
 	}

@@ -177,6 +177,9 @@ func TestDoctorKnowsTheRangesThatAWorkerGets(t *testing.T) {
 	worker.succeeds("iptables -P FORWARD DROP; iptables -A INPUT -p udp -j DROP", "")
 	worker.fails("orchestrator doctor", "4789/udp, for VXLAN")
 	worker.mend("", "firewall", "-d 10.200.0.0/16 -j ACCEPT")
+
+	worker.useOwnSettings("{labels: {role: edge}, gateway: {workers: role=edge}}")
+	worker.succeeds("orchestrator doctor", "443/tcp")
 }
 
 func TestDoctorMendsAMachine(t *testing.T) {

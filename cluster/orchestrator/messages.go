@@ -80,8 +80,6 @@ func newPhrases(programName string) *strings.Replacer {
 		"cluster: Parts.Forward: ", "",
 		": is no pool: service.PoolConfig: Prefixes", "",
 		": Labels: key ", ": key ",
-		"kube.Options: IngressListeners[0].Addr", "gateway.http or gateway.https",
-		"kube.Options: IngressListeners[1].Addr", "gateway.https",
 		"any address in Join", "any of the servers",
 		"Dir/claims", `the subdirectory "claims"`,
 		"a token for this Name", "a token for this name",
