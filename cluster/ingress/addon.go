@@ -82,7 +82,6 @@ type Stats struct {
 	Issued       uint64 // certificates that this node has obtained by ACME
 	OrdersFailed uint64 // attempts of this node to obtain a certificate that have failed
 
-	// The gateway serves its saved routes, since the node has not reached the cluster since its start.
 	ServesSaved bool   // true while the gateway serves its saved routes, before the node has reached the cluster
 	SavesFailed uint64 // attempts to save the routes that have failed
 	Workers     int    // workers whose gateways get their routes from this server
