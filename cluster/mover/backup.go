@@ -11,8 +11,8 @@ import (
 
 // BackupOptions are the options of [Backup].
 type BackupOptions struct {
-	// Live allows a backup while pods use the claim. Each file is then read at a different moment, and a file that is
-	// being written can be torn. Such a backup is worth less than the disk after a power cut, and a database may be
+	// Live allows a backup while pods use the claim. Each file is then read at a different moment, and a write can
+	// tear the file's copy. Such a backup is worth less than the disk after a power cut, and a database may be
 	// unable to open the backup. Default: a claim that is in use is refused.
 	Live bool
 }

@@ -160,9 +160,9 @@ func (s server) awaitAll(ctx context.Context, transfers []record) (first error) 
 // Leave is cluster.Node.LeaveWith for a node whose claims first move to other nodes, as with [Drain]. Leave works on
 // servers and on workers.
 //
-// If something else would be lost, such as a volume without a claim, Leave returns a *cluster.LossError that names
-// only those things, and changes nothing. opts.Force overrides that error, but never leaves a claim behind that should
-// have moved. If a move fails, the node stays in the cluster.
+// If something else would be lost, such as a volume without a claim, Leave changes nothing, and returns a
+// *cluster.LossError without the movable claims. opts.Force overrides the LossError, but never leaves a movable claim
+// behind. If a move fails, the node stays in the cluster.
 //
 // Errors: the errors of [Drain] and of cluster.Node.Leave.
 func Leave(ctx context.Context, n *cluster.Node, opts cluster.RemoveOptions) error {

@@ -20,7 +20,7 @@ func ExampleRestore() {
 	ctx := context.Background()
 	c, err := cluster.Local(ctx, cluster.LocalConfig{Nodes: 1, InMemory: true, Node: cluster.Config{
 		Run:      func(context.Context, cluster.Running) error { return nil },
-		Addons:   []cluster.Addon{mover.Addon(mover.Config{})},
+		Addons:   []cluster.Addon{mover.Addon(mover.Config{Reserve: 1 << 20})},
 		Failover: time.Minute,
 	}})
 	if err != nil {

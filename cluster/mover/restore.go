@@ -25,7 +25,7 @@ type RestoreOptions struct {
 //
 // The claim's node first unpacks the whole backup beside the claim, and so needs room for both. Until then the claim's
 // files and pods are not touched, and the end of ctx abandons the restore. The pods are then evicted within their
-// disruption budgets, and the files are exchanged. That part does not depend on the call, as with [Move].
+// disruption budgets, and the files are exchanged. The exchange does not depend on the call, as with [Move].
 //
 // The claim must exist. A claim without storage gets its storage before the backup is read, and keeps the storage if
 // the restore fails.
