@@ -185,11 +185,19 @@ func (s *soak) joinWithNewToken(ctx context.Context, m *machine) error {
 	return s.join(ctx, m, token)
 }
 
-// awaitPods ends the drains that interrupted commands have left, and returns when all pods are ready.
+// awaitPods ends the drains and slow moves that interrupted commands have left, and returns when all pods are ready.
 func (s *soak) awaitPods(ctx context.Context) error {
+	began := time.Now()
 	return s.awaitOnAnyServer(ctx, "the pods", func(server *machine) error {
 		if err := s.uncordonNodes(ctx, server); err != nil {
 			return err
+		}
+
+		if time.Since(began) > 4*s.failover {
+			began = time.Now()
+			if err := s.cancelMoves(ctx); err != nil {
+				return err
+			}
 		}
 
 		pods, err := s.client.list(ctx, server.Addr, corePath+"pods")

@@ -21,6 +21,14 @@ func (s *soak) pauseLoad(ctx context.Context) (*machine, error) {
 		return nil, err
 	}
 
+	// A store that is older than a move would look for the claim on the wrong node.
+	if err := s.cancelMoves(ctx); err != nil {
+		return nil, err
+	}
+	if err := s.awaitPods(ctx); err != nil {
+		return nil, err
+	}
+
 	s.load.pause()
 	server := s.pick(isSoundServer)
 	return server, s.checkObjects(ctx, server)

@@ -134,7 +134,7 @@ func listSteps(only string) (deck []stepKind, err error) {
 		return nil, fmt.Errorf("-only: %w", err)
 	}
 
-	for _, kind := range slices.Concat(faultSteps, commandSteps, installationSteps, disasterSteps) {
+	for _, kind := range slices.Concat(faultSteps, commandSteps, volumeSteps, installationSteps, disasterSteps) {
 		if pattern.MatchString(kind.name) {
 			deck = append(deck, slices.Repeat([]stepKind{kind}, kind.weight)...)
 		}
