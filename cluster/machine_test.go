@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -97,6 +98,14 @@ func (s *movingSite) add(name, token string, join []string) *cluster.Node {
 	cfg := s.config(name, token)
 	cfg.Listen, cfg.Join, cfg.Network = "0.0.0.0:7000", join, s.machines[name]
 	cfg.Failover, cfg.PodNetwork.Mode, cfg.Run = 30*time.Second, cluster.Loopback, s.runtime.Run
+
+	// Gossip would ask the system's resolver for the name.
+	tune := cfg.Tune
+	cfg.Tune = func(p *cluster.Parts) {
+		tune(p)
+		p.Gossip.Seeds = peer.ResolveAll(s.ctx, cfg.Network, join)
+	}
+
 	s.configs[name] = cfg
 	return s.openAgain(name)[0]
 }
