@@ -30,10 +30,13 @@ func (w *wiring) deriveKey(purpose string) []byte {
 	return key
 }
 
-// FetchNamespace adds the services of a namespace to a worker's share, as a lookup of one of their names does. The
-// worker then also has routes to the pods of those services. FetchNamespace waits until the worker's data planes have
-// the services, or the attempt has failed. FetchNamespace returns at once on a server, on a worker that has the
-// namespace, and on a worker without a server. The only error is ctx's.
+// FetchNamespace adds the services of a namespace to a worker's share. The worker then also has routes to the pods of
+// those services, whether or not the worker has a pod in the namespace. A worker keeps the last 512 namespaces that
+// it has fetched, also across restarts.
+//
+// FetchNamespace waits until the worker's data planes have the services, or the attempt has failed; so repeat the call
+// from time to time. FetchNamespace returns at once on a server, on a worker that has fetched the namespace, and on a
+// worker without a server. The only error is ctx's.
 func (n *Node) FetchNamespace(ctx context.Context, namespace string) error {
 	return n.wiring.fetchNamespace(ctx, namespace)
 }

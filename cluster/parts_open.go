@@ -26,8 +26,6 @@ type fetchFunc = func(namespace string) (fetched <-chan struct{})
 // openDataPlanes opens the pod network, policies, services and DNS. nodePort is the port of the node itself, which no
 // pod may take, or 0. fetch is nil on a node that has all services.
 func (w *wiring) openDataPlanes(nodePort uint16, fetch fetchFunc) error {
-	w.fetch = fetch
-
 	if err := w.openPodNetwork(nodePort); err != nil {
 		return err
 	}

@@ -62,6 +62,8 @@ func (w *worker) open() error {
 		hasWorkers:  func() bool { return true },
 		waitForRest: w.uplink.Settle,
 	})
+
+	w.fetch = w.uplink.Keep
 	if err := w.openDataPlanes(0, w.uplink.Fetch); err != nil {
 		return err
 	}

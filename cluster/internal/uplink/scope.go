@@ -44,6 +44,20 @@ func (s *scope) awaitFetches() {
 // Fetch is that of the worker's zone and Dialer. Without a server it waits for nothing: "example.com" comes here as the
 // namespace "com".
 func (u *Uplink) Fetch(namespace string) <-chan struct{} {
+	return u.fetchUnless(u.hasServices, namespace)
+}
+
+// Keep is like Fetch, but also asks for a namespace that the worker has only for as long as one of its own pods is
+// there.
+func (u *Uplink) Keep(namespace string) <-chan struct{} { return u.fetchUnless(u.isKept, namespace) }
+
+// isKept settles for the services once the header is full, or the namespaces would push each other out for ever.
+func (u *Uplink) isKept(namespace string) bool {
+	kept := u.cfg.Journal.Header().Namespaces
+	return slices.Contains(kept, namespace) || len(kept) >= MaxFetched && u.hasServices(namespace)
+}
+
+func (u *Uplink) fetchUnless(has func(namespace string) bool, namespace string) <-chan struct{} {
 	s, configured, c := &u.scope, u.cfg.Interest.Namespaces, u.current.Get()
 	if c == nil || slices.Contains(configured, feed.AllNamespaces) || slices.Contains(configured, namespace) {
 		return nil
@@ -54,7 +68,7 @@ func (u *Uplink) Fetch(namespace string) <-chan struct{} {
 
 	if fetched := s.fetching[namespace]; fetched != nil && !chans.IsClosed(fetched) {
 		return fetched
-	} else if fetched != nil || s.fetching == nil || len(s.fetching) >= maxFetching || u.hasServices(namespace) {
+	} else if fetched != nil || s.fetching == nil || len(s.fetching) >= maxFetching || has(namespace) {
 		return nil
 	}
 
