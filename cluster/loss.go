@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -100,11 +101,7 @@ func (w *worker) checkNothingIsLost(ctx context.Context) error {
 		return err
 	}
 
-	// The share may lack a claim that has just come to the worker.
-	latest, err := uplink.Call(ctx, w.uplink, workerapi.Sync, 0)
-	if err == nil {
-		err = w.uplink.WaitRevision(ctx, latest)
-	}
+	latest, err := w.catchUpWithStore(ctx)
 	if err != nil {
 		return fmt.Errorf("cluster: asking a server for the claims of %s: %w", w.name, err)
 	}
@@ -115,6 +112,21 @@ func (w *worker) checkNothingIsLost(ctx context.Context) error {
 	}
 
 	return lossOrNil(loss)
+}
+
+// catchUpWithStore returns when the share has all writes that were acknowledged before the call.
+func (w *worker) catchUpWithStore(ctx context.Context) (raftstore.Revision, error) {
+	// The worker's server may be behind the others, until a read makes it catch up.
+	if _, err := w.Nodes.Get(ctx, w.name); err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return 0, err
+	}
+
+	latest, err := uplink.Call(ctx, w.uplink, workerapi.Sync, 0)
+	if err != nil {
+		return 0, err
+	}
+
+	return latest, w.uplink.WaitRevision(ctx, latest)
 }
 
 // checkNoPodRunsTwice fails if a node that is to be forgotten has pods that wait for its word. A worker may not hear
