@@ -60,6 +60,11 @@ type Attachment struct {
 	// Stats returns a struct for [Stats].Addons. /metrics has the struct's fields as cluster_addon_NAME_…, by the rules
 	// of package prom. Calls are concurrent, and may come after Close.
 	Stats func() any
+	// HandOver is for an addon that keeps data of the cluster on servers. [Node.Leave] of a server calls HandOver
+	// before and after the drain; a forced leave calls HandOver only after the drain. HandOver copies the data to
+	// other servers, and describes the data that still exists only on this server, such as "the image app:1".
+	// Such data, an error or a panic stops a leave that is not forced. So HandOver must delete nothing.
+	HandOver func(ctx context.Context) (onlyHere []string, err error)
 	// Shutdown is called as the first step of [Node.Shutdown], and by [Node.Leave] after the drain, while Run and the
 	// cluster still work. The last addon is called first. An error or a panic is returned by the node's method.
 	Shutdown func(ctx context.Context) error

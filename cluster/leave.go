@@ -23,6 +23,9 @@ import (
 // Leave fails with a *[LossError], and changes nothing, if the node has the data of a claim or of a persistent volume,
 // or is the only server of a cluster that has workers. If data comes to the node during the drain, Leave ends the drain
 // and fails likewise. [Node.LeaveWith] can force the departure, and package cluster/mover can move the data first.
+//
+// A server first copies the data of its addons, such as images, to other servers: see Attachment.HandOver. Data that no
+// other server takes gives a *[LossError] too.
 func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx, RemoveOptions{}) }
 
 // LeaveWith is [Node.Leave] with options. After a forced leave, the pods of the node's claims wait until the node joins
@@ -119,6 +122,9 @@ func (s *server) leaveCluster(ctx context.Context, opts RemoveOptions) error {
 	if s.hasRow() {
 		if err := s.drainSelf(ctx, opts); err != nil {
 			return err
+		}
+		if opts.Force {
+			s.handOverWhatCanMove(ctx)
 		}
 	}
 

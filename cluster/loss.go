@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -23,7 +24,7 @@ type (
 // lossOrNil sorts the lists, and returns nil if nothing would be lost.
 func lossOrNil(e *LossError) error {
 	isEmpty := true
-	for _, names := range [][]string{e.Claims, e.Volumes, e.Pods, e.Workers} {
+	for _, names := range [][]string{e.Claims, e.Volumes, e.Pods, e.Workers, e.AddonData} {
 		slices.Sort(names)
 		isEmpty = isEmpty && len(names) == 0
 	}
@@ -80,6 +81,11 @@ func (s *server) checkNothingIsLost(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
+	loss.AddonData, err = s.handOverAddonData(ctx)
+	if err != nil {
+		return err
+	}
 	if s.parts.Store == nil || s.hasOtherPeers() {
 		return lossOrNil(loss)
 	}
@@ -94,6 +100,35 @@ func (s *server) checkNothingIsLost(ctx context.Context) error {
 	}
 
 	return lossOrNil(loss)
+}
+
+// handOverAddonData asks all addons, also after one has failed, since a forced leave goes on.
+func (s *server) handOverAddonData(ctx context.Context) (onlyHere []string, _ error) {
+	var errs []error
+	for _, a := range s.attachedAddons() {
+		if a.HandOver == nil {
+			continue
+		}
+
+		err := retry.CatchPanic(func() error {
+			data, err := a.HandOver(ctx)
+			onlyHere = append(onlyHere, data...)
+			return err
+		})
+		if err != nil {
+			errs = append(errs, fmt.Errorf("cluster: handing over the data of addon %s: %w", a.name, err))
+		}
+	}
+
+	return onlyHere, errors.Join(errs...)
+}
+
+// handOverWhatCanMove is for a forced leave. The force may have been meant for other data.
+func (s *server) handOverWhatCanMove(ctx context.Context) {
+	onlyHere, err := s.handOverAddonData(ctx)
+	if err != nil || len(onlyHere) > 0 {
+		s.log.Warn("data of addons leaves the cluster with this server", "data", onlyHere, "error", err)
+	}
 }
 
 func (w *worker) checkNothingIsLost(ctx context.Context) error {

@@ -195,7 +195,7 @@ func Leave(ctx context.Context, n *cluster.Node, opts cluster.RemoveOptions) err
 
 // withoutMovable returns nil if moving the claims leaves nothing to lose.
 func withoutMovable(ctx context.Context, n *cluster.Node, loss *cluster.LossError) *cluster.LossError {
-	rest := &cluster.LossError{Node: loss.Node, Workers: loss.Workers}
+	rest := &cluster.LossError{Node: loss.Node, Workers: loss.Workers, AddonData: loss.AddonData}
 	for _, name := range loss.Volumes {
 		row, _ := n.Share.PersistentVolumes.Get(ctx, name) // one that cannot be read counts as lost
 		if !isBuiltIn(row.Value) || row.Value.Status.Phase != workload.VolumeBound {
@@ -203,7 +203,7 @@ func withoutMovable(ctx context.Context, n *cluster.Node, loss *cluster.LossErro
 		}
 	}
 
-	if len(rest.Volumes)+len(rest.Workers) == 0 {
+	if len(rest.Volumes)+len(rest.Workers)+len(rest.AddonData) == 0 {
 		return nil
 	}
 

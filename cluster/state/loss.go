@@ -20,6 +20,9 @@ type LossError struct {
 	Volumes []string // the persistent volumes that only the node can reach
 	Pods    []string // namespace/name of the pods that may still run on the node, and must never run twice
 	Workers []string // the workers that have no other server
+
+	// AddonData describes the data of addons, such as images, that no other server could take.
+	AddonData []string
 }
 
 func (e *LossError) Error() string {
@@ -30,6 +33,7 @@ func (e *LossError) Error() string {
 	}{
 		{"it has the only copy of the claims %s", e.Claims},
 		{"it has the only copy of the persistent volumes %s", e.Volumes},
+		{"it has the only copy of %s, and no other server takes one", e.AddonData},
 		{"it may still run the pods %s, which would then run twice", e.Pods},
 		{"it is the only server of the workers %s", e.Workers},
 	} {
