@@ -12,25 +12,28 @@ import (
 	"strconv"
 	"sync"
 	"time"
+	"weak"
 )
 
 // podDecoder decodes the part that the pods of a template have in common only once, and the rest without reflection.
 // Every node decodes every change of every pod, so this sets the time of a restart and the size of the cache. It is not
 // safe for concurrent use.
 type podDecoder struct {
-	templates map[string]*Pod // by their namespace and JSON members
-	bytes     int             // of these keys
-	key       []byte          // the last one that was looked up
-	last      *Pod            // the template of key, or nil
+	// templates are by their namespace and JSON members. They are weak, because each rollout and each job brings a new
+	// template, which is many times as large as its key and of no use once its pods are gone.
+	templates map[string]weak.Pointer[Pod]
+	bytes     int    // of these keys
+	key       []byte // the last one that was looked up
+	last      *Pod   // the template of key, or nil
 }
 
 const maxCachedTemplateBytes = 8 << 20
 
-func newPodDecoder() *podDecoder { return &podDecoder{templates: map[string]*Pod{}} }
+func newPodDecoder() *podDecoder { return &podDecoder{templates: map[string]weak.Pointer[Pod]{}} }
 
 // NewPodDecoder returns a function that decodes the rows of [Pods]. The function decodes the pods of sets several times
-// as fast as package json. The pods of one template share their maps and slices, so do not modify the maps and slices.
-// The function caches up to 8 MiB of templates, and is safe for concurrent use.
+// as fast as package json. The pods of one template may share their maps and slices, so do not modify the maps and
+// slices. The function caches up to 8 MiB of templates, and is safe for concurrent use.
 func NewPodDecoder() func(row []byte) (*Pod, error) {
 	var mu sync.Mutex
 	d := newPodDecoder()
@@ -132,7 +135,8 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 	}
 
 	d.key = append(append(d.key[:0], namespace...), members[:len(members)-len(c.rest)]...)
-	d.last = d.templates[string(d.key)]
+	cached, hasKey := d.templates[string(d.key)]
+	d.last = cached.Value()
 	if d.last != nil {
 		return d.last
 	}
@@ -145,12 +149,14 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 	d.last.Namespace = string(namespace)
 	d.last.Origin = Origin{Kind: Kind(kind), Created: created, Template: string(hash)}
 
-	d.bytes += len(d.key)
+	if !hasKey {
+		d.bytes += len(d.key)
+	}
 	if d.bytes > maxCachedTemplateBytes {
-		d.templates, d.bytes = map[string]*Pod{}, len(d.key)
+		d.templates, d.bytes = map[string]weak.Pointer[Pod]{}, len(d.key)
 	}
 
-	d.templates[string(d.key)] = d.last
+	d.templates[string(d.key)] = weak.Make(d.last)
 	return d.last
 }
 
