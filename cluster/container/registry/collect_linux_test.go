@@ -80,9 +80,11 @@ func TestCollectionSparesWhatIsNamedByDigest(t *testing.T) {
 			must(node.Sets.Put(t.Context(), "default/web", workload.Set{Pod: workload.Pod{Image: name}}))
 			time.Sleep(5 * time.Second)
 		}
+
+		escaped := strings.ReplaceAll(ofCronJob, "/", `\/`) // as PHP writes JSON
 		must(node.Manifests.Put(t.Context(), "CronJob/default/yearly", fmt.Appendf(nil, `{"apiVersion": "batch/v1",
 "kind": "CronJob", "metadata": {"name": "yearly"}, "spec": {"schedule": "0 0 1 6 *", "jobTemplate": {"spec":
-{"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": %q}]}}}}}}`, ofCronJob)))
+{"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "%s"}]}}}}}}`, escaped)))
 
 		time.Sleep(collectionTime)
 		m.expectNames(app, ofPod, ofInit, ofRevision, ofSet, ofCronJob, pinnedName(platform))

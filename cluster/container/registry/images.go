@@ -27,6 +27,10 @@ type Image struct {
 	Platforms []string
 	// Bytes is the size of one copy of all platforms, including the blobs that other images share.
 	Bytes int64
+	// Copies is the number of servers that are up and have the image, counted for the blob with the fewest copies. The
+	// registry keeps three copies, or one on each server if there are fewer servers. A file that a server has lost
+	// counts until that server's next sweep: for seconds after the server's start, and else for up to a minute.
+	Copies int
 	// Pushed is when the image was last pushed, by a server's clock. Pushed is zero if an earlier version of the
 	// registry has stored the image.
 	Pushed time.Time
@@ -87,6 +91,7 @@ func (r *Registry) describeImage(ctx context.Context, c *contents, m *storedMani
 		Name:      imageName{repository: c.repository, digest: m.id}.String(),
 		Digest:    m.id.String(),
 		Platforms: r.readPlatforms(ctx, c, m.id),
+		Copies:    r.countCopies(ctx, m),
 		Pushed:    m.Pushed,
 	}
 
@@ -104,6 +109,27 @@ func (r *Registry) describeImage(ctx context.Context, c *contents, m *storedMani
 
 	img.UsedBy = namesOf(users)
 	return img
+}
+
+// countCopies returns 0 if a row cannot be read.
+func (r *Registry) countCopies(ctx context.Context, m *storedManifest) int {
+	nodes, err := r.readNodes(ctx)
+	if err != nil {
+		return 0
+	}
+
+	copies := len(nodes)
+	for part := range withParts(m) {
+		for _, id := range part.Blobs {
+			row, err := r.blobs.Get(ctx, id.String(), raftstore.Local())
+			if err != nil {
+				return 0
+			}
+			copies = min(copies, len(nodes.up(row.Value.Holders)))
+		}
+	}
+
+	return copies
 }
 
 func (r *Registry) readPlatforms(ctx context.Context, c *contents, id digest.Digest) (names []string) {

@@ -47,7 +47,7 @@ func (r *Registry) copyFromStore(
 	ctx context.Context, images blobshare.Store, name string, target imageName,
 ) (digest.Digest, error) {
 	reservations := r.newReservations()
-	defer reservations.release()
+	defer reservations.release(ctx)
 
 	data, err := images.Export(ctx, name, func(ctx context.Context, id string, blob io.Reader) error {
 		if err := reservations.add(ctx, digest.Digest(id)); err != nil {
@@ -144,7 +144,7 @@ func (r *Registry) storeImages(
 	ctx context.Context, a blobshare.Archive, images []namedImage, needed []digest.Digest,
 ) error {
 	reservations := r.newReservations()
-	defer reservations.release()
+	defer reservations.release(ctx)
 
 	if err := reservations.add(ctx, needed...); err != nil {
 		return err

@@ -128,6 +128,7 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 		Serve:       r.peers.accept,
 		ServeWorker: r.peers.acceptWorker,
 		Stats:       func() any { return r.Stats() },
+		HandOver:    r.handOver,
 		Close:       r.Close,
 	}, nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -78,10 +79,16 @@ func (o *ownReservations) add(ctx context.Context, ids ...digest.Digest) error {
 	return nil
 }
 
-// release also works after the push has been cancelled.
-func (o *ownReservations) release() {
-	ctx, cancel := context.WithTimeout(o.life, releaseTimeout)
+// release has the time of the push, and releaseTimeout more after the push has been cancelled.
+func (o *ownReservations) release(push context.Context) {
+	ctx, cancel := context.WithCancel(o.life)
 	defer cancel()
+
+	stop := context.AfterFunc(push, func() {
+		retry.Sleep(ctx, releaseTimeout)
+		cancel()
+	})
+	defer stop()
 
 	_ = o.writeAll(ctx, o.keys, o.reserved.DeleteTx) // else they run out
 }

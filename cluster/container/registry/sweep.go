@@ -197,21 +197,33 @@ func (s *sweeper) dropLockedCopy(ctx context.Context, nodes nodeSet, id digest.D
 	return nil
 }
 
-// repair copies the blobs that have too few holders, and of which this node is the first that is up.
+// repair copies the blobs that have too few holders, and of which this node is the first holder that is up. A node that
+// has lost its file does not wait for that holder's next sweep, since another disk may be replaced by then.
 func (s *sweeper) repair(
 	ctx context.Context, nodes nodeSet, rows map[digest.Digest]table.Row[blobRow], isNamed map[digest.Digest]bool,
 ) (err error) {
 	wanted := min(wantedCopies, len(nodes.keeping(nodes.names())))
-	var lacking []digest.Digest
+	var lacking int64
+	var toCopy []digest.Digest
 	for id, row := range rows {
-		if isNamed[id] && len(nodes.keeping(row.Value.Holders)) < wanted {
-			lacking = append(lacking, id)
+		holders := row.Value.Holders
+		hasLostFile := slices.Contains(holders, s.node.Name()) && !s.dir.hasBlob(id, row.Value.Size)
+		if hasLostFile {
+			holders = without(holders, s.node.Name())
+		}
+		if !isNamed[id] || len(nodes.keeping(holders)) >= wanted {
+			continue
+		}
+
+		lacking++
+		if hasLostFile || slices.Index(nodes.up(holders), s.node.Name()) == 0 {
+			toCopy = append(toCopy, id)
 		}
 	}
 
-	s.lacking.Store(int64(len(lacking)))
-	for _, id := range lacking {
-		if slices.Index(nodes.up(rows[id].Value.Holders), s.node.Name()) == 0 && ctx.Err() == nil {
+	s.lacking.Store(lacking)
+	for _, id := range toCopy {
+		if ctx.Err() == nil {
 			// Only a push mends a blob without a copy, and a blob without a row has just been removed.
 			failure := s.replicate(ctx, id)
 			if err == nil && !errors.Is(failure, errNoCopy) && !errors.Is(failure, raftstore.ErrNotFound) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
@@ -18,7 +19,7 @@ import (
 const revisionPrefix = workload.Prefix + "revisions/"
 
 // imageField finds the images in a row without decoding the row, whichever kind of workload it is.
-var imageField = regexp.MustCompile(`"image"\s*:\s*"([^"]+)"`)
+var imageField = regexp.MustCompile(`"image"\s*:\s*("[^"]+")`)
 
 // uses are the pods and workloads that name the images of one repository.
 type uses struct {
@@ -46,7 +47,7 @@ func (u imageUser) mayRunReplaced(tag storedTag) bool {
 // usesSearch fills in the uses of some repositories.
 type usesSearch struct {
 	byRepository map[string]uses
-	names        map[string]imageName // most pods have the same few images
+	names        map[string]imageName // by the text in JSON; most pods have the same few images
 }
 
 // findUses returns the uses of each of the repositories.
@@ -88,7 +89,7 @@ func (s usesSearch) findNames(row []byte) (names []imageName) {
 	for _, match := range imageField.FindAllSubmatch(row, -1) {
 		name, isKnown := s.names[string(match[1])]
 		if !isKnown {
-			name, _ = parseName(string(match[1])) // an invalid name is in no repository
+			name = decodeName(match[1])
 			s.names[string(match[1])] = name
 		}
 
@@ -98,6 +99,18 @@ func (s usesSearch) findNames(row []byte) (names []imageName) {
 	}
 
 	return names
+}
+
+// decodeName reads a string of JSON, in which a manifest's author may have used escapes. An invalid name is in no
+// repository.
+func decodeName(quoted []byte) imageName {
+	var text string
+	if json.Unmarshal(quoted, &text) != nil {
+		return imageName{}
+	}
+
+	name, _ := parseName(text)
+	return name
 }
 
 func (s usesSearch) add(name imageName, u imageUser) {
@@ -121,7 +134,7 @@ func (s usesSearch) addPod(names []imageName, u imageUser, kv raftstore.KV) {
 
 	for _, name := range names {
 		u.alwaysPulls = isDecoded && !slices.ContainsFunc(containers, func(c workload.Container) bool {
-			return s.names[c.Image] == name && c.PullPolicy.For(c.Image) != workload.PullAlways
+			return s.names[strconv.Quote(c.Image)] == name && c.PullPolicy.For(c.Image) != workload.PullAlways
 		})
 		s.add(name, u)
 	}
