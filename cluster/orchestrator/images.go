@@ -88,15 +88,15 @@ func listImages(ctx context.Context, call *Call, n *Node) error {
 	}
 
 	table := newTable(call.Stdout)
-	fmt.Fprintln(table, "NAME\tDIGEST\tPLATFORMS\tSIZE\tPUSHED\tUSED BY")
+	fmt.Fprintln(table, "NAME\tDIGEST\tPLATFORMS\tSIZE\tCOPIES\tPUSHED\tUSED BY")
 	for _, img := range images {
 		pushed := "-"
 		if !img.Pushed.IsZero() {
 			pushed = img.Pushed.UTC().Format(time.DateOnly)
 		}
 
-		fmt.Fprintf(table, "%s\t%.19s\t%s\t%.1f MB\t%s\t%s\n",
-			img.Name, img.Digest, formatPlatforms(img), float64(img.Bytes)/1e6, pushed, formatImageUsers(img.UsedBy))
+		fmt.Fprintf(table, "%s\t%.19s\t%s\t%.1f MB\t%d\t%s\t%s\n", img.Name, img.Digest, formatPlatforms(img),
+			float64(img.Bytes)/1e6, img.Copies, pushed, formatImageUsers(img.UsedBy))
 	}
 
 	return table.Flush()
