@@ -135,7 +135,7 @@ func (c *controller) reconcile(ctx context.Context, name string) (time.Duration,
 	if node, err := c.rejoining.AwaitedNode(ctx, c.node.Store); err != nil {
 		return 0, err
 	} else if node != "" {
-		why := fmt.Errorf("it waits for node %s, which may have used it since the backup: open that node, or Forget it",
+		why := fmt.Errorf("it waits for node %s, which may have used it since the backup: start that node, or forget it",
 			node)
 		return time.Second, c.reportFailure(ctx, name, why, c.fence...)
 	}

@@ -21,7 +21,7 @@ type GuardError struct {
 }
 
 func (e *GuardError) Error() string {
-	return "this node neither enforces nor waives (Config.Waive) " + strings.Join(e.Guards, ", ")
+	return "this node neither enforces nor waives " + strings.Join(e.Guards, ", ")
 }
 
 // enforceOwnUser is for a pod that runs within the node process.

@@ -142,7 +142,7 @@ const maxZoneBrake = 10
 // The same goes, for a while, for the workers in a zone of which most is gone. But to outlive a whole zone is what
 // zones are for, so its pods move.
 func (c *census) checkBrake(node string, failover time.Duration) string {
-	const format = "%d of the %d nodes that run pods%s are down at once; Drain or Forget those that are really gone"
+	const format = "%d of the %d nodes that run pods%s are down at once; drain or forget those that are really gone"
 	c.mu.Lock()
 	defer c.mu.Unlock()
 

@@ -270,7 +270,7 @@ func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID stri
 
 		for _, node := range c.view.Nodes.All() {
 			if s := node.Value.Status; s.RunsPods && s.Cluster != "" && s.Cluster != clusterID {
-				return fmt.Errorf("it waits for node %s, which may have data of the claim %s from before the restore: open that node, or Forget it",
+				return fmt.Errorf("it waits for node %s, which may have data of the claim %s from before the restore: start that node, or forget it",
 					node.Key, key)
 			}
 		}

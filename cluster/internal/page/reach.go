@@ -122,7 +122,7 @@ func (n *sources) tabulatePolicies(v *view.View, p *netpolicy.Policies) (r pageR
 	stats := n.Policy.Stats()
 	if max(stats.Identities, min(stats.Pods, stats.Identities*stats.Classes)) > maxMatrixEnds {
 		return pageReach{
-			Unavailable: "The policies tell too many kinds of pods apart for a table. Node.Policy can explain single flows.",
+			Unavailable: "The policies tell too many kinds of pods apart for a table.",
 		}
 	}
 

@@ -161,7 +161,7 @@ func TestGuardsThatAreNotEnforcedRefuse(t *testing.T) {
 	h.expectRefusal("overruled", workload.Security{User: new(0)}, "runAsUser", "user 65534")
 	h.expectRefusal("slip", workload.Security{DropCapabilities: []string{"AL"}}, "capabilities", "unknown name")
 	h.expectRefusal("seccomp", workload.Security{Other: []string{"seccompProfile", "sysctls"}},
-		"(Config.Waive) seccompProfile")
+		"nor waives seccompProfile")
 }
 
 // TestProcessesAsOrdinaryUser runs this when root runs the tests.
