@@ -71,8 +71,7 @@ func (p *program) chooseServers(s *settings, given []string) (servers []string, 
 
 	hasFounded := len(saved) == 0 && s.has(kubeconfigFile) && s.hasStore()
 	if len(given) > 0 && hasFounded {
-		return nil, "", fmt.Errorf(`this node has started a cluster; use "%s up", or remove %s to join another`,
-			p.Name, s.Dir)
+		return nil, "", fmt.Errorf(`this node has started a cluster; use "%s up", or "uninstall" to join another`, p.Name)
 	}
 
 	if s.Token == "" && role == "" {
@@ -89,8 +88,8 @@ func (p *program) askForToken(s *settings, attempted []string) error {
 		return errors.New(request)
 	}
 
-	return fmt.Errorf("this node has tried to join %s; %s, or remove %s to start a new cluster here",
-		attempted[0], request, s.Dir)
+	return fmt.Errorf(`this node has tried to join %s; %s, or run "%s uninstall" to start a new cluster here`,
+		attempted[0], request, p.Name)
 }
 
 // checkServers catches the address of Kubernetes' API, with which the nodes of other distributions join.
@@ -113,7 +112,7 @@ func (p *program) checkMayRunAlone(s *settings, role state.Role) error {
 	hasLostStore := s.has(kubeconfigFile) && !s.hasStore()
 	if hasLostStore || role == cluster.WorkerRole {
 		return fmt.Errorf(`this node belongs to a cluster and has no store; `+
-			`use "%s join SERVER" or "restore", or remove %s to start anew`, p.Name, s.Dir)
+			`use "%s join SERVER" or "restore", or "uninstall" to start anew`, p.Name)
 	}
 
 	return nil
