@@ -79,7 +79,7 @@ func (s *server) openCredentials() (peer.Guard, error) {
 	}
 
 	if token, err := trust.ParseToken(c.Token); err == nil {
-		if !hasJoined {
+		if !hasJoined || credentials.AwaitsOtherFounding(cfg.Dir, token) {
 			if err := s.prepareFirstJoin(token); err != nil {
 				return nil, err
 			}
@@ -101,14 +101,14 @@ func (s *server) openCredentials() (peer.Guard, error) {
 	return keeper, nil
 }
 
-// prepareFirstJoin is for a server that has a token and no credentials.
+// prepareFirstJoin is for a server that has a token and has been in no cluster.
 func (s *server) prepareFirstJoin(token trust.Token) error {
 	c := &s.cfg
 	switch {
-	case len(c.Join) == 0 && (token.Role != trust.Founder || c.BootstrapExpect != 1):
+	case len(c.Join) == 0: // BootstrapExpect would be 1 by default, and each machine would found its own cluster
 		return configFault("Join", "is required with a token")
 	case c.BootstrapExpect == 0:
-		return nil
+		return credentials.RemoveFounding(credentialsDir(c.Dir))
 	case token.Role != trust.Founder:
 		return configFault("BootstrapExpect", "must be 0 with a token whose cluster exists")
 	}

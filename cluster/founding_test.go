@@ -38,6 +38,7 @@ func (s *tokenSite) found(token string) {
 
 	s.awaitReady("n1", "n2", "n3")
 	s.within(time.Minute, "the CA is replaced", func() bool { return s.generations() == 2 })
+	time.Sleep(failover) // a server that had no row yet has to ask for the new CA
 }
 
 func (s *tokenSite) generations() int {
@@ -133,5 +134,42 @@ func TestFoundersWithDifferentTokensFoundNothing(t *testing.T) {
 		if id := s.nodes["n1"].Store.Stats().Cluster; id != "" {
 			t.Errorf("cluster %s has formed", id)
 		}
+
+		s.close("n3")
+		s.startFounder("n3", token)
+		s.awaitReady("n1", "n2", "n3")
+
+		// Another machine with the wrong token only joins.
+		check(t, s.startFounder("n4", other).Close())
+		s.open("n4", token, "n1")
+	})
+}
+
+func TestAFoundingTokenWithoutJoinFoundsNothing(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		token, _ := cluster.NewFoundingTokens()
+		n, err := cluster.Open(s.config("n1", token))
+		if err == nil {
+			n.Close()
+		}
+		expectField(t, err, "Join")
+	})
+}
+
+func TestRevokingAFoundingTokenWaitsForNoMissingFounder(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		token, _ := cluster.NewFoundingTokens()
+		n1 := s.startFounder("n1", token)
+		s.startFounder("n2", token)
+
+		// This voter never writes its key to the store.
+		cfg := s.config("n3", token, "n1", "n2", "n3")
+		cfg.BootstrapExpect, cfg.Run = 3, nil
+		cfg.Tune = func(p *cluster.Parts) { p.Proxy, p.DNS, p.Pressure, p.WatchOnly = nil, nil, nil, true }
+		s.start(cfg)
+		s.awaitReady("n1", "n2")
+
+		must(n1.Credentials.Revoke(s.soon(), state.TokenID(token)))(t)
+		s.within(2*failover, "the CA is replaced", func() bool { return s.generations() == 2 })
 	})
 }

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
@@ -25,6 +28,28 @@ func SaveFounding(dir string, token trust.Token) error {
 
 	if err := saveAuthority(dir, a, nil); err != nil {
 		return fmt.Errorf("cluster: saving the authority of the founding token: %w", err)
+	}
+
+	return nil
+}
+
+// AwaitsOtherFounding reports whether dir has the authority of a founding token whose cluster the server has never
+// heard from, and which token does not name. An operator who has given the wrong token first loses nothing by it.
+func AwaitsOtherFounding(dir string, token trust.Token) bool {
+	a, grants, _ := loadAuthority(dir) // Open reports the error
+	if !a.IsFounding() || token.Authority.Equal(trust.PublicKey(a.Key)) {
+		return false
+	}
+
+	_, hasHeard := grants[a.FoundingToken().ID()]
+	return !hasHeard
+}
+
+// RemoveFounding undoes [SaveFounding], if that was called.
+func RemoveFounding(dir string) error {
+	err := os.Remove(filepath.Join(dir, authorityFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("cluster: removing the authority of an earlier founding token: %w", err)
 	}
 
 	return nil
@@ -63,7 +88,8 @@ func (r Replica) FinishFounding(ctx context.Context) error {
 }
 
 // replaceFoundingAuthorityTx waits for the keys of all voters. A rotation shuts out a key without a grant, and the
-// voters that it would shut out could be the majority that has to admit them again.
+// voters that it would shut out could be the majority that has to admit them again. Once the token is revoked, the keys
+// of a majority are enough, since only the rotation enforces the revocation.
 func (r Replica) replaceFoundingAuthorityTx(tx *raftstore.Tx) error {
 	current, _ := r.snapshot()
 	if !current.IsFounding() || len(trust.ReadAuthorityTx(tx).Lineage) != 1 {
@@ -71,10 +97,20 @@ func (r Replica) replaceFoundingAuthorityTx(tx *raftstore.Tx) error {
 	}
 
 	grants := trust.ReadGrantsTx(tx)
+	var admitted, missing int
 	for _, peer := range r.Store.Peers() {
-		if !peer.Learner && !grants.HasServer(peer.Name) {
-			return nil
+		switch {
+		case peer.Learner:
+		case grants.HasServer(peer.Name):
+			admitted++
+		default:
+			missing++
 		}
+	}
+
+	isRevoked := grants[current.FoundingToken().ID()].Revoked
+	if missing >= admitted || missing > 0 && !isRevoked {
+		return nil
 	}
 
 	next, err := trust.NewAuthority(current)
