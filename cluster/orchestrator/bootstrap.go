@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"slices"
 
 	"github.com/moby/sys/atomicwriter"
 
@@ -66,7 +65,8 @@ func prepareBootstrap(_ context.Context, call *Call) error {
 			order.Founders, maxFounders)
 	}
 
-	if slices.ContainsFunc([]string{kubeconfigFile, serversFile}, s.has) {
+	// A founder that still waits for the others has a store too, but a restored node has no attempt.
+	if s.has(kubeconfigFile) || s.has(serversFile) || s.hasStore() && !s.has(attemptFile) {
 		return call.printf("%s has been in a cluster, so nothing is changed.\n", s.Name)
 	}
 

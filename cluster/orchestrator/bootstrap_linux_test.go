@@ -26,6 +26,11 @@ func TestBootstrapIsAnOrderForOneDisk(t *testing.T) {
 	m.fails("orchestrator up -existing", "has no node")
 
 	m.succeeds(withToken+"orchestrator bootstrap 10.0.0.1", "a is prepared")
+	m.fails("orchestrator join 10.0.0.2", "ORCHESTRATOR_TOKEN")
+	m.succeeds("test ! -e /var/lib/orchestrator/bootstrap", "")
+	m.fails("orchestrator up -existing", "has tried to join 10.0.0.2")
+
+	m.succeeds(withToken+"orchestrator bootstrap 10.0.0.1", "a is prepared")
 	m.start("orchestrator up -existing")
 	m.succeeds("test ! -e /var/lib/orchestrator/bootstrap", "")
 	m.succeeds(withToken+"orchestrator bootstrap 10.0.0.1", "nothing is changed")
@@ -33,4 +38,8 @@ func TestBootstrapIsAnOrderForOneDisk(t *testing.T) {
 	m.stop()
 	m.start("orchestrator up -existing")
 	m.succeeds("orchestrator status", "Voting servers: 1.")
+
+	// A restore leaves a store without these.
+	m.succeeds("rm /var/lib/orchestrator/kubeconfig /var/lib/orchestrator/servers", "")
+	m.succeeds(withToken+"orchestrator bootstrap 10.0.0.1", "nothing is changed")
 }

@@ -159,7 +159,17 @@ func noteJoinAttempt(s *settings, given []string) error {
 	if len(given) == 0 || s.has(kubeconfigFile) {
 		return nil
 	}
-	return writeServers(s, attemptFile, normalizeServers(given))
+
+	if err := writeServers(s, attemptFile, normalizeServers(given)); err != nil {
+		return err
+	}
+
+	// With the order, the next "up" could found a cluster.
+	if err := os.Remove(s.path(bootstrapFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf(`removing what "bootstrap" has saved: %w`, err)
+	}
+
+	return nil
 }
 
 func forgetJoinAttempt(s *settings) error {

@@ -56,7 +56,9 @@ func runNode(ctx context.Context, call *Call) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if setup.Cluster.Token == cluster.NewCluster && !call.settings.hasStore() { // it would start a new cluster
+
+		mayFound := setup.Cluster.Token == cluster.NewCluster || setup.Cluster.BootstrapExpect > 0
+		if mayFound && !call.settings.hasStore() {
 			return fmt.Errorf("the store in %s has gone while the node was running", call.settings.Dir)
 		}
 	}
