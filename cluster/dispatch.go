@@ -49,6 +49,7 @@ func (s *server) wireDispatcher() {
 func (s *server) workerSettings() workerapi.Settings {
 	settings := workerapi.NewSettings(s.cfg.Failover, s.cfg.PodNetwork)
 	settings.Revision = cmp.Or(s.startedAt.Load(), s.Store.Revision())
+	settings.Tunnel = s.tunnelAddon()
 	return settings
 }
 

@@ -104,7 +104,7 @@ type (
 // Errors: joined *clusterparts.FieldErrors for the Config, and the errors of the parts' Open functions. After an error
 // nothing stays open.
 func Open(cfg Config) (*Node, error) {
-	isWorker, own := cfg.isWorker(), ownSettings{cfg.Failover, cfg.PodNetwork}
+	isWorker, own := cfg.isWorker(), ownSettings{cfg.Failover, cfg.PodNetwork, cfg.Addons}
 	if err := cfg.defaultAndValidate(isWorker); err != nil {
 		return nil, err
 	}

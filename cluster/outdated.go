@@ -34,6 +34,7 @@ type outdatedReasons struct {
 const (
 	subjectAddress  = "address"
 	subjectSettings = "settings"
+	subjectTunnel   = "tunnel"
 )
 
 // reportOutdated sets or, with "", removes the reason about a subject.

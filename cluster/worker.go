@@ -50,7 +50,7 @@ func newWorker(w *wiring, own ownSettings) *worker {
 func (w *worker) journalPath() string { return filepath.Join(workerDir(w.cfg.Dir), "share") }
 
 func (w *worker) open() error {
-	if err := runSteps(w.lockWorkerDir, w.openKey, w.adoptSettings, w.tuneParts); err != nil {
+	if err := runSteps(w.lockWorkerDir, w.openKey, w.adoptSettings, w.tuneParts, w.adoptTunnel); err != nil {
 		return err
 	}
 	if err := runSteps(w.wirePressure, w.openUplink, w.findAddr, w.limitMTU, w.checkNetwork); err != nil {

@@ -29,6 +29,10 @@ type WorkerConfig struct {
 	// completed it from its servers' settings. An error fails Open before the machine's network is changed.
 	// [CheckRoutes] is such a function. Default: no check.
 	CheckNetwork func(PodNetwork) error
+	// Tunnel is an addon with a [Tunnel] and without RunImage, such as cluster/wireguard. The worker opens the addon
+	// only while its servers have a Tunnel from an addon of the same name, and Config has neither an addon of that name
+	// nor VXLAN. Default: the worker opens only Config.Addons.
+	Tunnel Addon
 }
 
 // WorkerRules say what a server allows its workers to do. Give all servers the same rules. The zero value works.

@@ -30,6 +30,11 @@ import (
 type ownSettings struct {
 	failover time.Duration
 	network  PodNetwork
+	addons   []Addon
+}
+
+func (o *ownSettings) hasAddon(name string) bool {
+	return slices.ContainsFunc(o.addons, func(a Addon) bool { return a.Name == name })
 }
 
 // savedSettings is the file with the servers' settings.
@@ -158,7 +163,7 @@ func (w *worker) fillPodNetwork(p *PodNetwork, servers *workerapi.Settings) {
 	p.MTU = cmp.Or(p.MTU, servers.MTU)
 
 	// A node has only one tunnel.
-	if !slices.ContainsFunc(w.cfg.Addons, func(a Addon) bool { return a.Name == "wireguard" }) {
+	if !w.own.hasAddon("wireguard") {
 		p.VXLAN.Mode = cmp.Or(p.VXLAN.Mode, servers.VXLAN.Mode)
 		p.VXLAN.Port = cmp.Or(p.VXLAN.Port, servers.VXLAN.Port)
 	}
@@ -197,6 +202,8 @@ func (w *worker) followSettings(welcome workerapi.Welcome) error {
 		w.reportOutdated(subjectSettings, "")
 	}
 
+	w.reportMissingTunnel(servers)
+
 	w.isRefused.Store(len(changes) > 0 && welcome.Failure != nil)
 	if w.isRefused.Load() {
 		return fmt.Errorf("%w: %w", ErrOutdated, welcome.Failure)
@@ -228,7 +235,12 @@ func (w *worker) saveAndCompare(welcome workerapi.Welcome) ([]string, error) {
 		return nil, err
 	}
 
-	return w.openedWith.ListChanges(new(workerapi.NewSettings(cfg.Failover, cfg.PodNetwork))), nil
+	next := workerapi.NewSettings(cfg.Failover, cfg.PodNetwork)
+	if w.takesTunnel(welcome.Settings) {
+		next.Tunnel = welcome.Settings.Tunnel
+	}
+
+	return w.openedWith.ListChanges(&next), nil
 }
 
 // checkOwnServices refuses ranges that leave out services. The servers check the mode and the ranges of pods. A worker

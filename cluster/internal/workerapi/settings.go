@@ -23,9 +23,11 @@ type Settings struct {
 	Masquerade bool              `json:"masquerade,omitempty"`
 	VXLAN      state.VXLAN       `json:"vxlan,omitzero"`
 	MTU        int               `json:"mtu,omitempty"`
+	// Tunnel is the name of the addon that carries the packets of pods, if there is one.
+	Tunnel string `json:"tunnel,omitempty"`
 }
 
-// NewSettings returns the settings of a node, without a Revision.
+// NewSettings returns the settings of a node, without Revision and Tunnel.
 func NewSettings(failover time.Duration, network state.PodNetwork) Settings {
 	return Settings{
 		Failover:   failover,
@@ -54,6 +56,7 @@ func (s *Settings) ListChanges(other *Settings) (names []string) {
 		{"masquerading", s.Masquerade == other.Masquerade},
 		{"VXLAN", s.VXLAN == other.VXLAN},
 		{"MTU", s.MTU == other.MTU},
+		{"tunnel", s.Tunnel == other.Tunnel},
 	} {
 		if !setting.isEqual {
 			names = append(names, setting.name)
