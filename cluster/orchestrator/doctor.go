@@ -83,11 +83,13 @@ type runningNode struct {
 	Services []netip.Prefix `json:"services"`
 	VXLAN    state.VXLAN    `json:"vxlan"`
 	MTU      int            `json:"mtu"`
+	Tunnel   bool           `json:"tunnel"` // the node has WireGuard
 }
 
 func describeRunningNode(_ context.Context, call *Call, n *Node) error {
 	network := n.Config().PodNetwork
 	running := runningNode{Pods: network.Pods, Services: network.Services, VXLAN: network.VXLAN, MTU: network.MTU}
+	running.Tunnel = slices.ContainsFunc(n.Config().Addons, func(a cluster.Addon) bool { return a.Name == "wireguard" })
 
 	if !n.IsWorker() {
 		for _, peer := range n.Store.Peers() {
@@ -131,6 +133,12 @@ func (r *runningNode) applyTo(cfg *doctor.Config) {
 
 	network.VXLAN = cmp.Or(network.VXLAN, r.VXLAN)
 	network.MTU = cmp.Or(network.MTU, r.MTU)
+
+	if r.Tunnel && !cfg.Tunnel {
+		listen := fmt.Sprint(":", wireguard.DefaultPort)
+		cfg.Ports = append(cfg.Ports, doctor.Port{Listen: listen, Protocol: clusterparts.UDP, Purpose: "WireGuard"})
+		cfg.Tunnel = true
+	}
 }
 
 // chooseComparedServers prefers the command's arguments, and then the servers that a running node knows.

@@ -66,6 +66,7 @@ func (s *networkSettings) podNetwork() cluster.PodNetwork {
 
 func (s *networkSettings) tune(parts *cluster.Parts) {
 	parts.Worker.Namespaces = s.Namespaces
+	parts.Worker.Tunnel = wireguard.Addon(wireguard.Config{})
 	parts.Proxy.External = s.ExternalIPs
 
 	// Options.Configure may have chosen a pod network without DNS.
