@@ -22,8 +22,10 @@ const killPatience = 2 * time.Minute
 // programEntries are all that this package makes in the node's directory.
 var programEntries = []string{
 	kubeconfigFile, serversFile, attemptFile, bootstrapFile, controlDir, imagesDir, containersDir, registryDir,
-	seccompDir,
 }
+
+// dataEntries have the files that the operator and the program's own code put into the node's directory.
+var dataEntries = []string{"custom", seccompDir}
 
 type uninstallFlags struct{ force, dryRun bool }
 
@@ -49,8 +51,8 @@ func uninstallNode(ctx context.Context, call *Call) error {
 		DryRun:      flags.dryRun,
 		Steps:       call.uninstallSteps(),
 		Entries:     programEntries,
-		DataEntries: []string{"custom"},
-		Marks:       []string{attemptFile, bootstrapFile, containersDir + "/pods"},
+		DataEntries: dataEntries,
+		Marks:       []string{attemptFile, containersDir + "/pods"},
 	})
 
 	loss, isLoss := errors.AsType[*uninstall.LossError](err)

@@ -137,6 +137,12 @@ func TestUninstallAfterLeaveAndAfterAFailedJoin(t *testing.T) {
 	worker.succeeds("orchestrator uninstall", "is removed")
 	worker.expectAsBefore(before)
 
+	worker.succeeds("mkdir -p project/images && touch project/bootstrap project/images/logo.png", "")
+	worker.fails("orchestrator uninstall -force -dir project", "is not a node's directory")
+
+	worker.succeeds("mkdir -p node/seccomp && touch node/joining node/seccomp/strict.json", "")
+	worker.fails("orchestrator uninstall -dir node", "the files in seccomp")
+
 	server.start("orchestrator up")
 	worker.join(server, "worker")
 
@@ -182,6 +188,9 @@ func TestUninstallWithoutTheDirectory(t *testing.T) {
 		`+findPod, "")
 
 	m.succeeds("orchestrator uninstall -force", "is removed")
+
+	// The holders of the gateway's ports end by themselves, when they miss their records.
+	m.await(`! cat /proc/net/tcp /proc/net/tcp6 | grep -E ':(0050|01BB) [0:]+ 0A '`, "")
 	m.expectAsBefore(before)
 	if noLoops == nil { // the kernel frees the device in the background, and another machine may then take it
 		m.await("! grep -qsF '"+strings.TrimSpace(string(image))+"' "+backing, "")

@@ -25,6 +25,7 @@ const (
 	volumesDir   = "volumes"
 	backupsDir   = "backups"
 	resolverFile = "resolv.conf"
+	keyFile      = "secrets.key"
 	// begunFile shows that the directory was a node's, after all other marks are deleted.
 	begunFile = "node.uninstalling"
 )
@@ -32,12 +33,13 @@ const (
 // nodeEntries are all that package cluster and its addons make in a node's directory.
 var nodeEntries = []string{
 	podsDir, claimsDir, volumesDir, "csi", "ingress", "reserve", resolverFile, "apiserver.pem", "wireguard.key",
-	backupsDir, "gossip", "secrets.key", "credentials", "store.restoring", previousDir, storeDir, workerDir,
+	backupsDir, "gossip", keyFile, "credentials", "store.restoring", previousDir, storeDir, workerDir,
+	"disk-check", // a crash can leave it
 }
 
 // nodeMarks are patterns of files that only a node's directory has.
 var nodeMarks = []string{
-	begunFile, "secrets.key", "worker/lock", "pods/*_*/pod.json", "volumes/*/volume.json", "claims/*_*",
+	begunFile, "credentials/node.key", "worker/lock", "pods/*_*/pod.json", "volumes/*/volume.json", "claims/*_*",
 }
 
 // directory is a node's directory, which may be missing.
@@ -135,6 +137,8 @@ func (d *directory) checkIsNodes(ownMarks []string) error {
 
 	switch {
 	case role != "", slices.ContainsFunc(nodeMarks, isMarked), slices.ContainsFunc(ownMarks, d.has):
+		return nil
+	case d.has(keyFile) && d.has(storeDir): // the key alone may be the copy that belongs with the backups
 		return nil
 	case slices.ContainsFunc(d.mounts, mount.isVolume): // all that "rm -r" leaves
 		return nil

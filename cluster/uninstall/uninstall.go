@@ -42,7 +42,8 @@ type Config struct {
 	// DataEntries are like Entries, but an entry that has a file needs Force. Default: none.
 	DataEntries []string
 	// Marks are paths within Node.Dir, each of which shows that the directory is a node's, as the node's credentials
-	// and store do. Marks are for a node that has never joined, or has left. Default: none.
+	// and store do. Marks are for a node that has never joined, or has left. Choose paths that no other directory has.
+	// Default: none.
 	Marks []string
 }
 

@@ -121,6 +121,7 @@ func TestOtherDirectoriesAreRefused(t *testing.T) {
 		{"pods/1234/volumes/data", "config.yaml"},
 		{"resolv.conf", "passwd"},
 		{"store/lock"},
+		{"secrets.key", "backups/n1-1.backup"},
 	} {
 		cfg := newNode(t, files...)
 		cfg.Force = true
@@ -128,6 +129,22 @@ func TestOtherDirectoriesAreRefused(t *testing.T) {
 			t.Errorf("%q: %v", files, err)
 		}
 		expectFiles(t, cfg.Node.Dir, files...)
+	}
+}
+
+func TestDirectoryOfACrashedOrDepartedNodeGoes(t *testing.T) {
+	for _, files := range [][]string{
+		{"worker/lock", "disk-check", "wireguard.key.new"},
+		{"credentials/node.key", "secrets.key"},
+		{"secrets.key", "store/lock"},
+	} {
+		cfg := newNode(t, files...)
+		cfg.Force = true
+
+		report, err := uninstall.Run(t.Context(), cfg)
+		if _, statErr := os.Stat(cfg.Node.Dir); err != nil || statErr == nil {
+			t.Errorf("%q: %v; %v", files, err, report)
+		}
 	}
 }
 
@@ -201,7 +218,9 @@ func TestProcessesOfPodsAreKilled(t *testing.T) {
 			return strings.HasSuffix(string(line), "sh\x00-c\x00"+script+"\x00")
 		})
 	}
-	for !isRunning() {
+
+	// Close would end a pod that is still starting.
+	for !isRunning() || node.Stats().ReadyPods == 0 {
 		time.Sleep(10 * time.Millisecond)
 	}
 
