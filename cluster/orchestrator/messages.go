@@ -93,8 +93,15 @@ func newPhrases(programName string) *strings.Replacer {
 		"Demote or Forget that first", "remove that first, with "+command("leave")+" or "+command("forget"),
 		"Forget that node first", "remove that node first with "+command("forget"),
 		"so Forget it", "so remove it with "+command("forget"),
-		"open that node, or Forget it", "start that node, or remove it with "+command("forget"),
+		"or Forget them", "or remove them with "+command("forget"),
 		"upgrade it, or Forget it", "upgrade it, or remove it with "+command("forget"),
-		"Drain or Forget those", `use "kubectl drain" or `+command("forget")+" for those",
+		"use Recover if", "use "+command("recover")+" if",
+		"it needs an empty Dir", "it needs "+command("leave")+" and "+command("uninstall")+" first",
+		"has Mode Namespaces and NodeBits", "has nodeBits",
+		"the cluster has Namespaces and", "the cluster has",
+		"each side needs the other's first key in Config.Keys", "the peer may belong to another cluster",
+		"a store (Config.Listen)", "a server's port for nodes",
+		"no gateway without Config.Workers", "no gateway without gateway.workers",
+		"no addresses without Config.Workers", "no addresses without gateway.loadBalancerWorkers",
 	)
 }

@@ -26,7 +26,7 @@ const (
 // name of a setting: see settings_names.go. A section may check its values: see settings_check.go.
 type settings struct {
 	Name      string              `json:"name"`
-	Dir       string              `json:"dir" fills:"cluster.Config.Dir container.Config.Dir image.Config.Dir"`
+	Dir       string              `json:"dir" fills:"cluster.Config.Dir container.Config.Dir image.Config.Dir registry.Config.Dir"`
 	Listen    string              `json:"listen"`
 	Advertise netip.Addr          `json:"advertise"`
 	Join      []string            `json:"join"`

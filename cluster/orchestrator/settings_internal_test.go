@@ -97,6 +97,7 @@ func TestErrorsNameSettings(t *testing.T) {
 		{"cluster.Config", "PodNetwork", "network"},
 		{"cluster.Config", "Taints[2].Key", "taints[2]"},
 		{"cluster.Parts", "Worker.Namespaces[1]", "network.namespaces[1]"},
+		{"registry.Config", "Dir", "dir"},
 		{"csi.Config", "Drivers[3].Socket", "csi.drivers[3].socket"},
 		{"container.Config", "RuntimeClasses[a.b]", "containers.runtimeClasses[a.b]"},
 
@@ -112,6 +113,24 @@ func TestErrorsNameSettings(t *testing.T) {
 			if got := p.rewordError(err); got != "opening: "+c.want+": is bad" {
 				t.Errorf("%q becomes %q", err, got)
 			}
+		}
+	}
+}
+
+func TestProseNamesSettingsAndCommands(t *testing.T) {
+	p, _ := prepareWith(t, "", new(bytes.Buffer))
+	for _, c := range []struct{ text, want string }{
+		{
+			"cluster.Config: PodNetwork: has Mode Namespaces and NodeBits 6; the cluster has Namespaces and 8",
+			"network: has nodeBits 6; the cluster has 8",
+		},
+		{"or use Recover if the others are no majority", `or use "tool recover" if the others are no majority`},
+		{"start the others, or Forget them", `start the others, or remove them with "tool forget"`},
+		{"a worker runs no gateway without Config.Workers", "a worker runs no gateway without gateway.workers"},
+		{"loadbalancer.Config.Workers of s1", "gateway.loadBalancerWorkers of s1"},
+	} {
+		if got := p.reword(c.text); got != c.want {
+			t.Errorf("%q becomes %q", c.text, got)
 		}
 	}
 }

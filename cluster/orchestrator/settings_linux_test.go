@@ -157,11 +157,11 @@ csi: {drivers: [{socket: `+serveIdleDriver(t)+`}]}`, "a", "b")
 		}
 	}
 
-	// The pod has written 38 KB.
-	const listLogs = "find /var/lib/orchestrator/pods -type f -name 'log*'"
-	worker.await("[ $("+listLogs+" | wc -l) = 3 ] && [ $(cat $("+listLogs+") | wc -c) -lt 30000 ]", "")
+	// The pod has written 38 KB, so its first file is gone. The third file is the one that it writes to.
+	const listRotated = "find /var/lib/orchestrator/pods -type f -name 'log.[0-9]*'"
+	worker.await("[ $("+listRotated+" | wc -l) = 2 ] && ! "+listRotated+" | grep -F /log.0", "")
 
-	server.await("for i in 1 2 3 4 5; do "+curlSecrets("none")+"; done | grep TooManyRequests", "")
+	server.await("for i in 1 2 3 4 5; do "+curlSecrets("none")+" & done | grep TooManyRequests", "")
 
 	worker.stop()
 	worker.succeeds(`sed 's/^logs:.*/pressure: {disk: 1Pi}/' "$ORCHESTRATOR_CONFIG" >full.yaml`, "")
