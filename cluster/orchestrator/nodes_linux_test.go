@@ -24,6 +24,39 @@ func TestAWorkerTakesItsSettingsFromItsServers(t *testing.T) {
 	openRunbook(t, nodesPage, "A worker's settings", machines...).follow()
 }
 
+func TestAWorkerTakesTheTunnelAndTheMTUThatItCanUse(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootWithIP(t, "s1", "w1", "w2", "w3")
+	server, bare, withVXLAN, withWireGuard := machines[0], machines[1], machines[2], machines[3]
+	server.succeeds("echo 'network: {mtu: 1450, wireguard: {enabled: true}}' >own.yaml", "")
+	server.start("orchestrator up -config own.yaml")
+	join := "ORCHESTRATOR_TOKEN=" + server.succeeds("orchestrator token worker", "") + " orchestrator join"
+
+	bare.succeeds("ip link set eth0 mtu 1400", "")
+	bare.start(join + " 10.0.0.1")
+	bare.awaits("ip link show cpnode-tun", "mtu 1320")
+	server.awaits("ip route", "dev cpnode-tun")
+
+	withVXLAN.succeeds("echo 'network: {vxlan: Always}' >own.yaml", "")
+	withVXLAN.start(join + " -config own.yaml 10.0.0.1")
+	server.awaits("orchestrator status | grep ^w2", "its servers send the packets of pods through wireguard")
+
+	withWireGuard.succeeds("echo 'network: {wireguard: {enabled: true}}' >own.yaml", "")
+	withWireGuard.start(join + " -config own.yaml 10.0.0.1")
+
+	server.stop()
+	server.succeeds("echo 'network: {vxlan: Always}' >own.yaml", "")
+	server.start("orchestrator up -config own.yaml")
+	bare.awaits("ip route", "dev cpnode-vx")
+	server.awaits("orchestrator status | grep ^w2 | grep -v wireguard", "Up")
+
+	withWireGuard.awaits("cat /var/lib/orchestrator/worker/settings.json", "Always")
+	withWireGuard.stop()
+	withWireGuard.start("orchestrator up -config own.yaml")
+	withWireGuard.succeeds("ip link show cpnode-tun", "")
+	withWireGuard.fails("ip link show cpnode-vx", "")
+}
+
 func TestAWorkerRefusesRangesOfItsServersThatHideANetwork(t *testing.T) {
 	skipUnlessLong(t)
 	machines := bootWithIP(t, "s1", "w1")
