@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"time"
 	"unsafe"
 
 	"github.com/clusterparts/clusterparts/internal/rmtree"
@@ -257,7 +258,7 @@ func (l local) mount() error {
 		return nil
 	}
 
-	device, err := l.openDevice()
+	device, err := l.awaitDevice()
 	if err != nil {
 		return fmt.Errorf("attaching its image to a loop device: %w", err)
 	}
@@ -275,6 +276,20 @@ func (l local) mount() error {
 	}
 
 	return nil
+}
+
+// awaitDevice waits for a device that the kernel is freeing, which cannot be opened and still has the image's lock. A
+// device outlasts its mount while another program, such as udev, looks at it.
+func (l local) awaitDevice() (*os.File, error) {
+	const patience, interval = 5 * time.Second, 10 * time.Millisecond
+
+	for waited := time.Duration(0); ; waited += interval {
+		device, err := l.openDevice()
+		if !errors.Is(err, errNoLoopDevice) || waited >= patience {
+			return device, err
+		}
+		time.Sleep(interval)
+	}
 }
 
 func (l local) openDevice() (*os.File, error) {

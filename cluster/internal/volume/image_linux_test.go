@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
@@ -76,6 +77,21 @@ func (n node) awaitNoDevice(t *testing.T) {
 			t.Fatal("a loop device is left")
 		}
 	}
+}
+
+func TestMountWaitsForADeviceThatIsBeingFreed(t *testing.T) {
+	withLoopDevices(t, func() {
+		l := node(t.TempDir()).volume()
+		check(t, l.makeImage(t.Context(), 16*mib))
+
+		synctest.Test(t, func(t *testing.T) {
+			locked, err := l.lockImage()
+			check(t, err)
+			time.AfterFunc(time.Second, func() { locked.Close() })
+
+			check(t, l.mount(), l.unmount())
+		})
+	})
 }
 
 func TestImageHasOneDeviceAndOutlivesItsMount(t *testing.T) {

@@ -43,6 +43,8 @@ func attachLoop(image *os.File) (*os.File, error) {
 	}
 }
 
+var errNoLoopDevice = errors.New("in use, but by no loop device")
+
 // findLoop opens the loop device that a file has.
 func findLoop(image *os.File) (*os.File, error) {
 	var stat unix.Stat_t
@@ -63,5 +65,5 @@ func findLoop(image *os.File) (*os.File, error) {
 		device.Close()
 	}
 
-	return nil, fmt.Errorf("%s is in use, but by no loop device", image.Name())
+	return nil, fmt.Errorf("%s is %w", image.Name(), errNoLoopDevice)
 }
