@@ -254,6 +254,31 @@ func TestCopyLeavesTheReserve(t *testing.T) {
 	}
 }
 
+func TestReserveKeepsInodesFree(t *testing.T) {
+	disk := Disk{Total: Usage{Files: 1000}, Free: Usage{Files: 60}}
+	check(t, disk.CheckRoom(Usage{Files: 10}, 1), disk.CheckRoom(Usage{Files: 60}, 0))
+
+	if err := disk.CheckRoom(Usage{Files: 11}, 1); !errors.Is(err, ErrNoRoom) {
+		t.Error(err)
+	}
+}
+
+func TestFileWithTheInodeOfARemovedOneIsNoLink(t *testing.T) {
+	root := newRoot(t)
+	check(t, root.WriteFile("a", []byte("old"), 0o644), root.Link("a", "b"))
+
+	check(t, walk(t.Context(), root, func(v visited) error {
+		switch {
+		case v.Path == "a":
+			return errors.Join(root.Remove("a"), root.WriteFile("b", []byte("other"), 0))
+		case v.Path == "b" && v.Kind != kindFile:
+			t.Errorf("b is %+v", v.entry)
+		}
+
+		return nil
+	}))
+}
+
 func TestVerifyFindsAChangedAttribute(t *testing.T) {
 	root, digest := newRoot(t), sha256.New()
 	fill(t, root)
@@ -448,6 +473,15 @@ func FuzzEntryOfArchive(f *testing.F) {
 			if e := entryOf(h); e.validate() == nil {
 				b.extractEntry(e, strings.NewReader(""))
 			}
+		}
+	})
+}
+
+func FuzzVerifyArchive(f *testing.F) {
+	f.Add(encodeArchive(f, &tar.Header{Name: "a"}, &tar.Header{Name: "b", Typeflag: tar.TypeLink, Linkname: "a"}))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		if _, err := VerifyArchive(bytes.NewReader(data)); err != nil && !errors.Is(err, ErrDamaged) {
+			t.Error(err)
 		}
 	})
 }

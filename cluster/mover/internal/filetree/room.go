@@ -38,14 +38,23 @@ func ReadDisk(dir string) (Disk, error) {
 	return readDisk(f)
 }
 
+const maxReservedInodes = 50_000
+
 // CheckRoom returns an error that matches ErrNoRoom unless the disk can take more, and then still has reserve bytes.
+// With a reserve, the disk must also keep the inodes without which a node has the condition DiskPressure.
 func (d Disk) CheckRoom(more Usage, reserve int64) error {
+	var reservedInodes int64
+	if reserve > 0 {
+		reservedInodes = min(d.Total.Files/20, maxReservedInodes)
+	}
+
 	switch {
 	case d.Total.Bytes > 0 && more.Bytes > d.Free.Bytes-reserve:
 		return fmt.Errorf("%w: %d MiB are needed, %d MiB are free, and %d MiB must stay free",
 			ErrNoRoom, (more.Bytes-1)>>20+1, d.Free.Bytes>>20, reserve>>20)
-	case d.Total.Files > 0 && more.Files > d.Free.Files:
-		return fmt.Errorf("%w: %d inodes are needed, and %d are free", ErrNoRoom, more.Files, d.Free.Files)
+	case d.Total.Files > 0 && more.Files > d.Free.Files-reservedInodes:
+		return fmt.Errorf("%w: %d inodes are needed, %d are free, and %d must stay free",
+			ErrNoRoom, more.Files, d.Free.Files, reservedInodes)
 	}
 
 	return nil

@@ -27,6 +27,7 @@ type visited struct {
 }
 
 type walker struct {
+	root   *os.Root
 	visit  func(visited) error
 	device uint64
 	linked map[uint64]string // by inode: the first path of a file that has several
@@ -40,7 +41,7 @@ func walk(ctx context.Context, root *os.Root, visit func(visited) error) error {
 		return err
 	}
 
-	w := &walker{visit: visit, device: statusOf(top).device, linked: map[uint64]string{}}
+	w := &walker{root: root, visit: visit, device: statusOf(top).device, linked: map[uint64]string{}}
 	return w.walkDirectory(ctx, root, ".")
 }
 
@@ -155,7 +156,10 @@ func (w *walker) enterDirectory(ctx context.Context, handle *os.File, at string)
 
 func (w *walker) visitFile(handle *os.File, at string, info fs.FileInfo) error {
 	v := describe(at, kindFile, info)
-	if first, isLinked := w.linked[v.status.inode]; isLinked {
+
+	// A pod may remove a file that was visited, and a new file may get its inode. Then the first name is gone.
+	first, isLinked := w.linked[v.status.inode]
+	if isLinked && w.leadsTo(first, info) {
 		return w.visit(visited{entry: entry{Path: at, Kind: kindHardLink, Target: first}})
 	}
 	if v.status.links > 1 {
@@ -175,6 +179,11 @@ func (w *walker) visitFile(handle *os.File, at string, info fs.FileInfo) error {
 	}
 
 	return w.visit(v)
+}
+
+func (w *walker) leadsTo(at string, file fs.FileInfo) bool {
+	info, err := w.root.Lstat(at)
+	return err == nil && os.SameFile(info, file)
 }
 
 func (w *walker) visitSymlink(handle *os.File, at string, info fs.FileInfo) (err error) {
