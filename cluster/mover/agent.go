@@ -78,12 +78,13 @@ func (a *agent) handle(ctx context.Context, q request, data io.ReadWriter) (answ
 // changeDisk serves the requests that have a stage, one at a time.
 func (j job) changeDisk(ctx context.Context) error {
 	change := map[string]func(context.Context, stage) error{
-		opReceive: j.receive,
-		opExtract: j.extract,
-		opInstall: j.install,
-		opReplace: j.replace,
-		opRetire:  j.retire,
-		opClean:   func(_ context.Context, s stage) error { return s.remove(j.dir) },
+		opReceive:   j.receive,
+		opExtract:   j.extract,
+		opInstall:   j.install,
+		opReplace:   j.replace,
+		opRetire:    j.retire,
+		opReinstate: j.reinstate,
+		opClean:     func(_ context.Context, s stage) error { return s.remove(j.dir) },
 	}[j.Op]
 
 	if change == nil || !isID(j.Transfer) {

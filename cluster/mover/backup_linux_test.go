@@ -6,12 +6,14 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/iotest"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func (s *site) backUp(claim string, opts BackupOptions) *bytes.Buffer {
@@ -92,7 +94,8 @@ func TestRestoreLooksAgainWhenThePodsHaveStopped(t *testing.T) {
 }
 
 func TestForcedRestoreSurvivesACrashAtEachStep(t *testing.T) {
-	for _, c := range []struct {
+	isSampled := scale.RaceSample(t, 5)
+	for i, c := range []struct {
 		at                     moment
 		isHalfDone, isCanceled bool
 	}{
@@ -102,6 +105,10 @@ func TestForcedRestoreSurvivesACrashAtEachStep(t *testing.T) {
 		{at: moment{opReplace, false, "after"}},
 		{at: moment{opClean, false, "before"}},
 	} {
+		if !isSampled(i) {
+			continue
+		}
+
 		atSite(t, smallCluster, func(s *site) {
 			claim, n := s.deploy("db", "w1"), s.server()
 			s.scale("db", 0)
@@ -125,7 +132,10 @@ func TestForcedRestoreSurvivesACrashAtEachStep(t *testing.T) {
 
 			time.Sleep(time.Minute)
 			if c.isCanceled {
-				s.check(second(Cancel(s.ctx, n, claim)))
+				end, err := Cancel(s.ctx, n, claim)
+				if err != nil || !strings.Contains(end.Message, "may have replaced the files") {
+					s.Fatalf("%+v, %v", end, err)
+				}
 			}
 
 			s.start("w1")

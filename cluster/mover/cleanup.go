@@ -12,10 +12,12 @@ import (
 
 // cleanUp is the phase Cleaning.
 func (r *run) cleanUp(ctx context.Context) error {
-	switch r.Discard {
-	case "":
+	switch {
+	case r.IsReturning:
+		return r.handBack(ctx)
+	case r.Discard == "":
 		return r.removeStages(ctx)
-	case r.To:
+	case r.Discard == r.To:
 		return r.retire(ctx, r.to)
 	}
 
@@ -25,7 +27,7 @@ func (r *run) cleanUp(ctx context.Context) error {
 	case err != nil:
 		return err
 	case !isWhole:
-		return r.handBack(ctx)
+		return r.beginReturn(ctx)
 	case r.from == down && !r.isCancelled:
 		return waitForNode(r.From)
 	}
@@ -75,8 +77,16 @@ func (r *run) hasAllData(ctx context.Context, node string) (bool, error) {
 	return true, nil
 }
 
-// handBack returns the claims to the source. No pod has used the target's copy, since the claims are still held. That
-// copy stays all the same: a former leader may be retiring the source's.
+// beginReturn is a write of its own, so that the source refuses a request to retire that is still on its way.
+func (r *run) beginReturn(ctx context.Context) error {
+	return r.update(ctx, func(_ *raftstore.Tx, stored *record) error {
+		stored.Discard, stored.IsReturning = "", true
+		return nil
+	})
+}
+
+// handBack returns the claims to the source, which may have retired some of them already. No pod has used the target's
+// copy, since the claims are still held. That copy stays all the same.
 func (r *run) handBack(ctx context.Context) (err error) {
 	if r.from == down && !r.isCancelled {
 		return waitForNode(r.From)
@@ -84,6 +94,10 @@ func (r *run) handBack(ctx context.Context) (err error) {
 
 	canReturn := false
 	if r.from == up {
+		if err := r.askForEach(ctx, r.From, opReinstate); err != nil {
+			return err
+		}
+
 		canReturn, err = r.hasAllData(ctx, r.From)
 		if err != nil {
 			return err
@@ -105,9 +119,9 @@ func (r *run) handBack(ctx context.Context) (err error) {
 			}
 		}
 
-		stored.Discard = ""
+		stored.IsReturning = false
 		stored.Failure = describeFailure(errorOf(ErrAbandoned,
-			"node %s is not up, or has lost its copy; no copy was removed, and the claims are on %s", r.To, owner))
+			"node %s is not up, or has lost its copy; the claims are on %s", r.To, owner))
 		return stored.releaseTx(tx)
 	})
 }

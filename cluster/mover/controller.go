@@ -173,7 +173,7 @@ func (r *run) update(ctx context.Context, change func(*raftstore.Tx, *record) er
 	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		return r.records().UpdateTx(tx, r.ID, func(stored *record) error {
 			// A write whose result was not known may have been applied since the run has read the row.
-			if stored.Phase != r.Phase || stored.Discard != r.Discard {
+			if stored.Phase != r.Phase || stored.Discard != r.Discard || stored.IsReturning != r.IsReturning {
 				return waitError("it has gone on meanwhile")
 			}
 

@@ -211,3 +211,13 @@ func (j job) retire(ctx context.Context, s stage) error {
 		return renameDurably(j.claimDir(), s.retired())
 	})
 }
+
+// reinstate undoes retire. The request cannot be out of date, since a transfer that returns never retires again.
+func (j job) reinstate(ctx context.Context, s stage) error {
+	return j.volumes.Exclusively(ctx, j.Place, func() error {
+		if !mayExist(s.retired()) {
+			return nil
+		}
+		return renameDurably(s.retired(), j.claimDir())
+	})
+}

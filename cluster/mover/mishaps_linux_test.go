@@ -174,6 +174,24 @@ func TestDataSurvivesTheLossOfTheTargetUntilTheSourceIsRetired(t *testing.T) {
 	}
 }
 
+func TestRetiredCopyComesBackIfTheTargetIsLost(t *testing.T) {
+	atSite(t, smallCluster, func(s *site) {
+		claim := s.deploy("db", "w1", "kept")
+		trap := s.setTrap(moment{opRetire, false, "after"}) // of the first claim
+		result := s.moveLater(claim, "w2")
+		s.awaitTrap(trap)
+
+		s.check(s.Node("w2").Close())
+		s.check(s.server().Forget(s.ctx, "w2"))
+		time.Sleep(5 * time.Second)
+		close(trap.released)
+
+		s.expectError(second(result()), ErrAbandoned, "the claims are on w1")
+		s.awaitRunning("db", "w1")
+		s.awaitData("w1", 2)
+	})
+}
+
 func TestClaimIsDeletedAtEachStep(t *testing.T) {
 	atEachMoment(t, 1, func(s *site, _ moment, claim string, release func()) {
 		n := s.server()

@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -216,7 +217,12 @@ func TestFailedDrainTakesItsCordonBack(t *testing.T) {
 }
 
 func TestLeaveMovesTheData(t *testing.T) {
-	for _, name := range []string{"w1", "n1"} {
+	isSampled := scale.RaceSample(t, 2)
+	for i, name := range []string{"w1", "n1"} {
+		if !isSampled(i) {
+			continue
+		}
+
 		atSite(t, cluster.LocalConfig{Nodes: 3, Workers: 1}, func(s *site) {
 			s.deploy("db", name, "kept")
 			n := s.server()
@@ -319,8 +325,9 @@ func TestWorkerGetsNothingByAsking(t *testing.T) {
 		active, _, err := server{s.server()}.findActive(s.ctx, claim)
 		s.check(err)
 
+		ops := []string{opSend, opArchive, opReceive, opExtract, opReplace, opRetire, opReinstate, opClean}
 		for _, name := range []string{"w1", "w2"} {
-			for _, op := range []string{opSend, opArchive, opReceive, opExtract, opReplace, opRetire, opClean} {
+			for _, op := range ops {
 				q := request{Op: op, Transfer: active.ID, Place: volume.Place{Claim: claim}, Live: true, Force: true}
 				for _, to := range []string{"", "n1"} {
 					s.expectError(second(ask(s.ctx, s.Node(name), to, q)), raftstore.ErrDenied, "")

@@ -43,10 +43,12 @@ func (r *run) needsSource() bool { return r.Kind == KindMove && r.Phase != Insta
 
 func (r *run) reasonToAbandon() string {
 	// The node may be replacing the files at this moment.
-	isPastReturn := r.Kind == KindRestore && r.Phase == Installing && r.to == up
+	isReplacing := r.Kind == KindRestore && r.Phase == Installing
 
 	switch {
-	case r.isCancelled && !isPastReturn:
+	case r.isCancelled && isReplacing && r.to != up:
+		return "it was cancelled, but node " + r.To + " may have replaced the files before it went down"
+	case r.isCancelled && !isReplacing:
 		return "it was cancelled"
 	case !r.isIntact:
 		return "a claim was deleted"

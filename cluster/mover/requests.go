@@ -15,18 +15,19 @@ import (
 
 // What a server asks of a node.
 const (
-	opHello   = "hello"   // nothing
-	opRoom    = "room"    // whether Need fits on the disk of Place
-	opFind    = "find"    // whether the node has data at Place, even without a row
-	opMeasure = "measure" // the usage of a claim that the node owns
-	opSend    = "send"    // the files, to opReceive
-	opReceive = "receive" // the files, into the stage
-	opArchive = "archive" // the files, as an archive
-	opExtract = "extract" // an archive, into the stage
-	opInstall = "install" // the stage's copy, beside the node's other claims
-	opReplace = "replace" // the claim's files, with the stage's copy
-	opRetire  = "retire"  // a copy that the claim no longer has
-	opClean   = "clean"   // the stage, and what was retired
+	opHello     = "hello"     // nothing
+	opRoom      = "room"      // whether Need fits on the disk of Place
+	opFind      = "find"      // whether the node has data at Place, even without a row
+	opMeasure   = "measure"   // the usage of a claim that the node owns
+	opSend      = "send"      // the files, to opReceive
+	opReceive   = "receive"   // the files, into the stage
+	opArchive   = "archive"   // the files, as an archive
+	opExtract   = "extract"   // an archive, into the stage
+	opInstall   = "install"   // the stage's copy, beside the node's other claims
+	opReplace   = "replace"   // the claim's files, with the stage's copy
+	opRetire    = "retire"    // a copy that the claim no longer has
+	opReinstate = "reinstate" // what was retired
+	opClean     = "clean"     // the stage, and what was retired
 )
 
 // What a worker asks of its server.

@@ -73,7 +73,10 @@ type record struct {
 	// Attempt counts the passes over the files. A node refuses the pass of a former leader.
 	Attempt uint64 `json:"attempt,omitempty"`
 	// Discard is the node whose copy has yet to be retired, in the phase Cleaning.
-	Discard string    `json:"discard,omitempty"`
+	Discard string `json:"discard,omitempty"`
+	// IsReturning means that the target has failed in the phase Cleaning, and the source is to get the claims back.
+	IsReturning bool `json:"isReturning,omitempty"`
+
 	Failure *failure  `json:"failure,omitempty"` // from the phase Cleaning on
 	Ended   time.Time `json:"ended,omitzero"`
 }
@@ -187,6 +190,10 @@ func (s server) await(ctx context.Context, r record) (Transfer, error) {
 		}
 
 		row, err := s.records().Get(ctx, r.ID, raftstore.Local())
+		if errors.Is(err, raftstore.ErrNotFound) { // this server may lag behind
+			row, err = s.records().Get(ctx, r.ID)
+		}
+
 		if errors.Is(err, raftstore.ErrNotFound) {
 			return r.Transfer, errorOf(raftstore.ErrConflict, "the transfer has ended, and another has begun")
 		}
@@ -229,6 +236,7 @@ func List(ctx context.Context, n *cluster.Node) ([]Transfer, error) {
 // Cancel abandons the transfer of the claim with the given namespace/name, and returns the transfer when it has ended.
 // The claims stay where they were, with their files, and their pods can run again. Cancel works while the source or the
 // target is down. A transfer whose new copy is already in use succeeds all the same, and then has the phase Succeeded.
+// A restore whose node went down in the phase Installing may have replaced the files, and its Message says so.
 // If the claim has no transfer under way, Cancel returns the zero Transfer.
 //
 // Errors: cluster.ErrNoStore on a worker, ctx's error, and the errors of the store.
