@@ -26,16 +26,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 )
-
-func freeAddr(t *testing.T) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
 
 // startPebble returns an authority that finds each host on this machine, and asks it at a port, and the URL of its
 // root.
@@ -69,7 +61,7 @@ func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) 
 	t.Cleanup(donor.Close)
 
 	key, _ := x509.MarshalPKCS8PrivateKey(donor.TLS.Certificates[0].PrivateKey)
-	api, management, dir := freeAddr(t), freeAddr(t), t.TempDir()
+	api, management, dir := porttest.Addr(t), porttest.Addr(t), t.TempDir()
 	settings, _ := json.Marshal(map[string]any{"pebble": map[string]any{
 		"listenAddress":           api,
 		"managementListenAddress": management,

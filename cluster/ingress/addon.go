@@ -62,6 +62,10 @@ func Addon(cfg Config) cluster.Addon {
 // node's cluster.Config.Dir, and the node must be closed. Remove returns nil if there is nothing to remove. A node that
 // leaves the cluster, or learns that it was forgotten, calls Remove itself.
 func Remove(dir string) error {
+	if dir == "" { // it would mean the working directory
+		return errors.New("ingress: removing the gateway's files: the node's directory is required")
+	}
+
 	err := holder.ReleaseAll(filepath.Join(dir, ownDir, heldDir))
 	if err == nil {
 		err = rmtree.Remove(filepath.Join(dir, ownDir))

@@ -182,6 +182,17 @@ func TestANodeThatLeavesDeletesItsRoutes(t *testing.T) {
 	})
 }
 
+func TestRemoveNeedsADirectory(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.Mkdir("ingress", 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := ingress.Remove(""); err == nil || !exists("ingress") {
+		t.Errorf("the error is %v; the working directory is whole: %v", err, exists("ingress"))
+	}
+}
+
 func exists(path string) bool {
 	_, err := os.Stat(path)
 	return err == nil

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -77,7 +78,6 @@ func (all *subscribers) wakeAll() {
 	}
 }
 
-// selects does not go by the labels that a worker gives itself.
 func (a *addon) selects(ctx context.Context, worker string, opts ...raftstore.ReadOption) (bool, error) {
 	if a.Workers == nil {
 		return false, nil
@@ -91,8 +91,13 @@ func (a *addon) selects(ctx context.Context, worker string, opts ...raftstore.Re
 		return false, err
 	}
 
-	row.Value.Status.Labels = nil
-	return a.Workers.Matches(row.Value.AllLabels()), nil
+	return a.selectsNode(row.Value), nil
+}
+
+// selectsNode does not go by the labels that a worker gives itself.
+func (a *addon) selectsNode(n cluster.NodeInfo) bool {
+	n.Status.Labels = nil
+	return a.Workers.Matches(n.AllLabels())
 }
 
 // serveWorker feeds the gateway of a selected worker. After any error the worker dials again.

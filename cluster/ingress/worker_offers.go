@@ -86,30 +86,32 @@ func (o *workerOffers) update(ctx context.Context, s *subscriber) error {
 		return err
 	case state == nil:
 		return nil
-	case state.IsServing:
-		return o.put(ctx, s, state.Addr)
-	case o.written[s.worker] != nil:
-		_, err := o.delete(ctx, s.worker)
+	}
+
+	row, err := o.node.Nodes.Get(ctx, s.worker, raftstore.Local())
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return err
 	}
 
-	return nil
+	// The stream checks the selection too, but a worker can block its stream by not reading.
+	if err == nil && state.IsServing && o.selectsNode(row.Value) {
+		return o.put(ctx, s, row.Value, state.Addr)
+	}
+
+	if o.written[s.worker] == nil {
+		return nil
+	}
+
+	_, err = o.delete(ctx, s.worker)
+	return err
 }
 
 // put writes an offer that is new, has changed, or was deleted by the worker's previous server.
-func (o *workerOffers) put(ctx context.Context, s *subscriber, bound netip.Addr) error {
-	row, err := o.node.Nodes.Get(ctx, s.worker, raftstore.Local())
-	if errors.Is(err, raftstore.ErrNotFound) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-
+func (o *workerOffers) put(ctx context.Context, s *subscriber, worker cluster.NodeInfo, bound netip.Addr) error {
 	wanted := offer{
 		node:     s.worker,
-		zone:     row.Value.AllLabels()[clusterparts.LabelZone],
-		presence: presence{Addrs: chooseWorkerAddrs(row.Value.Status, bound), Server: o.node.Name()},
+		zone:     worker.AllLabels()[clusterparts.LabelZone],
+		presence: presence{Addrs: chooseWorkerAddrs(worker.Status, bound), Server: o.node.Name()},
 		service:  o.feeder.Load().gatewayService(),
 	}
 
@@ -121,7 +123,7 @@ func (o *workerOffers) put(ctx context.Context, s *subscriber, bound netip.Addr)
 		return nil
 	}
 
-	_, err = o.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return o.putOffer(tx, o.lease, wanted) })
+	_, err := o.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return o.putOffer(tx, o.lease, wanted) })
 	return err
 }
 

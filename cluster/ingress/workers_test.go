@@ -2,10 +2,12 @@ package ingress_test
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -180,6 +182,63 @@ func TestAWorkerThatMisbehavesStopsNoBarrier(t *testing.T) {
 		io.Copy(io.Discard, silent)
 		if !patience.Stop() {
 			l.Error("the server has taken a line of 1 MiB")
+		}
+	})
+}
+
+func TestAWorkerThatStopsReadingLosesItsPlaceWithItsLabel(t *testing.T) {
+	selector, _ := clusterparts.NewSelector(edge)
+	local := cluster.LocalConfig{Workers: 1, Configure: func(c *cluster.Config) {
+		if c.Name == "w1" { // the test is its gateway
+			c.Addons = nil
+		}
+	}}
+
+	simulateWith(t, local, ingress.Config{Workers: selector}, func(l *lab) {
+		l.label("w1", edge)
+		secret := l.openShop("n1")
+
+		deaf, err := l.Node("w1").DialAddon(l.ctx, "", "ingress")
+		l.check(nil, err)
+		defer deaf.Close()
+
+		l.check(fmt.Fprintln(deaf, `{"serving":true}`))
+		l.eventually("the status has w1", func() bool { return l.isListed(l.addrOf("w1")) })
+
+		secret.Data["padding"] = make([]byte, 300<<10) // more than a stream buffers
+		l.check(l.n.Secrets.Put(l.ctx, "default/shop", secret))
+		time.Sleep(time.Second)
+
+		l.label("w1", nil)
+		l.eventually("the status lacks w1", func() bool { return !l.isListed(l.addrOf("w1")) })
+	})
+}
+
+// Without the service, the worker would have no route to the nodes of the new pods.
+func TestAWorkerKeepsTheBackendsWhenItsOwnPodsGo(t *testing.T) {
+	simulateEdge(t, ingress.Config{}, func(l *lab) {
+		l.openShop("w1")
+
+		ctx, cancel := context.WithCancel(l.ctx)
+		var watching sync.WaitGroup
+		defer watching.Wait()
+		defer cancel()
+
+		watching.Go(func() {
+			for ev, err := range l.Node("w1").Share.Services.Watch(ctx) {
+				if err == nil && ev.Op == clusterparts.Delete {
+					l.Error("w1 has lost the service", ev.Key)
+				}
+			}
+		})
+
+		l.check(nil, l.n.Uncordon(l.ctx, "w2"))
+		l.check(nil, l.n.Cordon(l.ctx, "w1"))
+		l.rollOut("2")
+		time.Sleep(5 * time.Second)
+
+		if got := l.get("w1", "https://shop.test/"); got != "200 2" {
+			l.Error("w1 answers", got)
 		}
 	})
 }

@@ -2,6 +2,7 @@ package holder
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -11,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts"
 )
@@ -22,12 +25,21 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// newSet stands for one run of a program.
-func newSet(t *testing.T, dir string, limit time.Duration) *Set {
+func skipUnlessDescriptorsCanBeTaken(t *testing.T) {
 	scope, _ := os.ReadFile("/proc/sys/kernel/yama/ptrace_scope")
 	if level := strings.TrimSpace(string(scope)); level == "3" || level > "0" && os.Geteuid() != 0 {
 		t.Skip("Yama does not let this user take a descriptor from another process")
 	}
+
+	// A kernel that has the call, and permits it, complains of the descriptor.
+	if _, err := unix.PidfdGetfd(-1, 0, 0); !errors.Is(err, unix.EBADF) {
+		t.Skip("the system does not offer pidfd_getfd:", err)
+	}
+}
+
+// newSet stands for one run of a program.
+func newSet(t *testing.T, dir string, limit time.Duration) *Set {
+	skipUnlessDescriptorsCanBeTaken(t)
 
 	log := slog.New(slog.NewTextHandler(t.Output(), nil))
 	s := New(Config{Dir: dir, Limit: limit, Network: clusterparts.SystemNetwork{}, Logger: log})
