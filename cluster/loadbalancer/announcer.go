@@ -4,11 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
@@ -46,10 +47,18 @@ func (a *addon) announceOwn(ctx context.Context, store leasingStore) error {
 }
 
 func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
+	var services atomic.Pointer[[]string] // the keys of own, at the last sync
+	services.Store(new([]string))
+	if a.node.IsWorker() {
+		defer a.startFetching(ctx, &services)()
+	}
+
 	own := map[string][]netip.Addr{} // by service
 	var announced []netip.Addr
 	isFirst := true // the application's Announce may have state from before a crash
 	sync := func(rev uint64) error {
+		services.Store(new(slices.Collect(maps.Keys(own))))
+
 		addrs := slices.Concat(slices.Collect(maps.Values(own))...)
 		slices.SortFunc(addrs, netip.Addr.Compare)
 
@@ -59,7 +68,7 @@ func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
 		}
 
 		if slices.ContainsFunc(addrs, func(addr netip.Addr) bool { return !slices.Contains(announced, addr) }) {
-			a.prepareProxy(ctx, rev, maps.Keys(own))
+			a.prepareProxy(ctx, rev, *services.Load())
 		}
 
 		announced, isFirst = addrs, false
@@ -77,17 +86,37 @@ func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
 }
 
 // prepareProxy lets the first packet find its rule. A broken proxy holds up no withdrawal.
-func (a *addon) prepareProxy(ctx context.Context, rev uint64, services iter.Seq[string]) {
+func (a *addon) prepareProxy(ctx context.Context, rev uint64, services []string) {
 	ctx, cancel := context.WithTimeout(ctx, a.ttl/10)
 	defer cancel()
 
-	for service := range services {
-		namespace, _, _ := strings.Cut(service, "/")
-		_ = a.node.FetchNamespace(ctx, namespace) // the fetch goes on after ctx has ended
-	}
-
+	a.fetchNamespaces(ctx, services)
 	if a.node.Proxy != nil {
 		_ = a.node.Proxy.WaitRevision(ctx, rev)
+	}
+}
+
+// startFetching repeats a worker's fetches. One may have failed, or a service may have come to an address that the
+// worker announces already.
+func (a *addon) startFetching(ctx context.Context, services *atomic.Pointer[[]string]) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for retry.Sleep(ctx, a.ttl/3) {
+			a.fetchNamespaces(ctx, *services.Load())
+		}
+	})
+
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+func (a *addon) fetchNamespaces(ctx context.Context, services []string) {
+	for _, service := range services {
+		namespace, _, _ := strings.Cut(service, "/")
+		_ = a.node.FetchNamespace(ctx, namespace) // the fetch goes on after ctx has ended
 	}
 }
 

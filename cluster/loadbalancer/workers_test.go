@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
+	"github.com/clusterparts/clusterparts/service"
 )
 
 // simulateWorkers has the service web, of the ExternalPolicy Local, with a pod on each of two workers. Both call
@@ -126,10 +127,12 @@ func TestAWorkerWithoutSettingsAnnouncesWhatItsServersGiveIt(t *testing.T) {
 		}))
 
 		// No worker has a pod in that namespace.
-		l.check(n.Services.Put(l.Context(), "shop/db", clusterparts.Service{
-			Type:  clusterparts.TypeLoadBalancer,
-			Ports: []clusterparts.ServicePort{{Port: 5432}},
-		}))
+		db := clusterparts.Service{
+			Annotations: map[string]string{service.AnnotationAllowSharedIP: "databases"},
+			Type:        clusterparts.TypeLoadBalancer,
+			Ports:       []clusterparts.ServicePort{{Port: 5432}},
+		}
+		l.check(n.Services.Put(l.Context(), "shop/db", db))
 
 		time.Sleep(2 * failover)
 		for _, worker := range []string{"w1", "w2"} {
@@ -147,6 +150,14 @@ func TestAWorkerWithoutSettingsAnnouncesWhatItsServersGiveIt(t *testing.T) {
 			l.Errorf("the status is %+v; w2 announces: %v", status.Value, announces)
 		}
 		l.check(l.Node("w2").Share.Services.Get(l.Context(), "shop/db"))
+
+		// This service brings the worker no new address.
+		db.Ports = []clusterparts.ServicePort{{Port: 3306}}
+		db.RequestedLoadBalancerIP = status.Value.Addrs[0].String()
+		l.check(n.Services.Put(l.Context(), "blog/db", db))
+
+		time.Sleep(2 * failover)
+		l.check(l.Node("w2").Share.Services.Get(l.Context(), "blog/db"))
 	})
 }
 
