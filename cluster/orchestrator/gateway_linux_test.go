@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // With these settings w1 has a gateway, and no machine is too slow for the holders.
@@ -21,14 +22,22 @@ func (m *machine) dialOwnPort(port string) (net.Conn, error) {
 	return m.Net.DialContext(m.ctx, "tcp", "127.0.0.1:"+port)
 }
 
-func (m *machine) expectClosedPort(port string) {
+// awaitClosedPort waits, since a process that is being forked has its parent's sockets for a moment. The holders of
+// these tests would last for an hour.
+func (m *machine) awaitClosedPort(port string) {
 	m.t.Helper()
-	c, err := m.dialOwnPort(port)
-	if err == nil {
-		c.Close()
-	}
-	if !errors.Is(err, syscall.ECONNREFUSED) {
-		m.t.Errorf("port %s of %s is not closed: %v", port, m.Name, err)
+	for deadline := time.Now().Add(2 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
+		c, err := m.dialOwnPort(port)
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			return
+		}
+		if err == nil {
+			c.Close()
+		}
+
+		if time.Now().After(deadline) {
+			m.t.Fatalf("port %s of %s is not closed: %v", port, m.Name, err)
+		}
 	}
 }
 
@@ -53,12 +62,12 @@ func TestGatewayPortsSurviveARestartAndGoWithTheNode(t *testing.T) {
 	if response.StatusCode != http.StatusNotFound {
 		t.Error("the connection that has waited gets", response.Status)
 	}
-	m.expectClosedPort("443")
+	m.awaitClosedPort("443")
 
 	m.succeeds("orchestrator leave", "has left")
 	m.check(m.node.Wait())
-	m.expectClosedPort("80")
-	m.expectClosedPort("8443")
+	m.awaitClosedPort("80")
+	m.awaitClosedPort("8443")
 }
 
 func TestARestartFailsNoRequest(t *testing.T) {
@@ -174,7 +183,7 @@ func TestRunbookRunGatewaysOnWorkers(t *testing.T) {
 	s1.Env = append(s1.Env, "KUBECONFIG="+s1.Kubeconfig())
 
 	s1.openShop("s1")
-	w1.expectClosedPort("80")
+	w1.awaitClosedPort("80")
 	openRunbook(t, gatewayPage, gateways, machines...).follow()
 
 	s1.stop()
