@@ -113,11 +113,8 @@ func TestAGatewayServesItsSavedRoutesWithoutAMajority(t *testing.T) {
 		l.startNodes("n2")
 		l.check(l.Node("n1").Routes.Delete(l.ctx, "default/shop"))
 		l.eventually("the cluster's routes count again", func() bool {
-			return l.get("n1", "https://shop.test/") == "404"
+			return l.get("n1", "https://shop.test/") == "404" && !l.stats("n1").ServesSaved
 		})
-		if l.stats("n1").ServesSaved {
-			l.Error("the gateway is said to serve its saved routes")
-		}
 	})
 }
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/duty"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -19,23 +19,30 @@ import (
 // for a lease after its stream has ended, so that a worker can move to another server without a gap.
 type workerOffers struct {
 	*addon
-	lease   raftstore.LeaseID
+	lease   *raftstore.Lease
 	written map[string]*writtenOffer // by worker
 }
 
 type writtenOffer struct {
 	offer
-	subscriber *subscriber
+	subscriber *subscriber // nil until the write has succeeded
 	seenAt     time.Time
 }
 
-// offerWorkers runs until the node closes. It is no duty, since a shutdown must not revoke the lease.
+// offerWorkers runs until the node closes. It never revokes its lease, since neither a shutdown nor a failed write may
+// take the offers away.
 func (a *addon) offerWorkers(ctx context.Context) {
+	var offers *workerOffers
 	loop := func(ctx context.Context) error {
-		return duty.WithLease(ctx, a.node.Store, a.ttl, func(ctx context.Context, lease raftstore.LeaseID) error {
-			offers := &workerOffers{addon: a, lease: lease, written: map[string]*writtenOffer{}}
-			return offers.run(ctx)
-		})
+		if offers == nil || chans.IsClosed(offers.lease.Done()) {
+			lease, err := a.node.Store.Grant(ctx, a.ttl)
+			if err != nil {
+				return err
+			}
+			offers = &workerOffers{addon: a, lease: lease, written: map[string]*writtenOffer{}}
+		}
+
+		return offers.run(ctx)
 	}
 
 	retry.Forever(ctx, a.ttl, loop, func(err error) {
@@ -63,6 +70,8 @@ func (o *workerOffers) run(ctx context.Context) error {
 		select {
 		case <-o.subscribers.changed:
 		case <-tick.C:
+		case <-o.lease.Done():
+			return o.lease.Err()
 		case <-ctx.Done():
 			return nil
 		}
@@ -116,14 +125,21 @@ func (o *workerOffers) put(ctx context.Context, s *subscriber, worker cluster.No
 	}
 
 	before := o.written[s.worker]
-	o.written[s.worker] = &writtenOffer{offer: wanted, subscriber: s, seenAt: time.Now()}
-
 	_, missing := o.presences().Get(ctx, s.worker, raftstore.Local())
 	if missing == nil && before != nil && before.subscriber == s && reflect.DeepEqual(before.offer, wanted) {
+		before.seenAt = time.Now()
 		return nil
 	}
 
-	_, err := o.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return o.putOffer(tx, o.lease, wanted) })
+	// A write that fails may still have happened, and must then expire like the others.
+	written := &writtenOffer{offer: wanted, seenAt: time.Now()}
+	o.written[s.worker] = written
+
+	_, err := o.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return o.putOffer(tx, o.lease.ID(), wanted) })
+	if err == nil {
+		written.subscriber = s
+	}
+
 	return err
 }
 
@@ -142,8 +158,12 @@ func chooseWorkerAddrs(status cluster.NodeStatus, bound netip.Addr) []netip.Addr
 }
 
 func (o *workerOffers) delete(ctx context.Context, worker string) (raftstore.Revision, error) {
-	delete(o.written, worker)
-	return o.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return o.deleteOffer(tx, worker) })
+	rev, err := o.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return o.deleteOffer(tx, worker) })
+	if err == nil {
+		delete(o.written, worker)
+	}
+
+	return rev, err
 }
 
 // deleteExpired leaves an offer that another server has written since.

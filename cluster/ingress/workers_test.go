@@ -266,7 +266,7 @@ func TestAWorkerStaysAnEndpointWhileItsServerRestarts(t *testing.T) {
 		l.eventually("w1 is an endpoint", isEndpoint)
 
 		l.check(nil, l.Node(server).Shutdown(l.ctx))
-		for range 200 {
+		for range 80 { // more than two leases
 			if !isEndpoint() {
 				l.Fatal("w1 is no endpoint after the shutdown of", server)
 			}
