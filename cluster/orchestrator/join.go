@@ -75,13 +75,13 @@ func (p *program) chooseServers(s *settings, given []string) (servers []string, 
 	}
 
 	if s.Token == "" && role == "" {
-		return nil, "", p.askForToken(s, attempted)
+		return nil, "", p.askForToken(attempted)
 	}
 
 	return servers, s.Token, nil
 }
 
-func (p *program) askForToken(s *settings, attempted []string) error {
+func (p *program) askForToken(attempted []string) error {
 	request := fmt.Sprintf(`set %s to what "%s token worker" or "token server" prints on a server`,
 		p.tokenVariable(), p.Name)
 	if len(attempted) == 0 {

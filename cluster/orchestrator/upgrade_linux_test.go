@@ -71,7 +71,7 @@ func bootEarlierRelease(t *testing.T, names ...string) []*machine {
 
 	machines := bootProgram(t, "orchestrator", settings, names...)
 	for _, m := range machines {
-		m.ctx = ctx
+		m.ctx = ctx //nolint:fatcontext // it replaces the context, and is not derived from it
 		m.Env = append(m.Env, "PATH=/usr/local/bin:"+os.Getenv("PATH"))
 		m.succeeds(fmt.Sprintf(installScript, *earlier, must(os.Executable())), "")
 

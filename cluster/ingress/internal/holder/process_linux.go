@@ -153,7 +153,7 @@ func runScript(file syscall.Conn, watched *os.File, path string, limit time.Dura
 	polls := strconv.FormatInt(int64(max(limit/pollInterval, 1)), 10)
 	cmd := exec.Command("/bin/sh", "-c", script, "port-holder", path, polls, fmt.Sprint(pollInterval.Seconds()))
 	cmd.Dir = "/"
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH") + ":/usr/bin:/bin"}
+	cmd.Env = []string{"PATH=" + pathOfScript()}
 	cmd.ExtraFiles = []*os.File{held, watched}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a terminal's signals are for the program alone
 
@@ -166,6 +166,17 @@ func runScript(file syscall.Conn, watched *os.File, path string, limit time.Dura
 	}
 
 	return pid, nil
+}
+
+// pathOfScript also finds sleep on systems that keep their programs elsewhere.
+func pathOfScript() string {
+	const usual = "/usr/bin:/bin"
+	sleep, err := exec.LookPath("sleep")
+	if err != nil {
+		return usual
+	}
+
+	return filepath.Dir(sleep) + ":" + usual
 }
 
 // duplicate avoids the method File of a listener, whose result makes the socket blocking when a process inherits it.

@@ -172,9 +172,13 @@ func (m *machine) stopUnit() {
 	unit := m.unit
 	m.unit = nil
 
-	stopped := make(chan error)
-	go func() { stopped <- unit.Wait() }()
-	_ = unit.Signal(syscall.SIGTERM) // Wait has the outcome
+	stopped := make(chan struct{})
+	go func() {
+		_ = unit.Wait() // any end will do
+		close(stopped)
+	}()
+
+	_ = unit.Signal(syscall.SIGTERM) // it may have ended already
 
 	for {
 		select {

@@ -296,7 +296,7 @@ func (s *soak) explainFailure(ctx context.Context) {
 	for _, m := range s.machines {
 		log.Print(m)
 		if isRunning(m) {
-			m.logCommand(ctx, "status")
+			_, _ = m.logCommand(ctx, "status") // the log has the outcome
 		}
 	}
 
