@@ -36,6 +36,8 @@ func TestVolumesThatOthersUseAreMarked(t *testing.T) {
 	} {
 		ofClaim := func(string) (workload.PersistentVolume, bool) { return c.volume, true }
 		v := &Volumes{persistent: &persistent{PersistentConfig: PersistentConfig{OfClaim: ofClaim}}}
+		v.cfg.ClaimOf = func(string) workload.Claim { return workload.Claim{} }
+
 		r := runner.Running{Pod: workload.Pod{Claims: []string{"a"}}, Volumes: map[string]string{"a": "/a"}}
 		err := v.LastStep().Prepare(t.Context(), &r)
 		if err != nil || slices.Contains(r.KeepPermissions, "a") != c.marked {
