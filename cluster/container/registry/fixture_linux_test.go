@@ -231,9 +231,11 @@ func newPicture(size int) picture { return newPictureFor(runtime.GOARCH, size) }
 func newPictureFor(architecture string, size int) picture {
 	p := picture{data: make([]byte, size)}
 	rand.Read(p.data)
+
+	// The owner's name makes each layer a new one, which a few random bytes of data do not.
 	var layer bytes.Buffer
 	w := tar.NewWriter(&layer)
-	check(w.WriteHeader(&tar.Header{Name: "data", Size: int64(size), Mode: 0o644}))
+	check(w.WriteHeader(&tar.Header{Name: "data", Size: int64(size), Mode: 0o644, Uname: rand.Text()}))
 	must(w.Write(p.data))
 	check(w.Close())
 	p.layer = layer.Bytes()
