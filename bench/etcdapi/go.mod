@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/bench/etcdapi
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261230145001-2556a52df855
+	github.com/clusterparts/clusterparts v0.0.0-20261230151356-32a15ba7231d
 	github.com/clusterparts/clusterparts/bench/contender v0.0.0
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230150037-20e8a1b8735b
 	go.etcd.io/etcd/api/v3 v3.7.3

@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261230145001-2556a52df855
+	github.com/clusterparts/clusterparts v0.0.0-20261230151356-32a15ba7231d
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230150037-20e8a1b8735b
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
