@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/clusterparts/clusterparts v0.0.0-20261230151356-32a15ba7231d
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230150037-20e8a1b8735b
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230151408-f76df5decd96
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
 	github.com/google/go-cmp v0.7.0
