@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -168,6 +169,11 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 		return soon
 	}
 
+	isPromotion := step.Kind == autopilot.AddVoter && !slices.Contains(pm.node.Voters(), step.ID)
+	if isPromotion && !pm.confirmCandidate(step.ID, v.Term) {
+		return true
+	}
+
 	if step != pm.lastStep {
 		pm.lastStep = step
 		pm.node.log.Info("changing the configuration",
@@ -191,6 +197,21 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 	}
 
 	return true
+}
+
+// confirmCandidate reports whether a learner answers a call while this node still leads in term. A status outlives its
+// node by seconds, and a vote for a node that has just stopped can cost the majority, if a voter is down too.
+func (pm *peerManager) confirmCandidate(id datadir.NodeID, term uint64) bool {
+	probing, cancel := context.WithTimeout(pm.life.ctx, pm.probeTimeout())
+	defer cancel()
+
+	if !pm.answersProbe(probing, id) {
+		pm.node.peerTable.ExpireStatus(id, time.Now(), pm.bootstrapper.StatusTTL)
+		return false
+	}
+
+	current, leads := pm.node.ReadyTerm()
+	return leads && current == term
 }
 
 func (pm *peerManager) followDiscovery(ctx context.Context, peers iter.Seq2[clusterparts.Event[Peer], error]) error {

@@ -147,6 +147,30 @@ func TestLearnerThatTheLeaderCannotReachGetsNoVote(t *testing.T) {
 	})
 }
 
+// With its vote, two of four voters would be down.
+func TestStandbyThatHasJustStoppedGetsNoVote(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		leader, dead := c.Leader(), c.Follower().Stats().Name
+		standby := c.Add(nil)
+		time.Sleep(20 * time.Second)
+
+		c.Crash(dead)
+		time.Sleep(5 * time.Second)
+		c.Crash(standby)
+
+		ctx, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
+
+		if err := leader.Forget(ctx, dead); err != nil {
+			t.Fatal(err)
+		}
+		if q := checkQuorum(t, ctx, leader); len(q.Voters) != 2 || q.HealthyVoters() != 2 {
+			t.Errorf("the quorum is %+v", q)
+		}
+	})
+}
+
 func TestLearnerThatKeepsRestartingGetsNoVote(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, _ context.Context) {
 		c := raftstoretest.New(t, 1)
