@@ -41,7 +41,7 @@ type Config struct {
 
 // Conflict is another machine's claim to an address that this machine answers for. Typical causes are a faulty
 // election, a node that returns from a partition, or a manually configured address. The Announcer keeps answering and
-// does not defend the address: the application decides which node stops.
+// does not defend the address: the application decides which node stops. A claim to a standby address is no Conflict.
 type Conflict struct {
 	Addr      netip.Addr
 	Interface string           // where the claim was received
@@ -58,6 +58,7 @@ type Stats struct {
 	Conflicts  uint64 // conflicting claims received
 	Unsent     uint64 // packets that could not be sent
 	Unjoined   int    // IPv6 multicast groups that could not be joined, whose addresses neighbours may not find
+	Standby    int    // standby addresses that this machine answers for at present; not counted in Addrs
 }
 
 // Announcer answers for addresses on this machine's links. All methods are safe for concurrent use.
@@ -76,9 +77,10 @@ type Announcer struct {
 }
 
 type setRequest struct {
-	addrs    []netip.Addr
-	unusable map[netip.Addr]string // why addresses are unusable; valid once done is closed
-	done     chan struct{}
+	addrs     []netip.Addr
+	isStandby bool
+	unusable  map[netip.Addr]string // why addresses are unusable; valid once done is closed
+	done      chan struct{}
 }
 
 // transport is the Announcer's access to the network. Each method may be called from one goroutine at a time, and fails
@@ -176,6 +178,7 @@ func (a *Announcer) runSpeaker(s *speaker) {
 	defer repeat.Stop()
 	defer delay.Stop()
 
+	var probe <-chan time.Time  // nil while there is no standby address
 	var changed <-chan struct{} // a.linksChanged, or nil during linkRefreshDelay
 	failing := false
 	for {
@@ -184,11 +187,22 @@ func (a *Announcer) runSpeaker(s *speaker) {
 			repeat.Reset(time.Until(at))
 		}
 
+		if len(s.standby) == 0 {
+			probe = nil
+		} else if probe == nil {
+			probe = time.After(0)
+		}
+
 		select {
 		case <-a.ctx.Done():
 			return
 		case o := <-a.setRequests:
-			s.setAddrs(o.addrs, time.Now())
+			if o.isStandby {
+				s.setStandby(o.addrs, time.Now())
+			} else {
+				s.setAddrs(o.addrs, time.Now())
+			}
+
 			o.unusable = s.unusable
 			a.publishStats(s.stats)
 			close(o.done)
@@ -196,6 +210,9 @@ func (a *Announcer) runSpeaker(s *speaker) {
 			s.handleMessage(m, time.Now())
 		case <-repeat.C:
 			s.sendDueRepeats(time.Now())
+		case <-probe:
+			s.probeStandby(time.Now())
+			probe = time.After(nextProbeDelay())
 		case <-changed:
 			err := s.refreshLinks(time.Now())
 			if err != nil {
@@ -247,17 +264,35 @@ func (a *Announcer) watchLinks(src transport) {
 }
 
 // Set replaces the set of addresses that this machine answers for. Set returns once each new address has been announced
-// on each of its links. Addresses that were already set are not announced again. Nothing more is sent for removed
-// addresses; the node that takes them over announces them.
+// on each of its links. Addresses that were already answered for are not announced again. Nothing more is sent for
+// removed addresses, unless they are standby addresses; the node that takes them over announces them.
 //
 // An address that is not plain unicast is rejected with a *clusterparts.FieldError. All rejections are joined, and the
 // other addresses are set. Set also reports an address that is assigned to an active Ethernet interface, or is the
 // network or broadcast address of a local subnet. Such an address stays in the set, and is answered for as soon as that
 // is no longer so.
 func (a *Announcer) Set(ctx context.Context, addrs []netip.Addr) error {
-	errs := validation.FieldErrors{Object: "announce.Set"}
+	return a.request(ctx, "announce.Set", addrs, &setRequest{})
+}
+
+// SetStandby replaces the set of standby addresses. This machine answers for a standby address only while no other
+// machine does. SetStandby is for the time in which the application cannot choose a node.
+//
+// The Announcer probes each standby address about once a second. After three probes without an answer, the Announcer
+// announces the address and answers for it. The Announcer goes on probing, and stops answering as soon as another
+// machine answers or announces. SetStandby does not wait for any of this.
+//
+// An address in both sets is treated as [Announcer.Set] describes. When Set then removes the address, the Announcer
+// goes on answering for it without a gap, as a standby address. The errors are the errors of Set.
+func (a *Announcer) SetStandby(ctx context.Context, addrs []netip.Addr) error {
+	return a.request(ctx, "announce.SetStandby", addrs, &setRequest{isStandby: true})
+}
+
+// request gives the valid addresses to the speaker, and waits for the speaker.
+func (a *Announcer) request(ctx context.Context, method string, addrs []netip.Addr, o *setRequest) error {
+	errs := validation.FieldErrors{Object: method}
 	reject := func(i int, reason string) { errs.Addf(fmt.Sprintf("addrs[%d]", i), "%s %s", addrs[i], reason) }
-	o := &setRequest{done: make(chan struct{})}
+	o.done = make(chan struct{})
 	for i, addr := range addrs {
 		if !addr.IsGlobalUnicast() || addr.Is4In6() || addr.Zone() != "" {
 			reject(i, "must be a plain unicast address, neither loopback nor link-local")

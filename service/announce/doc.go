@@ -41,6 +41,13 @@
 //
 // No address is added to an interface, so a process that dies stops answering and leaves nothing behind.
 //
+// # Without an election
+//
+// While the store has no majority, no node is elected. To keep the addresses answered, call [Announcer.SetStandby] on
+// each node that could serve them, before Set removes them. The nodes then settle on the link which of them answers:
+// the node that has an address keeps it, and another node takes over within 5 s of its last answer. A node that has the
+// address by Set always wins. This needs nodes that receive each other's ARP and Neighbor Discovery.
+//
 // # Conflicts
 //
 // If another machine claims an address that this machine answers for, [Config].Notify is called and Stats counts the

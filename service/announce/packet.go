@@ -106,6 +106,17 @@ func encodeAdvertisement(flags byte, from mac, addr, to netip.Addr) []byte {
 	return b
 }
 
+// encodeProbe builds the neighbour solicitation of duplicate address detection (RFC 4862, 5.4.2).
+func encodeProbe(addr netip.Addr) []byte {
+	b := make([]byte, 0, ipLen+ndLen)
+	b = append(b, 0x60, 0, 0, 0, 0, ndLen, icmpv6, 255)
+	b = append(append(b, netip.IPv6Unspecified().AsSlice()...), solicitedNodeGroup(addr).AsSlice()...)
+	b = append(b, typeSolicitation, 0, 0, 0, 0, 0, 0, 0)
+	b = append(b, addr.AsSlice()...)
+	binary.BigEndian.PutUint16(b[ipLen+2:], ^icmpv6Checksum(b))
+	return b
+}
+
 // icmpv6Checksum is the one's complement sum of an ICMPv6 message and its pseudo-header. It is 0xffff if the message's
 // checksum is correct.
 func icmpv6Checksum(ip []byte) uint16 {

@@ -62,6 +62,8 @@ type speaker struct {
 	notify     func(Conflict)
 
 	addrs        map[netip.Addr]bool
+	standby      map[netip.Addr]bool // an address that is also in addrs counts as one of those
+	waiting      map[linkAddr]int    // standby addresses that are not answered: the probes since the last claim
 	links        map[int]link
 	silent       map[netip.Addr]bool      // addresses that no link answers for
 	unusable     map[netip.Addr]string    // see unusableReason
@@ -107,9 +109,9 @@ func (s *speaker) refreshLinks(now time.Time) error {
 	}
 
 	// A link that has lost its carrier may be on another switch port, so its addresses count as new.
-	maps.DeleteFunc(s.bindings, func(p linkAddr, _ mac) bool {
-		return before[p.link].carrierChanges != s.links[p.link].carrierChanges
-	})
+	hasLostCarrier := func(p linkAddr) bool { return before[p.link].carrierChanges != s.links[p.link].carrierChanges }
+	maps.DeleteFunc(s.bindings, func(p linkAddr, _ mac) bool { return hasLostCarrier(p) })
+	maps.DeleteFunc(s.waiting, func(p linkAddr, _ int) bool { return hasLostCarrier(p) })
 
 	s.reconcileBindings(now)
 	return nil
@@ -157,6 +159,7 @@ func (s *speaker) unusableReason(a netip.Addr) string {
 func (s *speaker) reconcileBindings(now time.Time) {
 	bindings, groups := s.deriveBindings()
 	s.reconcileGroups(groups)
+	s.holdBackStandby(bindings)
 
 	// A binding is fresh if it is new or its link has another MAC now.
 	var fresh []linkAddr
@@ -177,10 +180,12 @@ func (s *speaker) reconcileBindings(now time.Time) {
 	for _, p := range fresh {
 		s.sendAnnouncement(announcement{p, announceCount, now})
 	}
+
+	s.countStandby()
 }
 
-// deriveBindings returns the MAC with which each link answers for each address, and the multicast groups that this
-// needs. It records and logs the addresses that no link answers for.
+// deriveBindings returns the MAC with which each link may answer for each address, and the multicast groups that this
+// needs. It records and logs the addresses that no link answers for, apart from standby addresses.
 func (s *speaker) deriveBindings() (bindings map[linkAddr]mac, groups map[linkAddr]bool) {
 	bindings = map[linkAddr]mac{}
 	groups = map[linkAddr]bool{}
@@ -188,8 +193,15 @@ func (s *speaker) deriveBindings() (bindings map[linkAddr]mac, groups map[linkAd
 	used := map[int]bool{} // links, by index
 	s.unusable = map[netip.Addr]string{}
 
-	for a := range s.addrs {
-		silent[a] = true
+	all := map[netip.Addr]bool{}
+	maps.Copy(all, s.standby)
+	maps.Copy(all, s.addrs)
+
+	for a := range all {
+		if s.addrs[a] {
+			silent[a] = true
+		}
+
 		why := s.unusableReason(a)
 		if why != "" {
 			s.unusable[a] = why
@@ -296,12 +308,14 @@ func (s *speaker) sendAnnouncement(a announcement) {
 
 // handleMessage answers a neighbour's request and checks its claim for a conflict.
 func (s *speaker) handleMessage(m message, now time.Time) {
-	if _, ours := s.bindings[linkAddr{m.claimed, m.link}]; ours && !s.isLocalMAC(m.from) {
-		s.reportConflict(m, now)
+	if (s.addrs[m.claimed] || s.standby[m.claimed]) && !s.isLocalMAC(m.from) {
+		s.handleClaim(m, now)
 	}
 
-	from, ours := s.bindings[linkAddr{m.target, m.link}]
-	if !ours {
+	asked := linkAddr{m.target, m.link}
+	from, ours := s.bindings[asked]
+	isProbe := m.ip.IsUnspecified()
+	if !ours || isProbe && s.isLocalMAC(m.from) {
 		return
 	}
 
@@ -309,7 +323,7 @@ func (s *speaker) handleMessage(m message, now time.Time) {
 	switch {
 	case !p.ipv6:
 		p.data = encodeARP(arpReply, from, m.target, m.from, m.ip)
-	case m.ip.IsUnspecified(): // duplicate address detection is answered to all nodes
+	case isProbe: // duplicate address detection is answered to all nodes
 		p.to, p.data = multicastMAC(allNodes), encodeAdvertisement(flagOverride, from, m.target, allNodes)
 	default:
 		p.data = encodeAdvertisement(flagSolicited|flagOverride, from, m.target, m.ip)
@@ -317,6 +331,11 @@ func (s *speaker) handleMessage(m message, now time.Time) {
 
 	s.sendPacket(p)
 	s.stats.Answered++
+
+	// The machine that probes may have answered for the address until now, and be in the neighbours' caches.
+	if isProbe && !p.ipv6 {
+		s.sendAnnouncement(announcement{asked, 1, now})
+	}
 }
 
 // isLocalMAC reports whether a MAC is this machine's, which may have two interfaces on one network.
