@@ -11,7 +11,7 @@ import (
 
 // RotateOptions are the options of [Node.RotateKeys].
 type RotateOptions struct {
-	// Force rotates although a server is Down or Lost. That server gets the new keys when it comes back.
+	// Force rotates although a server is Away, Down or Lost. That server's key then opens the later backups too.
 	Force bool
 }
 
@@ -19,8 +19,8 @@ type RotateOptions struct {
 // the store's history, so that the key of a server that has left or was forgotten opens nothing in a later backup. No
 // node, client or pod stops. An interrupted call can be repeated.
 //
-// Errors: [ErrNodeInUse], before any change, if a server is Down or Lost, because that server would get the new keys;
-// [ErrNoStore] on a worker; the errors of state.Credentials.RotateAuthority and state.Secrets.RotateKey.
+// Errors: [ErrNodeInUse], before any change, if a server is Away, Down or Lost, because that server would get the new
+// keys; [ErrNoStore] on a worker; the errors of state.Credentials.RotateAuthority and state.Secrets.RotateKey.
 func (n *Node) RotateKeys(ctx context.Context, opts RotateOptions) error {
 	if n.Store == nil {
 		return ErrNoStore
@@ -59,8 +59,12 @@ func (n *Node) checkAllServersRun(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("cluster: reading the nodes: %w", err)
 		}
-		if status := row.Value.Status; !status.Worker && status.State != "" && !status.State.HasLease() {
-			return fmt.Errorf("%w: the server %s is %s, and would get the new keys; forget it first",
+
+		// A server that is Away may have been stopped for good, a moment ago.
+		status := row.Value.Status
+		isStopped := status.State == Away || status.State == Down || status.State == Lost
+		if isStopped && !status.Worker {
+			return fmt.Errorf("%w: the server %s is %s, and would get the new keys; start it or forget it first",
 				ErrNodeInUse, row.Key, status.State)
 		}
 	}

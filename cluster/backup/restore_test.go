@@ -133,11 +133,13 @@ func TestKeyOfAFormerServerOpensNoBackupAfterARotation(t *testing.T) {
 		n1 := s.found("n2", "n3")
 		stolen := s.keyOf("n3")
 		before := n1.Store.Revision()
-		s.close("n3")
-		time.Sleep(2 * s.failover)
+		s.check(s.nodes["n3"].Shutdown(s.ctx()))
 
-		if err := n1.RotateKeys(s.ctx(), cluster.RotateOptions{}); !errors.Is(err, cluster.ErrNodeInUse) {
-			t.Fatalf("while n3 has its row, RotateKeys returns %v", err)
+		for _, when := range []string{"has just stopped", "is lost"} {
+			if err := n1.RotateKeys(s.ctx(), cluster.RotateOptions{}); !errors.Is(err, cluster.ErrNodeInUse) {
+				t.Fatalf("when n3 %s, RotateKeys returns %v", when, err)
+			}
+			time.Sleep(2 * time.Minute)
 		}
 
 		s.check(n1.Forget(s.ctx(), "n3"))

@@ -27,7 +27,7 @@ type rotateFlags struct {
 func defineRotateFlags(flags *flag.FlagSet) any {
 	f := new(rotateFlags)
 	flags.BoolVar(&f.logins, "logins", false, "also replace the CA of the API, which ends all kubeconfigs and logins")
-	flags.BoolVar(&f.Force, "force", false, "rotate although a server is down, which then gets the new keys too")
+	flags.BoolVar(&f.Force, "force", false, "rotate although a server is stopped, which then gets the new keys too")
 	return f
 }
 
