@@ -103,8 +103,8 @@ type Config struct {
 	// is Linux or Windows; otherwise [SharedAddress].
 	//
 	// A worker takes the fields that it leaves unset from its servers, except DNS, NetNS and Network, and takes
-	// Masquerade only if Mode is unset too. A worker with another Mode or NodeBits than its servers, or with ranges
-	// that do not contain the servers' ranges, is refused.
+	// Masquerade only if Mode is unset too, or with WorkerConfig.InheritMasquerade. A worker with another Mode or
+	// NodeBits than its servers, or with ranges that do not contain the servers' ranges, is refused.
 	PodNetwork PodNetwork
 
 	// Failover is the time within which the pods of a node that has died or is cut off are started elsewhere.

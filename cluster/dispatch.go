@@ -50,6 +50,10 @@ func (s *server) workerSettings() workerapi.Settings {
 	settings := workerapi.NewSettings(s.cfg.Failover, s.cfg.PodNetwork)
 	settings.Revision = cmp.Or(s.startedAt.Load(), s.Store.Revision())
 	settings.Tunnel = s.tunnelAddon()
+	if s.parts.Proxy != nil {
+		settings.ExternalIPs = s.parts.Proxy.External
+	}
+
 	return settings
 }
 

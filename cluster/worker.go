@@ -50,9 +50,12 @@ func newWorker(w *wiring, own ownSettings) *worker {
 func (w *worker) journalPath() string { return filepath.Join(workerDir(w.cfg.Dir), "share") }
 
 func (w *worker) open() error {
-	if err := runSteps(w.lockWorkerDir, w.openKey, w.adoptSettings, w.tuneParts, w.adoptTunnel); err != nil {
+	if err := runSteps(w.lockWorkerDir, w.openKey, w.adoptSettings, w.tuneParts); err != nil {
 		return err
 	}
+
+	w.adoptTunnel()
+	w.adoptInherited()
 	if err := runSteps(w.wirePressure, w.openUplink, w.findAddr, w.limitMTU, w.checkNetwork); err != nil {
 		return err
 	}
@@ -255,13 +258,15 @@ func isName(hostPort string) bool {
 	return err != nil
 }
 
-// checkNetwork calls WorkerConfig.CheckNetwork.
-func (w *worker) checkNetwork() error {
+func (w *worker) checkNetwork() error { return w.checkNetworkIfNew(w.cfg.PodNetwork) }
+
+// checkNetworkIfNew calls WorkerConfig.CheckNetwork, unless the worker has had its share.
+func (w *worker) checkNetworkIfNew(network PodNetwork) error {
 	check := w.parts.Worker.CheckNetwork
 	if check == nil || w.share.Revision() > 0 {
 		return nil
 	}
-	return retry.CatchPanic(func() error { return check(w.cfg.PodNetwork) })
+	return retry.CatchPanic(func() error { return check(network) })
 }
 
 func (w *worker) savedRow() (row NodeInfo) {

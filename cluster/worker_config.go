@@ -26,9 +26,16 @@ type WorkerConfig struct {
 	// without a server, the pods that need a Secret wait.
 	KeepSecrets bool
 	// CheckNetwork is called by Open until the worker has first had its share, with the PodNetwork as the worker has
-	// completed it from its servers' settings. An error fails Open before the machine's network is changed.
-	// [CheckRoutes] is such a function. Default: no check.
+	// completed it from its servers' settings. An error fails Open before the machine's network is changed. If no
+	// server has answered during Open, CheckNetwork is called again when a server has other settings, and an error
+	// then stops the worker. [CheckRoutes] is such a function. Default: no check.
 	CheckNetwork func(PodNetwork) error
+	// InheritMasquerade takes PodNetwork.Masquerade from the servers, although the worker's Config has a Mode. The
+	// worker's own value counts until a server has told its settings. Default: such a worker keeps its own value.
+	InheritMasquerade bool
+	// InheritExternalIPs takes the ranges of Parts.Proxy.External from the servers, unless the worker has ranges of its
+	// own. Default: the worker serves external IPs only in its own ranges.
+	InheritExternalIPs bool
 	// Tunnel is an addon with a [Tunnel] and without RunImage, such as cluster/wireguard. The worker opens the addon
 	// only while its servers have a Tunnel from an addon of the same name, and Config has neither an addon of that name
 	// nor VXLAN. Default: the worker opens only Config.Addons.

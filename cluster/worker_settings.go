@@ -197,6 +197,10 @@ func (w *worker) followSettings(welcome workerapi.Welcome) error {
 	case err != nil:
 		w.reportOutdated(subjectSettings, "it cannot follow the settings of its servers: "+err.Error())
 	case len(changes) > 0:
+		if err := w.checkLateSettings(servers); err != nil {
+			w.stopForFault(err)
+			return err
+		}
 		w.askToReopen(subjectSettings, "its servers have changed their "+strings.Join(changes, " and "))
 	default:
 		w.reportOutdated(subjectSettings, "")
@@ -213,6 +217,16 @@ func (w *worker) followSettings(welcome workerapi.Welcome) error {
 	}
 
 	return w.checkOwnServices(welcome)
+}
+
+// checkLateSettings is for a new worker that has opened before any server answered. The next Open would check nothing,
+// since the worker has its share by then.
+func (w *worker) checkLateSettings(servers *workerapi.Settings) error {
+	cfg, err := w.mergeSettings(servers)
+	if err != nil {
+		return err
+	}
+	return w.checkNetworkIfNew(cfg.PodNetwork)
 }
 
 // isSuperseded reports whether a server has accepted the worker, and was started before the one whose settings are
@@ -236,6 +250,7 @@ func (w *worker) saveAndCompare(welcome workerapi.Welcome) ([]string, error) {
 	}
 
 	next := workerapi.NewSettings(cfg.Failover, cfg.PodNetwork)
+	w.inherit(&next, welcome.Settings)
 	if w.takesTunnel(welcome.Settings) {
 		next.Tunnel = welcome.Settings.Tunnel
 	}
@@ -259,4 +274,33 @@ func (w *worker) checkOwnServices(welcome workerapi.Welcome) error {
 	w.reportOutdated(subjectSettings, fmt.Sprintf(
 		"its own ranges of services are %v, and its servers have %v; leave its own out, and restart it", own, servers))
 	return nil
+}
+
+// inherit copies those of the servers' settings that the worker takes only because its WorkerConfig says so.
+func (w *worker) inherit(own, servers *workerapi.Settings) {
+	if w.parts.Worker.InheritMasquerade && own.Mode == servers.Mode {
+		own.Masquerade = servers.Masquerade
+	}
+	if w.parts.Worker.InheritExternalIPs {
+		own.ExternalIPs = servers.ExternalIPs
+	}
+}
+
+// adoptInherited comes after Tune, which fills WorkerConfig.
+func (w *worker) adoptInherited() {
+	if w.parts.Proxy == nil || len(w.parts.Proxy.External) > 0 {
+		w.parts.Worker.InheritExternalIPs = false
+	}
+	if w.saved == nil {
+		return
+	}
+
+	w.inherit(&w.openedWith, &w.saved.Settings)
+	w.cfg.PodNetwork.Masquerade = w.openedWith.Masquerade
+
+	if w.parts.Worker.InheritExternalIPs {
+		proxy := *w.parts.Proxy // Tune may give the same one to the next Open
+		proxy.External = w.openedWith.ExternalIPs
+		w.parts.Proxy = &proxy
+	}
 }

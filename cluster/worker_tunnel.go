@@ -26,12 +26,11 @@ func (w *worker) takesTunnel(servers *workerapi.Settings) bool {
 	return name != "" && name == servers.Tunnel && !w.own.hasAddon(name) && w.own.network.VXLAN.Mode == ""
 }
 
-func (w *worker) adoptTunnel() error {
+func (w *worker) adoptTunnel() {
 	if w.saved != nil && w.takesTunnel(&w.saved.Settings) {
 		w.cfg.Addons = append(slices.Clip(w.cfg.Addons), w.parts.Worker.Tunnel)
 		w.openedWith.Tunnel = w.saved.Tunnel
 	}
-	return nil
 }
 
 // reportMissingTunnel is silent if the next Open would add the tunnel.

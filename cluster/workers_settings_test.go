@@ -19,9 +19,10 @@ import (
 // settingsSite has servers with settings that are not the defaults, and a token for workers.
 type settingsSite struct {
 	*tokenSite
-	failover   time.Duration
-	podNetwork cluster.PodNetwork
-	token      string
+	failover    time.Duration
+	podNetwork  cluster.PodNetwork
+	externalIPs []netip.Prefix
+	token       string
 }
 
 func oneRange(text string) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix(text)} }
@@ -46,6 +47,10 @@ func atSettingsSite(t *testing.T, servers []string, test func(*settingsSite)) {
 func (s *settingsSite) openServer(name, token string, join ...string) *cluster.Node {
 	cfg := s.config(name, token, join...)
 	cfg.Failover, cfg.PodNetwork = s.failover, s.podNetwork
+	if s.externalIPs != nil {
+		cfg.Tune = func(p *cluster.Parts) { p.Proxy.External, p.DNS, p.Pressure = s.externalIPs, nil, nil }
+	}
+
 	n := s.start(cfg)
 	check(s.t, n.WaitReady(s.limited(time.Minute)))
 	return n
@@ -201,6 +206,70 @@ func TestCheckNetworkSeesTheServersRanges(t *testing.T) {
 		for range 2 {
 			if _, err := cluster.Open(cfg); !errors.Is(err, errOverlap) {
 				t.Errorf("got %v", err)
+			}
+		}
+	})
+}
+
+// Only the ranges of services differ, for which no server refuses a worker.
+func TestCheckNetworkSeesTheRangesOfAServerThatAnswersLate(t *testing.T) {
+	atSettingsSite(t, siteNodes[:1], func(s *settingsSite) {
+		cfg, errOverlap := s.bareWorker("w1"), errors.New("overlap")
+		cfg.PodNetwork = s.podNetwork
+		cfg.PodNetwork.Services = nil
+		cfg.Tune = func(p *cluster.Parts) {
+			p.Proxy, p.DNS, p.Pressure = nil, nil, nil
+			p.Worker.CheckNetwork = func(network cluster.PodNetwork) error {
+				if slices.Equal(network.Services, s.podNetwork.Services) {
+					return errOverlap
+				}
+				return nil
+			}
+		}
+
+		s.close("n1")
+		w := s.start(cfg)
+		s.openServer("n1", "")
+		if err := w.WaitReady(s.limited(time.Minute)); !errors.Is(err, errOverlap) || chans.IsClosed(w.Outdated()) {
+			t.Fatalf("when the server is back: %v", err)
+		}
+
+		s.close("w1")
+		if _, err := cluster.Open(cfg); !errors.Is(err, errOverlap) {
+			t.Errorf("at the next start: %v", err)
+		}
+	})
+}
+
+func TestAWorkerInheritsExternalIPsOnlyIfItAsksAndHasNone(t *testing.T) {
+	atSettingsSite(t, siteNodes[:1], func(s *settingsSite) {
+		open := func(name string) *cluster.Node {
+			cfg := s.bareWorker(name)
+			cfg.Tune = func(p *cluster.Parts) {
+				p.DNS, p.Pressure = nil, nil
+				p.Worker.InheritExternalIPs = name != "default"
+				if name == "own" {
+					p.Proxy.External = oneRange("198.51.100.0/28")
+				}
+			}
+
+			w := s.start(cfg)
+			check(t, w.WaitReady(s.limited(time.Minute)))
+			return w
+		}
+		heir, others := open("heir"), []*cluster.Node{open("default"), open("own")}
+
+		s.close("n1")
+		s.externalIPs = oneRange("192.0.2.0/28")
+		s.openServer("n1", "")
+		s.within(time.Minute, "the heir is outdated", func() bool { return chans.IsClosed(heir.Outdated()) })
+
+		s.close("heir")
+		others = append(others, open("heir"))
+		time.Sleep(time.Minute)
+		for _, w := range others {
+			if chans.IsClosed(w.Outdated()) {
+				t.Errorf("%s asks for an Open that would change nothing", w.Name())
 			}
 		}
 	})

@@ -25,9 +25,11 @@ type Settings struct {
 	MTU        int               `json:"mtu,omitempty"`
 	// Tunnel is the name of the addon that carries the packets of pods, if there is one.
 	Tunnel string `json:"tunnel,omitempty"`
+	// ExternalIPs are the ranges in which the proxy serves the external IPs of services.
+	ExternalIPs []netip.Prefix `json:"externalIPs,omitempty"`
 }
 
-// NewSettings returns the settings of a node, without Revision and Tunnel.
+// NewSettings returns the settings of a node, without Revision, Tunnel and ExternalIPs.
 func NewSettings(failover time.Duration, network state.PodNetwork) Settings {
 	return Settings{
 		Failover:   failover,
@@ -57,6 +59,7 @@ func (s *Settings) ListChanges(other *Settings) (names []string) {
 		{"VXLAN", s.VXLAN == other.VXLAN},
 		{"MTU", s.MTU == other.MTU},
 		{"tunnel", s.Tunnel == other.Tunnel},
+		{"ranges of external IPs", slices.Equal(s.ExternalIPs, other.ExternalIPs)},
 	} {
 		if !setting.isEqual {
 			names = append(names, setting.name)
