@@ -67,6 +67,8 @@ func (s *networkSettings) podNetwork() cluster.PodNetwork {
 func (s *networkSettings) tune(parts *cluster.Parts) {
 	parts.Worker.Namespaces = s.Namespaces
 	parts.Worker.Tunnel = wireguard.Addon(wireguard.Config{})
+	parts.Worker.InheritMasquerade = s.Masquerade == nil
+	parts.Worker.InheritExternalIPs = s.ExternalIPs == nil
 	parts.Proxy.External = s.ExternalIPs
 
 	// Options.Configure may have chosen a pod network without DNS.

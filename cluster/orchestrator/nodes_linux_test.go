@@ -71,6 +71,64 @@ func TestAWorkerRefusesRangesOfItsServersThatHideANetwork(t *testing.T) {
 	worker.fails("orchestrator up", "network.allowOverlap")
 }
 
+func TestAJoiningServerRefusesRangesOfTheClusterThatHideANetwork(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootWithIP(t, "s1", "s2")
+	first, second := machines[0], machines[1]
+	for _, m := range machines {
+		m.succeeds("echo 'network: {pods: [10.200.0.0/16]}' >own.yaml", "")
+	}
+
+	first.start("orchestrator up -config own.yaml")
+	join := "ORCHESTRATOR_TOKEN=" + first.succeeds("orchestrator token server", "") + " orchestrator join 10.0.0.1"
+	second.succeeds("ip route add 10.200.0.0/16 via 10.0.0.254", "")
+	second.fails(join, "network.pods: is [10.244.0.0/16]")
+	second.fails(join+" -config own.yaml", "network.pods: has 10.200.0.0/16, which overlaps")
+
+	second.succeeds("ip route del 10.200.0.0/16 via 10.0.0.254", "")
+	second.start(join + " -config own.yaml")
+}
+
+func TestAWorkerWarnsOfRangesThatHaveGrownOverANetwork(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootWithIP(t, "s1", "w1")
+	server, worker := machines[0], machines[1]
+	worker.succeeds("ip route add 10.97.0.0/16 via 10.0.0.254", "")
+	formCluster(server, worker)
+
+	server.stop()
+	server.succeeds("echo 'network: {services: [10.96.0.0/15]}' >own.yaml", "")
+	server.start("orchestrator up -config own.yaml")
+	worker.awaits("cat "+worker.Log, "network.services: has 10.96.0.0/15, which overlaps")
+	worker.awaits("orchestrator status", "is connected to s1")
+	server.fails("grep overlaps "+server.Log, "")
+}
+
+func TestAWorkerTakesMasqueradeAndExternalIPsUnlessItHasItsOwn(t *testing.T) {
+	skipUnlessLong(t)
+	if _, err := exec.LookPath("nft"); err != nil {
+		t.Skip(err)
+	}
+
+	machines := bootForRunbook(t, "s1", "w1", "w2")
+	server, bare, own := machines[0], machines[1], machines[2]
+	server.succeeds("echo 'network: {masquerade: false, externalIPs: [192.0.2.0/28]}' >own.yaml", "")
+	server.start("orchestrator up -config own.yaml")
+	server.postJSON(server.succeeds("orchestrator token login", ""), "services", `{"apiVersion": "v1", "kind": "Service",
+		"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}], "externalIPs": ["192.0.2.1"]}}`)
+
+	join := "ORCHESTRATOR_TOKEN=" + server.succeeds("orchestrator token worker", "") + " orchestrator join 10.0.0.1"
+	bare.start(join)
+	own.succeeds("echo 'network: {masquerade: true, externalIPs: []}' >own.yaml", "")
+	own.start(join + " -config own.yaml")
+
+	const podRules = "nft list table inet clusterparts-pods"
+	bare.awaits("nft list ruleset", "192.0.2.1")
+	bare.succeeds(podRules+" >rules && ! grep masquerade rules", "")
+	own.awaits(podRules, "masquerade")
+	own.succeeds("nft list ruleset >rules && ! grep -F 192.0.2.1 rules", "")
+}
+
 func TestNodesFollowANewAddress(t *testing.T) {
 	skipUnlessLong(t)
 	machines := bootWithIP(t, "s1", "s2", "s3", "w1")

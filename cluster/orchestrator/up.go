@@ -44,7 +44,10 @@ func runNode(ctx context.Context, call *Call) error {
 		return err
 	}
 
-	if err := checkFirstStart(call, setup); err != nil {
+	if err := checkMayFound(call, setup); err != nil {
+		return err
+	}
+	if err := checkRangesOfNewNode(call.settings, &setup.Cluster); err != nil {
 		return err
 	}
 
@@ -83,6 +86,8 @@ func openAndRun(ctx context.Context, call *Call, setup *Setup) (err error) {
 		return err
 	}
 
+	n.warnOfOverlap()
+
 	life, end := n.untilOutdated(ctx)
 	defer end()
 
@@ -114,19 +119,22 @@ func (n *Node) untilOutdated(ctx context.Context) (context.Context, context.Canc
 	return ctx, cancel
 }
 
-// checkFirstStart passes a node that has been in a cluster.
-func checkFirstStart(call *Call, setup *Setup) error {
-	s, name, cfg := call.settings, call.program.Name, &setup.Cluster
-	if s.hasStore() || s.has(serversFile) {
-		return nil
-	}
-
-	if flags, isUp := call.Flags.(*upFlags); isUp && flags.existing && cfg.Token == cluster.NewCluster {
+// checkMayFound is what the flag -existing does.
+func checkMayFound(call *Call, setup *Setup) error {
+	s := call.settings
+	wouldFound := setup.Cluster.Token == cluster.NewCluster && !s.hasStore()
+	if flags, isUp := call.Flags.(*upFlags); isUp && flags.existing && wouldFound {
 		return fmt.Errorf(`%s has no node; run "%s join SERVER" once, or "%[2]s up" to start a new cluster`,
-			s.Dir, name)
+			s.Dir, call.program.Name)
 	}
 
-	if s.Network.AllowOverlap {
+	return nil
+}
+
+// checkRangesOfNewNode passes a node that has been ready. A store is no sign of that: a server that the cluster has
+// refused for its ranges has one, and comes back with other ranges.
+func checkRangesOfNewNode(s *settings, cfg *cluster.Config) error {
+	if s.Network.AllowOverlap || s.has(kubeconfigFile) || s.has(serversFile) {
 		return nil
 	}
 
@@ -141,11 +149,22 @@ func checkFirstStart(call *Call, setup *Setup) error {
 	}
 
 	role, err := cluster.DirRole(s.Dir)
-	if err != nil || role != "" {
+	if err != nil || role == cluster.WorkerRole { // a worker that becomes a server
 		return err
 	}
 
 	return checkOverlap(cfg.PodNetwork)
+}
+
+// warnOfOverlap is for ranges that have grown, and for routes that have come, since the node was new. A refusal would
+// take a working node out of its cluster at any restart.
+func (n *Node) warnOfOverlap() {
+	if n.settings.Network.AllowOverlap {
+		return
+	}
+	if err := checkOverlap(n.Config().PodNetwork); err != nil {
+		n.log.Warn("the cluster may hide a network of this machine", "error", err)
+	}
 }
 
 func checkOverlap(network cluster.PodNetwork) error {
