@@ -30,7 +30,12 @@ func TestRestoreOnANewMachine(t *testing.T) {
 	fresh.fails("orchestrator restore saved -key saved", "a secrets.key has 32")
 	fresh.fails("head -c -1 saved >cut && orchestrator restore cut -key secrets.key", "not an intact backup")
 	fresh.fails("head -c 32 /dev/urandom >wrong && orchestrator restore saved -key wrong", "-without-secrets")
-	fresh.succeeds("test ! -e /var/lib/orchestrator && orchestrator restore saved -key secrets.key", "Restored")
+	fresh.fails("echo 'join: [10.0.0.1]' >own.yaml && orchestrator restore saved -key secrets.key -config own.yaml",
+		"remove the settings join and token")
+
+	// A node that has left a cluster still has the addresses of its servers.
+	fresh.succeeds("mkdir /var/lib/orchestrator && echo 10.0.0.1:7000 >/var/lib/orchestrator/servers", "")
+	fresh.succeeds("orchestrator restore saved -key secrets.key", "Restored")
 	fresh.start("orchestrator up")
 	fresh.succeeds(secrets, "c2F2ZWQh")
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -55,6 +56,18 @@ func restoreBackup(ctx context.Context, call *Call) error {
 	}
 
 	s := call.settings
+	role, err := cluster.DirRole(s.Dir)
+	if err != nil {
+		return err
+	}
+
+	// Without credentials, a node that knows a server would only wait to join the cluster that is lost.
+	isNew := role == ""
+	if isNew && (s.Token != "" || len(s.Join) > 0) {
+		return fmt.Errorf("this machine is set up to join a cluster; remove the settings join and token, and unset %s",
+			call.program.tokenVariable())
+	}
+
 	restored, err := backup.Restore(ctx, s.nodeConfig(), file, opts)
 	if err != nil {
 		return explainRefusedRestore(s, err)
@@ -62,6 +75,11 @@ func restoreBackup(ctx context.Context, call *Call) error {
 
 	if err := forgetJoinAttempt(s); err != nil {
 		return err
+	}
+	if isNew {
+		if err := os.RemoveAll(s.path(serversFile)); err != nil {
+			return fmt.Errorf("removing the servers of the cluster that this machine has left: %w", err)
+		}
 	}
 
 	done := fmt.Sprintf(backupIsRestored, restored.Keys, restored.Time.Format(time.RFC3339), call.program.Name)
