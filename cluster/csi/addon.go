@@ -219,7 +219,7 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 	if !isDriverName(p.name) {
 		return fmt.Errorf("its name %.80q is invalid", p.name)
 	} else if d.Name != "" && d.Name != p.name {
-		return fmt.Errorf("its name is %s, and Driver.Name %s", p.name, d.Name)
+		return fmt.Errorf("its name is %s, and must be %s", p.name, d.Name)
 	}
 
 	a.mu.Lock()

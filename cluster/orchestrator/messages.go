@@ -65,6 +65,7 @@ func (p *program) rewordLogAttribute(_ []string, attribute slog.Attr) slog.Attr 
 }
 
 // newPhrases covers what no tag can: methods, and fields that a message names without their struct.
+// TestNoMessageOfTheLibraryKeepsAGoName finds the messages that need a phrase.
 func newPhrases(programName string) *strings.Replacer {
 	command := func(line string) string { return `"` + programName + " " + line + `"` }
 
@@ -101,6 +102,14 @@ func newPhrases(programName string) *strings.Replacer {
 		"the cluster has Namespaces and", "the cluster has",
 		"each side needs the other's first key in Config.Keys", "the peer may belong to another cluster",
 		"a store (Config.Listen)", "a server's port for nodes",
+		"no node was met, and without BootstrapExpect this one forms none", "no other server was met",
+		", because BootstrapExpect is set neither here nor there", " without "+command("restore")+" on one of them",
+		"not counted: no BootstrapExpect", "not counted: not prepared by "+command("bootstrap"),
+		" and ignored Join, because BootstrapExpect is 1; set it to 0 to join",
+		", because "+command("bootstrap")+" was told to expect one server",
+		"Timeouts.Backend has passed", "the route's timeout for its backend has passed",
+		"Timeouts.Request has passed", "the route's timeout has passed",
+		"within Limits.Connect", "in time",
 		"no gateway without Config.Workers", "no gateway without gateway.workers",
 		"no addresses without Config.Workers", "no addresses without gateway.loadBalancerWorkers",
 	)

@@ -25,13 +25,13 @@ const (
 // settings is the configuration file, which docs/orchestrator/settings.md describes. The tag "fills" gives messages the
 // name of a setting: see settings_names.go. A section may check its values: see settings_check.go.
 type settings struct {
-	Name      string              `json:"name"`
+	Name      string              `json:"name" fills:"cluster.Config.Name raftstore.Config.Name membership.Config.Name"`
 	Dir       string              `json:"dir" fills:"cluster.Config.Dir container.Config.Dir image.Config.Dir registry.Config.Dir"`
 	Listen    string              `json:"listen"`
 	Advertise netip.Addr          `json:"advertise"`
-	Join      []string            `json:"join"`
+	Join      []string            `json:"join" fills:"cluster.Config.Join raftstore.Config.Join membership.Config.Seeds"`
 	Token     string              `json:"token"`
-	Learner   bool                `json:"learner"`
+	Learner   bool                `json:"learner" fills:"cluster.Config.Learner raftstore.Config.Learner"`
 	Labels    clusterparts.Labels `json:"labels" fills:"cluster.Config.Labels cluster.Config.metadata.labels"`
 	Taints    []string            `json:"taints"`
 	Resources resourceSettings    `json:"resources"`

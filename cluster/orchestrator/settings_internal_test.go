@@ -98,6 +98,7 @@ func TestErrorsNameSettings(t *testing.T) {
 		{"cluster.Config", "Taints[2].Key", "taints[2]"},
 		{"cluster.Parts", "Worker.Namespaces[1]", "network.namespaces[1]"},
 		{"registry.Config", "Dir", "dir"},
+		{"raftstore.Config", "Learner", "learner"},
 		{"csi.Config", "Drivers[3].Socket", "csi.drivers[3].socket"},
 		{"container.Config", "RuntimeClasses[a.b]", "containers.runtimeClasses[a.b]"},
 
