@@ -20,7 +20,7 @@ import (
 const stagedImage = "orchestrator.invalid/push:staged"
 
 func sendImage(ctx context.Context, call *Call) error {
-	if call.Args[0] == "-" {
+	if call.Args[0] == standardStream {
 		return call.AskNode(ctx, call.Stdin, call.Stdout)
 	}
 

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"text/tabwriter"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/mover"
@@ -80,7 +79,7 @@ func listVolumes(ctx context.Context, call *Call, n *Node) error {
 		}
 	}
 
-	table := tabwriter.NewWriter(call.Stdout, 0, 0, 3, ' ', 0)
+	table := newTable(call.Stdout)
 	fmt.Fprintln(table, "CLAIM\tNODE\tTRANSFER")
 
 	for row, err := range n.Claims.All(ctx) {
