@@ -90,11 +90,13 @@ func (s *server) checkMayForget(ctx context.Context, name string, opts RemoveOpt
 		return ErrNoStore
 	}
 
+	if err := s.checkServerIsMissed(ctx, name); err != nil {
+		return err
+	}
+
 	if s.parts.Store != nil && s.isPeer(name) {
-		if row, _ := s.Nodes.Get(ctx, name); !row.Value.Status.State.HasLease() { // DeleteRow refuses the others
-			if err := s.Store.CheckForget(ctx, name); err != nil {
-				return fmt.Errorf("cluster: %s stays: %w", name, err)
-			}
+		if err := s.Store.CheckForget(ctx, name); err != nil {
+			return fmt.Errorf("cluster: %s stays: %w", name, err)
 		}
 	}
 
