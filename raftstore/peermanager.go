@@ -28,6 +28,7 @@ type peerManager struct {
 	settings     *settingsReplicator
 	bootstrapper *bootstrap.Bootstrapper
 	names        *nameGuard
+	addresses    *addressGuard
 	wakeup       wakeup // for runPeerLoop
 	invalidHints atomic.Uint64
 
@@ -44,8 +45,9 @@ type peerManager struct {
 func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator, wake wakeup) *peerManager {
 	return &peerManager{
 		node: n, life: n.life, writes: writes, settings: settings, wakeup: wake,
-		names:   &nameGuard{node: n, confirmedAt: map[datadir.NodeID]time.Time{}},
-		planner: autopilot.Planner{Timing: autopilot.TimingFor(n.cfg.HeartbeatTimeout, n.cfg.DeadAfter)},
+		names:     &nameGuard{node: n, confirmedAt: map[datadir.NodeID]time.Time{}},
+		addresses: &addressGuard{rpc: n.rpc, log: n.log, wakeup: wake, trials: map[datadir.NodeID]*addressTrial{}},
+		planner:   autopilot.Planner{Timing: autopilot.TimingFor(n.cfg.HeartbeatTimeout, n.cfg.DeadAfter)},
 		bootstrapper: &bootstrap.Bootstrapper{
 			Node: n, Identity: n.dir.Identity, RPC: n.rpc, Peers: n.peerTable, Logger: n.log,
 			Join: n.cfg.Join, MayVote: n.acl.CanWriteAll, OnChange: wake.wakeLoop,
@@ -149,6 +151,7 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 		return true
 	}
 
+	pm.addresses.hideUnconfirmed(&v)
 	step, soon := pm.planner.NextStep(v)
 	for _, c := range pm.planner.NameConflicts {
 		pm.names.confirmConflict(c)

@@ -171,6 +171,53 @@ func TestStandbyThatHasJustStoppedGetsNoVote(t *testing.T) {
 	})
 }
 
+func TestVoterWithAWrongAddressStillHoldsTheMajority(t *testing.T) {
+	for _, mistake := range []string{"nobody's address", "another voter's address"} {
+		t.Run(mistake, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+				c := raftstoretest.New(t, 2)
+				leader, other := c.Leader(), c.Follower().Stats().Name
+
+				var cfg raftstore.Config
+				name := c.Add(func(added *raftstore.Config) { cfg = *added })
+				requestPromotion(t, ctx, c.Node(name), time.Minute)
+				c.Stop(name)
+
+				cfg.FS, cfg.Advertise = c.Disk(name), "192.0.2.1:7000"
+				if mistake == "another voter's address" {
+					cfg.Advertise = c.Addr(other)
+				}
+
+				mistaken, err := raftstore.Open(cfg)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer mistaken.Close()
+
+				time.Sleep(30 * time.Second)
+				if q := checkQuorum(t, ctx, leader); q.FailureTolerance() != 1 {
+					t.Fatalf("the quorum is %+v", q)
+				}
+
+				// The restart ends the connections that were made before the mistake.
+				c.Crash(leader.Stats().Name)
+				c.Stop(other)
+				c.Restart(other)
+				time.Sleep(30 * time.Second)
+
+				ctx, cancel := context.WithTimeout(ctx, time.Minute)
+				defer cancel()
+
+				for _, survivor := range []*raftstore.Store{mistaken, c.Node(other)} {
+					if _, err := survivor.Put(ctx, "/still", nil); err != nil {
+						t.Errorf("%s cannot write: %v", survivor.Stats().Name, err)
+					}
+				}
+			})
+		})
+	}
+}
+
 func TestLearnerThatKeepsRestartingGetsNoVote(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, _ context.Context) {
 		c := raftstoretest.New(t, 1)
