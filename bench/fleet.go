@@ -62,7 +62,7 @@ func defineFleetFlags() func(quick bool) fleetSettings {
 
 // fleetArea has the clusters that its rows share.
 type fleetArea struct {
-	small, middle, large, crowded, chart, compared fleetRun
+	small, middle, large, sparse, crowded, chart, compared fleetRun
 
 	kube    fleetFigures // nil until it has run
 	kubeErr error
@@ -85,8 +85,11 @@ func newFleetArea(s fleetSettings) *fleetArea {
 		})
 	}
 
+	sparse := withAgents(s.workers)
+	sparse.Pods = 3 * s.workers
+
 	return &fleetArea{
-		small: withAgents(100), middle: withAgents(s.middleWorkers), large: withAgents(s.workers),
+		small: withAgents(100), middle: withAgents(s.middleWorkers), large: withAgents(s.workers), sparse: sparse,
 		crowded: run(fleetSize{
 			Servers:   1,
 			Workers:   s.mostPods / 100,
@@ -146,7 +149,7 @@ const (
 	hundredWorkers   = "ours with 100 workers"
 )
 
-// rows come in six groups, each with the first word of its descriptions.
+// rows come in seven groups, each with the first word of its descriptions.
 func (a *fleetArea) rows() []row {
 	memory := fleetFigure{&a.crowded, "fill", "serverBytesPerPod", 1.0 / 1024}
 	crowded := fleetRow("crowded: the server's live memory for a pod", "KiB", "", figureAtMost(4), memory)
@@ -164,7 +167,11 @@ func (a *fleetArea) rows() []row {
 		both:   measureRestartAgainstStore,
 	}
 
-	return slices.Concat(a.largestRows(), a.middleRows(), []row{crowded, chart}, a.comparedRows(), []row{restart})
+	sparse := harmRow("sparse: all servers are killed and restart", &a.sparse, "restart-servers")
+
+	return slices.Concat(
+		a.largestRows(), []row{sparse}, a.middleRows(), []row{crowded, chart}, a.comparedRows(), []row{restart},
+	)
 }
 
 func (a *fleetArea) largestRows() []row {
