@@ -156,7 +156,11 @@ func (o *operator) bringUp(name string) {
 }
 
 func (o *operator) stopOne() (name string) {
-	if o.quorumOf(o.pick(true)).FailureTolerance() == 0 {
+	quorum, err := o.nodes[o.pick(true)].Store.CheckQuorum(o.limited(2 * failover))
+	if err != nil {
+		o.fail("%v", err)
+	}
+	if quorum.FailureTolerance() == 0 {
 		return ""
 	}
 
