@@ -50,10 +50,11 @@ begin_initramfs() {
 }
 
 # boot DIR MINUTES FLAG...: runs DIR/initramfs on one emulated CPU, without a network card. The guest can mount this machine's
-# root read-only, as "host". What it prints is also in DIR/console.
+# root read-only, as "host". What it prints is also in DIR/console. The CPU lacks three features that are slow to emulate.
 boot() {
 	(cd "$1/initramfs" && find . | busybox cpio -o -H newc) >"$1/initrd"
-	timeout "$2m" qemu-system-x86_64 -m 2G -cpu max -nographic -no-reboot -nic none -kernel "$kernels/boot/vmlinuz-$release" -initrd "$1/initrd" \
+	timeout "$2m" qemu-system-x86_64 -m 2G -cpu max,erms=off,la57=off,smap=off -nographic -no-reboot -nic none \
+		-kernel "$kernels/boot/vmlinuz-$release" -initrd "$1/initrd" \
 		-append 'console=ttyS0 quiet panic=-1 mitigations=off' \
 		-virtfs local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap "${@:3}" </dev/null | tee "$1/console"
 }
