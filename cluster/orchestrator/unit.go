@@ -3,6 +3,11 @@ package orchestrator
 import (
 	"context"
 	_ "embed"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -18,4 +23,45 @@ func printUnit(_ context.Context, call *Call) error {
 	)
 
 	return call.printf("%s", rename.Replace(systemdUnit))
+}
+
+// stopPodsUnit ends the unit that the program's unit has started for the pods. The unit stays while a node with another
+// directory may use it, since systemd would kill that node's pods.
+func (p *program) stopPodsUnit(ctx context.Context) error {
+	cgroup := p.podsUnitCgroup()
+	if cgroup == "" || hasPodProcesses("/sys/fs/cgroup"+cgroup) {
+		return nil
+	}
+
+	state, err := runSystemctl(ctx, "show", "--value", "--property=ActiveState", p.Name+".service")
+	if err == nil && slices.Contains([]string{"inactive", "failed"}, state) {
+		_, err = runSystemctl(ctx, "stop", p.Name+"-pods.service")
+	}
+	if err != nil {
+		return fmt.Errorf("stopping the unit %s-pods: %w", p.Name, err)
+	}
+
+	return nil
+}
+
+// hasPodProcesses ignores the child "node" of the unit's cgroup, which has the unit's own process.
+func hasPodProcesses(cgroupDir string) bool {
+	children, _ := os.ReadDir(cgroupDir) // the unit may just have ended
+	return slices.ContainsFunc(children, func(child os.DirEntry) bool {
+		events, _ := os.ReadFile(filepath.Join(cgroupDir, child.Name(), "cgroup.events")) // only a cgroup has the file
+		return child.Name() != "node" && strings.Contains(string(events), "populated 1")
+	})
+}
+
+func runSystemctl(ctx context.Context, args ...string) (output string, err error) {
+	var complaint strings.Builder
+	cmd := exec.CommandContext(ctx, "systemctl", args...)
+	cmd.Stderr = &complaint
+
+	printed, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("systemctl %s: %w: %s", args[0], err, strings.TrimSpace(complaint.String()))
+	}
+
+	return strings.TrimSpace(string(printed)), nil
 }

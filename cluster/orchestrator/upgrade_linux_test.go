@@ -19,10 +19,7 @@ import (
 
 var earlier = flag.String("earlier", "", "the `program` of a release, for the test of an upgrade; see .ci/upgrade")
 
-// inGuest is true in a virtual machine of .ci, where a test may start systemd.
-var inGuest = os.Getenv("CLUSTERPARTS_GUEST") != ""
-
-// installScript gives a machine its own /usr/local/bin and /etc/systemd/system, with the earlier program and its unit.
+// installScript gives a machine its own /usr/local/bin and /etc/systemd/system, with a program and its unit.
 // The new program lies in the working directory.
 const installScript = `mkdir bin bin.work units
 mount -t overlay -o lowerdir=/usr/local/bin,upperdir=$HOME/bin,workdir=$HOME/bin.work overlay /usr/local/bin
@@ -31,59 +28,33 @@ install %q /usr/local/bin/orchestrator
 orchestrator unit >/etc/systemd/system/orchestrator.service
 ln -s %q orchestrator`
 
-// systemdScript makes systemd the first process of a part of the machine, with no units but the orchestrator's.
-const systemdScript = `cd /etc/systemd/system
-for name in sysinit basic network network-online multi-user shutdown; do
-	printf '[Unit]\nDefaultDependencies=no\n' >$name.target
-done
-mkdir orchestrator.service.d
-cat >orchestrator.service.d/test.conf <<END
-[Service]
-Environment=ORCHESTRATOR_CONFIG=$ORCHESTRATOR_CONFIG PATH=$PATH
-StandardOutput=append:$HOME.log
-END
-
-echo +cpu +memory +pids >/sys/fs/cgroup/cgroup.subtree_control
-mkdir /sys/fs/cgroup/system
-cat >/run/init <<'END'
-umount /sys/fs/cgroup
-mount -t cgroup2 cgroup2 /sys/fs/cgroup
-export container=box SYSTEMD_GENERATOR_PATH=/none
-export SYSTEMD_UNIT_PATH=/run/systemd/transient:/run/systemd/system:/etc/systemd/system
-exec /usr/lib/systemd/systemd --unit=basic.target --log-target=console --log-level=warning --show-status=no
-END
-exec unshare --pid --fork --mount-proc sh -ec \
-	'echo 0 >/sys/fs/cgroup/system/cgroup.procs; exec unshare --cgroup sh -e /run/init'`
-
-const systemctlOfMachine = `nsenter --mount --pid --cgroup ` +
-	`--target "$(head -n 1 /sys/fs/cgroup/system/init.scope/cgroup.procs)" systemctl`
-
-// bootEarlierRelease returns machines that have the earlier program.
-func bootEarlierRelease(t *testing.T, names ...string) []*machine {
-	// No node may be missed on a slow machine, or its pods would be replaced.
-	settings := "failover: 1m"
-	if inGuest {
-		settings = "failover: 3m"
-	}
-
+// bootInstalled returns machines that have a program and its unit installed. In a guest, each has a systemd.
+func bootInstalled(t *testing.T, program string, names ...string) []*machine {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Minute)
 	t.Cleanup(cancel)
 
-	machines := bootProgram(t, "orchestrator", settings, names...)
+	// No node may be missed on a slow machine, or its pods would be replaced.
+	machines := bootProgram(t, "orchestrator", "failover: 1m", names...)
 	for _, m := range machines {
 		m.ctx = ctx //nolint:fatcontext // it replaces the context, and is not derived from it
 		m.Env = append(m.Env, "PATH=/usr/local/bin:"+os.Getenv("PATH"))
-		m.succeeds(fmt.Sprintf(installScript, *earlier, must(os.Executable())), "")
+		m.succeeds(fmt.Sprintf(installScript, program, must(os.Executable())), "")
 
 		if inGuest {
-			_, err := m.Start(ctx, nil, os.Stderr, "sh", "-ec", systemdScript)
-			m.check(err)
-			m.systemctl = systemctlOfMachine
-			m.awaits(m.systemctl+" is-active basic.target | grep -x active", "active")
+			m.startSystemd()
 		}
 	}
 
 	return machines
+}
+
+// handOverToUnit does what the tutorial says.
+func (m *machine) handOverToUnit() {
+	m.t.Helper()
+	m.stop()
+	m.controlUnit("enable --now")
+	m.awaits("sleep 1; orchestrator status && echo is-ready", "is-ready")
+	m.t.Logf("%s runs under its unit", m.Name)
 }
 
 const (
@@ -137,6 +108,28 @@ func listPodProcesses(machines []*machine) (pids []int) {
 	return pids
 }
 
+// awaitPods returns the first process of each pod of deployWeb, when all pods run.
+func awaitPods(machines []*machine) []int {
+	first := machines[0]
+	first.t.Helper()
+	getPods := curlAPI(first.succeeds("orchestrator token login", ""), "/api/v1/namespaces/default/pods")
+
+	for seconds := 1; ; seconds++ {
+		pids := listPodProcesses(machines)
+		if len(pids) == len(machines)+2 {
+			return pids
+		}
+
+		if seconds%30 == 0 {
+			states := first.succeeds(getPods+` | grep -oE '"(phase|reason|message)": ?"[^"]*"' | sort | uniq -c`, "")
+			first.t.Logf("%d pods run. The API says:\n%s", len(pids), states)
+		}
+
+		first.check(first.ctx.Err())
+		time.Sleep(time.Second)
+	}
+}
+
 // getWeb sends a request to a server's gateway, on a new connection.
 func getWeb(server *machine) error {
 	request := must(http.NewRequestWithContext(server.ctx, "GET", "http://"+server.Addr.String(), nil))
@@ -167,67 +160,134 @@ func awaitWeb(server *machine) {
 	}
 }
 
-// loadGateway fails the test for each request that fails until done is closed.
-func loadGateway(server *machine, done <-chan struct{}) {
-	for sent := 1; ; sent++ {
+// webLoad counts the requests that a test sends through the gateways of its servers.
+type webLoad struct {
+	servers []*machine
+
+	mu           sync.Mutex
+	sent, failed int
+	longest      time.Duration
+}
+
+// sendUntil fails the test for each request that fails until done is closed.
+func (l *webLoad) sendUntil(done <-chan struct{}, server *machine) {
+	for {
 		began := time.Now()
-		if err := getWeb(server); err != nil {
+		err := getWeb(server)
+		l.count(time.Since(began), err)
+		if err != nil {
 			server.t.Errorf("a request through %s fails: %v", server.Name, err)
 		}
 
-		// The pause leaves a slow machine most of its time.
 		select {
 		case <-done:
-			server.t.Logf("%d requests went through %s meanwhile", sent, server.Name)
 			return
-		case <-time.After(8 * time.Since(began)):
+		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }
 
+func (l *webLoad) count(took time.Duration, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	l.sent++
+	l.longest = max(l.longest, took)
+	if err != nil {
+		l.failed++
+	}
+}
+
+func (l *webLoad) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	return fmt.Sprintf("%d requests, of which %d have failed; the longest took %v",
+		l.sent, l.failed, l.longest.Round(time.Millisecond))
+}
+
 // whileOthersServe changes one machine, which may be nil, under load on the gateways of the other servers.
-func whileOthersServe(servers []*machine, changed *machine, change func()) {
+func (l *webLoad) whileOthersServe(changed *machine, change func()) {
 	var clients sync.WaitGroup
 	defer clients.Wait()
 
 	done := make(chan struct{})
 	defer close(done)
 
-	for _, server := range servers {
+	for _, server := range l.servers {
 		if server != changed {
-			clients.Go(func() { loadGateway(server, done) })
+			clients.Go(func() { l.sendUntil(done, server) })
 		}
 	}
 
 	change()
-	if slices.Contains(servers, changed) {
+	if slices.Contains(l.servers, changed) {
 		awaitWeb(changed)
 	}
 }
 
-// startWebCluster returns when three servers and a worker run under their units, and all gateways reach the pods.
-func startWebCluster(machines []*machine) (getSecrets string) {
-	first := machines[0]
-	getSecrets = formCluster(first, machines[1:]...)
+// webCluster is three servers and a worker that run under their units, with the pods of deployWeb.
+type webCluster struct {
+	t          *testing.T
+	machines   []*machine
+	pods       []int // the first process of each
+	getSecrets string
+}
+
+// startWebCluster returns when all gateways reach the pods.
+func startWebCluster(t *testing.T, program string) *webCluster {
+	c := &webCluster{t: t, machines: bootInstalled(t, program, "s1", "s2", "s3", "w1")}
+	first := c.machines[0]
+	c.getSecrets = formCluster(first, c.machines[1:]...)
 	first.awaits("sleep 5; orchestrator status", "Voting servers: 3.")
 
-	// As the tutorial hands the nodes over to systemd.
-	for _, m := range machines {
-		m.stop()
-		m.controlUnit("enable --now")
-		m.awaits("sleep 1; orchestrator status && echo is-ready", "is-ready")
+	for _, m := range c.machines {
+		m.handOverToUnit()
 	}
 
 	deployWeb(first)
-	for len(listPodProcesses(machines)) < len(machines)+2 {
-		first.check(first.ctx.Err())
-		time.Sleep(time.Second)
-	}
-	for _, server := range machines[:3] {
+	c.pods = awaitPods(c.machines)
+	for _, server := range c.machines[:3] {
 		awaitWeb(server)
 	}
 
-	return getSecrets
+	return c
+}
+
+// changeAll calls change for one machine after the other, under load. Each machine must then run the program.
+func (c *webCluster) changeAll(order []*machine, program string, change func(*machine)) {
+	began := time.Now()
+	load := &webLoad{servers: c.machines[:3]}
+
+	for _, m := range order {
+		load.whileOthersServe(m, func() { change(m) })
+		m.expectProgram(program)
+		c.t.Logf("after %s: %v", m.Name, load)
+	}
+
+	// A leader that replaces a pod may do so only some time after the last restart.
+	load.whileOthersServe(nil, func() { time.Sleep(20 * time.Second) })
+	if after := listPodProcesses(c.machines); !slices.Equal(c.pods, after) {
+		c.t.Fatalf("the pods' processes were %v, and are %v", c.pods, after)
+	}
+
+	c.machines[0].succeeds(c.getSecrets, secretValue)
+	c.t.Logf("all %d pods have kept their processes for %v, with %v",
+		len(c.pods), time.Since(began).Round(time.Second), load)
+}
+
+// expectProgram looks at the running process if the machine has a systemd to name that process.
+func (m *machine) expectProgram(program string) {
+	m.t.Helper()
+	if !inGuest {
+		m.succeeds(fmt.Sprintf("cmp -n 65536 /usr/local/bin/orchestrator %q", program), "")
+		return
+	}
+
+	const script = `cmp -n 65536 /proc/$(systemctl show --value -p MainPID orchestrator)/exe %q
+		systemctl show --value -p NRestarts orchestrator`
+	restarts := m.succeeds(underSystemd(fmt.Sprintf(script, program)), "")
+	m.t.Logf("systemd has restarted the node on %s by itself %s times", m.Name, restarts)
 }
 
 func TestRunbookUpgradeAndTheWayBack(t *testing.T) {
@@ -238,42 +298,30 @@ func TestRunbookUpgradeAndTheWayBack(t *testing.T) {
 		t.Skip(err)
 	}
 
-	machines := bootEarlierRelease(t, "s1", "s2", "s3", "w1")
-	first, servers := machines[0], machines[:3]
-	getSecrets := startWebCluster(machines)
-
-	pods := listPodProcesses(machines)
-	cgroup := readText(fmt.Sprintf("/proc/%d/cgroup", pods[0]))
-	isInUnitOfPods := strings.HasPrefix(cgroup, "0::") && strings.Contains(cgroup, "/orchestrator-pods.service/")
-	if inGuest && !isInUnitOfPods {
-		t.Errorf("a pod is in the cgroup %s", cgroup)
+	c := startWebCluster(t, *earlier)
+	s1, s2, s3, w1 := c.machines[0], c.machines[1], c.machines[2], c.machines[3]
+	if inGuest {
+		expectInUnitOfPods(t, c.pods)
 	}
 
-	changeAll := func(order []*machine, program string, open func() *runbook) {
-		for _, m := range order {
-			book := open()
-			book.machines["node"] = m
-			whileOthersServe(servers, m, book.follow)
-			m.succeeds(fmt.Sprintf("cmp -n 65536 /usr/local/bin/orchestrator %q", program), "")
-		}
-
-		// A leader that replaces a pod may do so only some time after the last restart.
-		whileOthersServe(servers, nil, func() { time.Sleep(20 * time.Second) })
-		if after := listPodProcesses(machines); !slices.Equal(pods, after) {
-			t.Fatalf("the pods' processes were %v, and are %v", pods, after)
-		}
-		first.succeeds(getSecrets, secretValue)
-	}
-
-	openRunbook(t, runbooksPage, "Upgrade", first).follow()
-	changeAll(machines, must(os.Executable()), func() *runbook {
-		return openRunbook(t, runbooksPage, "Upgrade one node")
+	openRunbook(t, runbooksPage, "Upgrade", s1).follow()
+	c.changeAll(c.machines, must(os.Executable()), func(m *machine) {
+		book := openRunbook(t, runbooksPage, "Upgrade one node")
+		book.machines["node"] = m
+		book.follow()
 	})
-	first.awaits("orchestrator status", "1 server may fail.")
+	s1.awaits("orchestrator status", "1 server may fail.")
 
-	backwards := slices.Clone(machines)
-	slices.Reverse(backwards)
-	changeAll(backwards, *earlier, func() *runbook {
-		return openRunbook(t, runbooksPage, "Go back to the previous version")
+	c.changeAll([]*machine{w1, s3, s2, s1}, *earlier, func(m *machine) {
+		// Of the runbook's two ways, s3 waits until its ports are no longer held, and the other servers free theirs.
+		if m == s1 || m == s2 {
+			book := openRunbook(t, gatewayPage, "Free the ports at once")
+			book.machines["s1"] = m
+			book.follow()
+		}
+
+		book := openRunbook(t, runbooksPage, "Go back to the previous version")
+		book.machines["node"] = m
+		book.follow()
 	})
 }
