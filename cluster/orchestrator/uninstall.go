@@ -69,7 +69,11 @@ func uninstallNode(ctx context.Context, call *Call) error {
 		return call.printf("The node in %s can be removed.\n", s.Dir)
 	}
 
-	return call.printf("%s", call.describeRemoval(report))
+	if err := call.printf("%s", call.describeRemoval(report)); err != nil {
+		return err
+	}
+
+	return call.program.stopPodsUnit(ctx)
 }
 
 func (c *Call) uninstallSteps() []uninstall.Step {
@@ -104,9 +108,6 @@ func (c *Call) describeRemoval(report uninstall.Report) string {
 
 	if report.Role != "" {
 		text += fmt.Sprintf("If its cluster goes on, run \"%s forget %s\" on a server.\n", name, s.Name)
-	}
-	if c.program.podsUnitCgroup() != "" {
-		text += fmt.Sprintf("Run \"systemctl stop %s-pods\" to end the unit of its pods.\n", name)
 	}
 
 	return text
