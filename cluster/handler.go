@@ -34,7 +34,7 @@ import (
 //
 // The handler reads only this node's memory, so it also answers before the node is ready, without a majority, and after
 // Close. No work is done between requests, with one exception: a request makes the node fetch, for the next request,
-// the [Node.Usage] of the selected pods from at most 200 nodes, and the counters of the servers' gateways.
+// the [Node.Usage] of the selected pods from at most 200 nodes, and the counters of all gateways.
 //
 // All viewers share one state, which is computed at most twice a second, and less often if computing would take more
 // than about a tenth of the time. Each state serves 32 different queries; further queries get status 429 until the next

@@ -11,7 +11,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/dispatcher"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
-	"github.com/clusterparts/clusterparts/cluster/internal/usage"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -54,7 +53,6 @@ func (s *server) start() {
 // serveRequests begins to answer other nodes, workers and clients.
 func (s *server) serveRequests() {
 	requests := s.nodeRequests()
-	requests[usage.TrafficRequest] = usage.TrafficHandler(s.ingressStats)
 
 	if d := s.dispatcher; d != nil {
 		requests[dispatcher.BarrierRequest] = d.AcceptBarrier
@@ -68,16 +66,6 @@ func (s *server) serveRequests() {
 
 	requests[barrier.Request] = s.hub.Accept
 	s.loops.Go(func() { s.peers.Serve(s.ctx, requests) })
-}
-
-// ingressStats returns the Stats of the ingress addon, or nil.
-func (s *server) ingressStats() any {
-	for _, a := range s.attachedAddons() {
-		if a.name == "ingress" && a.Stats != nil {
-			return a.Stats()
-		}
-	}
-	return nil
 }
 
 // closeAfter stops the node when the part that it cannot do without has stopped.

@@ -4,8 +4,10 @@ import (
 	"context"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/usage"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // Usage is the CPU and memory that a pod uses on its node.
@@ -63,13 +65,37 @@ func (w *wiring) newUsageCollector() *usage.Collector {
 			}
 			return ""
 		},
-		Servers: func() (names []string) {
-			for _, row := range w.caches.Load().Nodes.All() {
-				if row.Value.Status.State == Up && !row.Value.Status.Worker {
-					names = append(names, row.Key)
-				}
-			}
-			return names
-		},
+		Gateways: w.listGateways,
 	})
+}
+
+// listGateways returns the servers that are up, and of the many workers only those whose gateway serves.
+func (w *wiring) listGateways(ctx context.Context) (names []string) {
+	serves := map[string]bool{}
+	if w.Store != nil {
+		presences := raftstore.Range{Prefix: schema.Gateways, KeysOnly: true}
+		for kv, err := range w.Store.Range(ctx, presences, raftstore.Local()) {
+			if err == nil {
+				serves[strings.TrimPrefix(kv.Key, schema.Gateways)] = true
+			}
+		}
+	}
+
+	for _, row := range w.caches.Load().Nodes.All() {
+		if row.Value.Status.State == Up && (!row.Value.Status.Worker || serves[row.Key]) {
+			names = append(names, row.Key)
+		}
+	}
+
+	return names
+}
+
+// ingressStats returns the Stats of the ingress addon, or nil.
+func (w *wiring) ingressStats() any {
+	for _, a := range w.attachedAddons() {
+		if a.name == "ingress" && a.Stats != nil {
+			return a.Stats()
+		}
+	}
+	return nil
 }

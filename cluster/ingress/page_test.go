@@ -48,3 +48,27 @@ func TestPageAddsUpTheRequestsOfAllGateways(t *testing.T) {
 		}
 	})
 }
+
+func TestPageCountsTheRequestsThroughAWorker(t *testing.T) {
+	simulateEdge(t, ingress.Config{}, func(l *lab) {
+		l.openShop("n1")
+
+		for _, server := range []string{"n1", "n2", "n3"} { // two of them reach the worker through the third
+			var page struct{ Traffic struct{ Requests float64 } }
+			tick := time.Tick(time.Second)
+			for range 8 {
+				<-tick
+				answer := httptest.NewRecorder()
+				l.Node(server).Handler().ServeHTTP(answer, httptest.NewRequest("GET", "/state.json", nil))
+				l.check(nil, json.Unmarshal(answer.Body.Bytes(), &page))
+
+				time.Sleep(300 * time.Millisecond)
+				l.get("w1", "https://shop.test/")
+			}
+
+			if page.Traffic.Requests != 1 {
+				l.Errorf("the page of %s has %v requests a second", server, page.Traffic.Requests)
+			}
+		}
+	})
+}

@@ -31,6 +31,8 @@ const (
 	Abandoned = prefix + "abandoned/" // see AbandonedKey
 	Transfers = prefix + "transfers/" // package mover's, by ID
 
+	Gateways = prefix + "ingress/gateways/" // package ingress's, by the node whose gateway serves
+
 	HasImageNodes = prefix + "hasimagenodes" // empty; it exists once a node that runs images has joined
 
 	// These are of packages workload and state.

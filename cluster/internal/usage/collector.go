@@ -1,7 +1,7 @@
 // Package usage measures the CPU and memory that pods use, and the requests that gateways serve.
 //
 // Nothing is written to the store, and nothing is measured until somebody asks. Each node answers for its own pods with
-// a [Meter], and each server for its gateway with [TrafficHandler]. A [Collector] asks the nodes and caches their
+// a [Meter], and for its gateway with [TrafficHandler]. A [Collector] asks the nodes and caches their
 // answers for autoscalers, the dashboard and callers of Node.Usage.
 package usage
 
@@ -42,9 +42,9 @@ type Config struct {
 	IsUp func(node string) bool
 	// NodeOf returns the node on which a pod is placed, or "" if the pod is unknown.
 	NodeOf func(podKey string) string
-	// Servers returns the names of the servers that are up.
-	Servers func() []string
-	Logger  *slog.Logger
+	// Gateways returns the names of the nodes that are up and may have a gateway.
+	Gateways func(context.Context) []string
+	Logger   *slog.Logger
 }
 
 // Collector asks nodes for the usage of their pods and for their traffic, and caches the answers. It is safe for

@@ -34,10 +34,10 @@ func collectFrom(t *testing.T, handlers map[string]peer.Handler) (*Collector, *a
 		Dial: func(ctx context.Context, to, request string, args any) (*peer.Conn, error) {
 			return node.Dial(ctx, to, netip.AddrPort{}, request, args)
 		},
-		IsUp:    func(node string) bool { return node == "n1" },
-		NodeOf:  func(key string) string { return map[string]string{"default/a": "n1", "default/b": "n2"}[key] },
-		Servers: func() []string { return []string{"n1"} },
-		Logger:  slog.New(slog.DiscardHandler),
+		IsUp:     func(node string) bool { return node == "n1" },
+		NodeOf:   func(key string) string { return map[string]string{"default/a": "n1", "default/b": "n2"}[key] },
+		Gateways: func(context.Context) []string { return []string{"n1"} },
+		Logger:   slog.New(slog.DiscardHandler),
 	}), requests
 }
 

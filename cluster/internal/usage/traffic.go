@@ -16,16 +16,16 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// TrafficRequest is the name under which a server serves [TrafficHandler]. The reply is followed by a line with a
+// TrafficRequest is the name under which a node serves [TrafficHandler]. The reply is followed by a line with a
 // routeCount for each route that has been used, and by an empty routeCount.
 const TrafficRequest = "traffic"
 
 const (
-	trafficLifetime = 2 * time.Second // a server is asked no more often
-	maxRoutes       = 1 << 16         // in one server's answer
+	trafficLifetime = 2 * time.Second // a node is asked no more often
+	maxRoutes       = 1 << 16         // in one node's answer
 )
 
-// Traffic is what the gateways of all servers serve on one route, per second.
+// Traffic is what all gateways serve on one route, per second.
 type Traffic struct {
 	Requests float64 `json:"requests"`
 	Errors   float64 `json:"errors"` // responses with a status of 500 or more
@@ -37,7 +37,7 @@ type routeCount struct {
 	ServerErrors uint64 `json:"serverErrors"`
 }
 
-// TrafficHandler returns the handler of [TrafficRequest]. ingressStats returns the server's ingress.Stats, or nil.
+// TrafficHandler returns the handler of [TrafficRequest]. ingressStats returns the node's ingress.Stats, or nil.
 func TrafficHandler(ingressStats func() any) peer.Handler {
 	serve := func(_ context.Context, c *peer.Conn) error {
 		_ = c.SetDeadline(time.Now().Add(answerTimeout))
@@ -91,7 +91,7 @@ func sumByRoute(rules map[string]routeCount) map[string]routeCount {
 	return counts
 }
 
-// trafficSample has the counters of all servers that have answered, and their rates since the previous sample.
+// trafficSample has the counters of all nodes that have answered, and their rates since the previous sample.
 type trafficSample struct {
 	time   time.Time
 	counts map[string]map[string]routeCount // by node and route
@@ -111,7 +111,7 @@ func (c *Collector) fetchTraffic(ctx context.Context) {
 	var g errgroup.Group
 	g.SetLimit(maxConcurrent)
 
-	for _, node := range c.cfg.Servers() {
+	for _, node := range c.cfg.Gateways(ctx) {
 		g.Go(func() error {
 			counts := c.askForTraffic(ctx, node)
 
