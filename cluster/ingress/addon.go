@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress/internal/holder"
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/internal/watch"
@@ -28,7 +29,7 @@ const (
 	prefix          = workload.Prefix + "ingress/"
 	election        = prefix + "leader"
 	cookieKey       = prefix + "cookie-key"
-	gatewayPrefix   = prefix + "gateways/"   // by node: a presence, on its lease
+	gatewayPrefix   = schema.Gateways        // by node: a presence, on its lease
 	challengePrefix = prefix + "challenges/" // by token
 )
 
@@ -249,7 +250,12 @@ func (a *addon) waitOwnGateway(ctx context.Context, rev uint64) error {
 
 // shutdown takes the gateway out of the statuses and of its service.
 func (a *addon) shutdown(ctx context.Context) error {
-	err := errors.Join(a.leading.End(ctx), a.present.End(ctx))
+	err := a.leading.End(ctx)
+	if a.staysEndpoint(ctx) {
+		return errors.Join(err, a.plane.beginShutdown(ctx))
+	}
+
+	err = errors.Join(err, a.present.End(ctx))
 
 	limited, cancel := context.WithTimeout(ctx, a.plane.graceWithin(ctx))
 	defer cancel()

@@ -45,7 +45,8 @@ type Config struct {
 	ACME *ACME
 	// Service is the key, namespace/name, of a service without a selector. The gateways become the endpoints of the
 	// service: each of its ports leads to its TargetPort on the nodes' addresses. A service of type LoadBalancer so
-	// gives all gateways one address, which the statuses of routes then report. Default: none.
+	// gives all gateways one address, which the statuses of routes then report. A gateway that shuts down leaves the
+	// service, unless the gateway is the last one and has HoldPorts. Default: none.
 	Service string
 	// Grace is how long Node.Shutdown lets requests finish. Shutdown uses at most half of the time that its context
 	// leaves. Default 10 s.

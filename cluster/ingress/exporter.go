@@ -13,6 +13,7 @@ import (
 type exporter struct {
 	last     *snapshot                       // nil before the first
 	isStale  bool                            // more than endpoints has changed since last
+	inputs   map[string]bool                 // the objects that the routes or their statuses read, as of last
 	services map[string]clusterparts.Service // all, with their endpoints
 	changed  map[string]bool                 // the services of last that have changed since
 }
@@ -20,6 +21,9 @@ type exporter struct {
 func newExporter() exporter {
 	return exporter{isStale: true, services: map[string]clusterparts.Service{}, changed: map[string]bool{}}
 }
+
+// mayRead reports whether the routes or their statuses may depend on the Secret, ConfigMap or Namespace with a key.
+func (e *exporter) mayRead(key string) bool { return e.isStale || e.inputs[key] }
 
 func (e *exporter) setService(s clusterparts.Service) {
 	e.services[s.Key()] = s
@@ -75,12 +79,32 @@ func (f *feeder) export() (*snapshot, uint64) {
 	return e.last, f.revision
 }
 
+// noteInputs adds the Secrets that ACME is to fill, since the translation skips those of a refused host. It needs mu.
+func (f *feeder) noteInputs(needed []string) {
+	inputs := map[string]bool{}
+	for _, key := range needed {
+		inputs[key] = true
+	}
+
+	for _, s := range f.sources {
+		if s.isServed() && asksForCertificates(s.lastValid) {
+			for secret := range listSecretHosts(s.lastValid) {
+				inputs["Secret/"+secret] = true
+			}
+		}
+	}
+
+	f.exporter.inputs = inputs
+}
+
 // encodeRows takes all routes, but only the other objects that these need. It needs mu.
 func (f *feeder) encodeRows() (rows, error) {
 	needed, err := kube.Dependencies(f.listObjects(), f.options)
 	if err != nil {
 		return nil, err
 	}
+
+	f.noteInputs(needed)
 
 	if f.options.ExtendRoute != nil || f.options.ExtendSpec != nil { // these may lead to any service
 		for key := range f.exporter.services {

@@ -282,7 +282,8 @@ func (f *feeder) noteService(key string) {
 
 func (f *feeder) setMaterial(manifest []byte) {
 	o, _ := kube.Decode(manifest) // the controller logs what is wrong with it
-	f.materials[o.Key()], f.isDirty = o, true
+	f.materials[o.Key()] = o
+	f.noteMaterial(o.Key())
 	if f.sources[o.Key()] == nil {
 		_ = f.controller.SetObject(o)
 	}
@@ -291,7 +292,15 @@ func (f *feeder) setMaterial(manifest []byte) {
 func (f *feeder) deleteMaterial(key string) {
 	delete(f.materials, key)
 	_ = f.controller.DeleteObject(key) // it fails only when it is closed
-	f.isDirty = true
+	f.noteMaterial(key)
+}
+
+// noteMaterial spares the exporter and the leader a translation of all routes for an object that no route reads. The
+// controller has the object all the same, for a later route.
+func (f *feeder) noteMaterial(key string) {
+	if f.exporter.mayRead(key) {
+		f.isDirty = true
+	}
 }
 
 // loadSecret takes a Secret as it is now. One that this node cannot read counts as missing, so that what it guards

@@ -57,15 +57,22 @@ func newIssuer(f *feeder, held *raftstore.Held) *issuer {
 	return &issuer{feeder: f, held: held, wake: make(chan struct{}, 1), orders: map[string]*order{}}
 }
 
+func namedIssuer(o kube.Object) string {
+	return cmp.Or(o.Annotation("cert-manager.io/cluster-issuer"), o.Annotation("cert-manager.io/issuer"))
+}
+
+func asksForCertificates(o kube.Object) bool {
+	return namedIssuer(o) != "" || o.Annotation(annotationACME) == "true"
+}
+
 // collectRequests adds to wanted the hosts for which a valid object asks for certificates, by Secret. It returns the
 // problems with them.
 func (i *issuer) collectRequests(o kube.Object, wanted map[string][]string) (problems []string) {
-	named := cmp.Or(o.Annotation("cert-manager.io/cluster-issuer"), o.Annotation("cert-manager.io/issuer"))
-	if named == "" && o.Annotation(annotationACME) != "true" {
+	if !asksForCertificates(o) {
 		return nil
 	}
 
-	requests := listSecretHosts(o)
+	named, requests := namedIssuer(o), listSecretHosts(o)
 	i.ordersMu.Lock()
 	defer i.ordersMu.Unlock()
 

@@ -121,6 +121,22 @@ func (a *addon) deleteOffer(tx *raftstore.Tx, node string) error {
 	return err
 }
 
+// staysEndpoint reports whether the gateway stays in Config.Service through a shutdown, until its lease ends. A service
+// without endpoints refuses the connections that could wait at the held ports.
+func (a *addon) staysEndpoint(ctx context.Context) bool {
+	if a.Service == "" || a.HoldPorts == 0 {
+		return false
+	}
+
+	for row, err := range a.presences().All(ctx, raftstore.Local()) {
+		if err != nil || row.Key != a.node.Name() {
+			return false
+		}
+	}
+
+	return true
+}
+
 // withdraw returns when no node sends to this gateway any more.
 func (a *addon) withdraw(ctx context.Context) error {
 	rev, err := a.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return a.deleteOffer(tx, a.node.Name()) })

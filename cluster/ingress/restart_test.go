@@ -10,14 +10,17 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func simulateWith(t *testing.T, local cluster.LocalConfig, cfg ingress.Config, test func(*lab)) {
@@ -202,4 +205,36 @@ func serveText(listener net.Listener, text string) (stop func()) {
 
 	go server.Serve(listener)
 	return func() { server.Close() }
+}
+
+// A service without endpoints refuses connections, whereas they wait at the held ports of an endpoint.
+func TestTheLastGatewayStaysAnEndpointThroughItsShutdown(t *testing.T) {
+	cfg := ingress.Config{Service: "default/gateways", HoldPorts: time.Minute}
+	local := cluster.LocalConfig{Configure: func(c *cluster.Config) {
+		if c.Name == "n1" {
+			c.Addons = nil
+		}
+	}}
+
+	simulateWith(t, local, cfg, func(l *lab) {
+		l.check(l.n.Services.Put(l.ctx, "default/gateways", clusterparts.Service{
+			Ports: []clusterparts.ServicePort{{Port: 80}},
+		}))
+
+		endpoints := func() (nodes []string) {
+			for row, err := range l.n.Slices.All(l.ctx, raftstore.Local()) {
+				l.check(nil, err)
+				nodes = append(nodes, row.Value.Endpoints[0].Node)
+			}
+			return nodes
+		}
+		l.eventually("both gateways are endpoints", func() bool { return len(endpoints()) == 2 })
+
+		for _, node := range []string{"n2", "n3"} {
+			_ = l.Node(node).Shutdown(l.ctx) // the last voters may fail to hand over
+			if got := endpoints(); !slices.Equal(got, []string{"n3"}) {
+				l.Errorf("after the shutdown of %s the endpoints are on %v", node, got)
+			}
+		}
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,6 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/service/gateway"
+	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
 
 var edge = clusterparts.Labels{"role": "edge"}
@@ -298,4 +301,49 @@ func TestAWorkerServesItsSavedRoutesWithoutServers(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The snapshot and the statuses are made after the same changes. The translation for the statuses calls only
+// ExtendRoute. A controller with hooks translates after any change and calls both hooks, so those calls cancel out.
+func TestOnlyTheSecretsOfRoutesCostATranslation(t *testing.T) {
+	var translations atomic.Int64
+	var cfg ingress.Config
+	cfg.Options.ExtendRoute = func(kube.Object, string, *gateway.Route) error {
+		translations.Add(1)
+		return nil
+	}
+	cfg.Options.ExtendSpec = func(*gateway.Spec) error {
+		translations.Add(-1)
+		return nil
+	}
+
+	simulateEdge(t, cfg, func(l *lab) {
+		secret := l.openShop("n1")
+		l.check(l.n.Secrets.Delete(l.ctx, "default/shop"))
+		time.Sleep(10 * time.Second)
+
+		before := translations.Load()
+		for round := range 3 {
+			data := map[string][]byte{"round": {byte(round)}}
+			l.check(l.n.Secrets.Put(l.ctx, "default/database", cluster.Secret{Data: data}))
+			l.check(l.n.ConfigMaps.Put(l.ctx, "default/database", cluster.ConfigMap{}))
+			l.check(l.n.ConfigMaps.Delete(l.ctx, "default/database"))
+			time.Sleep(3 * time.Second)
+		}
+
+		if more := translations.Load() - before; more != 0 {
+			l.Errorf("objects that no route reads have cost %d translations", more)
+		}
+
+		// The route has looked for this Secret in vain.
+		rev, err := l.n.Secrets.Put(l.ctx, "default/shop", secret)
+		l.check(nil, err)
+		l.check(nil, l.n.WaitRevision(l.ctx, rev))
+
+		for _, node := range []string{"n1", "w1"} {
+			if host := l.certifiedHost(node); host != "shop.test" {
+				l.Errorf("%s has a certificate for %s", node, host)
+			}
+		}
+	})
 }
