@@ -23,6 +23,9 @@ const addonName = "loadbalancer"
 // Addon returns the addon "loadbalancer". The same value may be given to several nodes. The nodes that have the addon
 // share the addresses, and one server assigns the addresses and calls the Provider.
 //
+// Each node saves the addresses that it could serve in the subdirectory "loadbalancer" of the node's directory, for a
+// restart without a majority.
+//
 // With this addon, cluster.Open may return joined *clusterparts.FieldErrors for cfg, cluster.ErrNoStore, and the errors
 // of announce.Open.
 func Addon(cfg Config) cluster.Addon {
@@ -32,20 +35,14 @@ func Addon(cfg Config) cluster.Addon {
 			return cluster.Attachment{}, err
 		}
 
-		return cluster.Attachment{
-			Run:         a.run,
-			ServeWorker: a.serveWorker,
-			Shutdown:    a.shutdown,
-			Stats:       a.stats,
-			Close:       a.close,
-		}, nil
+		return a.attachment(), nil
 	}}
 }
 
 // Stats is the addon's entry in cluster.Stats.
 type Stats struct {
 	Leads     bool // this node assigns the addresses
-	Announced int  // addresses that this node attracts
+	Announced int  // addresses that the cluster has given to this node; Announcer.Standby counts the others
 	Announcer announce.Stats
 }
 
@@ -56,6 +53,7 @@ type addon struct {
 	ttl       time.Duration                      // of leases
 	announcer atomic.Pointer[announce.Announcer] // nil without a Pool, or with the application's Announce
 	guest     atomic.Pointer[client.Client]      // of a worker, while it offers itself
+	standby   *standby
 
 	leading, announcing duty.Duty
 	leads, leaving      atomic.Bool
@@ -78,11 +76,24 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 		log:    own.Logger.With("addon", "loadbalancer"),
 		ttl:    timing.For(own.Failover).Lease,
 	}
+	a.standby = newStandby(a)
+
 	if n.Store == nil {
 		return a, nil
 	}
 
 	return a, a.openAnnouncer()
+}
+
+func (a *addon) attachment() cluster.Attachment {
+	return cluster.Attachment{
+		Run:         a.run,
+		ServeWorker: a.serveWorker,
+		Shutdown:    a.shutdown,
+		Stats:       a.stats,
+		Close:       a.close,
+		Remove:      a.standby.file.remove,
+	}
 }
 
 func (a *addon) openAnnouncer() error {
@@ -100,6 +111,7 @@ func (a *addon) openAnnouncer() error {
 	}
 
 	a.announcer.Store(announcer)
+	a.standby.use(announcer.SetStandby)
 	a.Announce = func(ctx context.Context, addrs []netip.Addr) error {
 		err := announcer.Set(ctx, addrs)
 		if _, isAddress := errors.AsType[*clusterparts.FieldError](err); isAddress { // the others are set
@@ -113,11 +125,19 @@ func (a *addon) openAnnouncer() error {
 }
 
 func (a *addon) run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	a.standByAtStart(ctx)
+	wg.Go(func() { a.standby.run(ctx) })
+
 	if err := a.node.WaitReady(ctx); err != nil {
 		return err
 	}
 
-	var wg sync.WaitGroup
 	offer := a.announceAsWorker
 	if a.node.Store != nil {
 		offer = func(ctx context.Context) error { return a.announceOwn(ctx, a.node.Store) }
@@ -132,13 +152,41 @@ func (a *addon) run(ctx context.Context) error {
 		a.announcing.Run(ctx, a.ttl, a.log, "announcing addresses", offer)
 	}
 
-	wg.Wait()
 	<-ctx.Done()
 	return nil
 }
 
-// shutdown goes on announcing until the others have taken over.
+// standByAtStart covers the time until the node is ready, which needs a majority.
+func (a *addon) standByAtStart(ctx context.Context) {
+	// A server has no services until then, so only the rules that it has left in the kernel can serve the addresses.
+	canServe := a.node.Config().PodNetwork.Mode == cluster.Namespaces
+	if a.node.IsWorker() {
+		canServe = a.Workers != nil
+	}
+	if !canServe || !a.usesPools() {
+		return
+	}
+
+	saved, err := a.standby.file.load()
+	if len(saved) > 0 {
+		err = a.openAnnouncer()
+	}
+	if err != nil {
+		a.log.Warn("no address is announced until the cluster answers", "error", err)
+		return
+	}
+
+	if len(saved) > 0 {
+		a.standby.beginWith(ctx, saved)
+	}
+}
+
+// shutdown goes on announcing until the others have taken over. If no other node can, the node stands by until it is
+// closed.
 func (a *addon) shutdown(ctx context.Context) error {
+	a.leaving.Store(true)
+	a.standby.beginForGood(ctx)
+
 	var err error
 	if guest := a.guest.Load(); guest != nil {
 		err = a.handOver(ctx, guest)

@@ -25,7 +25,7 @@ type leasingStore interface {
 }
 
 // announceOwn offers this node as an announcer, and announces what the leader gives it for as long as the offer's lease
-// lives. The leader gives an address to another node only after that, so a node that is cut off is silent by then.
+// lives. The leader gives an address to another node only after that, so a node that is cut off only stands by then.
 func (a *addon) announceOwn(ctx context.Context, store leasingStore) error {
 	return duty.WithLease(ctx, store, a.ttl, func(ctx context.Context, lease raftstore.LeaseID) error {
 		if a.leaving.Load() {
@@ -42,47 +42,79 @@ func (a *addon) announceOwn(ctx context.Context, store leasingStore) error {
 		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.ttl)
 		defer cancel()
 
+		a.standby.begin(ending) // first, so that the node's own addresses have no gap
+
 		return errors.Join(err, a.setAnnounced(ending, nil))
 	})
 }
 
 func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
-	var services atomic.Pointer[[]string] // the keys of own, at the last sync
+	var services atomic.Pointer[[]string] // to fetch, as of the last sync
 	services.Store(new([]string))
 	if a.node.IsWorker() {
 		defer a.startFetching(ctx, &services)()
 	}
 
-	own := map[string][]netip.Addr{} // by service
+	statuses := map[string]Status{} // of the pools' services
+	hasChanged := true
 	var announced []netip.Addr
 	isFirst := true // the application's Announce may have state from before a crash
 	sync := func(rev uint64) error {
-		services.Store(new(slices.Collect(maps.Keys(own))))
+		if !hasChanged {
+			return nil
+		}
+		hasChanged = false
 
-		addrs := slices.Concat(slices.Collect(maps.Values(own))...)
-		slices.SortFunc(addrs, netip.Addr.Compare)
+		addrs, own, others := splitStatuses(statuses, a.node.Name())
+		services.Store(new(slices.Concat(own, others[:min(len(others), maxStandbyFetches)])))
+		defer a.standby.setStatuses(maps.Clone(statuses)) // last, so that no address of this node has a gap
 
-		addrs = slices.Compact(addrs)
 		if slices.Equal(addrs, announced) && !isFirst {
 			return nil
 		}
 
 		if slices.ContainsFunc(addrs, func(addr netip.Addr) bool { return !slices.Contains(announced, addr) }) {
-			a.prepareProxy(ctx, rev, *services.Load())
+			a.prepareProxy(ctx, rev, own)
 		}
 
 		announced, isFirst = addrs, false
 		return a.setAnnounced(ctx, addrs)
 	}
 
-	remove := func(key string) error { delete(own, key); return nil } //nolint:unparam // the form that Follow takes
+	remove := func(key string) error { //nolint:unparam // the form that Follow takes
+		delete(statuses, key)
+		hasChanged = true
+		return nil
+	}
+
 	return clusterparts.Follow(ctx, sync, clusterparts.In(Statuses(store).Watch, func(s Status) error {
-		if s.Node != a.node.Name() {
+		if s.Provided {
 			return remove(s.Service)
 		}
-		own[s.Service] = s.Addrs
+
+		statuses[s.Service] = s
+		hasChanged = true
 		return nil
 	}, remove))
+}
+
+// maxStandbyFetches limits the services of other nodes that a worker fetches so that it can stand by for them. A worker
+// keeps only 512 namespaces, and needs room for those of its own addresses and of its gateway.
+const maxStandbyFetches = 128
+
+// splitStatuses returns a node's addresses, the keys of its services, and the keys of the other services, all sorted.
+func splitStatuses(statuses map[string]Status, node string) (addrs []netip.Addr, own, others []string) {
+	for _, key := range slices.Sorted(maps.Keys(statuses)) {
+		if s := statuses[key]; s.Node == node {
+			own = append(own, key)
+			addrs = append(addrs, s.Addrs...)
+		} else {
+			others = append(others, key)
+		}
+	}
+
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	return slices.Compact(addrs), own, others
 }
 
 // prepareProxy lets the first packet find its rule. A broken proxy holds up no withdrawal.
@@ -131,7 +163,6 @@ func (a *addon) setAnnounced(ctx context.Context, addrs []netip.Addr) error {
 
 // handOver withdraws this node's offer, and waits until the leader has taken its addresses from it.
 func (a *addon) handOver(ctx context.Context, store leasingStore) error {
-	a.leaving.Store(true)
 	ctx, cancel := context.WithTimeout(ctx, 2*a.ttl) // a leader that has just died is replaced by then
 	defer cancel()
 

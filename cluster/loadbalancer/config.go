@@ -31,8 +31,9 @@ type Config struct {
 	Interfaces []string
 	// Announce takes the place of ARP and Neighbor Discovery, for instance to speak BGP or to move a cloud's floating
 	// address. Announce gets all addresses that this node is to attract from now on, and no addresses when the node has
-	// lost touch with the cluster or stops. After an error Announce is called again. Calls are sequential. Default:
-	// package service/announce, which needs Linux and CAP_NET_RAW.
+	// lost touch with the cluster or stops. So with Announce, no node attracts an address without a majority. After an
+	// error Announce is called again. Calls are sequential. Default: package service/announce, which needs Linux and
+	// CAP_NET_RAW.
 	Announce func(ctx context.Context, addrs []netip.Addr) error
 
 	// Provider serves the services of its own class. Default: none.

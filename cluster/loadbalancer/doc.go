@@ -9,6 +9,9 @@
 // length of a lease. Connections through the old node break then. A [Provider] gets the addresses elsewhere, such as
 // from a cloud.
 //
+// A node that has lost touch with the cluster answers for the addresses that it can serve and that no other machine
+// answers for. So the addresses stay reachable without a majority.
+//
 // The addresses appear in Service.LoadBalancerIPs. [Statuses] also says which node announces them, or why there are
 // none. https://github.com/clusterparts/clusterparts/blob/main/docs/library/ingress.md is the guide.
 package loadbalancer

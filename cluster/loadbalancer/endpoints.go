@@ -31,16 +31,7 @@ func (e *localEndpoints) follow(ctx context.Context, services clusterparts.Watch
 			return remove(s.Key())
 		}
 
-		nodes := map[string]bool{}
-		for _, slice := range s.Slices {
-			for _, endpoint := range slice.Endpoints {
-				if endpoint.Ready || endpoint.Serving {
-					nodes[endpoint.Node] = nodes[endpoint.Node] || endpoint.Ready
-				}
-			}
-		}
-
-		e.nodes.Store(s.Key(), nodes)
+		e.nodes.Store(s.Key(), findServingNodes(&s))
 		e.changed(s.Key())
 		return nil
 	}
@@ -49,4 +40,18 @@ func (e *localEndpoints) follow(ctx context.Context, services clusterparts.Watch
 		e.synced.Set(rev)
 		return nil
 	}, clusterparts.In(services, set, remove))
+}
+
+// findServingNodes returns the nodes with endpoints that serve, and whether one of these is ready.
+func findServingNodes(s *clusterparts.Service) map[string]bool {
+	nodes := map[string]bool{}
+	for _, slice := range s.Slices {
+		for _, endpoint := range slice.Endpoints {
+			if endpoint.Ready || endpoint.Serving {
+				nodes[endpoint.Node] = nodes[endpoint.Node] || endpoint.Ready
+			}
+		}
+	}
+
+	return nodes
 }

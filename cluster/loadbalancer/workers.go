@@ -74,6 +74,8 @@ func (a *addon) announceAsWorker(ctx context.Context) error {
 		}
 
 		a.log.Info("this worker announces no addresses", "reason", err)
+		a.standby.forget(ctx)
+
 		for retry.Sleep(ctx, a.ttl) && a.describeStanding(ctx) == standing {
 		}
 	}

@@ -165,6 +165,56 @@ func TestARestartWithoutAMajorityFailsNoRequest(t *testing.T) {
 	}
 }
 
+func TestARestartFailsNoRequestAtTheGatewaysAddress(t *testing.T) {
+	skipUnlessLong(t)
+	const address = "10.0.0.240"
+	const settings = "network: {loadBalancers: [" + address + "/32]}\n" +
+		"gateway: {holdPorts: 1h, service: default/gateways}"
+
+	machines := bootProgram(t, "orchestrator", settings, "s1", "client")
+	s1, client := machines[0], machines[1]
+	s1.start("orchestrator up")
+	s1.openShop("s1")
+	s1.postJSON(s1.succeeds("orchestrator token login", ""), "services", `{"apiVersion": "v1", "kind": "Service",
+		"metadata": {"name": "gateways"},
+		"spec": {"type": "LoadBalancer", "ports": [{"name": "http", "port": 80}, {"name": "https", "port": 443}]}}`)
+
+	load := startShopLoadAt(client, address)
+	for range 3 {
+		s1.stop()
+		s1.start("orchestrator up -existing")
+		load.awaitAnswers()
+	}
+	load.expectFailures("three restarts of the only gateway", 0)
+}
+
+// The address is on the server until its power is cut.
+func TestAWorkerAnswersALoadBalancersAddressWithoutServers(t *testing.T) {
+	skipUnlessLong(t)
+	const settings = "failover: 15s\nnetwork: {loadBalancers: [10.0.0.240/32]}\n" +
+		"gateway: {loadBalancerWorkers: kubernetes.io/hostname=w1}"
+
+	machines := bootProgram(t, "orchestrator", settings, "s1", "w1", "client")
+	s1, w1, client := machines[0], machines[1], machines[2]
+	formCluster(s1, w1)
+	s1.openShop("w1")
+	s1.postJSON(s1.succeeds("orchestrator token login", ""), "services", `{"apiVersion": "v1", "kind": "Service",
+		"metadata": {"name": "public"},
+		"spec": {"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 8000, "targetPort": 8080}]}}`)
+
+	const askAnew = "ip neigh flush all; curl -qfsm 2 http://10.0.0.240:8000/"
+	client.await(askAnew, "")
+	w1.await("test -e /var/lib/orchestrator/loadbalancer/addresses", "")
+
+	s1.check(s1.CutPower())
+	client.await(askAnew, "")
+
+	w1.stop()
+	client.fails(askAnew, "")
+	w1.startUnit()
+	client.await(askAnew, "")
+}
+
 func TestRunbookRunGatewaysOnWorkers(t *testing.T) {
 	skipUnlessLong(t)
 	if _, err := exec.LookPath("kubectl"); err != nil {

@@ -90,7 +90,11 @@ var shopClients = []struct {
 
 // startShopLoad returns once each client has had an answer.
 func startShopLoad(client, gateway *machine) *shopLoad {
-	client.await(fmt.Sprintf("curl -qfsk --resolve %s:443:%s https://%[1]s/", shopHost, gateway.Addr), "")
+	return startShopLoadAt(client, gateway.Addr.String())
+}
+
+func startShopLoadAt(client *machine, addr string) *shopLoad {
+	client.await(fmt.Sprintf("curl -qfsk --resolve %s:443:%s https://%[1]s/", shopHost, addr), "")
 
 	roots := x509.NewCertPool()
 	certificate, _ := testCertificate()
@@ -107,7 +111,7 @@ func startShopLoad(client, gateway *machine) *shopLoad {
 			TLSClientConfig:   &tls.Config{RootCAs: roots},
 			DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
 				_, port, _ := net.SplitHostPort(address)
-				return client.Net.DialContext(ctx, "tcp", net.JoinHostPort(gateway.Addr.String(), port))
+				return client.Net.DialContext(ctx, "tcp", net.JoinHostPort(addr, port))
 			},
 		}
 
