@@ -24,6 +24,9 @@ import (
 // or is the only server of a cluster that has workers. If data comes to the node during the drain, Leave ends the drain
 // and fails likewise. [Node.LeaveWith] can force the departure, and package cluster/mover can move the data first.
 //
+// Servers leave one at a time: Leave waits while another server leaves or is demoted. If the server is the only one
+// after that wait, Leave fails with [ErrNodeInUse] and changes nothing.
+//
 // A server first copies the data of its addons, such as images, to other servers: see Attachment.HandOver. Data that no
 // other server takes gives a *[LossError] too.
 func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx, RemoveOptions{}) }
@@ -115,6 +118,21 @@ func (w *worker) drainSelf(ctx context.Context, opts RemoveOptions) error {
 }
 
 func (s *server) leaveCluster(ctx context.Context, opts RemoveOptions) error {
+	hadOtherPeers := s.hasOtherPeers()
+	endTurn, err := s.awaitTurnToDepart(ctx)
+	if err != nil {
+		return err
+	}
+	defer endTurn()
+
+	if hadOtherPeers && !s.hasOtherPeers() && !opts.Force {
+		return fmt.Errorf("%w: %s is the only server, since the others have just left", ErrNodeInUse, s.name)
+	}
+
+	return s.leaveInTurn(ctx, opts)
+}
+
+func (s *server) leaveInTurn(ctx context.Context, opts RemoveOptions) error {
 	if err := s.checkMajorityRemains(ctx); err != nil {
 		return err
 	}

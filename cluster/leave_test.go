@@ -5,6 +5,8 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -180,4 +182,38 @@ func TestDirRole(t *testing.T) {
 			t.Error("a file passes for a directory")
 		}
 	})
+}
+
+func TestServersThatDepartTogetherLeaveTheLastOneRunning(t *testing.T) {
+	for name, depart := range map[string]func(*cluster.Node, context.Context) error{
+		"Leave":  (*cluster.Node).Leave,
+		"Demote": (*cluster.Node).Demote,
+	} {
+		t.Run(name, func(t *testing.T) {
+			atTokenSite(t, func(s *tokenSite) {
+				s.openThree()
+				ctx := s.limited(5 * time.Minute)
+
+				var departures sync.WaitGroup
+				errs := make([]error, len(siteNodes))
+				for i, name := range siteNodes {
+					departures.Go(func() { errs[i] = depart(s.nodes[name], ctx) })
+				}
+				departures.Wait()
+
+				last := slices.IndexFunc(errs, func(err error) bool { return errors.Is(err, cluster.ErrNodeInUse) })
+				if last < 0 {
+					t.Fatalf("no server is refused as the last one: %v", errs)
+				}
+				check(t, errors.Join(slices.Delete(errs, last, last+1)...))
+
+				n := s.nodes[siteNodes[last]]
+				s.expectRole(n.Name(), cluster.ServerRole)
+				if row := must(n.Nodes.Get(s.soon(), n.Name()))(t); row.Value.IsDraining() {
+					t.Error("the last server is draining")
+				}
+				must(n.Store.Put(s.soon(), "/still", nil))(t)
+			})
+		})
+	}
 }

@@ -15,6 +15,8 @@ import (
 // server gives up its vote and its credentials, and removes its replica and its keys from Config.Dir. Then open the
 // node with a worker's token for its Name. The node keeps its row, its claims, and the pods that survive its process.
 //
+// Demote waits while another server leaves or is demoted.
+//
 // Promotion needs no call. Shut the worker down, and open it with a server's token, or with Config.TLS and no token if
 // the servers use Config.TLS.
 //
@@ -28,6 +30,16 @@ func (n *Node) Demote(ctx context.Context) error { return n.server.demote(ctx) }
 
 func (s *server) demote(ctx context.Context) error {
 	if err := s.checkDemotion(ctx); err != nil {
+		return err
+	}
+
+	endTurn, err := s.awaitTurnToDepart(ctx)
+	if err != nil {
+		return err
+	}
+	defer endTurn()
+
+	if err := s.checkDemotion(ctx); err != nil { // another server may have departed meanwhile
 		return err
 	}
 

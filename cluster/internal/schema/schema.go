@@ -20,7 +20,8 @@ const prefix = "/cluster/" // workload.Prefix
 // The keys and prefixes.
 const (
 	Settings  = prefix + "settings"
-	Leader    = prefix + "leader" // the name of the election
+	Leader    = prefix + "leader"    // the name of the election
+	Departure = prefix + "departure" // the name of the lock of a server that leaves or is demoted
 	Nodes     = prefix + "nodes/"
 	Leases    = prefix + "leases/"    // by node, on its lease: a worker's server, or nothing
 	Addresses = prefix + "addresses/" // by address, prefix or port: its owner
