@@ -65,6 +65,10 @@ type Attachment struct {
 	// other servers, and describes the data that still exists only on this server, such as "the image app:1".
 	// Such data, an error or a panic stops a leave that is not forced. So HandOver must delete nothing.
 	HandOver func(ctx context.Context) (onlyHere []string, err error)
+	// FindOnlyCopies is for the same addons as HandOver. [Node.Forget] calls FindOnlyCopies with the name of a server,
+	// which is usually down. FindOnlyCopies describes the data of that server that no other running server has. Such
+	// data, an error or a panic stops a Forget that is not forced. Calls are concurrent.
+	FindOnlyCopies func(ctx context.Context, server string) (onlyThere []string, err error)
 	// Shutdown is called as the first step of [Node.Shutdown], and by [Node.Leave] after the drain, while Run and the
 	// cluster still work. The last addon is called first. An error or a panic is returned by the node's method.
 	Shutdown func(ctx context.Context) error

@@ -72,9 +72,9 @@ func (s *server) drain(ctx context.Context, name string) error {
 //
 // Forget first checks what it can, and changes nothing if a check fails.
 //
-// Errors: a *[LossError] if the node has a pod that must not run twice (see workload.Pod.WaitsForNode); [ErrNodeInUse]
-// if a server is not Down or Lost, or if a new node is taking the name; [ErrNoStore] on a worker; the errors of
-// raftstore.Store.Forget.
+// Errors: a *[LossError] if the node has a pod that must not run twice (see workload.Pod.WaitsForNode), or the only
+// copy of an addon's data (see Attachment.FindOnlyCopies); [ErrNodeInUse] if a server is not Down or Lost, or if a new
+// node is taking the name; [ErrNoStore] on a worker; the errors of raftstore.Store.Forget.
 func (n *Node) Forget(ctx context.Context, name string) error {
 	return n.server.forget(ctx, name, RemoveOptions{})
 }
@@ -103,7 +103,7 @@ func (s *server) checkMayForget(ctx context.Context, name string, opts RemoveOpt
 	if opts.Force || name == "" {
 		return nil
 	}
-	return s.checkNoPodRunsTwice(ctx, name)
+	return s.checkNothingDependsOn(ctx, name)
 }
 
 func (s *server) forget(ctx context.Context, name string, opts RemoveOptions) error {

@@ -13,7 +13,7 @@ import (
 
 // Leave takes this node out of the cluster for good, and closes the node. Leave drains the node, stops the pods of
 // DaemonSets, removes the node's row, rules and routes, and gives up its vote and its credentials. Config.Dir stays,
-// with the directories of the node's claims.
+// with the directories of the node's claims; package cluster/uninstall removes it.
 //
 // Leave first checks that the other servers would have a majority. If not, Leave fails with raftstore.ErrNoMajority and
 // changes nothing. If a voter fails during the drain, Leave ends the drain and fails with the same error. If the drain
@@ -137,12 +137,13 @@ func (s *server) leaveInTurn(ctx context.Context, opts RemoveOptions) error {
 		return err
 	}
 
+	var onlyHere []string
 	if s.hasRow() {
 		if err := s.drainSelf(ctx, opts); err != nil {
 			return err
 		}
 		if opts.Force {
-			s.handOverWhatCanMove(ctx)
+			onlyHere = s.handOverWhatCanMove(ctx)
 		}
 	}
 
@@ -152,6 +153,7 @@ func (s *server) leaveInTurn(ctx context.Context, opts RemoveOptions) error {
 	}
 
 	others := s.otherPeers()
+	isLastServer := !s.hasOtherPeers()
 	if err := s.giveUpVote(ctx); err != nil { // the cluster may need this server again
 		return errors.Join(append(errs, err, s.Close())...)
 	}
@@ -161,6 +163,10 @@ func (s *server) leaveInTurn(ctx context.Context, opts RemoveOptions) error {
 	if s.Store != nil {
 		errs = append(errs, s.cleanMachine())
 		errs = append(errs, s.retireCredentials(ctx, others))
+	}
+
+	if !isLastServer {
+		s.noteDeparture(onlyHere)
 	}
 
 	return errors.Join(errs...)

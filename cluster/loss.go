@@ -123,12 +123,19 @@ func (s *server) handOverAddonData(ctx context.Context) (onlyHere []string, _ er
 	return onlyHere, errors.Join(errs...)
 }
 
-// handOverWhatCanMove is for a forced leave. The force may have been meant for other data.
-func (s *server) handOverWhatCanMove(ctx context.Context) {
+// handOverWhatCanMove is for a forced leave, and describes the data that stays behind. The force may have been meant
+// for other data.
+func (s *server) handOverWhatCanMove(ctx context.Context) []string {
 	onlyHere, err := s.handOverAddonData(ctx)
 	if err != nil || len(onlyHere) > 0 {
 		s.log.Warn("data of addons leaves the cluster with this server", "data", onlyHere, "error", err)
 	}
+
+	if err != nil {
+		return append(onlyHere, "the data that the leave has failed to hand over")
+	}
+
+	return onlyHere
 }
 
 func (w *worker) checkNothingIsLost(ctx context.Context) error {
@@ -164,9 +171,9 @@ func (w *worker) catchUpWithStore(ctx context.Context) (raftstore.Revision, erro
 	return latest, w.uplink.WaitRevision(ctx, latest)
 }
 
-// checkNoPodRunsTwice fails if a node that is to be forgotten has pods that wait for its word. A worker may not hear
-// that it was forgotten, even while it is Up.
-func (s *server) checkNoPodRunsTwice(ctx context.Context, name string) error {
+// checkNothingDependsOn fails if a node that is to be forgotten has pods that wait for its word, or the only copy of an
+// addon's data. A worker may not hear that it was forgotten, even while it is Up.
+func (s *server) checkNothingDependsOn(ctx context.Context, name string) error {
 	if err := s.awaitMajority(ctx); err != nil {
 		return err
 	}
@@ -179,10 +186,8 @@ func (s *server) checkNoPodRunsTwice(ctx context.Context, name string) error {
 	if err := v.Pods.WaitRevision(ctx, s.Store.Revision()); err != nil {
 		return fmt.Errorf("cluster: looking for the pods of %s: %w", name, err)
 	}
-
-	// A running server is refused for another reason, which no force overrides.
-	if row, _ := v.Nodes.Get(name); !row.Value.Status.Worker && row.Value.Status.State.HasLease() {
-		return nil
+	if err := v.Nodes.WaitRevision(ctx, s.Store.Revision()); err != nil {
+		return fmt.Errorf("cluster: reading the row of node %s: %w", name, err)
 	}
 
 	loss := &LossError{Node: name}
@@ -192,5 +197,41 @@ func (s *server) checkNoPodRunsTwice(ctx context.Context, name string) error {
 		}
 	}
 
-	return lossOrNil(loss)
+	node, _ := v.Nodes.Get(name)
+	status := node.Value.Status
+	if status.State == "" || status.Worker {
+		return lossOrNil(loss)
+	}
+
+	loss.AddonData, err = s.findOnlyCopies(ctx, name)
+	if err != nil {
+		return err
+	}
+
+	// No force overrides the refusal of a running server. The server may be Down by the next step.
+	err = lossOrNil(loss)
+	if err != nil && status.State.HasLease() {
+		return fmt.Errorf("%w: %s is %s", ErrNodeInUse, name, status.State)
+	}
+
+	return err
+}
+
+func (s *server) findOnlyCopies(ctx context.Context, name string) (onlyThere []string, _ error) {
+	for _, a := range s.attachedAddons() {
+		if a.FindOnlyCopies == nil {
+			continue
+		}
+
+		err := retry.CatchPanic(func() error {
+			data, err := a.FindOnlyCopies(ctx, name)
+			onlyThere = append(onlyThere, data...)
+			return err
+		})
+		if err != nil {
+			return nil, fmt.Errorf("cluster: %s stays: looking for the data of addon %s: %w", name, a.name, err)
+		}
+	}
+
+	return onlyThere, nil
 }

@@ -91,12 +91,14 @@ func listImages(ctx context.Context, call *Call, n *Node) error {
 	fmt.Fprintln(table, "NAME\tDIGEST\tPLATFORMS\tSIZE\tCOPIES\tPUSHED\tUSED BY")
 	for _, img := range images {
 		pushed := "-"
-		if !img.Pushed.IsZero() {
+		if img.Damaged {
+			pushed = "damaged"
+		} else if !img.Pushed.IsZero() {
 			pushed = img.Pushed.UTC().Format(time.DateOnly)
 		}
 
-		fmt.Fprintf(table, "%s\t%.19s\t%s\t%.1f MB\t%d\t%s\t%s\n", img.Name, img.Digest, formatPlatforms(img),
-			float64(img.Bytes)/1e6, img.Copies, pushed, formatImageUsers(img.UsedBy))
+		fmt.Fprintf(table, "%s\t%.19s\t%s\t%.1f MB\t%d\t%s\t%s\n", img.Name, cmp.Or(img.Digest, "-"),
+			formatPlatforms(img), float64(img.Bytes)/1e6, img.Copies, pushed, formatFirstName(img.UsedBy))
 	}
 
 	return table.Flush()
@@ -104,15 +106,15 @@ func listImages(ctx context.Context, call *Call, n *Node) error {
 
 func formatPlatforms(img registry.Image) string { return cmp.Or(strings.Join(img.Platforms, ","), "-") }
 
-func formatImageUsers(users []string) string {
-	switch len(users) {
+func formatFirstName(names []string) string {
+	switch len(names) {
 	case 0:
 		return "-"
 	case 1:
-		return users[0]
+		return names[0]
 	}
 
-	return fmt.Sprintf("%s and %d more", users[0], len(users)-1)
+	return fmt.Sprintf("%s and %d more", names[0], len(names)-1)
 }
 
 func removeImage(ctx context.Context, call *Call, n *Node) error {

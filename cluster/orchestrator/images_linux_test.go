@@ -119,10 +119,38 @@ func TestImagesCanBeManaged(t *testing.T) {
 	m.fails("orchestrator image push two.tar app:2", "several images")
 	m.succeeds("orchestrator image import - <two.tar", "docker.io/library/b:1")
 
+	_, hash, _ := strings.Cut(pinned[2], "@sha256:")
+	m.succeeds("rm /var/lib/orchestrator/registry/blobs/sha256-"+hash, "")
+	m.succeeds("orchestrator status", "No running server has all of the image registry.cluster.local/app:1.")
+
 	for _, name := range []string{"docker.io/library/a:1", "docker.io/library/b:1", "-force " + pinned[2]} {
 		m.succeeds("orchestrator image remove "+name, "Removed")
 	}
 	m.succeeds(`test -z "$(ls /var/lib/orchestrator/registry/blobs)"`, "")
+}
+
+func TestOnlyCopyOfAnImageIsNotGivenUp(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "s2", "s3")
+	s1, s2, s3 := machines[0], machines[1], machines[2]
+	formCluster(s1, s2, s3)
+	pushSleepImage(s1)
+	s1.awaits("orchestrator status", "1 server may fail.")
+
+	// Without their directory for uploads, these servers can take no copy.
+	const registryDir = "cd /var/lib/orchestrator/registry && "
+	s1.succeeds(registryDir+"rmdir uploads && rm blobs/*", "")
+	s2.succeeds(registryDir+"rmdir uploads && rm blobs/*", "")
+
+	const name = "the image registry.cluster.local/sleep:1"
+	s1.awaits("orchestrator status", "No server may fail now. Too few servers have a copy of "+name)
+	s3.crash()
+	s1.awaits("orchestrator forget s3", "it has the only copy of "+name+". Bring the server back")
+	s1.succeeds("orchestrator status", "No running server has all of "+name)
+
+	s2.succeeds(registryDir+"mkdir uploads", "")
+	s3.start("orchestrator up")
+	s1.awaits("orchestrator status", "1 server may fail.")
 }
 
 func TestRunbooksOfImages(t *testing.T) {

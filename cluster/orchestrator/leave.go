@@ -62,7 +62,8 @@ func defineLeaveFlags(flags *flag.FlagSet) any {
 
 func defineForgetFlags(flags *flag.FlagSet) any {
 	opts := new(cluster.RemoveOptions)
-	flags.BoolVar(&opts.Force, "force", false, "forget the node although it may still run pods of a StatefulSet")
+	flags.BoolVar(&opts.Force, "force", false,
+		"forget the node although it may still run pods of a StatefulSet, or has the only copy of an image")
 	return opts
 }
 
@@ -103,6 +104,10 @@ func (f *leaveFlags) adviseOn(loss *cluster.LossError) string {
 	if len(loss.Claims)+len(loss.Volumes) > 0 && !f.moveData {
 		return "To move the data to other nodes first, use -move-data. To leave all the same, use -force"
 	}
+	if len(loss.AddonData) > 0 {
+		return "No other server takes a copy; check their disks. To leave all the same, use -force"
+	}
+
 	return "To leave all the same, use -force"
 }
 
@@ -112,8 +117,8 @@ func forgetNode(ctx context.Context, call *Call, n *Node) error {
 	// To Forget, a mistyped name is no error. Forget runs all the same, since a peer or a key may outlast its row.
 	_, unknown := n.Nodes.Get(ctx, name)
 	failed := n.ForgetWith(ctx, name, *call.Flags.(*cluster.RemoveOptions))
-	if errors.As(failed, new(*cluster.LossError)) {
-		return fmt.Errorf("%w. Drain the node first or, if its machine is switched off, use -force", failed)
+	if loss, isLoss := errors.AsType[*cluster.LossError](failed); isLoss {
+		return fmt.Errorf("%w. %s", failed, adviseOnForget(loss))
 	}
 
 	if err := errors.Join(failed, unknown); err != nil {
@@ -121,4 +126,11 @@ func forgetNode(ctx context.Context, call *Call, n *Node) error {
 	}
 
 	return nil
+}
+
+func adviseOnForget(loss *cluster.LossError) string {
+	if len(loss.AddonData) > 0 {
+		return "Bring the server back, or push the images again. If its machine is switched off for good, use -force"
+	}
+	return "Drain the node first or, if its machine is switched off, use -force"
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/backup"
+	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -45,13 +46,18 @@ func printStatus(ctx context.Context, call *Call, n *Node) error {
 		return err
 	}
 
+	images, err := checkImages(ctx, n)
+	if err != nil {
+		return err
+	}
+
 	if err := printNodes(ctx, call, n, stats.Leader, quorum); err != nil {
 		return err
 	}
 
-	return call.printf("\nVoting servers: %d. Pods: %d, of which %d are on this node.\n%s%s",
+	return call.printf("\nVoting servers: %d. Pods: %d, of which %d are on this node.\n%s%s%s",
 		cmp.Or(len(quorum.Voters), stats.Store.Voters), stats.Pods, stats.LocalPods,
-		describeQuorum(quorum), describeBackups(stats))
+		describeTolerance(quorum, images), n.program.describeBrokenImages(images), describeBackups(stats))
 }
 
 func (p *program) suggestDoctor() string {
@@ -91,9 +97,17 @@ func checkQuorum(ctx context.Context, n *Node) (raftstore.Quorum, error) {
 	return quorum, err
 }
 
-func describeQuorum(q raftstore.Quorum) string {
+func checkImages(ctx context.Context, n *Node) (registry.Redundancy, error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+
+	return n.Registry.CheckCopies(ctx)
+}
+
+// describeTolerance says how many servers may fail while the cluster keeps its majority and its images.
+func describeTolerance(q raftstore.Quorum, images registry.Redundancy) string {
 	var verdict string
-	switch tolerance := q.FailureTolerance(); tolerance {
+	switch tolerance := min(q.FailureTolerance(), images.FailureTolerance); tolerance {
 	case 0:
 		verdict = "No server may fail now."
 	case 1:
@@ -102,7 +116,26 @@ func describeQuorum(q raftstore.Quorum) string {
 		verdict = fmt.Sprintf("%d servers may fail.", tolerance)
 	}
 
+	if images.FailureTolerance < q.FailureTolerance() {
+		verdict += fmt.Sprintf(" Too few servers have a copy of the image %s. "+
+			"Wait for the copies; if none come, check the servers' disks.", formatFirstName(images.FewestCopies))
+	}
+
 	return strings.TrimSpace(verdict+" "+q.Advice()) + "\n"
+}
+
+func (p *program) describeBrokenImages(images registry.Redundancy) (text string) {
+	cure := fmt.Sprintf(`push the image again, or run "%s image remove NAME"`, p.Name)
+	if len(images.Unavailable) > 0 {
+		text += fmt.Sprintf("No running server has all of the image %s. Bring its server back, %s.\n",
+			formatFirstName(images.Unavailable), cure)
+	}
+	if len(images.Damaged) > 0 {
+		text += fmt.Sprintf("The store has a damaged record of the image %s. If that lasts two minutes, %s.\n",
+			formatFirstName(images.Damaged), cure)
+	}
+
+	return text
 }
 
 func describeBackups(stats cluster.Stats) string {

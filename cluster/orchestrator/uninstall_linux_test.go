@@ -160,6 +160,30 @@ func TestUninstallAfterLeaveAndAfterAFailedJoin(t *testing.T) {
 	server.expectAsBefore(serverBefore)
 }
 
+func TestServerNeedsNoForceAfterLeave(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "s2")
+	first, second := machines[0], machines[1]
+	firstBefore, secondBefore := first.prepareForUninstall(), second.prepareForUninstall()
+
+	formCluster(first, second)
+	pushSleepImage(first)
+	first.awaits("orchestrator status", "Last backup")
+	first.succeeds("orchestrator leave", "has left")
+	first.check(first.node.Wait())
+
+	// The unit starts the program again, until the operator stops the unit.
+	_, _ = first.Run(first.ctx, nil, "timeout 5 orchestrator up -existing")
+	first.succeeds("orchestrator uninstall", "is removed")
+	first.expectAsBefore(firstBefore)
+
+	second.succeeds("orchestrator leave", "has left")
+	second.check(second.node.Wait())
+	second.fails("orchestrator uninstall", "a copy of the cluster's store, which may be the last")
+	second.succeeds("orchestrator uninstall -force", "is removed")
+	second.expectAsBefore(secondBefore)
+}
+
 // The supervisor is dead too, so nothing but the kernel knows of the container.
 func TestUninstallWithoutTheDirectory(t *testing.T) {
 	t.Parallel()

@@ -21,7 +21,7 @@ type LossError struct {
 	Pods    []string // namespace/name of the pods that may still run on the node, and must never run twice
 	Workers []string // the workers that have no other server
 
-	// AddonData describes the data of addons, such as images, that no other server could take.
+	// AddonData describes the data of addons, such as images, that no other running server has or takes.
 	AddonData []string
 }
 
@@ -33,7 +33,7 @@ func (e *LossError) Error() string {
 	}{
 		{"it has the only copy of the claims %s", e.Claims},
 		{"it has the only copy of the persistent volumes %s", e.Volumes},
-		{"it has the only copy of %s, and no other server takes one", e.AddonData},
+		{"it has the only copy of %s", e.AddonData},
 		{"it may still run the pods %s, which would then run twice", e.Pods},
 		{"it is the only server of the workers %s", e.Workers},
 	} {

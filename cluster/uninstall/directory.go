@@ -26,6 +26,9 @@ const (
 	backupsDir   = "backups"
 	resolverFile = "resolv.conf"
 	keyFile      = "secrets.key"
+	// departureFile is written by a server that has left a cluster that goes on. Each line describes data of an addon
+	// that exists nowhere else.
+	departureFile = storeDir + "/left"
 	// begunFile shows that the directory was a node's, after all other marks are deleted.
 	begunFile = "node.uninstalling"
 )
@@ -40,7 +43,8 @@ var nodeEntries = []string{
 
 // nodeMarks are patterns of files that only a node's directory has.
 var nodeMarks = []string{
-	begunFile, "credentials/node.key", "worker/lock", "pods/*_*/pod.json", "volumes/*/volume.json", "claims/*_*",
+	begunFile, departureFile, "credentials/node.key", "worker/lock", "pods/*_*/pod.json", "volumes/*/volume.json",
+	"claims/*_*",
 }
 
 // directory is a node's directory, which may be missing.

@@ -12,5 +12,6 @@
 // Run looks first, and refuses a node that runs or that has data. Run deletes only the entries of the directory that a
 // node makes. It follows no link, and enters no mount. The [Report] names what stays.
 //
-// Run tells the cluster nothing. Call Node.Leave before, or else Node.Forget on a server.
+// Run tells the cluster nothing. Call Node.Leave before, or else Node.Forget on a server. After a server has left a
+// cluster that goes on, its store and its scheduled backups no longer count as data.
 package uninstall

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -15,12 +16,15 @@ import (
 // Each list is sorted.
 type LossError struct {
 	Dir     string
-	Store   bool     // the directory has a copy of the cluster's store
+	Store   bool     // the directory has a copy of the cluster's store, which may be the last
 	Member  bool     // the node is a server that has not left, so the cluster may need the node's vote
 	Claims  []string // namespace/name of the claims that have files
 	Volumes []string // the persistent volumes of the built-in drivers
 	Backups []string // the names of the files in the subdirectory "backups"
 	Entries []string // other entries that have files, such as those of Config.DataEntries
+
+	// AddonData describes the data of addons, such as images, that a forced leave could not copy to another server.
+	AddonData []string
 }
 
 func (e *LossError) Error() string {
@@ -28,7 +32,7 @@ func (e *LossError) Error() string {
 	if e.Member {
 		losses = append(losses, "a server's store and vote")
 	} else if e.Store {
-		losses = append(losses, "a copy of the cluster's store")
+		losses = append(losses, "a copy of the cluster's store, which may be the last")
 	}
 
 	for _, kind := range []struct {
@@ -37,6 +41,7 @@ func (e *LossError) Error() string {
 	}{
 		{"the data of the claims", e.Claims},
 		{"the data of the persistent volumes", e.Volumes},
+		{"the only copy of", e.AddonData},
 		{"the backups", e.Backups},
 		{"the files in", e.Entries},
 	} {
@@ -56,13 +61,25 @@ func listFirstNames(names []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
 }
 
-func (d *directory) checkNothingIsLost(role state.Role, dataEntries []string) error {
+func (d *directory) checkNothingIsLost(role state.Role, cfg Config) error {
 	loss := &LossError{
 		Dir:     d.given,
 		Store:   d.hasFiles(storeDir),
 		Member:  role == cluster.ServerRole,
 		Volumes: d.listWithFiles(volumesDir),
 		Backups: d.listWithFiles(backupsDir),
+	}
+
+	// The other servers have the store, and save backups of their own.
+	dataEntries := append([]string{previousDir}, cfg.DataEntries...)
+	if note, err := os.ReadFile(d.join(departureFile)); err == nil {
+		dataEntries = cfg.DataEntries
+		loss.Store = false
+		loss.Member = false
+		loss.Backups = slices.DeleteFunc(loss.Backups, scheduledBackups(cfg.Node.Name).MatchString)
+		for line := range strings.Lines(string(note)) {
+			loss.AddonData = append(loss.AddonData, strings.TrimSpace(line))
+		}
 	}
 
 	for _, name := range d.listWithFiles(claimsDir) {
@@ -73,7 +90,7 @@ func (d *directory) checkNothingIsLost(role state.Role, dataEntries []string) er
 		}
 	}
 
-	for _, name := range append([]string{previousDir}, dataEntries...) {
+	for _, name := range dataEntries {
 		if d.hasFiles(name) {
 			loss.Entries = append(loss.Entries, name)
 		}
@@ -81,11 +98,19 @@ func (d *directory) checkNothingIsLost(role state.Role, dataEntries []string) er
 
 	slices.Sort(loss.Claims)
 	slices.Sort(loss.Entries)
-	if loss.Store || loss.Member || len(slices.Concat(loss.Claims, loss.Volumes, loss.Backups, loss.Entries)) > 0 {
+	slices.Sort(loss.AddonData)
+
+	named := slices.Concat(loss.Claims, loss.Volumes, loss.Backups, loss.Entries, loss.AddonData)
+	if loss.Store || loss.Member || len(named) > 0 {
 		return loss
 	}
 
 	return nil
+}
+
+// scheduledBackups matches the files that backup.Addon writes for a server.
+func scheduledBackups(server string) *regexp.Regexp {
+	return regexp.MustCompile(`^` + regexp.QuoteMeta(server) + `(-\d{8}T\d{6}Z\.backup|\.partial)$`)
 }
 
 // listWithFiles returns the entries of a subdirectory that are files, or have files.

@@ -26,7 +26,8 @@ var (
 // Config says which node to remove. Only Node.Dir is required.
 type Config struct {
 	// Node is the node's configuration, of which Run uses Dir, PodNetwork.NetNS and Name. Without Name, Run does not
-	// find the pods of cluster.Processes. The store and the tables of nftables must be in their default places.
+	// find the pods of cluster.Processes, and does not know the server's scheduled backups from other files. The store
+	// and the tables of nftables must be in their default places.
 	Node cluster.Config
 	// Force removes the node although Run would fail with a [LossError]. Default: Run refuses.
 	Force bool
@@ -140,7 +141,7 @@ func (r *removal) look() (err error) {
 	if r.cfg.Force {
 		return nil
 	}
-	return r.dir.checkNothingIsLost(r.report.Role, r.cfg.DataEntries)
+	return r.dir.checkNothingIsLost(r.report.Role, r.cfg)
 }
 
 // lookAtNetwork also finds a running node whose directory is gone.

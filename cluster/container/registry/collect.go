@@ -143,15 +143,13 @@ type deletion struct {
 // A push or a reservation that comes meanwhile repeats the transaction.
 func (r *Registry) deleteImages(ctx context.Context, d deletion) (removed []*storedManifest, err error) {
 	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		c, err := r.readContentsTx(tx, d.repository)
-		if err != nil {
-			return err
-		}
+		c := r.readContentsTx(tx, d.repository)
 		c.uses = d.uses
 		r.readReservationsTx(tx, c)
 
 		isNeeded := func(m *storedManifest) bool {
-			return m.isNamed() || m.isOld() && !d.takesOld || m.isReserved || len(c.usersOf(m)) > 0
+			return m.isNamed() || m.isOld() && !d.takesOld || m.isReserved || len(c.usersOf(m)) > 0 ||
+				c.isKeptForDamage(m)
 		}
 
 		chosen, err := d.choose(tx, c, isNeeded)
@@ -232,13 +230,11 @@ func (r *Registry) deleteBlobsOf(ctx context.Context, removed []*storedManifest)
 		return err
 	}
 
-	for _, c := range all {
-		for _, m := range c.manifests {
-			for _, id := range m.Blobs {
-				delete(versions, id)
-			}
-		}
+	isNamed, isComplete := findNamedBlobs(all)
+	if !isComplete {
+		return nil
 	}
+	maps.DeleteFunc(versions, func(id digest.Digest, _ raftstore.Revision) bool { return isNamed[id] })
 
 	nodes, err := r.readNodes(ctx)
 	if err != nil {

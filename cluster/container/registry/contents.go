@@ -20,12 +20,15 @@ type contents struct {
 	manifests  map[digest.Digest]*storedManifest
 	tags       map[string]storedTag
 	uses       uses // set by the caller
+	isDamaged  bool // the row of a manifest or a tag is
 }
 
 type storedManifest struct {
 	manifestRow
 	id       digest.Digest
 	revision raftstore.Revision
+	// isDamaged means that the row cannot be read, so that nobody knows which blobs and parts the manifest has.
+	isDamaged bool
 
 	currentTags []string
 	// parts are the manifests of an index, and those that refer to this one, such as signatures.
@@ -37,7 +40,7 @@ type storedManifest struct {
 }
 
 type storedTag struct {
-	id       digest.Digest
+	id       digest.Digest // "" if the row is damaged
 	revision raftstore.Revision
 }
 
@@ -53,7 +56,7 @@ func (r *Registry) readContents(ctx context.Context, repository string) (map[str
 		}
 	}
 
-	return r.decodeContents(repository, rows)
+	return r.decodeContents(repository, rows), nil
 }
 
 // readRepository returns a repository with its uses.
@@ -79,14 +82,13 @@ func (r *Registry) addUses(ctx context.Context, all map[string]*contents) error 
 }
 
 // readContentsTx makes the transaction conflict with every change of the repository.
-func (r *Registry) readContentsTx(tx *raftstore.Tx, repository string) (*contents, error) {
+func (r *Registry) readContentsTx(tx *raftstore.Tx, repository string) *contents {
 	var rows []raftstore.KV
 	for _, selected := range r.contentRanges(repository) {
 		rows = slices.AppendSeq(rows, tx.Range(selected))
 	}
 
-	all, err := r.decodeContents(repository, rows)
-	return all[repository], err
+	return r.decodeContents(repository, rows)[repository]
 }
 
 func (r *Registry) contentRanges(repository string) []raftstore.Range {
@@ -96,9 +98,8 @@ func (r *Registry) contentRanges(repository string) []raftstore.Range {
 	return []raftstore.Range{{Prefix: r.tagsOf(repository).Prefix()}, {Prefix: r.manifestsOf(repository).Prefix()}}
 }
 
-// decodeContents has an entry for the wanted repository, even if that is empty. A damaged row is an error, since the
-// row may keep an image.
-func (r *Registry) decodeContents(wanted string, rows []raftstore.KV) (map[string]*contents, error) {
+// decodeContents has an entry for the wanted repository, even if that is empty.
+func (r *Registry) decodeContents(wanted string, rows []raftstore.KV) map[string]*contents {
 	all := map[string]*contents{}
 	find := func(repository string) *contents {
 		if all[repository] == nil {
@@ -116,21 +117,16 @@ func (r *Registry) decodeContents(wanted string, rows []raftstore.KV) (map[strin
 	}
 
 	for _, kv := range rows {
-		var err error
 		if key, isTag := strings.CutPrefix(kv.Key, r.tags.Prefix()); isTag {
 			repository, name := splitKey(key)
-			tag := storedTag{revision: kv.Mod}
-			err = json.Unmarshal(kv.Value, &tag.id)
-			find(repository).tags[name] = tag
-		} else {
-			repository, id := splitKey(strings.TrimPrefix(kv.Key, r.manifests.Prefix()))
-			m := &storedManifest{id: digest.Digest(id), revision: kv.Mod}
-			err = json.Unmarshal(kv.Value, &m.manifestRow)
-			find(repository).manifests[m.id] = m
+			find(repository).addTag(name, kv)
+			continue
 		}
 
-		if err != nil {
-			return nil, fmt.Errorf("decoding %s: %w", kv.Key, err)
+		// No client can pull or remove a manifest whose key has no digest.
+		repository, id := splitKey(strings.TrimPrefix(kv.Key, r.manifests.Prefix()))
+		if digest.Digest(id).Validate() == nil {
+			find(repository).addManifest(digest.Digest(id), kv)
 		}
 	}
 
@@ -138,7 +134,28 @@ func (r *Registry) decodeContents(wanted string, rows []raftstore.KV) (map[strin
 		c.link()
 	}
 
-	return all, nil
+	return all
+}
+
+func (c *contents) addTag(name string, kv raftstore.KV) {
+	tag := storedTag{revision: kv.Mod}
+	if json.Unmarshal(kv.Value, &tag.id) != nil || tag.id.Validate() != nil {
+		tag.id = ""
+		c.isDamaged = true
+	}
+
+	c.tags[name] = tag
+}
+
+func (c *contents) addManifest(id digest.Digest, kv raftstore.KV) {
+	m := &storedManifest{id: id, revision: kv.Mod}
+	if json.Unmarshal(kv.Value, &m.manifestRow) != nil || !slices.Contains(m.Blobs, id) {
+		m.manifestRow = manifestRow{Blobs: []digest.Digest{id}}
+		m.isDamaged = true
+		c.isDamaged = true
+	}
+
+	c.manifests[id] = m
 }
 
 // link fills in the tags and the parts of each manifest.
@@ -175,6 +192,10 @@ func (c *contents) untag(name string) {
 
 // untagged returns the images that no name keeps, the newest first. The parts of an image are left out.
 func (c *contents) untagged() (list []*storedManifest) {
+	if c.isDamaged { // the damaged row may name any of them
+		return nil
+	}
+
 	for _, m := range c.manifests {
 		if !m.isPart && !m.isNamed() {
 			list = append(list, m)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/opencontainers/go-digest"
 
@@ -13,47 +14,60 @@ import (
 // handOver is cluster.Attachment.HandOver.
 func (r *Registry) handOver(ctx context.Context) (onlyHere []string, err error) {
 	err = r.call(ctx, func(ctx context.Context) error {
-		all, err := r.readContents(ctx, "")
+		all, needed, err := r.readNeededBlobs(ctx)
 		if err != nil {
 			return err
 		}
 
-		isOnlyHere, err := r.handOverBlobs(ctx, all)
-		if err != nil {
-			return err
-		}
-
-		for _, c := range all {
-			for _, name := range c.namesNeeding(isOnlyHere) {
-				onlyHere = append(onlyHere, "the image "+name.String())
+		isOnlyHere := map[digest.Digest]bool{}
+		for id := range needed {
+			isSafe, err := r.handOverBlob(ctx, id)
+			if err != nil {
+				return fmt.Errorf("copying blob %s to other servers: %w", id, err)
 			}
+			isOnlyHere[id] = !isSafe
 		}
 
+		onlyHere = describeLoss(all, isOnlyHere)
 		return nil
 	})
 
 	return onlyHere, err
 }
 
-func (r *Registry) handOverBlobs(ctx context.Context, all map[string]*contents) (map[digest.Digest]bool, error) {
-	isOnlyHere := map[digest.Digest]bool{}
-	for _, c := range all {
-		for _, m := range c.manifests {
-			for _, id := range m.Blobs {
-				isOnlyHere[id] = true
-			}
-		}
-	}
-
-	for id := range isOnlyHere {
-		isSafe, err := r.handOverBlob(ctx, id)
+// findOnlyCopies is cluster.Attachment.FindOnlyCopies.
+func (r *Registry) findOnlyCopies(ctx context.Context, server string) (onlyThere []string, err error) {
+	err = r.call(ctx, func(ctx context.Context) error {
+		all, needed, err := r.readNeededBlobs(ctx)
 		if err != nil {
-			return nil, fmt.Errorf("copying blob %s to other servers: %w", id, err)
+			return err
 		}
-		isOnlyHere[id] = !isSafe
-	}
 
-	return isOnlyHere, nil
+		others, err := r.readNodes(ctx)
+		if err != nil {
+			return err
+		}
+		delete(others, server)
+
+		copies := r.verifyCopies(ctx, others, needed)
+		isOnlyThere := map[digest.Digest]bool{}
+		for id, row := range needed {
+			isOnlyThere[id] = copies[id] == 0 && slices.Contains(row.Holders, server)
+		}
+
+		onlyThere = describeLoss(all, isOnlyThere)
+		return ctx.Err()
+	})
+
+	return onlyThere, err
+}
+
+// describeLoss returns the entries of cluster.LossError.AddonData for the images that have one of the blobs.
+func describeLoss(all map[string]*contents, isLost map[digest.Digest]bool) (entries []string) {
+	for _, name := range selectNames(all, func(m *storedManifest) bool { return m.needsAny(isLost) }) {
+		entries = append(entries, "the image "+name)
+	}
+	return entries
 }
 
 // handOverBlob reports whether the blob can do without this node. It asks the other holders too, since a holder may
@@ -97,21 +111,24 @@ func (r *Registry) handOverBlob(ctx context.Context, id digest.Digest) (isSafe b
 	return copies > 0, nil
 }
 
-// namesNeeding returns the names of the images that have one of the blobs, as [Registry.List] shows the names.
-func (c *contents) namesNeeding(blobs map[digest.Digest]bool) (names []imageName) {
-	for _, m := range c.manifests {
-		if m.isPart && !m.isNamed() || !m.needsAny(blobs) {
-			continue
-		}
+// selectNames returns the sorted names of the selected images, as [Registry.List] shows the names.
+func selectNames(all map[string]*contents, isSelected func(*storedManifest) bool) (names []string) {
+	for _, c := range all {
+		for _, m := range c.manifests {
+			if m.isPart && !m.isNamed() || !isSelected(m) {
+				continue
+			}
 
-		if len(m.currentTags) == 0 {
-			names = append(names, imageName{repository: c.repository, digest: m.id})
-		}
-		for _, tag := range m.currentTags {
-			names = append(names, imageName{repository: c.repository, tag: tag})
+			if len(m.currentTags) == 0 {
+				names = append(names, imageName{repository: c.repository, digest: m.id}.String())
+			}
+			for _, tag := range m.currentTags {
+				names = append(names, imageName{repository: c.repository, tag: tag}.String())
+			}
 		}
 	}
 
+	slices.Sort(names)
 	return names
 }
 

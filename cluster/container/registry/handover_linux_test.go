@@ -52,11 +52,7 @@ func TestServerWithTheOnlyCopyOfAnImageStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPicture(2 << 20)
 		s := newSlowlySweepingSite(t, p)
-		for _, name := range []string{"n2", "n3"} {
-			m := s.members[name]
-			check(os.Remove(m.path(p.layer)))
-			check(os.WriteFile(filepath.Join(m.dir, "ballast"), make([]byte, 63<<20), 0o600))
-		}
+		s.loseAndFill(p, "n2", "n3")
 
 		err := s.Node("n1").Leave(t.Context())
 		loss, isLoss := errors.AsType[*cluster.LossError](err)

@@ -37,6 +37,11 @@ type Image struct {
 	// UsedBy names the pods, workloads and revisions of workloads that name the image, and the pods that may still run
 	// the image by a tag that has moved. An entry is a text for people, such as "pod default/web-0".
 	UsedBy []string
+	// Damaged means that a row of the image in the store cannot be read. The image cannot be pulled, and the other
+	// fields may be incomplete. The next sweep rebuilds the row of a manifest, if a server has the manifest's file.
+	// Otherwise push the image again, or call [Registry.Remove]. Until then no image of that repository is collected or
+	// pruned, and the files of all removed images may stay.
+	Damaged bool
 }
 
 // List returns the pushed and imported images in the order of their names: an Image for each tag, and an Image for each
@@ -54,6 +59,11 @@ func (r *Registry) List(ctx context.Context) (images []Image, err error) {
 		}
 
 		for _, c := range all {
+			for _, name := range c.damagedTags() {
+				users := namesOf(c.uses.byTag[name.tag])
+				images = append(images, Image{Name: name.String(), UsedBy: users, Damaged: true})
+			}
+
 			for _, m := range c.manifests {
 				if m.isPart && !m.isNamed() {
 					continue
@@ -93,6 +103,7 @@ func (r *Registry) describeImage(ctx context.Context, c *contents, m *storedMani
 		Platforms: r.readPlatforms(ctx, c, m.id),
 		Copies:    r.countCopies(ctx, m),
 		Pushed:    m.Pushed,
+		Damaged:   m.hasDamage(),
 	}
 
 	users := c.usersOf(m)

@@ -337,7 +337,7 @@ func (r *Registry) deleteManifest(w http.ResponseWriter, q request) error {
 			return r.tags.DeleteTx(tx, tagKey(q.repository, q.reference))
 		}
 
-		if _, err := r.manifests.GetTx(tx, manifestKey(q.repository, id)); err != nil {
+		if _, err := tx.Get(r.manifests.Prefix() + manifestKey(q.repository, id)); err != nil { // it may be damaged
 			return orUnknownManifest(err)
 		}
 

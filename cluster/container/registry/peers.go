@@ -24,6 +24,7 @@ const dialTimeout = 5 * time.Second
 func (r *Registry) peerHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/v2/", r.handle(r.route))
+	mux.Handle("GET /copies", r.handle(r.listCopies))
 	mux.Handle("GET /copies/{digest}", r.handle(r.getCopy))
 	mux.Handle("PUT /copies/{digest}", r.handle(r.putCopy))
 	mux.Handle("DELETE /copies/{digest}", r.handle(r.deleteCopy))

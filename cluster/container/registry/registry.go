@@ -124,12 +124,13 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 	}
 
 	return cluster.Attachment{
-		Run:         r.sweepRegularly,
-		Serve:       r.peers.accept,
-		ServeWorker: r.peers.acceptWorker,
-		Stats:       func() any { return r.Stats() },
-		HandOver:    r.handOver,
-		Close:       r.Close,
+		Run:            r.sweepRegularly,
+		Serve:          r.peers.accept,
+		ServeWorker:    r.peers.acceptWorker,
+		Stats:          func() any { return r.Stats() },
+		HandOver:       r.handOver,
+		FindOnlyCopies: r.findOnlyCopies,
+		Close:          r.Close,
 	}, nil
 }
 

@@ -96,7 +96,7 @@ func (r *Registry) removeTagTx(tx *raftstore.Tx, c *contents, tag string, o Remo
 	}
 
 	m := c.manifests[stored.id]
-	if m == nil || m.isPart || m.isNamed() || m.isBeingPushed || len(c.usersOf(m)) > 0 {
+	if m == nil || m.isPart || m.isNamed() || m.isBeingPushed || len(c.usersOf(m)) > 0 || c.isKeptForDamage(m) {
 		return nil, nil
 	}
 
@@ -131,7 +131,8 @@ type PruneOptions struct {
 
 // Prune removes at once all images that have neither a tag nor a user, and returns the images. Unlike the collector,
 // Prune also removes the images that an earlier version of the registry has stored. Prune leaves the images that a
-// client has pushed over HTTP within Config.CollectAfter, and the images that were imported by their digests.
+// client has pushed over HTTP within Config.CollectAfter, and the images that were imported by their digests. Prune
+// skips a repository that has a damaged image: see Image.Damaged.
 //
 // Errors: ErrNoNode, cluster.ErrNoStore on a worker, clusterparts.ErrClosed, ctx's and the store's. The images that
 // were removed before an error are returned with the error.

@@ -68,15 +68,11 @@ func (s *sweeper) sweep(ctx context.Context) error {
 		}
 	}
 
-	isNamed := map[digest.Digest]bool{}
-	for row, err := range s.manifests.All(ctx) {
-		if err != nil {
-			return err
-		}
-		for _, id := range row.Value.Blobs {
-			isNamed[id] = true
-		}
+	all, err := s.readContents(ctx, "")
+	if err != nil {
+		return err
 	}
+	isNamed, isComplete := findNamedBlobs(all)
 
 	nodes, err := s.readNodes(ctx)
 	if err != nil {
@@ -85,7 +81,7 @@ func (s *sweeper) sweep(ctx context.Context) error {
 
 	// Every deletion has a condition, so it does no harm if two nodes take themselves for the first.
 	collects := slices.Index(nodes.up(nodes.names()), s.node.Name()) == 0
-	if collects && s.manifests.Stats().Undecodable == 0 {
+	if collects && isComplete {
 		err = errors.Join(s.expireReservations(ctx), s.collectRows(ctx, rows, isNamed))
 	}
 
@@ -98,7 +94,7 @@ func (s *sweeper) sweep(ctx context.Context) error {
 		return err
 	}
 
-	return errors.Join(err, s.collectImages(ctx))
+	return errors.Join(err, s.rebuildDamagedRows(ctx, all), s.collectImages(ctx))
 }
 
 func (s *sweeper) collectRows(
