@@ -40,6 +40,7 @@ func (s *server) start() {
 		})
 	}
 
+	s.loops.Go(s.withdrawDeparture)
 	s.warnOfGuessedAddr()
 	s.loops.Go(s.watchAddr)
 	if s.Members != nil && len(s.cfg.Join) > 0 {
