@@ -25,7 +25,8 @@ func (e exam) checkServers() (findings []Finding) {
 		case s.dialErr != nil:
 			findings = append(findings, newFinding(Problem, "The server %s does not answer: %v.", s.name, s.dialErr).
 				withAdvice(
-					"Check that its node runs, run this check there, and open the port in your cloud's firewall.",
+					"Check that its node runs, run this check there, and open the port in your cloud's firewall. "+
+						"If the server has a new address, set cluster.Config.Join to that, and restart this node.",
 				))
 		case len(s.unreachable) > 0:
 			findings = append(findings, newFinding(Problem,
@@ -53,8 +54,8 @@ func (e exam) checkClock() []Finding {
 		return []Finding{newFinding(Unchecked, "The clock was compared with no other: %s.", why)}
 	}
 	if worst.leastOffset() <= clockTolerance {
-		return orPassed(nil, "The clock agrees with the servers', within %v.",
-			(clockTolerance + 2*worst.clockPrecision).Round(time.Second))
+		return orPassed(nil, "The clock agrees with the servers', within %v. The measurement may be off by %v.",
+			clockTolerance, (2 * worst.clockPrecision).Round(100*time.Millisecond))
 	}
 
 	offset, direction := worst.clockOffset.Round(time.Second), "behind"

@@ -86,11 +86,12 @@ func TestFindings(t *testing.T) {
 		{"runtime", Problem, "dnf install -y runc", func(e exam) { e.programs["runc"] = exec.ErrNotFound }},
 		{"directory", Problem, "overlayfs", func(e exam) { e.fileSystem = "overlayfs" }},
 		{"servers", Problem, "does not answer", func(e exam) { e.servers[0].dialErr = errors.New("timeout") }},
+		{"servers", Problem, "has a new address", func(e exam) { e.servers[0].dialErr = errors.New("no route") }},
 		{"clock", Problem, `date -s "@$(($(date +%s) -90))"`, func(e exam) { e.servers[0].clockOffset = -90 * time.Second }},
 		{"clock", Problem, "timedatectl set-ntp true", func(e exam) {
 			e.servers[0].clockOffset, e.programs["timedatectl"] = time.Hour, nil
 		}},
-		{"clock", OK, "", func(e exam) { e.servers[0].clockOffset, e.servers[0].clockPrecision = 8*time.Second, 4*time.Second }},
+		{"clock", OK, "within 5s. The measurement may be off by 8s", func(e exam) { e.servers[0].clockOffset, e.servers[0].clockPrecision = 8*time.Second, 4*time.Second }},
 		{"clock", Unchecked, "refused", func(e exam) { e.servers[0].apiErr = errors.New("refused") }},
 		{"mtu", Unchecked, "no ping", func(e exam) { e.servers[0].mtuErr = errors.New("it answers no ping") }},
 		{"mtu", Problem, "PodNetwork.MTU=1500", func(e exam) { e.network.MTU = 9000 }},
