@@ -22,6 +22,8 @@ func storeCommands() []Command {
 			Run:           saveBackup,
 			Serve:         streamBackup,
 			needsMajority: true,
+
+			adviceWithoutMajority: "To save the writes that this server has, stop its node, and repeat the command",
 		},
 		{
 			Name:      "restore",
@@ -54,6 +56,10 @@ const backupIsOfStoppedNode = `The node is not running, so the backup has only t
 `
 
 func saveBackup(ctx context.Context, call *Call) error {
+	if err := checkMayOverwrite(call.Args[0], "an intact backup of a cluster", isStoreBackup); err != nil {
+		return err
+	}
+
 	var saved bytes.Buffer // the store is in memory too
 	message := backupIsSaved
 

@@ -50,6 +50,8 @@ type Command struct {
 	withoutSettings bool // it must work whatever the settings file has
 	needsMajority   bool // Serve fails within 5 s without one
 	beforeReady     bool // Serve does not wait for the node
+
+	adviceWithoutMajority string // a sentence for the end of that failure
 }
 
 // Call is one run of a [Command]. Run and Serve each get a Call of their own, parsed from the same command line.

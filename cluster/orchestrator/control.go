@@ -68,12 +68,26 @@ func (c *Call) dialNode(ctx context.Context) (net.Conn, error) {
 	if errors.Is(err, fs.ErrPermission) {
 		return nil, fmt.Errorf("only root may ask the node: %w", err)
 	}
+	if err != nil && ctx.Err() != nil {
+		return nil, fmt.Errorf("asking the node: %w", context.Cause(ctx))
+	}
 	if err != nil {
-		return nil, fmt.Errorf(`%w in %s; start it with "%s up": %w`,
-			errNoNode, c.settings.Dir, c.program.Name, err)
+		return nil, c.explainNoNode(err)
 	}
 
 	return conn, nil
+}
+
+// explainNoNode never advises a plain "up", which would start a new cluster in a mistyped directory.
+func (c *Call) explainNoNode(cause error) error {
+	s, name := c.settings, c.program.Name
+	if !s.hasStore() && !s.has(credentialsDir) && !s.has(workerDir) {
+		return fmt.Errorf(`%w in %s, and the directory holds none; check -dir and the setting dir. `+
+			`A machine that is in no cluster needs "%s join SERVER" first`, errNoNode, s.Dir, name)
+	}
+
+	return fmt.Errorf(`%w in %s; start it with "systemctl start %s" or "%[3]s up -existing": %[4]w`,
+		errNoNode, s.Dir, name, cause)
 }
 
 // copyAnswer copies the command's output, and returns the command's error.
@@ -144,7 +158,11 @@ func (n *Node) serveCommand(ctx context.Context, line []string, input io.Reader,
 	}
 
 	if call.command.needsMajority {
-		if err := n.checkMajority(ctx); err != nil {
+		err := n.checkMajority(ctx)
+		if advice := call.command.adviceWithoutMajority; err != nil && advice != "" {
+			return fmt.Errorf("%w. %s", err, advice)
+		}
+		if err != nil {
 			return err
 		}
 	}

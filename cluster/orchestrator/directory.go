@@ -12,6 +12,11 @@ const (
 	storeDir       = "store"
 	secretsKeyFile = "secrets.key"
 
+	// Messages name these entries of package cluster.
+	credentialsDir = "credentials"
+	workerDir      = "worker"
+	departureFile  = storeDir + "/left" // a server has it once it has left a cluster that goes on
+
 	kubeconfigFile = "kubeconfig" // a server has it once it has been ready
 	serversFile    = "servers"    // the arguments of the last join that succeeded
 	attemptFile    = "joining"    // the arguments of a later join, until one succeeds

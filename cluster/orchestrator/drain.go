@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/mover"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 const moveDataUsage = "first move the node's claims, with their data, to other nodes"
@@ -34,7 +35,7 @@ func (f *drainFlags) Validate() error {
 func drainNode(ctx context.Context, call *Call, n *Node) error {
 	name, flags := call.Args[0], call.Flags.(*drainFlags)
 	if _, err := n.Nodes.Get(ctx, name); err != nil {
-		return fmt.Errorf("node %q: %w", name, err)
+		return n.nameNodeInError(name, err)
 	}
 
 	err := n.whileReporting(ctx, call, func() error {
@@ -68,7 +69,15 @@ func (n *Node) listClaimsOn(ctx context.Context, node string) (keys []string) {
 
 func uncordonNode(ctx context.Context, call *Call, n *Node) error {
 	if err := n.Uncordon(ctx, call.Args[0]); err != nil {
-		return fmt.Errorf("node %q: %w", call.Args[0], err)
+		return n.nameNodeInError(call.Args[0], err)
 	}
 	return nil
+}
+
+// nameNodeInError keeps the store's key out of the error for a mistyped name.
+func (n *Node) nameNodeInError(name string, err error) error {
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return fmt.Errorf(`node %q: not found; "%s status" lists the nodes`, name, n.program.Name)
+	}
+	return fmt.Errorf("node %q: %w", name, err)
 }

@@ -7,7 +7,16 @@ import (
 )
 
 func defineTTL(flags *flag.FlagSet, ttl *time.Duration) {
-	flags.DurationVar(ttl, "ttl", 24*time.Hour, "how long it is valid")
+	*ttl = 24 * time.Hour
+	flags.Func("ttl", "the `duration` for which it is valid (default 24h)", func(value string) error {
+		parsed, err := time.ParseDuration(value)
+		if err != nil {
+			return errors.New("must be a time such as 90m or 720h; the largest unit is h")
+		}
+
+		*ttl = parsed
+		return nil
+	})
 }
 
 func checkTTL(ttl time.Duration) error {

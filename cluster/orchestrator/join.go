@@ -56,6 +56,11 @@ func (p *program) chooseServers(s *settings, given []string) (servers []string, 
 		return nil, "", err
 	}
 
+	// The cluster would take the token, and then refuse the store.
+	if role == "" && s.has(departureFile) {
+		return nil, "", fmt.Errorf("this server has left its cluster. To join again, %s", p.describeRejoin(s))
+	}
+
 	if s.Token != "" && state.TokenID(s.Token) == "" {
 		return nil, "", fmt.Errorf(`the token is damaged; copy all that "%s token worker" or "token server" prints`,
 			p.Name)

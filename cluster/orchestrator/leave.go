@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -63,7 +64,7 @@ func defineLeaveFlags(flags *flag.FlagSet) any {
 func defineForgetFlags(flags *flag.FlagSet) any {
 	opts := new(cluster.RemoveOptions)
 	flags.BoolVar(&opts.Force, "force", false,
-		"forget the node although it may still run pods of a StatefulSet, or has the only copy of an image")
+		"forget the node although it may still run pods of a StatefulSet, or has the only copy of an image or a claim")
 	return opts
 }
 
@@ -112,20 +113,30 @@ func (f *leaveFlags) adviseOn(loss *cluster.LossError) string {
 }
 
 func forgetNode(ctx context.Context, call *Call, n *Node) error {
-	name := call.Args[0]
+	name, opts := call.Args[0], *call.Flags.(*cluster.RemoveOptions)
 
 	// To Forget, a mistyped name is no error. Forget runs all the same, since a peer or a key may outlast its row.
-	_, unknown := n.Nodes.Get(ctx, name)
-	failed := n.ForgetWith(ctx, name, *call.Flags.(*cluster.RemoveOptions))
+	row, unknown := n.Nodes.Get(ctx, name)
+	if unknown != nil && !errors.Is(unknown, raftstore.ErrNotFound) {
+		return n.nameNodeInError(name, unknown)
+	}
+
+	if !opts.Force {
+		if err := n.checkMayForget(ctx, row.Value); err != nil {
+			return err
+		}
+	}
+
+	failed := n.ForgetWith(ctx, name, opts)
 	if loss, isLoss := errors.AsType[*cluster.LossError](failed); isLoss {
 		return fmt.Errorf("%w. %s", failed, adviseOnForget(loss))
 	}
 
-	if err := errors.Join(failed, unknown); err != nil {
-		return fmt.Errorf("node %q: %w", name, err)
+	if err := cmp.Or(failed, unknown); err != nil {
+		return n.nameNodeInError(name, err)
 	}
 
-	return nil
+	return call.printf("%s", n.describeStrandedClaims(ctx, name))
 }
 
 func adviseOnForget(loss *cluster.LossError) string {

@@ -98,6 +98,13 @@ func newPhrases(programName string) *strings.Replacer {
 		"upgrade it, or Forget it", "upgrade it, or remove it with "+command("forget"),
 		"use Recover if", "use "+command("recover")+" if",
 		"it needs an empty Dir", "it needs "+command("leave")+" and "+command("uninstall")+" first",
+		"empty the directory and let the node rejoin", `move the subdirectory "store" away and let the node join again`,
+		"empty this node's directory", `move the subdirectories "store" and "credentials" away`,
+		"stop it, empty its directory", `stop it, move its subdirectories "store" and "credentials" away`,
+		"the server is not of the cluster that the credential is for",
+		"the server belongs to another cluster than this node's key or token, or was restored from a backup that is "+
+			"older than a "+command("rotate")+` (then move the subdirectory "worker" or "credentials" away, `+
+			"and join with a new token)",
 		"has Mode Namespaces and NodeBits", "has nodeBits",
 		"the cluster has Namespaces and", "the cluster has",
 		"each side needs the other's first key in Config.Keys", "the peer may belong to another cluster",

@@ -77,7 +77,7 @@ func TestNameIsUsedEverywhere(t *testing.T) {
 		expectRun(t, options, "help", 0, "$MY_TOOL_TOKEN") +
 		expectRun(t, options, "up -h", 0, "/etc/my-tool.yaml") +
 		expectRun(t, options, "version", 0, "my-tool devel (go") +
-		expectRun(t, options, "status", 1, `start it with "my-tool up"`) +
+		expectRun(t, options, "status", 1, `needs "my-tool join SERVER"`) +
 		expectRun(t, options, "join 127.0.0.1", 1, `set MY_TOOL_TOKEN to what "my-tool token worker"`) +
 		expectRun(t, options, "demo", 2, `my-tool: there is no command "demo"`)
 	if strings.Contains(said, "orchestrator") {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"os"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/backup"
@@ -18,6 +19,10 @@ Of several survivors, recover the one with the highest term, and then the highes
 
 const serverIsRecovered = `%[1]s is now the only server, with %[2]d keys. The old store is kept in %[3]s.
 Run "%[4]s up" here.
+`
+
+const serverWasRecovered = `%[1]s is the only server already, so nothing has changed.
+%[2]s still has the store from before the last recovery.
 `
 
 const othersMustRejoin = `The other servers were %[1]s. Run "%[2]s forget" for each one that is gone.
@@ -38,6 +43,7 @@ func recoverServer(ctx context.Context, call *Call) error {
 
 	opts.DropDamaged = opts.DropDamaged || opts.DryRun
 
+	before, _ := os.Stat(s.path(storeDir)) // Recover reports a missing store
 	recovered, err := backup.Recover(ctx, s.nodeConfig(), opts)
 	switch {
 	case errors.As(err, new(*wal.CorruptError)):
@@ -57,6 +63,17 @@ func recoverServer(ctx context.Context, call *Call) error {
 
 	if err := forgetJoinAttempt(s); err != nil {
 		return err
+	}
+
+	// A server that has left has no credentials, and would ask its former cluster for new ones.
+	if !s.has(credentialsDir) {
+		if err := os.RemoveAll(s.path(serversFile)); err != nil {
+			return fmt.Errorf("removing the servers of the cluster that this machine has left: %w", err)
+		}
+	}
+
+	if after, _ := os.Stat(s.path(storeDir)); os.SameFile(before, after) {
+		return call.printf(serverWasRecovered, s.Name, recovered.Previous)
 	}
 
 	text := fmt.Sprintf(serverIsRecovered, s.Name, recovered.Keys, recovered.Previous, name)

@@ -114,9 +114,56 @@ func TestRunbookForgottenNodeComesBack(t *testing.T) {
 	s1.succeeds("orchestrator forget w1", "")
 	w1.stopUnit()
 	w1.fails("orchestrator up", "the credential was revoked")
+	w1.fails("orchestrator up", "mv /var/lib/orchestrator/worker worker.old")
 
 	openRunbook(t, runbooksPage, "A forgotten node comes back", machines...).follow()
 	w1.awaits("orchestrator status", "is connected to s1")
+}
+
+func TestRunbookServerThatHasLeftJoinsAgain(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "s2")
+	s1, s2 := machines[0], machines[1]
+	getSecrets := formCluster(s1, s2)
+	s2.succeeds("orchestrator leave", "has left")
+	s2.check(s2.node.Wait())
+
+	openRunbook(t, runbooksPage, "A server that has left joins again", machines...).follow()
+	s2.awaits(getSecrets, secretValue)
+}
+
+func TestServerThatHasLeftCanBeRecovered(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "s2")
+	s1, s2 := machines[0], machines[1]
+	getSecrets := formCluster(s1, s2)
+	s2.succeeds("orchestrator leave", "has left")
+	s2.check(s2.node.Wait())
+	s1.check(s1.CutPower())
+
+	s2.succeeds("orchestrator recover", "s2 is now the only server")
+	s2.succeeds("orchestrator recover", "nothing has changed")
+	s2.start("orchestrator up")
+	s2.awaits(getSecrets, secretValue)
+}
+
+func TestRunbookServerFromAnOldCopy(t *testing.T) {
+	skipUnlessLong(t)
+	machines := bootForRunbook(t, "s1", "s2", "s3")
+	s1, s3 := machines[0], machines[2]
+	getSecrets := formCluster(s1, machines[1:]...)
+	s3.stop()
+	s3.succeeds("cp -a /var/lib/orchestrator/store copy", "")
+
+	// The leader learns that s3 has stored writes that the copy lacks.
+	s3.start("orchestrator up")
+	s1.succeeds(getSecrets+postSecret, "")
+	s1.awaits("orchestrator status", "1 server may fail.")
+	s3.stop()
+	s3.succeeds("rm -r /var/lib/orchestrator/store && mv copy /var/lib/orchestrator/store", "")
+
+	openRunbook(t, runbooksPage, "A server is started from an old copy of its disk", machines...).follow()
+	s3.awaits(getSecrets, secretValue)
 }
 
 const sleepingStatefulSet = `kubectl apply -f - <<'EOF'

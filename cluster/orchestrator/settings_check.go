@@ -100,6 +100,11 @@ func findBadValues(data json.RawMessage, t reflect.Type, name string) []error {
 		return []error{errors.New("the file must have lines such as \"name: value\"")}
 	}
 
+	// These two times are kept as texts, and quotes would not mend a number.
+	if name == "failover" || name == "backups.every" && string(data) != "false" {
+		t = reflect.TypeFor[duration]()
+	}
+
 	if wanted := describeType(t); wanted != "" {
 		return []error{fmt.Errorf("%s: is %.80s; must be %s", name, data, wanted)}
 	}

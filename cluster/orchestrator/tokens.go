@@ -3,6 +3,7 @@ package orchestrator
 import (
 	"cmp"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"time"
@@ -50,6 +51,7 @@ func tokenCommands() []Command {
 			Name:          "token revoke",
 			Arguments:     "ID",
 			Summary:       "end one of them",
+			Flags:         defineRevokeFlags,
 			Serve:         revokeCredential,
 			needsMajority: true,
 		},
@@ -107,8 +109,28 @@ func listCredentials(ctx context.Context, call *Call, n *Node) error {
 	return table.Flush()
 }
 
+type revokeFlags struct{ force bool }
+
+func defineRevokeFlags(flags *flag.FlagSet) any {
+	f := new(revokeFlags)
+	flags.BoolVar(&f.force, "force", false,
+		"revoke a node's key although the node has data of volumes, or pods of a StatefulSet")
+	return f
+}
+
 func revokeCredential(ctx context.Context, call *Call, n *Node) error {
-	revision, err := n.Credentials.Revoke(ctx, call.Args[0])
+	id := call.Args[0]
+	if !call.Flags.(*revokeFlags).force {
+		if err := n.checkMayRevoke(ctx, id); err != nil {
+			return err
+		}
+	}
+
+	revision, err := n.Credentials.Revoke(ctx, id)
+	if errors.Is(err, cluster.ErrNodeInUse) {
+		return fmt.Errorf(`%w. Run "%s leave" on that server, or stop it and repeat this when it is Down`,
+			err, n.program.Name)
+	}
 	if err != nil {
 		return err
 	}

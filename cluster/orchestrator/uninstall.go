@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/uninstall"
@@ -45,6 +46,7 @@ func uninstallNode(ctx context.Context, call *Call) error {
 	ctx, cancel := context.WithTimeout(ctx, killPatience)
 	defer cancel()
 
+	traces := nodeTraces{hasDir: s.has("."), wasReadyServer: s.has(kubeconfigFile)}
 	report, err := uninstall.Run(ctx, uninstall.Config{
 		Node:        s.nodeConfig(),
 		Force:       flags.force,
@@ -69,7 +71,7 @@ func uninstallNode(ctx context.Context, call *Call) error {
 		return call.printf("The node in %s can be removed.\n", s.Dir)
 	}
 
-	if err := call.printf("%s", call.describeRemoval(report)); err != nil {
+	if err := call.printf("%s", call.describeRemoval(report, traces)); err != nil {
 		return err
 	}
 
@@ -98,15 +100,25 @@ func (p *program) podsUnitCgroup() string {
 	return cgroup
 }
 
-func (c *Call) describeRemoval(report uninstall.Report) string {
+// nodeTraces are what the node's directory has shown before it was removed.
+type nodeTraces struct{ hasDir, wasReadyServer bool }
+
+func (c *Call) describeRemoval(report uninstall.Report, traces nodeTraces) string {
 	s, name := c.settings, c.program.Name
 	text := fmt.Sprintf("The node in %s is removed.\n", s.Dir)
+	if !traces.hasDir {
+		text = fmt.Sprintf("%s does not exist. Whatever a node with that directory has left here is removed.\n", s.Dir)
+	}
 
 	for _, kept := range report.Kept {
 		text += fmt.Sprintf("Kept %s: %s.\n", kept.Name, kept.Reason)
 	}
 
-	if report.Role != "" {
+	// The cluster may have refused this server because another server has its name.
+	if report.Role == cluster.ServerRole && !traces.wasReadyServer {
+		text += fmt.Sprintf("This server has never been ready. "+
+			"Forget %s only if \"%s status\" lists it with this machine's address.\n", s.Name, name)
+	} else if report.Role != "" {
 		text += fmt.Sprintf("If its cluster goes on, run \"%s forget %s\" on a server.\n", name, s.Name)
 	}
 

@@ -53,7 +53,7 @@ func runNode(ctx context.Context, call *Call) error {
 
 	for {
 		if err := openAndRun(ctx, call, setup); !errors.Is(err, errReopen) {
-			return err
+			return call.program.addCure(call.settings, err)
 		}
 
 		if ctx.Err() != nil {

@@ -22,7 +22,7 @@ func defineVolumeBackupFlags(flags *flag.FlagSet) any {
 	return opts
 }
 
-// saveVolumeBackup replaces an earlier file only with a backup that is whole.
+// saveVolumeBackup replaces an earlier backup only with a backup that is whole.
 func saveVolumeBackup(ctx context.Context, call *Call) error {
 	name := call.Args[1]
 	if name == standardStream {
@@ -30,6 +30,9 @@ func saveVolumeBackup(ctx context.Context, call *Call) error {
 	}
 	if info, err := os.Lstat(name); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is no regular file; for standard output, use %s", name, standardStream)
+	}
+	if err := checkMayOverwrite(name, "a backup of a claim", isVolumeBackup); err != nil {
+		return err
 	}
 
 	f, err := os.CreateTemp(filepath.Dir(name), "."+filepath.Base(name)+".*")

@@ -1,0 +1,197 @@
+package orchestrator
+
+import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/uninstall"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// callInDirectory returns a call on the node n2, whose directory has these files.
+func callInDirectory(t *testing.T, files map[string]string) *Call {
+	p, err := newProgram(Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	s := &settings{Name: "n2", Dir: t.TempDir()}
+	for name, text := range files {
+		dirErr := os.MkdirAll(filepath.Dir(s.path(name)), 0o700)
+		if err := errors.Join(dirErr, os.WriteFile(s.path(name), []byte(text), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	return &Call{program: p, settings: s}
+}
+
+func expectWords(t *testing.T, said string, wants ...string) {
+	t.Helper()
+	for _, want := range wants {
+		if !strings.Contains(said, want) {
+			t.Errorf("%q is not in:\n%s", want, said)
+		}
+	}
+}
+
+func TestNodeThatEndsNamesItsCure(t *testing.T) {
+	server := map[string]string{"store/log": "", "credentials/node.key": ""}
+	for name, c := range map[string]struct {
+		files map[string]string
+		err   error
+		wants []string
+	}{
+		"old copy": {server, raftstore.ErrRolledBack, []string{" store.old\n  orchestrator join SERVER"}},
+		"forgotten server": {server, raftstore.ErrRemoved, []string{
+			`"orchestrator token server"`, " store.old\n",
+			" credentials.old\n  ORCHESTRATOR_TOKEN=TOKEN orchestrator join",
+		}},
+		"forgotten worker": {
+			map[string]string{"worker/joined.json": `{"name": "n2"}`}, raftstore.ErrRemoved,
+			[]string{`"orchestrator token worker -name n2"`, " worker.old\n"},
+		},
+		"other name": {
+			map[string]string{"worker/joined.json": `{"name": "n1"}`}, &clusterparts.FieldError{Path: "Name"},
+			[]string{`has joined as "n1"; correct the setting`, `"orchestrator leave"`},
+		},
+		"damaged key of Secrets": {
+			map[string]string{"secrets.key": "short"}, errors.New("it has 5 bytes"),
+			[]string{"Put your copy", " secrets.key.old\n"},
+		},
+		"damaged credentials": {
+			map[string]string{"credentials/authority.json": "{"}, errors.New("it is damaged"),
+			[]string{"Put a copy", " credentials.old\n"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			call := callInDirectory(t, c.files)
+			expectWords(t, call.program.addCure(call.settings, c.err).Error(), c.wants...)
+		})
+	}
+
+	// A revoked token is no reason to move anything.
+	call := callInDirectory(t, server)
+	if err := call.program.addCure(call.settings, state.ErrRevoked); err.Error() != state.ErrRevoked.Error() {
+		t.Errorf("a revoked token gives %v", err)
+	}
+}
+
+func TestServerThatHasLeftIsToldHowToJoinAgain(t *testing.T) {
+	call := callInDirectory(t, map[string]string{departureFile: "", kubeconfigFile: ""})
+	for _, given := range [][]string{nil, {"10.0.0.1"}} {
+		_, _, err := call.program.chooseServers(call.settings, given)
+		expectWords(t, fmt.Sprint(err), "has left its cluster", " store.old\n", "=TOKEN orchestrator join SERVER")
+	}
+}
+
+func TestNoCommandAdvisesANewCluster(t *testing.T) {
+	_, err := callInDirectory(t, map[string]string{"store/log": ""}).dialNode(t.Context())
+	expectWords(t, fmt.Sprint(err), `"orchestrator up -existing"`)
+
+	call := callInDirectory(t, nil)
+	_, err = call.dialNode(t.Context())
+	if !errors.Is(err, errNoNode) || strings.Contains(err.Error(), "orchestrator up") {
+		t.Errorf("an empty directory gives %v", err)
+	}
+
+	interrupted, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := call.dialNode(interrupted); errors.Is(err, errNoNode) || !errors.Is(err, context.Canceled) {
+		t.Errorf("an interrupted command gives %v", err)
+	}
+}
+
+func TestAdviceWithoutAMajorityFitsTheCause(t *testing.T) {
+	p := callInDirectory(t, nil).program
+	for waiting, want := range map[string]string{
+		"for a leader: 1 of 3 voters are reachable; no connection to 10.0.0.2:7000: i/o timeout": "new addresses",
+		"for a leader: 2 of 4 voters are reachable":                                              "Start the other",
+		"for a leader: 2 of 3 voters are reachable":                                              "wait for the election",
+		"for a leader: 1 of 3 voters are reachable; s3 belongs to cluster a, and s1 to b":        `move the subdirectory "store"`,
+	} {
+		expectWords(t, p.adviseWithoutMajority(waiting), want)
+	}
+}
+
+func TestUninstallAdvisesToForgetOnlyItsOwnNode(t *testing.T) {
+	call := callInDirectory(t, nil)
+	report := uninstall.Report{Role: cluster.ServerRole}
+	wasReady := nodeTraces{hasDir: true, wasReadyServer: true}
+
+	expectWords(t, call.describeRemoval(report, wasReady), `run "orchestrator forget n2"`)
+	expectWords(t, call.describeRemoval(report, nodeTraces{hasDir: true}), "only if", "this machine's address")
+	expectWords(t, call.describeRemoval(uninstall.Report{}, nodeTraces{}), "does not exist")
+}
+
+func TestNoMessageAdvisesToEmptyTheNodesDirectory(t *testing.T) {
+	p := callInDirectory(t, nil).program
+
+	found := 0
+	for _, dir := range []string{"raftstore", "cluster/internal/heartbeat"} {
+		messages, _ := readMessages(t, dir)
+		for _, message := range messages {
+			if !strings.Contains(message, "empty ") || !strings.Contains(message, " directory") {
+				continue
+			}
+
+			found++
+			if said := p.reword(message); !strings.Contains(said, `"store"`) {
+				t.Errorf("%s says %q", dir, said)
+			}
+		}
+	}
+
+	if found == 0 {
+		t.Error("no message was checked")
+	}
+}
+
+func archiveWithEntry(t *testing.T, name string) string {
+	var out bytes.Buffer
+	compressed := gzip.NewWriter(&out)
+	archive := tar.NewWriter(compressed)
+
+	headerErr := archive.WriteHeader(&tar.Header{Name: name, Typeflag: tar.TypeDir})
+	if err := errors.Join(headerErr, archive.Close(), compressed.Close()); err != nil {
+		t.Fatal(err)
+	}
+
+	return out.String()
+}
+
+func TestBackupReplacesOnlyABackupOfItsKind(t *testing.T) {
+	ofStore, err := os.ReadFile("../apiserver/testdata/format1.backup")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	s := callInDirectory(t, map[string]string{
+		"empty":   "",
+		"key":     strings.Repeat("k", secretsKeyBytes),
+		"store":   string(ofStore),
+		"claim":   archiveWithEntry(t, "./"),
+		"sources": archiveWithEntry(t, "sources/"),
+	}).settings
+
+	for _, name := range []string{"missing", "empty", "key", "store", "claim", "sources"} {
+		isFree := name == "missing" || name == "empty"
+		if err := checkMayOverwrite(s.path(name), "", isStoreBackup); (err == nil) != (isFree || name == "store") {
+			t.Errorf("backup over the file %s gives %v", name, err)
+		}
+		if err := checkMayOverwrite(s.path(name), "", isVolumeBackup); (err == nil) != (isFree || name == "claim") {
+			t.Errorf("volume backup over the file %s gives %v", name, err)
+		}
+	}
+}

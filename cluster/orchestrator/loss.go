@@ -1,0 +1,131 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// The library's Forget and Revoke shut a worker out whatever data it has, since they are the answer to a theft. An
+// operator's slip is more likely than a theft, so the commands look first, as "leave" does.
+
+// checkMayForget refuses a running worker that has data, because "leave" could still move the data.
+func (n *Node) checkMayForget(ctx context.Context, node cluster.NodeInfo) error {
+	if !node.Status.Worker || node.Status.State != cluster.Up {
+		return nil
+	}
+
+	loss, err := n.findDataOn(ctx, node.Name)
+	if err != nil || !hasData(loss) {
+		return err
+	}
+
+	return fmt.Errorf(`%w. Run "%s leave -move-data" on %s or, if its machine has just failed, repeat this when `+
+		`it is Down. To forget it all the same, use -force`, loss, n.program.Name, node.Name)
+}
+
+// checkMayRevoke refuses the key of a node that has data, or pods that no other node would replace.
+func (n *Node) checkMayRevoke(ctx context.Context, id string) error {
+	all, err := n.Credentials.List(ctx)
+	if err != nil {
+		return err
+	}
+
+	i := slices.IndexFunc(all, func(c state.Credential) bool { return c.ID == id && !c.Token && !c.Revoked })
+	if i < 0 {
+		return nil
+	}
+	name := all[i].Name
+
+	row, err := n.Nodes.Get(ctx, name)
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("reading the row of node %s: %w", name, err)
+	}
+
+	// Revoke refuses a running server, whatever the flags.
+	if status := row.Value.Status; !status.Worker && status.State.HasLease() {
+		return nil
+	}
+
+	return n.checkNothingNeedsKeyOf(ctx, name)
+}
+
+func (n *Node) checkNothingNeedsKeyOf(ctx context.Context, name string) error {
+	advice := fmt.Sprintf(`To remove the node, run "%s leave -move-data" on it. If its key is stolen, use -force`,
+		n.program.Name)
+
+	loss, err := n.findDataOn(ctx, name)
+	if err != nil {
+		return err
+	}
+	if hasData(loss) {
+		return fmt.Errorf("%w. %s", loss, advice)
+	}
+
+	var pods []string
+	for row, err := range n.Pods.All(ctx) {
+		if err != nil {
+			return fmt.Errorf("looking for the pods of %s: %w", name, err)
+		}
+		if row.Value.Status.Node == name && row.Value.WaitsForNode() {
+			pods = append(pods, row.Key)
+		}
+	}
+
+	if len(pods) > 0 {
+		return fmt.Errorf("%s stays: it has the pods %.300s of StatefulSets, which no other node would replace. %s",
+			name, strings.Join(pods, ", "), advice)
+	}
+
+	return nil
+}
+
+// findDataOn lists the claims and the persistent volumes whose only copy a node has.
+func (n *Node) findDataOn(ctx context.Context, name string) (*cluster.LossError, error) {
+	loss := &cluster.LossError{Node: name}
+	for row, err := range n.Claims.All(ctx) {
+		if err != nil {
+			return nil, fmt.Errorf("looking for the claims of %s: %w", name, err)
+		}
+		if status := row.Value.Status; status.Node == name && !status.Deleting {
+			loss.Claims = append(loss.Claims, row.Key)
+		}
+	}
+
+	for row, err := range n.PersistentVolumes.All(ctx) {
+		if err != nil {
+			return nil, fmt.Errorf("looking for the volumes of %s: %w", name, err)
+		}
+
+		status := row.Value.Status
+		isWanted := status.Phase == workload.VolumeBound || status.Phase != workload.VolumeDeleting && !status.Removed
+		if row.Value.Node == name && isWanted {
+			loss.Volumes = append(loss.Volumes, row.Key)
+		}
+	}
+
+	return loss, nil
+}
+
+func hasData(loss *cluster.LossError) bool { return len(loss.Claims)+len(loss.Volumes) > 0 }
+
+// describeStrandedClaims is for a node that has been forgotten, and returns "" if the node had no claim.
+func (n *Node) describeStrandedClaims(ctx context.Context, name string) string {
+	claims := n.listClaimsOn(ctx, name)
+	if len(claims) == 0 {
+		return ""
+	}
+
+	return fmt.Sprintf("%s still has the claims %s. Their pods wait until %[1]s joins again with its disk, "+
+		"or the claims are deleted.\n", name, strings.Join(claims, ", "))
+}
