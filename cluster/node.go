@@ -175,6 +175,7 @@ func (n *Node) Leader() string { return n.server.leader() }
 //   - state.ErrTokenExpired, state.ErrRevoked or state.ErrUnknownCredential if the token was refused;
 //   - state.ErrOtherCluster if no address in Config.Join belongs to the token's cluster;
 //   - raftstore.ErrCluster on a worker whose servers were restored from a backup. The worker can be opened again;
+//   - [ErrCloned] on a worker whose key is in use on another machine;
 //   - [ErrOutdated] on a worker that has learned other settings from its servers. The worker can be opened again.
 func (n *Node) Err() error {
 	if !chans.IsClosed(n.done) {

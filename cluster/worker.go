@@ -10,8 +10,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/cluster/internal/feed"
 	"github.com/clusterparts/clusterparts/cluster/internal/heartbeat"
@@ -41,6 +43,8 @@ type worker struct {
 
 	requests    map[string]peer.Handler
 	ownRequests chan net.Conn // the connections that the worker makes to itself
+
+	cloneSeenAt atomic.Pointer[time.Time] // see answerRival
 }
 
 func newWorker(w *wiring, own ownSettings) *worker {
@@ -196,6 +200,7 @@ func (w *worker) uplinkConfig() uplink.Config {
 		ServeRequest: w.serveRequest,
 		Welcomed:     w.followSettings,
 		CutOff:       w.correctReadiness,
+		FoundTwin:    func(reason string) { w.conditions.Report(conditions.TwinCluster, reason) },
 		Logger:       w.log,
 	}
 }
@@ -205,10 +210,10 @@ func (w *worker) closeShare() error {
 	return w.store.Close()
 }
 
-// clearPodsIfRemoved kills the pods of a worker that was forgotten. They run elsewhere, and no later Open would hear of
-// that.
+// clearPodsIfRemoved kills the pods of a worker that was forgotten, or is refused as a clone. They run elsewhere, and
+// no later Open would hear of that.
 func (w *worker) clearPodsIfRemoved() error {
-	if !errors.Is(w.cause(), raftstore.ErrRemoved) {
+	if !errors.Is(w.cause(), raftstore.ErrRemoved) && !errors.Is(w.cause(), ErrCloned) {
 		return nil
 	}
 	return w.clearPods()

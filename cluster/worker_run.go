@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"os"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -23,7 +23,10 @@ import (
 
 func (w *worker) start() {
 	w.requests = w.nodeRequests()
+	w.requests[workerapi.HolderRequest] = w.answerRival
+
 	w.loops.Go(w.runUplink)
+	w.loops.Go(func() { w.uplink.WatchTwin(w.ctx) })
 	w.loops.Go(w.tend)
 	w.loops.Go(w.watchAddr)
 	w.loops.Go(w.checkServers)
@@ -31,7 +34,7 @@ func (w *worker) start() {
 	// A share out of a backup, which the worker has yet to correct, may ask to delete data.
 	saved := w.savedRow().Status
 	if saved.State != "" && saved.Cluster == w.uplink.Cluster() && w.agent != nil {
-		w.loops.Go(func() { w.startWithoutServers(saved.Prefixes) })
+		w.loops.Go(func() { w.startWithoutServers(&saved) })
 	}
 }
 
@@ -41,11 +44,17 @@ func (*worker) catchUp(context.Context, uint64) error { return nil }
 
 func (w *worker) runUplink() {
 	err := w.uplink.Run(w.ctx)
-	if errors.Is(err, uplink.ErrRestored) {
+	isCloned := errors.Is(err, ErrCloned)
+	if isCloned {
+		err = w.key.MarkCloned(err)
+	}
+
+	mayComeBack := isCloned || errors.Is(err, uplink.ErrRestored)
+	if mayComeBack {
 		err = errors.Join(err, w.saveFormerServers())
 	}
 
-	if errors.Is(err, uplink.ErrRestored) || errors.Is(err, trust.ErrRevoked) {
+	if mayComeBack || errors.Is(err, trust.ErrRevoked) {
 		// Otherwise the next Open would start pods that are not its own.
 		err = errors.Join(err, os.RemoveAll(w.journalPath()))
 	}
@@ -55,7 +64,7 @@ func (w *worker) runUplink() {
 	}
 }
 
-// tend serves the requests that the worker makes to itself, and repairs its journal.
+// tend serves the requests that the worker makes to itself, and does its periodic work.
 func (w *worker) tend() {
 	tick := time.Tick(w.timings.Lease)
 	for {
@@ -64,6 +73,7 @@ func (w *worker) tend() {
 			w.loops.Go(func() { w.serveRequest(w.ctx, c) })
 		case <-tick:
 			w.repairJournal()
+			w.expireCloneWarning()
 		case <-w.ctx.Done():
 			return
 		}
@@ -98,13 +108,24 @@ func (w *worker) dialOwnRequests(ctx context.Context, node string) (net.Conn, er
 }
 
 // startWithoutServers runs the pods of the saved share, unless a server answers in time: most of them may have moved.
-func (w *worker) startWithoutServers(prefixes []netip.Prefix) {
+func (w *worker) startWithoutServers(saved *NodeStatus) {
 	for retry.Sleep(w.ctx, min(w.timings.Lease, 10*time.Second)) && !chans.IsClosed(w.ready) {
 		if w.uplink.DescribeWait() != "" && w.waitLocally(w.ctx, w.share.Revision()) == nil {
 			w.log.Warn("the worker runs its pods as it last knew them, since no server answers")
-			w.startAgent(w.uplink.Cluster(), prefixes)
+			w.startSavedPods(saved)
 			return
 		}
+	}
+}
+
+// startSavedPods holds the pods of StatefulSets back on a machine with a new address, since a clone has one too.
+func (w *worker) startSavedPods(saved *NodeStatus) {
+	w.volumes.Start(w.uplink.Cluster())
+
+	if saved.Addr.Addr() == w.addr.Addr() {
+		w.agent.Start(saved.Prefixes)
+	} else {
+		w.agent.StartAsPossibleCopy(saved.Prefixes)
 	}
 }
 

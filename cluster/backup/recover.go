@@ -23,7 +23,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// ErrServersRun means that [Recover] was refused because another server of the cluster answers.
+// ErrServersRun means that [Recover] or [Restore] was refused because another server of the cluster answers.
 var ErrServersRun = errors.New("other servers of the cluster are running")
 
 const dialTimeout = 2 * time.Second

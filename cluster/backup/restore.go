@@ -33,6 +33,8 @@ type RestoreOptions struct {
 	OwnKey []byte
 	// WithoutSecrets leaves out all that the keys cannot open. Default: Restore then fails with a [LockedError].
 	WithoutSecrets bool
+	// Force restores although one of the backup's servers answers. There may then be two clusters.
+	Force bool
 }
 
 // Restored describes a restored backup.
@@ -46,8 +48,10 @@ type Restored struct {
 // first, and changes nothing if it fails. An interrupted Restore can be repeated. Afterwards open the node, with the
 // token cluster.NewCluster if it has no credentials, and let the other servers join without their stores.
 //
-// Errors: [ErrHasStore], [ErrWorker], a *[LockedError], joined *clusterparts.FieldErrors, ctx's error, and the errors
-// of raftstore.Restore.
+// Restore also tries to connect to each server that the backup lists, and refuses if one answers.
+//
+// Errors: [ErrHasStore], [ErrWorker], [ErrServersRun], a *[LockedError], joined *clusterparts.FieldErrors, ctx's error,
+// and the errors of raftstore.Restore.
 func Restore(ctx context.Context, cfg cluster.Config, backup io.Reader, opts RestoreOptions) (Restored, error) {
 	if err := errors.Join(checkDir(cfg), opts.validate()); err != nil {
 		return Restored{}, err
@@ -102,7 +106,12 @@ func restoreInto(ctx context.Context, cfg cluster.Config, backup io.Reader, opts
 		hasCredentials: role == cluster.ServerRole,
 		dropsLocked:    opts.WithoutSecrets,
 	}
-	info, err := stage(ctx, cfg, backup, func(store *raftstore.Store) error { return u.unlock(ctx, store) })
+	info, err := stage(ctx, cfg, backup, func(store *raftstore.Store) error {
+		if err := u.unlock(ctx, store); err != nil || opts.Force {
+			return err
+		}
+		return checkBackupsServersSilent(ctx, cfg, store)
+	})
 	if err != nil {
 		return Restored{}, err
 	}
@@ -114,6 +123,15 @@ func restoreInto(ctx context.Context, cfg cluster.Config, backup io.Reader, opts
 	}
 
 	return Restored{BackupInfo: info, Lost: u.locked}, rename(cfg.Dir, stagingDir, storeDir)
+}
+
+// checkBackupsServersSilent includes the server with this node's name, which may be another machine.
+func checkBackupsServersSilent(ctx context.Context, cfg cluster.Config, store *raftstore.Store) error {
+	servers, err := listOtherServers(ctx, store, "")
+	if err != nil {
+		return err
+	}
+	return checkSilent(ctx, cfg.Network, servers)
 }
 
 // readOwnKey returns nil if the node has no key.

@@ -103,7 +103,7 @@ func TestRestoreRefusesBadInput(t *testing.T) {
 		n1 := s.found()
 		s.open("w1", s.token(n1, cluster.WorkerRole), "n1")
 		saved := s.backUp(n1)
-		s.close("w1")
+		s.close("w1", "n1")
 
 		if _, err := s.restore("w1", saved, backup.RestoreOptions{}); !errors.Is(err, backup.ErrWorker) {
 			t.Errorf("on a worker: %v", err)

@@ -25,12 +25,14 @@ Run "%[3]s up" here, and then "%[3]s join" on the other servers.
 type restoreFlags struct {
 	keyFile        string
 	withoutSecrets bool
+	force          bool
 }
 
 func defineRestoreFlags(flags *flag.FlagSet) any {
 	f := new(restoreFlags)
 	flags.StringVar(&f.keyFile, "key", "", "a copy of a server's `secrets.key`, for a machine that was no server then")
 	flags.BoolVar(&f.withoutSecrets, "without-secrets", false, "leave out the Secrets and CAs that no key opens")
+	flags.BoolVar(&f.force, "force", false, "restore although servers of the backup are running")
 	return f
 }
 
@@ -47,7 +49,7 @@ func restoreBackup(ctx context.Context, call *Call) error {
 	}
 
 	flags := call.Flags.(*restoreFlags)
-	opts := backup.RestoreOptions{WithoutSecrets: flags.withoutSecrets}
+	opts := backup.RestoreOptions{WithoutSecrets: flags.withoutSecrets, Force: flags.force}
 	if flags.keyFile != "" {
 		opts.Key, err = readSecretsKey(flags.keyFile)
 		if err != nil {
@@ -95,6 +97,9 @@ func explainRefusedRestore(s *settings, err error) error {
 	switch {
 	case errors.Is(err, backup.ErrHasStore):
 		return fmt.Errorf("this node has a store; stop all servers, and move %s away on each", s.path(storeDir))
+	case errors.Is(err, backup.ErrServersRun):
+		return fmt.Errorf("%w. If they have a majority, let this server join them instead; otherwise stop them first. "+
+			"With -force there may be two clusters afterwards", err)
 	case errors.Is(err, backup.ErrWorker):
 		return errors.New("this node is a worker; restore on a server, or on a new machine")
 	}

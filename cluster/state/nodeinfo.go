@@ -116,6 +116,11 @@ const (
 	// does not have those labels.
 	LabelsRefused = "LabelsRefused"
 	ShareUnsaved  = "ShareUnsaved" // among a worker's Warnings: its share is not written to its disk
+	// Cloned is among a worker's Warnings for an hour after another machine with the worker's key was refused.
+	Cloned = "Cloned"
+	// TwinCluster is among a worker's Warnings when the worker has refused a server that runs a restored or recovered
+	// copy of the cluster, or a cluster that the worker has left. The warning ends when that server stops or joins.
+	TwinCluster = "TwinCluster"
 )
 
 // NodeAttributes describe a node. They come from the node's Config, later from its membership.Attributes, and from the

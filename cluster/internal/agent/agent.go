@@ -89,6 +89,7 @@ type Agent struct {
 	wg        sync.WaitGroup // the reconcilers, with what they start
 
 	restarts, evictions atomic.Uint64
+	mayBeCopy           atomic.Bool // see StartAsPossibleCopy
 
 	mu          sync.Mutex
 	started     bool
@@ -141,14 +142,26 @@ func (a *Agent) WaitRevision(ctx context.Context, rev uint64) error {
 	return a.pods.WaitRevision(ctx, rev)
 }
 
-// Start is called when the agent has caught up with the cluster. Only the first call has an effect.
+// Start is called when the agent has caught up with the cluster. The prefixes of the first call count.
 func (a *Agent) Start(prefixes []netip.Prefix) {
+	a.startOnce(prefixes, false)
+	if a.mayBeCopy.Swap(false) {
+		a.ReconsiderAll()
+	}
+}
+
+// StartAsPossibleCopy is Start for a node that reaches no server, and may have the directory of another machine. The
+// pods with workload.Pod.WaitsForNode are neither started nor stopped until Start is called.
+func (a *Agent) StartAsPossibleCopy(prefixes []netip.Prefix) { a.startOnce(prefixes, true) }
+
+func (a *Agent) startOnce(prefixes []netip.Prefix, mayBeCopy bool) {
 	a.mu.Lock()
 	if a.started {
 		a.mu.Unlock()
 		return
 	}
 
+	a.mayBeCopy.Store(mayBeCopy)
 	a.started, a.addresses = true, a.cfg.Network.NewAddresses(prefixes)
 	keys := slices.Collect(maps.Keys(a.records))
 	for key, p := range a.records { // before any new pod can take an address

@@ -82,6 +82,7 @@ const (
 	stopMoved           // the placement has ended in the store
 	evicted             // the node is short of room, and it is the cause
 	overdue             // it is past its Deadline
+	awaitServer         // it may be running on the machine that this one is a copy of
 )
 
 func (rc *reconciler) judgePlacement(p *workload.Pod) verdict {
@@ -96,6 +97,8 @@ func (rc *reconciler) judgePlacement(p *workload.Pod) verdict {
 		return overdue
 	case p.AtMostOne && rc.agent.cfg.LeaseEnd().IsZero():
 		return suspend
+	case p.WaitsForNode() && rc.agent.mayBeCopy.Load():
+		return awaitServer
 	}
 
 	return keepRunning
@@ -260,6 +263,12 @@ func (rc *reconciler) followPlacement(p *workload.Pod) (handedOver bool) {
 		case v == suspend:
 			rc.stopLeftover(p)
 			ctx, cancel := rc.whileVerdict(p, suspend)
+			<-ctx.Done()
+			cancel()
+			continue
+		case v == awaitServer:
+			rc.log.Warn("pod waits for a server, since the machine has a new address and may be a copy", "pod", rc.key)
+			ctx, cancel := rc.whileVerdict(p, awaitServer)
 			<-ctx.Done()
 			cancel()
 			continue

@@ -35,11 +35,13 @@ var (
 	PodsUnreachable     = Condition{name: state.PodsUnreachable}
 	HostMisconfigured   = Condition{name: state.HostMisconfigured}
 	ShareUnsaved        = Condition{name: state.ShareUnsaved}
+	Cloned              = Condition{name: state.Cloned}
+	TwinCluster         = Condition{name: state.TwinCluster}
 )
 
 var all = []Condition{
 	DiskPressure, MemoryPressure, CertificateExpiring, CertificateInvalid, Unauthenticated, ServicesUnserved,
-	PodsUnreachable, HostMisconfigured, ShareUnsaved, DiskFailure, AddressLost, Outdated,
+	PodsUnreachable, HostMisconfigured, ShareUnsaved, DiskFailure, AddressLost, Outdated, Cloned, TwinCluster,
 }
 
 // Config is what a [Set] needs of its node. Both fields are required.

@@ -49,6 +49,10 @@ func IsWorker(dir string) bool {
 
 // OpenWorker reads the directory, and makes the key if there is none. It does not use Config.Fatal.
 func OpenWorker(cfg Config) (_ *Worker, err error) {
+	if err := checkNotCloned(cfg.Dir); err != nil {
+		return nil, err
+	}
+
 	w, path := &Worker{cfg: cfg}, filepath.Join(cfg.Dir, workerFile)
 	w.key, err = loadKey(cfg.Dir)
 	if err != nil {
@@ -126,13 +130,17 @@ func (w *Worker) Join(
 }
 
 // Remember saves what a server has said. From then on a server has to prove that generation of the authority, or a
-// later one.
+// later one. The worker leaves its present cluster for good if cluster is another one.
 func (w *Worker) Remember(authority ed25519.PublicKey, cluster string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
 	if len(authority) != ed25519.PublicKeySize || authority.Equal(w.saved.Authority) && cluster == w.saved.Cluster {
 		return nil
+	}
+
+	if err := w.leaveClusterFor(cluster); err != nil {
+		return err
 	}
 
 	next := savedWorker{fileVersion, w.cfg.Node, authority, cluster, w.ID()}

@@ -32,6 +32,12 @@ func (s *session) registerNode(ctx context.Context, r heartbeat.Registration) (b
 		return began, err
 	}
 
+	// Two machines that connect at once both pass their Hello. The next Hello tells this one why it is refused.
+	if err := s.checkNoOtherHolder(ctx, s.worker, s.process, s.from.Addr()); err != nil {
+		s.link.End(err)
+		return began, workerapi.ErrUnavailable
+	}
+
 	r.Addr = netip.AddrPortFrom(r.Attributes.Addrs[0], 0)
 	began, err = s.row.Register(ctx, r)
 	_, err = s.promiseRevision(began.Revision, err)

@@ -32,12 +32,13 @@ import (
 type session struct {
 	*Dispatcher
 	*account
-	worker string
-	from   netip.AddrPort
-	row    heartbeat.Row
-	link   *link.Link
-	began  time.Time
-	feed   chans.Latest[*feed.Feed]
+	worker  string
+	from    netip.AddrPort
+	process workerapi.Process // as of the Hello
+	row     heartbeat.Row
+	link    *link.Link
+	began   time.Time
+	feed    chans.Latest[*feed.Feed]
 
 	promised                watch.Revision // by the results of calls
 	subscribed, hasCaughtUp atomic.Bool
@@ -71,7 +72,11 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 		return err
 	}
 
+	from, _ := netip.ParseAddrPort(c.RemoteAddr().String())
 	refusal := d.checkHello(ctx, hello, keyID)
+	if refusal == nil {
+		refusal = d.checkNoOtherHolder(ctx, hello.Name, hello.Process, from.Addr())
+	}
 	if errors.Is(refusal, workerapi.ErrUnavailable) {
 		d.lastTurnedAway.Store(new(time.Now()))
 	}
@@ -81,7 +86,7 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 	}
 
 	_ = raw.SetDeadline(time.Time{})
-	s := d.newSession(c, hello, keyID)
+	s := d.newSession(c, from, hello, keyID)
 	defer d.removeSession(s)
 
 	if err := s.checkKey(ctx); err != nil { // followKeys did not know of the session yet
@@ -177,13 +182,13 @@ func (s *session) checkKey(ctx context.Context) error {
 }
 
 // newSession ends the worker's earlier one.
-func (d *Dispatcher) newSession(c net.Conn, hello workerapi.Hello, keyID string) *session {
+func (d *Dispatcher) newSession(c net.Conn, from netip.AddrPort, hello workerapi.Hello, keyID string) *session {
 	cfg := &d.cfg
 	s := &session{Dispatcher: d, worker: hello.Name, began: time.Now(), row: heartbeat.Row{
 		Store: cfg.Store, Nodes: cfg.Tables.Nodes, Node: hello.Name, Credential: keyID, Server: cfg.Server,
 		Timings: timing.For(hello.Failover), Settings: cfg.Settings, Pods: cfg.Network.Pods,
 	}}
-	s.from, _ = netip.ParseAddrPort(c.RemoteAddr().String())
+	s.from, s.process = from, hello.Process
 	s.link = link.New(c, link.Config{
 		Idle:       s.row.Timings.Restart,
 		Answer:     s.answerCall,

@@ -39,6 +39,9 @@ func ReadWorkerGrant(get Getter, key, id string) (g WorkerGrant, err error) {
 	return g, g.Check(time.Now())
 }
 
+// ErrCloned is cluster.ErrCloned.
+var ErrCloned = errors.New("cluster: another machine has this worker's key")
+
 // StoreKey returns where the row belongs.
 func (g WorkerGrant) StoreKey() string {
 	if g.Token {

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/feed"
 	"github.com/clusterparts/clusterparts/cluster/internal/link"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
@@ -85,7 +86,11 @@ func (u *Uplink) connectToServer(ctx context.Context) (*connection, error) {
 	defer context.AfterFunc(ctx, func() { nearest.Close() })()
 
 	_ = nearest.SetDeadline(time.Now().Add(u.timings.Lease))
-	secure, err := u.greetServer(nearest.Conn, &c.Welcome)
+	secure, err := u.greetServer(ctx, nearest, &c.Welcome)
+	if errors.Is(err, trust.ErrCloned) { // it names both machines, and the server is of no interest
+		nearest.Close()
+		return c, err
+	}
 	if err != nil {
 		nearest.Close()
 		return c, fmt.Errorf("%s: %w", nearest.addr, err)
@@ -103,27 +108,52 @@ func (u *Uplink) connectToServer(ctx context.Context) (*connection, error) {
 	return c, nil
 }
 
-func (u *Uplink) greetServer(raw net.Conn, welcome *workerapi.Welcome) (secure net.Conn, err error) {
+// greetServer leaves welcome zero for the server of a twin.
+func (u *Uplink) greetServer(ctx context.Context, server dialed, welcome *workerapi.Welcome) (net.Conn, error) {
+	hello := u.cfg.Hello
+	hello.Process = u.Process()
+
+	secure, err := u.exchangeGreetings(server.Conn, hello, welcome)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := u.checkCluster(ctx, server.addr, welcome); err != nil {
+		*welcome = workerapi.Welcome{}
+		return nil, err
+	}
+
+	if welcome.Settings != nil && u.cfg.Welcomed != nil {
+		if err := u.cfg.Welcomed(*welcome); err != nil {
+			return nil, err
+		}
+	}
+
+	if welcome.Failure != nil {
+		return nil, welcome.Failure
+	}
+
+	return secure, nil
+}
+
+func (u *Uplink) exchangeGreetings(
+	raw net.Conn, hello workerapi.Hello, welcome *workerapi.Welcome,
+) (secure net.Conn, err error) {
 	if _, err = raw.Write([]byte{byte(peer.Workers)}); err == nil {
 		secure, err = u.cfg.Credentials.Secure(raw)
 	}
 
 	if err == nil {
-		err = workerapi.Send(secure, u.cfg.Hello)
+		err = workerapi.Send(secure, hello)
 	}
 	if err == nil {
 		err = workerapi.Receive(secure, welcome)
 	}
-	if err == nil && welcome.Settings != nil && u.cfg.Welcomed != nil {
-		err = u.cfg.Welcomed(*welcome)
-	}
-
-	if err == nil && welcome.Failure != nil {
-		err = welcome.Failure
-	}
 
 	return secure, err
 }
+
+func (u *Uplink) dialTimeout() time.Duration { return min(u.timings.Lease/2, 10*time.Second) }
 
 type dialed struct {
 	net.Conn
@@ -140,7 +170,7 @@ func (u *Uplink) dialNearest(ctx context.Context) (dialed, error) {
 		addrs, u.shunned = all, map[string]bool{}
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, min(u.timings.Lease/2, 10*time.Second))
+	ctx, cancel := context.WithTimeout(ctx, u.dialTimeout())
 	defer cancel()
 
 	began, chosen, results := time.Now(), rand.Perm(len(addrs))[:min(len(addrs), maxDialed)], make(chan dialed)

@@ -24,6 +24,10 @@ func (u *Uplink) Register(ctx context.Context, r heartbeat.Registration) (s hear
 		return err
 	})
 
+	if err == nil {
+		u.process.Store(&workerapi.Process{ID: u.Process().ID, Lease: s.Lease.ID})
+	}
+
 	u.promised.Set(s.Revision)
 	return s, err
 }

@@ -5,6 +5,7 @@ package uplink
 import (
 	"cmp"
 	"context"
+	cryptorand "crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -47,6 +48,9 @@ type Config struct {
 	CutOff func()
 	// Welcomed gets each Welcome that has settings. Its error takes the place of the Welcome's Failure. It may be nil.
 	Welcomed func(workerapi.Welcome) error
+	// FoundTwin gets the reason whenever the worker refuses a server of another cluster, and "" when that server is
+	// gone. It must not block. It may be nil.
+	FoundTwin func(reason string)
 	// ServeRequest gets each stream that a server opens.
 	ServeRequest func(context.Context, net.Conn)
 	Logger       *slog.Logger
@@ -65,6 +69,8 @@ type Uplink struct {
 	promised watch.Revision // the share is sure to reach it
 	scope    scope
 	shunned  map[string]bool // the addresses that have failed lately; only Run uses it
+	twin     twinNotice
+	process  atomic.Pointer[workerapi.Process]
 
 	writing            chans.Locks // by pod, or "" for the node: an earlier state must not overtake a later one
 	isLeaving          atomic.Bool
@@ -92,6 +98,8 @@ func New(cfg Config) *Uplink {
 	}
 
 	u.cfg.Hello.Version = workerapi.Version
+	u.twin.report = cfg.FoundTwin
+	u.process.Store(&workerapi.Process{ID: cryptorand.Text()})
 	u.life, u.end = context.WithCancelCause(context.Background())
 	u.scope.fetching = map[string]chan struct{}{}
 	return u
@@ -157,7 +165,7 @@ func (u *Uplink) judgeFailure(ctx context.Context, c *connection, err error) err
 		return nil
 	case errors.Is(err, trust.ErrUnknown), errors.Is(err, trust.ErrRevoked):
 		return fmt.Errorf("%w: the key of %s: %w", trust.ErrRevoked, u.cfg.Hello.Name, raftstore.ErrRemoved)
-	case errors.Is(err, ErrRestored):
+	case errors.Is(err, ErrRestored), errors.Is(err, trust.ErrCloned):
 		return err
 	case u.connects.Load() > 0: // another server has taken it as it is
 	case errors.Is(err, raftstore.ErrVersion), errors.As(err, new(*clusterparts.FieldError)):
@@ -246,6 +254,9 @@ func (u *Uplink) confirmProgress(ctx context.Context, stream net.Conn, applied *
 
 // Cluster returns the ID of the servers' store, or "" if the worker has never had a server.
 func (u *Uplink) Cluster() string { return u.cfg.Journal.Header().Cluster }
+
+// Process returns what tells this worker from a copy of it.
+func (u *Uplink) Process() workerapi.Process { return *u.process.Load() }
 
 // WaitServer waits until the worker has one. The error says why it has none.
 func (u *Uplink) WaitServer(ctx context.Context) error {

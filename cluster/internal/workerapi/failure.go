@@ -34,6 +34,7 @@ var kinds = []struct {
 	}},
 	{"revoked", []error{trust.ErrRevoked}},
 	{"unknown", []error{trust.ErrUnknown}},
+	{"cloned", []error{trust.ErrCloned}},
 	{"denied", []error{raftstore.ErrDenied}},
 	{"moved", []error{workload.ErrMoved}},
 	{"missing", []error{raftstore.ErrNotFound}},

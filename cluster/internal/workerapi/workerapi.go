@@ -31,6 +31,7 @@ type Hello struct {
 	Failover time.Duration  `json:"failover"`
 	Settings schema.Agreed  `json:"settings"`
 	Pods     []netip.Prefix `json:"pods,omitempty"`
+	Process  Process        `json:"process,omitzero"` // a worker before v0.4.0 sends none
 }
 
 // Welcome is the answer to a Hello.
