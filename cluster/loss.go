@@ -208,13 +208,7 @@ func (s *server) checkNothingDependsOn(ctx context.Context, name string) error {
 		return err
 	}
 
-	// No force overrides the refusal of a running server. The server may be Down by the next step.
-	err = lossOrNil(loss)
-	if err != nil && status.State.HasLease() {
-		return fmt.Errorf("%w: %s is %s", ErrNodeInUse, name, status.State)
-	}
-
-	return err
+	return lossOrNil(loss)
 }
 
 func (s *server) findOnlyCopies(ctx context.Context, name string) (onlyThere []string, _ error) {
