@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/anishathalye/porcupine v1.3.1
-	github.com/clusterparts/clusterparts v0.0.0-20261230151356-32a15ba7231d
+	github.com/clusterparts/clusterparts v0.0.0-20261230205015-ddab033526b0
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230151408-f76df5decd96
 	go.etcd.io/etcd/api/v3 v3.7.3
 	go.etcd.io/etcd/client/v3 v3.7.3
