@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/memnet"
@@ -45,9 +46,13 @@ func (h *roamingHost) ListenPacket(ctx context.Context, network, addr string) (n
 
 func (c *cluster) openRoaming() (*node, *roamingHost) {
 	h := &roamingHost{Host: c.net.Host("x")}
-	return c.open("x", "x", c.seeds(1), func(cfg *membership.Config) {
+	x := c.open("x", "x", c.seeds(1), func(cfg *membership.Config) {
 		cfg.Listen, cfg.Network, cfg.Attributes.Cordoned = ":7946", h, true
-	}), h
+	})
+
+	// A route that came within the first round would let the member join while it still advertises loopback.
+	synctest.Wait()
+	return x, h
 }
 
 // A member announces an address that comes late, and one that changes. Its own view is not disturbed.
