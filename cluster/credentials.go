@@ -122,6 +122,7 @@ func (s *server) credentialsConfig() credentials.Config {
 		Cluster:     s.cfg.Cluster,
 		Node:        s.name,
 		OnlyWorkers: s.cfg.TLS != nil,
+		WasWorker:   credentials.IsWorker(workerDir(s.cfg.Dir)),
 		Patience:    credentialsPatience(s.timings),
 		Fatal:       s.stopForFault,
 		Logger:      s.log,

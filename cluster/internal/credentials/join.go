@@ -16,7 +16,12 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 	a := asker{
 		dial:     dial,
 		patience: r.cfg.Patience,
-		request:  request{Cluster: r.cfg.Cluster, Name: r.cfg.Node, Key: trust.PublicKey(r.key)},
+		request: request{
+			Cluster:     r.cfg.Cluster,
+			Name:        r.cfg.Node,
+			Key:         trust.PublicKey(r.key),
+			NeverWorker: !r.cfg.WasWorker,
+		},
 	}
 
 	if !r.HasJoined() {

@@ -27,6 +27,8 @@ type Config struct {
 	// OnlyWorkers is for a server with Config.TLS. It has no key among the grants, and no authority until the store
 	// gives it one.
 	OnlyWorkers bool
+	// WasWorker is for a worker that is being promoted, and so may keep its name.
+	WasWorker bool
 	// Fatal gets an error with which the node cannot go on.
 	Fatal  func(error)
 	Logger *slog.Logger

@@ -24,6 +24,8 @@ type request struct {
 	Name    string            `json:"name,omitempty"`
 	Key     ed25519.PublicKey `json:"key,omitempty"`
 	Retire  bool              `json:"retire,omitempty"` // the node has left, and asks that its key be revoked
+	// NeverWorker says that a server's directory has not been a worker's. A server before v0.4.0 does not say.
+	NeverWorker bool `json:"neverWorker,omitempty"`
 
 	Worker    bool   `json:"worker,omitempty"`
 	Signature []byte `json:"signature,omitempty"` // of a worker: signedText with its Key

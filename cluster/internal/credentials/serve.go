@@ -194,6 +194,10 @@ func (r Replica) admitNode(ctx context.Context, tokenID string, q request) error
 
 		admitted, err = trust.ReadGrantTx(tx, id)
 		if errors.Is(err, trust.ErrUnknown) {
+			if err := checkServerNameTx(tx, token, q); err != nil {
+				return err
+			}
+
 			admitted = trust.Grant{Role: trust.Server, Name: q.Name, JoinedWith: tokenID, Created: time.Now().UTC()}
 			trust.PutGrantTx(tx, id, admitted)
 			return nil
@@ -214,4 +218,17 @@ func (r Replica) admitNode(ctx context.Context, tokenID string, q request) error
 	}
 
 	return err
+}
+
+// checkServerNameTx keeps a new machine from the name of a worker, whose data it lacks and whose pods may still run.
+func checkServerNameTx(tx *raftstore.Tx, token trust.Grant, q request) error {
+	_, noKey := tx.Get(schema.WorkerKeys + q.Name) // an error of the store also fails the transaction
+	if noKey == nil && q.NeverWorker && token.Name == "" {
+		return &clusterparts.FieldError{
+			Path:   "Name",
+			Reason: "is taken; Forget that node first, or use a token for this Name",
+		}
+	}
+
+	return nil
 }
