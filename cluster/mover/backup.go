@@ -74,6 +74,10 @@ func VerifyBackup(r io.Reader) (BackupInfo, error) {
 	return BackupInfo{Files: usage.Files, Bytes: usage.Bytes}, nil
 }
 
+// IsBackup reports whether r begins like a file that [Backup] has written, and not like another program's archive,
+// which [Restore] would also take. IsBackup reads only the first bytes; [VerifyBackup] finds damage.
+func IsBackup(r io.Reader) bool { return filetree.IsOwnArchive(r) }
+
 // watchedReader keeps a reader's own error apart from damage in what was read.
 type watchedReader struct {
 	reader io.Reader

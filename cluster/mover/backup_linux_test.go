@@ -20,6 +20,9 @@ func (s *site) backUp(claim string, opts BackupOptions) *bytes.Buffer {
 	s.Helper()
 	saved := new(bytes.Buffer)
 	s.check(second(Backup(s.ctx, s.server(), claim, saved, opts)))
+	if !IsBackup(bytes.NewReader(saved.Bytes())) {
+		s.Error("the backup is taken for another program's archive")
+	}
 	return saved
 }
 

@@ -65,10 +65,14 @@ func (s server) evacuate(ctx context.Context, node, to string) (err error) {
 	}
 
 	if err != nil && ctx.Err() == nil && hasBegun && !row.Value.Cordoned {
-		_, undoErr := s.Store.Update(ctx, func(tx *raftstore.Tx) error { return s.cordonTx(tx, node, false) })
-		return errors.Join(err, undoErr)
+		return errors.Join(err, s.uncordon(ctx, node))
 	}
 
+	return err
+}
+
+func (s server) uncordon(ctx context.Context, node string) error {
+	_, err := s.Store.Update(ctx, func(tx *raftstore.Tx) error { return s.cordonTx(tx, node, false) })
 	return err
 }
 
@@ -180,17 +184,35 @@ func Leave(ctx context.Context, n *cluster.Node, opts cluster.RemoveOptions) err
 		return rest
 	}
 
-	if n.IsWorker() {
-		err = evacuateWorker(ctx, n)
-	} else {
-		err = server{n}.evacuateSelf(ctx)
+	if !n.IsWorker() {
+		return server{n}.evacuateAndLeave(ctx, opts)
 	}
 
-	if err != nil {
+	if err := evacuateWorker(ctx, n); err != nil {
 		return fmt.Errorf("mover: %s stays: %w", n.Name(), err)
 	}
 
 	return n.LeaveWith(ctx, opts)
+}
+
+// evacuateAndLeave takes its cordon back if the server is refused after the moves, as when the others have just left.
+func (s server) evacuateAndLeave(ctx context.Context, opts cluster.RemoveOptions) error {
+	before, err := s.Nodes.Get(ctx, s.Name())
+	if err != nil {
+		return fmt.Errorf("mover: %s stays: reading the node: %w", s.Name(), err)
+	}
+
+	if err := s.evacuateSelf(ctx); err != nil {
+		return fmt.Errorf("mover: %s stays: %w", s.Name(), err)
+	}
+
+	err = s.LeaveWith(ctx, opts)
+	isRefused := errors.Is(err, cluster.ErrNodeInUse) || errors.Is(err, raftstore.ErrNoMajority)
+	if !isRefused || before.Value.Cordoned || s.Err() != nil {
+		return err
+	}
+
+	return errors.Join(err, s.uncordon(ctx, s.Name()))
 }
 
 // withoutMovable returns nil if moving the claims leaves nothing to lose.

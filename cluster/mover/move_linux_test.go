@@ -249,6 +249,33 @@ func TestLeaveMovesTheData(t *testing.T) {
 	}
 }
 
+func TestServerThatIsRefusedAfterItsMovesIsNotLeftCordoned(t *testing.T) {
+	atSite(t, cluster.LocalConfig{Nodes: 3}, func(s *site) {
+		s.deploy("db", "n2")
+		n := s.Node("n1")
+
+		// A volume that cannot move comes to the server once the moves have begun.
+		added := make(chan error)
+		go func() {
+			for ev, err := range n.Nodes.Watch(s.ctx) {
+				if err != nil || ev.Key == "n2" && ev.Value.Cordoned {
+					break
+				}
+			}
+			disk := workload.PersistentVolume{Path: "/mnt", Node: "n2", Class: "disks", Size: 1}
+			added <- second(n.PersistentVolumes.Put(s.ctx, "disk", disk))
+		}()
+
+		s.expectError(Leave(s.ctx, s.Node("n2"), cluster.RemoveOptions{}), cluster.ErrNodeInUse, "disk")
+		s.check(<-added)
+
+		row, err := n.Nodes.Get(s.ctx, "n2")
+		if err != nil || row.Value.Cordoned || row.Value.IsDraining() {
+			s.Errorf("the refused server is cordoned or drains: %+v, %v", row.Value, err)
+		}
+	})
+}
+
 func TestMoveWaitsForABudgetAndSurvivesItsCaller(t *testing.T) {
 	atSite(t, smallCluster, func(s *site) {
 		claim, n := s.deploy("db", "w1"), s.server()

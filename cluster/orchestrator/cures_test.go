@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/mover"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/uninstall"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -158,12 +159,13 @@ func TestNoMessageAdvisesToEmptyTheNodesDirectory(t *testing.T) {
 	}
 }
 
-func archiveWithEntry(t *testing.T, name string) string {
+func archiveWithComment(t *testing.T, comment string) string {
 	var out bytes.Buffer
 	compressed := gzip.NewWriter(&out)
+	compressed.Comment = comment
 	archive := tar.NewWriter(compressed)
 
-	headerErr := archive.WriteHeader(&tar.Header{Name: name, Typeflag: tar.TypeDir})
+	headerErr := archive.WriteHeader(&tar.Header{Name: "./", Typeflag: tar.TypeDir})
 	if err := errors.Join(headerErr, archive.Close(), compressed.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -181,8 +183,8 @@ func TestBackupReplacesOnlyABackupOfItsKind(t *testing.T) {
 		"empty":   "",
 		"key":     strings.Repeat("k", secretsKeyBytes),
 		"store":   string(ofStore),
-		"claim":   archiveWithEntry(t, "./"),
-		"sources": archiveWithEntry(t, "sources/"),
+		"claim":   archiveWithComment(t, "clusterparts claim"),
+		"sources": archiveWithComment(t, ""),
 	}).settings
 
 	for _, name := range []string{"missing", "empty", "key", "store", "claim", "sources"} {
@@ -190,7 +192,7 @@ func TestBackupReplacesOnlyABackupOfItsKind(t *testing.T) {
 		if err := checkMayOverwrite(s.path(name), "", isStoreBackup); (err == nil) != (isFree || name == "store") {
 			t.Errorf("backup over the file %s gives %v", name, err)
 		}
-		if err := checkMayOverwrite(s.path(name), "", isVolumeBackup); (err == nil) != (isFree || name == "claim") {
+		if err := checkMayOverwrite(s.path(name), "", mover.IsBackup); (err == nil) != (isFree || name == "claim") {
 			t.Errorf("volume backup over the file %s gives %v", name, err)
 		}
 	}

@@ -1,12 +1,9 @@
 package orchestrator
 
 import (
-	"archive/tar"
-	"compress/gzip"
 	"fmt"
 	"io"
 	"os"
-	"path"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -35,15 +32,4 @@ func checkMayOverwrite(name, kind string, isOfKind func(io.Reader) bool) error {
 func isStoreBackup(r io.Reader) bool {
 	_, err := raftstore.VerifyBackup(r)
 	return err == nil
-}
-
-// isVolumeBackup reads only the first entry, which is the claim's own directory, since a backup can be huge.
-func isVolumeBackup(r io.Reader) bool {
-	archive, err := gzip.NewReader(r)
-	if err != nil {
-		return false
-	}
-
-	first, err := tar.NewReader(archive).Next()
-	return err == nil && path.Clean(first.Name) == "."
 }

@@ -31,7 +31,7 @@ func saveVolumeBackup(ctx context.Context, call *Call) error {
 	if info, err := os.Lstat(name); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is no regular file; for standard output, use %s", name, standardStream)
 	}
-	if err := checkMayOverwrite(name, "a backup of a claim", isVolumeBackup); err != nil {
+	if err := checkMayOverwrite(name, "a backup of a claim", mover.IsBackup); err != nil {
 		return err
 	}
 

@@ -18,11 +18,21 @@ import (
 // xattrRecord begins the key of an extended attribute in a header, as GNU tar and libarchive have it.
 const xattrRecord = "SCHILY.xattr."
 
+// archiveComment is in the gzip header. It tells an archive of WriteArchive from the archives of other programs.
+const archiveComment = "clusterparts claim"
+
+// IsOwnArchive reports whether WriteArchive has written the beginning of r.
+func IsOwnArchive(r io.Reader) bool {
+	compressed, err := gzip.NewReader(r)
+	return err == nil && compressed.Comment == archiveComment
+}
+
 // WriteArchive writes a tree as a tar archive, compressed with gzip. Unless mayChange is set, it fails with ErrChanged
 // if the tree changes meanwhile. After any error the archive lacks its end, so that no reader takes it for whole.
 func WriteArchive(ctx context.Context, root *os.Root, w io.Writer, mayChange bool) error {
 	buffered := bufio.NewWriterSize(w, chunkSize)
 	compressed, _ := gzip.NewWriterLevel(buffered, gzip.BestSpeed) // the level is valid
+	compressed.Comment = archiveComment
 	archive := tar.NewWriter(compressed)
 
 	version, buffer := sha256.New(), make([]byte, chunkSize)
