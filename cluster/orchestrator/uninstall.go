@@ -28,9 +28,6 @@ var programEntries = []string{
 // dataEntries have the files that the operator and the program's own code put into the node's directory.
 var dataEntries = []string{"custom", seccompDir}
 
-// clonedFile is in the directory of a worker that was refused with cluster.ErrCloned.
-const clonedFile = "worker/cloned"
-
 type uninstallFlags struct{ force, dryRun bool }
 
 func defineUninstallFlags(flags *flag.FlagSet) any {
@@ -49,7 +46,7 @@ func uninstallNode(ctx context.Context, call *Call) error {
 	ctx, cancel := context.WithTimeout(ctx, killPatience)
 	defer cancel()
 
-	traces := nodeTraces{hasDir: s.has("."), wasReadyServer: s.has(kubeconfigFile), wasClone: s.has(clonedFile)}
+	traces := nodeTraces{hasDir: s.has("."), wasReadyServer: s.has(kubeconfigFile)}
 	report, err := uninstall.Run(ctx, uninstall.Config{
 		Node:        s.nodeConfig(),
 		Force:       flags.force,
@@ -104,7 +101,7 @@ func (p *program) podsUnitCgroup() string {
 }
 
 // nodeTraces are what the node's directory has shown before it was removed.
-type nodeTraces struct{ hasDir, wasReadyServer, wasClone bool }
+type nodeTraces struct{ hasDir, wasReadyServer bool }
 
 func (c *Call) describeRemoval(report uninstall.Report, traces nodeTraces) string {
 	s, name := c.settings, c.program.Name
@@ -121,7 +118,7 @@ func (c *Call) describeRemoval(report uninstall.Report, traces nodeTraces) strin
 	if report.Role == cluster.ServerRole && !traces.wasReadyServer {
 		text += fmt.Sprintf("This server has never been ready. "+
 			"Forget %s only if \"%s status\" lists it with this machine's address.\n", s.Name, name)
-	} else if report.Role != "" && !traces.wasClone { // a clone has the name of its original
+	} else if report.Role != "" && !report.WasClone { // a clone has the name of its original
 		text += fmt.Sprintf("If its cluster goes on, run \"%s forget %s\" on a server.\n", name, s.Name)
 	}
 

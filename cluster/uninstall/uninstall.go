@@ -9,6 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
+	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/cluster/runner/process"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -56,6 +57,9 @@ type Report struct {
 	// Role is the role that the node had credentials for, so that its cluster may still count on the node. Role is ""
 	// for a node that has left, and if the directory was gone.
 	Role state.Role
+	// WasClone is true for a worker that was refused with cluster.ErrCloned. Do not forget such a node: its name is the
+	// name of the original.
+	WasClone bool
 	// Kept lists what Run has left alone, since it is not the node's.
 	Kept []Leftover
 }
@@ -137,6 +141,8 @@ func (r *removal) look() (err error) {
 	if err != nil {
 		return err
 	}
+
+	r.report.WasClone = credentials.IsCloned(filepath.Join(r.dir.path, workerDir))
 
 	if r.cfg.Force {
 		return nil

@@ -79,6 +79,9 @@ func (w *Worker) MarkCloned(refusal error) error {
 	return errors.Join(explainCloned(w.cfg.Dir, refusal), err)
 }
 
+// IsCloned reports whether MarkCloned has marked a worker's directory.
+func IsCloned(dir string) bool { return errors.Is(checkNotCloned(dir), trust.ErrCloned) }
+
 // checkNotCloned returns the refusal that MarkCloned has saved.
 func checkNotCloned(dir string) error {
 	text, err := os.ReadFile(filepath.Join(dir, clonedFile))
