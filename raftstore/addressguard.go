@@ -2,6 +2,7 @@ package raftstore
 
 import (
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 
@@ -33,6 +34,8 @@ type addressTrial struct {
 // hideUnconfirmed gives each member of the view its address from the configuration, unless the member has answered at
 // its new address. It calls the other new addresses, and does not wait for the answers.
 func (g *addressGuard) hideUnconfirmed(v *autopilot.View) {
+	g.endTrialsOfRemoved(v)
+
 	for _, m := range v.Servers {
 		i := slices.IndexFunc(v.Statuses, func(c autopilot.PeerStatus) bool { return c.ID == m.ID })
 		if i < 0 || v.Statuses[i].Addr == m.Addr {
@@ -41,6 +44,15 @@ func (g *addressGuard) hideUnconfirmed(v *autopilot.View) {
 			v.Statuses[i].Addr = m.Addr
 		}
 	}
+}
+
+func (g *addressGuard) endTrialsOfRemoved(v *autopilot.View) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	maps.DeleteFunc(g.trials, func(id datadir.NodeID, _ *addressTrial) bool {
+		return !slices.ContainsFunc(v.Servers, func(m autopilot.Server) bool { return m.ID == id })
+	})
 }
 
 func (g *addressGuard) endTrial(id datadir.NodeID) {
