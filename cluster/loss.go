@@ -35,23 +35,60 @@ func lossOrNil(e *LossError) error {
 	return e
 }
 
-// findOwnData lists the data that would leave the cluster with this node, as of a revision or later.
-func (w *wiring) findOwnData(ctx context.Context, rev raftstore.Revision) (*LossError, error) {
+// CheckLoss returns a *[LossError] if the named node has the only copy of a claim or of a persistent volume, or a pod
+// that no other node would replace (see workload.Pod.WaitsForNode). CheckLoss changes nothing, and an unknown name is
+// no error.
+//
+// [Node.Forget] and Credentials.Revoke shut a node out whatever claims and volumes it has, since they are the answer to
+// a failure or a theft. Call CheckLoss first where a person may have mistaken the node.
+//
+// Errors: a *[LossError], [ErrNoStore] on a worker, and the errors of the store.
+func (n *Node) CheckLoss(ctx context.Context, name string) error {
+	return n.server.checkLoss(ctx, name)
+}
+
+func (s *server) checkLoss(ctx context.Context, name string) error {
+	if s.Store == nil {
+		return ErrNoStore
+	}
+	if name == "" { // the node of all that has none
+		return nil
+	}
+
+	if err := s.awaitMajority(ctx); err != nil {
+		return err
+	}
+
+	loss, err := s.findData(ctx, name, s.Store.Revision())
+	if err != nil {
+		return err
+	}
+
+	loss.Pods, err = s.findWaitingPods(ctx, name)
+	if err != nil {
+		return err
+	}
+
+	return lossOrNil(loss)
+}
+
+// findData lists the data that would leave the cluster with a node, as of a revision or later.
+func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revision) (*LossError, error) {
 	v, err := w.awaitCaches(ctx)
 	if err != nil {
 		return nil, err
 	}
 
 	if err := v.Claims.WaitRevision(ctx, rev); err != nil {
-		return nil, fmt.Errorf("cluster: looking for the claims of %s: %w", w.name, err)
+		return nil, fmt.Errorf("cluster: looking for the claims of %s: %w", name, err)
 	}
 	if err := v.Volumes.WaitRevision(ctx, rev); err != nil {
-		return nil, fmt.Errorf("cluster: looking for the volumes of %s: %w", w.name, err)
+		return nil, fmt.Errorf("cluster: looking for the volumes of %s: %w", name, err)
 	}
 
-	loss := &LossError{Node: w.name}
+	loss := &LossError{Node: name}
 	for _, row := range v.Claims.All() {
-		if status := row.Value.Status; status.Node == w.name && !status.Deleting {
+		if status := row.Value.Status; status.Node == name && !status.Deleting {
 			loss.Claims = append(loss.Claims, row.Key)
 		}
 	}
@@ -59,12 +96,32 @@ func (w *wiring) findOwnData(ctx context.Context, rev raftstore.Revision) (*Loss
 	for _, row := range v.Volumes.All() {
 		status := row.Value.Status
 		isWanted := status.Phase == workload.VolumeBound || status.Phase != workload.VolumeDeleting && !status.Removed
-		if row.Value.Node == w.name && isWanted {
+		if row.Value.OnlyNode() == name && isWanted {
 			loss.Volumes = append(loss.Volumes, row.Key)
 		}
 	}
 
 	return loss, nil
+}
+
+// findWaitingPods lists the pods of a node that no other node replaces without that node's word.
+func (s *server) findWaitingPods(ctx context.Context, name string) (pods []string, _ error) {
+	v, err := s.awaitCaches(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := v.Pods.WaitRevision(ctx, s.Store.Revision()); err != nil {
+		return nil, fmt.Errorf("cluster: looking for the pods of %s: %w", name, err)
+	}
+
+	for _, row := range v.Pods.By(workload.ByNode, name) {
+		if row.Value.WaitsForNode() {
+			pods = append(pods, row.Key)
+		}
+	}
+
+	return pods, nil
 }
 
 // checkNothingIsLost fails if the server has data, or is the only server of a cluster that has workers.
@@ -77,7 +134,7 @@ func (s *server) checkNothingIsLost(ctx context.Context) error {
 		return err
 	}
 
-	loss, err := s.findOwnData(ctx, s.Store.Revision())
+	loss, err := s.findData(ctx, s.name, s.Store.Revision())
 	if err != nil {
 		return err
 	}
@@ -148,7 +205,7 @@ func (w *worker) checkNothingIsLost(ctx context.Context) error {
 		return fmt.Errorf("cluster: asking a server for the claims of %s: %w", w.name, err)
 	}
 
-	loss, err := w.findOwnData(ctx, latest)
+	loss, err := w.findData(ctx, w.name, latest)
 	if err != nil {
 		return err
 	}
@@ -178,23 +235,18 @@ func (s *server) checkNothingDependsOn(ctx context.Context, name string) error {
 		return err
 	}
 
+	pods, err := s.findWaitingPods(ctx, name)
+	if err != nil {
+		return err
+	}
+	loss := &LossError{Node: name, Pods: pods}
+
 	v, err := s.awaitCaches(ctx)
 	if err != nil {
 		return err
 	}
-
-	if err := v.Pods.WaitRevision(ctx, s.Store.Revision()); err != nil {
-		return fmt.Errorf("cluster: looking for the pods of %s: %w", name, err)
-	}
 	if err := v.Nodes.WaitRevision(ctx, s.Store.Revision()); err != nil {
 		return fmt.Errorf("cluster: reading the row of node %s: %w", name, err)
-	}
-
-	loss := &LossError{Node: name}
-	for _, row := range v.Pods.By(workload.ByNode, name) {
-		if row.Value.WaitsForNode() {
-			loss.Pods = append(loss.Pods, row.Key)
-		}
 	}
 
 	node, _ := v.Nodes.Get(name)

@@ -42,6 +42,34 @@ func TestLeaveNamesTheClaimsThatItWouldStrand(t *testing.T) {
 	}
 }
 
+func TestLocalVolumeCountsAsDataOfItsNode(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Nodes: 3, Workers: 1}, func(s *simulation) {
+		n1 := s.Node("n1")
+		for _, name := range []string{"n2", "w1"} {
+			check(s.t, n1.CheckLoss(s.ctx, name))
+
+			_, _, err := n1.Apply(s.ctx, fmt.Appendf(nil, `{"apiVersion": "v1", "kind": "PersistentVolume",
+				"metadata": {"name": "disk-%[1]s"}, "spec": {"capacity": {"storage": "1Gi"},
+				"accessModes": ["ReadWriteOnce"], "local": {"path": "/mnt/disk"},
+				"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
+					{"key": "kubernetes.io/hostname", "operator": "In", "values": [%[1]q]}]}]}}}}`, name))
+			check(s.t, err)
+
+			for _, err := range []error{n1.CheckLoss(s.ctx, name), s.Node(name).Leave(s.ctx)} {
+				loss, isLoss := errors.AsType[*cluster.LossError](err)
+				if !isLoss || !slices.Equal(loss.Volumes, []string{"disk-" + name}) {
+					s.t.Errorf("the loss of %s is %v", name, err)
+				}
+			}
+		}
+
+		check(s.t, n1.CheckLoss(s.ctx, "unknown"))
+		if err := s.Node("w1").CheckLoss(s.ctx, "n2"); !errors.Is(err, cluster.ErrNoStore) {
+			s.t.Errorf("a worker's check returns %v", err)
+		}
+	})
+}
+
 func TestLeaveLooksAgainAfterItsDrain(t *testing.T) {
 	for _, name := range []string{"n2", "w1"} {
 		simulate(t, cluster.LocalConfig{Nodes: 3, Workers: 1}, func(s *simulation) {

@@ -68,6 +68,50 @@ func TestDeadVoterBesideAStandbyIsReported(t *testing.T) {
 	})
 }
 
+func TestNewServerTakesAWorkersNameOnlyWithItsDirectoryOrItsToken(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		n1 := s.open("n1", cluster.NewCluster)
+		forWorkers, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.WorkerRole})
+		forServers, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole})
+		for _, name := range []string{"n2", "n3"} {
+			s.open(name, forWorkers, "n1")
+			s.close(name)
+		}
+		time.Sleep(5 * failover)
+
+		cfg := s.config("stranger", forServers, "n1")
+		cfg.Name = "n2"
+		stranger := must(cluster.Open(cfg))(t)
+		s.opened = append(s.opened, stranger)
+		expectField(t, stranger.WaitReady(s.limited(4*failover)), "Name")
+		if peers := n1.Store.Peers(); len(peers) != 1 {
+			t.Errorf("the refusal has left the peers %v", peers)
+		}
+
+		s.open("n2", forServers, "n1") // a promotion
+
+		s.remove("n3")
+		forName, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole, Name: "n3"})
+		s.open("n3", forName, "n1")
+	})
+}
+
+func TestCheckMajorityAnswersWithinFiveSeconds(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Nodes: 3, Workers: 1}, func(s *simulation) {
+		check(s.t, s.Node("w1").CheckMajority(s.ctx))
+
+		server := s.Node("w1").Stats().Worker.Server
+		s.Partition(server, "w1")
+		for _, name := range []string{"w1", server} {
+			began := time.Now()
+			err := s.Node(name).CheckMajority(s.ctx)
+			if !errors.As(err, new(*cluster.MajorityError)) || time.Since(began) > 5*time.Second {
+				s.t.Errorf("%s returns %v after %v", name, err, time.Since(began))
+			}
+		}
+	})
+}
+
 func TestSecondServerWithOneNameIsRefused(t *testing.T) {
 	atTokenSite(t, func(s *tokenSite) {
 		token := s.openThree()

@@ -76,6 +76,7 @@ type (
 		close() error
 		shutdown(context.Context) error
 		leave(context.Context, RemoveOptions) error
+		checkMajority(context.Context) error
 		setAttributes(func(*membership.Attributes)) error
 		dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 		podUsage(ctx context.Context, prefix string) ([]Usage, error)

@@ -21,6 +21,8 @@ type role interface {
 
 	// explainWait says what keeps the node from the cluster's store, or returns "".
 	explainWait() string
+	// checkLeaderIsKnown returns the *MajorityError of Node.CheckMajority, without waiting for a leader.
+	checkLeaderIsKnown(context.Context) error
 	addStats(*Stats)
 	// reachAddon implements Node.DialAddon.
 	reachAddon(ctx context.Context, node, addon string) (net.Conn, error)
@@ -38,6 +40,7 @@ type serverCalls interface {
 	mayLead() bool
 	drain(ctx context.Context, name string) error
 	forget(ctx context.Context, name string, opts RemoveOptions) error
+	checkLoss(ctx context.Context, name string) error
 	demote(context.Context) error
 }
 
@@ -48,4 +51,5 @@ func (noServer) leader() string                                      { return ""
 func (noServer) mayLead() bool                                       { return false }
 func (noServer) drain(context.Context, string) error                 { return ErrNoStore }
 func (noServer) forget(context.Context, string, RemoveOptions) error { return ErrNoStore }
+func (noServer) checkLoss(context.Context, string) error             { return ErrNoStore }
 func (noServer) demote(context.Context) error                        { return ErrNoStore }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -22,13 +21,17 @@ func (n *Node) checkMayForget(ctx context.Context, node cluster.NodeInfo) error 
 		return nil
 	}
 
-	loss, err := n.findDataOn(ctx, node.Name)
-	if err != nil || !hasData(loss) {
+	err := n.CheckLoss(ctx, node.Name)
+	loss, isLoss := errors.AsType[*cluster.LossError](err)
+	if !isLoss {
 		return err
+	}
+	if !hasData(loss) { // Forget looks at the pods
+		return nil
 	}
 
 	return fmt.Errorf(`%w. Run "%s leave -move-data" on %s or, if its machine has just failed, repeat this when `+
-		`it is Down. To forget it all the same, use -force`, loss, n.program.Name, node.Name)
+		`it is Down. To forget it all the same, use -force`, onlyData(loss), n.program.Name, node.Name)
 }
 
 // checkMayRevoke refuses the key of a node that has data, or pods that no other node would replace.
@@ -61,60 +64,25 @@ func (n *Node) checkMayRevoke(ctx context.Context, id string) error {
 }
 
 func (n *Node) checkNothingNeedsKeyOf(ctx context.Context, name string) error {
-	advice := fmt.Sprintf(`To remove the node, run "%s leave -move-data" on it. If its key is stolen, use -force`,
-		n.program.Name)
-
-	loss, err := n.findDataOn(ctx, name)
-	if err != nil {
+	err := n.CheckLoss(ctx, name)
+	loss, isLoss := errors.AsType[*cluster.LossError](err)
+	if !isLoss {
 		return err
 	}
+
+	advice := fmt.Sprintf(`To remove the node, run "%s leave -move-data" on it. If its key is stolen, use -force`,
+		n.program.Name)
 	if hasData(loss) {
-		return fmt.Errorf("%w. %s", loss, advice)
+		return fmt.Errorf("%w. %s", onlyData(loss), advice)
 	}
 
-	var pods []string
-	for row, err := range n.Pods.All(ctx) {
-		if err != nil {
-			return fmt.Errorf("looking for the pods of %s: %w", name, err)
-		}
-		if row.Value.Status.Node == name && row.Value.WaitsForNode() {
-			pods = append(pods, row.Key)
-		}
-	}
-
-	if len(pods) > 0 {
-		return fmt.Errorf("%s stays: it has the pods %.300s of StatefulSets, which no other node would replace. %s",
-			name, strings.Join(pods, ", "), advice)
-	}
-
-	return nil
+	return fmt.Errorf("%s stays: it has the pods %.300s of StatefulSets, which no other node would replace. %s",
+		name, strings.Join(loss.Pods, ", "), advice)
 }
 
-// findDataOn lists the claims and the persistent volumes whose only copy a node has.
-func (n *Node) findDataOn(ctx context.Context, name string) (*cluster.LossError, error) {
-	loss := &cluster.LossError{Node: name}
-	for row, err := range n.Claims.All(ctx) {
-		if err != nil {
-			return nil, fmt.Errorf("looking for the claims of %s: %w", name, err)
-		}
-		if status := row.Value.Status; status.Node == name && !status.Deleting {
-			loss.Claims = append(loss.Claims, row.Key)
-		}
-	}
-
-	for row, err := range n.PersistentVolumes.All(ctx) {
-		if err != nil {
-			return nil, fmt.Errorf("looking for the volumes of %s: %w", name, err)
-		}
-
-		status := row.Value.Status
-		isWanted := status.Phase == workload.VolumeBound || status.Phase != workload.VolumeDeleting && !status.Removed
-		if row.Value.Node == name && isWanted {
-			loss.Volumes = append(loss.Volumes, row.Key)
-		}
-	}
-
-	return loss, nil
+// onlyData leaves the pods out, since they stay with the data and so cannot run twice.
+func onlyData(loss *cluster.LossError) error {
+	return &cluster.LossError{Node: loss.Node, Claims: loss.Claims, Volumes: loss.Volumes}
 }
 
 func hasData(loss *cluster.LossError) bool { return len(loss.Claims)+len(loss.Volumes) > 0 }

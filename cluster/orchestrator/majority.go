@@ -5,66 +5,24 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
-	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/cluster"
 )
 
-const (
-	// majorityPatience lets an election end, and still gives the caller an answer within 5 s.
-	majorityPatience = 4 * time.Second
-	majorityRecheck  = 250 * time.Millisecond
-)
-
-// checkMajority waits for an answer of the cluster's store. It gives up only if the node knows that no answer will
-// come, so a busy cluster is never taken for one without a majority.
+// checkMajority is CheckMajority in the operator's words, with advice.
 func (n *Node) checkMajority(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-
-	answer := make(chan error, 1)
-	go func() {
-		_, err := n.Nodes.Get(ctx, n.Name())
-		answer <- err
-	}()
-
-	timer := time.NewTimer(majorityPatience)
-	defer timer.Stop()
-
-	for {
-		select {
-		case err := <-answer:
-			if errors.Is(err, raftstore.ErrNotFound) { // the node is still joining
-				return nil
-			}
-			return err
-		case <-timer.C:
-			if err := n.explainMissingMajority(); err != nil {
-				return err
-			}
-			timer.Reset(majorityRecheck)
-		}
-	}
-}
-
-// explainMissingMajority returns nil unless the node knows that it has no majority.
-func (n *Node) explainMissingMajority() error {
-	if n.IsWorker() {
-		if stats := n.Stats(); !stats.Ready || stats.Worker.Server == "" {
-			return fmt.Errorf("%s reaches no server that has a majority", n.Name())
-		}
-		return nil
-	}
-
-	store := n.Store.Stats()
+	err := n.CheckMajority(ctx)
+	missing, isMissing := errors.AsType[*cluster.MajorityError](err)
 	switch {
-	case store.Waiting == "":
-		return nil
-	case store.Voters == 0:
+	case !isMissing:
+		return err
+	case n.IsWorker():
+		return fmt.Errorf("%s reaches no server that has a majority", n.Name())
+	case n.Store.Stats().Voters == 0:
 		return fmt.Errorf("%s has not joined its cluster yet: %s", n.Name(), n.Stats().Waiting)
 	}
 
-	return n.noMajorityError(store.Waiting)
+	return n.noMajorityError(missing.Waiting)
 }
 
 func (n *Node) noMajorityError(waiting string) error {

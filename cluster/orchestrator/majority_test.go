@@ -89,36 +89,38 @@ func TestCommandsFailWithinFiveSecondsWithoutAMajority(t *testing.T) {
 	}
 }
 
-// A worker cannot tell silent servers from busy ones until its lease has ended, after half of the failover time.
-func TestCommandsOnAWorkerFailOnceItsLeaseHasEnded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		defer time.Sleep(time.Hour) // the timers of raft and memberlist run out
+func TestCommandsOnAWorkerFailWithinFiveSecondsWithoutAMajority(t *testing.T) {
+	for name, side := range map[string][]string{"with a server": {"n1", "w1"}, "alone": {"w1"}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				defer time.Sleep(time.Hour) // the timers of raft and memberlist run out
 
-		const failover = 30 * time.Second
-		nodes, err := cluster.Local(t.Context(), cluster.LocalConfig{
-			Workers:  1,
-			InMemory: true,
-			Node:     cluster.Config{Failover: failover},
+				nodes, err := cluster.Local(t.Context(), cluster.LocalConfig{
+					Workers:  1,
+					InMemory: true,
+					Node:     cluster.Config{Failover: 30 * time.Second},
+				})
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer nodes.Close()
+
+				p, err := newProgram(Options{})
+				if err != nil {
+					t.Fatal(err)
+				}
+				n := &Node{Node: nodes.Node("w1"), program: p, settings: new(settings)}
+
+				nodes.Partition(side...)
+				began := time.Now()
+				err = n.serveCommand(t.Context(), []string{"leave"}, strings.NewReader(""), io.Discard)
+				if took := time.Since(began); err == nil || took > 5*time.Second || n.Stats().Draining {
+					t.Errorf("leave ends after %v with %v", took, err)
+				}
+
+				time.Sleep(time.Minute)
+				expectQuickFailures(t, n, "w1")
+			})
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer nodes.Close()
-
-		p, err := newProgram(Options{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		n := &Node{Node: nodes.Node("w1"), program: p, settings: new(settings)}
-
-		// The worker still reaches a server.
-		nodes.Partition("n1", "w1")
-		began := time.Now()
-		err = n.serveCommand(t.Context(), []string{"leave"}, strings.NewReader(""), io.Discard)
-		if took := time.Since(began); err == nil || took > failover/2+time.Second || n.Stats().Draining {
-			t.Errorf("leave ends after %v with %v", took, err)
-		}
-
-		expectQuickFailures(t, n, "w1")
-	})
+	}
 }

@@ -125,6 +125,15 @@ func (v PersistentVolume) Key() string { return v.Name }
 // IsCSI reports whether a CSI driver provides the volume.
 func (v PersistentVolume) IsCSI() bool { return v.Driver != "" && !isBuiltIn(v.Driver) }
 
+// OnlyNode returns the name of the only node that can reach the volume: Node, or the one host name that all terms of
+// Nodes demand, as for Kubernetes' local volumes. OnlyNode returns "" for all other volumes.
+func (v PersistentVolume) OnlyNode() string {
+	if v.Node != "" {
+		return v.Node
+	}
+	return findOnlyNode(v.Nodes)
+}
+
 // IsExclusive reports whether only one node at a time may have the volume attached.
 func (v PersistentVolume) IsExclusive() bool {
 	return v.Status.Modes != ReadOnlyMany && v.Status.Modes&ReadWriteMany == 0

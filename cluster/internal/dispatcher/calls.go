@@ -27,6 +27,7 @@ func newHandlers() workerapi.Handlers[*session] {
 	handleMethod(h, workerapi.SurveyStorage, costOfShare, (*session).surveyStorage)
 	handleMethod(h, workerapi.EnterFinding, 10, (*session).enterFinding)
 	handleMethod(h, workerapi.AddNamespace, 1, (*session).addNamespace)
+	handleMethod(h, workerapi.StoreWaiting, 0, (*session).readStoreWaiting)
 	return h
 }
 
@@ -74,6 +75,10 @@ func (s *session) syncFeed(ctx context.Context, rev raftstore.Revision) (raftsto
 		return 0, err
 	}
 	return s.promiseRevision(s.cfg.Store.Revision(), nil)
+}
+
+func (s *session) readStoreWaiting(context.Context, workerapi.None) (string, error) {
+	return s.cfg.Store.Stats().Waiting, nil
 }
 
 // addNamespace makes a new revision, since the worker's data planes count their progress by those.

@@ -73,7 +73,7 @@ func readClaim(c *workload.Claim) any {
 }
 
 func readVolume(v *workload.PersistentVolume) any {
-	s := storage{nodes: []string{v.Node}}
+	s := storage{nodes: []string{v.OnlyNode()}}
 	for _, a := range v.Status.Attachments {
 		s.nodes = append(s.nodes, a.Node)
 	}

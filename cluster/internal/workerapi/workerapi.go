@@ -90,6 +90,9 @@ const (
 	Settle Method[feed.Change, None] = 21
 	// AddNamespace returns the revision whose update has its services, or 0 if there are none.
 	AddNamespace Method[string, raftstore.Revision] = 22
+	// StoreWaiting returns the server's raftstore.Stats.Waiting, and needs no majority. A server before v0.4.0 lacks
+	// it.
+	StoreWaiting Method[None, string] = 23
 )
 
 // Session has the arguments of the methods of heartbeat.Registry.
