@@ -14,6 +14,8 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/backup"
+	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/cluster/mover"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/uninstall"
@@ -94,6 +96,26 @@ func TestServerThatHasLeftIsToldHowToJoinAgain(t *testing.T) {
 	for _, given := range [][]string{nil, {"10.0.0.1"}} {
 		_, _, err := call.program.chooseServers(call.settings, given)
 		expectWords(t, fmt.Sprint(err), "has left its cluster", " store.old\n", "=TOKEN orchestrator join SERVER")
+	}
+}
+
+func TestServerThatHasLeftIsNotRecoveredWhileItIsSetUpToJoin(t *testing.T) {
+	call := callInDirectory(t, map[string]string{departureFile: ""})
+	call.settings.Join = []string{"10.0.0.1"}
+	call.Flags = new(backup.RecoverOptions)
+
+	expectWords(t, fmt.Sprint(recoverServer(t.Context(), call)), "remove the settings join and token")
+}
+
+func TestStatusAwaitsNoFourthCopyOfAnImage(t *testing.T) {
+	var seven raftstore.Quorum
+	for i := range 7 {
+		seven.Voters = append(seven.Voters, raftstore.Voter{Name: fmt.Sprint("s", i), Healthy: true})
+	}
+
+	images := registry.Redundancy{FailureTolerance: 2, FewestCopies: []string{"app:1"}}
+	if text := describeTolerance(seven, images); text != "2 servers may fail.\n" {
+		t.Errorf("status says %q", text)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+
+	"github.com/clusterparts/clusterparts/cluster"
 )
 
 // The files in the node's directory. The name "custom" is kept for the program.
@@ -21,6 +23,7 @@ const (
 	serversFile    = "servers"    // the arguments of the last join that succeeded
 	attemptFile    = "joining"    // the arguments of a later join, until one succeeds
 	bootstrapFile  = "bootstrap"  // the order of "bootstrap", until the node has been ready
+	leftFile       = "left"       // from "leave", until the node has joined again
 	controlDir     = "control"    // each start empties it
 	controlSocket  = controlDir + "/socket"
 	imagesDir      = "images"
@@ -34,6 +37,12 @@ func (s *settings) path(name string) string { return filepath.Join(s.Dir, name) 
 func (s *settings) has(name string) bool {
 	_, err := os.Stat(s.path(name))
 	return err == nil
+}
+
+// hasCredentials counts a directory that cannot be read as one that has credentials.
+func (s *settings) hasCredentials() bool {
+	role, err := cluster.DirRole(s.Dir)
+	return role != "" || err != nil
 }
 
 // hasStore does not count a directory that was emptied, or is the mount point of a new disk.

@@ -123,6 +123,16 @@ func (p *program) checkMayRunAlone(s *settings, role state.Role) error {
 	return nil
 }
 
+// checkNotSetUpToJoin is for a server without credentials that is to go on with a store of its own. If the server knew
+// another server, it would only wait to join the cluster that is lost.
+func (p *program) checkNotSetUpToJoin(s *settings) error {
+	if s.Token == "" && len(s.Join) == 0 {
+		return nil
+	}
+	return fmt.Errorf("this machine is set up to join a cluster; remove the settings join and token, and unset %s",
+		p.tokenVariable())
+}
+
 // normalizeServers adds the default port, and drops duplicates.
 func normalizeServers(addrs []string) []string {
 	var servers []string
@@ -178,7 +188,7 @@ func noteJoinAttempt(s *settings, given []string) error {
 }
 
 func forgetJoinAttempt(s *settings) error {
-	for _, file := range []string{bootstrapFile, attemptFile} {
+	for _, file := range []string{bootstrapFile, attemptFile, leftFile} {
 		if err := os.Remove(s.path(file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("removing the note of an attempt to join: %w", err)
 		}

@@ -7,6 +7,8 @@ import (
 	"flag"
 	"fmt"
 
+	"github.com/moby/sys/atomicwriter"
+
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/mover"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -82,6 +84,8 @@ func leaveCluster(ctx context.Context, call *Call, n *Node) error {
 		return n.LeaveWith(ctx, flags.RemoveOptions)
 	})
 
+	n.noteIfLeft()
+
 	if loss, isLoss := errors.AsType[*cluster.LossError](err); isLoss {
 		return fmt.Errorf("%w. %s", err, flags.adviseOn(loss))
 	}
@@ -99,6 +103,17 @@ func leaveCluster(ctx context.Context, call *Call, n *Node) error {
 		return call.printf("%s has left the cluster. Any data that has not moved is still in %s.\n", n.Name(), call.Dir)
 	}
 	return call.printf("%s has left the cluster.\n", n.Name())
+}
+
+// noteIfLeft looks at the credentials, since a leave can remove them and still fail in a later step.
+func (n *Node) noteIfLeft() {
+	if n.Err() == nil || n.settings.hasCredentials() {
+		return
+	}
+
+	if err := atomicwriter.WriteFile(n.settings.path(leftFile), nil, 0o600); err != nil {
+		n.log.Warn("the node's directory does not show that the node has left", "error", err)
+	}
 }
 
 func (f *leaveFlags) adviseOn(loss *cluster.LossError) string {

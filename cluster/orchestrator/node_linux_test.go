@@ -1,6 +1,7 @@
 package orchestrator_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -110,6 +111,14 @@ func TestJoinRestartAndLeave(t *testing.T) {
 	worker.succeeds("orchestrator leave", "has left")
 	worker.check(worker.node.Wait())
 	worker.fails("orchestrator up", "set ORCHESTRATOR_TOKEN")
+
+	// systemd restarts the program, whose settings may have a token.
+	withToken := "ORCHESTRATOR_TOKEN=" + strings.TrimSpace(server.succeeds("orchestrator token worker", ""))
+	worker.fails(withToken+" orchestrator up -existing", "this node has left its cluster")
+
+	worker.start(withToken + " orchestrator up")
+	worker.stop()
+	worker.start("orchestrator up -existing")
 }
 
 func TestRefusedLeaveChangesNothing(t *testing.T) {

@@ -43,6 +43,12 @@ func recoverServer(ctx context.Context, call *Call) error {
 
 	opts.DropDamaged = opts.DropDamaged || opts.DryRun
 
+	if !opts.DryRun && s.hasStore() && !s.has(credentialsDir) {
+		if err := call.program.checkNotSetUpToJoin(s); err != nil {
+			return err
+		}
+	}
+
 	before, _ := os.Stat(s.path(storeDir)) // Recover reports a missing store
 	recovered, err := backup.Recover(ctx, s.nodeConfig(), opts)
 	switch {

@@ -63,11 +63,11 @@ func restoreBackup(ctx context.Context, call *Call) error {
 		return err
 	}
 
-	// Without credentials, a node that knows a server would only wait to join the cluster that is lost.
 	isNew := role == ""
-	if isNew && (s.Token != "" || len(s.Join) > 0) {
-		return fmt.Errorf("this machine is set up to join a cluster; remove the settings join and token, and unset %s",
-			call.program.tokenVariable())
+	if isNew {
+		if err := call.program.checkNotSetUpToJoin(s); err != nil {
+			return err
+		}
 	}
 
 	restored, err := backup.Restore(ctx, s.nodeConfig(), file, opts)

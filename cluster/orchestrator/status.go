@@ -19,6 +19,9 @@ import (
 
 const statusTimeout = 10 * time.Second
 
+// mostImageTolerance is what the registry's three copies give. Seven voters could take more failures.
+const mostImageTolerance = 2
+
 // printStatus fails unless the node is ready, so scripts can wait with it.
 func printStatus(ctx context.Context, call *Call, n *Node) error {
 	stats := n.Stats()
@@ -116,7 +119,7 @@ func describeTolerance(q raftstore.Quorum, images registry.Redundancy) string {
 		verdict = fmt.Sprintf("%d servers may fail.", tolerance)
 	}
 
-	if images.FailureTolerance < q.FailureTolerance() {
+	if images.FailureTolerance < min(q.FailureTolerance(), mostImageTolerance) {
 		verdict += fmt.Sprintf(" Too few servers have a copy of the image %s. "+
 			"Wait for the copies; if none come, check the servers' disks.", formatFirstName(images.FewestCopies))
 	}

@@ -147,6 +147,12 @@ func TestUnitLeavesNothingAfterUninstall(t *testing.T) {
 		t.Fatalf("the pods' processes were %v, and are %v", pods, after)
 	}
 
+	// The unit's program fails at each start, as it does after "leave".
+	m.succeeds("cd /var/lib/orchestrator && mv secrets.key key && touch secrets.key", "")
+	m.succeeds(underSystemd("systemctl start orchestrator"), "")
+	m.awaits(underSystemd("orchestrator uninstall -force -dry-run"), "systemd keeps restarting the node")
+	m.succeeds(underSystemd("systemctl stop orchestrator"), "")
+
 	m.succeeds(underSystemd("orchestrator uninstall -force"), "is removed")
 	if left := listPodProcesses(machines); len(left) > 0 {
 		t.Errorf("the pods' processes %v are left", left)

@@ -22,7 +22,8 @@ const killPatience = 2 * time.Minute
 
 // programEntries are all that this package makes in the node's directory.
 var programEntries = []string{
-	kubeconfigFile, serversFile, attemptFile, bootstrapFile, controlDir, imagesDir, containersDir, registryDir,
+	kubeconfigFile, serversFile, attemptFile, bootstrapFile, leftFile,
+	controlDir, imagesDir, containersDir, registryDir,
 }
 
 // dataEntries have the files that the operator and the program's own code put into the node's directory.
@@ -45,6 +46,10 @@ func uninstallNode(ctx context.Context, call *Call) error {
 	s, name, flags := call.settings, call.program.Name, call.Flags.(*uninstallFlags)
 	ctx, cancel := context.WithTimeout(ctx, killPatience)
 	defer cancel()
+
+	if err := call.program.checkUnitIsNotRestarting(ctx); err != nil {
+		return err
+	}
 
 	traces := nodeTraces{hasDir: s.has("."), wasReadyServer: s.has(kubeconfigFile)}
 	report, err := uninstall.Run(ctx, uninstall.Config{

@@ -25,6 +25,28 @@ func printUnit(_ context.Context, call *Call) error {
 	return call.printf("%s", rename.Replace(systemdUnit))
 }
 
+// checkUnitIsNotRestarting fails while systemd keeps restarting the program, as after "leave". The next start would
+// make the node's directory again, and could join with a token from the settings.
+func (p *program) checkUnitIsNotRestarting(ctx context.Context) error {
+	if p.podsUnitCgroup() == "" { // the unit has not been started
+		return nil
+	}
+
+	state, err := p.readUnitState(ctx)
+	if err != nil {
+		return fmt.Errorf("checking the unit %s: %w", p.Name, err)
+	}
+	if state == "activating" {
+		return fmt.Errorf(`systemd keeps restarting the node; stop it with "systemctl disable --now %s"`, p.Name)
+	}
+
+	return nil
+}
+
+func (p *program) readUnitState(ctx context.Context) (string, error) {
+	return runSystemctl(ctx, "show", "--value", "--property=ActiveState", p.Name+".service")
+}
+
 // stopPodsUnit ends the unit that the program's unit has started for the pods. The unit stays while a node with another
 // directory may use it, since systemd would kill that node's pods.
 func (p *program) stopPodsUnit(ctx context.Context) error {
@@ -33,7 +55,7 @@ func (p *program) stopPodsUnit(ctx context.Context) error {
 		return nil
 	}
 
-	state, err := runSystemctl(ctx, "show", "--value", "--property=ActiveState", p.Name+".service")
+	state, err := p.readUnitState(ctx)
 	if err == nil && slices.Contains([]string{"inactive", "failed"}, state) {
 		_, err = runSystemctl(ctx, "stop", p.Name+"-pods.service")
 	}

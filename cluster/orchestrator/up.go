@@ -28,7 +28,7 @@ type upFlags struct{ existing bool }
 
 func defineUpFlags(flags *flag.FlagSet) any {
 	f := new(upFlags)
-	flags.BoolVar(&f.existing, "existing", false, "never start a new cluster")
+	flags.BoolVar(&f.existing, "existing", false, "never start a new cluster, and never join again after \"leave\"")
 	return f
 }
 
@@ -44,7 +44,7 @@ func runNode(ctx context.Context, call *Call) error {
 		return err
 	}
 
-	if err := checkMayFound(call, setup); err != nil {
+	if err := checkExisting(call, setup); err != nil {
 		return err
 	}
 	if err := checkRangesOfNewNode(call.settings, &setup.Cluster); err != nil {
@@ -119,13 +119,22 @@ func (n *Node) untilOutdated(ctx context.Context) (context.Context, context.Canc
 	return ctx, cancel
 }
 
-// checkMayFound is what the flag -existing does.
-func checkMayFound(call *Call, setup *Setup) error {
-	s := call.settings
-	wouldFound := setup.Cluster.Token == cluster.NewCluster && !s.hasStore()
-	if flags, isUp := call.Flags.(*upFlags); isUp && flags.existing && wouldFound {
+// checkExisting is what the flag -existing does. systemd also restarts a program that has ended after "leave", and a
+// token in the settings would then bring the node back.
+func checkExisting(call *Call, setup *Setup) error {
+	if flags, isUp := call.Flags.(*upFlags); !isUp || !flags.existing {
+		return nil
+	}
+
+	s, name := call.settings, call.program.Name
+	if setup.Cluster.Token == cluster.NewCluster && !s.hasStore() {
 		return fmt.Errorf(`%s has no node; run "%s join SERVER" once, or "%[2]s up" to start a new cluster`,
-			s.Dir, call.program.Name)
+			s.Dir, name)
+	}
+
+	if s.has(leftFile) && !s.hasCredentials() {
+		return fmt.Errorf(`this node has left its cluster; stop it with "systemctl disable --now %s". `+
+			`To join again, run "%[1]s join SERVER" once`, name)
 	}
 
 	return nil

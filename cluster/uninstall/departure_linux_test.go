@@ -63,11 +63,13 @@ func TestServerThatHasLeftNeedsNoForce(t *testing.T) {
 
 	// Other files in the directory are still data.
 	others := []string{"backups/before-upgrade.backup", "backups/n2-20000101T000000Z.backup", "claims/default_db/rows"}
+	others = append(others, "store.before-recovery/log")
 	writeFiles(t, cfg.Node.Dir, others...)
 
 	want := uninstall.LossError{
 		Claims:  []string{"default/db"},
 		Backups: []string{"before-upgrade.backup", "n2-20000101T000000Z.backup"},
+		Entries: []string{"store.before-recovery"},
 	}
 	if got := findLoss(t, cfg); got.Error() != want.Error() {
 		t.Errorf("the loss is %+v; want %+v", got, want)

@@ -71,9 +71,7 @@ func (d *directory) checkNothingIsLost(role state.Role, cfg Config) error {
 	}
 
 	// The other servers have the store, and save backups of their own.
-	dataEntries := append([]string{previousDir}, cfg.DataEntries...)
 	if note, err := os.ReadFile(d.join(departureFile)); err == nil {
-		dataEntries = cfg.DataEntries
 		loss.Store = false
 		loss.Member = false
 		loss.Backups = slices.DeleteFunc(loss.Backups, scheduledBackups(cfg.Node.Name).MatchString)
@@ -90,7 +88,7 @@ func (d *directory) checkNothingIsLost(role state.Role, cfg Config) error {
 		}
 	}
 
-	for _, name := range dataEntries {
+	for _, name := range append([]string{previousDir}, cfg.DataEntries...) {
 		if d.hasFiles(name) {
 			loss.Entries = append(loss.Entries, name)
 		}
