@@ -73,7 +73,7 @@ func TestServerMemoryLevelsOff(t *testing.T) {
 		{
 			name: "Deployments", path: deploymentsPath, manifest: largeDeployment,
 			watched:  []string{deploymentsPath, "/apis/apps/v1/replicasets", "/api/v1/pods", "/api/v1/events"},
-			perRound: 150, fillingRounds: 5, residentMemory: 512,
+			perRound: 150, fillingRounds: 13, residentMemory: 512,
 		},
 	} {
 		t.Run(w.name, w.expectLevelMemory)
