@@ -153,6 +153,7 @@ func (s *server) wireCredentials() error {
 	}
 
 	c.Store = s.Store
+	c.FindWaitingPods = s.findWaitingPods
 	c.SecretKey = keyring.FromSeed(s.parts.SecretKey)
 	if c.HasJoined() || s.cfg.Token != NewCluster {
 		return nil

@@ -96,6 +96,53 @@ func TestNewServerTakesAWorkersNameOnlyWithItsDirectoryOrItsToken(t *testing.T) 
 	})
 }
 
+func TestNewServerDoesNotStartThePodOfASilentNamesake(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		n1 := s.open("n1", cluster.NewCluster)
+		forAny, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole})
+		s.open("n2", forAny, "n1")
+
+		cfg, onOld := s.config("n3", forAny, "n1"), &containers{}
+		cfg.Run = onOld.Run
+		old := s.start(cfg)
+		check(t, old.WaitReady(s.limited(4*failover)))
+
+		_, _, err := n1.Apply(s.soon(), []byte(`{"apiVersion": "apps/v1", "kind": "StatefulSet",
+			"metadata": {"name": "db"}, "spec": {"selector": {"matchLabels": {"app": "db"}}, "template": {
+			"metadata": {"labels": {"app": "db"}}, "spec": {"nodeSelector": {"kubernetes.io/hostname": "n3"},
+			"containers": [{"name": "db", "image": "db"}]}}}}`))
+		check(t, err)
+		s.within(failover, "the pod runs", func() bool { return s.pod(n1, databasePod).Status.Ready })
+
+		s.network.Partition([]string{"n3"})
+		time.Sleep(5 * failover)
+
+		openNamesake := func(token string) error {
+			cfg := s.config("namesake", token, "n1")
+			cfg.Name = "n3"
+			n := must(cluster.Open(cfg))(t)
+			s.opened = append(s.opened, n)
+
+			err := n.WaitReady(s.limited(4 * failover))
+			if err != nil {
+				n.Close()
+			}
+			return err
+		}
+
+		expectField(t, openNamesake(forAny), "Name")
+		forName, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole, Name: "n3"})
+		check(t, openNamesake(forName))
+
+		s.network.Heal()
+		s.expectStop(old, raftstore.ErrRemoved)
+		<-old.Done()
+		if alive, _ := onOld.counts(); alive > 0 {
+			t.Error("the pod runs on, on the server that was replaced")
+		}
+	})
+}
+
 func TestCheckMajorityAnswersWithinFiveSeconds(t *testing.T) {
 	simulate(t, cluster.LocalConfig{Nodes: 3, Workers: 1}, func(s *simulation) {
 		check(s.t, s.Node("w1").CheckMajority(s.ctx))

@@ -159,3 +159,12 @@ func (w *wiring) clearPods() error {
 	}
 	return nil
 }
+
+// clearPodsIfRemoved kills the pods of a node that was forgotten or replaced, or is refused as a clone. They run
+// elsewhere, and no later Open would hear of that.
+func (w *wiring) clearPodsIfRemoved() error {
+	if !errors.Is(w.cause(), raftstore.ErrRemoved) && !errors.Is(w.cause(), ErrCloned) {
+		return nil
+	}
+	return w.clearPods()
+}

@@ -86,7 +86,16 @@ func (s *server) open() error {
 		}
 	}
 
+	s.closers = append(s.closers, s.clearPodsUnlessDeparting) // last, so that it runs while the parts are open
 	return nil
+}
+
+// clearPodsUnlessDeparting spares the pods of a server that has removed itself from the store, as Demote does.
+func (s *server) clearPodsUnlessDeparting() error {
+	if s.stoppingParts.Load() {
+		return nil
+	}
+	return s.clearPodsIfRemoved()
 }
 
 // openWithoutStore opens a node that only watches the members.

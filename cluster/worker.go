@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -208,15 +207,6 @@ func (w *worker) uplinkConfig() uplink.Config {
 func (w *worker) closeShare() error {
 	w.share.Close(w.cause())
 	return w.store.Close()
-}
-
-// clearPodsIfRemoved kills the pods of a worker that was forgotten, or is refused as a clone. They run elsewhere, and
-// no later Open would hear of that.
-func (w *worker) clearPodsIfRemoved() error {
-	if !errors.Is(w.cause(), raftstore.ErrRemoved) && !errors.Is(w.cause(), ErrCloned) {
-		return nil
-	}
-	return w.clearPods()
 }
 
 // givenAddr returns the zero address if the worker is to choose one.

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -29,6 +30,8 @@ type request struct {
 
 	Worker    bool   `json:"worker,omitempty"`
 	Signature []byte `json:"signature,omitempty"` // of a worker: signedText with its Key
+
+	from netip.Addr // set by the server that answers
 }
 
 func (q request) signedText() []byte {

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -44,6 +45,9 @@ func (r Replica) serveConnection(ctx context.Context, raw net.Conn) {
 	if err != nil || receiveLine(c, maxRequestBytes, &q) != nil {
 		return
 	}
+
+	from, _ := netip.ParseAddrPort(raw.RemoteAddr().String()) // any other address equals no node's
+	q.from = from.Addr().Unmap()
 
 	asking, cancel := context.WithTimeout(ctx, r.cfg.Patience/2) // so that the asker hears why
 	defer cancel()
@@ -117,7 +121,11 @@ func (r Replica) answerRequest(ctx context.Context, key ed25519.PublicKey, q req
 		leaf, err := a.Issue(trust.Client, g.Name, key, time.Now())
 		return answer{Client: [][]byte{leaf, a.Certificate.Raw}}, err
 	case g.Role == trust.Server:
-		if err = r.checkNode(g, q); err == nil && g.Token {
+		err = r.checkNode(g, q)
+		if err == nil && g.Token {
+			err = r.checkServerName(ctx, g, q)
+		}
+		if err == nil && g.Token {
 			err = r.admitNode(ctx, trust.KeyID(key), q)
 		}
 
@@ -194,10 +202,6 @@ func (r Replica) admitNode(ctx context.Context, tokenID string, q request) error
 
 		admitted, err = trust.ReadGrantTx(tx, id)
 		if errors.Is(err, trust.ErrUnknown) {
-			if err := checkServerNameTx(tx, token, q); err != nil {
-				return err
-			}
-
 			admitted = trust.Grant{Role: trust.Server, Name: q.Name, JoinedWith: tokenID, Created: time.Now().UTC()}
 			trust.PutGrantTx(tx, id, admitted)
 			return nil
@@ -218,17 +222,4 @@ func (r Replica) admitNode(ctx context.Context, tokenID string, q request) error
 	}
 
 	return err
-}
-
-// checkServerNameTx keeps a new machine from the name of a worker, whose data it lacks and whose pods may still run.
-func checkServerNameTx(tx *raftstore.Tx, token trust.Grant, q request) error {
-	_, noKey := tx.Get(schema.WorkerKeys + q.Name) // an error of the store also fails the transaction
-	if noKey == nil && q.NeverWorker && token.Name == "" {
-		return &clusterparts.FieldError{
-			Path:   "Name",
-			Reason: "is taken; Forget that node first, or use a token for this Name",
-		}
-	}
-
-	return nil
 }

@@ -19,6 +19,9 @@ type Replica struct {
 	*Keeper
 	Store     *raftstore.Store
 	SecretKey keyring.PrivateKey // zero if the node has none
+
+	// FindWaitingPods lists the pods of a node that must not run twice. Serve needs it.
+	FindWaitingPods func(ctx context.Context, node string) ([]string, error)
 }
 
 // Follow learns what the store has, until ctx ends. It takes a write whole, so that no server hands out a new authority
