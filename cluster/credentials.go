@@ -200,7 +200,10 @@ func (s *server) checkTakesWorkers(ctx context.Context) error {
 }
 
 // retireCredentials follows the Close of a server that has left. others are the addresses of the servers that stay.
+// It goes on after ctx has ended, since the server could never ask again.
 func (s *server) retireCredentials(ctx context.Context, others []string) (err error) {
+	ctx = context.WithoutCancel(ctx) // Retire has a time limit of its own
+
 	if s.credentialID() != "" && s.credentials.HasJoined() && len(others) > 0 {
 		err = s.credentials.Retire(ctx, s.dialForCredentials, others)
 	}

@@ -155,6 +155,32 @@ func TestServerThatKeepsItsVoteKeepsItsCredentials(t *testing.T) {
 	})
 }
 
+func TestLeaveThatIsInterruptedAfterItsRemovalRevokesTheKey(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		s.openThree()
+		s.close("n3")
+
+		ctx, interrupt := context.WithCancel(s.limited(5 * time.Minute))
+		defer interrupt()
+
+		// Leave closes the addons after the server has given up its vote.
+		cfg := s.config("n3", "", siteNodes...)
+		cfg.Addons = []cluster.Addon{{Name: "fault", Open: func(*cluster.Node) (cluster.Attachment, error) {
+			return cluster.Attachment{Close: func() error { interrupt(); return nil }}, nil
+		}}}
+
+		n3 := s.start(cfg)
+		check(t, n3.WaitReady(s.limited(4*failover)))
+		check(t, n3.Leave(ctx))
+
+		for _, key := range must(s.nodes["n1"].Credentials.List(s.soon()))(t) {
+			if key.Name == "n3" && !key.Revoked {
+				t.Errorf("the key %s is still valid", key.ID)
+			}
+		}
+	})
+}
+
 func TestDirRole(t *testing.T) {
 	atTokenSite(t, func(s *tokenSite) {
 		s.expectRole("n1", "")

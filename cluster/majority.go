@@ -14,7 +14,7 @@ import (
 const (
 	// majorityPatience lets an election end. With serverPatience, it still gives the caller an answer within 5 s.
 	majorityPatience = 4 * time.Second
-	serverPatience   = 900 * time.Millisecond
+	serverPatience   = 500 * time.Millisecond
 	majorityRecheck  = 250 * time.Millisecond
 )
 
@@ -42,7 +42,7 @@ func (*MajorityError) Unwrap() error { return raftstore.ErrNoMajority }
 // their ctx ends, so call CheckMajority first where a person waits for the answer.
 //
 // CheckMajority waits 4 s for an election. It then fails with a *[MajorityError] if the node, or the worker's server,
-// knows of no leader, and if the worker's server is silent for another 0.9 s. While there is a leader, CheckMajority
+// knows of no leader, and if the worker's server is silent for another 0.5 s. While there is a leader, CheckMajority
 // keeps waiting, so a slow store is not taken for a lost majority. A server of v0.3.0 cannot be asked for its leader:
 // its workers notice a lost majority only when their leases end.
 //

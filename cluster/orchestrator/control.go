@@ -56,11 +56,21 @@ func (c *Call) AskNode(ctx context.Context, input io.Reader, output io.Writer) e
 
 	response, err := transport.RoundTrip(request)
 	if err != nil {
-		return fmt.Errorf("asking the node: %w", err)
+		return c.explainInterruption(ctx, fmt.Errorf("asking the node: %w", err))
 	}
 	defer response.Body.Close()
 
-	return copyAnswer(output, response)
+	return c.explainInterruption(ctx, copyAnswer(output, response))
+}
+
+// explainInterruption is for the commands that change the cluster, since a drain or a transfer survives its caller.
+func (c *Call) explainInterruption(ctx context.Context, err error) error {
+	if err == nil || ctx.Err() == nil || !c.command.needsMajority {
+		return err
+	}
+
+	return fmt.Errorf(`%w. Work that the command has begun may go on: see "%s status" and "%[2]s volume list"`,
+		err, c.program.Name)
 }
 
 func (c *Call) dialNode(ctx context.Context) (net.Conn, error) {

@@ -117,7 +117,8 @@ func (p *program) checkMayRunAlone(s *settings, role state.Role) error {
 	hasLostStore := s.has(kubeconfigFile) && !s.hasStore()
 	if hasLostStore || role == cluster.WorkerRole {
 		return fmt.Errorf(`this node belongs to a cluster and has no store; `+
-			`use "%s join SERVER" or "restore", or "uninstall" to start anew`, p.Name)
+			`use "%s join SERVER" or "restore", repeat a "recover" that was interrupted, `+
+			`or use "uninstall" to start anew`, p.Name)
 	}
 
 	return nil

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"slices"
 
 	"github.com/moby/sys/atomicwriter"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/mover"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -90,6 +92,9 @@ func leaveCluster(ctx context.Context, call *Call, n *Node) error {
 		return fmt.Errorf("%w. %s", err, flags.adviseOn(loss))
 	}
 
+	if errors.Is(err, cluster.ErrNodeInUse) {
+		return fmt.Errorf("%w. To leave all the same, use -force", err)
+	}
 	if errors.Is(err, raftstore.ErrNoMajority) && !n.IsWorker() {
 		return fmt.Errorf("%w. %s", err, n.Store.Quorum().Advice())
 	}
@@ -142,16 +147,26 @@ func forgetNode(ctx context.Context, call *Call, n *Node) error {
 		}
 	}
 
+	hasOnlyKey := unknown != nil && n.hasValidKey(ctx, name) // as after a "leave" that was killed
+
 	failed := n.ForgetWith(ctx, name, opts)
 	if loss, isLoss := errors.AsType[*cluster.LossError](failed); isLoss {
 		return fmt.Errorf("%w. %s", failed, adviseOnForget(loss))
 	}
 
+	if failed == nil && hasOnlyKey {
+		return call.printf("%s was no longer among the nodes. Its key is revoked.\n", name)
+	}
 	if err := cmp.Or(failed, unknown); err != nil {
 		return n.nameNodeInError(name, err)
 	}
 
 	return call.printf("%s", n.describeStrandedClaims(ctx, name))
+}
+
+func (n *Node) hasValidKey(ctx context.Context, name string) bool {
+	all, _ := n.Credentials.List(ctx) // Forget reports an error of the store
+	return slices.ContainsFunc(all, func(c state.Credential) bool { return c.Name == name && !c.Token && !c.Revoked })
 }
 
 func adviseOnForget(loss *cluster.LossError) string {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -177,6 +178,7 @@ func printNodes(ctx context.Context, call *Call, n *Node, leader string, quorum 
 	fmt.Fprintln(table, "NODE\tROLE\tSTATE\tADDRESS\tNOTES")
 
 	var toCheck []string
+	serverAt := map[netip.AddrPort]string{}
 	for row, err := range n.Nodes.All(ctx) {
 		if err != nil {
 			return fmt.Errorf("reading the nodes, which takes a majority of the servers: %w", err)
@@ -192,6 +194,13 @@ func printNodes(ctx context.Context, call *Call, n *Node, leader string, quorum 
 			role = "worker"
 		} else if vote := describeVote(quorum, row.Key); vote != "" {
 			notes = slices.Insert(notes, 0, vote)
+		}
+
+		if !status.Worker && status.State.HasLease() {
+			if other, isTaken := serverAt[status.Addr]; isTaken {
+				notes = append(notes, "has the address of "+other+": check the setting advertise on both")
+			}
+			serverAt[status.Addr] = row.Key
 		}
 
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n",
