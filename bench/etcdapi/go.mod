@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/bench/etcdapi
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261230205015-ddab033526b0
+	github.com/clusterparts/clusterparts v0.0.0-20261230234132-f6682c520fb1
 	github.com/clusterparts/clusterparts/bench/contender v0.0.0
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230205056-41916e8027ff
 	go.etcd.io/etcd/api/v3 v3.7.3

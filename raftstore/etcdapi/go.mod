@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261230205015-ddab033526b0
+	github.com/clusterparts/clusterparts v0.0.0-20261230234132-f6682c520fb1
 	go.etcd.io/etcd/api/v3 v3.7.3
 	golang.org/x/crypto v0.58.0
 	google.golang.org/grpc v1.83.2

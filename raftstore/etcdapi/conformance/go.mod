@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/anishathalye/porcupine v1.3.1
-	github.com/clusterparts/clusterparts v0.0.0-20261230205015-ddab033526b0
+	github.com/clusterparts/clusterparts v0.0.0-20261230234132-f6682c520fb1
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230205056-41916e8027ff
 	go.etcd.io/etcd/api/v3 v3.7.3
 	go.etcd.io/etcd/client/v3 v3.7.3

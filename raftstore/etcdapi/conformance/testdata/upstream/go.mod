@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261230205015-ddab033526b0
+	github.com/clusterparts/clusterparts v0.0.0-20261230234132-f6682c520fb1
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230205056-41916e8027ff
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
