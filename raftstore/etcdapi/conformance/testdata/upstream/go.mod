@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/clusterparts/clusterparts v0.0.0-20261230234132-f6682c520fb1
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230205056-41916e8027ff
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230234153-c4a825663b06
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
 	github.com/google/go-cmp v0.7.0
