@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/anishathalye/porcupine v1.3.1
-	github.com/clusterparts/clusterparts v0.0.0-20261230234132-f6682c520fb1
+	github.com/clusterparts/clusterparts v0.0.0-20261231004852-b342dec09330
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261230234153-c4a825663b06
 	go.etcd.io/etcd/api/v3 v3.7.3
 	go.etcd.io/etcd/client/v3 v3.7.3
