@@ -148,7 +148,7 @@ func TestUnitLeavesNothingAfterUninstall(t *testing.T) {
 	}
 
 	// The unit's program fails at each start, as it does after "leave".
-	m.succeeds("cd /var/lib/orchestrator && mv secrets.key key && touch secrets.key", "")
+	m.succeeds("truncate -s 0 /var/lib/orchestrator/secrets.key", "")
 	m.succeeds(underSystemd("systemctl start orchestrator"), "")
 	const awaitRefusal = "until orchestrator uninstall -force -dry-run 2>&1 | grep restarting; do sleep 0.25; done"
 	m.succeeds(underSystemd(awaitRefusal), "systemd keeps restarting the node")
