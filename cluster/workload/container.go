@@ -110,12 +110,21 @@ type HostAlias struct {
 	Names []string `json:"names"`
 }
 
-// Resolver holds settings that are added to a pod's resolv.conf.
+// Resolver holds settings that are added to a pod's resolv.conf. By default they are added to the cluster's settings,
+// or to the machine's in a pod with HostNetwork. Only, Machine and Cluster choose another base; set at most one of
+// them.
 type Resolver struct {
 	Servers []string `json:"servers,omitempty"` // IP addresses; at most 3
 	Search  []string `json:"search,omitempty"`  // domains; at most 32
 	Options []string `json:"options,omitempty"` // such as "ndots:2"; each replaces the cluster's of its name
 	Only    bool     `json:"only,omitempty"`    // nothing of the cluster's stays; it needs Servers
+
+	// Machine makes the machine's resolv.conf the base, so the pod does not resolve the cluster's names. Manifests say
+	// "dnsPolicy: Default".
+	Machine bool `json:"machine,omitempty"`
+	// Cluster makes the cluster's settings the base also in a pod with HostNetwork. Manifests say
+	// "dnsPolicy: ClusterFirstWithHostNet".
+	Cluster bool `json:"cluster,omitempty"`
 }
 
 // PortMapping forwards a port of the machine to a port of a pod.

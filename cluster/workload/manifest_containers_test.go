@@ -162,7 +162,7 @@ func TestAllOfAPodIsRead(t *testing.T) {
 }
 
 func TestWhatNoRunnerHonoursStaysUnread(t *testing.T) {
-	text := manifestText("Deployment", "laterField: 1", `serviceAccountName: a, hostIPC: true, dnsPolicy: Default, priorityClassName: high,
+	text := manifestText("Deployment", "laterField: 1", `serviceAccountName: a, hostIPC: true, dnsPolicy: Later, priorityClassName: high,
 	  securityContext: {sysctls: [{name: a, value: b, later: c}], supplementalGroupsPolicy: Strict, seccompProfile: {type: Later}},
 	  volumes: [{name: a, nfs: {server: a}}, {name: b, emptyDir: {sizeLimit: 1}}, {name: c, projected: {sources: [{serviceAccountToken: {path: t}}]}}]`,
 		`image: web, lifecycle: {postStart: {tcpSocket: {port: 1}}}, env: [{name: A, valueFrom: {fileKeyRef: {key: a}}}], volumeDevices: [{name: a}],

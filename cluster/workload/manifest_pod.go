@@ -205,11 +205,15 @@ func (r podReader) readSharedFields(spec jsonObject) {
 
 func (r podReader) readResolver(spec jsonObject) {
 	resolver := &r.pod.Resolver
-	spec.dropIfEqual("dnsPolicy", "ClusterFirstWithHostNet")
+	policy := spec.fields["dnsPolicy"]
+	resolver.Only = policy == "None"
+	resolver.Machine = policy == "Default"
+	resolver.Cluster = policy == "ClusterFirstWithHostNet" && r.pod.HostNetwork // otherwise it is the default
 
-	resolver.Only = spec.fields["dnsPolicy"] == "None"
-	if resolver.Only {
-		spec.dropFields("dnsPolicy")
+	for _, known := range []string{"None", "Default", "ClusterFirstWithHostNet"} {
+		spec.dropIfEqual("dnsPolicy", known)
+	}
+	if resolver.Only || resolver.Cluster {
 		spec.markNeedsNamespaces("dnsPolicy")
 	}
 

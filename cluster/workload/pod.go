@@ -113,8 +113,8 @@ type Pod struct {
 	HostPID     bool        `json:"hostPID,omitempty"`
 	SharePID    bool        `json:"sharePID,omitempty"`
 	HostAliases []HostAlias `json:"hostAliases,omitempty"`
-	// Resolver changes how the pod resolves names, if the pod has a network namespace or PodNetwork.DNS is set.
-	// Default: the pod uses the cluster's DNS.
+	// Resolver changes how the pod resolves names, in the network mode Namespaces or if PodNetwork.DNS is set.
+	// Default: the pod uses the cluster's DNS, or with HostNetwork the machine's.
 	Resolver Resolver `json:"resolver,omitzero"`
 	// PortMappings forward some of HostPorts to a port of the pod with another number. Default: none.
 	PortMappings []PortMapping `json:"portMappings,omitempty"`

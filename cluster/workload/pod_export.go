@@ -92,8 +92,13 @@ func (p *Pod) exportSpec() sparse {
 	}
 
 	spec["dnsConfig"] = resolver
-	if p.Resolver.Only {
+	switch {
+	case p.Resolver.Only:
 		spec["dnsPolicy"] = "None"
+	case p.Resolver.Machine:
+		spec["dnsPolicy"] = "Default"
+	case p.Resolver.Cluster:
+		spec["dnsPolicy"] = "ClusterFirstWithHostNet"
 	}
 
 	p.exportPlacement(spec)

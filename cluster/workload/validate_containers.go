@@ -133,6 +133,10 @@ func (v *validator) checkResolver(prefix string, r Resolver) {
 			"must be at most 3, and at least one if they are the only ones; search must have at most 32")
 	}
 
+	if r.Only && r.Machine || r.Only && r.Cluster || r.Machine && r.Cluster {
+		v.Add(prefix+"only", "machine and cluster exclude each other")
+	}
+
 	for _, server := range r.Servers {
 		if addr, err := netip.ParseAddr(server); err != nil || addr.Zone() != "" {
 			v.Addf(prefix+"servers", "has %.50q; must be IP addresses", server)
