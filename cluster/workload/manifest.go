@@ -33,7 +33,8 @@ var workloadVersions = map[string][]string{
 //
 // A later version of this package that reads more fields of the template does not replace the pods either, provided
 // that FromManifest is called by Owner.Set, as for Tables.Manifests, or that its result is given to [Plan]. The caller
-// may change Set.Pod. If the Set is stored as JSON, as in Tables.Sets, any changed field replaces the pods.
+// may change Set.Pod. A result that is put into Tables.Sets again keeps the template of its row, unless the manifest's
+// template or the caller's changes differ. If the Set is stored as JSON elsewhere, any changed field replaces the pods.
 //
 // Set.Unread has the paths of the fields that are ignored, such as managedBy and any unknown field. Set.Unread also has
 // the fields that are in Set.Pod but depend on the runner, such as further containers, volumes other than claims, and

@@ -16,8 +16,15 @@ import (
 // paths of the fields that the Pod leaves out. From the output of kubectl get, PodFromManifest drops what the other
 // cluster has added: the node, the service account's token and the default tolerations. The error joins a
 // *clusterparts.FieldError for each invalid field.
+//
+// If the result is put into [Pods] again, with the same changes by the caller, a pod that has a node keeps running.
+// This holds even if an earlier version of the program has read fewer fields of the manifest.
 func PodFromManifest(data json.RawMessage) (p Pod, unread []string, err error) {
-	return Runtime{}.readPod(data)
+	p, unread, err = Runtime{}.readPod(data)
+	if err == nil {
+		p.converted = newPodConversion(data, p)
+	}
+	return p, unread, err
 }
 
 func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err error) {

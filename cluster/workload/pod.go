@@ -185,6 +185,8 @@ type Pod struct {
 	// Origin and Status are written by the cluster. Put and Update leave both unchanged.
 	Origin Origin    `json:"origin,omitzero"`
 	Status PodStatus `json:"status,omitzero"`
+
+	converted *podConversion // set by PodFromManifest
 }
 
 // Origin says which set created a pod. Origin is zero for a pod that was put directly.
@@ -252,6 +254,10 @@ type PodStatus struct {
 	// [Pods.Report] maintains ReadyFor, but a node of an earlier version does not. If ReadyFor is missing, a pod that
 	// has been ready counts as having been available.
 	ReadyFor time.Duration `json:"readyFor,omitempty"`
+
+	// Written identifies the manifest from which the pod was made, if the pod was put as a result of [PodFromManifest].
+	// The value is opaque.
+	Written string `json:"written,omitempty"`
 }
 
 // Exit is how a run of a pod ended.

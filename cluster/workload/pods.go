@@ -61,10 +61,26 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 		p.Origin, p.Status = old.Origin, old.Status
 	}
 
-	if err := errors.Join(p.Validate(), checkPodUnits(old, p)); err != nil || old == nil {
+	if err := errors.Join(p.Validate(), checkPodUnits(old, p)); err != nil {
 		return err
 	}
 
+	written := keepWrittenPod(old, p)
+	if old != nil {
+		if err := admitPodChange(tx, key, old, p); err != nil {
+			return err
+		}
+	}
+
+	if written != "" {
+		p.Status.Written = makeStamp(written, p.contentHash())
+	}
+
+	return nil
+}
+
+// admitPodChange refuses a change of a stored pod, or gives the pod the status that follows from the change.
+func admitPodChange(tx *raftstore.Tx, key string, old, p *Pod) error {
 	before := *old
 	if old.Status.Node == "" {
 		before.Gates = p.Gates
@@ -315,6 +331,7 @@ func (s *PodStatus) endPlacementTx(tx *raftstore.Tx, key, why string) {
 		Evictions:  s.Evictions,
 		Unfit:      s.Unfit,
 		ReadyFor:   s.ReadyFor,
+		Written:    s.Written,
 	}
 
 	s.Serial, s.Held = tx.Revision(), before.Held

@@ -89,7 +89,7 @@ func (o Owner[T]) rollBackRow(key string, row *T, history []Revision, number int
 			return r.Hash == content
 		}
 		earlier, err := o.decodeRow(key, r.Row)
-		return err == nil && earlier.writtenHash() == written && (written != "" || earlier.templateHash() == content)
+		return err == nil && (written != "" && earlier.writtenHash() == written || earlier.templateHash() == content)
 	}
 
 	for _, r := range slices.Backward(history) {

@@ -153,6 +153,10 @@ type Set struct {
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 	// Unread names the fields of the source that the Set ignores. [Status] repeats the list.
 	Unread []string `json:"unread,omitempty"`
+	// Written identifies the manifest, and the caller's changes of Pod, from which a row of [Tables.Sets] was made. Put
+	// sets Written for a result of [FromManifest]. The value is opaque, and has no effect after a change of the
+	// template.
+	Written string `json:"written,omitempty"`
 
 	converted *conversion // set by FromManifest
 	exposure  *exposure   // set by an Owner that has Services or Routes

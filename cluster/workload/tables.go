@@ -76,9 +76,7 @@ func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 
 	admitSet := t.Sets.Admit
 	t.Sets.Admit = func(tx *raftstore.Tx, key string, old, s *Set) error {
-		keepStoredReading(old, s)
-		keepSecondReading(old, s)
-		keepStoredClaims(old, s)
+		keepWrittenTemplate(old, s)
 		return admitSet(tx, key, old, s)
 	}
 
@@ -108,6 +106,7 @@ func setOwner() Owner[Set] {
 		Rollback: func(current, earlier Set) (Set, error) {
 			current.Pod = earlier.Pod
 			current.Manifest = earlier.Manifest
+			current.Written = earlier.Written
 			return current, nil
 		},
 	}

@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"maps"
 	"slices"
 	"strconv"
 
@@ -55,14 +54,20 @@ func (s *Set) templateHash() string {
 // Set that is not known to come from a manifest, whose whole content was written. The result for a given manifest must
 // never change.
 func (s *Set) writtenHash() string {
-	if s.converted == nil || !bytes.Equal(s.converted.template, s.Manifest) {
-		return ""
+	if !s.isConverted() {
+		return readStamp(s.Written, s.templateHash)
 	}
+
 	written := []any{s.Manifest, s.listEdits()}
 	for _, c := range s.Claims { // they replace the volumes of their names
 		written = append(written, c.Name)
 	}
 	return shortHash(encodeTree(written), 16)
+}
+
+// isConverted reports whether FromManifest has made the set in this process, and the set still has that manifest.
+func (s *Set) isConverted() bool {
+	return s.converted != nil && bytes.Equal(s.converted.template, s.Manifest)
 }
 
 func shortHash(data []byte, digits int) string {
@@ -82,7 +87,7 @@ func nameTemplate(content, written string, stored []TemplateStatus) string {
 
 // listEdits returns the members of Pod that are not as the reader left them, such as a StatefulSet's service.
 func (s *Set) listEdits() map[string]string {
-	return diffMembers(flattenJSON(s.converted.pod), flattenJSON(encodeTree(s.Pod)))
+	return diffJSON(s.converted.pod, encodeTree(s.Pod))
 }
 
 // flattenJSON returns the values in nested objects by their paths. A list is one value.
@@ -144,6 +149,8 @@ func (c *ownerController) rereadRevision(m *managedSet, t TemplateStatus, r Revi
 		return Set{}, false
 	case t.Written != "":
 		return s, t.Written == written
+	case !s.isConverted(): // the row has a stamp, which does not cover the counter of RollOn
+		return s, r.Pod.Annotations[AnnotationConfigChanges] == ""
 	}
 
 	return s, bytes.Equal(s.Manifest, r.Manifest) && (c.prefix == manifestPrefix || s.onlyReadsMoreThan(r.Pod))
@@ -160,29 +167,4 @@ func (s *Set) onlyReadsMoreThan(earlier Pod) bool {
 		}
 	}
 	return true
-}
-
-// keepStoredReading is for a row of Tables.Sets that a release with only the first reading has stored, and that is put
-// again from the same manifest. Such a row counts field by field, so the whole reading would replace its pods.
-func keepStoredReading(stored, s *Set) {
-	if stored == nil || s == nil || stored.Pod.Container != "" {
-		return
-	}
-	if s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) {
-		return
-	}
-
-	asRead := s.converted.first
-	if asRead == nil {
-		asRead = s.converted.pod
-	}
-
-	editsThen := diffMembers(flattenJSON(asRead), flattenJSON(encodeTree(stored.Pod)))
-	for _, readSince := range []string{`"container"`, `"noServiceLinks"`, `"api""mountToken"`} {
-		delete(editsThen, readSince)
-	}
-
-	if maps.Equal(editsThen, s.listEdits()) {
-		s.Pod = stored.Pod
-	}
 }
