@@ -438,7 +438,7 @@ func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []by
 	if m.planner != nil && m.planner.fitsSet(&set) {
 		return nil
 	}
-	if set.converted != nil {
+	if set.converted != nil || set.Written != "" {
 		c.recoverWrittenHashes(ctx, m)
 	}
 
