@@ -143,6 +143,9 @@ type Memory struct {
 	Scalings        []TimedCount `json:"scalings,omitempty"` // pods added; negative: removed
 	// Current has the metrics that had a reading, each as the target that the reading would just meet.
 	Current []Target `json:"current,omitempty"`
+	// Decision has the steps by which autoscaling last chose the replicas. The Decision is shared by the copies of a
+	// Memory, and must not be modified.
+	Decision *ScalingDecision `json:"decision,omitempty"`
 }
 
 // TimedCount is a number of pods at a time.
