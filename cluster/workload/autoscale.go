@@ -2,13 +2,18 @@ package workload
 
 import (
 	"cmp"
+	"fmt"
+	"iter"
 	"math"
 	"slices"
 	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // Autoscale sets the number of a set's pods from their use of CPU and memory, or from numbers that the application
 // reports ([Table.Report], [Pods.ReportMetric]), by the algorithm of Kubernetes' HorizontalPodAutoscaler.
+// [Autoscale.Decide] applies the algorithm to anything else that has replicas.
 type Autoscale struct {
 	// Min and Max bound the replicas. Max is required. With Min 0, the set can scale to zero while a metric is reported
 	// for the set as a whole, and scales up again when that metric rises. Metrics of single pods never scale a set
@@ -26,6 +31,9 @@ type Autoscale struct {
 	// is more. Down defaults to a window of 5 min, and to 100 % per 15 s.
 	Up   ScalingRules `json:"up,omitzero"`
 	Down ScalingRules `json:"down,omitzero"`
+
+	manifestKey      string             // of the HorizontalPodAutoscaler, if the Autoscale comes from one
+	manifestRevision raftstore.Revision // that has written that manifest
 }
 
 // Target is the value that a metric should have. Set one of PerPod, Value and Utilization, above 0.
@@ -43,7 +51,12 @@ type Target struct {
 	// Utilization is the target for the pods' average, in percent of their request for Metric. The pods must have such
 	// a request. With Utilization, "cpu" and "memory" are measured.
 	Utilization int `json:"utilization,omitempty"`
+	// Container names the container whose usage and request count. Container needs Measured or Utilization. Default:
+	// the whole pod counts.
+	Container string `json:"container,omitempty"`
 
+	position     int     // among the metrics of a manifest, from 1
+	isFetched    bool    // the API server reads the metric from an adapter
 	request      float64 // that Utilization is of
 	stepsPerUnit float64 // in a manifest, an average is rounded down to such steps
 }
@@ -71,6 +84,20 @@ type ScalingRate struct {
 type Readings struct {
 	Set  *float64
 	Pods map[string]float64 // by the pod's name
+}
+
+// ownReadingsKey is the key in Input.Readings of numbers that other targets with the same Metric do not share.
+func (t Target) ownReadingsKey() string {
+	return fmt.Sprintf("%s|%s|%d", t.Metric, t.Container, t.position)
+}
+
+// requestOf returns the amount that Utilization is a percentage of.
+func (t Target) requestOf(p *Pod) int64 {
+	if t.Container == "" {
+		return p.Requests[t.Metric]
+	}
+	c, _ := p.FindContainer(t.Container)
+	return c.Requests[t.Metric]
 }
 
 func (a *Autoscale) effectivePeriod() time.Duration { return cmp.Or(a.Period, 15*time.Second) }
@@ -112,17 +139,17 @@ func (s *Set) omitsReplicas() bool {
 func (r *plan) wantedReplicas() int {
 	a := r.set.Autoscale
 	m := &r.status.Memory
-	now := r.in.Now
-
 	if a == nil {
 		m.Evaluated = time.Time{}
 		m.Unscaled = ""
 		m.Recommendations = nil
 		m.Scalings = nil
 		m.Current = nil
+		m.Decision = nil
 		if r.set.omitsReplicas() {
 			return max(r.presentReplicas(), 1)
 		}
+
 		return r.set.Replicas
 	}
 
@@ -130,77 +157,136 @@ func (r *plan) wantedReplicas() int {
 	if current == 0 && m.Evaluated.IsZero() {
 		current = r.set.Replicas
 	}
-	if m.Evaluated.IsZero() { // so that the set does not shrink before a whole window has agreed
-		m.Recommendations = []TimedCount{{now, current}}
-	}
 
-	wanted := min(max(current, a.Min), a.Max)
-	if a.isDue(r.in.Status, now) {
-		m.Evaluated, m.Current = now, r.summarizeReadings(current)
-		if wanted == current {
-			wanted = r.evaluateAutoscale(current)
-		}
-	}
-
-	if wanted != current {
-		m.Scalings = append(m.Scalings, TimedCount{now, wanted - current})
-	}
-
+	wanted := r.newScaler().decideReplicas(current)
 	r.status.Message = m.Unscaled
 	r.planAgainAt(m.Evaluated.Add(a.effectivePeriod()))
 	return wanted
 }
 
-// summarizeReadings returns Memory.Current.
-func (r *plan) summarizeReadings(replicas int) (all []Target) {
+func (r *plan) newScaler() *scaler {
+	return &scaler{
+		Autoscale: r.set.Autoscale,
+		now:       r.in.Now,
+		memory:    &r.status.Memory,
+		ready:     r.status.Ready,
+		activePods: func(yield func(*Pod) bool) {
+			r.pods.active.Scan(func(number int) bool { return yield(r.pods.byNumber[number].Pod) })
+		},
+		requestFor: func(t Target) float64 { return float64(t.requestOf(&r.set.Pod)) },
+		readingsFor: func(i int) Readings {
+			t := r.set.Autoscale.Targets[i]
+			if own, exists := r.in.Readings[t.ownReadingsKey()]; exists {
+				return own
+			}
+			return r.in.Readings[t.Metric]
+		},
+	}
+}
+
+// scaler is the algorithm at one moment. It knows nothing of what it scales.
+type scaler struct {
+	*Autoscale
+	now    time.Time
+	memory *Memory
+
+	activePods  iter.Seq[*Pod]
+	ready       int                       // how many of the active pods are
+	requestFor  func(Target) float64      // of one pod
+	readingsFor func(target int) Readings // by the index in Targets
+}
+
+// decideReplicas evaluates the metrics if that is due, and updates the memory.
+func (s *scaler) decideReplicas(current int) int {
+	m := s.memory
+	if m.Evaluated.IsZero() { // so that the set does not shrink before a whole window has agreed
+		m.Recommendations = []TimedCount{{s.now, current}}
+	}
+
+	d := ScalingDecision{From: current, Proposed: current, Stabilized: current, Target: -1}
+	d.To = min(max(current, s.Min), s.Max)
+	if m.Decision != nil {
+		d.Read = m.Decision.Read
+	}
+
+	if !s.now.Before(m.Evaluated.Add(s.effectivePeriod())) {
+		m.Evaluated = s.now
+		m.Current, d.Read = s.summarizeReadings(current)
+		if d.To == current {
+			s.evaluateTargets(&d)
+		}
+		m.Decision = new(d)
+	}
+
+	if d.To != current {
+		m.Scalings = append(m.Scalings, TimedCount{s.now, d.To - current})
+		m.Decision = new(d)
+	}
+
+	return d.To
+}
+
+// indexAsWritten also counts the metrics of a manifest that were left out of Targets.
+func (s *scaler) indexAsWritten(target int) int {
+	return cmp.Or(s.Targets[target].position, target+1) - 1
+}
+
+// summarizeReadings returns Memory.Current and ScalingDecision.Read.
+func (s *scaler) summarizeReadings(replicas int) (all []Target, read []int) {
 	const limit = 1e15 // so that a sum is finite, which JSON needs
-	for _, t := range r.set.Autoscale.Targets {
-		readings := r.in.Readings[t.Metric]
+	for i, t := range s.Targets {
+		readings := s.readingsFor(i)
 		sum := 0.0
 		pods := 0
 		if readings.Set != nil {
 			sum = *readings.Set
 			pods = max(replicas, 1)
 		} else {
-			r.pods.active.Scan(func(number int) bool {
-				if value, ok := readings.Pods[r.pods.byNumber[number].Name]; ok {
+			for p := range s.activePods {
+				if value, ok := readings.Pods[p.Name]; ok {
 					sum, pods = sum+value, pods+1
 				}
-				return true
-			})
+			}
 		}
 
-		if pods == 0 || !(math.Abs(sum) < limit) {
+		request := s.requestFor(t)
+		if pods == 0 || !(math.Abs(sum) < limit) || t.Utilization > 0 && request <= 0 {
 			continue
 		}
 
-		met := Target{Metric: t.Metric, Value: sum, PerPod: sum / float64(pods)}
-		if request := r.set.Pod.Requests[t.Metric]; request > 0 {
-			met.Utilization = int(min(met.PerPod*100/float64(request), math.MaxInt32))
+		met := Target{Metric: t.Metric, Container: t.Container, Value: sum, PerPod: sum / float64(pods)}
+		if request > 0 {
+			met.Utilization = int(min(met.PerPod*100/request, math.MaxInt32))
 		}
 
 		all = append(all, met)
+		read = append(read, s.indexAsWritten(i))
 	}
 
-	return all
+	return all, read
 }
 
-func (r *plan) evaluateAutoscale(current int) int {
-	a := r.set.Autoscale
-	m := &r.status.Memory
-	now := r.in.Now
-	up, down := a.effectiveRules()
+// evaluateTargets completes a decision that so far changes nothing.
+func (s *scaler) evaluateTargets(d *ScalingDecision) {
+	m := s.memory
+	current := d.From
+	up, down := s.effectiveRules()
 	tolerated := func(ratio float64) bool { return 1-down.Tolerance <= ratio && ratio <= 1+up.Tolerance }
 
-	proposal, fewest := -1, 1 // without pods, only a number for the whole set can bring them back
+	proposal, deciding := -1, -1
+	fewest := 1 // without pods, only a number for the whole set can bring them back
 	m.Unscaled = ""
-	for _, t := range a.Targets {
-		n, ok := r.proposeReplicas(t, current, tolerated)
-		proposal = max(proposal, n)
+	for i, t := range s.Targets {
+		readings := s.readingsFor(i)
+		n, ok := s.proposeReplicas(t, readings, current, tolerated)
+		if n > proposal {
+			proposal, deciding = n, s.indexAsWritten(i)
+		}
+
 		if !ok {
 			m.Unscaled = "autoscaling has no reading of " + t.Metric
 		}
-		if r.in.Readings[t.Metric].Set != nil {
+		if readings.Set != nil {
 			fewest = 0
 		}
 	}
@@ -209,29 +295,39 @@ func (r *plan) evaluateAutoscale(current int) int {
 		m.Unscaled += ", and no pod to report one"
 	}
 	if proposal < 0 || m.Unscaled != "" && proposal < current {
-		return current
+		return
 	}
 
+	d.Target, d.Proposed, d.Stabilized = deciding, proposal, proposal
 	proposal = max(proposal, fewest)
+	wanted := s.stabilizeProposal(proposal, current, up.Window, down.Window)
+	if wanted != proposal {
+		d.Stabilized = wanted
+	}
+
+	m.Scalings = dropOlderThan(m.Scalings, s.now.Add(-maxRatePeriod))
+	wanted = min(wanted, s.Max, current+s.allowedStep(up, current, 1))
+	d.To = max(wanted, s.Min, current-s.allowedStep(down, current, -1))
+}
+
+// stabilizeProposal remembers a proposal, and returns how far all proposals within the windows agree.
+func (s *scaler) stabilizeProposal(proposal, current int, upWindow, downWindow time.Duration) int {
+	m := s.memory
 	lowest, highest := proposal, proposal
-	m.Recommendations = dropOlderThan(m.Recommendations, now.Add(-max(up.Window, down.Window)))
+	m.Recommendations = dropOlderThan(m.Recommendations, s.now.Add(-max(upWindow, downWindow)))
 	for _, earlier := range m.Recommendations {
-		if now.Sub(earlier.Time) < up.Window {
+		if s.now.Sub(earlier.Time) < upWindow {
 			lowest = min(lowest, earlier.Count)
 		}
-		if now.Sub(earlier.Time) < down.Window {
+		if s.now.Sub(earlier.Time) < downWindow {
 			highest = max(highest, earlier.Count)
 		}
 	}
 
 	// Of equal recommendations the latest says it all, and the list stays short.
 	m.Recommendations = slices.DeleteFunc(m.Recommendations, func(c TimedCount) bool { return c.Count == proposal })
-	m.Recommendations = append(m.Recommendations, TimedCount{now, proposal})
-	m.Scalings = dropOlderThan(m.Scalings, now.Add(-maxRatePeriod))
-
-	wanted := min(max(current, lowest), highest)
-	wanted = min(wanted, a.Max, current+r.allowedStep(up, current, 1))
-	return max(wanted, a.Min, current-r.allowedStep(down, current, -1))
+	m.Recommendations = append(m.Recommendations, TimedCount{s.now, proposal})
+	return min(max(current, lowest), highest)
 }
 
 const maxRatePeriod = 30 * time.Minute
@@ -241,7 +337,7 @@ func dropOlderThan(counts []TimedCount, cutoff time.Time) []TimedCount {
 }
 
 // allowedStep returns by how many pods the rules let the set change now, in the direction of sign.
-func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
+func (s *scaler) allowedStep(rules ScalingRules, current, sign int) int {
 	if rules.Disabled {
 		return 0
 	}
@@ -249,9 +345,9 @@ func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
 	var steps []int
 	for _, rate := range rules.Rates {
 		start := current // the replicas when the period began
-		for _, s := range r.status.Memory.Scalings {
-			if r.in.Now.Sub(s.Time) < rate.Per {
-				start -= s.Count
+		for _, scaling := range s.memory.Scalings {
+			if s.now.Sub(scaling.Time) < rate.Per {
+				start -= scaling.Count
 			}
 		}
 		steps = append(steps, max(rate.Pods.resolve(start, true)-sign*(current-start), 0))
@@ -266,15 +362,19 @@ func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
 
 // proposeReplicas returns how many pods would meet a target, or -1 and false if there is no reading. It compares with
 // the pods that are wanted, since those that exist come and go during a rollout.
-func (r *plan) proposeReplicas(t Target, current int, tolerated func(ratio float64) bool) (int, bool) {
+func (s *scaler) proposeReplicas(
+	t Target, readings Readings, current int, tolerated func(ratio float64) bool,
+) (int, bool) {
 	if t.Utilization > 0 {
-		t.request = float64(r.set.Pod.Requests[t.Metric])
+		t.request = s.requestFor(t)
 		t.PerPod = float64(t.Utilization) * t.request / 100
 	}
 
-	readings := r.in.Readings[t.Metric]
+	if t.PerPod <= 0 && t.Value <= 0 { // the pods have no request
+		return -1, false
+	}
 	if readings.Set == nil {
-		return r.proposeFromPods(t, readings.Pods, current, tolerated)
+		return s.proposeFromPods(t, readings.Pods, current, tolerated)
 	}
 
 	switch total := *readings.Set; {
@@ -287,7 +387,7 @@ func (r *plan) proposeReplicas(t Target, current int, tolerated func(ratio float
 	case tolerated(total / t.Value):
 		return current, true
 	default:
-		return keepDirection(ceilPods(total/t.Value*float64(r.status.Ready)), current, total/t.Value), true
+		return keepDirection(ceilPods(total/t.Value*float64(s.ready)), current, total/t.Value), true
 	}
 }
 
@@ -301,25 +401,22 @@ func keepDirection(wanted, current int, ratio float64) int {
 
 // proposeFromPods assumes of pods without a reading whatever argues against the change, so that it errs on the side of
 // none.
-func (r *plan) proposeFromPods(
+func (s *scaler) proposeFromPods(
 	t Target, readings map[string]float64, current int, tolerated func(float64) bool,
 ) (int, bool) {
 	var sum, counted, missing, starting float64
-	r.pods.active.Scan(func(number int) bool {
-		p := r.pods.byNumber[number]
+	for p := range s.activePods {
 		switch value, ok := readings[p.Name]; {
 		case p.Status.Phase != Running:
 			starting++
 		case !ok:
 			missing++
-		case t.Metric == "cpu" && !p.Status.Ready && (!p.hasBeenReady() || r.in.Now.Sub(p.Status.Created) < cpuStartup):
+		case t.Metric == "cpu" && !p.Status.Ready && (!p.hasBeenReady() || s.now.Sub(p.Status.Created) < cpuStartup):
 			starting++
 		default:
 			sum, counted = sum+value, counted+1
 		}
-
-		return true
-	})
+	}
 
 	if counted == 0 || t.PerPod == 0 {
 		return -1, false

@@ -6,11 +6,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -27,8 +29,9 @@ func isAutoscalerKey(storeKey string) bool { return strings.HasPrefix(storeKey, 
 type autoscaler struct {
 	key, target string // kind/namespace/name
 	Autoscale
-	wholeSet bool // a metric is reported for the set, and so also without pods
-	unread   []string
+	wholeSet  bool // a metric is reported for the set, and so also without pods
+	isForeign bool // the target is no set, so the API server scales it
+	unread    []string
 }
 
 func decodeAutoscaler(data []byte) (autoscaler, error) {
@@ -40,11 +43,7 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 	a := autoscaler{key: autoscalerKind + "/" + r.namespacedName()}
 	spec := r.root.takeObject("spec")
 	spec.requireFields("maxReplicas")
-	target := spec.takeObject("scaleTargetRef")
-	target.requireFields("kind", "name")
-	target.dropFields("apiVersion")
-	a.target = takeOneOf(target, "kind", "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet") + "/" +
-		r.namespace + "/" + target.takeString("name")
+	a.readTarget(spec.takeObject("scaleTargetRef"), r.namespace)
 	a.Max = spec.takeInt("maxReplicas", maxPods, 1, maxPods)
 
 	a.Min = spec.takeInt("minReplicas", 1, 0, a.Max)
@@ -68,7 +67,7 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 	}
 
 	if len(a.Targets) == 0 {
-		a.Targets = []Target{{Metric: "cpu", Utilization: cpu}}
+		a.Targets = []Target{{Metric: "cpu", Utilization: cpu, position: 1}}
 	}
 	if a.Min == 0 && !a.wholeSet {
 		r.Add("spec.metrics", "must have an Object or External metric when minReplicas is 0")
@@ -83,7 +82,41 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 	return a, err
 }
 
+// AutoscaleFromManifest converts a HorizontalPodAutoscaler of autoscaling/v1 or v2, for [Autoscale.Decide]. The Targets
+// are the manifest's metrics, in their order. The caller finds the object to scale, and gets the readings. The errors
+// are the same as for [FromManifest].
+func AutoscaleFromManifest(data json.RawMessage) (Autoscale, error) {
+	a, err := decodeAutoscaler(data)
+	if err != nil {
+		return Autoscale{}, err
+	}
+	return a.Autoscale, nil
+}
+
+func (a *autoscaler) readTarget(ref jsonObject, namespace string) {
+	ref.requireFields("kind", "name")
+	version, _ := ref.fields["apiVersion"].(string)
+	ref.dropFields("apiVersion")
+
+	var kind string
+	a.isForeign = schema.IsForeignTarget(version)
+	if a.isForeign {
+		kind = ref.takeString("kind") + "." + path.Dir(version) // which is the kind of no row
+	} else {
+		kind = takeOneOf(ref, "kind", "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet")
+	}
+
+	a.target = kind + "/" + namespace + "/" + ref.takeString("name")
+}
+
 var notInMetricNames = regexp.MustCompile(`[^-_.A-Za-z0-9]`)
+
+// reportedName returns the name under which Go reports a manifest's metric, which must be a label key.
+func reportedName(written string) string {
+	const maxLength = 63
+	name := notInMetricNames.ReplaceAllString(written, "_")
+	return cmp.Or(strings.Trim(name[:min(len(name), maxLength)], "-_."), name)
+}
 
 func (a *autoscaler) readMetric(metric jsonObject) {
 	metric.requireFields("type")
@@ -105,7 +138,7 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 	}
 
 	named.requireFields("name")
-	t := Target{Metric: notInMetricNames.ReplaceAllString(named.takeString("name"), "_")}
+	t := Target{Metric: reportedName(named.takeString("name"))}
 	target := source.takeObject("target")
 
 	t.stepsPerUnit = 1000
@@ -129,6 +162,19 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 		t.PerPod = takeValue("averageValue")
 		t.Measured = strings.HasSuffix(kind, "Resource") && isMeasurable(t.Metric)
 		target.dropIfEqual("value", "0") // an API server adds it to an Object metric
+	}
+
+	t.position = len(a.Targets) + 1
+	t.isFetched = !strings.HasSuffix(kind, "Resource")
+	if t.isFetched { // the API server reads these
+		named.dropFields("selector")
+		source.dropFields("describedObject")
+	}
+
+	container, isNamed := source.fields["container"].(string)
+	if kind == "ContainerResource" && isNamed && t.isMeasured() {
+		t.Container = container
+		source.dropFields("container")
 	}
 
 	a.Targets = append(a.Targets, t)
@@ -173,21 +219,24 @@ func (a autoscaler) applyToSet(s Set) Set {
 	s.Autoscale = &scale
 	s.Unread = slices.Clone(s.Unread)
 	scale.Targets = nil
-	for _, path := range a.unread {
-		s.Unread = append(s.Unread, a.key+": "+path)
+	for _, field := range a.unread {
+		s.Unread = append(s.Unread, a.key+": "+field)
 	}
 
 	for _, t := range a.Targets {
-		if t.Utilization == 0 || s.Pod.Requests[t.Metric] > 0 {
+		if t.Utilization == 0 || t.requestOf(&s.Pod) > 0 {
 			scale.Targets = append(scale.Targets, t)
 		} else { // like a metric without a reading, it may need every pod
-			s.Unread = append(s.Unread, fmt.Sprintf("%s: the utilization of %s, which the pods do not request",
-				a.key, t.Metric))
+			s.Unread = append(s.Unread, a.describeMissingRequest(t))
 			scale.Down.Disabled = true
 		}
 	}
 
 	return s
+}
+
+func (a autoscaler) describeMissingRequest(t Target) string {
+	return fmt.Sprintf("%s: the utilization of %s, which the pods do not request", a.key, t.Metric)
 }
 
 // autoscalerCache has the autoscalers of Tables.Manifests, indexed by their targets.
@@ -221,7 +270,9 @@ func (c autoscalerCache) applyAutoscaler(
 
 	for i, row := range c.By("target", key) {
 		if i == 0 {
-			s = row.Value.applyToSet(s)
+			a := row.Value
+			a.manifestKey, a.manifestRevision = a.key, row.Revision
+			s = a.applyToSet(s)
 		} else {
 			s.Unread = append(slices.Clip(s.Unread), row.Value.key+": another autoscaler has the same target")
 		}

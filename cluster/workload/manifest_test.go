@@ -418,7 +418,6 @@ func TestAutoscalerBecomesAutoscale(t *testing.T) {
 	})
 
 	expectSameJSON(t, "unread", s.Unread, []string{
-		"HorizontalPodAutoscaler/default/web: spec.metrics[4].external.metric.selector",
 		"HorizontalPodAutoscaler/default/web: the utilization of memory, which the pods do not request",
 	})
 }

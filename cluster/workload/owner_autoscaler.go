@@ -72,7 +72,7 @@ func (c *ownerController) findOwnAutoscaler(
 	}
 
 	last, exists := c.autoscalers.Get(strings.TrimPrefix(key, autoscalerKind+"/"))
-	if exists {
+	if exists && !last.Value.isForeign {
 		if _, err := findLocalTarget(ctx, c.Store, last.Value.target); err != nil {
 			return key, "while " + key + " has no target", ignoreNotFound(err)
 		}
@@ -190,6 +190,10 @@ func judgeAutoscaler(ctx context.Context, store table.Store, row raftstore.KV) (
 		s.State = Invalid
 		s.Message = invalid.Error()
 		return s, nil //nolint:nilerr // the status has it
+	}
+
+	if a.isForeign { // the API server finds the target, and its report tells of any trouble
+		return s, nil
 	}
 
 	_, err := findLocalTarget(ctx, store, a.target)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -89,4 +90,38 @@ func loadReadings(
 	}
 
 	return all, expired, nil
+}
+
+// maxFetchedAge is how long fetched numbers count. The API server renews them four times as often.
+const maxFetchedAge = time.Minute
+
+// loadFetched returns what the API server has fetched for one version of an autoscaler's manifest, or nothing.
+func loadFetched(
+	ctx context.Context, store *raftstore.Store, key string, written raftstore.Revision,
+) (f schema.Fetched) {
+	if key == "" {
+		return f
+	}
+
+	kv, err := store.Get(ctx, schema.FetchedPrefix+manifestPrefix+key, raftstore.Local())
+	if err != nil || json.Unmarshal(kv.Value, &f) != nil || f.Of != written {
+		return schema.Fetched{}
+	}
+
+	return f
+}
+
+func (t Target) fetchedMetric(f schema.Fetched) schema.FetchedMetric {
+	if t.position > len(f.Metrics) {
+		return schema.FetchedMetric{}
+	}
+	return f.Metrics[t.position-1]
+}
+
+func (t Target) fetchedReadings(f schema.Fetched, now time.Time) Readings {
+	if now.Sub(f.Time).Abs() > maxFetchedAge {
+		return Readings{}
+	}
+	metric := t.fetchedMetric(f)
+	return Readings{Set: metric.Total, Pods: metric.Pods}
 }

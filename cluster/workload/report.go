@@ -62,9 +62,13 @@ func (e *Env) reportBudget(ctx context.Context, key string) (time.Duration, erro
 
 // reportAutoscaler takes the result of judgeAutoscaler.
 func (e *Env) reportAutoscaler(ctx context.Context, row raftstore.KV, judged Status) error {
-	a, _ := decodeAutoscaler(row.Value) // judged has both errors
+	a, invalid := decodeAutoscaler(row.Value) // judged has both errors
+	if a.isForeign && invalid == nil {
+		return nil
+	}
+
 	target, _ := findLocalTarget(ctx, e.Store, a.target)
-	status, _ := cachesOf(e).statuses.Get(target.Key)
+	status, hasStatus := cachesOf(e).statuses.Get(target.Key)
 	before := e.readReport(ctx, row)
 	s := status.Value
 	now := before
@@ -72,35 +76,69 @@ func (e *Env) reportAutoscaler(ctx context.Context, row raftstore.KV, judged Sta
 	now.Wanted = s.Replicas
 	now.Unable = judged.Message
 
-	now.Inactive = s.Memory.Unscaled
-	now.Metrics = nil
+	now.Inactive, now.Reason = s.Memory.Unscaled, ""
 	if s.Memory.Autoscaler != a.key || s.Memory.Evaluated.IsZero() {
 		now.Current = 0
 		now.Wanted = 0
+		now.Inactive, now.Reason = a.explainIdleness(s, hasStatus)
 		s.Memory = Memory{}
-		now.Inactive = "its target has no replicas, has another autoscaler, or has not been evaluated yet"
 	}
 
-	for _, t := range a.Targets {
-		var metric *schema.Metric
-		if i := slices.IndexFunc(s.Memory.Current, func(met Target) bool { return met.Metric == t.Metric }); i >= 0 {
-			met := s.Memory.Current[i]
-			metric = &schema.Metric{Value: met.Value, PerPod: met.PerPod, Utilization: met.Utilization}
-		} else {
-			now.Inactive = cmp.Or(now.Inactive, "there is no reading of "+t.Metric+", or the pods do not request it")
-		}
-		now.Metrics = append(now.Metrics, metric)
+	now.Decision = (*schema.Decision)(s.Memory.Decision)
+	now.Metrics, now.Failures = a.describeMetrics(s, loadFetched(ctx, e.Store, a.key, row.Mod))
+	if i := slices.Index(now.Metrics, nil); i >= 0 {
+		now.Inactive = cmp.Or(now.Inactive,
+			"there is no reading of "+a.Targets[i].Metric+", or the pods do not request it")
 	}
 
 	if n := len(s.Memory.Scalings); n > 0 {
 		now.Scaled = s.Memory.Scalings[n-1].Time
 	}
 
-	if now.Unable != before.Unable || now.Inactive != before.Inactive {
-		now.Changed = time.Now().UTC()
+	now.NoteTransitions(before, time.Now().UTC())
+	return e.writeReport(ctx, row, before, now)
+}
+
+// explainIdleness says why the status of the autoscaler's target has no evaluation of this autoscaler.
+func (a autoscaler) explainIdleness(target Status, exists bool) (message, reason string) {
+	switch {
+	case exists && target.Replicas == 0:
+		return schema.MessageDisabled, schema.ReasonDisabled
+	case !target.Memory.Evaluated.IsZero():
+		return schema.MessageAmbiguous, schema.ReasonAmbiguous
+	}
+	return "its target has not been evaluated yet", schema.ReasonDisabled
+}
+
+// describeMetrics returns Report.Metrics and Report.Failures.
+func (a autoscaler) describeMetrics(s Status, fetched schema.Fetched) (metrics []*schema.Metric, failures []string) {
+	metrics = make([]*schema.Metric, len(a.Targets))
+	d := s.Memory.Decision
+	if d == nil || len(d.Read) != len(s.Memory.Current) {
+		return metrics, nil
 	}
 
-	return e.writeReport(ctx, row, before, now)
+	for i, met := range s.Memory.Current {
+		// The evaluation may have been of an earlier version of the manifest.
+		if at := d.Read[i]; 0 <= at && at < len(metrics) && a.Targets[at].Metric == met.Metric {
+			metrics[at] = &schema.Metric{Value: met.Value, PerPod: met.PerPod, Utilization: met.Utilization}
+		}
+	}
+
+	failures = make([]string, len(a.Targets))
+	for i, t := range a.Targets {
+		switch {
+		case metrics[i] != nil:
+		case t.isFetched:
+			failures[i] = t.fetchedMetric(fetched).Failure
+		case slices.Contains(s.Unread, a.describeMissingRequest(t)):
+			failures[i] = schema.MessageNoRequest + t.Metric
+		default:
+			failures[i] = schema.MessageNoUsage
+		}
+	}
+
+	return metrics, failures
 }
 
 // readReport begins a new one if the row has none.

@@ -32,6 +32,9 @@ const (
 	maxPods   = 1 << 16
 	maxCPU    = 1 << 24 // millicores
 	maxMemory = 1 << 48 // bytes
+
+	maxContainers = 256 // of a pod
+	maxNameBytes  = 63  // of a container
 )
 
 // Config is what a [Collector] needs of its node. All fields are required.
@@ -233,6 +236,7 @@ func (c *Collector) receivePods(conn *peer.Conn, node string, pods map[string]wo
 		if err := conn.ReceiveLine(&u); err != nil {
 			return err
 		}
+
 		if u.Pod == "" {
 			break
 		}
@@ -243,8 +247,28 @@ func (c *Collector) receivePods(conn *peer.Conn, node string, pods map[string]wo
 		u.Node = node
 		u.CPU = min(max(u.CPU, 0), maxCPU)
 		u.Memory = min(max(u.Memory, 0), maxMemory)
+		u.Breakdown = boundBreakdown(u.Breakdown)
 		pods[u.Pod] = u
 	}
 
 	return nil
+}
+
+// boundBreakdown returns nil for a breakdown that no pod can have.
+func boundBreakdown(b *workload.UsageBreakdown) *workload.UsageBreakdown {
+	if b == nil || len(b.Containers) > maxContainers {
+		return nil
+	}
+
+	for name, c := range b.Containers {
+		if len(name) > maxNameBytes {
+			return nil
+		}
+		b.Containers[name] = workload.ContainerUsage{
+			Memory: min(max(c.Memory, 0), maxMemory),
+			CPU:    min(max(c.CPU, 0), maxCPU),
+		}
+	}
+
+	return b
 }

@@ -27,6 +27,19 @@ const (
 type Measurement struct {
 	runner.Usage
 	Placement uint64
+	// Containers has the running containers by name, if the pod has several.
+	Containers map[string]runner.Usage
+}
+
+// continues reports whether the CPU times count from the same starts as in an earlier measurement. A container's CPU
+// time ends with the container.
+func (m Measurement) continues(earlier Measurement) bool {
+	for name, c := range earlier.Containers {
+		if c.CPU > m.Containers[name].CPU {
+			return false
+		}
+	}
+	return earlier.Placement == m.Placement && earlier.CPU <= m.CPU
 }
 
 // Meter turns the CPU times of the local pods into rates. It measures only when it is asked, so an idle node pays
@@ -111,20 +124,36 @@ func (m *Meter) rates() (all []workload.Usage) {
 	for key, now := range last.pods {
 		u := workload.Usage{Pod: key, Placement: now.Placement, Memory: now.Memory}
 
-		later := now
+		first := now
 		for _, s := range slices.Backward(m.samples[:len(m.samples)-1]) {
 			earlier, known := s.pods[key]
-			if !known || earlier.Placement != now.Placement || earlier.CPU > later.CPU {
-				break // a container's CPU time ends with the container
+			if !known || !first.continues(earlier) {
+				break
 			}
 
-			later = earlier
+			first = earlier
 			u.Window = last.time.Sub(s.time)
-			u.CPU = int64((now.CPU-earlier.CPU).Seconds()/u.Window.Seconds()*1000 + 0.5)
+		}
+
+		u.CPU = millicores(now.CPU-first.CPU, u.Window)
+		if len(now.Containers) > 0 {
+			u.Breakdown = &workload.UsageBreakdown{Containers: map[string]workload.ContainerUsage{}}
+		}
+
+		for name, c := range now.Containers {
+			cpu := millicores(c.CPU-first.Containers[name].CPU, u.Window)
+			u.Breakdown.Containers[name] = workload.ContainerUsage{Memory: c.Memory, CPU: cpu}
 		}
 
 		all = append(all, u)
 	}
 
 	return all
+}
+
+func millicores(used, window time.Duration) int64 {
+	if window == 0 {
+		return 0
+	}
+	return int64(used.Seconds()/window.Seconds()*1000 + 0.5)
 }

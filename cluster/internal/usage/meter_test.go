@@ -71,3 +71,21 @@ func TestMeterBeginsAgainAfterARestart(t *testing.T) {
 		})
 	}
 }
+
+func TestContainersHaveRatesOfTheirOwn(t *testing.T) {
+	began := time.Unix(1e9, 0)
+	at := func(seconds, app, proxy time.Duration) sample {
+		return sample{began.Add(seconds * time.Second), map[string]Measurement{"a/b": {
+			Usage:      runner.Usage{CPU: (app + proxy) * time.Second},
+			Containers: map[string]runner.Usage{"app": {CPU: app * time.Second}, "proxy": {CPU: proxy * time.Second}},
+		}}}
+	}
+
+	// The proxy has restarted after the first sample, which the pod's sum does not show.
+	m := &Meter{samples: []sample{at(0, 0, 3), at(10, 10, 0), at(20, 15, 1)}}
+	u := m.rates()[0]
+	parts := u.Breakdown.Containers
+	if u.Window != 10*time.Second || u.CPU != 600 || parts["app"].CPU != 500 || parts["proxy"].CPU != 100 {
+		t.Errorf("the usage is %+v, with %+v", u, parts)
+	}
+}
