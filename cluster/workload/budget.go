@@ -17,7 +17,7 @@ import (
 // ErrBudget means that a disruption budget does not allow an eviction now.
 var ErrBudget = errors.New("workload: the disruption budget is exhausted")
 
-// Budget limits how many of the selected pods are stopped at one time by drains and rolling updates
+// Budget limits how many of the selected pods are stopped at one time by evictions, drains and rolling updates together
 // (PodDisruptionBudget). Preemption respects a budget if it can. A budget does not limit scaling, deletion, or the loss
 // of a node. A budget that allows no disruption even while all its pods are ready blocks drains, and lets an update
 // replace one pod at a time.
@@ -65,8 +65,8 @@ func admitBudget(_ *raftstore.Tx, key string, _, b *Budget) error {
 	return b.Validate()
 }
 
-// budgetLedger counts the healthy pods of each budget. Drains and updates spend from the same ledger, so together they
-// cannot exceed a budget. It is safe for concurrent use.
+// budgetLedger counts the healthy pods of each budget. It knows nothing of writes that are under way: see
+// disruptions.go. It is safe for concurrent use.
 type budgetLedger struct {
 	allowances watch.Set[scheduler.Budget]
 	counts     watch.Set[budgetCounts]
@@ -76,8 +76,7 @@ type budgetLedger struct {
 
 	mu       sync.Mutex
 	pods     map[string]*countedPod
-	spent    map[string]uint64 // the placements that are about to be stopped, by pod
-	replicas map[string]int    // what Deployments and StatefulSets want, by owner
+	replicas map[string]int // what Deployments and StatefulSets want, by owner
 	budgets  map[string]*budgetTally
 	// A budget is filed under one label that it requires, so a pod is compared only with the budgets that may select
 	// it.
@@ -90,7 +89,6 @@ type budgetLedger struct {
 type countedPod struct {
 	namespace, owner string
 	labels           clusterparts.Labels
-	placement        uint64
 
 	healthy, finished bool
 	runs              bool // and is not stopping
@@ -105,7 +103,6 @@ func (p *Pod) forBudgets() *countedPod {
 		p.Namespace,
 		p.Owner,
 		p.Labels,
-		p.Status.Placement,
 		p.isHealthy(),
 		p.Finished(),
 		p.Status.Phase == Running && p.Status.Stop == "",
@@ -147,7 +144,6 @@ func newBudgetLedger() *budgetLedger {
 		untilFirstBudget: untilFirstBudget,
 		noteBudget:       noteBudget,
 		pods:             map[string]*countedPod{},
-		spent:            map[string]uint64{},
 		replicas:         map[string]int{},
 		budgets:          map[string]*budgetTally{},
 		podsByLabel:      multiMap[scopedLabel, string]{},
@@ -181,7 +177,7 @@ func (l *budgetLedger) budgetsOf(p *countedPod) (selecting []*budgetTally) {
 
 func (l *budgetLedger) countPodIn(b *budgetTally, key string, add bool) {
 	p := l.pods[key]
-	if _, spent := l.spent[key]; p.healthy && !spent {
+	if p.healthy {
 		b.healthy += signOf(add)
 	}
 
@@ -228,25 +224,11 @@ func (l *budgetLedger) observePod(key string, pod *Pod) {
 			}
 		}
 
-		l.settleSpending(key, pod)
 		l.pods[key] = p
 		if p == nil {
 			delete(l.pods, key)
 		}
 	})
-}
-
-// observeUncountedPod is observePod before the first budget.
-func (l *budgetLedger) observeUncountedPod(key string, p *Pod) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.settleSpending(key, p)
-}
-
-func (l *budgetLedger) settleSpending(key string, p *Pod) {
-	if p == nil || p.Status.Stop != "" || p.Status.Placement != l.spent[key] {
-		delete(l.spent, key)
-	}
 }
 
 // observeBudget records a budget's new version; nil is a deletion.
@@ -358,37 +340,49 @@ func (l *budgetLedger) publishAllowance(b *budgetTally) {
 	}
 }
 
-// spendOn counts a pod as disrupted, or returns the key of a budget that forbids it. Unless the pod is then stopped,
-// call refundPod.
-func (l *budgetLedger) spendOn(asked *Pod, forUpdate bool) (exhausted string) {
+// listBudgetsOf returns the keys of the budgets that select a pod.
+func (l *budgetLedger) listBudgetsOf(p *Pod) (keys []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, b := range l.budgetsOf(p.forBudgets()) {
+		keys = append(keys, b.Key())
+	}
+	return keys
+}
+
+// spendOn adds a pod to the disruptions of one transaction, or returns the key of a budget that forbids it.
+func (l *budgetLedger) spendOn(d *disruptions, asked *Pod, forUpdate bool) (exhausted string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	key := asked.Key()
-	p := l.pods[key]
-	if len(l.budgets) == 0 && p == nil { // for a budget that comes before the pod has stopped
+	p := l.pods[asked.Key()]
+	if p == nil {
 		p = asked.forBudgets()
 	}
 
-	if _, spent := l.spent[key]; spent || p == nil || !p.runs {
-		return ""
-	}
-
-	for _, b := range l.budgetsOf(p) {
-		if forUpdate && b.healthy >= l.countExpected(b) { // no wait would bring more
+	budgets := l.budgetsOf(p)
+	for _, b := range budgets {
+		healthy := b.healthy - d.taken[b.Key()]
+		if !p.runs || forUpdate && healthy >= l.countExpected(b) { // no wait would bring more
 			continue
 		}
-		if surplus := l.surplusOf(b); p.healthy && surplus < 1 || !p.healthy && surplus < 0 && !b.AlwaysEvictUnready {
+
+		surplus := l.surplusWith(b, healthy)
+		if p.healthy && surplus < 1 || !p.healthy && surplus < 0 && !b.AlwaysEvictUnready {
 			return b.Key()
 		}
 	}
 
-	l.recountPod(key, func() { l.spent[key] = p.placement })
-	return ""
-}
+	lost := 0
+	if p.healthy {
+		lost = 1
+	} else if len(budgets) > 0 {
+		d.unready = append(d.unready, asked.Key())
+	}
 
-func (l *budgetLedger) refundPod(key string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.recountPod(key, func() { delete(l.spent, key) })
+	for _, b := range budgets {
+		d.taken[b.Key()] += lost
+	}
+
+	return ""
 }

@@ -242,18 +242,20 @@ func feedLedger[T any](
 	return clusterparts.ErrWatchEnded
 }
 
-// countPods gives the ledger the pods once there has been a budget. Until then it only needs to know which have
-// stopped.
+// countPods gives the ledger the pods once there has been a budget.
 func (e *Env) countPods(ctx context.Context) error {
 	l := cachesOf(e).ledger
-	feed := func(ctx context.Context, reached *watch.Revision, observe func(string, *Pod)) error {
-		return feedLedger(ctx, e.PodCache, reached, func(key string, p **Pod) { observe(key, *cmp.Or(p, new(*Pod))) })
+	select {
+	case <-l.untilFirstBudget.Done():
+	case <-e.PodCache.Done():
+		return e.PodCache.Err()
+	case <-ctx.Done():
+		return ctx.Err()
 	}
-	idle, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(l.untilFirstBudget, cancel)()
-	_ = feed(idle, new(watch.Revision), l.observeUncountedPod) // any other reason ends the next one too
-	return feed(ctx, &e.podsCounted, l.observePod)
+
+	return feedLedger(ctx, e.PodCache, &e.podsCounted, func(key string, p **Pod) {
+		l.observePod(key, *cmp.Or(p, new(*Pod)))
+	})
 }
 
 // awaitLedger waits until the ledger knows what the local store knows, so that a budget holds from its Put on.
@@ -287,30 +289,6 @@ func (e *Env) superviseController(ctx context.Context, c Controller) {
 
 // Fenced returns the option that makes a write fail once the leadership has ended.
 func (e *Env) Fenced() raftstore.WriteOption { return raftstore.If(e.Held.Fence()) }
-
-// Evict is [Pods.Evict] within the disruption budgets. Errors: ErrBudget, with the budget's key, and the errors of the
-// store.
-func (e *Env) Evict(ctx context.Context, key, why string) error {
-	if err := e.awaitLedger(ctx); err != nil {
-		return err
-	}
-
-	row, ok := e.PodCache.Get(key)
-	if !ok || row.Value.Status.Node == "" {
-		return nil
-	}
-
-	if budget := cachesOf(e).ledger.spendOn(row.Value, false); budget != "" {
-		return fmt.Errorf("%w: %s", ErrBudget, budget)
-	}
-
-	_, err := e.Pods.Evict(ctx, key, why, e.Fenced(), raftstore.If(row.Value.PlacementFence()))
-	if err != nil {
-		cachesOf(e).ledger.refundPod(key)
-	}
-
-	return err
-}
 
 // Allowances watches how many disruptions each budget allows now, for scheduler/loop.
 func (e *Env) Allowances(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Budget], error] {

@@ -61,6 +61,10 @@ func (c *ownerController) commitChanges(
 		if kv, err := tx.Get(m.owner); err != nil || kv.Mod != m.row.Mod || missesCancellationTx(tx, m.owner, s) {
 			return errOutdated
 		}
+		if err := changes.disruptions.commitTx(tx, c.Pods); err != nil {
+			return err
+		}
+
 		for _, key := range expiredReadings {
 			tx.Delete(key)
 		}

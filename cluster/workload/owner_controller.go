@@ -243,7 +243,7 @@ func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (tim
 		return 0, err
 	}
 
-	changes, spent, err := c.planWithinBudgets(ctx, m, in)
+	changes, err := c.planWithinBudgets(ctx, m, in)
 	c.completeChanges(m, &changes)
 
 	var after time.Duration
@@ -252,9 +252,6 @@ func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (tim
 	}
 
 	if err != nil {
-		for _, pod := range spent {
-			c.ledger.refundPod(pod)
-		}
 		return retryIfOutdated(after, err)
 	}
 
@@ -263,28 +260,6 @@ func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (tim
 	}
 
 	return after, nil
-}
-
-// planWithinBudgets also returns the keys of the pods for which the plan has spent disruptions, even with an error.
-func (c *ownerController) planWithinBudgets(
-	ctx context.Context, m *managedSet, in Input,
-) (changes Changes, spent []string, err error) {
-	changes = m.planner.planChanges(in, func(p *Pod) (exhausted string) {
-		if len(spent) == 0 {
-			if err = c.awaitLedger(ctx); err != nil {
-				return "that cannot be read"
-			}
-		}
-
-		exhausted = c.ledger.spendOn(p, true)
-		if exhausted == "" {
-			spent = append(spent, p.Key())
-		}
-
-		return exhausted
-	})
-
-	return changes, spent, err
 }
 
 // completeChanges adds to a plan what only the controller knows, and notes for drains whether the set surges.

@@ -57,6 +57,7 @@ type Changes struct {
 	Again  time.Duration // when to plan again if nothing changes; 0: never
 
 	waitsForBudget bool
+	disruptions    *disruptions // nil unless a controller has planned, and pods are deleted
 }
 
 // Plan compares a set with its pods, and returns the pods to create and delete. Plan is pure: it uses no clock and no

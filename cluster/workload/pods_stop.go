@@ -81,16 +81,17 @@ func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 	tx.Delete(placementPrefix + p.Key())
 }
 
-// disruptionsKey is written with each eviction that a budget has allowed, so that two cannot both take its last pod.
+// disruptionsKey begins the guard keys of the budgets. Servers of earlier releases have only this one key for the
+// evictions of all budgets, so DisruptTx writes it too.
 const disruptionsKey = Prefix + "disruptions"
 
 // DisruptTx evicts a pod within its disruption budgets, and works on any server. A pod that belongs to a set, has
 // DeleteOnEviction, or is not running is deleted as by [Pods.DeleteWithinTx]. Any other pod is rescheduled. The
 // argument why becomes the pod's message.
 //
-// If a budget selects the pod, DisruptTx reads all pods of the namespace. A pod that the leader stops at the same
-// moment, for an update or a drain, may not be counted. Errors: ErrBudget; raftstore.ErrNotFound; the errors of the
-// store.
+// If a budget selects the pod, DisruptTx reads all pods of the namespace. The transaction conflicts with any eviction,
+// update or drain that takes a pod from the same budget meanwhile. Errors: ErrBudget; raftstore.ErrNotFound; the errors
+// of the store.
 func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string, grace time.Duration) error {
 	moves := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -131,6 +132,11 @@ func (t *Pods) checkBudgetsTx(ctx context.Context, tx *raftstore.Tx, p *Pod) err
 	_, _ = tx.Get(disruptionsKey) // only for the conflict
 	tx.Put(disruptionsKey, []byte(p.Key()))
 
+	for budget := range l.budgets {
+		_, _ = tx.Get(guardKeyOf(budget))
+		tx.Put(guardKeyOf(budget), []byte(budget))
+	}
+
 	// These reads are beside the transaction, which would never commit in a busy namespace.
 	then := raftstore.AtRevision(tx.Revision())
 	decode := NewPodDecoder()
@@ -152,7 +158,7 @@ func (t *Pods) checkBudgetsTx(ctx context.Context, tx *raftstore.Tx, p *Pod) err
 		}
 	}
 
-	if budget := l.spendOn(p, false); budget != "" {
+	if budget := l.spendOn(&disruptions{taken: takenPods{}}, p, false); budget != "" {
 		return fmt.Errorf("%w: %s", ErrBudget, budget)
 	}
 

@@ -1,0 +1,180 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Each budget has a guard key. A transaction that takes pods from the budget writes the key, and commits only if nobody
+// else has written the key since the pods were counted. So such transactions follow each other, whichever server makes
+// them, and each one counts what the earlier ones have taken.
+
+// guardKeys is how many keys the budgets share. Sharing costs a rare repetition, and no key ever has to be deleted.
+const guardKeys = 256
+
+func guardKeyOf(budget string) string {
+	return fmt.Sprintf("%s/%02x", disruptionsKey, crc32.ChecksumIEEE([]byte(budget))%guardKeys)
+}
+
+// disruptions are what one transaction takes from the budgets of one namespace.
+type disruptions struct {
+	namespace string
+	// counted is a revision that the ledger had reached before the first pod was taken. It is 0 until then.
+	counted raftstore.Revision
+	taken   takenPods
+	// unready are the keys of the pods that a budget selects, and that go for free because they are not ready.
+	unready []string
+}
+
+// takenPods has an entry for each budget that selects a pod which is stopped, with the number of the healthy ones.
+type takenPods map[string]int
+
+// spendInto adds a pod to the disruptions, or returns the key of a budget that forbids it.
+func (e *Env) spendInto(ctx context.Context, d *disruptions, p *Pod, forUpdate bool) (exhausted string, err error) {
+	if d.counted == 0 {
+		rev := e.Store.Revision()
+		if err := e.awaitLedger(ctx); err != nil {
+			return "", err
+		}
+		d.namespace, d.counted, d.taken = p.Namespace, rev, takenPods{}
+	}
+
+	return cachesOf(e).ledger.spendOn(d, p, forUpdate), nil
+}
+
+// commitTx lets a transaction commit only while the decisions hold, and otherwise returns errOutdated. d may be nil.
+func (d *disruptions) commitTx(tx *raftstore.Tx, pods *Pods) error {
+	if d == nil {
+		return nil
+	}
+
+	for _, key := range d.unready { // an eviction may have relied on one that has become ready
+		if row, err := pods.raw.GetTx(tx, key); err == nil && row.Value.isHealthy() {
+			return errOutdated
+		}
+	}
+
+	if d.counted == 0 {
+		return nil
+	}
+
+	for budget := range tx.Range(raftstore.Range{Prefix: budgetPrefix + d.namespace + "/", KeysOnly: true}) {
+		if budget.Mod > d.counted {
+			return errOutdated
+		}
+	}
+
+	for budget := range d.taken {
+		guard, _ := tx.Get(guardKeyOf(budget)) // an error of the store also fails the transaction
+		if guard.Mod > d.counted {
+			return errOutdated
+		}
+		tx.Put(guardKeyOf(budget), []byte(budget))
+	}
+
+	return nil
+}
+
+// planWithinBudgets plans the next changes of a set. Their transaction has to call commitTx of Changes.disruptions.
+func (c *ownerController) planWithinBudgets(ctx context.Context, m *managedSet, in Input) (Changes, error) {
+	var failure error
+	d := new(disruptions)
+	changes := m.planner.planChanges(in, func(p *Pod) string {
+		exhausted, err := c.spendInto(ctx, d, p, true)
+		if err != nil {
+			failure = err
+			return "that cannot be read"
+		}
+		return exhausted
+	})
+
+	for i := range changes.Delete {
+		p := &changes.Delete[i]
+		if p.isActive() && !p.isHealthy() && len(c.ledger.listBudgetsOf(p)) > 0 {
+			d.unready = append(d.unready, p.Key())
+		}
+	}
+
+	if len(changes.Delete) > 0 {
+		changes.disruptions = d
+	}
+
+	return changes, failure
+}
+
+// Evict is [Pods.Evict] within the disruption budgets. Errors: ErrBudget, with the budget's key, and the errors of the
+// store.
+func (e *Env) Evict(ctx context.Context, key, why string) error {
+	for {
+		if err := e.evictWithinBudgets(ctx, key, why); !errors.Is(err, errOutdated) {
+			return err
+		}
+	}
+}
+
+func (e *Env) evictWithinBudgets(ctx context.Context, key, why string) error {
+	p, err := e.findPlacedPod(ctx, key)
+	if p == nil {
+		return err
+	}
+
+	var d disruptions
+	exhausted, err := e.spendInto(ctx, &d, p, false)
+	if err != nil {
+		return err
+	}
+	if exhausted != "" {
+		return fmt.Errorf("%w: %s", ErrBudget, exhausted)
+	}
+
+	return e.commitEviction(ctx, p, why, func(tx *raftstore.Tx) error { return d.commitTx(tx, e.Pods) })
+}
+
+// ForceEvict is [Env.Evict] for a pod that has to go even if that exceeds a disruption budget. Unlike [Pods.Evict],
+// ForceEvict makes the evictions and updates that are under way count the pod. The errors are those of the store.
+func (e *Env) ForceEvict(ctx context.Context, key, why string) error {
+	p, err := e.findPlacedPod(ctx, key)
+	if p == nil {
+		return err
+	}
+
+	return e.commitEviction(ctx, p, why, func(tx *raftstore.Tx) error {
+		for _, budget := range cachesOf(e).ledger.listBudgetsOf(p) {
+			tx.Put(guardKeyOf(budget), []byte(budget))
+		}
+		return nil
+	})
+}
+
+// findPlacedPod returns nil for a pod that is gone or has no node.
+func (e *Env) findPlacedPod(ctx context.Context, key string) (*Pod, error) {
+	if err := e.awaitLedger(ctx); err != nil {
+		return nil, err
+	}
+
+	row, found := e.PodCache.Get(key)
+	if !found || row.Value.Status.Node == "" {
+		return nil, nil
+	}
+
+	return row.Value, nil
+}
+
+// commitEviction evicts one placement of a pod, and calls guard in the same transaction.
+func (e *Env) commitEviction(ctx context.Context, p *Pod, why string, guard func(*raftstore.Tx) error) error {
+	_, err := e.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		return ignoreNotFound(e.Pods.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
+			if stored.Status.Node == "" || stored.Status.Stop != "" || stored.Finished() {
+				return nil
+			}
+			stored.markEvicted(why)
+			return guard(tx)
+		}))
+	}, e.Fenced(), raftstore.If(p.PlacementFence()))
+
+	return err
+}
