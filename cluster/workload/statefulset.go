@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"time"
 )
 
 // A StatefulSet's pods are numbered by their ordinals.
@@ -277,5 +278,28 @@ func (r *plan) delaysRemoval(p *indexedPod, n int) bool {
 	if !p.isActive() {
 		return true
 	}
-	return !p.available && !r.pods.isUnproven(p) && n != r.firstUnavailableOrdinal()
+	if p.available || r.pods.isUnproven(p) {
+		return false
+	}
+	return n != r.firstUnavailableOrdinal() || r.awaitsRecovery(p, n)
+}
+
+// recoveryPatience is how long after its predecessor a pod may become ready again before it is removed.
+const recoveryPatience = 4 * time.Second
+
+// awaitsRecovery reports whether the pod with ordinal n is not ready, and its predecessor has only just become so. Pods
+// that have failed together tend to recover together, and a member that is ready can leave its peers in good order.
+func (r *plan) awaitsRecovery(p *indexedPod, n int) bool {
+	predecessor := r.pods.byNumber[r.pods.numbers.lastBelow(n)]
+	if predecessor == nil || p.Status.Ready {
+		return false
+	}
+
+	end := predecessor.Status.ReadySince.Add(recoveryPatience)
+	if !r.in.Now.Before(end) {
+		return false
+	}
+
+	r.planAgainAt(end)
+	return true
 }
