@@ -53,8 +53,13 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 		}
 	}
 
+	rejections := newRejections(env, cfg.State)
+	ctx, endTerm := context.WithCancel(ctx)
+	defer rejections.wg.Wait()
+	defer endTerm()
+
 	c.fillWatches(&cfg, env)
-	c.fillWrites(ctx, &cfg, env)
+	c.fillWrites(ctx, &cfg, env, rejections)
 	return loop.Run(ctx, cfg)
 }
 
@@ -80,7 +85,9 @@ func (c schedulerController) fillWatches(cfg *loop.Config, env *workload.Env) {
 
 // fillWrites sets Bind and Evict if they are nil. It also wraps the application's own Bind and Pending, so that claims
 // are always checked, and a pod's status always says why the pod waits.
-func (c schedulerController) fillWrites(term context.Context, cfg *loop.Config, env *workload.Env) {
+func (c schedulerController) fillWrites(
+	term context.Context, cfg *loop.Config, env *workload.Env, rejected *rejections,
+) {
 	bind := cfg.Bind
 	if bind == nil {
 		bind = func(ctx context.Context, to scheduler.Placement) error {
@@ -103,13 +110,14 @@ func (c schedulerController) fillWrites(term context.Context, cfg *loop.Config, 
 
 	if cfg.Evict == nil {
 		cfg.Evict = func(ctx context.Context, pod scheduler.PodRef, why string) error {
-			return c.evictFromLiveNode(ctx, env, pod.String(), why)
+			return c.evictFromLiveNode(ctx, env, pod.String(), why, needsBudget(cfg, pod))
 		}
 	}
 
 	pending := cfg.Pending
 	cfg.Pending = func(pod scheduler.PodRef, why scheduler.Diagnosis) {
 		c.explainPending(term, env, pod, c.describeDiagnosis(term, env, pod, why))
+		rejected.consider(term, pod, why)
 		if pending != nil {
 			pending(pod, why)
 		}
@@ -166,7 +174,19 @@ func fillWatch[T any](field *clusterparts.Watch[T], w clusterparts.Watch[T]) {
 	}
 }
 
-func (c schedulerController) evictFromLiveNode(ctx context.Context, env *workload.Env, key, why string) error {
+// needsBudget reports whether a pod is the victim of a preemption that must stay within the budgets. The scheduler has
+// looked at them, but another eviction may have come first. A gang goes whole, since a part of it is of no use.
+func needsBudget(cfg *loop.Config, pod scheduler.PodRef) bool {
+	if cfg.Preempt != scheduler.PreemptWithinBudget {
+		return false
+	}
+	p, _ := cfg.State.Pod(pod)
+	return p.Terminating && p.Gang == ""
+}
+
+func (c schedulerController) evictFromLiveNode(
+	ctx context.Context, env *workload.Env, key, why string, withinBudgets bool,
+) error {
 	row, ok := c.view.Pods.Get(key)
 	if !ok {
 		return nil
@@ -174,8 +194,12 @@ func (c schedulerController) evictFromLiveNode(ctx context.Context, env *workloa
 	if node, _ := c.view.Nodes.Get(row.Value.Status.Node); !node.Value.Status.State.HasLease() {
 		return nil
 	}
-	_, err := env.Pods.Evict(ctx, key, why, env.Fenced(), raftstore.If(row.Value.PlacementFence()))
-	return err
+
+	if withinBudgets {
+		return env.Evict(ctx, key, why)
+	}
+
+	return env.ForceEvict(ctx, key, why)
 }
 
 // podForScheduler adds the cluster's own rules. To avoid unfit nodes is a preference, since the pod may fit nowhere
