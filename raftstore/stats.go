@@ -28,7 +28,7 @@ type Stats struct {
 	Oldest   Revision // the oldest revision that can be read
 	Keys     int
 	Bytes    int64 // of live keys and values
-	Memory   int   // off-heap bytes for keys, values and history
+	Memory   int   // off-heap bytes for keys, values and history; what similar values share is on the heap
 	Size     int64 // bytes that count against Config.Quota
 	Quota    int64 // the quota in effect, in bytes; 0 for none
 	Leases   int

@@ -11,12 +11,12 @@ func (r ref) chunkIndex() int { return int(r >> 32) }
 // records in memory.
 type chunkTable []*chunk
 
-// versionAt returns the record at r, or the zero Version for 0.
+// versionAt returns the record at r, or the zero Version for 0. To read the value, see [baseList.resolve].
 func (t chunkTable) versionAt(r ref) Version {
 	if r == 0 {
 		return Version{}
 	}
-	return Version{t[r.chunkIndex()], uint32(r)}
+	return Version{c: t[r.chunkIndex()], at: uint32(r)}
 }
 
 // chunkUsage is the accounting of one chunk.

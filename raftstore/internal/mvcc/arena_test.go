@@ -28,7 +28,7 @@ func checkArenaAccounting(t *testing.T, s *State) {
 		pending[r] = true
 	}
 
-	live := make([]int, len(s.arena.use))
+	live, baseUsers := make([]int, len(s.arena.use)), map[uint32]int{}
 	s.keys.tree.Scan(func(it item) bool {
 		key := s.versionAt(it.ref).Key()
 		for r := it.ref; r != 0; r = s.versionAt(r).previousRef() {
@@ -37,6 +37,9 @@ func checkArenaAccounting(t *testing.T, s *State) {
 				t.Fatalf("the record before one of %q is of %q", key, v.Key())
 			}
 			live[r.chunkIndex()] += v.arenaSize()
+			if v.isShared() {
+				baseUsers[v.baseNumber()]++
+			}
 			if !pending[r] {
 				break
 			}
@@ -44,6 +47,8 @@ func checkArenaAccounting(t *testing.T, s *State) {
 
 		return true
 	})
+
+	checkBaseAccounting(t, s, baseUsers)
 
 	size, sum := 0, 0
 	for i, u := range s.arena.use {
@@ -170,6 +175,17 @@ func changes(revs []map[string]nkey, floor uint64) (out []string) {
 // TestReclaim writes, deletes and compacts at random, with long-lived views and snapshots, in memory that is unreadable
 // once freed. The views and snapshots must not change, and memory use must be bounded by the live data.
 func TestReclaim(t *testing.T) {
+	testReclaim(t, func(rng *rand.Rand, _ string, _ int) string {
+		size := rng.Intn(600)
+		if rng.Intn(50) == 0 {
+			size = rng.Intn(40 << 10) // more than a chunk
+		}
+		return strings.Repeat(string(rune('a'+rng.Intn(26))), size)
+	})
+}
+
+func testReclaim(t *testing.T, newValue func(rng *rand.Rand, key string, step int) string) {
+	t.Helper()
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	reclaimed := 0
 	for seed := range scale.N(4) { // fixed seeds: the bounds on memory below are typical, not worst-case
@@ -207,12 +223,7 @@ func TestReclaim(t *testing.T) {
 					continue
 				}
 
-				size := rng.Intn(600)
-				if rng.Intn(50) == 0 {
-					size = rng.Intn(40 << 10) // more than a chunk
-				}
-
-				v := nkey{strings.Repeat(string(rune('a'+rng.Intn(26))), size), rev, rev, 1, int64(rng.Intn(6))}
+				v := nkey{newValue(rng, k, step), rev, rev, 1, int64(rng.Intn(6))}
 				if v.lease > 3 {
 					v.lease = 0
 				}

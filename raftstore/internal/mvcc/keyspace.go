@@ -4,6 +4,7 @@ package mvcc
 type keyspace struct {
 	keys  index
 	table chunkTable
+	bases baseList
 }
 
 // visibleVersion follows a key's versions from newest back to rev. It returns the zero Version if the key did not exist
@@ -16,7 +17,7 @@ func (r *keyspace) visibleVersion(newest ref, rev uint64) Version {
 	if !v.Exists() {
 		return Version{}
 	}
-	return v
+	return r.bases.resolve(v)
 }
 
 func (r *keyspace) getAtRevision(key string, rev uint64) Version {

@@ -298,6 +298,17 @@ type script struct {
 	rng  *rand.Rand
 	n    *naive
 	keys []string
+
+	template []byte // of the values; nil makes them small
+}
+
+// value returns one of three values.
+func (s *script) value() []byte {
+	name := fmt.Sprint(s.rng.Intn(3))
+	if s.template == nil {
+		return []byte(name)
+	}
+	return newRow(name, s.template, 0)
 }
 
 func (s *script) key() string { return s.keys[s.rng.Intn(len(s.keys))] }
@@ -322,7 +333,7 @@ func (s *script) txn(depth int, puts map[string]bool, dels *[]Span) *Txn {
 		c := Cond{Field: Field(s.rng.Intn(int(lastField) + 1)), Is: Compare(s.rng.Intn(4)), Span: s.span()}
 		switch c.Field {
 		case Value:
-			c.Bytes = []byte(fmt.Sprint(s.rng.Intn(3)))
+			c.Bytes = s.value()
 		case Unchanged:
 			c.Number = s.n.rev() - uint64(s.rng.Int63n(int64(min(s.n.rev(), 5))))
 		case OfLease:
@@ -346,7 +357,7 @@ func (s *script) ops(depth int, puts map[string]bool, dels *[]Span) (ops []Op) {
 		o := Op{Kind: Kind(1 + s.rng.Intn(4)), Flags: byte(s.rng.Intn(4)) & Prev}
 		switch o.Kind {
 		case PutKey:
-			o.Key, o.Value = s.key(), []byte(fmt.Sprint(s.rng.Intn(3)))
+			o.Key, o.Value = s.key(), s.value()
 			if s.rng.Intn(3) == 0 {
 				o.Lease = int64(s.rng.Intn(4))
 			}

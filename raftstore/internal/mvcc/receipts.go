@@ -170,7 +170,7 @@ func (r *Result) readBytes() (n int) {
 
 	for i := range r.Ops {
 		for _, v := range r.Ops[i].Read {
-			n += v.arenaSize()
+			n += recordSize(v.keyLen(), v.valueLen())
 			if n > maxKeptReads {
 				return n
 			}

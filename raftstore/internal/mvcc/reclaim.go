@@ -36,14 +36,14 @@ func (s *State) purgeCompacted(most int) {
 
 		v := s.versionAt(r)
 		if p := v.previousRef(); p != 0 {
-			s.arena.freeRecord(p, s.versionAt(p).arenaSize())
+			s.releaseRecord(p)
 		}
 
 		if !v.Exists() {
 			k := s.keys.positionOf(s.arena.table, v.Key())
 			if s.keys.tree.findRef(k) == r {
 				s.keys.tree.deleteRef(k)
-				s.arena.freeRecord(r, v.arenaSize())
+				s.releaseRecord(r)
 			}
 		}
 	}
@@ -78,7 +78,7 @@ func (s *State) defragmentChunks(budget int) {
 
 		used := a.use[w.n].used
 		for a.table[w.n] == w.chunk && w.at < used && budget > 0 {
-			v, r := Version{w.chunk, uint32(w.at)}, ref(w.n)<<32|ref(w.at)
+			v, r := Version{c: w.chunk, at: uint32(w.at)}, ref(w.n)<<32|ref(w.at)
 			n := v.arenaSize()
 			s.relocateRecord(v, r, n)
 			w.at += n
@@ -111,5 +111,5 @@ func (s *State) relocateRecord(v Version, r ref, size int) {
 		s.attached.tree.setRef(leasePosition(s.arena.table, id, k.key), to)
 	}
 
-	s.arena.freeRecord(r, size)
+	s.arena.freeRecord(r, size) // the copy uses the base from now on
 }

@@ -61,7 +61,7 @@ type Frozen struct {
 // Freeze copies the state in O(1), apart from the sessions and receipts.
 func (s *State) Freeze() *Frozen {
 	return &Frozen{
-		keyspace: keyspace{s.keys.clone(), s.arena.table},
+		keyspace: s.cloneKeyspace(),
 		leases:   s.leases.Copy(),
 		sessions: maps.Clone(s.sessions),
 		receipts: s.receipts.clone(),
@@ -198,7 +198,7 @@ func (f *Frozen) writeKeys(w *recordWriter, withRuns bool, stop func() error) (e
 		chain = chain[:0]
 		for v := f.table.versionAt(it.ref); v != (Version{}); v = f.table.versionAt(v.previousRef()) {
 			if v.Mod() >= floor || v.Exists() { // a tombstone below the floor carries no information
-				chain = append(chain, v)
+				chain = append(chain, f.bases.resolve(v))
 			}
 			if v.Mod() <= floor {
 				break
@@ -259,7 +259,7 @@ func writeKey(w io.Writer, buf []byte, chain []Version) ([]byte, error) {
 	for i, v := range slices.Backward(chain) {
 		buf = codec.AppendUint64(codec.AppendUint64(buf, v.Create()), v.Mod())
 		buf = codec.AppendUint(codec.AppendUint(buf, v.Count()), uint64(v.Lease()))
-		buf = codec.AppendString(buf, v.rawValue())
+		buf = v.appendValue(codec.AppendUint(buf, uint64(v.valueLen())))
 		if i == 0 || len(buf) >= recordPiece {
 			if _, err := w.Write(buf); err != nil {
 				return buf, err
@@ -510,7 +510,11 @@ func (s *State) readKey(d *recordBody, sorted []ref) []ref {
 	n := d.Uint()
 
 	var newest Version
-	var at ref
+	var at, previousKey ref
+	if len(sorted) > 0 {
+		previousKey = sorted[len(sorted)-1]
+	}
+
 	for range n {
 		d.need(maxNumbers)
 		create, mod, count, lease := d.Uint64(), d.Uint64(), d.Uint(), int64(d.Uint())
@@ -521,8 +525,7 @@ func (s *State) readKey(d *recordBody, sorted []ref) []ref {
 			return nil
 		}
 
-		r, b := s.arena.allocRecord(newRecords, recordSize(len(key), len(value)), mod)
-		putRecord(b, at, mod, create, count, lease, key, value)
+		r := storeRecord(&s.arena, at, mod, create, count, lease, key, s.shareRestoredValue(value, newest, previousKey))
 		at, newest = r, s.versionAt(r)
 		if mod >= s.floor {
 			s.log = append(s.log, r)
@@ -535,7 +538,7 @@ func (s *State) readKey(d *recordBody, sorted []ref) []ref {
 		}
 	}
 
-	if at == 0 || d.left > 0 || len(sorted) > 0 && s.versionAt(sorted[len(sorted)-1]).compareKey(newest) >= 0 {
+	if at == 0 || d.left > 0 || previousKey != 0 && s.versionAt(previousKey).compareKey(newest) >= 0 {
 		d.Fail()
 		return nil
 	}

@@ -31,6 +31,7 @@ const (
 // State is the replicated state. One goroutine changes it; all others read views of it.
 type State struct {
 	arena    arena
+	bases    baseTable
 	keys     index // each key's newest version, including tombstones until they are purged
 	attached index // the keys that have a lease, by lease and key
 	leases   leaseTree
@@ -60,6 +61,7 @@ type State struct {
 	hashCheckIndex uint64
 
 	defrag     defragCursor // not replicated: see defragmentChunks
+	sharer     sharer
 	prefetch   prefetcher
 	decoded    []operation // a buffer for ApplyGroup
 	decodedOps opBuffer    // the Ops of decoded
@@ -83,7 +85,12 @@ func newState(m memory) *State {
 }
 
 // liveKeyspace returns the current keys without cloning the index, for the writer's own reads.
-func (s *State) liveKeyspace() keyspace { return keyspace{s.keys, s.arena.table} }
+func (s *State) liveKeyspace() keyspace { return keyspace{s.keys, s.arena.table, s.bases.list} }
+
+// cloneKeyspace returns the current keys for readers, in O(1).
+func (s *State) cloneKeyspace() keyspace {
+	return keyspace{s.keys.clone(), s.arena.table, s.bases.list}
+}
 
 // historyRefs returns the writes at or above the floor.
 func (s *State) historyRefs() []ref { return s.log[s.historyStart:] }

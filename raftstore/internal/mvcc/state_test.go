@@ -23,6 +23,10 @@ func TestAgainstNaive(t *testing.T) {
 		s, n := newTestState(t), newNaive()
 
 		sc := &script{rng: rng, n: n}
+		if seed%3 == 0 {
+			sc.template = newTemplate(1, minSharedSize)
+		}
+
 		for i := range 3 + rng.Intn(8) {
 			sc.keys = append(sc.keys, fmt.Sprintf("%c%d", 'a'+i%3, i))
 		}
@@ -362,7 +366,7 @@ func TestDeterminism(t *testing.T) {
 			var ops []byte
 			n := 1 + rng.Intn(3)
 			for range n {
-				o := Op{Kind: PutKey, Key: fmt.Sprint("k", rng.Intn(50)), Value: make([]byte, rng.Intn(1<<10))}
+				o := Op{Kind: PutKey, Key: fmt.Sprint("k", rng.Intn(50)), Value: make([]byte, rng.Intn(2<<10))}
 				if rng.Intn(5) == 0 {
 					o = Op{Kind: DeleteKey, Span: KeySpan(o.Key)}
 				}

@@ -123,7 +123,7 @@ func (s *State) checkApplicable(t *Txn) (_ Status, key string) {
 // newestVersion returns a key's newest version, which may be a tombstone, or the zero Version.
 func (s *State) newestVersion(key string) (Version, ref) {
 	r := s.keys.findRecord(s.arena.table, key)
-	return s.versionAt(r), r
+	return s.bases.list.resolve(s.versionAt(r)), r
 }
 
 // liveVersion returns a key's newest version, or the zero Version if the key does not exist.
@@ -322,11 +322,10 @@ func (w *txnWriter) appendVersion(key string, value []byte, create, count uint64
 		i := slices.Index(s.log, at)
 		s.log = slices.Delete(s.log, i, i+1)
 		s.historyBytes -= old.accountedSize()
-		defer s.arena.freeRecord(at, old.arenaSize())
+		defer s.releaseRecord(at)
 	}
 
-	r, b := s.arena.allocRecord(newRecords, recordSize(len(key), len(value)), w.rev)
-	putRecord(b, before, w.rev, create, count, lease, key, value)
+	r := storeRecord(&s.arena, before, w.rev, create, count, lease, key, s.shareValue(key, value, old))
 	if id := old.Lease(); id != 0 && id != lease {
 		s.attached.tree.deleteRef(leasePosition(s.arena.table, id, key))
 	}

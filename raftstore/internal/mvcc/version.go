@@ -9,10 +9,12 @@ import (
 )
 
 // Version is one version of a key. The zero Version does not exist, and all its numbers are 0. A Version may be stored
-// and copied, and keeps its chunk in memory. Its exported methods return copies and are safe for concurrent use.
+// and copied, and keeps its chunk and its base in memory. Its exported methods return copies and are safe for
+// concurrent use.
 type Version struct {
-	c  *chunk
-	at uint32
+	c    *chunk
+	at   uint32
+	base *base // of a shared value: see [baseList.resolve]
 }
 
 // A record is the immutable form of a version in a chunk:
@@ -21,6 +23,10 @@ type Version struct {
 //	uint32 length of the key, of the value | key | value | zeros up to a multiple of 8
 //
 // The previous version exists while this one is above the state's floor. After that the link must not be followed.
+//
+// The length of a shared value has the bit sharedFlag, and in place of the value the record has:
+//
+//	uint32 number of the base, length of the whole value | delta
 const (
 	atPrevious = 8 * iota
 	atMod
@@ -34,6 +40,9 @@ const (
 const (
 	atRun    = atCount + 6
 	maxCount = 1<<48 - 1
+
+	sharedFlag     = 1 << 31
+	sharedHeadSize = 8
 )
 
 var le = binary.LittleEndian
@@ -51,6 +60,16 @@ func putRecord[K, V string | []byte](b []byte, before ref, mod, create, count ui
 	le.PutUint32(b[atLengths+4:], uint32(len(value)))
 	copy(b[atKey:], key)
 	copy(b[atKey+len(key):], value)
+}
+
+// putSharedValue completes a record that putRecord has written without a value.
+func putSharedValue(b []byte, keyLen int, value storedValue) {
+	le.PutUint32(b[atLengths+4:], sharedFlag|uint32(sharedHeadSize+len(value.bytes)))
+
+	b = b[atKey+keyLen:]
+	le.PutUint32(b, value.base.number)
+	le.PutUint32(b[4:], uint32(value.size))
+	copy(b[sharedHeadSize:], value.bytes)
 }
 
 func (v Version) headerField(field int) uint64 {
@@ -85,9 +104,24 @@ func (v Version) In(sp Span) bool {
 
 // Value returns a copy of the value, never nil.
 func (v Version) Value() []byte {
-	raw := v.rawValue()
+	if v.isShared() {
+		return v.appendValue(make([]byte, 0, v.valueLen()))
+	}
+
+	raw := v.storedBytes()
 	b := make([]byte, len(raw))
 	copy(b, raw)
+	runtime.KeepAlive(v.c)
+	return b
+}
+
+func (v Version) appendValue(b []byte) []byte {
+	if v.isShared() {
+		b = appendExpanded(b, v.base.value, v.storedBytes()[sharedHeadSize:])
+	} else {
+		b = append(b, v.storedBytes()...)
+	}
+
 	runtime.KeepAlive(v.c)
 	return b
 }
@@ -114,7 +148,7 @@ func (v Version) setRun(run uint16) {
 // Lease returns the lease that the key is attached to, or 0.
 func (v Version) Lease() int64 { return int64(v.headerField(atLease)) }
 
-// rawKey and rawValue alias the chunk's memory. The caller must keep v.c alive while it uses them.
+// rawKey, storedBytes and rawValue alias the chunk's memory. The caller must keep v.c alive while it uses them.
 func (v Version) rawKey() []byte {
 	if v.c == nil {
 		return nil
@@ -124,21 +158,52 @@ func (v Version) rawKey() []byte {
 	return b[atKey:n:n]
 }
 
-func (v Version) rawValue() []byte {
+// storedBytes returns what follows the key in the record.
+func (v Version) storedBytes() []byte {
 	if v.c == nil {
 		return nil
 	}
 	b := v.c.mem[v.at:]
 	from := atKey + uint64(le.Uint32(b[atLengths:]))
-	n := from + uint64(le.Uint32(b[atLengths+4:]))
+	n := from + uint64(le.Uint32(b[atLengths+4:])&^sharedFlag)
 	return b[from:n:n]
+}
+
+// rawValue copies only a shared value.
+func (v Version) rawValue() []byte {
+	if v.isShared() {
+		return v.Value()
+	}
+	return v.storedBytes()
+}
+
+func (v Version) isShared() bool { return v.headerField(atLengths)>>32&sharedFlag != 0 }
+
+// baseNumber is for a shared value.
+func (v Version) baseNumber() uint32 {
+	n := le.Uint32(v.storedBytes())
+	runtime.KeepAlive(v.c)
+	return n
+}
+
+// valueLen returns the length of the whole value, which is the same on all nodes.
+func (v Version) valueLen() int {
+	if !v.isShared() {
+		return v.storedLen()
+	}
+
+	n := le.Uint32(v.storedBytes()[4:])
+	runtime.KeepAlive(v.c)
+	return int(n)
 }
 
 func (v Version) previousRef() ref     { return ref(v.headerField(atPrevious)) }
 func (v Version) keyLen() int          { return int(uint32(v.headerField(atLengths))) }
-func (v Version) valueLen() int        { return int(v.headerField(atLengths) >> 32) }
-func (v Version) arenaSize() int       { return recordSize(v.keyLen(), v.valueLen()) }
+func (v Version) storedLen() int       { return int(v.headerField(atLengths) >> 32 &^ sharedFlag) }
 func (v Version) accountedSize() int64 { return int64(v.keyLen()) + int64(v.valueLen()) + 128 }
+
+// arenaSize differs between nodes, so nothing that is replicated may depend on it.
+func (v Version) arenaSize() int { return recordSize(v.keyLen(), v.storedLen()) }
 
 func (v Version) compareValue(b []byte) int {
 	n := bytes.Compare(v.rawValue(), b)

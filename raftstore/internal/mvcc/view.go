@@ -32,7 +32,7 @@ func (s *State) View() *View {
 		Rev: s.rev, Floor: max(s.floor, 1), Keys: s.live, Bytes: s.bytes, Memory: s.arena.size, Size: s.quotaUsage(),
 		Version: s.format, Settings: s.currentSettings(),
 		Applied: s.applied, Term: s.term, LeaderTerm: s.leaderTerm,
-		keyspace: keyspace{s.keys.clone(), s.arena.table}, attached: s.attached.clone(), leases: s.leases.Copy(),
+		keyspace: s.cloneKeyspace(), attached: s.attached.clone(), leases: s.leases.Copy(),
 		history: s.historyRefs(),
 	}
 }
@@ -53,7 +53,7 @@ func (v *View) Since(rev uint64) iter.Seq[Version] {
 	// Small enough to be inlined, so that a loop over it allocates nothing.
 	return func(yield func(Version) bool) {
 		for _, r := range v.historyAfter(rev) {
-			if !yield(v.table.versionAt(r)) {
+			if !yield(v.bases.resolve(v.table.versionAt(r))) {
 				return
 			}
 		}
