@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"sync"
 	"time"
-	"weak"
 )
 
 // podDecoder decodes the part that the pods of a template have in common only once, and the rest without reflection.
@@ -20,20 +19,24 @@ import (
 // safe for concurrent use.
 type podDecoder struct {
 	// templates are by their namespace and JSON members. They are weak, because each rollout and each job brings a new
-	// template, which is many times as large as its key and of no use once its pods are gone.
-	templates map[string]weak.Pointer[Pod]
-	bytes     int    // of these keys
-	key       []byte // the last one that was looked up
+	// template, which is of no use once its pods are gone. They are not bounded otherwise: each pod of a template that
+	// was forgotten would get a copy of its own.
+	templates weakPodMap[templateFingerprint]
+	hasher    *templateHasher
+	key       []byte // the namespace and members that were looked up last
 	last      *Pod   // the template of key, or nil
+
+	latest weakPodMap[podFamily] // the last template or bare pod that was decoded
 }
 
-const maxCachedTemplateBytes = 8 << 20
+// podFamily names the pods that are likely to have much in common, even if no two have the same template.
+type podFamily struct{ namespace, owner string }
 
-func newPodDecoder() *podDecoder { return &podDecoder{templates: map[string]weak.Pointer[Pod]{}} }
+func newPodDecoder() *podDecoder { return &podDecoder{hasher: newTemplateHasher()} }
 
 // NewPodDecoder returns a function that decodes the rows of [Pods]. The function decodes the pods of sets several times
 // as fast as package json. The pods of one template may share their maps and slices, so do not modify the maps and
-// slices. The function caches up to 8 MiB of templates, and is safe for concurrent use.
+// slices. The function caches templates until the next garbage collection, and is safe for concurrent use.
 func NewPodDecoder() func(row []byte) (*Pod, error) {
 	var mu sync.Mutex
 	d := newPodDecoder()
@@ -58,11 +61,27 @@ func (d *podDecoder) decodePod(data []byte) (unpack func(scratch *any) *Pod, err
 	if k := d.decodeWithTemplate(data); k != nil {
 		return k.unpack, nil
 	}
+
 	var p *Pod
 	if err = json.Unmarshal(data, &p); err == nil && p == nil {
 		err = errors.New("workload: a pod must be an object")
 	}
+	if err == nil {
+		d.shareWithFamily(p)
+	}
+
 	return func(*any) *Pod { return p }, err
+}
+
+// shareWithFamily saves the memory of what a newly decoded pod has in common with the previous one of its family. The
+// pods of a StatefulSet have labels and claims of their own, and a webhook may give each pod anything.
+func (d *podDecoder) shareWithFamily(p *Pod) {
+	family := podFamily{p.Namespace, p.Owner}
+	if like := d.latest.get(family); like != nil {
+		shareEqualParts(reflect.ValueOf(p).Elem(), reflect.ValueOf(like).Elem())
+	}
+
+	d.latest.put(family, p)
 }
 
 // decodeWithTemplate returns nil unless data is a set's pod as this version of the program writes it. A cut inside a
@@ -121,7 +140,7 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 	}
 
 	members := c.rest
-	end := bytes.Index(c.rest, []byte(`,"origin":{"kind":`))
+	end := bytes.LastIndex(c.rest, []byte(`,"origin":{"kind":`)) // the status is shorter than the template
 	if end < 1 || !bytes.HasPrefix(members, []byte(`,"owner":`)) {
 		return nil
 	}
@@ -135,8 +154,8 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 	}
 
 	d.key = append(append(d.key[:0], namespace...), members[:len(members)-len(c.rest)]...)
-	cached, hasKey := d.templates[string(d.key)]
-	d.last = cached.Value()
+	fingerprint := d.hasher.fingerprint(d.key)
+	d.last = d.templates.get(fingerprint)
 	if d.last != nil {
 		return d.last
 	}
@@ -149,14 +168,8 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 	d.last.Namespace = string(namespace)
 	d.last.Origin = Origin{Kind: Kind(kind), Created: created, Template: string(hash)}
 
-	if !hasKey {
-		d.bytes += len(d.key)
-	}
-	if d.bytes > maxCachedTemplateBytes {
-		d.templates, d.bytes = map[string]weak.Pointer[Pod]{}, len(d.key)
-	}
-
-	d.templates[string(d.key)] = weak.Make(d.last)
+	d.shareWithFamily(d.last)
+	d.templates.put(fingerprint, d.last)
 	return d.last
 }
 
