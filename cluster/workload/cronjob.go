@@ -23,8 +23,9 @@ const maxClockSetBack = time.Hour
 func (r *plan) planCronJob() {
 	s := r.status
 	r.promoteTemplate()
-	running := r.sortOutJobs()
+	running, waiting := r.sortOutJobs()
 	after := r.findScheduleStart()
+	r.expireWaitingJobs(waiting)
 
 	if r.set.Paused {
 		s.State = Paused
@@ -62,7 +63,31 @@ func (r *plan) planCronJob() {
 		if r.set.Concurrency == Replace {
 			r.out.DeleteJobs = append(r.out.DeleteJobs, running...)
 		}
+		r.deleteWaitingJobs(waiting) // only the latest time counts, so refused jobs do not pile up
 		r.createScheduledJob(due)
+	}
+}
+
+// expireWaitingJobs deletes the jobs that have not been admitted within StartingDeadline.
+func (r *plan) expireWaitingJobs(waiting []string) {
+	if r.set.StartingDeadline <= 0 {
+		return
+	}
+
+	for _, name := range waiting {
+		if end := r.in.Jobs[name].Started.Add(r.set.StartingDeadline); r.in.Now.Before(end) {
+			r.planAgainAt(end)
+		} else {
+			r.out.DeleteJobs = append(r.out.DeleteJobs, name)
+		}
+	}
+}
+
+func (r *plan) deleteWaitingJobs(waiting []string) {
+	for _, name := range waiting {
+		if !slices.Contains(r.out.DeleteJobs, name) {
+			r.out.DeleteJobs = append(r.out.DeleteJobs, name)
+		}
 	}
 }
 
@@ -85,11 +110,21 @@ func (r *plan) findScheduleStart() time.Time {
 	return laterOf(cmp.Or(s.Scheduled, s.Started), m.Since)
 }
 
-// sortOutJobs counts the jobs, deletes the oldest finished ones, and returns the names of those that run.
-func (r *plan) sortOutJobs() (running []string) {
+// sortOutJobs counts the jobs and deletes the oldest finished ones. It returns the names of the jobs that run, and of
+// the jobs that await admission.
+func (r *plan) sortOutJobs() (running, waiting []string) {
 	s, jobs := r.status, r.in.Jobs
 	names := slices.SortedFunc(maps.Keys(jobs), func(a, b string) int { // the newest first
 		return cmp.Or(jobs[b].Started.Compare(jobs[a].Started), strings.Compare(b, a))
+	})
+
+	names = slices.DeleteFunc(names, func(name string) bool {
+		job := jobs[name]
+		if job.isOfWaitingJob() {
+			waiting = append(waiting, name)
+			s.Refusal = cmp.Or(s.Refusal, job.Refusal)
+		}
+		return job.isOfWaitingJob()
 	})
 
 	for _, name := range names {
@@ -120,7 +155,8 @@ func (r *plan) sortOutJobs() (running []string) {
 		s.noteJob(name, jobs[name])
 	}
 
-	return running
+	s.addMessage(s.Refusal)
+	return running, waiting
 }
 
 // maxListed keeps a status well within a transaction.
@@ -178,10 +214,15 @@ func (r *plan) createScheduledJob(at time.Time) {
 // makeJob returns a job of a CronJob, whose row is given.
 func (s *Set) makeJob(owner string, created raftstore.Revision) Set {
 	written := cmp.Or(s.converted, &conversion{})
+	annotations := withEntry(written.jobAnnotations, AnnotationCronJob, path.Base(owner))
+	if s.AdmitPods {
+		annotations[AnnotationAwaitsAdmission] = ""
+	}
+
 	return Set{
 		Kind: Job, Pod: s.Pod, Manifest: s.Manifest, Owner: owner, OwnerCreated: created,
 		Completions: s.Completions, Parallelism: s.Parallelism, Indexed: s.Indexed, Retries: s.Retries,
 		Backoff: s.Backoff, Deadline: s.Deadline, TTL: s.TTL, Policy: s.Policy, Labels: written.jobLabels,
-		Annotations: withEntry(written.jobAnnotations, AnnotationCronJob, path.Base(owner)),
+		Annotations: annotations, AdmitPods: s.AdmitPods,
 	}
 }

@@ -2,7 +2,6 @@ package workload
 
 import (
 	"cmp"
-	"maps"
 	"math"
 	"slices"
 	"time"
@@ -22,8 +21,17 @@ func (r *plan) planDeployment() {
 	}
 
 	surge, unavailable := r.rolloutLimits()
-	if r.set.Paused || s.Replicas != before.Replicas {
+	switch hasAdopted := len(before.Templates) == 0 && len(r.out.replicaSets) > 0; {
+	case r.set.isReplicaSet():
+		r.shareReplicas()
+	case r.set.Paused, s.Replicas != before.Replicas && !hasAdopted:
 		r.scaleTemplates(surge)
+	}
+
+	for i := range s.Templates {
+		if s.Templates[i].Deleted {
+			s.Templates[i].Replicas = 0
+		}
 	}
 
 	s.Memory.Ceiling = s.Replicas + surge
@@ -35,7 +43,7 @@ func (r *plan) planDeployment() {
 	}
 
 	switch {
-	case r.set.Paused:
+	case r.set.Paused, r.set.isReplicaSet():
 	case r.set.Strategy == Recreate:
 		r.recreateTemplates()
 	default:
@@ -49,7 +57,7 @@ func (r *plan) planDeployment() {
 // adoptUnlistedTemplates lists the templates of pods that the status does not know, so that a lost status strands no
 // pod.
 func (r *plan) adoptUnlistedTemplates() {
-	for _, hash := range slices.Sorted(maps.Keys(r.pods.templates)) {
+	for _, hash := range r.pods.listTemplates() {
 		if !slices.ContainsFunc(r.status.Templates, func(t TemplateStatus) bool { return t.Hash == hash }) {
 			active, _ := r.pods.countTemplate(hash)
 			r.status.Templates = slices.Insert(r.status.Templates, 0, TemplateStatus{Hash: hash, Replicas: active})
@@ -333,7 +341,8 @@ func (r *plan) judgeRollout(before Status) {
 		return
 	}
 
-	if s.Updated == s.Replicas && s.Active == s.Replicas && s.Available == s.Replicas && !r.changesPods() {
+	isUpdated := s.Updated == s.Replicas || r.set.isReplicaSet()
+	if isUpdated && s.Active == s.Replicas && s.Available == s.Replicas && !r.changesPods() {
 		s.State = Complete
 	}
 

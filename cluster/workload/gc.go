@@ -165,7 +165,7 @@ func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (tim
 			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), ownedSet.asDependent, orphaned,
 				gc.Sets.DeleteTx),
 			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned,
-				gc.Pods.discardTx),
+				gc.Pods.collectTx),
 			deleteOrphans(ctx, gc.Env, claimPrefix, gc.claims.By(ByOwner, owner), Claim.asDependent, orphaned,
 				gc.Claims.DeleteTx))
 
@@ -177,6 +177,9 @@ func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (tim
 
 	// If the key exists again, its controller replaces the status.
 	if status, ok := gc.statuses.Get(owner); ok && errors.Is(readErr, raftstore.ErrNotFound) {
+		if err := gc.deleteAdoptedReplicaSets(ctx, owner, status.Value.Templates); err != nil {
+			return 0, err
+		}
 		return 0, gc.deleteBookkeeping(ctx, owner, status.Revision)
 	}
 
@@ -210,6 +213,7 @@ func deleteOrphans[T any](ctx context.Context, env *Env, prefix string, rows []t
 
 			return nil
 		}, env.Fenced())
+
 		if err != nil {
 			return err
 		}
@@ -218,6 +222,21 @@ func deleteOrphans[T any](ctx context.Context, env *Env, prefix string, rows []t
 	}
 
 	return nil
+}
+
+// deleteAdoptedReplicaSets is for a Deployment that is gone.
+func (gc *garbageCollector) deleteAdoptedReplicaSets(ctx context.Context, owner string, all []TemplateStatus) error {
+	if !slices.ContainsFunc(all, func(t TemplateStatus) bool { return t.ReplicaSet.Name != "" }) {
+		return nil
+	}
+
+	_, err := gc.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		for _, t := range all {
+			deleteReplicaSetTx(tx, owner, t.ReplicaSet)
+		}
+		return nil
+	}, gc.Fenced())
+	return err
 }
 
 // deleteBookkeeping removes the status, the revisions and the readings of an owner that is gone.

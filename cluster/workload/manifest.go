@@ -20,8 +20,8 @@ var workloadVersions = map[string][]string{
 
 // FromManifest converts the JSON manifest of a Deployment, ReplicaSet, ReplicationController, StatefulSet, DaemonSet,
 // Job or CronJob, with the defaults of Kubernetes' API server. A ReplicaSet or ReplicationController becomes a
-// Deployment, so a new template replaces its pods. A manifest without replicas begins with one pod, and later keeps the
-// number of pods that the set has.
+// Deployment, so a new template replaces its pods, unless the manifest has [AnnotationAdmitPods]. A manifest without
+// replicas begins with one pod, and later keeps the number of pods that the set has.
 //
 // In Set.Pod, the first container is the main container, and Requests cover all containers. A container's Command is
 // the manifest's command followed by its args. A variable from the field metadata.name, metadata.namespace,
@@ -96,10 +96,12 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 	}
 
 	r.readRollOn(&s)
+	s.AdmitPods = r.annotations[AnnotationAdmitPods] == "true"
 	if s.converted != nil {
 		sorting.Func(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 		s.converted.nearMisses, r.nearMisses = r.nearMisses, nil
 		s.converted.omitsReplicas = omitsReplicas
+		s.converted.isReplicaSet = s.Kind == Deployment && r.kind != string(Deployment)
 	}
 
 	s.Unread, err = r.finishReading(func() error { return validateSet(r.namespacedName(), &s) })
@@ -130,8 +132,7 @@ func (r *manifestReader) readTemplate(spec jsonObject, s *Set) {
 	s.converted = &conversion{template: slices.Clone(s.Manifest), pod: encodeTree(s.Pod)}
 }
 
-// readSelectedTemplate reads what the kinds of apps/v1 have in common. Pods belong to their set by Pod.Owner, so the
-// selector is only checked.
+// readSelectedTemplate reads what the kinds of apps/v1 have in common.
 func (r *manifestReader) readSelectedTemplate(spec jsonObject, s *Set) {
 	s.MinReady = spec.takeSeconds("minReadySeconds", 0)
 	r.readTemplate(spec, s)
@@ -149,10 +150,11 @@ func (r *manifestReader) readSelectedTemplate(spec jsonObject, s *Set) {
 		r.Add(spec.pathOf("selector"), "must not be empty")
 	}
 
-	r.checkSelectsTemplate(spec, selector, s)
+	r.keepSelector(spec, selector, s)
 }
 
-func (r *manifestReader) checkSelectsTemplate(spec jsonObject, selector *clusterparts.Selector, s *Set) {
+func (r *manifestReader) keepSelector(spec jsonObject, selector *clusterparts.Selector, s *Set) {
+	s.Selector = selector
 	if selector != nil && s.Manifest != nil && !selector.Matches(s.Pod.Labels) {
 		r.Addf(spec.pathOf("template.metadata.labels"), "must match the selector, %v", selector)
 	}
@@ -259,7 +261,7 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 
 	r.readTemplate(spec, s)
 	if selector := spec.takeSelector("selector"); manual {
-		r.checkSelectsTemplate(spec, selector, s)
+		r.keepSelector(spec, selector, s)
 	} else if s.Kind == Job && len(r.name) <= 63 { // a longer name is refused later
 		for _, label := range jobNameLabels {
 			s.Pod.Labels = withEntry(s.Pod.Labels, label, r.name)

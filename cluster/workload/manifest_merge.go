@@ -29,6 +29,7 @@ func ChangeByManifest(s Set, before, after json.RawMessage) (changed Set, unread
 		sides[i].Labels = r.labels
 		sides[i].Annotations = r.annotations
 		sides[i].Unread = nil
+		delete(sides[i].Annotations, AnnotationAdmitPods) // it stands for a field
 	}
 
 	from := &sides[0]

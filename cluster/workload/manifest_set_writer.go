@@ -72,10 +72,15 @@ func (s *Set) encodeManifest(ref scheduler.PodRef, pod json.RawMessage) json.Raw
 		spec["selector"] = map[string]any{"matchLabels": map[string]any{LabelSet: ref.Name}}
 	}
 
+	annotations := s.Annotations
+	if s.AdmitPods {
+		annotations = withEntry(annotations, AnnotationAdmitPods, "true")
+	}
+
 	var whole map[string]any
 	manifest.Decode(encodeTree(map[string]any{
 		"apiVersion": workloadVersions[string(s.effectiveKind())][0], "kind": s.effectiveKind(), "spec": spec,
-		"metadata": map[string]any{"namespace": ref.Namespace, "name": ref.Name, "labels": s.Labels, "annotations": s.Annotations},
+		"metadata": map[string]any{"namespace": ref.Namespace, "name": ref.Name, "labels": s.Labels, "annotations": annotations},
 	}), &whole)
 	dropNulls(whole)
 	return encodeTree(whole)

@@ -29,7 +29,7 @@ func TestToManifestIsReadBack(t *testing.T) {
 
 		got := convertText(t, string(data))
 		delete(got.Pod.Labels, LabelSet)
-		got.Manifest = want.Manifest
+		got.Manifest, got.Selector = want.Manifest, want.Selector // it selects by LabelSet
 		expectSameJSON(t, kind, got, want)
 	}
 }

@@ -137,7 +137,7 @@ func TestManifestDefaultsAndZeros(t *testing.T) {
 		},
 	} {
 		got := convertText(t, manifestText(c.kind, c.spec, "", ""))
-		got.Pod, got.Manifest = (Pod{}), nil
+		got.Pod, got.Manifest, got.Selector = (Pod{}), nil, nil
 		if c.want.Kind == "" {
 			c.want.Kind = Kind(c.kind)
 		}

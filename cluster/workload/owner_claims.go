@@ -18,7 +18,7 @@ const digits = "0123456789"
 // applyClaimRetention makes a StatefulSet the owner of its existing claims, or ends that, when DeleteClaimsWithSet has
 // changed.
 func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet) error {
-	owns := m.set.DeleteClaimsWithSet
+	owns := m.ownsClaims()
 	if m.set.Kind != StatefulSet || m.claimsAt == m.row.Mod {
 		return nil
 	}
@@ -36,6 +36,49 @@ func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet
 		return err
 	}
 
+	if err := c.changeOwnerOfClaims(ctx, m, keys, from, to); err != nil {
+		return err
+	}
+
+	m.claimsAt = m.row.Mod
+	return nil
+}
+
+func (m *managedSet) ownsClaims() bool {
+	return m.set.DeleteClaimsWithSet && m.status.Retirement != ReleasePods
+}
+
+// noteAdmittedClaims comes before the planner gets a new version of a pod. Admission creates claims without an owner.
+func (m *managedSet) noteAdmittedClaims(p *Pod) {
+	if !m.ownsClaims() || p.AwaitsAdmission() {
+		return
+	}
+
+	// A pod that the planner has not seen waiting may have been admitted before that, or adopted.
+	if before := m.planner.pods.byName[p.Name]; before != nil && !before.AwaitsAdmission() || !m.set.AdmitPods {
+		return
+	}
+
+	for _, template := range m.set.Claims {
+		m.unowned = append(m.unowned, p.Namespace+"/"+template.Name+"-"+p.Name)
+	}
+}
+
+func (c *ownerController) ownAdmittedClaims(ctx context.Context, m *managedSet) error {
+	if m.ownsClaims() {
+		if err := c.changeOwnerOfClaims(ctx, m, m.unowned, dependent{}, dependent{m.owner, m.row.Create}); err != nil {
+			return err
+		}
+	}
+
+	m.unowned = nil
+	return nil
+}
+
+// changeOwnerOfClaims leaves the claims alone that have another owner than from.
+func (c *ownerController) changeOwnerOfClaims(
+	ctx context.Context, m *managedSet, keys []string, from, to dependent,
+) error {
 	changeOwner := func(claim *Claim) error { //nolint:unparam // the form that UpdateTx takes
 		if claim.asDependent() == from {
 			claim.Owner, claim.OwnerCreated = to.owner, to.created
@@ -53,12 +96,12 @@ func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet
 			}
 			return err
 		}, c.Fenced())
+
 		if err != nil {
 			return err
 		}
 	}
 
-	m.claimsAt = m.row.Mod
 	return nil
 }
 

@@ -45,8 +45,7 @@ func (c *ownerController) commitChanges(
 		s.Changed = time.Now().UTC()
 	}
 
-	acts := changes.Expired ||
-		len(changes.Create)+len(changes.Delete)+len(changes.CreateJobs)+len(changes.DeleteJobs)+len(expiredReadings) > 0
+	acts := changes.changesRows() || len(expiredReadings) > 0
 	if !acts && sameStatus(withoutCounts(*s), withoutCounts(m.stored)) {
 		m.status = *s
 		if sameStatus(*s, m.stored) {
@@ -65,12 +64,25 @@ func (c *ownerController) commitChanges(
 			return err
 		}
 
+		if missesDeletionTx(tx, m) {
+			return errOutdated
+		}
+
 		for _, key := range expiredReadings {
 			tx.Delete(key)
 		}
+
+		if err := c.writeOwnersTx(tx, m, &changes); err != nil {
+			return err
+		}
+		if err := c.writeReplicaSetsTx(tx, m, &changes); err != nil {
+			return err
+		}
+
 		return errors.Join(c.writeStatusTx(tx, m, s), c.writePodsTx(tx, &changes), c.writeOtherRowsTx(tx, m, &changes),
 			c.writeJobsTx(tx, m, &changes))
 	}, c.Fenced())
+
 	if err != nil {
 		return 0, err
 	}
@@ -91,6 +103,10 @@ func (c *ownerController) commitChanges(
 		}
 	}
 	c.mu.Unlock()
+
+	if len(changes.replicaSets) > 0 { // a ReplicaSet may have created a pod meanwhile
+		changes.Again = time.Millisecond
+	}
 
 	return changes.Again, c.PodCache.WaitRevision(ctx, rev)
 }
@@ -165,7 +181,7 @@ func withoutCounts(s Status) Status {
 	s.Memory.Numbered = 0
 	for i := range s.Templates {
 		t := &s.Templates[i]
-		t.Active, t.Ready, t.Available = 0, 0, 0
+		t.Active, t.Ready, t.Available, t.Waiting = 0, 0, 0, 0
 	}
 
 	return s
@@ -194,24 +210,32 @@ func (c *ownerController) writeStatusTx(tx *raftstore.Tx, m *managedSet, s *Stat
 
 	isPlanned := m.planner != nil && hasNewestTemplate(*s, m.planner.hash)
 	if isPlanned && (m.stored.Observed != s.Observed || !hasNewestTemplate(m.stored, m.planner.hash)) {
-		newest := s.Templates[len(s.Templates)-1]
-		data, err := json.Marshal(Revision{
-			Number:   newest.Number,
-			Hash:     newest.Hash,
-			Pod:      m.set.Pod,
-			Manifest: m.set.Manifest,
-			Row:      m.validRow,
-		})
-		if err != nil {
+		if err := putRevisionTx(tx, m.owner, s.Templates[len(s.Templates)-1], &m.set, m.validRow); err != nil {
 			return err
 		}
-
-		tx.Put(revisionKey(m.owner, newest.Hash), data)
 	}
 
 	data, err := json.Marshal(s)
 	if err == nil {
 		tx.Put(statusPrefix+m.owner, data)
+	}
+
+	return err
+}
+
+// putRevisionTx stores a template, given a set and a row that have it.
+func putRevisionTx(tx *raftstore.Tx, owner string, t TemplateStatus, s *Set, row []byte) error {
+	data, err := json.Marshal(Revision{
+		Number:     t.Number,
+		Hash:       t.Hash,
+		ReplicaSet: t.ReplicaSet,
+		Selector:   s.usableSelector(),
+		Pod:        s.Pod,
+		Manifest:   s.Manifest,
+		Row:        row,
+	})
+	if err == nil {
+		tx.Put(revisionKey(owner, t.Hash), data)
 	}
 
 	return err
@@ -246,6 +270,9 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		if err != nil || row.Value.Origin != p.Origin || row.Value.Finished() != p.Finished() {
 			return errOutdated
 		}
+		if row.Value.SurvivesSet != p.SurvivesSet {
+			return errOutdated
+		}
 
 		// A node of an earlier version takes Fail for Move. So a pod that has not begun is deleted, or it might be
 		// placed again and again.
@@ -268,9 +295,7 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 func (c *ownerController) writeOtherRowsTx(tx *raftstore.Tx, m *managedSet, changes *Changes) (err error) {
 	namespace := path.Dir(splitSetKey(m.key)) + "/"
 	for _, claim := range changes.CreateClaims {
-		if _, missing := tx.Get(claimPrefix + claim.Key()); missing != nil {
-			err = errors.Join(err, c.Claims.PutTx(tx, claim.Key(), claim))
-		}
+		err = errors.Join(err, c.Claims.createTx(tx, claim))
 	}
 
 	for _, name := range changes.DeleteClaims {

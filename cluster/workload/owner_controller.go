@@ -34,8 +34,9 @@ type ownerController struct {
 	nodesSynced bool
 	draining    map[string]bool          // nodes
 	rollingOn   multiMap[string, string] // the keys of the rows with Set.RollOn, by the namespace of their set
+	adoption    adoptionIndex
 
-	drainsRead watch.Revision
+	drainsRead, podsRead watch.Revision
 }
 
 // managedSet is the controller's state of one row. Only the worker that has the row's key uses it, except for the
@@ -51,6 +52,12 @@ type managedSet struct {
 	history    map[string]Pod
 	alone      bool               // no pod of an earlier row with the same key is left
 	claimsAt   raftstore.Revision // the version of the row that the owners of the stored claims are known to follow
+
+	selector *clusterparts.Selector // of the pods that the set adopts; may be nil
+	// The offers that a plan has seen without adopting any more; -1 for a new version of the row.
+	offersSeen int
+	// The claims of pods that were just admitted, which are yet to get the set as their owner.
+	unowned []string
 
 	exposedAt     raftstore.Revision // the version of the row that its services and routes are known to follow
 	unexposed     string             // why they do not
@@ -69,6 +76,7 @@ type managedSet struct {
 	// Guarded by the controller's mu.
 	changedPods  map[string]bool
 	changedNodes map[string]bool
+	offers       int  // counts the orphans and ReplicaSets that the set's selector has come to match
 	exposureLost bool // one of its services or routes has changed
 }
 
@@ -85,7 +93,7 @@ func runOwnerController(ctx context.Context, env *Env, prefix string, decode fun
 	c := &ownerController{
 		Env: env, envCaches: cachesOf(env), prefix: prefix, decode: decode,
 		sets: map[string]*managedSet{}, daemonSets: map[string]*managedSet{}, nodes: map[string]*scheduler.Node{},
-		draining: map[string]bool{}, rollingOn: multiMap[string, string]{},
+		draining: map[string]bool{}, rollingOn: multiMap[string, string]{}, adoption: newAdoptionIndex(),
 	}
 	defer c.forgetSurges()
 
@@ -105,7 +113,7 @@ func runOwnerController(ctx context.Context, env *Env, prefix string, decode fun
 	}
 
 	if prefix == manifestPrefix {
-		sources = append(sources, c.watchScaledRows(rows), env.queueReported(manifestPrefix))
+		sources = append(sources, c.watchScaledRows(rows), env.queueReported(manifestPrefix), c.watchReplicaSets)
 	}
 
 	return table.Reconcile(ctx, rows, c.reconcileRow, table.ReconcileConfig{
@@ -138,7 +146,14 @@ func (c *ownerController) watchPods(ctx context.Context, due func(string)) error
 			return err
 		}
 		if ev.Op != clusterparts.Put && ev.Op != clusterparts.Delete {
+			c.podsRead.Set(ev.Revision)
 			continue
+		}
+
+		if ev.Op == clusterparts.Put {
+			c.noteOrphan(ev.Key, ev.Value, due)
+		} else {
+			c.noteOrphan(ev.Key, nil, due)
 		}
 
 		row, ours := "", false
@@ -189,6 +204,7 @@ func (c *ownerController) forgetSet(key string) {
 	defer c.mu.Unlock()
 	c.surges.Delete(c.prefix + key)
 	c.rollingOn.setEntry(path.Dir(splitSetKey(key)), key, false)
+	c.noteSelector(key, nil)
 	delete(c.sets, key)
 	delete(c.daemonSets, key)
 }
@@ -210,6 +226,7 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	}
 
 	c.noteCancellation(m)
+	c.noteDeletedRevisions(m)
 	if m.planner == nil {
 		after, err := c.commitChanges(ctx, m, Changes{Status: m.status}, nil)
 		return retryIfOutdated(after, err)
@@ -233,6 +250,10 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 		return 0, nil
 	}
 
+	if err := c.ownAdmittedClaims(ctx, m); err != nil {
+		return retryIfOutdated(0, err)
+	}
+
 	return c.planAndCommit(ctx, m)
 }
 
@@ -243,12 +264,24 @@ func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (tim
 		return 0, err
 	}
 
+	offers, err := c.gatherOrphans(ctx, m, &in)
+	if err != nil {
+		return 0, err
+	}
+
 	changes, err := c.planWithinBudgets(ctx, m, in)
+	c.noteOwnership(m, &changes, offers)
 	c.completeChanges(m, &changes)
 
 	var after time.Duration
 	if err == nil {
 		after, err = c.commitChanges(ctx, m, changes, expired)
+	}
+
+	// Admitted and adopted pods may be larger than the template.
+	if errors.Is(err, raftstore.ErrTooLarge) && in.Limit > 1 {
+		m.podBytes = 2*m.podBytes + perPodOverhead
+		err = errOutdated
 	}
 
 	if err != nil {
@@ -409,6 +442,12 @@ func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []by
 	m.set = set
 	m.validRow = data
 
+	m.selector = set.podSelector(m.owner, m.row.Create)
+	m.offersSeen = -1
+	c.mu.Lock()
+	c.noteSelector(m.key, m.selector)
+	c.mu.Unlock()
+
 	m.podBytes = max(m.podBytes, encodedSize(set.Pod))
 	if m.planner != nil && m.planner.fitsSet(&set) {
 		return nil
@@ -460,6 +499,7 @@ func (c *ownerController) updatePlanner(m *managedSet) bool {
 	for key := range pods {
 		m.busyAt = time.Now()
 		if row, ok := c.PodCache.Get(key); ok && m.ownsPod(row.Value) {
+			m.noteAdmittedClaims(row.Value)
 			m.planner.pods.putPod(boundTimes(row.Value, m.busyAt.UTC()))
 			m.skewed = m.skewed || m.set.MinReady > 0 && row.Value.Status.ReadySince.After(m.busyAt) ||
 				row.Value.exitTime().After(m.busyAt)
@@ -516,6 +556,8 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 		Now:     time.Now().UTC(),
 		Status:  m.status,
 		History: m.history,
+
+		isNameTaken: func(name string) bool { return c.hasPodNamed(m, name) },
 	}
 	if err := c.loadHistory(ctx, m); err != nil {
 		return in, nil, err

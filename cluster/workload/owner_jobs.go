@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"path"
+	"slices"
 	"strconv"
 
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -41,6 +42,7 @@ func (t *ownedRows) runNow(ctx context.Context, key string) (job string, err err
 			}
 		}
 	})
+
 	if err != nil {
 		return "", err
 	}
@@ -78,16 +80,20 @@ func (t *ownedRows) cancelJob(ctx context.Context, key string) error {
 	return err
 }
 
-// rowsToPlanFor returns the rows that a status concerns: its autoscaler, the CronJob of a job, and a Job that is
-// cancelled.
+// rowsToPlanFor returns the rows that a status concerns: the CronJob of a job, the set's autoscaler, and the set itself
+// if somebody has cancelled it or deleted one of its templates.
 func (c *ownerController) rowsToPlanFor(owner string, s Status) []string {
+	rows := c.rowsOf(s.Owner)
 	if s.Memory.Autoscaler != "" {
-		return append(c.rowsOf(s.Owner), c.rowsOf(manifestPrefix+s.Memory.Autoscaler)...)
+		rows = append(rows, c.rowsOf(manifestPrefix+s.Memory.Autoscaler)...)
 	}
-	if s.Cancelled && s.Finished.IsZero() {
-		return append(c.rowsOf(s.Owner), c.rowsOf(owner)...)
+
+	hasDeleted := slices.ContainsFunc(s.Templates, func(t TemplateStatus) bool { return t.Deleted })
+	if s.Cancelled && s.Finished.IsZero() || hasDeleted {
+		rows = append(rows, c.rowsOf(owner)...)
 	}
-	return c.rowsOf(s.Owner)
+
+	return rows
 }
 
 // noteCancellation takes over the one field of a status that is not the controller's.
@@ -125,8 +131,8 @@ func listConflictingJobsTx(tx *raftstore.Tx, row raftstore.KV, key string, set *
 	return keys
 }
 
-// createJobTx does nothing if the key is taken. The job is not admitted again: its CronJob was, perhaps under earlier
-// rules.
+// createJobTx does nothing if the key is taken. The table does not check the job: it has checked the CronJob, perhaps
+// under earlier rules.
 func createJobTx(tx *raftstore.Tx, key string, job Set) (created bool, err error) {
 	if _, err := tx.Get(setPrefix + key); err == nil || ignoreNotFound(err) != nil {
 		return false, err
@@ -138,11 +144,21 @@ func createJobTx(tx *raftstore.Tx, key string, job Set) (created bool, err error
 	return err == nil, err
 }
 
-// writeJobsTx deletes and creates the jobs of a CronJob's plan.
+// writeJobsTx deletes, releases and creates the jobs of a CronJob's plan.
 func (c *ownerController) writeJobsTx(tx *raftstore.Tx, m *managedSet, changes *Changes) error {
 	namespace := path.Dir(splitSetKey(m.key)) + "/"
 	for _, name := range changes.DeleteJobs {
 		if err := c.Sets.DeleteTx(tx, namespace+name); err != nil {
+			return err
+		}
+	}
+
+	for _, name := range changes.ReleaseJobs {
+		err := table.New[Set](c.Store, setPrefix).UpdateTx(tx, namespace+name, func(job *Set) error {
+			job.Owner, job.OwnerCreated = "", 0
+			return nil
+		})
+		if ignoreNotFound(err) != nil {
 			return err
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -50,8 +51,8 @@ func (t *Table[T]) Wait(ctx context.Context, key string) (Status, error) {
 }
 
 // Pods returns the pods of a row, sorted by key. To find them, Pods reads all pods of the row's namespace whose names
-// begin with the row's name. A CronJob has no pods. Its jobs are rows of Tables.Sets, which are named after the CronJob
-// and the scheduled time.
+// begin with the row's name, or all pods of the namespace if the set has adopted a pod with another name. A CronJob has
+// no pods. Its jobs are rows of Tables.Sets, which are named after the CronJob and the scheduled time.
 //
 //go:noinline
 func (t *Table[T]) Pods(ctx context.Context, key string) ([]Pod, error) {
@@ -177,7 +178,17 @@ func (s Status) describeProgress() string {
 }
 
 func (t *ownedRows) readPods(ctx context.Context, key string) (pods []Pod, err error) {
-	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: podPrefix + splitSetKey(key) + "-"}) {
+	_, status, err := t.readRowAndStatus(ctx, key)
+	if _, damaged := errors.AsType[*table.DecodeError](err); !damaged && ignoreNotFound(err) != nil {
+		return nil, err
+	}
+
+	prefix := podPrefix + splitSetKey(key) + "-"
+	if status.Memory.OtherNames {
+		prefix = path.Dir(prefix) + "/"
+	}
+
+	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: prefix}) {
 		if err != nil {
 			return nil, err
 		}

@@ -27,27 +27,38 @@ type Input struct {
 	History map[string]Pod // the earlier templates that Status.Templates lists, by hash
 	Pods    []Pod          // the set's pods, as earlier plans made them and with their present status
 
+	// Orphans are pods without a set. The set adopts those that are Adoptable and that its Selector matches, and gives
+	// the names of the others to no new pod.
+	Orphans []Pod
+
 	Nodes    []scheduler.Node    // for a DaemonSet
 	Jobs     map[string]Status   // for a CronJob: its jobs, by name
 	Readings map[string]Readings // for Set.Autoscale, by metric
 	Budgets  []scheduler.Budget  // how many ready pods an update may take away
 	Leaving  []string            // for a Deployment: the names of its pods whose nodes are drained
 
-	// Limit is the largest number of pods that one plan creates and deletes, so that the changes fit one transaction.
-	// Later plans do the rest. Default: no limit.
+	// Limit is the largest number of pods that one plan changes, so that the changes fit one transaction. Later plans
+	// do the rest. Default: no limit.
 	Limit int
+
+	replicaSets []*foundReplicaSet     // for a Deployment of Tables.Manifests
+	isNameTaken func(name string) bool // by a pod without a set; may be nil
 }
 
 // Changes bring a set closer to its desired state. Apply all of the changes together with Status, or none of them.
 type Changes struct {
 	Create []Pod
 	Delete []Pod // to be stopped, those of a failed Job with [Fail]; the rows of finished pods are to be removed
+	// Adopt and Release have the pods whose owner changes, as the pods are afterwards. Apply them first, since Delete
+	// may have a pod that is adopted.
+	Adopt, Release []Pod
 
 	CreateClaims []Claim  // unless they exist
 	DeleteClaims []string // names in the set's namespace, like those of the jobs
 	CreateJobs   map[string]Set
 	DeleteJobs   []string
-	Expired      bool // the Job's TTL is over: its row is to be deleted
+	ReleaseJobs  []string // these jobs lose their Owner
+	Expired      bool     // the Job's TTL is over: its row is to be deleted
 
 	// Surges means that the Deployment replaces the ready pods of Input.Leaving itself, each once its successor is
 	// available. Otherwise the caller must evict those pods.
@@ -58,6 +69,16 @@ type Changes struct {
 
 	waitsForBudget bool
 	disruptions    *disruptions // nil unless a controller has planned, and pods are deleted
+	isFull         bool         // the plan has used up Input.Limit
+	replicaSets    []replicaSetAdoption
+	leftTemplate   TemplateStatus // becomes a ReplicaSet; zero for none
+}
+
+// changesRows reports whether the plan writes more than its status.
+func (c *Changes) changesRows() bool {
+	pods := len(c.Create) + len(c.Delete) + len(c.Adopt) + len(c.Release)
+	sets := len(c.CreateJobs) + len(c.DeleteJobs) + len(c.ReleaseJobs) + len(c.replicaSets)
+	return pods+sets > 0 || c.Expired || c.leftTemplate.Hash != ""
 }
 
 // Plan compares a set with its pods, and returns the pods to create and delete. Plan is pure: it uses no clock and no
@@ -109,6 +130,7 @@ type planner struct {
 	hash     string // the name of the set's template
 	content  string // Set.templateHash
 	written  string // Set.writtenHash
+	selects  string // Set.describeSelection
 	pods     *podIndex
 	daemons  *daemonIndex // only for a DaemonSet
 	indexes  *jobIndexes  // only for an indexed Job
@@ -117,7 +139,10 @@ type planner struct {
 
 func newPlanner(s *Set, stored ...TemplateStatus) *planner {
 	p := &planner{content: s.templateHash(), written: s.writtenHash(), pods: newPodIndex(s.MinReady)}
-	p.hash = nameTemplate(p.content, p.written, stored)
+	p.hash = p.nameCurrentTemplate(s.effectiveKind(), stored)
+
+	p.selects = s.describeSelection()
+	p.pods.isStray = s.strayTest()
 	switch {
 	case s.Kind == DaemonSet:
 		p.daemons = newDaemonIndex(s.Pod, p.hash)
@@ -135,10 +160,37 @@ func newPlanner(s *Set, stored ...TemplateStatus) *planner {
 	return p
 }
 
+// nameCurrentTemplate gives the template of a Deployment a new name if the earlier name is deleted. The pods that are
+// still stopping keep the earlier name.
+func (p *planner) nameCurrentTemplate(kind Kind, stored []TemplateStatus) string {
+	if kind != Deployment {
+		return nameTemplate(p.content, p.written, stored)
+	}
+
+	var kept []TemplateStatus
+	deleted := map[string]bool{}
+	for _, t := range stored {
+		deleted[t.Hash] = t.Deleted
+		if t.Content == p.content && !t.Deleted {
+			return t.Hash
+		}
+		if !t.Deleted {
+			kept = append(kept, t)
+		}
+	}
+
+	name := nameTemplate(p.content, p.written, kept)
+	for deleted[name] {
+		name = shortHash([]byte(name), len(name))
+	}
+	return name
+}
+
 // fitsSet reports whether the planner's indexes are valid for a new version of its set.
 func (p *planner) fitsSet(s *Set) bool {
 	return p.content == s.templateHash() && p.written == s.writtenHash() && p.pods.minReady == s.MinReady &&
-		(p.indexes != nil) == (s.Kind == Job && s.Indexed) && p.failures == nil && s.Policy == nil
+		(p.indexes != nil) == (s.Kind == Job && s.Indexed) && p.failures == nil && s.Policy == nil &&
+		p.selects == s.describeSelection()
 }
 
 // setNode adds or replaces a node; nil removes it.
@@ -158,11 +210,14 @@ type plan struct {
 	ref     scheduler.PodRef  // of the set
 	disrupt func(*Pod) string // spends the budgets of a pod, or names one that is exhausted
 
-	room       int // how many more pods may be created or deleted
+	room       int // how many more pods may be changed
 	nextNumber int // those below are taken
 	deleted    map[*indexedPod]bool
 	successors int          // how many pods the current template has beyond its replicas, for those that are leaving
 	barred     map[int]bool // the indexes of a Job that have failed, or wait after a failure
+
+	reserved     map[string]bool // the names of the pods that are released, or are orphans that the set leaves alone
+	newlyWaiting map[string]int  // how many pods this plan creates for admission, by template
 }
 
 // planChanges ignores the Pods, Nodes and Budgets of in.
@@ -173,13 +228,16 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 	}
 	r.set, r.status = &r.in.Set, &r.out.Status
 	r.status.rewindTo(in.Now)
+	r.skipUsedNumbers()
+	r.settleOwnership()
 	r.planAgainAt(p.pods.matureUntil(in.Now))
 	r.beginStatus()
-	r.skipUsedNumbers()
 
 	switch kind := r.status.Kind; {
 	case r.status.Retirement != "":
 		r.planRetirement()
+	case r.set.AwaitsAdmission():
+		r.planWaitingJob()
 	case kind == Deployment:
 		r.planDeployment()
 	case kind == StatefulSet:
@@ -192,6 +250,10 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 		r.planCronJob()
 	}
 
+	r.dropUnwantedWaitingPods()
+	r.out.isFull = r.room == 0
+
+	r.describeAdmission()
 	r.explainTrouble()
 	r.trimTemplates()
 	for i := range r.status.Templates {
@@ -205,11 +267,14 @@ func (r *plan) describeTemplate(t *TemplateStatus) {
 	if t.Hash == r.hash {
 		t.Written = r.written
 	}
-	t.Active, t.Ready, t.Available = 0, 0, 0
+
+	t.Active, t.Ready, t.Available, t.Waiting, t.Refused = 0, 0, 0, 0, false
 	if pods := r.pods.templates[t.Hash]; pods != nil {
 		t.Active = pods.byValue.Len()
 		t.Ready = pods.ready
 		t.Available = pods.available
+		t.Waiting = pods.waiting.Len()
+		t.Refused = pods.refused.Len() > 0
 	}
 }
 
@@ -220,6 +285,7 @@ func (r *plan) beginStatus() {
 	s.Owner = r.set.Owner
 	s.Unread = r.set.Unread
 	s.Message = ""
+	s.Refusal = ""
 	s.State, s.PodCounts = Progressing, r.pods.counts
 
 	s.Updated, _ = r.pods.countTemplate(r.hash)
@@ -252,8 +318,12 @@ func (r *plan) changesPods() bool { return len(r.out.Create)+len(r.out.Delete) >
 func (r *plan) promoteTemplate() {
 	all := r.status.Templates
 	current := TemplateStatus{Hash: r.hash, Created: r.in.Now}
+	if r.hash != r.content && r.written == "" {
+		current.Content = r.content
+	}
+
 	if n := len(all); n > 0 {
-		if all[n-1].Hash == r.hash {
+		if all[n-1].Hash == r.hash && all[n-1].Number > 0 {
 			return
 		}
 		current.Number = all[n-1].Number
@@ -263,14 +333,17 @@ func (r *plan) promoteTemplate() {
 	if i := slices.IndexFunc(all, func(t TemplateStatus) bool { return t.Hash == r.hash }); i >= 0 {
 		current.Replicas = all[i].Replicas
 		current.First = all[i].firstNumber()
-		current.Created = all[i].Created
+		current.ReplicaSet = all[i].ReplicaSet
+		if all[i].Number > 0 || !all[i].Created.IsZero() {
+			current.Created = all[i].Created
+		}
 		all = slices.Delete(all, i, i+1)
 	}
 
 	r.status.Templates = append(all, current)
 }
 
-// trimTemplates forgets the oldest unused templates beyond Set.History.
+// trimTemplates forgets the unused templates that are deleted, and the oldest beyond Set.History.
 func (r *plan) trimTemplates() {
 	all := r.status.Templates
 	if len(all) == 0 {
@@ -281,21 +354,35 @@ func (r *plan) trimTemplates() {
 	surplus := len(all) - 1 - countOrDefault(r.set.History, 10)
 	r.status.Templates = slices.DeleteFunc(all, func(t TemplateStatus) bool {
 		surplus-- // also for one that is in use, or a newer one would go in its place
-		return surplus >= 0 && t.Hash != newest && t.Replicas == 0 && r.pods.templates[t.Hash] == nil &&
-			t.Hash != r.status.Memory.Settled
+		isUsed := t.Replicas > 0 || r.pods.templates[t.Hash] != nil || t.Hash == r.status.Memory.Settled
+		return (surplus >= 0 || t.Deleted) && t.Hash != newest && !isUsed
 	})
 }
 
 // createPod adds a pod with the lowest free number, and returns it. It returns nil if it cannot.
 func (r *plan) createPod(hash string) *Pod {
-	number := r.pods.numbers.firstMissing(r.nextNumber)
 	// The name differs from those of other owners, and from those of an earlier row that are still stopping.
-	tag := shortHash(fmt.Append(nil, r.in.Owner, " ", r.in.Created, " ", hash), 6)
-	p := r.createNamedPod(hash, tag+"-", number)
+	tag := shortHash(fmt.Append(nil, r.in.Owner, " ", r.in.Created, " ", hash), 6) + "-"
+
+	number := r.pods.numbers.firstMissing(r.nextNumber)
+	for r.isNameInUse(r.namePod(tag, number)) {
+		number = r.pods.numbers.firstMissing(number + 1)
+	}
+
+	p := r.createNamedPod(hash, tag, number)
 	if p != nil {
 		r.nextNumber = number + 1
 	}
 	return p
+}
+
+func (r *plan) namePod(tag string, number int) string {
+	return r.ref.Name + "-" + tag + strconv.Itoa(number)
+}
+
+// isNameInUse is for a name with a free number. A pod keeps its name when it is released, and when it is adopted again.
+func (r *plan) isNameInUse(name string) bool {
+	return r.reserved[name] || r.pods.byName[name] != nil || r.in.isNameTaken != nil && r.in.isNameTaken(name)
 }
 
 // createNamedPod is createPod with a given number. The result is valid until the next pod is created.
@@ -307,17 +394,22 @@ func (r *plan) createNamedPod(hash, tag string, number int) *Pod {
 	if !known {
 		r.status.Message = "the template " + hash + " is no longer stored"
 	}
-	if !known || r.room == 0 {
+	if !known || r.room == 0 || r.set.AdmitPods && !r.mayAddWaitingPod(hash) {
 		return nil
 	}
 
 	r.room--
 	p.Namespace = r.ref.Namespace
-	p.Name = r.ref.Name + "-" + tag + strconv.Itoa(number)
+	p.Name = r.namePod(tag, number)
 	p.Owner = r.in.Owner
 	p.Labels = withEntry(p.Labels, LabelSet, r.ref.Name)
 	p.Origin = Origin{Kind: r.status.Kind, Created: r.in.Created, Template: hash, Number: number}
+
 	p.Status = PodStatus{Created: r.in.Now}
+	if r.set.AdmitPods && !p.AwaitsAdmission() {
+		p.Gates = append(slices.Clip(p.Gates), GateAdmission)
+	}
+
 	if r.out.Create == nil { // a guess; pods are too large to be copied as the list grows
 		r.out.Create = make([]Pod, 0, 1+min(max(r.status.Replicas-r.status.Active-r.status.Succeeded-1, 0), r.room, 31))
 	}

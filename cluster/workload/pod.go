@@ -33,6 +33,13 @@ type Pod struct {
 	Owner       string              `json:"owner,omitempty"`
 	Labels      clusterparts.Labels `json:"labels,omitempty"`
 	Annotations map[string]string   `json:"annotations,omitempty"`
+	// Adoptable lets a set adopt the pod, if the pod has no Owner and the set's Selector matches the pod. The set may
+	// then delete the pod like any of its own. The API server sets Adoptable for a pod without a controller. Default:
+	// no set adopts the pod.
+	Adoptable bool `json:"adoptable,omitempty"`
+	// SurvivesSet releases the pod when its set is deleted, and makes the pod Adoptable. The API server sets
+	// SurvivesSet for a pod that has further owners. Default: the pod is deleted with its set.
+	SurvivesSet bool `json:"survivesSet,omitempty"`
 
 	Image   string            `json:"image,omitempty"`   // for a Run that starts containers
 	Command []string          `json:"command,omitempty"` // the program and its arguments; default: the image's
@@ -245,6 +252,9 @@ type PodStatus struct {
 	// Debug has the status of each container of Pod.Debug that the node has started.
 	Debug []ContainerStatus `json:"debug,omitempty"`
 
+	// NewClaims are the claims that [Pods.AdmitTx] creates for a StatefulSet's pod that awaits admission.
+	NewClaims []Claim `json:"newClaims,omitempty"`
+
 	// Evictions counts how often a node has evicted the pod for lack of resources. Each eviction doubles the delay
 	// before the pod starts. Evictions and Unfit stay when the pod moves, until the pod has run for ten minutes.
 	Evictions int      `json:"evictions,omitempty"`
@@ -356,10 +366,11 @@ const TaintOutOfService = "node.kubernetes.io/out-of-service"
 // WaitsForNode reports whether the pod is replaced only after its node has confirmed that the pod has stopped. That
 // holds for the unfinished pods of a StatefulSet in Tables.Manifests, unless the pods have AtMostOne. If the node does
 // not answer, such a pod waits until the node is back, is forgotten or has [TaintOutOfService], or until the pod is
-// deleted with a grace period of 0.
+// deleted with a grace period of 0. A pod that a StatefulSet has left for adoption waits too.
 func (p *Pod) WaitsForNode() bool {
 	isOfManifest := strings.HasPrefix(p.Owner, manifestPrefix)
-	return p.Origin.Kind == StatefulSet && isOfManifest && !p.AtMostOne && !p.Finished()
+	isStateful := p.Origin.Kind == StatefulSet && isOfManifest || p.Adoptable && p.Labels[LabelPodName] == p.Name
+	return isStateful && !p.AtMostOne && !p.Finished()
 }
 
 // Key returns namespace/name.

@@ -2,6 +2,8 @@ package workload
 
 import (
 	"cmp"
+	"maps"
+	"slices"
 	"sort"
 	"time"
 
@@ -26,6 +28,8 @@ type podIndex struct {
 	maturing   *btree.BTreeG[*indexedPod] // ready but not yet available, the longest ready first
 	finished   *btree.BTreeG[*indexedPod] // in the order of their ends
 	discarded  intSet                     // the numbers of the finished pods whose rows are to go
+	strays     intSet                     // the numbers of the active pods for which isStray holds
+	isStray    func(p *Pod) bool          // may be nil
 	onAddOrCut func(p *indexedPod, added bool)
 	onFailed   func(p *indexedPod, added bool)
 }
@@ -57,6 +61,8 @@ type templatePods struct {
 	byValue   *btree.BTreeG[*indexedPod] // the first is the cheapest to lose
 	numbers   intSet
 	troubled  intSet // their numbers
+	waiting   intSet // the numbers of those that await admission
+	refused   intSet // among waiting
 	ready     int
 	available int
 }
@@ -98,6 +104,10 @@ func compareByValue(a, b *indexedPod) int {
 
 func (p *Pod) progressRank() int {
 	switch {
+	case p.isRefused(): // it goes after the other waiting pods, since it has the reason
+		return -1
+	case p.AwaitsAdmission():
+		return -2
 	case p.Status.Node == "":
 		return 0
 	case p.Status.Phase != Running:
@@ -105,6 +115,7 @@ func (p *Pod) progressRank() int {
 	case !p.isHealthy():
 		return 2
 	}
+
 	return 3
 }
 
@@ -165,7 +176,8 @@ func (x *podIndex) tallyPod(p *indexedPod, add bool) {
 			}
 		}
 
-		if p.Origin.Kind != Job || p.Status.Stop == Delete {
+		isDeleted := p.Status.Stop == Delete
+		if isDeleted && !p.Status.Held || !isDeleted && p.Origin.Kind != Job {
 			x.discarded.setMember(number, add)
 		}
 	case p.isActive():
@@ -206,6 +218,16 @@ func (x *podIndex) tallyActivePod(p *indexedPod, add bool) {
 		x.counts.Pending += sign
 	}
 
+	if p.AwaitsAdmission() {
+		x.counts.Waiting += sign
+		t.waiting.setMember(p.Origin.Number, add)
+		t.refused.setMember(p.Origin.Number, add && p.isRefused())
+	}
+
+	if x.isStray != nil {
+		x.strays.setMember(p.Origin.Number, add && x.isStray(p.Pod))
+	}
+
 	if p.isTroubled() {
 		t.troubled.setMember(p.Origin.Number, add)
 		x.counts.Troubled += sign
@@ -223,6 +245,9 @@ func (x *podIndex) tallyActivePod(p *indexedPod, add bool) {
 		delete(x.templates, p.Origin.Template)
 	}
 }
+
+// listTemplates returns the hashes of the templates that have active pods, sorted.
+func (x *podIndex) listTemplates() []string { return slices.Sorted(maps.Keys(x.templates)) }
 
 // countTemplate returns how many active pods have a template, and how many of these are available.
 func (x *podIndex) countTemplate(hash string) (active, available int) {

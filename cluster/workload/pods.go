@@ -32,6 +32,7 @@ type Pods struct {
 	store  table.Store
 	raw    *table.Table[Pod] // without Admit
 	claims *Claims
+	decode func(row []byte) (*Pod, error)
 }
 
 func newPods(store table.Store, claims *Claims, log *slog.Logger) *Pods {
@@ -40,6 +41,7 @@ func newPods(store table.Store, claims *Claims, log *slog.Logger) *Pods {
 		store:  store,
 		raw:    table.NewOn[Pod](store, podPrefix),
 		claims: claims,
+		decode: NewPodDecoder(),
 	}
 	t.Admit, t.Logger = admitPod, log
 	return t
@@ -117,6 +119,7 @@ func encodeImmutablePart(p Pod) []byte {
 	p.Labels = nil
 	p.Annotations = nil
 	p.Owner = ""
+	p.Adoptable, p.SurvivesSet = false, false
 	data, _ := json.Marshal(p) // it was decoded or validated
 	return data
 }

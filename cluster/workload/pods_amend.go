@@ -9,9 +9,9 @@ import (
 )
 
 // AmendTx changes a pod in place, even if the pod belongs to a set or is being deleted. The function change may modify
-// Labels, Annotations, Deadline and the images of the containers, and may add Tolerations and Debug containers. While
-// the pod has no node, change may also modify Gates, NodeSelector, NodeAffinity and PreferNodes. A container whose
-// image changes is restarted, whatever Restart says.
+// Labels, Annotations, Adoptable, SurvivesSet, Deadline and the images of the containers, and may add Tolerations and
+// Debug containers. While the pod has no node, change may also modify Gates, NodeSelector, NodeAffinity and
+// PreferNodes. A container whose image changes is restarted, whatever Restart says.
 //
 // Errors: raftstore.ErrNotFound; a *clusterparts.FieldError for an invalid value, and for any other change.
 func (t *Pods) AmendTx(tx *raftstore.Tx, key string, change func(*Pod)) error {
@@ -36,6 +36,7 @@ func (t *Pods) AmendTx(tx *raftstore.Tx, key string, change func(*Pod)) error {
 func encodeUnamendablePart(p Pod, old *Pod) []byte {
 	p.Labels = nil
 	p.Annotations = nil
+	p.Adoptable, p.SurvivesSet = false, false
 	p.Deadline = 0
 	p.Image = ""
 	p.Tolerations = p.Tolerations[:min(len(p.Tolerations), len(old.Tolerations))]

@@ -41,13 +41,10 @@ func (t *Pods) DeleteWithinTx(tx *raftstore.Tx, key string, grace time.Duration)
 
 // HoldTx sets whether a pod's row stays after the pod is deleted and has stopped, as Kubernetes' finalizers need. A pod
 // that is held in this way has finished, and uses no resources of its node. Delete ends the hold. Errors:
-// raftstore.ErrNotFound; a *clusterparts.FieldError for a pod of a set, which cannot be held.
+// raftstore.ErrNotFound.
 func (t *Pods) HoldTx(tx *raftstore.Tx, key string, held bool) error {
 	isDeleted := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
-		if p.Origin.Kind != "" {
-			return fieldError("Pod", key, "", "belongs to "+p.Owner+", and cannot be held")
-		}
 		p.Status.Held, isDeleted = held, p.Status.Stop == Delete
 		return nil
 	})

@@ -3,8 +3,6 @@ package workload
 import (
 	"cmp"
 	"fmt"
-	"maps"
-	"slices"
 	"time"
 )
 
@@ -73,7 +71,7 @@ func (r *plan) describeTroubledPod() string {
 	if r.pods.counts.Troubled == 0 {
 		return ""
 	}
-	for _, hash := range append([]string{r.hash}, slices.Sorted(maps.Keys(r.pods.templates))...) {
+	for _, hash := range append([]string{r.hash}, r.pods.listTemplates()...) {
 		if pods := r.pods.templates[hash]; pods != nil && pods.troubled.Len() > 0 {
 			return r.pods.byNumber[pods.troubled.memberAt(0)].describeTrouble()
 		}

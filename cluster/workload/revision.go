@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -15,6 +16,10 @@ import (
 type Revision struct {
 	Number int    `json:"number"` // as in [TemplateStatus]
 	Hash   string `json:"hash"`
+	// ReplicaSet is as in [TemplateStatus].
+	ReplicaSet ReplicaSetRef `json:"replicaSet,omitzero"`
+	// Selector is the set's Selector, if that has an effect.
+	Selector *clusterparts.Selector `json:"selector,omitempty"`
 	// Pod is the template as it was read from Row. A later version of the program may read more fields of Row.
 	Pod      Pod             `json:"pod"`
 	Manifest json.RawMessage `json:"manifest,omitempty"` // Set.Manifest

@@ -57,6 +57,15 @@ type Set struct {
 	// Paused keeps a Deployment from rolling out its template, a Job from running pods, and a CronJob from starting
 	// jobs.
 	Paused bool `json:"paused,omitempty"`
+	// AdmitPods makes each new pod wait until it is admitted, together with its new claims: see [GateAdmission]. At
+	// most 256 pods of a template wait at a time. A CronJob's jobs wait too: see [AnnotationAwaitsAdmission]. A pod
+	// that moves is not admitted again, and a change of AdmitPods replaces no pod. Default: new pods are scheduled at
+	// once.
+	AdmitPods bool `json:"admitPods,omitempty"`
+	// Selector lets the set adopt the Adoptable pods that the selector matches, and makes the set release a pod whose
+	// labels no longer match. A Selector has no effect if it is empty or does not match the labels of Pod, nor in a
+	// CronJob. [FromManifest] sets Selector. Default: a pod stays with the set that has created it.
+	Selector *clusterparts.Selector `json:"selector,omitempty"`
 
 	// Replicas is how many pods a Deployment or StatefulSet has, 0 to 1,000,000. With Autoscale, Replicas is the
 	// initial number.

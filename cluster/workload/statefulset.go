@@ -2,7 +2,6 @@ package workload
 
 import (
 	"cmp"
-	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -89,7 +88,7 @@ func (r *plan) replaceUnavailableOutdated(first, end int) {
 	}
 
 	var young []int
-	for _, hash := range slices.Sorted(maps.Keys(r.pods.templates)) {
+	for _, hash := range r.pods.listTemplates() {
 		if hash == r.hash {
 			continue
 		}
@@ -134,13 +133,22 @@ func (p *Pod) keepsCrashing() bool {
 	return !s.Ready && s.Restarts > 1 && s.Exit != nil && !s.Exit.Time.Before(s.ReadySince)
 }
 
-func (r *plan) createOrdinal(n int) bool {
-	hash := r.hash
+func (r *plan) templateOfOrdinal(n int) string {
 	if n < r.set.FirstOrdinal+r.set.Partition {
-		hash = r.status.Memory.Settled
+		return r.status.Memory.Settled
+	}
+	return r.hash
+}
+
+// createOrdinal reports whether the plan may create further pods.
+func (r *plan) createOrdinal(n int) bool {
+	if name := r.namePod("", n); r.reserved[name] {
+		r.status.Message = "the name " + r.ref.Namespace + "/" + name + " is taken by another pod"
+		r.planAgainAt(r.in.Now.Add(blockedRetry))
+		return true
 	}
 
-	p := r.createNamedPod(hash, "", n)
+	p := r.createNamedPod(r.templateOfOrdinal(n), "", n)
 	if p == nil {
 		return false
 	}
@@ -150,10 +158,17 @@ func (r *plan) createOrdinal(n int) bool {
 	p.Labels[LabelPodIndex] = strconv.Itoa(n)
 	for _, c := range r.set.Claims {
 		c.Namespace, c.Name = p.Namespace, c.Name+"-"+p.Name
+		p.Claims = append(slices.Clip(p.Claims), c.Name)
+
+		// Such a claim gets its owner later: by the time of the admission, the set may be meant to leave its claims.
+		if p.AwaitsAdmission() {
+			p.Status.NewClaims = append(p.Status.NewClaims, c)
+			continue
+		}
+
 		if r.set.DeleteClaimsWithSet {
 			c.Owner, c.OwnerCreated = r.in.Owner, r.in.Created
 		}
-		p.Claims = append(slices.Clip(p.Claims), c.Name)
 		r.out.CreateClaims = append(r.out.CreateClaims, c)
 	}
 

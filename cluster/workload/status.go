@@ -41,6 +41,12 @@ type Status struct {
 	Cancelled bool `json:"cancelled,omitempty"`
 	// Retirement is the value that was given to [RetireTx], if any.
 	Retirement Retirement `json:"retirement,omitempty"`
+	// Released means that a set with the Retirement ReleasePods has let go of all its pods, jobs and claims.
+	Released bool `json:"released,omitempty"`
+	// Adopter is the store key of the Deployment that has adopted this ReplicaSet: see [AnnotationAdoptable].
+	Adopter string `json:"adopter,omitempty"`
+	// Refusal is the reason why admission has refused one of the set's waiting pods or jobs: see Set.AdmitPods.
+	Refusal string `json:"refusal,omitempty"`
 	// Reason is why a Job ends before all its completions: "Cancelled", or Kubernetes' word, such as "DeadlineExceeded"
 	// or "SuccessPolicy".
 	Reason string `json:"reason,omitempty"`
@@ -78,6 +84,7 @@ type PodCounts struct {
 	Succeeded int `json:"succeeded,omitempty"`
 	Failed    int `json:"failed,omitempty"`
 	Pending   int `json:"pending,omitempty"` // active, without a node
+	Waiting   int `json:"waiting,omitempty"` // pending, and not yet admitted: see Set.AdmitPods
 	// Troubled counts the active pods that are not available, and have a reason or have restarted. Status.Message names
 	// one such pod.
 	Troubled int `json:"troubled,omitempty"`
@@ -95,10 +102,20 @@ type TemplateStatus struct {
 	Written string `json:"written,omitempty"`
 
 	Created time.Time `json:"created,omitzero"` // zero if an earlier release has first seen it
-	// Active, Ready and Available count the template's pods, as in [PodCounts].
+	// Active, Ready, Available and Waiting count the template's pods, as in [PodCounts].
 	Active    int `json:"active,omitempty"`
 	Ready     int `json:"ready,omitempty"`
 	Available int `json:"available,omitempty"`
+	Waiting   int `json:"waiting,omitempty"`
+	// Refused means that admission has refused one of the template's waiting pods.
+	Refused bool `json:"refused,omitempty"`
+
+	// ReplicaSet is the ReplicaSet from which a Deployment has adopted the template, if any.
+	ReplicaSet ReplicaSetRef `json:"replicaSet,omitzero"`
+	// Deleted means that [DeleteRevisionTx] was called for the template.
+	Deleted bool `json:"deleted,omitempty"`
+	// Content is the Hash that the template had before it was deleted and made again, if the template has no Written.
+	Content string `json:"content,omitempty"`
 }
 
 // Memory is what [Plan] needs to remember besides the rest of a [Status]. Pass Memory to the next call unchanged.
@@ -114,6 +131,8 @@ type Memory struct {
 	Peak [2]int `json:"peak,omitzero"`
 
 	Numbered int `json:"numbered,omitempty"` // with a Set.Manifest: pods have had the numbers below this
+	// OtherNames means that the set has adopted a pod whose name does not begin with the set's name.
+	OtherNames bool `json:"otherNames,omitempty"`
 
 	// Autoscaler is the key of the manifest that scales the set, or that did so until the manifest named another set.
 	Autoscaler string `json:"autoscaler,omitempty"`

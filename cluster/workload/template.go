@@ -21,6 +21,7 @@ type conversion struct {
 	template, pod []byte           // as JSON
 	nearMisses    []manifest.Fault // see manifestReader.noteNearMisses
 	omitsReplicas bool
+	isReplicaSet  bool // or a ReplicationController
 
 	jobLabels, jobAnnotations map[string]string // of a CronJob's jobTemplate
 

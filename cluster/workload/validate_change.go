@@ -38,6 +38,10 @@ func (v *validator) checkChange(before, s *Set, isManifest bool, ended func() bo
 		return
 	}
 
+	if before.AwaitsAdmission() { // admission may change anything
+		return
+	}
+
 	if before.templateHash() != s.templateHash() {
 		refuse("pod", "spec.template", "cannot change in a Job; delete the Job first")
 	}

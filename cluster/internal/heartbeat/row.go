@@ -180,6 +180,10 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 	}
 
 	tx.Put(schema.Leases+name, []byte(r.Server), raftstore.OnLease(lease))
+	if !s.Worker {
+		tx.Put(schema.Admitting+name, nil, raftstore.OnLease(lease))
+	}
+
 	return s, rows.UpdateTx(tx, name, func(i *state.NodeInfo) error {
 		i.Status = s
 		return putAttributes(i, node.Attributes)

@@ -1,0 +1,349 @@
+package workload
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"path"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/sorting"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+const (
+	replicaSetPrefix = manifestPrefix + "ReplicaSet/"
+	// annotationRevision has the number of a ReplicaSet among those of its Deployment, as in Kubernetes.
+	annotationRevision = "deployment.kubernetes.io/revision"
+)
+
+func isManifestOf(owner, kind string) bool { return strings.HasPrefix(owner, manifestPrefix+kind+"/") }
+
+// replicaSetKey returns the store key of a ReplicaSet in the namespace of a Deployment's row.
+func replicaSetKey(owner, name string) string {
+	return replicaSetPrefix + path.Dir(splitSetKey(owner)) + "/" + name
+}
+
+// replicaSetHead is what adoption needs of a ReplicaSet's manifest.
+type replicaSetHead struct {
+	Metadata struct {
+		Labels      clusterparts.Labels
+		Annotations map[string]string
+	}
+	Spec struct {
+		Replicas *int
+		Template json.RawMessage
+	}
+}
+
+// decodeAdoptable returns nil for a ReplicaSet that no Deployment may adopt.
+func decodeAdoptable(row []byte) *replicaSetHead {
+	head := new(replicaSetHead)
+	if !bytes.Contains(row, []byte(AnnotationAdoptable)) || json.Unmarshal(row, head) != nil ||
+		head.Metadata.Annotations[AnnotationAdoptable] != "true" {
+		return nil
+	}
+	return head
+}
+
+// watchReplicaSets queues the Deployments that may adopt a ReplicaSet which is new or has changed.
+func (c *ownerController) watchReplicaSets(ctx context.Context, due func(string)) error {
+	for ev, err := range c.Store.Watch(ctx, raftstore.Range{Prefix: replicaSetPrefix}, raftstore.Local()) {
+		if err != nil {
+			return err
+		}
+		if ev.Op != clusterparts.Put {
+			continue
+		}
+
+		if head := decodeAdoptable(ev.Value.Value); head != nil {
+			c.mu.Lock()
+			c.offerForAdoption(path.Dir(splitSetKey(ev.Key)), head.Metadata.Labels, due)
+			c.mu.Unlock()
+		}
+	}
+
+	return clusterparts.ErrWatchEnded
+}
+
+// findReplicaSets returns the ReplicaSets that a Deployment has yet to adopt, or to take pods from, the largest first.
+func (c *ownerController) findReplicaSets(ctx context.Context, m *managedSet) (all []*foundReplicaSet, err error) {
+	for kv, err := range c.Store.Range(ctx, raftstore.Range{Prefix: replicaSetKey(m.owner, "")}, raftstore.Local()) {
+		if err != nil {
+			return nil, err
+		}
+
+		found, err := c.examineReplicaSet(ctx, m, kv)
+		if err != nil {
+			return nil, err
+		}
+		if found != nil {
+			all = append(all, found)
+		}
+	}
+
+	sorting.Stable(all, func(a, b *foundReplicaSet) int { return b.replicas - a.replicas })
+	return all, nil
+}
+
+// examineReplicaSet returns nil if the Deployment has nothing to do with a ReplicaSet.
+func (c *ownerController) examineReplicaSet(
+	ctx context.Context, m *managedSet, row raftstore.KV,
+) (*foundReplicaSet, error) {
+	head := decodeAdoptable(row.Value)
+	if head == nil || !m.selector.Matches(head.Metadata.Labels) {
+		return nil, nil
+	}
+
+	stored, err := Statuses(c.Store).Get(ctx, row.Key, raftstore.Local())
+	if ignoreNotFound(err) != nil {
+		return nil, fmt.Errorf("reading the status of %s: %w", row.Key, err)
+	}
+
+	status := stored.Value
+	if status.Created != row.Create {
+		status = Status{}
+	}
+
+	found := &foundReplicaSet{
+		ref:       ReplicaSetRef{Name: path.Base(row.Key), Created: row.Create},
+		row:       row,
+		isAdopted: status.Adopter == m.owner,
+		replicas:  *cmp.Or(head.Spec.Replicas, new(1)),
+	}
+	if status.Retirement != "" && !found.isAdopted {
+		return nil, nil
+	}
+
+	if err := c.PodCache.WaitRevision(ctx, c.Store.Revision()); err != nil {
+		return nil, err
+	}
+	for _, pod := range c.PodCache.By(ByOwner, row.Key) {
+		if pod.Value.Origin.Created == row.Create {
+			found.pods = append(found.pods, pod.Value)
+		}
+	}
+
+	if m.status.indexOfReplicaSet(found.ref) >= 0 && len(found.pods) == 0 {
+		return nil, nil
+	}
+
+	found.number, _ = strconv.Atoi(head.Metadata.Annotations[annotationRevision]) // without a number it is the oldest
+	found.number = min(max(found.number, 0), maxRevisionNumber)
+	if !c.readAsDeployment(m, found, head.Spec.Template) {
+		return nil, nil
+	}
+
+	return found, nil
+}
+
+// maxRevisionNumber leaves room for all later revisions.
+const maxRevisionNumber = 1 << (strconv.IntSize - 2)
+
+// readAsDeployment reports whether the Deployment would be valid with a ReplicaSet's template.
+func (c *ownerController) readAsDeployment(m *managedSet, found *foundReplicaSet, template json.RawMessage) bool {
+	tree := asTree(template)
+	labels, _ := fieldAt(tree, "metadata", "labels").(map[string]any)
+	found.ref.HashLabel, _ = labels[labelTemplateHash].(string)
+	delete(labels, labelTemplateHash)
+
+	var err error
+	found.setRow, err = restoreTemplate(m.validRow,
+		encodeTree(map[string]any{"spec": map[string]any{"template": tree}}))
+	if err == nil {
+		found.set, err = c.decode(m.key, found.setRow)
+	}
+
+	return err == nil
+}
+
+// fieldAt returns the value at a path in decoded JSON, or nil.
+func fieldAt(tree any, path ...string) any {
+	for _, name := range path {
+		fields, _ := tree.(map[string]any)
+		tree = fields[name]
+	}
+	return tree
+}
+
+// writeReplicaSetsTx retires the ReplicaSets that a plan adopts, and deletes those that the status has no template for.
+func (c *ownerController) writeReplicaSetsTx(tx *raftstore.Tx, m *managedSet, changes *Changes) error {
+	s := &changes.Status
+	for _, a := range changes.replicaSets {
+		if kv, err := tx.Get(a.row.Key); err != nil || kv.Mod != a.row.Mod {
+			return errOutdated
+		}
+
+		if i := s.indexOfTemplate(a.hash); a.isNew && i >= 0 {
+			if err := putRevisionTx(tx, m.owner, s.Templates[i], &a.set, a.setRow); err != nil {
+				return err
+			}
+		}
+
+		if s.indexOfReplicaSet(a.ref) < 0 && a.movesAllPods {
+			tx.Delete(a.row.Key)
+		} else if !a.isAdopted {
+			retireTx(tx, a.row.Key, KeepPods, m.owner)
+		}
+	}
+
+	for _, old := range m.stored.Templates {
+		isDropped := m.inherited || s.indexOfReplicaSet(old.ReplicaSet) < 0
+		if isDropped && old.ReplicaSet != changes.leftTemplate.ReplicaSet {
+			deleteReplicaSetTx(tx, m.owner, old.ReplicaSet)
+		}
+	}
+
+	if changes.leftTemplate.Hash != "" {
+		return leaveReplicaSetTx(tx, m, changes.leftTemplate)
+	}
+	return nil
+}
+
+// deleteReplicaSetTx deletes the row of a ReplicaSet that a Deployment has adopted. ref may be zero.
+func deleteReplicaSetTx(tx *raftstore.Tx, owner string, ref ReplicaSetRef) {
+	if ref.Name == "" {
+		return
+	}
+	if kv, err := tx.Get(replicaSetKey(owner, ref.Name)); err == nil && kv.Create == ref.Created {
+		tx.Delete(kv.Key)
+	}
+}
+
+// leaveReplicaSetTx makes a ReplicaSet of its own out of a template of a Deployment that goes. The ReplicaSet then
+// adopts the pods that the Deployment has released.
+func leaveReplicaSetTx(tx *raftstore.Tx, m *managedSet, t TemplateStatus) error {
+	name := cmp.Or(t.ReplicaSet.Name, nameReplicaSet(path.Base(m.key), t.Hash))
+	key := replicaSetKey(m.owner, name)
+
+	row, err := tx.Get(key)
+	switch {
+	case err == nil && row.Create == t.ReplicaSet.Created:
+		return resumeReplicaSetTx(tx, row, t.Replicas)
+	case err == nil: // another ReplicaSet has the name, and the pods stay without a set
+		return nil
+	}
+
+	var revision Revision
+	kv, err := tx.Get(revisionKey(m.owner, t.Hash))
+	if err != nil || json.Unmarshal(kv.Value, &revision) != nil {
+		return ignoreNotFound(err)
+	}
+
+	tx.Put(key, encodeReplicaSet(name, t, revision.Row, m.set.AdmitPods))
+	return nil
+}
+
+// nameReplicaSet shortens the Deployment's name, if the name of a set could not be that long.
+func nameReplicaSet(deployment, hash string) string {
+	return strings.TrimRight(deployment[:min(len(deployment), 62-len(hash))], ".-") + "-" + hash
+}
+
+func resumeReplicaSetTx(tx *raftstore.Tx, row raftstore.KV, replicas int) error {
+	scaled := encodeTree(map[string]any{"spec": map[string]any{"replicas": replicas}})
+	data, err := copyJSONField(row.Value, scaled, []string{"spec", "replicas"})
+	if err != nil {
+		return fmt.Errorf("scaling %s: %w", row.Key, err)
+	}
+
+	retireTx(tx, row.Key, "", "")
+	tx.Put(row.Key, data, raftstore.OnLease(row.Lease))
+	return nil
+}
+
+// encodeReplicaSet returns the manifest that Kubernetes' controller would have made of a version of a Deployment.
+func encodeReplicaSet(name string, t TemplateStatus, deployment json.RawMessage, admitsPods bool) []byte {
+	tree := asTree(deployment)
+	withHash := func(path ...string) map[string]any {
+		parent, _ := fieldAt(tree, path[:len(path)-1]...).(map[string]any)
+		labels, _ := parent[path[len(path)-1]].(map[string]any)
+		if labels == nil {
+			labels = map[string]any{}
+		}
+
+		labels[labelTemplateHash] = cmp.Or(t.ReplicaSet.HashLabel, t.Hash)
+		if parent != nil {
+			parent[path[len(path)-1]] = labels
+		}
+		return labels
+	}
+
+	withHash("spec", "selector", "matchLabels")
+	metadata := pickFields(fieldAt(tree, "metadata"), "namespace")
+	metadata["name"] = name
+	metadata["labels"] = withHash("spec", "template", "metadata", "labels")
+
+	annotations := map[string]string{AnnotationAdoptable: "true", annotationRevision: strconv.Itoa(t.Number)}
+	if admitsPods {
+		annotations[AnnotationAdmitPods] = "true"
+	}
+	metadata["annotations"] = annotations
+
+	spec := pickFields(fieldAt(tree, "spec"), "selector", "template", "minReadySeconds")
+	spec["replicas"] = t.Replicas
+	return encodeTree(map[string]any{"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": metadata, "spec": spec})
+}
+
+// DeleteRevisionTx deletes a template of the set of a row, as deleting a ReplicaSet or a ControllerRevision does in
+// Kubernetes. owner is the row's key in the store, and hash names the template. The template has
+// TemplateStatus.Deleted until no pod uses it. A Deployment deletes the template's pods at once, and begins anew if the
+// template is its current template. The pods of other kinds stay.
+//
+// Errors: raftstore.ErrNotFound if the set has no such template; the errors of the store.
+func DeleteRevisionTx(tx *raftstore.Tx, owner, hash string) error {
+	_, s := readStatusTx(tx, owner)
+	i := s.indexOfTemplate(hash)
+	if i < 0 {
+		return fmt.Errorf("workload: %s has no template %.20q: %w", owner, hash, raftstore.ErrNotFound)
+	}
+
+	s.Templates[i].Deleted = true
+	return table.NewOn[Status](nil, statusPrefix).PutTx(tx, owner, s) // the transaction has the store
+}
+
+// takeDeletions copies TemplateStatus.Deleted from a stored status, and reports whether that was news.
+func (s *Status) takeDeletions(stored *Status) (isNews bool) {
+	for _, deleted := range stored.Templates {
+		i := s.indexOfTemplate(deleted.Hash)
+		if !deleted.Deleted || i < 0 || s.Templates[i].Deleted || s.Templates[i].Number != deleted.Number {
+			continue
+		}
+
+		if !isNews {
+			*s = s.clone()
+		}
+		s.Templates[i].Deleted = true
+		isNews = true
+	}
+
+	return isNews
+}
+
+// noteDeletedRevisions takes over what DeleteRevisionTx has written.
+func (c *ownerController) noteDeletedRevisions(m *managedSet) {
+	row, _ := c.statuses.Get(m.owner)
+	if row.Value.Created != m.row.Create || !m.status.takeDeletions(&row.Value) {
+		return
+	}
+
+	if m.planner != nil && m.set.effectiveKind() == Deployment {
+		m.planner.hash = m.planner.nameCurrentTemplate(Deployment, m.status.Templates)
+	}
+}
+
+// missesDeletionTx reports whether a plan was made without knowing of a template that is deleted.
+func missesDeletionTx(tx *raftstore.Tx, m *managedSet) bool {
+	kv, err := tx.Get(statusPrefix + m.owner)
+	if err != nil || !bytes.Contains(kv.Value, []byte(`"deleted":true`)) {
+		return false
+	}
+
+	_, stored := readStatusTx(tx, m.owner)
+	known := m.status
+	return known.takeDeletions(&stored)
+}
