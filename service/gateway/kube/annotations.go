@@ -251,9 +251,9 @@ var serviceGuards = []string{
 	"beta.cloud.google.com/backend-config",
 }
 
-// guardsOfService returns those of serviceGuards that a service has, or nil.
+// guardsOfService returns the annotations of a service that a translation reads, or nil.
 func guardsOfService(s *clusterparts.Service) (guards map[string]string) {
-	for _, key := range serviceGuards {
+	for _, key := range append(slices.Clip(serviceGuards), AnnotationShareService) {
 		if value, has := s.Annotations[key]; has {
 			if guards == nil {
 				guards = map[string]string{}

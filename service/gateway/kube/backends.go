@@ -119,6 +119,9 @@ func (t *translator) mayCall(host string) bool {
 	isHost := routespec.CheckNotIP(host) != "" && !strings.Contains(host, "%") ||
 		routespec.CheckHostname(host) == "" && !isWildcard(host)
 	return isHost && slices.ContainsFunc(t.options.ExternalHosts, func(pattern string) bool {
+		if pattern == "*" && t.options.Boundary != nil {
+			return !mayBeInside(host)
+		}
 		return coversHost(routespec.Hostname(pattern), routespec.Hostname(host))
 	})
 }

@@ -218,6 +218,27 @@ func (c *Controller) SetExtendSpec(extend func(*gateway.Spec) error) error {
 	return nil
 }
 
+// SetBoundary replaces Options.Boundary, or removes the Boundary if b is nil. The next Sync translates all objects
+// again. Errors: those of [Boundary.Validate], after which the old Boundary stays, and that the Controller is closed.
+func (c *Controller) SetBoundary(b *Boundary) error {
+	if b != nil {
+		if err := b.Validate(); err != nil {
+			return err
+		}
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.isClosed() {
+		return errClosed
+	}
+
+	c.options.Boundary, c.isStale, c.changes = b, true, nil
+	c.wakeFollower()
+	return nil
+}
+
 // markChanged needs mu.
 func (c *Controller) markChanged(id objectID) {
 	if !c.isStale {

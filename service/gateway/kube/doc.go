@@ -41,6 +41,11 @@
 //   - The last valid value of an Ingress answers 500 if the invalid value adds or changes a guard, or has a guard that
 //     cannot be read. So do the paths that are new in an invalid Ingress with a guard.
 //
+// # Several teams
+//
+// By default the objects of all namespaces are merged, so whoever may write an Ingress can take over any host. With
+// Options.Boundary, a host belongs to the namespace that had the host first. See [Boundary].
+//
 // # Where the specifications leave a choice
 //
 //   - An object without a creationTimestamp is younger than all objects that have a creationTimestamp. Objects of the

@@ -40,8 +40,7 @@ type ingress struct {
 	canary                             *canaryRule
 }
 
-func (t *translator) translateIngresses() {
-	ingresses := t.selectIngresses()
+func (t *translator) translateIngresses(ingresses []*ingress) {
 	listeners, addresses := t.addIngressListeners(ingresses)
 
 	status := &LoadBalancer{}

@@ -27,6 +27,22 @@ type virtualHost struct {
 	backendTLS      *ingress // the oldest that has a proxy-ssl-secret
 	passthrough     *location
 	ownListeners    []string
+
+	guests    []*virtualHost // what the namespaces say that do not own the host, from the oldest
+	namespace string         // of a guest
+}
+
+func (h *virtualHost) addRule(in *ingress, index int) {
+	list := &h.ingresses
+	if in.canary != nil {
+		list = &h.canaries
+	} else {
+		h.locations = append(h.locations, locationsOfRule(in, index)...)
+	}
+
+	if n := len(*list); n == 0 || (*list)[n-1] != in {
+		*list = append(*list, in)
+	}
 }
 
 func (h *virtualHost) names() []string { return append([]string{h.name}, h.aliases...) }
@@ -67,6 +83,16 @@ type virtualHosts struct {
 	inOrder              []*virtualHost
 	byName               map[string]*virtualHost // also by alias
 	wildcardsWithClients []*virtualHost
+	catchAllNamespaces   []string // within a Boundary, those whose Ingresses may take requests for any host
+}
+
+func (hosts *virtualHosts) findOrAdd(name string) *virtualHost {
+	h := hosts.byName[name]
+	if h == nil {
+		h = &virtualHost{name: name}
+		hosts.byName[name], hosts.inOrder = h, append(hosts.inOrder, h)
+	}
+	return h
 }
 
 // location is a path of an Ingress, or its defaultBackend.
@@ -78,6 +104,7 @@ type location struct {
 	backend        *routespec.IngressBackend
 	backendField   string
 
+	isGuest  bool // its namespace does not own the host
 	canary   *location
 	refusals []*refusal // beyond those of its Ingress and its host
 }
@@ -103,22 +130,14 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 				continue
 			}
 
-			h := hosts.byName[rule.Host]
-			if h == nil {
-				h = &virtualHost{name: rule.Host}
-				hosts.byName[h.name], hosts.inOrder = h, append(hosts.inOrder, h)
-			}
-
-			if n := len(h.ingresses); n == 0 || h.ingresses[n-1] != in {
-				h.ingresses = append(h.ingresses, in)
-			}
-
 			if rule.HTTP == nil && in.spec.DefaultBackend == nil { // as a dash too many before http leaves it
 				t.warn(in.object, indexPath("spec.rules", i),
 					"has no paths, and the Ingress has no defaultBackend")
 			}
 
-			h.locations = append(h.locations, locationsOfRule(in, i)...)
+			if t.hosts.owns(in.namespace, rule.Host) {
+				hosts.findOrAdd(rule.Host).addRule(in, i)
+			}
 		}
 	}
 
@@ -127,22 +146,19 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 			continue
 		}
 		for _, name := range in.spec.ServedHosts() {
-			if h := hosts.byName[name]; h != nil {
+			if h := hosts.byName[name]; h != nil && t.hosts.owns(in.namespace, name) {
 				h.canaries = append(h.canaries, in)
 			}
 		}
 	}
 
 	for _, h := range hosts.inOrder {
-		t.settleTies(h, (*location).tieKey)
-		h.isRegex = slices.ContainsFunc(h.locations, (*location).isExpression)
-		if h.isRegex {
-			t.settleTies(h, func(l *location) string { return l.path }) // an expression has no type
-		}
+		t.settlePaths(h)
 		t.mergeClientAuth(h)
 		t.mergeHostSettings(h, hosts)
 	}
 
+	t.addGuests(ingresses, hosts)
 	for _, in := range ingresses {
 		if in.canary != nil {
 			t.attachCanary(in, hosts)
@@ -150,6 +166,14 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 	}
 
 	return hosts
+}
+
+func (t *translator) settlePaths(h *virtualHost) {
+	t.settleTies(h, (*location).tieKey)
+	h.isRegex = slices.ContainsFunc(h.locations, (*location).isExpression)
+	if h.isRegex {
+		t.settleTies(h, func(l *location) string { return l.path }) // an expression has no type
+	}
 }
 
 func locationsOfRule(in *ingress, index int) (locations []*location) {
@@ -301,7 +325,7 @@ func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
 			alias = strings.ToLower(alias)
 			if h.name == "" || routespec.CheckRuleHost(alias) != "" {
 				in.annotations.reject("server-alias", "%q must be a host name, for a rule that has a host", alias)
-			} else if hosts.byName[alias] == nil {
+			} else if t.mayTakeName(in, "server-alias", alias) && hosts.byName[alias] == nil {
 				hosts.byName[alias], h.aliases = h, append(h.aliases, alias)
 			}
 		}
@@ -343,7 +367,12 @@ func (h *virtualHost) findPassthrough() {
 
 func (t *translator) attachCanary(in *ingress, hosts *virtualHosts) {
 	for i, rule := range in.spec.Rules {
-		main := cmp.Or(hosts.byName[rule.Host], &virtualHost{}).locations
+		h, need := cmp.Or(hosts.byName[rule.Host], &virtualHost{}), "a main Ingress"
+		if !t.hosts.owns(in.namespace, rule.Host) {
+			h, need = cmp.Or(h.findGuest(in.namespace), &virtualHost{}), "a main Ingress in its own namespace,"
+		}
+
+		main := h.locations
 		for _, l := range locationsOfRule(in, i) {
 			j := slices.IndexFunc(main, func(m *location) bool {
 				return m.path == l.path && (m.pathType == l.pathType || l.path == "/")
@@ -352,7 +381,7 @@ func (t *translator) attachCanary(in *ingress, hosts *virtualHosts) {
 			switch {
 			case j < 0:
 				t.warn(in.object, l.pathField,
-					"gets no requests: a canary needs a main Ingress with the same host, path and pathType")
+					"gets no requests: a canary needs %s with the same host, path and pathType", need)
 			case main[j].canary != nil:
 				t.warn(in.object, l.pathField, "gets no requests: %v is a canary of the same path",
 					main[j].canary.ingress.objectID)

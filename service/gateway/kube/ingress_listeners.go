@@ -12,11 +12,13 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// collectIngressCertificates returns each certificate once, and by host those that its Ingresses name.
+// collectIngressCertificates returns once each certificate that may serve any host, and by host those that are bound
+// to it.
 func (t *translator) collectIngressCertificates(
 	ingresses []*ingress,
 ) (all []tls.Certificate, byHost map[string][]tls.Certificate) {
 	collected, byHost := map[objectID]bool{}, map[string][]tls.Certificate{}
+	var owned []ingressCertificate
 	hasHTTPS := slices.ContainsFunc(t.options.IngressListeners, func(l gateway.Listener) bool { return l.TLS != nil })
 	for _, in := range ingresses {
 		if in.err != nil {
@@ -48,20 +50,29 @@ func (t *translator) collectIngressCertificates(
 			}
 
 			for j, host := range hosts {
-				if slices.Contains(pair.Leaf.DNSNames, host) || pair.Leaf.VerifyHostname(host) == nil {
+				switch {
+				case !t.hosts.owns(in.namespace, host):
+					t.warn(in.object, path, "is not honoured: %s", t.hosts.describeOwner(host))
+				case slices.Contains(pair.Leaf.DNSNames, host) || pair.Leaf.VerifyHostname(host) == nil:
 					byHost[host] = append(byHost[host], pair)
-				} else if len(entry.Hosts) > 0 {
+				case len(entry.Hosts) > 0:
 					t.warn(in.object, indexPath(path+".hosts", j),
 						"is not among the names in the certificate")
 				}
 			}
 
-			if !collected[secret] {
-				collected[secret], all = true, append(all, pair)
+			if collected[secret] {
+				continue
+			}
+
+			collected[secret], owned = true, append(owned, ingressCertificate{pair, in.namespace})
+			if !t.hosts.isEnforced() || t.hosts.trusts(in.namespace) {
+				all = append(all, pair)
 			}
 		}
 	}
 
+	t.hosts.bindSpareCertificates(owned, byHost)
 	return all, byHost
 }
 

@@ -24,6 +24,13 @@ func (l *location) isByCharacters() bool {
 		l.pathType == routespec.PathPrefix && in.annotations.hasTraefik
 }
 
+func (t *translator) placePaths(h *virtualHost) []placement {
+	if h.isRegex {
+		return t.placePatterns(h)
+	}
+	return t.placeLiterals(h)
+}
+
 // placePatterns is for a host with use-regex or rewrite-target. ingress-nginx makes each of its paths an expression
 // that ignores case, whatever its type and Ingress, and tries the longest first.
 func (t *translator) placePatterns(h *virtualHost) (placements []placement) {

@@ -23,11 +23,24 @@ type hostBuilder struct {
 func (t *translator) addHostRoutes(h *virtualHost, hosts *virtualHosts) {
 	b, routes := hostBuilder{t, h, hosts.listenersOf(h)}, &t.result.Spec.Routes
 	isPassedThrough, before := h.passthrough != nil && len(h.ownListeners) > 0, len(*routes)
-	if len(b.listeners) > 0 || isPassedThrough {
-		b.addPaths()
+	if len(b.listeners) == 0 && !isPassedThrough {
+		return
 	}
+
+	early, late, hasGuestRoot := t.placeGuests(h)
+	for _, p := range early {
+		b.addPlacement(p)
+	}
+
+	firstOwn := len(*routes)
+	b.addPaths()
 	if isPassedThrough {
-		b.addPassthrough((*routes)[before:])
+		b.addPassthrough((*routes)[firstOwn:])
+	}
+
+	b.closeOtherPaths(hosts, hasGuestRoot)
+	for _, p := range late {
+		b.addPlacement(p)
 	}
 
 	if len(b.listeners) == 0 {
@@ -74,12 +87,7 @@ func (b hostBuilder) addPaths() {
 		t.addRoute(h.ingresses[i].object, "", route, nil)
 	}
 
-	place := t.placeLiterals
-	if h.isRegex {
-		place = t.placePatterns
-	}
-
-	for _, p := range place(h) {
+	for _, p := range t.placePaths(h) {
 		b.addPlacement(p)
 	}
 
@@ -114,12 +122,9 @@ func (b hostBuilder) addWWWRedirect(hosts *virtualHosts) {
 			continue
 		}
 
-		other, hasWWW := strings.CutPrefix(b.host.name, "www.")
-		if !hasWWW {
-			other = "www." + other
-		}
-
-		if hosts.byName[other] == nil && routespec.CheckHostname(other) == "" {
+		other := toggleWWW(b.host.name)
+		if hosts.byName[other] == nil && routespec.CheckHostname(other) == "" &&
+			b.mayTakeName(in, "from-to-www-redirect", other) {
 			hosts.byName[other] = b.host
 			b.addRoute(in.object, "", gateway.Route{
 				Name: in.key + "/from@" + other, Listeners: hosts.listenersOf(&virtualHost{}), Hosts: []string{other},
@@ -240,7 +245,8 @@ func (b hostBuilder) buildAccess(l *location) *gateway.Access {
 	in, h := l.ingress, b.host
 	access := in.access
 
-	access.HTTPSOnly, access.External = in.forcesHTTPS || in.redirectsToHTTPS && h.hasTLS, in.external[h.name]
+	hasTLS := h.hasTLS || l.isGuest && len(in.spec.TLS) > 0
+	access.HTTPSOnly, access.External = in.forcesHTTPS || in.redirectsToHTTPS && hasTLS, in.external[h.name]
 	if h.clients != nil {
 		access.Certificate = new(h.clients.check)
 	}
@@ -271,9 +277,16 @@ func (t *translator) addCatchAll(ingresses []*ingress, hosts *virtualHosts) {
 		}
 
 		names := in.spec.NamedHosts()
-		isOpen := !in.isNginx && in.isOpen() && in.clients == nil &&
-			!slices.ContainsFunc(names, func(name string) bool { return hosts.byName[name].isGuarded() })
+		isClosed := func(name string) bool {
+			return !t.hosts.owns(in.namespace, name) || hosts.byName[name].isGuarded()
+		}
+
+		isOpen := !in.isNginx && in.isOpen() && in.clients == nil && !slices.ContainsFunc(names, isClosed)
 		switch l := defaultLocation(in, "/other-hosts"); {
+		case !t.hosts.owns(in.namespace, ""):
+			if len(names) == 0 {
+				t.warn(in.object, l.pathField, "gets no requests: %s", t.hosts.describeOwner(""))
+			}
 		case len(names) == 0 && isFinal:
 			chosen = t.settleTie(chosen, l)
 		case len(names) == 0:

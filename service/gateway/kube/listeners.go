@@ -27,9 +27,12 @@ type listenerState struct {
 	bound []netip.Addr // where it is served
 	names []string     // of its listeners in the Spec
 
-	attachedRoutes       int
-	httpHosts, grpcHosts hostSet
+	attachedRoutes int
+	hostsByKind    map[string]*kindHosts // by namespace if a Boundary keeps these apart, and else under ""
 }
+
+// kindHosts are the hosts of the HTTPRoutes and of the GRPCRoutes.
+type kindHosts struct{ http, grpc hostSet }
 
 var routeKindsByProtocol = map[string][]string{
 	routespec.ProtocolHTTP:  {kindHTTPRoute, kindGRPCRoute},
@@ -64,6 +67,7 @@ func (t *translator) translateListeners(owner *parent, specs []routespec.Listene
 
 	for _, l := range supported {
 		// One that lacks a certificate claims its host too, or else a younger listener could take it over meanwhile.
+		l.conflict = cmp.Or(l.conflict, t.checkListenerHost(l))
 		if l.conflict == nil {
 			t.claimPorts(l)
 		}

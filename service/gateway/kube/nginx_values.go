@@ -230,7 +230,7 @@ func (a *annotationSet) backendOfURL(url, ruleHost string) (backend gateway.Back
 		return backend, errors.New("must have a host and port that are the same for all requests")
 	}
 
-	backend, err = a.translator.backendOfHost(a.object, host, uint16(port))
+	backend, err = a.translator.backendOfHost(a.object, url, host, uint16(port))
 	if err != nil {
 		return backend, err
 	}
@@ -252,11 +252,17 @@ func (a *annotationSet) backendOfURL(url, ruleHost string) (backend gateway.Back
 	return backend, nil
 }
 
-// backendOfHost takes name.namespace.svc, with or without the cluster's domain, for a Service.
-func (t *translator) backendOfHost(o *object, host string, port uint16) (gateway.Backend, error) {
+// backendOfHost takes name.namespace.svc, with or without the cluster's domain, for a Service. The host comes from url.
+func (t *translator) backendOfHost(o *object, url, host string, port uint16) (gateway.Backend, error) {
 	if labels := strings.SplitN(host, ".", 4); len(labels) >= 3 && labels[2] == "svc" {
 		id := objectID{kindService, labels[1], labels[0]}
-		if t.serviceFor(o, id) != nil || len(labels) == 3 || labels[3] == "cluster.local" {
+		isSurelyService, mayCall := len(labels) == 3 || labels[3] == "cluster.local", t.mayCallService(o, url, id)
+		if isSurelyService && !mayCall { // the same words whether or not it exists
+			return gateway.Backend{}, fmt.Errorf("%v is in another namespace, and has no annotation %s that lists %s",
+				id, AnnotationShareService, o.namespace)
+		}
+
+		if mayCall && (t.serviceFor(o, id) != nil || isSurelyService) {
 			backend, p := t.newIngressBuilder(o, false).resolveService(id, port, "")
 			if p != nil {
 				return backend, errors.New(p.message)

@@ -72,6 +72,11 @@ type Options struct {
 	// for any. Default: none.
 	ExternalHosts []string
 
+	// Boundary keeps namespaces from each other's hosts and services. With a Boundary, "*" in ExternalHosts includes no
+	// IP address and no name of a service, and a Controller translates all objects for each change of a route. Default:
+	// the objects of all namespaces are merged, as in ingress-nginx and in the Gateway API.
+	Boundary *Boundary
+
 	// ExtendRoute adds what a manifest cannot express, such as Auth or RateLimits, to each route that is made from an
 	// HTTPRoute, a GRPCRoute or an Ingress. rule is the rule's name, if the rule has a name. After an error the route
 	// answers 500. To take over an annotation that would make the route answer 500, return [Handled]. Default: none.
@@ -127,6 +132,10 @@ func checkOptions(o Options) (Options, error) {
 		if host != "*" && routespec.CheckNotIP(host) == "" && routespec.CheckHostname(host) != "" {
 			errs.Addf(indexPath("ExternalHosts", i), `is %q; must be a host name, an IP address or "*"`, host)
 		}
+	}
+
+	if o.Boundary != nil {
+		errs.AddErrors("Boundary.", o.Boundary.Validate())
 	}
 
 	o.IngressListeners = slices.Clone(o.IngressListeners)

@@ -136,7 +136,7 @@ func (t *translator) unlinkObject(id objectID) {
 // retranslate returns nil if all must be translated again. t is then of no further use.
 func (t *translator) retranslate(changes map[objectID]change, now time.Time) *patch {
 	members, ok := t.findMembers(changes)
-	if !ok {
+	if !ok || t.hosts != nil && len(members) > 0 { // through its owner, a host bears on objects of all kinds
 		return nil
 	}
 
@@ -317,7 +317,7 @@ func (t *translator) translateMembers(
 	t.serveIngresses(ingresses)
 	for _, p := range t.parents {
 		for _, l := range p.listeners {
-			l.httpHosts, l.grpcHosts = hostSet{}, hostSet{}
+			l.hostsByKind = nil
 		}
 	}
 

@@ -53,6 +53,7 @@ func (t *translator) translateRoutes() {
 	slices.SortFunc(routes, compareAge)
 	t.result.Spec.Routes = slices.Grow(t.result.Spec.Routes, len(routes))
 	first := len(t.result.Spec.Routes)
+	t.indexOwnersPaths()
 
 	for _, o := range slices.Concat(routes, t.byKind[kindTLSRoute], t.byKind[kindTCPRoute], t.byKind[kindUDPRoute]) {
 		if invalid := t.refused[o.objectID]; invalid != nil && invalid != o {
@@ -68,6 +69,7 @@ func (t *translator) translateRoutes() {
 			t.translateRules(r)
 		}
 
+		t.settleGuestRoute(r)
 		t.closeGuardedRules(r, nil)
 		t.reportRoute(r, attachments)
 	}
@@ -82,6 +84,8 @@ type attachment struct {
 }
 
 func (t *translator) attachToParents(r *routeState, defaults []*gatewayState) (attachments []attachment) {
+	t.dropForeignHostnames(r)
+
 	refs := r.parentsWithDefaults(defaults)
 	for i := range refs {
 		ref := &refs[i]
@@ -140,6 +144,7 @@ func (r *routeState) parentsWithDefaults(defaults []*gatewayState) []routespec.P
 // the reason.
 func (t *translator) attachRoute(r *routeState, ref *routespec.ParentReference, p *parent) *problem {
 	var isSelected, isAllowed, sharesHost, isAttached bool
+	foreignHost := "" // why the route cannot have a host
 	for _, l := range p.listeners {
 		if ref.SectionName != "" && ref.SectionName != l.spec.Name || ref.Port != 0 && ref.Port != l.spec.Port {
 			continue
@@ -157,8 +162,13 @@ func (t *translator) attachRoute(r *routeState, ref *routespec.ParentReference, 
 			continue
 		}
 
+		if why := t.checkRouteHosts(r, l.spec, hosts); why != "" {
+			foreignHost = why
+			continue
+		}
+
 		sharesHost = true
-		if r.err != nil || len(t.byKind[kindGRPCRoute]) > 0 && !l.claimHosts(r.kind, hosts) {
+		if r.err != nil || len(t.byKind[kindGRPCRoute]) > 0 && !t.kindHostsOf(l, r).claim(r.kind, hosts) {
 			r.unserved = append(r.unserved, l)
 			continue
 		}
@@ -175,6 +185,8 @@ func (t *translator) attachRoute(r *routeState, ref *routespec.ParentReference, 
 	case sharesHost:
 		return problemf("HostnameConflict",
 			"an HTTPRoute and a GRPCRoute cannot share a host on a listener, and the other is older")
+	case foreignHost != "":
+		return problemf("HostnameConflict", "%s", foreignHost)
 	case isAllowed:
 		return problemf("NoMatchingListenerHostname", "no listener takes any of the route's hostnames")
 	case isSelected:
@@ -186,9 +198,27 @@ func (t *translator) attachRoute(r *routeState, ref *routespec.ParentReference, 
 	return problemf("NoMatchingParent", "no listener has this sectionName and port")
 }
 
-// claimHosts keeps HTTPRoutes and GRPCRoutes apart, whose rules the API forbids to merge.
-func (l *listenerState) claimHosts(kind string, hosts []routespec.Hostname) bool {
-	own, other := &l.httpHosts, &l.grpcHosts
+// kindHostsOf returns the hosts of the routes that r can be in conflict with. Within a Boundary, a route of one
+// namespace must not displace those of another.
+func (t *translator) kindHostsOf(l *listenerState, r *routeState) *kindHosts {
+	scope := ""
+	if t.hosts.isEnforced() {
+		scope = r.namespace
+	}
+
+	if l.hostsByKind == nil {
+		l.hostsByKind = map[string]*kindHosts{}
+	}
+	if l.hostsByKind[scope] == nil {
+		l.hostsByKind[scope] = &kindHosts{}
+	}
+
+	return l.hostsByKind[scope]
+}
+
+// claim keeps HTTPRoutes and GRPCRoutes apart, whose rules the API forbids to merge.
+func (k *kindHosts) claim(kind string, hosts []routespec.Hostname) bool {
+	own, other := &k.http, &k.grpc
 	if kind == kindGRPCRoute {
 		own, other = other, own
 	}

@@ -42,6 +42,10 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 		servedRules = newRouteState(served).readUnservedRules()
 	}
 
+	guessed := slices.DeleteFunc(toStrings(r.remains.hosts), func(host string) bool {
+		return !t.hosts.owns(r.namespace, host)
+	})
+
 	const reason = "is not served, and may restrict access"
 	for i, rule := range r.readUnservedRules() {
 		// With a last valid value, that stands for the route, unless the newer one asks for a check.
@@ -71,9 +75,9 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 		}, r.String()+": "+path+" "+reason)
 
 		t.addUnservedRoute(r, route, rule.isWidened)
-		if len(r.remains.hosts) > 0 { // in addition, since a wrong guess must not narrow the route
+		if len(guessed) > 0 { // in addition, since a wrong guess must not narrow the route
 			route.Name += "-hosts"
-			route.Hosts = toStrings(r.remains.hosts)
+			route.Hosts = guessed
 			t.addUnservedRoute(r, route, rule.isWidened)
 		}
 

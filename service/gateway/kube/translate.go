@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -37,7 +38,8 @@ type Translation struct {
 	// "Ingress/namespace/name/[rule][path]" for each path. A rule has further routes, whose names end in "@listener",
 	// only if its listeners must connect to a backend with different TLS settings. A path has further routes for a
 	// canary's header and cookie, whose names begin with the name of the path's route. So does the name of a route that
-	// answers 500 for a guarded rule that is not served.
+	// answers 500 for a guarded rule that is not served. A route whose name begins with "Boundary/" answers 404, and
+	// keeps requests for a host from the namespaces that do not own the host.
 	Spec gateway.Spec
 
 	// Statuses holds, by key, the status of each route and BackendTLSPolicy, and of the GatewayClasses, Gateways,
@@ -50,6 +52,10 @@ type Translation struct {
 
 	// Notes say where an Ingress that is served as written still behaves differently than with ingress-nginx.
 	Notes []clusterparts.FieldError
+
+	// Hosts says which namespaces own and use each host, by the same names as Boundary.Owners. Hosts is nil without
+	// Options.Boundary.
+	Hosts map[string]HostUse
 }
 
 // Translate turns a snapshot into the Spec that a gateway serves, and into the statuses that the objects have once the
@@ -88,11 +94,16 @@ func translateAll(snapshot Snapshot, options Options, notesReaders bool) (*trans
 	t.indexGrants()
 	t.indexPolicies()
 	t.indexForeignPolicies()
-	t.translateIngresses()
+
+	ingresses := t.selectIngresses()
+	t.settleHosts(ingresses)
+	t.translateIngresses(ingresses)
 	t.translateGateways()
 	t.translateRoutes()
 	t.reportGateways()
 	t.reportPolicies()
+	t.result.Hosts = t.hosts.reportUses()
+
 	if options.ExtendSpec != nil {
 		if err := options.ExtendSpec(&t.result.Spec); err != nil {
 			return nil, fmt.Errorf("kube: extending the spec: %w", err)
@@ -131,6 +142,12 @@ type translator struct {
 	servedListeners      []gateway.Listener // of Options.IngressListeners
 	ingressStatus        *LoadBalancer
 	wildcardsWithClients []*virtualHost
+
+	// For Options.Boundary.
+	hosts           *hostOwners
+	listenersOf     map[objectID][]routespec.Listener // by Gateway or ListenerSet
+	defaultGateways []*gatewayState                   // with only their objects
+	routedPaths     map[listenerHost][]routedPath
 
 	// For retranslate.
 	sign        int                     // what a route adds to the counts of listeners and policies
