@@ -204,5 +204,19 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 			ACME:    true,
 		}))
 		l.awaitProblem("Route/default/astray", "ordering the certificate in Secret default/astray-tls")
+
+		// Another namespace gets none, with a rule for the host or without.
+		l.apply(asking(ingressFor("b", "ruled", "shop.test", "/b"), "shop.test") +
+			asking(ingressFor("c", "unruled", "c.test", "/"), "shop.test"))
+		l.awaitProblem("Ingress/b/ruled", "Secret b/tls: the host shop.test belongs to another namespace")
+		l.awaitProblem("Ingress/c/unruled", "Secret c/tls: the namespace has no rule for the host shop.test")
+
+		l.check(l.n.Secrets.Delete(l.ctx, "default/shop-tls"))
+		l.awaitProblem("Route/default/shop", "the CA has issued 2 certificates for these hosts within a week")
+		for _, key := range []string{"b/tls", "c/tls", "default/shop-tls"} {
+			if _, err := l.n.Secrets.Get(l.ctx, key); err == nil {
+				l.Errorf("there is a Secret %s", key)
+			}
+		}
 	})
 }

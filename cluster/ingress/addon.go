@@ -137,6 +137,7 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 		plane:       plane,
 		subscribers: newSubscribers(),
 	}
+
 	plane.stopFeeding = a.stopFeeding
 
 	return a, nil
@@ -195,7 +196,7 @@ func (a *addon) feed(ctx context.Context) error {
 }
 
 // agreeOnCookieKey makes a session's cookie good at every gateway. It returns nil if the application has a key, but
-// waits for a majority even then.
+// waits for a majority even then. The same transaction begins the records of hosts in a new cluster.
 func (a *addon) agreeOnCookieKey(ctx context.Context) (key []byte, err error) {
 	_, err = a.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		kv, err := tx.Get(cookieKey)
@@ -208,6 +209,7 @@ func (a *addon) agreeOnCookieKey(ctx context.Context) (key []byte, err error) {
 			tx.Put(cookieKey, key)
 		}
 
+		a.completeEmptyRecordsTx(tx)
 		return nil
 	})
 

@@ -69,9 +69,15 @@ type Config struct {
 	// server ignores KeepSecrets, and encrypts the Secrets with its own key.
 	KeepSecrets bool
 
+	// Boundary keeps namespaces from each other's hosts and services. The cluster records which namespace had a host
+	// first, and frees the host 10 minutes after that namespace has stopped using it. Boundary.Owners overrides these
+	// records. The gateways also leave out the hand-written endpoints of a service that are pods or services of other
+	// namespaces, unless the service's namespace is trusted. Only the servers' value counts. Default: hosts are shared.
+	Boundary kube.Boundary
+
 	// Options control how objects are translated. Options.ClassName defaults to [DefaultClass]; that class also takes
 	// the Ingresses that name no class. Options.IngressListeners replaces HTTP and HTTPS. Options.Advertise defaults to
-	// the addresses of Service, or else to the addresses of all gateways.
+	// the addresses of Service, or else to the addresses of all gateways. Options.Boundary must be nil.
 	Options kube.Options
 	// Gateway configures the limits, the trusted proxies and the access log. Gateway.Routes must be nil, and so must
 	// Gateway.Listen with HoldPorts. Its Node, Zone, Network and Logger default to the node's. Its CookieKey defaults
@@ -91,6 +97,10 @@ const LetsEncrypt = "https://acme-v02.api.letsencrypt.org/directory"
 // The CA checks each host with a plain HTTP request on port 80 (HTTP-01), which any gateway can answer. Wildcard
 // certificates therefore cannot be ordered. A certificate is renewed after two thirds of its lifetime. A failed order
 // is repeated after 2 minutes, with a delay that doubles up to 6 hours, or at once when the hosts change.
+//
+// A namespace gets certificates only for the hosts that the namespace owns and has a rule for. Apart from renewals, at
+// most four certificates a week are ordered for the same hosts: the third an hour after the second, and the fourth a
+// day after the third.
 type ACME struct {
 	// Directory is the https URL of the CA's directory, such as [LetsEncrypt]. Required.
 	Directory string
@@ -119,6 +129,11 @@ func (c *Config) Validate() error {
 	errs.Check("HTTPS", checkListenAddr(c.HTTPS))
 	if c.Options.IngressListeners != nil && (c.HTTP != "" || c.HTTPS != "") {
 		errs.Add("Options.IngressListeners", "excludes HTTP and HTTPS")
+	}
+
+	errs.AddErrors("Boundary.", c.Boundary.Validate())
+	if c.Options.Boundary != nil {
+		errs.Add("Options.Boundary", "must be nil; set Boundary")
 	}
 
 	if c.Gateway.Routes != nil {

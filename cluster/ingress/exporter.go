@@ -137,6 +137,7 @@ func (f *feeder) encodeRows() (rows, error) {
 		all.put(challengeRows+token, c)
 	}
 
+	all.put(boundaryRow, f.options.Boundary)
 	if f.cookieKey != nil {
 		all.put(cookieKeyRow, f.cookieKey)
 	}

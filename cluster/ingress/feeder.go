@@ -6,6 +6,7 @@ import (
 	"errors"
 	"iter"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -33,12 +34,13 @@ const retryInterval = 2 * time.Second
 // feeder keeps a node's gateway in line with the tables.
 type feeder struct {
 	*addon
-	gateway    *gateway.Gateway
-	controller *kube.Controller
-	options    kube.Options
-	cookieKey  []byte // the cluster's; nil if the application has its own
-	inputs     []clusterparts.Input
-	asks       []chan struct{} // for the progress of each watch of the store
+	gateway     *gateway.Gateway
+	controller  *kube.Controller
+	options     kube.Options
+	cookieKey   []byte         // the cluster's; nil if the application has its own
+	innerRanges []netip.Prefix // of pods and services
+	inputs      []clusterparts.Input
+	asks        []chan struct{} // for the progress of each watch of the store
 
 	// Each holds one signal.
 	synced         chan struct{} // for the leader: the gateway serves something else
@@ -55,6 +57,8 @@ type feeder struct {
 	lockedSecrets   map[string]error                // why this node cannot read them
 	challenges      map[string]challenge            // by token
 	savedServices   []string                        // that the gateway has from the saved routes, until the first sync
+	suspects        map[string]suspectService       // by namespace/name
+	hosts           hostRecords
 	exporter        exporter
 }
 
@@ -72,11 +76,13 @@ func newFeeder(a *addon, cookieKey []byte) (f *feeder, err error) {
 		return nil, err
 	}
 
+	network := a.node.Config().PodNetwork
 	f = &feeder{
 		addon:           a,
 		gateway:         g,
 		options:         a.controllerOptions(),
 		cookieKey:       cookieKey,
+		innerRanges:     slices.Concat(network.Pods, network.Services),
 		synced:          make(chan struct{}, 1),
 		serviceChanged:  make(chan struct{}, 1),
 		isDirty:         true,
@@ -87,6 +93,8 @@ func newFeeder(a *addon, cookieKey []byte) (f *feeder, err error) {
 		lockedSecrets:   map[string]error{},
 		challenges:      map[string]challenge{},
 		savedServices:   savedServices,
+		suspects:        map[string]suspectService{},
+		hosts:           hostRecords{byHost: map[string]schema.HostRecord{}, hasChanged: true},
 		exporter:        newExporter(),
 	}
 
@@ -111,6 +119,11 @@ func newFeeder(a *addon, cookieKey []byte) (f *feeder, err error) {
 	f.addTable(n.ConfigMaps.Prefix(), f.setConfigMap, removeAs("ConfigMap"))
 	f.addTable(n.Namespaces.Prefix(), f.setNamespace, removeAs("Namespace"))
 	f.addTable(n.Secrets.Prefix(), func(e entry) { f.loadSecret(e.key) }, f.loadSecret)
+	f.addTable(schema.Hosts, f.setHostRecord, f.deleteHostRecord)
+	f.addTable(schema.HostsRecorded, func(entry) { f.setRecordsComplete(true) }, func(string) {
+		f.setRecordsComplete(false)
+	})
+
 	f.addTable(challengePrefix, f.setChallenge, f.deleteChallenge)
 	f.inputs = append(f.inputs, clusterparts.In(a.endpoints, f.setService, f.deleteService))
 	return f, nil
@@ -207,6 +220,7 @@ func (f *feeder) retryFailures() {
 		for key := range maps.Clone(f.lockedSecrets) {
 			f.loadSecret(key)
 		}
+		f.recheckEndpoints()
 		f.syncController()
 	}
 }
@@ -215,6 +229,7 @@ func (f *feeder) retryFailures() {
 // endpoints anyway.
 func (f *feeder) syncController() {
 	f.followDefaultPorts()
+	f.updateBoundary()
 	if f.isDirty {
 		f.exporter.isStale = true
 	}
@@ -237,11 +252,7 @@ func (f *feeder) setService(s clusterparts.Service) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	err := f.controller.SetService(s)
-	if err == nil {
-		f.exporter.setService(s)
-	}
-
+	err := f.serveService(s)
 	old, had := f.services[s.Key()]
 	s.Slices = nil
 	if !had || f.affectsStatuses(&old, &s) {
@@ -250,6 +261,17 @@ func (f *feeder) setService(s clusterparts.Service) error {
 	}
 
 	return err
+}
+
+// serveService needs mu.
+func (f *feeder) serveService(s clusterparts.Service) error {
+	s = f.confineEndpoints(s)
+	if err := f.controller.SetService(s); err != nil {
+		return err
+	}
+
+	f.exporter.setService(s)
+	return nil
 }
 
 // affectsStatuses reports whether a service has changed in more than its endpoints, as far as routes depend on it.
@@ -268,6 +290,7 @@ func (f *feeder) deleteService(key string) error {
 	defer f.mu.Unlock()
 
 	delete(f.services, key)
+	delete(f.suspects, key)
 	f.exporter.deleteService(key)
 	f.noteService(key)
 	return f.controller.DeleteService(key)

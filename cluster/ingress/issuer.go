@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -67,12 +68,24 @@ func asksForCertificates(o kube.Object) bool {
 
 // collectRequests adds to wanted the hosts for which a valid object asks for certificates, by Secret. It returns the
 // problems with them.
-func (i *issuer) collectRequests(o kube.Object, wanted map[string][]string) (problems []string) {
+func (i *issuer) collectRequests(
+	o kube.Object, uses map[string]kube.HostUse, wanted map[string][]string,
+) (problems []string) {
 	if !asksForCertificates(o) {
 		return nil
 	}
 
 	named, requests := namedIssuer(o), listSecretHosts(o)
+	if len(requests) == 0 && o.Kind() == "Ingress" {
+		return []string{schema.CertificateProblem + ": no entry of spec.tls has a secretName and a host"}
+	}
+
+	add := func(secret, problem string) {
+		if problem != "" {
+			problems = append(problems, schema.CertificateProblem+" in Secret "+secret+": "+problem)
+		}
+	}
+
 	i.ordersMu.Lock()
 	defer i.ordersMu.Unlock()
 
@@ -88,15 +101,20 @@ func (i *issuer) collectRequests(o kube.Object, wanted map[string][]string) (pro
 		case slices.ContainsFunc(hosts, func(host string) bool { return strings.HasPrefix(host, "*") }):
 			problem = "a wildcard cannot be ordered"
 		default:
-			wanted[secret] = append(wanted[secret], hosts...)
+			for _, host := range hosts { // the others are still renewed if one is refused
+				refusal := checkOrder(&i.Boundary, uses, o.Namespace(), host)
+				if refusal == "" {
+					wanted[secret] = append(wanted[secret], host)
+				}
+				add(secret, refusal)
+			}
+
 			if i.orders[secret] != nil {
 				problem = i.orders[secret].problem
 			}
 		}
 
-		if problem != "" {
-			problems = append(problems, "ordering the certificate in Secret "+secret+": "+problem)
-		}
+		add(secret, problem)
 	}
 
 	return problems
@@ -213,23 +231,25 @@ func (i *issuer) startDueOrders(ctx context.Context, wg *sync.WaitGroup) (wait t
 	i.ordersMu.Lock()
 	defer i.ordersMu.Unlock()
 
-	wait, room := checkEvery, ordersAtOnce
+	// Two orders for the same hosts at once would not see each other in the log of issues.
+	wait, busy := checkEvery, [][]string{}
 	for _, o := range i.orders {
 		if o.isBusy {
-			room--
+			busy = append(busy, o.hosts)
 		}
 	}
 
 	for secret, o := range i.orders {
+		isSame := func(hosts []string) bool { return slices.Equal(hosts, o.hosts) }
 		switch left := time.Until(o.due); {
 		case o.isBusy || o.hosts == nil:
 		case left > 0:
 			wait = min(wait, left)
-		case room > 0:
+		case len(busy) < ordersAtOnce && !slices.ContainsFunc(busy, isSame):
 			hosts := o.hosts
 			o.isBusy = true
 			o.due = time.Now()
-			room--
+			busy = append(busy, hosts)
 
 			wg.Go(func() {
 				var renewal time.Time
@@ -252,9 +272,12 @@ func (i *issuer) finishOrder(secret string, o *order, renewal time.Time, err err
 	defer i.ordersMu.Unlock()
 
 	o.isBusy, o.problem = false, ""
-	if err == nil {
+	switch postponed, isPostponed := errors.AsType[*postponedError](err); {
+	case err == nil:
 		o.backoff.Reset()
-	} else {
+	case isPostponed:
+		o.problem, renewal = err.Error(), postponed.until
+	default:
 		o.problem = err.Error()
 		renewal = time.Now().Add(o.backoff.Next())
 		if errors.Is(err, state.ErrSecretLocked) { // the CA was not asked
@@ -294,6 +317,10 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 		return renewal, nil
 	}
 
+	if err := i.checkReissue(ctx, key, hosts); err != nil {
+		return renewal, err
+	}
+
 	chain, private, err := i.orderCertificate(ctx, hosts)
 	if err != nil {
 		return renewal, err
@@ -308,6 +335,10 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 	renewal = findRenewal(secret, hosts)
 	if !time.Now().Before(renewal) { // it would be ordered again at once, and for ever
 		return renewal, errors.New("the CA's certificate does not fit the order, or this node's clock is ahead")
+	}
+
+	if err := i.recordIssue(ctx, hosts, issue{time.Now(), key, renewal}); err != nil {
+		return renewal, err
 	}
 
 	_, err = i.node.Store.Update(ctx, func(tx *raftstore.Tx) error {

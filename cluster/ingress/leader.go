@@ -6,11 +6,13 @@ import (
 	"encoding/json"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -66,22 +68,34 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 }
 
 func (l *leader) keepStatuses(ctx context.Context) error {
+	var holdEnds <-chan time.Time
 	for {
 		select {
 		case <-l.synced:
+		case <-holdEnds:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 
 		began := time.Now()
-		reports, rev, err := l.report()
+		reports, hosts, rev, err := l.report()
 		if err != nil {
 			return err
 		}
 
 		// A report translates all objects, and holds up the feeder.
 		pause := max(10*time.Millisecond, 4*time.Since(began))
+
+		// Before the statuses, so that a route that is Serving has its hosts.
+		if err := l.writeRecords(ctx, hosts); err != nil {
+			return err
+		}
+		if !hosts.nextExpiry.IsZero() {
+			holdEnds = time.After(time.Until(hosts.nextExpiry))
+		}
+
 		reports = slices.DeleteFunc(reports, report.isStored)
+		l.logCertificateProblems(reports)
 		if len(reports) > 0 {
 			if err := l.node.WaitRevision(ctx, rev); err != nil {
 				return err
@@ -95,6 +109,17 @@ func (l *leader) keepStatuses(ctx context.Context) error {
 		}
 
 		retry.Sleep(ctx, pause)
+	}
+}
+
+func (l *leader) logCertificateProblems(reports []report) {
+	for _, r := range reports {
+		for _, problem := range r.status.Problems {
+			if strings.HasPrefix(problem, schema.CertificateProblem) &&
+				!slices.Contains(r.source.stored.Problems, problem) {
+				l.log.Info("an object lacks a certificate", "object", r.source.rowKey, "problem", problem)
+			}
+		}
 	}
 }
 

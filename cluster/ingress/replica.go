@@ -50,9 +50,14 @@ func (r *replica) apply(next rows) {
 	}
 
 	for _, key := range deleted {
+		if key == boundaryRow {
+			_ = r.controller.SetBoundary(nil)
+		}
+
 		if object, isObject := strings.CutPrefix(key, objectRows); isObject {
 			_ = r.controller.DeleteObject(object)
 		}
+
 		if token, isChallenge := strings.CutPrefix(key, challengeRows); isChallenge {
 			delete(r.challenges, token)
 			r.serveChallenges()
@@ -75,6 +80,10 @@ func (r *replica) apply(next rows) {
 
 // setRow ignores the kinds of rows that later versions add.
 func (r *replica) setRow(key string, value json.RawMessage) error {
+	if key == boundaryRow {
+		return r.setBoundary(value)
+	}
+
 	kind, name, _ := strings.Cut(key, "/")
 	switch kind + "/" {
 	case objectRows:
@@ -86,6 +95,14 @@ func (r *replica) setRow(key string, value json.RawMessage) error {
 	}
 
 	return nil
+}
+
+func (r *replica) setBoundary(value json.RawMessage) error {
+	var boundary *kube.Boundary
+	if err := json.Unmarshal(value, &boundary); err != nil {
+		return err
+	}
+	return r.controller.SetBoundary(boundary)
 }
 
 func (r *replica) setObject(key string, value json.RawMessage) error {

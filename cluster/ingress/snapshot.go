@@ -24,6 +24,7 @@ const (
 	serviceRows   = "service/"   // by namespace/name: a serviceRow
 	challengeRows = "challenge/" // by token: a challenge
 	cookieKeyRow  = "cookie-key" // bytes; missing if the application has a key of its own
+	boundaryRow   = "boundary"   // a kube.Boundary with the recorded owners; an earlier version has none
 
 	secretRows = objectRows + "Secret/"
 )

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -28,22 +29,23 @@ type findings struct {
 	warnings  map[string][]clusterparts.FieldError // by nameInMessages
 	routes    map[string]int                       // how many each object has, by its key
 	failures  map[string][]string                  // why those of them fail that do
-	addresses []string                             // that anyGateway stands for
+	hosts     map[string]kube.HostUse
+	addresses []string // that anyGateway stands for
 }
 
-// report returns the statuses as of a revision, and tells the issuer what is wanted. It returns none while the gateway
-// is about to change.
-func (l *leader) report() (reports []report, rev uint64, err error) {
+// report returns the statuses and the records of hosts as of a revision, and tells the issuer what is wanted. It
+// returns none while the gateway is about to change.
+func (l *leader) report() (reports []report, hosts hostPlan, rev uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	if l.isDirty {
-		return nil, 0, nil
+		return nil, hostPlan{}, 0, nil
 	}
 
 	found, err := l.examineRoutes()
 	if err != nil {
-		return nil, 0, err
+		return nil, hostPlan{}, 0, err
 	}
 
 	found.addresses = l.Options.Advertise
@@ -57,11 +59,11 @@ func (l *leader) report() (reports []report, rev uint64, err error) {
 		theirs, isOurs := l.controller.Status(key)
 		status := found.describe(key, s, theirs, isOurs)
 		if isOurs && s.isServed() {
-			status.Problems = append(status.Problems, l.issuer.collectRequests(s.lastValid, wanted)...)
+			status.Problems = append(status.Problems, l.issuer.collectRequests(s.lastValid, found.hosts, wanted)...)
 		}
 		if s.object.Kind() == "IngressClass" && status.Serving && controllerOf(s.manifest) != l.options.ControllerName {
 			status.Serving = false
-			status.Problems = []string{"it is the class of another controller"}
+			status.Problems = []string{schema.OtherControllersClass}
 		}
 
 		for i, problem := range status.Problems {
@@ -77,7 +79,7 @@ func (l *leader) report() (reports []report, rev uint64, err error) {
 	}
 
 	l.issuer.setWanted(wanted)
-	return reports, l.revision, nil
+	return reports, l.hosts.planRecords(found.hosts, time.Now()), l.revision, nil
 }
 
 // explainLockedSecrets corrects the messages of the controller, which is not given these Secrets and so takes them for
@@ -134,6 +136,7 @@ func (f *feeder) examineRoutes() (findings, error) {
 		warnings: map[string][]clusterparts.FieldError{},
 		routes:   map[string]int{},
 		failures: map[string][]string{},
+		hosts:    translation.Hosts,
 	}
 	for _, w := range f.controller.Warnings() {
 		found.warnings[w.Object] = append(found.warnings[w.Object], w)
@@ -150,6 +153,12 @@ func (f *feeder) examineRoutes() (findings, error) {
 		for _, b := range backends {
 			if b.Invalid != "" {
 				found.failures[key] = append(found.failures[key], b.Invalid)
+			}
+			if foreign := f.suspects[b.Service].foreign; len(foreign) > 0 {
+				object := nameInMessages(key)
+				found.warnings[object] = append(found.warnings[object], clusterparts.FieldError{Reason: fmt.Sprintf(
+					"the endpoint %v of Service %s gets no requests: it is no pod or service of that namespace",
+					foreign[0], b.Service)})
 			}
 		}
 	}
@@ -206,7 +215,7 @@ func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus 
 	switch kind := s.object.Kind(); {
 	case kind == "IngressClass" || kind == "ReferenceGrant":
 	case !hasStatus:
-		refuse("its class is that of another controller")
+		refuse(schema.OtherControllersObject)
 	case kind == "Ingress":
 		for _, w := range f.warnings["kube.Options"] { // a port that cannot be bound
 			status.Serving = false
@@ -218,7 +227,7 @@ func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus 
 			refuse("it gets no requests")
 		}
 	case len(conditionsOf(theirs)) == 0:
-		refuse("it leads to no Gateway of this controller")
+		refuse(schema.OtherControllersRoute)
 	}
 
 	if hasStatus {
