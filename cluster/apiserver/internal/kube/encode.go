@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 var encodeBuffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
@@ -30,6 +32,12 @@ func writeValue(b *bytes.Buffer, value any) {
 		writeString(b, v)
 	case int64:
 		b.Write(strconv.AppendInt(b.AvailableBuffer(), v, 10))
+	case bool:
+		b.Write(strconv.AppendBool(b.AvailableBuffer(), v))
+	case json.RawMessage:
+		writeEncoded(b, v)
+	case *metav1.ObjectMeta:
+		writeMeta(b, v)
 	default:
 		writeByReflection(b, v)
 	}
@@ -88,6 +96,64 @@ func writeString(b *bytes.Buffer, text string) {
 	b.WriteByte('"')
 	b.WriteString(text)
 	b.WriteByte('"')
+}
+
+// writeEncoded spares package json the compaction of a value that is compact already.
+func writeEncoded(b *bytes.Buffer, encoded json.RawMessage) {
+	if isCompact(encoded) {
+		b.Write(encoded)
+	} else {
+		writeByReflection(b, encoded)
+	}
+}
+
+// writeMeta writes the managed fields itself. They are the last member of the metadata, and most of its bytes.
+func writeMeta(b *bytes.Buffer, meta *metav1.ObjectMeta) {
+	isUnusual := func(entry metav1.ManagedFieldsEntry) bool { return !isCompact(entry.FieldsV1.GetRawBytes()) }
+	if meta == nil || len(meta.ManagedFields) == 0 || slices.ContainsFunc(meta.ManagedFields, isUnusual) {
+		writeByReflection(b, meta)
+		return
+	}
+
+	others := *meta
+	others.ManagedFields = nil
+	writeByReflection(b, &others)
+	reopenObject(b)
+
+	b.WriteString(`"managedFields":[`)
+	for i, entry := range meta.ManagedFields {
+		if i > 0 {
+			b.WriteByte(',')
+		}
+		writeManagedFields(b, entry)
+	}
+
+	b.WriteString("]}")
+}
+
+func writeManagedFields(b *bytes.Buffer, entry metav1.ManagedFieldsEntry) {
+	first := entry
+	first.FieldsV1 = nil
+	first.Subresource = ""
+	writeByReflection(b, &first)
+	reopenObject(b)
+
+	b.WriteString(`"fieldsV1":`)
+	b.Write(entry.FieldsV1.GetRawBytes())
+	if entry.Subresource != "" {
+		b.WriteString(`,"subresource":`)
+		writeString(b, entry.Subresource)
+	}
+
+	b.WriteByte('}')
+}
+
+// reopenObject lets another member follow in the object that has just been written.
+func reopenObject(b *bytes.Buffer) {
+	b.Truncate(b.Len() - len("}"))
+	if !bytes.HasSuffix(b.Bytes(), []byte("{")) {
+		b.WriteByte(',')
+	}
 }
 
 func writeByReflection(b *bytes.Buffer, value any) {

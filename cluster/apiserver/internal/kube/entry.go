@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"hash/crc32"
+	"slices"
 	"strconv"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -66,7 +67,6 @@ func UID(rowKey string, created raftstore.Revision, part string) types.UID {
 type Entry struct {
 	Meta    *metav1.ObjectMeta
 	Version Version
-	JSON    []byte
 	// Derived means that the object goes with another one, and cannot be deleted by itself.
 	Derived bool
 	// Outdated means that even an update that changes nothing is written, since the row has an earlier form.
@@ -74,7 +74,10 @@ type Entry struct {
 	// Fields has those of Type.Fields, if the view has them at hand.
 	Fields map[string]string
 
-	metaEnd int // in JSON
+	// The JSON is own, with shared before the last ownTail bytes.
+	own, shared []byte
+	ownTail     int
+	metaEnd     int // in own
 }
 
 // NewEntry takes meta over. rev is the newest revision of the keys that can change the object. Each of parts is a JSON
@@ -89,11 +92,24 @@ func NewEntry(meta *metav1.ObjectMeta, rev raftstore.Revision, parts ...[]byte) 
 	e.encodeMeta(meta, VersionOf(rev, NameOf(meta)), size)
 	for _, part := range parts {
 		if len(part) > len("{}") {
-			e.JSON = append(append(e.JSON, ','), part[1:len(part)-1]...)
+			e.own = append(append(e.own, ','), part[1:len(part)-1]...)
 		}
 	}
 
-	e.JSON = append(e.JSON, '}')
+	e.own = append(e.own, '}')
+	return e
+}
+
+// NewSharingEntry is NewEntry for an object that has many of its bytes in common with other objects, as a pod has its
+// spec. before, shared and after together are a JSON object on one line, with all members but the metadata; before
+// begins the first member. The entry refers to shared, which nobody may modify any more, and copies the other two.
+func NewSharingEntry(meta *metav1.ObjectMeta, rev raftstore.Revision, before, shared, after []byte) *Entry {
+	e := &Entry{shared: shared, ownTail: len(after)}
+	e.encodeMeta(meta, VersionOf(rev, NameOf(meta)), len(before)+len(after))
+
+	e.own = append(e.own, ',')
+	e.own = append(e.own, before[len("{"):]...)
+	e.own = append(e.own, after...)
 	return e
 }
 
@@ -113,7 +129,7 @@ func (e *Entry) encodeMeta(meta *metav1.ObjectMeta, v Version, room int) {
 	}
 	encoded := Encode(meta)
 	e.metaEnd = len(metaStart) + len(encoded)
-	e.JSON = append(append(make([]byte, 0, e.metaEnd+room), metaStart...), encoded...)
+	e.own = append(append(make([]byte, 0, e.metaEnd+room), metaStart...), encoded...)
 }
 
 // At returns the entry with another version.
@@ -121,21 +137,40 @@ func (e *Entry) At(v Version) *Entry {
 	if v == e.Version {
 		return e
 	}
-	moved, rest := *e, e.JSON[e.metaEnd:]
+	moved, rest := *e, e.own[e.metaEnd:]
 	moved.encodeMeta(new(*e.Meta), v, len(rest))
-	moved.JSON = append(moved.JSON, rest...)
+	moved.own = append(moved.own, rest...)
 	return &moved
 }
 
+// Parts returns the object's JSON in three parts, without copying them. Some may be empty.
+func (e *Entry) Parts() [3][]byte {
+	cut := len(e.own) - e.ownTail
+	return [3][]byte{e.own[:cut], e.shared, e.own[cut:]}
+}
+
+// JSON returns the encoded object, which the caller must not modify. For an entry that shares bytes, it is a new copy.
+func (e *Entry) JSON() []byte {
+	if len(e.shared) == 0 {
+		return e.own
+	}
+
+	parts := e.Parts()
+	return slices.Concat(parts[:]...)
+}
+
+// Size returns the length of the object's JSON in bytes.
+func (e *Entry) Size() int { return len(e.own) + len(e.shared) }
+
 // MetaJSON returns Meta as it is encoded.
-func (e *Entry) MetaJSON() []byte { return e.JSON[len(metaStart):e.metaEnd] }
+func (e *Entry) MetaJSON() []byte { return e.own[len(metaStart):e.metaEnd] }
 
 // Object returns a copy that the caller owns, or nil for nil.
 func (e *Entry) Object() *Object {
 	if e == nil {
 		return nil
 	}
-	o, _ := Decode(e.JSON) // it was encoded
+	o, _ := Decode(e.JSON()) // it was encoded
 	return o
 }
 
@@ -145,6 +180,6 @@ func Typed[T any](e *Entry) *T {
 		return nil
 	}
 	typed := new(T)
-	_ = kjson.UnmarshalCaseSensitivePreserveInts(e.JSON, typed) // it skips a field of another type
+	_ = kjson.UnmarshalCaseSensitivePreserveInts(e.JSON(), typed) // it skips a field of another type
 	return typed
 }

@@ -9,7 +9,6 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/runtime"
 	kjson "sigs.k8s.io/json"
 )
 
@@ -54,23 +53,6 @@ func SetField(o *Object, value any, path ...string) {
 	} else {
 		_ = unstructured.SetNestedField(o.Object, value, path...) // below what is no object, there is no such field
 	}
-}
-
-// As converts a normalized object to its Go type. It returns nil for nil.
-func As[T any](o *Object) *T {
-	if o == nil {
-		return nil
-	}
-	typed := new(T)
-	// Normalize has refused what does not convert.
-	_ = runtime.DefaultUnstructuredConverter.FromUnstructured(o.Object, typed)
-	return typed
-}
-
-// From converts a pointer to one of Kubernetes' Go types.
-func From(typed any) *Object {
-	fields, _ := runtime.DefaultUnstructuredConverter.ToUnstructured(typed) // those all convert
-	return &Object{Object: fields}
 }
 
 // MetaOf returns a copy of a normalized object's metadata.

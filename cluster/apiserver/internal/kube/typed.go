@@ -27,7 +27,7 @@ func TypeOf(version schema.GroupVersion, zero runtime.Object, setDefaults func(r
 				setDefaults(value)
 			}
 
-			o.Object, err = runtime.DefaultUnstructuredConverter.ToUnstructured(value)
+			o.Object, err = ToMembers(value)
 			return unknown, err
 		},
 	}

@@ -102,17 +102,21 @@ func (c *call) sendEntry(code int, e *kube.Entry) error {
 	if c.scale != nil {
 		return c.sendJSON(code, kube.Encode(scaleOf(c.scale, e.Object()).Object))
 	}
-	return c.sendJSON(code, c.encodeEntry(e, true))
+	return c.sendJSON(code, c.appendEntry(nil, e, true)...)
 }
 
-func (c *call) encodeEntry(e *kube.Entry, withColumns bool) []byte {
+// appendEntry appends the parts of an object in the format that the client wants.
+func (c *call) appendEntry(parts [][]byte, e *kube.Entry, withColumns bool) [][]byte {
 	if c.format.isTable {
-		return c.encodeTable([]*kube.Entry{e}, metav1.ListMeta{ResourceVersion: e.Meta.ResourceVersion}, withColumns)
+		meta := metav1.ListMeta{ResourceVersion: e.Meta.ResourceVersion}
+		return append(parts, c.encodeTable([]*kube.Entry{e}, meta, withColumns))
 	}
 	if c.format.isPartial {
-		return c.encodeMetadata(e)
+		return append(parts, c.encodeMetadata(e))
 	}
-	return e.JSON
+
+	whole := e.Parts()
+	return append(parts, whole[:]...)
 }
 
 func (c *call) encodeMetadata(e *kube.Entry) []byte {
@@ -132,7 +136,7 @@ func (c *call) sendList(entries []*kube.Entry, meta metav1.ListMeta) error {
 	}
 
 	const head = `{"kind":%q,"apiVersion":%q,"metadata":%s,"items":[`
-	parts := make([][]byte, 0, 2*len(entries)+2)
+	parts := make([][]byte, 0, 4*len(entries)+2)
 	parts = append(parts, fmt.Appendf(nil, head, kind, apiVersion, kube.Encode(meta)))
 
 	comma := []byte(",")
@@ -140,7 +144,7 @@ func (c *call) sendList(entries []*kube.Entry, meta metav1.ListMeta) error {
 		if i > 0 {
 			parts = append(parts, comma)
 		}
-		parts = append(parts, c.encodeEntry(e, false))
+		parts = c.appendEntry(parts, e, false)
 	}
 
 	return c.sendJSON(http.StatusOK, append(parts, []byte("]}"))...)
@@ -171,7 +175,7 @@ func (c *call) encodeTable(entries []*kube.Entry, meta metav1.ListMeta, withColu
 		}
 
 		if include := c.q.Query.Get("includeObject"); include == "Object" {
-			row.Object.Raw = e.JSON
+			row.Object.Raw = e.JSON()
 		} else if include != "None" {
 			row.Object.Raw = c.encodeMetadata(e)
 		}

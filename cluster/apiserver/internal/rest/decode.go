@@ -160,7 +160,7 @@ func decodeProtobuf(data []byte, into runtime.Object) (*kube.Object, error) {
 	}
 
 	into.GetObjectKind().SetGroupVersionKind(envelope.GroupVersionKind())
-	members, err := runtime.DefaultUnstructuredConverter.ToUnstructured(into)
+	members, err := kube.ToMembers(into)
 	if err != nil {
 		return nil, err
 	}

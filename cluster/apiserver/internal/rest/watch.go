@@ -199,7 +199,7 @@ func (s *eventStream) selectEntry(ctx context.Context, e *kube.Entry) (*kube.Ent
 }
 
 func (s *eventStream) addEntry(eventType string, e *kube.Entry) {
-	s.addEvent(eventType, s.encodeEntry(e, !s.hasColumns))
+	s.addEvent(eventType, s.appendEntry(make([][]byte, 0, 3), e, !s.hasColumns)...)
 	s.hasColumns = true
 }
 
@@ -211,11 +211,14 @@ func (s *eventStream) addBookmark(v kube.Version, annotations map[string]string)
 	}
 }
 
-func (s *eventStream) addEvent(eventType string, object []byte) {
+func (s *eventStream) addEvent(eventType string, object ...[]byte) {
 	s.unsent = append(s.unsent, `{"type":"`...)
 	s.unsent = append(s.unsent, eventType...)
 	s.unsent = append(s.unsent, `","object":`...)
-	s.unsent = append(s.unsent, object...)
+	for _, part := range object {
+		s.unsent = append(s.unsent, part...)
+	}
+
 	s.unsent = append(s.unsent, "}\n"...)
 	if len(s.unsent) >= flushBytes {
 		s.flushEvents()

@@ -53,18 +53,25 @@ func (s *Store) Scan(
 
 		prefix := kube.Name{Namespace: namespace}.String()
 		r := s.readerAt(ctx, rev)
+		seen, prefetchAt := 0, minPrefetch
 		all.Ascend(max(prefix, from), func(key string, slot *atomic.Pointer[kube.Entry]) bool {
 			if !strings.HasPrefix(key, prefix) {
 				return false
 			}
 
+			// The scan reads as far ahead as it has come, so a caller that stops wastes at most half of the work.
+			seen++
+			if slot.Load() == nil && seen >= prefetchAt {
+				count := min(seen, maxPrefetch)
+				s.prefetch(ctx, v, rev, findEmptySlots(all, prefix, key, count))
+				prefetchAt = seen + count
+			}
+
 			if slot.Load() == nil {
-				e, err := r.readEntry(v, kube.ParseName(key))
-				if err != nil {
+				if err := r.fillSlot(v, keyedSlot{key, slot}); err != nil {
 					yield(nil, err)
 					return false
 				}
-				slot.Store(cmp.Or(e, absent))
 			}
 
 			return slot.Load() == absent || yield(slot.Load(), nil)

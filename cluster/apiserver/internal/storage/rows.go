@@ -93,7 +93,7 @@ type Side struct {
 func ReadSide(r kube.Reader, row raftstore.KV, name kube.Name) (s Side) {
 	kv, found := r.Get(SidePrefix + row.Key)
 	ofEarlierRow := kv.Mod != 0 && kv.Mod < row.Create
-	if found && !ofEarlierRow && json.Unmarshal(kv.Value, &s) == nil {
+	if found && !ofEarlierRow && s.decode(kv.Value) == nil {
 		s.Revision = kv.Mod
 	}
 	s.Metadata.Namespace = name.Namespace
@@ -102,8 +102,51 @@ func ReadSide(r kube.Reader, row raftstore.KV, name kube.Name) (s Side) {
 	return s
 }
 
+// decode takes the managed fields and Rest as they are. They are most of a side row, and stay encoded.
+func (s *Side) decode(row []byte) error {
+	remainder, objects, ok := kube.CutObjects(row, "fieldsV1", "rest")
+	if ok && json.Unmarshal(remainder, s) == nil && s.putBack(objects) {
+		return nil
+	}
+
+	*s = Side{}
+	return json.Unmarshal(row, s)
+}
+
+// putBack reports whether the objects that were cut out of the row are those that PutTx writes.
+func (s *Side) putBack(objects [][]byte) bool {
+	entries := s.Metadata.ManagedFields
+	if string(s.Rest) == "{}" && len(objects) > 0 {
+		s.Rest = objects[len(objects)-1]
+		objects = objects[:len(objects)-1]
+	}
+
+	if len(objects) != len(entries) {
+		return false
+	}
+
+	for i, fields := range objects {
+		entries[i].FieldsV1 = metav1.NewFieldsV1(string(fields))
+	}
+
+	return true
+}
+
 // PutTx stores the side row beside a row.
 func (s Side) PutTx(tx *raftstore.Tx, rowKey string) {
 	s.Metadata = *withoutIdentity(s.Metadata)
-	tx.Put(SidePrefix+rowKey, kube.Encode(s))
+	tx.Put(SidePrefix+rowKey, s.encode())
+}
+
+// encode returns what package json would, without compacting the parts that are encoded already.
+func (s Side) encode() []byte {
+	members := map[string]any{"metadata": &s.Metadata}
+	if s.Puts > 0 {
+		members["puts"] = s.Puts
+	}
+	if len(s.Rest) > 0 {
+		members["rest"] = s.Rest
+	}
+
+	return kube.Encode(members)
 }

@@ -122,11 +122,11 @@ func (s *Store) eventsOf(ctx context.Context, f *feed, step *step) ([]Event, err
 
 		events = appendEvents(events, kube.VersionOf(step.rev, name), old, now)
 		if cmp.Or(now, old) != nil {
-			bytes += 2 * len(cmp.Or(now, old).JSON)
+			bytes += 2 * cmp.Or(now, old).Size()
 		}
 
 		known[name] = now
-		if now == nil || len(now.JSON) > maxRecentBytes {
+		if now == nil || now.Size() > maxRecentBytes {
 			delete(known, name)
 		}
 	}

@@ -1,0 +1,141 @@
+package kube
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+)
+
+// CutObjects returns data with "{}" in place of each object that is the value of a member with one of the names, and
+// returns those objects in their order. The objects are slices of data. CutObjects spares package json the large values
+// that a caller only passes on, which package json would scan twice and several times as slowly.
+//
+// ok is false unless data is valid JSON without spaces between its tokens, such as [Encode] returns.
+func CutObjects(data []byte, names ...string) (remainder []byte, objects [][]byte, ok bool) {
+	s := compactScanner{data: data, names: names}
+	if !s.skipValue(0) || s.at != len(data) {
+		return nil, nil, false
+	}
+
+	return append(s.remainder, data[s.copied:]...), s.objects, true
+}
+
+// isCompact reports whether data is valid JSON without spaces between its tokens.
+func isCompact(data []byte) bool {
+	s := compactScanner{data: data}
+	return s.skipValue(0) && s.at == len(data)
+}
+
+// compactScanner validates JSON without spaces. Each method that skips reports whether it has found what it skips.
+type compactScanner struct {
+	data []byte
+	at   int
+
+	names     []string // of the members to cut out
+	objects   [][]byte
+	remainder []byte
+	copied    int // the part of data that remainder stands for
+}
+
+func (s *compactScanner) skipByte(c byte) bool {
+	if s.at == len(s.data) || s.data[s.at] != c {
+		return false
+	}
+
+	s.at++
+	return true
+}
+
+func (s *compactScanner) skipValue(depth int) bool {
+	if s.at == len(s.data) || depth > 2*MaxDepth {
+		return false
+	}
+
+	switch s.data[s.at] {
+	case '"':
+		return s.skipString()
+	case '{':
+		return s.skipSequence('}', depth, (*compactScanner).skipMember)
+	case '[':
+		return s.skipSequence(']', depth, (*compactScanner).skipValue)
+	}
+
+	began := s.at
+	for s.at < len(s.data) && strings.IndexByte("0123456789+-.Eaeflnrstu", s.data[s.at]) >= 0 {
+		s.at++
+	}
+
+	return json.Valid(s.data[began:s.at])
+}
+
+// skipSequence begins at the opening bracket of an object or a list.
+func (s *compactScanner) skipSequence(end byte, depth int, skipElement func(*compactScanner, int) bool) bool {
+	s.at++
+	if s.skipByte(end) {
+		return true
+	}
+
+	for skipElement(s, depth+1) {
+		if !s.skipByte(',') {
+			return s.skipByte(end)
+		}
+	}
+
+	return false
+}
+
+func (s *compactScanner) skipMember(depth int) bool {
+	nameAt := s.at
+	if !s.skipString() || !s.skipByte(':') {
+		return false
+	}
+
+	valueAt := s.at
+	name := s.data[nameAt+len(`"`) : valueAt-len(`":`)]
+	isObject := valueAt < len(s.data) && s.data[valueAt] == '{'
+	if !isObject || !slices.ContainsFunc(s.names, func(wanted string) bool { return wanted == string(name) }) {
+		return s.skipValue(depth)
+	}
+
+	names := s.names
+	s.names = nil // nothing is cut out of an object that is cut out
+	isValid := s.skipValue(depth)
+	s.names = names
+
+	s.objects = append(s.objects, s.data[valueAt:s.at:s.at])
+	s.remainder = append(append(s.remainder, s.data[s.copied:valueAt]...), "{}"...)
+	s.copied = s.at
+	return isValid
+}
+
+func (s *compactScanner) skipString() bool {
+	if !s.skipByte('"') {
+		return false
+	}
+
+	data := s.data
+	for i := s.at; i < len(data); i++ {
+		switch c := data[i]; {
+		case c == '"':
+			s.at = i + 1
+			return true
+		case c < ' ':
+			return false
+		case c == '\\':
+			if !beginsWithEscape(data[i+1:]) {
+				return false
+			}
+			i++
+		}
+	}
+
+	return false
+}
+
+// beginsWithEscape reports whether text may follow a backslash in a string.
+func beginsWithEscape(text []byte) bool {
+	if len(text) >= len("u0000") && text[0] == 'u' {
+		return strings.Trim(string(text[1:5]), "0123456789abcdefABCDEF") == ""
+	}
+	return len(text) > 0 && strings.IndexByte(`"\/bfnrt`, text[0]) >= 0
+}

@@ -1,0 +1,79 @@
+package kube
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"testing"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+)
+
+func TestCutObjects(t *testing.T) {
+	for data, want := range map[string]string{
+		`{"a":{"b":1},"c":[{"a":{"a":{}}}]}`: `{"a":{},"c":[{"a":{}}]} [{"b":1} {"a":{}}] true`,
+		`{"a":"{}","b":{"a":[{}]},"aa":{}}`:  `{"a":"{}","b":{"a":[{}]},"aa":{}} [] true`,
+		`{"b":"\"a\":{}"}`:                   `{"b":"\"a\":{}"} [] true`,
+		`{"a":{"b":}}`:                       ` [] false`,
+		`{"a": {}}`:                          ` [] false`,
+	} {
+		remainder, objects, ok := CutObjects([]byte(data), "a")
+		if got := fmt.Sprintf("%s %s %v", remainder, objects, ok); got != want {
+			t.Errorf("%s: got %s, want %s", data, got, want)
+		}
+	}
+}
+
+func FuzzCutObjects(f *testing.F) {
+	for _, seed := range []string{
+		`{"a":{"b":[1,-2.5e+3,true,false,null,"\u00e9\n\\"]},"c":{}}`, `[]`, `""`, ``, `{`, `[1,]`, `{"a"}`, `{"a":`,
+		`{"a":1,}`, `01`, `1.`, `nul`, `"\x"`, `"\u12g4"`, `"\u12`, `"\`, "\"\n\"", `{}{}`, `[1 ]`, `{1:2}`, `[}`,
+	} {
+		f.Add([]byte(seed))
+	}
+
+	f.Fuzz(func(t *testing.T, data []byte) {
+		var compacted bytes.Buffer
+		want := json.Compact(&compacted, data) == nil && bytes.Equal(compacted.Bytes(), data)
+
+		remainder, _, ok := CutObjects(data, "a")
+		if ok != want && len(data) < 2*MaxDepth || ok && !json.Valid(remainder) {
+			t.Errorf("%q: got %q and %v", data, remainder, ok)
+		}
+	})
+}
+
+func TestMetadataIsEncodedAsByPackageJSON(t *testing.T) {
+	fields := metav1.NewFieldsV1(`{"f:a":{"k:{\"name\":\"b\"}":{}}}`)
+	whole := metav1.ManagedFieldsEntry{Manager: "m", Time: new(metav1.Now()), FieldsV1: fields, Subresource: "status"}
+
+	for _, meta := range []*metav1.ObjectMeta{
+		nil,
+		{},
+		{ManagedFields: []metav1.ManagedFieldsEntry{{FieldsV1: fields}}},
+		{Name: "{", Finalizers: []string{"f"}, ManagedFields: []metav1.ManagedFieldsEntry{whole, whole}},
+		{ManagedFields: []metav1.ManagedFieldsEntry{whole, {Manager: "without fields"}}},
+		{ManagedFields: []metav1.ManagedFieldsEntry{{FieldsV1: metav1.NewFieldsV1("{\n}")}}},
+	} {
+		want, err := json.Marshal(meta)
+		if got := Encode(meta); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("got %s, want %s, %v", got, want, err)
+		}
+	}
+}
+
+func TestSharingEntryIsLikeAWholeOne(t *testing.T) {
+	before, shared, after := `{"kind":"Pod","spec":`, []byte(`{"a":1`), `,"b":2},"status":{}}`
+	sharing := NewSharingEntry(&metav1.ObjectMeta{Name: "p"}, 7, []byte(before), shared, []byte(after))
+	whole := NewEntry(&metav1.ObjectMeta{Name: "p"}, 7, []byte(before+string(shared)+after))
+
+	for _, version := range []Version{whole.Version, 0, 1 << 40} {
+		got, want := sharing.At(version), whole.At(version)
+		if !bytes.Equal(got.JSON(), want.JSON()) || got.Size() != len(want.JSON()) {
+			t.Errorf("got %s of %d bytes, want %s", got.JSON(), got.Size(), want.JSON())
+		}
+		if &got.Parts()[1][0] != &shared[0] {
+			t.Errorf("the entry at version %v has a copy of the shared bytes", version)
+		}
+	}
+}
