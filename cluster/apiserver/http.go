@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rest"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -180,15 +181,16 @@ func (w *wiring) routeRequest(out http.ResponseWriter, r *http.Request, q *kube.
 		return w.watchWhileInTouch(out, r, q, serve)
 	}
 
-	return serve(out, r, q)
+	return w.requests.compression.Serve(out, r, q, serve)
 }
 
-// requests counts the requests. It lets Close wait for those that came through Server.Handler or have taken their
-// connection over.
+// requests has what the requests share. It counts them, and lets Close wait for those that came through Server.Handler
+// or have taken their connection over.
 type requests struct {
 	all, refused, failed atomic.Uint64
 	streams              atomic.Int64
 	running              sync.WaitGroup
+	compression          rest.Compression
 
 	mu     sync.Mutex
 	closed bool

@@ -272,7 +272,7 @@ func (c *call) readDeleteOptions() (how metav1.DeleteOptions, _ error) {
 		return how, err
 	}
 
-	if len(data) == 0 {
+	if len(data) == 0 || string(data) == "null" { // generated clients send that for no options
 		err = metav1.Convert_url_Values_To_v1_DeleteOptions(&c.q.Query, &how, nil)
 	} else {
 		o, _, undecodable := decodeBody(media, data, func() runtime.Object { return &metav1.DeleteOptions{} })

@@ -2,12 +2,9 @@ package rest
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"strings"
 
-	jsonpatch "github.com/evanphx/json-patch/v5"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/strategicpatch"
@@ -15,8 +12,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
-
-const maxPatchOperations = 10_000
 
 // patcher changes an object that it owns.
 type patcher func(*kube.Object) (*kube.Object, error)
@@ -78,6 +73,10 @@ func parsePatch(t *kube.Type, media types.PatchType, data []byte) (_ patcher, du
 		return nil, nil, err
 	}
 
+	// The URL says what is patched. Clients send a whole Deployment to its scale, or a manifest of an earlier version.
+	delete(patch.Object, "kind")
+	delete(patch.Object, "apiVersion")
+
 	apply := func(o *kube.Object) (_ *kube.Object, err error) {
 		if media == types.MergePatchType {
 			o.Object = mergeMembers(o.Object, patch.DeepCopy().Object)
@@ -112,27 +111,4 @@ func mergeMembers(target any, patch map[string]any) map[string]any {
 	}
 
 	return members
-}
-
-func parseJSONPatch(data []byte) (patcher, error) {
-	operations, err := jsonpatch.DecodePatch(data)
-	if err != nil {
-		return nil, badRequest("the patch cannot be decoded: %.1000v", err)
-	}
-	if len(operations) > maxPatchOperations {
-		return nil, apierrors.NewRequestEntityTooLargeError(
-			fmt.Sprintf("the patch has %d operations; it must have at most %d", len(operations), maxPatchOperations),
-		)
-	}
-
-	return func(o *kube.Object) (*kube.Object, error) {
-		patched, err := operations.ApplyWithOptions(kube.Encode(o.Object), &jsonpatch.ApplyOptions{
-			SupportNegativeIndices:   true,
-			AccumulatedCopySizeLimit: maxBodyBytes,
-		})
-		if err == nil {
-			o, _, err = decodeJSON(patched)
-		}
-		return o, err
-	}, nil
 }

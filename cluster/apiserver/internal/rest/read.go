@@ -107,7 +107,12 @@ func (c *call) findCursor(ctx context.Context) (at cursor, err error) {
 		if data, err := base64.RawURLEncoding.DecodeString(token); err != nil || json.Unmarshal(data, &at) != nil {
 			return at, badRequest("continue is not a token of this server's")
 		}
-		err = c.awaitReplica(ctx, at.Revision)
+
+		if at.Revision == 0 {
+			err = c.Registry.Sync(ctx)
+		} else {
+			err = c.awaitReplica(ctx, at.Revision)
+		}
 	} else {
 		var version kube.Version
 		version, err = c.awaitVersion(ctx)
@@ -140,9 +145,13 @@ func (c *call) findObjects(ctx context.Context) (found []*kube.Entry, meta metav
 	}
 
 	at, err := c.findCursor(ctx)
-	isStale := err == nil && at.Revision < c.Registry.Revision() && time.Since(time.Unix(at.Began, 0)) > cursorLifetime
+	isStale := err == nil && time.Since(time.Unix(at.Began, 0)) > cursorLifetime
 	if err == nil && !isStale {
 		found, meta, err = c.readPage(ctx, selector, at, limit)
+	}
+
+	if isStale && at.Revision == c.Registry.Revision() {
+		c.leaveExpiredRevision(ctx)
 	}
 
 	if isStale || kube.IsCompacted(err) && at.From != "" {
@@ -152,6 +161,16 @@ func (c *call) findObjects(ctx context.Context) (found []*kube.Entry, meta metav
 	}
 
 	return found, meta, err
+}
+
+// leaveExpiredRevision keeps an idle store from continuing a list at the very revision that it has called expired.
+// Kubernetes writes to its store every five minutes, so its clients never see that. Here only such a list costs a
+// write.
+func (c *call) leaveExpiredRevision(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, maxLag)
+	defer cancel()
+
+	_ = c.Registry.Advance(ctx, cursorLifetime) // the token has expired all the same
 }
 
 // maxRemaining bounds the objects that are read only to be counted.

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/gorilla/websocket"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -30,6 +31,7 @@ const (
 type eventStream struct {
 	*call
 	selector   *selector
+	send       func(lines []byte) error
 	unsent     []byte
 	hasColumns bool
 	bookmarked time.Time
@@ -59,14 +61,30 @@ func (c *call) watchObjects(ctx context.Context) error {
 	}
 
 	c.sendWarnings()
-	c.w.Header().Set("Content-Type", "application/json")
+	s := &eventStream{call: c, selector: selector, send: c.writeLines, bookmarked: time.Now()}
+	if !websocket.IsWebSocketUpgrade(c.r) {
+		c.w.Header().Set("Content-Type", "application/json")
+		s.sendAll(ctx, initial, after)
+		return nil
+	}
 
-	s := &eventStream{call: c, selector: selector, bookmarked: time.Now()}
+	ctx, socket, err := acceptEventSocket(ctx, c.w, c.r)
+	if err != nil {
+		return err
+	}
+	defer socket.close()
+
+	s.send = socket.sendEvents
+	s.sendAll(ctx, initial, after)
+	return nil
+}
+
+func (s *eventStream) sendAll(ctx context.Context, initial []*kube.Entry, after kube.Version) {
 	for _, e := range initial {
 		s.addEntry("ADDED", e)
 	}
 
-	if c.q.Flag("sendInitialEvents") {
+	if s.q.Flag("sendInitialEvents") {
 		s.addBookmark(after, map[string]string{metav1.InitialEventsAnnotationKey: "true"})
 	}
 
@@ -76,7 +94,6 @@ func (c *call) watchObjects(ctx context.Context) error {
 	}
 
 	s.flushEvents()
-	return nil
 }
 
 func (c *call) beginWatch(
@@ -227,7 +244,7 @@ func (s *eventStream) addEvent(eventType string, object ...[]byte) {
 
 func (s *eventStream) flushEvents() {
 	if s.broken == nil {
-		s.broken = s.writeUnsent()
+		s.broken = s.send(s.unsent)
 	}
 
 	s.unsent = s.unsent[:0]
@@ -236,11 +253,12 @@ func (s *eventStream) flushEvents() {
 	}
 }
 
-func (s *eventStream) writeUnsent() error {
-	out := http.NewResponseController(s.w)
+// writeLines sends events in the body of the answer.
+func (c *call) writeLines(lines []byte) error {
+	out := http.NewResponseController(c.w)
 	_ = out.SetWriteDeadline(time.Now().Add(stallTimeout)) // an application's own server may have no deadlines
 
-	if _, err := s.w.Write(s.unsent); err != nil {
+	if _, err := c.w.Write(lines); err != nil {
 		return err
 	}
 	if err := out.Flush(); err != nil {

@@ -102,6 +102,16 @@ func ReadSide(r kube.Reader, row raftstore.KV, name kube.Name) (s Side) {
 	return s
 }
 
+// IsBeingDeleted reports whether the object of a row has a deletionTimestamp. side is its side row, and may be zero.
+func IsBeingDeleted(row, side raftstore.KV) bool {
+	if side.Mod < row.Create || !bytes.Contains(side.Value, []byte(`"deletionTimestamp"`)) {
+		return false
+	}
+
+	var s Side
+	return s.decode(side.Value) == nil && s.Metadata.DeletionTimestamp != nil
+}
+
 // decode takes the managed fields and Rest as they are. They are most of a side row, and stay encoded.
 func (s *Side) decode(row []byte) error {
 	remainder, objects, ok := kube.CutObjects(row, "fieldsV1", "rest")
