@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
@@ -38,6 +39,14 @@ type Config struct {
 	Audit io.Writer
 	// Limits bound the load that one client can cause. The zero value has defaults.
 	Limits Limits
+	// Issuer sets the names under which services outside the cluster verify the tokens of service accounts. Default:
+	// the cluster keeps the Issuer that it has.
+	Issuer Issuer
+	// CutOffGrace is the longest time for which the server accepts logins after it has lost touch with the majority of
+	// the servers, and so with revocations and changes of roles. Afterwards the server answers with the status 503 and
+	// ends its streams, except for health checks and for the members of "system:masters" that Authenticate identifies.
+	// CutOffGrace must be at least 1 s. Default: 30 s or the node's Failover, whichever is longer.
+	CutOffGrace time.Duration
 
 	// Kinds are tables of the application that are served as kinds of the API: see [KindOf]. Default: none.
 	Kinds []Kind

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	kubevalidation "k8s.io/apimachinery/pkg/util/validation"
 
@@ -30,7 +32,57 @@ type Limits struct {
 	AnonymousConnections int
 }
 
+// Issuer has the names under which services outside the cluster, such as a cloud's identity federation, know the issuer
+// of the tokens of service accounts. Each name is an https URL of at most 2,048 bytes, without a user or a fragment.
+//
+// A cluster has one Issuer. A server that starts with an Issuer that is not zero sets that Issuer for all servers. The
+// API goes on accepting the tokens of a former Issuer until they expire.
+type Issuer struct {
+	// URL is the claim "iss" of new tokens, and their default audience. A verifier expects the discovery document at
+	// URL + "/.well-known/openid-configuration". URL must have no query. Default:
+	// "https://kubernetes.default.svc.cluster.local", with the cluster's own domain.
+	URL string
+	// KeysURL is the "jwks_uri" of the discovery document, where a verifier fetches the public key. Default: URL +
+	// "/openid/v1/jwks".
+	KeysURL string
+}
+
+func (i Issuer) check(errs *validation.FieldErrors) {
+	const reason = "is %.80q; must be an https URL of at most 2048 bytes, without %s"
+	if i.URL != "" && (!isPublicURL(i.URL) || strings.Contains(i.URL, "?")) {
+		errs.Addf("Issuer.URL", reason, i.URL, "a user, a query or a fragment")
+	}
+	if i.KeysURL != "" && !isPublicURL(i.KeysURL) {
+		errs.Addf("Issuer.KeysURL", reason, i.KeysURL, "a user or a fragment")
+	}
+}
+
+func isPublicURL(text string) bool {
+	if len(text) > 2048 || !strings.HasPrefix(text, "https://") || strings.ContainsAny(text, "# ") {
+		return false
+	}
+
+	parsed, err := url.Parse(text)
+	return err == nil && parsed.Hostname() != "" && parsed.User == nil
+}
+
+func (cfg *Config) checkCutOffGrace(errs *validation.FieldErrors) {
+	if cfg.CutOffGrace == 0 {
+		cfg.CutOffGrace = 30 * time.Second
+		if cfg.Node != nil {
+			cfg.CutOffGrace = max(cfg.CutOffGrace, cfg.Node.Config().Failover)
+		}
+	}
+
+	if cfg.CutOffGrace < time.Second {
+		errs.Addf("CutOffGrace", "is %v; must be at least 1s", cfg.CutOffGrace)
+	}
+}
+
 func (cfg *Config) checkAccess(errs *validation.FieldErrors) {
+	cfg.Issuer.check(errs)
+	cfg.checkCutOffGrace(errs)
+
 	check := func(name string, limit *int, byDefault int) {
 		*limit = cmp.Or(*limit, byDefault)
 		if *limit < -1 || *limit > 1_000_000 {

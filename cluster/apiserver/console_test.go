@@ -150,7 +150,10 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 }
 
 func TestConsoleAnswersWithoutAMajority(t *testing.T) {
-	servertest.Run(t, consoleConfig(3), func(t *testing.T, c *servertest.Cluster) {
+	cfg := consoleConfig(3)
+	cfg.Server = func(cfg *apiserver.Config) { cfg.CutOffGrace = time.Hour }
+
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
 		grantInDefault(c, "reader", `{apiGroups: [""], resources: [pods], verbs: [list]}`)
 		token, err := c.Server.Token(t.Context(), apiserver.User{Name: "reader"}, time.Hour)
 		c.Partition("n1")

@@ -33,6 +33,14 @@ func (w *wiring) followMajority(ctx context.Context) error {
 	return nil
 }
 
+// syncReplica is the proof that the server is not cut off.
+func (w *wiring) syncReplica(ctx context.Context) error {
+	if w.node.Store.Stats().DiskFull { // it is the only voter, so nothing can have been written elsewhere
+		return nil
+	}
+	return w.registry.Sync(ctx)
+}
+
 // chooseTimeout spares a client the wait for a majority that has long been missing.
 func (w *wiring) chooseTimeout() time.Duration {
 	if w.inTouch.Load().ctx.Err() != nil && w.node.Store.Stats().Leader == "" {

@@ -29,14 +29,16 @@ func (w *wiring) wireAccess() error {
 	store := w.node.Store
 	limits := w.cfg.Limits
 	w.issuer = &authn.Issuer{
-		Keys: &pki.Keys{Store: store, Vault: w.node.Secrets},
-		URL:  "https://" + authn.ServiceName(w.node.Zone),
+		Keys:    &pki.Keys{Store: store, Vault: w.node.Secrets},
+		URL:     "https://" + authn.ServiceName(w.node.Zone),
+		Secrets: w.node.Secrets,
 	}
 	w.routes[".well-known"] = w.issuer.ServeDiscovery
 	w.routes["openid"] = w.issuer.ServeDiscovery
 	roles := rbac.New(r, w.types)
 	g := &guard.Guard{
 		Issuer:       w.issuer,
+		Replica:      &guard.Replica{Sync: w.syncReplica, Grace: w.cfg.CutOffGrace},
 		Authorize:    roles.Authorize,
 		Authenticate: w.askApplication,
 		Audit:        audit.New(w.cfg.Audit, w.cfg.Logger),
@@ -47,6 +49,7 @@ func (w *wiring) wireAccess() error {
 
 	w.tls = w.issuer.ServerTLS(filepath.Join(w.node.Config().Dir, "apiserver.pem"), w.listHosts)
 	w.guard = g.Serve
+	w.loops["proof of the majority"] = g.Replica.KeepProven
 	w.roles = roles
 	w.authorize = roles.Authorize
 	r.Validate = append(r.Validate, audit.NameObject, roles.RefuseEscalation)
@@ -74,6 +77,11 @@ func (w *wiring) wireAccess() error {
 		return store.WaitRevision(ctx, rev)
 	})
 
+	if w.cfg.Issuer != (Issuer{}) {
+		publish := func(ctx context.Context) error { return w.issuer.Publish(ctx, authn.Public(w.cfg.Issuer)) }
+		w.defaults = append(w.defaults, publish)
+	}
+
 	return nil
 }
 
@@ -93,6 +101,10 @@ func (w *wiring) wireAccounts() *accounts.Accounts {
 	r.InTransaction = append(r.InTransaction, func(tx *raftstore.Tx, c *kube.Change) error {
 		return a.FurnishNew(w.life, tx, c)
 	})
+
+	secrets := &accounts.TokenSecrets{Issuer: w.issuer, Registry: r, Types: w.types, Logger: w.cfg.Logger}
+	r.Validate = append(r.Validate, secrets.Check)
+	w.controllers["Secrets of tokens"] = secrets.Keep
 
 	w.controllers["default accounts"] = a.KeepFurnished
 	w.controllers["the API's service"] = a.KeepService

@@ -14,17 +14,19 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/pki"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // The names that Kubernetes gives a meaning.
 const (
-	Masters       = "system:masters"
-	Authenticated = "system:authenticated"
-	Anonymous     = "system:anonymous"
-	AccountPrefix = "system:serviceaccount:" // namespace:name follows
-	ExtraPrefix   = "authentication.kubernetes.io/"
+	Masters         = "system:masters"
+	Authenticated   = "system:authenticated"
+	Anonymous       = "system:anonymous"
+	Unauthenticated = "system:unauthenticated"
+	AccountPrefix   = "system:serviceaccount:" // namespace:name follows
+	ExtraPrefix     = "authentication.kubernetes.io/"
 )
 
 // RevokedPrefix begins an empty row for each user who has been revoked. A credential carries the revision that this row
@@ -45,16 +47,21 @@ type Credential struct {
 	Ends      time.Time
 	Audiences []string // of a token
 
+	isForAPI   bool // although Audiences may have none of the API's present names
 	keyID      string
 	revocation raftstore.Revision
 	bound      []*binding
+	stored     *secretBinding // nil unless a Secret has the token
 }
 
 // Issuer is safe for concurrent use.
 type Issuer struct {
 	*pki.Keys
-	// URL names it in tokens, and is their audience by default.
+	// URL is the API's name within the cluster. It is always an audience of the API, and names the issuer unless the
+	// cluster has another name for that: see [Issuer.Publish].
 	URL string
+	// Secrets are needed only to verify credentials.
+	Secrets *state.Secrets
 
 	mu       sync.Mutex
 	verified map[digest]*Credential
@@ -136,6 +143,10 @@ func (i *Issuer) Check(ctx context.Context, c *Credential) error {
 		if err := i.checkBinding(ctx, b); err != nil {
 			return err
 		}
+	}
+
+	if c.stored != nil {
+		return i.checkStored(ctx, c)
 	}
 
 	return nil

@@ -118,8 +118,8 @@ func Impersonate(h http.Header, by kube.User) (as kube.User, needed []*kube.Requ
 		return by, nil, nil
 	case as.Name == "":
 		return by, nil, apierrors.NewBadRequest("the header Impersonate-User is required with others of its kind")
-	case as.Name == Anonymous || slices.Contains(as.Groups, "system:unauthenticated"):
-		return WithGroup(as, "system:unauthenticated"), needed, nil
+	case as.Name == Anonymous || slices.Contains(as.Groups, Unauthenticated):
+		return WithGroup(as, Unauthenticated), needed, nil
 	}
 
 	return WithGroup(as, Authenticated), needed, nil

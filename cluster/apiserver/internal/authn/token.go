@@ -5,14 +5,11 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"maps"
-	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/go-jose/go-jose/v4"
 	"github.com/go-jose/go-jose/v4/jwt"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/pki"
@@ -21,6 +18,7 @@ import (
 
 type claims struct {
 	jwt.Claims
+	storedClaims
 	Revocation raftstore.Revision `json:"revocation,omitempty"`
 	Holder     *Holder            `json:"kubernetes.io,omitempty"`
 
@@ -29,25 +27,48 @@ type claims struct {
 	Extra  map[string][]string `json:"extra,omitempty"`
 }
 
+// newClaims returns those of a token that is valid from now on.
+func newClaims(issuer, subject string, audiences []string, ends time.Time) jwt.Claims {
+	now := jwt.NewNumericDate(time.Now())
+	return jwt.Claims{
+		Issuer:    issuer,
+		Subject:   subject,
+		Audience:  audiences,
+		ID:        rand.Text(),
+		IssuedAt:  now,
+		NotBefore: now,
+		Expiry:    jwt.NewNumericDate(ends),
+	}
+}
+
 // UserToken returns a token that is only for the API.
 func (i *Issuer) UserToken(ctx context.Context, u kube.User, ends time.Time) (string, error) {
 	return i.signClaims(ctx, claims{
-		Claims: jwt.Claims{Subject: u.Name, Audience: []string{i.URL}},
+		Claims: newClaims(i.URL, u.Name, []string{i.URL}, ends),
 		UID:    u.UID,
 		Groups: u.Groups,
 		Extra:  u.Extra,
-	}, ends)
+	})
 }
 
-// AccountToken returns one with the claims that Kubernetes' have.
+// AccountToken returns one with the claims that Kubernetes' have. Without audiences it is for the API.
 func (i *Issuer) AccountToken(ctx context.Context, h Holder, audiences []string, ends time.Time) (string, error) {
+	public, err := i.Published(ctx)
+	if err != nil {
+		return "", err
+	}
+
+	if len(audiences) == 0 {
+		audiences = []string{public.URL}
+	}
+
 	return i.signClaims(ctx, claims{
-		Claims: jwt.Claims{Subject: AccountUser(h.Namespace, h.Account.Name).Name, Audience: audiences},
+		Claims: newClaims(public.URL, AccountUser(h.Namespace, h.Account.Name).Name, audiences, ends),
 		Holder: &h,
-	}, ends)
+	})
 }
 
-func (i *Issuer) signClaims(ctx context.Context, c claims, ends time.Time) (string, error) {
+func (i *Issuer) signClaims(ctx context.Context, c claims) (string, error) {
 	a, err := i.Current(ctx)
 	if err != nil {
 		return "", err
@@ -63,37 +84,66 @@ func (i *Issuer) signClaims(ctx context.Context, c claims, ends time.Time) (stri
 		return "", err
 	}
 
-	now := jwt.NewNumericDate(time.Now())
-	c.Issuer = i.URL
-	c.ID = rand.Text()
-	c.IssuedAt = now
-	c.NotBefore = now
-	c.Expiry = jwt.NewNumericDate(ends)
+	token := jwt.Signed(signer).Claims(c)
+	if len(c.Audience) > 0 { // a list also of one, as in Kubernetes
+		token = token.Claims(map[string]any{"aud": []string(c.Audience)})
+	}
 
-	// A list also of one, as in Kubernetes.
-	return jwt.Signed(signer).Claims(c).Claims(map[string]any{"aud": []string(c.Audience)}).Serialize()
+	return token.Serialize()
 }
 
 // VerifyToken takes one that is for any of the audiences.
 func (i *Issuer) VerifyToken(ctx context.Context, token string, audiences ...string) (*Credential, error) {
-	found, err := i.verifyOnce(ctx, digest{true, sha256.Sum256([]byte(token))},
-		func(a *pki.Authority) (*Credential, error) {
-			var c claims
-			parsed, err := jwt.ParseSigned(token, []jose.SignatureAlgorithm{jose.ES256})
-			if err != nil || parsed.Claims(a.TokenKey.Public(), &c) != nil {
-				return nil, invalid("it is no token of this cluster")
-			}
-			if err := c.ValidateWithLeeway(jwt.Expected{Issuer: i.URL}, pki.Skew); err != nil {
-				return nil, invalid(err.Error())
-			}
-			return c.toCredential(), nil
-		})
+	verify := func(a *pki.Authority) (*Credential, error) { return parseToken(a, token) }
+	c, err := i.verifyOnce(ctx, digest{true, sha256.Sum256([]byte(token))}, verify)
+	if err != nil || c.isForAPI && slices.Contains(audiences, i.URL) {
+		return c, err
+	}
 
-	if err == nil && !slices.ContainsFunc(audiences, jwt.Audience(found.Audiences).Contains) {
+	shared, err := i.SharedAudiences(ctx, c, audiences)
+	if err == nil && len(shared) == 0 {
 		err = invalid("it is for another audience")
 	}
 
-	return found, err
+	return c, err
+}
+
+// SharedAudiences returns those of the asked audiences that a token is for. The API's two names stand for each other.
+func (i *Issuer) SharedAudiences(ctx context.Context, c *Credential, asked []string) ([]string, error) {
+	public, err := i.Published(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	isAPI := func(audience string) bool { return audience == i.URL || audience == public.URL }
+	isForAPI := c.isForAPI || slices.ContainsFunc(c.Audiences, isAPI)
+
+	var shared []string
+	for _, audience := range asked {
+		if slices.Contains(c.Audiences, audience) || isForAPI && isAPI(audience) {
+			shared = append(shared, audience)
+		}
+	}
+
+	return shared, nil
+}
+
+// parseToken takes any issuer, since the signature shows that the name was the cluster's at the time.
+func parseToken(a *pki.Authority, token string) (*Credential, error) {
+	var c claims
+	parsed, err := jwt.ParseSigned(token, []jose.SignatureAlgorithm{jose.ES256})
+	if err != nil || parsed.Claims(a.TokenKey.Public(), &c) != nil {
+		return nil, invalid("it is no token of this cluster")
+	}
+	if err := c.ValidateWithLeeway(jwt.Expected{}, pki.Skew); err != nil {
+		return nil, invalid(err.Error())
+	}
+
+	if c.Issuer == storedIssuer {
+		return c.toStoredCredential(token), nil
+	}
+
+	return c.toCredential(), nil
 }
 
 func (c claims) toCredential() *Credential {
@@ -101,6 +151,7 @@ func (c claims) toCredential() *Credential {
 		User:       kube.User{Name: c.Subject, UID: c.UID, Groups: c.Groups},
 		Ends:       c.Expiry.Time(),
 		Audiences:  c.Audience,
+		isForAPI:   c.Audience.Contains(c.Issuer),
 		revocation: c.Revocation,
 	}
 
@@ -122,29 +173,4 @@ func (c claims) toCredential() *Credential {
 
 	found.User.Extra = extra
 	return found
-}
-
-// ServeDiscovery is the kube.Handler of OpenID's two documents, by which others verify tokens.
-func (i *Issuer) ServeDiscovery(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
-	const keysPath = "/openid/v1/jwks"
-	a, err := i.Current(r.Context())
-	switch path := strings.TrimSuffix(q.Path, "/"); {
-	case err != nil:
-		return apierrors.NewServiceUnavailable(err.Error())
-	case path == "/.well-known/openid-configuration":
-		kube.WriteJSON(w, http.StatusOK, kube.Encode(map[string]any{
-			"issuer":                                i.URL,
-			"jwks_uri":                              i.URL + keysPath,
-			"response_types_supported":              []string{"id_token"},
-			"subject_types_supported":               []string{"public"},
-			"id_token_signing_alg_values_supported": []string{a.TokenKey.Algorithm},
-		}))
-	case path == keysPath:
-		w.Header().Set("Content-Type", "application/jwk-set+json")
-		kube.WriteJSON(w, http.StatusOK, kube.Encode(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{a.TokenKey.Public()}}))
-	default:
-		return kube.ErrNoRoute
-	}
-
-	return nil
 }

@@ -23,6 +23,7 @@ import (
 // Guard is safe for concurrent use.
 type Guard struct {
 	Issuer    *authn.Issuer
+	Replica   *Replica
 	Authorize func(context.Context, *kube.Request) error
 	// Authenticate is the application's. It returns nil for credentials that it does not know.
 	Authenticate     func(*http.Request) (*kube.User, error)
@@ -52,15 +53,20 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 
 	user, credential, err := g.identifyUser(r, findToken(r, q))
 	if err != nil {
+		serve := func(http.ResponseWriter, *http.Request, *kube.Request) error { return err }
+		if errors.Is(err, errNoCredentials) && isRead && authn.IsDiscoveryPath(q.Path) {
+			serve = g.ifOpenToAll(next)
+		}
+
 		return limited(g.Strangers, ratelimit.Origin(r), func() error {
-			return g.Audit.Serve(w, r, q, kube.User{}, func(http.ResponseWriter, *http.Request, *kube.Request) error {
-				return err
-			})
+			return g.Audit.Serve(w, r, q, kube.User{}, serve)
 		})
 	}
 
 	ratelimit.TrustConnection(r.Context())
 	p := &pass{Guard: g, credential: credential, next: next}
+	// The replica knows nothing that could end the access of one of the application's masters.
+	p.needsReplica = credential != nil || !slices.Contains(user.Groups, authn.Masters)
 
 	q.User, p.needed, p.malformed = authn.Impersonate(r.Header, user)
 	isDashboard := isRead && strings.HasPrefix(q.Path, "/ui/") // which asks for each thing that it shows
@@ -85,6 +91,20 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 	return limited(g.Users, user.Name+" "+strings.Join(user.Extra[authn.ExtraPrefix+"pod-uid"], ""), serve)
 }
 
+// ifOpenToAll serves a request without credentials if a role grants it to anonymous users. Only the issuer's two
+// documents come here, so no binding can open anything else to everybody.
+func (g *Guard) ifOpenToAll(next kube.Handler) kube.Handler {
+	return func(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
+		q.User = kube.User{Name: authn.Anonymous, Groups: []string{authn.Unauthenticated}}
+		if g.Authorize(r.Context(), q) != nil {
+			return errNoCredentials
+		}
+
+		p := &pass{Guard: g, needsReplica: true, needed: []*kube.Request{q}, next: next}
+		return p.serveIfAllowed(w, r, q)
+	}
+}
+
 // findToken takes a password for a token only outside the API proper, since a browser would remember the password, and
 // add it to the requests that other sites make.
 func findToken(r *http.Request, q *kube.Request) string {
@@ -93,6 +113,12 @@ func findToken(r *http.Request, q *kube.Request) string {
 	}
 	return authn.BearerToken(r.Header)
 }
+
+// Clients cannot tell these two apart.
+var (
+	errNoCredentials  = apierrors.NewUnauthorized("Unauthorized")
+	errBadCredentials = apierrors.NewUnauthorized("Unauthorized")
+)
 
 // identifyUser returns no credential for a user of the application's.
 func (g *Guard) identifyUser(r *http.Request, token string) (_ kube.User, c *authn.Credential, err error) {
@@ -118,7 +144,11 @@ func (g *Guard) identifyUser(r *http.Request, token string) (_ kube.User, c *aut
 		return kube.User{}, nil, apierrors.NewServiceUnavailable("credentials cannot be verified now")
 	}
 
-	return kube.User{}, nil, apierrors.NewUnauthorized("Unauthorized")
+	if refusal == nil && token == "" && len(r.TLS.PeerCertificates) == 0 && r.Header.Get("Authorization") == "" {
+		return kube.User{}, nil, errNoCredentials
+	}
+
+	return kube.User{}, nil, errBadCredentials
 }
 
 // withoutForeignCookies keeps another site's script from acting as the user of a browser, which asks no permission for

@@ -2,6 +2,7 @@ package guard
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"sync"
 	"time"
@@ -17,10 +18,11 @@ const recheckInterval = 10 * time.Second
 // pass is what an authenticated request rests on.
 type pass struct {
 	*Guard
-	credential *authn.Credential // may be nil
-	needed     []*kube.Request
-	malformed  error
-	next       kube.Handler
+	credential   *authn.Credential // may be nil
+	needsReplica bool
+	needed       []*kube.Request
+	malformed    error
+	next         kube.Handler
 }
 
 func (p *pass) serveIfAllowed(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
@@ -29,7 +31,10 @@ func (p *pass) serveIfAllowed(w http.ResponseWriter, r *http.Request, q *kube.Re
 	}
 
 	ctx := r.Context()
-	if err := p.authorizeAll(ctx); err != nil {
+	if err := p.check(ctx); err != nil {
+		if errors.Is(err, errCutOff) {
+			w.Header().Set("Connection", "close") // also with HTTP/2; only a new one can lead to another server
+		}
 		return err
 	}
 
@@ -50,12 +55,30 @@ func (p *pass) serveIfAllowed(w http.ResponseWriter, r *http.Request, q *kube.Re
 	return p.next(w, r, q)
 }
 
-func (p *pass) authorizeAll(ctx context.Context) error {
+// check returns nil if the request may be served now. The replica comes first, since it may catch up with a revocation.
+func (p *pass) check(ctx context.Context) error {
+	if p.needsReplica {
+		if err := p.Replica.check(ctx); err != nil {
+			return err
+		}
+	}
+
+	if p.credential != nil {
+		err := p.Issuer.Check(ctx, p.credential)
+		if errors.Is(err, authn.ErrInvalid) {
+			return errBadCredentials
+		}
+		if err != nil {
+			return err
+		}
+	}
+
 	for _, q := range p.needed {
 		if err := p.Authorize(ctx, q); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -66,13 +89,15 @@ func (p *pass) awaitEnd(ctx context.Context) (err error) {
 		if p.credential != nil {
 			pause = min(pause, time.Until(p.credential.Ends))
 		}
+		if p.needsReplica {
+			pause = min(pause, p.Replica.timeLeft())
+		}
+
 		if !retry.Sleep(ctx, pause) {
 			return ctx.Err()
 		}
 
-		if err = p.authorizeAll(ctx); err == nil && p.credential != nil {
-			err = p.Issuer.Check(ctx, p.credential)
-		}
+		err = p.check(ctx)
 	}
 
 	return err

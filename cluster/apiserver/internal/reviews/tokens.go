@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	authenticationv1 "k8s.io/api/authentication/v1"
@@ -20,37 +19,60 @@ import (
 )
 
 func (r *Reviews) reviewToken(ctx context.Context, _ *kube.Request, review *authenticationv1.TokenReview) error {
-	token, asked := review.Spec.Token, review.Spec.Audiences
+	token := review.Spec.Token
 	if token == "" {
 		return field.Required(field.NewPath("spec", "token"), "")
 	}
-	if len(asked) == 0 {
-		asked = []string{r.Issuer.URL}
+
+	asked, err := r.defaultAudiences(ctx, review.Spec.Audiences)
+	if err != nil {
+		return err
 	}
 
 	c, err := r.Issuer.VerifyToken(ctx, token, asked...)
-	if errors.Is(err, authn.ErrInvalid) && slices.Contains(asked, r.Issuer.URL) {
-		if u, unknown := r.Authenticate(ctx, token); unknown == nil {
-			c = &authn.Credential{User: u, Audiences: []string{r.Issuer.URL}}
-			err = nil
+	if errors.Is(err, authn.ErrInvalid) {
+		if known := r.askApplication(ctx, token, asked); known != nil {
+			c, err = known, nil
 		}
 	}
 
 	if errors.Is(err, authn.ErrInvalid) {
 		review.Status.Error = err.Error()
-		err = nil
-	} else if err == nil {
-		shared := slices.DeleteFunc(slices.Clone(asked), func(audience string) bool {
-			return !slices.Contains(c.Audiences, audience)
-		})
-		review.Status = authenticationv1.TokenReviewStatus{
-			Authenticated: true,
-			User:          describeUser(c.User),
-			Audiences:     shared,
-		}
+		return nil
+	}
+	if err != nil {
+		return err
 	}
 
+	review.Status = authenticationv1.TokenReviewStatus{Authenticated: true, User: describeUser(c.User)}
+	review.Status.Audiences, err = r.Issuer.SharedAudiences(ctx, c, asked)
 	return err
+}
+
+// defaultAudiences returns the audiences or, if there are none, the API's.
+func (r *Reviews) defaultAudiences(ctx context.Context, audiences []string) ([]string, error) {
+	if len(audiences) > 0 {
+		return audiences, nil
+	}
+
+	public, err := r.Issuer.Published(ctx)
+	return []string{public.URL}, err
+}
+
+// askApplication returns nil unless the application knows the token. Its tokens are only for the API.
+func (r *Reviews) askApplication(ctx context.Context, token string, asked []string) *authn.Credential {
+	c := &authn.Credential{Audiences: []string{r.Issuer.URL}}
+	shared, err := r.Issuer.SharedAudiences(ctx, c, asked)
+	if err != nil || len(shared) == 0 {
+		return nil
+	}
+
+	c.User, err = r.Authenticate(ctx, token)
+	if err != nil {
+		return nil
+	}
+
+	return c
 }
 
 func (r *Reviews) issueToken(ctx context.Context, q *kube.Request, request *authenticationv1.TokenRequest) (err error) {
@@ -60,8 +82,10 @@ func (r *Reviews) issueToken(ctx context.Context, q *kube.Request, request *auth
 	if *spec.ExpirationSeconds < 600 || *spec.ExpirationSeconds > 1<<32 {
 		return field.Invalid(field.NewPath("spec", "expirationSeconds"), *spec.ExpirationSeconds, "must be 600 to 2^32")
 	}
-	if len(spec.Audiences) == 0 {
-		spec.Audiences = []string{r.Issuer.URL}
+
+	spec.Audiences, err = r.defaultAudiences(ctx, spec.Audiences)
+	if err != nil {
+		return err
 	}
 
 	holder.Account, _, err = r.findObject(ctx, "ServiceAccount", kube.Name{Namespace: q.Namespace, Name: q.Name},
