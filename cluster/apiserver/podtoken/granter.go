@@ -94,6 +94,7 @@ func (s granter) readEpoch(ctx context.Context) (string, error) {
 	rows := 0
 	for _, prefix := range []string{
 		pki.StoreKey,
+		authn.PublishedRow,
 		authn.RevokedPrefix + authn.AccountPrefix,
 		bundlesPrefix,
 		schema.Services + "default/kubernetes",
@@ -161,7 +162,7 @@ func (s granter) addFiles(ctx context.Context, g *grant, holder authn.Holder, fi
 		if lifetime := cmp.Or(f.Lifetime, time.Hour); isToken(f) {
 			into = &g.Tokens
 			g.RenewIn = min(lifetime/2, cmp.Or(g.RenewIn, 24*time.Hour))
-			text, err = s.AccountToken(ctx, holder, []string{cmp.Or(f.Audience, s.URL)}, time.Now().Add(lifetime))
+			text, err = s.AccountToken(ctx, holder, listAudiences(f), time.Now().Add(lifetime))
 		} else {
 			text, err = s.joinBundles(ctx, f)
 		}
@@ -179,6 +180,14 @@ func (s granter) addFiles(ctx context.Context, g *grant, holder authn.Holder, fi
 	}
 
 	return nil
+}
+
+// listAudiences returns none for a token that is for the API.
+func listAudiences(f workload.APIFile) []string {
+	if f.Audience == "" {
+		return nil
+	}
+	return []string{f.Audience}
 }
 
 // joinBundles returns each certificate once.
