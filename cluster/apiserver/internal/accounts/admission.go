@@ -19,9 +19,7 @@ func (a *Accounts) Admit(ctx context.Context, c *kube.Change) error {
 	if c.Old != nil || c.Type.Group != "" {
 		return nil
 	}
-	if c.Type.Kind == "Secret" && c.New.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
-		c.Warnings.Addf("nothing fills a Secret with a token in this cluster: use kubectl create token")
-	} else if c.Type.Kind == "Pod" {
+	if c.Type.Kind == "Pod" {
 		return a.admitPod(ctx, c)
 	}
 	return nil
