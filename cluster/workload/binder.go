@@ -128,7 +128,7 @@ func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time
 	classes, volumes := valuesOf(b.classes), valuesOf(b.volumes)
 	for _, row := range rows {
 		plan := planBinding(row.Value, classes, volumes, nil)
-		if plan.volume == "" && !plan.provision && plan.waitingStatus() == row.Value.Status {
+		if plan.volume == "" && !plan.provision && !plan.lacksOnlyNode() && plan.waitingStatus() == row.Value.Status {
 			continue
 		}
 
@@ -137,7 +137,7 @@ func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time
 				if !c.isUnbound() {
 					return nil
 				}
-				return b.PersistentVolumes.bindTx(tx, c, "")
+				return b.bindWithoutPodTx(tx, c, plan)
 			}))
 		}, b.Fenced())
 
@@ -145,6 +145,21 @@ func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time
 	}
 
 	return 0, err
+}
+
+// bindWithoutPodTx lets a built-in driver make its volume if there is no choice of nodes. Otherwise that waits for the
+// scheduler, which knows where the claim's pods can run.
+func (b *binder) bindWithoutPodTx(tx *raftstore.Tx, c *Claim, plan binding) error {
+	node := ""
+	if plan.lacksOnlyNode() {
+		node = findSoleNodeTx(tx)
+	}
+
+	if node != "" && !reachesNodeTx(tx, node)(plan.class.Nodes) {
+		node = ""
+	}
+
+	return b.PersistentVolumes.bindTx(tx, c, node)
 }
 
 func isUsedBy(claim string, pods []table.Row[*Pod]) bool {
@@ -160,13 +175,15 @@ func (b *binder) finishDeletion(ctx context.Context, claim table.Row[Claim]) err
 	}
 
 	_, err := b.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if kv, err := tx.Get(claimPrefix + claim.Key); err != nil || kv.Mod != claim.Revision { // it comes up again
+		kv, err := tx.Get(claimPrefix + claim.Key)
+		if err != nil || kv.Mod != claim.Revision { // it comes up again
 			return ignoreNotFound(err)
 		}
 
-		err := volumeRows(b.PersistentVolumes).UpdateTx(tx, claim.Value.Status.Volume, func(v *PersistentVolume) error {
+		err = volumeRows(b.PersistentVolumes).UpdateTx(tx, claim.Value.Status.Volume, func(v *PersistentVolume) error {
 			if v.Status.Phase == VolumeBound && v.Status.Claim == claim.Key {
 				v.release()
+				v.Status.ReleasedAt, v.Status.ClaimCreated = tx.Revision(), kv.Create
 			}
 			return nil
 		})
@@ -229,6 +246,7 @@ func (b *binder) tendVolumeTx(tx *raftstore.Tx, v PersistentVolume, idle []strin
 	claim, unread := b.Claims.raw.GetTx(tx, s.Claim)
 	if s.Phase == VolumeBound && ignoreNotFound(unread) == nil && claim.Value.Status.Volume != v.Name {
 		s.Phase, changed = VolumeReleased, true // nobody has asked for its data to go
+		s.ReleasedAt = tx.Revision()
 	}
 
 	for _, name := range idle {

@@ -151,6 +151,11 @@ func (b binding) describeLack(c Claim, volumes []PersistentVolume) string {
 	return ""
 }
 
+// lacksOnlyNode reports whether a class asks for a volume at once, and its built-in driver needs a node for that.
+func (b binding) lacksOnlyNode() bool {
+	return b.hasRow && b.class.Immediate && b.volume == "" && !b.provision && b.obstacle == ""
+}
+
 // isPlainDirectory reports whether what is provisioned needs no row of its own.
 func (b binding) isPlainDirectory() bool {
 	return b.class.driver() == DirectoryDriver && !b.class.Retain

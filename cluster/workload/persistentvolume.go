@@ -26,8 +26,8 @@ type PersistentVolume struct {
 	Modes  AccessModes         `json:"modes,omitempty"`  // default: ReadWriteOnce
 
 	// Claim reserves the volume for the claim with this namespace/name. Changing Claim makes a Released volume
-	// Available. A new claim with the name of the volume's last claim gets the volume back by naming the volume.
-	// Default: any claim may get the volume.
+	// Available. A new claim with the name of the volume's last claim gets the volume back by naming the volume,
+	// unless the claim's namespace has been created again since. Default: any claim may get the volume.
 	Claim string `json:"claim,omitempty"`
 	// DeleteWithClaim makes the Driver delete the data, and then the row, when the claim is deleted. Default: the
 	// volume is Released.
@@ -83,6 +83,10 @@ type VolumeStatus struct {
 	Claim   string      `json:"claim,omitempty"`   // namespace/name of the one that it is or was bound to
 	Modes   AccessModes `json:"modes,omitempty"`   // those of that claim
 	Message string      `json:"message,omitempty"` // why its driver has not made, attached, grown or deleted it
+	// ReleasedAt is the revision at which the volume lost that claim, and ClaimCreated is the revision that created the
+	// claim's row. Both are 0 while the volume is Available or Bound, and if they are not known.
+	ReleasedAt   raftstore.Revision `json:"releasedAt,omitempty"`
+	ClaimCreated raftstore.Revision `json:"claimCreated,omitempty"`
 	// Size is the volume's actual size in bytes: 0 until the volume is created, and less than PersistentVolume.Size
 	// while the volume grows. DeviceSize is larger than Size while a CSI driver has grown the device, but not yet the
 	// file system.

@@ -325,6 +325,8 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 
 	volumes := readAllTx[PersistentVolume](tx, volumePrefix)
 	b := planBinding(*c, readAllTx[StorageClass](tx, classPrefix), volumes, reaches)
+	b.refuseFormerNamespaceTx(tx, *c)
+
 	var v PersistentVolume
 	switch {
 	case b.volume != "":
@@ -343,6 +345,7 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 	v.Status.Phase = VolumeBound
 	v.Status.Claim = c.Key()
 	v.Status.Modes = c.Modes
+	v.Status.ReleasedAt, v.Status.ClaimCreated = 0, 0
 	c.Status = ClaimStatus{Volume: v.Name, Class: cmp.Or(v.Class, NoClass)}
 	return volumeRows(t).PutTx(tx, v.Name, v)
 }
@@ -354,8 +357,29 @@ func waitingStatusTx(tx *raftstore.Tx, c Claim) ClaimStatus {
 	b := planBinding(c, classes, nil, nil)
 	if b.obstacle != "" {
 		b = planBinding(c, classes, readAllTx[PersistentVolume](tx, volumePrefix), nil)
+		b.refuseFormerNamespaceTx(tx, c)
 	}
 	return b.waitingStatus()
+}
+
+// refuseFormerNamespaceTx keeps a Released volume from a claim that only has the name of its last one: a namespace that
+// has been created since may be another team's.
+func (b *binding) refuseFormerNamespaceTx(tx *raftstore.Tx, c Claim) {
+	if b.volume == "" {
+		return
+	}
+
+	var v PersistentVolume
+	row, _ := tx.Get(volumePrefix + b.volume) // an error of the store also fails the transaction
+	if json.Unmarshal(row.Value, &v) != nil || v.Status.Phase != VolumeReleased {
+		return
+	}
+
+	// An earlier version has not noted the release, which was at the row's last change or before.
+	namespace, _ := tx.Get(schema.Namespaces + c.Namespace)
+	if namespace.Create > cmp.Or(v.Status.ReleasedAt, row.Mod) {
+		b.volume, b.obstacle = "", "the volume "+v.Name+" is Released, for a claim of an earlier namespace of this name"
+	}
 }
 
 // resizeTx passes a bound claim's new size on to its volume. A size that the volume has not reached yet can be taken
@@ -396,10 +420,17 @@ func readAllTx[T any](tx *raftstore.Tx, prefix string) (all []T) {
 
 // nodeRow is what this package reads of a state.NodeInfo.
 type nodeRow struct {
-	Labels clusterparts.Labels `json:"labels"`
-	Status struct {
-		State  string              `json:"state"`
-		Labels clusterparts.Labels `json:"labels"`
+	Labels   clusterparts.Labels `json:"labels"`
+	Taints   []scheduler.Taint   `json:"taints"`
+	Cordoned bool                `json:"cordoned"`
+	Draining bool                `json:"draining"`
+	Status   struct {
+		Cordoned bool                `json:"cordoned"`
+		Draining bool                `json:"draining"`
+		RunsPods bool                `json:"runsPods"`
+		Taints   []scheduler.Taint   `json:"taints"`
+		State    string              `json:"state"`
+		Labels   clusterparts.Labels `json:"labels"`
 	} `json:"status"`
 }
 
@@ -407,6 +438,22 @@ func readNodeTx(tx *raftstore.Tx, name string) (row nodeRow, exists bool) {
 	kv, err := tx.Get(schema.Nodes + name)
 	_ = json.Unmarshal(kv.Value, &row) // without a row the node has only its name
 	return row, !errors.Is(err, raftstore.ErrNotFound)
+}
+
+// findSoleNodeTx returns the cluster's only node if that takes any pod, and otherwise "".
+func findSoleNodeTx(tx *raftstore.Tx) string {
+	rows := slices.Collect(tx.Range(raftstore.Range{Prefix: schema.Nodes, Limit: 2}))
+	var n nodeRow
+	if len(rows) != 1 || json.Unmarshal(rows[0].Value, &n) != nil {
+		return ""
+	}
+
+	isClosed := n.Cordoned || n.Draining || n.Status.Cordoned || n.Status.Draining
+	if !n.Status.RunsPods || isClosed || len(n.Taints)+len(n.Status.Taints) > 0 {
+		return ""
+	}
+
+	return strings.TrimPrefix(rows[0].Key, schema.Nodes)
 }
 
 // reachesNodeTx reads the node's row only if there are terms, so that other placements do not conflict with its
