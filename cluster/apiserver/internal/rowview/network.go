@@ -141,6 +141,7 @@ func isMirror(o *kube.Object) bool {
 func completeSlice(in *reading, o *kube.Object) { in.isDerived = isMirror(o) }
 
 var routeTraits = traits{
+	afterPut: warnOfForeignHosts,
 	fromRow: func(in *reading) (*kube.Object, error) {
 		return pickMembers(in.Row.Value, map[string]string{"spec": "spec"}), nil
 	},

@@ -25,6 +25,10 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	}
 
 	in.addClientStatus(o)
+	if v.setStatusDefaults != nil {
+		v.setStatusDefaults(o.Object)
+	}
+
 	meta := new(in.side.Metadata)
 
 	meta.Labels = o.GetLabels()

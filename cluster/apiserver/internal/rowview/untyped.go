@@ -13,6 +13,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 )
 
 const gatewayGroup = "gateway.networking.k8s.io"
@@ -40,6 +42,8 @@ const untypedSchema = `{"type":"object","properties":{"apiVersion":{"type":"stri
 func newUntyped(preferred schema.GroupVersionKind, namespaced bool) (all []*kube.Type) {
 	k := untypedKinds[preferred.Kind]
 	shared := &kube.View{}
+
+	normalize := withSpecDefaults(preferred.Kind)
 	singular := strings.ToLower(preferred.Kind)
 	for version := range strings.FieldsSeq(preferred.Version + " " + k.otherVersions) {
 		t := &kube.Type{
@@ -51,7 +55,7 @@ func newUntyped(preferred schema.GroupVersionKind, namespaced bool) (all []*kube
 			Namespaced:       namespaced,
 			View:             shared,
 			Schema:           json.RawMessage(untypedSchema),
-			Normalize:        normalizeUntyped,
+			Normalize:        normalize,
 			HasGeneration:    true,
 			Subresources:     map[string]*kube.Subresource{"status": kube.Status},
 		}
@@ -77,6 +81,29 @@ func convertTo(kind schema.GroupVersionKind) func(context.Context, []*kube.Objec
 			o.SetGroupVersionKind(kind)
 		}
 		return objects, nil
+	}
+}
+
+// withSpecDefaults returns the Normalize of a kind. It gives a spec with a misspelt field no defaults, since the tables
+// know that field by the one that is missing.
+func withSpecDefaults(kind string) func(*kube.Object) ([]string, error) {
+	fields, isRoute := routespec.Kinds[kind]
+	if !isRoute {
+		return normalizeUntyped
+	}
+
+	setDefaults := routespec.PublishedDefaults(kind, "spec")
+	return func(o *kube.Object) ([]string, error) {
+		unknown, err := normalizeUntyped(o)
+		if err != nil {
+			return nil, err
+		}
+
+		if !slices.ContainsFunc(fields.CheckFields(kube.Encode(o.Object["spec"])), manifest.Fault.IsNearMiss) {
+			setDefaults(o.Object)
+		}
+
+		return unknown, nil
 	}
 }
 

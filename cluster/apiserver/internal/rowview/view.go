@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -29,6 +30,8 @@ type traits struct {
 	rowLacks []string
 	// complete adds what the cluster has decided.
 	complete func(*reading, *kube.Object)
+	// setStatusDefaults gets the object with the status of the cluster and of its clients.
+	setStatusDefaults func(object map[string]any)
 	// dependsOn is the prefix of other rows that complete reads, and dependents has the objects of such a row.
 	dependsOn  string
 	dependents func(raftstore.KV) []kube.Name
@@ -99,7 +102,9 @@ func Install(catalog kube.Catalog, tables *state.Tables) (_ kube.Catalog, prefix
 
 func traitsOf(kind state.Kind) (_ traits, found bool) {
 	if strings.HasPrefix(kind.APIVersion, gatewayGroup+"/") {
-		return routeTraits, true
+		t := routeTraits
+		t.setStatusDefaults = routespec.PublishedDefaults(kind.Name, "status")
+		return t, true
 	}
 	t, found := traitsByKind[kind.Name]
 	return t, found

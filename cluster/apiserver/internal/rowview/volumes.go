@@ -198,6 +198,8 @@ func completeVolume(in *reading, o *kube.Object) {
 		// The claim goes in the transaction that releases the volume, so the view need not follow it.
 		if claim, found := in.Get(keys.Claims + key); found && v.Status.Phase == workload.VolumeBound {
 			ref.UID = kube.UID(claim.Key, claim.Create, "")
+		} else if v.Status.Phase == workload.VolumeReleased || v.Status.Phase == workload.VolumeDeleting {
+			ref.UID = kube.UID(keys.Claims+key, v.Status.ClaimCreated, "") // of no claim, if that is not known
 		}
 
 		kube.SetField(o, kube.From(ref).Object, "spec", "claimRef")
@@ -210,15 +212,26 @@ func completeVolume(in *reading, o *kube.Object) {
 	o.Object["status"] = map[string]any{"phase": string(v.Status.Phase), "message": v.Status.Message}
 }
 
-// freeVolume makes a Released volume Available when a client removes its claimRef. For the table that takes a change of
-// Claim, which a volume that was never reserved has yet to get.
+// freeVolume makes a Released volume Available when a client removes its claimRef, or removes or changes the uid in it.
+// For the table that takes a change of Claim, also if the volume is to stay reserved for the same name.
 func freeVolume(v *view, tx *raftstore.Tx, c *kube.Change) error {
+	refOf := func(o *kube.Object, member string) string { return kube.Field[string](o, "spec", "claimRef", member) }
 	row, _ := v.tables.PersistentVolumes.GetTx(tx, c.Name.Name) // a new one has no phase
-	if row.Value.Status.Phase != workload.VolumeReleased || kube.Field[any](c.New, "spec", "claimRef") != nil {
+	if row.Value.Status.Phase != workload.VolumeReleased || refOf(c.New, "uid") == refOf(c.Old, "uid") {
 		return nil
 	}
-	row.Value.Claim = cmp.Or(row.Value.Claim, row.Value.Status.Claim)
-	return v.tables.PersistentVolumes.PutTx(tx, row.Key, row.Value)
+
+	// The manifest follows, and changes Claim from the name that was shown, unless it keeps that.
+	volume, shown := row.Value, cmp.Or(row.Value.Status.Claim, row.Value.Claim)
+	if volume.Claim != "" {
+		volume.Claim = ""
+		if err := v.tables.PersistentVolumes.PutTx(tx, row.Key, volume); err != nil {
+			return err
+		}
+	}
+
+	volume.Claim = shown
+	return v.tables.PersistentVolumes.PutTx(tx, row.Key, volume)
 }
 
 func classFromRow(in *reading) (*kube.Object, error) {
@@ -227,7 +240,12 @@ func classFromRow(in *reading) (*kube.Object, error) {
 		return nil, nil
 	}
 
+	return objectOfClass(c), nil
+}
+
+func objectOfClass(c *workload.StorageClass) *kube.Object {
 	class := &storagev1.StorageClass{
+		ObjectMeta:           metav1.ObjectMeta{Name: c.Name},
 		Provisioner:          cmp.Or(c.Provisioner, workload.DirectoryDriver),
 		Parameters:           c.Parameters,
 		MountOptions:         c.MountOptions,
@@ -258,5 +276,5 @@ func classFromRow(in *reading) (*kube.Object, error) {
 		}
 	}
 
-	return kube.From(class), nil
+	return kube.From(class)
 }

@@ -1,0 +1,188 @@
+package eventlog
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// problemInterval also lets the problems pass that end by themselves, as when the pod of a claim is placed.
+const problemInterval = 2 * time.Second
+
+// RecordRouteProblems stores an event for each new problem of the Ingresses and the objects of the Gateway API, whose
+// rows are below prefix. It runs until ctx ends or it fails.
+func RecordRouteProblems(ctx context.Context, store *raftstore.Store, prefix string) error {
+	return recordProblems(ctx, store, prefix, listRouteProblems)
+}
+
+// RecordClaimProblems stores an event for each claim that stays unbound, until ctx ends or it fails.
+func RecordClaimProblems(ctx context.Context, store *raftstore.Store) error {
+	return recordProblems(ctx, store, schema.Claims, listClaimProblems)
+}
+
+// recordProblems stores the records that list finds for a row, and did not find for the row's version before.
+func recordProblems(
+	ctx context.Context, store *raftstore.Store, prefix string, list func(raftstore.KV) []record,
+) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	due, ended := make(chan rowProblem, maxPerWrite), make(chan error, 1)
+	go func() {
+		defer close(due)
+		ended <- followProblems(ctx, store, prefix, list, due)
+	}()
+
+	var err error
+	for first := range due {
+		if err != nil || !retry.Sleep(ctx, problemInterval) {
+			continue // until the follower has ended
+		}
+
+		batch := []rowProblem{first}
+		for range min(len(due), maxPerWrite-1) {
+			batch = append(batch, <-due)
+		}
+
+		if err = storeLasting(ctx, store, batch, list); err != nil {
+			cancel()
+		}
+	}
+
+	if err != nil {
+		return err
+	}
+
+	return <-ended
+}
+
+// rowProblem is a record without its time.
+type rowProblem struct {
+	key string
+	record
+}
+
+// followProblems drops what due has no room for.
+func followProblems(
+	ctx context.Context, store *raftstore.Store, prefix string, list func(raftstore.KV) []record, due chan<- rowProblem,
+) error {
+	for batch, err := range store.History(ctx, raftstore.Range{Prefix: prefix}, store.Revision()+1, raftstore.Prev()) {
+		if err != nil {
+			return err
+		}
+
+		for _, change := range batch.Changes {
+			if len(due) == cap(due) {
+				break
+			}
+
+			found := list(change.KV)
+			if len(found) > 0 && change.Prev != nil {
+				known := list(*change.Prev)
+				found = slices.DeleteFunc(found, func(e record) bool { return slices.Contains(known, e) })
+			}
+
+			for _, e := range found[:min(len(found), cap(due)-len(due))] {
+				due <- rowProblem{change.KV.Key, e}
+			}
+		}
+	}
+
+	return clusterparts.ErrWatchEnded
+}
+
+// storeLasting stores those problems that their rows still have.
+func storeLasting(
+	ctx context.Context, store *raftstore.Store, batch []rowProblem, list func(raftstore.KV) []record,
+) error {
+	var lasting []record
+	for _, p := range batch {
+		if row, err := store.Get(ctx, p.key, raftstore.Local()); err == nil && slices.Contains(list(row), p.record) {
+			p.Time = time.Now()
+			lasting = append(lasting, p.record)
+		}
+	}
+
+	if len(lasting) == 0 {
+		return nil
+	}
+
+	_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
+		appendBatch(tx, lasting)
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("storing events: %w", err)
+	}
+
+	return nil
+}
+
+// otherControllers are the problems that are none if another controller is installed.
+var otherControllers = []string{
+	schema.OtherControllersClass, schema.OtherControllersObject, schema.OtherControllersRoute,
+}
+
+func listRouteProblems(row raftstore.KV) (all []record) {
+	var o state.RouteObject
+	if json.Unmarshal(row.Value, &o) != nil {
+		return nil
+	}
+
+	about := corev1.ObjectReference{
+		APIVersion: o.APIVersion,
+		Kind:       o.Kind,
+		Namespace:  o.Namespace,
+		Name:       o.Name,
+		UID:        kube.UID(row.Key, row.Create, ""),
+	}
+
+	for _, problem := range o.Status.Problems {
+		reason := "NotFullyServed"
+		if strings.HasPrefix(problem, schema.CertificateProblem) {
+			reason = "FailedCertificate"
+		}
+
+		if !slices.Contains(otherControllers, problem) {
+			all = append(all, record{About: about, Reason: reason, Message: events.Shorten(problem), Warning: true})
+		}
+	}
+
+	return all
+}
+
+func listClaimProblems(row raftstore.KV) []record {
+	var c workload.Claim
+	if json.Unmarshal(row.Value, &c) != nil || c.Shared || c.Status.Node != "" || c.Status.Volume != "" {
+		return nil
+	}
+
+	e := record{Reason: "WaitForFirstConsumer", Message: "waiting for first consumer to be created before binding"}
+	if why := c.Status.Message; why != "" {
+		e = record{Reason: "FailedBinding", Message: events.Shorten(why), Warning: true}
+	}
+
+	e.About = corev1.ObjectReference{
+		APIVersion: "v1",
+		Kind:       "PersistentVolumeClaim",
+		Namespace:  c.Namespace,
+		Name:       c.Name,
+		UID:        kube.UID(row.Key, row.Create, ""),
+	}
+
+	return []record{e}
+}

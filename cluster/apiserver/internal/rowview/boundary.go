@@ -1,0 +1,89 @@
+package rowview
+
+import (
+	"cmp"
+	"strings"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/util/validation/field"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// CheckOwner refuses a new owner that is a key outside the object's namespace. The object would be deleted unless that
+// key exists, and so tell its author which keys do. listPrefixes returns those that a namespace and a name follow.
+func CheckOwner(c *kube.Change, listPrefixes func() []string) error {
+	annotation := func(o *kube.Object, key string) string {
+		return kube.Field[string](o, "metadata", "annotations", key)
+	}
+
+	owner := annotation(c.New, clusterparts.AnnotationOwner)
+	isUnchanged := owner == annotation(c.Old, clusterparts.AnnotationOwner) &&
+		annotation(c.New, clusterparts.AnnotationOwnerCreated) == annotation(c.Old, clusterparts.AnnotationOwnerCreated)
+	if owner == "" || isUnchanged || !c.Type.Namespaced {
+		return nil
+	}
+
+	prefixes := listPrefixes()
+	if rest, isWhole := strings.CutPrefix(owner, storage.WholePrefix); isWhole {
+		resource, _, _ := strings.Cut(rest, "/")
+		prefixes = []string{storage.WholePrefix + resource + "/"}
+	}
+
+	for _, prefix := range prefixes {
+		if strings.HasPrefix(owner, prefix+c.Name.Namespace+"/") {
+			return nil
+		}
+	}
+
+	path := field.NewPath("metadata", "annotations").Key(clusterparts.AnnotationOwner)
+	return apierrors.NewInvalid(c.Type.GroupKind(), c.Name.Name, field.ErrorList{
+		field.Forbidden(path, "must be the key of an object in the namespace "+c.Name.Namespace),
+	})
+}
+
+// listHosts returns the hosts that an Ingress or an object of the Gateway API names.
+func listHosts(o *kube.Object) (hosts []string) {
+	for _, name := range kube.Field[[]any](o, "spec", "hostnames") {
+		host, _ := name.(string)
+		hosts = append(hosts, host)
+	}
+
+	for _, list := range [...]string{"rules", "listeners"} {
+		for _, element := range kube.Field[[]any](o, "spec", list) {
+			members, _ := element.(map[string]any)
+			host, _ := members["host"].(string)
+			hostname, _ := members["hostname"].(string)
+			hosts = append(hosts, cmp.Or(host, hostname))
+		}
+	}
+
+	return hosts
+}
+
+// maxWarnedHosts bounds the reads of one transaction.
+const maxWarnedHosts = 64
+
+// warnOfForeignHosts does not refuse, since only the gateways know the object's class, and whether an owner consents.
+func warnOfForeignHosts(_ *view, tx *raftstore.Tx, c *kube.Change) error {
+	hosts := listHosts(c.New)
+	for _, host := range hosts[:min(len(hosts), maxWarnedHosts)] {
+		if host == "" || len(host) > 253 {
+			continue
+		}
+
+		row, _ := kube.TxReader{Tx: tx}.Get(keys.HostKey(host))
+		owners := decodeOrZero[keys.HostRecord](row.Value).Owners
+		if _, isOwner := owners[c.Name.Namespace]; len(owners) > 0 && !isOwner {
+			c.Warnings.Addf(
+				"the host %s belongs to another namespace; the events of this object say what is not served", host,
+			)
+		}
+	}
+
+	return nil
+}

@@ -1,0 +1,28 @@
+package apiserver
+
+import (
+	storagev1 "k8s.io/api/storage/v1"
+	apiextensionsv1 "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rowview"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/standin"
+)
+
+// wireBuiltIns shows the storage classes and the definitions that the cluster needs no objects for.
+func (w *wiring) wireBuiltIns() {
+	install := func(t *kube.Type, list func(kube.Reader) []*kube.Object) {
+		objects := standin.Install(w.node.Store, w.registry, t, list)
+		w.defaults = append(w.defaults, objects.Ensure)
+		w.controllers["built-in "+t.Plural] = objects.Keep
+	}
+
+	install(w.types.Kind(storagev1.GroupName, "StorageClass"), func(r kube.Reader) []*kube.Object {
+		return rowview.BuiltInClasses(r, w.node.StorageClasses.Prefix())
+	})
+
+	rows := w.types // without the application's kinds
+	install(w.types.Kind(apiextensionsv1.GroupName, "CustomResourceDefinition"), func(kube.Reader) []*kube.Object {
+		return rowview.GatewayDefinitions(rows)
+	})
+}
