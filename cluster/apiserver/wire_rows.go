@@ -18,6 +18,9 @@ func (w *wiring) wireRows() error {
 	w.types, prefixes = rowview.Install(w.types, &w.node.Tables)
 	w.controllers["creation times"] = func(ctx context.Context) error { return rowview.Stamp(ctx, store, prefixes...) }
 
+	w.wireBuiltIns()
+	w.wireBoundary()
+
 	written, err := w.node.Kind("Endpoints")
 	if err != nil {
 		return fmt.Errorf("apiserver: making the view of Endpoints: %w", err)
