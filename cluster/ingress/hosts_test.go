@@ -173,3 +173,20 @@ func TestHandWrittenEndpointsStayInTheirNamespace(t *testing.T) {
 		l.awaitProblem("Route/b/manual", "the endpoint "+addrs["b"].String())
 	})
 }
+
+func TestAWorkerKeepsToTheOwnersOfHosts(t *testing.T) {
+	simulateEdge(t, ingress.Config{}, func(l *lab) {
+		l.startTeams()
+		l.apply(ingressFor("b", "old", "b.test", "/"))
+		l.settle()
+
+		l.apply(ingressFor("default", "shop", "shop.test", "/"))
+		l.check(l.n.WaitServing(l.ctx, "Ingress", "default/shop"))
+		l.apply(ingressFor("b", "old", "shop.test", "/"))
+		l.awaitProblem("Ingress/b/old", "belongs to another namespace")
+
+		if got := l.get("w1", "http://shop.test/"); got != "200 a" {
+			l.Error("w1 answers", got)
+		}
+	})
+}
