@@ -3,6 +3,7 @@ package workload
 import (
 	"strings"
 
+	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -81,17 +82,26 @@ var sharedPaths = map[string]string{
 // manifest and what kubectl get makes of it then have the same template. Values of the wrong type stay, for the reader
 // to refuse.
 func canonicalizeTemplate(value any, path string) {
-	if short, ok := sharedPaths[path]; ok {
-		path = short
-	}
-	if list, ok := value.([]any); ok {
-		for _, element := range list {
-			canonicalizeTemplate(element, path)
-		}
-	}
+	canonicalizeValue(value, append(make([]byte, 0, 256), path...))
+}
 
-	fields, _ := value.(map[string]any)
-	switch path {
+// canonicalizeValue builds the paths of the members in the spare capacity of path.
+func canonicalizeValue(value any, path []byte) {
+	switch value := value.(type) {
+	case []any:
+		for _, element := range value {
+			canonicalizeValue(element, path)
+		}
+	case map[string]any:
+		if short, ok := sharedPaths[string(path)]; ok {
+			path = append(path[len(path):], short...)
+		}
+		canonicalizeObject(value, path)
+	}
+}
+
+func canonicalizeObject(fields map[string]any, path []byte) {
+	switch string(path) {
 	case "spec":
 		if alias := fields["serviceAccount"]; alias != nil && fields["serviceAccountName"] == nil {
 			fields["serviceAccountName"] = alias
@@ -108,14 +118,26 @@ func canonicalizeTemplate(value any, path string) {
 		}
 	}
 
+	if len(path) > 0 {
+		path = append(path, '.')
+	}
+
 	for name, field := range fields {
-		at := joinPath(path, name)
-		canonicalizeTemplate(field, at)
-		byDefault, ok := templateDefaults[at]
-		if isNullOrEmptyList(field) || ok && string(encodeTree(field)) == byDefault {
+		at := append(path, name...) //nolint:gocritic // each member overwrites the path of the one before
+		canonicalizeValue(field, at)
+		byDefault, ok := templateDefaults[string(at)]
+		if isNullOrEmptyList(field) || ok && isEncodedAs(field, byDefault, at[len(at):]) {
 			delete(fields, name)
 		}
 	}
+}
+
+// isEncodedAs compares a value with the JSON of a default, and may overwrite the capacity of scratch.
+func isEncodedAs(value any, byDefault string, scratch []byte) bool {
+	if fields, isObject := value.(map[string]any); isObject && len(fields) > 0 { // no default has members
+		return false
+	}
+	return string(manifest.AppendJSON(scratch, value)) == byDefault
 }
 
 func defaultPullPolicy(image string) string {

@@ -67,16 +67,17 @@ type envReader struct {
 }
 
 func newEnvReader(r containerReader) *envReader {
+	variables := r.object.takeObjects("env")
 	e := &envReader{
 		containerReader: r,
-		variables:       r.object.takeObjects("env"),
+		variables:       variables,
 		wholeSources:    r.into.EnvFrom,
 		room:            maxPodBytes,
-		values:          map[string]string{},
-		paths:           map[string]string{},
-		last:            map[string]int{},
-		later:           map[string]bool{},
-		replaced:        map[string]bool{},
+		values:          make(map[string]string, len(variables)),
+		paths:           make(map[string]string, len(variables)),
+		last:            make(map[string]int, len(variables)),
+		later:           make(map[string]bool, len(variables)),
+		replaced:        make(map[string]bool, len(variables)),
 		extended:        map[string]bool{},
 	}
 
@@ -143,6 +144,10 @@ func (e *envReader) readSource(v jsonObject, name string, source any) (value str
 
 // substitute replaces the references in a text. at and own are the index and the name of the text's variable.
 func (e *envReader) substitute(text string, at int, own string) string {
+	if !strings.Contains(text, "$") {
+		return text
+	}
+
 	differsIf := func(differs bool) {
 		if differs && e.whole {
 			e.variables[at].markUnread("value")
@@ -178,7 +183,9 @@ func (e *envReader) substitute(text string, at int, own string) string {
 }
 
 func fieldPathOf(valueFrom any) string {
-	field, _ := pickFields(pickFields(valueFrom, "fieldRef")["fieldRef"], "fieldPath")["fieldPath"].(string)
+	source, _ := valueFrom.(map[string]any)
+	ref, _ := source["fieldRef"].(map[string]any)
+	field, _ := ref["fieldPath"].(string)
 	return field
 }
 

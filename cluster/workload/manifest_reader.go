@@ -3,10 +3,10 @@ package workload
 import (
 	"cmp"
 	"encoding/json"
-	"fmt"
 	"maps"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -94,7 +94,9 @@ func (r *manifestReader) namespacedName() string { return r.namespace + "/" + r.
 
 func (r *manifestReader) openObject(path string, value any) jsonObject {
 	o := jsonObject{r, path, expectJSON[map[string]any](r, path, value, "an object"), new([]string)}
-	r.opened = append(r.opened, o)
+	if o.isPresent() {
+		r.opened = append(r.opened, o)
+	}
 	return o
 }
 
@@ -144,7 +146,7 @@ func (o jsonObject) refuseMisspellings() {
 // That is the way to treat each field that the reader learns.
 func (r *manifestReader) noteNearMisses(path string, fields map[string]any, wanted ...string) {
 	for name := range fields {
-		i := slices.IndexFunc(wanted, func(w string) bool { return fields[w] == nil && manifest.IsNearMiss(name, w) })
+		i := slices.IndexFunc(wanted, func(w string) bool { return manifest.IsNearMiss(name, w) && fields[w] == nil })
 		if i >= 0 {
 			r.nearMisses = append(r.nearMisses, manifest.Fault{
 				Path:   joinPath(path, name),
@@ -184,11 +186,17 @@ func expectJSON[T any](r *manifestReader, path string, value any, what string) T
 	return v
 }
 
-// encodeTree encodes decoded JSON again, with sorted keys.
-func encodeTree(value any) []byte {
-	data, _ := json.Marshal(value) // it was decoded
-	return data
+// takeAs is expectJSON for a field, which it removes. It builds the field's path only for a fault.
+func takeAs[T any](o jsonObject, name, what string) T {
+	value := o.takeValue(name)
+	if v, ok := value.(T); ok || value == nil {
+		return v
+	}
+	return expectJSON[T](o.r, o.pathOf(name), value, what)
 }
+
+// encodeTree encodes decoded JSON again, with sorted keys.
+func encodeTree(value any) []byte { return manifest.AppendJSON(nil, value) }
 
 func joinPath(path, name string) string {
 	if path == "" {
@@ -196,6 +204,8 @@ func joinPath(path, name string) string {
 	}
 	return path + "." + name
 }
+
+func indexPath(list string, i int) string { return list + "[" + strconv.Itoa(i) + "]" }
 
 func (o jsonObject) pathOf(name string) string { return joinPath(o.path, name) }
 
@@ -212,8 +222,9 @@ func (o jsonObject) peekValue(name string) any {
 func (o jsonObject) hasField(name string) bool { return o.peekValue(name) != nil }
 
 func (o jsonObject) takeValue(name string) any {
-	defer delete(o.fields, name)
-	return o.peekValue(name)
+	value := o.peekValue(name)
+	delete(o.fields, name)
+	return value
 }
 
 // dropFields removes fields that ask for nothing.
@@ -225,7 +236,7 @@ func (o jsonObject) dropFields(names ...string) {
 
 // dropIfEqual removes a field that asks for what happens anyway. With another value it stays unread.
 func (o jsonObject) dropIfEqual(name string, value any) {
-	if string(encodeTree(o.fields[name])) == string(encodeTree(value)) {
+	if given, has := o.fields[name]; has && string(encodeTree(given)) == string(encodeTree(value)) {
 		delete(o.fields, name)
 	}
 }
@@ -268,15 +279,23 @@ func (o jsonObject) takeUnion(names ...string) (name string, member jsonObject) 
 
 // takeList returns the elements of a list with their paths.
 func (o jsonObject) takeList(name string) (paths []string, values []any) {
-	values = expectJSON[[]any](o.r, o.pathOf(name), o.takeValue(name), "a list")
-	for i := range values {
-		paths = append(paths, fmt.Sprintf("%s[%d]", o.pathOf(name), i))
+	values = takeAs[[]any](o, name, "a list")
+	if len(values) == 0 {
+		return nil, values
 	}
+
+	list := o.pathOf(name)
+	paths = make([]string, len(values))
+	for i := range values {
+		paths[i] = indexPath(list, i)
+	}
+
 	return paths, values
 }
 
 func (o jsonObject) takeObjects(name string) (all []jsonObject) {
 	paths, values := o.takeList(name)
+	all = slices.Grow(all, len(values))
 	for i, value := range values {
 		all = append(all, o.r.openObject(paths[i], value))
 	}
@@ -292,11 +311,11 @@ func (o jsonObject) takeStrings(name string) (all []string) {
 }
 
 func (o jsonObject) takeString(name string) string {
-	return expectJSON[string](o.r, o.pathOf(name), o.takeValue(name), "a string")
+	return takeAs[string](o, name, "a string")
 }
 
 func (o jsonObject) takeBool(name string) bool {
-	return expectJSON[bool](o.r, o.pathOf(name), o.takeValue(name), "true or false")
+	return takeAs[bool](o, name, "true or false")
 }
 
 // takeOneOf reads a string with few values, of which the first is the default.
@@ -310,7 +329,7 @@ func (o jsonObject) takeInt(name string, byDefault, low, high int) int {
 	if !o.hasField(name) {
 		return byDefault
 	}
-	n := expectJSON[int64](o.r, o.pathOf(name), o.takeValue(name), "a whole number")
+	n := takeAs[int64](o, name, "a whole number")
 	if n < int64(low) || n > int64(high) {
 		o.r.Addf(o.pathOf(name), "is %d; must be %d to %d", n, low, high)
 		return byDefault
@@ -333,7 +352,7 @@ func (o jsonObject) takeTimeLimit(name string) time.Duration {
 	if !o.hasField(name) {
 		return 0
 	}
-	seconds := expectJSON[int64](o.r, o.pathOf(name), o.takeValue(name), "a whole number")
+	seconds := takeAs[int64](o, name, "a whole number")
 	if seconds < 0 {
 		o.r.Addf(o.pathOf(name), "is %d; must not be negative", seconds)
 	}
@@ -351,11 +370,17 @@ func (o jsonObject) takeAmount(name string, byDefault Amount, maxPercent int) Am
 
 func (o jsonObject) takeStringMap(name string) map[string]string {
 	var all map[string]string
-	for key, value := range expectJSON[map[string]any](o.r, o.pathOf(name), o.takeValue(name), "an object") {
+	for key, value := range takeAs[map[string]any](o, name, "an object") {
 		if all == nil {
 			all = map[string]string{}
 		}
-		all[key] = expectJSON[string](o.r, joinPath(o.pathOf(name), key), value, "a string")
+
+		text, isText := value.(string)
+		if !isText {
+			text = expectJSON[string](o.r, joinPath(o.pathOf(name), key), value, "a string")
+		}
+
+		all[key] = text
 	}
 	return all
 }

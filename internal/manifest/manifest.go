@@ -29,6 +29,13 @@ func Decode(data []byte, into any) []Fault {
 		return []Fault{*err}
 	}
 
+	if tree, isTree := into.(*map[string]any); isTree && tree != nil && *tree == nil {
+		if decoded, isPlain := decodePlainObject(data); isPlain {
+			*tree = decoded
+			return nil
+		}
+	}
+
 	strict, err := k8sjson.UnmarshalStrict(data, into)
 	if err == nil && len(strict) == 0 {
 		return nil

@@ -30,12 +30,21 @@ func FormatQuantities(r map[string]int64) Quantities {
 
 func (q Quantities) unquotedValue(name string) string {
 	text := string(q[name])
-	if strings.HasPrefix(text, `"`) {
-		if err := json.Unmarshal(q[name], &text); err != nil {
-			return string(q[name])
-		}
+	if len(text) < 2 || text[0] != '"' {
+		return text
 	}
-	return text
+
+	inner, isClosed := strings.CutSuffix(text[1:], `"`)
+	if isClosed && !strings.ContainsFunc(inner, func(r rune) bool { return r < '#' || r > '~' || r == '\\' }) {
+		return inner
+	}
+
+	var unescaped string
+	if err := json.Unmarshal(q[name], &unescaped); err != nil {
+		return text
+	}
+
+	return unescaped
 }
 
 // Parse returns the amounts, and adds a fault under path for each invalid quantity.
@@ -71,6 +80,46 @@ var (
 
 // ParseQuantity implements scheduler.ParseQuantity, which documents the syntax.
 func ParseQuantity(resource, s string) (int64, error) {
+	if n, ok := parseUsualQuantity(resource, s); ok {
+		return n, nil
+	}
+	return parseAnyQuantity(resource, s)
+}
+
+// parseUsualQuantity parses a short whole number with one of the usual suffixes, without big numbers.
+func parseUsualQuantity(resource, s string) (n int64, ok bool) {
+	const maxDigits = 6 // so nothing overflows
+
+	digits := 0
+	for ; digits < min(len(s), maxDigits) && '0' <= s[digits] && s[digits] <= '9'; digits++ {
+		n = 10*n + int64(s[digits]-'0')
+	}
+
+	suffix := s[digits:]
+	switch {
+	case digits == 0:
+		return 0, false
+	case resource == "cpu" && suffix == "m":
+		return n, true
+	case resource == "cpu":
+		n *= 1000
+	}
+
+	switch suffix {
+	case "":
+		return n, true
+	case "Ki":
+		return n << 10, true
+	case "Mi":
+		return n << 20, true
+	case "Gi":
+		return n << 30, true
+	}
+
+	return 0, false
+}
+
+func parseAnyQuantity(resource, s string) (int64, error) {
 	bad := func(err error) (int64, error) { return 0, fmt.Errorf("%q %w", s, err) }
 
 	rest := strings.TrimLeft(s, "+-")

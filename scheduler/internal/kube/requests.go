@@ -121,14 +121,20 @@ func (r *Resources) wholeRequests(path string, l *[]manifest.Fault) map[string]i
 
 // fractionalRequest returns the thousandths of a request for less than one unit of an extended resource, or else 0.
 func (r *Resources) fractionalRequest(name string) int64 {
+	if !strings.Contains(name, "/") {
+		return 0
+	}
+
 	q := r.Requests
 	if q[name] == nil {
 		q = r.Limits
 	}
+
 	n, err := ParseQuantity("cpu", q.unquotedValue(name))
-	if err == nil && n > 0 && n < 1000 && strings.Contains(name, "/") {
+	if err == nil && n > 0 && n < 1000 {
 		return n
 	}
+
 	return 0
 }
 
