@@ -111,6 +111,7 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 
 	s.converted.left = leftOut{s.Unread, r.needNamespaces}
 	s.converted.upToRunner = s.Unread
+	s.converted.key = r.kind + "/" + r.namespacedName()
 	return s, nil
 }
 

@@ -128,6 +128,7 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	r.pod.StayOnNode = r.readSwitch(path, AnnotationStayOnNode)
 	r.pod.AtMostOne = r.readSwitch(path, AnnotationAtMostOne)
 	r.readAutomount(spec)
+	r.readReadinessGates(spec)
 
 	if r.whole {
 		r.readSharedFields(spec)

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
 // readVolumes follows the reading of the containers. A StatefulSet's claims replace the volumes of their names.
@@ -156,13 +158,19 @@ func (r volumeReader) readFiles(kind string, source jsonObject, nameField string
 func (r containerReader) readMounts() {
 	for i, o := range r.object.takeObjects("volumeMounts") {
 		o.requireFields("name", "mountPath")
-		for field, converted := range map[string]string{
-			"name":             "volume",
-			"mountPath":        "path",
-			"subPath":          "subPath",
-			"mountPropagation": "propagation",
-		} {
-			o.convertsTo(field, fmt.Sprintf("%smounts[%d].%s", r.prefix, i, converted))
+
+		at := indexPath(r.prefix+"mounts", i)
+		o.convertsTo("name", at+".volume")
+		o.convertsTo("mountPath", at+".path")
+		o.convertsTo("subPath", at+".subPath")
+		o.convertsTo("mountPropagation", at+".propagation")
+
+		if !isNullOrEmptyList(o.fields["bindMountOptions"]) {
+			// Such as noexec. A stored row stays valid.
+			r.nearMisses = append(r.nearMisses, manifest.Fault{
+				Path:   o.pathOf("bindMountOptions"),
+				Reason: "must be absent, since no node enforces such options",
+			})
 		}
 
 		o.dropIfEqual("mountPropagation", "None")

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"sync"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -27,6 +28,7 @@ type ownedRows struct {
 	prefix      string
 	decode      func(rowKey string, data []byte) (Set, error)
 	rollBackRow func(ctx context.Context, key string, history []Revision, number int) (raftstore.Revision, error)
+	parsed      sync.Map // the *ParsedManifest that is being put, by its *raftstore.Tx
 }
 
 // Status returns the status of a row's set. Until the controller has seen the row, the State is Progressing and

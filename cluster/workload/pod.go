@@ -20,7 +20,7 @@ import (
 // (cluster.Config.Run) decides which. A Pod that is the template of a [Set] has no Namespace, Name, Owner, Origin or
 // Status.
 //
-// A pod's JSON form has at most 128 KiB. The form is flat, since every node decodes every change of every pod, and its
+// A pod's JSON form has at most 512 KiB. The form is flat, since every node decodes every change of every pod, and its
 // durations are nanoseconds.
 type Pod struct {
 	// A new field must be omitempty or omitzero. Otherwise it changes the hash of every template, and an upgrade
@@ -149,6 +149,10 @@ type Pod struct {
 	// Readiness is the probe that decides whether services send traffic to the pod. Default: the node's
 	// cluster.Config.Probe.
 	Readiness *Probe `json:"readiness,omitempty"`
+	// ReadinessGates name at most 32 conditions that must be true before the pod is ready, such as
+	// "example.com/registered". Each name is written like the key of a label. Another program, such as the controller
+	// of a load balancer, writes the conditions with [Pods.SetCondition]. Default: none.
+	ReadinessGates []string `json:"readinessGates,omitempty"`
 	// Liveness is a probe whose failure stops the pod, as if the pod had failed. Default: none.
 	Liveness *Probe `json:"liveness,omitempty"`
 	// Startup is a probe that delays the other two probes until it succeeds. Its failure stops the pod. Default: none.
@@ -232,7 +236,8 @@ type PodStatus struct {
 	// addresses of its own.
 	Ports []uint16 `json:"ports,omitempty"`
 
-	Ready      bool      `json:"ready,omitempty"`     // it passes its readiness probe, and its node is not down
+	// Ready means that the pod passes its readiness probe, its readiness gates are open, and its node is not down.
+	Ready      bool      `json:"ready,omitempty"`
 	ReadySince time.Time `json:"readySince,omitzero"` // when it last became ready, by its node's clock
 	// Started is when the main container's current run began, to the second. Started is zero between runs.
 	Started  time.Time `json:"started,omitzero"`
@@ -264,6 +269,11 @@ type PodStatus struct {
 	// [Pods.Report] maintains ReadyFor, but a node of an earlier version does not. If ReadyFor is missing, a pod that
 	// has been ready counts as having been available.
 	ReadyFor time.Duration `json:"readyFor,omitempty"`
+
+	// Conditions are the states of Pod.ReadinessGates, as far as they have been written since the pod last moved.
+	Conditions []PodCondition `json:"conditions,omitempty"`
+	// AwaitsGates means that only closed readiness gates keep the pod from being Ready.
+	AwaitsGates bool `json:"awaitsGates,omitempty"`
 
 	// Written identifies the manifest from which the pod was made, if the pod was put as a result of [PodFromManifest].
 	// The value is opaque.

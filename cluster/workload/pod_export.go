@@ -81,6 +81,10 @@ func (p *Pod) exportSpec() sparse {
 		spec.addTo("imagePullSecrets", sparse{"name": name})
 	}
 
+	for _, gate := range p.ReadinessGates {
+		spec.addTo("readinessGates", sparse{"conditionType": gate})
+	}
+
 	for _, alias := range p.HostAliases {
 		spec.addTo("hostAliases", sparse{"ip": alias.IP, "hostnames": alias.Names})
 	}

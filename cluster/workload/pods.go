@@ -237,12 +237,17 @@ func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.Wri
 }
 
 // Report changes the status of a pod, provided that the pod still has the placement of p, or still has no placement.
-// The function change may run several times, and must not modify Node, Placement and Stop. Errors: ErrMoved, and the
-// errors of the store.
+// The function change may run several times, and must not modify Node, Placement and Stop. For change, Ready is
+// [PodStatus.ContainersReady]: Report applies the pod's readiness gates afterwards. Errors: ErrMoved, and the errors of
+// the store.
 func (t *Pods) Report(
 	ctx context.Context, p *Pod, change func(*PodStatus), opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
 	rev, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		if mayHaveReadinessGates(tx, p.Key()) {
+			return t.reportBehindGatesTx(tx, p, change)
+		}
+
 		return t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
 			if s.Placement != p.Status.Placement {
 				return ErrMoved

@@ -66,14 +66,31 @@ func (rt Runtime) narrowUnread(s Set) Set {
 	return s
 }
 
+// podReadings is the result of both readings of a pod's manifest: see readSet.
+type podReadings struct {
+	pod          Pod
+	first, whole leftOut
+}
+
+func readPodTwice(data json.RawMessage) (r podReadings, err error) {
+	r.pod, r.first, err = readPodManifest(data, false)
+	if err == nil && len(r.first.always) > 0 {
+		r.pod, r.whole, err = readPodManifest(data, true)
+	}
+	return r, err
+}
+
+func (rt Runtime) listForPod(r *podReadings) []string {
+	if rt.Containers && r.pod.Image != "" {
+		return rt.list(r.whole)
+	}
+	return r.first.always
+}
+
 func (rt Runtime) readPod(data json.RawMessage) (Pod, []string, error) {
-	p, first, err := readPodManifest(data, false)
-	if err != nil || len(first.always) == 0 {
-		return p, nil, err
+	r, err := readPodTwice(data)
+	if err != nil {
+		return Pod{}, nil, err
 	}
-	p, left, err := readPodManifest(data, true)
-	if err != nil || rt.Containers && p.Image != "" {
-		return p, rt.list(left), err
-	}
-	return p, first.always, nil
+	return r.pod, rt.listForPod(&r), nil
 }

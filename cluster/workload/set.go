@@ -43,7 +43,7 @@ const (
 )
 
 // Set is a number of pods that are made from one template. The comment of each field names the kinds that the field
-// applies to; on another kind the field is refused. A set's JSON form has at most 256 KiB, and its durations are
+// applies to; on another kind the field is refused. A set's JSON form has at most 960 KiB, and its durations are
 // nanoseconds. A [Table] refuses a new duration below a millisecond, which has most likely lost its unit.
 type Set struct {
 	// Kind says how the pods are maintained, and cannot change while the row exists. Default Deployment.
@@ -168,6 +168,7 @@ type Set struct {
 	Written string `json:"written,omitempty"`
 
 	converted *conversion // set by FromManifest
+	validAs   string      // the namespace/name for which a ParsedManifest has validated it
 	exposure  *exposure   // set by an Owner that has Services or Routes
 }
 

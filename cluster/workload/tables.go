@@ -51,11 +51,15 @@ type Tables struct {
 }
 
 // NewTables returns the tables of a store, and does no I/O. log gets a line for each row that cannot be decoded, and
-// may be nil.
+// may be nil. NewTables raises the store's limit on the size of a transaction to 3 MiB, which the largest sets need.
 func NewTables(store *raftstore.Store, log *slog.Logger) Tables { return NewTablesOn(store, log) }
 
 // NewTablesOn is [NewTables] for any store, such as a client.
 func NewTablesOn(store table.Store, log *slog.Logger) Tables {
+	if local, ok := store.(*raftstore.Store); ok && local != nil {
+		_ = local.RaiseTxnLimit(maxTransactionBytes) // it is in range
+	}
+
 	claims := &Claims{
 		Table: table.NewOn[Claim](store, claimPrefix),
 		store: store,
@@ -66,7 +70,7 @@ func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 	t := Tables{
 		Pods:              newPods(store, claims, log),
 		Sets:              setOwner().TableOn(store),
-		Manifests:         manifestOwner().TableOn(store),
+		Manifests:         newManifestTable(store),
 		Budgets:           table.NewOn[Budget](store, budgetPrefix),
 		Claims:            claims,
 		PersistentVolumes: claims.volumes,

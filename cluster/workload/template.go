@@ -21,7 +21,8 @@ type conversion struct {
 	template, pod []byte           // as JSON
 	nearMisses    []manifest.Fault // see manifestReader.noteNearMisses
 	omitsReplicas bool
-	isReplicaSet  bool // or a ReplicationController
+	isReplicaSet  bool   // or a ReplicationController
+	key           string // in Tables.Manifests
 
 	jobLabels, jobAnnotations map[string]string // of a CronJob's jobTemplate
 

@@ -63,6 +63,8 @@ func keepWrittenPart(p Pod) Pod {
 	p.Owner = ""
 	p.Labels = nil
 	p.Annotations = nil
+	p.Adoptable = false
+	p.SurvivesSet = false
 	p.Origin = Origin{}
 	p.Status = PodStatus{}
 	return p
@@ -101,6 +103,8 @@ func keepWrittenPod(stored, p *Pod) (written string) {
 		kept.Labels = p.Labels
 		kept.Annotations = p.Annotations
 		kept.Owner = p.Owner
+		kept.Adoptable = p.Adoptable
+		kept.SurvivesSet = p.SurvivesSet
 		*p = kept
 	}
 

@@ -17,10 +17,12 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// The sizes leave room for a revision of the template and for at least one pod in a transaction.
+// A plan's transaction must hold a revision, which has the row and its Set, and at least one pod or a CronJob's job.
+// That is at most three times maxRowBytes, which leaves room for the status.
 const (
-	maxPodBytes = 128 << 10
-	maxRowBytes = 256 << 10
+	maxPodBytes         = 512 << 10
+	maxRowBytes         = 960 << 10
+	maxTransactionBytes = 3 << 20 // nodes of all releases replicate that much
 )
 
 // validator collects the faults of one object.
@@ -124,6 +126,7 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 	}
 
 	v.checkPorts(prefix, p.Ports)
+	v.checkReadinessGates(prefix+"readinessGates", p.ReadinessGates)
 	v.checkProbes(prefix, p.mainContainer(), p.Ports)
 	v.checkSize(strings.TrimSuffix(prefix, "."), p, maxPodBytes)
 }
@@ -200,6 +203,10 @@ func (s Set) Validate() error {
 
 // validateSet also checks the set's namespace/name, which its pods' names are made of.
 func validateSet(key string, s *Set) error {
+	if s.validAs != "" && s.validAs == key {
+		return nil
+	}
+
 	v := newValidator(string(s.effectiveKind()), key)
 	ref := scheduler.ParseRef(key)
 	v.Check("namespace", manifest.DNSLabel(ref.Namespace))

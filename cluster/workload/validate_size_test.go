@@ -1,0 +1,45 @@
+package workload
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+// The largest rows need the largest transactions: a revision has the row and its Set, and a pod or a job comes with it.
+func TestTheLargestSetsRun(t *testing.T) {
+	manifest := func(kind string, value, rest int) []byte {
+		text := manifestText(kind, "", "", "env: [{name: A, value: VALUE}]")
+		data := strings.Replace(string(yamlToJSON(t, text)), "VALUE", strings.Repeat("a", value), 1)
+		data = strings.Replace(data, "@daily", "@every 2s", 1)
+		return []byte(`{"status":"` + strings.Repeat("a", rest) + `",` + data[1:])
+	}
+
+	const half = maxRowBytes/2 - 1<<10
+	for _, kind := range []string{"Deployment", "CronJob"} {
+		inUpgradeLab(t, kind, manifestPrefix, func(l *upgradeLab) {
+			key := kind + "/default/web"
+			l.startLeading(FromManifest)
+			l.check(l.Manifests.Put(l.Context(), key, manifest(kind, half, half)))
+			time.Sleep(3 * time.Second)
+
+			var pods int
+			for _, err := range l.Pods.All(l.Context()) {
+				l.check(nil, err)
+				pods++
+			}
+			if pods != 1 {
+				l.Errorf("it has %d pods", pods)
+			}
+
+			for limit, data := range map[string][]byte{
+				"at most 524288": manifest(kind, maxPodBytes, 0),
+				"at most 983040": manifest(kind, 1, maxRowBytes),
+			} {
+				if _, err := l.Manifests.Put(l.Context(), key, data); err == nil || !strings.Contains(err.Error(), limit) {
+					l.Errorf("want an error with %q: %v", limit, err)
+				}
+			}
+		})
+	}
+}
