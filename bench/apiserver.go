@@ -35,14 +35,13 @@ func apiServerRows() []row {
 		}),
 		ofServer("server: creates of pods with one spec, 32 clients",
 			"creates/s", ratioAtLeast(3), func(c apiCosts) float64 { return c.pods }),
-		ofServer("server: the same if no two have the same spec", "creates/s", target{}, func(c apiCosts) float64 {
-			return c.distinctPods
-		}),
+		ofServer("server: the same if no two have the same spec",
+			"creates/s", ratioAtLeast(3), func(c apiCosts) float64 { return c.distinctPods }),
 		ofServer("server: a list of 10,000 pods in JSON, median of 5",
 			"ms", ratioAtMost(0.5), func(c apiCosts) float64 { return c.list }),
 		ofServer("server: the same for a client that prefers protobuf, which ours lacks",
 			"ms", target{}, func(c apiCosts) float64 { return c.compactList }),
-		ofServer("server: the first such list in JSON", "ms", target{}, func(c apiCosts) float64 {
+		ofServer("server: the first such list in JSON", "ms", ratioAtMost(1), func(c apiCosts) float64 {
 			return c.firstList
 		}),
 		ofServer("server: events to 100 watchers", "events/s", ratioAtLeast(3), func(c apiCosts) float64 {

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"slices"
 	"strings"
+	"time"
 )
 
 // fleetSettings has the sizes of the area fleet. A row appends its own to its description, so a record always says
@@ -13,6 +14,10 @@ import (
 type fleetSettings struct {
 	workers, agents, middleWorkers, mostPods, peerNodes, peerPods int
 	flags, profiles                                               string // for benchfleet
+
+	// These are for the area fleet-admitted, whose sizes they divide. A divisor of 0 leaves the choice to each row.
+	divisor, quickDivisor int
+	churn                 time.Duration
 }
 
 var (
@@ -22,8 +27,18 @@ var (
 		mostPods:      1_000_000,
 		peerNodes:     1000,
 		peerPods:      10_000,
+		quickDivisor:  1,
+		churn:         5 * time.Minute, // long enough for a snapshot of the store
 	}
-	quickFleet = fleetSettings{workers: 1000, middleWorkers: 300, mostPods: 100_000, peerNodes: 100, peerPods: 1000}
+	quickFleet = fleetSettings{
+		workers:       1000,
+		middleWorkers: 300,
+		mostPods:      100_000,
+		peerNodes:     100,
+		peerPods:      1000,
+		quickDivisor:  10,
+		churn:         30 * time.Second,
+	}
 )
 
 // defineFleetFlags returns what gives the settings once the flags are parsed.
@@ -36,6 +51,10 @@ func defineFleetFlags() func(quick bool) fleetSettings {
 	peerNodes := flag.Int("fleet-peer-nodes", 0,
 		"nodes in the comparison with Kubernetes (default 1000, with -quick 100)")
 	peerPods := flag.Int("fleet-peer-pods", 0, "pods in that comparison (default 10 a node)")
+
+	divisor := flag.Int("fleet-divisor", 0,
+		"in fleet-admitted, divide workers and pods by this number (default 1, with -quick 10 but for the rows of memory)")
+	churn := flag.Duration("fleet-churn", 0, "in fleet-admitted, how long pods come and go (default 5m, with -quick 30s)")
 
 	flags := flag.String("fleet-flags", "", "more `flags` for cluster/internal/benchfleet, such as '-limit 10m'")
 	profiles := flag.String("fleet-profiles", "",
@@ -50,6 +69,8 @@ func defineFleetFlags() func(quick bool) fleetSettings {
 		s.mostPods = cmp.Or(*mostPods, s.mostPods)
 		s.peerNodes = cmp.Or(*peerNodes, s.peerNodes)
 		s.peerPods = cmp.Or(*peerPods, 10*s.peerNodes)
+		s.divisor = max(*divisor, 0)
+		s.churn = cmp.Or(max(*churn, 0), s.churn)
 		s.flags = *flags
 		s.profiles = *profiles
 		if *agents != 0 {

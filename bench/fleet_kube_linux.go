@@ -52,19 +52,11 @@ func fillKubernetes(ctx context.Context, size fleetSize) (_ fleetFigures, err er
 		return nil, err
 	}
 
-	const unlimited = kubeClientFlags + " --kube-api-qps 100000 --kube-api-burst 100000"
-	if err := k.startAPIServer(ctx, kubeWithoutLimits); err != nil {
-		return nil, err
-	}
-	if err := k.startAll("kube-scheduler"+unlimited, kubeControllers+unlimited); err != nil {
-		return nil, err
-	}
-	if err := k.createNodesAndNamespaces(ctx, size, fail); err != nil {
+	var ready atomic.Int64
+	if err := k.startPretendedFleet(ctx, size, &ready, fail); err != nil {
 		return nil, err
 	}
 
-	var ready atomic.Int64
-	go func() { fail(k.pretendToRunPods(ctx, &ready, fail)) }()
 	retry.Sleep(ctx, settleDelay)
 
 	took, cpu, err := m.timeWork(func() error {
@@ -92,6 +84,29 @@ func fillKubernetes(ctx context.Context, size fleetSize) (_ fleetFigures, err er
 	}, err
 }
 
+// startPretendedFleet starts the control plane with its namespaces and nodes. The nodes count their pods in ready.
+func (k *kubernetes) startPretendedFleet(
+	ctx context.Context, size fleetSize, ready *atomic.Int64, fail func(error),
+) error {
+	const unlimited = kubeClientFlags + " --kube-api-qps 100000 --kube-api-burst 100000"
+	if err := k.startAPIServer(ctx, kubeWithoutLimits); err != nil {
+		return err
+	}
+	if err := k.startAll("kube-scheduler"+unlimited, kubeControllers+unlimited); err != nil {
+		return err
+	}
+
+	if err := k.createNamespaces(ctx, size); err != nil {
+		return err
+	}
+	if err := k.createNodes(ctx, size, fail); err != nil {
+		return err
+	}
+
+	go func() { fail(k.pretendToRunPods(ctx, ready, fail)) }()
+	return nil
+}
+
 func forEachAtOnce(count int, f func(i int) error) error {
 	var g errgroup.Group
 	g.SetLimit(32)
@@ -101,9 +116,10 @@ func forEachAtOnce(count int, f func(i int) error) error {
 	return g.Wait()
 }
 
-func (k *kubernetes) createNodesAndNamespaces(ctx context.Context, size fleetSize, fail func(error)) error {
-	room, namespaces := size.Pods/size.Workers*4/3+2, (size.Pods/size.Replicas-1)/kubeSetsPerNamespace+1
-	err := forEachAtOnce(namespaces, func(i int) error {
+func (s fleetSize) countNamespaces() int { return (s.Pods/s.Replicas-1)/kubeSetsPerNamespace + 1 }
+
+func (k *kubernetes) createNamespaces(ctx context.Context, size fleetSize) error {
+	return forEachAtOnce(size.countNamespaces(), func(i int) error {
 		_, err := k.fetch(ctx, "POST", "api/v1/namespaces", fmt.Sprintf(`{"metadata": {"name": "team%d"}}`, i))
 		if err != nil {
 			return err
@@ -113,12 +129,11 @@ func (k *kubernetes) createNodesAndNamespaces(ctx context.Context, size fleetSiz
 			return err
 		})
 	})
+}
 
-	if err != nil {
-		return err
-	}
-
-	err = forEachAtOnce(size.Workers, func(i int) error {
+func (k *kubernetes) createNodes(ctx context.Context, size fleetSize, fail func(error)) error {
+	room := size.Pods/size.Workers*4/3 + 2
+	err := forEachAtOnce(size.Workers, func(i int) error {
 		go func() { fail(k.renewLease(ctx, i, size.Workers)) }()
 		_, err := k.fetch(ctx, "POST", "api/v1/nodes", fmt.Sprintf(kubeWorker, i, i%3, 100*room, 128*room))
 		return err

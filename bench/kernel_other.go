@@ -42,5 +42,12 @@ func measurePolicyProgram(context.Context) (policyProgram, error) { return polic
 
 func fillKubernetes(context.Context, fleetSize) (fleetFigures, error) { return nil, errLinux }
 
+func runOurAdmittedFleet(context.Context, *admittedCluster) (fleetFigures, error) {
+	return nil, errLinux
+}
+func runKubeAdmittedFleet(context.Context, *admittedCluster) (fleetFigures, error) {
+	return nil, errLinux
+}
+
 func measureAPIServers(context.Context) (r [2]apiCosts, _ error)      { return r, errLinux }
 func measureOrchestrators(context.Context) (r [2]wholeCosts, _ error) { return r, errLinux }

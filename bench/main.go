@@ -37,7 +37,7 @@ var rows = slices.Concat(
 	gatewayRows(),
 	containerRows(),
 	apiServerRows(),
-	fleet.rows(),
+	fleet.rows(), admittedFleet.rows(),
 )
 
 // quickRounds is the number of rounds with -quick.
@@ -105,6 +105,7 @@ func parseFlags() options {
 // runCommand returns the exit status.
 func runCommand(opt options) (int, error) {
 	*fleet = *newFleetArea(opt.fleet) // in place, since its rows point into it
+	*admittedFleet = *newAdmittedArea(opt.fleet)
 	chosen, err := chooseRows(rows, opt.areas, opt.pattern)
 	if err != nil {
 		return 0, err

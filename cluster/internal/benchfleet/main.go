@@ -6,6 +6,8 @@
 //	benchfleet [flags] [cost] [stall] [kill-server] [kill-leader] [restart-servers] [deaths]
 //
 // It prints its progress on standard error, and a JSON object for each step on standard output.
+//
+// With -join it only runs pretended workers, for a server that another program has started.
 package main
 
 import (
@@ -81,9 +83,16 @@ func main() {
 	flag.StringVar(&s.WorkerDir, "worker-dir", os.TempDir(), "where the workers have their `directory`")
 	flag.StringVar(&s.Profiles, "profiles", "",
 		"keep each process's log, and its CPU and heap profiles of each step, in this `directory`")
+	server := flag.String("join", "", "only run pretended workers, for the server at this `address`")
+	token := flag.String("token", "", "with -join, the workers' token")
 	flag.Parse()
+
 	s.Pods = cmp.Or(s.Pods, 30*s.Workers)
 	log.SetFlags(log.Ltime)
+	if *server != "" {
+		log.Fatal(pretendFor(s, *server, *token))
+	}
+
 	if err := run(s, flag.Args()); err != nil {
 		log.Fatal(err)
 	}

@@ -147,12 +147,41 @@ func (p *pretendedWorker) startHeartbeat(ctx context.Context, cfg cluster.Config
 	return ready
 }
 
+// pretendedRow is what a pretended worker reads of a pod.
+type pretendedRow struct {
+	Container  string
+	Containers []struct{ Name string }
+	Status     workload.PodStatus
+}
+
+func (r *pretendedRow) toPod() *workload.Pod {
+	pod := &workload.Pod{Container: r.Container, Status: r.Status}
+	for _, c := range r.Containers {
+		pod.Containers = append(pod.Containers, workload.Container{Name: c.Name})
+	}
+	return pod
+}
+
+// describeRunningContainers returns nil for a pod with one container, as an agent does.
+func describeRunningContainers(pod *workload.Pod) (all []workload.ContainerStatus) {
+	if len(pod.Containers) == 0 {
+		return nil
+	}
+
+	started := time.Now().UTC().Truncate(time.Second)
+	for _, c := range pod.AllContainers() {
+		all = append(all, workload.ContainerStatus{Name: c.Name, Running: true, Ready: true, Started: started})
+	}
+
+	return all
+}
+
 func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {
 	const pods = workload.Prefix + "pods/"
 	var holders []string // of the addresses
 	ready := map[string]bool{}
 	for ev, err := range p.share.Watch(ctx, raftstore.Range{Prefix: pods}) {
-		var row struct{ Status workload.PodStatus }
+		var row pretendedRow
 		if err == nil && ev.Op == clusterparts.Put {
 			err = json.Unmarshal(ev.Value.Value, &row)
 		}
@@ -171,7 +200,7 @@ func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {
 				holders[i] = ev.Key
 			}
 
-			pod, addr := &workload.Pod{Status: row.Status}, prefix.Addr().As4()
+			pod, addr := row.toPod(), prefix.Addr().As4()
 			addr[3] += byte(2 + i)
 
 			pod.Namespace, pod.Name, _ = strings.Cut(ev.Key[len(pods):], "/")
@@ -206,6 +235,7 @@ func (p *pretendedWorker) advancePod(ctx context.Context, pod *workload.Pod, rev
 			return err
 		}
 		next.Phase, next.Ready, next.ReadySince = workload.Running, true, time.Now().UTC()
+		next.Containers = describeRunningContainers(pod)
 	}
 
 	return p.uplink.Report(ctx, pod, func(s *workload.PodStatus) { *s = next })
