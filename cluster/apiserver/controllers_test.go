@@ -161,11 +161,6 @@ func TestQuotaHoldsAgainstConcurrentCreationsAndSets(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			wantAt(t, c.Get(appsNS+"deployments/web"), "status.readyReplicas", "3")
 
-			a := c.Do("MERGE", limit, "spec: {hard: {limits.cpu: 1}}")
-			if !strings.Contains(a.Header.Get("Warning"), "does not limit them") {
-				t.Errorf("no warning in %v", a.Header)
-			}
-
 			c.Do("DELETE", limit, "")
 			c.Await(appsNS+"deployments/web", "status.readyReplicas", "5")
 		})

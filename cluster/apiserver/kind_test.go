@@ -128,7 +128,6 @@ func TestKindOfAnOwner(t *testing.T) {
 		}
 
 		const first, cupPods = "/apis/game.example/v1/namespaces/cup/matches/first", "/api/v1/namespaces/cup/pods"
-		c.Refused(403, "cannot outlive", "DELETE", first, "propagationPolicy: Orphan")
 		held, before := c.Do("MERGE", first, "metadata: {finalizers: [game.example/save]}"), c.Get(cupPods)
 		wantAt(t, before, "items.0.metadata.ownerReferences.0.kind", "Match",
 			"items.0.metadata.ownerReferences.0.uid", string(held.GetUID()))

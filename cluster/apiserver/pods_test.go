@@ -2,6 +2,7 @@ package apiserver_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -312,7 +314,13 @@ func TestStdinOnceReplacesNoPodOfAnEarlierRelease(t *testing.T) {
 			t.Fatal("stdinOnce is not read")
 		}
 
-		for _, set.Pod.StdinOnce = range []bool{false, true} {
+		var earlier workload.Set // as a release without the field has stored it
+		if err := json.Unmarshal(kube.Encode(set), &earlier); err != nil {
+			t.Fatal(err)
+		}
+		earlier.Pod.StdinOnce = false
+
+		for _, set := range []workload.Set{earlier, set} {
 			rowsMust(n.Sets.Put(ctx, "default/a", set))
 			rowsMust(n.Pods.Put(ctx, "default/single", set.Pod))
 			time.Sleep(5 * time.Second)

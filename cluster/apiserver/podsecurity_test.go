@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 const (
@@ -39,15 +41,26 @@ func objectsWithPod(spec string) map[string]string {
 
 func TestPodSecurityRefusesEachWayToAPod(t *testing.T) {
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
-		func(_ *testing.T, c *servertest.Cluster) {
+		func(t *testing.T, c *servertest.Cluster) {
 			const refusal = `violates PodSecurity "baseline:latest": `
 			c.Clients[1].Do("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"))
-			for at, object := range objectsWithPod(privilegedSpec) {
-				c.Refused(403, refusal+"privileged", "POST", at, object)
-				c.Refused(403, refusal+"privileged", "POST", at+"?dryRun=All", object)
-				c.Refused(404, "", "GET", at+"/x", "")
+			for at, object := range setsOfEachKind(privilegedSpec) {
+				if a := c.Do("POST", at, object); !strings.Contains(a.Header.Get("Warning"), "would violate") {
+					t.Errorf("%s: no warning in %v", at, a.Header)
+				}
 			}
 
+			bare := objectsWithPod(privilegedSpec)[podsAt]
+			c.Refused(403, refusal+"privileged", "POST", podsAt, bare)
+			c.Refused(403, refusal+"privileged", "POST", podsAt+"?dryRun=All", bare)
+			wantEvent(t, c, "Deployment", "FailedCreate", refusal+"privileged")
+			time.Sleep(2 * time.Minute)
+			wantAt(t, c.Get(podsAt), "items.#", "0")
+			for at := range setsOfEachKind("") {
+				c.Do("DELETE", at+"/x", "")
+			}
+
+			putGoSet(t, c.Nodes()[0], workload.Set{Pod: workload.Pod{Image: "i"}})
 			for at, object := range objectsWithPod("containers: [{name: c, image: i}]") {
 				c.Do("POST", at, object)
 			}
@@ -55,7 +68,7 @@ func TestPodSecurityRefusesEachWayToAPod(t *testing.T) {
 			c.Refused(403, refusal+"no image", "POST", podsAt,
 				"{metadata: {name: z}, spec: {containers: [{name: c, command: [id]}]}}")
 			c.Refused(403, refusal+"no image", "STRATEGIC", podsAt+"/x", "spec: {containers: [{name: c, image: ''}]}")
-			c.Refused(403, refusal+"hostPath", "MERGE", "/apis/apps/v1/namespaces/default/deployments/x",
+			c.Refused(403, refusal+"hostPath", "MERGE", setsWeb, // its pods pass no admission
 				"spec: {template: {spec: {volumes: [{name: v, hostPath: {path: /}}]}}}")
 			c.Refused(403, refusal+"privileged", "MERGE", podsAt+"/x/ephemeralcontainers",
 				"spec: {ephemeralContainers: [{name: d, image: i, securityContext: {privileged: true}}]}")
@@ -100,9 +113,6 @@ func TestPodSecurityWarnsOfWhatItLetsRun(t *testing.T) {
 			"StatefulSet x goes on", "does not run them in containers")
 		c.Refused(403, "PodSecurity", "STRATEGIC", podsAt+"/x", "spec: {containers: [{name: c, image: other}]}")
 		warns("MERGE", "/apis/apps/v1/namespaces/default/deployments/x/scale", "spec: {replicas: 0}", "would violate")
-		c.Do("MERGE", "/apis/apps/v1/namespaces/default/deployments/x",
-			"spec: {paused: true, template: {spec: {containers: [{name: c, image: i}]}}}")
-		warns("MERGE", defaultNamespaceAt, securityLabel("enforce-version", "v1.30"), "Deployment x is paused")
 
 		for at := range objectsWithPod("") {
 			c.Do("MERGE", at+"/x", "metadata: {labels: {old: 'yes'}}")

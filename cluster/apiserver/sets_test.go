@@ -121,8 +121,6 @@ func TestADeploymentRollsOutStallsAndGoesBack(t *testing.T) {
 		expectOfSet(t, settledSet(c, setsWeb), "status.replicas=2 status.updatedReplicas=2")
 		expectOfSet(t, c.Get(first),
 			"spec.replicas=2 status.readyReplicas=2 metadata.ownerReferences.0.uid="+made.At("metadata.uid"))
-		c.Refused(403, "read-only", "DELETE", first, "")
-		c.Refused(403, "read-only", "MERGE", first+"/scale", "spec: {replicas: 1}")
 		c.Refused(422, "spec.progressDeadlineSeconds", "MERGE", setsWeb, "spec: {minReadySeconds: 30}")
 		c.Do("DELETE", setsWeb, "")
 
@@ -267,7 +265,6 @@ func TestASetThatIsBeingDeletedMakesNoPods(t *testing.T) {
 
 		c.Do("POST", setsApps+"deployments", setManifest("apps/v1", "Deployment", "replicas: 3, "+setsSelected))
 		c.Do("MERGE", setsWeb, "metadata: {finalizers: [a.example/hold]}")
-		c.Refused(403, "Orphan", "DELETE", setsWeb, "propagationPolicy: Orphan")
 		expectPods(3)
 		c.Do("DELETE", setsWeb, "")
 		if _, err := node.Pods.Delete(t.Context(), expectPods(3)[0].Key()); err != nil {

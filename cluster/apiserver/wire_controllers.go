@@ -19,7 +19,9 @@ func (w *wiring) wireControllers() error {
 	w.controllers["implied namespaces"] = func(ctx context.Context) error {
 		return spaces.CreateImplied(ctx, store, w.namespacedPrefixes())
 	}
-	w.controllers["quotas"] = quota.Install(r, w.types.Kind("", "ResourceQuota"), w.node.Quotas).Count
+
+	quotas := quota.Install(r, w.types.Kind("", "ResourceQuota"), w.node.Quotas)
+	w.controllers["quotas"] = func(ctx context.Context) error { return quotas.Count(ctx, store, w.pods.State) }
 
 	r.InTransaction = append(r.InTransaction, garbage.KeepLink)
 	w.controllers["garbage"] = (&garbage.Collector{Registry: r, Store: store}).Run

@@ -6,6 +6,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodeview"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podsecurity"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/setview"
 )
 
 func (w *wiring) wirePods() error {
@@ -16,9 +17,8 @@ func (w *wiring) wirePods() error {
 		}
 	}
 
-	podview.Attach(w.types, w.registry, w.node.Store, w.node.Pods, owners)
-	w.registry.Validate = append(w.registry.Validate, podview.WarnOfSelectors)
-	podsecurity.Install(w.registry, w.types)
+	w.pods = podview.Attach(w.types, w.registry, w.node.Store, w.node.Pods, owners)
+	podsecurity.Install(w.registry, w.types, setview.AdmitsPods)
 	w.types.Kind("", "Node").View = nodeview.New(w.node.Nodes)
 	return nil
 }

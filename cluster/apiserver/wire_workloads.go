@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admitter"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/setview"
 )
 
@@ -15,5 +16,25 @@ func (w *wiring) wireWorkloads() error {
 
 	w.controllers["hidden sets"] = func(ctx context.Context) error { return views.ReportHidden(ctx, w.registry) }
 	w.controllers["labels of claims"] = func(ctx context.Context) error { return views.LabelClaims(ctx, w.node.Store) }
+
+	admission := admitter.Config{
+		Registry: w.registry,
+		Store:    w.node.Store,
+		Types:    w.types,
+		Tables:   &w.node.Tables.Tables,
+		Pods:     w.pods,
+		Sets:     views,
+		Logger:   w.cfg.Logger,
+	}
+
+	admitting := loops{
+		"admitter":          admission.Run,
+		"earlier manifests": func(ctx context.Context) error { return views.MarkEarlierManifests(ctx, w.node.Store) },
+	}
+
+	// A server of an earlier version may hold the election of the other controllers.
+	w.loops["election of the admitter"] = func(ctx context.Context) error {
+		return w.lead(ctx, "admitter", func(ctx context.Context) { w.runLoops(ctx, admitting) })
+	}
 	return nil
 }

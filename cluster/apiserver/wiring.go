@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rest"
@@ -40,6 +41,7 @@ type wiring struct {
 
 	types    kube.Catalog // all but custom resources
 	registry *registry.Registry
+	pods     *podview.Pods
 	routes   map[string]kube.Handler // by the first segment of the path
 
 	tls    *tls.Config
@@ -186,15 +188,22 @@ func (w *wiring) prepareCluster() {
 
 // leadControllers has an election of its own, since the cluster's leader may have no API server.
 func (w *wiring) leadControllers(ctx context.Context) error {
+	return w.lead(ctx, "leader", func(ctx context.Context) {
+		w.leading.Store(true)
+		defer w.leading.Store(false)
+		w.runLoops(ctx, w.controllers)
+	})
+}
+
+// lead calls run for each term that the server wins in an election among the API servers.
+func (w *wiring) lead(ctx context.Context, election string, run func(context.Context)) error {
 	if err := w.waitReady(ctx); err != nil {
 		return err
 	}
 
-	return w.node.Store.Lead(ctx, kube.Prefix+"leader", []byte(w.node.Name()),
+	return w.node.Store.Lead(ctx, kube.Prefix+election, []byte(w.node.Name()),
 		func(ctx context.Context, _ *raftstore.Held) error {
-			w.leading.Store(true)
-			defer w.leading.Store(false)
-			w.runLoops(ctx, w.controllers)
+			run(ctx)
 			return nil
 		}, raftstore.HoldTTL(timing.For(w.node.Config().Failover).Lease))
 }

@@ -135,6 +135,10 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 		return
 	}
 
+	if p.AwaitsAdmission() { // a refusal shows on its set
+		return
+	}
+
 	record := func(e state.Event) {
 		e.Object, e.UID = "pod "+key, p.UID()
 		l.Record(e)

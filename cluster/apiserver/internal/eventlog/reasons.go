@@ -134,6 +134,8 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 		})
 	}
 
+	all = eventsOfRefusal(change.KV.Key, about, &was, &s)
+
 	sizes := map[string]int{}
 	for _, t := range was.Templates {
 		sizes[t.Hash] = t.Replicas

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -14,6 +15,8 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -134,21 +137,25 @@ func (p *collection) findFate(ctx context.Context, id ownerID) (string, error) {
 // mayHaveRow is for an owner that its view does not show. That is also so while its row does not decode, as in an
 // upgrade of the application.
 func (c *Collector) mayHaveRow(ctx context.Context, v *kube.View, name kube.Name, uid types.UID) bool {
-	keys := []string{name.String()}
-	if name.Namespace == metav1.NamespaceDefault { // an application's key may leave it out
-		keys = append(keys, name.Name)
-	}
-
-	for _, prefix := range v.Prefixes {
-		for _, key := range keys {
-			row, err := c.Store.Get(ctx, prefix+key, raftstore.Local())
-			if !errors.Is(err, raftstore.ErrNotFound) && (err != nil || kube.UID(row.Key, row.Create, "") == uid) {
-				return true
-			}
+	for _, key := range listKeys(v, name) {
+		row, err := c.Store.Get(ctx, key, raftstore.Local())
+		if !errors.Is(err, raftstore.ErrNotFound) && (err != nil || kube.UID(row.Key, row.Create, "") == uid) {
+			return true
 		}
 	}
 
 	return false
+}
+
+// listKeys returns the store keys that an object may have.
+func listKeys(v *kube.View, name kube.Name) (all []string) {
+	for _, prefix := range v.Prefixes {
+		all = append(all, prefix+name.String())
+		if name.Namespace == metav1.NamespaceDefault { // an application's key may leave it out
+			all = append(all, prefix+name.Name)
+		}
+	}
+	return all
 }
 
 func (p *collection) attendToLink(ctx context.Context, link *kube.Entry) error {
@@ -167,9 +174,15 @@ func (p *collection) attendToLink(ctx context.Context, link *kube.Entry) error {
 		})
 		return err
 	case len(link.Meta.Finalizers) > 0:
-		if waits, err := p.hasDependents(ctx, e); err != nil {
+		waits, err := p.hasDependents(ctx, e)
+		if err == nil && !waits {
+			waits, err = p.isReleasing(ctx, t.View, name)
+		}
+		if err != nil {
 			return err
-		} else if !waits {
+		}
+
+		if !waits {
 			rest := slices.DeleteFunc(slices.Clone(e.Meta.Finalizers), func(f string) bool {
 				return f == policyOf(e.Meta)
 			})
@@ -221,6 +234,25 @@ func (p *collection) followOwners(ctx context.Context, t *kube.Type, e *kube.Ent
 
 	_, _, err := p.Registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{}, how)
 	return err
+}
+
+// isReleasing reports whether an object is a set that has yet to let go of its pods, jobs or claims.
+func (c *Collector) isReleasing(ctx context.Context, v *kube.View, name kube.Name) (bool, error) {
+	for _, key := range listKeys(v, name) {
+		if !strings.HasPrefix(key, keys.Statuses) {
+			continue
+		}
+
+		row, err := workload.Statuses(c.Store).Get(ctx, strings.TrimPrefix(key, keys.Statuses), raftstore.Local())
+		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+			return false, fmt.Errorf("reading the status of %s: %w", name, err)
+		}
+		if row.Value.Retirement == workload.ReleasePods && !row.Value.Released {
+			return true, nil
+		}
+	}
+
+	return false, nil
 }
 
 // hasDependents reports whether a deleted object has to wait. Pods count until they have stopped, also those of a set.

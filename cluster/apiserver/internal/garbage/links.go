@@ -32,6 +32,9 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 		hadPolicy = policyOf(c.Old) != ""
 	}
 
+	if c.Planned != 0 {
+		owners = slices.DeleteFunc(owners, isController)
+	}
 	if len(owners)+len(former) == 0 && policy == "" && !hadPolicy {
 		return nil
 	}
@@ -45,6 +48,13 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 		// They came by Apply, perhaps from another cluster, or from a set.
 		owners = nil
 	}
+
+	// A controller that no client has written is a set. The set may let go of the object without a write of the API.
+	owners = slices.DeleteFunc(owners, func(ref metav1.OwnerReference) bool {
+		isSame := func(other metav1.OwnerReference) bool { return other.UID == ref.UID }
+		isLinked := stored != nil && slices.ContainsFunc(stored.Meta.OwnerReferences, isSame)
+		return isController(ref) && slices.ContainsFunc(former, isSame) && !isLinked
+	})
 
 	link := &kube.Change{Name: name, New: &kube.Object{}, Remove: c.Remove || len(owners) == 0 && policy == ""}
 	link.New.SetOwnerReferences(owners)
@@ -60,6 +70,8 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 
 	return links.Write(tx, link)
 }
+
+func isController(ref metav1.OwnerReference) bool { return ref.Controller != nil && *ref.Controller }
 
 // policyOf returns the finalizer by which a deleted object waits for the collector, or "".
 func policyOf(o metav1.Object) string {

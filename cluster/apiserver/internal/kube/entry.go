@@ -1,9 +1,6 @@
 package kube
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
-	"encoding/hex"
 	"hash/crc32"
 	"slices"
 	"strconv"
@@ -12,6 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	kjson "sigs.k8s.io/json"
 
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -53,14 +51,9 @@ func VersionOf(rev raftstore.Revision, name Name) Version {
 
 func (v Version) String() string { return strconv.FormatUint(uint64(v), 10) }
 
-// UID returns that of the object of a row. part tells apart the objects of one row. The cluster's ID has no part in it:
-// a restore changes that, and all owners would seem to be gone. Stored objects carry the result, so it must never
-// change.
+// UID returns that of the object of a row. part tells apart the objects of one row.
 func UID(rowKey string, created raftstore.Revision, part string) types.UID {
-	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(rowKey+"\x00"+part), created))
-	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80 // RFC 9562, version 8
-	h := hex.EncodeToString(sum[:16])
-	return types.UID(h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:])
+	return types.UID(keys.UID(rowKey, created, part))
 }
 
 // Entry is one version of an object, encoded once for all who get it. Nobody modifies it once its view has returned it.

@@ -72,8 +72,14 @@ type Change struct {
 	// Result may be set by a view's Write, to save reading the object back. It returns what Read finds at the
 	// transaction's revision.
 	Result func(Reader) *Entry
+	// Planned is 0 unless a set has planned the object that is created. Planned is then the revision of the row that
+	// awaits admission, which no view shows.
+	Planned raftstore.Revision
+	// Alike is for [Remember], and may be nil.
+	Alike *Alike
 
-	meta *metav1.ObjectMeta
+	meta  *metav1.ObjectMeta
+	group *sync.Map // of Alike
 }
 
 // NewMeta returns a copy of the metadata of New, which must not change any more.

@@ -28,11 +28,12 @@ type admission struct {
 	registry   *registry.Registry
 	catalog    kube.Catalog
 	namespaces *kube.Type
+	admitsPods func(*raftstore.Tx, *kube.Change) bool
 }
 
-// Install adds it to admission.
-func Install(r *registry.Registry, catalog kube.Catalog) {
-	a := admission{r, catalog, catalog.Kind("", "Namespace")}
+// Install adds it to admission. admitsPods reports whether the pods of a set will pass admission themselves.
+func Install(r *registry.Registry, catalog kube.Catalog, admitsPods func(*raftstore.Tx, *kube.Change) bool) {
+	a := admission{r, catalog, catalog.Kind("", "Namespace"), admitsPods}
 	r.Validate = append(r.Validate, a.checkLabels)
 	r.InTransaction = append(r.InTransaction, a.checkPod, a.warnOfRuntime)
 }
@@ -45,8 +46,8 @@ var (
 	})
 )
 
-// checkPod is in the transaction, so it sees a label that another server has just written. Kubernetes only warns of a
-// set, and then refuses its pods. Here those pass no admission, so the set is refused.
+// checkPod is in the transaction, so it sees a label that another server has just written. As in Kubernetes, a set only
+// gets a warning, and its pods are refused. But a set whose pods pass no admission is refused itself.
 func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
 	path, hasPod := c.Type.PodPath()
 	if !hasPod || c.Delete != nil || c.Subresource == "status" {
@@ -69,14 +70,17 @@ func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
 
 	// A wrong label from Go enforces "restricted"
 	levels, _ := api.PolicyToEvaluate(namespace.Meta.Labels, defaultPolicy)
-	pod := podAt(c.New, path)
+	evaluate := func(level api.LevelVersion) error {
+		return kube.Remember(c, level, func() error { return evaluatePod(level, podAt(c.New, path)) })
+	}
 
-	violation := evaluatePod(levels.Enforce, pod)
-	if violation != nil && runsSomethingNew(c, path) {
+	violation := evaluate(levels.Enforce)
+	if violation != nil && runsSomethingNew(c, path) && (len(path) == 0 || !a.admitsPods(tx, c)) {
 		return c.Forbid("violates %v", violation)
 	}
-	if levels.Warn != levels.Enforce {
-		violation = evaluatePod(levels.Warn, pod)
+
+	if violation == nil && levels.Warn != levels.Enforce {
+		violation = evaluate(levels.Warn)
 	}
 	if violation != nil {
 		c.Warnings.Addf("would violate %v", violation)
@@ -177,11 +181,6 @@ func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api
 			if err := evaluatePod(level, podAt(e.Object(), path)); err != nil {
 				named[owner] = true
 				c.Warnings.Addf("%s %s goes on running, and violates %v", t.Kind, e.Meta.Name, err)
-			} else if t.Kind == "Deployment" && kube.Field[bool](e.Object(), "spec", "paused") {
-				c.Warnings.Addf(
-					"Deployment %s is paused, and may make pods of an earlier template, which is not checked",
-					e.Meta.Name,
-				)
 			}
 		}
 	}

@@ -113,8 +113,9 @@ func (a *classes) admitPriority(ctx context.Context, c *kube.Change) error {
 	return nil
 }
 
-// admitTemplate resolves the priority for the pods of a set, which pass no admission. It looks the class up only when
-// the class's name changes, since a changed template replaces the pods.
+// admitTemplate resolves the priority for those pods of a set that pass no admission: the pods of a set from Go, and
+// the pods that a leader of an earlier version creates. It looks the class up only when the class's name changes, since
+// a changed template replaces the pods.
 func (a *classes) admitTemplate(ctx context.Context, c *kube.Change, path ...string) error {
 	old := kube.Field[map[string]any](c.Old, path...)
 	spec := kube.Field[map[string]any](c.New, path...)

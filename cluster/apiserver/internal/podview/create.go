@@ -2,6 +2,7 @@ package podview
 
 import (
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
@@ -19,6 +20,13 @@ type converted struct {
 }
 
 func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
+	if c.Planned != 0 {
+		return v.admitPod(tx, c)
+	}
+	if s := v.readRow(kube.TxReader{Tx: tx}, c.Name); s != nil { // it awaits admission
+		return apierrors.NewAlreadyExists(v.kind.GroupResource(), c.Name.Name)
+	}
+
 	like, err := v.convertNew(tx, c.New)
 	if err != nil {
 		return err
@@ -28,6 +36,7 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 	meta := c.NewMeta()
 	p := like.pod
 	p.Name = meta.Name
+	followOwners(&p, nil, meta.OwnerReferences)
 	if err := v.pods.PutTx(tx, p.Key(), p); err != nil {
 		return err
 	}
@@ -44,7 +53,7 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 		return err
 	}
 
-	putSide(tx, *meta, written{Spec: like.shown, SpecOf: hashSpec(row.Value)})
+	putSide(tx, *meta, written{Spec: like.shown, SpecOf: hashSpec(row.Value), HasAllLabels: true})
 	c.Result = func(r kube.Reader) *kube.Entry {
 		return v.encodeEntry(r, &stored{Pod: &row.Value, side: storage.Side{Metadata: *meta}}, like.shown, r.Revision())
 	}

@@ -30,8 +30,13 @@ func showSpec(spec corev1.PodSpec) shownSpec {
 }
 
 // hashSpec tells whether a row is still the one that a spec was written for. Side rows carry the result, so it must
-// never change.
-func hashSpec(p workload.Pod) string {
+// never change. It is the same after a pod is released or adopted.
+func hashSpec(p workload.Pod) string { return hashRow(p.WithoutSet()) }
+
+// hashRow is what the releases without adoption have stored also for the pod of a set.
+func hashRow(p workload.Pod) string {
+	p.Adoptable = false
+	p.SurvivesSet = false
 	p.Labels = nil
 	p.Annotations = nil
 	p.Owner = ""
@@ -47,9 +52,10 @@ type bareKey struct {
 
 // findSpec prefers what somebody has written, through the API, as a template or with Apply, to what the row can tell.
 func (v *view) findSpec(s *stored, applied raftstore.KV) shownSpec {
-	if w := s.written; len(w.Spec.JSON) > 0 && w.SpecOf == hashSpec(*s.Pod) {
+	if w := s.written; len(w.Spec.JSON) > 0 && (w.SpecOf == hashSpec(*s.Pod) || w.SpecOf == hashRow(*s.Pod)) {
 		return w.Spec
-	} else if s.template != nil {
+	}
+	if s.template != nil && !s.template.isGone {
 		return s.template.specOf(s.Pod)
 	}
 

@@ -11,6 +11,7 @@ import (
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -25,32 +26,40 @@ type templateKey struct {
 
 // template is what the pods of one revision of a set have in common. It is not modified.
 type template struct {
-	meta  metav1.ObjectMeta // what Kubernetes' controller would add
-	spec  corev1.PodSpec
-	shown shownSpec
-	// isGuessed means that the revision was gone. It goes with its set, while the last pods stop.
-	isGuessed bool
+	meta       metav1.ObjectMeta // what Kubernetes' controller would add
+	finalizers []string
+	spec       corev1.PodSpec
+	shown      shownSpec
+	created    raftstore.Revision // of the revision's row
+	// isGone means that the revision is not stored, so that only meta is known. A revision goes with its set, while the
+	// last pods stop. An adopted pod may never have had one.
+	isGone bool
 }
 
 func (v *view) findTemplate(r kube.Reader, p *workload.Pod) *template {
 	key := templateKey{p.Owner, p.Origin.Template, p.Origin.Created}
 	t, known := v.templates.get(key)
-	if known && !t.isGuessed {
-		return t
-	}
-
 	row, found := r.Get(keys.Revisions + p.Owner + "|" + p.Origin.Template)
-	if known && !found && !hasIndex(p) {
+	if known && (!found || row.Create == t.created) {
 		return t
 	}
 
 	var revision workload.Revision
 	if json.Unmarshal(row.Value, &revision) != nil {
-		revision.Pod = *p
+		return &template{meta: v.describeOwner(p, workload.ReplicaSetRef{}), isGone: true}
 	}
 
+	var written struct{ Metadata struct{ Finalizers []string } }
+	_ = json.Unmarshal(revision.Manifest, &written) // a set from Go has no manifest
+
 	revision.Pod.Restart = p.Restart // a Job has another default
-	t = &template{meta: v.describeOwner(p), spec: v.completeSpec(revision.Manifest, &revision.Pod), isGuessed: !found}
+	t = &template{
+		meta:       v.describeOwner(p, revision.ReplicaSet),
+		finalizers: written.Metadata.Finalizers,
+		spec:       v.completeSpec(revision.Manifest, &revision.Pod),
+		created:    row.Create,
+	}
+
 	t.shown = showSpec(t.spec)
 	v.templates.put(key, t, 4*len(t.shown.JSON))
 	return t
@@ -65,11 +74,16 @@ func (t *template) specOf(p *workload.Pod) shownSpec {
 	if !hasIndex(p) {
 		return t.shown
 	}
+	return showSpec(t.indexedSpec(p))
+}
 
+func (t *template) indexedSpec(p *workload.Pod) corev1.PodSpec {
 	spec := t.spec
-	spec.Hostname = path.Base(p.Owner) + "-" + strconv.Itoa(p.Origin.Index)
+	if name := path.Base(p.Owner) + "-" + strconv.Itoa(p.Origin.Index); len(validation.IsDNS1123Label(name)) == 0 {
+		spec.Hostname = name
+	}
 	if p.Origin.Kind != workload.StatefulSet {
-		return showSpec(spec)
+		return spec
 	}
 
 	spec.Subdomain = p.Service
@@ -86,12 +100,14 @@ func (t *template) specOf(p *workload.Pod) shownSpec {
 		}
 	}
 
-	return showSpec(spec)
+	return spec
 }
 
 const manifestPrefix = workload.Prefix + "manifests/"
 
-func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
+// describeOwner returns what Kubernetes' controller adds to a pod. adopted is the ReplicaSet of the pod's template, if
+// a Deployment has adopted one.
+func (v *view) describeOwner(p *workload.Pod, adopted workload.ReplicaSetRef) (meta metav1.ObjectMeta) {
 	name := path.Base(p.Owner)
 	hash := p.Origin.Template
 	uid := kube.UID(p.Owner, p.Origin.Created, "")
@@ -112,12 +128,21 @@ func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
 	case "Deployment":
 		owner.Kind = "ReplicaSet"
 		owner.Name = name + "-" + hash
-		owner.UID = kube.UID(p.Owner, p.Origin.Created, hash)
-		meta.Labels = map[string]string{appsv1.DefaultDeploymentUniqueLabelKey: hash}
+		owner.UID = kube.TemplateUID(p.Owner, p.Origin.Created, hash, adopted)
+		if adopted.Name != "" {
+			owner.Name = adopted.Name
+			hash = adopted.HashLabel
+		}
+
+		if hash != "" {
+			meta.Labels = map[string]string{appsv1.DefaultDeploymentUniqueLabelKey: hash}
+		}
 	case "ReplicationController":
 		owner.APIVersion = "v1"
 	case "StatefulSet":
-		meta.Labels = map[string]string{appsv1.ControllerRevisionHashLabelKey: name + "-" + hash}
+		if revision := name + "-" + hash; len(revision) <= validation.LabelValueMaxLength {
+			meta.Labels = map[string]string{appsv1.ControllerRevisionHashLabelKey: revision}
+		}
 	case "DaemonSet":
 		meta.Labels = map[string]string{appsv1.ControllerRevisionHashLabelKey: hash}
 	case "Job":
@@ -153,6 +178,10 @@ func (s *stored) metaOfSet() (meta metav1.ObjectMeta) {
 	if s.template == nil {
 		return meta
 	}
+	if s.written.HasAllLabels {
+		return metav1.ObjectMeta{OwnerReferences: s.template.meta.OwnerReferences}
+	}
+
 	meta = s.template.meta
 	if s.Origin.Kind == workload.Job && hasIndex(s.Pod) {
 		meta.Annotations = map[string]string{batchv1.JobCompletionIndexAnnotation: strconv.Itoa(s.Origin.Index)}

@@ -20,7 +20,7 @@ type validator = func(context.Context, *kube.Change) field.ErrorList
 
 // validateWith adds the rules for changes to those for a spec, which may be nil.
 func validateWith(validateSpec validator) validator {
-	return func(ctx context.Context, c *kube.Change) (errs field.ErrorList) {
+	validate := func(ctx context.Context, c *kube.Change) (errs field.ErrorList) {
 		path := field.NewPath("spec")
 		if c.Old != nil {
 			old := kube.As[corev1.Pod](c.Old).Spec
@@ -41,7 +41,13 @@ func validateWith(validateSpec validator) validator {
 
 		return errs
 	}
+
+	return func(ctx context.Context, c *kube.Change) field.ErrorList {
+		return kube.Remember(c, validationStep{}, func() field.ErrorList { return validate(ctx, c) })
+	}
 }
+
+type validationStep struct{}
 
 var sysctlName = regexp.MustCompile(`^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$`)
 

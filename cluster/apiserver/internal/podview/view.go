@@ -36,6 +36,9 @@ type view struct {
 	hosts       memo[rowVersion, []corev1.HostIP]
 }
 
+// Pods reads rows in other ways than the view does. It is safe for concurrent use.
+type Pods struct{ view *view }
+
 // Attach gives the type of pods its view, its rules and its subresources.
 func Attach(
 	types kube.Catalog,
@@ -43,7 +46,7 @@ func Attach(
 	store *raftstore.Store,
 	pods *workload.Pods,
 	owners map[string]schema.GroupVersionKind,
-) {
+) *Pods {
 	t := types.Kind("", "Pod")
 	v := &view{kind: t, pods: pods, owners: owners, decode: workload.NewPodDecoder()}
 	prefixes := []string{keys.Pods, storage.SidePrefix + keys.Pods, keys.ObjectKey(keys.Pods)}
@@ -71,12 +74,16 @@ func Attach(
 	t.Subresources[debugSubresource] = &kube.Subresource{Paths: [][]string{{"spec", "ephemeralContainers"}}}
 
 	reg.Mutate = append(reg.Mutate, newClasses(types, reg.Store).admitChange)
+	return &Pods{v}
 }
 
 // written is the Rest of a pod's side row.
 type written struct {
 	Spec   shownSpec `json:"spec,omitzero"`
 	SpecOf string    `json:"specOf,omitempty"` // hashSpec of the row
+	// HasAllLabels means that the row has the labels and annotations that the pod's set gives it in Kubernetes, as far
+	// as no client has removed them.
+	HasAllLabels bool `json:"allLabels,omitempty"`
 
 	Status   *corev1.PodStatus `json:"status,omitempty"`   // of a client
 	StatusOf string            `json:"statusOf,omitempty"` // markStatus of the row
@@ -91,7 +98,8 @@ type stored struct {
 	template *template // nil without a set
 }
 
-func (v *view) readStored(r kube.Reader, name kube.Name) *stored {
+// readRow returns a pod without its side row, or nil.
+func (v *view) readRow(r kube.Reader, name kube.Name) *stored {
 	row, found := r.Get(keys.Pods + name.String())
 	if !found {
 		return nil
@@ -102,12 +110,24 @@ func (v *view) readStored(r kube.Reader, name kube.Name) *stored {
 		return nil
 	}
 
-	s := &stored{Pod: p, row: row, side: storage.ReadSide(r, row, name)}
-	if s.side.Rest != nil && json.Unmarshal(s.side.Rest, &s.written) != nil {
-		s.written = written{}
-	}
+	s := &stored{Pod: p, row: row}
 	if p.Origin.Kind != "" {
 		s.template = v.findTemplate(r, p)
+	}
+
+	return s
+}
+
+// readStored returns nil also for a pod that awaits admission.
+func (v *view) readStored(r kube.Reader, name kube.Name) *stored {
+	s := v.readRow(r, name)
+	if s == nil || s.AwaitsAdmission() {
+		return nil
+	}
+
+	s.side = storage.ReadSide(r, s.row, name)
+	if s.side.Rest != nil && json.Unmarshal(s.side.Rest, &s.written) != nil {
+		s.written = written{}
 	}
 
 	return s
@@ -118,11 +138,18 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	if s == nil {
 		return nil, nil
 	}
+
+	spec, appliedAt := v.readSpec(r, s)
+	return v.encodeEntry(r, s, spec, max(s.row.Mod, s.side.Revision, appliedAt)), nil
+}
+
+// readSpec also returns the revision of the manifest that Apply has kept of the pod, or 0.
+func (v *view) readSpec(r kube.Reader, s *stored) (shownSpec, raftstore.Revision) {
 	var applied raftstore.KV
 	if s.template == nil {
 		applied, _ = r.Get(keys.ObjectKey(s.row.Key))
 	}
-	return v.encodeEntry(r, s, v.findSpec(s, applied), max(s.row.Mod, s.side.Revision, applied.Mod)), nil
+	return v.findSpec(s, applied), applied.Mod
 }
 
 func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftstore.Revision) *kube.Entry {
@@ -185,7 +212,7 @@ func (s *stored) describeMeta() *metav1.ObjectMeta {
 	meta.Labels = union(ofSet.Labels, s.Labels)
 	meta.Annotations = union(union(meta.Annotations, ofSet.Annotations), s.Annotations)
 	meta.GenerateName = cmp.Or(ofSet.GenerateName, meta.GenerateName)
-	meta.OwnerReferences = slices.Concat(ofSet.OwnerReferences, meta.OwnerReferences)
+	meta.OwnerReferences = slices.Concat(ofSet.OwnerReferences, s.withoutSet(meta.OwnerReferences))
 
 	if isGoing(s.Pod) {
 		grace := cmp.Or(s.Status.Grace, s.GracePeriod())

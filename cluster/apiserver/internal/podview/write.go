@@ -25,18 +25,16 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 
 	pod := kube.As[corev1.Pod](c.New)
 	s := v.readStored(kube.TxReader{Tx: tx}, c.Name)
-	takesFinalizers := s.template == nil // the pod of a set does not
-
 	if c.Delete == nil {
 		if err := v.updatePod(tx, c, s, pod); err != nil {
 			return err
 		}
-	} else if takesFinalizers && !slices.Equal(pod.Finalizers, s.side.Metadata.Finalizers) {
+	} else if !slices.Equal(pod.Finalizers, s.side.Metadata.Finalizers) {
 		s.side.Metadata.Finalizers = pod.Finalizers
 		s.side.PutTx(tx, s.row.Key)
 	}
 
-	if held := len(pod.Finalizers) > 0; takesFinalizers && held != s.Status.Held {
+	if held := len(pod.Finalizers) > 0; held != s.Status.Held {
 		if err := v.pods.HoldTx(tx, c.Name.String(), held); err != nil {
 			return err
 		}
@@ -122,18 +120,33 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 		}
 	}
 
-	s.dropMetaOfSet(c, &pod.ObjectMeta)
+	if s.leavesSet(&pod.ObjectMeta) {
+		if err := v.pods.ReleaseFromSetTx(tx, s.Key()); err != nil {
+			return err
+		}
+		delete(pod.Labels, workload.LabelSet)
+	}
+
+	pod.OwnerReferences = s.withoutSet(pod.OwnerReferences)
 	err = v.pods.AmendTx(tx, s.Key(), func(p *workload.Pod) {
 		amendSpec(p)
+		followOwners(p, s.side.Metadata.OwnerReferences, pod.OwnerReferences)
 		p.Labels = pod.Labels
 		p.Annotations = maps.Clone(pod.Annotations)
 		delete(p.Annotations, corev1.LastAppliedConfigAnnotation)
 	})
+
 	if err != nil {
 		return err
 	}
 
+	s.written.HasAllLabels = true
 	if hasNewSpec {
+		s.written.StatusOf = ""
+	}
+
+	// With its new labels a pod may leave its set, whose template then no longer gives the spec.
+	if hasNewSpec || s.template != nil {
 		row, err := v.pods.GetTx(tx, s.Key())
 		if err != nil {
 			return err
@@ -141,8 +154,6 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 
 		s.written.Spec = showSpec(pod.Spec)
 		s.written.SpecOf = hashSpec(row.Value)
-
-		s.written.StatusOf = ""
 		if s.Status.Node != "" {
 			s.written.Spec.Node = "" // it may move
 		}
@@ -156,7 +167,7 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 
 	putSide(tx, pod.ObjectMeta, s.written)
 	if hasNewStatus && s.template != nil && !s.Finished() && pod.Status.Phase == corev1.PodFailed {
-		return v.pods.DeleteTx(tx, s.Key()) // so that its set replaces it
+		return v.pods.DeleteWithinTx(tx, s.Key(), s.GracePeriod()) // so that its set replaces it
 	}
 	if old.Status.Phase != pod.Status.Phase {
 		c.Warnings.Addf(
@@ -165,39 +176,6 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 	}
 
 	return nil
-}
-
-// dropMetaOfSet takes out what each read adds, and what a set's pod cannot have.
-func (s *stored) dropMetaOfSet(c *kube.Change, meta *metav1.ObjectMeta) {
-	if s.template == nil {
-		return
-	}
-
-	ofSet := s.metaOfSet()
-	drop := func(from, added, ofRow map[string]string) {
-		for key, value := range added {
-			if now, isKept := from[key]; !isKept {
-				c.Warnings.Addf("%s follows from the pod's set, and stays", key)
-			} else if now == value && ofRow[key] != value {
-				delete(from, key)
-			}
-		}
-	}
-
-	drop(meta.Labels, ofSet.Labels, s.Labels)
-	drop(meta.Annotations, ofSet.Annotations, s.Annotations)
-
-	isSet := func(o metav1.OwnerReference) bool { return o.UID == ofSet.OwnerReferences[0].UID }
-	if !slices.ContainsFunc(meta.OwnerReferences, isSet) {
-		c.Warnings.Addf("the pod stays with its set, whatever metadata.ownerReferences says")
-	}
-	if len(meta.Finalizers) > 0 {
-		c.Warnings.Addf("metadata.finalizers of a set's pod have no effect in this cluster")
-	}
-
-	meta.OwnerReferences = slices.DeleteFunc(meta.OwnerReferences, func(o metav1.OwnerReference) bool {
-		return isSet(o) || o.Controller != nil && *o.Controller
-	})
 }
 
 // planAmendment applies only the difference of two specs, since the row may have more than they can say.

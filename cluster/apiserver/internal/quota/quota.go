@@ -1,19 +1,15 @@
-// Package quota enforces ResourceQuotas. What the API creates is charged in its own transaction. The pods of sets do
-// not pass the API, so a quota also has a row for the scheduler, which leaves those beyond it pending.
+// Package quota enforces ResourceQuotas. What passes admission is charged in its own transaction. Pods from Go pass no
+// admission unless they ask for it, so a quota also has a row for the scheduler, which leaves those beyond it pending.
 package quota
 
 import (
-	"cmp"
-	"context"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -63,19 +59,16 @@ func (q *Quotas) tellScheduler(tx *raftstore.Tx, c *kube.Change) error {
 	for _, limit := range slices.Sorted(maps.Keys(quota.Spec.Hard)) {
 		name := strings.TrimPrefix(strings.TrimPrefix(string(limit), "requests."), "count/")
 		amount := quota.Spec.Hard[limit]
-		switch counted := resourceOf(limit); {
-		case c.Remove, counted != "pods" && counted != "persistentvolumeclaims":
-		case counted != "pods", strings.HasPrefix(name, "limits."), len(scopesOf(quota)) > 0:
-			c.Warnings.Addf("spec.hard[%s] counts the %s of Deployments and other sets, and does not limit them",
-				limit, counted)
-		default:
-			value := amount.Value()
-			if name == "cpu" {
-				value = amount.MilliValue()
-			}
-			if other, twice := hard[name]; !twice || value < other {
-				hard[name] = value
-			}
+		if c.Remove || resourceOf(limit) != "pods" || strings.HasPrefix(name, "limits.") || len(scopesOf(quota)) > 0 {
+			continue
+		}
+
+		value := amount.Value()
+		if name == "cpu" {
+			value = amount.MilliValue()
+		}
+		if other, twice := hard[name]; !twice || value < other {
+			hard[name] = value
 		}
 	}
 
@@ -85,6 +78,8 @@ func (q *Quotas) tellScheduler(tx *raftstore.Tx, c *kube.Change) error {
 
 	return q.rows.PutTx(tx, key, scheduler.Quota{Hard: hard})
 }
+
+type measuringStep struct{}
 
 func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 	if !c.Type.Namespaced || c.Delete != nil || c.Subresource == "status" {
@@ -111,9 +106,11 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 			before = measureObject(plural, func() *kube.Object { return c.Old }).under(quota)
 		}
 
-		after := measureObject(plural, func() *kube.Object { return c.New }).under(quota)
+		after := kube.Remember(c, measuringStep{}, func() usage {
+			return measureObject(plural, func() *kube.Object { return c.New })
+		})
 
-		isCharged, err := chargeQuota(c, quota, before, after)
+		isCharged, err := chargeQuota(c, quota, before, after.under(quota))
 		if err != nil {
 			return err
 		}
@@ -128,6 +125,9 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 
 	return nil
 }
+
+// Uncounted begins the message for a quota that is so new that its usage is not counted yet.
+const Uncounted = "status unknown for quota"
 
 // chargeQuota only adds. What is freed is left to the next count.
 func chargeQuota(c *kube.Change, q *corev1.ResourceQuota, before, after usage) (isCharged bool, _ error) {
@@ -144,8 +144,7 @@ func chargeQuota(c *kube.Change, q *corev1.ResourceQuota, before, after usage) (
 
 		used, isCounted := q.Status.Used[name]
 		if !isCounted { // clients repeat this by themselves, so a quota and what it limits can be applied together
-			return false, apierrors.NewTooManyRequests(fmt.Sprintf("status unknown for quota: %s, resources: %s",
-				q.Name, name), 1)
+			return false, apierrors.NewTooManyRequests(fmt.Sprintf("%s: %s, resources: %s", Uncounted, q.Name, name), 1)
 		}
 
 		addAmounts(q.Status.Used, corev1.ResourceList{name: more})
@@ -158,89 +157,4 @@ func chargeQuota(c *kube.Change, q *corev1.ResourceQuota, before, after usage) (
 	}
 
 	return isCharged, nil
-}
-
-// Count keeps the status of all quotas, until ctx ends or something fails.
-func (q *Quotas) Count(ctx context.Context) error {
-	c := &counter{Quotas: q}
-	return q.registry.Repeat(ctx, c.countOnce)
-}
-
-// counter measures only the objects that have changed since its last pass.
-type counter struct {
-	*Quotas
-	measured, former map[*kube.Entry]usage
-	views            map[*kube.View]bool
-}
-
-// countOnce reads a quota before what it counts. A charge that the count has missed has changed the quota, so its write
-// fails.
-func (c *counter) countOnce(ctx context.Context) ([]*kube.View, error) {
-	c.former = c.measured
-	c.measured = map[*kube.Entry]usage{}
-	c.views = map[*kube.View]bool{c.t.View: true}
-
-	all, failure := c.registry.List(ctx, c.t.View, "")
-	changed := map[*kube.Entry]*corev1.ResourceQuota{}
-	for _, e := range all {
-		quota := kube.Typed[corev1.ResourceQuota](e)
-		used, err := c.countUsage(ctx, quota)
-		status := corev1.ResourceQuotaStatus{Hard: quota.Spec.Hard, Used: used}
-		failure = cmp.Or(failure, err)
-		if err == nil && !equality.Semantic.DeepEqual(status, quota.Status) {
-			quota.Status, changed[e] = status, quota
-		}
-	}
-
-	err := registry.ForEach(slices.Collect(maps.Keys(changed)), func(e *kube.Entry) error {
-		_, err := c.registry.Update(ctx, c.t, kube.NameOf(e.Meta), kube.Options{Subresource: "status"},
-			func(o *kube.Object) error {
-				*o = *kube.From(changed[e])
-				return nil
-			})
-		return err
-	})
-
-	return slices.Collect(maps.Keys(c.views)), cmp.Or(failure, err)
-}
-
-func (c *counter) countUsage(ctx context.Context, quota *corev1.ResourceQuota) (corev1.ResourceList, error) {
-	catalog, err := c.registry.Catalog(ctx)
-	if err != nil {
-		return nil, err
-	}
-
-	used := corev1.ResourceList{}
-	sums := map[*kube.Type]corev1.ResourceList{}
-	for limit := range quota.Spec.Hard {
-		plural := schema.ParseGroupResource(resourceOf(limit))
-		t := catalog.Find(plural.Group, "", plural.Resource)
-		if t != nil && t.View != nil && sums[t] == nil {
-			sums[t], err = c.sumObjects(ctx, t, quota)
-			if err != nil {
-				return nil, err
-			}
-		}
-		used[limit] = sums[t][limit]
-	}
-
-	return used, nil
-}
-
-func (c *counter) sumObjects(
-	ctx context.Context, t *kube.Type, quota *corev1.ResourceQuota,
-) (corev1.ResourceList, error) {
-	c.views[t.View] = true
-	all, err := c.registry.List(ctx, t.View, quota.Namespace)
-	sum := corev1.ResourceList{}
-	for _, e := range all {
-		u, known := c.former[e]
-		if !known {
-			u = measureObject(t.GroupResource().String(), e.Object)
-		}
-		c.measured[e] = u
-		addAmounts(sum, u.under(quota).amounts)
-	}
-
-	return sum, err
 }

@@ -48,7 +48,7 @@ func measureObject(plural string, decode func() *kube.Object) usage {
 
 	switch plural {
 	case "pods":
-		u.addPod(kube.As[corev1.Pod](decode()))
+		return measurePod(kube.As[corev1.Pod](decode()))
 	case "services":
 		u.addService(&kube.As[corev1.Service](decode()).Spec)
 	case "persistentvolumeclaims":
@@ -60,6 +60,12 @@ func measureObject(plural string, decode func() *kube.Object) usage {
 		u.amounts[class+corev1.ResourcePersistentVolumeClaims] = count(1)
 	}
 
+	return u
+}
+
+func measurePod(p *corev1.Pod) usage {
+	u := usage{amounts: corev1.ResourceList{"count/pods": count(1)}}
+	u.addPod(p)
 	return u
 }
 

@@ -259,21 +259,9 @@ func (r *Registry) commitChange(ctx context.Context, c *kube.Change) (*kube.Entr
 		return nil, err
 	}
 
-	e, err := r.Commit(ctx, stored, func(tx *raftstore.Tx) error {
-		for _, admit := range r.InTransaction {
-			if err := admit(tx, c); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-
-	if errs := kube.FieldErrors(err); len(errs) > 0 {
-		err = apierrors.NewInvalid(t.GroupKind(), c.Name.Name, errs[:min(len(errs), maxCauses)])
-	}
-
+	e, err := r.Commit(ctx, stored, func(tx *raftstore.Tx) error { return r.admitInTransaction(tx, c) })
 	if err != nil || e == nil {
-		return nil, err
+		return nil, explainFields(c, err)
 	}
 
 	return convertOne(ctx, t, e)

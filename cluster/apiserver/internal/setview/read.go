@@ -35,6 +35,8 @@ type source struct {
 
 	side  storage.Side
 	notes notes
+
+	adoption *adoption // nil unless a Deployment has adopted this ReplicaSet
 }
 
 // notes are the Rest of a side row.
@@ -46,6 +48,8 @@ type notes struct {
 	// Status is what a client has written, when the cluster's own status had the revision StatusAt.
 	Status   json.RawMessage    `json:"status,omitempty"`
 	StatusAt raftstore.Revision `json:"statusAt,omitempty"`
+	// Skips are the gaps in the numbers of the set's ControllerRevisions.
+	Skips []revisionSkip `json:"skips,omitempty"`
 }
 
 // findRows returns the older of a manifest and a Set, and the other. One that is missing has no Key.
@@ -91,6 +95,8 @@ func (k *kind) readSource(r kube.Reader, name kube.Name) (_ *source, exists bool
 		s.status, s.report = workload.Status{}, keys.Report{}
 	}
 
+	s.status = withoutWaitingPods(s.status)
+	s.adoption = s.findAdoption()
 	return s, true
 }
 
@@ -103,23 +109,33 @@ func (s *source) uid() types.UID {
 
 func (k *kind) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	s, exists := k.readSource(r, name)
-	if !exists {
+	if !exists || s.isWaitingJob() {
 		return nil, nil
 	}
+	return s.describeEntry(), nil
+}
 
+// describeEntry returns nil if the row cannot be shown.
+func (s *source) describeEntry() *kube.Entry {
 	o := s.decodeRow(s.row.Value)
 	if o == nil {
-		return nil, nil
+		return nil
+	}
+
+	ownStatusAt := s.statusAt
+	if s.adoption != nil {
+		s.showAdoption(o)
+		o.SetOwnerReferences(s.derivedOwners())
 	}
 
 	status := s.describeStatus(o)
 	if written, err := kube.Decode(s.notes.Status); err == nil {
-		k.overlayStatus(status, written, s.notes.StatusAt == s.statusAt)
+		s.overlayStatus(status, written, s.notes.StatusAt == ownStatusAt)
 	}
 	o.Object["status"] = status.Object
 
 	revision := max(s.row.Mod, s.statusAt, s.side.Revision)
-	return kube.NewEntry(s.describeMeta(o), revision, kube.Encode(kube.Without(o, "metadata"))), nil
+	return kube.NewEntry(s.describeMeta(o), revision, kube.Encode(kube.Without(o, "metadata")))
 }
 
 // decodeRow returns a version of the row as a normalized object without a status, or nil.
@@ -166,6 +182,11 @@ func (s *source) trimToRow(o *kube.Object) *kube.Object {
 	kube.SetField(row, o.Object["spec"], "spec")
 	annotations := o.GetAnnotations()
 	delete(annotations, corev1.LastAppliedConfigAnnotation)
+
+	for _, name := range ownAnnotations {
+		delete(annotations, name)
+	}
+
 	if s.Kind == "Deployment" {
 		delete(annotations, annotationRevision)
 	}

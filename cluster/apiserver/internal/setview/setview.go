@@ -10,13 +10,15 @@ import (
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // Views are those of one server.
 type Views struct {
-	shared       []*kind // those that a Set can have
-	statefulSets *kind
-	events       *kube.Type
+	shared             []*kind // those that a Set can have
+	withPods           []*kind
+	statefulSets, jobs *kind
+	events             *kube.Type
 }
 
 // kind is one whose objects are rows.
@@ -28,6 +30,9 @@ type kind struct {
 	// describe returns the cluster's status in its Go type. conditions are all the types that it may have.
 	describe   func(*source, *kube.Object) any
 	conditions []string
+	adopters   *kind // of ReplicaSets: Deployments
+	// admit writes an object that a set has planned. It is nil unless sets plan this kind.
+	admit func(*raftstore.Tx, *kube.Change) error
 }
 
 // New gives the types their views.
@@ -35,7 +40,7 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 	deployments := &kind{
 		Type:       catalog.Kind("apps", "Deployment"),
 		describe:   describeDeployment,
-		conditions: []string{"Available", "Progressing"},
+		conditions: []string{"Available", "Progressing", replicaFailure},
 	}
 
 	jobs := &kind{
@@ -61,19 +66,34 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 	statefulSets := &kind{Type: catalog.Kind("apps", "StatefulSet"), describe: describeStatefulSet}
 	daemonSets := &kind{Type: catalog.Kind("apps", "DaemonSet"), describe: describeDaemonSet}
 	cronJobs := &kind{Type: catalog.Kind("batch", "CronJob"), describe: describeCronJob}
-	replicaSets := &kind{Type: catalog.Kind("apps", "ReplicaSet"), describe: describeReplicaSet}
-	controllers := &kind{Type: catalog.Kind("", "ReplicationController"), describe: describeReplicationController}
+
+	replicaSets := &kind{
+		Type:       catalog.Kind("apps", "ReplicaSet"),
+		describe:   describeReplicaSet,
+		conditions: []string{replicaFailure},
+		adopters:   deployments,
+	}
+
+	controllers := &kind{
+		Type:       catalog.Kind("", "ReplicationController"),
+		describe:   describeReplicationController,
+		conditions: []string{replicaFailure},
+	}
 
 	v := &Views{
 		events:       catalog.Kind("", "Event"),
 		statefulSets: statefulSets,
+		jobs:         jobs,
 		shared:       []*kind{deployments, statefulSets, daemonSets, jobs, cronJobs},
 	}
+	v.withPods = append([]*kind{replicaSets, controllers}, v.shared...)
+	jobs.admit = v.admitJob
+
 	for _, k := range v.shared {
 		k.sets = tables.Sets
 	}
 
-	for _, k := range append([]*kind{replicaSets, controllers, autoscalers, budgets}, v.shared...) {
+	for _, k := range append([]*kind{autoscalers, budgets}, v.withPods...) {
 		k.table, err = tables.Kind(k.Kind)
 		if err != nil {
 			return nil, err

@@ -14,6 +14,35 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
+// The condition of a set whose pods admission refuses, and its reason.
+const (
+	replicaFailure = "ReplicaFailure"
+	failedCreate   = "FailedCreate"
+)
+
+// refusalOf returns why admission refuses the pods of a template, or "".
+func (s *source) refusalOf(t workload.TemplateStatus) string {
+	if !t.Refused {
+		return ""
+	}
+	return s.status.Refusal
+}
+
+// describeFailure returns the conditions of a ReplicaSet. refusal may be empty.
+func (s *source) describeFailure(refusal string) []appsv1.ReplicaSetCondition {
+	if refusal == "" {
+		return nil
+	}
+
+	return []appsv1.ReplicaSetCondition{{
+		Type:               replicaFailure,
+		Status:             corev1.ConditionTrue,
+		Reason:             failedCreate,
+		Message:            refusal,
+		LastTransitionTime: s.lastTransition(),
+	}}
+}
+
 func conditionStatus(holds bool) corev1.ConditionStatus {
 	if holds {
 		return corev1.ConditionTrue
@@ -51,6 +80,18 @@ func describeDeployment(s *source, o *kube.Object) any {
 		available.Reason = "MinimumReplicasUnavailable"
 	}
 
+	conditions := []appsv1.DeploymentCondition{available, s.describeProgress()}
+	if st.Refusal != "" {
+		conditions = append(conditions, appsv1.DeploymentCondition{
+			Type:               replicaFailure,
+			Status:             corev1.ConditionTrue,
+			Reason:             failedCreate,
+			Message:            st.Refusal,
+			LastUpdateTime:     s.lastTransition(),
+			LastTransitionTime: s.lastTransition(),
+		})
+	}
+
 	return &appsv1.DeploymentStatus{
 		ObservedGeneration:  s.observedGeneration(),
 		Replicas:            int32(st.Active),
@@ -59,7 +100,7 @@ func describeDeployment(s *source, o *kube.Object) any {
 		AvailableReplicas:   int32(st.Available),
 		UnavailableReplicas: int32(max(wanted-st.Available, 0)),
 		TerminatingReplicas: new(int32(st.Stopping)),
-		Conditions:          []appsv1.DeploymentCondition{available, s.describeProgress()},
+		Conditions:          conditions,
 	}
 }
 
@@ -90,7 +131,7 @@ func (s *source) describeProgress() appsv1.DeploymentCondition {
 		LastUpdateTime:     s.lastTransition(),
 	}
 
-	switch name := s.nameTemplate(s.newestTemplate().Hash); {
+	switch name := s.nameObjectOf(s.newestTemplate()); {
 	case st.State == workload.Paused:
 		c.Status = corev1.ConditionUnknown
 		c.Reason = "DeploymentPaused"
@@ -123,12 +164,26 @@ func describeReplicaSet(s *source, _ *kube.Object) any {
 		ReadyReplicas:        int32(st.Ready),
 		AvailableReplicas:    int32(st.Available),
 		TerminatingReplicas:  new(int32(st.Stopping)),
+		Conditions:           s.describeFailure(st.Refusal),
 	}
 }
 
 func describeReplicationController(s *source, _ *kube.Object) any {
 	st := &s.status
+
+	var conditions []corev1.ReplicationControllerCondition
+	for _, c := range s.describeFailure(st.Refusal) {
+		conditions = append(conditions, corev1.ReplicationControllerCondition{
+			Type:               replicaFailure,
+			Status:             c.Status,
+			Reason:             c.Reason,
+			Message:            c.Message,
+			LastTransitionTime: c.LastTransitionTime,
+		})
+	}
+
 	return &corev1.ReplicationControllerStatus{
+		Conditions:           conditions,
 		ObservedGeneration:   s.observedGeneration(),
 		Replicas:             int32(st.Active),
 		FullyLabeledReplicas: int32(st.Active),

@@ -25,13 +25,20 @@ const annotationTemplate = "clusterparts.github.io/template"
 // template is one of a set's.
 type template struct {
 	workload.TemplateStatus
-	row []byte       // the last version of the set's row that had it
-	set *kube.Object // of that row
+	revision raftstore.KV
+	row      []byte       // the last version of the set's row that had it
+	set      *kube.Object // of that row
 }
 
-func (s *source) readRevision(hash string) (r struct{ Row, Manifest json.RawMessage }) {
-	kv, _ := s.reader.Get(keys.Revisions + s.row.Key + "|" + hash)
-	_ = json.Unmarshal(kv.Value, &r) // one that is missing has no Row
+// storedRevision is the part of a workload.Revision that the views need.
+type storedRevision struct {
+	kv            raftstore.KV
+	Row, Manifest json.RawMessage
+}
+
+func (s *source) readRevision(hash string) (r storedRevision) {
+	r.kv, _ = s.reader.Get(keys.Revisions + s.row.Key + "|" + hash)
+	_ = json.Unmarshal(r.kv.Value, &r) // one that is missing has no Row
 	return r
 }
 
@@ -41,7 +48,7 @@ func (s *source) readTemplate(status workload.TemplateStatus) *template {
 	r := s.readRevision(status.Hash)
 	newest := s.newestTemplate().Hash
 
-	t := &template{status, r.Row, s.decodeRow(r.Row)}
+	t := &template{status, r.kv, r.Row, s.decodeRow(r.Row)}
 	if s.templateOf(t.set) == nil {
 		return nil
 	}
@@ -65,7 +72,9 @@ type templateView struct {
 func addTemplates(t *kube.Type, encode func(*source, *template, *metav1.ObjectMeta) []byte, owners ...*kind) {
 	var prefixes []string
 	for _, k := range owners {
-		prefixes = append(prefixes, k.prefixesBelow("", keys.Statuses)...) // a revision changes only with the status
+		// A revision changes only with the status.
+		outer := []string{"", keys.Statuses, storage.SidePrefix, storage.SidePrefix + keys.Revisions}
+		prefixes = append(prefixes, k.prefixesBelow(outer...)...)
 	}
 
 	slices.Sort(prefixes)
@@ -83,15 +92,21 @@ func addTemplates(t *kube.Type, encode func(*source, *template, *metav1.ObjectMe
 func (v templateView) listNames(r kube.Reader, key string) []kube.Name {
 	names := v.stored.Names(r, key)
 	for _, set := range v.setOfKey(r, key) {
+		set.Name, _, _ = strings.Cut(set.Name, "|") // the key of a revision ends with its hash
 		for _, k := range v.owners {
 			s, _ := k.readSource(r, set)
 			for _, t := range s.status.Templates {
-				names = append(names, kube.Name{Namespace: set.Namespace, Name: s.nameTemplate(t.Hash)})
+				names = append(names, kube.Name{Namespace: set.Namespace, Name: s.nameObjectOf(t)})
 			}
 		}
 	}
 
 	return names
+}
+
+// nameObjectOf returns the name of the ReplicaSet or ControllerRevision of a template.
+func (s *source) nameObjectOf(t workload.TemplateStatus) string {
+	return cmp.Or(t.ReplicaSet.Name, s.nameTemplate(t.Hash))
 }
 
 func (s *source) nameTemplate(hash string) string {
@@ -110,48 +125,61 @@ func (s *source) findTemplate(hash string) (none workload.TemplateStatus) {
 	return none
 }
 
-func (v templateView) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
+// findTemplate returns the set and the template that a name stands for, or a nil template.
+func (v templateView) findTemplate(r kube.Reader, name kube.Name) (*source, *template) {
 	dash := strings.LastIndexByte(name.Name, '-')
-	if e, err := v.stored.Read(r, name); e != nil || err != nil || dash < 0 {
-		return e, err
+	if dash < 0 {
+		return nil, nil
 	}
 
 	for _, k := range v.owners {
 		s, _ := k.readSource(r, kube.Name{Namespace: name.Namespace, Name: name.Name[:dash]})
-		t := s.readTemplate(s.findTemplate(name.Name[dash+1:]))
-		if t == nil {
+		status := s.findTemplate(name.Name[dash+1:])
+		if status.Hash == "" || status.Deleted || status.ReplicaSet.Name != "" {
 			continue
 		}
 
-		meta := &metav1.ObjectMeta{
-			Namespace:         name.Namespace,
-			Name:              name.Name,
-			UID:               kube.UID(s.row.Key, s.row.Create, t.Hash),
-			Annotations:       t.set.GetAnnotations(),
-			CreationTimestamp: metav1.NewTime(cmp.Or(t.Created, s.status.Started)),
-			OwnerReferences:   []metav1.OwnerReference{*metav1.NewControllerRef(&s.side.Metadata, k.GroupVersionKind)},
+		if t := s.readTemplate(status); t != nil {
+			return s, t
 		}
-
-		members := v.encode(s, t, meta)
-		e := kube.NewEntry(meta, s.statusAt, members)
-		e.Derived = true
-		return e, nil
 	}
 
 	return nil, nil
 }
 
-func (v templateView) writeChange(tx *raftstore.Tx, c *kube.Change) error {
-	e, err := v.stored.Read(kube.TxReader{Tx: tx}, c.Name)
-	if err != nil {
-		return err
+func (v templateView) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
+	if e, err := v.stored.Read(r, name); e != nil || err != nil {
+		return e, err
 	}
 
-	if e == nil && c.Old != nil {
-		owner := c.Old.GetOwnerReferences()[0]
-		return c.Forbid("it is derived from the %s %s, and is read-only; change that instead", owner.Kind, owner.Name)
+	s, t := v.findTemplate(r, name)
+	if t == nil {
+		return nil, nil
 	}
-	return v.stored.Write(tx, c)
+
+	meta, members := v.deriveObject(s, t, name)
+	side := storage.ReadSide(r, t.revision, name)
+	meta.Labels = labels.Merge(side.Metadata.Labels, meta.Labels)
+	meta.Annotations = labels.Merge(side.Metadata.Annotations, meta.Annotations)
+	meta.ManagedFields = side.Metadata.ManagedFields
+
+	e := kube.NewEntry(meta, max(s.statusAt, side.Revision), members)
+	e.Derived = true
+	return e, nil
+}
+
+// deriveObject returns the metadata and the other members of a template's object, without what clients have added.
+func (v templateView) deriveObject(s *source, t *template, name kube.Name) (*metav1.ObjectMeta, []byte) {
+	meta := &metav1.ObjectMeta{
+		Namespace:         name.Namespace,
+		Name:              name.Name,
+		UID:               kube.UID(s.row.Key, s.row.Create, t.Hash),
+		Annotations:       t.set.GetAnnotations(),
+		CreationTimestamp: metav1.NewTime(cmp.Or(t.Created, s.status.Started)),
+		OwnerReferences:   []metav1.OwnerReference{*metav1.NewControllerRef(&s.side.Metadata, s.GroupVersionKind)},
+	}
+
+	return meta, v.encode(s, t, meta)
 }
 
 func asReplicaSet(s *source, t *template, meta *metav1.ObjectMeta) []byte {
@@ -180,6 +208,7 @@ func asReplicaSet(s *source, t *template, meta *metav1.ObjectMeta) []byte {
 			FullyLabeledReplicas: int32(t.Active),
 			ReadyReplicas:        int32(t.Ready),
 			AvailableReplicas:    int32(t.Available),
+			Conditions:           s.describeFailure(s.refusalOf(t.TemplateStatus)),
 		},
 	})
 }
@@ -197,7 +226,7 @@ func asControllerRevision(s *source, t *template, meta *metav1.ObjectMeta) []byt
 		// kubectl compares the bytes of data with its own, which have escapes for HTML.
 		"apiVersion": "apps/v1",
 		"kind":       "ControllerRevision",
-		"revision":   t.Number,
+		"revision":   s.showRevision(t.Number),
 		"data":       map[string]any{"spec": map[string]any{"template": pod.Object}},
 	})
 

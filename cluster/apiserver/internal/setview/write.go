@@ -6,9 +6,10 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
@@ -17,12 +18,24 @@ import (
 )
 
 func (k *kind) writeChange(tx *raftstore.Tx, c *kube.Change) error {
+	if c.Planned != 0 {
+		return k.admit(tx, c)
+	}
+
 	s, exists := k.readSource(kube.TxReader{Tx: tx}, c.Name)
 	if s.hidden.Key != "" {
 		c.Warnings.Addf("%s", describeHidden(s.hidden))
 	}
 
+	if c.Old != nil {
+		if err := s.followOwners(tx, c); err != nil {
+			return err
+		}
+	}
+
 	switch {
+	case exists && s.isWaitingJob():
+		return apierrors.NewAlreadyExists(k.GroupResource(), c.Name.Name)
 	case exists && c.Old == nil:
 		return c.Forbid("the row %s has this name, and cannot be shown since it is invalid", s.row.Key)
 	case c.Remove && s.isSet():
@@ -44,33 +57,14 @@ func (k *kind) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	// Putting the row makes the leader write its status again, as Kubernetes' controllers correct theirs.
 	isStatusWrong := c.Subresource == "status" && s.noteStatus(c)
 	row := s.trimToRow(c.New)
-	if !exists || isStatusWrong || !reflect.DeepEqual(row, s.trimToRow(c.Old)) {
+	isNew := !exists || !reflect.DeepEqual(row, s.trimToRow(c.Old)) || s.isAdoptable(c.New) != s.isAdoptable(c.Old)
+	if isNew || isStatusWrong {
 		if err := s.putRow(tx, c, row); err != nil {
 			return err
 		}
 	}
 
 	return s.putSide(tx, c)
-}
-
-// Retire tells the leader of a deletion that finalizers hold, given the store key of a row with pods and what its
-// status says so far.
-func Retire(tx *raftstore.Tx, c *kube.Change, rowKey string, soFar workload.Retirement) error {
-	how := workload.KeepPods
-	switch finalizers := c.New.GetFinalizers(); {
-	case c.New.GetDeletionTimestamp() == nil:
-		return nil
-	case slices.Contains(finalizers, metav1.FinalizerOrphanDependents):
-		return c.Forbid("pods cannot outlive their set in this cluster; use the propagationPolicy Background or Foreground, and not Orphan")
-	case slices.Contains(finalizers, metav1.FinalizerDeleteDependents):
-		how = workload.DeletePods
-	}
-
-	if soFar == how || soFar == workload.DeletePods {
-		return nil
-	}
-
-	return workload.RetireTx(tx, rowKey, how)
 }
 
 // noteStatus keeps a client's status, and reports whether that contradicts the cluster's.
@@ -101,6 +95,9 @@ func (s *source) putRow(tx *raftstore.Tx, c *kube.Change, row *kube.Object) erro
 
 	unread, err := put(tx, c, row)
 	for _, path := range unread {
+		if !s.isSet() && isReadByAdmission(row, path) {
+			continue
+		}
 		c.Warnings.Addf("%s has no effect in this cluster, or is left to what runs its pods", path)
 	}
 
@@ -109,6 +106,11 @@ func (s *source) putRow(tx *raftstore.Tx, c *kube.Change, row *kube.Object) erro
 	if s.isAutoscaled() && after != before && (after != 0 || s.status.Memory.Autoscaler == "") {
 		c.Warnings.Addf("spec.replicas has no effect while the %s is autoscaled", s.Kind)
 	}
+	if s.adoption != nil && after != before {
+		c.Warnings.Addf("spec.replicas has no effect while the Deployment %s owns the ReplicaSet",
+			s.adoption.deployment.name.Name)
+	}
+
 	isNewJob := s.Kind == "Job" && c.Old == nil
 	if isNewJob && kube.Field[any](row, "spec", "selector") != nil && !kube.Field[bool](row, "spec", "manualSelector") {
 		c.Warnings.Addf("spec.selector has no effect without spec.manualSelector")
@@ -117,11 +119,24 @@ func (s *source) putRow(tx *raftstore.Tx, c *kube.Change, row *kube.Object) erro
 	return err
 }
 
+// isReadByAdmission reports whether a field of a template, which the reader of manifests leaves out, takes effect when
+// a pod is admitted.
+func isReadByAdmission(row *kube.Object, path string) bool {
+	if strings.HasSuffix(path, "template.metadata.finalizers") || strings.HasSuffix(path, ".spec.priorityClassName") {
+		return true
+	}
+
+	// The label that the key names may be one of those that a set gives its pods.
+	isKey := strings.Contains(path, ".matchLabelKeys[") || strings.Contains(path, ".mismatchLabelKeys[")
+	return isKey && row.GetKind() != "ReplicaSet" && row.GetKind() != "ReplicationController"
+}
+
 func (s *source) putManifest(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unread []string, err error) {
 	if known, err := kube.Decode(s.findRowWithTemplate(c)); err == nil {
 		kube.SetField(row, s.templateOf(known), s.templatePath()...)
 	}
 
+	s.addOwnAnnotations(row, c)
 	data := kube.Encode(row.Object)
 	unread, err = s.table.PutTx(tx, data)
 	if err != nil || s.row.Lease == 0 {
@@ -200,6 +215,7 @@ func (s *source) putSide(tx *raftstore.Tx, c *kube.Change) error {
 		return key != corev1.LastAppliedConfigAnnotation
 	})
 
+	side.Metadata.OwnerReferences = s.ownOwners(c.New)
 	side.Metadata.Labels, side.Rest = nil, kube.Encode(s.notes)
 	side.PutTx(tx, s.row.Key)
 	return err

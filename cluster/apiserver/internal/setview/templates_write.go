@@ -1,0 +1,123 @@
+package setview
+
+import (
+	"maps"
+	"reflect"
+	"slices"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Clients can label, annotate and delete the objects that stand for templates. The rest follows from the set, which in
+// Kubernetes would write it back.
+
+func (v templateView) writeChange(tx *raftstore.Tx, c *kube.Change) error {
+	r := kube.TxReader{Tx: tx}
+	e, err := v.stored.Read(r, c.Name)
+	if err != nil {
+		return err
+	}
+
+	if e != nil || c.Old == nil {
+		v.skipRevision(tx, c)
+		return v.stored.Write(tx, c)
+	}
+
+	s, t := v.findTemplate(r, c.Name)
+	if t == nil {
+		return storage.ErrStale
+	}
+	if c.Delete == nil {
+		v.putSide(tx, c, s, t)
+		return nil
+	}
+
+	isCurrent := t.Hash == s.newestTemplate().Hash
+	if s.Kind != "Deployment" && isCurrent && !v.hasStoredCopy(r, c.Old, s) {
+		return c.Forbid("it is the current revision of the %s %s, which would create it again", s.Kind, s.name.Name)
+	}
+
+	return s.deleteTemplate(tx, c, t.TemplateStatus)
+}
+
+// putSide keeps the labels and annotations that a client has added, beside the template's revision.
+func (v templateView) putSide(tx *raftstore.Tx, c *kube.Change, s *source, t *template) {
+	derived, _ := v.deriveObject(s, t, c.Name)
+	written := c.NewMeta()
+
+	changesRest := !reflect.DeepEqual(kube.Without(c.Old, "metadata"), kube.Without(c.New, "metadata")) ||
+		!reflect.DeepEqual(written.OwnerReferences, derived.OwnerReferences) || len(written.Finalizers) > 0
+	if changesRest {
+		c.Warnings.Addf("the %s %s decides all but the labels and annotations of this %s; change the %[1]s instead",
+			s.Kind, s.name.Name, c.Type.Kind)
+	}
+
+	added := func(all, derived map[string]string) map[string]string {
+		maps.DeleteFunc(all, func(key, _ string) bool { _, isDerived := derived[key]; return isDerived })
+		return all
+	}
+
+	storage.Side{Metadata: metav1.ObjectMeta{
+		Labels:        added(written.Labels, derived.Labels),
+		Annotations:   added(written.Annotations, derived.Annotations),
+		ManagedFields: written.ManagedFields,
+	}}.PutTx(tx, t.revision.Key)
+}
+
+// hasStoredCopy reports whether a client has stored a ControllerRevision of the set with the same template.
+func (v templateView) hasStoredCopy(r kube.Reader, revision *kube.Object, s *source) bool {
+	ofNamespace := raftstore.Range{Prefix: v.stored.Prefixes[0] + s.name.Namespace + "/", KeysOnly: true}
+	for _, kv := range slices.Collect(r.Range(ofNamespace)) {
+		e, _ := v.stored.Read(r, v.stored.Names(r, kv.Key)[0]) // a row that cannot be read is no copy
+		if e != nil && metav1.IsControlledBy(e.Meta, &s.side.Metadata) &&
+			reflect.DeepEqual(e.Object().Object["data"], revision.Object["data"]) {
+			return true
+		}
+	}
+
+	return false
+}
+
+// revisionSkip says that the revisions after a template's number are shown as higher by some count.
+type revisionSkip struct {
+	After int   `json:"after"`
+	By    int64 `json:"by"`
+}
+
+const maxRevisionSkips = 100
+
+// showRevision returns the number of a ControllerRevision.
+func (s *source) showRevision(number int) int64 {
+	shown := int64(number)
+	for _, skip := range s.notes.Skips {
+		if number > skip.After {
+			shown += skip.By
+		}
+	}
+	return shown
+}
+
+// skipRevision makes the next revision of a set follow a ControllerRevision that a client gives to the set.
+func (v templateView) skipRevision(tx *raftstore.Tx, c *kube.Change) {
+	owner := metav1.GetControllerOfNoCopy(c.New)
+	if c.Type.Kind != "ControllerRevision" || owner == nil || c.Delete != nil {
+		return
+	}
+
+	for _, k := range v.owners {
+		s, exists := k.readSource(kube.TxReader{Tx: tx}, kube.Name{Namespace: c.Name.Namespace, Name: owner.Name})
+		newest := s.newestTemplate().Number
+		ahead := min(kube.Field[int64](c.New, "revision"), 1<<53) - (s.showRevision(newest+1) - 1)
+		if !exists || s.uid() != owner.UID || ahead <= 0 || len(s.notes.Skips) == maxRevisionSkips {
+			continue
+		}
+
+		s.notes.Skips = append(s.notes.Skips, revisionSkip{newest, ahead})
+		s.side.Rest = kube.Encode(s.notes)
+		s.side.PutTx(tx, s.row.Key)
+	}
+}

@@ -1,0 +1,329 @@
+package apiserver_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+const statefulWithClaim = `{metadata: {name: db}, spec: {replicas: 2, serviceName: db, selector: {matchLabels: {app: db}},
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete},
+  template: {metadata: {labels: {app: db}}, spec: {containers: [{name: a, image: a, volumeMounts: [{name: data, mountPath: /d}]}]}},
+  volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: %s}}}}]}}`
+
+// describePodsAtRest returns the name, the UID and the spec of each pod, and how many pods have a controller.
+func describePodsAtRest(c *servertest.Cluster) (pods []string, controlled int) {
+	c.T.Helper()
+	time.Sleep(10 * time.Second)
+	for _, p := range kube.As[corev1.PodList](c.Get(podsAt).Object).Items {
+		pods = append(pods, fmt.Sprintf("%s %s %s %s", p.Name, p.UID, p.Status.Phase, kube.Encode(&p.Spec)))
+		if len(p.OwnerReferences) > 0 {
+			controlled++
+		}
+	}
+	return pods, controlled
+}
+
+func wantPodsAtRest(c *servertest.Cluster, after string, want []string, wantControlled int) {
+	c.T.Helper()
+	if pods, controlled := describePodsAtRest(c); !slices.Equal(pods, want) || controlled != wantControlled {
+		c.T.Fatalf("after %s, %d pods have an owner; want %d. The pods are\n%s\nand were\n%s",
+			after, controlled, wantControlled, strings.Join(pods, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+func TestRelabellingAPodKeepsItsServiceUp(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", appsNS+"deployments", plainDeployment("web", 2, ""))
+		before, _ := describePodsAtRest(c)
+		name := strings.Fields(before[0])[0]
+
+		c.Do("MERGE", podsAt+"/"+name, "metadata: {labels: {app: debug}}")
+		pods, controlled := describePodsAtRest(c)
+		if len(pods) != 3 || controlled != 2 || pods[0] != before[0] {
+			t.Errorf("%d pods have an owner, of %q", controlled, pods)
+		}
+
+		wantAt(t, c.Get(podsAt+"?labelSelector=app=web"), "items.#", "2")
+		wantAt(t, c.Get(podsAt+"/"+name), "metadata.ownerReferences", "<nil>")
+
+		// The pod that has run longer stays.
+		c.Do("MERGE", podsAt+"/"+name, "metadata: {labels: {app: web}}")
+		wantPodsAtRest(c, "the label came back", before, 2)
+	})
+}
+
+func TestASetAdoptsAgainAPodThatLosesItsReference(t *testing.T) {
+	for at, object := range setsOfEachKind("containers: [{name: c, image: i}]") {
+		onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+			c.Do("POST", at, strings.Replace(object, "* * * * *'", "* * * * *', concurrencyPolicy: Forbid", 1))
+			pod := c.Await(podsAt, "items.0.status.phase", "Running")
+			before, _ := describePodsAtRest(c)
+
+			path := podsAt + "/" + pod.At("items.0.metadata.name")
+			wantAt(t, c.Do("MERGE", path, "metadata: {ownerReferences: null}"), "metadata.ownerReferences", "<nil>")
+			wantPodsAtRest(c, "a pod of "+at+" lost its reference", before, 1)
+			wantAt(t, c.Get(path), "metadata.ownerReferences.0.uid", pod.At("items.0.metadata.ownerReferences.0.uid"))
+
+			c.Do("MERGE", path, "metadata: {labels: null}")
+			c.Await(path, "metadata.ownerReferences", "<nil>")
+		})
+	}
+}
+
+func TestASetFromGoReleasesAPodWithoutItsLabel(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		putGoSet(t, c.Nodes()[0], workload.Set{Replicas: 1, Pod: workload.Pod{Command: []string{"web"}}})
+		name := c.Await(podsAt, "items.0.status.phase", "Running").At("items.0.metadata.name")
+
+		c.Do("MERGE", podsAt+"/"+name, "metadata: {labels: {"+workload.LabelSet+": null}}")
+		if pods, controlled := describePodsAtRest(c); len(pods) != 2 || controlled != 1 {
+			t.Errorf("%d pods have an owner, of %q", controlled, pods)
+		}
+	})
+}
+
+func TestNoSetAdoptsThePodOfAnotherControllerOrOfGo(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		operator := c.Do("POST", coreNS+"configmaps", "metadata: {name: operator}")
+		c.Do("POST", podsAt, fmt.Sprintf(`{metadata: {name: taken, labels: {app: web}, ownerReferences: [{apiVersion: v1,
+		  kind: ConfigMap, name: operator, uid: %s, controller: true}]}, spec: {containers: [{name: a, image: a}]}}`,
+			operator.At("metadata.uid")))
+
+		own := workload.Pod{Labels: map[string]string{"app": "web"}, Command: []string{"own"}}
+		if _, err := c.Nodes()[0].Pods.Put(t.Context(), "default/own", own); err != nil {
+			t.Fatal(err)
+		}
+		c.Do("MERGE", podsAt+"/own", "metadata: {labels: {seen: 'yes'}}")
+
+		before, _ := describePodsAtRest(c)
+		c.Do("POST", appsNS+"replicasets", setManifest("apps/v1", "ReplicaSet", "replicas: 0, "+setsSelected))
+		wantPodsAtRest(c, "a ReplicaSet came", before, 1)
+
+		c.Do("DELETE", coreNS+"configmaps/operator", "propagationPolicy: Orphan")
+		wantPodsAtRest(c, "the controller went", before[:1], 0)
+	})
+}
+
+func TestAStatefulSetIsReplacedOverItsPods(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(statefulWithClaim, "1Gi"))
+		before, _ := describePodsAtRest(c)
+
+		c.Do("DELETE", appsNS+"statefulsets/db", "propagationPolicy: Orphan")
+		c.Await(appsNS+"statefulsets/db", "code", "404")
+		wantPodsAtRest(c, "the deletion", before, 0)
+		wantAt(t, c.Get(coreNS+"persistentvolumeclaims"), "items.#", "2", "items.0.metadata.deletionTimestamp", "<nil>")
+
+		c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(statefulWithClaim, "2Gi"))
+		wantPodsAtRest(c, "the new set", before, 2)
+		expectOfSet(t, c.Get(appsNS+"statefulsets/db"), "status.updatedReplicas=2 status.readyReplicas=2")
+	})
+}
+
+func TestADeploymentLeavesItsReplicaSetsAndTakesThemBack(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", appsNS+"deployments", setManifest("apps/v1", "Deployment", "replicas: 2, "+setsSelected))
+		c.Await(setsWeb, "status.readyReplicas", "2")
+		c.Do("STRATEGIC", setsWeb, setImagePatch("web:2"))
+		before, _ := describePodsAtRest(c)
+		current := appsNS + "replicasets/" + c.Get(podsAt).At("items.0.metadata.ownerReferences.0.name")
+
+		c.Do("DELETE", setsWeb, "propagationPolicy: Orphan")
+		c.Await(setsWeb, "code", "404")
+		wantPodsAtRest(c, "the deletion", before, 2)
+		wantAt(t, c.Get(appsNS+"replicasets"), "items.#", "2")
+		left := c.Get(current)
+		expectOfSet(t, left, "metadata.ownerReferences=<nil> spec.replicas=2 status.readyReplicas=2")
+
+		again := strings.Replace(setManifest("apps/v1", "Deployment", "replicas: 2, "+setsSelected), "web:1",
+			"web:2", 1)
+		c.Do("POST", appsNS+"deployments", again)
+		wantPodsAtRest(c, "the new Deployment", before, 2)
+		expectOfSet(t, c.Get(current), "metadata.ownerReferences.0.kind=Deployment spec.replicas=2 "+
+			"status.readyReplicas=2 metadata.uid="+left.At("metadata.uid"))
+		wantAt(t, c.Get(podsAt), "items.0.metadata.ownerReferences.0.uid", left.At("metadata.uid"))
+
+		undoRollout(c, "1")
+		time.Sleep(10 * time.Second)
+		wantAt(t, c.Get(podsAt), "items.#", "2", "items.0.spec.containers.0.image", "web:1")
+		expectOfSet(t, c.Get(current), "spec.replicas=0 status.replicas=0")
+		wantAt(t, c.Get(appsNS+"replicasets"), "items.#", "2")
+
+		c.Do("DELETE", setsWeb, "propagationPolicy: Foreground")
+		c.Await(setsWeb, "code", "404")
+		c.Await(appsNS+"replicasets", "items.#", "0")
+		wantAt(t, c.Get(podsAt), "items.#", "0")
+	})
+}
+
+func TestACronJobLeavesItsJobs(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", setsBatch+"cronjobs", setsOfEachKind("containers: [{name: c, image: i}]")[setsBatch+"cronjobs"])
+		c.Await(podsAt, "items.0.status.phase", "Running")
+		c.Do("DELETE", setsBatch+"cronjobs/x", "propagationPolicy: Orphan")
+		c.Await(setsBatch+"cronjobs/x", "code", "404")
+
+		time.Sleep(10 * time.Second)
+		wantAt(t, c.Get(setsBatch+"jobs"), "items.0.metadata.ownerReferences", "<nil>", "items.0.status.active", "1")
+	})
+}
+
+// TestARestoreRunsEachPodOnce does what Velero does: it creates pods, ReplicaSets and sets without their owners.
+func TestARestoreRunsEachPodOnce(t *testing.T) {
+	collections := []string{
+		podsAt, appsNS + "replicasets", appsNS + "controllerrevisions", appsNS + "daemonsets", appsNS + "deployments",
+		appsNS + "statefulsets",
+	}
+
+	backup := map[string][]any{}
+	onOneServer(t, func(_ *testing.T, c *servertest.Cluster) {
+		c.Do("POST", appsNS+"deployments", plainDeployment("web", 2, ""))
+		c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(statefulWithClaim, "1Gi"))
+		c.Do("POST", appsNS+"daemonsets", setsOfEachKind("containers: [{name: c, image: i}]")[appsNS+"daemonsets"])
+		c.Await(podsAt+"?fieldSelector=status.phase=Running", "items.#", "5")
+		for _, at := range append(collections, coreNS+"persistentvolumeclaims") {
+			backup[at] = kube.Field[[]any](c.Get(at).Object, "items")
+		}
+	})
+
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		var restored []string
+		for _, at := range append([]string{coreNS + "persistentvolumeclaims"}, collections...) {
+			for _, item := range backup[at] {
+				o := &kube.Object{Object: item.(map[string]any)}
+				o.Object["metadata"] = map[string]any{
+					"name": o.GetName(), "labels": o.GetLabels(), "annotations": o.GetAnnotations(),
+				}
+				delete(o.Object, "status")
+				kube.SetField(o, nil, "spec", "nodeName")
+				c.Do("POST", at, string(kube.Encode(o.Object)))
+			}
+
+			if at == podsAt {
+				restored, _ = describePodsAtRest(c)
+			}
+		}
+
+		wantPodsAtRest(c, "the restore", restored, 5)
+		expectOfSet(t, c.Get(appsNS+"deployments/web"), "status.readyReplicas=2 status.updatedReplicas=2")
+		expectOfSet(t, c.Get(appsNS+"statefulsets/db"), "status.readyReplicas=2 status.updatedReplicas=2")
+		expectOfSet(t, c.Get(appsNS+"replicasets"), "items.#=1 items.0.metadata.ownerReferences.0.name=web")
+	})
+}
+
+func TestADeploymentContinuesTheRevisionsOfAReplicaSet(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		const revision = `metadata.annotations`
+		old := c.Do("POST", appsNS+"replicasets", `{metadata: {name: old, labels: {app: web},
+		  annotations: {deployment.kubernetes.io/revision: '41'}}, spec: {`+setsSelected+`}}`)
+		c.Await(appsNS+"replicasets/old", "status.readyReplicas", "1")
+
+		manifest := strings.Replace(setManifest("apps/v1", "Deployment", setsSelected), "web:1", "web:2", 1)
+		c.Do("POST", appsNS+"deployments", manifest)
+		c.Await(setsWeb, revision, "map[deployment.kubernetes.io/revision:42]")
+
+		wantAt(t, c.Await(appsNS+"replicasets/old", "spec.replicas", "0"), "metadata.uid", old.At("metadata.uid"),
+			"metadata.ownerReferences.0.name", "web")
+
+		c.Do("DELETE", appsNS+"replicasets/old", "")
+		time.Sleep(5 * time.Second)
+		wantAt(t, c.Get(appsNS+"replicasets"), "items.#", "1", "items.0.status.readyReplicas", "1")
+	})
+}
+
+func TestAPodWithASecondOwnerSurvivesItsSet(t *testing.T) {
+	for _, policy := range []string{"Foreground", "Background"} {
+		onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+			other := c.Do("POST", coreNS+"configmaps", "metadata: {name: other}")
+			c.Do("POST", appsNS+"replicasets", setManifest("apps/v1", "ReplicaSet", "replicas: 2, "+setsSelected))
+			before, _ := describePodsAtRest(c)
+
+			path := podsAt + "/" + strings.Fields(before[0])[0]
+			c.Do("STRATEGIC", path, "metadata: {"+ownedByAll(other)+"}")
+			c.Do("DELETE", appsNS+"replicasets/web", "propagationPolicy: "+policy)
+			c.Await(appsNS+"replicasets/web", "code", "404")
+			wantPodsAtRest(c, "a deletion in the "+policy, before[:1], 1)
+			wantAt(t, c.Get(path), "metadata.ownerReferences.#", "1")
+
+			c.Do("DELETE", coreNS+"configmaps/other", "")
+			c.Await(path, "code", "404")
+		})
+	}
+}
+
+func TestAFinalizerHoldsThePodOfASet(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		held := strings.Replace(plainDeployment("web", 1, ""), "{app: web}}, spec",
+			"{app: web}, finalizers: [a.example/f]}, spec", 1)
+		if warnings := c.Do("POST", appsNS+"deployments", held).Header.Values("Warning"); len(warnings) > 0 {
+			t.Error(warnings)
+		}
+
+		path := podsAt + "/" + c.Await(podsAt, "items.0.status.phase", "Running").At("items.0.metadata.name")
+		c.Do("DELETE", path, "")
+		c.Await(path, "status.phase", "Failed")
+		c.Await(podsAt+"?fieldSelector=status.phase=Running", "items.#", "1")
+
+		c.Do("MERGE", path, "metadata: {finalizers: null}")
+		c.Refused(404, "", "GET", path, "")
+	})
+}
+
+func TestTheReplicaSetsOfADeploymentCanBeLabelledAndDeleted(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", appsNS+"deployments", plainDeployment("web", 2, ""))
+		c.Await(setsWeb, "status.readyReplicas", "2")
+		path := appsNS + "replicasets/" + c.Get(appsNS+"replicasets").At("items.0.metadata.name")
+
+		wantAt(t, c.Do("MERGE", path, "metadata: {labels: {team: a}}"), "metadata.labels.team", "a")
+		wantAt(t, c.Get(appsNS+"replicasets?labelSelector=team=a"), "items.#", "1")
+
+		scaled := c.Do("MERGE", path+"/scale", "spec: {replicas: 7}")
+		if !strings.Contains(scaled.Header.Get("Warning"), "change the Deployment instead") {
+			t.Errorf("no warning in %v", scaled.Header)
+		}
+
+		c.Refused(403, "propagationPolicy Orphan", "DELETE", path, "propagationPolicy: Orphan")
+		before, _ := describePodsAtRest(c)
+		c.Do("DELETE", path, "")
+		c.Refused(404, "", "GET", path, "")
+		pods, controlled := describePodsAtRest(c)
+		if controlled != 2 || len(pods) != 2 || slices.Contains(before, pods[0]) {
+			t.Errorf("the pods are %q", pods)
+		}
+
+		wantAt(t, c.Get(appsNS+"replicasets"), "items.#", "1", "items.0.metadata.labels.team", "<nil>")
+	})
+}
+
+func TestAClientsControllerRevisionTakesThePlaceOfTheSetsOwn(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		const revisions = appsNS + "controllerrevisions"
+		c.Do("POST", appsNS+"daemonsets", setManifest("apps/v1", "DaemonSet", setsSelected))
+		first := revisions + "/" + c.Await(revisions, "items.#", "1").At("items.0.metadata.name")
+		c.Refused(403, "current revision", "DELETE", first, "")
+
+		same := c.Do("STRATEGIC", first, "metadata: {labels: {a: b}}").Object
+		same.Object["revision"] = 2
+		same.SetName("copy")
+		same.SetResourceVersion("")
+		c.Do("POST", revisions, string(kube.Encode(same.Object)))
+
+		c.Do("DELETE", first, "")
+		time.Sleep(5 * time.Second)
+		wantAt(t, c.Get(revisions), "items.#", "1")
+		wantAt(t, c.Get(podsAt), "items.#", "1", "items.0.metadata.deletionTimestamp", "<nil>")
+
+		c.Do("STRATEGIC", appsNS+"daemonsets/web", setImagePatch("web:2"))
+		wantAt(t, c.Await(revisions, "items.#", "2"), "items.1.revision", "3")
+	})
+}
