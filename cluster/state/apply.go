@@ -135,9 +135,6 @@ func (o *manifestObject) preparePut() error {
 		nameObject(name, err)
 
 		o.Unread = unread
-		if len(unread) > 0 && o.kind.rows.narrowUnread != nil {
-			o.Unread = o.kind.rows.narrowUnread(tx, o.data, unread)
-		}
 		if len(replaced) > 0 {
 			o.Unread = slices.Sorted(slices.Values(slices.Concat(o.Unread, replaced)))
 		}

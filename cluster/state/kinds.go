@@ -36,9 +36,9 @@ type Kind struct {
 // this package has the field.
 func (t *Tables) openKinds(f tableFactory) []Kind {
 	const namespaced, global = true, false
-	workloads := storeAsWritten(t.Manifests, workload.UnreadFields)
-	pods := derivePods(t.Pods)
-	workloads.narrowUnread, pods.narrowUnread = f.narrowUnread, f.narrowUnread
+	workloads := f.storeSets(t.Tables)
+	pods := f.derivePods(t.Tables)
+	autoscalers := storeAsWritten(t.Manifests, workload.UnreadFields)
 
 	secrets := derive(t.Secrets, secretFromManifest)
 	secrets.redact = withoutValues
@@ -50,7 +50,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("apps/v1", "DaemonSet", namespaced, workloads),
 		f.newKind("batch/v1", "Job", namespaced, workloads),
 		f.newKind("batch/v1", "CronJob", namespaced, workloads),
-		f.newKind("autoscaling/v2", "HorizontalPodAutoscaler", namespaced, workloads),
+		f.newKind("autoscaling/v2", "HorizontalPodAutoscaler", namespaced, autoscalers),
 
 		f.newKind("v1", "Pod", namespaced, pods),
 		f.newKind("v1", "PersistentVolumeClaim", namespaced, deriveInPart(t.Claims, workload.ClaimFromManifest)),
@@ -132,15 +132,13 @@ type kindRows struct {
 	readsOthers bool
 	// redact returns what is kept of an object. nil: all of it.
 	redact func(json.RawMessage) json.RawMessage
-	// narrowUnread leaves out of the unread fields those that the cluster's runner honours. nil: none depend on it.
-	narrowUnread func(tx *raftstore.Tx, data json.RawMessage, unread []string) []string
 	// read converts an object, and returns the write of its row.
 	read func(data json.RawMessage) (put rowWrite, unread []string, err error)
 	// readChange is read for Kind.ChangeTx. nil: the object replaces all of the row.
 	readChange func(before, after json.RawMessage) (put rowWrite, unread []string, err error)
 }
 
-// rowWrite returns the paths of the fields whose values it had to replace or ignore.
+// rowWrite returns the paths of the fields whose values it had to replace, or that this cluster's runner ignores.
 type rowWrite = func(tx *raftstore.Tx, key string) (replaced []string, err error)
 
 type rowTable interface {
@@ -226,25 +224,28 @@ func deriveInto[T any](
 	return derive(*field, convert)
 }
 
-// derivePods passes on the manifest that a pod was made from, so that applying it again replaces nothing.
-func derivePods(t *workload.Pods) kindRows {
-	return kindRows{table: t, read: func(data json.RawMessage) (rowWrite, []string, error) {
-		_, unread, err := workload.PodFromManifest(data)
-		return func(tx *raftstore.Tx, key string) ([]string, error) {
-			_, previous, err := readRowAndObject(tx, t.Prefix()+key)
-			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
-				return nil, err
-			}
-			return nil, t.PutManifestTx(tx, data, previous)
-		}, unread, err
+// storeSets is storeAsWritten for the kinds of workload.FromManifest.
+func (f tableFactory) storeSets(t workload.Tables) kindRows {
+	return kindRows{table: t.Manifests, asWritten: true, read: func(data json.RawMessage) (rowWrite, []string, error) {
+		m, err := workload.ParseManifest(data)
+		return func(tx *raftstore.Tx, _ string) ([]string, error) {
+			return m.UnreadFields(f.findRuntime(tx)), m.PutTx(tx, t, nil)
+		}, nil, err
 	}}
 }
 
-func (f tableFactory) narrowUnread(tx *raftstore.Tx, data json.RawMessage, unread []string) []string {
-	if rt := f.findRuntime(tx); rt.Containers {
-		unread, _ = rt.UnreadFields(data) // it has been read once
-	}
-	return unread
+// derivePods passes on the manifest that a pod was made from, so that applying it again replaces nothing.
+func (f tableFactory) derivePods(t workload.Tables) kindRows {
+	return kindRows{table: t.Pods, read: func(data json.RawMessage) (rowWrite, []string, error) {
+		m, err := workload.ParseManifest(data)
+		return func(tx *raftstore.Tx, key string) ([]string, error) {
+			_, previous, err := readRowAndObject(tx, t.Pods.Prefix()+key)
+			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+				return nil, err
+			}
+			return m.UnreadFields(f.findRuntime(tx)), m.PutTx(tx, t, previous)
+		}, nil, err
+	}}
 }
 
 // deriveServices opens the table of services. The cluster IPs of a service that another cluster has exported were that
