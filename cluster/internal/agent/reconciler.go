@@ -231,7 +231,7 @@ func (rc *reconciler) beginPlacement(p *workload.Pod) {
 	rc.attempts = attempts{}
 	rc.pod, rc.leftover, rc.interrupt = p, nil, nil
 	if p != nil {
-		rc.status, rc.undoneBefore, rc.attempts.backoff = p.Status, whenStopped, restartBackoff(p)
+		rc.status, rc.undoneBefore, rc.attempts.backoff = withoutGates(p.Status), whenStopped, restartBackoff(p)
 	}
 	rc.watchDeadline()
 }

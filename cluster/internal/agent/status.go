@@ -65,7 +65,20 @@ func (rc *reconciler) rowLags() bool {
 		return false // its release follows
 	}
 
+	if len(row.Value.ReadinessGates) > 0 {
+		stored = new(withoutGates(*stored))
+		stored.ReadySince = rc.status.ReadySince // the row's counts from when the gates opened
+	}
+
 	return !hasNodeFields(stored, &rc.status)
+}
+
+// withoutGates returns a stored status with the readiness that the node has reported.
+func withoutGates(s workload.PodStatus) workload.PodStatus {
+	if s.AwaitsGates && s.ContainersReady() {
+		s.Ready, s.Message = true, ""
+	}
+	return s
 }
 
 // hasNodeFields reports whether CopyNodeFields would change nothing. It is asked after each probe, so it avoids
@@ -127,10 +140,15 @@ func (a *Agent) ListMisjudged() (pods []mirror.Row[workload.Pod]) {
 	for _, rc := range a.listReconcilers() {
 		row, here := a.pods.Get(rc.key)
 		s := rc.currentStatus()
-		if here && row.Value.Status.Placement == s.Placement &&
-			(row.Value.Status.Ready != s.Ready || row.Value.Status.Message != s.Message) {
+		if !here || row.Value.Status.Placement != s.Placement {
+			continue
+		}
+
+		if stored := withoutGates(row.Value.Status); stored.Ready != s.Ready || stored.Message != s.Message {
 			p := *row.Value
-			p.Status.Ready, p.Status.Message = s.Ready, s.Message
+			p.Status.AwaitsGates = s.Ready && len(p.ClosedReadinessGates()) > 0
+			p.Status.Ready = s.Ready && !p.Status.AwaitsGates
+			p.Status.Message = s.Message
 			pods = append(pods, mirror.Row[workload.Pod]{Value: p, Revision: row.Revision})
 		}
 	}

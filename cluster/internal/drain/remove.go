@@ -37,7 +37,7 @@ func (d *Drainer) ShutOutWorker(
 		}
 
 		for _, row := range v.Pods.By(workload.ByNode, name) {
-			if row.Value.Status.Ready {
+			if row.Value.Status.ContainersReady() {
 				_, _ = d.cfg.Pods.Report(ctx, row.Value, func(s *workload.PodStatus) {
 					s.Ready = false
 					s.Message = "node " + name + " is shut out"

@@ -97,7 +97,7 @@ func (c *awayController) findDeadPods(
 	})
 
 	for i, row := range rows {
-		if to, ok := firstTCPPort(row.Value); ok && row.Value.Status.Ready {
+		if to, ok := firstTCPPort(row.Value); ok && row.Value.Status.ContainersReady() {
 			c.probes.start(ctx, &wg, c.cfg.PodNetwork, to, timeout, func(err error) { answers[i] = err == nil })
 		}
 	}
@@ -111,7 +111,7 @@ func (c *awayController) findDeadPods(
 		switch key := row.Key; {
 		case answers[i]:
 			a.answered[key], a.failures[key] = true, 0
-		case !row.Value.Status.Ready || machineLives && !a.answered[key]:
+		case !row.Value.Status.ContainersReady() || machineLives && !a.answered[key]:
 			a.failures[key] = 0
 		default:
 			a.failures[key]++

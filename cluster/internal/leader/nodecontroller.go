@@ -318,7 +318,7 @@ func (r *nodeReconciler) awaitLoss(
 	})
 
 	err := r.eachPodOn(name, func(p *workload.Pod) error {
-		if !p.Status.Ready {
+		if !p.Status.ContainersReady() {
 			return nil
 		}
 		_, err := r.env.Pods.Report(ctx, p, func(s *workload.PodStatus) {

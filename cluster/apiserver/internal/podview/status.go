@@ -15,6 +15,14 @@ import (
 
 // describeStatus returns what follows from the row alone.
 func describeStatus(p *workload.Pod) *corev1.PodStatus {
+	if len(p.ReadinessGates) > 0 {
+		return describeGatedStatus(p)
+	}
+	return describeNodeReport(p)
+}
+
+// describeNodeReport takes the pod's readiness for that of its containers.
+func describeNodeReport(p *workload.Pod) *corev1.PodStatus {
 	s := &p.Status
 	out := &corev1.PodStatus{Phase: corev1.PodPending}
 	if s.Node == "" {
@@ -132,7 +140,11 @@ var ownConditions = []corev1.PodConditionType{
 
 // markStatus changes when the cluster has news of a pod. Another message is none.
 func markStatus(s *workload.PodStatus) string {
-	return fmt.Sprintln(s.Serial, s.Placement, s.Phase, s.Ready, s.ReadySince.Unix(), s.Restarts, s.Stop)
+	mark := fmt.Sprintln(s.Serial, s.Placement, s.Phase, s.Ready, s.ReadySince.Unix(), s.Restarts, s.Stop)
+	if s.AwaitsGates || len(s.Conditions) > 0 {
+		mark += fmt.Sprintln(s.AwaitsGates, hashConditions(s.Conditions))
+	}
+	return mark
 }
 
 var statusRule = clientstatus.Rule[corev1.PodStatus, corev1.PodCondition]{
@@ -146,5 +158,8 @@ var statusRule = clientstatus.Rule[corev1.PodStatus, corev1.PodCondition]{
 func (s *stored) overlayStatus(status *corev1.PodStatus) {
 	if s.written.Status != nil { // marking the status allocates, and most pods have no client's status
 		statusRule.Overlay(status, s.written.Status, s.written.StatusOf == markStatus(&s.Status))
+	}
+	if len(s.ReadinessGates) > 0 {
+		showGateConditions(s.Pod, status)
 	}
 }
