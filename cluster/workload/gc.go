@@ -195,7 +195,7 @@ func deleteOrphans[T any](ctx context.Context, env *Env, prefix string, rows []t
 		n := 0
 		_, err := env.Store.Update(ctx, func(tx *raftstore.Tx) error {
 			size := 0
-			for n = 0; n < min(len(rows), maxPodsPerWrite) && size < maxBytesPerWrite-maxPodBytes; n++ {
+			for n = 0; n < min(len(rows), maxPodsPerWrite) && size < maxBytesPerWrite; n++ {
 				row := rows[n]
 				stored, err := tx.Get(prefix + row.Key)
 

@@ -14,7 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// The limits of one transaction stay well within the store's: 1 MiB, and 4,096 conditions and operations.
+// The limits of one transaction stay well within the store's: maxTransactionBytes, and 4,096 conditions and operations.
 const (
 	maxPodsPerWrite  = 256
 	maxBytesPerWrite = 768 << 10

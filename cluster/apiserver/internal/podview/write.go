@@ -163,6 +163,9 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 	if hasNewStatus {
 		s.written.Status = &pod.Status
 		s.written.StatusOf = markStatus(&s.Status)
+		if err := v.putGateConditions(tx, s.Pod, pod.Status.Conditions); err != nil {
+			return err
+		}
 	}
 
 	putSide(tx, pod.ObjectMeta, s.written)
