@@ -82,14 +82,28 @@ func (m measurement) entry(kind string, of *kube.Entry, window time.Duration) *k
 	return kube.NewEntry(meta, 0, kube.Encode(m))
 }
 
-func quantitiesOf(u workload.Usage) corev1.ResourceList {
+func quantitiesOf(cpu, memory int64) corev1.ResourceList {
 	return corev1.ResourceList{
-		corev1.ResourceCPU:    *resource.NewMilliQuantity(u.CPU, resource.DecimalSI),
-		corev1.ResourceMemory: *resource.NewQuantity(u.Memory, resource.BinarySI),
+		corev1.ResourceCPU:    *resource.NewMilliQuantity(cpu, resource.DecimalSI),
+		corev1.ResourceMemory: *resource.NewQuantity(memory, resource.BinarySI),
 	}
 }
 
-// measurePods gives all of a pod's use to its first container, since nodes tell only the sum.
+// containersOf gives all of a pod's use to its first container if the node tells only the sum.
+func containersOf(pod *corev1.Pod, u workload.Usage) (all []container) {
+	if u.Breakdown == nil {
+		return []container{{pod.Spec.Containers[0].Name, quantitiesOf(u.CPU, u.Memory)}}
+	}
+
+	for _, c := range slices.Concat(pod.Spec.InitContainers, pod.Spec.Containers) {
+		if used, isRunning := u.Breakdown.Containers[c.Name]; isRunning {
+			all = append(all, container{c.Name, quantitiesOf(used.CPU, used.Memory)})
+		}
+	}
+
+	return all
+}
+
 func (s Sources) measurePods(ctx context.Context, q *kube.Request) (all []*kube.Entry, _ error) {
 	prefix := ""
 	if q.Namespace != "" {
@@ -109,9 +123,7 @@ func (s Sources) measurePods(ctx context.Context, q *kube.Request) (all []*kube.
 		}
 
 		if pod := kube.Typed[corev1.Pod](e); pod != nil && len(pod.Spec.Containers) > 0 {
-			all = append(all, measurement{
-				Containers: []container{{pod.Spec.Containers[0].Name, quantitiesOf(u)}},
-			}.entry("PodMetrics", e, u.Window))
+			all = append(all, measurement{Containers: containersOf(pod, u)}.entry("PodMetrics", e, u.Window))
 		}
 	}
 
@@ -144,7 +156,7 @@ func (s Sources) measureNodes(ctx context.Context, q *kube.Request) (all []*kube
 		if (q.Name == "" || q.Name == e.Meta.Name) &&
 			slices.ContainsFunc(kube.Typed[corev1.Node](e).Status.Conditions, isReady) {
 			sum := sums[e.Meta.Name]
-			all = append(all, measurement{Usage: quantitiesOf(sum)}.entry("NodeMetrics", e, sum.Window))
+			all = append(all, measurement{Usage: quantitiesOf(sum.CPU, sum.Memory)}.entry("NodeMetrics", e, sum.Window))
 		}
 	}
 

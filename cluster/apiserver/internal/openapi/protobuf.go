@@ -13,9 +13,18 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
 
-// toProtobuf converts a document of v2. gnostic would parse it as YAML, which refuses some characters and long keys:
-// one custom resource with those would take the document from all clients.
+// toProtobuf converts a document of v2.
 func toProtobuf(data []byte) ([]byte, error) {
+	parsed, err := parseV2(data)
+	if err != nil {
+		return nil, err
+	}
+	return proto.Marshal(parsed)
+}
+
+// parseV2 takes JSON. gnostic would parse it as YAML, which refuses some characters and long keys: one custom resource
+// with those would take the document from all clients.
+func parseV2(data []byte) (*openapiv2.Document, error) {
 	tree, err := kube.Decode(data)
 	if err != nil {
 		return nil, err
@@ -27,7 +36,7 @@ func toProtobuf(data []byte) ([]byte, error) {
 		return nil, fmt.Errorf("openapi: converting to protobuf: %w", err)
 	}
 
-	return proto.Marshal(parsed)
+	return parsed, nil
 }
 
 func nodeOf(value any) *yaml.Node {

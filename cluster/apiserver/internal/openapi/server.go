@@ -21,6 +21,8 @@ import (
 // Server serves the documents of the types that there are at the time. It is safe for concurrent use.
 type Server struct {
 	Catalog func(context.Context) (kube.Catalog, error)
+	// Extensions may be nil.
+	Extensions func(context.Context) ([]Extension, error)
 
 	mu        sync.Mutex
 	documents map[string]*document // by path
@@ -46,7 +48,7 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 		return kube.NewError(http.StatusMethodNotAllowed, metav1.StatusReasonMethodNotAllowed, "OpenAPI is only read")
 	}
 
-	catalog, err := s.Catalog(r.Context())
+	catalog, extensions, err := s.listSources(r.Context())
 	if err != nil {
 		return err
 	}
@@ -59,14 +61,18 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 	}
 
 	if path == v3Path {
-		kube.WriteJSON(w, http.StatusOK, encodeIndex(contents))
+		kube.WriteJSON(w, http.StatusOK, encodeIndex(contents, extensions))
 		return nil
 	}
 	if contents[path] == nil {
 		return kube.ErrNoRoute
 	}
 
-	d := s.currentDocument(path, contents)
+	if path != v2Path {
+		extensions = nil
+	}
+
+	d := s.currentDocument(path, contents, extensions)
 	media, encode := "application/json", d.json
 	if path == v2Path && strings.Contains(strings.ReplaceAll(r.Header.Get("Accept"), "@", "."), protobufMedia) {
 		media, encode = protobufMedia, d.protobuf
@@ -91,8 +97,29 @@ func (s *Server) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request) 
 
 const v2Path, v3Path = "/openapi/v2", "/openapi/v3"
 
-func encodeIndex(contents map[string]kube.Catalog) []byte {
+// listSources leaves out the types that an extension hides.
+func (s *Server) listSources(ctx context.Context) (kube.Catalog, []Extension, error) {
+	catalog, err := s.Catalog(ctx)
+	if err != nil || s.Extensions == nil {
+		return catalog, nil, err
+	}
+
+	extensions, err := s.Extensions(ctx)
+	catalog = slices.DeleteFunc(slices.Clone(catalog), func(t *kube.Type) bool {
+		return slices.ContainsFunc(extensions, func(e Extension) bool { return e.Version == t.GroupVersion() })
+	})
+
+	return catalog, extensions, err
+}
+
+func encodeIndex(contents map[string]kube.Catalog, extensions []Extension) []byte {
 	paths := object{}
+	for _, e := range extensions {
+		if root := "apis/" + e.Version.String(); e.HasV3 {
+			paths[root] = object{"serverRelativeURL": v3Path + "/" + root}
+		}
+	}
+
 	for path, catalog := range contents {
 		if root, found := strings.CutPrefix(path, v3Path+"/"); found {
 			paths[root] = object{"serverRelativeURL": path + "?hash=" + fingerprintOf(catalog)}
@@ -119,9 +146,15 @@ func fingerprintOf(catalog kube.Catalog) string {
 	return fmt.Sprintf("%X", all.Sum(nil))
 }
 
-func (s *Server) currentDocument(path string, contents map[string]kube.Catalog) *document {
+func (s *Server) currentDocument(path string, contents map[string]kube.Catalog, extensions []Extension) *document {
 	catalog := contents[path]
 	fingerprint := fingerprintOf(catalog)
+	for _, e := range extensions {
+		if e.V2 != nil {
+			fingerprint += string(e.V2.hash[:])
+		}
+	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -138,7 +171,7 @@ func (s *Server) currentDocument(path string, contents map[string]kube.Catalog) 
 		in = forV2
 	}
 
-	d.json = sync.OnceValues(func() (encoded, error) { return withETag(encodeDocument(catalog, in)) })
+	d.json = sync.OnceValues(func() (encoded, error) { return withETag(encodeDocument(catalog, in, extensions...)) })
 	d.protobuf = sync.OnceValues(func() (encoded, error) {
 		text, err := d.json()
 		if err != nil {
@@ -155,7 +188,7 @@ func withETag(data []byte, err error) (encoded, error) {
 	return encoded{data, fmt.Sprintf(`"%X"`, sha256.Sum256(data))}, err
 }
 
-func encodeDocument(catalog kube.Catalog, in dialect) ([]byte, error) {
+func encodeDocument(catalog kube.Catalog, in dialect, extensions ...Extension) ([]byte, error) {
 	d := description{newModels(in), map[string]object{}}
 	for _, t := range catalog {
 		if err := d.addResource(t); err != nil {
@@ -165,12 +198,14 @@ func encodeDocument(catalog kube.Catalog, in dialect) ([]byte, error) {
 
 	info := object{"title": "clusterparts", "version": kube.Release}
 	if in == forV2 {
+		paths, definitions := untyped(d.paths), untyped(d.schemas)
+		mergeFragments(paths, definitions, extensions)
 		return json.Marshal(object{
 			"swagger":     "2.0",
 			"info":        info,
 			"produces":    objectMedia,
-			"paths":       d.paths,
-			"definitions": d.schemas,
+			"paths":       paths,
+			"definitions": definitions,
 		})
 	}
 
@@ -180,4 +215,12 @@ func encodeDocument(catalog kube.Catalog, in dialect) ([]byte, error) {
 		"paths":      d.paths,
 		"components": object{"schemas": d.schemas},
 	})
+}
+
+func untyped[T any](members map[string]T) object {
+	all := make(object, len(members))
+	for name, member := range members {
+		all[name] = member
+	}
+	return all
 }

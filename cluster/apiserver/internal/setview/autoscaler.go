@@ -7,6 +7,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/autoscaling"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 )
@@ -31,33 +32,11 @@ func describeAutoscaler(s *source, o *kube.Object) any {
 		LastScaleTime:      optionalTime(r.Scaled),
 	}
 
-	add := func(name autoscalingv2.HorizontalPodAutoscalerConditionType, trouble, reason, reasonOfTrouble string) {
-		if trouble != "" {
-			reason = reasonOfTrouble
-		}
+	spec := kube.As[autoscalingv2.HorizontalPodAutoscaler](o).Spec
+	status.Conditions = autoscaling.Conditions(spec, r)
 
-		status.Conditions = append(status.Conditions, autoscalingv2.HorizontalPodAutoscalerCondition{
-			Type:               name,
-			Status:             conditionStatus(trouble == ""),
-			Reason:             reason,
-			Message:            trouble,
-			LastTransitionTime: s.lastTransition(),
-		})
-	}
-
-	add(autoscalingv2.AbleToScale, r.Unable, "ReadyForNewScale", "FailedGetScale")
-	if r.Unable != "" {
-		return status
-	}
-
-	if r.Wanted == 0 {
-		add(autoscalingv2.ScalingActive, r.Inactive, "ValidMetricFound", "ScalingDisabled")
-	} else {
-		add(autoscalingv2.ScalingActive, r.Inactive, "ValidMetricFound", "FailedGetResourceMetric")
-	}
-
-	specs := kube.As[autoscalingv2.HorizontalPodAutoscaler](o).Spec.Metrics
-	if len(specs) == len(r.Metrics) && r.Puts >= s.notes.SpecPuts {
+	specs := spec.Metrics
+	if r.Unable == "" && len(specs) == len(r.Metrics) && r.Puts >= s.notes.SpecPuts {
 		for i, spec := range specs {
 			status.CurrentMetrics = append(status.CurrentMetrics, describeMetric(spec, r.Metrics[i]))
 		}

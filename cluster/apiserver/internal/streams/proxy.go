@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -83,23 +84,44 @@ type mount struct {
 	asked  *url.URL // of the pod
 }
 
-func (m mount) passRequest(w http.ResponseWriter, r *http.Request, pod net.Conn) (failure error) {
-	proxy := httputil.ReverseProxy{
+func (m mount) passRequest(w http.ResponseWriter, r *http.Request, pod net.Conn) error {
+	err := Forward(w, r, httputil.ReverseProxy{
 		Rewrite:        m.rewriteRequest,
 		ModifyResponse: m.rewriteAnswer,
 		FlushInterval:  -1,
-		ErrorLog:       slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug),
-		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) {
-			failure = unavailable("asking the pod: %v", err)
-		},
 		Transport: &http.Transport{
 			DialContext: func(context.Context, string, string) (net.Conn, error) { return pod, nil },
 			// Its node has vouched for the pod, and no authority is known for it.
 			TLSClientConfig:   &tls.Config{InsecureSkipVerify: true},
 			DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: 256 << 10,
 		},
+	})
+	if err != nil {
+		return unavailable("asking the pod: %v", err)
 	}
-	defer breakOffWith(r.Context(), w)()
+
+	return nil
+}
+
+// Forward passes a request through a proxy, whose ErrorLog and ErrorHandler it sets. The request ends with its context,
+// also if the client does not read. With an error nothing has been written, and the caller can still answer.
+func Forward(w http.ResponseWriter, r *http.Request, proxy httputil.ReverseProxy) (failure error) {
+	proxy.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)
+	proxy.ErrorHandler = func(_ http.ResponseWriter, _ *http.Request, err error) { failure = err }
+
+	// Until the answer begins, the end of the context is an error that the client is to be told.
+	finish := stopUploadWith(w, r)
+	defer func() { finish() }()
+
+	modify := proxy.ModifyResponse
+	proxy.ModifyResponse = func(answer *http.Response) error {
+		err := modify(answer)
+		if err == nil {
+			finish()
+			finish = breakOffWith(r.Context(), w)
+		}
+		return err
+	}
 
 	defer func() {
 		if p := recover(); p == any(http.ErrAbortHandler) { // the answer has begun, so no Status may follow
@@ -111,6 +133,30 @@ func (m mount) passRequest(w http.ResponseWriter, r *http.Request, pod net.Conn)
 
 	proxy.ServeHTTP(finalAnswer{w}, r)
 	return failure
+}
+
+// stopUploadWith frees a request whose client does not send its body, when the request's context ends.
+func stopUploadWith(w http.ResponseWriter, r *http.Request) (finish func()) {
+	if r.ContentLength == 0 {
+		return func() {}
+	}
+
+	done := make(chan struct{})
+	stop := context.AfterFunc(r.Context(), func() {
+		defer close(done)
+		_ = http.NewResponseController(w).SetReadDeadline(time.Unix(1, 0)) // an application's own server may have none
+	})
+
+	return func() {
+		if stop() {
+			return
+		}
+
+		<-done // w must not be used after its handler
+		if r.ProtoMajor == 1 {
+			w.Header().Set("Connection", "close") // the deadline is that of the connection
+		}
+	}
 }
 
 // finalAnswer drops informational answers, whose headers rewriteAnswer does not see.
@@ -129,18 +175,23 @@ func (m mount) rewriteRequest(r *httputil.ProxyRequest) {
 	r.Out.Host = ""
 	r.Out.Trailer = nil
 	h := r.Out.Header
+	maps.DeleteFunc(h, func(name string, _ []string) bool { return !hasAnyPrefix(name, passedHeaders) })
+	DropProtocolTokens(h)
+
+	h.Del("Accept-Encoding") // links are rewritten in plain text
+	h.Set("X-Forwarded-Uri", r.In.URL.EscapedPath())
+}
+
+// DropProtocolTokens removes the credentials that a WebSocket sends among its protocols.
+func DropProtocolTokens(h http.Header) {
 	protocols := slices.DeleteFunc(splitList(h.Values(protocolHeader)), func(p string) bool {
-		return strings.Contains(p, "authorization.k8s.io")
+		return p == "" || strings.Contains(p, "authorization.k8s.io")
 	})
 
-	maps.DeleteFunc(h, func(name string, _ []string) bool { return !hasAnyPrefix(name, passedHeaders) })
 	h.Del(protocolHeader)
 	if len(protocols) > 0 {
 		h.Set(protocolHeader, strings.Join(protocols, ", "))
 	}
-
-	h.Del("Accept-Encoding") // links are rewritten in plain text
-	h.Set("X-Forwarded-Uri", r.In.URL.EscapedPath())
 }
 
 func hasAnyPrefix(text string, prefixes []string) bool {
