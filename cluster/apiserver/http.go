@@ -85,6 +85,7 @@ func (w *wiring) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 	}
 
 	w.requests.all.Add(1)
+	q.IsUpgrade = w.aggregator.IsUpgrade(r, q)
 	handler := w.cfg.findHandler(q.Path)
 	if err == nil {
 		err = retry.CatchPanic(func() error {

@@ -22,7 +22,9 @@ func (w *wiring) wireOpenAPI() error {
 			t.Structure = func() (managedfields.TypeConverter, error) { return openapi.Structure(t) }
 		}
 	}
-	w.routes["openapi"] = (&openapi.Server{Catalog: w.registry.Catalog}).Serve
+
+	documents := &openapi.Server{Catalog: w.registry.Catalog, Extensions: w.aggregator.DescribeExtensions}
+	w.routes["openapi"] = w.aggregator.ServeOpenAPI(documents.Serve)
 	w.defaults = append(w.defaults, w.publishServiceRanges)
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/aggregator"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -43,6 +44,8 @@ type wiring struct {
 	registry *registry.Registry
 	pods     *podview.Pods
 	routes   map[string]kube.Handler // by the first segment of the path
+
+	aggregator *aggregator.Aggregator
 
 	tls    *tls.Config
 	issuer *authn.Issuer
@@ -93,6 +96,8 @@ func newWiring(cfg Config) *wiring {
 	api := &rest.Server{
 		Registry:  w.registry,
 		Authorize: func(ctx context.Context, q *kube.Request) error { return w.authorize(ctx, q) },
+
+		MergeGroups: w.mergeGroups,
 	}
 	w.routes = map[string]kube.Handler{
 		"api":     api.Serve,
@@ -110,7 +115,7 @@ func newWiring(cfg Config) *wiring {
 func (w *wiring) wireParts() error {
 	steps := []func() error{
 		w.openListener, w.wireRows, w.wirePods, w.wireWorkloads, w.wireStreams, w.wireAccess, w.wireControllers,
-		w.wireExtensions, w.wireOpenAPI, w.wireConsole, w.wireHandlers,
+		w.wireExtensions, w.wireAggregation, w.wireOpenAPI, w.wireConsole, w.wireHandlers,
 	}
 	for _, wire := range steps {
 		if err := wire(); err != nil {

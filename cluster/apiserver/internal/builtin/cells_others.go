@@ -161,3 +161,12 @@ func signingState(o *kube.Object) string {
 	}
 	return cmp.Or(strings.Join(states, ","), "Pending")
 }
+
+func serviceAvailability(o *kube.Object) string {
+	available := cmp.Or(itemsAt(o, "status.conditions.*", "type", "Available")...)
+	status, reason := kube.Field[string](available, "status"), kube.Field[string](available, "reason")
+	if status != "True" && reason != "" {
+		return status + " (" + reason + ")"
+	}
+	return cmp.Or(status, "Unknown")
+}

@@ -171,8 +171,17 @@ func scalingTargets(o *kube.Object) string {
 			}
 		}
 
+		if member == "averageValue" && firstAt(metric, "object external") != "" {
+			unit = " (avg)"
+		}
+
 		targets = append(targets,
 			strings.Join(append(textsAt(source, "name"), current+"/"+firstAt(source, "target."+member)+unit), ": "))
+	}
+
+	const shown = 2
+	if len(targets) > shown {
+		return fmt.Sprintf("%s + %d more...", strings.Join(targets[:shown], ", "), len(targets)-shown)
 	}
 
 	return strings.Join(targets, ", ")

@@ -157,7 +157,7 @@ var groups = []struct {
 		{&flowcontrolv1.PriorityLevelConfiguration{}, "", status | generation | inert},
 	}},
 	{apiregistrationv1.SchemeGroupVersion, []kind{
-		{&apiregistrationv1.APIService{}, "", status | inert},
+		{&apiregistrationv1.APIService{}, "", status},
 	}},
 	{storagemigrationv1.SchemeGroupVersion, []kind{
 		{&storagemigrationv1.StorageVersionMigration{}, "", status | inert},

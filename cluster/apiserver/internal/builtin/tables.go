@@ -247,7 +247,7 @@ var tables = sync.OnceValue(func() map[string][]column {
 		"ClusterTrustBundle": {name, signer},
 
 		"CustomResourceDefinition":         {name, created},
-		"APIService":                       {name, joined("Service", "/", "spec.service.namespace spec.service.name").or("Local"), age},
+		"APIService":                       {name, joined("Service", "/", "spec.service.namespace spec.service.name").or("Local"), computed("Available", serviceAvailability), age},
 		"ValidatingWebhookConfiguration":   {name, webhooks, age},
 		"MutatingWebhookConfiguration":     {name, webhooks, age},
 		"ValidatingAdmissionPolicy":        {name, length("Validations", "spec.validations"), paramKind, age},

@@ -124,7 +124,6 @@ var kindRules = map[string]rule{
 
 	"FlowSchema":                 allOf(required("spec.priorityLevelConfiguration.name"), fromOneTo("spec.matchingPrecedence", 10_000)),
 	"PriorityLevelConfiguration": allOf(oneOf("spec.type", "Exempt", "Limited"), when(is("spec.type", "Limited"), required("spec.limited"))),
-	"APIService":                 allOf(required("spec.version"), fromOneTo("spec.groupPriorityMinimum", 20_000), fromOneTo("spec.versionPriority", 1000)),
 	"StorageVersionMigration":    allOf(required("spec.resource.resource"), immutable("spec")),
 }
 

@@ -36,6 +36,8 @@ type Request struct {
 	// IsForHandler means that a handler of the application serves the request. Without a Resource, such a request needs
 	// only a login.
 	IsForHandler bool
+	// IsUpgrade means that the request asks an extension server for another protocol.
+	IsUpgrade bool
 }
 
 // Handler serves a request. If it returns an error, it has written nothing.
@@ -134,6 +136,6 @@ func (q *Request) Number(name string) (uint64, error) {
 
 // IsStream reports whether the answer may last for as long as the client likes.
 func (q *Request) IsStream() bool {
-	return q.Verb == "watch" || q.IsForHandler ||
+	return q.Verb == "watch" || q.IsForHandler || q.IsUpgrade ||
 		slices.Contains([]string{"log", "exec", "attach", "portforward", "proxy"}, q.Subresource)
 }

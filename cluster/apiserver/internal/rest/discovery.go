@@ -19,6 +19,9 @@ import (
 
 const aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
 
+// MergeGroups returns the groups with those of other servers. It may modify its argument.
+type MergeGroups func(context.Context, []apidiscoveryv2.APIGroupDiscovery) ([]apidiscoveryv2.APIGroupDiscovery, error)
+
 // serveDiscovery answers from the replica if there is no majority, so that clients get as far as the error of what they
 // want.
 func (s *Server) serveDiscovery(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
@@ -36,7 +39,15 @@ func (s *Server) serveDiscovery(w http.ResponseWriter, r *http.Request, q *kube.
 	}
 
 	parts := strings.Split(strings.Trim(q.Path, "/"), "/")
-	groups := slices.DeleteFunc(describeGroups(catalog), func(g apidiscoveryv2.APIGroupDiscovery) bool {
+	groups := describeGroups(catalog)
+	if s.MergeGroups != nil && parts[0] == "apis" {
+		groups, err = s.MergeGroups(r.Context(), groups)
+		if err != nil {
+			return err
+		}
+	}
+
+	groups = slices.DeleteFunc(groups, func(g apidiscoveryv2.APIGroupDiscovery) bool {
 		return (g.Name == "") != (parts[0] == "api")
 	})
 

@@ -21,6 +21,8 @@ type Server struct {
 	Registry *registry.Registry
 	// Authorize is asked when an update or a patch turns out to create its object.
 	Authorize func(context.Context, *kube.Request) error
+	// MergeGroups adds the groups of extension servers to discovery. It may be nil.
+	MergeGroups MergeGroups
 }
 
 // call is one request for a resource.

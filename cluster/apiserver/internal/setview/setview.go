@@ -53,7 +53,7 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 		Type:         catalog.Kind("autoscaling", "HorizontalPodAutoscaler"),
 		statusPrefix: keys.Reports,
 		describe:     describeAutoscaler,
-		conditions:   []string{"AbleToScale", "ScalingActive"},
+		conditions:   []string{"AbleToScale", "ScalingActive", "ScalingLimited"},
 	}
 
 	budgets := &kind{
