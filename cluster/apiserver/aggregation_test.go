@@ -147,7 +147,8 @@ func TestAnExtensionServerGetsTheUserAndNoCredentials(t *testing.T) {
 		}
 
 		synctest.Wait()
-		if id := seen.Header.Get("Audit-Id"); seen.At("Audit-Id") != "["+id+"]" || !strings.Contains(s.audit.String(), id) {
+		id := seen.Header.Get("Audit-Id")
+		if seen.At("Audit-Id") != "["+id+"]" || !strings.Contains(s.audit.String(), id) {
 			t.Errorf("the request %q is not in the audit log, or the extension server got %s", id, seen.At("Audit-Id"))
 		}
 
@@ -184,7 +185,8 @@ func TestWatchesAndUpgradesOfAnExtensionServerLast(t *testing.T) {
 		watch := ann.Send("GET", wardleRoot+"/ticks?watch=1", "")
 		defer watch.Body.Close()
 
-		upgrade := ann.With("Connection", "Upgrade").With("Upgrade", "echo").Send("GET", defaultFlunders+"/a/console", "")
+		upgrading := ann.With("Connection", "Upgrade").With("Upgrade", "echo")
+		upgrade := upgrading.Send("GET", defaultFlunders+"/a/console", "")
 		defer upgrade.Body.Close()
 
 		ticks := bufio.NewReader(watch.Body)
