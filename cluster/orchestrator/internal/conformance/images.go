@@ -75,7 +75,8 @@ func importImage(ctx context.Context, store *image.Store, name string, img image
 	return err
 }
 
-// describeImages has the real agnhost. Scripts for busybox stand in for pause, nginx and nonewprivs.
+// describeImages has the real agnhost and sample-apiserver. Scripts for busybox stand in for pause, nginx and
+// nonewprivs, and etcdkv stands in for etcd.
 func describeImages(o options) (map[string]imagefile.Image, error) {
 	type layers = []imagefile.Layer
 
@@ -118,6 +119,12 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 		"e2e-test-images/busybox:1.37.0-2":        {Cmd: []string{"sh"}, Layers: layers{base, b.shell()}},
 		"e2e-test-images/glibc-dns-testing:2.1.1": {Cmd: []string{"sh"}, Layers: layers{base, tools}},
 		"e2e-test-images/nonewprivs:1.4":          {Cmd: []string{"nnp"}, Layers: layers{base, b.setuid()}},
+
+		"etcd:3.7.0-0": {Layers: layers{base, b.tool("usr/local/bin/etcd", "etcdkv")}},
+		"e2e-test-images/sample-apiserver:1.29.2": {
+			Entrypoint: []string{"/sample-apiserver"},
+			Layers:     layers{base, b.tool("sample-apiserver", "sample-apiserver")},
+		},
 	}
 
 	return images, errors.Join(b.errs...)
@@ -209,6 +216,13 @@ func (b *layerBuilder) networkTools() imagefile.Layer {
 func (b *layerBuilder) shell() imagefile.Layer {
 	layer := imagefile.Layer{"bin/sh": {Link: "bash"}}
 	b.addProgram(layer, "bin/bash", "bash")
+	return layer
+}
+
+// tool returns a layer with one program of the tools' directory.
+func (b *layerBuilder) tool(to, program string) imagefile.Layer {
+	layer := imagefile.Layer{}
+	b.addProgram(layer, to, filepath.Join(b.tools, program))
 	return layer
 }
 

@@ -28,7 +28,7 @@ type options struct {
 func main() {
 	var o options
 	flag.StringVar(&o.orchestrator, "orchestrator", "", "the `program` to test")
-	flag.StringVar(&o.tools, "tools", "", "the `directory` with e2e.test, agnhost and kubectl")
+	flag.StringVar(&o.tools, "tools", "", "the `directory` with the programs that .ci/conformance builds")
 	flag.StringVar(&o.source, "source", "", "the `directory` of the module k8s.io/kubernetes")
 	flag.StringVar(&o.cache, "cache", "", "a `directory` for the images and the machines")
 	flag.StringVar(&o.list, "list", "", "the `file` tests.tsv")
