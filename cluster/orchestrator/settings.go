@@ -64,6 +64,14 @@ type apiSettings struct {
 	Hosts    []string `json:"hosts"`
 	AuditLog string   `json:"auditLog"`
 
+	CutOffGrace duration `json:"cutOffGrace"`
+
+	// Issuer has the fields of apiserver.Issuer.
+	Issuer struct {
+		URL     string `json:"url"`
+		KeysURL string `json:"keysURL"`
+	} `json:"issuer"`
+
 	// Limits has the fields of apiserver.Limits.
 	Limits struct {
 		Rate                 int `json:"rate"`

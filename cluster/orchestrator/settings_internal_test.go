@@ -58,6 +58,7 @@ func prepareWith(t *testing.T, text string, log *bytes.Buffer) (*program, *Setup
 func TestSettingsReachTheParts(t *testing.T) {
 	_, setup := prepareWith(t, `
 network: {masquerade: false, resolvers: [192.0.2.53], vxlan: Always, vxlanPort: 8472}
+api: {cutOffGrace: 2m, issuer: {url: 'https://id.example.com', keysURL: 'https://keys.example.com'}}
 pressure: {memory: 1Gi, reserve: 0}
 workers: {keepSecrets: true, protectedLabels: [example.com/], connectRate: 7}`, new(bytes.Buffer))
 
@@ -73,6 +74,9 @@ workers: {keepSecrets: true, protectedLabels: [example.com/], connectRate: 7}`, 
 
 	network := setup.Cluster.PodNetwork
 	for name, holds := range map[string]bool{
+		"api.cutOffGrace":         setup.API.CutOffGrace.Minutes() == 2,
+		"api.issuer.url":          setup.API.Issuer.URL == "https://id.example.com",
+		"api.issuer.keysURL":      setup.API.Issuer.KeysURL == "https://keys.example.com",
 		"network.masquerade":      !network.Masquerade,
 		"network.vxlanPort":       network.VXLAN.Port == 8472,
 		"network.resolvers":       slices.Equal(parts.Forward.Upstreams, []netip.AddrPort{netip.MustParseAddrPort("192.0.2.53:53")}),
@@ -97,6 +101,7 @@ func TestErrorsNameSettings(t *testing.T) {
 		{"cluster.Config", "PodNetwork", "network"},
 		{"cluster.Config", "Taints[2].Key", "taints[2]"},
 		{"cluster.Parts", "Worker.Namespaces[1]", "network.namespaces[1]"},
+		{"apiserver.Config", "Issuer.KeysURL", "api.issuer.keysURL"},
 		{"registry.Config", "Dir", "dir"},
 		{"raftstore.Config", "Learner", "learner"},
 		{"csi.Config", "Drivers[3].Socket", "csi.drivers[3].socket"},

@@ -39,6 +39,7 @@ func TestBadValuesAreRefusedByTheNode(t *testing.T) {
 		{"api: {listen: nowhere}", "api.listen: "},
 		{"api: {hosts: ['a b']}", "api.hosts[0]: "},
 		{"api: {auditLog: /}", "api.auditLog: "},
+		{"api: {issuer: {url: id.example.com}}", "api.issuer.url: "},
 		{"api: {limits: {streams: -2}}", "api.limits.streams: "},
 	} {
 		writeText(t, filepath.Join(m.Home, "bad.yaml"), c.text)

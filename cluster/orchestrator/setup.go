@@ -45,10 +45,12 @@ func (p *program) prepareSetup(s *settings, servers []string, log io.Writer) (*S
 		Role:    cluster.ServerRole,
 		Cluster: cfg,
 		API: apiserver.Config{
-			Listen: s.API.Listen,
-			Hosts:  s.API.Hosts,
-			Limits: apiserver.Limits(s.API.Limits),
-			Rules:  cel.Rules,
+			Listen:      s.API.Listen,
+			Hosts:       s.API.Hosts,
+			Limits:      apiserver.Limits(s.API.Limits),
+			Issuer:      apiserver.Issuer(s.API.Issuer),
+			CutOffGrace: time.Duration(s.API.CutOffGrace),
+			Rules:       cel.Rules,
 		},
 	}
 	if cfg.OpensWorker() {
