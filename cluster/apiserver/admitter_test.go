@@ -362,6 +362,10 @@ func TestAnEarlierServerKeepsTheOldRefusals(t *testing.T) {
 			t.Fatal(err)
 		}
 
+		if names, err := c.Nodes()[0].ServersWithoutAdmission(t.Context()); err != nil || fmt.Sprint(names) != "[n1]" {
+			t.Errorf("the earlier servers are %v: %v", names, err)
+		}
+
 		c.Refused(403, "n1 runs an earlier version", "DELETE", appsNS+"deployments/web", "propagationPolicy: Orphan")
 		c.Refused(403, "violates PodSecurity", "POST", appsNS+"deployments",
 			objectsWithPod(privilegedSpec)[appsNS+"deployments"])

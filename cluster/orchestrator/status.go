@@ -55,13 +55,18 @@ func printStatus(ctx context.Context, call *Call, n *Node) error {
 		return err
 	}
 
+	admission, err := checkAdmission(ctx, n)
+	if err != nil {
+		return err
+	}
+
 	if err := printNodes(ctx, call, n, stats.Leader, quorum); err != nil {
 		return err
 	}
 
-	return call.printf("\nVoting servers: %d. Pods: %d, of which %d are on this node.\n%s%s%s",
+	return call.printf("\nVoting servers: %d. Pods: %d, of which %d are on this node.\n%s%s%s%s",
 		cmp.Or(len(quorum.Voters), stats.Store.Voters), stats.Pods, stats.LocalPods,
-		describeTolerance(quorum, images), n.program.describeBrokenImages(images), describeBackups(stats))
+		describeTolerance(quorum, images), n.program.describeBrokenImages(images), describeBackups(stats), admission)
 }
 
 func (p *program) suggestDoctor() string {
