@@ -89,6 +89,21 @@ func WatchBorrowed[T any](c *Cache[T]) clusterparts.Watch[T] {
 	}
 }
 
+// Scan yields the keys and values of a cache in no order, and allocates nothing for a row. With Codec.DecodeBorrowed,
+// each value is valid only until the next one. The cache goes on changing during the loop, which may call its methods.
+// So unlike [Cache.All], Scan does not show one revision: a row that is added or deleted meanwhile may be left out, and
+// a row that is deleted and added again may come twice.
+func Scan[T any](c *Cache[T]) iter.Seq2[string, T] {
+	return func(yield func(string, T) bool) {
+		var value T
+		var scratch any
+		c.core.scan(func(e *entry) bool {
+			unpackValue(e.Value, &value, &scratch)
+			return yield(e.Key, value)
+		})
+	}
+}
+
 // Done returns a channel that is closed after Close or when the store has stopped.
 func (c *Cache[T]) Done() <-chan struct{} { return c.core.done }
 

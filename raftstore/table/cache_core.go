@@ -272,6 +272,20 @@ func (c *cacheCore) all() []*entry {
 	return sortByKey(entries)
 }
 
+// scan calls visit without the lock, so that a long pass does not hold up the cache's changes. A range over a map may
+// go on after the map has changed.
+func (c *cacheCore) scan(visit func(*entry) bool) {
+	c.mu.RLock()
+	for _, e := range c.rows {
+		c.mu.RUnlock()
+		if !visit(e) {
+			return
+		}
+		c.mu.RLock()
+	}
+	c.mu.RUnlock()
+}
+
 func (c *cacheCore) by(index, value string) []*entry {
 	c.mu.RLock()
 	var entries []*entry
