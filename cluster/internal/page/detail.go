@@ -69,23 +69,21 @@ type pageRevision struct {
 }
 
 // describeDetail does not tell what is hidden from what does not exist.
-func (s *snapshot) describeDetail(q query) *pageDetail {
+func (s *snapshot) describeDetail(q query, nodes []*pageNode, c *census) *pageDetail {
 	d, labels := &pageDetail{}, clusterparts.Labels(nil)
 	switch q.kind {
 	case "pod":
-		i := slices.IndexFunc(s.pods, func(p listedPod) bool { return p.key == q.name })
-		if i >= 0 && q.mayList(podResource) && q.covers(q.name) {
-			d.Pod, labels = s.pods[i].describeWhole(q.hasLogin), s.pods[i].whole().Labels
+		if p := s.findPod(q.name); p != nil && q.mayList(podResource) && q.covers(q.name) {
+			d.Pod, labels = p.describeWhole(q.hasLogin), p.pod.Labels
 		}
 	case "set":
 		if found := s.visibleSets(q); len(found) > 0 {
 			d.Set = found[0].describeWhole()
 		}
 	case "node":
-		i := slices.IndexFunc(s.nodes, func(node *pageNode) bool { return node.Name == q.name })
-		if i >= 0 && q.mayListAll(nodeResource) {
-			d.Node = &s.fillNodes(q, s.nodes[i:i+1])[0]
-			if v := s.View(); v != nil {
+		if len(nodes) > 0 {
+			d.Node = &fillNodes(q, nodes, c)[0]
+			if v := s.view; v != nil {
 				row, _ := v.Nodes.Get(q.name)
 				labels = row.Value.AllLabels()
 			}
@@ -115,7 +113,7 @@ func (set *pageSet) describeWhole() *setDetail {
 }
 
 func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
-	pod := p.whole()
+	pod := p.pod
 	d := &podDetail{
 		pagePod:    p.describe(),
 		ReadySince: pod.Status.ReadySince,
@@ -129,7 +127,8 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 
 	all := pod.AllContainers()
 	for i, c := range all[:min(len(all), maxShownInView)] {
-		item, exit := pageContainer{Name: c.Name, State: p.state, Restarts: pod.Status.Restarts}, pod.Status.Exit
+		item := pageContainer{Name: c.Name, State: p.state.String(), Restarts: pod.Status.Restarts}
+		exit := pod.Status.Exit
 		k := slices.IndexFunc(pod.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == c.Name })
 		if k >= 0 {
 			s := &pod.Status.Containers[k]

@@ -7,13 +7,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
-func (s *snapshot) describeEvents(q query) pageList[state.Event] {
+func (s *snapshot) describeEvents(q query, c *census) pageList[state.Event] {
 	if !q.mayList(eventResource) {
 		return forbiddenList[state.Event]()
 	}
 
-	objects := s.objectsInView(q)
-	all := keepIf(s.events, func(e *state.Event) bool { return (q.kind == "" || objects[e.Object]) && q.showsEvent(e) })
+	all := keepIf(s.events, func(e *state.Event) bool { return c.hasInView(e.Object) && q.showsEvent(e) })
 	shown := all[max(len(all)-maxShownEvents, 0):]
 	slices.Reverse(shown)
 
@@ -24,17 +23,28 @@ func (s *snapshot) describeEvents(q query) pageList[state.Event] {
 	return newPageList(len(all), shown)
 }
 
-// objectsInView are the subject of a view and its present pods, as events name them.
-func (s *snapshot) objectsInView(q query) map[string]bool {
-	objects := map[string]bool{q.kind + " " + q.name: true}
-	if q.kind != "" && q.mayList(podResource) {
-		for i := range s.pods {
-			if p := &s.pods[i]; q.selectsPod(p) {
-				objects["pod "+p.key] = true
-			}
+// podsWithEvents returns the entries of census.inView, all false.
+func (s *snapshot) podsWithEvents(q query) map[string]bool {
+	if q.kind == "" || !q.mayList(podResource) {
+		return nil
+	}
+
+	keys := map[string]bool{}
+	for i := range s.events {
+		if key, isPod := strings.CutPrefix(s.events[i].Object, "pod "); isPod {
+			keys[key] = false
 		}
 	}
-	return objects
+
+	return keys
+}
+
+// hasInView reports whether the object of an event is the subject of the view, or one of its present pods. The overview
+// has all objects.
+func (c *census) hasInView(object string) bool {
+	kind, key, _ := strings.Cut(object, " ")
+	q := &c.query
+	return q.kind == "" || kind == q.kind && key == q.name || kind == "pod" && c.inView[key]
 }
 
 func (q query) showsEvent(e *state.Event) bool {

@@ -1,8 +1,6 @@
 package page
 
 import (
-	"maps"
-	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -14,57 +12,56 @@ type pageImage struct {
 	Name  string `json:"name"`
 	Pods  int    `json:"pods"`
 	Ready int    `json:"ready"`
+
+	lastPod string // the key of the one that was counted last
 }
 
-type imageKey struct{ namespace, image string }
+// countImages counts a pod once for each of its images.
+func countImages(counts map[string]*pageImage, p *listedPod) {
+	if p.state == podFailed || p.state == podSucceeded {
+		return
+	}
 
-// countImages takes pods that are not packed.
-func countImages(pods []listedPod) map[imageKey]*pageImage {
-	counts := map[imageKey]*pageImage{}
-	var images []string
-	for _, p := range pods {
-		images = append(images[:0], p.Image)
-		for _, containers := range [...][]workload.Container{p.Init, p.Containers} {
-			for i := range containers {
-				images = append(images, containers[i].Image)
-			}
+	add := func(image string) {
+		count := counts[image]
+		if count == nil {
+			count = &pageImage{Name: clipText(image)}
+			counts[image] = count
+		}
+		if count.lastPod == p.key {
+			return
 		}
 
-		for i, image := range images {
-			if image == "" || p.state == "Failed" || p.state == "Succeeded" || slices.Contains(images[:i], image) {
-				continue
-			}
-
-			count := counts[imageKey{p.Namespace, image}]
-			if count == nil {
-				count = &pageImage{}
-				counts[imageKey{p.Namespace, image}] = count
-			}
-
-			count.Pods++
-			if p.state == "Ready" {
-				count.Ready++
-			}
+		count.lastPod = p.key
+		count.Pods++
+		if p.state == podReady {
+			count.Ready++
 		}
 	}
 
-	return counts
+	add(p.pod.Image)
+	for _, containers := range [...][]workload.Container{p.pod.Init, p.pod.Containers} {
+		for i := range containers {
+			add(containers[i].Image)
+		}
+	}
 }
 
-// describeImages needs a login: an application's Run may take anything for an image.
-func (s *snapshot) describeImages(q query) pageList[pageImage] {
-	if !q.hasLogin || !q.mayList(podResource) {
+// showsImages needs a login: an application's Run may take anything for an image.
+func (q query) showsImages() bool { return q.kind == "" && q.hasLogin && q.mayList(podResource) }
+
+func describeImages(q query, c *census) pageList[pageImage] {
+	if !q.showsImages() {
 		return forbiddenList[pageImage]()
 	}
 
-	sums := map[string]pageImage{}
-	for key, count := range s.images {
-		if sum := sums[key.image]; q.covers(key.namespace) {
-			sums[key.image] = pageImage{clipText(key.image), sum.Pods + count.Pods, sum.Ready + count.Ready}
+	all := make([]pageImage, 0, len(c.images))
+	for image, count := range c.images {
+		if image != "" {
+			all = append(all, *count)
 		}
 	}
 
-	all := slices.Collect(maps.Values(sums))
 	sorting.Func(all, func(a, b pageImage) int { return strings.Compare(a.Name, b.Name) })
 	return newPageList(len(all), keepUrgent(all, maxShownImages, func(i pageImage) bool { return i.Ready < i.Pods }))
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -54,7 +55,12 @@ type pageTile struct {
 
 // listNodes lists whoever the Nodes, the store or gossip know. v may be nil.
 func (n *sources) listNodes(v *view.View, peers []pagePeer) []*pageNode {
-	byName := map[string]*pageNode{}
+	size := 0
+	if v != nil {
+		size = v.Nodes.Len()
+	}
+
+	byName := make(map[string]*pageNode, size)
 	nodeNamed := func(name string) *pageNode {
 		if byName[name] == nil {
 			byName[name] = &pageNode{Name: name}
@@ -64,8 +70,8 @@ func (n *sources) listNodes(v *view.View, peers []pagePeer) []*pageNode {
 
 	nodeNamed(n.Node).Addr = formatNodeAddr(n.Addr)
 	if v != nil {
-		for _, row := range v.Nodes.All() {
-			nodeNamed(row.Key).addRow(&row.Value)
+		for name, info := range table.Scan(v.Nodes) {
+			nodeNamed(name).addRow(&info)
 		}
 	}
 
@@ -85,21 +91,31 @@ func (n *sources) listNodes(v *view.View, peers []pagePeer) []*pageNode {
 	return slices.SortedFunc(maps.Values(byName), func(a, b *pageNode) int { return compareNames(a.Name, b.Name) })
 }
 
-func (s *snapshot) describeNodes(q query) pageList[pageNode] {
+// chooseNodes returns the nodes that a query shows, and how many pass its filter.
+func (s *snapshot) chooseNodes(q query) (shown []*pageNode, matches int) {
+	if !q.mayListAll(nodeResource) || q.kind != "" && q.kind != "node" {
+		return nil, 0
+	}
+
+	words := strings.Fields(strings.ToLower(q.nodeFilter))
+	matching := keepIf(s.nodes, func(node **pageNode) bool {
+		if q.kind == "node" {
+			return (*node).Name == q.name
+		}
+		return !slices.ContainsFunc(words, func(word string) bool { return !(*node).matchesWord(word) })
+	})
+
+	isUrgent := func(node *pageNode) bool { return node.Name == s.Node || node.needsAttention() }
+	return keepUrgent(matching, maxShownNodes, isUrgent), len(matching)
+}
+
+// describeNodes takes the results of chooseNodes.
+func (s *snapshot) describeNodes(q query, shown []*pageNode, matches int, c *census) pageList[pageNode] {
 	if !q.mayListAll(nodeResource) {
 		return forbiddenList[pageNode]()
 	}
 
-	matching := slices.Clone(s.nodes)
-	for word := range strings.FieldsSeq(strings.ToLower(q.nodeFilter)) {
-		matching = slices.DeleteFunc(matching, func(node *pageNode) bool { return !node.matchesWord(word) })
-	}
-
-	shown := keepUrgent(matching, maxShownNodes, func(node *pageNode) bool {
-		return node.Name == s.Node || node.needsAttention()
-	})
-
-	list := newPageList(len(matching), s.fillNodes(q, shown))
+	list := newPageList(matches, fillNodes(q, shown, c))
 	list.Total, list.Filter, list.States = len(s.nodes), q.nodeFilter, map[string]int{}
 	for _, node := range s.nodes {
 		if node.State != "" {
@@ -117,22 +133,11 @@ func (node *pageNode) matchesWord(word string) bool {
 }
 
 // fillNodes returns copies with their pods.
-func (s *snapshot) fillNodes(q query, nodes []*pageNode) (items []pageNode) {
-	podsOn, showsPods := map[string][]*listedPod{}, q.mayListAll(podResource)
-	for _, node := range nodes {
-		podsOn[node.Name] = nil
-	}
-
-	for i := 0; showsPods && i < len(s.pods); i++ {
-		if pods, isShown := podsOn[s.pods[i].node]; isShown {
-			podsOn[s.pods[i].node] = append(pods, &s.pods[i])
-		}
-	}
-
+func fillNodes(q query, nodes []*pageNode, c *census) (items []pageNode) {
 	for _, node := range nodes {
 		item := *node
-		item.addPods(podsOn[node.Name], min(maxTilesPerNode, maxShownTiles/len(nodes)))
-		if !showsPods {
+		item.addPods(c.nodes[node.Name])
+		if !q.mayListAll(podResource) {
 			// That names pods.
 			item.Pods, item.Resources, item.Message = forbiddenList[pageTile](), forbiddenList[pageResource](), ""
 		}
@@ -157,7 +162,7 @@ func (node *pageNode) addRow(i *state.NodeInfo) {
 	node.State = s.State
 	node.Since = s.Since
 	node.Message = clipText(s.Message)
-	node.Zone = i.AllLabels()[clusterparts.LabelZone]
+	node.Zone = cmp.Or(i.Labels[clusterparts.LabelZone], s.Labels[clusterparts.LabelZone])
 	node.Cordoned = i.Cordoned || s.Cordoned
 	node.Draining = i.IsDraining()
 	node.Braked = s.Braked
@@ -196,41 +201,55 @@ func (node *pageNode) addMember(m *membership.Member) {
 }
 
 func formatConditions(conditions map[string]string) []string {
+	if len(conditions) == 0 { // as for most nodes, which then cost no allocation
+		return nil
+	}
+
 	return clipDetails(slices.Sorted(maps.Keys(conditions)), func(name string) string {
 		return strings.TrimSuffix(name+": "+conditions[name], ": ")
 	})
 }
 
-// addPods takes the node's pods in the order of listPods.
-func (node *pageNode) addPods(pods []*listedPod, maxTiles int) {
-	requested, states := map[string]float64{}, map[string]int{}
+// nodePods is what a census counts for one node.
+type nodePods struct {
+	states    stateCounts
+	tiles     firstPods
+	requested map[string]float64
+}
+
+func newNodePods(maxTiles int) *nodePods {
+	return &nodePods{tiles: firstPods{limit: maxTiles}, requested: map[string]float64{}}
+}
+
+func (n *nodePods) addPod(p *listedPod) {
+	n.states[p.state]++
+	n.tiles.offer(p.podRef)
+	if p.state == podFailed || p.state == podSucceeded {
+		return
+	}
+
+	n.requested[scheduler.ResourcePods]++
+	n.requested[p.pod.Share.Resource] += float64(p.pod.Share.Milli) / 1000
+	for name, amount := range p.pod.Requests {
+		n.requested[name] += float64(amount)
+	}
+}
+
+func (node *pageNode) addPods(pods *nodePods) {
 	var tiles []pageTile
-	for _, p := range pods {
-		states[p.state]++
-		if len(tiles) < maxTiles {
-			tiles = append(tiles, pageTile{p.key, p.state})
-		}
-
-		p := p.whole()
-		if p.Finished() {
-			continue
-		}
-
-		requested[scheduler.ResourcePods]++
-		requested[p.Share.Resource] += float64(p.Share.Milli) / 1000
-		for name, amount := range p.Requests {
-			requested[name] += float64(amount)
-		}
+	for _, p := range pods.tiles.sorted() {
+		tiles = append(tiles, pageTile{p.key, p.state.String()})
 	}
 
 	// A tile keeps its place as its state changes.
 	sorting.Func(tiles, func(a, b pageTile) int { return compareNames(a.Key, b.Key) })
-	node.Pods = newPageList(len(pods), tiles)
+	total, states := pods.states.summarize()
+	node.Pods = newPageList(total, tiles)
 	node.Pods.States = states
 
 	var resources []pageResource
 	for _, name := range slices.Sorted(maps.Keys(node.offered)) {
-		resources = append(resources, pageResource{name, requested[name], node.offered[name]})
+		resources = append(resources, pageResource{name, pods.requested[name], node.offered[name]})
 	}
 	node.Resources = newPageList(len(resources), keepUrgent(resources, maxShownDetails, func(r pageResource) bool {
 		return r.Requested > 0

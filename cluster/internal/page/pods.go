@@ -3,13 +3,11 @@ package page
 import (
 	"cmp"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
+	"unicode"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 type pagePod struct {
@@ -26,137 +24,121 @@ type pagePod struct {
 	Usage      *pageUsage `json:"usage,omitempty"`
 }
 
-// shownPodStates are the states of a pod in one word, the most urgent first.
-var shownPodStates = [...]string{"Failed", "NotReady", "Pending", "Starting", "Stopping", "Ready", "Succeeded"}
+// podState is the state of a pod in one word. The most urgent comes first.
+type podState uint8
 
-func summarizePodState(s *workload.PodStatus) string {
+const (
+	podFailed podState = iota
+	podNotReady
+	podPending
+	podStarting
+	podStopping
+	podReady
+	podSucceeded
+)
+
+var podStateNames = [...]string{"Failed", "NotReady", "Pending", "Starting", "Stopping", "Ready", "Succeeded"}
+
+func (s podState) String() string { return podStateNames[s] }
+
+func summarizePodState(s *workload.PodStatus) podState {
 	switch {
-	case s.Phase == workload.Failed || s.Phase == workload.Succeeded:
-		return string(s.Phase)
+	case s.Phase == workload.Failed:
+		return podFailed
+	case s.Phase == workload.Succeeded:
+		return podSucceeded
 	case s.Stop != "":
-		return "Stopping"
+		return podStopping
 	case s.Node == "":
-		return "Pending"
+		return podPending
 	case s.Ready:
-		return "Ready"
+		return podReady
 	case s.Message != "":
-		return "NotReady"
+		return podNotReady
 	}
 
-	return "Starting"
+	return podStarting
+}
+
+// podRef is what a census keeps of a pod.
+type podRef struct {
+	key, node string
+	state     podState
 }
 
 type listedPod struct {
-	*workload.Pod // nil after packPods, if there is unpack
-	unpack        func() *workload.Pod
-	key, state    string
-	node, set     string
-	isRunning     bool
-	hasMessage    bool
+	podRef
+	pod *workload.Pod
+	set string
 }
 
-func (p *listedPod) whole() *workload.Pod {
-	if p.Pod == nil {
-		return p.unpack()
-	}
-	return p.Pod
+func listPod(key string, pod *workload.Pod) listedPod {
+	return listedPod{podRef{key, pod.Status.Node, summarizePodState(&pod.Status)}, pod, clipText(setNameOfPod(pod))}
 }
 
-// packPods lets go of the whole pods, since the list stays until the next request.
-func packPods(pods []listedPod) {
-	for i := range pods {
-		if p := &pods[i]; p.unpack != nil {
-			p.Pod = nil
-		}
+// findPod returns nil for a pod that is not there, or no longer.
+func (s *snapshot) findPod(key string) *listedPod {
+	if s.view == nil {
+		return nil
 	}
+
+	row, found := s.view.Pods.Get(key)
+	if !found {
+		return nil
+	}
+
+	return new(listPod(key, row.Value))
 }
 
-// listPods returns all pods by the urgency of their states, and then by key.
-func listPods(v *view.View) []listedPod {
-	rows := v.Pods.All()
-	var next [len(shownPodStates) + 1]int // by state, the place of its next pod
-	for _, row := range rows {
-		next[slices.Index(shownPodStates[:], summarizePodState(&row.Value.Status))+1]++
-	}
-
-	for i := range shownPodStates {
-		next[i+1] += next[i]
-	}
-
-	all := make([]listedPod, len(rows))
-	for _, row := range rows {
-		state := summarizePodState(&row.Value.Status)
-		i := slices.Index(shownPodStates[:], state)
-		p := listedPod{
-			Pod:   row.Value,
-			key:   row.Key,
-			state: state,
-			node:  row.Value.Status.Node,
-			set:   clipText(setNameOfPod(row.Value)),
-		}
-
-		p.isRunning = row.Value.Status.Phase == workload.Running
-		p.hasMessage = row.Value.Status.Message != "" || state == "Failed"
-		if packed, _ := table.GetPacked(v.Pods, row.Key); packed.Revision == row.Revision {
-			p.unpack = packed.Value
-		}
-
-		all[next[i]] = p
-		next[i]++
-	}
-
-	return all
-}
-
-func (s *snapshot) describePods(q query) (pageList[pagePod], *pageLoad) {
+func (s *snapshot) describePods(q query, c *census) (pageList[pagePod], *pageLoad) {
 	if !q.mayList(podResource) {
 		return forbiddenList[pagePod](), nil
 	} else if s.unloaded != "" {
 		return unavailableList[pagePod](s.unloaded), nil
 	}
 
-	list := pageList[pagePod]{States: map[string]int{}, Filter: q.filter, Items: []pagePod{}}
-	words, measured := strings.Fields(strings.ToLower(q.filter)), sample{nodes: map[string]bool{}}
-	for i := range s.pods {
-		p := &s.pods[i]
-		if !q.selectsPod(p) {
-			continue
-		}
-
-		list.Total++
-		list.States[p.state]++
-		if slices.ContainsFunc(words, func(word string) bool { return !p.matchesWord(word) }) {
-			continue
-		}
-
-		measured.offer(p)
-		if len(list.Items) == maxShownPods {
-			list.Omitted++
-		} else {
-			list.Items = append(list.Items, p.describe())
+	var items []pagePod
+	for _, ref := range c.shown.sorted() {
+		if p := s.findPod(ref.key); p != nil {
+			items = append(items, p.describe())
 		}
 	}
 
+	list := newPageList(c.matching, items)
+	list.Filter = q.filter
+	list.Total, list.States = c.states.summarize()
 	if !q.mayList(usageResource) {
 		return list, nil
 	}
 
-	return list, measured.measure(s.sources, list.Items)
+	return list, s.measureLoad(c, list.Items)
 }
 
 func (p *listedPod) describe() pagePod {
-	s := &p.whole().Status
-	item := pagePod{
-		Key: p.key, Set: p.set, State: p.state, Node: p.node, Addrs: s.Addrs, Restarts: s.Restarts, Created: s.Created,
-		Message: clipText(s.Message), Unenforced: clipDetails(s.Unenforced, clipText),
+	s := &p.pod.Status
+	return pagePod{
+		Key:        p.key,
+		Set:        p.set,
+		State:      p.state.String(),
+		Node:       p.node,
+		Addrs:      s.Addrs,
+		Restarts:   s.Restarts,
+		Created:    s.Created,
+		Message:    clipText(p.message()),
+		Unenforced: clipDetails(s.Unenforced, clipText),
 	}
-	if p.state == "Failed" && s.Exit != nil {
-		item.Message = clipText(cmp.Or(s.Exit.Message, s.Message))
-	}
-	return item
 }
 
-// matchesWord looks only at what is shown, so that a filter reveals nothing else. word is in lower case.
+func (p *listedPod) message() string {
+	s := &p.pod.Status
+	if p.state == podFailed && s.Exit != nil {
+		return cmp.Or(s.Exit.Message, s.Message)
+	}
+	return s.Message
+}
+
+// matchesWord looks only at what is shown, so that a filter reveals nothing else. word is in lower case. It is called
+// for each pod, so it does not allocate.
 func (p *listedPod) matchesWord(word string) bool {
 	switch field, value, _ := strings.Cut(word, "="); {
 	case field == word:
@@ -165,18 +147,56 @@ func (p *listedPod) matchesWord(word string) bool {
 	case field == "set":
 		return strings.EqualFold(p.set, value)
 	case field == "state":
-		return strings.EqualFold(p.state, value)
+		return strings.EqualFold(p.state.String(), value)
 	}
 
-	has := func(text string) bool { return strings.Contains(strings.ToLower(text), word) }
-	if has(p.key) || has(p.node) || has(p.state) || has(p.set) {
+	message := p.message()
+	for _, text := range [...]string{
+		p.key,
+		p.node,
+		p.state.String(),
+		p.set,
+		message[:min(len(message), maxShownBytes)],
+	} {
+		if containsFold(text, word) {
+			return true
+		}
+	}
+
+	var buffer [len("ffff:ffff:ffff:ffff:ffff:ffff:255.255.255.255")]byte
+	for _, addr := range p.pod.Status.Addrs {
+		if hasText(addr.AppendTo(buffer[:0]), word) {
+			return true
+		}
+	}
+
+	return false
+}
+
+// containsFold is strings.Contains for a word in lower case, and a text in any.
+func containsFold(text, word string) bool {
+	if strings.Contains(text, word) {
 		return true
 	}
-	if !p.hasMessage && strings.Trim(word, "0123456789abcdef.:") != "" {
-		// It is in no address either, so the pod stays packed.
+	if !strings.ContainsFunc(text, unicode.IsUpper) {
 		return false
 	}
 
-	item := p.describe()
-	return has(item.Message) || slices.ContainsFunc(item.Addrs, func(a netip.Addr) bool { return has(a.String()) })
+	for i := 0; i+len(word) <= len(text); i++ {
+		if strings.EqualFold(text[i:i+len(word)], word) {
+			return true
+		}
+	}
+
+	return false
+}
+
+// hasText is bytes.Contains without the copy of a conversion.
+func hasText(data []byte, text string) bool {
+	for i := 0; i+len(text) <= len(data); i++ {
+		if string(data[i:i+len(text)]) == text {
+			return true
+		}
+	}
+	return false
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/netpolicy"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // pageReach says who may reach whom.
@@ -43,6 +44,9 @@ type pageCell struct {
 
 // maxMatrixEnds bounds the cost of a matrix, which is quadratic in the ends that the policies can tell apart.
 const maxMatrixEnds = 1000
+
+// maxMatrixPods bounds the memory of a matrix, which names each of its pods several times.
+const maxMatrixPods = 10_000
 
 // reachCache keeps the table for as long as the policies and their pods stay the same. With many pods it costs more
 // than the rest of a state, so it is renewed less often.
@@ -126,6 +130,10 @@ func (n *sources) tabulatePolicies(v *view.View, p *netpolicy.Policies) (r pageR
 		}
 	}
 
+	if stats.Pods > maxMatrixPods {
+		return pageReach{Unavailable: "The cluster has too many pods for a table."}
+	}
+
 	matrix := p.Matrix()
 	var indexed struct { // only the JSON form says which groups a flow joins
 		Flows []struct {
@@ -197,14 +205,12 @@ func formatFlowPorts(ports []string, family int) []string {
 // nameGroups names pods by their sets. place has the index in groups for each of all, or -1 for addresses of a family
 // that no pod has.
 func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageGroup, place []int) {
+	setOf := findSetsOfPods(v, all)
 	members, setSizes := make([]map[string][]string, len(all)), map[string]int{}
 	for i, ends := range all {
 		members[i] = map[string][]string{}
 		for _, key := range ends.Pods() {
-			set := key
-			if row, ok := v.Pods.Get(key); ok {
-				set = cmp.Or(setNameOfPod(row.Value), key)
-			}
+			set := cmp.Or(setOf[key], key)
 			members[i][set] = append(members[i][set], key)
 			setSizes[set]++
 		}
@@ -236,6 +242,24 @@ func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageG
 	}
 
 	return groups, place
+}
+
+// findSetsOfPods returns the names by the keys of the pods. One pass costs less than to unpack each pod.
+func findSetsOfPods(v *view.View, all []netpolicy.Ends) map[string]string {
+	setOf := map[string]string{}
+	for _, ends := range all {
+		for _, key := range ends.Pods() {
+			setOf[key] = ""
+		}
+	}
+
+	for key, pod := range table.Scan(v.Pods) {
+		if _, isWanted := setOf[key]; isWanted {
+			setOf[key] = setNameOfPod(pod)
+		}
+	}
+
+	return setOf
 }
 
 // nameAddresses leaves out the families that pods do not have. Ranges that reach both ends of a family are what no rule

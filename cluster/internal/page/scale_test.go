@@ -5,11 +5,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http/httptest"
+	"net/netip"
 	"runtime"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -18,8 +21,10 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
-// largeCluster has only rows: workers, and their pods in sets of 100. Those have what the cache needs to pack them.
-func largeCluster(t testing.TB, nodes, pods int) Sources {
+// largeCluster has only rows: workers, and their pods in sets, each with a service. The pods have what the cache needs
+// to pack them.
+func largeCluster(t testing.TB, nodes, sets, pods int) Sources {
+	perSet := pods / sets
 	store := raftstoretest.New(t, 1).Leader()
 	tables := state.NewTables(state.Config{Store: store})
 	for from := 0; from < pods; from += 500 {
@@ -28,31 +33,39 @@ func largeCluster(t testing.TB, nodes, pods int) Sources {
 			for i := from; i < min(from+500, pods); i++ {
 				p := workload.Pod{
 					Namespace: "big",
-					Name:      fmt.Sprintf("app%d-%d", i/100, i%100),
-					Owner:     fmt.Sprint(workload.Prefix, "sets/big/app", i/100),
-					Image:     fmt.Sprint("app", i/100),
+					Name:      fmt.Sprintf("app%d-%d", i/perSet, i%perSet),
+					Owner:     fmt.Sprint(workload.Prefix, "sets/big/app", i/perSet),
+					Image:     fmt.Sprint("app", i/perSet),
 					Requests:  map[string]int64{"cpu": 100, "memory": 1 << 27},
 					Origin: workload.Origin{
 						Kind:     workload.Deployment,
 						Created:  1,
 						Template: "0123456789",
-						Number:   i % 100,
+						Number:   i % perSet,
 					},
 					Status: workload.PodStatus{
 						Created: time.Now().UTC(),
 						Node:    fmt.Sprint("w", i%nodes),
 						Phase:   workload.Running,
 						Ready:   true,
+						Addrs:   []netip.Addr{netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})},
 					},
 				}
 
 				put(tables.Pods.Prefix()+p.Key(), p)
-				if i%100 == 0 {
+				if i%perSet == 0 {
 					put(workload.Statuses(store).Prefix()+p.Owner, workload.Status{
 						Kind:     workload.Deployment,
 						State:    workload.Complete,
-						Replicas: 100,
+						Replicas: perSet,
 					})
+
+					service := clusterparts.Service{
+						Namespace: "big",
+						Name:      p.Image,
+						Ports:     []clusterparts.ServicePort{{Port: 80}},
+					}
+					put(tables.Services.Prefix()+service.Key(), service)
 				}
 
 				if i < nodes {
@@ -95,7 +108,7 @@ func largeCluster(t testing.TB, nodes, pods int) Sources {
 
 func TestEveryNodeCanBeFoundAndFewAreAsked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, asked := &sources{largeCluster(t, 500, 1000), t.Context()}, map[string]bool{}
+		n, asked := &sources{largeCluster(t, 500, 10, 1000), t.Context()}, map[string]bool{}
 		n.Usage = func(pods []*workload.Pod) map[string]workload.Usage {
 			for _, p := range pods {
 				asked[p.Status.Node] = true
@@ -116,29 +129,84 @@ func TestEveryNodeCanBeFoundAndFewAreAsked(t *testing.T) {
 	})
 }
 
-func BenchmarkTenThousandNodes(b *testing.B) {
-	h := NewHandler(b.Context(), largeCluster(b, 10_000, 300_000))
-	s := h.node.takeSnapshot(h.node.View())
-	b.Run("snapshot", func(b *testing.B) {
-		for b.Loop() {
-			b.StopTimer()
-			runtime.GC() // otherwise the pods are still unpacked
-			b.StartTimer()
-			h.node.takeSnapshot(h.node.View())
-		}
-	})
+// allViews are those of an administrator, who sees most.
+func allViews() map[string]query {
+	admin := Viewer{Name: "admin", MayList: func(string, string) bool { return true }}.scope()
+	return map[string]query{
+		"overview": {scope: admin},
+		"filter":   {scope: admin, filter: "READY 10.0.1.", nodeFilter: "w9"},
+		"nothing":  {scope: admin, filter: "nosuch"},
+		"node":     {scope: admin, kind: "node", name: "w9"},
+		"set":      {scope: admin, kind: "set", name: "big/app7"},
+		"pod":      {scope: admin, kind: "pod", name: "big/app7-7"},
+	}
+}
 
-	for name, q := range map[string]query{
-		"overview": {},
-		"filter":   {filter: "app2999"},
-		"node":     {kind: "node", name: "w9999"},
-		"set":      {kind: "set", name: "big/app7"},
-	} {
+// Both clusters have more pods than are shown or measured. The views of a node and of a set have twice the pods of
+// their own in the larger one, and those cost what they cost anywhere.
+func TestTheCostOfAViewDoesNotGrowWithThePods(t *testing.T) {
+	const nodes, sets, pods = 150, 100, 2 * maxMeasuredPods
+	measure := func(pods int) map[string]int64 {
+		costs := map[string]int64{}
+		synctest.Test(t, func(t *testing.T) {
+			n := &sources{largeCluster(t, nodes, sets, pods), t.Context()}
+			for name, q := range allViews() {
+				var before, after runtime.MemStats
+				synctest.Wait()
+				runtime.GC() // otherwise pods are still unpacked
+				runtime.ReadMemStats(&before)
+				n.takeSnapshot(n.View()).describeState(q)
+				runtime.ReadMemStats(&after)
+				costs[name] = int64(after.TotalAlloc - before.TotalAlloc)
+			}
+		})
+
+		return costs
+	}
+
+	small, large := measure(pods), measure(2*pods)
+	for name := range small {
+		allowed := int64(40 * pods) // for noise; a list of the further pods would take more
+		if name == "node" || name == "set" {
+			allowed += pods / sets * 8 << 10
+		}
+
+		t.Logf("%s: %d bytes, and %d with twice the pods", name, small[name], large[name])
+		if large[name]-small[name] > allowed || large[name] > 20e6 {
+			t.Errorf("%s costs too much", name)
+		}
+	}
+}
+
+func TestFirstPodsAreFoundInAnyOrder(t *testing.T) {
+	var all []podRef
+	first := firstPods{limit: 7}
+	for i := range 100 {
+		all = append(all, podRef{key: fmt.Sprint(i * 37 % 100), state: podState(i % 3)})
+		first.offer(all[i])
+	}
+
+	slices.SortFunc(all, comparePods)
+	if got := first.sorted(); !slices.Equal(got, all[:7]) {
+		t.Errorf("%v; want %v", got, all[:7])
+	}
+}
+
+// Each view includes a snapshot of its own, so B/op is all that a request can cost.
+func BenchmarkTenThousandNodes(b *testing.B) {
+	h := NewHandler(b.Context(), largeCluster(b, 10_000, 3000, 300_000))
+	for name, q := range allViews() {
 		b.Run(name, func(b *testing.B) {
+			b.ReportAllocs()
 			var body []byte
 			for b.Loop() {
-				body, _ = json.Marshal(s.describeState(q))
+				b.StopTimer()
+				runtime.GC() // otherwise pods are still unpacked
+				states := stateCache{turn: make(chan struct{}, 1)}
+				b.StartTimer()
+				body, _ = states.encodeState(b.Context(), h.node, q)
 			}
+
 			b.ReportMetric(float64(len(body)), "bytes")
 		})
 	}

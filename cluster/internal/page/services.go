@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/internal/sorting"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 type pageService struct {
@@ -43,32 +46,31 @@ func (n *sources) listServices(v *view.View) []pageService {
 		}
 	}
 
-	var all []pageService
 	var unserved map[string]string
-
 	var unreachable []string
 	if n.Endpoints != nil {
 		unserved, unreachable = n.UnservedServices(), n.UnreachableNodes()
 	}
 
-	for _, row := range v.Services.All() {
-		s := &row.Value
+	all := make([]pageService, 0, v.Services.Len())
+	for key, s := range table.Scan(v.Services) {
 		item := pageService{
-			Key:          row.Key,
+			Key:          key,
 			Type:         s.EffectiveType(),
 			Headless:     s.Headless,
 			ExternalName: s.ExternalName,
 			Ports:        clipDetails(s.Ports, formatServicePort),
 			Addrs:        clipDetails(slices.Concat(s.VIPs, s.LoadBalancerIPs, s.ExternalIPs), netip.Addr.String),
 		}
-		if endpoints, ok := tracked[row.Key]; ok && s.ExternalName == "" {
+		if endpoints, ok := tracked[key]; ok && s.ExternalName == "" {
 			item.Endpoints = countEndpoints(endpoints)
 		}
 
-		item.Problem = clipText(cmp.Or(unserved[row.Key], describeUnreachable(tracked[row.Key], unreachable)))
+		item.Problem = clipText(cmp.Or(unserved[key], describeUnreachable(tracked[key], unreachable)))
 		all = append(all, item)
 	}
 
+	sorting.Func(all, func(a, b pageService) int { return strings.Compare(a.Key, b.Key) })
 	return all
 }
 
@@ -132,25 +134,36 @@ func formatServicePort(p clusterparts.ServicePort) string {
 }
 
 func countEndpoints(all []*clusterparts.EndpointSlice) *pageEndpoints {
-	var most pageEndpoints
-	for _, ipv6 := range []bool{false, true} {
-		total, ready := 0, []netip.Addr{}
-		for _, slice := range all {
-			if slice.IPv6 != ipv6 {
-				continue
-			}
-			total += len(slice.Endpoints)
-			for i := range slice.Endpoints {
-				if e := &slice.Endpoints[i]; e.Ready {
-					ready = append(ready, e.Addr)
-				}
-			}
+	most, ofIPv6 := countFamily(all, false), countFamily(all, true)
+	if ofIPv6.Total > most.Total {
+		most = ofIPv6
+	}
+	return &most
+}
+
+func countFamily(all []*clusterparts.EndpointSlice, ipv6 bool) (count pageEndpoints) {
+	for _, slice := range all {
+		if slice.IPv6 != ipv6 {
+			continue
 		}
 
-		if total > most.Total {
-			most = pageEndpoints{Total: total, Ready: len(ready), Addrs: clipDetails(ready, netip.Addr.String)}
+		count.Total += len(slice.Endpoints)
+		for i := range slice.Endpoints {
+			e := &slice.Endpoints[i]
+			if !e.Ready {
+				continue
+			}
+
+			count.Ready++
+			if len(count.Addrs) < maxShownDetails {
+				count.Addrs = append(count.Addrs, e.Addr.String())
+			}
 		}
 	}
 
-	return &most
+	if rest := count.Ready - len(count.Addrs); rest > 0 {
+		count.Addrs = append(count.Addrs, fmt.Sprintf("and %d more", rest))
+	}
+
+	return count
 }

@@ -75,7 +75,7 @@ func (n *sources) listSets() pageList[pageSet] {
 		return unavailableList[pageSet](why)
 	}
 
-	var troubled, others []pageSet
+	var troubled, others []*pageSet
 	oldest := map[pageObject]raftstore.Revision{}
 	for row, err := range workload.Statuses(n.Store).All(n.ctx, raftstore.Local()) {
 		if err != nil {
@@ -83,7 +83,7 @@ func (n *sources) listSets() pageList[pageSet] {
 		}
 
 		s := row.Value
-		set := pageSet{
+		set := &pageSet{
 			Name:      clipText(setNameOfOwner(row.Key)),
 			Kind:      s.Kind,
 			State:     s.State,
@@ -112,11 +112,12 @@ func (n *sources) listSets() pageList[pageSet] {
 		oldest[set.Object] = min(cmp.Or(oldest[set.Object], s.Created), s.Created)
 	}
 
-	all := slices.Concat(troubled, others)
-	for i := range all {
-		if all[i].created != oldest[all[i].Object] { // of a Set and a manifest with one name, the API has the older
-			all[i].Object = pageObject{}
+	all := make([]pageSet, 0, len(troubled)+len(others))
+	for _, set := range slices.Concat(troubled, others) {
+		if set.created != oldest[set.Object] { // of a Set and a manifest with one name, the API has the older
+			set.Object = pageObject{}
 		}
+		all = append(all, *set)
 	}
 
 	return pageList[pageSet]{Items: all}

@@ -9,20 +9,20 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
-// snapshot has the whole lists at one time. Each query gets its part of them.
+// snapshot has the whole lists at one time. Each query gets its part of them. The pods are too many for that, so each
+// query takes its own census.
 type snapshot struct {
 	*sources
-	common   pageState // without lists
-	unloaded string    // why there is no View, or ""
+	common   pageState  // without lists
+	view     *view.View // may be nil
+	unloaded string     // why there is no View, or ""
 
 	nodes    []*pageNode
-	pods     []listedPod
 	sets     pageList[pageSet]
 	services []pageService
 	routes   pageList[pageRoute]
 	traffic  map[string]usage.Traffic
 	volumes  []pageVolume
-	images   map[imageKey]*pageImage
 	events   []state.Event
 	reach    pageReach
 }
@@ -30,7 +30,7 @@ type snapshot struct {
 // takeSnapshot leaves out who may reach whom. v may be nil.
 func (n *sources) takeSnapshot(v *view.View) *snapshot {
 	health := n.Health()
-	s := &snapshot{sources: n, events: n.Events(), common: pageState{
+	s := &snapshot{sources: n, view: v, events: n.Events(), common: pageState{
 		Time: time.Now().UTC(), Cluster: n.Cluster, Node: n.Node, Network: n.Network.Mode, Leader: n.Leader(),
 		Ready: health.Unready == "", Waiting: clipText(health.Unready), CaughtUp: health.Waiting == "",
 	}}
@@ -47,18 +47,15 @@ func (n *sources) takeSnapshot(v *view.View) *snapshot {
 		return s
 	}
 
-	s.pods = listPods(v)
 	s.sets = n.listSets()
 	s.services = n.listServices(v)
 	s.routes = n.listRoutes()
 	s.volumes = listVolumes(v)
 
-	s.images = countImages(s.pods)
 	if len(s.routes.Items) > 0 {
 		s.traffic = n.Traffic()
 	}
 
-	packPods(s.pods)
 	return s
 }
 
@@ -68,18 +65,21 @@ func (s *snapshot) describeState(q query) pageState {
 		p.Store, p.Leader, p.Waiting, p.Restricted = nil, "", "", true
 	}
 
-	p.Pods, p.Load = s.describePods(q)
-	p.Events = s.describeEvents(q)
+	nodes, matchingNodes := s.chooseNodes(q)
+	pods := s.takeCensus(q, nodes)
+
+	p.Pods, p.Load = s.describePods(q, pods)
+	p.Events = s.describeEvents(q, pods)
 	if q.kind != "" {
-		p.Detail = s.describeDetail(q)
+		p.Detail = s.describeDetail(q, nodes, pods)
 		return p
 	}
 
-	p.Nodes = s.describeNodes(q)
+	p.Nodes = s.describeNodes(q, nodes, matchingNodes, pods)
 	p.Sets = s.describeSets(q)
 	p.Services = s.describeServices(q)
 	p.Volumes = s.describeVolumes(q)
-	p.Images = s.describeImages(q)
+	p.Images = describeImages(q, pods)
 	p.Routes, p.Traffic = s.describeRoutes(q)
 
 	p.Reach = s.reach

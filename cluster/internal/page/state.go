@@ -135,15 +135,15 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, q query) ([]by
 		return nil, ctx.Err()
 	}
 
+	var began time.Time // of the work for a new snapshot
 	if !time.Now().Before(c.expires) {
 		v := n.View()
 		n.catchUp(v)
 		reach := c.reach.describeReach(n, v) // it has a pace of its own
-		began := time.Now()
+		began = time.Now()
 		c.latest = n.takeSnapshot(v)
-		pause := max(minStateRefresh, pausePerWork*time.Since(began))
-		c.latest.reach, c.latest.common.Refresh = reach, pause.Seconds()
-		c.encoded, c.expires = map[string]map[string][]byte{}, time.Now().Add(pause)
+		c.latest.reach = reach
+		c.encoded = map[string]map[string][]byte{}
 	}
 
 	if c.encoded[q.user] == nil {
@@ -158,7 +158,14 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, q query) ([]by
 		return nil, errTooManyFilters
 	}
 
-	body, err := json.Marshal(c.latest.describeState(q))
+	described := c.latest.describeState(q)
+	if !began.IsZero() { // the first census counts too, since it is most of the work
+		pause := max(minStateRefresh, pausePerWork*time.Since(began))
+		c.latest.common.Refresh, described.Refresh = pause.Seconds(), pause.Seconds()
+		c.expires = time.Now().Add(pause)
+	}
+
+	body, err := json.Marshal(described)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: encoding the state: %w", err)
 	}

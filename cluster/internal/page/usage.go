@@ -17,30 +17,31 @@ type pageLoad struct {
 	Running  int   `json:"running"`
 }
 
-// sample chooses the pods to measure, so that a viewer does not make a server ask all nodes of a large cluster.
-type sample struct {
-	pods    []*workload.Pod
-	nodes   map[string]bool
-	running int
+// samplePods chooses the pods to measure, so that a viewer does not make a server ask all nodes of a large cluster.
+func (s *snapshot) samplePods(c *census) (pods []*workload.Pod) {
+	nodes := map[string]bool{}
+	for _, ref := range c.measured.sorted() {
+		if len(nodes) == maxMeasuredNodes && !nodes[ref.node] {
+			continue
+		}
+
+		nodes[ref.node] = true
+		if row, found := s.view.Pods.Get(ref.key); found {
+			pods = append(pods, row.Value)
+		}
+	}
+
+	return pods
 }
 
-func (s *sample) offer(p *listedPod) {
-	if !p.isRunning {
-		return
-	}
-	s.running++
-	if len(s.pods) < maxMeasuredPods && (len(s.nodes) < maxMeasuredNodes || s.nodes[p.node]) {
-		s.pods, s.nodes[p.node] = append(s.pods, p.whole()), true
-	}
-}
-
-// measure also fills in the Usage of the items.
-func (s *sample) measure(n *sources, items []pagePod) *pageLoad {
-	if len(s.pods) == 0 {
+// measureLoad also fills in the Usage of the items.
+func (s *snapshot) measureLoad(c *census, items []pagePod) *pageLoad {
+	pods := s.samplePods(c)
+	if len(pods) == 0 {
 		return nil
 	}
 
-	usage := n.Usage(s.pods)
+	usage := s.Usage(pods)
 	for i := range items {
 		if u, known := usage[items[i].Key]; known {
 			items[i].Usage = (&pageUsage{Memory: u.Memory})
@@ -50,7 +51,7 @@ func (s *sample) measure(n *sources, items []pagePod) *pageLoad {
 		}
 	}
 
-	load := &pageLoad{Measured: len(usage), Running: s.running}
+	load := &pageLoad{Measured: len(usage), Running: c.running}
 	for _, u := range usage {
 		load.CPU += u.CPU
 		load.Memory += u.Memory

@@ -108,12 +108,21 @@ func forbiddenList[T any]() pageList[T] {
 	return pageList[T]{Unavailable: notPermitted, Forbidden: true, Items: []T{}}
 }
 
-// keepIf returns a copy.
-func keepIf[T any](all []T, isKept func(*T) bool) (kept []T) {
+// keepIf returns a copy. It counts first, since a list that grows allocates several times its size.
+func keepIf[T any](all []T, isKept func(*T) bool) []T {
+	size := 0
+	for i := range all {
+		if isKept(&all[i]) {
+			size++
+		}
+	}
+
+	kept := make([]T, 0, size)
 	for i := range all {
 		if isKept(&all[i]) {
 			kept = append(kept, all[i])
 		}
 	}
+
 	return kept
 }
