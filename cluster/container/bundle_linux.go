@@ -43,6 +43,11 @@ func (c *containerRun) fieldError(path, format string, args ...any) error {
 	return &clusterparts.FieldError{Object: "Pod " + c.pod.Key(), Path: path, Reason: fmt.Sprintf(format, args...)}
 }
 
+// podError is fieldError for a fault that the pod would have on every node.
+func (c *containerRun) podError(path, format string, args ...any) error {
+	return &runner.PodError{Err: c.fieldError(path, format, args...)}
+}
+
 // prepare does all that precedes a start, what is quick first.
 func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	if c.pod.Image == "" {
@@ -70,7 +75,7 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	c.reach("registered")
 	img, err := c.pull(ctx)
 	if err != nil {
-		return nil, pullError{err}
+		return nil, classifyPullError(err, image.Policy(c.pod.PullPolicy))
 	}
 
 	c.reach("pulled")
@@ -90,11 +95,6 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 		return c.joinPIDs(ctx, b)
 	})
 }
-
-type pullError struct{ error }
-
-func (e pullError) Unwrap() error    { return e.error }
-func (pullError) WaitReason() string { return "ErrImagePull" }
 
 func (c *containerRun) pull(ctx context.Context) (image.Image, error) {
 	o := image.PullOptions{Policy: image.Policy(c.pod.PullPolicy.For(c.pod.Image)), Lease: leaseOf(c.id)}
@@ -177,13 +177,13 @@ func (c *containerRun) addProgram(ctx context.Context, b *bundle, img image.Imag
 	}
 
 	if len(args) == 0 {
-		return c.fieldError("command", "is required, since the image has none")
+		return c.podError("command", "is required, since the image has none")
 	}
 
 	p := b.spec.Process
 	p.Args, p.Env, p.User, p.Cwd = args, b.env.Entries(), user, path.Join("/", cmp.Or(c.pod.WorkDir, img.WorkingDir))
 	if slices.ContainsFunc(slices.Concat(p.Args, p.Env), func(s string) bool { return strings.Contains(s, "\x00") }) {
-		return c.fieldError("env", "or the command has a zero byte")
+		return c.podError("env", "or the command has a zero byte")
 	}
 
 	return nil

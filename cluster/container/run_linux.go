@@ -121,6 +121,7 @@ func (c *containerRun) start(ctx context.Context) error {
 	}
 
 	var refusals []string
+	isPodsFault := false
 	for _, program := range b.programs {
 		ref := keeper.Ref{Pod: c.id, Run: strings.ToLower(rand.Text()[:8])}
 		c.record = record{Ref: ref, Restarts: c.pod.Status.Restarts, Env: b.baseEnv}
@@ -150,9 +151,15 @@ func (c *containerRun) start(ctx context.Context) error {
 		}
 
 		refusals = append(refusals, b.env.Hide(o.Error))
+		isPodsFault = isPodsFault || namesProgram(o.Error, b.spec.Process.Args[0])
 	}
 
-	return &exitError{128, "StartError", strings.Join(refusals, "; ")}
+	failure := &exitError{128, "StartError", strings.Join(refusals, "; ")}
+	if isPodsFault {
+		return podStartError{failure}
+	}
+
+	return failure
 }
 
 func (c *containerRun) hasExpired() bool {

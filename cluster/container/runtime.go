@@ -148,7 +148,8 @@ func (rt *Runtime) Addon() cluster.Addon {
 //
 // The error of a container that fails has the methods ExitCode() int and ExitReason() string. The reason is
 // "OOMKilled", "StartError" (with 128), "ContainerStatusUnknown" (with 137, if its supervisor had died) or empty. A
-// container whose image, volumes or runtime are missing has not failed: it waits, and its status says for what.
+// container whose image, volumes or runtime are missing has not failed: it waits, and its status says for what. The
+// error has a *runner.PodError if the fault is the pod's own.
 func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 	if r.Agent == nil {
 		return &clusterparts.FieldError{Object: "container.Runtime", Path: "Running", Reason: "must come from a node"}

@@ -57,8 +57,14 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	}
 
 	err := c.pod.Agent.Enforces(guards, c.cgroup.Controllers())
-	if refusal, ok := errors.AsType[*runner.GuardError](err); ok {
-		return &guardRefusal{refusal, obstacles}
+	refusal, isRefused := errors.AsType[*runner.GuardError](err)
+	if !isRefused {
+		return err
+	}
+
+	err = &guardRefusal{refusal, obstacles}
+	if slices.Contains(refusal.Guards, workload.GuardNonRoot) { // the image's user is the same everywhere
+		return &runner.PodError{Err: err}
 	}
 
 	return err
@@ -130,9 +136,9 @@ func (c *containerRun) keptCapabilities() (names []string, err error) {
 	kept := capability.Kept(s.AddCapabilities, s.DropCapabilities)
 	switch {
 	case len(unknownAdded) > 0:
-		return nil, c.fieldError("security.addCapabilities", "has %q, which is no capability", unknownAdded[0])
+		return nil, c.podError("security.addCapabilities", "has %q, which is no capability", unknownAdded[0])
 	case len(unknownDropped) > 0:
-		return nil, c.fieldError("security.dropCapabilities", "has %q, which is no capability", unknownDropped[0])
+		return nil, c.podError("security.dropCapabilities", "has %q, which is no capability", unknownDropped[0])
 	case s.Privileged:
 		kept = capability.All
 	case c.pod.NetNS != "" || c.pod.HostNetwork:
@@ -169,7 +175,7 @@ func (c *containerRun) loadSeccomp(spec *specs.Spec) (*specs.LinuxSeccomp, error
 	case choice == "" || choice == "RuntimeDefault" || isLocal && c.cfg.SeccompDir == "": // the node waives the last
 		return seccomp.GetDefaultProfile(spec)
 	case !isLocal || !filepath.IsLocal(name):
-		return nil, c.fieldError("security.seccomp",
+		return nil, c.podError("security.seccomp",
 			`is %q; must be "RuntimeDefault", "Unconfined", or "Localhost/" and a relative path`, choice)
 	}
 

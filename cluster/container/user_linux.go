@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/moby/sys/user"
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -35,7 +36,8 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 
 	account, err := lookUpAccount(img.User, c.pod.Security, passwd, groups)
 	if err != nil {
-		return u, "", fmt.Errorf("the user of %s: %w", c.pod.Image, err)
+		cause := fmt.Errorf("the user of %s: %w", c.pod.Image, err)
+		return u, "", &runner.PodError{Reason: "CreateContainerError", Err: cause}
 	}
 
 	u, err = c.chooseIDs(account)

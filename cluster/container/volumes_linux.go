@@ -41,9 +41,9 @@ func (c *containerRun) addVolumes(b *bundle) (err error) {
 
 		switch dir := c.pod.VolumeDir(m.Volume); {
 		case !found:
-			return c.fieldError(field+"volume", "is %q, which the pod does not have", m.Volume)
+			return c.podError(field+"volume", "is %q, which the pod does not have", m.Volume)
 		case v.Other != "":
-			return c.fieldError(field+"volume", "is %q, of the kind %s, which this node does not provide",
+			return c.podError(field+"volume", "is %q, of the kind %s, which this node does not provide",
 				m.Volume, v.Other)
 		case isEmptyDir(v) && v.Memory:
 			source.Tmpfs = c.tmpfsOptions(v)
@@ -57,10 +57,10 @@ func (c *containerRun) addVolumes(b *bundle) (err error) {
 		}
 
 		if path.Join("/", m.Path) == "/" {
-			return c.fieldError(field+"path", "is %q; must be below the root", m.Path)
+			return c.podError(field+"path", "is %q; must be below the root", m.Path)
 		}
 		if m.SubPath != "" && !filepath.IsLocal(m.SubPath) {
-			return c.fieldError(field+"subPath", "is %q; must stay within the volume", m.SubPath)
+			return c.podError(field+"subPath", "is %q; must stay within the volume", m.SubPath)
 		}
 
 		propagation, obstacle := c.choosePropagation(m, v, source.Path)

@@ -17,7 +17,7 @@ import (
 func RunContainers(ctx context.Context, r Running, run func(context.Context, Running) error) error {
 	runOne := func(ctx context.Context, r Running) error {
 		if err := r.expandSubPaths(); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("%w: %w", ErrWaiting, err) // a variable may yet get another value
+			return &PodError{Err: fmt.Errorf("%w: %w", ErrWaiting, err)} // a variable may yet get another value
 		}
 		return run(ctx, r)
 	}

@@ -21,6 +21,9 @@
 //  7. A pod with AtMostOne that lives outside the node process runs only until [Agent.GoneBy], even if that process
 //     stalls. A runner that cannot see to that refuses such pods with an error.
 //
+// A pod that has not started for a while goes to another node. If the fault is the pod's own, return a [*PodError], and
+// the pod stays.
+//
 // A runner should also say which of a pod's guards and limits it enforces, with [Agent.Enforces]. A runner that does
 // not say so gets every pod, whatever its guards.
 //

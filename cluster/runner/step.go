@@ -23,7 +23,7 @@ type Step struct {
 	//
 	// After an error the pod does not start and its status has the error. All steps are tried again, with the backoff
 	// of a restart. A pod that has survived the node process runs on meanwhile, but is not ready, and its end goes
-	// unnoticed.
+	// unnoticed. A [*PodError] keeps the pod from moving to another node.
 	Prepare func(ctx context.Context, r *Running) error
 	// Undo is called, for the last step first, when the pod has stopped for good and before the node says so. So the
 	// pod counts as finished, is deleted or starts elsewhere only afterwards, unless the node was Lost meanwhile. The

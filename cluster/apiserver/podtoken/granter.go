@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -21,6 +22,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -133,7 +135,10 @@ func (s granter) findHolder(ctx context.Context, p *workload.Pod) (_ authn.Holde
 	isMounted = *cmp.Or(p.API.MountToken, account.Mount, new(true)) &&
 		(p.API.MountToken != nil || !s.hasDeclinedEarlier(ctx, p))
 	if err != nil && (isMounted || slices.ContainsFunc(p.API.Files, isToken)) {
-		return authn.Holder{}, false, fmt.Errorf("the ServiceAccount %s: %w", key, err)
+		if errors.Is(err, raftstore.ErrNotFound) {
+			err = &runner.PodError{Err: fmt.Errorf("serviceaccount %q not found", path.Base(key))}
+		}
+		return authn.Holder{}, false, fmt.Errorf("error looking up service account %s: %w", key, err)
 	}
 
 	node, err := s.Store.Get(ctx, schema.Nodes+p.Status.Node, raftstore.Local())
@@ -221,7 +226,9 @@ func (s granter) joinBundles(ctx context.Context, f workload.APIFile) (string, e
 
 	slices.Sort(blocks)
 	if blocks == nil && !f.Optional {
-		return "", fmt.Errorf("there is no ClusterTrustBundle for %s", cmp.Or(f.Bundle, f.Signer))
+		return "", &runner.PodError{
+			Err: fmt.Errorf("there is no ClusterTrustBundle for %s", cmp.Or(f.Bundle, f.Signer)),
+		}
 	}
 
 	return strings.Join(slices.Compact(blocks), ""), nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 
 // request says nothing of what the pod is to get: the server reads that in its own rows. Without a Pod it asks only for
@@ -31,6 +32,8 @@ type grant struct {
 	Files   []podfiles.Supplied `json:"files,omitempty"`
 	Tokens  []podfiles.Supplied `json:"tokens,omitempty"`
 	Refusal string              `json:"refusal,omitempty"`
+	// IsPodsFault means that the Refusal is a *runner.PodError.
+	IsPodsFault bool `json:"podsFault,omitempty"`
 }
 
 const (
@@ -57,6 +60,10 @@ func askServer(
 	if err := json.NewDecoder(c).Decode(&g); err != nil {
 		return g, fmt.Errorf("reading the answer of a server: %w", err)
 	}
+
+	if g.IsPodsFault {
+		return g, &runner.PodError{Err: errors.New(g.Refusal)}
+	}
 	if g.Refusal != "" {
 		return g, errors.New(g.Refusal)
 	}
@@ -76,7 +83,7 @@ func (s granter) serveWorker(ctx context.Context, worker string, c net.Conn) {
 
 	g, err := s.answerNode(ctx, worker, q)
 	if err != nil {
-		g = grant{Refusal: err.Error()}
+		g = grant{Refusal: err.Error(), IsPodsFault: errors.As(err, new(*runner.PodError))}
 	}
 
 	_ = json.NewEncoder(c).Encode(g) // the worker asks again

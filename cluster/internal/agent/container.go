@@ -101,9 +101,22 @@ func (c *container) keepRunning() {
 			backoff.Reset()
 		}
 		if !c.record.Done {
-			sleepUnless(c.ctx, backoff.Next(), c.amended)
+			c.pauseRuns(backoff.Next())
 		}
 	}
+}
+
+// pauseRuns ends early if the container is to stop, or has got another image.
+func (c *container) pauseRuns(pause time.Duration) {
+	c.group.mu.Lock()
+	reason := c.status.Reason
+	c.group.mu.Unlock()
+
+	sleep := func(d time.Duration) bool {
+		began := time.Now()
+		return sleepUnless(c.ctx, d, c.amended) && time.Since(began) >= d
+	}
+	pauseAfterFailure(pause, reason, sleep, c.changeStatus)
 }
 
 // noteEnd is called with the group's lock. Without an exit the container was stopped, or could not start for err.
@@ -146,7 +159,7 @@ func (c *container) describe() (r runner.Running, err error) {
 	}
 
 	if err == nil {
-		err = awaitSources(c.ctx, c.say, func(ctx context.Context) error {
+		err = awaitSources(c.ctx, c.changeStatus, func(ctx context.Context) error {
 			return rc.agent.cfg.Files.SetVariables(ctx, &r)
 		})
 	}

@@ -1,12 +1,9 @@
 package agent
 
 import (
-	"errors"
-	"fmt"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
-	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -28,18 +25,4 @@ func (rc *reconciler) reportRefusal(refusal error) {
 		s.Message = message
 		s.Reason = waitReason(refusal)
 	})
-}
-
-// isRefusal reports whether a runner's error says that the pod has not run.
-func isRefusal(err error) bool {
-	_, forGuard := errors.AsType[*runner.GuardError](err)
-	return forGuard || errors.Is(err, runner.ErrWaiting)
-}
-
-// waitReason returns PodStatus.Reason.
-func waitReason(refusal error) string {
-	if explained := interface{ WaitReason() string }(nil); errors.As(refusal, &explained) {
-		return events.Shorten(fmt.Sprintf("%.64s", explained.WaitReason()))
-	}
-	return "CreateContainerConfigError"
 }

@@ -24,6 +24,8 @@ const (
 // attempts is what the reconciler's own goroutine remembers of the starts of one placement.
 type attempts struct {
 	run          *podrun.Run // of the last one; nil if a step has failed
+	isPodsFault  bool        // the last one has failed as it would on any node
+	stepFailed   bool        // and the status has its error
 	failingSince time.Time   // zero if the last one started the pod
 	settle       *time.Timer
 	backoff      retry.Backoff
@@ -48,14 +50,14 @@ func (rc *reconciler) moveAway(ctx context.Context, p *workload.Pod, why string,
 }
 
 // pauseOrMove waits before the next attempt. A pod that has not got as far as to start for a whole Failover goes to
-// another node, if it can. One that is back on a node that it has left for that reason probably starts nowhere, so it
-// stays longer.
+// another node, if it can and the fault is not its own. One that is back on a node that it has left for that reason
+// probably starts nowhere, so it stays longer.
 func (rc *reconciler) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Duration) {
 	cfg, tried := &rc.agent.cfg, &rc.attempts
-	if tried.run != nil && !tried.run.IsStarting() || rc.mayRun || p.DeleteOnEviction ||
+	if tried.isPodsFault || tried.run != nil && !tried.run.IsStarting() || rc.mayRun || p.DeleteOnEviction ||
 		p.Origin.Kind == workload.DaemonSet || len(cfg.Volumes(p)) > 0 {
 		tried.failingSince = time.Time{}
-		retry.Sleep(ctx, pause)
+		rc.pauseAttempts(ctx, pause)
 		return
 	}
 
@@ -70,9 +72,9 @@ func (rc *reconciler) pauseOrMove(ctx context.Context, p *workload.Pod, pause ti
 
 	switch left := patience - time.Since(tried.failingSince); {
 	case left > 0:
-		retry.Sleep(ctx, min(pause, left))
+		rc.pauseAttempts(ctx, min(pause, left))
 	case cfg.LeaseEnd().IsZero() || cfg.OthersRunPods == nil || !cfg.OthersRunPods():
-		retry.Sleep(ctx, pause)
+		rc.pauseAttempts(ctx, pause)
 	default:
 		rc.moveAway(ctx, p, "it does not start on node "+cfg.Node+": "+status.Message, func(s *workload.PodStatus) {
 			if slices.Contains(s.Unfit, cfg.Node) || len(s.Unfit) >= MaxUnfit { // a new round
@@ -81,6 +83,11 @@ func (rc *reconciler) pauseOrMove(ctx context.Context, p *workload.Pod, pause ti
 			s.Unfit = append(slices.Clip(s.Unfit), cfg.Node)
 		})
 	}
+}
+
+func (rc *reconciler) pauseAttempts(ctx context.Context, pause time.Duration) {
+	sleep := func(d time.Duration) bool { return retry.Sleep(ctx, d) }
+	pauseAfterFailure(pause, rc.currentStatus().Reason, sleep, rc.changeStatus)
 }
 
 // noteRun is called when a run begins, and with nil when it has ended.

@@ -81,6 +81,9 @@ func (rc *reconciler) probePod(
 }
 
 func (p *prober) noteStart(s *workload.PodStatus) {
+	if s.Reason != "" { // the message says why an earlier attempt has failed
+		s.Message = ""
+	}
 	s.Phase, s.Started, s.Reason = workload.Running, cmp.Or(s.Started, p.run.Since()), ""
 }
 

@@ -149,6 +149,7 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	}
 
 	rc.mayRun = closing && errors.Is(err, runner.ErrDetached)
+	rc.attempts.isPodsFault = isPodsFault(err)
 	if s.stopping && s.failure == nil {
 		if !rc.mayRun {
 			rc.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Started = false, time.Time{} })
@@ -300,6 +301,7 @@ func describeExit(err, probeFailure error) *workload.Exit {
 	}
 
 	exit.Code, exit.Message = 1, events.Shorten(cmp.Or(probeFailure, err).Error())
+	exit.Reason = reasonOfPodError(err)
 	if explained := interface{ ExitReason() string }(nil); errors.As(err, &explained) {
 		exit.Reason = events.Shorten(explained.ExitReason())
 	}

@@ -56,11 +56,30 @@ func (rc *reconciler) prepare(ctx context.Context, p *workload.Pod) (*runner.Run
 			continue
 		}
 		if err := cmp.Or(s.prepare(rc, ctx, r), ctx.Err()); err != nil {
+			if ctx.Err() == nil {
+				rc.noteFailedStep(err)
+			}
 			return r, err
 		}
 	}
 
+	if rc.attempts.stepFailed {
+		rc.attempts.stepFailed = false
+		rc.changeStatus(func(s *workload.PodStatus) { s.Message, s.Reason = "", "" })
+	}
+
 	return r, nil
+}
+
+// noteFailedStep gives the pod a reason only for a fault of its own. Otherwise it is still being prepared.
+func (rc *reconciler) noteFailedStep(err error) {
+	rc.attempts.stepFailed, rc.attempts.isPodsFault = true, isPodsFault(err)
+	reason := ""
+	if rc.attempts.isPodsFault {
+		reason = waitReason(err)
+	}
+
+	rc.changeStatus(func(s *workload.PodStatus) { s.Reason = reason })
 }
 
 // undo reports whether all steps that are due are undone.
@@ -174,24 +193,31 @@ func (rc *reconciler) makeVolumes(ctx context.Context, r *runner.Running) error 
 }
 
 func (rc *reconciler) makeFiles(ctx context.Context, r *runner.Running) error {
-	say := func(why string) {
-		rc.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = s.Ready && why == "", events.Shorten(why) })
-	}
-	return awaitSources(ctx, say, func(ctx context.Context) error { return rc.agent.cfg.Files.Prepare(ctx, r) })
+	read := func(ctx context.Context) error { return rc.agent.cfg.Files.Prepare(ctx, r) }
+	return awaitSources(ctx, rc.changeStatus, read)
 }
 
 // awaitSources repeats read while it waits for a ConfigMap or a Secret. It reads the node's own copy, so asking often
 // costs little.
-func awaitSources(ctx context.Context, say func(string), read func(context.Context) error) error {
+func awaitSources(
+	ctx context.Context, changeStatus func(func(*workload.PodStatus)), read func(context.Context) error,
+) error {
 	for said := ""; ; {
-		err, why := read(ctx), ""
+		err := read(ctx)
+		why, reason := "", ""
 		if wait, waits := errors.AsType[*podfiles.WaitError](err); waits && ctx.Err() == nil {
 			why = wait.Error()
+			if wait.ForVariable {
+				reason = reasonConfigError
+			}
 		}
 
 		if why != said {
 			said = why
-			say(why)
+			changeStatus(func(s *workload.PodStatus) {
+				s.Ready = s.Ready && why == ""
+				s.Message, s.Reason = events.Shorten(why), reason
+			})
 		}
 
 		if why == "" || !retry.Sleep(ctx, 250*time.Millisecond) {

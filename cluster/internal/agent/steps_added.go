@@ -29,25 +29,35 @@ func (a *Agent) AddStep(s runner.Step) {
 	a.steps, a.added = append(a.steps, added), append(a.added, s)
 }
 
-// prepareAdded names the step in the pod's status only once it is slow, since each message is a write.
+// prepareAdded names the step in the pod's status only once it is slow, since each message is a write. The error of the
+// last attempt says more, and stays.
 func (rc *reconciler) prepareAdded(ctx context.Context, s runner.Step, r *runner.Running) error {
-	waiting, said := events.Shorten("it waits for: "+s.Name), make(chan struct{})
-	slow := time.AfterFunc(time.Second, func() {
-		defer close(said)
-		rc.changeStatus(func(s *workload.PodStatus) { s.Message = waiting })
-	})
-
-	err := rc.callStep(s, func() error { return s.Prepare(podfiles.NewContext(ctx, rc.agent.cfg.Files), r) })
-	if !slow.Stop() {
-		<-said
-		rc.changeStatus(func(s *workload.PodStatus) { s.Message = "" })
+	if !rc.attempts.stepFailed {
+		defer rc.sayIfSlow("it waits for: " + s.Name)()
 	}
 
+	err := rc.callStep(s, func() error { return s.Prepare(podfiles.NewContext(ctx, rc.agent.cfg.Files), r) })
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.Name, err)
 	}
 
 	return nil
+}
+
+// sayIfSlow gives the pod a message after a second, until done is called.
+func (rc *reconciler) sayIfSlow(message string) (done func()) {
+	said := make(chan struct{})
+	slow := time.AfterFunc(time.Second, func() {
+		defer close(said)
+		rc.changeStatus(func(s *workload.PodStatus) { s.Message = events.Shorten(message) })
+	})
+
+	return func() {
+		if !slow.Stop() {
+			<-said
+			rc.changeStatus(func(s *workload.PodStatus) { s.Message = "" })
+		}
+	}
 }
 
 // undoAdded gives up only when the agent stops, since removing a directory under a mount that is left would destroy

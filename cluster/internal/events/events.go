@@ -100,6 +100,9 @@ func (l *Log) takeEvent(next *uint64) (_ state.Event, changed <-chan struct{}) {
 	return state.Event{}, l.changed
 }
 
+// ImagePullBackOff is the reason of a pod that waits before its image is pulled again, and of the event about that.
+const ImagePullBackOff = "ImagePullBackOff"
+
 // PodState is what RecordPod needs of a pod's previous version. It is comparable, and without Placement most pods have
 // the same.
 type PodState struct {
@@ -110,6 +113,7 @@ type PodState struct {
 	Restarts      int
 	Placed, Ready bool
 	Started       bool
+	BacksOff      bool // from pulling
 }
 
 // StateOf returns the state of a pod.
@@ -124,6 +128,7 @@ func StateOf(p *workload.Pod) PodState {
 		s.Node != "",
 		s.Ready,
 		!s.Started.IsZero() || p.Finished() && s.Exit != nil && !s.Exit.Started.IsZero(),
+		s.Reason == ImagePullBackOff,
 	}
 }
 
@@ -168,6 +173,8 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 		e.Reason, e.Message, e.Warning = "Restarted", s.Exit.Message, true
 	case s.Ready && !before.Ready:
 		e.Reason, e.Message = "Ready", "on "+s.Node
+	case s.Reason == ImagePullBackOff && !before.BacksOff:
+		e.Reason, e.Warning = ImagePullBackOff, true
 	case s.Message == before.Message || s.Message == "":
 		return
 	case s.Node == "":

@@ -39,6 +39,8 @@ var ErrMissing = errors.New("it does not exist")
 type WaitError struct {
 	What string
 	Why  error
+	// ForVariable means that a variable needs it, and not a volume.
+	ForVariable bool
 }
 
 func (e *WaitError) Error() string { return "it waits for " + e.What + ": " + e.Why.Error() }
@@ -58,7 +60,7 @@ func (f *Files) readValues(ctx context.Context, ref Ref, key string, optional bo
 	case optional && errors.Is(err, ErrMissing):
 		return nil, nil
 	case err != nil:
-		return nil, &WaitError{what, err}
+		return nil, &WaitError{What: what, Why: err}
 	}
 
 	return values, nil
@@ -75,6 +77,9 @@ func (f *Files) readVariables(ctx context.Context, p *workload.Pod) (map[string]
 
 		ref := refOf(p, s.ConfigMap, s.Secret)
 		values, err := f.readValues(ctx, ref, s.Key, s.Optional)
+		if wait, waits := errors.AsType[*WaitError](err); waits {
+			wait.ForVariable = true
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -82,8 +87,9 @@ func (f *Files) readVariables(ctx context.Context, p *workload.Pod) (map[string]
 		for key, value := range values {
 			if slices.Contains(value, 0) {
 				return nil, &WaitError{
-					"the key " + key + " of " + ref.String(),
-					errors.New("a variable cannot have a NUL"),
+					What:        "the key " + key + " of " + ref.String(),
+					Why:         errors.New("a variable cannot have a NUL"),
+					ForVariable: true,
 				}
 			}
 

@@ -78,7 +78,7 @@ func (p *Runner) buildCommand(r runner.Running, command []string) (*exec.Cmd, er
 // of Env.
 func describeMissingProgram(err error, written, name, path, dir string) error {
 	if errors.Is(err, fs.ErrPermission) {
-		return &exitError{126, fmt.Errorf("cluster: %s cannot be executed: %w", written, fs.ErrPermission)}
+		return newStartError(126, fmt.Errorf("cluster: %s cannot be executed: %w", written, fs.ErrPermission))
 	}
 
 	where := ""
@@ -96,7 +96,7 @@ func describeMissingProgram(err error, written, name, path, dir string) error {
 		where += " (each argument is an element of Command)"
 	}
 
-	return &exitError{127, fmt.Errorf("cluster: there is no program %q%s: %w", written, where, fs.ErrNotExist)}
+	return newStartError(127, fmt.Errorf("cluster: there is no program %q%s: %w", written, where, fs.ErrNotExist))
 }
 
 func (p *Runner) configureCommand(cmd *exec.Cmd, r runner.Running) error {
@@ -165,3 +165,13 @@ type exitError struct {
 
 func (e *exitError) ExitCode() int { return e.code }
 func (e *exitError) Unwrap() error { return e.error }
+
+// newStartError is for a program that cannot be started as the pod names it.
+func newStartError(code int, cause error) error {
+	return &exitError{code, &runner.PodError{Reason: "StartError", Err: cause}}
+}
+
+// outOfMemoryError is the cause of an exitError.
+type outOfMemoryError struct{ error }
+
+func (outOfMemoryError) ExitReason() string { return "OOMKilled" }

@@ -306,12 +306,11 @@ func (s *processRun) concludeProcess(p *process, status processStatus) error {
 	case status.exited && status.code == 0:
 		return err
 	case status.oomKilled && s.pod.Limits["memory"] == 0:
-		return &exitError{cmp.Or(status.code, killed), errors.New("OOMKilled: its machine ran out of memory")}
+		cause := errors.New("OOMKilled: its machine ran out of memory")
+		return &exitError{cmp.Or(status.code, killed), outOfMemoryError{cause}}
 	case status.oomKilled:
-		return &exitError{
-			cmp.Or(status.code, killed),
-			fmt.Errorf("OOMKilled: it ran out of memory, with a limit of %d bytes", s.pod.Limits["memory"]),
-		}
+		cause := fmt.Errorf("OOMKilled: it ran out of memory, with a limit of %d bytes", s.pod.Limits["memory"])
+		return &exitError{cmp.Or(status.code, killed), outOfMemoryError{cause}}
 	case !status.exited:
 		return &exitError{killed, fmt.Errorf("exit status %d (SIGKILL)", killed)}
 	case status.code > 128 && signal != "":

@@ -1,0 +1,56 @@
+package container
+
+import (
+	"errors"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+)
+
+// A container that does not start has a fault of its own, or meets one of its node. Only in the second case is another
+// node worth a try.
+
+// pullError is a pull that may succeed on another node.
+type pullError struct {
+	error
+	reason string
+}
+
+func (e pullError) Unwrap() error      { return e.error }
+func (e pullError) WaitReason() string { return e.reason }
+
+// classifyPullError blames the pod for what a registry has answered, and for a registry that has no address. The
+// network, the disk and the platform are the node's, and so are the images that it has been given.
+func classifyPullError(err error, policy image.Policy) error {
+	_, isBadName := errors.AsType[*clusterparts.FieldError](err)
+	lookup, isLookup := errors.AsType[*net.DNSError](err)
+	isAnswer := slices.ContainsFunc([]error{image.ErrNotFound, image.ErrDenied, image.ErrInvalid, image.ErrTooLarge},
+		func(answer error) bool { return errors.Is(err, answer) })
+
+	switch {
+	case isBadName:
+		return &runner.PodError{Reason: "InvalidImageName", Err: err}
+	case policy == image.Never && errors.Is(err, image.ErrNotFound):
+		return pullError{err, "ErrImageNeverPull"}
+	case isAnswer, isLookup && lookup.IsNotFound:
+		return &runner.PodError{Reason: "ErrImagePull", Err: err}
+	}
+
+	return pullError{err, "ErrImagePull"}
+}
+
+// podStartError is a StartError for which the pod is to blame.
+type podStartError struct{ *exitError }
+
+func (e podStartError) Unwrap() error { return &runner.PodError{Reason: e.reason, Err: e.exitError} }
+
+// namesProgram reports whether a runtime's refusal is about the container's program. Runtimes have no code for that,
+// but they quote the program's name, each in its own way.
+func namesProgram(refusal, program string) bool {
+	isQuote := func(r rune) bool { return strings.ContainsRune("\"'`\\", r) }
+	return slices.Contains(strings.FieldsFunc(refusal, isQuote), program)
+}
