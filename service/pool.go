@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
@@ -400,7 +401,25 @@ func (p *Pool) checkAllocatable(c Claim) error {
 		return r.checkUsable(c.firstAddr())
 	}
 
-	return fmt.Errorf("service: %s lies in no range: %w", c.Key(), ErrOutside)
+	return fmt.Errorf("service: %s lies in no range (the pool has %s): %w", c.Key(), p.describeRanges(c), ErrOutside)
+}
+
+// describeRanges names the pool's ports if c is a port, and otherwise its addresses.
+func (p *Pool) describeRanges(c Claim) string {
+	var ranges []string
+	if c.Port == 0 {
+		for _, r := range p.ranges {
+			ranges = append(ranges, r.prefix.String())
+		}
+	} else if p.ports != nil {
+		ranges = append(ranges, fmt.Sprintf("%d-%d", p.ports.first, uint64(p.ports.first)+p.ports.size-1))
+	}
+
+	if len(ranges) == 0 {
+		return "none"
+	}
+
+	return strings.Join(ranges, ", ")
 }
 
 func (p *Pool) describeKind() string {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -35,7 +36,7 @@ func (w *recorder) translateEvent(ctx context.Context, seen state.Event) record 
 	kind, key, _ := strings.Cut(seen.Object, " ")
 	name := kube.ParseName(key)
 
-	e := record{Reason: seen.Reason, Message: events.Shorten(seen.Message), Warning: seen.Warning}
+	e := record{Reason: seen.Reason, Message: events.Shorten(wording.Message(seen.Message)), Warning: seen.Warning}
 	e.About = corev1.ObjectReference{APIVersion: "v1", Namespace: name.Namespace, Name: name.Name}
 	if kind == "node" {
 		if row, err := w.Store.Get(ctx, schema.Nodes+key, raftstore.Local()); err == nil {
@@ -61,14 +62,33 @@ func (w *recorder) translateEvent(ctx context.Context, seen state.Event) record 
 		e.Message = strings.TrimSuffix("Stopping the pod: "+e.Message, ": ")
 	case "Restarted":
 		e.Reason = "BackOff"
-		e.Message = "A container has ended, and is restarted: " + e.Message
+		e.Message = "Back-off restarting failed container in pod " + name.Name + ": " + e.Message
 	case "Succeeded":
 		e.Reason = "Completed"
+	case events.ImagePullBackOff:
+		e.Reason, e.Warning = "BackOff", false
+		e.Message = "Back-off pulling image: " + e.Message
 	case "NotReady":
-		e.Reason, e.Warning = explainWait(e.Message)
+		e.Reason, e.Warning = explainWait(seen.Message)
+		if e.Reason == "FailedMount" && w.lacksVariable(ctx, key) {
+			e.Reason = "Failed"
+		}
 	}
 
 	return e
+}
+
+// lacksVariable reports whether what a pod waits for is needed for a variable, and not for a volume.
+func (w *recorder) lacksVariable(ctx context.Context, podKey string) bool {
+	var p struct{ Status workload.PodStatus }
+	row, _ := w.Store.Get(ctx, schema.Pods+podKey, raftstore.Local()) // a pod that is gone has no row to decode
+	if json.Unmarshal(row.Value, &p) != nil {
+		return false
+	}
+
+	const reason = "CreateContainerConfigError"
+	return p.Status.Reason == reason ||
+		slices.ContainsFunc(p.Status.Containers, func(c workload.ContainerStatus) bool { return c.Reason == reason })
 }
 
 // explainWait goes by the words of a pod's message, which has no code.
@@ -76,6 +96,8 @@ func explainWait(message string) (reason string, isWarning bool) {
 	switch has := func(words string) bool { return strings.Contains(message, words) }; {
 	case has("it cannot start"):
 		return "Failed", true
+	case has("its postStart hook failed"):
+		return "FailedPostStartHook", true
 	case has("it has ended"):
 		return "BackOff", true
 	case has("it is not ready") || has("probe"):
@@ -129,7 +151,7 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 			About:   about,
 			Time:    time.Now(),
 			Reason:  reason,
-			Message: events.Shorten(message),
+			Message: events.Shorten(wording.Message(message)),
 			Warning: isWarning,
 		})
 	}
@@ -152,10 +174,12 @@ func eventsOfSet(change raftstore.Change) (all []record) {
 	switch {
 	case s.State == was.State:
 	case s.State == workload.Complete && s.Kind == workload.Job:
-		add("Completed", false, "The job has succeeded")
+		add("Completed", false, "Job completed")
+	case s.State == workload.JobFailed:
+		add(cmp.Or(s.Reason, "BackoffLimitExceeded"), true, s.Memory.Failure)
 	case s.State == workload.Stalled && s.Kind == workload.Deployment:
 		add("ProgressDeadlineExceeded", true, s.Message)
-	case s.State == workload.Stalled || s.State == workload.JobFailed || s.State == workload.Invalid:
+	case s.State == workload.Stalled || s.State == workload.Invalid:
 		add(string(s.State), true, s.Message)
 	}
 

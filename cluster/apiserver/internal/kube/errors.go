@@ -14,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -36,12 +37,28 @@ func NewError(code int32, reason metav1.StatusReason, format string, args ...any
 // StatusOf returns an error as clients get it.
 func StatusOf(err error) metav1.Status {
 	var known apierrors.APIStatus
-	if !errors.As(err, &known) {
+	isFromLibrary := !errors.As(err, &known)
+	if isFromLibrary {
 		errors.As(explainError(err), &known)
 	}
+
 	status := known.Status()
+	if isFromLibrary || status.Code >= http.StatusInternalServerError { // the others may quote what a user has written
+		rewordStatus(&status)
+	}
+
 	status.Kind, status.APIVersion = "Status", "v1"
 	return status
+}
+
+// rewordStatus leaves the details that the status shares with its error as they are.
+func rewordStatus(status *metav1.Status) {
+	status.Message = wording.Message(status.Message)
+	status.Details = status.Details.DeepCopy()
+	for i := 0; status.Details != nil && i < len(status.Details.Causes); i++ {
+		cause := &status.Details.Causes[i]
+		cause.Message = wording.Message(cause.Message)
+	}
 }
 
 // explainError asks for no retry: a write whose outcome is unknown may have happened.
@@ -80,8 +97,9 @@ func IsCompacted(err error) bool { return errors.As(err, new(*raftstore.Compacte
 func FieldErrors(err error) (all field.ErrorList) {
 	switch e := err.(type) { //nolint:errorlint // it walks the tree
 	case *clusterparts.FieldError:
+		detail := wording.Message(e.Reason)
 		return field.ErrorList{
-			{Type: field.ErrorTypeInvalid, Field: e.Path, BadValue: field.OmitValueType{}, Detail: e.Reason},
+			{Type: field.ErrorTypeInvalid, Field: e.Path, BadValue: field.OmitValueType{}, Detail: detail},
 		}
 	case interface{ Unwrap() error }:
 		return FieldErrors(e.Unwrap())

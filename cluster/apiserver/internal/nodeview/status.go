@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/clientstatus"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -60,7 +61,7 @@ const reasonTrouble = "FoundByNode"
 func describeConditions(s *state.NodeStatus) (all []corev1.NodeCondition) {
 	add := func(name string, status corev1.ConditionStatus, reason, message string) {
 		all = append(all, corev1.NodeCondition{
-			Type: corev1.NodeConditionType(name), Status: status, Reason: reason, Message: message,
+			Type: corev1.NodeConditionType(name), Status: status, Reason: reason, Message: wording.Message(message),
 			LastHeartbeatTime: metav1.NewTime(s.Since), LastTransitionTime: metav1.NewTime(s.Since),
 		})
 	}

@@ -16,6 +16,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -38,21 +39,23 @@ func (a *actions) evictPod(
 ) (*kube.Object, error) {
 	how := cmp.Or(kube.As[policyv1.Eviction](posted).DeleteOptions, &metav1.DeleteOptions{})
 	opts.DryRun = opts.DryRun || len(how.DryRun) > 0
-	return a.actOnPod(ctx, q, opts, *cmp.Or(how.Preconditions, &metav1.Preconditions{}),
+	done, err := a.actOnPod(ctx, q, opts, *cmp.Or(how.Preconditions, &metav1.Preconditions{}),
 		func(tx *raftstore.Tx, p *workload.Pod) error {
-			err := a.pods.DisruptTx(ctx, tx, p.Key(), evictedByClient, graceOf(p, how))
-			if !errors.Is(err, workload.ErrBudget) {
-				return err
-			}
-
-			// Clients look for these words.
-			refusal := apierrors.NewTooManyRequests("Cannot evict pod as it would violate the pod's disruption budget.",
-				0)
-			refusal.ErrStatus.Details.Causes = []metav1.StatusCause{
-				{Type: policyv1.DisruptionBudgetCause, Message: err.Error()},
-			}
-			return refusal
+			return a.pods.DisruptTx(ctx, tx, p.Key(), evictedByClient, graceOf(p, how))
 		})
+
+	switch {
+	case errors.Is(err, workload.ErrBudget): // clients look for these words
+		refusal := apierrors.NewTooManyRequests("Cannot evict pod as it would violate the pod's disruption budget.", 0)
+		refusal.ErrStatus.Details.Causes = []metav1.StatusCause{
+			{Type: policyv1.DisruptionBudgetCause, Message: wording.Message(err.Error())},
+		}
+		return nil, refusal
+	case errors.Is(err, raftstore.ErrConflict): // kubectl drain gives up at any other code
+		return nil, apierrors.NewTooManyRequests("Cannot evict pod while others keep changing it or its budget.", 1)
+	}
+
+	return done, err
 }
 
 func (a *actions) bindPod(

@@ -9,6 +9,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -130,23 +132,36 @@ func describeContainer(
 		out.State = out.LastTerminationState
 		out.LastTerminationState = corev1.ContainerState{}
 	case c.Exit != nil:
-		out.State.Waiting = &corev1.ContainerStateWaiting{
-			Reason:  cmp.Or(c.Reason, "CrashLoopBackOff"),
-			Message: c.Message,
-		}
+		out.State.Waiting = describeWait(c, image, "CrashLoopBackOff")
 	case len(p.Init) > 0:
-		out.State.Waiting = &corev1.ContainerStateWaiting{
-			Reason:  cmp.Or(c.Reason, "PodInitializing"),
-			Message: c.Message,
-		}
+		out.State.Waiting = describeWait(c, image, "PodInitializing")
 	default:
-		out.State.Waiting = &corev1.ContainerStateWaiting{
-			Reason:  cmp.Or(c.Reason, "ContainerCreating"),
-			Message: c.Message,
-		}
+		out.State.Waiting = describeWait(c, image, "ContainerCreating")
 	}
 
 	return out
+}
+
+func describeWait(c workload.ContainerStatus, image, usualReason string) *corev1.ContainerStateWaiting {
+	message := wording.Message(c.Message)
+	if c.Reason == events.ImagePullBackOff {
+		message = "Back-off pulling image " + strconv.Quote(image) + ": ErrImagePull: " + message
+	}
+	return &corev1.ContainerStateWaiting{Reason: cmp.Or(c.Reason, usualReason), Message: message}
+}
+
+// FirstWait returns the reason why a container of a placed pod has yet to run for the first time, or "" if it has run.
+func FirstWait(p *workload.Pod, container string) string {
+	var status corev1.PodStatus
+	describeContainers(p, &status)
+	all := slices.Concat(status.InitContainerStatuses, status.ContainerStatuses, status.EphemeralContainerStatuses)
+	for _, c := range all {
+		if c.Name == container && c.State.Waiting != nil && c.LastTerminationState.Terminated == nil {
+			return c.State.Waiting.Reason
+		}
+	}
+
+	return ""
 }
 
 func describeExit(exit *workload.Exit) *corev1.ContainerStateTerminated {
@@ -160,7 +175,7 @@ func describeExit(exit *workload.Exit) *corev1.ContainerStateTerminated {
 	}
 	if exit.Reason != "" {
 		out.Reason = exit.Reason
-		out.Message = cmp.Or(exit.TerminationMessage, exit.Message)
+		out.Message = cmp.Or(exit.TerminationMessage, wording.Message(exit.Message))
 	} else if exit.Code == 0 {
 		out.Reason = "Completed"
 	}

@@ -155,6 +155,8 @@ func (v *view) readSpec(r kube.Reader, s *stored) (shownSpec, raftstore.Revision
 func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftstore.Revision) *kube.Entry {
 	meta := s.describeMeta()
 	status := describeStatus(s.Pod)
+	rewordStatus(s.Pod, status)
+
 	status.QOSClass = spec.QoS
 	if s.Status.Node != "" {
 		status.ObservedGeneration = meta.Generation

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -89,7 +90,7 @@ func completeClaim(in *reading, o *kube.Object) {
 		kube.SetField(o, c.Status.Node, "metadata", "annotations", selectedNode)
 	case !c.Shared:
 		status = corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimPending}
-		if why := c.Status.Message; why != "" {
+		if why := wording.Message(c.Status.Message); why != "" {
 			status.Conditions = []corev1.PersistentVolumeClaimCondition{
 				{Type: "Unbound", Status: corev1.ConditionTrue, Reason: "FailedBinding", Message: why},
 			}
@@ -209,7 +210,8 @@ func completeVolume(in *reading, o *kube.Object) {
 		v.Status.Phase = workload.VolumeReleased
 	}
 
-	o.Object["status"] = map[string]any{"phase": string(v.Status.Phase), "message": v.Status.Message}
+	message := wording.Message(v.Status.Message)
+	o.Object["status"] = map[string]any{"phase": string(v.Status.Phase), "message": message}
 }
 
 // freeVolume makes a Released volume Available when a client removes its claimRef, or removes or changes the uid in it.

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -72,5 +73,5 @@ func (v *Views) readHidden(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 }
 
 func describeHidden(row raftstore.KV) string {
-	return "the row " + row.Key + " has the same kind and name; its pods run too, but it is not shown"
+	return wording.Message("the row "+row.Key) + " has the same kind and name; its pods run too, but it is not shown"
 }

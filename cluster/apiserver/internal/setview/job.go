@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -70,7 +71,7 @@ func describeJob(s *source, o *kube.Object) any {
 			Type:               name,
 			Status:             conditionStatus(holds),
 			Reason:             reason,
-			Message:            message,
+			Message:            wording.Message(message),
 			LastProbeTime:      s.lastTransition(),
 			LastTransitionTime: s.lastTransition(),
 		})
@@ -85,9 +86,9 @@ func describeJob(s *source, o *kube.Object) any {
 
 	if created := s.newestTemplate().Created; st.State == workload.Paused {
 		status.StartTime = nil
-		add(batchv1.JobSuspended, true, "JobSuspended", "it runs no pods")
+		add(batchv1.JobSuspended, true, "JobSuspended", "Job suspended")
 	} else if !created.IsZero() && st.Started.After(created) {
-		add(batchv1.JobSuspended, false, "JobResumed", "it has been resumed")
+		add(batchv1.JobSuspended, false, "JobResumed", "Job resumed")
 	}
 
 	if st.Memory.Failure != "" {
@@ -97,7 +98,7 @@ func describeJob(s *source, o *kube.Object) any {
 		status.CompletionTime = optionalTime(st.Finished)
 		if status.CompletionTime != nil || st.Reason != "" {
 			addOutcome(batchv1.JobSuccessCriteriaMet, batchv1.JobComplete, batchv1.JobReasonCompletionsReached,
-				"enough pods have succeeded")
+				"Reached expected number of succeeded pods")
 		}
 	}
 

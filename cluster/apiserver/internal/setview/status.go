@@ -3,6 +3,7 @@ package setview
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	appsv1 "k8s.io/api/apps/v1"
@@ -11,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -72,12 +74,13 @@ func describeDeployment(s *source, o *kube.Object) any {
 		Type:               appsv1.DeploymentAvailable,
 		Status:             conditionStatus(st.Available >= needed),
 		Reason:             "MinimumReplicasAvailable",
-		Message:            fmt.Sprintf("%d of its pods must be available", needed),
+		Message:            "Deployment has minimum availability.",
 		LastUpdateTime:     s.lastTransition(),
 		LastTransitionTime: s.lastTransition(),
 	}
 	if st.Available < needed {
 		available.Reason = "MinimumReplicasUnavailable"
+		available.Message = "Deployment does not have minimum availability."
 	}
 
 	conditions := []appsv1.DeploymentCondition{available, s.describeProgress()}
@@ -135,23 +138,24 @@ func (s *source) describeProgress() appsv1.DeploymentCondition {
 	case st.State == workload.Paused:
 		c.Status = corev1.ConditionUnknown
 		c.Reason = "DeploymentPaused"
-		c.Message = "the rollout is paused"
+		c.Message = "Deployment is paused"
 	case st.State == workload.Stalled:
 		c.Status = corev1.ConditionFalse
 		c.Reason = "ProgressDeadlineExceeded"
+		c.Message = fmt.Sprintf("ReplicaSet %q has timed out progressing.", name)
 	case st.State == workload.Invalid:
 		c.Status = corev1.ConditionFalse
 		c.Reason = "ReplicaSetCreateError"
 	case st.Progressed.IsZero():
 		c.Reason = "NewReplicaSetAvailable"
-		c.Message = name + " is rolled out"
+		c.Message = fmt.Sprintf("ReplicaSet %q has successfully progressed.", name)
 	default:
 		c.Reason = "ReplicaSetUpdated"
-		c.Message = name + " is being rolled out"
+		c.Message = fmt.Sprintf("ReplicaSet %q is progressing.", name)
 		c.LastUpdateTime.Time = st.Progressed
 	}
 
-	c.Message = cmp.Or(st.Message, c.Message)
+	c.Message = strings.TrimSpace(c.Message + " " + wording.Message(st.Message))
 	return c
 }
 

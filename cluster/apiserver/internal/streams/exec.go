@@ -21,6 +21,7 @@ import (
 	"k8s.io/streaming/pkg/httpstream"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -239,7 +240,7 @@ func writeResult(to io.Writer, protocol string, err error) {
 		}
 	} else if err != nil {
 		status = kube.StatusOf(err)
-		status.Message = err.Error()
+		status.Message = wording.Message(err.Error())
 	}
 
 	if strings.HasPrefix(protocol, "v4.") || strings.HasPrefix(protocol, "v5.") {

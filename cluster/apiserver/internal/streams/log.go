@@ -14,6 +14,7 @@ import (
 	"github.com/gorilla/websocket"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -139,6 +140,10 @@ func (s *Server) openLog(ctx context.Context, q *kube.Request, l *logQuery) (log
 		return nil, badRequest("previous terminated container %q in pod %q not found", container.Name, pod.Name)
 	}
 
+	if err := checkHasRun(pod, container.Name); err != nil {
+		return nil, err
+	}
+
 	isStep := slices.ContainsFunc(pod.Init, func(c workload.Container) bool {
 		return c.Name == container.Name && !c.Sidecar
 	})
@@ -162,6 +167,21 @@ func (s *Server) openLog(ctx context.Context, q *kube.Request, l *logQuery) (log
 	}
 
 	return log, err
+}
+
+// checkHasRun answers as a kubelet does. As in Kubernetes, a pod without a node has an empty log instead.
+func checkHasRun(pod *workload.Pod, container string) error {
+	why := podview.FirstWait(pod, container)
+	switch {
+	case why == "" || pod.Status.Node == "":
+		return nil
+	case why == "ErrImagePull":
+		why = "image can't be pulled"
+	case why == "ImagePullBackOff":
+		why = "trying and failing to pull image"
+	}
+
+	return badRequest("container %q in pod %q is waiting to start: %s", container, pod.Name, why)
 }
 
 func lastExit(pod *workload.Pod, container string) *workload.Exit {

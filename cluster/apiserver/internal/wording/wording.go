@@ -1,0 +1,50 @@
+// Package wording turns the library's messages into Kubernetes' words. The library speaks to programmers, of its
+// packages, fields and keys, and a user of kubectl knows none of them.
+//
+// The rules go by text, since most messages have been stored in a row, perhaps by a node of an earlier release.
+package wording
+
+import (
+	"regexp"
+	"strings"
+	"sync"
+)
+
+// Message returns a message or an error of the library as Kubernetes' clients are to see it. It is not for a text that
+// a user, a webhook or a container has written.
+func Message(text string) string {
+	if text == "" {
+		return ""
+	}
+
+	for _, r := range allRules() {
+		if strings.Contains(text, r.clue) {
+			text = r.pattern.ReplaceAllString(text, r.replacement)
+		}
+	}
+
+	return text
+}
+
+// rule replaces each match of a pattern. Only a text that has the clue is searched, which is many times quicker.
+type rule struct {
+	clue        string
+	pattern     *regexp.Regexp
+	replacement string // as for regexp.Regexp.Expand
+}
+
+func match(clue, pattern, replacement string) rule {
+	return rule{clue, regexp.MustCompile(pattern), replacement}
+}
+
+// phrase is the rule for a fixed text.
+func phrase(text, replacement string) rule { return match(text, regexp.QuoteMeta(text), replacement) }
+
+// allRules are in the order of their use. Those for whole sentences come first, since they rely on the library's
+// prefixes.
+var allRules = sync.OnceValue(func() (all []rule) {
+	for _, list := range []func() []rule{podRules, schedulerRules, setRules, serviceRules, goNameRules, storeRules} {
+		all = append(all, list()...)
+	}
+	return all
+})
