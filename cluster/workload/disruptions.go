@@ -135,7 +135,7 @@ func (e *Env) evictWithinBudgets(ctx context.Context, key, why string) error {
 }
 
 // ForceEvict is [Env.Evict] for a pod that has to go even if that exceeds a disruption budget. Unlike [Pods.Evict],
-// ForceEvict makes the evictions and updates that are under way count the pod. The errors are those of the store.
+// ForceEvict makes the evictions and updates that are under way count the pod. Only the store causes errors.
 func (e *Env) ForceEvict(ctx context.Context, key, why string) error {
 	p, err := e.findPlacedPod(ctx, key)
 	if p == nil {
