@@ -58,13 +58,13 @@ type Boundary struct {
 
 	// SharedServices are the services that the Ingresses of all namespaces may name in the annotations auth-url and
 	// mirror-target: "namespace/name", or "*" for all services. Default: only the services with
-	// [AnnotationShareService], and those in Options.DefaultAnnotations.
+	// [AnnotationShareService], and the services in Options.DefaultAnnotations.
 	SharedServices []string `json:"sharedServices,omitempty"`
 }
 
 // HostUse says which namespaces have a host. Both lists are sorted.
 type HostUse struct {
-	// Owners include those in Boundary.Owners, also if they do not use the host.
+	// Owners include the namespaces in Boundary.Owners, also if these do not use the host.
 	Owners []string
 	// Users are the namespaces whose objects name the host, whether or not these objects are served. The namespace of a
 	// Gateway that admits a route for the host is a user too, and so is an owner whose certificate the host gets.

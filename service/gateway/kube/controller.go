@@ -219,7 +219,7 @@ func (c *Controller) SetExtendSpec(extend func(*gateway.Spec) error) error {
 }
 
 // SetBoundary replaces Options.Boundary, or removes the Boundary if b is nil. The next Sync translates all objects
-// again. Errors: those of [Boundary.Validate], after which the old Boundary stays, and that the Controller is closed.
+// again. After an error of [Boundary.Validate] the old Boundary stays. A closed Controller is an error too.
 func (c *Controller) SetBoundary(b *Boundary) error {
 	if b != nil {
 		if err := b.Validate(); err != nil {
