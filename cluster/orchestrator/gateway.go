@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/loadbalancer"
+	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
 
 // defaultHoldPorts is long enough for a restart, and short enough for clients to turn to another node after a stop.
@@ -26,7 +27,8 @@ type gatewaySettings struct {
 	Workers             workerSelector `json:"workers"`
 	LoadBalancerWorkers workerSelector `json:"loadBalancerWorkers" fills:"loadbalancer.Config.Workers"`
 
-	ACME acmeSetting `json:"acme"`
+	ACME     acmeSetting   `json:"acme"`
+	Boundary kube.Boundary `json:"boundary"`
 }
 
 func (s *gatewaySettings) check() error {
@@ -43,6 +45,7 @@ func (s *gatewaySettings) ingressConfig() ingress.Config {
 		Grace:     time.Duration(s.Grace),
 		Service:   s.Service,
 		Workers:   s.Workers.selector,
+		Boundary:  s.Boundary,
 	}
 	if s.HoldPorts != nil {
 		cfg.HoldPorts = time.Duration(*s.HoldPorts)
