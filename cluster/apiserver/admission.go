@@ -11,9 +11,9 @@ import (
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/webhook"
 )
 
 // Rules is an evaluator of CEL expressions, for Config.Rules. The zero value evaluates no expressions. The only other
@@ -43,7 +43,7 @@ type Admission struct {
 	Warnings []string
 }
 
-func (w *wiring) callAdmit(ctx context.Context, r *webhook.Request) error {
+func (w *wiring) callAdmit(ctx context.Context, r *admission.Request) error {
 	a := &Admission{
 		User: User{
 			Name:   r.User.Name,
@@ -83,7 +83,7 @@ func (w *wiring) callAdmit(ctx context.Context, r *webhook.Request) error {
 	return nil
 }
 
-func replaceObject(r *webhook.Request, members map[string]any) error {
+func replaceObject(r *admission.Request, members map[string]any) error {
 	data, err := json.Marshal(members)
 	if err != nil {
 		return err

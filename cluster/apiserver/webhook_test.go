@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -202,10 +203,46 @@ func TestWebhookInAPodGuardsSubresources(t *testing.T) {
 			`rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: ["*"], resources: ["*/*"]}]`)
 		everything = regexp.MustCompile(`url: ".*?"`).ReplaceAllString(everything,
 			"service: {namespace: default, name: hooks, path: /deny}")
-		expectWarned(t, c.Do("POST", validatingHooks, everything), "not those of Deployments")
+		c.Do("POST", validatingHooks, everything)
 		c.Refused(403, "[CONNECT PodExecOptions", "POST", hookedPods+"/p/exec?command=ls&stdout=1", "")
 		c.Refused(403, "[CREATE Eviction", "POST", hookedPods+"/p/eviction", `metadata: {name: p}`)
 		c.Do("DELETE", validatingHooks+"/deny", "")
+	})
+}
+
+func TestWebhooksSeeTheDeletionsOfControllers(t *testing.T) {
+	const team, teamMaps = "/api/v1/namespaces/team", "/api/v1/namespaces/team/configmaps"
+	runWithHooks(t, func(t *testing.T, c *servertest.Cluster, hooks *hookServer) {
+		var users sync.Map
+		hooks.answer("keep", func(r servertest.Answer) hookAnswer {
+			users.Store(r.At("userInfo.username"), true)
+			return hookDenies(r)
+		})
+
+		c.Do("POST", "/api/v1/namespaces", `metadata: {name: team}`)
+		c.Do("POST", teamMaps, `metadata: {name: keep, labels: {kept: "yes"}}`)
+		c.Do("POST", validatingHooks, hooks.configuration("keep",
+			strings.Replace(hookOnMaps, `["*"]`, "[DELETE]", 1)+`, objectSelector: {matchLabels: {kept: "yes"}}`))
+
+		c.Do("MERGE", teamMaps+"/keep",
+			`metadata: {ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: gone, uid: "1"}]}`)
+		c.Do("POST", teamMaps,
+			`metadata: {name: other, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: gone, uid: "1"}]}`)
+		c.Await(teamMaps+"/other", "code", "404")
+
+		c.Do("DELETE", team, "")
+		c.Await(team, "status.conditions.0.reason", "ContentDeletionFailed")
+		time.Sleep(time.Minute)
+		c.Get(teamMaps + "/keep")
+
+		for _, name := range []string{"generic-garbage-collector", "namespace-controller"} {
+			if _, wasSeen := users.Load("system:serviceaccount:kube-system:" + name); !wasSeen {
+				t.Errorf("the webhook has not seen %s", name)
+			}
+		}
+
+		c.Do("DELETE", validatingHooks+"/keep", "")
+		c.Await(team, "code", "404")
 	})
 }
 

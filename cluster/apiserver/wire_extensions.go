@@ -4,9 +4,12 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/crd"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/limitrange"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/openapi"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/policy"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rowview"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/tablekind"
@@ -33,13 +36,34 @@ func (w *wiring) wireExtensions() error {
 	definitions.Install()
 	w.controllers["definitions"] = definitions.CleanUp
 
-	admission := &webhook.Admission{Registry: w.registry, Client: client, Rules: engine, Logger: w.cfg.Logger}
-	if w.cfg.Admit != nil {
-		admission.Admit = w.callAdmit
-	}
-	admission.Install(w.types)
-	w.connections = append(w.connections, admission.AdmitConnection)
+	w.wireAdmission(engine, client)
 	return nil
+}
+
+// wireAdmission has Kubernetes' order: LimitRanges before the built-in admission, then policies, then webhooks.
+func (w *wiring) wireAdmission(engine rules.Engine, client *webhook.Client) {
+	limitrange.Install(w.registry, w.types)
+
+	chain := &admission.Chain{Registry: w.registry, Allows: w.rolesAllow}
+	if w.cfg.Admit != nil {
+		chain.Admit = w.callAdmit
+	}
+
+	policies := policy.Install(chain, w.types, engine)
+	if engine != nil {
+		w.controllers["types of admission policies"] = policies.CheckTypes
+	}
+
+	hooks := &webhook.Admission{Store: w.registry.Store, Post: client.Post, Rules: engine, Logger: w.cfg.Logger}
+	hooks.Install(chain, w.types)
+
+	chain.Install(w.types)
+	w.connections = append(w.connections, chain.AdmitConnection)
+}
+
+func (w *wiring) rolesAllow(ctx context.Context, q *kube.Request) (bool, error) {
+	grant, err := w.roles.FindGrant(ctx, q)
+	return grant != nil, err
 }
 
 func (w *wiring) wireKinds() error {

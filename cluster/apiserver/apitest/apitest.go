@@ -50,8 +50,9 @@ type Config struct {
 	// Ready gives the result of all readiness probes. Other probes and lifecycle hooks always pass. Default: a running
 	// container is ready.
 	Ready func(c Container) bool
-	// Rules evaluates CEL; set it to cel.Rules if CustomResourceDefinitions have validation rules. Default: the rules
-	// are not checked, and Start logs a warning.
+	// Rules evaluates CEL; set it to cel.Rules if CustomResourceDefinitions have validation rules, or if there are
+	// admission policies. Default: the rules are not checked, a policy fails for each request that it selects, and
+	// Start logs a warning.
 	Rules apiserver.Rules
 	// Listen is a real address, such as "127.0.0.1:0", for kubectl and for clients that ignore REST.Dial. A real
 	// address does not work in a synctest bubble. Default: the API is served in memory.

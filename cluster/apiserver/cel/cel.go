@@ -1,5 +1,5 @@
-// Package cel gives an API server the Common Expression Language: the x-kubernetes-validations of custom resources, and
-// the matchConditions of webhooks.
+// Package cel gives an API server the Common Expression Language: validating and mutating admission policies, the
+// x-kubernetes-validations of custom resources, and the matchConditions of webhooks.
 //
 //	srv, err := apiserver.Open(apiserver.Config{Node: node, Rules: cel.Rules})
 //

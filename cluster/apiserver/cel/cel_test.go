@@ -39,8 +39,7 @@ func TestRulesOfASchema(t *testing.T) {
 }
 
 func TestMatchConditions(t *testing.T) {
-	const hooks, configMaps = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
-		"/api/v1/namespaces/default/configmaps"
+	const hooks = registration + "validatingwebhookconfigurations"
 	hookWith := func(expression string) string {
 		return `{metadata: {name: h}, webhooks: [{name: h.shop.example, sideEffects: None, admissionReviewVersions: [v1],
 			clientConfig: {service: {namespace: default, name: missing}}, rules: [{operations: [CREATE], apiGroups: [""], apiVersions: [v1], resources: [configmaps]}],
@@ -56,5 +55,9 @@ func TestMatchConditions(t *testing.T) {
 		c.Refused(500, "missing.default.svc", "POST", configMaps, `{metadata: {name: m}, data: {a: b}}`)
 		c.Refused(500, "cost limit",
 			"POST", configMaps, `{metadata: {name: m}, data: {a: `+strings.Repeat("b", 20_000)+`}}`)
+
+		c.Do("DELETE", hooks, "")
+		c.Do("POST", hooks, hookWith("!authorizer.requestResource.check('bypass').allowed()"))
+		c.Do("POST", configMaps, `metadata: {name: m}`)
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"reflect"
+	"sync"
 	"sync/atomic"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -52,6 +53,9 @@ type event struct {
 	Status       *metav1.Status   `json:"responseStatus,omitempty"`
 	Received     metav1.MicroTime `json:"requestReceivedTimestamp"`
 	Time         metav1.MicroTime `json:"stageTimestamp"`
+
+	mu          sync.Mutex        // a request may be admitted by several goroutines
+	Annotations map[string]string `json:"annotations,omitempty"`
 }
 
 type user struct {
@@ -78,6 +82,31 @@ func NameObject(ctx context.Context, c *kube.Change) error {
 		e.Object.Name = c.Name.Name
 	}
 	return nil
+}
+
+const (
+	maxAnnotations     = 100
+	maxAnnotationKey   = 512
+	maxAnnotationValue = 64 << 10
+)
+
+// Annotate adds an annotation to the event of the request that ctx belongs to, if there is such an event. The first
+// value of a key stays.
+func Annotate(ctx context.Context, key, value string) {
+	e, _ := ctx.Value(contextKey{}).(*event)
+	if e == nil || len(key) > maxAnnotationKey {
+		return
+	}
+
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	if e.Annotations == nil {
+		e.Annotations = map[string]string{}
+	}
+	if _, isSet := e.Annotations[key]; !isSet && len(e.Annotations) < maxAnnotations {
+		e.Annotations[key] = value[:min(len(value), maxAnnotationValue)]
+	}
 }
 
 // Serve records a request that a user makes as q.User. It has no message of an error, which may quote the body. nil

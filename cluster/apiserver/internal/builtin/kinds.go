@@ -120,10 +120,10 @@ var groups = []struct {
 	{admissionregistrationv1.SchemeGroupVersion, []kind{
 		{&admissionregistrationv1.ValidatingWebhookConfiguration{}, "", generation},
 		{&admissionregistrationv1.MutatingWebhookConfiguration{}, "", generation},
-		{&admissionregistrationv1.ValidatingAdmissionPolicy{}, "", status | generation | inert},
-		{&admissionregistrationv1.ValidatingAdmissionPolicyBinding{}, "", generation | inert},
-		{&admissionregistrationv1.MutatingAdmissionPolicy{}, "", generation | inert},
-		{&admissionregistrationv1.MutatingAdmissionPolicyBinding{}, "", generation | inert},
+		{&admissionregistrationv1.ValidatingAdmissionPolicy{}, "", status | generation},
+		{&admissionregistrationv1.ValidatingAdmissionPolicyBinding{}, "", generation},
+		{&admissionregistrationv1.MutatingAdmissionPolicy{}, "", generation},
+		{&admissionregistrationv1.MutatingAdmissionPolicyBinding{}, "", generation},
 	}},
 	{apiextensionsv1.SchemeGroupVersion, []kind{
 		{&apiextensionsv1.CustomResourceDefinition{}, "crd crds", status | generation},

@@ -76,7 +76,7 @@ var kindRules = map[string]rule{
 		secretKeys(corev1.SecretTypeDockerConfigJson, ".dockerconfigjson"),
 		secretKeys(corev1.SecretTypeDockercfg, ".dockercfg")),
 	"Lease":         allOf(atLeast("spec.leaseDurationSeconds", 1), atLeast("spec.leaseTransitions", 0)),
-	"LimitRange":    allOf(required("spec.limits.*.type"), unique("spec.limits.*.type"), atEach("spec.limits.*", checkLimitOrder)),
+	"LimitRange":    allOf(required("spec.limits.*.type"), unique("spec.limits.*.type"), atEach("spec.limits.*", checkLimit)),
 	"ResourceQuota": allOf(immutable("spec.scopes"), atEach("spec.hard", checkAmounts), oneOf("spec.scopes.* spec.scopeSelector.matchExpressions.*.scopeName", quotaScopes...)),
 	"Node":          allOf(required("spec.taints.*.key"), oneOf("spec.taints.*.effect", "NoSchedule", "PreferNoSchedule", "NoExecute"), immutableOnceSet("spec.providerID")),
 	"PriorityClass": allOf(immutable("value preemptionPolicy"), oneOf("preemptionPolicy", "PreemptLowerPriority", "Never")),
@@ -111,11 +111,6 @@ var kindRules = map[string]rule{
 		"spec.signerName spec.podName spec.podUID spec.nodeName spec.serviceAccountName",
 	), immutable("spec"),
 		satisfies("spec.maxExpirationSeconds", checkCertificateLifetime)),
-
-	"ValidatingAdmissionPolicy":        required("spec.matchConstraints.resourceRules spec.validations.*.expression"),
-	"ValidatingAdmissionPolicyBinding": allOf(required("spec.policyName spec.validationActions"), oneOf("spec.validationActions.*", "Deny", "Warn", "Audit")),
-	"MutatingAdmissionPolicy":          required("spec.matchConstraints.resourceRules spec.mutations"),
-	"MutatingAdmissionPolicyBinding":   required("spec.policyName"),
 
 	"DeviceTaintRule":       required("spec.taint.key spec.taint.effect"),
 	"ResourceClaim":         allOf(required("spec.devices.requests.*.name"), immutable("spec")),
@@ -226,22 +221,6 @@ func checkAmounts(at *field.Path, value any) (errs field.ErrorList) {
 			errs = append(errs, field.Invalid(at.Key(name), amount, "must be greater than or equal to 0"))
 		}
 	}
-	return errs
-}
-
-func checkLimitOrder(at *field.Path, value any) (errs field.ErrorList) {
-	l := typedValue[corev1.LimitRangeItem](value)
-	below := corev1.ResourceList{}
-	for _, amounts := range []corev1.ResourceList{l.Min, l.DefaultRequest, l.Default, l.Max} {
-		for name, amount := range amounts {
-			if amount.Cmp(below[name]) < 0 {
-				errs = append(errs, field.Invalid(at, string(name),
-					"must have 0 <= min <= defaultRequest <= default <= max"))
-			}
-			below[name] = amount
-		}
-	}
-
 	return errs
 }
 

@@ -13,10 +13,14 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
+
+// controller is the user under which admission sees the deletions.
+var controller = admission.Controller("namespace-controller")
 
 // EmptyDeleted deletes what is in the namespaces that are being deleted, and then lets them go, until ctx ends or
 // something fails.
@@ -89,7 +93,7 @@ func (n *Namespaces) emptyNamespace(ctx context.Context, namespace *kube.Entry, 
 		}
 	}
 
-	opts := kube.Options{Subresource: "status"}
+	opts := kube.Options{User: controller, Subresource: "status"}
 	if failure == nil && len(left.resources) == 0 {
 		opts.Subresource = "finalize"
 	}
@@ -135,7 +139,7 @@ func (n *Namespaces) deleteAll(ctx context.Context, namespace *kube.Entry, t *ku
 		wouldReturn := stageOf(t) == pods &&
 			schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind) == kube.UnservedOwner
 		if e.Meta.DeletionTimestamp == nil && !wouldReturn {
-			_, isGone, err = n.registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{},
+			_, isGone, err = n.registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{User: controller},
 				*metav1.NewPreconditionDeleteOptions(string(e.Meta.UID)))
 		}
 

@@ -15,15 +15,12 @@ type Engine interface {
 	// CheckSchema reports the rules of a structural schema that do not compile, or may cost too much.
 	CheckSchema(s *structural.Structural, path *field.Path) field.ErrorList
 	CompileSchema(s *structural.Structural) Validator
-	CompileConditions(expressions ...string) (Conditions, error)
+	// NewScope begins the expressions of one admission policy or webhook.
+	NewScope(Declarations) Scope
 }
 
 // Validator applies the rules of a schema.
 type Validator func(context.Context, *kube.Change) field.ErrorList
-
-// Conditions reports whether all hold, given object, oldObject and request. One that is false outweighs the errors of
-// others.
-type Conditions func(ctx context.Context, variables map[string]any) (bool, error)
 
 // Handle carries an Engine through the exported API, without making its methods part of that.
 type Handle struct{ engine Engine }

@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -152,11 +153,17 @@ func parseRequest(spec certificatesv1.CertificateSigningRequestSpec) (*x509.Cert
 	return parsed, parsed.CheckSignature()
 }
 
+// attestsTheSame lets the garbage collector change a bundle's owners. Labels count, since pods select by them.
+func attestsTheSame(c *kube.Change) bool {
+	return c.Old != nil && reflect.DeepEqual(c.Old.GetLabels(), c.New.GetLabels()) &&
+		reflect.DeepEqual(c.Old.Object["spec"], c.New.Object["spec"])
+}
+
 // authorizeSigner asks for the verbs on the resource "signers", which exists only in rules.
 func (s *Signer) authorizeSigner(ctx context.Context, c *kube.Change) error {
 	var verb string
 	switch {
-	case c.Type == s.bundles && c.Delete == nil:
+	case c.Type == s.bundles && c.Delete == nil && !attestsTheSame(c):
 		verb = "attest"
 	case c.Type == s.requests && c.Subresource == "approval":
 		verb = "approve"
