@@ -53,12 +53,14 @@ type Config struct {
 	// Handlers are HTTP handlers of the application that are served with the API's logins and roles. Default: none.
 	Handlers []PathHandler
 	// Rules evaluates CEL; set it to cel.Rules. Default: the validation rules of custom resources and the match
-	// conditions of webhooks are ignored, with a warning.
+	// conditions of webhooks are ignored, with a warning, and an admission policy fails for each request that it
+	// selects.
 	Rules Rules
 	// Admit is called for each authorized write and each authorized connection to a pod, after the mutating webhooks.
-	// Admit does not see writes from Go or by controllers, such as the pods of sets. An error refuses the request: with
-	// status 422 if the error has *clusterparts.FieldErrors, and otherwise with 403. Admit is called concurrently, and
-	// is called again for a request if its object has changed meanwhile. Default: none.
+	// Admit sees what webhooks see, such as the deletions by the garbage collector, and does not see writes from Go.
+	// An error refuses the request: with status 422 if the error has *clusterparts.FieldErrors, and otherwise with 403.
+	// Admit is called concurrently, and is called again for a request if its object has changed meanwhile. Default:
+	// none.
 	Admit func(context.Context, *Admission) error
 
 	// Logger gets the failures of requests and controllers. Default: the node's logger.

@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -29,6 +30,9 @@ type Collector struct {
 	// ownerTypes outlasts a definition, which goes right after its objects.
 	ownerTypes map[schema.GroupKind]*kube.Type
 }
+
+// asCollector lets policies and webhooks see the writes, so that naming a dead owner passes no guard on deletion.
+var asCollector = kube.Options{User: admission.Controller("generic-garbage-collector")}
 
 // Run collects until ctx ends or something fails.
 func (c *Collector) Run(ctx context.Context) error {
@@ -194,7 +198,7 @@ func (p *collection) attendToLink(ctx context.Context, link *kube.Entry) error {
 }
 
 func (p *collection) editObject(ctx context.Context, t *kube.Type, e *kube.Entry, edit func(*kube.Object)) error {
-	_, err := p.Registry.Update(ctx, t, kube.NameOf(e.Meta), kube.Options{}, func(o *kube.Object) error {
+	_, err := p.Registry.Update(ctx, t, kube.NameOf(e.Meta), asCollector, func(o *kube.Object) error {
 		o.SetResourceVersion(e.Meta.ResourceVersion)
 		edit(o)
 		return nil
@@ -232,7 +236,7 @@ func (p *collection) followOwners(ctx context.Context, t *kube.Type, e *kube.Ent
 		how.PropagationPolicy = new(metav1.DeletePropagationForeground)
 	}
 
-	_, _, err := p.Registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{}, how)
+	_, _, err := p.Registry.Delete(ctx, t, kube.NameOf(e.Meta), asCollector, how)
 	return err
 }
 

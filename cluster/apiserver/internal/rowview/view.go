@@ -115,9 +115,11 @@ var traitsByKind = map[string]traits{
 	"Secret":    {fromRow: secretFromRow, isExact: true, sealsLastApplied: true, afterPut: sealLastApplied},
 	"Namespace": {rowLacks: []string{"annotations"}, specInSide: true, complete: completeNamespace},
 
-	"ServiceAccount": {}, "Role": {}, "RoleBinding": {}, "ClusterRole": {}, "ClusterRoleBinding": {},
-	"PriorityClass": {honoured: []string{"value", "globalDefault", "preemptionPolicy"}},
-	"LimitRange":    {},
+	"Role": {}, "RoleBinding": {}, "ClusterRole": {}, "ClusterRoleBinding": {},
+
+	"ServiceAccount": {honoured: []string{"imagePullSecrets"}},
+	"PriorityClass":  {honoured: []string{"value", "globalDefault", "preemptionPolicy"}},
+	"LimitRange":     {honoured: []string{"spec.limits"}},
 
 	"Service":              {complete: completeService, prepare: prepareService, putStatus: putServiceStatus},
 	"Endpoints":            {},
