@@ -81,6 +81,8 @@ type (
 		dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 		podUsage(ctx context.Context, prefix string) ([]Usage, error)
 		fetchNamespace(ctx context.Context, namespace string) error
+		dialAsGateway(ctx context.Context, network, address string) (net.Conn, error)
+		createDNSService(context.Context) error
 		deriveKey(purpose string) []byte
 		config() Config
 		stats() Stats

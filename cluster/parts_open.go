@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -35,6 +36,7 @@ func (w *wiring) openDataPlanes(nodePort uint16, fetch fetchFunc) error {
 	if err := w.openServices(fetch); err != nil {
 		return err
 	}
+
 	if err := w.openProxy(); err != nil {
 		return err
 	}
@@ -53,6 +55,11 @@ func (w *wiring) openPodNetwork(nodePort uint16) (err error) {
 		Barrier:      w.barrier,
 		ResolvConf:   filepath.Join(w.cfg.Dir, "resolv.conf"),
 		Logger:       w.log,
+	}
+
+	cfg.MachineResolvConfs = []string{"/etc/resolv.conf", podnet.UpstreamsOfResolved}
+	if c := p.Forward; c != nil && c.ResolvConf != "" && c.ResolvConf != cfg.MachineResolvConfs[0] {
+		cfg.MachineResolvConfs = []string{c.ResolvConf}
 	}
 
 	if p.DNS != nil {
@@ -172,6 +179,12 @@ func (w *wiring) openDNS() (err error) {
 	cfg.Routes, err = w.openDNSRoutes()
 	if err != nil {
 		return err
+	}
+
+	if w.cfg.PodNetwork.Mode == Namespaces && len(cfg.Recursion) > 0 { // pods with HostNetwork ask from these
+		for _, addr := range slices.Concat(w.network.Resolvers(), w.machineAddrs()) {
+			cfg.Recursion = append(slices.Clip(cfg.Recursion), netip.PrefixFrom(addr, addr.BitLen()))
+		}
 	}
 
 	if cfg.Answered == nil && w.Enforcer != nil {

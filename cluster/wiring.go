@@ -135,7 +135,7 @@ func (w *wiring) newPlanes() *dataplane.Planes {
 		Node:      w.name,
 		Mode:      w.cfg.PodNetwork.Mode,
 		Routes:    w.network,
-		Resolvers: w.network.GuardedResolvers(),
+		Resolvers: w.network.Resolvers(),
 		Endpoints: w.Endpoints,
 		Dialer:    w.Dialer,
 		Zone:      w.Zone,
@@ -144,6 +144,8 @@ func (w *wiring) newPlanes() *dataplane.Planes {
 		Enforcer:  w.Enforcer,
 		Events:    &w.events,
 		SeeNode:   w.observeOwnRow,
+
+		SeeGateway: w.network.SetGatewayAddrs,
 	}
 	if w.Enforcer != nil {
 		planes.PodPrefixes = w.parts.Enforcer.PodPrefixes

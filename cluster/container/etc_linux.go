@@ -46,8 +46,9 @@ func (c *containerRun) addEtc(ctx context.Context, b *bundle) {
 	}
 
 	if names := c.ownHostname(); names != "" {
-		if c.pod.Service != "" && len(c.pod.DNS.Search) > 0 {
-			names = c.pod.ForNetwork().Hostname + "." + c.pod.Service + "." + c.pod.DNS.Search[0] + " " + names
+		domain := cmp.Or(append([]string{c.pod.DNS.Domain}, c.pod.DNS.Search...)...)
+		if c.pod.Service != "" && domain != "" {
+			names = c.pod.ForNetwork().Hostname + "." + c.pod.Service + "." + domain + " " + names
 		}
 		for _, addr := range c.pod.Status.Addrs {
 			hosts = fmt.Appendln(hosts, addr, names)

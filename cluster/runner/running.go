@@ -105,8 +105,11 @@ func (c Credentials) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "(%d credentia
 // DNS is the content of a pod's resolv.conf. Do not modify its slices.
 type DNS struct {
 	Servers []netip.Addr // on port 53
-	Search  []string     // domains, that of the pod's namespace first
+	Search  []string     // domains; that of the pod's namespace is first if the pod uses the cluster's DNS
 	Options []string     // such as "ndots:5"
+	// Domain is the domain of the services in the pod's namespace, which ends the pod's full name in /etc/hosts. Domain
+	// is not written to resolv.conf. Default: the first of Search.
+	Domain string
 }
 
 // ResolvConf returns d in the format of resolv.conf(5), or nil if it has no Servers.

@@ -81,6 +81,9 @@ type NodeStatus struct {
 	Credential string `json:"credential,omitempty"`
 	// SecretKey is the public half of the node's key. The other nodes encrypt the keys of Secrets to this key.
 	SecretKey string `json:"secretKey,omitempty"`
+	// Gateway is set if the node runs a gateway that network policies treat as a pod. Only servers write Gateway, and
+	// it survives restarts of the node.
+	Gateway *GatewayPod `json:"gateway,omitempty"`
 
 	NodeAttributes
 }

@@ -33,6 +33,25 @@ func (ns *NS) DialContext(ctx context.Context, network, address string) (c net.C
 	return c, err
 }
 
+// DialMarked is like DialContext, for a socket whose packets have a mark. The address must have no zone. Setting a mark
+// needs CAP_NET_ADMIN.
+func (ns *NS) DialMarked(ctx context.Context, network string, to netip.AddrPort, mark uint32) (net.Conn, error) {
+	prepare := func(network, address string, c syscall.RawConn) error {
+		err := ns.replaceSocket(network, address, c)
+		if err != nil {
+			return err
+		}
+
+		controlErr := c.Control(func(fd uintptr) {
+			err = os.NewSyscallError("setsockopt",
+				unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, int(mark)))
+		})
+		return errors.Join(controlErr, err)
+	}
+
+	return (&net.Dialer{Control: prepare}).DialContext(ctx, network, to.String())
+}
+
 // replaceSocket puts a socket of the namespace in the place of one that package net is about to connect. So no thread
 // is made, and none waits for the connection.
 func (ns *NS) replaceSocket(network, _ string, c syscall.RawConn) error {

@@ -70,7 +70,10 @@ func (f *IPFamily) DstAddr(to Reg) Expr {
 // OriginalDstAddr loads the destination address of the connection before translation.
 func (f *IPFamily) OriginalDstAddr(to Reg) Expr { return LoadCt(f.ctDstKey, to) }
 
-const natDestination = 1 // NFT_NAT_DNAT
+const (
+	natSource      = 0 // NFT_NAT_SNAT
+	natDestination = 1 // NFT_NAT_DNAT
+)
 
 // DNAT translates the connection's destination to the address and port in the given registers.
 func (f *IPFamily) DNAT(addr, port Reg) Expr {
@@ -85,4 +88,9 @@ func (f *IPFamily) DNAT(addr, port Reg) Expr {
 // DNATAddr translates the connection's destination address, and keeps the port.
 func (f *IPFamily) DNATAddr(addr Reg) Expr {
 	return &NAT{Type: natDestination, Family: uint32(f.NFProto), RegAddrMin: addr.kernelNumber()}
+}
+
+// SNATAddr translates the connection's source address, and keeps the port if that is free.
+func (f *IPFamily) SNATAddr(addr Reg) Expr {
+	return &NAT{Type: natSource, Family: uint32(f.NFProto), RegAddrMin: addr.kernelNumber()}
 }

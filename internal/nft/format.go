@@ -277,7 +277,7 @@ func FormatExpr(e Expr) string {
 		return fmt.Sprintf("jhash %s/%d seed %d mod %d -> %s",
 			RegOf(e.SourceRegister), e.Length, e.Seed, e.Modulus, RegOf(e.DestRegister))
 	case *NAT:
-		return formatDNAT(e)
+		return formatNAT(e)
 	case *Masq:
 		return "masquerade"
 	case *Counter:
@@ -364,12 +364,16 @@ func formatLookup(e *Lookup) string {
 	return fmt.Sprintf("%s[%s] -> %s", e.SetName, key, RegOf(e.DestRegister))
 }
 
-func formatDNAT(e *NAT) string {
-	s := "dnat ip "
-	if e.Family == uint32(IPv6.NFProto) {
-		s = "dnat ip6 "
+func formatNAT(e *NAT) string {
+	s := "dnat ip"
+	if e.Type == natSource {
+		s = "snat ip"
 	}
-	s += RegOf(e.RegAddrMin).String()
+	if e.Family == uint32(IPv6.NFProto) {
+		s += "6"
+	}
+
+	s += " " + RegOf(e.RegAddrMin).String()
 	if e.RegProtoMin != 0 {
 		s += ":" + RegOf(e.RegProtoMin).String()
 	}

@@ -53,13 +53,15 @@ type Planes struct {
 	Policy      *netpolicy.Tracker
 	Enforcer    *netpolicy.Enforcer
 	PodPrefixes []netip.Prefix // that the Enforcer has beside the node's own
-	Resolvers   []netip.Addr   // where pods with a network namespace find the node's DNS server
+	Resolvers   []netip.Addr   // where pods find the node's DNS server
 
 	// Events gets the changes of pods and nodes, since the feeder has the previous version of each anyway.
 	Events *events.Log
 	// SeeNode gets each status of a node, and a zero one when its row is gone, before WaitRevision counts that
 	// revision.
 	SeeNode func(name string, s state.NodeStatus)
+	// SeeGateway gets the addresses under which Policy has the node's own gateway, if any, after each Sync of Policy.
+	SeeGateway func([]netip.Addr)
 
 	tablesFed watch.Revision // the tracker of endpoints, and the routes
 	policyFed watch.Revision // the tracker of policies

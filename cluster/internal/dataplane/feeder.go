@@ -56,11 +56,8 @@ func (f *feeder) tableInputs(w Watches) []clusterparts.Input {
 		clusterparts.In(w.Nodes, f.feedNode, f.withdrawNode),
 	}
 	if f.Endpoints != nil {
-		setService := func(s clusterparts.Service) error {
-			return f.Endpoints.SetService(serviceForNetwork(s, f.Mode))
-		}
 		inputs = append(inputs,
-			clusterparts.In(w.Services, setService, f.Endpoints.DeleteService),
+			clusterparts.In(w.Services, f.feedService, f.withdrawService),
 			clusterparts.In(w.Slices, f.Endpoints.SetSlice, f.Endpoints.DeleteSlice))
 	}
 

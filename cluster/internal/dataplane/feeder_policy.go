@@ -22,8 +22,11 @@ type policyFeeder struct {
 	podsIn     map[string]int  // by namespace
 	namespaces map[string]clusterparts.Namespace
 
-	// The policies with egress rules are kept as they were written, since the labels of the resolver's namespace may
-	// change.
+	gateways        map[string]knownGateway // by node
+	gatewaysChanged bool                    // since the last revision
+
+	// The policies with egress rules or IP blocks are kept as they were written, since the labels of the resolver's
+	// namespace may change, and so may the gateways.
 	resolver        standIn
 	policies        map[string]netpolicy.NetworkPolicy
 	clusterPolicies map[string]netpolicy.ClusterPolicy
@@ -35,6 +38,7 @@ func newPolicyFeeder(p *Planes, podCount int) *policyFeeder {
 		hasAddrs:        make(map[string]bool, podCount),
 		podsIn:          map[string]int{},
 		namespaces:      map[string]clusterparts.Namespace{},
+		gateways:        map[string]knownGateway{},
 		resolver:        resolverStandIn(p.Resolvers),
 		policies:        map[string]netpolicy.NetworkPolicy{},
 		clusterPolicies: map[string]netpolicy.ClusterPolicy{},
@@ -44,7 +48,7 @@ func newPolicyFeeder(p *Planes, podCount int) *policyFeeder {
 func (f *policyFeeder) tableInputs(ctx context.Context, w Watches) []clusterparts.Input {
 	return []clusterparts.Input{
 		podInput(w.Pods, maps.Keys(f.hasAddrs), f.feedPod, f.withdrawPod),
-		clusterparts.In(w.Nodes, func(i state.NodeInfo) error { return f.feedNode(ctx, i) }, f.Policy.DeleteNode),
+		clusterparts.In(w.Nodes, func(i state.NodeInfo) error { return f.feedNode(ctx, i) }, f.withdrawNode),
 		clusterparts.In(w.Namespaces, f.feedNamespace, f.withdrawNamespace),
 		clusterparts.In(w.Policies, f.feedPolicy, f.withdrawPolicy),
 		clusterparts.In(w.ClusterPolicies, f.feedClusterPolicy, f.withdrawClusterPolicy),
@@ -55,10 +59,7 @@ func (f *policyFeeder) feedPod(key string, p *workload.Pod) (err error) {
 	hadAddrs, had := f.hasAddrs[key]
 	f.hasAddrs[key] = len(p.Status.Addrs) > 0
 	if !had {
-		f.podsIn[p.Namespace]++
-		if f.podsIn[p.Namespace] == 1 {
-			err = f.refreshNamespace(p.Namespace)
-		}
+		err = f.countPods(p.Namespace, +1)
 	}
 
 	switch {
@@ -79,14 +80,20 @@ func (f *policyFeeder) withdrawPod(key string) error {
 
 	delete(f.hasAddrs, key)
 	namespace, _, _ := strings.Cut(key, "/")
-	f.podsIn[namespace]--
+	return errors.Join(err, f.countPods(namespace, -1))
+}
 
-	if f.podsIn[namespace] == 0 {
+func (f *policyFeeder) countPods(namespace string, delta int) error {
+	before := f.podsIn[namespace]
+	f.podsIn[namespace] = before + delta
+	if before+delta == 0 {
 		delete(f.podsIn, namespace)
-		return errors.Join(err, f.refreshNamespace(namespace))
 	}
 
-	return err
+	if before > 0 && before+delta > 0 {
+		return nil
+	}
+	return f.refreshNamespace(namespace)
 }
 
 func (f *policyFeeder) feedNamespace(ns clusterparts.Namespace) error {
@@ -135,13 +142,13 @@ func (f *policyFeeder) relabelResolver(ns clusterparts.Namespace) (err error) {
 }
 
 func (f *policyFeeder) feedPolicy(p netpolicy.NetworkPolicy) error {
-	if len(p.Egress) == 0 {
+	if len(p.Egress) == 0 && !hasIngressBlocks(p) {
 		delete(f.policies, p.Key())
 		return f.Policy.SetPolicy(p)
 	}
 
 	f.policies[p.Key()] = p
-	return f.Policy.SetPolicy(f.resolver.extendPolicy(p))
+	return f.Policy.SetPolicy(f.admitGatewaysOfNodes(f.resolver.extendPolicy(p)))
 }
 
 func (f *policyFeeder) withdrawPolicy(key string) error {
@@ -168,10 +175,17 @@ func (f *policyFeeder) feedNode(ctx context.Context, i state.NodeInfo) (err erro
 	if f.Enforcer != nil && i.Name == f.Node { // a pod whose row has gone must not run on unguarded
 		err = f.Enforcer.SetPodPrefixes(ctx, slices.Concat(f.PodPrefixes, i.Status.Prefixes))
 	}
-	return errors.Join(err, f.Policy.SetNode(i.ForNetwork()))
+	return errors.Join(err, f.Policy.SetNode(i.ForNetwork()), f.feedGateway(i))
+}
+
+func (f *policyFeeder) withdrawNode(name string) error {
+	return errors.Join(f.Policy.DeleteNode(name), f.feedGateway(state.NodeInfo{Name: name}))
 }
 
 func (f *policyFeeder) syncPolicies(rev uint64) error {
 	defer f.policyFed.Set(rev)
-	return f.Policy.Sync(rev)
+
+	err := errors.Join(f.extendBlocksToGateways(), f.Policy.Sync(rev))
+	f.SeeGateway(f.gateways[f.Node].pod.Addrs)
+	return err
 }

@@ -22,15 +22,17 @@ type standIn struct {
 	networks  []netip.Prefix // one for each address
 }
 
+var resolverPorts = []clusterparts.PodPort{
+	{Name: "dns", Protocol: clusterparts.UDP, Port: 53},
+	{Name: "dns-tcp", Protocol: clusterparts.TCP, Port: 53},
+}
+
 // resolverStandIn is the node's DNS server, with the labels and the ports of the DNS pods of Kubernetes.
 func resolverStandIn(addrs []netip.Addr) standIn {
 	s := standIn{
 		namespace: implicitNamespace(schema.SystemNamespace),
 		labels:    clusterparts.Labels{"k8s-app": "kube-dns"},
-		ports: []clusterparts.PodPort{
-			{Name: "dns", Protocol: clusterparts.UDP, Port: 53},
-			{Name: "dns-tcp", Protocol: clusterparts.TCP, Port: 53},
-		},
+		ports:     resolverPorts,
 	}
 
 	for _, addr := range addrs {

@@ -57,6 +57,7 @@ type Index struct {
 	authority  []byte
 	serverOf   map[string]string // by worker, while it has a lease
 	workersOf  sets[string]
+	gatewaysIn sets[string] // the nodes that have a gateway, by the namespace in which policies find it
 
 	// These have store keys.
 	rows      map[string]any // what decides about other rows: see rowDecoders
@@ -91,6 +92,7 @@ func newIndex(cfg Config) *Index {
 		servers:        map[string]netip.AddrPort{},
 		serverOf:       map[string]string{},
 		workersOf:      sets[string]{},
+		gatewaysIn:     sets[string]{},
 		rows:           map[string]any{},
 		services:       sets[string]{},
 		policies:       sets[string]{},
@@ -171,6 +173,8 @@ func (x *Index) applyChange(c change) {
 	}
 
 	switch c.key {
+	case schema.Services + schema.DNSService:
+		x.markStale(topicID{kind: dnsService})
 	case schema.Authority:
 		x.authority, _ = c.value.([]byte)
 		x.touchHolders(topicID{oneRow, ServersKey}, ServersKey)
@@ -246,9 +250,24 @@ func (x *Index) setNode(name string, i *state.NodeInfo) {
 		x.touchHolders(topicID{kind: allNodes}, schema.Nodes+name)
 	}
 
+	if !was.Status.Gateway.Equal(now.Status.Gateway) {
+		x.replaceGateway(name, was.Status.Gateway, now.Status.Gateway)
+	}
+
 	if oldAddr != x.servers[name] {
 		x.touchHolders(topicID{oneRow, ServersKey}, ServersKey)
 	}
+}
+
+func (x *Index) replaceGateway(node string, was, now *state.GatewayPod) {
+	if was != nil {
+		x.gatewaysIn.setMember(was.Namespace, node, false)
+	}
+	if now != nil {
+		x.gatewaysIn.setMember(now.Namespace, node, true)
+	}
+
+	x.markStale(topicID{ownPolicies, node}, topicID{kind: gatewayNamespaces})
 }
 
 // Node returns a node's row, or the zero value.

@@ -143,10 +143,11 @@ func (w *world) changeRow() {
 	case 4:
 		w.putOrDelete(schema.Namespaces+ns, clusterparts.Namespace{Name: ns, Labels: w.randomLabels()})
 	case 5:
+		gateway := pick(w, nil, &state.GatewayPod{Namespace: ns})
 		w.putOrDelete(schema.Nodes+node, state.NodeInfo{
 			Name:   node,
 			Labels: w.randomLabels(),
-			Status: state.NodeStatus{Worker: true, Message: "PRIVATE"},
+			Status: state.NodeStatus{Worker: true, Message: "PRIVATE", Gateway: gateway},
 		})
 	case 6:
 		w.putOrDelete(schema.ConfigMaps+key, w.randomLabels())
@@ -161,6 +162,14 @@ func (w *world) changeRow() {
 		w.putOrDelete(schema.Volumes+name, workload.PersistentVolume{Node: pick(w, "", node), Secrets: secrets})
 	case 10:
 		must(w.store.Put(w.ctx, schema.Leases+node, []byte(pick(w, "", "0", "1"))))
+	case 11:
+		w.putOrDelete(schema.Services+schema.DNSService, clusterparts.Service{
+			Namespace:   schema.SystemNamespace,
+			Name:        schema.DNSServiceName,
+			Selector:    pick(w, nil, nil, w.randomLabels()),
+			Annotations: map[string]string{schema.AnnotationResolver: pick(w, "true", "")},
+			Ports:       []clusterparts.ServicePort{{Port: 53}},
+		})
 	default:
 		w.changePod()
 	}
@@ -342,6 +351,8 @@ func (w *world) expectEndpoints(n *testWorker) {
 
 	for key, s := range readAll[clusterparts.Service](w, w.store, schema.Services) {
 		isInScope := slices.Contains(scope, s.Namespace) || slices.Contains(scope, AllNamespaces)
+		isDNS := schema.LeadsToResolver(&s) || s.Key() == schema.DNSService && len(s.Selector) > 0
+		isInScope = isInScope || isDNS && len(scope) > len(n.interest.Namespaces)
 		if _, err := n.share.Get(w.ctx, key); isInScope != (err == nil) {
 			w.Errorf("%s, with the scope %v, has %s: %v", n.name, scope, key, err)
 		}
@@ -389,6 +400,9 @@ func (w *world) expectVerdicts(n *testWorker) {
 	pods := readAll[workload.Pod](w, w.store, schema.Pods)
 	maps.DeleteFunc(pods, func(_ string, p workload.Pod) bool { return p.Status.Addrs == nil || p.Finished() })
 
+	nodes := readAll[state.NodeInfo](w, w.store, schema.Nodes)
+	checksBothEnds := w.mode == state.Loopback || nodes[schema.Nodes+n.name].Status.Gateway != nil
+
 	for _, from := range pods {
 		for _, to := range pods {
 			flow := netpolicy.Flow{
@@ -399,7 +413,7 @@ func (w *world) expectVerdicts(n *testWorker) {
 			want, got := whole.Allowed(flow), part.Allowed(flow)
 			if from.Status.Node == n.name && got.Egress.Why != want.Egress.Why ||
 				to.Status.Node == n.name && got.Ingress.Why != want.Ingress.Why ||
-				w.mode == state.Loopback && got.Allow != want.Allow {
+				checksBothEnds && got.Allow != want.Allow {
 				w.Errorf("%s decides for %s to %s: %v, want %v", n.name, from.Key(), to.Key(), got, want)
 			}
 		}

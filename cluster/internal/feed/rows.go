@@ -39,7 +39,14 @@ func decodeRow[T any](read func(*T) any) func([]byte) (any, error) {
 	}
 }
 
+// resolverService is the service whose endpoint is each node's own resolver.
+type resolverService struct{}
+
 func readService(s *clusterparts.Service) any {
+	if schema.LeadsToResolver(s) {
+		return resolverService{}
+	}
+
 	pods, err := clusterparts.NewSelector(s.Selector)
 	if err != nil || len(s.Selector) == 0 {
 		return struct{}{}
@@ -91,7 +98,7 @@ func readVolume(v *workload.PersistentVolume) any {
 func cutDownNode(i *state.NodeInfo) []byte {
 	s := &i.Status
 	data, _ := json.Marshal(&state.NodeInfo{Name: i.Name, Labels: i.Labels, Status: state.NodeStatus{ // plain fields
-		State: s.State, Worker: s.Worker, Addr: s.Addr, Prefixes: s.Prefixes, VXLAN: s.VXLAN,
+		State: s.State, Worker: s.Worker, Addr: s.Addr, Prefixes: s.Prefixes, VXLAN: s.VXLAN, Gateway: s.Gateway,
 		NodeAttributes: state.NodeAttributes{Addrs: s.Addrs, Labels: s.Labels, Tunnel: s.Tunnel},
 	}})
 	return data

@@ -5,7 +5,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
@@ -83,9 +82,9 @@ func (x *Index) selectsIdentity(s selector, id *identity) bool {
 }
 
 // namesIdentity reports whether a policy makes nodes other than their own need the pods. In the loopback network the
-// node that connects checks both ends.
+// node that connects checks both ends, and a gateway does so in any network.
 func (x *Index) namesIdentity(p *policy, id *identity) bool {
-	return x.cfg.Mode == state.Loopback && x.selectsIdentity(p.subject, id) ||
+	return x.topics[topicID{kind: allPolicies}] != nil && x.selectsIdentity(p.subject, id) ||
 		slices.ContainsFunc(p.peers, func(s selector) bool { return x.selectsIdentity(s, id) })
 }
 

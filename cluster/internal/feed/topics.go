@@ -37,6 +37,8 @@ const (
 	oneNode                      // a node
 	allNodes
 	allPolicies
+	dnsService
+	gatewayNamespaces
 )
 
 // listNeeds and listKeys say what is in a share. Whatever changes their results has to mark the topic stale, or touch
@@ -63,10 +65,24 @@ func (x *Index) listNeeds(id topicID, need func(topicKind, string)) {
 	case ownServices:
 		for p := range x.runningOn(id.name) {
 			need(servicesIn, p.identity.namespace)
+			need(dnsService, "")
+		}
+	case dnsService: // pods may have its address without having looked its name up
+		switch key := schema.Services + schema.DNSService; x.rows[key].(type) {
+		case resolverService, selector: // any other comes with its namespace, which has its slices
+			need(oneRow, key)
 		}
 	case ownPolicies:
 		for p := range x.runningOn(id.name) {
 			need(policiesOf, p.identity.name)
+		}
+		if n := x.nodes[id.name]; n != nil && n.Status.Gateway != nil { // it checks its connections to any pod
+			need(allPolicies, "")
+			need(gatewayNamespaces, "")
+		}
+	case gatewayNamespaces: // their labels say which rules admit the gateways
+		for namespace := range x.gatewaysIn {
+			need(oneRow, schema.Namespaces+namespace)
 		}
 	case servicesIn:
 		for key := range x.services[id.name] {
@@ -81,6 +97,7 @@ func (x *Index) listNeeds(id topicID, need func(topicKind, string)) {
 		if subject := x.identities[id.name]; subject != nil {
 			need(oneRow, schema.Namespaces+subject.namespace)
 			need(oneRow, schema.Namespaces+schema.SystemNamespace) // its labels say which rules admit the resolver
+			need(gatewayNamespaces, "")
 			x.listPoliciesOf(subject, func(key string) { need(oneRow, key) })
 		}
 	case allPolicies:
@@ -93,12 +110,18 @@ func (x *Index) listNeeds(id topicID, need func(topicKind, string)) {
 			x.listSelected(p.subject, policyPeers, need)
 		}
 	case policyPeers:
-		if peer := x.identities[id.name]; peer != nil {
+		if x.identities[id.name] != nil {
 			need(membersOf, id.name)
-			need(oneRow, schema.Namespaces+peer.namespace)
 		}
-	case membersOf: // an endpoint has the zone of its node
-		if members := x.identities[id.name]; members != nil && x.cfg.Mode != state.Namespaces {
+	case membersOf:
+		members := x.identities[id.name]
+		if members == nil {
+			return
+		}
+
+		// Also for mere endpoints: without its labels, a selector such as "team!=a" would match the namespace.
+		need(oneRow, schema.Namespaces+members.namespace)
+		if x.cfg.Mode != state.Namespaces { // an endpoint has the zone of its node
 			for p := range members.pods {
 				need(oneNode, p.node)
 			}

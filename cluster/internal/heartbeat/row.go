@@ -156,6 +156,7 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		Credential: r.Credential,
 		VXLAN:      node.VXLAN,
 		Worker:     r.Server != "",
+		Gateway:    old.Gateway,
 
 		RunsImages:    node.RunsImages,
 		RefusesImages: node.RefusesImages,

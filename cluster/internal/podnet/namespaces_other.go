@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 
 	"github.com/clusterparts/clusterparts/internal/netns"
@@ -37,3 +38,7 @@ func (*podNamespaces) hostWarnings() string                            { return 
 func (*podNamespaces) syncRoutes()                                     {}
 func (*podNamespaces) maintainRoutes(context.Context) error            { return errNeedsLinux }
 func (*podNamespaces) siblingAddrs(netip.Addr) []netip.Addr            { return nil }
+
+func (*podNamespaces) dialAsGateway(context.Context, string, netip.AddrPort) (net.Conn, error) {
+	return nil, errNeedsLinux
+}

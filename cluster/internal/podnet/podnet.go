@@ -1,7 +1,7 @@
 // Package podnet connects a node's pods, in each of the network modes: their addresses (addresses.go), their sockets
-// (sockets.go), their resolver (resolver.go) and, for Namespaces, their links (links_linux.go) and the way to other
-// nodes' pods (routes_linux.go, nodes_linux.go, vxlan*.go, carrier*.go). problems.go finds what keeps traffic from
-// them.
+// (sockets.go), their resolver (resolver.go, resolvconf.go) and, for Namespaces, their links (links_linux.go) and the
+// way to other nodes' pods (routes_linux.go, nodes_linux.go, vxlan*.go, carrier*.go). problems.go finds what keeps
+// traffic from them, and gateway.go makes the connections of the node's gateway.
 package podnet
 
 import (
@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -32,6 +33,9 @@ type Config struct {
 	DNSListen  []string // of the node's DNS server
 	Origin     string   // of the cluster's names
 	ResolvConf string   // the path of the file to write for pods in namespaces, in the node's directory
+	// MachineResolvConfs are the path of the machine's resolv.conf, and then those of files with the servers to which
+	// a server on the machine's loopback forwards.
+	MachineResolvConfs []string
 	// Tables are those of other parts that outlive the node process, and go with the pod network.
 	Tables []Table
 	Logger *slog.Logger
@@ -56,6 +60,7 @@ type Network struct {
 	resolvers   []netip.Addr
 	dialService func(ctx context.Context, network, address string) (net.Conn, error)
 	admit       func(ctx context.Context, from, to netip.AddrPort, protocol clusterparts.Protocol) error
+	gateway     gatewayDialer
 
 	mu      sync.Mutex
 	nodes   map[string]knownNode
@@ -73,18 +78,21 @@ type knownNode struct {
 	VXLAN    state.VXLAN
 	Worker   bool
 
-	Announcement string // of its carrier
+	Announcement string       // of its carrier
+	Gateway      []netip.Addr // the addresses of its gateway, if it is this node
 }
 
 // sameWay reports whether both are reached in the same way.
 func (k knownNode) sameWay(o knownNode) bool {
 	return slices.Equal(k.Prefixes, o.Prefixes) && slices.Equal(k.Addrs, o.Addrs) && k.VXLAN == o.VXLAN &&
-		k.Worker == o.Worker && k.Announcement == o.Announcement
+		k.Worker == o.Worker && k.Announcement == o.Announcement && slices.Equal(k.Gateway, o.Gateway)
 }
 
 // Open prepares the machine for pods.
 func Open(cfg Config) (_ *Network, err error) {
 	n := &Network{cfg: cfg, nodes: map[string]knownNode{}}
+	n.gateway.pods, n.gateway.opened = n, time.Now()
+
 	if cfg.Mode != state.Namespaces {
 		if cfg.DNS {
 			n.resolvers = findLocalResolvers(cfg.DNSListen)
@@ -112,6 +120,7 @@ func Open(cfg Config) (_ *Network, err error) {
 
 // Close leaves the kernel as it is, unless no node has ever got as far as to use it.
 func (n *Network) Close() error {
+	n.gateway.close()
 	if n.namespaces == nil {
 		return nil
 	}
@@ -165,7 +174,11 @@ func (n *Network) hasNamespace(addrs []netip.Addr) bool {
 
 // SetNode notes the status of a node, which may be this one. A zero status removes it.
 func (n *Network) SetNode(name string, s state.NodeStatus) {
-	node := knownNode{s.Prefixes, s.Addrs, s.Addr.Port(), s.State == state.Up, s.VXLAN, s.Worker, s.Tunnel}
+	node := knownNode{s.Prefixes, s.Addrs, s.Addr.Port(), s.State == state.Up, s.VXLAN, s.Worker, s.Tunnel, nil}
+	if name == n.cfg.Node {
+		node.Gateway = s.GatewayAddrs()
+	}
+
 	isOtherWorker := s.Worker && name != n.cfg.Node
 	if isOtherWorker && n.namespaces != nil {
 		node.Addrs = n.plausibleAddrs(s.Addrs)

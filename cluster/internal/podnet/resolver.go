@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -47,44 +46,8 @@ func (n *Network) DNS(namespace string) runner.DNS {
 	return runner.DNS{Servers: n.resolvers, Search: search, Options: []string{"ndots:5"}}
 }
 
-// GuardedResolvers returns the addresses of the node's DNS server, if policies stand between the pods and that server.
-func (n *Network) GuardedResolvers() []netip.Addr {
-	if n.cfg.Mode != state.Namespaces {
-		return nil
-	}
-	return n.resolvers
-}
-
-// ResolvesOnLoopback reports whether a pod asks the node's DNS server although it shares the machine's network.
-func (n *Network) ResolvesOnLoopback(p *workload.Pod) bool {
-	return n.cfg.DNS && n.cfg.Mode != state.Namespaces && !p.HostNetwork
-}
-
-// DNSOf is [Network.DNS] with the pod's own Resolver.
-func (n *Network) DNSOf(p *workload.Pod) runner.DNS {
-	return addResolver(n.DNS(p.Namespace), p.Resolver)
-}
-
-func addResolver(d runner.DNS, own workload.Resolver) runner.DNS {
-	if own.Only {
-		d = runner.DNS{}
-	}
-
-	d.Servers, d.Search = slices.Clip(d.Servers), slices.Concat(d.Search, own.Search)
-	for _, server := range own.Servers {
-		addr, _ := netip.ParseAddr(server) // the pod has been validated
-		d.Servers = append(d.Servers, addr)
-	}
-
-	nameOf := func(option string) string { name, _, _ := strings.Cut(option, ":"); return name }
-	for _, option := range own.Options {
-		d.Options = append(slices.DeleteFunc(d.Options, func(other string) bool {
-			return nameOf(other) == nameOf(option)
-		}), option)
-	}
-
-	return d
-}
+// Resolvers returns the addresses at which pods find the node's DNS server, if they do.
+func (n *Network) Resolvers() []netip.Addr { return n.resolvers }
 
 // SetResolving says whether the pods' queries go to this node's DNS server, or to that of another node. The machine has
 // the server's addresses only while they go to its own.
@@ -152,4 +115,9 @@ func (n *Network) removeResolvConf() error {
 		return err
 	}
 	return nil
+}
+
+// ResolvesOnLoopback reports whether a pod asks the node's DNS server although it shares the machine's network.
+func (n *Network) ResolvesOnLoopback(p *workload.Pod) bool {
+	return n.cfg.DNS && n.cfg.Mode != state.Namespaces && !p.HostNetwork
 }

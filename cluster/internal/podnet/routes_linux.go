@@ -205,6 +205,7 @@ func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 	}
 
 	l.rules = podRules{carried: p.carrier.exists(), hostPorts: ports, guarded: p.guarded, bridges: listBridges(links)}
+	l.rules.gateway = p.nodes[p.nodeName].Gateway
 	for name, node := range p.nodes {
 		p.countAddrs(l, name, node, +1)
 	}

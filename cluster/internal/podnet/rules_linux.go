@@ -25,6 +25,7 @@ type podRules struct {
 	hostPorts  []hostPort
 	guarded    guardedFamilies
 	bridges    []bridge
+	gateway    []netip.Addr // of the node's own
 }
 
 // planPodRules returns the table of the pod network itself. Policy knows pods by their addresses, so a pod may send
@@ -45,9 +46,13 @@ func planPodRules(network *state.PodNetwork, in *podRules) *nft.Plan {
 	if len(in.hostPorts) > 0 {
 		plan.Chains = append(plan.Chains, planHostPorts(in.hostPorts)...)
 	}
+	if len(in.gateway) > 0 {
+		plan.Chains = append(plan.Chains, planGatewaySource(network.Pods, in.gateway))
+	}
 	if network.VXLAN.Mode != "" {
 		planTunnelRules(plan, network, &in.tunnelEnds)
 	}
+
 	if in.carried {
 		planCarrierRules(plan, network)
 	}

@@ -94,6 +94,10 @@ func (c callerNetwork) ListenPacket(ctx context.Context, network, address string
 }
 
 func (c callerNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	if ctx.Value(dialingGatewayKey{}) != nil {
+		return c.pods.gateway.dialEndpoint(ctx, network, address)
+	}
+
 	pod, _ := ctx.Value(dialingPodKey{}).(*podSockets)
 	if pod == nil {
 		return c.pods.cfg.Network.DialContext(ctx, network, address)

@@ -21,8 +21,9 @@ func ownFiles(r runner.Running) map[string][]byte {
 	files := map[string][]byte{}
 	if name := hostnameOf(r); name != "" {
 		names := name
-		if r.Service != "" && len(r.DNS.Search) > 0 {
-			names = r.Name + "." + r.Service + "." + r.DNS.Search[0] + " " + name
+		domain := cmp.Or(append([]string{r.DNS.Domain}, r.DNS.Search...)...)
+		if r.Service != "" && domain != "" {
+			names = r.Name + "." + r.Service + "." + domain + " " + name
 		}
 
 		var hosts []byte
