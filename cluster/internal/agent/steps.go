@@ -244,10 +244,8 @@ func (rc *reconciler) connect(_ context.Context, r *runner.Running) (err error) 
 	if rc.link != nil {
 		r.Network, r.NetNS = network.Sockets(r.Status.Addrs, rc.link), rc.link.Path()
 	}
-	if rc.link != nil || network.ResolvesOnLoopback(&r.Pod) {
-		r.DNS = network.DNSOf(&r.Pod)
-	}
 
+	r.DNS = network.DNSOf(&r.Pod)
 	return nil
 }
 

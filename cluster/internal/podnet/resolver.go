@@ -12,8 +12,6 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
-	"github.com/clusterparts/clusterparts/cluster/state"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // ResolverAddr returns where pods find their node's DNS server, in the family of an address. It is the same on all
@@ -115,9 +113,4 @@ func (n *Network) removeResolvConf() error {
 		return err
 	}
 	return nil
-}
-
-// ResolvesOnLoopback reports whether a pod asks the node's DNS server although it shares the machine's network.
-func (n *Network) ResolvesOnLoopback(p *workload.Pod) bool {
-	return n.cfg.DNS && n.cfg.Mode != state.Namespaces && !p.HostNetwork
 }
