@@ -66,6 +66,10 @@ type Config struct {
 	// Network is where the gateway listens and dials. Default: the operating system's.
 	Network clusterparts.Network
 
+	// Dial makes the connections to backends, health checks and key sets, in place of Network. Dial is called
+	// concurrently. Default: Network dials.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+
 	// Listen returns the TCP socket for the Addr of a listener, in place of Network. Listen may return a socket that
 	// the program has inherited. The gateway closes the socket when no listener needs it. Calls are sequential.
 	// Default: Network listens.

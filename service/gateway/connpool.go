@@ -79,7 +79,7 @@ func (e *endpoint) dial(
 		network = "udp"
 	}
 
-	socket, err = u.gateway.network.DialContext(ctx, network, e.addr)
+	socket, err = u.gateway.dial(ctx, network, e.addr)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -35,6 +35,7 @@ type Gateway struct {
 	accessLog      slog.Handler // nil: none
 	network        clusterparts.Network
 	listen         func(ctx context.Context, addr string) (net.Listener, error)
+	dial           func(ctx context.Context, network, address string) (net.Conn, error)
 	tlsConfig      *tls.Config // holds the keys of session tickets across all Routes
 
 	snapshot    atomic.Pointer[snapshot]
@@ -92,14 +93,30 @@ func Open(cfg Config) (*Gateway, error) {
 	}
 
 	g := &Gateway{
-		limits: limits, node: cfg.Node, zone: cfg.Zone, trustedProxies: slices.Clone(cfg.TrustedProxies),
-		forwardedOnly: cfg.ForwardedOnly, tempDir: cfg.TempDir, spellings: newHeaderSpellings(cfg.HeaderSpellings),
-		getCertificate: cfg.GetCertificate, counter: cfg.Counter, cookieKey: slices.Clone(cfg.CookieKey),
-		log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)), network: cfg.Network, listen: cfg.Listen,
-		done: make(chan struct{}), sockets: map[portKey]*socket{}, services: map[string]*clusterparts.Service{},
+		limits:         limits,
+		node:           cfg.Node,
+		zone:           cfg.Zone,
+		trustedProxies: slices.Clone(cfg.TrustedProxies),
+		forwardedOnly:  cfg.ForwardedOnly,
+		tempDir:        cfg.TempDir,
+		spellings:      newHeaderSpellings(cfg.HeaderSpellings),
+		getCertificate: cfg.GetCertificate,
+		counter:        cfg.Counter,
+		cookieKey:      slices.Clone(cfg.CookieKey),
+		log:            cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
+		network:        cfg.Network,
+		listen:         cfg.Listen,
+		dial:           cfg.Dial,
+		done:           make(chan struct{}),
+		sockets:        map[portKey]*socket{},
+		services:       map[string]*clusterparts.Service{},
 	}
 	if g.network == nil {
 		g.network = clusterparts.SystemNetwork{}
+	}
+
+	if g.dial == nil {
+		g.dial = g.network.DialContext
 	}
 	if g.listen == nil {
 		g.listen = func(ctx context.Context, addr string) (net.Listener, error) {

@@ -230,7 +230,7 @@ func (e *endpoint) checkHealth() error {
 	}
 
 	if u.check.Path == "" {
-		conn, err := u.gateway.network.DialContext(ctx, "tcp", probe.addr)
+		conn, err := u.gateway.dial(ctx, "tcp", probe.addr)
 		if err == nil {
 			conn.Close()
 		}

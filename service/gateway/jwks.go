@@ -121,7 +121,7 @@ func (g *Gateway) downloadKeySet(v *jwtVerifier) (keys []jose.JSONWebKey, remark
 
 	// Redirects are not followed: the keys come from where the configuration says.
 	transport := &http.Transport{
-		DialContext:       g.network.DialContext,
+		DialContext:       g.dial,
 		TLSClientConfig:   &tls.Config{RootCAs: v.rootCAs},
 		DisableKeepAlives: true,
 	}
