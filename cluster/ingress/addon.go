@@ -106,12 +106,13 @@ type addon struct {
 	subscribers *subscribers
 
 	feeding, present, leading duty.Duty
+	naming                    duty.Duty
 	leads                     atomic.Bool
 	issued, ordersFailed      atomic.Uint64
 }
 
 func open(cfg Config, n *cluster.Node) (*addon, error) {
-	if err := cfg.complete(n.Config()); err != nil {
+	if err := cfg.complete(n); err != nil {
 		return nil, err
 	}
 
@@ -163,6 +164,7 @@ func (a *addon) run(ctx context.Context) error {
 
 	if a.node.WaitReady(ctx) == nil && a.reached.Wait(ctx, 0) == nil {
 		wg.Go(func() { a.present.Run(ctx, a.ttl, a.log, "offering the gateway", a.stayPresent) })
+		wg.Go(func() { a.naming.Run(ctx, a.ttl, a.log, "naming the gateway for policies", a.nameOwnGateway) })
 		if a.Workers != nil {
 			wg.Go(func() { a.offerWorkers(ctx) })
 		}

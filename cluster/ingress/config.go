@@ -25,7 +25,7 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
 
-// Off is the value of Config.HTTP or Config.HTTPS that turns the listener off.
+// Off is the value of Config.HTTP or Config.HTTPS that turns the listener off. Config.PolicyNamespace takes it too.
 const Off = "off"
 
 // DefaultClass is the default of Options.ClassName.
@@ -58,6 +58,15 @@ type Config struct {
 	// of the same user; otherwise the log has a warning. Default 0: the ports close with the node.
 	HoldPorts time.Duration
 
+	// PolicyNamespace and PolicyLabels describe the pods for which the ingress rules of network policies take the
+	// gateways. Only the servers' values count. With the namespace [Off], each gateway counts as its node: the gateway
+	// then reaches all pods of its own node, and isolated pods of other nodes only by a rule for the node's address.
+	// Defaults: [DefaultPolicyNamespace] and, if nil, the labels of ingress-nginx's controller, which are
+	// app.kubernetes.io/name and app.kubernetes.io/instance: ingress-nginx, and app.kubernetes.io/component:
+	// controller.
+	PolicyNamespace string
+	PolicyLabels    clusterparts.Labels
+
 	// Workers selects the workers that run a gateway, by NodeInfo.Labels and their host name; the labels that a worker
 	// gives itself do not count. A selected worker gets all routes, and the Secrets, ConfigMaps and services that the
 	// routes name: so the worker has the private keys of the certificates. Only the servers' value selects, and all
@@ -80,8 +89,9 @@ type Config struct {
 	// the addresses of Service, or else to the addresses of all gateways. Options.Boundary must be nil.
 	Options kube.Options
 	// Gateway configures the limits, the trusted proxies and the access log. Gateway.Routes must be nil, and so must
-	// Gateway.Listen with HoldPorts. Its Node, Zone, Network and Logger default to the node's. Its CookieKey defaults
-	// to a key that the cluster generates and keeps in the store, unencrypted.
+	// Gateway.Listen with HoldPorts. Its Node, Zone, Network and Logger default to the node's. If Gateway.Network is
+	// nil, Gateway.Dial defaults to cluster.Node.DialAsGateway. Its CookieKey defaults to a key that the cluster
+	// generates and keeps in the store, unencrypted.
 	Gateway gateway.Config
 	// Opened is called with a node's gateway once the gateway serves, so that the application can call Addrs, Explain
 	// and TakeUsage. The addon sets the gateway's routes and closes the gateway. Opened is called again if the node
@@ -159,6 +169,8 @@ func (c *Config) Validate() error {
 		errs.Addf("Service", "is %q; must be namespace/name", c.Service)
 	}
 
+	c.checkPolicyPod(&errs)
+
 	if a := c.ACME; a != nil {
 		if u, err := url.Parse(a.Directory); err != nil || u.Scheme != "https" || u.Host == "" {
 			errs.Addf("ACME.Directory", "is %q; must be an https URL", a.Directory)
@@ -188,11 +200,12 @@ func checkListenAddr(addr string) string {
 }
 
 // complete validates the Config, and fills in the defaults.
-func (c *Config) complete(node cluster.Config) error {
+func (c *Config) complete(n *cluster.Node) error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
 
+	node := n.Config()
 	c.Grace = cmp.Or(c.Grace, 10*time.Second)
 	c.Options.ClassName = cmp.Or(c.Options.ClassName, DefaultClass)
 
@@ -206,6 +219,9 @@ func (c *Config) complete(node cluster.Config) error {
 	g.Zone = cmp.Or(g.Zone, node.Labels[clusterparts.LabelZone])
 
 	g.Logger = cmp.Or(g.Logger, node.Logger)
+	if g.Network == nil && g.Dial == nil {
+		g.Dial = n.DialAsGateway
+	}
 	if g.Network == nil {
 		g.Network = node.PodNetwork.Network
 	}

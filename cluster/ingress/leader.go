@@ -58,6 +58,8 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 		return clusterparts.ErrWatchEnded
 	})
 
+	g.Go(func() error { return a.nameGatewaysOfWorkers(ctx) })
+
 	// It calls the application's hooks.
 	g.Go(func() error { return retry.CatchPanic(func() error { return l.keepStatuses(ctx) }) })
 	if a.ACME != nil {

@@ -44,7 +44,7 @@ type worker struct {
 }
 
 func openWorker(cfg Config, n *cluster.Node) (cluster.Attachment, error) {
-	if err := cfg.complete(n.Config()); err != nil {
+	if err := cfg.complete(n); err != nil {
 		return cluster.Attachment{}, err
 	}
 
@@ -72,6 +72,7 @@ func openWorker(cfg Config, n *cluster.Node) (cluster.Attachment, error) {
 		applied:      make(chan struct{}, 1),
 		stateChanged: make(chan struct{}, 1),
 	}
+
 	w.cutOff.Store(new(time.Now()))
 	plane.stopFeeding = w.stopFeeding
 

@@ -24,6 +24,9 @@ type gatewaySettings struct {
 	Grace     duration  `json:"grace"`
 	Service   string    `json:"service"`
 
+	PolicyNamespace string              `json:"policyNamespace"`
+	PolicyLabels    clusterparts.Labels `json:"policyLabels"`
+
 	Workers             workerSelector `json:"workers"`
 	LoadBalancerWorkers workerSelector `json:"loadBalancerWorkers" fills:"loadbalancer.Config.Workers"`
 
@@ -46,6 +49,9 @@ func (s *gatewaySettings) ingressConfig() ingress.Config {
 		Service:   s.Service,
 		Workers:   s.Workers.selector,
 		Boundary:  s.Boundary,
+
+		PolicyNamespace: s.PolicyNamespace,
+		PolicyLabels:    s.PolicyLabels,
 	}
 	if s.HoldPorts != nil {
 		cfg.HoldPorts = time.Duration(*s.HoldPorts)

@@ -34,6 +34,8 @@ func TestBadGatewaySettingsAreRefusedWhenTheFileIsRead(t *testing.T) {
 		{"boundary: {hosts: mine}", `gateway.boundary.hosts: is "mine"; must be "shared"`},
 		{"boundary: {owners: {shop.test: []}}", "gateway.boundary.owners[shop.test]: "},
 		{"boundary: {sharedServices: [login]}", "gateway.boundary.sharedServices[0]: "},
+		{"policyNamespace: Edge", "gateway.policyNamespace: "},
+		{"policyLabels: {a b: c}", "gateway.policyLabels: "},
 		{"workers: 'a in'", "gateway.workers: "},
 		{"loadBalancerWorkers: {role: edge}", "gateway.loadBalancerWorkers: "},
 		{"acme: 'http://ca.test'", "gateway.acme: the directory is "},
