@@ -1,6 +1,9 @@
 package podview
 
 import (
+	"maps"
+	"slices"
+
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
@@ -68,30 +71,26 @@ func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) 
 	meta := kube.Field[map[string]any](o, "metadata")
 	spec := kube.Field[map[string]any](o, "spec")
 
-	inputs := []any{settings.Mod, meta["namespace"], meta["labels"], meta["annotations"], spec}
+	encodedSpec := kube.Encode(spec)
+	inputs := []any{settings.Mod, meta["namespace"], meta["labels"], meta["annotations"]}
 	if spec["hostname"] != nil || spec["subdomain"] != nil {
 		inputs = append(inputs, meta["name"])
 	}
 
-	key := string(kube.Encode(inputs))
+	key := string(kube.Encode(inputs)) + string(encodedSpec)
 	if like, known := v.conversions.get(key); known {
 		return like, nil
 	}
 
-	pod := kube.As[corev1.Pod](&kube.Object{Object: kube.Without(o, "metadata")})
-	pod.Namespace = o.GetNamespace()
-	pod.Name = o.GetName()
-	pod.Labels = o.GetLabels()
-	pod.Annotations = o.GetAnnotations()
-
-	p, unread, err := readPod(tx, pod)
+	agreed, _ := keys.DecodeAgreed(settings.Value)
+	p, unread, err := workload.Runtime(agreed.Runtime).ReadPod(encodeForReader(meta, encodedSpec))
 	if err != nil {
 		return nil, err
 	}
 
-	// The reader has pinned it to that node. The scheduler is to check only what a kubelet would.
 	p.DeleteOnEviction = true
-	if pod.Spec.NodeName != "" {
+	shown := showEncodedSpec(spec, encodedSpec)
+	if shown.Node != "" { // the reader has pinned it to that node; the scheduler is to check only what a kubelet would
 		p.Tolerations = append(p.Tolerations, scheduler.Toleration{Operator: "Exists", Effect: scheduler.NoSchedule})
 		p.Profile = ""
 		p.PodAffinity = nil
@@ -99,7 +98,48 @@ func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) 
 		p.Spread = nil
 	}
 
-	like := &converted{p, showSpec(pod.Spec), unread}
+	like := &converted{p, shown, unread}
 	v.conversions.put(key, like, 8*len(key))
 	return like, nil
+}
+
+// encodeForReader returns the manifest that readPod would give the reader, without the way through Kubernetes' Go type.
+func encodeForReader(meta map[string]any, spec []byte) []byte {
+	read := map[string]any{}
+	for _, name := range []string{"namespace", "name", "labels", "annotations"} {
+		read[name] = meta[name]
+	}
+	return slices.Concat([]byte(`{"apiVersion":"v1","kind":"Pod","metadata":`), kube.Encode(read),
+		[]byte(`,"spec":`), spec, []byte(`}`))
+}
+
+// showEncodedSpec is showSpec for a normalized spec and its JSON.
+func showEncodedSpec(spec map[string]any, encoded []byte) shownSpec {
+	shown := shownSpec{JSON: encoded, QoS: classifyQoS(convertResources(spec))}
+	shown.Scheduler, _ = spec["schedulerName"].(string)
+	shown.Node, _ = spec["nodeName"].(string)
+
+	if shown.Node != "" {
+		spec = maps.Clone(spec)
+		delete(spec, "nodeName")
+		shown.JSON = kube.Encode(spec)
+	}
+
+	return shown
+}
+
+// convertResources returns a spec that has only the resources of the pod and its containers.
+func convertResources(spec map[string]any) *corev1.PodSpec {
+	picked := map[string]any{"resources": spec["resources"]}
+	for _, list := range []string{"initContainers", "containers"} {
+		containers, _ := spec[list].([]any)
+		resources := make([]any, len(containers))
+		for i, c := range containers {
+			members, _ := c.(map[string]any)
+			resources[i] = map[string]any{"resources": members["resources"]}
+		}
+		picked[list] = resources
+	}
+
+	return kube.As[corev1.PodSpec](&kube.Object{Object: picked})
 }
