@@ -46,6 +46,7 @@ func runWithProbe(t *testing.T, test func(t *testing.T, c *servertest.Cluster, f
 		<-ctx.Done()
 		return nil
 	}
+
 	cfg.Cluster.Node.Probe = func(context.Context, cluster.Running) error {
 		if fails.Load() {
 			return errors.New("it is busy")
@@ -59,13 +60,15 @@ func runWithProbe(t *testing.T, test func(t *testing.T, c *servertest.Cluster, f
 func TestReadinessGatesSurviveTheReportsOfNodes(t *testing.T) {
 	runWithProbe(t, func(t *testing.T, c *servertest.Cluster, fails *atomic.Bool) {
 		for _, node := range []string{"n1", "w1"} {
-			c.Do("POST", coreNS+"services", fmt.Sprintf("{metadata: {name: %s}, spec: {selector: {app: %[1]s}, ports: [{port: 80}]}}", node))
+			c.Do("POST", coreNS+"services",
+				fmt.Sprintf("{metadata: {name: %s}, spec: {selector: {app: %[1]s}, ports: [{port: 80}]}}", node))
 			c.Do("POST", podsAt, fmt.Sprintf(`{metadata: {name: %s, labels: {app: %[1]s}}, spec: {nodeName: %[1]s,
   readinessGates: [{conditionType: %s}], containers: [{name: a}]}}`, node, balancerGate))
 
 			wantGatedConditions(t, c, node, "True FalseReadinessGatesNotReady ")
 			wantAt(t, c.Get(podsAt+"/"+node), "status.containerStatuses.0.ready", "true")
-			wantAt(t, c.Get(coreNS+"endpoints/"+node), "subsets.0.addresses.#", "0", "subsets.0.notReadyAddresses.#", "1")
+			wantAt(t, c.Get(coreNS+"endpoints/"+node), "subsets.0.addresses.#", "0",
+				"subsets.0.notReadyAddresses.#", "1")
 
 			writeGate(c, node, "True")
 			wantGatedConditions(t, c, node, "True True True")
@@ -86,8 +89,12 @@ func TestReadinessGatesSurviveTheReportsOfNodes(t *testing.T) {
 			pods := c.Node("n1").Pods
 			row, err := pods.Get(t.Context(), "default/"+node)
 			if err == nil {
-				_, err = pods.SetCondition(t.Context(), &row.Value, workload.PodCondition{Type: balancerGate, Reason: "Draining"})
+				_, err = pods.SetCondition(t.Context(), &row.Value, workload.PodCondition{
+					Type:   balancerGate,
+					Reason: "Draining",
+				})
 			}
+
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -215,6 +215,10 @@ func (r *manifestReader) readStatefulSet(spec jsonObject, s *Set) {
 	}
 
 	r.readSelectedTemplate(spec, s)
+	if s.Pod.Hostname != "" { // each pod has its own name
+		spec.markUnread("template.spec.hostname")
+	}
+
 	spec.convertsTo("serviceName", "pod.service")
 	s.Pod.Service = spec.takeString("serviceName")
 	s.Replicas = spec.takeInt("replicas", 1, 0, maxPods)
@@ -261,6 +265,10 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 	}
 
 	r.readTemplate(spec, s)
+	if s.Kind == CronJob && spec.fields["selector"] != nil { // its jobs get none
+		spec.markUnread("selector")
+	}
+
 	if selector := spec.takeSelector("selector"); manual {
 		r.keepSelector(spec, selector, s)
 	} else if s.Kind == Job && len(r.name) <= 63 { // a longer name is refused later

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -98,6 +99,10 @@ func (r containerReader) readOther(list string) {
 	if list == "init" {
 		r.into.Sidecar = o.fields["restartPolicy"] == "Always"
 		o.dropIfEqual("restartPolicy", "Always")
+		o.convertsTo("restartPolicy", r.prefix+"sidecar")
+	}
+	if list == "debug" && len(pickFields(o.fields["resources"], "requests")) > 0 {
+		o.markUnread("resources.requests")
 	}
 
 	keepsRunning := list == "containers" || r.into.Sidecar
@@ -127,7 +132,7 @@ func collectResources(spec jsonObject) map[string]map[string]any {
 }
 
 // readContainer raises limits to floor. The ports of a container that does not serve, as an init container, are not the
-// pod's.
+// pod's, and stay unread.
 func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[string]int64, serves bool) {
 	o, c := r.object, r.into
 	o.requireFields("name")
@@ -150,7 +155,6 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 		r.readPorts()
 	}
 
-	o.dropFields("ports")
 	c.Readiness = r.readProbe("readiness")
 	c.Liveness = r.readProbe("liveness")
 	c.Startup = r.readProbe("startup")
@@ -232,6 +236,16 @@ func (r containerReader) readPorts() {
 					Protocol: port.Protocol,
 				})
 			}
+		}
+	}
+}
+
+// markUnplacedRequests finds the requests of a whole pod that the scheduler does not count, as Kubernetes allows none.
+func markUnplacedRequests(resources jsonObject) {
+	requests, _ := resources.fields["requests"].(map[string]any)
+	for name := range requests {
+		if name != "cpu" && name != "memory" && !strings.HasPrefix(name, "hugepages-") {
+			resources.markUnread("requests[" + name + "]")
 		}
 	}
 }

@@ -151,9 +151,9 @@ func TestAllOfAPodIsRead(t *testing.T) {
 		},
 	})
 
-	expectSameJSON(t, "unread", listUnread(t, withContainers, wholePodManifest), "")
-	expectSameJSON(t, "without namespaces",
-		listUnread(t, Runtime{Containers: true}, wholePodManifest), "containers[0].ports[0].hostPort dnsConfig")
+	expectSameJSON(t, "unread", listUnread(t, withContainers, wholePodManifest), "initContainers[0].ports")
+	expectSameJSON(t, "without namespaces", listUnread(t, Runtime{Containers: true}, wholePodManifest),
+		"containers[0].ports[0].hostPort dnsConfig initContainers[0].ports")
 
 	plain := listUnread(t, Runtime{}, wholePodManifest)
 	if !strings.Contains(plain, "containers[1]") || !strings.Contains(plain, "volumes[0]") {
@@ -183,7 +183,7 @@ func TestWhatNoRunnerHonoursStaysUnread(t *testing.T) {
 func TestFaultsBeyondTheFirstContainerNameTheirFields(t *testing.T) {
 	for spec, want := range map[string]string{
 		`initContainers: [{name: c}]`:                                                         "initContainers[0].name",
-		`initContainers: [{name: i, readinessProbe: {exec: {command: [a]}}}]`:                 "initContainers[0]",
+		`initContainers: [{name: i, readinessProbe: {exec: {command: [a]}}}]`:                 "initContainers[0].restartPolicy",
 		`initContainers: [{name: i, volumeMounts: [{name: v, mountPath: /a}]}]`:               "initContainers[0].volumeMounts[0].name",
 		`initContainers: [{name: i, volumeMount: [{name: v, mountPath: /a}]}]`:                "initContainers[0].volumeMount",
 		`initContainers: [{name: i, imagePullPolicy: Sometimes}]`:                             "initContainers[0].imagePullPolicy",

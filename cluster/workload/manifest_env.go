@@ -248,6 +248,10 @@ func (r containerReader) readValueFrom(name string, from jsonObject) (value stri
 		s.Field, s.Divisor, container = readResourceFieldRef(ref)
 
 		container = cmp.Or(container, r.into.Name)
+		if container != r.into.Name && r.resources[container] == nil { // the pod has no such container
+			ref.markUnread("containerName")
+		}
+
 		value, known = r.findResource(container, s.Field, s.Divisor)
 		if known {
 			return value, true

@@ -19,8 +19,8 @@ type ParsedManifest struct {
 	pod  podReadings // zero for a set
 }
 
-// ParseManifest reads a JSON manifest of one of the kinds of [FromManifest] and [PodFromManifest], and returns the
-// errors of those functions.
+// ParseManifest reads a JSON manifest as [FromManifest] or [PodFromManifest] does, and returns the same
+// errors.
 func ParseManifest(data json.RawMessage) (*ParsedManifest, error) {
 	m := &ParsedManifest{data: slices.Clone(data)}
 
@@ -48,7 +48,7 @@ func (m *ParsedManifest) UnreadFields(rt Runtime) []string {
 }
 
 // PutTx writes a set's manifest as the PutTx of t.Manifests does, and a pod as [Pods.PutManifestTx] does. PutTx returns
-// the errors of those methods. The row's key follows from the manifest. The argument previous applies only to a pod,
+// the same errors. The row's key follows from the manifest. The argument previous applies only to a pod,
 // and may be nil.
 func (m *ParsedManifest) PutTx(tx *raftstore.Tx, t Tables, previous json.RawMessage) error {
 	if m.set == nil {

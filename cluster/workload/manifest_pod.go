@@ -143,6 +143,7 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	r.readContainers(spec, claims)
 	r.readVolumes(spec, claims)
 	resources := spec.takeObject("resources")
+	markUnplacedRequests(resources)
 	r.readLimits(resources, &p.Limits, p.Requests)
 	if len(p.Init)+len(p.Containers) > 0 && resources.isPresent() {
 		spec.markUnread("resources") // its limits bound the main container alone

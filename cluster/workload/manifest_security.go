@@ -132,6 +132,9 @@ func (r containerReader) readSecurityField(name string, f securityField) {
 		r.readCapabilities(f)
 	case "fsGroupChangePolicy":
 		s.FSGroupAtRoot = r.whole && f.value == "OnRootMismatch"
+		if r.whole && f.value != "OnRootMismatch" && f.value != "Always" {
+			r.unread = append(r.unread, f.path)
+		}
 	case "privileged":
 		s.Privileged = r.whole && f.value == true
 	case "seLinuxChangePolicy", "supplementalGroupsPolicy", "procMount", "windowsOptions":

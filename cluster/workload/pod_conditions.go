@@ -42,7 +42,7 @@ func (s PodStatus) ContainersReady() bool {
 // impliedConditions are the conditions of Kubernetes' own that hold for every pod whose containers are ready.
 var impliedConditions = []string{"PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady"}
 
-// ClosedReadinessGates returns those of the pod's ReadinessGates whose condition is missing or not True.
+// ClosedReadinessGates returns each of the pod's ReadinessGates whose condition is missing or not True.
 func (p Pod) ClosedReadinessGates() (closed []string) {
 	for _, gate := range p.ReadinessGates {
 		if c, _ := findCondition(p.Status.Conditions, gate); !c.True && !slices.Contains(impliedConditions, gate) {

@@ -35,11 +35,13 @@ func TestAPodIsReadyOnlyWhileItsGatesAreOpen(t *testing.T) {
 		expect := func(after string, ready, containersReady bool) *Pod {
 			l.Helper()
 			p := l.getPod(key)
-			if p.Status.Ready != ready || p.ForNetwork().Ready != ready || p.Status.ContainersReady() != containersReady {
+			if p.Status.Ready != ready || p.ForNetwork().Ready != ready ||
+				p.Status.ContainersReady() != containersReady {
 				l.Fatalf("after %s: %+v", after, p.Status)
 			}
 			return p
 		}
+
 		set := func(gate string, open bool) {
 			time.Sleep(time.Second)
 			l.check(l.Pods.SetCondition(l.Context(), l.getPod(key), PodCondition{Type: gate, True: open}))
@@ -51,7 +53,8 @@ func TestAPodIsReadyOnlyWhileItsGatesAreOpen(t *testing.T) {
 
 		probed := time.Now().UTC()
 		l.reportAsNode(key, true, probed)
-		if p := expect("the probe", false, true); p.hasBeenReady() || !strings.HasSuffix(p.Status.Message, balancerGate) {
+		p := expect("the probe", false, true)
+		if p.hasBeenReady() || !strings.HasSuffix(p.Status.Message, balancerGate) {
 			l.Errorf("behind a closed gate: %+v", p.Status)
 		}
 

@@ -36,7 +36,8 @@ func TestTheLargestSetsRun(t *testing.T) {
 				"at most 524288": manifest(kind, maxPodBytes, 0),
 				"at most 983040": manifest(kind, 1, maxRowBytes),
 			} {
-				if _, err := l.Manifests.Put(l.Context(), key, data); err == nil || !strings.Contains(err.Error(), limit) {
+				_, err := l.Manifests.Put(l.Context(), key, data)
+				if err == nil || !strings.Contains(err.Error(), limit) {
 					l.Errorf("want an error with %q: %v", limit, err)
 				}
 			}
