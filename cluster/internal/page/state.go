@@ -43,6 +43,7 @@ const (
 	minStateRefresh = 500 * time.Millisecond
 	maxCatchUp      = 2 * time.Second
 	pausePerWork    = 9 // so that computing takes a tenth of the time at most
+	pausePerQuery   = 2 // for each further query of a snapshot
 )
 
 // pageState is state.json. Its types name each field that is shown, so that no new field of a row gets there unnoticed.
@@ -158,8 +159,11 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, q query) ([]by
 		return nil, errTooManyFilters
 	}
 
+	asked := time.Now()
 	described := c.latest.describeState(q)
-	if !began.IsZero() { // the first census counts too, since it is most of the work
+	if began.IsZero() { // so that many different queries cannot take all of the time
+		c.expires = c.expires.Add(pausePerQuery * time.Since(asked))
+	} else { // the first census counts as a part of the snapshot, and is most of its work
 		pause := max(minStateRefresh, pausePerWork*time.Since(began))
 		c.latest.common.Refresh, described.Refresh = pause.Seconds(), pause.Seconds()
 		c.expires = time.Now().Add(pause)
