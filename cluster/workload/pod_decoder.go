@@ -122,6 +122,9 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 		k.serial = s.Serial
 		k.waited = uint32(s.Waited / time.Second)
 		k.started = packSecond(s.Started)
+		if s.Containers != nil {
+			k.containers = new(s.Containers)
+		}
 	default:
 		k.unusual = (&unusualFields{index, node, s})
 		if !ends && !decodeRestOfStatus(c.rest, &k.unusual.status) {
@@ -188,6 +191,34 @@ func (c *jsonCursor) readUsualStatus() PodStatus {
 		Ready:      c.skipText(`,"ready":true`),
 		ReadySince: c.readTime(`,"readySince":`),
 		Started:    c.readTime(`,"started":`),
+		Containers: c.readUsualContainers(),
+	}
+}
+
+// readUsualContainers reads nothing unless all containers have only the members that a healthy container has.
+func (c *jsonCursor) readUsualContainers() []ContainerStatus {
+	var buffer [4]ContainerStatus
+	all, ahead := buffer[:0], *c
+	for before := `,"containers":[{"name":`; ; before = `,{"name":` {
+		name := ahead.readQuoted(before)
+		if name == nil {
+			return nil
+		}
+
+		all = append(all, ContainerStatus{
+			Name:    string(name),
+			Running: ahead.skipText(`,"running":true`),
+			Ready:   ahead.skipText(`,"ready":true`),
+			Started: ahead.readTime(`,"started":`),
+		})
+
+		if ahead.failed || !ahead.skipText("}") {
+			return nil
+		}
+		if ahead.skipText("]") {
+			*c = ahead
+			return slices.Clone(all)
+		}
 	}
 }
 

@@ -15,7 +15,8 @@ type packedPod struct {
 	serial, placement   uint64
 	created, readySince int64 // by packTime
 	addrs               []netip.Addr
-	waited, started     uint32 // in seconds
+	containers          *[]ContainerStatus // nil for a pod with one container
+	waited, started     uint32             // in seconds
 	number              int32
 	ready               bool
 	phase               uint8 // in usualPhases
@@ -90,6 +91,10 @@ func (k *packedPod) fillOwnFields(p *Pod) {
 		s.Serial = k.serial
 		s.Waited = time.Duration(k.waited) * time.Second
 		s.Started = unpackSecond(k.started)
+		s.Containers = nil
+		if k.containers != nil {
+			s.Containers = *k.containers
+		}
 	}
 }
 

@@ -18,6 +18,8 @@ func TestBorrowedPodHasNothingOfThePreviousOne(t *testing.T) {
 		rows := []string{
 			rowHead + rowStatus + `,"phase":"Running","addrs":["10.0.0.1"],"ready":true}}`,
 			usual,
+			rowWithContainers,
+			usual,
 			rowsWithStatus[1],
 			usual,
 			strings.Replace(usual, `"a"`, `"b"`, 1),
@@ -52,4 +54,11 @@ func TestBorrowedPodHasNothingOfThePreviousOne(t *testing.T) {
 			t.Errorf("the watch has used %d buffers", len(buffers))
 		}
 	})
+}
+
+func TestHealthyPodWithSeveralContainersIsPacked(t *testing.T) {
+	packed := newPodDecoder().decodeWithTemplate([]byte(rowWithContainers))
+	if packed == nil || packed.unusual != nil || len(packed.unpack(nil).Status.Containers) != 2 {
+		t.Errorf("it is kept as %+v", packed)
+	}
 }

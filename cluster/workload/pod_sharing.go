@@ -32,7 +32,7 @@ func (m *weakPodMap[K]) put(key K, p *Pod) {
 	m.pods[key] = weak.Make(p)
 }
 
-// templateFingerprint stands for the text of a template, which may have 128 KiB.
+// templateFingerprint stands for the text of a template, which may have hundreds of KiB.
 type templateFingerprint [16]byte
 
 // templateHasher computes fingerprints by GMAC. Its key and its results never leave the process, so nobody can write

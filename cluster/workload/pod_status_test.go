@@ -17,6 +17,9 @@ import (
 const (
 	rowHead   = `{"namespace":"a","name":"p","owner":"/o","later":1,"origin":{"kind":"Deployment"}`
 	rowStatus = `,"status":{"created":"2020-01-01T00:00:00Z","node":"n","placement":7`
+
+	rowWithContainers = rowHead + rowStatus +
+		`,"containers":[{"name":"a","running":true,"ready":true,"started":"2020-01-01T00:00:01Z"},{"name":"b"}]}}`
 )
 
 var rowsWithStatus = []string{
@@ -26,6 +29,10 @@ var rowsWithStatus = []string{
 	rowHead + rowStatus + `},"last":{}}`,
 	rowHead + `,"data":{"a":1` + rowStatus + `}}` + rowStatus + `}}`,
 	rowHead + rowStatus + `},"data":{"a":1` + rowStatus + `}}}`,
+	rowWithContainers,
+	rowHead + rowStatus + `,"containers":[{"name":"a"},{"name":"b","restarts":1}]}}`,
+	rowHead + rowStatus + `,"containers":[{"name":"a","later":1}]}}`,
+	rowHead + rowStatus + `,"containers":[{"name":"a"}],"evictions":1}}`,
 }
 
 func TestReportChangesNothingElseInTheRow(t *testing.T) {
