@@ -185,6 +185,17 @@ func ChangePodByManifest(p Pod, before, after json.RawMessage) (Pod, error) {
 	return changed, nil
 }
 
+// admissionSum returns TemplateStatus.Sum. The sum does not depend on how much of a manifest was read.
+func (s *Set) admissionSum() string {
+	switch {
+	case !s.AdmitPods:
+		return ""
+	case s.Manifest != nil:
+		return shortHash(s.Manifest, 40)
+	}
+	return shortHash(encodeTree(s.Pod), 40)
+}
+
 // mayAddWaitingPod bounds what refused pods cost, however many the set wants. Each template has a bound of its own, or
 // the refused pods of a bad template would hold up the template that mends it.
 func (r *plan) mayAddWaitingPod(hash string) bool {

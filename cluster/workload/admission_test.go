@@ -323,3 +323,18 @@ func TestChangePodByManifestKeepsWhatNoManifestSays(t *testing.T) {
 		t.Errorf("the pod is %+v", got)
 	}
 }
+
+func TestTwoTemplatesWithOneHashGetTwoNames(t *testing.T) {
+	harmless := Set{AdmitPods: true, Pod: Pod{Image: "a"}}
+	other := Set{AdmitPods: true, Pod: Pod{Image: "b"}}
+	stored := TemplateStatus{Hash: other.templateHash(), Number: 1, Sum: harmless.admissionSum()} // as if they collided
+
+	in := Input{Key: "default/web", Set: other, Now: time.Now(), Status: Status{Templates: []TemplateStatus{stored}}}
+	for range 2 {
+		changes, err := Plan(in)
+		if all := changes.Status.Templates; err != nil || len(all) != 2 || all[0] != stored {
+			t.Fatalf("the templates are %+v: %v", all, err)
+		}
+		in.Status = changes.Status
+	}
+}

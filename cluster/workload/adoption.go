@@ -20,6 +20,7 @@ const (
 	labelTemplateHash = "pod-template-hash"        // of a Deployment: the hash
 	labelRevisionHash = "controller-revision-hash" // of a DaemonSet: the hash; of a StatefulSet: its name and the hash
 	labelJobUID       = "batch.kubernetes.io/controller-uid"
+	labelJobIndex     = "batch.kubernetes.io/job-completion-index"
 )
 
 // annotationWritten has the TemplateStatus.Written of a pod that has survived its set. By this hash a later set knows
@@ -50,12 +51,31 @@ func (s *Set) usableSelector() *clusterparts.Selector {
 	return s.Selector
 }
 
+// keepingSelector returns the selector that the set's own pods must keep matching, or nil. The result leaves out the
+// labels whose values the set decides. Otherwise each new pod might be released, and replaced without end.
+func (s *Set) keepingSelector() *clusterparts.Selector {
+	selector := s.usableSelector()
+	if selector == nil {
+		return nil
+	}
+
+	overwritten := []string{LabelSet, LabelPodName, LabelPodIndex}
+	added := slices.Concat(jobNameLabels, jobUIDLabels, []string{labelTemplateHash, labelRevisionHash, labelJobIndex})
+	kept := slices.DeleteFunc(selector.Requirements(), func(r clusterparts.Requirement) bool {
+		_, isInTemplate := s.Pod.Labels[r.Key]
+		return slices.Contains(overwritten, r.Key) || slices.Contains(added, r.Key) && !isInTemplate
+	})
+
+	selector, _ = clusterparts.NewSelector(nil, kept...) // they were valid
+	return selector
+}
+
 // strayTest returns the test for those of the set's pods that its selector no longer matches, or nil.
 func (s *Set) strayTest() func(*Pod) bool {
-	if s.selectsByUID() {
+	if s.selectsByUID() && s.Pod.Labels[labelJobUID]+s.Pod.Labels[jobUIDLabels[1]] == "" {
 		return hasLeftItsJob
 	}
-	if selector := s.usableSelector(); selector != nil {
+	if selector := s.keepingSelector(); selector != nil {
 		return func(p *Pod) bool { return !selector.Matches(p.Labels) }
 	}
 	return nil
@@ -66,7 +86,7 @@ func (s *Set) describeSelection() string {
 	if s.selectsByUID() {
 		return labelJobUID
 	}
-	if selector := s.usableSelector(); selector != nil {
+	if selector := s.keepingSelector(); selector != nil {
 		return "selector " + selector.String()
 	}
 	return ""
@@ -80,9 +100,10 @@ func hasLeftItsJob(p *Pod) bool {
 	return p.Labels[LabelSet] == "" || p.Labels[jobUIDLabels[1]] != ""
 }
 
-// isOrphan reports whether a set may adopt the pod.
+// isOrphan reports whether a set may adopt the pod. In a set, a pod with the gate would be admitted as the template.
 func (p *Pod) isOrphan() bool {
-	return p.Adoptable && p.Owner == "" && p.Origin.Kind == "" && p.Status.Stop != Delete
+	isFree := p.Adoptable && p.Owner == "" && p.Origin.Kind == ""
+	return isFree && p.Status.Stop != Delete && !slices.Contains(p.Gates, GateAdmission)
 }
 
 // settleOwnership does nothing for a retired set, which has its own rules.

@@ -277,3 +277,58 @@ func TestDeletingATemplateReplacesItsPods(t *testing.T) {
 		}
 	})
 }
+
+func TestASelectorOnTheSetsOwnLabelsReleasesNothing(t *testing.T) {
+	for _, admits := range []string{"true", "false"} {
+		inSetLab(t, admits, func(l *setLab) {
+			text := strings.ReplaceAll(setText("Deployment", "copy", "replicas: 2", "v1"), "app: web", LabelSet+": web")
+			text = strings.Replace(text, "'true'", "'"+admits+"'", 1)
+			l.check(l.Manifests.Put(l.Context(), "Deployment/default/copy", yamlToJSON(l, text)))
+
+			if pods := l.rest(); len(pods) != 2 || len(podsWith(pods, hasSet)) != 2 {
+				l.Errorf("the pods are %s", podNames(pods))
+			}
+		})
+	}
+}
+
+func TestAdoptionOpensNoWayPastAdmission(t *testing.T) {
+	inSetLab(t, "a ReplicaSet for a Deployment without admission", func(l *setLab) {
+		plain := strings.Replace(setText("Deployment", "web", "replicas: 1", "v1"), AnnotationAdmitPods, "other", 1)
+		l.check(l.Manifests.Put(l.Context(), "Deployment/default/web", yamlToJSON(l, plain)))
+		l.judge = func(*Pod) string { return "no" }
+
+		l.putSet("ReplicaSet", "other", "replicas: 1", "bad")
+		if s := l.statusOf("Deployment", "web"); len(s.Templates) != 1 {
+			l.Errorf("the templates are %+v", s.Templates)
+		}
+	})
+
+	inSetLab(t, "a pod with the gate", func(l *setLab) {
+		p := Pod{
+			Labels:    clusterparts.Labels{"app": "web"},
+			Image:     "bad",
+			Adoptable: true,
+			Gates:     []string{GateAdmission},
+		}
+
+		l.check(l.Pods.Put(l.Context(), "default/free", p))
+		if pods := l.putSet("ReplicaSet", "web", "replicas: 1", "v1"); len(pods) != 2 || hasSet(&pods[0]) {
+			l.Errorf("the pods are %+v", pods)
+		}
+	})
+}
+
+func TestAReleasedPodKeepsTheVolumesThatItHadInItsSet(t *testing.T) {
+	p := Pod{
+		Name:    "db-0",
+		Claims:  []string{"host-db-0"},
+		Volumes: []Volume{{Name: "host", HostPath: "/"}},
+		Origin:  Origin{Kind: StatefulSet},
+	}
+
+	before, _ := p.Volume("host")
+	if after, _ := p.WithoutSet().Volume("host"); after.Claim != before.Claim || after.HostPath != "" {
+		t.Errorf("the volume was %+v, and is %+v", before, after)
+	}
+}

@@ -63,7 +63,7 @@ func (r *plan) planCronJob() {
 		if r.set.Concurrency == Replace {
 			r.out.DeleteJobs = append(r.out.DeleteJobs, running...)
 		}
-		r.deleteWaitingJobs(waiting) // only the latest time counts, so refused jobs do not pile up
+		r.deleteWaitingJobs(waiting...) // only the latest time counts, so refused jobs do not pile up
 		r.createScheduledJob(due)
 	}
 }
@@ -78,15 +78,16 @@ func (r *plan) expireWaitingJobs(waiting []string) {
 		if end := r.in.Jobs[name].Started.Add(r.set.StartingDeadline); r.in.Now.Before(end) {
 			r.planAgainAt(end)
 		} else {
-			r.out.DeleteJobs = append(r.out.DeleteJobs, name)
+			r.deleteWaitingJobs(name)
 		}
 	}
 }
 
-func (r *plan) deleteWaitingJobs(waiting []string) {
+func (r *plan) deleteWaitingJobs(waiting ...string) {
 	for _, name := range waiting {
 		if !slices.Contains(r.out.DeleteJobs, name) {
 			r.out.DeleteJobs = append(r.out.DeleteJobs, name)
+			r.out.waitingJobs = append(r.out.waitingJobs, name)
 		}
 	}
 }

@@ -231,11 +231,16 @@ func (gc *garbageCollector) deleteAdoptedReplicaSets(ctx context.Context, owner 
 	}
 
 	_, err := gc.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if _, err := tx.Get(owner); err == nil { // its controller does this
+			return nil
+		}
+
 		for _, t := range all {
 			deleteReplicaSetTx(tx, owner, t.ReplicaSet)
 		}
 		return nil
 	}, gc.Fenced())
+
 	return err
 }
 

@@ -48,9 +48,10 @@ func (m *managedSet) ownsClaims() bool {
 	return m.set.DeleteClaimsWithSet && m.status.Retirement != ReleasePods
 }
 
-// noteAdmittedClaims comes before the planner gets a new version of a pod. Admission creates claims without an owner.
+// noteAdmittedClaims comes before the planner gets a new version of a pod. Admission creates claims without an owner,
+// also for a pod that it then refuses.
 func (m *managedSet) noteAdmittedClaims(p *Pod) {
-	if !m.ownsClaims() || p.AwaitsAdmission() {
+	if !m.ownsClaims() || p.AwaitsAdmission() && !p.isRefused() {
 		return
 	}
 

@@ -229,7 +229,7 @@ func putRevisionTx(tx *raftstore.Tx, owner string, t TemplateStatus, s *Set, row
 		Number:     t.Number,
 		Hash:       t.Hash,
 		ReplicaSet: t.ReplicaSet,
-		Selector:   s.usableSelector(),
+		Selector:   s.keepingSelector(),
 		Pod:        s.Pod,
 		Manifest:   s.Manifest,
 		Row:        row,

@@ -147,6 +147,12 @@ func createJobTx(tx *raftstore.Tx, key string, job Set) (created bool, err error
 // writeJobsTx deletes, releases and creates the jobs of a CronJob's plan.
 func (c *ownerController) writeJobsTx(tx *raftstore.Tx, m *managedSet, changes *Changes) error {
 	namespace := path.Dir(splitSetKey(m.key)) + "/"
+	for _, name := range changes.waitingJobs { // the job's status, by which the plan went, lags behind its admission
+		if row, err := c.Sets.GetTx(tx, namespace+name); err == nil && !row.Value.AwaitsAdmission() {
+			return errOutdated
+		}
+	}
+
 	for _, name := range changes.DeleteJobs {
 		if err := c.Sets.DeleteTx(tx, namespace+name); err != nil {
 			return err

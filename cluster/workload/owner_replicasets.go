@@ -100,6 +100,11 @@ func (c *ownerController) examineReplicaSet(
 		return nil, nil
 	}
 
+	// The Deployment would create pods of the ReplicaSet's template that nobody admits.
+	if head.Metadata.Annotations[AnnotationAdmitPods] == "true" && !m.set.AdmitPods {
+		return nil, nil
+	}
+
 	stored, err := Statuses(c.Store).Get(ctx, row.Key, raftstore.Local())
 	if ignoreNotFound(err) != nil {
 		return nil, fmt.Errorf("reading the status of %s: %w", row.Key, err)
@@ -113,7 +118,7 @@ func (c *ownerController) examineReplicaSet(
 	found := &foundReplicaSet{
 		ref:       ReplicaSetRef{Name: path.Base(row.Key), Created: row.Create},
 		row:       row,
-		isAdopted: status.Adopter == m.owner,
+		isAdopted: status.Adopter == m.owner && !m.inherited,
 		replicas:  *cmp.Or(head.Spec.Replicas, new(1)),
 	}
 	if status.Retirement != "" && !found.isAdopted {
@@ -185,10 +190,11 @@ func (c *ownerController) writeReplicaSetsTx(tx *raftstore.Tx, m *managedSet, ch
 			}
 		}
 
-		if s.indexOfReplicaSet(a.ref) < 0 && a.movesAllPods {
-			tx.Delete(a.row.Key)
-		} else if !a.isAdopted {
+		// Only a retired ReplicaSet is known to have got no pod since the plan.
+		if !a.isAdopted {
 			retireTx(tx, a.row.Key, KeepPods, m.owner)
+		} else if s.indexOfReplicaSet(a.ref) < 0 && a.movesAllPods {
+			tx.Delete(a.row.Key)
 		}
 	}
 
@@ -210,8 +216,8 @@ func deleteReplicaSetTx(tx *raftstore.Tx, owner string, ref ReplicaSetRef) {
 	if ref.Name == "" {
 		return
 	}
-	if kv, err := tx.Get(replicaSetKey(owner, ref.Name)); err == nil && kv.Create == ref.Created {
-		tx.Delete(kv.Key)
+	if row, s := readStatusTx(tx, replicaSetKey(owner, ref.Name)); row.Create == ref.Created && s.Adopter == owner {
+		tx.Delete(row.Key)
 	}
 }
 
@@ -332,7 +338,7 @@ func (c *ownerController) noteDeletedRevisions(m *managedSet) {
 	}
 
 	if m.planner != nil && m.set.effectiveKind() == Deployment {
-		m.planner.hash = m.planner.nameCurrentTemplate(Deployment, m.status.Templates)
+		m.planner.hash = m.planner.findName(Deployment, m.status.Templates)
 	}
 }
 

@@ -70,6 +70,7 @@ type Changes struct {
 	waitsForBudget bool
 	disruptions    *disruptions // nil unless a controller has planned, and pods are deleted
 	isFull         bool         // the plan has used up Input.Limit
+	waitingJobs    []string     // those of DeleteJobs that go only because they await admission
 	replicaSets    []replicaSetAdoption
 	leftTemplate   TemplateStatus // becomes a ReplicaSet; zero for none
 }
@@ -130,6 +131,7 @@ type planner struct {
 	hash     string // the name of the set's template
 	content  string // Set.templateHash
 	written  string // Set.writtenHash
+	sum      string // Set.admissionSum
 	selects  string // Set.describeSelection
 	pods     *podIndex
 	daemons  *daemonIndex // only for a DaemonSet
@@ -138,8 +140,9 @@ type planner struct {
 }
 
 func newPlanner(s *Set, stored ...TemplateStatus) *planner {
-	p := &planner{content: s.templateHash(), written: s.writtenHash(), pods: newPodIndex(s.MinReady)}
-	p.hash = p.nameCurrentTemplate(s.effectiveKind(), stored)
+	p := &planner{content: s.templateHash(), written: s.writtenHash(), sum: s.admissionSum()}
+	p.pods = newPodIndex(s.MinReady)
+	p.hash = p.findName(s.effectiveKind(), stored)
 
 	p.selects = s.describeSelection()
 	p.pods.isStray = s.strayTest()
@@ -160,28 +163,25 @@ func newPlanner(s *Set, stored ...TemplateStatus) *planner {
 	return p
 }
 
-// nameCurrentTemplate gives the template of a Deployment a new name if the earlier name is deleted. The pods that are
-// still stopping keep the earlier name.
-func (p *planner) nameCurrentTemplate(kind Kind, stored []TemplateStatus) string {
-	if kind != Deployment {
-		return nameTemplate(p.content, p.written, stored)
-	}
-
-	var kept []TemplateStatus
-	deleted := map[string]bool{}
+// findName returns the name of the planner's template. The template gets a new name if its own is that of a deleted
+// template of a Deployment, whose pods are still stopping, or that of another template with the same hash.
+func (p *planner) findName(kind Kind, stored []TemplateStatus) string {
+	var usable []TemplateStatus
+	taken := map[string]bool{}
 	for _, t := range stored {
-		deleted[t.Hash] = t.Deleted
-		if t.Content == p.content && !t.Deleted {
+		switch {
+		case kind == Deployment && t.Deleted, t.Sum != "" && p.sum != "" && t.Sum != p.sum:
+			taken[t.Hash] = true
+		case t.Content == p.content:
 			return t.Hash
-		}
-		if !t.Deleted {
-			kept = append(kept, t)
+		default:
+			usable = append(usable, t)
 		}
 	}
 
-	name := nameTemplate(p.content, p.written, kept)
-	for deleted[name] {
-		name = shortHash([]byte(name), len(name))
+	name := nameTemplate(p.content, p.written, usable)
+	for taken[name] {
+		name = shortHash([]byte(name+p.sum), len(name))
 	}
 	return name
 }
@@ -190,7 +190,7 @@ func (p *planner) nameCurrentTemplate(kind Kind, stored []TemplateStatus) string
 func (p *planner) fitsSet(s *Set) bool {
 	return p.content == s.templateHash() && p.written == s.writtenHash() && p.pods.minReady == s.MinReady &&
 		(p.indexes != nil) == (s.Kind == Job && s.Indexed) && p.failures == nil && s.Policy == nil &&
-		p.selects == s.describeSelection()
+		p.selects == s.describeSelection() && p.sum == s.admissionSum()
 }
 
 // setNode adds or replaces a node; nil removes it.
@@ -265,7 +265,7 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 
 func (r *plan) describeTemplate(t *TemplateStatus) {
 	if t.Hash == r.hash {
-		t.Written = r.written
+		t.Written, t.Sum = r.written, r.sum
 	}
 
 	t.Active, t.Ready, t.Available, t.Waiting, t.Refused = 0, 0, 0, 0, false

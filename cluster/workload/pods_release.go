@@ -87,9 +87,14 @@ func (p *Pod) spellOutIdentity() {
 			continue
 		}
 
-		isDeclared := slices.ContainsFunc(p.Volumes, func(v Volume) bool { return v.Name == template })
-		if !isDeclared && p.mountsVolume(template) {
-			p.Volumes = append(slices.Clip(p.Volumes), Volume{Name: template, Claim: claim})
+		// The claim takes the place of any volume of that name, as in Pod.Volume.
+		volume := Volume{Name: template, Claim: claim}
+		i := slices.IndexFunc(p.Volumes, func(v Volume) bool { return v.Name == template })
+		if i >= 0 && p.Volumes[i].Claim != claim {
+			p.Volumes = slices.Clone(p.Volumes)
+			p.Volumes[i] = volume
+		} else if i < 0 && p.mountsVolume(template) {
+			p.Volumes = append(slices.Clip(p.Volumes), volume)
 		}
 
 		p.Security.renameClaim(template, claim)

@@ -117,11 +117,13 @@ func (r *plan) listReplicaSet(found *foundReplicaSet) replicaSetAdoption {
 		return replicaSetAdoption{foundReplicaSet: found, hash: s.Templates[i].Hash}
 	}
 
-	content, written := found.set.templateHash(), found.set.writtenHash()
-	hash := nameTemplate(content, written, s.Templates)
-	if content == r.content || written == r.written {
-		hash = r.hash
+	known := s.Templates
+	if s.indexOfTemplate(r.hash) < 0 {
+		known = append(slices.Clip(known), TemplateStatus{Hash: r.hash, Written: r.written, Sum: r.sum})
 	}
+
+	other := planner{content: found.set.templateHash(), written: found.set.writtenHash(), sum: found.set.admissionSum()}
+	hash := other.findName(Deployment, known)
 
 	r.room = max(r.room-roomOfRevision, 0)
 	if s.indexOfTemplate(hash) >= 0 {
@@ -138,10 +140,12 @@ func (r *plan) listReplicaSet(found *foundReplicaSet) replicaSetAdoption {
 		Hash:       hash,
 		Number:     found.number,
 		Replicas:   found.replicas,
-		Written:    written,
+		Written:    other.written,
+		Sum:        other.sum,
 		Created:    r.in.Now,
 		ReplicaSet: found.ref,
 	})
+
 	return replicaSetAdoption{foundReplicaSet: found, hash: hash, isNew: true}
 }
 

@@ -105,7 +105,7 @@ func (r *plan) releaseDependents() {
 
 	for _, name := range r.listRemainingJobs() {
 		if job := r.in.Jobs[name]; job.isOfWaitingJob() {
-			r.out.DeleteJobs = append(r.out.DeleteJobs, name)
+			r.deleteWaitingJobs(name)
 		} else {
 			r.out.ReleaseJobs = append(r.out.ReleaseJobs, name)
 		}

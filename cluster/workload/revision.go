@@ -18,7 +18,7 @@ type Revision struct {
 	Hash   string `json:"hash"`
 	// ReplicaSet is as in [TemplateStatus].
 	ReplicaSet ReplicaSetRef `json:"replicaSet,omitzero"`
-	// Selector is the set's Selector, if that has an effect.
+	// Selector is what the labels of the template's pods must keep matching, or nil: see Set.Selector.
 	Selector *clusterparts.Selector `json:"selector,omitempty"`
 	// Pod is the template as it was read from Row. A later version of the program may read more fields of Row.
 	Pod      Pod             `json:"pod"`

@@ -114,7 +114,10 @@ type TemplateStatus struct {
 	ReplicaSet ReplicaSetRef `json:"replicaSet,omitzero"`
 	// Deleted means that [DeleteRevisionTx] was called for the template.
 	Deleted bool `json:"deleted,omitempty"`
-	// Content is the Hash that the template had before it was deleted and made again, if the template has no Written.
+	// Sum is a long hash of the template of a set with AdmitPods. Two templates with the same Hash can be made on
+	// purpose, so that admission would judge the one while pods run the other.
+	Sum string `json:"sum,omitempty"`
+	// Content is the hash of the template's content, if the template has another name and no Written.
 	Content string `json:"content,omitempty"`
 }
 

@@ -6,7 +6,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -25,8 +25,10 @@ type draft struct {
 	refusal error
 }
 
+// draftClaim is one of a pod's new claims.
 type draftClaim struct {
-	object *kube.Object
+	key    string       // of its row
+	change *kube.Change // nil if the claim exists
 	// isFromGo means that the claim may have more than its object can say. Admission then only judges the object, and
 	// the claim is created with the pod.
 	isFromGo bool
@@ -50,10 +52,8 @@ func (a *admitter) readDraft(r kube.Reader, key string) *draft {
 }
 
 func newChange(t *kube.Type, o *kube.Object, row raftstore.KV, controller string) *kube.Change {
-	user := authn.AccountUser("kube-system", controller)
-	user.Groups = append(user.Groups, authn.Authenticated)
 	return &kube.Change{
-		Options: kube.Options{User: user},
+		Options: kube.Options{User: admission.Controller(controller)},
 		Type:    t,
 		Name:    kube.NameOf(o),
 		New:     o,
@@ -82,15 +82,17 @@ func (a *admitter) draftPod(r kube.Reader, name kube.Name) *draft {
 	}
 
 	for _, claim := range planned.Pod.Status.NewClaims {
-		if _, exists := r.Get(keys.Claims + claim.Key()); exists {
-			continue
+		next := draftClaim{key: keys.Claims + claim.Key()}
+		if _, exists := r.Get(next.key); !exists {
+			o := a.Sets.DraftClaim(r, planned.Pod, claim.Name)
+			next.isFromGo = o == nil
+			if next.isFromGo {
+				o = describeClaim(claim)
+			}
+			next.change = newChange(a.Types.Kind("", "PersistentVolumeClaim"), o, raftstore.KV{}, controller)
 		}
 
-		if o := a.Sets.DraftClaim(r, planned.Pod, claim.Name); o != nil {
-			d.claims = append(d.claims, draftClaim{object: o})
-		} else {
-			d.claims = append(d.claims, draftClaim{describeClaim(claim), true})
-		}
+		d.claims = append(d.claims, next)
 	}
 
 	return d

@@ -89,19 +89,50 @@ func (q *queue) readDrafts(ctx context.Context, rows []waiting) (drafts []*draft
 
 // judgeDraft creates the claims before it admits their pod, as Kubernetes' controller does.
 func (q *queue) judgeDraft(ctx context.Context, d *draft) error {
-	claims := q.Types.Kind("", "PersistentVolumeClaim")
 	for _, claim := range d.claims {
-		if _, err := claims.Normalize(claim.object); err != nil {
-			return err
-		}
-
-		opts := kube.Options{User: d.change.User, DryRun: claim.isFromGo}
-		if _, err := q.Registry.Post(ctx, claims, claim.object, opts); err != nil && !apierrors.IsAlreadyExists(err) {
+		if err := q.judgeClaim(ctx, claim); err != nil {
 			return err
 		}
 	}
 
 	return q.Registry.Admit(ctx, d.change)
+}
+
+func (q *queue) judgeClaim(ctx context.Context, claim draftClaim) error {
+	c := claim.change
+	if c == nil {
+		return nil
+	}
+
+	if _, err := c.Type.Normalize(c.New); err != nil {
+		return err
+	}
+	if claim.isFromGo {
+		return q.Registry.Admit(ctx, c)
+	}
+
+	if _, err := q.Registry.Post(ctx, c.Type, c.New, c.Options); err != nil && !apierrors.IsAlreadyExists(err) {
+		return err
+	}
+	return nil
+}
+
+// writeDraft sees to it that the pod's admission creates no claim that has not been admitted and charged.
+func (q *queue) writeDraft(tx *raftstore.Tx, d *draft) error {
+	for _, claim := range d.claims {
+		if _, err := tx.Get(claim.key); err == nil {
+			continue
+		}
+		if !claim.isFromGo {
+			return fmt.Errorf("%s has gone during the admission of its pod: %w", claim.key, raftstore.ErrConflict)
+		}
+
+		if err := q.Registry.AdmitTx(tx, claim.change); err != nil {
+			return err
+		}
+	}
+
+	return q.Registry.WriteTx(tx, d.change)
 }
 
 // commitDrafts writes the drafts up to the first that the transaction refuses, and returns how many it has written.
@@ -145,7 +176,7 @@ func (q *queue) tryToCommit(ctx context.Context, drafts []*draft) (_ raftstore.R
 	failed = -1
 	revision, err := q.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		for i, d := range drafts {
-			if err := q.Registry.WriteTx(tx, d.change); err != nil {
+			if err := q.writeDraft(tx, d); err != nil {
 				failed = i
 				return err
 			}

@@ -30,7 +30,7 @@ type template struct {
 	finalizers []string
 	spec       corev1.PodSpec
 	shown      shownSpec
-	created    raftstore.Revision // of the revision's row
+	version    raftstore.Revision // of the revision's row
 	// isGone means that the revision is not stored, so that only meta is known. A revision goes with its set, while the
 	// last pods stop. An adopted pod may never have had one.
 	isGone bool
@@ -40,7 +40,7 @@ func (v *view) findTemplate(r kube.Reader, p *workload.Pod) *template {
 	key := templateKey{p.Owner, p.Origin.Template, p.Origin.Created}
 	t, known := v.templates.get(key)
 	row, found := r.Get(keys.Revisions + p.Owner + "|" + p.Origin.Template)
-	if known && (!found || row.Create == t.created) {
+	if known && (!found || row.Mod == t.version) {
 		return t
 	}
 
@@ -57,7 +57,7 @@ func (v *view) findTemplate(r kube.Reader, p *workload.Pod) *template {
 		meta:       v.describeOwner(p, revision.ReplicaSet),
 		finalizers: written.Metadata.Finalizers,
 		spec:       v.completeSpec(revision.Manifest, &revision.Pod),
-		created:    row.Create,
+		version:    row.Mod,
 	}
 
 	t.shown = showSpec(t.spec)
@@ -89,12 +89,14 @@ func (t *template) indexedSpec(p *workload.Pod) corev1.PodSpec {
 	spec.Subdomain = p.Service
 	spec.Volumes = slices.Clone(spec.Volumes)
 	for _, claim := range slices.Backward(p.Claims) {
-		if name, isOwn := strings.CutSuffix(claim, "-"+p.Name); isOwn {
+		// The row lacks a volume that a claim template replaces. Admission must see all that the row has.
+		name, isOwn := strings.CutSuffix(claim, "-"+p.Name)
+		if isOwn && !slices.ContainsFunc(p.Volumes, func(v workload.Volume) bool { return v.Name == name }) {
 			source := corev1.VolumeSource{
 				PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: claim},
 			}
 			others := slices.DeleteFunc(spec.Volumes, func(v corev1.Volume) bool {
-				return v.Name == name || v.Name == claim
+				return v.Name == name || v.Name == claim && v.PersistentVolumeClaim != nil
 			})
 			spec.Volumes = slices.Insert(others, 0, corev1.Volume{Name: name, VolumeSource: source})
 		}

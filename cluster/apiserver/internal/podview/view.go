@@ -2,8 +2,10 @@
 package podview
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
+	"hash/maphash"
 	"maps"
 	"slices"
 	"strconv"
@@ -33,6 +35,7 @@ type view struct {
 	templates   memo[templateKey, *template]
 	bareSpecs   memo[bareKey, shownSpec]
 	conversions memo[string, *converted]
+	specs       memo[uint64, []byte] // by their hashes
 	hosts       memo[rowVersion, []corev1.HostIP]
 }
 
@@ -126,11 +129,35 @@ func (v *view) readStored(r kube.Reader, name kube.Name) *stored {
 	}
 
 	s.side = storage.ReadSide(r, s.row, name)
-	if s.side.Rest != nil && json.Unmarshal(s.side.Rest, &s.written) != nil {
-		s.written = written{}
+	s.written = v.decodeWritten(s.side.Rest)
+	return s
+}
+
+// decodeWritten leaves the spec as it is encoded, and shares its bytes with the other pods that have the same spec.
+func (v *view) decodeWritten(rest []byte) (w written) {
+	remainder, objects, ok := kube.CutObjects(rest, "json")
+	if ok && len(objects) == 1 && json.Unmarshal(remainder, &w) == nil && string(w.Spec.JSON) == "{}" {
+		w.Spec.JSON = v.shareSpec(objects[0])
+		return w
 	}
 
-	return s
+	w = written{}
+	if json.Unmarshal(rest, &w) != nil {
+		return written{}
+	}
+	return w
+}
+
+var specSeed = maphash.MakeSeed()
+
+func (v *view) shareSpec(spec []byte) []byte {
+	key := maphash.Bytes(specSeed, spec)
+	shared, _ := v.specs.get(key)
+	if !bytes.Equal(shared, spec) {
+		shared = bytes.Clone(spec)
+		v.specs.put(key, shared, len(shared))
+	}
+	return shared
 }
 
 func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
@@ -169,7 +196,7 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	s.overlayStatus(status)
 
 	node := cmp.Or(s.Status.Node, s.Origin.Node, spec.Node)
-	e := kube.NewEntry(meta, rev, encodeBody(spec.JSON, node, kube.Encode(status)))
+	e := kube.NewSharingEntry(meta, rev, bodyStart, spec.JSON[:len(spec.JSON)-1], encodeBodyEnd(node, status))
 	e.Fields = map[string]string{
 		"spec.nodeName":            node,
 		"spec.restartPolicy":       string(cmp.Or(s.Restart, workload.Always)),
@@ -184,19 +211,14 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	return e
 }
 
-// encodeBody returns a pod without its metadata. The encoded spec, which many pods share, lacks only the node's name.
-func encodeBody(spec []byte, node string, status []byte) []byte {
-	body := make([]byte, 0, len(spec)+len(node)+len(status)+80)
-	body = append(body, `{"apiVersion":"v1","kind":"Pod","spec":`...)
-	body = append(body, spec[:len(spec)-1]...) // without the closing brace
-	if node != "" {
-		body = append(body, `,"nodeName":`...)
-		body = append(body, kube.Encode(node)...)
-	}
+// A pod's JSON has its spec in the middle. Many pods share the spec, up to the node's name and the closing brace.
+var bodyStart = []byte(`{"apiVersion":"v1","kind":"Pod","spec":`)
 
-	body = append(body, `},"status":`...)
-	body = append(body, status...)
-	return append(body, '}')
+func encodeBodyEnd(node string, status *corev1.PodStatus) (end []byte) {
+	if node != "" {
+		end = append([]byte(`,"nodeName":`), kube.Encode(node)...)
+	}
+	return slices.Concat(end, []byte(`},"status":`), kube.Encode(status), []byte("}"))
 }
 
 // isGoing is true of a pod that moves too: it comes back as another object.

@@ -17,13 +17,14 @@ func (r *Registry) Admit(ctx context.Context, c *kube.Change) error { return r.a
 // WriteTx runs the rest of admission, and writes a change that has passed Admit. After an error the transaction must
 // not be committed.
 func (r *Registry) WriteTx(tx *raftstore.Tx, c *kube.Change) error {
-	if err := r.admitInTransaction(tx, c); err != nil {
+	if err := r.AdmitTx(tx, c); err != nil {
 		return explainFields(c, err)
 	}
 	return explainFields(c, c.Type.View.Write(tx, c))
 }
 
-func (r *Registry) admitInTransaction(tx *raftstore.Tx, c *kube.Change) error {
+// AdmitTx runs the admission that comes within the transaction, and so charges the quotas.
+func (r *Registry) AdmitTx(tx *raftstore.Tx, c *kube.Change) error {
 	for _, admit := range r.InTransaction {
 		if err := admit(tx, c); err != nil {
 			return err

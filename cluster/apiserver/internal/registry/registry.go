@@ -259,7 +259,7 @@ func (r *Registry) commitChange(ctx context.Context, c *kube.Change) (*kube.Entr
 		return nil, err
 	}
 
-	e, err := r.Commit(ctx, stored, func(tx *raftstore.Tx) error { return r.admitInTransaction(tx, c) })
+	e, err := r.Commit(ctx, stored, func(tx *raftstore.Tx) error { return r.AdmitTx(tx, c) })
 	if err != nil || e == nil {
 		return nil, explainFields(c, err)
 	}

@@ -2,6 +2,7 @@ package setview
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"maps"
 	"reflect"
@@ -162,6 +163,12 @@ func (s *source) putSet(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unr
 		if s.isScalable() && set.Autoscale == nil { // an autoscaler may have left another number than the row's
 			set.Replicas = int(kube.Field[int64](c.Old, "spec", "replicas"))
 		}
+
+		cronJob, _ := tx.Get(cmp.Or(set.Owner, setPrefix))
+		if hasAnnotation(cronJob.Value, workload.AnnotationAdmitPods) {
+			set.AdmitPods = true // the job is from before an upgrade
+		}
+
 		before := kube.Encode(s.trimToRow(c.Old).Object)
 		*set, unread, err = workload.ChangeByManifest(*set, before, kube.Encode(row.Object))
 		return err
