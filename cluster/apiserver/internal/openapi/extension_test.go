@@ -39,3 +39,26 @@ func TestAFragmentHasOnlyItsOwnVersion(t *testing.T) {
 		}
 	}
 }
+
+// Whatever an extension server sends, the merged document must still reach the clients.
+func FuzzFragments(f *testing.F) {
+	f.Add([]byte(`{"paths": {"/apis/a.example/v1/as": {"parameters": [{"$ref": "#/parameters/a"}]}},
+		"parameters": {"a": {"name": "body", "in": "body", "schema": {"$ref": "#/definitions/A"}}}, "definitions": {"A": {"type": "object"}}}`))
+	f.Add([]byte(`{"paths": {"/apis/a.example/v1/": {"$ref": "#/parameters/a"}}, "parameters": {"a": {"$ref": "#/parameters/a"}}}`))
+	f.Add([]byte(`{"paths": [], "definitions": null}`))
+
+	f.Fuzz(func(t *testing.T, document []byte) {
+		fragment, err := ReadFragment(schema.GroupVersion{Group: "a.example", Version: "v1"}, document)
+		if err != nil {
+			return
+		}
+
+		merged, err := encodeDocument(nil, forV2, Extension{V2: fragment})
+		if err == nil {
+			_, err = toProtobuf(merged)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	})
+}
