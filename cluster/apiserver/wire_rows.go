@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -36,9 +37,20 @@ func (w *wiring) wireRows() error {
 		}.Copy
 	}
 
+	w.defaults = append(w.defaults, w.createDNSService)
+
 	events := w.types.Kind("", "Event").View
 	eventlog.Install(events)
 	w.controllers["events"] = eventlog.Config{Store: store, Events: w.node.WatchEvents}.Record
 	w.controllers["expiry of events"] = func(ctx context.Context) error { return eventlog.Expire(ctx, store, events) }
+	return nil
+}
+
+// createDNSService runs only at the start, so that a user can delete the service and install a DNS server under its
+// name. The API does not depend on the service, so a range without a free address must not keep it from starting.
+func (w *wiring) createDNSService(ctx context.Context) error {
+	if err := w.node.CreateDNSService(ctx); err != nil && !errors.Is(err, errors.ErrUnsupported) && ctx.Err() == nil {
+		w.cfg.Logger.Warn("the cluster's DNS has no service until a server starts again", "error", err)
+	}
 	return nil
 }

@@ -159,7 +159,7 @@ func (c *copier) planService(ctx context.Context, key string, s *clusterparts.Se
 	if row, err := c.Store.Get(ctx, schema.Services+key, raftstore.Local()); err == nil && s != nil {
 		uid := kube.UID(row.Key, row.Create, "")
 		for _, slice := range s.Slices {
-			if slice.ManagedBy != service.ManagedBy {
+			if slice.ManagedBy != service.ManagedBy && slice.ManagedBy != schema.ResolverSlices {
 				continue
 			}
 			at := sliceKey(kube.Name{Namespace: slice.Namespace, Name: slice.Name})
@@ -208,6 +208,10 @@ func (c *copier) newRow(ctx context.Context, from source) *sliceRow {
 		if pod, err := c.decodePod(stored.Value); err == nil {
 			uid = types.UID(pod.UID())
 		}
+		if s.ManagedBy == schema.ResolverSlices {
+			e.Node = "" // each node answers for itself
+		}
+
 		row.Endpoints = append(row.Endpoints, endpoint{
 			e.Addr.String(), e.Pod, uid, e.Hostname, e.Node, e.Zone, e.Ready, e.Serving, e.Terminating, e.ForNodes,
 			e.ForZones,

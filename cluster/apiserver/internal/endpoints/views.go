@@ -74,6 +74,7 @@ func serviceOf(key string) string {
 func Install(endpoints, endpointSlices *kube.View) {
 	addDerived(endpoints, headPrefix, headKey, readEndpoints)
 	addDerived(endpointSlices, slicePrefix, sliceKey, readSlice)
+	renameAPISlice(endpointSlices)
 }
 
 func addDerived(
@@ -134,6 +135,9 @@ func unlessEmpty(text string) *string {
 }
 
 func (e endpoint) target(namespace string) *corev1.ObjectReference {
+	if e.Pod == "" {
+		return nil
+	}
 	return &corev1.ObjectReference{Kind: "Pod", Namespace: namespace, Name: e.Pod, UID: e.UID}
 }
 
