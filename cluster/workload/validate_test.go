@@ -47,7 +47,7 @@ func TestInvalidSetsNameTheField(t *testing.T) {
 		{"autoscale.up.rates[0].per", scaled(Autoscale{Max: 2, Targets: queue, Up: ScalingRules{Rates: []ScalingRate{{Pods: 1}}}})},
 		{"pod", Set{Pod: Pod{Name: "named"}}},
 		{"pod", Set{Pod: Pod{Data: json.RawMessage("{")}}},
-		{"pod", Set{Pod: Pod{Image: strings.Repeat("x", 200_000)}}},
+		{"pod", Set{Pod: Pod{Image: strings.Repeat("x", maxPodBytes)}}},
 		{"pod.restart", Set{Pod: Pod{Restart: Never}}},
 		{"pod.restart", Set{Kind: Job, Pod: Pod{Restart: Always}}},
 		{"pod.env", Set{Pod: Pod{Env: map[string]string{"A=B": ""}}}},

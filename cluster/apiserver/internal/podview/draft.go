@@ -217,7 +217,12 @@ func (p *Pods) State(r kube.Reader, name kube.Name) (_ State, exists bool) {
 	}
 
 	spec := func() []byte {
-		shown, _ := p.view.readSpec(r, p.view.readStored(r, name))
+		s := p.view.readStored(r, name)
+		if s == nil { // the Reader has failed, and its result is discarded
+			return nil
+		}
+
+		shown, _ := p.view.readSpec(r, s)
 		return shown.JSON
 	}
 	return State{version, pod.Finished(), spec}, true
