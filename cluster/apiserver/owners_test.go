@@ -327,3 +327,32 @@ func TestAClientsControllerRevisionTakesThePlaceOfTheSetsOwn(t *testing.T) {
 		wantAt(t, c.Await(revisions, "items.#", "2"), "items.1.revision", "3")
 	})
 }
+
+func TestScalingDownLeavesTheClaimOfAReleasedPod(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		deleting := strings.Replace(statefulWithClaim, "whenDeleted", "whenScaled", 1)
+		c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(deleting, "1Gi"))
+		c.Await(appsNS+"statefulsets/db", "status.readyReplicas", "2")
+
+		c.Do("MERGE", podsAt+"/db-1", "metadata: {labels: {app: debug}}")
+		c.Await(podsAt+"/db-1", "metadata.ownerReferences", "<nil>")
+		c.Do("MERGE", appsNS+"statefulsets/db", "spec: {replicas: 0}")
+
+		c.Await(coreNS+"persistentvolumeclaims/data-db-0", "code", "404")
+		time.Sleep(10 * time.Second)
+		wantAt(t, c.Get(coreNS+"persistentvolumeclaims/data-db-1"), "metadata.deletionTimestamp", "<nil>")
+	})
+}
+
+func TestAnEndedPodWithAFinalizerLeavesItsPlace(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", appsNS+"daemonsets", `{metadata: {name: agent}, spec: {selector: {matchLabels: {app: agent}},
+		  template: {metadata: {labels: {app: agent}}, spec: {containers: [{name: a, image: a}]}}}}`)
+		held := podsAt + "/" + c.Await(podsAt, "items.0.status.phase", "Running").At("items.0.metadata.name")
+
+		c.Do("MERGE", held, "metadata: {finalizers: [a.example/f]}")
+		c.Do("DELETE", held, "")
+		c.Await(held, "status.phase", "Failed")
+		c.Await(podsAt+"?fieldSelector=status.phase=Running", "items.#", "1")
+	})
+}

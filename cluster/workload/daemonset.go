@@ -115,6 +115,11 @@ func (x *daemonIndex) describeRefusals() string {
 }
 
 func (x *daemonIndex) tallyDaemonPod(p *indexedPod, added bool) {
+	// Only a finalizer keeps the row of such a pod, for however long, and the pod's node needs another pod.
+	if p.Finished() && p.Status.Stop == Delete && p.Status.Held {
+		return
+	}
+
 	x.changeDaemonNode(p.Origin.Node, func(d *daemonNode) {
 		if added {
 			d.pods = append(d.pods, p)

@@ -104,7 +104,9 @@ func (c *ownerController) commitChanges(
 	}
 	c.mu.Unlock()
 
-	if len(changes.replicaSets) > 0 { // a ReplicaSet may have created a pod meanwhile
+	// A ReplicaSet may have created a pod meanwhile. And a pod that is adopted and removed in one transaction was never
+	// the set's pod in the cache, so no change of that pod queues the set.
+	if len(changes.replicaSets)+len(changes.Adopt) > 0 {
 		changes.Again = time.Millisecond
 	}
 

@@ -226,6 +226,10 @@ func (r *plan) deleteClaimsOutside(first, end int) {
 			return false
 		}
 
+		if r.isNameInUse(r.namePod("", n)) { // a released pod keeps its data
+			return true
+		}
+
 		if r.room == 0 {
 			r.planAgainAt(r.in.Now)
 			return false

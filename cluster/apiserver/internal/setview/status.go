@@ -198,9 +198,10 @@ func describeReplicationController(s *source, _ *kube.Object) any {
 
 func describeStatefulSet(s *source, _ *kube.Object) any {
 	st := &s.status
+	ended := st.Failed + st.Succeeded // a finalizer may hold such a pod
 	return &appsv1.StatefulSetStatus{
 		ObservedGeneration: s.observedGeneration(),
-		Replicas:           int32(st.Active + st.Stopping),
+		Replicas:           int32(st.Active + st.Stopping + ended),
 		ReadyReplicas:      int32(st.Ready),
 		AvailableReplicas:  int32(st.Available),
 		CurrentRevision:    s.nameTemplate(st.Memory.Settled),
