@@ -28,6 +28,7 @@ type apiServer struct {
 	clienttesting.ObjectTracker
 	client   *fake.Clientset
 	defaults *runtime.Scheme
+	makeUID  func(serial int) types.UID
 
 	mu           sync.Mutex
 	serial       int
@@ -39,13 +40,20 @@ func newAPIServer() *apiServer {
 	s := &apiServer{
 		client:   fake.NewSimpleClientset(),
 		defaults: runtime.NewScheme(),
+		makeUID:  func(serial int) types.UID { return types.UID(fmt.Sprintf("uid-%06d", serial)) },
 	} //nolint:staticcheck // as in start
 	s.ObjectTracker = s.client.Tracker()
 	must(appsdefaults.RegisterDefaults(s.defaults))
 	must(batchdefaults.RegisterDefaults(s.defaults))
 	must(autoscalingdefaults.RegisterDefaults(s.defaults))
 
-	serve := clienttesting.ObjectReaction(s)
+	s.serveFrom(s)
+	return s
+}
+
+// serveFrom lets tracker answer all later requests of the client.
+func (s *apiServer) serveFrom(tracker clienttesting.ObjectTracker) {
+	serve := clienttesting.ObjectReaction(tracker)
 	s.client.PrependReactor("*", "*", func(a clienttesting.Action) (bool, runtime.Object, error) {
 		if a.GetResource().Resource == "events" {
 			return true, &v1.Event{}, nil
@@ -56,8 +64,6 @@ func newAPIServer() *apiServer {
 		defer func() { s.afterRequest() }()
 		return serve(a)
 	})
-
-	return s
 }
 
 // must ends the program: no request of a scenario is meant to fail.
@@ -89,7 +95,7 @@ func (s *apiServer) Create(
 		m.SetName(m.GetGenerateName() + serial)
 	}
 
-	m.SetUID(types.UID(fmt.Sprintf("uid-%06s", serial)))
+	m.SetUID(s.makeUID(s.serial))
 	m.SetResourceVersion(serial)
 	m.SetGeneration(1)
 	m.SetCreationTimestamp(metav1.NewTime(time.Now().Truncate(time.Second)))
@@ -102,7 +108,8 @@ func (s *apiServer) Create(
 }
 
 func (s *apiServer) applyDefaults(o runtime.Object) {
-	if j, ok := o.(*batch.Job); ok { // mirrors generateSelector of k8s.io/kubernetes/pkg/registry/batch/job
+	// This mirrors generateSelector of k8s.io/kubernetes/pkg/registry/batch/job.
+	if j, ok := o.(*batch.Job); ok && (j.Spec.ManualSelector == nil || !*j.Spec.ManualSelector) {
 		uid, labels := string(j.UID), j.Spec.Template.Labels
 		labels[batch.ControllerUidLabel] = uid
 		labels["controller-uid"] = uid

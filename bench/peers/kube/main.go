@@ -11,9 +11,12 @@
 //	                                           under each, and Kubernetes' validation errors for a mutated policy
 //	kube workloads COUNT SEED                  print COUNT random lives of a workload, and the state at rest after
 //	                                           each step
+//	kube owners COUNT SEED                     print COUNT random histories of adoption, release, deletion, quotas and
+//	                                           refusals, and the objects at rest after each step
 //
 // What judge prints is frozen in examples/place/testdata, what worlds prints in service/testdata, what policies prints
-// in netpolicy/testdata, and what workloads prints in cluster/workload/testdata; their tests give the commands.
+// in netpolicy/testdata, what workloads prints in cluster/workload/testdata, and what owners prints in
+// cluster/apiserver/testdata; their tests give the commands.
 package main
 
 import (
@@ -39,7 +42,10 @@ import (
 func main() {
 	klog.SetLogger(klog.Logger{}) // silent
 	if len(os.Args) == 4 && os.Args[1] == "workloads" {
-		printWorkloads(os.Args[2], os.Args[3])
+		printScenarios(os.Args[2], os.Args[3], playScenario)
+	}
+	if len(os.Args) == 4 && os.Args[1] == "owners" {
+		printScenarios(os.Args[2], os.Args[3], playHistory)
 	}
 
 	ask := map[string]func(io.Writer, uint64) error{"judge": judge, "worlds": worlds, "policies": policies}

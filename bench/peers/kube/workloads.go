@@ -5,13 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"runtime"
-	"runtime/debug"
 	"slices"
-	"strconv"
 	"strings"
-	"testing"
 	"testing/synctest"
 	"time"
 
@@ -20,9 +15,6 @@ import (
 	policy "k8s.io/api/policy/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	utilruntime "k8s.io/apimachinery/pkg/util/runtime"
-	"k8s.io/apimachinery/pkg/watch"
-	"k8s.io/apiserver/pkg/util/feature"
 	"k8s.io/klog/v2"
 	"k8s.io/kubernetes/pkg/controller/daemon"
 )
@@ -64,32 +56,6 @@ type scenario struct {
 	podSpec    object
 	load       map[string]int64
 	step       *workloadStep
-}
-
-// printWorkloads prints one scenario for each of count seeds, and exits. Virtual time is only to be had within a test.
-func printWorkloads(count, seed string) {
-	n, from := mustGet(strconv.Atoi(count)), mustGet(strconv.ParseUint(seed, 10, 64))
-	runtime.GOMAXPROCS(1)
-	debug.SetGCPercent(800)
-	utilruntime.ErrorHandlers = nil // they sleep
-	watch.DefaultChanSize = 10_000
-
-	for _, kind := range []string{"DaemonSet", "HPA", "Job", "ReplicaSet", "StatefulSet"} {
-		// They need versions on deletions.
-		must(feature.DefaultMutableFeatureGate.SetFromMap(map[string]bool{"StaleControllerConsistency" + kind: false}))
-	}
-
-	os.Args = os.Args[:1]
-	testing.Main(func(string, string) (bool, error) {
-		return true, nil
-	}, []testing.InternalTest{{Name: "workloads", F: func(t *testing.T) {
-		synctest.Test(t, func(*testing.T) {
-			for seed := from; seed < from+uint64(n); seed++ {
-				must(json.NewEncoder(os.Stdout).Encode(map[string]any{"seed": seed, "steps": playScenario(seed)}))
-			}
-			os.Exit(0)
-		})
-	}}}, nil, nil)
 }
 
 func playScenario(seed uint64) (steps []*workloadStep) {
