@@ -171,13 +171,18 @@ func (s *Server) openLog(ctx context.Context, q *kube.Request, l *logQuery) (log
 
 // checkHasRun answers as a kubelet does. As in Kubernetes, a pod without a node has an empty log instead.
 func checkHasRun(pod *workload.Pod, container string) error {
-	why := podview.FirstWait(pod, container)
-	switch {
-	case why == "" || pod.Status.Node == "":
+	// A container that its node has stopped has no exit, so its status does not tell whether it has run.
+	if pod.Status.Node == "" || pod.Status.Stop != "" {
 		return nil
-	case why == "ErrImagePull":
+	}
+
+	why := podview.FirstWait(pod, container)
+	switch why {
+	case "":
+		return nil
+	case "ErrImagePull":
 		why = "image can't be pulled"
-	case why == "ImagePullBackOff":
+	case "ImagePullBackOff":
 		why = "trying and failing to pull image"
 	}
 

@@ -9,6 +9,7 @@ import (
 	"testing/iotest"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 func TestLogIsFilteredHoweverItArrives(t *testing.T) {
@@ -49,4 +50,22 @@ func FuzzLinksStayBelowThePrefix(f *testing.F) {
 			t.Errorf("%q leads to %q: %v", link, moved, err)
 		}
 	})
+}
+
+func TestLogOfAStoppedContainerCanBeReadWhileItsPodTerminates(t *testing.T) {
+	pod := &workload.Pod{Name: "p", Container: "web", Containers: []workload.Container{{Name: "proxy"}}}
+	pod.Status = workload.PodStatus{
+		Node:       "n1",
+		Phase:      workload.Running,
+		Containers: []workload.ContainerStatus{{Name: "web"}, {Name: "proxy", Running: true}},
+	}
+
+	if checkHasRun(pod, "web") == nil {
+		t.Error("a container that has yet to start has a log")
+	}
+
+	pod.Status.Stop = workload.Delete
+	if err := checkHasRun(pod, "web"); err != nil {
+		t.Error(err)
+	}
 }
