@@ -11,19 +11,32 @@ import (
 )
 
 // Message returns a message or an error of the library as Kubernetes' clients are to see it. It is not for a text that
-// a user, a webhook or a container has written.
+// a user or a container has written. What a message quotes of a webhook's or a policy's denial stays as it is.
 func Message(text string) string {
 	if text == "" {
 		return ""
 	}
 
+	text, denial := cutDenial(text)
 	for _, r := range allRules() {
 		if strings.Contains(text, r.clue) {
 			text = r.pattern.ReplaceAllString(text, r.replacement)
 		}
 	}
 
-	return text
+	return text + denial
+}
+
+// cutDenial splits a message where the words of a webhook or of a policy begin. Nothing marks their end.
+func cutDenial(text string) (own, denial string) {
+	end := len(text)
+	for _, marker := range [...]string{" denied the request: ", " denied request: "} {
+		if at := strings.Index(text, marker); at >= 0 {
+			end = min(end, at)
+		}
+	}
+
+	return text[:end], text[end:]
 }
 
 // rule replaces each match of a pattern. Only a text that has the clue is searched, which is many times quicker.

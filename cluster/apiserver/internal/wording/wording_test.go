@@ -28,6 +28,8 @@ func TestMessage(t *testing.T) {
 		{"decoding the row /cluster/api/things/a: bad", "decoding a: bad"},
 		{`workload: creating pod ns/p: raftstore: conflict: key "/cluster/pods/ns/p" must be absent`, "creating pod ns/p: the object has been modified; please try again"},
 		{"cluster: finding pod ns/p: raftstore: clusterparts: closed", "finding pod ns/p: closed"},
+		{`workload: admission webhook "a" denied the request: image: latest`, `admission webhook "a" denied the request: image: latest`},
+		{"policy 'a' with binding 'b' denied request: mounts[0] is bad", "policy 'a' with binding 'b' denied request: mounts[0] is bad"},
 		{"node n1 is down", "node n1 is down"},
 		{"", ""},
 	} {
