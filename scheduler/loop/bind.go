@@ -2,7 +2,6 @@ package loop
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -44,10 +43,7 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 	}
 
 	for _, e := range plan.Evict {
-		l.victims[e.Pod] = fmt.Sprintf("%s needs its place", e.For)
-		if e.For == (scheduler.PodRef{}) {
-			l.victims[e.Pod] = "its gang has become too small"
-		}
+		l.victims[e.Pod] = e.For
 		l.wakeScheduler()
 	}
 

@@ -61,8 +61,8 @@ func (l *loop) collectEvictions(now time.Time) (out []eviction) {
 	}
 
 	l.missingSince = gone
-	for ref, why := range l.victims {
-		add(ref, func(string) string { return why })
+	for ref, preemptor := range l.victims {
+		add(ref, func(string) string { return explainVictim(preemptor) })
 	}
 
 	for _, d := range l.state.Evictions(now) {
@@ -73,6 +73,13 @@ func (l *loop) collectEvictions(now time.Time) (out []eviction) {
 	}
 
 	return out
+}
+
+func explainVictim(preemptor scheduler.PodRef) string {
+	if preemptor == (scheduler.PodRef{}) {
+		return "its gang has become too small"
+	}
+	return preemptor.String() + " needs its place"
 }
 
 func (l *loop) listLostPods() []scheduler.PodRef {
@@ -101,4 +108,31 @@ func (l *loop) evictPod(ctx context.Context, e eviction) {
 	if _, still := l.evictRetryAt[ref]; still {
 		l.evictRetryAt[ref] = again
 	}
+
+	if err != nil {
+		l.spareNeedlessVictim(ref)
+	}
+}
+
+// spareNeedlessVictim gives up the eviction of a victim whose preemptor no longer waits. Evict may refuse for hours, as
+// for a disruption budget. A gang's member is not spared, since the other members may have gone. The caller holds mu.
+func (l *loop) spareNeedlessVictim(ref scheduler.PodRef) {
+	victim, found := l.state.Pod(ref)
+	preemptorRef, isVictim := l.victims[ref]
+	if !found || !isVictim || victim.Gang != "" {
+		return
+	}
+
+	preemptor, found := l.state.Pod(preemptorRef)
+	if found && preemptor.Node == "" && !preemptor.Finished && !preemptor.Terminating {
+		return
+	}
+
+	victim.Terminating = false
+	if l.state.SetPod(victim) != nil { // not expected: the pod comes from this State
+		return
+	}
+
+	delete(l.victims, ref)
+	l.queue.Event(l.state.Changed())
 }

@@ -2,7 +2,9 @@ package loop
 
 import (
 	"context"
+	"errors"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -252,6 +254,61 @@ func TestVictimsThatStay(t *testing.T) {
 			advanceTime(time.Minute)
 			if c.nodeOf("big") != "n3" {
 				t.Errorf("big is on %q, though it could have had low evicted", c.nodeOf("big"))
+			}
+		})
+	})
+}
+
+// While Evict refuses, a victim stays marked in the State, also over an update. The victim is spared once its preemptor
+// has gone.
+func TestRefusedVictim(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leak.Check(t)
+		c := &fakeCluster{}
+		c.putNode("n1", 2)
+		old := scheduler.Pod{Namespace: "d", Name: "old", Node: "n1", Requests: scheduler.Resources{"cpu": 2}}
+		c.pods.Put(old.Key(), old, 0)
+		c.markSynced()
+
+		state, err := scheduler.New(scheduler.Config{})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		var isAllowed atomic.Bool
+		cfg := c.config()
+		cfg.State, cfg.Preempt = state, scheduler.PreemptLower
+		cfg.Evict = func(ctx context.Context, ref scheduler.PodRef, why string) error {
+			if !isAllowed.Load() {
+				return errors.New("the budget is exhausted")
+			}
+			return c.doEvict(ctx, ref, why)
+		}
+
+		runLoop(t, cfg, func() {
+			vip := scheduler.Pod{Namespace: "d", Name: "vip", Priority: 5, Requests: scheduler.Resources{"cpu": 1}}
+			c.pods.Put(vip.Key(), vip, 0)
+			advanceTime(5 * time.Second)
+
+			old.Labels = map[string]string{"changed": "yes"}
+			c.pods.Put(old.Key(), old, 0)
+			synctest.Wait()
+			if p, _ := state.Pod(old.Ref()); !p.Terminating || len(p.Labels) != 1 {
+				t.Errorf("after an update, the victim is %+v", p)
+			}
+
+			c.pods.Delete(vip.Key(), 0)
+			advanceTime(5 * time.Second)
+			isAllowed.Store(true)
+			advanceTime(time.Minute)
+			if p, _ := state.Pod(old.Ref()); p.Terminating || len(c.evicted()) > 0 {
+				t.Errorf("without a preemptor, evicted %q, and the victim is %+v", c.evicted(), p)
+			}
+
+			c.pods.Put(vip.Key(), vip, 0)
+			advanceTime(5 * time.Second)
+			if c.nodeOf("vip") != "n1" {
+				t.Errorf("a new preemptor is on %q", c.nodeOf("vip"))
 			}
 		})
 	})

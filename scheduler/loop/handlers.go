@@ -147,7 +147,12 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 		return nil
 	}
 
-	if err := l.storeObservedPod(p, retry, p.Node == a.node); err != nil {
+	stored := p
+	if _, isVictim := l.victims[ref]; isVictim && p.Node != "" && p.Node == old.Node {
+		stored.Terminating = true // as Commit has left it; Evict may tell victims by that
+	}
+
+	if err := l.storeObservedPod(stored, retry, p.Node == a.node); err != nil {
 		return err
 	}
 

@@ -68,7 +68,7 @@ type loop struct {
 	nextExpiry   time.Time                                // no deadline in assumed is earlier; zero: none has one
 	evictRetryAt map[scheduler.PodRef]time.Time           // when Evict may be called again; zero during a call
 	unprovided   map[string]scheduler.VolumeChoice        // by claim: bindings that Provide has yet to make
-	victims      map[scheduler.PodRef]string              // pods that a plan evicts, with the reason
+	victims      map[scheduler.PodRef]scheduler.PodRef    // pods that a plan evicts, with their preemptors, if any
 	missingSince map[string]time.Time                     // by name of a missing node that still has pods
 	presentNodes map[string]bool                          // in the watch, even if rejected
 	nextEviction time.Time                                // for a taint or a missing node; zero: none
@@ -106,7 +106,7 @@ func newLoop(cfg Config) (*loop, error) {
 		seen:           map[scheduler.PodRef]scheduler.Pod{},
 		assumed:        map[scheduler.PodRef]assumption{},
 		evictRetryAt:   map[scheduler.PodRef]time.Time{},
-		victims:        map[scheduler.PodRef]string{},
+		victims:        map[scheduler.PodRef]scheduler.PodRef{},
 		presentNodes:   map[string]bool{},
 		unread:         validation.NewRejections(cfg.Logger, "scheduler: object counts without some of its fields"),
 		names:          newSchedulerNames(cfg.SchedulerNames, state.Profiles(), cfg.Logger),
