@@ -2,6 +2,7 @@ package leader
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"maps"
 	"slices"
@@ -75,13 +76,24 @@ func (r *rejections) findRejected(ctx context.Context, ref scheduler.PodRef) (_ 
 		return nil, ""
 	}
 
-	for _, objection := range r.state.ExplainNode(ref, revision.NodeName()) {
+	for _, objection := range r.state.ExplainNode(ref, nodeNamedBy(revision)) {
 		if objection.Filter == scheduler.FilterPorts {
 			return p, objection.Detail
 		}
 	}
 
 	return nil, ""
+}
+
+// nodeNamedBy returns the spec.nodeName of a revision's manifest, or "". A pod has that name only as a node affinity.
+func nodeNamedBy(revision workload.Revision) string {
+	var template struct {
+		Spec struct {
+			NodeName string `json:"nodeName"`
+		} `json:"spec"`
+	}
+	_ = json.Unmarshal(revision.Manifest, &template) // a set from Go has none
+	return template.Spec.NodeName
 }
 
 // rejectWithBackoff works for one set, until that has had no pod to reject for a while.
