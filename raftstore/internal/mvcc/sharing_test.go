@@ -6,6 +6,7 @@ import (
 	"math/rand"
 	"runtime"
 	"slices"
+	"sync"
 	"testing"
 	"weak"
 )
@@ -253,6 +254,38 @@ func TestBaseIsFreedWithItsLastReader(t *testing.T) {
 	}
 
 	runtime.KeepAlive(x)
+}
+
+// Readers use old views while the writer makes bases, drops them, and gives their numbers to others.
+func TestViewsAreReadWhileBasesComeAndGo(t *testing.T) {
+	const rounds, keys = 40, 4
+	x := newSharingStore(t)
+	var readers sync.WaitGroup
+	defer readers.Wait()
+
+	for round := range rounds {
+		template := newTemplate(round, 2<<10)
+		for i := range keys {
+			x.put(fmt.Sprint(i), newRow(fmt.Sprint(i), template, 1))
+		}
+
+		x.liveBytes()
+		v := x.s.View()
+		readers.Go(func() {
+			for i := range 50 * keys {
+				key := fmt.Sprint(i % keys)
+				if !bytes.Equal(v.Get(key, v.Rev).Value(), newRow(key, template, 1)) {
+					t.Errorf("key %s of round %d has another value", key, round)
+					return
+				}
+				runtime.Gosched()
+			}
+		})
+	}
+
+	if slots := len(x.s.bases.list); slots < 2 || slots > rounds/4 {
+		t.Errorf("the list of bases has %d slots, so no number was reused", slots)
+	}
 }
 
 // A receipt keeps a result only up to a size. A node that has shared the values must agree with one that has not.
