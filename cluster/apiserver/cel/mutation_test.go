@@ -166,6 +166,24 @@ func TestFailuresOfAMutation(t *testing.T) {
 	})
 }
 
+// A user decides how long a text is, and how often a policy repeats it.
+func TestTheResultOfAMutationIsBounded(t *testing.T) {
+	pod := `{metadata: {name: p, annotations: {a: ` + strings.Repeat("a", 100<<10) + `}},
+		spec: {containers: [{name: c, image: i, args: [` + strings.Repeat("a, ", 100) + `]}]}}`
+
+	servertest.Run(t, withRules, func(_ *testing.T, c *servertest.Cluster) {
+		for _, operation := range []string{
+			`JSONPatch{op: "add", path: "/spec/hostname", value: object.metadata.annotations.a}`,
+			`JSONPatch{op: "add", path: "/spec/nodeSelector", value: {object.metadata.annotations.a: "a"}}`,
+			`JSONPatch{op: "remove", path: object.metadata.annotations.a}`,
+		} {
+			repeated := jsonPatch("object.spec.containers[0].args.map(a, " + operation + ")")
+			bindMutation(c.Client, "m", on("/v1/pods")+", "+mutating(repeated))
+			expect(c.Client, "the result has more than 8388608 bytes", pods, pod)
+		}
+	})
+}
+
 func TestReinvocationOfPolicies(t *testing.T) {
 	appending := func(letter, reinvocation string) string {
 		return on("/v1/pods") + ", reinvocationPolicy: " + reinvocation + ", " +

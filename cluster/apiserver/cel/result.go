@@ -35,20 +35,26 @@ func resultOf(value ref.Val, want rules.Result) (any, error) {
 		return nil, errWrongType(want, value.Type().TypeName())
 	}
 
-	c := conversion{room: maxResultValues}
+	c := conversion{room: maxResultBytes}
 	return c.toJSON(value)
 }
 
-// maxResultValues is more than an object can hold. Lists that contain each other cost little, and are huge as JSON.
-const maxResultValues = 1 << 20
+const (
+	// maxResultBytes is more than an object can hold. A list that repeats a long text or another list costs little, and
+	// is huge as JSON.
+	maxResultBytes = 8 << 20
+	bytesPerValue  = 8
+)
 
 // conversion turns one result into decoded JSON.
-type conversion struct{ room int }
+type conversion struct {
+	room int // in bytes
+}
 
 func (c *conversion) toJSON(value ref.Val) (any, error) {
-	c.room--
+	c.room -= sizeOf(value)
 	if c.room < 0 {
-		return nil, fmt.Errorf("the result has more than %d values", maxResultValues)
+		return nil, fmt.Errorf("the result has more than %d bytes", maxResultBytes)
 	}
 
 	switch v := value.(type) {
@@ -66,6 +72,20 @@ func (c *conversion) toJSON(value ref.Val) (any, error) {
 	}
 
 	return scalarToJSON(value)
+}
+
+// sizeOf leaves out the values and the keys within a value.
+func sizeOf(value ref.Val) int {
+	switch v := value.(type) {
+	case types.String:
+		return bytesPerValue + len(v)
+	case types.Bytes:
+		return bytesPerValue + len(v)
+	case *mutation.JSONPatchVal:
+		return bytesPerValue + len(v.Op) + len(v.Path) + len(v.From)
+	}
+
+	return bytesPerValue
 }
 
 func (c *conversion) operationToJSON(v *mutation.JSONPatchVal) (_ any, err error) {
@@ -89,6 +109,7 @@ func (c *conversion) mapToJSON(v traits.Mapper) (_ any, err error) {
 			return nil, errors.New("the keys of a map must be strings")
 		}
 
+		c.room -= len(name)
 		members[string(name)], err = c.toJSON(v.Get(key))
 		if err != nil {
 			return nil, err

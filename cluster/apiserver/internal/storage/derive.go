@@ -10,20 +10,31 @@ import (
 )
 
 const (
-	maxDerived    = 20_000 // values of one kind; most beyond that are of objects that are gone
-	maxDerivedKey = 512    // bytes; a request may name an object that cannot exist
+	// These bound the values of one kind, and the JSON of their objects. Most beyond that are of objects that are gone.
+	maxDerived      = 20_000
+	maxDerivedBytes = 32 << 20
+
+	maxDerivedKey = 512 // bytes; a request may name an object that cannot exist
 )
 
 // derivations are the values of one Go type that were derived from the objects of one kind.
 type derivations[T any] struct {
 	mu     sync.Mutex
 	byName map[kube.Name]derivation[T]
+	bytes  int // of all their sources
 }
 
 type derivation[T any] struct {
 	value   T
 	sources []*kube.Entry
 	checked raftstore.Revision // the view's last change when the sources were read
+}
+
+func (d derivation[T]) sourceBytes() (total int) {
+	for _, e := range d.sources {
+		total += e.Size()
+	}
+	return total
 }
 
 type derivationsKey[T any] struct{}
@@ -99,8 +110,11 @@ func (all *derivations[T]) keep(name kube.Name, d derivation[T]) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 
-	if len(all.byName) >= maxDerived {
+	all.bytes += d.sourceBytes() - all.byName[name].sourceBytes()
+	if len(all.byName) >= maxDerived || all.bytes > maxDerivedBytes {
 		clear(all.byName)
+		all.bytes = d.sourceBytes()
 	}
+
 	all.byName[name] = d
 }
