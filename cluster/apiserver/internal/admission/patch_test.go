@@ -35,7 +35,7 @@ func TestApplyPatch(t *testing.T) {
 		{"a deletion", nil, "[" + add + "]", "error"},
 		{"no list", object, add, "error"},
 		{"a missing path", object, `[{"op":"remove","path":"/c"}]`, "error"},
-		{"too long", object, "[" + strings.Repeat(add+",", maxPatchOperations) + add + "]", "error"},
+		{"too long", object, "[" + strings.Repeat(add+",", 10_000) + add + "]", "error"},
 	} {
 		got := "unchanged"
 		if o, err := ApplyPatch(c.object, []byte(c.patch)); err != nil {
@@ -47,5 +47,17 @@ func TestApplyPatch(t *testing.T) {
 		if got != c.want {
 			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
 		}
+	}
+}
+
+// The library writes each "<" as six bytes.
+func TestEscapesDoNotCountAsCopies(t *testing.T) {
+	object := &kube.Object{Object: map[string]any{"a": "a"}}
+	patch := `[{"op":"add","path":"/b","value":"` + strings.Repeat("<", 700<<10) + `"},
+		{"op":"copy","from":"/a","path":"/c"}]`
+
+	o, err := ApplyPatch(object, []byte(patch))
+	if err != nil || o.Object["c"] != "a" {
+		t.Errorf("the copy is missing: %v", err)
 	}
 }

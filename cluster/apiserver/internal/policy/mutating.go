@@ -10,6 +10,7 @@ import (
 	registration "k8s.io/api/admissionregistration/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/jsonpatch"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
 )
@@ -99,7 +100,7 @@ func applyMutation(ctx context.Context, mutation rules.Expression, shown *admiss
 // applyOperations returns nil if the JSON patch is to change nothing.
 func applyOperations(o *kube.Object, operations any) (*kube.Object, error) {
 	changed, err := admission.ApplyPatch(o, kube.Encode(operations))
-	if errors.Is(err, admission.ErrTestFailed) { // that is how a patch states a condition
+	if errors.Is(err, jsonpatch.ErrTestFailed) { // that is how a patch states a condition
 		return nil, nil
 	}
 	if err != nil {

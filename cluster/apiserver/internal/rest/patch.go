@@ -2,13 +2,16 @@ package rest
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"strings"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/strategicpatch"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/jsonpatch"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
@@ -91,6 +94,26 @@ func parsePatch(t *kube.Type, media types.PatchType, data []byte) (_ patcher, du
 	}
 
 	return apply, duplicates, nil
+}
+
+func parseJSONPatch(data []byte) (patcher, error) {
+	patch, err := jsonpatch.Decode(data)
+	if errors.Is(err, jsonpatch.ErrTooLong) {
+		return nil, apierrors.NewRequestEntityTooLargeError(err.Error())
+	}
+	if err != nil {
+		return nil, badRequest("the patch cannot be decoded: %.1000v", err)
+	}
+
+	return func(o *kube.Object) (*kube.Object, error) {
+		patched, err := patch.Apply(kube.Encode(o.Object))
+		if err != nil {
+			return nil, err
+		}
+
+		o, _, err = decodeJSON(patched)
+		return o, err
+	}, nil
 }
 
 // mergeMembers is RFC 7386.
